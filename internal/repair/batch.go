@@ -45,7 +45,7 @@ func (r *Repair) storeBatch(q cluster.Request, b *replica.Batch, done func(repli
 		s.reportLostRecords(b.Records)
 		w.Source = replica.Exchanged
 		w.Valid = s.isGCHorizonUnchanged
-		job = s.pacingJob()
+		job = s.throttleCategory()
 	} else {
 		r.lastHint.Store(began.UnixNano())
 		if b.Counted {
@@ -94,12 +94,12 @@ func (r *Repair) storeBatch(q cluster.Request, b *replica.Batch, done func(repli
 	return true
 }
 
-// forwardTimeout limits how long this node waits for the other owners to which it has forwarded hints.
-const forwardTimeout = 2 * time.Second
+// relayTimeout limits how long this node waits for the other owners to which it has forwarded hints.
+const relayTimeout = 2 * time.Second
 
-// serveMultiOwnerHintBatch stores a batch of hints from another data centre. Hints that are also meant for other owners in
+// storeAndRelayHints stores a batch of hints from another data centre. Hints that are also meant for other owners in
 // this data centre are forwarded to them. A single reply reports the results of all these owners.
-func (r *Repair) serveMultiOwnerHintBatch(q cluster.Request) {
+func (r *Repair) storeAndRelayHints(q cluster.Request) {
 	b, err := replica.DecodeSharedBatch(q.Body)
 	v := q.Admit(err, b.To, b.Epoch, b.Stamp)
 	if v == nil {
@@ -118,15 +118,15 @@ func (r *Repair) serveMultiOwnerHintBatch(q cluster.Request) {
 	if !taken {
 		return
 	}
-	deadline := run.Now().Add(min(forwardTimeout, q.Deadline.Sub(run.Now())/2))
+	deadline := run.Now().Add(min(relayTimeout, q.Deadline.Sub(run.Now())/2))
 	for i, s := range b.Shares {
-		r.forwardHintsToOwner(v.Reach(s.To), s.Of(&b.Batch), deadline, func(p replica.BatchReply) { note(1+i, p) })
+		r.relayHintsToOwner(v.Reach(s.To), s.Of(&b.Batch), deadline, func(p replica.BatchReply) { note(1+i, p) })
 	}
 }
 
-// forwardHintsToOwner forwards a batch of hints to another owner in this data centre. The node is nil if that owner
+// relayHintsToOwner forwards a batch of hints to another owner in this data centre. The node is nil if that owner
 // is down. done receives a status for each record, even after a failure.
-func (r *Repair) forwardHintsToOwner(to *cluster.Node, batch replica.Batch, deadline time.Time, done func(replica.BatchReply)) {
+func (r *Repair) relayHintsToOwner(to *cluster.Node, batch replica.Batch, deadline time.Time, done func(replica.BatchReply)) {
 	records := len(batch.Records)
 	answer := func(a cluster.Answer) {
 		p, err := replica.DecodeBatchReply(a.Body, records)

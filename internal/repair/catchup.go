@@ -30,13 +30,13 @@ const (
 	maxPostponements = 12
 )
 
-// A peerState is the state that catchUpLoop keeps for one other owner.
-type peerState struct {
+// A peerRepairState is the state that catchUpLoop keeps for one other owner.
+type peerRepairState struct {
 	uid uint64
 	// requested tracks the repair of writes that this node is known to have missed, and routine tracks periodic
 	// anti-entropy. They are separate because the former is urgent: the node is not ready until it finishes.
-	requested, routine exchangePass
-	deletes            deletePass
+	requested, routine antiEntropyPass
+	deletes            missedDeletesFetch
 	// harmlessDifferences remembers checksum mismatches that turned out to be false alarms, because the records were
 	// equal. As long as the two checksums differ by the same amount, the partition need not be compared again.
 	harmlessDifferences checksumDifferences
@@ -48,7 +48,7 @@ type peerState struct {
 // repairs the partitions in which this node is known to have missed writes. It then picks one peer and repairs the
 // partitions whose checksums differ from that peer's.
 func (r *Repair) catchUpLoop() {
-	all := map[uint64]*peerState{}
+	all := map[uint64]*peerRepairState{}
 	for nextRunAt := run.Now().Add(catchUpInterval + r.store.Self.Jitter()); !r.life.Stopped(); {
 		purpose := r.awaitNextCatchUp(nextRunAt)
 		nextRunAt = run.Now().Add(catchUpInterval)
@@ -57,12 +57,12 @@ func (r *Repair) catchUpLoop() {
 			continue
 		}
 		// Forget former peers. After a recovery from data loss, the state of all peers is out of date.
-		maps.DeleteFunc(all, func(uid uint64, _ *peerState) bool { return v.Shared(uid) == nil || purpose == afterRecovery })
+		maps.DeleteFunc(all, func(uid uint64, _ *peerRepairState) bool { return v.Shared(uid) == nil || purpose == afterRecovery })
 		r.removeFinishedRepairRequests()
-		var next *peerState
+		var next *peerRepairState
 		for _, uid := range r.antiEntropyPeers(v) {
 			if all[uid] == nil {
-				all[uid] = &peerState{uid: uid, harmlessDifferences: checksumDifferences{}}
+				all[uid] = &peerRepairState{uid: uid, harmlessDifferences: checksumDifferences{}}
 			}
 			r.fetchDeletesIfDiskFull(v, all[uid])
 			r.repairMissedWrites(all[uid], purpose)
@@ -71,7 +71,7 @@ func (r *Repair) catchUpLoop() {
 			}
 		}
 		if next != nil {
-			r.exchangeUnequalPartitions(r.cluster.View(), next)
+			r.repairMismatchedPartitions(r.cluster.View(), next)
 		}
 	}
 }
@@ -85,7 +85,7 @@ func (r *Repair) awaitNextCatchUp(nextRunAt time.Time) ExchangePurpose {
 	for !r.cluster.HasComparedClock() && r.life.Pause(viewRetryDelay) {
 		// No exchange can start until this node's clock has been checked against its peers.
 	}
-	r.requests.resolveUnknownStamps(r.writeStampUpperBound())
+	r.requests.fillInUnknownTimestamps(r.maxPossibleWriteTimestamp())
 	_, err := run.Wait(r.life.Context(), nextRunAt, r.requests.recovered)
 	if err != nil {
 		return Needed
@@ -96,22 +96,22 @@ func (r *Repair) awaitNextCatchUp(nextRunAt time.Time) ExchangePurpose {
 
 // repairMissedWrites runs anti-entropy with one peer on the partitions in which this node has missed
 // writes. It returns when all are done or an exchange fails.
-func (r *Repair) repairMissedWrites(peer *peerState, purpose ExchangePurpose) {
+func (r *Repair) repairMissedWrites(peer *peerRepairState, purpose ExchangePurpose) {
 	x := &peer.requested
 	if x.isDone() {
 		cutoff := r.antiEntropyCutoff()
 		due := r.filterPendingRepairs(func(_ int, n repairRequest) bool { return n.needsExchangeWith(peer.uid, cutoff) })
-		*x = exchangePass{remaining: Chunk{Purpose: purpose, Partitions: due, AboveHorizon: true, forRepairRequests: true}, cutoff: cutoff}
+		*x = antiEntropyPass{remaining: Chunk{Purpose: purpose, Partitions: due, AboveHorizon: true, forRepairRequests: true}, cutoff: cutoff}
 	}
-	for x.isReady() {
+	for x.canContinueNow() {
 		r.requests.markExchanged(r.exchangeNextChunk(x, peer.uid), peer.uid, x.cutoff)
 		r.removeFinishedRepairRequests()
 	}
 }
 
-// exchangeUnequalPartitions exchanges the partitions whose checksums differ from a peer's. It stops after about
+// repairMismatchedPartitions exchanges the partitions whose checksums differ from a peer's. It stops after about
 // catchUpInterval.
-func (r *Repair) exchangeUnequalPartitions(v *cluster.View, peer *peerState) {
+func (r *Repair) repairMismatchedPartitions(v *cluster.View, peer *peerRepairState) {
 	peer.lastRoutineAt = run.Now()
 	if r.hasHintsInTransit(peer.uid) && peer.postponements < maxPostponements {
 		peer.postponements++
@@ -128,7 +128,7 @@ func (r *Repair) exchangeUnequalPartitions(v *cluster.View, peer *peerState) {
 	// still be in flight.
 	first := v.Ring.Partition(x.remaining.From)
 	ahead := v.Ring.Select(func(p int) bool { return p >= first }).Intersect(v.Shared(peer.uid)).Without(r.store.Damage.IncompletePartitions())
-	unequal, found := r.findUnequalPartitions(v, peer.uid, ahead, r.antiEntropyCutoff()-r.store.Sums.BucketWidth(), peer.harmlessDifferences)
+	unequal, found := r.findMismatchedPartitions(v, peer.uid, ahead, r.antiEntropyCutoff()-r.store.Sums.BucketWidth(), peer.harmlessDifferences)
 	x.remaining.Partitions = unequal
 	x.differed = v.Ring.NewSet()
 	if x.remaining.From > 0 {
@@ -139,7 +139,7 @@ func (r *Repair) exchangeUnequalPartitions(v *cluster.View, peer *peerState) {
 	if x.isDone() {
 		r.Counts.Exchanges.Add(1)
 	}
-	for began := run.Now(); x.isReady() && run.Since(began) < catchUpInterval; {
+	for began := run.Now(); x.canContinueNow() && run.Since(began) < catchUpInterval; {
 		finished := r.exchangeNextChunk(x, peer.uid)
 		for p := range finished.Without(x.differed).All() {
 			if offset, ok := found[p]; ok {
@@ -159,15 +159,15 @@ func (r *Repair) hasHintsInTransit(uid uint64) bool {
 }
 
 const (
-	// passRetryDelay is how long an exchangePass waits after a failure.
+	// passRetryDelay is how long an antiEntropyPass waits after a failure.
 	passRetryDelay = 10 * time.Second
 	// recordsPerSecond limits the read rate of periodic anti-entropy, so that an idle node stays nearly idle.
 	recordsPerSecond = 50_000
 )
 
-// An exchangePass runs anti-entropy with one peer on a set of partitions, one token range at a time. After a
+// An antiEntropyPass runs anti-entropy with one peer on a set of partitions, one token range at a time. After a
 // failure it resumes where it stopped. The zero value is a finished pass.
-type exchangePass struct {
+type antiEntropyPass struct {
 	remaining Chunk
 	// cutoff is the timestamp up to which the pass is guaranteed to compare all records.
 	cutoff uint64
@@ -177,14 +177,14 @@ type exchangePass struct {
 	notBefore time.Time
 }
 
-func (x *exchangePass) isDone() bool { return x.remaining.Partitions.Len() == 0 }
+func (x *antiEntropyPass) isDone() bool { return x.remaining.Partitions.Len() == 0 }
 
-// isReady reports whether the pass has a chunk left that may be exchanged now.
-func (x *exchangePass) isReady() bool { return !x.isDone() && !run.Now().Before(x.notBefore) }
+// canContinueNow reports whether the pass has a chunk left that may be exchanged now.
+func (x *antiEntropyPass) canContinueNow() bool { return !x.isDone() && !run.Now().Before(x.notBefore) }
 
 // exchangeNextChunk runs anti-entropy with the member uid on the next token range of x, and returns the partitions
 // that it finished. It drops from x the partitions that have lost data, or that the two nodes no longer both own.
-func (r *Repair) exchangeNextChunk(x *exchangePass, uid uint64) (finished ring.Set) {
+func (r *Repair) exchangeNextChunk(x *antiEntropyPass, uid uint64) (finished ring.Set) {
 	v := r.cluster.View()
 	shared := v.Shared(uid).Without(r.store.Damage.IncompletePartitions())
 	x.remaining.Partitions = x.remaining.Partitions.Intersect(shared)
@@ -259,9 +259,9 @@ type repairRequest struct {
 	behindLocalOwners bool
 }
 
-// unknownStamp is a placeholder for repairRequest.upTo while this node's clock has not been checked against its
+// unknownTimestamp is a placeholder for repairRequest.upTo while this node's clock has not been checked against its
 // peers. No repair starts until a real timestamp replaces it.
-const unknownStamp = math.MaxUint64
+const unknownTimestamp = math.MaxUint64
 
 // needsExchangeWith reports whether to run anti-entropy with the owner uid now. That is the case if it has not run
 // yet, and the missed writes are older than cutoff, the newest timestamp that it would compare.
@@ -289,12 +289,12 @@ func (rs *repairRequests) add(p int, upTo uint64, behindLocalOwners bool) {
 	rs.pendingAge.Set(run.Now(), true)
 }
 
-// resolveUnknownStamps sets upTo in the requests that were added with unknownStamp.
-func (rs *repairRequests) resolveUnknownStamps(upTo uint64) {
+// fillInUnknownTimestamps sets upTo in the requests that were added with unknownTimestamp.
+func (rs *repairRequests) fillInUnknownTimestamps(upTo uint64) {
 	rs.mu.Lock()
 	defer rs.mu.Unlock()
 	for p, old := range rs.mu.byPartition {
-		if old.upTo == unknownStamp {
+		if old.upTo == unknownTimestamp {
 			rs.mu.byPartition[p] = repairRequest{upTo: upTo, behindLocalOwners: old.behindLocalOwners}
 		}
 	}
@@ -378,16 +378,16 @@ func (r *Repair) loadRepairRequests() {
 	r.requests.init()
 	for _, digits := range r.store.Keys.ListPrefix(store.KeyExchange) {
 		if p, err := strconv.ParseUint(digits, 10, 16); err == nil {
-			r.requests.add(int(p), unknownStamp, true)
+			r.requests.add(int(p), unknownTimestamp, true)
 		}
 	}
 }
 
-// writeStampUpperBound returns an upper bound on the timestamps of all writes so far. It returns unknownStamp until
+// maxPossibleWriteTimestamp returns an upper bound on the timestamps of all writes so far. It returns unknownTimestamp until
 // this node's clock has been checked.
-func (r *Repair) writeStampUpperBound() uint64 {
+func (r *Repair) maxPossibleWriteTimestamp() uint64 {
 	if !r.cluster.HasComparedClock() {
-		return unknownStamp
+		return unknownTimestamp
 	}
 	// The fastest clock in the cluster may be MaxClockOffset ahead.
 	return r.store.Clock.StampFromNow(r.life.MaxClockOffset)
@@ -406,7 +406,7 @@ func (r *Repair) addRepairRequests(partitions ring.Set, behindLocalOwners bool) 
 			return err
 		}
 	}
-	upTo := r.writeStampUpperBound()
+	upTo := r.maxPossibleWriteTimestamp()
 	for p := range partitions.All() {
 		r.requests.add(p, upTo, behindLocalOwners)
 	}

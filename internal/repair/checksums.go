@@ -19,7 +19,7 @@ const checksumFanout = 64
 // checksumDifferences maps a partition to a peer's checksum minus this node's checksum.
 type checksumDifferences map[int]sums.Sum
 
-// findUnequalPartitions compares checksums with the member uid, and returns the partitions whose records may differ
+// findMismatchedPartitions compares checksums with the member uid, and returns the partitions whose records may differ
 // (rule: equal-sums). The checksums cover the writes between the tombstone GC horizon and the timestamp upTo. If
 // the member does not answer, for example because it runs an older version, the partitions count as unequal.
 //
@@ -28,7 +28,7 @@ type checksumDifferences map[int]sums.Sum
 //
 // A caller that needs proof of equality passes nil for knownDifferences. A partition whose checksum may omit some
 // records, as after a restart, then counts as unequal too.
-func (r *Repair) findUnequalPartitions(
+func (r *Repair) findMismatchedPartitions(
 	v *cluster.View, uid uint64, partitions ring.Set, upTo uint64, knownDifferences checksumDifferences,
 ) (_ ring.Set, newDifferences checksumDifferences) {
 	if !defences.Sums {

@@ -23,18 +23,18 @@ import (
 )
 
 const (
-	// maxSnapshotRecords limits the number of records that are hashed for one Merkle tree. Each takes 24 bytes, and
+	// maxRecordsPerTree limits the number of records that are hashed for one Merkle tree. Each takes 24 bytes, and
 	// as much again in the tree. A token range with more records is shortened.
-	maxSnapshotRecords = 1 << 17
+	maxRecordsPerTree = 1 << 17
 	// recordsPerPause is the number of records that a scan reads between two pauses.
 	recordsPerPause = 256
 	// bytesPerClockCheck is the number of bytes after which a scan checks its deadline. Counting only records would
 	// check too rarely when large records come from a slow disk.
 	bytesPerClockCheck = 32 << 10
-	// recoveryCutoff and roundMergeCutoff are special cutoff timestamps, so high that all records are compared. The
+	// recoveryCutoff and beforeGCCutoff are special cutoff timestamps, so high that all records are compared. The
 	// value also tells the peer whether the exchange recovers lost data or advances the tombstone GC horizon.
-	recoveryCutoff   = math.MaxUint64 - 1
-	roundMergeCutoff = math.MaxUint64
+	recoveryCutoff = math.MaxUint64 - 1
+	beforeGCCutoff = math.MaxUint64
 	// lookupsPerPause is the number of single-token reads between two pauses.
 	lookupsPerPause = 32
 	// maxRoutineTokens limits the token range that periodic anti-entropy scans at once while clients are active.
@@ -45,8 +45,8 @@ const (
 	routineTimeDivisor = 40
 )
 
-// A comparison describes which records two owners compare in one anti-entropy exchange. Each side has its own copy.
-type comparison struct {
+// A replicaComparison describes which records two owners compare in one anti-entropy exchange. Each side has its own copy.
+type replicaComparison struct {
 	repair *Repair
 	merkle.Range
 	view                *cluster.View
@@ -71,7 +71,7 @@ type comparison struct {
 
 // selectPartitions chooses the partitions to compare with the member uid. If none are requested, it chooses all
 // that both nodes own. It fails if a requested partition cannot be compared.
-func (c *comparison) selectPartitions(uid uint64, requested ring.Set) error {
+func (c *replicaComparison) selectPartitions(uid uint64, requested ring.Set) error {
 	c.horizons = c.repair.store.Horizons.AllHorizonsAsDots()
 	c.ownHorizons = slices.Clone(c.horizons)
 	c.incomplete = c.repair.store.Damage.IncompletePartitions()
@@ -94,7 +94,7 @@ func (c *comparison) selectPartitions(uid uint64, requested ring.Set) error {
 
 // encodeGCHorizons run-length encodes the partitions' tombstone GC horizons for a message. To make the runs longer, a
 // partition that was not requested repeats the previous value. Peers of all versions ignore those entries.
-func (c *comparison) encodeGCHorizons(horizons []vclock.Dot) []replica.FloorRun {
+func (c *replicaComparison) encodeGCHorizons(horizons []vclock.Dot) []replica.FloorRun {
 	toSend := make([]vclock.Dot, len(horizons))
 	var horizon vclock.Dot
 	for p := range toSend {
@@ -106,11 +106,11 @@ func (c *comparison) encodeGCHorizons(horizons []vclock.Dot) []replica.FloorRun 
 	return replica.FloorRuns(toSend)
 }
 
-// checkStaleDirectory detects that this node's data directory was replaced by an old copy (rule: older-copy). A
+// detectStaleDataDirectory detects that this node's data directory was replaced by an old copy (rule: older-copy). A
 // tombstone GC horizon advances only after every owner has durably agreed to it. If this node has no record of
-// agreeing to the peer's horizon, checkStaleDirectory marks the directory as stale and returns an error.
-func (c *comparison) checkStaleDirectory(theirs []vclock.Dot) error {
-	if !c.repair.store.Horizons.AnyAboveClosedTimestamp(c.partitions, theirs) {
+// agreeing to the peer's horizon, detectStaleDataDirectory marks the directory as stale and returns an error.
+func (c *replicaComparison) detectStaleDataDirectory(peerHorizons []vclock.Dot) error {
+	if !c.repair.store.Horizons.AnyAboveClosedTimestamp(c.partitions, peerHorizons) {
 		return nil
 	}
 	_ = c.repair.store.Damage.MarkStaleDirectory("another owner's horizon is above what this node has promised")
@@ -119,18 +119,18 @@ func (c *comparison) checkStaleDirectory(theirs []vclock.Dot) error {
 
 // isGCHorizonUnchanged reports whether partition p's tombstone GC horizon is the same as when the exchange began. If
 // it has advanced, a record from the peer could resurrect a key whose tombstone this node has just purged.
-func (c *comparison) isGCHorizonUnchanged(p int) bool {
+func (c *replicaComparison) isGCHorizonUnchanged(p int) bool {
 	return c.repair.store.Horizons.HorizonAsDot(p) == c.ownHorizons[p] || !defences.ClosedStamp
 }
 
-// pacingJob returns the job type that the throttle charges this comparison to. Both sides compute the same type.
-func (c *comparison) pacingJob() pace.Job {
+// throttleCategory returns the job type that the throttle charges this comparison to. Both sides compute the same type.
+func (c *replicaComparison) throttleCategory() pace.Job {
 	switch {
 	case c.routine:
 		return pace.Routine
 	case c.cutoff == recoveryCutoff:
 		return pace.Heal
-	case c.cutoff == roundMergeCutoff:
+	case c.cutoff == beforeGCCutoff:
 		return pace.Round
 	case c.aboveHorizon:
 		return pace.CatchUp
@@ -138,17 +138,17 @@ func (c *comparison) pacingJob() pace.Job {
 	return pace.Verify
 }
 
-// reportTombstoneGCLag tells the throttle how overdue the tombstone GC horizon is, if this comparison serves to advance
+// reportGCLagToThrottle tells the throttle how overdue the tombstone GC horizon is, if this comparison serves to advance
 // it. The throttle then pauses less, because the data to compare keeps growing while the horizon lags.
-func (c *comparison) reportTombstoneGCLag() {
-	if c.pacingJob() == pace.Round {
+func (c *replicaComparison) reportGCLagToThrottle() {
+	if c.throttleCategory() == pace.Round {
 		due := vclock.StampTime(c.repair.store.Clock.StampFromNow(-c.repair.life.MaxRequest - c.repair.life.MaxClockOffset))
 		c.repair.store.Throttle.NoteBacklogAge(pace.Round, due.Sub(vclock.StampTime(c.lowestGCHorizon().Stamp)))
 	}
 }
 
 // workDeadline returns the time at which to stop working on one message. Remaining work goes into the next message.
-func (c *comparison) workDeadline() time.Time {
+func (c *replicaComparison) workDeadline() time.Time {
 	if c.routine && c.repair.store.Throttle.IsBusy() {
 		return run.Now().Add(c.repair.life.MaxRequest / routineTimeDivisor)
 	}
@@ -157,15 +157,15 @@ func (c *comparison) workDeadline() time.Time {
 
 // yieldToClients pauses in proportion to the work done since *since, and resets *since. The pause is capped, so that the
 // waiting peer's request does not time out after a slow read.
-func (c *comparison) yieldToClients(ctx context.Context, since *time.Time) error {
-	err := run.Pause(ctx, min(c.repair.store.Throttle.PauseAfter(c.pacingJob(), run.Since(*since)), c.repair.life.MaxRequest/8))
+func (c *replicaComparison) yieldToClients(ctx context.Context, since *time.Time) error {
+	err := run.Pause(ctx, min(c.repair.store.Throttle.PauseAfter(c.throttleCategory(), run.Since(*since)), c.repair.life.MaxRequest/8))
 	*since = run.Now()
 	return err
 }
 
 // scan iterates over the local records in the comparison's token range. It skips tables that contain nothing newer
 // than horizon, and partitions that are not being compared.
-func (c *comparison) scan(horizon vclock.Dot) iter.Seq2[lsm.Record, error] {
+func (c *replicaComparison) scan(horizon vclock.Dot) iter.Seq2[lsm.Record, error] {
 	engine := c.repair.store.Engine()
 	hi := min(c.Hi, store.LastToken)
 	read := engine.SalvageAbove
@@ -196,7 +196,7 @@ func (c *comparison) scan(horizon vclock.Dot) iter.Seq2[lsm.Record, error] {
 
 // lowestGCHorizon returns the lowest tombstone GC horizon of the compared partitions. Older records can be skipped.
 // It returns zero if all records must be compared.
-func (c *comparison) lowestGCHorizon() vclock.Dot {
+func (c *replicaComparison) lowestGCHorizon() vclock.Dot {
 	if !c.aboveHorizon {
 		return vclock.Dot{}
 	}
@@ -209,9 +209,9 @@ func (c *comparison) lowestGCHorizon() vclock.Dot {
 	return lowest
 }
 
-// hashLocalRecords computes the digests of the local records. It lowers c.Hi if there are more than maxSnapshotRecords
+// hashLocalRecords computes the digests of the local records. It lowers c.Hi if there are more than maxRecordsPerTree
 // or time runs out. read is the number of records scanned.
-func (c *comparison) hashLocalRecords(ctx context.Context) (s digestSnapshot, read int, err error) {
+func (c *replicaComparison) hashLocalRecords(ctx context.Context) (s recordDigests, read int, err error) {
 	horizon := c.lowestGCHorizon()
 	since := run.Now()
 	until := c.workDeadline()
@@ -219,7 +219,7 @@ func (c *comparison) hashLocalRecords(ctx context.Context) (s digestSnapshot, re
 	if c.routine && c.repair.store.Throttle.IsBusy() && c.Hi-c.Lo > maxRoutineTokens {
 		c.Hi = c.Lo + maxRoutineTokens
 	}
-	c.reportTombstoneGCLag()
+	c.reportGCLagToThrottle()
 	now := since
 	unclocked := 0
 	for rec, err := range c.scan(horizon) {
@@ -232,7 +232,7 @@ func (c *comparison) hashLocalRecords(ctx context.Context) (s digestSnapshot, re
 			unclocked = 0
 		}
 		// Stop only where the token changes, because all records with the same token must be compared together.
-		full := now.After(until) || len(s) >= maxSnapshotRecords
+		full := now.After(until) || len(s) >= maxRecordsPerTree
 		atNewToken := read > 0 && last < rec.Token
 		if full && atNewToken {
 			c.Hi = last
@@ -266,7 +266,7 @@ func (c *comparison) hashLocalRecords(ctx context.Context) (s digestSnapshot, re
 }
 
 // includesRecord reports whether a scanned record belongs in the snapshot. r is rec converted to a replica.Record.
-func (c *comparison) includesRecord(rec *lsm.Record, r *replica.Record) bool {
+func (c *replicaComparison) includesRecord(rec *lsm.Record, r *replica.Record) bool {
 	p := c.view.Ring.Partition(rec.Token)
 	if !c.partitions.Has(p) {
 		return false
@@ -282,7 +282,7 @@ func (c *comparison) includesRecord(rec *lsm.Record, r *replica.Record) bool {
 }
 
 // readFullRecord reads rec's key from all tables, including those that the scan skipped.
-func (c *comparison) readFullRecord(rec lsm.Record) (replica.Record, error) {
+func (c *replicaComparison) readFullRecord(rec lsm.Record) (replica.Record, error) {
 	if !c.salvage {
 		own, err := c.repair.store.Read(rec.Key)
 		return own.Record, err
@@ -295,7 +295,7 @@ func (c *comparison) readFullRecord(rec lsm.Record) (replica.Record, error) {
 }
 
 // readRecordsAtToken returns this node's current records at a token, except those that either side may have purged.
-func (c *comparison) readRecordsAtToken(token uint64) (own []replica.KeyRecord, err error) {
+func (c *replicaComparison) readRecordsAtToken(token uint64) (own []replica.KeyRecord, err error) {
 	p := c.view.Ring.Partition(token)
 	if token > store.LastToken || !c.partitions.Has(p) {
 		return nil, nil
@@ -316,16 +316,16 @@ func (c *comparison) readRecordsAtToken(token uint64) (own []replica.KeyRecord, 
 	return own, nil
 }
 
-// A digestSnapshot holds the digest of each record on one side of an exchange, in token order.
-type digestSnapshot []merkleLeaf
+// A recordDigests holds the digest of each record on one side of an exchange, in token order.
+type recordDigests []merkleLeaf
 
 type merkleLeaf struct {
 	token  uint64
 	digest merkle.Digest
 }
 
-// read implements merkle.Reader. It calls each for every digest whose token is in [lo, hi].
-func (s digestSnapshot) read(lo, hi uint64, each func(token uint64, d merkle.Digest)) error {
+// forEachInRange implements merkle.Reader. It calls each for every digest whose token is in [lo, hi].
+func (s recordDigests) forEachInRange(lo, hi uint64, each func(token uint64, d merkle.Digest)) error {
 	i, _ := slices.BinarySearchFunc(s, lo, func(l merkleLeaf, token uint64) int { return cmp.Compare(l.token, token) })
 	for ; i < len(s) && s[i].token <= hi; i++ {
 		each(s[i].token, s[i].digest)
@@ -333,7 +333,7 @@ func (s digestSnapshot) read(lo, hi uint64, each func(token uint64, d merkle.Dig
 	return nil
 }
 
-func (s digestSnapshot) buildTree(shape merkle.Shape) (*merkle.Tree, error) {
+func (s recordDigests) buildTree(shape merkle.Shape) (*merkle.Tree, error) {
 	b := merkle.NewBuilder(shape)
 	for _, l := range s {
 		if err := b.Add(l.token, l.digest); err != nil {
@@ -346,7 +346,7 @@ func (s digestSnapshot) buildTree(shape merkle.Shape) (*merkle.Tree, error) {
 // isHeldByAllOwners reports whether every owner must have r. All owners have the records up to the tombstone GC
 // horizon, except tombstones and expired values, which they may have purged. The exception matters because a peer
 // that runs an older release still sends expired values.
-func (c *comparison) isHeldByAllOwners(r replica.KeyRecord) bool {
+func (c *replicaComparison) isHeldByAllOwners(r replica.KeyRecord) bool {
 	horizon := c.horizons[c.view.Partition(r.Key)]
 	return !horizon.Less(r.Dot) && !r.Gone(horizon.Stamp)
 }
@@ -354,7 +354,7 @@ func (c *comparison) isHeldByAllOwners(r replica.KeyRecord) bool {
 // isLostLocally reports whether this node has silently lost a record that the peer sent. It returns false if this
 // node's tombstone GC horizon is ahead of the peer's, because the record may then have expired and been purged
 // here.
-func (c *comparison) isLostLocally(r replica.KeyRecord) bool {
+func (c *replicaComparison) isLostLocally(r replica.KeyRecord) bool {
 	if !c.isHeldByAllOwners(r) {
 		return false
 	}
@@ -365,7 +365,7 @@ func (c *comparison) isLostLocally(r replica.KeyRecord) bool {
 
 // reportLostRecords logs and counts the received records that this node had silently lost. Anti-entropy restores
 // them like any other difference. No full recovery starts, because nothing suggests that more data was lost.
-func (c *comparison) reportLostRecords(received []replica.KeyRecord) {
+func (c *replicaComparison) reportLostRecords(received []replica.KeyRecord) {
 	records := 0
 	for _, r := range received {
 		if c.isLostLocally(r) {

@@ -46,12 +46,12 @@ const (
 	afterRecovery
 	// fetchDeletes fetches only the deletes that a node with a full disk has missed. See fulldisk.go.
 	fetchDeletes
-	// roundMerge fetches all records that this node lacks, however recent, before the tombstone GC horizon
+	// beforeGC fetches all records that this node lacks, however recent, before the tombstone GC horizon
 	// advances.
-	roundMerge
-	// recoverFromComplete recovers lost data from an owner whose data is intact. It also removes local values that
+	beforeGC
+	// recoverFromIntact recovers lost data from an owner whose data is intact. It also removes local values that
 	// were deleted and purged at that owner.
-	recoverFromComplete
+	recoverFromIntact
 	// recoverFromDamaged recovers lost data from an owner that has lost data too.
 	recoverFromDamaged
 )
@@ -99,7 +99,7 @@ func (r *ExchangeResult) FinishedPartitions(v *cluster.View, partitions ring.Set
 
 // An outgoingExchange is the initiator's state of an anti-entropy session.
 type outgoingExchange struct {
-	comparison
+	replicaComparison
 	ctx     context.Context
 	peer    *cluster.Node
 	purpose ExchangePurpose
@@ -108,9 +108,9 @@ type outgoingExchange struct {
 	session           uint64
 	// credit is the number of bytes that the peer accepts in one batch.
 	credit int
-	// tokenBytes is the average number of bytes per token in the peer's last reply, or 0 before the first reply.
-	tokenBytes int
-	result     ExchangeResult
+	// bytesPerToken is the average number of bytes per token in the peer's last reply, or 0 before the first reply.
+	bytesPerToken int
+	result        ExchangeResult
 	// timeoutStep determines the timeout of all messages that carry records. The timeout must not grow during a
 	// session, because the peer expires the session based on the previous message's timeout.
 	timeoutStep pace.Step
@@ -127,13 +127,13 @@ func (r *Repair) Exchange(ctx context.Context, uid uint64, chunk Chunk) (Exchang
 	v := r.cluster.View()
 	requested := chunk.Partitions
 	x := &outgoingExchange{ctx: ctx, peer: v.Reach(uid), purpose: chunk.Purpose, forRepairRequests: chunk.forRepairRequests,
-		credit: replica.BatchBytes, comparison: comparison{
+		credit: replica.BatchBytes, replicaComparison: replicaComparison{
 			repair: r, view: v, Range: merkle.Range{Lo: chunk.From, Hi: store.LastToken}, cutoff: r.antiEntropyCutoff(),
-			aboveHorizon: chunk.AboveHorizon, routine: chunk.Purpose == Routine, salvage: chunk.Purpose >= recoverFromComplete}}
+			aboveHorizon: chunk.AboveHorizon, routine: chunk.Purpose == Routine, salvage: chunk.Purpose >= recoverFromIntact}}
 	switch chunk.Purpose {
-	case roundMerge:
-		x.cutoff = roundMergeCutoff
-	case afterRecovery, recoverFromComplete, recoverFromDamaged:
+	case beforeGC:
+		x.cutoff = beforeGCCutoff
+	case afterRecovery, recoverFromIntact, recoverFromDamaged:
 		x.cutoff = recoveryCutoff
 	}
 	if x.peer == nil || x.peer.OffLimits {
@@ -226,7 +226,7 @@ func (x *outgoingExchange) run(requested ring.Set) error {
 		})
 	}
 	if x.purpose == fetchDeletes {
-		tokens, err = x.filterStoredTokens(tokens)
+		tokens, err = x.tokensWithLocalRecords(tokens)
 		if err != nil {
 			return err
 		}
@@ -266,7 +266,7 @@ func (x *outgoingExchange) callPeerWithRecords(op replica.Op, msg []byte) cluste
 
 // openSession hashes the local records and asks the peer to build its Merkle tree. The two nodes settle on the
 // shorter of their token ranges and the lower of their tombstone GC horizons.
-func (x *outgoingExchange) openSession(requested ring.Set) (own digestSnapshot, opened replica.ExchangeOpened, err error) {
+func (x *outgoingExchange) openSession(requested ring.Set) (own recordDigests, opened replica.ExchangeOpened, err error) {
 	asked := x.Range
 	read := 0
 	for range maxOpenAttempts {
@@ -289,7 +289,7 @@ func (x *outgoingExchange) openSession(requested ring.Set) (own digestSnapshot, 
 			return nil, opened, err
 		}
 		if !x.salvage {
-			if err := x.checkStaleDirectory(x.result.horizons); err != nil {
+			if err := x.detectStaleDataDirectory(x.result.horizons); err != nil {
 				return nil, opened, err
 			}
 		}
@@ -320,7 +320,7 @@ func (x *outgoingExchange) endSession() {
 }
 
 // findDifferingTokens compares the two Merkle trees, and returns the sorted tokens at which they differ.
-func (x *outgoingExchange) findDifferingTokens(own digestSnapshot, opened *replica.ExchangeOpened) (tokens []uint64, err error) {
+func (x *outgoingExchange) findDifferingTokens(own recordDigests, opened *replica.ExchangeOpened) (tokens []uint64, err error) {
 	tree, err := own.buildTree(opened.Shape)
 	if err != nil {
 		return nil, err
@@ -331,7 +331,7 @@ func (x *outgoingExchange) findDifferingTokens(own digestSnapshot, opened *repli
 		salt[i] = byte(draw.Uint32())
 	}
 	var found []merkle.Difference
-	for n, diff := 0, merkle.NewDiff(tree, opened.Root, salt, own.read); !diff.Done(); n++ {
+	for n, diff := 0, merkle.NewDiff(tree, opened.Root, salt, own.forEachInRange); !diff.Done(); n++ {
 		if n == maxDiffMessages {
 			return nil, fmt.Errorf("kvstore: a comparison of more than %d messages", maxDiffMessages)
 		}
@@ -347,7 +347,7 @@ func (x *outgoingExchange) findDifferingTokens(own digestSnapshot, opened *repli
 	for _, d := range found {
 		// To prepare for tombstone GC, this node only needs to fetch what it lacks. Skip records that it already
 		// had, or has received since its scan.
-		if x.purpose == roundMerge && (d.Here || x.arrivedSinceSnapshot(d, salt)) {
+		if x.purpose == beforeGC && (d.Here || x.hasRecordArrivedSinceScan(d, salt)) {
 			continue
 		}
 		tokens = append(tokens, d.Token)
@@ -356,18 +356,18 @@ func (x *outgoingExchange) findDifferingTokens(own digestSnapshot, opened *repli
 	return slices.Compact(tokens), nil
 }
 
-// arrivedSinceSnapshot reports whether a record that only the peer had is now in this node's memory. While clients
+// hasRecordArrivedSinceScan reports whether a record that only the peer had is now in this node's memory. While clients
 // are writing, most differences are just writes in flight.
-func (x *outgoingExchange) arrivedSinceSnapshot(d merkle.Difference, salt merkle.Salt) (held bool) {
+func (x *outgoingExchange) hasRecordArrivedSinceScan(d merkle.Difference, salt merkle.Salt) (arrived bool) {
 	x.repair.store.Engine().Latest(d.Token, func(r lsm.Record) {
 		if r.Kind == lsm.Causal && len(r.Value) > maxVersionBytes {
 			// Hashing such a large record would block writers, so treat it as a difference.
 			return
 		}
 		kr := replica.KeyRecord{Key: r.Key, Record: store.ToReplicaRecord(r)}
-		held = held || salt.Short(kr.Digest()) == d.Short
+		arrived = arrived || salt.Short(kr.Digest()) == d.Short
 	})
-	return held
+	return arrived
 }
 
 const (
@@ -383,28 +383,28 @@ const (
 // verifyLoop compares all records, however old, with each peer once a day. This detects data that a disk has lost,
 // which the checksums computed at write time cannot. It is a separate loop because a full comparison may take days.
 func (r *Repair) verifyLoop() {
-	type verification struct {
-		exchangePass
+	type fullComparison struct {
+		antiEntropyPass
 		due time.Time
 	}
-	all := map[uint64]*verification{}
+	all := map[uint64]*fullComparison{}
 	draw := r.store.Self.Rand(run.Mix(r.store.Self.Actor))
 	for r.life.Pause(verifyPoll + r.store.Self.Jitter()) {
 		v := r.cluster.View()
 		if v == nil || r.store.Loading.PendingPartitions() != nil {
 			continue
 		}
-		maps.DeleteFunc(all, func(uid uint64, _ *verification) bool { return v.Shared(uid) == nil })
+		maps.DeleteFunc(all, func(uid uint64, _ *fullComparison) bool { return v.Shared(uid) == nil })
 		for _, uid := range r.antiEntropyPeers(v) {
 			if all[uid] == nil {
-				all[uid] = &verification{due: run.Now().Add(time.Duration(draw.Int64N(int64(verifyEvery))))}
+				all[uid] = &fullComparison{due: run.Now().Add(time.Duration(draw.Int64N(int64(verifyEvery))))}
 			}
 			x := all[uid]
 			if x.isDone() && run.Now().After(x.due) {
-				*x = verification{exchangePass{remaining: Chunk{Partitions: v.Shared(uid)}}, run.Now().Add(verifyEvery)}
+				*x = fullComparison{antiEntropyPass{remaining: Chunk{Partitions: v.Shared(uid)}}, run.Now().Add(verifyEvery)}
 			}
-			for x.isReady() {
-				r.exchangeNextChunk(&x.exchangePass, uid)
+			for x.canContinueNow() {
+				r.exchangeNextChunk(&x.antiEntropyPass, uid)
 			}
 		}
 	}

@@ -63,7 +63,7 @@ func (r *Repair) openSession(v *cluster.View, o *replica.OpenExchange, deadline 
 		}
 	}()
 	s := &incomingSession{
-		comparison: comparison{
+		replicaComparison: replicaComparison{
 			repair:       r,
 			view:         v,
 			Range:        o.Range,
@@ -78,7 +78,7 @@ func (r *Repair) openSession(v *cluster.View, o *replica.OpenExchange, deadline 
 	}
 	theirs := replica.Floors(o.Floors, len(s.horizons))
 	if !o.Rest {
-		if err := s.checkStaleDirectory(theirs); err != nil {
+		if err := s.detectStaleDataDirectory(theirs); err != nil {
 			return nil, err
 		}
 	}
@@ -98,7 +98,7 @@ func (r *Repair) openSession(v *cluster.View, o *replica.OpenExchange, deadline 
 	if s.hasLostOwnership() {
 		return nil, errs.Stale
 	}
-	records := max(min(o.Count, maxSnapshotRecords), uint64(len(s.leaves)))
+	records := max(min(o.Count, maxRecordsPerTree), uint64(len(s.leaves)))
 	s.tree, err = s.leaves.buildTree(merkle.NewShape(s.Lo, s.Hi, records))
 	if err != nil {
 		return nil, errs.Damaged
@@ -124,7 +124,7 @@ func (r *Repair) continueSession(msg []byte, deadline time.Time) ([]byte, error)
 	case s == nil, s.hasLostOwnership():
 		return nil, errs.Stale
 	case kind == replica.ExchangeAsk:
-		if reply, err := s.tree.Answer(head.AppendHead(nil), body, s.leaves.read); err == nil {
+		if reply, err := s.tree.Answer(head.AppendHead(nil), body, s.leaves.forEachInRange); err == nil {
 			return reply, nil
 		}
 	case kind == replica.ExchangeVersions:
@@ -137,7 +137,7 @@ func (r *Repair) continueSession(msg []byte, deadline time.Time) ([]byte, error)
 
 // hasLostOwnership reports whether this node no longer owns some of the compared partitions, and so may be deleting
 // their data.
-func (c *comparison) hasLostOwnership() bool {
+func (c *replicaComparison) hasLostOwnership() bool {
 	return c.partitions.Without(c.repair.store.Place().Owned).Len() > 0
 }
 
@@ -196,8 +196,8 @@ const (
 
 // An incomingSession is the responder's state of an anti-entropy exchange.
 type incomingSession struct {
-	comparison
-	leaves digestSnapshot
+	replicaComparison
+	leaves recordDigests
 	tree   *merkle.Tree
 	// expiry ends the session if the initiator stops sending.
 	expiry *time.Timer

@@ -57,12 +57,12 @@ func (x *outgoingExchange) transferBatch(tokens []uint64, deadline time.Time) (d
 	pause, err := x.receiveRecords(m.Records, done)
 	switch {
 	case err != nil, x.purpose == recoverFromDamaged, x.purpose == fetchDeletes:
-	case x.purpose == recoverFromComplete:
+	case x.purpose == recoverFromIntact:
 		err = x.deleteValuesPurgedByPeer(m.Wanted)
 	default:
 		var left [][]byte
 		left, err = x.sendRecords(m.Wanted, tokens[0], deadline)
-		if x.forRepairRequests || x.purpose == roundMerge {
+		if x.forRepairRequests || x.purpose == beforeGC {
 			// Only this node needs to catch up, so it is no failure if the peer has no disk space for this node's
 			// records.
 			err = ignoreNoSpace(err)
@@ -82,12 +82,12 @@ func (x *outgoingExchange) transferBatch(tokens []uint64, deadline time.Time) (d
 // maxTokensPerRequest estimates how many tokens to request at once. The records of one reply are written to the WAL
 // together, so a large reply would delay client writes.
 func (x *outgoingExchange) maxTokensPerRequest() int {
-	step := x.repair.store.Throttle.LogBatchSize(x.pacingJob(), replica.BatchBytes)
-	if step == replica.BatchBytes || x.pacingJob() == pace.Heal {
+	step := x.repair.store.Throttle.LogBatchSize(x.throttleCategory(), replica.BatchBytes)
+	if step == replica.BatchBytes || x.throttleCategory() == pace.Heal {
 		// No limit is needed, because the peer ends its reply at BatchBytes.
 		return math.MaxInt
 	}
-	return max(step/cmp.Or(x.tokenBytes, initialBytesPerToken), 1)
+	return max(step/cmp.Or(x.bytesPerToken, initialBytesPerToken), 1)
 }
 
 // encodeLocalVersions builds a message with the versions that this node holds at the first n tokens. Size and time
@@ -124,7 +124,7 @@ func (x *outgoingExchange) receiveRecords(records []replica.KeyRecord, tokens in
 	for i := range records {
 		size += records[i].Size()
 	}
-	x.tokenBytes = max(size/tokens, minBytesPerToken)
+	x.bytesPerToken = max(size/tokens, minBytesPerToken)
 	x.reportLostRecords(records)
 	began := run.Now()
 	n, err := x.storeRecords(records)
@@ -135,12 +135,12 @@ func (x *outgoingExchange) receiveRecords(records []replica.KeyRecord, tokens in
 	switch {
 	case err != nil || size == 0:
 		return 0, err
-	case x.pacingJob() == pace.Heal:
+	case x.throttleCategory() == pace.Heal:
 		// Pace recovery by the time that its writes took, not by the WAL's spare capacity. Lost data must be
 		// restored even if that slows client writes down.
 		return x.repair.store.Throttle.PauseAfter(pace.Heal, run.Since(began)), nil
 	}
-	return x.repair.store.Throttle.Charge(x.pacingJob(), size), nil
+	return x.repair.store.Throttle.Charge(x.throttleCategory(), size), nil
 }
 
 // storeRecords merges records into the local replica, and returns how many were stored.
@@ -153,7 +153,7 @@ func (x *outgoingExchange) storeRecords(records []replica.KeyRecord) (int, error
 		Epoch:   x.view.Number,
 		Source:  replica.Exchanged,
 		Valid:   x.isGCHorizonUnchanged,
-		Owed:    x.purpose == roundMerge,
+		Owed:    x.purpose == beforeGC,
 	}
 	err := x.repair.store.ApplyWriteAndWait(&w)
 	return w.Stored, err

@@ -14,26 +14,26 @@ import (
 // pass continues after rejections. Values may still be missing afterwards, so pending repairs stay pending.
 
 const (
-	// minDeletePassInterval is how long a node with a full disk waits, at least, before it asks the same peer for
+	// minDeleteFetchInterval is how long a node with a full disk waits, at least, before it asks the same peer for
 	// missed deletes again.
-	minDeletePassInterval = 30 * time.Second
-	// After fetching missed deletes, a node also waits deletePassPauseFactor times as long as the fetch took. The
+	minDeleteFetchInterval = 30 * time.Second
+	// After fetching missed deletes, a node also waits deleteFetchPauseFactor times as long as the fetch took. The
 	// fetch is costly, because the peer also sends newer values, which the full disk then rejects.
-	deletePassPauseFactor = 4
+	deleteFetchPauseFactor = 4
 )
 
-// A deletePass is an exchangePass that fetches only deletes.
-type deletePass struct {
-	exchangePass
+// A missedDeletesFetch is an antiEntropyPass that fetches only deletes.
+type missedDeletesFetch struct {
+	antiEntropyPass
 	took time.Duration // time spent on the pass so far
 }
 
 // fetchDeletesIfDiskFull fetches missed deletes from a peer if this node's disk is full. It stops after about
 // catchUpInterval.
-func (r *Repair) fetchDeletesIfDiskFull(v *cluster.View, peer *peerState) {
+func (r *Repair) fetchDeletesIfDiskFull(v *cluster.View, peer *peerRepairState) {
 	x := &peer.deletes
 	if !r.store.Engine().Refuses() {
-		*x = deletePass{}
+		*x = missedDeletesFetch{}
 		return
 	}
 	began := run.Now()
@@ -42,21 +42,21 @@ func (r *Repair) fetchDeletesIfDiskFull(v *cluster.View, peer *peerState) {
 	}
 	if x.isDone() {
 		shared := v.Shared(peer.uid).Without(r.store.Damage.IncompletePartitions())
-		unequal, _ := r.findUnequalPartitions(v, peer.uid, shared, r.antiEntropyCutoff()-r.store.Sums.BucketWidth(), peer.harmlessDifferences)
-		*x = deletePass{exchangePass: exchangePass{remaining: Chunk{Purpose: fetchDeletes, Partitions: unequal, AboveHorizon: true}}}
+		unequal, _ := r.findMismatchedPartitions(v, peer.uid, shared, r.antiEntropyCutoff()-r.store.Sums.BucketWidth(), peer.harmlessDifferences)
+		*x = missedDeletesFetch{antiEntropyPass: antiEntropyPass{remaining: Chunk{Purpose: fetchDeletes, Partitions: unequal, AboveHorizon: true}}}
 	}
-	for x.isReady() && run.Since(began) < catchUpInterval {
-		r.exchangeNextChunk(&x.exchangePass, peer.uid)
+	for x.canContinueNow() && run.Since(began) < catchUpInterval {
+		r.exchangeNextChunk(&x.antiEntropyPass, peer.uid)
 	}
 	x.took += run.Since(began)
 	if x.isDone() {
-		x.notBefore = run.Now().Add(minDeletePassInterval + deletePassPauseFactor*x.took)
+		x.notBefore = run.Now().Add(minDeleteFetchInterval + deleteFetchPauseFactor*x.took)
 	}
 }
 
-// filterStoredTokens returns the tokens at which this node has a record, because only there can a delete free
+// tokensWithLocalRecords returns the tokens at which this node has a record, because only there can a delete free
 // space. If time runs out, it lowers x.Hi to the last token that it checked.
-func (x *outgoingExchange) filterStoredTokens(tokens []uint64) (held []uint64, err error) {
+func (x *outgoingExchange) tokensWithLocalRecords(tokens []uint64) (held []uint64, err error) {
 	since := run.Now()
 	until := x.workDeadline()
 	for i, token := range tokens {

@@ -174,14 +174,14 @@ func (r *Repair) recoverReplicaSet(v *cluster.View, g cluster.Group, loss store.
 func (r *Repair) recoverPartitions(v *cluster.View, g cluster.Group, loss store.DataLoss, horizonKept bool) error {
 	began := r.store.Generation(v.Number)
 	h := r.prepareRecoverySources(v, g, loss)
-	complete := h.complete
+	intact := h.intact
 	damaged := h.damaged
 	switch {
 	case h.hasQuorum:
 		damaged = nil
 	case h.unreachableErr != nil:
 		return h.unreachableErr
-	case complete == nil && !h.expelled:
+	case intact == nil && !h.expelled:
 		g.Partitions = h.onlyUnsynced
 		if g.Partitions.Len() == 0 {
 			return wording.Errorf("no owner has all of them; stop all members, " +
@@ -190,11 +190,11 @@ func (r *Repair) recoverPartitions(v *cluster.View, g cluster.Group, loss store.
 	}
 	// Fetch from the damaged owners first. They may send values that were deleted long ago, which the later
 	// comparison with the intact owners removes again.
-	f := r.resumeFailedFetch(&recoveryFetch{
+	f := r.resumeMatchingRecovery(&recoveryAttempt{
 		generation:  began,
-		closedUpTo:  loss.UpTo,
+		fencedUpTo:  loss.UpTo,
 		damaged:     damaged,
-		complete:    complete,
+		intact:      intact,
 		partitions:  g.Partitions,
 		horizonKept: horizonKept,
 	})
@@ -210,7 +210,7 @@ func (r *Repair) recoverPartitions(v *cluster.View, g cluster.Group, loss store.
 	if err != nil {
 		return err
 	}
-	e := DataLossEvent{Partitions: g.Partitions.Len(), Lost: complete == nil && len(g.Owners) > 1}
+	e := DataLossEvent{Partitions: g.Partitions.Len(), Lost: intact == nil && len(g.Owners) > 1}
 	if e.Lost {
 		r.life.Logger.Error("kvstore: no owner had complete data, after all had crashed or in a forced recovery; "+
 			"writes that no remaining owner had synced are lost", "partitions", e.Partitions)
@@ -223,7 +223,7 @@ func (r *Repair) recoverPartitions(v *cluster.View, g cluster.Group, loss store.
 // recoverySources describes the owners from which lost partitions can be recovered, split by whether their own data
 // is intact.
 type recoverySources struct {
-	complete, damaged []uint64
+	intact, damaged []uint64
 	// hasQuorum is set if enough owners have intact data to recover from them alone. See hasRecoveryQuorum.
 	hasQuorum bool
 	// unreachableErr is the error of an owner that did not answer, or nil.
@@ -246,7 +246,7 @@ func (r *Repair) prepareRecoverySources(v *cluster.View, g cluster.Group, loss s
 		}
 		switch reply, err := r.RequestRoundStep(uid, m); {
 		case err == nil:
-			h.complete = append(h.complete, uid)
+			h.intact = append(h.intact, uid)
 		case errors.Is(err, errs.Damaged):
 			h.damaged = append(h.damaged, uid)
 			h.onlyUnsynced = h.onlyUnsynced.Without(reply.Lost)
@@ -254,8 +254,8 @@ func (r *Repair) prepareRecoverySources(v *cluster.View, g cluster.Group, loss s
 			h.unreachableErr = fmt.Errorf("%016x: %w", uid, err)
 		}
 	}
-	h.hasQuorum = hasRecoveryQuorum(v, g.Owners, h.complete)
-	if h.complete != nil && !defences.HealQuorum {
+	h.hasQuorum = hasRecoveryQuorum(v, g.Owners, h.intact)
+	if h.intact != nil && !defences.HealQuorum {
 		h.hasQuorum = true
 	}
 	return h
@@ -264,15 +264,15 @@ func (r *Repair) prepareRecoverySources(v *cluster.View, g cluster.Group, loss s
 // hasRecoveryQuorum reports whether the owners with intact data (complete) overlap every majority, and so have
 // every write that a majority acknowledged. To protect LocalQuorum writes, the same must hold within this data
 // centre, unless this node is the only owner there.
-func hasRecoveryQuorum(v *cluster.View, owners, complete []uint64) bool {
+func hasRecoveryQuorum(v *cluster.View, owners, intact []uint64) bool {
 	near := func(uids []uint64) int {
 		return len(slices.DeleteFunc(slices.Clone(uids), func(uid uint64) bool { return !v.Node(uid).Near }))
 	}
-	if !replica.Heals(len(owners), len(complete)) {
+	if !replica.Heals(len(owners), len(intact)) {
 		return false
 	}
 	aloneInCentre := near(owners) == 1
-	return aloneInCentre || replica.Heals(near(owners), near(complete))
+	return aloneInCentre || replica.Heals(near(owners), near(intact))
 }
 
 // fenceOldWritesForRecovery makes this node reject writes with timestamps up to upTo, before another owner
@@ -316,7 +316,7 @@ func (r *Repair) rebuildByStreaming(v *cluster.View, partitions ring.Set, loss s
 		switch h := r.prepareRecoverySources(v, g, loss); {
 		case h.hasQuorum:
 			for p := range g.Partitions.All() {
-				job.Sources[p] = h.complete
+				job.Sources[p] = h.intact
 			}
 		case h.unreachableErr != nil:
 			err = h.unreachableErr

@@ -9,14 +9,14 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// A recoveryFetch tracks the progress of the exchanges that recover a set of partitions. It is kept after a
+// A recoveryAttempt tracks the progress of the exchanges that recover a set of partitions. It is kept after a
 // failure, so that a recovery finishes even if its sources have frequent outages.
-type recoveryFetch struct {
+type recoveryAttempt struct {
 	generation store.Generation
-	// closedUpTo is the timestamp up to which the sources have promised to reject new writes.
-	closedUpTo        uint64
-	damaged, complete []uint64 // the UIDs of the sources
-	partitions        ring.Set
+	// fencedUpTo is the timestamp up to which the sources have promised to reject new writes.
+	fencedUpTo      uint64
+	damaged, intact []uint64 // the UIDs of the sources
+	partitions      ring.Set
 	// horizonKept is set if the tombstone GC horizons survived the data loss, so that only newer records are
 	// compared.
 	horizonKept bool
@@ -29,36 +29,36 @@ type recoveryFetch struct {
 	horizons []vclock.Dot
 }
 
-// resumeFailedFetch looks for a failed attempt to recover the same partitions from the same owners as f. It returns
+// resumeMatchingRecovery looks for a failed attempt to recover the same partitions from the same owners as f. It returns
 // that attempt with its progress, or f if there is none. It discards the failed attempts that f makes obsolete.
-func (r *Repair) resumeFailedFetch(f *recoveryFetch) *recoveryFetch {
-	if i := slices.IndexFunc(r.failedFetches, f.isSameTaskAs); i >= 0 {
-		f = r.failedFetches[i]
+func (r *Repair) resumeMatchingRecovery(f *recoveryAttempt) *recoveryAttempt {
+	if i := slices.IndexFunc(r.failedRecoveries, f.isSameTaskAs); i >= 0 {
+		f = r.failedRecoveries[i]
 	}
-	r.failedFetches = slices.DeleteFunc(r.failedFetches, func(old *recoveryFetch) bool {
+	r.failedRecoveries = slices.DeleteFunc(r.failedRecoveries, func(old *recoveryAttempt) bool {
 		return old.generation != f.generation || old.partitions.Overlaps(f.partitions)
 	})
 	return f
 }
 
-func (f *recoveryFetch) isSameTaskAs(other *recoveryFetch) bool {
-	sameSources := slices.Equal(f.damaged, other.damaged) && slices.Equal(f.complete, other.complete)
+func (f *recoveryAttempt) isSameTaskAs(other *recoveryAttempt) bool {
+	sameSources := slices.Equal(f.damaged, other.damaged) && slices.Equal(f.intact, other.intact)
 	samePartitions := slices.Equal(f.partitions.List(), other.partitions.List())
-	sameLoss := f.generation == other.generation && f.closedUpTo == other.closedUpTo
+	sameLoss := f.generation == other.generation && f.fencedUpTo == other.fencedUpTo
 	return sameLoss && f.horizonKept == other.horizonKept && sameSources && samePartitions
 }
 
 // fetchFromSources runs anti-entropy with each source. It returns each partition's lowest tombstone GC horizon
 // among the sources with intact data, or zero horizons if there is no such source.
-func (r *Repair) fetchFromSources(f *recoveryFetch) ([]vclock.Dot, error) {
-	for sources := slices.Concat(f.damaged, f.complete); f.sourcesDone < len(sources); f.sourcesDone++ {
-		chunk := Chunk{Purpose: recoverFromComplete, From: f.from, Partitions: f.partitions, AboveHorizon: f.horizonKept}
+func (r *Repair) fetchFromSources(f *recoveryAttempt) ([]vclock.Dot, error) {
+	for sources := slices.Concat(f.damaged, f.intact); f.sourcesDone < len(sources); f.sourcesDone++ {
+		chunk := Chunk{Purpose: recoverFromIntact, From: f.from, Partitions: f.partitions, AboveHorizon: f.horizonKept}
 		if !f.isCurrentSourceIntact() {
 			chunk.Purpose = recoverFromDamaged
 		}
 		if err := r.exchangeAllChunks(sources[f.sourcesDone], chunk, recoveryTries, f.recordChunkResult); err != nil {
 			if !requiresRecoveryRestart(err) {
-				r.failedFetches = append(r.failedFetches, f)
+				r.failedRecoveries = append(r.failedRecoveries, f)
 			}
 			return nil, err
 		}
@@ -70,10 +70,10 @@ func (r *Repair) fetchFromSources(f *recoveryFetch) ([]vclock.Dot, error) {
 	return f.horizons, nil
 }
 
-func (f *recoveryFetch) isCurrentSourceIntact() bool { return f.sourcesDone >= len(f.damaged) }
+func (f *recoveryAttempt) isCurrentSourceIntact() bool { return f.sourcesDone >= len(f.damaged) }
 
 // recordChunkResult updates the progress after one try of a chunk. It returns err only if retrying is pointless.
-func (f *recoveryFetch) recordChunkResult(result ExchangeResult, err error) error {
+func (f *recoveryAttempt) recordChunkResult(result ExchangeResult, err error) error {
 	if requiresRecoveryRestart(err) {
 		return err
 	}

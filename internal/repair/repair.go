@@ -53,8 +53,8 @@ type Repair struct {
 	idCounter      atomic.Uint64
 	lastHint       atomic.Int64 // when hints last arrived, in Unix nanoseconds
 
-	timeouts      exchangeTimeouts
-	failedFetches []*recoveryFetch // owned by recoveryLoop
+	timeouts         exchangeTimeouts
+	failedRecoveries []*recoveryAttempt // owned by recoveryLoop
 }
 
 // New returns a Repair. It loads the stored repair requests and registers the message handlers.
@@ -65,7 +65,7 @@ func New(life *run.Lifecycle, st *store.Store, cl *cluster.Cluster, hi *hints.Hi
 	r.rounds.byID = map[uint64]*gcRoundState{}
 	r.roundSizes.byOwners = map[uint64]int{}
 	cl.Handle(replica.OpBatch, r.serveBatch)
-	cl.Handle(replica.OpSharedBatch, r.serveMultiOwnerHintBatch)
+	cl.Handle(replica.OpSharedBatch, r.storeAndRelayHints)
 	cl.HandleOnWorker(replica.OpNeeds, r.serveRepairRequests)
 	cl.HandleOnWorker(replica.OpExchange, r.serveExchange)
 	cl.HandleOnWorker(replica.OpRound, r.serveGCRoundStep)

@@ -136,7 +136,7 @@ func (r *Repair) RunHorizonRound(v *cluster.View, g cluster.Group) error {
 
 // runGCRound implements RunHorizonRound. If repeatHorizon is not 0, the owners only compare their records and keep
 // that tombstone GC horizon.
-func (r *Repair) runGCRound(v *cluster.View, g cluster.Group, repeatHorizon uint64) error {
+func (r *Repair) runGCRound(v *cluster.View, g cluster.Group, unchangedHorizon uint64) error {
 	if defences.MovePause {
 		g.Partitions = g.Partitions.Without(v.InMove)
 		if g.Partitions.Len() == 0 {
@@ -146,8 +146,8 @@ func (r *Repair) runGCRound(v *cluster.View, g cluster.Group, repeatHorizon uint
 	for refusals := 0; !r.life.Stopped(); {
 		part := g
 		part.Partitions = r.partitionsForNextGCRound(v, g)
-		lost, err := r.tryGCRound(v, part, repeatHorizon)
-		if errors.Is(err, errMergeTooSlow) {
+		lost, err := r.tryGCRound(v, part, unchangedHorizon)
+		if errors.Is(err, errFetchTooSlow) {
 			// Try again. partitionsForNextGCRound now returns fewer partitions.
 			continue
 		}
@@ -169,24 +169,24 @@ func (r *Repair) runGCRound(v *cluster.View, g cluster.Group, repeatHorizon uint
 // owners check the proposed timestamp against their clocks first. Any failure ends the round, but the owners'
 // promises to reject older writes remain. If an owner rejects a step, the result lists the partitions that caused
 // it.
-func (r *Repair) tryGCRound(v *cluster.View, g cluster.Group, repeatHorizon uint64) (lost ring.Set, err error) {
+func (r *Repair) tryGCRound(v *cluster.View, g cluster.Group, unchangedHorizon uint64) (lost ring.Set, err error) {
 	if r.cluster.IsClockWrong() {
 		return nil, errs.ClockSkew
 	}
-	m := replica.RoundStep{Epoch: v.Number, Round: r.newRandomID(), Owners: g.Owners, Partitions: g.Partitions, Horizon: repeatHorizon}
+	m := replica.RoundStep{Epoch: v.Number, Round: r.newRandomID(), Owners: g.Owners, Partitions: g.Partitions, Horizon: unchangedHorizon}
 	others := r.otherOwners(g.Owners)
 	isDown := func(uid uint64) bool { return r.cluster.View().Reach(uid) == nil }
 	if slices.ContainsFunc(others, isDown) && defences.AllOwners {
 		return nil, errs.Down
 	}
-	if repeatHorizon == 0 {
+	if unchangedHorizon == 0 {
 		m.Horizon, err = r.chooseGCHorizon(v, m)
 		if err != nil {
 			return nil, err
 		}
 	}
 	actors := make([]uint64, len(g.Owners))
-	closedAt := run.Now()
+	roundBegan := run.Now()
 	var slowest time.Duration // duration of the slowest merge
 	for _, m.Step = range []byte{replica.RoundPromise, replica.RoundMerge, replica.RoundRecord} {
 		// Check that all owners are still up before any of them saves the new tombstone GC horizon. An owner that
@@ -196,14 +196,14 @@ func (r *Repair) tryGCRound(v *cluster.View, g cluster.Group, repeatHorizon uint
 				return nil, err
 			}
 		}
-		if m.Step == replica.RoundRecord && repeatHorizon == 0 {
+		if m.Step == replica.RoundRecord && unchangedHorizon == 0 {
 			// Send each owner's version vector actor ID, to be saved with the new tombstone GC horizon. Skip this
 			// if the horizon stays the same, because the IDs saved with it must never change.
 			m.SetActors(actors)
 		}
 		for _, uid := range append(others, r.store.Self.UID) {
 			began := run.Now()
-			reply, err := r.retryGCStepUntilDone(uid, m, g, closedAt)
+			reply, err := r.retryGCStepUntilDone(uid, m, g, roundBegan)
 			if err != nil && defences.AllOwners {
 				return reply.Lost, fmt.Errorf("step %d at %016x: %w", m.Step, uid, err)
 			}
@@ -215,48 +215,48 @@ func (r *Repair) tryGCRound(v *cluster.View, g cluster.Group, repeatHorizon uint
 		}
 	}
 	r.recentHorizons.record(v, g.Partitions, m.Horizon)
-	r.roundSizes.adjustToMergeTime(g, slowest, true)
+	r.roundSizes.adjustToFetchTime(g, slowest, true)
 	return nil, nil
 }
 
 // retryGCStepUntilDone asks one owner to perform a step of a tombstone GC round, and retries while the owner is
 // busy. If the round has only one partition, the owner may fetch records for as long as it makes progress. After
-// longMergeTime, the step is also retried while the owner is down, so that the work done so far is not lost.
-func (r *Repair) retryGCStepUntilDone(uid uint64, m replica.RoundStep, g cluster.Group, closedAt time.Time) (replica.RoundReply, error) {
+// longFetchTime, the step is also retried while the owner is down, so that the work done so far is not lost.
+func (r *Repair) retryGCStepUntilDone(uid uint64, m replica.RoundStep, g cluster.Group, roundBegan time.Time) (replica.RoundReply, error) {
 	began := run.Now()
 	reminded := run.Now()
-	var done uint64 // merge progress, from 0 to fullMergeProgress
-	merging := m.Step == replica.RoundMerge
-	divisible := merging && g.Partitions.Len() > 1 && defences.ShortRounds
+	var done uint64 // merge progress, from 0 to fullFetchProgress
+	fetching := m.Step == replica.RoundMerge
+	divisible := fetching && g.Partitions.Len() > 1 && defences.ShortRounds
 	for tries := 1; ; tries++ {
 		reply, err := r.RequestRoundStep(uid, m)
 		stillWorking := errs.Is(err, errs.Timeout, errs.Overloaded)
-		outlastsOutage := errors.Is(err, errs.Down) && run.Since(closedAt) >= longMergeTime
+		outlastsOutage := errors.Is(err, errs.Down) && run.Since(roundBegan) >= longFetchTime
 		if !stillWorking && !outlastsOutage {
 			return reply, err
 		}
-		advanced := merging && reply.Dot.Stamp > done
+		advanced := fetching && reply.Dot.Stamp > done
 		if advanced && defences.ShortRounds {
 			done = reply.Dot.Stamp
 			tries = 0
 		}
-		if merging && run.Since(reminded) > keepAliveInterval {
+		if fetching && run.Since(reminded) > keepAliveInterval {
 			if err := r.keepGCRoundAlive(m, uid); err != nil && !errs.Is(err, errs.Timeout, errs.Overloaded, errs.Down) {
 				return reply, err
 			}
 			reminded = run.Now()
 		}
 		took := run.Since(began)
-		whole := time.Duration(min(float64(took)*fullMergeProgress/float64(max(done, 1)), 1<<62))
-		estimateHolds := done > 0 && took > targetMergeTime/4
+		whole := time.Duration(min(float64(took)*fullFetchProgress/float64(max(done, 1)), 1<<62))
+		estimateHolds := done > 0 && took > targetFetchTime/4
 		switch {
-		case divisible && estimateHolds && whole-took > longMergeTime:
-			r.roundSizes.adjustToMergeTime(g, whole, false)
-			return reply, errMergeTooSlow
+		case divisible && estimateHolds && whole-took > longFetchTime:
+			r.roundSizes.adjustToFetchTime(g, whole, false)
+			return reply, errFetchTooSlow
 		case divisible && done == 0 && tries == stepTries:
 			// The owner has reported no progress, which older releases never do. Assume that it was given too many
 			// partitions, and use fewer next time.
-			r.roundSizes.adjustToMergeTime(g, roundSizeFactor*targetMergeTime, false)
+			r.roundSizes.adjustToFetchTime(g, roundSizeFactor*targetFetchTime, false)
 			return reply, err
 		case tries == stepTries || !r.life.Pause(retryPause):
 			return reply, err
@@ -374,19 +374,19 @@ func (h *recentGCHorizons) record(v *cluster.View, partitions ring.Set, horizon 
 
 // minAcrossPartitions returns the lowest current tombstone GC horizon of the partitions, and their lowest previous
 // one. A result is 0 if it is unknown for any partition.
-func (h *recentGCHorizons) minAcrossPartitions(v *cluster.View, partitions ring.Set) (last, before uint64) {
+func (h *recentGCHorizons) minAcrossPartitions(v *cluster.View, partitions ring.Set) (last, previous uint64) {
 	h.Lock()
 	defer h.Unlock()
 	if h.last == nil || h.epoch != v.Number || partitions.Len() == 0 {
 		return 0, 0
 	}
 	last = ^uint64(0)
-	before = ^uint64(0)
+	previous = ^uint64(0)
 	for p := range partitions.All() {
 		last = min(last, h.last[p])
-		before = min(before, h.previous[p])
+		previous = min(previous, h.previous[p])
 	}
-	return last, before
+	return last, previous
 }
 
 const (
@@ -455,20 +455,20 @@ func (r *Repair) runPeriodicGCRound(v *cluster.View, g cluster.Group) error {
 // furthest behind (rule: short-rounds). Each finished round is stored on disk, so the progress survives a restart.
 
 const (
-	// targetMergeTime is how long one owner should take to fetch its missing records in a tombstone GC round.
-	targetMergeTime = 20 * time.Second
-	// If an owner is estimated to need more than longMergeTime to finish fetching its missing records, the
+	// targetFetchTime is how long one owner should take to fetch its missing records in a tombstone GC round.
+	targetFetchTime = 20 * time.Second
+	// If an owner is estimated to need more than longFetchTime to finish fetching its missing records, the
 	// tombstone GC round restarts with fewer partitions.
-	longMergeTime = time.Minute
+	longFetchTime = time.Minute
 	// roundSizeFactor is the largest factor by which the number of partitions grows from one tombstone GC round to
 	// the next. The number shrinks by this factor if an owner times out without reporting progress.
 	roundSizeFactor = 8
-	// fullMergeProgress stands for 100% when an owner reports its progress in fetching missing records.
-	fullMergeProgress = 1 << 40
+	// fullFetchProgress stands for 100% when an owner reports its progress in fetching missing records.
+	fullFetchProgress = 1 << 40
 )
 
-// errMergeTooSlow aborts a tombstone GC round so that it restarts with fewer partitions.
-var errMergeTooSlow = errors.New("the merge takes too long")
+// errFetchTooSlow aborts a tombstone GC round so that it restarts with fewer partitions.
+var errFetchTooSlow = errors.New("the merge takes too long")
 
 // gcRoundSizeLimits holds the maximum number of partitions per tombstone GC round, for the replica sets whose
 // rounds were too slow.
@@ -477,8 +477,8 @@ type gcRoundSizeLimits struct {
 	byOwners map[uint64]int
 }
 
-// ownersKey returns a map key for a group of owners. UIDs are random, so their sum is a good hash.
-func ownersKey(owners []uint64) (key uint64) {
+// hashOwnerUIDs returns a map key for a group of owners. UIDs are random, so their sum is a good hash.
+func hashOwnerUIDs(owners []uint64) (key uint64) {
 	for _, uid := range owners {
 		key += uid
 	}
@@ -489,7 +489,7 @@ func ownersKey(owners []uint64) (key uint64) {
 // is limited, it picks those whose GC is furthest behind.
 func (r *Repair) partitionsForNextGCRound(v *cluster.View, g cluster.Group) ring.Set {
 	r.roundSizes.Lock()
-	size := r.roundSizes.byOwners[ownersKey(g.Owners)]
+	size := r.roundSizes.byOwners[hashOwnerUIDs(g.Owners)]
 	r.roundSizes.Unlock()
 	if size == 0 || size >= g.Partitions.Len() {
 		return g.Partitions
@@ -504,17 +504,17 @@ func (r *Repair) partitionsForNextGCRound(v *cluster.View, g cluster.Group) ring
 func (s *gcRoundSizeLimits) isLimited(g cluster.Group) bool {
 	s.Lock()
 	defer s.Unlock()
-	return s.byOwners[ownersKey(g.Owners)] != 0
+	return s.byOwners[hashOwnerUIDs(g.Owners)] != 0
 }
 
-// adjustToMergeTime sizes g's next tombstone GC round to take about targetMergeTime. merge is the measured or
+// adjustToFetchTime sizes g's next tombstone GC round to take about targetFetchTime. merge is the measured or
 // estimated time of the slowest owner. Only an unfinished round reduces the size, because on a slow disk even the
 // smallest round takes long.
-func (s *gcRoundSizeLimits) adjustToMergeTime(g cluster.Group, merge time.Duration, finished bool) {
+func (s *gcRoundSizeLimits) adjustToFetchTime(g cluster.Group, fetchTime time.Duration, finished bool) {
 	s.Lock()
 	defer s.Unlock()
-	key := ownersKey(g.Owners)
-	size := max(int(float64(g.Partitions.Len())*float64(targetMergeTime)/float64(max(merge, targetMergeTime/roundSizeFactor))), 1)
+	key := hashOwnerUIDs(g.Owners)
+	size := max(int(float64(g.Partitions.Len())*float64(targetFetchTime)/float64(max(fetchTime, targetFetchTime/roundSizeFactor))), 1)
 	switch old, limited := s.byOwners[key]; {
 	case !finished:
 		s.byOwners[key] = size
@@ -526,15 +526,15 @@ func (s *gcRoundSizeLimits) adjustToMergeTime(g cluster.Group, merge time.Durati
 	}
 }
 
-// mergeProgress returns how far this node is in fetching missing records from its peers, from 0 to
-// fullMergeProgress. The node visits peerCount peers in order, and has reached lastToken at the peer with
+// fetchProgress returns how far this node is in fetching missing records from its peers, from 0 to
+// fullFetchProgress. The node visits peerCount peers in order, and has reached lastToken at the peer with
 // peerIndex.
-func mergeProgress(v *cluster.View, partitions ring.Set, peerIndex, peerCount int, lastToken uint64) uint64 {
+func fetchProgress(v *cluster.View, partitions ring.Set, peerIndex, peerCount int, lastToken uint64) uint64 {
 	var done float64
 	for p := range partitions.All() {
 		if lo, hi := v.Tokens(p); lastToken >= lo {
 			done += float64(min(lastToken, hi)-lo) / float64(hi-lo)
 		}
 	}
-	return uint64((float64(peerIndex) + done/float64(partitions.Len())) / float64(peerCount) * fullMergeProgress)
+	return uint64((float64(peerIndex) + done/float64(partitions.Len())) / float64(peerCount) * fullFetchProgress)
 }

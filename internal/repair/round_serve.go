@@ -23,9 +23,9 @@ const (
 	// roundIdleTimeout is how long an owner keeps the state of a tombstone GC round without hearing from its
 	// coordinator.
 	roundIdleTimeout = 10 * time.Minute
-	// mergeTries is the number of consecutive anti-entropy failures after which an owner gives up a tombstone GC
-	// round. A round that has run for longMergeTime gets more attempts, because it has more work to lose.
-	mergeTries = 5
+	// maxFetchFailures is the number of consecutive anti-entropy failures after which an owner gives up a tombstone GC
+	// round. A round that has run for longFetchTime gets more attempts, because it has more work to lose.
+	maxFetchFailures = 5
 	// maxRounds limits the number of tombstone GC rounds that one node takes part in at a time.
 	maxRounds = 1024
 )
@@ -44,12 +44,12 @@ type gcRoundState struct {
 	began      time.Time
 	expires    atomic.Int64 // in Unix nanoseconds
 
-	progress atomic.Uint64 // merge progress, from 0 to fullMergeProgress
-	merging  atomic.Bool   // set once the merge has started
-	// merged is closed when this node has finished fetching records from the other owners. mergeErr and unstored
+	progress     atomic.Uint64 // merge progress, from 0 to fullFetchProgress
+	fetchStarted atomic.Bool   // set once the merge has started
+	// fetchDone is closed when this node has finished fetching records from the other owners. fetchErr and unstored
 	// are valid from then on.
-	merged   chan struct{}
-	mergeErr error
+	fetchDone chan struct{}
+	fetchErr  error
 	// unstored holds the partitions that were being repaired when the disk became full. It is nil if that did not
 	// happen.
 	unstored ring.Set
@@ -121,7 +121,7 @@ func (r *Repair) fenceOldWritesForGCRound(m *replica.RoundStep, partitions ring.
 		partitions: partitions,
 		generation: r.store.Generation(m.Epoch),
 		began:      run.Now(),
-		merged:     make(chan struct{}),
+		fetchDone:  make(chan struct{}),
 	}
 	x.extendExpiry()
 	switch {
@@ -173,7 +173,7 @@ func (r *Repair) continueGCRound(
 	case m.Step == replica.RoundMerge:
 		x.extendExpiry()
 		// Stop waiting before the deadline, so that the reply arrives in time.
-		err = r.awaitReplicaMerge(x, m.Owners, deadline.Add(-r.life.MaxRequest/4))
+		err = r.awaitMissingRecords(x, m.Owners, deadline.Add(-r.life.MaxRequest/4))
 		if errors.Is(err, errs.NoSpace) {
 			unstored = x.unstored
 		}
@@ -185,7 +185,7 @@ func (r *Repair) continueGCRound(
 // saveGCHorizon stores the new tombstone GC horizon, which is the last step of a GC round. It fails unless this
 // node has fetched all its missing records from the other owners.
 func (r *Repair) saveGCHorizon(x *gcRoundState, m *replica.RoundStep) error {
-	if _, err := run.Wait(r.life.Context(), run.Now(), x.merged); err != nil || x.mergeErr != nil {
+	if _, err := run.Wait(r.life.Context(), run.Now(), x.fetchDone); err != nil || x.fetchErr != nil {
 		return errs.Invalid
 	}
 	if err := r.store.Horizons.AdvanceHorizon(x.partitions, x.horizon, x.generation, m.Actors(r.store.Place().Ring.Partitions())); err != nil {
@@ -207,37 +207,37 @@ func (r *Repair) isGCHorizonSaved(partitions ring.Set, horizon uint64) bool {
 	return true
 }
 
-// awaitReplicaMerge starts mergeFromOtherOwners in the background if necessary, and waits for its result.
+// awaitMissingRecords starts fetchMissingRecords in the background if necessary, and waits for its result.
 // errs.Overloaded means that the caller should ask again.
-func (r *Repair) awaitReplicaMerge(x *gcRoundState, owners []uint64, deadline time.Time) error {
-	begun := x.merging.Swap(true)
+func (r *Repair) awaitMissingRecords(x *gcRoundState, owners []uint64, deadline time.Time) error {
+	begun := x.fetchStarted.Swap(true)
 	if !begun {
 		started := r.life.Workers.Run(func() {
-			x.mergeErr = r.mergeFromOtherOwners(x, owners)
-			close(x.merged)
+			x.fetchErr = r.fetchMissingRecords(x, owners)
+			close(x.fetchDone)
 		})
 		if !started {
-			x.merging.Store(false)
+			x.fetchStarted.Store(false)
 			return errs.Overloaded
 		}
 	}
-	_, err := run.Wait(r.life.Context(), deadline, x.merged)
+	_, err := run.Wait(r.life.Context(), deadline, x.fetchDone)
 	switch err {
 	case nil:
-		return x.mergeErr
+		return x.fetchErr
 	case errs.Timeout:
 		return errs.Overloaded
 	}
 	return errs.NotReady
 }
 
-// mergeFromOtherOwners prepares for tombstone GC by fetching the records that this node lacks from the other
+// fetchMissingRecords prepares for tombstone GC by fetching the records that this node lacks from the other
 // owners, and syncing them to disk. If it is interrupted, the fetched records stay, and the next attempt has less
 // to do.
 //
 // Records newer than the proposed GC horizon are fetched too. Such a record may have overwritten a delete that this
 // node missed, and skipping it would leave the deleted value here.
-func (r *Repair) mergeFromOtherOwners(x *gcRoundState, owners []uint64) error {
+func (r *Repair) fetchMissingRecords(x *gcRoundState, owners []uint64) error {
 	v := r.cluster.View()
 	others := r.otherOwners(owners)
 	upTo := x.horizon
@@ -247,8 +247,8 @@ func (r *Repair) mergeFromOtherOwners(x *gcRoundState, owners []uint64) error {
 		upTo = math.MaxUint64
 	}
 	for i, uid := range others {
-		chunk := Chunk{Purpose: roundMerge, AboveHorizon: true}
-		chunk.Partitions, _ = r.findUnequalPartitions(v, uid, x.partitions, upTo, nil)
+		chunk := Chunk{Purpose: beforeGC, AboveHorizon: true}
+		chunk.Partitions, _ = r.findMismatchedPartitions(v, uid, x.partitions, upTo, nil)
 		if chunk.Partitions.Len() == 0 {
 			continue
 		}
@@ -262,14 +262,14 @@ func (r *Repair) mergeFromOtherOwners(x *gcRoundState, owners []uint64) error {
 				failed++
 			} else {
 				failed = 0
-				x.progress.Store(mergeProgress(v, chunk.Partitions, i, len(others), result.End))
+				x.progress.Store(fetchProgress(v, chunk.Partitions, i, len(others), result.End))
 			}
 			if r.store.Place().Number != x.generation.Epoch {
 				// Give up, because a tombstone GC round must finish in the membership epoch in which it began.
 				return errs.Stale
 			}
 			// A long-running merge has more work to lose, so it gets more tries.
-			outOfTries := failed >= mergeTries && run.Since(x.began) < longMergeTime
+			outOfTries := failed >= maxFetchFailures && run.Since(x.began) < longFetchTime
 			if x.expired() || outOfTries {
 				return errs.NotReady
 			}
@@ -290,6 +290,6 @@ func (r *Repair) mergeFromOtherOwners(x *gcRoundState, owners []uint64) error {
 			return errs.NotReady
 		}
 	}
-	x.progress.Store(fullMergeProgress)
+	x.progress.Store(fullFetchProgress)
 	return r.store.Horizons.Sync(x.partitions)
 }

@@ -87,7 +87,7 @@ func (h *Hints) sendToOwner(owner uint64, credit int) bool {
 	switch {
 	case to == nil:
 		return false
-	case credit == 0 && f.marks:
+	case credit == 0 && f.hasDirtyMarks:
 		// The list of partitions that need anti-entropy is already in flight.
 		return true
 	case credit > 0 && (!f.canSendMore() || walkAwaitsAnswers):
@@ -155,7 +155,7 @@ func (h *Hints) fillBatch(d *hintDelivery, q *replica.Batch, credit int) bool {
 		c = &hintCursor{}
 		c.next, c.stop = iter.Pull2(h.store.ScanOutbox)
 		h.cursors[d.owner] = c
-		h.inFlightTo(d.owner).unreached = nil
+		h.inFlightTo(d.owner).failedRelayTargets = nil
 	}
 	for size := 0; len(q.Records) < replica.BatchRecords; c.ahead = (store.OutboxEntry{}) {
 		hint, err := c.peek(d.owner)
@@ -247,7 +247,7 @@ func (h *Hints) handleDeliveryReply(d *hintDelivery) {
 	}
 	began := run.Now()
 	deletes, size, retry := h.collectConfirmedHints(d, reply.Statuses)
-	shared, counts := h.collectRelayedHintAcks(d, reply.Statuses[len(d.hints):])
+	shared, counts := h.collectConfirmedRelayedHints(d, reply.Statuses[len(d.hints):])
 	counts = append(counts, backlogDelta{d.owner, len(deletes), size})
 	deletes = append(deletes, shared...)
 	maps.DeleteFunc(d.marks, func(m replica.Mark, sent uint64) bool { return h.marks[m] != sent })
@@ -302,7 +302,7 @@ func (h *Hints) collectConfirmedHints(d *hintDelivery, statuses []replica.Status
 		if !e.Present || writtenAgain {
 			continue
 		}
-		if hint, err := replica.DecodeHint(e.Key, e.Value); err == nil && needsReaddressing(h.store.Place(), &hint) {
+		if hint, err := replica.DecodeHint(e.Key, e.Value); err == nil && mustRedirectToNewOwners(h.store.Place(), &hint) {
 			// The key's owners have changed. Keep the hint until it has been copied for the new owners.
 			retry = true
 			continue
@@ -319,31 +319,31 @@ func (h *Hints) collectConfirmedHints(d *hintDelivery, statuses []replica.Status
 // maxInFlightBytes limits the size of the unanswered messages to one owner. The last message may exceed it.
 const maxInFlightBytes = 4 << 20
 
-// An inFlightState tracks the unanswered messages to one owner. They come from one scan of the outbox, and the next
+// An inFlightMessages tracks the unanswered messages to one owner. They come from one scan of the outbox, and the next
 // scan starts only when all are answered, so no hint is in flight twice.
-type inFlightState struct {
+type inFlightMessages struct {
 	window   pace.Window
 	step     pace.Step // backoff level of the last message's timeout
 	messages int
 	bytes    int
-	// marks is set while a list of partitions that need anti-entropy is in flight.
-	marks bool
+	// hasDirtyMarks is set while a list of partitions that need anti-entropy is in flight.
+	hasDirtyMarks bool
 	// failed is set if a message has failed. The backoff starts when the other messages are answered.
 	failed bool
-	// unreached lists the nodes to which the recipient has failed to relay hints. It is reset for each scan of the
+	// failedRelayTargets lists the nodes to which the recipient has failed to relay hints. It is reset for each scan of the
 	// stored hints.
-	unreached []uint64
+	failedRelayTargets []uint64
 }
 
-func (h *Hints) inFlightTo(owner uint64) *inFlightState {
+func (h *Hints) inFlightTo(owner uint64) *inFlightMessages {
 	if h.inFlight[owner] == nil {
-		h.inFlight[owner] = &inFlightState{window: pace.NewWindow(1)}
+		h.inFlight[owner] = &inFlightMessages{window: pace.NewWindow(1)}
 	}
 	return h.inFlight[owner]
 }
 
 // canSendMore reports whether another message may be sent before the next answer.
-func (f *inFlightState) canSendMore() bool {
+func (f *inFlightMessages) canSendMore() bool {
 	if f.messages == 0 {
 		return true
 	}
@@ -351,19 +351,19 @@ func (f *inFlightState) canSendMore() bool {
 	return !f.failed && f.messages < window && f.bytes < maxInFlightBytes
 }
 
-func (f *inFlightState) add(d *hintDelivery) {
+func (f *inFlightMessages) add(d *hintDelivery) {
 	f.messages++
 	f.bytes += d.bytes
 	if len(d.hints) == 0 {
-		f.marks = true
+		f.hasDirtyMarks = true
 	}
 }
 
-func (f *inFlightState) remove(d *hintDelivery) {
+func (f *inFlightMessages) remove(d *hintDelivery) {
 	f.messages--
 	f.bytes -= d.bytes
 	if len(d.hints) == 0 {
-		f.marks = false
+		f.hasDirtyMarks = false
 	}
 }
 
@@ -404,7 +404,7 @@ func (h *Hints) addHintsToRelay(d *hintDelivery, to *cluster.Node, q *replica.Ba
 		return nil
 	}
 	v := h.cluster.View()
-	unreached := h.inFlightTo(d.owner).unreached
+	unreached := h.inFlightTo(d.owner).failedRelayTargets
 	for i, r := range q.Records {
 		for _, member := range v.Holders(v.Partition(r.Key)) {
 			n := &v.Nodes[member]
@@ -431,13 +431,13 @@ func (h *Hints) addHintsToRelay(d *hintDelivery, to *cluster.Node, q *replica.Ba
 
 // findIdenticalHint looks up the hint stored for the given owner and r's key. It reports whether that hint contains
 // exactly r and is not a sloppy-quorum hint. The returned entry has only its key and version set.
-func (h *Hints) findIdenticalHint(r replica.KeyRecord, owner uint64) (twin store.OutboxEntry, kept bool) {
+func (h *Hints) findIdenticalHint(r replica.KeyRecord, owner uint64) (entry store.OutboxEntry, identical bool) {
 	// After a read error, e.Present is false.
 	e, _ := h.store.ReadOutbox((&replica.Hint{Target: owner, KeyRecord: r}).StoreKey())
 	hint, err := replica.DecodeHint(e.Key, e.Value)
 	found := e.Present && err == nil
-	kept = found && !hint.Counted && hint.Same(r.Record)
-	return store.OutboxEntry{Key: e.Key, Version: e.Version}, kept
+	identical = found && !hint.Counted && hint.Same(r.Record)
+	return store.OutboxEntry{Key: e.Key, Version: e.Version}, identical
 }
 
 // hintCount returns the number of hints in d, including those that the recipient relays to other owners.
@@ -449,10 +449,10 @@ func (d *hintDelivery) hintCount() int {
 	return n
 }
 
-// collectRelayedHintAcks is like collectConfirmedHints, for the hints that the recipient forwarded to other owners
+// collectConfirmedRelayedHints is like collectConfirmedHints, for the hints that the recipient forwarded to other owners
 // in its data centre. It also returns the amounts to subtract from their backlogs. An owner that failed may be
 // hanging, so nothing more is forwarded to it during this scan of the outbox.
-func (h *Hints) collectRelayedHintAcks(d *hintDelivery, statuses []replica.Status) (deletes []store.OutboxEntry, counts []backlogDelta) {
+func (h *Hints) collectConfirmedRelayedHints(d *hintDelivery, statuses []replica.Status) (deletes []store.OutboxEntry, counts []backlogDelta) {
 	for _, s := range d.relayed {
 		done, size, retry := h.collectConfirmedHints(s, statuses)
 		statuses = statuses[len(s.hints):]
@@ -460,7 +460,7 @@ func (h *Hints) collectRelayedHintAcks(d *hintDelivery, statuses []replica.Statu
 		counts = append(counts, backlogDelta{s.owner, len(done), size})
 		if retry {
 			f := h.inFlightTo(d.owner)
-			f.unreached = append(f.unreached, s.owner)
+			f.failedRelayTargets = append(f.failedRelayTargets, s.owner)
 		}
 	}
 	return deletes, counts

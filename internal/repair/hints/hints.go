@@ -60,19 +60,19 @@ type Hints struct {
 	// marks holds the stored dirty marks, each of which says that an owner needs anti-entropy on a partition. The
 	// value counts how often the mark was set.
 	marks    map[replica.Mark]uint64
-	cursors  map[uint64]*hintCursor    // by owner UID
-	inFlight map[uint64]*inFlightState // by owner UID
+	cursors  map[uint64]*hintCursor       // by owner UID
+	inFlight map[uint64]*inFlightMessages // by owner UID
 	// closedStamp is the durable timestamp at or below which sloppy-quorum hints are rejected.
 	closedStamp uint64
 	// minSloppyStamp is a lower bound on the timestamps of the stored sloppy-quorum hints.
 	minSloppyStamp uint64
 	// minSloppyIsStale is set if hints were removed, so that minSloppyStamp may be too low.
 	minSloppyIsStale bool
-	// addressedFor is the last epoch in which the stored hints were redirected to their keys' current owners. See
-	// readdressHints.
-	addressedFor uint64
-	// readdressAfter is the earliest time at which readdressHints runs again after a failure.
-	readdressAfter time.Time
+	// redirectedInEpoch is the last epoch in which the stored hints were redirected to their keys' current owners. See
+	// redirectHintsToNewOwners.
+	redirectedInEpoch uint64
+	// retryRedirectAt is the earliest time at which redirectHintsToNewOwners runs again after a failure.
+	retryRedirectAt time.Time
 }
 
 // An inbox holds the work that other goroutines have queued for the loop.
@@ -81,7 +81,7 @@ type inbox struct {
 	bytes   int // total size of writes
 	marks   map[replica.Mark]bool
 	answers []*hintDelivery
-	calls   []func() // queued by runInLoop
+	calls   []func() // queued by runOnHintGoroutine
 }
 
 // A missedWrite is a write that must be stored as a hint for some owners.
@@ -110,7 +110,7 @@ type Backlog struct {
 func Open(life *run.Lifecycle, st *store.Store, cl *cluster.Cluster, limit int64) (h *Hints, err error) {
 	h = &Hints{life: life, store: st, cluster: cl, wake: run.NewSignal(), urgent: run.NewSignal(),
 		handoff: replica.NewHandoff(limit), marks: map[replica.Mark]uint64{}, cursors: map[uint64]*hintCursor{},
-		inFlight: map[uint64]*inFlightState{}, minSloppyStamp: math.MaxUint64}
+		inFlight: map[uint64]*inFlightMessages{}, minSloppyStamp: math.MaxUint64}
 	h.mu.marks = map[replica.Mark]bool{}
 	h.closedStamp, err = st.Keys.GetUint64(store.KeyHintsClosed)
 	if err != nil {
@@ -265,18 +265,18 @@ func (h *Hints) postToInbox(urgent bool, add func(*inbox)) {
 	}
 }
 
-// runInLoop runs f on the loop goroutine and waits for the result. It fails with errs.Overloaded if the deadline
+// runOnHintGoroutine runs f on the loop goroutine and waits for the result. It fails with errs.Overloaded if the deadline
 // passes first.
-func (h *Hints) runInLoop(deadline time.Time, f func() (uint64, error)) (uint64, error) {
-	type result struct {
+func (h *Hints) runOnHintGoroutine(deadline time.Time, f func() (uint64, error)) (uint64, error) {
+	type callResult struct {
 		n   uint64
 		err error
 	}
-	done := make(chan result, 1)
+	done := make(chan callResult, 1)
 	h.postToInbox(true, func(in *inbox) {
 		in.calls = append(in.calls, func() {
 			n, err := f()
-			done <- result{n, errs.FromEngine(err)}
+			done <- callResult{n, errs.FromEngine(err)}
 		})
 	})
 	r, err := run.Wait(h.life.Context(), deadline, done)
@@ -337,21 +337,21 @@ func (h *Hints) processInbox() {
 	}
 	// Sort the writes, so that a simulation does not depend on the order of simultaneous arrivals.
 	slices.SortFunc(in.writes, func(a, b *missedWrite) int { return cmp.Or(bytes.Compare(a.Key, b.Key), a.Dot.Compare(b.Dot)) })
-	// forwardToFallback sends writes to other nodes, and only the remaining writes are stored here.
-	keptHere := slices.DeleteFunc(in.writes, h.forwardToFallback)
-	h.save(keptHere, in.marks)
-	h.readdressHints()
+	// tryForwardToFallbackNode sends writes to other nodes, and only the remaining writes are stored here.
+	keptHere := slices.DeleteFunc(in.writes, h.tryForwardToFallbackNode)
+	h.saveHints(keptHere, in.marks)
+	h.redirectHintsToNewOwners()
 	for _, call := range in.calls {
-		// Run the functions from runInLoop only now, so that they see the hints that were queued before them.
+		// Run the functions from runOnHintGoroutine only now, so that they see the hints that were queued before them.
 		call()
 	}
 	h.deliverDueHints()
 	h.publishBacklogs()
 }
 
-// forwardToFallback sends a write to the first live fallback node, unless that is this node, and reports whether it
+// tryForwardToFallbackNode sends a write to the first live fallback node, unless that is this node, and reports whether it
 // did. If the fallback fails to store the hint, the write is queued here again.
-func (h *Hints) forwardToFallback(w *missedWrite) bool {
+func (h *Hints) tryForwardToFallbackNode(w *missedWrite) bool {
 	if !w.forward {
 		return false
 	}

@@ -22,9 +22,9 @@ type outboxBatch struct {
 	// index maps a key to its position in entries.
 	index  map[string]int
 	deltas []backlogDelta // one for each hint
-	// readdressed is set if the batch copies stored hints to their keys' new owners. These hints were already
+	// redirected is set if the batch copies stored hints to their keys' new owners. These hints were already
 	// acknowledged, so the limits on age and size do not apply.
-	readdressed bool
+	redirected bool
 }
 
 // put adds an entry whose key is not in the batch yet.
@@ -40,14 +40,14 @@ type backlogDelta struct {
 	bytes int64
 }
 
-// save writes hints and dirty marks to disk. Each hint is merged with any existing hint for the same key and owner.
-func (h *Hints) save(writes []*missedWrite, marks map[replica.Mark]bool) {
+// saveHints writes hints and dirty marks to disk. Each hint is merged with any existing hint for the same key and owner.
+func (h *Hints) saveHints(writes []*missedWrite, marks map[replica.Mark]bool) {
 	g := outboxBatch{
 		entries: make([]store.OutboxEntry, 0, len(writes)),
 		index:   make(map[string]int, len(writes)),
 		deltas:  make([]backlogDelta, 0, len(writes)),
 	}
-	busy := h.walIsBusy()
+	busy := h.isWALBusy()
 	place := h.store.Place()
 	for i, w := range writes {
 		if i%yieldEvery == 0 {
@@ -59,10 +59,10 @@ func (h *Hints) save(writes []*missedWrite, marks map[replica.Mark]bool) {
 				// too.
 				continue
 			}
-			if w.sloppy && w.epoch < h.addressedFor {
-				// The key's owners may have changed since this write. Make readdressHints check the stored hints
+			if w.sloppy && w.epoch < h.redirectedInEpoch {
+				// The key's owners may have changed since this write. Make redirectHintsToNewOwners check the stored hints
 				// again.
-				h.addressedFor = 0
+				h.redirectedInEpoch = 0
 			}
 			var status replica.Status
 			switch {
@@ -88,7 +88,7 @@ func (h *Hints) save(writes []*missedWrite, marks map[replica.Mark]bool) {
 			}
 		}
 	}
-	saved := errs.Status(h.commit(&g, marks))
+	saved := errs.Status(h.commitBatch(&g, marks))
 	for _, w := range writes {
 		status := cmp.Or(w.refused, saved)
 		if w.sloppy && status == replica.OK {
@@ -100,10 +100,10 @@ func (h *Hints) save(writes []*missedWrite, marks map[replica.Mark]bool) {
 	}
 }
 
-// walIsBusy reports whether client writes wait long for the WAL, or will soon be rejected. The caller then marks
+// isWALBusy reports whether client writes wait long for the WAL, or will soon be rejected. The caller then marks
 // partitions dirty instead of storing hints. With N = 3 and one owner down, hints add 50% to the WAL traffic, while
 // a dirty mark is one small record per partition.
-func (h *Hints) walIsBusy() bool {
+func (h *Hints) isWALBusy() bool {
 	if !defences.HintYield {
 		return false
 	}
@@ -160,7 +160,7 @@ func (h *Hints) addToBatch(g *outboxBatch, hint *replica.Hint) replica.Status {
 	e := store.OutboxEntry{Key: key, Value: hint.StoreValue(), Version: old.Version, Present: true}
 	stamp := sloppyHintTimestamp(hint)
 	grown += e.Size()
-	if !g.readdressed {
+	if !g.redirected {
 		tooLate := hint.Counted && h.isSloppyHintTooOld(stamp)
 		if tooLate && defences.ClosedHints {
 			return replica.Behind
@@ -180,8 +180,8 @@ func (h *Hints) addToBatch(g *outboxBatch, hint *replica.Hint) replica.Status {
 	return replica.OK
 }
 
-// commit writes the batch, together with the dirty marks that are not on disk yet.
-func (h *Hints) commit(g *outboxBatch, marks map[replica.Mark]bool) error {
+// commitBatch writes the batch, together with the dirty marks that are not on disk yet.
+func (h *Hints) commitBatch(g *outboxBatch, marks map[replica.Mark]bool) error {
 	var added []replica.Mark
 	for _, m := range sortedDirtyMarks(marks) {
 		if h.marks[m] > 0 {

@@ -20,7 +20,7 @@ import (
 // below the oldest such hint that is still undelivered, and returns the timestamp that it reached. It fails with
 // errs.Overloaded if the deadline passes first.
 func (h *Hints) RaiseClosedTimestamp(target uint64, deadline time.Time) (uint64, error) {
-	return h.runInLoop(deadline, func() (uint64, error) { return h.raiseClosedTimestamp(target) })
+	return h.runOnHintGoroutine(deadline, func() (uint64, error) { return h.raiseClosedTimestamp(target) })
 }
 
 // isSloppyHintTooOld reports whether a sloppy-quorum hint with this timestamp is too old to accept. If the stored
@@ -31,7 +31,7 @@ func (h *Hints) isSloppyHintTooOld(stamp uint64) bool {
 
 // MayHoldSloppyHints reports whether this node may have undelivered sloppy-quorum hints.
 func (h *Hints) MayHoldSloppyHints(deadline time.Time) bool {
-	lowest, err := h.runInLoop(deadline, h.oldestSloppyHintTimestamp)
+	lowest, err := h.runOnHintGoroutine(deadline, h.oldestSloppyHintTimestamp)
 	return err != nil || lowest != math.MaxUint64
 }
 
@@ -87,15 +87,15 @@ func sloppyHintTimestamp(hint *replica.Hint) uint64 {
 // owners.
 
 const (
-	// readdressBytes limits the total size of the hints that are redirected to new owners in one synced write.
-	readdressBytes = 64 << 10
-	// readdressRetryDelay is the delay after a failure to redirect hints to new owners.
-	readdressRetryDelay = time.Second
+	// redirectBatchBytes limits the total size of the hints that are redirected to new owners in one synced write.
+	redirectBatchBytes = 64 << 10
+	// redirectRetryDelay is the delay after a failure to redirect hints to new owners.
+	redirectRetryDelay = time.Second
 )
 
-// needsReaddressing reports whether hint is a sloppy-quorum hint whose key has changed owners since the hint's
+// mustRedirectToNewOwners reports whether hint is a sloppy-quorum hint whose key has changed owners since the hint's
 // epoch.
-func needsReaddressing(place *store.Place, hint *replica.Hint) bool {
+func mustRedirectToNewOwners(place *store.Place, hint *replica.Hint) bool {
 	if !hint.Counted || !place.Movable() {
 		return false
 	}
@@ -103,59 +103,59 @@ func needsReaddressing(place *store.Place, hint *replica.Hint) bool {
 	return ownersChanged && defences.Readdress
 }
 
-// readdressHints redirects sloppy-quorum hints to their keys' current owners, and deletes the hints and dirty marks for
+// redirectHintsToNewOwners redirects sloppy-quorum hints to their keys' current owners, and deletes the hints and dirty marks for
 // former members.
-func (h *Hints) readdressHints() {
+func (h *Hints) redirectHintsToNewOwners() {
 	v := h.cluster.View()
 	isMember := v != nil && v.Self >= 0
-	if !isMember || !v.Movable() || run.Now().Before(h.readdressAfter) {
+	if !isMember || !v.Movable() || run.Now().Before(h.retryRedirectAt) {
 		return
 	}
 	isFormerMember := func(uid uint64) bool { return v.Node(v.Successor(uid)) == nil }
 	hasCounted := h.minSloppyStamp != math.MaxUint64
-	mayBeOutdated := hasCounted && h.addressedFor != v.Number
+	mayBeOutdated := hasCounted && h.redirectedInEpoch != v.Number
 	if !mayBeOutdated && !slices.ContainsFunc(h.handoff.Targets(), isFormerMember) {
 		return
 	}
-	h.addressedFor = v.Number
-	hintsErr := h.readdressOutbox(v, isFormerMember)
-	marksErr := h.dropDirtyMarks(isFormerMember)
+	h.redirectedInEpoch = v.Number
+	hintsErr := h.redirectOrDropHints(v, isFormerMember)
+	marksErr := h.dropDirtyMarksOfFormerMembers(isFormerMember)
 	if hintsErr != nil || marksErr != nil {
-		h.addressedFor = 0
-		h.readdressAfter = run.Now().Add(readdressRetryDelay)
+		h.redirectedInEpoch = 0
+		h.retryRedirectAt = run.Now().Add(redirectRetryDelay)
 	}
 	for _, owner := range slices.Sorted(maps.Keys(h.cursors)) {
 		h.closeCursor(owner)
 	}
 }
 
-// readdressOutbox finds the stored hints that must be redirected to new owners, or whose recipient has left the
-// cluster, and passes them to readdressBatch. It continues after a batch has failed.
-func (h *Hints) readdressOutbox(v *cluster.View, isFormerMember func(uint64) bool) (failed error) {
+// redirectOrDropHints finds the stored hints that must be redirected to new owners, or whose recipient has left the
+// cluster, and passes them to redirectOrDropBatch. It continues after a batch has failed.
+func (h *Hints) redirectOrDropHints(v *cluster.View, isFormerMember func(uint64) bool) (failed error) {
 	var keys [][]byte
 	var size int64
 	for e, err := range h.store.ScanOutbox {
 		if err != nil || h.life.Stopped() {
 			return cmp.Or(err, errs.Closed)
 		}
-		if hint, err := replica.DecodeHint(e.Key, e.Value); err == nil && (isFormerMember(hint.Target) || needsReaddressing(v.Place, &hint)) {
+		if hint, err := replica.DecodeHint(e.Key, e.Value); err == nil && (isFormerMember(hint.Target) || mustRedirectToNewOwners(v.Place, &hint)) {
 			keys = append(keys, bytes.Clone(e.Key))
 			size += e.Size()
 		}
-		if size >= readdressBytes {
-			failed = cmp.Or(h.readdressBatch(v, keys), failed)
+		if size >= redirectBatchBytes {
+			failed = cmp.Or(h.redirectOrDropBatch(v, keys), failed)
 			keys = nil
 			size = 0
 		}
 	}
-	return cmp.Or(h.readdressBatch(v, keys), failed)
+	return cmp.Or(h.redirectOrDropBatch(v, keys), failed)
 }
 
-// readdressBatch deletes the hints with the given outbox keys. If a sloppy-quorum hint's key has changed owners,
+// redirectOrDropBatch deletes the hints with the given outbox keys. If a sloppy-quorum hint's key has changed owners,
 // the same WAL write stores a new hint for each node that now stores the key. If this node is one of them, it first
 // applies the record to its own replica.
-func (h *Hints) readdressBatch(v *cluster.View, keys [][]byte) (err error) {
-	g := outboxBatch{index: map[string]int{}, readdressed: true}
+func (h *Hints) redirectOrDropBatch(v *cluster.View, keys [][]byte) (err error) {
+	g := outboxBatch{index: map[string]int{}, redirected: true}
 	own := store.Write{Epoch: v.Number, Source: replica.Counted}
 	var copies []replica.Hint
 	for _, key := range keys {
@@ -168,7 +168,7 @@ func (h *Hints) readdressBatch(v *cluster.View, keys [][]byte) (err error) {
 		g.put(store.OutboxEntry{Key: key, Version: e.Version})
 		h.handoff.Kept(hint.Target, -1, -e.Size())
 		g.deltas = append(g.deltas, backlogDelta{hint.Target, -1, -e.Size()})
-		if !needsReaddressing(v.Place, &hint) {
+		if !mustRedirectToNewOwners(v.Place, &hint) {
 			// The hint is for a former member, and the current owners already have its write.
 			continue
 		}
@@ -207,7 +207,7 @@ func (h *Hints) applyLocally(w *store.Write) error {
 	return err
 }
 
-func (h *Hints) dropDirtyMarks(isFormerMember func(uint64) bool) error {
+func (h *Hints) dropDirtyMarksOfFormerMembers(isFormerMember func(uint64) bool) error {
 	marks := slices.DeleteFunc(sortedDirtyMarks(h.marks), func(m replica.Mark) bool { return !isFormerMember(m.Target) })
 	var deletes []store.OutboxEntry
 	for _, m := range marks {

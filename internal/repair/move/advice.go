@@ -30,7 +30,7 @@ type MemberHealth struct {
 // OperatorAdvice returns an error that tells the operator what to do, or nil if nothing is needed. health has one
 // entry per member. archiveMayLag is true if the archive may lack much of the members' data.
 func (m *Mover) OperatorAdvice(ctx context.Context, v *cluster.View, health []MemberHealth, archiveMayLag bool) error {
-	s := &memberPoll{View: v, replies: make([]replica.Report, len(health)), epochs: make([]uint64, len(health)),
+	s := &pollResult{View: v, replies: make([]replica.Report, len(health)), epochs: make([]uint64, len(health)),
 		archives: m.cluster.HasArchive(), archiveMayLag: archiveMayLag}
 	for i, member := range health {
 		s.replies[i].Incomplete = member.Incomplete
@@ -40,11 +40,11 @@ func (m *Mover) OperatorAdvice(ctx context.Context, v *cluster.View, health []Me
 			s.replaced = append(s.replaced, v.Nodes[i].ID)
 		}
 	}
-	switch advice := cmp.Or(m.adviseRestore(ctx, s), s.adviseRecovery()); {
+	switch advice := cmp.Or(m.adviseRestore(ctx, s), s.adviseForcedRecovery()); {
 	case advice != nil:
 		return s.withLinkOutageWarning(advice)
 	case v.Policy.Owners > 0:
-		return cmp.Or(s.withLinkOutageWarning(m.explainPendingOwnerReplacement(ctx, v)),
+		return cmp.Or(s.withLinkOutageWarning(m.explainWhyOwnerNotReplaced(ctx, v)),
 			s.warnOfUnnamedDataCentre(), s.warnOfMisspeltDataCentre(), s.warnOfUndersizedDataCentres())
 	}
 	return cmp.Or(s.withLinkOutageWarning(s.adviseRemoval()), m.warnOfPolicyMismatch(v), s.warnOfUnnamedDataCentre(),
@@ -52,18 +52,18 @@ func (m *Mover) OperatorAdvice(ctx context.Context, v *cluster.View, health []Me
 }
 
 // missingMembers returns the IDs of the members that did not answer and are not expelled.
-func (s *memberPoll) missingMembers() []string {
+func (s *pollResult) missingMembers() []string {
 	return slices.DeleteFunc(s.unresponsiveAmong(s.memberIDs()), func(id string) bool { return s.Standing(s.Ring.Index(id)).Expelled })
 }
 
 // needsForcedRecovery reports whether the cluster can continue without these members only by a forced recovery,
 // which may lose writes.
-func (s *memberPoll) needsForcedRecovery(goneIDs []string) bool {
+func (s *pollResult) needsForcedRecovery(goneIDs []string) bool {
 	return !s.hasMajority(1) || s.partitionsAtRisk(s.Ring, goneIDs).Len() > 0
 }
 
-// adviseRecovery returns advice if members are missing that cannot safely be removed, and nil otherwise.
-func (s *memberPoll) adviseRecovery() error {
+// adviseForcedRecovery returns advice if members are missing that cannot safely be removed, and nil otherwise.
+func (s *pollResult) adviseForcedRecovery() error {
 	goneIDs := s.missingMembers()
 	if len(goneIDs) == 0 || !s.needsForcedRecovery(goneIDs) {
 		return nil
@@ -102,7 +102,7 @@ var errCheckArchive = wording.Errorf("the archive may lack much, so stop no memb
 
 // adviseRemoval returns advice to restart or remove the missing members, or nil if there are none. It assumes that
 // removing them is safe.
-func (s *memberPoll) adviseRemoval() error {
+func (s *pollResult) adviseRemoval() error {
 	goneIDs := slices.DeleteFunc(s.missingMembers(), func(id string) bool { return s.Standing(s.Ring.Index(id)).Lost })
 	if len(goneIDs) == 0 {
 		return nil
@@ -137,7 +137,7 @@ const syncedLossesKey = "s"
 // adviseRestore returns advice if all owners of some partitions are up but have lost data, so that none can
 // recover. The owners do not merge their remaining data automatically, because keys whose tombstones were purged
 // could reappear.
-func (m *Mover) adviseRestore(ctx context.Context, s *memberPoll) error {
+func (m *Mover) adviseRestore(ctx context.Context, s *pollResult) error {
 	countUnrecoverable := func(incomplete, lostSynced []replica.Report) int {
 		return s.Ring.Select(func(p int) bool {
 			owners := s.Ring.Owners(p)
@@ -151,8 +151,8 @@ func (m *Mover) adviseRestore(ctx context.Context, s *memberPoll) error {
 	}
 	// Ask the members what exactly they have lost, to avoid a false alarm. A member that has just started also
 	// seems to lack data, and owners that lost only unsynced writes recover on their own.
-	incomplete := m.requestLossReports(s.View, "*")
-	lostSynced := m.requestLossReports(s.View, syncedLossesKey)
+	incomplete := m.requestDataLossReports(s.View, "*")
+	lostSynced := m.requestDataLossReports(s.View, syncedLossesKey)
 	n := countUnrecoverable(incomplete(ctx), lostSynced(ctx))
 	if n == 0 {
 		return nil
@@ -168,8 +168,8 @@ func (m *Mover) adviseRestore(ctx context.Context, s *memberPoll) error {
 	return wording.Errorf("no owner has all of %d partitions, as when backups of different moments were put back; %w", n, remedy)
 }
 
-// requestLossReports asks all members for their reports, and returns a function that waits for the replies.
-func (m *Mover) requestLossReports(v *cluster.View, key string) func(context.Context) []replica.Report {
+// requestDataLossReports asks all members for their reports, and returns a function that waits for the replies.
+func (m *Mover) requestDataLossReports(v *cluster.View, key string) func(context.Context) []replica.Report {
 	own := make(chan cluster.Answer, 1)
 	wait := m.cluster.AskAll(v, replica.OpReport, []byte(key), own, run.Now().Add(lossReportTimeout))
 	own <- cluster.Answer{Body: m.encodeLocalReport(v, []byte(key))}
@@ -186,7 +186,7 @@ func (m *Mover) requestLossReports(v *cluster.View, key string) func(context.Con
 // withLinkOutageWarning prefixes the advice with a warning if a whole data centre does not answer. The cause is
 // more often a broken link than lost nodes, and a data centre that is removed while it runs keeps acknowledging
 // writes.
-func (s *memberPoll) withLinkOutageWarning(advice error) error {
+func (s *pollResult) withLinkOutageWarning(advice error) error {
 	goneIDs := s.missingMembers()
 	for _, n := range s.Nodes {
 		answers := func(other cluster.Node) bool { return other.Centre == n.Centre && !slices.Contains(goneIDs, other.ID) }
@@ -201,7 +201,7 @@ func (s *memberPoll) withLinkOutageWarning(advice error) error {
 
 // warnOfUnnamedDataCentre returns advice if an owner has no data centre name although others do, so that it forms a data
 // centre of its own.
-func (s *memberPoll) warnOfUnnamedDataCentre() error {
+func (s *pollResult) warnOfUnnamedDataCentre() error {
 	var unnamed []string
 	for i, n := range s.Nodes {
 		if n.Centre == "" && s.HoldsData(i) && !s.Standing(i).Leaving {
@@ -217,7 +217,7 @@ func (s *memberPoll) warnOfUnnamedDataCentre() error {
 
 // warnOfMisspeltDataCentre returns advice if a data centre has too few owners and its name differs from a larger data
 // centre's only in case.
-func (s *memberPoll) warnOfMisspeltDataCentre() error {
+func (s *pollResult) warnOfMisspeltDataCentre() error {
 	owners := map[string][]string{}
 	for i, n := range s.Nodes {
 		if s.HoldsData(i) && !s.Standing(i).Leaving {
@@ -240,7 +240,7 @@ func (s *memberPoll) warnOfMisspeltDataCentre() error {
 
 // warnOfUndersizedDataCentres returns advice if there are three or more data centres and none has N owners. The
 // operator probably meant them to be zones.
-func (s *memberPoll) warnOfUndersizedDataCentres() error {
+func (s *pollResult) warnOfUndersizedDataCentres() error {
 	owners := map[string]int{}
 	for i, n := range s.Nodes {
 		if s.Standing(i).Goal.Weight > 0 {

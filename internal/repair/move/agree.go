@@ -40,8 +40,8 @@ func (m *Mover) viewIfMember() (*cluster.View, error) {
 
 // pollForMajority polls the members, and retries a few times if a majority of voters or any member in ids does not
 // answer. It returns the last poll and the members in ids that never answered. It fails if no majority answers.
-func (m *Mover) pollForMajority(ctx context.Context, ids []string) (s *memberPoll, away []string, err error) {
-	away = ids
+func (m *Mover) pollForMajority(ctx context.Context, ids []string) (s *pollResult, unresponsive []string, err error) {
+	unresponsive = ids
 	for n := 1; ; n++ {
 		v, err := m.viewIfMember()
 		err = cmp.Or(run.ContextErr(ctx), err)
@@ -49,13 +49,13 @@ func (m *Mover) pollForMajority(ctx context.Context, ids []string) (s *memberPol
 			return nil, nil, err
 		}
 		s = m.pollMembers(ctx, v)
-		away = s.unresponsiveAmong(away)
+		unresponsive = s.unresponsiveAmong(unresponsive)
 		switch {
-		case s.hasMajority(1) && (n == maxPollAttempts || len(away) == 0):
-			return s, away, run.ContextErr(ctx)
+		case s.hasMajority(1) && (n == maxPollAttempts || len(unresponsive) == 0):
+			return s, unresponsive, run.ContextErr(ctx)
 		case n == maxPollAttempts:
 			return nil, nil, fmt.Errorf("%w: most of the %d members do not answer, so no change can be agreed; %w",
-				errs.Unavailable, v.Voters(), cmp.Or(s.adviseRecovery(), errStartOrRecover))
+				errs.Unavailable, v.Voters(), cmp.Or(s.adviseForcedRecovery(), errStartOrRecover))
 		}
 		_ = run.Pause(ctx, repollDelay)
 	}
@@ -64,14 +64,14 @@ func (m *Mover) pollForMajority(ctx context.Context, ids []string) (s *memberPol
 // AgreeOnEpoch repeatedly calls nextEpoch with the newest view and proposes the resulting epoch. It stops when
 // nextEpoch returns an error, or a nil epoch to show that nothing is left to change. The last arguments are passed
 // on to topology.Agent.Propose.
-func (m *Mover) AgreeOnEpoch(ctx context.Context, nextEpoch func(*cluster.View) (*topology.Epoch, error), despite ...string) error {
-	return m.proposeUntilAgreed(ctx, versionWaitTimeout, nextEpoch, despite...)
+func (m *Mover) AgreeOnEpoch(ctx context.Context, nextEpoch func(*cluster.View) (*topology.Epoch, error), ignoredIDs ...string) error {
+	return m.proposeUntilAgreed(ctx, versionWaitTimeout, nextEpoch, ignoredIDs...)
 }
 
 // proposeUntilAgreed implements AgreeOnEpoch. It waits up to versionTimeout to learn that every member's software
 // supports the proposed epoch.
 func (m *Mover) proposeUntilAgreed(
-	ctx context.Context, versionTimeout time.Duration, nextEpoch func(*cluster.View) (*topology.Epoch, error), despite ...string,
+	ctx context.Context, versionTimeout time.Duration, nextEpoch func(*cluster.View) (*topology.Epoch, error), ignoredIDs ...string,
 ) error {
 	for began := run.Now(); ; {
 		v, err := m.viewIfMember()
@@ -82,7 +82,7 @@ func (m *Mover) proposeUntilAgreed(
 		if next == nil || err != nil {
 			return err
 		}
-		err = m.cluster.ProposeEpoch(ctx, v, next, despite...)
+		err = m.cluster.ProposeEpoch(ctx, v, next, ignoredIDs...)
 		switch {
 		case errors.Is(err, topology.ErrOlderMembers):
 			if run.Since(began) > versionTimeout {
@@ -103,7 +103,7 @@ func (m *Mover) proposeUntilAgreed(
 // the operator must remove both at once.
 func (m *Mover) outdatedSoftwareError(ctx context.Context, v *cluster.View, refused error) error {
 	s := m.pollMembers(ctx, v)
-	if advice := cmp.Or(s.adviseRecovery(), s.adviseRemoval()); advice != nil && ctx.Err() == nil {
+	if advice := cmp.Or(s.adviseForcedRecovery(), s.adviseRemoval()); advice != nil && ctx.Err() == nil {
 		return fmt.Errorf("%w: %w; %w", errs.NotReady, refused, advice)
 	}
 	return fmt.Errorf("%w: %w", errs.NotReady, refused)
@@ -255,9 +255,9 @@ func epochEnablingPaxos(v *cluster.View) (*topology.Epoch, error) {
 	return classifyTopologyError(v.WithBallots())
 }
 
-// An upgradeAttempt is one client call's attempt to enable the cluster format for Paxos writes. Other calls on this
+// An formatUpgradeAttempt is one client call's attempt to enable the cluster format for Paxos writes. Other calls on this
 // node wait for its result.
-type upgradeAttempt struct {
+type formatUpgradeAttempt struct {
 	done chan struct{} // closed when err is set
 	// err is nil if the attempt succeeded or its caller gave up.
 	err error
@@ -285,7 +285,7 @@ func (m *Mover) awaitPaxosEnabled(ctx context.Context) (err error) {
 		if v := m.cluster.View(); v != nil && v.Ballots {
 			return nil
 		}
-		b, own := m.joinUpgradeAttempt()
+		b, own := m.findOrCreateUpgradeAttempt()
 		if own {
 			err = m.runUpgradeAttempt(ctx, b)
 			continue
@@ -298,26 +298,26 @@ func (m *Mover) awaitPaxosEnabled(ctx context.Context) (err error) {
 	return err
 }
 
-// joinUpgradeAttempt returns the attempt in progress. If there is none, it creates one and returns own = true, and
+// findOrCreateUpgradeAttempt returns the attempt in progress. If there is none, it creates one and returns own = true, and
 // the caller must run it.
-func (m *Mover) joinUpgradeAttempt() (b *upgradeAttempt, own bool) {
+func (m *Mover) findOrCreateUpgradeAttempt() (attempt *formatUpgradeAttempt, created bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	own = m.mu.upgrade == nil
-	if own {
-		m.mu.upgrade = &upgradeAttempt{done: make(chan struct{})}
+	created = m.mu.upgrade == nil
+	if created {
+		m.mu.upgrade = &formatUpgradeAttempt{done: make(chan struct{})}
 	}
-	return m.mu.upgrade, own
+	return m.mu.upgrade, created
 }
 
-func (m *Mover) runUpgradeAttempt(ctx context.Context, b *upgradeAttempt) error {
+func (m *Mover) runUpgradeAttempt(ctx context.Context, attempt *formatUpgradeAttempt) error {
 	err := m.proposeUntilAgreed(ctx, callVersionWaitTimeout, epochEnablingPaxos)
 	if ctx.Err() == nil || errors.Is(err, topology.ErrOlderMembers) {
-		b.err = err
+		attempt.err = err
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.mu.upgrade = nil
-	close(b.done)
+	close(attempt.done)
 	return err
 }

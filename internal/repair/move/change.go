@@ -31,10 +31,10 @@ type Change struct {
 
 	began time.Time
 	// sinceEpoch limits the reported progress to the partition moves that began after this epoch.
-	sinceEpoch uint64
-	removed    []uint64 // the UIDs of request.Remove
-	holding    []string
-	agreed     bool
+	sinceEpoch    uint64
+	removed       []uint64 // the UIDs of request.Remove
+	deferredJoins []string
+	agreed        bool
 	// lastCaughtUpAt is the last time at which all members being removed knew the current epoch.
 	lastCaughtUpAt time.Time
 	progress       Progress
@@ -55,7 +55,7 @@ func (c *Change) Step(ctx context.Context) (p Progress, done bool, err error) {
 	}
 	err = cmp.Or(err, run.ContextErr(ctx))
 	if err == nil && !c.agreed {
-		err = c.proposeIfJoinersReady(ctx)
+		err = c.proposeIfNewNodesReady(ctx)
 	}
 	v := c.mover.cluster.View()
 	if err == nil && c.agreed {
@@ -64,9 +64,9 @@ func (c *Change) Step(ctx context.Context) (p Progress, done bool, err error) {
 	switch {
 	case err != nil && ctx.Err() != nil && c.agreed:
 		return c.progress, false, wording.Errorf("%w; the change goes on until it ends "+
-			"or {DB.AbortChange is called|'kvctl abort' stops it}%s", err, c.waitReasonSuffix())
+			"or {DB.AbortChange is called|'kvctl abort' stops it}%s", err, c.formatWaitReason())
 	case err != nil && ctx.Err() != nil:
-		return c.progress, false, fmt.Errorf("%w%s", err, c.waitReasonSuffix())
+		return c.progress, false, fmt.Errorf("%w%s", err, c.formatWaitReason())
 	case err != nil:
 		return c.progress, false, err
 	case done:
@@ -83,14 +83,14 @@ func (c *Change) Step(ctx context.Context) (p Progress, done bool, err error) {
 		c.progress.Waiting = wording.For(ctx).Tell(c.unrecoverable)
 	}
 	if c.Insist {
-		err = c.giveUpOnUnresponsiveLeavers(ctx, s)
+		err = c.markStuckLeavingMembersLost(ctx, s)
 	}
 	return c.progress, false, err
 }
 
-// giveUpOnUnresponsiveLeavers declares a leaving member lost if it has died or is stuck in an old epoch, for
+// markStuckLeavingMembersLost declares a leaving member lost if it has died or is stuck in an old epoch, for
 // example because its disk has failed. The removal then continues without waiting for that member's data.
-func (c *Change) giveUpOnUnresponsiveLeavers(ctx context.Context, s *memberPoll) error {
+func (c *Change) markStuckLeavingMembersLost(ctx context.Context, s *pollResult) error {
 	behind := slices.DeleteFunc(c.pendingRemovals(s.View), func(id string) bool {
 		i := s.Ring.Index(id)
 		return s.epochs[i] >= s.Number || s.Standing(i).Lost
@@ -106,7 +106,7 @@ func (c *Change) giveUpOnUnresponsiveLeavers(ctx context.Context, s *memberPoll)
 	return nil
 }
 
-func (c *Change) waitReasonSuffix() string {
+func (c *Change) formatWaitReason() string {
 	if c.progress.Waiting == "" {
 		return ""
 	}
@@ -115,7 +115,7 @@ func (c *Change) waitReasonSuffix() string {
 
 // updateProgress sets c.progress from the members' reports. While no partitions are moving, it uses the figures of
 // the last rebalancing.
-func (c *Change) updateProgress(ctx context.Context, s *memberPoll) {
+func (c *Change) updateProgress(ctx context.Context, s *pollResult) {
 	p := s.progress(wording.For(ctx))
 	if s.Move == nil {
 		p.Total = c.progress.Total
@@ -134,11 +134,11 @@ func (c *Change) updateProgress(ctx context.Context, s *memberPoll) {
 func (c *Change) Close() {
 	c.mover.mu.Lock()
 	defer c.mover.mu.Unlock()
-	for _, id := range c.holding {
-		i := slices.Index(c.mover.mu.holds, id)
-		c.mover.mu.holds = slices.Delete(c.mover.mu.holds, i, i+1)
+	for _, id := range c.deferredJoins {
+		i := slices.Index(c.mover.mu.deferredJoins, id)
+		c.mover.mu.deferredJoins = slices.Delete(c.mover.mu.deferredJoins, i, i+1)
 	}
-	c.holding = nil
+	c.deferredJoins = nil
 }
 
 func (c *Change) validateAndDeferJoins(ctx context.Context) error {
@@ -173,23 +173,23 @@ func (c *Change) validateAndDeferJoins(ctx context.Context) error {
 		return err
 	}
 	c.mover.mu.Lock()
-	c.holding = c.request.addedIDs()
-	c.mover.mu.holds = append(c.mover.mu.holds, c.holding...)
+	c.deferredJoins = c.request.addedIDs()
+	c.mover.mu.deferredJoins = append(c.mover.mu.deferredJoins, c.deferredJoins...)
 	c.mover.mu.Unlock()
 	return c.mover.AgreeOnEpoch(ctx, func(v *cluster.View) (*topology.Epoch, error) {
-		if !slices.ContainsFunc(c.holding, func(id string) bool { return !v.OnHold(id) }) {
+		if !slices.ContainsFunc(c.deferredJoins, func(id string) bool { return !v.OnHold(id) }) {
 			return nil, nil
 		}
-		return classifyTopologyError(v.WithHolds(c.mover.store.Self.UID, sortedUnique(append(joinsDeferredByThisNode(v), c.holding...))))
+		return classifyTopologyError(v.WithHolds(c.mover.store.Self.UID, sortedUnique(append(joinsDeferredByThisNode(v), c.deferredJoins...))))
 	}, away...)
 }
 
-// proposeIfJoinersReady proposes the target membership once all new nodes are ready to receive data.
-func (c *Change) proposeIfJoinersReady(ctx context.Context) error {
+// proposeIfNewNodesReady proposes the target membership once all new nodes are ready to receive data.
+func (c *Change) proposeIfNewNodesReady(ctx context.Context) error {
 	v := c.mover.cluster.View()
 	gathered := true
-	var s *memberPoll
-	for _, id := range c.holding {
+	var s *pollResult
+	for _, id := range c.deferredJoins {
 		i := v.Ring.Index(id)
 		switch {
 		case v.Self < 0, i < 0 && !v.OnHold(id), i >= 0 && v.Standing(i).Leaving:
@@ -211,7 +211,7 @@ func (c *Change) proposeTargetMembership(ctx context.Context, laggingIDs ...stri
 	s, away, err := c.mover.pollForMajority(ctx, c.pendingRemovals(c.mover.cluster.View()))
 	away = sortedUnique(append(away, laggingIDs...))
 	if err == nil && s.partitionsAtRisk(s.Ring, away).Len() > s.partitionsAtRisk(s.Ring, nil).Len() {
-		err = majorityLostError(s.adviseRecovery())
+		err = majorityLostError(s.adviseForcedRecovery())
 	}
 	if err != nil {
 		return err
@@ -299,7 +299,7 @@ func (c *Change) Finish(ctx context.Context) error {
 func (m *Mover) Leave(ctx context.Context) error {
 	switch v := m.cluster.View(); {
 	case v != nil && v.Alone():
-		return errOnlyMember()
+		return soleMemberCannotLeaveError()
 	case v != nil && v.Self < 0 && m.store.Moves.PartitionsToDrop().Len() > 0:
 		return fmt.Errorf("%w; it has not handed its data over, so its directory may have writes that the cluster lacks",
 			m.cluster.NotReadyError())
@@ -346,7 +346,7 @@ func (r *Request) Plan(e *topology.Epoch) (*topology.Epoch, ring.Report, error) 
 	return next, report, err
 }
 
-func errOnlyMember() error {
+func soleMemberCannotLeaveError() error {
 	return errs.Invalidf("the only member cannot leave, since nobody would have the data; {Close|stop} it, or let another node join first")
 }
 
@@ -361,7 +361,7 @@ func (r *Request) validate(e *topology.Epoch) error {
 	}
 	switch all := len(r.Add) == 0 && len(r.Remove) == len(e.Members); {
 	case all && len(r.Remove) == 1:
-		return errOnlyMember()
+		return soleMemberCannotLeaveError()
 	case all:
 		return errs.Invalidf("the members cannot all be removed, since nobody would have the data; " +
 			"keep one, or add a node in the same change")

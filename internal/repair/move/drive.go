@@ -40,7 +40,7 @@ func (m *Mover) driveLoop() {
 	for {
 		v := m.cluster.View()
 		until := run.Forever
-		if v != nil && v.Self >= 0 && (!v.Settled() || m.hasAutomaticRoles(v)) {
+		if v != nil && v.Self >= 0 && (!v.Settled() || m.assignsRolesAutomatically(v)) {
 			if v.Number != epoch {
 				epoch = v.Number
 				learned = run.Now()
@@ -60,10 +60,10 @@ func (m *Mover) driveLoop() {
 // nextEpochToPropose returns the epoch that this node should propose now, or nil. age is how long it has known the
 // current epoch.
 func (m *Mover) nextEpochToPropose(v *cluster.View, age time.Duration) *topology.Epoch {
-	if next := m.epochReleasingAbandonedJoiners(v); next != nil {
+	if next := m.epochToResumeDeferredJoins(v); next != nil {
 		return next
 	}
-	rank := epochProposerRank(v)
+	rank := rankAmongProposers(v)
 	hasTurn := rank >= 0 && age >= time.Duration(rank)*m.store.Keys.SyncTime.ScaleTimeout(proposerStagger)
 	if !hasTurn || !m.cluster.IsDirectoryTrusted() || m.cluster.IsClockWrong() {
 		return nil
@@ -97,7 +97,7 @@ func (m *Mover) nextEpochToPropose(v *cluster.View, age time.Duration) *topology
 	// Advance needs a timestamp at or above every tombstone GC horizon, and at or below every write in flight. The
 	// time MaxRequest ago meets both conditions.
 	next, _ := v.Advance(s.reports, m.store.Clock.StampFromNow(-m.life.MaxRequest))
-	if next != nil && s.shouldAwaitClusterShutdown(next) {
+	if next != nil && s.shouldDelayHandover(next) {
 		next = nil
 	}
 	switch {
@@ -109,8 +109,8 @@ func (m *Mover) nextEpochToPropose(v *cluster.View, age time.Duration) *topology
 	return next
 }
 
-// epochProposerRank returns this node's position among the voters that propose epochs, or -1 if it is not one of them.
-func epochProposerRank(v *cluster.View) int {
+// rankAmongProposers returns this node's position among the voters that propose epochs, or -1 if it is not one of them.
+func rankAmongProposers(v *cluster.View) int {
 	rank := 0
 	for i := 0; i < len(v.Nodes) && rank < maxProposers; i++ {
 		if n := &v.Nodes[i]; n.Up() && v.Standing(i).Votes() && !v.Departing(i) {
@@ -123,13 +123,13 @@ func epochProposerRank(v *cluster.View) int {
 	return -1
 }
 
-// epochReleasingAbandonedJoiners returns an epoch that lets waiting nodes join individually, or nil if none is
+// epochToResumeDeferredJoins returns an epoch that lets waiting nodes join individually, or nil if none is
 // needed. A Change on this node makes its new nodes wait so that they join together. Once the Change is closed,
 // they must stop waiting.
-func (m *Mover) epochReleasingAbandonedJoiners(v *cluster.View) (next *topology.Epoch) {
+func (m *Mover) epochToResumeDeferredJoins(v *cluster.View) (next *topology.Epoch) {
 	own := joinsDeferredByThisNode(v)
 	m.mu.Lock()
-	wanted := slices.DeleteFunc(slices.Clone(own), func(id string) bool { return !slices.Contains(m.mu.holds, id) })
+	wanted := slices.DeleteFunc(slices.Clone(own), func(id string) bool { return !slices.Contains(m.mu.deferredJoins, id) })
 	m.mu.Unlock()
 	if len(wanted) < len(own) {
 		next, _ = v.WithHolds(m.store.Self.UID, wanted)

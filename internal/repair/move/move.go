@@ -50,26 +50,26 @@ type Mover struct {
 	closedStamp atomic.Uint64
 	// reading limits the concurrent scans that read data for streaming to other nodes.
 	reading       run.Semaphore
-	rebuildPass   streamPass          // owned by Rebuild
+	rebuildPass   partitionStreamer   // owned by Rebuild
 	queue         fleet.HandoverQueue // owned by driveLoop
 	streaming     pace.BacklogTimer
 	pollAllowance pace.Allowance
 	started       time.Time
 	// stopID is 0 until the node starts to shut down, and then identifies this process.
 	stopID atomic.Uint64
-	// awaitClusterShutdownUntil is the time until which this stopping node may delay its handover, to see whether
+	// delayHandoverUntil is the time until which this stopping node may delay its handover, to see whether
 	// the whole cluster is shutting down. It is nil before shutdown.
-	awaitClusterShutdownUntil atomic.Pointer[time.Time]
-	readinessWithheld         atomic.Bool // set by SetReadinessWithheld
+	delayHandoverUntil atomic.Pointer[time.Time]
+	readinessWithheld  atomic.Bool // set by SetReadinessWithheld
 	// optionsErr is the reason why this node's changed options are not agreed yet.
 	optionsErr atomic.Pointer[error]
 
 	mu struct {
 		sync.Mutex
 		stats streamStats
-		// holds lists the IDs of the joining nodes that open Changes are waiting for. An ID appears once per
+		// deferredJoins lists the IDs of the joining nodes that open Changes are waiting for. An ID appears once per
 		// Change.
-		holds []string
+		deferredJoins []string
 		// silentSince maps the UID of each unresponsive member to the time of its first missed poll.
 		silentSince map[uint64]time.Time
 		// currentAbsences records how long members have been away. It is replaced, never modified in place.
@@ -77,7 +77,7 @@ type Mover struct {
 		// departingSince is when this node, while leaving, was first seen to accept no more calls.
 		departingSince time.Time
 		// upgrade is the running attempt to enable the cluster format for Paxos writes, or nil.
-		upgrade *upgradeAttempt
+		upgrade *formatUpgradeAttempt
 		// diskFullAt is when streaming last failed for lack of disk space.
 		diskFullAt time.Time
 	}

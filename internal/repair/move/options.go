@@ -39,9 +39,9 @@ func (m *Mover) lastAppliedOptions(v *cluster.View) (o Options) {
 	return m.cfg.Options
 }
 
-// changeForOptions returns the change that applies this node's changed options. It is empty if there is nothing to
+// topologyChangeForNewOptions returns the change that applies this node's changed options. It is empty if there is nothing to
 // change.
-func (m *Mover) changeForOptions(v *cluster.View, last Options) topology.Change {
+func (m *Mover) topologyChangeForNewOptions(v *cluster.View, last Options) topology.Change {
 	o := m.cfg.Options
 	goal := v.Standing(int(v.Self)).Goal
 	if o.Zone != last.Zone {
@@ -68,7 +68,7 @@ func (m *Mover) CheckOptions(v *cluster.View) error {
 		return errs.Invalidf("{Options.N|--replicas} is %d, but the cluster was formed with, or changed to, %d, "+
 			"which only {DB.Change|'kvctl change'} changes; leave {N|it} out", n, v.Ring.N())
 	}
-	if wanted := m.changeForOptions(v, last); wanted.Goals != nil {
+	if wanted := m.topologyChangeForNewOptions(v, last); wanted.Goals != nil {
 		if _, err := v.WithChange(wanted); err != nil {
 			return errs.Invalidf("{Options.DataCenter, Zone, Weight or Proxy|--data-center, --zone, --weight or --proxy} "+
 				"are not those of the last start: %w", err)
@@ -80,7 +80,7 @@ func (m *Mover) CheckOptions(v *cluster.View) error {
 func (m *Mover) haveOptionsChanged(v *cluster.View) bool {
 	o := m.cfg.Options
 	last := m.lastAppliedOptions(v)
-	return o.Zone != last.Zone || o.Weight != last.Weight || m.changeForOptions(v, last).Goals != nil
+	return o.Zone != last.Zone || o.Weight != last.Weight || m.topologyChangeForNewOptions(v, last).Goals != nil
 }
 
 // AwaitOptionsAgreed waits briefly for the cluster to agree on this node's changed options.
@@ -127,7 +127,7 @@ func (m *Mover) agreeOnOptions(last Options) bool {
 
 	for ctx, logged := m.life.Context(), false; m.cluster.AwaitReady(ctx) == nil; logged = true {
 		err := m.AgreeOnEpoch(ctx, func(v *cluster.View) (*topology.Epoch, error) {
-			wanted := m.changeForOptions(v, last)
+			wanted := m.topologyChangeForNewOptions(v, last)
 			if wanted.Goals == nil {
 				return nil, nil
 			}

@@ -47,8 +47,8 @@ type page struct {
 	took time.Duration
 	// step is the backoff level that determined the timeout for fetching the page.
 	step pace.Step
-	// bulk is the buffer that holds the first source's reply.
-	bulk *replyBuffer
+	// firstReply is the buffer that holds the first source's reply.
+	firstReply *replyBuffer
 }
 
 // A replyBuffer holds a source's encoded reply and the records decoded from it.
@@ -63,15 +63,15 @@ var replyBufferPool = sync.Pool{New: func() any { return new(replyBuffer) }}
 
 // free recycles the page's buffer. The page's records must not be used afterwards.
 func (pg *page) free() {
-	if cap(pg.bulk.body) <= 2*pageBytes {
-		replyBufferPool.Put(pg.bulk)
+	if cap(pg.firstReply.body) <= 2*pageBytes {
+		replyBufferPool.Put(pg.firstReply)
 	}
 }
 
-// streamSources returns the old owners of partition p that are not lost, in the order in which to ask them. The
+// ownersToStreamFrom returns the old owners of partition p that are not lost, in the order in which to ask them. The
 // first sends most of the data. This node is preferred, then an owner in this data centre that is handing p over,
 // then other nearby owners.
-func streamSources(v *cluster.View, p int) []cluster.Target {
+func ownersToStreamFrom(v *cluster.View, p int) []cluster.Target {
 	lost := func(t cluster.Target) bool { return v.Standing(v.Ring.Index(t.ID)).Lost }
 	rank := func(t cluster.Target) int {
 		switch {
@@ -90,27 +90,27 @@ func streamSources(v *cluster.View, p int) []cluster.Target {
 	return all
 }
 
-// localRelaySource returns the node that relays partition p within this data centre. The relay is a new owner that
+// findRelayInDataCentre returns the node that relays partition p within this data centre. The relay is a new owner that
 // fetches p from the remote data centre and serves it to the other new owners, so that the data crosses the WAN
 // once. ok is false if an old owner is nearby, or if this node is the relay.
-func (x *streamPass) localRelaySource(p int, old []cluster.Target) (puller cluster.Target, ok bool) {
+func (x *partitionStreamer) findRelayInDataCentre(p int, old []cluster.Target) (relay cluster.Target, ok bool) {
 	if x.damaged.Has(p) || slices.ContainsFunc(old, func(t cluster.Target) bool { return t.Near }) {
-		return puller, false
+		return relay, false
 	}
 	near := slices.DeleteFunc(x.view.Targets(nil, p), func(t cluster.Target) bool { return !t.Near || !t.Incoming })
 	if len(near) < 2 {
-		return puller, false
+		return relay, false
 	}
 	slices.SortFunc(near, func(a, b cluster.Target) int { return cmp.Compare(a.UID, b.UID) })
 	// Give each relay consecutive partitions, which results in fewer tables.
-	puller = near[p*len(near)/x.view.Ring.Partitions()]
-	if puller.Local() || !puller.Up() {
-		return puller, false
+	relay = near[p*len(near)/x.view.Ring.Partitions()]
+	if relay.Local() || !relay.Up() {
+		return relay, false
 	}
 	// Try the relay even if its handshake has not yet shown that it supports relaying. Nodes that joined together
 	// may still be connecting to each other.
-	connecting := puller.Peer.Remote().Node == ""
-	return puller, connecting || puller.SparesLinks()
+	connecting := relay.Peer.Remote().Node == ""
+	return relay, connecting || relay.SparesLinks()
 }
 
 // A pageRequest asks for the page of a partition that begins at the token lo, and ends at hi or before.
@@ -125,23 +125,23 @@ type pageRequest struct {
 // fetchPage fetches one token range from all source owners and merges their replies. The first source sends all its
 // records. The others send only recent records that the first lacks, because records up to the tombstone GC horizon
 // are equal at all owners. The caller must combine the page's after.horizon with the values from earlier pages.
-func (x *streamPass) fetchPage(r pageRequest) (*page, error) {
+func (x *partitionStreamer) fetchPage(r pageRequest) (*page, error) {
 	p := r.partition
 	q := replica.Pull{Epoch: x.view.Number, Lo: r.lo, Hi: r.hi, Bytes: r.bytes, Largest: r.largest}
 	if x.damaged.Has(p) {
 		q.Promise = x.loss.UpTo
 	}
 	pg := &page{
-		partition: p,
-		step:      r.step,
-		after:     partitionCursor{firstSourceUID: r.firstSourceUID},
-		bulk:      replyBufferPool.Get().(*replyBuffer),
+		partition:  p,
+		step:       r.step,
+		after:      partitionCursor{firstSourceUID: r.firstSourceUID},
+		firstReply: replyBufferPool.Get().(*replyBuffer),
 	}
-	from := streamSources(x.view, p)
+	from := ownersToStreamFrom(x.view, p)
 	if x.rebuild != nil {
-		from = x.rebuildSources(p, r.firstSourceUID)
-	} else if puller, ok := x.localRelaySource(p, from); ok {
-		from = slices.Insert(from, 0, puller)
+		from = x.sourcesForRebuild(p, r.firstSourceUID)
+	} else if relay, ok := x.findRelayInDataCentre(p, from); ok {
+		from = slices.Insert(from, 0, relay)
 	}
 	for _, source := range from {
 		if !source.Local() && x.mover.cluster.View().Reach(source.UID) == nil {
@@ -187,9 +187,9 @@ func (x *streamPass) fetchPage(r pageRequest) (*page, error) {
 
 // fetchFromFirstSource fetches the main part of a page from from[0], and turns q into the request for the other
 // sources.
-func (x *streamPass) fetchFromFirstSource(from []cluster.Target, q *replica.Pull, pg *page) error {
+func (x *partitionStreamer) fetchFromFirstSource(from []cluster.Target, q *replica.Pull, pg *page) error {
 	a := sourceReply{source: from[0].Node}
-	x.fetchFromSource(&a, *q, pg, pg.bulk)
+	x.fetchFromSource(&a, *q, pg, pg.firstReply)
 	if a.err != nil {
 		return a.err
 	}
@@ -211,7 +211,7 @@ func (x *streamPass) fetchFromFirstSource(from []cluster.Target, q *replica.Pull
 }
 
 // fetchFromOtherSources sends q concurrently to all sources except the first.
-func (x *streamPass) fetchFromOtherSources(from []cluster.Target, q replica.Pull, pg *page) []sourceReply {
+func (x *partitionStreamer) fetchFromOtherSources(from []cluster.Target, q replica.Pull, pg *page) []sourceReply {
 	if len(from) < 2 {
 		return nil
 	}
@@ -234,7 +234,7 @@ type sourceReply struct {
 }
 
 // fetchFromSource sends q to a.source, and stores the reply in a.
-func (x *streamPass) fetchFromSource(a *sourceReply, q replica.Pull, pg *page, into *replyBuffer) {
+func (x *partitionStreamer) fetchFromSource(a *sourceReply, q replica.Pull, pg *page, into *replyBuffer) {
 	p := pg.partition
 	var got cluster.Answer
 	deadline := run.Now().Add(pg.step.Time(x.mover.life.MaxRequest))
@@ -301,9 +301,9 @@ func (pg *page) merge(more []replica.KeyRecord, end uint64) (err error) {
 	return nil
 }
 
-// store writes the page's blocks and records into new tables. If forWAL is not nil, recent records are diverted to
+// writeToTables writes the page's blocks and records into new tables. If forWAL is not nil, recent records are diverted to
 // it instead. The returned count includes the diverted records.
-func (pg *page) store(in *store.StreamIngester, forWAL *recentRecordBuffer) (records int, err error) {
+func (pg *page) writeToTables(in *store.StreamIngester, forWAL *recentRecordBuffer) (records int, err error) {
 	records, err = in.AddBlocks(pg.blocks)
 	for i := 0; i < len(pg.records) && err == nil; i++ {
 		r := &pg.records[i]

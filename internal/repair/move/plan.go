@@ -43,14 +43,14 @@ func replicaShortfallError(why string) error {
 
 // checkReplicaCount is called before the epoch next is proposed. If the planned membership has too few replicas, it
 // returns an error when refuse is set, and logs a warning otherwise.
-func (m *Mover) checkReplicaCount(next *topology.Epoch, refuse bool) error {
+func (m *Mover) checkReplicaCount(next *topology.Epoch, failIfTooFew bool) error {
 	after, _, err := next.Plan()
 	if err != nil {
 		return err
 	}
 	switch why := describeReplicaShortfall(next.Ring, after); {
 	case why == "":
-	case refuse:
+	case failIfTooFew:
 		return replicaShortfallError(why)
 	default:
 		m.life.Logger.Warn("kvstore: " + why + "; add nodes to get them back")
@@ -115,7 +115,7 @@ func (m *Mover) EstimateSizes(ctx context.Context, v *cluster.View, partitions r
 		if !ok {
 			size = mean
 		}
-		sizes[p] = size + int64(emptyPageBytes*len(streamSources(v, p)))
+		sizes[p] = size + int64(emptyPageBytes*len(ownersToStreamFrom(v, p)))
 	}
 	return sizes
 }
@@ -159,9 +159,9 @@ type sizeSampler struct {
 	engine store.Reader
 	// budget is the number of bytes that may still be read.
 	budget int64
-	// shareSum is the sum, over the sampled ranges, of the fraction of stored bytes that has not been overwritten.
-	shareSum float64
-	sampled  int
+	// liveFractionSum is the sum, over the sampled ranges, of the fraction of stored bytes that has not been overwritten.
+	liveFractionSum float64
+	sampled         int
 }
 
 // estimateBytes reads about limit bytes from the token range [lo, hi] and extrapolates to the whole range. Once the
@@ -171,7 +171,7 @@ func (s *sizeSampler) estimateBytes(ctx context.Context, lo, hi uint64, limit in
 	if s.budget <= 0 || ctx.Err() != nil {
 		share := 1.0
 		if s.sampled > 0 {
-			share = s.shareSum / float64(s.sampled)
+			share = s.liveFractionSum / float64(s.sampled)
 		}
 		return int64(share * float64(s.engine.EstimatedBytes(lo, hi))), nil
 	}
@@ -193,7 +193,7 @@ func (s *sizeSampler) estimateBytes(ctx context.Context, lo, hi uint64, limit in
 	}
 	share := float64(read) / float64(max(s.engine.EstimatedBytes(lo, reached), read))
 	s.budget -= read
-	s.shareSum += share
+	s.liveFractionSum += share
 	s.sampled++
 	if reached == hi {
 		return read, nil

@@ -30,8 +30,8 @@ const (
 	diskFullCooldown = time.Minute
 )
 
-// A memberPoll holds the members' reports from one poll. reports, replies and epochs are in the order of Nodes.
-type memberPoll struct {
+// A pollResult holds the members' reports from one poll. reports, replies and epochs are in the order of Nodes.
+type pollResult struct {
 	*cluster.View
 	reports []topology.Report
 	replies []replica.Report
@@ -64,7 +64,7 @@ func (m *Mover) encodeLocalReport(v *cluster.View, key []byte) []byte {
 		r.Lacking = uint64(lacking.Len())
 	}
 	r.Keeps = v.Sloppy && !v.Settled() && m.hints.MayHoldSloppyHints(run.Now().Add(pollTimeout/2))
-	r.Instance = m.encodeFleetInstance(v)
+	r.Instance = m.encodeInstanceStatus(v)
 
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -95,10 +95,10 @@ func (m *Mover) notReadyReason() string {
 }
 
 // pollMembers asks all members for their reports.
-func (m *Mover) pollMembers(ctx context.Context, v *cluster.View) *memberPoll {
+func (m *Mover) pollMembers(ctx context.Context, v *cluster.View) *pollResult {
 	n := len(v.Nodes)
 	own := make(chan cluster.Answer, 1)
-	s := &memberPoll{
+	s := &pollResult{
 		View:     v,
 		reports:  make([]topology.Report, n),
 		replies:  make([]replica.Report, n),
@@ -163,7 +163,7 @@ func (m *Mover) pollMembers(ctx context.Context, v *cluster.View) *memberPoll {
 }
 
 // hasMajority reports whether a majority of voters answered with the given epoch or a later one.
-func (s *memberPoll) hasMajority(epoch uint64) bool {
+func (s *pollResult) hasMajority(epoch uint64) bool {
 	votes := 0
 	for i := range s.Nodes {
 		if s.Standing(i).Votes() && s.epochs[i] >= epoch {
@@ -174,7 +174,7 @@ func (s *memberPoll) hasMajority(epoch uint64) bool {
 }
 
 // unresponsiveAmong returns the members in ids that did not answer.
-func (s *memberPoll) unresponsiveAmong(ids []string) []string {
+func (s *pollResult) unresponsiveAmong(ids []string) []string {
 	return slices.DeleteFunc(slices.Clone(ids), func(id string) bool {
 		i := s.Ring.Index(id)
 		return i < 0 || s.epochs[i] > 0
@@ -185,7 +185,7 @@ func (s *memberPoll) unresponsiveAmong(ids []string) []string {
 // partition is at risk if at least one owner is gone or declared lost, and too few owners with intact data remain
 // to overlap every write quorum. This is checked for all owners together, and for each data centre with several
 // owners.
-func (s *memberPoll) partitionsAtRisk(r *ring.Ring, goneIDs []string) ring.Set {
+func (s *pollResult) partitionsAtRisk(r *ring.Ring, goneIDs []string) ring.Set {
 	mostGone := func(owners []int32, p int) bool {
 		away := 0
 		incomplete := 0
@@ -273,7 +273,7 @@ func (m *Mover) Progress(ctx context.Context, v *cluster.View) Progress {
 	return m.pollMembers(ctx, v).progress(wording.For(ctx))
 }
 
-func (s *memberPoll) progress(reader wording.Reader) (p Progress) {
+func (s *pollResult) progress(reader wording.Reader) (p Progress) {
 	reports := slices.Clone(s.reports)
 	for i, r := range reports {
 		if !r.Answered && !r.Dead {
@@ -291,7 +291,7 @@ func (s *memberPoll) progress(reader wording.Reader) (p Progress) {
 		return !s.reports[i].Dead && !s.Standing(i).Lost
 	})
 	expelled := slices.ContainsFunc(s.Standings, func(s topology.Standing) bool { return s.Expelled })
-	if advice := s.adviseRecovery(); advice != nil && !silent {
+	if advice := s.adviseForcedRecovery(); advice != nil && !silent {
 		// Replace the default advice to remove the missing member, because that removal would be rejected.
 		p.Waiting = reader.Tell(advice)
 	} else if !expelled && s.partitionsAtRisk(s.Ring, nil).Len() > 0 {

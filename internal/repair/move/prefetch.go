@@ -31,11 +31,11 @@ const (
 	minSplitPageBytes = 16 << 10
 )
 
-// A pagePrefetcher returns the pages of a streamPass in token order, while keeping several requests in flight. The
+// A pagePrefetcher returns the pages of a partitionStreamer in token order, while keeping several requests in flight. The
 // end of a page is known only when it arrives, so partitions are split into ranges that are each expected to fit
 // into one page. It is not safe for concurrent use.
 type pagePrefetcher struct {
-	*streamPass
+	*partitionStreamer
 	ctx      context.Context
 	cancel   context.CancelFunc
 	fetching sync.WaitGroup
@@ -47,7 +47,7 @@ type pagePrefetcher struct {
 	// reserved is the total memory reserved for the ranges in queue.
 	reserved uint64
 	window   pace.Window
-	density  tokensPerPageEstimator
+	density  tokenDensityEstimator
 	// failed is the first error that caused a partition to be skipped.
 	failed error
 }
@@ -62,8 +62,8 @@ type pendingRange struct {
 	reserved uint64
 	// step is the backoff level that determined the timeout for fetching the range.
 	step pace.Step
-	// unwanted is set if an earlier range of the same partition has failed.
-	unwanted bool
+	// discarded is set if an earlier range of the same partition has failed.
+	discarded bool
 }
 
 type fetchResult struct {
@@ -75,8 +75,8 @@ type fetchResult struct {
 }
 
 // newPrefetcher returns a prefetcher that resumes each partition at its cursor. The caller must close it.
-func (x *streamPass) newPrefetcher(partitions ring.Set) *pagePrefetcher {
-	f := &pagePrefetcher{streamPass: x, returned: maps.Clone(x.cursors), window: pace.NewWindow(minPagesInFlight)}
+func (x *partitionStreamer) newPrefetcher(partitions ring.Set) *pagePrefetcher {
+	f := &pagePrefetcher{partitionStreamer: x, returned: maps.Clone(x.cursors), window: pace.NewWindow(minPagesInFlight)}
 	f.ctx, f.cancel = context.WithCancel(x.mover.life.Context())
 	for _, n := range partitions.List() {
 		p := int(n)
@@ -101,7 +101,7 @@ func (f *pagePrefetcher) next() *page {
 	f.fetchAhead()
 	head := f.queue[0]
 	got := <-head.result
-	if !head.unwanted && errs.Is(got.err, errs.Overloaded) {
+	if !head.discarded && errs.Is(got.err, errs.Overloaded) {
 		// The source was busy, or a record was too large to prefetch. Retry without a limit on the record size.
 		got = f.fetchRange(f.requestFor(head))
 	}
@@ -111,7 +111,7 @@ func (f *pagePrefetcher) next() *page {
 		f.allowance.TimedOut(head.step)
 	}
 	switch {
-	case head.unwanted:
+	case head.discarded:
 		return nil
 	case got.err != nil:
 		f.failed = cmp.Or(f.failed, got.err)
@@ -157,15 +157,15 @@ func (f *pagePrefetcher) finishPage(pg *page, storeTime, pause time.Duration) {
 // a gap.
 func (f *pagePrefetcher) skipPartition(p int) {
 	f.queue = slices.DeleteFunc(f.queue, func(pc *pendingRange) bool {
-		pc.unwanted = pc.unwanted || pc.partition == p
-		return pc.unwanted && pc.result == nil
+		pc.discarded = pc.discarded || pc.partition == p
+		return pc.discarded && pc.result == nil
 	})
 }
 
 // fetchAhead starts to fetch the ranges in the window, as far as the memory limit allows. It always fetches the
 // first range.
 func (f *pagePrefetcher) fetchAhead() {
-	pages, _ := f.windowAndPageSize()
+	pages, _ := f.concurrencyAndPageSize()
 	for i := 0; i < min(pages, len(f.queue)); i++ {
 		pc := f.queue[i]
 		if pc.result != nil {
@@ -176,7 +176,7 @@ func (f *pagePrefetcher) fetchAhead() {
 		if i > 0 && f.reserved+r.largest > maxReservedBytes {
 			return
 		}
-		r.hi = f.density.firstRangeEnd(pc.lo, pc.hi, r.bytes)
+		r.hi = f.density.estimatePageEnd(pc.lo, pc.hi, r.bytes)
 		if r.hi < pc.hi {
 			f.queue = slices.Insert(f.queue, i+1, &pendingRange{partition: pc.partition, lo: r.hi + 1, hi: pc.hi})
 		}
@@ -190,7 +190,7 @@ func (f *pagePrefetcher) fetchAhead() {
 }
 
 func (f *pagePrefetcher) requestFor(pc *pendingRange) pageRequest {
-	_, size := f.windowAndPageSize()
+	_, size := f.concurrencyAndPageSize()
 	return pageRequest{
 		partition:      pc.partition,
 		lo:             pc.lo,
@@ -201,9 +201,9 @@ func (f *pagePrefetcher) requestFor(pc *pendingRange) pageRequest {
 	}
 }
 
-// windowAndPageSize returns how many pages may be in flight now, and their size.
-func (f *pagePrefetcher) windowAndPageSize() (pages int, size uint64) {
-	size = min(f.mover.pageSize(pacingJob(f.rebuild != nil)), windowBytes/uint64(f.window.Size()))
+// concurrencyAndPageSize returns how many pages may be in flight now, and their size.
+func (f *pagePrefetcher) concurrencyAndPageSize() (pages int, size uint64) {
+	size = min(f.mover.pageSize(throttleCategory(f.rebuild != nil)), windowBytes/uint64(f.window.Size()))
 	if f.mover.cfg.BytesPerSecond > 0 && f.rebuild == nil {
 		size = min(size, uint64(f.mover.cfg.BytesPerSecond))
 	}
@@ -235,9 +235,9 @@ func (f *pagePrefetcher) fetchRange(r pageRequest) fetchResult {
 	return got
 }
 
-// A tokensPerPageEstimator predicts how wide a token range fits into one streamed page. Tokens are hashes, so data
+// A tokenDensityEstimator predicts how wide a token range fits into one streamed page. Tokens are hashes, so data
 // is spread evenly, except where many keys share a group name and have adjacent tokens.
-type tokensPerPageEstimator struct {
+type tokenDensityEstimator struct {
 	// tokens and bytes are exponentially decaying sums over the recent pages.
 	tokens, bytes float64
 	// fullPageBytes is the size at which sources end a page. It may be below the requested size.
@@ -247,24 +247,24 @@ type tokensPerPageEstimator struct {
 // add updates the estimate with one page. If the page filled up before the end of its token range (endedEarly), the
 // estimate was wrong, and the earlier samples are discarded. bytes is capped at the requested size, because an
 // oversized record still takes only one page.
-func (d *tokensPerPageEstimator) add(tokens, bytes, asked uint64, endedEarly bool) {
+func (d *tokenDensityEstimator) add(tokens, bytes, asked uint64, endedEarly bool) {
 	const (
 		kept     = 0.75
 		recovery = 1.02
 	)
 	bytes = min(bytes, asked)
 	if endedEarly {
-		*d = tokensPerPageEstimator{fullPageBytes: float64(max(bytes, minSplitPageBytes))}
+		*d = tokenDensityEstimator{fullPageBytes: float64(max(bytes, minSplitPageBytes))}
 	}
 	d.tokens = kept*d.tokens + float64(tokens)
 	d.bytes = kept*d.bytes + float64(bytes)
 	d.fullPageBytes = min(recovery*d.fullPageBytes, pageBytes)
 }
 
-// firstRangeEnd splits the tokens from lo to hi into equal ranges that should each fit into a page of the given
+// estimatePageEnd splits the tokens from lo to hi into equal ranges that should each fit into a page of the given
 // size, and returns the end of the first. To limit extrapolation, no range spans more tokens than were recently
 // sampled.
-func (d *tokensPerPageEstimator) firstRangeEnd(lo, hi, bytes uint64) uint64 {
+func (d *tokenDensityEstimator) estimatePageEnd(lo, hi, bytes uint64) uint64 {
 	if d.tokens == 0 || bytes < minSplitPageBytes {
 		return hi
 	}
@@ -293,8 +293,8 @@ const (
 	assumedBytesPerSecond = 32 << 20
 )
 
-// pacingJob returns the job type that the throttle charges pages to.
-func pacingJob(isRebuild bool) pace.Job {
+// throttleCategory returns the job type that the throttle charges pages to.
+func throttleCategory(isRebuild bool) pace.Job {
 	if isRebuild {
 		return pace.Heal
 	}
@@ -318,11 +318,11 @@ func (m *Mover) pageSize(job pace.Job) uint64 {
 
 // pauseAfterPage returns how long to pause after a page that took storeTime to store. The pause also relieves the
 // sources.
-func (x *streamPass) pauseAfterPage(pg *page, storeTime time.Duration) time.Duration {
+func (x *partitionStreamer) pauseAfterPage(pg *page, storeTime time.Duration) time.Duration {
 	if x.mover.isMoveUrgent() {
 		return 0
 	}
-	rest := max(pg.pause, x.mover.store.Throttle.PauseAfter(pacingJob(x.rebuild != nil), storeTime))
+	rest := max(pg.pause, x.mover.store.Throttle.PauseAfter(throttleCategory(x.rebuild != nil), storeTime))
 	return min(rest, transferTime(int64(max(pg.bytes, smallPageBytes)), minBytesPerSecond))
 }
 

@@ -18,10 +18,10 @@ func TestDensityEndsPartition(t *testing.T) {
 				at[i] = uint64(i)*(tokens/records) + random.Uint64N(tokens/records)
 			}
 			perPage := max(int(pageSize)/recordSize, 1)
-			var d tokensPerPageEstimator
+			var d tokenDensityEstimator
 			for lo, pages := uint64(0), 0; lo < tokens; pages++ {
 				require.Less(t, pages, 10+4*records/perPage, "pages of %d bytes, records of %d", pageSize, recordSize)
-				hi, n := d.firstRangeEnd(lo, tokens-1, pageSize), 0
+				hi, n := d.estimatePageEnd(lo, tokens-1, pageSize), 0
 				for n < min(perPage, len(at)) && at[n] <= hi {
 					n++
 				}

@@ -20,9 +20,9 @@ import (
 // A node that replaces a lost data directory rebuilds its partitions with the streaming protocol of a move,
 // although no partition changes owners (rule: fill). Package repair chooses the partitions and their sources.
 
-// maxDivertedBytes limits the recent records that one rebuildChunk call writes through the WAL instead of directly
+// maxRecentRecordBytes limits the recent records that one rebuildChunk call writes through the WAL instead of directly
 // into tables.
-const maxDivertedBytes = 16 << 20
+const maxRecentRecordBytes = 16 << 20
 
 // A RebuildJob describes lost partitions to recover by streaming.
 type RebuildJob struct {
@@ -74,8 +74,8 @@ func (m *Mover) RewindRebuild(partitions ring.Set) {
 	}
 }
 
-// rebuildSources returns the owners from which to rebuild partition p, starting with firstSourceUID.
-func (x *streamPass) rebuildSources(p int, firstSourceUID uint64) []cluster.Target {
+// sourcesForRebuild returns the owners from which to rebuild partition p, starting with firstSourceUID.
+func (x *partitionStreamer) sourcesForRebuild(p int, firstSourceUID uint64) []cluster.Target {
 	from := slices.DeleteFunc(x.view.Targets(nil, p), func(t cluster.Target) bool { return !slices.Contains(x.rebuild.Sources[p], t.UID) })
 	if i := slices.IndexFunc(from, func(t cluster.Target) bool { return t.UID == firstSourceUID }); i > 0 {
 		from[0], from[i] = from[i], from[0]
@@ -85,10 +85,10 @@ func (x *streamPass) rebuildSources(p int, firstSourceUID uint64) []cluster.Targ
 
 // rebuildChunk stores pages up to a size or time limit, and then marks the finished partitions as recovered. It
 // returns errs.Overloaded only if it has consumed no page.
-func (x *streamPass) rebuildChunk(f *pagePrefetcher) error {
+func (x *partitionStreamer) rebuildChunk(f *pagePrefetcher) error {
 	reached := map[int]partitionCursor{}
 	until := run.Now().Add(chunkTime)
-	aside := recentRecordBuffer{above: math.MaxUint64}
+	aside := recentRecordBuffer{minHorizon: math.MaxUint64}
 	err := x.mover.store.Moves.Ingest(x.view.Place, func(in *store.StreamIngester) error {
 		for size := 0; size < chunkBytes && run.Now().Before(until) && f.hasMore() && !IsRebuildUnsupported(f.failed); {
 			pg := f.next()
@@ -98,7 +98,7 @@ func (x *streamPass) rebuildChunk(f *pagePrefetcher) error {
 			began := run.Now()
 			reached[pg.partition] = pg.after
 			size += pg.bytes
-			records, err := pg.store(in, &aside)
+			records, err := pg.writeToTables(in, &aside)
 			if err != nil {
 				return err
 			}
@@ -144,19 +144,19 @@ func (x *streamPass) rebuildChunk(f *pagePrefetcher) error {
 // the WAL. Anti-entropy skips tables that contain only older records, so one new record in a large streamed table
 // would make it read that whole table.
 type recentRecordBuffer struct {
-	above   uint64 // the lowest tombstone GC horizon seen so far
-	batches [][]replica.KeyRecord
+	minHorizon uint64 // the lowest tombstone GC horizon seen so far
+	batches    [][]replica.KeyRecord
 	// bytes is the size of all batches, and last is the size of the last batch.
 	bytes, last int
 }
 
-// tryAdd buffers a copy of r if r is recent and fits within maxDivertedBytes, and reports whether it did. horizon
+// tryAdd buffers a copy of r if r is recent and fits within maxRecentRecordBytes, and reports whether it did. horizon
 // is the tombstone GC horizon of r's partition. A record is recent if it is newer than the lowest horizon passed so
 // far.
 func (u *recentRecordBuffer) tryAdd(r *replica.KeyRecord, horizon uint64) bool {
-	u.above = min(u.above, horizon)
-	aboveHorizon := u.above > 0 && r.Dot.Stamp > u.above
-	if !aboveHorizon || u.bytes+r.Size() > maxDivertedBytes {
+	u.minHorizon = min(u.minHorizon, horizon)
+	aboveHorizon := u.minHorizon > 0 && r.Dot.Stamp > u.minHorizon
+	if !aboveHorizon || u.bytes+r.Size() > maxRecentRecordBytes {
 		return false
 	}
 	if n := len(u.batches); n == 0 || u.last+r.Size() > replica.BatchBytes || len(u.batches[n-1]) == replica.BatchRecords {
@@ -177,7 +177,7 @@ func (u *recentRecordBuffer) tryAdd(r *replica.KeyRecord, horizon uint64) bool {
 const maxDeletesPerPage = 1 << 14
 
 // hasLocalRecords reports whether this node may have a record with a token from lo to hi.
-func (x *streamPass) hasLocalRecords(lo, hi uint64) bool {
+func (x *partitionStreamer) hasLocalRecords(lo, hi uint64) bool {
 	for range x.mover.store.Engine().Salvage(lo, hi) {
 		return true
 	}
@@ -190,7 +190,7 @@ func (x *streamPass) hasLocalRecords(lo, hi uint64) bool {
 //
 // Such records exist in an old copy of a half-rebuilt directory, or after the loss of the table with their
 // tombstones.
-func (x *streamPass) addTombstonesForPurgedKeys(pg *page, lo uint64, horizon vclock.Dot) error {
+func (x *partitionStreamer) addTombstonesForPurgedKeys(pg *page, lo uint64, horizon vclock.Dot) error {
 	if horizon.IsZero() || !defences.HealDrop {
 		return nil
 	}
@@ -208,7 +208,7 @@ func (x *streamPass) addTombstonesForPurgedKeys(pg *page, lo uint64, horizon vcl
 			break
 		}
 		last = rec.Token
-		if d, ok, err := replica.Forgotten(store.ToReplicaRecord(rec), pg.find(rec), horizon); err != nil {
+		if d, ok, err := replica.Forgotten(store.ToReplicaRecord(rec), pg.findRecord(rec), horizon); err != nil {
 			return err
 		} else if ok {
 			deletes = append(deletes, replica.KeyRecord{Key: bytes.Clone(rec.Key), Record: d})
@@ -217,8 +217,8 @@ func (x *streamPass) addTombstonesForPurgedKeys(pg *page, lo uint64, horizon vcl
 	return pg.merge(deletes, end)
 }
 
-// find returns the page's record for rec's key, or the zero Record.
-func (pg *page) find(rec lsm.Record) replica.Record {
+// findRecord returns the page's record for rec's key, or the zero Record.
+func (pg *page) findRecord(rec lsm.Record) replica.Record {
 	i, found := slices.BinarySearchFunc(pg.records, rec.Key, func(r replica.KeyRecord, key []byte) int {
 		return store.CompareKeys(r.Key, key)
 	})

@@ -89,7 +89,7 @@ func (m *Mover) ForceRecover(ctx context.Context, goneIDs []string) (loss Forced
 
 // excludeReplacedMembers returns goneIDs without the members that an empty node has already replaced. The replacement
 // stays, and gets its data once the other members are expelled.
-func (s *memberPoll) excludeReplacedMembers(goneIDs []string) []string {
+func (s *pollResult) excludeReplacedMembers(goneIDs []string) []string {
 	return slices.DeleteFunc(slices.Clone(goneIDs), func(id string) bool {
 		i := s.Ring.Index(id)
 		if i < 0 || s.epochs[i] == 0 {
@@ -104,23 +104,23 @@ func (s *memberPoll) excludeReplacedMembers(goneIDs []string) []string {
 // checkMembersToExpel reports whether all members in goneIDs are already expelled. It fails if an ID names this
 // node or no member. If polled is true, the IDs were valid earlier, so a member that has since been removed counts
 // as expelled.
-func checkMembersToExpel(v *cluster.View, goneIDs []string, polled bool) (expelled bool, err error) {
+func checkMembersToExpel(v *cluster.View, goneIDs []string, validatedEarlier bool) (alreadyExpelled bool, err error) {
 	if len(goneIDs) == 0 {
 		return false, errs.Invalidf("name the members that are gone for good; {Status|'kvctl status'} lists them")
 	}
-	expelled = true
+	alreadyExpelled = true
 	for _, id := range goneIDs {
 		i := v.Ring.Index(id)
 		dismissed := i < 0 || (v.Standing(i).Joining && v.Standing(i).Leaving)
 		switch {
-		case polled && dismissed:
+		case validatedEarlier && dismissed:
 		case i < 0 || int32(i) == v.Self:
 			return false, errs.Invalidf("%q is no other member; {Status|'kvctl status'} lists them", id)
 		default:
-			expelled = expelled && v.Standing(i).Expelled
+			alreadyExpelled = alreadyExpelled && v.Standing(i).Expelled
 		}
 	}
-	return expelled, nil
+	return alreadyExpelled, nil
 }
 
 var errNobodyMissing = wording.Errorf("no member is missing, so there is nothing to recover from; " +
@@ -128,16 +128,16 @@ var errNobodyMissing = wording.Errorf("no member is missing, so there is nothing
 
 // validateForcedRecovery checks whether a forced recovery may start. It returns rejectErr if the recovery is unnecessary or
 // names the wrong members, and waitErr if the caller should try again later.
-func (s *memberPoll) validateForcedRecovery(goneIDs []string) (waitErr, rejectErr error) {
+func (s *pollResult) validateForcedRecovery(goneIDs []string) (waitErr, rejectErr error) {
 	for i, n := range s.Nodes {
 		switch named, r := slices.Contains(goneIDs, n.ID), s.reports[i]; {
 		case named && s.epochs[i] > 0:
 			return nil, errs.Invalidf("%s is not gone: it answers; %w", n.ID,
-				cmp.Or(s.adviseRecovery(), s.adviseRemoval(), errNobodyMissing))
+				cmp.Or(s.adviseForcedRecovery(), s.adviseRemoval(), errNobodyMissing))
 		case named && !r.Dead:
 			waitErr = fmt.Errorf("%w: %s has not been silent for long, or other members hear from it", errs.NotReady, n.ID)
 		case !named && r.Dead && !s.Standing(i).Lost:
-			return nil, errs.Invalidf("%s is dead too; %w", n.ID, cmp.Or(s.adviseRecovery(), s.adviseRemoval()))
+			return nil, errs.Invalidf("%s is dead too; %w", n.ID, cmp.Or(s.adviseForcedRecovery(), s.adviseRemoval()))
 		case !named && !r.Answered && !s.Standing(i).Lost:
 			waitErr = fmt.Errorf("%w: %s does not answer; all that are left must run this version and reach each other",
 				errs.NotReady, n.ID)
@@ -150,7 +150,7 @@ func (s *memberPoll) validateForcedRecovery(goneIDs []string) (waitErr, rejectEr
 	return waitErr, nil
 }
 
-func (s *memberPoll) memberIDs() (ids []string) {
+func (s *pollResult) memberIDs() (ids []string) {
 	for _, n := range s.Nodes {
 		ids = append(ids, n.ID)
 	}
@@ -160,7 +160,7 @@ func (s *memberPoll) memberIDs() (ids []string) {
 // dataLossIfExpelled returns the data that may be lost without the given members. During rebalancing it checks both
 // the old and the new owners, because the lost members may have finished the rebalancing without this node's
 // knowledge.
-func (s *memberPoll) dataLossIfExpelled(goneIDs []string) ForcedRecoveryLoss {
+func (s *pollResult) dataLossIfExpelled(goneIDs []string) ForcedRecoveryLoss {
 	left := func(i int32) bool { return !s.Standing(int(i)).Lost && !slices.Contains(goneIDs, s.Nodes[i].ID) }
 	return ForcedRecoveryLoss{s.Ring, s.partitionsAtRisk(s.Ring, goneIDs).Union(s.partitionsAtRisk(s.Target(), goneIDs)),
 		s.Ring.Select(func(p int) bool { return !slices.ContainsFunc(s.Ring.Owners(p), left) })}
@@ -168,7 +168,7 @@ func (s *memberPoll) dataLossIfExpelled(goneIDs []string) ForcedRecoveryLoss {
 
 // expel proposes, or forces, the epoch that expels the members in goneIDs. It also expels unresponsive members that
 // were declared lost earlier.
-func (m *Mover) expel(ctx context.Context, s *memberPoll, goneIDs []string) error {
+func (m *Mover) expel(ctx context.Context, s *pollResult, goneIDs []string) error {
 	v := s.View
 	goneIDs = slices.Clone(goneIDs)
 	for i, n := range v.Nodes {

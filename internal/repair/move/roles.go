@@ -73,7 +73,7 @@ func (m *Mover) MissingOwner(v *cluster.View) string {
 // SetReadinessWithheld records whether this node fails its platform's readiness check because another owner is
 // missing (see MissingOwner). The members then replace that owner immediately, because a deployment or scaling step
 // is waiting.
-func (m *Mover) SetReadinessWithheld(held bool) { m.readinessWithheld.Store(held) }
+func (m *Mover) SetReadinessWithheld(withheld bool) { m.readinessWithheld.Store(withheld) }
 
 func (m *Mover) currentAbsences() fleet.Absences {
 	m.mu.Lock()
@@ -81,10 +81,10 @@ func (m *Mover) currentAbsences() fleet.Absences {
 	return m.mu.currentAbsences
 }
 
-// encodeFleetInstance returns, as JSON, the facts about this node that package fleet needs to choose which members
+// encodeInstanceStatus returns, as JSON, the facts about this node that package fleet needs to choose which members
 // store data. It returns "" if roles are not assigned automatically and the node is not stopping.
-func (m *Mover) encodeFleetInstance(v *cluster.View) string {
-	if !m.hasAutomaticRoles(v) && !m.IsStopping() {
+func (m *Mover) encodeInstanceStatus(v *cluster.View) string {
+	if !m.assignsRolesAutomatically(v) && !m.IsStopping() {
 		return ""
 	}
 	engine := m.store.Engine().Metrics()
@@ -94,12 +94,12 @@ func (m *Mover) encodeFleetInstance(v *cluster.View) string {
 	}
 	b, _ := json.Marshal(fleet.Instance{Policy: m.cfg.Policy, Weight: m.cfg.Options.Weight, Stop: m.stopID.Load(), Ready: m.cluster.Ready(),
 		Uptime: run.Since(m.started), UsedBytes: int64(engine.HotBytes) + engine.MemtableBytes, FreeBytes: free, Missed: m.currentAbsences(),
-		HeldBack: m.readinessWithheld.Load(), Patient: m.mayAwaitClusterShutdown()})
+		HeldBack: m.readinessWithheld.Load(), Patient: m.mayDelayHandover()})
 	return string(b)
 }
 
-// hasAutomaticRoles reports whether the members' roles may change automatically, without a caller's request.
-func (m *Mover) hasAutomaticRoles(v *cluster.View) bool {
+// assignsRolesAutomatically reports whether the members' roles may change automatically, without a caller's request.
+func (m *Mover) assignsRolesAutomatically(v *cluster.View) bool {
 	return v.Policy.Owners > 0 || m.cfg.Policy.Owners > 0 || anyMemberStopping(v)
 }
 
@@ -115,7 +115,7 @@ func (m *Mover) rolesMayChange(v *cluster.View) bool {
 }
 
 // fleetMembers converts the members' reports to the input of package fleet.
-func (s *memberPoll) fleetMembers() ([]fleet.Member, error) {
+func (s *pollResult) fleetMembers() ([]fleet.Member, error) {
 	members := make([]fleet.Member, len(s.reports))
 	for i, r := range s.reports {
 		members[i] = fleet.Member{Report: r, Silent: s.epochs[i] == 0}
@@ -127,7 +127,7 @@ func (s *memberPoll) fleetMembers() ([]fleet.Member, error) {
 }
 
 // planRoles calls fleet.PlanRoles with the members' reports to compute the next assignment of roles.
-func (s *memberPoll) planRoles() (next *topology.Epoch, waiting, err error) {
+func (s *pollResult) planRoles() (next *topology.Epoch, waiting, err error) {
 	members, err := s.fleetMembers()
 	if err != nil {
 		return nil, nil, err
@@ -135,15 +135,15 @@ func (s *memberPoll) planRoles() (next *topology.Epoch, waiting, err error) {
 	return fleet.PlanRoles(s.Epoch, members, func(ids []string) bool { return s.partitionsAtRisk(s.Ring, ids).Len() == 0 })
 }
 
-// shouldAwaitClusterShutdown reports whether the epoch next should be delayed because all instances may be about to
+// shouldDelayHandover reports whether the epoch next should be delayed because all instances may be about to
 // stop. See fleet.ShouldDelayHandover.
-func (s *memberPoll) shouldAwaitClusterShutdown(next *topology.Epoch) bool {
+func (s *pollResult) shouldDelayHandover(next *topology.Epoch) bool {
 	members, err := s.fleetMembers()
 	return err == nil && fleet.ShouldDelayHandover(s.Epoch, next, members)
 }
 
-// explainPendingOwnerReplacement returns the reason why an absent or stopping owner has not been replaced yet, or nil.
-func (m *Mover) explainPendingOwnerReplacement(ctx context.Context, v *cluster.View) error {
+// explainWhyOwnerNotReplaced returns the reason why an absent or stopping owner has not been replaced yet, or nil.
+func (m *Mover) explainWhyOwnerNotReplaced(ctx context.Context, v *cluster.View) error {
 	if !m.rolesMayChange(v) {
 		return nil
 	}
@@ -174,10 +174,10 @@ const (
 // IsStopping reports whether PrepareStop was called.
 func (m *Mover) IsStopping() bool { return m.stopID.Load() != 0 }
 
-// clusterShutdownWaitTime returns how long a stopping node may delay handing over its partitions, to see whether
+// maxHandoverDelay returns how long a stopping node may delay handing over its partitions, to see whether
 // the whole cluster is shutting down. The limit is the first third of the shutdown grace period. The node waits
 // only after its data is copied, so enough time remains even to repeat the copy.
-func (m *Mover) clusterShutdownWaitTime(ctx context.Context) time.Duration {
+func (m *Mover) maxHandoverDelay(ctx context.Context) time.Duration {
 	within := m.cfg.StopWithin
 	if deadline, bounded := ctx.Deadline(); bounded {
 		within = min(within, deadline.Sub(run.Now()))
@@ -185,8 +185,8 @@ func (m *Mover) clusterShutdownWaitTime(ctx context.Context) time.Duration {
 	return within / 3
 }
 
-func (m *Mover) mayAwaitClusterShutdown() bool {
-	until := m.awaitClusterShutdownUntil.Load()
+func (m *Mover) mayDelayHandover() bool {
+	until := m.delayHandoverUntil.Load()
 	return until != nil && run.Now().Before(*until)
 }
 
@@ -194,7 +194,7 @@ func (m *Mover) mayAwaitClusterShutdown() bool {
 // what it was waiting for. It also returns the last view that it checked, which may be nil. checkSafe must call
 // kvstore.Status.CheckSafeToStop for this node.
 func (m *Mover) PrepareStop(ctx context.Context, checkSafe func(context.Context) error) (*cluster.View, error) {
-	m.awaitClusterShutdownUntil.Store(new(run.Now().Add(m.clusterShutdownWaitTime(ctx))))
+	m.delayHandoverUntil.Store(new(run.Now().Add(m.maxHandoverDelay(ctx))))
 	m.stopID.Store(m.store.Self.Actor | 1)
 	var waiting error
 	logAt := run.Now().Add(firstStopLogDelay)
@@ -216,7 +216,7 @@ func (m *Mover) PrepareStop(ctx context.Context, checkSafe func(context.Context)
 		if why == nil && latest.Number != v.Number {
 			why = errors.New("the members are changing")
 		}
-		needed = needed || holdsDataOrVotes(v) || holdsDataOrVotes(latest)
+		needed = needed || isOwnerOrVoter(v) || isOwnerOrVoter(latest)
 		if ctx.Err() == nil || waiting == nil {
 			// Keep the previous reason if ctx interrupted this step.
 			waiting = WithOwnersOptionAdvice(latest, why)
@@ -255,7 +255,7 @@ func WithOwnersOptionAdvice(v *cluster.View, err error) error {
 	return err
 }
 
-func holdsDataOrVotes(v *cluster.View) bool {
+func isOwnerOrVoter(v *cluster.View) bool {
 	return v.Self >= 0 && (v.HoldsData(int(v.Self)) || v.Standing(int(v.Self)).Votes())
 }
 

@@ -61,7 +61,7 @@ func (m *Mover) readPage(v *cluster.View, q *replica.Pull, buf *pageBuffers, dea
 	}
 	began := run.Now()
 	page := outgoingPage{Pulled: replica.Pulled{Reply: m.store.ReplyHeader(replica.OK), End: q.Hi, Horizon: m.store.Horizons.ForPartition(p)}}
-	job := pacingJob(!v.Moving(p))
+	job := throttleCategory(!v.Moving(p))
 	size := m.pageSize(job)
 	page.limit = int(min(q.Bytes, size))
 	page.maxScanned = int(size / bytesPerScannedRecord)
@@ -169,7 +169,7 @@ func (m *Mover) admitPageRequest(v *cluster.View, q *replica.Pull, p int) error 
 	case !v.Owned.Has(p) && (!v.Held.Has(p) || q.Promise > 0):
 		return errs.NotOwner
 	case !v.Owned.Has(p) && m.store.Moves.PartitionsToStream(v.Place).Has(p):
-		// This node is asked as a relay (see localRelaySource), but has not received the partition yet.
+		// This node is asked as a relay (see findRelayInDataCentre), but has not received the partition yet.
 		return errs.Overloaded
 	case !m.cluster.IsDirectoryTrusted():
 		return errs.NotReady

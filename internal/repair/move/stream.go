@@ -31,7 +31,7 @@ const (
 
 // streamLoop deletes the partitions that have moved away, and streams the partitions that are moving to this node.
 func (m *Mover) streamLoop() {
-	x := &streamPass{mover: m}
+	x := &partitionStreamer{mover: m}
 	for {
 		v := m.cluster.View()
 		until := run.Forever
@@ -67,8 +67,8 @@ func (m *Mover) recordStreamResult(v *cluster.View, err error) {
 	}
 }
 
-// A streamPass streams each pending partition once, in token order.
-type streamPass struct {
+// A partitionStreamer streams each pending partition once, in token order.
+type partitionStreamer struct {
 	mover *Mover
 	view  *cluster.View
 	began store.Generation
@@ -88,7 +88,7 @@ type streamPass struct {
 	cursorGeneration store.Generation
 }
 
-func (x *streamPass) run(v *cluster.View) error {
+func (x *partitionStreamer) run(v *cluster.View) error {
 	damage := &x.mover.store.Damage
 	x.view = v
 	x.began = x.mover.store.Generation(v.Number)
@@ -124,7 +124,7 @@ func (x *streamPass) run(v *cluster.View) error {
 }
 
 // streamChunk stores pages up to a size or time limit, and then records its progress.
-func (x *streamPass) streamChunk(f *pagePrefetcher) error {
+func (x *partitionStreamer) streamChunk(f *pagePrefetcher) error {
 	defer x.mover.updateStats(func(t *streamStats) { t.unsaved = 0 })
 	reached := map[int]partitionCursor{}
 	until := run.Now().Add(chunkTime)
@@ -142,7 +142,7 @@ func (x *streamPass) streamChunk(f *pagePrefetcher) error {
 				// the local tombstone GC horizon.
 				failed = x.writeThroughWAL(pg.records)
 			} else if defences.PullAgain || !x.damaged.Has(pg.partition) {
-				records, err = pg.store(in, nil)
+				records, err = pg.writeToTables(in, nil)
 			}
 			if failed != nil || err != nil {
 				return err
@@ -162,7 +162,7 @@ func (x *streamPass) streamChunk(f *pagePrefetcher) error {
 }
 
 // writeThroughWAL merges records into the local replica through the normal write path.
-func (x *streamPass) writeThroughWAL(records []replica.KeyRecord) error {
+func (x *partitionStreamer) writeThroughWAL(records []replica.KeyRecord) error {
 	if len(records) == 0 {
 		return nil
 	}
@@ -170,7 +170,7 @@ func (x *streamPass) writeThroughWAL(records []replica.KeyRecord) error {
 }
 
 // countStoredPage adds a stored page to the metrics and the move's statistics.
-func (x *streamPass) countStoredPage(pg *page, records int) {
+func (x *partitionStreamer) countStoredPage(pg *page, records int) {
 	x.mover.Counts.BytesIn.Add(uint64(pg.bytes))
 	x.mover.updateStats(func(t *streamStats) {
 		t.records += int64(records)
@@ -183,7 +183,7 @@ func (x *streamPass) countStoredPage(pg *page, records int) {
 }
 
 // pause adds d to the pause that is owed, and sleeps once that exceeds minPause.
-func (x *streamPass) pause(d time.Duration) {
+func (x *partitionStreamer) pause(d time.Duration) {
 	x.pauseOwed += d
 	if began := run.Now(); x.pauseOwed > minPause {
 		x.mover.awaitNextEpoch(x.view, began.Add(x.pauseOwed))
@@ -193,7 +193,7 @@ func (x *streamPass) pause(d time.Duration) {
 }
 
 // recordProgress saves the cursors of durable pages, and reports finished partitions to the store.
-func (x *streamPass) recordProgress(reached map[int]partitionCursor) error {
+func (x *partitionStreamer) recordProgress(reached map[int]partitionCursor) error {
 	done := map[int]replica.Horizon{}
 	for p, at := range reached {
 		x.cursors[p] = at
