@@ -19,8 +19,8 @@ import (
 const (
 	// MaxPromises limits the total number of promised keys and waiting prepares at one owner.
 	MaxPromises = 1 << 18
-	// rangeBits divides the token space into 1<<rangeBits ranges. Each range has one ballot that counts as promised
-	// for all of its keys.
+	// rangeBits divides the token space into 1<<rangeBits ranges. To replace per-key promises that it has
+	// forgotten, the acceptor keeps one ballot per range, which counts as promised for all keys in that range.
 	rangeBits = 12
 	// shardBits divides the token space into 1<<shardBits shards, each with its own lock.
 	shardBits = 6
@@ -43,7 +43,7 @@ type Acceptor struct {
 		promise atomic.Uint64
 		// entries counts the range's promise entries. While it is zero, lookups need no lock.
 		entries atomic.Int32
-		// maxForgotten is the highest ballot whose entry was dropped.
+		// maxForgotten is the highest ballot among the range's per-key promises that ForgetPromises has dropped.
 		maxForgotten atomic.Uint64
 	}
 	// parentWrites remembers the last-writer-wins writes that a Paxos write has read and replaced. repairedWrites
@@ -54,31 +54,35 @@ type Acceptor struct {
 		sync.Mutex
 		entries map[uint64]*promiseEntry // by token
 	}
-	size            atomic.Int64  // entries and waiting prepares
+	size            atomic.Int64  // number of per-key promises plus queued prepares
 	waiters         atomic.Int64  // prepares and writes that wait for the end of a lease
-	sweepCount      atomic.Uint64 // see ForgetCount
+	sweepCount      atomic.Uint64 // number of calls to ForgetPromises
 	maxRangePromise atomic.Uint64
-	maxLostPromise  atomic.Uint64 // see NoteOwnRangePromise
-	restartStamp    atomic.Uint64 // see NoteRestart
+	maxLostPromise  atomic.Uint64 // upper bound on the ballots that this owner promised and no longer remembers
+	restartStamp    atomic.Uint64 // writes up to this timestamp may have arrived before the last restart
 }
 
-// A promiseEntry is the promise of one key. The lock of its shard guards it.
+// A promiseEntry holds the ballot promised for one key, and the prepares queued behind it. It is guarded by its
+// shard's lock.
 type promiseEntry struct {
 	key string
 	// next links the entries of keys with the same token.
 	next *promiseEntry
 
-	// ballot is the promised ballot. If it is released, the promise reverts to prevBallot.
+	// ballot is the currently promised ballot, and prevBallot was promised before it. If the proposer withdraws
+	// ballot, the promise reverts to prevBallot.
 	ballot, prevBallot uint64
 	prepareID          uint64
-	// sentFingerprint is the fingerprint of the record that this owner sent with its promises. Every proposer with an
-	// unfinished ballot has received that record, or will receive a newer one. shown is valid only if hasShown is
-	// set.
+	// sentFingerprint identifies the record that this owner sent with its latest promise. If sameSentToAll is set,
+	// every proposer with an unfinished ballot has received that record or will receive a newer one. Otherwise
+	// sentFingerprint must not be used.
 	sentFingerprint vclock.Dot
 	sameSentToAll   bool
-	// sentAsExpired is set if all proposers that received the record with a promise consider it expired.
+	// sentAsExpired is set if every proposer that was sent the key's record knows that its TTL has passed, so none
+	// of them will renew it.
 	sentAsExpired bool
-	// readPending is set until the key's record has been read for the promised prepare.
+	// readPending is set from the moment a ballot is promised until the owner has read the record to send with that
+	// promise.
 	readPending bool
 
 	leasedUntil time.Time     // zero if the key is not leased
@@ -92,10 +96,11 @@ type Prepare struct {
 	Token, Ballot uint64
 	// ID distinguishes the prepares of two proposers that picked the same ballot.
 	ID uint64
-	// Lease is how long other ballots and writes should wait for this ballot's record.
+	// Lease is how long the owner should hold back competing prepares and writes of the key, so that this proposer
+	// can finish its accept phase.
 	Lease time.Duration
-	// FindsExpired means that the proposer is certain to consider the key's record expired. The owner sets it
-	// before calling NoteRecordSentToProposer.
+	// FindsExpired is set if the proposer is certain to treat the key's value as expired, even if its own clock is
+	// behind. The owner sets this field before calling NoteRecordSentToProposer.
 	FindsExpired bool
 	// Decided is called once, with no lock held, when the prepare is granted or refused. It must not block. After
 	// OK, the owner must read the key and call NoteRecordSentToProposer. With Superseded, higher is the conflicting promise.
@@ -228,7 +233,8 @@ func (a *Acceptor) NoteRecordSentToProposer(p *Prepare, r *replica.Record, horiz
 	e := first.find(p.Key)
 	earlierObsolete := isPromiseObsolete(p.prevBallot, r, horizon)
 	earlierShown := e.allProposersHaveSeen(r, horizon)
-	// Only the prepare that holds the promise may update the entry. See TestLateReadOfAReleasedPrepare:
+	// Update the entry only if p still holds the promise. Otherwise a slow read for a withdrawn prepare could mark
+	// a record as seen by a proposer that never received it (TestLateReadOfAReleasedPrepare):
 	//
 	//  1. Owner A promises ballot 20 to proposer P, and begins to read the key from its disk. P gives up and releases it.
 	//  2. A promises ballot 20 to proposer Q, and shows it the old value.
@@ -254,9 +260,12 @@ func (e *promiseEntry) allProposersHaveSeen(r *replica.Record, horizon uint64) b
 	return e != nil && e.sameSentToAll && e.sentFingerprint == answerFingerprint(r, horizon)
 }
 
-// answerFingerprint identifies an owner's answer for a key, usually by the record's dot. An absent record is
-// identified by the tombstone GC horizon, because a delete may have been written and purged between two answers
-// with different horizons. Causal records with the same dot can differ, so their structure is hashed.
+// answerFingerprint returns a value by which to tell whether two reads of a key found the same record. Usually that
+// is the record's dot, with two exceptions:
+//   - For an absent record it is the tombstone GC horizon. If the horizon moved between the reads, a delete may
+//     have been written and purged in between.
+//   - For a record with causal siblings it includes a hash of the record's structure, because two such records can
+//     differ and still have the same newest dot.
 func answerFingerprint(r *replica.Record, horizon uint64) vclock.Dot {
 	switch {
 	case !r.Found() && defences.ShownHorizon:
@@ -268,12 +277,12 @@ func answerFingerprint(r *replica.Record, horizon uint64) vclock.Dot {
 	return r.Dot
 }
 
-// isRangePromiseObsolete is like isPromiseObsolete, for a ballot that counts as promised for a whole token range in
-// place of forgotten promises.
+// isRangePromiseObsolete reports whether the record r is safe from all ballots up to rangePromise, the ballot that
+// counts as promised for a whole token range in place of forgotten per-key promises.
 //
-// Unlike isPromiseObsolete, it returns true for a newer causal record whose history contains no ballot. Otherwise
-// every causal write after a recovery or partition move would need Paxos. Records with a tombstone get no such
-// exemption, because a forgotten ballot could re-propose the deleted value.
+// Unlike isPromiseObsolete, it also accepts a newer causal record that has never been through Paxos. Otherwise
+// every causal write after a recovery or partition move would need Paxos. This exception does not apply to a record
+// with a tombstone, because a forgotten ballot could re-propose the deleted value.
 func isRangePromiseObsolete(rangePromise uint64, r *replica.Record, horizon uint64) bool {
 	if !r.Causal || r.Dot.Stamp <= rangePromise || rangePromise <= horizon {
 		return isPromiseObsolete(rangePromise, r, horizon)
@@ -321,12 +330,14 @@ func (a *Acceptor) ReleasePrepare(now time.Time, p *Prepare) {
 	deliverDecisions(decisions)
 }
 
-// RangePromise returns the ballot that counts as promised for every key in the token's range.
+// RangePromise returns the ballot that counts as promised for every key in the token's range. It stands in for
+// per-key promises that this owner has forgotten or that other owners have made.
 func (a *Acceptor) RangePromise(token uint64) uint64 {
 	return a.ranges[rangeIndex(token)].promise.Load()
 }
 
-// RaiseRangePromise promises stamp for all tokens from lo to hi, rounded outwards to whole ranges.
+// RaiseRangePromise treats the ballot stamp as promised for every key with a token from lo to hi. Such promises are
+// kept per fixed-size token range, so neighbouring tokens may be covered too.
 func (a *Acceptor) RaiseRangePromise(lo, hi, stamp uint64) {
 	storeMax(&a.maxRangePromise, stamp)
 	for i := rangeIndex(lo); i <= rangeIndex(hi); i++ {
@@ -334,16 +345,18 @@ func (a *Acceptor) RaiseRangePromise(lo, hi, stamp uint64) {
 	}
 }
 
-// NoteOwnRangePromise records that this owner itself may have promised ballots up to stamp and then forgotten them.
-// Range promises above stamp only represent other owners' promises. This owner raises them only after it has copied
-// the other owners' data, including the records of those ballots.
+// NoteLostPromisesUpTo records that this owner may have promised ballots up to stamp and no longer remembers them,
+// for example after a restart.
+//
+// This distinguishes them from promises adopted from other owners. An adopted promise is less likely to invalidate
+// a read, because this owner first copied the other owners' data, including what those ballots wrote.
 func (a *Acceptor) NoteOwnRangePromise(stamp uint64) { storeMax(&a.maxLostPromise, stamp) }
 
-// OwnRangePromise returns the highest timestamp passed to NoteOwnRangePromise.
+// MaxLostPromise returns an upper bound on the ballots that this owner promised and no longer remembers.
 func (a *Acceptor) OwnRangePromise() uint64 { return a.maxLostPromise.Load() }
 
-// ForgottenBallotMayUndo reports whether a forgotten ballot may have been promised before r arrived, and may replace r with
-// an older value. See TestSimForgottenBallot:
+// ForgottenBallotMayUndo reports whether this owner may have promised a ballot before the record r arrived, and
+// since forgotten the promise. That ballot could still replace r with an older value, as in TestSimForgottenBallot:
 //
 //  1. A write fails, and only owner A has its record.
 //  2. B and C promise a higher ballot, and return the previous value. The ballot's record reaches only B.
@@ -359,8 +372,9 @@ func (a *Acceptor) ForgottenBallotMayUndo(token uint64, r *replica.Record, horiz
 	case HasProposedValue(r):
 		return !isRangePromiseObsolete(rangePromise, r, horizon)
 	case !r.Causal && RetryClassOf(r.Dot) == LowLevel:
-		// A last-writer-wins write at a level below a majority need not be ordered with Paxos ballots. Re-proposing
-		// it would gain nothing, and could overwrite other such writes.
+		// r was written at a consistency level below a majority, which guarantees no order relative to Paxos
+		// writes. Returning true would make the reader re-propose r through Paxos. That would gain nothing, and
+		// could overwrite other writes at such levels.
 		return false
 	}
 	return !isRangePromiseObsolete(min(rangePromise, a.OwnRangePromise()), r, horizon)
@@ -372,15 +386,16 @@ func storeMax(n *atomic.Uint64, to uint64) {
 	}
 }
 
-// AllPromisesBelow reports whether there are no per-key promises and all range promises are below stamp. It is the
-// fast path for nodes without strong calls.
+// AllPromisesBelow reports whether the acceptor holds no per-key promises, and all promises for whole token ranges
+// are below stamp. It takes no lock, which keeps reads and writes fast on nodes that do not use Paxos.
 func (a *Acceptor) AllPromisesBelow(stamp uint64) bool {
 	return a.size.Load() == 0 && a.maxRangePromise.Load() < stamp
 }
 
-// Vote returns 0 if the owner may vote for the client write d, and otherwise the higher promise that forbids the
-// vote. The key is not available here, so the promises of all keys with the token count. If d is the record of a
-// promised ballot, Vote also ends that ballot's lease.
+// Vote checks the client write d against this owner's Paxos promises. It returns 0 if the owner may acknowledge
+// (vote for) the write, and otherwise the higher ballot that it has promised. Only the token is known here, so
+// promises for all keys with that token count. If d was written by the promised ballot, Vote also ends that
+// ballot's lease on the key.
 //
 // Vote must be called after the write has become visible to reads. Otherwise a ballot could be promised after the
 // vote and still miss the write.
@@ -410,8 +425,9 @@ func (a *Acceptor) Vote(token uint64, d vclock.Dot, now func() time.Time) (confl
 	return conflictingPromise
 }
 
-// LeaseEndSignal returns a channel that is closed when the key's lease ends, or nil if the key is not leased. Other
-// writes wait on the channel, because a stream of them would otherwise supersede every ballot.
+// LeaseEndSignal returns a channel that is closed when the current ballot's lease on key ends, or nil if there is
+// no lease. Writes outside Paxos wait on the channel, because a steady stream of them would otherwise preempt every
+// ballot.
 func (a *Acceptor) LeaseEndSignal(token uint64, key []byte, now func() time.Time) <-chan struct{} {
 	if a.size.Load() == 0 || a.ranges[rangeIndex(token)].entries.Load() == 0 {
 		return nil
@@ -429,21 +445,23 @@ func (a *Acceptor) LeaseEndSignal(token uint64, key []byte, now func() time.Time
 	return e.leaseEnded
 }
 
-// ForgetCount returns how often ForgetPromises was called. Load it before reading a record, and pass it to
-// DoubtsAboutRecord, which then detects promises that were dropped during the read.
+// PromiseSweepCount returns the number of calls to ForgetPromises so far. A reader loads it before reading a record
+// and passes it to DoubtsAboutRecord, which can then tell whether promises were dropped during the read.
 func (a *Acceptor) ForgetCount() uint64 { return a.sweepCount.Load() }
 
 // Doubts lists the reasons why a ballot might still undo an owner's answer to a read.
 type Doubts struct {
-	// Contested means that an unfinished ballot has not seen the record, and may replace it with an older value.
+	// Contested is set if a proposer whose ballot is still in progress has not seen the record, and may therefore
+	// replace it with an older value.
 	Contested bool
-	// UnderRangePromise means that a conflicting ballot may have been promised and forgotten.
+	// UnderRangePromise is set if the record does not supersede the ballot promised for its whole token range. That
+	// ballot stands in for forgotten per-key promises, one of which may conflict with the record.
 	UnderRangePromise bool
-	// Missed means that the owner may have promised and forgotten a ballot whose proposer never saw the record. See
-	// ForgottenBallotMayUndo.
+	// Missed is set if the owner may have promised a ballot before the record arrived, and then forgotten the
+	// promise. That ballot's proposer never saw the record, and could overwrite it with an older value.
 	Missed bool
-	// LeaseExpired means that an unfinished ballot has seen the record, but has lost its lease. Its call may have
-	// failed and left a write at other owners, which could appear later.
+	// LeaseExpired is set if a proposer has read the record but did not finish within its lease. It may have failed
+	// after writing a new value to other owners, and that value could still surface.
 	LeaseExpired bool
 	// PromiseDropped means that a promise was forgotten during the read, perhaps because a newer record made it
 	// obsolete.
@@ -463,8 +481,9 @@ func (a *Acceptor) DoubtsAboutRecord(sweepCount, token uint64, key []byte, r *re
 		first, mu := a.lockShard(token)
 		if e := first.find(string(key)); e != nil && !isPromiseObsolete(e.ballot, r, horizon) {
 			d.Contested = !e.allProposersHaveSeen(r, horizon)
-			// Rely on the lease only if the previous ballot can no longer change the key. Otherwise the current
-			// ballot could be withdrawn, leaving the previous ballot unfinished and without a lease.
+			// A running lease shows that the current proposer has not been given up on, but says nothing about the
+			// previous proposer. If the previous ballot is unfinished too, treat the lease as expired: the current
+			// ballot could be withdrawn and leave only that abandoned ballot.
 			held := now().Before(e.leasedUntil) && isPromiseObsolete(e.prevBallot, r, horizon)
 			d.LeaseExpired = !d.Contested && !held && defences.Lapsed
 		}
@@ -490,7 +509,8 @@ func (a *Acceptor) HasPromiseAbove(token uint64, d vclock.Dot) bool {
 	return e != nil
 }
 
-// IsLeased reports whether the key is promised to a ballot whose record or release has not yet arrived.
+// IsLeased reports whether a proposer holds the lease on key: its ballot was promised, and it has neither sent its
+// value nor withdrawn the ballot.
 func (a *Acceptor) IsLeased(token uint64, key string) bool {
 	if a.ranges[rangeIndex(token)].entries.Load() == 0 {
 		return false
@@ -501,7 +521,7 @@ func (a *Acceptor) IsLeased(token uint64, key string) bool {
 	return e != nil && !e.leasedUntil.IsZero()
 }
 
-// Size returns the number of keys with a promise, and of prepares that wait.
+// Size returns the number of per-key promises plus the number of queued prepares.
 func (a *Acceptor) Size() int { return int(a.size.Load()) }
 
 // HasWaiters reports whether any prepare or write waits for the end of a lease. If so, EndExpiredLeases must be
@@ -552,7 +572,7 @@ type Promise struct {
 	Token, Ballot uint64
 }
 
-// Promises returns all entries, in the order of their tokens.
+// Promises returns all per-key promises, sorted by token.
 func (a *Acceptor) Promises() []Promise {
 	all := make([]Promise, 0, a.Size())
 	a.forEachEntry(func(token uint64, e *promiseEntry) { all = append(all, Promise{e.key, token, e.ballot}) })
@@ -560,7 +580,8 @@ func (a *Acceptor) Promises() []Promise {
 	return all
 }
 
-// AnsweredPromises returns the promises above a timestamp for which the key's record has already been read.
+// AnsweredPromises returns the promises higher than aboveBallot whose proposers may already have received a reply.
+// It omits a promise if the owner has yet to read the record for that reply.
 func (a *Acceptor) AnsweredPromises(aboveBallot uint64) (all []Promise) {
 	a.forEachEntry(func(token uint64, e *promiseEntry) {
 		if e.prevBallot > aboveBallot || (e.ballot > aboveBallot && !e.readPending) {
@@ -576,12 +597,12 @@ func (p Promise) IsObsolete(r *replica.Record, horizon uint64) bool {
 	return isPromiseObsolete(p.Ballot, r, horizon)
 }
 
-// ForgetPromises drops the given promises, unless they have changed. Each must be obsolete or covered by a range
-// promise.
+// ForgetPromises drops the given per-key promises, except those that have changed in the meantime. Each promise
+// must be obsolete, or be covered by the promise for its whole token range.
 //
-// The caller must first wait until Vote has run for all writes that were visible when the promises were found
-// obsolete. Otherwise such a write could get a vote that its promise forbids. Lower writes that arrive later are
-// rejected because of the stored record.
+// After finding a promise obsolete, the caller must wait until Vote has checked all writes that were already
+// stored. Otherwise one of them could be acknowledged although the dropped promise forbids it. Older writes that
+// arrive later need no promise to reject them, because the stored record is newer.
 func (a *Acceptor) ForgetPromises(now time.Time, promises []Promise) {
 	a.sweepCount.Add(1)
 	for _, p := range promises {
@@ -591,7 +612,9 @@ func (a *Acceptor) ForgetPromises(now time.Time, promises []Promise) {
 			storeMax(&a.ranges[rangeIndex(p.Token)].maxForgotten, e.ballot)
 			a.endLeaseLocked(now, e)
 			a.removeEntryLocked(first, p.Token, e)
-			if invariants.Enabled && a.RangePromise(p.Token) < p.Ballot { // The promise is obsolete.
+			if invariants.Enabled && a.RangePromise(p.Token) < p.Ballot {
+				// No promise for the whole token range replaces this promise, so it was dropped as obsolete. The
+				// assertions must stop enforcing it too.
 				a.dropAuditedPromisesLocked(p.Token, func(promise auditedPromise, _ uint64) bool { return promise.key == p.Key })
 			}
 		}

@@ -12,39 +12,40 @@ package paxos
 //	 |  v                 v released                    v preempted
 //	 +--+-----------------+-----------------------------+
 type BatchFacts struct {
-	// Cancelled is set if a call whose write is in the batch has given up, if a call's deadline forbids sending the
-	// batch, or if no call waits for it any more.
+	// Cancelled is set if the batch must not be sent. That is so if a call that added a write has given up, if it
+	// is too late for a call's deadline, or if no call is waiting for the result.
 	Cancelled bool
-	// HasWrites is set if any call has written.
+	// HasWrites is set if at least one call in the batch wants to change the key.
 	HasWrites bool
-	// IsLowBallot is set if the ballot is the lowest that the owners allow, rather than the current time.
+	// IsLowBallot is set if the proposer picked the lowest ballot that the owners would promise, instead of
+	// deriving the ballot from the current time.
 	IsLowBallot  bool
 	LeaseExpired bool
 
 	// CanSkipAccept is set if all calls can be answered from the prepare alone. See Proposal.CanSkipAccept.
 	CanSkipAccept bool
-	// HasStampsForNoOp is set if the ballot is far enough above the record to give each re-proposed sibling its own
-	// timestamp.
+	// HasTimestampsForNoOp is set if the key's values can be re-proposed under this ballot. Each sibling needs its
+	// own timestamp between the key's newest write and the ballot.
 	HasStampsForNoOp bool
-	// CanUseLowBallot is set if a ballot just above the record would suffice, and not too many such ballots have
-	// failed.
+	// CanUseLowBallot is set if the batch may retry with a ballot just above the key's newest write, instead of one
+	// derived from the current time. It is false after too many such attempts have failed.
 	CanUseLowBallot bool
 	// MustDeleteExpired is set if a call found an expired value that must be deleted.
 	MustDeleteExpired bool
 }
 
-// A BatchStep is the action that a batch takes after its calls have decided.
+// A BatchStep is what a proposer does next, once all calls that share its ballot have decided what to write.
 type BatchStep uint8
 
 const (
-	// BatchAbandon drops a cancelled batch. Like the three retry steps, it releases the ballot and starts another
-	// batch.
+	// BatchAbandon withdraws the ballot of a cancelled batch without proposing anything. As with the retry steps
+	// below, calls that are still waiting continue in a new batch.
 	BatchAbandon BatchStep = iota
-	// BatchRetryHigh retries with a ballot at the current time.
+	// BatchRetryHigh prepares again, with a ballot derived from the current time.
 	BatchRetryHigh
-	// BatchRetryLonger retries with a longer lease.
+	// BatchRetryLonger prepares again, and asks the owners for a longer lease on the key.
 	BatchRetryLonger
-	// BatchRetryLow retries with a ballot just above the key's record.
+	// BatchRetryLow prepares again, with a ballot just above the timestamp of the key's newest write.
 	BatchRetryLow
 
 	// BatchAnswer releases the ballot, and answers the calls from the record that the prepare found.
@@ -58,21 +59,24 @@ const (
 	BatchSendNoOp
 )
 
-// NeedsNewBallot reports whether the batch's calls must decide again under another ballot.
+// NeedsNewBallot reports whether the step gives up the current ballot, so that the batch's calls must start over
+// with a new prepare.
 func (s BatchStep) NeedsNewBallot() bool { return s < BatchAnswer }
 
-// SendsRecord reports whether a record goes out under the batch's ballot.
+// SendsRecord reports whether the step runs the accept phase, which sends a record to the owners.
 func (s BatchStep) SendsRecord() bool { return s > BatchAnswer }
 
 // NextStep returns the step that the batch must take.
 func (f BatchFacts) NextStep() BatchStep {
 	switch {
-	case f.Cancelled: // rule: not-late
+	case f.Cancelled:
+		// A write must not be sent after its caller has given up (rule: not-late).
 		return BatchAbandon
 	case f.HasWrites && f.IsLowBallot:
 		return BatchRetryHigh
 	case f.HasWrites && f.LeaseExpired:
-		// Others may have written since the lease ended. Retrying before anything is sent avoids an unknown outcome.
+		// The lease on the key has expired, so a competing write may already have preempted this ballot. Retry now,
+		// while nothing has been sent. A rejected accept could leave the outcome unknown.
 		return BatchRetryLonger
 	case f.HasWrites:
 		return BatchSendWrites

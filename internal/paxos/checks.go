@@ -7,11 +7,12 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// An owner remembers votes and promises only approximately. These assertions compare what it remembers with the
-// ghost state, an exact record that only simulations keep. Callers test invariants.Enabled first.
+// To bound its memory, an owner remembers its votes and promises only approximately. The assertions in this file
+// audit that memory against an exact log, the ghost state, which only simulation tests keep. Callers must check
+// invariants.Enabled first.
 
-// A auditedWriteKey is the map key under which simulations record, for assertions, that a write was added to a
-// writeHistory or to recentVotes.
+// An auditedWriteKey is a key in the exact log that simulation tests keep for assertions. Its presence means that
+// the write was added to container, which is a writeHistory or a recentVotes.
 type auditedWriteKey struct {
 	container any
 	token     uint64
@@ -24,7 +25,8 @@ func recordWriteForAssertions(container any, token uint64, d vclock.Dot) {
 	}
 }
 
-// checkLookup asserts that a definite result of lookup matches the exact history that simulations keep.
+// checkLookup asserts that status, the result of looking up the write d in h, agrees with the exact log that
+// simulation tests keep. A result of VisibilityUnknown is always allowed.
 func (h *writeHistory) checkLookup(token uint64, d vclock.Dot, status ParentStatus) {
 	if ghost := invariants.CurrentGhostState(); ghost != nil && status != Untraced {
 		noted := ghost.Has(auditedWriteKey{h, token, d})
@@ -39,15 +41,15 @@ func (v *recentVotes) checkVoteWasCast(token uint64, d vclock.Dot) {
 	}
 }
 
-// A auditedPromisesKey is the map key under which simulations record, for assertions, the promises that an owner must
-// still honour for one token.
+// An auditedPromisesKey is a key in the exact log that simulation tests keep for assertions. Its value holds the
+// promises that owner must still honour for token.
 type auditedPromisesKey struct {
 	owner *Acceptor
 	token uint64
 }
 
-// A auditedPromise identifies a promise that was sent to a proposer. Simulations map it to the ID of the prepare, for
-// assertions.
+// An auditedPromise identifies a promise that was sent to a proposer. Simulation tests map it to the ID of its
+// prepare request, to assert that no ballot is promised twice.
 type auditedPromise struct {
 	key    string
 	ballot uint64

@@ -27,8 +27,9 @@ func BallotAbove(stamp, ballotsToSkip uint64) uint64 {
 // Header, so the delete is stored and purged as a value that expired long ago.
 const deleteDeadline = 1
 
-// DeleteWithPayload returns a delete that keeps payload until it is purged, even if it is re-proposed as part of a
-// causal record. VisibleSibling turns it into a tombstone whose Value is the payload.
+// DeleteWithPayload returns a delete marker that carries payload, such as the CRDT state of a set that became
+// empty. The payload is kept until the delete is purged, even if Paxos re-proposes it as one of several siblings.
+// VisibleSibling converts the marker to a tombstone whose Value is the payload.
 func DeleteWithPayload(d vclock.Dot, payload []byte) vclock.Sibling {
 	return vclock.Sibling{Dot: d, Deadline: deleteDeadline, Value: payload}
 }
@@ -43,27 +44,28 @@ const maxReceipts = 64
 //
 // Integers are little-endian. Flag bit 0 is SincePlain, and bit 1 is Expiry.
 type Header struct {
-	// Version is the dot under which the value was first written, and the version that callers see. A no-op
-	// preserves it.
+	// Version is the dot under which the value was first written, and the version that callers see. It stays the
+	// same when a later ballot re-proposes the value.
 	Version vclock.Dot
 	// Receipts lists the Paxos writes newer than Since that led to this value, oldest first. Only each node's last
 	// write is kept.
 	Receipts []Receipt
-	// Since is the point in the key's history after which the Receipts list is complete. It starts as the dot of
-	// the record that the first Paxos write replaced, or as the tombstone GC horizon if the key was absent. It
-	// rises when old entries are dropped.
+	// Since says how far back Receipts is complete: Paxos writes at or before this dot may be missing from the
+	// list. It is initially the dot of the value that the first Paxos write replaced, or the tombstone GC horizon
+	// if the key was absent. It advances when old entries are dropped from the list.
 	Since vclock.Dot
-	// SincePlain is set if Since identifies a last-writer-wins write. That write is called the parent of the Paxos
-	// writes.
+	// SincePlain is set if Since is the dot of a last-writer-wins ("plain") write, which the first Paxos write read
+	// and replaced.
 	SincePlain bool
-	// Expiry marks the delete of an expired value. The version of such a delete may be a ballot just above the old
-	// value, so it does not show when the delete happened.
+	// Expiry is set if this is a delete that removed a value whose TTL had passed. Its Version cannot be used as
+	// the time of deletion, because the ballot may have been picked just above the old value's timestamp.
 	Expiry bool
 }
 
-// A Receipt is an entry in a value's Header. It tells the proposer identified by Node that its write under Ballot
-// took effect. An entry with Node 0 is a placeholder, which preserves the version of a causal record when it is
-// re-proposed.
+// A Receipt is an entry in a value's Header. It tells the proposer Node that its write under Ballot took effect.
+//
+// An entry with Node 0 belongs to no proposer. It only names the ballot from which VersionOf computes the key's
+// version.
 type Receipt struct{ Node, Ballot uint64 }
 
 const (
@@ -106,13 +108,15 @@ func decodeDot(b []byte) vclock.Dot {
 	return vclock.Dot{Stamp: binary.LittleEndian.Uint64(b), Actor: binary.LittleEndian.Uint64(b[8:])}
 }
 
-// decodeHeader returns the header of s. If s has none, the result has the dot of s as its version, and no receipts.
+// decodeHeader returns the Paxos header that precedes the value of s. If there is none, it returns a Header in
+// which only Version and Since are set, both to s.Dot.
 func decodeHeader(s *vclock.Sibling) Header { return decodeHeaderInto(nil, s) }
 
-// A receiptBuffer lets the caller decode a typical header's receipts without allocating.
+// A receiptBuffer is stack space for decoding a typical Header.Receipts list without allocating.
 type receiptBuffer [8]Receipt
 
-// decodeHeaderInto is like decodeHeader, but stores the receipts in buf if they fit.
+// decodeHeaderInto is like decodeHeader, but uses buf as the backing array of Header.Receipts if it is large
+// enough.
 func decodeHeaderInto(buf []Receipt, s *vclock.Sibling) Header {
 	h := decodeHeaderWithoutReceipts(s)
 	n := headerLen(s)
@@ -127,7 +131,7 @@ func decodeHeaderInto(buf []Receipt, s *vclock.Sibling) Header {
 	return h
 }
 
-// decodeHeaderWithoutReceipts is like decodeHeader, but skips the receipts and so does not allocate.
+// decodeHeaderWithoutReceipts decodes only the fixed-size fields of the Paxos header of s. It does not allocate.
 func decodeHeaderWithoutReceipts(s *vclock.Sibling) Header {
 	if headerLen(s) == 0 {
 		return Header{Version: s.Dot, Since: s.Dot}
@@ -144,7 +148,8 @@ func VisibleSibling(s vclock.Sibling) vclock.Sibling {
 		return vclock.Sibling{Dot: s.Dot, Tombstone: true, Value: s.Value}
 	case n == 0:
 		return s
-	case s.Deadline == deleteDeadline && len(s.Value) > n: // See DeleteWithPayload.
+	case s.Deadline == deleteDeadline && len(s.Value) > n:
+		// This delete carries a payload, which DeleteWithPayload attached. Return it as the tombstone's value.
 		return vclock.Sibling{Dot: decodeDot(s.Value[1:]), Tombstone: true, Value: s.Value[n:]}
 	case s.Deadline == deleteDeadline:
 		return vclock.Sibling{Dot: decodeDot(s.Value[1:]), Tombstone: true}
@@ -167,8 +172,9 @@ func distinctVersions(siblings []vclock.Sibling) (distinct []vclock.Sibling) {
 // IsExpiryDelete reports whether a sibling is the delete of a value that had expired.
 func IsExpiryDelete(s vclock.Sibling) bool { return decodeHeaderWithoutReceipts(&s).Expiry }
 
-// VisibleRecord applies VisibleSibling to a record that is not causal. A record that only re-proposes a key's
-// absence is returned as not found.
+// VisibleRecord returns the single-value record r as callers see it, without its Paxos header and with its original
+// version. If Paxos wrote r only to confirm that the key is absent, the result is a not-found record. A causal
+// record is returned unchanged.
 func VisibleRecord(r replica.Record) replica.Record {
 	if r.Causal || !r.Dot.Strong() {
 		return r
@@ -193,7 +199,8 @@ func VersionOf(set vclock.Set) vclock.Version {
 		last = Dot(receipts[len(receipts)-1].Ballot)
 	}
 	if slices.Contains(set.V, last) {
-		// The newest ballot is a real write, so the history has no re-proposal to omit.
+		// The newest ballot wrote a new value instead of re-proposing an old one, so the whole history counts as
+		// the version.
 		return vclock.Version{Past: set.History}
 	}
 	past := vclock.History{Floor: set.Floor, V: slices.DeleteFunc(slices.Clone(set.V), vclock.Dot.Strong)}
@@ -236,8 +243,8 @@ func paxosSiblingOf(r *replica.Record) (s vclock.Sibling, found bool) {
 	return vclock.Sibling{}, false
 }
 
-// AddsNoValue reports whether a proposed record contains only deletes and values that existed before. A new value
-// is recognized by its Header.Receipts, which list the record's own ballot.
+// AddsNoValue reports whether a proposed record contains only deletes and re-proposed values. A newly written value
+// is recognized by its header, which lists the record's own ballot among the applied writes.
 func AddsNoValue(set vclock.Set) bool {
 	own := func(r Receipt) bool { return r.Ballot == set.Max().Stamp }
 	return !slices.ContainsFunc(distinctVersions(set.Siblings), func(s vclock.Sibling) bool {
@@ -245,8 +252,9 @@ func AddsNoValue(set vclock.Set) bool {
 	})
 }
 
-// WithoutSeenNoOps removes the re-proposed copies of the values that the version seen includes. A causal write that
-// replaces a value must also replace these copies, although Paxos has given them new dots.
+// WithoutSeenReproposals returns set without the siblings that Paxos re-proposed and whose original dots are in
+// seen. A causal write replaces all values that its writer has seen. A normal merge would miss these copies,
+// because re-proposing gave them new dots.
 func WithoutSeenNoOps(set vclock.Set, seen vclock.Version) vclock.Set {
 	if paxosSiblingIndex(set) >= 0 && defences.SeenSeals {
 		set.Siblings = slices.DeleteFunc(slices.Clone(set.Siblings), func(s vclock.Sibling) bool { return isReproposalCoveredBy(s, seen) })
@@ -258,8 +266,9 @@ func isReproposalCoveredBy(s vclock.Sibling, v vclock.Version) bool {
 	return s.Dot.Strong() && v.Contains(VisibleSibling(s).Dot)
 }
 
-// Replace is like vclock.Set.Replace for a set that may contain values re-proposed by Paxos. The returned version
-// includes such a value only if the writer has seen it.
+// Replace applies a causal write: it adds value to set, and removes the siblings that the writer has seen. Unlike
+// vclock.Set.Replace, it recognizes siblings that Paxos has re-proposed under new dots. The returned version covers
+// such a sibling only if the writer has seen it.
 func Replace(set vclock.Set, seen vclock.Version, value vclock.Sibling) (vclock.Set, vclock.Version) {
 	next, version := WithoutSeenNoOps(set, seen).Replace(seen, value)
 	if slices.ContainsFunc(next.Siblings, func(s vclock.Sibling) bool { return isReproposalCoveredBy(s, version) }) {

@@ -19,16 +19,18 @@ import (
 //
 // Between steps 3 and 4 the key holds only the counter. The test case "a put is too late for a counter" tests this.
 
-// isLateWrite reports whether s is a last-writer-wins write that needs a majority and was missed by a higher Paxos
-// ballot. If the ballot had seen s, it would have replaced s or given it a new dot. No timestamps need comparing: s
-// is h.Floor, and every ballot in h.V is newer than that.
+// isLateWrite reports whether s is a last-writer-wins quorum write that arrived too late for a higher Paxos ballot
+// to read it. h is the history of the record that contains s.
+//
+// Had the ballot read s, it would have replaced s or given it a new dot, so it is enough that s is still there. Any
+// ballot in the version vector h.V is higher than s, because a last-writer-wins write clears all older entries.
 func isLateWrite(h vclock.History, s vclock.Sibling) bool {
 	plainAtMajority := s.Dot == h.Floor && !s.Dot.Strong() && RetryClassOf(s.Dot) != LowLevel
 	return plainAtMajority && slices.ContainsFunc(h.V, vclock.Dot.Strong) && defences.LatePlain
 }
 
-// lateWriteIndex returns the index of the sibling for which isLateWrite is true, or -1. A set has at most one such
-// sibling.
+// lateWriteIndex returns the index of the last-writer-wins write that arrived too late for a higher Paxos ballot to
+// read it, or -1. A set has at most one such sibling.
 func lateWriteIndex(set vclock.Set) int {
 	return slices.IndexFunc(set.Siblings, func(s vclock.Sibling) bool { return isLateWrite(set.History, s) })
 }

@@ -50,21 +50,23 @@ type PrepareResult struct {
 	Ballot uint64
 	// Set is the merge of the owners' records. All of its dots are below Ballot.
 	vclock.Set
-	// Horizon is the tombstone GC horizon. A write up to this timestamp that Set lacks was deleted and purged.
+	// Horizon is the tombstone GC horizon. If a write at or before this timestamp is missing from Set, it was
+	// deleted and its tombstone has been purged.
 	Horizon uint64
 	// Chosen is set if a majority holds exactly Set and no earlier ballot can undo it.
 	Chosen bool
 
-	// replacedReceipts keeps the Header.Receipts of the values that ReplaceSet has removed, so that their proposers
-	// can still learn that they succeeded.
+	// replacedReceipts is the list of applied Paxos writes from the header of the values that ReplaceSet removed.
+	// It is carried into the next record, so that the proposers of those writes can still learn that they
+	// succeeded.
 	replacedReceipts []Receipt
 }
 
 // ReplaceSet makes NoOpRecord propose set instead of the values that the prepare found.
 func (f *PrepareResult) ReplaceSet(set vclock.Set) {
-	// Keep the list of applied Paxos writes, because the proposer of a replaced value may still need it to learn
-	// its outcome. Drop the list if set has a higher ballot or History.Floor. That newer write may have overwritten
-	// the value before anyone saw it, and the list would then wrongly report success.
+	// Carry over the list of applied Paxos writes, in which proposers look up whether their write succeeded. Do not
+	// do so if set contains a newer Paxos or last-writer-wins write. That write may have overwritten a listed write
+	// before anyone saw it, and the list would then wrongly report success.
 	if set.Floor == f.Floor && highestBallot(set.History) == highestBallot(f.History) {
 		f.replacedReceipts = f.inheritedHeader().Receipts
 	}
@@ -72,11 +74,12 @@ func (f *PrepareResult) ReplaceSet(set vclock.Set) {
 	f.Chosen = false
 }
 
-// inheritedHeader returns the header from which the next record starts. Its Since and Receipts describe the
-// ancestry of the values in f.
+// inheritedHeader returns the initial Header for the record that the proposer builds from f. It lists the earlier
+// Paxos writes that led to the values in f.
 func (f *PrepareResult) inheritedHeader() Header { return f.inheritedHeaderInto(nil) }
 
-// inheritedHeaderInto is like inheritedHeader, but stores the receipts in buf if they fit.
+// inheritedHeaderInto is like inheritedHeader, but uses buf as the backing array of Header.Receipts if it is large
+// enough.
 func (f *PrepareResult) inheritedHeaderInto(buf []Receipt) Header {
 	i := paxosSiblingIndex(f.Set)
 	switch {
@@ -89,9 +92,9 @@ func (f *PrepareResult) inheritedHeaderInto(buf []Receipt) Header {
 		return Header{Receipts: buf[:0], Since: f.Max(), SincePlain: f.IsPlain()}
 	}
 	h := decodeHeaderInto(buf, &f.Siblings[i])
-	// Look for a visible sibling that was not written through Paxos. Ignore a last-writer-wins write that the ballot
-	// missed, if that write needed a majority (see late.go) or is a delete. Nobody reads such a write or builds on
-	// it.
+	// Look for a sibling that readers can see and that was not written through Paxos. Readers never see a
+	// last-writer-wins quorum write or delete that arrived too late for the ballot (see late.go), so those do not
+	// count.
 	isVisibleWithoutBallot := func(s vclock.Sibling) bool {
 		lateDelete := s.Tombstone && s.Dot == f.Floor && s.Dot.Less(h.Version)
 		return !s.Dot.Strong() && !lateDelete && !isLateWrite(f.History, s)
@@ -110,7 +113,7 @@ func (f *PrepareResult) inheritedHeaderInto(buf []Receipt) Header {
 // version. HasStampsForNoOp must be true.
 func (f *PrepareResult) NoOpRecord() vclock.Set {
 	h := f.inheritedHeader()
-	// A key without a record is proposed as a delete with the zero version, which reads as no record again.
+	// If the key is absent, propose a tombstone with the zero version. Readers treat that as an absent key too.
 	shown := vclock.Sibling{Tombstone: true}
 	if len(f.Siblings) > 0 && !f.IsPlain() {
 		return f.causalNoOpRecord(h)
@@ -125,28 +128,30 @@ func (f *PrepareResult) NoOpRecord() vclock.Set {
 	return vclock.Plain(f.encodeSibling(&h, shown))
 }
 
-// causalNoOpRecord builds the no-op for a causal record. Each sibling gets one of the ballot's timestamps as its
-// new dot.
+// causalNoOpRecord returns a record that re-proposes all siblings in f unchanged. Each sibling gets a new dot,
+// taken from the timestamps reserved for f's ballot.
 //
-// The old dots would not be safe. The record of a lower, losing ballot may supersede them, and the no-op supersedes
-// that record in turn. Merging the two would then leave no value at all.
+// Keeping the old dots could lose data. Suppose a lower ballot replaced the siblings at one owner and then failed.
+// When its record is merged with this one, it removes the old dots, and this higher ballot removes its value. No
+// value would be left.
 func (f *PrepareResult) causalNoOpRecord(h Header) vclock.Set {
 	switch i := slices.IndexFunc(f.V, vclock.Dot.Strong); {
 	case hasHeader(f.Set):
-		// h already lists the earlier Paxos writes.
+		// h was copied from an existing header, so it already lists the earlier Paxos writes.
 	case len(f.replacedReceipts) > 0:
 		h.Receipts = f.replacedReceipts
 	case i >= 0:
-		// Causal writes have replaced all values that had a Header. Add a placeholder entry for the last ballot,
-		// because VersionOf computes the version from that entry. Otherwise re-proposing the record would change
-		// the key's version.
+		// The key has been through Paxos, but causal writes have since replaced every value that had a Header.
+		// VersionOf takes the ballot in a key's version from the last entry of Receipts. List the previous ballot
+		// there, so that re-proposing the record does not change its version.
 		h.Receipts = []Receipt{{Ballot: f.V[i].Stamp}}
 	}
 	noOp := vclock.Set{History: f.Add(Dot(f.Ballot)), Siblings: distinctVersions(WithoutLateWrite(f.Set).Siblings)}
 	for i := 0; i < min(len(noOp.Siblings), stampsPerBallot) && defences.SealSiblings; i++ {
 		shown := VisibleSibling(noOp.Siblings[i])
 		if shown.Tombstone && len(shown.Value) > 0 {
-			// encodeSibling would drop the bytes that this delete retains.
+			// This tombstone carries a payload. Convert it first, because encodeSibling discards the value of an
+			// ordinary tombstone.
 			shown = DeleteWithPayload(shown.Dot, shown.Value)
 		}
 		h.Version = shown.Dot
@@ -156,9 +161,9 @@ func (f *PrepareResult) causalNoOpRecord(h Header) vclock.Set {
 	return noOp
 }
 
-// WithCausalSiblings returns record, which was built from f, with the causal puts that it replaces added back as
-// siblings. The proposer sends this form, and removes those siblings once the record is chosen (rule:
-// replace-when-chosen).
+// WithCausalSiblings returns the proposed record with the causal writes that it would replace added back from f as
+// siblings. The proposer sends this form first, and removes those siblings only after Paxos has chosen the record
+// (rule: replace-when-chosen).
 //
 // A causal write may exist at only one owner. If record replaced it there, and then lost to a ballot that had not
 // seen the write, the write's value would be gone everywhere.
@@ -169,8 +174,9 @@ func (f *PrepareResult) WithCausalSiblings(record vclock.Set) vclock.Set {
 	}
 	record.Siblings = slices.Clip(record.Siblings)
 	for _, s := range f.Siblings {
-		// Add back only causal siblings newer than record.Floor. Older siblings were either replaced on purpose, or
-		// predate the tombstone GC horizon and are therefore on all owners.
+		// Add back only causal siblings newer than record.Floor, the dot up to which the record supersedes
+		// everything. An older sibling was either overwritten on purpose, or predates the tombstone GC horizon and
+		// is therefore stored on all owners.
 		causal := !s.Dot.Strong() && record.Floor.Less(s.Dot)
 		kept := slices.ContainsFunc(record.Siblings, func(k vclock.Sibling) bool { return k.Dot == s.Dot })
 		if causal && !s.Tombstone && !kept {
@@ -180,8 +186,9 @@ func (f *PrepareResult) WithCausalSiblings(record vclock.Set) vclock.Set {
 	return record
 }
 
-// HasStampsForNoOp reports whether enough timestamps lie between the newest dot in f and the ballot to give one to
-// each sibling. If not, a no-op needs a higher ballot.
+// HasTimestampsForNoOp reports whether the values in f can be re-proposed under f's ballot. Each sibling needs its
+// own timestamp between the newest write in f and the ballot. If there are too few, the proposer needs a higher
+// ballot.
 func (f *PrepareResult) HasStampsForNoOp() bool {
 	return f.Max().Stamp+uint64(min(len(f.Siblings), stampsPerBallot)) <= f.Ballot
 }
@@ -205,14 +212,15 @@ func (f *PrepareResult) encodeSibling(h *Header, v vclock.Sibling) vclock.Siblin
 	return vclock.Sibling{Dot: Dot(f.Ballot), Deadline: v.Deadline, Value: h.encode(v.Value)}
 }
 
-// IsBuiltOn reports whether d, a write made outside Paxos, is the newest value in f or the value from which f's
-// Paxos writes started.
+// IsBuiltOn reports whether the write d, which was made outside Paxos, is either still the newest value in f, or
+// was read and replaced by the first of the Paxos writes that led to f.
 func (f *PrepareResult) IsBuiltOn(d vclock.Dot) bool { return f.inheritedHeader().Since == d }
 
 // MayHaveReadCausalWrite reports whether a Paxos write may have read the causal write d as one of several siblings.
-// d must be older than f.Floor. The answer is conservative: a Header names only the newest sibling that was read,
-// and any write outside Paxos erases the Header. If the Header names d itself, the result is false and IsBuiltOn is
-// true.
+// d must have been overwritten, that is, be older than f.Floor.
+//
+// False positives are possible, because a Header names only the newest sibling that was read, and any write outside
+// Paxos erases the Header. If d was that newest sibling, the result is false: use IsBuiltOn to detect this case.
 func (f *PrepareResult) MayHaveReadCausalWrite(d vclock.Dot) bool {
 	return !hasHeader(f.Set) || d.Less(f.inheritedHeader().Since)
 }
@@ -229,12 +237,12 @@ func (f *PrepareResult) MergeCausalWrite(write vclock.Set, seen vclock.Version) 
 	return WithoutSeenNoOps(vclock.Join(f.Set, write), seen)
 }
 
-// HasLostCausalWrite reports whether f's history contains the causal write d and a higher ballot, but no sibling
-// has the value of d.
+// HasLostCausalWrite reports whether the value of the causal write d has vanished: f's history contains d and a
+// higher ballot, but no sibling holds the value.
 //
-// This can happen if a losing ballot re-proposed the write, and a higher ballot superseded that no-op unseen. The
-// write must then be repeated under a new dot, because callers may hold a version that covers d without having seen
-// its value.
+// This can happen if one ballot re-proposes the value under a new dot and fails, and a higher ballot then
+// overwrites that copy without reading it. The write must be repeated under a new dot. Reusing d would be unsafe,
+// because clients may hold a version that covers d although they never saw its value.
 func (f *PrepareResult) HasLostCausalWrite(d vclock.Dot) bool {
 	isHigherBallot := func(v vclock.Dot) bool { return v.Strong() && d.Less(v) }
 	hasValue := func(s vclock.Sibling) bool { return VisibleSibling(s).Dot == d }
@@ -248,12 +256,12 @@ func (f *PrepareResult) MayHaveReplacedCausalWrite(d vclock.Dot) bool {
 	return f.HasLostCausalWrite(d) && slices.ContainsFunc(f.Siblings, func(s vclock.Sibling) bool { return d.Less(VisibleSibling(s).Dot) })
 }
 
-// OutcomeOfPlainWrite returns whether the last-writer-wins write d took effect. f must be chosen and have d in its
-// history. If the result is Overwritten, only the owners know whether d was ever visible: see ParentStatus.
+// OutcomeOfPlainWrite determines whether the last-writer-wins write d took effect. f must be chosen and have d in
+// its history. If the result is Overwritten, the caller must ask the owners whether d was ever visible.
 //
-// An unseen write can be ordered just before a last-writer-wins write that replaced it. It cannot be ordered before
-// a Paxos or causal write, which depends on what it read. So the outcome is Unknown if causal writes have erased the
-// header.
+// It matters what replaced d. Another last-writer-wins write reads nothing, so d can be ordered just before it. A
+// Paxos or causal write depends on what it read, so d can precede it only if it read d. If causal writes have
+// erased the Header that would tell, the result is Unknown.
 func (f *PrepareResult) OutcomeOfPlainWrite(d vclock.Dot) Outcome {
 	var h Header
 	i := paxosSiblingIndex(f.Set)
@@ -264,12 +272,13 @@ func (f *PrepareResult) OutcomeOfPlainWrite(d vclock.Dot) Outcome {
 	atFloor := f.Floor == d
 	stillHeld := atFloor && highestBallot(f.History) == 0
 	isLateSibling := atFloor && lateWriteIndex(f.Set) >= 0
-	// Determine whether another last-writer-wins write replaced d. If the key has been through Paxos, only the
-	// Header can prove that. A newer write may have lost a race with a ballot and replaced nothing (see late.go).
+	// Determine whether another last-writer-wins write replaced d. For a key that has been through Paxos, a newer
+	// write in the history does not prove that: it may have arrived too late for a ballot and never taken effect
+	// (see late.go). Only the Header is reliable then.
 	replacedByPlain := h.SincePlain || (!atFloor && highestBallot(f.History) == 0)
 	switch {
 	case stillHeld, h.Since == d:
-		// d is still the key's value, or the Paxos writes in f started from d.
+		// d is still the key's value, or a Paxos write has read it and built on it.
 		return Applied
 	case isLateSibling, i >= 0 && h.Since.Less(d):
 		// The Paxos writes in f were built on another record, so they have not seen d.
@@ -289,24 +298,27 @@ func (f *PrepareResult) OutcomeOfPlainWrite(d vclock.Dot) Outcome {
 // proposal that has sent a write must therefore take part in every PendingRecord of its node and key, or else
 // NoteInterrupted must be called.
 type Proposal struct {
-	// Node identifies the proposer in Header.Receipts.
+	// Node is the ID of the proposing node. A value's header lists each applied write under this ID.
 	Node uint64
-	// ReceiptsFrom is the oldest ballot that Header.Receipts must keep. The calls that wrote under older ballots
-	// have ended.
+	// ReceiptsFrom is the oldest ballot to keep in a header's list of applied writes. Calls that wrote under older
+	// ballots have ended, so nobody will look up their outcome.
 	ReceiptsFrom uint64
 
 	// sentBallots lists the ballots under which the write was sent, in ascending order.
 	sentBallots []uint64
-	// interruptedAfter is the first ballot sent, if another call of this node may since have overwritten this
-	// proposal's entry in Header.Receipts. Otherwise it is 0.
+	// interruptedAfter is 0 until another call on this node may write the key, and is then set to this proposal's
+	// first ballot. A header lists only each node's last write, so this node's entry for a later ballot may have
+	// replaced the evidence that this proposal succeeded.
 	interruptedAfter uint64
-	// firstMaybeSeen is the lowest sent ballot whose record may have been read, or 0. See NoteSupersededUnseen.
+	// firstMaybeSeen is the ballot of the earliest attempt whose value a reader or another proposer may have seen.
+	// It is 0 if no attempt can have been seen.
 	firstMaybeSeen uint64
 }
 
 // A Value is the new content of a key. It replaces all values that the prepare found.
 type Value struct {
-	// Sibling holds the bytes, or is a tombstone. Its dot is the version to keep, or zero to assign a new version.
+	// Sibling is the value or tombstone to write. If its Dot is zero, the write gets a new version. Otherwise
+	// callers keep seeing that Dot as the version.
 	vclock.Sibling
 	// Causal lets causal writes that the prepare did not find survive as siblings. Otherwise the value supersedes
 	// every write below the ballot.
@@ -359,9 +371,9 @@ func (p *Proposal) NoteSent(ballot uint64) {
 	}
 }
 
-// NoteSupersededUnseen records that nobody can have read or built on the record that was sent last. That is certain
-// if a majority already held a newer last-writer-wins write when the record arrived, and had promised no higher
-// ballot.
+// NoteLastAttemptNeverVisible records that nobody can have read the value that was sent last. The proposer knows
+// this if, when the value arrived, a majority of the owners already held a newer last-writer-wins write and had
+// promised no higher ballot.
 func (p *Proposal) NoteSupersededUnseen() {
 	// Clear firstMaybeSeen only if it names the last attempt. An earlier attempt may still have been read.
 	if p.firstMaybeSeen == p.sentBallots[len(p.sentBallots)-1] {
@@ -380,7 +392,8 @@ func (p *Proposal) NoteInterrupted() {
 // HasSentWrite reports whether the proposal has sent a write, which may or may not have taken effect.
 func (p *Proposal) HasSentWrite() bool { return len(p.sentBallots) > 0 }
 
-// IsResolvedBy reports whether f is chosen and no write that the proposal has sent can still replace it.
+// IsResolvedBy reports whether the prepare result f settles the proposal's outcome. That requires that f is chosen,
+// and that no write which the proposal sent earlier can still replace it.
 func (p *Proposal) IsResolvedBy(f *PrepareResult) bool {
 	if !defences.Seal {
 		return true
@@ -388,20 +401,22 @@ func (p *Proposal) IsResolvedBy(f *PrepareResult) bool {
 	return f.Chosen && (!p.HasSentWrite() || f.Contains(Dot(p.sentBallots[len(p.sentBallots)-1])))
 }
 
-// CanSkipAccept reports whether a call that writes nothing may answer from f without proposing a no-op. If
-// absenceIsFinal is set, the call must also guarantee that an earlier write which f lacks never appears later.
+// CanSkipAccept reports whether a read-only call may return the prepare result f directly, without an accept phase.
+// Set absenceIsFinal if reporting the key as absent must also prevent an earlier, unfinished write from surfacing
+// later.
 func (p *Proposal) CanSkipAccept(f *PrepareResult, absenceIsFinal bool) bool {
 	foundNothing := len(f.Siblings) == 0 && !p.HasSentWrite()
 	if foundNothing && !absenceIsFinal {
-		// If a majority has no record, the key has no chosen value, and a write that appears later is simply
-		// ordered later. A no-op would do harm: it would supersede writes that only a minority holds (rule:
-		// low-seal).
+		// A majority has no record, so no value has been chosen. A write that surfaces later can be ordered after
+		// this call. Running the accept phase would do harm, because it would overwrite writes that only a minority
+		// holds (rule: low-seal).
 		return true
 	}
 	return p.IsResolvedBy(f)
 }
 
-// An Outcome says whether a write took effect, provided that the result of the prepare gets chosen.
+// An Outcome says whether an earlier write took effect, judging by the record that a prepare found. It is final
+// only once that record has been chosen.
 type Outcome uint8
 
 const (
@@ -436,8 +451,8 @@ func (p *Proposal) Outcome(f *PrepareResult) (outcome Outcome, ballot uint64) {
 			return Applied, r.Ballot
 		}
 		if r.Node == p.Node && p.interruptedAfter != 0 && r.Ballot > p.interruptedAfter {
-			// A later call of this node wrote this header entry, and may have overwritten the entry for this
-			// proposal.
+			// The header keeps one entry per node, and this entry belongs to a later call on this node. It may have
+			// replaced an entry for this proposal, so the outcome cannot be determined.
 			return Unknown, 0
 		}
 	}
@@ -461,7 +476,8 @@ func (p *Proposal) Outcome(f *PrepareResult) (outcome Outcome, ballot uint64) {
 // Only the last value is sent, so the calls take effect together or not at all. Each call uses one of the ballot's
 // timestamps as its version, so versions increase in call order.
 type PendingRecord struct {
-	// PrepareResult is the state that the next call sees. Its Ballot is that call's timestamp.
+	// PrepareResult holds the key's values as the next call in the batch will see them. Its Ballot field is the
+	// timestamp assigned to that call, which may be below the promised ballot.
 	PrepareResult
 
 	// ballot is the ballot that the owners promised.
@@ -478,12 +494,14 @@ const MaxBatch = stampsPerBallot
 // f.
 func (f *PrepareResult) BatchCapacity() int { return int(min(f.Ballot-f.Max().Stamp, MaxBatch)) }
 
-// NewPendingRecord starts from the result of a prepare. See Proposal for node and receiptsFrom.
+// NewPendingRecord returns a PendingRecord that starts with the values in f. node is the proposer's ID. Ballots
+// older than receiptsFrom are dropped from the header's list of applied writes.
 func NewPendingRecord(f PrepareResult, node, receiptsFrom uint64) PendingRecord {
 	return PendingRecord{PrepareResult: f, ballot: f.Ballot, writer: Proposal{Node: node, ReceiptsFrom: receiptsFrom}}
 }
 
-// BeginCall assigns the next call its timestamp, and reserves higher timestamps for callsAfter further calls.
+// BeginCall assigns a timestamp to the next call in the batch. callsAfter is the number of calls that follow it,
+// each of which needs a higher timestamp that does not exceed the ballot.
 func (r *PendingRecord) BeginCall(callsAfter int) { r.Ballot = r.ballot - uint64(callsAfter) }
 
 // Write makes v the value that the following calls see, and returns the resulting record.
@@ -498,15 +516,15 @@ func (r *PendingRecord) Write(v Value) vclock.Set {
 	return r.Set
 }
 
-// HasWrite reports whether any call has written.
+// HasWrite reports whether any call in the batch has written a value to r.
 func (r *PendingRecord) HasWrite() bool { return !r.lastValue.Dot.IsZero() }
 
 // Finish returns the record to send. HasWrite must be true. Each call whose write is included must call
 // Proposal.NoteSent.
 func (r *PendingRecord) Finish() vclock.Set {
 	if r.Max().Stamp != r.ballot {
-		// The last writer used a lower timestamp, but the record's dot must be the promised ballot. The version
-		// stays the same.
+		// The record must carry the promised ballot as its timestamp, but the last call that wrote was assigned a
+		// lower one. Write the same value again under the ballot. The version that callers see does not change.
 		r.BeginCall(0)
 		r.Write(r.lastValue)
 	}

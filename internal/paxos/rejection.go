@@ -15,37 +15,40 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// A write can reach an owner after it has already taken effect through other owners and been replaced. Its
-// coordinator must not repeat it then. A later last-writer-wins write erases the header that would prove this, so
-// each owner remembers for a while which last-writer-wins writes were visible or were read by a Paxos write
-// (rule: plain-once).
+// This file keeps a last-writer-wins write from being applied twice (rule: plain-once). Such a write can reach an
+// owner after it has taken effect through other owners and been overwritten. The owner rejects it, but the
+// coordinator must not retry it. The stored record may no longer show what happened, so each owner remembers for a
+// while which writes were visible to reads, or were read by a Paxos write.
 
-// A ParentStatus says whether a rejected write was ever visible at an owner. A write also counts as visible if it
-// is the parent of a Paxos write there, which means that the Paxos write read it.
+// A WriteVisibility says whether a rejected write was ever visible at an owner. A write also counts as visible if
+// the owner has stored a Paxos write that read it.
 //
-// The status is sent as the rejection's timestamp modulo stampsPerBallot. Its values avoid small remainders, which
-// release 0.3.0 sends when a promise for a token range causes the rejection.
+// The value is sent in the low bits of the rejection's timestamp, as the remainder modulo stampsPerBallot. The
+// nonzero values start at 101 because release 0.3.0 sends small remainders, with no such meaning, when a promise
+// for a whole token range rejects a write.
 type ParentStatus uint8
 
 const (
-	// Unused means that the write was never visible at the owner, either directly or through a Paxos write that
-	// read it.
+	// NeverVisible means that the write was never visible at the owner, either directly or through a Paxos write
+	// that read it.
 	Unused ParentStatus = 0
-	// Used means that the write, or a Paxos write that read it, has been the owner's newest record.
+	// WasVisible means that the write, or a Paxos write that read it, was at some time the owner's newest record.
 	Used ParentStatus = 101
-	// Untraced means that the owner may have forgotten whether the write was visible.
+	// VisibilityUnknown means that the owner may have forgotten whether the write was visible.
 	Untraced ParentStatus = 102
 	// SupersededUnseen means that a proposed record was never visible at the owner, because a newer
 	// last-writer-wins quorum write arrived first. It also means that the owner has promised no higher ballot.
 	SupersededUnseen ParentStatus = 103
 )
 
-// rejectionWithStatus encodes a rejection as the first ballot at or above stamp, plus the status.
+// rejectionWithStatus returns the dot that an owner sends to reject a write. Its timestamp is stamp rounded up to a
+// multiple of stampsPerBallot, with status stored in the low bits.
 func rejectionWithStatus(stamp uint64, status ParentStatus) vclock.Dot {
 	return Dot(BallotAbove(stamp-1, 0) + uint64(status))
 }
 
-// ParentStatusOf extracts the status that is encoded in a rejection.
+// VisibilityFromRejection decodes, from the dot with which an owner rejected a write, whether that write was ever
+// visible at the owner.
 func ParentStatusOf(rejection vclock.Dot) ParentStatus {
 	if status := ParentStatus(rejection.Stamp % stampsPerBallot); rejection.Strong() && Used <= status && status <= SupersededUnseen {
 		return status
@@ -104,8 +107,8 @@ func (h *writeHistory) lookup(token uint64, d vclock.Dot) ParentStatus {
 	return status
 }
 
-// recentVotes remembers the hashes of writes that the owner voted for. Unlike a writeHistory it cannot detect what
-// it has forgotten, but it costs only one store per write.
+// recentVotes is a fixed-size hash table of the writes that the owner recently voted for. Adding a write costs one
+// atomic store and overwrites any colliding entry, so a miss does not prove that there was no vote.
 type recentVotes [1 << 14]atomic.Uint64
 
 func (v *recentVotes) slot(hash uint64) *atomic.Uint64 {
@@ -144,7 +147,8 @@ func (a *Acceptor) hasVoted(token uint64, d vclock.Dot) bool {
 	return a.votes.has(token, d) || a.repairedWrites.lookup(token, d) == Used
 }
 
-// ParentWriteOf returns the dot of the last-writer-wins write from which the Paxos writes in r started, or zero.
+// ParentWriteOf returns the dot of the last-writer-wins write that was read and replaced by the first of the Paxos
+// writes that led to r. It returns zero if r's header names no such write.
 func ParentWriteOf(r *replica.Record) vclock.Dot {
 	s, found := paxosSiblingOf(r)
 	if h := decodeHeaderWithoutReceipts(&s); found && h.SincePlain {
@@ -179,18 +183,18 @@ func (a *Acceptor) NoteRepairedWrite(token uint64, d vclock.Dot) {
 	if d.Strong() || a.Vote(token, d, nil) == 0 {
 		a.repairedWrites.add(token, d)
 	} else {
-		// A higher promise forbids the vote. Still remember the write as visible, because reads can return it if
-		// that promise is withdrawn.
+		// The owner has promised a higher ballot, so it cannot vote for d. It must still remember d as visible,
+		// because reads can return d if that ballot is withdrawn.
 		a.parentWrites.add(token, d)
 	}
 }
 
-// VoteOrReject returns the owner's answer to the client write d, which has just become visible. newer is the dot
-// above d that the owner holds, or zero.
+// VoteOrReject decides whether the owner acknowledges (votes for) the client write d, which it has just stored.
+// newer is the dot of a newer write that the owner holds, or zero.
 //
-// A zero result is a vote. A rejection is a dot at or above every conflicting write and promise. That dot is strong
-// if d is strong, or if a ballot above d was promised or stored. This holds even after a later last-writer-wins
-// write, since the ballot may have seen d.
+// It returns zero to vote. To reject, it returns a dot at or above every conflicting write and promise. That dot is
+// marked as a Paxos ballot if d is a Paxos write, or if a ballot above d was promised or stored. The mark is set
+// even if the ballot's value has since been overwritten, because the ballot may have read d.
 func (a *Acceptor) VoteOrReject(token uint64, d, newer vclock.Dot, now func() time.Time) vclock.Dot {
 	var promisesBeforeVote map[auditedPromise]uint64
 	if invariants.Enabled {
@@ -234,29 +238,25 @@ func (a *Acceptor) VoteOrReject(token uint64, d, newer vclock.Dot, now func() ti
 	return rejectionWithStatus(max(promise, newer.Stamp), status)
 }
 
-// writeConflict is what an owner knows about a write that conflicts with a promise or a newer write. The owner's
-// rejection names either a ballot, with a ParentStatus, or the newer write:
+// A writeConflict is what an owner knows about an incoming write that conflicts with a Paxos promise or a newer
+// write. The first matching row gives the owner's response:
 //
-//	sent under a ballot? --yes--> name a ballot: SupersededUnseen, or Unused
-//	  | no
-//	voted for it before? --yes--> vote again, or name a ballot, Used, if a strong write was built on it
-//	  | no
-//	ever the newest here? --yes--> name a ballot: Used
-//	  | no
-//	restarted since? ------yes--> name a ballot: Untraced
-//	  | no
-//	any ballot above it? ---no--> name the newer write
-//	  | yes
-//	name a ballot: Unused, or Untraced if the owner may have forgotten
+//	situation                              response
+//	it is a Paxos write                    reject: SupersededUnseen or NeverVisible
+//	the owner voted for it earlier         vote again; if Paxos may have read it, reject: WasVisible
+//	it is the newest, or Paxos read it     reject: WasVisible
+//	the owner may have restarted since     reject: VisibilityUnknown
+//	there is no higher ballot              reject with the dot of the newer write
+//	otherwise                              reject: NeverVisible, or VisibilityUnknown if unsure
 type writeConflict struct {
-	isPaxosWrite     bool // the write is a ballot's record
+	isPaxosWrite     bool // the incoming write is the accept phase of a Paxos ballot
 	superseded       bool // the owner holds a newer write
-	newerMayBeCausal bool // the newer write may be causal, which leaves the record visible
+	newerMayBeCausal bool // the newer write may be causal, and so keep the incoming write as a sibling
 	hasHigherBallot  bool // the owner has promised or stored a ballot above the write
-	mayHaveForgotten bool // the owner may have lost its history since the write began
+	mayHaveForgotten bool // the owner may have seen the write and forgotten it, as after a restart
 	voted            bool // the owner remembers voting for the write
-	// seenByPaxos says whether a Paxos write has read the rejected write. seenThroughRepair says whether the rejected write
-	// arrived earlier by repair.
+	// seenByPaxos says whether a Paxos write has read the incoming write. seenThroughRepair says whether repair had
+	// already delivered the incoming write to this owner.
 	seenByPaxos, seenThroughRepair ParentStatus
 }
 
@@ -266,18 +266,18 @@ type conflictResponse uint8
 const (
 	repeatVote conflictResponse = iota
 	rejectWithWrite
-	rejectWithBallot // also carries a ParentStatus
+	rejectWithBallot // the rejection names a ballot, and says whether the write was ever visible
 )
 
-// chooseResponse decides the owner's answer. The coordinator repeats a last-writer-wins write if a majority answers
-// Unused, so an owner must never say that about a write that a read or strong call may have seen there. See
-// TestSimPlainDeleteReleasesOnce:
+// chooseResponse decides how the owner answers a conflicting write. The coordinator retries a last-writer-wins
+// write if a majority answers NeverVisible. An owner must therefore never give that answer if a read or a Paxos
+// write may have seen the write. For example (TestSimPlainDeleteReleasesOnce):
 //
-//  1. The delete that releases a lock reaches owner A, which votes for it. It is slow on its way to B and C.
-//  2. A waiter's ballot finds the delete at A, and takes the lock. B and C store that record, and note its parent write.
-//  3. The delete reaches B and C, which reject it. Made again under a new dot, it would remove the waiter's lock.
+//  1. A delete that releases a lock reaches owner A, but is delayed on its way to B and C.
+//  2. Another client's Paxos write reads the delete at A and takes the lock. B and C store that write.
+//  3. The delete reaches B and C, which reject it. A retry would delete the other client's lock.
 //
-// So B and C answer Used. TestObjectionDecision has a row for each case below.
+// B and C therefore answer WasVisible. TestObjectionDecision covers each case below.
 func (f writeConflict) chooseResponse() (conflictResponse, ParentStatus) {
 	if f.isPaxosWrite {
 		// A Paxos proposer learns its outcome from the value's Header. It only needs to be told if its record was
@@ -291,18 +291,20 @@ func (f writeConflict) chooseResponse() (conflictResponse, ParentStatus) {
 	builtOn := f.superseded && f.voted && f.seenByPaxos != Unused
 	switch {
 	case builtOn:
-		// The coordinator has resent the write to learn its outcome. Answer Used, because repeating the vote would
-		// not reveal that a Paxos write may have read it.
+		// The owner voted for this write earlier, and the coordinator has resent it to learn its outcome. A Paxos
+		// write may have read it in the meantime. Answer WasVisible, because a repeated vote would not tell the
+		// coordinator that.
 		return rejectWithBallot, Used
 	case f.voted, f.seenThroughRepair == Used:
 		// The write had no conflict when it first arrived, so the owner's vote still stands.
 		return repeatVote, Unused
 	case !f.superseded:
-		// Only a promised ballot conflicts. Report the write as visible: it is the newest record here, and reads
-		// can return it if the promise is withdrawn.
+		// The write conflicts only with a promise, not with stored data. Report it as visible: it is the newest
+		// record here, and reads can return it if the promised ballot is withdrawn.
 		return rejectWithBallot, Used
 	case f.seenByPaxos == Used:
-		// A Paxos write read this write at another owner, and arrived here first.
+		// A proposer read this write at another owner, and the value that it built on the write reached this owner
+		// first. The write has therefore taken effect.
 		return rejectWithBallot, Used
 	case f.mayHaveForgotten:
 		// The owner may have seen the write before it restarted.
@@ -310,7 +312,9 @@ func (f writeConflict) chooseResponse() (conflictResponse, ParentStatus) {
 	case !f.hasHigherBallot:
 		// Only a newer last-writer-wins write conflicts, so the coordinator may retry with a higher timestamp.
 		return rejectWithWrite, Unused
-	case f.seenThroughRepair == Untraced: // A read may have seen the write here.
+	case f.seenThroughRepair == Untraced:
+		// The owner no longer knows whether repair delivered the write earlier. If it did, a read may have returned the
+		// write.
 		return rejectWithBallot, Untraced
 	}
 	// Report the write as never visible, or as unknown if the fixed-size history may have dropped it.

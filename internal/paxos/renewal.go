@@ -5,11 +5,12 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// Fingerprint distinguishes a record from the other records of its key.
+// Fingerprint returns a short identifier by which two owners can check that they hold the same record for a key.
 func Fingerprint(r *replica.Record) vclock.Dot { return answerFingerprint(r, 0) }
 
-// BallotMayRenewExpired reports whether an unfinished ballot may have read the key before it expired, and could
-// still replace the expired record r (rule: read-expiry). See DoubtsAboutRecord for the arguments.
+// BallotMayRenewExpired reports whether a Paxos ballot in progress may have read the record r before it expired,
+// and could still extend its TTL (rule: read-expiry). sweepCount is the result of PromiseSweepCount, and horizon is
+// the tombstone GC horizon, both from before r was read.
 func (a *Acceptor) BallotMayRenewExpired(sweepCount, token uint64, key []byte, r *replica.Record, horizon uint64) bool {
 	first, mu := a.lockShard(token)
 	e := first.find(string(key))
@@ -19,9 +20,9 @@ func (a *Acceptor) BallotMayRenewExpired(sweepCount, token uint64, key []byte, r
 	if isOpen && !foundExpired {
 		return true
 	}
-	// Load the promise for the whole token range last, because another goroutine may be moving a per-key promise
-	// into it. If r was not written through Paxos, only this owner's own forgotten promises matter, as in
-	// ForgottenBallotMayUndo.
+	// Load the promise for the whole token range last. Another goroutine may be moving a per-key promise into it,
+	// and the opposite order could miss both. If r was not written through Paxos, count only the promises that this
+	// owner made itself, not those adopted from other owners.
 	rangePromise := a.RangePromise(token)
 	if !HasProposedValue(r) {
 		rangePromise = min(rangePromise, a.OwnRangePromise())

@@ -13,8 +13,9 @@ import (
 // re-proposed copy has a new dot, so a merge would bring the value back. This file detects the case from the
 // owner's record before the merge (rule: missed-seal).
 
-// WithoutReplacedNoOps merges incoming with one owner's record, own. It drops any value that Paxos re-proposed but
-// a causal write in own has replaced. merged is valid only if dropped is true.
+// MergeDroppingReplacedValues merges incoming with the owner's record, own. It drops each value that Paxos
+// re-proposed in incoming but that a causal write in own has already replaced. If there is no such value, dropped
+// is false and merged is empty.
 func WithoutReplacedNoOps(incoming, own replica.Record) (merged replica.Record, dropped bool) {
 	if !own.Causal || own.Digest || !defences.MissedSeals {
 		return merged, false
@@ -42,8 +43,8 @@ func HasNoOp(r *replica.Record) bool {
 	return err == nil && slices.ContainsFunc(set.Siblings, isReproposedValue)
 }
 
-// isReproposedValue reports whether s is an existing value that a ballot proposed again. Unlike a new write, such a
-// value does not have its own ballot as the last entry of Header.Receipts.
+// isReproposedValue reports whether s is an existing value that Paxos proposed again unchanged. A new write appends
+// its ballot to the header's list of applied writes, and a re-proposal does not.
 func isReproposedValue(s vclock.Sibling) bool {
 	end := headerLen(&s)
 	if end == 0 || s.Deadline == deleteDeadline {
@@ -52,8 +53,8 @@ func isReproposedValue(s vclock.Sibling) bool {
 	return end == headerBytes || binary.LittleEndian.Uint64(s.Value[end-8:]) != s.Dot.Stamp
 }
 
-// wasReplacedDuringReproposal reports whether a causal write in own has certainly replaced the value of noOp, a sibling of
-// incoming. The race is as follows (see TestSimTraps):
+// wasReplacedDuringReproposal reports whether a causal write in own has certainly replaced the value that Paxos
+// re-proposed as noOp, a sibling of incoming. The race is as follows (see TestSimTraps):
 //
 //  1. All owners hold a value with the dot 10. C is cut off.
 //  2. A and B re-propose the value under ballot 20.
@@ -77,15 +78,15 @@ func wasReplacedDuringReproposal(own vclock.Set, noOp vclock.Sibling, incoming v
 	}
 	highest := highestBallot(own.History)
 	sameBallots := highest == written || (written == 0 && highest < h.Version.Stamp)
-	// If the value is older than own.Floor, its absence proves nothing. A failed ballot may have removed it, rather
-	// than a causal write.
+	// own.Floor is the newest write that overwrote all older values. If the value is older than that, a failed
+	// ballot may have removed it, so its absence does not prove that a causal write replaced it.
 	belowFloor := h.Version.Less(own.Floor)
 	if !sameBallots || belowFloor || !own.Contains(h.Version) {
 		return false
 	}
-	// Any newer sibling that was not itself re-proposed may be the replacing write. Give up if such a sibling comes
-	// from a ballot, which may have failed. Also give up if it is older than noOp, because a failed ballot could
-	// then still erase it.
+	// Look for the causal write that replaced the value: a newer sibling that incoming does not re-propose. Keep
+	// the value if that sibling could itself disappear. A sibling from Paxos could, because its ballot may have
+	// failed. So could a sibling older than noOp, because a failed ballot may yet overwrite it.
 	replaced := false
 	for _, s := range own.Siblings {
 		switch d := VisibleSibling(s).Dot; {
@@ -113,13 +114,14 @@ func hasProposedVersion(set vclock.Set, d vclock.Dot) bool {
 func HasMissedBallot(own, theirs vclock.Set) bool {
 	ballot := highestBallot(theirs.History)
 	if i := paxosSiblingIndex(theirs); i >= 0 {
-		// Also check the sibling's own ballot, because the version vector has no entries older than History.Floor.
+		// Check the sibling's dot too. The version vector omits dots below History.Floor, so it may not list the
+		// ballot that wrote this sibling.
 		ballot = max(ballot, theirs.Siblings[i].Dot.Stamp)
 	}
 	return ballot != 0 && !own.Contains(Dot(ballot))
 }
 
-// highestBallot returns the timestamp of the highest ballot that a history names, or 0.
+// highestBallot returns the highest Paxos ballot in h, or 0 if there is none.
 func highestBallot(h vclock.History) uint64 {
 	if i := slices.IndexFunc(h.V, vclock.Dot.Strong); i >= 0 {
 		return h.V[i].Stamp

@@ -39,7 +39,7 @@ func (s *search) vote(w *world, c, i int) (voted bool) {
 	return voted
 }
 
-// traced returns a bitmask of the calls whose plain writes an owner reports as Used after storing r. The world
+// traced returns a bitmask of the calls whose plain writes an owner reports as WasVisible after storing r. The world
 // stores this mask instead of the acceptor's parent history.
 func (s *search) traced(w *world, a *Acceptor, r *replica.Record) (calls uint16) {
 	if !s.tracesUse {

@@ -32,7 +32,7 @@ type owner struct {
 	// recorded is set once the owner has recorded the horizon. pulled is set once a new owner has streamed its
 	// data.
 	recorded, pulled bool
-	used             uint16 // a bit for each call whose plain write is Used there
+	used             uint16 // a bit for each call whose plain write was visible there
 	answers          [mostCalls]answer
 	// watermark is set if the owner's expiry watermark covers the initial value. It survives a crash, because a
 	// real owner counts for that value after a restart only once all clocks have passed the deadline.

@@ -26,11 +26,14 @@ import "example.com/kvstore/replica"
 type WriteState uint8
 
 const (
-	// Sending sends the write to the owners, after assigning a timestamp if it has none.
+	// Sending is the normal state, in which the coordinator sends the write to the owners. It first assigns a
+	// timestamp if the write has none.
 	Sending WriteState = iota
-	// Inquiring reads the key at Quorum to learn whether the write took effect.
+	// Inquiring is the state in which the coordinator reads the key at Quorum, to learn whether its rejected write
+	// took effect anyway.
 	Inquiring
-	// Tracing resends the write with the same timestamp, so that each owner reports whether it was ever visible.
+	// Tracing is the state in which the coordinator resends an overwritten write with the same timestamp, to ask
+	// each owner whether the write was ever visible there.
 	Tracing
 )
 
@@ -42,12 +45,14 @@ const MaxBallotRetries = 2
 type WriteFacts struct {
 	State WriteState
 
-	// The following fields are set after the write was sent.
+	// Verdict summarizes the owners' replies. It and the following fields are set after an attempt that sent the
+	// write.
 	Verdict   replica.Verdict
 	Preempted bool // an owner has promised or stored a higher ballot
-	// BallotAbove is set if this node has promised a higher ballot, possibly after it answered the write.
+	// BallotAbove is set if the coordinator's own node has promised a ballot above the write. The promise may have
+	// come after the node's reply to the write, in which case Preempted does not reflect it.
 	BallotAbove       bool
-	OrderedByMajority bool // a majority voted for the write, so newer writes are concurrent
+	OrderedByMajority bool // a majority acknowledged the write, so any newer write is concurrent with it
 	MayHaveBeenRead   bool // a quorum read may have returned the write before it was superseded
 	OwnersChanged     bool // an owner knows a newer epoch, or has reconnected
 
@@ -55,10 +60,10 @@ type WriteFacts struct {
 	InHistory bool
 	Outcome   Outcome
 
-	// ParentStatus says whether the write was ever visible under its current timestamp, according to a majority of
+	// Visibility says whether the write was ever visible under its current timestamp, according to a majority of
 	// the owners.
 	ParentStatus  ParentStatus
-	MetBallot     bool // a ballot conflicted with the current dot in an earlier attempt
+	MetBallot     bool // an earlier attempt with the same timestamp conflicted with a Paxos ballot
 	BallotRetries int
 }
 
@@ -68,7 +73,7 @@ type WriteStep uint8
 const (
 	// WriteResend sends the write again under the same dot.
 	WriteResend WriteStep = iota
-	// WriteFollowEpoch sends the write under the same dot to the key's current owners.
+	// WriteFollowEpoch resends the write with the same dot after a membership change, to the key's current owners.
 	WriteFollowEpoch
 	// WriteRestamp retries with a timestamp above the newer write that owners hold.
 	WriteRestamp
@@ -82,7 +87,8 @@ const (
 
 	// WriteAcknowledge reports success. This step and all following steps end the call.
 	WriteAcknowledge
-	// WriteReplicate copies the key's record to enough owners for the level, because the write has taken effect.
+	// WriteReplicate finishes a write that has already taken effect. It copies the key's current record to as many
+	// owners as the consistency level requires.
 	WriteReplicate
 	// WritePropose repeats the write under a Paxos ballot of its own.
 	WritePropose
@@ -109,7 +115,8 @@ func (f WriteFacts) NextStep() WriteStep {
 	case f.Preempted, f.BallotAbove:
 		return WriteInquire
 	case f.OrderedByMajority:
-		// A majority voted for the write, so the newer write is concurrent and no new timestamp is needed.
+		// A majority acknowledged the write, so it is newer than every write that completed before this call. The
+		// write that superseded it must be concurrent, so resend it with the same timestamp.
 		return WriteResend
 	case f.MayHaveBeenRead:
 		return WriteInquire
@@ -124,8 +131,8 @@ func (f WriteFacts) NextStep() WriteStep {
 func (f WriteFacts) stepAfterOutcomeRead() WriteStep {
 	switch {
 	case !f.InHistory:
-		// The read found neither the write nor a record that supersedes it. Only a promised ballot was in the way, so
-		// send the write again.
+		// The quorum read found neither the write nor a record that supersedes it. The owners rejected it only
+		// because they had promised a higher ballot, so send it again.
 		return WriteResend
 	case f.Outcome == Applied:
 		return WriteReplicate

@@ -66,15 +66,17 @@ type Event[T any] struct {
 // A Differ turns states into events by comparing them with what one consumer has already received. It is therefore
 // safe to pass it a state twice, or to pass a full snapshot when the changed keys are unknown.
 type Differ[T any] struct {
-	// inOrder holds the delivered keys that arrived in token order.
+	// inOrder holds the keys that were delivered to the consumer in ascending token order, as most keys of a large
+	// snapshot are.
 	inOrder tokenOrderedList[deliveredKey]
-	// others holds the delivered keys that are not in inOrder.
+	// others holds the delivered keys that arrived out of token order.
 	others map[string]*deliveredKey
 	// deadKeys counts the keys in inOrder that no longer have a value.
 	deadKeys int
 	// snapshots counts the full snapshots that were compared with the delivered keys.
 	snapshots uint32
-	// sum is the numeric form of the watch's cursor: emptySum plus the hash of each key's last delivered state.
+	// sum is a checksum of what the consumer has received, and is handed out as the watch's cursor. It equals
+	// emptySum plus the hash of each key's last delivered state.
 	sum uint64
 	// emptySum is the value of sum when no key has been delivered. It is a hash of the filter.
 	emptySum uint64
@@ -87,7 +89,8 @@ type deliveredKey struct {
 	key      string
 	hash     uint64
 	deadline int64
-	// snapshot is the value of Differ.snapshots when the key was last seen.
+	// snapshot is the number of the latest full snapshot at the time the key was last seen. A key with an outdated
+	// number was missing from a later snapshot, and so no longer has a value.
 	snapshot uint32
 }
 
@@ -102,8 +105,8 @@ func NewDiffer[T any](filter wire.Filter, cursor string) (*Differ[T], error) {
 	return &Differ[T]{others: map[string]*deliveredKey{}, sum: empty, emptySum: empty, resumeCursor: cursor}, nil
 }
 
-// KnowsNoKeys reports whether the consumer has no live keys and is not resuming from a cursor. A full snapshot can
-// then only add keys, so it may be passed in parts like ordinary changes.
+// KnowsNoKeys reports whether the consumer has no live keys and is not resuming from a cursor. In that case a full
+// snapshot cannot imply any deletes, so the caller may split it into several ordinary updates.
 func (t *Differ[T]) KnowsNoKeys() bool {
 	return t.resumeCursor == "" && len(t.inOrder.items) == t.deadKeys && len(t.others) == 0
 }
@@ -222,8 +225,8 @@ func (t *Differ[T]) add(k deliveredKey) {
 	}
 }
 
-// noteDeadKey records that a key in inOrder has lost its value. Such keys are removed once they make up more than
-// half of the list.
+// noteDeadKey counts a key in t.inOrder that was deleted or has expired. It compacts the list once more than half
+// of its keys are dead.
 func (t *Differ[T]) noteDeadKey() {
 	t.deadKeys++
 	if t.deadKeys > len(t.inOrder.items)/2 {

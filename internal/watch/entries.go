@@ -21,15 +21,16 @@ type entry struct {
 	// readAt is the start time of the read that produced state, or 0 if the state came from the initial load.
 	readAt     instant
 	reportedAt instant
-	// lastScanSerial is the serial number of the last scan that returned the key. It is used to find cached keys that an
-	// owner no longer has.
+	// lastScanSerial is the serial number of the last scan that returned the key. It is used to find cached keys
+	// that an owner no longer has.
 	lastScanSerial uint64
 	// expiry is nil unless one of the key's values will expire.
 	expiry *expiryItem
-	// dirtyCount counts how often the key was marked dirty, which lets a read detect reports that arrived while it
-	// ran.
+	// dirtyCount counts how often the key was marked dirty. If it changes during a read, the result of that read
+	// may already be out of date.
 	dirtyCount uint32
-	// readCostBytes is the number of bytes that the key's next read counts towards maxReadBytes.
+	// readCostBytes is the estimated size of the key and its value. It is used to keep a batch of reads within
+	// maxReadBytes.
 	readCostBytes uint16
 	// queued is set while the key is in watchCache.readQueue or is being read.
 	queued bool
@@ -42,7 +43,7 @@ func (e *entry) hasValue() bool {
 	return s != nil && s.Hash != 0
 }
 
-// history returns the writes that the entry's state reflects.
+// history returns the version history of the cached record. It is empty if the key has not been read yet.
 func (e *entry) history() vclock.History {
 	if s := e.state.Load(); s != nil {
 		return historyOf(s.Value.Record)
@@ -61,7 +62,7 @@ func (e *entry) size() int64 {
 // An entrySet holds the entries of a watch cache. The zero value is an empty set.
 type entrySet struct {
 	inOrder tokenOrderedList[*entry]
-	// others holds the entries that are not in listed, in arrival order.
+	// others holds the entries that did not arrive in token order from a scan, oldest first.
 	others []*entry
 	// byKey indexes the entries in others.
 	byKey map[string]*entry
@@ -77,9 +78,9 @@ func (es *entrySet) find(key string) *entry {
 	return es.byKey[key]
 }
 
-// add inserts the entry of a new key. listed is true if the key came from a scan, and thus in token order. Other
-// keys stay out of the sorted list, because one high token would prevent all later scanned keys from being
-// appended.
+// add inserts the entry of a new key. fromScan is true if the key came from a scan, which returns keys in token
+// order. Only such keys go into the append-only sorted list. Any other key might have a high token, which would
+// prevent the rest of the scan from being appended.
 func (es *entrySet) add(e *entry, fromScan bool) {
 	if fromScan && es.inOrder.add(e) {
 		return
@@ -191,8 +192,9 @@ func (h *Hub) rereadExpiredLocked(now instant) time.Duration {
 		// earlier, and a watcher that started after that must not receive the value.
 		lead := h.life.MaxClockOffset
 		if f.asOf >= f.newestWatcherStart {
-			// No watcher is waiting to start, so backdate the expiry by at most one tick. Backdating makes the
-			// cache seem further behind, and frequent expiries would otherwise make it look stale.
+			// No watcher is waiting for its first snapshot, so limit the allowance for clock skew to one tick. Each
+			// expiry makes the cache appear out of date by that allowance, and with a large one, frequent expiries
+			// would cause Stale events.
 			lead = min(lead, tick)
 		}
 		since := now + left - lead
@@ -202,8 +204,8 @@ func (h *Hub) rereadExpiredLocked(now instant) time.Duration {
 	return tick
 }
 
-// schedule schedules the expiry of e, or cancels it if expires is 0. It reports whether e is now the first entry to
-// expire.
+// schedule sets the expiry time of e, or cancels its expiry if expires is 0. It reports whether e is now the first
+// entry to expire.
 func (d *expiryHeap) schedule(f *watchCache, e *entry, expires int64) (expiresFirst bool) {
 	if e.expiry != nil {
 		heap.Remove(d, e.expiry.index)

@@ -9,14 +9,14 @@ import (
 )
 
 const (
-	// minLogLength is how many changes a watcher may fall behind before it needs a full snapshot. Small watch
-	// caches allow fewer: see logChangeLocked.
+	// minLogLength is how many changes a watcher may fall behind before it needs a full snapshot. A cache with few
+	// keys allows only twice as many changes as it has keys.
 	minLogLength = 4096
 	// logLengthDivisor sizes the change log of a large watch cache: its length is the number of keys divided by
 	// this value. A large snapshot takes long to deliver, and more changes accumulate in the meantime.
 	logLengthDivisor = 4
-	// deadKeyRetention is how long a key without a value is remembered after it was last reported. Reports of the
-	// same delete from other owners then cause no further read.
+	// deadKeyRetention is how long a deleted or expired key stays cached after an owner last reported a change to
+	// it. When the other owners report the same delete, the cache then need not read the key again.
 	deadKeyRetention = 3 * time.Second
 	// emptyCacheBytes is the approximate memory used by an empty watch cache.
 	emptyCacheBytes = 600
@@ -53,20 +53,21 @@ type watchCache struct {
 	log []*entry
 	// logStart is the sequence number of the change in log[0].
 	logStart uint64
-	// announced is the number of changes that watchers have been woken for. Later changes wait for the next
-	// announcement, unless a CaughtUp or Stale event needs them sooner.
+	// announced is the position in the change log up to which watchers have been notified. Later changes are held
+	// back until the next notification, unless a CaughtUp or Stale event must follow them.
 	announced uint64
-	// pausedUntil is the earliest time at which watchers are woken for changes again.
+	// pausedUntil rate-limits notifications: watchers are not woken for further changes before this time.
 	pausedUntil instant
 	// announceScheduled is set while a timer is waiting to announce changes at pausedUntil.
 	announceScheduled bool
 
 	plan    *quorumPlan
-	sources []watchedOwner // one for each of plan.owners
+	sources []watchedOwner // the state of each owner, in the order of plan.owners
 	// asOf is the time up to which the watch cache is known to reflect all acknowledged writes. It is 0 until the
 	// cache has first caught up.
 	asOf instant
-	// newestWatcherStart is the start time of the newest watcher. It is reset to 0 after asOf has reached it.
+	// newestWatcherStart is when the newest watcher started. It is reset to 0 once the cache has caught up to that
+	// time, so that no watcher is waiting for its first snapshot.
 	newestWatcherStart instant
 
 	// awaitingLoad is set until a read quorum of owners has started to report the watch cache's changes. The
@@ -129,8 +130,8 @@ func (wc *watchCache) closeLocked(err error) {
 	wc.wakeWatchersLocked()
 }
 
-// chargeMemoryLocked adds n bytes to the watch cache's memory usage. If the hub then exceeds its limit, it drops
-// deleted keys, and if necessary ends this cache or a much larger cache.
+// chargeMemoryLocked adds n bytes to the watch cache's memory usage. If the node's caches then exceed their limit,
+// it drops deleted keys. If that is not enough, it closes this cache or a much larger one.
 func (wc *watchCache) chargeMemoryLocked(n int64) {
 	h := wc.hub
 	wc.bytes += n
@@ -180,7 +181,8 @@ func (h *Hub) tooLargeError(bytes int64) error {
 		errs.Overloaded, h.maxBytes, bytes)
 }
 
-// forgetDeadKeysLocked drops the keys that have no value and have not been reported since the given time.
+// forgetDeadKeysLocked removes deleted and expired keys from the cache, unless an owner has reported a change to
+// them after the given time.
 func (wc *watchCache) forgetDeadKeysLocked(before instant) {
 	if wc.dead == 0 {
 		return
@@ -206,7 +208,8 @@ func (wc *watchCache) forgetDeadKeysLocked(before instant) {
 // short log, because comparing all its keys is as cheap as replaying the log.
 func (wc *watchCache) logChangeLocked(e *entry) {
 	if wc.asOf == 0 {
-		// Skip the log, because no watcher has started yet and each starts with a full snapshot.
+		// The cache is still loading, so there is no need to log the change. Every watcher will begin with a full
+		// snapshot, which includes it.
 		return
 	}
 	wc.log = append(wc.log, e)

@@ -51,8 +51,8 @@ type Hub struct {
 		closed bool
 		all    sync.WaitGroup
 	}
-	// mu guards all watch caches, with their entries, sources, long-poll links and watchers. It is taken before
-	// tasks.
+	// mu guards all watch caches, including their entries, per-owner state, long polls and watchers. It must be
+	// acquired before the tasks mutex.
 	mu struct {
 		sync.Mutex
 		caches map[cacheKey]*watchCache
@@ -90,7 +90,7 @@ func New(life *run.Lifecycle, st *store.Store, cl *cluster.Cluster, ow *owner.Ow
 }
 
 // RegisterHandler lets other nodes poll this node for changed keys, with wire.OpLink. Without the handler, they
-// treat this node like version 0.2.0 and scan it periodically.
+// assume that this node is too old to report changes (version 0.2.0), and scan it periodically.
 func (h *Hub) RegisterHandler() { h.cluster.Handle(wire.OpLink, h.reporter.serve) }
 
 // Start starts the hub's background work, which runs until the node stops.

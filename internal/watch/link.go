@@ -13,10 +13,10 @@ import (
 )
 
 const (
-	// minLinkPause is the shortest pause between the requests of a busy link. Pausing lets one reply cover many
-	// changes.
+	// minLinkPause is the shortest pause between two long polls of an owner whose keys change rapidly. Pausing lets
+	// one reply cover many changes.
 	minLinkPause = time.Millisecond
-	// maxLinkPause is the longest pause between the requests of a busy link.
+	// maxLinkPause is the longest pause between two long polls of an owner whose keys change rapidly.
 	maxLinkPause = 20 * time.Millisecond
 	// minRetryBackoff is the shortest pause between failed requests. The pause doubles up to one tick.
 	minRetryBackoff = 10 * time.Millisecond
@@ -31,11 +31,11 @@ type longPollLink struct {
 	closed bool
 
 	id                     wire.LinkID
-	lastSent, lastAnswered uint64 // see wire.LinkRequest.Number and After
+	lastSent, lastAnswered uint64 // sequence numbers of the last request sent, and of the last whose reply was processed
 	sources                map[uint64]*watchedOwner
 	// remoteCaches counts the watch caches that poll this owner and include keys which this node does not store.
 	remoteCaches int
-	// changes holds the filter changes that the owner has not confirmed yet.
+	// changes holds the filters to subscribe to or unsubscribe from, until the owner has acknowledged them.
 	changes []wire.FilterChange
 	// pollNow makes the next request ask for an immediate reply.
 	pollNow bool
@@ -49,12 +49,12 @@ type longPollLink struct {
 	lastProgressAt instant
 	failure        error
 
-	// small and large queue the watch caches that are waiting to scan this owner. Only caches that are known to be
-	// small use the first queue.
+	// small and large are the queues of watch caches that are waiting to scan this owner. Caches that are known to
+	// be small have their own queue, so that they do not wait behind long scans.
 	small, large scanQueue
 }
 
-// A pollResult is the reply to a long poll, or its error.
+// A pollResult is an owner's reply to a long poll, or the error with which the poll failed.
 type pollResult struct {
 	wire.LinkReply
 	err error
@@ -96,8 +96,8 @@ func (l *longPollLink) unsubscribeLocked(f *watchCache) {
 	}
 	l.changes = append(l.changes, wire.FilterChange{Feed: f.id, End: true})
 	if len(l.changes) > 2*len(l.sources)+wire.MaxLinkEntries && l.failure != nil {
-		// The owner is unreachable while watches come and go. Restart so that the unconfirmed filter changes do not
-		// pile up.
+		// The owner is unreachable, and subscribe and unsubscribe requests for it are piling up. Restarting the
+		// link replaces that backlog with one request for each current filter.
 		l.restartLocked()
 	}
 }
@@ -160,7 +160,8 @@ func (l *longPollLink) pauseAfterReply(p *wire.LinkReply, lastPause time.Duratio
 	case l.isRedundantWithLocalStore():
 		return maxLinkPause
 	case p.Skipped:
-		// A key is changing faster than it is reported. Back off gradually, because most such bursts are short.
+		// The owner merged several changes of one key into one report, so the key changes faster than this node
+		// polls. Lengthen the pause only gradually, because most such bursts are short.
 		return min(max(2*lastPause, minLinkPause), maxLinkPause)
 	}
 	return 0
@@ -214,7 +215,7 @@ func (l *longPollLink) send(q *wire.LinkRequest) <-chan pollResult {
 	default:
 		err = h.cluster.Send(n, wire.OpLink, q.Append(nil), nil, run.Now().Add(StaleAfter), func(a cluster.Answer) {
 			if a.Err == errs.Invalid && a.Body == nil {
-				// The owner has no handler for OpLink.
+				// The owner runs an old version that does not know OpLink.
 				a.Err = errs.Older
 			}
 			p, err := cluster.Decode(a, wire.DecodeLinkReply)

@@ -23,7 +23,8 @@ const (
 	// maxSmallScans limits how many small watch caches scan one owner concurrently. Together they fetch at most 2
 	// MiB. The limit is high so that thousands of small caches can rescan an owner within StaleAfter.
 	maxSmallScans = 128
-	// smallCacheBytes is the size up to which a watch cache counts as small.
+	// smallCacheBytes is the size up to which a watch cache uses the separate, more concurrent queue for short
+	// scans.
 	smallCacheBytes = 16 << 10
 	// minRescanDelay is the minimum delay before a failed scan resumes, or between scans of an owner that runs a
 	// version too old to report changes.
@@ -40,10 +41,11 @@ const (
 type watchedOwner struct {
 	cache *watchCache
 	link  *longPollLink
-	// subscribed is set once the owner has acknowledged the watch cache's filter and reports its changes.
+	// subscribed is set once the owner has acknowledged the watch cache's filter, and so reports changes to the
+	// matching keys.
 	subscribed bool
-	// fullyScanned is set once the owner has been fully scanned while it was reporting changes. The scan finds the older
-	// writes and the reports cover the newer writes, so none is missed (rule: watch-listed).
+	// fullyScanned is set once the owner has been scanned completely while it was reporting changes. The scan finds
+	// the older writes and the reports cover the newer writes, so none is missed (rule: watch-listed).
 	fullyScanned bool
 	// scanning is set while a scan of the owner is queued or running.
 	scanning bool
@@ -57,8 +59,9 @@ type watchedOwner struct {
 	lastProgressAt instant
 	// expectedBytes is the watch cache's final size as predicted by the running scan, or 0.
 	expectedBytes int64
-	// queueProgressAt points to the time at which the scans queued ahead of this one last made progress. It is nil
-	// unless this scan is queued. Initial loads share one such time per node, and other scans one per owner.
+	// queueProgressAt points to the time at which the scans ahead of this one in its queue last made progress. It
+	// is nil unless this scan is queued. Initial loads wait in a node-wide queue, and other scans in a queue per
+	// owner.
 	queueProgressAt *instant
 	// interrupted is the failed scan that should be resumed, or nil.
 	interrupted *ownerScan
@@ -107,8 +110,8 @@ func (s *watchedOwner) isMakingProgress(now instant) bool {
 	return s.failure == nil && (recent(s.lastProgressAt) || waits)
 }
 
-// markScanDequeuedLocked records that the scan of this owner has left its queue. If the queue was advancing, the
-// progress timer restarts, so that the wait does not make the watch stale.
+// markScanDequeuedLocked records that the scan of this owner has finished waiting in its queue. If the scans ahead
+// of it were making progress, the wait counts as progress too, so that queueing alone causes no Stale event.
 func (s *watchedOwner) markScanDequeuedLocked(now instant) {
 	if s.isMakingProgress(now) {
 		s.lastProgressAt = now
@@ -196,15 +199,16 @@ func (s *watchedOwner) nextScanLocked(now instant) *ownerScan {
 	return &ownerScan{began: now, wasSubscribed: s.subscribed, link: s.link.id, partition: s.cache.plan.first}
 }
 
-// finishScanLocked records a completed scan of the owner. linked is true if the owner was reporting changes
-// throughout the scan.
+// finishScanLocked records a completed scan of the owner. subscribedThroughout is true if the owner was reporting
+// changes for the whole duration of the scan.
 func (s *watchedOwner) finishScanLocked(began instant, subscribedThroughout bool) {
 	s.cache.hub.Counts.Listings.Add(1)
 	s.knownUpTo = max(s.knownUpTo, began)
 	s.fullyScanned = subscribedThroughout
 }
 
-// scanPartitions scans the owner's partitions from the position in ls, and reports each key to the watch cache.
+// scanPartitions scans the watched partitions that the owner stores, resuming from the position saved in ls. It
+// schedules a read of each key whose version differs from the cached one.
 func (s *watchedOwner) scanPartitions(v *cluster.View, pl *quorumPlan, ls *ownerScan) error {
 	lo, hi := s.cache.tokenRange()
 	for p := ls.partition; p <= pl.last; p++ {
@@ -268,11 +272,11 @@ func (s *watchedOwner) scanRange(epoch, lo, hi uint64, ls *ownerScan) error {
 	}
 }
 
-// awaitReadQueueSpaceLocked pauses a scan while too many keys are waiting to be read, and returns the current time. It
-// releases Hub.mu meanwhile. The scans of the given owners do not count as stalled during the pause.
+// awaitReadQueueSpaceLocked pauses a scan while too many keys are queued for reading, and returns the current time.
+// It releases Hub.mu while it waits. The scans of the given owners do not count as stalled during the pause.
 //
-// A scanned key uses memory until it is read, even if it turns out to be deleted. The owners' pages are therefore
-// admitted one at a time.
+// This backpressure bounds memory: every scanned key occupies a cache entry until it has been read, even if it
+// turns out to be deleted.
 func (wc *watchCache) awaitReadQueueSpaceLocked(waiting ...*watchedOwner) (now instant) {
 	for h := wc.hub; ; {
 		now = h.now()
@@ -289,7 +293,7 @@ func (wc *watchCache) awaitReadQueueSpaceLocked(waiting ...*watchedOwner) (now i
 		}
 		taken := wc.readQueueAdvanced
 		h.mu.Unlock()
-		_, _ = run.Wait(h.life.Context(), run.Now().Add(tick), taken) // The loop rechecks after any error.
+		_, _ = run.Wait(h.life.Context(), run.Now().Add(tick), taken) // The loop rechecks its condition after a timeout or shutdown.
 		h.mu.Lock()
 	}
 }

@@ -21,14 +21,14 @@ const (
 	// loadPageTimeout is how long an initial load waits for a page. After a timeout each owner is scanned
 	// separately, so that a hung owner does not delay the others.
 	loadPageTimeout = 2 * tick
-	// lateOwnerPenalty is how long initial loads distrust an owner that has timed out. During that time they scan
-	// each owner separately instead of in lockstep.
+	// lateOwnerPenalty is how long an owner counts as slow after a scan page from it timed out. During that time,
+	// new caches scan each owner independently, so that the slow owner does not hold up the other owners' scans.
 	lateOwnerPenalty = 10 * tick
 	// maxLoads is the maximum number of concurrent initial loads. Each load holds two pages per owner.
 	maxLoads = 8
-	// largeLoadKeys is the number of keys above which an initial load counts as large. After a large load, the
-	// owners outside its quorum are scanned one tick later, to leave the watchers CPU time to consume the snapshot.
-	// The watch cache is up to date without those owners.
+	// largeLoadKeys is the number of keys above which a newly loaded cache waits one tick before it scans the
+	// owners outside its read quorum. The cache is already up to date without them, and the delay leaves the
+	// watchers CPU time to consume their large first snapshot.
 	largeLoadKeys = 1 << 16
 )
 
@@ -40,7 +40,7 @@ type initialLoad struct {
 	plan          *quorumPlan
 	serial        uint64
 	sources       []watchedOwner  // all owners of the watched keys
-	scannedOwners []*watchedOwner // the owners that are scanned in lockstep
+	scannedOwners []*watchedOwner // the read quorum of owners whose pages are fetched and compared together
 	links         []wire.LinkID   // the ID of each scanned owner's long poll when the load began
 	size          sizeForecast
 }
@@ -184,8 +184,8 @@ func (l *initialLoad) ownersOfPartition(p int) []*watchedOwner {
 	return slices.DeleteFunc(slices.Clone(l.scannedOwners), func(s *watchedOwner) bool { return !s.holdsPartition(l.view, p) })
 }
 
-// scanRange scans the tokens from lo to hi on all holders. It requests the next pages before it applies the current
-// pages.
+// scanRange scans the tokens from lo to hi on all the given owners. It prefetches the next pages while it applies
+// the current ones.
 func (l *initialLoad) scanRange(owners []*watchedOwner, lo, hi uint64) error {
 	h := l.cache.hub
 	q := replica.ScanRequest{Epoch: l.view.Number, Lo: lo, Hi: hi, Prefix: []byte(l.cache.Key)}
@@ -211,8 +211,8 @@ func (l *initialLoad) scanRange(owners []*watchedOwner, lo, hi uint64) error {
 	}
 }
 
-// requestPages sends q to each holder. It returns one channel per holder, which receives one result unless the node
-// closes.
+// requestPages sends the scan request q to each owner. It returns one channel per owner, which receives one result
+// unless the node closes.
 func (l *initialLoad) requestPages(owners []*watchedOwner, q replica.ScanRequest) (results []chan pageResult) {
 	for _, s := range owners {
 		q := q
@@ -227,7 +227,7 @@ func (l *initialLoad) requestPages(owners []*watchedOwner, q replica.ScanRequest
 	return results
 }
 
-// awaitPages waits for every holder's page, and truncates the pages so that they all cover the same key range. It
+// awaitPages waits for every owner's page, and truncates the pages so that they all cover the same key range. It
 // also returns the last key of that range, or nil if all pages reach the end of the scan.
 func (l *initialLoad) awaitPages(
 	owners []*watchedOwner, asked []chan pageResult, after []byte,
@@ -256,8 +256,8 @@ func (l *initialLoad) awaitPages(
 	return pages, last, nil
 }
 
-// addToSizeForecast adds the smallest of the pages to the size forecast. Larger pages may come from owners that missed
-// deletes.
+// addToSizeForecast updates the estimate of the cache's final size. The pages cover the same key range on different
+// owners. Only the smallest is counted, because a larger page may come from an owner that missed deletes.
 func (l *initialLoad) addToSizeForecast(pages []owner.ListReply, endToken uint64, now time.Time) {
 	before := l.size
 	for i := range pages {
@@ -345,7 +345,7 @@ func (wc *watchCache) addQuorumRecordLocked(key string, r replica.Record, at tim
 	if wc.ended == nil {
 		// Clone the value so that the entry does not keep the whole page in memory.
 		r.Value = bytes.Clone(r.Value)
-		// No watcher has started yet, so the change need not be announced.
+		// Watchers need not be woken for this change, because none has received its first snapshot yet.
 		wc.applyReadResultLocked(e, ReadResult{r, at})
 	}
 	return e
@@ -368,8 +368,8 @@ func (h *Hub) fetchPageForInitialLoad(q replica.ScanRequest) (owner.ListReply, e
 }
 
 const (
-	// minSampleKeys is the number of keys that a size forecast needs. With maxSampleBytes, it gives a standard error
-	// of about 6%.
+	// minSampleKeys is the number of keys that must be scanned before the cache's final size is estimated. With
+	// each key's size capped at maxSampleBytes, the estimate has a standard error of about 6%.
 	minSampleKeys = 512
 	// maxSampleBytes caps the size that one key adds to a forecast, so that a few large values do not dominate it.
 	maxSampleBytes = 1 << 10
@@ -391,8 +391,9 @@ func newSizeForecast(prefix string, lo, hi uint64) sizeForecast {
 	return sizeForecast{lo: lo, hi: hi, ofGroup: ofGroup}
 }
 
-// addPage adds the live keys of a page that ends at endToken to the sample. Keys that belong to a key group are
-// stored together and would skew the sample, so they are ignored unless the watch is on that one group.
+// addPage adds the live keys of a scan page, which ends at endToken, to the sample. The estimate assumes that keys
+// are spread evenly over the tokens. Keys in a key group are stored next to each other instead, so they are ignored
+// unless the watch covers only that group.
 func (c *sizeForecast) addPage(records []replica.KeyRecord, endToken uint64, now time.Time) {
 	c.reached = endToken
 	stamp := vclock.NewStamp(now)
@@ -411,7 +412,7 @@ func isInKeyGroup(key []byte) bool {
 	return ok
 }
 
-// estimatedBytes returns the estimated total size, or 0 while the sample is too small.
+// estimatedBytes returns the estimated memory usage of all keys in the range, or 0 while the sample is too small.
 func (c *sizeForecast) estimatedBytes() int64 {
 	if c.keys < minSampleKeys || c.reached <= c.lo {
 		return 0

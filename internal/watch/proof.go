@@ -17,7 +17,8 @@ import (
 	"example.com/kvstore/ring"
 )
 
-// A quorumPlanKey is the range of partitions that a watch cache covers, together with its consistency level.
+// A quorumPlanKey holds what determines the owners that a watch must hear from: its range of partitions and its
+// consistency level.
 type quorumPlanKey struct {
 	first, last int
 	level       coord.Level
@@ -27,7 +28,7 @@ type quorumPlanKey struct {
 // caches with the same quorumPlanKey share it.
 type quorumPlan struct {
 	quorumPlanKey
-	owners []uint64 // UIDs
+	owners []uint64 // the node UIDs of all owners of the partitions
 	// quorums has one element for each distinct set of owners among the partitions.
 	quorums []readQuorum
 	// local is set if this node is an owner of all the partitions.
@@ -38,7 +39,8 @@ type quorumPlan struct {
 
 // A readQuorum describes which owners must answer a read, for partitions that have the same owners.
 type readQuorum struct {
-	// owners holds indexes into quorumPlan.owners. Element i corresponds to bit i in need.
+	// owners lists the partitions' owners as indexes into quorumPlan.owners. Element i corresponds to bit i in the
+	// bitmask that is passed to need.Met.
 	owners []int
 	need   replica.Need
 }

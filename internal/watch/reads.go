@@ -61,8 +61,8 @@ func (wc *watchCache) noteKeyChangedLocked(key string, history *vclock.History, 
 	}
 }
 
-// addEntryLocked creates the entry for a new key, which came from a scan if listed is true. The watch cache may end
-// as a result, if it exceeds the memory limit.
+// addEntryLocked creates the entry for a new key. fromScan is true if a scan found the key. If the entry takes the
+// node over its memory limit, the watch cache may be closed as a result.
 func (wc *watchCache) addEntryLocked(key string, fromScan bool) *entry {
 	// Set queued temporarily, so that chargeMemoryLocked does not drop the new entry to free memory.
 	e := &entry{key: key, queued: true}
@@ -75,7 +75,7 @@ func (wc *watchCache) addEntryLocked(key string, fromScan bool) *entry {
 }
 
 // markDirtyLocked marks e as dirty and schedules a read, unless the cached state already includes the writes in
-// history. See noteKeyChangedLocked for the arguments.
+// history. A nil history forces the read. The since argument is a lower bound on when the writes were stored.
 func (wc *watchCache) markDirtyLocked(e *entry, history *vclock.History, since, now instant) {
 	e.reportedAt = now
 	if history != nil && e.history().Covers(*history) {
@@ -179,7 +179,8 @@ func (wc *watchCache) takeReadBatchLocked() (batch []*entry) {
 	return batch
 }
 
-// A readBatch holds the entries of one multi-key read, with each entry's report count at the start of the read.
+// A readBatch holds the entries of one multi-key read. It notes how often each had been marked dirty when the read
+// began, to detect keys that change again during the read.
 type readBatch struct {
 	entries     []*entry
 	keys        []string
@@ -200,8 +201,8 @@ func newReadBatch(entries []*entry) readBatch {
 func (wc *watchCache) applyReadResultLocked(e *entry, r ReadResult) (changed bool) {
 	old := e.state.Load()
 	size := e.size()
-	// An expired value stays expired even if the clocks are set back. A changed record is evaluated at the new
-	// time, as in a normal read.
+	// If the record has not changed, never evaluate its expiry at an earlier time than before. Otherwise setting
+	// the clocks back would revive an expired value.
 	unchanged := old != nil && old.Value.Record.Same(r.Record)
 	if unchanged && r.At.Before(old.Value.At) {
 		r.At = old.Value.At
@@ -260,15 +261,16 @@ func expiredAt(old *State[ReadResult], r ReadResult) int64 {
 			return vclock.Expiry(newest.Deadline)
 		}
 		if paxos.IsExpiryDelete(set.Siblings[0]) {
-			// The node that found the value expired may have a faster clock, so cap the result at the time of the read.
+			// Another node deleted the value because it had expired. That node's clock may be ahead of ours, so
+			// report an expiry time no later than the time of this read.
 			if old != nil && old.Deadline != 0 {
 				return min(old.Deadline, r.At.UnixMilli())
 			}
 			return r.At.UnixMilli()
 		}
 		if !newest.Dot.IsZero() {
-			// Use the tombstone's timestamp as the deletion time. A Paxos no-op on an absent key has no timestamp,
-			// and is skipped.
+			// Use the tombstone's timestamp as the deletion time. The timestamp is zero only if Paxos wrote the
+			// tombstone to confirm that the key was absent.
 			gone = vclock.StampTime(newest.Dot.Stamp)
 		}
 	}
@@ -281,8 +283,9 @@ func expiredAt(old *State[ReadResult], r ReadResult) int64 {
 // finishReadLocked marks e as clean if the finished read included all the writes that owners have reported.
 // Otherwise e stays dirty and is read again at every tick (rule: watch-cover).
 //
-// Waiting for another report would not be safe. A second owner could store the write, complete its quorum, and
-// become unreachable before reporting it.
+// A quorum read can miss a write that only one owner has stored so far. The cache cannot simply wait for a second
+// owner to report that write: the second owner could store it, complete the write's quorum, and become unreachable
+// before reporting.
 func (wc *watchCache) finishReadLocked(e *entry, readStart instant, reportedMeanwhile bool) {
 	e.queued = false
 	e.readAt = readStart

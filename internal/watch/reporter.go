@@ -20,12 +20,14 @@ const (
 	// linkIdleTimeout is how long an owner keeps a long-poll link that sends no requests. After a link is dropped,
 	// the watching node scans the owner again.
 	linkIdleTimeout = 30 * time.Second
-	// maxWaitingReports is the number of unsent reports above which an owner drops a long-poll link.
+	// maxWaitingReports is the most changed keys that an owner queues for one watching node. Beyond that it drops
+	// the node's long poll, and the node must scan the owner again.
 	maxWaitingReports = 1 << 16
-	// maxWaitingBytes is the total key size of unsent reports above which an owner drops a long-poll link.
+	// maxWaitingBytes limits the total size of the changed keys that an owner queues for one watching node. Beyond
+	// that it drops the node's long poll.
 	maxWaitingBytes = 16 << 20
-	// maxMessageBytes limits the total size of the keys in one request or reply of a long poll. The last key may
-	// exceed it.
+	// maxMessageBytes limits the total size of the keys in one long-poll request or reply. The last key may exceed
+	// it.
 	maxMessageBytes = 512 << 10
 )
 
@@ -46,7 +48,7 @@ type reporter struct {
 	}
 }
 
-// A inboundPollLink is the owner's end of a watching node's long poll. One goroutine per link sends the replies.
+// An inboundPollLink is the owner's end of a watching node's long poll. One goroutine per link sends the replies.
 type inboundPollLink struct {
 	id            wire.LinkID
 	generation    store.Generation
@@ -134,7 +136,7 @@ func (o *reporter) registerRequest(q *wire.LinkRequest, poll *pendingRequest) (r
 			o.mu.index.remove(s)
 		}
 	}
-	// Queue the previous reports again if the watching node did not process their reply.
+	// If the watching node did not receive the previous reply, queue the changes from that reply again.
 	if q.After != l.mu.sentFor && defences.WatchResend {
 		for _, r := range l.mu.sent {
 			l.addReportLocked(r)
@@ -184,8 +186,8 @@ func (o *reporter) observeRecord(rec lsm.Record) {
 	}
 }
 
-// historyOf returns the writes that r reflects. It ignores decoding errors, because records are validated before
-// they are stored.
+// historyOf returns the version history of r. It ignores decoding errors, because records are validated before they
+// are stored.
 func historyOf(r replica.Record) vclock.History {
 	if !r.Causal {
 		return vclock.History{Floor: r.Dot}
@@ -241,9 +243,9 @@ func (o *reporter) serveLink(l *inboundPollLink) {
 	}
 }
 
-// takeDueReply returns the pending long poll and its reply, if there are reports or the poll has waited long
-// enough. The result next is when to call takeDueReply again. A next that is not in the future means that the link
-// must be dropped.
+// takeDueReply returns the pending long poll and its reply, if there are changes to report or the poll has waited
+// long enough. nextCheck is when to call takeDueReply again. If nextCheck is not after now, the link has overflowed
+// or gone idle, and the caller must drop it.
 func (l *inboundPollLink) takeDueReply(now time.Time) (poll *pendingRequest, p wire.LinkReply, nextCheck time.Time) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -352,7 +354,7 @@ func (x *subscriptionIndex) adjustPrefixLengthCount(f wire.Filter, delta int) {
 	}
 }
 
-// appendMatches appends the subscriptions that a key matches.
+// appendMatches appends to dst the subscriptions whose filter matches key.
 func (x *subscriptionIndex) appendMatches(dst []*subscription, key []byte) []*subscription {
 	dst = append(dst, x.byFilter[wire.Filter{Key: string(key)}]...)
 	for _, n := range x.lengths {

@@ -13,8 +13,8 @@ import (
 	"example.com/kvstore/internal/wire"
 )
 
-// minHeartbeatInterval is the minimum time between two heartbeats. Heartbeats are sent on ticks, so the effective
-// interval is one second.
+// minHeartbeatInterval is the minimum time between two heartbeats. Heartbeats are sent only on the hub's
+// half-second ticks, so this value results in one per second.
 const minHeartbeatInterval = time.Second - tick/2
 
 // maxSortedKeys is the size up to which a full snapshot is sorted by key, for human readers. Sorting a larger
@@ -84,8 +84,9 @@ func (c Changes) All(yield func(*State[ReadResult]) bool) {
 	}
 }
 
-// Poll returns the next update without waiting. ok is false if there is none. n.States iterates over changes. An
-// empty update means that the initial load is still running. Poll returns an error if the watch cache has ended.
+// Poll returns the next update without waiting, or ok == false if there is none. The changed keys are available
+// both as n.States and as changes. An empty update means that the initial load is still running. Poll returns an
+// error if the watch cache has been closed.
 func (w *Watcher) Poll() (n Update[ReadResult], changes Changes, ok bool, err error) {
 	changes, ok, err = w.takeUpdate(&n)
 	if n.Whole && len(changes) <= maxSortedKeys {
@@ -114,8 +115,8 @@ func (w *Watcher) Await(ctx context.Context, woken run.Signal) (Update[ReadResul
 	return Update[ReadResult]{}, errs.Closed
 }
 
-// takeUpdate fills in n except for States, and returns the changed entries. It does both under one lock, so that
-// CaughtUp is never delivered before the changes that it covers.
+// takeUpdate fills in all fields of n except States, and returns the changed entries. It does both under one lock.
+// Otherwise the consumer could be told that it has caught up before it has received all the changes.
 func (w *Watcher) takeUpdate(n *Update[ReadResult]) (entries []*entry, ok bool, err error) {
 	f := w.cache
 	h := w.cache.hub

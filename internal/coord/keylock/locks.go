@@ -140,7 +140,8 @@ func (l *Locks) grantNextLocked(k *keyLock) {
 	needed := now.Add(2 * now.Sub(k.acquiredAt))
 	next := slices.IndexFunc(k.waiting, func(t *lockWaiter) bool { return t.due.IsZero() || t.due.After(needed) })
 	if next < 0 {
-		// No waiter has enough time. Pick the newest, which probably has the most.
+		// No waiter has enough time left before its deadline. Pick the newest waiter, whose deadline is probably
+		// the latest.
 		next = len(k.waiting) - 1
 	}
 	k.acquiredAt = now

@@ -9,14 +9,15 @@ import (
 	"example.com/kvstore/internal/base/run"
 )
 
-// turnDuration is how long a refused Update has priority over other nodes' Updates. It is long enough for the
-// Update's function and a round trip, yet barely delays the other nodes if the retry never comes.
+// turnDuration is how long a node whose Update lost a race has priority over other nodes. It is long enough to
+// rerun the Update's callback and make a round trip, yet barely delays the other nodes if the retry never comes.
 const turnDuration = 100 * time.Millisecond
 
-// A Precedence prevents starvation of Updates at a key's first owner. When a node's Update loses to a faster
-// Update, the node joins a queue, and other nodes wait up to turnDuration for its retry. Otherwise distant nodes
-// and slow functions would always lose. A Precedence is not a lock: no queue exists until an Update loses, and only
-// Updates and mutations wait.
+// A Precedence keeps optimistic read-modify-write calls (Updates) from starving. It runs on the first of a key's
+// owners. When a node's Update loses a race, the node joins a queue, and other nodes wait up to turnDuration for
+// its retry. Otherwise distant nodes and slow callbacks would always lose.
+//
+// A Precedence is not a lock: no queue exists until an Update loses, and only Updates and mutations wait.
 type Precedence struct {
 	mu struct {
 		sync.Mutex
@@ -35,7 +36,7 @@ type nodeQueue struct {
 // A queuedNode is an entry in a nodeQueue. It identifies a node by address, or by "" for the local node.
 type queuedNode struct {
 	node     string
-	admitted chan struct{} // closed by admit, which is idempotent
+	admitted chan struct{} // closed when the node may proceed; admit closes it at most once
 	admit    func()
 }
 

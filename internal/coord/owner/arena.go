@@ -47,8 +47,9 @@ var (
 // collected.
 func NewArena() *Arena { return arenaPool.Get().(*Arena) }
 
-// NewSmallArena is like NewArena, for callers that may hold the Arena for a long time, for example while an owner
-// hangs. It uses a separate pool, so it never returns the megabytes of buffers that a scan page leaves behind.
+// NewSmallArena is like NewArena, for callers that may hold the Arena for a long time, for example while waiting
+// for an unresponsive owner. It uses a separate pool, so that such callers do not pin buffers that a scan has grown
+// to megabytes.
 func NewSmallArena() *Arena { return smallArenaPool.Get().(*Arena) }
 
 // Free returns m to its pool. Neither m nor the keys and values stored in m may be used afterwards.

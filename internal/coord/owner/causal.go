@@ -45,10 +45,11 @@ func (o *Owner) isCausalReadRepair(w *store.Write) bool {
 	return r.Causal && !paxos.HasProposedValue(r) && defences.MissedBallots
 }
 
-// rejectIfBallotMissed wraps w.Done for one call, so that a causal read repair is rejected if it does not reflect a
-// Paxos ballot that this node knows of. The reader then resolves the key with a ballot of its own.
+// rejectIfBallotMissed adds a check to the completion callback of w, a read repair of a causal record. The repair
+// is rejected if this node knows of a Paxos ballot that the record does not reflect. The reader then falls back to
+// reading the key through Paxos.
 func (o *Owner) rejectIfBallotMissed(w *store.Write) {
-	// The record is still needed after the WAL write has completed.
+	// Copy the record, because the check below needs it after the caller may have reused its buffer.
 	w.CloneRecords()
 	done := w.Done
 	w.Done = func(err error) {
@@ -59,7 +60,8 @@ func (o *Owner) rejectIfBallotMissed(w *store.Write) {
 			done(err)
 			return
 		}
-		// The callback below may run on a worker instead of the WAL goroutine.
+		// The callback below may run on a worker instead of the WAL goroutine, so its reply cannot be batched with
+		// the other replies of the group commit.
 		w.InGroup = false
 		started := o.withLocalRecord(sent.Key, func(c store.LocalRecord, readErr error) {
 			// The store has already validated both records.

@@ -78,9 +78,9 @@ func (o *Owner) confirmExpiryOf(expired *replica.KeyRecord, epoch uint64, deadli
 	return status
 }
 
-// raiseExpiryWatermarkIfExpired raises the expiry watermark to r's last deadline if all of r's values have expired, and
-// reports whether it did. A Paxos proposer that receives r then also treats r as expired, so reads need not wait
-// for that proposer.
+// raiseExpiryWatermarkIfExpired reports whether all of r's values have expired and the expiry watermark now covers
+// them. The watermark is the time up to which values count as expired regardless of clocks. A Paxos proposer that
+// receives it with r cannot renew r, so reads need not wait for that proposer.
 func (o *Owner) raiseExpiryWatermarkIfExpired(r *replica.Record) bool {
 	deadline := siblings.FinalDeadline(r)
 	if deadline == 0 || o.cluster.IsClockWrong() || deadline > o.cluster.AgreedTime().UnixMilli() {

@@ -14,8 +14,8 @@ import (
 // nodes have no handler for this operation.
 const OpList replica.Op = 31
 
-// A ListReply is a scan page with a flag that says whether its records can be used as answers to a read. It is
-// encoded as the page followed by one byte for the flag:
+// A ListReply is a scan page for a watch, with a flag that says whether its records are safe from Paxos ballots in
+// progress. It is encoded as the page followed by one byte for the flag:
 //
 //	page | uncontested 1
 type ListReply struct {
@@ -39,8 +39,8 @@ func (o *Owner) scanPageForWatchInto(m *Arena, q *replica.ScanRequest, deadline 
 		c.Record = r.Record
 		c.Doubts = o.store.Ballots.DoubtsAboutRecord(sweepCount, lsm.Token(r.Key), r.Key, &c.Record, p.Dot.Stamp, run.Now)
 		c.MayHaveExpired = o.store.Watermark.MayHaveForgottenExpiry(&c.Record)
-		// Check PromiseDropped too. Reading a page takes long enough for a Paxos ballot to finish and for its
-		// promise to be dropped, which would hide that ballot.
+		// Also distrust the record if promises were dropped during the scan. A Paxos ballot may have replaced the
+		// record after it was read, and no promise would be left to show that.
 		return c.MayBeContested() || c.PromiseDropped
 	}
 	return ListReply{p, err == nil && !slices.ContainsFunc(p.Records, mayBeContested)}, err

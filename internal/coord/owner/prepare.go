@@ -66,7 +66,8 @@ func (o *Owner) servePrepare(r cluster.Request) {
 	remote.begin()
 }
 
-// replyToPrepare sends the result of a prepare to a remote proposer. See PrepareCallback for the arguments.
+// replyToPrepare sends the result of a prepare to a remote proposer: the local record c if status is OK, and
+// otherwise a refusal that names higherBallot.
 func (o *Owner) replyToPrepare(r cluster.Request, status replica.Status, c store.LocalRecord, higherBallot uint64) {
 	var head [128]byte
 	if status != replica.OK {
@@ -109,7 +110,7 @@ func (o *Owner) newPendingPrepare(epoch uint64, prepare paxos.Prepare, deadline 
 	return p
 }
 
-// answer delivers the result to the proposer and returns p to the pool. See PrepareCallback for the arguments.
+// answer delivers the result of the prepare to the local or remote proposer, and returns p to the pool.
 func (p *pendingPrepare) answer(status replica.Status, c store.LocalRecord, higherBallot uint64) {
 	if p.local != nil {
 		p.local(status, c, higherBallot)
@@ -211,8 +212,9 @@ func (p *pendingPrepare) answerWithRecord(c store.LocalRecord) {
 		p.FindsExpired = takesWatermark && p.owner.raiseExpiryWatermarkIfExpired(&c.Record)
 	}
 	if c.MayHaveExpired && !p.FindsExpired {
-		// Refuse, because this node may have forgotten that it told a reader that the value had expired. The
-		// proposer could otherwise revive the value. It now asks the other owners or retries.
+		// This node may have told a reader that the value had expired, and then forgotten doing so. A proposer with
+		// a slower clock could revive the value, so refuse the prepare. The proposer then relies on the other
+		// owners or retries.
 		p.refuse(replica.Behind, 0)
 		return
 	}
@@ -247,8 +249,9 @@ func (o *Owner) awaitLeaseEnd(ctx context.Context, leaseEnded <-chan struct{}, m
 	_, _ = run.Wait(ctx, run.Earlier(deadline, run.Now().Add(maxWait)), leaseEnded)
 }
 
-// voteOnLateProposal decides this node's Paxos vote on a proposal that has passed verifyLateWrite. It returns
-// errs.Superseded unless the proposed record is now stored locally and no other ballot may undo it.
+// voteOnLateProposal decides whether this node accepts a Paxos proposal that arrived so late that it first had to
+// be verified with the other owners. It returns errs.Superseded unless the proposed record is now stored locally
+// and no other ballot may undo it.
 func (o *Owner) voteOnLateProposal(sent replica.KeyRecord) error {
 	c, err := o.store.Read(sent.Key)
 	if err == nil && (c.Any() || c.Dot != sent.Dot) {

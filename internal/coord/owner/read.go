@@ -25,7 +25,8 @@ func (o *Owner) admitRead(r cluster.Request) bool {
 	acceptsStranded := r.Op == replica.OpReadStranded || r.Op == replica.OpScanStranded
 	switch {
 	case r.Op == paxos.OpPrepare && !o.cluster.IsDirectoryTrusted():
-		// The data directory may be stale, in which case this node has forgotten some of its Paxos promises.
+		// The data directory may be an old copy, such as a restored snapshot. This node would then have forgotten
+		// some of its Paxos promises, so it must not make new ones.
 		r.ReplyWithStatus(replica.NotReady)
 	case !r.SenderMayRead() && !(acceptsStranded && o.cluster.IsStrandedWithoutMajority()):
 		r.ReplyWithStatus(replica.NotReady)

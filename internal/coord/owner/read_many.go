@@ -49,8 +49,8 @@ func (o *Owner) ReadMany(m *Arena, q *replica.ManyRequest, deadline time.Time) r
 	return replica.ManyReply{Reply: o.store.ReplyHeader(replica.OK), Answers: m.Answers}
 }
 
-// readMany calls answer for each key of q, in order. The callback must not block or retain the value. See
-// store.Store.VisitInMemory.
+// readMany reads the keys of q in order, and passes each result to answer. The callback must not block, and must
+// not use the value after it returns.
 func (o *Owner) readMany(claim *room.Claim, q *replica.ManyRequest, deadline time.Time, answer func(replica.ManyAnswer)) {
 	place := o.store.Place()
 	limits := replySizeLimiter{claim: claim}

@@ -42,8 +42,8 @@ func (o *Owner) verifyLateWrite(w *store.Write, deadline time.Time) error {
 	}
 	toStore := remote
 	if late.Causal {
-		// This node may have purged the delete of an old sibling. Merge with the known records, so that the sibling
-		// does not come back.
+		// The late record may contain a sibling that has since been deleted, and this node may have purged the
+		// tombstone. Merge with the owners' current records first, so that the sibling does not come back.
 		toStore, err = replica.Join(known, late.Record)
 		if err != nil {
 			return errs.Damaged
@@ -66,7 +66,7 @@ func (o *Owner) readFromOtherOwners(
 	others := slices.DeleteFunc(v.Targets(nil, v.Partition(key)), func(t cluster.Target) bool { return t.Local() || t.Down || t.Incoming })
 	answers := make(chan cluster.Answer, len(others))
 	for asked, answered := 0, 0; answered < len(others) && !o.life.Stopped(); {
-		until := run.Forever // The transport ends each call at the deadline.
+		until := run.Forever // No timeout is needed, because the transport fails each request at the deadline.
 		if asked < len(others) {
 			to := others[asked].Node
 			q := replica.Request{To: to.UID, Epoch: v.Number, Stamp: o.store.Clock.Now(), Key: key}

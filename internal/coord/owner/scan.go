@@ -21,8 +21,8 @@ const (
 	PageBytes = 1 << 20
 	// maxExaminedRecords limits the records examined for a page, including those that are filtered out.
 	maxExaminedRecords = 1 << 14
-	// shortPageValues is the number of live values in a short page: 100 items, plus one that shows whether more
-	// follow.
+	// shortPageValues is the number of live values after which a page ends if PageOptions.Short is set: 100 to
+	// return, plus one that shows whether more follow.
 	shortPageValues = 101
 	// maxUntruncatedBytes limits the total size of a page's values before TruncateValues truncates them, because read
 	// repair may have to read and write the full values.
@@ -30,9 +30,9 @@ const (
 	// clockCheckBytes is how many bytes of records a scan reads between deadline checks. It is less than one disk
 	// block.
 	clockCheckBytes = 2 << 10
-	// clockCheckRecords is the maximum number of records between deadline checks. Counting bytes is not enough,
-	// because a small record may hide a large older version that was also read. For the same reason, every tombstone
-	// triggers a check.
+	// clockCheckRecords is the maximum number of records that a scan reads between deadline checks. Counting bytes
+	// is not enough: to return a small record, the engine may have had to read a large older version of its key.
+	// For the same reason, every tombstone triggers a check.
 	clockCheckRecords = 8
 )
 
@@ -89,9 +89,11 @@ func (o *Owner) ScanPage(m *Arena, q *replica.ScanRequest, opts PageOptions, dea
 	maxWholeSize := opts.scaleLimit(maxUntruncatedBytes)
 	pastStartKey := len(q.After) == 0
 	began := run.Now()
-	// Stop halfway to the deadline, so that at least a partial page arrives in time.
+	// Spend at most half of the remaining time on reading, so that a partial page can still reach the coordinator
+	// before the deadline.
 	until := began.Add(deadline.Sub(began) / 2)
-	// Values expire by the current time, even if the tombstone GC horizon is ahead of it.
+	// The tombstone GC horizon may be ahead of the clock. Check expiry against the current time too, so that no
+	// value is omitted before its TTL has passed.
 	now := vclock.NewStamp(o.cluster.Time())
 	for rec, err := range o.store.Engine().Scan(q.Lo, min(q.Hi, store.LastToken)) {
 		if err != nil && (examined == 0 || errs.Status(err) != replica.Damaged) {
@@ -113,8 +115,8 @@ func (o *Owner) ScanPage(m *Arena, q *replica.ScanRequest, opts PageOptions, dea
 			break
 		}
 		if examined == 0 {
-			// If finding the first record was slow, continue for twice as long, so that most of the time is spent on
-			// returning records.
+			// Start the page's time budget at the first record. If the seek to that record was slow, allow twice
+			// the seek time, so that a scan does not spend most of its time on seeks.
 			until = run.Earlier(until, run.Now().Add(max(pageTimeBudget, 2*run.Since(began))))
 		}
 		examined++

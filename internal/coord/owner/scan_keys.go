@@ -19,7 +19,8 @@ type PageOptions struct {
 	Detail ValueDetail
 	// Step is the backoff level after earlier pages have timed out. Each level halves the page size.
 	Step pace.Step
-	// Short ends the page after shortPageValues live values. Versions up to 0.6.0 refuse it.
+	// Short requests a page of only about 100 live values (shortPageValues). Nodes up to version 0.6.0 refuse such
+	// a request.
 	Short bool
 }
 
@@ -29,7 +30,8 @@ const shortFlag = 1 << 7
 // MaxBytes returns the limit on the total size of the page's keys and values. The last record may exceed it.
 func (f PageOptions) MaxBytes() int { return f.scaleLimit(PageBytes) }
 
-// scaleLimit reduces a byte limit for a full page according to f.Step.
+// scaleLimit returns fullPageLimit halved once for each backoff level in f.Step, so that pages shrink after
+// timeouts.
 func (f PageOptions) scaleLimit(fullPageLimit int) int {
 	_, size := f.Step.Shape(1, fullPageLimit, 1)
 	return size
@@ -84,8 +86,8 @@ func (d ValueDetail) TruncateValues(r replica.Record) replica.Record {
 	return r
 }
 
-// truncatedValue truncates the value of s to one byte. It keeps the header of a Paxos write, which contains the
-// version.
+// truncatedValue returns the value of s cut to one byte, after any Paxos header, which is kept because it contains
+// the version. If keepCRDTs is set, a counter, set or map is returned whole.
 func truncatedValue(s vclock.Sibling, keepCRDTs bool) []byte {
 	shown := paxos.VisibleSibling(s).Value
 	if len(shown) == 0 || (keepCRDTs && crdt.Encoded(shown)) {

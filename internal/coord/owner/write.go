@@ -31,7 +31,7 @@ func (o *Owner) Write(w *store.Write, deadline time.Time) {
 // without writing, which may complete the reader's quorum.
 func (o *Owner) ackIfStoredElseWrite(w *store.Write, deadline time.Time) {
 	w.CloneRecords()
-	w.Began = time.Time{} // Do not count the wait as WAL latency.
+	w.Began = time.Time{} // Keep the time spent waiting for a worker out of the WAL latency metric.
 	started := o.store.StartRead(func() {
 		confirmed := o.store.ConfirmReadRepairFromDisk(w)
 		if !confirmed {
@@ -46,7 +46,7 @@ func (o *Owner) ackIfStoredElseWrite(w *store.Write, deadline time.Time) {
 func (o *Owner) write(w *store.Write, deadline time.Time) {
 	if verdict := o.store.ApplyWrite(w); verdict != store.Handled {
 		size := w.CloneRecords()
-		w.Began = time.Time{} // Do not count the wait as WAL latency.
+		w.Began = time.Time{} // Keep the time spent on the slow path out of the WAL latency metric.
 		slowly := func() { o.writeSlowPath(w, verdict, deadline) }
 		started := false
 		if verdict != store.Reread {
@@ -101,13 +101,14 @@ func (o *Owner) serveWrite(r cluster.Request) {
 		return
 	}
 	if o.store.Clock.ObserveRecord(&q.Record) != nil {
-		// Check for clock skew first, so that a refused write does not make an empty node count as having data.
+		// The record's timestamp is too far ahead of this node's clock. Refuse it before it reaches the store,
+		// where even a refused write would mark an empty node as having data.
 		r.ReplyWithStatus(replica.ClockSkew)
 		return
 	}
 	if q.Record.Dot.Strong() && !q.Repair && !o.cluster.IsDirectoryTrusted() {
-		// The data directory may be stale, in which case this node has forgotten some of its Paxos promises and must
-		// not vote.
+		// The data directory may be an old copy, such as a restored snapshot. This node would then have forgotten
+		// some of its Paxos promises, so it must not accept a proposal.
 		r.ReplyWithStatus(replica.NotReady)
 		return
 	}

@@ -8,10 +8,10 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// A change that empties a set or map deletes its key. A concurrent change at a low consistency level still contains
-// the removed elements, and a bare tombstone would not record which elements were removed. The tombstone therefore
-// keeps the empty CRDT state (see paxos.DeleteWithPayload). That state counts as a value only while there is a live
-// value to merge it with.
+// Removing the last element of a set or map deletes its key. A concurrent write at a low consistency level may
+// still contain the removed elements, and merging it with a bare tombstone would bring them back. The tombstone
+// therefore carries the empty CRDT state, which records the removals (see paxos.DeleteWithPayload). Reads use that
+// state only if there is a live sibling to merge it with.
 
 // IsEmptyCollection reports whether s is a set without elements or a map without fields.
 func IsEmptyCollection(s crdt.State) bool {

@@ -42,8 +42,8 @@ func Replace(set vclock.Set, seen vclock.Version, value vclock.Sibling, now, slo
 
 // withoutExpired returns a copy of set without its expired siblings.
 //
-// An expired counter, set or map stays if it hides unexpired siblings that were merged into it (see proposedCRDT).
-// Those siblings must be stored until Paxos has chosen the merged value, and would otherwise become visible again.
+// It keeps an expired counter, set or map if Paxos merged other siblings into it and those have not expired. They
+// remain stored until the merged value is chosen, and removing that value would make them visible again.
 func withoutExpired(set vclock.Set, now time.Time) vclock.Set {
 	merged := findProposedCRDT(set)
 	hidesSome := slices.ContainsFunc(set.Siblings, func(s vclock.Sibling) bool { return merged.includes(s) && !Expired(s, now) })
@@ -99,14 +99,14 @@ func HasMergedSiblings(set vclock.Set) bool {
 	return slices.ContainsFunc(set.Siblings, findProposedCRDT(set).includes)
 }
 
-// A proposedCRDT describes a counter, set or map that a Paxos ballot has proposed. The siblings that were merged
-// into it stay in the record until it is chosen, and must not affect its expiry in the meantime (rule:
-// replace-when-chosen). The zero proposedCRDT includes no siblings.
+// A proposedCRDT describes a counter, set or map that a Paxos ballot built by merging siblings. Those siblings stay
+// in the record until the proposal is chosen. Meanwhile reads must ignore them, or they would affect when the value
+// expires (rule: replace-when-chosen). The zero value includes no siblings.
 type proposedCRDT struct {
 	dot     vclock.Dot
 	context vclock.History
-	// isNoOp is set if the Paxos ballot only re-proposed an existing write, without merging anything. The context
-	// field then includes that write itself.
+	// isNoOp is set if the Paxos ballot only re-proposed an existing value, instead of merging siblings into a new
+	// one. In that case context also contains the value's own original dot.
 	isNoOp bool
 }
 
@@ -135,8 +135,8 @@ func (m proposedCRDT) includes(s vclock.Sibling) bool {
 		return m.context.Contains(s.Dot)
 	}
 	shown := paxos.VisibleSibling(s)
-	// A Paxos no-op re-proposes concurrent CRDT states without merging them, so one such state does not include
-	// another.
+	// If Paxos only re-proposed several concurrent CRDT values, it did not merge them. Each must stay visible, so
+	// none counts as included in m.
 	reproposedChanges := m.isNoOp && crdt.Encoded(shown.Value)
 	return !shown.Dot.Strong() && m.context.Contains(shown.Dot) && !reproposedChanges
 }
