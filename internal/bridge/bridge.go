@@ -94,9 +94,9 @@ func Observed(store any) any {
 
 // Intercept returns a copy of a kvstore.Counter, Set or Map that sends its calls through a wrapper. The function
 // via creates that wrapper from the handle's kvstore.Mutator.
-func Intercept[Handle, Mutator any](handle Handle, via func(Mutator) Mutator) Handle {
+func Intercept[Handle, Mutator any](handle Handle, wrap func(Mutator) Mutator) Handle {
 	mutator := MutatorField(&handle).(*Mutator)
-	*mutator = via(*mutator)
+	*mutator = wrap(*mutator)
 	return handle
 }
 

@@ -23,11 +23,11 @@ func checkCausalDurability(ops []Op, final Op) string {
 			continue
 		}
 		switch {
-		case !final.returnedVersion().Contains(x.Version) && !final.mayReturnSiblingChosenByTouch(ops):
+		case !final.returnedVersion().Contains(x.Version) && !final.mayHaveLostSiblingsToTouch(ops):
 			return fmt.Sprintf("lost without a trace: %v", x)
 		case slices.ContainsFunc(shown, func(b []byte) bool { return bytes.Equal(b, x.Value) }):
 		case x.MayBeExpired(final.End):
-		case !slices.ContainsFunc(ops, func(y Op) bool { return y.maySupersede(x) || (y.MayBeExpired(final.End) && y.mayOverwrite(x)) }):
+		case !slices.ContainsFunc(ops, func(y Op) bool { return y.mayChangeValueOf(x) || (y.MayBeExpired(final.End) && y.mayOverwrite(x)) }):
 			return fmt.Sprintf("lost, and nobody who had seen it wrote: %v", x)
 		}
 	}
@@ -41,8 +41,8 @@ func checkCausalDurability(ops []Op, final Op) string {
 	return ""
 }
 
-// maySupersede reports whether y may have deleted the value of x or replaced it with a different one.
-func (y *Op) maySupersede(x *Op) bool {
+// mayChangeValueOf reports whether y may have deleted the value of x or replaced it with a different one.
+func (y *Op) mayChangeValueOf(x *Op) bool {
 	return y.mayOverwrite(x) && (y.Kind != Put || !bytes.Equal(y.Value, x.Value))
 }
 
@@ -61,10 +61,10 @@ func (y *Op) mayOverwrite(x *Op) bool {
 	return y.Outcome == Unknown || y.End >= x.Start
 }
 
-// mayReturnSiblingChosenByTouch reports whether the Get o may follow a Touch (a TTL renewal) that kept one sibling
+// mayHaveLostSiblingsToTouch reports whether the Get o may follow a Touch (a TTL renewal) that kept one sibling
 // and discarded the others. The result then has only the kept sibling's version, which must not be reported as a
 // loss of the others.
-func (o *Op) mayReturnSiblingChosenByTouch(ops []Op) bool {
+func (o *Op) mayHaveLostSiblingsToTouch(ops []Op) bool {
 	return len(o.Seen.Past.V) == 0 && slices.ContainsFunc(ops, func(p Op) bool {
 		return p.renewed != nil && p.Replaces != nil && p.Outcome != NotApplied && (p.Version == o.Version || p.Outcome == Unknown)
 	})

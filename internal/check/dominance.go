@@ -68,7 +68,7 @@ func (e *observedVersions) areIncludedIn(v vclock.Version) bool {
 	return v.Past.Covers(e.past) && !slices.ContainsFunc(e.own, func(d vclock.Dot) bool { return !v.Contains(d) })
 }
 
-func (e *observedVersions) max() vclock.Dot {
+func (e *observedVersions) maxDot() vclock.Dot {
 	top := e.past.Max()
 	for _, d := range e.own {
 		top = maxDot(top, d)
@@ -122,13 +122,13 @@ func checkMonotonic(rule string, allOps, ops []Op, isChecked func(*Op) bool) []V
 		broken := false
 		switch {
 		case o.Kind == Get:
-			broken = !required.areIncludedIn(seen) && !purgeExplainsMiss(allOps, o) && !o.mayReturnSiblingChosenByTouch(allOps)
+			broken = !required.areIncludedIn(seen) && !purgeExplainsMiss(allOps, o) && !o.mayHaveLostSiblingsToTouch(allOps)
 		case o.Replaces != nil && o.Kind == Delete:
 			seen = *o.Replaces
 		case o.Kind == Delete:
-			seen = vclock.Version{Past: vclock.History{Floor: nextDot(required.max())}}
+			seen = vclock.Version{Past: vclock.History{Floor: nextDot(required.maxDot())}}
 		case o.Replaces == nil:
-			broken = o.Version.Compare(required.max()) <= 0 && required.max() != vclock.Dot{}
+			broken = o.Version.Compare(required.maxDot()) <= 0 && required.maxDot() != vclock.Dot{}
 		}
 		if broken {
 			violations = append(violations, Violation{rule, *o, "began after this ended: " + describeContradictedOp(ops, ended, o)})
@@ -148,7 +148,7 @@ func describeContradictedOp(ops []Op, ended []int, o *Op) string {
 			continue
 		}
 		staleRead := o.Kind == Get && !one.areIncludedIn(o.returnedVersion())
-		staleWrite := o.Kind != Get && o.Version.Compare(one.max()) <= 0
+		staleWrite := o.Kind != Get && o.Version.Compare(one.maxDot()) <= 0
 		if staleRead || staleWrite {
 			return p.String()
 		}

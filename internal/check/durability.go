@@ -46,8 +46,8 @@ func Durability(history, final []Op) []Violation {
 type expectedFinalState struct {
 	// last is the acknowledged Put with the highest version.
 	last Op
-	// floor is the lowest version that a final read may return.
-	floor vclock.Dot
+	// minVersion is the lowest version that a final read may return.
+	minVersion vclock.Dot
 	// deletable is true if a delete may have been applied.
 	deletable bool
 	// unknown is the set of values written by Puts of unknown outcome.
@@ -73,7 +73,7 @@ func computeFinalState(ops []Op) expectedFinalState {
 			s.deletable = true
 		}
 	}
-	s.floor = s.last.Version
+	s.minVersion = s.last.Version
 	for _, d := range ops {
 		// An acknowledged delete is newer than every Put that ended before it began.
 		if d.Kind != Delete || d.Outcome != Applied || !d.Strict {
@@ -81,7 +81,7 @@ func computeFinalState(ops []Op) expectedFinalState {
 		}
 		for _, o := range ops {
 			if o.Kind == Put && o.Outcome == Applied && o.Strict && o.End < d.Start {
-				s.floor = maxDot(s.floor, nextDot(o.Version))
+				s.minVersion = maxDot(s.minVersion, nextDot(o.Version))
 			}
 		}
 	}
@@ -91,7 +91,7 @@ func computeFinalState(ops []Op) expectedFinalState {
 // checkFinalRead returns why the result of the final read r is impossible, or "" if it is possible.
 func (s *expectedFinalState) checkFinalRead(r Op) string {
 	switch {
-	case r.Version.Less(s.floor):
+	case r.Version.Less(s.minVersion):
 		return fmt.Sprintf("lost: %v, or a delete after it", s.last)
 	case r.Found && r.Version == s.last.Version:
 		if string(r.Value) != string(s.last.Value) {

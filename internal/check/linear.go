@@ -22,7 +22,7 @@ func Linearizability(history []Op) []Violation {
 		if !hasSingleWriter(ops) {
 			continue
 		}
-		if s := newSearch(ops); !s.run(nil) {
+		if s := newLinearizationSearch(ops); !s.canLinearizeRest(nil) {
 			why := "in no order of the calls; the last write before it was " + s.writeBeforeStuck
 			violations = append(violations, Violation{"K4", *s.stuck, why})
 		}
@@ -78,7 +78,7 @@ type linearizationSearch struct {
 
 const never = time.Duration(math.MaxInt64)
 
-func newSearch(ops []Op) *linearizationSearch {
+func newLinearizationSearch(ops []Op) *linearizationSearch {
 	s := &linearizationSearch{
 		pendingReads:     map[string]int{},
 		pendingPuts:      map[string]int{},
@@ -120,8 +120,8 @@ func newSearch(ops []Op) *linearizationSearch {
 	return s
 }
 
-// run reports whether the remaining calls can be ordered after lastWrite, which is nil before the first write.
-func (s *linearizationSearch) run(lastWrite *Op) bool {
+// canLinearizeRest reports whether the remaining calls can be ordered after lastWrite, which is nil before the first write.
+func (s *linearizationSearch) canLinearizeRest(lastWrite *Op) bool {
 	taken := s.applyMatchingReads(lastWrite)
 	if s.remaining == 0 {
 		return true
@@ -141,7 +141,7 @@ func (s *linearizationSearch) run(lastWrite *Op) bool {
 			}
 			deleted = deleted || (o.Kind == Delete && o.End == never)
 			s.apply(i)
-			if s.run(o) {
+			if s.canLinearizeRest(o) {
 				return true
 			}
 			s.undo(i)

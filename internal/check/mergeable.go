@@ -43,15 +43,15 @@ func (c Change) String() string {
 // CRDTStates skips removed map fields and the keys for which deleted(key) is true. The callback must return true
 // for keys that were deleted, overwritten or expired.
 func CRDTStates(changes []Change, final map[string]crdt.State, deleted func(key string) bool) []Violation {
-	type place struct {
+	type keyAndField struct {
 		key   string
 		field crdt.Field
 	}
-	places := map[place][]Change{}
-	var order []place
-	removed := map[place]bool{}
+	places := map[keyAndField][]Change{}
+	var order []keyAndField
+	removed := map[keyAndField]bool{}
 	for _, c := range changes {
-		p := place{c.Key, c.Mutation.Field}
+		p := keyAndField{c.Key, c.Mutation.Field}
 		if places[p] == nil {
 			order = append(order, p)
 		}

@@ -91,8 +91,8 @@ type watchedKey struct {
 	put     *Op
 	version vclock.Dot
 	live    bool
-	// ended is true if the watch has reported the removal of the last value.
-	ended bool
+	// removed is true if the watch has reported the removal of the last value.
+	removed bool
 }
 
 // checkValueEvent applies a Stored event. It returns a description of the violation, or "".
@@ -105,9 +105,9 @@ func (k *watchedKey) checkValueEvent(s *WatchEvent, began time.Duration) string 
 	k.put = k.ops[i]
 	k.version = s.Version
 	k.live = true
-	k.ended = false
+	k.removed = false
 	// A value with a TTL may reappear, because it may not have expired yet by another node's clock.
-	if s.Version.Less(before.version) || (s.Version == before.version && before.ended && k.put.TTL == 0) {
+	if s.Version.Less(before.version) || (s.Version == before.version && before.removed && k.put.TTL == 0) {
 		return fmt.Sprintf("goes back to %q", s.Value)
 	}
 	for _, o := range k.ops {
@@ -127,7 +127,7 @@ func (k *watchedKey) checkRemovalEvent(at time.Duration) string {
 		return "tells the end of a value that it has not told"
 	}
 	k.live = false
-	k.ended = true
+	k.removed = true
 	if !k.mayHaveBeenAbsent(k.put, at) {
 		return fmt.Sprintf("tells the end of %q, for which there is no cause", k.put.Value)
 	}

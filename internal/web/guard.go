@@ -27,43 +27,43 @@ type Guard struct {
 var sameOrigin http.CrossOriginProtection
 
 // Admit authenticates r and returns its caller. On failure it sends the error response and returns false.
-func (g Guard) Admit(w http.ResponseWriter, r *http.Request) (_ access.Caller, ok bool) {
-	caller, p := g.Check(r)
+func (a Guard) Admit(w http.ResponseWriter, r *http.Request) (_ access.Caller, ok bool) {
+	caller, p := a.Check(r)
 	if p != nil {
-		g.Refuse(w, r, p)
+		a.Refuse(w, r, p)
 	}
 	return caller, p == nil
 }
 
 // Refuse sends a Problem returned by Check as the response, and records it in the audit log.
-func (g Guard) Refuse(w http.ResponseWriter, r *http.Request, p *Problem) {
+func (a Guard) Refuse(w http.ResponseWriter, r *http.Request, p *Problem) {
 	// Log only the method, because the URL may contain a token.
-	g.Judge.TurnedAway(originOf(r), fmt.Sprintf("%.16s", r.Method), p)
+	a.Judge.TurnedAway(originOf(r), fmt.Sprintf("%.16s", r.Method), p)
 	p.Send(w)
 }
 
 // Check authenticates r. It returns the caller, or a Problem if the request must be rejected.
-func (g Guard) Check(r *http.Request) (access.Caller, *Problem) {
-	if g.RequireCertificate && !hasTrustedClientCert(r) {
+func (a Guard) Check(r *http.Request) (access.Caller, *Problem) {
+	if a.RequireCertificate && !hasTrustedClientCert(r) {
 		return access.Caller{}, forbidden("this path needs a client certificate")
 	}
 	scheme, token, _ := strings.Cut(r.Header.Get("Authorization"), " ")
 	bearer := strings.EqualFold(scheme, "Bearer")
 	var caller access.Caller
 	from := originOf(r)
-	grants := g.Judge.HasGrants()
+	grants := a.Judge.HasGrants()
 	switch {
-	case g.HasToken() && bearer && secret.Matches(token, g.Token, g.SecondToken):
-		return g.Judge.Trusted(from, false), nil
-	case !g.HasToken() && g.Authenticated:
-		return g.Judge.Trusted(from, false), g.checkTokenlessRequest(r)
+	case a.HasToken() && bearer && secret.Matches(token, a.Token, a.SecondToken):
+		return a.Judge.Trusted(from, false), nil
+	case !a.HasToken() && a.Authenticated:
+		return a.Judge.Trusted(from, false), a.checkTokenlessRequest(r)
 	case grants && bearer:
-		caller = g.Judge.WithToken(from, token)
-	case grants && hasTrustedClientCert(r), !grants && !g.HasToken():
-		if p := g.checkTokenlessRequest(r); p != nil {
+		caller = a.Judge.WithToken(from, token)
+	case grants && hasTrustedClientCert(r), !grants && !a.HasToken():
+		if p := a.checkTokenlessRequest(r); p != nil {
 			return caller, p
 		}
-		caller = g.Judge.WithoutToken(from, certificateOf(r), false)
+		caller = a.Judge.WithoutToken(from, certificateOf(r), false)
 	}
 	if !caller.Admitted() {
 		return caller, errUnauthorized
@@ -72,11 +72,11 @@ func (g Guard) Check(r *http.Request) (access.Caller, *Problem) {
 }
 
 // HasToken reports whether the guard is configured with a token, apart from those in grants.
-func (g Guard) HasToken() bool { return g.Token != "" || g.SecondToken != "" }
+func (a Guard) HasToken() bool { return a.Token != "" || a.SecondToken != "" }
 
 // checkTokenlessRequest returns a Problem if r must not be served without a token because of its origin, local
 // address or Host header.
-func (g Guard) checkTokenlessRequest(r *http.Request) *Problem {
+func (a Guard) checkTokenlessRequest(r *http.Request) *Problem {
 	// Prevent cross-site request forgery: a browser attaches cookies and certificates to any page's requests, but
 	// never a token.
 	if sameOrigin.Check(r) != nil {
@@ -84,7 +84,7 @@ func (g Guard) checkTokenlessRequest(r *http.Request) *Problem {
 	}
 	local, overTCP := r.Context().Value(http.LocalAddrContextKey).(*net.TCPAddr)
 	switch {
-	case g.Authenticated, !overTCP, hasTrustedClientCert(r):
+	case a.Authenticated, !overTCP, hasTrustedClientCert(r):
 	case !local.IP.IsLoopback():
 		return forbidden(wording.Of("without credentials only loopback is served; give the server " +
 			"{a token, have it verify client certificates against ClientCAs, or set Options.Authenticated if it checks callers itself|--token or --client-ca}"))

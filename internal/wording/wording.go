@@ -67,7 +67,7 @@ func Errorf(format string, a ...any) error {
 	if !strings.Contains(format, "|") {
 		return fmt.Errorf(format, a...)
 	}
-	e := &dualTextError{wrapper: fmt.Errorf(Go.Of(format), a...)}
+	e := &perAudienceError{wrapper: fmt.Errorf(Go.Of(format), a...)}
 	for _, r := range []Reader{Go, Kvctl} {
 		args := append([]any(nil), a...)
 		for i, arg := range args {
@@ -80,14 +80,14 @@ func Errorf(format string, a ...any) error {
 	return e
 }
 
-type dualTextError struct {
+type perAudienceError struct {
 	// wrapper wraps the format's %w arguments. Only Unwrap uses it.
 	wrapper error
 	texts   [2]string
 }
 
-func (e *dualTextError) Error() string   { return e.texts[Own()] }
-func (e *dualTextError) Unwrap() []error { return unwrapAll(e.wrapper) }
+func (e *perAudienceError) Error() string   { return e.texts[Own()] }
+func (e *perAudienceError) Unwrap() []error { return unwrapAll(e.wrapper) }
 
 type textError string
 
@@ -96,7 +96,7 @@ func (t textError) Error() string { return string(t) }
 // Tell returns the text of err as worded for r. If err wraps other errors, Tell finds their texts within err's text
 // and rewords each one.
 func (r Reader) Tell(err error) string {
-	if e, ok := err.(*dualTextError); ok {
+	if e, ok := err.(*perAudienceError); ok {
 		return e.texts[r]
 	}
 	all := err.Error()

@@ -33,19 +33,19 @@ type auditLog struct {
 
 // Refusals returns the number of refused calls and logins, and how many of those the rate limit kept out of the
 // log.
-func (j *Judge) Refusals() (all, omitted uint64) {
-	return j.audit.refusals.Load(), j.audit.omitted.Load()
+func (a *Judge) Refusals() (total, notLogged uint64) {
+	return a.audit.refusals.Load(), a.audit.omitted.Load()
 }
 
 // TurnedAway logs that a caller's credentials were missing or wrong.
-func (j *Judge) TurnedAway(from Origin, operation string, authErr error) {
-	j.audit.logRefusal(from, "(unknown)", operation, authErr)
+func (a *Judge) TurnedAway(from Origin, operation string, authErr error) {
+	a.audit.logRefusal(from, "(unknown)", operation, authErr)
 }
 
 // Administers logs the start of an administrative operation. The returned function logs the result.
 func (c *Caller) Administers(operation string, arguments ...string) (logResult func(error)) {
 	name := cmp.Or(c.rights(), &rights{name: "(revoked)"}).name
-	log := c.judge.audit.log.With(auditAttrs(c.from, name, operation)...)
+	log := c.authorizer.audit.log.With(auditAttrs(c.from, name, operation)...)
 	log.Info("kvstore: audit: administration begins", "arguments", arguments)
 	return func(err error) {
 		if err != nil {
@@ -58,10 +58,10 @@ func (c *Caller) Administers(operation string, arguments ...string) (logResult f
 
 // Disconnected logs that the caller's connection is being closed because its access was revoked.
 func (c *Caller) Disconnected() {
-	c.judge.audit.logRefusal(c.from, "(revoked)", "connection", ErrRevoked)
+	c.authorizer.audit.logRefusal(c.from, "(revoked)", "connection", ErrRevoked)
 }
 
-func (a *auditLog) logGrantsSet(grants []Grant) {
+func (a *auditLog) logNewGrants(grants []Grant) {
 	names := make([]string, len(grants))
 	for i, g := range grants {
 		names[i] = g.Name

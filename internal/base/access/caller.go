@@ -52,9 +52,9 @@ var ErrRevoked = fmt.Errorf("%w: the node's grants no longer admit this caller; 
 
 // A Caller identifies the sender of a request. It is immutable. The zero Caller has no rights.
 type Caller struct {
-	judge *Judge
-	from  Origin
-	token tokenDigest
+	authorizer *Judge
+	from       Origin
+	token      tokenDigest
 	// subjects lists the names in the client's certificate, most specific first.
 	subjects []string
 	// fallback holds the caller's rights while no grants are configured. If trusted is set, these rights always
@@ -65,10 +65,10 @@ type Caller struct {
 
 // rights returns the caller's current rights, or nil if the caller is not allowed to connect.
 func (c *Caller) rights() *rights {
-	if c.trusted || c.judge == nil {
+	if c.trusted || c.authorizer == nil {
 		return c.fallback
 	}
-	p := c.judge.policy.Load()
+	p := c.authorizer.grants.Load()
 	if p == nil {
 		return c.fallback
 	}
@@ -116,22 +116,22 @@ func (c *Caller) Sees(key string) (canRead bool) { return c.May(Read, key) }
 //
 // The empty prefix is never extended, because the scan would then miss keys in key groups. Access to such a key
 // depends on its group's name, but the encoded key does not start with that name.
-func (c *Caller) Narrow(prefix string) (longerPrefix string) {
-	if prefix == "" {
+func (c *Caller) Narrow(scanPrefix string) (longerPrefix string) {
+	if scanPrefix == "" {
 		return ""
 	}
-	longer, _ := c.NarrowUngrouped(prefix)
+	longer, _ := c.NarrowUngrouped(scanPrefix)
 	return longer
 }
 
 // NarrowUngrouped is like Narrow, but also extends the empty prefix. The result does not match keys that belong to
 // a key group, so use it only for scans that skip those. ok is false if the caller may read no key with the prefix.
-func (c *Caller) NarrowUngrouped(prefix string) (longer string, ok bool) {
+func (c *Caller) NarrowUngrouped(scanPrefix string) (longerPrefix string, ok bool) {
 	r := c.rights()
 	if r == nil {
-		return prefix, false
+		return scanPrefix, false
 	}
-	return r.read.narrowPrefix(prefix)
+	return r.read.narrowPrefix(scanPrefix)
 }
 
 // May reports whether the caller may perform an operation of the given class on target. For List and Follow, target
@@ -183,7 +183,7 @@ func (c *Caller) Check(operation string, class Class, target string) error {
 	if class == Open || r.allows(class, target) {
 		return nil
 	}
-	return c.refuse(r, operation, class, target)
+	return c.logAndDeny(r, operation, class, target)
 }
 
 // These texts tell a denied caller how to get access. The audit log omits them, because its reader did not make the
@@ -197,8 +197,8 @@ const (
 	adviceReportBug = "report this as a bug"
 )
 
-// refuse logs a denied operation and returns the error for the caller. r is nil if the caller's access was revoked.
-func (c *Caller) refuse(r *rights, operation string, class Class, target string) error {
+// logAndDeny logs a denied operation and returns the error for the caller. r is nil if the caller's access was revoked.
+func (c *Caller) logAndDeny(r *rights, operation string, class Class, target string) error {
 	why := ErrRevoked
 	err := ErrRevoked
 	if r != nil {
@@ -206,8 +206,8 @@ func (c *Caller) refuse(r *rights, operation string, class Class, target string)
 		why = fmt.Errorf("%w: %s", ErrDenied, missing)
 		err = wording.Errorf("%w; "+advice, why)
 	}
-	if c.judge != nil {
-		c.judge.audit.logRefusal(c.from, cmp.Or(r, &rights{name: "(revoked)"}).name, operation, why)
+	if c.authorizer != nil {
+		c.authorizer.audit.logRefusal(c.from, cmp.Or(r, &rights{name: "(revoked)"}).name, operation, why)
 	}
 	return err
 }
@@ -289,13 +289,13 @@ func (c *Caller) Blur(startToken, endToken uint64) (roundedToken uint64) {
 	return endToken &^ (1<<bits.Len64((endToken-startToken)/32) - 1)
 }
 
-type observerKey struct{}
+type monitoringContextKey struct{}
 
 // AsObserver returns a context that marks a call as made by monitoring. Such a call must not change the state that
 // it inspects.
 func AsObserver(ctx context.Context) context.Context {
-	return context.WithValue(ctx, observerKey{}, true)
+	return context.WithValue(ctx, monitoringContextKey{}, true)
 }
 
 // IsObserver reports whether ctx comes from AsObserver.
-func IsObserver(ctx context.Context) bool { return ctx.Value(observerKey{}) != nil }
+func IsObserver(ctx context.Context) bool { return ctx.Value(monitoringContextKey{}) != nil }

@@ -53,8 +53,8 @@ func (f *GrantError) Error() string {
 func (f *GrantError) Unwrap() error { return errs.Invalid }
 
 // Check returns a *GrantError if the grants are invalid or use one of the reserved secrets as a token.
-func Check(grants []Grant, reserved ...string) error {
-	_, err := newGrantIndex(grants, reserved)
+func Check(grants []Grant, reservedSecrets ...string) error {
+	_, err := newGrantIndex(grants, reservedSecrets)
 	return err
 }
 
@@ -74,12 +74,12 @@ type grantIndex struct {
 	checksum uint64
 }
 
-func newGrantIndex(grants []Grant, reserved []string) (*grantIndex, error) {
+func newGrantIndex(grants []Grant, reservedSecrets []string) (*grantIndex, error) {
 	p := &grantIndex{tokens: []string{}, bySubject: map[string]*rights{}}
 	names := map[string]bool{}
 	for i, g := range grants {
 		r := &rights{name: g.Name, read: newPrefixTree(g.Read), write: newPrefixTree(g.Write), admin: g.Admin}
-		fault := checkFields(&g)
+		fault := validateGrantFields(&g)
 		switch {
 		case fault != nil:
 		case names[g.Name]:
@@ -87,7 +87,7 @@ func newGrantIndex(grants []Grant, reserved []string) (*grantIndex, error) {
 		case p.bySubject[g.Subject] != nil:
 			fault = &GrantError{Field: "subject", Why: "an earlier grant has this subject; put all its rights into one"}
 		default:
-			fault = p.addTokens(g.Tokens, r, reserved)
+			fault = p.addTokens(g.Tokens, r, reservedSecrets)
 		}
 		if fault != nil {
 			fault.Grant = i
@@ -103,7 +103,7 @@ func newGrantIndex(grants []Grant, reserved []string) (*grantIndex, error) {
 	return p, nil
 }
 
-func checkFields(g *Grant) *GrantError {
+func validateGrantFields(g *Grant) *GrantError {
 	if g.Name == "" || len(g.Name) > maxNameBytes || !isPrintableLine(g.Name) {
 		return &GrantError{Field: "name",
 			Why: fmt.Sprintf("give a name of 1 to %d bytes, in printable characters and without blanks at either end", maxNameBytes)}
@@ -111,11 +111,11 @@ func checkFields(g *Grant) *GrantError {
 	if !isPrintableLine(g.Subject) {
 		return &GrantError{Field: "subject", Why: "use printable characters, without blanks at either end"}
 	}
-	return cmp.Or(checkPrefixes("read", g.Read), checkPrefixes("write", g.Write))
+	return cmp.Or(validatePrefixes("read", g.Read), validatePrefixes("write", g.Write))
 }
 
-func checkPrefixes(field string, given []string) *GrantError {
-	for i, prefix := range given {
+func validatePrefixes(field string, prefixes []string) *GrantError {
+	for i, prefix := range prefixes {
 		switch {
 		case strings.HasPrefix(prefix, "\xff"):
 			// Reject the prefix. The byte 0xff starts the binary encoding of keys in a key group, which are
@@ -129,7 +129,7 @@ func checkPrefixes(field string, given []string) *GrantError {
 	return nil
 }
 
-func (p *grantIndex) addTokens(tokens []string, r *rights, reserved []string) *GrantError {
+func (p *grantIndex) addTokens(tokens []string, r *rights, reservedSecrets []string) *GrantError {
 	for i, token := range tokens {
 		token = strings.TrimSpace(token)
 		fault := &GrantError{Field: "tokens", Item: i}
@@ -141,7 +141,7 @@ func (p *grantIndex) addTokens(tokens []string, r *rights, reserved []string) *G
 			continue
 		case holder != nil:
 			fault.Why = fmt.Sprintf("the grant %q has this token too; give each grant tokens of its own", holder.name)
-		case secret.Matches(token, reserved...):
+		case secret.Matches(token, reservedSecrets...):
 			fault.Why = "this is also the node's token, admin token or cluster key, which has more rights; use another secret"
 		case len(p.tokens) == MaxTokens:
 			fault.Why = fmt.Sprintf("all grants together have at most %d tokens", MaxTokens)
@@ -168,7 +168,7 @@ func grantChecksum(g *Grant) uint64 {
 	}
 	slices.Sort(tokens)
 	sum := sha256.Sum256(fmt.Appendf(nil, "%q %q %q %q %q %t",
-		g.Name, slices.Compact(tokens), g.Subject, minimalPrefixes(g.Read), minimalPrefixes(g.Write), g.Admin))
+		g.Name, slices.Compact(tokens), g.Subject, removeRedundantPrefixes(g.Read), removeRedundantPrefixes(g.Write), g.Admin))
 	return binary.LittleEndian.Uint64(sum[:])
 }
 

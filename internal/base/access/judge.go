@@ -17,9 +17,9 @@ import (
 // A node has no grants until the first Set. After that it rejects anonymous callers even if the set of grants
 // becomes empty, because revoking the last grant must not open the node to everyone.
 type Judge struct {
-	audit    auditLog
-	reserved []string
-	policy   atomic.Pointer[grantIndex] // nil before the first Set
+	audit           auditLog
+	reservedSecrets []string
+	grants          atomic.Pointer[grantIndex] // nil before the first Set
 
 	mu struct {
 		sync.Mutex
@@ -30,8 +30,8 @@ type Judge struct {
 }
 
 // New returns a Judge that has no grants yet. It rejects grants that use a reserved secret as a token.
-func New(log *slog.Logger, reserved ...string) *Judge {
-	j := &Judge{reserved: reserved}
+func New(log *slog.Logger, reservedSecrets ...string) *Judge {
+	j := &Judge{reservedSecrets: reservedSecrets}
 	j.audit.log = log
 	j.mu.changed = make(chan struct{})
 	return j
@@ -41,56 +41,56 @@ func New(log *slog.Logger, reserved ...string) *Judge {
 func NewWithoutGrants() *Judge { return New(slog.New(slog.DiscardHandler)) }
 
 // Set replaces the grants. If they are invalid, it returns a *GrantError and keeps the previous grants.
-func (j *Judge) Set(grants []Grant) error {
-	p, err := newGrantIndex(grants, j.reserved)
+func (a *Judge) Set(grants []Grant) error {
+	p, err := newGrantIndex(grants, a.reservedSecrets)
 	if err != nil {
-		j.RefuseChange(err)
+		a.RefuseChange(err)
 		return err
 	}
-	j.mu.Lock()
-	j.mu.refusal = nil
-	before := j.policy.Swap(p)
-	close(j.mu.changed)
-	j.mu.changed = make(chan struct{})
-	j.mu.Unlock()
+	a.mu.Lock()
+	a.mu.refusal = nil
+	before := a.grants.Swap(p)
+	close(a.mu.changed)
+	a.mu.changed = make(chan struct{})
+	a.mu.Unlock()
 	if before == nil || before.checksum != p.checksum {
-		j.audit.logGrantsSet(grants)
+		a.audit.logNewGrants(grants)
 	}
 	return nil
 }
 
 // RefuseChange records why new grants were rejected, until the next successful Set. Any client can read the reason,
 // so it must not quote a token.
-func (j *Judge) RefuseChange(invalidGrantsErr error) {
-	j.mu.Lock()
-	defer j.mu.Unlock()
-	j.mu.refusal = invalidGrantsErr
+func (a *Judge) RefuseChange(invalidGrantsErr error) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	a.mu.refusal = invalidGrantsErr
 }
 
 // RefusedChange returns why the last change of the grants was rejected, or "" if it was not.
-func (j *Judge) RefusedChange() (reason string) {
-	j.mu.Lock()
-	defer j.mu.Unlock()
-	if j.mu.refusal == nil {
+func (a *Judge) RefusedChange() (reason string) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if a.mu.refusal == nil {
 		return ""
 	}
-	return strings.TrimPrefix(j.mu.refusal.Error(), errs.Invalid.Error()+": ")
+	return strings.TrimPrefix(a.mu.refusal.Error(), errs.Invalid.Error()+": ")
 }
 
 // Changed returns a channel that the next successful Set closes. To avoid missing a change, call Changed before
 // checking rights.
-func (j *Judge) Changed() <-chan struct{} {
-	j.mu.Lock()
-	defer j.mu.Unlock()
-	return j.mu.changed
+func (a *Judge) Changed() <-chan struct{} {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	return a.mu.changed
 }
 
 // HasGrants reports whether Set has ever succeeded.
-func (j *Judge) HasGrants() bool { return j.policy.Load() != nil }
+func (a *Judge) HasGrants() bool { return a.grants.Load() != nil }
 
 // Sum returns a checksum of the grants, for comparison between nodes. It returns 0 before the first Set.
-func (j *Judge) Sum() (grantsChecksum uint64) {
-	if p := j.policy.Load(); p != nil {
+func (a *Judge) Sum() (grantsChecksum uint64) {
+	if p := a.grants.Load(); p != nil {
 		return p.checksum
 	}
 	return 0
@@ -98,8 +98,8 @@ func (j *Judge) Sum() (grantsChecksum uint64) {
 
 // Tokens returns the access tokens of all grants, for a handshake in which the client proves its token without
 // sending it. The result is nil only before the first Set, and must not be modified.
-func (j *Judge) Tokens() []string {
-	if p := j.policy.Load(); p != nil {
+func (a *Judge) Tokens() []string {
+	if p := a.grants.Load(); p != nil {
 		return p.tokens
 	}
 	return nil
@@ -121,8 +121,8 @@ var (
 
 // Trusted returns a Caller that has presented a credential from the node's or server's options, such as
 // ClientToken. It may access all keys regardless of the grants.
-func (j *Judge) Trusted(from Origin, admin bool) Caller {
-	c := Caller{judge: j, from: from, trusted: true, fallback: tokenRights}
+func (a *Judge) Trusted(from Origin, admin bool) Caller {
+	c := Caller{authorizer: a, from: from, trusted: true, fallback: tokenRights}
 	if admin {
 		c.fallback = adminTokenRights
 	}
@@ -130,15 +130,15 @@ func (j *Judge) Trusted(from Origin, admin bool) Caller {
 }
 
 // WithToken returns a Caller that has the rights of whichever grant currently lists the token.
-func (j *Judge) WithToken(from Origin, token string) Caller {
-	return Caller{judge: j, from: from, token: hashToken(token)}
+func (a *Judge) WithToken(from Origin, token string) Caller {
+	return Caller{authorizer: a, from: from, token: hashToken(token)}
 }
 
 // WithoutToken returns a Caller that a server has accepted because of its address or its verified certificate. cert
 // may be nil. The Caller may access all keys while the node has no grants. Afterwards it has the rights granted to
 // the certificate.
-func (j *Judge) WithoutToken(from Origin, cert *x509.Certificate, admin bool) Caller {
-	c := Caller{judge: j, from: from, fallback: anonymousRights}
+func (a *Judge) WithoutToken(from Origin, cert *x509.Certificate, admin bool) Caller {
+	c := Caller{authorizer: a, from: from, fallback: anonymousRights}
 	if admin {
 		c.fallback = anonymousAdminRights
 	}

@@ -18,11 +18,13 @@ type prefixTree struct {
 
 var allKeys = &prefixTree{}
 
-func newPrefixTree(given []string) *prefixTree { return buildPrefixTree(minimalPrefixes(given)) }
+func newPrefixTree(prefixes []string) *prefixTree {
+	return buildPrefixTree(removeRedundantPrefixes(prefixes))
+}
 
-// minimalPrefixes returns the prefixes in sorted order, without those that start with another prefix in the list.
-func minimalPrefixes(given []string) (kept []string) {
-	for _, prefix := range slices.Sorted(slices.Values(given)) {
+// removeRedundantPrefixes returns the prefixes in sorted order, without those that start with another prefix in the list.
+func removeRedundantPrefixes(prefixes []string) (kept []string) {
+	for _, prefix := range slices.Sorted(slices.Values(prefixes)) {
 		if len(kept) == 0 || !strings.HasPrefix(prefix, kept[len(kept)-1]) {
 			kept = append(kept, prefix)
 		}
@@ -30,7 +32,7 @@ func minimalPrefixes(given []string) (kept []string) {
 	return kept
 }
 
-// buildPrefixTree builds a tree from the result of minimalPrefixes.
+// buildPrefixTree builds a tree from the result of removeRedundantPrefixes.
 func buildPrefixTree(sorted []string) *prefixTree {
 	switch len(sorted) {
 	case 0:

@@ -69,11 +69,11 @@ func Limits(read Reader) []Limit {
 // UnreclaimableBytes returns the memory used by the cgroup's processes that the kernel cannot free without
 // swapping.
 func (l Limit) UnreclaimableBytes(read Reader) int64 {
-	return sumStat(read, l.dir, l.layout.unreclaimableStats)
+	return sumMemoryStats(read, l.dir, l.layout.unreclaimableStats)
 }
 
-// sumStat returns the sum of the named lines of a group's memory.stat.
-func sumStat(read Reader, dir string, names []string) (bytes int64) {
+// sumMemoryStats returns the sum of the named lines of a group's memory.stat.
+func sumMemoryStats(read Reader, dir string, names []string) (bytes int64) {
 	if len(names) == 0 {
 		return 0
 	}
@@ -101,7 +101,7 @@ func (v *fileLayout) readGroupLimits(read Reader, group string) (all []Limit) {
 			all = append(all, Limit{Bytes: bytes, dir: dir, layout: v})
 		}
 	}
-	if bytes := sumStat(read, dir, v.inheritedLimitStats); bytes > 0 {
+	if bytes := sumMemoryStats(read, dir, v.inheritedLimitStats); bytes > 0 {
 		all = append(all, Limit{Bytes: bytes, dir: dir, layout: v})
 	}
 	return all

@@ -26,7 +26,7 @@ var encoding = base64.RawURLEncoding.Strict()
 // FromKey returns the cursor for a key. The cursor is normally the key itself. A key that looks like a text cursor
 // or a corrupted cursor is encoded instead.
 func FromKey(key string) string {
-	if IsText(key) || isMangled(key) {
+	if IsText(key) || isMangledGroupKey(key) {
 		return Encode(key)
 	}
 	return key
@@ -47,12 +47,12 @@ func IsText(cursor string) bool { return strings.HasPrefix(cursor, marker) }
 // IsName reports whether s, which a user gave to resume a scan of a group, is a name in that group rather than a
 // cursor, intact or corrupted. The raw key of another group counts as a name, because an index may use keys as names.
 func IsName(s, scannedGroup string) bool {
-	return s != "" && !IsText(s) && !isMangled(s) && !strings.HasPrefix(s, group.Prefix(scannedGroup))
+	return s != "" && !IsText(s) && !isMangledGroupKey(s) && !strings.HasPrefix(s, group.Prefix(scannedGroup))
 }
 
 // Key decodes a raw or text cursor and returns its key.
 func Key(cursor string) (string, error) {
-	if isMangled(cursor) {
+	if isMangledGroupKey(cursor) {
 		return "", errs.Invalidf("the cursor is corrupted: JSON or a similar format has replaced its binary bytes; " +
 			"start the scan again without it{, and pass cursors on with the type Cursor or as Cursor.Text|}")
 	}
@@ -67,9 +67,9 @@ func Key(cursor string) (string, error) {
 	return string(b[:end]), nil
 }
 
-// isMangled reports whether s looks like a group key whose invalid UTF-8 was replaced with U+FFFD, as JSON encoders
+// isMangledGroupKey reports whether s looks like a group key whose invalid UTF-8 was replaced with U+FFFD, as JSON encoders
 // do. Such a key starts with U+FFFD and still contains its padding bytes, whose values are 1 to 16.
-func isMangled(s string) bool {
+func isMangledGroupKey(s string) bool {
 	isPadding := func(r rune) bool { return r >= 1 && r <= 16 }
 	return strings.HasPrefix(s, "\ufffd") && utf8.ValidString(s) && strings.ContainsFunc(s, isPadding)
 }

@@ -47,24 +47,24 @@ var DeleteKey = errors.New("kvstore: delete the key")
 // These internal errors give the reason why one node failed its part of a call. In error messages they follow the
 // node's name.
 var (
-	NoAnswer     = newReasonError("no answer yet")
-	Superseded   = newReasonError("holds a newer write")
-	Damaged      = newReasonError("copy damaged")
-	NotOwner     = newReasonError("owns no copy of the key")
-	Stale        = newReasonError("knows a newer epoch")
-	Disconnected = newReasonError("connection lost")
-	Uncertain    = newReasonError("may or may not have it: its log failed")
-	Behind       = newReasonError("promised the other owners that nothing so old will follow")
-	Down         = newReasonError("dead or not reachable")
-	Older        = newReasonError("an older version, which does not know the question")
+	NoAnswer     = newInternalError("no answer yet")
+	Superseded   = newInternalError("holds a newer write")
+	Damaged      = newInternalError("copy damaged")
+	NotOwner     = newInternalError("owns no copy of the key")
+	Stale        = newInternalError("knows a newer epoch")
+	Disconnected = newInternalError("connection lost")
+	Uncertain    = newInternalError("may or may not have it: its log failed")
+	Behind       = newInternalError("promised the other owners that nothing so old will follow")
+	Down         = newInternalError("dead or not reachable")
+	Older        = newInternalError("an older version, which does not know the question")
 )
 
 // Replaced means that the addresses that a client knows now belong to a different cluster, so retrying does not
 // help. The client's error matches both Replaced and Unavailable.
-var Replaced = newReasonError("the cluster was replaced")
+var Replaced = newInternalError("the cluster was replaced")
 
-func newPublicError(text string) error { return errors.New("kvstore: " + text) }
-func newReasonError(text string) error { return errors.New(text) }
+func newPublicError(text string) error   { return errors.New("kvstore: " + text) }
+func newInternalError(text string) error { return errors.New(text) }
 
 // Invalidf returns an error that wraps Invalid with a formatted explanation. The format may contain the
 // alternatives of package wording.

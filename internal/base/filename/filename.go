@@ -49,11 +49,11 @@ func AllPortable(names []string) (portable []string) {
 
 // Portable converts a user's file name to the slash-separated form that package path expects. A relative name stays
 // relative.
-func (r Rules) Portable(name string) string {
-	if r == Unix {
+func (s Rules) Portable(name string) string {
+	if s == Unix {
 		return name
 	}
-	volume := r.Volume(name)
+	volume := s.Volume(name)
 	rest := strings.ReplaceAll(name[len(volume):], `\`, "/")
 	switch {
 	case strings.HasPrefix(rest, "/"):
@@ -66,19 +66,19 @@ func (r Rules) Portable(name string) string {
 }
 
 // Native converts a portable name to the form that the operating system expects.
-func (r Rules) Native(name string) string {
-	if r == Unix {
+func (s Rules) Native(name string) string {
+	if s == Unix {
 		return name
 	}
-	if r.IsVolume(name) {
+	if s.IsVolume(name) {
 		name += "/"
 	}
 	return strings.ReplaceAll(name, "/", `\`)
 }
 
 // Volume returns the drive or network share at the start of name, written with backslashes, or "" if there is none.
-func (r Rules) Volume(name string) string {
-	if r == Unix {
+func (s Rules) Volume(name string) string {
+	if s == Unix {
 		return ""
 	}
 	if len(name) >= 2 && isDrive(name[:2]) {
@@ -99,7 +99,7 @@ func (r Rules) Volume(name string) string {
 
 // IsVolume reports whether a portable name consists only of a volume. Such a name has no parent directory, whatever
 // path.Dir returns.
-func (r Rules) IsVolume(name string) bool { return name != "" && len(r.Volume(name)) == len(name) }
+func (s Rules) IsVolume(name string) bool { return name != "" && len(s.Volume(name)) == len(name) }
 
 func isDrive(s string) bool {
 	return len(s) == 2 && s[1] == ':' && (('a' <= s[0] && s[0] <= 'z') || ('A' <= s[0] && s[0] <= 'Z'))

@@ -49,7 +49,7 @@ func Split(key string) (group, name string, ok bool) {
 	}
 	padded := rest[:len(rest)-wordBytes]
 	padding := int(padded[len(padded)-1])
-	if padding > len(padded) || padding != paddingLen(len(key)-wordBytes-padding) || !hasValidSteeringWord(key) {
+	if padding > len(padded) || padding != paddingLen(len(key)-wordBytes-padding) || !hasValidHashSuffix(key) {
 		return "", "", false
 	}
 	for i := len(padded) - padding; i < len(padded); i++ {
@@ -127,14 +127,14 @@ func cutPrefix(s string) (group, rest string, ok bool) {
 	}
 	group = rest[n:][:length]
 	rest = rest[n:][length:]
-	if decodeRangeStart(s) != firstToken(group) {
+	if decodeFirstToken(s) != firstToken(group) {
 		return "", "", false
 	}
 	return group, rest, true
 }
 
-// decodeRangeStart returns the first token of the range encoded in a group key or prefix.
-func decodeRangeStart(s string) uint64 {
+// decodeFirstToken returns the first token of the range encoded in a group key or prefix.
+func decodeFirstToken(s string) uint64 {
 	return uint64(binary.BigEndian.Uint32([]byte(s[1:rangeEnd]))) << 32
 }
 
@@ -155,17 +155,17 @@ func appendKey(b []byte, group, name string) []byte {
 		b = append(b, byte(padding))
 	}
 	b = binary.LittleEndian.AppendUint64(b, 0)
-	unsteered := xxhash.Sum64(b)
-	token := firstToken(group) | unsteered&math.MaxUint32
-	return binary.LittleEndian.AppendUint64(b[:len(b)-wordBytes], steeringWord(unsteered, token))
+	zeroSuffixHash := xxhash.Sum64(b)
+	token := firstToken(group) | zeroSuffixHash&math.MaxUint32
+	return binary.LittleEndian.AppendUint64(b[:len(b)-wordBytes], suffixForHash(zeroSuffixHash, token))
 }
 
-// hasValidSteeringWord reports whether the last 8 bytes of key are the ones that appendKey would compute.
-func hasValidSteeringWord(key string) bool {
+// hasValidHashSuffix reports whether the last 8 bytes of key are the ones that appendKey would compute.
+func hasValidHashSuffix(key string) bool {
 	token := xxhash.Sum64String(key)
 	last := binary.LittleEndian.Uint64([]byte(key[len(key)-wordBytes:]))
-	unsteered := finalizeHash(unfinalizeHash(token) ^ bits.RotateLeft64(last*prime2, 31)*prime1)
-	return token == decodeRangeStart(key)|unsteered&math.MaxUint32
+	zeroSuffixHash := finalizeHash(unfinalizeHash(token) ^ bits.RotateLeft64(last*prime2, 31)*prime1)
+	return token == decodeFirstToken(key)|zeroSuffixHash&math.MaxUint32
 }
 
 // The primes of xxHash64, and the inverses of the first three modulo 2⁶⁴.
@@ -179,13 +179,13 @@ const (
 	inverse3 = 0xe9e9f4c41d6df849
 )
 
-// steeringWord returns the last 8 bytes that make a key hash to wantedHash. unsteeredHash is the key's hash when
+// suffixForHash returns the last 8 bytes that make a key hash to wantedHash. unsteeredHash is the key's hash when
 // those bytes are zero.
 //
 // xxHash64 scrambles the last 8 bytes and XORs them into its state, and zero scrambles to zero. The result is
 // therefore the XOR of the two states, unscrambled.
-func steeringWord(unsteeredHash, wantedHash uint64) uint64 {
-	scrambled := unfinalizeHash(unsteeredHash) ^ unfinalizeHash(wantedHash)
+func suffixForHash(zeroSuffixHash, wantedHash uint64) uint64 {
+	scrambled := unfinalizeHash(zeroSuffixHash) ^ unfinalizeHash(wantedHash)
 	return bits.RotateLeft64(scrambled*inverse1, -31) * inverse2
 }
 

@@ -96,11 +96,11 @@ func LocalAddress() (string, error) {
 	if err != nil {
 		return "", err
 	}
-	return soleAddress(addrs)
+	return onlyUnicastAddress(addrs)
 }
 
-// soleAddress returns the only global unicast address in addrs. It ignores IPv6 addresses if there is an IPv4 one.
-func soleAddress(addrs []net.Addr) (string, error) {
+// onlyUnicastAddress returns the only global unicast address in addrs. It ignores IPv6 addresses if there is an IPv4 one.
+func onlyUnicastAddress(addrs []net.Addr) (string, error) {
 	var ips []net.IP
 	for _, a := range addrs {
 		if n, ok := a.(*net.IPNet); ok && n.IP.IsGlobalUnicast() {

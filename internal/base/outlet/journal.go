@@ -20,7 +20,7 @@ type Journal struct {
 
 // WrapLogger returns a logger that writes to both l and the journal.
 func (j *Journal) WrapLogger(l *slog.Logger) *slog.Logger {
-	return slog.New(journalHandler{next: l.Handler(), journal: j})
+	return slog.New(recentLogHandler{next: l.Handler(), recent: j})
 }
 
 // Recent returns a copy of the retained log lines, oldest first.
@@ -52,27 +52,27 @@ func (j *Journal) add(r slog.Record) {
 
 func isWarningOrError(r slog.Record) bool { return r.Level >= slog.LevelWarn }
 
-// A journalHandler copies log lines to a Journal and passes them on to the next handler.
-type journalHandler struct {
-	next    slog.Handler
-	journal *Journal
-	attrs   []slog.Attr
+// A recentLogHandler copies log lines to a Journal and passes them on to the next handler.
+type recentLogHandler struct {
+	next   slog.Handler
+	recent *Journal
+	attrs  []slog.Attr
 }
 
-func (h journalHandler) Enabled(ctx context.Context, l slog.Level) bool {
+func (h recentLogHandler) Enabled(ctx context.Context, l slog.Level) bool {
 	return l >= slog.LevelInfo || h.next.Enabled(ctx, l)
 }
 
-func (h journalHandler) WithAttrs(a []slog.Attr) slog.Handler {
-	return journalHandler{h.next.WithAttrs(a), h.journal, slices.Concat(h.attrs, a)}
+func (h recentLogHandler) WithAttrs(a []slog.Attr) slog.Handler {
+	return recentLogHandler{h.next.WithAttrs(a), h.recent, slices.Concat(h.attrs, a)}
 }
 
 // WithGroup applies the group only to the next handler. Attributes in the journal stay ungrouped.
-func (h journalHandler) WithGroup(name string) slog.Handler {
-	return journalHandler{h.next.WithGroup(name), h.journal, h.attrs}
+func (h recentLogHandler) WithGroup(name string) slog.Handler {
+	return recentLogHandler{h.next.WithGroup(name), h.recent, h.attrs}
 }
 
-func (h journalHandler) Handle(ctx context.Context, r slog.Record) error {
+func (h recentLogHandler) Handle(ctx context.Context, r slog.Record) error {
 	if r.Level >= slog.LevelInfo {
 		// Values become text now, so that the journal keeps nothing alive and sees no later change.
 		line := slog.NewRecord(r.Time, r.Level, r.Message, r.PC)
@@ -84,7 +84,7 @@ func (h journalHandler) Handle(ctx context.Context, r slog.Record) error {
 			add(a)
 		}
 		r.Attrs(add)
-		h.journal.add(line)
+		h.recent.add(line)
 	}
 	if !h.next.Enabled(ctx, r.Level) {
 		return nil

@@ -13,11 +13,11 @@ func Logger(l *slog.Logger) (*slog.Logger, *Outlet) {
 	if h, ok := l.Handler().(queueingHandler); ok {
 		return l, &h.log.Outlet
 	}
-	h := queueingHandler{recoveringHandler{l.Handler()}, new(logOutlet)}
+	h := queueingHandler{recoveringHandler{l.Handler()}, new(logQueue)}
 	return slog.New(h), &h.log.Outlet
 }
 
-type logOutlet struct {
+type logQueue struct {
 	Outlet
 	// dropsReported is the number of dropped lines that a warning has already reported. Only the delivering
 	// goroutine uses it.
@@ -26,7 +26,7 @@ type logOutlet struct {
 
 type queueingHandler struct {
 	next slog.Handler
-	log  *logOutlet
+	log  *logQueue
 }
 
 func (h queueingHandler) Enabled(ctx context.Context, l slog.Level) bool {
@@ -95,15 +95,15 @@ func (g recoveringHandler) Handle(ctx context.Context, r slog.Record) (err error
 }
 
 func (g recoveringHandler) WithAttrs(a []slog.Attr) slog.Handler {
-	return g.derive(func() slog.Handler { return g.next.WithAttrs(a) })
+	return g.wrapDerivedHandler(func() slog.Handler { return g.next.WithAttrs(a) })
 }
 
 func (g recoveringHandler) WithGroup(name string) slog.Handler {
-	return g.derive(func() slog.Handler { return g.next.WithGroup(name) })
+	return g.wrapDerivedHandler(func() slog.Handler { return g.next.WithGroup(name) })
 }
 
-// derive calls newHandler and wraps the result. If newHandler panics, derive returns g.
-func (g recoveringHandler) derive(newHandler func() slog.Handler) (h slog.Handler) {
+// wrapDerivedHandler calls newHandler and wraps the result. If newHandler panics, derive returns g.
+func (g recoveringHandler) wrapDerivedHandler(newHandler func() slog.Handler) (h slog.Handler) {
 	defer func() {
 		if recover() != nil {
 			h = g

@@ -26,95 +26,95 @@ type Outlet struct {
 	mu struct {
 		sync.Mutex
 		// waiting is the queue of deliveries. Its first element is in progress.
-		waiting []delivery
+		waiting []queuedCallback
 		// behind is set when a Send times out. Later calls then do not wait, until the queue has drained.
 		behind bool
 	}
 }
 
-type delivery struct {
+type queuedCallback struct {
 	deliver func()
 	done    chan struct{}
 }
 
 // Send queues a call to deliver, or drops it if the queue is full. It waits up to sendTimeout for the call to
 // finish.
-func (o *Outlet) Send(deliver func()) {
-	it := delivery{deliver, make(chan struct{})}
-	o.mu.Lock()
-	before := len(o.mu.waiting)
-	behind := o.mu.behind
+func (q *Outlet) Send(deliver func()) {
+	it := queuedCallback{deliver, make(chan struct{})}
+	q.mu.Lock()
+	before := len(q.mu.waiting)
+	behind := q.mu.behind
 	if before < maxWaiting {
-		o.mu.waiting = append(o.mu.waiting, it)
+		q.mu.waiting = append(q.mu.waiting, it)
 	}
-	o.mu.Unlock()
+	q.mu.Unlock()
 	switch before {
 	case maxWaiting:
-		o.dropped.Add(1)
+		q.dropped.Add(1)
 		return
 	case 0:
-		go o.deliverAll(it)
+		go q.runUntilEmpty(it)
 	}
-	if behind || closesWithin(it.done, sendTimeout) {
+	if behind || waitForClose(it.done, sendTimeout) {
 		return
 	}
-	o.mu.Lock()
-	o.mu.behind = len(o.mu.waiting) > 0
-	o.mu.Unlock()
+	q.mu.Lock()
+	q.mu.behind = len(q.mu.waiting) > 0
+	q.mu.Unlock()
 }
 
-// deliverAll runs the given delivery and the following ones until the queue is empty.
-func (o *Outlet) deliverAll(it delivery) {
+// runUntilEmpty runs the given delivery and the following ones until the queue is empty.
+func (q *Outlet) runUntilEmpty(it queuedCallback) {
 	more := true
 	defer func() {
 		if !more {
 			return
 		}
 		// The consumer called runtime.Goexit, for example through t.Fatal. Continue on a new goroutine.
-		o.dropped.Add(1)
-		it, more = o.finishDelivery(it)
+		q.dropped.Add(1)
+		it, more = q.finishCallback(it)
 		if more {
-			go o.deliverAll(it)
+			go q.runUntilEmpty(it)
 		}
 	}()
 	for more {
 		it.deliver()
-		it, more = o.finishDelivery(it)
+		it, more = q.finishCallback(it)
 	}
 }
 
-// finishDelivery removes the completed delivery from the queue and returns the next one, if any.
-func (o *Outlet) finishDelivery(first delivery) (next delivery, more bool) {
+// finishCallback removes the completed delivery from the queue and returns the next one, if any.
+func (q *Outlet) finishCallback(first queuedCallback) (next queuedCallback, more bool) {
 	defer close(first.done)
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	o.mu.waiting[0] = delivery{}
-	o.mu.waiting = o.mu.waiting[1:]
-	if len(o.mu.waiting) == 0 {
-		o.mu.behind = false
-		return delivery{}, false
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	q.mu.waiting[0] = queuedCallback{}
+	q.mu.waiting = q.mu.waiting[1:]
+	if len(q.mu.waiting) == 0 {
+		q.mu.behind = false
+		return queuedCallback{}, false
 	}
-	return o.mu.waiting[0], true
+	return q.mu.waiting[0], true
 }
 
 // Flush waits up to flushTimeout for the queued deliveries. Any that remain still run if the consumer recovers.
-func (o *Outlet) Flush() {
-	var last delivery
-	o.mu.Lock()
-	if n := len(o.mu.waiting); n > 0 {
-		last = o.mu.waiting[n-1]
+func (q *Outlet) Flush() {
+	var last queuedCallback
+	q.mu.Lock()
+	if n := len(q.mu.waiting); n > 0 {
+		last = q.mu.waiting[n-1]
 	}
-	o.mu.Unlock()
+	q.mu.Unlock()
 	if last.done != nil {
-		closesWithin(last.done, flushTimeout)
+		waitForClose(last.done, flushTimeout)
 	}
 }
 
 // Dropped returns the number of deliveries that were lost because the queue was full or the consumer failed.
-func (o *Outlet) Dropped() uint64 { return o.dropped.Load() }
+func (q *Outlet) Dropped() uint64 { return q.dropped.Load() }
 
-func closesWithin(done <-chan struct{}, d time.Duration) bool {
-	timer := time.NewTimer(d)
+func waitForClose(done <-chan struct{}, timeout time.Duration) bool {
+	timer := time.NewTimer(timeout)
 	defer timer.Stop()
 	select {
 	case <-done:

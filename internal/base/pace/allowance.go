@@ -21,13 +21,13 @@ const (
 // alone. A single large record cannot be split, and can only be given more time.
 //
 // The zero value uses the normal size and timeout. An Allowance is safe for concurrent use.
-type Allowance struct{ step atomic.Int32 }
+type Allowance struct{ level atomic.Int32 }
 
 // A Step is the backoff level of one request: the number of times that its size is halved and its timeout doubled.
 type Step int32
 
 // Next returns the backoff level for a new request.
-func (a *Allowance) Next() (backoffLevel Step) { return Step(a.step.Load()) }
+func (a *Allowance) Next() (backoffLevel Step) { return Step(a.level.Load()) }
 
 // After returns the backoff level for retrying a request that timed out at the given level. The result is at least
 // one level higher, up to maxBackoffLevel, even if other requests have lowered the shared level meanwhile.
@@ -40,7 +40,7 @@ func (a *Allowance) After(timedOutLevel Step) (retryLevel Step) {
 func (a *Allowance) TimedOut(backoffLevel Step) {
 	for {
 		present := a.Next()
-		raised := a.step.CompareAndSwap(int32(present), int32(max(present, min(backoffLevel+1, maxBackoffLevel))))
+		raised := a.level.CompareAndSwap(int32(present), int32(max(present, min(backoffLevel+1, maxBackoffLevel))))
 		if raised {
 			return
 		}
@@ -51,7 +51,7 @@ func (a *Allowance) TimedOut(backoffLevel Step) {
 // baseTimeout is the timeout at level 0.
 func (a *Allowance) Answered(s Step, took, baseTimeout time.Duration) {
 	if s > 0 && took <= s.Time(baseTimeout)/fastRequestDivisor {
-		a.step.CompareAndSwap(int32(s), int32(s-1))
+		a.level.CompareAndSwap(int32(s), int32(s-1))
 	}
 }
 

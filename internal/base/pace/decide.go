@@ -56,8 +56,8 @@ const (
 	// maxWriteDelay is the WAL latency at which the disk counts as saturated, and overdue jobs get no extra write
 	// rate. Slowing application writes further would make them time out and create more repair work.
 	maxWriteDelay = 50 * time.Millisecond
-	// An overdue job may write repayFactor times as fast as the application, so that its backlog shrinks.
-	repayFactor = 2
+	// An overdue job may write catchUpFactor times as fast as the application, so that its backlog shrinks.
+	catchUpFactor = 2
 	// minMessageFraction is the smallest fraction of their full size to which a job's messages shrink when CPU is
 	// scarce.
 	minMessageFraction = 1.0 / 8
@@ -91,19 +91,19 @@ type Grant struct {
 
 // Decide returns how fast a job may run. The job gets the capacity that the application leaves unused, or a minimum
 // that grows with the age of its outstanding work, whichever is more.
-func Decide(l Load, job Job, debtAge time.Duration) Grant {
+func Decide(l Load, job Job, backlogAge time.Duration) Grant {
 	if !l.HasActiveCallers {
 		return Grant{Share: 1, LogRate: l.SpareLogRate}
 	}
 	urgency := jobPolicies[job].overdueShare
-	if debtAge < jobPolicies[job].deadline {
-		urgency *= float64(debtAge) / float64(jobPolicies[job].deadline)
+	if backlogAge < jobPolicies[job].deadline {
+		urgency *= float64(backlogAge) / float64(jobPolicies[job].deadline)
 	}
 	diskHeadroom := max(1-float64(l.WriteDelay)/float64(maxWriteDelay), 0)
 	leftOver := min(idleFactor*(l.IdleCores-idleCoreReserve*l.Cores), 1) * diskHeadroom
 	return Grant{
 		Share:   max(leftOver, urgency, minShare),
-		LogRate: max(l.SpareLogRate, int64(urgency*diskHeadroom*repayFactor*float64(l.CallerWriteRate))),
+		LogRate: max(l.SpareLogRate, int64(urgency*diskHeadroom*catchUpFactor*float64(l.CallerWriteRate))),
 	}
 }
 

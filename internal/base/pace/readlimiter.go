@@ -5,9 +5,9 @@ import "time"
 const (
 	// MinReadLimit is the number of concurrent disk reads that is always allowed.
 	MinReadLimit = 4
-	// slowRead is the latency above which a read may have queued at the disk. It is also the minimum interval
+	// slowReadThreshold is the latency above which a read may have queued at the disk. It is also the minimum interval
 	// between doublings of the read limit.
-	slowRead = 100 * time.Millisecond
+	slowReadThreshold = 100 * time.Millisecond
 	// baselineLifetime is how long the measured latency of an uncontended read stays valid. Without a valid
 	// baseline, sustained slow reads lower the limit until a read runs uncontended again.
 	baselineLifetime = 5 * time.Second
@@ -30,7 +30,7 @@ type ReadLimiter struct {
 	// other reads in flight.
 	baseline   time.Duration
 	baselineAt time.Time
-	check      queueCheck
+	check      congestionCheck
 }
 
 // Limit returns the current maximum number of concurrent reads, or 0 if there is no limit.
@@ -57,11 +57,11 @@ func (d *ReadLimiter) NoteRead(now time.Time, took time.Duration, concurrent int
 	// read and has seen no queueing, because an unrelated outlier triggered it.
 	unrelated := d.check.queuedReads == 0 && now.Add(-took).After(d.check.from)
 	if queued && (!d.IsChecking() || unrelated) {
-		d.check = queueCheck{from: now, minConcurrent: concurrent}
+		d.check = congestionCheck{from: now, minConcurrent: concurrent}
 		if limit == 0 {
 			// Delay the start of the check. After a single disk stall, all blocked reads finish together, which
 			// would look like sustained queueing.
-			d.check.from = now.Add(slowRead)
+			d.check.from = now.Add(slowReadThreshold)
 		}
 	}
 	sustained := false
@@ -76,12 +76,12 @@ func (d *ReadLimiter) NoteRead(now time.Time, took time.Duration, concurrent int
 			d.limit = min(d.limit, limit)
 		}
 		d.limitSetAt = now
-	case !sustained && hasWaiters && limit > 0 && now.Sub(d.limitSetAt) > max(slowRead, 2*d.baseline):
+	case !sustained && hasWaiters && limit > 0 && now.Sub(d.limitSetAt) > max(slowReadThreshold, 2*d.baseline):
 		d.limit = 2 * limit
 		d.limitSetAt = now
 	}
 	if d.check.isComplete(now) || (!queued && now.Sub(d.check.from) > checkTimeout) {
-		d.check = queueCheck{}
+		d.check = congestionCheck{}
 	}
 }
 
@@ -91,12 +91,12 @@ func (d *ReadLimiter) IsChecking() bool { return !d.check.from.IsZero() }
 
 // IsSlowRead reports whether a read with the given latency may have queued at the disk. Faster reads need to be
 // reported to a ReadLimiter only while it has a limit or IsChecking is true.
-func IsSlowRead(took time.Duration) bool { return took > slowRead }
+func IsSlowRead(took time.Duration) bool { return took > slowReadThreshold }
 
 const (
-	// minQueuedReads is the number of queued reads that a queueCheck must see before it is complete.
+	// minQueuedReads is the number of queued reads that a congestionCheck must see before it is complete.
 	minQueuedReads = 4
-	// checkTimeout is how long a queueCheck may remain inconclusive. After that, the next read that did not queue
+	// checkTimeout is how long a congestionCheck may remain inconclusive. After that, the next read that did not queue
 	// cancels the check.
 	checkTimeout = time.Second
 	// queuedShare is the fraction of total read time that must be spent in queued reads before the concurrency
@@ -104,10 +104,10 @@ const (
 	queuedShare = 0.9
 )
 
-// A queueCheck observes the disk reads that follow a slow read, to distinguish sustained queueing from an outlier.
+// A congestionCheck observes the disk reads that follow a slow read, to distinguish sustained queueing from an outlier.
 // It weighs reads by duration instead of counting them, because page cache hits stay fast even on a throttled
 // volume.
-type queueCheck struct {
+type congestionCheck struct {
 	// from is the start of the check. Reads that finish earlier are ignored.
 	from        time.Time
 	totalTime   time.Duration
@@ -117,7 +117,7 @@ type queueCheck struct {
 	minConcurrent int
 }
 
-func (c *queueCheck) addRead(now time.Time, took time.Duration, concurrent int, queued bool) {
+func (c *congestionCheck) addRead(now time.Time, took time.Duration, concurrent int, queued bool) {
 	if now.Before(c.from) {
 		return
 	}
@@ -129,10 +129,10 @@ func (c *queueCheck) addRead(now time.Time, took time.Duration, concurrent int, 
 	}
 }
 
-func (c *queueCheck) isMostlyQueued() bool {
+func (c *congestionCheck) isMostlyQueued() bool {
 	return float64(c.queuedTime) > queuedShare*float64(c.totalTime)
 }
 
-func (c *queueCheck) isComplete(now time.Time) bool {
-	return c.queuedReads >= minQueuedReads && now.Sub(c.from) >= slowRead
+func (c *congestionCheck) isComplete(now time.Time) bool {
+	return c.queuedReads >= minQueuedReads && now.Sub(c.from) >= slowReadThreshold
 }

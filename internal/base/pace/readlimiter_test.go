@@ -46,7 +46,7 @@ func TestReadLimitEndsWithItsCause(t *testing.T) {
 	var d ReadLimiter
 	now := time.Unix(1e9, 0)
 	for range 1 + minQueuedReads {
-		now = now.Add(slowRead)
+		now = now.Add(slowReadThreshold)
 		d.NoteRead(now, time.Second, 100, false)
 	}
 	require.Equal(t, 50, d.Limit(now))

@@ -12,7 +12,7 @@ const (
 )
 
 // WaitWithReports calls wait. If that takes long, it calls report periodically until wait returns.
-func WaitWithReports(wait, report func()) {
+func WaitWithReports(wait, reportStillWaiting func()) {
 	done := make(chan struct{})
 	var reporter sync.WaitGroup
 	reporter.Go(func() {
@@ -23,7 +23,7 @@ func WaitWithReports(wait, report func()) {
 			case <-done:
 				return
 			case <-timer.C:
-				report()
+				reportStillWaiting()
 				timer.Reset(reportInterval)
 			}
 		}

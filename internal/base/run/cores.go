@@ -23,8 +23,8 @@ func Cores() float64 {
 
 // coresAllowed returns how many cores the CPU affinity and cgroup limits allow, according to /proc and /sys under
 // root. It falls back to atStart, the number of cores at startup, if those files are missing.
-func coresAllowed(root fs.FS, atStart int) float64 {
-	cores := float64(atStart)
+func coresAllowed(root fs.FS, coresAtStartup int) float64 {
+	cores := float64(coresAtStartup)
 	if bound := strings.Count(cpuAffinityMask(root).Text(2), "1"); bound > 0 {
 		cores = float64(bound)
 	}

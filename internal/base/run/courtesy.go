@@ -32,19 +32,19 @@ type Courtesy struct {
 }
 
 // Yield lets other goroutines run, unless recent yields took too long.
-func (c *Courtesy) Yield() { c.Offer(runtime.Gosched) }
+func (y *Courtesy) Yield() { y.Offer(runtime.Gosched) }
 
 // Offer is like Yield, but calls the given function instead of runtime.Gosched.
-func (c *Courtesy) Offer(yield func()) {
+func (y *Courtesy) Offer(yield func()) {
 	began := Now()
-	if until := c.backoffUntil.Load(); until != nil && began.Before(*until) {
+	if until := y.backoffUntil.Load(); until != nil && began.Before(*until) {
 		return
 	}
 	yield()
 	took := Since(began)
-	credit := min(time.Duration(c.credit.Load())+maxMeanYieldTime-took, maxCredit)
-	c.credit.Store(int64(max(credit, 0)))
+	credit := min(time.Duration(y.credit.Load())+maxMeanYieldTime-took, maxCredit)
+	y.credit.Store(int64(max(credit, 0)))
 	if credit < 0 {
-		c.backoffUntil.Store(new(began.Add(took + min(backoffFactor*took, maxBackoff))))
+		y.backoffUntil.Store(new(began.Add(took + min(backoffFactor*took, maxBackoff))))
 	}
 }

@@ -6,8 +6,8 @@ import "sync"
 type Workers struct {
 	// slots holds one element per running goroutine, so its capacity limits their number.
 	slots chan struct{}
-	// waiting provides additional slots that only RunWaiting uses.
-	waiting chan struct{}
+	// idleSlots provides additional slots that only RunWaiting uses.
+	idleSlots chan struct{}
 
 	// mu ensures that no function starts after Wait has begun.
 	mu    sync.Mutex
@@ -16,16 +16,16 @@ type Workers struct {
 }
 
 const (
-	// maxWaiting is the number of extra goroutines for requests that mostly wait. During a membership change, all
+	// maxIdleRequests is the number of extra goroutines for requests that mostly wait. During a membership change, all
 	// requests in flight may have to wait for the new epoch at once.
-	maxWaiting = 4096
-	// maxWaitingRequestBytes is the size of the largest request that may use one of the maxWaiting extra slots.
-	maxWaitingRequestBytes = 4 << 10
+	maxIdleRequests = 4096
+	// maxIdleRequestBytes is the size of the largest request that may use one of the maxIdleRequests extra slots.
+	maxIdleRequestBytes = 4 << 10
 )
 
 // NewWorkers returns a Workers that runs up to limit functions concurrently.
 func NewWorkers(limit int) *Workers {
-	return &Workers{slots: make(chan struct{}, limit), waiting: make(chan struct{}, maxWaiting)}
+	return &Workers{slots: make(chan struct{}, limit), idleSlots: make(chan struct{}, maxIdleRequests)}
 }
 
 // Run starts fn in a new goroutine. It returns false if the limit is reached or Wait has been called. It never
@@ -33,9 +33,9 @@ func NewWorkers(limit int) *Workers {
 func (w *Workers) Run(fn func()) bool { return w.tryStart(w.slots, fn) }
 
 // RunWaiting is like Run, for a request of the given size that will mostly wait, for example for a new epoch. Small
-// requests use the maxWaiting extra slots first.
-func (w *Workers) RunWaiting(bytes int, fn func()) bool {
-	return (bytes <= maxWaitingRequestBytes && w.tryStart(w.waiting, fn)) || w.Run(fn)
+// requests use the maxIdleRequests extra slots first.
+func (w *Workers) RunWaiting(requestBytes int, fn func()) bool {
+	return (requestBytes <= maxIdleRequestBytes && w.tryStart(w.idleSlots, fn)) || w.Run(fn)
 }
 
 func (w *Workers) tryStart(slots chan struct{}, fn func()) bool {

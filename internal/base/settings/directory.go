@@ -16,7 +16,7 @@ import (
 // because the node would otherwise start empty.
 func ResolveDir(log *slog.Logger, fsys vfs.FS, given string) string {
 	full := vfs.Abs(fsys, given)
-	former := legacyShareDir(filename.HostRules(), fsys, given, full)
+	former := findMisplacedNetworkDir(filename.HostRules(), fsys, given, full)
 	if former == "" {
 		return full
 	}
@@ -26,9 +26,9 @@ func ResolveDir(log *slog.Logger, fsys vfs.FS, given string) string {
 	return former
 }
 
-// legacyShareDir returns the local directory in which an older version stored the files meant for a network share,
+// findMisplacedNetworkDir returns the local directory in which an older version stored the files meant for a network share,
 // or "" if there is none to use.
-func legacyShareDir(system filename.Rules, fsys vfs.FS, given, full string) string {
+func findMisplacedNetworkDir(system filename.Rules, fsys vfs.FS, given, full string) string {
 	wasMisread := strings.HasPrefix(system.Volume(full), `\\`) && !strings.HasPrefix(given, `\\`)
 	if !wasMisread {
 		return ""

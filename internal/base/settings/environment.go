@@ -73,17 +73,17 @@ func Text(s string) (string, error) { return s, nil }
 
 // These parsers wrap the standard library's, and replace its Go-specific errors with messages for operators.
 var (
-	Int      = withPlainError("a whole number", strconv.Atoi)
-	Float    = withPlainError("a number", func(s string) (float64, error) { return strconv.ParseFloat(s, 64) })
-	Bool     = withPlainError("true or false", strconv.ParseBool)
-	Duration = withPlainError("a duration such as 500ms, 10s or 2h", time.ParseDuration)
+	Int      = withFriendlyError("a whole number", strconv.Atoi)
+	Float    = withFriendlyError("a number", func(s string) (float64, error) { return strconv.ParseFloat(s, 64) })
+	Bool     = withFriendlyError("true or false", strconv.ParseBool)
+	Duration = withFriendlyError("a duration such as 500ms, 10s or 2h", time.ParseDuration)
 )
 
-func withPlainError[T any](what string, parse func(string) (T, error)) func(string) (T, error) {
+func withFriendlyError[T any](expected string, parse func(string) (T, error)) func(string) (T, error) {
 	return func(s string) (T, error) {
 		value, err := parse(s)
 		if err != nil {
-			err = fmt.Errorf("%q is not %s", s, what)
+			err = fmt.Errorf("%q is not %s", s, expected)
 		}
 		return value, err
 	}

@@ -116,7 +116,7 @@ func parseDirectoryURL(system filename.Rules, s string) (string, error) {
 	advice := "write a directory as file:///DIR, with three slashes and its whole path"
 	if system == filename.Windows {
 		advice = "write a directory with its whole path, as file:///C:/DIR or file://SERVER/SHARE/DIR"
-		s = withEmptyHost(strings.ReplaceAll(s, `\`, "/"))
+		s = fixWindowsFileURL(strings.ReplaceAll(s, `\`, "/"))
 	}
 	u, err := url.Parse(s)
 	if err != nil || u.Scheme != "file" || u.Path == "" || u.RawQuery != "" || u.Fragment != "" {
@@ -137,9 +137,9 @@ func parseDirectoryURL(system filename.Rules, s string) (string, error) {
 	return u.Path, nil
 }
 
-// withEmptyHost adds the missing third slash to a URL like file://C:/dir, which a Windows shell produces from
+// fixWindowsFileURL adds the missing third slash to a URL like file://C:/dir, which a Windows shell produces from
 // file://$PWD.
-func withEmptyHost(s string) string {
+func fixWindowsFileURL(s string) string {
 	name, isFile := strings.CutPrefix(s, "file://")
 	if isFile && filename.Windows.Volume(name) != "" {
 		return "file:///" + name

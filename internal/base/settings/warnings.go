@@ -15,29 +15,29 @@ type Doubts struct {
 }
 
 // Add records a permanent warning.
-func (d *Doubts) Add(text string) {
-	d.addCheck(func() string { return text })
+func (w *Doubts) Add(text string) {
+	w.addCheck(func() string { return text })
 }
 
 // addCheck registers a warning that can come and go. check returns the warning's text, or "" while it does not
 // apply.
-func (d *Doubts) addCheck(check func() string) {
-	if d == nil {
+func (w *Doubts) addCheck(check func() string) {
+	if w == nil {
 		return
 	}
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	d.mu.checks = append(d.mu.checks, check)
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.mu.checks = append(w.mu.checks, check)
 }
 
 // All returns the current warnings, without duplicates.
-func (d *Doubts) All() (all []string) {
-	if d == nil {
+func (w *Doubts) All() (all []string) {
+	if w == nil {
 		return nil
 	}
-	d.mu.Lock()
-	checks := d.mu.checks
-	d.mu.Unlock()
+	w.mu.Lock()
+	checks := w.mu.checks
+	w.mu.Unlock()
 	for _, check := range checks {
 		text := check()
 		if text != "" && !slices.Contains(all, text) {

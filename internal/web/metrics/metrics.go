@@ -53,7 +53,7 @@ func Read(ctx context.Context, db *kvstore.DB, health func(context.Context) erro
 
 	all := []Sample{readinessSample(healthErr)}
 	if err == nil {
-		all = append(all, nodeInfo(&s))
+		all = append(all, nodeInfoSample(&s))
 		all = append(all, OfCluster(&s)...)
 		all = append(all, OfTraffic(db)...)
 	}
@@ -67,15 +67,15 @@ func Kinds() []Sample {
 	s := &kvstore.Status{Members: make([]kvstore.MemberStatus, 1)}
 	m := &kvstore.Metrics{Limits: make([]kvstore.Limit, 1)}
 	traffic := map[cluster.Site]cluster.Traffic{{}: {}}
-	return slices.Concat([]Sample{readinessSample(nil), nodeInfo(s)}, OfCluster(s), trafficSamples(traffic), OfNode(m))
+	return slices.Concat([]Sample{readinessSample(nil), nodeInfoSample(s)}, OfCluster(s), trafficSamples(traffic), OfNode(m))
 }
 
 func readinessSample(healthErr error) Sample {
 	return Sample{Name: prefix + "ready", Help: "Whether /readyz succeeds.", Value: toFloat(healthErr == nil)}
 }
 
-func nodeInfo(s *kvstore.Status) Sample {
-	self := readCluster(s).self
+func nodeInfoSample(s *kvstore.Status) Sample {
+	self := summarizeStatus(s).self
 	labels := map[string]string{"cluster": s.Cluster, "node": s.NodeID, "zone": self.Zone, "data_center": self.DataCenter}
 	return Sample{prefix + "node_info", "The names of this node; always 1.", labels, 1}
 }
@@ -90,11 +90,11 @@ func OfNode(m *kvstore.Metrics) []Sample {
 		used = append(used, Sample{prefix + "limit_used_ratio", "The share that is used of something that can run out.",
 			labels, float64(l.Used) / float64(l.Most)})
 	}
-	return slices.Concat(sampleRows(nodeRows, m), []Sample{buildInfo()}, near, used)
+	return slices.Concat(sampleMetrics(nodeMetrics, m), []Sample{buildInfoSample()}, near, used)
 }
 
-func readCluster(s *kvstore.Status) *clusterReading {
-	r := &clusterReading{Status: s}
+func summarizeStatus(s *kvstore.Status) *statusSummary {
+	r := &statusSummary{Status: s}
 	for _, m := range s.Members {
 		if m.Self {
 			r.self = m
@@ -116,10 +116,10 @@ func OfCluster(s *kvstore.Status) (all []Sample) {
 		all = append(all, Sample{prefix + "members", "Members, by their state as this node sees it.",
 			map[string]string{"state": state}, in[state]})
 	}
-	return slices.Concat(all, sampleRows(clusterRows, readCluster(s)), linkSamples(s))
+	return slices.Concat(all, sampleMetrics(clusterMetrics, summarizeStatus(s)), linkSamples(s))
 }
 
-func buildInfo() Sample {
+func buildInfoSample() Sample {
 	labels := map[string]string{"version": release.Version, "go_version": runtime.Version()}
 	return Sample{prefix + "build_info", "The versions of kvstore and Go; always 1.", labels, 1}
 }
@@ -127,16 +127,16 @@ func buildInfo() Sample {
 // linkSamples aggregates this node's links by destination zone. With one series per member, the cluster's total
 // would grow quadratically.
 func linkSamples(s *kvstore.Status) (all []Sample) {
-	type total struct{ down, trip float64 }
+	type zoneLinkStats struct{ down, trip float64 }
 	siteOf := map[string]cluster.Site{}
-	totals := map[cluster.Site]*total{}
+	totals := map[cluster.Site]*zoneLinkStats{}
 	for _, m := range s.Members {
 		siteOf[m.ID] = cluster.Site{Centre: m.DataCenter, Zone: m.Zone}
-		totals[siteOf[m.ID]] = new(total)
+		totals[siteOf[m.ID]] = new(zoneLinkStats)
 	}
 	for _, l := range s.Links {
 		if t := totals[siteOf[l.To]]; l.From == s.NodeID {
-			*t = total{t.down + toFloat(!l.Up), max(t.trip, l.RoundTrip.Seconds())}
+			*t = zoneLinkStats{t.down + toFloat(!l.Up), max(t.trip, l.RoundTrip.Seconds())}
 		}
 	}
 	for to, t := range totals {
@@ -179,7 +179,7 @@ func sortSamples(all []Sample) []Sample {
 	return all
 }
 
-func sampleRows[Reading any](rows []row[Reading], r Reading) []Sample {
+func sampleMetrics[Reading any](rows []metricDef[Reading], r Reading) []Sample {
 	all := make([]Sample, len(rows))
 	for i, row := range rows {
 		all[i] = Sample{Name: prefix + row.name, Help: row.help, Value: toFloat(row.value(r))}

@@ -4,48 +4,48 @@ import "example.com/kvstore"
 
 // This file lists the metrics that have one sample.
 
-// A row defines one metric: its name without the prefix, its help text, and a function that extracts its value.
-type row[Reading any] struct {
+// A metricDef defines one metric: its name without the prefix, its help text, and a function that extracts its value.
+type metricDef[Reading any] struct {
 	name, help string
 	value      func(Reading) any
 }
 
-// A clusterReading is a Status plus this node's own entry and the number of unresponsive members.
-type clusterReading struct {
+// A statusSummary is a Status plus this node's own entry and the number of unresponsive members.
+type statusSummary struct {
 	*kvstore.Status
 	self   kvstore.MemberStatus
 	silent int
 }
 
-// clusterRows defines the cluster metrics. None has a series per member, because the cluster's total would grow
+// clusterMetrics defines the cluster metrics. None has a series per member, because the cluster's total would grow
 // quadratically.
-var clusterRows = []row[*clusterReading]{
-	{"silent_members", "Members that did not answer this node just now.", func(r *clusterReading) any { return r.silent }},
-	{"epoch", "The newest epoch that this node knows.", func(r *clusterReading) any { return r.Epoch }},
-	{"replicas", "The wanted number of replicas in each data centre.", func(r *clusterReading) any { return r.N }},
+var clusterMetrics = []metricDef[*statusSummary]{
+	{"silent_members", "Members that did not answer this node just now.", func(r *statusSummary) any { return r.silent }},
+	{"epoch", "The newest epoch that this node knows.", func(r *statusSummary) any { return r.Epoch }},
+	{"replicas", "The wanted number of replicas in each data centre.", func(r *statusSummary) any { return r.N }},
 	{"missing_replicas", "Replicas that each key has fewer than wanted, for lack of members.",
-		func(r *clusterReading) any { return r.MissingReplicas }},
-	{"owned_partitions", "Partitions that this node owns or gains.", func(r *clusterReading) any { return r.self.Partitions }},
-	{"lacking_partitions", "Partitions whose data this node has yet to get.", func(r *clusterReading) any { return r.self.Lacking }},
-	{"at_risk_partitions", "Partitions without a quorum if one more member goes.", func(r *clusterReading) any { return r.AtRisk }},
-	{"no_quorum_partitions", "Partitions without a quorum, as this node sees it.", func(r *clusterReading) any { return r.NoQuorum }},
-	{"safe_to_stop", "Whether all keys keep their quorum without this node.", func(r *clusterReading) any { return r.self.SafeToStop }},
-	{"change_running", "Whether the members are being changed.", func(r *clusterReading) any { return r.Change != nil }},
+		func(r *statusSummary) any { return r.MissingReplicas }},
+	{"owned_partitions", "Partitions that this node owns or gains.", func(r *statusSummary) any { return r.self.Partitions }},
+	{"lacking_partitions", "Partitions whose data this node has yet to get.", func(r *statusSummary) any { return r.self.Lacking }},
+	{"at_risk_partitions", "Partitions without a quorum if one more member goes.", func(r *statusSummary) any { return r.AtRisk }},
+	{"no_quorum_partitions", "Partitions without a quorum, as this node sees it.", func(r *statusSummary) any { return r.NoQuorum }},
+	{"safe_to_stop", "Whether all keys keep their quorum without this node.", func(r *statusSummary) any { return r.self.SafeToStop }},
+	{"change_running", "Whether the members are being changed.", func(r *statusSummary) any { return r.Change != nil }},
 	{"change_waiting", "Whether something holds that change up.",
-		func(r *clusterReading) any { return r.Change != nil && r.Change.Waiting != "" }},
+		func(r *statusSummary) any { return r.Change != nil && r.Change.Waiting != "" }},
 	{"archive_restorable_until_timestamp_seconds", "The latest time that the archive can be restored to; 0 if there is none.",
-		func(r *clusterReading) any { return max(r.Archive.RestorableUntil.Unix(), 0) }},
+		func(r *statusSummary) any { return max(r.Archive.RestorableUntil.Unix(), 0) }},
 	{"archive_behind_seconds", "Time whose writes could be lost with all disks; 0 without an archive.",
-		func(r *clusterReading) any { return r.Archive.Behind.Seconds() }},
+		func(r *statusSummary) any { return r.Archive.Behind.Seconds() }},
 	{"archive_faulty", "Whether some member has trouble with the archive; the status says which.",
-		func(r *clusterReading) any { return r.Archive.Fault != "" }},
+		func(r *statusSummary) any { return r.Archive.Fault != "" }},
 	{"advice_pending", "Whether the status of this node has advice, such as for seeds of another cluster.",
-		func(r *clusterReading) any { return r.Advice != "" }},
+		func(r *statusSummary) any { return r.Advice != "" }},
 	{"grants_faulty", "Whether this node keeps its earlier grants, since it could not use the last change.",
-		func(r *clusterReading) any { return r.GrantsFault != "" }},
+		func(r *statusSummary) any { return r.GrantsFault != "" }},
 }
 
-var nodeRows = []row[*kvstore.Metrics]{
+var nodeMetrics = []metricDef[*kvstore.Metrics]{
 	// These metrics describe calls.
 	{"reads_total", "Keys that callers asked this node for.", func(r *kvstore.Metrics) any { return r.Gets }},
 	{"writes_total", "Keys that callers asked this node to change.",
