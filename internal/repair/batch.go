@@ -36,8 +36,9 @@ func (r *Repair) storeBatch(q cluster.Request, b *replica.Batch, done func(repli
 			q.ReplyWithStatus(replica.Stale)
 			return false
 		}
-		// reportLostRecords reads from disk for each record that this node should already have. Continue on a
-		// worker goroutine, because the goroutine that reads the connection must not block.
+		// Some of these records are so old that this node should already have them. Checking whether it has lost
+		// them needs disk reads, so switch to a worker goroutine. The goroutine that reads the connection must not
+		// block.
 		if !q.IsOnWorker() && slices.ContainsFunc(b.Records, s.isHeldByAllOwners) {
 			q.ServeOnWorker(r.serveBatch)
 			return false
@@ -59,8 +60,8 @@ func (r *Repair) storeBatch(q cluster.Request, b *replica.Batch, done func(repli
 		}
 	}
 
-	// The reply needs both the result of the WAL write and the flow-control credit. Each of the two calls reply
-	// when it is ready, and the second call sends the message.
+	// The reply needs the result of the WAL write and the flow-control credit, which may become known in either
+	// order. The reply function is called once for each, and sends the message on the second call.
 	var p replica.BatchReply
 	var firstArrived atomic.Bool
 	reply := func() {
@@ -94,11 +95,11 @@ func (r *Repair) storeBatch(q cluster.Request, b *replica.Batch, done func(repli
 	return true
 }
 
-// relayTimeout limits how long this node waits for the other owners to which it has forwarded hints.
+// relayTimeout limits how long this node waits for the other owners to which it has relayed hints.
 const relayTimeout = 2 * time.Second
 
-// storeAndRelayHints stores a batch of hints from another data centre. Hints that are also meant for other owners in
-// this data centre are forwarded to them. A single reply reports the results of all these owners.
+// storeAndRelayHints handles a batch of hints from another data centre. It stores the hints, and relays those that
+// other owners in this data centre also need. A single reply reports the results of all these owners.
 func (r *Repair) storeAndRelayHints(q cluster.Request) {
 	b, err := replica.DecodeSharedBatch(q.Body)
 	v := q.Admit(err, b.To, b.Epoch, b.Stamp)
@@ -124,7 +125,7 @@ func (r *Repair) storeAndRelayHints(q cluster.Request) {
 	}
 }
 
-// relayHintsToOwner forwards a batch of hints to another owner in this data centre. The node is nil if that owner
+// relayHintsToOwner passes a batch of hints on to another owner in this data centre. The node is nil if that owner
 // is down. done receives a status for each record, even after a failure.
 func (r *Repair) relayHintsToOwner(to *cluster.Node, batch replica.Batch, deadline time.Time, done func(replica.BatchReply)) {
 	records := len(batch.Records)

@@ -30,11 +30,11 @@ const (
 	maxPostponements = 12
 )
 
-// A peerRepairState is the state that catchUpLoop keeps for one other owner.
+// A peerRepairState tracks the progress of background anti-entropy with one peer.
 type peerRepairState struct {
 	uid uint64
-	// requested tracks the repair of writes that this node is known to have missed, and routine tracks periodic
-	// anti-entropy. They are separate because the former is urgent: the node is not ready until it finishes.
+	// requested tracks the repair of writes that this node is known to have missed. routine tracks periodic
+	// anti-entropy. They are separate because missed writes are urgent: the node is not ready until it has them.
 	requested, routine antiEntropyPass
 	deletes            missedDeletesFetch
 	// harmlessDifferences remembers checksum mismatches that turned out to be false alarms, because the records were
@@ -76,7 +76,8 @@ func (r *Repair) catchUpLoop() {
 	}
 }
 
-// awaitNextCatchUp sleeps until nextRunAt, the time of the next anti-entropy run, and returns Needed.
+// awaitNextCatchUp sleeps until the next anti-entropy run should start, and returns the purpose of that run.
+// Normally it sleeps until nextRunAt and returns OnDemand.
 //
 // It wakes early and returns afterRecovery if this node finishes recovering from data loss. The node stays
 // unhealthy until it has fetched the writes that it missed during the recovery, so the run should start as soon as
@@ -109,8 +110,8 @@ func (r *Repair) repairMissedWrites(peer *peerRepairState, purpose ExchangePurpo
 	}
 }
 
-// repairMismatchedPartitions exchanges the partitions whose checksums differ from a peer's. It stops after about
-// catchUpInterval.
+// repairMismatchedPartitions runs anti-entropy on the partitions whose checksums differ from a peer's. It stops
+// after about catchUpInterval, and the next call continues from there.
 func (r *Repair) repairMismatchedPartitions(v *cluster.View, peer *peerRepairState) {
 	peer.lastRoutineAt = run.Now()
 	if r.hasHintsInTransit(peer.uid) && peer.postponements < maxPostponements {
@@ -123,17 +124,19 @@ func (r *Repair) repairMismatchedPartitions(v *cluster.View, peer *peerRepairSta
 	if x.isDone() {
 		x.remaining.From = 0
 	}
-	// Compare checksums again on each call, because the remaining partitions may have been repaired in the
-	// meantime. Checksums are kept per time bucket. Go back by one bucket, so that they include no writes that may
-	// still be in flight.
+	// Find the remaining partitions whose checksums differ from the peer's. Do so on every call, because some may
+	// have been repaired since the last one.
+	//
+	// A checksum covers whole time buckets of writes. Stop one bucket early, because the newest bucket may contain
+	// writes that have reached only one of the nodes so far.
 	first := v.Ring.Partition(x.remaining.From)
 	ahead := v.Ring.Select(func(p int) bool { return p >= first }).Intersect(v.Shared(peer.uid)).Without(r.store.Damage.IncompletePartitions())
 	unequal, found := r.findMismatchedPartitions(v, peer.uid, ahead, r.antiEntropyCutoff()-r.store.Sums.BucketWidth(), peer.harmlessDifferences)
 	x.remaining.Partitions = unequal
 	x.differed = v.Ring.NewSet()
 	if x.remaining.From > 0 {
-		// Do not remember this partition's checksum mismatch as a false alarm. Only the rest of the partition is
-		// compared now, and the mismatch may come from a new write to the part that was compared earlier.
+		// Anti-entropy resumes in the middle of this partition, so it would miss a new difference in the earlier
+		// part. Even if it finds equal records, the partition's checksum mismatch must not be recorded as harmless.
 		delete(found, first)
 	}
 	if x.isDone() {
@@ -159,7 +162,7 @@ func (r *Repair) hasHintsInTransit(uid uint64) bool {
 }
 
 const (
-	// passRetryDelay is how long an antiEntropyPass waits after a failure.
+	// passRetryDelay is how long background anti-entropy with a peer pauses after a failure.
 	passRetryDelay = 10 * time.Second
 	// recordsPerSecond limits the read rate of periodic anti-entropy, so that an idle node stays nearly idle.
 	recordsPerSecond = 50_000
@@ -179,7 +182,7 @@ type antiEntropyPass struct {
 
 func (x *antiEntropyPass) isDone() bool { return x.remaining.Partitions.Len() == 0 }
 
-// canContinueNow reports whether the pass has a chunk left that may be exchanged now.
+// canContinueNow reports whether the pass has work left and is not backing off.
 func (x *antiEntropyPass) canContinueNow() bool { return !x.isDone() && !run.Now().Before(x.notBefore) }
 
 // exchangeNextChunk runs anti-entropy with the member uid on the next token range of x, and returns the partitions
@@ -193,8 +196,8 @@ func (r *Repair) exchangeNextChunk(x *antiEntropyPass, uid uint64) (finished rin
 	}
 	chunk := x.remaining
 	if chunk.Purpose == Routine && !skipsSharedPartition(v, chunk, shared) {
-		// Ask for all partitions instead of listing them. A peer that has lost data in a partition then skips it,
-		// whereas it would reject a request that lists the partition.
+		// Send nil, which stands for all shared partitions, instead of listing them. If the peer has lost data in
+		// one partition, it then skips that partition. With an explicit list it would reject the whole request.
 		chunk.Partitions = nil
 	}
 	result, err := r.Exchange(r.life.Context(), uid, chunk)
@@ -238,11 +241,12 @@ func (r *Repair) antiEntropyPeers(v *cluster.View) (uids []uint64) {
 }
 
 // repairRequests tracks the partitions in which this node is known to have missed writes. A request stays on disk
-// until its partition has been exchanged with all other owners.
+// until anti-entropy has compared its partition with all other owners.
 type repairRequests struct {
-	saving     run.Semaphore     // held while requests are written to disk
-	recovered  run.Signal        // signalled when all lost data is recovered
-	pendingAge pace.BacklogTimer // updated while mu is held
+	saving    run.Semaphore // held while requests are written to disk
+	recovered run.Signal    // signalled when all lost data is recovered
+	// pendingAge tracks how long repairs have been pending without a break. It is updated while mu is held.
+	pendingAge pace.BacklogTimer
 	mu         struct {
 		sync.Mutex
 		byPartition map[int]repairRequest
@@ -259,15 +263,16 @@ type repairRequest struct {
 	behindLocalOwners bool
 }
 
-// unknownTimestamp is a placeholder for repairRequest.upTo while this node's clock has not been checked against its
-// peers. No repair starts until a real timestamp replaces it.
+// unknownTimestamp stands in for the time of missed writes while this node cannot trust its clock, because it has
+// not compared the clock with its peers yet. Their repair waits until a real timestamp is filled in.
 const unknownTimestamp = math.MaxUint64
 
-// needsExchangeWith reports whether to run anti-entropy with the owner uid now. That is the case if it has not run
-// yet, and the missed writes are older than cutoff, the newest timestamp that it would compare.
+// needsExchangeWith reports whether this request calls for anti-entropy with the owner uid now. It returns false if
+// that owner was already compared. It also returns false if the missed writes may be newer than cutoff, because
+// anti-entropy would ignore them.
 func (n repairRequest) needsExchangeWith(uid, cutoff uint64) bool {
-	// Require a strictly later cutoff. Both values have millisecond precision, and a missed write may have a higher
-	// timestamp within the same millisecond.
+	// Use < rather than <=. Both timestamps have only millisecond precision, so if they are equal, a missed write
+	// from later in that millisecond would not be compared.
 	covered := n.upTo < cutoff
 	return covered && !slices.Contains(n.compared, uid)
 }
@@ -289,7 +294,8 @@ func (rs *repairRequests) add(p int, upTo uint64, behindLocalOwners bool) {
 	rs.pendingAge.Set(run.Now(), true)
 }
 
-// fillInUnknownTimestamps sets upTo in the requests that were added with unknownTimestamp.
+// fillInUnknownTimestamps completes the repair requests that were added before this node could trust its clock.
+// upTo becomes the upper bound on the timestamps of their missed writes.
 func (rs *repairRequests) fillInUnknownTimestamps(upTo uint64) {
 	rs.mu.Lock()
 	defer rs.mu.Unlock()
@@ -312,8 +318,8 @@ func (rs *repairRequests) markExchanged(partitions ring.Set, uid, cutoff uint64)
 	}
 }
 
-// timeUntilAllRepairable returns how long it takes until all missed writes are old enough to be repaired. Anti-entropy
-// currently ignores records newer than cutoff.
+// timeUntilAllRepairable returns how long to wait until anti-entropy can repair all missed writes. Anti-entropy
+// ignores very recent writes, and cutoff is the newest timestamp that it would compare right now.
 func (rs *repairRequests) timeUntilAllRepairable(cutoff uint64) time.Duration {
 	rs.mu.Lock()
 	defer rs.mu.Unlock()
@@ -344,8 +350,8 @@ func (r *Repair) needsRepairFromRemotePeer(v *cluster.View, uid uint64) bool {
 	return n != nil && !n.Near && r.filterPendingRepairs(due).Len() > 0
 }
 
-// markRepairedWithinDataCentre clears behindLocalOwners for each partition that has been compared with all its
-// other owners in this data centre.
+// markRepairedWithinDataCentre records which partitions have caught up with the local data centre. A partition has
+// caught up once anti-entropy has run with all its other owners there.
 func (rs *repairRequests) markRepairedWithinDataCentre(v *cluster.View) {
 	rs.mu.Lock()
 	defer rs.mu.Unlock()
@@ -413,9 +419,9 @@ func (r *Repair) addRepairRequests(partitions ring.Set, behindLocalOwners bool) 
 	return nil
 }
 
-// removeFinishedRepairRequests removes the repair requests of partitions that have been exchanged with all other owners,
-// or that this node no longer stores. A request for a partition that is moving to this node stays until the move
-// ends.
+// removeFinishedRepairRequests removes a partition's repair request once anti-entropy has run with all its other
+// owners, or if this node no longer stores the partition. A request for a partition that is moving to this node
+// stays until the move ends.
 func (r *Repair) removeFinishedRepairRequests() {
 	r.requests.saving.Lock()
 	defer r.requests.saving.Unlock()

@@ -115,7 +115,8 @@ func (r *Repair) requestChecksums(
 	return theirs, nil
 }
 
-// serveChecksums answers a request from requestChecksums.
+// serveChecksums answers a peer that compares partition checksums with this node. The reply has one combined
+// checksum for every q.Chunk requested partitions.
 func (r *Repair) serveChecksums(v *cluster.View, q *replica.AskSums) ([]byte, error) {
 	switch {
 	case q.Epoch != v.Number:

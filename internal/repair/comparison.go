@@ -31,8 +31,9 @@ const (
 	// bytesPerClockCheck is the number of bytes after which a scan checks its deadline. Counting only records would
 	// check too rarely when large records come from a slow disk.
 	bytesPerClockCheck = 32 << 10
-	// recoveryCutoff and beforeGCCutoff are special cutoff timestamps, so high that all records are compared. The
-	// value also tells the peer whether the exchange recovers lost data or advances the tombstone GC horizon.
+	// Anti-entropy ignores records newer than a cutoff timestamp. These two special cutoffs are so high that no
+	// record is ignored. They also tell the peer the purpose of the session: to recover lost data, or to prepare
+	// for tombstone GC.
 	recoveryCutoff = math.MaxUint64 - 1
 	beforeGCCutoff = math.MaxUint64
 	// lookupsPerPause is the number of single-token reads between two pauses.
@@ -40,8 +41,8 @@ const (
 	// maxRoutineTokens limits the token range that periodic anti-entropy scans at once while clients are active.
 	// Scans must be short, because a key that is overwritten between the two nodes' scans shows up as a difference.
 	maxRoutineTokens = 1 << 60
-	// routineTimeDivisor limits periodic anti-entropy to MaxRequest/routineTimeDivisor of work per message while
-	// clients are active.
+	// While clients are active, periodic anti-entropy works on one message for at most the request timeout divided
+	// by routineTimeDivisor.
 	routineTimeDivisor = 40
 )
 
@@ -63,9 +64,8 @@ type replicaComparison struct {
 	// incomplete holds the partitions in which this node has lost data, or is nil.
 	incomplete ring.Set
 	// salvage is set if partitions that have lost data are compared too, using whatever records are still readable.
-	// It is sent as OpenExchange.Rest.
 	salvage bool
-	// routine is set for periodic, low-priority anti-entropy. It is sent as OpenExchange.Patient.
+	// routine is set for periodic, low-priority anti-entropy.
 	routine bool
 }
 
@@ -123,7 +123,8 @@ func (c *replicaComparison) isGCHorizonUnchanged(p int) bool {
 	return c.repair.store.Horizons.HorizonAsDot(p) == c.ownHorizons[p] || !defences.ClosedStamp
 }
 
-// throttleCategory returns the job type that the throttle charges this comparison to. Both sides compute the same type.
+// throttleCategory returns the kind of background work that this comparison counts as, which determines how much it
+// is slowed down in favour of clients. Both nodes compute the same category.
 func (c *replicaComparison) throttleCategory() pace.Job {
 	switch {
 	case c.routine:
@@ -138,8 +139,9 @@ func (c *replicaComparison) throttleCategory() pace.Job {
 	return pace.Verify
 }
 
-// reportGCLagToThrottle tells the throttle how overdue the tombstone GC horizon is, if this comparison serves to advance
-// it. The throttle then pauses less, because the data to compare keeps growing while the horizon lags.
+// reportGCLagToThrottle tells the background throttle how far tombstone GC is behind schedule, so that it pauses
+// this comparison less. The longer GC lags, the more data there is to compare. It does nothing unless the
+// comparison is part of tombstone GC.
 func (c *replicaComparison) reportGCLagToThrottle() {
 	if c.throttleCategory() == pace.Round {
 		due := vclock.StampTime(c.repair.store.Clock.StampFromNow(-c.repair.life.MaxRequest - c.repair.life.MaxClockOffset))
@@ -209,8 +211,8 @@ func (c *replicaComparison) lowestGCHorizon() vclock.Dot {
 	return lowest
 }
 
-// hashLocalRecords computes the digests of the local records. It lowers c.Hi if there are more than maxRecordsPerTree
-// or time runs out. read is the number of records scanned.
+// hashLocalRecords computes the digests of the local records in the comparison's token range. It shortens the range
+// if there are too many records or time runs out. read is the number of records scanned.
 func (c *replicaComparison) hashLocalRecords(ctx context.Context) (s recordDigests, read int, err error) {
 	horizon := c.lowestGCHorizon()
 	since := run.Now()
@@ -265,7 +267,8 @@ func (c *replicaComparison) hashLocalRecords(ctx context.Context) (s recordDiges
 	return s, read, nil
 }
 
-// includesRecord reports whether a scanned record belongs in the snapshot. r is rec converted to a replica.Record.
+// includesRecord reports whether a scanned record belongs in the Merkle tree. rec and r are the same record, in its
+// storage and replication forms.
 func (c *replicaComparison) includesRecord(rec *lsm.Record, r *replica.Record) bool {
 	p := c.view.Ring.Partition(rec.Token)
 	if !c.partitions.Has(p) {
@@ -316,7 +319,7 @@ func (c *replicaComparison) readRecordsAtToken(token uint64) (own []replica.KeyR
 	return own, nil
 }
 
-// A recordDigests holds the digest of each record on one side of an exchange, in token order.
+// recordDigests holds the digests of the local records that anti-entropy compares, in token order.
 type recordDigests []merkleLeaf
 
 type merkleLeaf struct {
@@ -324,7 +327,7 @@ type merkleLeaf struct {
 	digest merkle.Digest
 }
 
-// forEachInRange implements merkle.Reader. It calls each for every digest whose token is in [lo, hi].
+// forEachInRange passes every digest whose token is in [lo, hi] to the callback. It is a merkle.Reader.
 func (s recordDigests) forEachInRange(lo, hi uint64, each func(token uint64, d merkle.Digest)) error {
 	i, _ := slices.BinarySearchFunc(s, lo, func(l merkleLeaf, token uint64) int { return cmp.Compare(l.token, token) })
 	for ; i < len(s) && s[i].token <= hi; i++ {
@@ -343,9 +346,9 @@ func (s recordDigests) buildTree(shape merkle.Shape) (*merkle.Tree, error) {
 	return b.Tree(), nil
 }
 
-// isHeldByAllOwners reports whether every owner must have r. All owners have the records up to the tombstone GC
-// horizon, except tombstones and expired values, which they may have purged. The exception matters because a peer
-// that runs an older release still sends expired values.
+// isHeldByAllOwners reports whether r is a live record that is no newer than the tombstone GC horizon. Every owner
+// must have such a record. Tombstones and expired values do not count, because an owner may have purged them. Peers
+// that run an older release still send such expired values.
 func (c *replicaComparison) isHeldByAllOwners(r replica.KeyRecord) bool {
 	horizon := c.horizons[c.view.Partition(r.Key)]
 	return !horizon.Less(r.Dot) && !r.Gone(horizon.Stamp)

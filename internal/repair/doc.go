@@ -6,7 +6,7 @@
 //	catch-up   exchanges of the records above the horizon              catchup.go
 //	deletes    a node with a full disk fetches the deletes it missed   fulldisk.go
 //	verify     the daily exchange of all records                       exchange.go
-//	round      all owners prove a horizon, to allow purging deletes    round*.go
+//	round      all owners agree on which tombstones may be purged      round*.go
 //	recovery   an owner that lost data gets it back                    recovery.go, recovery_fetch.go
 //	batch      an owner stores the records that any of these sends     batch.go
 //
@@ -20,9 +20,9 @@
 // Rules:
 //   - An exchange compares records up to a cutoff in the past, rereads each record before sending it, and merges
 //     the records that it receives (rule: exchange-at-a-cut).
-//   - A round needs all owners to be complete and in the same epoch (rule: horizon).
+//   - A round needs all owners to have intact data and to be in the same epoch (rule: horizon).
 //   - Rounds and routine exchanges do not read partitions whose checksums are equal (rule: equal-sums).
-//   - Recovery needs N−W+1 complete owners, which first raise their closed timestamps (rule: incomplete-owner).
+//   - Recovery needs N−W+1 intact owners, which first raise their closed timestamps (rule: incomplete-owner).
 //   - All work yields to clients through store.Throttle, and no request outlasts MaxRequest.
 //
 // This package calls hints, move, cluster and store. The root package and inspect call it.

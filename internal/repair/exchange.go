@@ -36,18 +36,18 @@ const (
 type ExchangePurpose uint8
 
 const (
-	// Needed is anti-entropy on demand: for writes that this node is known to have missed, or at a caller's
-	// request. Each side receives the records that it lacks.
+	// OnDemand repairs writes that this node is known to have missed, or runs at a caller's request. Each side
+	// receives the records that it lacks.
 	Needed ExchangePurpose = iota
-	// Routine is like Needed, but runs periodically at low priority.
+	// Routine is periodic, low-priority anti-entropy. Each side receives the records that it lacks.
 	Routine
-	// afterRecovery is like Needed, but fetches the writes that a node missed during a recovery, and is paced as
-	// part of that recovery.
+	// afterRecovery fetches the writes that this node missed while it was recovering from data loss. It runs at the
+	// same priority as the recovery.
 	afterRecovery
 	// fetchDeletes fetches only the deletes that a node with a full disk has missed. See fulldisk.go.
 	fetchDeletes
-	// beforeGC fetches all records that this node lacks, however recent, before the tombstone GC horizon
-	// advances.
+	// beforeGC fetches all records that this node lacks, however recent, so that tombstones can then be purged
+	// safely.
 	beforeGC
 	// recoverFromIntact recovers lost data from an owner whose data is intact. It also removes local values that
 	// were deleted and purged at that owner.
@@ -56,8 +56,8 @@ const (
 	recoverFromDamaged
 )
 
-// A Chunk specifies what one anti-entropy exchange compares. Its token range starts at From, and ends where either
-// node reaches its record or time limit.
+// An ExchangeChunk specifies the data that one anti-entropy exchange compares. Its token range starts at From, and
+// ends where either node reaches its record or time limit.
 type Chunk struct {
 	Purpose ExchangePurpose
 	From    uint64
@@ -111,8 +111,9 @@ type outgoingExchange struct {
 	// bytesPerToken is the average number of bytes per token in the peer's last reply, or 0 before the first reply.
 	bytesPerToken int
 	result        ExchangeResult
-	// timeoutStep determines the timeout of all messages that carry records. The timeout must not grow during a
-	// session, because the peer expires the session based on the previous message's timeout.
+	// timeoutStep is the backoff level that sets the timeout of messages with records. It is fixed for the whole
+	// session. The peer keeps an idle session open only about as long as the previous message's timeout, so a
+	// slower message could find the session expired.
 	timeoutStep pace.Step
 	allowance   *pace.Allowance
 }
@@ -356,12 +357,14 @@ func (x *outgoingExchange) findDifferingTokens(own recordDigests, opened *replic
 	return slices.Compact(tokens), nil
 }
 
-// hasRecordArrivedSinceScan reports whether a record that only the peer had is now in this node's memory. While clients
-// are writing, most differences are just writes in flight.
+// hasRecordArrivedSinceScan reports whether a record that this node lacked when it built its Merkle tree has since
+// arrived in a memtable. That is common while clients are writing, because most differences are then just writes in
+// flight.
 func (x *outgoingExchange) hasRecordArrivedSinceScan(d merkle.Difference, salt merkle.Salt) (arrived bool) {
 	x.repair.store.Engine().Latest(d.Token, func(r lsm.Record) {
 		if r.Kind == lsm.Causal && len(r.Value) > maxVersionBytes {
-			// Hashing such a large record would block writers, so treat it as a difference.
+			// Do not hash such a large record, because writers are blocked during this callback. The record then
+			// counts as still missing.
 			return
 		}
 		kr := replica.KeyRecord{Key: r.Key, Record: store.ToReplicaRecord(r)}
@@ -375,8 +378,8 @@ const (
 	// stored, so the first one after startup comes at a random point in the interval. That preserves the average
 	// rate even if the node restarts often.
 	verifyEvery = 24 * time.Hour
-	// verifyPoll is how often verifyLoop checks for work. The odd nanoseconds avoid ties with other timers, whose
-	// order a simulation could not reproduce.
+	// verifyPoll is how often a node checks whether a daily full comparison is due. The extra nanoseconds keep the
+	// timer from firing at the same instant as another, which would make simulation tests nondeterministic.
 	verifyPoll = 10*time.Second + 41*time.Nanosecond
 )
 

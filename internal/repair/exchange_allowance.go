@@ -8,8 +8,9 @@ import (
 	"example.com/kvstore/internal/cluster"
 )
 
-// exchangeTimeouts holds an adaptive timeout for each peer and ExchangePurpose. With a single timeout, one job's
-// fast replies would shrink it until another job's large records always timed out.
+// exchangeTimeouts holds a separate adaptive timeout for each peer and each kind of anti-entropy. If they shared
+// one timeout, sessions with small, fast replies would keep shrinking it, and sessions with large records would
+// always time out.
 type exchangeTimeouts struct {
 	mu struct {
 		sync.Mutex

@@ -243,9 +243,9 @@ func (ss *sessionTable) add(s *incomingSession) uint64 {
 	return id
 }
 
-// findAndExtend returns the session with the given ID, or nil. It postpones the session's expiry by the given pause
-// plus the time for one more request. That time is MaxRequest, or the time until deadline if that is longer, as on
-// a slow link.
+// findAndExtend returns the session with the given ID, or nil. It keeps the session open long enough for the peer
+// to wait for pause and then send one more request. deadline is the current request's deadline. If it allows more
+// than the normal timeout, as on a slow link, the next request gets as long.
 func (ss *sessionTable) findAndExtend(id uint64, pause time.Duration, deadline time.Time) *incomingSession {
 	ss.mu.Lock()
 	defer ss.mu.Unlock()
@@ -267,8 +267,8 @@ func (ss *sessionTable) end(id uint64) {
 	}
 }
 
-// Close drops the open sessions, whose timers would keep the node in memory. No more requests
-// may arrive.
+// Close drops the open anti-entropy sessions and stops their timers, which would keep the node from being garbage
+// collected. Call it only after the node has stopped serving requests.
 func (r *Repair) Close() {
 	r.sessions.mu.Lock()
 	defer r.sessions.mu.Unlock()

@@ -22,14 +22,14 @@ import (
 const (
 	// maxVersionBytes limits the size of the list of record versions in one anti-entropy message.
 	maxVersionBytes = 64 << 10
-	// initialBytesPerToken is the estimated size of one token's records before the first reply. Later estimates are
-	// at least minBytesPerToken.
+	// The size of the records at one token is estimated in order to size requests. The estimate starts at
+	// initialBytesPerToken, and never falls below minBytesPerToken.
 	initialBytesPerToken = 4 << 10
 	minBytesPerToken     = 128
 )
 
-// transferRecords sends and receives the records at the tokens where the two nodes differ. It stops after about
-// MaxRequest, and returns the number of tokens that it finished.
+// transferRecords sends and receives the records at the tokens where the two nodes differ. It stops after about one
+// request timeout, and returns the number of tokens that it finished.
 func (x *outgoingExchange) transferRecords(tokens []uint64) (done int, err error) {
 	for deadline := x.repair.requestDeadline(); done < len(tokens) && (done == 0 || run.Now().Before(deadline)); {
 		n, err := x.transferBatch(tokens[done:], deadline)
@@ -68,7 +68,8 @@ func (x *outgoingExchange) transferBatch(tokens []uint64, deadline time.Time) (d
 			err = ignoreNoSpace(err)
 		}
 		if len(left) > 0 {
-			// Time ran out, so the next chunk starts with the unsent keys.
+			// Time ran out before all keys were sent. Count only the tokens before the first unsent key as done, so
+			// that the next session resumes there.
 			unsent, _ := slices.BinarySearch(tokens, lsm.Token(left[0]))
 			done = min(done, unsent)
 		}
@@ -136,8 +137,8 @@ func (x *outgoingExchange) receiveRecords(records []replica.KeyRecord, tokens in
 	case err != nil || size == 0:
 		return 0, err
 	case x.throttleCategory() == pace.Heal:
-		// Pace recovery by the time that its writes took, not by the WAL's spare capacity. Lost data must be
-		// restored even if that slows client writes down.
+		// During recovery, pause only in proportion to the time that the write took. Unlike other repairs, do not
+		// wait for spare WAL bandwidth: lost data must be restored even if that slows clients down.
 		return x.repair.store.Throttle.PauseAfter(pace.Heal, run.Since(began)), nil
 	}
 	return x.repair.store.Throttle.Charge(x.throttleCategory(), size), nil

@@ -10,8 +10,9 @@ import (
 )
 
 // This file lets a node with a full disk fetch the deletes that it missed, to free space. Normal anti-entropy and
-// hinted handoff stop at the first value that the full disk rejects, and never reach the deletes after it. A delete
-// pass continues after rejections. Values may still be missing afterwards, so pending repairs stay pending.
+// hinted handoff stop at the first value that the full disk rejects, and never reach the deletes after it. The
+// anti-entropy in this file skips rejected values instead. Those values are still missing afterwards, so the
+// partitions do not count as repaired.
 
 const (
 	// minDeleteFetchInterval is how long a node with a full disk waits, at least, before it asks the same peer for
@@ -22,10 +23,10 @@ const (
 	deleteFetchPauseFactor = 4
 )
 
-// A missedDeletesFetch is an antiEntropyPass that fetches only deletes.
+// A missedDeletesFetch tracks the progress of a node with a full disk in fetching missed deletes from one peer.
 type missedDeletesFetch struct {
 	antiEntropyPass
-	took time.Duration // time spent on the pass so far
+	took time.Duration // time spent on the fetch so far
 }
 
 // fetchDeletesIfDiskFull fetches missed deletes from a peer if this node's disk is full. It stops after about
@@ -54,8 +55,8 @@ func (r *Repair) fetchDeletesIfDiskFull(v *cluster.View, peer *peerRepairState) 
 	}
 }
 
-// tokensWithLocalRecords returns the tokens at which this node has a record, because only there can a delete free
-// space. If time runs out, it lowers x.Hi to the last token that it checked.
+// tokensWithLocalRecords returns those of the tokens at which this node has a record. A delete for any other token
+// would free no space. If time runs out, it ends the session's token range at the last token that it checked.
 func (x *outgoingExchange) tokensWithLocalRecords(tokens []uint64) (held []uint64, err error) {
 	since := run.Now()
 	until := x.workDeadline()

@@ -61,8 +61,8 @@ func (r *Repair) recoverLostData() time.Duration {
 		}
 		return 0
 	case v == nil:
-		// Retry soon. A node that replaces a lost one signals its data loss just before it learns the cluster's
-		// membership.
+		// The cluster's membership is not known yet. Retry soon, because a node that replaces a lost one gets here
+		// just before it learns the membership.
 		return viewRetryDelay
 	case !r.cluster.HasComparedClock():
 		return viewRetryDelay
@@ -122,9 +122,9 @@ func (r *Repair) prepareRecovery(v *cluster.View) (err error) {
 		r.Counts.Damages.Add(1)
 		r.events.Damaged(DataLossEvent{Partitions: loss.Partitions})
 	}
-	// If the node has lost its own metadata too, replace that with safe values. Reject all sloppy-quorum hints up
-	// to the given timestamp, in case the node had promised to. Also schedule a repair of every owned partition, in
-	// case one was pending.
+	// compensate runs if the node has also lost its own metadata, and assumes the worst about what that contained.
+	// The node may have promised to reject sloppy-quorum hints up to some timestamp, so it renews that promise. It
+	// may have had repairs pending, so it schedules a repair of every partition that it owns.
 	compensate := func(closed uint64) error {
 		if _, err := r.hints.RaiseClosedTimestamp(closed, r.requestDeadline()); err != nil {
 			return err
@@ -165,12 +165,12 @@ func (r *Repair) recoverReplicaSet(v *cluster.View, g cluster.Group, loss store.
 // recoverPartitions fetches the lost data of g's partitions from their other owners. If horizonKept is set, it
 // compares only the records newer than the tombstone GC horizon.
 //
-// The sources depend on how many owners are complete, meaning that they have lost no data:
-//   - N−W+1 complete owners, where W is a majority, are enough. Together they have every write that a majority
+// The sources depend on how many owners are intact, meaning that they have lost no data:
+//   - N−W+1 intact owners, where W is a majority, are enough. Together they have every write that a majority
 //     acknowledged.
-//   - If fewer are complete, all other owners must answer.
-//   - If none is complete, as after a power failure at all of them, their remaining data is merged. This is allowed
-//     only if they lost nothing but unsynced writes (rule: unsynced-lost), or if an owner was expelled.
+//   - If fewer are intact, all other owners must answer.
+//   - If none is intact, as after a power failure at all of them, their remaining data is merged. This is allowed
+//     only if they lost nothing but unsynced writes (rule: unsynced-lost), or if an owner was removed by force.
 func (r *Repair) recoverPartitions(v *cluster.View, g cluster.Group, loss store.DataLoss, horizonKept bool) error {
 	began := r.store.Generation(v.Number)
 	h := r.prepareRecoverySources(v, g, loss)
@@ -224,7 +224,7 @@ func (r *Repair) recoverPartitions(v *cluster.View, g cluster.Group, loss store.
 // is intact.
 type recoverySources struct {
 	intact, damaged []uint64
-	// hasQuorum is set if enough owners have intact data to recover from them alone. See hasRecoveryQuorum.
+	// hasQuorum is set if enough owners have intact data to recover from them alone.
 	hasQuorum bool
 	// unreachableErr is the error of an owner that did not answer, or nil.
 	unreachableErr error
@@ -261,9 +261,9 @@ func (r *Repair) prepareRecoverySources(v *cluster.View, g cluster.Group, loss s
 	return h
 }
 
-// hasRecoveryQuorum reports whether the owners with intact data (complete) overlap every majority, and so have
-// every write that a majority acknowledged. To protect LocalQuorum writes, the same must hold within this data
-// centre, unless this node is the only owner there.
+// hasRecoveryQuorum reports whether the owners with intact data overlap every majority, and so have every write
+// that a majority acknowledged. To protect LocalQuorum writes, the same must hold within this data centre, unless
+// this node is the only owner there.
 func hasRecoveryQuorum(v *cluster.View, owners, intact []uint64) bool {
 	near := func(uids []uint64) int {
 		return len(slices.DeleteFunc(slices.Clone(uids), func(uid uint64) bool { return !v.Node(uid).Near }))
@@ -293,9 +293,9 @@ func (r *Repair) fenceOldWritesForRecovery(partitions ring.Set, upTo uint64) err
 	return nil
 }
 
-// rebuildByStreaming fills a node that replaces a lost one by bulk streaming (rule: fill). That is faster than
-// anti-entropy, which looks up each record on both nodes. It returns the partitions that cannot be streamed,
-// because too few owners have intact data or an owner runs an older version.
+// rebuildByStreaming copies whole partitions to this node when it replaces a lost node (rule: fill). Streaming is
+// faster than anti-entropy, which looks up each record on both nodes. It returns the partitions that cannot be
+// streamed, because too few owners have intact data or an owner runs an older version.
 func (r *Repair) rebuildByStreaming(v *cluster.View, partitions ring.Set, loss store.DataLoss) (rest ring.Set, err error) {
 	healed := 0
 	job := move.RebuildJob{Sources: map[int][]uint64{}, Loss: loss, Began: r.store.Generation(v.Number),

@@ -9,13 +9,15 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// A recoveryAttempt tracks the progress of the exchanges that recover a set of partitions. It is kept after a
-// failure, so that a recovery finishes even if its sources have frequent outages.
+// A recoveryAttempt tracks the progress of fetching lost partitions from their other owners, the sources. A failed
+// attempt is kept and resumed, so that recovery finishes even if the sources have frequent outages.
 type recoveryAttempt struct {
 	generation store.Generation
 	// fencedUpTo is the timestamp up to which the sources have promised to reject new writes.
-	fencedUpTo      uint64
-	damaged, intact []uint64 // the UIDs of the sources
+	fencedUpTo uint64
+	// damaged lists the UIDs of the source owners that have lost data too, and intact lists the UIDs of those that
+	// have not.
+	damaged, intact []uint64
 	partitions      ring.Set
 	// horizonKept is set if the tombstone GC horizons survived the data loss, so that only newer records are
 	// compared.
@@ -72,7 +74,8 @@ func (r *Repair) fetchFromSources(f *recoveryAttempt) ([]vclock.Dot, error) {
 
 func (f *recoveryAttempt) isCurrentSourceIntact() bool { return f.sourcesDone >= len(f.damaged) }
 
-// recordChunkResult updates the progress after one try of a chunk. It returns err only if retrying is pointless.
+// recordChunkResult updates the recovery's progress after an anti-entropy session on one token range. It returns
+// the session's error if the recovery must start over, and nil if it can continue or retry the range.
 func (f *recoveryAttempt) recordChunkResult(result ExchangeResult, err error) error {
 	if requiresRecoveryRestart(err) {
 		return err
@@ -95,5 +98,6 @@ func (f *recoveryAttempt) recordChunkResult(result ExchangeResult, err error) er
 	return nil
 }
 
-// requiresRecoveryRestart reports whether err changes what a recovery must fetch, or from which owners.
+// requiresRecoveryRestart reports whether a recovery must start over after err instead of resuming. That is the
+// case if an owner turns out to have lost data, or if comparing only recent records is not enough.
 func requiresRecoveryRestart(err error) bool { return errs.Is(err, errs.Damaged, errHorizonReset) }

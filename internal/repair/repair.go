@@ -53,8 +53,9 @@ type Repair struct {
 	idCounter      atomic.Uint64
 	lastHint       atomic.Int64 // when hints last arrived, in Unix nanoseconds
 
-	timeouts         exchangeTimeouts
-	failedRecoveries []*recoveryAttempt // owned by recoveryLoop
+	timeouts exchangeTimeouts
+	// failedRecoveries holds the interrupted recoveries that can be resumed. Only recoveryLoop uses it.
+	failedRecoveries []*recoveryAttempt
 }
 
 // New returns a Repair. It loads the stored repair requests and registers the message handlers.
@@ -81,7 +82,8 @@ func (r *Repair) Start() {
 	r.life.Go(r.recoveryLoop)
 }
 
-// CatchUpAge returns how long this node has continuously had lost data or pending repair requests.
+// CatchUpAge returns how long this node has been behind the other owners, because it has lost data or is known to
+// have missed writes.
 func (r *Repair) CatchUpAge() time.Duration {
 	now := run.Now()
 	return max(r.recovering.Age(now), r.requests.pendingAge.Age(now))

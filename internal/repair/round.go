@@ -20,8 +20,8 @@ import (
 
 const (
 	// firstRoundDelay is the time from startup to the first tombstone GC round, in which the owners agree on which
-	// tombstones may be purged. The odd value avoids ties with the 5-second anti-entropy timer, so that simulations
-	// are deterministic.
+	// tombstones may be purged. It is not a multiple of the 5-second anti-entropy interval, because timers that
+	// fire together make simulation tests nondeterministic.
 	firstRoundDelay = 17 * time.Second
 	// roundInterval is the time between two attempts to advance a partition's tombstone GC horizon.
 	roundInterval = 30 * time.Second
@@ -115,14 +115,14 @@ func (r *Repair) awaitHintedHandoff() {
 	}
 }
 
-// CoordinatedOwnerGroups returns the replica sets whose tombstone GC horizon this node is responsible for
-// advancing. In each set, that is the task of the owner with the lowest UID.
+// ReplicaSetsToCoordinate returns the replica sets for which this node coordinates tombstone GC. In each set, the
+// coordinator is the owner with the lowest UID.
 func (r *Repair) CoordinatedOwnerGroups(v *cluster.View) []cluster.Group {
 	return slices.DeleteFunc(slices.Clone(v.Groups()), func(g cluster.Group) bool { return g.Owners[0] != r.store.Self.UID })
 }
 
-// RunHorizonRound advances the tombstone GC horizon of a group of partitions at all their owners. A round has three
-// steps:
+// RunGCRound advances the tombstone GC horizon of a group of partitions at all their owners. The horizon is the
+// timestamp up to which tombstones may be purged. A round has three steps:
 //   - Every owner promises to reject writes older than the new horizon.
 //   - Every owner fetches and merges the records that it lacks from the others.
 //   - Every owner stores the new horizon.
@@ -134,8 +134,8 @@ func (r *Repair) RunHorizonRound(v *cluster.View, g cluster.Group) error {
 	return r.runGCRound(v, g, 0)
 }
 
-// runGCRound implements RunHorizonRound. If repeatHorizon is not 0, the owners only compare their records and keep
-// that tombstone GC horizon.
+// runGCRound runs a tombstone GC round, and retries it with fewer partitions if some hold it up. If
+// unchangedHorizon is not 0, the owners compare their records but keep that GC horizon instead of advancing it.
 func (r *Repair) runGCRound(v *cluster.View, g cluster.Group, unchangedHorizon uint64) error {
 	if defences.MovePause {
 		g.Partitions = g.Partitions.Without(v.InMove)
@@ -148,7 +148,7 @@ func (r *Repair) runGCRound(v *cluster.View, g cluster.Group, unchangedHorizon u
 		part.Partitions = r.partitionsForNextGCRound(v, g)
 		lost, err := r.tryGCRound(v, part, unchangedHorizon)
 		if errors.Is(err, errFetchTooSlow) {
-			// Try again. partitionsForNextGCRound now returns fewer partitions.
+			// The round was too slow, and its size limit has been lowered. Retry with fewer partitions.
 			continue
 		}
 		if errors.Is(err, errs.NoSpace) {
@@ -187,7 +187,8 @@ func (r *Repair) tryGCRound(v *cluster.View, g cluster.Group, unchangedHorizon u
 	}
 	actors := make([]uint64, len(g.Owners))
 	roundBegan := run.Now()
-	var slowest time.Duration // duration of the slowest merge
+	// slowest is the longest time that an owner took to fetch its missing records.
+	var slowest time.Duration
 	for _, m.Step = range []byte{replica.RoundPromise, replica.RoundMerge, replica.RoundRecord} {
 		// Check that all owners are still up before any of them saves the new tombstone GC horizon. An owner that
 		// died during the previous step would be left with a lower horizon than the others.
@@ -197,8 +198,9 @@ func (r *Repair) tryGCRound(v *cluster.View, g cluster.Group, unchangedHorizon u
 			}
 		}
 		if m.Step == replica.RoundRecord && unchangedHorizon == 0 {
-			// Send each owner's version vector actor ID, to be saved with the new tombstone GC horizon. Skip this
-			// if the horizon stays the same, because the IDs saved with it must never change.
+			// Along with a new tombstone GC horizon, the owners save the ID that each of them uses in version
+			// vectors. A round that keeps the old horizon sends no IDs, because those saved with a horizon must
+			// never change.
 			m.SetActors(actors)
 		}
 		for _, uid := range append(others, r.store.Self.UID) {
@@ -220,12 +222,14 @@ func (r *Repair) tryGCRound(v *cluster.View, g cluster.Group, unchangedHorizon u
 }
 
 // retryGCStepUntilDone asks one owner to perform a step of a tombstone GC round, and retries while the owner is
-// busy. If the round has only one partition, the owner may fetch records for as long as it makes progress. After
-// longFetchTime, the step is also retried while the owner is down, so that the work done so far is not lost.
+// busy. It gives up on a slow owner if the round could be split into smaller ones. A round of one partition
+// continues as long as the owner makes progress. Once the round has run for longFetchTime, the step is retried even
+// while the owner is down, so that the work done so far is not lost.
 func (r *Repair) retryGCStepUntilDone(uid uint64, m replica.RoundStep, g cluster.Group, roundBegan time.Time) (replica.RoundReply, error) {
 	began := run.Now()
 	reminded := run.Now()
-	var done uint64 // merge progress, from 0 to fullFetchProgress
+	// done is how far the owner is in fetching its missing records, from 0 to fullFetchProgress.
+	var done uint64
 	fetching := m.Step == replica.RoundMerge
 	divisible := fetching && g.Partitions.Len() > 1 && defences.ShortRounds
 	for tries := 1; ; tries++ {
@@ -254,8 +258,8 @@ func (r *Repair) retryGCStepUntilDone(uid uint64, m replica.RoundStep, g cluster
 			r.roundSizes.adjustToFetchTime(g, whole, false)
 			return reply, errFetchTooSlow
 		case divisible && done == 0 && tries == stepTries:
-			// The owner has reported no progress, which older releases never do. Assume that it was given too many
-			// partitions, and use fewer next time.
+			// The owner used up its attempts without reporting any progress. It may run an older release, which
+			// cannot report progress. Assume that it was given too many partitions, and use fewer next time.
 			r.roundSizes.adjustToFetchTime(g, roundSizeFactor*targetFetchTime, false)
 			return reply, err
 		case tries == stepTries || !r.life.Pause(retryPause):
@@ -289,8 +293,9 @@ func (r *Repair) chooseGCHorizon(v *cluster.View, m replica.RoundStep) (uint64, 
 	m.Step = replica.RoundFloor
 	m.Horizon = r.store.Clock.StampFromNow(-r.life.MaxClockOffset - r.life.MaxRequest)
 	if len(m.Owners) == 1 {
-		// Cap the tombstone GC horizon at the last timestamp that this node issued. No other owner checks its
-		// clock, and a horizon in the future would make the node reject its own writes.
+		// This node is the only owner, so no peer would notice if its clock jumped ahead. A tombstone GC horizon in
+		// the future would make the node reject its own writes, so cap it at the last timestamp that the node
+		// issued.
 		m.Horizon = min(m.Horizon, r.store.Clock.Last())
 	}
 	for i := 0; i < len(v.Nodes) && v.Sloppy && defences.ClosedHints; i++ {
@@ -307,7 +312,7 @@ func (r *Repair) chooseGCHorizon(v *cluster.View, m replica.RoundStep) (uint64, 
 	return m.Horizon, nil
 }
 
-// RequestRoundStep makes a member, which may be this node, perform one step of a tombstone GC round. Steps may be
+// RequestGCRoundStep makes a member, which may be this node, perform one step of a tombstone GC round. Steps may be
 // repeated.
 func (r *Repair) RequestRoundStep(uid uint64, m replica.RoundStep) (replica.RoundReply, error) {
 	m.To = uid
@@ -323,8 +328,8 @@ func (r *Repair) RequestRoundStep(uid uint64, m replica.RoundStep) (replica.Roun
 }
 
 // sendGCRoundStep sends a step of a tombstone GC round to another member. Most steps wait for that member's disk,
-// so their timeout is adaptive. The merge step has a fixed timeout, because it runs in the background and the reply
-// only reports its progress.
+// so their timeout is adaptive. The step that fetches missing records has a fixed timeout, because it runs in the
+// background and the reply only reports its progress.
 func (r *Repair) sendGCRoundStep(uid uint64, m *replica.RoundStep) cluster.Answer {
 	to := r.cluster.View().Node(uid)
 	if to == nil || m.Step == replica.RoundMerge {
@@ -339,13 +344,14 @@ func (r *Repair) sendGCRoundStep(uid uint64, m *replica.RoundStep) cluster.Answe
 	return a
 }
 
-// An idle cluster does not advance its tombstone GC horizons, because that makes every owner write to disk. Its GC
-// rounds propose the current horizon again. They still compare the replicas, so the coordinator notices writes that
-// only other owners accepted.
+// An idle cluster does not advance its tombstone GC horizons, because that makes every owner write to disk. It
+// still runs GC rounds with the unchanged horizon. These compare the replicas, so the coordinator notices writes
+// that only other owners accepted.
 //
-// A replica set counts as idle only after two advances since its last write. A disk snapshot taken during the first
-// advance may lack a delete, and yet look current when it is restored. After the second advance, the snapshot is
-// recognized as stale (rule: older-copy).
+// After the last write, the horizon must advance twice before the replica set counts as idle. The reason is that a
+// node restored from an old disk snapshot is detected by its outdated horizon (rule: older-copy). A snapshot taken
+// during the first advance may already know of that horizon and still lack a delete. The second advance makes such
+// a snapshot detectable.
 
 // recentGCHorizons remembers each partition's last two tombstone GC horizons, as set by this node in the current
 // epoch.
@@ -392,9 +398,9 @@ func (h *recentGCHorizons) minAcrossPartitions(v *cluster.View, partitions ring.
 const (
 	// idleRoundsPerInterval is how many replica sets without new writes get a tombstone GC round per roundInterval.
 	idleRoundsPerInterval = 6
-	// Every idle replica set gets a tombstone GC round at least once in maxIdleIntervals times roundInterval, so
-	// that monitoring does not report GC as stalled. This overrides idleRoundsPerInterval when there are hundreds
-	// of sets, as with several data centres.
+	// maxIdleIntervals is the most GC intervals that an idle replica set goes without a tombstone GC round. With
+	// longer gaps, monitoring would report GC as stalled. If there are hundreds of sets, as with several data
+	// centres, this takes precedence over idleRoundsPerInterval.
 	maxIdleIntervals = 20
 )
 
@@ -507,9 +513,10 @@ func (s *gcRoundSizeLimits) isLimited(g cluster.Group) bool {
 	return s.byOwners[hashOwnerUIDs(g.Owners)] != 0
 }
 
-// adjustToFetchTime sizes g's next tombstone GC round to take about targetFetchTime. merge is the measured or
-// estimated time of the slowest owner. Only an unfinished round reduces the size, because on a slow disk even the
-// smallest round takes long.
+// adjustToFetchTime sets the number of partitions in g's next tombstone GC round, so that it takes about
+// targetFetchTime. fetchTime is how long the slowest owner needed, or would have needed, to fetch its missing
+// records in this round. A round that finished never lowers the number, because on a slow disk even the smallest
+// round takes long.
 func (s *gcRoundSizeLimits) adjustToFetchTime(g cluster.Group, fetchTime time.Duration, finished bool) {
 	s.Lock()
 	defer s.Unlock()

@@ -44,8 +44,9 @@ type gcRoundState struct {
 	began      time.Time
 	expires    atomic.Int64 // in Unix nanoseconds
 
-	progress     atomic.Uint64 // merge progress, from 0 to fullFetchProgress
-	fetchStarted atomic.Bool   // set once the merge has started
+	// progress is how far this node is in fetching its missing records, from 0 to fullFetchProgress.
+	progress     atomic.Uint64
+	fetchStarted atomic.Bool
 	// fetchDone is closed when this node has finished fetching records from the other owners. fetchErr and unstored
 	// are valid from then on.
 	fetchDone chan struct{}
@@ -72,7 +73,8 @@ func (r *Repair) serveGCRoundStep(q cluster.Request) {
 // continues in the background if it cannot finish before the deadline.
 func (r *Repair) performGCRoundStep(m *replica.RoundStep, deadline time.Time) (p replica.RoundReply) {
 	v := r.cluster.View()
-	// Keep only the bits of real partitions, because the message may carry actor IDs after the end of the bitmap.
+	// m.Partitions is a bitmap that may have other data (the owners' actor IDs) appended. Keep only the bits that
+	// stand for partitions.
 	partitions := v.Ring.Select(ring.Set(m.Partitions).Has)
 	isGroup := func(g cluster.Group) bool {
 		return slices.Equal(g.Owners, m.Owners) && partitions.Without(g.Partitions).Len() == 0
@@ -113,8 +115,8 @@ func (r *Repair) performGCRoundStep(m *replica.RoundStep, deadline time.Time) (p
 }
 
 // fenceOldWritesForGCRound performs the first step of a tombstone GC round: this node promises to reject writes
-// with timestamps up to m.Horizon. It returns this node's actor ID in version vectors, or 0 if that ID may have
-// changed since m.Horizon.
+// with timestamps up to m.Horizon. It returns the ID that identifies this node's writes in version vectors, or 0 if
+// the node may have changed that ID since the time m.Horizon.
 func (r *Repair) fenceOldWritesForGCRound(m *replica.RoundStep, partitions ring.Set) (actor uint64, err error) {
 	x := &gcRoundState{
 		horizon:    m.Horizon,
@@ -165,7 +167,8 @@ func (r *Repair) continueGCRound(
 	sameRound := x != nil && x.generation.Epoch == m.Epoch && x.horizon == m.Horizon
 	switch {
 	case x == nil && m.Step == replica.RoundRecord && r.isGCHorizonSaved(partitions, m.Horizon):
-		return 0, nil, nil // The step is repeated because its first answer was lost.
+		// The horizon is already saved. The coordinator has repeated its request because the first reply was lost.
+		return 0, nil, nil
 	case !sameRound || x.expired():
 		return 0, nil, errs.Stale
 	case x.generation != r.store.Generation(m.Epoch) || x.partitions.Overlaps(r.store.Damage.IncompletePartitions()):
@@ -207,8 +210,8 @@ func (r *Repair) isGCHorizonSaved(partitions ring.Set, horizon uint64) bool {
 	return true
 }
 
-// awaitMissingRecords starts fetchMissingRecords in the background if necessary, and waits for its result.
-// errs.Overloaded means that the caller should ask again.
+// awaitMissingRecords waits until this node has fetched the records that it lacks from the other owners. The first
+// call starts the fetch in the background. errs.Overloaded means that the caller should ask again later.
 func (r *Repair) awaitMissingRecords(x *gcRoundState, owners []uint64, deadline time.Time) error {
 	begun := x.fetchStarted.Swap(true)
 	if !begun {
@@ -268,7 +271,8 @@ func (r *Repair) fetchMissingRecords(x *gcRoundState, owners []uint64) error {
 				// Give up, because a tombstone GC round must finish in the membership epoch in which it began.
 				return errs.Stale
 			}
-			// A long-running merge has more work to lose, so it gets more tries.
+			// Give up after a few consecutive failures, unless the round has already run for long and much work
+			// would be lost.
 			outOfTries := failed >= maxFetchFailures && run.Since(x.began) < longFetchTime
 			if x.expired() || outOfTries {
 				return errs.NotReady

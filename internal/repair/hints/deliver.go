@@ -19,21 +19,24 @@ import (
 // anti-entropy (dirty marks).
 type hintDelivery struct {
 	owner uint64
-	// hints holds the outbox keys of the hints, and their versions when they were read.
+	// hints identifies the stored hints that the message carries, by key and version. A hint whose version has
+	// changed by the time of the reply must not be deleted.
 	hints []store.OutboxEntry
 	// sloppy is set if the message carries sloppy-quorum hints. They are never mixed with ordinary hints.
 	sloppy bool
-	// marks holds the partitions that the message reports as needing anti-entropy. Each value counts how often the
-	// partition had been marked when the message was sent, which reveals later whether it was marked again.
+	// marks holds the partitions that the message tells the owner to repair. Each value is the number of times that
+	// the partition had been marked dirty at sending. If the number has grown by the time of the reply, the owner
+	// has missed more writes, and the mark must stay.
 	marks  map[replica.Mark]uint64
 	worked time.Duration // time spent processing the hints
 	bytes  int           // size of the message
-	step   pace.Step
-	// allowance adapts the timeout of messages to this owner. step is its backoff level when this message was sent.
+	// step is the backoff level that determined this message's timeout.
+	step pace.Step
+	// allowance is the adaptive timeout for hints to this owner. The reply updates it.
 	allowance *pace.Allowance
 	answer    cluster.Answer
-	// relayed lists the identical hints that the recipient forwards to other owners in its data centre. See
-	// addHintsToRelay.
+	// relayed has an entry for each other owner to which the recipient passes some of these hints on, within its
+	// own data centre.
 	relayed []*hintDelivery
 }
 
@@ -180,7 +183,7 @@ func (h *Hints) fillBatch(d *hintDelivery, q *replica.Batch, credit int) bool {
 	case len(q.Records) > 0 || h.inFlightTo(d.owner).messages > 0:
 		return true
 	case resumed:
-		// The cursor has reached the end and is closed, so this call scans from the beginning.
+		// The previous scan of the stored hints has ended. Start a new scan from the beginning.
 		return h.fillBatch(d, q, credit)
 	}
 	// A full scan found no hint, so the backlog counters are wrong. Reset them.
@@ -189,7 +192,8 @@ func (h *Hints) fillBatch(d *hintDelivery, q *replica.Batch, credit int) bool {
 	return false
 }
 
-// peek reads the owner's next hint into c.ahead. At the end of the outbox, c.ahead.Present is false.
+// peek returns the owner's next hint without consuming it, and buffers it in c.ahead. If there are no more hints,
+// c.ahead.Present is false.
 func (c *hintCursor) peek(owner uint64) (replica.Hint, error) {
 	for !c.ahead.Present {
 		e, err, ok := c.next()
@@ -224,8 +228,8 @@ func (h *Hints) handleDeliveryFailure(owner uint64) {
 	delete(h.inFlight, owner)
 }
 
-// handleDeliveryReply deletes the hints and dirty marks that an owner has confirmed, unless they were rewritten in
-// the meantime. It also records the owner's flow-control credit.
+// handleDeliveryReply processes an owner's reply. It deletes the hints and dirty-partition marks that the owner has
+// confirmed, unless they were rewritten in the meantime. It also records the owner's flow-control credit.
 func (h *Hints) handleDeliveryReply(d *hintDelivery) {
 	f := h.inFlightTo(d.owner)
 	f.remove(d)
@@ -242,7 +246,8 @@ func (h *Hints) handleDeliveryReply(d *hintDelivery) {
 		return
 	}
 	if err != nil {
-		// A test has disabled the safety rule, so treat every hint as confirmed.
+		// The delivery failed, but a test has switched off the check for acknowledgements. Treat every hint as
+		// confirmed.
 		reply.Statuses = make([]replica.Status, d.hintCount())
 	}
 	began := run.Now()
@@ -319,8 +324,8 @@ func (h *Hints) collectConfirmedHints(d *hintDelivery, statuses []replica.Status
 // maxInFlightBytes limits the size of the unanswered messages to one owner. The last message may exceed it.
 const maxInFlightBytes = 4 << 20
 
-// An inFlightMessages tracks the unanswered messages to one owner. They come from one scan of the outbox, and the next
-// scan starts only when all are answered, so no hint is in flight twice.
+// inFlightMessages tracks the unanswered messages to one owner. They all come from one scan of the stored hints.
+// The next scan starts only when all are answered, so no hint is in flight twice.
 type inFlightMessages struct {
 	window   pace.Window
 	step     pace.Step // backoff level of the last message's timeout
@@ -330,8 +335,8 @@ type inFlightMessages struct {
 	hasDirtyMarks bool
 	// failed is set if a message has failed. The backoff starts when the other messages are answered.
 	failed bool
-	// failedRelayTargets lists the nodes to which the recipient has failed to relay hints. It is reset for each scan of the
-	// stored hints.
+	// failedRelayTargets lists the owners to which the recipient could not pass hints on. It is not asked to relay
+	// to them again until the next scan of the stored hints.
 	failedRelayTargets []uint64
 }
 
@@ -395,9 +400,9 @@ func (h *Hints) isDeliveringTo(owner uint64) bool {
 	return h.cursors[owner] != nil || awaitsAnswers
 }
 
-// addHintsToRelay lets one copy of each record cross the WAN for several owners. It finds the other owners in the
-// recipient's data centre for which the same hints are stored, and adds them to d.relayed. For each, in the same
-// order, it returns which records of q the recipient must forward.
+// addHintsToRelay saves WAN traffic when several owners in a remote data centre have missed the same writes. The
+// batch q goes to just one of them, which relays its records to the rest. The result says which records each of
+// those owners needs. Their hints are added to d.relayed, in the same order.
 func (h *Hints) addHintsToRelay(d *hintDelivery, to *cluster.Node, q *replica.Batch) (shares []replica.BatchShare) {
 	canPassOn := !to.Near && !to.Degraded && to.SparesLinks()
 	if !canPassOn || q.Counted {
@@ -432,7 +437,7 @@ func (h *Hints) addHintsToRelay(d *hintDelivery, to *cluster.Node, q *replica.Ba
 // findIdenticalHint looks up the hint stored for the given owner and r's key. It reports whether that hint contains
 // exactly r and is not a sloppy-quorum hint. The returned entry has only its key and version set.
 func (h *Hints) findIdenticalHint(r replica.KeyRecord, owner uint64) (entry store.OutboxEntry, identical bool) {
-	// After a read error, e.Present is false.
+	// Ignore a read error, which makes the hint count as not found.
 	e, _ := h.store.ReadOutbox((&replica.Hint{Target: owner, KeyRecord: r}).StoreKey())
 	hint, err := replica.DecodeHint(e.Key, e.Value)
 	found := e.Present && err == nil
@@ -449,9 +454,9 @@ func (d *hintDelivery) hintCount() int {
 	return n
 }
 
-// collectConfirmedRelayedHints is like collectConfirmedHints, for the hints that the recipient forwarded to other owners
-// in its data centre. It also returns the amounts to subtract from their backlogs. An owner that failed may be
-// hanging, so nothing more is forwarded to it during this scan of the outbox.
+// collectConfirmedRelayedHints processes the statuses of the hints that d's recipient relayed to other owners. It
+// returns the entries that delete the confirmed hints, and the amounts to subtract from those owners' backlogs. An
+// owner that failed may be hanging, so nothing more is relayed to it during this scan of the stored hints.
 func (h *Hints) collectConfirmedRelayedHints(d *hintDelivery, statuses []replica.Status) (deletes []store.OutboxEntry, counts []backlogDelta) {
 	for _, s := range d.relayed {
 		done, size, retry := h.collectConfirmedHints(s, statuses)

@@ -1,10 +1,10 @@
 // Package hints implements hinted handoff. It stores acknowledged writes for owners that missed them, and delivers
 // them when the owner is back.
 //
-// The store's outbox holds at most one hint per owner and key. If there is no space or time for a hint, a dirty
-// mark is stored instead, which tells the owner to run anti-entropy on the partition. A sloppy-quorum hint
-// (replica.Hint.Counted) stands in for an owner in a Sloppy write, as in Dynamo. These hints have their own closed
-// timestamp, one per node, at or below which the node accepts no more of them.
+// Hints are stored in the outbox, a node-local part of the store, with at most one hint per owner and key. If there
+// is no space or time for a hint, a dirty mark is stored instead, which tells the owner to run anti-entropy on the
+// partition. A sloppy-quorum hint (replica.Hint.Counted) counts towards a write's quorum in place of an owner, as
+// in Dynamo. Each node has a closed timestamp, at or below which it accepts no more sloppy-quorum hints.
 //
 //	accepting a hint; the main loop         hints.go
 //	writing hints and dirty marks to disk   save.go
@@ -17,7 +17,7 @@
 //   - A sloppy-quorum hint is never replaced by a dirty mark. It is accepted only above the closed timestamp, which
 //     then stays below the hint. No horizon passes the closed timestamp of any member's hints, so no owner rejects
 //     the hint, or purges a newer tombstone, before the hint is delivered.
-//   - When a key's owners change, its sloppy-quorum hints are readdressed to them (rule: hints-follow).
+//   - When a key's owners change, its sloppy-quorum hints are redirected to them (rule: hints-follow).
 //   - One goroutine owns the state and writes the outbox. Other goroutines post work to its inbox.
 //
 // This package calls cluster and store. Packages coord, repair, move and inspect call it.

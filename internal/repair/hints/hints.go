@@ -27,8 +27,9 @@ const (
 	pollEvery = 250 * time.Millisecond
 	// batchDelay is how long hints are collected so that they share one sync.
 	batchDelay = 20 * time.Millisecond
-	// urgentBatchDelay replaces batchDelay if a caller is waiting. It is not zero, because the hint goroutine would
-	// then race with the WAL's goroutine and make simulations nondeterministic.
+	// urgentBatchDelay is how long hints are collected before a sync if a caller is waiting for it. With no delay
+	// at all, the hint goroutine would race with the WAL's goroutine, which would make simulation tests
+	// nondeterministic.
 	urgentBatchDelay = 2 * time.Millisecond
 	// yieldEvery is how many hints are stored or deleted before other goroutines get a turn.
 	yieldEvery = 16
@@ -49,7 +50,7 @@ type Hints struct {
 		inbox
 	}
 	pending atomic.Pointer[map[uint64]Backlog]
-	// backlogTimer tracks how long this node has had undelivered hints or dirty marks.
+	// backlogTimer tracks how long this node has continuously had something to deliver.
 	backlogTimer pace.BacklogTimer
 
 	// yielder lets other goroutines run after every yieldEvery hints.
@@ -66,22 +67,23 @@ type Hints struct {
 	closedStamp uint64
 	// minSloppyStamp is a lower bound on the timestamps of the stored sloppy-quorum hints.
 	minSloppyStamp uint64
-	// minSloppyIsStale is set if hints were removed, so that minSloppyStamp may be too low.
+	// minSloppyIsStale is set if the oldest sloppy-quorum hint may have been deleted, so that minSloppyStamp must
+	// be recomputed.
 	minSloppyIsStale bool
-	// redirectedInEpoch is the last epoch in which the stored hints were redirected to their keys' current owners. See
-	// redirectHintsToNewOwners.
+	// redirectedInEpoch is the last membership epoch in which the stored hints were redirected to their keys'
+	// current owners. Zero forces another check.
 	redirectedInEpoch uint64
-	// retryRedirectAt is the earliest time at which redirectHintsToNewOwners runs again after a failure.
+	// retryRedirectAt is the earliest time to retry after a failure to redirect hints to new owners.
 	retryRedirectAt time.Time
 }
 
-// An inbox holds the work that other goroutines have queued for the loop.
+// An inbox holds the work that is queued for the goroutine that stores and delivers hints.
 type inbox struct {
 	writes  []*missedWrite
 	bytes   int // total size of writes
 	marks   map[replica.Mark]bool
 	answers []*hintDelivery
-	calls   []func() // queued by runOnHintGoroutine
+	calls   []func() // functions to run on the hint goroutine
 }
 
 // A missedWrite is a write that must be stored as a hint for some owners.
@@ -127,8 +129,8 @@ func Open(life *run.Lifecycle, st *store.Store, cl *cluster.Cluster, limit int64
 			h.handoff.Kept(hint.Target, 1, e.Size())
 			h.minSloppyStamp = min(h.minSloppyStamp, sloppyHintTimestamp(&hint))
 			if hint.Counted {
-				// Record that this node is not empty, because a sloppy-quorum hint may be the only copy of an
-				// acknowledged write.
+				// Record that this node holds data, even if its own replicas are empty. A sloppy-quorum hint may be
+				// the only copy of an acknowledged write.
 				st.JoinFence.MarkHasData()
 			}
 		} else if mark, err := replica.DecodeMark(e.Key); err == nil {
@@ -169,22 +171,23 @@ func (h *Hints) StoreSloppyHint(epoch uint64, rec replica.KeyRecord, owners []ui
 		// rebalancing yet, so nothing would redirect the hint to the new owners.
 		done(replica.NotReady)
 	case h.store.Damage.IsReplacingLostNode():
-		// Reject the hint. This node replaces a lost one, which may have promised to accept no hints this old.
+		// Reject the hint. This node replaces a lost node, which may have promised to reject hints below some
+		// timestamp so that tombstones could be purged. That timestamp was lost with it.
 		done(replica.NotReady)
 	default:
 		h.enqueue(missedWrite{KeyRecord: rec, owners: owners, epoch: epoch, sloppy: true, done: done})
 	}
 }
 
-// Backlogs returns the undelivered hints and dirty marks for each member, by UID. The caller must not modify the
+// Backlogs returns how much this node has yet to deliver to each member, by UID. The caller must not modify the
 // map.
 func (h *Hints) Backlogs() map[uint64]Backlog { return *h.pending.Load() }
 
-// BacklogAge returns how long this node has continuously held undelivered hints or dirty marks.
+// BacklogAge returns how long this node has continuously had something to deliver to other members.
 func (h *Hints) BacklogAge() time.Duration { return h.backlogTimer.Age(run.Now()) }
 
-// HasHintOrDirtyMark reports whether this node holds, for the given owner, a hint for the key or a dirty mark for
-// its partition.
+// HasHintOrDirtyMark reports whether this node knows that the owner may have missed a write to key. hint is true if
+// it stores a hint for the key. mark is true if it has marked the key's whole partition as needing anti-entropy.
 func (h *Hints) HasHintOrDirtyMark(key []byte, owner uint64) (hint, mark bool) {
 	for _, uid := range append(h.store.Place().Predecessors(owner), owner) {
 		a, _ := h.store.ReadOutbox((&replica.Hint{Target: uid, KeyRecord: replica.KeyRecord{Key: key}}).StoreKey())
@@ -222,7 +225,8 @@ func (h *Hints) serveHint(r cluster.Request) {
 	}
 }
 
-// enqueue queues a write for the loop. If the inbox is full, it marks the write's partition dirty instead.
+// enqueue queues a write to be stored as a hint. If the queue is full, it drops the write. Unless the hint counts
+// towards a sloppy quorum, it then marks the partition for anti-entropy.
 func (h *Hints) enqueue(w missedWrite) {
 	both := slices.Concat(w.Key, w.Value)
 	n := len(w.Key)
@@ -265,8 +269,8 @@ func (h *Hints) postToInbox(urgent bool, add func(*inbox)) {
 	}
 }
 
-// runOnHintGoroutine runs f on the loop goroutine and waits for the result. It fails with errs.Overloaded if the deadline
-// passes first.
+// runOnHintGoroutine runs f on the goroutine that owns the hints' state, and waits for the result. It fails with
+// errs.Overloaded if the deadline passes first.
 func (h *Hints) runOnHintGoroutine(deadline time.Time, f func() (uint64, error)) (uint64, error) {
 	type callResult struct {
 		n   uint64
@@ -337,20 +341,22 @@ func (h *Hints) processInbox() {
 	}
 	// Sort the writes, so that a simulation does not depend on the order of simultaneous arrivals.
 	slices.SortFunc(in.writes, func(a, b *missedWrite) int { return cmp.Or(bytes.Compare(a.Key, b.Key), a.Dot.Compare(b.Dot)) })
-	// tryForwardToFallbackNode sends writes to other nodes, and only the remaining writes are stored here.
+	// Hand the hints to fallback nodes where possible, and store the rest on this node.
 	keptHere := slices.DeleteFunc(in.writes, h.tryForwardToFallbackNode)
 	h.saveHints(keptHere, in.marks)
 	h.redirectHintsToNewOwners()
 	for _, call := range in.calls {
-		// Run the functions from runOnHintGoroutine only now, so that they see the hints that were queued before them.
+		// Run the queued functions after the hints are saved, so that each sees all hints that were queued before
+		// it.
 		call()
 	}
 	h.deliverDueHints()
 	h.publishBacklogs()
 }
 
-// tryForwardToFallbackNode sends a write to the first live fallback node, unless that is this node, and reports whether it
-// did. If the fallback fails to store the hint, the write is queued here again.
+// tryForwardToFallbackNode sends a hint to the first live fallback node, a non-owner in the key's preference list.
+// It returns false if the hint should be stored on this node instead. If the fallback node later fails to store the
+// hint, it is queued here again.
 func (h *Hints) tryForwardToFallbackNode(w *missedWrite) bool {
 	if !w.forward {
 		return false
@@ -391,7 +397,7 @@ func (h *Hints) tryForwardToFallbackNode(w *missedWrite) bool {
 	return false
 }
 
-// publishBacklogs updates the map that Backlogs returns.
+// publishBacklogs publishes a snapshot of each owner's hint backlog for other goroutines to read.
 func (h *Hints) publishBacklogs() {
 	all := map[uint64]Backlog{}
 	v := h.cluster.View()

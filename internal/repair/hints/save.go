@@ -13,15 +13,16 @@ import (
 	"example.com/kvstore/replica"
 )
 
-// Ordinary hints are not written while clients wait longer than MaxRequest/walDelayDivisor for the WAL.
+// The WAL counts as too busy for ordinary hints if client writes wait for it longer than the request timeout
+// divided by walDelayDivisor.
 const walDelayDivisor = 16
 
-// An outboxBatch collects the outbox entries that are written with one sync.
+// An outboxBatch collects changes to the stored hints (the outbox), to write them with one sync.
 type outboxBatch struct {
 	entries []store.OutboxEntry
 	// index maps a key to its position in entries.
 	index  map[string]int
-	deltas []backlogDelta // one for each hint
+	deltas []backlogDelta // how each hint in the batch changes its owner's backlog
 	// redirected is set if the batch copies stored hints to their keys' new owners. These hints were already
 	// acknowledged, so the limits on age and size do not apply.
 	redirected bool
@@ -40,7 +41,8 @@ type backlogDelta struct {
 	bytes int64
 }
 
-// saveHints writes hints and dirty marks to disk. Each hint is merged with any existing hint for the same key and owner.
+// saveHints writes hints to disk, along with marks for the partitions that need anti-entropy. Each hint is merged
+// with any existing hint for the same key and owner.
 func (h *Hints) saveHints(writes []*missedWrite, marks map[replica.Mark]bool) {
 	g := outboxBatch{
 		entries: make([]store.OutboxEntry, 0, len(writes)),
@@ -55,13 +57,13 @@ func (h *Hints) saveHints(writes []*missedWrite, marks map[replica.Mark]bool) {
 		}
 		for _, uid := range w.owners {
 			if uid == h.store.Self.UID {
-				// Store no hint for this node itself. Its disk has rejected the write, and would reject the hint
-				// too.
+				// This node is itself the owner that missed the write, so its disk has rejected the write. Store no
+				// hint, because the disk would reject that too.
 				continue
 			}
 			if w.sloppy && w.epoch < h.redirectedInEpoch {
-				// The key's owners may have changed since this write. Make redirectHintsToNewOwners check the stored hints
-				// again.
+				// The write is from an earlier membership epoch, so its key may have new owners by now. Force
+				// another check for hints that must be redirected.
 				h.redirectedInEpoch = 0
 			}
 			var status replica.Status
@@ -180,7 +182,8 @@ func (h *Hints) addToBatch(g *outboxBatch, hint *replica.Hint) replica.Status {
 	return replica.OK
 }
 
-// commitBatch writes the batch, together with the dirty marks that are not on disk yet.
+// commitBatch writes a batch of hints to disk. The same write marks the given partitions as needing anti-entropy,
+// unless they are already marked.
 func (h *Hints) commitBatch(g *outboxBatch, marks map[replica.Mark]bool) error {
 	var added []replica.Mark
 	for _, m := range sortedDirtyMarks(marks) {

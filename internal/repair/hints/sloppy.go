@@ -16,9 +16,9 @@ import (
 	"example.com/kvstore/replica"
 )
 
-// RaiseClosedTimestamp durably promises to reject new sloppy-quorum hints with timestamps up to target. It stops
-// below the oldest such hint that is still undelivered, and returns the timestamp that it reached. It fails with
-// errs.Overloaded if the deadline passes first.
+// RaiseClosedTimestamp durably raises the timestamp up to which this node rejects new sloppy-quorum hints. It aims
+// for target, but stays below the oldest such hint that is still undelivered, and returns the timestamp that it
+// reached. It fails with errs.Overloaded if the deadline passes first.
 func (h *Hints) RaiseClosedTimestamp(target uint64, deadline time.Time) (uint64, error) {
 	return h.runOnHintGoroutine(deadline, func() (uint64, error) { return h.raiseClosedTimestamp(target) })
 }
@@ -81,10 +81,10 @@ func sloppyHintTimestamp(hint *replica.Hint) uint64 {
 	return stamp
 }
 
-// When a key's owners change, its sloppy-quorum hints are readdressed: copied for every old and new owner (rule:
-// hints-follow). Such a hint may be the only copy of a write, so rebalancing alone could leave the new owners
-// without it. Ordinary hints need no copying, because other owners have their writes and stream them to the new
-// owners.
+// When a key's owners change, its sloppy-quorum hints are redirected: a copy is stored for every old and new owner
+// (rule: hints-follow). Such a hint may be the only copy of a write, so rebalancing alone could leave the new
+// owners without it. Ordinary hints need no copying, because other owners have their writes and stream them to the
+// new owners.
 
 const (
 	// redirectBatchBytes limits the total size of the hints that are redirected to new owners in one synced write.
@@ -103,8 +103,8 @@ func mustRedirectToNewOwners(place *store.Place, hint *replica.Hint) bool {
 	return ownersChanged && defences.Readdress
 }
 
-// redirectHintsToNewOwners redirects sloppy-quorum hints to their keys' current owners, and deletes the hints and dirty marks for
-// former members.
+// redirectHintsToNewOwners updates the stored hints after a membership change. It redirects sloppy-quorum hints to
+// their keys' current owners, and deletes everything else that was waiting for former members.
 func (h *Hints) redirectHintsToNewOwners() {
 	v := h.cluster.View()
 	isMember := v != nil && v.Self >= 0
@@ -129,8 +129,8 @@ func (h *Hints) redirectHintsToNewOwners() {
 	}
 }
 
-// redirectOrDropHints finds the stored hints that must be redirected to new owners, or whose recipient has left the
-// cluster, and passes them to redirectOrDropBatch. It continues after a batch has failed.
+// redirectOrDropHints scans all stored hints. It redirects the sloppy-quorum hints whose keys have new owners, and
+// drops the remaining hints for former members. It works in batches, and continues after a batch has failed.
 func (h *Hints) redirectOrDropHints(v *cluster.View, isFormerMember func(uint64) bool) (failed error) {
 	var keys [][]byte
 	var size int64
@@ -151,9 +151,9 @@ func (h *Hints) redirectOrDropHints(v *cluster.View, isFormerMember func(uint64)
 	return cmp.Or(h.redirectOrDropBatch(v, keys), failed)
 }
 
-// redirectOrDropBatch deletes the hints with the given outbox keys. If a sloppy-quorum hint's key has changed owners,
-// the same WAL write stores a new hint for each node that now stores the key. If this node is one of them, it first
-// applies the record to its own replica.
+// redirectOrDropBatch deletes the hints that are stored under the given keys. A sloppy-quorum hint whose record has
+// changed owners is atomically replaced by one hint per current owner. If this node is one of those owners, it
+// first applies the record to its own replica.
 func (h *Hints) redirectOrDropBatch(v *cluster.View, keys [][]byte) (err error) {
 	g := outboxBatch{index: map[string]int{}, redirected: true}
 	own := store.Write{Epoch: v.Number, Source: replica.Counted}

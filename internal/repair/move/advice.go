@@ -16,19 +16,19 @@ import (
 	"example.com/kvstore/ring"
 )
 
-// This file produces the advice for an operator whose cluster has missing members. Status, and every rejected or
-// stalled change, take their advice from here. The advice uses the same checks as the calls themselves, so it never
-// recommends a call that would be rejected.
+// This file produces the advice for an operator whose cluster has missing members. The advice appears in DB.Status
+// and in the errors of rejected or stalled membership changes. It uses the same checks as the operations that it
+// recommends, so it never recommends one that would be rejected.
 
-// A MemberHealth records whether a member answers, whether an empty node answers in its place, and in which
-// partitions the member has lost data.
+// A MemberHealth records whether a member answers requests, and in which partitions it has lost data. Replacement
+// is set if a node with an empty data directory answers in the member's place.
 type MemberHealth struct {
 	Answers, Replacement bool
 	Incomplete           ring.Set
 }
 
 // OperatorAdvice returns an error that tells the operator what to do, or nil if nothing is needed. health has one
-// entry per member. archiveMayLag is true if the archive may lack much of the members' data.
+// entry per member. archiveMayLag is true if the backup archive may be far behind the cluster's data.
 func (m *Mover) OperatorAdvice(ctx context.Context, v *cluster.View, health []MemberHealth, archiveMayLag bool) error {
 	s := &pollResult{View: v, replies: make([]replica.Report, len(health)), epochs: make([]uint64, len(health)),
 		archives: m.cluster.HasArchive(), archiveMayLag: archiveMayLag}
@@ -51,7 +51,7 @@ func (m *Mover) OperatorAdvice(ctx context.Context, v *cluster.View, health []Me
 		s.warnOfMisspeltDataCentre(), s.warnOfUndersizedDataCentres())
 }
 
-// missingMembers returns the IDs of the members that did not answer and are not expelled.
+// missingMembers returns the IDs of the members that did not answer, except those already removed by force.
 func (s *pollResult) missingMembers() []string {
 	return slices.DeleteFunc(s.unresponsiveAmong(s.memberIDs()), func(id string) bool { return s.Standing(s.Ring.Index(id)).Expelled })
 }
@@ -62,7 +62,8 @@ func (s *pollResult) needsForcedRecovery(goneIDs []string) bool {
 	return !s.hasMajority(1) || s.partitionsAtRisk(s.Ring, goneIDs).Len() > 0
 }
 
-// adviseForcedRecovery returns advice if members are missing that cannot safely be removed, and nil otherwise.
+// adviseForcedRecovery tells the operator what to do if so many members are missing that they cannot safely be
+// removed: restart them, restore a backup, or force a recovery. In all other cases it returns nil.
 func (s *pollResult) adviseForcedRecovery() error {
 	goneIDs := s.missingMembers()
 	if len(goneIDs) == 0 || !s.needsForcedRecovery(goneIDs) {
@@ -70,7 +71,7 @@ func (s *pollResult) adviseForcedRecovery() error {
 	}
 	recovery := wording.Errorf("use {DB.ForceRecoverWithDataLoss of|'kvctl recover} %s{| --accept-data-loss'}, "+
 		"which may lose acknowledged writes", strings.Join(goneIDs, " "))
-	// Test whether a forced recovery is possible. It is not if only members without data would remain.
+	// Do a dry run of removing the missing members by force. It fails if only members without data would remain.
 	_, _, refused := s.Expel(goneIDs...)
 	switch {
 	case refused != nil && s.archives:
@@ -95,7 +96,8 @@ var errUseArchive = wording.Errorf("stop all members and restore the archive, " 
 	"by starting empty nodes with {Options.RestoreFrom|--restore-from} and " +
 	"{AllowPartial|--allow-partial}, which also keeps the writes since the loss, and keep the old directories until that has worked")
 
-// errCheckArchive replaces errUseArchive if a restore may lose more data than a forced recovery.
+// errCheckArchive advises checking how recent the backup archive is before restoring it. An outdated archive may
+// lose more data than a forced recovery.
 var errCheckArchive = wording.Errorf("the archive may lack much, so stop no member before {backup.Archive.Check|'kvctl check'} " +
 	"has told how far it reaches: " +
 	"restore it only if that is the time of the loss")
@@ -126,8 +128,8 @@ func (s *pollResult) adviseRemoval() error {
 		strings.Join(down, ", "), each, removal)
 }
 
-// lossReportTimeout is how long adviseRestore waits for the members' reports. It is short because they have just
-// answered another request.
+// lossReportTimeout is how long to wait for the members to report which partitions have lost data. It is short
+// because the members have just answered another request.
 const lossReportTimeout = 400 * time.Millisecond
 
 // syncedLossesKey, sent as the key of an OpReport request, asks a member to list only the partitions in which it
@@ -168,7 +170,8 @@ func (m *Mover) adviseRestore(ctx context.Context, s *pollResult) error {
 	return wording.Errorf("no owner has all of %d partitions, as when backups of different moments were put back; %w", n, remedy)
 }
 
-// requestDataLossReports asks all members for their reports, and returns a function that waits for the replies.
+// requestDataLossReports asks all members in which partitions they have lost data, and returns a function that
+// waits for the replies. key is "*" for all losses, or syncedLossesKey for losses of synced data only.
 func (m *Mover) requestDataLossReports(v *cluster.View, key string) func(context.Context) []replica.Report {
 	own := make(chan cluster.Answer, 1)
 	wait := m.cluster.AskAll(v, replica.OpReport, []byte(key), own, run.Now().Add(lossReportTimeout))

@@ -29,8 +29,8 @@ const (
 	versionWaitTimeout = 3 * time.Second
 )
 
-// viewIfMember returns the current view. It fails unless this node is a member whose data directory is known to be
-// current.
+// viewIfMember returns this node's view of the cluster. It fails unless the node is a member and has verified that
+// its data directory is not an old copy.
 func (m *Mover) viewIfMember() (*cluster.View, error) {
 	if v := m.cluster.View(); v != nil && v.Self >= 0 && m.cluster.IsDirectoryTrusted() {
 		return v, nil
@@ -61,15 +61,15 @@ func (m *Mover) pollForMajority(ctx context.Context, ids []string) (s *pollResul
 	}
 }
 
-// AgreeOnEpoch repeatedly calls nextEpoch with the newest view and proposes the resulting epoch. It stops when
-// nextEpoch returns an error, or a nil epoch to show that nothing is left to change. The last arguments are passed
-// on to topology.Agent.Propose.
+// AgreeOnEpoch makes the cluster agree on a new configuration (an epoch). It repeatedly calls nextEpoch with the
+// newest view and proposes the result, until nextEpoch fails or returns nil because nothing is left to change. The
+// members in ignoredIDs are exempt from the check that all members' software can read the new epoch.
 func (m *Mover) AgreeOnEpoch(ctx context.Context, nextEpoch func(*cluster.View) (*topology.Epoch, error), ignoredIDs ...string) error {
 	return m.proposeUntilAgreed(ctx, versionWaitTimeout, nextEpoch, ignoredIDs...)
 }
 
-// proposeUntilAgreed implements AgreeOnEpoch. It waits up to versionTimeout to learn that every member's software
-// supports the proposed epoch.
+// proposeUntilAgreed proposes the epochs that nextEpoch returns, until it returns nil or an error. It waits up to
+// versionTimeout to learn that every member's software supports the proposed epoch.
 func (m *Mover) proposeUntilAgreed(
 	ctx context.Context, versionTimeout time.Duration, nextEpoch func(*cluster.View) (*topology.Epoch, error), ignoredIDs ...string,
 ) error {
@@ -98,9 +98,9 @@ func (m *Mover) proposeUntilAgreed(
 	}
 }
 
-// outdatedSoftwareError adds advice about missing members to a topology.ErrOlderMembers. A member that was never
-// heard from blocks membership changes, because it may run software that is too old. If there are two such members,
-// the operator must remove both at once.
+// outdatedSoftwareError returns the error for a change that was refused because some member's software may be too
+// old. That includes members that are down and never announced their version, so the error adds advice on missing
+// members. If there are several, the operator must remove them all at once.
 func (m *Mover) outdatedSoftwareError(ctx context.Context, v *cluster.View, refused error) error {
 	s := m.pollMembers(ctx, v)
 	if advice := cmp.Or(s.adviseForcedRecovery(), s.adviseRemoval()); advice != nil && ctx.Err() == nil {
@@ -109,7 +109,8 @@ func (m *Mover) outdatedSoftwareError(ctx context.Context, v *cluster.View, refu
 	return fmt.Errorf("%w: %w", errs.NotReady, refused)
 }
 
-// errStartOrRecover is the generic advice for when the missing members are not known.
+// errStartOrRecover advises the operator to restart the missing members or to recover without them. It is used when
+// their IDs are not known.
 var errStartOrRecover = wording.Errorf("start the members that are down; " +
 	"if they are gone for good, restore the archive if there is one, " +
 	"or else stop what is left of them and name them to {DB.ForceRecoverWithDataLoss|'kvctl recover'}")
@@ -175,8 +176,8 @@ func (m *Mover) AbortChanges(ctx context.Context) error {
 	return m.propagateEpoch(ctx)
 }
 
-// Intent returns a copy of the intent, an opaque value stored with the cluster's configuration. It also returns the
-// number of the newest known epoch.
+// Intent returns a copy of the opaque value that callers can store in the cluster's configuration with SwapIntent.
+// It also returns the number of the newest known epoch.
 func (m *Mover) Intent() (intent []byte, epoch uint64, err error) {
 	v, err := m.viewIfMember()
 	if err != nil {
@@ -185,8 +186,8 @@ func (m *Mover) Intent() (intent []byte, epoch uint64, err error) {
 	return bytes.Clone(v.Intent), v.Number, nil
 }
 
-// SwapIntent replaces the intent, an opaque value stored with the cluster's configuration. It is a compare-and-swap
-// that proposes the new value only while the given epoch is the newest.
+// SwapIntent stores an opaque, caller-defined value in the cluster's configuration. It is a compare-and-swap: the
+// value is proposed only while the given epoch is the newest.
 func (m *Mover) SwapIntent(ctx context.Context, epoch uint64, intent []byte) (swapped bool, err error) {
 	if err := run.ContextErr(ctx); err != nil {
 		return false, err
@@ -203,8 +204,8 @@ func (m *Mover) SwapIntent(ctx context.Context, epoch uint64, intent []byte) (sw
 	return swapped, err
 }
 
-// callVersionWaitTimeout is how long a client call waits to learn the members' software versions. It is short
-// because a client may retry the call at one node after another.
+// callVersionWaitTimeout is how long a client call that needs a cluster format upgrade waits to learn the members'
+// software versions. It is short because the client may retry at one node after another, and the waits add up.
 const callVersionWaitTimeout = time.Second
 
 // UpgradeClusterFormat enables the newest cluster format that all members support. It fails unless they support at
@@ -220,9 +221,9 @@ func (m *Mover) UpgradeClusterFormat(ctx context.Context) error {
 	return m.propagateEpoch(ctx)
 }
 
-// epochEnablingAutomaticRoles returns the epoch that enables cluster format 4, which adds automatic owner roles, or
-// nil if it is already enabled. In that format, members without data no longer vote on epochs, so a majority of the
-// members with data must be up.
+// epochEnablingAutomaticRoles returns the epoch that upgrades the cluster to format 4, or nil if it is already
+// upgraded. That format lets the cluster choose by itself which members store data. Only those members vote from
+// then on, so a majority of them must be up.
 func epochEnablingAutomaticRoles(v *cluster.View) (*topology.Epoch, error) {
 	if v.Roles {
 		return nil, nil
@@ -235,9 +236,9 @@ func epochEnablingAutomaticRoles(v *cluster.View) (*topology.Epoch, error) {
 	return next, err
 }
 
-// epochEnablingPaxos returns the epoch that enables cluster format 3, which adds Paxos writes, or nil if it is
-// already enabled. A member that is down does not block the upgrade. Whichever version it restarts with, the others
-// reject its requests until it has learned the epoch.
+// epochEnablingPaxos returns the epoch that upgrades the cluster to format 3, which adds Paxos writes, or nil if it
+// is already upgraded. A member that is down does not block the upgrade. Even if it restarts with older software,
+// it does no harm, because its requests are rejected until it has learned the new epoch.
 func epochEnablingPaxos(v *cluster.View) (*topology.Epoch, error) {
 	if v.Ballots {
 		return nil, nil
@@ -255,16 +256,16 @@ func epochEnablingPaxos(v *cluster.View) (*topology.Epoch, error) {
 	return classifyTopologyError(v.WithBallots())
 }
 
-// An formatUpgradeAttempt is one client call's attempt to enable the cluster format for Paxos writes. Other calls on this
-// node wait for its result.
+// A formatUpgradeAttempt is one client call's attempt to upgrade the cluster format so that it allows Paxos writes.
+// Concurrent calls on this node wait for its result.
 type formatUpgradeAttempt struct {
-	done chan struct{} // closed when err is set
+	done chan struct{} // closed when the attempt has ended
 	// err is nil if the attempt succeeded or its caller gave up.
 	err error
 }
 
-// EnsureBallotsFormat enables the cluster format for Paxos writes (format 3) for a client call that needs it. All
-// its errors indicate that the call was not applied.
+// EnsurePaxosEnabled upgrades the cluster to the format that allows Paxos writes (format 3), if necessary. It runs
+// before a client's operation, so every error that it returns tells the client that the operation was not applied.
 func (m *Mover) EnsureBallotsFormat(ctx context.Context) error {
 	deadline, err := m.life.Deadline(ctx)
 	if err != nil {
@@ -298,8 +299,8 @@ func (m *Mover) awaitPaxosEnabled(ctx context.Context) (err error) {
 	return err
 }
 
-// findOrCreateUpgradeAttempt returns the attempt in progress. If there is none, it creates one and returns own = true, and
-// the caller must run it.
+// findOrCreateUpgradeAttempt returns the cluster format upgrade that is in progress. If there is none, it creates
+// one, which the caller must then run.
 func (m *Mover) findOrCreateUpgradeAttempt() (attempt *formatUpgradeAttempt, created bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()

@@ -25,21 +25,22 @@ import (
 type Change struct {
 	mover   *Mover
 	request Request
-	// Insist makes the change stop waiting for a leaving member's data whenever that member goes down. By default,
-	// the change does without the data only if the member is down from the start.
+	// Insist lets a removal finish even if the leaving member goes down while it hands over its data. By default
+	// the removal then waits for the member, and skips the handover only if the member was down from the start.
 	Insist bool
 
 	began time.Time
-	// sinceEpoch limits the reported progress to the partition moves that began after this epoch.
+	// sinceEpoch separates this change from earlier ones. Only rebalancing that began after this epoch counts
+	// towards its progress.
 	sinceEpoch    uint64
-	removed       []uint64 // the UIDs of request.Remove
+	removed       []uint64 // the UIDs of the members to remove
 	deferredJoins []string
 	agreed        bool
 	// lastCaughtUpAt is the last time at which all members being removed knew the current epoch.
 	lastCaughtUpAt time.Time
 	progress       Progress
-	// unrecoverable is the reason why the change cannot finish no matter which members are started or removed, or
-	// nil.
+	// unrecoverable is non-nil if the change can never finish, because all owners of some partition have lost data.
+	// It tells the operator how to restore the cluster.
 	unrecoverable error
 }
 
@@ -129,8 +130,8 @@ func (c *Change) updateProgress(ctx context.Context, s *pollResult) {
 	c.progress = p
 }
 
-// Close releases the new nodes that were waiting to join together in this change. Those that have already started
-// then join individually.
+// Close stops tracking the change. If its new nodes are still waiting for each other in order to join together,
+// they stop waiting and join one by one.
 func (c *Change) Close() {
 	c.mover.mu.Lock()
 	defer c.mover.mu.Unlock()
@@ -232,8 +233,8 @@ func (c *Change) proposeTargetMembership(ctx context.Context, laggingIDs ...stri
 	return err
 }
 
-// epochWithTargetMembership returns the epoch to propose. It rechecks the replica count against the current epoch,
-// so that the second of two concurrent changes takes the first into account.
+// epochWithTargetMembership returns the next epoch, with goals as its target membership. It checks again that
+// enough replicas remain, because a concurrent change may have removed members since this one was validated.
 func (c *Change) epochWithTargetMembership(v *cluster.View, goals topology.Change) (*topology.Epoch, error) {
 	next, err := classifyTopologyError(v.WithChange(goals))
 	if err != nil {
@@ -272,8 +273,8 @@ func (c *Change) isComplete(v *cluster.View) (done bool, err error) {
 		done = done && v.AtGoal(v.Ring.Index(g.ID))
 	}
 	for _, id := range goals.Leave {
-		// If this node has left the cluster, it will not see the other removals finish. It is enough that those
-		// members are in the last stage of leaving.
+		// The member id has not been removed yet. That counts as done only if the member is in the last stage of
+		// leaving and this node has already left, because this node would never hear of the final step.
 		done = done && v.Self < 0 && v.Departing(v.Ring.Index(id))
 	}
 	if goals.N == 0 && goals.Goals == nil && c.removed == nil {
@@ -309,7 +310,7 @@ func (m *Mover) Leave(ctx context.Context) error {
 	return m.NewChange(Request{Remove: []string{m.store.Self.ID}}).Finish(ctx)
 }
 
-// A Request describes a membership change. See kvstore.Change for its fields.
+// A ChangeRequest describes a membership change. See kvstore.Change for its fields.
 type Request struct {
 	Add     []ring.Node
 	Remove  []string

@@ -27,13 +27,14 @@ const (
 	maxJoinBatchDelay = 3 * time.Second
 )
 
-// pollInterval returns the time until the next poll, for an epoch of the given age.
+// pollInterval returns how long to wait between polls of the members. It grows with age, the time already spent
+// waiting for the membership change to advance.
 func pollInterval(age time.Duration) time.Duration {
 	return min(max(age/8, minPollInterval), maxPollInterval)
 }
 
-// driveLoop proposes the epochs that take the cluster to its target membership. It sleeps while no change is in
-// progress, unless owner roles are assigned automatically.
+// driveLoop advances membership changes by proposing one epoch after another. It sleeps while no change is in
+// progress, unless the cluster chooses automatically which members store data.
 func (m *Mover) driveLoop() {
 	var epoch uint64
 	var learned time.Time
@@ -74,8 +75,8 @@ func (m *Mover) nextEpochToPropose(v *cluster.View, age time.Duration) *topology
 	s := m.pollMembers(m.life.Context(), v)
 	switch next, _, err := s.planRoles(); {
 	case next != nil && !v.Roles:
-		// This proposal also upgrades the cluster format, to enable automatic assignment of owners. If a member's
-		// software is too old for the upgrade, continue below so that rebalancing is not blocked.
+		// Choosing owners automatically needs a newer cluster format, so this proposal includes the upgrade. If a
+		// member's software is too old for it, carry on with ordinary rebalancing.
 		err = m.cluster.ProposeEpoch(m.life.Context(), v, next)
 		if !errors.Is(err, topology.ErrOlderMembers) {
 			return nil
@@ -94,8 +95,9 @@ func (m *Mover) nextEpochToPropose(v *cluster.View, age time.Duration) *topology
 			return nil
 		}
 	}
-	// Advance needs a timestamp at or above every tombstone GC horizon, and at or below every write in flight. The
-	// time MaxRequest ago meets both conditions.
+	// If the next epoch starts a rebalancing, it records a timestamp up to which the new owners reject writes. That
+	// timestamp must not be below any tombstone GC horizon, or above any write still in flight. The time one
+	// request timeout ago meets both conditions.
 	next, _ := v.Advance(s.reports, m.store.Clock.StampFromNow(-m.life.MaxRequest))
 	if next != nil && s.shouldDelayHandover(next) {
 		next = nil
@@ -123,9 +125,9 @@ func rankAmongProposers(v *cluster.View) int {
 	return -1
 }
 
-// epochToResumeDeferredJoins returns an epoch that lets waiting nodes join individually, or nil if none is
-// needed. A Change on this node makes its new nodes wait so that they join together. Once the Change is closed,
-// they must stop waiting.
+// epochToResumeDeferredJoins cleans up after an abandoned membership change. A change that adds nodes defers their
+// joins until all have started. If it is closed before that, the returned epoch lets them join one by one. The
+// result is nil if there are no such nodes.
 func (m *Mover) epochToResumeDeferredJoins(v *cluster.View) (next *topology.Epoch) {
 	own := joinsDeferredByThisNode(v)
 	m.mu.Lock()

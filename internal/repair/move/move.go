@@ -42,39 +42,46 @@ type Mover struct {
 	hints   *hints.Hints
 	cfg     Config
 
-	// optionsAgreed is closed when the attempt to agree on this node's changed options has ended. It is nil if no
-	// option changed.
+	// optionsAgreed is nil unless this node was restarted with a new zone, weight or data centre. It is closed when
+	// the cluster has accepted the new values, or the node has given up proposing them.
 	optionsAgreed chan struct{}
-	// closedStamp is the timestamp up to which this node rejects new writes to moving partitions, as last requested
-	// by a new owner that has lost data.
+	// closedStamp is the timestamp up to which this node rejects new writes to the partitions being rebalanced. A
+	// new owner that has lost data asks for this before it streams the partitions again.
 	closedStamp atomic.Uint64
 	// reading limits the concurrent scans that read data for streaming to other nodes.
-	reading       run.Semaphore
-	rebuildPass   partitionStreamer   // owned by Rebuild
-	queue         fleet.HandoverQueue // owned by driveLoop
+	reading run.Semaphore
+	// rebuildPass keeps the streaming progress from one call of Rebuild to the next. Only Rebuild's caller may use
+	// it.
+	rebuildPass partitionStreamer
+	// queue tracks how long stopping owners have been waiting to hand over their data. Only driveLoop uses it.
+	queue         fleet.HandoverQueue
 	streaming     pace.BacklogTimer
 	pollAllowance pace.Allowance
 	started       time.Time
-	// stopID is 0 until the node starts to shut down, and then identifies this process.
+	// stopID is 0 until a graceful shutdown begins. It then holds an ID that tells this shutdown apart from the
+	// node's earlier ones.
 	stopID atomic.Uint64
-	// delayHandoverUntil is the time until which this stopping node may delay its handover, to see whether
-	// the whole cluster is shutting down. It is nil before shutdown.
+	// delayHandoverUntil is the latest time to which this stopping node may delay handing over its partitions, to
+	// see whether the whole cluster is shutting down. It is nil before shutdown.
 	delayHandoverUntil atomic.Pointer[time.Time]
-	readinessWithheld  atomic.Bool // set by SetReadinessWithheld
-	// optionsErr is the reason why this node's changed options are not agreed yet.
+	// readinessWithheld is set while this node fails its readiness probe on purpose, because another owner is
+	// missing.
+	readinessWithheld atomic.Bool
+	// optionsErr is the reason why the cluster has not yet accepted this node's new zone, weight or data centre.
 	optionsErr atomic.Pointer[error]
 
 	mu struct {
 		sync.Mutex
 		stats streamStats
-		// deferredJoins lists the IDs of the joining nodes that open Changes are waiting for. An ID appears once per
-		// Change.
+		// deferredJoins lists the IDs of the new nodes that must wait to join together with the rest of their
+		// membership change. An ID appears once for each unclosed Change that adds it.
 		deferredJoins []string
 		// silentSince maps the UID of each unresponsive member to the time of its first missed poll.
 		silentSince map[uint64]time.Time
 		// currentAbsences records how long members have been away. It is replaced, never modified in place.
 		currentAbsences fleet.Absences
-		// departingSince is when this node, while leaving, was first seen to accept no more calls.
+		// departingSince is when this node first noticed that it had stopped accepting client calls in order to
+		// leave the cluster.
 		departingSince time.Time
 		// upgrade is the running attempt to enable the cluster format for Paxos writes, or nil.
 		upgrade *formatUpgradeAttempt

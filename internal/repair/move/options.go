@@ -15,20 +15,21 @@ import (
 	"example.com/kvstore/topology"
 )
 
-// Options holds the node options that a membership change can override. An option takes effect only if it differs
-// from the node's previous start, so a restart with the same configuration undoes no change. Options are stored as
-// JSON.
+// Options holds the startup options that an operator can also change at run time, through a membership change. An
+// option is applied only if its value differs from the node's previous start. Otherwise a plain restart would undo
+// the operator's change. Options are stored as JSON.
 type Options struct {
 	Zone, DataCenter string
 	Weight           float64
-	N                int // 0 if it was not given
+	N                int // the replication factor, or 0 if it was not given
 }
 
 // optionsRetryDelay is the delay before changed options are proposed again.
 const optionsRetryDelay = 5 * time.Second
 
-// lastAppliedOptions returns the options that were last put into effect. Release 0.1.0 did not store them. They are
-// then taken from the cluster's membership, because that release refused to start with any other values.
+// lastAppliedOptions returns the startup options that this node last put into effect. Release 0.1.0 did not store
+// them, so for its directories they are read from the cluster's membership. That release refused to start unless
+// the two matched.
 func (m *Mover) lastAppliedOptions(v *cluster.View) (o Options) {
 	switch self := v.Members[v.Self]; {
 	case json.Unmarshal(m.store.Keys.Get(store.KeyOptions), &o) == nil:
@@ -39,7 +40,8 @@ func (m *Mover) lastAppliedOptions(v *cluster.View) (o Options) {
 	return m.cfg.Options
 }
 
-// topologyChangeForNewOptions returns the change that applies this node's changed options. It is empty if there is nothing to
+// topologyChangeForNewOptions returns the membership change that applies the zone, weight and data centre with
+// which this node was restarted. last holds the previous options. The result is empty if there is nothing to
 // change.
 func (m *Mover) topologyChangeForNewOptions(v *cluster.View, last Options) topology.Change {
 	o := m.cfg.Options
@@ -83,14 +85,16 @@ func (m *Mover) haveOptionsChanged(v *cluster.View) bool {
 	return o.Zone != last.Zone || o.Weight != last.Weight || m.topologyChangeForNewOptions(v, last).Goals != nil
 }
 
-// AwaitOptionsAgreed waits briefly for the cluster to agree on this node's changed options.
+// AwaitOptionsAgreed waits briefly for the cluster to accept this node's zone, weight and data centre, if they have
+// changed since the last start.
 func (m *Mover) AwaitOptionsAgreed(ctx context.Context) {
 	if m.optionsAgreed != nil {
 		_, _ = run.Wait(ctx, run.Now().Add(optionsRetryDelay), m.optionsAgreed)
 	}
 }
 
-// applyOptions makes the cluster agree on this node's changed options, and then stores them.
+// applyOptions makes the cluster accept any startup options that differ from last. It then stores the options, for
+// comparison at the next start.
 func (m *Mover) applyOptions(last Options) {
 	for m.cluster.View() == nil {
 		if !m.awaitNextEpoch(nil, run.Forever) {
@@ -111,7 +115,8 @@ func (m *Mover) applyOptions(last Options) {
 
 const notInEffect = "the new {Zone, Weight or Proxy|--zone, --weight or --proxy} is not in effect yet"
 
-// OptionErrors returns the reason why this node's changed options are not in effect, or nil.
+// OptionErrors returns the reason why a zone, weight or data centre that changed at this node's restart is not in
+// effect yet, or nil.
 func (m *Mover) OptionErrors() []error {
 	if fault := m.optionsErr.Load(); fault != nil {
 		return []error{*fault}

@@ -22,12 +22,13 @@ import (
 type partitionCursor struct {
 	next uint64 // the first token that is not streamed yet
 	done bool
-	// firstSourceUID is the owner to ask first when lost data is rebuilt. It has the highest tombstone GC horizon,
-	// and so holds no values that the others have purged. Zero means the default order.
+	// firstSourceUID is the owner from which to copy the bulk of the data when a lost partition is rebuilt. It is
+	// the owner furthest along in tombstone GC, because one that is behind may still hold deleted values. Zero
+	// means the default order.
 	firstSourceUID uint64
-	// horizon is the tombstone GC state that this node adopts from the owners that it streams from. Its Promised
-	// field is the maximum over all of them. Its Recorded field is the minimum over those that were asked for all
-	// their records.
+	// horizon is the tombstone GC state that this node adopts once it has the whole partition. Promised is the
+	// highest timestamp up to which any source rejects writes. Recorded is the lowest GC horizon of the sources
+	// that sent the bulk of a page.
 	horizon replica.Horizon
 }
 
@@ -35,19 +36,19 @@ type partitionCursor struct {
 // table blocks.
 type page struct {
 	partition int
-	// after is the position that follows this page.
+	// after is the position from which streaming continues after this page.
 	after   partitionCursor
 	records []replica.KeyRecord // in scan order, one per key
-	// blocks holds the compressed table blocks from the first source.
+	// blocks holds compressed SSTable blocks, copied unchanged from the owner that sent the bulk of the page.
 	blocks lsm.Blocks
 	bytes  int // total size of the replies
-	// pause is the longest pause that any source requested.
+	// pause is the longest delay that any sending owner asked for before the next request.
 	pause time.Duration
 	// took is how long the fetch took.
 	took time.Duration
 	// step is the backoff level that determined the timeout for fetching the page.
 	step pace.Step
-	// firstReply is the buffer that holds the first source's reply.
+	// firstReply holds the reply of the owner that was asked first, which sends the bulk of the page.
 	firstReply *replyBuffer
 }
 
@@ -102,7 +103,8 @@ func (x *partitionStreamer) findRelayInDataCentre(p int, old []cluster.Target) (
 		return relay, false
 	}
 	slices.SortFunc(near, func(a, b cluster.Target) int { return cmp.Compare(a.UID, b.UID) })
-	// Give each relay consecutive partitions, which results in fewer tables.
+	// Divide the partitions among this data centre's new owners in contiguous ranges, which results in fewer
+	// SSTables than interleaving them.
 	relay = near[p*len(near)/x.view.Ring.Partitions()]
 	if relay.Local() || !relay.Up() {
 		return relay, false
@@ -115,16 +117,19 @@ func (x *partitionStreamer) findRelayInDataCentre(p int, old []cluster.Target) (
 
 // A pageRequest asks for the page of a partition that begins at the token lo, and ends at hi or before.
 type pageRequest struct {
-	partition      int
-	lo, hi         uint64
-	bytes, largest uint64 // see replica.Pull
-	firstSourceUID uint64 // see partitionCursor.firstSourceUID
+	partition int
+	lo, hi    uint64
+	// bytes is the requested page size. largest is the maximum size of a single record, or 0 for no limit.
+	bytes, largest uint64
+	// firstSourceUID is the owner to ask for the bulk of the data in a rebuild. Zero means the default order.
+	firstSourceUID uint64
 	step           pace.Step
 }
 
 // fetchPage fetches one token range from all source owners and merges their replies. The first source sends all its
-// records. The others send only recent records that the first lacks, because records up to the tombstone GC horizon
-// are equal at all owners. The caller must combine the page's after.horizon with the values from earlier pages.
+// records. The other sources send only recent records that the first lacks, because records up to the tombstone GC
+// horizon are equal at all owners. The GC state in the result covers only this page, so the caller must combine it
+// with that of earlier pages.
 func (x *partitionStreamer) fetchPage(r pageRequest) (*page, error) {
 	p := r.partition
 	q := replica.Pull{Epoch: x.view.Number, Lo: r.lo, Hi: r.hi, Bytes: r.bytes, Largest: r.largest}
@@ -145,12 +150,13 @@ func (x *partitionStreamer) fetchPage(r pageRequest) (*page, error) {
 	}
 	for _, source := range from {
 		if !source.Local() && x.mover.cluster.View().Reach(source.UID) == nil {
-			// Fail now, before the first source sends data that would be discarded.
+			// A page needs replies from all sources, and this one is down. Fail before any data is transferred in
+			// vain.
 			return nil, fmt.Errorf("cannot get partition %d from %s: %w", p, source.ID, errs.Down)
 		}
 	}
-	// Request raw table blocks only if the incoming data need not be compared with local records, because blocks
-	// are stored as they are.
+	// When lost data is recovered, surviving local records must be compared with the incoming ones to find deleted
+	// keys. Do not request raw SSTable blocks in that case, because they are stored without being decoded.
 	recovers := x.rebuild != nil || (x.damaged.Has(p) && defences.PullForgets)
 	checksPurged := recovers && x.hasLocalRecords(r.lo, r.hi)
 	q.Blocks = !checksPurged && (x.rebuild != nil || !x.view.Owned.Has(p))
@@ -185,8 +191,8 @@ func (x *partitionStreamer) fetchPage(r pageRequest) (*page, error) {
 	return pg, x.addTombstonesForPurgedKeys(pg, q.Lo, store.HorizonDot(q.Above))
 }
 
-// fetchFromFirstSource fetches the main part of a page from from[0], and turns q into the request for the other
-// sources.
+// fetchFromFirstSource fetches the bulk of a page from from[0]. It then narrows q, so that the remaining sources
+// send only the records that from[0] lacks.
 func (x *partitionStreamer) fetchFromFirstSource(from []cluster.Target, q *replica.Pull, pg *page) error {
 	a := sourceReply{source: from[0].Node}
 	x.fetchFromSource(&a, *q, pg, pg.firstReply)
@@ -301,8 +307,8 @@ func (pg *page) merge(more []replica.KeyRecord, end uint64) (err error) {
 	return nil
 }
 
-// writeToTables writes the page's blocks and records into new tables. If forWAL is not nil, recent records are diverted to
-// it instead. The returned count includes the diverted records.
+// writeToTables writes the page's blocks and records into new SSTables. If forWAL is not nil, recent records go
+// into that buffer instead, for the caller to write through the WAL. The returned count includes them.
 func (pg *page) writeToTables(in *store.StreamIngester, forWAL *recentRecordBuffer) (records int, err error) {
 	records, err = in.AddBlocks(pg.blocks)
 	for i := 0; i < len(pg.records) && err == nil; i++ {

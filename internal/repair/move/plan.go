@@ -41,8 +41,8 @@ func replicaShortfallError(why string) error {
 	return errs.Invalidf("%s, which {Change.KeepReplicas|--keep-replicas} forbids; add a node first, or in the same change", why)
 }
 
-// checkReplicaCount is called before the epoch next is proposed. If the planned membership has too few replicas, it
-// returns an error when refuse is set, and logs a warning otherwise.
+// checkReplicaCount checks whether the membership change in next would leave keys with too few replicas. If so, it
+// returns an error when failIfTooFew is set, and logs a warning otherwise.
 func (m *Mover) checkReplicaCount(next *topology.Epoch, failIfTooFew bool) error {
 	after, _, err := next.Plan()
 	if err != nil {
@@ -69,8 +69,9 @@ const (
 // emptyPageBytes is the encoded size of a streamed page without records.
 var emptyPageBytes = len(new(replica.Pulled).AppendHead(nil, 0))
 
-// EstimateComparisons counts the replicas that keep their partition in the next epoch, but must still check the
-// other owners for missing records. It also estimates the bytes that they receive if no records are missing.
+// EstimateReplicaComparisons estimates the cost of a rebalancing for the replicas that stay where they are. Some of
+// them must still ask the other owners for missing records. It returns their number, and the bytes that they
+// receive if no records are missing.
 func EstimateComparisons(next *topology.Epoch) (replicas int, bytes int64) {
 	for p := range next.Ring.Partitions() {
 		owners := next.Ring.Owners(p)
@@ -84,8 +85,8 @@ func EstimateComparisons(next *topology.Epoch) (replicas int, bytes int64) {
 	return replicas, bytes
 }
 
-// EstimateSizes estimates the bytes that moving each partition sends to one new owner. It asks the owners to sample
-// their records, because sizes on disk include overwritten values and are reduced by compression.
+// EstimatePartitionSizes estimates the bytes that moving each partition sends to one new owner. It asks the owners
+// to sample their records, because sizes on disk include overwritten values and are reduced by compression.
 func (m *Mover) EstimateSizes(ctx context.Context, v *cluster.View, partitions ring.Set) map[int]int64 {
 	if partitions.Len() == 0 {
 		return nil
@@ -132,9 +133,9 @@ func (m *Mover) buildSizesReply(v *cluster.View, asked []byte) []byte {
 	return reply.Append(nil)
 }
 
-// samplePartitionSizes estimates the sizes of the partitions, except those that have lost data here. Many keys with
-// the same group name can make one partition far larger than the others, so each estimate starts from the
-// partition's own stored bytes. A sample of records shows what fraction of those bytes has not been overwritten.
+// samplePartitionSizes estimates the live bytes in each partition, except those that have lost data here. It
+// multiplies the partition's stored bytes by the fraction that a sample shows to be live. Each partition is
+// measured separately, because keys that are grouped together can make one far larger than the rest.
 func (m *Mover) samplePartitionSizes(v *cluster.View, partitions ring.Set) (sizes []replica.Size) {
 	ctx, cancel := context.WithTimeout(m.life.Context(), sampleTimeout)
 	defer cancel()
@@ -154,7 +155,7 @@ func (m *Mover) samplePartitionSizes(v *cluster.View, partitions ring.Set) (size
 	return sizes
 }
 
-// A sizeSampler estimates the bytes that a move sends for token ranges.
+// A sizeSampler estimates how many bytes it takes to stream a token range, by reading a sample of its records.
 type sizeSampler struct {
 	engine store.Reader
 	// budget is the number of bytes that may still be read.
@@ -164,9 +165,9 @@ type sizeSampler struct {
 	sampled         int
 }
 
-// estimateBytes reads about limit bytes from the token range [lo, hi] and extrapolates to the whole range. Once the
-// budget or the time is used up, it reads nothing, and scales the range's stored bytes by the mean live fraction of
-// the earlier ranges.
+// estimateBytes estimates the size of the live records in the token range [lo, hi], from a sample of about limit
+// bytes. If the sampler's read budget or time is used up, it takes no sample. It then assumes that the same
+// fraction of the stored bytes is live as in the earlier ranges.
 func (s *sizeSampler) estimateBytes(ctx context.Context, lo, hi uint64, limit int64) (int64, error) {
 	if s.budget <= 0 || ctx.Err() != nil {
 		share := 1.0

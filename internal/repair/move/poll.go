@@ -23,14 +23,16 @@ const (
 	// unresponsive members again.
 	pollTimeout = 2 * time.Second
 	repollDelay = 500 * time.Millisecond
-	// overdueAfter is how long a move waits for a dead joining node, if no other change is waiting.
+	// overdueAfter is how long rebalancing waits for a joining node that has died, provided that this holds up no
+	// other membership change.
 	overdueAfter = 10 * time.Minute
 	// diskFullCooldown is how long a node accepts no new partitions after its disk was full. Deleting the received
 	// data frees space, but an immediate retry would fill it again.
 	diskFullCooldown = time.Minute
 )
 
-// A pollResult holds the members' reports from one poll. reports, replies and epochs are in the order of Nodes.
+// A pollResult holds the status that each member reported in one poll. reports, replies and epochs have one entry
+// per member, in the order of View.Nodes.
 type pollResult struct {
 	*cluster.View
 	reports []topology.Report
@@ -38,15 +40,16 @@ type pollResult struct {
 	// epochs holds the epoch number in each member's reply, even if that was a rejection. It is 0 for a member that
 	// did not answer.
 	epochs []uint64
-	// replaced lists the members in whose place an empty node answered.
+	// replaced lists the members for which a new node with an empty data directory answered.
 	replaced []string
 	// archives is set if this node writes to a backup archive. The other members are then assumed to do so too.
 	archives bool
-	// archiveMayLag is set if the archive may lack much of the members' data. Only OperatorAdvice sets it.
+	// archiveMayLag is set if the backup archive may be far behind the cluster's data. Only OperatorAdvice sets it.
 	archiveMayLag bool
 }
 
-// encodeLocalReport returns this node's reply to a poll.
+// encodeLocalReport encodes this node's status for a member that polls it, including its streaming progress and any
+// lost data.
 func (m *Mover) encodeLocalReport(v *cluster.View, key []byte) []byte {
 	r := replica.Report{Reply: m.store.ReplyHeader(replica.OK), Incomplete: m.store.Damage.IncompletePartitions()}
 	r.Epoch = v.Number
@@ -56,8 +59,8 @@ func (m *Mover) encodeLocalReport(v *cluster.View, key []byte) []byte {
 	pending := m.store.Moves.PartitionsToStream(v.Place)
 	lacking := v.Held.Intersect(v.InMove)
 	if m.cluster.IsDirectoryTrusted() {
-		// This node's data directory is verified to be current, so report only the partitions that it really lacks.
-		// Until that check, all its moving partitions count as lacking.
+		// This node has verified that its data directory is not an old copy, so it lacks only the partitions that
+		// are damaged or not yet streamed. Without that check, it must report all its moving partitions as lacking.
 		lacking = lacking.Intersect(m.store.Damage.IncompletePartitions()).Union(pending)
 	}
 	if defences.AwaitPulls {
@@ -94,7 +97,7 @@ func (m *Mover) notReadyReason() string {
 	return ""
 }
 
-// pollMembers asks all members for their reports.
+// pollMembers asks all members for their health and rebalancing progress.
 func (m *Mover) pollMembers(ctx context.Context, v *cluster.View) *pollResult {
 	n := len(v.Nodes)
 	own := make(chan cluster.Answer, 1)
@@ -134,8 +137,8 @@ func (m *Mover) pollMembers(ctx context.Context, v *cluster.View) *pollResult {
 			if node.Replacement(a) {
 				s.replaced = append(s.replaced, node.ID)
 			}
-			// Raise the timeout, because the member is probably on a slow link. If it were hanging, gossip would
-			// have declared it dead by now.
+			// The member has been timing out for so long that gossip would have declared it dead if it were
+			// hanging. It is probably just on a slow link, so raise the timeout.
 			if err == errs.Timeout && hadItsTime && run.Since(since) > m.cluster.DeadAfter() {
 				m.pollAllowance.TimedOut(step)
 			}
@@ -292,7 +295,8 @@ func (s *pollResult) progress(reader wording.Reader) (p Progress) {
 	})
 	expelled := slices.ContainsFunc(s.Standings, func(s topology.Standing) bool { return s.Expelled })
 	if advice := s.adviseForcedRecovery(); advice != nil && !silent {
-		// Replace the default advice to remove the missing member, because that removal would be rejected.
+		// Too many members are missing to remove them safely. Tell the operator how to recover, instead of
+		// suggesting a removal that would be rejected.
 		p.Waiting = reader.Tell(advice)
 	} else if !expelled && s.partitionsAtRisk(s.Ring, nil).Len() > 0 {
 		p.Waiting = "an owner has lost data that only a removed member has; " + reader.Tell(errStartOrRecover)

@@ -17,32 +17,34 @@ import (
 )
 
 const (
-	// minPagesInFlight is the number of pages that are fetched concurrently even from nearby sources.
+	// minPagesInFlight is the lower bound of the adaptive number of pages that are fetched concurrently.
 	minPagesInFlight = 4
-	// windowBytes is the total size that is divided among the pages in flight.
+	// windowBytes limits the combined size of the pages that are fetched concurrently. The more pages, the smaller
+	// each is.
 	windowBytes = 8 << 20
 	// maxReservedBytes limits the total size of the pages that are requested but not yet stored. A source closes
 	// the connection if they overflow its send queue.
 	maxReservedBytes = 12 << 20
-	// A prefetch request accepts a single record of up to prefetchRecordBytes, even if it asks for a smaller page.
+	// prefetchRecordBytes is the size up to which a single record is always prefetched, even if it exceeds the
+	// requested page size.
 	prefetchRecordBytes = 256 << 10
-	// minSplitPageBytes is the smallest page size at which a partition is split into token ranges for prefetching.
-	// Message headers alone could fill a smaller page, so every range would seem too large and be split further.
+	// minSplitPageBytes is the page size below which partitions are no longer split into page-sized token ranges.
+	// Message headers alone could fill such a small page, so every range would seem too large and be split again.
 	minSplitPageBytes = 16 << 10
 )
 
-// A pagePrefetcher returns the pages of a partitionStreamer in token order, while keeping several requests in flight. The
-// end of a page is known only when it arrives, so partitions are split into ranges that are each expected to fit
-// into one page. It is not safe for concurrent use.
+// A pagePrefetcher returns the pages of streamed partitions in token order, while keeping several requests in
+// flight. Where a page ends is known only when it arrives. To request later pages before then, the prefetcher
+// splits partitions into token ranges that should each fit into one page. It is not safe for concurrent use.
 type pagePrefetcher struct {
 	*partitionStreamer
 	ctx      context.Context
 	cancel   context.CancelFunc
 	fetching sync.WaitGroup
 
-	// queue holds the ranges that are not returned yet, in token order.
+	// queue holds the token ranges whose pages the caller has yet to receive, in token order.
 	queue []*pendingRange
-	// returned holds, for each started partition, the position after the last returned page.
+	// returned maps a partition to the position up to which the caller has received its pages.
 	returned map[int]partitionCursor
 	// reserved is the total memory reserved for the ranges in queue.
 	reserved uint64
@@ -56,13 +58,14 @@ type pagePrefetcher struct {
 type pendingRange struct {
 	partition int
 	lo, hi    uint64
-	// result has capacity 1. It is nil until the fetch starts.
+	// result receives the outcome of fetching the range. It has capacity 1, and is nil until the fetch starts.
 	result chan fetchResult
-	// reserved is the maximum number of bytes that the first source sends for the range.
+	// reserved is the number of bytes of the prefetcher's memory limit that are set aside for this range.
 	reserved uint64
 	// step is the backoff level that determined the timeout for fetching the range.
 	step pace.Step
-	// discarded is set if an earlier range of the same partition has failed.
+	// discarded is set if the range's data must be ignored, because fetching an earlier range of the partition has
+	// failed.
 	discarded bool
 }
 
@@ -91,7 +94,8 @@ func (f *pagePrefetcher) close() {
 	f.fetching.Wait()
 }
 
-// hasMore reports whether there are more pages to fetch. A new epoch or a data loss ends the pass.
+// hasMore reports whether there are more pages to fetch. It returns false once the membership epoch changes or this
+// node loses data.
 func (f *pagePrefetcher) hasMore() bool {
 	return len(f.queue) > 0 && f.ctx.Err() == nil && f.mover.store.CheckGeneration(f.began) == nil
 }
@@ -141,12 +145,13 @@ func (f *pagePrefetcher) next() *page {
 	return pg
 }
 
-// finishPage releases a page, adapts the window to the time that fetching and storing it took, and pauses.
+// finishPage is called after a page is stored. It frees the page, adjusts the size and concurrency of later
+// requests to the measured times, and sleeps for pause.
 func (f *pagePrefetcher) finishPage(pg *page, storeTime, pause time.Duration) {
 	f.window.NoteReply(pg.took, storeTime+pause, f.mover.store.Throttle.IsCPUSaturated())
 	if pg.took <= f.mover.life.MaxRequest/4 {
-		// Let the page size grow only after a fast reply, even if the timeout is long. Otherwise pages of twice the
-		// size could saturate the link and starve gossip.
+		// Report the success, which may double the page size, only if the reply was fast compared with the normal
+		// timeout. On a slow link, larger pages could use all the bandwidth and starve gossip.
 		f.allowance.Answered(pg.step, pg.took, f.mover.life.MaxRequest)
 	}
 	pg.free()
@@ -162,8 +167,8 @@ func (f *pagePrefetcher) skipPartition(p int) {
 	})
 }
 
-// fetchAhead starts to fetch the ranges in the window, as far as the memory limit allows. It always fetches the
-// first range.
+// fetchAhead starts background fetches for the next queued token ranges, within the limits on concurrency and
+// memory. The first range is always fetched.
 func (f *pagePrefetcher) fetchAhead() {
 	pages, _ := f.concurrencyAndPageSize()
 	for i := 0; i < min(pages, len(f.queue)); i++ {
@@ -211,9 +216,9 @@ func (f *pagePrefetcher) concurrencyAndPageSize() (pages int, size uint64) {
 	return pages, uint64(bytes)
 }
 
-// fetchRange fetches the first page of a token range, and further pages while they fit into the memory reserved for
-// the range. A small page often fills up before its range ends. Fetching the rest only later would hold up all the
-// ranges behind it.
+// fetchRange fetches the first page of a token range. If the range has more data, it fetches further pages at once,
+// as long as they fit into the memory reserved for the range. Pages are consumed in order, so fetching the
+// remainder later would hold up all following ranges.
 func (f *pagePrefetcher) fetchRange(r pageRequest) fetchResult {
 	began := run.Now()
 	pg, err := f.fetchPage(r)
@@ -235,12 +240,14 @@ func (f *pagePrefetcher) fetchRange(r pageRequest) fetchResult {
 	return got
 }
 
-// A tokenDensityEstimator predicts how wide a token range fits into one streamed page. Tokens are hashes, so data
-// is spread evenly, except where many keys share a group name and have adjacent tokens.
+// A tokenDensityEstimator tracks the bytes of data per token, to predict how wide a token range fits into one
+// streamed page. Tokens are hashes, so the density is even, except where many keys are deliberately grouped at
+// adjacent tokens.
 type tokenDensityEstimator struct {
 	// tokens and bytes are exponentially decaying sums over the recent pages.
 	tokens, bytes float64
-	// fullPageBytes is the size at which sources end a page. It may be below the requested size.
+	// fullPageBytes is the observed size of a full page, or 0 if unknown. A busy sender may make its pages smaller
+	// than requested.
 	fullPageBytes float64
 }
 
@@ -261,15 +268,15 @@ func (d *tokenDensityEstimator) add(tokens, bytes, asked uint64, endedEarly bool
 	d.fullPageBytes = min(recovery*d.fullPageBytes, pageBytes)
 }
 
-// estimatePageEnd splits the tokens from lo to hi into equal ranges that should each fit into a page of the given
-// size, and returns the end of the first. To limit extrapolation, no range spans more tokens than were recently
-// sampled.
+// estimatePageEnd returns the last token to request for a page of the given size that starts at lo. It divides [lo,
+// hi] into equal ranges that should each fit into a page. To limit extrapolation, no range spans more tokens than
+// were recently sampled.
 func (d *tokenDensityEstimator) estimatePageEnd(lo, hi, bytes uint64) uint64 {
 	if d.tokens == 0 || bytes < minSplitPageBytes {
 		return hi
 	}
-	// Aim for half a page. Table blocks fill at most two thirds of a page, and the remaining margin allows for
-	// random variation.
+	// Size each range to fill half a page. A sender uses at most two thirds of a page for SSTable blocks, and
+	// aiming lower leaves room for ranges with more data than expected.
 	target := min(float64(bytes)/2, cmp.Or(d.fullPageBytes, pageBytes)*3/4)
 	pieces := math.Ceil(float64(hi-lo) / max(1, d.tokens*min(1, target/d.bytes)))
 	if pieces < 2 {
@@ -279,21 +286,24 @@ func (d *tokenDensityEstimator) estimatePageEnd(lo, hi, bytes uint64) uint64 {
 }
 
 const (
-	// pageBytes is the size of a page at full speed.
+	// pageBytes is the size of a streamed page when streaming is not throttled.
 	pageBytes = 768 << 10
-	// smallPageBytes is the minimum size that a page is charged for, in pacing and in memory accounting.
+	// A page smaller than smallPageBytes still counts as that size when pauses and memory use are computed.
 	smallPageBytes = 64 << 10
-	// A source scans at most one record for every bytesPerScannedRecord bytes of the page size.
+	// bytesPerScannedRecord bounds the work for one page when most scanned records need not be sent. The sender
+	// stops after scanning (page size / bytesPerScannedRecord) records.
 	bytesPerScannedRecord = 16
-	// minBytesPerSecond caps the pause after a page, so that throttling alone never slows streaming below this
-	// rate. Pauses grow with the time that a page took, and on a busy machine that time is mostly spent waiting for
-	// a CPU.
+	// minBytesPerSecond is the rate below which throttling never slows streaming. The throttle pauses in proportion
+	// to the time that a page took. On a busy machine that time is mostly spent waiting for a CPU, so the pauses
+	// would otherwise be far too long.
 	minBytesPerSecond = 4 << 20
-	// assumedBytesPerSecond is the streaming rate that EstimateDuration assumes for one node under load.
+	// assumedBytesPerSecond is one node's assumed streaming rate under client load, for estimating how long a
+	// rebalancing takes.
 	assumedBytesPerSecond = 32 << 20
 )
 
-// throttleCategory returns the job type that the throttle charges pages to.
+// throttleCategory returns the kind of background work that streaming counts as: recovery of lost data, or
+// rebalancing.
 func throttleCategory(isRebuild bool) pace.Job {
 	if isRebuild {
 		return pace.Heal
@@ -301,8 +311,8 @@ func throttleCategory(isRebuild bool) pace.Job {
 	return pace.Move
 }
 
-// isMoveUrgent reports whether a move must finish within a stopping node's grace period, and so must not yield to
-// clients.
+// isMoveUrgent reports whether an owner is shutting down and must hand over its data before it is killed. Streaming
+// is then not throttled in favour of clients.
 func (m *Mover) isMoveUrgent() bool {
 	v := m.cluster.View()
 	return fleet.StoppingOwner(v.Epoch, func(i int) bool { return v.Nodes[i].Up() }) != ""
@@ -316,8 +326,8 @@ func (m *Mover) pageSize(job pace.Job) uint64 {
 	return uint64(m.store.Throttle.Grant(job).MessageSize(pageBytes))
 }
 
-// pauseAfterPage returns how long to pause after a page that took storeTime to store. The pause also relieves the
-// sources.
+// pauseAfterPage returns how long to pause after a page that took storeTime to store. The pause leaves time for
+// client requests, both on this node and on the nodes that send the pages.
 func (x *partitionStreamer) pauseAfterPage(pg *page, storeTime time.Duration) time.Duration {
 	if x.mover.isMoveUrgent() {
 		return 0
@@ -326,7 +336,7 @@ func (x *partitionStreamer) pauseAfterPage(pg *page, storeTime time.Duration) ti
 	return min(rest, transferTime(int64(max(pg.bytes, smallPageBytes)), minBytesPerSecond))
 }
 
-// EstimateDuration estimates how long a node takes to receive the given number of bytes under client load.
+// EstimateStreamingTime estimates how long a node takes to receive the given number of bytes under client load.
 func (m *Mover) EstimateDuration(bytes int64) time.Duration {
 	rate := min(cmp.Or(m.cfg.BytesPerSecond, assumedBytesPerSecond), assumedBytesPerSecond)
 	return transferTime(bytes, rate).Round(time.Second) + time.Second

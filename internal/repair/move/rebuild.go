@@ -17,21 +17,25 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// A node that replaces a lost data directory rebuilds its partitions with the streaming protocol of a move,
-// although no partition changes owners (rule: fill). Package repair chooses the partitions and their sources.
+// A node that replaces a lost data directory rebuilds its partitions by streaming them from their other owners
+// (rule: fill). It uses the same protocol as rebalancing. Package repair chooses the partitions and the owners to
+// stream from.
 
-// maxRecentRecordBytes limits the recent records that one rebuildChunk call writes through the WAL instead of directly
-// into tables.
+// maxRecentRecordBytes limits the memory in which a rebuild buffers recent records to write them through the WAL.
+// Further records go directly into SSTables, like the older ones.
 const maxRecentRecordBytes = 16 << 20
 
 // A RebuildJob describes lost partitions to recover by streaming.
 type RebuildJob struct {
-	// Sources lists, for each partition, the UIDs of enough owners with intact data. The caller must first set
-	// Began, and then make each of these owners reject new writes with timestamps up to Loss.UpTo.
+	// Sources maps each partition to the UIDs of the intact owners to stream it from. These owners must already
+	// reject new writes with timestamps up to Loss.UpTo, the newest that this node may have lost.
 	Sources map[int][]uint64
 	Loss    store.DataLoss
-	Began   store.Generation
-	// Stored is called for each stored page, and Healed when partitions are complete again.
+	// Began identifies the epoch and the data losses known at the start. The rebuild fails if either changes. The
+	// caller must read it before asking the sources to reject old writes.
+	Began store.Generation
+	// Stored is called after each page is stored. Healed is called with the number of partitions that have just
+	// been fully rebuilt.
 	Stored func(records, bytes int)
 	Healed func(partitions int)
 }
@@ -65,7 +69,7 @@ func (m *Mover) Rebuild(v *cluster.View, job *RebuildJob) error {
 	return cmp.Or(f.failed, m.store.CheckGeneration(job.Began))
 }
 
-// RewindRebuild makes a later Rebuild restart the partitions from their first token. Call it before running
+// ResetRebuildProgress makes a later Rebuild restart the partitions from their first token. Call it before running
 // anti-entropy on them. Anti-entropy with a damaged owner may resurrect deleted values, and Rebuild removes those
 // only in the token ranges that it streams afterwards.
 func (m *Mover) RewindRebuild(partitions ring.Set) {
@@ -83,8 +87,8 @@ func (x *partitionStreamer) sourcesForRebuild(p int, firstSourceUID uint64) []cl
 	return from
 }
 
-// rebuildChunk stores pages up to a size or time limit, and then marks the finished partitions as recovered. It
-// returns errs.Overloaded only if it has consumed no page.
+// rebuildChunk stores streamed pages up to a size or time limit, and then marks the finished partitions as
+// recovered. It returns errs.Overloaded only if it has taken no page from f, so the caller may then retry with f.
 func (x *partitionStreamer) rebuildChunk(f *pagePrefetcher) error {
 	reached := map[int]partitionCursor{}
 	until := run.Now().Add(chunkTime)
@@ -112,8 +116,8 @@ func (x *partitionStreamer) rebuildChunk(f *pagePrefetcher) error {
 		err = x.writeThroughWAL(aside.batches[i])
 	}
 	if errs.Is(err, errs.Overloaded) && len(reached) > 0 {
-		// Do not return errs.Overloaded, on which the caller would retry with the same prefetcher and skip the
-		// pages that failed to be stored.
+		// Pages were taken from the prefetcher but not stored. Return an error that ends this rebuild attempt.
+		// After errs.Overloaded the caller would continue with the next page, and leave a gap.
 		return errs.NotReady
 	} else if err != nil {
 		return err
@@ -140,9 +144,9 @@ func (x *partitionStreamer) rebuildChunk(f *pagePrefetcher) error {
 	return nil
 }
 
-// recentRecordBuffer collects streamed records that are newer than the tombstone GC horizon, to write them through
-// the WAL. Anti-entropy skips tables that contain only older records, so one new record in a large streamed table
-// would make it read that whole table.
+// A recentRecordBuffer keeps recent records out of the large SSTables that a rebuild writes, so that they can go
+// through the WAL instead. Recent means newer than the tombstone GC horizon. Anti-entropy reads only tables with
+// such records, so a single one would make it read a whole large table.
 type recentRecordBuffer struct {
 	minHorizon uint64 // the lowest tombstone GC horizon seen so far
 	batches    [][]replica.KeyRecord
@@ -150,9 +154,9 @@ type recentRecordBuffer struct {
 	bytes, last int
 }
 
-// tryAdd buffers a copy of r if r is recent and fits within maxRecentRecordBytes, and reports whether it did. horizon
-// is the tombstone GC horizon of r's partition. A record is recent if it is newer than the lowest horizon passed so
-// far.
+// tryAdd buffers a copy of r if r is recent and the buffer has room, and reports whether it did. horizon is the
+// tombstone GC horizon of r's partition. A record is recent if it is newer than the lowest horizon given in any
+// call so far.
 func (u *recentRecordBuffer) tryAdd(r *replica.KeyRecord, horizon uint64) bool {
 	u.minHorizon = min(u.minHorizon, horizon)
 	aboveHorizon := u.minHorizon > 0 && r.Dot.Stamp > u.minHorizon
@@ -173,7 +177,7 @@ func (u *recentRecordBuffer) tryAdd(r *replica.KeyRecord, horizon uint64) bool {
 	return true
 }
 
-// maxDeletesPerPage limits the number of local records that one page deletes.
+// maxDeletesPerPage limits how many stale local records a rebuild deletes while it processes one streamed page.
 const maxDeletesPerPage = 1 << 14
 
 // hasLocalRecords reports whether this node may have a record with a token from lo to hi.
@@ -184,12 +188,13 @@ func (x *partitionStreamer) hasLocalRecords(lo, hi uint64) bool {
 	return false
 }
 
-// addTombstonesForPurgedKeys keeps a rebuild from resurrecting deleted keys. If a local record is older than the tombstone
-// GC horizon and the page lacks it, the sources have deleted it, so a delete is added to the page. The page starts
-// at the token lo, and is shortened if there are too many deletes.
+// addTombstonesForPurgedKeys keeps a rebuild from resurrecting deleted keys. It looks for local records that are
+// older than the tombstone GC horizon but missing from the streamed page. The other owners have deleted those keys
+// and purged the tombstones, so it adds new tombstones to the page. The page starts at the token lo, and is
+// shortened if it needs too many tombstones.
 //
-// Such records exist in an old copy of a half-rebuilt directory, or after the loss of the table with their
-// tombstones.
+// Such records exist if this node has lost the SSTable with their tombstones, or was started from an old copy of a
+// partly rebuilt directory.
 func (x *partitionStreamer) addTombstonesForPurgedKeys(pg *page, lo uint64, horizon vclock.Dot) error {
 	if horizon.IsZero() || !defences.HealDrop {
 		return nil

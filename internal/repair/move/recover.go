@@ -45,8 +45,8 @@ func (m *Mover) ForceRecover(ctx context.Context, goneIDs []string) (loss Forced
 			continue
 		}
 		waiting, err := s.validateForcedRecovery(goneIDs)
-		// Compute the loss even if this call has to wait, because a call at another member may finish the recovery
-		// in the meantime.
+		// Compute the possible data loss now, even if the recovery cannot start yet. Another member may complete
+		// the same recovery while this call waits, and the loss could then no longer be computed.
 		loss = s.dataLossIfExpelled(goneIDs)
 		if err == nil && waiting == nil {
 			err = m.expel(ctx, s, goneIDs)
@@ -87,8 +87,8 @@ func (m *Mover) ForceRecover(ctx context.Context, goneIDs []string) (loss Forced
 	return loss, m.cluster.AwaitReady(ctx)
 }
 
-// excludeReplacedMembers returns goneIDs without the members that an empty node has already replaced. The replacement
-// stays, and gets its data once the other members are expelled.
+// excludeReplacedMembers returns goneIDs without the members that were restarted with an empty data directory. Such
+// a member stays in the cluster, and gets its data once the lost members are expelled.
 func (s *pollResult) excludeReplacedMembers(goneIDs []string) []string {
 	return slices.DeleteFunc(slices.Clone(goneIDs), func(id string) bool {
 		i := s.Ring.Index(id)
@@ -101,9 +101,9 @@ func (s *pollResult) excludeReplacedMembers(goneIDs []string) []string {
 	})
 }
 
-// checkMembersToExpel reports whether all members in goneIDs are already expelled. It fails if an ID names this
-// node or no member. If polled is true, the IDs were valid earlier, so a member that has since been removed counts
-// as expelled.
+// checkMembersToExpel validates the IDs given for a forced recovery, and reports whether all those members are
+// already expelled. It fails if an ID is unknown or names this node. If validatedEarlier is set, an unknown ID
+// instead means that the member has been removed in the meantime.
 func checkMembersToExpel(v *cluster.View, goneIDs []string, validatedEarlier bool) (alreadyExpelled bool, err error) {
 	if len(goneIDs) == 0 {
 		return false, errs.Invalidf("name the members that are gone for good; {Status|'kvctl status'} lists them")
@@ -166,8 +166,8 @@ func (s *pollResult) dataLossIfExpelled(goneIDs []string) ForcedRecoveryLoss {
 		s.Ring.Select(func(p int) bool { return !slices.ContainsFunc(s.Ring.Owners(p), left) })}
 }
 
-// expel proposes, or forces, the epoch that expels the members in goneIDs. It also expels unresponsive members that
-// were declared lost earlier.
+// expel removes the members in goneIDs from the cluster, along with unresponsive members that were declared lost
+// earlier. If too few voters remain for a majority, it forces the new epoch instead of proposing it.
 func (m *Mover) expel(ctx context.Context, s *pollResult, goneIDs []string) error {
 	v := s.View
 	goneIDs = slices.Clone(goneIDs)

@@ -17,11 +17,11 @@ import (
 	"example.com/kvstore/topology"
 )
 
-// absenceTick is how often a voter checks which members are away.
+// absenceTick is how often a voting member checks which members are unreachable.
 const absenceTick = 500 * time.Millisecond
 
-// absenceLoop tracks how long members have been away. It sleeps unless this node is a voter and the cluster assigns
-// owner roles automatically.
+// absenceLoop tracks how long members have been unreachable, so that absent owners can be replaced. It sleeps
+// unless this node is a voter and the cluster chooses automatically which members store data.
 func (m *Mover) absenceLoop() {
 	var missed fleet.Absences
 	for running := true; running; {
@@ -49,8 +49,9 @@ func mayBeDown(n *cluster.Node, heardOf map[string]gossip.Member) bool {
 	return !n.Local() && (!n.Up() || !known || g.State != gossip.Alive)
 }
 
-// MissingOwner returns the ID of an owner in this data centre that does not answer or was declared lost, and whose
-// disk the platform may delete at any moment. It returns "" if there is none.
+// MissingOwner returns the ID of an owner in this data centre that does not answer or was declared lost, or "" if
+// there is none. It applies only to clusters with automatically chosen owners and ephemeral disks, where such an
+// owner's data may vanish at any moment. In other clusters it returns "".
 func (m *Mover) MissingOwner(v *cluster.View) string {
 	if v.Policy.Owners == 0 || v.Policy.Persistent {
 		return ""
@@ -70,9 +71,9 @@ func (m *Mover) MissingOwner(v *cluster.View) string {
 	return ""
 }
 
-// SetReadinessWithheld records whether this node fails its platform's readiness check because another owner is
-// missing (see MissingOwner). The members then replace that owner immediately, because a deployment or scaling step
-// is waiting.
+// SetReadinessWithheld records whether this node fails its readiness probe on purpose because another owner is
+// missing. That blocks a rolling deployment or scaling step, so the cluster then replaces the missing owner without
+// the usual delay.
 func (m *Mover) SetReadinessWithheld(withheld bool) { m.readinessWithheld.Store(withheld) }
 
 func (m *Mover) currentAbsences() fleet.Absences {
@@ -81,8 +82,9 @@ func (m *Mover) currentAbsences() fleet.Absences {
 	return m.mu.currentAbsences
 }
 
-// encodeInstanceStatus returns, as JSON, the facts about this node that package fleet needs to choose which members
-// store data. It returns "" if roles are not assigned automatically and the node is not stopping.
+// encodeInstanceStatus returns this node's uptime, disk usage, shutdown state and similar facts as JSON. The
+// cluster uses them to choose which members store data. It returns "" if that choice is not automatic and the node
+// is not stopping.
 func (m *Mover) encodeInstanceStatus(v *cluster.View) string {
 	if !m.assignsRolesAutomatically(v) && !m.IsStopping() {
 		return ""
@@ -98,7 +100,8 @@ func (m *Mover) encodeInstanceStatus(v *cluster.View) string {
 	return string(b)
 }
 
-// assignsRolesAutomatically reports whether the members' roles may change automatically, without a caller's request.
+// assignsRolesAutomatically reports whether the cluster decides by itself which members store data, or which may
+// shut down next.
 func (m *Mover) assignsRolesAutomatically(v *cluster.View) bool {
 	return v.Policy.Owners > 0 || m.cfg.Policy.Owners > 0 || anyMemberStopping(v)
 }
@@ -107,14 +110,15 @@ func anyMemberStopping(v *cluster.View) bool {
 	return slices.ContainsFunc(v.Standings, func(s topology.Standing) bool { return s.Stop != 0 })
 }
 
-// rolesMayChange reports whether polling the members could lead to a role change. A healthy cluster needs no polls.
+// rolesMayChange reports whether the cluster may need to change which members store data, for example because one
+// is down or stopping. It uses only local state, so that a healthy cluster need not poll its members.
 func (m *Mover) rolesMayChange(v *cluster.View) bool {
 	downOrShortOfOwners := func(n cluster.Node) bool { return !n.Up() || fleet.NeedsOwners(v.Epoch, n.Centre) }
 	membersChange := anyMemberStopping(v) || len(m.currentAbsences()) > 0 || slices.ContainsFunc(v.Nodes, downOrShortOfOwners)
 	return v.Policy != m.cfg.Policy || membersChange || fleet.ShouldMoveToLowerOrdinal(v.Epoch)
 }
 
-// fleetMembers converts the members' reports to the input of package fleet.
+// fleetMembers converts the poll's replies for package fleet, which chooses the members that store data.
 func (s *pollResult) fleetMembers() ([]fleet.Member, error) {
 	members := make([]fleet.Member, len(s.reports))
 	for i, r := range s.reports {
@@ -126,7 +130,8 @@ func (s *pollResult) fleetMembers() ([]fleet.Member, error) {
 	return members, nil
 }
 
-// planRoles calls fleet.PlanRoles with the members' reports to compute the next assignment of roles.
+// planRoles decides from the poll which members should store data and which should stand by. It returns the epoch
+// to propose, if any. waiting explains why a necessary change cannot be made yet.
 func (s *pollResult) planRoles() (next *topology.Epoch, waiting, err error) {
 	members, err := s.fleetMembers()
 	if err != nil {
@@ -135,8 +140,9 @@ func (s *pollResult) planRoles() (next *topology.Epoch, waiting, err error) {
 	return fleet.PlanRoles(s.Epoch, members, func(ids []string) bool { return s.partitionsAtRisk(s.Ring, ids).Len() == 0 })
 }
 
-// shouldDelayHandover reports whether the epoch next should be delayed because all instances may be about to
-// stop. See fleet.ShouldDelayHandover.
+// shouldDelayHandover reports whether to postpone the epoch next, in which stopping nodes hand over their
+// partitions. It is postponed if the whole cluster seems to be shutting down, because the new owners would then
+// stop too.
 func (s *pollResult) shouldDelayHandover(next *topology.Epoch) bool {
 	members, err := s.fleetMembers()
 	return err == nil && fleet.ShouldDelayHandover(s.Epoch, next, members)
@@ -171,12 +177,12 @@ const (
 	stopLogInterval   = 10 * time.Second
 )
 
-// IsStopping reports whether PrepareStop was called.
+// IsStopping reports whether this node has begun a graceful shutdown.
 func (m *Mover) IsStopping() bool { return m.stopID.Load() != 0 }
 
-// maxHandoverDelay returns how long a stopping node may delay handing over its partitions, to see whether
-// the whole cluster is shutting down. The limit is the first third of the shutdown grace period. The node waits
-// only after its data is copied, so enough time remains even to repeat the copy.
+// maxHandoverDelay returns how long a stopping node may delay handing over its partitions, to see whether the whole
+// cluster is shutting down. It is a third of the shutdown grace period. The data is copied in the meantime, and the
+// other two thirds are enough to copy it again if necessary.
 func (m *Mover) maxHandoverDelay(ctx context.Context) time.Duration {
 	within := m.cfg.StopWithin
 	if deadline, bounded := ctx.Deadline(); bounded {
@@ -190,9 +196,9 @@ func (m *Mover) mayDelayHandover() bool {
 	return until != nil && run.Now().Before(*until)
 }
 
-// PrepareStop blocks until this node may safely close. See kvstore.DB.Shutdown. If ctx ends first, the error says
-// what it was waiting for. It also returns the last view that it checked, which may be nil. checkSafe must call
-// kvstore.Status.CheckSafeToStop for this node.
+// PrepareStop begins a graceful shutdown, and blocks until the cluster can do without this node. If ctx ends first,
+// the error says what the node was waiting for. The returned view is the last one checked, and may be nil.
+// checkSafe must call kvstore.Status.CheckSafeToStop for this node.
 func (m *Mover) PrepareStop(ctx context.Context, checkSafe func(context.Context) error) (*cluster.View, error) {
 	m.delayHandoverUntil.Store(new(run.Now().Add(m.maxHandoverDelay(ctx))))
 	m.stopID.Store(m.store.Self.Actor | 1)
@@ -203,8 +209,8 @@ func (m *Mover) PrepareStop(ctx context.Context, checkSafe func(context.Context)
 		if v == nil || v.Self < 0 || v.Alone() {
 			return v, nil
 		}
-		// Close at once if the node is out of service until it restarts. Waiting would only delay the restart: the
-		// cluster does not rely on the node's data and will not answer it.
+		// If the node has hit an error that only a restart clears, let it close at once. The cluster no longer
+		// relies on its data or answers its requests, so waiting would only delay the restart.
 		_, err := m.cluster.ServingView()
 		if errors.Is(err, cluster.ErrReopen) {
 			return nil, nil
@@ -218,7 +224,8 @@ func (m *Mover) PrepareStop(ctx context.Context, checkSafe func(context.Context)
 		}
 		needed = needed || isOwnerOrVoter(v) || isOwnerOrVoter(latest)
 		if ctx.Err() == nil || waiting == nil {
-			// Keep the previous reason if ctx interrupted this step.
+			// Remember what the shutdown is waiting for. A check that ctx interrupted does not overwrite an
+			// earlier, more useful reason.
 			waiting = WithOwnersOptionAdvice(latest, why)
 		}
 		late := ctx.Err() != nil || run.Since(began) > standbyStopTimeout
@@ -237,9 +244,9 @@ func (m *Mover) PrepareStop(ctx context.Context, checkSafe func(context.Context)
 	}
 }
 
-// WithOwnersOptionAdvice adds to err the advice to set Options.Owners, which makes stopping nodes hand their data
-// over. It does so if the option is unset and a member with data has shut down. Such a member never returns if a
-// deployment gives the nodes new names. A nil err stays nil.
+// AddHandoverAdvice appends advice to err if a member has shut down without handing over its data. Such a member
+// never returns if the deployment gives restarted nodes new names. The advice is to set Options.Owners, which makes
+// stopping nodes hand over their data. If that option is already set, or err is nil, err is returned unchanged.
 func WithOwnersOptionAdvice(v *cluster.View, err error) error {
 	if err == nil || v.Policy.Owners > 0 {
 		return err
@@ -267,13 +274,13 @@ func (m *Mover) advanceShutdown(ctx context.Context, v *cluster.View, checkSafe 
 	case !v.Roles:
 		return checkSafe(ctx)
 	case v.Policy.Owners == 0 && !v.HoldsData(self):
-		// This node may close. It has no data, and without automatic roles it will not be given any.
+		// This node may close. It has no data, and the cluster is not configured to assign it any automatically.
 		return nil
 	}
 	switch fleet.NextShutdownStep(v.Epoch, self, m.stopID.Load(), func(i int) bool { return v.Nodes[i].Up() }) {
 	case fleet.Announce:
 		if next, _, _ := m.pollMembers(ctx, v).planRoles(); next != nil && m.cluster.IsDirectoryTrusted() {
-			// The next call sees whether the proposal succeeded.
+			// Ignore the error. If the proposal fails, the shutdown loop repeats this step.
 			_ = m.cluster.ProposeEpoch(ctx, v, next)
 		}
 		return errors.New("most owners have yet to agree that it stops")

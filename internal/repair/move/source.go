@@ -14,8 +14,8 @@ import (
 	"example.com/kvstore/replica"
 )
 
-// maxConcurrentPageReads limits concurrent scans for pages. Each scan holds one record of every sorted run in
-// memory.
+// maxConcurrentPageReads limits how many pages this node reads at once for streaming to other nodes. Each read
+// holds one record of every sorted run in memory.
 const maxConcurrentPageReads = 4
 
 // pageBuffers holds an outgoing page until the transport has copied it.
@@ -41,14 +41,14 @@ func (m *Mover) servePageRequest(r cluster.Request) {
 	if v.Moving(v.Ring.Partition(q.Lo)) {
 		m.Counts.BytesOut.Add(uint64(len(buf.records) + len(buf.blocks)))
 	}
-	// Include the expiry watermark, so that the new owner knows which records this node has already confirmed as
-	// expired.
+	// Also send the time up to which this node has confirmed TTLs as expired, so that the new owner treats the same
+	// records as expired.
 	r.Reply(r.PrependExpiryWatermark(nil, head), body)
 }
 
-// readPage reads the token range that q requests, and returns the head and body of an encoded replica.Pulled. The
-// requester misses no write: the page has those that this node acknowledged before the partition began to move, and
-// later writes go to the requester directly.
+// readPage reads one page of the token range that q requests, and returns the encoded reply in two parts. The page
+// has every write that this node acknowledged before the partition began to move. Later writes are sent to the new
+// owner directly, so it misses none.
 func (m *Mover) readPage(v *cluster.View, q *replica.Pull, buf *pageBuffers, deadline time.Time) (head, body []byte, err error) {
 	if err := m.reading.LockBefore(m.life.Context(), deadline); err != nil {
 		return nil, nil, err
@@ -79,7 +79,8 @@ func (m *Mover) readPage(v *cluster.View, q *replica.Pull, buf *pageBuffers, dea
 			return m.readRecords(q, rest, &page)
 		})
 	}
-	// A record of the maximum size needs a whole frame, so it cannot be sent together with blocks.
+	// A very large record can fill a whole network frame. If the records and SSTable blocks do not fit into one
+	// frame together, read the page again without blocks.
 	tooLarge := len(page.Blocks) > 0 && len(page.Blocks)+len(page.records) > store.MaxRecordBytes
 	if !withBlocks || tooLarge {
 		page.End = q.Hi
@@ -106,7 +107,7 @@ func (m *Mover) readPage(v *cluster.View, q *replica.Pull, buf *pageBuffers, dea
 	return page.AppendBlocksHead(append(head, page.records...)), page.Blocks, end()
 }
 
-// An outgoingPage is a page that a source is reading for a new owner.
+// An outgoingPage is a page of streamed data that this node is assembling for another node.
 type outgoingPage struct {
 	replica.Pulled
 	records []byte // the encoded records
@@ -169,15 +170,16 @@ func (m *Mover) admitPageRequest(v *cluster.View, q *replica.Pull, p int) error 
 	case !v.Owned.Has(p) && (!v.Held.Has(p) || q.Promise > 0):
 		return errs.NotOwner
 	case !v.Owned.Has(p) && m.store.Moves.PartitionsToStream(v.Place).Has(p):
-		// This node is asked as a relay (see findRelayInDataCentre), but has not received the partition yet.
+		// This node is a new owner too, and is asked to pass the partition on within its data centre. It has not
+		// received the partition yet, so make the requester retry.
 		return errs.Overloaded
 	case !m.cluster.IsDirectoryTrusted():
 		return errs.NotReady
 	case m.store.Damage.IncompletePartitions().Has(p):
 		return errs.Damaged
 	case v.Moving(p) && m.store.Watermark.MayBeLost():
-		// Make the requester retry later. This node may have lost its record of which TTLs it has confirmed as
-		// expired, and the new owner needs that record.
+		// Make the requester retry later. The reply must include the time up to which this node has confirmed TTLs
+		// as expired, and the node may have lost that value.
 		return errs.Overloaded
 	case q.Promise > m.store.Clock.StampFromNow(0):
 		return errs.ClockSkew

@@ -20,12 +20,13 @@ const (
 	// which the engine must compact later.
 	chunkBytes = 256 << 20
 	chunkTime  = 5 * time.Second
-	// streamRetryDelay is the delay after a pass that left work to do.
+	// streamRetryDelay is the delay before unfinished streaming is retried.
 	streamRetryDelay = 500 * time.Millisecond
 	// minPause is the shortest pause that is worth a timer. Shorter pauses are accumulated.
 	minPause = time.Millisecond
-	// maxOversleepCredit limits how much of an overlong pause is deducted from later pauses. In a busy program
-	// every pause takes 10 ms or more, because the goroutine must wait for a core.
+	// When a throttling pause lasts longer than requested, later pauses are shortened by the excess, up to
+	// maxOversleepCredit. In a busy process even the shortest sleep takes 10 ms or more, because the goroutine must
+	// wait for a core.
 	maxOversleepCredit = 100 * time.Millisecond
 )
 
@@ -54,7 +55,8 @@ func (m *Mover) streamLoop() {
 	}
 }
 
-// recordStreamResult stores the error of a streaming pass for this node's reports.
+// recordStreamResult remembers why streaming failed, if it did, so that this node can tell the members that poll
+// its progress.
 func (m *Mover) recordStreamResult(v *cluster.View, err error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -67,7 +69,8 @@ func (m *Mover) recordStreamResult(v *cluster.View, err error) {
 	}
 }
 
-// A partitionStreamer streams each pending partition once, in token order.
+// A partitionStreamer copies partitions from other owners to this node, in token order. It serves both rebalancing
+// and the rebuilding of lost data.
 type partitionStreamer struct {
 	mover *Mover
 	view  *cluster.View
@@ -75,15 +78,15 @@ type partitionStreamer struct {
 	loss  store.DataLoss
 	// damaged holds the incoming partitions in which this node has lost data.
 	damaged ring.Set
-	// pauseOwed is the accumulated pause that has not been taken yet.
+	// pauseOwed is the throttling delay that has accumulated since the last sleep.
 	pauseOwed time.Duration
-	rebuild   *RebuildJob // nil in a move
+	rebuild   *RebuildJob // nil unless lost data is being rebuilt
 
-	// allowance adapts the size and timeout of pages. It is kept from one pass to the next.
+	// allowance shrinks pages and extends their timeout on a slow link. It is kept across retries.
 	allowance pace.Allowance
 
-	// cursors holds the durable progress of partly streamed partitions. It is kept from one pass to the next, as
-	// long as the move is the same and no more data is lost.
+	// cursors records how far each unfinished partition has been stored durably, so that a retry resumes there. It
+	// is reset when another rebalancing begins or more data is lost.
 	cursors          map[int]partitionCursor
 	cursorGeneration store.Generation
 }
@@ -106,7 +109,8 @@ func (x *partitionStreamer) run(v *cluster.View) error {
 	if x.damaged.Len() == 0 {
 		x.loss = store.DataLoss{}
 	} else if damage.LostMoreSince(x.loss) || damage.RecoveryDelay(x.loss) > 0 {
-		// Wait until package repair has assessed the loss and recovery may start.
+		// This node has lost data in partitions that it is receiving. Stream nothing until the recovery code has
+		// recorded the loss and its waiting period is over.
 		return nil
 	}
 	todo := x.mover.store.Moves.PartitionsToStream(v.Place).Without(x.mover.store.Moves.PartitionsToDrop())
@@ -182,17 +186,18 @@ func (x *partitionStreamer) countStoredPage(pg *page, records int) {
 	})
 }
 
-// pause adds d to the pause that is owed, and sleeps once that exceeds minPause.
+// pause throttles streaming by d. Short delays are accumulated, and slept together once they exceed minPause.
 func (x *partitionStreamer) pause(d time.Duration) {
 	x.pauseOwed += d
 	if began := run.Now(); x.pauseOwed > minPause {
 		x.mover.awaitNextEpoch(x.view, began.Add(x.pauseOwed))
-		// If a new epoch cut the sleep short, the remainder is still owed.
+		// Subtract the time actually slept, which is less than requested if a new epoch ended the sleep early.
 		x.pauseOwed = max(x.pauseOwed-run.Since(began), -maxOversleepCredit)
 	}
 }
 
-// recordProgress saves the cursors of durable pages, and reports finished partitions to the store.
+// recordProgress is called once streamed pages are durable. It remembers the position reached in each partition,
+// and marks the finished partitions as received.
 func (x *partitionStreamer) recordProgress(reached map[int]partitionCursor) error {
 	done := map[int]replica.Horizon{}
 	for p, at := range reached {
