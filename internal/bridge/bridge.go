@@ -28,10 +28,11 @@ type Node[Item, Level any] interface {
 	// Step is a read-modify-write like DB.Update, but always uses Paxos. fn may set the new value's expiry time
 	// through the step argument.
 	Step(ctx context.Context, key string, step *Step, fn func(Item) ([]byte, error), level Level) error
-	// ReadBase reads the item that a write at the given level would modify, as DB.Mutate does. A missing value is
-	// not an error.
+	// ReadBase reads a key's current item as the first half of a read-modify-write at the given consistency level.
+	// A missing value is not an error.
 	ReadBase(ctx context.Context, key string, level Level) (Item, error)
-	// Mutate is like DB.MutateAndGet, but treats an empty value stored by a put as having the wrong type.
+	// Mutate applies m to the counter, set or map at key, and returns the result. Unlike DB.MutateAndGet, it fails
+	// with a type error if the key holds an empty value stored by Put.
 	Mutate(ctx context.Context, key string, m crdt.Mutation, level Level) (Item, error)
 	// Hold delays the node's outgoing messages until Release, so that they share socket writes. See
 	// transport.Mux.Hold.
@@ -42,7 +43,7 @@ type Node[Item, Level any] interface {
 // NodeOf returns the internal operations of db, which must be a *kvstore.DB.
 func NodeOf[Item, Level any](db any) Node[Item, Level] { return UnwrapDB(db).(Node[Item, Level]) }
 
-// These types are documented where they are defined.
+// These aliases give separately released modules stable names for internal types.
 type (
 	View         = cluster.View
 	Step         = coord.Step
@@ -57,7 +58,7 @@ type (
 	SocketWriter = socket.Writer
 )
 
-// The classes of operations are documented in package access.
+// These constants name the permission that an operation requires. They re-export the values of access.Class.
 const (
 	ClassOpen      = access.Open
 	ClassStatus    = access.Status
@@ -68,8 +69,8 @@ const (
 	ClassAdmin     = access.Admin
 )
 
-// JudgeOf returns the access control of a *kvstore.DB, or of a store that embeds one or wraps one with an Observer.
-// For any other store it returns a Judge without grants.
+// JudgeOf returns the authorizer that checks clients' access to store, which is a *kvstore.DB or a wrapper around
+// one. For any other store it returns an authorizer without access grants.
 func JudgeOf(store any) *Judge {
 	if db := UnwrapDB(Observed(store)); db != nil {
 		return db.Judge()
@@ -77,14 +78,14 @@ func JudgeOf(store any) *Judge {
 	return access.NewWithoutGrants()
 }
 
-// An Observer is embedded in a wrapper, such as a tracer, that passes every call to Store unchanged. Code that
-// treats a *kvstore.DB specially can then see through the wrapper. For example, a gateway must still enforce the
-// node's grants.
+// An Observer marks a type that embeds it as a transparent wrapper around Store, such as a tracing wrapper. Code
+// that needs the underlying *kvstore.DB can then find it. For example, the HTTP gateway must enforce the node's
+// access grants even if it is given a wrapped store.
 type Observer struct{ Store any }
 
 func (o Observer) observed() any { return o.Store }
 
-// Observed unwraps any Observers and returns the underlying store.
+// Observed returns the store beneath any transparent wrappers, which are the types that embed Observer.
 func Observed(store any) any {
 	if o, ok := store.(interface{ observed() any }); ok {
 		return Observed(o.observed())
@@ -92,19 +93,19 @@ func Observed(store any) any {
 	return store
 }
 
-// Intercept returns a copy of a kvstore.Counter, Set or Map that sends its calls through a wrapper. The function
-// via creates that wrapper from the handle's kvstore.Mutator.
+// Intercept returns a copy of a kvstore.Counter, Set or Map whose calls go through middleware. wrap receives the
+// kvstore.Mutator that executes the handle's calls, and returns the one to use instead.
 func Intercept[Handle, Mutator any](handle Handle, wrap func(Mutator) Mutator) Handle {
 	mutator := MutatorField(&handle).(*Mutator)
 	*mutator = wrap(*mutator)
 	return handle
 }
 
-// StatesOnly returns a kvstore.ScanOption for scans of a *kvstore.DB. It is like kvstore.KeysOnly, but counters,
-// sets and maps keep their values. Other values are truncated to their first byte.
+// StatesOnly returns a kvstore.ScanOption with which a scan of a *kvstore.DB returns full values only for CRDTs
+// (counters, sets and maps). Other values are truncated to their first byte.
 func StatesOnly[ScanOption any]() ScanOption { return StatesOnlyOption.(ScanOption) }
 
-// These errors and functions are documented where they are defined.
+// These variables give separately released modules stable names for internal errors and functions.
 var (
 	ErrNoBallot = coord.ErrNoBallot
 	ErrFull     = room.ErrFull

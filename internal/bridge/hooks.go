@@ -19,12 +19,14 @@ var (
 	UnwrapDB func(store any) DB
 	// UnwrapOptions returns setters for the unexported fields of a *kvstore.Options.
 	UnwrapOptions func(options any) Options
-	// StatusAdvice implements AdviceBeyondFields for a *kvstore.Status.
+	// StatusAdvice returns the advice for operators in a *kvstore.Status, without the parts that repeat the
+	// status's other fields.
 	StatusAdvice func(status any) string
-	// RecordToItem implements ItemOf. item is always a kvstore.Item, even if err is not nil.
+	// RecordToItem converts a stored record to a kvstore.Item, evaluating expiry at the given time. item has that
+	// type even if err is not nil.
 	RecordToItem func(r *replica.KeyRecord, at time.Time) (item any, err error)
 	// MutatorField returns a pointer to the kvstore.Mutator inside a *kvstore.Counter, *kvstore.Set or *kvstore.Map.
 	MutatorField func(handle any) (mutator any)
-	// StatesOnlyOption is the kvstore.ScanOption that StatesOnly returns.
+	// StatesOnlyOption is the kvstore.ScanOption that makes a scan return full values only for CRDTs.
 	StatesOnlyOption any
 )

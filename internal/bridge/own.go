@@ -28,15 +28,16 @@ func MemberOf(db any) Member { return UnwrapDB(db).Member() }
 type Options interface {
 	// GiveDoubts sets the configuration warnings that nodes opened with these options show in their status.
 	GiveDoubts(*settings.Doubts)
-	// UpToFormat makes the node imitate an earlier version in tests. See older.UpToFormat.
+	// UpToFormat makes the node imitate an earlier release that supports no data format above the given one. It is
+	// for upgrade tests.
 	UpToFormat(format int)
 }
 
 // OptionsOf returns setters for the unexported fields of options, which must be a *kvstore.Options.
 func OptionsOf(options any) Options { return UnwrapOptions(options) }
 
-// AdviceBeyondFields returns the Advice of a *kvstore.Status without the parts that repeat its other fields. It is
-// for displays that show those fields separately.
+// AdviceBeyondFields returns the advice for operators in a *kvstore.Status, without the parts that repeat the
+// status's other fields. It is for displays that show those fields separately.
 func AdviceBeyondFields(status any) string { return StatusAdvice(status) }
 
 // ItemOf converts a record to a kvstore.Item, evaluating expiry at the given time. The item shares no memory with

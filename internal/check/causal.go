@@ -61,9 +61,9 @@ func (y *Op) mayOverwrite(x *Op) bool {
 	return y.Outcome == Unknown || y.End >= x.Start
 }
 
-// mayHaveLostSiblingsToTouch reports whether the Get o may follow a Touch (a TTL renewal) that kept one sibling
-// and discarded the others. The result then has only the kept sibling's version, which must not be reported as a
-// loss of the others.
+// mayHaveLostSiblingsToTouch reports whether a Touch (a TTL renewal) may explain why the Get o lacks some
+// concurrent writes. A Touch can keep one sibling and discard the others, which the checkers must not report as
+// data loss.
 func (o *Op) mayHaveLostSiblingsToTouch(ops []Op) bool {
 	return len(o.Seen.Past.V) == 0 && slices.ContainsFunc(ops, func(p Op) bool {
 		return p.renewed != nil && p.Replaces != nil && p.Outcome != NotApplied && (p.Version == o.Version || p.Outcome == Unknown)

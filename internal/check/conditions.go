@@ -31,7 +31,8 @@ func ConditionalWrites(history []Op) []Violation {
 	return violations
 }
 
-// checkCondition returns why the condition of o cannot have held, or "" if it may have. o must point into writes.
+// checkCondition returns why the IfAbsent or IfUnchanged condition of the write o cannot have held, or "" if it may
+// have. o must point to an element of writes.
 func (o *Op) checkCondition(writes []Op) string {
 	for i := range writes {
 		p := &writes[i]
@@ -78,7 +79,7 @@ func (o *Op) mayBeDeletedOrExpiredBefore(writes []Op, nextWrite *Op) bool {
 	return false
 }
 
-// mayBeFoundByTouch reports whether o may have written the value that touch found.
+// mayBeFoundByTouch reports whether o may have written the value whose TTL the call touch renewed.
 func (o *Op) mayBeFoundByTouch(writes []Op, touch *Op) bool {
 	return o.Kind == Put && !touch.ackedBefore(o) &&
 		!slices.ContainsFunc(writes, func(w Op) bool { return w.ackedBefore(touch) && w.definitelyReplaces(o) })

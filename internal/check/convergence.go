@@ -37,9 +37,9 @@ const (
 	Purged
 )
 
-// Convergence checks that all owners of a key store the same record (I3), that no other node stores the key, and
-// that no hints remain (K5). Owners may purge a tombstone at different times, but all must have done so at the
-// stage Purged.
+// Convergence checks that all owners of a key store the same record, that no other node stores the key, and that no
+// hints remain (checker K5, invariant I3). Owners purge tombstones at different times, so a tombstone counts as
+// equal to no record. If after is Purged, no tombstone may remain.
 func Convergence(nodes []NodeContents, owners func(key string) []string, after RepairStage) []Violation {
 	var violations []Violation
 	broken := func(key, format string, args ...any) {

@@ -50,8 +50,8 @@ func Sessions(history []Op) []Violation {
 // observedVersions is the union of the versions that completed calls have returned.
 type observedVersions struct {
 	past vclock.History
-	// own holds individual writes that cannot be added to past, because a version vector entry would imply that all
-	// earlier writes by the same actor were observed too.
+	// own holds the IDs of writes that were observed individually. They cannot go into the version vector, where an
+	// entry would imply that all earlier writes of the same writer were observed too.
 	own []vclock.Dot
 }
 

@@ -105,7 +105,7 @@ func (s *expectedFinalState) checkFinalRead(r Op) string {
 	return ""
 }
 
-// mayHaveExpired reports whether the write whose version a read has found may have expired.
+// mayHaveExpired reports whether TTL expiry can explain why the final read r found no value.
 func (s *expectedFinalState) mayHaveExpired(r Op) bool {
 	if r.Version == s.last.Version {
 		return s.last.MayBeExpired(r.End)

@@ -39,8 +39,9 @@ func (o *Op) latestExpiry() time.Duration {
 // An expiryWindow is the earliest and the latest time at which a value may expire.
 type expiryWindow struct{ first, last time.Duration }
 
-// applyTTLRenewals returns the history without its Touch calls. It annotates each Put with the expiry window that Touch
-// and KeepTTL may have given its value.
+// applyTTLRenewals removes the TTL renewals (Touch calls) from the history. In their place, it notes on each
+// affected Put the earliest and latest time at which its value may expire. It does the same for Puts that inherit a
+// TTL through KeepTTL.
 func applyTTLRenewals(history []Op) (renewed []Op) {
 	for _, ops := range groupByKey(history) {
 		moves := slices.ContainsFunc(ops, func(o Op) bool { return o.Kind == Touch || o.KeepTTL })
@@ -56,8 +57,9 @@ func applyTTLRenewals(history []Op) (renewed []Op) {
 	return renewed
 }
 
-// possibleExpiryWindow returns the earliest and latest time at which the value written by put may expire. A TTL
-// that was certainly renewed in time does not count towards the earliest time.
+// possibleExpiryWindow returns the earliest and latest time at which the value written by put may expire, given all
+// TTLs that it may have received. For the earliest time it ignores any TTL that was certainly renewed before it ran
+// out.
 func possibleExpiryWindow(ops []Op, put *Op) *expiryWindow {
 	window := expiryWindow{first: never}
 	for i := range ops {

@@ -64,8 +64,8 @@ type Op struct {
 	Siblings []Sibling
 	// Found is true if a Get returned a value.
 	Found bool
-	// Value is the value written or read. Each value must be written only once in a history. The function Value
-	// creates unique values.
+	// Value is the value written or read. Each value must be written only once in a history. NewTestValue creates
+	// unique values.
 	Value []byte
 	// TTL is a Put's time to live, or zero. Skew is the maximum difference between the nodes' clocks, and therefore
 	// the uncertainty of the expiry time.
@@ -79,11 +79,12 @@ type Op struct {
 	IfAbsent    bool
 	IfUnchanged *vclock.Version
 
-	// renewed is the expiry window of a Put's value if Touch or KeepTTL may have affected it, and nil otherwise.
+	// renewed is the time range in which a Put's value may expire, if its TTL may have been renewed or inherited.
+	// Otherwise it is nil.
 	renewed *expiryWindow
 }
 
-// A Sibling is one of several values of a key.
+// A Sibling is one of several concurrently written values of a key.
 type Sibling struct {
 	Dot   vclock.Dot
 	Value []byte
@@ -170,8 +171,8 @@ func (v Violation) String() string {
 	return fmt.Sprintf("%s: %v\n\t%s", v.Rule, v.Op, v.Why)
 }
 
-// RunAll runs every checker that needs only a history (K1 to K4, K6, K7 and K10). final must contain reads of every
-// key, made after all faults and all calls in the history had ended.
+// RunAll runs every checker that needs only the history of calls. final must contain reads of every key, made after
+// all faults and all calls in the history had ended.
 func RunAll(history, final []Op) []Violation {
 	v := ConditionalWrites(history)
 	history = applyTTLRenewals(history)
@@ -202,7 +203,7 @@ func purgeExplainsMiss(ops []Op, get *Op) bool {
 	})
 }
 
-// nextDot returns the smallest dot that is greater than d.
+// nextDot returns the smallest dot (write ID) that is greater than d.
 func nextDot(d vclock.Dot) vclock.Dot {
 	if d.IsZero() {
 		return vclock.Dot{Actor: 1}

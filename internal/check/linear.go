@@ -30,7 +30,8 @@ func Linearizability(history []Op) []Violation {
 	return violations
 }
 
-// hasSingleWriter reports whether a key's calls meet the single-writer conditions of Linearizability.
+// hasSingleWriter reports whether one client made all writes in ops, one at a time, as last-writer-wins writes with
+// overlapping quorums. After a write of unknown outcome, the client must have read the key before writing again.
 func hasSingleWriter(ops []Op) bool {
 	ops = slices.Clone(ops)
 	slices.SortStableFunc(ops, func(a, b Op) int { return cmp.Compare(a.Start, b.Start) })
@@ -57,10 +58,11 @@ func hasSingleWriter(ops []Op) bool {
 // first, because they change nothing. A value that has yet to be read may be overwritten only if it will be written
 // again.
 type linearizationSearch struct {
-	// ops is sorted by start time. Calls that need not take effect have End set to never.
+	// ops holds the key's calls, sorted by start time. A call of unknown outcome has an infinite end time, because
+	// it may take effect at any later time or not at all.
 	ops  []Op
 	done []bool
-	// remaining is the number of calls that must still take effect.
+	// remaining is the number of successful calls that the search has yet to place in the order.
 	remaining int
 	// pendingReads counts the remaining reads of each value.
 	pendingReads map[string]int

@@ -9,7 +9,7 @@ import (
 // A Phase is a time interval of a history, with requirements for the calls that start in it.
 type Phase struct {
 	Name     string
-	From, To time.Duration // To is excluded
+	From, To time.Duration // the half-open interval [From, To)
 	// MinCalls is the minimum number of calls in the phase.
 	MinCalls int
 	// MinSuccessRate is the minimum fraction of calls that must succeed.
@@ -34,8 +34,8 @@ type LivenessRequirements struct {
 	RequiredEvents map[string]uint64
 }
 
-// Liveness checks that each phase meets its success rate and latency, that no peak exceeds its limit, and that
-// every required event occurred (K8).
+// Liveness checks that the calls in each phase of a test met the required success rate and latency (checker K8). It
+// also checks that no measured quantity exceeded its limit, and that every required event occurred.
 func Liveness(history []Op, e LivenessRequirements) []Violation {
 	var violations []Violation
 	broken := func(format string, args ...any) {

@@ -35,10 +35,11 @@ type WatchEvent struct {
 	Version  vclock.Dot
 }
 
-// WatchEvents checks the events that one watch consumer received against the history (K11). Every reported value must
-// have been written, and every removal must have a cause. No key may go back to an older version, for the consumer
-// or for later reads. A new watch must report no value that was outdated when it began, and at CaughtUp all keys
-// must be current as of AsOf.
+// WatchEvents checks the events that one watch consumer received against the history (checker K11):
+//   - Every reported value was written, and every reported removal is explained by a delete or an expiry.
+//   - Neither the watch nor a later read returns an older version of a key than the watch has reported.
+//   - A new watch reports no value that was already outdated when it began.
+//   - When the watch claims to have caught up to some time, all keys are current as of that time.
 //
 // The history must contain all writes of the watched keys, and those must be last-writer-wins or conditional. The
 // cost is proportional to the number of events times the number of operations.
@@ -87,7 +88,7 @@ func WatchEvents(history []Op, events []WatchEvent) (found []Violation) {
 // A watchedKey holds the calls that may have affected a key, and the key's state as last reported by the watch.
 type watchedKey struct {
 	ops []*Op
-	// put is the write of the last reported value, or nil.
+	// put is the call that wrote the value that the watch last reported, or nil.
 	put     *Op
 	version vclock.Dot
 	live    bool
@@ -95,7 +96,8 @@ type watchedKey struct {
 	removed bool
 }
 
-// checkValueEvent applies a Stored event. It returns a description of the violation, or "".
+// checkValueEvent records that the watch reported a value for the key. It returns how that contradicts the history,
+// or "" if it does not.
 func (k *watchedKey) checkValueEvent(s *WatchEvent, began time.Duration) string {
 	i := slices.IndexFunc(k.ops, func(o *Op) bool { return o.Kind == Put && o.Start <= s.At && bytes.Equal(o.Value, s.Value) })
 	if i < 0 {
@@ -106,7 +108,8 @@ func (k *watchedKey) checkValueEvent(s *WatchEvent, began time.Duration) string 
 	k.version = s.Version
 	k.live = true
 	k.removed = false
-	// A value with a TTL may reappear, because it may not have expired yet by another node's clock.
+	// The watch must not go back to an older version, or report a removed value again. A value with a TTL may
+	// reappear, though, because it may not have expired yet by another node's clock.
 	if s.Version.Less(before.version) || (s.Version == before.version && before.removed && k.put.TTL == 0) {
 		return fmt.Sprintf("goes back to %q", s.Value)
 	}
@@ -121,7 +124,8 @@ func (k *watchedKey) checkValueEvent(s *WatchEvent, began time.Duration) string 
 	return k.checkFreshness(began, s.At)
 }
 
-// checkRemovalEvent applies a Gone event. It returns a description of the violation, or "".
+// checkRemovalEvent records that the watch reported the key as removed. It returns how that contradicts the
+// history, or "" if it does not.
 func (k *watchedKey) checkRemovalEvent(at time.Duration) string {
 	if !k.live {
 		return "tells the end of a value that it has not told"
@@ -134,8 +138,8 @@ func (k *watchedKey) checkRemovalEvent(at time.Duration) string {
 	return ""
 }
 
-// checkFreshness checks that the state that the watch had reported by eventTime reflects all calls that ended
-// before asOf. It returns a description of the violation, or "".
+// checkFreshness checks that the key's state, as the watch last reported it, reflects all calls that ended before
+// asOf. eventTime is the time of the event being checked. It returns a description of the violation, or "".
 func (k *watchedKey) checkFreshness(asOf, eventTime time.Duration) string {
 	// newest is the Put that started last.
 	var newest *Op

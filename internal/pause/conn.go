@@ -35,7 +35,8 @@ type conn struct {
 	watch *Watch
 	// checkedPauses is the number of process pauses for which Read has checked whether input was waiting.
 	checkedPauses atomic.Uint64
-	// late is set, permanently, once input may have waited through a process pause.
+	// late is set once data on this connection may have been delayed by a pause of the process. It is never
+	// cleared.
 	late atomic.Bool
 }
 
@@ -83,6 +84,7 @@ func Late(c net.Conn) (waitedThroughPause bool) {
 		return false
 	}
 	_, b := watched.watch.checkHeartbeat(Longest)
-	// The order of the loads matters: Read sets late before it updates checkedPauses.
+	// Load checkedPauses first. A concurrent Read sets late before it updates checkedPauses, so the opposite order
+	// could miss the pause.
 	return watched.checkedPauses.Load() != b.pauses || watched.late.Load()
 }

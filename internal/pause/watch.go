@@ -22,13 +22,14 @@ const (
 	Longest = time.Second
 	// heartbeatInterval is how often a Watch records that the process is running.
 	heartbeatInterval = Longest / 4
-	// quietPeriod is how long a socket must stay empty after a pause to show that no input was waiting in it.
-	// Within this time the process must also wake the readers of sockets that do have input, and accept the queued
-	// connections.
+	// quietPeriod is how long a socket must stay empty after a process pause for its next input to count as fresh.
+	// It must be long enough for the resumed process to read the sockets that have old input, and to accept the
+	// queued connections.
 	quietPeriod = 500 * time.Millisecond
 )
 
-// ErrLate rejects a write that may have waited through a process pause. It wraps kvstore.ErrNotReady.
+// ErrLate rejects a write that may have been waiting while the server's process was paused, so that its client may
+// have given up. It wraps kvstore.ErrNotReady.
 var ErrLate = fmt.Errorf("%w: the server stood still, and this write may have waited for it longer than its caller did; "+
 	"it was not applied, send it again", errs.NotReady)
 
@@ -78,9 +79,9 @@ func scheduleHeartbeat(ref weak.Pointer[Watch]) {
 // Stop stops the timer and the detection of pauses.
 func (w *Watch) Stop() { w.stopped.Store(true) }
 
-// checkHeartbeat returns the current time and the latest heartbeat. It first replaces a heartbeat that is at least
-// renewAfter old, and counts a process pause if the gap is long enough. Requests call it too, because after a pause
-// they may run before the timer does.
+// checkHeartbeat returns the current time and the latest heartbeat. If that heartbeat is at least renewAfter old,
+// it records a new one, and counts a long gap between the two as a process pause. Both the timer and requests call
+// it, because after a pause a request may run first.
 func (w *Watch) checkHeartbeat(renewAfter time.Duration) (time.Time, *heartbeat) {
 	for {
 		last := w.last.Load()

@@ -20,13 +20,13 @@ type Budget struct {
 	limit int64
 	// claimed is the number of bytes reserved through a Claim or with Acquire.
 	claimed atomic.Int64
-	// unclaimed is the number of bytes charged with Add.
+	// unclaimed is the number of bytes in use outside any reservation. Add counts them without checking the limit.
 	unclaimed atomic.Int64
 	// waiting is the number of goroutines blocked in Acquire.
 	waiting atomic.Int64
 	// queueHead is held by the goroutine that has waited longest for memory.
 	queueHead run.Semaphore
-	// freed wakes the holder of queueHead when memory is released.
+	// freed wakes the first goroutine in the queue when memory is released.
 	freed run.Signal
 }
 
@@ -35,9 +35,11 @@ func NewBudget(limit int64) *Budget {
 	return &Budget{limit: limit, queueHead: run.NewSemaphore(1), freed: run.NewSignal()}
 }
 
-// Add counts n bytes as used without waiting for a reservation, or releases them if n is negative. It returns the
-// total number of bytes in use. These bytes leave less memory to reserve, but a reservation is always granted if it
-// is the only one.
+// Add counts n bytes as used, even if that exceeds the limit, or releases them if n is negative. It returns the
+// total number of bytes in use.
+//
+// Added bytes leave less memory for Acquire, but cannot starve it: a reservation always succeeds if it is the only
+// one.
 func (b *Budget) Add(n int64) (all int64) {
 	all = b.unclaimed.Add(n) + b.claimed.Load()
 	if n < 0 {
@@ -49,7 +51,7 @@ func (b *Budget) Add(n int64) (all int64) {
 // Load returns the total number of bytes in use.
 func (b *Budget) Load() int64 { return b.Add(0) }
 
-// Beside returns the number of bytes that were counted with Add instead of being reserved.
+// Beside returns the number of bytes in use outside any reservation, which are those counted with Add.
 func (b *Budget) Beside() (unclaimedBytes int64) { return b.unclaimed.Load() }
 
 // Acquire waits until it can reserve need() bytes, and returns that amount. The result of need may change during
@@ -82,7 +84,7 @@ func (b *Budget) Free(n int64) {
 	b.wakeWaiter()
 }
 
-// reserveIfNoWaiters is like reserveIfFits, but fails rather than overtake a waiting goroutine.
+// reserveIfNoWaiters reserves n more bytes if they fit and no other goroutine is already waiting for memory.
 func (b *Budget) reserveIfNoWaiters(n, alreadyHeld int64) bool {
 	return b.waiting.Load() == 0 && b.reserveIfFits(n, alreadyHeld)
 }

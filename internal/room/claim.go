@@ -16,21 +16,23 @@ const (
 	// FreeBytes is how much memory each caller may use without charging the budget, so that large reads cannot
 	// starve small ones.
 	FreeBytes = 32 << 10
-	// tinyBytes is the value size up to which Take charges no memory, which saves a context lookup.
+	// tinyBytes is the size up to which a value is not charged to the memory budget. That saves looking up the
+	// reservation in the context.
 	tinyBytes = 1 << 10
 	// A read that must not wait for memory may use at most maxNoWaitBytes, and at most 1/noWaitBudgetDivisor of the
 	// budget.
 	maxNoWaitBytes      = 8 << 20
 	noWaitBudgetDivisor = 8
-	// windowBytes is the target size of the values in one batch of Claim.Windows.
+	// windowBytes is the total size of values that one batch of a multi-key read aims for.
 	windowBytes = 1 << 20
 )
 
 // ErrFull means that a read failed because the memory budget is exhausted.
 var ErrFull = fmt.Errorf("%w: other callers hold all the memory for values that are being sent; try again", errs.Overloaded)
 
-// A Claim is one caller's memory reservation in a Budget. It is also the context of that caller's reads, which must
-// run one at a time. The methods called during a read treat a nil Claim as unlimited.
+// A Claim is one client's memory reservation in a Budget. It implements context.Context, so that it can be passed
+// down to the code that reads values. Reads that share a Claim must run one at a time. The methods that they call
+// treat a nil Claim as unlimited.
 type Claim struct {
 	context.Context
 	budget *Budget
@@ -38,7 +40,8 @@ type Claim struct {
 		sync.Mutex
 		// used is the size of the values read, and held is the number of bytes reserved in the budget.
 		used, held int64
-		// granted is set after a successful Wait. The next read may then exceed the budget.
+		// granted is set once the claim has waited its turn for memory. The next read may then exceed the budget,
+		// so that it never has to wait twice.
 		granted bool
 		// noWait makes reads fail instead of waiting for memory.
 		noWait bool
@@ -52,8 +55,8 @@ type claimKey struct{}
 // Claim returns an empty memory reservation in b, which is also a context that wraps ctx.
 func (b *Budget) Claim(ctx context.Context) *Claim { return &Claim{Context: ctx, budget: b} }
 
-// Begin initializes c in place, as an alternative to Budget.Claim for an embedded Claim. c must not hold any
-// memory.
+// Begin initializes c as an empty reservation in b that wraps ctx. Unlike Budget.Claim, it does not allocate. c
+// must not hold any memory.
 func (c *Claim) Begin(ctx context.Context, b *Budget) {
 	c.Context = ctx
 	c.budget = b
@@ -65,7 +68,8 @@ func Of(ctx context.Context) *Claim {
 	return c
 }
 
-// Value implements context.Context. It lets the function Of find c in derived contexts.
+// Value implements context.Context. It returns c for claimKey, so that the Claim can be found from any derived
+// context.
 func (c *Claim) Value(key any) any {
 	if key == (claimKey{}) {
 		return c
@@ -90,7 +94,7 @@ func (c *Claim) Take(bytes int) bool {
 }
 
 // Cover grows the memory reservation to bytesRead, the total read since Release, and reports whether that fits in
-// the budget. Use it after reading from a store that may not call Take itself.
+// the budget. It accounts for values after they were read, for stores that do not reserve memory while reading.
 func (c *Claim) Cover(bytesRead int) (fitsInBudget bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -141,8 +145,8 @@ func (c *Claim) Wait(ctx context.Context, deadline time.Time, n int) error {
 	return nil
 }
 
-// Reserve is like Wait, for a read that needs at most n bytes but usually far fewer. It reserves at most a quarter
-// of the budget. The caller must call Keep after the read.
+// Reserve waits for memory ahead of a read that needs at most n bytes, but usually far fewer. It reserves at most a
+// quarter of the budget. After the read, the caller must call Keep with the actual size.
 func (c *Claim) Reserve(ctx context.Context, deadline time.Time, n int) error {
 	if c == nil {
 		return nil
@@ -180,8 +184,8 @@ func (c *Claim) Held() (reservedBytes int64) {
 	return c.mu.held
 }
 
-// Hurry sets whether later reads fail instead of waiting for memory. This no-wait mode is required for multi-key
-// reads, and while earlier results are still in use.
+// Hurry sets whether later reads fail instead of waiting for memory. Waiting while holding memory could deadlock,
+// so noWait must be set for multi-key reads, and while earlier results are still in use.
 func (c *Claim) Hurry(noWait bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -189,7 +193,7 @@ func (c *Claim) Hurry(noWait bool) {
 	c.mu.granted = false
 }
 
-// Hurried reports whether reads fail instead of waiting for memory. See Hurry.
+// Hurried reports whether reads fail immediately, instead of waiting, when the memory budget is exhausted.
 func (c *Claim) Hurried() (noWait bool) {
 	if c == nil {
 		return false

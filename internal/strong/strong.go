@@ -8,20 +8,21 @@ import (
 	"example.com/kvstore/internal/coord"
 )
 
-// Step is an alias of coord.Step, kept for contrib/resp 0.3.0.
+// A Step holds the extra settings of a DB.Update that runs a Redis command. The alias is kept for contrib/resp
+// 0.3.0.
 type Step = coord.Step
 
-// ErrNoBallot is the same error as coord.ErrNoBallot, kept for contrib/resp 0.3.0.
+// ErrNoBallot means that the update for a Redis command cannot use Paxos. The name is kept for contrib/resp 0.3.0.
 var ErrNoBallot = coord.ErrNoBallot
 
 type stepKey struct{}
 
-// WithStep returns a context that passes s to DB.Update.
+// WithStep returns a context that passes a Redis command's settings to DB.Update.
 func WithStep(ctx context.Context, s *Step) context.Context {
 	return context.WithValue(ctx, stepKey{}, s)
 }
 
-// StepOf returns the Step that WithStep stored in ctx, or nil.
+// StepOf returns the Redis command's settings that WithStep stored in ctx, or nil.
 func StepOf(ctx context.Context) *Step {
 	s, _ := ctx.Value(stepKey{}).(*Step)
 	return s

@@ -16,7 +16,8 @@ import (
 	"example.com/kvstore/internal/wording"
 )
 
-// A Guard authenticates HTTP requests. Except for Judge, its fields are documented in gateway.Options.
+// An Authenticator identifies the sender of an HTTP request by its bearer token or client certificate. Its settings
+// mean the same as those in gateway.Options.
 type Guard struct {
 	Judge              *access.Judge
 	Token, SecondToken string
@@ -35,7 +36,7 @@ func (a Guard) Admit(w http.ResponseWriter, r *http.Request) (_ access.Caller, o
 	return caller, p == nil
 }
 
-// Refuse sends a Problem returned by Check as the response, and records it in the audit log.
+// Reject sends the authentication failure p as the response, and records it in the audit log.
 func (a Guard) Refuse(w http.ResponseWriter, r *http.Request, p *Problem) {
 	// Log only the method, because the URL may contain a token.
 	a.Judge.TurnedAway(originOf(r), fmt.Sprintf("%.16s", r.Method), p)
@@ -71,11 +72,12 @@ func (a Guard) Check(r *http.Request) (access.Caller, *Problem) {
 	return caller, nil
 }
 
-// HasToken reports whether the guard is configured with a token, apart from those in grants.
+// HasToken reports whether the server has a bearer token of its own, apart from the tokens in the node's access
+// grants.
 func (a Guard) HasToken() bool { return a.Token != "" || a.SecondToken != "" }
 
-// checkTokenlessRequest returns a Problem if r must not be served without a token because of its origin, local
-// address or Host header.
+// checkTokenlessRequest returns an error response if it is unsafe to serve r without a token. It rejects
+// cross-origin writes, and unauthenticated requests that are not addressed to loopback.
 func (a Guard) checkTokenlessRequest(r *http.Request) *Problem {
 	// Prevent cross-site request forgery: a browser attaches cookies and certificates to any page's requests, but
 	// never a token.

@@ -20,7 +20,7 @@ import (
 // A Reader is the audience of a message: a Go programmer or a kvctl user.
 type Reader uint8
 
-// The readers are numbered in the order of their alternatives within braces.
+// These are the audiences, in the order in which a message lists their texts: "{for Go|for kvctl}".
 const (
 	Go Reader = iota
 	Kvctl
@@ -28,7 +28,8 @@ const (
 
 var processReader atomic.Uint32
 
-// Own returns the audience of this process's messages. It is Go unless SetOwn has changed it.
+// Own returns the audience for which this process words its messages: Go programmers, unless SetOwn has selected
+// kvctl users.
 func Own() Reader { return Reader(processReader.Load()) }
 
 // SetOwn sets the audience of this process's messages. kvctl calls it at startup.
@@ -36,13 +37,13 @@ func SetOwn(r Reader) { processReader.Store(uint32(r)) }
 
 type contextKey struct{}
 
-// Context returns a context that selects r as the audience of a call's results.
+// Context returns a copy of ctx that asks for a call's messages to be worded for the audience r.
 func (r Reader) Context(ctx context.Context) context.Context {
 	return context.WithValue(ctx, contextKey{}, r)
 }
 
-// For returns the audience stored in ctx, which may be a remote client, or else Own. It is used for the texts in
-// plans and statuses.
+// For returns the audience for which a call should word its results, such as status texts. That is the audience
+// stored in ctx, for example on behalf of a remote kvctl, or else this process's default.
 func For(ctx context.Context) Reader {
 	if r, ok := ctx.Value(contextKey{}).(Reader); ok {
 		return r
@@ -52,17 +53,18 @@ func For(ctx context.Context) Reader {
 
 var choicePattern = regexp.MustCompile(`\{([^{}|]*)\|([^{}|]*)\}`)
 
-// Of replaces each pair of alternatives in text with the one for r. text should be a constant.
+// Of replaces each "{for Go|for kvctl}" pair in text with the alternative for the audience r. text should be a
+// constant, so that braces in user data are left alone.
 func (r Reader) Of(text string) string {
 	return choicePattern.ReplaceAllString(text, [...]string{Go: "${1}", Kvctl: "${2}"}[r])
 }
 
-// Of replaces each pair of alternatives in text with the one for this process's audience. text should be a
-// constant.
+// Of replaces each "{for Go|for kvctl}" pair in text with the alternative for this process's audience. text should
+// be a constant, so that braces in user data are left alone.
 func Of(text string) string { return Own().Of(text) }
 
-// Errorf is like fmt.Errorf, for a format with alternatives. The error keeps both wordings, so it can be created
-// before SetOwn is called, or be sent to a process with a different audience.
+// Errorf is like fmt.Errorf, but the format may contain "{for Go|for kvctl}" pairs. The error keeps both wordings,
+// so it can be created before the process has chosen its audience, or be sent to a process with a different one.
 func Errorf(format string, a ...any) error {
 	if !strings.Contains(format, "|") {
 		return fmt.Errorf(format, a...)
@@ -93,8 +95,8 @@ type textError string
 
 func (t textError) Error() string { return string(t) }
 
-// Tell returns the text of err as worded for r. If err wraps other errors, Tell finds their texts within err's text
-// and rewords each one.
+// Tell returns the message of err, worded for the audience r. It also rewords the parts of the message that come
+// from wrapped errors.
 func (r Reader) Tell(err error) string {
 	if e, ok := err.(*perAudienceError); ok {
 		return e.texts[r]

@@ -18,22 +18,24 @@ type Class uint8
 
 // These are the classes of operations.
 const (
-	// Open operations require no right. They either reveal nothing, or continue a call that is authorized
-	// separately.
+	// Open is the class of operations that need no permission. They either reveal nothing, or continue a call that
+	// is authorized separately.
 	Open Class = iota + 1
-	// Status is allowed by any grant. Operations of this class must not reveal keys.
+	// Status is the class of operations that every authenticated caller may perform. They must not reveal keys.
 	Status
 	// Read requires the right to read a key.
 	Read
 	// Write requires the right to write a key.
 	Write
-	// ReadWrite requires both rights. It is for writes whose response reveals the key's current value.
+	// ReadWrite requires the rights to read and to write a key. It is for writes whose response reveals the key's
+	// current value.
 	ReadWrite
 	// List requires the right to read at least some keys with a prefix. The results must be filtered with
 	// Caller.Sees.
 	List
-	// Follow is the class of watches, and requires the right to read all keys with a prefix. A watch cannot be
-	// filtered like a listing, because its cursor and memory use would still depend on the hidden keys.
+	// Follow is the class of operations that watch a key prefix for changes. It requires the right to read every
+	// key with that prefix. Filtering out the unreadable keys would not be enough, because they would still affect
+	// the watch's cursor and memory use.
 	Follow
 	// Admin requires a grant whose Admin field is set.
 	Admin
@@ -57,8 +59,8 @@ type Caller struct {
 	token      tokenDigest
 	// subjects lists the names in the client's certificate, most specific first.
 	subjects []string
-	// fallback holds the caller's rights while no grants are configured. If trusted is set, these rights always
-	// apply.
+	// fallback holds the caller's rights while the node has no access grants configured. If the field trusted is
+	// set, fallback applies even when there are grants.
 	fallback *rights
 	trusted  bool
 }
@@ -80,7 +82,7 @@ func (c *Caller) rights() *rights {
 	return p.byToken.find(&c.token)
 }
 
-// Admitted reports whether the caller may be connected at all.
+// Admitted reports whether the caller's credentials are currently accepted, so that it may stay connected.
 func (c *Caller) Admitted() bool { return c.rights() != nil }
 
 // Grant returns the name of the grant that the caller's rights come from, or "" if there is none.
@@ -108,11 +110,12 @@ func (c *Caller) HasAll() (hasFullAccess bool) {
 	return r != nil && r.read.coversAll() && r.write.coversAll()
 }
 
-// Sees reports whether a listing may show the caller a key.
+// Sees reports whether the caller may read key, so that a scan's results may include it.
 func (c *Caller) Sees(key string) (canRead bool) { return c.May(Read, key) }
 
-// Narrow returns the longest extension of a scan's prefix that still matches every key that the caller may read.
-// The owners then send fewer keys that have to be discarded. The results must still be filtered with Sees.
+// Narrow makes a scan's prefix as long as possible without excluding any key that the caller may read. For example,
+// "us" becomes "user/" for a caller who may read only "user/". The scan then fetches fewer keys that it must
+// discard. Its results must still be filtered with Sees.
 //
 // The empty prefix is never extended, because the scan would then miss keys in key groups. Access to such a key
 // depends on its group's name, but the encoded key does not start with that name.
@@ -124,8 +127,9 @@ func (c *Caller) Narrow(scanPrefix string) (longerPrefix string) {
 	return longer
 }
 
-// NarrowUngrouped is like Narrow, but also extends the empty prefix. The result does not match keys that belong to
-// a key group, so use it only for scans that skip those. ok is false if the caller may read no key with the prefix.
+// NarrowUngrouped makes a scan's prefix as long as possible without excluding any ordinary key that the caller may
+// read. Unlike Narrow it also extends the empty prefix, so the scan will miss keys that belong to a key group. ok
+// is false if the caller may read no key with the prefix.
 func (c *Caller) NarrowUngrouped(scanPrefix string) (longerPrefix string, ok bool) {
 	r := c.rights()
 	if r == nil {
@@ -176,8 +180,8 @@ func (p *prefixTree) coversKey(key string) bool {
 	return p.covers(key)
 }
 
-// Check returns nil if May allows the operation. Otherwise it writes to the audit log and returns an ErrDenied that
-// names the missing right and explains how to get it.
+// Check returns nil if the caller may perform the operation on target. Otherwise it writes to the audit log and
+// returns an ErrDenied that names the missing right and explains how to get it.
 func (c *Caller) Check(operation string, class Class, target string) error {
 	r := c.rights()
 	if class == Open || r.allows(class, target) {
@@ -186,8 +190,8 @@ func (c *Caller) Check(operation string, class Class, target string) error {
 	return c.logAndDeny(r, operation, class, target)
 }
 
-// These texts tell a denied caller how to get access. The audit log omits them, because its reader did not make the
-// call.
+// These texts are appended to an "access denied" error to tell the caller how to get access. The audit log omits
+// them.
 const (
 	adviceAddRead     = "add the prefix to {Grant.Read|the grant's read} at every node, or use a token that has the right"
 	adviceAddWrite    = "add the prefix to {Grant.Write|the grant's write} at every node, or use a token that has the right"
@@ -250,8 +254,8 @@ func quoteKey(key string) string {
 	return fmt.Sprintf("the key %.*q", maxQuotedRunes, key)
 }
 
-// A listing also reads keys that its caller may not see. The functions below keep those keys from leaking through
-// errors and cursors.
+// A scan also reads keys that its caller has no right to see. The functions below keep those keys from leaking
+// through errors and cursors.
 
 // quotedString matches a double-quoted string, even if a truncated message lacks the closing quote.
 var quotedString = regexp.MustCompile(`"(?:[^"\\]|\\.?)*(?:"|$)`)
@@ -291,8 +295,8 @@ func (c *Caller) Blur(startToken, endToken uint64) (roundedToken uint64) {
 
 type monitoringContextKey struct{}
 
-// AsObserver returns a context that marks a call as made by monitoring. Such a call must not change the state that
-// it inspects.
+// MarkMonitoringCall returns a context that marks a call as made by monitoring, such as a health check during a
+// metrics scrape. Such a call must not change the state that it inspects.
 func AsObserver(ctx context.Context) context.Context {
 	return context.WithValue(ctx, monitoringContextKey{}, true)
 }

@@ -52,13 +52,15 @@ func (f *GrantError) Error() string {
 // Unwrap returns errs.Invalid.
 func (f *GrantError) Unwrap() error { return errs.Invalid }
 
-// Check returns a *GrantError if the grants are invalid or use one of the reserved secrets as a token.
+// ValidateGrants returns a *GrantError if the grants are invalid. It also rejects a token that equals one of
+// reservedSecrets, such as the node's admin token.
 func Check(grants []Grant, reservedSecrets ...string) error {
 	_, err := newGrantIndex(grants, reservedSecrets)
 	return err
 }
 
-// rights are what one grant allows.
+// rights holds the permissions of one grant: the key prefixes that it may read and write, and whether it may
+// administer the cluster.
 type rights struct {
 	name        string
 	read, write *prefixTree
@@ -118,8 +120,8 @@ func validatePrefixes(field string, prefixes []string) *GrantError {
 	for i, prefix := range prefixes {
 		switch {
 		case strings.HasPrefix(prefix, "\xff"):
-			// Reject the prefix. The byte 0xff starts the binary encoding of keys in a key group, which are
-			// authorized by the group's name instead.
+			// Only the encoded keys of a key group start with 0xff. Access to them is checked against the group's
+			// name, so such a prefix would never match them.
 			return &GrantError{Field: field, Item: i, Why: "a prefix must not begin with the byte 0xff; for a group give its name"}
 		case strings.Contains(prefix, "*"):
 			return &GrantError{Field: field, Item: i,
@@ -160,7 +162,7 @@ func isPrintableLine(s string) bool {
 	return utf8.ValidString(s) && strings.TrimSpace(s) == s && !strings.ContainsFunc(s, func(r rune) bool { return !unicode.IsPrint(r) })
 }
 
-// grantChecksum returns one grant's contribution to grantIndex.checksum.
+// grantChecksum returns a hash of g that does not depend on the order of its tokens and prefixes.
 func grantChecksum(g *Grant) uint64 {
 	var tokens []string
 	for _, token := range g.Tokens {

@@ -11,25 +11,25 @@ import (
 	"example.com/kvstore/internal/base/errs"
 )
 
-// A Judge is a node's authorizer. It holds the access grants, and creates the Callers that are checked against
-// them.
+// An Authorizer holds a node's access grants, and creates the Callers that are checked against them.
 //
 // A node has no grants until the first Set. After that it rejects anonymous callers even if the set of grants
 // becomes empty, because revoking the last grant must not open the node to everyone.
 type Judge struct {
 	audit           auditLog
 	reservedSecrets []string
-	grants          atomic.Pointer[grantIndex] // nil before the first Set
+	grants          atomic.Pointer[grantIndex] // nil until grants are configured
 
 	mu struct {
 		sync.Mutex
-		changed chan struct{} // closed and replaced by Set
+		changed chan struct{} // closed and replaced whenever the grants are set
 		// refusal is why the last attempt to change the grants failed, or nil if it succeeded.
 		refusal error
 	}
 }
 
-// New returns a Judge that has no grants yet. It rejects grants that use a reserved secret as a token.
+// New returns an Authorizer that has no grants yet. It will reject any grant whose token equals one of
+// reservedSecrets.
 func New(log *slog.Logger, reservedSecrets ...string) *Judge {
 	j := &Judge{reservedSecrets: reservedSecrets}
 	j.audit.log = log
@@ -37,7 +37,7 @@ func New(log *slog.Logger, reservedSecrets ...string) *Judge {
 	return j
 }
 
-// NewWithoutGrants returns a Judge for a store without access control. It logs nothing.
+// NewWithoutGrants returns an Authorizer for a store without access control. It logs nothing.
 func NewWithoutGrants() *Judge { return New(slog.New(slog.DiscardHandler)) }
 
 // Set replaces the grants. If they are invalid, it returns a *GrantError and keeps the previous grants.
@@ -85,7 +85,7 @@ func (a *Judge) Changed() <-chan struct{} {
 	return a.mu.changed
 }
 
-// HasGrants reports whether Set has ever succeeded.
+// HasGrants reports whether access grants have been configured, even if their list is now empty.
 func (a *Judge) HasGrants() bool { return a.grants.Load() != nil }
 
 // Sum returns a checksum of the grants, for comparison between nodes. It returns 0 before the first Set.

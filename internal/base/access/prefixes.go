@@ -11,7 +11,8 @@ import (
 type prefixTree struct {
 	// shared is the common start of all prefixes in this subtree. In a leaf it is the whole prefix.
 	shared string
-	// branches splits the subtree by the byte that follows shared. branchBytes[i] is that byte for branches[i].
+	// branches holds the node's children. branchBytes[i] is the byte that comes after this node's common prefix in
+	// all entries of branches[i].
 	branches    []*prefixTree
 	branchBytes []byte
 }
@@ -32,7 +33,7 @@ func removeRedundantPrefixes(prefixes []string) (kept []string) {
 	return kept
 }
 
-// buildPrefixTree builds a tree from the result of removeRedundantPrefixes.
+// buildPrefixTree builds a tree from sorted prefixes, none of which may start with another.
 func buildPrefixTree(sorted []string) *prefixTree {
 	switch len(sorted) {
 	case 0:

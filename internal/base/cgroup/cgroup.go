@@ -24,7 +24,8 @@ type fileLayout struct {
 	root       string
 	limitFiles []string
 	// inheritedLimitStats names the memory.stat entry, if any, that holds the lowest limit of the cgroup and its
-	// ancestors. A container cannot read its ancestors directly, such as the cgroup of its ECS task.
+	// ancestors. It is needed because a container cannot read the files of its ancestor cgroups, such as that of
+	// its Amazon ECS task.
 	inheritedLimitStats []string
 	// unreclaimableStats names the memory.stat entries that count towards the limit, and that the kernel cannot
 	// free by evicting the page cache. The entries include descendant cgroups.

@@ -18,13 +18,13 @@ import (
 
 const marker = "kvcur1-"
 
-// Corrupted is a deliberately invalid text cursor, for which Key returns an error.
+// Corrupted is a deliberately invalid cursor, which Decode always rejects.
 const Corrupted = marker + "corrupted"
 
 var encoding = base64.RawURLEncoding.Strict()
 
-// FromKey returns the cursor for a key. The cursor is normally the key itself. A key that looks like a text cursor
-// or a corrupted cursor is encoded instead.
+// FromKey returns the scan cursor for a key, which is normally the key itself. If Decode would mistake the raw key
+// for an encoded or corrupted cursor, FromKey returns the encoded form instead.
 func FromKey(key string) string {
 	if IsText(key) || isMangledGroupKey(key) {
 		return Encode(key)
@@ -32,7 +32,7 @@ func FromKey(key string) string {
 	return key
 }
 
-// Encode returns the text form of a key, which is empty for the empty key.
+// Encode returns a URL-safe, checksummed cursor for key. It returns "" for the empty key.
 func Encode(key string) string {
 	if key == "" {
 		return ""
@@ -41,16 +41,17 @@ func Encode(key string) string {
 	return marker + encoding.EncodeToString(binary.BigEndian.AppendUint32(b, crc32.ChecksumIEEE(b)))
 }
 
-// IsText reports whether a cursor is in the text form, which may be corrupted.
+// IsText reports whether cursor starts like a result of Encode. It does not verify the checksum.
 func IsText(cursor string) bool { return strings.HasPrefix(cursor, marker) }
 
-// IsName reports whether s, which a user gave to resume a scan of a group, is a name in that group rather than a
-// cursor, intact or corrupted. The raw key of another group counts as a name, because an index may use keys as names.
+// IsNameInGroup tells apart the two ways in which a user can say where to resume the scan of a key group. It
+// returns true if s is the name of an item in the group, and false if s is a cursor, even a corrupted one. An
+// encoded key of a different group counts as a name, because an index may use keys as names.
 func IsName(s, scannedGroup string) bool {
 	return s != "" && !IsText(s) && !isMangledGroupKey(s) && !strings.HasPrefix(s, group.Prefix(scannedGroup))
 }
 
-// Key decodes a raw or text cursor and returns its key.
+// Decode returns the key that a cursor stands for. It accepts both a raw key and a result of Encode.
 func Key(cursor string) (string, error) {
 	if isMangledGroupKey(cursor) {
 		return "", errs.Invalidf("the cursor is corrupted: JSON or a similar format has replaced its binary bytes; " +
@@ -74,8 +75,8 @@ func isMangledGroupKey(s string) bool {
 	return strings.HasPrefix(s, "\ufffd") && utf8.ValidString(s) && strings.ContainsFunc(s, isPadding)
 }
 
-// CheckGroup returns an error if prefix selects a group and the cursor's key is outside that group. Resuming the
-// scan from such a key would return either nothing or the whole group again.
+// CheckKeyInScannedGroup returns an error if a scan's prefix selects a key group, but its cursor's key is outside
+// that group. Resuming the scan from such a key would return either nothing or the whole group again.
 func CheckGroup(key, prefix string) error {
 	if key == "" {
 		return nil

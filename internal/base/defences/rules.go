@@ -2,7 +2,8 @@
 
 package defences
 
-// These rules govern reads (I4).
+// These rules govern reads. They keep a quorum read from returning older data than an earlier one did (invariant
+// I4).
 const (
 	// WriteBack makes a quorum read send the merged record to the owners that lack it (read repair).
 	WriteBack = true
@@ -20,10 +21,11 @@ const (
 	// LookAgain repeats a read whose read repair was very slow. In that time, an owner that counted towards the
 	// quorum may have lost the record.
 	LookAgain = true
-	// Disputed keeps a read from returning a value that only a minority of the owners holds, if another owner may
-	// have deleted the value and purged the tombstone (I5).
+	// Disputed keeps a read from returning a value that only a minority of replicas hold, if another replica may
+	// have deleted the value and purged the tombstone. The deleted key would otherwise come back (invariant I5).
 	Disputed = true
-	// SpannedRound repeats a read that found nothing if tombstone GC may have advanced between the owners' answers.
+	// SpannedRound repeats a read that found nothing if a round of tombstone GC may have run between the replicas'
+	// answers. A delete could have been written and purged in that time, so the answers only appear to agree.
 	SpannedRound = true
 	// TTL makes reads treat an expired value as missing.
 	TTL = true
@@ -31,11 +33,13 @@ const (
 
 // These rules govern writes and sessions.
 const (
-	// Restamp retries a write with a higher timestamp when an owner reports that it is superseded.
+	// Restamp retries a write with a higher timestamp when a replica reports that it already holds a newer one. A
+	// later write then wins even if its coordinator's clock is behind.
 	Restamp = true
 	// Outcomes reports a failed write's outcome as unknown if an owner may have stored it.
 	Outcomes = true
-	// BatchStatus evaluates an owner's status separately for each key of a batch.
+	// BatchStatus makes the coordinator of a batch write check a replica's result for each key, because the replica
+	// may have stored only some of the keys.
 	BatchStatus = true
 	// Expiry drops queued work whose deadline has passed, instead of starting it.
 	Expiry = true
@@ -51,10 +55,11 @@ const (
 
 // These rules govern causal writes.
 const (
-	// FreshActors gives a node a new version vector actor ID at each start and after data loss, so that no two
-	// writes get the same ID (I6).
+	// FreshActors gives a node a new writer ID (actor) for version vectors at each start and after data loss.
+	// Otherwise two different writes could get the same version (invariant I6).
 	FreshActors = true
-	// CausalActors uses different actor IDs for causal and last-writer-wins writes.
+	// CausalActors makes a node use one writer ID (actor) for causal writes, which version vectors track, and a
+	// different one for last-writer-wins writes.
 	CausalActors = true
 	// KeyLocks serializes the causal writes to a key at their coordinator.
 	KeyLocks = true
@@ -62,7 +67,7 @@ const (
 	SyncFirst = true
 	// KeepUnseen makes a causal write keep the siblings that the writing client has not read.
 	KeepUnseen = true
-	// SiblingLimit enforces the limits on a key's siblings.
+	// SiblingLimit enforces the limits on the concurrent values (siblings) that one key may have.
 	SiblingLimit = true
 	// NextOwner forwards a causal write to the next owner if one refuses to coordinate it.
 	NextOwner = true
@@ -74,18 +79,21 @@ const (
 const (
 	// FutureStamps rejects timestamps that are too far in the future.
 	FutureStamps = true
-	// Ceiling restarts the clock above its saved upper bound, so that timestamps never go back across a restart.
+	// Ceiling makes a restarted node's hybrid logical clock resume above the upper bound that it saved on disk, so
+	// that timestamps never go backwards.
 	Ceiling = true
 	// HandOver makes a node whose clock is wrong forward its calls to another member.
 	HandOver = true
-	// SharedTime derives timestamps from the time that most members agree on, rather than from the local clock.
+	// SharedTime makes a node whose wall clock is far off derive its timestamps from the time that most members
+	// have reached.
 	SharedTime = true
-	// ComparedClock makes a node compare its clock with the other members before it timestamps a data loss or repair
-	// request.
+	// ComparedClock keeps a node from using its wall clock to record when it lost data or missed writes, until it
+	// has compared that clock with a majority of members. With a slow clock, the repair would otherwise skip recent
+	// writes.
 	ComparedClock = true
 )
 
-// These rules govern hinted handoff and anti-entropy (I3).
+// These rules govern hinted handoff and anti-entropy, which make replicas converge (invariant I3).
 const (
 	// Hints keeps a hint for each owner that has missed a write.
 	Hints = true
@@ -93,84 +101,100 @@ const (
 	HintJoin = true
 	// HintLoad reloads the stored hints when a node restarts.
 	HintLoad = true
-	// HintStamps keeps a delivered hint if it was updated during the delivery.
+	// HintStamps keeps a hint from being deleted after its delivery if a newer write was merged into it in the
+	// meantime.
 	HintStamps = true
 	// HintAck keeps hints whose delivery was not acknowledged.
 	HintAck = true
 	// HintYield marks partitions for repair instead of storing hints while the write-ahead log is busy.
 	HintYield = true
-	// CountedRoom refuses a sloppy-quorum hint that cannot be stored, instead of only marking its partition for repair.
+	// CountedRoom makes a node refuse a sloppy-quorum hint for which it has no space. Such a hint counts towards
+	// the write's quorum, so merely scheduling a repair, as for other hints, is not enough.
 	CountedRoom = true
-	// ClosedHints keeps tombstone GC from advancing past any undelivered sloppy-quorum hint, and rejects new hints
-	// that GC may already have passed (I1).
+	// ClosedHints keeps tombstone GC from advancing past the timestamp of an undelivered sloppy-quorum hint, and
+	// rejects new hints with timestamps that GC may have passed. Either could lose an acknowledged write (invariant
+	// I1).
 	ClosedHints = true
 	// Exchange enables background anti-entropy between owners.
 	Exchange = true
-	// NeedCut keeps a partition marked for repair until anti-entropy has compared records as recent as the missed
-	// writes.
+	// NeedCut keeps a partition that has missed writes marked for repair until anti-entropy has covered those
+	// writes. One session may not be enough, because it compares records only up to a cutoff time in the past.
 	NeedCut = true
 	// Yield slows down hint delivery and anti-entropy while client writes are slow.
 	Yield = true
 	// Sums lets owners with equal partition checksums skip comparing their records.
 	Sums = true
-	// UnknownSums distrusts partition checksums after a restart, data loss or new epoch, until tombstone GC has
-	// reconciled the owners' records (I5).
+	// UnknownSums stops a node from using its partition checksums to prove replicas equal after a restart, data
+	// loss or membership change. They are used again once a tombstone GC round has compared the actual records
+	// (invariant I5).
 	UnknownSums = true
 )
 
-// These rules govern the purging of tombstones (I5). A horizon is the timestamp up to which all owners have every
-// write, and a round is one attempt to advance it.
+// These rules let tombstones be purged without deleted keys coming back (invariant I5). The GC horizon is the
+// timestamp up to which all owners of a partition have every write. A round is one attempt to advance it.
 const (
 	// Rounds runs the background protocol in which owners agree on which tombstones may be purged.
 	Rounds = true
 	// AllOwners makes a tombstone GC round fail unless every owner takes part.
 	AllOwners = true
-	// Merge makes the owners fetch each other's records before they advance the tombstone GC horizon.
+	// Merge makes a partition's replicas fetch each other's records before they agree to purge tombstones, so that
+	// every replica has seen each delete.
 	Merge = true
 	// Purge lets compactions purge only the tombstones that all owners are known to have.
 	Purge = true
-	// ClosedStamp makes an owner keep its promise to reject new writes at or below a given timestamp.
+	// ClosedStamp makes a replica reject new writes at or below its closed timestamp. Tombstones that old may be
+	// purged, so such a write could bring a deleted key back.
 	ClosedStamp = true
-	// Late makes a coordinator reject a causal write if, while it prepared the write, the timestamp became too old
-	// to accept or tombstone GC advanced.
+	// Late makes a coordinator abandon an attempt at a causal write if tombstone GC has advanced since it read the
+	// key. The values that it read may have been deleted and purged, or its timestamp may now be too old for
+	// replicas to accept.
 	Late = true
-	// ForgottenBase keeps a CRDT mutation from resurrecting values that it has read, but that this owner has deleted
-	// and purged.
+	// ForgottenBase keeps a CRDT update from bringing back data that was deleted and purged between the update's
+	// read and its write.
 	ForgottenBase = true
-	// ShortRounds limits a tombstone GC round to as many partitions as can finish in time. It also keeps waiting
-	// for a slow owner that makes progress.
+	// ShortRounds limits a tombstone GC round to as many partitions as can be reconciled in about a minute. It also
+	// keeps the round from timing out while a slow replica is still making progress.
 	ShortRounds = true
-	// SameHorizon makes a node that lost unsynced writes keep only the tombstone GC horizons that the other owners
-	// have too.
+	// SameHorizon makes a node that recovers from a crash compare all its records with a peer, not just recent
+	// ones, if the two disagree on how far tombstone GC has advanced. Its disk may be an old snapshot that still
+	// holds deleted values.
 	SameHorizon = true
 )
 
-// These rules govern recovery from data loss (I1, I4, I5, I8).
+// These rules govern how a replica recovers after it has lost data (invariants I1, I4, I5 and I8).
 const (
-	// Incomplete keeps an owner's lost ranges marked as incomplete until it has recovered them.
+	// Incomplete makes a replica remember the key ranges in which it has lost data until it has recovered them, so
+	// that it does not report lost keys as missing.
 	Incomplete = true
-	// HealQuorum completes a recovery only after anti-entropy with enough other owners.
+	// HealQuorum makes a replica that has lost data run anti-entropy with enough other replicas to overlap every
+	// write quorum, before it counts as recovered.
 	HealQuorum = true
-	// HealCloses makes the other owners stop accepting old timestamps for a partition before a node recovers it from
-	// them.
+	// HealCloses makes the replicas from which a node recovers lost data first reject new writes with timestamps
+	// from before the loss. Otherwise a write that the node had acknowledged could reach them after it has copied
+	// their data.
 	HealCloses = true
 	// HealDrop makes a recovering owner drop the values that the other owners have deleted and purged.
 	HealDrop = true
-	// FillHighest rebuilds a partition mainly from the owner whose tombstone GC has advanced furthest.
+	// FillHighest makes a node rebuild a lost partition mainly from the replica whose tombstone GC has advanced
+	// furthest. A replica that is behind may still hold deleted values.
 	FillHighest = true
 	// OldCopy detects a stale data directory, such as a restored disk snapshot.
 	OldCopy = true
-	// Replacement marks all partitions as incomplete on a node that replaces a lost one.
+	// Replacement makes a node that replaces a lost one treat all its partitions as missing data until it has
+	// recovered them.
 	Replacement = true
 	// RefuseWrites makes a replacement node reject writes to a partition until it has recovered that partition.
 	RefuseWrites = true
-	// OneReplacement keeps replacement nodes that are still recovering from forming a majority of a partition's owners.
+	// OneReplacement limits how many lost nodes are replaced at once. The new nodes start empty, so they must not
+	// form a majority of any partition's replicas until they have recovered its data.
 	OneReplacement = true
-	// DoubtUnsynced marks a node as incomplete after a crash that may have lost acknowledged but unsynced writes.
+	// DoubtUnsynced makes a node assume that it has lost data if it crashed while it was acknowledging writes
+	// without syncing them.
 	DoubtUnsynced = true
 )
 
-// These rules govern moves, during which a partition has both old and new owners (I1, I4, I7).
+// These rules govern partition moves, during which a partition has both old and new owners (invariants I1, I4 and
+// I7).
 const (
 	// JointWrites makes a write to a moving partition meet its consistency level among the new owners too.
 	JointWrites = true
@@ -180,24 +204,27 @@ const (
 	JointWriteBack = true
 	// OldOwners makes a read of a moving partition meet its consistency level among the old owners.
 	OldOwners = true
-	// MoveFence rejects requests from an epoch before the last change of the partition's owners.
+	// MoveFence makes a replica reject a request whose sender does not yet know the latest change of the
+	// partition's owners.
 	MoveFence = true
 	// PullAll makes a new owner stream a partition from all old owners rather than just one.
 	PullAll = true
 	// PullDeletes includes tombstones in the data streamed to a new owner.
 	PullDeletes = true
-	// PullAgain makes a new owner store streamed data again if it lost that data during the move.
+	// PullAgain makes a partition's new owner copy the partition again if it loses the first copy before the move
+	// has ended.
 	PullAgain = true
-	// PullStayers makes the remaining owners stream a partition too when its number of owners shrinks.
+	// PullStayers applies when a partition's number of replicas shrinks. It makes the replicas that stay copy the
+	// partition from the others, which may hold writes that they lack.
 	PullStayers = true
 	// AwaitPulls ends a move only after all receiving owners report that streaming is complete.
 	AwaitPulls = true
-	// PullForgets makes a new owner that streams a partition a second time delete the local values that the old
-	// owners have deleted and purged since the first time (I5).
+	// PullForgets applies when a new owner has to copy a partition a second time. It drops the values from the
+	// first copy that the old owners have since deleted and purged, so that they do not come back (invariant I5).
 	PullForgets = true
 	// DropFirst drops data left over from an earlier ownership before a node gains the partition again.
 	DropFirst = true
-	// MovePause suspends tombstone GC rounds for moving partitions (I5).
+	// MovePause suspends tombstone GC for a partition while it moves to new owners (invariant I5).
 	MovePause = true
 	// CausalOwners lets only the old owners of a moving partition coordinate causal writes.
 	CausalOwners = true
@@ -205,29 +232,30 @@ const (
 	Readdress = true
 )
 
-// These rules govern Paxos promises and votes (I11). A range promise is one ballot that counts as promised for a
-// range of keys, in place of per-key promises that an owner no longer knows.
+// These rules govern Paxos promises and votes, on which linearizability depends (invariant I11).
 const (
 	// StrictBallots keeps an owner from promising the same ballot twice.
 	StrictBallots = true
-	// Votes makes an owner withhold its vote from a write below a ballot that it has promised.
+	// Votes keeps a replica from counting towards a write's quorum if it has promised a Paxos ballot above the
+	// write's timestamp.
 	Votes = true
-	// CausalVotes ignores an owner's acknowledgement of a causal write while a Paxos ballot for the key is
-	// unfinished at that owner. The ballot may not have seen the write.
+	// CausalVotes keeps a replica from counting towards a causal write's quorum while it has promised an unfinished
+	// Paxos ballot for the key. That ballot's proposer may not have seen the write.
 	CausalVotes = true
-	// Lapsed makes Paxos calls distrust an owner's answer if that owner has promised a ballot that did not finish
-	// within its lease.
+	// Lapsed keeps a linearizable read from relying on a replica that has promised a Paxos ballot, if that ballot
+	// has not finished within the time reserved for it (its lease).
 	Lapsed = true
 	// ShownHorizon treats two "not found" answers as different if tombstone GC advanced between them, because a
 	// delete may have been purged in that time.
 	ShownHorizon = true
-	// ExactNewer makes an owner look up the key before it rejects a write as superseded. A table's maximum version
-	// is not enough, because it may belong to another key.
+	// ExactNewer makes a replica read the key before it rejects a write as older than its own data. The highest
+	// version in an SSTable's metadata is not enough, because it may belong to another key.
 	ExactNewer = true
-	// MissedBallots makes an owner reject the read repair of a causal record that was written without knowledge of
-	// a Paxos ballot for its key.
+	// MissedBallots makes a replica reject a read repair if the record's version vector lacks a Paxos ballot that
+	// the replica knows for the key. The read then falls back to Paxos.
 	MissedBallots = true
-	// MissedRecords keeps the tombstone GC horizon below any record that an unfinished Paxos ballot has not seen.
+	// MissedRecords keeps tombstone GC from advancing past a record while the key has an unfinished Paxos ballot
+	// whose proposer has not seen that record.
 	MissedRecords = true
 	// VitalBallots lets a node with a full disk accept Paxos proposals that delete a key or keep its current value.
 	VitalBallots = true
@@ -240,14 +268,15 @@ const (
 	// MoveBlanket makes a new owner promise one Paxos ballot for all keys of a streamed partition, to replace the
 	// old owners' per-key promises.
 	MoveBlanket = true
-	// DeleteBlanket makes a causal delete respect a Paxos promise for a whole key range, even if Paxos has never
-	// been used on the deleted key.
+	// DeleteBlanket makes a causal delete go through Paxos if a replica has promised a ballot for a whole key
+	// range, as it does after losing its per-key promises. This applies even if the key's record shows no use of
+	// Paxos.
 	DeleteBlanket = true
 )
 
-// These rules keep reads consistent with Paxos ballots (I11).
+// These rules keep reads consistent with concurrent Paxos writes (invariant I11).
 const (
-	// Firm makes a strong read count only the answers that no unfinished Paxos ballot can undo.
+	// Firm makes a linearizable read ignore a replica's answer if an unfinished Paxos ballot could still undo it.
 	Firm = true
 	// SlowRead keeps a strong read from trusting answers so old that an owner may have lost the record and recovered
 	// since.
@@ -255,65 +284,71 @@ const (
 	// ContestedReads keeps a majority read from relying on a write that a concurrent Paxos ballot has not seen, and
 	// so may undo.
 	ContestedReads = true
-	// ReadOnce keeps a majority read from returning a last-writer-wins write that may still be retried with a new
-	// timestamp.
+	// ReadOnce keeps a majority read from returning a last-writer-wins write that its coordinator may still retry
+	// with a higher timestamp. The write would otherwise appear to take effect twice.
 	ReadOnce = true
-	// ReadBlankets extends ContestedReads to Paxos ballots that an owner remembers only as a promise for a whole
-	// key range.
+	// ReadBlankets makes a majority read allow for unfinished Paxos ballots that a replica no longer remembers
+	// individually. Such a replica keeps only one promised ballot for a whole key range.
 	ReadBlankets = true
 	// ReadExpiry makes a majority read that finds a just-expired value confirm the expiry with the owners, or
 	// delete the value. Otherwise a node with a slower clock could return the value again.
 	ReadExpiry = true
-	// LatePlain hides a last-writer-wins write that arrived too late for a Paxos write with a higher ballot to see
-	// it. If the Paxos write created a causal record, the late write would otherwise appear as a sibling.
+	// LatePlain hides a last-writer-wins write that reached the replicas after a Paxos write with a higher ballot
+	// had read the key. If the key uses version vectors, the overwritten value would otherwise show up as a
+	// sibling.
 	LatePlain = true
 )
 
-// These rules govern no-op proposals, which propose the current value again under a new ballot (I11).
+// These rules govern Paxos no-op proposals, which propose a key's current value again under a new ballot to make
+// sure that it is chosen (invariant I11).
 const (
 	// Seal makes a strong call return only a value that Paxos has chosen. If that is uncertain, the call first
 	// proposes the value again.
 	Seal = true
 	// SealVersion keeps a value's version unchanged when Paxos proposes the value again.
 	SealVersion = true
-	// SeenSeals makes a causal write that replaces a value also replace the copies that Paxos made by proposing
-	// that value again.
+	// SeenSeals makes a causal write that replaces a value also replace any duplicate of it. A duplicate arises
+	// when Paxos proposes the same value again under a new ballot.
 	SeenSeals = true
-	// MissedSeals drops the copy that Paxos made by proposing a value again, if a concurrent causal write has
-	// replaced the original.
+	// MissedSeals handles a race in which Paxos proposes a value again while a causal write replaces that value. It
+	// drops the re-proposed value, which would otherwise survive as a sibling.
 	MissedSeals = true
-	// SealExpiry makes a no-op proposal delete a value that has expired.
+	// SealExpiry makes Paxos propose a delete, rather than the key's current value, if that value has expired.
 	SealExpiry = true
-	// LowSeals makes a no-op proposal use the lowest possible ballot.
+	// LowSeals makes a Paxos proposal that only confirms a key's current value use the lowest ballot that the
+	// acceptors allow.
 	LowSeals = true
-	// SealSiblings gives every sibling a timestamp above all earlier ballots when Paxos proposes the siblings
-	// again.
+	// SealSiblings applies when Paxos proposes a key's concurrent values (siblings) again. It gives each of them a
+	// new timestamp above all earlier ballots.
 	SealSiblings = true
 )
 
-// These rules govern strong writes and their retries (I11).
+// These rules govern Paxos writes and their retries (invariant I11).
 const (
-	// Receipts resolves a Paxos write of unknown outcome by looking for its ballot in the list of applied writes
-	// (receipts) in the key's record.
+	// Receipts lets a proposer find out whether its interrupted Paxos write took effect. Each value lists the
+	// ballots of the recent writes that it includes, and the proposer looks for its own ballot there.
 	Receipts = true
-	// Since tracks how far back a record's list of applied Paxos writes reaches. Otherwise a write that was trimmed
-	// from the list would seem never to have been applied.
+	// Since makes a value record how far back its list of recently applied Paxos writes reaches. Otherwise a
+	// proposer whose write was trimmed from the list would conclude that the write never took effect.
 	Since = true
-	// Bases makes owners remember which last-writer-wins values a Paxos write has read and modified.
+	// Bases makes replicas remember which last-writer-wins writes a Paxos read-modify-write was based on, so that
+	// those writes are not retried and applied twice.
 	Bases = true
-	// PlainOnce keeps a last-writer-wins write at a majority level from being retried after a Paxos write has read
-	// and modified its value. The write would otherwise take effect twice.
+	// PlainOnce keeps a coordinator from retrying a last-writer-wins quorum write after a Paxos read-modify-write
+	// has already used its value. The write would otherwise take effect twice.
 	PlainOnce = true
 	// AgreedTime makes a strong write evaluate expiry by the time that most members' clocks show.
 	AgreedTime = true
-	// Beside keeps causal writes as siblings of the Paxos proposal that replaces them, until that proposal is
-	// chosen. Otherwise their values could be lost if the proposal fails.
+	// Beside makes replicas store a Paxos proposal next to the causal writes that it replaces, until the proposal
+	// is chosen. Otherwise those writes could be lost if the proposal fails.
 	Beside = true
 	// SharedPhases lets a Paxos phase for a batch of calls continue as long as any of those calls is still waiting.
 	SharedPhases = true
-	// LastRun calls an Update's function again only when its earlier write can no longer take effect.
+	// LastRun keeps DB.Update from calling the user's function again while the value from the previous attempt
+	// could still be chosen by Paxos.
 	LastRun = true
-	// Renewal gives a CRDT mutation a new write ID if it took effect only because a later Paxos ballot adopted it.
+	// Renewal applies when a CRDT update retries and finds that its earlier Paxos proposal took effect after all.
+	// The update then writes its result again under its current ballot, so that a later merge cannot drop it.
 	Renewal = true
 	// SentExpiry postpones a write to the next Paxos ballot if the current ballot deletes an expired value.
 	// Otherwise the write would get the version that other callers were given for that delete.
@@ -324,14 +359,17 @@ const (
 const (
 	// WatchQuorum makes a watch consider itself up to date only when a quorum of owners confirms it.
 	WatchQuorum = true
-	// WatchListed makes a watch list an owner's keys after subscribing to its changes. Only then does that owner
-	// count towards the watch's quorum.
+	// WatchListed makes a watch scan a replica's existing keys after subscribing to its changes, to catch earlier
+	// writes. Only then does that replica count towards the watch's quorum.
 	WatchListed = true
-	// WatchOpen keeps a watch from advancing past a reported change whose key it has not read yet.
+	// WatchOpen keeps a watch from claiming to be up to date while it has yet to read a key that a replica reported
+	// as changed.
 	WatchOpen = true
-	// WatchCover makes a watch reread a changed key until the result includes all reported versions.
+	// WatchCover makes a watch reread a changed key until the result includes every version that the replicas have
+	// announced for it.
 	WatchCover = true
-	// WatchMissing makes a watch reread a known key that is missing from an owner's listing.
+	// WatchMissing makes a watch reread a cached key that a scan of a replica did not return. The key may have been
+	// deleted and its tombstone purged.
 	WatchMissing = true
 	// WatchRelist makes a watch list an owner's keys again after reconnecting to that owner.
 	WatchRelist = true
@@ -339,11 +377,13 @@ const (
 	WatchEpoch = true
 	// WatchResend makes an owner resend change reports until the watching node confirms them.
 	WatchResend = true
-	// WatchStart makes a new watcher wait until the watch is confirmed to be up to date as of the watcher's start.
+	// WatchStart makes a new watcher wait until the node's cache of watched keys includes all writes from before
+	// the watcher started.
 	WatchStart = true
 	// WatchRenewal makes a watch reread a value before reporting its expiry, because the TTL may have been renewed.
 	WatchRenewal = true
-	// WatchLog makes a watcher compare all keys if it has fallen behind the retained log of changes.
+	// WatchLog makes a slow watcher recheck all keys if changes that it has not consumed were dropped from the
+	// in-memory change log.
 	WatchLog = true
 )
 

@@ -44,8 +44,8 @@ var (
 //lint:ignore ST1012 Like fs.SkipDir it tells what to do, and no call returns it.
 var DeleteKey = errors.New("kvstore: delete the key")
 
-// These internal errors give the reason why one node failed its part of a call. In error messages they follow the
-// node's name.
+// These internal errors say why one replica failed its part of a call. Each text is worded to follow that node's
+// name in a message.
 var (
 	NoAnswer     = newInternalError("no answer yet")
 	Superseded   = newInternalError("holds a newer write")
@@ -66,8 +66,8 @@ var Replaced = newInternalError("the cluster was replaced")
 func newPublicError(text string) error   { return errors.New("kvstore: " + text) }
 func newInternalError(text string) error { return errors.New(text) }
 
-// Invalidf returns an error that wraps Invalid with a formatted explanation. The format may contain the
-// alternatives of package wording.
+// Invalidf returns an error that wraps Invalid with a formatted explanation. As in wording.Errorf, the format may
+// contain "{text for Go programs|text for kvctl users}".
 func Invalidf(format string, a ...any) error {
 	return wording.Errorf("%w: "+format, append([]any{Invalid}, a...)...)
 }
@@ -105,8 +105,8 @@ func ToPublic(err error) error {
 	return fmt.Errorf("%w: %w", as, err)
 }
 
-// ToPublicForKeyCall is like ToPublic, for a call that reads or writes keys. A non-nil result always matches a
-// public sentinel. An internal error becomes Partial unless it is certain that nothing was stored.
+// ToPublicOrPartial converts the error of a read or write so that it always matches a public sentinel error. If it
+// is uncertain whether anything was stored, that sentinel is Partial. A nil error stays nil.
 func ToPublicForKeyCall(err error) error {
 	if !Is(err, Uncertain, Disconnected, NoAnswer) {
 		err = ToPublic(err)

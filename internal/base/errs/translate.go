@@ -13,8 +13,9 @@ import (
 	"example.com/kvstore/transport"
 )
 
-// translations maps each error to its status code in an owner's reply, its fault code in a coordinator's reply, and
-// the equivalent storage engine errors. A code of 0 means that there is none. The first matching row wins.
+// translations maps each error to its codes on the wire and to the equivalent storage engine errors. Replicas reply
+// with the status code, and the coordinator of a forwarded call replies with the fault code. A code of 0 means that
+// there is none. The first matching row wins.
 var translations = []struct {
 	err    error
 	status replica.Status
@@ -134,7 +135,7 @@ func (e noSpaceError) Error() string {
 
 func (e noSpaceError) Unwrap() []error { return []error{NoSpace, e.error} }
 
-// FromOpen translates an error that occurred while opening the data directory dir.
+// FromOpenError converts the storage engine's failure to open the data directory dir into an error for users.
 func FromOpen(dir string, err error) error {
 	switch {
 	case errors.Is(err, lsm.ErrLocked):
@@ -161,7 +162,7 @@ func BadDirectory(dir string, err error) error {
 	return Invalidf("%s cannot be the data directory: %w", dir, err)
 }
 
-// FromSend translates an error returned by Peer.Call. Such an error means that the request was not sent.
+// FromSendError converts the transport's failure to send a request into Overloaded, Timeout or Down.
 func FromSend(err error) error {
 	switch {
 	case errors.Is(err, transport.ErrBusy):
@@ -172,7 +173,8 @@ func FromSend(err error) error {
 	return Down
 }
 
-// FromCall translates the error with which a call to another node completed.
+// FromRPCError converts the transport error of a request to another node into one of this package's errors, if one
+// applies.
 func FromCall(err error) error {
 	var remote *transport.RemoteError
 	switch {
@@ -203,7 +205,7 @@ func neverSent(err error) bool {
 	return errors.Is(err, transport.ErrDown) && !errors.Is(err, transport.ErrClosed)
 }
 
-// FromCRDT translates an error about the counter, set or map at key.
+// FromCRDT converts an error of package crdt into a public error about the counter, set or map at key.
 func FromCRDT(key string, err error) error {
 	switch {
 	case errors.Is(err, crdt.ErrOverflow):
@@ -211,7 +213,8 @@ func FromCRDT(key string, err error) error {
 	case errors.Is(err, crdt.ErrLimit):
 		return Invalidf("%v", err)
 	case errors.Is(err, crdt.ErrMalformed):
-		// This is not corruption, which a checksum would have caught earlier.
+		// The bytes do not decode as a CRDT. Corruption would have failed a checksum earlier, so the key must hold
+		// an ordinary value.
 		err = errors.New("it has a plain value, not a counter, set or map")
 	}
 	return fmt.Errorf("%w than the call wants: key %s: %v; use another key, or delete this one first", WrongType, group.Quote(key), err)

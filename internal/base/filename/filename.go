@@ -1,14 +1,14 @@
 // Package filename normalizes file names so that package path can handle them, even on Windows.
 //
-// A name from the user passes through Portable once, where it enters the store. After that its elements are
+// A name from the user passes through ToPortable once, where it enters the store. After that its elements are
 // separated by slashes. A Windows volume name keeps its backslashes, so that package path treats it as one element
 // and does not collapse the two separators that start a network share:
 //
 //	N:\kv\archive            N:/kv/archive
 //	//nas/share/app/data     \\nas\share/app/data
 //
-// The path.Dir of N:/kv is then N:, which stands for the root of that drive. Native converts a name back for system
-// calls.
+// The path.Dir of N:/kv is then N:, which stands for the root of that drive. ToNative converts a name back for
+// system calls.
 package filename
 
 import (
@@ -17,8 +17,8 @@ import (
 	"strings"
 )
 
-// Rules selects an operating system's file name syntax. It is a run-time value so that both syntaxes can be tested
-// on any system.
+// A Syntax is an operating system's way of writing file names. It is a run-time value so that both syntaxes can be
+// tested on any system.
 type Rules int
 
 const (
@@ -39,7 +39,7 @@ func HostRules() Rules {
 // Portable converts a user's file name to slash-separated form, using the syntax of the running operating system.
 func Portable(name string) string { return HostRules().Portable(name) }
 
-// AllPortable returns a new slice with Portable applied to each name.
+// ToPortableAll returns a new slice with each file name converted to slash-separated form.
 func AllPortable(names []string) (portable []string) {
 	for _, name := range names {
 		portable = append(portable, Portable(name))
@@ -57,15 +57,17 @@ func (s Rules) Portable(name string) string {
 	rest := strings.ReplaceAll(name[len(volume):], `\`, "/")
 	switch {
 	case strings.HasPrefix(rest, "/"):
-		// Clean the rest now. A later path.Clean of the whole name would let ".." remove the volume.
+		// Clean the path after the volume now. A later path.Clean of the whole name would let ".." remove the
+		// volume.
 		rest = path.Clean(rest)
 	case rest == "" && isDrive(volume):
-		rest = "." // The user means the working directory of that drive, not its root.
+		// A bare drive such as "C:" means the working directory on that drive, not its root.
+		rest = "."
 	}
 	return volume + rest
 }
 
-// Native converts a portable name to the form that the operating system expects.
+// ToNative converts a slash-separated file name to the form that the operating system expects.
 func (s Rules) Native(name string) string {
 	if s == Unix {
 		return name

@@ -1,12 +1,15 @@
-// Package group encodes the keys of a group so that their tokens (key hashes) share the upper 32 bits. The keys
-// then fall into one partition and are adjacent in every table.
+// Package group implements key groups: sets of keys that are stored together so that they can be scanned cheaply.
+// It encodes the keys of a group so that their tokens (key hashes) share the upper 32 bits. The keys then fall into
+// one partition and are adjacent in every table. An encoded key has this layout:
 //
-//	0xff | range 4 | length of group, uvarint | group | name | padding | steering 8
+//	0xff | range (4 bytes) | length of group (uvarint) | group | name | padding | suffix (8 bytes)
 //
-// The range is the upper half of the group's token, big-endian. The padding is 1 to 16 bytes, each holding the
-// padding's length. It is the shortest padding that makes the key's length a multiple of 8 but not of 32. At such a
-// length, xxHash64 mixes in the last 8 bytes with a reversible step. Those bytes, the steering word, are chosen so
-// that the upper half of the hash equals the range. The lower half is the same as with a steering word of zero.
+// The range is the upper half of the hash of the group's name, big-endian. The suffix is chosen so that the upper
+// half of the whole key's hash equals the range. The lower half is the same as with a suffix of zeros.
+//
+// The suffix can be computed because xxHash64 mixes in the last 8 bytes with a reversible step, if the key's length
+// is a multiple of 8 but not of 32. The padding is the shortest that gives such a length. It is 1 to 16 bytes, each
+// holding the padding's length.
 //
 // Group keys are hashed like any other key, so no other code needs to know about groups. The layout is part of
 // stored data and must never change.
@@ -40,8 +43,8 @@ func Key(group, name string) string {
 	return string(appendKey(make([]byte, 0, stackBufferBytes), group, name))
 }
 
-// Split decodes a key made by Key. ok is false for any other key. Split runs in every authorization check against a
-// grant, so it validates the key in place instead of encoding it again.
+// Split decodes a group key into its group and name. ok is false for any other key. Authorization checks call it on
+// every request, so it validates the key in place rather than by encoding it again.
 func Split(key string) (group, name string, ok bool) {
 	group, rest, ok := cutPrefix(key)
 	if !ok || len(rest) <= wordBytes {
@@ -83,8 +86,8 @@ func ParsePrefix(prefix string) (group string, ok bool) {
 	return group, true
 }
 
-// TokenRange returns the first and last token that a scan for prefix must read. This is the group's range if prefix
-// was made by Prefix, and the whole token space otherwise.
+// TokenRange returns the range of tokens (key hashes) that a scan for prefix must read. If prefix selects a key
+// group, that is the group's narrow range. Otherwise it is the whole hash space.
 func TokenRange(prefix string) (lo, hi uint64) {
 	if group, ok := ParsePrefix(prefix); ok {
 		lo = firstToken(group)
@@ -105,8 +108,8 @@ func Quote(key string) string {
 	return strconv.Quote(key)
 }
 
-// firstToken returns the start of the group's token range. This is never the last range, which ring.Token reserves
-// for system keys.
+// firstToken returns the lowest token (key hash) that a key of the group can have. It never falls into the range at
+// the top of the hash space, which ring.Token reserves for system keys.
 func firstToken(group string) uint64 { return ring.Token(group) &^ math.MaxUint32 }
 
 func appendPrefix(b []byte, group string) []byte {
@@ -133,7 +136,8 @@ func cutPrefix(s string) (group, rest string, ok bool) {
 	return group, rest, true
 }
 
-// decodeFirstToken returns the first token of the range encoded in a group key or prefix.
+// decodeFirstToken returns the start of a group's hash range, which is stored in the header of the group key or
+// prefix s.
 func decodeFirstToken(s string) uint64 {
 	return uint64(binary.BigEndian.Uint32([]byte(s[1:rangeEnd]))) << 32
 }
@@ -179,11 +183,11 @@ const (
 	inverse3 = 0xe9e9f4c41d6df849
 )
 
-// suffixForHash returns the last 8 bytes that make a key hash to wantedHash. unsteeredHash is the key's hash when
+// suffixForHash returns the last 8 bytes that make a key hash to wantedHash. zeroSuffixHash is the key's hash when
 // those bytes are zero.
 //
-// xxHash64 scrambles the last 8 bytes and XORs them into its state, and zero scrambles to zero. The result is
-// therefore the XOR of the two states, unscrambled.
+// xxHash64 scrambles the last 8 bytes and XORs them into its state, and zero scrambles to zero. So suffixForHash
+// recovers the state behind each of the two hashes, XORs them, and reverses the scrambling.
 func suffixForHash(zeroSuffixHash, wantedHash uint64) uint64 {
 	scrambled := unfinalizeHash(zeroSuffixHash) ^ unfinalizeHash(wantedHash)
 	return bits.RotateLeft64(scrambled*inverse1, -31) * inverse2

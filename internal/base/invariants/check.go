@@ -43,8 +43,8 @@ func IgnoreViolations() (resume func()) {
 	return func() { tolerated.Add(-1) }
 }
 
-// ReportInsteadOfPanic passes violations that would cause a panic to report, until restore is called. If several
-// tests call it concurrently, the first one receives all violations.
+// ReportInsteadOfPanic makes a failed Check call the function report instead of panicking, until restore is called.
+// If several tests use it concurrently, the first one receives all violations.
 func ReportInsteadOfPanic(report func(Violation)) (restore func()) {
 	fallback.CompareAndSwap(nil, &report)
 	return func() { fallback.CompareAndSwap(&report, nil) }

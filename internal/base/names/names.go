@@ -34,8 +34,9 @@ func LookupSRV(ctx context.Context, name string) ([]*net.SRV, error) {
 	})
 }
 
-// newResolver returns a resolver with the default settings. Its query is never merged with one that is already in
-// flight, and ends as soon as its context does rather than at the next timeout.
+// newResolver returns a resolver with the default settings, for a single query. A shared resolver would merge a
+// resent query with the one in flight. This resolver also gives up as soon as the context ends, rather than at its
+// next timeout.
 func newResolver() *net.Resolver {
 	d := net.DefaultResolver
 	dial := d.Dial

@@ -3,10 +3,13 @@ package older
 
 import "example.com/kvstore/internal/bridge"
 
-// UpToFormat changes a *kvstore.Options so that the node advertises no data format above format, and bootstraps
-// clusters as the corresponding version did: 1 is version 0.1.0, 2 is 0.2.0, and 3 is 0.3.0. Restarting without
-// this setting simulates an upgrade. Unlike those versions, the node still opens a directory in a later format.
+// LimitDataFormat changes a *kvstore.Options so that the node imitates the release whose newest data format was the
+// given one: 1 for v0.1.0, 2 for v0.2.0 and 3 for v0.3.0. The node advertises no later format, and bootstraps
+// clusters as that release did. Unlike the release, it still opens a directory in a later format.
+//
+// Restarting the node without this setting simulates an upgrade.
 func UpToFormat(options any, format int) { bridge.OptionsOf(options).UpToFormat(format) }
 
-// BeforeFormat3 makes a node imitate version 0.2.0, which bootstraps clusters in format 1. See UpToFormat.
+// BeforeFormat3 makes a node imitate v0.2.0, the last release before data format 3 added Paxos. Like that release,
+// the node bootstraps clusters in format 1.
 func BeforeFormat3(options any) { UpToFormat(options, 2) }

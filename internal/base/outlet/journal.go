@@ -7,8 +7,8 @@ import (
 	"sync"
 )
 
-// JournalLines is how many warnings and errors a Journal keeps, and separately how many other lines. With separate
-// limits, the many informational lines of a starting cluster cannot evict a warning.
+// MaxRecentLines is how many warnings and errors a RecentLog keeps, and separately how many other lines. With
+// separate limits, the many informational lines of a starting cluster cannot evict a warning.
 const JournalLines = 50
 
 // A Journal keeps the most recent log lines of level Info and above in memory, even if the logger discards them.
@@ -18,7 +18,7 @@ type Journal struct {
 	lines []slog.Record // the oldest first
 }
 
-// WrapLogger returns a logger that writes to both l and the journal.
+// WrapLogger returns a logger that writes to l and also records its lines in the RecentLog.
 func (j *Journal) WrapLogger(l *slog.Logger) *slog.Logger {
 	return slog.New(recentLogHandler{next: l.Handler(), recent: j})
 }
@@ -52,7 +52,7 @@ func (j *Journal) add(r slog.Record) {
 
 func isWarningOrError(r slog.Record) bool { return r.Level >= slog.LevelWarn }
 
-// A recentLogHandler copies log lines to a Journal and passes them on to the next handler.
+// A recentLogHandler copies log lines to a RecentLog and passes them on to the next handler.
 type recentLogHandler struct {
 	next   slog.Handler
 	recent *Journal
@@ -67,14 +67,16 @@ func (h recentLogHandler) WithAttrs(a []slog.Attr) slog.Handler {
 	return recentLogHandler{h.next.WithAttrs(a), h.recent, slices.Concat(h.attrs, a)}
 }
 
-// WithGroup applies the group only to the next handler. Attributes in the journal stay ungrouped.
+// WithGroup implements slog.Handler. The group applies only to the wrapped handler, not to the lines kept in
+// memory.
 func (h recentLogHandler) WithGroup(name string) slog.Handler {
 	return recentLogHandler{h.next.WithGroup(name), h.recent, h.attrs}
 }
 
 func (h recentLogHandler) Handle(ctx context.Context, r slog.Record) error {
 	if r.Level >= slog.LevelInfo {
-		// Values become text now, so that the journal keeps nothing alive and sees no later change.
+		// Convert the attributes to strings now, so that the stored line holds no references to objects that may
+		// change or should be garbage collected.
 		line := slog.NewRecord(r.Time, r.Level, r.Message, r.PC)
 		add := func(a slog.Attr) bool {
 			line.AddAttrs(slog.String(a.Key, a.Value.Resolve().String()))

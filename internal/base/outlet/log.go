@@ -7,8 +7,9 @@ import (
 	"runtime/debug"
 )
 
-// Logger returns a logger that passes its lines to l through an Outlet. If l already uses an Outlet it is returned
-// unchanged, so that all parts of a process share one queue and one count of dropped lines.
+// NewQueuedLogger returns a logger that passes its lines to l through a queue, so that a slow handler cannot block
+// the node. If l is already queued it is returned unchanged, so that all parts of a process share one queue and one
+// count of dropped lines.
 func Logger(l *slog.Logger) (*slog.Logger, *Outlet) {
 	if h, ok := l.Handler().(queueingHandler); ok {
 		return l, &h.log.Outlet
@@ -19,8 +20,8 @@ func Logger(l *slog.Logger) (*slog.Logger, *Outlet) {
 
 type logQueue struct {
 	Outlet
-	// dropsReported is the number of dropped lines that a warning has already reported. Only the delivering
-	// goroutine uses it.
+	// dropsReported is the number of dropped log lines that have already been mentioned in a warning. Only the
+	// queue's goroutine uses it.
 	dropsReported uint64
 }
 
@@ -79,7 +80,8 @@ func CallListener[Info any](log *slog.Logger, listener func(Info), info Info) {
 
 type recoveringHandler struct{ next slog.Handler }
 
-// Enabled returns true if the wrapped handler panics, so that Handle either writes the line or reports it as lost.
+// Enabled implements slog.Handler. If the wrapped handler panics, it returns true, so that the line goes on to
+// Handle instead of being dropped silently.
 func (g recoveringHandler) Enabled(ctx context.Context, l slog.Level) (enabled bool) {
 	defer func() { enabled = recover() != nil || enabled }()
 	return g.next.Enabled(ctx, l)
@@ -102,7 +104,8 @@ func (g recoveringHandler) WithGroup(name string) slog.Handler {
 	return g.wrapDerivedHandler(func() slog.Handler { return g.next.WithGroup(name) })
 }
 
-// wrapDerivedHandler calls newHandler and wraps the result. If newHandler panics, derive returns g.
+// wrapDerivedHandler adds panic recovery to the handler that newHandler returns. If newHandler itself panics, it
+// returns g.
 func (g recoveringHandler) wrapDerivedHandler(newHandler func() slog.Handler) (h slog.Handler) {
 	defer func() {
 		if recover() != nil {

@@ -9,23 +9,23 @@ import (
 )
 
 const (
-	// sendTimeout is how long Send waits for its delivery. By waiting, it ensures that a healthy consumer gets each
-	// log line in order with the program's other output, and before a crash that may follow.
+	// sendTimeout is how long Send waits for its callback to run. Waiting keeps log lines in order with the
+	// program's other output, and gets them written before a crash that may follow.
 	sendTimeout = 25 * time.Millisecond
-	// flushTimeout is how long Flush waits.
+	// flushTimeout is how long Flush waits for the queue to drain.
 	flushTimeout = 2 * time.Second
-	// maxWaiting limits the number of deliveries queued for a slow consumer.
+	// maxWaiting is the capacity of the queue. Further callbacks are dropped.
 	maxWaiting = 4096
 )
 
-// An Outlet is a bounded queue that runs deliveries one at a time, in order. It has a goroutine only while the
-// queue is not empty. The zero value is ready to use.
+// A CallbackQueue is a bounded queue that runs callbacks one at a time, in order. It has a goroutine only while it
+// is not empty. The zero value is ready to use.
 type Outlet struct {
 	dropped atomic.Uint64
 
 	mu struct {
 		sync.Mutex
-		// waiting is the queue of deliveries. Its first element is in progress.
+		// waiting holds the queued callbacks. The first one is running.
 		waiting []queuedCallback
 		// behind is set when a Send times out. Later calls then do not wait, until the queue has drained.
 		behind bool
@@ -37,8 +37,8 @@ type queuedCallback struct {
 	done    chan struct{}
 }
 
-// Send queues a call to deliver, or drops it if the queue is full. It waits up to sendTimeout for the call to
-// finish.
+// Send queues the callback deliver, or drops it if the queue is full. It waits up to sendTimeout for the callback
+// to finish.
 func (q *Outlet) Send(deliver func()) {
 	it := queuedCallback{deliver, make(chan struct{})}
 	q.mu.Lock()
@@ -63,14 +63,14 @@ func (q *Outlet) Send(deliver func()) {
 	q.mu.Unlock()
 }
 
-// runUntilEmpty runs the given delivery and the following ones until the queue is empty.
+// runUntilEmpty runs the given callback and the following ones until the queue is empty.
 func (q *Outlet) runUntilEmpty(it queuedCallback) {
 	more := true
 	defer func() {
 		if !more {
 			return
 		}
-		// The consumer called runtime.Goexit, for example through t.Fatal. Continue on a new goroutine.
+		// The callback called runtime.Goexit, for example through t.Fatal. Continue on a new goroutine.
 		q.dropped.Add(1)
 		it, more = q.finishCallback(it)
 		if more {
@@ -83,7 +83,7 @@ func (q *Outlet) runUntilEmpty(it queuedCallback) {
 	}
 }
 
-// finishCallback removes the completed delivery from the queue and returns the next one, if any.
+// finishCallback removes the completed callback from the queue and returns the next one, if any.
 func (q *Outlet) finishCallback(first queuedCallback) (next queuedCallback, more bool) {
 	defer close(first.done)
 	q.mu.Lock()
@@ -97,7 +97,7 @@ func (q *Outlet) finishCallback(first queuedCallback) (next queuedCallback, more
 	return q.mu.waiting[0], true
 }
 
-// Flush waits up to flushTimeout for the queued deliveries. Any that remain still run if the consumer recovers.
+// Flush waits up to flushTimeout for the queued callbacks to finish. Any that remain stay queued.
 func (q *Outlet) Flush() {
 	var last queuedCallback
 	q.mu.Lock()
@@ -110,7 +110,7 @@ func (q *Outlet) Flush() {
 	}
 }
 
-// Dropped returns the number of deliveries that were lost because the queue was full or the consumer failed.
+// Dropped returns the number of callbacks that failed, or were discarded because the queue was full.
 func (q *Outlet) Dropped() uint64 { return q.dropped.Load() }
 
 func waitForClose(done <-chan struct{}, timeout time.Duration) bool {

@@ -9,8 +9,8 @@ const (
 	// maxBackoffLevel is the highest backoff level, which multiplies the timeout by 64. With a base timeout of 10 s, that
 	// is enough to send the largest record at 100 kbit/s.
 	maxBackoffLevel Step = 6
-	// A request lowers the backoff level if it takes at most 1/fastRequestDivisor of its timeout. At the lower level,
-	// with twice the size and half the timeout, it would still need only half of its time.
+	// A request that finishes within 1/fastRequestDivisor of its timeout lowers the backoff level. That doubles the
+	// next request's size and halves its timeout, which still leaves a safety factor of 2.
 	fastRequestDivisor = 8
 )
 

@@ -16,7 +16,7 @@ const (
 	Heal
 	// CatchUp delivers the writes that a replica has missed, through hints or anti-entropy.
 	CatchUp
-	// Round reconciles replicas so that the tombstone GC horizon can advance.
+	// Round is a round of tombstone GC, which reconciles replicas so that old tombstones can be purged.
 	Round
 	// Archive uploads data that the backup archive lacks: log segments, incremental backups and initial base
 	// backups.
@@ -25,9 +25,9 @@ const (
 	numJobs
 )
 
-// jobPolicies defines when each job's outstanding work is overdue, and the fraction of time for which the job may
-// then run on a fully loaded node. Only jobs whose backlog grows with application writes may run all the time.
-// Slowing the writers down would not shrink the backlog of the other jobs.
+// jobPolicies gives each background job a deadline, after which its backlog is overdue. overdueShare is the
+// fraction of time for which the job may then run even on a fully loaded node. It is 1 only for jobs whose backlog
+// grows with application writes, because only those gain from slowing the writers down.
 var jobPolicies = [numJobs]struct {
 	deadline     time.Duration
 	overdueShare float64
@@ -37,7 +37,7 @@ var jobPolicies = [numJobs]struct {
 	Verify:  {5 * time.Second, 0.5},
 	Heal:    {0, 0.5}, // Recovery is overdue at once, because a replica is missing.
 	CatchUp: {30 * time.Second, 1},
-	// A tombstone GC round counts as overdue ten seconds after it should have run.
+	// Tombstone GC rounds are due every 30 s, and count as overdue 10 s later.
 	Round: {40 * time.Second, 1},
 	// Archiving is overdue at once, because writes that are not archived yet would not survive the loss of all
 	// disks.
@@ -49,12 +49,13 @@ const (
 	minShare = 1.0 / 16
 	// idleCoreReserve is the fraction of CPU cores that is kept idle for bursts of application calls.
 	idleCoreReserve = 1.0 / 16
-	// A job may run for a fraction of the time equal to idleFactor times the number of idle cores. Its own work
-	// reduces the idle cores, so with a factor of 2 it ends up with two thirds of the CPU that the application
-	// leaves unused. Concurrent jobs share that capacity.
+	// idleFactor converts idle CPU into a job's share of time: the share is idleFactor times the number of idle
+	// cores. The job's own work leaves fewer cores idle, so a factor of 2 settles at two thirds of the CPU that the
+	// application does not use. Concurrent jobs split that amount.
 	idleFactor = 2
-	// maxWriteDelay is the WAL latency at which the disk counts as saturated, and overdue jobs get no extra write
-	// rate. Slowing application writes further would make them time out and create more repair work.
+	// maxWriteDelay is the WAL latency at which the disk counts as saturated. From there on, even overdue
+	// background jobs may use only spare disk bandwidth. Otherwise application writes would time out and create
+	// more repair work.
 	maxWriteDelay = 50 * time.Millisecond
 	// An overdue job may write catchUpFactor times as fast as the application, so that its backlog shrinks.
 	catchUpFactor = 2

@@ -1,18 +1,19 @@
 // Package pace decides how fast background work may run. It does no I/O and reads no clock. Background jobs use it
 // through package throttle, which measures the node's Load.
 //
-// A job's debt is its outstanding work, such as undelivered hints. Decide computes each Job's Grant by these rules:
+// A job's backlog is its outstanding work, such as undelivered hints. RateLimitFor applies these rules:
 //   - Application calls come first. A job gets the CPU and disk capacity that they leave unused.
-//   - The older a job's debt, the more capacity the job gets regardless of the load. A DebtLedger tracks the ages.
-//   - If a debt grows with application writes and is overdue, its job never pauses and may write faster than the
-//     application. The debt then shrinks, and writers slow down if CPU or disk capacity is short.
+//   - The older a job's backlog, the more capacity the job gets regardless of the load. BacklogAges tracks the
+//     ages.
+//   - If a backlog grows with application writes and is overdue, its job never pauses and may write faster than the
+//     application. The backlog then shrinks, and writers slow down if CPU or disk capacity is short.
 //   - Only work in progress slows writers down. An unreachable peer or a slow link causes little work, however old
-//     the debt is.
+//     the backlog is.
 //
 // The package also has some independent helpers:
 //   - A Window limits the messages that a transfer has in flight.
 //   - An Allowance adjusts the size and timeout of requests after a timeout.
 //   - A ReadLimiter limits concurrent disk reads.
-//   - A SyncTime scales timeouts to the disk's sync latency.
+//   - A SyncLatency scales timeouts to the disk's speed.
 //   - A BacklogTimer measures how long a job has been behind.
 package pace

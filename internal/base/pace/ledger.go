@@ -2,15 +2,15 @@ package pace
 
 import "time"
 
-// inactivityTimeout is how long a job may be inactive before the age of its outstanding work is reset. It exceeds
-// the interval between two anti-entropy exchanges.
+// inactivityTimeout is how long a background job must be inactive for its backlog to count as cleared. It is longer
+// than the normal pause between two anti-entropy sessions.
 const inactivityTimeout = 10 * time.Second
 
-// A DebtLedger tracks the age of each job's debt (its outstanding work), measured as the time for which the job has
-// been continuously active on this node. Work for an unreachable peer therefore does not age, and both ends of a
-// transfer compute the same age without communicating.
+// BacklogAges tracks how old each background job's backlog is. The age is the time for which the job has been
+// continuously active on this node. So work that merely waits for an unreachable peer does not age, and both ends
+// of a transfer compute the same age without communicating.
 //
-// The zero value has no debts. A DebtLedger is not safe for concurrent use.
+// The zero value has no backlogs. BacklogAges is not safe for concurrent use.
 type DebtLedger [numJobs]struct{ since, until time.Time }
 
 // NoteWork records that the job is active, and returns the age of its outstanding work.
@@ -29,8 +29,8 @@ func (l *DebtLedger) NoteDebtAge(now time.Time, job Job, age time.Duration) {
 
 // SchedulePause records and returns how long the job must pause after working for the given time.
 //
-// The pause is proportional to the work, and so can be very long on a slow disk. It is cut short at the time when
-// the job becomes overdue, but is never shorter than an overdue job's pause.
+// The pause is proportional to the work, and so can be very long on a slow disk. A job may run faster once its
+// backlog is overdue, so the pause ends at that time, provided that it is long enough for the faster rate.
 func (l *DebtLedger) SchedulePause(now time.Time, job Job, g Grant, worked time.Duration) time.Duration {
 	pause := g.PauseAfter(worked)
 	if policy := jobPolicies[job]; policy.overdueShare > 0 {

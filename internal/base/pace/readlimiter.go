@@ -8,8 +8,9 @@ const (
 	// slowReadThreshold is the latency above which a read may have queued at the disk. It is also the minimum interval
 	// between doublings of the read limit.
 	slowReadThreshold = 100 * time.Millisecond
-	// baselineLifetime is how long the measured latency of an uncontended read stays valid. Without a valid
-	// baseline, sustained slow reads lower the limit until a read runs uncontended again.
+	// baselineLifetime is how long the limiter remembers the latency of a read on a lightly loaded disk. After
+	// that, all slow reads count as queued. They then lower the concurrency limit until the baseline can be
+	// measured again.
 	baselineLifetime = 5 * time.Second
 	// limitLifetime is how long a read limit stays in force after it was last changed or confirmed.
 	limitLifetime = 10 * time.Second
@@ -24,7 +25,7 @@ const (
 // The zero value imposes no limit. A ReadLimiter is not safe for concurrent use.
 type ReadLimiter struct {
 	limit int
-	// limitSetAt is when limit was last changed or confirmed.
+	// limitSetAt is when limit was last computed, even if its value stayed the same.
 	limitSetAt time.Time
 	// baseline is the highest recent latency of an uncontended read, which started with fewer than MinReadLimit
 	// other reads in flight.
@@ -53,8 +54,8 @@ func (d *ReadLimiter) NoteRead(now time.Time, took time.Duration, concurrent int
 	}
 	limit := d.Limit(now)
 	queued := IsSlowRead(took) && took > 2*d.baseline
-	// Start a check for sustained queueing if none is running. Also restart a check that began before this slow
-	// read and has seen no queueing, because an unrelated outlier triggered it.
+	// A slow read starts a check for disk congestion, unless one is running. A running check is restarted if it
+	// began before this read and has seen no queued reads, because an unrelated outlier must have triggered it.
 	unrelated := d.check.queuedReads == 0 && now.Add(-took).After(d.check.from)
 	if queued && (!d.IsChecking() || unrelated) {
 		d.check = congestionCheck{from: now, minConcurrent: concurrent}
@@ -89,14 +90,15 @@ func (d *ReadLimiter) NoteRead(now time.Time, took time.Duration, concurrent int
 // queueing.
 func (d *ReadLimiter) IsChecking() bool { return !d.check.from.IsZero() }
 
-// IsSlowRead reports whether a read with the given latency may have queued at the disk. Faster reads need to be
-// reported to a ReadLimiter only while it has a limit or IsChecking is true.
+// IsSlowRead reports whether a read with the given latency may have queued at the disk. Callers may skip
+// ReadLimiter.NoteRead for faster reads, unless the limiter has a limit in force or is checking for congestion.
 func IsSlowRead(took time.Duration) bool { return took > slowReadThreshold }
 
 const (
-	// minQueuedReads is the number of queued reads that a congestionCheck must see before it is complete.
+	// minQueuedReads is how many reads must have queued at the disk before the limiter decides whether the disk is
+	// congested.
 	minQueuedReads = 4
-	// checkTimeout is how long a congestionCheck may remain inconclusive. After that, the next read that did not queue
+	// checkTimeout is how long a check for disk congestion may remain inconclusive. After that, the next fast read
 	// cancels the check.
 	checkTimeout = time.Second
 	// queuedShare is the fraction of total read time that must be spent in queued reads before the concurrency
@@ -113,7 +115,7 @@ type congestionCheck struct {
 	totalTime   time.Duration
 	queuedTime  time.Duration
 	queuedReads int
-	// minConcurrent is the lowest concurrency at which a read has queued.
+	// minConcurrent is the lowest number of other reads in flight at which a read still had to queue at the disk.
 	minConcurrent int
 }
 

@@ -13,11 +13,11 @@ const (
 	maxSyncSample = 10 * time.Second
 )
 
-// A SyncTime estimates the latency of a synced write, including its wait for the WAL. The estimate follows a
-// slowdown only from the second slow write in a row, so that a single stall has little effect. It falls by at most
-// a quarter with each faster write.
+// A SyncLatency estimates how long a synced write takes, including its wait for the WAL. The estimate rises sharply
+// only after two slow writes in a row, so that a single stall has little effect. It falls by at most a quarter with
+// each faster write.
 //
-// The zero value is ready to use. A SyncTime is safe for concurrent use.
+// The zero value is ready to use. A SyncLatency is safe for concurrent use.
 type SyncTime struct {
 	recent atomic.Int64
 	mu     struct {
@@ -61,8 +61,8 @@ func (s *SyncTime) slowdownFactor() float64 {
 	return max(float64(s.EstimateWrites(1))/float64(maxNormalSync), 1)
 }
 
-// A DiskClock is a clock that runs slower while the disk is slow. A state machine that uses it has all its timeouts
-// extended, as if by SyncTime.ScaleTimeout. It equals real time until the disk is first slow.
+// A DiskClock is a clock that runs slower while disk syncs are slow, which extends every timeout that is measured
+// with it. It equals real time until the disk is first slow.
 //
 // The zero value is ready to use. A DiskClock is not safe for concurrent use.
 type DiskClock struct {

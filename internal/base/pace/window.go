@@ -5,8 +5,8 @@ import "time"
 const (
 	// MaxWindow is the maximum number of messages that one transfer has in flight.
 	MaxWindow = 32
-	// A reply counts as delayed by queueing if its latency exceeds both minQueuedLatency and 1.5 times the lowest
-	// latency seen. Smaller latencies may differ only because some peers are farther away.
+	// minQueuedLatency is the reply latency below which a link never counts as congested, because distance alone
+	// can explain it. A slower reply indicates congestion if it also took over 1.5 times the lowest latency seen.
 	minQueuedLatency = 200 * time.Millisecond
 	// maxCPUWait is the additional latency that is tolerated when no CPU is idle. A reply passes through a dozen
 	// goroutines, each of which waits 10 ms for every busy goroutine scheduled before it.
@@ -32,8 +32,8 @@ func (w *Window) Size() int { return int(w.size) }
 // including pauses. By Little's law, it is useless to have more messages in flight than can be processed in one
 // round trip.
 //
-// If cpuSaturated is set, some extra latency counts as part of the round trip instead of as queueing. Messages wait
-// for the CPU concurrently, whereas a slow link carries them one by one.
+// High latency normally shrinks the window. If cpuSaturated is set, more latency is tolerated: messages wait for
+// the CPU concurrently, so sending fewer would not shorten their wait.
 func (w *Window) NoteReply(latency, processingTime time.Duration, cpuSaturated bool) {
 	if w.minLatency == 0 || latency < w.minLatency {
 		w.minLatency = max(latency, 1)

@@ -20,8 +20,8 @@ func Head(b []byte) {
 	}
 }
 
-// ToWrite prefetches the cache line at p for writing. A store does not wait for its cache line, but the next lock
-// or atomic operation does.
+// ForWrite prefetches the cache line at p for writing. Without it, the cache miss of a write to p would stall the
+// next lock or atomic operation.
 func ToWrite[T any](p *T) { lineToWrite(unsafe.Pointer(p)) }
 
 // ToAppend prefetches the first few cache lines that appending n bytes to b will write, within b's capacity.

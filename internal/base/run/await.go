@@ -11,7 +11,8 @@ const (
 	reportInterval   = time.Minute
 )
 
-// WaitWithReports calls wait. If that takes long, it calls report periodically until wait returns.
+// WaitWithReports calls the function wait. If that blocks for long, it calls reportStillWaiting periodically until
+// wait returns.
 func WaitWithReports(wait, reportStillWaiting func()) {
 	done := make(chan struct{})
 	var reporter sync.WaitGroup

@@ -13,7 +13,8 @@ import (
 // check.
 type Barrier struct {
 	generation atomic.Uint64
-	// inside counts the active operations that entered in even and in odd generations.
+	// inside counts the active operations, indexed by the parity of the generation in which they entered. Drain
+	// starts a new generation and waits for the previous one's count to reach zero.
 	inside [2]atomic.Int64
 }
 

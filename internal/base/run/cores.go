@@ -22,7 +22,7 @@ func Cores() float64 {
 }
 
 // coresAllowed returns how many cores the CPU affinity and cgroup limits allow, according to /proc and /sys under
-// root. It falls back to atStart, the number of cores at startup, if those files are missing.
+// root. It returns coresAtStartup if those files are missing.
 func coresAllowed(root fs.FS, coresAtStartup int) float64 {
 	cores := float64(coresAtStartup)
 	if bound := strings.Count(cpuAffinityMask(root).Text(2), "1"); bound > 0 {
@@ -65,7 +65,8 @@ func cgroupCPULimit(root fs.FS, controllers, group string) float64 {
 		quota = readText(root, path.Join(dir, "cpu.cfs_quota_us"))
 		period = readText(root, path.Join(dir, "cpu.cfs_period_us"))
 	}
-	q, _ := strconv.ParseInt(quota, 10, 64) // "max" or -1 without a limit
+	// An unlimited quota is written as "max" or -1. Both leave q at or below zero.
+	q, _ := strconv.ParseInt(quota, 10, 64)
 	p, _ := strconv.ParseInt(period, 10, 64)
 	if q <= 0 || p <= 0 {
 		return math.Inf(1)

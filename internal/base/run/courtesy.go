@@ -7,25 +7,27 @@ import (
 )
 
 const (
-	// maxMeanYieldTime is the highest average duration of a yield at which yielding continues.
+	// maxMeanYieldTime is how long it may take, on average, to get the processor back after yielding it. Beyond
+	// that, an AdaptiveYielder stops yielding for a while.
 	maxMeanYieldTime = 1200 * time.Microsecond
-	// maxCredit caps Courtesy.credit, the time that fast yields save up to offset a slow yield. The cap is high
+	// maxCredit limits how much time an AdaptiveYielder can save up from fast yields to excuse a slow one. It is
 	// enough to cover a garbage collection or a brief preemption by the operating system.
 	maxCredit = 100 * time.Millisecond
-	// When a slow yield exhausts the credit, yielding stops for backoffFactor times that yield's duration, up to
-	// maxBackoff.
+	// When yielding the processor has become too slow, it is suspended for backoffFactor times the duration of the
+	// last yield, up to maxBackoff.
 	backoffFactor = 100
 	maxBackoff    = 10 * time.Second
 )
 
-// A Courtesy yields the processor, but backs off when yielding becomes expensive. Other callers of the store return
-// the processor quickly, and often add to a batched write or sync in the meantime. CPU-bound goroutines or
-// processes keep it for 10 ms or more. While those are running, a Courtesy spends only 1% of the time yielding, to
-// detect when they are gone.
+// An AdaptiveYielder yields the processor, but only while that is cheap. Yielding lets other callers of the store
+// join a batched write or sync, and they hand the processor back quickly. A CPU-bound goroutine or process instead
+// keeps it for 10 ms or more. When that happens, the yielder spends only 1% of the time yielding, just enough to
+// notice when the load is gone.
 //
 // The zero value is ready to use and is safe for concurrent use. In simulated time it always yields.
 type Courtesy struct {
-	// credit is the time saved up by fast yields, in nanoseconds. Losing a concurrent update is harmless.
+	// credit is a token bucket, in nanoseconds. Each yield adds maxMeanYieldTime and subtracts its own duration,
+	// and yielding is suspended when the bucket runs out. Losing a concurrent update is harmless.
 	credit atomic.Int64
 	// backoffUntil is when yielding resumes, or nil if it has never been suspended.
 	backoffUntil atomic.Pointer[time.Time]

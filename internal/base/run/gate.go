@@ -52,8 +52,8 @@ func (g *Gate) Shut() bool {
 	}
 }
 
-// signalDrained closes Drained exactly once. It can be called repeatedly, because a refused Enter brings the count
-// back to zero again.
+// signalDrained closes the channel Drained, unless it is closed already. It may run more than once, because each
+// Enter on a shut gate briefly raises the count of calls and drops it to zero again.
 func (g *Gate) signalDrained() {
 	if g.signalled.CompareAndSwap(false, true) {
 		close(g.Drained)

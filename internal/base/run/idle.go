@@ -12,8 +12,8 @@ import (
 const (
 	// idleSampleInterval is the minimum time between an IdleMeter's samples.
 	idleSampleInterval = 200 * time.Millisecond
-	// idleSmoothingTime is roughly how long an IdleMeter takes to follow a change. Linux counts in ticks, so single
-	// samples are coarse and would make the rate of background work oscillate.
+	// idleSmoothingTime is the time constant of the moving average of idle cores. Linux counts CPU time in coarse
+	// ticks, so unsmoothed samples would make the rate of background work oscillate.
 	idleSmoothingTime = time.Second
 	// statTick is the unit of /proc/stat on all architectures.
 	statTick = 10 * time.Millisecond

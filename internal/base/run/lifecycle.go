@@ -15,14 +15,15 @@ const MaxWorkers = 256
 // Settings holds the options that all components of a node share.
 type Settings struct {
 	Clock func() time.Time
-	// SystemClock is true if Clock is the system clock, so that a result of Now can be used in its place.
+	// SystemClock is true if Clock is time.Now. Code that has just read the system time can then skip calling
+	// Clock.
 	SystemClock                bool
 	Logger                     *slog.Logger
 	MaxRequest, MaxClockOffset time.Duration
 }
 
-// WallTimeAt returns the current time of Clock. now must be a recent result of Now, and saves reading the system clock
-// again.
+// WallTimeAt returns the current time of s.Clock. now must be a fresh reading of the system clock. If s.Clock is
+// the system clock, now is returned to save a second reading.
 func (s *Settings) WallTimeAt(now time.Time) time.Time {
 	if s.SystemClock {
 		return now
@@ -30,8 +31,9 @@ func (s *Settings) WallTimeAt(now time.Time) time.Time {
 	return s.Clock()
 }
 
-// A Lifecycle tracks a node's calls and background goroutines from Open to Close. Shutdown first shuts Calls and
-// then sets Closing. When the last call has left, Stop ends the background work.
+// A Lifecycle tracks a node's calls and background goroutines from Open to Close. At shutdown the node first
+// refuses new calls, and then requests from other nodes. When the last active call has returned, Stop ends the
+// background work.
 type Lifecycle struct {
 	Settings
 	// Calls counts the active calls, which Close lets finish.
@@ -69,8 +71,8 @@ func (l *Lifecycle) Pause(d time.Duration) bool { return Pause(l.ctx, d) == nil 
 // Go runs loop in a goroutine that Stop waits for. loop must return when Context is canceled.
 func (l *Lifecycle) Go(loop func()) { l.loops.Go(loop) }
 
-// RunUntilStop runs long work on the calling goroutine. Unlike an ordinary call, the work is not allowed to finish at
-// shutdown: Stop cancels its context and waits for it to return.
+// RunUntilStop runs a long operation on the calling goroutine. Shutdown lets ordinary calls finish, but interrupts
+// this one: Stop cancels its context and waits for it to return.
 func (l *Lifecycle) RunUntilStop(ctx context.Context, work func(context.Context) error) error {
 	if !l.Calls.Enter() {
 		return ErrClosed

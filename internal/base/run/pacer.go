@@ -25,9 +25,8 @@ func (p *Pacer) MaybePause() {
 	if worked < maxWorkBetweenPauses {
 		return
 	}
+	// Cap the time that counts as work. A much longer burst was probably blocked rather than using the CPU.
 	if pause := p.pauseFor(min(worked, 2*maxWorkBetweenPauses)); pause > 0 {
-		// The time passed to pauseFor is capped, because work that took much longer was probably blocked and not
-		// using the CPU.
 		<-time.After(pause)
 		p.Paused += Since(p.workingSince) - worked
 	}

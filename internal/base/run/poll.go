@@ -6,8 +6,8 @@ import (
 	"time"
 )
 
-// Poll calls check twice a second until check returns a non-nil failed error or a nil waiting error. If ctx ends
-// first, Poll's error includes the last waiting error.
+// Poll calls check twice a second while it returns a notReady error, and then returns nil. A fatal error ends the
+// polling and is returned. If ctx ends first, Poll's error includes the last notReady error.
 func Poll(ctx context.Context, check func() (notReady, fatal error)) error {
 	var last error
 	for {

@@ -2,15 +2,15 @@ package run
 
 import "sync"
 
-// A Pool hands out at most limit reusable objects. It never frees them, so the objects in use can be visited
-// without registering each use.
+// A Pool hands out a limited number of reusable objects. Unlike a sync.Pool it never frees them, so All can list
+// every object, including those in use.
 type Pool[T any] struct {
 	limit int
 	make  func() *T
 	mu    struct {
 		sync.Mutex
 		free []*T
-		all  []*T // append-only, so a copy of the header is a snapshot
+		all  []*T // append-only, so All can return it without copying
 	}
 }
 

@@ -6,7 +6,8 @@ import "sync"
 type Workers struct {
 	// slots holds one element per running goroutine, so its capacity limits their number.
 	slots chan struct{}
-	// idleSlots provides additional slots that only RunWaiting uses.
+	// idleSlots is a separate semaphore for goroutines that spend most of their time blocked, so that they do not
+	// use up the regular slots.
 	idleSlots chan struct{}
 
 	// mu ensures that no function starts after Wait has begun.
@@ -16,10 +17,12 @@ type Workers struct {
 }
 
 const (
-	// maxIdleRequests is the number of extra goroutines for requests that mostly wait. During a membership change, all
-	// requests in flight may have to wait for the new epoch at once.
+	// maxIdleRequests is the number of extra goroutines for requests that spend most of their time blocked. It is
+	// large because, during a membership change, all requests in flight may have to wait for the new configuration
+	// at once.
 	maxIdleRequests = 4096
-	// maxIdleRequestBytes is the size of the largest request that may use one of the maxIdleRequests extra slots.
+	// maxIdleRequestBytes is the size of the largest request that may wait on one of the extra goroutines. It
+	// bounds the memory that blocked requests hold.
 	maxIdleRequestBytes = 4 << 10
 )
 
@@ -32,8 +35,8 @@ func NewWorkers(limit int) *Workers {
 // blocks.
 func (w *Workers) Run(fn func()) bool { return w.tryStart(w.slots, fn) }
 
-// RunWaiting is like Run, for a request of the given size that will mostly wait, for example for a new epoch. Small
-// requests use the maxIdleRequests extra slots first.
+// RunMostlyIdle is like Run, for a request that will spend most of its time blocked, for example until a membership
+// change arrives. Small requests count against a separate, higher limit first.
 func (w *Workers) RunWaiting(requestBytes int, fn func()) bool {
 	return (requestBytes <= maxIdleRequestBytes && w.tryStart(w.idleSlots, fn)) || w.Run(fn)
 }
@@ -56,8 +59,8 @@ func (w *Workers) tryStart(slots chan struct{}, fn func()) bool {
 	return true
 }
 
-// Wait waits for all running functions and makes later calls to Run fail. Such calls can occur because the
-// write-ahead log may still complete writes.
+// Wait waits for all running functions and makes later calls to Run fail. Run may still be called during shutdown,
+// by the completion callbacks of pending WAL writes.
 func (w *Workers) Wait() {
 	w.mu.Lock()
 	w.ended = true

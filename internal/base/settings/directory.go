@@ -26,8 +26,9 @@ func ResolveDir(log *slog.Logger, fsys vfs.FS, given string) string {
 	return former
 }
 
-// findMisplacedNetworkDir returns the local directory in which an older version stored the files meant for a network share,
-// or "" if there is none to use.
+// findMisplacedNetworkDir works around a Windows bug of versions up to 0.5.0, which stored the files for
+// //nas/share/app in \nas\share\app on the current drive. It returns that local directory if it has files and the
+// network share has none, and "" otherwise.
 func findMisplacedNetworkDir(system filename.Rules, fsys vfs.FS, given, full string) string {
 	wasMisread := strings.HasPrefix(system.Volume(full), `\\`) && !strings.HasPrefix(given, `\\`)
 	if !wasMisread {

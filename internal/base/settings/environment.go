@@ -15,7 +15,7 @@ import (
 // Variable returns the value of the environment variable KVSTORE_<name>. An empty variable is treated as unset.
 func Variable(name string) string { return os.Getenv(VariablePrefix + name) }
 
-// IsEmpty reports whether a variable is set to the empty string.
+// IsEnvSetToEmpty reports whether the environment variable KVSTORE_<name> exists and is empty.
 func IsEmpty(name string) bool { return slices.Contains(environment(), VariablePrefix+name+"=") }
 
 func environment() []string { return os.Environ() }
@@ -104,8 +104,9 @@ var Names = strings.Fields(`
 	second-token-file seeds sloppy-quorum stop-within suspect-after sync tls-ca tls-cert tls-key token
 	token-file watch-bytes weight write zone zstd`)
 
-// serveOnly lists the flags that configure the kvctl process and have no library option. It omits http and
-// log-level, because an embedding service may well read those two variables for its own port and log.
+// serveOnly lists the flags of 'kvctl serve' that have no library option. A program that embeds the store gets a
+// warning if their environment variables are set. The flags http and log-level are left out, because such a program
+// may well read those variables itself.
 var serveOnly = strings.Fields("autoscale drain max-connections redis redis-advertise")
 
 // ServeOnlyWarnings returns a warning for each variable that is set but only has an effect in 'kvctl serve'.
@@ -141,8 +142,8 @@ func VariableOf(name string) string {
 	return VariablePrefix + strings.ToUpper(strings.ReplaceAll(name, "-", "_"))
 }
 
-// MatchesFlagName reports whether spelling matches the flag name or the flag's library option, ignoring case and
-// separators.
+// MatchesFlagName reports whether spelling refers to the flag called name, ignoring case and separators. The name
+// of the corresponding field of kvstore.Options matches too.
 func MatchesFlagName(spelling, name string) bool {
 	spelling = NormalizeName(spelling)
 	name = NormalizeName(name)

@@ -20,7 +20,8 @@ func Certificates(log *slog.Logger, warnings *Doubts, setting, cert, key string)
 	return newPEMReloader(log, warnings, setting, parseCertificate, cert, key)
 }
 
-// Authorities is like Certificates, for a file of CA certificates.
+// NewCAReloader returns a function that reloads a file of CA certificates on every call. setting is the name used
+// in errors and warnings.
 func Authorities(log *slog.Logger, warnings *Doubts, setting, file string) (func() *x509.CertPool, error) {
 	return newPEMReloader(log, warnings, setting, parseAuthorities, file)
 }
@@ -99,7 +100,7 @@ func (r *pemFiles[T]) reload() (err error) {
 	if slices.EqualFunc(pems, r.pems, bytes.Equal) {
 		return nil
 	}
-	// The parsers would silently accept the complete blocks of a truncated chain or bundle.
+	// Reject a file that is only partly written. The PEM parser would silently ignore its incomplete last block.
 	if i := slices.IndexFunc(pems, isTruncatedPEM); i >= 0 && r.pems != nil {
 		return fmt.Errorf("%s is cut off", r.files[i])
 	}

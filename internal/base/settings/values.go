@@ -91,8 +91,8 @@ func NormalizeName(name string) string {
 	return strings.ToLower(strings.NewReplacer("-", "", "_", "", " ", "").Replace(name))
 }
 
-// DefaultExpect returns the default for Options.Expect. That is the number of distinct seeds if all are fixed addresses
-// and this node is among them, and 0 otherwise.
+// DefaultExpectedNodes returns the default for Options.Expect, the number of nodes needed to form a new cluster. It
+// is the number of distinct seeds if all are fixed addresses and this node is among them, and 0 otherwise.
 func DefaultExpect(seeds []string, listen, advertise string) int {
 	seeds = slices.Compact(slices.Sorted(slices.Values(seeds)))
 	isName := func(s string) bool { return strings.Contains(s, "://") }

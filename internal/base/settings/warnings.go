@@ -5,8 +5,8 @@ import (
 	"sync"
 )
 
-// Doubts collects warnings about configuration problems that do not stop a node from running. The node's status
-// shows each warning while it applies. The zero value is empty, and a nil *Doubts discards warnings.
+// Warnings collects configuration problems that do not stop a node from running. The node's status shows each
+// warning while it applies. The zero value is empty, and a nil *Warnings discards what is added.
 type Doubts struct {
 	mu struct {
 		sync.Mutex

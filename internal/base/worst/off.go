@@ -3,15 +3,17 @@
 package worst
 
 const (
-	// Bounds makes the LSM tables appear to hold a newer version of the key for half of all writes.
+	// Bounds makes the LSM tree's quick check for a newer version of a key, which uses only table metadata, give a
+	// false positive for half of all writes.
 	Bounds = false
 	// Filters makes every table filter report a possible match for every key.
 	Filters = false
-	// Caches makes memory-only lookups inconclusive, so that every read takes the disk path.
+	// Caches makes every lookup in the memtables and the cache miss, so that all reads take the disk path.
 	Caches = false
-	// Slots shrinks the hash tables in which a Paxos acceptor remembers recent writes to two slots each.
+	// Slots makes a Paxos acceptor forget recent writes almost at once, by shrinking its hash tables of them to two
+	// slots each.
 	Slots = false
-	// Leases makes the leases of Paxos ballots expire immediately.
+	// Leases removes the time for which competing writes wait for a promised Paxos ballot to finish.
 	Leases = false
 	// Blankets makes a Paxos acceptor replace its per-key promises, as early as allowed, with a single promise for
 	// all keys.

@@ -37,7 +37,7 @@ func OpenThree(t testing.TB, configure func(*kvstore.Options)) []*kvstore.DB {
 	var seeds []string
 	for i := range 3 {
 		o := &kvstore.Options{NodeID: fmt.Sprint("n", i), Listen: "127.0.0.1:0", Seeds: seeds, GossipInterval: 50 * time.Millisecond,
-			MaxRequest: time.Minute} // allows for a disk that other tests keep busy
+			MaxRequest: time.Minute} // generous, because other tests may keep the disk busy
 		if configure != nil {
 			configure(o)
 		}

@@ -27,14 +27,15 @@ type Bug struct {
 	Find Scenario
 	// Off names the safety rule to disable.
 	Off string
-	// Backups names other safety rules that would mask the bug. They are disabled in the control run too.
+	// Backups names redundant safety rules that would mask the bug. They are disabled both in the run with the bug
+	// and in the control run without it.
 	Backups []string
 	Set     func(*kvstore.Options)
 	// Rule is the ID of the checker that must report a violation, such as "K1".
 	Rule string
 	// Seed is a seed that is known to expose the bug.
 	Seed uint64
-	// Check optionally names an invariant whose assertion must fail too.
+	// Check optionally names an internal assertion (see invariants.Check) that the bug must also trigger.
 	Check string
 }
 

@@ -198,7 +198,7 @@ func OwnerIDs(c *kvtest.Cluster) func(key string) []string {
 	}
 }
 
-// ActorOf returns the actor ID in the version of a plain write.
+// ActorOf returns the writer's ID (actor) from the version of a last-writer-wins write.
 func ActorOf(t *testing.T, v kvstore.Version) uint64 {
 	t.Helper()
 	text, err := v.MarshalText()

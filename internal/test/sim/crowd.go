@@ -19,7 +19,7 @@ type RandomClients struct {
 	C        *kvtest.Cluster
 	clients  sync.WaitGroup
 	stopping atomic.Bool
-	// OK and Failed count the calls by kind.
+	// OK and Failed count the successful and the failed calls, indexed by check.Get, check.Put and check.Delete.
 	OK, Failed [3]atomic.Int64
 	// Nodes lists the indexes of the nodes that the clients call.
 	Nodes []int
@@ -45,7 +45,8 @@ func (w *RandomClients) Start(n int) {
 		w.clients.Go(func() {
 			rng := rand.New(rand.NewPCG(w.C.Seed, uint64(turn)<<32|uint64(client)))
 			ctx := kvtest.WithClient(ctx, client)
-			// While outcomeUnknown is set, the client must read its own key before it writes that key again.
+			// After a write of unknown outcome, a client must read its own key before writing it again, or the
+			// linearizability checker would skip the key. A restarted client assumes that it made such a write.
 			outcomeUnknown := turn > 0
 			for i := turn << 16; !w.stopping.Load(); i++ {
 				time.Sleep(time.Duration(rng.ExpFloat64() * float64(w.ThinkTime)))
@@ -109,8 +110,9 @@ func (w *RandomClients) Stop() {
 	w.clients.Wait()
 }
 
-// StartCausalClients starts n clients that read and write a few keys causally. thinkTime is the mean pause between
-// a client's calls. If withPlainPuts is set, the clients make plain writes too.
+// StartCausalClients starts n clients that read a few keys and write them back with the version that they read.
+// thinkTime is the mean pause between a client's calls. If withPlainPuts is set, the clients make last-writer-wins
+// writes too.
 func StartCausalClients(c *kvtest.Cluster, n int, withPlainPuts bool, thinkTime time.Duration) (stop func()) {
 	var clients sync.WaitGroup
 	over := make(chan struct{})

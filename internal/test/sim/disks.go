@@ -145,7 +145,7 @@ func (d *ThrottledDisk) SetIOPS(iops int) {
 	d.mu.iops = iops
 }
 
-// Wrap applies the limit to the file system in o.
+// Wrap replaces o.FS with a file system whose reads and syncs are subject to d's IOPS limit.
 func (d *ThrottledDisk) Wrap(o *kvstore.Options) {
 	o.FS = vfs.Faulty(o.FS, func(op vfs.Op) error {
 		if op.Kind == vfs.OpRead || op.Kind.Syncs() {

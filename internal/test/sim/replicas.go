@@ -53,7 +53,8 @@ func RequireSame(c *kvtest.Cluster, a, b int) {
 	require.Equal(c.T, left, right)
 }
 
-// CountStaleKeys counts the keys for which a read at level One on the node does not return the value with the given ID.
+// CountStaleKeys reads each key in ids from the node at consistency level One, and counts those that lack the
+// expected value. ids maps each key to the ID of its test value, as passed to Put.
 func CountStaleKeys(c *kvtest.Cluster, node int, ids map[string]int) (n int) {
 	for key, id := range ids {
 		it, err := c.Node(node).DB().Get(ctx, key, kvstore.One)

@@ -8,12 +8,12 @@ import (
 	"example.com/kvstore/kvtest"
 )
 
-// IsFullRun reports whether simulations should run in full, which the -seeds and -seed flags and KVSTORE_TORTURE=1
-// request. Otherwise they run only a sample of their seeds.
+// IsFullRun reports whether simulations should run all their seeds rather than a sample. The flags -seeds and -seed
+// request that, as does KVSTORE_TORTURE=1.
 func IsFullRun() bool { return effort.Given("seeds", "seed") || effort.Torture() }
 
-// RunFewSeeds runs test with seeds 1 to n if IsFullRun is true, and otherwise only with seed 1. A torture run uses
-// 20 times as many seeds.
+// RunFewSeeds runs test once per seed. A plain "go test" uses only seed 1, a full run uses seeds 1 to n, and
+// KVSTORE_TORTURE=1 uses 20 times as many.
 func RunFewSeeds(t *testing.T, n int, test func(t *testing.T, seed uint64)) {
 	switch {
 	case effort.Torture():
@@ -26,8 +26,8 @@ func RunFewSeeds(t *testing.T, n int, test func(t *testing.T, seed uint64)) {
 	}
 }
 
-// RunFewerSeeds is like RunFewSeeds, for scenarios that take about a second per seed. It uses a third of the seeds,
-// except in a torture run.
+// RunFewerSeeds is like RunFewSeeds, for slow scenarios that take about a second per seed. It divides n by 3,
+// unless KVSTORE_TORTURE=1 is set.
 func RunFewerSeeds(t *testing.T, n int, test func(t *testing.T, seed uint64)) {
 	if !effort.Torture() {
 		n = (n + 2) / 3
@@ -35,7 +35,7 @@ func RunFewerSeeds(t *testing.T, n int, test func(t *testing.T, seed uint64)) {
 	RunFewSeeds(t, n, test)
 }
 
-// ManySeeds is like kvtest.Seeds, but uses only a quarter of the n seeds unless IsFullRun is true.
+// ManySeeds runs test once per seed through kvtest.Seeds. A plain "go test" uses only a quarter of the n seeds.
 func ManySeeds(t *testing.T, n int, test func(t *testing.T, seed uint64)) {
 	t.Helper()
 	if !IsFullRun() {

@@ -14,12 +14,12 @@ import (
 // ClockJumpDetectionTime is the maximum time that a node takes to notice a jump of its clock.
 const ClockJumpDetectionTime = 5 * time.Second
 
-// TwoRounds is enough time for two rounds of tombstone GC, after which earlier tombstones can be purged. It
-// includes the safety margin by which the GC horizon trails the clock.
+// TwoRounds is enough time for two rounds of tombstone GC, after which earlier tombstones can be purged. It allows
+// for the minimum age that a tombstone must reach before GC considers it.
 const TwoRounds = 90 * time.Second
 
-// MaxRedialTime is the maximum time that a node takes to reconnect to another if no message is lost. A failed attempt
-// takes 5 s.
+// MaxRedialTime is the maximum time that a node takes to reconnect to another if no message is lost. It includes 5
+// s for an earlier attempt to time out.
 const MaxRedialTime = 6 * time.Second
 
 // ConvergePollInterval is the polling interval while waiting for a cluster to converge.
@@ -75,7 +75,7 @@ func AwaitRunning(c *kvtest.Cluster, n int) {
 	}
 }
 
-// AwaitChanges waits until all membership changes have finished. See IsMembershipStable.
+// AwaitChanges waits until all membership changes have finished and all running nodes are ready.
 func AwaitChanges(c *kvtest.Cluster) {
 	c.T.Helper()
 	Until(c, 10*time.Minute, "the end of all changes", func() bool { return IsMembershipStable(c) })

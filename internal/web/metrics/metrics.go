@@ -124,8 +124,8 @@ func buildInfoSample() Sample {
 	return Sample{prefix + "build_info", "The versions of kvstore and Go; always 1.", labels, 1}
 }
 
-// linkSamples aggregates this node's links by destination zone. With one series per member, the cluster's total
-// would grow quadratically.
+// linkSamples returns metrics about this node's connections to other members, aggregated by zone. If every node had
+// one series per member, the number of series would grow quadratically with the cluster's size.
 func linkSamples(s *kvstore.Status) (all []Sample) {
 	type zoneLinkStats struct{ down, trip float64 }
 	siteOf := map[string]cluster.Site{}

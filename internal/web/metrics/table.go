@@ -2,7 +2,7 @@ package metrics
 
 import "example.com/kvstore"
 
-// This file lists the metrics that have one sample.
+// This file lists the metrics that have no labels.
 
 // A metricDef defines one metric: its name without the prefix, its help text, and a function that extracts its value.
 type metricDef[Reading any] struct {
@@ -17,8 +17,8 @@ type statusSummary struct {
 	silent int
 }
 
-// clusterMetrics defines the cluster metrics. None has a series per member, because the cluster's total would grow
-// quadratically.
+// clusterMetrics defines the metrics derived from the cluster's status. None has a series per member, because the
+// number of series across all nodes would then grow quadratically.
 var clusterMetrics = []metricDef[*statusSummary]{
 	{"silent_members", "Members that did not answer this node just now.", func(r *statusSummary) any { return r.silent }},
 	{"epoch", "The newest epoch that this node knows.", func(r *statusSummary) any { return r.Epoch }},

@@ -147,7 +147,8 @@ func DeleteAndPurge(db *kvstore.DB, key string) error {
 // DataDir returns the storage engine's directory within the node directory dir.
 func DataDir(dir string) string { return store.DataDir(dir) }
 
-// DecodeIdentity decodes the redundant copy of a node's identity.
+// DecodeIdentity decodes the backup copy of a node's identity. It returns the node's ID, its data directory's ID
+// and the number of cluster configurations (epochs) stored with them.
 func DecodeIdentity(b []byte) (id string, uid uint64, epochs int, err error) {
 	k, err := store.DecodeIdentity(b)
 	return k.ID, k.UID, len(k.Chain), err
@@ -170,8 +171,8 @@ func FillIncompressible(db *kvstore.DB, now time.Time, n, size int) error {
 	return nil
 }
 
-// LoseKeyOnStoppedNode removes key from the stopped node in dir and marks it as lost, as corruption would. The
-// node's tombstone GC horizons do not change.
+// LoseKeyOnStoppedNode removes key from the stopped node in dir and marks it as lost, as corruption would. It
+// leaves the node's tombstone GC state unchanged.
 func LoseKeyOnStoppedNode(dir string, o *kvstore.Options, key string) error {
 	tree, err := lsm.Open(DataDir(dir), &lsm.Options{FS: o.FS, MemoryBytes: 1 << 20})
 	if err != nil {
@@ -182,7 +183,8 @@ func LoseKeyOnStoppedNode(dir string, o *kvstore.Options, key string) error {
 }
 
 // DiscardTTLValuesOnStoppedNode discards the contents of all values with a TTL in dir, as compaction does with
-// expired values that it cannot purge yet. Do not use it with strong writes, whose headers would be discarded too.
+// expired values that it cannot purge yet. Do not use it on values written through Paxos, because it would discard
+// their Paxos metadata too.
 func DiscardTTLValuesOnStoppedNode(dir string) error {
 	tree, err := lsm.Open(DataDir(dir), &lsm.Options{
 		MemoryBytes:   1 << 20,
@@ -214,8 +216,8 @@ func DeleteWithoutHints(key string, owners ...*kvstore.DB) error {
 	return nil
 }
 
-// AdvanceHorizonPastDelete imitates a round of tombstone GC for a key that DeleteWithoutHints has deleted. The
-// stale owner gets the tombstone, and all owners advance their GC horizon so that they may purge it.
+// AdvanceHorizonPastDelete imitates a round of tombstone GC for a key whose delete the replica stale has missed. It
+// gives stale the tombstone, and then allows all the replicas to purge it.
 func AdvanceHorizonPastDelete(key string, stale *kvstore.DB, others ...*kvstore.DB) error {
 	if err := DeleteWithoutHints(key, stale); err != nil {
 		return err

@@ -23,8 +23,8 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// RaiseJoinFence raises the node's join fence, which blocks writes while a join is being agreed. It returns a function
-// that lowers the fence.
+// RaiseJoinFence makes the node hold back writes, as it does while a new member joins an empty cluster. The
+// returned function lets them proceed.
 func RaiseJoinFence(db *kvstore.DB) (lower func()) {
 	Store(db).JoinFence.Raise()
 	return Store(db).JoinFence.Lower
@@ -58,8 +58,8 @@ func ReportWriteLatency(db *kvstore.DB, took time.Duration) {
 // ChargeThrottle counts bytes of background work against the node's throttle.
 func ChargeThrottle(db *kvstore.DB, bytes int) { Store(db).Throttle.Charge(pace.Routine, bytes) }
 
-// RunSingleNodeHorizonRound runs the steps that advance the tombstone GC horizon of a single-node cluster, and
-// repeats the last step. It returns each step's status.
+// RunSingleNodeHorizonRound runs the three steps of a tombstone GC round on a single-node cluster, and then sends
+// the last step again as a duplicate. It returns the four statuses.
 func RunSingleNodeHorizonRound(db *kvstore.DB) (statuses []replica.Status) {
 	v := Cluster(db).View()
 	life := lifeOf(db)
@@ -109,8 +109,9 @@ func RunAntiEntropy(db *kvstore.DB) (bytes int, err error) {
 	return bytes, nil
 }
 
-// RunAntiEntropyWith runs an anti-entropy exchange of the key's partition with node uid. It then sends that node a raw
-// exchange request, which bypasses the local ownership check. It returns the errors of both.
+// RunAntiEntropyWith runs anti-entropy for the key's partition with node uid, and returns the result as err. This
+// node may refuse that if the two do not share the partition, so the function also sends the request directly, and
+// returns the peer's error as answer.
 func RunAntiEntropyWith(db *kvstore.DB, uid uint64, key string) (err, answer error) {
 	v := Cluster(db).View()
 	partitions := v.Ring.NewSet(uint32(v.Partition([]byte(key))))
@@ -120,8 +121,8 @@ func RunAntiEntropyWith(db *kvstore.DB, uid uint64, key string) (err, answer err
 	return err, (<-Cluster(db).Ask(v.Node(uid), replica.OpExchange, q.Append(nil), nil, run.Now().Add(time.Second))).Err
 }
 
-// PrepareEpochRollback saves the node's current epoch. The returned function puts the node back into that epoch
-// until catchUp is called.
+// PrepareEpochRollback saves the node's current cluster configuration (epoch). Calling lag later puts the node back
+// into that epoch, as if it had missed the changes since, until catchUp is called.
 func PrepareEpochRollback(db *kvstore.DB) (lag func() (catchUp func())) {
 	view := field[atomic.Pointer[cluster.View]](Cluster(db), "view")
 	place := field[atomic.Pointer[store.Place]](Store(db), "place")
@@ -138,7 +139,8 @@ func PrepareEpochRollback(db *kvstore.DB) (lag func() (catchUp func())) {
 	}
 }
 
-// StallEpochInstall makes the node install its current epoch again, and blocks it midway until end is called.
+// StallEpochInstall simulates a slow change of the cluster configuration (epoch). It makes the node install its
+// current epoch again, and blocks that installation until end is called.
 func StallEpochInstall(db *kvstore.DB) (end func()) {
 	chain := slices.Repeat([]*topology.Epoch{Store(db).Place().Epoch}, int(Store(db).Place().Number))
 	step := make(chan struct{})
@@ -156,10 +158,10 @@ func StallEpochInstall(db *kvstore.DB) (end func()) {
 	}
 }
 
-// A Place is a placement: an epoch together with the partitions that a node owns in it.
+// A Place is a cluster configuration (epoch) together with the partitions that one node owns in it.
 type Place = store.Place
 
-// EraseKeyAndMarkLost is like MarkPartitionLost, but also removes the key from the node's engine.
+// EraseKeyAndMarkLost removes key from the node's storage engine, and marks its partition as having lost data.
 func EraseKeyAndMarkLost(db *kvstore.DB, key string) error {
 	if err := tree(db).DropRange(ring.Token(key), ring.Token(key)); err != nil {
 		return err
@@ -183,8 +185,8 @@ func StoreSloppyHint(db *kvstore.DB, key string, member uint64, clockOffset time
 	return <-kept
 }
 
-// NewManualHorizonRound prepares a round of tombstone GC for the node's first group of partitions. It returns a
-// function that runs one step of the round at one owner.
+// NewManualHorizonRound prepares a round of tombstone GC for one set of the node's partitions that have the same
+// owners. It returns a function that runs one step of the round at one owner.
 func NewManualHorizonRound(db *kvstore.DB) (step func(owner *kvstore.DB, step byte) error) {
 	v := Cluster(db).View()
 	life := lifeOf(db)

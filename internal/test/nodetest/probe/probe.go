@@ -62,19 +62,20 @@ const (
 	MaxReaders    = store.MaxReaders
 )
 
-// NoOpCount returns the number of Paxos no-op proposals that the node has sent.
+// NoOpCount returns how many Paxos proposals the node has sent that only confirm a key's current value.
 func NoOpCount(db *kvstore.DB) uint64 { return coordOf(db).Counts.NoOps.Load() }
 
 // UID returns the unique ID of the node's data directory.
 func UID(db *kvstore.DB) uint64 { return Store(db).Self.UID }
 
-// CausalActor returns the actor ID that the node currently uses for causal writes.
+// CausalActor returns the ID under which the node's causal writes currently appear in version vectors.
 func CausalActor(db *kvstore.DB) uint64 { return Store(db).Self.CausalActor() }
 
 // IsReplacingLostNode reports whether the node has replaced a lost node and is still missing data.
 func IsReplacingLostNode(db *kvstore.DB) bool { return Store(db).Damage.IsReplacingLostNode() }
 
-// HorizonOf returns the node's tombstone GC horizon for the partition that contains key.
+// HorizonOf returns the node's tombstone GC horizon for the key's partition: the timestamp up to which tombstones
+// may be purged.
 func HorizonOf(db *kvstore.DB, key string) replica.Horizon {
 	return Store(db).Horizons.ForPartition(Store(db).Place().Partition([]byte(key)))
 }
