@@ -3,7 +3,7 @@
 // The process that embeds the node is trusted, so its own calls bypass this package.
 //
 //	grants and their validation            grant.go, prefixes.go
-//	a node's current grants                judge.go
+//	a node's current grants                authorizer.go
 //	authorization checks and their errors  caller.go
 //	the audit log                          audit.go
 //
