@@ -38,7 +38,7 @@ type ballot struct {
 	// waitsForAll requires a promise from every live owner.
 	waitsForAll bool
 
-	// refusedBy is the higher promise that made an owner refuse the prepare, or 0.
+	// refusedBy is the higher ballot that an owner had already promised when it refused this prepare, or 0.
 	refusedBy uint64
 	// supersededUnseen is set if the Paxos ballot's record was not chosen and nobody can have read it.
 	supersededUnseen bool
@@ -88,18 +88,21 @@ func (c *Coordinator) prepare(ctx context.Context, b *ballot, f *Failure, deadli
 	case out.allDamaged:
 		err = errs.DataLoss
 	case err == nil && out.promised == 0 && c.store.Ballots.MustWaitForClock(b.Token, b.Ballot):
-		// After a crash, an owner refuses ballots up to a timestamp slightly in the future, in place of the
-		// promises that it forgot. If all nodes have crashed, the Paxos ballot must be retried until the clock
-		// catches up.
+		// Retry without an error. An owner that crashed has forgotten its Paxos promises, so to be safe it refuses
+		// all ballots up to a timestamp slightly in the future. If all nodes have crashed, ballots keep failing
+		// until the clock passes that timestamp.
 	case err == nil && out.promised == 0 && !out.ownerReconnected:
 		err = c.awaitNewerEpochOrFail(ctx, b, f, deadline, out.epoch, out.Verdict)
 	}
 	return paxos.PrepareResult{}, c.finalOrRetryableError(ctx, f, deadline, err)
 }
 
-// mergeMinorityWrites reads all live owners and merges their records into found. Otherwise re-proposing found could
-// overwrite a newer write that only a minority holds (rule: low-seal). The read is skipped if the Paxos ballot's
-// timestamp is so close to the record's that such a write is unlikely to lie between them.
+// mergeMinorityWrites reads all live owners and merges their records into found, the result of a Paxos prepare. The
+// prepare heard only a majority, so it can miss a newer write that a minority holds. Re-proposing found would then
+// overwrite that write (rule: low-seal).
+//
+// Only writes with a timestamp between found's and the ballot's are at risk, so the read is skipped if that gap is
+// small.
 func (c *Coordinator) mergeMinorityWrites(ctx context.Context, b *ballot, found *paxos.PrepareResult, deadline time.Time) {
 	gap := vclock.StampTime(b.Ballot).Sub(vclock.StampTime(max(found.Max().Stamp, found.Horizon)))
 	live := slices.DeleteFunc(slices.Clone(b.targets), func(t cluster.Target) bool { return t.Down })
@@ -124,7 +127,9 @@ func (c *Coordinator) chooseAcceptors(ctx context.Context, b *ballot, f *Failure
 	} else {
 		b.view, err = c.ViewForRead(ctx, Quorum, deadline)
 	}
-	if err == nil && c.cluster.IsConfinedToCentre() { // rule: confined
+	if err == nil && c.cluster.IsConfinedToCentre() {
+		// Since it started, this node has reached a majority only within its own data centre. It may serve the local
+		// consistency levels, but may not run Paxos (rule: confined).
 		err = errs.Unavailable
 	}
 	if err == nil {

@@ -12,11 +12,12 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// These constants limit the calls that share one Paxos ballot. Calls that are retrying an already sent write are
-// admitted even beyond the limits.
+// These constants limit the size of a batch, the group of calls that share one Paxos ballot. A call that is
+// retrying a write which it has already sent may join even a full batch.
 const (
-	// maxBatchTime is how long a batch keeps taking calls. It must stay well below initialLease, or batches would
-	// outlast their lease and be retried.
+	// maxBatchTime is how long a batch keeps adding calls' writes after its Paxos prepare. It must stay well below
+	// initialLease, the time for which the owners hold off competing ballots. Otherwise batches would run out of
+	// that time and be retried.
 	maxBatchTime = initialLease / 4
 	// maxBatchBytes is the total size of written values above which a batch is full.
 	maxBatchBytes = 4 << 20
@@ -33,21 +34,25 @@ const (
 // the queue's turn owns the batch, except for the fields that Coordinator.queues guards.
 type batch struct {
 	ballot
-	usesLowestBallot bool                // the ballot is the lowest that the owners allow
-	aheadOfClock     bool                // the ballot is a timestamp in the near future
-	readOnly         bool                // no call in the batch can write
-	found            paxos.PrepareResult // the records that came with the promises
-	began            time.Time           // when the ballot was promised, by run.Now
-	now              time.Time           // the time against which the calls check expiry
+	// usesLowestBallot is set if the ballot number is the lowest that the owners allow, instead of the current
+	// time.
+	usesLowestBallot bool
+	// aheadOfClock is set if the ballot number is a timestamp in the near future, chosen to outrank writes in
+	// flight.
+	aheadOfClock bool
+	readOnly     bool                // no call in the batch can write
+	found        paxos.PrepareResult // the records that came with the promises
+	began        time.Time           // when the Paxos prepare succeeded, by the local clock
+	now          time.Time           // the time against which the calls check expiry
 
-	// calls were all queued before the prepare was sent (see appendBatchCalls). calls[:next] have had their turn to
-	// decide.
+	// calls lists the calls that share the ballot. All of them were queued before the prepare was sent. calls[next]
+	// is the next call to choose what it writes.
 	calls   []*strongCall
 	next    int
-	oneCall [1]*strongCall // inline storage for calls
+	oneCall [1]*strongCall // backs the calls slice, so that a batch of one call needs no allocation for it
 
-	// The following fields accumulate the calls' decisions.
-	// pending is the key's state as the next call will see it.
+	// pending is the key's record with the batch's writes so far applied. The next call in the batch sees this
+	// state.
 	pending   paxos.PendingRecord
 	lastWrite *vclock.Set // the record after the most recent write
 	bytes     int         // total size of the written values
@@ -56,14 +61,15 @@ type batch struct {
 	// replace, if not nil, is the record to re-propose instead of the record that the prepare found.
 	replace *vclock.Set
 
-	// uncancellable means that the batch is sent even if a caller gives up after adding its write. See
-	// leaveQueueLocked.
+	// uncancellable means that the batch is sent even if a caller gives up after adding its write. It is set if an
+	// earlier batch was cancelled, so that a busy key still makes progress.
 	uncancellable bool
 	// cancelled forbids sending the batch, and sent records that it was sent. Coordinator.queues guards both.
 	cancelled, sent bool
 }
 
-// advanceQueue performs the next step of the queue's current batch. The call must hold the queue's turn.
+// advanceQueue performs one step for the calls queued on c's key: it runs the Paxos prepare, lets one call choose
+// its write, or runs the accept. c must be the queue's active call.
 func (c *strongCall) advanceQueue() error {
 	if err := c.phaseErr; err != nil {
 		c.phaseErr = nil
@@ -94,8 +100,9 @@ func (c *strongCall) advanceQueue() error {
 	return nil
 }
 
-// decideOnBehalfOfWaiter runs addDecisionToBatch for the waiting call c on the current goroutine. Waking c's own
-// goroutine would take longer than the decision itself, and would delay all other Paxos ballots for the key.
+// decideOnBehalfOfWaiter computes the write of c, a call whose goroutine is blocked in the queue, and adds it to b.
+// It runs on another call's goroutine. Waking c's goroutine would take longer than the work itself, and would delay
+// all other Paxos ballots for the key.
 func (c *strongCall) decideOnBehalfOfWaiter(b *batch) {
 	c.leaveMu.Lock()
 	defer c.leaveMu.Unlock()
@@ -143,15 +150,15 @@ func (p *ballotPhase) beginBatch(b *batch) error {
 		p.coord.releaseBallot(&b.ballot)
 		return p.failure.Because(err)
 	}
-	// Start over if one of the key's siblings expired during the prepare. A put may have replaced all siblings just
-	// before that expiry. The calls would then see the remaining sibling alone, a state that the key never had
-	// (rule: sibling-expiry). Reads perform this check themselves.
+	// Start over if one of the key's siblings expired during the prepare (rule: sibling-expiry). Suppose that the
+	// owners reported siblings x and y, a put then replaced both, and then y expired. The calls would see x alone,
+	// a state that the key never had. Reads perform this check themselves.
 	if !b.readOnly && siblings.LosesSiblingBetween(b.found.Set, asked, b.now) {
 		p.coord.releaseBallot(&b.ballot)
 		return nil
 	}
-	// Limit the batch to the number of free timestamps between the current record and the Paxos ballot, because
-	// each call needs its own timestamp as its version.
+	// Each write in the batch needs its own timestamp as its version, between the timestamps of the current record
+	// and of the Paxos ballot. Admit only as many calls as there are such timestamps.
 	b.calls = b.calls[:min(len(b.calls), max(b.found.BatchCapacity(), 1))]
 	// A value's header lists recent writes (receipts), so that a retrying call can tell whether its write took
 	// effect. Drop the entries whose calls must have timed out by now, even by a slow clock.
@@ -163,8 +170,9 @@ func (p *ballotPhase) beginBatch(b *batch) error {
 	return nil
 }
 
-// appendBatchCalls appends the first call of the queue, and those that can share a ballot with it. It must precede the prepare,
-// and no call may join later (I11). TestSimLateCallAwaitsTheNextBallot shows why:
+// appendBatchCalls appends to calls the first queued call and the calls that can share a Paxos ballot with it. It
+// must run before the prepare, because a call that joined later could read a stale value (invariant I11).
+// TestSimLateCallAwaitsTheNextBallot shows how:
 //
 //  1. Owners A and B promise the ballot, and show the old value.
 //  2. While their answers are on their way, a put is acknowledged.
@@ -180,11 +188,13 @@ func (p *ballotPhase) appendBatchCalls(calls []*strongCall) []*strongCall {
 			// re-proposed, which is impossible if the batch also writes a new value.
 			continue
 		}
-		if c.waitsForAll != first.waitsForAll { // An owner that hangs must not hold up calls that need only a majority.
+		if c.waitsForAll != first.waitsForAll {
+			// Keep calls that wait for all owners apart from calls that need only a majority. Otherwise one hung owner
+			// would delay both kinds.
 			continue
 		}
-		// A call with a longer lease has a slow Update function. Keep it out of another call's batch, which it would
-		// delay.
+		// Keep a call with a slow Update function out of another call's batch, which it would delay. Such a call is
+		// recognized by its lease (the time for which it may block the key), which grows after a slow run.
 		slow := c.lease != initialLease || (c.maxTurnDuration(p.queue) != initialLease && !anyHasSentWrite(p.queue.calls))
 		if (slow && c != first) || len(calls) == paxos.MaxBatch {
 			break
@@ -195,9 +205,10 @@ func (p *ballotPhase) appendBatchCalls(calls []*strongCall) []*strongCall {
 	return calls
 }
 
-// nextCallLocked returns the next call that should choose its write, or nil if the batch should end. Even a full
-// batch takes calls that sent a write earlier. If left out, they could no longer tell whether that write took
-// effect. See markWritesSentLocked.
+// nextCallLocked returns the next call that should choose its write, or nil if the batch should end.
+//
+// Even a full batch takes a call that sent a write under an earlier ballot. This batch will overwrite the entry in
+// the value's header that shows whether that write took effect, so the call must check it now.
 func (b *batch) nextCallLocked() *strongCall {
 	for ; b.next < len(b.calls) && !b.cancelled; b.next++ {
 		c := b.calls[b.next]
@@ -209,7 +220,8 @@ func (b *batch) nextCallLocked() *strongCall {
 	return nil
 }
 
-// addDecisionToBatch obtains the call's decision and applies it to the batch's pending record.
+// addDecisionToBatch lets the call choose what to write, if anything, and applies that to the record that b will
+// propose.
 func (c *strongCall) addDecisionToBatch(b *batch) error {
 	b.next++
 	b.pending.BeginCall(len(b.calls) - b.next)
@@ -232,12 +244,12 @@ func (c *strongCall) addDecisionToBatch(b *batch) error {
 	c.out.horizon = b.found.Horizon
 	c.out.at = b.now
 	c.out.answer = d.answer
-	// If an earlier call in the batch has seen an expired value as deleted, postpone this write to the next batch
-	// (rule: seal). The case "a refusal beside a write" of TestSimTraps shows what would happen otherwise:
+	// Postpone this write to the next batch if an earlier call in this batch is deleting the expired value (rule:
+	// seal). Otherwise two states would share a version, as in the case "a refusal beside a write" of TestSimTraps:
 	//
-	//  1. Call X finds the value expired. It is refused, with the version of a delete under ballot 20.
-	//  2. Call Y writes. Its value would be sent in the place of that delete, with the version 20 too.
-	//  3. X's caller writes again, if the version is still 20, and replaces Y's value without having seen it.
+	//	 1. Call X's condition fails because the value has expired. X returns the version of the delete, 20.
+	//	 2. Call Y writes. Its value is sent instead of the delete, and also gets version 20.
+	//	 3. X's caller writes on condition that the version is still 20, and replaces Y's value without having seen it.
 	displacesExpiry := b.expire && d.write != nil && defences.SentExpiry
 	switch {
 	case d.postpone, displacesExpiry:

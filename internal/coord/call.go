@@ -18,10 +18,11 @@ type call struct {
 	coord   *Coordinator
 	refs    atomic.Int32
 	targets []cluster.Target
-	head    []byte        // memory for the request
-	decided chan struct{} // capacity 1; sent to when waiting is cleared by another goroutine
+	head    []byte // reusable buffer for the encoded request
+	// decided wakes the coordinator when it should stop waiting for answers. Its capacity is 1.
+	decided chan struct{}
 
-	mu       sync.Mutex // guards the fields below, and marked fields of the embedding type
+	mu       sync.Mutex // guards the fields below, and the fields of readCall and writeCall that say so
 	waiting  bool       // the coordinator waits for answers
 	deadline time.Time
 	// ownerReconnected is set if the wait was cut short so that the call can retry with a reconnected owner.
@@ -70,8 +71,9 @@ func (c *call) awaitAndLock(done <-chan struct{}) {
 	}
 }
 
-// watchdogInterval is the resolution of deadlines and hedged reads. The odd nanoseconds avoid ties with the
-// transport's timer, because a simulation cannot order simultaneous timers.
+// watchdogInterval is how often calls are checked for expired deadlines and for reads that should be hedged. The
+// extra 19 ns keep this timer from firing at the same instant as the transport's timer, which would make simulation
+// tests nondeterministic.
 const watchdogInterval = 25*time.Millisecond + 19*time.Nanosecond
 
 // A watchdog periodically checks the deadlines of all calls in flight, so that they need no timers. The transport

@@ -43,9 +43,9 @@ func (c *Coordinator) putCausal(ctx context.Context, w Write) (vclock.Version, e
 	return out.version, err
 }
 
-// routeCausalWrite finds an owner to coordinate w, preferring this node. All nodes send updates and mutations to the
-// key's first healthy owner, which serializes them unless something fails. At a local level only owners in this
-// data centre are asked.
+// routeCausalWrite has one of the key's owners coordinate w. A put or delete prefers this node. Updates and
+// mutations from all nodes go to the key's first healthy owner, so that they normally run one at a time. At
+// LocalOne and LocalQuorum, only owners in this data centre are asked.
 func (c *Coordinator) routeCausalWrite(ctx context.Context, w *Write) (versionedResult, error) {
 	f := w.newFailure()
 	v, deadline, err := c.beginCall(ctx)
@@ -90,7 +90,8 @@ func (c *Coordinator) coordinateCausalWrite(ctx context.Context, v *cluster.View
 		return versionedResult{}, refusalError{errs.NotOwner}
 	}
 	if w.Mutation != nil && c.writePathOf(w) == ballotPath {
-		// Nodes of version 0.3.0 forward mutations that now need a Paxos ballot.
+		// This mutation needs Paxos. It was forwarded by a node of version 0.3.0, which did not use Paxos for
+		// mutations.
 		made, err := c.mutateStrong(ctx, w, deadline)
 		set, _ := made.Set() // A record that was just encoded always decodes.
 		return versionedResult{vclock.Version{Past: set.History}, Found{Record: made}}, err
@@ -100,8 +101,9 @@ func (c *Coordinator) coordinateCausalWrite(ctx context.Context, v *cluster.View
 	}
 	who := w.from
 	if w.Mutation != nil {
-		// Queue mutations under a separate name. Otherwise a finished mutation would give up the turn that an
-		// Update from the same node has reserved.
+		// Writers queue for the key under their node's name, and an Update that conflicts keeps its place for its
+		// retry. Give mutations a different name, so that a finished mutation does not release the place of an
+		// Update from the same node.
 		who += " mutation"
 	}
 	if err := c.precedence.AwaitTurn(ctx, w.Key, who, deadline); err != nil {
@@ -130,10 +132,12 @@ func (c *Coordinator) storeAndReplicateCausalWrite(ctx context.Context, v *clust
 		return versionedResult{}, err
 	}
 	w.above = vclock.Dot{}
-	shadowed := false        // a last-writer-wins write superseded the previous attempt
-	var first replica.Record // the record of that superseded attempt
+	shadowed := false // a last-writer-wins write superseded the previous attempt
+	// first is the record of the attempt that a last-writer-wins write superseded, if any.
+	var first replica.Record
 	for attempt := 0; ; attempt++ {
-		// Reserve the call first, so that an overloaded node stores nothing.
+		// Take a writeCall from the bounded pool before writing locally, so that an overloaded node fails without
+		// storing anything.
 		call := c.writes.Get()
 		if call == nil {
 			return versionedResult{}, f.Because(errTooManyWrites)
@@ -215,8 +219,8 @@ func (c *Coordinator) storeAndReplicateCausalWrite(ctx context.Context, v *clust
 	}
 }
 
-// needsMajority reports whether a causal write needs a majority of its owners, and is therefore ordered with strong
-// calls.
+// needsMajority reports whether w must be acknowledged by a majority of its owners. Such a write must also be
+// ordered consistently with Paxos writes to the key.
 func (w *Write) needsMajority(v *cluster.View) bool {
 	return !w.Sloppy && w.Level.NeedsMajority(len(v.Ring.Owners(v.Partition(bytesOf(w.Key)))))
 }
@@ -254,7 +258,9 @@ func (c *Coordinator) replicate(
 
 // A causalAttempt is one attempt of a causal write at its coordinator.
 type causalAttempt struct {
-	promiseForgetCount uint64 // see paxos.Acceptor.ForgetCount
+	// promiseForgetCount is how many times the local acceptor had discarded Paxos promises before the key was read.
+	// A higher count later means that a conflicting promise may have been discarded meanwhile.
+	promiseForgetCount uint64
 	horizon            uint64 // the tombstone GC horizon when the local copy was read
 	dot                vclock.Dot
 	version            vclock.Version
@@ -287,9 +293,9 @@ func (c *Coordinator) applyCausalWriteLocally(
 		return step, err
 	}
 	synced := make(chan error, 1)
-	// Store the record as if it came from anti-entropy, which skips the check that old siblings were not deleted
-	// and purged. That is safe because they come from this owner's own complete copy. isAttemptStillValid checks
-	// the age of the new write.
+	// Mark the write as coming from anti-entropy. For other sources, the store suspects siblings older than the
+	// tombstone GC horizon of being deleted values. These siblings come from this node's own complete copy, so they
+	// need no such check. The Valid callback below checks that the new value is not too old.
 	local := &store.Write{
 		Records: []replica.KeyRecord{{Key: bytesOf(w.Key), Record: step.record}},
 		Epoch:   v.Number,
@@ -355,8 +361,8 @@ func (c *Coordinator) buildCausalRecord(
 		return step, err
 	}
 	if set.Floor.Stamp <= step.horizon {
-		// Drop a last-writer-wins write that lost a race with a Paxos ballot. This must happen before Retire, which
-		// changes the History.Floor by which such a write is recognized.
+		// Drop any last-writer-wins value that a higher Paxos ballot has superseded without seeing it. Do so before
+		// the history is pruned below, because such a value is recognized from the unpruned history.
 		set = paxos.WithoutLateWrite(set)
 	}
 	set.History = set.History.Retire(store.HorizonDot(step.horizon))
@@ -385,8 +391,9 @@ func (c *Coordinator) buildCausalRecord(
 	return step, err
 }
 
-// awaitBallotLease delays a causal write while a Paxos ballot holds the lease on its key at this node. The ballot
-// may re-propose the value that the write replaces, which would bring that value back as a sibling.
+// awaitBallotLease delays a causal write while this node has promised a Paxos ballot for the key and still waits
+// for its accept (the ballot's lease). The ballot may re-propose the value that the write replaces, which would
+// bring that value back as a sibling.
 //
 // A write that needs a majority removes such a sibling afterwards, so it waits only briefly. A write at a lower
 // level cannot do that, and waits for the whole lease.
@@ -398,9 +405,11 @@ func (c *Coordinator) awaitBallotLease(ctx context.Context, v *cluster.View, w *
 	c.owner.AwaitLeaseBriefly(ctx, bytesOf(w.Key), deadline)
 }
 
-// newCausalDot returns the dot (timestamp and actor ID) for a causal write. It must be called after the local copy
-// was read. A node that loses data changes its actor ID before it serves reads again. This order thus ensures that
-// a write under the old ID is never based on a copy that lacks that ID's earlier writes.
+// newCausalDot returns the dot (timestamp and actor ID) for a causal write.
+//
+// Call it only after reading the local copy. A write must include all earlier writes with the same actor ID, so a
+// node that loses data changes its ID before it serves reads again. An ID fetched before the read could be the old
+// ID, although the copy has lost that ID's writes.
 func (c *Coordinator) newCausalDot(ctx context.Context, above uint64, deadline time.Time) (vclock.Dot, error) {
 	stamp, err := c.newTimestamp(ctx, above, deadline)
 	if err != nil {
@@ -463,7 +472,8 @@ func (c *Coordinator) commitCausalWriteWithPaxos(
 	own, err := step.record.Set()
 	call.causalRecord = &own
 	if w.Mutation != nil {
-		// The cluster has only just enabled ballots. Give up, because a retry could apply the mutation twice.
+		// A mutation gets here only if the cluster enabled Paxos while it was running. Give up, because a retry
+		// could apply the mutation twice.
 		err = errOutcomeUnknown
 	}
 	if err != nil {

@@ -10,10 +10,11 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// Most of these assertions compare different nodes through the ghost state, an exact global record that only
-// simulations keep. Callers test invariants.Enabled first.
+// This file holds runtime assertions. Most of them compare what different nodes did, using the ghost state: a map
+// that all nodes of a simulation test share. Callers check invariants.Enabled first.
 
-// A clusterScopedKey qualifies a key with its cluster, because a simulation may restore a second cluster.
+// A clusterScopedKey is a key together with its cluster's ID. One simulation test may run two clusters with the
+// same keys, by restoring a backup.
 type clusterScopedKey struct {
 	cluster [16]byte
 	key     string
@@ -21,15 +22,16 @@ type clusterScopedKey struct {
 
 // These types are keys in the ghost state, a global map that simulations keep for assertions.
 type (
-	// sentAcceptKey records, for assertions, that some proposer has sent a Paxos accept with this ballot.
+	// A sentAcceptKey is the map key under which assertions record that a Paxos accept was sent for a key and
+	// ballot.
 	sentAcceptKey struct {
 		clusterScopedKey
 		ballot uint64
 	}
 	// lastChosenBallotKey is the map key under which assertions keep a key's highest chosen Paxos ballot.
 	lastChosenBallotKey clusterScopedKey
-	// writeReadByPaxosKey records, for assertions, that a value chosen by Paxos was computed from this
-	// last-writer-wins write.
+	// A writeReadByPaxosKey is the map key under which assertions record that a value chosen by Paxos was computed
+	// from the given last-writer-wins write.
 	writeReadByPaxosKey struct {
 		clusterScopedKey
 		write vclock.Dot
@@ -62,9 +64,9 @@ func (c *Coordinator) recordChosenForAssertions(b *ballot, set vclock.Set) {
 	}
 }
 
-// checkPrepareFoundChosenRecord asserts the central property of Paxos: a successful prepare finds every record chosen under a
-// lower ballot, or its successor (I11). It is skipped under an asynchronous sync policy, where a crash may lose the
-// record.
+// checkPrepareFoundChosenRecord asserts the central property of Paxos: a successful prepare finds every record
+// chosen under a lower ballot, or its successor (invariant I11). It is skipped under an asynchronous sync policy,
+// where a crash may lose the record.
 func (c *Coordinator) checkPrepareFoundChosenRecord(key string, found *paxos.PrepareResult) {
 	ghost := invariants.CurrentGhostState()
 	if ghost == nil || c.store.SyncsAsynchronously() {
@@ -90,8 +92,9 @@ func (c *Coordinator) checkNoChosenValueDerivesFrom(w *Write, newer vclock.Dot) 
 	}
 }
 
-// checkOwnWriteAbsent asserts that found contains none of the call's earlier writes. It runs after
-// paxos.Proposal.Outcome has reported them as lost, and checks that result independently by comparing dots.
+// checkOwnWriteAbsent asserts that the record found by a Paxos prepare contains no write from the call's earlier
+// attempts. The call has concluded from the value's header that those attempts failed, and is about to write again.
+// This verifies that conclusion independently, by comparing write IDs.
 func (c *strongCall) checkOwnWriteAbsent(found *paxos.PrepareResult) {
 	isOwn := func(s vclock.Sibling) bool { return s.Dot.Strong() && c.writeSentUnderBallot(s.Dot.Stamp) != nil }
 	if slices.ContainsFunc(found.Siblings, isOwn) {

@@ -15,8 +15,8 @@ func (p *ballotPhase) endBatch(b *batch) error {
 	q := p.queue
 	record, step := p.chooseBatchStep(b)
 	failure := *p.failure
-	// Clear Unknown in this copy, so that after the accept it says only whether an owner may have stored this
-	// batch.
+	// Reset the "may have been stored" flag in this copy of the failure, so that after the accept the flag
+	// describes this batch alone.
 	failure.Unknown = false
 	var err error
 	if step.SendsRecord() {
@@ -40,8 +40,8 @@ func (p *ballotPhase) endBatch(b *batch) error {
 	if err == errPreempted {
 		return nil
 	}
-	// Restore the call's own unknown-outcome flag, because the failed batch may not contain this call's write.
-	// noteFailedAcceptLocked has already set the flag for the calls whose writes it contains.
+	// The error goes to one call, whose write need not be in the failed batch. So report that call's own "may have
+	// been stored" flag, not the batch's. The calls that wrote in the batch had their flags set just above.
 	failure.Unknown = p.failure.Unknown
 	return failure.Because(err)
 }
@@ -54,7 +54,8 @@ func (p *ballotPhase) sendRecord(b *batch, record vclock.Set, f *Failure) error 
 	case nil:
 		p.removeReplacedSiblings(b, record)
 	case errPreempted:
-		// Retry with a longer lease, because a competing ballot may have got in when this lease expired.
+		// The owners hold off competing ballots only during this ballot's lease, which may have been too short. Ask
+		// for a longer lease in the retry.
 		p.notePreempted(b)
 		p.queue.lengthenLease(b)
 		p.queue.notePreemptedAccept(run.Since(sent))
@@ -96,7 +97,7 @@ func (p *ballotPhase) chooseBatchStep(b *batch) (record vclock.Set, step paxos.B
 	return record, step
 }
 
-// summarizeLocked summarizes a batch, and the calls of the queue that have decided in it.
+// summarizeLocked collects the facts about b and its calls that determine whether b is sent, retried or abandoned.
 func (b *batch) summarizeLocked(q *keyQueue) paxos.BatchFacts {
 	facts := paxos.BatchFacts{
 		HasWrites:         b.pending.HasWrite(),
@@ -163,8 +164,9 @@ func (b *batch) recordToSend(record vclock.Set) vclock.Set {
 	return whole
 }
 
-// removeReplacedSiblings sends the chosen record again, without the replaced siblings that recordToSend added back.
-// Errors are ignored: the siblings then remain, as if they were concurrent writes.
+// removeReplacedSiblings cleans up after Paxos has chosen record. The accept still carried the siblings that record
+// replaces, so that they would survive if the ballot failed. This sends the record again without them. Errors are
+// ignored: the siblings then remain, as if they were concurrent writes.
 func (p *ballotPhase) removeReplacedSiblings(b *batch, record vclock.Set) {
 	if len(b.recordToSend(record).Siblings) > len(record.Siblings) {
 		_ = p.coord.replicateChosen(p.ctx, &Failure{Op: OpUpdate, Key: b.Key, Level: Quorum, Unknown: true}, record, p.deadline)
@@ -184,8 +186,9 @@ func (p *ballotPhase) removeReplacedSiblings(b *batch, record vclock.Set) {
 //
 // Without a majority of such rejections the value may have been read before the put came, and the outcome is unknown.
 func (b *batch) noteFailedAcceptLocked(q *keyQueue, mayBeStored bool) {
-	// Conclude that nobody saw the record only if the key was absent or held a last-writer-wins value. On a causal
-	// key, the newer write may leave the record visible as a sibling (TestOvertakenWriteIsLostOnlyOnAPlainValue).
+	// The owners may have reported that a newer write arrived before the batch's record. That proves that nobody
+	// read the record only if the key was absent or held a last-writer-wins value. On a causal key, the record may
+	// stay visible as a sibling of the newer write (TestOvertakenWriteIsLostOnlyOnAPlainValue).
 	neverSeen := b.supersededUnseen && (len(b.found.Siblings) == 0 || b.found.IsPlain())
 	for _, call := range b.calls {
 		tookPart := call.queue == q && call.decidedIn == b
@@ -199,8 +202,8 @@ func (b *batch) noteFailedAcceptLocked(q *keyQueue, mayBeStored bool) {
 	}
 }
 
-// endCallsLocked completes the calls of a chosen batch. Each leaves the queue when it wakes up, and the next batch
-// waits for that. See keyQueue.nextActiveCallLocked.
+// endCallsLocked gives the calls of b their results and wakes them, after Paxos has chosen record. Each call then
+// removes itself from the queue. The next batch starts only when all have done so.
 func (b *batch) endCallsLocked(q *keyQueue, record vclock.Set) {
 	active := q.active
 	for _, call := range b.calls {
@@ -208,8 +211,8 @@ func (b *batch) endCallsLocked(q *keyQueue, record vclock.Set) {
 			continue
 		}
 		if call.out.postponed {
-			// Reset the postponed call for the next batch. Now that this batch is chosen, the call's earlier writes
-			// can no longer take effect.
+			// The call has put off its write until the next batch. Clear its list of earlier attempts: they can no
+			// longer take effect, now that Paxos has chosen a record without them.
 			call.proposal = paxos.Proposal{Node: call.proposal.Node}
 			call.written = nil
 			call.decidedIn = nil

@@ -16,7 +16,7 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// deletion is the value that a strong delete proposes.
+// deletion is the tombstone that a delete proposes through Paxos.
 var deletion = paxos.Value{Sibling: vclock.Sibling{Tombstone: true}}
 
 // putStrong performs a put, a delete or a Touch at the level Strong. If a condition does not hold the
@@ -78,8 +78,9 @@ func (c *Coordinator) conditionFailsLocally(w *Write) (refused bool) {
 	return refused
 }
 
-// precheckCondition fails a conditional write early if the local copy violates the condition and a Strong read
-// confirms it. Callers that poll a lock then do not compete for ballots with its holder.
+// precheckCondition fails a conditional write without running Paxos, if the local copy violates the condition and a
+// Strong read confirms that. For example, clients that keep trying to create a lock key then do not preempt the
+// ballots of the client that holds the lock.
 func (c *Coordinator) precheckCondition(ctx context.Context, w *Write) error {
 	if !c.conditionFailsLocally(w) {
 		return c.replicateSessionWrites(ctx, w)
@@ -139,9 +140,12 @@ func checkCondition(w *Write, set vclock.Set, alive []vclock.Sibling) error {
 	return nil
 }
 
-// isCurrentVersion reports whether v satisfies an IfUnchanged condition. v must include the key's newest write and
-// all live values, and no write that is unknown to the key. Equality would be too strict, because a causal write
-// and the next read return different versions. An expired value matches no version.
+// isCurrentVersion reports whether the key is unchanged since the caller obtained version v. v must include the
+// key's newest write and all live values, and no write that the key's history lacks. An expired value matches no
+// version.
+//
+// A test for equality would be too strict, because a causal write and the next read return different versions for
+// the same value.
 func isCurrentVersion(v vclock.Version, set vclock.Set, alive []vclock.Sibling) bool {
 	if len(set.Siblings) == 0 {
 		return v.Max().IsZero()
@@ -153,7 +157,7 @@ func isCurrentVersion(v vclock.Version, set vclock.Set, alive []vclock.Sibling) 
 	case len(alive) == 0 && !newest.Tombstone:
 		return false
 	case len(alive) == 0 && siblings.AllExpired(set, endOfTime):
-		// The key has an expired value as the sibling of a concurrent delete.
+		// The key holds a tombstone and a concurrent value that has expired. An expired value matches no version.
 		return false
 	case set.IsPlain() && !mayNameNoOp:
 		return v.Max() == newest.Dot
@@ -188,8 +192,8 @@ func decidePut(w *Write, set vclock.Set, now time.Time) callDecision {
 	return callDecision{write: &value}
 }
 
-// decideWithoutWrite returns a decision that ends a call with answer and no write. An expired value is deleted
-// first, or a node with a slower clock would find it again.
+// decideWithoutWrite returns a decision in which the call writes no value and returns answer to its caller. If the
+// key's value has expired, the decision also deletes it. Otherwise a node with a slower clock could still read it.
 func decideWithoutWrite(set vclock.Set, now time.Time, answer error) callDecision {
 	return callDecision{answer: answer, expire: siblings.AllExpired(set, now)}
 }

@@ -16,7 +16,7 @@ import (
 // An expiryConfirmation counts the owners that have confirmed the expiry of one key. Its masks have a bit for each
 // target.
 type expiryConfirmation struct {
-	index              int // the key's index in the call
+	index              int // the key's index in the keys passed to ConfirmExpiries
 	targets            []cluster.Target
 	need               replica.Need
 	confirmed, refused uint64
@@ -48,17 +48,18 @@ func (k expiryConfirmation) isPending() bool {
 // CanConfirmExpiries reports whether all members run a software version that supports ConfirmExpiries.
 func (c *Coordinator) CanConfirmExpiries() bool { return !c.cluster.View().AnyBeforeWatermarks }
 
-// ConfirmExpiries asks the owners to confirm that expired values cannot reappear (rule: read-expiry). expired lists
-// the indexes in keys and got for which HasJustExpired is true. It takes one round trip, and returns the indexes
-// that no majority has confirmed. attempt counts from 0, and each attempt waits twice as long for silent owners.
+// ConfirmExpiries asks the owners, in one round trip, to confirm that recently expired values can never be read
+// again (rule: read-expiry). expired lists the indexes of those values in keys and got. The result lists the
+// indexes that no majority has confirmed. attempt counts from 0, and each attempt waits twice as long for owners
+// that do not answer.
 func (c *Coordinator) ConfirmExpiries(ctx context.Context, keys []string, got []Found, expired []int, attempt int) (unconfirmed []int) {
 	deadline, ended := c.life.Deadline(ctx)
 	v, err := c.ViewForRead(ctx, Quorum, deadline)
 	if ended != nil || err != nil {
 		return expired
 	}
-	// Use the cluster's agreed time, so that one fast clock cannot make the owners expire values early (rule:
-	// agreed-expiry).
+	// Check expiry against the time on which the cluster's clocks agree, not this node's clock. Otherwise one fast
+	// clock could make the owners expire values early (rule: agreed-expiry).
 	now := c.cluster.AgreedTime().UnixMilli()
 	confirmations := make([]expiryConfirmation, 0, len(expired))
 	var all ownerBatches
@@ -96,8 +97,8 @@ func awaitConfirmations(ctx context.Context, confirmations []expiryConfirmation,
 	lacksAnswers := func(k expiryConfirmation) bool { return k.isPending() && !k.need.Met(k.answered) }
 	for slices.ContainsFunc(confirmations, expiryConfirmation.isPending) {
 		if !slices.ContainsFunc(confirmations, lacksAnswers) {
-			// A majority has answered, but not all of them confirmed. Wait only briefly for the other owners,
-			// because they may hang and the read has a fallback.
+			// A majority has answered, but not all of them confirmed the expiry. Wait only briefly for the other
+			// owners. They may hang, and the read can delete the value through Paxos instead.
 			deadline = run.Earlier(deadline, run.Now().Add(hedgePrepareAfter+run.Since(began)))
 		}
 		s, err := run.Wait(ctx, deadline, answered)

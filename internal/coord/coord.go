@@ -23,8 +23,8 @@ const (
 	// MaxAttempts limits how often one call is sent, including retries with a new timestamp, retries in a newer
 	// epoch, and rereads.
 	MaxAttempts = 16
-	// maxRetainedValueBytes is the largest buffer that a pooled call keeps. Pools never shrink, so
-	// this limits what a burst leaves behind.
+	// maxRetainedValueBytes is the largest value buffer that a readCall or writeCall keeps when it returns to its
+	// pool. The pools never shrink, so this limits the memory that stays allocated after a burst of large values.
 	maxRetainedValueBytes = 4 << 10
 )
 
@@ -39,7 +39,8 @@ type Config struct {
 	MaxValueBytes int
 }
 
-// A Coordinator performs the calls of one node.
+// A Coordinator executes the reads and writes that arrive at one node, by sending them to the keys' owners and
+// collecting the answers.
 type Coordinator struct {
 	// Counts holds the counters that kvstore.Metrics reports.
 	Counts struct {
@@ -61,8 +62,8 @@ type Coordinator struct {
 	watchdog         watchdog
 	backlog          replicationBacklog
 	reproposalBudget reproposalBudget
-	// forwarded runs the calls that other nodes have forwarded. They wait for the network, so they must not occupy
-	// the workers that reads need.
+	// forwarded is the worker pool for calls that other nodes have forwarded. These calls wait for the network, so
+	// they must not occupy the workers that serve reads.
 	forwarded *run.Workers
 	// updating and applying are per-key locks. A causal Update holds updating from its read to its write. A causal
 	// write holds applying from its local read to its sync. updating is acquired first.

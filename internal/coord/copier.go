@@ -17,7 +17,8 @@ const (
 	Packed Packing = true
 )
 
-// A resultCopier copies the keys and values of a result out of memory that will be used again.
+// A resultCopier copies keys and values out of pooled reply buffers, so that the caller of a multi-key read or scan
+// can keep them.
 type resultCopier struct {
 	packing Packing
 	keys    strings.Builder

@@ -15,9 +15,9 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// An expired value can briefly reappear: on a node whose clock is behind, or through a Touch or other strong call
-// that read it before it expired. A read at a majority therefore asks the owners to confirm the expiry before it
-// answers. If they cannot, it deletes the value with a Paxos ballot (rule: read-expiry).
+// An expired value can briefly reappear in two ways. A node whose clock is behind may still return it, or a Paxos
+// write that read it before it expired may extend its TTL. So before a majority read reports the key as absent, it
+// asks the owners to confirm the expiry. If they cannot, it deletes the value through Paxos (rule: read-expiry).
 
 // HasJustExpired reports whether rec, which has no live value, expired so recently that its value could still
 // reappear. If so, a read at the given level must call ConfirmExpiries or DeleteExpired before it answers.
@@ -69,10 +69,12 @@ func (c *Coordinator) FollowUpDeadline(read *Found) time.Time {
 	return read.deadline
 }
 
-// ReadAgain repeats a read that the metrics have already counted. It counts only a failure.
+// ReadAgain repeats a Get. The metrics do not count it as another read, but do count it if it fails.
 func (c *Coordinator) ReadAgain(ctx context.Context, key string, level Level) (Found, error) {
 	got, err := c.Read(ctx, key, level)
-	if err != nil && !room.Of(ctx).Short() { // A call that is short of memory is retried.
+	if err != nil && !room.Of(ctx).Short() {
+		// The read has failed for good. A read that only ran out of its memory budget is not counted, because it will
+		// be retried.
 		c.Counts.FailedGets.Add(1)
 	}
 	return got, err
@@ -99,8 +101,9 @@ func (c *Coordinator) DeleteExpired(ctx context.Context, key string, read Found)
 	got, err := runPaxosRead(func() *strongCall {
 		call := c.newStrongCall(ctx, OpGet, key, Quorum, deadline)
 		call.above = read.Dot.Stamp
-		// Treat the delete of a last-writer-wins value as read-only, so that it uses a Paxos ballot just above that
-		// value and spares newer writes. Deleting a causal value requires a normal write.
+		// A read-only call uses the lowest possible Paxos ballot, just above the stored value's timestamp. Use that
+		// to delete a last-writer-wins value, so that the tombstone does not overwrite newer writes. Deleting a
+		// causal value requires a normal write.
 		call.readOnly = !read.Causal
 		// The caller learns nothing about the expired value, so the call succeeds even if a later write overwrites
 		// the delete.
@@ -119,8 +122,9 @@ func (c *Coordinator) DeleteExpired(ctx context.Context, key string, read Found)
 // deleteIfExpired returns a decision that deletes the key's value if it has expired. A causal value normally gets a
 // causal delete, which lets concurrent writes survive.
 //
-// If the record still stores siblings that were merged into the expired value, the delete replaces everything
-// instead. A causal delete would make those siblings visible until Paxos has chosen it (rule: replace-when-chosen).
+// The exception is an expired counter, set or map whose record still stores older siblings that were merged into
+// it. A causal delete would expose those siblings to readers until Paxos has chosen the delete. So in that case the
+// delete replaces the whole record (rule: replace-when-chosen).
 func deleteIfExpired(f *paxos.PrepareResult, now time.Time) callDecision {
 	d := decideWithoutWrite(f.Set, now, nil)
 	if d.expire && !f.IsPlain() && !siblings.HasMergedSiblings(f.Set) {

@@ -34,11 +34,13 @@ type Failure struct {
 
 	// Kind is the error that errors.Is matches. Cause, if set, only adds detail to the message.
 	Kind, Cause error
-	// Unknown means that something may have been stored.
+	// Unknown means that the write may have taken effect although the call failed.
 	Unknown bool
 
-	sloppy   bool
-	stranded bool // see cluster.IsStrandedWithoutMajority
+	sloppy bool
+	// stranded marks a single-copy read that this node serves although it has not reached a majority of the cluster
+	// since it started.
+	stranded bool
 }
 
 // A ReplicaError is the result of one replica in a failed call.
@@ -53,7 +55,7 @@ func (e *Failure) Error() string {
 	var b strings.Builder
 	level := e.Level.String()
 	if e.Level == Default {
-		// A client does not know the node's default level.
+		// Only a remote client gets here. It cannot name the level, because it does not know the node's default.
 		level = "the default level"
 	}
 	switch {
@@ -99,8 +101,9 @@ func (e *Failure) isRead() bool { return e.Op == OpGet || e.Op == OpScan }
 // Unwrap returns the kind of failure.
 func (e *Failure) Unwrap() error { return e.Kind }
 
-// Because returns the error for a call that failed with cause. If something may have been stored, a cause that
-// implies "not applied" is replaced by errs.Partial and appears only in the message.
+// Because returns the error for a call that failed with cause. Errors such as errs.Unavailable tell the caller that
+// nothing was written. If the write may have been stored, Because replaces such a cause with errs.Partial, and
+// mentions the cause only in the message.
 func (e Failure) Because(cause error) error {
 	e.Kind = cause
 	switch {
@@ -115,7 +118,8 @@ func (e Failure) Because(cause error) error {
 			e.Kind = errs.Unavailable
 		}
 	case errors.Is(cause, errs.ClockSkew) && len(e.Replicas) > 0:
-		// Forwarding to other members has failed too.
+		// This node's clock is wrong, and the members that it asked to coordinate instead have failed too. Keep
+		// their errors in the message.
 		e.Kind = errs.ClockSkew
 		e.Cause = cause
 	case !errs.Is(cause, errs.Partial, errs.Unavailable, errs.DataLoss):
@@ -187,7 +191,9 @@ type Conflict struct {
 	Key     string
 	Held    replica.Record // the record that caused the conflict
 	Unknown bool           // the write may have been stored
-	At      time.Time      // when a strong call checked Held for expiry; otherwise zero
+	// At is the time that was used to decide which values in Held have expired. It is set only by linearizable
+	// calls.
+	At time.Time
 }
 
 // Error returns the message of errs.Conflict.
@@ -196,7 +202,8 @@ func (e *Conflict) Error() string { return errs.Conflict.Error() }
 // Unwrap returns errs.Conflict.
 func (e *Conflict) Unwrap() error { return errs.Conflict }
 
-// A refusalError is an error from a coordinator that did nothing. Another coordinator may still succeed.
+// A refusalError means that a node declined to coordinate a call and stored nothing. It is safe to try another
+// node.
 type refusalError struct{ error }
 
 func (r refusalError) Unwrap() error { return r.error }

@@ -80,8 +80,9 @@ func (c *Coordinator) tryCoordinators(
 			continue
 		}
 		began := run.Now()
-		// When forwarding because of clock skew, skip a member that does not answer a probe. Failing quickly lets
-		// the caller try another node.
+		// A member that seemed to hang is tried again at the end of the list (i >= n). Skip it if it still ignores
+		// a probe and the call is only being forwarded because this node's clock is wrong. Failing quickly lets the
+		// client try another node.
 		skip := i >= n && !w.Causal && c.cluster.IgnoresProbe(ctx, t.Node)
 		switch {
 		case t.Down:
@@ -288,8 +289,9 @@ func (c *Coordinator) serveForwardedCall(r cluster.Request) {
 	}
 }
 
-// subtractTransitTime shortens deadline by the minimum time that the request spent in transit. Deadlines count from
-// arrival, so a node that was frozen would otherwise run a request much too late (rule: not-late).
+// subtractTransitTime moves a forwarded request's deadline earlier by the minimum time that has passed since it was
+// sent. The receiver starts the timeout only when it reads the request. Without this correction, a node that was
+// paused could apply a write long after the sender gave up (rule: not-late).
 func (c *Coordinator) subtractTransitTime(sentTimestamp uint64, deadline time.Time) time.Time {
 	if sentTimestamp == 0 {
 		// Older versions send no timestamp.

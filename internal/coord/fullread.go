@@ -20,8 +20,8 @@ import (
 
 // refusedRepairState tracks the holders of a record whose read repair the other owners refused.
 type refusedRepairState struct {
-	holders         ownerUIDs // excluded from the next attempt
-	exclusionFailed bool      // an attempt without the holders has failed
+	holders         ownerUIDs // the owners that have the record; the read's next attempt does not ask them
+	exclusionFailed bool      // the read has already tried, and failed, to reach its level without the record's holders
 }
 
 // tryExcludeHolders records the owners that hold a record whose read repair was refused. It reports whether the
@@ -37,10 +37,11 @@ func (l *refusedRepairState) tryExcludeHolders(targets []cluster.Target, need re
 	return false
 }
 
-// A fullDiskBypass retries a read once without the owners whose volumes are full. The other owners usually have
-// the record, whereas a read repair could wait for a sync on every read.
+// A fullDiskBypass lets a read retry once without the owners whose disks are full, instead of repairing them. The
+// remaining owners usually all have the record, so the retry needs no read repair, which could cost every read a
+// disk sync.
 type fullDiskBypass struct {
-	full  ownerUIDs // nil unless the next attempt bypasses these owners
+	full  ownerUIDs // the owners with full disks that the read's next attempt skips, or nil
 	taken bool
 }
 
@@ -56,7 +57,8 @@ func (d *fullDiskBypass) tryExcludeFullOwners(targets []cluster.Target, need rep
 	return true
 }
 
-// endBypass must be called after each attempt. It reports whether that attempt bypassed the full owners.
+// endBypass makes the read ask owners with full disks again, and reports whether the attempt that just ended
+// skipped them. It must be called after each attempt.
 func (d *fullDiskBypass) endBypass() bool {
 	was := d.full != nil
 	d.full = nil
@@ -69,8 +71,9 @@ func isReadRepairRefused(err error, f *Failure) bool {
 	return err == errs.Partial && slices.ContainsFunc(f.Replicas, refuses)
 }
 
-// fallBackToPaxosIfDiskFull returns stepBallot if a read repair failed on full disks and reproposalBudget still allows
-// re-proposing the record through Paxos. Otherwise it returns stepFail and the given error.
+// fallBackToPaxosIfDiskFull decides how a read continues after owners refused its read repair. Owners with full
+// disks still accept Paxos proposals. So if a disk is full and the byte budget for such proposals is not used up,
+// it returns stepBallot. Otherwise it returns stepFail and refusal.
 func (c *Coordinator) fallBackToPaxosIfDiskFull(f *Failure, out *readResult, refusal error) (readStep, error) {
 	isFull := func(r ReplicaError) bool { return errors.Is(r.Err, errs.NoSpace) }
 	if !slices.ContainsFunc(f.Replicas, isFull) || !c.store.Place().Strong() {
@@ -88,12 +91,14 @@ func (c *Coordinator) fallBackToPaxosIfDiskFull(f *Failure, out *readResult, ref
 }
 
 const (
-	// While volumes are full, a node's reads may write minReproposalBytes bytes of no-ops, plus 1/reproposalBudgetDivisor of
-	// its stored bytes, up to maxExtraReproposalBytes. The engine reserves about 5% of its table size for deletes.
+	// These constants limit the bytes that a node's reads may re-propose through Paxos while disks are full. The
+	// limit is a fixed minimum plus a capped fraction of the node's stored bytes. The proposals use the space that
+	// the engine reserves for deletes, which is about 5% of its table size.
 	minReproposalBytes      = 128 << 10
 	reproposalBudgetDivisor = 256
 	maxExtraReproposalBytes = 32 << 20
-	// reproposalOverheadBytes estimates the stored size of a Paxos no-op, excluding its key and value.
+	// reproposalOverheadBytes estimates the disk space that a re-proposed record takes in addition to its key and
+	// value.
 	reproposalOverheadBytes = 100
 )
 
@@ -102,12 +107,12 @@ const (
 // deletes.
 type reproposalBudget struct {
 	sync.Mutex
-	fullSince time.Time // see cluster.View
+	fullSince time.Time // when the current period with a full disk in the cluster began
 	bytes     int64
 }
 
-// trySpend charges bytes to the budget, and returns false if it was already exhausted. The budget resets when
-// fullSince changes.
+// trySpend charges bytes to the budget, and returns false if it was already exhausted. fullSince is when the
+// current period of full disks began. Each such period gets a new budget.
 func (r *reproposalBudget) trySpend(fullSince time.Time, bytes, limit int64) bool {
 	r.Lock()
 	defer r.Unlock()

@@ -6,8 +6,9 @@ import (
 	"example.com/kvstore/replica"
 )
 
-// checkFreeSpace fails if too many owners are full for a value to reach its level. Sending it anyway would leave
-// its outcome unknown, and create a record that reads cannot repair.
+// checkFreeSpace fails if so many owners have full disks that a put cannot reach its consistency level. If the put
+// were sent anyway, only some owners would store it. Its outcome would be unknown, and read repair could not copy
+// it to the full owners.
 func (c *Coordinator) checkFreeSpace(targets []cluster.Target, need replica.Need, f *Failure) error {
 	// A write that was already sent continues, since the owners that stored it may still meet its level.
 	if f.Unknown {

@@ -24,15 +24,15 @@ import (
 // Found is the result of a read: the merged record, if any. The caller owns the value's memory.
 type Found struct {
 	replica.Record
-	// horizon is the tombstone GC horizon: every write up to it is in the record, or was deleted and purged. It may
-	// be too low if a record was found.
+	// horizon is the owners' tombstone GC horizon. Every write to the key up to this timestamp is either reflected
+	// in the record, or was deleted and its tombstone purged. If a record was found, horizon is only a lower bound.
 	horizon uint64
-	// deadline is the read's deadline, which also applies to follow-up work. It is zero for in-memory and multi-key
-	// reads.
+	// deadline is the read's deadline. It also limits work that follows the read, such as confirming that a value
+	// has expired. It is zero for in-memory and multi-key reads.
 	deadline time.Time
 }
 
-// copyAsReadResult copies a record out of memory that will be used again.
+// copyAsReadResult returns rec as a read result with its own copy of the value, so that rec's buffer can be reused.
 func copyAsReadResult(rec replica.Record, horizon uint64) Found {
 	if !rec.Found() {
 		return Found{horizon: horizon}
@@ -94,7 +94,8 @@ func (c *Coordinator) GetFromOwner(ctx context.Context, v *cluster.View, n *clus
 
 func (c *Coordinator) get(ctx context.Context, key string, level Level) (Found, error) {
 	if c.mustForwardReads() {
-		deadline, _ := c.life.Deadline(ctx) // forwardOnClockSkew checks the context.
+		// The error is ignored because forwardOnClockSkew reports an expired context too.
+		deadline, _ := c.life.Deadline(ctx)
 		out, err := c.forwardOnClockSkew(ctx, Write{Op: OpGet, Key: key, Options: Options{Level: level}})
 		out.Found.deadline = deadline
 		return out.Found, err
@@ -212,7 +213,8 @@ func (r *readProgress) askOwners(
 		call.excluded = append(call.excluded, r.bypass.full.excludableUIDs(targets, need)...)
 	}
 	if r.search == askedOthers || r.bypass.full != nil {
-		// The remaining owners may hang, and the read has a fallback, so limit the wait.
+		// This attempt skips some owners only to avoid Paxos or read repair. Limit its wait, because the owners
+		// that it asks instead may hang.
 		call.optional = true
 		until = run.Earlier(until, run.Now().Add(optionalReadTimeout(targets, need, r.deadline)))
 	}
@@ -307,8 +309,9 @@ func (c *Coordinator) handleReadResult(
 	return step, err
 }
 
-// retryAfterNewerWrite prepares a retry after a read repair met a newer write, or fails if time is up. If the same
-// record was read twice, the owners with the newer write were not asked, so the retry includes them.
+// retryAfterNewerWrite prepares to read again after read repair found that an owner has a newer write. It fails if
+// time is up. If two attempts in a row returned the same old record, the read is not reaching that owner. The next
+// attempt then asks only the record's holders and the owners that answered the repair.
 func (r *readProgress) retryAfterNewerWrite(ctx context.Context, targets []cluster.Target, out *readResult) error {
 	if out.Dot == r.lastOverwritten {
 		r.search = askedOthers
@@ -325,8 +328,8 @@ func (r *readProgress) retryAfterNewerWrite(ctx context.Context, targets []clust
 }
 
 // pauseBeforePoll waits before rereading a key on which a Paxos ballot is in progress. The first two rereads do not
-// wait, because an accept finishes quickly. If sawNoOtherRecord is set, the read stops trying a different set of
-// owners.
+// wait, because an accept finishes quickly. If stopTryingOtherOwners is set, the next attempt does not look for a
+// quorum among owners that the ballot has not reached.
 func (r *readProgress) pauseBeforePoll(ctx context.Context, stopTryingOtherOwners bool) error {
 	r.polls++
 	r.search = notSearched
@@ -340,7 +343,8 @@ func (r *readProgress) pauseBeforePoll(ctx context.Context, stopTryingOtherOwner
 	return run.Pause(ctx, time.Millisecond<<(r.polls-3))
 }
 
-// summarizeReadAttempt summarizes an attempt, and records the holders of a possibly purged value.
+// summarizeReadAttempt extracts from the owners' answers the facts that determine the read's next step. If another
+// owner may have deleted the value that was found, it also records in r which owners hold that value.
 func (c *Coordinator) summarizeReadAttempt(
 	r *readProgress, targets []cluster.Target, need, holders replica.Need, out *readResult,
 ) (facts readSummary, err error) {
@@ -409,8 +413,8 @@ func (c *Coordinator) getFromMemory(ctx context.Context, key string, level Level
 	return c.getLocal(ctx, key, nil)
 }
 
-// ViewForRead returns the cluster view for a read. It waits while requests are blocked because a node is joining an
-// empty cluster (see store.JoinFence).
+// ViewForRead returns the cluster view for a read. A cluster without data briefly blocks all requests while a node
+// joins it, and ViewForRead waits for that to end.
 func (c *Coordinator) ViewForRead(ctx context.Context, level Level, deadline time.Time) (*cluster.View, error) {
 	if c.ServesStrandedRead(level) {
 		return c.cluster.View(), nil
@@ -424,8 +428,9 @@ func (c *Coordinator) ViewForRead(ctx context.Context, level Level, deadline tim
 	return c.cluster.ServingView()
 }
 
-// ServesStrandedRead reports whether this node serves a read at the level although it has reached no majority since
-// it started. Only single-copy reads qualify.
+// ServesStrandedRead reports whether this node is stranded but still serves reads at the given level. A node is
+// stranded if it has failed to reach a majority of the cluster since it started. It then serves only reads that
+// need a single copy.
 func (c *Coordinator) ServesStrandedRead(level Level) bool {
 	return (level == One || level == LocalOne || level == AtLeast+1) && c.cluster.IsStrandedWithoutMajority()
 }
@@ -447,7 +452,9 @@ func (c *Coordinator) getLocal(ctx context.Context, key string, diskDeadline *ti
 	return got, ok && err == nil
 }
 
-// levelForSession returns level, raised to Quorum if the session is too full to track the key. s may be nil.
+// levelForSession returns the consistency level to use for key in session s, which may be nil. A session remembers
+// versions for a limited number of keys. If it has no room for this key, a level below a majority is raised to
+// Quorum, so that the session still reads its own writes.
 func (c *Coordinator) levelForSession(s *session.Session, key string, level Level) Level {
 	v := c.cluster.View()
 	if s.CanTrack(key) || v == nil {

@@ -27,7 +27,8 @@ func (c *Coordinator) GetMany(ctx context.Context, keys []string, level Level, p
 	c.ReadMany(ctx, keys, level, packing, todo, got, failed)
 }
 
-// ReadMany reads the keys at the indexes in todo as GetMany does, but as part of a call that is already counted.
+// ReadMany is like GetMany, but reads only the keys at the indexes in todo, and does not add them to the metrics'
+// count of reads.
 func (c *Coordinator) ReadMany(ctx context.Context, keys []string, level Level, packing Packing, todo []int, got []Found, failed []error) {
 	oneByOne := level == Strong || session.FromContext(ctx) != nil || len(todo) <= 1
 	if !oneByOne && !c.mustForwardReads() && !c.ServesStrandedRead(level) {
@@ -48,10 +49,11 @@ func (c *Coordinator) ReadMany(ctx context.Context, keys []string, level Level, 
 
 // A readPlan says which owners are asked for a key, and which must answer. Keys with the same owners can share one.
 type readPlan struct {
-	partition     int
-	targets       []cluster.Target
-	first         int          // targets[:first] are asked at the start
-	need, holders replica.Need // see copiesRequiredForRead
+	partition int
+	targets   []cluster.Target
+	first     int // targets[:first] are asked at the start
+	// need says which owners must answer. holders says which must have a record before the read may return it.
+	need, holders replica.Need
 	space         [3]cluster.Target
 }
 
@@ -74,12 +76,12 @@ func planRead(v *cluster.View, p int, level Level, now time.Time) *readPlan {
 // memory than a replica.Read.
 type keyRead struct {
 	*readPlan
-	index int // the key's index in the call
+	index int // the key's index in the keys passed to GetMany
 	asked int // number of targets asked so far
 	// answered and failed have a bit for each target.
 	answered, failed uint64
-	record           *replica.Record // one of the answers
-	own              bool            // record is this node's answer
+	record           *replica.Record // the record from one owner's answer, preferably this node's
+	own              bool            // the record field holds this node's own copy
 	differ           bool
 }
 
@@ -103,7 +105,8 @@ func (k *keyRead) isPending() bool {
 	return !k.need.Met(k.answered) && k.need.Possible(k.failed, len(k.targets))
 }
 
-// needsNoRepair reports whether enough owners have given the same answer, and hold its record if it has one.
+// needsNoRepair reports whether the key's result can be returned without read repair: enough owners have answered,
+// all answers are equal, and any record found has enough copies.
 func (k *keyRead) needsNoRepair() bool {
 	if k.differ || !k.need.Met(k.answered) {
 		return false
@@ -140,8 +143,8 @@ func (g *multiKeyRead) free() {
 	}
 }
 
-// addToNextOwnerBatch adds read n to the batch for its next owner, unless that batch is full. A new batch is
-// preallocated for capacity keys.
+// addToNextOwnerBatch adds the key of g.reads[n] to the request for the next owner that has not been asked for it,
+// unless that request is full. A new request is preallocated for capacity keys.
 func (g *multiKeyRead) addToNextOwnerBatch(n int, all *ownerBatches, capacity int) {
 	k := &g.reads[n]
 	if s, key := all.findOrAdd(k.targets[k.asked].Node, 0), g.keys[k.index]; s.keyBytes+len(key) <= replica.ManyBytes {
@@ -179,7 +182,9 @@ func (c *Coordinator) getBatched(ctx context.Context, keys []string, level Level
 		}
 	}
 	if neededMemory := g.collectAnswers(ctx, first, deadline); neededMemory > 0 {
-		_ = room.Of(ctx).Wait(ctx, deadline, neededMemory) // The individual reads report any failure.
+		// Wait for memory, and let the caller read the keys one by one. If the wait fails, those reads report the
+		// error.
+		_ = room.Of(ctx).Wait(ctx, deadline, neededMemory)
 		return todo
 	}
 	copies := resultCopier{packing: packing}

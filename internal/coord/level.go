@@ -55,7 +55,7 @@ func (c Level) RequiredCount(owners int) (int, error) {
 	case c == All:
 		need = owners
 	case c == LocalOne, c == LocalQuorum, c == EachQuorum:
-		need = 1 // a lower bound; see requiredAnswers
+		need = 1 // only a lower bound, since the exact number depends on the owners' data centres
 	case c > AtLeast:
 		need = int(c - AtLeast)
 	}
@@ -81,7 +81,8 @@ func (c Level) requiredAnswers(targets []cluster.Target) (need replica.Need, err
 	return need, err
 }
 
-// quorumGroups is like requiredAnswers, but counts only the targets in the bit mask owners.
+// quorumGroups returns the groups of targets that must answer, each with its required count. There is one group, or
+// one per data centre if the level counts that way. Only targets in the bit mask owners are included.
 func (c Level) quorumGroups(targets []cluster.Target, owners uint64) (groups []replica.Group, err error) {
 	if !c.countsPerDataCentre() {
 		n, err := c.RequiredCount(bits.OnesCount64(owners))

@@ -42,8 +42,9 @@ func (c *Coordinator) Mutate(ctx context.Context, w Write) (result replica.Recor
 func (c *Coordinator) mutate(ctx context.Context, w *Write, deadline time.Time) (result replica.Record, err error) {
 	w.Level = c.levelForSession(session.FromContext(ctx), w.Key, w.Level)
 	proposes := c.writePathOf(w) == ballotPath
-	// A Paxos ballot reads only a majority of the owners. If the session or the node's read level could see more,
-	// read the key first, so that read repair copies those writes to a majority.
+	// A Paxos prepare reads only a majority, so it can miss a write that few owners hold. The caller may have seen
+	// such a write, in its session or through a default read level such as All. In those cases read the key first,
+	// so that read repair copies the write to a majority.
 	readsMore := c.cfg.Read == All || c.cfg.Read == EachQuorum || c.cfg.Read > AtLeast+1
 	if !proposes || session.HasSeen(ctx, w.Key) || readsMore {
 		var cancel context.CancelFunc
@@ -124,7 +125,8 @@ func (c *Coordinator) MutateCausal(ctx context.Context, w Write, priorRead repli
 	w.Causal = true
 	w.priorRead = priorRead
 	if set, err := priorRead.Set(); err == nil && w.StrictType && holdsEmptyPlainValue(set, c.cluster.AgreedTime()) {
-		// This is checked here because a forwarded request cannot carry StrictType.
+		// Reject an empty value as the wrong type now. The owner that applies the mutation cannot do so, because a
+		// forwarded request does not carry the StrictType option.
 		return replica.Record{}, errs.FromCRDT(w.Key, crdt.ErrMalformed)
 	}
 	out, err := c.routeCausalWrite(ctx, &w)
@@ -134,13 +136,14 @@ func (c *Coordinator) MutateCausal(ctx context.Context, w Write, priorRead repli
 	return out.Record, err
 }
 
-// holdsEmptyPlainValue reports whether a key holds an empty value that is not causal.
+// holdsEmptyPlainValue reports whether the key's only live value is a last-writer-wins value of length zero.
 func holdsEmptyPlainValue(set vclock.Set, now time.Time) bool {
 	alive := siblings.Alive(set, now)
 	return set.IsPlain() && len(alive) == 1 && len(alive[0].Value) == 0
 }
 
-// buildMutationRecord completes buildCausalRecord for a mutation. own is the local copy.
+// buildMutationRecord applies w's change to a counter, set or map, and returns step with the resulting record. It
+// starts from the merge of own, this node's copy, and the record that the caller read beforehand.
 func (c *Coordinator) buildMutationRecord(
 	ctx context.Context, v *cluster.View, w *Write, own vclock.Set, step causalAttempt, deadline time.Time,
 ) (causalAttempt, error) {
@@ -185,10 +188,10 @@ func (c *Coordinator) buildMutationRecord(
 	return step, nil
 }
 
-// isIncludedInLaterChange reports whether a live value already includes the mutation attempt d, which a
-// last-writer-wins write has superseded. That happens if a later mutation started from d's result, because a
-// mutation writes the whole value. It returns errOutcomeUnknown if a value's causal context no longer tracks writes
-// as old as d individually.
+// isIncludedInLaterChange reports whether a live value contains the effect of an earlier attempt of a mutation,
+// although a last-writer-wins write superseded that attempt. Each mutation writes the whole value, so this happens
+// if a later mutation started from the attempt's result. It returns errOutcomeUnknown if a value's causal context
+// no longer tracks writes that old individually.
 func isIncludedInLaterChange(alive []vclock.Sibling, attempt vclock.Dot) (included bool, err error) {
 	for _, s := range alive {
 		state, _ := crdt.Decode(s.Value) // A value that is no CRDT has an empty context.
@@ -207,10 +210,12 @@ func isIncludedInLaterChange(alive []vclock.Sibling, attempt vclock.Dot) (includ
 // a predicate that selects the writers whose counter totals can be compacted. See retiredActorFilter.
 type dotIssuer func(above uint64) (vclock.Dot, func(vclock.Dot) bool, error)
 
-// renewMutationDot gives a mutation a new dot (write ID) without applying it again, which would count it twice. It
-// is used when a last-writer-wins write superseded the first attempt, but a later change already includes that
-// attempt. The old dot cannot stay: the later change may exist only on this node, and merging with any state that
-// has seen the superseding write would remove the mutation.
+// renewMutationDot gives a mutation a new dot (write ID) without applying it again. It handles this sequence:
+//
+//  1. The mutation is stored locally, but a newer put at another owner supersedes it.
+//  2. A later mutation builds on its result, so applying it again would count it twice.
+//  3. That result may exist only on this node. Merging it with a state that has seen the put would remove all items
+//     with older dots, so the mutation needs a dot above the put.
 func renewMutationDot(w *Write, set vclock.Set, now time.Time, issue dotIssuer) (vclock.Sibling, error) {
 	alive := siblings.Alive(set, now)
 	state, err := siblings.MergeStates(alive)
@@ -226,10 +231,10 @@ func renewMutationDot(w *Write, set vclock.Set, now time.Time, issue dotIssuer) 
 		// total under the old ID is no longer reliable.
 		return vclock.Sibling{}, errOutcomeUnknown
 	}
-	// Adding the new dot to the CRDT's version vector implies that the state includes all earlier attempts by this
-	// node. That is true only if the state derives from an attempt after the superseding write (set.Floor).
-	// Otherwise add the key's history too, so that those attempts report an unknown outcome instead of a false
-	// success.
+	// Other mutations from this node may have been superseded by the same put (set.Floor). Once the state's version
+	// vector has the new dot, it will appear to include them all, and they would report success. That is right only
+	// if the state already has a write that this node made after the put. Otherwise merge in the key's history,
+	// which makes those mutations report an unknown outcome.
 	hasAll := state.Context().Contains(vclock.Dot{Stamp: set.Floor.Stamp + 1, Actor: dot.Actor})
 	if !hasAll {
 		state = state.See(set.History)
@@ -238,8 +243,9 @@ func renewMutationDot(w *Write, set vclock.Set, now time.Time, issue dotIssuer) 
 	return vclock.Sibling{Dot: dot, Value: state.Append(nil), Deadline: siblings.LastDeadline(alive)}, nil
 }
 
-// mutatedValue applies w's mutation to set and returns the new sibling, with its value appended to dst. A removal
-// from an absent key yields a tombstone. A removal of the last item yields a delete that retains the empty state.
+// mutatedValue applies w's mutation to set and returns the new sibling, with its value appended to dst. Removing an
+// item from an absent key yields an ordinary tombstone. Removing a collection's last item yields a tombstone that
+// remembers which items were removed.
 func (c *Coordinator) mutatedValue(dst []byte, w *Write, set vclock.Set, now time.Time, issue dotIssuer) (vclock.Sibling, error) {
 	if w.StrictType && holdsEmptyPlainValue(set, now) {
 		return vclock.Sibling{}, errs.FromCRDT(w.Key, crdt.ErrMalformed)
@@ -265,7 +271,8 @@ func (c *Coordinator) mutatedValue(dst []byte, w *Write, set vclock.Set, now tim
 		// inside a tombstone.
 		next.Tombstone = false
 	}
-	// A value that exceeds the limit through merging may still be changed if it does not grow.
+	// Merging siblings can push a value over the size limit. Allow changes to such a value as long as they do not
+	// make it larger.
 	n := len(next.Value)
 	growsBeyondLimit := n > c.cfg.MaxValueBytes && n > mergedValueSize(alive)
 	if growsBeyondLimit || n > store.MaxValueBytes {
@@ -350,12 +357,13 @@ func isEmptySet(value []byte, context vclock.History, dot vclock.Dot) bool {
 	return err == nil && len(value) <= len(empty.Append(nil))
 }
 
-// retiredActorFilter returns a predicate that selects the retired actors (writer IDs that will never be used again)
-// whose counter totals this attempt may add to its own. It returns nil if the attempt may not do so. This keeps
-// counters from growing with every restart. See crdt/DESIGN.md.
+// retiredActorFilter supports the compaction of counters. A counter keeps one total per actor (writer ID), so it
+// would grow with every restart. A write may therefore absorb the totals of actors that will never write again.
+// retiredActorFilter returns a predicate that selects those actors, or nil if this write may absorb none. See
+// crdt/DESIGN.md.
 //
-// Only one owner may do this for each value of the tombstone GC horizon. It is picked among the first owners of the
-// data centres, because mutations are routed to them.
+// To avoid absorbing a total twice, only one owner may compact for each value of the tombstone GC horizon. It is
+// the first owner in one of the data centres, because mutations are routed to those owners.
 func (c *Coordinator) retiredActorFilter(v *cluster.View, p int, step *causalAttempt) func(vclock.Dot) bool {
 	if v.Moving(p) {
 		return nil

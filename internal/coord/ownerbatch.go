@@ -17,10 +17,12 @@ const MaxParallelKeys = 32
 
 // An ownerBatch is the part of a multi-key call that is sent to one owner.
 type ownerBatch struct {
-	to         *cluster.Node
-	ownerSetID uint64 // see remoteOwnerSetID
+	to *cluster.Node
+	// ownerSetID identifies the set of nodes that own the batch's keys in a remote data centre. It is 0 for reads,
+	// and in the local data centre.
+	ownerSetID uint64
 	request    replica.ManyRequest
-	slots      []keyAndOwnerIndex // one for each record of the request
+	slots      []keyAndOwnerIndex // slots[i] says which of the call's keys record i of the request belongs to
 	keyBytes   int
 	sent       time.Time
 	// memory backs the request's records and the reply. It must not be freed before the batch is answered.
@@ -39,7 +41,7 @@ var slotSlices run.SlicePool[keyAndOwnerIndex]
 // ownerBatches lists the batches of one call, in order of creation.
 type ownerBatches []*ownerBatch
 
-// findOrAdd returns the batch for node n and the given remoteOwnerSetID, creating it if necessary.
+// findOrAdd returns the batch for node n with the given ownerSetID, creating it if necessary.
 func (ss *ownerBatches) findOrAdd(n *cluster.Node, ownerSetID uint64) *ownerBatch {
 	if i := slices.IndexFunc(*ss, func(s *ownerBatch) bool { return s.to == n && s.ownerSetID == ownerSetID }); i >= 0 {
 		return (*ss)[i]
@@ -48,9 +50,9 @@ func (ss *ownerBatches) findOrAdd(n *cluster.Node, ownerSetID uint64) *ownerBatc
 	return (*ss)[len(*ss)-1]
 }
 
-// remoteOwnerSetID returns an ID for the set of targets in n's data centre: the sum of their random UIDs, or 0 for
-// the local data centre. Writes with the same ID are batched, so that only one copy has to travel between the data
-// centres.
+// remoteOwnerSetID returns an ID for the set of targets in n's data centre: the sum of their random UIDs. It
+// returns 0 if n is in the local data centre. Grouping writes by this ID gives those targets identical batches, so
+// that only one copy has to travel between the data centres.
 func remoteOwnerSetID(n *cluster.Node, targets []cluster.Target) (sum uint64) {
 	for i := 0; !n.Near && i < len(targets); i++ {
 		if targets[i].Centre == n.Centre {

@@ -9,10 +9,10 @@ import (
 	"example.com/kvstore/internal/base/errs"
 )
 
-// A ballotPhase is the prepare or the accept of a batch, while it waits for the owners.
+// A ballotPhase holds the context and deadline for running one Paxos prepare or accept on behalf of queued calls.
 //
-// A phase that several calls share does not use the oldest call's context or deadline (rule: shared-batch).
-// TestSimBusyKeyRecoversFromAPause shows what would happen otherwise:
+// If several calls share the phase, it uses their latest deadline (rule: shared-batch).
+// TestSimBusyKeyRecoversFromAPause shows what would happen with the oldest call's deadline:
 //
 //  1. Owners B and C are frozen for a while, and the calls at A queue up.
 //  2. When they resume, the oldest call has less than a round trip left, so its prepare times out.

@@ -23,12 +23,14 @@ type plainWrite struct {
 	mayBeStored   bool // some owners may already have the write
 	ballotRetries int
 
-	// The following fields are reset for each new dot.
-	// sent is the record that is sent to the owners. It is zero until the write has a timestamp.
-	sent              replica.Record
-	metBallot         bool                    // a ballot has conflicted with the write
-	visibilityReports *writeVisibilityReports // nil until an attempt has failed
-	// held is the key's record as checkOutcomeByReading last read it.
+	// sent is the record that is sent to the owners. It is zero until the write has a timestamp. A retry with a new
+	// timestamp resets it and the next three fields.
+	sent      replica.Record
+	metBallot bool // a ballot has conflicted with the write
+	// visibilityReports holds the owners' reports of whether readers could ever see the write. It is nil until an
+	// attempt has failed.
+	visibilityReports *writeVisibilityReports
+	// held is the record that was found when the key was last read to learn whether the write took effect.
 	held vclock.Set
 
 	// responders lists the UIDs of the owners that answered an earlier attempt in respondersEpoch. If one of them
@@ -44,7 +46,7 @@ func (c *Coordinator) putPlain(ctx context.Context, w *Write) (none vclock.Versi
 	f := w.newFailure()
 	v, deadline, err := c.beginCall(ctx)
 	if w.mayBeStored && errs.Is(err, errs.NotReady) {
-		// The write was already sent as part of a batch, so it may finish.
+		// The node has stopped accepting new calls, but PutMany has already sent this write once, so let it finish.
 		v, err = c.cluster.ViewForRunningCall()
 	}
 	for attempt := 0; attempt < MaxAttempts+2*len(w.responders); attempt++ {
@@ -106,8 +108,8 @@ func (c *Coordinator) sendPlainWrite(
 	}
 	switch {
 	case w.state == paxos.Tracing:
-		// Count no rejection as an acknowledgement. This attempt only asks whether the write was ever visible, and
-		// the owners give that answer in their rejections.
+		// This attempt resends the write only to ask whether readers could ever see it. Owners answer that in their
+		// rejections, so no rejection may be counted as an acknowledgement, as it can be in a normal retry.
 		heard = 0
 	case paxos.RetryClassOf(w.sent.Dot) == paxos.Final:
 		heard = math.MaxUint64
@@ -150,8 +152,9 @@ func (c *Coordinator) chooseNextWriteStep(w *Write, out *writeResult, epoch uint
 	return step
 }
 
-// checkOutcomeByReading reads the key to learn whether a preempted or partly answered write took effect. A blind retry
-// is unsafe: a repeated delete of a lock could remove the next holder's lock.
+// checkOutcomeByReading reads the key to learn whether a write took effect, after it conflicted with a Paxos ballot
+// or got too few answers. Simply retrying could apply it twice. For example, repeating the delete of a lock key
+// could remove the lock of the next holder.
 func (c *Coordinator) checkOutcomeByReading(ctx context.Context, w *Write, f *Failure) (paxos.WriteStep, error) {
 	f.Unknown = true
 	got, err := c.Read(ctx, w.Key, Quorum)
@@ -170,7 +173,7 @@ func (c *Coordinator) checkOutcomeByReading(ctx context.Context, w *Write, f *Fa
 	return facts.NextStep(), nil
 }
 
-// summarizeAttempts summarizes the write's attempts so far.
+// summarizeAttempts returns the facts about earlier attempts from which the write's next step is chosen.
 func (w *plainWrite) summarizeAttempts() paxos.WriteFacts {
 	facts := paxos.WriteFacts{State: w.state, MetBallot: w.metBallot, BallotRetries: w.ballotRetries}
 	if w.visibilityReports != nil {
@@ -179,7 +182,7 @@ func (w *plainWrite) summarizeAttempts() paxos.WriteFacts {
 	return facts
 }
 
-// applyWriteStep puts a write into the state that a step leads to.
+// applyWriteStep advances the state machine of the last-writer-wins write w by the given step.
 func (c *Coordinator) applyWriteStep(w *Write, step paxos.WriteStep) {
 	switch step {
 	case paxos.WriteResend, paxos.WriteRestamp:
@@ -228,8 +231,9 @@ func (c *Coordinator) retryWriteWithPaxos(ctx context.Context, w *Write, f *Fail
 // PlainVersion returns the version of the last-writer-wins write d, which covers all older writes.
 func PlainVersion(d vclock.Dot) vclock.Version { return vclock.Version{Past: vclock.History{Floor: d}} }
 
-// chooseRetryClass returns the paxos.RetryClass to encode in a write's new dot. heardEnough means that enough
-// owners for the consistency level have reported their newest timestamps in earlier attempts.
+// chooseRetryClass returns the tag that tells the owners whether a last-writer-wins write needs a majority, and
+// whether it may still be retried with a new timestamp. The tag is encoded in the write's ID. quorumHasAnswered
+// means that enough owners reported their newest timestamps in earlier attempts, so that this timestamp is final.
 func chooseRetryClass(needsMajority, quorumHasAnswered bool) paxos.RetryClass {
 	switch {
 	case !needsMajority:
@@ -253,8 +257,8 @@ func (c *Coordinator) assignTimestampOnce(ctx context.Context, w *Write, class p
 	return err
 }
 
-// resetForNewTimestamp makes the next attempt use a timestamp above newer, the highest dot that responders
-// reported. Each owner can force this only once per epoch, so the write cannot starve (rule: superseded).
+// resetForNewTimestamp prepares to retry w with a timestamp above newer, the newest write that the owners in
+// responders hold. Each owner can force such a retry only once per epoch, so w cannot starve (rule: superseded).
 func (c *Coordinator) resetForNewTimestamp(w *Write, newer vclock.Dot, responders []uint64, epoch uint64) {
 	if invariants.Enabled {
 		c.checkNoChosenValueDerivesFrom(w, newer)

@@ -19,9 +19,10 @@ var errOutcomeUnknown = errors.New("another kind of write has replaced it on its
 // A callDecision is what a call wants to do with the record that the Paxos prepare found. The zero value changes
 // nothing, and only makes sure that Paxos has chosen that record.
 type callDecision struct {
-	// write replaces all values that were found.
+	// write, if not nil, is the new value to propose. It replaces all values that the Paxos prepare found.
 	write *paxos.Value
-	// renew rewrites the value to give an already applied CRDT mutation a new dot. See strongMutation.
+	// renew, if not nil, is the key's counter, set or map with unchanged content, but with a new write ID for the
+	// items that this call added in an earlier attempt. The new ID keeps later merges from dropping those items.
 	renew *paxos.Value
 	// replace is re-proposed instead of the record that the prepare found. It creates no new version, so repeating
 	// it is safe.
@@ -30,31 +31,33 @@ type callDecision struct {
 	expire bool
 	// answer is the error that the call returns once its batch is chosen, such as a failed condition.
 	answer error
-	// postpone defers the decision to a later batch. Once this batch is chosen, the call's earlier writes can no
-	// longer take effect.
+	// postpone makes the call wait for the next batch. Getting the current batch chosen first ensures that no write
+	// from the call's earlier attempts can still take effect.
 	postpone bool
 }
 
-// A strongCall is one call that needs a Paxos ballot. It waits in its key's queue and makes a decision in each
-// batch that it joins, until a batch is chosen.
+// A strongCall is a read or write that goes through Paxos. It waits in its key's queue, and shares a ballot with
+// other waiting calls as a batch. If the ballot fails, the call joins the next batch and chooses its write again.
 type strongCall struct {
 	coord    *Coordinator
 	ctx      context.Context
 	deadline time.Time
 
-	// decide is called in each batch, unless an earlier write of the call took effect. It checks expiry against
-	// now. An error ends the call at once, with an unknown outcome if a write was sent. The error must not be
-	// errPossiblyPurged, which restarts the call.
+	// decide chooses what the call writes, given the record that the Paxos prepare found and the time for expiry
+	// checks. It runs once per ballot, unless an earlier attempt has taken effect. An error ends the call at once,
+	// with an unknown outcome if a write was sent. It must not return errPossiblyPurged, which would restart the
+	// call.
 	decide func(f *paxos.PrepareResult, now time.Time) (callDecision, error)
-	// confirm, if not nil, is called instead of decide when an earlier write of the call took effect.
+	// onAlreadyApplied, if not nil, runs instead of decide when a retry finds that the call's earlier write took
+	// effect.
 	onAlreadyApplied func(f *paxos.PrepareResult, now time.Time) (callDecision, error)
-	// runsFunction means that decide runs user code. Otherwise decide and confirm must not block, and may run on
-	// the goroutine of another call.
+	// runsFunction means that the decide callback runs the user's Update function. Otherwise the callbacks must not
+	// block, and may run on the goroutine of another call.
 	runsFunction bool
 	// blind means that the caller learns nothing about the old value. If a last-writer-wins write overwrites the
 	// key while the call's outcome is unknown, the call can still succeed, as if applied just before that write.
 	blind bool
-	// readOnly means that decide never writes.
+	// readOnly means that the call never proposes a new value.
 	readOnly bool
 	// causalRecord, if not nil, is a causal write that decide may merge into the key's record. Such calls share
 	// batches only with each other, because their batch must re-propose the merged record instead of writing a new
@@ -70,35 +73,38 @@ type strongCall struct {
 	above uint64
 	// lease is how long the call may block other calls on the key.
 	lease time.Duration
-	// overrunTime is the duration of the last run of the Update function that exceeded its lease, or 0.
+	// overrunTime is how long the Update function took the last time that it ran too long and the call lost its
+	// place in the queue. It is 0 if that never happened.
 	overrunTime time.Duration
-	// closed means that the node was closed while the caller's function ran, outside run.Lifecycle.Calls.
+	// closed is set if the node was closed while the user's Update function ran. Closing does not wait for that
+	// function.
 	closed bool
 
-	// turn is signalled when the call gets the queue's turn or ends. It is created on the first wait, under
-	// Coordinator.queues.
+	// turn wakes the call's goroutine when the call becomes its queue's active call or is completed. It is created
+	// on the first wait, with the Coordinator.queues lock held.
 	turn run.Signal
-	// leaveMu keeps the call from returning while another goroutine decides for it and uses its caller's memory. It
-	// is acquired before Coordinator.queues.
+	// leaveMu is held while another goroutine computes this call's write. It keeps the call from returning while
+	// its caller's buffers are in use. It is acquired before the Coordinator.queues lock.
 	leaveMu sync.Mutex
 
-	// The call's goroutine owns the remaining fields while the call is the queue's active call or is not queued.
-	// Otherwise the goroutine that drives the queue may change them under Coordinator.queues or leaveMu.
+	// While the call waits in its queue, the goroutine that runs Paxos for the queue may change the remaining
+	// fields, holding leaveMu or the Coordinator.queues lock. At all other times only the call's own goroutine uses
+	// them.
 
 	failure   Failure
 	queue     *keyQueue // nil while the call is not queued
-	batched   bool      // the call joined a batch while others were queued
-	phaseErr  error     // a shared prepare or accept failed
-	decideErr error     // decideOnBehalfOfWaiter failed
-	decidedIn *batch    // the last batch in which the call decided
+	batched   bool      // the call has tried to share a ballot with other calls; selects the timeout message
+	phaseErr  error     // the error of a prepare or accept that ran in the background for this call
+	decideErr error     // the error from computing this call's write on another goroutine
+	decidedIn *batch    // the last batch in which the call chose what to write
 	out       callOutcome
 	// writeMayResurface means that the prepare did not find the call's earlier write, but a higher ballot may still
 	// find that write and get it chosen.
 	writeMayResurface bool
-	ended             bool // out is final
+	ended             bool // the call is complete, and the out field holds its result
 	proposal          paxos.Proposal
 	written           []sentWrite
-	oneWrite          [1]sentWrite // inline storage for written
+	oneWrite          [1]sentWrite // backs the written slice, so that the first attempt needs no allocation for it
 }
 
 // A sentWrite is a call's write and the Paxos ballot under which it was sent.
@@ -109,10 +115,11 @@ type sentWrite struct {
 
 // A callOutcome is a call's provisional result. It becomes final when the call's batch is chosen.
 type callOutcome struct {
-	// held is the record that the call saw, and chosen is the key's record after the batch. The calls of a batch
-	// share their memory. horizon is the tombstone GC horizon that the prepare found.
+	// held is the record that the call saw, and chosen is the key's record after the whole batch. Both share memory
+	// with the results of the batch's other calls.
 	held, chosen vclock.Set
-	horizon      uint64
+	// horizon is the tombstone GC horizon that the owners reported in the Paxos prepare.
+	horizon uint64
 	// at is the time against which the call checked expiry.
 	at time.Time
 	// wrote is the record that the call itself wrote, or nil. Later calls may already have replaced it.
@@ -126,8 +133,8 @@ func (c *Coordinator) newStrongCall(ctx context.Context, op, key string, level L
 		failure: Failure{Op: op, Key: key, Level: level}, proposal: paxos.Proposal{Node: c.store.Self.Actor}}
 }
 
-// run joins batches until one is chosen, and then replicates the result further if the level needs more than a
-// majority.
+// run executes the call through Paxos, retrying until a ballot succeeds or the call fails. If the consistency level
+// needs more than a majority, it then copies the result to more owners.
 func (c *strongCall) run() (callOutcome, error) {
 	if err := c.checkEnoughOwnersUp(); err != nil {
 		return callOutcome{}, err
@@ -154,9 +161,10 @@ func (c *strongCall) checkEnoughOwnersUp() error {
 	return err
 }
 
-// runInQueue queues the call and advances the queue whenever the call has the turn, until the call ends.
+// runInQueue adds the call to its key's queue and blocks until the call is complete. Whenever the call is the
+// queue's active call, it performs the next Paxos step for all queued calls.
 func (c *strongCall) runInQueue() error {
-	defer c.leaveQueue() // also if the caller's function panics
+	defer c.leaveQueue() // deferred, because the user's Update function may panic
 	for {
 		ended, err := c.awaitTurn()
 		if err == nil && !ended {
@@ -182,7 +190,8 @@ func (c *strongCall) decideUnlessAlreadyApplied(b *batch) (callDecision, error) 
 	}
 	seen := &b.pending.PrepareResult
 	if c.runsFunction {
-		// Make a copy, because a slow function may outlive the batch.
+		// Copy the prepare's result, because a slow Update function may still be running after the batch has moved
+		// on.
 		seen = new(*seen)
 	}
 	switch writeOutcome, ballot := c.proposal.Outcome(&b.found); {

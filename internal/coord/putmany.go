@@ -22,7 +22,7 @@ func (c *Coordinator) PutMany(ctx context.Context, writes []Write, failed []erro
 	allSingly := session.FromContext(ctx) != nil || len(writes) == 1 || c.mustForwardWrites()
 	var sequences [][]int
 	sequence := map[string]int{}
-	last := make(map[string]int, len(writes)) // by key
+	last := make(map[string]int, len(writes)) // maps each key to the index of its last write
 	valid := 0
 	for i := range writes {
 		if w := &writes[i]; failed[i] == nil {
@@ -67,7 +67,7 @@ func (c *Coordinator) PutMany(ctx context.Context, writes []Write, failed []erro
 // A keyWrite tracks one key of a batched write.
 type keyWrite struct {
 	tally
-	index   int // the write's index in the call
+	index   int // the write's index in the writes passed to PutMany
 	failure Failure
 	targets []cluster.Target
 	acked   replica.Record // the record, once the write is acknowledged
@@ -80,7 +80,7 @@ type multiKeyWrite struct {
 	keys        []keyWrite
 	answered    chan *ownerBatch
 	outstanding int // number of unanswered batches
-	// targets and answers are the backing arrays for the slices of all keys.
+	// targets and answers are allocated once for the whole batch. Each keyWrite uses a subslice of them.
 	targets []cluster.Target
 	answers []Answer
 }
@@ -105,7 +105,8 @@ func (b *multiKeyWrite) free() {
 func (c *Coordinator) putBatched(ctx context.Context, writes []Write, todo []int, failed []error) (left []int) {
 	v, deadline, err := c.beginCall(ctx)
 	if len(todo) == 0 || err != nil || c.store.CheckAcceptsWrites() != replica.OK {
-		return todo // The individual writes report the error.
+		// The caller now performs the writes one by one, which reports any error.
+		return todo
 	}
 	fail := func(i int, err error) {
 		failed[i] = err
@@ -169,7 +170,8 @@ func (c *Coordinator) putBatched(ctx context.Context, writes []Write, todo []int
 			fail(k.index, k.failure.Because(WaitError(ctx, out.Verdict)))
 			continue
 		case paxos.WriteFollowEpoch:
-			_ = c.cluster.AwaitEpochUntilClose(ctx, k.epoch, deadline) // If that fails, the next attempt says why.
+			// Wait for the newer epoch before the write is retried. If the wait fails, the retry reports the error.
+			_ = c.cluster.AwaitEpochUntilClose(ctx, k.epoch, deadline)
 		}
 		left = append(left, k.index)
 	}

@@ -23,30 +23,37 @@ type keyQueues struct {
 	byKey map[string]*keyQueue
 }
 
-// A keyQueue holds the calls that need a Paxos ballot for one key, usually in arrival order. One call has the turn,
-// which is the right to prepare a batch, make its next decision, or send it. An Update's function must run on its
-// caller's goroutine, so that call is handed the turn. Any call may leave at any time.
+// A keyQueue holds the calls that need Paxos for one key, usually in arrival order. Any call may leave at any time.
+//
+// At most one call is active, or "has the turn". Its goroutine works for the whole queue: it runs the prepare,
+// computes the calls' writes, and runs the accept. An Update's function must run on its caller's goroutine, so an
+// Update becomes the active call when its write is needed.
 type keyQueue struct {
 	key string
 
 	// Coordinator.queues guards the following fields.
-	calls  []*strongCall
-	active *strongCall        // the call that drives the queue; nil while a background goroutine does
+	calls []*strongCall
+	// active is the call whose goroutine runs Paxos for the queue. It is nil while a background goroutine does
+	// that.
+	active *strongCall
 	cancel context.CancelFunc // cancels a prepare or accept that runs in the background
-	batch  *batch             // nil unless a ballot is promised; only the active call changes it
-	// hasRejoined is set if a call that left the queue during a slow Update function has rejoined since the last
-	// reordering.
+	// batch is the group of calls between a successful prepare and the end of its accept, or nil. Only the
+	// goroutine that runs Paxos for the queue changes it.
+	batch *batch
+	// hasRejoined means that the queue should be sorted again. It is set when a call returns to the queue after
+	// being removed because its Update function ran too long.
 	hasRejoined bool
 
-	runTime runTimeEstimate // needs no lock
+	// runTime estimates how long the key's Update functions take. It is atomic, and needs no lock.
+	runTime runTimeEstimate
 
 	// Only the goroutine that currently drives the queue may access the remaining fields.
-	lastPrepare time.Duration // includes waiting for other nodes' ballots
+	lastPrepare time.Duration // duration of the last Paxos prepare, including waits for other nodes' ballots
 	retryState
 	// hasPrepared means that the key has had a Paxos ballot since the queue began.
 	hasPrepared bool
 
-	oneCall [1]*strongCall // inline storage for calls
+	oneCall [1]*strongCall // backs the calls slice, so that a queue of one call needs no allocation for it
 }
 
 // joinQueueLocked puts the call at the end of its key's queue.
@@ -102,11 +109,12 @@ func (c *strongCall) awaitTurn() (ended bool, err error) {
 	return false, c.failure.Because(err)
 }
 
-// nextActiveCallLocked returns the call that gets the turn next: a finished call that has yet to leave, or else the
-// oldest. The queue must not be empty.
+// nextActiveCallLocked returns the call that should become active next: a completed call that is still queued, or
+// else the oldest call. The queue must not be empty.
 //
-// The next batch thus waits for finished calls, whose callers often come back at once. Otherwise they would just
-// miss its prepare, and the callers would split into two alternating halves (TestNextBatchAwaitsEndedCalls).
+// Preferring completed calls delays the next batch until they have returned. Their callers often write again at
+// once, and can then join that batch. Otherwise they would just miss it, and each batch would serve only half of
+// the callers (TestNextBatchAwaitsEndedCalls).
 func (q *keyQueue) nextActiveCallLocked() *strongCall {
 	ended := slices.IndexFunc(q.calls, func(c *strongCall) bool { return c.ended })
 	return q.calls[max(ended, 0)]
@@ -174,18 +182,20 @@ func (c *strongCall) leaveQueueLocked() (abandoned *batch) {
 	return b
 }
 
-// runUserFunction runs an Update's function while the call has the queue's turn.
+// runUserFunction runs an Update's function while the other calls on the key wait.
 //
-// The function may close the node, so it runs outside run.Lifecycle.Calls. It may also be slow, hang, or write the
-// same key. So the call leaves the queue when its lease or deadline expires, and rejoins after the function
-// returns.
+// The function may close the node, so the call does not count as in flight meanwhile, or Close would wait for it.
+// The function may also be slow, hang, or write the same key. So the call is removed from the queue when its lease
+// or deadline expires, and rejoins after the function returns.
 func (c *strongCall) runUserFunction(function func()) {
 	began := run.Now()
 	left := make(chan struct{})
 	q := c.queue
 	lease := c.maxTurnDuration(q)
 	remaining := c.deadline.Sub(began)
-	if remaining < q.runTime.load() { // The function is unlikely to finish in time, so it must not hold up the others.
+	if remaining < q.runTime.load() {
+		// The Update function is unlikely to finish before its deadline, so let it block the other queued calls only
+		// for the minimum time.
 		lease = initialLease
 	}
 	timer := time.AfterFunc(min(lease, remaining), func() {
@@ -193,7 +203,8 @@ func (c *strongCall) runUserFunction(function func()) {
 		close(left)
 	})
 	c.coord.life.Calls.Leave()
-	defer func() { // also if the function panics
+	// This cleanup is deferred so that it also runs if the Update function panics.
+	defer func() {
 		c.closed = !c.coord.life.Calls.Enter()
 		took := run.Since(began)
 		stopped := timer.Stop()

@@ -38,7 +38,8 @@ func (c *Coordinator) finishReadWithPaxos(
 			case level == Strong:
 				return decideWithoutWrite(f.Set, now, nil), nil
 			case call.waitsForAll && !includesRecord(f.Set, record):
-				// The owner with the record has gone down since the read.
+				// The Paxos prepare did not find the record that the read saw, so the owner that holds it must have
+				// gone down.
 				return callDecision{}, call.failure.Because(errs.Unavailable)
 			}
 			return callDecision{}, nil
@@ -57,12 +58,13 @@ func runPaxosRead(newCall func() *strongCall) (Found, error) {
 		if !waits || !hasTimeLeft(call.ctx, call.deadline) {
 			return readResultFromSiblings(out.chosen, out.horizon), err
 		}
-		_ = run.Pause(call.ctx, maxBackoff) // The next call checks the context.
+		_ = run.Pause(call.ctx, maxBackoff) // If the context has ended, the next attempt reports that.
 	}
 }
 
-// isTransientBallotError reports whether a read's ballot is worth retrying. A restarted owner answers reads shortly
-// before it promises ballots. Also, a key's queue can overflow briefly when all readers find its value expired.
+// isTransientBallotError reports whether a read should retry after its Paxos ballot failed with err. Two failures
+// pass quickly. A restarted owner refuses ballots for a short time although it already answers reads. And a key's
+// queue can overflow when many readers try to delete its expired value at once.
 func isTransientBallotError(call *strongCall, err error) bool {
 	if errors.Is(err, errQueueFull) {
 		return !call.absenceIsFinal

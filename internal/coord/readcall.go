@@ -25,39 +25,38 @@ type readCall struct {
 	call
 	op  replica.Op
 	key []byte // aliases a string, so it never changes
-	// requestFlags holds the read's flags. They select which kinds of unfinished Paxos ballots make the local
-	// answer unreliable.
+	// requestFlags holds the flags that tell an owner which unfinished Paxos ballots to report with its answer.
+	// They are kept here so that this node's own copy is checked in the same way as remote copies.
 	requestFlags replica.Request
-	moving       bool // the partition is moving
+	moving       bool // the key's partition is being moved to new owners
 	sentEpoch    uint64
 	until        time.Time // the deadline of the requests
 	// excluded lists the UIDs of owners that the read treats as failed without asking them.
 	excluded []uint64
 	// prepare, if not nil, turns the read into a Paxos prepare.
 	prepare  *paxos.Prepare
-	prepared paxos.Prepare // inline storage for prepare
-	// self is this node's index among the targets of a prepare. notePromise caches the method value
-	// noteLocalPromise, to avoid an allocation.
-	self        int
+	prepared paxos.Prepare // what the prepare field points to, kept here to avoid an allocation
+	// self is this node's index among the targets of a Paxos prepare.
+	self int
+	// notePromise caches the method value noteLocalPromise, to avoid an allocation for each prepare.
 	notePromise owner.PrepareCallback
 	// asksAll makes the read ask all targets at once.
 	asksAll bool
 	// optional means that the caller can do without this read, so it does not wait for unresponsive owners.
 	optional bool
 
-	// Guarded by mu.
-	// caller carries the memory budget that is charged for the values. It is nil once the coordinator stops
-	// waiting.
+	// caller is the context whose memory budget is charged for the values read. It is nil once the coordinator
+	// stops waiting. mu guards this field and all that follow.
 	caller         context.Context
-	neededMemory   int // see readResult
+	neededMemory   int // size of a value that exceeded the caller's memory budget, or 0
 	state          replica.Read
 	start, hedgeAt time.Time
 	first          int    // targets[:first] are asked at the start
 	asked          int    // targets[:asked] were asked
-	epoch          uint64 // the newest epoch reported in a refusal
-	horizon        uint64 // the highest GC horizon, ignoring incoming owners
+	epoch          uint64 // the newest cluster epoch reported by an owner that refused the read
+	horizon        uint64 // the highest tombstone GC horizon reported, except by owners still receiving the partition
 	contested      uint64 // a bit for each target whose answer a Paxos ballot may undo
-	promised       uint64 // the highest promise that refused the prepare
+	promised       uint64 // the highest competing ballot reported by an owner that refused the prepare
 	answers        []Answer
 	records        []replica.Record // indexed by target; the value buffers are reused
 }
@@ -66,16 +65,22 @@ type readCall struct {
 type readResult struct {
 	replica.Verdict
 	Found
-	start                time.Time
-	holders              uint64 // a bit for each target that is known to hold the record
-	contested            uint64 // a bit for each target whose answer a ballot may undo
-	promised             uint64 // the highest promise that refused a prepare
-	agreed               bool   // all answers were the same
-	possiblyPurged       bool   // see replica.Read.Disputed
-	gcAdvancedDuringRead bool   // see replica.Read.SpansRound
-	digestMismatch       bool   // digests differed, so the record is not known
-	allDamaged           bool
-	// olderThanGCHorizon is set if the record is no newer than an existing owner's tombstone GC horizon.
+	start     time.Time
+	holders   uint64 // a bit for each target that is known to hold the record
+	contested uint64 // a bit for each target whose answer an unfinished Paxos ballot may undo
+	promised  uint64 // the highest competing ballot reported by an owner that refused the prepare
+	agreed    bool   // all answers were the same
+	// possiblyPurged is set if one owner returned a value that another owner may have deleted, and whose tombstone
+	// it may have purged since.
+	possiblyPurged bool
+	// gcAdvancedDuringRead is set if no owner had the key, but tombstone GC advanced between their replies. The key
+	// then need not have been absent on all of them at the same time.
+	gcAdvancedDuringRead bool
+	// digestMismatch is set if the owners' digests differed, so that their full records must be read.
+	digestMismatch bool
+	allDamaged     bool
+	// olderThanGCHorizon is set if the record's timestamp is at or below an owner's tombstone GC horizon. Owners
+	// that are still receiving the partition are ignored.
 	olderThanGCHorizon bool
 	ownerReconnected   bool
 	epoch              uint64
@@ -136,7 +141,8 @@ func (c *readCall) read(
 	c.waiting = true
 	c.mu.Unlock()
 
-	local := -1 // This node is asked last, so that the others work meanwhile.
+	// Ask this node last, so that the remote owners work while the local copy is read.
+	local := -1
 	for range first {
 		i := c.claimNextTarget()
 		if i >= 0 && targets[i].Local() {
@@ -193,7 +199,7 @@ func (c *readCall) read(
 	}
 	c.mu.Unlock()
 	if len(joined.Value) > maxRetainedValueBytes {
-		// dropLargeValues removes this buffer from the pooled call, so the caller can keep it without a copy.
+		// A pooled call never reuses a buffer this large, so the caller can keep the value without a copy.
 		out.Found = Found{Record: joined, horizon: horizon}
 	} else {
 		out.Found = copyAsReadResult(joined, horizon)
@@ -201,9 +207,9 @@ func (c *readCall) read(
 	return out
 }
 
-// dropResurrectedValuesLocked removes from the merged record any value that Paxos re-proposed but a concurrent
-// causal write has replaced (rule: missed-seal). If it removes a value, it clears out.holders, because no owner
-// holds the result.
+// dropResurrectedValuesLocked removes from joined, the merge of the owners' records, any value that a causal write
+// replaced while Paxos was re-proposing it. Such a value would otherwise come back as a sibling (rule:
+// missed-seal). If it removes a value, it clears out.holders, because no owner holds the resulting record.
 func (c *readCall) dropResurrectedValuesLocked(joined replica.Record, out *readResult) replica.Record {
 	for _, own := range c.records {
 		left, dropped := paxos.WithoutReplacedNoOps(joined, own)
@@ -262,8 +268,9 @@ func (c *readCall) claimNextTarget() int {
 	return c.asked - 1
 }
 
-// askMoreTargets asks the next target. During a partition move it asks all remaining targets, because the next might not
-// count towards the quorum that is short.
+// askMoreTargets asks the next target. During a partition move it asks all remaining targets. The read then needs
+// quorums of both the old and the new owners, and the next target might not belong to the group that lacks an
+// answer.
 func (c *readCall) askMoreTargets() {
 	for i := c.claimNextTarget(); i >= 0; i = c.claimNextTarget() {
 		c.askTarget(i)
@@ -344,7 +351,8 @@ func (c *readCall) Complete(tag uint64, body []byte, err error) {
 }
 
 // noteAnswer counts the answer of target i, and drops the reference that its request held. If the target failed, it
-// asks another target. If err is errs.Superseded, held.Horizon is the promise that conflicts with the prepare.
+// asks another target. For a refused Paxos prepare, err is errs.Superseded, and the field held.Horizon is reused to
+// carry the higher ballot that the owner has promised.
 func (c *readCall) noteAnswer(i int, held store.LocalRecord, epoch uint64, err error) {
 	if err == nil {
 		err = c.coord.store.Clock.ObserveRecord(&held.Record)
@@ -352,8 +360,8 @@ func (c *readCall) noteAnswer(i int, held store.LocalRecord, epoch uint64, err e
 		err = cmp.Or(c.coord.store.Clock.Observe(held.Horizon.Stamp), err)
 	}
 	c.mu.Lock()
-	// Mark the answer if an unfinished Paxos ballot may undo it. Remote owners report only the conflicts that
-	// matter for this request. For the local answer, IsContestedFor applies the same filter.
+	// Mark the answer if an unfinished Paxos ballot may undo it. A remote owner has already left out the ballots
+	// that do not matter at this read's level. For this node's own answer, IsContestedFor does that here.
 	if (held.Any() || held.MayHaveExpired) && (!c.targets[i].Local() || held.IsContestedFor(&c.requestFlags)) {
 		c.contested |= 1 << i
 	}
@@ -389,7 +397,9 @@ func (c *readCall) noteAnswer(i int, held store.LocalRecord, epoch uint64, err e
 		c.epoch = max(c.epoch, epoch)
 		c.state.Fail(i)
 	}
-	// A refused prepare gives up at once. Waiting for owners that may hang would block the higher ballot.
+	// Stop waiting once the result is known, the epoch is outdated, or an owner has promised a higher ballot. In
+	// the last case, waiting for owners that may hang would keep this ballot's promises in place and delay the
+	// higher ballot.
 	if c.state.Verdict() != replica.Pending || err == errs.Stale || err == errs.Superseded {
 		c.wakeLocked()
 	}
@@ -443,9 +453,9 @@ func (c *readCall) checkTimeouts(now time.Time) {
 	c.endIfOwnerUnresponsive(awaited)
 }
 
-// endIfOwnerUnresponsive ends the read if an awaited owner ignores a probe. It is for reads that are optional, or that have
-// failed and only wait to learn whether any copy is intact. A slow disk is worth that wait, but a frozen node may
-// never answer.
+// endIfOwnerUnresponsive ends the read if one of the awaited owners does not answer a liveness probe. It is used
+// when the remaining answers are not essential: the read has a fallback, or has already failed and only wants to
+// know whether all copies are corrupt. Such a read waits for an owner with a slow disk, but not for a frozen node.
 func (c *readCall) endIfOwnerUnresponsive(awaited []*cluster.Node) {
 	for _, n := range awaited {
 		overdue := n.ProbeOverdue()
@@ -476,8 +486,8 @@ func (c *readCall) markSilentOwnersSlowLocked(now time.Time) {
 	}
 }
 
-// dropLargeValues releases large buffers when the coordinator leaves, because a slow owner may keep the call alive
-// for long. Late answers do not touch the buffers.
+// dropLargeValues frees large value buffers as soon as the read returns, because a slow owner may keep the call out
+// of its pool for much longer. That is safe because late answers do not touch the buffers.
 func (c *readCall) dropLargeValues() {
 	for i := range c.records {
 		if cap(c.records[i].Value) > maxRetainedValueBytes {

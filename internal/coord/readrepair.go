@@ -18,7 +18,7 @@ import (
 var errOverwritten = errors.New("newer writes have overtaken what was read")
 
 // readRepair writes a read's merged record to the stale targets, and waits until enough targets hold it. Otherwise
-// one read could see a partial write and the next read miss it (I4).
+// one read could see a partly replicated write and the next read miss it (invariant I4).
 //
 // mustReread asks the caller to repeat the read. That happens if an owner has reconnected, or if the repair took so
 // long that a holder may have lost the record and recovered without it. The error is errPreempted if a ballot may
@@ -68,7 +68,7 @@ func (c *Coordinator) readRepair(
 		call.earlierResponders = math.MaxUint64
 	}
 	out := call.send(ctx, v, &replica.Request{Key: bytesOf(f.Key), Record: read.Record, Repair: true}, behind, need, f, deadline)
-	f.Unknown = false // A read stores nothing new.
+	f.Unknown = false // A failed read repair has no unknown outcome, because it only copies an existing write.
 	if out.Verdict == replica.Restamp && out.overwritten {
 		read.repairResponders = out.responders
 		return false, errOverwritten
@@ -93,10 +93,11 @@ var errPossiblyPurged = errors.New("holds a value that another owner has deleted
 // ownerUIDs is a set of owners that a read may exclude from its next attempt.
 type ownerUIDs []uint64
 
-// addHoldersAndCheckQuorum adds the holders of a value that another owner may have deleted and purged. Repairing that
-// value could resurrect a deleted key, so the read returns it only if a majority holds it (rule: disputed).
+// addHoldersAndCheckQuorum adds to d the owners that returned a value which another owner may have deleted and
+// purged. Read repair could resurrect such a value, so the read returns it only if a majority already holds it
+// (rule: disputed).
 //
-// mustReread means that the holders are too few so far, and the read must be repeated without them. An error means
+// mustReread means that too few holders are known so far, and the read must ask the other owners. An error means
 // that no more holders can be found.
 func (d *ownerUIDs) addHoldersAndCheckQuorum(targets []cluster.Target, holders uint64, enough replica.Need, f *Failure) (mustReread bool, err error) {
 	before := len(*d)
@@ -120,8 +121,8 @@ func (d *ownerUIDs) addHoldersAndCheckQuorum(targets []cluster.Target, holders u
 	return false, errs.Unavailable
 }
 
-// excludableUIDs returns d if the consistency level can be met without the owners in d. Otherwise it returns
-// nil, and the read asks them again. That can still help, because a stale owner may have caught up by now.
+// excludableUIDs returns the owners in d if a read can meet its consistency level without asking them. Otherwise it
+// returns nil, and the read asks them again. That can still help, because a stale owner may have caught up by now.
 func (d ownerUIDs) excludableUIDs(targets []cluster.Target, need replica.Need) []uint64 {
 	if len(d) == 0 {
 		return nil

@@ -1,33 +1,33 @@
 package coord
 
-// maxReadPolls limits how often a read polls disagreeing owners before it takes a Paxos ballot. Polling comes first
-// because owners disagree briefly during every accept. If each read took a ballot at once, its accept would make
-// the next read take a ballot too.
+// maxReadPolls is how many times a read asks disagreeing owners again before it runs Paxos to settle the value.
+// Owners disagree briefly during every Paxos accept. If reads ran Paxos at once, each read's accept would make the
+// next read run Paxos too.
 const maxReadPolls = 5
 
-// readSummary summarizes the attempts of a read so far.
+// A readSummary holds the facts about a read's attempts so far that determine its next step.
 type readSummary struct {
 	strong bool // the level is Strong
 
-	lacksMemory          bool // the caller has no memory for a value
+	lacksMemory          bool // a value exceeded the caller's memory budget
 	levelMet             bool // as many owners have answered as the level needs
-	ownerReconnected     bool // an owner that could not be asked is back
-	digestMismatch       bool // digests differed, so the record is not known
-	gcAdvancedDuringRead bool // nothing was found, and the GC horizon advanced during the read
-	possiblyPurged       bool // too few owners confirm a value that another may have purged
+	ownerReconnected     bool // an owner that was unreachable has reconnected
+	digestMismatch       bool // the owners' digests differed, so their full records must be read
+	gcAdvancedDuringRead bool // no owner had the key, but tombstone GC advanced between their replies
+	possiblyPurged       bool // one owner may have deleted and purged the value, and too few others hold it
 
-	mustBeChosen bool // the record may be returned only if it is chosen
+	mustBeChosen bool // the read may return the record only if Paxos has chosen it
 	chosen       bool
 	expired      bool
-	agreed       bool // all answers were equal, but a Paxos ballot may undo some
-	canAskOthers bool // the level can be met without the owners that reported a ballot
+	agreed       bool // all answers were equal, but some owners reported an unfinished Paxos ballot
+	canAskOthers bool // the level can be met without the owners that reported an unfinished Paxos ballot
 
 	polls  int
 	search quorumSearchState
 }
 
-// An quorumSearchState tracks a read's attempt to form a quorum without the owners that reported an unfinished
-// Paxos ballot.
+// A quorumSearchState says whether a read has tried to avoid Paxos by reading from a different quorum, one in which
+// no owner reports an unfinished ballot.
 type quorumSearchState uint8
 
 const (
@@ -43,7 +43,7 @@ type readStep uint8
 
 const (
 	stepAnswer      readStep = iota // repair stale owners and return
-	stepFail                        // fail, unless there is a newer epoch
+	stepFail                        // fail the read, or retry it if the cluster has a newer epoch
 	stepAwaitMemory                 // wait for memory and retry
 	stepRetry                       // retry at once
 	stepRetryWithoutDigests
@@ -52,7 +52,8 @@ const (
 	stepBallot
 )
 
-// nextStep returns the step that the read must take (rule: firm).
+// nextStep decides whether the read returns its record, fails, retries or runs Paxos. Among other things, it keeps
+// the read from returning a record that an unfinished Paxos ballot could still undo (rule: firm).
 func (f readSummary) nextStep() readStep {
 	switch {
 	case f.lacksMemory:
@@ -77,16 +78,16 @@ func (f readSummary) nextStep() readStep {
 	case f.chosen:
 		return stepAnswer
 	case f.agreed && f.search == notSearched && f.canAskOthers:
-		// Try the other owners before running Paxos. Typically only one owner doubts its answer, because it forgot
-		// its promises in a crash.
+		// The answers agree, but some owner cannot rule out an unfinished Paxos ballot. Usually that is a single
+		// owner that forgot its promises in a crash, so try a quorum without it before running Paxos.
 		return stepAskOthers
 	}
 	return f.chooseRereadOrPaxos()
 }
 
-// chooseRereadOrPaxos decides whether to reread or to run Paxos when the record is not known to be chosen. If the
-// owners agree, a Strong read runs Paxos at once: the conflicting ballots' leases have expired, so waiting is
-// unlikely to help.
+// chooseRereadOrPaxos decides whether to read again or to run Paxos when the record is not known to be chosen. If
+// the owners hold the same record but report an unfinished ballot, a Strong read runs Paxos at once. That ballot's
+// accept is already overdue, so more waiting is unlikely to help.
 func (f readSummary) chooseRereadOrPaxos() readStep {
 	differ := f.levelMet && !f.agreed
 	if f.polls < maxReadPolls && (differ || !f.strong) {

@@ -13,18 +13,20 @@ import (
 
 // A strongMutation tracks a change to a counter, set or map across its Paxos attempts.
 //
-// A change whose own ballot was not chosen is given a new dot before it is acknowledged (rule: renewed-dot).
-// TestSimChangeOutlastsALostBallot shows why:
+// If a change takes effect although its own ballot failed, it gets a new dot (write ID) before it is acknowledged
+// (rule: renewed-dot). Otherwise it could be lost, as in TestSimChangeOutlastsALostBallot:
 //
-//  1. An element is added under ballot 10, which is preempted. Owner A has the record.
-//  2. Ballot 20 lacks the element, and reaches only C. There a change at One is made on top of it. All ballots share
-//     one actor, so the context of that change claims the dot 10.
-//  3. Ballot 30 finds the record of ballot 10 at A, and is chosen. So the element has taken effect.
-//  4. A merge with C's change would take the element under the dot 10 for removed.
+//  1. Ballot 10 adds an element to a set with dot 10, reaches only owner A, and is preempted.
+//  2. Ballot 20 lacks the element, and reaches only C. A write at level One builds on it there. All ballots share one
+//     version vector entry, so that write appears to have seen dot 10.
+//  3. Ballot 30 finds the element at A, and is chosen. So the element has taken effect.
+//  4. C's value has seen dot 10 but lacks the element, so merging with it would remove the element.
 type strongMutation struct {
-	*crdt.Mutation              // nil if a Redis script has added no item
-	dots           []vclock.Dot // the dots of all attempts so far
-	value          valueBuffer  // scratch space for the new value
+	// Mutation is the change to apply. For a Redis script it describes the items that the script added, and is nil
+	// if there are none.
+	*crdt.Mutation
+	dots  []vclock.Dot // the write IDs that the mutation has used in its attempts so far
+	value valueBuffer  // scratch space for the new value
 }
 
 // lastUsableStamp is the highest timestamp that a mutation accepts in a stored CRDT, which leaves room to increment
@@ -32,19 +34,20 @@ type strongMutation struct {
 // timestamp.
 const lastUsableStamp = math.MaxUint64 - 1<<32
 
-// issueDot returns and remembers the mutation's dot for this attempt: f's ballot, or above+1 if that is higher.
+// issueDot returns and remembers the dot (write ID) for this attempt of the mutation. Its timestamp is the Paxos
+// ballot number, or above+1 if that is higher.
 func (c *strongMutation) issueDot(f *paxos.PrepareResult, above uint64) vclock.Dot {
 	d := paxos.Dot(max(f.Ballot, above+1))
 	c.dots = append(c.dots, d)
 	return d
 }
 
-// assignDotToScriptItems gives the items that a Redis script added to a CRDT the dot (write ID) of the current Paxos
-// ballot. It remembers them as the mutation, and returns the value to write.
+// assignDotToScriptItems tags the items that a Redis script added to a CRDT with the dot (write ID) of the current
+// Paxos ballot. It records the items in c.Mutation, and returns the value to write.
 //
-// The script does not know the ballot, so it uses provisional dots just above the key's version. A concurrent
-// change may appear to have seen those dots, because it has seen a no-op or a failed ballot. Merging with that
-// change would remove the items.
+// The script does not know the ballot, so it uses provisional dots just above the key's version. They cannot stay.
+// All ballots share one version vector entry, so a concurrent write that has seen any higher ballot, even a no-op
+// or a failed one, appears to have seen and removed the items.
 func (c *strongMutation) assignDotToScriptItems(f *paxos.PrepareResult, alive []vclock.Sibling, value []byte) []byte {
 	state, err := crdt.Decode(value)
 	newest := state.Context().Max()
@@ -70,14 +73,14 @@ func (c *strongMutation) assignDotToScriptItems(f *paxos.PrepareResult, alive []
 // differ.
 func mergedCausalContext(alive []vclock.Sibling) (seen vclock.History) {
 	for _, s := range alive {
-		state, _ := crdt.Decode(s.Value) // A value that is no CRDT has an empty context.
+		state, _ := crdt.Decode(s.Value) // The error is ignored: a value that is not a CRDT adds nothing.
 		seen = seen.Join(state.Context())
 	}
 	return seen
 }
 
-// renewDotOrFail gives the mutation a new dot once an earlier attempt is known to have taken effect. It implements
-// strongCall.confirm.
+// renewDotOrFail gives the mutation a new dot (write ID) when a retry finds that an earlier attempt took effect. If
+// that is impossible, it fails the call with an unknown outcome.
 func (c *strongMutation) renewDotOrFail(call *strongCall, f *paxos.PrepareResult, now time.Time) (callDecision, error) {
 	d, err := c.renewDot(f, now, call.out.wrote.Max())
 	if err != nil {
@@ -87,8 +90,9 @@ func (c *strongMutation) renewDotOrFail(call *strongCall, f *paxos.PrepareResult
 	return d, nil
 }
 
-// renewDot gives a new dot (write ID) to a mutation that has already taken effect in f. applied identifies the
-// record in which it took effect. It returns errOutcomeUnknown if a merge may have removed the mutation since.
+// renewDot returns a decision that tags the items added by an earlier, successful attempt with a new dot (write
+// ID), so that later merges keep them. f holds the key's current record, and applied identifies the earlier
+// attempt's write. It returns errOutcomeUnknown if a merge may already have removed the items.
 func (c *strongMutation) renewDot(f *paxos.PrepareResult, now time.Time, applied vclock.Dot) (callDecision, error) {
 	if !c.addsItem() {
 		return callDecision{}, nil
@@ -99,7 +103,8 @@ func (c *strongMutation) renewDot(f *paxos.PrepareResult, now time.Time, applied
 	state, found := state.See(f.History).Renew(*c.Mutation, old, c.issueDot(f, state.Context().Max().Stamp))
 	switch {
 	case len(alive) == 0 && !slices.ContainsFunc(f.Siblings, siblings.IsEmptyCollectionDelete):
-		// The key was deleted or has expired since, so there is no item to renew.
+		// The key was deleted or has expired since the mutation took effect, so no item is left that needs a new
+		// ID.
 		return callDecision{}, nil
 	case !found && f.MayIncludeWriteAfter(applied):
 		return callDecision{}, errOutcomeUnknown
@@ -107,8 +112,9 @@ func (c *strongMutation) renewDot(f *paxos.PrepareResult, now time.Time, applied
 		// A value of another type has replaced the mutated value.
 		return callDecision{}, nil
 	}
-	// A single value keeps its version, since callers see no change and their conditions must still hold. A merge
-	// of several siblings may look different, so it gets a new version.
+	// If the key has a single value, keep its version. Only internal IDs change, so conditional writes based on
+	// that version must still succeed. Merging several siblings may change the content, so the merge gets a new
+	// version.
 	renewed := vclock.Sibling{Value: state.Append(nil), Deadline: siblings.LastDeadline(alive)}
 	if len(alive) == 1 {
 		renewed.Dot = alive[0].Dot
@@ -116,7 +122,7 @@ func (c *strongMutation) renewDot(f *paxos.PrepareResult, now time.Time, applied
 	return callDecision{renew: &paxos.Value{Sibling: renewed, Causal: true}}, nil
 }
 
-// addsItem reports whether the mutation adds a count, element or value that is tagged with its dot.
+// addsItem reports whether there is a mutation, and it adds a count, set element or map value.
 func (c *strongMutation) addsItem() bool { return c.Mutation != nil && addsItem(c.Mutation) }
 
 // addsItem reports whether a mutation adds a count, an element or a value. A removal does not.

@@ -14,9 +14,9 @@ import (
 )
 
 const (
-	// initialLease is how long the owners make other ballots wait for a promised Paxos ballot, not counting round
-	// trips. It thus limits the delay that a crashed proposer causes. A queue doubles its lease whenever it proves
-	// too short.
+	// initialLease is the lease that a Paxos ballot first asks for, not counting round trips. After promising a
+	// ballot, an owner makes competing ballots wait until the accept arrives or the lease ends. The lease thus
+	// limits the delay that a crashed proposer causes. A proposer doubles it whenever it proves too short.
 	initialLease = 100 * time.Millisecond
 	// maxBallotAhead limits how far in the future a Paxos ballot's timestamp is when it reaches the owners. A
 	// proposer that keeps losing to last-writer-wins writes picks future timestamps, to get above the writes in
@@ -28,7 +28,8 @@ const (
 	// timestamp, before it uses the current time. Several tries may be needed, because each refusal reveals only one
 	// timestamp to exceed.
 	maxLowBallots = 6
-	// slowAccept is the duration above which an accept may outlast even the longest lease.
+	// slowAccept is the duration above which a Paxos accept counts as slow. It may then take longer than the owners
+	// are willing to hold off competing ballots.
 	slowAccept = paxos.MaxLease / 2
 )
 
@@ -38,9 +39,12 @@ const (
 // A mistake here cannot break linearizability, because owners refuse ballots that are too low. It can only waste
 // time, or overwrite a write that no majority has acknowledged.
 type retryState struct {
-	failed         int           // number of preempted ballots, except low ballots
-	lease          time.Duration // minimum lease of the next ballot
-	above          uint64        // the next ballot must be above this timestamp
+	// failed counts preempted ballots, and determines the backoff. Ballots that were deliberately chosen as low as
+	// possible are expected to fail, and are not counted.
+	failed int
+	// lease is the minimum time for which the next ballot asks the owners to hold off competing ballots.
+	lease          time.Duration
+	above          uint64 // the next ballot must be above this timestamp
 	fastestPrepare time.Duration
 
 	// oneWayLatency is the latency to the owners, and is set after a Paxos ballot has lost a race. It is added to
@@ -49,14 +53,20 @@ type retryState struct {
 	oneWayLatency time.Duration
 
 	slowLosses    int           // number of preempted accepts that took longer than slowAccept
-	pauseForRival time.Duration // delay before the next ballot; see notePreemptedAccept
+	pauseForRival time.Duration // how long to wait before the next ballot, so that a competing proposer can finish
 
 	hadCancelledBatch bool // a call left or timed out before its batch was sent
 
-	onlyNoOp   bool   // the last batch had nothing to write
-	lowBallots int    // number of ballots tried just above the record
-	lowAbove   uint64 // the next low ballot must be above this timestamp
-	released   uint64 // the ballot that was released in favour of a lower ballot
+	onlyNoOp bool // the last batch had nothing to write
+	// lowBallots counts the attempts to use a ballot just above the stored record's timestamp, instead of the
+	// current time. Batches that write nothing do that, so that they do not overwrite newer writes.
+	lowBallots int
+	// lowAbove is the highest timestamp known to be stored or promised for the key. A batch that wants the lowest
+	// possible ballot picks one just above it.
+	lowAbove uint64
+	// released is the ballot that this proposer gave up in order to retry with a lower one, after finding that it
+	// had nothing to write.
+	released uint64
 	// returnedToCurrentTime is set once the proposer has given up on ballots just above the record, and gone back to
 	// ballots at the current time.
 	returnedToCurrentTime bool
@@ -81,15 +91,17 @@ func (p *ballotPhase) backOff() error {
 	return p.failure.Because(cmp.Or(run.ContextErr(p.ctx), errs.Timeout))
 }
 
-// chooseBallot fills in the prepare of a batch. Ballots need not be issued by this node's clock, since the
-// owners promise none twice. So a node whose own timestamps are wrong can propose too.
+// chooseBallot picks the ballot number and lease for b's Paxos prepare. Ballot numbers are timestamps. They need
+// not be issued by this node's clock, since no owner promises a number twice. So even a node with a wrong clock can
+// propose.
 //
 // The first ballot is the current time, and retries are slightly ahead of it. A batch that writes nothing takes the
-// lowest ballot that the owners allow (rule: low-seal). The test case "a strong read beside a lone write" shows why:
+// lowest ballot that the owners allow (rule: low-seal). The test case "a strong read beside a lone write" shows
+// why:
 //
 //  1. Owners A and B hold a value with the timestamp 10, which a read must re-propose.
-//  2. A put at One with the timestamp 50 is acknowledged, and only C has it.
-//  3. A no-op under ballot 60 would bring the old value above that put. One under ballot 20 does not.
+//  2. A put at level One with the timestamp 50 is acknowledged, and only C has it.
+//  3. Re-proposing the old value under ballot 60 would overwrite that put. Under ballot 20 it does not.
 func (p *ballotPhase) chooseBallot(b *batch) {
 	q := p.queue
 	key := p.failure.Key
@@ -152,8 +164,9 @@ func (p *ballotPhase) getPromises(b *batch) (err error) {
 		err = errPreempted
 		q.oneWayLatency = furthest / 2
 	case b.refusedBy != 0:
-		// Estimate the latency from the prepare's duration, if that is less than the round trip to the furthest
-		// owner. A proposer with a nearby majority then does not move its ballots needlessly far into the future.
+		// The next ballot's timestamp is moved ahead by the latency to the owners, so that it is not outdated on
+		// arrival. Use the prepare's duration if it is less than the round trip to the furthest owner, because a
+		// nearby majority is enough.
 		q.oneWayLatency = max(q.oneWayLatency, min(took, furthest)/2)
 	}
 	q.hasPrepared = true
@@ -174,24 +187,26 @@ func (b *batch) foundRecentPlainWrite(roundTrip time.Duration) bool {
 	return b.found.IsPlain() && !last.Strong() && vclock.StampTime(b.Ballot).Sub(vclock.StampTime(last.Stamp)) < 2*roundTrip
 }
 
-// noteRefusedPrepare records the timestamp of the promise or record that refused a prepare. refusedBy is 0 if there was no
-// refusal.
+// noteRefusedPrepare makes the next ballot exceed refusedBy, the timestamp of the promise or record for which an
+// owner refused the prepare. refusedBy is 0 if no owner refused.
 func (r *retryState) noteRefusedPrepare(refusedBy uint64) {
 	r.above = max(r.above, refusedBy)
-	// Ignore a refusal caused by this queue's own ballot, whose release is still in flight.
+	// An owner may have refused because of this proposer's own previous ballot, if the message that releases that
+	// ballot has not arrived yet. There is no need to exceed that ballot.
 	if refusedBy != r.released {
 		r.lowAbove = max(r.lowAbove, refusedBy)
 	}
-	// Go back to a Paxos ballot at the current time, because the key has changed since the calls chose to write
-	// nothing, and new calls may have joined. A distant proposer that kept using the lowest possible ballot would
-	// always lose to nearby proposers.
+	// The proposer had nothing to write, and so tried the lowest possible ballot, but someone else has used the key
+	// since. Go back to a ballot at the current time: the calls may now want to write, and new calls may have
+	// joined. Also, a distant proposer that kept using the lowest ballot would always lose to nearby proposers.
 	if r.onlyNoOp && refusedBy > r.released && !r.returnedToCurrentTime {
 		r.onlyNoOp = false
 		r.returnedToCurrentTime = true
 	}
 }
 
-// adjustAfterBatch adjusts the next Paxos ballot according to the step that batch b took.
+// adjustAfterBatch records why batch b must be retried, if it must, so that the next Paxos ballot is higher, lower
+// or has a longer lease as needed.
 func (r *retryState) adjustAfterBatch(b *batch, step paxos.BatchStep) {
 	r.onlyNoOp = false
 	switch step {
@@ -211,13 +226,13 @@ func (r *retryState) adjustAfterBatch(b *batch, step paxos.BatchStep) {
 // lengthenLease makes the next Paxos ballot request twice the lease of b.
 func (r *retryState) lengthenLease(b *batch) { r.lease = min(2*b.Lease, paxos.MaxLease) }
 
-// notePreemptedAccept records the duration of a preempted accept. If syncs outlast leases, two proposers can preempt
-// each other forever. So from its second slow loss on, a queue pauses long enough for its rival's accept. See
-// TestSimReadBesideASlowTouch:
+// notePreemptedAccept records the duration of a Paxos accept that lost to a higher ballot. From the second slow
+// accept on, the proposer pauses long enough for its competitor to finish. Otherwise slow disks could make two
+// proposers preempt each other forever, as in TestSimReadBesideASlowTouch:
 //
-//  1. The owners sync the record of ballot 10. Meanwhile its lease ends, and they promise ballot 20.
+//  1. The owners take so long to sync ballot 10 that they stop holding off competitors, and promise ballot 20.
 //  2. The proposer of ballot 10 learns that it has lost, and prepares ballot 30 at once.
-//  3. The owners are still syncing the record of ballot 20, whose lease ends likewise.
+//  3. Ballot 30 preempts ballot 20 in the same way.
 func (r *retryState) notePreemptedAccept(took time.Duration) {
 	if took <= slowAccept {
 		return

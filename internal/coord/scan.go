@@ -43,16 +43,16 @@ type Scan struct {
 	detail  owner.ValueDetail
 	packing Packing
 	prefix  string // the key prefix that is sent to the owners
-	name    string // Query.NamePrefix, which is a suffix of prefix
+	name    string // the prefix that a key's name within its key group must have
 	after   string // all keys up to this key have been returned
 	lo      uint64 // the first token of the next page
-	end     uint64 // the last token that may have the prefix
+	end     uint64 // the last token (key hash) at which a matching key can be stored
 	span    int    // maximum number of partitions in the next page
 	wait    time.Duration
-	short   bool // the next page is a short first page; see Query.ShortFirstPage
+	short   bool // the next page is the first, and the caller asked for it to be small
 	// failureCounts counts, by UID, how often an owner has failed or kept the scan waiting.
 	failureCounts map[uint64]int
-	// olderVersion holds the UIDs of the owners whose version does not support owner.OpScanKeys.
+	// olderVersion holds the UIDs of the owners whose software is too old to send smaller pages or to omit values.
 	olderVersion map[uint64]bool
 }
 
@@ -83,7 +83,8 @@ func (c *Coordinator) NewScan(level Level, q Query) *Scan {
 	s.olderVersion = map[uint64]bool{}
 	s.lo, s.end = group.TokenRange(q.Prefix)
 	s.end = min(s.end, store.LastToken)
-	// Use a short page only for the scan of one key group, which is recognized by its narrow token range.
+	// Request a small first page only when scanning one key group (keys that are stored together). Such a scan is
+	// recognized by its narrow token range.
 	s.short = q.ShortFirstPage && s.end-s.lo <= math.MaxUint32
 	if q.After != "" {
 		s.lo = max(s.lo, ring.Token(q.After))
@@ -91,12 +92,12 @@ func (c *Coordinator) NewScan(level Level, q Query) *Scan {
 	return s
 }
 
-// Detail returns the scan's Query.Detail.
+// Detail returns how much of each value the scan returns.
 func (s *Scan) Detail() owner.ValueDetail { return s.detail }
 
 // NextPage returns the next records, including tombstones, and reports whether more follow. After errs.DataLoss the
-// scan can continue with the next partition. The caller owns the values, which replace the previous page in the
-// room.Claim of ctx, if any. Call FreePage when done.
+// scan can continue with the next partition. The caller owns the values, and should call FreePage when done. If ctx
+// has a memory budget, this page is charged to it instead of the previous page.
 func (s *Scan) NextPage(ctx context.Context) (records []ScannedRecord, more bool, err error) {
 	f := Failure{Op: OpScan, Key: s.after, Level: s.level}
 	claim := room.Of(ctx)
@@ -128,8 +129,8 @@ func (s *Scan) readPage(ctx context.Context, f Failure, deadline time.Time) (rec
 	failed := map[uint64]error{} // owners, by UID, that have failed for this page
 	for range MaxAttempts + 2*replica.MaxOwners {
 		v, err := s.coord.ViewForRead(ctx, s.level, deadline)
-		// Fail if this node cannot tell the time. Unlike a Get, a scan is not forwarded to a node with a better
-		// clock.
+		// Fail if this node has no reliable time with which to check expiry. Unlike a Get, a scan is not forwarded
+		// to a node with a better clock.
 		err = cmp.Or(err, s.coord.cluster.CheckTime())
 		if err != nil {
 			return nil, false, f.Because(err)
@@ -138,7 +139,8 @@ func (s *Scan) readPage(ctx context.Context, f Failure, deadline time.Time) (rec
 		chosen, spare, tooFew := s.chooseOwners(v, p, failed, &f)
 		switch {
 		case tooFew != nil && len(failed) > 0 && s.span > 1:
-			// The owners may have failed because of a later partition, so retry with only the first.
+			// The request covered several partitions, and any of them may have caused the failures. Retry with only
+			// the first partition.
 			s.span = 1
 			clear(failed)
 			continue
@@ -180,8 +182,8 @@ func (s *Scan) readPage(ctx context.Context, f Failure, deadline time.Time) (rec
 		filled := s.fractionOfPageFilled(pages)
 		records, last, err := s.mergeAndRepair(ctx, tr, pages)
 		if errors.Is(err, errs.DataLoss) {
-			// Retry, because the owners have only now discovered the corruption. Their next pages end just before
-			// it.
+			// Rereading a key revealed that its copies are corrupt. Request the page again: the owners now know
+			// about the corruption, and will return the keys before it.
 			continue
 		} else if err != nil {
 			return nil, false, err
@@ -281,8 +283,9 @@ func (s *Scan) chooseOwners(v *cluster.View, p int, failed map[uint64]error, f *
 	return chosen, hasSpareOwners, err
 }
 
-// scanRank is like Target.Rank, but ranks an owner with a full volume after the other nearby owners. It may lack
-// many values, each of which would need a reread.
+// scanRank returns the sort key by which a scan picks owners, lowest first. It follows Target.Rank, but puts an
+// owner with a full disk after the other nearby owners. Such an owner may lack many values, and the scan would have
+// to reread each of them.
 func scanRank(t *cluster.Target) int {
 	const near = 1
 	if t.Full && t.Rank() <= near {
@@ -322,23 +325,25 @@ func (s *Scan) Resume(token uint64) { s.lo = max(s.lo, token) }
 // how many ranges will fit.
 
 const (
-	// readAheadGrowth limits one read-ahead to this multiple of the tokens already read for the page.
+	// readAheadGrowth limits how far a scan extrapolates. One read-ahead covers a token range at most this many
+	// times as wide as the range already read for the page.
 	readAheadGrowth = 32
 	// readAheadFill is the fraction of a page that read-ahead aims to fill. The rest allows for a wrong prediction.
 	readAheadFill = 0.75
 	// readAheadBytes limits the replies that read-ahead holds in memory. Further replies are dropped.
 	readAheadBytes = pageCopies * owner.PageBytes
-	// minPrefixedFraction is the minimum share of a page that a prefix scan charges for each non-empty token range,
-	// even if no key matched. Owners do not report how many keys they skipped, so this is what limits the work per
-	// page.
+	// minPrefixedFraction limits the work per page of a prefix scan that matches few keys. Owners do not report how
+	// many keys they skipped. So each non-empty token range counts as filling at least this fraction of the page,
+	// even if no key matched.
 	minPrefixedFraction = 1.0 / 64
 )
 
-// readAhead appends further token ranges to a page. The tokens from first to s.lo have filled the given fraction of
-// it. It stops at the first error or delay, which the next page then handles.
+// readAhead fills up a partly filled page by appending records from the following token ranges. The page starts at
+// the token first, and filled is the fraction of it that is already used. readAhead stops at the first error or
+// slow owner, and leaves that range to the next page.
 func (s *Scan) readAhead(ctx context.Context, records []ScannedRecord, first uint64, filled float64, began, deadline time.Time) []ScannedRecord {
-	// Scale the wait by how long the first range took. Use at most half of the time, so that the page reaches the
-	// caller well before its deadline.
+	// Wait longer for the owners if the page's first token range was slow. Stop reading ahead after half of the
+	// call's timeout, so that the page reaches the caller well before its deadline.
 	wait := max(s.wait, pageWaitFactor*run.Since(began))
 	end := began.Add(deadline.Sub(began) / 2)
 	for s.lo <= s.end && filled < readAheadFill && run.Now().Before(end) {

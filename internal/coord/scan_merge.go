@@ -41,7 +41,8 @@ func (s *Scan) mergePages(pages []scanPage, last []byte) (records []ScannedRecor
 		var rec *replica.Record
 		agreed := true
 		if common := popCommonRecord(pages); common != nil {
-			// No check against last is needed, because the key is also in the shortest page, which ends at last.
+			// This key is in every owner's page, so it cannot lie beyond the end of the shortest page, where the
+			// merge must stop.
 			key = common.Key
 			rec = &common.Record
 			if s.detail != owner.Values {
@@ -95,11 +96,11 @@ func (s *Scan) popAndMergeKey(r *replica.Read, key []byte, pages []scanPage, hor
 	r.Reset(replica.Need{Count: len(pages)}, len(pages))
 	for i := range pages {
 		if p := &pages[i]; len(p.Records) > 0 && bytes.Equal(p.Records[0].Key, key) {
-			r.Answer(i, s.detail.TruncateValues(p.Records[0].Record)) // Some owners send full values.
+			r.Answer(i, s.detail.TruncateValues(p.Records[0].Record)) // The owner may have sent the whole value.
 			p.Records = p.Records[1:]
 		} else {
-			// An owner without a record agrees with a tombstone that is old enough to have been purged, but never
-			// with a value.
+			// This owner has no record of the key. That is no mismatch if the other owners hold a tombstone old
+			// enough for this owner to have purged it. It is always a mismatch if they hold a value.
 			r.Absent(i, p.Dot.Stamp)
 		}
 	}
@@ -118,7 +119,8 @@ func firstKey(pages []scanPage) (first []byte) {
 			continue
 		}
 		key := pages[i].Records[0].Key
-		// Most keys are equal, so test for equality first. CompareKeys has to hash both keys.
+		// The pages usually begin with the same key, so test for equality first. CompareKeys is slower, because it
+		// hashes both keys.
 		if first == nil || (!bytes.Equal(key, first) && store.CompareKeys(key, first) < 0) {
 			first = key
 		}

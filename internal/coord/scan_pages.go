@@ -17,20 +17,21 @@ import (
 	"example.com/kvstore/replica"
 )
 
-// smallPageBytes is the largest page that should arrive as fast as a point read, and so serves as a latency sample.
+// smallPageBytes is the largest page whose response time is recorded as a sample of the owner's latency. Pages up
+// to this size should arrive as fast as a single-key read.
 const smallPageBytes = 64 << 10
 
 // A scanPage is one owner's answer to a scan.
 type scanPage struct {
 	replica.ScanReply
 	memory   *owner.Arena // backs the records; mergeAndRepair frees it
-	incoming bool         // see cluster.Target
-	maxBytes int          // the bytes that were asked for
+	incoming bool         // the owner is still receiving the partition in a move
+	maxBytes int          // the size limit in the request for this page
 	keyBytes int
 	bytes    int // total size of the keys and values
 }
 
-// computeSizes sets the page's sizes.
+// computeSizes sets p.keyBytes and p.bytes from the page's records.
 func (p *scanPage) computeSizes() {
 	for i := range p.Records {
 		p.keyBytes += len(p.Records[i].Key)
@@ -42,7 +43,7 @@ func (p *scanPage) computeSizes() {
 type tokenRange struct {
 	lo, hi  uint64
 	owners  []cluster.Target
-	step    pace.Step // selects a page size that suits all owners
+	step    pace.Step // how many times the page size is halved to suit the slowest owner
 	asked   time.Time
 	replies chan pageReply // buffered for all owners; never closed
 }
@@ -84,7 +85,9 @@ func (s *Scan) requestPages(v *cluster.View, ranges []*tokenRange, budget *atomi
 					t.NoteListing(run.Now(), run.Since(tr.asked))
 				}
 				if err == nil && got.More && !pageMakesProgress(&q, got.Last) {
-					err = replica.ErrMalformed // the same page would be asked for without end
+					// Reject a reply that does not advance the scan. Otherwise the same page would be requested
+					// forever.
+					err = replica.ErrMalformed
 				}
 				if budget != nil && budget.Add(-int64(p.bytes)) < 0 {
 					p = scanPage{}
@@ -122,8 +125,8 @@ func (s *Scan) requestPages(v *cluster.View, ranges []*tokenRange, budget *atomi
 	}
 }
 
-// newPageArena returns the buffer for one page of a request for the given number of ranges. Only a single range uses
-// the pool, or hundreds of short pages would each pin a large pooled buffer.
+// newPageArena returns the memory for one owner's page, when rangeCount token ranges are requested at once. It uses
+// the pool only for a single range. Otherwise hundreds of small pages would each hold on to a large pooled buffer.
 func newPageArena(rangeCount int) *owner.Arena {
 	if rangeCount > 1 {
 		return new(owner.Arena)
@@ -208,8 +211,9 @@ func (tr *tokenRange) awaitPages(ctx context.Context, until time.Time) (pages []
 	return pages, answers
 }
 
-// shrinkPages reduces the page size of remote owners after a slow page, for later scans too. A link or disk may be
-// too slow to deliver or repair a full page in time. If answers is not nil, only late owners are affected.
+// shrinkPages makes this and later scans request smaller pages from the range's remote owners, if the current page
+// has taken long. A link or disk may be too slow to deliver or repair a full page in time. If answers is not nil,
+// only the owners that did not answer in time are affected.
 func (tr *tokenRange) shrinkPages(answers []Answer) {
 	if run.Since(tr.asked) < firstPageWait {
 		return
@@ -222,11 +226,11 @@ func (tr *tokenRange) shrinkPages(answers []Answer) {
 	}
 }
 
-// recordFullPageLatency records the latency of a full page. The page size grows again if a page twice as large would arrive
-// well within firstPageWait.
+// recordFullPageLatency records how long the owners took to send a page that reached its size limit. If that limit
+// was reduced earlier, it grows again once a page twice as large would arrive well within firstPageWait.
 func (tr *tokenRange) recordFullPageLatency() {
-	// The Answered method doubles its time limit for each halving of the page size. Shift right to cancel that,
-	// because a scan's wait does not depend on the page size.
+	// Pages.Answered assumes that the timeout doubles each time the page size is halved. A scan's timeout is the
+	// same for all page sizes, so halve the base timeout as many times to compensate.
 	usual := 2 * firstPageWait >> tr.step
 	for _, t := range tr.owners {
 		t.Health.Allowances.Pages.Answered(tr.step, run.Since(tr.asked)-t.RoundTrip(), usual)
@@ -257,7 +261,7 @@ func (s *Scan) mergeAndRepair(ctx context.Context, tr *tokenRange, pages []scanP
 	case errors.Is(err, errs.Timeout):
 		tr.shrinkPages(nil)
 		if good > 0 {
-			clear(records[good:]) // FreePage clears only the returned part
+			clear(records[good:]) // FreePage will not see these records, so drop their references now.
 			return records[:good], []byte(records[good-1].Key), nil
 		}
 	case err == nil && last != nil && !s.short:
@@ -283,7 +287,8 @@ func (s *Scan) rereadRecords(ctx context.Context, records []ScannedRecord, index
 		}
 		got, err := s.coord.get(ctx, records[i].Key, s.level)
 		if s.detail != owner.Values {
-			got = copyAsReadResult(s.detail.TruncateValues(got.Record), 0) // a copy, which does not keep the whole value in memory
+			// Copy the truncated value, so that it does not keep the whole value in memory.
+			got = copyAsReadResult(s.detail.TruncateValues(got.Record), 0)
 		}
 		records[i].Record = got.Record
 		replaced[i] = err == nil

@@ -24,7 +24,8 @@ func (r *runTimeEstimate) load() time.Duration { return time.Duration(r.nanos.Lo
 // observe records the run time of a function that has returned.
 func (r *runTimeEstimate) observe(took time.Duration) { r.nanos.Store(int64(max(took, r.load()/2))) }
 
-// hangTimeout returns how long the next function is worth waiting for, before it is assumed to hang.
+// hangTimeout returns how long other calls wait for the key's next Update function before they assume that it
+// hangs.
 func (r *runTimeEstimate) hangTimeout() time.Duration {
 	return min(max(2*r.load(), initialLease), maxSharedLease)
 }
@@ -38,8 +39,8 @@ func (q *keyQueue) reorderLocked() {
 	if len(q.calls) < 2 || (took < reorderAbove && !q.hasRejoined) {
 		return
 	}
-	// Keep the order if any call has already sent a write. If that call missed the next batch, it could no longer
-	// tell whether its write took effect. See markWritesSentLocked.
+	// Keep the order if any call is retrying a write that it has already sent. That call must stay in the next
+	// batch, which will overwrite the entry in the value's header that shows whether the write took effect.
 	if anyHasSentWrite(q.calls) {
 		return
 	}

@@ -17,14 +17,14 @@ type Stopwatch struct {
 // StartStopwatch returns a Stopwatch for an Update that begins now.
 func StartStopwatch() Stopwatch { return Stopwatch{began: run.Now()} }
 
-// NoteRun records a run of the function that began at since and has just ended.
+// NoteRun records that the Update function ran from start until now.
 func (s *Stopwatch) NoteRun(start time.Time) {
 	s.ran += run.Since(start)
 	s.runs++
 }
 
-// SlowFunctionError returns an explanatory error if the function used over 80% of the time until the deadline.
-// Otherwise it returns nil, and the owners are to blame.
+// SlowFunctionError returns an error that blames the Update function for a timeout, if the function used over 80%
+// of the time until the deadline. Otherwise it returns nil.
 func (s *Stopwatch) SlowFunctionError(deadline time.Time) error {
 	if s.runs == 0 || s.ran <= deadline.Sub(s.began)*4/5 {
 		return nil

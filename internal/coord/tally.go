@@ -38,17 +38,17 @@ func ReplicaErrors(targets []cluster.Target, answers []Answer, start time.Time) 
 type writeReply struct {
 	err          error              // nil if the owner has the write
 	unsure       bool               // the owner may have the write despite err
-	newer        vclock.Dot         // the conflicting dot, if err is Superseded
-	parentStatus paxos.ParentStatus // valid if err is Superseded
+	newer        vclock.Dot         // the newer write or Paxos ballot that the owner has, if err is Superseded
+	parentStatus paxos.ParentStatus // whether readers could ever see the write at the owner, if err is Superseded
 	epoch        uint64             // the owner's epoch
 	contested    bool               // the owner stored a causal write while a ballot was in progress
-	// overwritten means that a newer write arrived before this read repair, so the original writer may retry with a
-	// new timestamp.
+	// overwritten is set in the reply to a read repair if the owner received a newer write first. The repaired
+	// record is then unsafe to return, because its writer may still retry it with a new timestamp.
 	overwritten bool
 }
 
-// newWriteReply interprets an owner's reply. It is the only place that decodes the paxos.ParentStatus of a
-// rejection.
+// newWriteReply converts an owner's reply to a writeReply. In a rejection, newer identifies the conflicting write
+// or ballot, and also encodes whether the rejected write was ever visible. Only this function decodes that.
 func (c *Coordinator) newWriteReply(status replica.Status, newer vclock.Dot, epoch uint64) writeReply {
 	switch {
 	case status == replica.OK:
@@ -76,39 +76,45 @@ type tally struct {
 	need  replica.Need
 	start time.Time
 
-	// These describe the write, and are set before the first answer.
+	// The next group of fields describes the write, and is set before the first answer arrives.
 
-	// orderedWithPaxos means that the write must be ordered with Paxos writes. After a conflict with a ballot it
-	// must not simply be retried, because that ballot may already have read it (rule: plain-once).
-	orderedWithPaxos         bool
-	isAccept                 bool // the write is a Paxos accept, which never gets a new timestamp
-	isReadRepair             bool
-	ignoresForgottenPromises bool // see Level.ignoresForgottenPromises
+	// orderedWithPaxos is set if the write needs a majority, and so must be ordered consistently with Paxos writes.
+	// If it conflicts with a ballot, that ballot may already have read it, and a simple retry could apply it twice
+	// (rule: plain-once).
+	orderedWithPaxos bool
+	isAccept         bool // the write is a Paxos accept, which never gets a new timestamp
+	isReadRepair     bool
+	// ignoresForgottenPromises makes a read repair count as acknowledged if an owner rejects it only because it may
+	// have forgotten a Paxos promise in a crash. It is set at LocalOne and LocalQuorum.
+	ignoresForgottenPromises bool
 	// earlierResponders marks the owners whose answer counts as an acknowledgement even if they hold a newer write.
-	// Usually they are the owners that answered an earlier attempt: see plainWrite.responders.
+	// Usually these owners answered an earlier attempt. Any newer write has reached them since, and is therefore
+	// concurrent with this call.
 	earlierResponders uint64
-	// earlierReports holds what the owners reported in earlier attempts under the same dot, or is nil.
+	// earlierReports says at which owners readers could see the write, according to earlier attempts with the same
+	// timestamp. It is nil in the first attempt.
 	earlierReports *writeVisibilityReports
 
 	// The remaining fields summarize the answers.
 
-	answers []Answer // by target
+	answers []Answer // indexed like the write's targets
 	pending int
-	stored  uint64 // the owners that have voted or rejected the write
-	// These bit masks group the owners by their report of whether the write was ever visible (see
-	// paxos.ParentStatus). An acknowledgement counts as used.
+	stored  uint64 // a bit for each owner that stored the write, even if it also has a newer one
+	// wasVisible marks the owners that acknowledged the write or report that readers could once see it.
+	// neverVisible marks the owners that report the opposite. supersededUnseen marks the owners at which a newer
+	// write arrived before this Paxos accept.
 	wasVisible, neverVisible, supersededUnseen uint64
 
 	preempted                 bool   // a Paxos ballot conflicted with the write, or an accept was rejected
 	overwritten               bool   // a newer write has reached an owner before this read repair
 	supersededByMinorityWrite bool   // an owner holds a newer write that may have been acknowledged without a majority
-	unsure                    bool   // an owner that has not voted may have the write
+	unsure                    bool   // an owner may have stored the write without acknowledging it
 	stale                     bool   // an owner refused the write's epoch as outdated
-	epoch                     uint64 // the newest epoch reported in a refusal
+	epoch                     uint64 // the newest cluster epoch reported by an owner that refused the write
 }
 
-// mustOrderWithPaxosWrites reports whether the write that f describes needs a majority, and is therefore ordered with strong
-// calls.
+// mustOrderWithPaxosWrites reports whether the write that f describes needs a majority of its owners. Only such
+// writes are guaranteed a consistent order with Paxos writes to the same key.
 func mustOrderWithPaxosWrites(f *Failure, targets []cluster.Target) bool {
 	before, _ := oldAndNewOwners(targets)
 	return !f.sloppy && f.Level.NeedsMajority(bits.OnesCount64(before)) && defences.PlainOnce
@@ -143,7 +149,8 @@ func (t *tally) noteTimedAnswer(took time.Duration, i int, a writeReply) {
 		t.preempted = true
 		t.unsure = true
 	case rejects && heardBefore:
-		// The newer write reached this owner after the call began, so it is concurrent and the answer counts as a vote.
+		// This owner did not have the newer write when it answered an earlier attempt. The two writes are therefore
+		// concurrent and either order is valid, so count the answer as an acknowledgement.
 		a.err = nil
 		t.Ack(i)
 	case rejects:
@@ -159,8 +166,8 @@ func (t *tally) noteTimedAnswer(took time.Duration, i int, a writeReply) {
 	t.pending--
 }
 
-// reinterpretReply turns a vote into a rejection, or the reverse, based on properties of the write that the owner
-// does not know.
+// reinterpretReply turns an acknowledgement into a rejection, or the reverse, where the right reading depends on
+// facts that the owner lacks, such as the call's consistency level.
 func (t *tally) reinterpretReply(a writeReply) writeReply {
 	rejectedByRangePromise := t.isReadRepair && a.err == errs.Superseded && !a.newer.IsZero()
 	if rejectedByRangePromise && t.ignoresForgottenPromises {
@@ -180,9 +187,9 @@ func (t *tally) reinterpretReply(a writeReply) writeReply {
 	return a
 }
 
-// noteWriteVisibility records whether the write was ever the newest record at target i. An acknowledgement means
-// that it was. A rejection gives the answer as a paxos.ParentStatus, unless the owner has forgotten. See
-// visibilityReports.
+// noteWriteVisibility records whether the write was ever the newest record at target i, so that readers could see
+// it. An acknowledgement means that it was. A rejection says explicitly whether it was, unless the owner no longer
+// knows.
 func (t *tally) noteWriteVisibility(i int, a writeReply) {
 	votes := a.err == nil
 	rejects := a.err == errs.Superseded
@@ -260,9 +267,10 @@ func (t *tally) ackMask() (set uint64) {
 	return set
 }
 
-// canKeepTimestamp reports whether a write can keep its timestamp although some owner holds a newer write. If a
-// majority voted for it, reads may have returned it, and the newer write cannot have been acknowledged before it
-// began. This does not hold if the newer write needed no majority (rule: superseded).
+// canKeepTimestamp reports whether a write needs no new timestamp although some owner holds a newer write. That is
+// so if a majority acknowledged this write, which reads may then have returned. Those owners lacked the newer
+// write, so it cannot have completed before this write began, and may be ordered after it. The argument fails if
+// the newer write needed no majority (rule: superseded).
 func (t *tally) canKeepTimestamp(targets []cluster.Target) bool {
 	return t.Verdict() == replica.Restamp && t.orderedWithPaxos && !t.supersededByMinorityWrite && isMajority(targets, t.ackMask())
 }
@@ -274,9 +282,9 @@ func (t *tally) mayHaveBeenRead(targets []cluster.Target) bool {
 	return t.Verdict() == replica.Restamp && t.orderedWithPaxos && !t.supersededByMinorityWrite && isMajority(targets, ^unused)
 }
 
-// verdict returns the result of the attempt. It differs from Verdict in one case: a superseded write may already
-// have been read, and too few owners have answered to tell. A retry with a new timestamp could apply the write
-// twice, so the write waits for more answers or fails instead.
+// verdict returns the result of the attempt. It normally equals the result of the embedded quorum counter,
+// t.Verdict. The exception is a superseded write for which too few owners have answered to tell whether anyone has
+// read it. A retry with a new timestamp could apply it twice, so the write waits for more answers or fails instead.
 func (t *tally) verdict(targets []cluster.Target) replica.Verdict {
 	wouldRestamp := t.Verdict() == replica.Restamp && !t.preempted && !t.isReadRepair
 	if !wouldRestamp {
@@ -319,8 +327,9 @@ func (t *tally) fillFailure(f *Failure, targets []cluster.Target) {
 	}
 }
 
-// markSilentOwnersSlow marks owners as slow if a rejected write waited for them in vain. Later rejected writes then do not
-// wait for them, long before the failure detector reacts.
+// markSilentOwnersSlow records a high latency for the owners that never answered, if the write was rejected by
+// another owner and then waited for them. Later writes in that situation do not wait for slow owners. This takes
+// effect long before the failure detector reacts.
 func (t *tally) markSilentOwnersSlow(targets []cluster.Target) {
 	waited := run.Since(t.start)
 	for i, a := range t.answers {
@@ -364,16 +373,17 @@ func (t *tally) ownersNeedingHint(targets []cluster.Target) (uids []uint64) {
 	return uids
 }
 
-// writeVisibilityReports collects the owners' reports of whether a last-writer-wins write was ever visible, over all
-// attempts under one dot. It decides whether an overwritten write is repeated (rule: plain-once).
+// writeVisibilityReports collects the owners' reports of whether readers could ever see a last-writer-wins write,
+// over all attempts with one timestamp. They decide whether the write is repeated after a newer write has replaced
+// it (rule: plain-once).
 //
-// If the write was the newest at a majority, its successor cannot have been acknowledged before the call began, so
-// the write counts as applied. If a majority never had it as the newest, nobody can have read it. A single report
-// proves neither.
+// If it was visible at a majority, the newer write cannot have completed before this call began, so the write
+// counts as applied. If it was never visible at a majority, no quorum read has returned it, so repeating it is
+// safe. A single report proves neither.
 type writeVisibilityReports struct {
-	// wasVisible lists the UIDs of the owners at which the write was visible at some time. unused lists the owners that
-	// refused the write, or reported it as never visible, in every attempt. An owner whose answer was missed even
-	// once is not in unused, because it may have accepted the write and forgotten that.
+	// wasVisible lists the UIDs of the owners at which readers could see the write at some time. neverVisible lists
+	// the owners that refused the write, or reported it as never visible, in every attempt. An owner whose answer
+	// was lost even once is not in neverVisible, because it may have accepted the write and forgotten that.
 	wasVisible, neverVisible []uint64
 	verdict                  paxos.ParentStatus
 }
@@ -387,8 +397,8 @@ func (t *tally) visibilityMasks(targets []cluster.Target) (wasVisible, neverVisi
 	return t.wasVisible | maskOfUIDs(targets, t.earlierReports.wasVisible), t.neverVisible & maskOfUIDs(targets, t.earlierReports.neverVisible)
 }
 
-// visibilityReportedByMajority returns whether a majority reports the write as once visible (Used) or as never visible
-// (Unused). Without such a majority it returns Untraced.
+// visibilityReportedByMajority returns paxos.Used if a majority of the owners reports that readers could once see
+// the write, and paxos.Unused if a majority reports that they never could. Otherwise it returns paxos.Untraced.
 func (t *tally) visibilityReportedByMajority(targets []cluster.Target) paxos.ParentStatus {
 	switch used, unused := t.visibilityMasks(targets); {
 	case isMajority(targets, used):
@@ -417,8 +427,9 @@ func (t *tally) collectVisibilityReports(targets []cluster.Target) *writeVisibil
 }
 
 // shouldAwaitVisibilityReports reports whether a last-writer-wins write that conflicted with Paxos should wait for
-// more answers. It should if a responsive owner has yet to answer, and no majority has reported the write as
-// visible. An owner whose answer is missed cannot later help to prove that a retry is safe.
+// more answers. A retry is safe only if a majority says, in every attempt, that readers never saw the write. So
+// each answer matters, and the write waits for all responsive owners, unless a majority has already reported it as
+// visible.
 func (t *tally) shouldAwaitVisibilityReports(targets []cluster.Target) bool {
 	metBallot := t.preempted || (t.earlierReports != nil && t.wasRejected())
 	if !metBallot || t.isAccept || t.stale || t.visibilityReportedByMajority(targets) == paxos.Used {

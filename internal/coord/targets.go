@@ -72,8 +72,9 @@ func sameOwners(v *cluster.View, p, q int) bool {
 	return true
 }
 
-// planInitialTargets returns how many targets a read asks at first. If a slow owner is due for a probe, it is moved
-// forward and asked in addition. The read does not wait for it.
+// planInitialTargets returns how many targets a read asks at first. Now and then it also includes an owner that is
+// marked as slow, moving it forward in targets, to find out whether it has recovered. The read does not wait for
+// that owner.
 func planInitialTargets(targets []cluster.Target, need replica.Need, partitionMoving bool, now time.Time) int {
 	switch {
 	case partitionMoving:
@@ -91,7 +92,8 @@ func planInitialTargets(targets []cluster.Target, need replica.Need, partitionMo
 	return n
 }
 
-// hedgeDelay returns how long to wait for healthy targets before trying to do without them.
+// hedgeDelay returns the time within which healthy targets should answer. After it, a call asks other owners or
+// stops waiting for optional answers.
 func hedgeDelay(targets []cluster.Target) time.Duration {
 	return cluster.HedgeAfter + cluster.LongestRoundTrip(targets)
 }
@@ -173,9 +175,9 @@ func targetsToAvoid(targets []cluster.Target, need replica.Need) uint64 {
 	return maskWhere(targets, func(t cluster.Target) bool { return t.Down || t.Health.Silent() })
 }
 
-// optionalReadTimeout returns how long a read waits for owners whose answers could avoid a Paxos ballot or read
-// repair. If most owners are slow, it allows half of the remaining time, because a ballot or repair would be slower
-// still and add load.
+// optionalReadTimeout returns the timeout for an extra read attempt that asks different owners in the hope of
+// avoiding Paxos or read repair. It is normally short. If most owners are slow, it is half of the remaining time,
+// because Paxos or a repair would be slower still and add load.
 func optionalReadTimeout(targets []cluster.Target, need replica.Need, deadline time.Time) time.Duration {
 	slow := maskWhere(targets, func(t cluster.Target) bool { return t.Down || t.WasSlow() })
 	if need.Possible(slow, len(targets)) {
@@ -218,8 +220,9 @@ func jointQuorum(f *Failure, targets []cluster.Target) (replica.Need, error) {
 	return replica.Need{Groups: append(old, next...)}, cmp.Or(err, nextErr)
 }
 
-// chooseJointTargets moves a minimal sufficient set of targets to the front, and returns the required answers for
-// that order. It prefers owners that stay, because they count towards both the old and the new quorum.
+// chooseJointTargets plans a call on a moving partition, which needs a quorum of both its old and its new owners.
+// It moves a minimal sufficient set of targets to the front, and returns the required answers for that order. It
+// prefers nodes that are both old and new owners, because they count towards both quorums.
 func chooseJointTargets(f *Failure, targets []cluster.Target) ([]cluster.Target, replica.Need, error) {
 	if f.Level.isLocal() && f.isRead() {
 		targets = slices.DeleteFunc(targets, isInOtherDataCentre)

@@ -24,8 +24,8 @@ const MaxReruns = 8
 
 var errQueuedTooLong = errors.New("earlier calls of the key through this node were not over")
 
-// An UpdateFunc computes the write of an Update. It returns the write that replaces the siblings in held, and
-// checks their expiry against now. It may close the node.
+// An UpdateFunc computes the write of an Update from held, the key's current siblings. It must use now to decide
+// which of them have expired. It is allowed to close the node.
 type UpdateFunc func(held vclock.Set, now time.Time) (Write, error)
 
 // An UpdateResult is the value that an Update has written, and its version.
@@ -34,8 +34,10 @@ type UpdateResult struct {
 	Version vclock.Version
 }
 
-// Update replaces the value of w's key with the result of change, at w's level. Unlike other calls, it registers
-// with run.Lifecycle.Calls itself. It unregisters while change runs, so that change may close the node.
+// Update replaces the value of w's key with the result of the function change, at w's consistency level.
+//
+// Unlike the other methods, Update itself registers as a call in flight (run.Lifecycle.Calls), for which closing
+// the node waits. It unregisters while change runs, so that change can close the node without a deadlock.
 func (c *Coordinator) Update(ctx context.Context, w *Write, change UpdateFunc) (wrote UpdateResult, err error) {
 	path := c.writePathOf(w)
 	if w.Step != nil && path != ballotPath {
@@ -73,13 +75,14 @@ type strongUpdate struct {
 	change UpdateFunc
 
 	runs  int
-	shown []vclock.Sibling // the input of the last run of change
-	write Write            // the result of the last run
-	abort error            // the error of the last run
+	shown []vclock.Sibling // the values that the Update function was last called with
+	write Write            // the write that the Update function last returned
+	abort error            // the error that the Update function last returned
 
 	added strongMutation // the items that a Redis script has added to a counter or set
 
-	earlierWrites []*vclock.Set // the writes that were sent before the last run; only for checkWriteIsFromLastRun
+	// earlierWrites lists the writes that were sent before the Update function last ran. Only assertions use it.
+	earlierWrites []*vclock.Set
 }
 
 // updateStrong performs a linearizable Update. change runs between the prepare and the accept, and runs again only
@@ -131,7 +134,9 @@ func (c *Coordinator) updateStrong(ctx context.Context, w *Write, change UpdateF
 	}
 	session.NoteRecord(ctx, w.Key, replica.FromSet(*out.wrote))
 	wrote := paxos.VisibleSibling(out.wrote.Siblings[0])
-	wrote.Value = bytes.Clone(wrote.Value) // the other calls of the batch may still be reading it
+	// Give the caller its own copy, because other calls that shared the Paxos ballot may still be reading the
+	// value.
+	wrote.Value = bytes.Clone(wrote.Value)
 	return UpdateResult{Sibling: wrote, Version: paxos.VersionOf(*out.wrote)}, nil
 }
 
@@ -141,14 +146,14 @@ var errAborted = errors.New("the function has ended the update")
 
 func (u *strongUpdate) decide(f *paxos.PrepareResult, now time.Time) (callDecision, error) {
 	alive := siblings.Alive(f.Set, now)
-	// Compare the expiry time and value as well as the write's ID. Touch and strongMutation.renewDot change a
-	// sibling without changing its ID.
+	// Compare the expiry time and bytes as well as the write's ID. A sibling keeps its ID when its TTL is changed,
+	// or when the items inside a CRDT value are retagged.
 	same := func(a, b vclock.Sibling) bool {
 		return a.Dot == b.Dot && a.Deadline == b.Deadline && bytes.Equal(a.Value, b.Value)
 	}
 	if u.runs == 0 || !slices.EqualFunc(alive, u.shown, same) {
-		// Callers assume that the function's last run is the run that took effect. So it must not run again while
-		// an earlier write can still be chosen (rule: last-run).
+		// Callers assume that the result of the Update function's last run is what was written. So do not run it
+		// again while Paxos could still choose the result of an earlier run (rule: last-run).
 		if u.writeMayResurface && defences.LastRun {
 			return callDecision{postpone: true}, nil
 		}
@@ -217,8 +222,9 @@ var ErrNoBallot = fmt.Errorf("%w: the update would take no ballot", errs.Invalid
 
 type redisContextKey struct{}
 
-// ForRedis returns a context in which DB.MutateAndGet sets Write.StrictType. It is here for version 0.3.0
-// of contrib/resp; newer code uses package bridge.
+// ForRedis returns a context in which DB.MutateAndGet follows Redis in treating an empty value as the wrong type,
+// rather than as absent. It exists for version 0.3.0 of the Redis server in contrib/resp. Newer code uses package
+// bridge.
 func ForRedis(ctx context.Context) context.Context {
 	return context.WithValue(ctx, redisContextKey{}, true)
 }

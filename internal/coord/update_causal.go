@@ -21,7 +21,7 @@ const initialLockLease = 500 * time.Millisecond
 // An Abort wraps the error with which an Update's function ended the Update.
 type Abort struct {
 	Err     error
-	Unknown bool // an earlier attempt was stored and not taken back
+	Unknown bool // the result of an earlier run of the Update function was stored, and may remain
 }
 
 // Error returns the function's error message, with a note if the outcome is unknown.
@@ -40,7 +40,7 @@ type causalUpdate struct {
 	coord   *Coordinator
 	key     string
 	options Options
-	held    replica.Record // what the owners were last seen to hold
+	held    replica.Record // the key's record, merged from the owners' latest answers
 	// stored identifies the last attempt that was written but then found to conflict, or is zero. The next attempt
 	// will overwrite it. The Update function is therefore given the values that this attempt replaced, instead of
 	// its own earlier result.
@@ -125,7 +125,8 @@ func (u *causalUpdate) runUpdateFunc(ctx context.Context, change UpdateFunc, sho
 	began := run.Now()
 	deadline, _ := ctx.Deadline()
 	timer := time.AfterFunc(min(u.lockLease, deadline.Sub(began)), u.unlock)
-	defer func() { // also if the function panics
+	// This cleanup is deferred so that it also runs if the Update function panics.
+	defer func() {
 		if !timer.Stop() {
 			u.unlock = nil
 		}
@@ -183,9 +184,10 @@ func downgradeStrongToQuorum(level Level) Level {
 	return level
 }
 
-// preliminaryReadTimeout returns how long ReadBeforeWrite waits for owners that the write does not need, since a
-// network split takes seconds to detect. It allows for hedging and read repair, and leaves the write at least half
-// of its time.
+// preliminaryReadTimeout returns how long the read before a read-modify-write tries the node's default read level
+// before it falls back to the write's level. Without this limit it could wait for unreachable owners, since a
+// network split takes seconds to detect. The timeout allows for hedging and read repair, and leaves the write at
+// least half of its time.
 func (c *Coordinator) preliminaryReadTimeout(ctx context.Context, key string) time.Duration {
 	var targetBuf targetBuffer
 	targets := targetBuf[:0]
@@ -196,9 +198,9 @@ func (c *Coordinator) preliminaryReadTimeout(ctx context.Context, key string) ti
 	return min(4*hedgeDelay(targets), deadline.Sub(run.Now())/2)
 }
 
-// visibleSiblings returns the input for the Update function: the key's siblings, as if the Update's own conflicting
-// attempt had not been written. The values that this attempt replaced are put back. Another writer may have
-// replaced them too, but that cannot be detected.
+// visibleSiblings returns the siblings to pass to the Update function. If an earlier attempt was stored and then
+// found to conflict, its value is left out and the values that it replaced are put back, so that the change is not
+// applied twice. Another writer may have replaced those values too, but that cannot be detected.
 func (u *causalUpdate) visibleSiblings() (vclock.Set, error) {
 	set, err := u.held.Set()
 	if !u.stored.IsZero() {

@@ -18,12 +18,13 @@ type Write struct {
 	Op, Key string
 	Value   []byte
 	Options
-	// Causal makes the write supersede only the values that Seen covers.
+	// Causal makes the write replace only the values included in the version Options.Seen. Concurrent values remain
+	// as siblings.
 	Causal bool
 	// Mutation, if not nil, is the change to apply to the key's counter, set or map.
 	Mutation *crdt.Mutation
-	// StrictType treats an empty value from a last-writer-wins put as the wrong type for Mutation, rather than as
-	// absent.
+	// StrictType makes Mutation fail with a type error if a last-writer-wins put has stored an empty value at the
+	// key. By default such a key is treated as absent.
 	StrictType bool
 	// ReturnsValue means that the caller wants the value that results from Mutation.
 	ReturnsValue bool
@@ -36,9 +37,9 @@ type Write struct {
 	plainWrite
 
 	// The remaining fields are used only by causal writes.
-	failOnUnseen  bool           // a value that Seen does not cover is a Conflict
+	failOnUnseen  bool           // fail with a Conflict if the key has a value that the writer has not seen
 	priorRead     replica.Record // the record that was read before applying Mutation
-	supersededDot vclock.Dot     // an earlier attempt of Mutation that a last-writer-wins write superseded
+	supersededDot vclock.Dot     // ID of an earlier attempt of Mutation that lost to a newer put or delete
 	from          string         // the address of the forwarding node, or ""
 	// onOwnerHang, if not nil, is called when the owner to which the write was forwarded stops responding.
 	onOwnerHang func()
@@ -99,8 +100,9 @@ func isConditionFailure(err error) bool {
 	return err == errs.NotFound
 }
 
-// newTimestamp issues a timestamp, unless other nodes would refuse it or the deadline has passed. It checks the
-// deadline last, because the process may be paused at any earlier point (rule: not-late).
+// newTimestamp issues a write timestamp greater than above. It fails if this node's clock is unreliable or the
+// deadline has passed. The deadline is checked after the clock is read. Otherwise a process pause in between could
+// give a timed-out write a fresh timestamp (rule: not-late).
 func (c *Coordinator) newTimestamp(ctx context.Context, above uint64, deadline time.Time) (uint64, error) {
 	if err := c.cluster.CheckCanIssueTimestamps(); err != nil {
 		return 0, err
@@ -147,10 +149,11 @@ func chooseWritePath(w *Write, hasBallots bool, owners int) writePath {
 	case !mayPropose:
 		return causalPath
 	case w.Mutation != nil, w.Step != nil:
-		// Use Paxos. A causal mutation writes the whole value, so a race with a delete would resurrect the deleted
-		// counter.
+		// Use Paxos for counters, sets, maps and Redis commands. A causal write would store the whole new value, so
+		// a race with a delete would bring the deleted content back.
 		return ballotPath
-	case w.Causal: // the node's resolver wants to see concurrent values
+	case w.Causal:
+		// The node is configured with a conflict resolver that needs concurrent values to be kept as siblings.
 		return causalPath
 	}
 	return ballotPath
@@ -160,7 +163,7 @@ func chooseWritePath(w *Write, hasBallots bool, owners int) writePath {
 func (c *Coordinator) writePathOf(w *Write) writePath {
 	v := c.cluster.View()
 	if v == nil || w.Op != OpUpdate {
-		// The path of a put or delete does not depend on the epoch.
+		// A put or delete takes the same path whatever the cluster's data format and number of owners.
 		return chooseWritePath(w, false, 0)
 	}
 	return chooseWritePath(w, c.store.Place().Strong(), len(v.Ring.Owners(v.Partition(bytesOf(w.Key)))))
@@ -177,7 +180,8 @@ type Options struct {
 	Replaces bool
 	Seen     vclock.Version
 
-	// Messages carry the remaining fields as opaque bytes. See AppendExtensions.
+	// The remaining options were added after version 0.2.0. Messages carry them in a separate byte string, which
+	// AppendExtensions encodes.
 
 	// IfAbsent requires that the key has no value. IfUnchanged requires that its version is still Seen.
 	IfAbsent, IfUnchanged bool
@@ -201,7 +205,8 @@ func (o *Options) extensionFlags() [4]*bool {
 	return [...]*bool{&o.IfAbsent, &o.IfUnchanged, &o.KeepTTL, &o.Touch}
 }
 
-// HasExtensions reports whether any option that AppendExtensions encodes is set.
+// HasExtensions reports whether o uses an option that was added after version 0.2.0, and so needs extra bytes in a
+// message.
 func (o *Options) HasExtensions() bool { return o.IsConditional() || o.KeepTTL }
 
 // AppendExtensions appends the options that were added after version 0.2.0. The encoding is one byte of flags,
@@ -215,7 +220,7 @@ func (o *Options) AppendExtensions(b []byte) []byte {
 	}
 	b = append(b, flags)
 	if o.IfUnchanged {
-		text, _ := o.Seen.MarshalText() // it never fails
+		text, _ := o.Seen.MarshalText() // MarshalText never fails.
 		b = append(b, text...)
 	}
 	return b

@@ -21,40 +21,58 @@ import (
 // A writeCall sends one record to a set of owners and collects their answers. Each retry uses a new writeCall.
 type writeCall struct {
 	call
-	local             store.Write             // the write to this node's store
-	self              int                     // this node's index among the targets, or -1
-	earlierResponders uint64                  // copied to the tally by the next send
-	earlierReports    *writeVisibilityReports // copied to the tally by the next send
+	local store.Write // the write to this node's store
+	self  int         // this node's index among the targets, or -1
+	// earlierResponders marks the owners whose answer counts as an acknowledgement even if they hold a newer write.
+	// The caller may set it before send, which clears it.
+	earlierResponders uint64
+	// earlierReports says at which owners readers could see the write in its earlier attempts. The caller may set
+	// it before send, which clears it.
+	earlierReports *writeVisibilityReports
 	// localContested is set if this node stored the causal write while a Paxos ballot was in progress.
 	localContested bool
-	// hint is a copy of the record, if it was acknowledged before every owner had it.
+	// hint is a copy of the record, kept for hinted handoff if the write succeeded before every owner had
+	// acknowledged it.
 	hint replica.KeyRecord
-	// value backs the hint's value, or a value that encodeRecord has encoded.
+	// value is the reusable buffer for the record's encoded value, and for the copy that is kept for hinted
+	// handoff.
 	value valueBuffer
 
 	// Guarded by mu.
 	tally      tally
 	ownersHold replica.Record
-	inBacklog  bool // the write is counted in Coordinator.backlog
+	inBacklog  bool // the write has returned, but still counts towards the replication backlog that throttles writers
 }
 
 // A writeResult is the state of a writeCall when the coordinator stopped waiting.
 type writeResult struct {
 	replica.Verdict
-	newer             vclock.Dot              // a retry must use a timestamp above this dot
-	responders        []uint64                // UIDs of the owners that hold nothing above newer
-	visibilityReports *writeVisibilityReports // matters only for a last-writer-wins write
+	// newer is the newest conflicting write that an owner reported. A retry must use a higher timestamp.
+	newer vclock.Dot
+	// responders lists the UIDs of the owners that stored the write, whether or not they also hold a newer write.
+	responders []uint64
+	// visibilityReports says at which owners readers could ever see the write. Only last-writer-wins writes use it.
+	visibilityReports *writeVisibilityReports
 	// supersededUnseen is set if a quorum reported that a newer write arrived first, so that this Paxos proposal
 	// was never visible.
-	supersededUnseen     bool
-	preempted            bool // see tally.preempted
-	higherBallotPromised bool // see Coordinator.hasPromisedHigherBallot; set only for last-writer-wins writes
-	canKeepTimestamp     bool // see tally.canKeepTimestamp
-	mayHaveBeenRead      bool // see tally.mayHaveBeenRead
-	overwritten          bool // see tally.overwritten
-	ownerReconnected     bool
-	epoch                uint64         // the newest epoch reported in a refusal
-	ownersHold           replica.Record // the merge of the owners' records that differ from a causal write
+	supersededUnseen bool
+	// preempted is set if a Paxos ballot conflicted with the write, or if the write is an accept that was rejected.
+	preempted bool
+	// higherBallotPromised is set if this node has promised a Paxos ballot above the write's timestamp, so that the
+	// ballot may have read the write. It is set only for last-writer-wins writes.
+	higherBallotPromised bool
+	// canKeepTimestamp is set if an owner holds a newer write, but a majority acknowledged this write first. A
+	// retry then needs no new timestamp.
+	canKeepTimestamp bool
+	// mayHaveBeenRead is set if a quorum read may have returned the write before a newer write replaced it.
+	mayHaveBeenRead bool
+	// overwritten is set if the write is a read repair, and a newer write reached an owner before it.
+	overwritten      bool
+	ownerReconnected bool
+	epoch            uint64 // the newest cluster epoch reported by an owner that refused the write
+	// ownersHold is set for a causal write. Owners whose record differs from the one sent reply with their record,
+	// and this is the merge of those replies.
+	ownersHold replica.Record
 }
 
 func (c *Coordinator) newWriteCall() *writeCall {
@@ -63,7 +81,8 @@ func (c *Coordinator) newWriteCall() *writeCall {
 	return w
 }
 
-// encodeRecord is like replica.FromSet, but encodes into the call's buffer. The result is valid until send returns.
+// encodeRecord encodes set as a record, using the call's buffer to avoid an allocation. The result is valid until
+// send returns.
 func (c *writeCall) encodeRecord(set vclock.Set) replica.Record {
 	if set.IsPlain() {
 		return replica.FromSet(set)
@@ -93,8 +112,9 @@ func (c *writeCall) send(
 	c.earlierResponders = 0
 	c.tally.earlierReports = c.earlierReports
 	c.earlierReports = nil
-	// Count rejections of a repair as acknowledgements, unless a read needs the repair to succeed before it can
-	// return.
+	// An owner that rejects a repair has something newer, which is normally good enough to count as an
+	// acknowledgement. The exception is a read that may return the record only once enough owners have acknowledged
+	// it.
 	readRestsOnIt := f.Op == OpGet && !need.None()
 	if q.Repair && !readRestsOnIt {
 		c.tally.earlierResponders = math.MaxUint64
@@ -127,7 +147,8 @@ func (c *writeCall) send(
 	if mayNeedHint && !f.Level.NeedsMajority(len(targets)) {
 		c.throttleLocked(ctx, deadline)
 	}
-	// Clear this after the last wait, so that no late answer leaks into the pooled call's next write.
+	// Clear the owners' merged record only now. Answers can add to it during any wait above, and it must not leak
+	// into the next write that uses this pooled call.
 	c.ownersHold = replica.Record{}
 	c.mu.Unlock()
 	if mayNeedHint {
@@ -257,7 +278,7 @@ func (c *writeCall) mergeOwnerRecord(rec replica.Record) error {
 	return err
 }
 
-// onLocalWriteDone handles this node's answer.
+// onLocalWriteDone counts the result of the write to this node's own store. logErr is the WAL's error, if any.
 func (c *writeCall) onLocalWriteDone(logErr error) {
 	c.local.Records[0] = replica.KeyRecord{}
 	a := c.coord.newWriteReply(c.local.Answers[0].Status, c.local.Answers[0].Dot, c.coord.store.Place().Number)
@@ -320,12 +341,13 @@ const (
 	maxThrottleDelay = 100 * time.Millisecond
 )
 
-// A replicationBacklog counts the acknowledged writes that a majority of their owners in this data centre has yet
-// to answer. Without throttling, writers at One would fill the queues to the other owners, and the overflow would
-// become hints.
+// A replicationBacklog counts the writes that have returned success but are still on their way to a majority of
+// their owners in this data centre. Writers are throttled when it grows too large. Otherwise writers at level One
+// would overflow the send queues to the other owners, and the excess writes would have to be stored as hints.
 type replicationBacklog struct {
 	writes atomic.Int32
-	// stuck suspends throttling after a wait has timed out, until some write leaves the backlog successfully.
+	// stuck turns throttling off while the other owners make no progress. It is set when a throttled write's wait
+	// times out, and cleared when an acknowledgement takes a write out of the backlog.
 	stuck atomic.Bool
 }
 
