@@ -13,9 +13,9 @@ import (
 	"example.com/kvstore/ring"
 )
 
-// conditionTimeout is how long a member may take to report its status and still be counted as available for
+// statusTimeout is how long a member may take to report its status and still be counted as available for
 // quorums.
-const conditionTimeout = 500 * time.Millisecond
+const statusTimeout = 500 * time.Millisecond
 
 // A MemberCondition is the status of one member. Fields without a comment are documented in kvstore.MemberStatus.
 type MemberCondition struct {
@@ -87,7 +87,7 @@ func (in *Inspector) encodeStatusReply(v *cluster.View, key []byte) []byte {
 			p.Kept = append(p.Kept, replica.Kept{Target: uid, Hints: uint32(b.Hints), Partitions: uint32(b.Partitions)})
 		}
 	}
-	if string(key) == withGrants {
+	if string(key) == grantsChecksumRequest {
 		return appendGrantsChecksum(p.Append(nil), in.grants())
 	}
 	return p.Append(nil)
@@ -99,10 +99,10 @@ func (in *Inspector) PollMemberConditions(ctx context.Context, v *cluster.View) 
 	all = make([]MemberCondition, len(v.Nodes))
 	own := make(chan cluster.Answer, 1)
 	waiting := map[uint64]int{}
-	own <- cluster.Answer{Body: in.encodeStatusReply(v, []byte(withGrants))}
-	deadline := run.Now().Add(conditionTimeout + in.cluster.ExtraNetworkDelay(v))
+	own <- cluster.Answer{Body: in.encodeStatusReply(v, []byte(grantsChecksumRequest))}
+	deadline := run.Now().Add(statusTimeout + in.cluster.ExtraNetworkDelay(v))
 	links := in.cluster.AskAll(v, opLinks, []byte{'*'}, nil, deadline)
-	for i, a := range in.cluster.AskAll(v, replica.OpCondition, []byte(withGrants), own, deadline)(ctx) {
+	for i, a := range in.cluster.AskAll(v, replica.OpCondition, []byte(grantsChecksumRequest), own, deadline)(ctx) {
 		all[i].busy = a.Epoch > 0 && a.Err == errs.Overloaded
 		all[i].Replacement = v.Nodes[i].Replacement(a)
 		// A member that runs an older version counts as up, although it cannot report missing data.
@@ -221,14 +221,14 @@ func assessQuorumRisk(v *cluster.View, ownerSet []int32, p int, all []MemberCond
 //
 // Older versions reject a reply with the checksum, so it is sent only on request.
 
-// withGrants is the request key that asks for the checksum of the access grants. Versions without grants ignore the
+// grantsChecksumRequest is the request key that asks for the checksum of the access grants. Versions without grants ignore the
 // key.
-const withGrants = "g"
+const grantsChecksumRequest = "g"
 
 const grantsChecksumBytes = 8
 
-// A statusWithGrantsChecksum is a status reply followed by the checksum of the member's access grants.
-type statusWithGrantsChecksum struct {
+// A statusReply is a status reply followed by the checksum of the member's access grants.
+type statusReply struct {
 	replica.ConditionReply
 	grants uint64 // 0 if the member has no grants
 }
@@ -239,7 +239,7 @@ func appendGrantsChecksum(reply []byte, sum uint64) []byte {
 
 // decodeStatusReply decodes a status reply with or without a checksum. The length tells them apart: a
 // ConditionReply ends in 16-byte entries, so 8 extra bytes make it malformed.
-func decodeStatusReply(b []byte) (a statusWithGrantsChecksum, err error) {
+func decodeStatusReply(b []byte) (a statusReply, err error) {
 	a.ConditionReply, err = replica.DecodeConditionReply(b)
 	if end := len(b) - grantsChecksumBytes; err == replica.ErrMalformed && end > 0 {
 		a.ConditionReply, err = replica.DecodeConditionReply(b[:end])
@@ -297,10 +297,10 @@ func (in *Inspector) OthersRefuseWrites(v *cluster.View, answers []cluster.Answe
 // behind too, as under overload or packet loss. Members in other data centres are ignored, because during a WAN
 // outage they hold writes for every local node.
 func (in *Inspector) HolderOfMissedWrites(v *cluster.View, answers []cluster.Answer) string {
-	keepers := map[uint64]string{} // keyed by the UID of the member that missed writes
+	holders := map[uint64]string{} // keyed by the UID of the member that missed writes
 	for target, kept := range in.hints.Backlogs() {
 		if kept.Hints > 0 || kept.Partitions > 0 {
-			keepers[v.Successor(target)] = "" // "" stands for this node
+			holders[v.Successor(target)] = "" // "" stands for this node
 		}
 	}
 	var others []uint64 // members that store data and have replied
@@ -314,12 +314,12 @@ func (in *Inspector) HolderOfMissedWrites(v *cluster.View, answers []cluster.Ans
 			others = append(others, v.Nodes[i].UID)
 		}
 		for _, kept := range reply.Kept {
-			keepers[v.Successor(kept.Target)] = v.Nodes[i].ID
+			holders[v.Successor(kept.Target)] = v.Nodes[i].ID
 		}
 	}
-	complete := func(uid uint64) bool { _, missed := keepers[uid]; return !missed }
+	complete := func(uid uint64) bool { _, missed := holders[uid]; return !missed }
 	if v.Self < 0 || (len(others) > 0 && !slices.ContainsFunc(others, complete)) {
 		return ""
 	}
-	return keepers[v.Nodes[v.Self].UID]
+	return holders[v.Nodes[v.Self].UID]
 }

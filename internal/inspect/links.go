@@ -17,9 +17,9 @@ const opLinks replica.Op = 35
 
 const (
 	linkBytes = 5 * 8
-	// In a cluster with more than allLinksUpTo members, only broken connections are reported, because the number of
+	// In a cluster with more than maxMembersForFullLinkReport members, only broken connections are reported, because the number of
 	// connections grows quadratically.
-	allLinksUpTo = 16
+	maxMembersForFullLinkReport = 16
 )
 
 // A Link describes one member's connection to another. To is the other member's index.
@@ -48,7 +48,7 @@ func (in *Inspector) encodeLinks(v *cluster.View, _ []byte) []byte {
 		if l.Up {
 			up = 1
 		}
-		if !l.Up || len(v.Nodes) <= allLinksUpTo {
+		if !l.Up || len(v.Nodes) <= maxMembersForFullLinkReport {
 			for _, n := range [...]uint64{v.Nodes[l.To].UID, up, uint64(l.RoundTrip), l.Sent, l.Received} {
 				reply = binary.LittleEndian.AppendUint64(reply, n)
 			}

@@ -77,7 +77,7 @@ func (in *Inspector) MeasureLoads(ctx context.Context, pause time.Duration) ([]L
 	for i, after := range in.pollUsageCounters(ctx, v) {
 		loads[i].Err = errRestarted
 		if j := first.Ring.Index(v.Nodes[i].ID); j >= 0 {
-			loads[i] = loadBetween(before[j], after)
+			loads[i] = loadBetweenSamples(before[j], after)
 		}
 		loads[i].ID = v.Nodes[i].ID
 	}
@@ -95,7 +95,7 @@ func (in *Inspector) pollUsageCounters(ctx context.Context, v *cluster.View) []c
 	return in.cluster.AskAll(v, replica.OpLoad, []byte{'*'}, own, run.Now().Add(loadTimeout))(ctx)
 }
 
-func loadBetween(before, after cluster.Answer) Load {
+func loadBetweenSamples(before, after cluster.Answer) Load {
 	a, errBefore := cluster.Decode(before, replica.DecodeLoadReply)
 	b, errAfter := cluster.Decode(after, replica.DecodeLoadReply)
 	if err := cmp.Or(errAfter, errBefore); err != nil {

@@ -17,9 +17,9 @@ import (
 // (rule: archive-hold). The pin survives restarts in a separate file, which backups omit and which can be deleted
 // if the volume is full.
 type RetentionPin struct {
-	store  *Store
-	saving run.Semaphore // held while the file is being changed
-	point  atomic.Pointer[PinPoint]
+	store    *Store
+	saving   run.Semaphore // held while the file is being changed
+	position atomic.Pointer[PinPoint]
 }
 
 // A PinPoint records how far this node's writes had been uploaded to the archive at some moment. Compactions must
@@ -74,7 +74,7 @@ func (h *RetentionPin) Resume() (lastArchivedSegment ArchivedTail) {
 }
 
 // PinnedPoint returns the point after which tombstones are retained for the archive, or nil if there is none.
-func (h *RetentionPin) PinnedPoint() *PinPoint { return h.point.Load() }
+func (h *RetentionPin) PinnedPoint() *PinPoint { return h.position.Load() }
 
 // CapturePoint returns a PinPoint with the current tombstone GC horizons. The caller fills in ArchivedTail after
 // its upload.
@@ -92,7 +92,7 @@ func (h *RetentionPin) CapturePoint() *PinPoint {
 }
 
 func (h *RetentionPin) currentHorizons() []uint64 {
-	recorded := h.store.Horizons.currentTable().recorded
+	recorded := h.store.Horizons.currentTable().gcHorizons
 	all := make([]uint64, len(recorded))
 	for p := range all {
 		all[p] = recorded[p].Load()
@@ -110,9 +110,9 @@ func (h *RetentionPin) AdvanceTo(p *PinPoint) {
 	if p.losses != s.Damage.losses.Load() {
 		return
 	}
-	first := h.point.CompareAndSwap(nil, p)
+	first := h.position.CompareAndSwap(nil, p)
 	if first && s.Place() != nil && !slices.Equal(p.Horizons, h.currentHorizons()) {
-		h.point.Store(nil)
+		h.position.Store(nil)
 		return
 	}
 	b, _ := binary.Append(nil, binary.LittleEndian, pinFileHeader{s.Self.UID, s.Self.Starts, p.ArchivedTail}) // Fixed sizes always encode.
@@ -121,7 +121,7 @@ func (h *RetentionPin) AdvanceTo(p *PinPoint) {
 		_ = h.releaseLocked() // If this fails too, the old pin stays.
 		return
 	}
-	h.point.Store(p)
+	h.position.Store(p)
 	s.tree.HorizonMoved()
 }
 
@@ -143,7 +143,7 @@ func (h *RetentionPin) releaseLocked() error {
 	if err := s.cfg.FS.SyncDir(s.cfg.Dir); err != nil {
 		return err
 	}
-	h.point.Store(nil)
+	h.position.Store(nil)
 	s.tree.HorizonMoved()
 	return nil
 }

@@ -68,7 +68,7 @@ func (s *Store) Checkpoint(ctx context.Context, dir string, hardLink bool, metad
 	}
 	err := vfs.MakeDir(s.cfg.FS, dir)
 	if err == nil && !hasEngineSubdir(s.cfg.FS, dir) { // keep an existing backup's metadata; the engine refuses to overwrite it below
-		err = writeMetadata(s.cfg.FS, dir, s.fillMetadata(metadata))
+		err = writeMetadata(s.cfg.FS, dir, s.fillBackupMetadata(metadata))
 	}
 	if err == nil {
 		err = copyTo(ctx, DataDir(dir))
@@ -126,8 +126,8 @@ func isCheckpoint(fsys vfs.FS, dir string) bool {
 	return slices.Contains(names, "checkpoint") && !slices.Contains(names, "manifest")
 }
 
-// fillMetadata returns n with the node's identity, its epoch and the current time filled in.
-func (s *Store) fillMetadata(n BackupMetadata) BackupMetadata {
+// fillBackupMetadata returns n with the node's identity, its epoch and the current time filled in.
+func (s *Store) fillBackupMetadata(n BackupMetadata) BackupMetadata {
 	n.Node = s.Self.ID
 	n.UID = s.Self.UID
 	n.Cluster = s.cfg.Cluster
@@ -256,10 +256,10 @@ func findBackupSubdir(fsys vfs.FS, dir string) string {
 	return ""
 }
 
-// isUnstartedBackup reports whether the directory is a backup whose first start as a node was interrupted. The
+// isPartlyConvertedBackup reports whether the directory is a backup whose first start as a node was interrupted. The
 // engine may have converted its checkpoint to a manifest by then, so only the metadata file identifies the backup.
 // Version 0.2.0 leaves that file behind after a successful start too, so the start counter must also be unchanged.
-func (s *Store) isUnstartedBackup() bool {
+func (s *Store) isPartlyConvertedBackup() bool {
 	n, err := loadMetadata(s.cfg.FS, s.cfg.Dir)
 	starts, _ := s.Keys.GetUint64(keyStarts) // loadOrCreateIdentity reports the error
 	uid, _ := s.Keys.GetUint64(keyUID)
@@ -270,7 +270,7 @@ func (s *Store) isUnstartedBackup() bool {
 // convertBackupToNodeDir turns a backup into a node's directory by replacing its metadata file with the system key keyFromBackup.
 func (s *Store) convertBackupToNodeDir() error {
 	if s.Self.FromCopy {
-		if err := s.Keys.setOrDefer(flagSetting(keyFromBackup)); err != nil {
+		if err := s.Keys.setOrDefer(flagKeyUpdate(keyFromBackup)); err != nil {
 			return err
 		}
 	}

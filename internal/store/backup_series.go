@@ -44,7 +44,7 @@ func (s *Store) BackupIncremental(ctx context.Context, dir string, keep int, met
 	}
 	defer lock.Close()
 
-	metadata = s.fillMetadata(metadata)
+	metadata = s.fillBackupMetadata(metadata)
 	found, next, err := series.List(fsys, dir, metadata.Taken)
 	if err != nil {
 		return inc, publicBackupError(ctx, err)
@@ -93,7 +93,7 @@ func (s *Store) PruneBackups(ctx context.Context, backup string, keep int) (inc 
 		return inc, err
 	}
 	defer lock.Close()
-	metadata := s.fillMetadata(BackupMetadata{})
+	metadata := s.fillBackupMetadata(BackupMetadata{})
 	found, _, err := series.List(fsys, dir, metadata.Taken)
 	if err != nil {
 		return inc, publicBackupError(ctx, err)

@@ -25,7 +25,7 @@ import (
 // blanket-promise).
 //
 // After a clean shutdown, that ballot is the highest outstanding promise, which Close saves in keyBallots. After a
-// crash, the key still holds ballotsInUse, and the clock's durable upper bound is used instead.
+// crash, the key still holds unsavedPromisesMarker, and the clock's durable upper bound is used instead.
 type Ballots struct {
 	paxos.Acceptor
 
@@ -33,9 +33,9 @@ type Ballots struct {
 	// previousRunBound is an upper bound on the unfinished Paxos ballots that this node promised before it
 	// restarted.
 	previousRunBound uint64
-	// markedInUse is set once the disk records that this process may hold Paxos promises in memory (see
-	// ballotsInUse).
-	markedInUse atomic.Bool
+	// hasSavedMarker is set once the disk records that this process may hold Paxos promises in memory (see
+	// unsavedPromisesMarker).
+	hasSavedMarker atomic.Bool
 	// everPromised is set if this node may ever have promised a Paxos ballot. After a crash, such a node must
 	// assume that a promise it has forgotten conflicts with its recent last-writer-wins writes. The flag spares
 	// that cost to clusters that never use Paxos.
@@ -45,7 +45,7 @@ type Ballots struct {
 	sweeps    atomic.Uint64
 }
 
-const ballotsInUse = math.MaxUint64
+const unsavedPromisesMarker = math.MaxUint64
 
 // Strong reports whether the cluster's format supports strong (Paxos) writes. pl may be nil.
 func (pl *Place) Strong() (supportsPaxos bool) { return pl != nil && pl.Ballots }
@@ -55,7 +55,7 @@ func (b *Ballots) load() error {
 	former, err := keys.GetUint64(keyBallots)
 	promised, bad := keys.GetUint64(keyPromised)
 	b.previousRunBound = former
-	if former == ballotsInUse || b.store.Damage.HasLostSystemKeys() {
+	if former == unsavedPromisesMarker || b.store.Damage.HasLostSystemKeys() {
 		b.previousRunBound = b.store.Clock.PreviousRunCeiling()
 	}
 	// Versions up to 0.5.0 do not record whether they ever promised a ballot, so assume that they did.
@@ -94,7 +94,7 @@ func (b *Ballots) SetStartTime(ago time.Duration) {
 
 // IsReserved reports whether a ballot may be promised without a write to the disk. It never blocks.
 func (b *Ballots) IsReserved(ballot uint64) bool {
-	return b.markedInUse.Load() && b.everPromised.Load() && b.store.Clock.TryAdvancePast(ballot)
+	return b.hasSavedMarker.Load() && b.everPromised.Load() && b.store.Clock.TryAdvancePast(ballot)
 }
 
 // Reserve writes to disk whatever is needed for this node to keep a Paxos promise of the given ballot across a
@@ -104,19 +104,19 @@ func (b *Ballots) Reserve(ctx context.Context, ballot uint64, deadline time.Time
 		return err
 	}
 	defer b.store.changing.Unlock()
-	return b.reserveLocked(ctx, ballot, true, deadline)
+	return b.makePromiseDurableLocked(ctx, ballot, true, deadline)
 }
 
-// reserveLocked implements Reserve. isOwnPromise is false for a promise that this node only inherits from a
+// makePromiseDurableLocked implements Reserve. isOwnPromise is false for a promise that this node only inherits from a
 // partition's former owner. Store.changing must be held.
-func (b *Ballots) reserveLocked(ctx context.Context, ballot uint64, isOwnPromise bool, deadline time.Time) error {
+func (b *Ballots) makePromiseDurableLocked(ctx context.Context, ballot uint64, isOwnPromise bool, deadline time.Time) error {
 	promised := isOwnPromise || b.everPromised.Load()
-	if !b.markedInUse.Load() || promised != b.everPromised.Load() {
+	if !b.hasSavedMarker.Load() || promised != b.everPromised.Load() {
 		var mark uint64
 		if promised {
 			mark = 1
 		}
-		err := errs.FromEngine(b.store.Keys.Set(Uint64Setting(keyBallots, ballotsInUse), Uint64Setting(keyPromised, mark)))
+		err := errs.FromEngine(b.store.Keys.Set(Uint64Setting(keyBallots, unsavedPromisesMarker), Uint64Setting(keyPromised, mark)))
 		if errors.Is(err, errs.Uncertain) {
 			// Do not report an unknown outcome. Only the metadata write is uncertain, and the caller's write has not
 			// begun.
@@ -125,7 +125,7 @@ func (b *Ballots) reserveLocked(ctx context.Context, ballot uint64, isOwnPromise
 		if err != nil {
 			return err
 		}
-		b.markedInUse.Store(true)
+		b.hasSavedMarker.Store(true)
 		b.everPromised.Store(promised)
 	}
 	_, err := b.store.Clock.Next(ctx, ballot, deadline)
@@ -142,7 +142,7 @@ func (b *Ballots) promiseBallotForPartitionsLocked(partitions ring.Set, ballot u
 	if !place.Strong() || partitions.Len() == 0 {
 		return nil
 	}
-	if err := b.reserveLocked(b.store.life.Context(), ballot, maySkipOwner, run.Forever); err != nil {
+	if err := b.makePromiseDurableLocked(b.store.life.Context(), ballot, maySkipOwner, run.Forever); err != nil {
 		return err
 	}
 	if maySkipOwner {
@@ -201,22 +201,22 @@ func (b *Ballots) MustWaitForClock(token, stamp uint64) bool {
 	return !b.AllPromisesBelow(stamp) && stamp <= b.RangePromise(token) && b.store.Clock.StampFromNow(time.Millisecond) < b.RangePromise(token)
 }
 
-// voteOnWrite decides whether this replica accepts a client write that has just become visible. It returns zero to
+// acceptOrRejectWrite decides whether this replica accepts a client write that has just become visible. It returns zero to
 // accept, or else the dot (write ID) of the newer write or Paxos promise. It always accepts a causal write made
 // without Paxos, because reads detect its conflicts (see LocalRecord.Contested).
-func (b *Ballots) voteOnWrite(rec *lsm.Record) vclock.Dot {
+func (b *Ballots) acceptOrRejectWrite(rec *lsm.Record) vclock.Dot {
 	if rec.Kind == lsm.Causal && !rec.Max.Strong() {
 		return vclock.Dot{}
 	}
 	return b.VoteOrReject(rec.Token, rec.Max, rec.Newer, run.Now)
 }
 
-// supersedingDot returns the ID of the newer local write to report in the reply to a read repair of write d, or
+// newerWriteToReport returns the ID of the newer local write to report in the reply to a read repair of write d, or
 // zero.
 //
 // The newer write is reported only if this node may reject the original request for d. The coordinator would then
 // retry d with a new timestamp, and readers could see the value take effect twice (rule: read-once).
-func (b *Ballots) supersedingDot(token uint64, d, newer vclock.Dot) vclock.Dot {
+func (b *Ballots) newerWriteToReport(token uint64, d, newer vclock.Dot) vclock.Dot {
 	finality := paxos.RetryClassOf(d)
 	mayBeStampedAgain := !d.Strong() && finality != paxos.LowLevel
 	if newer.IsZero() || !mayBeStampedAgain || !defences.ReadOnce {
@@ -332,7 +332,7 @@ func (b *Ballots) blocksHorizonAdvance(partitions ring.Set, horizon uint64) bool
 
 // close saves the highest outstanding Paxos promise, so that the restarted node rejects as few ballots as possible.
 func (b *Ballots) close() error {
-	if !b.markedInUse.Load() {
+	if !b.hasSavedMarker.Load() {
 		return nil
 	}
 	b.sweepPromises(true)

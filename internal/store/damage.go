@@ -217,7 +217,7 @@ func (d *DataLossTracker) MarkRecovered(l DataLoss, partitions ring.Set, horizon
 		return err
 	}
 	if defences.HealBlanket {
-		if err := s.Ballots.promiseBallotForPartitionsLocked(partitions, l.UpTo, s.Place().recoveryMaySkipOwner(partitions)); err != nil {
+		if err := s.Ballots.promiseBallotForPartitionsLocked(partitions, l.UpTo, s.Place().canRecoverWithoutAllOwners(partitions)); err != nil {
 			return err
 		}
 	}
@@ -226,7 +226,7 @@ func (d *DataLossTracker) MarkRecovered(l DataLoss, partitions ring.Set, horizon
 	// higher still, so take the maximum.
 	for p := range partitions.All() {
 		t.advanceClosedTimestamp(p, max(l.UpTo, horizons[p].Stamp))
-		t.recorded[p].Store(horizons[p].Stamp)
+		t.gcHorizons[p].Store(horizons[p].Stamp)
 	}
 	err := s.Horizons.saveLocked(partitions) // also syncs the records fetched during recovery
 	if err == nil {
@@ -268,7 +268,7 @@ func (d *DataLossTracker) loadSystemKeys() error {
 		err := s.Keys.load()
 		switch parts := d.damagedSystemRanges(); {
 		case err == nil:
-			d.keysLost.Store(s.Keys.Get(keySalvaged) != nil)
+			d.keysLost.Store(s.Keys.Get(keyMetadataLost) != nil)
 			return nil
 		case !d.replicated || !errors.Is(err, lsm.ErrCorrupt):
 			return err
@@ -279,8 +279,8 @@ func (d *DataLossTracker) loadSystemKeys() error {
 		default:
 			// Record that system keys were lost. The new record needs a higher version than any existing one. If
 			// the existing version is unreadable, the current time is the best guess.
-			old, _, _ := s.tree.ReadToken(lsm.SystemToken, []byte(keySalvaged))
-			mark := systemKeyRecord(flagSetting(keySalvaged), lsm.Value, max(old.Max.Stamp+1, vclock.NewStamp(s.life.Clock())))
+			old, _, _ := s.tree.ReadToken(lsm.SystemToken, []byte(keyMetadataLost))
+			mark := systemKeyRecord(flagKeyUpdate(keyMetadataLost), lsm.Value, max(old.Max.Stamp+1, vclock.NewStamp(s.life.Clock())))
 			if err := s.tree.ApplySync([]lsm.Record{mark}); err != nil {
 				return err
 			}
@@ -309,7 +309,7 @@ func (d *DataLossTracker) damagedSystemRanges() (parts []lsm.Range) {
 //
 // The compensate callback lets other packages repair their own metadata. It receives l.UpTo if metadata was missing
 // from memory, and 0 otherwise.
-func (d *DataLossTracker) RestoreSystemKeys(l DataLoss, compensate func(closed uint64) error) error {
+func (d *DataLossTracker) RestoreSystemKeys(l DataLoss, repairOtherMetadata func(closed uint64) error) error {
 	s := d.store
 	parts := d.damagedSystemRanges()
 	if len(parts) == 0 && !d.HasLostSystemKeys() {
@@ -326,24 +326,24 @@ func (d *DataLossTracker) RestoreSystemKeys(l DataLoss, compensate func(closed u
 		s.changing.Unlock()
 	}
 	if err == nil {
-		err = compensate(closed)
+		err = repairOtherMetadata(closed)
 	}
 	if err == nil {
 		err = s.tree.Healed(parts...)
 	}
 	if err == nil && d.HasLostSystemKeys() {
-		err = s.Keys.Remove(keySalvaged)
+		err = s.Keys.Remove(keyMetadataLost)
 		d.keysLost.Store(err != nil)
 	}
 	return err
 }
 
-// markUnsyncedLoss marks all partitions as incomplete if the previous run acknowledged writes before syncing them
+// detectLostUnsyncedWrites marks all partitions as incomplete if the previous run acknowledged writes before syncing them
 // and did not close cleanly (rule: unsynced-lost). It also records whether this run syncs asynchronously.
 //
 // Starting from a checkpoint does not count as a crash, but is handled like any other stale directory. That
 // preserves its tombstone GC horizons, without which merging several checkpoints would resurrect deleted keys.
-func (d *DataLossTracker) markUnsyncedLoss() (err error) {
+func (d *DataLossTracker) detectLostUnsyncedWrites() (err error) {
 	s := d.store
 	isAsync := s.cfg.Sync != lsm.SyncAlways
 	wasAsync := s.Keys.Get(keyAsyncSync) != nil
@@ -363,7 +363,7 @@ func (d *DataLossTracker) markUnsyncedLoss() (err error) {
 	}
 	switch {
 	case isAsync && !wasAsync:
-		err = s.Keys.setOrDefer(flagSetting(keyAsyncSync))
+		err = s.Keys.setOrDefer(flagKeyUpdate(keyAsyncSync))
 	case !isAsync && wasAsync:
 		err = s.Keys.Remove(keyAsyncSync)
 		if errors.Is(err, lsm.ErrNoSpace) {
@@ -424,7 +424,7 @@ func (d *DataLossTracker) beginReplacingLostNode(place *Place) ([]Setting, error
 	d.keysLost.Store(true)
 	d.updateUnwritablePartitions(place)
 	d.signalLoss()
-	return []Setting{flagSetting(keyReplacing), flagSetting(keySalvaged)}, nil
+	return []Setting{flagKeyUpdate(keyReplacing), flagKeyUpdate(keyMetadataLost)}, nil
 }
 
 // UpdateReplacementState applies to a node that replaces a lost member. It blocks writes to the partitions that are
@@ -442,7 +442,7 @@ func (d *DataLossTracker) UpdateReplacementState() error {
 	case !d.IsReplacingLostNode():
 		return s.Keys.Remove(keyReplacing)
 	case !begun:
-		return s.Keys.setOrDefer(flagSetting(keyReplacing))
+		return s.Keys.setOrDefer(flagKeyUpdate(keyReplacing))
 	}
 	return nil
 }

@@ -31,7 +31,7 @@ type Horizons struct {
 
 	store  *Store
 	table  atomic.Pointer[horizonTable] // nil until it is first needed
-	alone  singleNodeState
+	alone  singleNodeGCState
 	opened time.Time
 }
 
@@ -44,11 +44,11 @@ type Generation struct{ Epoch, losses uint64 }
 func (s *Store) Generation(epoch uint64) Generation { return Generation{epoch, s.Damage.losses.Load()} }
 
 // CheckGeneration fails if data was lost, or the epoch has changed, since m.
-func (s *Store) CheckGeneration(m Generation) error {
+func (s *Store) CheckGeneration(began Generation) error {
 	switch {
-	case m.losses != s.Damage.losses.Load():
+	case began.losses != s.Damage.losses.Load():
 		return errs.Damaged
-	case m.Epoch != s.Place().Number:
+	case began.Epoch != s.Place().Number:
 		return errs.Stale
 	}
 	return nil
@@ -68,18 +68,18 @@ func (h *Horizons) ForPartition(p int) replica.Horizon {
 	t := h.currentTable()
 	// Load the GC horizon before the closed timestamp. Otherwise a concurrent advance of both could yield a horizon
 	// above the closed timestamp.
-	recorded := t.recorded[p].Load()
+	recorded := t.gcHorizons[p].Load()
 	return replica.Horizon{Promised: t.closed[p].Load(), Recorded: recorded}
 }
 
 // HorizonAsDot returns the GC horizon of partition p as a dot. Anti-entropy only needs to compare newer records.
 func (h *Horizons) HorizonAsDot(p int) vclock.Dot {
-	return HorizonDot(h.currentTable().recorded[p].Load())
+	return HorizonDot(h.currentTable().gcHorizons[p].Load())
 }
 
 // AllHorizonsAsDots returns the tombstone GC horizon of every partition, converted by HorizonDot.
 func (h *Horizons) AllHorizonsAsDots() []vclock.Dot {
-	horizons := make([]vclock.Dot, len(h.currentTable().recorded))
+	horizons := make([]vclock.Dot, len(h.currentTable().gcHorizons))
 	for p := range horizons {
 		horizons[p] = h.HorizonAsDot(p)
 	}
@@ -122,7 +122,7 @@ func (h *Horizons) Sync(partitions ring.Set) error {
 //
 // Compactions use the new horizon only after all writes that were validated against the old one have reached a
 // memtable.
-func (h *Horizons) AdvanceHorizon(partitions ring.Set, stamp uint64, began Generation, actors []uint64) error {
+func (h *Horizons) AdvanceHorizon(partitions ring.Set, stamp uint64, began Generation, writerIDs []uint64) error {
 	s := h.store
 	t := h.currentTable()
 	if s.Ballots.blocksHorizonAdvance(partitions, stamp) {
@@ -137,14 +137,14 @@ func (h *Horizons) AdvanceHorizon(partitions ring.Set, stamp uint64, began Gener
 		h.assertOwnersHaveSameWrites(partitions, stamp)
 	}
 	h.noteReplicasInSync(partitions, stamp)
-	t.recorded.raise(partitions, stamp)
+	t.gcHorizons.raise(partitions, stamp)
 	if err := h.saveLocked(partitions); err != nil {
 		return err
 	}
 	t.purgeable.raise(partitions, stamp)
 	s.Sums.noteHorizonAdvanced(partitions, stamp, began)
-	if actors != nil {
-		e := &retiredWriterIDs{began.Epoch, replica.Ended{Horizon: stamp, Current: actors}}
+	if writerIDs != nil {
+		e := &retiredWriterIDs{began.Epoch, replica.Ended{Horizon: stamp, Current: writerIDs}}
 		for p := range partitions.All() {
 			t.ended[p].Store(e)
 		}
@@ -165,9 +165,9 @@ func (h *Horizons) ResetHorizons(partitions ring.Set) error {
 // EndedActors identifies the writer IDs that will never write to partition p again, and so can be pruned from
 // version vectors. They are determined each time the tombstone GC horizon advances. The result is nil if the given
 // epoch and horizon are not those of the latest advance, or if another advance has begun.
-func (h *Horizons) EndedActors(p int, epoch, recorded uint64) *replica.Ended {
+func (h *Horizons) EndedActors(p int, epoch, horizon uint64) *replica.Ended {
 	e := h.currentTable().ended[p].Load()
-	ofThatRound := e != nil && e.epoch == epoch && e.Horizon == recorded
+	ofThatRound := e != nil && e.epoch == epoch && e.Horizon == horizon
 	if !ofThatRound || !e.Open(h.ForPartition(p)) {
 		return nil
 	}
@@ -180,7 +180,7 @@ func (h *Horizons) EndedActors(p int, epoch, recorded uint64) *replica.Ended {
 func (h *Horizons) saveLocked(partitions ring.Set) error {
 	keys := &h.store.Keys
 	isSaved := func(x Setting) bool { return bytes.Equal(x.value, keys.Get(x.key)) }
-	changed := slices.DeleteFunc(h.currentTable().encodeSettings(partitions, nil), isSaved)
+	changed := slices.DeleteFunc(h.currentTable().encodeAsKeyUpdates(partitions, nil), isSaved)
 	h.store.barrier.Drain()
 	return errs.FromEngine(keys.Set(changed...))
 }
@@ -203,7 +203,7 @@ func (h *Horizons) horizonForToken(token uint64) uint64 {
 	if t == nil {
 		return 0
 	}
-	return t.recorded[token>>t.shift].Load()
+	return t.gcHorizons[token>>t.shift].Load()
 }
 
 // purgeableUpTo returns the dot up to which compactions may purge tombstones for the token.
@@ -233,14 +233,14 @@ const partitionsPerHorizonKey = 64
 
 // A horizonTable holds the per-partition state of Horizons. Writers must hold Store.changing.
 type horizonTable struct {
-	shift            int // token >> shift is the token's partition
-	closed, recorded partitionStamps
+	shift              int // token >> shift is the token's partition
+	closed, gcHorizons partitionStamps
 	// purgeable holds the timestamps up to which compactions may purge tombstones. A new GC horizon is copied here
 	// only after it is durable.
 	purgeable partitionStamps
-	// confirmed holds the time up to which each partition's replicas were last found to be equal.
-	confirmed partitionStamps
-	ended     []atomic.Pointer[retiredWriterIDs]
+	// inSyncUpTo holds the time up to which each partition's replicas were last found to be equal.
+	inSyncUpTo partitionStamps
+	ended      []atomic.Pointer[retiredWriterIDs]
 	// maxClosed is the maximum closed timestamp of all partitions. A write above it skips the per-partition lookup,
 	// which is usually a cache miss.
 	maxClosed atomic.Uint64
@@ -256,8 +256,8 @@ type retiredWriterIDs struct {
 }
 
 func newHorizonTable(n int) *horizonTable {
-	return &horizonTable{shift: 64 - bits.TrailingZeros(uint(n)), closed: make(partitionStamps, n), recorded: make(partitionStamps, n),
-		purgeable: make(partitionStamps, n), confirmed: make(partitionStamps, n), ended: make([]atomic.Pointer[retiredWriterIDs], n)}
+	return &horizonTable{shift: 64 - bits.TrailingZeros(uint(n)), closed: make(partitionStamps, n), gcHorizons: make(partitionStamps, n),
+		purgeable: make(partitionStamps, n), inSyncUpTo: make(partitionStamps, n), ended: make([]atomic.Pointer[retiredWriterIDs], n)}
 }
 
 // currentTable returns the horizon table, creating it if necessary. An epoch must be installed.
@@ -283,7 +283,7 @@ func (h *Horizons) load(partitions int) error {
 			closed := binary.LittleEndian.Uint64(b)
 			recorded := binary.LittleEndian.Uint64(b[8:])
 			t.advanceClosedTimestamp(p, closed)
-			t.recorded[p].Store(recorded)
+			t.gcHorizons[p].Store(recorded)
 			t.purgeable[p].Store(recorded)
 			h.store.Clock.ResumeAbove(closed)
 		}
@@ -292,9 +292,9 @@ func (h *Horizons) load(partitions int) error {
 	return nil
 }
 
-// encodeSettings returns the system key updates that persist the given partitions. Partitions in reset are written
+// encodeAsKeyUpdates returns the system key updates that persist the given partitions. Partitions in reset are written
 // with a horizon of 0.
-func (t *horizonTable) encodeSettings(partitions, reset ring.Set) (settings []Setting) {
+func (t *horizonTable) encodeAsKeyUpdates(partitions, reset ring.Set) (updates []Setting) {
 	end := 0
 	for p := range partitions.All() {
 		if p < end {
@@ -307,16 +307,16 @@ func (t *horizonTable) encodeSettings(partitions, reset ring.Set) (settings []Se
 			if invariants.Enabled {
 				t.assertTimestampsOrdered(q)
 			}
-			recorded := t.recorded[q].Load()
+			recorded := t.gcHorizons[q].Load()
 			if reset.Has(q) {
 				recorded = 0
 			}
 			b = binary.LittleEndian.AppendUint64(b, t.closed[q].Load())
 			b = binary.LittleEndian.AppendUint64(b, recorded)
 		}
-		settings = append(settings, Setting{horizonKey(p), b})
+		updates = append(updates, Setting{horizonKey(p), b})
 	}
-	return settings
+	return updates
 }
 
 // advanceClosedTimestamp advances the closed timestamp of partition p. All updates of t.closed must go through it.
@@ -334,7 +334,7 @@ func (t *horizonTable) advanceClosedTimestamps(partitions ring.Set, stamp uint64
 // resetHorizons sets the partitions' GC horizons to 0 in memory. Their closed timestamps are unchanged.
 func (t *horizonTable) resetHorizons(partitions ring.Set) {
 	for p := range partitions.All() {
-		t.recorded[p].Store(0)
+		t.gcHorizons[p].Store(0)
 		t.purgeable[p].Store(0)
 	}
 }
@@ -360,7 +360,7 @@ func (h *Horizons) OldestHorizonAge() (age time.Duration) {
 	oldest := now
 	none := false
 	for p := range place.Owned.All() {
-		if stamp := max(t.recorded[p].Load(), t.confirmed[p].Load()); stamp != 0 {
+		if stamp := max(t.gcHorizons[p].Load(), t.inSyncUpTo[p].Load()); stamp != 0 {
 			oldest = min(oldest, stamp)
 		} else {
 			none = true
@@ -381,7 +381,7 @@ func (h *Horizons) LowestHorizon() uint64 {
 	t := h.currentTable()
 	lowest := uint64(math.MaxUint64)
 	for p := range place.Owned.All() {
-		lowest = min(lowest, t.recorded[p].Load())
+		lowest = min(lowest, t.gcHorizons[p].Load())
 	}
 	return lowest
 }
@@ -392,16 +392,16 @@ func (h *Horizons) noteReplicasInSync(partitions ring.Set, horizon uint64) {
 	t := h.currentTable()
 	now := h.store.Clock.StampFromNow(0)
 	for p := range partitions.All() {
-		if t.recorded[p].Load() == horizon {
-			t.confirmed[p].Store(now)
+		if t.gcHorizons[p].Load() == horizon {
+			t.inSyncUpTo[p].Store(now)
 		} else {
-			t.confirmed[p].Store(max(t.confirmed[p].Load(), horizon))
+			t.inSyncUpTo[p].Store(max(t.inSyncUpTo[p].Load(), horizon))
 		}
 	}
 }
 
-// singleNodeState is the state that AdvanceOnSingleNode keeps between calls.
-type singleNodeState struct {
+// singleNodeGCState is the state that AdvanceOnSingleNode keeps between calls.
+type singleNodeGCState struct {
 	// stamp is an earlier value of Clock.Last, which becomes the GC horizon once it is MaxRequest old.
 	// Store.changing guards it and its sampling time.
 	stamp uint64
@@ -435,9 +435,9 @@ func (h *Horizons) AdvanceOnSingleNode() {
 		t.advanceClosedTimestamps(partitions, h.alone.stamp)
 		s.barrier.Drain()
 		if invariants.Enabled {
-			h.pruneWriteLedger(partitions, h.alone.stamp)
+			h.pruneWriteHistory(partitions, h.alone.stamp)
 		}
-		t.recorded.raise(partitions, h.alone.stamp)
+		t.gcHorizons.raise(partitions, h.alone.stamp)
 		s.barrier.Drain()
 		// Wait until every accepted write is in a memtable or has failed.
 		_ = s.tree.ApplySync(nil)
@@ -445,7 +445,7 @@ func (h *Horizons) AdvanceOnSingleNode() {
 		h.alone.at = run.Now()
 	}
 	for p := range partitions.All() {
-		t.purgeable[p].Store(t.recorded[p].Load())
+		t.purgeable[p].Store(t.gcHorizons[p].Load())
 	}
 	h.alone.idle.Store(vclock.NewStamp(s.life.Clock().Add(-s.life.MaxClockOffset)))
 	h.Raised.Add(1)

@@ -12,14 +12,14 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// This file checks the invariants of tombstone GC under the build tag "invariants". It also defines writeLedger,
+// This file checks the invariants of tombstone GC under the build tag "invariants". It also defines clusterWriteHistory,
 // the record of which node has which write, which moves_checks.go uses too.
 
 // assertTimestampsOrdered asserts that purgeable <= recorded <= closed for partition p before the values are saved. A horizon
 // above the closed timestamp would admit a write whose tombstone has been purged.
 func (t *horizonTable) assertTimestampsOrdered(p int) {
 	purgeable := t.purgeable[p].Load()
-	recorded := t.recorded[p].Load()
+	recorded := t.gcHorizons[p].Load()
 	closed := t.closed[p].Load()
 	if purgeable > recorded || recorded > closed {
 		invariants.Check(false, "horizon", "partition %d is purged up to %d, with the horizon %d, and closed up to %d",
@@ -28,7 +28,7 @@ func (t *horizonTable) assertTimestampsOrdered(p int) {
 }
 
 // assertAbovePurgeHorizon asserts that no client write in w is older than the tombstones that may have been purged,
-// and adds w to the writeLedger. It guards against this sequence:
+// and adds w to the clusterWriteHistory. It guards against this sequence:
 //
 //  1. A put is delayed on its way to owner A.
 //  2. The key is deleted, and A later purges the tombstone.
@@ -48,10 +48,10 @@ func (w *Write) assertAbovePurgeHorizon(err error) {
 	if err != nil && !errors.Is(err, lsm.ErrUncertain) {
 		return
 	}
-	s.withWriteLedger(s.Place(), func(_ *writeLedger, own *nodeLedger) {
+	s.withWriteHistory(s.Place(), func(_ *clusterWriteHistory, own *nodeWriteHistory) {
 		for i := range w.batch {
 			rec := &w.batch[i]
-			own.noteSeen(rec)
+			own.noteStoredRecord(rec)
 			if isNew && own.store == s {
 				own.writes = append(own.writes, loggedWrite{rec.Token, rec.Max, w.checksums.generation})
 			}
@@ -71,7 +71,7 @@ func (w *Write) assertAbovePurgeHorizon(err error) {
 func (h *Horizons) assertOwnersHaveSameWrites(partitions ring.Set, stamp uint64) {
 	place := h.store.Place()
 	invariants.Check(!partitions.Overlaps(place.InMove), "joint-quorum", "a round raises the horizon of partitions that move")
-	h.store.withWriteLedger(place, func(l *writeLedger, _ *nodeLedger) {
+	h.store.withWriteHistory(place, func(l *clusterWriteHistory, _ *nodeWriteHistory) {
 		for uid, holder := range l.nodes {
 			for _, w := range holder.writes {
 				p := place.Ring.Partition(w.token)
@@ -81,19 +81,19 @@ func (h *Horizons) assertOwnersHaveSameWrites(partitions ring.Set, stamp uint64)
 					continue
 				}
 				for _, other := range owners {
-					invariants.Check(l.ledgerForNode(other).mayHaveWrite(w), "horizon",
+					invariants.Check(l.forNode(other).mayHaveWrite(w), "horizon",
 						"the horizon %d of partition %d passes the write %v, which %016x has and %016x lacks", stamp, p, w.dot, uid, other)
 				}
 			}
 		}
 	})
-	h.pruneWriteLedger(partitions, stamp)
+	h.pruneWriteHistory(partitions, stamp)
 }
 
-// pruneWriteLedger stops tracking the writes at or below a new GC horizon, because replicas may purge them from now on.
-func (h *Horizons) pruneWriteLedger(partitions ring.Set, stamp uint64) {
+// pruneWriteHistory stops tracking the writes at or below a new GC horizon, because replicas may purge them from now on.
+func (h *Horizons) pruneWriteHistory(partitions ring.Set, stamp uint64) {
 	place := h.store.Place()
-	h.store.withWriteLedger(place, func(l *writeLedger, _ *nodeLedger) {
+	h.store.withWriteHistory(place, func(l *clusterWriteHistory, _ *nodeWriteHistory) {
 		for _, a := range l.nodes {
 			a.writes = slices.DeleteFunc(a.writes, func(w loggedWrite) bool {
 				return partitions.Has(place.Ring.Partition(w.token)) && w.dot.Stamp <= stamp
@@ -102,15 +102,15 @@ func (h *Horizons) pruneWriteLedger(partitions ring.Set, stamp uint64) {
 	})
 }
 
-// A writeLedger records which nodes of a simulated cluster have which writes, so that an invariant check can
+// A clusterWriteHistory records which nodes of a simulated cluster have which writes, so that an invariant check can
 // examine other nodes without reading their disks. Uncertain cases are recorded so that they cause no false alarm.
-type writeLedger struct {
+type clusterWriteHistory struct {
 	sync.Mutex
-	nodes map[uint64]*nodeLedger // keyed by node UID
+	nodes map[uint64]*nodeWriteHistory // keyed by node UID
 }
 
-// A nodeLedger records which writes one data directory has, for the invariant checks of simulation tests.
-type nodeLedger struct {
+// A nodeWriteHistory records which writes one data directory has, for the invariant checks of simulation tests.
+type nodeWriteHistory struct {
 	store *Store // the Store that opened the directory last
 	// writes holds the client writes that this process has stored and that are still above the GC horizon.
 	writes []loggedWrite
@@ -127,44 +127,44 @@ type loggedWrite struct {
 	generation Generation
 }
 
-// A ledgerKey is the key of a cluster's writeLedger in the simulation's global test state.
-type ledgerKey struct{ cluster [16]byte }
+// A writeHistoryMapKey is the key of a cluster's clusterWriteHistory in the simulation's global test state.
+type writeHistoryMapKey struct{ cluster [16]byte }
 
-// withWriteLedger calls f with the locked cluster ledger and this node's part of it. It does nothing outside a
+// withWriteHistory calls f with the locked cluster ledger and this node's part of it. It does nothing outside a
 // simulation.
-func (s *Store) withWriteLedger(place *Place, f func(l *writeLedger, own *nodeLedger)) {
+func (s *Store) withWriteHistory(place *Place, f func(l *clusterWriteHistory, own *nodeWriteHistory)) {
 	ghost := invariants.CurrentGhostState()
 	if ghost == nil {
 		return
 	}
-	entry, found := ghost.Load(ledgerKey{place.Cluster})
+	entry, found := ghost.Load(writeHistoryMapKey{place.Cluster})
 	if !found {
-		entry, _ = ghost.LoadOrStore(ledgerKey{place.Cluster}, &writeLedger{nodes: map[uint64]*nodeLedger{}})
+		entry, _ = ghost.LoadOrStore(writeHistoryMapKey{place.Cluster}, &clusterWriteHistory{nodes: map[uint64]*nodeWriteHistory{}})
 	}
-	l := entry.(*writeLedger)
+	l := entry.(*clusterWriteHistory)
 	l.Lock()
 	defer l.Unlock()
-	f(l, l.ledgerForNode(s.Self.UID))
+	f(l, l.forNode(s.Self.UID))
 }
 
-func (l *writeLedger) ledgerForNode(uid uint64) *nodeLedger {
+func (l *clusterWriteHistory) forNode(uid uint64) *nodeWriteHistory {
 	if l.nodes[uid] == nil {
-		l.nodes[uid] = &nodeLedger{seen: map[uint64]vclock.Dot{}, received: map[int]bool{}}
+		l.nodes[uid] = &nodeWriteHistory{seen: map[uint64]vclock.Dot{}, received: map[int]bool{}}
 	}
 	return l.nodes[uid]
 }
 
-func (a *nodeLedger) noteSeen(rec *lsm.Record) {
+func (a *nodeWriteHistory) noteStoredRecord(rec *lsm.Record) {
 	if a.seen[rec.Token].Less(rec.Max) {
 		a.seen[rec.Token] = rec.Max
 	}
 }
 
 // mayHaveWrite reports whether the directory may have w, or something that supersedes it.
-func (a *nodeLedger) mayHaveWrite(w loggedWrite) bool { return !a.seen[w.token].Less(w.dot) }
+func (a *nodeWriteHistory) mayHaveWrite(w loggedWrite) bool { return !a.seen[w.token].Less(w.dot) }
 
 // stillHasWrite reports whether the directory has lost no data since it logged w.
-func (a *nodeLedger) stillHasWrite(w loggedWrite) bool {
+func (a *nodeWriteHistory) stillHasWrite(w loggedWrite) bool {
 	return a.store.Damage.losses.Load() == w.generation.losses
 }
 

@@ -23,26 +23,26 @@ const LastToken = lsm.FirstSystemToken - 1
 
 // These are the system keys, which hold the node's metadata. They are described in lsm/FORMAT.md.
 const (
-	keyNode        = "node/id"         // text
-	keyUID         = "node/uid"        // 8 bytes: identity of the directory
-	keyStarts      = "node/boots"      // 8 bytes: number of starts so far
-	keyCausal      = "node/causal"     // 8 bytes: the current writer ID for causal writes
-	keySalvaged    = "node/salvaged"   // flag: some system keys may have been lost
-	keyReplacing   = "node/heir"       // flag: the node replaces a lost directory and is still recovering
-	keyAsyncSync   = "node/lazy"       // flag, set while open: writes are acknowledged before the sync
-	keyCluster     = "cluster/name"    // text
-	keyCeiling     = "clock/ceiling"   // 8 bytes: upper bound on all issued timestamps
-	keySlowLead    = "clock/lead"      // 8 bytes: clock.Ceiling.SlowLead
-	keyBallots     = "ballots/floor"   // 8 bytes: the highest outstanding Paxos promise at Close, or ballotsInUse
-	keyPromised    = "ballots/used"    // 8 bytes: 1 once the directory has promised a ballot
-	keyTopology    = "topology/state"  // the topology agent's opaque state
-	keyEpoch       = "epoch/"          // key prefix, followed by a 20-digit epoch number; the value is a topology.Epoch
-	keyNewest      = "topology/epoch"  // the newest topology.Epoch, in clusters that support partition moves
-	keyMoves       = "move/state"      // an encoded moveState
-	KeyOptions     = "node/options"    // owned by package move
-	keyHorizon     = "horizon/"        // key prefix (see horizonKey); per partition, an 8-byte closed timestamp and GC horizon
-	KeyHintsClosed = "node/hint-floor" // 8 bytes: the timestamp up to which sloppy-quorum hints are rejected
-	KeyExchange    = "exchange/"       // key prefix, followed by a 5-digit partition that needs repair; 8 bytes: the request's epoch
+	keyNode           = "node/id"         // text
+	keyUID            = "node/uid"        // 8 bytes: identity of the directory
+	keyStarts         = "node/boots"      // 8 bytes: number of starts so far
+	keyCausal         = "node/causal"     // 8 bytes: the current writer ID for causal writes
+	keyMetadataLost   = "node/salvaged"   // flag: some system keys may have been lost
+	keyReplacing      = "node/heir"       // flag: the node replaces a lost directory and is still recovering
+	keyAsyncSync      = "node/lazy"       // flag, set while open: writes are acknowledged before the sync
+	keyCluster        = "cluster/name"    // text
+	keyCeiling        = "clock/ceiling"   // 8 bytes: upper bound on all issued timestamps
+	keySlowDiskMargin = "clock/lead"      // 8 bytes: clock.Ceiling.SlowLead
+	keyBallots        = "ballots/floor"   // 8 bytes: the highest outstanding Paxos promise at Close, or unsavedPromisesMarker
+	keyPromised       = "ballots/used"    // 8 bytes: 1 once the directory has promised a ballot
+	keyTopology       = "topology/state"  // the topology agent's opaque state
+	keyEpoch          = "epoch/"          // key prefix, followed by a 20-digit epoch number; the value is a topology.Epoch
+	keyNewestEpoch    = "topology/epoch"  // the newest topology.Epoch, in clusters that support partition moves
+	keyMoves          = "move/state"      // an encoded moveState
+	KeyOptions        = "node/options"    // owned by package move
+	keyHorizon        = "horizon/"        // key prefix (see horizonKey); per partition, an 8-byte closed timestamp and GC horizon
+	KeyHintsClosed    = "node/hint-floor" // 8 bytes: the timestamp up to which sloppy-quorum hints are rejected
+	KeyExchange       = "exchange/"       // key prefix, followed by a 5-digit partition that needs repair; 8 bytes: the request's epoch
 )
 
 // SystemKeys stores the node's metadata as system keys. Writes are always synced, regardless of the sync policy. Only one
@@ -84,7 +84,7 @@ func Uint64Setting(key string, n uint64) Setting {
 // BytesSetting returns a Setting that sets key to b.
 func BytesSetting(key string, b []byte) Setting { return Setting{key, b} }
 
-func flagSetting(key string) Setting { return Setting{key, []byte{1}} }
+func flagKeyUpdate(key string) Setting { return Setting{key, []byte{1}} }
 
 // load reads all system keys into memory. It fails if corruption affects any system key or stored hint.
 func (k *SystemKeys) load() error {
@@ -139,7 +139,7 @@ func (k *SystemKeys) sortedRecords() []lsm.Record {
 }
 
 // Set stores the settings in a single synced WAL batch.
-func (k *SystemKeys) Set(settings ...Setting) error {
+func (k *SystemKeys) Set(updates ...Setting) error {
 	if k.deferred.Load() != nil {
 		k.flushing.Lock()
 		defer k.flushing.Unlock()
@@ -147,12 +147,12 @@ func (k *SystemKeys) Set(settings ...Setting) error {
 	deferred := k.deferred.Load()
 	if deferred != nil {
 		for _, x := range *deferred {
-			if !slices.ContainsFunc(settings, func(y Setting) bool { return x.key == y.key }) {
-				settings = append(settings, x)
+			if !slices.ContainsFunc(updates, func(y Setting) bool { return x.key == y.key }) {
+				updates = append(updates, x)
 			}
 		}
 	}
-	err := k.write(lsm.Value, settings)
+	err := k.write(lsm.Value, updates)
 	if err == nil {
 		k.deferred.CompareAndSwap(deferred, nil)
 	}
@@ -161,31 +161,31 @@ func (k *SystemKeys) Set(settings ...Setting) error {
 
 // setOrDefer is like Set, but defers the write if the volume is full, so that the node can still open and serve
 // reads.
-func (k *SystemKeys) setOrDefer(settings ...Setting) error {
-	if err := k.Set(settings...); !errors.Is(err, lsm.ErrNoSpace) {
+func (k *SystemKeys) setOrDefer(updates ...Setting) error {
+	if err := k.Set(updates...); !errors.Is(err, lsm.ErrNoSpace) {
 		return err
 	}
 	if deferred := k.deferred.Load(); deferred != nil {
-		settings = append(*deferred, settings...)
+		updates = append(*deferred, updates...)
 	}
-	k.deferred.Store(&settings)
+	k.deferred.Store(&updates)
 	return nil
 }
 
 // Remove deletes the keys in a single synced WAL batch.
 func (k *SystemKeys) Remove(keys ...string) error {
-	settings := make([]Setting, len(keys))
+	updates := make([]Setting, len(keys))
 	for i, key := range keys {
-		settings[i].key = key
+		updates[i].key = key
 	}
-	return k.write(lsm.Tombstone, settings)
+	return k.write(lsm.Tombstone, updates)
 }
 
 // write stores the settings, giving each record a higher version than the record that it replaces.
-func (k *SystemKeys) write(kind lsm.Kind, settings []Setting) error {
-	batch := make([]lsm.Record, len(settings))
+func (k *SystemKeys) write(kind lsm.Kind, updates []Setting) error {
+	batch := make([]lsm.Record, len(updates))
 	k.mu.Lock()
-	for i, x := range settings {
+	for i, x := range updates {
 		batch[i] = systemKeyRecord(x, kind, k.mu.records[x.key].Max.Stamp+1)
 	}
 	k.mu.Unlock()
@@ -196,7 +196,7 @@ func (k *SystemKeys) write(kind lsm.Kind, settings []Setting) error {
 	k.SyncTime.NoteWrite(began, run.Now())
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	for i, x := range settings {
+	for i, x := range updates {
 		k.mu.records[x.key] = batch[i]
 	}
 	return nil

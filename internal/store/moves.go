@@ -44,7 +44,7 @@ type moveState struct {
 	leftover, received ring.Set
 }
 
-func (st *moveState) encodeSettings() []Setting {
+func (st *moveState) encodeAsKeyUpdates() []Setting {
 	if st == nil {
 		return nil
 	}
@@ -99,7 +99,7 @@ func (m *PartitionMoves) stateForEpoch(old, place *Place) (st *moveState, gains 
 		}
 		// Either of the following conditions proves that the data directory is stale.
 		ownsUnreceived := place.Owned.Without(old.Owned).Without(before.received).Len() > 0 && defences.AwaitPulls
-		missedGrowth := old.missedClusterGrowth(place) && len(place.Ring.Owners(0)) > 1
+		missedGrowth := old.hasMissedNodeJoins(place) && len(place.Ring.Owners(0)) > 1
 		if ownsUnreceived || missedGrowth {
 			s.life.Logger.Error("kvstore: this directory does not remember a move that it took part in; " +
 				"the other owners bring its data back")
@@ -232,7 +232,7 @@ func (m *PartitionMoves) MarkReceived(place *Place, horizons map[int]replica.Hor
 		done.Add(p)
 		if !place.Owned.Has(p) {
 			t.advanceClosedTimestamp(p, h.Promised)
-			t.recorded[p].Store(min(h.Recorded, place.Move.Stamp))
+			t.gcHorizons[p].Store(min(h.Recorded, place.Move.Stamp))
 		}
 	}
 	if invariants.Enabled {
@@ -244,13 +244,13 @@ func (m *PartitionMoves) MarkReceived(place *Place, horizons map[int]replica.Hor
 	// this too: if the replica count shrinks, the new majority may consist of nodes that never saw a ballot.
 	if defences.MoveBlanket {
 		stamp := max(s.Clock.Last(), s.Clock.StampFromNow(0))
-		if err := s.Ballots.promiseBallotForPartitionsLocked(done, stamp, s.Place().streamingMaySkipOwner(done)); err != nil {
+		if err := s.Ballots.promiseBallotForPartitionsLocked(done, stamp, s.Place().mayNewOwnersDiverge(done)); err != nil {
 			return err
 		}
 	}
 	next.received = next.received.Union(done)
 	s.barrier.Drain()
-	err := m.saveLocked(&next, t.encodeSettings(gains, nil))
+	err := m.saveLocked(&next, t.encodeAsKeyUpdates(gains, nil))
 	if healed := clipToPartitions(place, loss.ranges, gains); err == nil && healed != nil {
 		err = errs.FromEngine(s.tree.Healed(healed...))
 	}
@@ -263,7 +263,7 @@ func (m *PartitionMoves) MarkReceived(place *Place, horizons map[int]replica.Hor
 }
 
 func (m *PartitionMoves) saveLocked(next *moveState, more []Setting) error {
-	if err := m.store.Keys.Set(append(next.encodeSettings(), more...)...); err != nil {
+	if err := m.store.Keys.Set(append(next.encodeAsKeyUpdates(), more...)...); err != nil {
 		return errs.FromEngine(err)
 	}
 	m.state.Store(next)

@@ -9,14 +9,14 @@ import (
 	"example.com/kvstore/ring"
 )
 
-// This file checks the invariants of partition moves under the build tag "invariants", using the writeLedger of
+// This file checks the invariants of partition moves under the build tag "invariants", using the clusterWriteHistory of
 // horizons_checks.go.
 
 // assertNewPartitionsWereStreamed asserts that this node becomes an owner only of partitions whose data it has
-// received. It then removes the partitions that moved away from the writeLedger. old is nil for a process's first
+// received. It then removes the partitions that moved away from the clusterWriteHistory. old is nil for a process's first
 // epoch.
 func (m *PartitionMoves) assertNewPartitionsWereStreamed(old, place *Place) {
-	m.store.withWriteLedger(place, func(_ *writeLedger, own *nodeLedger) {
+	m.store.withWriteHistory(place, func(_ *clusterWriteHistory, own *nodeWriteHistory) {
 		if old == nil {
 			// Forget the previous process's writes, which it may have lost without noticing.
 			own.store = m.store
@@ -36,7 +36,7 @@ func (m *PartitionMoves) assertNewPartitionsWereStreamed(old, place *Place) {
 
 // noteStreamed adds a streamed record, which bypasses the WAL, to the ledger.
 func (in *StreamIngester) noteStreamed(rec lsm.Record) {
-	in.store.withWriteLedger(in.place, func(_ *writeLedger, own *nodeLedger) { own.noteSeen(&rec) })
+	in.store.withWriteHistory(in.place, func(_ *clusterWriteHistory, own *nodeWriteHistory) { own.noteStoredRecord(&rec) })
 }
 
 // assertStreamedAllWrites asserts that this node has every write that the partitions' old owners had when the move began.
@@ -48,9 +48,9 @@ func (in *StreamIngester) noteStreamed(rec lsm.Record) {
 //
 // The test scenario missedPutsMove in package move reproduces it.
 func (m *PartitionMoves) assertStreamedAllWrites(place *Place, partitions ring.Set) {
-	m.store.withWriteLedger(place, func(l *writeLedger, own *nodeLedger) {
+	m.store.withWriteHistory(place, func(l *clusterWriteHistory, own *nodeWriteHistory) {
 		for i, member := range place.Members {
-			source := l.ledgerForNode(member.UID)
+			source := l.forNode(member.UID)
 			for _, w := range source.writes {
 				p := place.Ring.Partition(w.token)
 				isSource := slices.Contains(place.Ring.Owners(p), int32(i)) && !place.Standing(i).Lost

@@ -8,8 +8,8 @@ import (
 	"example.com/kvstore/replica"
 )
 
-// maxNoOpChecks limits the goroutines started by dropResurrectedSiblingsAsync. At the limit, further records are not checked.
-const maxNoOpChecks = 256
+// maxSiblingCleanups limits the goroutines started by dropResurrectedSiblingsAsync. At the limit, further records are not checked.
+const maxSiblingCleanups = 256
 
 // dropResurrectedSiblingsAsync keeps Paxos from resurrecting an overwritten value (rule: missed-seal).
 //
@@ -36,7 +36,7 @@ func (s *Store) dropResurrectedSiblingsAsync(epoch uint64, r *replica.KeyRecord)
 	incoming := *r
 	incoming.Key = bytes.Clone(r.Key)
 	incoming.Value = bytes.Clone(r.Value)
-	s.noOpChecks.Run(func() {
+	s.siblingCleanups.Run(func() {
 		if !inMemory {
 			// Share the clients' read queue, so that a burst of these reads does not delay WAL writes. An error can
 			// be ignored, because an empty record causes no write below.

@@ -67,15 +67,15 @@ func newPlace(epochs []*topology.Epoch, uid uint64) *Place {
 // Gains returns the partitions that this node is gaining in the current move.
 func (pl *Place) Gains() (incomingPartitions ring.Set) { return pl.Held.Without(pl.Owned) }
 
-// recoveryMaySkipOwner reports whether recovery of any of the partitions can finish without reading from every
+// canRecoverWithoutAllOwners reports whether recovery of any of the partitions can finish without reading from every
 // other owner. Recovery reads from N−W+1 owners, which covers all the others only if N is at most 3.
-func (pl *Place) recoveryMaySkipOwner(partitions ring.Set) bool {
+func (pl *Place) canRecoverWithoutAllOwners(partitions ring.Set) bool {
 	return slices.ContainsFunc(partitions.List(), func(p uint32) bool { return len(pl.Ring.Owners(int(p))) > 3 })
 }
 
-// streamingMaySkipOwner reports whether two new owners of one of the partitions may end up with different data.
+// mayNewOwnersDiverge reports whether two new owners of one of the partitions may end up with different data.
 // That happens if only one of them has streamed from an old owner that was then declared lost.
-func (pl *Place) streamingMaySkipOwner(partitions ring.Set) bool {
+func (pl *Place) mayNewOwnersDiverge(partitions ring.Set) bool {
 	isLost := func(member int32) bool { return pl.Standing(int(member)).Lost }
 	return slices.ContainsFunc(partitions.List(), func(p uint32) bool {
 		return len(pl.Pullers(int(p))) > 1 && slices.ContainsFunc(pl.Ring.Owners(int(p)), isLost)
@@ -100,10 +100,10 @@ func (pl *Place) Alone() (isOnlyMember bool) {
 	return pl != nil && len(pl.Members) == 1 && pl.Self == 0
 }
 
-// missedClusterGrowth reports whether this directory is an old copy from before other nodes joined. That is the
+// hasMissedNodeJoins reports whether this directory is an old copy from before other nodes joined. That is the
 // case if pl lists this node as the only member and next skips an epoch, because a true sole member creates every
 // epoch itself.
-func (pl *Place) missedClusterGrowth(next *Place) bool {
+func (pl *Place) hasMissedNodeJoins(next *Place) bool {
 	return pl.Alone() && next.Number > pl.Number+1
 }
 
@@ -214,7 +214,7 @@ func (s *Store) LoadEpochs() (epochs []*topology.Epoch, state []byte, err error)
 }
 
 func (s *Store) storedEpochs() (epochs []*topology.Epoch, err error) {
-	if b := s.Keys.Get(keyNewest); b != nil {
+	if b := s.Keys.Get(keyNewestEpoch); b != nil {
 		e, err := topology.DecodeEpoch(b)
 		if err != nil {
 			return nil, fmt.Errorf("%w: the newest epoch: %w", errs.Corrupt, err)
@@ -247,27 +247,27 @@ func (s *Store) SaveEpochs(state []byte, epochs []*topology.Epoch) error {
 	if state == nil && epochs == nil {
 		return nil
 	}
-	return errs.FromEngine(s.Keys.Set(epochSettings(state, epochs)...))
+	return errs.FromEngine(s.Keys.Set(keyUpdatesForEpochs(state, epochs)...))
 }
 
 // SaveFirstEpoch durably stores the epoch with which this node bootstraps a cluster. It is called before ResumeFromEpochs.
 func (s *Store) SaveFirstEpoch(epochs []*topology.Epoch) error {
-	return errs.FromEngine(s.Keys.Set(append(epochSettings(nil, epochs), s.Loading.beginLoading(newPlace(epochs, s.Self.UID))...)...))
+	return errs.FromEngine(s.Keys.Set(append(keyUpdatesForEpochs(nil, epochs), s.Loading.beginLoading(newPlace(epochs, s.Self.UID))...)...))
 }
 
-func epochSettings(state []byte, epochs []*topology.Epoch) (settings []Setting) {
+func keyUpdatesForEpochs(state []byte, epochs []*topology.Epoch) (updates []Setting) {
 	if state != nil {
-		settings = append(settings, Setting{keyTopology, state})
+		updates = append(updates, Setting{keyTopology, state})
 	}
 	for _, e := range epochs {
 		b, _ := e.AppendBinary(nil) // An epoch always encodes.
-		key := keyNewest
+		key := keyNewestEpoch
 		if !e.Movable() {
 			key = epochKey(e.Number)
 		}
-		settings = append(settings, Setting{key, b})
+		updates = append(updates, Setting{key, b})
 	}
-	return settings
+	return updates
 }
 
 // ResumeFromEpochs makes the newest of the stored epochs current while the node is opening. If metadata was lost to
@@ -284,7 +284,7 @@ func (s *Store) ResumeFromEpochs(epochs []*topology.Epoch, state []byte) error {
 		err = s.Damage.UpdateReplacementState()
 	}
 	if err == nil && s.Damage.HasLostSystemKeys() {
-		err = s.Keys.setOrDefer(append(epochSettings(state, epochs), s.Moves.state.Load().encodeSettings()...)...)
+		err = s.Keys.setOrDefer(append(keyUpdatesForEpochs(state, epochs), s.Moves.state.Load().encodeAsKeyUpdates()...)...)
 	}
 	if err != nil {
 		return errs.FromOpen(s.cfg.Dir, err)
@@ -337,7 +337,7 @@ func (s *Store) InstallEpochs(epochs []*topology.Epoch, state []byte, publish fu
 			save = old.Owned
 			s.Horizons.alone.idle.Store(0)
 		}
-		if old.missedClusterGrowth(place) {
+		if old.hasMissedNodeJoins(place) {
 			// Reset the GC horizons of this stale directory. Otherwise the keys that it missed would be mistaken
 			// for keys that were deleted and purged.
 			reset = old.Owned
@@ -346,11 +346,11 @@ func (s *Store) InstallEpochs(epochs []*topology.Epoch, state []byte, publish fu
 		reset = place.partitionsReassignedWithoutCopy(old.Epoch, epochs)
 		save = reset
 	}
-	more = slices.Concat(more, t.encodeSettings(save, reset), moves.encodeSettings())
+	more = slices.Concat(more, t.encodeAsKeyUpdates(save, reset), moves.encodeAsKeyUpdates())
 	s.installingEpoch.Store(true)
 	defer s.installingEpoch.Store(false)
 	s.barrier.Drain()
-	if err := s.Keys.Set(append(epochSettings(state, learned), more...)...); err != nil {
+	if err := s.Keys.Set(append(keyUpdatesForEpochs(state, learned), more...)...); err != nil {
 		return errs.FromEngine(err)
 	}
 	t.resetHorizons(reset)

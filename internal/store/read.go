@@ -64,7 +64,7 @@ func (s *Store) VisitInMemory(key []byte, use func(LocalRecord)) (used bool) {
 	moves := s.Moves.state.Load()
 	drops := s.Ballots.ForgetCount()
 	horizon := s.Horizons.horizonForToken(token)
-	check := s.beginReadCheck(token)
+	check := s.beginStaleReadCheck(token)
 	s.tree.VisitMemory(token, key, func(rec lsm.Record, found bool) {
 		if s.Moves.checkRangeNotMovedSince(moves, token, token) != nil {
 			return
@@ -109,7 +109,7 @@ func (s *Store) visitRecord(key []byte, use func(LocalRecord)) error {
 	moves := s.Moves.state.Load() // loaded before the record, as in VisitInMemory
 	drops := s.Ballots.ForgetCount()
 	horizon := s.Horizons.horizonForToken(token)
-	check := s.beginReadCheck(token)
+	check := s.beginStaleReadCheck(token)
 	var moved error
 	err := s.tree.Visit(token, key, func(rec lsm.Record, found bool) {
 		moved = s.Moves.checkRangeNotMovedSince(moves, token, token)

@@ -24,9 +24,9 @@ const (
 	// coldDirFileName is a file in setAsideDir. It records which subdirectory of Config.ColdDir holds the old
 	// data's cold tables.
 	coldDirFileName = "cold"
-	// membershipClaimFileName is the file that records that another cluster lists this node as a member. It is
+	// membershipConflictFileName is the file that records that another cluster lists this node as a member. It is
 	// encoded as an Identity.
-	membershipClaimFileName = "claim"
+	membershipConflictFileName = "claim"
 )
 
 // A MembershipClaim records that this node bootstrapped its own cluster by mistake. It was started with an empty directory,
@@ -37,7 +37,7 @@ type MembershipClaim struct {
 }
 
 // MembershipClaimPath returns the path of the file that records that another cluster lists this node as a member.
-func (s *Store) MembershipClaimPath() string { return path.Join(s.cfg.Dir, membershipClaimFileName) }
+func (s *Store) MembershipClaimPath() string { return path.Join(s.cfg.Dir, membershipConflictFileName) }
 
 // SaveMembershipClaim durably records that another cluster lists this node as a member.
 func (s *Store) SaveMembershipClaim(c MembershipClaim) error {
@@ -90,12 +90,12 @@ func (s *Store) epochToRejoin() *topology.Epoch {
 
 // setDataAside closes the store and moves the engine's directory into setAsideDir. The rename is the commit point. After
 // a crash before it, the next start repeats all steps.
-func (s *Store) setDataAside(join *topology.Epoch) error {
-	former := path.Join(s.cfg.Dir, setAsideDir)
-	err := s.prepareSetAsideDir(former, join)
+func (s *Store) setDataAside(epochToJoin *topology.Epoch) error {
+	oldDataDir := path.Join(s.cfg.Dir, setAsideDir)
+	err := s.prepareDirForOldData(oldDataDir, epochToJoin)
 	err = cmp.Or(err, s.Close())
 	if err == nil {
-		err = s.moveEngineAside(former)
+		err = s.moveEngineFilesTo(oldDataDir)
 	}
 	if err != nil {
 		return fmt.Errorf("setting the old data aside; if that cannot work here, start with an empty directory: %w",
@@ -103,50 +103,50 @@ func (s *Store) setDataAside(join *topology.Epoch) error {
 	}
 	_ = s.cfg.FS.Remove(s.MembershipClaimPath()) // a leftover file is ignored, because the new directory has another UID
 	s.life.Logger.Warn("kvstore: this node joins its cluster as an empty one; its old data is set aside, and may be deleted",
-		"directory", former)
+		"directory", oldDataDir)
 	return nil
 }
 
-// prepareSetAsideDir prepares for moving the node's data into the given directory. It deletes the data that an
+// prepareDirForOldData prepares for moving the node's data into the given directory. It deletes the data that an
 // earlier rejoin left there, and writes the metadata files that must exist once the data has moved.
-func (s *Store) prepareSetAsideDir(former string, join *topology.Epoch) error {
+func (s *Store) prepareDirForOldData(oldDataDir string, epochToJoin *topology.Epoch) error {
 	fsys := s.cfg.FS
 	engine := s.tree.Identity()
 	chain, err := s.storedEpochs()
 	if err != nil {
 		return err
 	}
-	if err := vfs.MakeDir(fsys, former); err != nil {
+	if err := vfs.MakeDir(fsys, oldDataDir); err != nil {
 		return err
 	}
 	cold := hex.EncodeToString(engine[:])
-	if err := s.removeSetAsideEngine(former, cold); err != nil {
+	if err := s.deleteDataOfEarlierRejoin(oldDataDir, cold); err != nil {
 		return err
 	}
-	if err := replaceFile(fsys, path.Join(former, coldDirFileName), []byte(cold)); err != nil {
+	if err := replaceFile(fsys, path.Join(oldDataDir, coldDirFileName), []byte(cold)); err != nil {
 		return err
 	}
 	id := Identity{s.cfg.Cluster, s.Self.ID, s.Self.UID, chain}
-	if err := s.writeIdentity(path.Join(former, identityName), &id); err != nil {
+	if err := s.writeIdentity(path.Join(oldDataDir, identityName), &id); err != nil {
 		return err
 	}
-	id.Chain = []*topology.Epoch{join}
+	id.Chain = []*topology.Epoch{epochToJoin}
 	return s.writeIdentity(s.identityPath(), &id)
 }
 
-// removeSetAsideEngine deletes the engine data that an earlier rejoin set aside, including its cold tables. keep
+// deleteDataOfEarlierRejoin deletes the engine data that an earlier rejoin set aside, including its cold tables. keep
 // names the current engine's cold directory, which is never deleted.
-func (s *Store) removeSetAsideEngine(former, keep string) error {
+func (s *Store) deleteDataOfEarlierRejoin(oldDataDir, currentColdDir string) error {
 	fsys := s.cfg.FS
-	if _, err := fsys.Stat(DataDir(former)); errors.Is(err, fs.ErrNotExist) {
+	if _, err := fsys.Stat(DataDir(oldDataDir)); errors.Is(err, fs.ErrNotExist) {
 		// Keep the cold tables. An operator may have moved the engine's directory elsewhere, and it still needs
 		// them.
 		return nil
 	}
-	cold, _ := readFile(fsys, path.Join(former, coldDirFileName))
+	cold, _ := readFile(fsys, path.Join(oldDataDir, coldDirFileName))
 	id, err := hex.DecodeString(string(cold))
 	namesEngine := err == nil && len(id) == 16 // validate the name before using it in a path to delete
-	if namesEngine && string(cold) != keep && s.cfg.ColdDir != "" {
+	if namesEngine && string(cold) != currentColdDir && s.cfg.ColdDir != "" {
 		if err := RemoveAll(fsys, path.Join(s.cfg.ColdDir, string(cold))); err != nil {
 			return err
 		}
@@ -154,26 +154,26 @@ func (s *Store) removeSetAsideEngine(former, keep string) error {
 			return err
 		}
 	}
-	return RemoveAll(fsys, DataDir(former))
+	return RemoveAll(fsys, DataDir(oldDataDir))
 }
 
-// moveEngineAside moves the closed engine's files into the given directory, unless another process has opened them
+// moveEngineFilesTo moves the closed engine's files into the given directory, unless another process has opened them
 // meanwhile.
-func (s *Store) moveEngineAside(former string) error {
+func (s *Store) moveEngineFilesTo(oldDataDir string) error {
 	fsys := s.cfg.FS
 	data := DataDir(s.cfg.Dir)
 	lock, err := fsys.Lock(path.Join(data, "lock"))
 	if err != nil {
 		return err
 	}
-	err = fsys.Rename(data, DataDir(former))
+	err = fsys.Rename(data, DataDir(oldDataDir))
 	_ = lock.Close()
 	if err != nil {
 		// Retry without the lock, because Windows cannot rename a directory that contains an open file. Another
 		// process's lock still makes the rename fail.
-		err = fsys.Rename(data, DataDir(former))
+		err = fsys.Rename(data, DataDir(oldDataDir))
 	}
-	return cmp.Or(err, fsys.SyncDir(former), fsys.SyncDir(s.cfg.Dir))
+	return cmp.Or(err, fsys.SyncDir(oldDataDir), fsys.SyncDir(s.cfg.Dir))
 }
 
 // loadFormerIdentity lets a node whose data is gone rejoin under its old name. It reads the node ID and the cluster

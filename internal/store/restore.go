@@ -105,7 +105,7 @@ func (s *OfflineStore) BootstrapWithSettingsOf(old *topology.Epoch, format int, 
 	}
 	chain := []*topology.Epoch{first}
 	s.Store.place.Store(newPlace(chain, self.UID))
-	return errs.FromEngine(s.Store.Keys.Set(append(epochSettings(nil, chain), Uint64Setting(keyCeiling, ceiling))...))
+	return errs.FromEngine(s.Store.Keys.Set(append(keyUpdatesForEpochs(nil, chain), Uint64Setting(keyCeiling, ceiling))...))
 }
 
 // RemoveAll removes a file or a directory with its contents, or as much of them as it can.

@@ -38,7 +38,7 @@ func (s *Store) loadStaleDirState() staleDirState {
 	return staleDirState{words[:n], words[n:]}
 }
 
-func (f staleDirState) encodeSetting() Setting {
+func (f staleDirState) encodeAsKeyUpdate() Setting {
 	var b []byte
 	for _, word := range slices.Concat(f.horizons, f.staleMarkers) {
 		b = binary.LittleEndian.AppendUint64(b, word)
@@ -46,8 +46,8 @@ func (f staleDirState) encodeSetting() Setting {
 	return Setting{keyStaleDir, b}
 }
 
-// withoutStaleMarkers returns the damaged ranges that represent lost data rather than a stale directory.
-func (f staleDirState) withoutStaleMarkers(damaged []lsm.Range) []lsm.Range {
+// filterLostRanges returns the damaged ranges that represent lost data rather than a stale directory.
+func (f staleDirState) filterLostRanges(damaged []lsm.Range) []lsm.Range {
 	return slices.DeleteFunc(slices.Clone(damaged), func(r lsm.Range) bool { return slices.Contains(f.staleMarkers, r.File) })
 }
 
@@ -58,7 +58,7 @@ func (s *Store) lastValidGCHorizons(damaged []lsm.Range) []uint64 {
 	place := s.Place()
 	former := s.loadStaleDirState()
 	incomplete := partitionsInRanges(place, damaged)
-	lost := partitionsInRanges(place, former.withoutStaleMarkers(damaged))
+	lost := partitionsInRanges(place, former.filterLostRanges(damaged))
 	for p := range former.horizons {
 		switch {
 		case lost.Has(p):
@@ -85,7 +85,7 @@ func (h *Horizons) LastValidGCHorizons() []vclock.Dot {
 // writes.
 func (s *Store) partitionsMissingSyncedData(damaged []lsm.Range) ring.Set {
 	unsynced := func(r lsm.Range) bool { return r.File == 0 }
-	return partitionsInRanges(s.Place(), slices.DeleteFunc(s.loadStaleDirState().withoutStaleMarkers(damaged), unsynced))
+	return partitionsInRanges(s.Place(), slices.DeleteFunc(s.loadStaleDirState().filterLostRanges(damaged), unsynced))
 }
 
 // markDirectoryStale marks all partitions as missing data, and saves their current tombstone GC horizons in
@@ -114,7 +114,7 @@ func (s *Store) markDirectoryStale() error {
 		return nil
 	}
 	next.staleMarkers = append(s.loadStaleDirState().staleMarkers, added...)
-	if err := s.Keys.Set(next.encodeSetting()); err != nil {
+	if err := s.Keys.Set(next.encodeAsKeyUpdate()); err != nil {
 		s.life.Logger.Warn("kvstore: until this directory has healed, a restore takes it for one that has lost data", "err", err)
 	}
 	return nil

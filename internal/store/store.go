@@ -74,7 +74,7 @@ type Store struct {
 	readers         *run.Workers
 	peerReaders     *run.Workers
 	readQueue       throttle.ReadQueue
-	noOpChecks      *run.Workers
+	siblingCleanups *run.Workers
 	archiveObserver func(lsm.Record) // the archive's write observer
 
 	place atomic.Pointer[Place] // nil before the first epoch is known
@@ -114,7 +114,7 @@ func Open(life *run.Lifecycle, cfg Config) (*Store, error) {
 func openDir(life *run.Lifecycle, cfg Config) (*Store, error) {
 	s := &Store{life: life, cfg: cfg, readers: run.NewWorkers(MaxReaders), changing: run.NewSemaphore(1)}
 	s.peerReaders = run.NewWorkers(run.MaxWorkers)
-	s.noOpChecks = run.NewWorkers(maxNoOpChecks)
+	s.siblingCleanups = run.NewWorkers(maxSiblingCleanups)
 	s.Self = LocalNode{ID: cfg.NodeID, Named: cfg.NodeID != "", seed: cfg.Seed, listen: cfg.Listen}
 	s.Moves.tables = run.NewSemaphore(1)
 	s.Horizons.store = s
@@ -186,7 +186,7 @@ func (s *Store) openEngine() (err error) {
 		Horizon:             s.Horizons.purgeableUpTo,
 		Loading:             func() bool { return s.Loading.PendingPartitions() != nil },
 		ExpiredBefore:       s.expiredBefore.Load,
-		HeaderBytes:         expiredValueBytesToKeep,
+		HeaderBytes:         paxosHeaderLen,
 		Vital:               isAllowedOnFullDisk,
 		Stagger:             s.Damage.replicated,
 		Isolate:             s.Damage.replicated,
@@ -212,14 +212,14 @@ func (s *Store) load() error {
 	if err := s.Damage.loadSystemKeys(); err != nil {
 		return errs.FromOpen(s.cfg.Dir, err)
 	}
-	s.Self.FromCopy = s.Self.FromCopy || s.isUnstartedBackup()
-	if err := s.Damage.markUnsyncedLoss(); err != nil {
+	s.Self.FromCopy = s.Self.FromCopy || s.isPartlyConvertedBackup()
+	if err := s.Damage.detectLostUnsyncedWrites(); err != nil {
 		return errs.FromOpen(s.cfg.Dir, err)
 	}
 	if err := s.convertBackupToNodeDir(); err != nil { // must precede loadOrCreateIdentity, which may reject the options
 		return errs.FromOpen(s.cfg.Dir, err)
 	}
-	knowsEpoch := s.Keys.Get(epochKey(1)) != nil || s.Keys.Get(keyNewest) != nil
+	knowsEpoch := s.Keys.Get(epochKey(1)) != nil || s.Keys.Get(keyNewestEpoch) != nil
 	s.Self.Newcomer = !knowsEpoch && !s.Damage.HasLostSystemKeys()
 	s.loadFormerIdentity()
 	if err := s.loadOrCreateIdentity(); err != nil {
@@ -249,7 +249,7 @@ func (s *Store) openClock() error {
 	if err != nil {
 		return err
 	}
-	slowLead, err := s.Keys.GetUint64(keySlowLead)
+	slowLead, err := s.Keys.GetUint64(keySlowDiskMargin)
 	if err != nil {
 		return err
 	}
@@ -258,11 +258,11 @@ func (s *Store) openClock() error {
 }
 
 func (s *Store) saveClockCeiling(c clock.Ceiling) error {
-	settings := []Setting{Uint64Setting(keyCeiling, c.Stamp)}
-	if c.SlowLead > 0 || s.Keys.Get(keySlowLead) != nil {
-		settings = append(settings, Uint64Setting(keySlowLead, uint64(c.SlowLead)))
+	updates := []Setting{Uint64Setting(keyCeiling, c.Stamp)}
+	if c.SlowLead > 0 || s.Keys.Get(keySlowDiskMargin) != nil {
+		updates = append(updates, Uint64Setting(keySlowDiskMargin, uint64(c.SlowLead)))
 	}
-	return s.Keys.Set(settings...)
+	return s.Keys.Set(updates...)
 }
 
 // Start begins the store's background work, once the node is open.
@@ -290,7 +290,7 @@ func (s *Store) Dir() string { return s.cfg.Dir }
 func (s *Store) Close() error {
 	s.readers.Wait()
 	s.peerReaders.Wait()
-	s.noOpChecks.Wait()
+	s.siblingCleanups.Wait()
 	var failed []error
 	if s.Clock.IsOpen() {
 		for _, err := range []error{s.Ballots.close(), s.Clock.Close(), s.Damage.close()} {

@@ -79,7 +79,7 @@ func TestTakeRules(t *testing.T) {
 		"replacing":       {func(_ *testing.T, s *Store, _ *Write) { s.Damage.unwritable.Store(&s.Place().Owned) }, errs.NotReady},
 		"opened on a full volume without syncs": {func(_ *testing.T, s *Store, _ *Write) {
 			s.Damage.asyncSync = true
-			s.Keys.deferred.Store(&[]Setting{flagSetting(keyAsyncSync)})
+			s.Keys.deferred.Store(&[]Setting{flagKeyUpdate(keyAsyncSync)})
 		}, errs.NoSpace},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -199,7 +199,7 @@ func TestFailedHeal(t *testing.T) {
 	require.NoError(t, s.Damage.MarkStaleDirectory("a test"))
 	loss, err := s.Damage.PrepareRecovery()
 	require.NoError(t, err)
-	s.Keys.deferred.Store(&[]Setting{flagSetting(strings.Repeat("k", MaxKeyBytes+1))}) // Set fails
+	s.Keys.deferred.Store(&[]Setting{flagKeyUpdate(strings.Repeat("k", MaxKeyBytes+1))}) // Set fails
 	require.Error(t, s.Damage.MarkRecovered(loss, s.Place().Owned, slices.Repeat([]vclock.Dot{HorizonDot(20)}, 64), s.Generation(1)))
 	s.Keys.deferred.Store(nil)
 	w := writeOf(20, "k")

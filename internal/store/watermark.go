@@ -19,7 +19,7 @@ import (
 type ExpiryWatermark struct {
 	life    *run.Lifecycle
 	current atomic.Pointer[passedDeadline]
-	lost    atomic.Pointer[forgottenExpiryRange]
+	lost    atomic.Pointer[deadlinesNearRestart]
 }
 
 // A passedDeadline is a TTL deadline that has passed on some member's clock, and how long to remember it.
@@ -28,8 +28,8 @@ type passedDeadline struct {
 	keepUntil time.Time // measured with run.Now
 }
 
-// A forgottenExpiryRange describes the values that the node may have reported as expired just before it restarted.
-type forgottenExpiryRange struct {
+// A deadlinesNearRestart describes the values that the node may have reported as expired just before it restarted.
+type deadlinesNearRestart struct {
 	minDeadline, maxDeadline int64     // in Unix milliseconds
 	maxStamp                 uint64    // Values with a higher stamp were written after the restart.
 	keepUntil                time.Time // measured with run.Now
@@ -41,11 +41,11 @@ func (w *ExpiryWatermark) Load() int64 {
 	if w.current.Load() == nil {
 		return 0
 	}
-	return w.loadOrClear()
+	return w.loadUnlessObsolete()
 }
 
-// loadOrClear is the slow path of Load. It clears a watermark that every clock has passed.
-func (w *ExpiryWatermark) loadOrClear() int64 {
+// loadUnlessObsolete is the slow path of Load. It clears a watermark that every clock has passed.
+func (w *ExpiryWatermark) loadUnlessObsolete() int64 {
 	for current := w.current.Load(); current != nil; current = w.current.Load() {
 		if run.Since(current.keepUntil) <= 0 {
 			return current.millis
@@ -82,7 +82,7 @@ func (w *ExpiryWatermark) Raise(deadline int64, now time.Time) bool {
 func (w *ExpiryWatermark) noteRestart(ago time.Duration, maxStamp uint64) {
 	began := w.life.Clock().Add(-ago)
 	offset := w.life.MaxClockOffset
-	w.lost.Store(&forgottenExpiryRange{
+	w.lost.Store(&deadlinesNearRestart{
 		minDeadline: began.Add(-offset).UnixMilli(),
 		maxDeadline: began.Add(offset).UnixMilli(),
 		maxStamp:    maxStamp,

@@ -68,7 +68,7 @@ type Write struct {
 	accepted  []acceptedRecord // one for each record in batch
 	checksums checksumDelta    // what batch adds to the partition checksums
 
-	logged func(error) // w.finish, bound once so that a write allocates nothing
+	onLogged func(error) // w.finish, bound once so that a write allocates nothing
 }
 
 // An acceptedRecord holds what finish needs to know about a record, because the caller's memory may be invalid by
@@ -77,7 +77,7 @@ type acceptedRecord struct {
 	index              int        // index in Write.Records
 	needsRetryTracking bool       // see Store.needsRetryTracking
 	parent             vclock.Dot // for a Paxos write, the last-writer-wins write that it was computed from
-	carried            vclock.Dot // for a causal write, the ID of a Paxos write among its siblings
+	paxosSibling       vclock.Dot // for a causal write, the ID of a Paxos write among its siblings
 }
 
 // addToBatch adds rec, the engine form of w.Records[i], to the batch.
@@ -87,7 +87,7 @@ func (w *Write) addToBatch(i int, rec lsm.Record, needsRetryTracking bool) {
 		n.parent = paxos.ParentWriteOf(&w.Records[i].Record)
 	}
 	if rec.Kind == lsm.Causal && !rec.Max.Strong() {
-		n.carried = paxos.ProposedSiblingDot(&w.Records[i].Record)
+		n.paxosSibling = paxos.ProposedSiblingDot(&w.Records[i].Record)
 	}
 	// Make the engine look up an actual newer record, instead of inferring one from a table's maximum timestamp. A
 	// "superseded" reply must be exact, because it guarantees that the write was never the newest version here.
@@ -275,7 +275,7 @@ func (s *Store) ackReadRepairIfStored(w *Write, rec *lsm.Record) bool {
 	dot := rec.Max
 	if w.Origin == Remote {
 		if held, newer := s.hasRecordInMemory(rec); held {
-			w.Answers[0].Dot = s.Ballots.supersedingDot(token, dot, newer)
+			w.Answers[0].Dot = s.Ballots.newerWriteToReport(token, dot, newer)
 			w.Done(nil)
 			return true
 		}
@@ -304,7 +304,7 @@ func (s *Store) ConfirmReadRepairFromDisk(w *Write) bool {
 		return false
 	}
 	w.reset()
-	w.Answers[0].Dot = s.Ballots.supersedingDot(rec.Token, rec.Max, newer)
+	w.Answers[0].Dot = s.Ballots.newerWriteToReport(rec.Token, rec.Max, newer)
 	w.Done(nil)
 	return true
 }
@@ -312,13 +312,13 @@ func (s *Store) ConfirmReadRepairFromDisk(w *Write) bool {
 // readRepairAnswer returns the reply to a read repair after its write d has been stored. newer identifies a later
 // local write to the same key, or is zero.
 func (s *Store) readRepairAnswer(token uint64, d, newer vclock.Dot) replica.ManyAnswer {
-	if s.ballotMaySupersede(token, d, newer) {
+	if s.mayPaxosUndoWrite(token, d, newer) {
 		return replica.ManyAnswer{Status: replica.Superseded}
 	}
 	if !d.Strong() && s.Ballots.ForgottenBallotMayUndo(token, &replica.Record{Dot: d}, s.Horizons.horizonForToken(token)) {
 		return RangePromiseRejection(d)
 	}
-	return replica.ManyAnswer{Dot: s.Ballots.supersedingDot(token, d, newer)}
+	return replica.ManyAnswer{Dot: s.Ballots.newerWriteToReport(token, d, newer)}
 }
 
 // RangePromiseRejection returns the reply that rejects a read repair of write d as a precaution. The node has
@@ -328,10 +328,10 @@ func RangePromiseRejection(d vclock.Dot) replica.ManyAnswer {
 	return replica.ManyAnswer{Status: replica.Superseded, Dot: d}
 }
 
-// ballotMaySupersede reports whether a Paxos proposer that has not seen write d may overwrite it with an older
+// mayPaxosUndoWrite reports whether a Paxos proposer that has not seen write d may overwrite it with an older
 // value. If so, a read repair of d must not count this replica towards its quorum (rule: firm). newer identifies a
 // later local write to the same key, or is zero.
-func (s *Store) ballotMaySupersede(token uint64, d, newer vclock.Dot) bool {
+func (s *Store) mayPaxosUndoWrite(token uint64, d, newer vclock.Dot) bool {
 	if d.Strong() {
 		return false
 	}
@@ -347,8 +347,8 @@ func (s *Store) submitToWAL(w *Write) {
 		return
 	}
 	w.store = s
-	if w.logged == nil {
-		w.logged = w.finish
+	if w.onLogged == nil {
+		w.onLogged = w.finish
 	}
 	if w.Origin != Background {
 		if w.Began.IsZero() {
@@ -369,7 +369,7 @@ func (s *Store) submitToWAL(w *Write) {
 		}
 	}
 	w.InGroup = true
-	s.tree.Submit(w.batch, w.logged)
+	s.tree.Submit(w.batch, w.onLogged)
 }
 
 // rejectPutsOnFullDisk removes the values from a batch and answers them with NoSpace. A full engine would otherwise reject
@@ -404,7 +404,7 @@ func (s *Store) mayAckImmediately(w *Write) bool {
 		return false
 	}
 	if w.Origin == Remote {
-		return s.walRecentlyActive(w.Began)
+		return s.wasWALRecentlyActive(w.Began)
 	}
 	return w.Origin == Local
 }
@@ -413,8 +413,8 @@ func (s *Store) mayAckImmediately(w *Write) bool {
 // the WAL only if it has completed a write this recently, so a node with a hung disk stops acknowledging.
 const walActiveWindow = 20 * time.Millisecond
 
-// walRecentlyActive reports whether the WAL completed a write that began within walActiveWindow of t.
-func (s *Store) walRecentlyActive(t time.Time) bool {
+// wasWALRecentlyActive reports whether the WAL completed a write that began within walActiveWindow of t.
+func (s *Store) wasWALRecentlyActive(t time.Time) bool {
 	return time.Duration(t.UnixNano()-s.walActiveAt.Load()).Abs() < walActiveWindow
 }
 
@@ -454,7 +454,7 @@ func (w *Write) finish(err error) {
 			w.store.Ballots.NoteParentWrite(rec.Token, n.parent)
 		}
 		if client && w.Source == replica.Fresh {
-			a.Dot = w.store.Ballots.voteOnWrite(rec)
+			a.Dot = w.store.Ballots.acceptOrRejectWrite(rec)
 		}
 		if !a.Dot.IsZero() {
 			// A newer write or a higher Paxos promise exists (rules: superseded, vote-when-visible).
@@ -466,8 +466,8 @@ func (w *Write) finish(err error) {
 		if w.Source != replica.Fresh && n.needsRetryTracking && isNewest {
 			w.store.Ballots.NoteRepairedWrite(rec.Token, rec.Max)
 		}
-		if !n.carried.IsZero() && !w.store.hasClientCallEnded(n.carried) {
-			w.store.Ballots.NoteRepairedWrite(rec.Token, n.carried)
+		if !n.paxosSibling.IsZero() && !w.store.hasClientCallEnded(n.paxosSibling) {
+			w.store.Ballots.NoteRepairedWrite(rec.Token, n.paxosSibling)
 		}
 		if invariants.Enabled {
 			w.store.assertReplyMatchesHistory(w, rec, n, a.Dot)

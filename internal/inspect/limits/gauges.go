@@ -57,9 +57,9 @@ func (g Gauges) read() (all []Reading) {
 	e := g.Engine()
 	hot := int64(e.HotBytes)
 	cold := int64(e.ColdBytes)
-	add("disk", hot+compactionReserve(hot)+flushReserve(e.MemoryBudget), g.volumeCapacity(g.Dir, hot), diskAdvice)
+	add("disk", hot+spaceNeededForCompaction(hot)+spaceNeededForFlush(e.MemoryBudget), g.volumeCapacity(g.Dir, hot), diskAdvice)
 	if g.ColdDir != "" {
-		add("cold disk", cold+compactionReserve(hot+cold), g.volumeCapacity(g.ColdDir, cold), coldAdvice)
+		add("cold disk", cold+spaceNeededForCompaction(hot+cold), g.volumeCapacity(g.ColdDir, cold), coldAdvice)
 	}
 	// Indexes and filters share a memory budget with the cache. Once they need more than 3/4 of it, only some
 	// filters are kept in memory.
@@ -97,19 +97,19 @@ func (g Gauges) checkColdDir() error {
 	return wording.Errorf("the tables in {Options.ColdDir|--cold-dir} cannot be found; mount its volume again: %w", err)
 }
 
-// compactionReserve returns an upper bound on the free space that the engine requires for compacting an eighth of
+// spaceNeededForCompaction returns an upper bound on the free space that the engine requires for compacting an eighth of
 // its tables. Without that space, the engine rejects puts.
-func compactionReserve(tables int64) int64 { return min(tables/5, 3<<29) }
+func spaceNeededForCompaction(tableBytes int64) int64 { return min(tableBytes/5, 3<<29) }
 
-// flushReserve returns an upper bound on the free space that the engine requires for flushing all its memtables.
-func flushReserve(budget int64) int64 { return min(budget, 1<<30) / 3 }
+// spaceNeededForFlush returns an upper bound on the free space that the engine requires for flushing all its memtables.
+func spaceNeededForFlush(memoryBudget int64) int64 { return min(memoryBudget, 1<<30) / 3 }
 
 // volumeCapacity returns the space available for tables in dir, which is their current size plus the free space. It
 // returns 0 if the free space is unknown.
-func (g Gauges) volumeCapacity(dir string, tables int64) int64 {
+func (g Gauges) volumeCapacity(dir string, tableBytes int64) int64 {
 	free, err := g.FS.Free(dir)
 	if err != nil || free > math.MaxInt64/2 {
 		return 0
 	}
-	return max(tables+free, 1)
+	return max(tableBytes+free, 1)
 }

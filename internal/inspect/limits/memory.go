@@ -15,7 +15,7 @@ const maxSystemFileBytes = 16 << 10
 // none is known. A container's usage includes its other processes, its sockets and its tmpfs files.
 func tightestMemoryLimit(system vfs.FS) (used, capacity int64) {
 	read := func(name string) string { return readSystemFile(system, name) }
-	used, known := privateMemory(read("/proc/self/status"))
+	used, known := parseAnonymousRSS(read("/proc/self/status"))
 	capacity = system.Memory()
 	if !known || capacity == 0 {
 		return 0, 0
@@ -30,9 +30,9 @@ func tightestMemoryLimit(system vfs.FS) (used, capacity int64) {
 	return used, capacity
 }
 
-// privateMemory parses the contents of /proc/self/status and returns the anonymous resident memory, which the
+// parseAnonymousRSS parses the contents of /proc/self/status and returns the anonymous resident memory, which the
 // kernel cannot evict to a file.
-func privateMemory(status string) (bytes int64, known bool) {
+func parseAnonymousRSS(status string) (bytes int64, known bool) {
 	_, rest, _ := strings.Cut(status, "\nRssAnon:")
 	_, err := fmt.Sscan(rest, &bytes)
 	return bytes << 10, err == nil

@@ -36,7 +36,7 @@ type Monitor struct {
 // Start polls the gauges in the background until the node closes.
 func (m *Monitor) Start(life *run.Lifecycle, g Gauges) {
 	if g.System != nil {
-		m.checkBudget(life, g.MemoryBytes, g.System.Memory())
+		m.checkMemoryBudget(life, g.MemoryBytes, g.System.Memory())
 	}
 	life.Go(func() {
 		for wait := firstPollDelay; life.Pause(wait); wait = pollInterval {
@@ -49,8 +49,8 @@ func (m *Monitor) Start(life *run.Lifecycle, g Gauges) {
 const overBudgetMessage = "{Options.MemoryBytes|--memory-bytes} is more than the machine or container has, " +
 	"so the system may end the process; lower it"
 
-// checkBudget warns if the memory budget exceeds the available memory. available is 0 if unknown.
-func (m *Monitor) checkBudget(life *run.Lifecycle, budget, available int64) {
+// checkMemoryBudget warns if the memory budget exceeds the available memory. available is 0 if unknown.
+func (m *Monitor) checkMemoryBudget(life *run.Lifecycle, budget, available int64) {
 	m.overBudget = available > 0 && budget > available
 	if m.overBudget {
 		life.Logger.Warn("kvstore: "+wording.Of(overBudgetMessage), "budget", budget, "memory", available)

@@ -51,9 +51,9 @@ type Clock struct {
 	stamps   *vclock.Clock
 	shared   atomic.Pointer[SharedTime] // nil until the shared time is known
 
-	// oldCeiling and oldSlowLead are the fields of the Ceiling that was loaded at startup.
-	oldCeiling  uint64
-	oldSlowLead time.Duration
+	// oldCeiling and oldSlowDiskMargin are the fields of the Ceiling that was loaded at startup.
+	oldCeiling        uint64
+	oldSlowDiskMargin time.Duration
 	// resumed is the timestamp from which the clock continued at startup. It is at least oldCeiling (see
 	// ResumeAbove).
 	resumed uint64
@@ -90,7 +90,7 @@ func (c *Clock) Open(life *run.Lifecycle, saved Ceiling, syncTime *pace.SyncTime
 	c.life = life
 	c.save = save
 	c.syncTime = syncTime
-	c.oldSlowLead = min(max(saved.SlowLead, 0), maxCeilingAhead)
+	c.oldSlowDiskMargin = min(max(saved.SlowLead, 0), maxCeilingAhead)
 	c.saving = run.NewSemaphore(1)
 	c.oldCeiling = old
 	c.resumed = old
@@ -109,8 +109,8 @@ func (c *Clock) PreviousRunCeiling() uint64 { return c.oldCeiling }
 
 // ResumeAbove advances the clock past a closed timestamp saved by an earlier run. It may only be called while the node
 // is opening.
-func (c *Clock) ResumeAbove(closed uint64) {
-	c.resumed = max(c.resumed, closed)
+func (c *Clock) ResumeAbove(savedStamp uint64) {
+	c.resumed = max(c.resumed, savedStamp)
 	c.stamps.Adopt(c.resumed)
 }
 
@@ -160,7 +160,7 @@ func (c *Clock) StampAhead(lead time.Duration) uint64 {
 // bound after a crash. It returns 0 if the skew is larger than a crash can explain, which suggests that the wall
 // clock was set back.
 func (c *Clock) SkewAfterCrash() time.Duration {
-	if d := vclock.StampTime(c.oldCeiling).Sub(c.timeKnownToPeers(run.Now(), c.life.Clock())); d <= restartSlack+c.oldSlowLead {
+	if d := vclock.StampTime(c.oldCeiling).Sub(c.timeKnownToPeers(run.Now(), c.life.Clock())); d <= restartSlack+c.oldSlowDiskMargin {
 		return max(d, 0)
 	}
 	return 0
@@ -197,7 +197,7 @@ func (c *Clock) IsDirectoryRolledBack(earlierDurableStamp uint64) bool {
 // timestamps that it may have issued. If the wait is longer than a crash can explain, it returns 0, and other nodes
 // coordinate this node's writes instead.
 func (c *Clock) StartupDelay() time.Duration {
-	if d := vclock.StampTime(c.oldCeiling).Sub(c.timeKnownToPeers(run.Now(), c.life.Clock())); d <= ceilingAhead+c.oldSlowLead {
+	if d := vclock.StampTime(c.oldCeiling).Sub(c.timeKnownToPeers(run.Now(), c.life.Clock())); d <= ceilingAhead+c.oldSlowDiskMargin {
 		return max(d, 0)
 	}
 	return 0
@@ -332,9 +332,9 @@ func (c *Clock) raiseCeilingAbove(stamp uint64) error {
 func (c *Clock) RefreshCeiling() error {
 	lead := c.ceilingMargin()
 	if lead == ceilingAhead {
-		return c.raiseCeilingEarly()
+		return c.raiseCeilingIfNear()
 	}
-	r := c.startCeilingUpdate(c.raiseCeilingEarly)
+	r := c.startCeilingUpdate(c.raiseCeilingIfNear)
 	if r == nil || run.Since(r.began) < lead {
 		return nil
 	}
@@ -342,9 +342,9 @@ func (c *Clock) RefreshCeiling() error {
 	return r.err
 }
 
-// raiseCeilingEarly saves a higher upper bound on timestamps if the node is in use and the clock is halfway to the
+// raiseCeilingIfNear saves a higher upper bound on timestamps if the node is in use and the clock is halfway to the
 // current bound.
-func (c *Clock) raiseCeilingEarly() error {
+func (c *Clock) raiseCeilingIfNear() error {
 	c.saving.Lock()
 	defer c.saving.Unlock()
 	stamp := c.stamps.Now()
@@ -386,7 +386,7 @@ func (c *Clock) ceilingMargin() time.Duration {
 // bound because of a slow disk. It returns 0 once the time has passed that bound.
 func (c *Clock) remainingSlowDiskMargin() time.Duration {
 	if c.StartupDelay() > 0 {
-		return c.oldSlowLead
+		return c.oldSlowDiskMargin
 	}
 	return 0
 }

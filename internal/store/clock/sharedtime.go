@@ -57,16 +57,16 @@ func (c *Clock) SetSharedTime(t time.Time) { c.shared.Store(&SharedTime{t.Round(
 
 // StampAndSyncState returns this node's current timestamp, and whether it is synchronized with other members. Until it is,
 // stamp estimates where the previous run ended. For a new node it is 0, or the value passed to InheritCeiling.
-func (c *Clock) StampAndSyncState(ready bool) (stamp uint64, shared bool) {
+func (c *Clock) StampAndSyncState(isNodeReady bool) (stamp uint64, isSynchronized bool) {
 	switch {
-	case ready:
+	case isNodeReady:
 		return c.stamps.Now(), true
 	case c.shared.Load() != nil:
 		return c.StampFromNow(0), true
 	case c.resumed == 0:
 		return c.inherited.Load(), false
 	}
-	return stampAfter(c.resumed, -ceilingAhead-c.oldSlowLead), false
+	return stampAfter(c.resumed, -ceilingAhead-c.oldSlowDiskMargin), false
 }
 
 // Time returns the physical time on which timestamps are based.

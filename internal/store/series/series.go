@@ -111,12 +111,12 @@ func List(fsys vfs.FS, dir string, now time.Time) (backups []Backup, next string
 	for i, b := range backups {
 		backups[i].Note = readMetadata(fsys, b.Dir)
 	}
-	return newestFirst(backups), path.Join(dir, backupName(number, now)), nil
+	return sortNewestFirst(backups), path.Join(dir, backupName(number, now)), nil
 }
 
-// newestFirst sorts backups from newest to oldest. It goes by start time, except that backups with the same
+// sortNewestFirst sorts backups from newest to oldest. It goes by start time, except that backups with the same
 // Numbering are ordered by number, because the clock may have been set back between them.
-func newestFirst(byNumber []Backup) []Backup {
+func sortNewestFirst(byNumber []Backup) []Backup {
 	numberings := map[string][]Backup{}
 	for _, b := range byNumber {
 		numberings[b.Numbering] = append(numberings[b.Numbering], b)

@@ -43,18 +43,18 @@ func (k RecordHasher) Sum(r *replica.KeyRecord, state *[Bytes]byte) Sum {
 	}
 	Sum{r.Dot.Stamp, r.Dot.Actor}.Append(state[:0])
 	k.block.Encrypt(state[:], state[:])
-	k.absorb(state, Sum{uint64(len(r.Key)), uint64(len(set))})
+	k.hashBlock(state, Sum{uint64(len(r.Key)), uint64(len(set))})
 	for _, b := range [...][]byte{r.Key, set} {
 		for len(b) > 0 {
 			var padded [Bytes]byte
 			b = b[copy(padded[:], b):]
-			k.absorb(state, Decode(padded[:]))
+			k.hashBlock(state, Decode(padded[:]))
 		}
 	}
 	return Decode(state[:])
 }
 
-func (k RecordHasher) absorb(state *[Bytes]byte, block Sum) {
+func (k RecordHasher) hashBlock(state *[Bytes]byte, block Sum) {
 	s := Decode(state[:])
 	Sum{s.lo ^ block.lo, s.hi ^ block.hi}.Append(state[:0])
 	k.block.Encrypt(state[:], state[:])
@@ -198,7 +198,7 @@ func (t *Table) Add(terms []RecordSum) {
 // Buckets returns a partition's checksums, after flushing any buffered updates.
 func (t *Table) Buckets(partition int) *TimeBuckets {
 	t.flushBuffer()
-	t.flushNewest(partition)
+	t.flushNewestBucket(partition)
 	return &t.buckets[partition]
 }
 
@@ -213,14 +213,14 @@ func (t *Table) flushBuffer() {
 			*newest = newest.mergedWith(added)
 			continue
 		}
-		t.flushNewest(x.Partition)
+		t.flushNewestBucket(x.Partition)
 		*newest = added
 	}
 	t.buffer = t.buffer[:0]
 }
 
-// flushNewest moves the newest sum of a partition into its buckets.
-func (t *Table) flushNewest(partition int) {
+// flushNewestBucket moves the newest sum of a partition into its buckets.
+func (t *Table) flushNewestBucket(partition int) {
 	if x, at := t.newest[partition], t.horizon(partition); x.high > at.Recorded {
 		t.buckets[partition].add(x, t.width, at.Promised)
 	}
