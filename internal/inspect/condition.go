@@ -21,9 +21,10 @@ const statusTimeout = 500 * time.Millisecond
 type MemberCondition struct {
 	Partitions, Primary, Lacking int
 	SafeToStop                   bool
-	// Replacement is set if an empty node with the member's name replied instead of the member.
+	// Replacement is set if the reply came not from the member, but from a node that was started under the same
+	// name with an empty directory.
 	Replacement bool
-	// OtherGrants is set if the member replied and its access grants differ from this node's.
+	// HasDifferentGrants is set if the member replied and its access control grants differ from this node's.
 	OtherGrants bool
 	// Links holds the connections to other members that this member reported.
 	Links []Link
@@ -93,8 +94,8 @@ func (in *Inspector) encodeStatusReply(v *cluster.View, key []byte) []byte {
 	return p.Append(nil)
 }
 
-// PollMemberConditions returns the status of each member, in the order of v.Nodes. atRisk is the number of partitions that
-// would have no quorum if one more member failed, and noQuorum is how many of them have no quorum already.
+// PollMemberStatuses returns the status of each member, in the order of v.Nodes. atRisk is the number of partitions
+// that would have no quorum if one more member failed, and noQuorum is how many of them have no quorum already.
 func (in *Inspector) PollMemberConditions(ctx context.Context, v *cluster.View) (all []MemberCondition, atRisk, noQuorum int) {
 	all = make([]MemberCondition, len(v.Nodes))
 	own := make(chan cluster.Answer, 1)
@@ -202,7 +203,8 @@ func assessQuorumRisk(v *cluster.View, ownerSet []int32, p int, all []MemberCond
 				left--
 			}
 			if len(owners) == 2 && left > 0 {
-				// With two owners, this owner has the only copy of any writes that the other missed.
+				// If the other of the two owners has missed writes, this owner has the only copy of them and must
+				// not be stopped.
 				if other := &all[owners[1-j]]; other.pendingHints > 0 || ring.Set(other.reply.Needed).Has(p) {
 					left = 0
 				}
@@ -215,30 +217,29 @@ func assessQuorumRisk(v *cluster.View, ownerSet []int32, p int, all []MemberCond
 	return risk
 }
 
-// A status reply may end with a checksum of the member's access grants, which saves a second request.
-//
-//	replica.ConditionReply | [checksum of the grants 8]
-//
-// Older versions reject a reply with the checksum, so it is sent only on request.
+// A status reply is an encoded replica.ConditionReply, optionally followed by an 8-byte checksum of the member's
+// access control grants. Appending the checksum saves a second request. Older versions reject a reply that has it,
+// so it is sent only if the request asks for it.
 
-// grantsChecksumRequest is the request key that asks for the checksum of the access grants. Versions without grants ignore the
-// key.
+// grantsChecksumRequest is sent in the key field of a status request to ask for the checksum of the member's access
+// control grants. Versions without access control ignore it.
 const grantsChecksumRequest = "g"
 
 const grantsChecksumBytes = 8
 
-// A statusReply is a status reply followed by the checksum of the member's access grants.
+// A statusReply holds a member's status and the checksum of its access control grants.
 type statusReply struct {
 	replica.ConditionReply
-	grants uint64 // 0 if the member has no grants
+	grants uint64 // checksum of the access control grants, or 0 if the member has none
 }
 
 func appendGrantsChecksum(reply []byte, sum uint64) []byte {
 	return binary.LittleEndian.AppendUint64(reply, sum)
 }
 
-// decodeStatusReply decodes a status reply with or without a checksum. The length tells them apart: a
-// ConditionReply ends in 16-byte entries, so 8 extra bytes make it malformed.
+// decodeStatusReply decodes a status reply, which may end in an 8-byte checksum. It first tries to decode all of b
+// as a ConditionReply. That always fails if the checksum is present, because a ConditionReply ends in a list of
+// 16-byte entries.
 func decodeStatusReply(b []byte) (a statusReply, err error) {
 	a.ConditionReply, err = replica.DecodeConditionReply(b)
 	if end := len(b) - grantsChecksumBytes; err == replica.ErrMalformed && end > 0 {
@@ -250,8 +251,8 @@ func decodeStatusReply(b []byte) (a statusReply, err error) {
 
 // The following methods give a node the facts about other members that it needs to assess its own health.
 
-// OthersAreSlow reports whether at least half of the other live members that store data have a slow WAL. It waits
-// for their replies until the timeout.
+// AreHalfOfPeersSlow reports whether at least half of the other live members that store data have a slow WAL. It
+// waits for their replies until the timeout.
 func (in *Inspector) OthersAreSlow(timeout time.Duration) bool {
 	ctx, cancel := context.WithTimeout(in.life.Context(), timeout)
 	defer cancel()
@@ -272,8 +273,8 @@ func (in *Inspector) OthersAreSlow(timeout time.Duration) bool {
 	return slow > 0 && 2*slow >= len(others)
 }
 
-// OthersRefuseWrites reports whether at least half of the other members reject writes. It counts only members that
-// store data and have replied.
+// DoHalfOfPeersRefuseWrites reports whether at least half of the other members reject writes. It counts only
+// members that store data and have replied.
 func (in *Inspector) OthersRefuseWrites(v *cluster.View, answers []cluster.Answer) bool {
 	others := 0
 	refusing := 0
@@ -290,17 +291,18 @@ func (in *Inspector) OthersRefuseWrites(v *cluster.View, answers []cluster.Answe
 	return refusing > 0 && 2*refusing >= others
 }
 
-// HolderOfMissedWrites returns the ID of a member that holds undelivered writes or repair requests for this node,
-// or "". A node that is behind in this way reports itself as unhealthy.
+// FindPeerWithUndeliveredWrites returns the ID of a member that holds undelivered hints or repair requests for this
+// node, or "". A node that is behind in this way reports itself as unhealthy.
 //
 // Two exceptions keep all nodes from becoming unhealthy at once. The result is "" if every responding member is
 // behind too, as under overload or packet loss. Members in other data centres are ignored, because during a WAN
 // outage they hold writes for every local node.
 func (in *Inspector) HolderOfMissedWrites(v *cluster.View, answers []cluster.Answer) string {
-	holders := map[uint64]string{} // keyed by the UID of the member that missed writes
+	// holders maps the UID of each member that has missed writes to the ID of a member that holds them.
+	holders := map[uint64]string{}
 	for target, kept := range in.hints.Backlogs() {
 		if kept.Hints > 0 || kept.Partitions > 0 {
-			holders[v.Successor(target)] = "" // "" stands for this node
+			holders[v.Successor(target)] = "" // this node holds the missed writes itself, so there is no peer to name
 		}
 	}
 	var others []uint64 // members that store data and have replied

@@ -112,9 +112,9 @@ func (in *Inspector) EstimatedKeys(v *cluster.View) int64 {
 	return c.keys
 }
 
-// EstimateKeysFrom estimates the number of keys in the cluster from the counts of the members whose data is intact.
-// If no such member has replied, it extrapolates from this node's count. That is less accurate, because the keys of
-// a key group have the same owners and can skew one node's count.
+// EstimateKeyCountFromStatuses estimates the number of keys in the cluster from the counts of the members whose
+// data is intact. If no such member has replied, it extrapolates from this node's count. That is less accurate,
+// because applications can group many keys into one partition.
 func (in *Inspector) EstimateKeysFrom(v *cluster.View, all []MemberCondition) int64 {
 	counts := func(i int32) bool {
 		return int(i) < len(all) && all[i].reply != nil && all[i].reply.Counted && all[i].IncompletePartitions().Len() == 0

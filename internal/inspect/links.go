@@ -10,15 +10,15 @@ import (
 )
 
 // opLinks asks a member for the state of its connections to the other members. The request is encoded like a read.
-// The reply is:
+// After the usual header, the reply has five 8-byte numbers per connection:
 //
-//	reply head | (UID 8 | up 8 | round trip 8 | sent 8 | received 8)*
+//	peer's UID | 1 if up | round-trip time | bytes sent | bytes received
 const opLinks replica.Op = 35
 
 const (
 	linkBytes = 5 * 8
-	// In a cluster with more than maxMembersForFullLinkReport members, only broken connections are reported, because the number of
-	// connections grows quadratically.
+	// maxMembersForFullLinkReport is the largest cluster in which members report all their connections. In a larger
+	// cluster they report only the broken ones, because the number of connections grows quadratically.
 	maxMembersForFullLinkReport = 16
 )
 
@@ -57,7 +57,8 @@ func (in *Inspector) encodeLinks(v *cluster.View, _ []byte) []byte {
 	return reply
 }
 
-// decodeLinks decodes an opLinks reply. It omits links to nodes that are not members in v.
+// decodeLinks decodes a member's report about its connections. It omits connections to nodes that are not members
+// in v.
 func decodeLinks(v *cluster.View, a cluster.Answer) (links []Link) {
 	_, b, err := replica.CutReply(a.Body)
 	for ; a.Err == nil && err == nil && len(b) >= linkBytes; b = b[linkBytes:] {

@@ -17,7 +17,8 @@ import (
 // matters most.
 const loadTimeout = 2 * time.Second
 
-// millicoresPerCore scales Usage.CPU and Usage.Cores, because a CPU limit may be a fraction of a core.
+// millicoresPerCore converts cores to millicores. CPU usage and limits are sent in millicores, because a limit may
+// be a fraction of a core.
 const millicoresPerCore = 1000
 
 var errRestarted = fmt.Errorf("%w: it has started or joined just now", errs.NotReady)
@@ -40,7 +41,7 @@ type Load struct {
 	RoundTrip            time.Duration
 }
 
-// encodeUsage builds the reply to OpLoad from the node's existing counters.
+// encodeUsage answers a request for this node's load with its counters of calls, bytes, CPU time and disk space.
 func (in *Inspector) encodeUsage(*cluster.View, []byte) []byte {
 	engine := in.store.Engine().Metrics()
 	network := in.cluster.Metrics()

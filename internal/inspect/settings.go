@@ -11,8 +11,9 @@ import (
 	"example.com/kvstore/internal/cluster"
 )
 
-// settingsService is a pseudo-service whose "address" is the member's encoded settingsReport. Versions up to 0.5.0
-// reply that they have no such service.
+// settingsService is the service name under which a member publishes its settings. This reuses the lookup of
+// service addresses, with the settings as JSON in place of an address. Versions up to 0.5.0 reply that they have no
+// such service.
 const settingsService = "kvstore/settings"
 
 // Settings holds, by name, the settings that must match on all members. A setting has two values during a rotation,

@@ -22,19 +22,19 @@ type RetentionPin struct {
 	position atomic.Pointer[PinPoint]
 }
 
-// A PinPoint records how far this node's writes had been uploaded to the archive at some moment. Compactions must
-// keep the tombstones written after it. It must not be modified after it is passed to RetentionPin.AdvanceTo.
+// An ArchivePosition records how far this node's writes had been uploaded to the backup archive at some moment.
+// Compactions must keep the tombstones that were written later. Do not modify a position after passing it to
+// RetentionPin.AdvanceTo.
 type PinPoint struct {
 	ArchivedTail
-	// Horizons holds each partition's tombstone GC horizon when the PinPoint was captured. All later writes have
-	// higher timestamps.
+	// Horizons holds each partition's tombstone GC horizon at the time when the position was captured. All later
+	// writes have higher timestamps.
 	Horizons []uint64
 
 	losses uint64
 }
 
-// An ArchivedTail identifies the newest log segment that this node had uploaded to the archive when a PinPoint was
-// captured.
+// An ArchivedSegment identifies the newest log segment that this node has uploaded to the backup archive.
 type ArchivedTail struct {
 	Stream, Epoch  uint64
 	Began, Through int64
@@ -42,7 +42,8 @@ type ArchivedTail struct {
 	Closed bool
 }
 
-// A pinFileHeader starts the retention pin's file. It is followed by the horizons and a CRC-32.
+// A pinFileHeader is the header of the file in which a RetentionPin is saved. It is followed by each partition's
+// tombstone GC horizon and by a CRC-32.
 type pinFileHeader struct {
 	UID, Starts uint64
 	ArchivedTail
@@ -73,14 +74,15 @@ func (h *RetentionPin) Resume() (lastArchivedSegment ArchivedTail) {
 	return head.ArchivedTail
 }
 
-// PinnedPoint returns the point after which tombstones are retained for the archive, or nil if there is none.
+// PinnedPosition returns the position after which compactions must keep tombstones because they may not be archived
+// yet. It returns nil if nothing is pinned.
 func (h *RetentionPin) PinnedPoint() *PinPoint { return h.position.Load() }
 
-// CapturePoint returns a PinPoint with the current tombstone GC horizons. The caller fills in ArchivedTail after
-// its upload.
+// CapturePosition returns an ArchivePosition that holds the current tombstone GC horizons. The caller uploads the
+// log to the archive and then fills in ArchivedSegment.
 //
-// CapturePoint returns nil while the node is missing data. A pin would be useless then, because recovery cannot
-// bring back tombstones that other owners have purged.
+// The result is nil while the node is missing data. Keeping tombstones for the archive would be useless then: some
+// may be lost already, and recovery cannot bring them back if the other owners have purged them.
 func (h *RetentionPin) CapturePoint() *PinPoint {
 	s := h.store
 	p := &PinPoint{ArchivedTail: ArchivedTail{Epoch: s.Place().Number}, losses: s.Damage.losses.Load()}
@@ -118,7 +120,7 @@ func (h *RetentionPin) AdvanceTo(p *PinPoint) {
 	b, _ := binary.Append(nil, binary.LittleEndian, pinFileHeader{s.Self.UID, s.Self.Starts, p.ArchivedTail}) // Fixed sizes always encode.
 	b, _ = binary.Append(b, binary.LittleEndian, p.Horizons)
 	if err := replaceFile(s.cfg.FS, h.filePath(), binary.LittleEndian.AppendUint32(b, crc32.ChecksumIEEE(b))); err != nil {
-		_ = h.releaseLocked() // If this fails too, the old pin stays.
+		_ = h.releaseLocked() // If the file cannot be removed either, the previous position stays pinned.
 		return
 	}
 	h.position.Store(p)

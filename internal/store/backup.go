@@ -27,7 +27,8 @@ import (
 // metadataFileName is the name of a checkpoint's metadata file, next to the engine's directory.
 const metadataFileName = series.MetadataFileName
 
-// keyFromBackup is the system key that records that the node was started from a backup (see LocalNode.FromCopy).
+// keyFromBackup is the system key that is set if the node was started from a backup and has not yet checked its
+// data against the cluster.
 const keyFromBackup = "node/copied"
 
 // BackupMetadata is the metadata file of a checkpoint. Most fields are for human readers, because the engine's files
@@ -48,7 +49,8 @@ type BackupMetadata struct {
 	Ready      bool `json:"ready"`
 	Partitions int  `json:"partitions"`
 	Lacking    int  `json:"lacking"`
-	// Numbering is the name of the first backup in this sequence of numbered incremental backups. See series.Note.
+	// Numbering is the name of the first backup in this sequence of incremental backups. The numbers of two backups
+	// are comparable only within one sequence.
 	Numbering string `json:"numbering,omitempty"`
 }
 
@@ -67,7 +69,9 @@ func (s *Store) Checkpoint(ctx context.Context, dir string, hardLink bool, metad
 			"{call BackupIncremental|run 'kvctl backup' with --keep} to add one, or name a new directory", dir)
 	}
 	err := vfs.MakeDir(s.cfg.FS, dir)
-	if err == nil && !hasEngineSubdir(s.cfg.FS, dir) { // keep an existing backup's metadata; the engine refuses to overwrite it below
+	if err == nil && !hasEngineSubdir(s.cfg.FS, dir) {
+		// Write the metadata file only if dir holds no backup yet. An existing backup must stay intact, and makes the
+		// copy below fail.
 		err = writeMetadata(s.cfg.FS, dir, s.fillBackupMetadata(metadata))
 	}
 	if err == nil {
@@ -80,7 +84,7 @@ func (s *Store) Checkpoint(ctx context.Context, dir string, hardLink bool, metad
 // would be mistaken for the engine's, or deleted with them. The check looks at directory contents rather than
 // names, so symbolic links do not defeat it.
 func checkOutsideEngineDir(fsys vfs.FS, target string) error {
-	target = path.Clean(filename.Portable(target)) // a custom FS receives paths exactly as the user wrote them
+	target = path.Clean(filename.Portable(target)) // normalize the path, which is still as the user typed it
 	for dir := target; dir != path.Dir(dir); dir = path.Dir(dir) {
 		mayBeEngine := dir == target || dir == DataDir(path.Dir(dir))
 		if mayBeEngine && series.IsEngineDir(fsys, dir) {
@@ -132,7 +136,7 @@ func (s *Store) fillBackupMetadata(n BackupMetadata) BackupMetadata {
 	n.UID = s.Self.UID
 	n.Cluster = s.cfg.Cluster
 	n.Taken = s.life.Clock().UTC()
-	n.Starts, _ = s.Keys.GetUint64(keyStarts) // already validated by Open
+	n.Starts, _ = s.Keys.GetUint64(keyStarts) // cannot fail, because Open has read the same key
 	if place := s.Place(); place != nil {
 		n.ClusterID = fmt.Sprintf("%x", place.Cluster)
 		n.Epoch = place.Number
@@ -212,7 +216,7 @@ func (s *Store) checkDirIsNotParentOfBackups() error {
 	if hasEngineSubdir(fsys, dir) {
 		return nil
 	}
-	if _, err := s.readIdentity(); err == nil { // This is a node that has lost its data.
+	if _, err := s.readIdentity(); err == nil { // An identity file without engine files belongs to a node that has lost its data.
 		return nil
 	}
 	if series.IsSeriesDir(fsys, dir) {
@@ -256,18 +260,21 @@ func findBackupSubdir(fsys vfs.FS, dir string) string {
 	return ""
 }
 
-// isPartlyConvertedBackup reports whether the directory is a backup whose first start as a node was interrupted. The
-// engine may have converted its checkpoint to a manifest by then, so only the metadata file identifies the backup.
-// Version 0.2.0 leaves that file behind after a successful start too, so the start counter must also be unchanged.
+// isPartlyConvertedBackup reports whether the directory is a backup whose first start as a node was interrupted.
+//
+// The engine's files may already look like a node's, so such a backup is recognized by its metadata file. Release
+// 0.2.0 leaves that file behind after a successful start too. The node's start counter must therefore still equal
+// the count in the file.
 func (s *Store) isPartlyConvertedBackup() bool {
 	n, err := loadMetadata(s.cfg.FS, s.cfg.Dir)
-	starts, _ := s.Keys.GetUint64(keyStarts) // loadOrCreateIdentity reports the error
+	starts, _ := s.Keys.GetUint64(keyStarts) // a decoding error is reported later, by loadOrCreateIdentity
 	uid, _ := s.Keys.GetUint64(keyUID)
 	hasOwnMetadata := err == nil && n.UID == uid
 	return hasOwnMetadata && starts > 0 && n.Starts == starts
 }
 
-// convertBackupToNodeDir turns a backup into a node's directory by replacing its metadata file with the system key keyFromBackup.
+// convertBackupToNodeDir turns a backup into a node's directory. It records in a system key that the node was
+// started from a backup, and removes the backup's metadata file.
 func (s *Store) convertBackupToNodeDir() error {
 	if s.Self.FromCopy {
 		if err := s.Keys.setOrDefer(flagKeyUpdate(keyFromBackup)); err != nil {
@@ -282,8 +289,8 @@ func (s *Store) convertBackupToNodeDir() error {
 	return nil
 }
 
-// ClearStartedFromBackup records that a node started from a backup has been checked against its cluster, so that later starts
-// do not set Self.FromCopy.
+// ClearStartedFromBackup durably clears the flag which says that the node was started from a backup. Call it once
+// the node has checked its data against the cluster.
 func (s *Store) ClearStartedFromBackup() error {
 	if s.Keys.Get(keyFromBackup) == nil {
 		return nil
@@ -298,8 +305,8 @@ var ErrNoMember = errors.New("it holds no data of a cluster's member")
 type DirSummary struct {
 	Dir, Node string
 	Place     *Place
-	// Taken is when the backup was made. If Estimated is set, it is the time of the directory's last timestamp
-	// instead, or zero.
+	// Taken is when the backup was made. If that is unknown, Estimated is set, and Taken is derived from the last
+	// timestamp that the node's clock saved, if any.
 	Taken     time.Time
 	Estimated bool
 	// Lacking is the number of partitions that are known to be missing data.
@@ -321,15 +328,18 @@ func NewestByEpoch(copies []*DirSummary) *DirSummary {
 	return slices.MaxFunc(copies, func(a, b *DirSummary) int { return cmp.Compare(a.Place.Number, b.Place.Number) })
 }
 
-// OwnedPartitions returns the partitions for which a restore may count backup c as a replica. It omits a partition
-// that was later assigned to another node without a data transfer. The argument is the most recent backup in the
-// restore.
+// OwnedPartitions returns the partitions for which a restore may count backup c as a replica. newest is the most
+// recent backup in the restore.
+//
+// A partition is omitted if it got a new owner between the two backups without any data being copied, as happens
+// when a node joins an empty cluster.
 func (c *DirSummary) OwnedPartitions(newest *DirSummary) ring.Set {
 	return c.Place.Owned.Without(newest.Place.partitionsReassignedWithoutCopy(c.Place.Epoch, newest.Chain))
 }
 
-// loadDirSummary installs the last epoch of an offline store and describes the store. damaged lists the engine's
-// corrupt ranges, and the metadata file is read from fsys.
+// loadDirSummary describes a data directory that is not running as a node. As a side effect, it makes the
+// directory's last membership epoch current in s. damaged lists the engine's corrupt ranges, and the backup's
+// metadata file is read from fsys.
 func (s *Store) loadDirSummary(fsys vfs.FS, damaged []lsm.Range) (c *DirSummary, err error) {
 	c = &DirSummary{Dir: s.cfg.Dir, Node: string(s.Keys.Get(keyNode)), Estimated: true}
 	c.Chain, _, err = s.LoadEpochs()
@@ -368,8 +378,8 @@ func (s *Store) loadDirSummary(fsys vfs.FS, damaged []lsm.Range) (c *DirSummary,
 	c.Lacking = max(metadata.Lacking, c.Place.Held.Intersect(missed.Union(pending).Union(c.Incomplete)).Len())
 	switch {
 	case metadata.Ready:
-		// Trust the backup's recorded time only if the node had verified its directory with a majority. Otherwise
-		// the data may be much older than that time.
+		// Trust the time in the metadata file only if a majority had confirmed that the node's directory was up to
+		// date. Otherwise the data may be much older than the backup.
 		c.Taken = metadata.Taken
 		c.Estimated = false
 	case s.Clock.ResumedFrom() > 0:

@@ -16,7 +16,8 @@ import (
 	"example.com/kvstore/lsm/vfs"
 )
 
-// An IncrementalBackupResult is the result of BackupIncremental. See kvstore.BackupInfo.
+// An IncrementalBackupResult describes a new incremental backup and lists the old backups that were removed. The
+// fields are documented in kvstore.BackupInfo.
 type IncrementalBackupResult struct {
 	Dir                      string
 	CopiedBytes, SharedBytes int64
@@ -98,7 +99,8 @@ func (s *Store) PruneBackups(ctx context.Context, backup string, keep int) (inc 
 	if err != nil {
 		return inc, publicBackupError(ctx, err)
 	}
-	own, err := filterOwnBackups(fsys, found, metadata, &IncrementalBackupResult{}) // BackupIncremental has already reported the warnings
+	// Discard the warnings about unreadable backups, which BackupIncremental has already returned.
+	own, err := filterOwnBackups(fsys, found, metadata, &IncrementalBackupResult{})
 	if err != nil {
 		return inc, err
 	}
@@ -128,8 +130,8 @@ func pruneBackupSeries(fsys vfs.FS, all []series.Backup, keep int, inc *Incremen
 	}
 	for i := len(all) - 1; i >= keep; i-- {
 		if i == best || !series.IsStillBackup(fsys, all[i].Dir) {
-			// Keep the newest complete backup, and any directory that was renamed or opened as a node since the
-			// listing, which may be hours old.
+			// Keep the newest complete backup. Also keep a directory that an operator has renamed or started as a
+			// node since the list was made, which may be hours ago.
 			continue
 		}
 		if err := renameForDeletion(fsys, all[i].Dir); err != nil {
@@ -179,8 +181,10 @@ func filterOwnBackups(fsys vfs.FS, found []series.Backup, own BackupMetadata, in
 				"each needs a directory of its own, so name another",
 				b.Dir, n.Node, n.Cluster, n.ClusterID, own.Node, own.Cluster, own.ClusterID)
 		default:
+			// Use the values that were just read. series.List leaves these fields zero if it fails to read the
+			// metadata file.
 			b.Ready = n.Ready
-			b.Lacking = n.Lacking // series.List may have failed to read Ready and Lacking
+			b.Lacking = n.Lacking
 			earlier = append(earlier, b)
 		}
 	}

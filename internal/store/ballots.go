@@ -24,8 +24,8 @@ import (
 // them after a restart, the node promises a single ballot, at least as high as any of them, for all keys (rule:
 // blanket-promise).
 //
-// After a clean shutdown, that ballot is the highest outstanding promise, which Close saves in keyBallots. After a
-// crash, the key still holds unsavedPromisesMarker, and the clock's durable upper bound is used instead.
+// After a clean shutdown, that ballot is the highest outstanding promise, which Close has saved. After a crash, it
+// is the saved upper bound of the node's clock, because ballots are timestamps.
 type Ballots struct {
 	paxos.Acceptor
 
@@ -33,18 +33,21 @@ type Ballots struct {
 	// previousRunBound is an upper bound on the unfinished Paxos ballots that this node promised before it
 	// restarted.
 	previousRunBound uint64
-	// hasSavedMarker is set once the disk records that this process may hold Paxos promises in memory (see
-	// unsavedPromisesMarker).
+	// hasSavedMarker is set once this process has recorded on disk that it may hold Paxos promises in memory. After
+	// a crash, that marker tells the next process that promises were lost.
 	hasSavedMarker atomic.Bool
 	// everPromised is set if this node may ever have promised a Paxos ballot. After a crash, such a node must
-	// assume that a promise it has forgotten conflicts with its recent last-writer-wins writes. The flag spares
-	// that cost to clusters that never use Paxos.
+	// assume that a ballot that it has forgotten can still undo its recent last-writer-wins writes. A node that has
+	// never used Paxos can skip that precaution.
 	everPromised atomic.Bool
-	// restarted is set if this node may have replied to other nodes' writes before its last restart.
+	// restarted is set if the node started as a member of an existing multi-node cluster with Paxos. It may then
+	// have forgotten how its previous process replied to other nodes' writes.
 	restarted atomic.Bool
 	sweeps    atomic.Uint64
 }
 
+// unsavedPromisesMarker is stored on disk in place of the highest Paxos promise while the node is running. Finding
+// it at startup means that the node has crashed and lost its promises.
 const unsavedPromisesMarker = math.MaxUint64
 
 // Strong reports whether the cluster's format supports strong (Paxos) writes. pl may be nil.
@@ -75,11 +78,12 @@ func (b *Ballots) restorePromisesAfterRestart() {
 	}
 }
 
-// SetStartTime tells the Paxos acceptor how long ago this process started. Call it once the clock has been compared
-// with other members.
+// NoteProcessStart tells the Paxos acceptor how long ago this process started. Call it once the local clock has
+// been checked against the clocks of other members.
 //
-// Until then, the restart time is estimated from the clock's saved upper bound. That estimate may be far too late,
-// or too early if an idle node accepted a write just before crashing.
+// Until then, the acceptor estimates the start time from the upper bound on timestamps that the previous process
+// saved. That estimate may be far too late. It may also be too early, if an idle node accepted a write just before
+// it crashed.
 func (b *Ballots) SetStartTime(ago time.Duration) {
 	if !b.restarted.Load() {
 		return
@@ -92,13 +96,14 @@ func (b *Ballots) SetStartTime(ago time.Duration) {
 	}
 }
 
-// IsReserved reports whether a ballot may be promised without a write to the disk. It never blocks.
+// CanPromiseWithoutSync reports whether the node can promise the Paxos ballot without writing to the disk first. It
+// never blocks.
 func (b *Ballots) IsReserved(ballot uint64) bool {
 	return b.hasSavedMarker.Load() && b.everPromised.Load() && b.store.Clock.TryAdvancePast(ballot)
 }
 
-// Reserve writes to disk whatever is needed for this node to keep a Paxos promise of the given ballot across a
-// restart.
+// MakePromiseDurable saves what the node needs in order to honour a Paxos promise of the given ballot after a
+// restart. Call it before making the promise.
 func (b *Ballots) Reserve(ctx context.Context, ballot uint64, deadline time.Time) error {
 	if err := b.store.changing.LockBefore(ctx, deadline); err != nil {
 		return err
@@ -107,8 +112,8 @@ func (b *Ballots) Reserve(ctx context.Context, ballot uint64, deadline time.Time
 	return b.makePromiseDurableLocked(ctx, ballot, true, deadline)
 }
 
-// makePromiseDurableLocked implements Reserve. isOwnPromise is false for a promise that this node only inherits from a
-// partition's former owner. Store.changing must be held.
+// makePromiseDurableLocked is like MakePromiseDurable, but Store.changing must be held. isOwnPromise is false if
+// this node only takes over a promise that a partition's former owner made.
 func (b *Ballots) makePromiseDurableLocked(ctx context.Context, ballot uint64, isOwnPromise bool, deadline time.Time) error {
 	promised := isOwnPromise || b.everPromised.Load()
 	if !b.hasSavedMarker.Load() || promised != b.everPromised.Load() {
@@ -118,8 +123,8 @@ func (b *Ballots) makePromiseDurableLocked(ctx context.Context, ballot uint64, i
 		}
 		err := errs.FromEngine(b.store.Keys.Set(Uint64Setting(keyBallots, unsavedPromisesMarker), Uint64Setting(keyPromised, mark)))
 		if errors.Is(err, errs.Uncertain) {
-			// Do not report an unknown outcome. Only the metadata write is uncertain, and the caller's write has not
-			// begun.
+			// The system key may or may not have been written, but the client's write has certainly not begun.
+			// Return a definite error, so that the client does not think that its write may have happened.
 			return errs.ReadOnly
 		}
 		if err != nil {
@@ -135,8 +140,9 @@ func (b *Ballots) makePromiseDurableLocked(ctx context.Context, ballot uint64, i
 // promiseBallotForPartitionsLocked promises a Paxos ballot for every key in the partitions. This stands in for
 // promises that were lost, or that the partitions' former owners made. Store.changing must be held.
 //
-// maySkipOwner means that the data may have been copied from only some of the owners, so a value written by an old
-// ballot may be missing here. The node then acts as if it had made and forgotten the promises itself.
+// maySkipOwner is set if the data may have been copied from only some of the owners. A value accepted under an
+// earlier ballot may then be missing here, so the node takes the same precautions as if it had lost its own
+// promises in a crash.
 func (b *Ballots) promiseBallotForPartitionsLocked(partitions ring.Set, ballot uint64, maySkipOwner bool) error {
 	place := b.store.Place()
 	if !place.Strong() || partitions.Len() == 0 {
@@ -175,15 +181,17 @@ func (b *Ballots) AdmitPrepare(epoch, token, ballot uint64) (status replica.Stat
 	case ballot <= s.Horizons.ForPartition(p).Promised:
 		return replica.Superseded, s.Horizons.ForPartition(p).Promised
 	case ballot <= s.Clock.PreviousRunCeiling() && place.Alone():
-		// Reject every ballot that may date from before the restart. The previous case normally does that, but a
-		// single node without data never advances its closed timestamp.
+		// Reject every ballot that may have been issued before the restart. Normally the previous case does so,
+		// because tombstone GC makes the partitions reject old timestamps. But GC does not run on a single node
+		// without data.
 		return replica.Superseded, s.Clock.PreviousRunCeiling()
 	}
 	return replica.OK, 0
 }
 
-// endStaleLeases ends the Paxos leases on keys whose owners have changed with the new epoch. The lease holders'
-// proposals would be rejected anyway, and other proposers would wait needlessly. old is nil for the first epoch.
+// endStaleLeases ends the Paxos leases on keys whose owners have changed since the old epoch, which may be nil. A
+// lease makes other proposers wait for its holder. That is pointless now, because the holder's proposal would be
+// rejected for its outdated epoch.
 func (b *Ballots) endStaleLeases(old *Place) {
 	if old == nil {
 		return
@@ -194,16 +202,20 @@ func (b *Ballots) endStaleLeases(old *Place) {
 	})
 }
 
-// MustWaitForClock reports whether a request must be deferred until the clock has passed the Paxos ballot that this
-// node promised for all keys after a crash. That ballot lies slightly in the future. A rejection would carry the
-// ballot to the sender and push the sender's clock ahead too.
+// MustWaitForClock reports whether a request with the given timestamp should be delayed instead of rejected.
+//
+// After a crash, this node replaces its lost Paxos promises with one ballot for all keys, whose timestamp is
+// slightly in the future. A rejection would tell the sender that ballot, and push the sender's clock into the
+// future too. Requests therefore wait until the time has reached the ballot.
 func (b *Ballots) MustWaitForClock(token, stamp uint64) bool {
 	return !b.AllPromisesBelow(stamp) && stamp <= b.RangePromise(token) && b.store.Clock.StampFromNow(time.Millisecond) < b.RangePromise(token)
 }
 
-// acceptOrRejectWrite decides whether this replica accepts a client write that has just become visible. It returns zero to
-// accept, or else the dot (write ID) of the newer write or Paxos promise. It always accepts a causal write made
-// without Paxos, because reads detect its conflicts (see LocalRecord.Contested).
+// acceptOrRejectWrite decides how this replica answers a client write that it has just stored. It returns zero to
+// accept the write. To reject it, it returns the ID of a newer write or of a higher Paxos promise.
+//
+// A causal write made without Paxos is always accepted. If it conflicts with a Paxos round, later reads detect
+// that.
 func (b *Ballots) acceptOrRejectWrite(rec *lsm.Record) vclock.Dot {
 	if rec.Kind == lsm.Causal && !rec.Max.Strong() {
 		return vclock.Dot{}
@@ -211,11 +223,12 @@ func (b *Ballots) acceptOrRejectWrite(rec *lsm.Record) vclock.Dot {
 	return b.VoteOrReject(rec.Token, rec.Max, rec.Newer, run.Now)
 }
 
-// newerWriteToReport returns the ID of the newer local write to report in the reply to a read repair of write d, or
-// zero.
+// newerWriteToReport is called for a read repair of write d, which the local write newer may have overwritten. It
+// returns newer if the reader must be told about it, and zero otherwise.
 //
-// The newer write is reported only if this node may reject the original request for d. The coordinator would then
-// retry d with a new timestamp, and readers could see the value take effect twice (rule: read-once).
+// The reader must be told if this node may reject the original request to write d. The writer would then retry with
+// a higher timestamp, and readers could see d's value, then the newer value, and then d's value again (rule:
+// read-once).
 func (b *Ballots) newerWriteToReport(token uint64, d, newer vclock.Dot) vclock.Dot {
 	finality := paxos.RetryClassOf(d)
 	mayBeStampedAgain := !d.Strong() && finality != paxos.LowLevel
@@ -228,20 +241,23 @@ func (b *Ballots) newerWriteToReport(token uint64, d, newer vclock.Dot) vclock.D
 	return newer
 }
 
-// Deciding whether a Paxos promise can be discarded may take a disk read. Promises older than youngPromiseAge get
-// that read only once in fullSweepEvery sweeps, unless the promise table is over half full. They rarely become
-// obsolete before tombstone GC passes them, which can be detected without a read.
+// These constants limit the disk reads of the sweep that discards obsolete Paxos promises. For a promise older than
+// youngPromiseAge, only one in fullSweepEvery sweeps reads the key from disk, unless the promise table is over half
+// full. Such old promises usually stay needed until the tombstone GC horizon passes their ballots, which the sweep
+// notices without a read.
 const (
 	youngPromiseAge = time.Second
 	fullSweepEvery  = 32
 )
 
-// SweepPromises discards obsolete Paxos promises. If the promise table is over half full, it also frees the entries
-// older than the request timeout, by promising their ballots for a whole token range. It may block on the disk.
+// SweepPromises discards obsolete Paxos promises. It may block on the disk.
+//
+// If the promise table is over half full, it also evicts the promises that are older than the request timeout. To
+// keep honouring an evicted promise, the node promises its ballot for a whole range of keys.
 func (b *Ballots) SweepPromises() { b.sweepPromises(b.sweeps.Add(1)%fullSweepEvery == 0) }
 
-// sweepPromises implements SweepPromises. Unless thorough is set, it keeps old promises that it cannot check without reading the
-// disk.
+// sweepPromises discards obsolete Paxos promises. If thorough is false, it may keep an old promise rather than read
+// the key from disk to check it.
 func (b *Ballots) sweepPromises(thorough bool) {
 	s := b.store
 	promises := b.Promises()
@@ -291,8 +307,8 @@ func (b *Ballots) isPromiseObsolete(p paxos.Promise, key []byte, mayReadDisk boo
 		return true
 	}
 	if p.Ballot <= b.store.Horizons.horizonForToken(p.Token) {
-		// Tombstone GC has passed the ballot. This is also true for a key whose only promise was withdrawn, which
-		// resets the ballot to 0.
+		// A promise is obsolete once its ballot is at or below the tombstone GC horizon. That includes a withdrawn
+		// promise, whose ballot was reset to 0.
 		return true
 	}
 	return b.localRecordSatisfies(key, mayReadDisk, func(c LocalRecord) bool { return p.IsObsolete(&c.Record, c.Horizon.Stamp) })
@@ -312,9 +328,10 @@ func (b *Ballots) localRecordSatisfies(key []byte, mayReadDisk bool, condition f
 // blocksHorizonAdvance reports whether an unfinished Paxos ballot prevents advancing the partitions' tombstone GC
 // horizon (rule: missed-record). It may block on the disk.
 //
-// Reads treat every record below the horizon as final. But a proposer that has not seen such a record could still
-// overwrite it, and after a crash no promise would remain to warn them. The delay is temporary, because the next
-// horizon will be above the ballot and make it obsolete.
+// Reads treat every record below the horizon as final. A record is not final yet if a proposer with a higher ballot
+// has not seen it, because that proposer may replace it with an older value. Only the promise in memory warns reads
+// of this, and a crash would lose it. The delay is temporary: a later horizon will be above the ballot, which can
+// then no longer write.
 func (b *Ballots) blocksHorizonAdvance(partitions ring.Set, horizon uint64) bool {
 	s := b.store
 	rising := s.Place().Ring.Select(func(p int) bool { return partitions.Has(p) && s.Horizons.ForPartition(p).Recorded < horizon })
@@ -325,8 +342,8 @@ func (b *Ballots) blocksHorizonAdvance(partitions ring.Set, horizon uint64) bool
 	hasMissed := func(p paxos.Promise) bool {
 		return rising.Has(s.Place().Ring.Partition(p.Token)) && b.localRecordSatisfies([]byte(p.Key), true, isMissed)
 	}
-	// Check per-key promises before the promise that covers all keys. A concurrent sweep may merge the former into
-	// the latter.
+	// Check the per-key promises first. A concurrent sweep may replace one of them with a promise for a range of
+	// keys, and in the opposite order both checks could miss it.
 	return slices.ContainsFunc(b.AnsweredPromises(horizon), hasMissed) || horizon < b.OwnRangePromise()
 }
 

@@ -8,9 +8,9 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// This file checks a replica's replies against what it has really stored. Simulation tests keep that history in a
-// global map, the ghost state of package invariants. The checks do nothing outside simulations, and callers must
-// test invariants.Enabled.
+// This file holds assertions for simulation tests. They compare a replica's replies with the history of its writes,
+// which the simulation keeps in a global map (invariants.GhostState). Call them only if invariants.Enabled is set.
+// They do nothing outside simulations.
 
 // A writeID identifies one write to one key.
 type writeID struct {
@@ -29,8 +29,8 @@ type (
 		store *Store
 		writeID
 	}
-	// writeWasPaxosInput records that a Paxos write computed from this last-writer-wins write was once a replica's
-	// newest version.
+	// writeWasPaxosInput records that a Paxos write was computed from this last-writer-wins write, and that the
+	// result became a replica's newest version of the key.
 	writeWasPaxosInput writeWasNewest
 	// writeArrivedSuperseded records that a replica already had a newer version of the key when the write arrived.
 	writeArrivedSuperseded writeWasNewest
@@ -58,8 +58,8 @@ func (s *Store) highestStoredDot(token uint64) (name newestWriteMapKey, dot vclo
 	return name, dot
 }
 
-// assertDotIsUnique asserts, for a record on its way to the WAL, that its dot identifies the same write at all owners
-// (invariant I6).
+// assertDotIsUnique asserts that no replica has received a different value under rec's write ID, or dot (invariant
+// I6). It is called before rec is written to the WAL.
 func (s *Store) assertDotIsUnique(w *Write, rec *lsm.Record) {
 	ghost := invariants.CurrentGhostState()
 	if ghost == nil {
@@ -78,7 +78,8 @@ func (s *Store) assertDotIsUnique(w *Write, rec *lsm.Record) {
 	}
 }
 
-// assertReplyMatchesHistory verifies the reply to a write that has just become visible. rec.Key may no longer be valid.
+// assertReplyMatchesHistory asserts that this replica's reply to a write agrees with the history of writes that the
+// simulation has recorded. It runs after rec was stored, when the memory of rec.Key may have been reused.
 func (s *Store) assertReplyMatchesHistory(w *Write, rec *lsm.Record, n acceptedRecord, answer vclock.Dot) {
 	ghost := invariants.CurrentGhostState()
 	if ghost == nil {
@@ -105,9 +106,9 @@ func (s *Store) assertReplyMatchesHistory(w *Write, rec *lsm.Record, n acceptedR
 	}
 }
 
-// assertNewerDotIsExact verifies rec.Newer, in which the engine reports a stored version that supersedes rec. If
-// Newer were too low, the replica would accept a write that a newer record hides. If Newer were too high, a write
-// that reads have already returned would be retried.
+// assertNewerDotIsExact verifies rec.Newer, the field in which the engine reports a stored version that supersedes
+// rec. If the engine missed such a version, the replica would acknowledge a write that no read can see. If it
+// reported a version that does not exist, the coordinator would repeat a write that has already taken effect.
 func (s *Store) assertNewerDotIsExact(ghost *invariants.GhostState, rec *lsm.Record) {
 	if rec.Newer.IsZero() {
 		late := ghost.Has(writeArrivedSuperseded{s, writeID{rec.Token, rec.Max}})
@@ -118,10 +119,11 @@ func (s *Store) assertNewerDotIsExact(ghost *invariants.GhostState, rec *lsm.Rec
 	invariants.Check(exists, "plain-once", "objects to %v with %v, which is no write of that key", rec.Max, rec.Newer)
 }
 
-// A staleReadCheck checks that no cache and no filter hides a write from a read.
+// A staleReadCheck asserts in simulation tests that a read sees the newest write stored before it began. It catches
+// bugs in the engine's caches and filters.
 type staleReadCheck struct {
 	newestWriteMapKey
-	stored vclock.Dot // highest dot stored before the read
+	stored vclock.Dot // ID of the key's newest write when the read began
 }
 
 func (s *Store) beginStaleReadCheck(token uint64) (check staleReadCheck) {

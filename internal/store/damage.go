@@ -32,7 +32,7 @@ type DataLossTracker struct {
 	// replicated is set if other nodes have replicas, so that this node can quarantine a corrupt file and keep
 	// running.
 	replicated bool
-	// asyncSync is set if writes are acknowledged before they are synced. keyAsyncSync records that on disk.
+	// asyncSync is set if writes are acknowledged before they are synced to disk.
 	asyncSync bool
 
 	underRecovery atomic.Pointer[DataLoss]
@@ -40,10 +40,11 @@ type DataLossTracker struct {
 	lossSignal    run.Signal    // set whenever data loss is detected
 	quarantined   run.Signal    // set when the engine has quarantined a corrupt file
 	keysLost      atomic.Bool
-	// unwritable holds the partitions that a replacement node has not recovered yet, or nil.
+	// unwritable holds the partitions that reject writes because this node replaces a lost member and has not
+	// recovered their data yet. It is nil if there are none.
 	unwritable atomic.Pointer[ring.Set]
 
-	markingStale run.Semaphore // held across the sync; guards markedStale
+	markingStale run.Semaphore // guards markedStale, and is held while the mark is written to disk
 	markedStale  bool
 }
 
@@ -58,9 +59,11 @@ type DataLoss struct {
 	losses uint64
 }
 
-// MinRecoveryDelay returns the minimum time between a data loss and its recovery. The delay lets every clock pass
-// the timestamps of the lost records, which may be MaxClockOffset in the future. It also outlasts a typical read,
-// so a replica cannot lose and recover data between two steps of that read.
+// MinRecoveryDelay returns the minimum time between a data loss and its recovery. It has two purposes:
+//   - The timestamps of the lost records may be up to MaxClockOffset in the future, and every clock must pass them
+//     first.
+//   - A replica must not lose and recover data unnoticed between two requests of the same read, so the delay is
+//     longer than a typical read.
 func (d *DataLossTracker) MinRecoveryDelay() time.Duration {
 	return max(2*d.store.life.MaxClockOffset, time.Second)
 }
@@ -93,7 +96,8 @@ func (d *DataLossTracker) IncompletePartitions() ring.Set {
 	return partitionsInRanges(d.store.Place(), d.store.tree.Damaged())
 }
 
-// PartitionsMissingSyncedData returns the incomplete partitions that may be missing more than just unsynced writes.
+// PartitionsMissingSyncedData returns the partitions that may be missing data, except those that have lost only
+// unsynced writes in a crash.
 func (d *DataLossTracker) PartitionsMissingSyncedData() ring.Set {
 	unsynced := func(r lsm.Range) bool { return r.File == 0 }
 	return partitionsInRanges(d.store.Place(), slices.DeleteFunc(slices.Clone(d.store.tree.Damaged()), unsynced))
@@ -179,20 +183,24 @@ func (d *DataLossTracker) PrepareRecovery() (DataLoss, error) {
 	return l, nil
 }
 
-// LossUnderRecovery returns the last result of PrepareRecovery, or the zero DataLoss.
+// LossUnderRecovery returns the data loss for which recovery was most recently started, or the zero DataLoss if
+// there is none.
 func (d *DataLossTracker) LossUnderRecovery() DataLoss {
 	return *cmp.Or(d.underRecovery.Load(), &DataLoss{})
 }
 
-// RecoveryDelay returns how long to wait before recovering from l. Recovery makes the other owners reject writes up
-// to l.UpTo, so their clocks must have passed that time first.
+// RecoveryDelay returns how long to wait before recovering from the data loss l. Recovery makes the other owners
+// reject all timestamps that a lost record could have. If their clocks had not passed those timestamps yet, they
+// would reject new client writes too.
 func (d *DataLossTracker) RecoveryDelay(l DataLoss) time.Duration {
 	return vclock.StampTime(l.UpTo).Add(d.MinRecoveryDelay() - d.store.life.MaxClockOffset).Sub(d.store.Clock.Time())
 }
 
 // ClearLossesOfUnownedPartitions clears the data loss markers of partitions that this node does not store.
 func (d *DataLossTracker) ClearLossesOfUnownedPartitions() error {
-	d.store.changing.Lock() // Without the lock the node might gain one of the partitions meanwhile.
+	// Block epoch changes. Otherwise a partition could be assigned to this node just before its data loss marker is
+	// cleared.
+	d.store.changing.Lock()
 	defer d.store.changing.Unlock()
 	ranges := d.store.tree.Damaged()
 	place := d.store.Place()
@@ -221,9 +229,9 @@ func (d *DataLossTracker) MarkRecovered(l DataLoss, partitions ring.Set, horizon
 			return err
 		}
 	}
-	// Before the loss, this node may have promised to reject writes below some timestamp. Keep that promise by
-	// rejecting all writes up to l.UpTo. If this node replaces a lost node, the other owners' GC horizons may be
-	// higher still, so take the maximum.
+	// Before the loss, this node may have promised to reject writes below some timestamp. Keep any such promise by
+	// rejecting everything up to the time of the loss, l.UpTo. Writes below the adopted tombstone GC horizon must
+	// be rejected too, and on a node that replaces a lost member that horizon may be higher.
 	for p := range partitions.All() {
 		t.advanceClosedTimestamp(p, max(l.UpTo, horizons[p].Stamp))
 		t.gcHorizons[p].Store(horizons[p].Stamp)
@@ -233,8 +241,8 @@ func (d *DataLossTracker) MarkRecovered(l DataLoss, partitions ring.Set, horizon
 		err = errs.FromEngine(s.tree.Healed(clipToPartitions(s.Place(), l.ranges, partitions)...))
 	}
 	if err != nil {
-		// Reset the horizons. Otherwise the next recovery attempt would skip the tombstones below them as already
-		// purged.
+		// Undo the adoption of the GC horizons. Otherwise the next recovery attempt would take the tombstones below
+		// them for already purged, and would not fetch them.
 		t.resetHorizons(partitions)
 		return err
 	}
@@ -303,12 +311,12 @@ func (d *DataLossTracker) damagedSystemRanges() (parts []lsm.Range) {
 	return parts
 }
 
-// RestoreSystemKeys rewrites the node's metadata from memory after some of it was lost on disk. If it is missing
-// from memory too, the node no longer knows which writes it promised to reject, so it rejects all writes up to
-// l.UpTo.
+// RestoreSystemKeys rewrites the node's metadata from memory after some of it was lost on disk. If the metadata is
+// missing from memory too, the node no longer knows which old writes it promised to reject. It then rejects all
+// writes up to l.UpTo, the time of the loss.
 //
-// The compensate callback lets other packages repair their own metadata. It receives l.UpTo if metadata was missing
-// from memory, and 0 otherwise.
+// repairOtherMetadata lets other packages do the same for their metadata. It receives l.UpTo if metadata was
+// missing from memory, and 0 otherwise.
 func (d *DataLossTracker) RestoreSystemKeys(l DataLoss, repairOtherMetadata func(closed uint64) error) error {
 	s := d.store
 	parts := d.damagedSystemRanges()
@@ -338,11 +346,12 @@ func (d *DataLossTracker) RestoreSystemKeys(l DataLoss, repairOtherMetadata func
 	return err
 }
 
-// detectLostUnsyncedWrites marks all partitions as incomplete if the previous run acknowledged writes before syncing them
-// and did not close cleanly (rule: unsynced-lost). It also records whether this run syncs asynchronously.
+// detectLostUnsyncedWrites marks all partitions as missing data if the previous run acknowledged writes before
+// syncing them and then crashed (rule: unsynced-lost). It also records on disk whether this run syncs
+// asynchronously.
 //
-// Starting from a checkpoint does not count as a crash, but is handled like any other stale directory. That
-// preserves its tombstone GC horizons, without which merging several checkpoints would resurrect deleted keys.
+// A checkpoint looks like a crashed directory, but is handled as an outdated copy instead. That preserves its
+// tombstone GC horizons, which a restore from several checkpoints needs in order not to resurrect deleted keys.
 func (d *DataLossTracker) detectLostUnsyncedWrites() (err error) {
 	s := d.store
 	isAsync := s.cfg.Sync != lsm.SyncAlways
@@ -367,7 +376,7 @@ func (d *DataLossTracker) detectLostUnsyncedWrites() (err error) {
 	case !isAsync && wasAsync:
 		err = s.Keys.Remove(keyAsyncSync)
 		if errors.Is(err, lsm.ErrNoSpace) {
-			err = nil // The next start removes the key.
+			err = nil // The disk is full, so leave the removal to the next start.
 		}
 	}
 	d.asyncSync = isAsync && err == nil
@@ -427,9 +436,11 @@ func (d *DataLossTracker) beginReplacingLostNode(place *Place) ([]Setting, error
 	return []Setting{flagKeyUpdate(keyReplacing), flagKeyUpdate(keyMetadataLost)}, nil
 }
 
-// UpdateReplacementState applies to a node that replaces a lost member. It blocks writes to the partitions that are
-// not recovered yet, also after a restart, and clears keyReplacing once none are left. If corruption may have
-// erased keyReplacing, it assumes that the key was set.
+// BlockWritesIfReplacingNode does nothing unless this node is replacing a lost member. It then blocks writes to the
+// partitions whose data has not been recovered yet.
+//
+// A flag on disk lets the replacement continue after a restart, and is removed once all partitions are recovered.
+// If corruption may have erased the flag, it is assumed to be set.
 func (d *DataLossTracker) UpdateReplacementState() error {
 	s := d.store
 	begun := s.Keys.Get(keyReplacing) != nil

@@ -1,4 +1,5 @@
-// Package store mediates all access to a node's local data, and tracks what the node has promised, proven and lost.
+// Package store mediates all access to a node's local data. It also tracks which writes the node must reject, which
+// tombstones it may purge, and which data it may have lost.
 //
 //	Open, Close            the engine and the state loaded from it          store.go
 //	ApplyWrite             writing records                                  write.go, noop.go
@@ -13,7 +14,7 @@
 //	                       cross-node checks of horizons and moves          horizons_checks.go, moves_checks.go
 //	OutboxEntry            hints stored for other owners                    outbox.go
 //	LocalNode, SystemKeys  the node's identity and metadata                 identity.go, keys.go
-//	MembershipClaim        setting a directory aside to rejoin              rejoin.go
+//	MembershipConflict     setting a directory aside to rejoin              rejoin.go
 //	Checkpoint             backups and their metadata                       backup.go, backup_series.go
 //	OfflineStore           engines that a restore reads and fills           restore.go
 //	RetentionPin           the archive's write feed and retention pin       archive.go

@@ -10,12 +10,12 @@ import (
 )
 
 // A JoinFence blocks reads and writes while a node joins an empty cluster (rule: empty-join). Such a join copies no
-// data, so the cluster must stay empty until it ends. A member stays blocked from its vote until it learns the
-// outcome, because others may already be writing to the new owners. Only one goroutine may raise and lower the
-// fence.
+// data, so the cluster must stay empty until the join ends. A member raises its fence when it votes for the join.
+// It lowers the fence only when it learns the outcome, because other members may already be writing to the new
+// owners. Only one goroutine may raise and lower the fence.
 //
-// Invariant: either Raise sees hasData, or every later admitWrite sees the fence raised. Each sets its own flag
-// before it reads the other's.
+// Invariant: if Raise races with a write, either Raise sees hasData or the write sees raised. Each side sets its
+// own flag before it reads the other flag.
 type JoinFence struct {
 	hasData, raised atomic.Bool
 	waiting         atomic.Int32 // number of goroutines in AwaitLowered
@@ -47,7 +47,8 @@ func (f *JoinFence) IsRaised() bool { return f.raised.Load() }
 // has data.
 func (f *JoinFence) Raise() (hasData bool) {
 	if f.hasData.Load() {
-		// Do not block writes. A node with data refuses any join that assumes an empty cluster.
+		// There is no need to raise the fence. This node has data, so it will vote against a join that requires an
+		// empty cluster.
 		return true
 	}
 	if !f.raised.Load() {

@@ -35,15 +35,16 @@ type Horizons struct {
 	opened time.Time
 }
 
-// A Generation combines an epoch number with this node's count of data losses. Work that spans a change of either
-// is invalid.
+// A Generation combines the membership epoch with this node's count of data losses. A long operation, such as a
+// repair, notes the Generation when it begins, and discards its result if the Generation has changed by the end.
 type Generation struct{ Epoch, losses uint64 }
 
 // Generation returns the given epoch and this node's current count of data losses. Pass it to CheckGeneration before
 // committing work that begins now.
 func (s *Store) Generation(epoch uint64) Generation { return Generation{epoch, s.Damage.losses.Load()} }
 
-// CheckGeneration fails if data was lost, or the epoch has changed, since m.
+// CheckGeneration returns an error if this node has lost data, or the membership epoch has changed, since began was
+// obtained.
 func (s *Store) CheckGeneration(began Generation) error {
 	switch {
 	case began.losses != s.Damage.losses.Load():
@@ -54,8 +55,8 @@ func (s *Store) CheckGeneration(began Generation) error {
 	return nil
 }
 
-// HorizonDot converts a timestamp to a dot (a write ID) that sorts after all writes with that timestamp. Zero stays
-// zero.
+// MaxDotAtTimestamp returns a dot (a write ID) that sorts after all writes with the given timestamp. For timestamp
+// 0 it returns the zero dot.
 func HorizonDot(stamp uint64) vclock.Dot {
 	if stamp == 0 {
 		return vclock.Dot{}
@@ -63,21 +64,24 @@ func HorizonDot(stamp uint64) vclock.Dot {
 	return vclock.Dot{Stamp: stamp, Actor: math.MaxUint64}
 }
 
-// ForPartition returns the closed timestamp and the tombstone GC horizon of partition p.
+// ForPartition returns two timestamps of partition p. New writes are rejected up to the closed timestamp
+// (Promised), and tombstones may be purged up to the GC horizon (Recorded).
 func (h *Horizons) ForPartition(p int) replica.Horizon {
 	t := h.currentTable()
-	// Load the GC horizon before the closed timestamp. Otherwise a concurrent advance of both could yield a horizon
-	// above the closed timestamp.
+	// The GC horizon must never exceed the closed timestamp, up to which new writes are rejected. Load the horizon
+	// first, so that this holds even if both advance between the two loads.
 	recorded := t.gcHorizons[p].Load()
 	return replica.Horizon{Promised: t.closed[p].Load(), Recorded: recorded}
 }
 
-// HorizonAsDot returns the GC horizon of partition p as a dot. Anti-entropy only needs to compare newer records.
+// HorizonAsDot returns the tombstone GC horizon of partition p in a form that can be compared with write IDs
+// (dots). Anti-entropy only needs to compare the records above it.
 func (h *Horizons) HorizonAsDot(p int) vclock.Dot {
 	return HorizonDot(h.currentTable().gcHorizons[p].Load())
 }
 
-// AllHorizonsAsDots returns the tombstone GC horizon of every partition, converted by HorizonDot.
+// AllHorizonsAsDots returns the tombstone GC horizon of every partition, in a form that can be compared with write
+// IDs (dots).
 func (h *Horizons) AllHorizonsAsDots() []vclock.Dot {
 	horizons := make([]vclock.Dot, len(h.currentTable().gcHorizons))
 	for p := range horizons {
@@ -89,12 +93,12 @@ func (h *Horizons) AllHorizonsAsDots() []vclock.Dot {
 // AdvanceClosedTimestamp makes the partitions reject new writes at or below stamp. When it returns, all previously
 // accepted writes are durable, visible to snapshots and included in the checksums.
 //
-// actor is this node's current writer ID for causal writes. It is 0 if one of the node's earlier IDs may have
-// written above stamp.
+// actor is the writer ID that this node currently uses in version vectors. Reporting it tells the caller that the
+// node's earlier IDs wrote nothing above stamp. If that is not certain, actor is 0.
 func (h *Horizons) AdvanceClosedTimestamp(partitions ring.Set, stamp uint64) (actor uint64, err error) {
 	s := h.store
-	// Advance the clock past the closed timestamp. Otherwise local writes would be rejected if the wall clock were
-	// set back.
+	// Writes up to stamp are about to be rejected, so move the clock past it. Otherwise this node would reject its
+	// own new writes if the wall clock were set back.
 	s.Clock.ForceAdvance(stamp)
 	s.changing.Lock()
 	defer s.changing.Unlock()
@@ -114,11 +118,11 @@ func (h *Horizons) Sync(partitions ring.Set) error {
 }
 
 // AdvanceHorizon durably advances the partitions' tombstone GC horizon to stamp. It fails if the epoch has changed
-// or data was lost since AdvanceClosedTimestamp, or if an unfinished Paxos ballot may still overwrite an older
-// record.
+// or data was lost since began was obtained, or if an unfinished Paxos round may still overwrite a record below
+// stamp.
 //
-// actors lists each owner's current writer ID, as returned by AdvanceClosedTimestamp. It is nil if any owner
-// returned 0.
+// writerIDs lists the ID that each owner currently uses in version vectors, so that older IDs can be pruned. It is
+// nil if AdvanceClosedTimestamp returned no ID on some owner.
 //
 // Compactions use the new horizon only after all writes that were validated against the old one have reached a
 // memtable.
@@ -154,7 +158,8 @@ func (h *Horizons) AdvanceHorizon(partitions ring.Set, stamp uint64, began Gener
 	return nil
 }
 
-// ResetHorizons durably sets the partitions' GC horizons to 0. Their closed timestamps are unchanged.
+// ResetHorizons durably sets the partitions' tombstone GC horizons to 0, which stops the purging of tombstones. The
+// partitions go on rejecting old writes.
 func (h *Horizons) ResetHorizons(partitions ring.Set) error {
 	h.store.changing.Lock()
 	defer h.store.changing.Unlock()
@@ -162,9 +167,11 @@ func (h *Horizons) ResetHorizons(partitions ring.Set) error {
 	return h.saveLocked(partitions)
 }
 
-// EndedActors identifies the writer IDs that will never write to partition p again, and so can be pruned from
-// version vectors. They are determined each time the tombstone GC horizon advances. The result is nil if the given
-// epoch and horizon are not those of the latest advance, or if another advance has begun.
+// RetiredWriterIDs identifies the writer IDs that will never write to partition p again, and so can be pruned from
+// version vectors.
+//
+// The IDs are determined by each tombstone GC round, and are valid until the next round begins. The result is nil
+// after that, or if the last round had a different epoch or horizon than those given.
 func (h *Horizons) EndedActors(p int, epoch, horizon uint64) *replica.Ended {
 	e := h.currentTable().ended[p].Load()
 	ofThatRound := e != nil && e.epoch == epoch && e.Horizon == horizon
@@ -185,8 +192,9 @@ func (h *Horizons) saveLocked(partitions ring.Set) error {
 	return errs.FromEngine(keys.Set(changed...))
 }
 
-// classifyWrite decides whether to store, ignore or reject a record of partition p, depending on whether it is so
-// old that a later delete may have been purged. The caller must be inside the write barrier.
+// classifyWrite decides whether to store, ignore or reject a record of partition p, based on its age. Storing a
+// very old record could resurrect a key whose tombstone has been purged. The caller must have entered
+// Store.barrier.
 func (h *Horizons) classifyWrite(p int, rec *lsm.Record, from replica.Source) replica.Judgement {
 	if rec.Min.Stamp > h.currentTable().maxClosed.Load() || !defences.ClosedStamp {
 		return replica.Take
@@ -196,8 +204,10 @@ func (h *Horizons) classifyWrite(p int, rec *lsm.Record, from replica.Source) re
 	return at.Judge(from, rec.Min, rec.Max, purgeable)
 }
 
-// horizonForToken returns the GC horizon of the token's partition as a plain timestamp. Converting to a dot would
-// branch on the loaded value, which stalls reads on a CPU cache miss.
+// horizonForToken returns the tombstone GC horizon of the token's partition.
+//
+// Every read calls it, and the load often misses the CPU cache. It therefore returns the raw timestamp: converting
+// it to a vclock.Dot takes a branch, which would have to wait for the load.
 func (h *Horizons) horizonForToken(token uint64) uint64 {
 	t := h.table.Load()
 	if t == nil {
@@ -206,7 +216,7 @@ func (h *Horizons) horizonForToken(token uint64) uint64 {
 	return t.gcHorizons[token>>t.shift].Load()
 }
 
-// purgeableUpTo returns the dot up to which compactions may purge tombstones for the token.
+// purgeableUpTo returns the highest write ID (dot) whose tombstone a compaction may purge for the token.
 func (h *Horizons) purgeableUpTo(token uint64) vclock.Dot {
 	if token > LastToken || !defences.Purge {
 		// Tombstones of the node's metadata can always be purged, because it is not replicated.
@@ -220,8 +230,9 @@ func (h *Horizons) purgeableUpTo(token uint64) vclock.Dot {
 	if held := h.store.Hold.PinnedPoint(); held != nil && len(held.Horizons) == len(t.purgeable) {
 		stamp = min(stamp, held.Horizons[token>>t.shift])
 	}
-	// Let an idle single-node cluster purge everything up to the wall clock time. A busy node must not, because a
-	// running call may have read those records and still depend on them.
+	// If a single-node cluster has issued no timestamp above its GC horizon, it is idle and may purge up to the
+	// wall clock time. A busy node must not, because a running client call may have read a recent record and still
+	// depend on it.
 	if idle := h.alone.idle.Load(); idle > stamp && h.store.Clock.Last() <= stamp {
 		stamp = idle
 	}
@@ -231,7 +242,8 @@ func (h *Horizons) purgeableUpTo(token uint64) vclock.Dot {
 // partitionsPerHorizonKey is the number of partitions whose horizons are stored in one system key.
 const partitionsPerHorizonKey = 64
 
-// A horizonTable holds the per-partition state of Horizons. Writers must hold Store.changing.
+// A horizonTable holds the tombstone GC timestamps of every partition. Code that modifies it must hold
+// Store.changing.
 type horizonTable struct {
 	shift              int // token >> shift is the token's partition
 	closed, gcHorizons partitionStamps
@@ -241,8 +253,8 @@ type horizonTable struct {
 	// inSyncUpTo holds the time up to which each partition's replicas were last found to be equal.
 	inSyncUpTo partitionStamps
 	ended      []atomic.Pointer[retiredWriterIDs]
-	// maxClosed is the maximum closed timestamp of all partitions. A write above it skips the per-partition lookup,
-	// which is usually a cache miss.
+	// maxClosed is the highest timestamp up to which any partition rejects writes. A newer write is accepted
+	// without looking up its own partition, which would usually miss the CPU cache.
 	maxClosed atomic.Uint64
 }
 
@@ -271,7 +283,8 @@ func (h *Horizons) currentTable() *horizonTable {
 // horizonKey returns the system key that stores the horizon of partition p.
 func horizonKey(p int) string { return fmt.Sprintf("%s%05d", keyHorizon, p/partitionsPerHorizonKey) }
 
-// load reads the horizon table and advances the clock past all closed timestamps.
+// load reads every partition's tombstone GC state from disk. It advances the clock past all timestamps at which the
+// partitions reject writes.
 func (h *Horizons) load(partitions int) error {
 	t := newHorizonTable(partitions)
 	for first := 0; first < partitions; first += partitionsPerHorizonKey {
@@ -292,8 +305,8 @@ func (h *Horizons) load(partitions int) error {
 	return nil
 }
 
-// encodeAsKeyUpdates returns the system key updates that persist the given partitions. Partitions in reset are written
-// with a horizon of 0.
+// encodeAsKeyUpdates returns the system key updates that save the tombstone GC state of the given partitions. The
+// partitions in reset are saved with a GC horizon of 0.
 func (t *horizonTable) encodeAsKeyUpdates(partitions, reset ring.Set) (updates []Setting) {
 	end := 0
 	for p := range partitions.All() {
@@ -319,7 +332,8 @@ func (t *horizonTable) encodeAsKeyUpdates(partitions, reset ring.Set) (updates [
 	return updates
 }
 
-// advanceClosedTimestamp advances the closed timestamp of partition p. All updates of t.closed must go through it.
+// advanceClosedTimestamp makes partition p reject new writes at or below stamp. All updates of t.closed must go
+// through it, so that t.maxClosed stays their maximum.
 func (t *horizonTable) advanceClosedTimestamp(p int, stamp uint64) {
 	t.maxClosed.Store(max(t.maxClosed.Load(), stamp))
 	t.closed[p].Store(max(t.closed[p].Load(), stamp))
@@ -331,7 +345,8 @@ func (t *horizonTable) advanceClosedTimestamps(partitions ring.Set, stamp uint64
 	}
 }
 
-// resetHorizons sets the partitions' GC horizons to 0 in memory. Their closed timestamps are unchanged.
+// resetHorizons sets the partitions' tombstone GC horizons to 0, in memory only. The partitions go on rejecting old
+// writes.
 func (t *horizonTable) resetHorizons(partitions ring.Set) {
 	for p := range partitions.All() {
 		t.gcHorizons[p].Store(0)
@@ -386,8 +401,8 @@ func (h *Horizons) LowestHorizon() uint64 {
 	return lowest
 }
 
-// noteReplicasInSync records that the partitions' replicas were found equal, for OldestHorizonAge. Call it before
-// storing the new horizon, with Store.changing held.
+// noteReplicasInSync records that the partitions' replicas were found to be equal, for the metric of how far
+// tombstone GC lags. Call it before storing the new GC horizon, with Store.changing held.
 func (h *Horizons) noteReplicasInSync(partitions ring.Set, horizon uint64) {
 	t := h.currentTable()
 	now := h.store.Clock.StampFromNow(0)
@@ -400,10 +415,10 @@ func (h *Horizons) noteReplicasInSync(partitions ring.Set, horizon uint64) {
 	}
 }
 
-// singleNodeGCState is the state that AdvanceOnSingleNode keeps between calls.
+// singleNodeGCState is the state of tombstone GC in a cluster of one node.
 type singleNodeGCState struct {
-	// stamp is an earlier value of Clock.Last, which becomes the GC horizon once it is MaxRequest old.
-	// Store.changing guards it and its sampling time.
+	// stamp is the next tombstone GC horizon. It is sampled from the clock, and takes effect one request timeout
+	// later, when all writes up to it have finished. Store.changing guards stamp and its sampling time, at.
 	stamp uint64
 	at    time.Time
 	// idle is the GC horizon to use while the node receives no writes. It follows the wall clock, so that expired
@@ -414,9 +429,11 @@ type singleNodeGCState struct {
 // AdvanceOnSingleNode advances the tombstone GC horizons of a single-node cluster. It sends no messages and writes
 // nothing, so it can free space even on a full volume.
 //
-// It is safe to advance to a timestamp that is MaxRequest old, because all writes are local and finish within that
-// time. The horizons need not be durable: no write survives a restart in flight, so the next start sets them to the
-// clock's durable upper bound. They follow issued timestamps, and so advance even if the wall clock is set back.
+// The new horizon is the last timestamp that the clock had issued one request timeout ago. All writes are local, so
+// those up to that timestamp have finished. This works even if the wall clock is set back.
+//
+// The horizons need not be saved. No write stays in flight across a restart, so the next start can advance them
+// past all timestamps of this run.
 func (h *Horizons) AdvanceOnSingleNode() {
 	s := h.store
 	if !s.JoinFence.hasData.Load() || s.Loading.PendingPartitions() != nil || !defences.Rounds {

@@ -12,11 +12,11 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// This file checks the invariants of tombstone GC under the build tag "invariants". It also defines clusterWriteHistory,
-// the record of which node has which write, which moves_checks.go uses too.
+// This file checks the invariants of tombstone GC under the build tag "invariants". It also defines
+// clusterWriteHistory, which records which node has which write. The checks in moves_checks.go use it too.
 
-// assertTimestampsOrdered asserts that purgeable <= recorded <= closed for partition p before the values are saved. A horizon
-// above the closed timestamp would admit a write whose tombstone has been purged.
+// assertTimestampsOrdered asserts that partition p purges tombstones only up to its GC horizon, and rejects new
+// writes at least up to that horizon. Otherwise a late write could resurrect a key whose tombstone has been purged.
 func (t *horizonTable) assertTimestampsOrdered(p int) {
 	purgeable := t.purgeable[p].Load()
 	recorded := t.gcHorizons[p].Load()
@@ -28,7 +28,7 @@ func (t *horizonTable) assertTimestampsOrdered(p int) {
 }
 
 // assertAbovePurgeHorizon asserts that no client write in w is older than the tombstones that may have been purged,
-// and adds w to the clusterWriteHistory. It guards against this sequence:
+// and adds w to the simulation's write history. It guards against this sequence:
 //
 //  1. A put is delayed on its way to owner A.
 //  2. The key is deleted, and A later purges the tombstone.
@@ -102,8 +102,9 @@ func (h *Horizons) pruneWriteHistory(partitions ring.Set, stamp uint64) {
 	})
 }
 
-// A clusterWriteHistory records which nodes of a simulated cluster have which writes, so that an invariant check can
-// examine other nodes without reading their disks. Uncertain cases are recorded so that they cause no false alarm.
+// A clusterWriteHistory records which nodes of a simulated cluster have which writes, so that an invariant check
+// can examine other nodes without reading their disks. If it is unknown whether a node has a write, the history
+// assumes whichever lets the checks pass.
 type clusterWriteHistory struct {
 	sync.Mutex
 	nodes map[uint64]*nodeWriteHistory // keyed by node UID
@@ -114,8 +115,9 @@ type nodeWriteHistory struct {
 	store *Store // the Store that opened the directory last
 	// writes holds the client writes that this process has stored and that are still above the GC horizon.
 	writes []loggedWrite
-	// seen maps each token to the newest write that the directory may ever have stored. Table blocks that were
-	// streamed whole are omitted, because only writes above the GC horizon are checked.
+	// seen maps each token to the newest write that the node may ever have stored for it. Records that were
+	// streamed as whole table blocks are left out. They lie below the tombstone GC horizon, where nothing is
+	// checked.
 	seen map[uint64]vclock.Dot
 	// received holds the partitions that the node has streamed completely and has stored ever since.
 	received map[int]bool
@@ -127,11 +129,11 @@ type loggedWrite struct {
 	generation Generation
 }
 
-// A writeHistoryMapKey is the key of a cluster's clusterWriteHistory in the simulation's global test state.
+// A writeHistoryMapKey is the key under which a cluster's write history is stored in the simulation's global map.
 type writeHistoryMapKey struct{ cluster [16]byte }
 
-// withWriteHistory calls f with the locked cluster ledger and this node's part of it. It does nothing outside a
-// simulation.
+// withWriteHistory locks the simulated cluster's write history, and calls f with it and with this node's part of
+// it. It does nothing outside a simulation.
 func (s *Store) withWriteHistory(place *Place, f func(l *clusterWriteHistory, own *nodeWriteHistory)) {
 	ghost := invariants.CurrentGhostState()
 	if ghost == nil {
@@ -160,10 +162,10 @@ func (a *nodeWriteHistory) noteStoredRecord(rec *lsm.Record) {
 	}
 }
 
-// mayHaveWrite reports whether the directory may have w, or something that supersedes it.
+// mayHaveWrite reports whether the node may have stored w or a newer write to the same key.
 func (a *nodeWriteHistory) mayHaveWrite(w loggedWrite) bool { return !a.seen[w.token].Less(w.dot) }
 
-// stillHasWrite reports whether the directory has lost no data since it logged w.
+// stillHasWrite reports whether the node is sure to still have w, because it has lost no data since it stored w.
 func (a *nodeWriteHistory) stillHasWrite(w loggedWrite) bool {
 	return a.store.Damage.losses.Load() == w.generation.losses
 }

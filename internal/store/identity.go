@@ -28,15 +28,16 @@ type LocalNode struct {
 	ID     string
 	UID    uint64 // random ID of the data directory
 	Starts uint64 // number of times the directory has been opened, including this run
-	// Actor is a random writer ID that is new after each restart, so that no two writes share a dot (invariant I6).
+	// Actor is a random writer ID, which forms a write's unique ID together with its timestamp. Each start picks a
+	// new Actor, so that no write ID is ever reused (invariant I6).
 	Actor uint64
 	// Named is set if ID comes from the options rather than being generated.
 	Named bool
-	// Former is the last known epoch of this node's cluster. It is set only while the node must rejoin because its
-	// data is gone or was set aside. Such a node must not form a new cluster.
+	// FormerEpoch is the last known membership epoch of this node's cluster. It is set only while the node must
+	// rejoin because its data is gone or was set aside. Such a node must not form a new cluster.
 	Former *topology.Epoch
-	// FromCopy is set if the node was started from a checkpoint or backup that no earlier run has verified against
-	// the cluster (see ClearStartedFromBackup).
+	// FromBackup is set if the directory is a checkpoint or backup, and no earlier run has checked its data against
+	// the cluster.
 	FromCopy bool
 	// Newcomer is set if the directory has never been a cluster member, and so has no data.
 	Newcomer bool
@@ -58,13 +59,17 @@ func (s *LocalNode) LastWriterWinsActor(retryClass paxos.RetryClass) uint64 {
 // CausalActor returns the writer ID that this node uses in version vectors. The ID is replaced whenever data is
 // lost.
 //
-// Last-writer-wins writes use a different ID. A version vector entry supersedes all earlier writes with its ID, and
-// would otherwise supersede them unseen.
+// Last-writer-wins writes use a different ID. A version vector entry implies that all earlier writes with the same
+// ID were seen. With a shared ID, a causal write would therefore overwrite last-writer-wins writes that it never
+// saw.
 func (s *LocalNode) CausalActor() uint64 { return s.causalActor.Load() }
 
 // replaceCausalActor picks a new writer ID for causal writes, and returns an upper bound on the timestamps written
-// under the old IDs. Call it after losing or dropping data. Otherwise the next causal write would supersede this
-// node's missing writes without having seen them. Store.changing must be held.
+// under the old IDs. Store.changing must be held.
+//
+// Call it after losing or dropping data. A version vector entry implies that all earlier writes with the same ID
+// were seen. Under the old ID, the next write would therefore overwrite values that this node no longer has and
+// cannot see.
 func (s *Store) replaceCausalActor() (upTo uint64, err error) {
 	upTo = max(s.Clock.Current(), s.Clock.StampFromNow(s.life.MaxClockOffset))
 	if !defences.FreshActors {
@@ -79,7 +84,8 @@ func (s *Store) replaceCausalActor() (upTo uint64, err error) {
 	return upTo, nil
 }
 
-// Rand returns a random number generator for the given stream. It is deterministic if Options.Seed is set.
+// Rand returns a random number generator. If Options.Seed is set, its sequence is determined by the seed, the node
+// and the stream number.
 func (s *LocalNode) Rand(stream uint64) *rand.Rand { return run.Rand(s.seed, s.ID+s.listen, stream) }
 
 // Jitter returns a per-node delay of less than a millisecond, so that the timers of nodes that started together do
@@ -116,7 +122,8 @@ func (s *Store) loadOrCreateIdentity() error {
 				dir, wording.Of(startEmptyAdvice), err)
 		}
 	}
-	// Mix the time into all random IDs, because Options.Seed may be reused.
+	// The time is mixed into the random IDs below, so that they differ even between runs with the same
+	// Options.Seed.
 	set := s.Keys.setOrDefer
 	wall := uint64(s.life.Clock().UnixNano())
 	switch {
@@ -137,7 +144,7 @@ func (s *Store) loadOrCreateIdentity() error {
 	self.UID = uid
 	self.Starts = starts + 1
 
-	draw := self.Rand(self.Starts) // each run gets new actors (rule: fresh-actors)
+	draw := self.Rand(self.Starts) // each start draws new writer IDs (rule: fresh-actors)
 	self.Actor = max(run.Mix(draw.Uint64()^wall), 2)
 	causal := run.Mix(draw.Uint64()^wall) | 1
 	if !defences.FreshActors {

@@ -23,26 +23,26 @@ const LastToken = lsm.FirstSystemToken - 1
 
 // These are the system keys, which hold the node's metadata. They are described in lsm/FORMAT.md.
 const (
-	keyNode           = "node/id"         // text
-	keyUID            = "node/uid"        // 8 bytes: identity of the directory
-	keyStarts         = "node/boots"      // 8 bytes: number of starts so far
-	keyCausal         = "node/causal"     // 8 bytes: the current writer ID for causal writes
-	keyMetadataLost   = "node/salvaged"   // flag: some system keys may have been lost
-	keyReplacing      = "node/heir"       // flag: the node replaces a lost directory and is still recovering
-	keyAsyncSync      = "node/lazy"       // flag, set while open: writes are acknowledged before the sync
-	keyCluster        = "cluster/name"    // text
-	keyCeiling        = "clock/ceiling"   // 8 bytes: upper bound on all issued timestamps
-	keySlowDiskMargin = "clock/lead"      // 8 bytes: clock.Ceiling.SlowLead
-	keyBallots        = "ballots/floor"   // 8 bytes: the highest outstanding Paxos promise at Close, or unsavedPromisesMarker
-	keyPromised       = "ballots/used"    // 8 bytes: 1 once the directory has promised a ballot
-	keyTopology       = "topology/state"  // the topology agent's opaque state
-	keyEpoch          = "epoch/"          // key prefix, followed by a 20-digit epoch number; the value is a topology.Epoch
-	keyNewestEpoch    = "topology/epoch"  // the newest topology.Epoch, in clusters that support partition moves
-	keyMoves          = "move/state"      // an encoded moveState
-	KeyOptions        = "node/options"    // owned by package move
-	keyHorizon        = "horizon/"        // key prefix (see horizonKey); per partition, an 8-byte closed timestamp and GC horizon
-	KeyHintsClosed    = "node/hint-floor" // 8 bytes: the timestamp up to which sloppy-quorum hints are rejected
-	KeyExchange       = "exchange/"       // key prefix, followed by a 5-digit partition that needs repair; 8 bytes: the request's epoch
+	keyNode           = "node/id"         // the node's ID, as text
+	keyUID            = "node/uid"        // the random ID of the data directory, 8 bytes
+	keyStarts         = "node/boots"      // how often the node has started, 8 bytes
+	keyCausal         = "node/causal"     // the current writer ID for causal writes, 8 bytes
+	keyMetadataLost   = "node/salvaged"   // present if some system keys may have been lost
+	keyReplacing      = "node/heir"       // present while this node recovers the data of a lost member that it replaces
+	keyAsyncSync      = "node/lazy"       // present while the node acknowledges writes before syncing them
+	keyCluster        = "cluster/name"    // the cluster's name, as text
+	keyCeiling        = "clock/ceiling"   // an upper bound on all issued timestamps, 8 bytes
+	keySlowDiskMargin = "clock/lead"      // the time added to the clock's upper bound because of a slow disk, 8 bytes
+	keyBallots        = "ballots/floor"   // the highest Paxos promise after a clean shutdown, else MaxUint64, 8 bytes
+	keyPromised       = "ballots/used"    // 1 if the node has ever promised a Paxos ballot, 8 bytes
+	keyTopology       = "topology/state"  // the opaque state of the membership protocol
+	keyEpoch          = "epoch/"          // with a 20-digit number appended: that membership epoch
+	keyNewestEpoch    = "topology/epoch"  // the newest membership epoch, in clusters that support partition moves
+	keyMoves          = "move/state"      // which moving partitions were received, and which await deletion
+	KeyOptions        = "node/options"    // the zone, data centre, weight and replica count last applied, as JSON
+	keyHorizon        = "horizon/"        // with a number appended: the tombstone GC timestamps of 64 partitions
+	KeyHintsClosed    = "node/hint-floor" // the timestamp up to which sloppy-quorum hints are rejected, 8 bytes
+	KeyExchange       = "exchange/"       // with a 5-digit partition appended: the epoch in which its repair was requested
 )
 
 // SystemKeys stores the node's metadata as system keys. Writes are always synced, regardless of the sync policy. Only one
@@ -59,29 +59,30 @@ type SystemKeys struct {
 		// rewritten.
 		records map[string]lsm.Record
 	}
-	// deferred holds the settings that could not be written at startup because the volume was full, or nil. The
-	// next Set writes them.
+	// deferred holds the updates that could not be written at startup because the volume was full, or nil. The next
+	// Set writes them.
 	//
-	// They reach the disk before any locally coordinated write, because the clock calls Set before it issues its
-	// first timestamp. For writes from other nodes, see Store.CheckAcceptsWrites.
+	// They reach the disk before any write that this node coordinates, because the clock calls Set before it issues
+	// its first timestamp. Store.CheckAcceptsWrites decides whether writes from other nodes must be rejected
+	// meanwhile.
 	deferred atomic.Pointer[[]Setting]
-	// flushing is held by the Set call that writes the deferred settings, so that a concurrent Set does not write
-	// them again over newer values.
+	// flushing is held while Set writes the updates that were deferred on a full disk. Without it, a concurrent Set
+	// could write them a second time, over newer values.
 	flushing run.Semaphore
 }
 
-// A Setting is a system key and its new value.
+// A SystemKeyUpdate is a key of the node's metadata and its new value.
 type Setting struct {
 	key   string
 	value []byte
 }
 
-// Uint64Setting returns a Setting that sets key to n.
+// Uint64KeyUpdate returns an update that sets the system key to n.
 func Uint64Setting(key string, n uint64) Setting {
 	return Setting{key, binary.LittleEndian.AppendUint64(nil, n)}
 }
 
-// BytesSetting returns a Setting that sets key to b.
+// BytesKeyUpdate returns an update that sets the system key to b.
 func BytesSetting(key string, b []byte) Setting { return Setting{key, b} }
 
 func flagKeyUpdate(key string) Setting { return Setting{key, []byte{1}} }
@@ -138,7 +139,7 @@ func (k *SystemKeys) sortedRecords() []lsm.Record {
 	return slices.SortedFunc(maps.Values(k.mu.records), func(a, b lsm.Record) int { return bytes.Compare(a.Key, b.Key) })
 }
 
-// Set stores the settings in a single synced WAL batch.
+// Set applies the updates in a single synced WAL batch.
 func (k *SystemKeys) Set(updates ...Setting) error {
 	if k.deferred.Load() != nil {
 		k.flushing.Lock()
@@ -181,7 +182,7 @@ func (k *SystemKeys) Remove(keys ...string) error {
 	return k.write(lsm.Tombstone, updates)
 }
 
-// write stores the settings, giving each record a higher version than the record that it replaces.
+// write applies the updates, giving each record a higher version than the record that it replaces.
 func (k *SystemKeys) write(kind lsm.Kind, updates []Setting) error {
 	batch := make([]lsm.Record, len(updates))
 	k.mu.Lock()

@@ -16,29 +16,32 @@ import (
 	"example.com/kvstore/ring"
 )
 
-// PartitionMoves tracks the local state of partitions that move between nodes. A partition goes through these states:
+// PartitionMoves tracks the local state of partitions that move between nodes. A partition goes through these
+// states:
 //
 //	        move begins         Ingest, MarkReceived         commit
 //	empty ──────────────> gained ─────────────────> received ──────> owned
 //	  ▲                     │ cancel                    │ cancel       │ moves away
-//	  └── DropLeftover ── leftover <────────────────────┴──────────────┘
+//	  └── data dropped ── leftover <────────────────────┴──────────────┘
 //
-// If the node gains a partition that is still leftover, the partition is neither read nor written until the old
-// data is dropped. The owners may have deleted and purged those records in the meantime (rule: drop-first).
+// If the node gains a partition of which it still has leftover data, the partition is neither read nor written
+// until that data is dropped. The leftover data may contain keys that the owners have since deleted and purged
+// (rule: drop-first).
 //
-// Only one goroutine may call MarkReceived and DropLeftover.
+// Only one goroutine may call MarkReceived and DropLeftoverPartitions.
 type PartitionMoves struct {
 	store *Store
 	// state is nil until the cluster's format version supports partition moves. Writers hold Store.changing.
 	state atomic.Pointer[moveState]
-	// tables serializes Ingest and DropLeftover, so that no table is ingested after its partition was dropped.
+	// tables serializes ingesting tables with dropping partitions, so that no table is ingested after its partition
+	// was dropped.
 	tables run.Semaphore
 }
 
-// A moveState records which partitions await dropping and which have been received. It is immutable, and is saved
-// together with its epoch as an 8-byte move ID and two partition bitmaps:
+// A moveState records which partitions have moved away but are not deleted yet (leftover), and which incoming
+// partitions have been streamed completely (received). It is immutable.
 //
-//	Place.MoveID 8 | leftover, a bit each | received, a bit each
+// It is saved together with each epoch, as the 8-byte ID of the move followed by the two partition bitmaps.
 type moveState struct {
 	place              *Place
 	leftover, received ring.Set
@@ -97,7 +100,8 @@ func (m *PartitionMoves) stateForEpoch(old, place *Place) (st *moveState, gains 
 		if !defences.DropFirst {
 			st.leftover = nil
 		}
-		// Either of the following conditions proves that the data directory is stale.
+		// The data directory must be an outdated copy if the node now owns a partition that it does not remember
+		// receiving, or if it does not remember other nodes joining its single-node cluster.
 		ownsUnreceived := place.Owned.Without(old.Owned).Without(before.received).Len() > 0 && defences.AwaitPulls
 		missedGrowth := old.hasMissedNodeJoins(place) && len(place.Ring.Owners(0)) > 1
 		if ownsUnreceived || missedGrowth {
@@ -116,9 +120,9 @@ func (m *PartitionMoves) stateForEpoch(old, place *Place) (st *moveState, gains 
 	return st, gains, nil
 }
 
-// checkRangeNotMovedSince returns an error unless this node has stored the tokens lo to hi ever since the given
-// state was loaded. Call it after a read, which would wrongly report "not found" if its partition was dropped
-// meanwhile.
+// checkRangeNotMovedSince returns an error unless the token range [lo, hi] has been on this node ever since the
+// snapshot before was taken. Call it after a read. If the partition moved away and was deleted during the read, a
+// result of "not found" would be wrong.
 func (m *PartitionMoves) checkRangeNotMovedSince(before *moveState, lo, hi uint64) error {
 	now := m.state.Load()
 	if now == nil {
@@ -139,7 +143,8 @@ func (m *PartitionMoves) checkRangeNotMovedSince(before *moveState, lo, hi uint6
 	return nil
 }
 
-// PartitionsToDrop returns the partitions whose obsolete data is waiting for DropLeftover.
+// PartitionsToDrop returns the partitions for which this node still has obsolete data from a finished or canceled
+// move.
 func (m *PartitionMoves) PartitionsToDrop() ring.Set {
 	if st := m.state.Load(); st != nil {
 		return st.leftover
@@ -213,8 +218,9 @@ func (pl *Place) tokenRanges(partitions ring.Set) iter.Seq2[uint64, uint64] {
 // MarkReceived records that the node has streamed all data of some partitions from their old owners, which also
 // repairs any earlier loss in the gained partitions. It fails if more data was lost since streaming began.
 //
-// The node adopts the old owners' closed timestamps and tombstone GC horizons. It caps each horizon at the start of
-// the move, because it may have accepted writes with any later timestamp.
+// The node takes over the old owners' tombstone GC state. A GC horizon asserts that all replicas have the same
+// writes up to it, so each horizon is capped at the start of the move: this node may have accepted later writes
+// that the old owners lack.
 func (m *PartitionMoves) MarkReceived(place *Place, horizons map[int]replica.Horizon, loss DataLoss, began Generation) error {
 	s := m.store
 	t := m.store.Horizons.currentTable()
@@ -239,9 +245,11 @@ func (m *PartitionMoves) MarkReceived(place *Place, horizons map[int]replica.Hor
 		m.assertStreamedAllWrites(place, done)
 	}
 	gains := done.Without(place.Owned)
-	// Honour the old owners' Paxos promises by promising the current timestamp as a ballot for all keys. It is
-	// above their ballots, because this node's clock has observed their replies. Owners that keep the partition do
-	// this too: if the replica count shrinks, the new majority may consist of nodes that never saw a ballot.
+	// The old owners' Paxos promises are not streamed. To honour them, promise the current timestamp as a ballot
+	// for all keys. It exceeds their ballots, because their replies have advanced this node's clock.
+	//
+	// A node that already owned the partition does this too. If the replica count shrinks, the new majority may
+	// consist only of owners that had not made a given promise.
 	if defences.MoveBlanket {
 		stamp := max(s.Clock.Last(), s.Clock.StampFromNow(0))
 		if err := s.Ballots.promiseBallotForPartitionsLocked(done, stamp, s.Place().mayNewOwnersDiverge(done)); err != nil {
@@ -280,8 +288,8 @@ type StreamIngester struct {
 
 // Ingest atomically stores everything that the fill callback adds (rule: whole-pages). The data must belong to
 // partitions that the node is gaining or rebuilding. Those partitions purge no tombstones yet, so old records
-// cannot resurrect deleted keys. If the partitions move away in the meantime, the next DropLeftover removes the
-// data.
+// cannot resurrect deleted keys. If the partitions move away in the meantime, the next DropLeftoverPartitions
+// removes the data.
 func (m *PartitionMoves) Ingest(place *Place, fill func(*StreamIngester) error) error {
 	m.tables.Lock()
 	defer m.tables.Unlock()
@@ -292,7 +300,8 @@ func (m *PartitionMoves) Ingest(place *Place, fill func(*StreamIngester) error) 
 		return fill(in)
 	})
 	if rebuilding.Len() > 0 {
-		// Remember a full disk only when rebuilding lost data. A partition move reports its own errors.
+		// If the disk is too full to rebuild lost data, make the node's status show that. A partition move does not
+		// need this, because it has its own error reporting.
 		m.store.noteNoSpace(err)
 	}
 	return errs.FromEngine(err)

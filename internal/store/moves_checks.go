@@ -9,16 +9,17 @@ import (
 	"example.com/kvstore/ring"
 )
 
-// This file checks the invariants of partition moves under the build tag "invariants", using the clusterWriteHistory of
-// horizons_checks.go.
+// This file checks the invariants of partition moves under the build tag "invariants". It relies on the
+// simulation's record of which node has which write, defined in horizons_checks.go.
 
 // assertNewPartitionsWereStreamed asserts that this node becomes an owner only of partitions whose data it has
-// received. It then removes the partitions that moved away from the clusterWriteHistory. old is nil for a process's first
-// epoch.
+// received. It then removes the partitions that moved away from the node's recorded write history. old is nil for
+// the first epoch after a start.
 func (m *PartitionMoves) assertNewPartitionsWereStreamed(old, place *Place) {
 	m.store.withWriteHistory(place, func(_ *clusterWriteHistory, own *nodeWriteHistory) {
 		if old == nil {
-			// Forget the previous process's writes, which it may have lost without noticing.
+			// The node has restarted. Stop expecting it to have its earlier writes, because it may have lost some
+			// without noticing.
 			own.store = m.store
 			own.writes = nil
 		}
@@ -34,7 +35,8 @@ func (m *PartitionMoves) assertNewPartitionsWereStreamed(old, place *Place) {
 	})
 }
 
-// noteStreamed adds a streamed record, which bypasses the WAL, to the ledger.
+// noteStreamed adds a streamed record to the simulation's write history. Other records are added when they reach
+// the WAL, which streaming bypasses.
 func (in *StreamIngester) noteStreamed(rec lsm.Record) {
 	in.store.withWriteHistory(in.place, func(_ *clusterWriteHistory, own *nodeWriteHistory) { own.noteStoredRecord(&rec) })
 }

@@ -8,7 +8,8 @@ import (
 	"example.com/kvstore/replica"
 )
 
-// maxSiblingCleanups limits the goroutines started by dropResurrectedSiblingsAsync. At the limit, further records are not checked.
+// maxSiblingCleanups limits the goroutines that remove overwritten values which a Paxos no-op has brought back as
+// siblings. At the limit, further cleanups are skipped.
 const maxSiblingCleanups = 256
 
 // dropResurrectedSiblingsAsync keeps Paxos from resurrecting an overwritten value (rule: missed-seal).
@@ -38,8 +39,8 @@ func (s *Store) dropResurrectedSiblingsAsync(epoch uint64, r *replica.KeyRecord)
 	incoming.Value = bytes.Clone(r.Value)
 	s.siblingCleanups.Run(func() {
 		if !inMemory {
-			// Share the clients' read queue, so that a burst of these reads does not delay WAL writes. An error can
-			// be ignored, because an empty record causes no write below.
+			// Go through the same queue as client reads, so that a burst of these reads cannot saturate the disk
+			// and delay the WAL. If the read fails, own stays empty and the cleanup does nothing.
 			own, _ = s.ReadWithDeadline(incoming.Key, run.Now().Add(s.life.MaxRequest))
 		}
 		s.dropResurrectedSiblings(epoch, incoming, own)

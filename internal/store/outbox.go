@@ -22,8 +22,8 @@ type OutboxEntry struct {
 // Size returns the number of bytes that the entry counts towards Options.HintBytes.
 func (e *OutboxEntry) Size() int64 { return int64(len(e.Key) + len(e.Value)) }
 
-// outboxToken spreads entries over the tokens between LastToken and lsm.SystemToken. If all entries shared one
-// token, neither filters nor the record cache could distinguish them.
+// outboxToken hashes the key of a stored hint into the token range that is reserved for hints. The engine's filters
+// and record cache work by token, so they would be useless if all hints shared one.
 func outboxToken(key []byte) uint64 {
 	return min(lsm.FirstSystemToken+lsm.Token(key)>>32, lsm.SystemToken-1)
 }
@@ -39,7 +39,8 @@ func (s *Store) ReadOutbox(key []byte) (OutboxEntry, error) {
 // scan may have to skip one tombstone per delivered hint, so it pauses periodically to yield to client requests.
 func (s *Store) ScanOutbox(yield func(OutboxEntry, error) bool) {
 	const pauseEvery = 256
-	const maxPaused = 100 * time.Millisecond // New hints wait for the scan, so its pauses are bounded.
+	// Limit the total time that the scan pauses, because new hints have to wait until it ends.
+	const maxPaused = 100 * time.Millisecond
 	var pacer *run.Pacer
 	pacer = run.NewPacer(func(worked time.Duration) time.Duration {
 		return min(s.Throttle.PauseAfter(pace.CatchUp, worked), maxPaused-pacer.Paused)

@@ -33,7 +33,7 @@ type Place struct {
 	Pulls ring.Set
 	// InMove holds all partitions whose owners are changing.
 	InMove ring.Set
-	// successors maps the UID of a lost directory to the UID of the member that replaced it.
+	// successors maps the UID of a member that lost its data directory to the UID of the member that replaced it.
 	successors map[uint64]uint64
 	sumKey     sums.RecordHasher
 }
@@ -67,14 +67,15 @@ func newPlace(epochs []*topology.Epoch, uid uint64) *Place {
 // Gains returns the partitions that this node is gaining in the current move.
 func (pl *Place) Gains() (incomingPartitions ring.Set) { return pl.Held.Without(pl.Owned) }
 
-// canRecoverWithoutAllOwners reports whether recovery of any of the partitions can finish without reading from every
-// other owner. Recovery reads from N−W+1 owners, which covers all the others only if N is at most 3.
+// canRecoverWithoutAllOwners reports whether, for any of the partitions, recovery from a data loss can finish
+// without reading from every other owner. Recovery reads from N−W+1 of the N−1 other owners, where W is a majority.
+// That leaves some out if N is above 3.
 func (pl *Place) canRecoverWithoutAllOwners(partitions ring.Set) bool {
 	return slices.ContainsFunc(partitions.List(), func(p uint32) bool { return len(pl.Ring.Owners(int(p))) > 3 })
 }
 
-// mayNewOwnersDiverge reports whether two new owners of one of the partitions may end up with different data.
-// That happens if only one of them has streamed from an old owner that was then declared lost.
+// mayNewOwnersDiverge reports whether two new owners of one of the partitions may end up with different data. That
+// happens if an old owner is declared lost after one new owner has copied its data, but before the other has.
 func (pl *Place) mayNewOwnersDiverge(partitions ring.Set) bool {
 	isLost := func(member int32) bool { return pl.Standing(int(member)).Lost }
 	return slices.ContainsFunc(partitions.List(), func(p uint32) bool {
@@ -100,15 +101,16 @@ func (pl *Place) Alone() (isOnlyMember bool) {
 	return pl != nil && len(pl.Members) == 1 && pl.Self == 0
 }
 
-// hasMissedNodeJoins reports whether this directory is an old copy from before other nodes joined. That is the
-// case if pl lists this node as the only member and next skips an epoch, because a true sole member creates every
-// epoch itself.
+// hasMissedNodeJoins reports whether this node's directory is an old copy from before other nodes joined. That is
+// the case if pl lists this node as the only member and next is more than one epoch ahead. A node that is really
+// alone creates the next epoch itself, and so cannot miss it.
 func (pl *Place) hasMissedNodeJoins(next *Place) bool {
 	return pl.Alone() && next.Number > pl.Number+1
 }
 
-// Admit returns OK if this node may serve a request for partition p that was sent in the given epoch (rules: fence,
-// own-only).
+// Admit returns OK if this node may serve a request for partition p that was sent in the given membership epoch.
+// The node must store the partition, and the partition's owners must not have changed since that epoch (rules:
+// fence, own-only).
 func (pl *Place) Admit(epoch uint64, p int) replica.Status {
 	ownersChangedSince := epoch < pl.Ring.Epoch() && epoch < pl.Ring.Changed(p)
 	switch {
@@ -129,12 +131,13 @@ func (pl *Place) Tokens(p int) (lo, hi uint64) {
 	return lo, min(hi, LastToken)
 }
 
-// Successor returns the UID of the member that replaced the directory uid, or uid itself if it was not replaced.
+// Successor returns the UID of the member that replaced the lost member uid, or uid itself if that member was not
+// replaced.
 func (pl *Place) Successor(uid uint64) (replacementUID uint64) {
 	return cmp.Or(pl.successors[uid], uid)
 }
 
-// Predecessors returns the UIDs of the lost directories that the member uid has replaced.
+// Predecessors returns the UIDs of the lost members that the member uid has replaced.
 func (pl *Place) Predecessors(uid uint64) (lost []uint64) {
 	for old, successor := range pl.successors {
 		if successor == uid {
@@ -178,7 +181,7 @@ func (s *Store) ReplyHeader(status replica.Status) replica.Reply {
 	return s.ReplyHeaderAt(run.Now(), status)
 }
 
-// ReplyHeaderAt is like ReplyHeader but reuses a recent result of run.Now.
+// ReplyHeaderAt is like ReplyHeader, but takes the current time from the caller to save a clock read.
 func (s *Store) ReplyHeaderAt(now time.Time, status replica.Status) replica.Reply {
 	p := replica.Reply{Status: status, Stamp: s.Clock.NowFromReading(now)}
 	if place := s.Place(); place != nil {
@@ -187,7 +190,7 @@ func (s *Store) ReplyHeaderAt(now time.Time, status replica.Status) replica.Repl
 	return p
 }
 
-// LoadEpochs reads the known epochs, oldest first, and the topology agent's saved state.
+// LoadEpochs reads the known membership epochs, oldest first, and the saved state of the membership protocol.
 func (s *Store) LoadEpochs() (epochs []*topology.Epoch, state []byte, err error) {
 	epochs, err = s.storedEpochs()
 	if err != nil {
@@ -242,7 +245,8 @@ func (s *Store) RaiseFormatVersion(format int) error {
 	return errs.FromEngine(s.tree.RaiseFormatTo(format))
 }
 
-// SaveEpochs durably stores epochs, and the topology agent's state unless it is nil.
+// SaveEpochs durably stores membership epochs. It also stores the state of the membership protocol, unless that is
+// nil.
 func (s *Store) SaveEpochs(state []byte, epochs []*topology.Epoch) error {
 	if state == nil && epochs == nil {
 		return nil
@@ -270,8 +274,8 @@ func keyUpdatesForEpochs(state []byte, epochs []*topology.Epoch) (updates []Sett
 	return updates
 }
 
-// ResumeFromEpochs makes the newest of the stored epochs current while the node is opening. If metadata was lost to
-// corruption, it saves the epochs and the topology agent's state again.
+// ResumeFromEpochs makes the newest of the stored membership epochs current while the node is opening. If metadata
+// was lost to corruption, it saves the epochs and the state of the membership protocol again.
 func (s *Store) ResumeFromEpochs(epochs []*topology.Epoch, state []byte) error {
 	s.SaveIdentity(epochs)
 	s.place.Store(newPlace(epochs, s.Self.UID))
@@ -292,12 +296,13 @@ func (s *Store) ResumeFromEpochs(epochs []*topology.Epoch, state []byte) error {
 	return nil
 }
 
-// InstallEpochs saves the epochs that are new to this node, together with the topology agent's state, and makes the
-// last one current. It calls publish before any write is accepted or any tombstone GC horizon advances in that
-// epoch.
+// InstallEpochs saves the membership epochs that are new to this node, together with the state of the membership
+// protocol, and makes the last epoch current. It calls publish before any write is accepted or any tombstone GC
+// horizon advances in that epoch.
 //
-// If a node joins an empty cluster, the GC horizons of its partitions are reset, because it has not promised to
-// reject older writes. For partition moves, see stateForEpoch.
+// A GC horizon is valid only if all owners have promised to reject older writes, which a new owner has not. The
+// horizon is therefore reset for a partition that starts moving to this node, or that gains an owner because a node
+// joins an empty cluster.
 //
 // Invariant: every write accepted in an earlier epoch is visible to snapshots before this node answers any request
 // in the new epoch.
@@ -315,8 +320,8 @@ func (s *Store) InstallEpochs(epochs []*topology.Epoch, state []byte, publish fu
 	} else if !place.Movable() {
 		learned = epochs[old.Number:]
 	}
-	// Defer ending the Paxos leases until the new epoch is installed. Ending them wakes the waiting prepare
-	// requests, which would be rejected during the installation.
+	// Some Paxos prepare requests may be waiting for a proposer of the old epoch. Wake them only after the new
+	// epoch is installed, because they would be rejected during the installation.
 	defer s.Ballots.endStaleLeases(old)
 	s.changing.Lock()
 	defer s.changing.Unlock()
@@ -338,8 +343,8 @@ func (s *Store) InstallEpochs(epochs []*topology.Epoch, state []byte, publish fu
 			s.Horizons.alone.idle.Store(0)
 		}
 		if old.hasMissedNodeJoins(place) {
-			// Reset the GC horizons of this stale directory. Otherwise the keys that it missed would be mistaken
-			// for keys that were deleted and purged.
+			// This directory is an outdated copy, so reset its tombstone GC horizons. A key that is absent below
+			// the horizon counts as deleted, which would be wrong for the writes that the copy has missed.
 			reset = old.Owned
 		}
 	} else if old != nil {
@@ -356,7 +361,8 @@ func (s *Store) InstallEpochs(epochs []*topology.Epoch, state []byte, publish fu
 	t.resetHorizons(reset)
 	s.Moves.state.Store(moves)
 	if s.cfg.Listen != "" && place.Ring.Replicated() {
-		// Let the engine quarantine corrupt files now that replicas exist. There may have been none when it was opened.
+		// Other nodes now have replicas, so the engine may quarantine a corrupt file and keep running. That may
+		// have been disabled at startup, if this node had the only copy.
 		s.tree.Isolate()
 	}
 	if invariants.Enabled {

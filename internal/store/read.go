@@ -23,13 +23,13 @@ const MaxReaders = 4096
 // A LocalRecord is this node's replica of one key.
 type LocalRecord struct {
 	replica.Record
-	// Horizon is the tombstone GC horizon of the key's partition before the read. If there is no record, every
-	// write to the key up to the horizon has been deleted.
+	// Horizon is the tombstone GC horizon of the key's partition, loaded before the read. If no record was found,
+	// any version of the key with a timestamp up to Horizon has been deleted.
 	Horizon vclock.Dot
 	// Doubts holds the reasons why an unfinished Paxos round may still change the record.
 	paxos.Doubts
-	// MayHaveExpired is set if the node may have reported the record as expired before it restarted. See
-	// ExpiryWatermark.
+	// MayHaveExpired is set if the record's TTL ends so close to this node's restart that the previous process may
+	// already have treated the record as expired.
 	MayHaveExpired bool
 }
 
@@ -38,8 +38,8 @@ type LocalRecord struct {
 // replace with an older value.
 func (c *LocalRecord) MayBeContested() bool { return c.IsContestedFor(&replica.Request{}) }
 
-// IsContestedFor reports whether the record is too uncertain to answer the read q by itself. Either an unfinished
-// Paxos round may change it, or the node may have reported it as expired before a restart.
+// IsUncertainForRead reports whether the coordinator of the read q must not take the record as final. Either an
+// unfinished Paxos round may change the record, or this node may have treated it as expired before a restart.
 func (c *LocalRecord) IsContestedFor(q *replica.Request) bool {
 	if c.MayHaveExpired {
 		return true
@@ -50,7 +50,8 @@ func (c *LocalRecord) IsContestedFor(q *replica.Request) bool {
 	if (c.Contested && defences.ContestedReads) || (c.Missed && !q.Repair) {
 		return true
 	}
-	// The remaining cases matter only for a Paxos proposal, which a majority may not have accepted.
+	// For an ordinary write, no other uncertainty matters. A value proposed by Paxos may still lack a majority if
+	// its round is unfinished, or if a promise was discarded during this read.
 	return (c.Contested || c.PromiseDropped) && paxos.HasProposedValue(&c.Record)
 }
 
@@ -59,8 +60,8 @@ func (c *LocalRecord) IsContestedFor(q *replica.Request) bool {
 // memory, which may be unmapped once the callback returns.
 func (s *Store) VisitInMemory(key []byte, use func(LocalRecord)) (used bool) {
 	token := lsm.Token(key)
-	// Load this state before the record, to detect whether the partition, Paxos promises or tombstones are
-	// discarded during the read.
+	// A partition, a Paxos promise or a tombstone may be discarded while the record is being read. Take a snapshot
+	// of all three states first, so that the result can allow for that.
 	moves := s.Moves.state.Load()
 	drops := s.Ballots.ForgetCount()
 	horizon := s.Horizons.horizonForToken(token)
@@ -106,7 +107,7 @@ func (c *LocalRecord) cloneFrom(borrowed LocalRecord) {
 // is not called.
 func (s *Store) visitRecord(key []byte, use func(LocalRecord)) error {
 	token := lsm.Token(key)
-	moves := s.Moves.state.Load() // loaded before the record, as in VisitInMemory
+	moves := s.Moves.state.Load() // loaded first, to detect a partition that moves away during the read
 	drops := s.Ballots.ForgetCount()
 	horizon := s.Horizons.horizonForToken(token)
 	check := s.beginStaleReadCheck(token)
@@ -151,7 +152,7 @@ func (s *Store) ReadWithDeadline(key []byte, deadline time.Time) (c LocalRecord,
 	return c, err
 }
 
-// ReadsQuickly reports whether ReadWithDeadline can be expected to return soon.
+// IsDiskResponsive reports whether a disk read that begins now can be expected to finish soon.
 func (s *Store) ReadsQuickly(now time.Time) bool { return s.readQueue.IsQuick(now) }
 
 // ReadWithAllSiblings reads the complete record for a result of ScanAbove, which may omit a key's older concurrent
@@ -166,9 +167,9 @@ func (s *Store) ReadWithAllSiblings(found lsm.Record) (lsm.Record, error) {
 	return whole, err
 }
 
-// BeginScan detects partitions that move away during a scan. Call it before any scan that counts towards a quorum,
-// and call the returned function afterwards. That function fails unless the node stored the whole token range
-// throughout.
+// DetectMovesDuringScan returns a function to call after scanning the token range [lo, hi]. That function returns
+// an error unless the whole range has stayed on this node since DetectMovesDuringScan was called. Every scan that
+// counts towards a quorum must use it.
 func (s *Store) BeginScan(lo, hi uint64) (end func() error) {
 	moves := s.Moves.state.Load()
 	return func() error { return s.Moves.checkRangeNotMovedSince(moves, lo, hi) }
@@ -202,8 +203,8 @@ func (c *LocalRecord) containsOrSupersedes(r replica.Record) (held bool, newer v
 	return uncontested && (overwritten || c.Same(r)), newer
 }
 
-// isAllowedOnFullDisk reports whether r is a Paxos proposal that adds no data. A full volume still accepts those,
-// so that reads and deletes keep working.
+// isAllowedOnFullDisk reports whether r is a Paxos proposal that adds no data. Reads and deletes may need such
+// proposals, so they are accepted even if the disk is full.
 func isAllowedOnFullDisk(r *lsm.Record) bool {
 	set, err := ToReplicaRecord(*r).Set()
 	ofBallot := err == nil && r.Max.Strong()

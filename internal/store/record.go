@@ -62,9 +62,9 @@ func EngineRecord(r *replica.KeyRecord) (lsm.Record, error) { return engineRecor
 // milliseconds. With 0, the initial value, it discards none (rule: deadline-stays).
 func (s *Store) SetExpiredValueCutoff(millis int64) { s.expiredBefore.Store(millis) }
 
-// paxosHeaderLen returns the length of the prefix that survives when an expired value's contents are
-// discarded. The prefix is the header of a Paxos write, from which proposers learn whether their writes took
-// effect.
+// paxosHeaderLen returns the length of the Paxos header at the start of r's value, or 0 if there is none. The
+// engine keeps this header when it discards the rest of an expired value, because proposers learn from it whether
+// their writes took effect.
 func paxosHeaderLen(r *lsm.Record) int {
 	s := vclock.Sibling{Dot: r.Max, Deadline: r.Deadline, Value: r.Value}
 	return len(r.Value) - len(paxos.VisibleSibling(s).Value)

@@ -21,16 +21,16 @@ import (
 const (
 	// setAsideDir is the subdirectory to which a node moves its old data before it rejoins the cluster empty.
 	setAsideDir = "former"
-	// coldDirFileName is a file in setAsideDir. It records which subdirectory of Config.ColdDir holds the old
-	// data's cold tables.
+	// coldDirFileName is the name of a file that is kept with the old data when a node rejoins empty. The file says
+	// which subdirectory of Config.ColdDir holds that data's tables on cold storage.
 	coldDirFileName = "cold"
-	// membershipConflictFileName is the file that records that another cluster lists this node as a member. It is
-	// encoded as an Identity.
+	// membershipConflictFileName is the name of the file which records that another cluster lists this node as a
+	// member. It has the same format as the identity file.
 	membershipConflictFileName = "claim"
 )
 
-// A MembershipClaim records that this node bootstrapped its own cluster by mistake. It was started with an empty directory,
-// but another cluster lists it as a member.
+// A MembershipConflict records that this node bootstrapped its own cluster by mistake. It was started with an empty
+// directory, but another cluster lists it as a member.
 type MembershipClaim struct {
 	ID    string          // the node's ID in the other cluster
 	Epoch *topology.Epoch // an epoch of the other cluster
@@ -79,7 +79,8 @@ func (s *Store) epochToRejoin() *topology.Epoch {
 	if s.cfg.Abandoned || rejoinsAfterDismissal {
 		return last
 	}
-	// Leave a cluster that this node bootstrapped by mistake only if it has no data and no other members.
+	// If this node bootstrapped its own cluster by mistake, return to the cluster that lists it as a member. That
+	// is safe only while the accidental cluster has no data and no other members.
 	c, ok := s.LoadMembershipClaim()
 	claimed := ok && c.ID == s.Self.ID
 	if claimed && last.Number == 1 && s.HasNoUserData() {
@@ -88,8 +89,8 @@ func (s *Store) epochToRejoin() *topology.Epoch {
 	return nil
 }
 
-// setDataAside closes the store and moves the engine's directory into setAsideDir. The rename is the commit point. After
-// a crash before it, the next start repeats all steps.
+// setDataAside closes the store and moves its data into a subdirectory, so that the node can rejoin its cluster
+// empty. The move is a single rename. After a crash before the rename, the next start repeats all steps.
 func (s *Store) setDataAside(epochToJoin *topology.Epoch) error {
 	oldDataDir := path.Join(s.cfg.Dir, setAsideDir)
 	err := s.prepareDirForOldData(oldDataDir, epochToJoin)
@@ -101,7 +102,8 @@ func (s *Store) setDataAside(epochToJoin *topology.Epoch) error {
 		return fmt.Errorf("setting the old data aside; if that cannot work here, start with an empty directory: %w",
 			errs.FromOpen(s.cfg.Dir, err))
 	}
-	_ = s.cfg.FS.Remove(s.MembershipClaimPath()) // a leftover file is ignored, because the new directory has another UID
+	// A failure is harmless. The file holds the UID of the old data directory, so the rejoined node ignores it.
+	_ = s.cfg.FS.Remove(s.MembershipClaimPath())
 	s.life.Logger.Warn("kvstore: this node joins its cluster as an empty one; its old data is set aside, and may be deleted",
 		"directory", oldDataDir)
 	return nil
@@ -134,13 +136,13 @@ func (s *Store) prepareDirForOldData(oldDataDir string, epochToJoin *topology.Ep
 	return s.writeIdentity(s.identityPath(), &id)
 }
 
-// deleteDataOfEarlierRejoin deletes the engine data that an earlier rejoin set aside, including its cold tables. keep
-// names the current engine's cold directory, which is never deleted.
+// deleteDataOfEarlierRejoin deletes the data that an earlier rejoin moved to oldDataDir, including its tables on
+// cold storage. It never deletes currentColdDir, which the open engine uses.
 func (s *Store) deleteDataOfEarlierRejoin(oldDataDir, currentColdDir string) error {
 	fsys := s.cfg.FS
 	if _, err := fsys.Stat(DataDir(oldDataDir)); errors.Is(err, fs.ErrNotExist) {
-		// Keep the cold tables. An operator may have moved the engine's directory elsewhere, and it still needs
-		// them.
+		// The old data is not here, but an operator may have moved it elsewhere. Keep its tables on cold storage,
+		// which it would still need.
 		return nil
 	}
 	cold, _ := readFile(fsys, path.Join(oldDataDir, coldDirFileName))

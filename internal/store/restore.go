@@ -56,8 +56,8 @@ func OpenOffline(life *run.Lifecycle, cfg Config, dir string) (_ *OfflineStore, 
 // Close closes the engine without updating any system keys.
 func (s *OfflineStore) Close() error { return s.Store.tree.Close() }
 
-// Describe returns the DirSummary of a restore source, reading its metadata file from fsys. It flushes the memtables,
-// so that only one source's WAL is in memory at a time.
+// Describe returns a summary of the directory, reading the backup's metadata file from fsys. It also flushes the
+// memtables, so that a restore from many backups has only one replayed WAL in memory at a time.
 func (s *OfflineStore) Describe(fsys vfs.FS) (*DirSummary, error) {
 	c, err := s.Store.loadDirSummary(fsys, s.Store.tree.Damaged())
 	if err != nil {
@@ -69,8 +69,8 @@ func (s *OfflineStore) Describe(fsys vfs.FS) (*DirSummary, error) {
 // Format returns the directory's format version, which is at least the format of its epochs.
 func (s *OfflineStore) Format() int { return s.Store.tree.Format() }
 
-// ClockUpperBound returns an upper bound on all timestamps that the node has used, including closed timestamps and
-// Paxos ballots.
+// ClockUpperBound returns an upper bound on all timestamps that the node has used, whether for writes, Paxos
+// ballots or tombstone GC.
 func (s *OfflineStore) ClockUpperBound() uint64 { return s.Store.Clock.ResumedFrom() }
 
 // Add stores records in any order, without checking their age or who owns their partitions.
@@ -92,7 +92,7 @@ func (s *OfflineStore) BootstrapWithSettingsOf(old *topology.Epoch, format int, 
 	if err := s.Store.loadOrCreateIdentity(); err != nil {
 		return err
 	}
-	id := s.Store.tree.Identity() // The engine's identity is random, so it can serve as the cluster's.
+	id := s.Store.tree.Identity() // The engine's ID is random, so it can serve as the ID of the new cluster.
 	self := topology.Member{UID: s.Store.Self.UID, Node: ring.Node{ID: s.Store.Self.ID, Weight: 1}}
 	first, err := topology.Bootstrap(id, s.Store.cfg.Cluster, self, old.Ring.Partitions(), old.Ring.N(), old.Sloppy)
 	if err != nil {
@@ -159,9 +159,11 @@ func (l *RestoreProgress) setPending(pending ring.Set) {
 	}
 }
 
-// beginLoading marks the partitions that this node must load in a restored cluster, and returns the settings to
-// save with its first epoch. Only the initial members load anything. Nodes that join later own no partitions yet,
-// and replacements of lost nodes recover from their peers.
+// beginLoading marks the partitions that this node must load from the backup in a restored cluster. It returns the
+// system key updates to save with the node's first epoch.
+//
+// Only the initial members load anything. Nodes that join later own no partitions yet, and replacements of lost
+// nodes recover from their peers.
 func (l *RestoreProgress) beginLoading(first *Place) []Setting {
 	s := l.store
 	if first.Origin == "" {
@@ -209,7 +211,8 @@ func (l *RestoreProgress) Ingest(fill func(*lsm.Intake) (ring.Set, error)) error
 	if err != nil {
 		return errs.FromEngine(err)
 	}
-	if err := s.Clock.RaiseCeilingAboveLast(); err != nil { // the clock's saved upper bound must cover the restored timestamps
+	if err := s.Clock.RaiseCeilingAboveLast(); err != nil {
+		// Make sure that the clock stays ahead of the restored records' timestamps, even after a restart.
 		return err
 	}
 	l.saving.Lock()

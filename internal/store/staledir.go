@@ -10,22 +10,24 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// keyStaleDir is the system key that holds a staleDirState. It is described in lsm/FORMAT.md.
+// keyStaleDir is the system key that is written when the data directory turns out to be an outdated copy. Its value
+// is described in lsm/FORMAT.md.
 const keyStaleDir = "node/older"
 
-// A staleDirState is saved when the data directory turns out to be an old copy. It keeps the tombstone GC horizons,
-// which recovery is about to reset. If recovery is impossible because all replicas are old copies, Restore needs
-// them to tell deleted keys from missing keys. It is stored as a list of 8-byte numbers:
+// A staleDirState is saved when the data directory turns out to be an outdated copy. It preserves the tombstone GC
+// horizons, which recovery is about to reset. If all replicas are outdated copies, recovery is impossible, and
+// Restore needs the horizons to tell deleted keys from missing keys.
 //
-//	horizon 8, for each partition | stale marker 8, any number
+// It is encoded as 8-byte numbers: one horizon per partition, followed by the staleMarkers.
 type staleDirState struct {
 	horizons []uint64
-	// staleMarkers identifies, by lsm.Range.File, the ranges that were marked as damaged only because the directory
-	// is an old copy. No file was lost in them.
+	// staleMarkers holds the IDs (lsm.Range.File) of the ranges that were marked as damaged only because the
+	// directory is an outdated copy, and not because a file was lost.
 	staleMarkers []uint64
 }
 
-// loadStaleDirState decodes keyStaleDir. The result has no staleMarkers if the directory was never stale.
+// loadStaleDirState returns the state that was saved when the directory was found to be an outdated copy. If that
+// never happened, all horizons in the result are 0.
 func (s *Store) loadStaleDirState() staleDirState {
 	n := s.Place().Ring.Partitions()
 	var words []uint64
@@ -46,14 +48,17 @@ func (f staleDirState) encodeAsKeyUpdate() Setting {
 	return Setting{keyStaleDir, b}
 }
 
-// filterLostRanges returns the damaged ranges that represent lost data rather than a stale directory.
+// filterLostRanges returns the damaged ranges in which data was really lost. It omits those that were marked only
+// because the directory is an outdated copy.
 func (f staleDirState) filterLostRanges(damaged []lsm.Range) []lsm.Range {
 	return slices.DeleteFunc(slices.Clone(damaged), func(r lsm.Range) bool { return slices.Contains(f.staleMarkers, r.File) })
 }
 
-// lastValidGCHorizons returns each partition's tombstone GC horizon, or 0 if the partition has lost data. For a
-// stale directory it returns the values from before recovery reset them. If a key written at or below the horizon
-// is absent here, it was deleted.
+// lastValidGCHorizons returns, for each partition, the timestamp up to which this directory has seen every write. A
+// key that was written by then and is absent here must have been deleted.
+//
+// That is normally the tombstone GC horizon. It is 0 if the partition has lost data. If the directory is an
+// outdated copy, it is the horizon from before recovery reset it.
 func (s *Store) lastValidGCHorizons(damaged []lsm.Range) []uint64 {
 	place := s.Place()
 	former := s.loadStaleDirState()
@@ -88,14 +93,14 @@ func (s *Store) partitionsMissingSyncedData(damaged []lsm.Range) ring.Set {
 	return partitionsInRanges(s.Place(), slices.DeleteFunc(s.loadStaleDirState().filterLostRanges(damaged), unsynced))
 }
 
-// markDirectoryStale marks all partitions as missing data, and saves their current tombstone GC horizons in
-// keyStaleDir.
+// markDirectoryStale marks all partitions as missing data. It also saves a copy of their tombstone GC horizons,
+// which recovery will reset.
 func (s *Store) markDirectoryStale() error {
 	before := s.tree.Damaged()
 	next := staleDirState{horizons: s.lastValidGCHorizons(before)}
 	if s.Place().Alone() {
-		// Discard the GC horizons, which date from when this node was the only member. Otherwise keys written
-		// through later members would be mistaken for keys that were deleted and purged.
+		// The GC horizons date from when this node was the only member, and say nothing about writes that later
+		// members accepted. Discard them. Otherwise those writes, being absent here, would be taken for deleted.
 		clear(next.horizons)
 	}
 	if err := s.tree.Doubt(0, LastToken, false); err != nil {
@@ -109,8 +114,8 @@ func (s *Store) markDirectoryStale() error {
 		}
 	}
 	if len(added) != 1 {
-		// A file was lost concurrently, so it is unclear which damaged range was added above. Save nothing, so that
-		// both count as real data loss.
+		// A file was lost at the same time, so the range that was marked as damaged above cannot be told from the
+		// file's range. Save nothing, so that both count as real data loss.
 		return nil
 	}
 	next.staleMarkers = append(s.loadStaleDirState().staleMarkers, added...)
@@ -120,9 +125,11 @@ func (s *Store) markDirectoryStale() error {
 	return nil
 }
 
-// AnyAboveClosedTimestamp reports whether a peer's tombstone GC horizon is above this node's closed timestamp in
-// any of the partitions. That proves that this node's directory is an old copy: a horizon advances to T only after
-// every owner has saved a closed timestamp of at least T (rule: older-copy).
+// IsStaleComparedToPeer reports whether a peer's tombstone GC horizons show that this node's directory is an
+// outdated copy (rule: older-copy).
+//
+// A partition's horizon advances to T only after every owner has durably promised to reject writes up to T. If this
+// directory lacks that promise, it was copied before the promise was made.
 func (h *Horizons) AnyAboveClosedTimestamp(partitions ring.Set, peerHorizons []vclock.Dot) bool {
 	for p := range partitions.All() {
 		if peerHorizons[p].Stamp > h.ForPartition(p).Promised {

@@ -21,7 +21,7 @@ import (
 const (
 	MaxKeyBytes    = 1<<16 - 1
 	MaxValueBytes  = 8 << 20
-	MaxRecordBytes = 2 * MaxValueBytes // all siblings of a key together
+	MaxRecordBytes = 2 * MaxValueBytes // the limit for all concurrent versions (siblings) of a key together
 )
 
 // scrubRate is the rate, in bytes per second, of the background scan for corruption. Scanning a terabyte takes 3
@@ -41,10 +41,11 @@ type Config struct {
 	N                       int
 	Seed                    uint64
 	Rejoin                  bool
-	// Abandoned is set if this node owns no data and its cluster's owners are gone. Open then sets the directory's
-	// contents aside.
+	// Abandoned is set if this node owns no partitions and the members that did are gone. Open then moves the
+	// directory's contents into a subdirectory, so that the node starts empty.
 	Abandoned bool
-	// HasSeeds is set if seeds are configured, through which lost data can be recovered.
+	// HasSeeds is set if seed addresses are configured. A node that has lost its directory needs them to find the
+	// members that have its data.
 	HasSeeds bool
 	// Volatile is set if the directory is in memory and disappears when the store is closed.
 	Volatile bool
@@ -75,15 +76,15 @@ type Store struct {
 	peerReaders     *run.Workers
 	readQueue       throttle.ReadQueue
 	siblingCleanups *run.Workers
-	archiveObserver func(lsm.Record) // the archive's write observer
+	archiveObserver func(lsm.Record) // passes each write to the backup archive; may be nil
 
 	place atomic.Pointer[Place] // nil before the first epoch is known
 	// noSpaceAt is when the file system last reported no space although the engine saw free bytes.
 	noSpaceAt atomic.Pointer[time.Time]
-	// walActiveAt is when the last client write that the WAL completed had begun, in Unix nanoseconds. It is used
-	// to detect a hung disk under an asynchronous sync policy.
+	// walActiveAt is the start time, in Unix nanoseconds, of the client write that the WAL completed last. It is
+	// used to detect a hung disk under an asynchronous sync policy.
 	walActiveAt   atomic.Int64
-	expiredBefore atomic.Int64 // set by SetExpiredValueCutoff
+	expiredBefore atomic.Int64 // the engine may discard values that expired before this time, in Unix milliseconds
 	// installingEpoch is set while a new epoch is being installed.
 	installingEpoch atomic.Bool
 	// barrier tracks the writes that have been validated but not yet submitted to the WAL. Code that changes the
@@ -216,7 +217,9 @@ func (s *Store) load() error {
 	if err := s.Damage.detectLostUnsyncedWrites(); err != nil {
 		return errs.FromOpen(s.cfg.Dir, err)
 	}
-	if err := s.convertBackupToNodeDir(); err != nil { // must precede loadOrCreateIdentity, which may reject the options
+	if err := s.convertBackupToNodeDir(); err != nil {
+		// Record that the directory came from a backup before loading the identity. That step rejects mismatched
+		// options, and the next start must still know about the backup.
 		return errs.FromOpen(s.cfg.Dir, err)
 	}
 	knowsEpoch := s.Keys.Get(epochKey(1)) != nil || s.Keys.Get(keyNewestEpoch) != nil
@@ -273,12 +276,12 @@ func (s *Store) Start() {
 		s.Ballots.restorePromisesAfterRestart()
 	}
 	if s.Place().Alone() {
-		s.Horizons.alone.stamp = s.Clock.PreviousRunCeiling() // no earlier run issued a higher timestamp
+		s.Horizons.alone.stamp = s.Clock.PreviousRunCeiling() // tombstone GC may pass all timestamps of earlier runs
 		s.Horizons.AdvanceOnSingleNode()
 	}
 	s.life.Go(func() {
 		for s.Keys.deferred.Load() != nil && s.life.Pause(time.Second) {
-			_ = s.Keys.Set() // retry the deferred settings until the volume has space
+			_ = s.Keys.Set() // retry the metadata writes that a full disk has deferred
 		}
 	})
 }

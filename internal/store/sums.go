@@ -20,9 +20,10 @@ const bucketsPerWriteTimeout = 3
 // PartitionChecksums maintains a checksum per partition of the records written since the GC horizon. Replicas with
 // equal checksums have the same records, so anti-entropy need not read them (rule: equal-sums).
 //
-// The checksums live in memory, and become unknown after a restart, a data loss or a new epoch. They are valid
-// again once the horizon has advanced, because that requires repair to copy the uncounted records to every replica.
-// This does not depend on accurate clocks.
+// The checksums are kept in memory, and start again from zero after a restart, a data loss or a new epoch. They are
+// unusable then, because they omit the earlier records. They become usable when the GC horizon next advances,
+// because anti-entropy must first have copied those records to every replica. This does not depend on accurate
+// clocks.
 type PartitionChecksums struct {
 	store *Store
 	mu    struct {
@@ -30,7 +31,8 @@ type PartitionChecksums struct {
 		moment Generation
 		table  *sums.Table
 		known  ring.Set
-		// uncountedUpTo is the highest timestamp that any clock could have shown when the checksums were reset.
+		// uncountedUpTo is an upper bound on the timestamps of the records that the checksums omit because they
+		// were written before the last reset.
 		uncountedUpTo uint64
 	}
 }
@@ -43,9 +45,10 @@ type checksumDelta struct {
 	state      [sums.Bytes]byte
 }
 
-// addRecord adds the checksum of r. rec is the same record as an lsm.Record. A record with concurrent versions
-// (siblings) is counted under each version's timestamp, because replicas may compare a time range that includes
-// only some of them.
+// addRecord adds the checksum of a record, which is passed both in its wire form r and its engine form rec.
+//
+// A record with concurrent versions (siblings) is added once under each version's timestamp, because replicas may
+// compare a time range that includes only some of the versions.
 func (t *checksumDelta) addRecord(place *Place, r *replica.KeyRecord, rec *lsm.Record) {
 	if place.Alone() {
 		return
@@ -55,7 +58,7 @@ func (t *checksumDelta) addRecord(place *Place, r *replica.KeyRecord, rec *lsm.R
 	if rec.Min == rec.Max {
 		return
 	}
-	set, _ := vclock.DecodeSet(r.Value) // The engine refuses a value that does not decode.
+	set, _ := vclock.DecodeSet(r.Value) // If decoding fails, the engine rejects the write and this checksum is never used.
 	for _, s := range set.Siblings {
 		if s.Dot != rec.Max {
 			x.Stamp = s.Dot.Stamp
@@ -88,7 +91,8 @@ func (s *PartitionChecksums) add(t *checksumDelta) {
 // horizon.
 type PartitionSum struct {
 	Partition int
-	// Known is false if Sum may not include all records. Sum then differs from every other owner's checksum.
+	// Known is false if the checksum may omit records, for example after a restart. Sum is then made to differ from
+	// every other replica's checksum.
 	Known bool
 	Sum   sums.Sum
 }
@@ -109,8 +113,8 @@ func (s *PartitionChecksums) ChecksumsUpTo(partitions ring.Set, stamp uint64) []
 		all = append(all, PartitionSum{Partition: p, Known: known, Sum: s.mu.table.Buckets(p).SumBetween(horizon, stamp, width)})
 		horizons = append(horizons, horizon)
 	}
-	// Pick a nonce to add to incomplete checksums, so that they match no peer's. It varies with stamp for as long
-	// as a higher stamp could take in more uncounted records.
+	// A checksum that omits records, for example after a restart, must match no peer's, so a nonce is added to it.
+	// Like a real checksum, the nonce changes with stamp, until stamp is above all omitted records.
 	unknown := run.Mix(s.store.Self.Actor+min(stamp, s.mu.uncountedUpTo)) | 1
 	s.mu.Unlock()
 
@@ -140,9 +144,10 @@ func (s *PartitionChecksums) noteHorizonAdvanced(partitions ring.Set, horizon ui
 	}
 }
 
-// noteNewEpoch resets the checksums for a new epoch, before any write is accepted in it. A node that has never had
-// data has no uncounted records, so its checksums are known immediately, and a cluster's initial load needs no
-// anti-entropy exchange.
+// noteNewEpoch resets the checksums for a new membership epoch, before any write is accepted in it.
+//
+// A reset normally makes the checksums unusable, because they omit the existing records. On a node that has never
+// had data they are usable at once, so the initial load of a cluster needs no anti-entropy session.
 func (s *PartitionChecksums) noteNewEpoch() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -152,7 +157,8 @@ func (s *PartitionChecksums) noteNewEpoch() {
 	}
 }
 
-// resetIfGenerationChangedLocked resets the checksums if the generation has changed. s.mu must be held.
+// resetIfGenerationChangedLocked resets the checksums if the membership epoch has changed or data was lost since
+// the last reset. s.mu must be held.
 func (s *PartitionChecksums) resetIfGenerationChangedLocked() {
 	place := s.store.Place()
 	if now := s.store.Generation(place.Number); now != s.mu.moment {

@@ -24,15 +24,17 @@ type ExpiryWatermark struct {
 
 // A passedDeadline is a TTL deadline that has passed on some member's clock, and how long to remember it.
 type passedDeadline struct {
-	millis    int64     // in Unix milliseconds
-	keepUntil time.Time // measured with run.Now
+	millis    int64     // the deadline, in Unix milliseconds
+	keepUntil time.Time // when every clock will have passed the deadline, in monotonic time
 }
 
-// A deadlinesNearRestart describes the values that the node may have reported as expired just before it restarted.
+// deadlinesNearRestart is the range of TTL deadlines within the maximum clock offset of this node's restart. The
+// previous process may have treated values with these deadlines as expired, because another member's clock was
+// ahead.
 type deadlinesNearRestart struct {
 	minDeadline, maxDeadline int64     // in Unix milliseconds
-	maxStamp                 uint64    // Values with a higher stamp were written after the restart.
-	keepUntil                time.Time // measured with run.Now
+	maxStamp                 uint64    // Values with a higher timestamp were written after the restart.
+	keepUntil                time.Time // when the local clock will have passed maxDeadline, in monotonic time
 }
 
 // Load returns the latest TTL deadline known to have passed on any member, in Unix milliseconds, or 0 if none is
@@ -44,7 +46,8 @@ func (w *ExpiryWatermark) Load() int64 {
 	return w.loadUnlessObsolete()
 }
 
-// loadUnlessObsolete is the slow path of Load. It clears a watermark that every clock has passed.
+// loadUnlessObsolete returns the latest TTL deadline known to have passed on any member. Once every clock has
+// passed that deadline, it forgets the deadline and returns 0.
 func (w *ExpiryWatermark) loadUnlessObsolete() int64 {
 	for current := w.current.Load(); current != nil; current = w.current.Load() {
 		if run.Since(current.keepUntil) <= 0 {
@@ -97,13 +100,15 @@ func (w *ExpiryWatermark) MayBeLost() bool {
 	return lost != nil && run.Since(lost.keepUntil) <= 0
 }
 
-// MayHaveForgottenExpiry reports whether the node may have reported a value in r as expired before it restarted,
-// and no longer knows that. This is possible only for MaxClockOffset after a restart.
+// MayHaveForgottenExpiry reports whether this node may have treated a value in r as expired before it restarted,
+// because the TTL had run out on another member's clock. The restart has erased that knowledge. The result can be
+// true only for MaxClockOffset after a restart.
 func (w *ExpiryWatermark) MayHaveForgottenExpiry(r *replica.Record) bool {
 	return w.lost.Load() != nil && w.mayHaveExpiredBeforeRestart(r)
 }
 
-// mayHaveExpiredBeforeRestart is the slow path of MayHaveForgottenExpiry.
+// mayHaveExpiredBeforeRestart reports whether r has a value whose TTL deadline is so close to this node's recent
+// restart that the previous process may have treated the value as expired.
 func (w *ExpiryWatermark) mayHaveExpiredBeforeRestart(r *replica.Record) bool {
 	lost := w.lost.Load()
 	if lost == nil || run.Since(lost.keepUntil) > 0 {
@@ -111,7 +116,7 @@ func (w *ExpiryWatermark) mayHaveExpiredBeforeRestart(r *replica.Record) bool {
 		return false
 	}
 	covered := max(lost.minDeadline, w.Load())
-	// Ignore a decoding error, which the caller that reads the value reports.
+	// A decoding error can be ignored here. It is reported when the value itself is read.
 	set, _ := r.Set()
 	return slices.ContainsFunc(set.Siblings, func(s vclock.Sibling) bool {
 		return covered < s.Deadline && s.Deadline <= lost.maxDeadline && paxos.VisibleSibling(s).Dot.Stamp <= lost.maxStamp

@@ -40,15 +40,18 @@ type Write struct {
 	Source replica.Source
 	// Began is the arrival time of a client write. It may be zero if the caller has no recent clock reading.
 	Began time.Time
-	// Valid, if not nil, is a precondition that is checked for each record's partition just before the write. If it
-	// returns false, the record is rejected with replica.Behind. It must not block.
+	// Precondition, if not nil, is called with each record's partition just before the write. If it returns false,
+	// the record is rejected with replica.Behind. It must not block.
 	Valid func(p int) bool
-	// CanReread is set if the caller can confirm a very old record with the other owners (see Reread). It applies
-	// only to a single-record write. Without it, such a record is rejected with replica.Behind.
+	// CanReread is set if the caller can ask the other owners whether a very old record still exists. ApplyWrite
+	// then returns Reread for such a record, instead of rejecting it with replica.Behind. It applies only to a
+	// write of a single record.
 	CanReread bool
-	// CanWait is set if the caller can wait for a Paxos lease on the key to end (see KeyLeased).
+	// CanWait is set if the caller can wait for a Paxos round that is in progress on the key. ApplyWrite then
+	// returns KeyLeased instead of disrupting the round.
 	CanWait bool
-	// Owed marks repair writes that tombstone GC is waiting for. See lsm.Record.Owed.
+	// NeededForGC marks repair writes without which tombstone GC cannot advance. The engine may accept them even on
+	// a nearly full disk, because GC frees space.
 	Owed bool
 	// Done is called once, when every record has been synced or rejected. Its argument is the error that affected
 	// the whole batch, if any. It must not block.
@@ -58,9 +61,11 @@ type Write struct {
 	Answers []replica.ManyAnswer
 	// Stored is the number of records that were synced to the WAL.
 	Stored int
-	// InGroup is set if Done runs on the WAL goroutine, in which case Config.GroupDone is called afterwards.
+	// InGroup is set if Done runs on the WAL goroutine as part of a group commit. Config.GroupDone is then called
+	// after the last write of the group.
 	InGroup bool
-	// Free is set when ApplyWrite returns KeyLeased. It is closed when the lease ends.
+	// LeaseEnded is set if ApplyWrite returns KeyLeased because a Paxos round is in progress on the key. The
+	// channel is closed when the write may be retried.
 	Free <-chan struct{}
 
 	store     *Store
@@ -71,13 +76,13 @@ type Write struct {
 	onLogged func(error) // w.finish, bound once so that a write allocates nothing
 }
 
-// An acceptedRecord holds what finish needs to know about a record, because the caller's memory may be invalid by
-// the time the WAL write completes.
+// An acceptedRecord holds the facts about a record that are needed once its WAL write completes. They are extracted
+// in advance, because the caller may have reused the record's memory by then.
 type acceptedRecord struct {
 	index              int        // index in Write.Records
-	needsRetryTracking bool       // see Store.needsRetryTracking
-	parent             vclock.Dot // for a Paxos write, the last-writer-wins write that it was computed from
-	paxosSibling       vclock.Dot // for a causal write, the ID of a Paxos write among its siblings
+	needsRetryTracking bool       // whether to remember if this write became the key's newest version
+	parent             vclock.Dot // for a Paxos write, the ID of the last-writer-wins write that it was computed from
+	paxosSibling       vclock.Dot // if a causal record includes a version written by Paxos, that version's ID
 }
 
 // addToBatch adds rec, the engine form of w.Records[i], to the batch.
@@ -89,8 +94,9 @@ func (w *Write) addToBatch(i int, rec lsm.Record, needsRetryTracking bool) {
 	if rec.Kind == lsm.Causal && !rec.Max.Strong() {
 		n.paxosSibling = paxos.ProposedSiblingDot(&w.Records[i].Record)
 	}
-	// Make the engine look up an actual newer record, instead of inferring one from a table's maximum timestamp. A
-	// "superseded" reply must be exact, because it guarantees that the write was never the newest version here.
+	// The engine may normally guess from a table's maximum timestamp that a newer version exists. Make it look up
+	// the key instead. A coordinator that is told "superseded" may retry the write, relying on it never having been
+	// the newest version here.
 	rec.Exact = needsRetryTracking && defences.ExactNewer
 	w.batch = append(w.batch, rec)
 	w.accepted = append(w.accepted, n)
@@ -100,16 +106,17 @@ func (w *Write) addToBatch(i int, rec lsm.Record, needsRetryTracking bool) {
 type WriteResult uint8
 
 const (
-	// Handled means that Done was or will be called.
+	// Handled means that Write.Done was or will be called with the outcome.
 	Handled WriteResult = iota
 	// EpochChanging means that a new epoch is being agreed on or installed. Nothing was written. Call AwaitEpochChange and
 	// retry.
 	EpochChanging
-	// Reread means that the record is so old that it may have been deleted and purged here. Nothing was written.
-	// The other owners must confirm the record first (rule: refuse-closed).
+	// Reread means that the record is so old that its key may have been deleted since, and the tombstone purged.
+	// Nothing was written. The caller must first check that the other owners still have the record (rule:
+	// refuse-closed).
 	Reread
-	// KeyLeased means that a Paxos ballot holds a lease on the key, and the write would supersede that ballot.
-	// Nothing was written. Wait for Write.Free and retry.
+	// KeyLeased means that a Paxos round is in progress on the key, and the write would make that round fail.
+	// Nothing was written. Wait for Write.LeaseEnded and retry.
 	KeyLeased
 )
 
@@ -168,10 +175,12 @@ func (s *Store) ApplyWrite(w *Write) WriteResult {
 	return Handled
 }
 
-// needsRetryTracking reports whether this node must remember if rec was ever the key's newest version. A
-// coordinator needs that fact to retry a write without applying it twice (rule: plain-once). It is kept for
-// last-writer-wins and Paxos writes, even those that arrive by repair, while the client's call may still be
-// running.
+// needsRetryTracking reports whether this node must remember if rec was ever the key's newest version. Readers may
+// have seen such a write, so a coordinator that retried it with a new timestamp would apply it twice (rule:
+// plain-once).
+//
+// Tracking is needed for last-writer-wins and Paxos writes, even those that arrive by repair, as long as the
+// client's call may still be running.
 func (s *Store) needsRetryTracking(w *Write, rec *lsm.Record) bool {
 	if rec.Kind == lsm.Causal && !rec.Max.Strong() {
 		return false
@@ -179,7 +188,8 @@ func (s *Store) needsRetryTracking(w *Write, rec *lsm.Record) bool {
 	return w.Origin != Background || !s.hasClientCallEnded(rec.Max)
 }
 
-// hasClientCallEnded reports whether the call that issued the dot d must have ended, allowing for clock skew.
+// hasClientCallEnded reports whether the client call that made write d must have timed out by now, allowing for
+// clock skew.
 func (s *Store) hasClientCallEnded(d vclock.Dot) bool {
 	return d.Stamp < s.Clock.StampFromNow(-s.life.MaxRequest-2*s.life.MaxClockOffset)
 }
@@ -205,8 +215,9 @@ func (s *Store) CheckAcceptsWrites() replica.Status {
 	s.Clock.MarkInUse()
 	asyncNotRecorded := s.Damage.asyncSync && s.Keys.deferred.Load() != nil
 	if asyncNotRecorded && !s.Place().Alone() {
-		// Unsynced writes must not be acknowledged before keyAsyncSync is on disk. Otherwise the node would not
-		// know after a crash that it may have lost them.
+		// A full disk has kept the node from recording that it acknowledges writes before syncing them. Reject
+		// writes until that is recorded. Otherwise the node would not know after a crash that it may have lost
+		// some.
 		return replica.NoSpace
 	}
 	admitted := s.JoinFence.admitWrite()
@@ -228,7 +239,8 @@ func (s *Store) AwaitEpochChange(ctx context.Context, deadline time.Time) error 
 	return nil
 }
 
-// validateRecord converts r to its engine form and applies all checks that do not depend on the closed timestamp.
+// validateRecord converts r to an lsm.Record and checks whether this node may store it. The caller checks
+// separately whether the record is too old.
 func (s *Store) validateRecord(place *Place, w *Write, r *replica.KeyRecord) (lsm.Record, replica.Status) {
 	rec, err := engineRecord(r)
 	p := place.Ring.Partition(rec.Token)
@@ -248,7 +260,8 @@ func (s *Store) validateRecord(place *Place, w *Write, r *replica.KeyRecord) (ls
 	fresh := w.Source == replica.Fresh
 	switch {
 	case w.Source != replica.Exchanged && s.Damage.isUnwritable(p):
-		// A node that replaces a lost directory accepts only recovery writes until the partition is complete.
+		// A node that replaces a lost member accepts only repair writes to a partition until it has recovered that
+		// partition's data.
 		return rec, replica.NotReady
 	case s.Moves.PartitionsToDrop().Has(p), s.Loading.PendingPartitions() != nil:
 		// Reject the write until the partition's obsolete data has been dropped (rule: drop-first) and any restore
@@ -293,8 +306,8 @@ func (s *Store) ackReadRepairIfStored(w *Write, rec *lsm.Record) bool {
 // Unlike ApplyWrite, it may block on the disk and works on a full volume.
 func (s *Store) ConfirmReadRepairFromDisk(w *Write) bool {
 	c, err := s.Read(w.Records[0].Key)
-	// Check the epoch after reading the record. If it is still valid now, the record was stored before any
-	// ownership change.
+	// Check the request's epoch only after reading the record. If the epoch is still valid now, the record was
+	// stored before any change of the partition's owners.
 	if err != nil || s.CheckAcceptsWrites() != replica.OK || s.installingEpoch.Load() || s.Damage.IncompletePartitions() != nil {
 		return false
 	}
@@ -309,8 +322,8 @@ func (s *Store) ConfirmReadRepairFromDisk(w *Write) bool {
 	return true
 }
 
-// readRepairAnswer returns the reply to a read repair after its write d has been stored. newer identifies a later
-// local write to the same key, or is zero.
+// readRepairAnswer returns the reply to a read repair whose record has been stored. d is the write ID of that
+// record. newer is the ID of a later local write to the same key, or zero.
 func (s *Store) readRepairAnswer(token uint64, d, newer vclock.Dot) replica.ManyAnswer {
 	if s.mayPaxosUndoWrite(token, d, newer) {
 		return replica.ManyAnswer{Status: replica.Superseded}
@@ -321,9 +334,12 @@ func (s *Store) readRepairAnswer(token uint64, d, newer vclock.Dot) replica.Many
 	return replica.ManyAnswer{Dot: s.Ballots.newerWriteToReport(token, d, newer)}
 }
 
-// RangePromiseRejection returns the reply that rejects a read repair of write d as a precaution. The node has
-// forgotten its per-key Paxos promises, for example in a restart, and one of them might conflict. The reply echoes
-// d to mark this case, because reads within one data centre may ignore it.
+// RejectionForForgottenPromises returns the reply that rejects a read repair of write d as a precaution. It is used
+// if the node has forgotten its per-key Paxos promises, for example in a restart, and so cannot rule out a
+// conflict.
+//
+// Unlike the rejection for a known conflict, the reply contains d. That lets a read within one data centre
+// recognize it and ignore it.
 func RangePromiseRejection(d vclock.Dot) replica.ManyAnswer {
 	return replica.ManyAnswer{Status: replica.Superseded, Dot: d}
 }
@@ -372,9 +388,9 @@ func (s *Store) submitToWAL(w *Write) {
 	s.tree.Submit(w.batch, w.onLogged)
 }
 
-// rejectPutsOnFullDisk removes the values from a batch and answers them with NoSpace. A full engine would otherwise reject
-// the whole batch, including the deletes that free space. A batch without deletes is left unchanged, because the
-// engine's error is more informative.
+// rejectPutsOnFullDisk removes the puts from a batch and answers them with NoSpace. On a full disk, the engine
+// would otherwise reject the whole batch, including the deletes that free space. A batch without deletes is left
+// for the engine to reject, because its error is more informative.
 func (s *Store) rejectPutsOnFullDisk(w *Write) {
 	isAllowed := func(rec lsm.Record) bool { return s.tree.AcceptsWhenFull(&rec) }
 	if !slices.ContainsFunc(w.batch, isAllowed) {
@@ -418,9 +434,10 @@ func (s *Store) wasWALRecentlyActive(t time.Time) bool {
 	return time.Duration(t.UnixNano()-s.walActiveAt.Load()).Abs() < walActiveWindow
 }
 
-// finish is the WAL's completion callback, and fills in each record's answer. Conflicts with Paxos promises are
-// checked only now that the records are visible, so that a concurrent prepare either sees a record or causes its
-// rejection (rule: vote-when-visible).
+// finish is called when the WAL write has completed, and fills in each record's answer.
+//
+// Conflicts with Paxos promises are checked only now that reads can see the records. A concurrent prepare request
+// therefore either sees a record, or has already made the promise that rejects it (rule: vote-when-visible).
 func (w *Write) finish(err error) {
 	client := w.Origin != Background
 	if client {
@@ -428,7 +445,8 @@ func (w *Write) finish(err error) {
 		w.store.Throttle.NoteWriteEnd(w.Began, w.batch, err)
 	}
 	if err != nil {
-		// Config.GroupDone may not follow, because the WAL can report a failure on any goroutine.
+		// The WAL can report a failure on any goroutine, outside a group commit. The caller must then not count on
+		// a call of Config.GroupDone.
 		w.InGroup = false
 		w.store.noteNoSpace(err)
 	}
@@ -457,7 +475,8 @@ func (w *Write) finish(err error) {
 			a.Dot = w.store.Ballots.acceptOrRejectWrite(rec)
 		}
 		if !a.Dot.IsZero() {
-			// A newer write or a higher Paxos promise exists (rules: superseded, vote-when-visible).
+			// Reject the write, because the key has a newer write or a higher Paxos promise (rules: superseded,
+			// vote-when-visible).
 			a.Status = replica.Superseded
 		}
 		if client && w.Source == replica.WrittenBack {
@@ -479,7 +498,8 @@ func (w *Write) finish(err error) {
 	w.Done(errs.FromEngine(err))
 }
 
-// noSpaceWindow is how long LacksSpace returns true after the file system has rejected a write.
+// noSpaceWindow is how long the node reports a full disk after the file system has rejected a write for lack of
+// space.
 const noSpaceWindow = 10 * time.Second
 
 func (s *Store) noteNoSpace(err error) {
@@ -489,7 +509,8 @@ func (s *Store) noteNoSpace(err error) {
 }
 
 // LacksSpace reports whether the file system recently rejected a write although it shows free space. That happens
-// when inodes or a quota run out, or when the tables of a rebuild do not fit and are deleted again.
+// when inodes or a quota run out. It also happens when the tables fetched to recover lost data do not fit, and are
+// deleted again.
 func (s *Store) LacksSpace() bool {
 	at := s.noSpaceAt.Load()
 	return at != nil && run.Since(*at) < noSpaceWindow

@@ -15,16 +15,18 @@ type Gauges struct {
 	FS           vfs.FS
 	Dir, ColdDir string
 	Engine       func() lsm.Metrics
-	// Watched returns the memory used by watches, in bytes. WatchBytes is its limit.
+	// Watched returns the memory used by key watches (change subscriptions), in bytes. WatchBytes is the limit for
+	// that memory.
 	Watched    func() int64
 	WatchBytes int64
-	// System provides access to Linux's /proc, and MaxFiles is like vfs.MaxFiles. If they are nil or /proc is
-	// missing, the process's memory and descriptors are not measured.
+	// System provides access to Linux's /proc, and MaxFiles returns the limit on open file descriptors. If they are
+	// nil or /proc is missing, the process's memory and descriptors are not measured.
 	System   vfs.FS
 	MaxFiles func() int
 	// MemoryBytes is the node's memory budget.
 	MemoryBytes int64
-	// HandoverBytes is how much data the node can hand over when it stops, or 0 if it need not.
+	// HandoverBytes is how much data the node can transfer to other members in the time that it has to shut down.
+	// It is 0 if the node does not transfer its data at shutdown.
 	HandoverBytes int64
 }
 

@@ -22,14 +22,15 @@ type Reading struct {
 	Resource   string
 	Used, Most int64
 	Near       bool
-	// Advice is the message for operators, in the {Go|kvctl} syntax of package wording.
+	// Advice tells operators what to do near the limit. Where it contains {a|b}, package wording shows a to users
+	// of the Go API and b to users of kvctl.
 	Advice string
 }
 
-// A Monitor keeps the latest readings. The zero value has none.
+// A Monitor periodically measures resource usage and keeps the latest results. It has none until it is started.
 type Monitor struct {
 	latest     atomic.Pointer[[]Reading]
-	overBudget bool // set by Start
+	overBudget bool // whether the memory budget exceeded the available memory at startup
 	coldDirErr atomic.Pointer[error]
 }
 
@@ -57,7 +58,8 @@ func (m *Monitor) checkMemoryBudget(life *run.Lifecycle, budget, available int64
 	}
 }
 
-// SetupProblems returns an error for each configured resource that is not actually available.
+// SetupProblems returns an error for each misconfiguration: a memory budget above the available memory, or a cold
+// storage directory that cannot be found.
 func (m *Monitor) SetupProblems() (faults []error) {
 	if m.overBudget {
 		faults = append(faults, wording.Errorf(overBudgetMessage))

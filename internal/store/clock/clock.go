@@ -17,13 +17,13 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// ceilingAhead is how far in the future the durable upper bound on timestamps is set. Under load that costs about
-// one sync per interval, and after a crash the node waits at most this long.
+// ceilingAhead is how far in the future the clock sets its saved upper bound on timestamps. A busy node has to sync
+// a new bound about this often. After a crash, the node waits at most this long for the time to pass the bound.
 const ceilingAhead = 2 * time.Second
 
-// On a slow disk, the upper bound on timestamps is set ahead by the duration of ceilingAheadSyncs syncs, up to
-// maxCeilingAhead. The next update starts when half of that margin is left, so a sync may take twice as long as
-// usual before a write has to wait.
+// On a slow disk, the saved upper bound on timestamps is set further into the future: by the time that
+// ceilingAheadSyncs syncs take, but at most by maxCeilingAhead. The clock starts saving the next bound when half of
+// that time is left. A sync can therefore take twice as long as usual without delaying a write.
 const (
 	ceilingAheadSyncs = 4
 	maxCeilingAhead   = 30 * time.Second
@@ -32,13 +32,15 @@ const (
 // A Ceiling is the durable upper bound on the timestamps that a Clock issues.
 type Ceiling struct {
 	Stamp uint64
-	// SlowLead is how much further ahead than usual Stamp was set because the disk was slow. It is saved so that
-	// the next start does not conclude from the distant Stamp that the wall clock was set back.
+	// SlowDiskMargin is how much further into the future than usual Stamp was set because the disk was slow.
+	// Without it, the next start would find Stamp unexpectedly far ahead, and conclude that the wall clock was set
+	// back.
 	SlowLead time.Duration
 }
 
-// minCeilingRaise is the minimum distance between the current timestamp and a new durable upper bound. It matters
-// just after a crash, when the clock's jump ahead has used up the usual margin.
+// minCeilingRaise is the minimum distance between the current timestamp and a newly saved upper bound on
+// timestamps. It matters just after a crash, when the clock resumes from the old bound and is already as far ahead
+// of real time as a new bound would be.
 const minCeilingRaise = 10 * time.Millisecond
 
 // A Clock issues this node's timestamps. It never exceeds a durable upper bound, the ceiling, and resumes from that
@@ -47,15 +49,16 @@ const minCeilingRaise = 10 * time.Millisecond
 type Clock struct {
 	life     *run.Lifecycle
 	save     func(Ceiling) error
-	syncTime *pace.SyncTime // measures how long save takes
+	syncTime *pace.SyncTime // measures how long it takes to sync a Ceiling to disk
 	stamps   *vclock.Clock
-	shared   atomic.Pointer[SharedTime] // nil until the shared time is known
+	shared   atomic.Pointer[SharedTime] // the time according to most members, or nil until it is known
 
-	// oldCeiling and oldSlowDiskMargin are the fields of the Ceiling that was loaded at startup.
+	// oldCeiling is the upper bound on timestamps that the previous process saved. oldSlowDiskMargin is the extra
+	// time that it added to that bound because of a slow disk.
 	oldCeiling        uint64
 	oldSlowDiskMargin time.Duration
-	// resumed is the timestamp from which the clock continued at startup. It is at least oldCeiling (see
-	// ResumeAbove).
+	// resumed is the timestamp from which the clock continued at startup. It is the previous process's upper bound,
+	// or a higher timestamp that tombstone GC had saved.
 	resumed uint64
 	// inherited is the upper bound on the timestamps of the cluster that this cluster was restored from.
 	inherited    atomic.Uint64
@@ -65,7 +68,7 @@ type Clock struct {
 	// used is set if timestamps were issued or writes accepted since the clock's upper bound was last saved.
 	used atomic.Bool
 
-	saving  run.Semaphore // held across the sync; guards ceiling
+	saving  run.Semaphore // guards ceiling, and is held while a new value is synced to disk
 	ceiling uint64
 
 	mu struct {
@@ -74,14 +77,16 @@ type Clock struct {
 	}
 }
 
-// A ceilingUpdate is an in-progress write of a higher Ceiling, shared by all goroutines that wait for it.
+// A ceilingUpdate is a disk write, still in progress, of a higher upper bound on timestamps. All goroutines that
+// need the new bound wait for the same update.
 type ceilingUpdate struct {
 	began time.Time
 	done  chan struct{} // closed when err is set
 	err   error
 }
 
-// Open starts the clock at the last saved Ceiling. The clock calls save to make a new Ceiling durable.
+// Open starts the clock at saved, the upper bound on the timestamps of earlier runs. The clock calls save whenever
+// it needs a new bound written to disk.
 func (c *Clock) Open(life *run.Lifecycle, saved Ceiling, syncTime *pace.SyncTime, save func(Ceiling) error) {
 	old := saved.Stamp
 	if !defences.Ceiling {
@@ -107,15 +112,15 @@ func (c *Clock) IsOpen() bool { return c.stamps != nil }
 // PreviousRunCeiling returns the upper bound loaded at startup. No earlier run of the node issued a higher timestamp.
 func (c *Clock) PreviousRunCeiling() uint64 { return c.oldCeiling }
 
-// ResumeAbove advances the clock past a closed timestamp saved by an earlier run. It may only be called while the node
+// ResumeAbove advances the clock past a timestamp that an earlier run saved. It may only be called while the node
 // is opening.
 func (c *Clock) ResumeAbove(savedStamp uint64) {
 	c.resumed = max(c.resumed, savedStamp)
 	c.stamps.Adopt(c.resumed)
 }
 
-// InheritCeiling advances the clock past all timestamps of the cluster that this cluster is restored from, regardless of
-// the wall clock.
+// AdvancePastRestoredCluster is called in a cluster that is restored from a backup. It advances the clock past
+// ceiling, the upper bound on the original cluster's timestamps, regardless of the wall clock.
 func (c *Clock) InheritCeiling(ceiling uint64) {
 	c.inherited.Store(ceiling)
 	c.stamps.Adopt(ceiling)
@@ -124,14 +129,14 @@ func (c *Clock) InheritCeiling(ceiling uint64) {
 // ResumedFrom returns the timestamp from which the clock continued at startup.
 func (c *Clock) ResumedFrom() uint64 { return c.resumed }
 
-// ForceAdvance is like Observe but accepts the timestamp however far ahead it is.
+// ForceAdvance advances the clock to stamp, however far in the future that is.
 func (c *Clock) ForceAdvance(stamp uint64) { c.stamps.Adopt(stamp) }
 
 // Current returns this node's current timestamp, even if it is too far ahead for other nodes to accept.
 func (c *Clock) Current() uint64 { return c.stamps.Now() }
 
-// TryAdvancePast advances the clock past lowerBound without blocking. It returns false if Next would have to wait
-// for the disk, or would fail.
+// TryAdvancePast advances the clock past lowerBound without blocking. It returns false if that would need a disk
+// write, or if lowerBound is too far in the future.
 func (c *Clock) TryAdvancePast(lowerBound uint64) bool {
 	c.MarkInUse()
 	_, err := c.stamps.Next(lowerBound)
@@ -144,11 +149,11 @@ func (c *Clock) Last() uint64 { return c.stamps.Last() }
 // StampFromNow returns the timestamp for the time d from now. d may be negative.
 func (c *Clock) StampFromNow(d time.Duration) uint64 { return vclock.NewStamp(c.Time().Add(d)) }
 
-// StampAhead returns a timestamp that is the given duration ahead of the wall clock. It falls back to StampFromNow
-// if the wall clock seems wrong.
+// StampAheadOfWallClock returns a timestamp that is the given duration ahead of the wall clock. If the wall clock
+// seems wrong, it falls back to StampFromNow.
 //
-// Use it if the clock will then be advanced to the result. Until clocks are synchronized, StampFromNow counts from
-// the last issued timestamp, so repeated calls would drift ever further ahead.
+// Prefer it to StampFromNow if the clock will then be advanced to the result. Until the node has heard from other
+// members, StampFromNow counts from the last timestamp, so each such call would push the clock further ahead.
 func (c *Clock) StampAhead(lead time.Duration) uint64 {
 	if wall := c.life.Clock(); c.Time().Sub(wall).Abs() <= c.life.MaxClockOffset {
 		return vclock.NewStamp(wall.Add(lead))
@@ -156,9 +161,9 @@ func (c *Clock) StampAhead(lead time.Duration) uint64 {
 	return c.StampFromNow(lead)
 }
 
-// SkewAfterCrash returns how far timestamps are still ahead of the time because the clock resumed from its upper
-// bound after a crash. It returns 0 if the skew is larger than a crash can explain, which suggests that the wall
-// clock was set back.
+// SkewAfterCrash returns how far timestamps are still ahead of real time because of a crash. After a crash the
+// clock resumes from its saved upper bound, which lies slightly in the future. The result is 0 if the skew is
+// larger than a crash can explain, which suggests that the wall clock was set back.
 func (c *Clock) SkewAfterCrash() time.Duration {
 	if d := vclock.StampTime(c.oldCeiling).Sub(c.timeKnownToPeers(run.Now(), c.life.Clock())); d <= restartSlack+c.oldSlowDiskMargin {
 		return max(d, 0)
@@ -166,8 +171,8 @@ func (c *Clock) SkewAfterCrash() time.Duration {
 	return 0
 }
 
-// PreviousRunEnd returns a timestamp by which the previous process had ended: PreviousRunCeiling, or the current time if
-// that is earlier.
+// PreviousRunEnd returns a timestamp by which the previous process had ended. That is the upper bound on timestamps
+// that it saved, or the current time if a crash left that bound in the future.
 func (c *Clock) PreviousRunEnd() uint64 {
 	if lead := c.SkewAfterCrash(); lead > 0 {
 		return stampAfter(c.oldCeiling, -lead)
@@ -175,8 +180,8 @@ func (c *Clock) PreviousRunEnd() uint64 {
 	return c.oldCeiling
 }
 
-// DurableStamp returns a timestamp that the clock's saved upper bound will never fall below. Other members remember
-// it. If this node later starts with a lower bound, its directory is an old copy (see IsDirectoryRolledBack).
+// DurableStamp returns a timestamp below which the clock will never resume after a restart. Other members remember
+// it. If this node later starts from a lower timestamp anyway, its data directory was replaced with an older copy.
 func (c *Clock) DurableStamp() uint64 { return c.durableStamp.Load() }
 
 // WriteStampUpperBound returns an upper bound on the timestamps of all writes that this node has issued or accepted. It does
@@ -188,7 +193,8 @@ func (c *Clock) WriteStampUpperBound() uint64 {
 	return stampAfter(c.lastAtSave.Load(), ceilingAhead)
 }
 
-// IsDirectoryRolledBack reports whether the data directory is stale, given a value that DurableStamp returned in an earlier run.
+// IsDirectoryRolledBack reports whether the data directory was replaced with an older copy. That is the case if its
+// saved clock is behind earlierDurableStamp, a timestamp that the node once told a peer it had saved.
 func (c *Clock) IsDirectoryRolledBack(earlierDurableStamp uint64) bool {
 	return earlierDurableStamp > c.oldCeiling
 }
@@ -207,12 +213,13 @@ func (c *Clock) StartupDelay() time.Duration {
 // ahead, so that peers neither adopt them nor reject the message.
 func (c *Clock) Now() uint64 { return c.stampAt(run.Now()) }
 
-// NowFromReading is like Now but saves a clock read by reusing a recent result of run.Now.
+// NowFromCachedTime is like Now, but takes a recent result of run.Now from the caller to save a clock read.
 func (c *Clock) NowFromReading(now time.Time) uint64 {
 	if stamp := c.stampAt(now); stamp != 0 {
 		return stamp
 	}
-	// Retry with a fresh clock reading, because the caller's reading may merely be out of date.
+	// This node's timestamps seem too far ahead, but perhaps only because the caller's time is out of date. Read
+	// the clock and try again.
 	return c.Now()
 }
 
@@ -255,8 +262,8 @@ func (c *Clock) ObserveRecord(r *replica.Record) error {
 	return c.Observe(top)
 }
 
-// Next issues a timestamp higher than lowerBound and than all timestamps issued or observed so far. It waits if a
-// higher Ceiling must be synced first.
+// Next issues a timestamp higher than lowerBound and than all timestamps issued or observed so far. If the
+// timestamp would exceed the clock's saved upper bound, Next waits until a higher bound is on disk.
 func (c *Clock) Next(ctx context.Context, lowerBound uint64, deadline time.Time) (uint64, error) {
 	for {
 		_ = c.Observe(lowerBound)
@@ -277,7 +284,8 @@ func (c *Clock) Next(ctx context.Context, lowerBound uint64, deadline time.Time)
 			return 0, err
 		}
 		if errors.Is(r.err, errs.Uncertain) {
-			// Only the outcome of saving the Ceiling is unknown. The caller's write has not started.
+			// The clock's new upper bound may or may not have been saved, but the client's write has certainly not
+			// begun. Return a definite error instead of an unknown outcome.
 			return 0, fmt.Errorf("%w: the log failed before the write was stamped; check the disk and reopen the node", errs.ReadOnly)
 		}
 		if r.err != nil {
@@ -286,8 +294,8 @@ func (c *Clock) Next(ctx context.Context, lowerBound uint64, deadline time.Time)
 	}
 }
 
-// MarkInUse records that the node is issuing timestamps or accepting writes, so that RefreshCeiling keeps the Ceiling
-// ahead of the time.
+// MarkInUse records that the node is issuing timestamps or accepting writes. Only then does RefreshCeiling keep
+// saving new upper bounds on timestamps, which spares an idle node the disk writes.
 func (c *Clock) MarkInUse() {
 	if !c.used.Load() { // load first to avoid cache line contention
 		c.used.Store(true)
@@ -316,7 +324,7 @@ func (c *Clock) startCeilingUpdate(raiseCeiling func() error) *ceilingUpdate {
 	return c.mu.update
 }
 
-// raiseCeilingAbove ensures that the saved Ceiling is above both stamp and the current timestamp.
+// raiseCeilingAbove ensures that the saved upper bound on timestamps is above both stamp and the current timestamp.
 func (c *Clock) raiseCeilingAbove(stamp uint64) error {
 	c.saving.Lock()
 	defer c.saving.Unlock()
@@ -327,8 +335,9 @@ func (c *Clock) raiseCeilingAbove(stamp uint64) error {
 	return c.saveCeilingLocked(c.nextCeiling(needed))
 }
 
-// RefreshCeiling raises the Ceiling in advance if the node is in use, so that requests rarely wait for it. On a disk that
-// is known to be slow it does so in the background, and blocks only if the disk appears to hang.
+// RefreshCeiling saves a higher upper bound on timestamps before the clock reaches the current bound, so that
+// requests rarely wait for the disk. It does nothing on an idle node. If the disk is known to be slow, it saves in
+// the background, and blocks only if the disk appears to hang.
 func (c *Clock) RefreshCeiling() error {
 	lead := c.ceilingMargin()
 	if lead == ceilingAhead {
@@ -342,8 +351,8 @@ func (c *Clock) RefreshCeiling() error {
 	return r.err
 }
 
-// raiseCeilingIfNear saves a higher upper bound on timestamps if the node is in use and the clock is halfway to the
-// current bound.
+// raiseCeilingIfNear saves a higher upper bound on timestamps if the current bound is at most half as far ahead of
+// the clock as a new bound would be. It does nothing on an idle node.
 func (c *Clock) raiseCeilingIfNear() error {
 	c.saving.Lock()
 	defer c.saving.Unlock()
@@ -355,8 +364,9 @@ func (c *Clock) raiseCeilingIfNear() error {
 	return c.saveCeilingLocked(next)
 }
 
-// RaiseCeilingAboveLast saves a Ceiling above all timestamps seen so far. The new bound does not depend on the wall
-// clock, so it is safe before the clock has been compared with other members (rule: compared-first).
+// RaiseCeilingAboveLastStamp saves an upper bound just above all timestamps seen so far. It ignores the wall clock,
+// so it is safe to call while that clock may be wrong, before it has been checked against other members (rule:
+// compared-first).
 func (c *Clock) RaiseCeilingAboveLast() error {
 	c.saving.Lock()
 	defer c.saving.Unlock()
@@ -377,7 +387,8 @@ func (c *Clock) nextCeiling(stamp uint64) Ceiling {
 	return Ceiling{stampAfter(stamp, max(lead-c.SkewAfterCrash(), minCeilingRaise)), max(lead-ceilingAhead, c.remainingSlowDiskMargin())}
 }
 
-// ceilingMargin returns how far in the future to set a new Ceiling.
+// ceilingMargin returns how far in the future to set a new upper bound on timestamps. The margin is larger on a
+// slow disk.
 func (c *Clock) ceilingMargin() time.Duration {
 	return min(max(c.syncTime.EstimateWrites(ceilingAheadSyncs), ceilingAhead), maxCeilingAhead)
 }
@@ -395,8 +406,9 @@ func stampAfter(stamp uint64, d time.Duration) uint64 {
 	return vclock.NewStamp(vclock.StampTime(stamp).Add(d))
 }
 
-// Close lowers the Ceiling to the last timestamp, so that the next start need not wait. A wrong wall clock then has
-// no lasting effect unless a timestamp was issued from it.
+// Close lowers the saved upper bound on timestamps to the last timestamp in use, so that the next start need not
+// wait for the time to pass the bound. This also undoes a bound that a wrong wall clock has pushed far ahead,
+// unless such a timestamp was actually issued.
 func (c *Clock) Close() error {
 	c.saving.Lock()
 	defer c.saving.Unlock()
@@ -405,8 +417,8 @@ func (c *Clock) Close() error {
 
 // saveCeilingLocked makes ceiling durable and then allows timestamps up to it. c.saving must be held.
 func (c *Clock) saveCeilingLocked(ceiling Ceiling) error {
-	// Advance DurableStamp only to the last timestamp seen, not to the new upper bound. DurableStamp must never
-	// exceed the saved bound, which Close may lower again.
+	// Peers are told that the clock will never resume below durableStamp. The new upper bound cannot serve for
+	// that, because Close may lower it again. Use the last timestamp seen instead.
 	reached := min(c.Last(), ceiling.Stamp)
 	if err := c.save(ceiling); err != nil {
 		return errs.FromEngine(err)

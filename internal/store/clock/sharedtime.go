@@ -8,9 +8,9 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// A SharedTime is the time that the timestamps of most live members had reached at the instant At. It is
-// extrapolated from there. Timestamps follow the wall clock while it is close to the shared time, and otherwise
-// follow the shared time (rule: clock-bound):
+// A SharedTime is the current time according to the majority of the live members. It was sampled from their
+// timestamps at the instant At, and is extrapolated from there. A node's timestamps follow its wall clock while
+// that is close to the shared time, and otherwise follow the shared time (rule: clock-bound):
 //
 //   - Neither one wrong clock nor correcting it affects timestamps.
 //   - When most clocks are set forward, the shared time follows them.
@@ -19,13 +19,13 @@ import (
 //
 // TTLs always follow wall clocks.
 type SharedTime struct {
-	Time time.Time // without a monotonic reading
-	At   time.Time // measured with run.Now
+	Time time.Time // the majority's time, without a monotonic clock reading
+	At   time.Time // when Time was sampled, on the local monotonic clock
 }
 
 const (
-	// While the cluster-wide time is ahead of the wall clock, it runs slower by 1/slewDivisor so that the wall
-	// clock catches up.
+	// If the cluster's timestamps are ahead of the wall clock, they advance more slowly by the fraction
+	// 1/slewDivisor until the wall clock has caught up.
 	slewDivisor = 8
 	// restartSlack is extra clock skew, beyond MaxClockOffset, that is tolerated while the cluster's timestamps run
 	// ahead of the wall clock. It is needed after a full cluster restart, when each member can only estimate the
@@ -33,8 +33,8 @@ const (
 	restartSlack = 10 * time.Second
 )
 
-// Now advances s by the monotonic time that has passed. While s is ahead of
-// the wall clock it runs an eighth slower, so that the clock catches up.
+// Now returns the current time according to the majority of the members, extrapolated from the sample s. While that
+// time is ahead of the wall clock, it runs an eighth slower, so that the wall clock catches up.
 func (s SharedTime) Now(wall time.Time) time.Time { return s.advancedBy(run.Since(s.At), wall) }
 
 func (s SharedTime) advancedBy(passed time.Duration, wall time.Time) time.Time {
@@ -52,11 +52,15 @@ func laterOf(a, b time.Time) time.Time {
 	return a
 }
 
-// SetSharedTime sets the cluster-wide time that timestamps follow.
+// SetSharedTime records the current time according to the majority of the members. Timestamps follow that time if
+// the local wall clock is far from it.
 func (c *Clock) SetSharedTime(t time.Time) { c.shared.Store(&SharedTime{t.Round(0), run.Now()}) }
 
-// StampAndSyncState returns this node's current timestamp, and whether it is synchronized with other members. Until it is,
-// stamp estimates where the previous run ended. For a new node it is 0, or the value passed to InheritCeiling.
+// StampForClockSync returns the timestamp that this node reports when members compare their clocks, and whether the
+// node has synchronized with them yet.
+//
+// Before it has, stamp is an estimate of when the previous run ended. A new node reports 0, or, in a restored
+// cluster, the upper bound on the original cluster's timestamps.
 func (c *Clock) StampAndSyncState(isNodeReady bool) (stamp uint64, isSynchronized bool) {
 	switch {
 	case isNodeReady:
@@ -80,11 +84,11 @@ func (c *Clock) timeAt(now, wall time.Time) time.Time {
 	switch {
 	case !defences.SharedTime:
 		return wall
-	case shared == nil: // this node is alone, or has not heard from the others yet
+	case shared == nil: // this node is the only member, or has not learned the other members' time yet
 		return laterOf(wall, vclock.StampTime(c.Last()))
 	}
 	if ahead := wall.Sub(shared.Time); ahead >= 0 && ahead <= c.life.MaxClockOffset {
-		return wall // the common case
+		return wall // the common case: the wall clock agrees with the other members
 	}
 	if t := shared.advancedBy(now.Sub(shared.At), wall); wall.Sub(t).Abs() > c.life.MaxClockOffset {
 		return t
@@ -92,8 +96,8 @@ func (c *Clock) timeAt(now, wall time.Time) time.Time {
 	return wall
 }
 
-// timeKnownToPeers returns the current time as other nodes are expected to see it. Unlike timeAt, it never runs
-// ahead to this node's last timestamp, which they may not have seen.
+// timeKnownToPeers returns the current time as other nodes are expected to see it. It disregards this node's last
+// timestamp, which may be ahead of the time and unknown to them.
 func (c *Clock) timeKnownToPeers(now, wall time.Time) time.Time {
 	if c.shared.Load() == nil {
 		return wall
@@ -116,9 +120,11 @@ func (c *Clock) Age(stamp uint64) time.Duration {
 	return max(t.Sub(vclock.StampTime(stamp))-c.life.MaxClockOffset, 0)
 }
 
-// ExcessSkew returns how far stamp is beyond the latest timestamp that a healthy member could issue. The result is
-// not positive for an acceptable timestamp. It allows for other members following a forward clock jump before this
-// node does.
+// ExcessSkew returns how far stamp is beyond the latest timestamp that a healthy member could issue now. The result
+// is zero or negative for an acceptable timestamp.
+//
+// The limit counts from the wall clock or the cluster's time, whichever is later. After the clocks were set
+// forward, other members may adopt the new time before this node does.
 func (c *Clock) ExcessSkew(stamp uint64) time.Duration {
 	now := run.Now()
 	wall := c.life.WallTimeAt(now)

@@ -42,7 +42,7 @@ type Backup struct {
 	Note
 }
 
-// A Note is the part of a backup's metadata file that is needed to choose among backups.
+// Metadata is the part of a backup's metadata file that is needed to choose among backups.
 type Note struct {
 	// Numbering is the name of the first backup in this backup's sequence. Backup numbers restart in an empty
 	// directory, so two numbers are comparable only if Numbering is equal. Earlier releases omit the field.
@@ -57,7 +57,7 @@ type Note struct {
 // IsComplete reports whether the node was known to have all its data when the backup was made.
 func (n Note) IsComplete() bool { return n.Ready && n.Lacking == 0 }
 
-// readMetadata returns a backup's metadata, or the zero Note if it cannot be read. The error surfaces later, when
+// readMetadata returns a backup's metadata, or the zero value if it cannot be read. The error surfaces later, when
 // the backup is used.
 func readMetadata(fsys vfs.FS, dir string) (n Note) {
 	f, err := fsys.Open(path.Join(dir, MetadataFileName))
@@ -114,8 +114,8 @@ func List(fsys vfs.FS, dir string, now time.Time) (backups []Backup, next string
 	return sortNewestFirst(backups), path.Join(dir, backupName(number, now)), nil
 }
 
-// sortNewestFirst sorts backups from newest to oldest. It goes by start time, except that backups with the same
-// Numbering are ordered by number, because the clock may have been set back between them.
+// sortNewestFirst returns the backups sorted from newest to oldest. Backups of the same numbered sequence are
+// ordered by number, because the clock may have been set back between them. Others are ordered by start time.
 func sortNewestFirst(byNumber []Backup) []Backup {
 	numberings := map[string][]Backup{}
 	for _, b := range byNumber {
@@ -148,7 +148,7 @@ func ListDiscarded(fsys vfs.FS, dir string) (all []string, next string, err erro
 	return all, path.Join(dir, fmt.Sprint(discardedPrefix, last+1)), nil
 }
 
-// wasOpenedAsNode reports whether the backup in dir was opened as a node.
+// wasOpenedAsNode reports whether a node has been started with the backup in dir as its data directory.
 func wasOpenedAsNode(fsys vfs.FS, dir string) bool {
 	_, err := fsys.Stat(path.Join(dir, "data", "manifest"))
 	return err == nil
@@ -169,11 +169,12 @@ func IsStillBackup(fsys vfs.FS, dir string) bool {
 	return !errors.Is(err, fs.ErrNotExist) && !wasOpenedAsNode(fsys, dir)
 }
 
-// ChooseBackups replaces each series directory in dirs with its newest backup (see chooseNewest). If before is not zero,
-// only backups that started before it are considered.
+// ChooseBackups returns the backups to restore from. It replaces each directory of incremental backups in dirs with
+// its newest backup, and may add an older one if the newest is missing data. If before is not zero, only backups
+// that started before that time are considered.
 //
-// A series without a matching backup is skipped if another directory has one, because its node may have joined
-// later. The restore reports it if that node's data turns out to be needed.
+// A directory without such a backup is skipped as long as another directory has one, because its node may have
+// joined the cluster later. If that node's data is needed after all, the restore reports it as missing.
 func ChooseBackups(fsys vfs.FS, dirs []string, before time.Time) (chosen []string, err error) {
 	var noBackupErr error
 	for _, dir := range dirs {

@@ -22,8 +22,8 @@ const Bytes = 16
 // addition does not cancel a record that was logged twice (rule: equal-sums).
 type Sum struct{ lo, hi uint64 }
 
-// A RecordHasher is the keyed hash function for records. Anyone who knows its secret can search for different sets with the
-// same Sum.
+// A RecordHasher computes keyed hashes of records. Only someone who knows the key can search for two sets of
+// records with the same Sum.
 type RecordHasher struct{ block cipher.Block }
 
 // NewRecordHasher returns a RecordHasher that uses the given secret.
@@ -87,7 +87,7 @@ func (s Sum) Append(dst []byte) []byte {
 	return binary.LittleEndian.AppendUint64(binary.LittleEndian.AppendUint64(dst, s.lo), s.hi)
 }
 
-// Decode reads a sum from the first Bytes of b.
+// Decode decodes a Sum from the first 16 bytes of b.
 func Decode(b []byte) Sum {
 	return Sum{binary.LittleEndian.Uint64(b), binary.LittleEndian.Uint64(b[8:])}
 }
@@ -105,8 +105,8 @@ type timeBucket struct {
 	sum       Sum
 }
 
-// add adds the checksum x, which must lie within one time bucket. Buckets are never merged across the closed
-// timestamp, because replicas are about to compare their checksums up to that point.
+// add adds the checksum x, whose timestamps must lie within one bucket. If there are too many buckets, it merges
+// two old ones, but never across closed, the timestamp up to which replicas are about to compare their checksums.
 func (s *TimeBuckets) add(x timeBucket, width, closed uint64) {
 	first := x.low - x.low%width
 	i := len(*s)
@@ -130,17 +130,18 @@ func (a timeBucket) mergedWith(b timeBucket) timeBucket {
 }
 
 // mergeOldest frees a slot by merging the two oldest adjacent buckets. It skips any pair whose time range includes
-// the closed timestamp, because replicas are about to compare checksums up to that point.
+// closed, the timestamp up to which replicas are about to compare their checksums.
 func (s *TimeBuckets) mergeOldest(width, closed uint64) {
 	i := 0
 	for (*s)[i].low/width <= closed/width && closed/width <= (*s)[i+1].high/width {
-		i++ // runs at most twice, because buckets do not overlap
+		i++ // at most two pairs are skipped, because buckets do not overlap
 	}
 	*s = slices.Replace(*s, i, i+2, (*s)[i].mergedWith((*s)[i+1]))
 }
 
 // SumBetween returns the checksum of the records with timestamps in (horizon, upTo], plus any records that share a
-// bucket with them. Including extra records is safe, because equal checksums then prove even more.
+// bucket with them. The extra records are safe: replicas that agree on the larger set also agree on the requested
+// range.
 func (s TimeBuckets) SumBetween(horizon, upTo, width uint64) (sum Sum) {
 	for _, x := range s {
 		if x.high > horizon && x.low/width <= upTo/width {
@@ -176,8 +177,8 @@ type Table struct {
 	width   uint64
 	horizon func(partition int) replica.Horizon
 	buffer  []RecordSum
-	// newest holds, per partition, the checksum that has not been moved to t.buckets yet. It covers a single time
-	// bucket.
+	// newest holds, for each partition, the time bucket that was updated last. Checksums accumulate here, and are
+	// moved to buckets when a record falls into another time bucket.
 	newest  []timeBucket
 	buckets []TimeBuckets
 }
@@ -219,7 +220,8 @@ func (t *Table) flushBuffer() {
 	t.buffer = t.buffer[:0]
 }
 
-// flushNewestBucket moves the newest sum of a partition into its buckets.
+// flushNewestBucket moves the checksum that has accumulated in t.newest into the partition's list of time buckets.
+// It drops a checksum that is entirely below the tombstone GC horizon.
 func (t *Table) flushNewestBucket(partition int) {
 	if x, at := t.newest[partition], t.horizon(partition); x.high > at.Recorded {
 		t.buckets[partition].add(x, t.width, at.Promised)

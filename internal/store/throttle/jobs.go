@@ -8,15 +8,15 @@ import (
 	"example.com/kvstore/replica"
 )
 
-// NoteBacklogAge records that a job is starting on work that has already been outstanding for the given time. Without
-// this call, the age counts from when the job became active.
+// NoteBacklogAge records how long a background job's work had already been waiting when the job started. The age of
+// a backlog affects how fast the job may run. By default it counts from when the job became active.
 func (t *Throttle) NoteBacklogAge(job pace.Job, age time.Duration) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.mu.debts.NoteDebtAge(run.Now(), job, age)
 }
 
-// Grant returns how fast a job may run under the current load, and records that the job is active.
+// AllowedPace returns how fast a background job may run under the current load, and records that the job is active.
 func (t *Throttle) Grant(job pace.Job) pace.Grant {
 	var load pace.Load
 	load.HasActiveCallers = t.IsBusy()
@@ -52,8 +52,8 @@ func (t *Throttle) schedulePause(job pace.Job, grant pace.Grant, worked time.Dur
 	return t.mu.debts.SchedulePause(run.Now(), job, grant, worked)
 }
 
-// Charge records the bytes that a job has written to the WAL, and returns how long the job must wait before it
-// writes more. All jobs share one token bucket, so their rates do not add up.
+// ChargeWrittenBytes records the bytes that a job has written to the WAL, and returns how long the job must wait
+// before it writes more. All jobs share one token bucket, so their rates do not add up.
 func (t *Throttle) Charge(job pace.Job, bytes int) time.Duration {
 	rate := float64(t.Grant(job).LogRate)
 	t.mu.Lock()
@@ -68,17 +68,19 @@ func (t *Throttle) Charge(job pace.Job, bytes int) time.Duration {
 	return wait
 }
 
-// LogBatchSize returns how many bytes a background job may write to the WAL at once, up to fullSize. A throttled
-// job gets smaller batches, because client writes queue behind each batch. The minimum is the job's allowed rate
-// times the WAL latency: the job writes one batch at a time, and could not reach that rate with less.
+// MaxWALBatchSize returns how many bytes a background job may write to the WAL at once, up to fullSize. A throttled
+// job gets smaller batches, because client writes queue behind each batch.
+//
+// The size is not reduced below the job's allowed rate times the WAL latency. The job writes one batch at a time,
+// so with smaller batches it could not reach that rate.
 func (t *Throttle) LogBatchSize(job pace.Job, fullSize int) int {
 	rate := min(t.Grant(job).LogRate, backgroundRate)
 	duringOneWrite := int64(float64(rate) * t.WriteDelay().Seconds())
 	return int(min(max(int64(fullSize)*rate/backgroundRate, duringOneWrite), int64(fullSize)))
 }
 
-// GrantCredit charges a job for the size and processing time of a received batch. It returns how much the sender
-// may send next, and when.
+// GrantSenderCredit implements flow control for a background job that receives batches from another node. Given the
+// size and processing time of the last batch, it returns how much the sender may send next, and when.
 func (t *Throttle) GrantCredit(job pace.Job, bytes int, worked time.Duration) replica.Credit {
 	grant := t.Grant(job)
 	return replica.Credit{

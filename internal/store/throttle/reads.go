@@ -10,8 +10,8 @@ import (
 	"example.com/kvstore/internal/base/run"
 )
 
-// If the number of reads in flight grows by more than the factor rapidGrowth during one slow read, a ReadQueue caps
-// it at once, without waiting for the limiter's decision.
+// rapidGrowth is the factor by which the number of reads in flight may grow during one slow read. If it grows more,
+// the ReadQueue caps it at once, without waiting for further latency measurements.
 const rapidGrowth = 3
 
 // A ReadQueue makes client reads wait while the disk is overloaded, as decided by a pace.ReadLimiter. It admits the
@@ -20,7 +20,8 @@ type ReadQueue struct {
 	inFlight atomic.Int32
 	// limited is set while a concurrency limit may be in force. While it is clear, Enter takes no lock.
 	limited atomic.Bool
-	// checking mirrors ReadLimiter.IsChecking. While it is set, every read reports its latency to the limiter.
+	// checking is set while the limiter is finding out whether a recent slow read was caused by disk overload.
+	// During that time, every read reports its latency to the limiter.
 	checking atomic.Bool
 	// lastProgressAt is when a read last finished, or started on an idle disk, in Unix nanoseconds.
 	lastProgressAt atomic.Int64
@@ -31,8 +32,9 @@ type ReadQueue struct {
 		sync.Mutex
 		limiter pace.ReadLimiter
 		waiting []waitingRead // oldest first
-		// interimLimit, if not 0, caps a rapidly growing number of reads in flight until the limiter has decided on
-		// a limit. It is lifted as soon as a read finishes quickly, or without such growth.
+		// interimLimit is a temporary cap on the reads in flight, or 0. It is set if reads pile up rapidly before
+		// the limiter has measured enough to choose a limit. It is lifted as soon as a read is fast or the pile-up
+		// stops.
 		interimLimit int
 	}
 }

@@ -21,8 +21,8 @@ const (
 	busyReadsPerSecond = 100
 	// rateWindow is the minimum interval over which read and write rates are measured.
 	rateWindow = 250 * time.Millisecond
-	// minDelayForTracking is the WAL latency above which records are tracked in awaitingSync. At lower latencies,
-	// few reads encounter a record that is not yet synced.
+	// minDelayForTracking is the WAL latency above which the Throttle tracks the records that await a sync, so that
+	// read repair does not write them again. At lower latencies, few reads encounter such a record.
 	minDelayForTracking = 20 * time.Millisecond
 )
 
@@ -46,8 +46,8 @@ type Throttle struct {
 		// writeRate is the clients' write rate in the last sampling interval, in bytes per second.
 		writeRate int64
 
-		// These fields form the rate limiter for background WAL writes. Its bucket held bucketBytes at chargedAt,
-		// and drains at drainRate bytes per second.
+		// These fields form a leaky bucket that limits the rate of background WAL writes. The bucket held
+		// bucketBytes at the time chargedAt, and drains at drainRate bytes per second.
 		chargedAt              time.Time
 		bucketBytes, drainRate float64
 
@@ -121,7 +121,7 @@ func (t *Throttle) NoteWriteEnd(began time.Time, batch []lsm.Record, err error) 
 	if !defences.Yield {
 		return
 	}
-	// Since is cheaper than Now, so derive the current time from it.
+	// Derive the current time from run.Since, which is cheaper than run.Now.
 	took := run.Since(began)
 	now := began.Add(took)
 	t.mu.Lock()
@@ -149,16 +149,18 @@ func (t *Throttle) NoteWriteEnd(began time.Time, batch []lsm.Record, err error) 
 	}
 }
 
-// A WriteCallback receives the result of writing a record. newer is the record's lsm.Record.Newer field.
+// A WriteCallback receives the result of writing a record. newer is the ID of a stored write that supersedes the
+// record, or zero.
 type WriteCallback func(newer vclock.Dot, err error)
 
-// FollowPendingWrite reports whether rec is known to be waiting for a WAL sync already. If so, done will be called
-// with the result of that write.
+// SubscribeToPendingWrite reports whether rec is known to be waiting for a WAL sync already. If so, done will be
+// called with the result of that write.
 func (t *Throttle) FollowPendingWrite(rec *lsm.Record, done WriteCallback) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	waiting, ok := t.mu.awaitingSync[rec.Max]
-	// Exclude Paxos writes, whose dot does not identify a record: the ballots of two keys may share a dot.
+	// Exclude causal records, which are not tracked, and Paxos writes. The ID of a Paxos write is its ballot, and
+	// writes to two different keys may use the same ballot.
 	ok = ok && rec.Kind != lsm.Causal && !rec.Max.Strong()
 	if ok {
 		t.mu.awaitingSync[rec.Max] = append(waiting, done)
