@@ -21,8 +21,8 @@ import (
 )
 
 // Ballots holds the promises that this node has made to Paxos proposers. They are kept only in memory. To honour
-// them after a restart, the node promises a single ballot, at least as high as any of them, for all keys (rule:
-// blanket-promise).
+// them after a restart, the node promises a single ballot, at least as high as any of them, for all keys
+// (rule: blanket-promise).
 //
 // After a clean shutdown, that ballot is the highest outstanding promise, which Close has saved. After a crash, it
 // is the saved upper bound of the node's clock, because ballots are timestamps.
@@ -227,8 +227,8 @@ func (b *Ballots) acceptOrRejectWrite(rec *lsm.Record) vclock.Dot {
 // returns newer if the reader must be told about it, and zero otherwise.
 //
 // The reader must be told if this node may reject the original request to write d. The writer would then retry with
-// a higher timestamp, and readers could see d's value, then the newer value, and then d's value again (rule:
-// read-once).
+// a higher timestamp, and readers could see d's value, then the newer value, and then d's value again
+// (rule: read-once).
 func (b *Ballots) newerWriteToReport(token uint64, d, newer vclock.Dot) vclock.Dot {
 	finality := paxos.RetryClassOf(d)
 	mayBeStampedAgain := !d.Strong() && finality != paxos.LowLevel

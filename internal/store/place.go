@@ -109,8 +109,8 @@ func (pl *Place) hasMissedNodeJoins(next *Place) bool {
 }
 
 // Admit returns OK if this node may serve a request for partition p that was sent in the given membership epoch.
-// The node must store the partition, and the partition's owners must not have changed since that epoch (rules:
-// fence, own-only).
+// The node must store the partition, and the partition's owners must not have changed since that epoch
+// (rules: fence, own-only).
 func (pl *Place) Admit(epoch uint64, p int) replica.Status {
 	ownersChangedSince := epoch < pl.Ring.Epoch() && epoch < pl.Ring.Changed(p)
 	switch {

@@ -112,8 +112,8 @@ const (
 	// retry.
 	EpochChanging
 	// Reread means that the record is so old that its key may have been deleted since, and the tombstone purged.
-	// Nothing was written. The caller must first check that the other owners still have the record (rule:
-	// refuse-closed).
+	// Nothing was written. The caller must first check that the other owners still have the record
+	// (rule: refuse-closed).
 	Reread
 	// KeyLeased means that a Paxos round is in progress on the key, and the write would make that round fail.
 	// Nothing was written. Wait for Write.LeaseEnded and retry.
@@ -176,8 +176,8 @@ func (s *Store) ApplyWrite(w *Write) WriteResult {
 }
 
 // needsRetryTracking reports whether this node must remember if rec was ever the key's newest version. Readers may
-// have seen such a write, so a coordinator that retried it with a new timestamp would apply it twice (rule:
-// plain-once).
+// have seen such a write, so a coordinator that retried it with a new timestamp would apply it twice
+// (rule: plain-once).
 //
 // Tracking is needed for last-writer-wins and Paxos writes, even those that arrive by repair, as long as the
 // client's call may still be running.

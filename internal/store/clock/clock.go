@@ -365,8 +365,8 @@ func (c *Clock) raiseCeilingIfNear() error {
 }
 
 // RaiseCeilingAboveLastStamp saves an upper bound just above all timestamps seen so far. It ignores the wall clock,
-// so it is safe to call while that clock may be wrong, before it has been checked against other members (rule:
-// compared-first).
+// so it is safe to call while that clock may be wrong, before it has been checked against other members
+// (rule: compared-first).
 func (c *Clock) RaiseCeilingAboveLast() error {
 	c.saving.Lock()
 	defer c.saving.Unlock()
