@@ -228,9 +228,9 @@ func Restore(dir string, from []string, o *RestoreOptions) error {
 	}
 	cold := o.ColdDir
 	if o.FS == nil || o.FS == vfs.OS {
-		dir = filename.Portable(dir)
-		from = filename.AllPortable(from)
-		cold = filename.Portable(cold)
+		dir = filename.ToPortable(dir)
+		from = filename.ToPortableAll(from)
+		cold = filename.ToPortable(cold)
 	}
 	opts := (&Options{NodeID: o.NodeID, Cluster: o.Cluster, Logger: o.Logger, FS: o.FS}).withDefaults(dir)
 	if err := opts.validate(); err != nil {

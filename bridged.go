@@ -60,7 +60,7 @@ type bridgedOptions struct{ o *Options }
 
 var _ bridge.Options = bridgedOptions{}
 
-func (b bridgedOptions) GiveDoubts(d *settings.Doubts) { b.o.loaderWarnings = d }
+func (b bridgedOptions) GiveDoubts(d *settings.Warnings) { b.o.loaderWarnings = d }
 
 func (b bridgedOptions) UpToFormat(format int) { b.o.maxClusterFormat = format }
 
@@ -73,7 +73,7 @@ func (db *DB) bridged() bridgedDB { return bridgedDB{db} }
 
 func (b bridgedDB) Member() bridge.Member { return b.db }
 
-func (b bridgedDB) Judge() *access.Judge { return b.db.access }
+func (b bridgedDB) Judge() *access.Authorizer { return b.db.access }
 
 func (b bridgedDB) View() *cluster.View { return b.db.cluster.View() }
 

@@ -70,7 +70,7 @@ func (c *Change) checkNames() error {
 //   - ErrAborted if the change was cancelled or overridden.
 func (db *DB) Change(ctx context.Context, c Change) iter.Seq2[Progress, error] {
 	return func(yield func(Progress, error) bool) {
-		change := db.move.NewChange(move.Request(c))
+		change := db.move.NewChange(move.ChangeRequest(c))
 		defer change.Close()
 		for done := false; !done; {
 			var p move.Progress
@@ -119,7 +119,7 @@ func (db *DB) Leave(ctx context.Context) error { return db.runUntilClose(ctx, db
 // name may be reused. If the member is in fact up, it hands its data over as in [DB.Leave]. Remove returns the same
 // errors as [DB.Change].
 func (db *DB) Remove(ctx context.Context, nodeID string) error {
-	change := db.move.NewChange(move.Request{Remove: []string{nodeID}})
+	change := db.move.NewChange(move.ChangeRequest{Remove: []string{nodeID}})
 	change.Insist = true
 	return db.runUntilClose(ctx, change.Finish)
 }
@@ -231,7 +231,7 @@ func (db *DB) Plan(ctx context.Context, change Change) (Plan, error) {
 	if v == nil {
 		return Plan{}, db.cluster.NotReadyError()
 	}
-	next, report, err := (*move.Request)(&change).Plan(v.Epoch)
+	next, report, err := (*move.ChangeRequest)(&change).Plan(v.Epoch)
 	if err != nil {
 		return Plan{}, err
 	}
@@ -250,10 +250,10 @@ func (db *DB) Plan(ctx context.Context, change Change) (Plan, error) {
 	}
 	p.Replicas, p.WantedReplicas = move.CountReplicas(after)
 	p.Bytes, p.Duration = db.estimateMoves(ctx, v, p.Moves)
-	if compared, bytes := move.EstimateComparisons(next); compared > 0 {
+	if compared, bytes := move.EstimateReplicaComparisons(next); compared > 0 {
 		p.Compared = compared
 		p.Bytes = p.Bytes + bytes
-		p.Duration = max(p.Duration, db.move.EstimateDuration(bytes))
+		p.Duration = max(p.Duration, db.move.EstimateStreamingTime(bytes))
 	}
 	if err := run.ContextErr(ctx); err != nil {
 		return Plan{}, err
@@ -268,12 +268,12 @@ func (db *DB) estimateMoves(ctx context.Context, v *cluster.View, moves []ring.M
 	for _, m := range moves {
 		moving.Add(int(m.Partition))
 	}
-	sizes := db.move.EstimateSizes(ctx, v, moving)
+	sizes := db.move.EstimatePartitionSizes(ctx, v, moving)
 	bytesByReceiver := map[string]int64{}
 	for _, m := range moves {
 		bytes += sizes[int(m.Partition)]
 		bytesByReceiver[m.To] += sizes[int(m.Partition)]
-		duration = max(duration, db.move.EstimateDuration(bytesByReceiver[m.To]))
+		duration = max(duration, db.move.EstimateStreamingTime(bytesByReceiver[m.To]))
 	}
 	return bytes, duration
 }
@@ -404,7 +404,7 @@ func (db *DB) Repair(ctx context.Context, opts ...RepairOption) iter.Seq2[Progre
 
 // repairWithNode repairs all partitions shared with node n, and reports whether to continue with the next node.
 func (db *DB) repairWithNode(ctx context.Context, v *cluster.View, n *cluster.Node, yield func(Progress, error) bool) bool {
-	piece := repair.Chunk{Partitions: v.Shared(n.UID)}
+	piece := repair.ExchangeChunk{Partitions: v.Shared(n.UID)}
 	for p := (Progress{Node: n.ID, Total: piece.Partitions.Len()}); p.Partitions < p.Total; {
 		var r repair.ExchangeResult
 		err := db.runUntilClose(ctx, func(ctx context.Context) (err error) {

@@ -148,7 +148,7 @@ func (s clientHandler) scan(ctx context.Context, q *wire.Request) wire.Reply {
 		// q.Number is the token at which to resume. It is 0 only in the first request of a scan.
 		query.ShortFirstPage = true
 		// Check that the cursor belongs to the scanned group, which clients up to version 0.6.0 do not do.
-		err := cursor.CheckGroup(q.Key, string(q.Value))
+		err := cursor.CheckKeyInScannedGroup(q.Key, string(q.Value))
 		if err != nil {
 			return newReply(Item{}, err)
 		}

@@ -291,32 +291,32 @@ func (o *Options) FromEnv() (dir string, err error) {
 	if o == nil {
 		return "", errs.Invalidf("FromEnv needs Options to fill; call it on &kvstore.Options{}")
 	}
-	o.envWarnings = slices.Concat(settings.UnknownVariableWarnings(), settings.ServeOnlyWarnings(), settings.DuplicateSecretWarnings(),
+	o.envWarnings = slices.Concat(settings.UnknownVariableWarnings(), settings.IgnoredVariableWarnings(), settings.DuplicateSecretWarnings(),
 		o.overriddenVariableWarnings())
 	err = errors.Join(o.valuesFromEnv(), o.secretsFromEnv(), o.tlsFromEnv(), o.archiveFromEnv())
 	switch {
 	case err != nil:
 		return "", errs.Invalidf("%w", err)
-	case settings.Variable("CONFIG") != "":
+	case settings.Getenv("CONFIG") != "":
 		return "", errs.Invalidf("KVSTORE_CONFIG names a file that only kvctl reads; give each setting as a variable")
-	case settings.Variable("GRANTS") != "" && o.Grants == nil:
+	case settings.Getenv("GRANTS") != "" && o.Grants == nil:
 		return "", errs.Invalidf("KVSTORE_GRANTS names a file that only kvctl reads; set Options.Grants")
 	case o.Owners > 0 && len(o.Seeds) == 0 && (o.Advertise != "" || o.ClusterKey != nil || o.TLS != nil):
 		return "", errs.Invalidf("KVSTORE_SEEDS is not set, so this instance would serve an empty cluster of its own; set it to the name or the addresses of all instances")
-	case settings.Variable("WEIGHT") != "" && o.Weight == 0 && !o.Proxy:
+	case settings.Getenv("WEIGHT") != "" && o.Weight == 0 && !o.Proxy:
 		return "", errs.Invalidf("KVSTORE_WEIGHT is 0; for a node without data set KVSTORE_PROXY=true")
 	}
-	if o.Expect == 0 && settings.Variable("EXPECT") == "" && !o.Bootstrap {
-		o.Expect = settings.DefaultExpect(o.Seeds, o.Listen, o.Advertise)
+	if o.Expect == 0 && settings.Getenv("EXPECT") == "" && !o.Bootstrap {
+		o.Expect = settings.DefaultExpectedNodes(o.Seeds, o.Listen, o.Advertise)
 	}
-	return cmp.Or(settings.Variable("DIR"), "data"), nil
+	return cmp.Or(settings.Getenv("DIR"), "data"), nil
 }
 
 // overriddenVariableWarnings returns a warning for each environment variable whose option the program has set to a
 // different value.
 func (o *Options) overriddenVariableWarnings() (all []string) {
 	const sentence = "%s is ignored, since the program sets Options.%s to another value; leave one of them out"
-	if settings.Overrides(o.Seeds, "SEEDS", func(s string) ([]string, error) { return settings.List(s), nil }) {
+	if settings.ConflictsWithEnv(o.Seeds, "SEEDS", func(s string) ([]string, error) { return settings.SplitList(s), nil }) {
 		all = append(all, fmt.Sprintf(sentence, "KVSTORE_SEEDS", "Seeds"))
 	}
 	for _, r := range o.optionRows() {
@@ -328,8 +328,8 @@ func (o *Options) overriddenVariableWarnings() (all []string) {
 }
 
 func (o *Options) valuesFromEnv() error {
-	if len(o.Seeds) == 0 && settings.Variable("SEEDS") != "" {
-		o.Seeds = settings.List(settings.Variable("SEEDS"))
+	if len(o.Seeds) == 0 && settings.Getenv("SEEDS") != "" {
+		o.Seeds = settings.SplitList(settings.Getenv("SEEDS"))
 	}
 	var failed []error
 	for _, r := range o.optionRows() {
@@ -343,11 +343,11 @@ func (o *Options) valuesFromEnv() error {
 func (o *Options) secretsFromEnv() error {
 	key := string(o.ClusterKey)
 	err := errors.Join(
-		settings.FillSecret(&key, "CLUSTER_KEY"),
-		settings.FillSecret(&o.ClientToken, "TOKEN"),
-		settings.FillSecret(&o.AdminToken, "ADMIN_TOKEN"),
-		settings.FillSecret(&o.SecondClientToken, "SECOND_TOKEN"),
-		settings.FillSecret(&o.SecondAdminToken, "SECOND_ADMIN_TOKEN"),
+		settings.FillSecretFromEnv(&key, "CLUSTER_KEY"),
+		settings.FillSecretFromEnv(&o.ClientToken, "TOKEN"),
+		settings.FillSecretFromEnv(&o.AdminToken, "ADMIN_TOKEN"),
+		settings.FillSecretFromEnv(&o.SecondClientToken, "SECOND_TOKEN"),
+		settings.FillSecretFromEnv(&o.SecondAdminToken, "SECOND_ADMIN_TOKEN"),
 	)
 	if key != "" {
 		o.ClusterKey = []byte(key)
@@ -360,26 +360,26 @@ func (o *Options) archiveFromEnv() error {
 	a := *cmp.Or(o.Archive, &Archive{})
 	r := *cmp.Or(o.RestoreFrom, &RestoreFrom{})
 	source := func(url string) (Bucket, error) {
-		if a.Bucket != nil && url == settings.Variable("ARCHIVE") {
+		if a.Bucket != nil && url == settings.Getenv("ARCHIVE") {
 			return a.Bucket, nil
 		}
 		return openBucketURL(url, "RestoreFrom")
 	}
 	err := errors.Join(
-		settings.FillSecret(&key, "ARCHIVE_KEY"),
-		settings.FillSecret(&second, "SECOND_ARCHIVE_KEY"),
+		settings.FillSecretFromEnv(&key, "ARCHIVE_KEY"),
+		settings.FillSecretFromEnv(&second, "SECOND_ARCHIVE_KEY"),
 		settings.FillFromEnv(&a.Bucket, "ARCHIVE", func(url string) (Bucket, error) { return openBucketURL(url, "Archive") }),
-		settings.FillFromEnv(&a.Unencrypted, "ARCHIVE_UNENCRYPTED", settings.Bool),
-		settings.FillFromEnv(&a.Keep, "ARCHIVE_KEEP", settings.Duration),
-		settings.FillFromEnv(&a.Every, "ARCHIVE_EVERY", settings.Duration),
+		settings.FillFromEnv(&a.Unencrypted, "ARCHIVE_UNENCRYPTED", settings.ParseBool),
+		settings.FillFromEnv(&a.Keep, "ARCHIVE_KEEP", settings.ParseDuration),
+		settings.FillFromEnv(&a.Every, "ARCHIVE_EVERY", settings.ParseDuration),
 		settings.FillFromEnv(&r.Bucket, "RESTORE_FROM", source),
-		settings.FillFromEnv(&r.At, "AT", settings.Time),
-		settings.FillFromEnv(&r.IfArchived, "IF_ARCHIVED", settings.Bool),
-		settings.FillFromEnv(&r.AllowPartial, "ALLOW_PARTIAL", settings.Bool),
-		settings.FillFromEnv(&r.ClusterID, "CLUSTER_ID", settings.Text),
+		settings.FillFromEnv(&r.At, "AT", settings.ParseTime),
+		settings.FillFromEnv(&r.IfArchived, "IF_ARCHIVED", settings.ParseBool),
+		settings.FillFromEnv(&r.AllowPartial, "ALLOW_PARTIAL", settings.ParseBool),
+		settings.FillFromEnv(&r.ClusterID, "CLUSTER_ID", settings.ParseString),
 	)
 	if a.Keys == nil {
-		a.Keys = settings.Keys(key, second)
+		a.Keys = settings.SecretsToBytes(key, second)
 	}
 	if r.Keys == nil {
 		r.Keys = a.Keys
@@ -392,7 +392,7 @@ func (o *Options) archiveFromEnv() error {
 	}
 	switch {
 	case o.Archive != nil:
-	case settings.IsEmpty("ARCHIVE"):
+	case settings.IsEnvSetToEmpty("ARCHIVE"):
 		o.missingArchiveWarning = "KVSTORE_ARCHIVE is given, but empty, so the node keeps no archive; set it to a URL, or leave it out"
 	case a.Keep != 0 || a.Every != 0 || (o.RestoreFrom == nil && (a.Keys != nil || a.Unencrypted)):
 		o.missingArchiveWarning = "settings of an archive are given without KVSTORE_ARCHIVE, so the node keeps no archive; set that to a URL, or leave them out"
@@ -415,7 +415,7 @@ func openBucketURL(url, option string) (Bucket, error) {
 		return nil, fmt.Errorf("FromEnv needs the program to open this bucket itself: first set the Bucket of Options.%s by s3.Open of contrib/s3",
 			option)
 	}
-	dir, err := settings.Directory(url)
+	dir, err := settings.ParseDirectoryURL(url)
 	if err != nil {
 		return nil, fmt.Errorf("%w, or a bucket as s3://BUCKET/PREFIX", err)
 	}
@@ -424,26 +424,26 @@ func openBucketURL(url, option string) (Bucket, error) {
 
 func (o *Options) tlsFromEnv() (err error) {
 	log := outlet.RecoverPanics(cmp.Or(o.Logger, slog.New(slog.DiscardHandler)))
-	if o.loaderWarnings == nil && settings.Variable("CLIENT_CA")+settings.Variable("TLS_CERT") != "" {
-		o.loaderWarnings = new(settings.Doubts)
+	if o.loaderWarnings == nil && settings.Getenv("CLIENT_CA")+settings.Getenv("TLS_CERT") != "" {
+		o.loaderWarnings = new(settings.Warnings)
 	}
-	if file := settings.Variable("CLIENT_CA"); file != "" && o.ClientCAs == nil && o.GetClientCAs == nil {
-		o.GetClientCAs, err = settings.Authorities(log, o.loaderWarnings, "KVSTORE_CLIENT_CA", file)
+	if file := settings.Getenv("CLIENT_CA"); file != "" && o.ClientCAs == nil && o.GetClientCAs == nil {
+		o.GetClientCAs, err = settings.NewCAReloader(log, o.loaderWarnings, "KVSTORE_CLIENT_CA", file)
 	}
-	ca := settings.Variable("TLS_CA")
-	cert := settings.Variable("TLS_CERT")
-	key := settings.Variable("TLS_KEY")
+	ca := settings.Getenv("TLS_CA")
+	cert := settings.Getenv("TLS_CERT")
+	key := settings.Getenv("TLS_KEY")
 	switch {
 	case err != nil || o.TLS != nil || ca+cert+key == "":
 		return err
 	case cert == "" || key == "":
 		return errors.New("a node with TLS needs a certificate and its key; set both KVSTORE_TLS_CERT and KVSTORE_TLS_KEY")
 	}
-	authorities, err := settings.Authorities(log, o.loaderWarnings, "KVSTORE_TLS_CA", ca)
+	authorities, err := settings.NewCAReloader(log, o.loaderWarnings, "KVSTORE_TLS_CA", ca)
 	if err != nil {
 		return err
 	}
-	certificates, err := settings.Certificates(log, o.loaderWarnings, "KVSTORE_TLS_CERT and KVSTORE_TLS_KEY", cert, key)
+	certificates, err := settings.NewCertificateReloader(log, o.loaderWarnings, "KVSTORE_TLS_CERT and KVSTORE_TLS_KEY", cert, key)
 	if err != nil {
 		return err
 	}

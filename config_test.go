@@ -110,7 +110,7 @@ func TestFromEnvNamesWhatIsOverridden(t *testing.T) {
 
 // Each variable of 'kvctl serve' has an effect on FromEnv, or is named as having none.
 func TestFromEnvIgnoresNoVariableInSilence(t *testing.T) {
-	for _, name := range settings.Names {
+	for _, name := range settings.ServeFlags {
 		if name == "http" || name == "log-level" { // The program may read these itself.
 			continue
 		}
@@ -123,7 +123,7 @@ func TestFromEnvIgnoresNoVariableInSilence(t *testing.T) {
 				return fmt.Sprintf("%v %v %#v %#v", dir, err, o, restore)
 			}
 			without := read()
-			t.Setenv(settings.VariableOf(name), "1")
+			t.Setenv(settings.EnvVarForFlag(name), "1")
 			require.NotEqual(t, without, read())
 		})
 	}

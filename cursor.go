@@ -25,7 +25,7 @@ func (it Item) Cursor() Cursor { return Cursor(cursor.FromKey(it.Key)) }
 // Text returns the cursor in a form for URLs, which has only ASCII letters, digits, '-' and '_'. Convert it back with
 // Cursor(text). The text includes a checksum, but does not hide the key. It is empty for the zero Cursor.
 func (c Cursor) Text() string {
-	key, err := cursor.Key(string(c))
+	key, err := cursor.Decode(string(c))
 	if err != nil {
 		// Return a text that is also invalid. Encoding the corrupt cursor would give it a valid checksum.
 		return cursor.Corrupted
@@ -48,7 +48,7 @@ func (c Cursor) MarshalJSON() ([]byte, error) {
 // UnmarshalText implements [encoding.TextUnmarshaler]. It accepts a key or the result of [Cursor.Text], and returns
 // ErrInvalid if the text is corrupt.
 func (c *Cursor) UnmarshalText(text []byte) error {
-	key, err := cursor.Key(string(text))
+	key, err := cursor.Decode(string(text))
 	if err != nil {
 		return err
 	}
@@ -58,12 +58,12 @@ func (c *Cursor) UnmarshalText(text []byte) error {
 
 // decode returns the key after which a scan of the given prefix resumes.
 func (c Cursor) decode(prefix string) (string, error) {
-	key, err := cursor.Key(string(c))
+	key, err := cursor.Decode(string(c))
 	if err != nil {
 		return "", err
 	}
 	if len(key) > store.MaxKeyBytes {
 		return "", errs.Invalidf("the cursor has %d bytes, which is more than any key; use the cursor of an item", len(key))
 	}
-	return key, cursor.CheckGroup(key, prefix)
+	return key, cursor.CheckKeyInScannedGroup(key, prefix)
 }

@@ -135,10 +135,10 @@ func Retryable(err error) bool {
 	if e, ok := errors.AsType[*ConflictError](err); ok && e.Refused {
 		return false
 	}
-	if errs.Is(err, ErrJoinRefused, errs.Replaced) {
+	if errs.IsAny(err, ErrJoinRefused, errs.Replaced) {
 		return false
 	}
-	return errs.Is(err, ErrConflict, ErrUnavailable, ErrOverloaded, ErrNotReady, ErrClockSkew, context.DeadlineExceeded, ErrPartial, ErrNoSpace)
+	return errs.IsAny(err, ErrConflict, ErrUnavailable, ErrOverloaded, ErrNotReady, ErrClockSkew, context.DeadlineExceeded, ErrPartial, ErrNoSpace)
 }
 
 // A QuorumError explains, replica by replica, why a request did not meet its consistency level. It wraps
@@ -267,7 +267,7 @@ func (db *DB) toPublicError(err error) error {
 		}
 		return &ConflictError{Item: it, outcome: failedOutcome(e.Unknown)}
 	}
-	return errs.ToPublicForKeyCall(err)
+	return errs.ToPublicOrPartial(err)
 }
 
 // batchError combines per-key errors into a BatchError. It returns nil if no key failed.

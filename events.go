@@ -72,12 +72,12 @@ func (i DamageInfo) String() string {
 func (db *DB) RecentLog() []slog.Record { return db.journal.Recent() }
 
 // withAsyncDelivery returns a listener that queues each callback of l on o, and logs any panic.
-func (l *EventListener) withAsyncDelivery(o *outlet.Outlet, log *slog.Logger) *EventListener {
+func (l *EventListener) withAsyncDelivery(o *outlet.CallbackQueue, log *slog.Logger) *EventListener {
 	return &EventListener{MemberChanged: asyncListener(o, log, l.MemberChanged), EpochLearned: asyncListener(o, log, l.EpochLearned),
 		Damaged: asyncListener(o, log, l.Damaged), Healed: asyncListener(o, log, l.Healed), Moved: asyncListener(o, log, l.Moved)}
 }
 
-func asyncListener[Info any](o *outlet.Outlet, log *slog.Logger, listener func(Info)) func(Info) {
+func asyncListener[Info any](o *outlet.CallbackQueue, log *slog.Logger, listener func(Info)) func(Info) {
 	if listener == nil {
 		return nil
 	}

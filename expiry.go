@@ -131,7 +131,7 @@ func (db *DB) deleteExpiredOrReread(ctx context.Context, level Consistency, it I
 		}
 		// Decoding cannot fail, because itemFromReadAtLevel has already decoded the record.
 		set, _ := got.Set()
-		mustRead := it.found && attempt < maxRereads && siblings.LosesSiblingBetween(set, began, db.cluster.Time())
+		mustRead := it.found && attempt < maxRereads && siblings.SiblingExpiresBetween(set, began, db.cluster.Time())
 		mustDelete := !it.found && db.coord.HasJustExpired(key, coord.Level(readAt), got.Record)
 		if !mustRead && !mustDelete {
 			return it, nil

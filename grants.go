@@ -55,7 +55,7 @@ func (db *DB) initAccessControl(log *slog.Logger) error {
 	if o.Audit != nil {
 		log = o.Audit
 	}
-	log, db.audit = outlet.Logger(log)
+	log, db.audit = outlet.NewQueuedLogger(log)
 	db.access = access.New(log, string(o.ClusterKey), o.ClientToken, o.SecondClientToken, o.AdminToken, o.SecondAdminToken)
 	if o.Grants == nil {
 		return nil

@@ -64,7 +64,7 @@ func (db *DB) Health(ctx context.Context) error {
 	}
 	defer db.life.Calls.Leave()
 	err := db.checkHealth(ctx)
-	if access.IsObserver(ctx) {
+	if access.IsMonitoringCall(ctx) {
 		return err
 	}
 	if err == nil {
@@ -275,13 +275,13 @@ func (db *DB) requestPeerReports(deadline time.Time) peerReports {
 		return all
 	}
 	missed := func() error {
-		keeper := db.inspect.HolderOfMissedWrites(v, answers())
+		keeper := db.inspect.FindPeerWithUndeliveredWrites(v, answers())
 		if keeper == "" || db.store.Engine().Refuses() {
 			return nil
 		}
 		return notReadyf("this node has missed writes, which %s has yet to hand over", keeper)
 	}
-	return peerReports{checkMissedWrites: missed, othersRefuseWrites: func() bool { return db.inspect.OthersRefuseWrites(v, answers()) }}
+	return peerReports{checkMissedWrites: missed, othersRefuseWrites: func() bool { return db.inspect.DoHalfOfPeersRefuseWrites(v, answers()) }}
 }
 
 // checkSyncLatency returns an error if the probe's write has taken too long to sync. The argument ownSyncs is the
@@ -292,7 +292,7 @@ func (db *DB) requestPeerReports(deadline time.Time) peerReports {
 func (db *DB) checkSyncLatency(p *healthProbe, took time.Duration, ownSyncs uint64) error {
 	progressing := db.store.Engine().Metrics().Syncs > p.syncsAtStart+ownSyncs && p.previousSyncDuration <= 2*probeSyncTimeout
 	fastEnough := took < probeSyncTimeout || (progressing && took <= 2*probeSyncTimeout)
-	if fastEnough || (took <= db.inspect.WALStallThreshold() && db.inspect.OthersAreSlow(slowPeersTimeout)) {
+	if fastEnough || (took <= db.inspect.WALStallThreshold() && db.inspect.AreHalfOfPeersSlow(slowPeersTimeout)) {
 		return nil
 	}
 	return notReadyf("the log takes %v or more to sync; check the disk", took.Round(time.Millisecond))

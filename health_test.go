@@ -15,7 +15,7 @@ import (
 
 func TestEachFaultIsInTheAdviceAndToldOnce(t *testing.T) {
 	var o Options
-	var doubts settings.Doubts
+	var doubts settings.Warnings
 	bridge.OptionsOf(&o).GiveDoubts(&doubts)
 	db, err := Open("", &o)
 	require.NoError(t, err)

@@ -202,7 +202,7 @@ func (r Resolver) resolveSiblings(key string, set vclock.Set, now time.Time, may
 		items[i] = siblingItem(key, s, vclock.Version{Own: s.Dot})
 	}
 	merged := alive[0]
-	state, err := siblings.MergeStates(alive)
+	state, err := siblings.MergeCRDTs(alive)
 	isState := err == nil && state.Kind() != 0
 	if isState {
 		merged.Value = state.Append(nil)

@@ -336,5 +336,5 @@ func (db *DB) enableStrongCalls(ctx context.Context) error {
 	if db.store.Place().Strong() {
 		return nil
 	}
-	return db.move.EnsureBallotsFormat(ctx)
+	return db.move.EnsurePaxosEnabled(ctx)
 }

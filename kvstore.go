@@ -43,7 +43,7 @@ type DB struct {
 	watches *watch.Hub
 	inspect *inspect.Inspector
 	clients *serve.Server
-	access  *access.Judge
+	access  *access.Authorizer
 	limits  limits.Monitor
 	// closed has capacity 1 and holds the result of Close once the node has closed.
 	closed chan error
@@ -56,9 +56,9 @@ type DB struct {
 	archiveWarning error
 
 	// log and audit queue log lines. They are the same queue unless Options.Audit is set.
-	log, audit *outlet.Outlet
-	journal    outlet.Journal
-	events     outlet.Outlet
+	log, audit *outlet.CallbackQueue
+	journal    outlet.RecentLog
+	events     outlet.CallbackQueue
 
 	probes     healthProbes
 	wasHealthy atomic.Bool
@@ -116,7 +116,7 @@ func startNode(dir string, o *Options) (*DB, error) {
 	if err := db.opts.validate(); err != nil {
 		return nil, err
 	}
-	db.opts.Logger, db.log = outlet.Logger(db.opts.Logger)
+	db.opts.Logger, db.log = outlet.NewQueuedLogger(db.opts.Logger)
 	if err := db.initAccessControl(db.opts.Logger); err != nil {
 		return nil, err
 	}
@@ -167,7 +167,7 @@ func (db *DB) openComponents(dir string, userOptions *Options) (err error) {
 	db.openArchive()
 	ow := owner.New(life, db.store, db.cluster, replies)
 	if db.hints, err = hints.Open(life, db.store, db.cluster, o.HintBytes); err != nil {
-		return errs.FromOpen(dir, err)
+		return errs.FromOpenError(dir, err)
 	}
 	db.move = move.New(life, db.store, db.cluster, db.hints, o.moveConfig(db.store.Dir(), userOptions))
 	db.repair = repair.New(life, db.store, db.cluster, db.hints, db.move, o.repairEvents())

@@ -403,13 +403,13 @@ func (p crdtLocation) stateFromItem(it Item) (crdt.State, error) {
 // mergedState decodes the item's values as CRDTs and merges them.
 func (it *Item) mergedState() (crdt.State, error) {
 	if it.found && it.siblings == nil {
-		return siblings.MergeStates([]vclock.Sibling{{Value: it.Value}})
+		return siblings.MergeCRDTs([]vclock.Sibling{{Value: it.Value}})
 	}
 	values := make([]vclock.Sibling, len(it.siblings))
 	for i := range values {
 		values[i].Value = it.siblings[i].Value
 	}
-	return siblings.MergeStates(values)
+	return siblings.MergeCRDTs(values)
 }
 
 // Counters returns the values of all counters in the map, by name. It can return ErrOverflow and the errors of

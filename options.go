@@ -296,7 +296,7 @@ type Options struct {
 	missingArchiveWarning string
 
 	// loaderWarnings collects warnings from the code that loaded the settings. It may be nil.
-	loaderWarnings *settings.Doubts
+	loaderWarnings *settings.Warnings
 }
 
 // withDefaults returns a copy with every default filled in.
@@ -378,7 +378,7 @@ type optionRow struct {
 // newOptionRow describes an option that is printed as is and parsed from a single environment variable.
 func newOptionRow[T any](name string, field *T, variable string, parse func(string) (T, error)) optionRow {
 	overridden := func() string {
-		if settings.Overrides(*field, variable, parse) {
+		if settings.ConflictsWithEnv(*field, variable, parse) {
 			return settings.VariablePrefix + variable
 		}
 		return ""
@@ -389,45 +389,45 @@ func newOptionRow[T any](name string, field *T, variable string, parse func(stri
 // optionRows lists the options in the order in which String prints them.
 func (o *Options) optionRows() []optionRow {
 	return []optionRow{
-		newOptionRow("NodeID", &o.NodeID, "NODE_ID", settings.Text),
-		newOptionRow("Cluster", &o.Cluster, "CLUSTER", settings.Text),
-		newOptionRow("Listen", &o.Listen, "LISTEN", settings.Text),
-		newOptionRow("Advertise", &o.Advertise, "ADVERTISE", settings.Text),
-		newOptionRow("Zone", &o.Zone, "ZONE", settings.Text),
-		newOptionRow("DataCenter", &o.DataCenter, "DATA_CENTER", settings.Text),
+		newOptionRow("NodeID", &o.NodeID, "NODE_ID", settings.ParseString),
+		newOptionRow("Cluster", &o.Cluster, "CLUSTER", settings.ParseString),
+		newOptionRow("Listen", &o.Listen, "LISTEN", settings.ParseString),
+		newOptionRow("Advertise", &o.Advertise, "ADVERTISE", settings.ParseString),
+		newOptionRow("Zone", &o.Zone, "ZONE", settings.ParseString),
+		newOptionRow("DataCenter", &o.DataCenter, "DATA_CENTER", settings.ParseString),
 		{name: "Seeds", value: o.Seeds},
-		newOptionRow("Expect", &o.Expect, "EXPECT", settings.Int),
-		newOptionRow("Bootstrap", &o.Bootstrap, "BOOTSTRAP", settings.Bool),
-		newOptionRow("Rejoin", &o.Rejoin, "REJOIN", settings.Bool),
-		newOptionRow("Owners", &o.Owners, "OWNERS", settings.Int),
-		newOptionRow("Persistent", &o.Persistent, "PERSISTENT", settings.Bool),
-		newOptionRow("ReplaceAfter", &o.ReplaceAfter, "REPLACE_AFTER", settings.Duration),
-		newOptionRow("StopWithin", &o.StopWithin, "STOP_WITHIN", settings.Duration),
+		newOptionRow("Expect", &o.Expect, "EXPECT", settings.ParseInt),
+		newOptionRow("Bootstrap", &o.Bootstrap, "BOOTSTRAP", settings.ParseBool),
+		newOptionRow("Rejoin", &o.Rejoin, "REJOIN", settings.ParseBool),
+		newOptionRow("Owners", &o.Owners, "OWNERS", settings.ParseInt),
+		newOptionRow("Persistent", &o.Persistent, "PERSISTENT", settings.ParseBool),
+		newOptionRow("ReplaceAfter", &o.ReplaceAfter, "REPLACE_AFTER", settings.ParseDuration),
+		newOptionRow("StopWithin", &o.StopWithin, "STOP_WITHIN", settings.ParseDuration),
 		{name: "Archive", value: o.Archive != nil},
 		{name: "RestoreFrom", value: o.RestoreFrom != nil},
-		newOptionRow("N", &o.N, "REPLICAS", settings.Int),
-		newOptionRow("SloppyQuorum", &o.SloppyQuorum, "SLOPPY_QUORUM", settings.Bool),
+		newOptionRow("N", &o.N, "REPLICAS", settings.ParseInt),
+		newOptionRow("SloppyQuorum", &o.SloppyQuorum, "SLOPPY_QUORUM", settings.ParseBool),
 		newOptionRow("Read", &o.Read, "READ", ParseConsistency),
 		newOptionRow("Write", &o.Write, "WRITE", ParseConsistency),
-		newOptionRow("Conflicts", &o.Conflicts, "CONFLICTS", settings.OneOf(LastWriterWins, KeepSiblings)),
-		newOptionRow("Partitions", &o.Partitions, "PARTITIONS", settings.Int),
-		newOptionRow("Weight", &o.Weight, "WEIGHT", settings.Float),
-		newOptionRow("Proxy", &o.Proxy, "PROXY", settings.Bool),
-		newOptionRow("Sync", &o.Sync, "SYNC", settings.Sync),
-		newOptionRow("MemoryBytes", &o.MemoryBytes, "MEMORY_BYTES", settings.Size),
-		newOptionRow("HintBytes", &o.HintBytes, "HINT_BYTES", settings.Size),
-		newOptionRow("WatchBytes", &o.WatchBytes, "WATCH_BYTES", settings.Size),
-		newOptionRow("MoveBytesPerSecond", &o.MoveBytesPerSecond, "MOVE_BYTES_PER_SECOND", settings.Size),
-		newOptionRow("ColdDir", &o.ColdDir, "COLD_DIR", settings.Text),
-		newOptionRow("ColdAfter", &o.ColdAfter, "COLD_AFTER", settings.Duration),
-		newOptionRow("ColdBottom", &o.ColdBottom, "COLD_BOTTOM", settings.Bool),
-		newOptionRow("Zstd", &o.Zstd, "ZSTD", settings.Bool),
-		newOptionRow("MaxKeyBytes", &o.MaxKeyBytes, "MAX_KEY_BYTES", settings.Size),
-		newOptionRow("MaxValueBytes", &o.MaxValueBytes, "MAX_VALUE_BYTES", settings.Size),
-		newOptionRow("MaxClockOffset", &o.MaxClockOffset, "MAX_CLOCK_OFFSET", settings.Duration),
-		newOptionRow("MaxRequest", &o.MaxRequest, "MAX_REQUEST", settings.Duration),
-		newOptionRow("GossipInterval", &o.GossipInterval, "GOSSIP_INTERVAL", settings.Duration),
-		newOptionRow("SuspectAfter", &o.SuspectAfter, "SUSPECT_AFTER", settings.Duration),
+		newOptionRow("Conflicts", &o.Conflicts, "CONFLICTS", settings.EnumParser(LastWriterWins, KeepSiblings)),
+		newOptionRow("Partitions", &o.Partitions, "PARTITIONS", settings.ParseInt),
+		newOptionRow("Weight", &o.Weight, "WEIGHT", settings.ParseFloat),
+		newOptionRow("Proxy", &o.Proxy, "PROXY", settings.ParseBool),
+		newOptionRow("Sync", &o.Sync, "SYNC", settings.ParseSyncPolicy),
+		newOptionRow("MemoryBytes", &o.MemoryBytes, "MEMORY_BYTES", settings.ParseSize),
+		newOptionRow("HintBytes", &o.HintBytes, "HINT_BYTES", settings.ParseSize),
+		newOptionRow("WatchBytes", &o.WatchBytes, "WATCH_BYTES", settings.ParseSize),
+		newOptionRow("MoveBytesPerSecond", &o.MoveBytesPerSecond, "MOVE_BYTES_PER_SECOND", settings.ParseSize),
+		newOptionRow("ColdDir", &o.ColdDir, "COLD_DIR", settings.ParseString),
+		newOptionRow("ColdAfter", &o.ColdAfter, "COLD_AFTER", settings.ParseDuration),
+		newOptionRow("ColdBottom", &o.ColdBottom, "COLD_BOTTOM", settings.ParseBool),
+		newOptionRow("Zstd", &o.Zstd, "ZSTD", settings.ParseBool),
+		newOptionRow("MaxKeyBytes", &o.MaxKeyBytes, "MAX_KEY_BYTES", settings.ParseSize),
+		newOptionRow("MaxValueBytes", &o.MaxValueBytes, "MAX_VALUE_BYTES", settings.ParseSize),
+		newOptionRow("MaxClockOffset", &o.MaxClockOffset, "MAX_CLOCK_OFFSET", settings.ParseDuration),
+		newOptionRow("MaxRequest", &o.MaxRequest, "MAX_REQUEST", settings.ParseDuration),
+		newOptionRow("GossipInterval", &o.GossipInterval, "GOSSIP_INTERVAL", settings.ParseDuration),
+		newOptionRow("SuspectAfter", &o.SuspectAfter, "SUSPECT_AFTER", settings.ParseDuration),
 		{name: "ClusterKey", value: len(o.ClusterKey) > 0},
 		{name: "TLS", value: o.TLS != nil},
 		{name: "ClientToken", value: o.ClientToken != ""},

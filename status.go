@@ -183,11 +183,11 @@ func (db *DB) Status(ctx context.Context) (Status, error) {
 	asking.Go(func() { s.Archive = db.archiveStatus(ctx, v) })
 	var otherSettings []error
 	asking.Go(func() { otherSettings = db.compareSettings(ctx, v) })
-	conditions, atRisk, noQuorum := db.inspect.PollMemberConditions(ctx, v)
+	conditions, atRisk, noQuorum := db.inspect.PollMemberStatuses(ctx, v)
 	asking.Wait()
 	s.AtRisk = atRisk
 	s.NoQuorum = noQuorum
-	s.EstimatedKeys = db.inspect.EstimateKeysFrom(v, conditions)
+	s.EstimatedKeys = db.inspect.EstimateKeyCountFromStatuses(v, conditions)
 	seen := make([]move.MemberHealth, len(conditions))
 	for i, n := range v.Members {
 		c := &conditions[i]
@@ -211,7 +211,7 @@ func (db *DB) Status(ctx context.Context) (Status, error) {
 		for _, l := range c.Links {
 			s.Links = append(s.Links, Link{n.ID, v.Nodes[l.To].ID, l.Up, l.RoundTrip, l.Sent, l.Received})
 		}
-		if c.OtherGrants {
+		if c.HasDifferentGrants {
 			s.OtherGrants = append(s.OtherGrants, n.ID)
 		}
 	}
@@ -223,7 +223,7 @@ func (db *DB) Status(ctx context.Context) (Status, error) {
 		ownerAnswers := slices.ContainsFunc(s.Members, func(m MemberStatus) bool { return m.Weight > 0 && !m.Silent })
 		archiveIsKnown := s.Archive.Enabled && db.cluster.Ready() && ownerAnswers
 		archiveInDoubt := archiveIsKnown && (s.Archive.RestorableUntil.IsZero() || s.Archive.Fault != "")
-		trouble = cmp.Or(move.WithOwnersOptionAdvice(v, db.move.OperatorAdvice(ctx, v, seen, archiveInDoubt)), trouble)
+		trouble = cmp.Or(move.AddHandoverAdvice(v, db.move.OperatorAdvice(ctx, v, seen, archiveInDoubt)), trouble)
 	}
 	s.Advice = db.buildAdvice(ctx, &s, append([]error{trouble}, otherSettings...)...)
 	return s, nil

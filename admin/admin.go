@@ -71,9 +71,9 @@ type Credentials struct {
 type handler struct {
 	db    *kvstore.DB
 	opts  Options
-	guard web.Guard
+	guard web.Authenticator
 	// keyGuard checks the credentials in Options.Keys. It is nil if the console shows no keys.
-	keyGuard *web.Guard
+	keyGuard *web.Authenticator
 
 	// readSlots is a semaphore for the requests that read whole values, which limits their memory use.
 	readSlots chan struct{}
@@ -88,16 +88,16 @@ func Handler(db *kvstore.DB, o *Options) http.Handler {
 	o = cmp.Or(o, &Options{})
 	db.MeasureLatencies()
 	h := &handler{db: db, opts: *o, readSlots: make(chan struct{}, maxConcurrentReads)}
-	h.guard = web.Guard{
-		Judge:              bridge.JudgeOf(db),
+	h.guard = web.Authenticator{
+		Authorizer:         bridge.JudgeOf(db),
 		Token:              o.Token,
 		SecondToken:        o.SecondToken,
 		Authenticated:      o.Authenticated,
 		RequireCertificate: o.RequireCertificate,
 	}
 	if k := o.Keys; k != nil {
-		h.keyGuard = &web.Guard{
-			Judge:              h.guard.Judge,
+		h.keyGuard = &web.Authenticator{
+			Authorizer:         h.guard.Authorizer,
 			Token:              k.Token,
 			SecondToken:        k.SecondToken,
 			Authenticated:      k.Authenticated,
@@ -143,20 +143,20 @@ func (h *handler) authorize(r *http.Request, class access.Class) (access.Caller,
 	case class == access.Open:
 		return access.Caller{}, nil
 	case class == access.Status:
-		return h.guard.Check(r)
+		return h.guard.Authenticate(r)
 	case h.keyGuard == nil || (class != access.Read && class != access.List):
-		return access.Caller{}, web.Refusal(http.StatusForbidden, "forbidden",
+		return access.Caller{}, web.NewProblem(http.StatusForbidden, "forbidden",
 			wording.Of("this console shows no keys and values{; set admin.Options.Keys|}"))
 	case h.keyGuard.HasToken():
-		return h.keyGuard.Check(r)
+		return h.keyGuard.Authenticate(r)
 	}
 	// No separate token protects the keys, so the caller needs the console's general credentials. In addition, it
 	// must hold an access grant or meet the other requirements of Options.Keys.
-	caller, p := h.guard.Check(r)
+	caller, p := h.guard.Authenticate(r)
 	if p == nil && (caller.Grant() == "" || h.keyGuard.RequireCertificate) {
 		withoutGrants := *h.keyGuard
-		withoutGrants.Judge = access.NewWithoutGrants()
-		_, p = withoutGrants.Check(r)
+		withoutGrants.Authorizer = access.NewWithoutGrants()
+		_, p = withoutGrants.Authenticate(r)
 	}
 	return caller, p
 }
@@ -170,17 +170,17 @@ func requestCaller(r *http.Request) *access.Caller {
 func (h *handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	route, ok := findRoute(r.URL.Path)
 	if !ok {
-		web.Refusal(http.StatusNotFound, "no_route",
+		web.NewProblem(http.StatusNotFound, "no_route",
 			"no such path; there are /livez, /readyz, /status, /metrics and /console/, and with a gateway /kv/{key} and /openapi.json").Send(w)
 		return
 	}
 	if r.Method != http.MethodGet && r.Method != http.MethodHead {
-		web.WrongMethod(w, "GET, HEAD").Send(w)
+		web.MethodNotAllowed(w, "GET, HEAD").Send(w)
 		return
 	}
 	caller, p := h.authorize(r, route.class)
 	if p != nil {
-		h.guard.Refuse(w, r, p)
+		h.guard.Reject(w, r, p)
 		return
 	}
 	// Ignore cancellation, because net/http also cancels the request if the client only closes its sending side.
@@ -194,7 +194,7 @@ const requestTimeout = 30 * time.Second
 
 // writeBody writes a response with a Content-Length, so that the client can detect truncation.
 func writeBody(w http.ResponseWriter, mediaType string, body []byte) {
-	web.SetType(w, mediaType)
+	web.SetContentType(w, mediaType)
 	w.Header().Set("Content-Length", strconv.Itoa(len(body)))
 	_, _ = w.Write(body) // fails only if the client has disconnected
 }
@@ -204,7 +204,7 @@ const plainText = "text/plain; charset=utf-8"
 // serveLivez fails only if the node must be reopened. It ignores a full disk or a lost majority, because a restart
 // fixes neither.
 func (h *handler) serveLivez(w http.ResponseWriter, r *http.Request) {
-	web.SetType(w, plainText)
+	web.SetContentType(w, plainText)
 	now, cancel := context.WithCancel(r.Context())
 	cancel() // so that Ready does not wait
 	if errors.Is(h.db.Ready(now), kvstore.ErrReopen) {
@@ -216,13 +216,13 @@ func (h *handler) serveLivez(w http.ResponseWriter, r *http.Request) {
 }
 
 func (h *handler) serveReadyz(w http.ResponseWriter, r *http.Request) {
-	web.SetType(w, plainText)
+	web.SetContentType(w, plainText)
 	err := h.checkHealth(r.Context())
 	if err == nil {
 		fmt.Fprintln(w, "ok")
 		return
 	}
-	if _, refusal := h.guard.Check(r); refusal != nil {
+	if _, refusal := h.guard.Authenticate(r); refusal != nil {
 		// Hide the reason from unauthenticated callers, because it may name members and files.
 		err = fmt.Errorf("%w; ask with credentials for the reason", kvstore.ErrNotReady)
 	}
@@ -240,12 +240,12 @@ func (h *handler) checkHealth(ctx context.Context) error {
 func (h *handler) serveStatus(w http.ResponseWriter, r *http.Request) {
 	s, err := h.db.Status(r.Context())
 	if err != nil {
-		web.Refusal(http.StatusServiceUnavailable, "closed", err.Error()).Send(w)
+		web.NewProblem(http.StatusServiceUnavailable, "closed", err.Error()).Send(w)
 		return
 	}
 	body, err := json.MarshalIndent(s, "", "  ")
 	if err != nil {
-		web.Refusal(http.StatusInternalServerError, "internal", err.Error()).Send(w)
+		web.NewProblem(http.StatusInternalServerError, "internal", err.Error()).Send(w)
 		return
 	}
 	writeBody(w, web.JSON, append(body, '\n'))

@@ -53,7 +53,7 @@ func (h *handler) serveAsset(w http.ResponseWriter, r *http.Request) {
 func (h *handler) serveConsole(w http.ResponseWriter, r *http.Request) {
 	status := http.StatusOK
 	body := assets()["/console/index.html"]
-	if _, p := h.guard.Check(r); p != nil {
+	if _, p := h.guard.Authenticate(r); p != nil {
 		if p.Status != http.StatusUnauthorized {
 			p.Send(w)
 			return
@@ -61,7 +61,7 @@ func (h *handler) serveConsole(w http.ResponseWriter, r *http.Request) {
 		status = p.Status
 		w.Header().Set("WWW-Authenticate", `Bearer realm="kvstore"`)
 	}
-	web.SetType(w, mediaTypes[".html"])
+	web.SetContentType(w, mediaTypes[".html"])
 	w.Header().Set("Content-Security-Policy", contentPolicy)
 	w.Header().Set("Content-Length", strconv.Itoa(len(body)))
 	w.WriteHeader(status)
@@ -88,13 +88,13 @@ func writeJSON(w http.ResponseWriter, value any, err error) {
 func writeEncodedJSON(w http.ResponseWriter, body []byte, err error) {
 	switch {
 	case errors.Is(err, access.ErrDenied):
-		web.Denied(err).Send(w)
+		web.AccessDeniedProblem(err).Send(w)
 	case errors.Is(err, kvstore.ErrInvalid), errors.Is(err, kvstore.ErrKeyTooLarge):
-		web.Refusal(http.StatusBadRequest, "invalid", trimPackagePrefix(err.Error())).Send(w)
+		web.NewProblem(http.StatusBadRequest, "invalid", trimPackagePrefix(err.Error())).Send(w)
 	case err != nil:
-		web.Refusal(http.StatusServiceUnavailable, "unavailable", trimPackagePrefix(err.Error())).Send(w)
+		web.NewProblem(http.StatusServiceUnavailable, "unavailable", trimPackagePrefix(err.Error())).Send(w)
 	default:
-		web.SetType(w, web.JSON)
+		web.SetContentType(w, web.JSON)
 		w.Header().Set("Cache-Control", "no-store")
 		w.Header().Set("Content-Length", strconv.Itoa(len(body)))
 		_, _ = w.Write(body) // fails only if the client has disconnected

@@ -74,7 +74,7 @@ func newItemPreview(it kvstore.Item, limit int) itemPreview {
 	}
 	value := it.Value
 	if s, ok := itemjson.DecodeCRDT(value); ok {
-		value, _ = json.Marshal(itemjson.Content[itemjson.Text](s)) // cannot fail for numbers and strings
+		value, _ = json.Marshal(itemjson.CRDTContents[itemjson.Text](s)) // cannot fail for numbers and strings
 	}
 	if len(value) > limit {
 		end := limit

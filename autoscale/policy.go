@@ -55,7 +55,7 @@ func (p Policy) withDefaults() Policy {
 	p.CoolDown = cmp.Or(p.CoolDown, 5*time.Minute)
 	p.Interval = cmp.Or(p.Interval, 10*time.Second)
 	p.Timeout = cmp.Or(p.Timeout, 10*time.Minute)
-	p.Logger, _ = outlet.Logger(cmp.Or(p.Logger, slog.New(slog.DiscardHandler)))
+	p.Logger, _ = outlet.NewQueuedLogger(cmp.Or(p.Logger, slog.New(slog.DiscardHandler)))
 	return p
 }
 

@@ -48,7 +48,7 @@ func TestSimStandbys(t *testing.T) {
 		}
 		for i := 0; !ownersAre("n0", "n1", "n2", "n5", "n6"); i++ {
 			key := fmt.Sprint("key", i)
-			_, err := c.Node(0).Put(ctx, key, check.Value(key, i, 50))
+			_, err := c.Node(0).Put(ctx, key, check.NewTestValue(key, i, 50))
 			require.NoError(c.T, err)
 			time.Sleep(50 * time.Millisecond)
 		}

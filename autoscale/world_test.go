@@ -89,7 +89,7 @@ func inWorld(t *testing.T, seed uint64, nodes int, scenario func(w *world)) {
 		w.awaitRest(nodes)
 		for i := range 40 {
 			key := fmt.Sprint("old", i)
-			_, err := c.Node(0).Put(ctx, key, check.Value(key, i, 200), kvstore.All)
+			_, err := c.Node(0).Put(ctx, key, check.NewTestValue(key, i, 200), kvstore.All)
 			require.NoError(c.T, err)
 		}
 		scenario(w)
@@ -161,7 +161,7 @@ func (w *world) load() {
 	w.running.Go(func() {
 		for i := 0; w.busy.Load(); i++ {
 			key := fmt.Sprint("key", i%50)
-			_, _ = w.Node(i%3).Put(ctx, key, check.Value(key, int(w.Now().Milliseconds()), 0))
+			_, _ = w.Node(i%3).Put(ctx, key, check.NewTestValue(key, int(w.Now().Milliseconds()), 0))
 			time.Sleep(100*time.Millisecond + 7)
 		}
 	})

@@ -64,7 +64,7 @@ func (a *Archive) viewAt(ctx context.Context, t time.Time) (*archive.View, error
 	if v, err := c.View(a.cluster, at, 0); err == nil && v.Reached == at {
 		return v, nil
 	}
-	c, err := c.RefreshUntilCovered(ctx, at, run.Now)
+	c, err := c.RefreshUntilRestorable(ctx, at, run.Now)
 	if err != nil {
 		return nil, err
 	}

@@ -89,8 +89,8 @@ func Check(dirs []string, o *Options) (Set, error) {
 	}
 	cold := o.ColdDir
 	if fsys == vfs.OS {
-		dirs = filename.AllPortable(dirs)
-		cold = filename.Portable(cold)
+		dirs = filename.ToPortableAll(dirs)
+		cold = filename.ToPortable(cold)
 	}
 	dirs, err := series.ChooseBackups(fsys, dirs, o.Before)
 	if err != nil {

@@ -115,7 +115,7 @@ func (c *archiveComparer) waitForArchive(ctx context.Context) (*archive.View, er
 	const poll = 200 * time.Millisecond
 	s, known := c.archiveStatus(ctx)
 	now := run.Now()
-	deadline := run.Now().Add(c.archive.catalog.Load().MaxTailInterval() + catchUpTimeout)
+	deadline := run.Now().Add(c.archive.catalog.Load().MaxLogUploadInterval() + catchUpTimeout)
 	if known && !s.RestorableUntil.IsZero() {
 		// Use the cluster's clock instead of this machine's.
 		now = s.RestorableUntil.Add(s.Behind)

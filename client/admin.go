@@ -18,7 +18,7 @@ import (
 // node (see [Client.Node]) if that responds. See [kvstore.DB.Status].
 func (c *Client) Status(ctx context.Context) (s kvstore.Status, err error) {
 	if t := c.members.table.Load(); len(t.routes) > 0 {
-		if s, err = c.Node(cmp.Or(t.routeTo(t.defaultNode), t.routes[0]).Node).Status(ctx); !errs.Is(err, errs.Unavailable, errs.NotReady) {
+		if s, err = c.Node(cmp.Or(t.routeTo(t.defaultNode), t.routes[0]).Node).Status(ctx); !errs.IsAny(err, errs.Unavailable, errs.NotReady) {
 			return s, err
 		}
 	}

@@ -32,10 +32,10 @@ const (
 
 // processSeed seeds the random order in which clients prefer nodes for concurrent writes, unless Options.Seed is
 // set.
-var processSeed = run.Rand(0, "ranks", 0).Uint64()
+var processSeed = run.NewRand(0, "ranks", 0).Uint64()
 
 func nodeRank(node string, seed uint64) uint64 {
-	return run.Mix(cmp.Or(seed, processSeed) ^ ring.Token(node))
+	return run.MixBits(cmp.Or(seed, processSeed) ^ ring.Token(node))
 }
 
 // bundlingState tracks whether the client may bundle writes, that is, send them to one node rather than to each

@@ -185,7 +185,7 @@ func (t *task) roundTrip(r *route, q *wire.Request, p *wire.Reply) error {
 	by := k.mu.answeredBy
 	now := monotonicNow()
 	if a.transportErr != nil {
-		return t.noReplyError(k.routes[by], a.transportErr, mutates && errs.MayHaveActed(a.transportErr))
+		return t.noReplyError(k.routes[by], a.transportErr, mutates && errs.PeerMayHaveExecuted(a.transportErr))
 	}
 	k.routes[by].health.noteReply(now)
 	for i := uint64(0); q.Op == wire.Get && a.Err == nil && i <= by; i++ {

@@ -79,7 +79,7 @@ func Dial(ctx context.Context, seeds []string, o *Options) (*Client, error) {
 	c.members = newMemberTracker(c.life, &c.opts, seeds, c.jitter)
 	c.sweeper.alarm = run.NewSignal()
 	c.recording, _ = c.opts.Transport.(recordingTransport)
-	c.random.Store(run.Rand(o.Seed, "client", 0).Uint64())
+	c.random.Store(run.NewRand(o.Seed, "client", 0).Uint64())
 	c.retries.init(callsPerRetry, initialRetries)
 	c.hedges.init(callsPerHedge, 0)
 	if err := c.connect(ctx); err != nil {
@@ -220,7 +220,7 @@ func (c *Client) Metrics() Metrics {
 	return m
 }
 
-func (c *Client) nextRandom() uint64 { return run.Mix(c.random.Add(1)) }
+func (c *Client) nextRandom() uint64 { return run.MixBits(c.random.Add(1)) }
 
 // jitter returns a random duration between d/2 and d.
 func (c *Client) jitter(d time.Duration) time.Duration {

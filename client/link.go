@@ -48,7 +48,7 @@ func (l *link) reconnectLoop() {
 			l.route.health.unresponsive.Store(true)
 		}
 		// Keep a working connection open, because replies to in-flight calls may still arrive.
-		lost := errs.Is(err, transport.ErrDown, transport.ErrClosed) && !errors.Is(err, transport.ErrLeaving)
+		lost := errs.IsAny(err, transport.ErrDown, transport.ErrClosed) && !errors.Is(err, transport.ErrLeaving)
 		if lost || errors.Is(err, transport.ErrWrongCluster) {
 			peer.Close()
 			lost = true

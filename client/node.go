@@ -156,7 +156,7 @@ func (n Node) AwaitSafeToStop(ctx context.Context) error {
 	known := false
 	return run.Poll(ctx, func() (waiting, failed error) {
 		s, err := n.Status(ctx)
-		if (errors.Is(err, errs.Invalid) && !known) || errs.Is(err, ErrDenied, errs.Closed) {
+		if (errors.Is(err, errs.Invalid) && !known) || errs.IsAny(err, ErrDenied, errs.Closed) {
 			return nil, err
 		}
 		if err != nil {

@@ -241,7 +241,7 @@ func (t *routingTable) newUnreachableError(summary string, waitErr error) error 
 		return waitErr
 	}
 	for _, err := range t.addrErrors {
-		if len(t.routes) == 0 && errs.Is(err, transport.ErrBadToken, transport.ErrNoClients) {
+		if len(t.routes) == 0 && errs.IsAny(err, transport.ErrBadToken, transport.ErrNoClients) {
 			return fmt.Errorf("%w: %w", ErrDenied, err)
 		}
 		if len(t.routes) == 0 && errors.Is(err, ErrDenied) {

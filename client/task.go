@@ -122,7 +122,7 @@ func (t *task) runWithRetries(attempt func(*route) error) error {
 
 // isTransient reports whether a request that failed with err might succeed later or on another node.
 func isTransient(err error) bool {
-	return err != nil && errs.Is(err, errs.Unavailable, errs.Overloaded, errs.NotReady, errs.ClockSkew, errs.Partial, errs.Timeout)
+	return err != nil && errs.IsAny(err, errs.Unavailable, errs.Overloaded, errs.NotReady, errs.ClockSkew, errs.Partial, errs.Timeout)
 }
 
 // isSafeToRetry reports whether err is transient, is not a timeout, and guarantees that the request had no effect.
@@ -172,7 +172,7 @@ func (t *task) awaitRoute() (*route, error) {
 func (t *task) noReplyError(r *route, cause error, mayHaveApplied bool) error {
 	kind := errs.Unavailable
 	switch remote, refused := errors.AsType[*transport.RemoteError](cause); {
-	case errs.Is(cause, errs.Timeout, transport.ErrDeadline):
+	case errs.IsAny(cause, errs.Timeout, transport.ErrDeadline):
 		kind = errs.Timeout
 	case errors.Is(cause, context.Canceled):
 		kind = context.Canceled
@@ -183,7 +183,7 @@ func (t *task) noReplyError(r *route, cause error, mayHaveApplied bool) error {
 	case errors.Is(cause, transport.ErrBusy):
 		kind = errs.Overloaded
 	case refused:
-		kind = errs.FromCall(cause)
+		kind = errs.FromRPCError(cause)
 	default:
 		t.isRedirect = true
 	}

@@ -98,16 +98,16 @@ func newDeadlineSemaphore(n int) deadlineSemaphore {
 
 func (p deadlineSemaphore) acquire(ctx context.Context, deadline time.Time) error {
 	halfway := deadline.Add(run.Since(deadline) / 2)
-	err := p.slots.LockBefore(ctx, halfway)
+	err := p.slots.LockWithDeadline(ctx, halfway)
 	if err == nil {
 		return nil
 	}
-	err = p.lateWaiterGate.LockBefore(ctx, deadline)
+	err = p.lateWaiterGate.LockWithDeadline(ctx, deadline)
 	if err != nil {
 		return err
 	}
 	defer p.lateWaiterGate.Unlock()
-	return p.slots.LockBefore(ctx, deadline)
+	return p.slots.LockWithDeadline(ctx, deadline)
 }
 
 func (p deadlineSemaphore) release() { p.slots.Unlock() }

@@ -251,7 +251,7 @@ func (w *watcher) applyUpdate(n *watchUpdate, states []*watch.State[*wire.Item],
 
 // needsOperatorAction reports whether err keeps a watch stale until an operator acts. The watch still retries, because
 // the fix may be made on the nodes.
-func needsOperatorAction(err error) bool { return errs.Is(err, ErrDenied, errs.Replaced) }
+func needsOperatorAction(err error) bool { return errs.IsAny(err, ErrDenied, errs.Replaced) }
 
 func laterTime(a, b time.Time) time.Time {
 	if a.After(b) {

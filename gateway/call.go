@@ -147,7 +147,7 @@ func (c *call) bodyError(err error) error {
 		return fmt.Errorf("%w: a body may have %d bytes", kvstore.ErrValueTooLarge, c.handler.opts.MaxBodyBytes)
 	}
 	if e, ok := errors.AsType[net.Error](err); ok && e.Timeout() {
-		return web.Refusal(http.StatusRequestTimeout, "slow_body",
+		return web.NewProblem(http.StatusRequestTimeout, "slow_body",
 			fmt.Sprintf("the body did not arrive within %v", c.handler.opts.Patience))
 	}
 	return invalidf("the body is incomplete: %v", err)
@@ -178,7 +178,7 @@ func (c *call) sendHeader(status int, mediaType string, n int) bool {
 		c.w.Header().Set("Content-Length", strconv.Itoa(n))
 		c.extendWriteDeadline()
 	}
-	web.SetType(c.w, mediaType)
+	web.SetContentType(c.w, mediaType)
 	c.w.WriteHeader(status)
 	return c.r.Method != http.MethodHead
 }

@@ -180,5 +180,5 @@ func (c *call) preconditionFailed(it kvstore.Item) error {
 	if !it.Found() {
 		message = "the key has no value, and If-Match asks for one; to create it send If-None-Match: *"
 	}
-	return web.Refusal(http.StatusPreconditionFailed, "precondition_failed", message)
+	return web.NewProblem(http.StatusPreconditionFailed, "precondition_failed", message)
 }

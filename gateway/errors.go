@@ -65,7 +65,7 @@ func problemFromError(err error) *web.Problem {
 	}
 	_, isBatch := errors.AsType[*kvstore.BatchError](err)
 	if errors.Is(err, access.ErrDenied) && !isBatch {
-		return web.Denied(err)
+		return web.AccessDeniedProblem(err)
 	}
 	p := &web.Problem{
 		Status: http.StatusInternalServerError, Code: "internal", Message: err.Error(), Outcome: kvstore.OutcomeOf(err).String(),
@@ -94,5 +94,5 @@ func invalidf(format string, a ...any) error {
 }
 
 func notImplemented(why string) error {
-	return web.Refusal(http.StatusNotImplemented, "not_implemented", why)
+	return web.NewProblem(http.StatusNotImplemented, "not_implemented", why)
 }

@@ -83,7 +83,7 @@ func (o *Options) withDefaults() Options {
 type handler struct {
 	kv       kvstore.KV
 	opts     Options
-	guard    web.Guard
+	guard    web.Authenticator
 	buffered *room.Budget // enforces Options.MaxBufferedBytes
 	pauses   *pause.Watch
 	watches  watchRegistry
@@ -97,8 +97,8 @@ type handler struct {
 func newHandler(kv kvstore.KV, o Options) *handler {
 	return &handler{
 		kv: kv, opts: o, buffered: room.NewBudget(o.MaxBufferedBytes), pauses: pause.NewWatch(),
-		guard: web.Guard{
-			Judge:              bridge.JudgeOf(kv),
+		guard: web.Authenticator{
+			Authorizer:         bridge.JudgeOf(kv),
 			Token:              o.Token,
 			SecondToken:        o.SecondToken,
 			Authenticated:      o.Authenticated,
@@ -128,7 +128,7 @@ func (h *handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 	route, key := findRoute(r.URL.Path)
 	if route == nil && h.opts.Next != nil && !isRouteAfterCleaning(r.URL) {
-		if _, refusal := h.guard.Check(r); conn != nil && refusal == nil {
+		if _, refusal := h.guard.Authenticate(r); conn != nil && refusal == nil {
 			// Try to protect the connection from eviction, but serve the request either way.
 			h.conns.markInUse(conn)
 		}
@@ -136,7 +136,7 @@ func (h *handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	h.counts.requests.Add(1)
-	caller, admitted := h.guard.Admit(w, r)
+	caller, admitted := h.guard.AuthenticateOrReject(w, r)
 	if !admitted {
 		h.counts.unauthorized.Add(1)
 		return

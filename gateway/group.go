@@ -22,7 +22,9 @@ func joinKey(group *jsonBytes, name string) string {
 }
 
 // splitKey is the inverse of joinKey.
-func splitKey(key string) (group *jsonBytes, name jsonBytes) { return itemjson.Split[jsonBytes](key) }
+func splitKey(key string) (group *jsonBytes, name jsonBytes) {
+	return itemjson.SplitGroupKey[jsonBytes](key)
+}
 
 // urlPathForKey returns the URL suffix that names key after a route such as /kv/.
 func urlPathForKey(key string) string {
@@ -51,7 +53,7 @@ func (p *params) scanOptions() ([]kvstore.ScanOption, error) {
 			return nil, invalidf("give a group or a prefix, not both")
 		}
 		opts = append(opts, kvstore.Group(*p.group))
-		if cursorGroup == nil && cursor.IsName(p.cursor, string(*p.group)) {
+		if cursorGroup == nil && cursor.IsNameInGroup(p.cursor, string(*p.group)) {
 			cursorGroup = p.group
 		}
 	}

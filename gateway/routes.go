@@ -110,7 +110,7 @@ func (c *call) serve(r *route) error {
 		op, ok = r.methods[http.MethodGet]
 	}
 	if !ok {
-		return web.WrongMethod(c.w, r.allowedMethods())
+		return web.MethodNotAllowed(c.w, r.allowedMethods())
 	}
 	if err := c.checkHeaders(); err != nil {
 		return err
@@ -143,7 +143,7 @@ func (c *call) handleUnknownPath() error {
 	r, _ := findRoute("/" + strings.TrimLeft(p, "/"))
 	dots := strings.Contains(p+"/", "/./") || strings.Contains(p+"/", "/../")
 	if mounted := !strings.HasPrefix(c.r.RequestURI, "//"); r == nil || dots || mounted {
-		return web.Refusal(http.StatusNotFound, "no_route", "no such path; keys are at /kv/{key}, "+
+		return web.NewProblem(http.StatusNotFound, "no_route", "no such path; keys are at /kv/{key}, "+
 			"or at /kv/?key={key} if they have . or .. between slashes, and /openapi.json lists the rest")
 	}
 	c.w.Header().Set("Location", "/"+strings.TrimLeft(c.r.RequestURI, "/"))
@@ -158,10 +158,10 @@ func (c *call) checkHeaders() error {
 	case h["Content-Range"] != nil:
 		return invalidf("a part of a value cannot be written; send all of it, without Content-Range")
 	case !c.r.ProtoAtLeast(1, 1) && h["Content-Length"] == nil && c.r.Method != http.MethodDelete:
-		return web.Refusal(http.StatusLengthRequired, "length_required", "HTTP/1.0 has no body without Content-Length; send that header")
+		return web.NewProblem(http.StatusLengthRequired, "length_required", "HTTP/1.0 has no body without Content-Length; send that header")
 	case slices.ContainsFunc(h["Content-Encoding"], func(e string) bool { return !strings.EqualFold(e, "identity") }):
 		c.w.Header().Set("Accept-Encoding", "identity")
-		return web.Refusal(http.StatusUnsupportedMediaType, "unsupported_encoding",
+		return web.NewProblem(http.StatusUnsupportedMediaType, "unsupported_encoding",
 			"bodies are taken as they are; leave Content-Encoding out")
 	}
 	return nil

@@ -33,7 +33,7 @@ type ndjsonStream struct {
 // for a complete one.
 func (c *call) streamResponse(produce func(*ndjsonStream) error) error {
 	s := &ndjsonStream{call: c}
-	web.SetType(c.w, "application/x-ndjson")
+	web.SetContentType(c.w, "application/x-ndjson")
 	// Clear the write deadline, so that a slow store does not cause a timeout. Each write sets its own deadline.
 	c.setWriteDeadline(time.Time{})
 	err := s.runUntilDisconnect(produce)

@@ -159,12 +159,12 @@ func (s *eventStream) recheckAccess() error {
 
 // waitForRevocation blocks until the caller loses permission to watch or ctx is done.
 func (s *eventStream) waitForRevocation(ctx context.Context) {
-	for changed := s.handler.guard.Judge.Changed(); s.recheckAccess() == nil; {
+	for changed := s.handler.guard.Authorizer.Changed(); s.recheckAccess() == nil; {
 		select {
 		case <-ctx.Done():
 			return
 		case <-changed:
-			changed = s.handler.guard.Judge.Changed()
+			changed = s.handler.guard.Authorizer.Changed()
 		}
 	}
 	// Interrupt any write that is blocked on a client that has stopped reading.
@@ -272,7 +272,7 @@ func (s *eventStream) writeEvent(head string, data jsonTemplate, flush bool) err
 	defer s.mu.Unlock()
 	if !s.mu.headerSent {
 		s.mu.headerSent = true
-		web.SetType(s.w, "text/event-stream")
+		web.SetContentType(s.w, "text/event-stream")
 		// Without this header, nginx buffers the events.
 		s.w.Header().Set("X-Accel-Buffering", "no")
 	}

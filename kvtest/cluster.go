@@ -42,7 +42,7 @@ type Cluster struct {
 	history struct {
 		sync.Mutex
 		ops               []Op
-		recordedMutations []check.Change // mutations of counters, sets and maps
+		recordedMutations []check.CRDTChange // mutations of counters, sets and maps
 	}
 }
 

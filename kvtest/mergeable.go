@@ -66,13 +66,13 @@ func (m recordingMutator) record(
 	c.history.Lock()
 	defer c.history.Unlock()
 	c.history.recordedMutations = append(c.history.recordedMutations,
-		check.Change{Key: key, Mutation: change, Start: op.Start, End: op.End, Outcome: op.Outcome, Err: op.Err})
+		check.CRDTChange{Key: key, Mutation: change, Start: op.Start, End: op.End, Outcome: op.Outcome, Err: op.Err})
 	return err
 }
 
 // recordedMutations returns all mutations of counters, sets and maps, and the keys to which a mutation may have
 // been applied.
-func (c *Cluster) recordedMutations() (all []check.Change, keys map[string]bool) {
+func (c *Cluster) recordedMutations() (all []check.CRDTChange, keys map[string]bool) {
 	c.history.Lock()
 	defer c.history.Unlock()
 	keys = map[string]bool{}
@@ -98,7 +98,7 @@ func mayDiscardMutations(o *Op, now time.Duration) bool {
 
 // checkMergeables verifies the final states of counters, sets and maps against their mutations. otherOps holds all
 // other recorded calls.
-func (c *Cluster) checkMergeables(nodes []*Node, changes []check.Change, otherOps []Op) []Violation {
+func (c *Cluster) checkMergeables(nodes []*Node, changes []check.CRDTChange, otherOps []Op) []Violation {
 	final := map[string]crdt.State{}
 	unread := map[string]error{}
 	for i, change := range changes {

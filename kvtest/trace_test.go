@@ -31,7 +31,7 @@ func chaos(c *Cluster, clients, calls int) {
 				case p < 5:
 					_, _ = n.Get(ctx, key)
 				case p < 9:
-					_, _ = n.Put(ctx, key, check.Value(key, i*calls+j, 100))
+					_, _ = n.Put(ctx, key, check.NewTestValue(key, i*calls+j, 100))
 				default:
 					_ = n.Delete(ctx, key)
 				}

@@ -62,7 +62,7 @@ func (a *arrival) enterGate(ctx context.Context, kv kvstore.KV, name string) err
 	if first {
 		return nil
 	}
-	err := g.slots.LockBefore(ctx, run.Forever)
+	err := g.slots.LockWithDeadline(ctx, run.Forever)
 	a.hasSlot = err == nil
 	return err
 }

@@ -207,7 +207,7 @@ func (l *Lock) Release(ctx context.Context) error {
 
 // deleteKeyOnce deletes the lock's key, unless an earlier call has already done so.
 func (l *Lock) deleteKeyOnce(ctx context.Context, version kvstore.Version) error {
-	if err := l.releasing.LockBefore(ctx, run.Forever); err != nil {
+	if err := l.releasing.LockWithDeadline(ctx, run.Forever); err != nil {
 		return err
 	}
 	defer l.releasing.Unlock()

@@ -233,7 +233,7 @@ func (q *queue) addOrRenewEntry(ctx context.Context) (congested bool) {
 		q.listed = true
 		q.renewedAt = time.Time{}
 	}
-	return errs.Is(err, context.DeadlineExceeded, kvstore.ErrOverloaded)
+	return errs.IsAny(err, context.DeadlineExceeded, kvstore.ErrOverloaded)
 }
 
 // rebuild drops all other waiters from the queue, and gives the live ones time to enter again.

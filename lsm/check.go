@@ -57,8 +57,8 @@ func Check(dir string) (Report, error) { return CheckFS(vfs.OS, dir) }
 // if the tree has cold tables and no cold directory is given.
 func CheckFS(fsys vfs.FS, dir string, cold ...string) (Report, error) {
 	if fsys == vfs.OS {
-		dir = filename.Portable(dir)
-		cold = filename.AllPortable(cold)
+		dir = filename.ToPortable(dir)
+		cold = filename.ToPortableAll(cold)
 	}
 	lock, err := fsys.Lock(path.Join(dir, base.LockName))
 	if err != nil {

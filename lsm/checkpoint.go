@@ -416,8 +416,8 @@ func (b *incrementalBackup) hasIntactTable(m table.Meta) (bool, error) {
 // report has Problems. The cold directory may be "".
 func Inspect(fsys vfs.FS, dir, cold string) (_ Report, system []Record, err error) {
 	if fsys == vfs.OS {
-		dir = filename.Portable(dir)
-		cold = filename.Portable(cold)
+		dir = filename.ToPortable(dir)
+		cold = filename.ToPortable(cold)
 	}
 	names, err := fsys.List(dir)
 	if err != nil {

@@ -55,7 +55,7 @@ func (t *Tree) logLoop() {
 
 // commitYielders lets logLoop yield the CPU before a commit, so that more writers can join the commit group.
 // Yielding is suspended while it takes too long.
-type commitYielders struct{ goroutines, threads work.Courtesy }
+type commitYielders struct{ goroutines, threads work.AdaptiveYielder }
 
 // awaitSyncCommitGroup blocks until there is a group to commit under SyncAlways, or logLoop is signalled.
 func (t *Tree) awaitSyncCommitGroup(yields *commitYielders) {

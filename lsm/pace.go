@@ -118,7 +118,7 @@ type pacingState struct {
 	waiting backlogAgeTracker
 	readers readActivity
 	// yielder is shared by flushes and compactions to yield the processor.
-	yielder work.Courtesy
+	yielder work.AdaptiveYielder
 	// firstLimit is the size limit of the first memtable after Open or an explicit flush. See Options.Stagger.
 	firstLimit int64
 }
@@ -309,7 +309,7 @@ func (t *Tree) backgroundPause(worked time.Duration) time.Duration {
 		return t.o.Rest(worked)
 	}
 	load := pace.Load{HasActiveCallers: !t.activity.idle.Load() || t.projectedMemtableFillTime() > 0}
-	return pace.Decide(load, pace.Routine, 0).PauseAfter(worked)
+	return pace.RateLimitFor(load, pace.Routine, 0).PauseAfter(worked)
 }
 
 // newSamplingPacer returns the pacer for sampling version v. It does not pause while space is short, or once a

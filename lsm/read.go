@@ -473,7 +473,7 @@ func (t *Tree) Prefetch(tokens ...uint64) {
 		// and the immutable memtables.
 		if read := v.mems[0].readBits.Load(); read != nil {
 			for _, token := range tokens {
-				prefetch.Word(read.Word(v.mems[0].readBitIndex(token)))
+				prefetch.ForRead(read.Word(v.mems[0].readBitIndex(token)))
 			}
 			mems = v.mems
 		}

@@ -26,7 +26,7 @@ type writeCoalescer struct {
 	// releases counts the calls of releaseHold since the delayed writes were last resumed.
 	releases atomic.Uint32
 	// yielder yields the processor to other goroutines. All connections of the endpoint share it.
-	yielder run.Courtesy
+	yielder run.AdaptiveYielder
 }
 
 // These constants limit how long a write is delayed for batching: for maxCoalesceReleases calls of Mux.Release, or

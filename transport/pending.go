@@ -133,7 +133,7 @@ func (r *callRing) storeInFreeSlot(c Completion, tag uint64, deadline int64) (ui
 		s.deadline.Store(deadline)
 		s.id.Store(id)
 		if next := r.slot(id + 1); next != nil {
-			prefetch.ToWrite(next)
+			prefetch.ForWrite(next)
 		}
 		if u := &r.used[id&mask/blockSlots]; !u.Load() {
 			u.Store(true)

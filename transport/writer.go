@@ -194,7 +194,7 @@ func (w *frameWriter) enqueueFrame(head, body []byte, queueOnly, canRetry bool) 
 		return false, ErrBusy
 	}
 	w.mu.buf = appendFrame(w.mu.buf, sum, head, body)
-	prefetch.ToAppend(w.mu.buf, size)
+	prefetch.ForAppend(w.mu.buf, size)
 	w.mu.frames++
 	w.updateSharedUsageLocked()
 	if queueOnly || w.mu.writing || w.mu.nc == nil || w.readerWillFlush.Load() {

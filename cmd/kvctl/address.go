@@ -47,7 +47,7 @@ func defaultExpectedNodes(o *kvstore.Options) int {
 	if o.Bootstrap {
 		return 0
 	}
-	return settings.DefaultExpect(o.Seeds, o.Listen, o.Advertise)
+	return settings.DefaultExpectedNodes(o.Seeds, o.Listen, o.Advertise)
 }
 
 func isAddress(addr string) bool {

@@ -29,7 +29,7 @@ func openBucket(flag, url string) (kvstore.Bucket, error) {
 	if strings.HasPrefix(url, "s3://") {
 		return s3.Open(url)
 	}
-	dir, err := settings.Directory(url)
+	dir, err := settings.ParseDirectoryURL(url)
 	if err != nil {
 		return nil, usagef("%s takes %s; %v", flag, urlForms, err)
 	}
@@ -68,7 +68,7 @@ func (a *archiveFlags) keys() ([][]byte, error) {
 	if a.unencrypted == (a.key != "") {
 		return nil, usagef("an archive needs either --archive-key-file, with a random secret of 32 bytes or more, or --archive-unencrypted")
 	}
-	return settings.Keys(a.key, a.secondKey), nil
+	return settings.SecretsToBytes(a.key, a.secondKey), nil
 }
 
 func (a *archiveFlags) openArchive(ctx context.Context, flag, url string) (*backup.Archive, error) {
@@ -101,7 +101,7 @@ func (c *archiveConfig) addFlags(f *pflag.FlagSet) {
 	f.DurationVar(&c.archive.Every, "archive-every", 0, "the time between uploads (default 1s)")
 	f.StringVar(&c.from, "restore-from", "",
 		"give a new cluster the data of the archive at this `URL`, or of the backups in this directory")
-	f.Var(newParsedFlag(&c.restore.At, "time", settings.Time), "at",
+	f.Var(newParsedFlag(&c.restore.At, "time", settings.ParseTime), "at",
 		"with --restore-from: the time to go back to, such as 2026-01-02T09:00:00Z (default the latest)")
 	f.BoolVar(&c.restore.IfArchived, "if-archived", false, "with --restore-from: start empty if the archive is")
 	f.BoolVar(&c.restore.AllowPartial, "allow-partial", false,
@@ -134,7 +134,7 @@ func (c *archiveConfig) apply(o *kvstore.Options) (err error) {
 	if c.restore.Backups != nil {
 		return nil
 	}
-	c.restore.Keys = settings.Keys(c.key, c.secondKey)
+	c.restore.Keys = settings.SecretsToBytes(c.key, c.secondKey)
 	c.restore.Bucket, err = openBucket("--restore-from", c.from)
 	return err
 }
@@ -142,7 +142,7 @@ func (c *archiveConfig) apply(o *kvstore.Options) (err error) {
 // backupDirsAt returns the per-node backup directories that a path or URL refers to, or nil if it refers to an
 // archive.
 func backupDirsAt(source string) []string {
-	dir, err := settings.Directory(source)
+	dir, err := settings.ParseDirectoryURL(source)
 	if !isURL(source) {
 		dir = source
 		err = nil

@@ -20,13 +20,13 @@ func parseAutoscalePolicy(text string) (_ *autoscale.Policy, err error) {
 		"max": &p.Max, "calls": &p.Calls, "bytes": &p.Bytes, "cpu": &p.CPU, "queuedelay": &p.QueueDelay, "disk": &p.Disk,
 		"growafter": &p.GrowAfter, "shrinkafter": &p.ShrinkAfter, "cooldown": &p.CoolDown, "interval": &p.Interval,
 	}
-	for _, pair := range settings.List(text) {
+	for _, pair := range settings.SplitList(text) {
 		name, value, _ := strings.Cut(pair, "=")
 		switch field := fields[settings.NormalizeName(name)].(type) {
 		case *int:
-			*field, err = settings.Int(value)
+			*field, err = settings.ParseInt(value)
 		case *time.Duration:
-			*field, err = settings.Duration(value)
+			*field, err = settings.ParseDuration(value)
 		case *autoscale.Band:
 			*field, err = parseBand(value)
 		default:
@@ -44,8 +44,8 @@ func parseAutoscalePolicy(text string) (_ *autoscale.Policy, err error) {
 
 func parseBand(text string) (autoscale.Band, error) {
 	first, second, _ := strings.Cut(text, ":")
-	low, badLow := settings.Float(first)
-	high, badHigh := settings.Float(second)
+	low, badLow := settings.ParseFloat(first)
+	high, badHigh := settings.ParseFloat(second)
 	if badLow != nil || badHigh != nil {
 		return autoscale.Band{}, fmt.Errorf("%q is not a low and a high mark, such as 0.25:0.6", text)
 	}

@@ -40,7 +40,7 @@ type config struct {
 	// pendingWarnings holds warnings about the settings that have not been logged yet.
 	pendingWarnings []string
 	// statusWarnings holds the warnings that the node's status reports.
-	statusWarnings settings.Doubts
+	statusWarnings settings.Warnings
 }
 
 // flags returns the flags of 'kvctl serve'. Node options default to zero, so that the library applies its own
@@ -96,9 +96,9 @@ func (c *config) flags() *pflag.FlagSet {
 	f.BoolVar(&o.Proxy, "proxy", false, "hold no data, only coordinate")
 	f.Var(levelFlag(&o.Read), "read", "the level of reads that name none (default quorum)")
 	f.Var(levelFlag(&o.Write), "write", "the level of writes that name none (default quorum)")
-	f.Var(newParsedFlag(&o.Conflicts, "rule", settings.OneOf(kvstore.LastWriterWins, kvstore.KeepSiblings)), "conflicts",
+	f.Var(newParsedFlag(&o.Conflicts, "rule", settings.EnumParser(kvstore.LastWriterWins, kvstore.KeepSiblings)), "conflicts",
 		"last-writer-wins (the default) or keep-siblings")
-	f.Var(newParsedFlag(&o.Sync, "when", settings.Sync), "sync", "sync the log always (the default), never, or at an interval such as 1s")
+	f.Var(newParsedFlag(&o.Sync, "when", settings.ParseSyncPolicy), "sync", "sync the log always (the default), never, or at an interval such as 1s")
 
 	f.Var(sizeFlag(&o.MemoryBytes), "memory-bytes", "the budget for caches and buffers (default a quarter of memory, at most 1GiB)")
 	f.Var(sizeFlag(&o.WatchBytes), "watch-bytes", "memory for the keys and values that are watched at this node (default 64MiB)")

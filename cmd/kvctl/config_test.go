@@ -153,7 +153,7 @@ func TestVariablesMeanTheSameToTheLibrary(t *testing.T) {
 			var c config
 			require.NoError(t, setFlagsFromEnv(c.flags()))
 			require.NoError(t, c.archive.apply(&c.node))
-			if settings.ServeOnlyWarnings() != nil { // The library warns of such a variable, so it must set no option here either.
+			if settings.IgnoredVariableWarnings() != nil { // The library warns of such a variable, so it must set no option here either.
 				t.Setenv(envVariableOf(f), "")
 			}
 			var o kvstore.Options
@@ -169,5 +169,5 @@ func TestVariablesMeanTheSameToTheLibrary(t *testing.T) {
 func TestEachFlagHasAKnownVariable(t *testing.T) {
 	var names []string
 	new(config).flags().VisitAll(func(f *pflag.Flag) { names = append(names, f.Name) })
-	require.ElementsMatch(t, names, settings.Names)
+	require.ElementsMatch(t, names, settings.ServeFlags)
 }

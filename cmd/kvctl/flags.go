@@ -46,14 +46,14 @@ func registerFlagCompletions(cmd *cobra.Command) {
 // listFlag returns a repeatable flag for addresses separated by commas or spaces.
 func listFlag(to *[]string) pflag.Value {
 	return newParsedFlag(to, "list", func(s string) ([]string, error) {
-		return append(*to, settings.List(s)...), nil
+		return append(*to, settings.SplitList(s)...), nil
 	})
 }
 
 // addSecretFlags adds the flags --name and --name-file, which set the same secret.
 func addSecretFlags(f *pflag.FlagSet, to *string, name, usage string) {
 	f.StringVar(to, name, "", usage)
-	f.Var(newParsedFlag(to, "file", settings.Secret), name+"-file", "read --"+name+" from a file, which keeps it out of the process list")
+	f.Var(newParsedFlag(to, "file", settings.ReadSecretFile), name+"-file", "read --"+name+" from a file, which keeps it out of the process list")
 }
 
 func levelChoices() (names []string) {
@@ -67,4 +67,6 @@ func levelFlag(to *kvstore.Consistency) pflag.Value {
 	return newParsedFlag(to, "level", kvstore.ParseConsistency)
 }
 
-func sizeFlag[T int | int64](to *T) pflag.Value { return newParsedFlag(to, "size", settings.Size[T]) }
+func sizeFlag[T int | int64](to *T) pflag.Value {
+	return newParsedFlag(to, "size", settings.ParseSize[T])
+}

@@ -129,7 +129,7 @@ func parseGrants(text []byte, reserved []string) ([]kvstore.Grant, error) {
 		}
 		checked[i] = access.Grant(grants[i])
 	}
-	if fault, ok := errors.AsType[*access.GrantError](access.Check(checked, reserved...)); ok {
+	if fault, ok := errors.AsType[*access.GrantError](access.ValidateGrants(checked, reserved...)); ok {
 		return nil, errorAtLine(lineOfGrantError(resolveAlias(list[fault.Grant]), fault), "%s: %s", fault.Field, fault.Why)
 	}
 	return grants, nil

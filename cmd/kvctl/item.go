@@ -45,7 +45,7 @@ func itemToJSON(it kvstore.Item) itemJSON {
 	j.Value = new(jsonText(it.Value))
 	if s, ok := decodeCRDT(it); ok {
 		j.Type = j.Kind
-		j.Content = itemjson.Content[jsonText](s)
+		j.Content = itemjson.CRDTContents[jsonText](s)
 	}
 	for _, s := range unmergedSiblings(it) {
 		j.Siblings = append(j.Siblings, itemToJSON(s))
@@ -74,7 +74,7 @@ func unmergedSiblings(it kvstore.Item) []kvstore.Item {
 func displayValue(it kvstore.Item) string {
 	text := it.Value
 	if s, ok := decodeCRDT(it); ok {
-		text, _ = json.Marshal(itemjson.Content[jsonText](s))
+		text, _ = json.Marshal(itemjson.CRDTContents[jsonText](s))
 	}
 	return quoteIfNeeded(string(text))
 }

@@ -196,7 +196,7 @@ With --group only that group is read. With a prefix all keys of the cluster are.
 		if err != nil {
 			return err
 		}
-		if !afterGroup.given && cursor.IsName(*after, string(group.Group)) {
+		if !afterGroup.given && cursor.IsNameInGroup(*after, string(group.Group)) {
 			afterGroup = group
 		}
 		if !f.Changed("from") {

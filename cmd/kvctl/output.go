@@ -75,7 +75,7 @@ func (o *output) print(w io.Writer, data any, text string) error {
 	if !o.nonBlocking {
 		return o.write(w, data, text)
 	}
-	var once outlet.Outlet
+	var once outlet.CallbackQueue
 	once.Send(func() { o.write(w, data, text) })
 	once.Flush()
 	return nil

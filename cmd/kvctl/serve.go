@@ -54,8 +54,8 @@ the --config file. Flags override variables, and those the file.`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			out.makeNonBlocking()
 			err := c.load(flags)
-			var log *outlet.Outlet
-			c.node.Logger, log = outlet.Logger(out.logger(c.logLevel))
+			var log *outlet.CallbackQueue
+			c.node.Logger, log = outlet.NewQueuedLogger(out.logger(c.logLevel))
 			defer log.Flush()
 			if err == nil {
 				err = c.loadTLS()
@@ -251,8 +251,8 @@ func (s *server) logConsoleURL() {
 // token to an unknown port. It does require a client certificate if the other paths do, because a certificate
 // reveals no secret.
 func (s *server) handleNodeInfo(w http.ResponseWriter, r *http.Request) {
-	guard := web.Guard{Judge: bridge.JudgeOf(s.db), Authenticated: true, RequireCertificate: s.config.requiresClientCert()}
-	if _, admitted := guard.Admit(w, r); !admitted {
+	guard := web.Authenticator{Authorizer: bridge.JudgeOf(s.db), Authenticated: true, RequireCertificate: s.config.requiresClientCert()}
+	if _, admitted := guard.AuthenticateOrReject(w, r); !admitted {
 		return
 	}
 	w.Header().Set("Content-Type", "application/json")

@@ -32,7 +32,7 @@ func setFlagsFromEnv(flags *pflag.FlagSet) (err error) {
 
 const variablePrefix = settings.VariablePrefix
 
-func envVariableOf(f *pflag.Flag) string { return settings.VariableOf(f.Name) }
+func envVariableOf(f *pflag.Flag) string { return settings.EnvVarForFlag(f.Name) }
 
 // setFlagsFromFile sets unset flags from a YAML or JSON file whose keys are flag names.
 func (c *config) setFlagsFromFile(flags *pflag.FlagSet, file string) error {

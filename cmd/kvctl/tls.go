@@ -19,18 +19,18 @@ func (t *tlsFiles) addFlags(f *pflag.FlagSet) {
 }
 
 // newReloader loads the files and returns a function that reloads them. It returns nil if no files are configured.
-func (t tlsFiles) newReloader(log *slog.Logger, warnings *settings.Doubts) (func() *tls.Config, error) {
+func (t tlsFiles) newReloader(log *slog.Logger, warnings *settings.Warnings) (func() *tls.Config, error) {
 	if t == (tlsFiles{}) {
 		return nil, nil
 	}
 	if (t.cert == "") != (t.key == "") {
 		return nil, usagef("--tls-cert and --tls-key must name a certificate and its key; give both")
 	}
-	authorities, err := settings.Authorities(log, warnings, "--tls-ca", t.ca)
+	authorities, err := settings.NewCAReloader(log, warnings, "--tls-ca", t.ca)
 	if err != nil {
 		return nil, usagef("%v", err)
 	}
-	certificates, err := settings.Certificates(log, warnings, "--tls-cert and --tls-key", t.cert, t.key)
+	certificates, err := settings.NewCertificateReloader(log, warnings, "--tls-cert and --tls-key", t.cert, t.key)
 	if err != nil {
 		return nil, usagef("%v", err)
 	}
@@ -59,7 +59,7 @@ func (c *config) loadTLS() (err error) {
 		o.TLS = &tls.Config{GetConfigForClient: func(*tls.ClientHelloInfo) (*tls.Config, error) { return c.currentTLS(), nil }}
 	}
 	if c.clientCA != "" {
-		o.GetClientCAs, err = settings.Authorities(o.Logger, &c.statusWarnings, "--client-ca", c.clientCA)
+		o.GetClientCAs, err = settings.NewCAReloader(o.Logger, &c.statusWarnings, "--client-ca", c.clientCA)
 	}
 	if err != nil {
 		return usagef("%v", err)

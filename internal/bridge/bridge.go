@@ -50,11 +50,11 @@ type (
 	Budget       = room.Budget
 	Claim        = room.Claim
 	PauseWatch   = pause.Watch
-	Judge        = access.Judge
+	Judge        = access.Authorizer
 	Caller       = access.Caller
 	Origin       = access.Origin
 	Class        = access.Class
-	Courtesy     = run.Courtesy
+	Courtesy     = run.AdaptiveYielder
 	SocketWriter = socket.Writer
 )
 
@@ -119,6 +119,6 @@ var (
 	Late            = pause.Late
 	SecretMatches   = secret.Matches
 	PlainVersion    = coord.PlainVersion
-	HorizonDot      = store.HorizonDot
+	HorizonDot      = store.MaxDotAtTimestamp
 	WordingOf       = wording.Of
 )

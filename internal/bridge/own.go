@@ -27,7 +27,7 @@ func MemberOf(db any) Member { return UnwrapDB(db).Member() }
 // Options sets unexported fields of a *kvstore.Options.
 type Options interface {
 	// GiveDoubts sets the configuration warnings that nodes opened with these options show in their status.
-	GiveDoubts(*settings.Doubts)
+	GiveDoubts(*settings.Warnings)
 	// UpToFormat makes the node imitate an earlier release that supports no data format above the given one. It is
 	// for upgrade tests.
 	UpToFormat(format int)

@@ -44,7 +44,7 @@ func newFamily(seed uint64) *family {
 			at := t + time.Duration(f.IntN(40))
 			t = at + 1 + time.Duration(f.IntN(40))
 			o.End = t
-			o.Value = check.Value("k", len(events), 60)
+			o.Value = check.NewTestValue("k", len(events), 60)
 			switch p := f.IntN(20); {
 			case p < 8:
 				o.Kind, o.Value = check.Get, nil
@@ -269,7 +269,7 @@ func TestCausalHistories(t *testing.T) {
 				return false
 			}
 			get.Siblings = slices.Clone(get.Siblings)
-			get.Siblings[1].Value = check.Value("k", 1<<20, 60)
+			get.Siblings[1].Value = check.NewTestValue("k", 1<<20, 60)
 			return true
 		}},
 		{"K6", "a dot that names two values", func(f *family) bool {

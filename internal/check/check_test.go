@@ -55,7 +55,7 @@ func (r *register) fill(key string, n int) {
 		case p < 4:
 			c.op.Kind = check.Get
 		case p < 9:
-			c.op.Kind, c.op.Value = check.Put, check.Value(key, i, 60)
+			c.op.Kind, c.op.Value = check.Put, check.NewTestValue(key, i, 60)
 		default:
 			c.op.Kind = check.Delete
 		}
@@ -348,7 +348,7 @@ func (r *register) deleteBefore(o check.Op) int {
 
 func TestValue(t *testing.T) {
 	for id := range 100 {
-		v := check.Value("key", id, 50+id)
+		v := check.NewTestValue("key", id, 50+id)
 		require.True(t, check.IsIntact("key", v))
 		require.False(t, check.IsIntact("ke", v))
 		for i := range v {

@@ -41,7 +41,7 @@ func newSoloist(seed uint64, calls int) *soloist {
 				events = append(events, event{at, o})
 				continue
 			}
-			o.Kind, o.Value = check.Put, check.Value("k", i, 60)
+			o.Kind, o.Value = check.Put, check.NewTestValue("k", i, 60)
 			if s.IntN(6) == 0 {
 				o.Kind, o.Value = check.Delete, nil
 			}

@@ -19,8 +19,8 @@ type Phase struct {
 	Quantile   float64
 }
 
-// A Peak holds the highest observed Value of a quantity, and the Limit that it must not exceed.
-type Peak struct {
+// A PeakLimit holds the highest observed Value of a quantity, and the Limit that it must not exceed.
+type PeakLimit struct {
 	Name         string
 	Value, Limit int64
 }
@@ -28,7 +28,7 @@ type Peak struct {
 // LivenessRequirements holds the requirements that Liveness checks.
 type LivenessRequirements struct {
 	Phases []Phase
-	Peaks  []Peak
+	Peaks  []PeakLimit
 	// RequiredEvents counts events that must occur at least once for the test to be meaningful, such as an injected
 	// fault or a safety rule taking effect.
 	RequiredEvents map[string]uint64

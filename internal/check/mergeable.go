@@ -11,8 +11,8 @@ import (
 	"example.com/kvstore/internal/base/group"
 )
 
-// A Change is one call that changed a counter, a set or a map.
-type Change struct {
+// A CRDTChange is one call that changed a counter, a set or a map.
+type CRDTChange struct {
 	Key        string
 	Mutation   crdt.Mutation
 	Start, End time.Duration
@@ -21,7 +21,7 @@ type Change struct {
 }
 
 // String describes the change in one line.
-func (c Change) String() string {
+func (c CRDTChange) String() string {
 	what := ""
 	switch m := c.Mutation; {
 	case m.Remove:
@@ -42,12 +42,12 @@ func (c Change) String() string {
 //
 // CRDTStates skips removed map fields and the keys for which deleted(key) is true. The callback must return true
 // for keys that were deleted, overwritten or expired.
-func CRDTStates(changes []Change, final map[string]crdt.State, deleted func(key string) bool) []Violation {
+func CRDTStates(changes []CRDTChange, final map[string]crdt.State, deleted func(key string) bool) []Violation {
 	type keyAndField struct {
 		key   string
 		field crdt.Field
 	}
-	places := map[keyAndField][]Change{}
+	places := map[keyAndField][]CRDTChange{}
 	var order []keyAndField
 	removed := map[keyAndField]bool{}
 	for _, c := range changes {
@@ -86,7 +86,7 @@ func CRDTStates(changes []Change, final map[string]crdt.State, deleted func(key 
 }
 
 // checkCounter returns why the changes cannot have produced the counter's value, or "" if they can.
-func checkCounter(changes []Change, s crdt.State) string {
+func checkCounter(changes []CRDTChange, s crdt.State) string {
 	type request struct {
 		delta   int64
 		applied bool
@@ -122,7 +122,7 @@ func checkCounter(changes []Change, s crdt.State) string {
 }
 
 // checkSet describes an element that is wrongly present in or missing from the set, or returns "".
-func checkSet(changes []Change, s crdt.State) string {
+func checkSet(changes []CRDTChange, s crdt.State) string {
 	elements := map[string]bool{}
 	for _, c := range changes {
 		for _, e := range append(slices.Clone(c.Mutation.Add), c.Mutation.Drop...) {
@@ -130,14 +130,14 @@ func checkSet(changes []Change, s crdt.State) string {
 		}
 	}
 	for _, e := range slices.Sorted(maps.Keys(elements)) {
-		adds := func(c *Change) bool { return slices.Contains(c.Mutation.Add, e) }
-		drops := func(c *Change) bool { return !adds(c) && slices.Contains(c.Mutation.Drop, e) }
+		adds := func(c *CRDTChange) bool { return slices.Contains(c.Mutation.Add, e) }
+		drops := func(c *CRDTChange) bool { return !adds(c) && slices.Contains(c.Mutation.Drop, e) }
 		switch {
 		case !s.Contains(e) && definitelyCameLast(changes, adds, drops):
 			return fmt.Sprintf("element %q was added, and nobody removed it later", e)
 		case s.Contains(e) && definitelyCameLast(changes, drops, adds):
 			return fmt.Sprintf("element %q was removed, and nobody added it later", e)
-		case s.Contains(e) && !slices.ContainsFunc(changes, func(c Change) bool { return c.Outcome != NotApplied && adds(&c) }):
+		case s.Contains(e) && !slices.ContainsFunc(changes, func(c CRDTChange) bool { return c.Outcome != NotApplied && adds(&c) }):
 			return fmt.Sprintf("element %q was never added", e)
 		}
 	}
@@ -146,7 +146,7 @@ func checkSet(changes []Change, s crdt.State) string {
 
 // definitelyCameLast reports whether some acknowledged change that matches isCandidate began after all changes that
 // match isCompeting had ended. It ignores changes that were not applied.
-func definitelyCameLast(changes []Change, isCandidate, isCompeting func(*Change) bool) bool {
+func definitelyCameLast(changes []CRDTChange, isCandidate, isCompeting func(*CRDTChange) bool) bool {
 	began := time.Duration(-1)
 	ended := time.Duration(-1)
 	for i := range changes {
@@ -165,15 +165,15 @@ func definitelyCameLast(changes []Change, isCandidate, isCompeting func(*Change)
 }
 
 // checkRegister returns why the changes cannot have produced the register's values, or "" if they can.
-func checkRegister(changes []Change, s crdt.State) string {
+func checkRegister(changes []CRDTChange, s crdt.State) string {
 	for _, v := range s.Values() {
-		if !slices.ContainsFunc(changes, func(c Change) bool { return c.Outcome != NotApplied && bytes.Equal(c.Mutation.Value, v) }) {
+		if !slices.ContainsFunc(changes, func(c CRDTChange) bool { return c.Outcome != NotApplied && bytes.Equal(c.Mutation.Value, v) }) {
 			return fmt.Sprintf("%s was never put", abbreviateValue(v))
 		}
 	}
 	for i := range changes {
 		c := &changes[i]
-		if definitelyCameLast(changes, func(x *Change) bool { return x == c }, func(x *Change) bool { return x != c }) &&
+		if definitelyCameLast(changes, func(x *CRDTChange) bool { return x == c }, func(x *CRDTChange) bool { return x != c }) &&
 			!slices.ContainsFunc(s.Values(), func(v []byte) bool { return bytes.Equal(v, c.Mutation.Value) }) {
 			return fmt.Sprintf("%s was put last, and is not there", abbreviateValue(c.Mutation.Value))
 		}

@@ -6,9 +6,9 @@ import (
 	"hash/fnv"
 )
 
-// Value returns a self-describing test value that contains key, id and a checksum, padded to size bytes. id must be
+// NewTestValue returns a self-describing test value that contains key, id and a checksum, padded to size bytes. id must be
 // unique within the history.
-func Value(key string, id, size int) []byte {
+func NewTestValue(key string, id, size int) []byte {
 	b := fmt.Appendf(nil, "%s #%d ", key, id)
 	for i := len(b); i < size-17; i++ {
 		b = append(b, "0123456789abcdef"[(i*7+id)&15])

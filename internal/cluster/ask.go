@@ -55,7 +55,7 @@ func (c *Cluster) SendInto(
 ) error {
 	err := via.Call(op, deadline, head, body, completionFunc(func(body []byte, err error) { done(c.ParseAnswer(buf, to, body, err)) }), 0)
 	if err != nil {
-		return errs.FromSend(err)
+		return errs.FromSendError(err)
 	}
 	return nil
 }
@@ -64,7 +64,7 @@ func (c *Cluster) SendInto(
 // passes the reply's header to ObserveReply.
 func (c *Cluster) ParseAnswer(buf []byte, from *Node, body []byte, err error) Answer {
 	if err != nil {
-		return Answer{Err: errs.FromCall(err), Unsure: errs.MayHaveActed(err)}
+		return Answer{Err: errs.FromRPCError(err), Unsure: errs.PeerMayHaveExecuted(err)}
 	}
 	body = c.ConsumeExpiryWatermark(body)
 	p, _, err := replica.CutReply(body)
@@ -104,7 +104,7 @@ func (c *Cluster) AskWithAdaptiveTimeout(ctx context.Context, step pace.Step, ui
 // to its last request. A disconnect after a long wait counts as a timeout, because the transport may close a
 // connection that is blocked by one large message before the request itself times out.
 func (c *Cluster) UpdateAdaptiveTimeout(allowance *pace.Allowance, step pace.Step, a Answer) {
-	blocked := errs.Is(a.Err, errs.Disconnected, errs.Down) && a.Took > c.life.MaxRequest/4
+	blocked := errs.IsAny(a.Err, errs.Disconnected, errs.Down) && a.Took > c.life.MaxRequest/4
 	switch {
 	case a.Err == nil:
 		allowance.Answered(step, a.Took, c.life.MaxRequest)

@@ -93,7 +93,7 @@ func (m *membership) bootstrapCluster(t time.Time) error {
 			// The seed's name resolved to this node. Keep waiting, because the next connection may reach a
 			// different node.
 			silent = true
-		case id.Node == "" && !isConnRefused(err) && !errs.Is(err, transport.ErrWrongCluster):
+		case id.Node == "" && !isConnRefused(err) && !errs.IsAny(err, transport.ErrWrongCluster):
 			silent = true
 		}
 	}
@@ -121,7 +121,7 @@ const (
 func (m *membership) startCheckForUnknownMembers(e *topology.Epoch) {
 	switch {
 	case e.Voters() > 1 || m.cluster.mux == nil:
-	case m.cluster.store.Self.FromCopy:
+	case m.cluster.store.Self.FromBackup:
 		m.findUnknownMembersUntil = run.Now().Add(redialWait)
 	case m.seeds.mayHaveOtherNodes() || len(e.Members) > 1:
 		m.findUnknownMembersUntil = run.Now().Add(unknownMembersWait)
@@ -137,7 +137,7 @@ func (c *Cluster) AwaitBootstrap() error {
 	if c.awaitsBootstrap {
 		_, _ = run.Wait(c.life.Context(), run.Now().Add(bootstrapWait), c.members.startupDone)
 		v := c.View()
-		needsLongerWait := v != nil && ((c.store.Self.FromCopy && v.Voters() == 1) ||
+		needsLongerWait := v != nil && ((c.store.Self.FromBackup && v.Voters() == 1) ||
 			(c.cfg.Rejoin && !c.members.isCurrentMember()) ||
 			c.isStandbyOfStoppingCluster(v))
 		if needsLongerWait {
@@ -156,7 +156,7 @@ func (m *membership) mayHaveUnknownMembers(v *View) (may bool) {
 	if v.Voters() > 1 || !run.Now().Before(m.findUnknownMembersUntil) {
 		return false
 	}
-	may = m.seeds.hasUnresolvedName() || m.cluster.store.Self.FromCopy
+	may = m.seeds.hasUnresolvedName() || m.cluster.store.Self.FromBackup
 	if !m.cluster.started.Load() {
 		return true
 	}
@@ -182,7 +182,7 @@ func (m *membership) mayHaveUnknownMembers(v *View) (may bool) {
 func isHandshakeMismatch(err error) bool {
 	var op *net.OpError
 	ended := errors.Is(err, io.EOF) || (errors.As(err, &op) && op.Op != "remote error")
-	return errs.Is(err, transport.ErrBadKey, transport.ErrTLS, transport.ErrVersion) && !ended
+	return errs.IsAny(err, transport.ErrBadKey, transport.ErrTLS, transport.ErrVersion) && !ended
 }
 
 // bootstrapSettings returns the settings that nodes must agree on to bootstrap a cluster together. See Options.Expect.
@@ -295,7 +295,7 @@ func (m *membership) checkInitialDataSource() error {
 		return nil
 	}
 	m.waiting.Store(&err)
-	if errs.Is(err, errs.NotReady, errs.Unavailable) || run.Since(m.cluster.startedAt) < restoreFailureDelay {
+	if errs.IsAny(err, errs.NotReady, errs.Unavailable) || run.Since(m.cluster.startedAt) < restoreFailureDelay {
 		return nil
 	}
 	return restoreFailure{err}

@@ -71,7 +71,7 @@ func (m *membership) updateDataCentreConfinement() {
 		!m.cluster.isLoadingRestoredData() && m.fatal.Load() == nil && !m.cluster.isDeparting()
 	if !m.cluster.IsConfinedToCentre() {
 		confined = confined && run.Since(m.cluster.startedAt) > m.cluster.cfg.SuspectAfter &&
-			v.SpansCentres() && !m.cluster.store.Self.FromCopy &&
+			v.SpansCentres() && !m.cluster.store.Self.FromBackup &&
 			m.cluster.clocks.hasDataCentreQuorum(v) &&
 			m.cluster.clocks.readingsAwaitingStaleDirCheck() == nil // last, to cover replies that arrived during the quorum check
 	}

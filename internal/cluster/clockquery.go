@@ -124,7 +124,7 @@ func (c *clockMonitor) buildTimeReply(request []byte) []byte {
 	case len(request) < 32:
 		return encodeUint64s(wall, reached)
 	}
-	stamp, shared := c.cluster.store.Clock.StampAndSyncState(c.cluster.Ready())
+	stamp, shared := c.cluster.store.Clock.StampForClockSync(c.cluster.Ready())
 	reply := encodeUint64s(wall, reached, stamp, boolToUint64(shared), c.cluster.store.ReplyHeader(replica.OK).Epoch)
 	if uint64At(request, 3) == formWithHorizons {
 		reply = c.appendGCHorizons(reply, uint64At(request, 0))

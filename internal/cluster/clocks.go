@@ -112,7 +112,7 @@ func (c *Cluster) HasComparedClock() bool {
 	if c.IsDirectoryTrusted() || !defences.ComparedClock {
 		return true
 	}
-	_, shared := c.store.Clock.StampAndSyncState(false)
+	_, shared := c.store.Clock.StampForClockSync(false)
 	return c.IsConfinedToCentre() && shared
 }
 
@@ -340,7 +340,7 @@ func (c *clockMonitor) updateSharedTimeLocked(wall time.Time, confirmed bool) {
 		// was set.
 		return
 	}
-	stamp, shared := c.cluster.store.Clock.StampAndSyncState(c.cluster.Ready())
+	stamp, shared := c.cluster.store.Clock.StampForClockSync(c.cluster.Ready())
 	byShared := map[bool][]time.Time{}
 	add := func(stamps clock.SharedTime, shared bool) {
 		if stamps != (clock.SharedTime{}) {
@@ -373,7 +373,7 @@ func (c *clockMonitor) updateSharedTimeLocked(wall time.Time, confirmed bool) {
 func (c *clockMonitor) initSharedTime() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	_, shared := c.cluster.store.Clock.StampAndSyncState(false)
+	_, shared := c.cluster.store.Clock.StampForClockSync(false)
 	if shared || len(c.mu.readings) == 0 || !defences.ComparedClock {
 		return
 	}
@@ -405,7 +405,7 @@ func (c *clockMonitor) countRespondingVoters() int {
 		isLiveVoter := !n.Local() && !n.Dead && c.cluster.View().isVoter(n.ID)
 		return isLiveVoter && c.mu.readings[n.ID].at.IsZero() && !c.isUnknownToGossip(n.ID)
 	}
-	if stamp, _ := c.cluster.store.Clock.StampAndSyncState(c.cluster.Ready()); stamp == 0 && slices.ContainsFunc(c.cluster.View().Nodes, unheard) {
+	if stamp, _ := c.cluster.store.Clock.StampForClockSync(c.cluster.Ready()); stamp == 0 && slices.ContainsFunc(c.cluster.View().Nodes, unheard) {
 		return 0
 	}
 	return c.countClocksLocked()

@@ -78,7 +78,7 @@ func (m *membership) applyTopologyEffects(effects ...topology.Effects) error {
 // isDiskUnwritable reports whether err means that the disk currently accepts no writes. The node stays a member
 // then, because others can still read from it. Overloaded includes running out of file descriptors.
 func isDiskUnwritable(err error) bool {
-	return errs.Is(err, errs.NoSpace, errs.Overloaded, errs.ReadOnly, errs.Uncertain)
+	return errs.IsAny(err, errs.NoSpace, errs.Overloaded, errs.ReadOnly, errs.Uncertain)
 }
 
 // persistAndSend makes the topology agent's state durable, publishes any new epochs, and only then sends the

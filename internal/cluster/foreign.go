@@ -383,7 +383,7 @@ func (m *membership) handleEpochInquiryReply(now time.Time, msg []byte) (consume
 		return false, nil
 	}
 	if id, ok := m.findOwnMemberID(e, from); ok {
-		return true, m.retireAsMemberOfOtherCluster(store.MembershipClaim{ID: id, Epoch: e})
+		return true, m.retireAsMemberOfOtherCluster(store.MembershipConflict{ID: id, Epoch: e})
 	}
 	return true, nil
 }
@@ -422,10 +422,10 @@ func (m *membership) findOwnMemberID(e *topology.Epoch, from string) (id string,
 
 // retireAsMemberOfOtherCluster takes the node out of service because another cluster lists it as a member. It saves
 // that fact for later starts, and returns the error to report.
-func (m *membership) retireAsMemberOfOtherCluster(c store.MembershipClaim) error {
+func (m *membership) retireAsMemberOfOtherCluster(c store.MembershipConflict) error {
 	m.cluster.ready.Store(false)
 	m.cluster.trusted.Store(false)
-	if err := m.cluster.store.SaveMembershipClaim(c); err != nil {
+	if err := m.cluster.store.SaveMembershipConflict(c); err != nil {
 		m.cluster.life.Logger.Warn("kvstore: the directory does not remember that another cluster has claimed this node", "err", err)
 	} else if c.ID == m.cluster.store.Self.ID && m.cluster.store.HasNoUserData() {
 		return wording.Errorf("%w: this node was started empty and has formed a cluster, "+
@@ -437,7 +437,7 @@ func (m *membership) retireAsMemberOfOtherCluster(c store.MembershipClaim) error
 
 // memberOfOtherClusterError returns instructions for the operator when another cluster lists this node as a member and the node
 // cannot rejoin automatically.
-func (m *membership) memberOfOtherClusterError(c store.MembershipClaim) error {
+func (m *membership) memberOfOtherClusterError(c store.MembershipConflict) error {
 	writes := ""
 	if !m.cluster.store.HasNoUserData() {
 		writes = wording.Of(" The writes that it has taken are only in this directory: " +
@@ -446,7 +446,7 @@ func (m *membership) memberOfOtherClusterError(c store.MembershipClaim) error {
 	return wording.Errorf("%w: this node was started empty and has formed a second cluster, where another one expects its member %q. "+
 		"To join that one, start it with an empty directory, {Options.NodeID|--node-id} %s and {Options.Seeds|--seeds} %s.%s "+
 		"To keep it apart instead, stop that cluster or remove the member there, delete %s, and start it again",
-		errs.JoinRefused, c.ID, c.ID, strings.Join(m.firstFewMemberAddrs(c.Epoch), ","), writes, m.cluster.store.MembershipClaimPath())
+		errs.JoinRefused, c.ID, c.ID, strings.Join(m.firstFewMemberAddrs(c.Epoch), ","), writes, m.cluster.store.MembershipConflictPath())
 }
 
 // firstFewMemberAddrs returns the addresses of up to three other members of e.
@@ -457,7 +457,7 @@ func (m *membership) firstFewMemberAddrs(e *topology.Epoch) []string {
 
 // checkNotMemberOfOtherCluster returns an error if an earlier run found that another cluster lists this node as a member.
 func (m *membership) checkNotMemberOfOtherCluster() error {
-	if c, ok := m.cluster.store.LoadMembershipClaim(); ok && m.cluster.mux != nil && m.cluster.View().isNewSingleNodeCluster() {
+	if c, ok := m.cluster.store.LoadMembershipConflict(); ok && m.cluster.mux != nil && m.cluster.View().isNewSingleNodeCluster() {
 		return m.memberOfOtherClusterError(c)
 	}
 	return nil

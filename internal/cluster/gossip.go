@@ -40,7 +40,7 @@ const (
 	flagFormat4
 	// flagFull means that the node's volume is too full to accept values.
 	flagFull
-	// flagSlowSyncs means that the node's disk syncs are slow (see pace.SyncTime). Unlike flagDegraded, it is
+	// flagSlowSyncs means that the node's disk syncs are slow (see pace.SyncLatency). Unlike flagDegraded, it is
 	// detected even without application writes.
 	flagSlowSyncs
 )
@@ -252,7 +252,7 @@ func (m *membership) saveAddresses() {
 		}
 	}
 	if moved != nil && !slices.Equal(moved, m.savedAddresses()) {
-		_ = m.cluster.store.Keys.Set(store.BytesSetting(keyAddresses, []byte(strings.Join(moved, "\n"))))
+		_ = m.cluster.store.Keys.Set(store.BytesKeyUpdate(keyAddresses, []byte(strings.Join(moved, "\n"))))
 	}
 }
 

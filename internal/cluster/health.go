@@ -188,7 +188,7 @@ func (c *Cluster) IsHung(ctx context.Context, n *Node) bool {
 
 // ProbeTimesOut sends a health probe to a remote member, and reports whether the reply fails to arrive in time.
 // Unlike IsHung, it disregards earlier failed probes and a slow WAL.
-func (c *Cluster) IgnoresProbe(ctx context.Context, n *Node) bool {
+func (c *Cluster) ProbeTimesOut(ctx context.Context, n *Node) bool {
 	p, _ := n.Health.startProbe(n.Peer)
 	if p == nil {
 		return false
@@ -255,7 +255,7 @@ func (h *Health) endProbe(body []byte, err error) {
 	h.mu.probe = nil
 	defer close(p.done)
 	if err != nil {
-		h.mu.hangs = errs.FromCall(err) == errs.Timeout
+		h.mu.hangs = errs.FromRPCError(err) == errs.Timeout
 		return
 	}
 	// Older versions do not report their WAL latency.

@@ -139,10 +139,10 @@ func (m *membership) updateReadiness() {
 	}
 	if !m.cluster.IsDirectoryTrusted() {
 		m.cluster.clocks.initSharedTime()
-		m.cluster.store.Ballots.SetStartTime(run.Since(m.cluster.startedAt))
+		m.cluster.store.Ballots.NoteProcessStart(run.Since(m.cluster.startedAt))
 		m.cluster.trusted.Store(true)
 		m.trustedAt = run.Now()
-		if m.cluster.store.Self.FromCopy {
+		if m.cluster.store.Self.FromBackup {
 			// Ignore a failure. The next start would merely treat the directory as an unverified backup again.
 			_ = m.cluster.store.ClearStartedFromBackup()
 		}

@@ -36,7 +36,7 @@ func (c *Cluster) RestoresAutomatically() bool { return c.cfg.RestoresAutomatica
 // epochBeforeRejoin returns the last epoch that this node knew before its data was lost or set aside. It returns
 // nil if the node has no cluster to rejoin.
 func (m *membership) epochBeforeRejoin() *topology.Epoch {
-	e := m.cluster.store.Self.Former
+	e := m.cluster.store.Self.FormerEpoch
 	if e != nil && m.cluster.cfg.RestoresAutomatically && fleet.AreMostEphemeralOwnersStopping(e) {
 		return nil
 	}

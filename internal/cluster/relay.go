@@ -232,7 +232,7 @@ type multicast struct {
 // with the field for the target's UID, and Multicast retains it. done is called once per member, like a
 // transport.Completion, possibly before Multicast returns.
 func (c *Cluster) Multicast(to []*Node, op replica.Op, request []byte, deadline time.Time, done func(i int, reply []byte, err error)) {
-	id := run.Mix(c.store.Self.Actor + c.relays.lastID.Add(1))
+	id := run.MixBits(c.store.Self.Actor + c.relays.lastID.Add(1))
 	m := &multicast{to: to, op: op, request: request, deadline: deadline, done: done, id: id}
 	var left []int
 	for i, n := range to {

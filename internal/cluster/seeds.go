@@ -452,4 +452,4 @@ func disconnectReason(err error) string {
 const winsockRefused syscall.Errno = 10061
 
 // isConnRefused reports whether a dial reached the host but no process was listening on the port.
-func isConnRefused(err error) bool { return errs.Is(err, syscall.ECONNREFUSED, winsockRefused) }
+func isConnRefused(err error) bool { return errs.IsAny(err, syscall.ECONNREFUSED, winsockRefused) }

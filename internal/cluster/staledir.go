@@ -32,7 +32,7 @@ func (c *clockMonitor) appendGCHorizons(reply []byte, uid uint64) []byte {
 	for p := range v.Shared(uid).All() {
 		horizons[p] = proven[p]
 	}
-	reply = append(reply, encodeUint64s(boolToUint64(c.cluster.store.Self.FromCopy))...)
+	reply = append(reply, encodeUint64s(boolToUint64(c.cluster.store.Self.FromBackup))...)
 	for _, run := range replica.FloorRuns(horizons) {
 		reply = append(reply, encodeUint64s(uint64(run.Count), run.Floor.Stamp)...)
 	}
@@ -104,9 +104,9 @@ func (c *clockMonitor) staleDirReason(v *View, uid uint64, r *clockReading) stri
 	unchanged := v.Ring.Select(func(p int) bool { return v.Ring.Changed(p) <= r.epoch })
 	partitions := v.Shared(uid).Intersect(unchanged).Without(c.cluster.store.Damage.IncompletePartitions())
 	switch {
-	case c.cluster.store.Horizons.AnyAboveClosedTimestamp(partitions, replica.Floors(r.horizons, v.Ring.Partitions())):
+	case c.cluster.store.Horizons.IsStaleComparedToPeer(partitions, replica.Floors(r.horizons, v.Ring.Partitions())):
 		return "another owner's horizon is above what this node has promised"
-	case c.cluster.store.Self.FromCopy && !r.fromBackup && !c.cluster.IsDirectoryTrusted() && partitions.Len() > 0 && v.Ring.Replicated():
+	case c.cluster.store.Self.FromBackup && !r.fromBackup && !c.cluster.IsDirectoryTrusted() && partitions.Len() > 0 && v.Ring.Replicated():
 		return "it is a backup, and another owner has gone on since"
 	}
 	return ""

@@ -95,7 +95,7 @@ func (v *View) Targets(dst []Target, p int) []Target {
 			dst[i].SlightlySlow = !hasStalled && h.latency.Load() < int64(HedgeAfter/5)
 		}
 		if worst.Latency {
-			dst[i].Slow = run.Mix(uint64(run.Now().UnixNano())+dst[i].UID)%2 == 0
+			dst[i].Slow = run.MixBits(uint64(run.Now().UnixNano())+dst[i].UID)%2 == 0
 		}
 		for j := i; j > 0 && dst[j].isPreferredTo(&dst[j-1]); j-- {
 			dst[j], dst[j-1] = dst[j-1], dst[j]

@@ -153,7 +153,7 @@ func (p *ballotPhase) beginBatch(b *batch) error {
 	// Start over if one of the key's siblings expired during the prepare (rule: sibling-expiry). Suppose that the
 	// owners reported siblings x and y, a put then replaced both, and then y expired. The calls would see x alone,
 	// a state that the key never had. Reads perform this check themselves.
-	if !b.readOnly && siblings.LosesSiblingBetween(b.found.Set, asked, b.now) {
+	if !b.readOnly && siblings.SiblingExpiresBetween(b.found.Set, asked, b.now) {
 		p.coord.releaseBallot(&b.ballot)
 		return nil
 	}

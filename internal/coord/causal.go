@@ -302,7 +302,7 @@ func (c *Coordinator) applyCausalWriteLocally(
 		Origin:  store.Local,
 		Source:  replica.Exchanged,
 	}
-	local.Valid = func(p int) bool { return c.isAttemptStillValid(v, p, &step) }
+	local.Precondition = func(p int) bool { return c.isAttemptStillValid(v, p, &step) }
 	local.Done = func(err error) {
 		// The key stays locked until the WAL answers, even if the caller has given up.
 		unlock()
@@ -319,7 +319,7 @@ func (c *Coordinator) applyCausalWriteLocally(
 	switch {
 	case err == nil && (failed == nil || ignoresFailure):
 		return step, nil
-	case err != nil || errs.Status(failed) == replica.Uncertain:
+	case err != nil || errs.ToStatus(failed) == replica.Uncertain:
 		// The WAL may contain the record.
 		f.Unknown = true
 		return step, cmp.Or(err, failed)
@@ -348,7 +348,7 @@ func (c *Coordinator) buildCausalRecord(
 	if c.cluster.CountIfExpired(deadline) {
 		return step, errs.Timeout
 	}
-	step.promiseForgetCount = c.store.Ballots.ForgetCount()
+	step.promiseForgetCount = c.store.Ballots.PromiseSweepCount()
 	step.horizon = c.store.Horizons.ForPartition(v.Partition(bytesOf(w.Key))).Recorded
 	if err := c.store.JoinFence.AwaitLowered(ctx, deadline); err != nil {
 		return step, asRefusal(err)
@@ -365,14 +365,14 @@ func (c *Coordinator) buildCausalRecord(
 		// the history is pruned below, because such a value is recognized from the unpruned history.
 		set = paxos.WithoutLateWrite(set)
 	}
-	set.History = set.History.Retire(store.HorizonDot(step.horizon))
+	set.History = set.History.Retire(store.MaxDotAtTimestamp(step.horizon))
 	if w.Mutation != nil {
 		return c.buildMutationRecord(ctx, v, w, set, step, deadline)
 	}
 	now := c.cluster.AgreedTime()
 	seen := w.Seen
 	unseen := func(s vclock.Sibling) bool { return !seen.Contains(s.Dot) && !siblings.Expired(s, now) }
-	if w.failOnUnseen && slices.ContainsFunc(paxos.WithoutSeenNoOps(set, seen).Siblings, unseen) {
+	if w.failOnUnseen && slices.ContainsFunc(paxos.WithoutSeenReproposals(set, seen).Siblings, unseen) {
 		return step, &Conflict{Key: w.Key, Held: replica.FromSet(set)}
 	}
 	step.dot, err = c.newCausalDot(ctx, max(w.above.Stamp, seen.Max().Stamp, set.Max().Stamp), deadline)
@@ -497,7 +497,7 @@ func (c *Coordinator) commitCausalWriteWithPaxos(
 		}
 		// touched means that a concurrent Touch (a change of TTL) has rewritten a value that this write meant to
 		// replace.
-		touched := len(paxos.WithoutSeenNoOps(f.Set, w.Seen).Siblings) < len(f.Siblings)
+		touched := len(paxos.WithoutSeenReproposals(f.Set, w.Seen).Siblings) < len(f.Siblings)
 		if !touched && f.MayHaveReadCausalWrite(step.dot) {
 			return callDecision{}, call.failure.Because(errOutcomeUnknown)
 		}

@@ -100,12 +100,12 @@ func (p *ballotPhase) chooseBatchStep(b *batch) (record vclock.Set, step paxos.B
 // summarizeLocked collects the facts about b and its calls that determine whether b is sent, retried or abandoned.
 func (b *batch) summarizeLocked(q *keyQueue) paxos.BatchFacts {
 	facts := paxos.BatchFacts{
-		HasWrites:         b.pending.HasWrite(),
-		IsLowBallot:       b.usesLowestBallot,
-		LeaseExpired:      run.Since(b.began) > b.Lease,
-		CanSkipAccept:     !b.expire && b.replace == nil,
-		HasStampsForNoOp:  b.found.HasStampsForNoOp(),
-		MustDeleteExpired: b.expire,
+		HasWrites:            b.pending.HasWrite(),
+		IsLowBallot:          b.usesLowestBallot,
+		LeaseExpired:         run.Since(b.began) > b.Lease,
+		CanSkipAccept:        !b.expire && b.replace == nil,
+		HasTimestampsForNoOp: b.found.HasTimestampsForNoOp(),
+		MustDeleteExpired:    b.expire,
 	}
 	var outcomeUnknown, someLate, someAwait bool
 	for _, call := range q.calls {
@@ -196,7 +196,7 @@ func (b *batch) noteFailedAcceptLocked(q *keyQueue, mayBeStored bool) {
 			continue
 		}
 		if neverSeen {
-			call.proposal.NoteSupersededUnseen()
+			call.proposal.NoteLastAttemptNeverVisible()
 		}
 		call.failure.Unknown = call.failure.Unknown || mayBeStored
 	}

@@ -94,7 +94,7 @@ func (c *Coordinator) precheckCondition(ctx context.Context, w *Write) error {
 	now := c.cluster.AgreedTime()
 	err = checkCondition(w, set, siblings.Alive(set, now))
 	switch {
-	case siblings.AllExpired(set, now), siblings.LosesSiblingBetween(set, asked, now):
+	case siblings.AllExpired(set, now), siblings.SiblingExpiresBetween(set, asked, now):
 		// A value has expired, so the read cannot settle the condition. Let the Paxos write check it.
 		return nil
 	case err == errs.Conflict:
@@ -180,7 +180,7 @@ func decidePut(w *Write, set vclock.Set, now time.Time) callDecision {
 		value.Value = alive[0].Value
 		value.Causal = needsCausalMerge(set, alive, value.Value)
 		if len(alive) > 1 {
-			state, _ := siblings.MergeStates(alive) // checkCondition has verified that they merge
+			state, _ := siblings.MergeCRDTs(alive) // checkCondition has verified that they merge
 			value.Value = state.Append(nil)
 			// Give the merged value a new version. If it kept one sibling's version, a caller that had read only
 			// that sibling would appear to have seen them all.
@@ -200,7 +200,7 @@ func decideWithoutWrite(set vclock.Set, now time.Time, answer error) callDecisio
 
 // isMergeable reports whether the values are counters, sets or maps of one kind.
 func isMergeable(alive []vclock.Sibling) bool {
-	state, err := siblings.MergeStates(alive)
+	state, err := siblings.MergeCRDTs(alive)
 	return err == nil && state.Kind() != 0
 }
 

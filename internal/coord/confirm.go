@@ -64,7 +64,7 @@ func (c *Coordinator) ConfirmExpiries(ctx context.Context, keys []string, got []
 	confirmations := make([]expiryConfirmation, 0, len(expired))
 	var all ownerBatches
 	for _, i := range expired {
-		record := replica.Record{Dot: paxos.Fingerprint(&got[i].Record), Deadline: siblings.FinalDeadline(&got[i].Record)}
+		record := replica.Record{Dot: paxos.Fingerprint(&got[i].Record), Deadline: siblings.RecordExpiryTime(&got[i].Record)}
 		targets, need, err := chooseTargets(v, v.Partition(bytesOf(keys[i])), &Failure{Op: OpGet, Level: Quorum}, nil)
 		if err != nil || record.Deadline == 0 || record.Deadline > now {
 			unconfirmed = append(unconfirmed, i)

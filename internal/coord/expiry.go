@@ -58,7 +58,7 @@ func (c *Coordinator) HasSiblingJustExpired(key string, level Level, rec *replic
 		return false
 	}
 	set, _ := rec.Set()
-	return siblings.LosesSiblingBetween(set, c.earliestStartOfRunningCalls(), c.cluster.Time()) && c.levelNeedsMajority(key, level)
+	return siblings.SiblingExpiresBetween(set, c.earliestStartOfRunningCalls(), c.cluster.Time()) && c.levelNeedsMajority(key, level)
 }
 
 // FollowUpDeadline returns the deadline for extra work after a single-key read, such as confirming an expiry.

@@ -107,7 +107,7 @@ func (e *Failure) Unwrap() error { return e.Kind }
 func (e Failure) Because(cause error) error {
 	e.Kind = cause
 	switch {
-	case errs.Is(cause, errs.Timeout, context.Canceled):
+	case errs.IsAny(cause, errs.Timeout, context.Canceled):
 	case e.Unknown && cause != errs.Partial:
 		e.Kind = errs.Partial
 		e.Cause = cause
@@ -122,7 +122,7 @@ func (e Failure) Because(cause error) error {
 		// their errors in the message.
 		e.Kind = errs.ClockSkew
 		e.Cause = cause
-	case !errs.Is(cause, errs.Partial, errs.Unavailable, errs.DataLoss):
+	case !errs.IsAny(cause, errs.Partial, errs.Unavailable, errs.DataLoss):
 		// Return other errors unwrapped. They are not quorum failures, so the replica counts would add nothing.
 		return cause
 	}
@@ -210,7 +210,7 @@ func (r refusalError) Unwrap() error { return r.error }
 
 // asRefusal wraps err in a refusal, unless it is a timeout or cancellation.
 func asRefusal(err error) error {
-	if errs.Is(err, errs.Timeout, context.Canceled) {
+	if errs.IsAny(err, errs.Timeout, context.Canceled) {
 		return err
 	}
 	return refusalError{err}

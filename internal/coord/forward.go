@@ -83,7 +83,7 @@ func (c *Coordinator) tryCoordinators(
 		// A member that seemed to hang is tried again at the end of the list (i >= n). Skip it if it still ignores
 		// a probe and the call is only being forwarded because this node's clock is wrong. Failing quickly lets the
 		// client try another node.
-		skip := i >= n && !w.Causal && c.cluster.IgnoresProbe(ctx, t.Node)
+		skip := i >= n && !w.Causal && c.cluster.ProbeTimesOut(ctx, t.Node)
 		switch {
 		case t.Down:
 			err = refusalError{errs.Down}
@@ -210,7 +210,7 @@ func (c *Coordinator) awaitForwardedRead(ctx context.Context, to *cluster.Node, 
 		if err == nil || ctx.Err() != nil {
 			return a, err
 		}
-		silent := c.cluster.IgnoresProbe(ctx, to)
+		silent := c.cluster.ProbeTimesOut(ctx, to)
 		if silent && len(answer) == 0 {
 			return cluster.Answer{Err: errs.NoAnswer}, nil
 		}
@@ -228,10 +228,10 @@ func errorFromForwardReply(p *replica.ForwardReply, f *Failure, node string) err
 	kind := errs.FromFault(p.Fault)
 	told := fmt.Errorf("%w, says %s: %s", kind, node, p.Text)
 	switch {
-	case errs.Is(kind, errs.Unavailable, errs.Timeout, errs.Partial, errs.DataLoss):
+	case errs.IsAny(kind, errs.Unavailable, errs.Timeout, errs.Partial, errs.DataLoss):
 		f.Replicas = []ReplicaError{{Node: node, Err: errors.New(p.Text)}}
 		return f.Because(kind)
-	case f.Unknown, errs.Is(kind, errs.TooManySiblings, errs.Invalid, errs.WrongType, errs.Overflow, errs.ValueTooLarge):
+	case f.Unknown, errs.IsAny(kind, errs.TooManySiblings, errs.Invalid, errs.WrongType, errs.Overflow, errs.ValueTooLarge):
 		return f.Because(told)
 	}
 	return refusalError{told}
@@ -331,7 +331,7 @@ func (c *Coordinator) replyToForwardedCall(r cluster.Request, out versionedResul
 		p.Dot.Stamp = out.horizon
 	}
 	if err != nil {
-		p.Fault = errs.Fault(err)
+		p.Fault = errs.ToFault(err)
 		p.Text = err.Error()
 	}
 	switch e := err.(type) {

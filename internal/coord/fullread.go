@@ -67,7 +67,7 @@ func (d *fullDiskBypass) endBypass() bool {
 
 // isReadRepairRefused reports whether a read repair failed because owners are full or read-only.
 func isReadRepairRefused(err error, f *Failure) bool {
-	refuses := func(r ReplicaError) bool { return errs.Is(r.Err, errs.NoSpace, errs.ReadOnly) }
+	refuses := func(r ReplicaError) bool { return errs.IsAny(r.Err, errs.NoSpace, errs.ReadOnly) }
 	return err == errs.Partial && slices.ContainsFunc(f.Replicas, refuses)
 }
 

@@ -165,7 +165,7 @@ func (c *Coordinator) getFromOwners(ctx context.Context, r *readProgress) (Found
 			// Reading the disk on the caller's goroutine is cheaper, but cannot be interrupted. Do so only if there
 			// is no other owner, the context cannot be cancelled, and the disk has been fast.
 			var diskDeadline *time.Time
-			if len(targets) == 1 && ctx.Done() == nil && c.store.ReadsQuickly(start) {
+			if len(targets) == 1 && ctx.Done() == nil && c.store.IsDiskResponsive(start) {
 				diskDeadline = &r.deadline
 			}
 			if got, ok := c.getLocal(ctx, key, diskDeadline); ok {
@@ -485,7 +485,7 @@ func (c *Coordinator) getInSession(ctx context.Context, key string, level Level)
 		}
 		// A write that the session saw may have been deleted and purged, and is then missing from the record's
 		// history. So treat all writes up to the tombstone GC horizon as included.
-		purged := vclock.History{Floor: store.HorizonDot(got.horizon)}
+		purged := vclock.History{Floor: store.MaxDotAtTimestamp(got.horizon)}
 		if s.IsCoveredBy(key, vclock.Version{Past: set.History.Join(purged)}) {
 			session.NoteRecord(ctx, key, got.Record)
 			return got, nil

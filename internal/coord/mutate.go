@@ -33,7 +33,7 @@ func (c *Coordinator) Mutate(ctx context.Context, w Write) (result replica.Recor
 	}
 	// Do not count a wrong type, an overflow or an oversized value as a failed write. Like "not found", they are
 	// normal results.
-	if err != nil && !errs.Is(err, errs.WrongType, errs.Overflow, errs.ValueTooLarge) {
+	if err != nil && !errs.IsAny(err, errs.WrongType, errs.Overflow, errs.ValueTooLarge) {
 		c.Counts.FailedWrites.Add(1)
 	}
 	return result, withOpName(OpUpdate, err)
@@ -150,7 +150,7 @@ func (c *Coordinator) buildMutationRecord(
 	// Remove deleted values from the earlier read, which may have come from a stale owner. A value counts as
 	// deleted if this node lacks it and it is older than the tombstone GC horizon.
 	read := w.priorRead
-	deletes, purged, err := replica.Forgotten(read, replica.FromSet(own), store.HorizonDot(step.horizon))
+	deletes, purged, err := replica.Forgotten(read, replica.FromSet(own), store.MaxDotAtTimestamp(step.horizon))
 	if err == nil && purged && defences.ForgottenBase {
 		read, err = replica.Join(read, deletes)
 	}
@@ -218,7 +218,7 @@ type dotIssuer func(above uint64) (vclock.Dot, func(vclock.Dot) bool, error)
 //     with older dots, so the mutation needs a dot above the put.
 func renewMutationDot(w *Write, set vclock.Set, now time.Time, issue dotIssuer) (vclock.Sibling, error) {
 	alive := siblings.Alive(set, now)
-	state, err := siblings.MergeStates(alive)
+	state, err := siblings.MergeCRDTs(alive)
 	if err != nil {
 		return vclock.Sibling{}, errOutcomeUnknown
 	}
@@ -299,7 +299,7 @@ func applyMutation(dst []byte, w *Write, alive []vclock.Sibling, seen vclock.His
 			return applyToEncodedCounter(dst, w, before, seen, issue)
 		}
 	}
-	before, err := siblings.MergeStates(alive)
+	before, err := siblings.MergeCRDTs(alive)
 	if err != nil {
 		return vclock.Sibling{}, errs.FromCRDT(w.Key, err)
 	}
@@ -346,7 +346,7 @@ func applyToEncodedCounter(dst []byte, w *Write, before crdt.EncodedCounter, see
 
 // mergedValueSize returns the size of the merge of values, which must be of one kind.
 func mergedValueSize(values []vclock.Sibling) int {
-	state, _ := siblings.MergeStates(values)
+	state, _ := siblings.MergeCRDTs(values)
 	return len(state.Append(nil))
 }
 
@@ -377,8 +377,8 @@ func (c *Coordinator) retiredActorFilter(v *cluster.View, p int, step *causalAtt
 			firsts = append(firsts, i)
 		}
 	}
-	ended := c.store.Horizons.EndedActors(p, v.Number, step.horizon)
-	if ended == nil || firsts[run.Mix(step.horizon)%uint64(len(firsts))] != v.Self {
+	ended := c.store.Horizons.RetiredWriterIDs(p, v.Number, step.horizon)
+	if ended == nil || firsts[run.MixBits(step.horizon)%uint64(len(firsts))] != v.Self {
 		return nil
 	}
 	step.absorbedRetiredActors = true

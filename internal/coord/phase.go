@@ -73,7 +73,7 @@ func (p *ballotPhase) wakeNextCall(b *batch, err error) {
 	if len(q.calls) > 0 {
 		abandoned = nil
 		first := q.nextActiveCallLocked()
-		if slices.Contains(b.calls, first) && !errs.Is(err, errs.Timeout) {
+		if slices.Contains(b.calls, first) && !errs.IsAny(err, errs.Timeout) {
 			first.phaseErr = err
 		}
 		q.setActiveCallLocked(first)

@@ -45,7 +45,7 @@ type plainWrite struct {
 func (c *Coordinator) putPlain(ctx context.Context, w *Write) (none vclock.Version, err error) {
 	f := w.newFailure()
 	v, deadline, err := c.beginCall(ctx)
-	if w.mayBeStored && errs.Is(err, errs.NotReady) {
+	if w.mayBeStored && errs.IsAny(err, errs.NotReady) {
 		// The node has stopped accepting new calls, but PutMany has already sent this write once, so let it finish.
 		v, err = c.cluster.ViewForRunningCall()
 	}
@@ -177,7 +177,7 @@ func (c *Coordinator) checkOutcomeByReading(ctx context.Context, w *Write, f *Fa
 func (w *plainWrite) summarizeAttempts() paxos.WriteFacts {
 	facts := paxos.WriteFacts{State: w.state, MetBallot: w.metBallot, BallotRetries: w.ballotRetries}
 	if w.visibilityReports != nil {
-		facts.ParentStatus = w.visibilityReports.verdict
+		facts.Visibility = w.visibilityReports.verdict
 	}
 	return facts
 }

@@ -191,7 +191,7 @@ func (c *readCall) read(
 	}
 	joined := s.Joined()
 	horizon := s.Horizon()
-	if !out.agreed && isClear && paxos.HasNoOp(&joined) {
+	if !out.agreed && isClear && paxos.HasReproposedValue(&joined) {
 		joined = c.dropResurrectedValuesLocked(joined, &out)
 	}
 	if joined.Found() {
@@ -212,7 +212,7 @@ func (c *readCall) read(
 // missed-seal). If it removes a value, it clears out.holders, because no owner holds the resulting record.
 func (c *readCall) dropResurrectedValuesLocked(joined replica.Record, out *readResult) replica.Record {
 	for _, own := range c.records {
-		left, dropped := paxos.WithoutReplacedNoOps(joined, own)
+		left, dropped := paxos.MergeDroppingReplacedValues(joined, own)
 		if dropped {
 			joined = left
 			out.holders = 0
@@ -224,7 +224,7 @@ func (c *readCall) dropResurrectedValuesLocked(joined replica.Record, out *readR
 // encodeRequests writes one equally sized request per target into c.head. If digests is set, only the first request
 // and hedged requests ask for the full record.
 func (c *readCall) encodeRequests(initialTargets int, digests, strong bool, start time.Time) {
-	q := replica.Request{Epoch: c.sentEpoch, Stamp: c.coord.store.Clock.NowFromReading(start), Key: c.key,
+	q := replica.Request{Epoch: c.sentEpoch, Stamp: c.coord.store.Clock.NowFromCachedTime(start), Key: c.key,
 		Firm: strong, Repair: c.requestFlags.Repair}
 	c.head = c.head[:0]
 	for i := range c.targets {
@@ -293,7 +293,7 @@ func (c *readCall) askTarget(i int) {
 		size := len(c.head) / len(c.targets)
 		err := t.Peer.Call(c.op, c.until, c.head[i*size:(i+1)*size], nil, c, uint64(i))
 		if err != nil {
-			c.noteAnswer(i, store.LocalRecord{}, 0, errs.FromSend(err))
+			c.noteAnswer(i, store.LocalRecord{}, 0, errs.FromSendError(err))
 		}
 	case c.prepare != nil:
 		c.prepareLocally(i)
@@ -339,7 +339,7 @@ func (c *readCall) readLocally(i int) {
 // Complete handles the answer of another node. It must not block.
 func (c *readCall) Complete(tag uint64, body []byte, err error) {
 	if err != nil {
-		c.noteAnswer(int(tag), store.LocalRecord{}, 0, errs.FromCall(err))
+		c.noteAnswer(int(tag), store.LocalRecord{}, 0, errs.FromRPCError(err))
 		return
 	}
 	p, err := replica.DecodeReadReply(c.coord.cluster.ConsumeExpiryWatermark(body))
@@ -361,8 +361,8 @@ func (c *readCall) noteAnswer(i int, held store.LocalRecord, epoch uint64, err e
 	}
 	c.mu.Lock()
 	// Mark the answer if an unfinished Paxos ballot may undo it. A remote owner has already left out the ballots
-	// that do not matter at this read's level. For this node's own answer, IsContestedFor does that here.
-	if (held.Any() || held.MayHaveExpired) && (!c.targets[i].Local() || held.IsContestedFor(&c.requestFlags)) {
+	// that do not matter at this read's level. For this node's own answer, IsUncertainForRead does that here.
+	if (held.Any() || held.MayHaveExpired) && (!c.targets[i].Local() || held.IsUncertainForRead(&c.requestFlags)) {
 		c.contested |= 1 << i
 	}
 	if err == errs.Superseded {

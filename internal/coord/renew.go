@@ -98,7 +98,7 @@ func (c *strongMutation) renewDot(f *paxos.PrepareResult, now time.Time, applied
 		return callDecision{}, nil
 	}
 	alive := siblings.Alive(f.Set, now)
-	state, wrongType := siblings.MergeStates(alive)
+	state, wrongType := siblings.MergeCRDTs(alive)
 	old := c.dots
 	state, found := state.See(f.History).Renew(*c.Mutation, old, c.issueDot(f, state.Context().Max().Stamp))
 	switch {

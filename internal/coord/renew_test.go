@@ -20,7 +20,7 @@ func TestRenewedChange(t *testing.T) {
 	field := func(kind crdt.Kind) crdt.Field { return crdt.Field{Name: "f", Kind: kind} }
 	other := crdt.Mutation{Kind: crdt.MapKind, Field: crdt.Field{Name: "other", Kind: crdt.CounterKind}, Delta: 1}
 	stateOf := func(set vclock.Set) crdt.State {
-		state, err := siblings.MergeStates(siblings.Alive(set, now))
+		state, err := siblings.MergeCRDTs(siblings.Alive(set, now))
 		require.NoError(t, err)
 		return state
 	}

@@ -135,13 +135,13 @@ func (p *ballotPhase) chooseBallot(b *batch) {
 		b.aheadOfClock = q.fastestPrepare > 0 || q.failed > 1
 		lead := min(time.Millisecond<<min(q.failed, 16)/4+2*q.fastestPrepare, maxBallotAhead, p.coord.life.MaxClockOffset/4)
 		lead = min(lead+q.oneWayLatency, p.coord.life.MaxClockOffset/2)
-		b.Ballot = paxos.BallotAbove(max(known, p.coord.store.Clock.StampAhead(lead)), p.coord.randomUint64()%8)
+		b.Ballot = paxos.BallotAbove(max(known, p.coord.store.Clock.StampAheadOfWallClock(lead)), p.coord.randomUint64()%8)
 	}
 }
 
 // randomUint64 returns a pseudo-random number that is unlikely to repeat on any node.
 func (c *Coordinator) randomUint64() uint64 {
-	return run.Mix(c.store.Self.Actor + c.randomCounter.Add(1))
+	return run.MixBits(c.store.Self.Actor + c.randomCounter.Add(1))
 }
 
 // getPromises runs the Paxos prepare for b, and updates the queue's retry state with the result.

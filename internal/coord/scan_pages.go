@@ -219,7 +219,7 @@ func (tr *tokenRange) shrinkPages(answers []Answer) {
 		return
 	}
 	for i, t := range tr.owners {
-		late := answers == nil || !answers[i].Done || errs.Is(answers[i].Err, errs.Timeout, errs.Disconnected)
+		late := answers == nil || !answers[i].Done || errs.IsAny(answers[i].Err, errs.Timeout, errs.Disconnected)
 		if late && !t.Local() {
 			t.Health.Allowances.Pages.TimedOut(tr.step)
 		}

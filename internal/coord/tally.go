@@ -36,12 +36,12 @@ func ReplicaErrors(targets []cluster.Target, answers []Answer, start time.Time) 
 
 // A writeReply is one owner's answer to a write.
 type writeReply struct {
-	err          error              // nil if the owner has the write
-	unsure       bool               // the owner may have the write despite err
-	newer        vclock.Dot         // the newer write or Paxos ballot that the owner has, if err is Superseded
-	parentStatus paxos.ParentStatus // whether readers could ever see the write at the owner, if err is Superseded
-	epoch        uint64             // the owner's epoch
-	contested    bool               // the owner stored a causal write while a ballot was in progress
+	err          error                 // nil if the owner has the write
+	unsure       bool                  // the owner may have the write despite err
+	newer        vclock.Dot            // the newer write or Paxos ballot that the owner has, if err is Superseded
+	parentStatus paxos.WriteVisibility // whether readers could ever see the write at the owner, if err is Superseded
+	epoch        uint64                // the owner's epoch
+	contested    bool                  // the owner stored a causal write while a ballot was in progress
 	// overwritten is set in the reply to a read repair if the owner received a newer write first. The repaired
 	// record is then unsafe to return, because its writer may still retry it with a new timestamp.
 	overwritten bool
@@ -63,7 +63,7 @@ func (c *Coordinator) newWriteReply(status replica.Status, newer vclock.Dot, epo
 		err:          errs.FromStatus(status),
 		unsure:       status == replica.Uncertain,
 		newer:        newer,
-		parentStatus: paxos.ParentStatusOf(newer),
+		parentStatus: paxos.VisibilityFromRejection(newer),
 		epoch:        epoch,
 	}
 }
@@ -178,7 +178,7 @@ func (t *tally) reinterpretReply(a writeReply) writeReply {
 		// write.
 		a.err = errs.Superseded
 		a.newer = paxos.Dot(0)
-		a.parentStatus = paxos.Unused
+		a.parentStatus = paxos.NeverVisible
 	}
 	if a.overwritten && t.isReadRepair {
 		a.err = errs.Superseded
@@ -199,9 +199,9 @@ func (t *tally) noteWriteVisibility(i int, a writeReply) {
 	switch {
 	case a.parentStatus == paxos.SupersededUnseen:
 		t.supersededUnseen |= 1 << i
-	case a.parentStatus == paxos.Used, votes:
+	case a.parentStatus == paxos.WasVisible, votes:
 		t.wasVisible |= 1 << i
-	case a.parentStatus == paxos.Unused && rejects:
+	case a.parentStatus == paxos.NeverVisible && rejects:
 		t.neverVisible |= 1 << i
 	}
 }
@@ -385,7 +385,7 @@ type writeVisibilityReports struct {
 	// the owners that refused the write, or reported it as never visible, in every attempt. An owner whose answer
 	// was lost even once is not in neverVisible, because it may have accepted the write and forgotten that.
 	wasVisible, neverVisible []uint64
-	verdict                  paxos.ParentStatus
+	verdict                  paxos.WriteVisibility
 }
 
 // visibilityMasks returns bit masks of the owners at which the write was visible, and was never visible, over all
@@ -397,16 +397,16 @@ func (t *tally) visibilityMasks(targets []cluster.Target) (wasVisible, neverVisi
 	return t.wasVisible | maskOfUIDs(targets, t.earlierReports.wasVisible), t.neverVisible & maskOfUIDs(targets, t.earlierReports.neverVisible)
 }
 
-// visibilityReportedByMajority returns paxos.Used if a majority of the owners reports that readers could once see
-// the write, and paxos.Unused if a majority reports that they never could. Otherwise it returns paxos.Untraced.
-func (t *tally) visibilityReportedByMajority(targets []cluster.Target) paxos.ParentStatus {
+// visibilityReportedByMajority returns paxos.WasVisible if a majority of the owners reports that readers could once see
+// the write, and paxos.NeverVisible if a majority reports that they never could. Otherwise it returns paxos.VisibilityUnknown.
+func (t *tally) visibilityReportedByMajority(targets []cluster.Target) paxos.WriteVisibility {
 	switch used, unused := t.visibilityMasks(targets); {
 	case isMajority(targets, used):
-		return paxos.Used
+		return paxos.WasVisible
 	case isMajority(targets, unused):
-		return paxos.Unused
+		return paxos.NeverVisible
 	}
-	return paxos.Untraced
+	return paxos.VisibilityUnknown
 }
 
 // collectVisibilityReports returns what the owners have reported about whether the write was ever visible, for use
@@ -432,7 +432,7 @@ func (t *tally) collectVisibilityReports(targets []cluster.Target) *writeVisibil
 // visible.
 func (t *tally) shouldAwaitVisibilityReports(targets []cluster.Target) bool {
 	metBallot := t.preempted || (t.earlierReports != nil && t.wasRejected())
-	if !metBallot || t.isAccept || t.stale || t.visibilityReportedByMajority(targets) == paxos.Used {
+	if !metBallot || t.isAccept || t.stale || t.visibilityReportedByMajority(targets) == paxos.WasVisible {
 		return false
 	}
 	for i, a := range t.answers {

@@ -126,10 +126,10 @@ func TestNoGuessAtAll(t *testing.T) {
 // TestUsageNeedsAMajority: an owner may hold a strong write that has lost, so its word alone must not
 // acknowledge the plain write on which that was built.
 func TestUsageNeedsAMajority(t *testing.T) {
-	says := func(use paxos.ParentStatus) writeReply {
+	says := func(use paxos.WriteVisibility) writeReply {
 		return writeReply{err: errs.Superseded, newer: paxos.Dot(paxos.BallotAbove(earlierStamp, 0) + uint64(use)), parentStatus: use}
 	}
-	used, unused, untraced := says(paxos.Used), says(paxos.Unused), says(paxos.Untraced)
+	used, unused, untraced := says(paxos.WasVisible), says(paxos.NeverVisible), says(paxos.VisibilityUnknown)
 	vote, silent := writeReply{}, writeReply{err: errs.Timeout}
 	targets := make([]cluster.Target, 3)
 	for i := range targets {
@@ -138,16 +138,16 @@ func TestUsageNeedsAMajority(t *testing.T) {
 	}
 	for name, c := range map[string]struct {
 		attempts [][3]writeReply
-		want     paxos.ParentStatus
+		want     paxos.WriteVisibility
 	}{
-		"two have had it":                {[][3]writeReply{{used, unused, used}}, paxos.Used},
-		"one has, and one has voted":     {[][3]writeReply{{used, vote, silent}}, paxos.Used},
-		"only one has":                   {[][3]writeReply{{used, unused, unused}}, paxos.Unused},
-		"the third one is silent":        {[][3]writeReply{{used, unused, silent}}, paxos.Untraced},
-		"the third one has crashed":      {[][3]writeReply{{used, unused, untraced}}, paxos.Untraced},
-		"two have not":                   {[][3]writeReply{{untraced, unused, unused}}, paxos.Unused},
-		"an earlier vote counts":         {[][3]writeReply{{vote, unused, unused}, {unused, used, unused}}, paxos.Used},
-		"a missed answer may have voted": {[][3]writeReply{{vote, unused, silent}, {unused, unused, unused}}, paxos.Untraced},
+		"two have had it":                {[][3]writeReply{{used, unused, used}}, paxos.WasVisible},
+		"one has, and one has voted":     {[][3]writeReply{{used, vote, silent}}, paxos.WasVisible},
+		"only one has":                   {[][3]writeReply{{used, unused, unused}}, paxos.NeverVisible},
+		"the third one is silent":        {[][3]writeReply{{used, unused, silent}}, paxos.VisibilityUnknown},
+		"the third one has crashed":      {[][3]writeReply{{used, unused, untraced}}, paxos.VisibilityUnknown},
+		"two have not":                   {[][3]writeReply{{untraced, unused, unused}}, paxos.NeverVisible},
+		"an earlier vote counts":         {[][3]writeReply{{vote, unused, unused}, {unused, used, unused}}, paxos.WasVisible},
+		"a missed answer may have voted": {[][3]writeReply{{vote, unused, silent}, {unused, unused, unused}}, paxos.VisibilityUnknown},
 	} {
 		var told *writeVisibilityReports
 		for _, answers := range c.attempts {

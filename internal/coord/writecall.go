@@ -129,7 +129,7 @@ func (c *writeCall) send(
 	c.mu.Unlock()
 
 	q.Epoch = v.Number
-	q.Stamp = c.coord.store.Clock.NowFromReading(c.local.Began)
+	q.Stamp = c.coord.store.Clock.NowFromCachedTime(c.local.Began)
 	if c.coord.store.SyncsAsynchronously() {
 		c.coord.store.Prefetch(lsm.Token(q.Key))
 	}
@@ -180,7 +180,7 @@ func (c *writeCall) fanOut(v *cluster.View, q *replica.Request, need replica.Nee
 		default:
 			replica.Redirect(c.head, t.UID)
 			if err := t.Peer.Call(op, deadline, c.head, q.Record.Value, c, uint64(i)); err != nil {
-				refusal = errs.FromSend(err)
+				refusal = errs.FromSendError(err)
 				unsent |= 1 << i
 				c.noteAnswer(i, writeReply{err: refusal})
 			}
@@ -236,14 +236,14 @@ func (c *writeCall) sendToHintHolder(v *cluster.View, i int, q replica.Request, 
 	q.To = n.UID
 	hint := replica.HintRequest{Request: q, Targets: owners, Counted: true}
 	if err := n.Peer.Call(replica.OpHint, deadline, hint.AppendHead(nil), q.Record.Value, c, uint64(i)); err != nil {
-		c.noteAnswer(i, writeReply{err: errs.FromSend(err)})
+		c.noteAnswer(i, writeReply{err: errs.FromSendError(err)})
 	}
 }
 
 // Complete handles the answer of another node. It must not block.
 func (c *writeCall) Complete(tag uint64, body []byte, err error) {
 	if err != nil {
-		c.noteAnswer(int(tag), writeReply{err: errs.FromCall(err), unsure: errs.MayHaveActed(err)})
+		c.noteAnswer(int(tag), writeReply{err: errs.FromRPCError(err), unsure: errs.PeerMayHaveExecuted(err)})
 		return
 	}
 	p, err := replica.DecodeReply(body)

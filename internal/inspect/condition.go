@@ -17,15 +17,15 @@ import (
 // quorums.
 const statusTimeout = 500 * time.Millisecond
 
-// A MemberCondition is the status of one member. Fields without a comment are documented in kvstore.MemberStatus.
-type MemberCondition struct {
+// A MemberStatus is the status of one member. Fields without a comment are documented in kvstore.MemberStatus.
+type MemberStatus struct {
 	Partitions, Primary, Lacking int
 	SafeToStop                   bool
 	// Replacement is set if the reply came not from the member, but from a node that was started under the same
 	// name with an empty directory.
 	Replacement bool
 	// HasDifferentGrants is set if the member replied and its access control grants differ from this node's.
-	OtherGrants bool
+	HasDifferentGrants bool
 	// Links holds the connections to other members that this member reported.
 	Links []Link
 
@@ -38,13 +38,13 @@ type MemberCondition struct {
 }
 
 // IsUnresponsive reports whether the member failed to respond to the status request.
-func (c *MemberCondition) IsUnresponsive() bool { return c.reply == nil && !c.busy }
+func (c *MemberStatus) IsUnresponsive() bool { return c.reply == nil && !c.busy }
 
 // RefusesWrites reports whether the member said that it currently rejects writes.
-func (c *MemberCondition) RefusesWrites() bool { return c.reply != nil && c.reply.Refuses }
+func (c *MemberStatus) RefusesWrites() bool { return c.reply != nil && c.reply.Refuses }
 
 // IncompletePartitions returns the partitions for which the member reports possible data loss.
-func (c *MemberCondition) IncompletePartitions() ring.Set {
+func (c *MemberStatus) IncompletePartitions() ring.Set {
 	if c.reply == nil {
 		return nil
 	}
@@ -61,7 +61,7 @@ const (
 )
 
 // countsForQuorum reports whether the member counts towards the quorums of partition p.
-func (c *MemberCondition) countsForQuorum(p int) bool {
+func (c *MemberStatus) countsForQuorum(p int) bool {
 	return c.reply != nil && !c.reply.Refuses && !ring.Set(c.reply.Incomplete).Has(p)
 }
 
@@ -96,8 +96,8 @@ func (in *Inspector) encodeStatusReply(v *cluster.View, key []byte) []byte {
 
 // PollMemberStatuses returns the status of each member, in the order of v.Nodes. atRisk is the number of partitions
 // that would have no quorum if one more member failed, and noQuorum is how many of them have no quorum already.
-func (in *Inspector) PollMemberConditions(ctx context.Context, v *cluster.View) (all []MemberCondition, atRisk, noQuorum int) {
-	all = make([]MemberCondition, len(v.Nodes))
+func (in *Inspector) PollMemberStatuses(ctx context.Context, v *cluster.View) (all []MemberStatus, atRisk, noQuorum int) {
+	all = make([]MemberStatus, len(v.Nodes))
 	own := make(chan cluster.Answer, 1)
 	waiting := map[uint64]int{}
 	own <- cluster.Answer{Body: in.encodeStatusReply(v, []byte(grantsChecksumRequest))}
@@ -109,7 +109,7 @@ func (in *Inspector) PollMemberConditions(ctx context.Context, v *cluster.View) 
 		// A member that runs an older version counts as up, although it cannot report missing data.
 		if p, err := cluster.Decode(a, decodeStatusReply); err == nil || err == errs.Older {
 			all[i].reply = &p.ConditionReply
-			all[i].OtherGrants = p.grants != in.grants()
+			all[i].HasDifferentGrants = p.grants != in.grants()
 			for _, k := range p.Kept {
 				waiting[v.Successor(k.Target)] += int(k.Hints) + int(k.Partitions)
 			}
@@ -161,7 +161,7 @@ func (in *Inspector) PollMemberConditions(ctx context.Context, v *cluster.View) 
 
 // markVotersUnsafeToStop clears SafeToStop for members whose shutdown would leave no majority of the voters. Without a
 // majority, no starting node becomes ready and no member can be removed.
-func markVotersUnsafeToStop(v *cluster.View, all []MemberCondition) {
+func markVotersUnsafeToStop(v *cluster.View, all []MemberStatus) {
 	var responding []int
 	for i := range all {
 		if v.Standing(i).Votes() && all[i].reply != nil {
@@ -175,7 +175,7 @@ func markVotersUnsafeToStop(v *cluster.View, all []MemberCondition) {
 
 // assessQuorumRisk returns how close partition p is to losing its quorum, and clears SafeToStop for the owners that
 // p depends on. During a move, ownerSet holds either the old or the new owners.
-func assessQuorumRisk(v *cluster.View, ownerSet []int32, p int, all []MemberCondition) (risk quorumRisk) {
+func assessQuorumRisk(v *cluster.View, ownerSet []int32, p int, all []MemberStatus) (risk quorumRisk) {
 	for n, owners := range v.Quorums(ownerSet) {
 		serving := 0
 		busy := 0
@@ -253,7 +253,7 @@ func decodeStatusReply(b []byte) (a statusReply, err error) {
 
 // AreHalfOfPeersSlow reports whether at least half of the other live members that store data have a slow WAL. It
 // waits for their replies until the timeout.
-func (in *Inspector) OthersAreSlow(timeout time.Duration) bool {
+func (in *Inspector) AreHalfOfPeersSlow(timeout time.Duration) bool {
 	ctx, cancel := context.WithTimeout(in.life.Context(), timeout)
 	defer cancel()
 	var others []*cluster.Node
@@ -275,7 +275,7 @@ func (in *Inspector) OthersAreSlow(timeout time.Duration) bool {
 
 // DoHalfOfPeersRefuseWrites reports whether at least half of the other members reject writes. It counts only
 // members that store data and have replied.
-func (in *Inspector) OthersRefuseWrites(v *cluster.View, answers []cluster.Answer) bool {
+func (in *Inspector) DoHalfOfPeersRefuseWrites(v *cluster.View, answers []cluster.Answer) bool {
 	others := 0
 	refusing := 0
 	for i, a := range answers {
@@ -297,7 +297,7 @@ func (in *Inspector) OthersRefuseWrites(v *cluster.View, answers []cluster.Answe
 // Two exceptions keep all nodes from becoming unhealthy at once. The result is "" if every responding member is
 // behind too, as under overload or packet loss. Members in other data centres are ignored, because during a WAN
 // outage they hold writes for every local node.
-func (in *Inspector) HolderOfMissedWrites(v *cluster.View, answers []cluster.Answer) string {
+func (in *Inspector) FindPeerWithUndeliveredWrites(v *cluster.View, answers []cluster.Answer) string {
 	// holders maps the UID of each member that has missed writes to the ID of a member that holds them.
 	holders := map[uint64]string{}
 	for target, kept := range in.hints.Backlogs() {

@@ -99,15 +99,15 @@ type keyCountEstimate struct {
 // briefly.
 func (in *Inspector) EstimatedKeys(v *cluster.View) int64 {
 	if v.Alone() || in.life.Closing.Load() {
-		return in.EstimateKeysFrom(v, nil)
+		return in.EstimateKeyCountFromStatuses(v, nil)
 	}
 	if c := in.lastKeyCount.Load(); c != nil && run.Since(c.at) < keyCountCacheTTL {
 		return c.keys
 	}
 	ctx, cancel := context.WithTimeout(in.life.Context(), keyCountTimeout+in.cluster.NetworkTimeout(v))
 	defer cancel()
-	all, _, _ := in.PollMemberConditions(ctx, v)
-	c := &keyCountEstimate{in.EstimateKeysFrom(v, all), run.Now()}
+	all, _, _ := in.PollMemberStatuses(ctx, v)
+	c := &keyCountEstimate{in.EstimateKeyCountFromStatuses(v, all), run.Now()}
 	in.lastKeyCount.Store(c)
 	return c.keys
 }
@@ -115,7 +115,7 @@ func (in *Inspector) EstimatedKeys(v *cluster.View) int64 {
 // EstimateKeyCountFromStatuses estimates the number of keys in the cluster from the counts of the members whose
 // data is intact. If no such member has replied, it extrapolates from this node's count. That is less accurate,
 // because applications can group many keys into one partition.
-func (in *Inspector) EstimateKeysFrom(v *cluster.View, all []MemberCondition) int64 {
+func (in *Inspector) EstimateKeyCountFromStatuses(v *cluster.View, all []MemberStatus) int64 {
 	counts := func(i int32) bool {
 		return int(i) < len(all) && all[i].reply != nil && all[i].reply.Counted && all[i].IncompletePartitions().Len() == 0
 	}

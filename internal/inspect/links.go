@@ -72,7 +72,7 @@ func decodeLinks(v *cluster.View, a cluster.Answer) (links []Link) {
 
 // markUnsafeToStopDueToBrokenLinks clears SafeToStop for members that a quorum depends on because a connection is
 // down. For example, if A, B and C own a partition and A cannot reach C, stopping B would leave A without a quorum.
-func markUnsafeToStopDueToBrokenLinks(v *cluster.View, all []MemberCondition) {
+func markUnsafeToStopDueToBrokenLinks(v *cluster.View, all []MemberStatus) {
 	for from := range all {
 		var cut []int32
 		for _, l := range all[from].Links {

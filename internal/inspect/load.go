@@ -53,7 +53,7 @@ func (in *Inspector) encodeUsage(*cluster.View, []byte) []byte {
 	if !in.gauges.NoCPU {
 		if used, known := run.CPUTime(); known {
 			p.CPU = used * millicoresPerCore
-			p.Cores = int64(math.Ceil(run.Cores() * millicoresPerCore))
+			p.Cores = int64(math.Ceil(run.AvailableCores() * millicoresPerCore))
 		}
 	}
 	if free, err := in.gauges.FreeBytes(); err == nil && free < math.MaxInt64 {

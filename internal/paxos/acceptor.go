@@ -350,10 +350,10 @@ func (a *Acceptor) RaiseRangePromise(lo, hi, stamp uint64) {
 //
 // This distinguishes them from promises adopted from other owners. An adopted promise is less likely to invalidate
 // a read, because this owner first copied the other owners' data, including what those ballots wrote.
-func (a *Acceptor) NoteOwnRangePromise(stamp uint64) { storeMax(&a.maxLostPromise, stamp) }
+func (a *Acceptor) NoteLostPromisesUpTo(stamp uint64) { storeMax(&a.maxLostPromise, stamp) }
 
 // MaxLostPromise returns an upper bound on the ballots that this owner promised and no longer remembers.
-func (a *Acceptor) OwnRangePromise() uint64 { return a.maxLostPromise.Load() }
+func (a *Acceptor) MaxLostPromise() uint64 { return a.maxLostPromise.Load() }
 
 // ForgottenBallotMayUndo reports whether this owner may have promised a ballot before the record r arrived, and
 // since forgotten the promise. That ballot could still replace r with an older value, as in TestSimForgottenBallot:
@@ -377,7 +377,7 @@ func (a *Acceptor) ForgottenBallotMayUndo(token uint64, r *replica.Record, horiz
 		// could overwrite other writes at such levels.
 		return false
 	}
-	return !isRangePromiseObsolete(min(rangePromise, a.OwnRangePromise()), r, horizon)
+	return !isRangePromiseObsolete(min(rangePromise, a.MaxLostPromise()), r, horizon)
 }
 
 func storeMax(n *atomic.Uint64, to uint64) {
@@ -447,7 +447,7 @@ func (a *Acceptor) LeaseEndSignal(token uint64, key []byte, now func() time.Time
 
 // PromiseSweepCount returns the number of calls to ForgetPromises so far. A reader loads it before reading a record
 // and passes it to DoubtsAboutRecord, which can then tell whether promises were dropped during the read.
-func (a *Acceptor) ForgetCount() uint64 { return a.sweepCount.Load() }
+func (a *Acceptor) PromiseSweepCount() uint64 { return a.sweepCount.Load() }
 
 // Doubts lists the reasons why a ballot might still undo an owner's answer to a read.
 type Doubts struct {
@@ -472,7 +472,7 @@ type Doubts struct {
 func (d Doubts) Any() bool { return d != Doubts{} }
 
 // DoubtsAboutRecord returns the reasons why a ballot might undo r, the record that was just read for key. horizon
-// is the tombstone GC horizon of that read, and sweepCount is the result of ForgetCount before the read.
+// is the tombstone GC horizon of that read, and sweepCount is the result of PromiseSweepCount before the read.
 func (a *Acceptor) DoubtsAboutRecord(sweepCount, token uint64, key []byte, r *replica.Record, horizon uint64, now func() time.Time) (d Doubts) {
 	if a.AllPromisesBelow(horizon + 1) {
 		return Doubts{PromiseDropped: sweepCount != a.sweepCount.Load()}

@@ -66,7 +66,7 @@ func TestKeysOfOneTokenAreForgottenSingly(t *testing.T) {
 		for i, key := range []string{"a", "b", "c"} {
 			ask(&a, &promised, key, uint64(30-10*i))
 		}
-		all, mark := a.Promises(), a.ForgetCount()
+		all, mark := a.Promises(), a.PromiseSweepCount()
 		a.ForgetPromises(now, all[forgotten:forgotten+1])
 		require.Equal(t, 2, a.Size())
 		for i, p := range all {
@@ -83,7 +83,7 @@ func TestLeaseHidesNoLapsedBallot(t *testing.T) {
 	var promised []uint64
 	var nothing replica.Record
 	lapsed := func() bool {
-		return a.DoubtsAboutRecord(a.ForgetCount(), token, []byte(key), &nothing, 0, clock).LeaseExpired
+		return a.DoubtsAboutRecord(a.PromiseSweepCount(), token, []byte(key), &nothing, 0, clock).LeaseExpired
 	}
 	a.NoteRecordSentToProposer(ask(&a, &promised, key, 10), &nothing, 0)
 	require.False(t, lapsed())
@@ -107,6 +107,6 @@ func TestLateReadOfAReleasedPrepare(t *testing.T) {
 	a.Prepare(now, &second)
 	a.NoteRecordSentToProposer(&second, &old, 0)
 	a.NoteRecordSentToProposer(released, &put, 0)
-	require.True(t, a.DoubtsAboutRecord(a.ForgetCount(), token, []byte(key), &put, 0, clock).Contested)
-	require.False(t, a.DoubtsAboutRecord(a.ForgetCount(), token, []byte(key), &old, 0, clock).Contested)
+	require.True(t, a.DoubtsAboutRecord(a.PromiseSweepCount(), token, []byte(key), &put, 0, clock).Contested)
+	require.False(t, a.DoubtsAboutRecord(a.PromiseSweepCount(), token, []byte(key), &old, 0, clock).Contested)
 }

@@ -26,7 +26,7 @@ type BatchFacts struct {
 	CanSkipAccept bool
 	// HasTimestampsForNoOp is set if the key's values can be re-proposed under this ballot. Each sibling needs its
 	// own timestamp between the key's newest write and the ballot.
-	HasStampsForNoOp bool
+	HasTimestampsForNoOp bool
 	// CanUseLowBallot is set if the batch may retry with a ballot just above the key's newest write, instead of one
 	// derived from the current time. It is false after too many such attempts have failed.
 	CanUseLowBallot bool
@@ -82,7 +82,7 @@ func (f BatchFacts) NextStep() BatchStep {
 		return BatchSendWrites
 	case f.CanSkipAccept:
 		return BatchAnswer
-	case !f.HasStampsForNoOp:
+	case !f.HasTimestampsForNoOp:
 		return BatchRetryLow
 	case !f.IsLowBallot && f.CanUseLowBallot:
 		// Re-propose the value under the lowest possible ballot. A ballot at the current time would overwrite

@@ -27,10 +27,10 @@ func recordWriteForAssertions(container any, token uint64, d vclock.Dot) {
 
 // checkLookup asserts that status, the result of looking up the write d in h, agrees with the exact log that
 // simulation tests keep. A result of VisibilityUnknown is always allowed.
-func (h *writeHistory) checkLookup(token uint64, d vclock.Dot, status ParentStatus) {
-	if ghost := invariants.CurrentGhostState(); ghost != nil && status != Untraced {
+func (h *writeHistory) checkLookup(token uint64, d vclock.Dot, status WriteVisibility) {
+	if ghost := invariants.CurrentGhostState(); ghost != nil && status != VisibilityUnknown {
 		noted := ghost.Has(auditedWriteKey{h, token, d})
-		invariants.Check(noted == (status == Used), "plain-once", "the traces tell the use %d of %v, but noted is %t", status, d, noted)
+		invariants.Check(noted == (status == WasVisible), "plain-once", "the traces tell the use %d of %v, but noted is %t", status, d, noted)
 	}
 }
 

@@ -255,7 +255,7 @@ func AddsNoValue(set vclock.Set) bool {
 // WithoutSeenReproposals returns set without the siblings that Paxos re-proposed and whose original dots are in
 // seen. A causal write replaces all values that its writer has seen. A normal merge would miss these copies,
 // because re-proposing gave them new dots.
-func WithoutSeenNoOps(set vclock.Set, seen vclock.Version) vclock.Set {
+func WithoutSeenReproposals(set vclock.Set, seen vclock.Version) vclock.Set {
 	if paxosSiblingIndex(set) >= 0 && defences.SeenSeals {
 		set.Siblings = slices.DeleteFunc(slices.Clone(set.Siblings), func(s vclock.Sibling) bool { return isReproposalCoveredBy(s, seen) })
 	}
@@ -270,7 +270,7 @@ func isReproposalCoveredBy(s vclock.Sibling, v vclock.Version) bool {
 // vclock.Set.Replace, it recognizes siblings that Paxos has re-proposed under new dots. The returned version covers
 // such a sibling only if the writer has seen it.
 func Replace(set vclock.Set, seen vclock.Version, value vclock.Sibling) (vclock.Set, vclock.Version) {
-	next, version := WithoutSeenNoOps(set, seen).Replace(seen, value)
+	next, version := WithoutSeenReproposals(set, seen).Replace(seen, value)
 	if slices.ContainsFunc(next.Siblings, func(s vclock.Sibling) bool { return isReproposalCoveredBy(s, version) }) {
 		version = vclock.Version{Past: seen.Past, Own: value.Dot}
 	}

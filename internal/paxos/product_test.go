@@ -12,8 +12,8 @@ import (
 func init() {
 	p := &paxos.Product
 	p.Alive, p.AllExpired = siblings.Alive, siblings.AllExpired
-	p.MergeStates, p.LastDeadline = siblings.MergeStates, siblings.LastDeadline
+	p.MergeStates, p.LastDeadline = siblings.MergeCRDTs, siblings.LastDeadline
 	p.OpenTo = func(r replica.Record, d paxos.Doubts, q *replica.Request) bool {
-		return (&store.LocalRecord{Record: r, Doubts: d}).IsContestedFor(q)
+		return (&store.LocalRecord{Record: r, Doubts: d}).IsUncertainForRead(q)
 	}
 }

@@ -110,7 +110,7 @@ func (f *PrepareResult) inheritedHeaderInto(buf []Receipt) Header {
 }
 
 // NoOpRecord returns a record that re-proposes the values in f under f's ballot. Callers see no change of value or
-// version. HasStampsForNoOp must be true.
+// version. HasTimestampsForNoOp must be true.
 func (f *PrepareResult) NoOpRecord() vclock.Set {
 	h := f.inheritedHeader()
 	// If the key is absent, propose a tombstone with the zero version. Readers treat that as an absent key too.
@@ -189,7 +189,7 @@ func (f *PrepareResult) WithCausalSiblings(record vclock.Set) vclock.Set {
 // HasTimestampsForNoOp reports whether the values in f can be re-proposed under f's ballot. Each sibling needs its
 // own timestamp between the newest write in f and the ballot. If there are too few, the proposer needs a higher
 // ballot.
-func (f *PrepareResult) HasStampsForNoOp() bool {
+func (f *PrepareResult) HasTimestampsForNoOp() bool {
 	return f.Max().Stamp+uint64(min(len(f.Siblings), stampsPerBallot)) <= f.Ballot
 }
 
@@ -234,7 +234,7 @@ func (f *PrepareResult) MayIncludeWriteAfter(d vclock.Dot) bool {
 // MergeCausalWrite merges f with the record of a causal write. It drops the re-proposed copies of the values that
 // the writer has seen, since the write replaces them. The caller must propose the result with NoOpRecord.
 func (f *PrepareResult) MergeCausalWrite(write vclock.Set, seen vclock.Version) vclock.Set {
-	return WithoutSeenNoOps(vclock.Join(f.Set, write), seen)
+	return WithoutSeenReproposals(vclock.Join(f.Set, write), seen)
 }
 
 // HasLostCausalWrite reports whether the value of the causal write d has vanished: f's history contains d and a
@@ -374,7 +374,7 @@ func (p *Proposal) NoteSent(ballot uint64) {
 // NoteLastAttemptNeverVisible records that nobody can have read the value that was sent last. The proposer knows
 // this if, when the value arrived, a majority of the owners already held a newer last-writer-wins write and had
 // promised no higher ballot.
-func (p *Proposal) NoteSupersededUnseen() {
+func (p *Proposal) NoteLastAttemptNeverVisible() {
 	// Clear firstMaybeSeen only if it names the last attempt. An earlier attempt may still have been read.
 	if p.firstMaybeSeen == p.sentBallots[len(p.sentBallots)-1] {
 		p.firstMaybeSeen = 0

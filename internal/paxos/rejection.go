@@ -26,34 +26,34 @@ import (
 // The value is sent in the low bits of the rejection's timestamp, as the remainder modulo stampsPerBallot. The
 // nonzero values start at 101 because release 0.3.0 sends small remainders, with no such meaning, when a promise
 // for a whole token range rejects a write.
-type ParentStatus uint8
+type WriteVisibility uint8
 
 const (
 	// NeverVisible means that the write was never visible at the owner, either directly or through a Paxos write
 	// that read it.
-	Unused ParentStatus = 0
+	NeverVisible WriteVisibility = 0
 	// WasVisible means that the write, or a Paxos write that read it, was at some time the owner's newest record.
-	Used ParentStatus = 101
+	WasVisible WriteVisibility = 101
 	// VisibilityUnknown means that the owner may have forgotten whether the write was visible.
-	Untraced ParentStatus = 102
+	VisibilityUnknown WriteVisibility = 102
 	// SupersededUnseen means that a proposed record was never visible at the owner, because a newer
 	// last-writer-wins quorum write arrived first. It also means that the owner has promised no higher ballot.
-	SupersededUnseen ParentStatus = 103
+	SupersededUnseen WriteVisibility = 103
 )
 
 // rejectionWithStatus returns the dot that an owner sends to reject a write. Its timestamp is stamp rounded up to a
 // multiple of stampsPerBallot, with status stored in the low bits.
-func rejectionWithStatus(stamp uint64, status ParentStatus) vclock.Dot {
+func rejectionWithStatus(stamp uint64, status WriteVisibility) vclock.Dot {
 	return Dot(BallotAbove(stamp-1, 0) + uint64(status))
 }
 
 // VisibilityFromRejection decodes, from the dot with which an owner rejected a write, whether that write was ever
 // visible at the owner.
-func ParentStatusOf(rejection vclock.Dot) ParentStatus {
-	if status := ParentStatus(rejection.Stamp % stampsPerBallot); rejection.Strong() && Used <= status && status <= SupersededUnseen {
+func VisibilityFromRejection(rejection vclock.Dot) WriteVisibility {
+	if status := WriteVisibility(rejection.Stamp % stampsPerBallot); rejection.Strong() && WasVisible <= status && status <= SupersededUnseen {
 		return status
 	}
-	return Unused
+	return NeverVisible
 }
 
 // A writeHistory remembers recent writes in fixed memory. Each write has two slots, as in a Bloom filter, and is
@@ -92,14 +92,14 @@ func (h *writeHistory) add(token uint64, d vclock.Dot) {
 	}
 }
 
-func (h *writeHistory) lookup(token uint64, d vclock.Dot) ParentStatus {
+func (h *writeHistory) lookup(token uint64, d vclock.Dot) WriteVisibility {
 	hash := hashWrite(token, d)
-	status := Unused
+	status := NeverVisible
 	switch first, second := h.slots(hash); {
 	case first.hash.Load() == hash, second.hash.Load() == hash:
-		status = Used
+		status = WasVisible
 	case min(first.stamp.Load(), second.stamp.Load()) >= d.Stamp:
-		status = Untraced
+		status = VisibilityUnknown
 	}
 	if invariants.Enabled {
 		h.checkLookup(token, d, status)
@@ -138,13 +138,13 @@ func (v *recentVotes) has(token uint64, d vclock.Dot) bool {
 // PrefetchVote loads the cache line that VoteOrReject will need for d. It helps if that call follows within
 // microseconds.
 func (a *Acceptor) PrefetchVote(token uint64, d vclock.Dot) {
-	prefetch.ToWrite(a.votes.slot(hashWrite(token, d)))
+	prefetch.ForWrite(a.votes.slot(hashWrite(token, d)))
 }
 
 // hasVoted reports whether the owner remembers voting for the last-writer-wins write d. Receiving d by repair
 // counts as a vote.
 func (a *Acceptor) hasVoted(token uint64, d vclock.Dot) bool {
-	return a.votes.has(token, d) || a.repairedWrites.lookup(token, d) == Used
+	return a.votes.has(token, d) || a.repairedWrites.lookup(token, d) == WasVisible
 }
 
 // ParentWriteOf returns the dot of the last-writer-wins write that was read and replaced by the first of the Paxos
@@ -257,7 +257,7 @@ type writeConflict struct {
 	voted            bool // the owner remembers voting for the write
 	// seenByPaxos says whether a Paxos write has read the incoming write. seenThroughRepair says whether repair had
 	// already delivered the incoming write to this owner.
-	seenByPaxos, seenThroughRepair ParentStatus
+	seenByPaxos, seenThroughRepair WriteVisibility
 }
 
 // A conflictResponse says how an owner answers a conflicting write.
@@ -278,44 +278,44 @@ const (
 //  3. The delete reaches B and C, which reject it. A retry would delete the other client's lock.
 //
 // B and C therefore answer WasVisible. TestObjectionDecision covers each case below.
-func (f writeConflict) chooseResponse() (conflictResponse, ParentStatus) {
+func (f writeConflict) chooseResponse() (conflictResponse, WriteVisibility) {
 	if f.isPaxosWrite {
 		// A Paxos proposer learns its outcome from the value's Header. It only needs to be told if its record was
 		// certainly never visible here.
-		neverSeen := !f.hasHigherBallot && !f.newerMayBeCausal && !f.mayHaveForgotten && f.seenThroughRepair == Unused
+		neverSeen := !f.hasHigherBallot && !f.newerMayBeCausal && !f.mayHaveForgotten && f.seenThroughRepair == NeverVisible
 		if neverSeen {
 			return rejectWithBallot, SupersededUnseen
 		}
-		return rejectWithBallot, Unused
+		return rejectWithBallot, NeverVisible
 	}
-	builtOn := f.superseded && f.voted && f.seenByPaxos != Unused
+	builtOn := f.superseded && f.voted && f.seenByPaxos != NeverVisible
 	switch {
 	case builtOn:
 		// The owner voted for this write earlier, and the coordinator has resent it to learn its outcome. A Paxos
 		// write may have read it in the meantime. Answer WasVisible, because a repeated vote would not tell the
 		// coordinator that.
-		return rejectWithBallot, Used
-	case f.voted, f.seenThroughRepair == Used:
+		return rejectWithBallot, WasVisible
+	case f.voted, f.seenThroughRepair == WasVisible:
 		// The write had no conflict when it first arrived, so the owner's vote still stands.
-		return repeatVote, Unused
+		return repeatVote, NeverVisible
 	case !f.superseded:
 		// The write conflicts only with a promise, not with stored data. Report it as visible: it is the newest
 		// record here, and reads can return it if the promised ballot is withdrawn.
-		return rejectWithBallot, Used
-	case f.seenByPaxos == Used:
+		return rejectWithBallot, WasVisible
+	case f.seenByPaxos == WasVisible:
 		// A proposer read this write at another owner, and the value that it built on the write reached this owner
 		// first. The write has therefore taken effect.
-		return rejectWithBallot, Used
+		return rejectWithBallot, WasVisible
 	case f.mayHaveForgotten:
 		// The owner may have seen the write before it restarted.
-		return rejectWithBallot, Untraced
+		return rejectWithBallot, VisibilityUnknown
 	case !f.hasHigherBallot:
 		// Only a newer last-writer-wins write conflicts, so the coordinator may retry with a higher timestamp.
-		return rejectWithWrite, Unused
-	case f.seenThroughRepair == Untraced:
+		return rejectWithWrite, NeverVisible
+	case f.seenThroughRepair == VisibilityUnknown:
 		// The owner no longer knows whether repair delivered the write earlier. If it did, a read may have returned the
 		// write.
-		return rejectWithBallot, Untraced
+		return rejectWithBallot, VisibilityUnknown
 	}
 	// Report the write as never visible, or as unknown if the fixed-size history may have dropped it.
 	return rejectWithBallot, f.seenByPaxos

@@ -20,14 +20,14 @@ func TestObjection(t *testing.T) {
 	}{
 		"a vote":                           {func(*Acceptor) {}, vclock.Dot{}, vclock.Dot{}},
 		"a later plain write":              {func(*Acceptor) {}, later, later},
-		"a promise":                        {promise, vclock.Dot{}, Dot(ballotOf(2) + uint64(Used))},
+		"a promise":                        {promise, vclock.Dot{}, Dot(ballotOf(2) + uint64(WasVisible))},
 		"a promise, then a plain write":    {promise, later, Dot(above)},
 		"a promise that has been swept":    {func(a *Acceptor) { promise(a); a.ForgetPromises(now, a.Promises()) }, later, Dot(above)},
-		"a strong write began with it":     {func(a *Acceptor) { a.NoteParentWrite(token, ParentWriteOf(&builtOn)) }, later, Dot(above + uint64(Used))},
-		"the owner has crashed since":      {func(a *Acceptor) { a.RaiseRangePromise(token, token, ballotOf(2)+1) }, later, Dot(above + uint64(Untraced))},
-		"the owner has restarted since":    {func(a *Acceptor) { a.NoteRestart(write.Stamp) }, later, Dot(above + uint64(Untraced))},
+		"a strong write began with it":     {func(a *Acceptor) { a.NoteParentWrite(token, ParentWriteOf(&builtOn)) }, later, Dot(above + uint64(WasVisible))},
+		"the owner has crashed since":      {func(a *Acceptor) { a.RaiseRangePromise(token, token, ballotOf(2)+1) }, later, Dot(above + uint64(VisibilityUnknown))},
+		"the owner has restarted since":    {func(a *Acceptor) { a.NoteRestart(write.Stamp) }, later, Dot(above + uint64(VisibilityUnknown))},
 		"a read has had it stored earlier": {func(a *Acceptor) { a.NoteRepairedWrite(token, write); promise(a) }, later, vclock.Dot{}},
-		"but not in time for a ballot":     {func(a *Acceptor) { promise(a); a.NoteRepairedWrite(token, write) }, later, Dot(above + uint64(Used))},
+		"but not in time for a ballot":     {func(a *Acceptor) { promise(a); a.NoteRepairedWrite(token, write) }, later, Dot(above + uint64(WasVisible))},
 	} {
 		a := new(Acceptor)
 		c.before(a)
@@ -35,7 +35,7 @@ func TestObjection(t *testing.T) {
 	}
 
 	a, accept := new(Acceptor), Dot(ballotOf(1))
-	require.Equal(t, SupersededUnseen, ParentStatusOf(a.VoteOrReject(token, accept, later, clock)))
+	require.Equal(t, SupersededUnseen, VisibilityFromRejection(a.VoteOrReject(token, accept, later, clock)))
 	causal := vclock.Dot{Stamp: later.Stamp, Actor: 9}
 	require.Equal(t, Dot(above), a.VoteOrReject(token, accept, causal, clock), "it stands beside a causal write")
 	a.NoteRepairedWrite(token, accept)
@@ -43,7 +43,7 @@ func TestObjection(t *testing.T) {
 	a = new(Acceptor)
 	a.NoteRestart(accept.Stamp)
 	require.Equal(t, Dot(above), a.VoteOrReject(token, accept, later, clock), "or before the start")
-	require.Equal(t, Unused, ParentStatusOf(later), "version 0.3.0 does not tell of the ballots in between")
+	require.Equal(t, NeverVisible, VisibilityFromRejection(later), "version 0.3.0 does not tell of the ballots in between")
 }
 
 // TestOvertakenWriteIsLost: a plain write hides the fate of a proposal, unless that was never exposed.
@@ -56,7 +56,7 @@ func TestOvertakenWriteIsLost(t *testing.T) {
 	}{{true, Lost}, {false, Overwritten}, {true, Overwritten}} {
 		p.NoteSent(ballotOf(uint8(i)))
 		if step.overtaken {
-			p.NoteSupersededUnseen()
+			p.NoteLastAttemptNeverVisible()
 		}
 		fate, _ := p.Outcome(overwritten)
 		require.Equal(t, step.want, fate, "ballot %d", i)
@@ -69,7 +69,7 @@ func TestAVoteIsRepeatedUntilAStrongWriteIsBuiltOnIt(t *testing.T) {
 	require.Zero(t, a.VoteOrReject(token, write, vclock.Dot{}, clock))
 	require.Zero(t, a.VoteOrReject(token, write, later, clock))
 	a.NoteParentWrite(token, write)
-	require.Equal(t, Used, ParentStatusOf(a.VoteOrReject(token, write, later, clock)))
+	require.Equal(t, WasVisible, VisibilityFromRejection(a.VoteOrReject(token, write, later, clock)))
 }
 
 func TestTracesTellWritesOfOneStampApart(t *testing.T) {
@@ -78,31 +78,31 @@ func TestTracesTellWritesOfOneStampApart(t *testing.T) {
 	for other := range uint64(20 << historySlotBits) { // until every slot has the stamp
 		used.add(token+1+other, write)
 	}
-	require.Equal(t, Untraced, used.lookup(token, write))
-	require.Equal(t, Unused, used.lookup(token, vclock.Dot{Stamp: write.Stamp + 1, Actor: 4}))
+	require.Equal(t, VisibilityUnknown, used.lookup(token, write))
+	require.Equal(t, NeverVisible, used.lookup(token, vclock.Dot{Stamp: write.Stamp + 1, Actor: 4}))
 	used.add(token, write)
-	require.Equal(t, Used, used.lookup(token, write))
+	require.Equal(t, WasVisible, used.lookup(token, write))
 }
 
 func TestObjectionDecision(t *testing.T) {
 	for name, c := range map[string]struct {
 		facts  writeConflict
 		answer conflictResponse
-		use    ParentStatus
+		use    WriteVisibility
 	}{
-		"a put came first":                {writeConflict{superseded: true}, rejectWithWrite, Unused},
-		"an Update came first":            {writeConflict{superseded: true, hasHigherBallot: true}, rejectWithBallot, Unused},
-		"only a promise came first":       {writeConflict{hasHigherBallot: true}, rejectWithBallot, Used},
-		"the write comes again":           {writeConflict{superseded: true, hasHigherBallot: true, voted: true}, repeatVote, Unused},
-		"after a read has brought it":     {writeConflict{superseded: true, seenThroughRepair: Used}, repeatVote, Unused},
-		"after an Update was built on it": {writeConflict{superseded: true, voted: true, seenByPaxos: Used}, rejectWithBallot, Used},
-		"that Update came before it":      {writeConflict{superseded: true, seenByPaxos: Used}, rejectWithBallot, Used},
-		"the owner has crashed since":     {writeConflict{superseded: true, hasHigherBallot: true, mayHaveForgotten: true}, rejectWithBallot, Untraced},
-		"other bases have its slots":      {writeConflict{superseded: true, hasHigherBallot: true, seenByPaxos: Untraced}, rejectWithBallot, Untraced},
-		"other copies have its slots":     {writeConflict{superseded: true, hasHigherBallot: true, seenThroughRepair: Untraced}, rejectWithBallot, Untraced},
+		"a put came first":                {writeConflict{superseded: true}, rejectWithWrite, NeverVisible},
+		"an Update came first":            {writeConflict{superseded: true, hasHigherBallot: true}, rejectWithBallot, NeverVisible},
+		"only a promise came first":       {writeConflict{hasHigherBallot: true}, rejectWithBallot, WasVisible},
+		"the write comes again":           {writeConflict{superseded: true, hasHigherBallot: true, voted: true}, repeatVote, NeverVisible},
+		"after a read has brought it":     {writeConflict{superseded: true, seenThroughRepair: WasVisible}, repeatVote, NeverVisible},
+		"after an Update was built on it": {writeConflict{superseded: true, voted: true, seenByPaxos: WasVisible}, rejectWithBallot, WasVisible},
+		"that Update came before it":      {writeConflict{superseded: true, seenByPaxos: WasVisible}, rejectWithBallot, WasVisible},
+		"the owner has crashed since":     {writeConflict{superseded: true, hasHigherBallot: true, mayHaveForgotten: true}, rejectWithBallot, VisibilityUnknown},
+		"other bases have its slots":      {writeConflict{superseded: true, hasHigherBallot: true, seenByPaxos: VisibilityUnknown}, rejectWithBallot, VisibilityUnknown},
+		"other copies have its slots":     {writeConflict{superseded: true, hasHigherBallot: true, seenThroughRepair: VisibilityUnknown}, rejectWithBallot, VisibilityUnknown},
 		"a put has overtaken a ballot":    {writeConflict{isPaxosWrite: true, superseded: true}, rejectWithBallot, SupersededUnseen},
-		"which repair had brought":        {writeConflict{isPaxosWrite: true, superseded: true, seenThroughRepair: Used}, rejectWithBallot, Unused},
-		"a ballot is outbid":              {writeConflict{isPaxosWrite: true, hasHigherBallot: true, voted: true}, rejectWithBallot, Unused},
+		"which repair had brought":        {writeConflict{isPaxosWrite: true, superseded: true, seenThroughRepair: WasVisible}, rejectWithBallot, NeverVisible},
+		"a ballot is outbid":              {writeConflict{isPaxosWrite: true, hasHigherBallot: true, voted: true}, rejectWithBallot, NeverVisible},
 	} {
 		answer, use := c.facts.chooseResponse()
 		require.Equal(t, c.answer, answer, name)

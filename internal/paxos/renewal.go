@@ -25,7 +25,7 @@ func (a *Acceptor) BallotMayRenewExpired(sweepCount, token uint64, key []byte, r
 	// owner made itself, not those adopted from other owners.
 	rangePromise := a.RangePromise(token)
 	if !HasProposedValue(r) {
-		rangePromise = min(rangePromise, a.OwnRangePromise())
+		rangePromise = min(rangePromise, a.MaxLostPromise())
 	}
 	return !isRangePromiseObsolete(rangePromise, r, horizon) || sweepCount != a.sweepCount.Load()
 }

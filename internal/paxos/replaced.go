@@ -16,7 +16,7 @@ import (
 // MergeDroppingReplacedValues merges incoming with the owner's record, own. It drops each value that Paxos
 // re-proposed in incoming but that a causal write in own has already replaced. If there is no such value, dropped
 // is false and merged is empty.
-func WithoutReplacedNoOps(incoming, own replica.Record) (merged replica.Record, dropped bool) {
+func MergeDroppingReplacedValues(incoming, own replica.Record) (merged replica.Record, dropped bool) {
 	if !own.Causal || own.Digest || !defences.MissedSeals {
 		return merged, false
 	}
@@ -34,8 +34,8 @@ func WithoutReplacedNoOps(incoming, own replica.Record) (merged replica.Record, 
 	return replica.FromSet(set), true
 }
 
-// HasNoOp reports whether r holds a value that a ballot has re-proposed unchanged.
-func HasNoOp(r *replica.Record) bool {
+// HasReproposedValue reports whether r holds a value that a ballot has re-proposed unchanged.
+func HasReproposedValue(r *replica.Record) bool {
 	if !r.Causal {
 		return isReproposedValue(vclock.Sibling{Dot: r.Dot, Deadline: r.Deadline, Value: r.Value})
 	}

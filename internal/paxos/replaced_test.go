@@ -44,7 +44,7 @@ func TestWithoutReplaced(t *testing.T) {
 		"renewed by a Touch, sealed":   {sealOf(touched), write(old, old.History, late, "new"), nil},
 	} {
 		t.Run(name, func(t *testing.T) {
-			joined, dropped := WithoutReplacedNoOps(replica.FromSet(c.sealed), replica.FromSet(c.own))
+			joined, dropped := MergeDroppingReplacedValues(replica.FromSet(c.sealed), replica.FromSet(c.own))
 			require.Equal(t, c.left != nil, dropped)
 			set, err := joined.Set()
 			require.NoError(t, err)

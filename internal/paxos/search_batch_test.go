@@ -197,7 +197,7 @@ func (s *search) conclude(r *batch) (record vclock.Set, step BatchStep) {
 		r.found.ReplaceSet(*r.replace)
 	}
 	facts := BatchFacts{HasWrites: r.draft.HasWrite(), CanSkipAccept: !r.expire && r.replace == nil,
-		HasStampsForNoOp: r.found.HasStampsForNoOp(), MustDeleteExpired: r.expire}
+		HasTimestampsForNoOp: r.found.HasTimestampsForNoOp(), MustDeleteExpired: r.expire}
 	for _, out := range r.outcomes {
 		facts.CanSkipAccept = facts.CanSkipAccept && out.proposal.CanSkipAccept(&r.found, s.calls[out.call].kind == get)
 	}

@@ -87,7 +87,7 @@ func (s *search) doubts(w *world, o owner) Doubts {
 	d, known := s.doubted[view]
 	if !known {
 		s.with(&o, func(a *Acceptor) {
-			d = a.DoubtsAboutRecord(a.ForgetCount(), token, []byte(key), &s.records[o.record], view.horizon, clock)
+			d = a.DoubtsAboutRecord(a.PromiseSweepCount(), token, []byte(key), &s.records[o.record], view.horizon, clock)
 		})
 		d.LeaseExpired = false
 		s.doubted[view] = d
@@ -192,7 +192,7 @@ func (s *search) confirmExpiry(w *world, c, i int) (ok bool) {
 	o := &w.owners[i]
 	o.watermark = true
 	s.with(o, func(a *Acceptor) {
-		mayRenew := a.BallotMayRenewExpired(a.ForgetCount(), token, []byte(key), &s.records[o.record], w.horizonIf(o.recorded))
+		mayRenew := a.BallotMayRenewExpired(a.PromiseSweepCount(), token, []byte(key), &s.records[o.record], w.horizonIf(o.recorded))
 		ok = o.record == w.calls[c].sending && !mayRenew
 	})
 	isIncoming := w.epoch == 1 && i > 2

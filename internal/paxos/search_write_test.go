@@ -30,7 +30,7 @@ func (s *search) vote(w *world, c, i int) (voted bool) {
 			a.votes.slot(hashWrite(token, r.Dot)).Store(0)
 			return
 		}
-		open := a.DoubtsAboutRecord(a.ForgetCount(), token, []byte(key), &s.records[o.record], w.horizonIf(o.recorded), clock).Any()
+		open := a.DoubtsAboutRecord(a.PromiseSweepCount(), token, []byte(key), &s.records[o.record], w.horizonIf(o.recorded), clock).Any()
 		voted = (!open || !defences.CausalVotes) && !HasMissedBallot(s.sets[k.sending], s.sets[o.record])
 	})
 	if o.answers[c].given = true; w.isMajority(w.gave(c)) {
@@ -47,7 +47,7 @@ func (s *search) traced(w *world, a *Acceptor, r *replica.Record) (calls uint16)
 	}
 	a.NoteParentWrite(token, ParentWriteOf(r))
 	for c := range s.calls {
-		if own := s.records[w.calls[c].own].Dot; !own.IsZero() && a.parentWrites.lookup(token, own) == Used {
+		if own := s.records[w.calls[c].own].Dot; !own.IsZero() && a.parentWrites.lookup(token, own) == WasVisible {
 			calls |= 1 << c
 		}
 	}
@@ -58,18 +58,18 @@ func (s *search) traced(w *world, a *Acceptor, r *replica.Record) (calls uint16)
 }
 
 // use returns the parent status of call c's plain write, according to the majority that answered.
-func (w *world) use(c int) ParentStatus {
+func (w *world) use(c int) WriteVisibility {
 	var used uint64
 	for i, o := range w.owners {
 		used |= uint64(o.used>>c&1) << i
 	}
 	switch gave := w.gave(c); {
 	case w.isMajority(gave & used):
-		return Used
+		return WasVisible
 	case w.isMajority(gave &^ used):
-		return Unused
+		return NeverVisible
 	}
-	return Untraced
+	return VisibilityUnknown
 }
 
 func (s *search) stampPlain(w *world, c int, n uint8) bool {
@@ -110,7 +110,7 @@ func (s *search) stampCausal(w *world, c int, n uint8, i int) bool {
 func (s *search) stepOfPlain(w *world, c int, f *PrepareResult) WriteStep {
 	k := &w.calls[c]
 	own := s.records[k.own].Dot
-	facts := WriteFacts{State: Inquiring, InHistory: f.Contains(own), ParentStatus: w.use(c), MetBallot: true, BallotRetries: MaxBallotRetries}
+	facts := WriteFacts{State: Inquiring, InHistory: f.Contains(own), Visibility: w.use(c), MetBallot: true, BallotRetries: MaxBallotRetries}
 	if facts.InHistory {
 		facts.Outcome = f.OutcomeOfPlainWrite(own)
 	}

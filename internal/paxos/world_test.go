@@ -140,7 +140,7 @@ func (s *search) with(o *owner, act func(a *Acceptor)) {
 		e.sentAsExpired = p.shownExpired
 	}
 	act(a)
-	p = promises{blanket: a.RangePromise(token), ownFloor: a.OwnRangePromise()}
+	p = promises{blanket: a.RangePromise(token), ownFloor: a.MaxLostPromise()}
 	if e := a.shards[0].entries[token]; e != nil {
 		p.has, p.ballot, p.before, p.id, p.shown, p.hasShown = true, e.ballot, e.prevBallot, e.prepareID, e.sentFingerprint, e.sameSentToAll
 		p.shownExpired = e.sentAsExpired
@@ -221,14 +221,14 @@ func (s *search) store(w *world, o *owner, r uint16) bool {
 	return true
 }
 
-// withoutReplaced applies WithoutReplacedNoOps (the missed-seal rule) to a record with no-op proposals and an owner's
+// withoutReplaced applies MergeDroppingReplacedValues (the missed-seal rule) to a record with no-op proposals and an owner's
 // own record. It returns the trimmed record, or 0 if nothing was dropped.
 func (s *search) withoutReplaced(sealed, own uint16) uint16 {
 	trimmed, known := s.trimmed[[2]uint16{sealed, own}]
 	if known {
 		return trimmed
 	}
-	if r, dropped := WithoutReplacedNoOps(s.records[sealed], s.records[own]); dropped {
+	if r, dropped := MergeDroppingReplacedValues(s.records[sealed], s.records[own]); dropped {
 		set, _ := r.Set()
 		trimmed = s.recordOf(set)
 	}
@@ -352,7 +352,7 @@ func (s *search) pull(w *world, o *owner, sources uint64) {
 	s.with(o, func(a *Acceptor) {
 		a.RaiseRangePromise(token, token, blanket)
 		if sources != oldOwners { // Another new owner may have a ballot's record from the one that was left out.
-			a.NoteOwnRangePromise(blanket)
+			a.NoteLostPromisesUpTo(blanket)
 		}
 	})
 }
@@ -378,7 +378,7 @@ func (s *search) mayHaveMissed(w *world, o owner) (missed bool) {
 	r := &s.records[o.record]
 	isMissed := s.doubts(w, o).Contested && r.Found() && r.Dot.Stamp <= w.horizon()
 	s.with(&o, func(a *Acceptor) {
-		missed = (isMissed && len(a.AnsweredPromises(w.horizon())) > 0) || w.horizon() < a.OwnRangePromise()
+		missed = (isMissed && len(a.AnsweredPromises(w.horizon())) > 0) || w.horizon() < a.MaxLostPromise()
 	})
 	return missed
 }

@@ -62,7 +62,7 @@ type WriteFacts struct {
 
 	// Visibility says whether the write was ever visible under its current timestamp, according to a majority of
 	// the owners.
-	ParentStatus  ParentStatus
+	Visibility    WriteVisibility
 	MetBallot     bool // an earlier attempt with the same timestamp conflicted with a Paxos ballot
 	BallotRetries int
 }
@@ -136,7 +136,7 @@ func (f WriteFacts) stepAfterOutcomeRead() WriteStep {
 		return WriteResend
 	case f.Outcome == Applied:
 		return WriteReplicate
-	case f.Outcome == Overwritten && f.ParentStatus == Used:
+	case f.Outcome == Overwritten && f.Visibility == WasVisible:
 		return WriteReplicate
 	case f.Outcome == Overwritten:
 		// Ask the owners whether the write was visible before it was overwritten. They can tell by now, because any
@@ -150,12 +150,12 @@ func (f WriteFacts) stepAfterOutcomeRead() WriteStep {
 
 func (f WriteFacts) stepAfterVisibilityQuery() WriteStep {
 	switch {
-	case f.ParentStatus == Used:
+	case f.Visibility == WasVisible:
 		return WriteReplicate
 	case !f.MetBallot && !f.Preempted:
 		// No Paxos ballot can have read the write, so retry it with a new timestamp.
 		return WriteRestamp
-	case f.ParentStatus == Untraced:
+	case f.Visibility == VisibilityUnknown:
 		return WriteGiveUp
 	}
 	return f.retryOrPropose()

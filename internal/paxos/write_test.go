@@ -28,15 +28,15 @@ func TestWriteDecision(t *testing.T) {
 		"an Update was built on it":         {WriteFacts{State: Inquiring, InHistory: true, Outcome: Applied}, WriteReplicate},
 		"an Update has not seen it":         {WriteFacts{State: Inquiring, InHistory: true, Outcome: Lost}, WriteRetryAboveBallot},
 		"Updates keep superseding it":       {WriteFacts{State: Inquiring, InHistory: true, Outcome: Lost, BallotRetries: MaxBallotRetries}, WritePropose},
-		"a causal write has hidden which":   {WriteFacts{State: Inquiring, InHistory: true, Outcome: Unknown, ParentStatus: Used}, WriteGiveUp},
+		"a causal write has hidden which":   {WriteFacts{State: Inquiring, InHistory: true, Outcome: Unknown, Visibility: WasVisible}, WriteGiveUp},
 		"a put has replaced it":             {WriteFacts{State: Inquiring, InHistory: true, Outcome: Overwritten}, WriteTrace},
-		"and a majority had it before that": {WriteFacts{State: Inquiring, InHistory: true, Outcome: Overwritten, ParentStatus: Used}, WriteReplicate},
+		"and a majority had it before that": {WriteFacts{State: Inquiring, InHistory: true, Outcome: Overwritten, Visibility: WasVisible}, WriteReplicate},
 
 		"owners repeat their votes":     {WriteFacts{State: Tracing, Verdict: replica.Done}, WriteAcknowledge},
-		"a majority has had it":         {WriteFacts{State: Tracing, Preempted: true, ParentStatus: Used}, WriteReplicate},
-		"a majority has not":            {WriteFacts{State: Tracing, Preempted: true, ParentStatus: Unused}, WriteRetryAboveBallot},
-		"the owners have forgotten":     {WriteFacts{State: Tracing, Verdict: superseded, MetBallot: true, ParentStatus: Untraced}, WriteGiveUp},
-		"but it has never met a ballot": {WriteFacts{State: Tracing, Verdict: superseded, ParentStatus: Untraced}, WriteRestamp},
+		"a majority has had it":         {WriteFacts{State: Tracing, Preempted: true, Visibility: WasVisible}, WriteReplicate},
+		"a majority has not":            {WriteFacts{State: Tracing, Preempted: true, Visibility: NeverVisible}, WriteRetryAboveBallot},
+		"the owners have forgotten":     {WriteFacts{State: Tracing, Verdict: superseded, MetBallot: true, Visibility: VisibilityUnknown}, WriteGiveUp},
+		"but it has never met a ballot": {WriteFacts{State: Tracing, Verdict: superseded, Visibility: VisibilityUnknown}, WriteRestamp},
 		"the owners change meanwhile":   {WriteFacts{State: Tracing, Verdict: replica.Impossible, OwnersChanged: true}, WriteFollowEpoch},
 	} {
 		require.Equal(t, c.want, c.facts.NextStep(), name)

@@ -45,7 +45,7 @@ func (r *Repair) storeBatch(q cluster.Request, b *replica.Batch, done func(repli
 		}
 		s.reportLostRecords(b.Records)
 		w.Source = replica.Exchanged
-		w.Valid = s.isGCHorizonUnchanged
+		w.Precondition = s.isGCHorizonUnchanged
 		job = s.throttleCategory()
 	} else {
 		r.lastHint.Store(began.UnixNano())
@@ -72,7 +72,7 @@ func (r *Repair) storeBatch(q cluster.Request, b *replica.Batch, done func(repli
 	}
 	w.Done = func(err error) {
 		r.Counts.ServedRecords.Add(uint64(w.Stored))
-		p.Reply = r.store.ReplyHeader(errs.Status(err))
+		p.Reply = r.store.ReplyHeader(errs.ToStatus(err))
 		for _, a := range w.Answers {
 			p.Statuses = append(p.Statuses, a.Status)
 		}
@@ -84,12 +84,12 @@ func (r *Repair) storeBatch(q cluster.Request, b *replica.Batch, done func(repli
 		return false
 	}
 	if b.Exchanged {
-		p.Credit = r.store.Throttle.GrantCredit(job, len(q.Body), 0)
+		p.Credit = r.store.Throttle.GrantSenderCredit(job, len(q.Body), 0)
 		// The flow-control credit tells the sender to pause. Extend the session so that it does not expire during
 		// that pause.
 		r.sessions.findAndExtend(b.Session, p.Credit.After, q.Deadline)
 	} else {
-		p.Credit = r.store.Throttle.GrantCredit(job, len(q.Body), run.Since(began))
+		p.Credit = r.store.Throttle.GrantSenderCredit(job, len(q.Body), run.Since(began))
 	}
 	reply()
 	return true

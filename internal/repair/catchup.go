@@ -89,7 +89,7 @@ func (r *Repair) awaitNextCatchUp(nextRunAt time.Time) ExchangePurpose {
 	r.requests.fillInUnknownTimestamps(r.maxPossibleWriteTimestamp())
 	_, err := run.Wait(r.life.Context(), nextRunAt, r.requests.recovered)
 	if err != nil {
-		return Needed
+		return OnDemand
 	}
 	r.life.Pause(min(r.requests.timeUntilAllRepairable(r.antiEntropyCutoff()), 2*r.life.MaxClockOffset+cutoffMargin) + 10*time.Millisecond)
 	return afterRecovery
@@ -102,7 +102,7 @@ func (r *Repair) repairMissedWrites(peer *peerRepairState, purpose ExchangePurpo
 	if x.isDone() {
 		cutoff := r.antiEntropyCutoff()
 		due := r.filterPendingRepairs(func(_ int, n repairRequest) bool { return n.needsExchangeWith(peer.uid, cutoff) })
-		*x = antiEntropyPass{remaining: Chunk{Purpose: purpose, Partitions: due, AboveHorizon: true, forRepairRequests: true}, cutoff: cutoff}
+		*x = antiEntropyPass{remaining: ExchangeChunk{Purpose: purpose, Partitions: due, AboveHorizon: true, forRepairRequests: true}, cutoff: cutoff}
 	}
 	for x.canContinueNow() {
 		r.requests.markExchanged(r.exchangeNextChunk(x, peer.uid), peer.uid, x.cutoff)
@@ -171,7 +171,7 @@ const (
 // An antiEntropyPass runs anti-entropy with one peer on a set of partitions, one token range at a time. After a
 // failure it resumes where it stopped. The zero value is a finished pass.
 type antiEntropyPass struct {
-	remaining Chunk
+	remaining ExchangeChunk
 	// cutoff is the timestamp up to which the pass is guaranteed to compare all records.
 	cutoff uint64
 	// differed holds the partitions in which differences were found so far.
@@ -219,7 +219,7 @@ func (r *Repair) exchangeNextChunk(x *antiEntropyPass, uid uint64) (finished rin
 
 // skipsSharedPartition reports whether chunk leaves out a partition that both nodes own. Partitions before
 // chunk.From do not count.
-func skipsSharedPartition(v *cluster.View, chunk Chunk, shared ring.Set) bool {
+func skipsSharedPartition(v *cluster.View, chunk ExchangeChunk, shared ring.Set) bool {
 	skipped := shared.Without(chunk.Partitions).List()
 	return skipped != nil && int(skipped[len(skipped)-1]) >= v.Ring.Partition(chunk.From)
 }
@@ -403,9 +403,9 @@ func (r *Repair) maxPossibleWriteTimestamp() uint64 {
 func (r *Repair) addRepairRequests(partitions ring.Set, behindLocalOwners bool) error {
 	r.requests.saving.Lock()
 	defer r.requests.saving.Unlock()
-	var settings []store.Setting
+	var settings []store.SystemKeyUpdate
 	for p := range partitions.Without(r.PendingRepairs()).All() {
-		settings = append(settings, store.Uint64Setting(repairRequestKey(p), r.store.Place().Number))
+		settings = append(settings, store.Uint64KeyUpdate(repairRequestKey(p), r.store.Place().Number))
 	}
 	if settings != nil {
 		if err := r.store.Keys.Set(settings...); err != nil {
@@ -464,5 +464,5 @@ func (r *Repair) serveRepairRequests(q cluster.Request) {
 		q.ReplyWithStatus(replica.Invalid)
 		return
 	}
-	q.ReplyWithStatus(errs.Status(r.addRepairRequests(v.Ring.NewSet(n.Partitions...), q.FromSameCentre())))
+	q.ReplyWithStatus(errs.ToStatus(r.addRepairRequests(v.Ring.NewSet(n.Partitions...), q.FromSameCentre())))
 }

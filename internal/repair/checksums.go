@@ -36,7 +36,7 @@ func (r *Repair) findMismatchedPartitions(
 	}
 	open := r.store.Sums.ChecksumsUpTo(partitions, upTo)
 	if knownDifferences == nil {
-		open = slices.DeleteFunc(open, func(s store.PartitionSum) bool { return !s.Known })
+		open = slices.DeleteFunc(open, func(s store.PartitionChecksum) bool { return !s.Known })
 	}
 	equal := v.Ring.NewSet()
 	newDifferences = checksumDifferences{}
@@ -45,7 +45,7 @@ func (r *Repair) findMismatchedPartitions(
 		if err != nil {
 			break
 		}
-		var differing []store.PartitionSum
+		var differing []store.PartitionChecksum
 		for i, own := range slices.Collect(slices.Chunk(open, chunk)) {
 			switch offset := theirs[i].Minus(totalChecksum(own)); {
 			case offset == knownDifferences.total(own):
@@ -65,27 +65,27 @@ func (r *Repair) findMismatchedPartitions(
 	return partitions.Without(equal), newDifferences
 }
 
-func (o checksumDifferences) total(chunk []store.PartitionSum) (sum sums.Sum) {
+func (o checksumDifferences) total(chunk []store.PartitionChecksum) (sum sums.Sum) {
 	for _, s := range chunk {
 		sum = sum.Plus(o[s.Partition])
 	}
 	return sum
 }
 
-func (o checksumDifferences) remove(chunk []store.PartitionSum) {
+func (o checksumDifferences) remove(chunk []store.PartitionChecksum) {
 	for _, s := range chunk {
 		delete(o, s.Partition)
 	}
 }
 
-func totalChecksum(chunk []store.PartitionSum) (sum sums.Sum) {
+func totalChecksum(chunk []store.PartitionChecksum) (sum sums.Sum) {
 	for _, s := range chunk {
 		sum = sum.Plus(s.Sum)
 	}
 	return sum
 }
 
-func addPartitions(set ring.Set, chunk []store.PartitionSum) {
+func addPartitions(set ring.Set, chunk []store.PartitionChecksum) {
 	for _, s := range chunk {
 		set.Add(s.Partition)
 	}
@@ -94,7 +94,7 @@ func addPartitions(set ring.Set, chunk []store.PartitionSum) {
 // requestChecksums asks a member for its checksums of the partitions in localSums. The partitions are split into
 // groups of groupSize, and the result has one combined checksum per group.
 func (r *Repair) requestChecksums(
-	v *cluster.View, uid uint64, localSums []store.PartitionSum, upTo uint64, groupSize int,
+	v *cluster.View, uid uint64, localSums []store.PartitionChecksum, upTo uint64, groupSize int,
 ) (theirs []sums.Sum, err error) {
 	partitions := v.Ring.NewSet()
 	addPartitions(partitions, localSums)

@@ -110,7 +110,7 @@ func (c *replicaComparison) encodeGCHorizons(horizons []vclock.Dot) []replica.Fl
 // tombstone GC horizon advances only after every owner has durably agreed to it. If this node has no record of
 // agreeing to the peer's horizon, detectStaleDataDirectory marks the directory as stale and returns an error.
 func (c *replicaComparison) detectStaleDataDirectory(peerHorizons []vclock.Dot) error {
-	if !c.repair.store.Horizons.AnyAboveClosedTimestamp(c.partitions, peerHorizons) {
+	if !c.repair.store.Horizons.IsStaleComparedToPeer(c.partitions, peerHorizons) {
 		return nil
 	}
 	_ = c.repair.store.Damage.MarkStaleDirectory("another owner's horizon is above what this node has promised")
@@ -202,7 +202,7 @@ func (c *replicaComparison) lowestGCHorizon() vclock.Dot {
 	if !c.aboveHorizon {
 		return vclock.Dot{}
 	}
-	lowest := store.HorizonDot(math.MaxUint64)
+	lowest := store.MaxDotAtTimestamp(math.MaxUint64)
 	for p := range c.partitions.All() {
 		if c.horizons[p].Less(lowest) {
 			lowest = c.horizons[p]

@@ -38,7 +38,7 @@ type ExchangePurpose uint8
 const (
 	// OnDemand repairs writes that this node is known to have missed, or runs at a caller's request. Each side
 	// receives the records that it lacks.
-	Needed ExchangePurpose = iota
+	OnDemand ExchangePurpose = iota
 	// Routine is periodic, low-priority anti-entropy. Each side receives the records that it lacks.
 	Routine
 	// afterRecovery fetches the writes that this node missed while it was recovering from data loss. It runs at the
@@ -58,7 +58,7 @@ const (
 
 // An ExchangeChunk specifies the data that one anti-entropy exchange compares. Its token range starts at From, and
 // ends where either node reaches its record or time limit.
-type Chunk struct {
+type ExchangeChunk struct {
 	Purpose ExchangePurpose
 	From    uint64
 	// Partitions holds the partitions to compare. nil means all partitions that both nodes own.
@@ -120,8 +120,8 @@ type outgoingExchange struct {
 
 // Exchange runs one anti-entropy session. It compares a chunk with the member uid and transfers the records that
 // differ. ctx must end when the node stops.
-func (r *Repair) Exchange(ctx context.Context, uid uint64, chunk Chunk) (ExchangeResult, error) {
-	if err := r.outgoingSlots.LockBefore(ctx, run.Forever); err != nil {
+func (r *Repair) Exchange(ctx context.Context, uid uint64, chunk ExchangeChunk) (ExchangeResult, error) {
+	if err := r.outgoingSlots.LockWithDeadline(ctx, run.Forever); err != nil {
 		return ExchangeResult{}, err
 	}
 	defer r.outgoingSlots.Unlock()
@@ -170,10 +170,10 @@ func (r *Repair) Exchange(ctx context.Context, uid uint64, chunk Chunk) (Exchang
 
 // ExchangeWithRetries is like Exchange, but retries if the received records were rejected because the tombstone GC
 // horizon advanced during the exchange.
-func (r *Repair) ExchangeWithRetries(ctx context.Context, uid uint64, chunk Chunk) (ExchangeResult, error) {
+func (r *Repair) ExchangeWithRetries(ctx context.Context, uid uint64, chunk ExchangeChunk) (ExchangeResult, error) {
 	for tries := 1; ; tries++ {
 		result, err := r.Exchange(ctx, uid, chunk)
-		if !errs.Is(err, errs.Behind) || tries == stepTries {
+		if !errs.IsAny(err, errs.Behind) || tries == stepTries {
 			return result, err
 		}
 	}
@@ -181,7 +181,7 @@ func (r *Repair) ExchangeWithRetries(ctx context.Context, uid uint64, chunk Chun
 
 // exchangeAllChunks calls Exchange for successive token ranges until all are compared, trying each up to
 // maxAttempts times. It passes every outcome to afterAttempt, and stops if that returns an error.
-func (r *Repair) exchangeAllChunks(uid uint64, chunk Chunk, maxAttempts int, afterAttempt func(ExchangeResult, error) error) error {
+func (r *Repair) exchangeAllChunks(uid uint64, chunk ExchangeChunk, maxAttempts int, afterAttempt func(ExchangeResult, error) error) error {
 	for failed := 0; ; {
 		result, err := r.Exchange(r.life.Context(), uid, chunk)
 		if stop := afterAttempt(result, err); stop != nil {
@@ -223,7 +223,7 @@ func (x *outgoingExchange) run(requested ring.Set) error {
 	if x.routine {
 		// Skip keys that were overwritten very recently. A later anti-entropy run compares them.
 		tokens = slices.DeleteFunc(tokens, func(t uint64) bool {
-			return x.repair.store.Engine().Overwritten(t, store.HorizonDot(x.cutoff))
+			return x.repair.store.Engine().Overwritten(t, store.MaxDotAtTimestamp(x.cutoff))
 		})
 	}
 	if x.purpose == fetchDeletes {
@@ -391,7 +391,7 @@ func (r *Repair) verifyLoop() {
 		due time.Time
 	}
 	all := map[uint64]*fullComparison{}
-	draw := r.store.Self.Rand(run.Mix(r.store.Self.Actor))
+	draw := r.store.Self.Rand(run.MixBits(r.store.Self.Actor))
 	for r.life.Pause(verifyPoll + r.store.Self.Jitter()) {
 		v := r.cluster.View()
 		if v == nil || r.store.Loading.PendingPartitions() != nil {
@@ -404,7 +404,7 @@ func (r *Repair) verifyLoop() {
 			}
 			x := all[uid]
 			if x.isDone() && run.Now().After(x.due) {
-				*x = fullComparison{antiEntropyPass{remaining: Chunk{Partitions: v.Shared(uid)}}, run.Now().Add(verifyEvery)}
+				*x = fullComparison{antiEntropyPass{remaining: ExchangeChunk{Partitions: v.Shared(uid)}}, run.Now().Add(verifyEvery)}
 			}
 			for x.canContinueNow() {
 				r.exchangeNextChunk(&x.antiEntropyPass, uid)

@@ -37,7 +37,7 @@ func (r *Repair) serveExchange(q cluster.Request) {
 		reply, err = r.continueSession(q.Body, q.Deadline)
 	}
 	if err != nil {
-		q.ReplyWithStatus(errs.Status(err))
+		q.ReplyWithStatus(errs.ToStatus(err))
 	} else {
 		q.Reply(reply, nil)
 	}
@@ -229,7 +229,7 @@ func (ss *sessionTable) reserveSlot(deadline time.Time) bool {
 	if waiting > maxSessionQueue {
 		return false
 	}
-	return ss.slots.LockBefore(ss.life.Context(), deadline) == nil
+	return ss.slots.LockWithDeadline(ss.life.Context(), deadline) == nil
 }
 
 // add registers a session, for which a slot must be reserved, and returns its ID.

@@ -83,7 +83,7 @@ func (x *outgoingExchange) transferBatch(tokens []uint64, deadline time.Time) (d
 // maxTokensPerRequest estimates how many tokens to request at once. The records of one reply are written to the WAL
 // together, so a large reply would delay client writes.
 func (x *outgoingExchange) maxTokensPerRequest() int {
-	step := x.repair.store.Throttle.LogBatchSize(x.throttleCategory(), replica.BatchBytes)
+	step := x.repair.store.Throttle.MaxWALBatchSize(x.throttleCategory(), replica.BatchBytes)
 	if step == replica.BatchBytes || x.throttleCategory() == pace.Heal {
 		// No limit is needed, because the peer ends its reply at BatchBytes.
 		return math.MaxInt
@@ -141,7 +141,7 @@ func (x *outgoingExchange) receiveRecords(records []replica.KeyRecord, tokens in
 		// wait for spare WAL bandwidth: lost data must be restored even if that slows clients down.
 		return x.repair.store.Throttle.PauseAfter(pace.Heal, run.Since(began)), nil
 	}
-	return x.repair.store.Throttle.Charge(x.throttleCategory(), size), nil
+	return x.repair.store.Throttle.ChargeWrittenBytes(x.throttleCategory(), size), nil
 }
 
 // storeRecords merges records into the local replica, and returns how many were stored.
@@ -150,11 +150,11 @@ func (x *outgoingExchange) storeRecords(records []replica.KeyRecord) (int, error
 		return 0, nil
 	}
 	w := store.Write{
-		Records: records,
-		Epoch:   x.view.Number,
-		Source:  replica.Exchanged,
-		Valid:   x.isGCHorizonUnchanged,
-		Owed:    x.purpose == beforeGC,
+		Records:      records,
+		Epoch:        x.view.Number,
+		Source:       replica.Exchanged,
+		Precondition: x.isGCHorizonUnchanged,
+		NeededForGC:  x.purpose == beforeGC,
 	}
 	err := x.repair.store.ApplyWriteAndWait(&w)
 	return w.Stored, err

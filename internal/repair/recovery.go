@@ -57,7 +57,7 @@ func (r *Repair) recoverLostData() time.Duration {
 		if v != nil {
 			// If this node replaces a lost one, check whether it now has all its data. Rebalancing may have
 			// delivered the last missing partition.
-			_ = damage.UpdateReplacementState()
+			_ = damage.BlockWritesIfReplacingNode()
 		}
 		return 0
 	case v == nil:
@@ -96,7 +96,7 @@ func (r *Repair) recoverLostData() time.Duration {
 		if err := r.recoverReplicaSet(v, g, loss); err != nil {
 			log.Warn("kvstore: lost data is not back yet", "partitions", g.Partitions.Len(), "err", err)
 		}
-		if r.life.Stopped() || damage.LostMoreSince(loss) {
+		if r.life.Stopped() || damage.HasLostDataSince(loss) {
 			break
 		}
 	}
@@ -104,7 +104,7 @@ func (r *Repair) recoverLostData() time.Duration {
 		return recoveryRetryDelay
 	}
 	r.requests.recovered.Set()
-	if err := damage.UpdateReplacementState(); err != nil {
+	if err := damage.BlockWritesIfReplacingNode(); err != nil {
 		log.Warn("kvstore: after a restart new damage may keep this node from taking writes", "err", err)
 	}
 	return 0
@@ -114,7 +114,7 @@ func (r *Repair) recoverLostData() time.Duration {
 func (r *Repair) prepareRecovery(v *cluster.View) (err error) {
 	damage := &r.store.Damage
 	loss := damage.LossUnderRecovery()
-	if damage.LostMoreSince(loss) {
+	if damage.HasLostDataSince(loss) {
 		loss, err = damage.PrepareRecovery()
 		if err != nil {
 			return err
@@ -244,7 +244,7 @@ func (r *Repair) prepareRecoverySources(v *cluster.View, g cluster.Group, loss s
 			h.expelled = true
 			continue
 		}
-		switch reply, err := r.RequestRoundStep(uid, m); {
+		switch reply, err := r.RequestGCRoundStep(uid, m); {
 		case err == nil:
 			h.intact = append(h.intact, uid)
 		case errors.Is(err, errs.Damaged):
@@ -333,6 +333,6 @@ func (r *Repair) rebuildByStreaming(v *cluster.View, partitions ring.Set, loss s
 		failed = nil
 		err = nil
 	}
-	r.mover.RewindRebuild(rest)
+	r.mover.ResetRebuildProgress(rest)
 	return rest, cmp.Or(failed, err)
 }

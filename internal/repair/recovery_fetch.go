@@ -54,7 +54,7 @@ func (f *recoveryAttempt) isSameTaskAs(other *recoveryAttempt) bool {
 // among the sources with intact data, or zero horizons if there is no such source.
 func (r *Repair) fetchFromSources(f *recoveryAttempt) ([]vclock.Dot, error) {
 	for sources := slices.Concat(f.damaged, f.intact); f.sourcesDone < len(sources); f.sourcesDone++ {
-		chunk := Chunk{Purpose: recoverFromIntact, From: f.from, Partitions: f.partitions, AboveHorizon: f.horizonKept}
+		chunk := ExchangeChunk{Purpose: recoverFromIntact, From: f.from, Partitions: f.partitions, AboveHorizon: f.horizonKept}
 		if !f.isCurrentSourceIntact() {
 			chunk.Purpose = recoverFromDamaged
 		}
@@ -100,4 +100,4 @@ func (f *recoveryAttempt) recordChunkResult(result ExchangeResult, err error) er
 
 // requiresRecoveryRestart reports whether a recovery must start over after err instead of resuming. That is the
 // case if an owner turns out to have lost data, or if comparing only recent records is not enough.
-func requiresRecoveryRestart(err error) bool { return errs.Is(err, errs.Damaged, errHorizonReset) }
+func requiresRecoveryRestart(err error) bool { return errs.IsAny(err, errs.Damaged, errHorizonReset) }

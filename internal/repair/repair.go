@@ -90,7 +90,7 @@ func (r *Repair) CatchUpAge() time.Duration {
 }
 
 // newRandomID returns an ID that is very likely unique across all nodes.
-func (r *Repair) newRandomID() uint64 { return run.Mix(r.store.Self.Actor + r.idCounter.Add(1)) }
+func (r *Repair) newRandomID() uint64 { return run.MixBits(r.store.Self.Actor + r.idCounter.Add(1)) }
 
 // requestDeadline returns the deadline for a request that is sent now.
 func (r *Repair) requestDeadline() time.Time { return run.Now().Add(r.life.MaxRequest) }

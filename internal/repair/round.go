@@ -117,7 +117,7 @@ func (r *Repair) awaitHintedHandoff() {
 
 // ReplicaSetsToCoordinate returns the replica sets for which this node coordinates tombstone GC. In each set, the
 // coordinator is the owner with the lowest UID.
-func (r *Repair) CoordinatedOwnerGroups(v *cluster.View) []cluster.Group {
+func (r *Repair) ReplicaSetsToCoordinate(v *cluster.View) []cluster.Group {
 	return slices.DeleteFunc(slices.Clone(v.Groups()), func(g cluster.Group) bool { return g.Owners[0] != r.store.Self.UID })
 }
 
@@ -130,7 +130,7 @@ func (r *Repair) CoordinatedOwnerGroups(v *cluster.View) []cluster.Group {
 // Partitions for which an owner has lost data or lacks disk space are left out, so that they do not block the
 // others. Partitions that are being rebalanced are left out too, because records that the new owners have streamed
 // must not be purged elsewhere. If the remaining partitions would take too long, some are left for later rounds.
-func (r *Repair) RunHorizonRound(v *cluster.View, g cluster.Group) error {
+func (r *Repair) RunGCRound(v *cluster.View, g cluster.Group) error {
 	return r.runGCRound(v, g, 0)
 }
 
@@ -193,7 +193,7 @@ func (r *Repair) tryGCRound(v *cluster.View, g cluster.Group, unchangedHorizon u
 		// Check that all owners are still up before any of them saves the new tombstone GC horizon. An owner that
 		// died during the previous step would be left with a lower horizon than the others.
 		if m.Step == replica.RoundRecord && slowest > recheckAfter && defences.AllOwners {
-			if err := r.keepGCRoundAlive(m, r.store.Self.UID); err != nil && !errs.Is(err, errs.Timeout, errs.Overloaded) {
+			if err := r.keepGCRoundAlive(m, r.store.Self.UID); err != nil && !errs.IsAny(err, errs.Timeout, errs.Overloaded) {
 				return nil, err
 			}
 		}
@@ -233,8 +233,8 @@ func (r *Repair) retryGCStepUntilDone(uid uint64, m replica.RoundStep, g cluster
 	fetching := m.Step == replica.RoundMerge
 	divisible := fetching && g.Partitions.Len() > 1 && defences.ShortRounds
 	for tries := 1; ; tries++ {
-		reply, err := r.RequestRoundStep(uid, m)
-		stillWorking := errs.Is(err, errs.Timeout, errs.Overloaded)
+		reply, err := r.RequestGCRoundStep(uid, m)
+		stillWorking := errs.IsAny(err, errs.Timeout, errs.Overloaded)
 		outlastsOutage := errors.Is(err, errs.Down) && run.Since(roundBegan) >= longFetchTime
 		if !stillWorking && !outlastsOutage {
 			return reply, err
@@ -245,7 +245,7 @@ func (r *Repair) retryGCStepUntilDone(uid uint64, m replica.RoundStep, g cluster
 			tries = 0
 		}
 		if fetching && run.Since(reminded) > keepAliveInterval {
-			if err := r.keepGCRoundAlive(m, uid); err != nil && !errs.Is(err, errs.Timeout, errs.Overloaded, errs.Down) {
+			if err := r.keepGCRoundAlive(m, uid); err != nil && !errs.IsAny(err, errs.Timeout, errs.Overloaded, errs.Down) {
 				return reply, err
 			}
 			reminded = run.Now()
@@ -278,7 +278,7 @@ func (r *Repair) keepGCRoundAlive(m replica.RoundStep, skipUID uint64) error {
 		if uid == skipUID {
 			continue
 		}
-		if _, err := r.RequestRoundStep(uid, m); errs.Is(err, errs.Timeout, errs.Overloaded, errs.Down) {
+		if _, err := r.RequestGCRoundStep(uid, m); errs.IsAny(err, errs.Timeout, errs.Overloaded, errs.Down) {
 			unfinished = err
 		} else if err != nil {
 			return err
@@ -303,7 +303,7 @@ func (r *Repair) chooseGCHorizon(v *cluster.View, m replica.RoundStep) (uint64, 
 			// A joining member accepts no sloppy-quorum hints.
 			continue
 		}
-		reply, err := r.RequestRoundStep(v.Nodes[i].UID, m)
+		reply, err := r.RequestGCRoundStep(v.Nodes[i].UID, m)
 		if err != nil {
 			return 0, fmt.Errorf("closing the hints of %s: %w", v.Nodes[i].ID, err)
 		}
@@ -314,7 +314,7 @@ func (r *Repair) chooseGCHorizon(v *cluster.View, m replica.RoundStep) (uint64, 
 
 // RequestGCRoundStep makes a member, which may be this node, perform one step of a tombstone GC round. Steps may be
 // repeated.
-func (r *Repair) RequestRoundStep(uid uint64, m replica.RoundStep) (replica.RoundReply, error) {
+func (r *Repair) RequestGCRoundStep(uid uint64, m replica.RoundStep) (replica.RoundReply, error) {
 	m.To = uid
 	m.Stamp = r.store.Clock.Now()
 	if uid == r.store.Self.UID {
@@ -407,7 +407,7 @@ const (
 // replicaSetsDueForGC returns the replica sets that get a tombstone GC round now: all sets with new writes or
 // expired data, and a few idle sets in rotation.
 func (r *Repair) replicaSetsDueForGC(v *cluster.View, nextIdleGroup *int) (due []cluster.Group) {
-	groups := r.CoordinatedOwnerGroups(v)
+	groups := r.ReplicaSetsToCoordinate(v)
 	first := *nextIdleGroup
 	idle := 0
 	for i := range groups {
@@ -428,7 +428,7 @@ func (r *Repair) replicaSetsDueForGC(v *cluster.View, nextIdleGroup *int) (due [
 // horizon should advance because of recent writes or expired data.
 func (r *Repair) gcHorizonIfIdle(v *cluster.View, g cluster.Group) uint64 {
 	last, before := r.recentHorizons.minAcrossPartitions(v, g.Partitions)
-	raisedTwiceSinceLastWrite := before > r.store.Clock.WriteStampUpperBound()
+	raisedTwiceSinceLastWrite := before > r.store.Clock.MaxPossibleWriteStamp()
 	if raisedTwiceSinceLastWrite && vclock.StampTime(last).UnixMilli() > r.store.Engine().Expired() {
 		return last
 	}
@@ -441,11 +441,11 @@ func (r *Repair) runPeriodicGCRound(v *cluster.View, g cluster.Group) error {
 	if horizon := r.gcHorizonIfIdle(v, g); horizon != 0 {
 		return r.runGCRound(v, g, horizon)
 	}
-	if err := r.RunHorizonRound(v, g); err != nil {
+	if err := r.RunGCRound(v, g); err != nil {
 		return err
 	}
 	last, before := r.recentHorizons.minAcrossPartitions(v, g.Partitions)
-	used := r.store.Clock.WriteStampUpperBound()
+	used := r.store.Clock.MaxPossibleWriteStamp()
 	raisedOnceSinceLastWrite := before <= used && used < last
 	if !raisedOnceSinceLastWrite {
 		return nil
@@ -453,7 +453,7 @@ func (r *Repair) runPeriodicGCRound(v *cluster.View, g cluster.Group) error {
 	if !r.life.Pause(secondRoundDelay) {
 		return nil
 	}
-	return r.RunHorizonRound(v, g)
+	return r.RunGCRound(v, g)
 }
 
 // After an outage, a tombstone GC round may have to compare all stored data, and must start over if it is

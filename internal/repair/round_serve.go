@@ -109,7 +109,7 @@ func (r *Repair) performGCRoundStep(m *replica.RoundStep, deadline time.Time) (p
 	default:
 		dot.Stamp, p.Lost, err = r.continueGCRound(m, partitions, deadline)
 	}
-	p.Reply = r.store.ReplyHeader(errs.Status(err))
+	p.Reply = r.store.ReplyHeader(errs.ToStatus(err))
 	p.Dot = dot
 	return p
 }
@@ -250,7 +250,7 @@ func (r *Repair) fetchMissingRecords(x *gcRoundState, owners []uint64) error {
 		upTo = math.MaxUint64
 	}
 	for i, uid := range others {
-		chunk := Chunk{Purpose: beforeGC, AboveHorizon: true}
+		chunk := ExchangeChunk{Purpose: beforeGC, AboveHorizon: true}
 		chunk.Partitions, _ = r.findMismatchedPartitions(v, uid, x.partitions, upTo, nil)
 		if chunk.Partitions.Len() == 0 {
 			continue

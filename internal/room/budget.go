@@ -63,7 +63,7 @@ func (b *Budget) Acquire(ctx context.Context, deadline time.Time, need func() in
 	}
 	b.waiting.Add(1)
 	defer b.waiting.Add(-1)
-	if err := b.queueHead.LockBefore(ctx, deadline); err != nil {
+	if err := b.queueHead.LockWithDeadline(ctx, deadline); err != nil {
 		return 0, err
 	}
 	defer b.queueHead.Unlock()

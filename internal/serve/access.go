@@ -21,7 +21,7 @@ const revokedGrace = 500 * time.Millisecond
 // connection's Identity.Pass.
 func (s *Server) Authenticator() transport.Keeper { return clientAuthenticator{s.judge} }
 
-type clientAuthenticator struct{ *access.Judge }
+type clientAuthenticator struct{ *access.Authorizer }
 
 func (k clientAuthenticator) Admit(v transport.Visitor) any {
 	var caller access.Caller

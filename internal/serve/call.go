@@ -136,7 +136,7 @@ func (c *call) waitForTurnToReply(reply func(context.Context)) {
 	defer c.conn.blockedReplies.Add(-1)
 	ctx, cancel := context.WithTimeout(c.conn.ctx, min(c.deadline.Sub(run.Now()), c.server.life.MaxRequest))
 	defer cancel()
-	if c.conn.replyTurn.LockBefore(ctx, run.Forever) != nil {
+	if c.conn.replyTurn.LockWithDeadline(ctx, run.Forever) != nil {
 		return
 	}
 	defer c.conn.replyTurn.Unlock()

@@ -66,7 +66,7 @@ type Server struct {
 	life    *run.Lifecycle
 	cluster *cluster.Cluster
 	node    Node
-	judge   *access.Judge
+	judge   *access.Authorizer
 	clock   uptimeClock
 	calls   *run.Gate
 	workers workerPool
@@ -94,7 +94,7 @@ type conn struct {
 }
 
 // New creates a Server and registers it with cl.
-func New(life *run.Lifecycle, cl *cluster.Cluster, node Node, judge *access.Judge) *Server {
+func New(life *run.Lifecycle, cl *cluster.Cluster, node Node, judge *access.Authorizer) *Server {
 	s := &Server{life: life, cluster: cl, node: node, judge: judge, calls: run.NewGate(), closing: make(chan struct{})}
 	s.clock = newUptimeClock(node.Layout(nil).Node)
 	s.readBudget = room.NewBudget(buffers.Bound(maxReadBytes))

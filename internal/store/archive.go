@@ -19,14 +19,14 @@ import (
 type RetentionPin struct {
 	store    *Store
 	saving   run.Semaphore // held while the file is being changed
-	position atomic.Pointer[PinPoint]
+	position atomic.Pointer[ArchivePosition]
 }
 
 // An ArchivePosition records how far this node's writes had been uploaded to the backup archive at some moment.
 // Compactions must keep the tombstones that were written later. Do not modify a position after passing it to
 // RetentionPin.AdvanceTo.
-type PinPoint struct {
-	ArchivedTail
+type ArchivePosition struct {
+	ArchivedSegment
 	// Horizons holds each partition's tombstone GC horizon at the time when the position was captured. All later
 	// writes have higher timestamps.
 	Horizons []uint64
@@ -35,7 +35,7 @@ type PinPoint struct {
 }
 
 // An ArchivedSegment identifies the newest log segment that this node has uploaded to the backup archive.
-type ArchivedTail struct {
+type ArchivedSegment struct {
 	Stream, Epoch  uint64
 	Began, Through int64
 	// Closed is set if the node has written nothing after this archived segment.
@@ -46,7 +46,7 @@ type ArchivedTail struct {
 // tombstone GC horizon and by a CRC-32.
 type pinFileHeader struct {
 	UID, Starts uint64
-	ArchivedTail
+	ArchivedSegment
 }
 
 func (h *RetentionPin) filePath() string { return path.Join(h.store.cfg.Dir, "archived") }
@@ -54,7 +54,7 @@ func (h *RetentionPin) filePath() string { return path.Join(h.store.cfg.Dir, "ar
 // Resume reloads the saved retention pin after a restart, and returns the last log segment that was archived before
 // the restart. It ignores a pin from any run but the previous one. Call Resume before LoadEpochs, which lets
 // compactions start purging tombstones.
-func (h *RetentionPin) Resume() (lastArchivedSegment ArchivedTail) {
+func (h *RetentionPin) Resume() (lastArchivedSegment ArchivedSegment) {
 	s := h.store
 	b, err := readFile(s.cfg.FS, h.filePath())
 	end := len(b) - crc32.Size
@@ -66,26 +66,26 @@ func (h *RetentionPin) Resume() (lastArchivedSegment ArchivedTail) {
 	if err != nil || head.UID != s.Self.UID || head.Starts+1 != s.Self.Starts {
 		return lastArchivedSegment
 	}
-	p := &PinPoint{head.ArchivedTail, make([]uint64, (end-n)/8), s.Damage.losses.Load()}
+	p := &ArchivePosition{head.ArchivedSegment, make([]uint64, (end-n)/8), s.Damage.losses.Load()}
 	// Decoding cannot fail, because p.Horizons was sized to fit the input.
 	_, _ = binary.Decode(b[n:end], binary.LittleEndian, p.Horizons)
 	p.Closed = false
 	h.AdvanceTo(p)
-	return head.ArchivedTail
+	return head.ArchivedSegment
 }
 
 // PinnedPosition returns the position after which compactions must keep tombstones because they may not be archived
 // yet. It returns nil if nothing is pinned.
-func (h *RetentionPin) PinnedPoint() *PinPoint { return h.position.Load() }
+func (h *RetentionPin) PinnedPosition() *ArchivePosition { return h.position.Load() }
 
 // CapturePosition returns an ArchivePosition that holds the current tombstone GC horizons. The caller uploads the
 // log to the archive and then fills in ArchivedSegment.
 //
 // The result is nil while the node is missing data. Keeping tombstones for the archive would be useless then: some
 // may be lost already, and recovery cannot bring them back if the other owners have purged them.
-func (h *RetentionPin) CapturePoint() *PinPoint {
+func (h *RetentionPin) CapturePosition() *ArchivePosition {
 	s := h.store
-	p := &PinPoint{ArchivedTail: ArchivedTail{Epoch: s.Place().Number}, losses: s.Damage.losses.Load()}
+	p := &ArchivePosition{ArchivedSegment: ArchivedSegment{Epoch: s.Place().Number}, losses: s.Damage.losses.Load()}
 	if s.Damage.IncompletePartitions().Len() > 0 {
 		return nil
 	}
@@ -105,7 +105,7 @@ func (h *RetentionPin) currentHorizons() []uint64 {
 // AdvanceTo moves the retention pin forward to p, which lets compactions purge the tombstones before p. It does
 // nothing if data was lost or purged since p was captured. If the pin's file cannot be written, it releases the
 // pin.
-func (h *RetentionPin) AdvanceTo(p *PinPoint) {
+func (h *RetentionPin) AdvanceTo(p *ArchivePosition) {
 	s := h.store
 	h.saving.Lock()
 	defer h.saving.Unlock()
@@ -117,7 +117,7 @@ func (h *RetentionPin) AdvanceTo(p *PinPoint) {
 		h.position.Store(nil)
 		return
 	}
-	b, _ := binary.Append(nil, binary.LittleEndian, pinFileHeader{s.Self.UID, s.Self.Starts, p.ArchivedTail}) // Fixed sizes always encode.
+	b, _ := binary.Append(nil, binary.LittleEndian, pinFileHeader{s.Self.UID, s.Self.Starts, p.ArchivedSegment}) // Fixed sizes always encode.
 	b, _ = binary.Append(b, binary.LittleEndian, p.Horizons)
 	if err := replaceFile(s.cfg.FS, h.filePath(), binary.LittleEndian.AppendUint32(b, crc32.ChecksumIEEE(b))); err != nil {
 		_ = h.releaseLocked() // If the file cannot be removed either, the previous position stays pinned.
@@ -136,7 +136,7 @@ func (h *RetentionPin) Release() error {
 
 func (h *RetentionPin) releaseLocked() error {
 	s := h.store
-	if h.PinnedPoint() == nil {
+	if h.PinnedPosition() == nil {
 		return nil
 	}
 	if err := s.cfg.FS.Remove(h.filePath()); err != nil && !errors.Is(err, fs.ErrNotExist) {

@@ -84,7 +84,7 @@ func (s *Store) Checkpoint(ctx context.Context, dir string, hardLink bool, metad
 // would be mistaken for the engine's, or deleted with them. The check looks at directory contents rather than
 // names, so symbolic links do not defeat it.
 func checkOutsideEngineDir(fsys vfs.FS, target string) error {
-	target = path.Clean(filename.Portable(target)) // normalize the path, which is still as the user typed it
+	target = path.Clean(filename.ToPortable(target)) // normalize the path, which is still as the user typed it
 	for dir := target; dir != path.Dir(dir); dir = path.Dir(dir) {
 		mayBeEngine := dir == target || dir == DataDir(path.Dir(dir))
 		if mayBeEngine && series.IsEngineDir(fsys, dir) {
@@ -202,7 +202,7 @@ func CheckBackupFinished(fsys vfs.FS, dir string) error {
 		return nil
 	}
 	if _, err := fsys.List(DataDir(dir)); err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return errs.FromOpen(dir, err)
+		return errs.FromOpenError(dir, err)
 	}
 	return fmt.Errorf("%w: %s is a backup that was cut short, or only partly copied; "+
 		"copy it again or use another one, or empty the directory to start without data", errs.Corrupt, dir)
@@ -235,7 +235,7 @@ func (s *Store) checkDirIsNotParentOfBackups() error {
 // checkNotParentOrChildOfNode returns an error if dir is one level above or below a node's directory. It would otherwise open as
 // a new, empty node and might replace the intended node.
 func checkNotParentOrChildOfNode(fsys vfs.FS, dir string) error {
-	above := path.Join(filename.Portable(dir), "..")
+	above := path.Join(filename.ToPortable(dir), "..")
 	below := DataDir(dir)
 	switch {
 	case hasEngineSubdir(fsys, dir):
@@ -276,12 +276,12 @@ func (s *Store) isPartlyConvertedBackup() bool {
 // convertBackupToNodeDir turns a backup into a node's directory. It records in a system key that the node was
 // started from a backup, and removes the backup's metadata file.
 func (s *Store) convertBackupToNodeDir() error {
-	if s.Self.FromCopy {
+	if s.Self.FromBackup {
 		if err := s.Keys.setOrDefer(flagKeyUpdate(keyFromBackup)); err != nil {
 			return err
 		}
 	}
-	s.Self.FromCopy = s.Self.FromCopy || s.Keys.Get(keyFromBackup) != nil
+	s.Self.FromBackup = s.Self.FromBackup || s.Keys.Get(keyFromBackup) != nil
 	name := path.Join(s.cfg.Dir, metadataFileName)
 	if _, err := s.cfg.FS.Stat(name); err == nil {
 		_ = s.cfg.FS.Remove(name) // a leftover metadata file is ignored
@@ -382,8 +382,8 @@ func (s *Store) loadDirSummary(fsys vfs.FS, damaged []lsm.Range) (c *DirSummary,
 		// date. Otherwise the data may be much older than the backup.
 		c.Taken = metadata.Taken
 		c.Estimated = false
-	case s.Clock.ResumedFrom() > 0:
-		c.Taken = vclock.StampTime(s.Clock.ResumedFrom()).UTC()
+	case s.Clock.StampAtStartup() > 0:
+		c.Taken = vclock.StampTime(s.Clock.StampAtStartup()).UTC()
 	}
 	return c, nil
 }
@@ -405,7 +405,7 @@ func InspectDir(life *run.Lifecycle, fsys vfs.FS, dir, coldDir string) (c *DirSu
 		return nil, nil, fmt.Errorf("%w: %s has neither a manifest nor a finished checkpoint; it was cut short, or only partly copied",
 			errs.Corrupt, dir)
 	case err != nil:
-		return nil, nil, errs.FromOpen(dir, err)
+		return nil, nil, errs.FromOpenError(dir, err)
 	case len(report.Problems) > 0:
 		return nil, &report, WrapRestoreSourceError(dir, fmt.Errorf("%w: %w", lsm.ErrCorrupt, report.Problems[0]))
 	case report.Checkpoint && len(report.Orphans) > 0: // The engine would refuse to open such a checkpoint.
@@ -441,10 +441,10 @@ func WrapRestoreSourceError(dir string, err error) error {
 	case errors.Is(err, lsm.ErrInvalid):
 		return errs.Invalidf("source %s cannot be read by itself; "+
 			"name the directory of its cold tables {as RestoreOptions.ColdDir|with --cold-dir}", dir)
-	case errs.Is(err, errs.Corrupt, errs.Incompatible, errs.Invalid):
+	case errs.IsAny(err, errs.Corrupt, errs.Incompatible, errs.Invalid):
 		return err
-	case errs.Is(err, lsm.ErrLocked, lsm.ErrIncompatible):
-		return errs.FromOpen(dir, err)
+	case errs.IsAny(err, lsm.ErrLocked, lsm.ErrIncompatible):
+		return errs.FromOpenError(dir, err)
 	}
 	return fmt.Errorf("kvstore: reading %s: %w", dir, errs.FromEngine(err))
 }

@@ -73,7 +73,7 @@ func (s *Store) BackupIncremental(ctx context.Context, dir string, keep int, met
 	}
 	inc.Dir = next
 
-	made := series.Backup{Dir: next, Note: series.Note{Ready: metadata.Ready, Lacking: metadata.Lacking}}
+	made := series.Backup{Dir: next, Metadata: series.Metadata{Ready: metadata.Ready, Lacking: metadata.Lacking}}
 	pruneBackupSeries(fsys, slices.Insert(earlier, 0, made), keep, &inc)
 	return inc, nil
 }

@@ -35,7 +35,7 @@ func TestCopyIsKnownAfterARefusedOpen(t *testing.T) {
 	copied, err := Open(life, right)
 	require.NoError(t, err)
 	defer func() { require.NoError(t, copied.Close()) }()
-	require.True(t, copied.Self.FromCopy)
+	require.True(t, copied.Self.FromBackup)
 }
 
 func TestCopyIsKnownAfterACrashInOpen(t *testing.T) {
@@ -57,7 +57,7 @@ func TestCopyIsKnownAfterACrashInOpen(t *testing.T) {
 		again, err := Open(s.life, cfg)
 		require.NoError(t, err)
 		require.NoError(t, again.Close())
-		require.True(t, again.Self.FromCopy, "crash %d", i)
+		require.True(t, again.Self.FromBackup, "crash %d", i)
 	}
 }
 
@@ -72,7 +72,7 @@ func TestNoteThatStaysMakesNoCopy(t *testing.T) {
 		copied, err := Open(s.life, cfg)
 		require.NoError(t, err)
 		require.NoError(t, errors.Join(copied.ClearStartedFromBackup(), copied.Close(), writeMetadata(cfg.FS, cfg.Dir, note)))
-		require.Equal(t, want, copied.Self.FromCopy)
+		require.Equal(t, want, copied.Self.FromBackup)
 	}
 }
 

@@ -70,7 +70,7 @@ func (b *Ballots) load() error {
 func (b *Ballots) restorePromisesAfterRestart() {
 	if defences.StartBlanket && b.store.Place().Strong() {
 		if b.everPromised.Load() {
-			b.NoteOwnRangePromise(b.previousRunBound)
+			b.NoteLostPromisesUpTo(b.previousRunBound)
 		}
 		b.RaiseRangePromise(0, LastToken, b.previousRunBound)
 		b.NoteRestart(b.store.Clock.PreviousRunEnd())
@@ -84,7 +84,7 @@ func (b *Ballots) restorePromisesAfterRestart() {
 // Until then, the acceptor estimates the start time from the upper bound on timestamps that the previous process
 // saved. That estimate may be far too late. It may also be too early, if an idle node accepted a write just before
 // it crashed.
-func (b *Ballots) SetStartTime(ago time.Duration) {
+func (b *Ballots) NoteProcessStart(ago time.Duration) {
 	if !b.restarted.Load() {
 		return
 	}
@@ -98,14 +98,14 @@ func (b *Ballots) SetStartTime(ago time.Duration) {
 
 // CanPromiseWithoutSync reports whether the node can promise the Paxos ballot without writing to the disk first. It
 // never blocks.
-func (b *Ballots) IsReserved(ballot uint64) bool {
+func (b *Ballots) CanPromiseWithoutSync(ballot uint64) bool {
 	return b.hasSavedMarker.Load() && b.everPromised.Load() && b.store.Clock.TryAdvancePast(ballot)
 }
 
 // MakePromiseDurable saves what the node needs in order to honour a Paxos promise of the given ballot after a
 // restart. Call it before making the promise.
-func (b *Ballots) Reserve(ctx context.Context, ballot uint64, deadline time.Time) error {
-	if err := b.store.changing.LockBefore(ctx, deadline); err != nil {
+func (b *Ballots) MakePromiseDurable(ctx context.Context, ballot uint64, deadline time.Time) error {
+	if err := b.store.changing.LockWithDeadline(ctx, deadline); err != nil {
 		return err
 	}
 	defer b.store.changing.Unlock()
@@ -121,7 +121,7 @@ func (b *Ballots) makePromiseDurableLocked(ctx context.Context, ballot uint64, i
 		if promised {
 			mark = 1
 		}
-		err := errs.FromEngine(b.store.Keys.Set(Uint64Setting(keyBallots, unsavedPromisesMarker), Uint64Setting(keyPromised, mark)))
+		err := errs.FromEngine(b.store.Keys.Set(Uint64KeyUpdate(keyBallots, unsavedPromisesMarker), Uint64KeyUpdate(keyPromised, mark)))
 		if errors.Is(err, errs.Uncertain) {
 			// The system key may or may not have been written, but the client's write has certainly not begun.
 			// Return a definite error, so that the client does not think that its write may have happened.
@@ -152,7 +152,7 @@ func (b *Ballots) promiseBallotForPartitionsLocked(partitions ring.Set, ballot u
 		return err
 	}
 	if maySkipOwner {
-		b.NoteOwnRangePromise(ballot)
+		b.NoteLostPromisesUpTo(ballot)
 	}
 	for lo, hi := range place.tokenRanges(partitions) {
 		b.RaiseRangePromise(lo, hi, ballot)
@@ -275,7 +275,7 @@ func (b *Ballots) sweepPromises(thorough bool) {
 		case b.isPromiseObsolete(p, key, thorough || crowded || p.Ballot > young):
 			obsolete = append(obsolete, p)
 		case crowded && p.Ballot < abandoned:
-			b.NoteOwnRangePromise(p.Ballot)
+			b.NoteLostPromisesUpTo(p.Ballot)
 			b.RaiseRangePromise(p.Token, p.Token, p.Ballot)
 			obsolete = append(obsolete, p)
 		}
@@ -344,7 +344,7 @@ func (b *Ballots) blocksHorizonAdvance(partitions ring.Set, horizon uint64) bool
 	}
 	// Check the per-key promises first. A concurrent sweep may replace one of them with a promise for a range of
 	// keys, and in the opposite order both checks could miss it.
-	return slices.ContainsFunc(b.AnsweredPromises(horizon), hasMissed) || horizon < b.OwnRangePromise()
+	return slices.ContainsFunc(b.AnsweredPromises(horizon), hasMissed) || horizon < b.MaxLostPromise()
 }
 
 // close saves the highest outstanding Paxos promise, so that the restarted node rejects as few ballots as possible.
@@ -353,5 +353,5 @@ func (b *Ballots) close() error {
 		return nil
 	}
 	b.sweepPromises(true)
-	return errs.FromEngine(b.store.Keys.Set(Uint64Setting(keyBallots, b.HighestPromise())))
+	return errs.FromEngine(b.store.Keys.Set(Uint64KeyUpdate(keyBallots, b.HighestPromise())))
 }

@@ -90,8 +90,8 @@ func (s *Store) assertReplyMatchesHistory(w *Write, rec *lsm.Record, n acceptedR
 		s.assertNewerDotIsExact(ghost, rec)
 	}
 	if w.Source == replica.Fresh && answer.Strong() {
-		use := paxos.ParentStatusOf(answer)
-		deniesBase := use == paxos.Unused && ghost.Has(writeWasPaxosInput(here))
+		use := paxos.VisibilityFromRejection(answer)
+		deniesBase := use == paxos.NeverVisible && ghost.Has(writeWasPaxosInput(here))
 		invariants.Check(!deniesBase, "plain-once", "says that %v is unused, but has held a strong write that began with it", rec.Max)
 		deniesRecord := use == paxos.SupersededUnseen && ghost.Has(here)
 		invariants.Check(!deniesRecord, "receipts", "says that %v was overtaken, but has had it as its newest", rec.Max)

@@ -88,8 +88,8 @@ func (d *DataLossTracker) NeedsRecovery() bool {
 	return len(d.store.tree.Damaged()) > 0 || d.HasLostSystemKeys()
 }
 
-// LostMoreSince reports whether more data was lost after the snapshot l was taken. It returns true if l is zero.
-func (d *DataLossTracker) LostMoreSince(l DataLoss) bool { return l.losses != d.losses.Load() }
+// HasLostDataSince reports whether more data was lost after the snapshot l was taken. It returns true if l is zero.
+func (d *DataLossTracker) HasLostDataSince(l DataLoss) bool { return l.losses != d.losses.Load() }
 
 // IncompletePartitions returns the partitions that may be missing data, or nil if there is no damage.
 func (d *DataLossTracker) IncompletePartitions() ring.Set {
@@ -356,7 +356,7 @@ func (d *DataLossTracker) detectLostUnsyncedWrites() (err error) {
 	s := d.store
 	isAsync := s.cfg.Sync != lsm.SyncAlways
 	wasAsync := s.Keys.Get(keyAsyncSync) != nil
-	crashedWhileAsync := wasAsync && !s.Self.FromCopy
+	crashedWhileAsync := wasAsync && !s.Self.FromBackup
 	mayHaveLostFlag := isAsync && d.HasLostSystemKeys()
 	mayLackWrites := crashedWhileAsync || mayHaveLostFlag
 	if mayLackWrites && d.replicated && defences.DoubtUnsynced {
@@ -416,7 +416,7 @@ func (d *DataLossTracker) updateUnwritablePartitions(place *Place) {
 // beginReplacingLostNode marks all partitions as missing data if this node joins in place of a member that lost its
 // directory. The caller must save the returned metadata together with the epoch. Until then the call may safely be
 // repeated.
-func (d *DataLossTracker) beginReplacingLostNode(place *Place) ([]Setting, error) {
+func (d *DataLossTracker) beginReplacingLostNode(place *Place) ([]SystemKeyUpdate, error) {
 	s := d.store
 	if place.Predecessors(s.Self.UID) == nil || !defences.Replacement {
 		return nil, nil
@@ -433,7 +433,7 @@ func (d *DataLossTracker) beginReplacingLostNode(place *Place) ([]Setting, error
 	d.keysLost.Store(true)
 	d.updateUnwritablePartitions(place)
 	d.signalLoss()
-	return []Setting{flagKeyUpdate(keyReplacing), flagKeyUpdate(keyMetadataLost)}, nil
+	return []SystemKeyUpdate{flagKeyUpdate(keyReplacing), flagKeyUpdate(keyMetadataLost)}, nil
 }
 
 // BlockWritesIfReplacingNode does nothing unless this node is replacing a lost member. It then blocks writes to the
@@ -441,7 +441,7 @@ func (d *DataLossTracker) beginReplacingLostNode(place *Place) ([]Setting, error
 //
 // A flag on disk lets the replacement continue after a restart, and is removed once all partitions are recovered.
 // If corruption may have erased the flag, it is assumed to be set.
-func (d *DataLossTracker) UpdateReplacementState() error {
+func (d *DataLossTracker) BlockWritesIfReplacingNode() error {
 	s := d.store
 	begun := s.Keys.Get(keyReplacing) != nil
 	presumed := !begun && d.HasLostSystemKeys() && s.Place().Predecessors(s.Self.UID) != nil

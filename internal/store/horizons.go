@@ -57,7 +57,7 @@ func (s *Store) CheckGeneration(began Generation) error {
 
 // MaxDotAtTimestamp returns a dot (a write ID) that sorts after all writes with the given timestamp. For timestamp
 // 0 it returns the zero dot.
-func HorizonDot(stamp uint64) vclock.Dot {
+func MaxDotAtTimestamp(stamp uint64) vclock.Dot {
 	if stamp == 0 {
 		return vclock.Dot{}
 	}
@@ -77,7 +77,7 @@ func (h *Horizons) ForPartition(p int) replica.Horizon {
 // HorizonAsDot returns the tombstone GC horizon of partition p in a form that can be compared with write IDs
 // (dots). Anti-entropy only needs to compare the records above it.
 func (h *Horizons) HorizonAsDot(p int) vclock.Dot {
-	return HorizonDot(h.currentTable().gcHorizons[p].Load())
+	return MaxDotAtTimestamp(h.currentTable().gcHorizons[p].Load())
 }
 
 // AllHorizonsAsDots returns the tombstone GC horizon of every partition, in a form that can be compared with write
@@ -172,7 +172,7 @@ func (h *Horizons) ResetHorizons(partitions ring.Set) error {
 //
 // The IDs are determined by each tombstone GC round, and are valid until the next round begins. The result is nil
 // after that, or if the last round had a different epoch or horizon than those given.
-func (h *Horizons) EndedActors(p int, epoch, horizon uint64) *replica.Ended {
+func (h *Horizons) RetiredWriterIDs(p int, epoch, horizon uint64) *replica.Ended {
 	e := h.currentTable().ended[p].Load()
 	ofThatRound := e != nil && e.epoch == epoch && e.Horizon == horizon
 	if !ofThatRound || !e.Open(h.ForPartition(p)) {
@@ -186,7 +186,7 @@ func (h *Horizons) EndedActors(p int, epoch, horizon uint64) *replica.Ended {
 // must be held.
 func (h *Horizons) saveLocked(partitions ring.Set) error {
 	keys := &h.store.Keys
-	isSaved := func(x Setting) bool { return bytes.Equal(x.value, keys.Get(x.key)) }
+	isSaved := func(x SystemKeyUpdate) bool { return bytes.Equal(x.value, keys.Get(x.key)) }
 	changed := slices.DeleteFunc(h.currentTable().encodeAsKeyUpdates(partitions, nil), isSaved)
 	h.store.barrier.Drain()
 	return errs.FromEngine(keys.Set(changed...))
@@ -220,14 +220,14 @@ func (h *Horizons) horizonForToken(token uint64) uint64 {
 func (h *Horizons) purgeableUpTo(token uint64) vclock.Dot {
 	if token > LastToken || !defences.Purge {
 		// Tombstones of the node's metadata can always be purged, because it is not replicated.
-		return HorizonDot(math.MaxUint64)
+		return MaxDotAtTimestamp(math.MaxUint64)
 	}
 	t := h.table.Load()
 	if t == nil {
 		return vclock.Dot{}
 	}
 	stamp := t.purgeable[token>>t.shift].Load()
-	if held := h.store.Hold.PinnedPoint(); held != nil && len(held.Horizons) == len(t.purgeable) {
+	if held := h.store.Hold.PinnedPosition(); held != nil && len(held.Horizons) == len(t.purgeable) {
 		stamp = min(stamp, held.Horizons[token>>t.shift])
 	}
 	// If a single-node cluster has issued no timestamp above its GC horizon, it is idle and may purge up to the
@@ -236,7 +236,7 @@ func (h *Horizons) purgeableUpTo(token uint64) vclock.Dot {
 	if idle := h.alone.idle.Load(); idle > stamp && h.store.Clock.Last() <= stamp {
 		stamp = idle
 	}
-	return HorizonDot(stamp)
+	return MaxDotAtTimestamp(stamp)
 }
 
 // partitionsPerHorizonKey is the number of partitions whose horizons are stored in one system key.
@@ -307,7 +307,7 @@ func (h *Horizons) load(partitions int) error {
 
 // encodeAsKeyUpdates returns the system key updates that save the tombstone GC state of the given partitions. The
 // partitions in reset are saved with a GC horizon of 0.
-func (t *horizonTable) encodeAsKeyUpdates(partitions, reset ring.Set) (updates []Setting) {
+func (t *horizonTable) encodeAsKeyUpdates(partitions, reset ring.Set) (updates []SystemKeyUpdate) {
 	end := 0
 	for p := range partitions.All() {
 		if p < end {
@@ -327,7 +327,7 @@ func (t *horizonTable) encodeAsKeyUpdates(partitions, reset ring.Set) (updates [
 			b = binary.LittleEndian.AppendUint64(b, t.closed[q].Load())
 			b = binary.LittleEndian.AppendUint64(b, recorded)
 		}
-		updates = append(updates, Setting{horizonKey(p), b})
+		updates = append(updates, SystemKeyUpdate{horizonKey(p), b})
 	}
 	return updates
 }

@@ -35,10 +35,10 @@ type LocalNode struct {
 	Named bool
 	// FormerEpoch is the last known membership epoch of this node's cluster. It is set only while the node must
 	// rejoin because its data is gone or was set aside. Such a node must not form a new cluster.
-	Former *topology.Epoch
+	FormerEpoch *topology.Epoch
 	// FromBackup is set if the directory is a checkpoint or backup, and no earlier run has checked its data against
 	// the cluster.
-	FromCopy bool
+	FromBackup bool
 	// Newcomer is set if the directory has never been a cluster member, and so has no data.
 	Newcomer bool
 
@@ -75,8 +75,8 @@ func (s *Store) replaceCausalActor() (upTo uint64, err error) {
 	if !defences.FreshActors {
 		return upTo, nil
 	}
-	actor := run.Mix(s.Self.CausalActor()^uint64(s.life.Clock().UnixNano())) | 1
-	if err := s.Keys.Set(Uint64Setting(keyCausal, actor)); err != nil {
+	actor := run.MixBits(s.Self.CausalActor()^uint64(s.life.Clock().UnixNano())) | 1
+	if err := s.Keys.Set(Uint64KeyUpdate(keyCausal, actor)); err != nil {
 		return 0, errs.FromEngine(err)
 	}
 	s.Self.formerActorsUpTo.Store(max(upTo, s.Clock.Current()))
@@ -86,12 +86,12 @@ func (s *Store) replaceCausalActor() (upTo uint64, err error) {
 
 // Rand returns a random number generator. If Options.Seed is set, its sequence is determined by the seed, the node
 // and the stream number.
-func (s *LocalNode) Rand(stream uint64) *rand.Rand { return run.Rand(s.seed, s.ID+s.listen, stream) }
+func (s *LocalNode) Rand(stream uint64) *rand.Rand { return run.NewRand(s.seed, s.ID+s.listen, stream) }
 
 // Jitter returns a per-node delay of less than a millisecond, so that the timers of nodes that started together do
 // not fire together.
 func (s *LocalNode) Jitter() time.Duration {
-	return time.Duration(run.Mix(s.UID) % uint64(time.Millisecond))
+	return time.Duration(run.MixBits(s.UID) % uint64(time.Millisecond))
 }
 
 // startEmptyAdvice tells the operator how to recover a node whose identity was lost to corruption. It says to reuse
@@ -110,7 +110,7 @@ func (s *Store) loadOrCreateIdentity() error {
 	starts, err1 := s.Keys.GetUint64(keyStarts)
 	uid, err2 := s.Keys.GetUint64(keyUID)
 	if err := cmp.Or(err1, err2); err != nil {
-		return errs.FromOpen(dir, err)
+		return errs.FromOpenError(dir, err)
 	}
 	if s.Damage.HasLostSystemKeys() {
 		if second, err := s.readIdentity(); err == nil {
@@ -130,7 +130,7 @@ func (s *Store) loadOrCreateIdentity() error {
 	case id == nil:
 		draw := self.Rand(0)
 		set = s.Keys.Set
-		uid = run.Mix(draw.Uint64() ^ wall)
+		uid = run.MixBits(draw.Uint64() ^ wall)
 		id = []byte(cmp.Or(self.ID, fmt.Sprintf("%016x", draw.Uint64())))
 	case string(name) != s.cfg.Cluster:
 		return wording.Errorf("%w: %s belongs to cluster %q, but {Options.Cluster|--cluster} is %q; "+
@@ -145,8 +145,8 @@ func (s *Store) loadOrCreateIdentity() error {
 	self.Starts = starts + 1
 
 	draw := self.Rand(self.Starts) // each start draws new writer IDs (rule: fresh-actors)
-	self.Actor = max(run.Mix(draw.Uint64()^wall), 2)
-	causal := run.Mix(draw.Uint64()^wall) | 1
+	self.Actor = max(run.MixBits(draw.Uint64()^wall), 2)
+	causal := run.MixBits(draw.Uint64()^wall) | 1
 	if !defences.FreshActors {
 		old, _ := s.Keys.GetUint64(keyCausal)
 		causal = cmp.Or(old, causal)
@@ -155,8 +155,8 @@ func (s *Store) loadOrCreateIdentity() error {
 		causal = self.LastWriterWinsActor(paxos.Tentative)
 	}
 	self.causalActor.Store(causal)
-	return errs.FromEngine(set(Setting{keyNode, id}, Setting{keyCluster, []byte(s.cfg.Cluster)},
-		Uint64Setting(keyUID, uid), Uint64Setting(keyStarts, self.Starts), Uint64Setting(keyCausal, causal)))
+	return errs.FromEngine(set(SystemKeyUpdate{keyNode, id}, SystemKeyUpdate{keyCluster, []byte(s.cfg.Cluster)},
+		Uint64KeyUpdate(keyUID, uid), Uint64KeyUpdate(keyStarts, self.Starts), Uint64KeyUpdate(keyCausal, causal)))
 }
 
 // checkDataNotWiped detects a directory that has an identity file but no engine data. It returns an error unless other
@@ -165,8 +165,8 @@ func (s *Store) checkDataNotWiped() error {
 	data := DataDir(s.cfg.Dir)
 	file := s.identityPath()
 	if files, err := s.cfg.FS.List(data); err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return errs.FromOpen(s.cfg.Dir, err)
-	} else if slices.Contains(files, "manifest") || s.Self.FromCopy {
+		return errs.FromOpenError(s.cfg.Dir, err)
+	} else if slices.Contains(files, "manifest") || s.Self.FromBackup {
 		return nil
 	}
 	id, err := s.readIdentity()

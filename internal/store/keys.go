@@ -50,7 +50,7 @@ const (
 type SystemKeys struct {
 	// SyncTime tracks the disk's sync latency, and is used to scale disk timeouts. It is measured on system key
 	// writes, so it adds no cost to user writes.
-	SyncTime pace.SyncTime
+	SyncTime pace.SyncLatency
 
 	tree *lsm.Tree
 	mu   struct {
@@ -65,27 +65,27 @@ type SystemKeys struct {
 	// They reach the disk before any write that this node coordinates, because the clock calls Set before it issues
 	// its first timestamp. Store.CheckAcceptsWrites decides whether writes from other nodes must be rejected
 	// meanwhile.
-	deferred atomic.Pointer[[]Setting]
+	deferred atomic.Pointer[[]SystemKeyUpdate]
 	// flushing is held while Set writes the updates that were deferred on a full disk. Without it, a concurrent Set
 	// could write them a second time, over newer values.
 	flushing run.Semaphore
 }
 
 // A SystemKeyUpdate is a key of the node's metadata and its new value.
-type Setting struct {
+type SystemKeyUpdate struct {
 	key   string
 	value []byte
 }
 
 // Uint64KeyUpdate returns an update that sets the system key to n.
-func Uint64Setting(key string, n uint64) Setting {
-	return Setting{key, binary.LittleEndian.AppendUint64(nil, n)}
+func Uint64KeyUpdate(key string, n uint64) SystemKeyUpdate {
+	return SystemKeyUpdate{key, binary.LittleEndian.AppendUint64(nil, n)}
 }
 
 // BytesKeyUpdate returns an update that sets the system key to b.
-func BytesSetting(key string, b []byte) Setting { return Setting{key, b} }
+func BytesKeyUpdate(key string, b []byte) SystemKeyUpdate { return SystemKeyUpdate{key, b} }
 
-func flagKeyUpdate(key string) Setting { return Setting{key, []byte{1}} }
+func flagKeyUpdate(key string) SystemKeyUpdate { return SystemKeyUpdate{key, []byte{1}} }
 
 // load reads all system keys into memory. It fails if corruption affects any system key or stored hint.
 func (k *SystemKeys) load() error {
@@ -95,7 +95,7 @@ func (k *SystemKeys) load() error {
 			return err
 		}
 		if rec.Token == lsm.SystemToken {
-			k.mu.records[string(rec.Key)] = systemKeyRecord(Setting{string(rec.Key), bytes.Clone(rec.Value)}, rec.Kind, rec.Max.Stamp)
+			k.mu.records[string(rec.Key)] = systemKeyRecord(SystemKeyUpdate{string(rec.Key), bytes.Clone(rec.Value)}, rec.Kind, rec.Max.Stamp)
 		}
 	}
 	return nil
@@ -140,7 +140,7 @@ func (k *SystemKeys) sortedRecords() []lsm.Record {
 }
 
 // Set applies the updates in a single synced WAL batch.
-func (k *SystemKeys) Set(updates ...Setting) error {
+func (k *SystemKeys) Set(updates ...SystemKeyUpdate) error {
 	if k.deferred.Load() != nil {
 		k.flushing.Lock()
 		defer k.flushing.Unlock()
@@ -148,7 +148,7 @@ func (k *SystemKeys) Set(updates ...Setting) error {
 	deferred := k.deferred.Load()
 	if deferred != nil {
 		for _, x := range *deferred {
-			if !slices.ContainsFunc(updates, func(y Setting) bool { return x.key == y.key }) {
+			if !slices.ContainsFunc(updates, func(y SystemKeyUpdate) bool { return x.key == y.key }) {
 				updates = append(updates, x)
 			}
 		}
@@ -162,7 +162,7 @@ func (k *SystemKeys) Set(updates ...Setting) error {
 
 // setOrDefer is like Set, but defers the write if the volume is full, so that the node can still open and serve
 // reads.
-func (k *SystemKeys) setOrDefer(updates ...Setting) error {
+func (k *SystemKeys) setOrDefer(updates ...SystemKeyUpdate) error {
 	if err := k.Set(updates...); !errors.Is(err, lsm.ErrNoSpace) {
 		return err
 	}
@@ -175,7 +175,7 @@ func (k *SystemKeys) setOrDefer(updates ...Setting) error {
 
 // Remove deletes the keys in a single synced WAL batch.
 func (k *SystemKeys) Remove(keys ...string) error {
-	updates := make([]Setting, len(keys))
+	updates := make([]SystemKeyUpdate, len(keys))
 	for i, key := range keys {
 		updates[i].key = key
 	}
@@ -183,7 +183,7 @@ func (k *SystemKeys) Remove(keys ...string) error {
 }
 
 // write applies the updates, giving each record a higher version than the record that it replaces.
-func (k *SystemKeys) write(kind lsm.Kind, updates []Setting) error {
+func (k *SystemKeys) write(kind lsm.Kind, updates []SystemKeyUpdate) error {
 	batch := make([]lsm.Record, len(updates))
 	k.mu.Lock()
 	for i, x := range updates {
@@ -214,7 +214,7 @@ func (k *SystemKeys) rewriteAll() error {
 	return nil
 }
 
-func systemKeyRecord(x Setting, kind lsm.Kind, stamp uint64) lsm.Record {
+func systemKeyRecord(x SystemKeyUpdate, kind lsm.Kind, stamp uint64) lsm.Record {
 	dot := vclock.Dot{Stamp: stamp}
 	return lsm.Record{Token: lsm.SystemToken, Key: []byte(x.key), Min: dot, Max: dot, Kind: kind, Value: x.value}
 }

@@ -47,13 +47,13 @@ type moveState struct {
 	leftover, received ring.Set
 }
 
-func (st *moveState) encodeAsKeyUpdates() []Setting {
+func (st *moveState) encodeAsKeyUpdates() []SystemKeyUpdate {
 	if st == nil {
 		return nil
 	}
 	none := st.place.Ring.NewSet()
 	b := binary.LittleEndian.AppendUint64(nil, st.place.MoveID())
-	return []Setting{{keyMoves, slices.Concat(b, none.Union(st.leftover), none.Union(st.received))}}
+	return []SystemKeyUpdate{{keyMoves, slices.Concat(b, none.Union(st.leftover), none.Union(st.received))}}
 }
 
 // load reads the saved move state. If it was lost, every partition that the node does not own is assumed to contain
@@ -162,8 +162,8 @@ func (m *PartitionMoves) PartitionsToStream(place *Place) ring.Set {
 	return place.Pulls.Without(st.received).Union(place.Gains().Intersect(m.store.Damage.IncompletePartitions()))
 }
 
-// DropLeftover deletes the records of partitions that have moved away or whose incoming move was canceled.
-func (m *PartitionMoves) DropLeftover() error {
+// DropLeftoverPartitions deletes the records of partitions that have moved away or whose incoming move was canceled.
+func (m *PartitionMoves) DropLeftoverPartitions() error {
 	s := m.store
 	st := m.state.Load()
 	if st == nil || st.leftover.Len() == 0 {
@@ -270,7 +270,7 @@ func (m *PartitionMoves) MarkReceived(place *Place, horizons map[int]replica.Hor
 	return err
 }
 
-func (m *PartitionMoves) saveLocked(next *moveState, more []Setting) error {
+func (m *PartitionMoves) saveLocked(next *moveState, more []SystemKeyUpdate) error {
 	if err := m.store.Keys.Set(append(next.encodeAsKeyUpdates(), more...)...); err != nil {
 		return errs.FromEngine(err)
 	}

@@ -9,7 +9,7 @@ import (
 )
 
 // A node that was removed without a handover may hold the only copy of a write, which a restore from its directory
-// can still save. The mover calls DropLeftover only for members, but the removal can arrive just before that call.
+// can still save. The mover calls DropLeftoverPartitions only for members, but the removal can arrive just before that call.
 func TestRemovedNodeKeepsItsData(t *testing.T) {
 	s := open(t)
 	chain := chainOf(t, s, "abc", "bcd")
@@ -23,7 +23,7 @@ func TestRemovedNodeKeepsItsData(t *testing.T) {
 	owned := s.Place().Owned
 
 	require.NoError(t, s.InstallEpochs(chain, nil, func() {}))
-	require.NoError(t, s.Moves.DropLeftover())
+	require.NoError(t, s.Moves.DropLeftoverPartitions())
 
 	_, found, err := s.tree.Get([]byte("last copy"))
 	require.NoError(t, err)

@@ -21,7 +21,7 @@ const maxSiblingCleanups = 256
 // The function never blocks. If its background read of the local record comes too late, as on a saturated disk, the
 // sibling stays.
 func (s *Store) dropResurrectedSiblingsAsync(epoch uint64, r *replica.KeyRecord) {
-	if !paxos.HasNoOp(&r.Record) {
+	if !paxos.HasReproposedValue(&r.Record) {
 		return
 	}
 	var own LocalRecord
@@ -51,7 +51,7 @@ func (s *Store) dropResurrectedSiblingsAsync(epoch uint64, r *replica.KeyRecord)
 // and stores the merged record without them. It writes nothing if there are none, or if the tombstone GC horizon
 // has changed since the local record was read.
 func (s *Store) dropResurrectedSiblings(epoch uint64, incoming replica.KeyRecord, own LocalRecord) {
-	merged, dropped := paxos.WithoutReplacedNoOps(incoming.Record, own.Record)
+	merged, dropped := paxos.MergeDroppingReplacedValues(incoming.Record, own.Record)
 	if !dropped {
 		return
 	}
@@ -61,6 +61,6 @@ func (s *Store) dropResurrectedSiblings(epoch uint64, incoming replica.KeyRecord
 		Origin:  Background,
 		Source:  replica.Exchanged,
 	}
-	w.Valid = func(p int) bool { return s.Horizons.ForPartition(p).Recorded == own.Horizon.Stamp }
+	w.Precondition = func(p int) bool { return s.Horizons.ForPartition(p).Recorded == own.Horizon.Stamp }
 	_ = s.ApplyWriteAndWait(w)
 }

@@ -183,7 +183,7 @@ func (s *Store) ReplyHeader(status replica.Status) replica.Reply {
 
 // ReplyHeaderAt is like ReplyHeader, but takes the current time from the caller to save a clock read.
 func (s *Store) ReplyHeaderAt(now time.Time, status replica.Status) replica.Reply {
-	p := replica.Reply{Status: status, Stamp: s.Clock.NowFromReading(now)}
+	p := replica.Reply{Status: status, Stamp: s.Clock.NowFromCachedTime(now)}
 	if place := s.Place(); place != nil {
 		p.Epoch = place.Number
 	}
@@ -194,7 +194,7 @@ func (s *Store) ReplyHeaderAt(now time.Time, status replica.Status) replica.Repl
 func (s *Store) LoadEpochs() (epochs []*topology.Epoch, state []byte, err error) {
 	epochs, err = s.storedEpochs()
 	if err != nil {
-		return nil, nil, errs.FromOpen(s.cfg.Dir, err)
+		return nil, nil, errs.FromOpenError(s.cfg.Dir, err)
 	}
 	if s.Damage.HasLostSystemKeys() {
 		id, err := s.readIdentity()
@@ -210,7 +210,7 @@ func (s *Store) LoadEpochs() (epochs []*topology.Epoch, state []byte, err error)
 	}
 	if n := len(epochs); n > 0 {
 		if err := s.Horizons.load(epochs[n-1].Ring.Partitions()); err != nil {
-			return nil, nil, errs.FromOpen(s.cfg.Dir, err)
+			return nil, nil, errs.FromOpenError(s.cfg.Dir, err)
 		}
 	}
 	return epochs, s.Keys.Get(keyTopology), nil
@@ -259,9 +259,9 @@ func (s *Store) SaveFirstEpoch(epochs []*topology.Epoch) error {
 	return errs.FromEngine(s.Keys.Set(append(keyUpdatesForEpochs(nil, epochs), s.Loading.beginLoading(newPlace(epochs, s.Self.UID))...)...))
 }
 
-func keyUpdatesForEpochs(state []byte, epochs []*topology.Epoch) (updates []Setting) {
+func keyUpdatesForEpochs(state []byte, epochs []*topology.Epoch) (updates []SystemKeyUpdate) {
 	if state != nil {
-		updates = append(updates, Setting{keyTopology, state})
+		updates = append(updates, SystemKeyUpdate{keyTopology, state})
 	}
 	for _, e := range epochs {
 		b, _ := e.AppendBinary(nil) // An epoch always encodes.
@@ -269,7 +269,7 @@ func keyUpdatesForEpochs(state []byte, epochs []*topology.Epoch) (updates []Sett
 		if !e.Movable() {
 			key = epochKey(e.Number)
 		}
-		updates = append(updates, Setting{key, b})
+		updates = append(updates, SystemKeyUpdate{key, b})
 	}
 	return updates
 }
@@ -285,13 +285,13 @@ func (s *Store) ResumeFromEpochs(epochs []*topology.Epoch, state []byte) error {
 	s.Moves.load(s.Place())
 	err := s.Loading.resumeLoading(s.Place())
 	if err == nil {
-		err = s.Damage.UpdateReplacementState()
+		err = s.Damage.BlockWritesIfReplacingNode()
 	}
 	if err == nil && s.Damage.HasLostSystemKeys() {
 		err = s.Keys.setOrDefer(append(keyUpdatesForEpochs(state, epochs), s.Moves.state.Load().encodeAsKeyUpdates()...)...)
 	}
 	if err != nil {
-		return errs.FromOpen(s.cfg.Dir, err)
+		return errs.FromOpenError(s.cfg.Dir, err)
 	}
 	return nil
 }
@@ -310,7 +310,7 @@ func (s *Store) InstallEpochs(epochs []*topology.Epoch, state []byte, publish fu
 	old := s.Place()
 	place := newPlace(epochs, s.Self.UID)
 	learned := epochs
-	var more []Setting
+	var more []SystemKeyUpdate
 	if old == nil {
 		more, err = s.Damage.beginReplacingLostNode(place)
 		if err != nil {

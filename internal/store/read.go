@@ -36,11 +36,11 @@ type LocalRecord struct {
 // MayBeContested reports whether an unfinished Paxos round may still change the record, so that a quorum read must
 // resolve it first. The record may be a proposal that no majority accepted, or a write that Paxos is about to
 // replace with an older value.
-func (c *LocalRecord) MayBeContested() bool { return c.IsContestedFor(&replica.Request{}) }
+func (c *LocalRecord) MayBeContested() bool { return c.IsUncertainForRead(&replica.Request{}) }
 
 // IsUncertainForRead reports whether the coordinator of the read q must not take the record as final. Either an
 // unfinished Paxos round may change the record, or this node may have treated it as expired before a restart.
-func (c *LocalRecord) IsContestedFor(q *replica.Request) bool {
+func (c *LocalRecord) IsUncertainForRead(q *replica.Request) bool {
 	if c.MayHaveExpired {
 		return true
 	}
@@ -63,14 +63,14 @@ func (s *Store) VisitInMemory(key []byte, use func(LocalRecord)) (used bool) {
 	// A partition, a Paxos promise or a tombstone may be discarded while the record is being read. Take a snapshot
 	// of all three states first, so that the result can allow for that.
 	moves := s.Moves.state.Load()
-	drops := s.Ballots.ForgetCount()
+	drops := s.Ballots.PromiseSweepCount()
 	horizon := s.Horizons.horizonForToken(token)
 	check := s.beginStaleReadCheck(token)
 	s.tree.VisitMemory(token, key, func(rec lsm.Record, found bool) {
 		if s.Moves.checkRangeNotMovedSince(moves, token, token) != nil {
 			return
 		}
-		c := LocalRecord{Horizon: HorizonDot(horizon)}
+		c := LocalRecord{Horizon: MaxDotAtTimestamp(horizon)}
 		if found {
 			c.Record = ToReplicaRecord(rec)
 		}
@@ -108,7 +108,7 @@ func (c *LocalRecord) cloneFrom(borrowed LocalRecord) {
 func (s *Store) visitRecord(key []byte, use func(LocalRecord)) error {
 	token := lsm.Token(key)
 	moves := s.Moves.state.Load() // loaded first, to detect a partition that moves away during the read
-	drops := s.Ballots.ForgetCount()
+	drops := s.Ballots.PromiseSweepCount()
 	horizon := s.Horizons.horizonForToken(token)
 	check := s.beginStaleReadCheck(token)
 	var moved error
@@ -117,7 +117,7 @@ func (s *Store) visitRecord(key []byte, use func(LocalRecord)) error {
 		if moved != nil {
 			return
 		}
-		c := LocalRecord{Horizon: HorizonDot(horizon)}
+		c := LocalRecord{Horizon: MaxDotAtTimestamp(horizon)}
 		if found {
 			c.Record = ToReplicaRecord(rec)
 		}
@@ -153,7 +153,7 @@ func (s *Store) ReadWithDeadline(key []byte, deadline time.Time) (c LocalRecord,
 }
 
 // IsDiskResponsive reports whether a disk read that begins now can be expected to finish soon.
-func (s *Store) ReadsQuickly(now time.Time) bool { return s.readQueue.IsQuick(now) }
+func (s *Store) IsDiskResponsive(now time.Time) bool { return s.readQueue.IsDiskResponsive(now) }
 
 // ReadWithAllSiblings reads the complete record for a result of ScanAbove, which may omit a key's older concurrent
 // versions (siblings).
@@ -170,7 +170,7 @@ func (s *Store) ReadWithAllSiblings(found lsm.Record) (lsm.Record, error) {
 // DetectMovesDuringScan returns a function to call after scanning the token range [lo, hi]. That function returns
 // an error unless the whole range has stayed on this node since DetectMovesDuringScan was called. Every scan that
 // counts towards a quorum must use it.
-func (s *Store) BeginScan(lo, hi uint64) (end func() error) {
+func (s *Store) DetectMovesDuringScan(lo, hi uint64) (end func() error) {
 	moves := s.Moves.state.Load()
 	return func() error { return s.Moves.checkRangeNotMovedSince(moves, lo, hi) }
 }

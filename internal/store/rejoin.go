@@ -31,31 +31,33 @@ const (
 
 // A MembershipConflict records that this node bootstrapped its own cluster by mistake. It was started with an empty
 // directory, but another cluster lists it as a member.
-type MembershipClaim struct {
+type MembershipConflict struct {
 	ID    string          // the node's ID in the other cluster
 	Epoch *topology.Epoch // an epoch of the other cluster
 }
 
-// MembershipClaimPath returns the path of the file that records that another cluster lists this node as a member.
-func (s *Store) MembershipClaimPath() string { return path.Join(s.cfg.Dir, membershipConflictFileName) }
+// MembershipConflictPath returns the path of the file that records that another cluster lists this node as a member.
+func (s *Store) MembershipConflictPath() string {
+	return path.Join(s.cfg.Dir, membershipConflictFileName)
+}
 
-// SaveMembershipClaim durably records that another cluster lists this node as a member.
-func (s *Store) SaveMembershipClaim(c MembershipClaim) error {
+// SaveMembershipConflict durably records that another cluster lists this node as a member.
+func (s *Store) SaveMembershipConflict(c MembershipConflict) error {
 	if s.cfg.Volatile {
 		return errors.New("it is in memory")
 	}
-	return s.writeIdentity(s.MembershipClaimPath(), &Identity{s.cfg.Cluster, c.ID, s.Self.UID, []*topology.Epoch{c.Epoch}})
+	return s.writeIdentity(s.MembershipConflictPath(), &Identity{s.cfg.Cluster, c.ID, s.Self.UID, []*topology.Epoch{c.Epoch}})
 }
 
-// LoadMembershipClaim returns the saved record that another cluster lists this node as a member, if any. It ignores
+// LoadMembershipConflict returns the saved record that another cluster lists this node as a member, if any. It ignores
 // a corrupt file, because the conflict is detected again when that cluster's members dial this node.
-func (s *Store) LoadMembershipClaim() (c MembershipClaim, ok bool) {
-	b, _ := readFile(s.cfg.FS, s.MembershipClaimPath())
+func (s *Store) LoadMembershipConflict() (c MembershipConflict, ok bool) {
+	b, _ := readFile(s.cfg.FS, s.MembershipConflictPath())
 	id, err := DecodeIdentity(b)
 	if err != nil || id.UID != s.Self.UID || len(id.Chain) != 1 {
-		return MembershipClaim{}, false
+		return MembershipConflict{}, false
 	}
-	return MembershipClaim{id.ID, id.Chain[0]}, true
+	return MembershipConflict{id.ID, id.Chain[0]}, true
 }
 
 // HasNoUserData reports whether the directory holds no user data.
@@ -81,7 +83,7 @@ func (s *Store) epochToRejoin() *topology.Epoch {
 	}
 	// If this node bootstrapped its own cluster by mistake, return to the cluster that lists it as a member. That
 	// is safe only while the accidental cluster has no data and no other members.
-	c, ok := s.LoadMembershipClaim()
+	c, ok := s.LoadMembershipConflict()
 	claimed := ok && c.ID == s.Self.ID
 	if claimed && last.Number == 1 && s.HasNoUserData() {
 		return c.Epoch
@@ -100,10 +102,10 @@ func (s *Store) setDataAside(epochToJoin *topology.Epoch) error {
 	}
 	if err != nil {
 		return fmt.Errorf("setting the old data aside; if that cannot work here, start with an empty directory: %w",
-			errs.FromOpen(s.cfg.Dir, err))
+			errs.FromOpenError(s.cfg.Dir, err))
 	}
 	// A failure is harmless. The file holds the UID of the old data directory, so the rejoined node ignores it.
-	_ = s.cfg.FS.Remove(s.MembershipClaimPath())
+	_ = s.cfg.FS.Remove(s.MembershipConflictPath())
 	s.life.Logger.Warn("kvstore: this node joins its cluster as an empty one; its old data is set aside, and may be deleted",
 		"directory", oldDataDir)
 	return nil
@@ -190,6 +192,6 @@ func (s *Store) loadFormerIdentity() {
 	sameNode := id.ID == name && id.Cluster == s.cfg.Cluster
 	if wasMember && sameNode {
 		s.Self.ID = cmp.Or(s.cfg.NodeID, id.ID)
-		s.Self.Former = id.Chain[len(id.Chain)-1]
+		s.Self.FormerEpoch = id.Chain[len(id.Chain)-1]
 	}
 }

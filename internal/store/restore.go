@@ -71,7 +71,7 @@ func (s *OfflineStore) Format() int { return s.Store.tree.Format() }
 
 // ClockUpperBound returns an upper bound on all timestamps that the node has used, whether for writes, Paxos
 // ballots or tombstone GC.
-func (s *OfflineStore) ClockUpperBound() uint64 { return s.Store.Clock.ResumedFrom() }
+func (s *OfflineStore) ClockUpperBound() uint64 { return s.Store.Clock.StampAtStartup() }
 
 // Add stores records in any order, without checking their age or who owns their partitions.
 func (s *OfflineStore) Add(batch []lsm.Record) error { return s.Store.tree.Apply(batch) }
@@ -105,7 +105,7 @@ func (s *OfflineStore) BootstrapWithSettingsOf(old *topology.Epoch, format int, 
 	}
 	chain := []*topology.Epoch{first}
 	s.Store.place.Store(newPlace(chain, self.UID))
-	return errs.FromEngine(s.Store.Keys.Set(append(keyUpdatesForEpochs(nil, chain), Uint64Setting(keyCeiling, ceiling))...))
+	return errs.FromEngine(s.Store.Keys.Set(append(keyUpdatesForEpochs(nil, chain), Uint64KeyUpdate(keyCeiling, ceiling))...))
 }
 
 // RemoveAll removes a file or a directory with its contents, or as much of them as it can.
@@ -164,17 +164,17 @@ func (l *RestoreProgress) setPending(pending ring.Set) {
 //
 // Only the initial members load anything. Nodes that join later own no partitions yet, and replacements of lost
 // nodes recover from their peers.
-func (l *RestoreProgress) beginLoading(first *Place) []Setting {
+func (l *RestoreProgress) beginLoading(first *Place) []SystemKeyUpdate {
 	s := l.store
 	if first.Origin == "" {
 		return nil
 	}
 	s.JoinFence.MarkHasData()
 	if first.Predecessors(s.Self.UID) != nil {
-		return []Setting{{keyLoading, first.Ring.NewSet()}}
+		return []SystemKeyUpdate{{keyLoading, first.Ring.NewSet()}}
 	}
 	l.setPending(first.Owned)
-	return []Setting{{keyLoading, first.Owned}}
+	return []SystemKeyUpdate{{keyLoading, first.Owned}}
 }
 
 // resumeLoading continues a restore that a restart interrupted. If corruption has made the progress unknown, the
@@ -196,7 +196,7 @@ func (l *RestoreProgress) resumeLoading(place *Place) error {
 		return err
 	}
 	s.Damage.signalLoss()
-	return s.Keys.setOrDefer(Setting{keyLoading, place.Ring.NewSet()})
+	return s.Keys.setOrDefer(SystemKeyUpdate{keyLoading, place.Ring.NewSet()})
 }
 
 // Ingest stores the records that the fill callback adds, and then marks the partitions that it returns as restored.
@@ -211,14 +211,14 @@ func (l *RestoreProgress) Ingest(fill func(*lsm.Intake) (ring.Set, error)) error
 	if err != nil {
 		return errs.FromEngine(err)
 	}
-	if err := s.Clock.RaiseCeilingAboveLast(); err != nil {
+	if err := s.Clock.RaiseCeilingAboveLastStamp(); err != nil {
 		// Make sure that the clock stays ahead of the restored records' timestamps, even after a restart.
 		return err
 	}
 	l.saving.Lock()
 	defer l.saving.Unlock()
 	rest := l.PendingPartitions().Without(loaded)
-	if err := s.Keys.Set(Setting{keyLoading, rest}); err != nil {
+	if err := s.Keys.Set(SystemKeyUpdate{keyLoading, rest}); err != nil {
 		return errs.FromEngine(err)
 	}
 	l.setPending(rest)

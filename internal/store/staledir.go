@@ -40,12 +40,12 @@ func (s *Store) loadStaleDirState() staleDirState {
 	return staleDirState{words[:n], words[n:]}
 }
 
-func (f staleDirState) encodeAsKeyUpdate() Setting {
+func (f staleDirState) encodeAsKeyUpdate() SystemKeyUpdate {
 	var b []byte
 	for _, word := range slices.Concat(f.horizons, f.staleMarkers) {
 		b = binary.LittleEndian.AppendUint64(b, word)
 	}
-	return Setting{keyStaleDir, b}
+	return SystemKeyUpdate{keyStaleDir, b}
 }
 
 // filterLostRanges returns the damaged ranges in which data was really lost. It omits those that were marked only
@@ -81,7 +81,7 @@ func (s *Store) lastValidGCHorizons(damaged []lsm.Range) []uint64 {
 func (h *Horizons) LastValidGCHorizons() []vclock.Dot {
 	var horizons []vclock.Dot
 	for _, stamp := range h.store.lastValidGCHorizons(h.store.tree.Damaged()) {
-		horizons = append(horizons, HorizonDot(stamp))
+		horizons = append(horizons, MaxDotAtTimestamp(stamp))
 	}
 	return horizons
 }
@@ -130,7 +130,7 @@ func (s *Store) markDirectoryStale() error {
 //
 // A partition's horizon advances to T only after every owner has durably promised to reject writes up to T. If this
 // directory lacks that promise, it was copied before the promise was made.
-func (h *Horizons) AnyAboveClosedTimestamp(partitions ring.Set, peerHorizons []vclock.Dot) bool {
+func (h *Horizons) IsStaleComparedToPeer(partitions ring.Set, peerHorizons []vclock.Dot) bool {
 	for p := range partitions.All() {
 		if peerHorizons[p].Stamp > h.ForPartition(p).Promised {
 			return defences.OldCopy

@@ -135,9 +135,9 @@ func openDir(life *run.Lifecycle, cfg Config) (*Store, error) {
 	}
 	s.Throttle.Init(cores)
 	if err := vfs.MakeDir(cfg.FS, cfg.Dir); errors.Is(err, lsm.ErrNoSpace) {
-		return nil, errs.FromOpen(cfg.Dir, err)
+		return nil, errs.FromOpenError(cfg.Dir, err)
 	} else if err != nil {
-		return nil, errs.BadDirectory(cfg.Dir, err)
+		return nil, errs.InvalidDataDir(cfg.Dir, err)
 	}
 	if _, err := cfg.FS.Stat(path.Join(cfg.Dir, UnfinishedDir)); err == nil {
 		return nil, wording.Errorf("%w: a {Restore|restore} into %s has not finished; {call it|run 'kvctl restore'} again",
@@ -152,12 +152,12 @@ func openDir(life *run.Lifecycle, cfg Config) (*Store, error) {
 	if err := checkNotParentOrChildOfNode(cfg.FS, cfg.Dir); err != nil {
 		return nil, err
 	}
-	s.Self.FromCopy = isCheckpoint(cfg.FS, cfg.Dir)
+	s.Self.FromBackup = isCheckpoint(cfg.FS, cfg.Dir)
 	if err := s.checkDataNotWiped(); err != nil {
 		return nil, err
 	}
 	if err := s.openEngine(); err != nil {
-		return nil, errs.FromOpen(cfg.Dir, err)
+		return nil, errs.FromOpenError(cfg.Dir, err)
 	}
 	if err := s.load(); err != nil {
 		return nil, errors.Join(err, s.Close())
@@ -200,7 +200,7 @@ func (s *Store) openEngine() (err error) {
 		draw := s.Self.Rand(wall)
 		binary.LittleEndian.PutUint64(o.Identity[:8], draw.Uint64())
 		binary.LittleEndian.PutUint64(o.Identity[8:], draw.Uint64())
-		o.Random = s.Self.Rand(run.Mix(wall)).Uint64
+		o.Random = s.Self.Rand(run.MixBits(wall)).Uint64
 	}
 	s.tree, err = lsm.Open(DataDir(s.cfg.Dir), o)
 	return err
@@ -211,16 +211,16 @@ func (s *Store) load() error {
 	s.Keys.tree = s.tree
 	s.Keys.flushing = run.NewSemaphore(1)
 	if err := s.Damage.loadSystemKeys(); err != nil {
-		return errs.FromOpen(s.cfg.Dir, err)
+		return errs.FromOpenError(s.cfg.Dir, err)
 	}
-	s.Self.FromCopy = s.Self.FromCopy || s.isPartlyConvertedBackup()
+	s.Self.FromBackup = s.Self.FromBackup || s.isPartlyConvertedBackup()
 	if err := s.Damage.detectLostUnsyncedWrites(); err != nil {
-		return errs.FromOpen(s.cfg.Dir, err)
+		return errs.FromOpenError(s.cfg.Dir, err)
 	}
 	if err := s.convertBackupToNodeDir(); err != nil {
 		// Record that the directory came from a backup before loading the identity. That step rejects mismatched
 		// options, and the next start must still know about the backup.
-		return errs.FromOpen(s.cfg.Dir, err)
+		return errs.FromOpenError(s.cfg.Dir, err)
 	}
 	knowsEpoch := s.Keys.Get(epochKey(1)) != nil || s.Keys.Get(keyNewestEpoch) != nil
 	s.Self.Newcomer = !knowsEpoch && !s.Damage.HasLostSystemKeys()
@@ -229,17 +229,17 @@ func (s *Store) load() error {
 		return err
 	}
 	if err := s.openClock(); err != nil {
-		return errs.FromOpen(s.cfg.Dir, err)
+		return errs.FromOpenError(s.cfg.Dir, err)
 	}
 	if err := s.Ballots.load(); err != nil {
-		return errs.FromOpen(s.cfg.Dir, err)
+		return errs.FromOpenError(s.cfg.Dir, err)
 	}
 	s.Self.formerActorsUpTo.Store(s.Clock.PreviousRunCeiling())
 	// The node has data if the scan finds any record, or a corrupt range that other owners can repair.
 	for _, err := range s.tree.Scan(0, LastToken) {
 		healable := s.Damage.replicated && errors.Is(err, lsm.ErrCorrupt)
 		if err != nil && !healable {
-			return errs.FromOpen(s.cfg.Dir, err)
+			return errs.FromOpenError(s.cfg.Dir, err)
 		}
 		s.JoinFence.MarkHasData()
 		break
@@ -256,14 +256,14 @@ func (s *Store) openClock() error {
 	if err != nil {
 		return err
 	}
-	s.Clock.Open(s.life, clock.Ceiling{Stamp: stamp, SlowLead: time.Duration(slowLead)}, &s.Keys.SyncTime, s.saveClockCeiling)
+	s.Clock.Open(s.life, clock.Ceiling{Stamp: stamp, SlowDiskMargin: time.Duration(slowLead)}, &s.Keys.SyncTime, s.saveClockCeiling)
 	return nil
 }
 
 func (s *Store) saveClockCeiling(c clock.Ceiling) error {
-	updates := []Setting{Uint64Setting(keyCeiling, c.Stamp)}
-	if c.SlowLead > 0 || s.Keys.Get(keySlowDiskMargin) != nil {
-		updates = append(updates, Uint64Setting(keySlowDiskMargin, uint64(c.SlowLead)))
+	updates := []SystemKeyUpdate{Uint64KeyUpdate(keyCeiling, c.Stamp)}
+	if c.SlowDiskMargin > 0 || s.Keys.Get(keySlowDiskMargin) != nil {
+		updates = append(updates, Uint64KeyUpdate(keySlowDiskMargin, uint64(c.SlowDiskMargin)))
 	}
 	return s.Keys.Set(updates...)
 }

@@ -75,11 +75,11 @@ func TestTakeRules(t *testing.T) {
 		"owners changed":  {func(t *testing.T, s *Store, _ *Write) { enter(t, s, "abc", "abd") }, errs.Stale},
 		"no owner":        {func(t *testing.T, s *Store, w *Write) { enter(t, s, "abc", "bcd"); w.Epoch = 2 }, errs.NotOwner},
 		"closed":          {func(_ *testing.T, s *Store, _ *Write) { s.Horizons.AdvanceClosedTimestamp(s.Place().Owned, 10) }, errs.Behind},
-		"no longer valid": {func(_ *testing.T, _ *Store, w *Write) { w.Valid = func(int) bool { return false } }, errs.Behind},
+		"no longer valid": {func(_ *testing.T, _ *Store, w *Write) { w.Precondition = func(int) bool { return false } }, errs.Behind},
 		"replacing":       {func(_ *testing.T, s *Store, _ *Write) { s.Damage.unwritable.Store(&s.Place().Owned) }, errs.NotReady},
 		"opened on a full volume without syncs": {func(_ *testing.T, s *Store, _ *Write) {
 			s.Damage.asyncSync = true
-			s.Keys.deferred.Store(&[]Setting{flagKeyUpdate(keyAsyncSync)})
+			s.Keys.deferred.Store(&[]SystemKeyUpdate{flagKeyUpdate(keyAsyncSync)})
 		}, errs.NoSpace},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -127,7 +127,7 @@ func TestChangesDrain(t *testing.T) {
 		s := open(t)
 		enter(t, s, "abc")
 		w, visible := writeOf(10, "k"), make(chan bool, 1)
-		w.Valid = func(p int) bool { // the write is inside the barrier
+		w.Precondition = func(p int) bool { // the write is inside the barrier
 			go func() {
 				change(s)
 				got, _ := s.Read([]byte("k"))
@@ -176,10 +176,10 @@ func TestOutboxTokens(t *testing.T) {
 // it was set or removed in this start or loaded from an earlier one.
 func TestKeysRewrite(t *testing.T) {
 	s := open(t)
-	require.NoError(t, s.Keys.Set(Uint64Setting("loaded", 1), Uint64Setting("changed", 1), Uint64Setting("removed", 1)))
+	require.NoError(t, s.Keys.Set(Uint64KeyUpdate("loaded", 1), Uint64KeyUpdate("changed", 1), Uint64KeyUpdate("removed", 1)))
 	require.NoError(t, s.Keys.load())
 	older := s.Keys.sortedRecords()
-	require.NoError(t, errors.Join(s.Keys.Set(Uint64Setting("changed", 2)), s.Keys.Remove("removed")))
+	require.NoError(t, errors.Join(s.Keys.Set(Uint64KeyUpdate("changed", 2)), s.Keys.Remove("removed")))
 
 	require.NoError(t, s.tree.DropRange(lsm.SystemToken, lsm.SystemToken))
 	require.NoError(t, s.tree.ApplySync(slices.DeleteFunc(older, func(r lsm.Record) bool { return string(r.Key) == "loaded" })))
@@ -199,8 +199,8 @@ func TestFailedHeal(t *testing.T) {
 	require.NoError(t, s.Damage.MarkStaleDirectory("a test"))
 	loss, err := s.Damage.PrepareRecovery()
 	require.NoError(t, err)
-	s.Keys.deferred.Store(&[]Setting{flagKeyUpdate(strings.Repeat("k", MaxKeyBytes+1))}) // Set fails
-	require.Error(t, s.Damage.MarkRecovered(loss, s.Place().Owned, slices.Repeat([]vclock.Dot{HorizonDot(20)}, 64), s.Generation(1)))
+	s.Keys.deferred.Store(&[]SystemKeyUpdate{flagKeyUpdate(strings.Repeat("k", MaxKeyBytes+1))}) // Set fails
+	require.Error(t, s.Damage.MarkRecovered(loss, s.Place().Owned, slices.Repeat([]vclock.Dot{MaxDotAtTimestamp(20)}, 64), s.Generation(1)))
 	s.Keys.deferred.Store(nil)
 	w := writeOf(20, "k")
 	w.Source, w.Records[0].Tombstone, w.Records[0].Value = replica.Exchanged, true, nil
@@ -212,8 +212,8 @@ func TestFailedHeal(t *testing.T) {
 func TestDeferredKeys(t *testing.T) {
 	s := open(t)
 	for range 500 {
-		s.Keys.deferred.Store(&[]Setting{Uint64Setting("k", 1)})
-		run.ForEachParallel(2, [][]Setting{{Uint64Setting("k", 2)}, nil}, func(x []Setting) { require.NoError(t, s.Keys.Set(x...)) })
+		s.Keys.deferred.Store(&[]SystemKeyUpdate{Uint64KeyUpdate("k", 1)})
+		run.ForEachParallel(2, [][]SystemKeyUpdate{{Uint64KeyUpdate("k", 2)}, nil}, func(x []SystemKeyUpdate) { require.NoError(t, s.Keys.Set(x...)) })
 		require.NoError(t, s.Keys.load())
 		n, _ := s.Keys.GetUint64("k")
 		require.EqualValues(t, 2, n)

@@ -87,9 +87,9 @@ func (s *PartitionChecksums) add(t *checksumDelta) {
 	}
 }
 
-// A PartitionSum is the checksum of the records that this node has written to a partition since its tombstone GC
+// A PartitionChecksum is the checksum of the records that this node has written to a partition since its tombstone GC
 // horizon.
-type PartitionSum struct {
+type PartitionChecksum struct {
 	Partition int
 	// Known is false if the checksum may omit records, for example after a restart. Sum is then made to differ from
 	// every other replica's checksum.
@@ -99,8 +99,8 @@ type PartitionSum struct {
 
 // ChecksumsUpTo returns each partition's checksum of the records from its GC horizon up to stamp. The range is
 // rounded outwards to whole time buckets.
-func (s *PartitionChecksums) ChecksumsUpTo(partitions ring.Set, stamp uint64) []PartitionSum {
-	all := make([]PartitionSum, 0, partitions.Len())
+func (s *PartitionChecksums) ChecksumsUpTo(partitions ring.Set, stamp uint64) []PartitionChecksum {
+	all := make([]PartitionChecksum, 0, partitions.Len())
 	horizons := make([]uint64, 0, partitions.Len())
 	width := s.BucketWidth()
 	incomplete := s.store.Damage.IncompletePartitions()
@@ -110,12 +110,12 @@ func (s *PartitionChecksums) ChecksumsUpTo(partitions ring.Set, stamp uint64) []
 		horizon := s.store.Horizons.ForPartition(p).Recorded
 		countsAll := s.mu.known.Has(p) && !incomplete.Has(p)
 		known := (countsAll || !defences.UnknownSums) && !worst.Sums
-		all = append(all, PartitionSum{Partition: p, Known: known, Sum: s.mu.table.Buckets(p).SumBetween(horizon, stamp, width)})
+		all = append(all, PartitionChecksum{Partition: p, Known: known, Sum: s.mu.table.Buckets(p).SumBetween(horizon, stamp, width)})
 		horizons = append(horizons, horizon)
 	}
 	// A checksum that omits records, for example after a restart, must match no peer's, so a nonce is added to it.
 	// Like a real checksum, the nonce changes with stamp, until stamp is above all omitted records.
-	unknown := run.Mix(s.store.Self.Actor+min(stamp, s.mu.uncountedUpTo)) | 1
+	unknown := run.MixBits(s.store.Self.Actor+min(stamp, s.mu.uncountedUpTo)) | 1
 	s.mu.Unlock()
 
 	// Compute the hashes outside the lock, which the WAL goroutine also needs.

@@ -93,9 +93,9 @@ func (w *ExpiryWatermark) noteRestart(ago time.Duration, maxStamp uint64) {
 	})
 }
 
-// MayBeLost reports whether the node has restarted so recently that it may have forgotten a TTL deadline that has
+// MayHaveBeenLostInRestart reports whether the node has restarted so recently that it may have forgotten a TTL deadline that has
 // passed on some members' clocks but not yet on all.
-func (w *ExpiryWatermark) MayBeLost() bool {
+func (w *ExpiryWatermark) MayHaveBeenLostInRestart() bool {
 	lost := w.lost.Load()
 	return lost != nil && run.Since(lost.keepUntil) <= 0
 }

@@ -42,7 +42,7 @@ type Write struct {
 	Began time.Time
 	// Precondition, if not nil, is called with each record's partition just before the write. If it returns false,
 	// the record is rejected with replica.Behind. It must not block.
-	Valid func(p int) bool
+	Precondition func(p int) bool
 	// CanReread is set if the caller can ask the other owners whether a very old record still exists. ApplyWrite
 	// then returns Reread for such a record, instead of rejecting it with replica.Behind. It applies only to a
 	// write of a single record.
@@ -52,7 +52,7 @@ type Write struct {
 	CanWait bool
 	// NeededForGC marks repair writes without which tombstone GC cannot advance. The engine may accept them even on
 	// a nearly full disk, because GC frees space.
-	Owed bool
+	NeededForGC bool
 	// Done is called once, when every record has been synced or rejected. Its argument is the error that affected
 	// the whole batch, if any. It must not block.
 	Done func(error)
@@ -66,7 +66,7 @@ type Write struct {
 	InGroup bool
 	// LeaseEnded is set if ApplyWrite returns KeyLeased because a Paxos round is in progress on the key. The
 	// channel is closed when the write may be retried.
-	Free <-chan struct{}
+	LeaseEnded <-chan struct{}
 
 	store     *Store
 	batch     []lsm.Record     // the records that were accepted
@@ -146,8 +146,8 @@ func (s *Store) ApplyWrite(w *Write) WriteResult {
 		}
 		freshPlainWrite := w.Source == replica.Fresh && !rec.Max.Strong()
 		if w.CanWait && freshPlainWrite {
-			w.Free = s.Ballots.LeaseEndSignal(rec.Token, rec.Key, run.Now)
-			if w.Free != nil {
+			w.LeaseEnded = s.Ballots.LeaseEndSignal(rec.Token, rec.Key, run.Now)
+			if w.LeaseEnded != nil {
 				return KeyLeased
 			}
 		}
@@ -232,7 +232,7 @@ func (s *Store) AwaitEpochChange(ctx context.Context, deadline time.Time) error 
 	if err := s.JoinFence.AwaitLowered(ctx, deadline); err != nil || !s.installingEpoch.Load() {
 		return err
 	}
-	if err := s.changing.LockBefore(ctx, deadline); err != nil {
+	if err := s.changing.LockWithDeadline(ctx, deadline); err != nil {
 		return err
 	}
 	s.changing.Unlock()
@@ -272,7 +272,7 @@ func (s *Store) validateRecord(place *Place, w *Write, r *replica.KeyRecord) (ls
 	case fresh && rec.Max.Strong() && s.Damage.IncompletePartitions().Has(p):
 		// An owner that has lost data may have lost Paxos promises too, so it must not vote.
 		return rec, replica.Damaged
-	case w.Valid != nil && !w.Valid(p):
+	case w.Precondition != nil && !w.Precondition(p):
 		return rec, replica.Behind
 	}
 	return rec, replica.OK
@@ -293,8 +293,8 @@ func (s *Store) ackReadRepairIfStored(w *Write, rec *lsm.Record) bool {
 			return true
 		}
 	}
-	return s.Throttle.FollowPendingWrite(rec, func(newer vclock.Dot, err error) {
-		w.Answers[0].Status = errs.Status(err)
+	return s.Throttle.SubscribeToPendingWrite(rec, func(newer vclock.Dot, err error) {
+		w.Answers[0].Status = errs.ToStatus(err)
 		if err == nil {
 			w.Answers[0] = s.readRepairAnswer(token, dot, newer)
 		}
@@ -329,7 +329,7 @@ func (s *Store) readRepairAnswer(token uint64, d, newer vclock.Dot) replica.Many
 		return replica.ManyAnswer{Status: replica.Superseded}
 	}
 	if !d.Strong() && s.Ballots.ForgottenBallotMayUndo(token, &replica.Record{Dot: d}, s.Horizons.horizonForToken(token)) {
-		return RangePromiseRejection(d)
+		return RejectionForForgottenPromises(d)
 	}
 	return replica.ManyAnswer{Dot: s.Ballots.newerWriteToReport(token, d, newer)}
 }
@@ -340,7 +340,7 @@ func (s *Store) readRepairAnswer(token uint64, d, newer vclock.Dot) replica.Many
 //
 // Unlike the rejection for a known conflict, the reply contains d. That lets a read within one data centre
 // recognize it and ignore it.
-func RangePromiseRejection(d vclock.Dot) replica.ManyAnswer {
+func RejectionForForgottenPromises(d vclock.Dot) replica.ManyAnswer {
 	return replica.ManyAnswer{Status: replica.Superseded, Dot: d}
 }
 
@@ -371,7 +371,7 @@ func (s *Store) submitToWAL(w *Write) {
 			w.Began = run.Now()
 		}
 		s.Throttle.NoteWriteStart(w.Began, w.batch)
-	} else if w.Owed {
+	} else if w.NeededForGC {
 		for i := range w.batch {
 			w.batch[i].Owed = true
 		}
@@ -462,7 +462,7 @@ func (w *Write) finish(err error) {
 	for i, n := range w.accepted {
 		rec := &w.batch[i]
 		a := &w.Answers[n.index]
-		a.Status = errs.Status(err)
+		a.Status = errs.ToStatus(err)
 		if err != nil {
 			continue
 		}

@@ -101,7 +101,7 @@ func NewDiffer[T any](filter wire.Filter, cursor string) (*Differ[T], error) {
 	if _, err := strconv.ParseUint(cursor, 16, 64); cursor != "" && err != nil {
 		return nil, errs.Invalidf("%.40q is not the cursor of a watch; pass the cursor of an event, or none", cursor)
 	}
-	empty := run.Mix(ring.Token(filter.Key))
+	empty := run.MixBits(ring.Token(filter.Key))
 	return &Differ[T]{others: map[string]*deliveredKey{}, sum: empty, emptySum: empty, resumeCursor: cursor}, nil
 }
 

@@ -131,7 +131,7 @@ func (l *initialLoad) run() {
 // range.
 func (l *initialLoad) scanPartitions() error {
 	h := l.cache.hub
-	if err := h.loading.LockBefore(h.life.Context(), run.Forever); err != nil {
+	if err := h.loading.LockWithDeadline(h.life.Context(), run.Forever); err != nil {
 		return err
 	}
 	defer h.loading.Unlock()

@@ -114,7 +114,7 @@ func (wc *watchCache) queueReadLocked(e *entry) {
 // of a key are sequential and the key's state never goes back in time.
 func (wc *watchCache) readQueuedKeys() {
 	h := wc.hub
-	for more := true; more && h.reading.LockBefore(h.life.Context(), run.Forever) == nil; {
+	for more := true; more && h.reading.LockWithDeadline(h.life.Context(), run.Forever) == nil; {
 		h.mu.Lock()
 		b := newReadBatch(wc.takeReadBatchLocked())
 		h.mu.Unlock()
@@ -238,7 +238,7 @@ func stateFromRead(key string, r ReadResult) (s *State[ReadResult], expires int6
 	}
 	s = &State[ReadResult]{Key: key, Deadline: siblings.LastDeadline(alive), Value: r}
 	for _, v := range alive {
-		s.Hash += run.Mix(run.Mix(run.Mix(ring.Token(key)^v.Dot.Stamp)^v.Dot.Actor) ^ uint64(v.Deadline))
+		s.Hash += run.MixBits(run.MixBits(run.MixBits(ring.Token(key)^v.Dot.Stamp)^v.Dot.Actor) ^ uint64(v.Deadline))
 		if v.Deadline != 0 && (expires == 0 || v.Deadline < expires) {
 			expires = v.Deadline
 		}

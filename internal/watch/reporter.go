@@ -91,7 +91,7 @@ func (o *reporter) serve(r cluster.Request) {
 	}
 	q.Wait = min(q.Wait, r.Deadline.Sub(r.Arrived)/2)
 	o.handleRequest(&q, r.Arrived, func(p wire.LinkReply, err error) {
-		head := o.store.ReplyHeader(errs.Status(err))
+		head := o.store.ReplyHeader(errs.ToStatus(err))
 		if !r.TryReply(p.Append(head.AppendHead(nil)), nil) {
 			r.ReplyWithStatus(replica.Overloaded)
 		}

@@ -18,7 +18,7 @@ const handshakeLogInterval = time.Minute
 // ErrorLog returns a logger for http.Server.ErrorLog. Unauthenticated clients cannot flood it, and a slow log
 // handler cannot stall the server.
 func ErrorLog(to *slog.Logger) *log.Logger {
-	to, _ = outlet.Logger(to)
+	to, _ = outlet.NewQueuedLogger(to)
 	return log.New(&errorLog{to: to}, "", 0)
 }
 

@@ -18,8 +18,8 @@ import (
 
 // An Authenticator identifies the sender of an HTTP request by its bearer token or client certificate. Its settings
 // mean the same as those in gateway.Options.
-type Guard struct {
-	Judge              *access.Judge
+type Authenticator struct {
+	Authorizer         *access.Authorizer
 	Token, SecondToken string
 	Authenticated      bool
 	RequireCertificate bool
@@ -27,24 +27,24 @@ type Guard struct {
 
 var sameOrigin http.CrossOriginProtection
 
-// Admit authenticates r and returns its caller. On failure it sends the error response and returns false.
-func (a Guard) Admit(w http.ResponseWriter, r *http.Request) (_ access.Caller, ok bool) {
-	caller, p := a.Check(r)
+// AuthenticateOrReject authenticates r and returns its caller. On failure it sends the error response and returns false.
+func (a Authenticator) AuthenticateOrReject(w http.ResponseWriter, r *http.Request) (_ access.Caller, ok bool) {
+	caller, p := a.Authenticate(r)
 	if p != nil {
-		a.Refuse(w, r, p)
+		a.Reject(w, r, p)
 	}
 	return caller, p == nil
 }
 
 // Reject sends the authentication failure p as the response, and records it in the audit log.
-func (a Guard) Refuse(w http.ResponseWriter, r *http.Request, p *Problem) {
+func (a Authenticator) Reject(w http.ResponseWriter, r *http.Request, p *Problem) {
 	// Log only the method, because the URL may contain a token.
-	a.Judge.TurnedAway(originOf(r), fmt.Sprintf("%.16s", r.Method), p)
+	a.Authorizer.TurnedAway(originOf(r), fmt.Sprintf("%.16s", r.Method), p)
 	p.Send(w)
 }
 
-// Check authenticates r. It returns the caller, or a Problem if the request must be rejected.
-func (a Guard) Check(r *http.Request) (access.Caller, *Problem) {
+// Authenticate authenticates r. It returns the caller, or a Problem if the request must be rejected.
+func (a Authenticator) Authenticate(r *http.Request) (access.Caller, *Problem) {
 	if a.RequireCertificate && !hasTrustedClientCert(r) {
 		return access.Caller{}, forbidden("this path needs a client certificate")
 	}
@@ -52,19 +52,19 @@ func (a Guard) Check(r *http.Request) (access.Caller, *Problem) {
 	bearer := strings.EqualFold(scheme, "Bearer")
 	var caller access.Caller
 	from := originOf(r)
-	grants := a.Judge.HasGrants()
+	grants := a.Authorizer.HasGrants()
 	switch {
 	case a.HasToken() && bearer && secret.Matches(token, a.Token, a.SecondToken):
-		return a.Judge.Trusted(from, false), nil
+		return a.Authorizer.Trusted(from, false), nil
 	case !a.HasToken() && a.Authenticated:
-		return a.Judge.Trusted(from, false), a.checkTokenlessRequest(r)
+		return a.Authorizer.Trusted(from, false), a.checkTokenlessRequest(r)
 	case grants && bearer:
-		caller = a.Judge.WithToken(from, token)
+		caller = a.Authorizer.WithToken(from, token)
 	case grants && hasTrustedClientCert(r), !grants && !a.HasToken():
 		if p := a.checkTokenlessRequest(r); p != nil {
 			return caller, p
 		}
-		caller = a.Judge.WithoutToken(from, certificateOf(r), false)
+		caller = a.Authorizer.WithoutToken(from, certificateOf(r), false)
 	}
 	if !caller.Admitted() {
 		return caller, errUnauthorized
@@ -74,11 +74,11 @@ func (a Guard) Check(r *http.Request) (access.Caller, *Problem) {
 
 // HasToken reports whether the server has a bearer token of its own, apart from the tokens in the node's access
 // grants.
-func (a Guard) HasToken() bool { return a.Token != "" || a.SecondToken != "" }
+func (a Authenticator) HasToken() bool { return a.Token != "" || a.SecondToken != "" }
 
 // checkTokenlessRequest returns an error response if it is unsafe to serve r without a token. It rejects
 // cross-origin writes, and unauthenticated requests that are not addressed to loopback.
-func (a Guard) checkTokenlessRequest(r *http.Request) *Problem {
+func (a Authenticator) checkTokenlessRequest(r *http.Request) *Problem {
 	// Prevent cross-site request forgery: a browser attaches cookies and certificates to any page's requests, but
 	// never a token.
 	if sameOrigin.Check(r) != nil {
@@ -124,19 +124,19 @@ func TrustsPublicCAs(c *tls.Config) bool {
 	return c.ClientAuth >= tls.VerifyClientCertIfGiven && c.ClientCAs == nil
 }
 
-var errUnauthorized = Refusal(http.StatusUnauthorized, "unauthorized",
+var errUnauthorized = NewProblem(http.StatusUnauthorized, "unauthorized",
 	"the token is missing or wrong; send the header Authorization: Bearer TOKEN")
 
-// Denied converts an access.ErrDenied to a 403 response, or to a 401 if the caller's access was revoked and it
+// AccessDeniedProblem converts an access.ErrDenied to a 403 response, or to a 401 if the caller's access was revoked and it
 // needs a new token.
-func Denied(err error) *Problem {
+func AccessDeniedProblem(err error) *Problem {
 	if errors.Is(err, access.ErrRevoked) {
-		return Refusal(http.StatusUnauthorized, "unauthorized", err.Error())
+		return NewProblem(http.StatusUnauthorized, "unauthorized", err.Error())
 	}
 	return forbidden(err.Error())
 }
 
-func forbidden(why string) *Problem { return Refusal(http.StatusForbidden, "forbidden", why) }
+func forbidden(why string) *Problem { return NewProblem(http.StatusForbidden, "forbidden", why) }
 
 // allowsDNSRebinding reports whether host is a name that an attacker's DNS server could point at loopback. The
 // attacker's pages would then have the same origin as this server.

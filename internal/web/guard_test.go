@@ -17,10 +17,10 @@ import (
 
 func TestGuard(t *testing.T) {
 	loopback, outside := &net.TCPAddr{IP: net.IPv6loopback}, &net.TCPAddr{IP: net.IPv4(192, 0, 2, 1)}
-	token, checked := Guard{Token: "secret\n"}, Guard{Authenticated: true}
+	token, checked := Authenticator{Token: "secret\n"}, Authenticator{Authenticated: true}
 	verified := &tls.ConnectionState{VerifiedChains: [][]*x509.Certificate{{}}}
 	for name, c := range map[string]struct {
-		guard        Guard
+		guard        Authenticator
 		local        net.Addr
 		host, header string
 		tls          *tls.ConnectionState
@@ -43,7 +43,7 @@ func TestGuard(t *testing.T) {
 		"token":               {guard: token, local: outside, host: "kv", header: "Authorization: bearer secret", want: 200},
 		"wrong token":         {guard: token, header: "Authorization: Bearer secre", want: 401},
 		"missing token":       {guard: token, local: loopback, want: 401},
-		"blank token":         {guard: Guard{Token: " "}, header: "Authorization: Bearer", want: 401},
+		"blank token":         {guard: Authenticator{Token: " "}, header: "Authorization: Bearer", want: 401},
 	} {
 		ctx := context.WithValue(t.Context(), http.ServerContextKey, &http.Server{TLSConfig: c.server})
 		r := httptest.NewRequestWithContext(context.WithValue(ctx, http.LocalAddrContextKey, c.local), "POST", "/", nil)
@@ -52,8 +52,8 @@ func TestGuard(t *testing.T) {
 			r.Header.Set(name, value)
 		}
 		w := httptest.NewRecorder()
-		c.guard.Judge = access.NewWithoutGrants()
-		_, admitted := c.guard.Admit(w, r)
+		c.guard.Authorizer = access.NewWithoutGrants()
+		_, admitted := c.guard.AuthenticateOrReject(w, r)
 		require.Equal(t, c.want == 200, admitted, name)
 		require.Equal(t, c.want, w.Code, name)
 	}

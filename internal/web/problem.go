@@ -16,22 +16,22 @@ type Problem struct {
 	Failed any `json:"failed,omitempty"`
 }
 
-// Refusal returns a Problem for a request that had no effect and should not be retried.
-func Refusal(status int, code, message string) *Problem {
+// NewProblem returns a Problem for a request that had no effect and should not be retried.
+func NewProblem(status int, code, message string) *Problem {
 	return &Problem{Status: status, Code: code, Message: message, Outcome: "not applied"}
 }
 
-// WrongMethod sets the Allow header on w and returns a Problem with status 405.
-func WrongMethod(w http.ResponseWriter, allowed string) *Problem {
+// MethodNotAllowed sets the Allow header on w and returns a Problem with status 405.
+func MethodNotAllowed(w http.ResponseWriter, allowed string) *Problem {
 	w.Header().Set("Allow", allowed)
-	return Refusal(http.StatusMethodNotAllowed, "method_not_allowed", "this path takes "+allowed)
+	return NewProblem(http.StatusMethodNotAllowed, "method_not_allowed", "this path takes "+allowed)
 }
 
 func (p *Problem) Error() string { return p.Message }
 
 // Send writes p as the HTTP response.
 func (p *Problem) Send(w http.ResponseWriter) {
-	SetType(w, JSON)
+	SetContentType(w, JSON)
 	w.Header().Set("Outcome", p.Outcome)
 	if p.Retryable {
 		w.Header().Set("Retry-After", "1")
@@ -47,9 +47,9 @@ func (p *Problem) Send(w http.ResponseWriter) {
 // JSON is the media type of JSON responses.
 const JSON = "application/json"
 
-// SetType sets the response's Content-Type. It also disables content sniffing and makes caches revalidate the
+// SetContentType sets the response's Content-Type. It also disables content sniffing and makes caches revalidate the
 // response.
-func SetType(w http.ResponseWriter, mediaType string) {
+func SetContentType(w http.ResponseWriter, mediaType string) {
 	h := w.Header()
 	// The three headers share one allocation.
 	v := []string{mediaType, "nosniff", "no-cache"}

@@ -19,13 +19,13 @@ func Abs(fsys FS, name string) string {
 		return name
 	}
 	if filepath.IsAbs(name) {
-		return filename.Portable(name)
+		return filename.ToPortable(name)
 	}
 	full, err := absolutePath(name)
 	if err != nil {
-		return filename.Portable(name)
+		return filename.ToPortable(name)
 	}
-	return filename.Portable(full)
+	return filename.ToPortable(full)
 }
 
 func absolutePath(name string) (string, error) {

@@ -23,9 +23,9 @@ func TestAbs(t *testing.T) {
 	}
 	t.Chdir(link)
 	for _, fsys := range []FS{OS, Windows(Faulty(OS, nil))} {
-		require.Equal(t, filename.Portable(filepath.Join(target, "data")), Abs(fsys, "data"))
-		require.Equal(t, filename.Portable(filepath.Join(top, "releases", "data")), Abs(fsys, "../data"))
-		require.Equal(t, filename.Portable(link), Abs(fsys, link))
+		require.Equal(t, filename.ToPortable(filepath.Join(target, "data")), Abs(fsys, "data"))
+		require.Equal(t, filename.ToPortable(filepath.Join(top, "releases", "data")), Abs(fsys, "../data"))
+		require.Equal(t, filename.ToPortable(link), Abs(fsys, link))
 		require.Empty(t, Abs(fsys, ""))
 	}
 	require.Equal(t, "data", Abs(Faulty(NewMem(1), nil), "data"))

@@ -29,7 +29,7 @@ func containerLimit(root string) (lowest int64) {
 		text, _ := os.ReadFile(path.Join(root, name))
 		return string(text)
 	}
-	for _, limit := range cgroup.Limits(read) {
+	for _, limit := range cgroup.MemoryLimits(read) {
 		if lowest == 0 || limit.Bytes < lowest {
 			lowest = limit.Bytes
 		}

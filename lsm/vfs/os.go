@@ -272,7 +272,7 @@ func nativePath(name string) string {
 	if name == "" {
 		return "."
 	}
-	return filename.HostRules().Native(name)
+	return filename.HostSyntax().ToNative(name)
 }
 
 var zeros [256 << 10]byte

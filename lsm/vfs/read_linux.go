@@ -19,7 +19,7 @@ const maxSmallReadBytes = 12 << 10
 
 // missedReads yields the processor after a page cache miss. It suspends yielding while that is slow, so that reads
 // do not wait behind CPU-bound goroutines.
-var missedReads run.Courtesy
+var missedReads run.AdaptiveYielder
 
 // A cachedRead holds the state of one non-blocking read from the page cache. Instances are pooled together with
 // their closures, so that a read does not allocate.

@@ -88,7 +88,7 @@ var (
 // syncing them.
 func MakeDir(fsys FS, dir string) error {
 	if isOS(fsys) {
-		dir = filename.Portable(dir)
+		dir = filename.ToPortable(dir)
 	}
 	return makeDir(fsys, dir)
 }

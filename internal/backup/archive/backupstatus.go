@@ -102,7 +102,7 @@ func (c *partitionClass) backupStatus(horizon uint64, keepFrom int64, currentKey
 	// Check whether the archive holds log segments that only a newer base backup would allow it to prune. Such
 	// segments may contain values that were since deleted, or need an old encryption key. Both are reasons to take
 	// a new base backup.
-	pins := slices.ContainsFunc(c.history.Tails, func(u *Upload) bool {
+	pins := slices.ContainsFunc(c.history.LogSegments, func(u *Upload) bool {
 		return u.Through >= StampMillis(b.horizon) && (u.Bytes > 0 || u.key.id != currentKey.id)
 	})
 	n.Stale = p.ended < keepFrom && (len(p.sources) > 0 || pins || rekey || (b.upload == nil && c.history.parent != nil))

@@ -12,8 +12,8 @@ import (
 func TestABaseWithAFormerKeyIsRenewedAlthoughTheHorizonStandsStill(t *testing.T) {
 	former, next := []byte(strings.Repeat("f", 32)), []byte(strings.Repeat("n", 32))
 	l, horizon := newLone(t, former), dotAt(5).Stamp
-	l.finish(l.begin(Tail, 1, 9), plain("k", 7, nil))
-	w := l.begin(Base, 6, 6)
+	l.finish(l.begin(LogSegment, 1, 9), plain("k", 7, nil))
+	w := l.begin(BaseBackup, 6, 6)
 	w.AddPartition(0, horizon, false)
 	l.finish(w)
 	needAt := func(now int64) BackupStatus {

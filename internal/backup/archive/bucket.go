@@ -147,7 +147,7 @@ func callWithTimeout[T any](
 	if ctx.Err() != nil {
 		return none, errNoAnswer
 	}
-	if err := r.requests.LockBefore(ctx, run.Forever); err != nil {
+	if err := r.requests.LockWithDeadline(ctx, run.Forever); err != nil {
 		return none, errNoAnswer
 	}
 	var value T
@@ -191,7 +191,7 @@ func (r *Remote) delete(ctx context.Context, name string) error {
 
 // get returns exactly length bytes of an object. It returns a Defect if the object is missing or too short.
 func (r *Remote) get(ctx context.Context, name Name, offset, length int) ([]byte, error) {
-	if err := r.gets.LockBefore(ctx, run.Forever); err != nil {
+	if err := r.gets.LockWithDeadline(ctx, run.Forever); err != nil {
 		return nil, err
 	}
 	defer r.gets.Unlock()
@@ -260,7 +260,7 @@ func (r *Remote) list(ctx context.Context, stopAtName string) (all []string, err
 // makes one guess, by adding lookahead to the time in lastName.
 func (r *Remote) findNameToStopListingAt(ctx context.Context, lastName string, lookahead time.Duration) (string, error) {
 	n, ok := ParseName(lastName)
-	if !ok || n.Kind != Tail {
+	if !ok || n.Kind != LogSegment {
 		return "", nil
 	}
 	n.Through += lookahead.Milliseconds()

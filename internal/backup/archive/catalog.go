@@ -57,14 +57,14 @@ func (c *Catalog) Refresh(ctx context.Context) (*Catalog, error) {
 	}
 }
 
-// RefreshUntilCovered is like Refresh, but if the given time is very recent, it waits briefly for the uploads that
+// RefreshUntilRestorable is like Refresh, but if the given time is very recent, it waits briefly for the uploads that
 // make that time restorable.
-func (c *Catalog) RefreshUntilCovered(ctx context.Context, at int64, now func() time.Time) (*Catalog, error) {
+func (c *Catalog) RefreshUntilRestorable(ctx context.Context, at int64, now func() time.Time) (*Catalog, error) {
 	const poll = 250 * time.Millisecond
 	for began := run.Now(); ; {
 		age := now().Sub(TimeFromMillis(at))
 		next, err := c.Refresh(ctx)
-		if err != nil || next.RestorableTimes("").Last() >= at || age < -time.Second || max(age, run.Since(began)) > next.MaxTailInterval() {
+		if err != nil || next.RestorableTimes("").Last() >= at || age < -time.Second || max(age, run.Since(began)) > next.MaxLogUploadInterval() {
 			return next, err
 		}
 		c = next
@@ -72,11 +72,11 @@ func (c *Catalog) RefreshUntilCovered(ctx context.Context, at int64, now func() 
 	}
 }
 
-// MaxTailInterval returns an upper bound on the time between two log uploads of a node that is not idle.
-func (c *Catalog) MaxTailInterval() time.Duration {
+// MaxLogUploadInterval returns an upper bound on the time between two log uploads of a node that is not idle.
+func (c *Catalog) MaxLogUploadInterval() time.Duration {
 	var every int64
 	for _, h := range c.Histories {
-		every = h.Tails[len(h.Tails)-1].Every
+		every = h.LogSegments[len(h.LogSegments)-1].Every
 	}
 	return 4*time.Duration(every)*time.Millisecond + time.Second
 }
@@ -108,7 +108,7 @@ func (c *Catalog) load(ctx context.Context) (*Catalog, error) {
 		uploads = append(uploads, read...)
 		names = slices.DeleteFunc(names, func(n Name) bool {
 			obsolete := slices.ContainsFunc(read, func(u *Upload) bool { return u.supersedes(n) })
-			if obsolete && n.Kind == Tail {
+			if obsolete && n.Kind == LogSegment {
 				next.compactedSegments = append(next.compactedSegments, n)
 			}
 			return obsolete
@@ -193,7 +193,7 @@ func (c *Catalog) headObjectNames() []Name {
 // supersedes reports whether the upload n contains all the data of the upload other.
 func (n Name) supersedes(other Name) bool {
 	return n.Stream == other.Stream && n.Cluster == other.Cluster && n.Kind == other.Kind &&
-		(n.Kind == Placement || (n.Kind == Tail && n.From <= other.From && other.Through <= n.Through))
+		(n.Kind == Placement || (n.Kind == LogSegment && n.From <= other.From && other.Through <= n.Through))
 }
 
 // splitRedundantUploads splits sorted names into the uploads to read first, and the redundant copies that are needed
@@ -259,7 +259,7 @@ func (c *Catalog) buildHistories(uploads []*Upload) {
 		latest = u.Through
 	}
 	for _, clusterUploads := range byCluster {
-		if h := newHistory(clusterUploads); len(h.Tails) > 0 {
+		if h := newHistory(clusterUploads); len(h.LogSegments) > 0 {
 			c.Histories = append(c.Histories, h)
 		} else {
 			c.recordMissingUploads(h.findMissingUploads(latest))
@@ -290,7 +290,7 @@ func (c *Catalog) recordMissingUploads(absent []*Defect) {
 	known := c.Defects
 	for _, a := range absent {
 		for _, f := range known {
-			if a.name.supersedes(f.name) || (a.name.Kind == Base && a.name.UID == f.name.UID && a.name.Through == f.name.Through) {
+			if a.name.supersedes(f.name) || (a.name.Kind == BaseBackup && a.name.UID == f.name.UID && a.name.Through == f.name.Through) {
 				a.text = f.text
 				a.kind = f.kind
 				a.missing = f.missing
@@ -310,7 +310,7 @@ func (c *Catalog) IsHarmless(f *Defect) bool {
 	}
 	from := f.name.Through
 	through := h.Covered.Last()
-	if f.name.Kind == Tail {
+	if f.name.Kind == LogSegment {
 		// Ignore the part of the log segment that precedes the first restorable time. A cluster's first segments
 		// begin before that time even if nothing is lost.
 		from = max(f.name.From, h.Covered[0].From)

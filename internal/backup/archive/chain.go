@@ -57,9 +57,9 @@ const (
 func (h *History) logCompleteUntil(ch *logSegmentChain, assumed inactivityAssumption) int64 {
 	last := ch.last
 	switch {
-	case last.Closed && assumed == assumeStillIdleOrClosed && last == h.LastTail(last.UID):
+	case last.Closed && assumed == assumeStillIdleOrClosed && last == h.LastLogSegment(last.UID):
 		return never
-	case last.Idle && assumed != assumeNothing && last == h.LastTail(last.UID):
+	case last.Idle && assumed != assumeNothing && last == h.LastLogSegment(last.UID):
 		return last.Through + (Heartbeat + time.Minute).Milliseconds()
 	}
 	return last.Through
@@ -155,7 +155,7 @@ func (c *partitionClass) fillLogGapsFromBackups(
 ) coverageStartTimes {
 	chains := c.history.chains[ch.first.UID]
 	for _, incremental := range c.incrementals {
-		if !ch.spansBackup(incremental, t) || !incremental.extentOf(c.partition).Bridges {
+		if !ch.spansBackup(incremental, t) || !incremental.extentOf(c.partition).FillsLogGap {
 			continue
 		}
 		for i, before := range earlier {

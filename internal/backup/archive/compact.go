@@ -11,9 +11,9 @@ import (
 )
 
 const (
-	// TailsPerCompaction is the number of log segments of one level that are compacted into one segment of the next
+	// SegmentsPerCompaction is the number of log segments of one level that are compacted into one segment of the next
 	// level.
-	TailsPerCompaction = 16
+	SegmentsPerCompaction = 16
 	// maxCompactionBytes limits the total size of the log segments that are compacted into one.
 	maxCompactionBytes = 1 << 30
 	// compactionReadAheadBytes limits how much of its input a compaction prefetches.
@@ -24,37 +24,37 @@ const (
 // compacted log segment, so that the segment can be pruned on schedule.
 func GracePeriod(keep time.Duration) time.Duration { return min(keep/7, 24*time.Hour) }
 
-// NextTailsToCompact chooses consecutive log segments of one node to compact, or returns nil. It normally combines
+// NextSegmentsToCompact chooses consecutive log segments of one node to compact, or returns nil. It normally combines
 // only segments of the same compaction level. If ended is true, no more segments will follow, so levels may be
 // mixed.
-func NextTailsToCompact(segments []*Upload, ended bool, keep time.Duration) []*Upload {
+func NextSegmentsToCompact(segments []*Upload, ended bool, keep time.Duration) []*Upload {
 	for first := range segments {
 		n := 0
 		bytes := int64(0)
 		full := false
 		for _, u := range segments[first:] {
 			follows := n == 0 || u.From == segments[first+n-1].Through
-			alike := u.MayHaveHoles() == segments[first].MayHaveHoles() && (u.Level == segments[first].Level || ended)
+			alike := u.IsFromLegacyVersion() == segments[first].IsFromLegacyVersion() && (u.Level == segments[first].Level || ended)
 			if !follows || !alike {
 				break
 			}
 			bytes += u.Bytes
 			full = bytes > maxCompactionBytes || (bytes > 0 && u.Through-segments[first].From > max(GracePeriod(keep), time.Minute).Milliseconds())
-			if full || n == TailsPerCompaction {
+			if full || n == SegmentsPerCompaction {
 				break
 			}
 			n++
 		}
-		if n == TailsPerCompaction || (n >= 3 && full) || (n >= 2 && ended) {
+		if n == SegmentsPerCompaction || (n >= 3 && full) || (n >= 2 && ended) {
 			return segments[first : first+n]
 		}
 	}
 	return nil
 }
 
-// CompactTails uploads one log segment that contains all the records of the given segments, and reads it back. It
+// CompactLogSegments uploads one log segment that contains all the records of the given segments, and reads it back. It
 // does not delete its inputs.
-func (r *Remote) CompactTails(ctx context.Context, segments []*Upload, random uint64, pause func() error) (*Upload, error) {
+func (r *Remote) CompactLogSegments(ctx context.Context, segments []*Upload, random uint64, pause func() error) (*Upload, error) {
 	if invariants.Enabled {
 		checkSegmentsContiguous(segments)
 	}
@@ -70,21 +70,21 @@ func (r *Remote) CompactTails(ctx context.Context, segments []*Upload, random ui
 	w.ReadBack = true
 	w.Pause = pause
 	w.Header = Header{
-		Began:   last.Began,
-		Idle:    last.Idle,
-		Closed:  last.Closed,
-		Every:   last.Every,
-		Scanned: last.Scanned,
-		Start:   last.Start,
-		Reached: last.Reached,
+		StreamBegan:   last.StreamBegan,
+		Idle:          last.Idle,
+		Closed:        last.Closed,
+		Every:         last.Every,
+		LastBackupEnd: last.LastBackupEnd,
+		RunID:         last.RunID,
+		DurableStamp:  last.DurableStamp,
 	}
 	w.Level = 1 + slices.MaxFunc(segments, func(a, b *Upload) int { return cmp.Compare(a.Level, b.Level) }).Level
 	var cursors []*cursor
 	for _, u := range segments {
-		w.Marks = appendEpochMarkers(w.Marks, u.Marks)
+		w.EpochMarkers = appendEpochMarkers(w.EpochMarkers, u.EpochMarkers)
 		w.Clock = max(w.Clock, u.Clock)
 		w.Keep = max(w.Keep, u.Keep)
-		cursors = append(cursors, f.openCursor(u, allTokens, compactionReadAheadBytes/TailsPerCompaction))
+		cursors = append(cursors, f.openCursor(u, allTokens, compactionReadAheadBytes/SegmentsPerCompaction))
 	}
 	if err := mergeCursors(cursors, 0, store.LastToken, func(c *cursor) error { return w.addEncoded(c.token, c.encoded) }); err != nil {
 		return nil, err

@@ -13,8 +13,8 @@ import (
 func TestNoFoldSpansAGap(t *testing.T) {
 	r := newTrio(t)
 	tails := []*Upload{r.logSegment(ownerA, 10, 20), r.logSegment(ownerA, 20, 30), r.logSegment(ownerA, 40, 50)}
-	require.Equal(t, tails[:2], NextTailsToCompact(tails, true, time.Hour))
-	require.Empty(t, NextTailsToCompact(tails[1:], true, time.Hour))
+	require.Equal(t, tails[:2], NextSegmentsToCompact(tails, true, time.Hour))
+	require.Empty(t, NextSegmentsToCompact(tails[1:], true, time.Hour))
 }
 
 // A garblingBucket changes the last byte of each object that it is given.
@@ -32,7 +32,7 @@ func TestAFoldFailsIfTheBucketGarblesIt(t *testing.T) {
 	tails := []*Upload{r.logSegment(ownerA, 10, 20, plain("k", 15, nil)), r.logSegment(ownerA, 20, 30)}
 	before := r.objects()
 	r.bucket = garblingBucket{r.bucket}
-	_, err := r.CompactTails(t.Context(), tails, 99, t.Context().Err)
+	_, err := r.CompactLogSegments(t.Context(), tails, 99, t.Context().Err)
 	require.ErrorContains(t, err, "other bytes than it was sent")
 	require.Equal(t, before, r.objects())
 }

@@ -110,12 +110,12 @@ func (h *History) newPartitionClass(p int, placements []uint64) *partitionClass 
 func (c *partitionClass) collectBackups() {
 	beganEmpty := c.history.Origin.Cluster == ""
 	if beganEmpty || c.history.parent != nil {
-		c.bases = append(c.bases, baseBackup{ended: c.history.Tails[0].Began})
+		c.bases = append(c.bases, baseBackup{ended: c.history.LogSegments[0].StreamBegan})
 	}
 	for _, u := range c.history.backups {
 		switch x := u.extentOf(c.partition); {
 		case x == nil:
-		case u.Kind == Base:
+		case u.Kind == BaseBackup:
 			c.bases = append(c.bases, baseBackup{upload: u, horizon: x.Horizon, epoch: u.Epoch, ended: u.Through})
 		default:
 			c.incrementals = append(c.incrementals, u)
@@ -210,7 +210,7 @@ func (c *partitionClass) fullyArchivedTimesPerOwner(
 // segment. hasEarlierIntervals is true if the archive contains every write of the earlier intervals.
 func (c *partitionClass) caughtUpOwners(t *ownershipInterval, held, logged map[int32]Spans, hasEarlierIntervals bool) (uids []uint64) {
 	for _, owner := range t.epoch.Ring.Owners(c.partition) {
-		last := c.history.LastTail(t.epoch.Members[owner].UID)
+		last := c.history.LastLogSegment(t.epoch.Members[owner].UID)
 		if last == nil {
 			continue
 		}

@@ -15,7 +15,7 @@ func TestATimeIsCoveredOnceAReadQuorumHasArchivedIt(t *testing.T) {
 	r.logSegment(ownerA, 10, 20)
 	r.logSegment(ownerB, 10, 20)
 	r.logSegment(ownerC, 10, 40)
-	r.scan(ownerC, Base, 15, 11)
+	r.scan(ownerC, BaseBackup, 15, 11)
 	require.Equal(t, spanBetween(15, 20), r.covered())
 
 	r.logSegment(ownerB, 20, 30, plain("missed by C", 25, nil))
@@ -27,22 +27,22 @@ func TestABaseCoversNoTimeBeforeItWasRead(t *testing.T) {
 	r := newTrio(t)
 	r.logSegment(ownerA, 10, 40)
 	r.logSegment(ownerB, 10, 40)
-	r.scan(ownerA, Base, 30, 11, plain("k", 25, []byte("y")))
+	r.scan(ownerA, BaseBackup, 30, 11, plain("k", 25, []byte("y")))
 	require.Equal(t, spanBetween(30, 40), r.covered())
 }
 
 func TestAPatchCountsOnlyForABaseWhoseHorizonItReaches(t *testing.T) {
 	r := newTrio(t)
 	r.logSegment(ownerA, 11, 12)
-	r.scan(ownerA, Base, 12, 10)
+	r.scan(ownerA, BaseBackup, 12, 10)
 	for _, uid := range []uint64{ownerB, ownerC} {
 		r.logSegment(uid, 25, 40)
-		r.scan(uid, Patch, 26, 20)
+		r.scan(uid, IncrementalBackup, 26, 20)
 	}
 	require.Empty(t, r.covered())
 
-	r.scan(ownerB, Patch, 30, 10, plain("k", 15, nil))
-	r.scan(ownerC, Patch, 31, 10, plain("k", 15, nil))
+	r.scan(ownerB, IncrementalBackup, 30, 10, plain("k", 15, nil))
+	r.scan(ownerC, IncrementalBackup, 31, 10, plain("k", 15, nil))
 	require.Equal(t, spanBetween(31, 40), r.covered())
 }
 
@@ -51,10 +51,10 @@ func TestAPatchBridgesAGapFromItsEndOn(t *testing.T) {
 	for gapFrom, want := range map[int64]Spans{20: {{15, 20}, {40, 50}}, 21: {{15, 20}}} {
 		r := newTrio(t)
 		r.logSegment(ownerB, 10, 50)
-		r.scan(ownerB, Base, 15, 11)
+		r.scan(ownerB, BaseBackup, 15, 11)
 		r.logSegment(ownerA, 10, 20)
 		r.logSegmentOf(ownerA, afterCrash, []EpochMarker{r.mark(30)}, 50)
-		w := r.beginAt(ownerA, Patch, 40, 40)
+		w := r.beginAt(ownerA, IncrementalBackup, 40, 40)
 		w.Stream, w.Epoch, w.GapStream, w.GapFrom = afterCrash, r.epoch.Number, ownerA, gapFrom
 		w.sealer = w.key.newSealer(w.Name)
 		w.AddPartition(0, dotAt(18).Stamp, true)
@@ -78,7 +78,7 @@ func (r trio) nextTerm() {
 // The owners crash at 20, and are back at 30. The next term begins at 35.
 func TestANewTermDoesNotMakeUpForAGapInTheOneBefore(t *testing.T) {
 	r := newTrio(t)
-	r.scan(ownerA, Base, 15, 11)
+	r.scan(ownerA, BaseBackup, 15, 11)
 	r.logSegment(ownerA, 10, 20)
 	r.logSegment(ownerB, 10, 20)
 	back := r.mark(30)
@@ -93,7 +93,7 @@ func TestANewTermDoesNotMakeUpForAGapInTheOneBefore(t *testing.T) {
 func TestATermWithoutTailsBreaksTheSequence(t *testing.T) {
 	for isKnown, want := range map[bool]Spans{true: spanBetween(15, 50), false: spanBetween(15, 30)} {
 		r := newTrio(t)
-		r.scan(ownerA, Base, 15, 11)
+		r.scan(ownerA, BaseBackup, 15, 11)
 		marks := []EpochMarker{r.mark(10)}
 		r.nextTerm()
 		if isKnown {
@@ -110,7 +110,7 @@ func TestATermWithoutTailsBreaksTheSequence(t *testing.T) {
 func TestAnOwnerThatEntersATermTwiceDoesNotCountByItsSecondChain(t *testing.T) {
 	const onTheCopy = 7
 	r := newTrio(t)
-	r.scan(ownerA, Base, 15, 11)
+	r.scan(ownerA, BaseBackup, 15, 11)
 	began, putBack := r.mark(10), r.mark(30)
 	r.nextTerm()
 	r.logSegmentOf(ownerB, ownerB, []EpochMarker{began, r.mark(20)}, 50)
@@ -123,10 +123,10 @@ func TestAnOwnerThatEntersATermTwiceDoesNotCountByItsSecondChain(t *testing.T) {
 func TestANewerBaseThatCoversNothingHidesNoWriteOfAnOlderOne(t *testing.T) {
 	r := newTrio(t)
 	r.logSegment(1, 10, 20)
-	r.scan(1, Base, 11, 2, plain("acknowledged", 5, nil))
+	r.scan(1, BaseBackup, 11, 2, plain("acknowledged", 5, nil))
 	r.logSegment(2, 10, 30)
-	r.scan(2, Patch, 12, 2)
-	r.scan(2, Base, 25, 3)
+	r.scan(2, IncrementalBackup, 12, 2)
+	r.scan(2, BaseBackup, 25, 3)
 
 	c, err := r.EmptyCatalog().Refresh(t.Context())
 	require.NoError(t, err)

@@ -123,7 +123,7 @@ func (d *Dir) exists() (bool, error) {
 	dir := strings.TrimRight(d.Path, "/")
 	beside, err := d.FS.List(path.Dir(dir))
 	isDeadLink := slices.Contains(beside, path.Base(dir))
-	isRoot := dir == "" || filename.HostRules().IsVolume(dir)
+	isRoot := dir == "" || filename.HostSyntax().IsVolume(dir)
 	if err != nil || isDeadLink || isRoot || d.seen.Load() {
 		return false, dirError{fmt.Errorf("the directory %q is not there (is its volume mounted?); "+
 			"to begin a new archive there, create it", d.Path)}

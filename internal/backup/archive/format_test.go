@@ -48,8 +48,8 @@ func newLone(t testing.TB, secrets ...[]byte) *lone {
 func (l *lone) begin(kind Kind, from, through int64) *Writer {
 	l.uploads++
 	w := l.NewWriter(l.t.Context(), Name{Cluster: ClusterIDOf(l.epoch), Kind: kind, From: from, Through: through, UID: 1, Stream: 1, Random: l.uploads})
-	if kind == Tail {
-		w.Began, w.Marks = 1, []EpochMarker{{Time: from}, {from, 1, 1}}
+	if kind == LogSegment {
+		w.StreamBegan, w.EpochMarkers = 1, []EpochMarker{{Time: from}, {from, 1, 1}}
 	}
 	return w
 }
@@ -93,7 +93,7 @@ func plain(key string, millis int64, value []byte) lsm.Record {
 func TestPartsAreBoundToTheirPlace(t *testing.T) {
 	l, value := newLone(t, []byte(strings.Repeat("k", 32))), make([]byte, 3<<20)
 	rand.NewChaCha8([32]byte{}).Read(value)
-	u := l.finish(l.begin(Tail, 1, 9), plain("hot", 2, value), plain("hot", 3, value), plain("hot", 4, value))
+	u := l.finish(l.begin(LogSegment, 1, 9), plain("hot", 2, value), plain("hot", 3, value), plain("hot", 4, value))
 	require.Len(t, u.Parts, 2)
 	found, err := l.read(3)
 	require.NoError(t, err)
@@ -111,7 +111,7 @@ func TestPartsAreBoundToTheirPlace(t *testing.T) {
 
 func TestAReaderWithKeysRefusesPlainText(t *testing.T) {
 	l := newLone(t)
-	l.finish(l.begin(Tail, 1, 9), plain("k", 2, nil))
+	l.finish(l.begin(LogSegment, 1, 9), plain("k", 2, nil))
 	l.keys, _ = NewKeys([][]byte{make([]byte, 32)})
 	_, err := l.read(0)
 	require.ErrorContains(t, err, "is not encrypted")
@@ -125,8 +125,8 @@ func TestTailsBringNothingBackThatABaseHasPurged(t *testing.T) {
 	}
 	causal, err := store.EngineRecord(&replica.KeyRecord{Key: []byte("causal"), Record: replica.FromSet(set)})
 	require.NoError(t, err)
-	l.finish(l.begin(Tail, 1, 9), plain("purged", 2, nil), causal)
-	w := l.begin(Base, 6, 6)
+	l.finish(l.begin(LogSegment, 1, 9), plain("purged", 2, nil), causal)
+	w := l.begin(BaseBackup, 6, 6)
 	w.AddPartition(0, dotAt(5).Stamp, false)
 	l.finish(w)
 	found, err := l.read(8)
@@ -145,11 +145,11 @@ func TestAFoldMayBeginInAPrunedPlacement(t *testing.T) {
 		isPruned      bool
 	}{{5, 1, true}, {3, 1, false}, {5, 6, false}} {
 		l := newLone(t)
-		w := l.begin(Tail, 1, 9)
+		w := l.begin(LogSegment, 1, 9)
 		w.Keep = tt.keep
-		w.Marks = []EpochMarker{{Time: 1, Epoch: 1, Placement: 0}, {Time: 4, Epoch: 2, Placement: 1}}
+		w.EpochMarkers = []EpochMarker{{Time: 1, Epoch: 1, Placement: 0}, {Time: 4, Epoch: 2, Placement: 1}}
 		l.finish(w, plain("k", 7, nil))
-		w = l.begin(Base, 6, 6)
+		w = l.begin(BaseBackup, 6, 6)
 		w.AddPartition(0, dotAt(tt.horizon).Stamp, false)
 		l.finish(w)
 		_, _, _, err := l.Check(t.Context(), "")
@@ -170,11 +170,11 @@ func TestAFoldMayArriveAfterTheNextTailsWerePruned(t *testing.T) {
 		isPruned      bool
 	}{{7, 2, true}, {4, 2, false}, {7, 8, false}} {
 		l := newLone(t)
-		late := l.begin(Tail, 1, 3)
+		late := l.begin(LogSegment, 1, 3)
 		late.Keep = tt.keep
 		l.finish(late)
-		l.finish(l.begin(Tail, 5, 9), plain("k", 8, nil))
-		w := l.begin(Base, 8, 8)
+		l.finish(l.begin(LogSegment, 5, 9), plain("k", 8, nil))
+		w := l.begin(BaseBackup, 8, 8)
 		w.Epoch = 1
 		w.AddPartition(0, dotAt(tt.horizon).Stamp, false)
 		l.finish(w)
@@ -221,7 +221,7 @@ func TestAtLeastCountsEachTime(t *testing.T) {
 // FuzzArchive seals whatever it is given, so that the bytes get behind the seals: as a header, as records and as blocks.
 func FuzzArchive(f *testing.F) {
 	records := appendRecord(nil, new(plain("k", 2, []byte("v"))), 3)
-	name := Name{Cluster: strings.Repeat("0", 32), Kind: Tail, From: 1, Through: 2}.String()
+	name := Name{Cluster: strings.Repeat("0", 32), Kind: LogSegment, From: 1, Through: 2}.String()
 	f.Add(name, `{"marks":[{"time":9,"epoch":1,"placement":1}],"idle":true,"highest":9}`, uint8(0), records, []byte{})
 	f.Add(name, `{"epoch":1,"extents":[{"first":0,"last":0,"floor":1}]}`, uint8(1), records, make([]byte, 24))
 	f.Add(name, `{"extents":[{"bridges":true}],"gap_stream":1,"parts":[{"bytes":1,"index_bytes":1}]}`, uint8(2), records, s2.Encode(nil, records))
@@ -232,14 +232,14 @@ func FuzzArchive(f *testing.F) {
 		}
 		decodePage(blocks, nil)
 		l := newLone(t)
-		l.finish(l.begin(Tail, 1, 9), plain("k", 2, nil))
-		w := l.begin([]Kind{Tail, Base, Patch, Placement}[kind%4], 9, 9+int64(kind/4))
+		l.finish(l.begin(LogSegment, 1, 9), plain("k", 2, nil))
+		w := l.begin([]Kind{LogSegment, BaseBackup, IncrementalBackup, Placement}[kind%4], 9, 9+int64(kind/4))
 		w.records, w.page.hi = append(w.records, records...), store.LastToken
 		require.NoError(t, w.EndPage(lsm.Blocks{Hi: store.LastToken, Encoded: blocks}))
 		_ = json.Unmarshal([]byte(header), &w.Header) // what does not decode stays as it is
 		l.finish(w)
 		if _, err := l.read(0); err != nil {
-			require.True(t, errs.Is(err, errs.Corrupt, errs.DataLoss), err)
+			require.True(t, errs.IsAny(err, errs.Corrupt, errs.DataLoss), err)
 		}
 		c, _, _, _ := l.Check(t.Context(), "")
 		c.findObsolete(5, 1)
@@ -249,10 +249,10 @@ func FuzzArchive(f *testing.F) {
 func TestLargeValuesAreFoldedInLittleMemory(t *testing.T) {
 	l, value := newLone(t), make([]byte, 2<<20)
 	var tails []*Upload
-	for i := range int64(TailsPerCompaction) {
-		tails = append(tails, l.finish(l.begin(Tail, i+1, i+2), plain(fmt.Sprint("large", i), i+1, value), plain(fmt.Sprint("small", i), i+1, nil)))
+	for i := range int64(SegmentsPerCompaction) {
+		tails = append(tails, l.finish(l.begin(LogSegment, i+1, i+2), plain(fmt.Sprint("large", i), i+1, value), plain(fmt.Sprint("small", i), i+1, nil)))
 	}
-	_, err := l.CompactTails(t.Context(), NextTailsToCompact(tails, false, time.Hour), 99, func() error {
+	_, err := l.CompactLogSegments(t.Context(), NextSegmentsToCompact(tails, false, time.Hour), 99, func() error {
 		var memory runtime.MemStats
 		runtime.GC()
 		runtime.ReadMemStats(&memory)
@@ -262,5 +262,5 @@ func TestLargeValuesAreFoldedInLittleMemory(t *testing.T) {
 	require.NoError(t, err)
 	found, err := l.read(0)
 	require.NoError(t, err)
-	require.Len(t, found, 2*TailsPerCompaction)
+	require.Len(t, found, 2*SegmentsPerCompaction)
 }

@@ -23,7 +23,7 @@ type History struct {
 	// Epoch is the newest cluster topology in the archive.
 	Epoch *topology.Epoch
 	// LogSegments lists the cluster's log segments. Like all lists of uploads, it is sorted by end time (Through).
-	Tails []*Upload
+	LogSegments []*Upload
 	// Covered holds the times that can be restored.
 	Covered Spans
 
@@ -92,9 +92,9 @@ func newHistory(uploads []*Upload) *History {
 	}
 	for _, u := range uploads {
 		switch {
-		case u.Kind == Tail:
+		case u.Kind == LogSegment:
 			h.addLogSegment(u)
-		case u.Kind == Base || u.Kind == Patch:
+		case u.Kind == BaseBackup || u.Kind == IncrementalBackup:
 			h.backups = append(h.backups, u)
 		}
 		h.highestStamp = max(h.highestStamp, u.Highest)
@@ -106,11 +106,11 @@ func newHistory(uploads []*Upload) *History {
 // upload that lists an epoch's owners is missing, the markers up to and including that epoch are dropped, and the
 // loss is recorded in h.missingPlacements.
 func (h *History) usableEpochMarkers(u *Upload) []EpochMarker {
-	for i, m := range slices.Backward(u.Marks) {
+	for i, m := range slices.Backward(u.EpochMarkers) {
 		if m.Epoch == 0 || h.placements[m.Placement] != nil {
 			continue
 		}
-		rest := u.Marks[i+1:]
+		rest := u.EpochMarkers[i+1:]
 		until := u.Through
 		if len(rest) > 0 {
 			until = rest[0].Time
@@ -120,7 +120,7 @@ func (h *History) usableEpochMarkers(u *Upload) []EpochMarker {
 		h.missingPlacements = append(h.missingPlacements, missingPlacement{defect, until, u.Keep})
 		return rest
 	}
-	return u.Marks
+	return u.EpochMarkers
 }
 
 // addLogSegment appends a log segment to the gapless chain that it continues, or starts a new chain. If the archive
@@ -130,12 +130,12 @@ func (h *History) addLogSegment(u *Upload) {
 	if len(marks) == 0 || h.Epoch == nil {
 		return
 	}
-	h.Tails = append(h.Tails, u)
-	if u.MayHaveHoles() {
+	h.LogSegments = append(h.LogSegments, u)
+	if u.IsFromLegacyVersion() {
 		h.legacyLogEnd = u.Through
 	}
 	i := slices.IndexFunc(h.chains[u.UID], func(c *logSegmentChain) bool { return c.last.Stream == u.Stream && c.last.Through >= u.From })
-	if i < 0 || len(marks) < len(u.Marks) {
+	if i < 0 || len(marks) < len(u.EpochMarkers) {
 		i = len(h.chains[u.UID])
 		h.chains[u.UID] = append(h.chains[u.UID], &logSegmentChain{first: u})
 	}
@@ -180,19 +180,19 @@ func (h *History) computeRestorableTimes() {
 func (h *History) partitionSignature(p int, placements []uint64) (sum uint64) {
 	for _, number := range placements {
 		e := h.placements[number]
-		sum = run.Mix(sum ^ e.Ring.Changed(p))
+		sum = run.MixBits(sum ^ e.Ring.Changed(p))
 		for _, owners := range [][]int32{e.Ring.Owners(p), e.Target().Owners(p)} {
 			for _, i := range owners {
 				// Addition makes the hash independent of the order of the owners.
-				sum += run.Mix(e.Members[i].UID)
+				sum += run.MixBits(e.Members[i].UID)
 			}
-			sum = run.Mix(sum)
+			sum = run.MixBits(sum)
 		}
 	}
 	for _, u := range h.backups {
 		if x := u.extentOf(p); x != nil {
-			sum = run.Mix(run.Mix(sum^u.Random) ^ x.Horizon)
-			if x.Bridges {
+			sum = run.MixBits(run.MixBits(sum^u.Random) ^ x.Horizon)
+			if x.FillsLogGap {
 				sum++
 			}
 		}
@@ -219,7 +219,7 @@ func (h *History) findMissingUploads(now int64) (defects []*Defect) {
 	for uid, chains := range h.chains {
 		for i, c := range chains {
 			n := c.first.Name
-			n.From = c.first.Began
+			n.From = c.first.StreamBegan
 			n.Through = c.first.From
 			prunedUntil := prunable
 			if i > 0 {
@@ -234,10 +234,10 @@ func (h *History) findMissingUploads(now int64) (defects []*Defect) {
 						n.Cluster, uid, h.nodeID(uid), FormatTime(n.From), FormatTime(n.Through)), errs.Corrupt, true})
 			}
 		}
-		scanned := chains[len(chains)-1].last.Scanned
+		scanned := chains[len(chains)-1].last.LastBackupEnd
 		isLatestUpload := func(u *Upload) bool { return u.UID == uid && u.Through == scanned }
 		if scanned > h.Covered.Last() && !slices.ContainsFunc(h.backups, isLatestUpload) {
-			n := Name{Cluster: h.Cluster, Kind: Base, UID: uid, Through: scanned}
+			n := Name{Cluster: h.Cluster, Kind: BaseBackup, UID: uid, Through: scanned}
 			defects = append(defects, &Defect{n, fmt.Sprintf("the object with the data that node %s had at %s is missing",
 				h.nodeID(uid), FormatTime(scanned)), errs.Corrupt, true})
 		}
@@ -250,7 +250,7 @@ func (h *History) findMissingUploads(now int64) (defects []*Defect) {
 func (h *History) IsConsistentWithEpoch(e *topology.Epoch) bool {
 	owners := func(e *topology.Epoch, p int) (sum uint64) {
 		for _, i := range e.Ring.Owners(p) {
-			sum += run.Mix(e.Members[i].UID)
+			sum += run.MixBits(e.Members[i].UID)
 		}
 		return sum
 	}
@@ -276,7 +276,7 @@ func (h *History) nodeID(uid uint64) string {
 }
 
 // endTime returns the latest time that any node has archived.
-func (h *History) endTime() int64 { return h.Tails[len(h.Tails)-1].Through }
+func (h *History) endTime() int64 { return h.LogSegments[len(h.LogSegments)-1].Through }
 
 // LastChange returns the latest time at which a node restarted its archived log after a gap, entered an epoch, or
 // finished a backup. Whether a later time is restorable depends only on how far the owners have uploaded their
@@ -293,9 +293,9 @@ func (h *History) LastChange() (last int64) {
 	return last
 }
 
-// LastTail returns the newest log segment of a node, or nil.
-func (h *History) LastTail(uid uint64) *Upload {
-	for _, u := range slices.Backward(h.Tails) {
+// LastLogSegment returns the newest log segment of a node, or nil.
+func (h *History) LastLogSegment(uid uint64) *Upload {
+	for _, u := range slices.Backward(h.LogSegments) {
 		if u.UID == uid {
 			return u
 		}

@@ -65,10 +65,10 @@ func (c *partitionClass) checkCaughtUpOwners() {
 	lastChange := c.history.LastChange()
 	groups := slices.Concat(restore.QuorumGroups(e.Ring, c.partition), restore.QuorumGroups(e.Target(), c.partition))
 	for _, uid := range caughtUp {
-		at := c.history.LastTail(uid).Through
+		at := c.history.LastLogSegment(uid).Through
 		isBehind := func(owner int32) bool {
 			other := e.Members[owner].UID
-			return !slices.Contains(caughtUp, other) || c.history.LastTail(other).Through < at
+			return !slices.Contains(caughtUp, other) || c.history.LastLogSegment(other).Through < at
 		}
 		if at >= lastChange && !hasMajorityInAnyGroup(groups, isBehind) {
 			invariants.Check(c.covered.contains(at), "archive-covers",
@@ -117,7 +117,7 @@ func (p *Pruner) checkDeletes(c *Catalog, objects []string, keepFrom int64) {
 	}
 	// A base backup that the pruner has not read in full may be corrupt, so the retained times must be restorable
 	// without such backups.
-	proven := c.withoutUploads(func(u *Upload) bool { return isDeleted(u) || (u.Kind == Base && p.verified[u.Name] == 0) })
+	proven := c.withoutUploads(func(u *Upload) bool { return isDeleted(u) || (u.Kind == BaseBackup && p.verified[u.Name] == 0) })
 	for i, h := range c.Histories {
 		from := keepFrom
 		if i == len(c.Histories)-1 {

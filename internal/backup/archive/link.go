@@ -97,13 +97,13 @@ func (r *Remote) acquireReadSlots(ctx context.Context) (release func()) {
 			r.readSlots.Unlock()
 		}
 	}
-	if err := r.readSlotsLock.LockBefore(ctx, run.Forever); err != nil {
+	if err := r.readSlotsLock.LockWithDeadline(ctx, run.Forever); err != nil {
 		return release
 	}
 	defer r.readSlotsLock.Unlock()
 	atOnce, _ := r.downlink.Next().Shape(maxGets, 0, 0)
 	for ; taken < maxGets/atOnce; taken++ {
-		if err := r.readSlots.LockBefore(ctx, run.Forever); err != nil {
+		if err := r.readSlots.LockWithDeadline(ctx, run.Forever); err != nil {
 			break
 		}
 	}

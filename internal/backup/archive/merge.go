@@ -71,7 +71,7 @@ func (c *cursor) advance(from uint64) error {
 	c.pageUnopened = false
 	for {
 		for len(c.rest) == 0 || c.hi < from {
-			if c.done || c.upload.Kind == Base {
+			if c.done || c.upload.Kind == BaseBackup {
 				c.token = endToken
 				return nil
 			}

@@ -15,12 +15,12 @@ type Kind string
 
 const (
 	// A LogSegment contains all the records that one node logged in a span of time.
-	Tail Kind = "tail"
+	LogSegment Kind = "tail"
 	// A BaseBackup contains all of one owner's data for some partitions.
-	Base Kind = "base"
+	BaseBackup Kind = "base"
 	// An IncrementalBackup makes up for a gap in an owner's log segments. For some partitions, it contains all of
 	// the owner's records that are newer than a given timestamp.
-	Patch Kind = "patch"
+	IncrementalBackup Kind = "patch"
 	// A Placement stores the topology of an epoch in which the owners of some partition changed.
 	Placement Kind = "placement"
 	// A part holds pages that did not fit into their upload's head object.
@@ -58,7 +58,7 @@ func (n Name) String() string {
 // ParseName parses the result of Name.String.
 func ParseName(s string) (n Name, ok bool) {
 	fields := strings.SplitN(strings.TrimSuffix(s, suffix), "-", 9)
-	if len(fields) != 8 || len(fields[0]) != 32 || !slices.Contains([]Kind{Tail, Base, Patch, Placement, part}, Kind(fields[1])) {
+	if len(fields) != 8 || len(fields[0]) != 32 || !slices.Contains([]Kind{LogSegment, BaseBackup, IncrementalBackup, Placement, part}, Kind(fields[1])) {
 		return n, false
 	}
 	number := func(i, bits int) uint64 {

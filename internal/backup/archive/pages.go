@@ -128,7 +128,7 @@ func (p *pageReader) next(from uint64) error {
 
 // seek moves to the next page that has a token at or above from, without decoding the page.
 func (p *pageReader) seek(from uint64) error {
-	if cap(p.records) > 4*PageBytes && p.upload.Kind != Base {
+	if cap(p.records) > 4*PageBytes && p.upload.Kind != BaseBackup {
 		p.plain = nil
 		p.blocks = nil
 		p.records = nil

@@ -93,7 +93,7 @@ func (c *partitionClass) uploadsToReplay(b *baseBackup, at int64) (found []recor
 			clear(holders)
 		}
 	}
-	for _, u := range slices.Concat(c.history.Tails, c.incrementals) {
+	for _, u := range slices.Concat(c.history.LogSegments, c.incrementals) {
 		if holders[u.UID] && u.mayHaveRecordsNewerThan(b.horizon, at) {
 			found = append(found, recordSource{u, at})
 		}
@@ -104,5 +104,5 @@ func (c *partitionClass) uploadsToReplay(b *baseBackup, at int64) (found []recor
 // mayHaveRecordsNewerThan reports whether the upload may contain records whose timestamps exceed horizon. It
 // ignores records logged after the given restore time.
 func (u *Upload) mayHaveRecordsNewerThan(horizon uint64, at int64) bool {
-	return u.Highest > horizon && u.From <= at && (u.Kind == Tail || u.Through <= at)
+	return u.Highest > horizon && u.From <= at && (u.Kind == LogSegment || u.Through <= at)
 }

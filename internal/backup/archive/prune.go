@@ -149,7 +149,7 @@ func (p *Pruner) RetentionStart(c *Catalog, now int64) int64 {
 	before := func(keep time.Duration) int64 { return now - (keep + GracePeriod(keep)).Milliseconds() }
 	from := before(p.Keep)
 	for _, h := range c.Histories {
-		for _, u := range h.Tails {
+		for _, u := range h.LogSegments {
 			if own := before(time.Duration(u.Keep) * time.Millisecond); u.Through >= own {
 				from = min(from, max(own, u.From))
 			}
@@ -268,7 +268,7 @@ func (p *Pruner) verifyRemainingParts(ctx context.Context, c *Catalog, u *Upload
 // bucket.
 func (c *Catalog) compactionOutputs() (found []*Upload) {
 	for _, h := range c.Histories {
-		for _, u := range h.Tails {
+		for _, u := range h.LogSegments {
 			if slices.ContainsFunc(c.compactedSegments, u.supersedes) {
 				found = append(found, u)
 			}

@@ -19,10 +19,10 @@ func TestPrunerThatLacksAKeyDeletesNothing(t *testing.T) {
 	withBothKeys := NewRemote(r.bucket, bothKeys)
 
 	record := plain("k", 12, nil)
-	r.scan(ownerA, Base, 11, 11)
+	r.scan(ownerA, BaseBackup, 11, 11)
 	obsolete := r.logSegment(ownerA, 10, 20, record)
 	r.logSegment(ownerA, 20, 100)
-	r.scan(ownerA, Base, 40, 35, record)
+	r.scan(ownerA, BaseBackup, 40, 35, record)
 	r.Remote = withBothKeys
 	r.logSegment(ownerA, 100, 110, plain("rotated", 105, nil))
 	before := r.objects()

@@ -43,16 +43,16 @@ func (r trio) restoreAt(at, through int64) {
 func TestNothingGoesBeforeItsReplacementWasRead(t *testing.T) {
 	record := plain("k", 12, nil)
 	for name, replace := range map[string]func(r trio, tails []*Upload) *Upload{
-		"base": func(r trio, _ []*Upload) *Upload { return r.scan(ownerA, Base, 40, 35, record) },
+		"base": func(r trio, _ []*Upload) *Upload { return r.scan(ownerA, BaseBackup, 40, 35, record) },
 		"fold": func(r trio, tails []*Upload) *Upload {
-			fold, err := r.CompactTails(t.Context(), tails, 99, t.Context().Err)
+			fold, err := r.CompactLogSegments(t.Context(), tails, 99, t.Context().Err)
 			require.NoError(t, err)
 			return fold
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			r := newTrio(t)
-			r.scan(ownerA, Base, 11, 11)
+			r.scan(ownerA, BaseBackup, 11, 11)
 			r.logSegment(ownerB, 10, 100)
 			tails := []*Upload{r.logSegment(ownerA, 10, 20, record), r.logSegment(ownerA, 20, 100)}
 			require.NoError(t, r.prune(50))
@@ -79,7 +79,7 @@ func withLargeBase(t *testing.T) (r trio, tail, base *Upload) {
 	r.logSegment(ownerB, 10, 100)
 	tail = r.logSegment(ownerA, 10, 20)
 	r.logSegment(ownerA, 20, 100)
-	w := r.beginAt(ownerA, Base, 40, 40)
+	w := r.beginAt(ownerA, BaseBackup, 40, 40)
 	w.Epoch = r.epoch.Number
 	w.AddPartition(0, dotAt(35).Stamp, false)
 	for range 4 {
@@ -150,7 +150,7 @@ func TestTailsStayFromTheHorizonOfABase(t *testing.T) {
 	old := r.logSegment(ownerB, 10, 15)
 	r.logSegment(ownerB, 15, 30, plain("missed by A", 25, nil))
 	r.logSegment(ownerB, 30, 100)
-	r.scan(ownerA, Base, 40, 20)
+	r.scan(ownerA, BaseBackup, 40, 20)
 	require.NoError(t, r.prune(50))
 	require.NotContains(t, r.objects(), old.String())
 	require.Equal(t, []string{"missed by A"}, r.keysAt(50))
@@ -163,7 +163,7 @@ func TestPruningKeepsAWriteThatOnlyOneOwnerHas(t *testing.T) {
 	r.logSegment(ownerB, 10, 100)
 	old := r.logSegment(ownerC, 10, 15, plain("in the base", 12, nil))
 	r.logSegment(ownerC, 22, 30, plain("below a quorum", 25, nil))
-	r.scan(ownerA, Base, 40, 20, plain("in the base", 12, nil))
+	r.scan(ownerA, BaseBackup, 40, 20, plain("in the base", 12, nil))
 	require.NoError(t, r.prune(50))
 	require.NotContains(t, r.objects(), old.String())
 	require.ElementsMatch(t, []string{"in the base", "below a quorum"}, r.keysAt(50))
@@ -173,7 +173,7 @@ func TestTheLatestStateStaysHoweverOldItIs(t *testing.T) {
 	r := newTrio(t)
 	r.logSegment(ownerA, 10, 30, plain("k", 25, nil))
 	r.logSegment(ownerB, 10, 30)
-	r.scan(ownerA, Base, 15, 11)
+	r.scan(ownerA, BaseBackup, 15, 11)
 	require.NoError(t, r.prune(1000))
 	require.Equal(t, []string{"k"}, r.keysAt(0))
 }
@@ -182,10 +182,10 @@ func TestABaseThatCoversNothingReplacesNoOther(t *testing.T) {
 	r := newTrio(t)
 	r.logSegment(ownerA, 10, 100)
 	r.logSegment(ownerB, 10, 100)
-	r.scan(ownerA, Base, 15, 11)
-	r.scan(ownerA, Base, 60, 12)
-	newest := r.scan(ownerA, Base, 62, 13)
-	r.scan(ownerB, Base, 64, 5)
+	r.scan(ownerA, BaseBackup, 15, 11)
+	r.scan(ownerA, BaseBackup, 60, 12)
+	newest := r.scan(ownerA, BaseBackup, 62, 13)
+	r.scan(ownerB, BaseBackup, 64, 5)
 	require.NoError(t, r.prune(16))
 	require.Contains(t, r.objects(), newest.String())
 }
@@ -194,12 +194,12 @@ func TestAParentStaysWhileItsChildBuildsOnIt(t *testing.T) {
 	r := newTrio(t)
 	parents := r.logSegment(ownerA, 10, 20, plain("parent", 18, nil))
 	r.logSegment(ownerB, 10, 20)
-	r.scan(ownerA, Base, 15, 11)
+	r.scan(ownerA, BaseBackup, 15, 11)
 	r.restoreAt(20, 100)
 	require.NoError(t, r.prune(50))
 	require.Equal(t, []string{"child", "parent"}, r.keysAt(50))
 
-	r.scan(ownerD, Base, 40, 35, plain("parent", 18, nil), plain("child", 22, nil))
+	r.scan(ownerD, BaseBackup, 40, 35, plain("parent", 18, nil), plain("child", 22, nil))
 	require.NoError(t, r.prune(50))
 	require.NotContains(t, r.objects(), parents.String())
 	require.Equal(t, []string{"child", "parent"}, r.keysAt(50))
@@ -209,10 +209,10 @@ func TestOnlyTheSoleSuccessorPrunes(t *testing.T) {
 	r := newTrio(t)
 	r.logSegment(ownerA, 10, 20)
 	r.logSegment(ownerB, 10, 20)
-	r.scan(ownerA, Base, 15, 11)
+	r.scan(ownerA, BaseBackup, 15, 11)
 	parent := r.epoch
 	r.restoreAt(20, 100)
-	r.scan(ownerD, Base, 40, 35)
+	r.scan(ownerD, BaseBackup, 40, 35)
 	child, before := r.epoch, r.objects()
 
 	r.epoch = parent
@@ -227,7 +227,7 @@ func TestOnlyTheSoleSuccessorPrunes(t *testing.T) {
 
 func TestAPrunerMayStopAfterAnyDelete(t *testing.T) {
 	r := newTrio(t)
-	r.scan(ownerA, Base, 15, 11)
+	r.scan(ownerA, BaseBackup, 15, 11)
 	began := r.mark(10)
 	r.nextTerm()
 	for _, uid := range []uint64{ownerA, ownerB} {
@@ -235,7 +235,7 @@ func TestAPrunerMayStopAfterAnyDelete(t *testing.T) {
 		r.logSegmentOf(uid, uid, []EpochMarker{{20, began.Epoch, began.Placement}, r.mark(25)}, 30)
 		r.logSegment(uid, 30, 100)
 	}
-	r.scan(ownerA, Base, 40, 35, plain("k", 12, nil))
+	r.scan(ownerA, BaseBackup, 40, 35, plain("k", 12, nil))
 
 	errStop, deletes := errors.New("stopped"), 0
 	for ; ; deletes++ {
@@ -269,9 +269,9 @@ func TestOnlyPartsThatStayWithoutAHeadAreDeleted(t *testing.T) {
 			require.NoError(t, p.Prune(t.Context(), l.catalog(), ClusterIDOf(l.epoch), time.Now().UnixMilli()))
 		}
 		daysAgo := time.Now().Add(-72 * time.Hour).UnixMilli()
-		l.finish(l.begin(Tail, 1, daysAgo))
+		l.finish(l.begin(LogSegment, 1, daysAgo))
 		storePart := func() *Writer {
-			w := l.begin(Tail, daysAgo, daysAgo+9)
+			w := l.begin(LogSegment, daysAgo, daysAgo+9)
 			for range 2 {
 				w.Add(new(plain("k", daysAgo+1, value)))
 				require.NoError(t, w.EndPage(lsm.Blocks{}))
@@ -296,14 +296,14 @@ func TestTheLastBaseOfANodeStaysUntilAllIsCovered(t *testing.T) {
 	r := newTrio(t)
 	r.logSegment(1, 10, 100)
 	r.logSegment(2, 10, 100)
-	r.scan(1, Base, 15, 11)
-	r.scan(2, Base, 20, 12)
-	r.scan(1, Base, 30, 13)
+	r.scan(1, BaseBackup, 15, 11)
+	r.scan(2, BaseBackup, 20, 12)
+	r.scan(1, BaseBackup, 30, 13)
 	c, err := r.EmptyCatalog().Refresh(t.Context())
 	require.NoError(t, err)
 	pruned := func() bool {
 		names, _ := c.findObsolete(10, 8)
-		return slices.ContainsFunc(names, func(n Name) bool { return n.Kind == Base && n.UID == 2 })
+		return slices.ContainsFunc(names, func(n Name) bool { return n.Kind == BaseBackup && n.UID == 2 })
 	}
 	require.True(t, pruned())
 	c.Histories[0].Covered = spanBetween(15, 18)
@@ -318,7 +318,7 @@ func TestTwoPrunersDoNotDeleteWhatTheOtherReliesOn(t *testing.T) {
 		r.logSegment(ownerA, 10, 100)
 		r.logSegment(ownerB, 10, 100)
 		for _, ended := range []int64{15, 20, 24, 33, 90} {
-			r.scan(ownerA, Base, ended, ended-2)
+			r.scan(ownerA, BaseBackup, ended, ended-2)
 		}
 		listed, late := r.catalog(), early+spacing
 		for _, keepFrom := range []int64{early, late} {

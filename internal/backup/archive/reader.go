@@ -67,7 +67,7 @@ func (r *Reader) Read(lo, hi uint64, sink Sink) error {
 		}
 		lo = min(hi, plan.hi) + 1
 		for u, c := range r.cursors {
-			if u.Kind == Base && u.lastToken() < lo {
+			if u.Kind == BaseBackup && u.lastToken() < lo {
 				c.close()
 				delete(r.cursors, u)
 			}
@@ -104,7 +104,7 @@ func (r *Reader) executePlan(p *readPlan, lo, hi uint64) error {
 			if !base.done && base.lo <= hi {
 				cursors = append(segments, base)
 				last = min(hi, base.hi)
-				r.blocks = lsm.Blocks{Lo: max(lo, base.lo), Hi: last, Floor: store.HorizonDot(math.MaxUint64), Encoded: base.blocks}
+				r.blocks = lsm.Blocks{Lo: max(lo, base.lo), Hi: last, Floor: store.MaxDotAtTimestamp(math.MaxUint64), Encoded: base.blocks}
 			}
 		}
 		if len(r.blocks.Encoded) > 0 {
@@ -167,7 +167,7 @@ func (r *Reader) seekBaseBackupPage(c *cursor, token uint64) error {
 // backup's tombstone GC horizon, because the base already reflects it, and replaying it could resurrect a deleted
 // key.
 func (r *Reader) mergeRecord(c *cursor) error {
-	inBase := c.upload.Kind == Base
+	inBase := c.upload.Kind == BaseBackup
 	if !inBase && (c.Dot.Stamp <= r.horizon || StampMillis(c.Dot.Stamp)+c.lag > c.cutoff) {
 		return nil
 	}
@@ -271,7 +271,7 @@ func (r *Reader) removePurgedSiblings(k *keyVersions) error {
 	if err != nil {
 		return err
 	}
-	deletes, purged, err := replica.Forgotten(k.all.Record, base, store.HorizonDot(r.horizon))
+	deletes, purged, err := replica.Forgotten(k.all.Record, base, store.MaxDotAtTimestamp(r.horizon))
 	if !purged {
 		return err
 	}

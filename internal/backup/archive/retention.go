@@ -62,7 +62,7 @@ func (c *Catalog) findObsolete(keepFrom, spacing int64) (names []Name, replaceme
 // (TestAPrunerMayStopAfterAnyDelete). Base backups come first, then log segments and incremental backups, then the
 // partition placements that the segments refer to. Each kind is deleted oldest first, which leaves no gap in a log.
 func sortForDeleting(names []Name) {
-	rank := map[Kind]int{Base: 0, Tail: 1, Patch: 1, Placement: 2}
+	rank := map[Kind]int{BaseBackup: 0, LogSegment: 1, IncrementalBackup: 1, Placement: 2}
 	slices.SortStableFunc(names, func(a, b Name) int {
 		return cmp.Or(rank[a.Kind]-rank[b.Kind], cmp.Compare(a.Through, b.Through))
 	})
@@ -111,8 +111,8 @@ func (r *retentionPlan) needsUpload(u *Upload) bool {
 		return r.bases[u]
 	}
 	mayNeedIt := func(m EpochMarker) bool { return m.Epoch > 0 && m.Placement <= u.Stream }
-	return slices.ContainsFunc(r.history.Tails, func(segment *Upload) bool {
-		return segment.Through >= r.keepLogFrom && slices.ContainsFunc(segment.Marks, mayNeedIt)
+	return slices.ContainsFunc(r.history.LogSegments, func(segment *Upload) bool {
+		return segment.Through >= r.keepLogFrom && slices.ContainsFunc(segment.EpochMarkers, mayNeedIt)
 	})
 }
 
@@ -121,7 +121,7 @@ func (r *retentionPlan) needsUpload(u *Upload) bool {
 // are unknown, so it is deleted only once it is older than the retained log.
 func (r *retentionPlan) isObsolete(n Name, u *Upload) bool {
 	isOld := n.Through < r.keepLogFrom
-	if n.Kind != Base {
+	if n.Kind != BaseBackup {
 		return isOld
 	}
 	isIntact := slices.Contains(r.history.backups, u)
@@ -137,8 +137,8 @@ func (r *retentionPlan) isObsolete(n Name, u *Upload) bool {
 // TestTheLastBaseOfANodeStaysUntilAllIsCovered reproduces this. If the node's log segments are deleted too, nothing
 // refers to the base backup.
 func (r *retentionPlan) wouldBeReportedMissing(base Name) bool {
-	last := r.history.LastTail(base.UID)
-	isNamed := last != nil && last.Through >= r.keepLogFrom && base.Through >= last.Scanned
+	last := r.history.LastLogSegment(base.UID)
+	isNamed := last != nil && last.Through >= r.keepLogFrom && base.Through >= last.LastBackupEnd
 	return isNamed && base.Through > r.history.Covered.Last()
 }
 

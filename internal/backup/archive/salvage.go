@@ -84,7 +84,7 @@ func (r *salvageableCluster) addUpload(u *Upload) {
 	}
 	r.begin = min(r.begin, u.From)
 	r.end = u.Through
-	if u.Kind == Base {
+	if u.Kind == BaseBackup {
 		r.bases = append(r.bases, u)
 	} else {
 		r.replayable = append(r.replayable, u)
@@ -142,7 +142,7 @@ func (c *Catalog) PartialView(cluster string, at, now int64) (*View, error) {
 	covered, err := c.restorableView(cluster, at, now)
 	if err == nil && at != 0 {
 		covered.partial = true
-		return c.ViewOfOrigin(covered.Origin(false))
+		return c.ViewAtRestorePoint(covered.Origin(false))
 	}
 	isBeyondHelp := errors.Is(err, errs.Incompatible) || (at != 0 && !errors.Is(err, errs.Corrupt))
 	upTo := cmp.Or(at, never)

@@ -59,8 +59,8 @@ func (r trio) logSegment(uid uint64, from, through int64, records ...lsm.Record)
 
 // logSegmentOf uploads a segment of the given stream. It starts at the time of the first epoch marker.
 func (r trio) logSegmentOf(uid, stream uint64, marks []EpochMarker, through int64, records ...lsm.Record) *Upload {
-	w := r.beginAt(uid, Tail, marks[0].Time, through)
-	w.Stream, w.Began, w.Marks, w.Start = stream, marks[0].Time, marks, 1
+	w := r.beginAt(uid, LogSegment, marks[0].Time, through)
+	w.Stream, w.StreamBegan, w.EpochMarkers, w.RunID = stream, marks[0].Time, marks, 1
 	w.sealer = w.key.newSealer(w.Name)
 	return r.finish(w, records...)
 }

@@ -36,9 +36,9 @@ type Upload struct {
 // A Header describes an upload. FORMAT.md says which kinds have which fields.
 type Header struct {
 	// StreamBegan is the time since which the node has uploaded log segments without a gap.
-	Began int64 `json:"began,omitempty"`
+	StreamBegan int64 `json:"began,omitempty"`
 	// EpochMarkers lists the epochs that the node was in during the log segment.
-	Marks []EpochMarker `json:"marks,omitempty"`
+	EpochMarkers []EpochMarker `json:"marks,omitempty"`
 	// Idle is set if the node uploads its next log segment only after a write or after Heartbeat.
 	Idle bool `json:"idle,omitempty"`
 	// Closed is set in the last log segment before the node shuts down.
@@ -49,12 +49,12 @@ type Header struct {
 	Keep int64 `json:"keep,omitempty"`
 	// LastBackupEnd is the end time of the node's latest base or incremental backup. It lets a reader notice if
 	// that backup is missing from the bucket.
-	Scanned int64 `json:"scanned,omitempty"`
+	LastBackupEnd int64 `json:"scanned,omitempty"`
 	// RunID is a random number that changes whenever the node starts. It is 0 in the log segments of version 0.4.0.
-	Start uint64 `json:"start,omitempty"`
+	RunID uint64 `json:"start,omitempty"`
 	// DurableStamp is a clock timestamp that the node had saved to disk. If the node later starts with a lower
 	// saved clock, its data directory was replaced by an older copy.
-	Reached uint64 `json:"reached,omitempty"`
+	DurableStamp uint64 `json:"reached,omitempty"`
 	// Level counts how often the log segment's records have been compacted.
 	Level int `json:"level,omitempty"`
 
@@ -99,7 +99,7 @@ type Extent struct {
 	Horizon uint64 `json:"floor"`
 	// FillsLogGap is set if this incremental backup fills the gap in its node's archived log that began at
 	// Header.GapFrom.
-	Bridges bool `json:"bridges,omitempty"`
+	FillsLogGap bool `json:"bridges,omitempty"`
 }
 
 // A Part describes a part object. The object holds Bytes of pages with the tokens from Lo to Hi, followed by an
@@ -111,9 +111,9 @@ type Part struct {
 	IndexBytes int    `json:"index_bytes"`
 }
 
-// MayHaveHoles reports whether a log segment was written by version 0.4.0, whose incremental backups could omit
+// IsFromLegacyVersion reports whether a log segment was written by version 0.4.0, whose incremental backups could omit
 // writes after a buffer overflow.
-func (h *Header) MayHaveHoles() bool { return h.Start == 0 }
+func (h *Header) IsFromLegacyVersion() bool { return h.RunID == 0 }
 
 // ClusterIDOf returns the ID of the epoch's cluster, formatted as in object names.
 func ClusterIDOf(e *topology.Epoch) string { return fmt.Sprintf("%x", e.Cluster) }
@@ -178,7 +178,7 @@ func (u *Upload) decode(text []byte) bool {
 	unreadable := func(p Part) bool {
 		return p.Bytes <= 0 || p.Bytes > maxObjectBytes || p.IndexBytes <= 0 || p.IndexBytes > maxHeaderBytes
 	}
-	return err == nil && !slices.ContainsFunc(u.Parts, unreadable) && (u.Kind != Tail || len(u.Marks) > 0)
+	return err == nil && !slices.ContainsFunc(u.Parts, unreadable) && (u.Kind != LogSegment || len(u.EpochMarkers) > 0)
 }
 
 // decompress decodes an S2 block, reusing the memory of dst. It fails if the result would exceed limit bytes.

@@ -78,7 +78,7 @@ func (c *Catalog) restorableView(cluster string, at, now int64) (*View, error) {
 	return v, nil
 }
 
-// maxCoverageLag, plus Catalog.MaxTailInterval, is how far the newest archived write may be ahead of the latest
+// maxCoverageLag, plus Catalog.MaxLogUploadInterval, is how far the newest archived write may be ahead of the latest
 // restorable time. Beyond that, restoring the latest state fails.
 const maxCoverageLag = 10 * time.Second
 
@@ -106,7 +106,7 @@ func (v *View) checkDefects(cluster string) error {
 	case h.parent.endTime() < o.At && len(v.catalog.Defects) == 0:
 		return missingWritesError(errs.Corrupt, "the last objects of cluster "+o.Cluster+" are missing", o.Reached)
 	}
-	_, err := v.catalog.ViewOfOrigin(o)
+	_, err := v.catalog.ViewAtRestorePoint(o)
 	return err
 }
 
@@ -114,7 +114,7 @@ func (v *View) checkDefects(cluster string) error {
 // shutdown.
 func (v *View) checkUploadLag() error {
 	written := StampMillis(v.history.highestStamp)
-	enough := written - (maxCoverageLag + v.catalog.MaxTailInterval()).Milliseconds()
+	enough := written - (maxCoverageLag + v.catalog.MaxLogUploadInterval()).Milliseconds()
 	for _, c := range v.history.classes {
 		reachesEnough := func(b baseBackup) bool {
 			complete, _ := c.timesWithNoWriteMissing(&b, assumeStillIdleOrClosed)
@@ -233,7 +233,7 @@ func (v *View) Origin(writesToSameArchive bool) Origin {
 
 // ViewAtRestorePoint returns the archived state from which a cluster with the origin o is restored. It fails if the
 // archive has lost objects that the view needs.
-func (c *Catalog) ViewOfOrigin(o Origin) (*View, error) {
+func (c *Catalog) ViewAtRestorePoint(o Origin) (*View, error) {
 	if !o.Partial {
 		return c.restorableViewAt(o)
 	}
@@ -293,7 +293,7 @@ func (v *View) RecoverFrom(ctx context.Context, failed error) (*View, error) {
 		if err != nil {
 			return nil, err
 		}
-		return c.ViewOfOrigin(v.Origin(false))
+		return c.ViewAtRestorePoint(v.Origin(false))
 	}
 	c, err := v.catalog.RefreshExcludingDefect(ctx, defect)
 	if err != nil {

@@ -149,9 +149,9 @@ func (a *Archiver) StopRetrying() { a.noRetries.Store(true) }
 // Compactions may then purge deletes that were never uploaded, so the archive will need new base backups.
 func (a *Archiver) releaseTombstonesOnLowDisk() {
 	const every = 10 * time.Second
-	var before *store.PinPoint
+	var before *store.ArchivePosition
 	for a.life.Pause(every + a.store.Self.Jitter()) {
-		held := a.store.Hold.PinnedPoint()
+		held := a.store.Hold.PinnedPosition()
 		stuck := held != nil && held == before && (a.stageError(stageSend) != nil || held.Stream != a.lastLogSegment().Stream)
 		if stuck && a.DiskIsShort() {
 			err := a.store.Hold.Release()
@@ -182,7 +182,7 @@ func (a *Archiver) newPacer(ctx context.Context) func(pace.Job) error {
 }
 
 // newRandomID returns an ID for an object name that is very likely unique across all nodes.
-func (a *Archiver) newRandomID() uint64 { return run.Mix(a.store.Self.Actor + a.idCounter.Add(1)) }
+func (a *Archiver) newRandomID() uint64 { return run.MixBits(a.store.Self.Actor + a.idCounter.Add(1)) }
 
 func (a *Archiver) newUploadName(kind archive.Kind, stream uint64, from int64) archive.Name {
 	return archive.Name{
@@ -214,7 +214,7 @@ func (a *Archiver) stageError(s workStage) error {
 
 // recordStageResult stores the result of a stage, and logs when the stage starts or stops failing.
 func (a *Archiver) recordStageResult(s workStage, err error) {
-	if a.life.Stopped() || errs.Is(err, errInterrupted, errs.Stale) {
+	if a.life.Stopped() || errs.IsAny(err, errInterrupted, errs.Stale) {
 		return
 	}
 	a.mu.Lock()

@@ -38,7 +38,7 @@ type auditSnapshot struct {
 	healthyUploaders []uint64
 	// gap is the point at which this node's archived log broke off. It is nil if there is no gap that an
 	// incremental backup can fill.
-	gap *store.PinPoint
+	gap *store.ArchivePosition
 	// bucketIsShared is set if all archiving members write to this bucket.
 	bucketIsShared bool
 	// hasLegacyWriter is set if a member may still upload log segments with version 0.4.0.
@@ -104,8 +104,8 @@ func (m *maintenanceWorker) auditBucket(ctx context.Context, v *cluster.View, re
 		m.publishAuditResult(nil, false)
 		return nil, errVanished
 	}
-	m.ownSegments = slices.DeleteFunc(slices.Clone(s.history.Tails), func(t *archive.Upload) bool { return t.Stream != last.Stream })
-	if held := m.archiver.store.Hold.PinnedPoint(); held != nil && held.Stream != last.Stream && s.isLogArchivedThrough(held.Stream, held.Through) {
+	m.ownSegments = slices.DeleteFunc(slices.Clone(s.history.LogSegments), func(t *archive.Upload) bool { return t.Stream != last.Stream })
+	if held := m.archiver.store.Hold.PinnedPosition(); held != nil && held.Stream != last.Stream && s.isLogArchivedThrough(held.Stream, held.Through) {
 		s.gap = held
 	}
 	m.archiver.recordStageResult(stageAudit, cmp.Or(s.findHealthyUploaders(reports), m.checkArchiveHealth(s.history)))
@@ -116,7 +116,7 @@ func (m *maintenanceWorker) auditBucket(ctx context.Context, v *cluster.View, re
 
 // isLogArchivedThrough reports whether the given log stream has been uploaded at least up to the given time.
 func (s *auditSnapshot) isLogArchivedThrough(stream uint64, through int64) bool {
-	return slices.ContainsFunc(s.history.Tails, func(t *archive.Upload) bool { return t.Stream == stream && t.Through >= through })
+	return slices.ContainsFunc(s.history.LogSegments, func(t *archive.Upload) bool { return t.Stream == stream && t.Through >= through })
 }
 
 // findHealthyUploaders sets s.healthyUploaders from the members' reports. It returns an error if a member writes to a
@@ -124,7 +124,7 @@ func (s *auditSnapshot) isLogArchivedThrough(stream uint64, through int64) bool 
 func (s *auditSnapshot) findHealthyUploaders(reports []memberReport) (err error) {
 	s.healthyUploaders = []uint64{s.self}
 	for i, r := range reports {
-		switch n, last := &s.Nodes[i], s.history.LastTail(s.Nodes[i].UID); {
+		switch n, last := &s.Nodes[i], s.history.LastLogSegment(s.Nodes[i].UID); {
 		case n.Local() || r.Through == 0 || !s.HoldsData(i):
 		case last == nil || last.Through < r.Through:
 			s.bucketIsShared = false
@@ -145,8 +145,8 @@ func (s *auditSnapshot) mayHaveLegacyUploader(reports []memberReport, now int64)
 	// A node that is not idle uploads at least once a minute.
 	const lately = 2 * time.Minute
 	for i, n := range s.Nodes {
-		last := s.history.LastTail(n.UID)
-		if last == nil || !last.MayHaveHoles() || !s.HoldsData(i) {
+		last := s.history.LastLogSegment(n.UID)
+		if last == nil || !last.IsFromLegacyVersion() || !s.HoldsData(i) {
 			continue
 		}
 		answers := i < len(reports) && reports[i].Through != 0
@@ -210,7 +210,7 @@ func (s *auditSnapshot) fullyArchivedLogStreams() (streams, laggingUIDs []uint64
 	for i, n := range s.Nodes {
 		if isLagging[i] {
 			laggingUIDs = append(laggingUIDs, n.UID)
-		} else if last := s.history.LastTail(n.UID); last != nil {
+		} else if last := s.history.LastLogSegment(n.UID); last != nil {
 			streams = append(streams, last.Stream)
 		}
 	}
@@ -237,7 +237,7 @@ type uploadTask struct {
 	// gap is the point at which the archived log broke off, from which an incremental backup must start. pin is the
 	// point since which the store has kept its tombstones for such backups, and is at or before gap. Both are nil
 	// unless the task fills a gap.
-	gap, pin   *store.PinPoint
+	gap, pin   *store.ArchivePosition
 	partitions ring.Set
 }
 
@@ -251,7 +251,7 @@ func (m *maintenanceWorker) uploadNextBackup(ctx context.Context, s *auditSnapsh
 			continue
 		}
 		done, err := m.runUploadTask(ctx, s.Place, c)
-		if c.kind == archive.Patch {
+		if c.kind == archive.IncrementalBackup {
 			m.withIncremental = m.withIncremental.Union(done)
 		} else {
 			m.madeBase = true
@@ -298,7 +298,7 @@ func (m *maintenanceWorker) backfillConditions(s *auditSnapshot) backfillConditi
 	waited := run.Since(cmp.Or(m.behindSince, run.Now()))
 	c := backfillConditions{closing: m.archiver.life.Stopped()}
 	engine := m.archiver.store.Engine().Metrics()
-	c.logStreamBegan = m.archiver.lastLogSegment().Began
+	c.logStreamBegan = m.archiver.lastLogSegment().StreamBegan
 	// A node that shuts down normally leaves backups to the other owners. If its upload buffer overflowed, it must
 	// save the dropped writes itself. It starts with an incremental backup, which stays usable if another owner
 	// uploads a base backup later.
@@ -377,10 +377,10 @@ func (c *backfillConditions) chooseCatchUpAction(s *auditSnapshot, state *partit
 // planUploads returns the uploads to make, most urgent first. It also reports whether all of this node's partitions
 // are fully archived.
 func (m *maintenanceWorker) planUploads(s *auditSnapshot) (_ []uploadTask, isCaughtUp bool) {
-	gapFill := uploadTask{kind: archive.Patch, job: pace.Archive, pin: s.gap, partitions: s.Ring.NewSet()}
-	incremental := uploadTask{kind: archive.Patch, job: pace.Archive, partitions: s.Ring.NewSet()}
-	base := uploadTask{kind: archive.Base, job: pace.Archive, partitions: s.Ring.NewSet()}
-	renewal := uploadTask{kind: archive.Base, job: pace.Routine, partitions: s.Ring.NewSet()}
+	gapFill := uploadTask{kind: archive.IncrementalBackup, job: pace.Archive, pin: s.gap, partitions: s.Ring.NewSet()}
+	incremental := uploadTask{kind: archive.IncrementalBackup, job: pace.Archive, partitions: s.Ring.NewSet()}
+	base := uploadTask{kind: archive.BaseBackup, job: pace.Archive, partitions: s.Ring.NewSet()}
+	renewal := uploadTask{kind: archive.BaseBackup, job: pace.Routine, partitions: s.Ring.NewSet()}
 	statusOf := m.catalog.BackupStatusFunc(s.history, m.archiver.collector.now(), m.archiver.Keep)
 	incomplete := m.archiver.store.Damage.IncompletePartitions()
 	c := m.backfillConditions(s)

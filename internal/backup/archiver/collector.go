@@ -32,7 +32,7 @@ type logBatch struct {
 	// full is set if the batch filled up before it was swapped out, so that later records were dropped.
 	full bool
 	// pinPoint is the point up to which the store may purge tombstones once the batch is uploaded, or nil.
-	pinPoint *store.PinPoint
+	pinPoint *store.ArchivePosition
 }
 
 // A recordCollector copies the node's writes into a batch. While the batch is full it drops records, which leaves a
@@ -94,7 +94,7 @@ func (c *recordCollector) addRecord(r lsm.Record) {
 // the node was ready, when its clock may still have been wrong.
 func (c *recordCollector) nowLocked() int64 {
 	clock := &c.a.store.Clock
-	stamp, _ := clock.StampAndSyncState(c.a.cluster.Ready())
+	stamp, _ := clock.StampForClockSync(c.a.cluster.Ready())
 	c.mu.time = max(c.mu.time, archive.StampMillis(max(stamp, clock.Last())))
 	marks := c.mu.batch.markers
 	for i := len(marks) - 1; i >= 0 && marks[i].Time == 0; i-- {

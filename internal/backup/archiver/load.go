@@ -37,7 +37,7 @@ const (
 func (r *Restorer) Entered(e *topology.Epoch) {
 	if r.Store.Loading.PendingPartitions() != nil {
 		origin, _ := archive.ParseOrigin(e.Origin) // Restorer.load reports a parse error.
-		r.Store.Clock.InheritCeiling(origin.Ceiling)
+		r.Store.Clock.AdvancePastRestoredCluster(origin.Ceiling)
 	}
 	if r.Archiver != nil {
 		r.Archiver.NoteEpochEntered()
@@ -130,7 +130,7 @@ func (r *Restorer) load(ctx context.Context) error {
 		} else {
 			err = l.loadFromArchive(ctx)
 		}
-		if !errs.Is(err, errs.NotReady, errs.Unavailable, errs.Overloaded, errs.NoSpace) {
+		if !errs.IsAny(err, errs.NotReady, errs.Unavailable, errs.Overloaded, errs.NoSpace) {
 			break
 		}
 		r.lastLoadError.Store(new(err))
@@ -220,7 +220,7 @@ func (l *loader) loadFromArchive(ctx context.Context) error {
 	if l.view == nil {
 		catalog, err := l.restorer.Source.Remote.EmptyCatalog().Refresh(ctx)
 		if err == nil {
-			l.view, err = catalog.ViewOfOrigin(l.origin)
+			l.view, err = catalog.ViewAtRestorePoint(l.origin)
 		}
 		if err != nil {
 			return err

@@ -62,9 +62,9 @@ func OpenLocalState(st *store.Store) *LocalState {
 	// The key is absent if the node has never archived, which leaves the zero state.
 	_ = json.Unmarshal(st.Keys.Get(keyLocalState), &l.mu.savedState)
 	// Normalize the path, which versions up to 0.5.0 saved as the user wrote it.
-	l.mu.Directory = filename.Portable(l.mu.Directory)
+	l.mu.Directory = filename.ToPortable(l.mu.Directory)
 	l.update(func(r *savedState) {
-		r.IsBackup = r.IsBackup || st.Self.FromCopy
+		r.IsBackup = r.IsBackup || st.Self.FromBackup
 		if r.Start != 0 && r.Ceiling == 0 {
 			r.Ceiling = max(st.Clock.PreviousRunCeiling(), 1)
 		}
@@ -98,19 +98,19 @@ func (l *LocalState) update(edit func(*savedState)) {
 	l.mu.Unlock()
 	if after != before {
 		text, _ := json.Marshal(after) // Marshaling this struct cannot fail.
-		_ = l.store.Keys.Set(store.BytesSetting(keyLocalState, text))
+		_ = l.store.Keys.Set(store.BytesKeyUpdate(keyLocalState, text))
 	}
 }
 
 // isOlderThan reports whether the data directory was rolled back to a state from before this node uploaded the
 // given log segment.
 func (r savedState) isOlderThan(segment *archive.Upload) bool {
-	switch segment.Start {
+	switch segment.RunID {
 	case 0:
 		// Version 0.4.0 did not record which run wrote a log segment.
 		return false
 	case r.Start:
-		return segment.Reached > r.Ceiling || (segment.Closed && !r.Closing)
+		return segment.DurableStamp > r.Ceiling || (segment.Closed && !r.Closing)
 	}
 	return segment.Through >= r.Since
 }
@@ -145,7 +145,7 @@ func (up *logUploader) detectStaleDirectory(ctx context.Context, last archive.Na
 		if err := up.archiver.store.Hold.Release(); err != nil {
 			return err
 		}
-		up.previousRun = store.ArchivedTail{}
+		up.previousRun = store.ArchivedSegment{}
 		up.archiver.life.Logger.Warn("kvstore: the archive is ahead of this node's directory, which is an older copy; it gets new bases")
 	}
 	now := max(up.archiver.collector.now(), last.Through+1)

@@ -20,12 +20,12 @@ import (
 // incremental backup can start from that point.
 type logUploadProgress struct {
 	stream uint64
-	point  atomic.Pointer[store.PinPoint] // nil until a point is recorded
+	point  atomic.Pointer[store.ArchivePosition] // nil until a point is recorded
 }
 
 // A gapFillingBackup describes a partition's latest incremental backup that filled a gap in the archived log.
 type gapFillingBackup struct {
-	from    *store.PinPoint
+	from    *store.ArchivePosition
 	into    *logUploadProgress
 	through int64 // when the backup finished
 }
@@ -34,13 +34,13 @@ type gapFillingBackup struct {
 // the archived log. The entries are valid only while pin, the point since which the store keeps tombstones for such
 // backups, stays the same.
 type gapFillTracker struct {
-	pin         *store.PinPoint
+	pin         *store.ArchivePosition
 	byPartition map[int]gapFillingBackup
 }
 
 // recordBackup records an incremental backup of the given partitions. pin is the point since which the store keeps
 // tombstones for the archive. If it has moved, the earlier entries are discarded.
-func (bs *gapFillTracker) recordBackup(pin *store.PinPoint, partitions ring.Set, b gapFillingBackup) {
+func (bs *gapFillTracker) recordBackup(pin *store.ArchivePosition, partitions ring.Set, b gapFillingBackup) {
 	if bs.pin != pin {
 		bs.pin = pin
 		bs.byPartition = map[int]gapFillingBackup{}
@@ -51,13 +51,13 @@ func (bs *gapFillTracker) recordBackup(pin *store.PinPoint, partitions ring.Set,
 }
 
 // nextBackupStart returns the point from which the next incremental backup of partition p must start.
-func (bs *gapFillTracker) nextBackupStart(s *auditSnapshot, p int) *store.PinPoint {
+func (bs *gapFillTracker) nextBackupStart(s *auditSnapshot, p int) *store.ArchivePosition {
 	b, isBridged := bs.byPartition[p]
 	if !isBridged || bs.pin != s.gap {
 		return s.gap
 	}
 	end := b.into.point.Load()
-	if end == nil || end.Stream == s.history.LastTail(s.self).Stream {
+	if end == nil || end.Stream == s.history.LastLogSegment(s.self).Stream {
 		return b.from
 	}
 	if !s.isLogArchivedThrough(end.Stream, max(end.Through, b.through)) {
@@ -70,7 +70,7 @@ func (bs *gapFillTracker) nextBackupStart(s *auditSnapshot, p int) *store.PinPoi
 
 // oldestGap returns the earliest unfilled gap in the archived log of the given partitions, and the partitions that
 // have this gap. gap is nil if the set is empty.
-func (bs *gapFillTracker) oldestGap(s *auditSnapshot, partitions ring.Set) (gap *store.PinPoint, behind ring.Set) {
+func (bs *gapFillTracker) oldestGap(s *auditSnapshot, partitions ring.Set) (gap *store.ArchivePosition, behind ring.Set) {
 	behind = s.Ring.NewSet()
 	for p := range partitions.All() {
 		own := bs.nextBackupStart(s, p)

@@ -59,9 +59,9 @@ type logUploader struct {
 	// busy is held during an upload, and guards the fields below.
 	busy run.Semaphore
 	// previousRun is where the log segments of the node's previous run ended.
-	previousRun store.ArchivedTail
+	previousRun store.ArchivedSegment
 	// stream describes the current gapless sequence of log segments, as far as it is uploaded.
-	stream        store.ArchivedTail
+	stream        store.ArchivedSegment
 	lastPlacement uint64
 	sending, free *logBatch
 	// emptySegmentCount is the number of consecutive log segments without changes.
@@ -87,7 +87,7 @@ func (up *logUploader) loop() {
 		case err == nil:
 			retry = minRetryDelay
 			_, _ = run.Wait(ctx, next, up.wake)
-		case errs.Is(err, errs.Incompatible):
+		case errs.IsAny(err, errs.Incompatible):
 			up.archiver.life.Pause(refusedRetryDelay)
 		default:
 			up.archiver.maintenance.auditWanted.Store(true)
@@ -99,7 +99,7 @@ func (up *logUploader) loop() {
 
 // flush uploads everything that the node has logged so far.
 func (up *logUploader) flush(ctx context.Context, when flushMode) error {
-	if err := up.busy.LockBefore(ctx, run.Forever); err != nil {
+	if err := up.busy.LockWithDeadline(ctx, run.Forever); err != nil {
 		return err
 	}
 	defer up.busy.Unlock()
@@ -114,9 +114,9 @@ func (up *logUploader) flush(ctx context.Context, when flushMode) error {
 			return err
 		}
 	}
-	var pinPoint *store.PinPoint
+	var pinPoint *store.ArchivePosition
 	if when == flushAtClose || run.Since(up.pinSampledAt) >= minPinInterval {
-		pinPoint = up.archiver.store.Hold.CapturePoint()
+		pinPoint = up.archiver.store.Hold.CapturePosition()
 		up.pinSampledAt = run.Now()
 	}
 	if when == flushIfDue && !up.isUploadDue() {
@@ -163,7 +163,7 @@ func (up *logUploader) connect(ctx context.Context) error {
 	}
 	// Find this node's newest log segment, to detect a stale data directory or a bucket that has changed since the
 	// last run.
-	last := listing.NewestUpload(func(n archive.Name) bool { return n.Kind == archive.Tail && n.UID == up.archiver.store.Self.UID })
+	last := listing.NewestUpload(func(n archive.Name) bool { return n.Kind == archive.LogSegment && n.UID == up.archiver.store.Self.UID })
 	up.warnIfArchiveVanished(listing, archive.ClusterIDOf(epoch))
 	if err := up.detectStaleDirectory(ctx, last); err != nil {
 		return err
@@ -183,12 +183,12 @@ func (up *logUploader) beginLogStream(b *logBatch) {
 		up.archiver.life.Logger.Warn("kvstore: the bucket has not kept up with the writes; this node makes up for them from its disk",
 			"from", archive.FormatTime(up.stream.Through), "until", archive.FormatTime(b.markers[0].Time))
 	}
-	up.stream = store.ArchivedTail{Stream: stream, Began: b.markers[0].Time}
+	up.stream = store.ArchivedSegment{Stream: stream, Began: b.markers[0].Time}
 	if up.previousRun.Closed {
 		up.stream = up.previousRun
 		b.markers[0].Time = up.previousRun.Through
 	}
-	up.previousRun = store.ArchivedTail{}
+	up.previousRun = store.ArchivedSegment{}
 	up.progress.Store(&logUploadProgress{stream: up.stream.Stream})
 }
 
@@ -201,13 +201,13 @@ func (up *logUploader) uploadBatch(ctx context.Context, closed bool) error {
 	if b.hasUnarchivedChanges() {
 		empty = 0
 	}
-	w := up.archiver.Remote.NewWriter(ctx, up.archiver.newUploadName(archive.Tail, up.stream.Stream, b.markers[0].Time))
+	w := up.archiver.Remote.NewWriter(ctx, up.archiver.newUploadName(archive.LogSegment, up.stream.Stream, b.markers[0].Time))
 	defer w.Abandon()
 	w.Through = b.through
-	w.Header = archive.Header{Began: up.stream.Began, Marks: b.markers, Idle: empty == emptySegmentsUntilIdle && !closed, Closed: closed,
-		Every: up.archiver.Every.Milliseconds(), Keep: up.archiver.Keep.Milliseconds(), Scanned: up.lastBackupEnd.Load(),
+	w.Header = archive.Header{StreamBegan: up.stream.Began, EpochMarkers: b.markers, Idle: empty == emptySegmentsUntilIdle && !closed, Closed: closed,
+		Every: up.archiver.Every.Milliseconds(), Keep: up.archiver.Keep.Milliseconds(), LastBackupEnd: up.lastBackupEnd.Load(),
 		Clock: up.archiver.store.Clock.Last(),
-		Start: up.archiver.store.Self.Actor, Reached: up.archiver.store.Clock.DurableStamp()}
+		RunID: up.archiver.store.Self.Actor, DurableStamp: up.archiver.store.Clock.DurableStamp()}
 	pause := up.archiver.newPacer(ctx)
 	w.Pause = func() error {
 		if up.archiver.collector.isNearUploadSize() {
@@ -267,8 +267,8 @@ func (up *logUploader) uploadNewPlacements(ctx context.Context, b *logBatch) err
 
 // advanceRetentionPin lets compactions purge tombstones up to a point before which all writes are archived. It
 // keeps the old point while a gap in the archived log still awaits an incremental backup.
-func (up *logUploader) advanceRetentionPin(to *store.PinPoint) {
-	old := up.archiver.store.Hold.PinnedPoint()
+func (up *logUploader) advanceRetentionPin(to *store.ArchivePosition) {
+	old := up.archiver.store.Hold.PinnedPosition()
 	switch {
 	case to == nil:
 		return
@@ -283,6 +283,6 @@ func (up *logUploader) advanceRetentionPin(to *store.PinPoint) {
 		return
 	}
 	up.stream.Epoch = to.Epoch
-	to.ArchivedTail = up.stream
+	to.ArchivedSegment = up.stream
 	up.archiver.store.Hold.AdvanceTo(to)
 }

@@ -108,7 +108,7 @@ func (m *maintenanceWorker) loop() {
 			m.requestUploadsFromMembers(ctx, m.archiver.cluster.View(), run.Since(m.auditedAt))
 		}
 		m.takeNewLogSegments()
-		if archive.NextTailsToCompact(m.ownSegments, false, m.archiver.Keep) != nil {
+		if archive.NextSegmentsToCompact(m.ownSegments, false, m.archiver.Keep) != nil {
 			var err error
 			m.ownSegments, err = m.compactLogSegments(ctx, m.ownSegments, false)
 			m.handleCleanupResult(ctx, err)
@@ -132,7 +132,7 @@ func (m *maintenanceWorker) pollForBucketChanges(ctx context.Context) (changed b
 	}
 	foreign := listing.NewestUpload(func(n archive.Name) bool { return n.Cluster != last.Cluster && !m.catalog.HasObject(n) })
 	gone := m.catalog.NewestUpload(func(n archive.Name) bool {
-		return n.Cluster == last.Cluster && n.Kind != archive.Tail && !listing.HasObject(n)
+		return n.Cluster == last.Cluster && n.Kind != archive.LogSegment && !listing.HasObject(n)
 	})
 	isUnlisted := func(t *archive.Upload) bool { return !listing.HasObject(t.Name) }
 	return foreign.Cluster != "" || gone.Cluster != "" || slices.ContainsFunc(m.ownSegments, isUnlisted)
@@ -227,14 +227,14 @@ func (m *maintenanceWorker) pruneAndCompact(ctx context.Context, v *cluster.View
 		return err
 	}
 	ended := map[uint64][]*archive.Upload{}
-	for _, t := range h.Tails {
-		if v.Node(t.UID) == nil || h.LastTail(t.UID).Stream != t.Stream {
+	for _, t := range h.LogSegments {
+		if v.Node(t.UID) == nil || h.LastLogSegment(t.UID).Stream != t.Stream {
 			ended[t.Stream] = append(ended[t.Stream], t)
 		}
 	}
 	if all := m.catalog.Histories; all[len(all)-1] == h && m.catalog.CheckNotForked() == nil {
 		for _, earlier := range all[:len(all)-1] {
-			for _, t := range earlier.Tails {
+			for _, t := range earlier.LogSegments {
 				ended[t.Stream] = append(ended[t.Stream], t)
 			}
 		}
@@ -268,11 +268,11 @@ func (m *maintenanceWorker) takeNewLogSegments() {
 // remain.
 func (m *maintenanceWorker) compactLogSegments(ctx context.Context, segments []*archive.Upload, ended bool) ([]*archive.Upload, error) {
 	for {
-		inputs := archive.NextTailsToCompact(segments, ended, m.archiver.Keep)
+		inputs := archive.NextSegmentsToCompact(segments, ended, m.archiver.Keep)
 		if inputs == nil {
 			return segments, nil
 		}
-		compacted, err := m.archiver.Remote.CompactTails(ctx, inputs, m.archiver.newRandomID(), m.newInterruptiblePacer(ctx, pace.Routine))
+		compacted, err := m.archiver.Remote.CompactLogSegments(ctx, inputs, m.archiver.newRandomID(), m.newInterruptiblePacer(ctx, pace.Routine))
 		if err != nil {
 			return segments, err
 		}
@@ -299,7 +299,7 @@ func (m *maintenanceWorker) newInterruptiblePacer(ctx context.Context, job pace.
 		m.archiver.mu.Lock()
 		waiting := len(m.archiver.mu.newSegments)
 		m.archiver.mu.Unlock()
-		if waiting > archive.TailsPerCompaction {
+		if waiting > archive.SegmentsPerCompaction {
 			return pause(pace.Archive)
 		}
 		return pause(job)

@@ -186,7 +186,7 @@ func (r *Restorer) restorePointFromArchive(ctx context.Context) (o archive.Origi
 	if r.catalog == nil {
 		r.catalog = r.Source.Remote.EmptyCatalog()
 	}
-	catalog, err := r.catalog.RefreshUntilCovered(ctx, r.Source.At, r.Life.Clock)
+	catalog, err := r.catalog.RefreshUntilRestorable(ctx, r.Source.At, r.Life.Clock)
 	if err != nil || (catalog.IsEmpty() && r.Source.IfArchived) {
 		return o, err
 	}
@@ -225,7 +225,7 @@ func (r *Restorer) restorePointFromArchive(ctx context.Context) (o archive.Origi
 // bucket, so the source is listed again before an error is reported.
 func (r *Restorer) checkSourceIsCurrent(ctx context.Context, target *archive.Catalog) error {
 	end := func(c *archive.Catalog) int64 {
-		return c.NewestUpload(func(n archive.Name) bool { return n.Kind == archive.Tail }).Through
+		return c.NewestUpload(func(n archive.Name) bool { return n.Kind == archive.LogSegment }).Through
 	}
 	if end(target) <= end(r.catalog) {
 		return nil
@@ -252,7 +252,7 @@ func (r *Restorer) checkOldClusterStopped(ctx context.Context) error {
 	}
 	h := r.catalog.Histories[len(r.catalog.Histories)-1]
 	isOpen := func(m topology.Member) bool {
-		return m.Weight > 0 && (h.LastTail(m.UID) == nil || !h.LastTail(m.UID).Closed)
+		return m.Weight > 0 && (h.LastLogSegment(m.UID) == nil || !h.LastLogSegment(m.UID).Closed)
 	}
 	if !slices.ContainsFunc(h.Epoch.Members, isOpen) {
 		return nil
@@ -263,7 +263,7 @@ func (r *Restorer) checkOldClusterStopped(ctx context.Context) error {
 		r.choice.Store(&restorePointChoice{err: notReadyError{errors.New("it is checking whether a cluster still writes to the archive")}})
 	}
 	if !wasQuiet && r.Store.Place() == nil {
-		r.Life.Logger.Info("kvstore: watching whether a cluster still writes to the archive", "for", r.catalog.MaxTailInterval())
+		r.Life.Logger.Info("kvstore: watching whether a cluster still writes to the archive", "for", r.catalog.MaxLogUploadInterval())
 	}
 	switch sign, err := r.Cluster.FindRunningMember(ctx, h.Epoch, memberDialTimeout); {
 	case err != nil:
@@ -276,7 +276,7 @@ func (r *Restorer) checkOldClusterStopped(ctx context.Context) error {
 	case wasQuiet:
 		return nil
 	}
-	_ = run.Pause(ctx, r.catalog.MaxTailInterval()-run.Since(began))
+	_ = run.Pause(ctx, r.catalog.MaxLogUploadInterval()-run.Since(began))
 	listing, err := r.Source.Remote.List(ctx)
 	if err != nil {
 		return err
@@ -289,5 +289,5 @@ func (r *Restorer) checkOldClusterStopped(ctx context.Context) error {
 }
 
 func hasNewLogSegments(now, before *archive.Catalog) bool {
-	return now.NewestUpload(func(n archive.Name) bool { return n.Kind == archive.Tail && !before.HasObject(n) }).Cluster != ""
+	return now.NewestUpload(func(n archive.Name) bool { return n.Kind == archive.LogSegment && !before.HasObject(n) }).Cluster != ""
 }

@@ -103,7 +103,7 @@ func (m *maintenanceWorker) uploadPartitions(
 		done.Add(p)
 	}
 	lostData := m.archiver.store.Generation(0) != began || done.Overlaps(m.archiver.store.Damage.IncompletePartitions())
-	if lostData || (c.gap != nil && m.archiver.store.Hold.PinnedPoint() != c.pin) {
+	if lostData || (c.gap != nil && m.archiver.store.Hold.PinnedPosition() != c.pin) {
 		return nil, errInterrupted
 	}
 	s.Through = m.archiver.collector.now()
@@ -116,19 +116,19 @@ func (m *maintenanceWorker) uploadPartitions(
 	return done, nil
 }
 
-func (s *partitionScanner) scanPartition(place *store.Place, p int, gap *store.PinPoint) error {
+func (s *partitionScanner) scanPartition(place *store.Place, p int, gap *store.ArchivePosition) error {
 	horizon := s.store.Horizons.ForPartition(p).Recorded
 	if gap != nil {
 		horizon = gap.Horizons[p]
 	}
 	lo, hi := place.Tokens(p)
-	end := s.store.BeginScan(lo, hi)
+	end := s.store.DetectMovesDuringScan(lo, hi)
 	for lo <= hi {
 		page, err := s.scanPage(lo, hi, horizon)
 		if err != nil {
 			return errs.FromEngine(err)
 		}
-		if s.Kind == archive.Base || s.PendingBytes() >= archive.PageBytes {
+		if s.Kind == archive.BaseBackup || s.PendingBytes() >= archive.PageBytes {
 			err = s.EndPage(page)
 		}
 		if err == nil {
@@ -139,7 +139,7 @@ func (s *partitionScanner) scanPartition(place *store.Place, p int, gap *store.P
 		}
 		lo = page.Hi + 1
 	}
-	if s.Kind == archive.Patch && gap == nil {
+	if s.Kind == archive.IncrementalBackup && gap == nil {
 		// Read the tombstone GC horizon again. If it advanced during the scan, older tombstones may have been
 		// purged, so the backup is complete only above the new value.
 		horizon = max(horizon, s.store.Horizons.ForPartition(p).Recorded)
@@ -151,11 +151,11 @@ func (s *partitionScanner) scanPartition(place *store.Place, p int, gap *store.P
 // scanPage reads up to one page of data, starting at the token lo. It returns the table blocks and the token range
 // that it read.
 func (s *partitionScanner) scanPage(lo, hi, horizon uint64) (page lsm.Blocks, err error) {
-	if s.Kind == archive.Patch {
-		page.Hi, err = s.addRecords(s.store.Engine().ScanAbove(lo, hi, store.HorizonDot(horizon)), horizon, hi)
+	if s.Kind == archive.IncrementalBackup {
+		page.Hi, err = s.addRecords(s.store.Engine().ScanAbove(lo, hi, store.MaxDotAtTimestamp(horizon)), horizon, hi)
 		return page, err
 	}
-	want := lsm.Blocks{Lo: lo, Hi: hi, Floor: store.HorizonDot(math.MaxUint64), Encoded: s.blocks[:0]}
+	want := lsm.Blocks{Lo: lo, Hi: hi, Floor: store.MaxDotAtTimestamp(math.MaxUint64), Encoded: s.blocks[:0]}
 	err = s.store.Engine().Export(want, s.blockBytes, func(got lsm.Blocks, rest iter.Seq2[lsm.Record, error]) (err error) {
 		page = got
 		s.blocks = got.Encoded

@@ -231,7 +231,7 @@ func timeArchivedByQuorum(v *cluster.View, reached []int64) int64 {
 	for p := range v.Ring.Partitions() {
 		var owners uint64
 		for _, i := range v.Ring.Owners(p) {
-			owners += run.Mix(uint64(i))
+			owners += run.MixBits(uint64(i))
 		}
 		if seen[owners] && !v.Moving(p) {
 			continue

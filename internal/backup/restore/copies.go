@@ -35,11 +35,11 @@ func OpenCompleteSet(life *run.Lifecycle, fsys vfs.FS, from []string, before tim
 		return nil, err
 	}
 	if err := store.RemoveAll(fsys, scratchDir); err != nil {
-		return nil, errs.FromOpen(scratchDir, err)
+		return nil, errs.FromOpenError(scratchDir, err)
 	}
 	hints, err := store.OpenOffline(life, store.Config{Dir: scratchDir, FS: fsys}, path.Join(scratchDir, "hints"))
 	if err != nil {
-		return nil, errs.FromOpen(scratchDir, err)
+		return nil, errs.FromOpenError(scratchDir, err)
 	}
 	c := &BackupSet{cleanUp: func() {
 		hints.Close()

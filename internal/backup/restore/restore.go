@@ -55,21 +55,21 @@ func Run(life *run.Lifecycle, cfg store.Config, from []string, o Options) error 
 		return err
 	}
 	if err := vfs.MakeDir(fsys, dir); err != nil {
-		return errs.FromOpen(dir, err)
+		return errs.FromOpenError(dir, err)
 	}
 	lock, err := fsys.Lock(lockName)
 	if err != nil {
-		return errs.FromOpen(dir, err)
+		return errs.FromOpenError(dir, err)
 	}
 	defer lock.Close()
 	defer fsys.Remove(lockName)
 	if err := store.RemoveAll(fsys, work); err != nil {
-		return errs.FromOpen(dir, err)
+		return errs.FromOpenError(dir, err)
 	}
 	defer store.RemoveAll(fsys, work)
 	s, err := store.OpenOffline(life, cfg, work)
 	if err != nil {
-		return errs.FromOpen(dir, err)
+		return errs.FromOpenError(dir, err)
 	}
 	copies := path.Join(work, "sources")
 	err = populateStore(life, fsys, s, from, copies, o)
@@ -77,13 +77,13 @@ func Run(life *run.Lifecycle, cfg store.Config, from []string, o Options) error 
 		return err
 	}
 	if err := cmp.Or(store.RemoveAll(fsys, copies), fsys.SyncDir(work)); err != nil {
-		return errs.FromOpen(dir, err)
+		return errs.FromOpenError(dir, err)
 	}
 	if err := fsys.Rename(work, store.DataDir(dir)); err != nil {
-		return errs.FromOpen(dir, err)
+		return errs.FromOpenError(dir, err)
 	}
 	if err := fsys.SyncDir(dir); err != nil {
-		return errs.FromOpen(dir, errors.Join(err, fsys.Rename(store.DataDir(dir), work)))
+		return errs.FromOpenError(dir, errors.Join(err, fsys.Rename(store.DataDir(dir), work)))
 	}
 	s.Store.SaveIdentity([]*topology.Epoch{s.Store.Place().Epoch})
 	life.Logger.Info("kvstore: restored as a new cluster", "directory", dir, "node", s.Store.Self.ID, "from", from)
@@ -177,7 +177,7 @@ func mergeKey(sources []*cursor, key []byte, p int) (_ lsm.Record, err error) {
 		if !src.horizonValid.Has(p) || src.contents.Horizons[p] == 0 || all.Same(src.record()) {
 			continue
 		}
-		deletes, purged, err := replica.Forgotten(all, src.record(), store.HorizonDot(src.contents.Horizons[p]))
+		deletes, purged, err := replica.Forgotten(all, src.record(), store.MaxDotAtTimestamp(src.contents.Horizons[p]))
 		if purged {
 			all, err = replica.Join(all, deletes)
 		}
@@ -193,7 +193,7 @@ func mergeKey(sources []*cursor, key []byte, p int) (_ lsm.Record, err error) {
 func checkEmpty(fsys vfs.FS, dir string) error {
 	names, err := fsys.List(dir)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return errs.BadDirectory(dir, err)
+		return errs.InvalidDataDir(dir, err)
 	}
 	for _, name := range names {
 		if name != store.UnfinishedDir && name != "lost+found" && !strings.HasPrefix(name, ".") {

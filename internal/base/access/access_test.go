@@ -26,7 +26,7 @@ var (
 	shop = Grant{Name: "shop", Tokens: []string{"secret\n"}, Read: []string{"cart/", "price/"}, Write: []string{"cart/", "log/"}}
 )
 
-func judgeWith(t testing.TB, grants ...Grant) *Judge {
+func judgeWith(t testing.TB, grants ...Grant) *Authorizer {
 	j := NewWithoutGrants()
 	require.NoError(t, j.Set(grants))
 	return j
@@ -167,7 +167,7 @@ func TestFaultsKeepTheGrants(t *testing.T) {
 		c := full.WithToken(here, fmt.Sprint(i))
 		require.Equal(t, i < MaxTokens, c.Admitted())
 	}
-	require.ErrorContains(t, Check([]Grant{many, shop}), "at most 4096 tokens")
+	require.ErrorContains(t, ValidateGrants([]Grant{many, shop}), "at most 4096 tokens")
 }
 
 func TestSumIgnoresOnlyTheOrder(t *testing.T) {

@@ -33,12 +33,12 @@ type auditLog struct {
 
 // Refusals returns the number of refused calls and logins, and how many of those the rate limit kept out of the
 // log.
-func (a *Judge) Refusals() (total, notLogged uint64) {
+func (a *Authorizer) Refusals() (total, notLogged uint64) {
 	return a.audit.refusals.Load(), a.audit.omitted.Load()
 }
 
 // TurnedAway logs that a caller's credentials were missing or wrong.
-func (a *Judge) TurnedAway(from Origin, operation string, authErr error) {
+func (a *Authorizer) TurnedAway(from Origin, operation string, authErr error) {
 	a.audit.logRefusal(from, "(unknown)", operation, authErr)
 }
 

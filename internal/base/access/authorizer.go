@@ -15,7 +15,7 @@ import (
 //
 // A node has no grants until the first Set. After that it rejects anonymous callers even if the set of grants
 // becomes empty, because revoking the last grant must not open the node to everyone.
-type Judge struct {
+type Authorizer struct {
 	audit           auditLog
 	reservedSecrets []string
 	grants          atomic.Pointer[grantIndex] // nil until grants are configured
@@ -30,18 +30,18 @@ type Judge struct {
 
 // New returns an Authorizer that has no grants yet. It will reject any grant whose token equals one of
 // reservedSecrets.
-func New(log *slog.Logger, reservedSecrets ...string) *Judge {
-	j := &Judge{reservedSecrets: reservedSecrets}
+func New(log *slog.Logger, reservedSecrets ...string) *Authorizer {
+	j := &Authorizer{reservedSecrets: reservedSecrets}
 	j.audit.log = log
 	j.mu.changed = make(chan struct{})
 	return j
 }
 
 // NewWithoutGrants returns an Authorizer for a store without access control. It logs nothing.
-func NewWithoutGrants() *Judge { return New(slog.New(slog.DiscardHandler)) }
+func NewWithoutGrants() *Authorizer { return New(slog.New(slog.DiscardHandler)) }
 
 // Set replaces the grants. If they are invalid, it returns a *GrantError and keeps the previous grants.
-func (a *Judge) Set(grants []Grant) error {
+func (a *Authorizer) Set(grants []Grant) error {
 	p, err := newGrantIndex(grants, a.reservedSecrets)
 	if err != nil {
 		a.RefuseChange(err)
@@ -61,14 +61,14 @@ func (a *Judge) Set(grants []Grant) error {
 
 // RefuseChange records why new grants were rejected, until the next successful Set. Any client can read the reason,
 // so it must not quote a token.
-func (a *Judge) RefuseChange(invalidGrantsErr error) {
+func (a *Authorizer) RefuseChange(invalidGrantsErr error) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	a.mu.refusal = invalidGrantsErr
 }
 
 // RefusedChange returns why the last change of the grants was rejected, or "" if it was not.
-func (a *Judge) RefusedChange() (reason string) {
+func (a *Authorizer) RefusedChange() (reason string) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if a.mu.refusal == nil {
@@ -79,17 +79,17 @@ func (a *Judge) RefusedChange() (reason string) {
 
 // Changed returns a channel that the next successful Set closes. To avoid missing a change, call Changed before
 // checking rights.
-func (a *Judge) Changed() <-chan struct{} {
+func (a *Authorizer) Changed() <-chan struct{} {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	return a.mu.changed
 }
 
 // HasGrants reports whether access grants have been configured, even if their list is now empty.
-func (a *Judge) HasGrants() bool { return a.grants.Load() != nil }
+func (a *Authorizer) HasGrants() bool { return a.grants.Load() != nil }
 
 // Sum returns a checksum of the grants, for comparison between nodes. It returns 0 before the first Set.
-func (a *Judge) Sum() (grantsChecksum uint64) {
+func (a *Authorizer) Sum() (grantsChecksum uint64) {
 	if p := a.grants.Load(); p != nil {
 		return p.checksum
 	}
@@ -98,7 +98,7 @@ func (a *Judge) Sum() (grantsChecksum uint64) {
 
 // Tokens returns the access tokens of all grants, for a handshake in which the client proves its token without
 // sending it. The result is nil only before the first Set, and must not be modified.
-func (a *Judge) Tokens() []string {
+func (a *Authorizer) Tokens() []string {
 	if p := a.grants.Load(); p != nil {
 		return p.tokens
 	}
@@ -121,7 +121,7 @@ var (
 
 // Trusted returns a Caller that has presented a credential from the node's or server's options, such as
 // ClientToken. It may access all keys regardless of the grants.
-func (a *Judge) Trusted(from Origin, admin bool) Caller {
+func (a *Authorizer) Trusted(from Origin, admin bool) Caller {
 	c := Caller{authorizer: a, from: from, trusted: true, fallback: tokenRights}
 	if admin {
 		c.fallback = adminTokenRights
@@ -130,14 +130,14 @@ func (a *Judge) Trusted(from Origin, admin bool) Caller {
 }
 
 // WithToken returns a Caller that has the rights of whichever grant currently lists the token.
-func (a *Judge) WithToken(from Origin, token string) Caller {
+func (a *Authorizer) WithToken(from Origin, token string) Caller {
 	return Caller{authorizer: a, from: from, token: hashToken(token)}
 }
 
 // WithoutToken returns a Caller that a server has accepted because of its address or its verified certificate. cert
 // may be nil. The Caller may access all keys while the node has no grants. Afterwards it has the rights granted to
 // the certificate.
-func (a *Judge) WithoutToken(from Origin, cert *x509.Certificate, admin bool) Caller {
+func (a *Authorizer) WithoutToken(from Origin, cert *x509.Certificate, admin bool) Caller {
 	c := Caller{authorizer: a, from: from, fallback: anonymousRights}
 	if admin {
 		c.fallback = anonymousAdminRights

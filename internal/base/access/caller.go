@@ -54,7 +54,7 @@ var ErrRevoked = fmt.Errorf("%w: the node's grants no longer admit this caller; 
 
 // A Caller identifies the sender of a request. It is immutable. The zero Caller has no rights.
 type Caller struct {
-	authorizer *Judge
+	authorizer *Authorizer
 	from       Origin
 	token      tokenDigest
 	// subjects lists the names in the client's certificate, most specific first.
@@ -297,9 +297,9 @@ type monitoringContextKey struct{}
 
 // MarkMonitoringCall returns a context that marks a call as made by monitoring, such as a health check during a
 // metrics scrape. Such a call must not change the state that it inspects.
-func AsObserver(ctx context.Context) context.Context {
+func MarkMonitoringCall(ctx context.Context) context.Context {
 	return context.WithValue(ctx, monitoringContextKey{}, true)
 }
 
-// IsObserver reports whether ctx comes from AsObserver.
-func IsObserver(ctx context.Context) bool { return ctx.Value(monitoringContextKey{}) != nil }
+// IsMonitoringCall reports whether ctx comes from MarkMonitoringCall.
+func IsMonitoringCall(ctx context.Context) bool { return ctx.Value(monitoringContextKey{}) != nil }

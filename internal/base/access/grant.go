@@ -54,7 +54,7 @@ func (f *GrantError) Unwrap() error { return errs.Invalid }
 
 // ValidateGrants returns a *GrantError if the grants are invalid. It also rejects a token that equals one of
 // reservedSecrets, such as the node's admin token.
-func Check(grants []Grant, reservedSecrets ...string) error {
+func ValidateGrants(grants []Grant, reservedSecrets ...string) error {
 	_, err := newGrantIndex(grants, reservedSecrets)
 	return err
 }

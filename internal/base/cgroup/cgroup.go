@@ -9,11 +9,11 @@ import (
 	"strings"
 )
 
-// A Reader returns the contents of the file at an absolute path, or "" if the file cannot be read.
-type Reader func(name string) string
+// A ReadFileFunc returns the contents of the file at an absolute path, or "" if the file cannot be read.
+type ReadFileFunc func(name string) string
 
-// A Limit is a memory limit of a cgroup that contains this process.
-type Limit struct {
+// A MemoryLimit is a memory limit of a cgroup that contains this process.
+type MemoryLimit struct {
 	Bytes  int64
 	dir    string
 	layout *fileLayout
@@ -47,11 +47,11 @@ var (
 	}
 )
 
-// Limits returns the memory limits of the process's cgroups and all their ancestors.
+// MemoryLimits returns the memory limits of the process's cgroups and all their ancestors.
 //
 // It always reads the root cgroup too. Inside a container, the container's cgroup is mounted as the root, whatever
 // path /proc/self/cgroup shows.
-func Limits(read Reader) []Limit {
+func MemoryLimits(read ReadFileFunc) []MemoryLimit {
 	all := slices.Concat(version2.readGroupLimits(read, "/"), version1.readGroupLimits(read, "/"))
 	for line := range strings.Lines(read("/proc/self/cgroup")) {
 		// Each line has the form "ID:controllers:path". The list of controllers is empty in cgroup v2.
@@ -69,12 +69,12 @@ func Limits(read Reader) []Limit {
 
 // UnreclaimableBytes returns the memory used by the cgroup's processes that the kernel cannot free without
 // swapping.
-func (l Limit) UnreclaimableBytes(read Reader) int64 {
+func (l MemoryLimit) UnreclaimableBytes(read ReadFileFunc) int64 {
 	return sumMemoryStats(read, l.dir, l.layout.unreclaimableStats)
 }
 
 // sumMemoryStats returns the sum of the named lines of a group's memory.stat.
-func sumMemoryStats(read Reader, dir string, names []string) (bytes int64) {
+func sumMemoryStats(read ReadFileFunc, dir string, names []string) (bytes int64) {
 	if len(names) == 0 {
 		return 0
 	}
@@ -88,22 +88,22 @@ func sumMemoryStats(read Reader, dir string, names []string) (bytes int64) {
 }
 
 // limitsBelowRoot returns the limits of a cgroup and its ancestors, except the root.
-func (v *fileLayout) limitsBelowRoot(read Reader, group string) (all []Limit) {
+func (v *fileLayout) limitsBelowRoot(read ReadFileFunc, group string) (all []MemoryLimit) {
 	for group = path.Join("/", group); group != "/"; group = path.Dir(group) {
 		all = append(all, v.readGroupLimits(read, group)...)
 	}
 	return all
 }
 
-func (v *fileLayout) readGroupLimits(read Reader, group string) (all []Limit) {
+func (v *fileLayout) readGroupLimits(read ReadFileFunc, group string) (all []MemoryLimit) {
 	dir := path.Join(v.root, group)
 	for _, name := range v.limitFiles {
 		if bytes := parseBytes(read(path.Join(dir, name))); bytes > 0 {
-			all = append(all, Limit{Bytes: bytes, dir: dir, layout: v})
+			all = append(all, MemoryLimit{Bytes: bytes, dir: dir, layout: v})
 		}
 	}
 	if bytes := sumMemoryStats(read, dir, v.inheritedLimitStats); bytes > 0 {
-		all = append(all, Limit{Bytes: bytes, dir: dir, layout: v})
+		all = append(all, MemoryLimit{Bytes: bytes, dir: dir, layout: v})
 	}
 	return all
 }

@@ -47,12 +47,12 @@ func IsText(cursor string) bool { return strings.HasPrefix(cursor, marker) }
 // IsNameInGroup tells apart the two ways in which a user can say where to resume the scan of a key group. It
 // returns true if s is the name of an item in the group, and false if s is a cursor, even a corrupted one. An
 // encoded key of a different group counts as a name, because an index may use keys as names.
-func IsName(s, scannedGroup string) bool {
+func IsNameInGroup(s, scannedGroup string) bool {
 	return s != "" && !IsText(s) && !isMangledGroupKey(s) && !strings.HasPrefix(s, group.Prefix(scannedGroup))
 }
 
 // Decode returns the key that a cursor stands for. It accepts both a raw key and a result of Encode.
-func Key(cursor string) (string, error) {
+func Decode(cursor string) (string, error) {
 	if isMangledGroupKey(cursor) {
 		return "", errs.Invalidf("the cursor is corrupted: JSON or a similar format has replaced its binary bytes; " +
 			"start the scan again without it{, and pass cursors on with the type Cursor or as Cursor.Text|}")
@@ -77,7 +77,7 @@ func isMangledGroupKey(s string) bool {
 
 // CheckKeyInScannedGroup returns an error if a scan's prefix selects a key group, but its cursor's key is outside
 // that group. Resuming the scan from such a key would return either nothing or the whole group again.
-func CheckGroup(key, prefix string) error {
+func CheckKeyInScannedGroup(key, prefix string) error {
 	if key == "" {
 		return nil
 	}

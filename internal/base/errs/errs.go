@@ -72,14 +72,14 @@ func Invalidf(format string, a ...any) error {
 	return wording.Errorf("%w: "+format, append([]any{Invalid}, a...)...)
 }
 
-// Is reports whether err matches any of the targets.
-func Is(err error, targets ...error) bool {
+// IsAny reports whether err matches any of the targets.
+func IsAny(err error, targets ...error) bool {
 	return slices.ContainsFunc(targets, func(t error) bool { return errors.Is(err, t) })
 }
 
 // NotApplied reports whether err guarantees that nothing was stored.
 func NotApplied(err error) bool {
-	return Is(err, NotFound, Invalid, KeyTooLarge, ValueTooLarge, Unavailable, Overloaded, NotReady,
+	return IsAny(err, NotFound, Invalid, KeyTooLarge, ValueTooLarge, Unavailable, Overloaded, NotReady,
 		ClockSkew, TooManySiblings, WrongType, Overflow, NoSpace, ReadOnly, DataLoss, Closed,
 		Locked, Incompatible, Corrupt, JoinRefused, Listen)
 }
@@ -97,7 +97,7 @@ func ToPublic(err error) error {
 		as = Overloaded
 	case errors.Is(err, lsm.ErrCorrupt):
 		as = Corrupt
-	case Is(err, NoAnswer, Superseded, Damaged, NotOwner, Stale, Disconnected, Behind, Down, Older):
+	case IsAny(err, NoAnswer, Superseded, Damaged, NotOwner, Stale, Disconnected, Behind, Down, Older):
 		as = Unavailable
 	default:
 		return err
@@ -107,8 +107,8 @@ func ToPublic(err error) error {
 
 // ToPublicOrPartial converts the error of a read or write so that it always matches a public sentinel error. If it
 // is uncertain whether anything was stored, that sentinel is Partial. A nil error stays nil.
-func ToPublicForKeyCall(err error) error {
-	if !Is(err, Uncertain, Disconnected, NoAnswer) {
+func ToPublicOrPartial(err error) error {
+	if !IsAny(err, Uncertain, Disconnected, NoAnswer) {
 		err = ToPublic(err)
 	}
 	if err == nil || isPublic(err) {
@@ -118,5 +118,5 @@ func ToPublicForKeyCall(err error) error {
 }
 
 func isPublic(err error) bool {
-	return NotApplied(err) || Is(err, Conflict, Partial, Aborted, context.DeadlineExceeded, context.Canceled)
+	return NotApplied(err) || IsAny(err, Conflict, Partial, Aborted, context.DeadlineExceeded, context.Canceled)
 }

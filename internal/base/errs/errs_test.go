@@ -20,15 +20,15 @@ func TestPublic(t *testing.T) {
 		}
 	}
 	for _, err := range all {
-		for _, public := range []error{ToPublic(err), ToPublicForKeyCall(err)} {
+		for _, public := range []error{ToPublic(err), ToPublicOrPartial(err)} {
 			require.True(t, isPublic(public), "%v", err)
 			require.ErrorIs(t, public, err)
 		}
 	}
 	for _, err := range []error{Uncertain, FromEngine(lsm.ErrUncertain), Disconnected, NoAnswer, io.EOF} {
-		require.ErrorIs(t, ToPublicForKeyCall(err), Partial)
-		require.False(t, NotApplied(ToPublicForKeyCall(err)))
+		require.ErrorIs(t, ToPublicOrPartial(err), Partial)
+		require.False(t, NotApplied(ToPublicOrPartial(err)))
 	}
 	require.Equal(t, io.EOF, ToPublic(io.EOF))
-	require.NoError(t, ToPublicForKeyCall(nil))
+	require.NoError(t, ToPublicOrPartial(nil))
 }

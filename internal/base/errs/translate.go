@@ -45,14 +45,14 @@ var translations = []struct {
 	{DataLoss, 0, replica.FaultDataLoss, nil},
 }
 
-// Status returns the code that represents err in an owner's reply. It returns OK for nil and Uncertain for an
+// ToStatus returns the code that represents err in an owner's reply. It returns OK for nil and Uncertain for an
 // unknown error.
-func Status(err error) replica.Status {
+func ToStatus(err error) replica.Status {
 	if err == nil {
 		return replica.OK
 	}
 	for _, row := range translations {
-		if row.status != 0 && (errors.Is(err, row.err) || Is(err, row.engine...)) {
+		if row.status != 0 && (errors.Is(err, row.err) || IsAny(err, row.engine...)) {
 			return row.status
 		}
 	}
@@ -72,8 +72,8 @@ func FromStatus(s replica.Status) error {
 	return errors.New(s.String())
 }
 
-// Fault returns the code that represents err in the reply to a forwarded call. err must not be nil.
-func Fault(err error) replica.Fault {
+// ToFault returns the code that represents err in the reply to a forwarded call. err must not be nil.
+func ToFault(err error) replica.Fault {
 	for _, row := range translations {
 		if row.fault != 0 && errors.Is(err, row.err) {
 			return row.fault
@@ -99,7 +99,7 @@ func FromEngine(err error) error {
 	}
 	for _, row := range translations {
 		switch {
-		case !Is(err, row.engine...):
+		case !IsAny(err, row.engine...):
 		case row.err == Closed:
 			return Closed
 		case row.err == NoSpace:
@@ -136,7 +136,7 @@ func (e noSpaceError) Error() string {
 func (e noSpaceError) Unwrap() []error { return []error{NoSpace, e.error} }
 
 // FromOpenError converts the storage engine's failure to open the data directory dir into an error for users.
-func FromOpen(dir string, err error) error {
+func FromOpenError(dir string, err error) error {
 	switch {
 	case errors.Is(err, lsm.ErrLocked):
 		// The engine's error names only the lock file, so replace it.
@@ -152,18 +152,18 @@ func FromOpen(dir string, err error) error {
 		}
 	}
 	if errors.Is(err, fs.ErrPermission) {
-		return BadDirectory(dir, fmt.Errorf("%w; the user that runs this process must be able to write there", err))
+		return InvalidDataDir(dir, fmt.Errorf("%w; the user that runs this process must be able to write there", err))
 	}
 	return fmt.Errorf("kvstore: open %s: %w", dir, err)
 }
 
-// BadDirectory returns an Invalid error saying that dir cannot be used as the data directory.
-func BadDirectory(dir string, err error) error {
+// InvalidDataDir returns an Invalid error saying that dir cannot be used as the data directory.
+func InvalidDataDir(dir string, err error) error {
 	return Invalidf("%s cannot be the data directory: %w", dir, err)
 }
 
 // FromSendError converts the transport's failure to send a request into Overloaded, Timeout or Down.
-func FromSend(err error) error {
+func FromSendError(err error) error {
 	switch {
 	case errors.Is(err, transport.ErrBusy):
 		return Overloaded
@@ -175,7 +175,7 @@ func FromSend(err error) error {
 
 // FromRPCError converts the transport error of a request to another node into one of this package's errors, if one
 // applies.
-func FromCall(err error) error {
+func FromRPCError(err error) error {
 	var remote *transport.RemoteError
 	switch {
 	case neverSent(err):
@@ -190,9 +190,9 @@ func FromCall(err error) error {
 	return err
 }
 
-// MayHaveActed reports whether the other node may have executed a call that completed with err. It returns false
+// PeerMayHaveExecuted reports whether the other node may have executed a call that completed with err. It returns false
 // only if that node refused the call or the connection never opened.
-func MayHaveActed(err error) bool {
+func PeerMayHaveExecuted(err error) bool {
 	if neverSent(err) {
 		return false
 	}

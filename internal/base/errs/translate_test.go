@@ -21,31 +21,31 @@ func TestRoundTrip(t *testing.T) {
 			want = NotReady // the node that hears it is not closed
 		}
 		if row.status != 0 {
-			require.Equal(t, want, FromStatus(Status(sent)))
+			require.Equal(t, want, FromStatus(ToStatus(sent)))
 		}
 		if row.fault != 0 {
-			require.Equal(t, want, FromFault(Fault(sent)))
+			require.Equal(t, want, FromFault(ToFault(sent)))
 		}
 		for _, err := range row.engine {
 			require.ErrorIs(t, FromEngine(err), row.err)
-			require.Equal(t, row.status, Status(err))
+			require.Equal(t, row.status, ToStatus(err))
 		}
 	}
 }
 
 // TestUnknownErrors: what is not understood never passes for success, or for "nothing stored".
 func TestUnknownErrors(t *testing.T) {
-	require.Equal(t, replica.Uncertain, Status(io.EOF))
-	require.Equal(t, replica.Uncertain, Status(errors.Join(lsm.ErrReadOnly, lsm.ErrUncertain)))
-	require.False(t, NotApplied(FromFault(Fault(io.EOF))))
+	require.Equal(t, replica.Uncertain, ToStatus(io.EOF))
+	require.Equal(t, replica.Uncertain, ToStatus(errors.Join(lsm.ErrReadOnly, lsm.ErrUncertain)))
+	require.False(t, NotApplied(FromFault(ToFault(io.EOF))))
 	require.Error(t, FromStatus(200))
 	require.Error(t, FromFault(200))
-	require.Error(t, FromCall(&transport.RemoteError{Code: uint8(replica.OK)}))
+	require.Error(t, FromRPCError(&transport.RemoteError{Code: uint8(replica.OK)}))
 }
 
 func TestAnInvalidArgumentIsSaidOnce(t *testing.T) {
 	refusal := fmt.Errorf("%w: it is not empty", lsm.ErrInvalid)
 	require.EqualError(t, FromEngine(refusal), "kvstore: invalid argument: it is not empty")
-	require.EqualError(t, FromOpen("dir", refusal), "kvstore: invalid argument: dir: it is not empty")
+	require.EqualError(t, FromOpenError("dir", refusal), "kvstore: invalid argument: dir: it is not empty")
 	require.ErrorIs(t, FromEngine(refusal), lsm.ErrInvalid)
 }

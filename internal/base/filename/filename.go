@@ -19,37 +19,37 @@ import (
 
 // A Syntax is an operating system's way of writing file names. It is a run-time value so that both syntaxes can be
 // tested on any system.
-type Rules int
+type Syntax int
 
 const (
 	// Unix file names need no conversion.
-	Unix Rules = iota
+	Unix Syntax = iota
 	// Windows file names may start with a volume, and may use slashes or backslashes.
 	Windows
 )
 
-// HostRules returns the file name syntax of the running operating system.
-func HostRules() Rules {
+// HostSyntax returns the file name syntax of the running operating system.
+func HostSyntax() Syntax {
 	if runtime.GOOS == "windows" {
 		return Windows
 	}
 	return Unix
 }
 
-// Portable converts a user's file name to slash-separated form, using the syntax of the running operating system.
-func Portable(name string) string { return HostRules().Portable(name) }
+// ToPortable converts a user's file name to slash-separated form, using the syntax of the running operating system.
+func ToPortable(name string) string { return HostSyntax().ToPortable(name) }
 
 // ToPortableAll returns a new slice with each file name converted to slash-separated form.
-func AllPortable(names []string) (portable []string) {
+func ToPortableAll(names []string) (portable []string) {
 	for _, name := range names {
-		portable = append(portable, Portable(name))
+		portable = append(portable, ToPortable(name))
 	}
 	return portable
 }
 
-// Portable converts a user's file name to the slash-separated form that package path expects. A relative name stays
+// ToPortable converts a user's file name to the slash-separated form that package path expects. A relative name stays
 // relative.
-func (s Rules) Portable(name string) string {
+func (s Syntax) ToPortable(name string) string {
 	if s == Unix {
 		return name
 	}
@@ -68,7 +68,7 @@ func (s Rules) Portable(name string) string {
 }
 
 // ToNative converts a slash-separated file name to the form that the operating system expects.
-func (s Rules) Native(name string) string {
+func (s Syntax) ToNative(name string) string {
 	if s == Unix {
 		return name
 	}
@@ -79,7 +79,7 @@ func (s Rules) Native(name string) string {
 }
 
 // Volume returns the drive or network share at the start of name, written with backslashes, or "" if there is none.
-func (s Rules) Volume(name string) string {
+func (s Syntax) Volume(name string) string {
 	if s == Unix {
 		return ""
 	}
@@ -101,7 +101,7 @@ func (s Rules) Volume(name string) string {
 
 // IsVolume reports whether a portable name consists only of a volume. Such a name has no parent directory, whatever
 // path.Dir returns.
-func (s Rules) IsVolume(name string) bool { return name != "" && len(s.Volume(name)) == len(name) }
+func (s Syntax) IsVolume(name string) bool { return name != "" && len(s.Volume(name)) == len(name) }
 
 func isDrive(s string) bool {
 	return len(s) == 2 && s[1] == ':' && (('a' <= s[0] && s[0] <= 'z') || ('A' <= s[0] && s[0] <= 'Z'))

@@ -23,29 +23,29 @@ func TestNamesOfWindows(t *testing.T) {
 		{`..\copies\n1`, `..\copies\n1\x`, `..\copies`},
 		{`N:kv\archive`, `N:kv\archive\x`, `N:kv`},
 	} {
-		name := Windows.Portable(c.given)
-		require.Equal(t, c.below, Windows.Native(path.Join(name, "x")), c.given)
-		require.Equal(t, c.above, Windows.Native(path.Dir(name)), c.given)
-		require.Equal(t, name, Windows.Portable(name), c.given)
+		name := Windows.ToPortable(c.given)
+		require.Equal(t, c.below, Windows.ToNative(path.Join(name, "x")), c.given)
+		require.Equal(t, c.above, Windows.ToNative(path.Dir(name)), c.given)
+		require.Equal(t, name, Windows.ToPortable(name), c.given)
 		require.False(t, Windows.IsVolume(name), c.given)
 	}
 }
 
 func TestVolumesOfWindows(t *testing.T) {
 	for given, root := range map[string]string{`N:\`: `N:\`, `//nas/share`: `\\nas\share\`, `\\nas\share\`: `\\nas\share\`} {
-		name := path.Clean(Windows.Portable(given))
+		name := path.Clean(Windows.ToPortable(given))
 		require.True(t, Windows.IsVolume(name), given)
-		require.Equal(t, root, Windows.Native(name), given)
+		require.Equal(t, root, Windows.ToNative(name), given)
 	}
-	require.Equal(t, `N:.\x`, Windows.Native(path.Join(Windows.Portable("N:"), "x")), "a bare drive is its working directory")
-	require.Empty(t, Windows.Portable(""))
+	require.Equal(t, `N:.\x`, Windows.ToNative(path.Join(Windows.ToPortable("N:"), "x")), "a bare drive is its working directory")
+	require.Empty(t, Windows.ToPortable(""))
 	require.False(t, Windows.IsVolume(""))
 }
 
 func TestNamesOfUnixStay(t *testing.T) {
 	for _, name := range []string{"", "N:", `a\b`, "//a/b", "/a/../b/"} {
-		require.Equal(t, name, Unix.Portable(name))
-		require.Equal(t, name, Unix.Native(name))
+		require.Equal(t, name, Unix.ToPortable(name))
+		require.Equal(t, name, Unix.ToNative(name))
 		require.False(t, Unix.IsVolume(name))
 	}
 }

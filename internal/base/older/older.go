@@ -8,8 +8,8 @@ import "example.com/kvstore/internal/bridge"
 // clusters as that release did. Unlike the release, it still opens a directory in a later format.
 //
 // Restarting the node without this setting simulates an upgrade.
-func UpToFormat(options any, format int) { bridge.OptionsOf(options).UpToFormat(format) }
+func LimitDataFormat(options any, format int) { bridge.OptionsOf(options).UpToFormat(format) }
 
 // BeforeFormat3 makes a node imitate v0.2.0, the last release before data format 3 added Paxos. Like that release,
 // the node bootstraps clusters in format 1.
-func BeforeFormat3(options any) { UpToFormat(options, 2) }
+func BeforeFormat3(options any) { LimitDataFormat(options, 2) }

@@ -10,16 +10,16 @@ import (
 // NewQueuedLogger returns a logger that passes its lines to l through a queue, so that a slow handler cannot block
 // the node. If l is already queued it is returned unchanged, so that all parts of a process share one queue and one
 // count of dropped lines.
-func Logger(l *slog.Logger) (*slog.Logger, *Outlet) {
+func NewQueuedLogger(l *slog.Logger) (*slog.Logger, *CallbackQueue) {
 	if h, ok := l.Handler().(queueingHandler); ok {
-		return l, &h.log.Outlet
+		return l, &h.log.CallbackQueue
 	}
 	h := queueingHandler{recoveringHandler{l.Handler()}, new(logQueue)}
-	return slog.New(h), &h.log.Outlet
+	return slog.New(h), &h.log.CallbackQueue
 }
 
 type logQueue struct {
-	Outlet
+	CallbackQueue
 	// dropsReported is the number of dropped log lines that have already been mentioned in a warning. Only the
 	// queue's goroutine uses it.
 	dropsReported uint64

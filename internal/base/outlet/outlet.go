@@ -20,7 +20,7 @@ const (
 
 // A CallbackQueue is a bounded queue that runs callbacks one at a time, in order. It has a goroutine only while it
 // is not empty. The zero value is ready to use.
-type Outlet struct {
+type CallbackQueue struct {
 	dropped atomic.Uint64
 
 	mu struct {
@@ -39,7 +39,7 @@ type queuedCallback struct {
 
 // Send queues the callback deliver, or drops it if the queue is full. It waits up to sendTimeout for the callback
 // to finish.
-func (q *Outlet) Send(deliver func()) {
+func (q *CallbackQueue) Send(deliver func()) {
 	it := queuedCallback{deliver, make(chan struct{})}
 	q.mu.Lock()
 	before := len(q.mu.waiting)
@@ -64,7 +64,7 @@ func (q *Outlet) Send(deliver func()) {
 }
 
 // runUntilEmpty runs the given callback and the following ones until the queue is empty.
-func (q *Outlet) runUntilEmpty(it queuedCallback) {
+func (q *CallbackQueue) runUntilEmpty(it queuedCallback) {
 	more := true
 	defer func() {
 		if !more {
@@ -84,7 +84,7 @@ func (q *Outlet) runUntilEmpty(it queuedCallback) {
 }
 
 // finishCallback removes the completed callback from the queue and returns the next one, if any.
-func (q *Outlet) finishCallback(first queuedCallback) (next queuedCallback, more bool) {
+func (q *CallbackQueue) finishCallback(first queuedCallback) (next queuedCallback, more bool) {
 	defer close(first.done)
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -98,7 +98,7 @@ func (q *Outlet) finishCallback(first queuedCallback) (next queuedCallback, more
 }
 
 // Flush waits up to flushTimeout for the queued callbacks to finish. Any that remain stay queued.
-func (q *Outlet) Flush() {
+func (q *CallbackQueue) Flush() {
 	var last queuedCallback
 	q.mu.Lock()
 	if n := len(q.mu.waiting); n > 0 {
@@ -111,7 +111,7 @@ func (q *Outlet) Flush() {
 }
 
 // Dropped returns the number of callbacks that failed, or were discarded because the queue was full.
-func (q *Outlet) Dropped() uint64 { return q.dropped.Load() }
+func (q *CallbackQueue) Dropped() uint64 { return q.dropped.Load() }
 
 func waitForClose(done <-chan struct{}, timeout time.Duration) bool {
 	timer := time.NewTimer(timeout)

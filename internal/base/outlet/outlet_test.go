@@ -27,15 +27,15 @@ func (r *reader) Write(b []byte) (int, error) {
 	return len(b), nil
 }
 
-func (r *reader) logger() (*slog.Logger, *Outlet) {
-	return Logger(slog.New(slog.NewTextHandler(r, nil)))
+func (r *reader) logger() (*slog.Logger, *CallbackQueue) {
+	return NewQueuedLogger(slog.New(slog.NewTextHandler(r, nil)))
 }
 
 func TestAHealthyReaderHasEachLineAtOnce(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := &reader{before: func() error { time.Sleep(time.Millisecond); return nil }}
 		log, o := r.logger()
-		again, same := Logger(log.With("a", 1))
+		again, same := NewQueuedLogger(log.With("a", 1))
 		require.Same(t, o, same)
 		for i := range 2 * maxWaiting {
 			again.Info(fmt.Sprint(i))

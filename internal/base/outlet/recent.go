@@ -9,22 +9,22 @@ import (
 
 // MaxRecentLines is how many warnings and errors a RecentLog keeps, and separately how many other lines. With
 // separate limits, the many informational lines of a starting cluster cannot evict a warning.
-const JournalLines = 50
+const MaxRecentLines = 50
 
-// A Journal keeps the most recent log lines of level Info and above in memory, even if the logger discards them.
+// A RecentLog keeps the most recent log lines of level Info and above in memory, even if the logger discards them.
 // The zero value is ready to use.
-type Journal struct {
+type RecentLog struct {
 	mu    sync.Mutex
 	lines []slog.Record // the oldest first
 }
 
 // WrapLogger returns a logger that writes to l and also records its lines in the RecentLog.
-func (j *Journal) WrapLogger(l *slog.Logger) *slog.Logger {
+func (j *RecentLog) WrapLogger(l *slog.Logger) *slog.Logger {
 	return slog.New(recentLogHandler{next: l.Handler(), recent: j})
 }
 
 // Recent returns a copy of the retained log lines, oldest first.
-func (j *Journal) Recent() []slog.Record {
+func (j *RecentLog) Recent() []slog.Record {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	lines := make([]slog.Record, len(j.lines))
@@ -34,7 +34,7 @@ func (j *Journal) Recent() []slog.Record {
 	return lines
 }
 
-func (j *Journal) add(r slog.Record) {
+func (j *RecentLog) add(r slog.Record) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	j.lines = append(j.lines, r)
@@ -43,7 +43,7 @@ func (j *Journal) add(r slog.Record) {
 		if isWarningOrError(line) == isWarningOrError(r) {
 			alike++
 		}
-		if alike > JournalLines {
+		if alike > MaxRecentLines {
 			j.lines = slices.Delete(j.lines, i, i+1)
 			return
 		}
@@ -55,7 +55,7 @@ func isWarningOrError(r slog.Record) bool { return r.Level >= slog.LevelWarn }
 // A recentLogHandler copies log lines to a RecentLog and passes them on to the next handler.
 type recentLogHandler struct {
 	next   slog.Handler
-	recent *Journal
+	recent *RecentLog
 	attrs  []slog.Attr
 }
 

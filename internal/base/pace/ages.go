@@ -11,10 +11,10 @@ const inactivityTimeout = 10 * time.Second
 // of a transfer compute the same age without communicating.
 //
 // The zero value has no backlogs. BacklogAges is not safe for concurrent use.
-type DebtLedger [numJobs]struct{ since, until time.Time }
+type BacklogAges [numJobs]struct{ since, until time.Time }
 
 // NoteWork records that the job is active, and returns the age of its outstanding work.
-func (l *DebtLedger) NoteWork(now time.Time, job Job) time.Duration {
+func (l *BacklogAges) NoteWork(now time.Time, job Job) time.Duration {
 	if now.After(l[job].until) {
 		l[job].since = now
 	}
@@ -22,8 +22,8 @@ func (l *DebtLedger) NoteWork(now time.Time, job Job) time.Duration {
 	return max(now.Sub(l[job].since), 0)
 }
 
-// NoteDebtAge records that the job is active, and that its outstanding work has at least the given age.
-func (l *DebtLedger) NoteDebtAge(now time.Time, job Job, age time.Duration) {
+// RaiseAge records that the job is active, and that its outstanding work has at least the given age.
+func (l *BacklogAges) RaiseAge(now time.Time, job Job, age time.Duration) {
 	l[job].since = now.Add(-max(age, l.NoteWork(now, job)))
 }
 
@@ -31,11 +31,11 @@ func (l *DebtLedger) NoteDebtAge(now time.Time, job Job, age time.Duration) {
 //
 // The pause is proportional to the work, and so can be very long on a slow disk. A job may run faster once its
 // backlog is overdue, so the pause ends at that time, provided that it is long enough for the faster rate.
-func (l *DebtLedger) SchedulePause(now time.Time, job Job, g Grant, worked time.Duration) time.Duration {
+func (l *BacklogAges) SchedulePause(now time.Time, job Job, g RateLimit, worked time.Duration) time.Duration {
 	pause := g.PauseAfter(worked)
 	if policy := jobPolicies[job]; policy.overdueShare > 0 {
 		untilOverdue := policy.deadline - l.NoteWork(now, job)
-		pause = min(pause, max(untilOverdue, Grant{Share: policy.overdueShare}.PauseAfter(worked)))
+		pause = min(pause, max(untilOverdue, RateLimit{Share: policy.overdueShare}.PauseAfter(worked)))
 	}
 	l.NotePause(now.Add(pause), job)
 	return pause
@@ -43,7 +43,7 @@ func (l *DebtLedger) SchedulePause(now time.Time, job Job, g Grant, worked time.
 
 // NotePause records that the job was told to pause until the given time, so that the pause does not count as
 // inactivity.
-func (l *DebtLedger) NotePause(until time.Time, job Job) {
+func (l *BacklogAges) NotePause(until time.Time, job Job) {
 	if end := until.Add(inactivityTimeout); end.After(l[job].until) {
 		l[job].until = end
 	}

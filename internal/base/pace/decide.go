@@ -82,19 +82,19 @@ type Load struct {
 // IsCPUSaturated reports whether almost no CPU is idle. It returns false if CPU usage is unknown.
 func (l Load) IsCPUSaturated() bool { return l.IdleCores < idleCoreReserve*l.Cores }
 
-// A Grant specifies how fast a background job may run.
-type Grant struct {
+// A RateLimit specifies how fast a background job may run.
+type RateLimit struct {
 	// Share is the fraction of time for which the job may work, above 0 and at most 1.
 	Share float64
 	// LogRate is the number of bytes per second that the job may write to the WAL.
 	LogRate int64
 }
 
-// Decide returns how fast a job may run. The job gets the capacity that the application leaves unused, or a minimum
+// RateLimitFor returns how fast a job may run. The job gets the capacity that the application leaves unused, or a minimum
 // that grows with the age of its outstanding work, whichever is more.
-func Decide(l Load, job Job, backlogAge time.Duration) Grant {
+func RateLimitFor(l Load, job Job, backlogAge time.Duration) RateLimit {
 	if !l.HasActiveCallers {
-		return Grant{Share: 1, LogRate: l.SpareLogRate}
+		return RateLimit{Share: 1, LogRate: l.SpareLogRate}
 	}
 	urgency := jobPolicies[job].overdueShare
 	if backlogAge < jobPolicies[job].deadline {
@@ -102,19 +102,19 @@ func Decide(l Load, job Job, backlogAge time.Duration) Grant {
 	}
 	diskHeadroom := max(1-float64(l.WriteDelay)/float64(maxWriteDelay), 0)
 	leftOver := min(idleFactor*(l.IdleCores-idleCoreReserve*l.Cores), 1) * diskHeadroom
-	return Grant{
+	return RateLimit{
 		Share:   max(leftOver, urgency, minShare),
 		LogRate: max(l.SpareLogRate, int64(urgency*diskHeadroom*catchUpFactor*float64(l.CallerWriteRate))),
 	}
 }
 
 // PauseAfter returns how long a job must pause to stay within its share after working for the given time.
-func (g Grant) PauseAfter(worked time.Duration) time.Duration {
+func (g RateLimit) PauseAfter(worked time.Duration) time.Duration {
 	return time.Duration(float64(worked) * (1/g.Share - 1))
 }
 
 // MessageSize scales fullSize down according to the job's share of time. An application call may have to wait while
 // one message is processed, so messages are smaller on a busy node.
-func (g Grant) MessageSize(fullSize int) int {
+func (g RateLimit) MessageSize(fullSize int) int {
 	return int(float64(fullSize) * max(g.Share, minMessageFraction))
 }

@@ -39,9 +39,9 @@ func TestShareOfTheTime(t *testing.T) {
 	} {
 		for cores, want := range map[float64]float64{2: c.of2, 64: c.ofMany} {
 			l := Load{HasActiveCallers: true, Cores: cores, IdleCores: c.idle * cores, WriteDelay: c.delay}
-			assert.InDelta(t, want, Decide(l, c.job, c.age).Share, 1e-9, "%s, %v cores", c.name, cores)
+			assert.InDelta(t, want, RateLimitFor(l, c.job, c.age).Share, 1e-9, "%s, %v cores", c.name, cores)
 			l.HasActiveCallers = false
-			assert.EqualValues(t, 1, Decide(l, c.job, c.age).Share, "%s, without callers", c.name)
+			assert.EqualValues(t, 1, RateLimitFor(l, c.job, c.age).Share, "%s, without callers", c.name)
 		}
 	}
 }
@@ -64,7 +64,7 @@ func TestShareOfTheLog(t *testing.T) {
 		{"routine work takes only what is spare", Routine, time.Hour, 0, 100, 100},
 	} {
 		l := Load{HasActiveCallers: true, WriteDelay: c.delay, CallerWriteRate: written, SpareLogRate: c.spare}
-		assert.InDelta(t, c.want, Decide(l, c.job, c.age).LogRate, 1, c.name)
+		assert.InDelta(t, c.want, RateLimitFor(l, c.job, c.age).LogRate, 1, c.name)
 	}
 }
 
@@ -75,7 +75,7 @@ func TestJobsShareIdleCores(t *testing.T) {
 			const left = 0.5 // cores, beyond the reserve
 			l, used := Load{HasActiveCallers: true, Cores: cores}, 0.0
 			for range 200 {
-				used = running * Decide(l, Routine, 0).Share
+				used = running * RateLimitFor(l, Routine, 0).Share
 				l.IdleCores += (idleCoreReserve*cores + left - used - l.IdleCores) / 8
 			}
 			require.Greater(t, used, 0.6*left, "%v jobs, %v cores", running, cores)
@@ -85,8 +85,8 @@ func TestJobsShareIdleCores(t *testing.T) {
 }
 
 func TestGrant(t *testing.T) {
-	require.Zero(t, Grant{Share: 1}.PauseAfter(time.Second))
-	require.Equal(t, 15*time.Second, Grant{Share: minShare}.PauseAfter(time.Second))
-	require.Equal(t, 400, Grant{Share: 0.5}.MessageSize(800))
-	require.Equal(t, 100, Grant{Share: minShare}.MessageSize(800))
+	require.Zero(t, RateLimit{Share: 1}.PauseAfter(time.Second))
+	require.Equal(t, 15*time.Second, RateLimit{Share: minShare}.PauseAfter(time.Second))
+	require.Equal(t, 400, RateLimit{Share: 0.5}.MessageSize(800))
+	require.Equal(t, 100, RateLimit{Share: minShare}.MessageSize(800))
 }

@@ -57,7 +57,7 @@ func (d *ReadLimiter) NoteRead(now time.Time, took time.Duration, concurrent int
 	// A slow read starts a check for disk congestion, unless one is running. A running check is restarted if it
 	// began before this read and has seen no queued reads, because an unrelated outlier must have triggered it.
 	unrelated := d.check.queuedReads == 0 && now.Add(-took).After(d.check.from)
-	if queued && (!d.IsChecking() || unrelated) {
+	if queued && (!d.IsCheckingCongestion() || unrelated) {
 		d.check = congestionCheck{from: now, minConcurrent: concurrent}
 		if limit == 0 {
 			// Delay the start of the check. After a single disk stall, all blocked reads finish together, which
@@ -66,7 +66,7 @@ func (d *ReadLimiter) NoteRead(now time.Time, took time.Duration, concurrent int
 		}
 	}
 	sustained := false
-	if d.IsChecking() {
+	if d.IsCheckingCongestion() {
 		d.check.addRead(now, took, concurrent, queued)
 		sustained = d.check.isMostlyQueued()
 	}
@@ -86,9 +86,9 @@ func (d *ReadLimiter) NoteRead(now time.Time, took time.Duration, concurrent int
 	}
 }
 
-// IsChecking reports whether the limiter is observing reads to decide whether a recent slow read was caused by
+// IsCheckingCongestion reports whether the limiter is observing reads to decide whether a recent slow read was caused by
 // queueing.
-func (d *ReadLimiter) IsChecking() bool { return !d.check.from.IsZero() }
+func (d *ReadLimiter) IsCheckingCongestion() bool { return !d.check.from.IsZero() }
 
 // IsSlowRead reports whether a read with the given latency may have queued at the disk. Callers may skip
 // ReadLimiter.NoteRead for faster reads, unless the limiter has a limit in force or is checking for congestion.

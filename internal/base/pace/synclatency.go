@@ -18,7 +18,7 @@ const (
 // each faster write.
 //
 // The zero value is ready to use. A SyncLatency is safe for concurrent use.
-type SyncTime struct {
+type SyncLatency struct {
 	recent atomic.Int64
 	mu     struct {
 		sync.Mutex
@@ -30,35 +30,35 @@ type SyncTime struct {
 
 // NoteWrite records the latency of a write. It ignores a write that overlaps the last recorded write, because a
 // single stall delays both.
-func (s *SyncTime) NoteWrite(began, ended time.Time) {
+func (s *SyncLatency) NoteWrite(began, ended time.Time) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if began.Before(s.mu.ended) {
 		return
 	}
 	took := ended.Sub(began)
-	recent := s.EstimateWrites(1)
+	recent := s.EstimateDuration(1)
 	s.recent.Store(int64(max(min(took, 4*s.mu.took, maxSyncSample), recent-recent/4)))
 	s.mu.ended = ended
 	s.mu.took = took
 }
 
-// EstimateWrites returns the expected duration of the given number of consecutive synced writes.
-func (s *SyncTime) EstimateWrites(writes int) time.Duration {
+// EstimateDuration returns the expected duration of the given number of consecutive synced writes.
+func (s *SyncLatency) EstimateDuration(writes int) time.Duration {
 	return time.Duration(int64(writes) * s.recent.Load())
 }
 
 // ScaleTimeout multiplies a timeout by the factor by which the sync latency exceeds maxNormalSync. It never
 // shortens the timeout.
-func (s *SyncTime) ScaleTimeout(wait time.Duration) time.Duration {
+func (s *SyncLatency) ScaleTimeout(wait time.Duration) time.Duration {
 	return time.Duration(float64(wait) * s.slowdownFactor())
 }
 
 // IsSlow reports whether syncs are so slow that ScaleTimeout extends timeouts.
-func (s *SyncTime) IsSlow() bool { return s.EstimateWrites(1) > maxNormalSync }
+func (s *SyncLatency) IsSlow() bool { return s.EstimateDuration(1) > maxNormalSync }
 
-func (s *SyncTime) slowdownFactor() float64 {
-	return max(float64(s.EstimateWrites(1))/float64(maxNormalSync), 1)
+func (s *SyncLatency) slowdownFactor() float64 {
+	return max(float64(s.EstimateDuration(1))/float64(maxNormalSync), 1)
 }
 
 // A DiskClock is a clock that runs slower while disk syncs are slow, which extends every timeout that is measured
@@ -71,7 +71,7 @@ type DiskClock struct {
 }
 
 // Advance accounts for the real time that has passed since the previous call, and returns the clock's reading.
-func (c *DiskClock) Advance(now time.Time, syncs *SyncTime) time.Time {
+func (c *DiskClock) Advance(now time.Time, syncs *SyncLatency) time.Time {
 	if !c.lastReadAt.IsZero() {
 		c.behind += time.Duration(float64(now.Sub(c.lastReadAt)) * (1 - 1/syncs.slowdownFactor()))
 	}

@@ -8,24 +8,24 @@ import (
 )
 
 // noteWrites has writes follow each other.
-func noteWrites(s *SyncTime, times ...time.Duration) {
+func noteWrites(s *SyncLatency, times ...time.Duration) {
 	for _, took := range times {
 		s.NoteWrite(s.mu.ended, s.mu.ended.Add(took))
 	}
 }
 
 func TestSyncTimeFollowsASlowDisk(t *testing.T) {
-	var s SyncTime
+	var s SyncLatency
 	noteWrites(&s, time.Millisecond, 4*time.Second, 4*time.Second)
 	require.Equal(t, 16*time.Second, s.ScaleTimeout(time.Second))
 	noteWrites(&s, time.Millisecond)
-	require.Equal(t, 6*time.Second, s.EstimateWrites(2))
+	require.Equal(t, 6*time.Second, s.EstimateDuration(2))
 	noteWrites(&s, time.Hour, time.Hour)
-	require.Equal(t, maxSyncSample, s.EstimateWrites(1))
+	require.Equal(t, maxSyncSample, s.EstimateDuration(1))
 }
 
 func TestSyncTimeIgnoresOneStall(t *testing.T) {
-	var s SyncTime
+	var s SyncLatency
 	noteWrites(&s, time.Millisecond)
 	began := s.mu.ended
 	for range 3 {
@@ -37,7 +37,7 @@ func TestSyncTimeIgnoresOneStall(t *testing.T) {
 }
 
 func TestDiskClockRunsSlowerOnlyOnASlowDisk(t *testing.T) {
-	var s SyncTime
+	var s SyncLatency
 	var c DiskClock
 	start := time.Unix(1e9, 0)
 	after := func(d time.Duration) time.Duration { return c.Advance(start.Add(d), &s).Sub(start) }

@@ -10,24 +10,24 @@ const (
 	headLines = 3
 )
 
-// Word prefetches the cache line at p for reading.
-func Word[T any](p *T) { line(unsafe.Pointer(p)) }
+// ForRead prefetches the cache line at p for reading.
+func ForRead[T any](p *T) { line(unsafe.Pointer(p)) }
 
-// Head prefetches the first few cache lines of b for reading.
-func Head(b []byte) {
+// FirstCacheLines prefetches the first few cache lines of b for reading.
+func FirstCacheLines(b []byte) {
 	for i := 0; i < min(len(b), headLines*lineBytes); i += lineBytes {
-		Word(&b[i])
+		ForRead(&b[i])
 	}
 }
 
 // ForWrite prefetches the cache line at p for writing. Without it, the cache miss of a write to p would stall the
 // next lock or atomic operation.
-func ToWrite[T any](p *T) { lineToWrite(unsafe.Pointer(p)) }
+func ForWrite[T any](p *T) { lineToWrite(unsafe.Pointer(p)) }
 
-// ToAppend prefetches the first few cache lines that appending n bytes to b will write, within b's capacity.
-func ToAppend(b []byte, n int) {
+// ForAppend prefetches the first few cache lines that appending n bytes to b will write, within b's capacity.
+func ForAppend(b []byte, n int) {
 	spare := b[len(b):cap(b)]
 	for i := lineBytes - 1; i < min(len(spare), n+lineBytes, (headLines+1)*lineBytes); i += lineBytes {
-		ToWrite(&spare[i])
+		ForWrite(&spare[i])
 	}
 }

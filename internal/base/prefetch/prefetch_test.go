@@ -9,12 +9,12 @@ func TestAnySizeIsSafe(t *testing.T) {
 	memory := bytes.Repeat([]byte{7}, 5*lineBytes)
 	for room := range len(memory) {
 		for used := range room + 1 {
-			Head(memory[:used:room])
-			ToAppend(memory[:used:room], 2*used)
+			FirstCacheLines(memory[:used:room])
+			ForAppend(memory[:used:room], 2*used)
 		}
 	}
-	ToAppend(nil, 1)
-	ToWrite[int](nil)
+	ForAppend(nil, 1)
+	ForWrite[int](nil)
 	if bytes.Count(memory, []byte{7}) != len(memory) {
 		t.Error("a prefetch has changed memory")
 	}

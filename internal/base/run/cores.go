@@ -15,9 +15,9 @@ import (
 // systemFiles is the root file system, for reading /proc and /sys on Linux.
 var systemFiles = os.DirFS("/")
 
-// Cores returns how many cores the process can keep busy, which may be a fraction. GOMAXPROCS alone is not
+// AvailableCores returns how many cores the process can keep busy, which may be a fraction. GOMAXPROCS alone is not
 // accurate: Go rounds a container's limit up, to at least two, and users may set any value.
-func Cores() float64 {
+func AvailableCores() float64 {
 	return min(float64(runtime.GOMAXPROCS(0)), coresAllowed(systemFiles, runtime.NumCPU()))
 }
 

@@ -42,7 +42,7 @@ type cpuSample struct {
 func NewIdleMeter() *IdleMeter {
 	return newIdleMeter(func() cpuSample {
 		used, _ := CPUTime()
-		return cpuSample{at: Now(), cores: Cores(), used: used, idle: idleTime(systemFiles)}
+		return cpuSample{at: Now(), cores: AvailableCores(), used: used, idle: idleTime(systemFiles)}
 	})
 }
 

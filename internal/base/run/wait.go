@@ -125,8 +125,8 @@ func NewSemaphore(n int) Semaphore {
 // Lock blocks until it acquires a slot.
 func (s Semaphore) Lock() { <-s }
 
-// LockBefore is like Lock, but fails if ctx ends or the deadline passes first.
-func (s Semaphore) LockBefore(ctx context.Context, deadline time.Time) error {
+// LockWithDeadline is like Lock, but fails if ctx ends or the deadline passes first.
+func (s Semaphore) LockWithDeadline(ctx context.Context, deadline time.Time) error {
 	_, err := Wait(ctx, deadline, s)
 	return err
 }

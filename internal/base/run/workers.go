@@ -37,7 +37,7 @@ func (w *Workers) Run(fn func()) bool { return w.tryStart(w.slots, fn) }
 
 // RunMostlyIdle is like Run, for a request that will spend most of its time blocked, for example until a membership
 // change arrives. Small requests count against a separate, higher limit first.
-func (w *Workers) RunWaiting(requestBytes int, fn func()) bool {
+func (w *Workers) RunMostlyIdle(requestBytes int, fn func()) bool {
 	return (requestBytes <= maxIdleRequestBytes && w.tryStart(w.idleSlots, fn)) || w.Run(fn)
 }
 

@@ -25,7 +25,7 @@ const (
 // notice when the load is gone.
 //
 // The zero value is ready to use and is safe for concurrent use. In simulated time it always yields.
-type Courtesy struct {
+type AdaptiveYielder struct {
 	// credit is a token bucket, in nanoseconds. Each yield adds maxMeanYieldTime and subtracts its own duration,
 	// and yielding is suspended when the bucket runs out. Losing a concurrent update is harmless.
 	credit atomic.Int64
@@ -34,10 +34,10 @@ type Courtesy struct {
 }
 
 // Yield lets other goroutines run, unless recent yields took too long.
-func (y *Courtesy) Yield() { y.Offer(runtime.Gosched) }
+func (y *AdaptiveYielder) Yield() { y.Offer(runtime.Gosched) }
 
 // Offer is like Yield, but calls the given function instead of runtime.Gosched.
-func (y *Courtesy) Offer(yield func()) {
+func (y *AdaptiveYielder) Offer(yield func()) {
 	began := Now()
 	if until := y.backoffUntil.Load(); until != nil && began.Before(*until) {
 		return

@@ -11,7 +11,7 @@ import (
 func TestCourtesy(t *testing.T) {
 	const offers, work = 10_000, time.Millisecond
 	// offer does some work before each offer. The nth yield lasts for takes(n).
-	offer := func(c *Courtesy, takes func(n int) time.Duration) (yields int, lost time.Duration) {
+	offer := func(c *AdaptiveYielder, takes func(n int) time.Duration) (yields int, lost time.Duration) {
 		for range offers {
 			time.Sleep(work)
 			c.Offer(func() {
@@ -31,7 +31,7 @@ func TestCourtesy(t *testing.T) {
 		}
 	}
 	synctest.Test(t, func(t *testing.T) {
-		var c Courtesy
+		var c AdaptiveYielder
 		yields, _ := offer(&c, every(500, 50*time.Millisecond))
 		require.Equal(t, offers, yields, "a rare delay is no reason to stop")
 

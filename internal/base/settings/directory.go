@@ -16,7 +16,7 @@ import (
 // because the node would otherwise start empty.
 func ResolveDir(log *slog.Logger, fsys vfs.FS, given string) string {
 	full := vfs.Abs(fsys, given)
-	former := findMisplacedNetworkDir(filename.HostRules(), fsys, given, full)
+	former := findMisplacedNetworkDir(filename.HostSyntax(), fsys, given, full)
 	if former == "" {
 		return full
 	}
@@ -29,7 +29,7 @@ func ResolveDir(log *slog.Logger, fsys vfs.FS, given string) string {
 // findMisplacedNetworkDir works around a Windows bug of versions up to 0.5.0, which stored the files for
 // //nas/share/app in \nas\share\app on the current drive. It returns that local directory if it has files and the
 // network share has none, and "" otherwise.
-func findMisplacedNetworkDir(system filename.Rules, fsys vfs.FS, given, full string) string {
+func findMisplacedNetworkDir(system filename.Syntax, fsys vfs.FS, given, full string) string {
 	wasMisread := strings.HasPrefix(system.Volume(full), `\\`) && !strings.HasPrefix(given, `\\`)
 	if !wasMisread {
 		return ""

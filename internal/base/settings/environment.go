@@ -12,11 +12,13 @@ import (
 	"time"
 )
 
-// Variable returns the value of the environment variable KVSTORE_<name>. An empty variable is treated as unset.
-func Variable(name string) string { return os.Getenv(VariablePrefix + name) }
+// Getenv returns the value of the environment variable KVSTORE_<name>. An empty variable is treated as unset.
+func Getenv(name string) string { return os.Getenv(VariablePrefix + name) }
 
 // IsEnvSetToEmpty reports whether the environment variable KVSTORE_<name> exists and is empty.
-func IsEmpty(name string) bool { return slices.Contains(environment(), VariablePrefix+name+"=") }
+func IsEnvSetToEmpty(name string) bool {
+	return slices.Contains(environment(), VariablePrefix+name+"=")
+}
 
 func environment() []string { return os.Environ() }
 
@@ -25,10 +27,10 @@ func readFile(name string) ([]byte, error) { return os.ReadFile(name) }
 // FillFromEnv parses the environment variable KVSTORE_<name> into *field, if the variable is set and the field is still
 // zero.
 func FillFromEnv[T any](field *T, name string, parse func(string) (T, error)) error {
-	if Variable(name) == "" || !reflect.ValueOf(field).Elem().IsZero() {
+	if Getenv(name) == "" || !reflect.ValueOf(field).Elem().IsZero() {
 		return nil
 	}
-	value, err := parse(Variable(name))
+	value, err := parse(Getenv(name))
 	if err != nil {
 		return fmt.Errorf("KVSTORE_%s: %w", name, err)
 	}
@@ -36,47 +38,47 @@ func FillFromEnv[T any](field *T, name string, parse func(string) (T, error)) er
 	return nil
 }
 
-// Overrides reports whether field and the variable KVSTORE_<name> are both set and disagree, in which case FillFromEnv
+// ConflictsWithEnv reports whether field and the variable KVSTORE_<name> are both set and disagree, in which case FillFromEnv
 // ignores the variable.
-func Overrides[T any](field T, name string, parse func(string) (T, error)) bool {
-	if Variable(name) == "" || reflect.ValueOf(&field).Elem().IsZero() {
+func ConflictsWithEnv[T any](field T, name string, parse func(string) (T, error)) bool {
+	if Getenv(name) == "" || reflect.ValueOf(&field).Elem().IsZero() {
 		return false
 	}
-	value, err := parse(Variable(name))
+	value, err := parse(Getenv(name))
 	return err != nil || !reflect.DeepEqual(value, field)
 }
 
 // DuplicateSecretWarnings returns a warning for each secret that is set both directly and through its _FILE
 // variable.
 func DuplicateSecretWarnings() (warnings []string) {
-	for _, name := range Names {
-		secret, isFile := strings.CutSuffix(VariableOf(name), "_FILE")
+	for _, name := range ServeFlags {
+		secret, isFile := strings.CutSuffix(EnvVarForFlag(name), "_FILE")
 		rest := strings.TrimPrefix(secret, VariablePrefix)
-		if isFile && Variable(rest) != "" && Variable(rest+"_FILE") != "" {
+		if isFile && Getenv(rest) != "" && Getenv(rest+"_FILE") != "" {
 			warnings = append(warnings, fmt.Sprintf("%s_FILE is ignored, since %[1]s is set too; leave one of them out", secret))
 		}
 	}
 	return warnings
 }
 
-// FillSecret sets an empty field from the variable KVSTORE_<name>, or else from the file named by
+// FillSecretFromEnv sets an empty field from the variable KVSTORE_<name>, or else from the file named by
 // KVSTORE_<name>_FILE.
-func FillSecret(field *string, name string) error {
-	if v := Variable(name); v != "" && strings.TrimSpace(v) == "" {
+func FillSecretFromEnv(field *string, name string) error {
+	if v := Getenv(name); v != "" && strings.TrimSpace(v) == "" {
 		return fmt.Errorf("KVSTORE_%s is only white space; give a secret, or leave it out", name)
 	}
-	return errors.Join(FillFromEnv(field, name, Text), FillFromEnv(field, name+"_FILE", Secret))
+	return errors.Join(FillFromEnv(field, name, ParseString), FillFromEnv(field, name+"_FILE", ReadSecretFile))
 }
 
-// Text is the parser for string settings. It returns s unchanged.
-func Text(s string) (string, error) { return s, nil }
+// ParseString is the parser for string settings. It returns s unchanged.
+func ParseString(s string) (string, error) { return s, nil }
 
 // These parsers wrap the standard library's, and replace its Go-specific errors with messages for operators.
 var (
-	Int      = withFriendlyError("a whole number", strconv.Atoi)
-	Float    = withFriendlyError("a number", func(s string) (float64, error) { return strconv.ParseFloat(s, 64) })
-	Bool     = withFriendlyError("true or false", strconv.ParseBool)
-	Duration = withFriendlyError("a duration such as 500ms, 10s or 2h", time.ParseDuration)
+	ParseInt      = withFriendlyError("a whole number", strconv.Atoi)
+	ParseFloat    = withFriendlyError("a number", func(s string) (float64, error) { return strconv.ParseFloat(s, 64) })
+	ParseBool     = withFriendlyError("true or false", strconv.ParseBool)
+	ParseDuration = withFriendlyError("a duration such as 500ms, 10s or 2h", time.ParseDuration)
 )
 
 func withFriendlyError[T any](expected string, parse func(string) (T, error)) func(string) (T, error) {
@@ -92,8 +94,8 @@ func withFriendlyError[T any](expected string, parse func(string) (T, error)) fu
 // VariablePrefix is the prefix of all of kvstore's environment variables.
 const VariablePrefix = "KVSTORE_"
 
-// Names lists the flags of 'kvctl serve'. Each flag has a corresponding environment variable.
-var Names = strings.Fields(`
+// ServeFlags lists the flags of 'kvctl serve'. Each flag has a corresponding environment variable.
+var ServeFlags = strings.Fields(`
 	admin-token admin-token-file advertise allow-partial archive archive-every archive-keep archive-key
 	archive-key-file archive-unencrypted at autoscale bootstrap client-ca cluster cluster-id cluster-key
 	cluster-key-file cold-after cold-bottom cold-dir config conflicts data-center dir drain expect
@@ -109,10 +111,10 @@ var Names = strings.Fields(`
 // may well read those variables itself.
 var serveOnly = strings.Fields("autoscale drain max-connections redis redis-advertise")
 
-// ServeOnlyWarnings returns a warning for each variable that is set but only has an effect in 'kvctl serve'.
-func ServeOnlyWarnings() (warnings []string) {
+// IgnoredVariableWarnings returns a warning for each variable that is set but only has an effect in 'kvctl serve'.
+func IgnoredVariableWarnings() (warnings []string) {
 	for _, name := range serveOnly {
-		variable := VariableOf(name)
+		variable := EnvVarForFlag(name)
 		if value := os.Getenv(variable); value != "" && value != "off" {
 			warnings = append(warnings, fmt.Sprintf(
 				"%s is ignored, since only 'kvctl serve' reads it; leave it out, or give it another name if the program reads it",
@@ -137,8 +139,8 @@ var flagByOptionName = map[string]string{
 var unrelatedVariable = regexp.MustCompile(`^KVSTORE_(ADDR|TIMEOUT|OUTPUT|LOCK_TOKEN|THOROUGH|TORTURE)=|` +
 	`^\w+_(SERVICE_HOST=|SERVICE_PORT(_\w+)?=|PORT=(tcp|udp|sctp)://|PORT_\d+_(TCP|UDP|SCTP)(_PROTO|_PORT|_ADDR)?=)`)
 
-// VariableOf returns the environment variable for a flag, such as KVSTORE_NODE_ID for node-id.
-func VariableOf(name string) string {
+// EnvVarForFlag returns the environment variable for a flag, such as KVSTORE_NODE_ID for node-id.
+func EnvVarForFlag(name string) string {
 	return VariablePrefix + strings.ToUpper(strings.ReplaceAll(name, "-", "_"))
 }
 
@@ -160,12 +162,12 @@ func UnknownVariableWarnings() (warnings []string) {
 		if !ours || value == "" || unrelatedVariable.MatchString(pair) {
 			continue
 		}
-		i := slices.IndexFunc(Names, func(name string) bool { return MatchesFlagName(rest, name) })
+		i := slices.IndexFunc(ServeFlags, func(name string) bool { return MatchesFlagName(rest, name) })
 		if i < 0 {
 			warnings = append(warnings, fmt.Sprintf("%s is no setting and is ignored; the names are those of 'kvctl serve --help'", variable))
 			continue
 		}
-		if right := VariableOf(Names[i]); Variable(strings.TrimPrefix(right, VariablePrefix)) != value {
+		if right := EnvVarForFlag(ServeFlags[i]); Getenv(strings.TrimPrefix(right, VariablePrefix)) != value {
 			warnings = append(warnings, fmt.Sprintf("%s is no setting and is ignored; use %s", variable, right))
 		}
 	}

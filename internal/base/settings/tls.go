@@ -14,15 +14,15 @@ import (
 	"example.com/kvstore/lsm/vfs"
 )
 
-// Certificates returns a function that reloads a TLS certificate and its key from their files on every call.
+// NewCertificateReloader returns a function that reloads a TLS certificate and its key from their files on every call.
 // setting is the name used in errors and warnings.
-func Certificates(log *slog.Logger, warnings *Doubts, setting, cert, key string) (func() []tls.Certificate, error) {
+func NewCertificateReloader(log *slog.Logger, warnings *Warnings, setting, cert, key string) (func() []tls.Certificate, error) {
 	return newPEMReloader(log, warnings, setting, parseCertificate, cert, key)
 }
 
 // NewCAReloader returns a function that reloads a file of CA certificates on every call. setting is the name used
 // in errors and warnings.
-func Authorities(log *slog.Logger, warnings *Doubts, setting, file string) (func() *x509.CertPool, error) {
+func NewCAReloader(log *slog.Logger, warnings *Warnings, setting, file string) (func() *x509.CertPool, error) {
 	return newPEMReloader(log, warnings, setting, parseAuthorities, file)
 }
 
@@ -43,7 +43,7 @@ func parseAuthorities(pems [][]byte) (*x509.CertPool, error) {
 // if no file is named. While the files are missing, partly written or mismatched, the function returns the last
 // valid contents and warnings reports the problem.
 func newPEMReloader[T any](
-	log *slog.Logger, warnings *Doubts, setting string, parse func([][]byte) (T, error), files ...string,
+	log *slog.Logger, warnings *Warnings, setting string, parse func([][]byte) (T, error), files ...string,
 ) (func() T, error) {
 	r := &pemFiles[T]{parse: parse}
 	for _, file := range files {

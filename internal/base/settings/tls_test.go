@@ -27,7 +27,7 @@ func TestAFileThatCannotBeUsedIsDoubtedWhileThatLasts(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "file.pem")
 	require.NoError(t, os.WriteFile(file, []byte("old"), 0o600))
 	text := func(pems [][]byte) (string, error) { return string(pems[0]), nil }
-	var doubts Doubts
+	var doubts Warnings
 	_, err := newPEMReloader(slog.New(slog.DiscardHandler), &doubts, "setting", text, file)
 	require.NoError(t, err)
 	require.Empty(t, doubts.All())

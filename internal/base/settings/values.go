@@ -16,14 +16,14 @@ import (
 	"example.com/kvstore/lsm"
 )
 
-// List splits a list of addresses at commas and white space.
-func List(s string) []string {
+// SplitList splits a list of addresses at commas and white space.
+func SplitList(s string) []string {
 	return strings.FieldsFunc(s, func(r rune) bool { return r == ',' || unicode.IsSpace(r) })
 }
 
-// Secret reads a secret from a file, and strips the surrounding white space and byte order mark that editors may
+// ReadSecretFile reads a secret from a file, and strips the surrounding white space and byte order mark that editors may
 // add.
-func Secret(file string) (string, error) {
+func ReadSecretFile(file string) (string, error) {
 	b, err := readFile(file)
 	secret := strings.TrimSpace(strings.TrimPrefix(string(b), "\ufeff"))
 	if err == nil && secret == "" {
@@ -37,8 +37,8 @@ var (
 	errSize    = errors.New("use a size such as 4096, 64MiB or 1.5GB")
 )
 
-// Size parses a number of bytes, with or without a decimal or binary unit.
-func Size[T int | int64](s string) (T, error) {
+// ParseSize parses a number of bytes, with or without a decimal or binary unit.
+func ParseSize[T int | int64](s string) (T, error) {
 	parts := sizeSyntax.FindStringSubmatch(strings.ToLower(s))
 	if parts == nil {
 		return 0, errSize
@@ -59,8 +59,8 @@ func Size[T int | int64](s string) (T, error) {
 	return T(size), nil
 }
 
-// Sync parses a sync policy: "always", "never" or an interval.
-func Sync(s string) (lsm.SyncPolicy, error) {
+// ParseSyncPolicy parses a sync policy: "always", "never" or an interval.
+func ParseSyncPolicy(s string) (lsm.SyncPolicy, error) {
 	switch d, err := time.ParseDuration(s); {
 	case s == "always":
 		return lsm.SyncAlways, nil
@@ -72,8 +72,8 @@ func Sync(s string) (lsm.SyncPolicy, error) {
 	return lsm.SyncAlways, errors.New("use always, never, or an interval such as 1s")
 }
 
-// OneOf returns a parser that selects one of the choices by name, ignoring case and separators.
-func OneOf[T fmt.Stringer](choices ...T) func(string) (T, error) {
+// EnumParser returns a parser that selects one of the choices by name, ignoring case and separators.
+func EnumParser[T fmt.Stringer](choices ...T) func(string) (T, error) {
 	return func(s string) (none T, err error) {
 		var names []string
 		for _, c := range choices {
@@ -93,7 +93,7 @@ func NormalizeName(name string) string {
 
 // DefaultExpectedNodes returns the default for Options.Expect, the number of nodes needed to form a new cluster. It
 // is the number of distinct seeds if all are fixed addresses and this node is among them, and 0 otherwise.
-func DefaultExpect(seeds []string, listen, advertise string) int {
+func DefaultExpectedNodes(seeds []string, listen, advertise string) int {
 	seeds = slices.Compact(slices.Sorted(slices.Values(seeds)))
 	isName := func(s string) bool { return strings.Contains(s, "://") }
 	isSelf := func(s string) bool { return sameAddress(s, listen) || sameAddress(s, advertise) }
@@ -108,11 +108,11 @@ func sameAddress(a, b string) bool {
 	return strings.EqualFold(plain.Replace(a), plain.Replace(b))
 }
 
-// Directory returns the path in a URL such as file:///mnt/archive. Its error does not quote the URL, which may
+// ParseDirectoryURL returns the path in a URL such as file:///mnt/archive. Its error does not quote the URL, which may
 // contain credentials.
-func Directory(s string) (string, error) { return parseDirectoryURL(filename.HostRules(), s) }
+func ParseDirectoryURL(s string) (string, error) { return parseDirectoryURL(filename.HostSyntax(), s) }
 
-func parseDirectoryURL(system filename.Rules, s string) (string, error) {
+func parseDirectoryURL(system filename.Syntax, s string) (string, error) {
 	advice := "write a directory as file:///DIR, with three slashes and its whole path"
 	if system == filename.Windows {
 		advice = "write a directory with its whole path, as file:///C:/DIR or file://SERVER/SHARE/DIR"
@@ -147,8 +147,8 @@ func fixWindowsFileURL(s string) string {
 	return s
 }
 
-// Time parses a time in RFC 3339 format.
-func Time(s string) (time.Time, error) {
+// ParseTime parses a time in RFC 3339 format.
+func ParseTime(s string) (time.Time, error) {
 	at, err := time.Parse(time.RFC3339, s)
 	if err != nil || at.IsZero() {
 		return at, errors.New("give a time with its zone, such as 2026-01-02T09:00:00Z")
@@ -156,8 +156,8 @@ func Time(s string) (time.Time, error) {
 	return at, nil
 }
 
-// Keys returns the non-empty secrets as byte slices.
-func Keys(secrets ...string) (keys [][]byte) {
+// SecretsToBytes returns the non-empty secrets as byte slices.
+func SecretsToBytes(secrets ...string) (keys [][]byte) {
 	for _, s := range secrets {
 		if s != "" {
 			keys = append(keys, []byte(s))

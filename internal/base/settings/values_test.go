@@ -10,12 +10,12 @@ import (
 
 func TestSize(t *testing.T) {
 	for text, want := range map[string]int64{"0": 0, "4096": 4096, "7b": 7, "64MiB": 64 << 20, "1.5GB": 1.5e9, "2 k": 2000, "512Mi": 512 << 20, "4GiB": 4 << 30} {
-		got, err := Size[int64](text)
+		got, err := ParseSize[int64](text)
 		require.NoError(t, err, text)
 		require.Equal(t, want, got, text)
 	}
 	for _, text := range []string{"", "-1", "1,5GB", "MiB", "1.2.3", "1iB", "8EiB", "1e3"} {
-		_, err := Size[int64](text)
+		_, err := ParseSize[int64](text)
 		require.ErrorContains(t, err, "such as", text)
 	}
 }
@@ -41,7 +41,7 @@ func TestDirectory(t *testing.T) {
 		{"file:///kv?a=b", refused, refused},
 		{`C:\kv`, refused, refused},
 	} {
-		for system, want := range map[filename.Rules]string{filename.Unix: c.unix, filename.Windows: c.windows} {
+		for system, want := range map[filename.Syntax]string{filename.Unix: c.unix, filename.Windows: c.windows} {
 			got, err := parseDirectoryURL(system, c.url)
 			require.Equal(t, want, got, c.url)
 			require.Equal(t, want == refused, err != nil, c.url)

@@ -7,7 +7,7 @@ import (
 
 // Warnings collects configuration problems that do not stop a node from running. The node's status shows each
 // warning while it applies. The zero value is empty, and a nil *Warnings discards what is added.
-type Doubts struct {
+type Warnings struct {
 	mu struct {
 		sync.Mutex
 		checks []func() string
@@ -15,13 +15,13 @@ type Doubts struct {
 }
 
 // Add records a permanent warning.
-func (w *Doubts) Add(text string) {
+func (w *Warnings) Add(text string) {
 	w.addCheck(func() string { return text })
 }
 
 // addCheck registers a warning that can come and go. check returns the warning's text, or "" while it does not
 // apply.
-func (w *Doubts) addCheck(check func() string) {
+func (w *Warnings) addCheck(check func() string) {
 	if w == nil {
 		return
 	}
@@ -31,7 +31,7 @@ func (w *Doubts) addCheck(check func() string) {
 }
 
 // All returns the current warnings, without duplicates.
-func (w *Doubts) All() (all []string) {
+func (w *Warnings) All() (all []string) {
 	if w == nil {
 		return nil
 	}

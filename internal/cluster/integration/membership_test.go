@@ -32,14 +32,14 @@ func TestAddressTaken(t *testing.T) {
 	sim.Run(t, 1, o, func(c *kvtest.Cluster) {
 		sim.AwaitMembers(c, 3)
 		c.Settle()
-		_, err := c.Node(0).Put(ctx, "k", check.Value("k", 1, 80), kvstore.All)
+		_, err := c.Node(0).Put(ctx, "k", check.NewTestValue("k", 1, 80), kvstore.All)
 		require.NoError(c.T, err)
 		c.Stop(1)
 		c.Stop(2)
 		listen[1], listen[2] = "elsewhere:1", c.Node(1).Addr()
 		c.Restart(2)
 		for id := 2; c.Now() < 30*time.Second; id++ {
-			_, err := c.Node(0).Put(ctx, "k", check.Value("k", id, 80), kvstore.All)
+			_, err := c.Node(0).Put(ctx, "k", check.NewTestValue("k", id, 80), kvstore.All)
 			require.Error(c.T, err, "node 1 does not run")
 			_, err = c.Node(0).Get(ctx, "k", kvstore.All)
 			require.Error(c.T, err, "node 1 does not run")
@@ -50,7 +50,7 @@ func TestAddressTaken(t *testing.T) {
 		sim.Get(c, 2, "k", 10_000)
 		c.Restart(1)
 		c.Settle()
-		_, err = c.Node(0).Put(ctx, "k", check.Value("k", 10_001, 80), kvstore.All)
+		_, err = c.Node(0).Put(ctx, "k", check.NewTestValue("k", 10_001, 80), kvstore.All)
 		require.NoError(c.T, err)
 		c.Check()
 	})
@@ -74,7 +74,7 @@ func TestNamesakeRefused(t *testing.T) {
 		before := believed(c, 3)
 		c.Restart(3)
 		for id := range 400 {
-			_, err := c.Node(id%3).Put(ctx, "k", check.Value("k", id, 80), kvstore.All)
+			_, err := c.Node(id%3).Put(ctx, "k", check.NewTestValue("k", id, 80), kvstore.All)
 			require.NoError(c.T, err, "at %v", c.Now())
 			sim.Get(c, (id+1)%3, "k", id, kvstore.All)
 			time.Sleep(50 * time.Millisecond)
@@ -124,7 +124,7 @@ func TestFencedMembers(t *testing.T) {
 			}
 			var err error
 			for id := 1; id < 30; id++ { // node 3 must hear that it is a member
-				if _, err = c.Node(0).Put(short(), key, check.Value(key, id, 80)); err == nil {
+				if _, err = c.Node(0).Put(short(), key, check.NewTestValue(key, id, 80)); err == nil {
 					break
 				}
 			}

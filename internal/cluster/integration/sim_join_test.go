@@ -45,7 +45,7 @@ func TestSimJoin(t *testing.T) {
 			for i := range c.Nodes() {
 				var err error
 				for try := range 20 { // calls, and attempts to connect, do not survive a loss
-					if _, err = c.Node(i).Put(ctx, "k", check.Value("k", 100*i+try, 80)); err == nil {
+					if _, err = c.Node(i).Put(ctx, "k", check.NewTestValue("k", 100*i+try, 80)); err == nil {
 						break
 					}
 					time.Sleep(3 * time.Second)

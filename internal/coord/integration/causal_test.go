@@ -358,14 +358,14 @@ func TestSimHotKeyFromAfar(t *testing.T) {
 				for node := 1; node <= 2; node++ {
 					near.Go(func() {
 						for i := node << 20; !done.Load(); i++ {
-							_, err := c.Node(node).Put(ctx, key, check.Value(key, i, 40))
+							_, err := c.Node(node).Put(ctx, key, check.NewTestValue(key, i, 40))
 							assert.NoError(c.T, err)
 							time.Sleep(10 * time.Millisecond)
 						}
 					})
 				}
 				for i := range 5 {
-					assert.NoError(c.T, write(c.Node(far), check.Value(key, i, 40)), fmt.Sprint("write ", i))
+					assert.NoError(c.T, write(c.Node(far), check.NewTestValue(key, i, 40)), fmt.Sprint("write ", i))
 				}
 				done.Store(true)
 				near.Wait()

@@ -172,7 +172,7 @@ func TestSimExpiryOutlastsARestart(t *testing.T) {
 
 // An older member ignores watermarks, so a read deletes the value.
 func TestSimExpiryBesideAnOlderMember(t *testing.T) {
-	o := &kvtest.Options{Configure: func(_ int, o *kvstore.Options) { older.UpToFormat(o, 3) }}
+	o := &kvtest.Options{Configure: func(_ int, o *kvstore.Options) { older.LimitDataFormat(o, 3) }}
 	sim.RunWhenReady(t, o, func(t *testing.T, c *kvtest.Cluster) {
 		put(t, db(c, 0), "key", "value", kvstore.TTL(time.Second), kvstore.IfAbsent)
 		time.Sleep(time.Second)

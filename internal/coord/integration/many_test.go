@@ -264,7 +264,7 @@ func TestSimScan(t *testing.T) {
 					if i < 50 {
 						id += 1000
 					}
-					require.Equal(c.T, string(check.Value(key, id, 80)), got[key])
+					require.Equal(c.T, string(check.NewTestValue(key, id, 80)), got[key])
 				}
 			}
 			scan(2)

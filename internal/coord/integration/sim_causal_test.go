@@ -87,7 +87,7 @@ func TestSimCausalNotShadowed(t *testing.T) {
 				sim.Put(c, 1, "k", 1)
 				c.Heal()
 				time.Sleep(time.Millisecond)
-				_, err := c.Node(0).Put(ctx, "k", check.Value("k", 2, 80), kvstore.Replaces(kvstore.Version{}))
+				_, err := c.Node(0).Put(ctx, "k", check.NewTestValue("k", 2, 80), kvstore.Replaces(kvstore.Version{}))
 				require.NoError(c.T, err)
 				broken := len(c.Violations()) > 0
 				require.Equal(c.T, !restamp, broken)
@@ -112,7 +112,7 @@ func TestSimAlternateWriters(t *testing.T) {
 						node = c.Node(i % 4)
 					}
 					client := i % 2
-					v, err := node.Put(kvtest.WithClient(ctx, client), "k", check.Value("k", i, 80), kvstore.Replaces(versions[client]))
+					v, err := node.Put(kvtest.WithClient(ctx, client), "k", check.NewTestValue("k", i, 80), kvstore.Replaces(versions[client]))
 					require.NoError(c.T, err)
 					versions[client] = v
 					if i%20 < 2 {
@@ -124,7 +124,7 @@ func TestSimAlternateWriters(t *testing.T) {
 				it, err := c.Node(1).Get(ctx, "k")
 				require.NoError(c.T, err)
 				require.Len(c.T, it.Siblings(), 2)
-				_, err = c.Node(2).Put(ctx, "k", check.Value("k", 2001, 80), kvstore.Replaces(it.Version))
+				_, err = c.Node(2).Put(ctx, "k", check.NewTestValue("k", 2001, 80), kvstore.Replaces(it.Version))
 				require.NoError(c.T, err)
 				it, err = c.Node(3).Get(ctx, "k")
 				require.NoError(c.T, err)
@@ -149,12 +149,12 @@ func TestSimTooManySiblings(t *testing.T) {
 			for w := range 50 {
 				writers.Go(func() {
 					id := round*50 + w
-					_, err := c.Node(w%3).Put(kvtest.WithClient(ctx, w), "k", check.Value("k", id, 80))
+					_, err := c.Node(w%3).Put(kvtest.WithClient(ctx, w), "k", check.NewTestValue("k", id, 80))
 					mu.Lock()
 					defer mu.Unlock()
 					switch {
 					case err == nil:
-						acked[string(check.Value("k", id, 80))] = true
+						acked[string(check.NewTestValue("k", id, 80))] = true
 					case errors.Is(err, kvstore.ErrTooManySiblings):
 						require.Equal(c.T, kvstore.NotApplied, kvstore.OutcomeOf(err))
 						require.False(c.T, kvstore.Retryable(err))
@@ -179,13 +179,13 @@ func TestSimTooManySiblings(t *testing.T) {
 		require.NotZero(c.T, refused)
 		it, err := c.Node(0).Get(ctx, "k")
 		require.NoError(c.T, err)
-		_, err = c.Node(1).Put(ctx, "k", check.Value("k", 1000, 80), kvstore.Replaces(it.Version), kvstore.All) // the next owner judges by its own copy
+		_, err = c.Node(1).Put(ctx, "k", check.NewTestValue("k", 1000, 80), kvstore.Replaces(it.Version), kvstore.All) // the next owner judges by its own copy
 		require.NoError(c.T, err)
-		_, err = c.Node(2).Put(ctx, "k", check.Value("k", 1001, 80))
+		_, err = c.Node(2).Put(ctx, "k", check.NewTestValue("k", 1001, 80))
 		require.NoError(c.T, err)
 
 		// Bytes count as well, but never against a value that stays alone.
-		big := func(id int) []byte { return check.Value("big", id, 700<<10) }
+		big := func(id int) []byte { return check.NewTestValue("big", id, 700<<10) }
 		v, err := c.Node(0).Put(ctx, "big", big(1))
 		require.NoError(c.T, err)
 		_, err = c.Node(0).Put(ctx, "big", big(2))
@@ -215,16 +215,16 @@ func TestSimCounterReuse(t *testing.T) {
 	for _, loss := range []loss{
 		{"what was not synced", kvstore.SyncNever, false, func(*kvtest.Cluster, *vfs.Mem) {}},
 		{"the end of the log", kvstore.SyncAlways, false, func(c *kvtest.Cluster, _ *vfs.Mem) {
-			name, off := find(c, 1, check.Value("k", 1+int(c.Seed/3)%(writes-1), 80))
+			name, off := find(c, 1, check.NewTestValue("k", 1+int(c.Seed/3)%(writes-1), 80))
 			erase(c, 1, name, off, 1<<20)
 		}},
 		{"a table", kvstore.SyncAlways, true, func(c *kvtest.Cluster, _ *vfs.Mem) {
-			name, _ := find(c, 1, check.Value("k", 1, 80))
+			name, _ := find(c, 1, check.NewTestValue("k", 1, 80))
 			require.NoError(c.T, c.Node(1).Disk().Remove(name))
 			require.NoError(c.T, c.Node(1).Disk().SyncDir(path.Dir(name)))
 		}},
 		{"a block", kvstore.SyncAlways, true, func(c *kvtest.Cluster, _ *vfs.Mem) {
-			name, off := find(c, 1, check.Value("k", 1, 80))
+			name, off := find(c, 1, check.NewTestValue("k", 1, 80))
 			erase(c, 1, name, off&^4095, 4096)
 		}},
 		{"all since an older copy", kvstore.SyncAlways, false, func(c *kvtest.Cluster, old *vfs.Mem) { c.PutDisk(1, old) }},
@@ -250,7 +250,7 @@ func TestSimCounterReuse(t *testing.T) {
 						var stale kvstore.Version
 						var old *vfs.Mem
 						for id := range writes {
-							v, err := c.Node(1).Put(ctx, "k", check.Value("k", id, 80), kvstore.Replaces(kvstore.Version{}))
+							v, err := c.Node(1).Put(ctx, "k", check.NewTestValue("k", id, 80), kvstore.Replaces(kvstore.Version{}))
 							require.NoError(c.T, err)
 							if id == 1 {
 								stale, old = v, c.Node(1).Disk().CrashSynced()
@@ -272,7 +272,7 @@ func TestSimCounterReuse(t *testing.T) {
 							require.NoError(c.T, err)
 							seen = it.Version
 						}
-						_, err := c.Node(1).Put(ctx, "k", check.Value("k", 100, 80), kvstore.Replaces(seen))
+						_, err := c.Node(1).Put(ctx, "k", check.NewTestValue("k", 100, 80), kvstore.Replaces(seen))
 						require.NoError(c.T, err)
 						violations := slices.DeleteFunc(c.Violations(), func(v check.Violation) bool { return !tt.backups && v.Rule != "K1" })
 						if len(violations) > 0 {
@@ -329,7 +329,7 @@ func TestSimCausalNoSpace(t *testing.T) {
 				sim.AwaitMembers(c, 3)
 				c.Settle()
 				write := func(id int) {
-					_, err := c.Node(1).Put(ctx, "k", check.Value("k", id, 80), kvstore.Replaces(kvstore.Version{}))
+					_, err := c.Node(1).Put(ctx, "k", check.NewTestValue("k", id, 80), kvstore.Replaces(kvstore.Version{}))
 					require.NoError(c.T, err)
 				}
 				write(0)
@@ -367,7 +367,7 @@ func TestSimCausalTurns(t *testing.T) {
 				var writers sync.WaitGroup
 				for w := range 20 {
 					writers.Go(func() {
-						_, err := c.Node(0).Put(kvtest.WithClient(ctx, w), "k", check.Value("k", w, 80), kvstore.Replaces(kvstore.Version{}))
+						_, err := c.Node(0).Put(kvtest.WithClient(ctx, w), "k", check.NewTestValue("k", w, 80), kvstore.Replaces(kvstore.Version{}))
 						require.NoError(c.T, err)
 					})
 				}
@@ -417,7 +417,7 @@ func TestSimCoordinatorDies(t *testing.T) {
 						var err error
 						go func() {
 							defer close(done)
-							_, err = c.Node(nodes[tt.caller]).Put(ctx, key, check.Value(key, 1, 80), opts...)
+							_, err = c.Node(nodes[tt.caller]).Put(ctx, key, check.NewTestValue(key, 1, 80), opts...)
 						}()
 						select {
 						case <-off:
@@ -434,7 +434,7 @@ func TestSimCoordinatorDies(t *testing.T) {
 								}
 								it, e := c.Node(n).Get(ctx, key)
 								require.NoError(c.T, e)
-								if err != nil && string(it.Value) == string(check.Value(key, 1, 80)) {
+								if err != nil && string(it.Value) == string(check.NewTestValue(key, 1, 80)) {
 									there++
 								}
 							}
@@ -477,7 +477,7 @@ func forwardedOutcomes(t *testing.T, wrong time.Duration, opts ...kvstore.PutOpt
 				}
 			}
 			for id := 1; id < 6; id++ {
-				_, err := c.Node(3).Put(ctx, key, check.Value(key, id, 80), opts...)
+				_, err := c.Node(3).Put(ctx, key, check.NewTestValue(key, id, 80), opts...)
 				outcomes[kvstore.OutcomeOf(err)]++
 				if err != nil {
 					require.True(c.T, strings.HasSuffix(err.Error(), "outcome: "+kvstore.OutcomeOf(err).String()), "%v", err)
@@ -514,14 +514,14 @@ func TestSimUpdateStrays(t *testing.T) {
 			}
 			c.Cut(1, 0)
 			c.Cut(2, 0)
-			_, err := c.Node(1).Put(ctx, key, check.Value(key, 1, 80), kvstore.Replaces(kvstore.Version{}))
+			_, err := c.Node(1).Put(ctx, key, check.NewTestValue(key, 1, 80), kvstore.Replaces(kvstore.Version{}))
 			require.NoError(c.T, err)
 			c.Heal()
 			time.Sleep(time.Millisecond)
 			runs := 0
 			_, err = c.Node(0).Update(ctx, key, func(kvstore.Item) ([]byte, error) {
 				if runs++; runs == 1 {
-					return check.Value(key, 2, 80), nil
+					return check.NewTestValue(key, 2, 80), nil
 				}
 				return tt.value, tt.err
 			})
@@ -601,7 +601,7 @@ func TestSimCloseTells(t *testing.T) {
 						}
 						key := fmt.Sprint("key", client, "-", i%8)
 						_, err := c.Node(2*(client%2)).Update(ctx, key, func(kvstore.Item) ([]byte, error) {
-							return check.Value(key, client<<20|i, 60), nil
+							return check.NewTestValue(key, client<<20|i, 60), nil
 						})
 						mu.Lock()
 						done++

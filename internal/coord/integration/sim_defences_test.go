@@ -56,7 +56,7 @@ func halfWritten(t *testing.T, seed uint64, set func(*kvstore.Options)) []check.
 		}
 		c.Partition([]int{0})
 		for i, key := range keys {
-			_, _ = c.Node(0).Put(ctx, key, check.Value(key, 100+i, 80))
+			_, _ = c.Node(0).Put(ctx, key, check.NewTestValue(key, 100+i, 80))
 		}
 		c.Heal()
 		c.Settle()
@@ -79,9 +79,9 @@ func slowOwner(t *testing.T, seed uint64, set func(*kvstore.Options)) []check.Vi
 	return sim.RunScenario(t, seed, kvtest.Options{}, set, func(c *kvtest.Cluster) []check.Violation {
 		c.Ready()
 		c.SlowDisk(1, 50*time.Millisecond)
-		_, err := c.Node(1).Put(ctx, "k", check.Value("k", 1, 80))
+		_, err := c.Node(1).Put(ctx, "k", check.NewTestValue("k", 1, 80))
 		require.NoError(c.T, err)
-		_, err = c.Node(1).Put(ctx, "k", check.Value("k", 2, 80), kvstore.Replaces(kvstore.Version{}))
+		_, err = c.Node(1).Put(ctx, "k", check.NewTestValue("k", 2, 80), kvstore.Replaces(kvstore.Version{}))
 		require.NoError(c.T, err)
 		c.SlowDisk(1, 0)
 		return c.Violations()
@@ -112,7 +112,7 @@ func counterReuse(t *testing.T, seed uint64, set func(*kvstore.Options)) []check
 	return sim.RunScenario(t, seed, kvtest.Options{}, set, func(c *kvtest.Cluster) []check.Violation {
 		c.Ready()
 		blind := func(id int) {
-			_, err := c.Node(1).Put(ctx, "k", check.Value("k", id, 80), kvstore.Replaces(kvstore.Version{}))
+			_, err := c.Node(1).Put(ctx, "k", check.NewTestValue("k", id, 80), kvstore.Replaces(kvstore.Version{}))
 			require.NoError(c.T, err)
 		}
 		for id := range 5 {
@@ -144,15 +144,15 @@ func ownersFillUp(t *testing.T, seed uint64, set func(*kvstore.Options)) (found 
 		start := c.Now()
 		for id := range 10 {
 			one.Full.Store(id > 0 && id < 5)
-			_, _ = c.Node(1).Put(ctx, "k", check.Value("k", id, 80), kvstore.Replaces(kvstore.Version{}))
+			_, _ = c.Node(1).Put(ctx, "k", check.NewTestValue("k", id, 80), kvstore.Replaces(kvstore.Version{}))
 			time.Sleep(100 * time.Millisecond)
 		}
 		found = check.Liveness(c.History(), check.LivenessRequirements{Phases: []check.Phase{{Name: "one volume full", From: start, To: c.Now(), MinSuccessRate: 1}}})
 		one.Full.Store(true)
 		two.Full.Store(true)
 		var b kvstore.Batch
-		b.Put("a", check.Value("a", 1, 80))
-		b.Put("b", check.Value("b", 1, 80))
+		b.Put("a", check.NewTestValue("a", 1, 80))
+		b.Put("b", check.NewTestValue("b", 1, 80))
 		if err := c.Node(0).Apply(ctx, &b); err == nil {
 			found = append(found, check.Violation{Rule: "K7", Why: "a batch was acknowledged that one owner has"})
 		}
@@ -168,11 +168,11 @@ func blindWriters(t *testing.T, seed uint64, set func(*kvstore.Options)) []check
 	return sim.RunScenario(t, seed, kvtest.Options{}, set, func(c *kvtest.Cluster) []check.Violation {
 		c.Ready()
 		for id := range kvstore.MaxSiblings + 20 {
-			_, _ = c.Node(id%3).Put(ctx, "k", check.Value("k", id, 80), kvstore.Replaces(kvstore.Version{}))
+			_, _ = c.Node(id%3).Put(ctx, "k", check.NewTestValue("k", id, 80), kvstore.Replaces(kvstore.Version{}))
 		}
 		it, err := c.Node(0).Get(ctx, "k")
 		require.NoError(c.T, err)
-		return check.Liveness(nil, check.LivenessRequirements{Peaks: []check.Peak{{Name: "siblings", Value: int64(len(it.Siblings())), Limit: kvstore.MaxSiblings}}})
+		return check.Liveness(nil, check.LivenessRequirements{Peaks: []check.PeakLimit{{Name: "siblings", Value: int64(len(it.Siblings())), Limit: kvstore.MaxSiblings}}})
 	})
 }
 
@@ -199,7 +199,7 @@ func sessions(t *testing.T, seed uint64, set func(*kvstore.Options)) []check.Vio
 					if draw.IntN(2) == 0 {
 						_, _ = node.Get(ctx, key, kvstore.One)
 					} else {
-						_, _ = node.Put(ctx, key, check.Value(key, client<<20|i, 60), kvstore.One)
+						_, _ = node.Put(ctx, key, check.NewTestValue(key, client<<20|i, 60), kvstore.One)
 					}
 				}
 			})

@@ -132,7 +132,7 @@ func levelCrowd(c *kvtest.Cluster, write, read kvstore.Consistency) (leave func(
 				node, key := c.Node(draw.IntN(3)), fmt.Sprint("key", draw.IntN(3))
 				switch p := draw.IntN(12); {
 				case p < 5:
-					_, _ = node.Put(ctx, key, check.Value(key, client<<20|i, 60), write)
+					_, _ = node.Put(ctx, key, check.NewTestValue(key, client<<20|i, 60), write)
 				case p < 6:
 					_ = node.Delete(ctx, key, write)
 				default:
@@ -175,7 +175,7 @@ func TestSimSessions(t *testing.T) {
 								case <-time.After(time.Duration(draw.ExpFloat64() * float64(5*time.Millisecond))):
 								}
 								node, key := c.Node(draw.IntN(3)), fmt.Sprint("key", draw.IntN(3))
-								value := check.Value(key, client<<20|i, 60)
+								value := check.NewTestValue(key, client<<20|i, 60)
 								switch p := draw.IntN(10); {
 								case p < 5:
 									it, err := node.Get(ctx, key, kvstore.One)
@@ -286,14 +286,14 @@ func TestSimTwoDataCentres(t *testing.T) {
 		}
 		write := func(node int, key string, id int, level kvstore.Consistency, opts ...kvstore.PutOption) func() error {
 			return func() error {
-				_, err := c.Node(node).Put(ctx, key, check.Value(key, id, 60), append(opts, level)...)
+				_, err := c.Node(node).Put(ctx, key, check.NewTestValue(key, id, 60), append(opts, level)...)
 				return err
 			}
 		}
 		read := func(node int, key string, id int, level kvstore.Consistency) func() error {
 			return func() error {
 				it, err := c.Node(node).Get(ctx, key, level)
-				if err == nil && string(it.Value) != string(check.Value(key, id, 60)) {
+				if err == nil && string(it.Value) != string(check.NewTestValue(key, id, 60)) {
 					err = errors.New("another value: " + string(it.Value))
 				}
 				return err
@@ -348,7 +348,7 @@ func TestSimTwoDataCentres(t *testing.T) {
 				for _, level := range []kvstore.Consistency{kvstore.One, kvstore.LocalQuorum, kvstore.EachQuorum, kvstore.All} {
 					it, err := c.Node(i).Get(ctx, key, level)
 					require.NoError(c.T, err)
-					require.Contains(c.T, sim.Values(it), string(check.Value(key, id, 60)))
+					require.Contains(c.T, sim.Values(it), string(check.NewTestValue(key, id, 60)))
 				}
 			}
 		}
@@ -365,7 +365,7 @@ func TestSimSixDataCentres(t *testing.T) {
 	sim.Run(t, 1, o, func(c *kvtest.Cluster) {
 		sim.AwaitMembers(c, 18)
 		c.Settle()
-		value := check.Value("key", 1, 2000)
+		value := check.NewTestValue("key", 1, 2000)
 		_, err := c.Node(0).Put(ctx, "key", value)
 		require.NoError(c.T, err)
 		for _, level := range []kvstore.Consistency{kvstore.LocalQuorum, kvstore.Quorum, kvstore.EachQuorum, kvstore.All} {
@@ -449,7 +449,7 @@ func TestSimLossPatterns(t *testing.T) {
 						}
 						for i, level := range []kvstore.Consistency{kvstore.One, kvstore.Quorum} {
 							need, key := i+1, next()
-							base, err := c.Node(0).Put(ctx, key, check.Value(key, 0, 80), kvstore.All)
+							base, err := c.Node(0).Put(ctx, key, check.NewTestValue(key, 0, 80), kvstore.All)
 							require.NoError(c.T, err)
 							time.Sleep(10 * time.Millisecond) // the next stamp is above all that anybody has seen
 							opts := []kvstore.PutOption{level}
@@ -474,7 +474,7 @@ func TestSimLossPatterns(t *testing.T) {
 									c.Skew(to, -2*time.Second)
 								}
 							}
-							value := check.Value(key, 1, 80)
+							value := check.NewTestValue(key, 1, 80)
 							_, err = c.Node(owners[place]).Put(ctx, key, value, opts...)
 							outcome := kvstore.OutcomeOf(err)
 							atOnce := sim.CountNodesWithValue(c, key, value)
@@ -513,7 +513,7 @@ func TestSimLossPatterns(t *testing.T) {
 					}
 					c.Check()
 					for _, key := range absent {
-						require.Zero(c.T, sim.CountNodesWithValue(c, key, check.Value(key, 1, 80)))
+						require.Zero(c.T, sim.CountNodesWithValue(c, key, check.NewTestValue(key, 1, 80)))
 					}
 				})
 				t.Log(outcomes)
@@ -592,7 +592,7 @@ func TestSimNotApplied(t *testing.T) {
 							{over, 4, kvstore.One, 80, context.Canceled},
 						} {
 							key := next()
-							value, opts := check.Value(key, 1, tt.size), []kvstore.PutOption{tt.level}
+							value, opts := check.NewTestValue(key, 1, tt.size), []kvstore.PutOption{tt.level}
 							if causal {
 								opts = append(opts, kvstore.Replaces(kvstore.Version{}))
 							}

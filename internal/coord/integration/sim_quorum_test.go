@@ -41,7 +41,7 @@ func TestSimOneOfThreeDown(t *testing.T) {
 						}
 						var err error
 						if draw.IntN(2) == 0 {
-							_, err = n.Put(ctx, key, check.Value(key, client<<20|i, 100))
+							_, err = n.Put(ctx, key, check.NewTestValue(key, client<<20|i, 100))
 						} else if _, err = n.Get(ctx, key); errors.Is(err, kvstore.ErrNotFound) {
 							err = nil
 						}
@@ -111,7 +111,7 @@ func TestSimReadNeverGoesBack(t *testing.T) {
 			sim.Put(c, 1, "k", 1)
 			// Node 0 writes where nobody hears it.
 			c.Partition([]int{0})
-			_, err := c.Node(0).Put(ctx, "k", check.Value("k", 2, 80))
+			_, err := c.Node(0).Put(ctx, "k", check.NewTestValue("k", 2, 80))
 			require.Equal(c.T, kvstore.Unknown, kvstore.OutcomeOf(err), "%v", err)
 			c.Heal()
 			c.Settle()
@@ -123,7 +123,7 @@ func TestSimReadNeverGoesBack(t *testing.T) {
 					require.True(c.T, kvstore.Retryable(err), "%v", err)
 					continue
 				}
-				is2 := string(it.Value) == string(check.Value("k", 2, 80))
+				is2 := string(it.Value) == string(check.NewTestValue("k", 2, 80))
 				require.True(c.T, is2 || !newer, "read %d went back", i)
 				newer = is2
 			}
@@ -182,7 +182,7 @@ func TestSimPartition(t *testing.T) {
 				outcomes := map[kvstore.Outcome]int{}
 				for k := range 20 {
 					key := fmt.Sprint("key", k)
-					_, err := c.Node(0).Put(ctx, key, check.Value(key, 1000+k, 80))
+					_, err := c.Node(0).Put(ctx, key, check.NewTestValue(key, 1000+k, 80))
 					require.Error(c.T, err)
 					outcome := kvstore.OutcomeOf(err)
 					switch {
@@ -241,7 +241,7 @@ func TestSimOneWayCut(t *testing.T) {
 					for i := range 60 {
 						node, key := i%3, fmt.Sprint("key", i%10)
 						started := c.Now()
-						_, err := c.Node(node).Put(ctx, key, check.Value(key, 100+i, 80))
+						_, err := c.Node(node).Put(ctx, key, check.NewTestValue(key, 100+i, 80))
 						require.Less(c.T, c.Now()-started, 11*time.Second)
 						if node != from && node != to {
 							require.NoError(c.T, err)
@@ -283,7 +283,7 @@ func missKeys(c *kvtest.Cluster, keys, node int) {
 	c.Partition([]int{node})
 	for i := range keys {
 		key := fmt.Sprint("key", i)
-		_, err := c.Node((node+1)%len(c.Nodes())).Put(ctx, key, check.Value(key, i, 80+i%2*2000))
+		_, err := c.Node((node+1)%len(c.Nodes())).Put(ctx, key, check.NewTestValue(key, i, 80+i%2*2000))
 		require.NoError(c.T, err)
 	}
 	c.Heal()
@@ -314,7 +314,7 @@ func TestSimReadRepair(t *testing.T) {
 						get := fmt.Sprint("key", i)
 						it, err := c.Node(reader).Get(ctx, get, level)
 						require.NoError(c.T, err)
-						require.Equal(c.T, string(check.Value(get, i, 80+i%2*2000)), string(it.Value))
+						require.Equal(c.T, string(check.NewTestValue(get, i, 80+i%2*2000)), string(it.Value))
 					}
 					require.Equal(c.T, uint64(keys), c.Node(reader).DB().Metrics().WriteBacks-before)
 					time.Sleep(time.Second)
@@ -349,11 +349,11 @@ func TestSimReadRepairUnderWay(t *testing.T) {
 				repaired, logged := node.Metrics().WriteBacks, c.Node(behind).DB().Metrics().Engine.LogBytes
 				for i := range keys {
 					key := fmt.Sprint("key", i)
-					_, err := c.Node(0).Put(ctx, key, check.Value(key, i, size))
+					_, err := c.Node(0).Put(ctx, key, check.NewTestValue(key, i, size))
 					require.NoError(c.T, err)
 					it, err := c.Node(reader).Get(ctx, key, level)
 					require.NoError(c.T, err)
-					require.Equal(c.T, string(check.Value(key, i, size)), string(it.Value))
+					require.Equal(c.T, string(check.NewTestValue(key, i, size)), string(it.Value))
 				}
 				time.Sleep(5 * time.Second)
 				require.Greater(c.T, node.Metrics().WriteBacks-repaired, uint64(keys/2))

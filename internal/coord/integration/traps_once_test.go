@@ -206,7 +206,7 @@ func TestSimDeclineRestsOnWhatIsChosen(t *testing.T) {
 // delete follows. When the ballot's own record comes, the owner must not say that nobody has seen it, or it would be made again.
 func TestSimCarriedBallotIsNotOvertaken(t *testing.T) {
 	sim.RunWhenReady(t, &kvtest.Options{}, func(t *testing.T, c *kvtest.Cluster) {
-		for key, want := range map[string]paxos.ParentStatus{"carried": paxos.Unused, "not carried": paxos.SupersededUnseen} {
+		for key, want := range map[string]paxos.WriteVisibility{"carried": paxos.NeverVisible, "not carried": paxos.SupersededUnseen} {
 			time.Sleep(time.Second)
 			s := probe.Store(db(c, 0))
 			strong := proposed(paxos.BallotAbove(s.Clock.StampFromNow(0), 0), "value")
@@ -218,7 +218,7 @@ func TestSimCarriedBallotIsNotOvertaken(t *testing.T) {
 			}
 			deleted := plainRecord(c, 0, time.Millisecond, "")
 			copyTo(t, c, 0, key, deleted)
-			require.Equal(t, want, paxos.ParentStatusOf(s.Ballots.VoteOrReject(ring.Token(key), strong.Dot, deleted.Dot, time.Now)), key)
+			require.Equal(t, want, paxos.VisibilityFromRejection(s.Ballots.VoteOrReject(ring.Token(key), strong.Dot, deleted.Dot, time.Now)), key)
 		}
 	})
 }

@@ -88,7 +88,7 @@ func promise(t *testing.T, c *kvtest.Cluster, key string, nodes ...int) (ballot 
 	}
 	for _, i := range nodes {
 		s := probe.Store(db(c, i))
-		require.NoError(t, s.Ballots.Reserve(ctx, ballot, time.Now().Add(time.Second)))
+		require.NoError(t, s.Ballots.MakePromiseDurable(ctx, ballot, time.Now().Add(time.Second)))
 		s.Ballots.Prepare(time.Now(), &paxos.Prepare{Key: key, Token: ring.Token(key), Ballot: ballot, Decided: func(status replica.Status, _ uint64) {
 			require.Equal(t, replica.OK, status)
 		}})
@@ -160,7 +160,7 @@ func causalDeleteWhereSealIsGone(t *testing.T, c *kvtest.Cluster) error {
 	old := put(t, db(c, 0), "key", "old", kvstore.Replaces(kvstore.Version{}), kvstore.All)
 	c.Partition([]int{2})
 	found := paxos.PrepareResult{
-		Ballot: paxos.BallotAbove(probe.Store(db(c, 0)).Clock.StampAhead(100*time.Millisecond), 0),
+		Ballot: paxos.BallotAbove(probe.Store(db(c, 0)).Clock.StampAheadOfWallClock(100*time.Millisecond), 0),
 		Set:    vclock.Set{}.Write(vclock.History{}, vclock.Sibling{Dot: old.Clock().Max(), Value: []byte("old")}),
 	}
 	seal := found.NoOpRecord()

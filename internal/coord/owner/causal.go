@@ -73,7 +73,7 @@ func (o *Owner) rejectIfBallotMissed(w *store.Write) {
 			case c.Contested, paxos.HasMissedBallot(written, held):
 				*answer = replica.ManyAnswer{Status: replica.Superseded}
 			case c.Missed:
-				*answer = store.RangePromiseRejection(sent.Dot)
+				*answer = store.RejectionForForgottenPromises(sent.Dot)
 			}
 			done(err)
 		})

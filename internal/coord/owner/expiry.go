@@ -56,7 +56,7 @@ func (o *Owner) confirmExpiryOf(expired *replica.KeyRecord, epoch uint64, deadli
 	if status != replica.OK {
 		return status
 	}
-	sweepCount := o.store.Ballots.ForgetCount()
+	sweepCount := o.store.Ballots.PromiseSweepCount()
 	check := func(c store.LocalRecord) {
 		switch {
 		case paxos.Fingerprint(&c.Record) != expired.Dot:
@@ -73,7 +73,7 @@ func (o *Owner) confirmExpiryOf(expired *replica.KeyRecord, epoch uint64, deadli
 		return replica.Overloaded
 	}
 	if err := o.store.VisitWithDeadline(expired.Key, deadline, check); err != nil {
-		return errs.Status(err)
+		return errs.ToStatus(err)
 	}
 	return status
 }
@@ -82,7 +82,7 @@ func (o *Owner) confirmExpiryOf(expired *replica.KeyRecord, epoch uint64, deadli
 // them. The watermark is the time up to which values count as expired regardless of clocks. A Paxos proposer that
 // receives it with r cannot renew r, so reads need not wait for that proposer.
 func (o *Owner) raiseExpiryWatermarkIfExpired(r *replica.Record) bool {
-	deadline := siblings.FinalDeadline(r)
+	deadline := siblings.RecordExpiryTime(r)
 	if deadline == 0 || o.cluster.IsClockWrong() || deadline > o.cluster.AgreedTime().UnixMilli() {
 		return false
 	}

@@ -32,7 +32,7 @@ func (o *Owner) ScanPageForWatch(q *replica.ScanRequest, deadline time.Time) (Li
 }
 
 func (o *Owner) scanPageForWatchInto(m *Arena, q *replica.ScanRequest, deadline time.Time) (ListReply, error) {
-	sweepCount := o.store.Ballots.ForgetCount()
+	sweepCount := o.store.Ballots.PromiseSweepCount()
 	p, err := o.ScanPage(m, q, PageOptions{}, deadline)
 	var c store.LocalRecord
 	mayBeContested := func(r replica.KeyRecord) bool {

@@ -140,12 +140,12 @@ func (p *pendingPrepare) begin() {
 		p.answer(status, store.LocalRecord{}, higherBallot)
 	case o.store.Clock.Observe(p.Ballot) != nil:
 		p.answer(replica.ClockSkew, store.LocalRecord{}, 0)
-	case ballots.IsReserved(p.Ballot):
+	case ballots.CanPromiseWithoutSync(p.Ballot):
 		p.submitToAcceptor()
 	default:
-		started := o.life.Workers.RunWaiting(len(p.Key), func() {
-			if err := ballots.Reserve(o.life.Context(), p.Ballot, p.deadline); err != nil {
-				p.answer(errs.Status(err), store.LocalRecord{}, 0)
+		started := o.life.Workers.RunMostlyIdle(len(p.Key), func() {
+			if err := ballots.MakePromiseDurable(o.life.Context(), p.Ballot, p.deadline); err != nil {
+				p.answer(errs.ToStatus(err), store.LocalRecord{}, 0)
 				return
 			}
 			p.submitToAcceptor()
@@ -190,7 +190,7 @@ func (p *pendingPrepare) handleDecision(status replica.Status, higherBallot uint
 	started := s.StartRead(func() {
 		c, err := s.ReadWithDeadline(key, p.deadline)
 		if err != nil {
-			p.refuse(errs.Status(err), 0)
+			p.refuse(errs.ToStatus(err), 0)
 			return
 		}
 		p.answerWithRecord(c)

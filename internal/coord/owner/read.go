@@ -74,7 +74,7 @@ func (o *Owner) serveReadFromDisk(r cluster.Request) {
 			p.Record.Value = store.CloneValue(p.Record.Value)
 		})
 		if err != nil {
-			r.ReplyWithStatus(errs.Status(err))
+			r.ReplyWithStatus(errs.ToStatus(err))
 			return
 		}
 		size := len(p.Record.Value)
@@ -112,7 +112,7 @@ func (o *Owner) newReadReply(r cluster.Request, c store.LocalRecord, q *replica.
 	if !c.Found() || c.Causal || o.store.Place().Move != nil {
 		p.Dot = c.Horizon
 	}
-	p.Open = c.IsContestedFor(q)
+	p.Open = c.IsUncertainForRead(q)
 	large := len(c.Value) > digestThresholdBytes || (worst.Digests && len(c.Value) > 0)
 	if q.Digest && large {
 		p.Record = digestFor(r, c.Record)

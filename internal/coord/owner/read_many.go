@@ -77,7 +77,7 @@ func (o *Owner) readMany(claim *room.Claim, q *replica.ManyRequest, deadline tim
 			}
 			err := o.store.VisitWithDeadline(chunk[i].Key, deadline, use)
 			if err != nil {
-				answer(replica.ManyAnswer{Status: errs.Status(err)})
+				answer(replica.ManyAnswer{Status: errs.ToStatus(err)})
 			}
 			late = run.Now().After(deadline)
 		}

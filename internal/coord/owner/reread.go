@@ -53,7 +53,7 @@ func (o *Owner) verifyLateWrite(w *store.Write, deadline time.Time) error {
 	}
 	return o.store.ApplyWriteAndWait(&store.Write{
 		Records: []replica.KeyRecord{{Key: late.Key, Record: toStore}}, Epoch: w.Epoch, Source: replica.Exchanged,
-		Valid: func(p int) bool { return o.store.Horizons.ForPartition(p).Recorded == before.Recorded },
+		Precondition: func(p int) bool { return o.store.Horizons.ForPartition(p).Recorded == before.Recorded },
 	})
 }
 

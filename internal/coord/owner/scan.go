@@ -56,7 +56,7 @@ func (o *Owner) serveScan(r cluster.Request) {
 	defer m.Free()
 	err = o.encodeScanReply(m, r.Op, &q, opts, r.Deadline)
 	if err != nil {
-		r.ReplyWithStatus(errs.Status(err))
+		r.ReplyWithStatus(errs.ToStatus(err))
 		return
 	}
 	claim.Keep(2 * len(m.Message)) // The records and their encoding are both in memory.
@@ -71,7 +71,7 @@ func (o *Owner) serveScan(r cluster.Request) {
 // missing key. Another owner's tombstone below that horizon agrees with this page, but a live value does not (rule:
 // covered).
 func (o *Owner) ScanPage(m *Arena, q *replica.ScanRequest, opts PageOptions, deadline time.Time) (replica.ScanReply, error) {
-	end := o.store.BeginScan(q.Lo, q.Hi)
+	end := o.store.DetectMovesDuringScan(q.Lo, q.Hi)
 	place := o.store.Place()
 	p := replica.ScanReply{Reply: o.store.ReplyHeader(replica.OK)}
 	for i := place.Ring.Partition(q.Lo); i <= place.Ring.Partition(q.Hi); i++ {
@@ -96,7 +96,7 @@ func (o *Owner) ScanPage(m *Arena, q *replica.ScanRequest, opts PageOptions, dea
 	// value is omitted before its TTL has passed.
 	now := vclock.NewStamp(o.cluster.Time())
 	for rec, err := range o.store.Engine().Scan(q.Lo, min(q.Hi, store.LastToken)) {
-		if err != nil && (examined == 0 || errs.Status(err) != replica.Damaged) {
+		if err != nil && (examined == 0 || errs.ToStatus(err) != replica.Damaged) {
 			return p, errs.FromEngine(err)
 		}
 		if err == nil && !pastStartKey && store.CompareKeys(rec.Key, q.After) <= 0 {

@@ -33,7 +33,7 @@ func queued(t *testing.T, seed uint64, set func(*kvstore.Options)) []check.Viola
 		var writers sync.WaitGroup
 		for id := range 30 {
 			writers.Go(func() { // blind, so that each that is done leaves a sibling
-				_, err := c.Node(id%3).DB().Put(ctx, key, check.Value(key, id, 80), kvstore.Replaces(kvstore.Version{}))
+				_, err := c.Node(id%3).DB().Put(ctx, key, check.NewTestValue(key, id, 80), kvstore.Replaces(kvstore.Version{}))
 				if err != nil {
 					require.ErrorIs(c.T, err, kvstore.ErrTimeout)
 				}
@@ -47,7 +47,7 @@ func queued(t *testing.T, seed uint64, set func(*kvstore.Options)) []check.Viola
 		require.NoError(c.T, err)
 		done := int64(len(it.Siblings()) - 1)
 		require.Positive(c.T, done)
-		return check.Liveness(nil, check.LivenessRequirements{Peaks: []check.Peak{{Name: "writes done", Value: done, Limit: 4}}})
+		return check.Liveness(nil, check.LivenessRequirements{Peaks: []check.PeakLimit{{Name: "writes done", Value: done, Limit: 4}}})
 	})
 }
 

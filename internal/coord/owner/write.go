@@ -50,7 +50,7 @@ func (o *Owner) write(w *store.Write, deadline time.Time) {
 		slowly := func() { o.writeSlowPath(w, verdict, deadline) }
 		started := false
 		if verdict != store.Reread {
-			started = o.life.Workers.RunWaiting(size, slowly)
+			started = o.life.Workers.RunMostlyIdle(size, slowly)
 		} else {
 			started = o.life.Workers.Run(slowly)
 		}
@@ -66,7 +66,7 @@ func (o *Owner) writeSlowPath(w *store.Write, verdict store.WriteResult, deadlin
 		if verdict == store.KeyLeased {
 			// Wait for a lease only once. Otherwise a steady stream of Paxos ballots would starve the write.
 			w.CanWait = false
-			o.awaitLeaseEnd(o.life.Context(), w.Free, maxLeaseWait, deadline)
+			o.awaitLeaseEnd(o.life.Context(), w.LeaseEnded, maxLeaseWait, deadline)
 		}
 		if o.store.AwaitEpochChange(o.life.Context(), deadline) != nil || o.cluster.CountIfExpired(deadline) {
 			w.FinishWithStatus(replica.NotReady)
@@ -78,7 +78,7 @@ func (o *Owner) writeSlowPath(w *store.Write, verdict store.WriteResult, deadlin
 		if err == nil && w.Source == replica.Fresh && w.Records[0].Dot.Strong() {
 			err = o.voteOnLateProposal(w.Records[0])
 		}
-		w.FinishWithStatus(errs.Status(err))
+		w.FinishWithStatus(errs.ToStatus(err))
 	}
 }
 

@@ -41,7 +41,7 @@ func appendEmptiedCollections(alive []vclock.Sibling, set vclock.Set, merged pro
 	if !slices.ContainsFunc(set.Siblings, IsEmptyCollectionDelete) {
 		return alive
 	}
-	state, err := MergeStates(alive)
+	state, err := MergeCRDTs(alive)
 	if err != nil || state.Kind() == 0 {
 		return alive
 	}

@@ -146,9 +146,9 @@ func Expired(s vclock.Sibling, now time.Time) bool {
 	return s.Deadline != 0 && s.Deadline <= now.UnixMilli()
 }
 
-// LosesSiblingBetween reports whether set has several live values at start, and fewer at end because some have
+// SiblingExpiresBetween reports whether set has several live values at start, and fewer at end because some have
 // expired.
-func LosesSiblingBetween(set vclock.Set, start, end time.Time) bool {
+func SiblingExpiresBetween(set vclock.Set, start, end time.Time) bool {
 	expiresMeanwhile := func(s vclock.Sibling) bool { return !Expired(s, start) && Expired(s, end) }
 	if len(set.Siblings) < 2 || !slices.ContainsFunc(set.Siblings, expiresMeanwhile) {
 		return false
@@ -169,9 +169,9 @@ func LastDeadline(values []vclock.Sibling) (last int64) {
 	return last
 }
 
-// FinalDeadline returns the time at which the last of a record's values expires. It returns 0 if a value never
+// RecordExpiryTime returns the time at which the last of a record's values expires. It returns 0 if a value never
 // expires, or if the record has only deletes.
-func FinalDeadline(r *replica.Record) int64 {
+func RecordExpiryTime(r *replica.Record) int64 {
 	if !r.Causal {
 		return max(paxos.VisibleRecord(*r).Deadline, 0)
 	}
@@ -187,9 +187,9 @@ func FinalDeadline(r *replica.Record) int64 {
 	return LastDeadline(Alive(set, time.UnixMilli(1)))
 }
 
-// MergeStates merges values that are counters, sets or maps. It ignores empty values, which an Update stores when
+// MergeCRDTs merges values that are counters, sets or maps. It ignores empty values, which an Update stores when
 // it writes back the empty value of an absent key.
-func MergeStates(values []vclock.Sibling) (all crdt.State, err error) {
+func MergeCRDTs(values []vclock.Sibling) (all crdt.State, err error) {
 	for i := range values {
 		if len(values[i].Value) == 0 {
 			continue

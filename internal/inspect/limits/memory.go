@@ -20,7 +20,7 @@ func tightestMemoryLimit(system vfs.FS) (used, capacity int64) {
 	if !known || capacity == 0 {
 		return 0, 0
 	}
-	for _, limit := range cgroup.Limits(read) {
+	for _, limit := range cgroup.MemoryLimits(read) {
 		held := limit.UnreclaimableBytes(read)
 		if float64(held)/float64(limit.Bytes) > float64(used)/float64(capacity) {
 			used = held

@@ -54,7 +54,7 @@ type Hints struct {
 	backlogTimer pace.BacklogTimer
 
 	// yielder lets other goroutines run after every yieldEvery hints.
-	yielder run.Courtesy
+	yielder run.AdaptiveYielder
 
 	// The remaining fields are owned by the loop goroutine.
 	handoff *replica.Handoff

@@ -90,7 +90,7 @@ func (h *Hints) saveHints(writes []*missedWrite, marks map[replica.Mark]bool) {
 			}
 		}
 	}
-	saved := errs.Status(h.commitBatch(&g, marks))
+	saved := errs.ToStatus(h.commitBatch(&g, marks))
 	for _, w := range writes {
 		status := cmp.Or(w.refused, saved)
 		if w.sloppy && status == replica.OK {
@@ -134,7 +134,7 @@ func (h *Hints) addToBatch(g *outboxBatch, hint *replica.Hint) replica.Status {
 	} else {
 		old, err = h.store.ReadOutbox(key)
 		if err != nil {
-			return errs.Status(err)
+			return errs.ToStatus(err)
 		}
 	}
 	added := 1

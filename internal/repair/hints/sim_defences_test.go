@@ -43,7 +43,7 @@ func missed(t *testing.T, seed uint64, set func(*kvstore.Options)) []check.Viola
 				clients.Go(func() {
 					for i, start := 0, c.Now(); c.Now()-start < d; i++ {
 						key := fmt.Sprint("key", (i+client)%8)
-						_, _ = c.Node(client%3).Put(ctx, key, check.Value(key, first+i, 80))
+						_, _ = c.Node(client%3).Put(ctx, key, check.NewTestValue(key, first+i, 80))
 						time.Sleep(time.Duration(5+client) * time.Millisecond)
 					}
 				})
@@ -88,7 +88,7 @@ func hintOrder(t *testing.T, seed uint64, set func(*kvstore.Options)) []check.Vi
 		for i := range 50 {
 			key := fmt.Sprint("key", i)
 			for n := range 3 {
-				writes.Go(func() { _, _ = c.Node(n).Put(ctx, key, check.Value(key, 3*i+n, 80)) })
+				writes.Go(func() { _, _ = c.Node(n).Put(ctx, key, check.NewTestValue(key, 3*i+n, 80)) })
 			}
 		}
 		writes.Wait()
@@ -109,7 +109,7 @@ func hintLoss(t *testing.T, seed uint64, set func(*kvstore.Options)) []check.Vio
 		for i := range 30 {
 			key := fmt.Sprint("key", i)
 			for try := 0; ; try++ { // one that fails leaves no hint
-				if _, err := c.Node(i%2).Put(ctx, key, check.Value(key, 1000*i+try, 80)); err == nil {
+				if _, err := c.Node(i%2).Put(ctx, key, check.NewTestValue(key, 1000*i+try, 80)); err == nil {
 					break
 				}
 			}
@@ -139,7 +139,7 @@ func hintRace(t *testing.T, seed uint64, set func(*kvstore.Options)) []check.Vio
 		var writes sync.WaitGroup
 		for i := range 1000 {
 			key := fmt.Sprint("key", i%8)
-			writes.Go(func() { _, _ = c.Node(0).Put(ctx, key, check.Value(key, 100+i, 80)) })
+			writes.Go(func() { _, _ = c.Node(0).Put(ctx, key, check.NewTestValue(key, 100+i, 80)) })
 			time.Sleep(time.Millisecond)
 		}
 		writes.Wait()

@@ -34,7 +34,7 @@ func TestSimHints(t *testing.T) {
 		for i := 0; c.Now()-left < 10*time.Minute; i++ {
 			key := fmt.Sprint("key", i%20000)
 			ids[key] = i
-			_, err := c.Node(i%2).DB().Put(ctx, key, check.Value(key, i, 80))
+			_, err := c.Node(i%2).DB().Put(ctx, key, check.NewTestValue(key, i, 80))
 			require.NoError(c.T, err)
 			time.Sleep(20 * time.Millisecond)
 		}
@@ -215,7 +215,7 @@ func TestSimHintsYield(t *testing.T) {
 		writers.Go(func() { // what n3 is behind with
 			for i := 0; !gone.Load(); i++ {
 				if key := fmt.Sprint("own", i); slices.Contains(sim.OwnersOf(c, key), 3) {
-					_, _ = c.Node(3).Put(ctx, key, check.Value(key, i, 80))
+					_, _ = c.Node(3).Put(ctx, key, check.NewTestValue(key, i, 80))
 				}
 				time.Sleep(time.Millisecond)
 			}
@@ -229,7 +229,7 @@ func TestSimHintsYield(t *testing.T) {
 		require.GreaterOrEqual(c.T, m.HintsYielded, uint64(len(hinted)))
 		require.Zero(c.T, m.HintsKept)
 		for _, key := range slices.Sorted(maps.Keys(counted)) {
-			_, err := c.Node(0).Put(ctx, key, check.Value(key, counted[key], 80), kvstore.All, kvstore.Sloppy)
+			_, err := c.Node(0).Put(ctx, key, check.NewTestValue(key, counted[key], 80), kvstore.All, kvstore.Sloppy)
 			require.NoError(c.T, err)
 		}
 		m = c.Node(3).DB().Metrics()

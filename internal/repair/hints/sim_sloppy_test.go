@@ -95,9 +95,9 @@ func TestSimSloppyHolder(t *testing.T) {
 			c.Crash(1)
 			c.Crash(2)
 			time.Sleep(20 * time.Second)
-			_, err := c.Node(3).Put(ctx, key, check.Value(key, 2, 80))
+			_, err := c.Node(3).Put(ctx, key, check.NewTestValue(key, 2, 80))
 			require.ErrorIs(c.T, err, kvstore.ErrUnavailable)
-			_, err = c.Node(3).Put(ctx, key, check.Value(key, 3, 80), kvstore.Sloppy)
+			_, err = c.Node(3).Put(ctx, key, check.NewTestValue(key, 3, 80), kvstore.Sloppy)
 			require.NoError(c.T, err)
 			c.Crash(0) // with the only copy at an owner
 			time.Sleep(time.Duration(draw.Int64N(int64(50 * time.Millisecond))))
@@ -141,7 +141,7 @@ func TestSimSloppyRefused(t *testing.T) {
 			key := sim.KeyOwnedBy(c.Node(0).DB(), "n0", "n1", "n2")
 			key = fmt.Sprint(key, "-", i)
 			owners := sim.OwnersOf(c, key)
-			_, err := c.Node(0).Put(ctx, key, check.Value(key, i, 80), kvstore.Sloppy)
+			_, err := c.Node(0).Put(ctx, key, check.NewTestValue(key, i, 80), kvstore.Sloppy)
 			switch {
 			case err == nil:
 				acknowledged++
@@ -187,7 +187,7 @@ func TestSimSloppyRounds(t *testing.T) {
 		c.Cut(3, 1) // it cannot hand over what it keeps, and all are alive
 		c.Crash(1)
 		time.Sleep(20 * time.Second)
-		_, err := c.Node(3).Put(ctx, key, check.Value(key, 3, 80), kvstore.All, kvstore.Sloppy)
+		_, err := c.Node(3).Put(ctx, key, check.NewTestValue(key, 3, 80), kvstore.All, kvstore.Sloppy)
 		require.NoError(c.T, err)
 		c.Restart(1)
 		time.Sleep(2 * sim.TwoRounds)
@@ -211,9 +211,9 @@ func sloppyApart(t *testing.T, seed uint64, set func(*kvstore.Options)) []check.
 		key := sim.KeyOwnedBy(c.Node(0).DB(), "n2", "n3", "n4")
 		for i := range 40 {
 			key := fmt.Sprint(key, "-", i)
-			_, _ = c.Node(int(seed)%2).Put(ctx, key, check.Value(key, i, 80), kvstore.Sloppy)
+			_, _ = c.Node(int(seed)%2).Put(ctx, key, check.NewTestValue(key, i, 80), kvstore.Sloppy)
 		}
-		_, err := c.Node(0).Put(ctx, key, check.Value(key, 100, 80), kvstore.Sloppy)
+		_, err := c.Node(0).Put(ctx, key, check.NewTestValue(key, 100, 80), kvstore.Sloppy)
 		require.NoError(c.T, err)
 		for _, n := range c.Nodes()[2:] {
 			probe.IssueTimestamp(n.DB()) // idle owners would not raise their horizon

@@ -63,7 +63,7 @@ func (h *Hints) raiseClosedTimestamp(target uint64) (uint64, error) {
 	saved, _ := h.store.Keys.GetUint64(store.KeyHintsClosed)
 	target = max(min(target, limit), h.closedStamp)
 	if target > saved {
-		if err := h.store.Keys.Set(store.Uint64Setting(store.KeyHintsClosed, target)); err != nil {
+		if err := h.store.Keys.Set(store.Uint64KeyUpdate(store.KeyHintsClosed, target)); err != nil {
 			return 0, err
 		}
 		h.closedStamp = target

@@ -332,7 +332,7 @@ func TestSimLossElsewhere(t *testing.T) {
 			require.NoError(c.T, err)
 		}
 		_, read := c.Node(0).Get(ctx, "key", kvstore.LocalQuorum)
-		_, wrote := c.Node(0).Put(ctx, "key", check.Value("key", 2, 80), kvstore.Replaces(kvstore.Version{}), kvstore.LocalQuorum)
+		_, wrote := c.Node(0).Put(ctx, "key", check.NewTestValue("key", 2, 80), kvstore.Replaces(kvstore.Version{}), kvstore.LocalQuorum)
 		var scanned error
 		for _, scanned = range c.Node(0).Scan(ctx, kvstore.LocalQuorum) {
 		}
@@ -411,7 +411,7 @@ func alone(c *kvtest.Cluster, node int, write func(ctx context.Context) error) {
 func putAlone(c *kvtest.Cluster, node int, key string, id int) {
 	c.T.Helper()
 	alone(c, node, func(ctx context.Context) error {
-		_, err := c.Node(node).Put(ctx, key, check.Value(key, id, 80))
+		_, err := c.Node(node).Put(ctx, key, check.NewTestValue(key, id, 80))
 		return err
 	})
 }

@@ -212,7 +212,7 @@ func acknowledgedTwice(far *atomic.Int64) func(c *kvtest.Cluster) ([]kvtest.Viol
 		done := make(chan struct{})
 		go func() {
 			defer close(done)
-			_, _ = c.Node(3).Put(ctx, key, check.Value(key, 2, 80))
+			_, _ = c.Node(3).Put(ctx, key, check.NewTestValue(key, 2, 80))
 		}()
 		time.Sleep(100 * time.Millisecond)
 		sim.Flush(c, 0)

@@ -94,7 +94,7 @@ func missWrites(c *kvtest.Cluster, nodes, keys int) {
 		case 0:
 			require.NoError(c.T, n.Delete(ctx, key))
 		case 1:
-			_, err := n.Put(ctx, key, check.Value(key, keys+i, 80), kvstore.TTL(time.Hour))
+			_, err := n.Put(ctx, key, check.NewTestValue(key, keys+i, 80), kvstore.TTL(time.Hour))
 			require.NoError(c.T, err)
 		default:
 			sim.Put(c, i%(nodes-1), key, keys+i)
@@ -194,7 +194,7 @@ func TestSimStaleKey(t *testing.T) {
 			writers.Go(func() {
 				for i := id; !over.Load(); i += clients {
 					key := fmt.Sprint("key", i%20_000)
-					_, err := c.Node(i%3).DB().Put(ctx, key, check.Value(key, i, 80))
+					_, err := c.Node(i%3).DB().Put(ctx, key, check.NewTestValue(key, i, 80))
 					require.NoError(c.T, err)
 					written.Add(1)
 					time.Sleep(clients*time.Millisecond - 3*time.Millisecond)
@@ -248,7 +248,7 @@ func missedLately(t *testing.T, seed uint64, set func(*kvstore.Options)) (found 
 		for i := range 10 {
 			key := fmt.Sprint("key", i)
 			c.Cut(0, 1)
-			_, err := c.Node(0).Put(ctx, key, check.Value(key, i, 80), kvstore.One)
+			_, err := c.Node(0).Put(ctx, key, check.NewTestValue(key, i, 80), kvstore.One)
 			require.NoError(c.T, err)
 			time.Sleep(100 * time.Millisecond)
 			c.Heal()

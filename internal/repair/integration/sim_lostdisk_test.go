@@ -143,7 +143,7 @@ func TestSimCentreCutOff(t *testing.T) {
 		c.Partition([]int{1, 3})
 		for k := range 10 {
 			key := fmt.Sprint("key", k)
-			_, err := c.Node(1).Put(ctx, key, check.Value(key, k, 80), kvstore.LocalQuorum)
+			_, err := c.Node(1).Put(ctx, key, check.NewTestValue(key, k, 80), kvstore.LocalQuorum)
 			require.NoError(c.T, err)
 		}
 		time.Sleep(20 * time.Second)
@@ -212,7 +212,7 @@ func TestSimLostDiskHints(t *testing.T) {
 			time.Sleep(20 * time.Second)
 			for k := range 40 {
 				key := fmt.Sprint("key", k)
-				_, err := c.Node(0).Put(ctx, key, check.Value(key, k, 80), kvstore.Sloppy)
+				_, err := c.Node(0).Put(ctx, key, check.NewTestValue(key, k, 80), kvstore.Sloppy)
 				require.NoError(c.T, err)
 			}
 			require.NotZero(c.T, c.Node(0).DB().Metrics().PendingHints+c.Node(3).DB().Metrics().PendingHints+c.Node(4).DB().Metrics().PendingHints)
@@ -241,7 +241,7 @@ func lostDisk(t *testing.T, seed uint64, set func(*kvstore.Options)) []check.Vio
 		c.Partition([]int{1})
 		for k := range 10 {
 			key := fmt.Sprint("key", k)
-			_, err := c.Node(0).Put(ctx, key, check.Value(key, k, 80))
+			_, err := c.Node(0).Put(ctx, key, check.NewTestValue(key, k, 80))
 			require.NoError(c.T, err)
 		}
 		c.Crash(2)
@@ -429,7 +429,7 @@ func followed(t *testing.T, seed uint64, set func(*kvstore.Options), names ...st
 		time.Sleep(40 * time.Second)
 		for round := range 3 {
 			for i, key := range keys {
-				_, _ = c.Node(0).Put(ctx, key, check.Value(key, 1000+10*round+i, 80))
+				_, _ = c.Node(0).Put(ctx, key, check.NewTestValue(key, 1000+10*round+i, 80))
 				_, _ = c.Node(1).Get(ctx, key)
 			}
 		}

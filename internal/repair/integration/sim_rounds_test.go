@@ -225,7 +225,7 @@ func crashInRound(c *kvtest.Cluster, place, i int) (over bool) {
 	var deleted []string
 	for id := range 5 {
 		deleted = append(deleted, fmt.Sprint("key", id))
-		_, err := c.Node(0).Put(ctx, deleted[id], check.Value(deleted[id], id, 80), kvstore.All)
+		_, err := c.Node(0).Put(ctx, deleted[id], check.NewTestValue(deleted[id], id, 80), kvstore.All)
 		require.NoError(c.T, err)
 	}
 	c.Partition([]int{nodes[1]})

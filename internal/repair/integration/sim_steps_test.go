@@ -44,7 +44,7 @@ func byHand(t *testing.T, set func(*kvstore.Options), scene func(c *kvtest.Clust
 func TestSimNoHorizonAfterFailedMerge(t *testing.T) {
 	byHand(t, nil, func(c *kvtest.Cluster, step func(int, byte) error) {
 		c.Crash(2)
-		sim.Until(c, time.Minute, "the end of the merge", func() bool { return errs.Is(step(0, replica.RoundMerge), errs.NotReady) })
+		sim.Until(c, time.Minute, "the end of the merge", func() bool { return errs.IsAny(step(0, replica.RoundMerge), errs.NotReady) })
 		require.ErrorIs(c.T, step(0, replica.RoundRecord), errs.Invalid)
 		require.Zero(c.T, probe.HorizonOf(c.Node(0).DB(), "key").Recorded)
 	})

@@ -266,7 +266,7 @@ type formatUpgradeAttempt struct {
 
 // EnsurePaxosEnabled upgrades the cluster to the format that allows Paxos writes (format 3), if necessary. It runs
 // before a client's operation, so every error that it returns tells the client that the operation was not applied.
-func (m *Mover) EnsureBallotsFormat(ctx context.Context) error {
+func (m *Mover) EnsurePaxosEnabled(ctx context.Context) error {
 	deadline, err := m.life.Deadline(ctx)
 	if err != nil {
 		return err

@@ -24,7 +24,7 @@ import (
 // the members complete the change even if the caller goes away.
 type Change struct {
 	mover   *Mover
-	request Request
+	request ChangeRequest
 	// Insist lets a removal finish even if the leaving member goes down while it hands over its data. By default
 	// the removal then waits for the member, and skips the handover only if the member was down from the start.
 	Insist bool
@@ -45,7 +45,7 @@ type Change struct {
 }
 
 // NewChange returns a Change that starts with the first call of Step. The caller must close it.
-func (m *Mover) NewChange(r Request) *Change { return &Change{mover: m, request: r} }
+func (m *Mover) NewChange(r ChangeRequest) *Change { return &Change{mover: m, request: r} }
 
 // Step waits briefly for a new epoch, advances the change, and returns its progress.
 func (c *Change) Step(ctx context.Context) (p Progress, done bool, err error) {
@@ -307,11 +307,11 @@ func (m *Mover) Leave(ctx context.Context) error {
 	case v != nil && v.Self < 0:
 		return m.propagateEpoch(ctx)
 	}
-	return m.NewChange(Request{Remove: []string{m.store.Self.ID}}).Finish(ctx)
+	return m.NewChange(ChangeRequest{Remove: []string{m.store.Self.ID}}).Finish(ctx)
 }
 
 // A ChangeRequest describes a membership change. See kvstore.Change for its fields.
-type Request struct {
+type ChangeRequest struct {
 	Add     []ring.Node
 	Remove  []string
 	Weights map[string]float64
@@ -323,7 +323,7 @@ type Request struct {
 
 // Plan is a dry run of the request, together with all membership changes in progress. It returns the epoch that
 // would start the rebalancing, and a report of the data that would move. It fails if the request is invalid.
-func (r *Request) Plan(e *topology.Epoch) (*topology.Epoch, ring.Report, error) {
+func (r *ChangeRequest) Plan(e *topology.Epoch) (*topology.Epoch, ring.Report, error) {
 	if err := r.validate(e); err != nil {
 		return nil, ring.Report{}, err
 	}
@@ -351,7 +351,7 @@ func soleMemberCannotLeaveError() error {
 	return errs.Invalidf("the only member cannot leave, since nobody would have the data; {Close|stop} it, or let another node join first")
 }
 
-func (r *Request) validate(e *topology.Epoch) error {
+func (r *ChangeRequest) validate(e *topology.Epoch) error {
 	if len(r.Add) > topology.MaxJoiners {
 		return errs.Invalidf("{Change.Add|--add} names %d nodes; add at most %d at a time", len(r.Add), topology.MaxJoiners)
 	}
@@ -384,7 +384,7 @@ func (r *Request) validate(e *topology.Epoch) error {
 	return nil
 }
 
-func (r *Request) addedIDs() (ids []string) {
+func (r *ChangeRequest) addedIDs() (ids []string) {
 	for _, n := range r.Add {
 		ids = append(ids, n.ID)
 	}
@@ -392,14 +392,14 @@ func (r *Request) addedIDs() (ids []string) {
 }
 
 // idsWithNewWeightOrZone returns the IDs of the members whose weight or zone changes.
-func (r *Request) idsWithNewWeightOrZone() []string {
+func (r *ChangeRequest) idsWithNewWeightOrZone() []string {
 	return sortedUnique(slices.AppendSeq(slices.Collect(maps.Keys(r.Weights)), maps.Keys(r.Zones)))
 }
 
 func sortedUnique(ids []string) []string { return slices.Compact(slices.Sorted(slices.Values(ids))) }
 
 // toTopologyChange converts the request to a topology.Change. The epoch e must already contain the nodes to be added.
-func (r *Request) toTopologyChange(e *topology.Epoch) topology.Change {
+func (r *ChangeRequest) toTopologyChange(e *topology.Epoch) topology.Change {
 	c := topology.Change{Leave: r.Remove, N: r.N}
 	added := r.addedIDs()
 	for _, id := range sortedUnique(append(r.idsWithNewWeightOrZone(), added...)) {

@@ -106,7 +106,7 @@ func (m *Mover) applyOptions(last Options) {
 	}
 	b, _ := json.Marshal(m.cfg.Options)
 	for !bytes.Equal(b, m.store.Keys.Get(store.KeyOptions)) {
-		err := m.store.Keys.Set(store.BytesSetting(store.KeyOptions, b))
+		err := m.store.Keys.Set(store.BytesKeyUpdate(store.KeyOptions, b))
 		if err != nil && !m.life.Pause(optionsRetryDelay) {
 			return
 		}

@@ -72,7 +72,7 @@ var emptyPageBytes = len(new(replica.Pulled).AppendHead(nil, 0))
 // EstimateReplicaComparisons estimates the cost of a rebalancing for the replicas that stay where they are. Some of
 // them must still ask the other owners for missing records. It returns their number, and the bytes that they
 // receive if no records are missing.
-func EstimateComparisons(next *topology.Epoch) (replicas int, bytes int64) {
+func EstimateReplicaComparisons(next *topology.Epoch) (replicas int, bytes int64) {
 	for p := range next.Ring.Partitions() {
 		owners := next.Ring.Owners(p)
 		for _, i := range next.Pullers(p) {
@@ -87,7 +87,7 @@ func EstimateComparisons(next *topology.Epoch) (replicas int, bytes int64) {
 
 // EstimatePartitionSizes estimates the bytes that moving each partition sends to one new owner. It asks the owners
 // to sample their records, because sizes on disk include overwritten values and are reduced by compression.
-func (m *Mover) EstimateSizes(ctx context.Context, v *cluster.View, partitions ring.Set) map[int]int64 {
+func (m *Mover) EstimatePartitionSizes(ctx context.Context, v *cluster.View, partitions ring.Set) map[int]int64 {
 	if partitions.Len() == 0 {
 		return nil
 	}
@@ -139,7 +139,7 @@ func (m *Mover) buildSizesReply(v *cluster.View, asked []byte) []byte {
 func (m *Mover) samplePartitionSizes(v *cluster.View, partitions ring.Set) (sizes []replica.Size) {
 	ctx, cancel := context.WithTimeout(m.life.Context(), sampleTimeout)
 	defer cancel()
-	if m.reading.LockBefore(ctx, run.Forever) != nil {
+	if m.reading.LockWithDeadline(ctx, run.Forever) != nil {
 		return nil
 	}
 	defer m.reading.Unlock()

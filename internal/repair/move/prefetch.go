@@ -105,7 +105,7 @@ func (f *pagePrefetcher) next() *page {
 	f.fetchAhead()
 	head := f.queue[0]
 	got := <-head.result
-	if !head.discarded && errs.Is(got.err, errs.Overloaded) {
+	if !head.discarded && errs.IsAny(got.err, errs.Overloaded) {
 		// The source was busy, or a record was too large to prefetch. Retry without a limit on the record size.
 		got = f.fetchRange(f.requestFor(head))
 	}
@@ -225,7 +225,7 @@ func (f *pagePrefetcher) fetchRange(r pageRequest) fetchResult {
 	if err != nil {
 		// Treat any slow failure as a timeout. Pages that saturate a link also delay gossip, so the source may be
 		// declared down before they time out.
-		return fetchResult{err: err, timedOut: errs.Is(err, errs.Timeout) || run.Since(began) >= f.mover.life.MaxRequest}
+		return fetchResult{err: err, timedOut: errs.IsAny(err, errs.Timeout) || run.Since(began) >= f.mover.life.MaxRequest}
 	}
 	pg.took = run.Since(began)
 	got := fetchResult{page: pg}
@@ -323,7 +323,7 @@ func (m *Mover) pageSize(job pace.Job) uint64 {
 	if m.isMoveUrgent() {
 		return pageBytes
 	}
-	return uint64(m.store.Throttle.Grant(job).MessageSize(pageBytes))
+	return uint64(m.store.Throttle.AllowedPace(job).MessageSize(pageBytes))
 }
 
 // pauseAfterPage returns how long to pause after a page that took storeTime to store. The pause leaves time for
@@ -337,7 +337,7 @@ func (x *partitionStreamer) pauseAfterPage(pg *page, storeTime time.Duration) ti
 }
 
 // EstimateStreamingTime estimates how long a node takes to receive the given number of bytes under client load.
-func (m *Mover) EstimateDuration(bytes int64) time.Duration {
+func (m *Mover) EstimateStreamingTime(bytes int64) time.Duration {
 	rate := min(cmp.Or(m.cfg.BytesPerSecond, assumedBytesPerSecond), assumedBytesPerSecond)
 	return transferTime(bytes, rate).Round(time.Second) + time.Second
 }

@@ -42,7 +42,7 @@ type RebuildJob struct {
 
 // IsRebuildUnsupported reports whether an error from Rebuild means that another owner's software is too old to
 // stream the data.
-func IsRebuildUnsupported(err error) bool { return errs.Is(err, errs.NotOwner, errs.Invalid) }
+func IsRebuildUnsupported(err error) bool { return errs.IsAny(err, errs.NotOwner, errs.Invalid) }
 
 // Rebuild streams the partitions of job. After an error, the next call resumes where this call stopped, unless the
 // epoch has changed or more data was lost. It is not safe for concurrent use.
@@ -59,7 +59,7 @@ func (m *Mover) Rebuild(v *cluster.View, job *RebuildJob) error {
 	f := x.newPrefetcher(v.Ring.Select(func(p int) bool { return job.Sources[p] != nil }))
 	defer f.close()
 	for f.hasMore() && !IsRebuildUnsupported(f.failed) {
-		if err := x.rebuildChunk(f); errs.Is(err, errs.Overloaded) {
+		if err := x.rebuildChunk(f); errs.IsAny(err, errs.Overloaded) {
 			// Compactions are behind, so give them time.
 			m.life.Pause(streamRetryDelay)
 		} else if err != nil {
@@ -72,7 +72,7 @@ func (m *Mover) Rebuild(v *cluster.View, job *RebuildJob) error {
 // ResetRebuildProgress makes a later Rebuild restart the partitions from their first token. Call it before running
 // anti-entropy on them. Anti-entropy with a damaged owner may resurrect deleted values, and Rebuild removes those
 // only in the token ranges that it streams afterwards.
-func (m *Mover) RewindRebuild(partitions ring.Set) {
+func (m *Mover) ResetRebuildProgress(partitions ring.Set) {
 	for p := range partitions.All() {
 		delete(m.rebuildPass.cursors, p)
 	}
@@ -115,7 +115,7 @@ func (x *partitionStreamer) rebuildChunk(f *pagePrefetcher) error {
 	for i := 0; err == nil && i < len(aside.batches); i++ {
 		err = x.writeThroughWAL(aside.batches[i])
 	}
-	if errs.Is(err, errs.Overloaded) && len(reached) > 0 {
+	if errs.IsAny(err, errs.Overloaded) && len(reached) > 0 {
 		// Pages were taken from the prefetcher but not stored. Return an error that ends this rebuild attempt.
 		// After errs.Overloaded the caller would continue with the next page, and leave a gap.
 		return errs.NotReady
@@ -128,14 +128,14 @@ func (x *partitionStreamer) rebuildChunk(f *pagePrefetcher) error {
 		x.cursors[p] = at
 		if at.done {
 			done.Add(p)
-			horizons[p] = store.HorizonDot(at.horizon.Recorded)
+			horizons[p] = store.MaxDotAtTimestamp(at.horizon.Recorded)
 			delete(x.cursors, p)
 		}
 	}
 	if done.Len() == 0 {
 		return nil
 	}
-	if err := x.mover.store.Damage.MarkRecovered(x.rebuild.Loss, done, horizons, x.began); errs.Is(err, errs.Overloaded) {
+	if err := x.mover.store.Damage.MarkRecovered(x.rebuild.Loss, done, horizons, x.began); errs.IsAny(err, errs.Overloaded) {
 		return errs.NotReady
 	} else if err != nil {
 		return err

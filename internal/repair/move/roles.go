@@ -226,7 +226,7 @@ func (m *Mover) PrepareStop(ctx context.Context, checkSafe func(context.Context)
 		if ctx.Err() == nil || waiting == nil {
 			// Remember what the shutdown is waiting for. A check that ctx interrupted does not overwrite an
 			// earlier, more useful reason.
-			waiting = WithOwnersOptionAdvice(latest, why)
+			waiting = AddHandoverAdvice(latest, why)
 		}
 		late := ctx.Err() != nil || run.Since(began) > standbyStopTimeout
 		mayClose := why == nil && (late || !m.hasHintsToDeliver(v))
@@ -247,7 +247,7 @@ func (m *Mover) PrepareStop(ctx context.Context, checkSafe func(context.Context)
 // AddHandoverAdvice appends advice to err if a member has shut down without handing over its data. Such a member
 // never returns if the deployment gives restarted nodes new names. The advice is to set Options.Owners, which makes
 // stopping nodes hand over their data. If that option is already set, or err is nil, err is returned unchanged.
-func WithOwnersOptionAdvice(v *cluster.View, err error) error {
+func AddHandoverAdvice(v *cluster.View, err error) error {
 	if err == nil || v.Policy.Owners > 0 {
 		return err
 	}

@@ -35,7 +35,7 @@ func (m *Mover) servePageRequest(r cluster.Request) {
 		defer pageBufferPool.Put(buf)
 	}
 	if err != nil {
-		r.ReplyWithStatus(errs.Status(err))
+		r.ReplyWithStatus(errs.ToStatus(err))
 		return
 	}
 	if v.Moving(v.Ring.Partition(q.Lo)) {
@@ -50,12 +50,12 @@ func (m *Mover) servePageRequest(r cluster.Request) {
 // has every write that this node acknowledged before the partition began to move. Later writes are sent to the new
 // owner directly, so it misses none.
 func (m *Mover) readPage(v *cluster.View, q *replica.Pull, buf *pageBuffers, deadline time.Time) (head, body []byte, err error) {
-	if err := m.reading.LockBefore(m.life.Context(), deadline); err != nil {
+	if err := m.reading.LockWithDeadline(m.life.Context(), deadline); err != nil {
 		return nil, nil, err
 	}
 	defer m.reading.Unlock()
 	p := v.Ring.Partition(q.Lo)
-	end := m.store.BeginScan(q.Lo, q.Hi)
+	end := m.store.DetectMovesDuringScan(q.Lo, q.Hi)
 	if err := m.admitPageRequest(v, q, p); err != nil {
 		return nil, nil, err
 	}
@@ -72,7 +72,7 @@ func (m *Mover) readPage(v *cluster.View, q *replica.Pull, buf *pageBuffers, dea
 	if withBlocks {
 		// Send old data as raw table blocks. Up to the tombstone GC horizon all owners have the same data, so it
 		// needs no merging. Leave a third of the page for individual records, which are larger on the wire.
-		want := lsm.Blocks{Lo: q.Lo, Hi: q.Hi, Floor: store.HorizonDot(page.Horizon.Recorded), Encoded: page.Blocks}
+		want := lsm.Blocks{Lo: q.Lo, Hi: q.Hi, Floor: store.MaxDotAtTimestamp(page.Horizon.Recorded), Encoded: page.Blocks}
 		err = m.store.Engine().Export(want, page.limit*2/3, func(got lsm.Blocks, rest iter.Seq2[lsm.Record, error]) error {
 			page.Blocks = got.Encoded
 			page.End = got.Hi
@@ -87,7 +87,7 @@ func (m *Mover) readPage(v *cluster.View, q *replica.Pull, buf *pageBuffers, dea
 		page.Blocks = page.Blocks[:0]
 		page.records = page.records[:0]
 		page.count = 0
-		err = m.readRecords(q, m.store.Engine().ScanAbove(q.Lo, q.Hi, store.HorizonDot(q.Above)), &page)
+		err = m.readRecords(q, m.store.Engine().ScanAbove(q.Lo, q.Hi, store.MaxDotAtTimestamp(q.Above)), &page)
 	}
 	buf.records = page.records
 	buf.blocks = page.Blocks
@@ -177,7 +177,7 @@ func (m *Mover) admitPageRequest(v *cluster.View, q *replica.Pull, p int) error 
 		return errs.NotReady
 	case m.store.Damage.IncompletePartitions().Has(p):
 		return errs.Damaged
-	case v.Moving(p) && m.store.Watermark.MayBeLost():
+	case v.Moving(p) && m.store.Watermark.MayHaveBeenLostInRestart():
 		// Make the requester retry later. The reply must include the time up to which this node has confirmed TTLs
 		// as expired, and the node may have lost that value.
 		return errs.Overloaded

@@ -39,7 +39,7 @@ func (m *Mover) streamLoop() {
 		m.streaming.Set(run.Now(), v != nil && v.Self >= 0 && m.store.Moves.PartitionsToStream(v.Place).Len() > 0)
 		if v != nil && v.Self >= 0 && v.Movable() {
 			m.life.Pause(m.store.Self.Jitter())
-			err := m.store.Moves.DropLeftover()
+			err := m.store.Moves.DropLeftoverPartitions()
 			if err == nil && v.Pulls.Len() > 0 {
 				err = x.run(v)
 			}
@@ -61,7 +61,7 @@ func (m *Mover) recordStreamResult(v *cluster.View, err error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.mu.stats.lastError = ""
-	if err != nil && !errs.Is(err, errs.Stale, errs.Overloaded) {
+	if err != nil && !errs.IsAny(err, errs.Stale, errs.Overloaded) {
 		m.mu.stats.lastError = err.Error()
 	}
 	if errors.Is(err, errs.NoSpace) && v.Pulls.Len() > 0 {
@@ -108,7 +108,7 @@ func (x *partitionStreamer) run(v *cluster.View) error {
 	x.damaged = v.Gains().Intersect(damage.IncompletePartitions())
 	if x.damaged.Len() == 0 {
 		x.loss = store.DataLoss{}
-	} else if damage.LostMoreSince(x.loss) || damage.RecoveryDelay(x.loss) > 0 {
+	} else if damage.HasLostDataSince(x.loss) || damage.RecoveryDelay(x.loss) > 0 {
 		// This node has lost data in partitions that it is receiving. Stream nothing until the recovery code has
 		// recorded the loss and its waiting period is over.
 		return nil

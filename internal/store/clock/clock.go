@@ -35,7 +35,7 @@ type Ceiling struct {
 	// SlowDiskMargin is how much further into the future than usual Stamp was set because the disk was slow.
 	// Without it, the next start would find Stamp unexpectedly far ahead, and conclude that the wall clock was set
 	// back.
-	SlowLead time.Duration
+	SlowDiskMargin time.Duration
 }
 
 // minCeilingRaise is the minimum distance between the current timestamp and a newly saved upper bound on
@@ -49,7 +49,7 @@ const minCeilingRaise = 10 * time.Millisecond
 type Clock struct {
 	life     *run.Lifecycle
 	save     func(Ceiling) error
-	syncTime *pace.SyncTime // measures how long it takes to sync a Ceiling to disk
+	syncTime *pace.SyncLatency // measures how long it takes to sync a Ceiling to disk
 	stamps   *vclock.Clock
 	shared   atomic.Pointer[SharedTime] // the time according to most members, or nil until it is known
 
@@ -87,7 +87,7 @@ type ceilingUpdate struct {
 
 // Open starts the clock at saved, the upper bound on the timestamps of earlier runs. The clock calls save whenever
 // it needs a new bound written to disk.
-func (c *Clock) Open(life *run.Lifecycle, saved Ceiling, syncTime *pace.SyncTime, save func(Ceiling) error) {
+func (c *Clock) Open(life *run.Lifecycle, saved Ceiling, syncTime *pace.SyncLatency, save func(Ceiling) error) {
 	old := saved.Stamp
 	if !defences.Ceiling {
 		old = 0
@@ -95,7 +95,7 @@ func (c *Clock) Open(life *run.Lifecycle, saved Ceiling, syncTime *pace.SyncTime
 	c.life = life
 	c.save = save
 	c.syncTime = syncTime
-	c.oldSlowDiskMargin = min(max(saved.SlowLead, 0), maxCeilingAhead)
+	c.oldSlowDiskMargin = min(max(saved.SlowDiskMargin, 0), maxCeilingAhead)
 	c.saving = run.NewSemaphore(1)
 	c.oldCeiling = old
 	c.resumed = old
@@ -121,13 +121,13 @@ func (c *Clock) ResumeAbove(savedStamp uint64) {
 
 // AdvancePastRestoredCluster is called in a cluster that is restored from a backup. It advances the clock past
 // ceiling, the upper bound on the original cluster's timestamps, regardless of the wall clock.
-func (c *Clock) InheritCeiling(ceiling uint64) {
+func (c *Clock) AdvancePastRestoredCluster(ceiling uint64) {
 	c.inherited.Store(ceiling)
 	c.stamps.Adopt(ceiling)
 }
 
-// ResumedFrom returns the timestamp from which the clock continued at startup.
-func (c *Clock) ResumedFrom() uint64 { return c.resumed }
+// StampAtStartup returns the timestamp from which the clock continued at startup.
+func (c *Clock) StampAtStartup() uint64 { return c.resumed }
 
 // ForceAdvance advances the clock to stamp, however far in the future that is.
 func (c *Clock) ForceAdvance(stamp uint64) { c.stamps.Adopt(stamp) }
@@ -154,7 +154,7 @@ func (c *Clock) StampFromNow(d time.Duration) uint64 { return vclock.NewStamp(c.
 //
 // Prefer it to StampFromNow if the clock will then be advanced to the result. Until the node has heard from other
 // members, StampFromNow counts from the last timestamp, so each such call would push the clock further ahead.
-func (c *Clock) StampAhead(lead time.Duration) uint64 {
+func (c *Clock) StampAheadOfWallClock(lead time.Duration) uint64 {
 	if wall := c.life.Clock(); c.Time().Sub(wall).Abs() <= c.life.MaxClockOffset {
 		return vclock.NewStamp(wall.Add(lead))
 	}
@@ -184,9 +184,9 @@ func (c *Clock) PreviousRunEnd() uint64 {
 // it. If this node later starts from a lower timestamp anyway, its data directory was replaced with an older copy.
 func (c *Clock) DurableStamp() uint64 { return c.durableStamp.Load() }
 
-// WriteStampUpperBound returns an upper bound on the timestamps of all writes that this node has issued or accepted. It does
+// MaxPossibleWriteStamp returns an upper bound on the timestamps of all writes that this node has issued or accepted. It does
 // not change while the node is idle.
-func (c *Clock) WriteStampUpperBound() uint64 {
+func (c *Clock) MaxPossibleWriteStamp() uint64 {
 	if c.used.Load() {
 		return math.MaxUint64
 	}
@@ -214,7 +214,7 @@ func (c *Clock) StartupDelay() time.Duration {
 func (c *Clock) Now() uint64 { return c.stampAt(run.Now()) }
 
 // NowFromCachedTime is like Now, but takes a recent result of run.Now from the caller to save a clock read.
-func (c *Clock) NowFromReading(now time.Time) uint64 {
+func (c *Clock) NowFromCachedTime(now time.Time) uint64 {
 	if stamp := c.stampAt(now); stamp != 0 {
 		return stamp
 	}
@@ -367,7 +367,7 @@ func (c *Clock) raiseCeilingIfNear() error {
 // RaiseCeilingAboveLastStamp saves an upper bound just above all timestamps seen so far. It ignores the wall clock,
 // so it is safe to call while that clock may be wrong, before it has been checked against other members
 // (rule: compared-first).
-func (c *Clock) RaiseCeilingAboveLast() error {
+func (c *Clock) RaiseCeilingAboveLastStamp() error {
 	c.saving.Lock()
 	defer c.saving.Unlock()
 	last := c.Last()
@@ -390,7 +390,7 @@ func (c *Clock) nextCeiling(stamp uint64) Ceiling {
 // ceilingMargin returns how far in the future to set a new upper bound on timestamps. The margin is larger on a
 // slow disk.
 func (c *Clock) ceilingMargin() time.Duration {
-	return min(max(c.syncTime.EstimateWrites(ceilingAheadSyncs), ceilingAhead), maxCeilingAhead)
+	return min(max(c.syncTime.EstimateDuration(ceilingAheadSyncs), ceilingAhead), maxCeilingAhead)
 }
 
 // remainingSlowDiskMargin returns how much further ahead than usual the previous process set the clock's upper

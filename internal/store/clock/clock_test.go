@@ -19,7 +19,7 @@ func open(t *testing.T, wall time.Time, ceiling *Ceiling) *Clock {
 	life := run.NewLifecycle(run.Settings{Clock: func() time.Time { return wall }, MaxClockOffset: time.Second})
 	t.Cleanup(life.Stop)
 	c := &Clock{}
-	c.Open(life, *ceiling, new(pace.SyncTime), func(next Ceiling) error {
+	c.Open(life, *ceiling, new(pace.SyncLatency), func(next Ceiling) error {
 		*ceiling = next
 		return nil
 	})
@@ -49,9 +49,9 @@ func TestTheLeadOfASlowDiskIsWaitedOutAfterACrash(t *testing.T) {
 	for _, passed := range []time.Duration{time.Second, 2 * time.Second} {
 		c = open(t, noon.Add(passed), &ceiling)
 		require.InDelta(t, maxCeilingAhead-passed, c.StartupDelay(), float64(minCeilingRaise))
-		position, _ := c.StampAndSyncState(false)
+		position, _ := c.StampForClockSync(false)
 		require.LessOrEqual(t, position, vclock.NewStamp(noon.Add(passed)), "the lead does not become the shared time")
-		require.NoError(t, c.RaiseCeilingAboveLast())
+		require.NoError(t, c.RaiseCeilingAboveLastStamp())
 	}
 }
 
@@ -65,8 +65,8 @@ func TestAClockThatWasPutBackIsNotWaitedFor(t *testing.T) {
 func TestCoverLastReadsNoTime(t *testing.T) {
 	var ceiling Ceiling
 	c := open(t, noon.Add(time.Hour), &ceiling)
-	c.InheritCeiling(vclock.NewStamp(noon))
-	require.NoError(t, c.RaiseCeilingAboveLast())
+	c.AdvancePastRestoredCluster(vclock.NewStamp(noon))
+	require.NoError(t, c.RaiseCeilingAboveLastStamp())
 	require.Greater(t, ceiling.Stamp, vclock.NewStamp(noon))
 	require.WithinDuration(t, noon, vclock.StampTime(ceiling.Stamp), time.Second)
 }
@@ -82,11 +82,11 @@ func TestAStampFarAheadIsRefused(t *testing.T) {
 func TestLeadsDoNotAddUp(t *testing.T) {
 	const lead = 50 * time.Millisecond
 	c := open(t, noon, new(Ceiling))
-	c.ForceAdvance(c.StampAhead(lead))
-	require.Equal(t, vclock.NewStamp(noon.Add(lead)), c.StampAhead(lead))
+	c.ForceAdvance(c.StampAheadOfWallClock(lead))
+	require.Equal(t, vclock.NewStamp(noon.Add(lead)), c.StampAheadOfWallClock(lead))
 
 	c.ForceAdvance(vclock.NewStamp(noon.Add(time.Hour)))
-	require.Equal(t, vclock.NewStamp(noon.Add(time.Hour+lead)), c.StampAhead(lead), "the clock was put back")
+	require.Equal(t, vclock.NewStamp(noon.Add(time.Hour+lead)), c.StampAheadOfWallClock(lead), "the clock was put back")
 }
 
 func TestQuickCrashesDoNotAddUpTheirLeads(t *testing.T) {
@@ -104,7 +104,7 @@ func TestQuickCrashesDoNotAddUpTheirLeads(t *testing.T) {
 		for i := range 5 {
 			wall := noon.Add(time.Duration(i) * 300 * time.Millisecond)
 			c := open(t, wall, &ceiling)
-			position, _ := c.StampAndSyncState(false)
+			position, _ := c.StampForClockSync(false)
 			require.LessOrEqual(t, position, vclock.NewStamp(wall), "a node that %s", name)
 			require.NoError(t, use(c))
 			require.Equal(t, vclock.NewStamp(wall.Add(ceilingAhead)), ceiling.Stamp, "a node that %s", name)

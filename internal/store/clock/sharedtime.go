@@ -61,7 +61,7 @@ func (c *Clock) SetSharedTime(t time.Time) { c.shared.Store(&SharedTime{t.Round(
 //
 // Before it has, stamp is an estimate of when the previous run ended. A new node reports 0, or, in a restored
 // cluster, the upper bound on the original cluster's timestamps.
-func (c *Clock) StampAndSyncState(isNodeReady bool) (stamp uint64, isSynchronized bool) {
+func (c *Clock) StampForClockSync(isNodeReady bool) (stamp uint64, isSynchronized bool) {
 	switch {
 	case isNodeReady:
 		return c.stamps.Now(), true

@@ -39,11 +39,11 @@ type Backup struct {
 	Dir    string
 	Number uint64
 	Began  time.Time // rounded down to a second
-	Note
+	Metadata
 }
 
 // Metadata is the part of a backup's metadata file that is needed to choose among backups.
-type Note struct {
+type Metadata struct {
 	// Numbering is the name of the first backup in this backup's sequence. Backup numbers restart in an empty
 	// directory, so two numbers are comparable only if Numbering is equal. Earlier releases omit the field.
 	Numbering string   `json:"numbering,omitempty"`
@@ -55,18 +55,18 @@ type Note struct {
 }
 
 // IsComplete reports whether the node was known to have all its data when the backup was made.
-func (n Note) IsComplete() bool { return n.Ready && n.Lacking == 0 }
+func (n Metadata) IsComplete() bool { return n.Ready && n.Lacking == 0 }
 
 // readMetadata returns a backup's metadata, or the zero value if it cannot be read. The error surfaces later, when
 // the backup is used.
-func readMetadata(fsys vfs.FS, dir string) (n Note) {
+func readMetadata(fsys vfs.FS, dir string) (n Metadata) {
 	f, err := fsys.Open(path.Join(dir, MetadataFileName))
 	if err != nil {
-		return Note{}
+		return Metadata{}
 	}
 	defer f.Close()
 	if err := json.NewDecoder(io.NewSectionReader(f, 0, maxMetadataBytes)).Decode(&n); err != nil {
-		return Note{}
+		return Metadata{}
 	}
 	return n
 }
@@ -109,7 +109,7 @@ func List(fsys vfs.FS, dir string, now time.Time) (backups []Backup, next string
 	}
 	backups = slices.DeleteFunc(backups, func(b Backup) bool { return wasOpenedAsNode(fsys, b.Dir) })
 	for i, b := range backups {
-		backups[i].Note = readMetadata(fsys, b.Dir)
+		backups[i].Metadata = readMetadata(fsys, b.Dir)
 	}
 	return sortNewestFirst(backups), path.Join(dir, backupName(number, now)), nil
 }
@@ -188,7 +188,7 @@ func ChooseBackups(fsys vfs.FS, dirs []string, before time.Time) (chosen []strin
 		}
 		backups, _, err := List(fsys, dir, before)
 		if err != nil {
-			return nil, errs.FromOpen(dir, err)
+			return nil, errs.FromOpenError(dir, err)
 		}
 		isTooNew := func(b Backup) bool { return !before.IsZero() && !b.Began.Before(before.Truncate(time.Second)) }
 		early := slices.DeleteFunc(slices.Clone(backups), isTooNew)

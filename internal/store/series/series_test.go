@@ -61,10 +61,10 @@ func TestChoose(t *testing.T) {
 func TestChooseTakesTheNewest(t *testing.T) {
 	type backup struct {
 		number, day int
-		Note
+		Metadata
 	}
-	old, renewed := Note{Numbering: "old"}, Note{Numbering: "renewed"}
-	complete := Note{Numbering: "old", Members: []string{"a", "b"}, Ready: true}
+	old, renewed := Metadata{Numbering: "old"}, Metadata{Numbering: "renewed"}
+	complete := Metadata{Numbering: "old", Members: []string{"a", "b"}, Ready: true}
 	lacking, alone, foreign := complete, complete, complete
 	lacking.Lacking, alone.Members, foreign.ClusterID = 1, []string{"a"}, "another"
 	for name, c := range map[string]struct {
@@ -74,9 +74,9 @@ func TestChooseTakesTheNewest(t *testing.T) {
 	}{
 		"numbers began again":          {backups: []backup{{1, 1, old}, {2, 2, old}, {3, 3, old}, {1, 4, renewed}, {2, 5, renewed}}, want: []int{4}},
 		"before, across numberings":    {backups: []backup{{3, 3, old}, {1, 4, renewed}, {2, 5, renewed}}, before: day(5), want: []int{1}},
-		"after an earlier version":     {backups: []backup{{3, 3, Note{}}, {1, 4, renewed}}, want: []int{1}},
+		"after an earlier version":     {backups: []backup{{3, 3, Metadata{}}, {1, 4, renewed}}, want: []int{1}},
 		"clock set back":               {backups: []backup{{1, 9, old}, {2, 2, old}}, want: []int{1}},
-		"nothing tells which happened": {backups: []backup{{3, 3, Note{}}, {1, 4, Note{}}}},
+		"nothing tells which happened": {backups: []backup{{3, 3, Metadata{}}, {1, 4, Metadata{}}}},
 		"newest lacks data":            {backups: []backup{{1, 1, complete}, {2, 2, complete}, {3, 3, lacking}, {4, 4, lacking}}, want: []int{3, 1}},
 		"complete as a single node":    {backups: []backup{{1, 1, alone}, {2, 2, lacking}}, want: []int{1}},
 		"complete in another cluster":  {backups: []backup{{1, 1, foreign}, {2, 2, lacking}}, want: []int{1}},
@@ -88,7 +88,7 @@ func TestChooseTakesTheNewest(t *testing.T) {
 				require.NoError(t, disk.MkdirAll(dirOf(b)))
 				f, err := disk.Create(path.Join(dirOf(b), MetadataFileName))
 				require.NoError(t, err)
-				require.NoError(t, json.NewEncoder(io.NewOffsetWriter(f, 0)).Encode(b.Note))
+				require.NoError(t, json.NewEncoder(io.NewOffsetWriter(f, 0)).Encode(b.Metadata))
 				require.NoError(t, f.Close())
 			}
 			got, err := ChooseBackups(disk, []string{"s"}, c.before)

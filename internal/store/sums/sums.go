@@ -205,7 +205,7 @@ func (t *Table) Buckets(partition int) *TimeBuckets {
 
 func (t *Table) flushBuffer() {
 	for _, x := range t.buffer {
-		prefetch.ToWrite(&t.newest[x.Partition])
+		prefetch.ForWrite(&t.newest[x.Partition])
 	}
 	for _, x := range t.buffer {
 		newest := &t.newest[x.Partition]

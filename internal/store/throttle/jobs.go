@@ -13,11 +13,11 @@ import (
 func (t *Throttle) NoteBacklogAge(job pace.Job, age time.Duration) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.mu.debts.NoteDebtAge(run.Now(), job, age)
+	t.mu.debts.RaiseAge(run.Now(), job, age)
 }
 
 // AllowedPace returns how fast a background job may run under the current load, and records that the job is active.
-func (t *Throttle) Grant(job pace.Job) pace.Grant {
+func (t *Throttle) AllowedPace(job pace.Job) pace.RateLimit {
 	var load pace.Load
 	load.HasActiveCallers = t.IsBusy()
 	if load.HasActiveCallers && t.cores != nil {
@@ -29,7 +29,7 @@ func (t *Throttle) Grant(job pace.Job) pace.Grant {
 	load.WriteDelay = t.mu.state.Delay(now)
 	load.SpareLogRate = t.mu.state.Rate(now)
 	load.CallerWriteRate = t.mu.writeRate
-	return pace.Decide(load, job, t.mu.debts.NoteWork(now, job))
+	return pace.RateLimitFor(load, job, t.mu.debts.NoteWork(now, job))
 }
 
 // IsCPUSaturated reports whether almost no CPU is idle, regardless of what is using it.
@@ -43,10 +43,10 @@ func (t *Throttle) IsCPUSaturated() bool {
 
 // PauseAfter returns how long a job must pause after working for the given time.
 func (t *Throttle) PauseAfter(job pace.Job, worked time.Duration) time.Duration {
-	return t.schedulePause(job, t.Grant(job), worked)
+	return t.schedulePause(job, t.AllowedPace(job), worked)
 }
 
-func (t *Throttle) schedulePause(job pace.Job, grant pace.Grant, worked time.Duration) time.Duration {
+func (t *Throttle) schedulePause(job pace.Job, grant pace.RateLimit, worked time.Duration) time.Duration {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return t.mu.debts.SchedulePause(run.Now(), job, grant, worked)
@@ -54,8 +54,8 @@ func (t *Throttle) schedulePause(job pace.Job, grant pace.Grant, worked time.Dur
 
 // ChargeWrittenBytes records the bytes that a job has written to the WAL, and returns how long the job must wait
 // before it writes more. All jobs share one token bucket, so their rates do not add up.
-func (t *Throttle) Charge(job pace.Job, bytes int) time.Duration {
-	rate := float64(t.Grant(job).LogRate)
+func (t *Throttle) ChargeWrittenBytes(job pace.Job, bytes int) time.Duration {
+	rate := float64(t.AllowedPace(job).LogRate)
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	now := run.Now()
@@ -73,18 +73,18 @@ func (t *Throttle) Charge(job pace.Job, bytes int) time.Duration {
 //
 // The size is not reduced below the job's allowed rate times the WAL latency. The job writes one batch at a time,
 // so with smaller batches it could not reach that rate.
-func (t *Throttle) LogBatchSize(job pace.Job, fullSize int) int {
-	rate := min(t.Grant(job).LogRate, backgroundRate)
+func (t *Throttle) MaxWALBatchSize(job pace.Job, fullSize int) int {
+	rate := min(t.AllowedPace(job).LogRate, backgroundRate)
 	duringOneWrite := int64(float64(rate) * t.WriteDelay().Seconds())
 	return int(min(max(int64(fullSize)*rate/backgroundRate, duringOneWrite), int64(fullSize)))
 }
 
 // GrantSenderCredit implements flow control for a background job that receives batches from another node. Given the
 // size and processing time of the last batch, it returns how much the sender may send next, and when.
-func (t *Throttle) GrantCredit(job pace.Job, bytes int, worked time.Duration) replica.Credit {
-	grant := t.Grant(job)
+func (t *Throttle) GrantSenderCredit(job pace.Job, bytes int, worked time.Duration) replica.Credit {
+	grant := t.AllowedPace(job)
 	return replica.Credit{
-		Bytes: uint32(min(grant.MessageSize(replica.BatchBytes), t.LogBatchSize(job, replica.BatchBytes))),
-		After: max(t.Charge(job, bytes), t.schedulePause(job, grant, worked).Round(time.Millisecond)),
+		Bytes: uint32(min(grant.MessageSize(replica.BatchBytes), t.MaxWALBatchSize(job, replica.BatchBytes))),
+		After: max(t.ChargeWrittenBytes(job, bytes), t.schedulePause(job, grant, worked).Round(time.Millisecond)),
 	}
 }

@@ -92,16 +92,16 @@ func (q *ReadQueue) Leave(t ReadPermit) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	q.mu.limiter.NoteRead(now, took, t.concurrent, len(q.mu.waiting) > 0)
-	q.checking.Store(q.mu.limiter.IsChecking())
+	q.checking.Store(q.mu.limiter.IsCheckingCongestion())
 	q.mu.interimLimit = 0
-	if hasQueued && q.mu.limiter.IsChecking() && others > rapidGrowth*t.concurrent {
+	if hasQueued && q.mu.limiter.IsCheckingCongestion() && others > rapidGrowth*t.concurrent {
 		q.mu.interimLimit = others + 1
 	}
 	q.admitLocked(now)
 }
 
-// IsQuick reports whether a read that begins now can be expected to end soon.
-func (q *ReadQueue) IsQuick(now time.Time) bool {
+// IsDiskResponsive reports whether a read that begins now can be expected to end soon.
+func (q *ReadQueue) IsDiskResponsive(now time.Time) bool {
 	isStalled := q.inFlight.Load() > 0 && pace.IsSlowRead(now.Sub(time.Unix(0, q.lastProgressAt.Load())))
 	return !q.limited.Load() && !q.lastWasSlow.Load() && !isStalled
 }

@@ -33,7 +33,7 @@ type Throttle struct {
 	mu    struct {
 		sync.Mutex
 		state      replica.Throttle
-		debts      pace.DebtLedger
+		debts      pace.BacklogAges
 		countReads func() uint64
 
 		sampledAt time.Time
@@ -155,7 +155,7 @@ type WriteCallback func(newer vclock.Dot, err error)
 
 // SubscribeToPendingWrite reports whether rec is known to be waiting for a WAL sync already. If so, done will be
 // called with the result of that write.
-func (t *Throttle) FollowPendingWrite(rec *lsm.Record, done WriteCallback) bool {
+func (t *Throttle) SubscribeToPendingWrite(rec *lsm.Record, done WriteCallback) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	waiting, ok := t.mu.awaitingSync[rec.Max]

@@ -44,9 +44,9 @@ func TestThrottleFollow(t *testing.T) {
 			require.NoError(t, run.Pause(t.Context(), time.Second))
 			began := time.Now()
 			th.NoteWriteStart(began, batch)
-			require.True(t, th.FollowPendingWrite(&batch[0], done))
+			require.True(t, th.SubscribeToPendingWrite(&batch[0], done))
 			th.NoteWriteEnd(began, batch, err)
-			require.False(t, th.FollowPendingWrite(&batch[0], done))
+			require.False(t, th.SubscribeToPendingWrite(&batch[0], done))
 		}
 		require.Equal(t, []error{nil, lsm.ErrNoSpace}, told)
 	})
@@ -84,8 +84,8 @@ func TestStepsReachTheirRateOnASlowLog(t *testing.T) {
 		}
 		write(100, time.Millisecond)
 		write(15, slowWrite)
-		rate := th.Grant(pace.CatchUp).LogRate
+		rate := th.AllowedPace(pace.CatchUp).LogRate
 		require.Less(t, rate, int64(full/2), "the job has yielded")
-		require.GreaterOrEqual(t, int64(th.LogBatchSize(pace.CatchUp, full)), rate)
+		require.GreaterOrEqual(t, int64(th.MaxWALBatchSize(pace.CatchUp, full)), rate)
 	})
 }

@@ -16,7 +16,7 @@ const present, version1, version2, version3 = 0, 1, 2, 3
 // install makes the machines run the given version from their next start.
 func (w *world) install(version int, nodes ...int) {
 	for _, i := range nodes {
-		older.UpToFormat(&w.settings[i], version)
+		older.LimitDataFormat(&w.settings[i], version)
 	}
 }
 

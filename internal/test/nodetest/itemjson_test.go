@@ -24,7 +24,7 @@ func TestItemJSONForm(t *testing.T) {
 	require.Regexp(t, `^{"group":"carts","key":{"base64":"/w=="},"value":null,"kind":"set","version":"[^"]+","modified":"[^"]+Z"}$`, string(text))
 	state, ok := itemjson.DecodeCRDT(it.Value)
 	require.True(t, ok)
-	require.Equal(t, []itemjson.Text{"tea"}, itemjson.Content[itemjson.Text](state))
+	require.Equal(t, []itemjson.Text{"tea"}, itemjson.CRDTContents[itemjson.Text](state))
 	_, ok = itemjson.DecodeCRDT([]byte("plain"))
 	require.False(t, ok)
 }

@@ -47,7 +47,7 @@ func TestDigests(t *testing.T) {
 	sim.Run(t, 1, nil, func(c *kvtest.Cluster) {
 		sim.AwaitMembers(c, 3)
 		c.Settle()
-		large := func(id int) []byte { return check.Value("k", id, 200<<10) }
+		large := func(id int) []byte { return check.NewTestValue("k", id, 200<<10) }
 		_, err := c.Node(0).Put(ctx, "k", large(1), kvstore.All)
 		require.NoError(c.T, err)
 		digests := func() (sum uint64) {

@@ -342,7 +342,7 @@ func (c *processCluster) write(worker int, r *rand.Rand) {
 			continue
 		}
 		l.tried++
-		a := p.ask(question{Do: "put", Key: l.key, Value: check.Value(l.key, l.tried, 100+r.IntN(1000))})
+		a := p.ask(question{Do: "put", Key: l.key, Value: check.NewTestValue(l.key, l.tried, 100+r.IntN(1000))})
 		c.done(p)
 		switch {
 		case a.Error == "":

@@ -68,7 +68,7 @@ func TestFailedLogIsRead(t *testing.T) {
 		sim.Put(c, 0, "k", 1)
 		s.Broken.Store(true)
 		for id := range 5 {
-			_, _ = c.Node(1).Put(ctx, "other", check.Value("other", 10+id, 80))
+			_, _ = c.Node(1).Put(ctx, "other", check.NewTestValue("other", 10+id, 80))
 		}
 		time.Sleep(time.Minute)
 		for _, n := range []int{0, 2} {
@@ -93,10 +93,10 @@ func TestFailedLogOfOwner(t *testing.T) {
 		key := sim.KeyOwnedBy(c.Node(0).DB(), "n1")
 		sim.Put(c, 0, key, 1)
 		s.Broken.Store(true)
-		_, err := c.Node(0).Put(ctx, key, check.Value(key, 2, 80))
+		_, err := c.Node(0).Put(ctx, key, check.NewTestValue(key, 2, 80))
 		require.ErrorIs(c.T, err, kvstore.ErrPartial)
 		require.Equal(c.T, kvstore.Unknown, kvstore.OutcomeOf(err))
-		_, err = c.Node(0).Put(ctx, key, check.Value(key, 3, 80))
+		_, err = c.Node(0).Put(ctx, key, check.NewTestValue(key, 3, 80))
 		require.ErrorIs(c.T, err, kvstore.ErrReadOnly)
 		require.Equal(c.T, kvstore.NotApplied, kvstore.OutcomeOf(err))
 		sim.Get(c, 0, key, 1)
@@ -116,17 +116,17 @@ func TestFullVolume(t *testing.T) {
 		c.Settle()
 		sim.Put(c, 1, "k", 0)
 		s.Full.Store(true)
-		_, err := c.Node(1).Put(ctx, "k", check.Value("k", 1, 80), kvstore.All)
+		_, err := c.Node(1).Put(ctx, "k", check.NewTestValue("k", 1, 80), kvstore.All)
 		require.ErrorIs(c.T, err, kvstore.ErrPartial, "the others have it")
 		require.ErrorContains(c.T, err, kvstore.ErrNoSpace.Error())
 		require.Equal(c.T, 1, strings.Count(err.Error(), "no space left"), "%v", err)
 		id := 2
 		for end := c.Now() + time.Minute; c.Now() < end; id++ { // stamps run out, and suspicion ripens
-			_, _ = c.Node(1).Put(ctx, "k", check.Value("k", id, 80))
+			_, _ = c.Node(1).Put(ctx, "k", check.NewTestValue("k", id, 80))
 			time.Sleep(200 * time.Millisecond)
 		}
 		require.Empty(c.T, states(c, "suspect", "dead"))
-		_, err = c.Node(1).Put(ctx, "k", check.Value("k", id, 80))
+		_, err = c.Node(1).Put(ctx, "k", check.NewTestValue("k", id, 80))
 		require.ErrorIs(c.T, err, kvstore.ErrNoSpace, "no stamps without room")
 		require.Equal(c.T, kvstore.NotApplied, kvstore.OutcomeOf(err))
 		require.True(c.T, kvstore.Retryable(err))
@@ -135,7 +135,7 @@ func TestFullVolume(t *testing.T) {
 
 		s.Full.Store(false)
 		sim.Put(c, 1, "k", id+2)
-		_, err = c.Node(0).Put(ctx, "k", check.Value("k", id+3, 80), kvstore.All)
+		_, err = c.Node(0).Put(ctx, "k", check.NewTestValue("k", id+3, 80), kvstore.All)
 		require.NoError(c.T, err)
 		c.Check()
 	})
@@ -160,18 +160,18 @@ func TestFullVolumes(t *testing.T) {
 			c.T.Helper()
 			require.ErrorIs(c.T, err, kvstore.ErrNoSpace)
 			require.Equal(c.T, kvstore.NotApplied, kvstore.OutcomeOf(err))
-			require.Zero(c.T, sim.CountNodesWithValue(c, key, check.Value(key, 1, 80)))
+			require.Zero(c.T, sim.CountNodesWithValue(c, key, check.NewTestValue(key, 1, 80)))
 		}
 		for _, level := range []kvstore.Consistency{kvstore.One, kvstore.Quorum, kvstore.All} {
 			for range 20 {
 				key := next()
-				_, err := c.Node(3).Put(ctx, key, check.Value(key, 1, 80), level)
+				_, err := c.Node(3).Put(ctx, key, check.NewTestValue(key, 1, 80), level)
 				refused(key, err)
 			}
 			var b kvstore.Batch
 			keys := []string{next(), next()}
 			for _, key := range keys {
-				b.Put(key, check.Value(key, 1, 80))
+				b.Put(key, check.NewTestValue(key, 1, 80))
 			}
 			err := c.Node(3).Apply(ctx, &b, level)
 			for i, key := range keys {
@@ -181,7 +181,7 @@ func TestFullVolumes(t *testing.T) {
 		key := next()
 		c.Freeze(sim.OwnersOf(c, key)[2], 5*time.Second)
 		start := c.Now()
-		_, err := c.Node(3).Put(ctx, key, check.Value(key, 1, 80))
+		_, err := c.Node(3).Put(ctx, key, check.NewTestValue(key, 1, 80))
 		require.Equal(c.T, kvstore.Unknown, kvstore.OutcomeOf(err), "%v", err)
 		require.Less(c.T, c.Now()-start, 200*time.Millisecond)
 	})
@@ -305,7 +305,7 @@ func TestStuckDisk(t *testing.T) {
 			const patience = 300 * time.Millisecond
 			start := c.Now()
 			short, cancel := context.WithTimeout(ctx, patience)
-			_, err := c.Node(1).Put(short, "k", check.Value("k", id, 80))
+			_, err := c.Node(1).Put(short, "k", check.NewTestValue("k", id, 80))
 			cancel()
 			require.Less(c.T, c.Now()-start, patience+50*time.Millisecond)
 			if err != nil { // no stamp without the disk

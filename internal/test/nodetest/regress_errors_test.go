@@ -52,11 +52,11 @@ func TestRefusedJoinIsFinal(t *testing.T) {
 		c.Ready()
 		sim.Put(c, 0, "k", 1)
 		c.Restart(1)
-		_, put := c.Node(1).Put(ctx, "k", check.Value("k", 2, 80))
+		_, put := c.Node(1).Put(ctx, "k", check.NewTestValue("k", 2, 80))
 		require.False(c.T, errors.Is(put, kvstore.ErrJoinRefused), "not yet")
 		require.True(c.T, kvstore.Retryable(put))
 		ready := sim.ReadyError(c, 1)
-		_, put = c.Node(1).Put(ctx, "k", check.Value("k", 3, 80))
+		_, put = c.Node(1).Put(ctx, "k", check.NewTestValue("k", 3, 80))
 		for _, err := range []error{ready, put} {
 			require.ErrorIs(c.T, err, kvstore.ErrJoinRefused)
 			require.False(c.T, kvstore.Retryable(err))
@@ -139,7 +139,7 @@ func TestContextEnds(t *testing.T) {
 					require.Less(c.T, c.Now()-start, patience+50*time.Millisecond)
 				}
 				expect(tt.left, func(ctx context.Context) error {
-					_, err := c.Node(0).Put(ctx, "k", check.Value("k", 1, 80))
+					_, err := c.Node(0).Put(ctx, "k", check.NewTestValue("k", 1, 80))
 					return err
 				})
 				expect(tt.left, func(ctx context.Context) error { return c.Node(0).Delete(ctx, "other") })
@@ -157,10 +157,10 @@ func TestContextEnds(t *testing.T) {
 // TestOutcomeOfFailedCalls: a peer that says why it did nothing did nothing; one whose
 // answer was too large to be sent may have done it all.
 func TestOutcomeOfFailedCalls(t *testing.T) {
-	require.False(t, errs.MayHaveActed(&transport.RemoteError{Code: uint8(replica.NotReady)}))
-	require.True(t, errs.MayHaveActed(&transport.RemoteError{Code: transport.CodeTooLarge}))
-	require.True(t, errs.MayHaveActed(transport.ErrClosed))
-	require.True(t, errs.MayHaveActed(transport.ErrDeadline))
+	require.False(t, errs.PeerMayHaveExecuted(&transport.RemoteError{Code: uint8(replica.NotReady)}))
+	require.True(t, errs.PeerMayHaveExecuted(&transport.RemoteError{Code: transport.CodeTooLarge}))
+	require.True(t, errs.PeerMayHaveExecuted(transport.ErrClosed))
+	require.True(t, errs.PeerMayHaveExecuted(transport.ErrDeadline))
 }
 
 // TestOutcomeOfForeignErrors: what this package did not say is not taken for a

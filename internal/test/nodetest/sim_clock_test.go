@@ -108,7 +108,7 @@ func TestSimStampsSurviveRestart(t *testing.T) {
 }
 
 func putError(c *kvtest.Cluster, node int) error {
-	_, err := c.Node(node).Put(ctx, "refused", check.Value("refused", int(c.Now()), 80))
+	_, err := c.Node(node).Put(ctx, "refused", check.NewTestValue("refused", int(c.Now()), 80))
 	return err
 }
 
@@ -174,7 +174,7 @@ func TestSimClockLeaps(t *testing.T) {
 			c.Ready()
 			c.Settle()
 			for j := range c.Nodes() {
-				_, err := c.Node(j).Put(ctx, "k", check.Value("k", id, 80), kvstore.All)
+				_, err := c.Node(j).Put(ctx, "k", check.NewTestValue("k", id, 80), kvstore.All)
 				require.NoError(c.T, err, "node %d, after leaps of %d", j, i)
 				id++
 				require.Zero(c.T, c.Node(j).DB().Metrics().Damages, "node %d, after leaps of %d", j, i)
@@ -196,7 +196,7 @@ func TestSimRestampFails(t *testing.T) {
 		c.Cut(2, 1)
 		sim.Put(c, 0, "k", 1)
 		c.Heal()
-		_, err := c.Node(1).Put(ctx, "k", check.Value("k", 2, 80))
+		_, err := c.Node(1).Put(ctx, "k", check.NewTestValue("k", 2, 80))
 		require.ErrorIs(c.T, err, kvstore.ErrPartial)
 		require.ErrorContains(c.T, err, kvstore.ErrClockSkew.Error())
 		require.Equal(c.T, kvstore.Unknown, kvstore.OutcomeOf(err))
@@ -221,7 +221,7 @@ func TestSimForwardedAhead(t *testing.T) {
 			c.Skew(i, 300*time.Millisecond)
 		}
 		time.Sleep(time.Millisecond)
-		v, err := c.Node(3).Put(ctx, key, check.Value(key, 1, 80), kvstore.Replaces(base))
+		v, err := c.Node(3).Put(ctx, key, check.NewTestValue(key, 1, 80), kvstore.Replaces(base))
 		require.NoError(c.T, err)
 		require.True(c.T, v.After(base))
 		sim.Get(c, 0, key, 1)

@@ -84,10 +84,10 @@ func clockJump(t *testing.T, seed uint64, set func(*kvstore.Options)) []check.Vi
 		c.Ready()
 		sim.Put(c, 0, "k", 0)
 		c.Skew(2, time.Duration(1+seed)*10*time.Second)
-		_, _ = c.Node(2).Put(ctx, "k", check.Value("k", 1, 80))
+		_, _ = c.Node(2).Put(ctx, "k", check.NewTestValue("k", 1, 80))
 		start := c.Now()
 		for id := 2; id < 10; id++ {
-			_, _ = c.Node(id%2).Put(ctx, "k", check.Value("k", id, 80))
+			_, _ = c.Node(id%2).Put(ctx, "k", check.NewTestValue("k", id, 80))
 		}
 		return check.Liveness(c.History(), check.LivenessRequirements{Phases: []check.Phase{{Name: "one clock ahead", From: start, To: c.Now(), MinSuccessRate: 1}}})
 	})
@@ -101,7 +101,7 @@ func wrongClock(t *testing.T, seed uint64, set func(*kvstore.Options)) []check.V
 		time.Sleep(sim.ClockJumpDetectionTime)
 		start := c.Now()
 		for id := range 10 {
-			_, _ = c.Node(2).Put(ctx, "k", check.Value("k", id, 80))
+			_, _ = c.Node(2).Put(ctx, "k", check.NewTestValue("k", id, 80))
 			_, _ = c.Node(2).Get(ctx, "k")
 		}
 		return check.Liveness(c.History(), check.LivenessRequirements{Phases: []check.Phase{{Name: "one clock wrong", From: start, To: c.Now(), MinSuccessRate: 1}}})
@@ -118,7 +118,7 @@ func clocksPutRight(t *testing.T, seed uint64, set func(*kvstore.Options)) []che
 		}
 		start := c.Now()
 		for id := range 10 {
-			_, _ = c.Node(id%3).Put(ctx, "k", check.Value("k", 1+id, 80))
+			_, _ = c.Node(id%3).Put(ctx, "k", check.NewTestValue("k", 1+id, 80))
 			_, _ = c.Node(id%3).Get(ctx, "k")
 		}
 		return check.Liveness(c.History(), check.LivenessRequirements{Phases: []check.Phase{{Name: "clocks put right", From: start, To: c.Now(), MinSuccessRate: 1}}})
@@ -145,7 +145,7 @@ func clockBack(t *testing.T, seed uint64, set func(*kvstore.Options)) []check.Vi
 func expiring(t *testing.T, seed uint64, set func(*kvstore.Options)) []check.Violation {
 	return sim.RunScenario(t, seed, kvtest.Options{}, set, func(c *kvtest.Cluster) (found []check.Violation) {
 		c.Ready()
-		_, err := c.Node(0).Put(ctx, "k", check.Value("k", 1, 80), kvstore.TTL(time.Second))
+		_, err := c.Node(0).Put(ctx, "k", check.NewTestValue("k", 1, 80), kvstore.TTL(time.Second))
 		require.NoError(c.T, err)
 		for i := range 20 {
 			it, err := c.Node(i%3).Get(ctx, "k")
@@ -168,7 +168,7 @@ func joining(t *testing.T, seed uint64, set func(*kvstore.Options)) []check.Viol
 		}
 		for i := range 200 {
 			key := fmt.Sprint("key", i)
-			_, _ = c.Node(i%4).Put(ctx, key, check.Value(key, i, 80))
+			_, _ = c.Node(i%4).Put(ctx, key, check.NewTestValue(key, i, 80))
 			time.Sleep(time.Duration(draw.Int64N(int64(10 * time.Millisecond))))
 		}
 		for i := range 200 {

@@ -39,12 +39,12 @@ func TestSimHandOver(t *testing.T) {
 					sim.Get(c, 2, fresh, id)
 					v := sim.Put(c, 2, fresh, 100+id)
 					sim.Get(c, 1, fresh, 100+id)
-					_, err := c.Node(2).Put(ctx, fresh, check.Value(fresh, 200+id, 80), kvstore.Replaces(v))
+					_, err := c.Node(2).Put(ctx, fresh, check.NewTestValue(fresh, 200+id, 80), kvstore.Replaces(v))
 					require.NoError(c.T, err)
 					sim.Get(c, 0, fresh, 200+id)
 					_, err = c.Node(2).Update(ctx, fresh, func(it kvstore.Item) ([]byte, error) {
-						require.Equal(c.T, string(check.Value(fresh, 200+id, 80)), string(it.Value))
-						return check.Value(fresh, 300+id, 80), nil
+						require.Equal(c.T, string(check.NewTestValue(fresh, 200+id, 80)), string(it.Value))
+						return check.NewTestValue(fresh, 300+id, 80), nil
 					})
 					require.NoError(c.T, err)
 					sim.Get(c, 1, fresh, 300+id)
@@ -77,13 +77,13 @@ func handedOverMany(c *kvtest.Cluster) {
 	var keys []string
 	for id := range 5 {
 		keys = append(keys, fmt.Sprint("many", id))
-		b.Put(keys[id], check.Value(keys[id], id, 80))
+		b.Put(keys[id], check.NewTestValue(keys[id], id, 80))
 	}
 	require.NoError(c.T, c.Node(2).Apply(ctx, &b))
 	items, err := c.Node(2).GetMany(ctx, keys)
 	require.NoError(c.T, err)
 	for id, it := range items {
-		require.Equal(c.T, string(check.Value(keys[id], id, 80)), string(it.Value))
+		require.Equal(c.T, string(check.NewTestValue(keys[id], id, 80)), string(it.Value))
 	}
 	n := c.Node(2).DB().Counter("count")
 	for range 3 {
@@ -106,7 +106,7 @@ func handedOverTTL(c *kvtest.Cluster) {
 	for _, opts := range [][]kvstore.PutOption{nil, {kvstore.Replaces(kvstore.Version{})}} {
 		for _, nodes := range [][2]int{{2, 0}, {0, 2}, {2, 2}} {
 			key := fmt.Sprint("expires", len(opts), nodes)
-			_, err := c.Node(nodes[0]).Put(ctx, key, check.Value(key, 1, 80), append(opts, kvstore.TTL(30*time.Second))...)
+			_, err := c.Node(nodes[0]).Put(ctx, key, check.NewTestValue(key, 1, 80), append(opts, kvstore.TTL(30*time.Second))...)
 			require.NoError(c.T, err)
 			time.Sleep(28 * time.Second)
 			sim.Get(c, nodes[1], key, 1)
@@ -115,7 +115,7 @@ func handedOverTTL(c *kvtest.Cluster) {
 			require.ErrorIs(c.T, err, kvstore.ErrNotFound, "%s", key)
 			it, err := c.Node(nodes[1]).Update(ctx, key, func(it kvstore.Item) ([]byte, error) {
 				require.False(c.T, it.Found())
-				return check.Value(key, 2, 80), nil
+				return check.NewTestValue(key, 2, 80), nil
 			}, kvstore.TTL(time.Minute))
 			require.NoError(c.T, err)
 			require.WithinDuration(c.T, time.Now().Add(time.Minute), it.Expires, time.Second)
@@ -128,11 +128,11 @@ func handedOverTTL(c *kvtest.Cluster) {
 func handedOverSession(c *kvtest.Cluster) {
 	session := kvtest.WithSession(ctx)
 	for id := range 60 {
-		_, err := c.Node(id%3).Put(session, "session", check.Value("session", id, 80), kvstore.One)
+		_, err := c.Node(id%3).Put(session, "session", check.NewTestValue("session", id, 80), kvstore.One)
 		require.NoError(c.T, err)
 		it, err := c.Node((id+1+id/3)%3).Get(session, "session", kvstore.One)
 		require.NoError(c.T, err)
-		require.Equal(c.T, string(check.Value("session", id, 80)), string(it.Value))
+		require.Equal(c.T, string(check.NewTestValue("session", id, 80)), string(it.Value))
 	}
 }
 
@@ -160,11 +160,11 @@ func TestSimHandOverNobody(t *testing.T) {
 							return nil
 						},
 						"causal put": func() error {
-							_, err := c.Node(i).Put(ctx, "k", check.Value("k", 1+i, 80), kvstore.Replaces(v))
+							_, err := c.Node(i).Put(ctx, "k", check.NewTestValue("k", 1+i, 80), kvstore.Replaces(v))
 							return err
 						},
 						"update": func() error {
-							_, err := c.Node(i).Update(ctx, "k", func(kvstore.Item) ([]byte, error) { return check.Value("k", 10+i, 80), nil })
+							_, err := c.Node(i).Update(ctx, "k", func(kvstore.Item) ([]byte, error) { return check.NewTestValue("k", 10+i, 80), nil })
 							return err
 						},
 					}

@@ -51,7 +51,7 @@ func TestSimDoomstone(t *testing.T) {
 						time.Sleep(sim.TwoRounds + 30*time.Second)
 						require.Zero(c.T, sim.CountTombstones(c))
 					case "create":
-						_, err := c.Node(2).Put(ctx, key, check.Value(key, 2, 80), kvstore.Replaces(kvstore.Version{}))
+						_, err := c.Node(2).Put(ctx, key, check.NewTestValue(key, 2, 80), kvstore.Replaces(kvstore.Version{}))
 						require.NoError(c.T, err)
 						created = true
 					case "handoff":
@@ -66,7 +66,7 @@ func TestSimDoomstone(t *testing.T) {
 							continue
 						}
 						require.NoError(c.T, err, "%s", event)
-						require.Equal(c.T, string(check.Value(key, 2, 80)), string(it.Value))
+						require.Equal(c.T, string(check.NewTestValue(key, 2, 80)), string(it.Value))
 					}
 				}
 				if order[2] != "create" {
@@ -114,7 +114,7 @@ func TestSimReachability(t *testing.T) {
 				for i := range 5 {
 					id++
 					key := fmt.Sprint("key", id%7)
-					_, err := c.Node(i).Put(ctx, key, check.Value(key, id, 80))
+					_, err := c.Node(i).Put(ctx, key, check.NewTestValue(key, id, 80))
 					if mutual[i] >= 3 {
 						served++
 						require.NoError(c.T, err, "node %d hears %d", i, mutual[i])
@@ -218,7 +218,7 @@ func TestSimHappensBefore(t *testing.T) {
 				if kind == 1 {
 					opts = append(opts, kvstore.Replaces(last[kind]))
 				}
-				v, err := node.Put(ctx, key, check.Value(key, id, 80), opts...)
+				v, err := node.Put(ctx, key, check.NewTestValue(key, id, 80), opts...)
 				switch kvstore.OutcomeOf(err) {
 				case kvstore.NotApplied:
 					refused++
@@ -235,7 +235,7 @@ func TestSimHappensBefore(t *testing.T) {
 				for i := range 3 { // a node with a wrong clock may not answer
 					it, err := c.Node((node.Index+1+i)%3).Get(ctx, key)
 					if err == nil || errors.Is(err, kvstore.ErrNotFound) {
-						require.Equal(c.T, string(check.Value(key, id, 80)), string(it.Value), "write %d of %s", id, key)
+						require.Equal(c.T, string(check.NewTestValue(key, id, 80)), string(it.Value), "write %d of %s", id, key)
 						return
 					}
 				}
@@ -404,7 +404,7 @@ func retryStorm(c *kvtest.Cluster, logs *slowLogs) (found []check.Violation) {
 					if n := c.Node((node + try) % 3); read {
 						_, err = n.Get(ctx, key)
 					} else {
-						_, err = n.Put(ctx, key, check.Value(key, id<<8|try, size))
+						_, err = n.Put(ctx, key, check.NewTestValue(key, id<<8|try, size))
 					}
 					if err == nil || errors.Is(err, kvstore.ErrNotFound) {
 						mu.Lock()
@@ -458,7 +458,7 @@ func retryStorm(c *kvtest.Cluster, logs *slowLogs) (found []check.Violation) {
 		Phases: []check.Phase{
 			{Name: "after", From: well + 30*time.Second, To: well + 39*time.Second, MinCalls: 1000, MinSuccessRate: 0.99, MaxLatency: 200 * time.Millisecond, Quantile: 0.99},
 		},
-		Peaks: []check.Peak{
+		Peaks: []check.PeakLimit{
 			{Name: "attempts", Value: attempts.Load(), Limit: most()},
 			{Name: "attempts of the nodes themselves", Value: int64(own), Limit: int64(calls / 10)},
 			{Name: "spare reads", Value: int64(spare), Limit: int64(calls / 20)},
@@ -508,7 +508,7 @@ func TestSimRetryStormApart(t *testing.T) {
 					for i := 0; !over.Load(); i++ {
 						key := fmt.Sprint("key", draw.IntN(100))
 						for try := 0; !over.Load(); try++ {
-							_, err := c.Node(draw.IntN(3)).Put(ctx, key, check.Value(key, client<<30|i<<8|try, 80))
+							_, err := c.Node(draw.IntN(3)).Put(ctx, key, check.NewTestValue(key, client<<30|i<<8|try, 80))
 							if err == nil || errors.Is(err, kvstore.ErrClosed) {
 								break
 							}

@@ -40,11 +40,11 @@ func everyCall(c *kvtest.Cluster, node, id int) {
 	sim.Get(c, node, key, id)
 	sim.Get(c, node, key, id, kvstore.All)
 	sim.Get(c, node, key, id, kvstore.One)
-	_, err := n.Put(ctx, key, check.Value(key, id+1, 80), kvstore.Replaces(v))
+	_, err := n.Put(ctx, key, check.NewTestValue(key, id+1, 80), kvstore.Replaces(v))
 	fail(err)
 	_, err = n.Update(ctx, key, func(it kvstore.Item) ([]byte, error) {
-		require.Equal(c.T, string(check.Value(key, id+1, 80)), string(it.Value))
-		return check.Value(key, id+2, 80), nil
+		require.Equal(c.T, string(check.NewTestValue(key, id+1, 80)), string(it.Value))
+		return check.NewTestValue(key, id+2, 80), nil
 	})
 	fail(err)
 	count := n.DB().Counter("count" + key)
@@ -54,14 +54,14 @@ func everyCall(c *kvtest.Cluster, node, id int) {
 	fail(err)
 	require.EqualValues(c.T, 2, sum)
 	session := kvtest.WithSession(ctx)
-	_, err = n.Put(session, key, check.Value(key, id+3, 80), kvstore.One)
+	_, err = n.Put(session, key, check.NewTestValue(key, id+3, 80), kvstore.One)
 	fail(err)
 	it, err := c.Node((node+1)%len(c.Nodes())).Get(session, key, kvstore.One)
 	fail(err)
-	require.Equal(c.T, string(check.Value(key, id+3, 80)), string(it.Value))
+	require.Equal(c.T, string(check.NewTestValue(key, id+3, 80)), string(it.Value))
 	var b kvstore.Batch
-	b.Put("a"+key, check.Value("a"+key, id, 80))
-	b.Put("b"+key, check.Value("b"+key, id, 80))
+	b.Put("a"+key, check.NewTestValue("a"+key, id, 80))
+	b.Put("b"+key, check.NewTestValue("b"+key, id, 80))
 	fail(n.Apply(ctx, &b))
 	items, err := n.GetMany(ctx, []string{"a" + key, "b" + key})
 	fail(err)

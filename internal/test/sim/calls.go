@@ -26,7 +26,7 @@ var ctx = context.Background()
 // Put writes a test value derived from key and id at Quorum, and fails the test on an error.
 func Put(c *kvtest.Cluster, node int, key string, id int) kvstore.Version {
 	c.T.Helper()
-	v, err := c.Node(node).Put(ctx, key, check.Value(key, id, 80))
+	v, err := c.Node(node).Put(ctx, key, check.NewTestValue(key, id, 80))
 	require.NoError(c.T, err)
 	return v
 }
@@ -36,7 +36,7 @@ func Get(c *kvtest.Cluster, node int, key string, id int, opts ...kvstore.GetOpt
 	c.T.Helper()
 	it, err := c.Node(node).Get(ctx, key, opts...)
 	require.NoError(c.T, err)
-	require.Equal(c.T, string(check.Value(key, id, 80)), string(it.Value))
+	require.Equal(c.T, string(check.NewTestValue(key, id, 80)), string(it.Value))
 }
 
 // Status returns the cluster status as reported by node i.

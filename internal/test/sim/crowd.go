@@ -92,7 +92,7 @@ func (w *RandomClients) makeRandomCall(
 		if w.Sloppy {
 			opts = append(opts, kvstore.Sloppy)
 		}
-		_, err = n.Put(ctx, key, check.Value(key, id, 40+rng.IntN(2000)), opts...)
+		_, err = n.Put(ctx, key, check.NewTestValue(key, id, 40+rng.IntN(2000)), opts...)
 	default:
 		kind = check.Delete
 		var opts []kvstore.DeleteOption
@@ -129,7 +129,7 @@ func StartCausalClients(c *kvtest.Cluster, n int, withPlainPuts bool, thinkTime 
 				}
 				node := c.Node(rng.IntN(len(c.Nodes())))
 				key := fmt.Sprint("key", rng.IntN(4))
-				value := check.Value(key, client<<20|i, 40+rng.IntN(200))
+				value := check.NewTestValue(key, client<<20|i, 40+rng.IntN(200))
 				switch p := rng.IntN(100); {
 				case p < 35:
 					if it, err := node.Get(ctx, key); err == nil || errors.Is(err, kvstore.ErrNotFound) {
@@ -145,7 +145,7 @@ func StartCausalClients(c *kvtest.Cluster, n int, withPlainPuts bool, thinkTime 
 					again := 0
 					it, err := node.Update(ctx, key, func(kvstore.Item) ([]byte, error) {
 						again++
-						return check.Value(key, client<<20|i|again<<26, 60), nil
+						return check.NewTestValue(key, client<<20|i|again<<26, 60), nil
 					})
 					if err == nil {
 						versions[key] = it.Version

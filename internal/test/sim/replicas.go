@@ -58,7 +58,7 @@ func RequireSame(c *kvtest.Cluster, a, b int) {
 func CountStaleKeys(c *kvtest.Cluster, node int, ids map[string]int) (n int) {
 	for key, id := range ids {
 		it, err := c.Node(node).DB().Get(ctx, key, kvstore.One)
-		if err != nil || string(it.Value) != string(check.Value(key, id, 80)) {
+		if err != nil || string(it.Value) != string(check.NewTestValue(key, id, 80)) {
 			n++
 		}
 	}

@@ -41,7 +41,7 @@ type Item[T ~string] struct {
 // to copy.
 func FromItem[T ~string](it kvstore.Item) Item[T] {
 	out := Item[T]{Version: it.Version}
-	out.Group, out.Key = Split[T](it.Key)
+	out.Group, out.Key = SplitGroupKey[T](it.Key)
 	if it.Found() {
 		out.Modified, out.Expires = it.Modified.UTC(), it.Expires.UTC()
 	}
@@ -51,9 +51,9 @@ func FromItem[T ~string](it kvstore.Item) Item[T] {
 	return out
 }
 
-// Split returns a key's group and its name within the group. For a key outside any group it returns nil and the
+// SplitGroupKey returns a key's group and its name within the group. For a key outside any group it returns nil and the
 // key.
-func Split[T ~string](key string) (group *T, name T) {
+func SplitGroupKey[T ~string](key string) (group *T, name T) {
 	if g, name, ok := kvstore.SplitKey(key); ok {
 		return new(T(g)), T(name)
 	}
@@ -70,9 +70,9 @@ func DecodeCRDT(value []byte) (crdt.State, bool) {
 	return s, err == nil
 }
 
-// Content returns a CRDT's contents for JSON encoding: a counter's value, a set's elements, a register's values or
+// CRDTContents returns a CRDT's contents for JSON encoding: a counter's value, a set's elements, a register's values or
 // a map's fields.
-func Content[T ~string](s crdt.State) any {
+func CRDTContents[T ~string](s crdt.State) any {
 	switch s.Kind() {
 	case crdt.CounterKind:
 		n, err := s.Count()
@@ -86,7 +86,7 @@ func Content[T ~string](s crdt.State) any {
 		fields := map[string]any{}
 		for _, f := range s.Fields() {
 			field, _ := s.Field(f)
-			fields[fmt.Sprintf("%v:%s", f.Kind, f.Name)] = Content[T](field)
+			fields[fmt.Sprintf("%v:%s", f.Kind, f.Name)] = CRDTContents[T](field)
 		}
 		return fields
 	}

@@ -47,7 +47,7 @@ func Read(ctx context.Context, db *kvstore.DB, health func(context.Context) erro
 		// The health and status calls run concurrently, because each may wait for an unresponsive member.
 		asking sync.WaitGroup
 	)
-	asking.Go(func() { healthErr = health(access.AsObserver(ctx)) })
+	asking.Go(func() { healthErr = health(access.MarkMonitoringCall(ctx)) })
 	s, err := db.Status(ctx)
 	asking.Wait()
 

@@ -266,12 +266,12 @@ func (c *Cache) PrefetchSlot(token uint64) {
 	}
 	hash := base.MixToken(token)
 	s := c.shard(hash)
-	prefetch.Word(s.generation(hash))
+	prefetch.ForRead(s.generation(hash))
 	if !s.filled.Load() || !s.mu.TryRLock() {
 		return
 	}
 	if x := &s.mu.index; x.used > 0 {
-		prefetch.Word(&x.words[x.homeSlot(hashTag(hash))])
+		prefetch.ForRead(&x.words[x.homeSlot(hashTag(hash))])
 	}
 	s.mu.RUnlock()
 }
@@ -294,7 +294,7 @@ func (c *Cache) PrefetchRecord(token uint64) {
 		case w == 0:
 			return
 		case w>>tagShift == hashTag(hash):
-			prefetch.Head(s.mu.segments.bytesAt(recordRef(w)))
+			prefetch.FirstCacheLines(s.mu.segments.bytesAt(recordRef(w)))
 			return
 		}
 	}

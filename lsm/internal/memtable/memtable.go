@@ -114,7 +114,7 @@ func (t *Table) Apply(r *base.Record) (newer vclock.Dot) {
 	}
 	s := t.shard(r.Token)
 	x := s.index.Load()
-	prefetch.ToWrite(&x.chains[x.rangeListIndex(r.Token)])
+	prefetch.ForWrite(&x.chains[x.rangeListIndex(r.Token)])
 	base.SpinThenLock(&s.mu.Mutex)
 	if s.mu.maxDot.Less(r.Max) {
 		s.mu.maxDot = r.Max
@@ -247,7 +247,7 @@ func (t *Table) IsImmutable() bool { return t.frozen.Load() && t.writers.Load() 
 func (t *Table) PrefetchSlot(token uint64) {
 	if t.nonEmpty.Load() {
 		x := t.shard(token).index.Load()
-		prefetch.Word(&x.slots[base.MixToken(token)&uint64(len(x.slots)-1)])
+		prefetch.ForRead(&x.slots[base.MixToken(token)&uint64(len(x.slots)-1)])
 	}
 }
 
@@ -264,7 +264,7 @@ func (t *Table) PrefetchRecord(token uint64) {
 		case p == 0:
 			return
 		case slot.token.Load() == token:
-			prefetch.Head((*s.slabs.Load())[p.slab()][p.off():])
+			prefetch.FirstCacheLines((*s.slabs.Load())[p.slab()][p.off():])
 			return
 		}
 	}

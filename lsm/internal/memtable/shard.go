@@ -158,7 +158,7 @@ func (s *shard) writeLocked(r *base.Record, precopied bool) recordRef {
 		encodeRecord(all[last][off:off+n], r)
 	}
 	s.mu.slabFree -= min((n+7)&^7, s.mu.slabFree)
-	prefetch.ToAppend(all[last][:off+n], n)
+	prefetch.ForAppend(all[last][:off+n], n)
 	return makeRef(last, off)
 }
 

@@ -115,7 +115,7 @@ func (v *View) collectNarrowRangeLocked(lo, hi uint64) {
 			v.items = append(v.items, sortItem{token, i<<shardShift | uint64(p)})
 		})
 		if first := x.chains[x.rangeListIndex(lo)]; first != 0 {
-			prefetch.Word(&x.slots[first-1])
+			prefetch.ForRead(&x.slots[first-1])
 			walks = append(walks, walk{x, i, first})
 		}
 	}
@@ -128,7 +128,7 @@ func (v *View) collectNarrowRangeLocked(lo, hi uint64) {
 			}
 			w.at = s.next()
 			if w.at != 0 {
-				prefetch.Word(&w.x.slots[w.at-1])
+				prefetch.ForRead(&w.x.slots[w.at-1])
 				unfinished = append(unfinished, w)
 			}
 		}
@@ -270,7 +270,7 @@ const prefetchDistance = 8
 
 func (v *View) prefetch(it sortItem) {
 	s, p := v.locate(it)
-	prefetch.Head(s[p.slab()][p.off():])
+	prefetch.FirstCacheLines(s[p.slab()][p.off():])
 }
 
 func (v *View) locate(it sortItem) (slabs, recordRef) {

@@ -198,7 +198,7 @@ func (b *Buffer) append(e Entry, canLead bool) (leads bool, err error) {
 	for i := range e.Batch {
 		g.Bytes = base.AppendRecord(g.Bytes, &e.Batch[i])
 	}
-	prefetch.ToAppend(g.Bytes, size)
+	prefetch.ForAppend(g.Bytes, size)
 	g.Entries = append(g.Entries, e)
 	awaited := !e.Applied
 	worthWriting := len(g.Bytes) >= min(batchTargetBytes, b.mu.softLimit/4)

@@ -117,9 +117,9 @@ func TestRestoreWithLostProgress(t *testing.T) {
 				own := probe.Store(w.db())
 				w.NoError(own.Keys.Remove("restore/pending"))
 				if note != nil {
-					w.NoError(own.Keys.Set(store.BytesSetting("restore/pending", note)))
+					w.NoError(own.Keys.Set(store.BytesKeyUpdate("restore/pending", note)))
 				}
-				w.NoError(own.Keys.Set(store.BytesSetting("node/salvaged", []byte{1})))
+				w.NoError(own.Keys.Set(store.BytesKeyUpdate("node/salvaged", []byte{1})))
 				w.Stop(1)
 				w.Restart(1)
 				w.Equal(16, w.db().Metrics().Incomplete)

@@ -99,7 +99,7 @@ func TestNewBasesMakeUpForAReleasedHold(t *testing.T) {
 		w.purge()
 		w.Zero(w.db().Metrics().Engine.Purged)
 		w.Node(0).Disk().SetCapacity(1)
-		w.await("release", time.Minute, func() bool { return probe.Store(w.db()).Hold.PinnedPoint() == nil })
+		w.await("release", time.Minute, func() bool { return probe.Store(w.db()).Hold.PinnedPosition() == nil })
 		w.Node(0).Disk().SetCapacity(1 << 30)
 		w.purge()
 		w.Positive(w.db().Metrics().Engine.Purged)

@@ -232,7 +232,7 @@ func (s *stage) rounds() (tombstonesLeft int) {
 // put stores a new value.
 func (s *stage) put(node int, key string, opts ...kvstore.PutOption) error {
 	s.values++
-	_, err := s.Node(node).Put(ctx, key, check.Value(key, s.values, 80), opts...)
+	_, err := s.Node(node).Put(ctx, key, check.NewTestValue(key, s.values, 80), opts...)
 	if err == nil {
 		s.last[key] = s.values
 	}
@@ -260,7 +260,7 @@ func (s *stage) want(key string) string {
 	if s.last[key] == 0 {
 		return ""
 	}
-	return string(check.Value(key, s.last[key], 80))
+	return string(check.NewTestValue(key, s.last[key], 80))
 }
 
 // look reads all keys in one call, so that the history checker sees their values.

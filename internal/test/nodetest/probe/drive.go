@@ -56,7 +56,9 @@ func ReportWriteLatency(db *kvstore.DB, took time.Duration) {
 }
 
 // ChargeThrottle counts bytes of background work against the node's throttle.
-func ChargeThrottle(db *kvstore.DB, bytes int) { Store(db).Throttle.Charge(pace.Routine, bytes) }
+func ChargeThrottle(db *kvstore.DB, bytes int) {
+	Store(db).Throttle.ChargeWrittenBytes(pace.Routine, bytes)
+}
 
 // RunSingleNodeHorizonRound runs the three steps of a tombstone GC round on a single-node cluster, and then sends
 // the last step again as a duplicate. It returns the four statuses.
@@ -66,7 +68,7 @@ func RunSingleNodeHorizonRound(db *kvstore.DB) (statuses []replica.Status) {
 	m := replica.RoundStep{Epoch: v.Number, Round: 1, Owners: []uint64{UID(db)}, Partitions: v.Owned,
 		Horizon: vclock.NewStamp(life.Clock().Add(-life.MaxRequest))}
 	for _, m.Step = range []byte{replica.RoundPromise, replica.RoundMerge, replica.RoundRecord, replica.RoundRecord} {
-		reply, _ := repairOf(db).RequestRoundStep(UID(db), m)
+		reply, _ := repairOf(db).RequestGCRoundStep(UID(db), m)
 		statuses = append(statuses, reply.Status)
 	}
 	return statuses
@@ -75,8 +77,8 @@ func RunSingleNodeHorizonRound(db *kvstore.DB) (statuses []replica.Status) {
 // RunHorizonRounds immediately runs the tombstone GC rounds that the node coordinates, and returns their errors.
 func RunHorizonRounds(db *kvstore.DB) (failed []error) {
 	v := Cluster(db).View()
-	for _, g := range repairOf(db).CoordinatedOwnerGroups(v) {
-		failed = append(failed, repairOf(db).RunHorizonRound(v, g))
+	for _, g := range repairOf(db).ReplicaSetsToCoordinate(v) {
+		failed = append(failed, repairOf(db).RunGCRound(v, g))
 	}
 	return failed
 }
@@ -99,7 +101,7 @@ func RunAntiEntropy(db *kvstore.DB) (bytes int, err error) {
 	v := Cluster(db).View()
 	for _, n := range v.Nodes {
 		if !n.Local() && v.Shared(n.UID).Len() > 0 {
-			r, err := repairOf(db).Exchange(lifeOf(db).Context(), n.UID, repair.Chunk{Purpose: repair.Routine, AboveHorizon: true})
+			r, err := repairOf(db).Exchange(lifeOf(db).Context(), n.UID, repair.ExchangeChunk{Purpose: repair.Routine, AboveHorizon: true})
 			if err != nil {
 				return 0, err
 			}
@@ -115,7 +117,7 @@ func RunAntiEntropy(db *kvstore.DB) (bytes int, err error) {
 func RunAntiEntropyWith(db *kvstore.DB, uid uint64, key string) (err, answer error) {
 	v := Cluster(db).View()
 	partitions := v.Ring.NewSet(uint32(v.Partition([]byte(key))))
-	_, err = repairOf(db).Exchange(lifeOf(db).Context(), uid, repair.Chunk{Partitions: partitions})
+	_, err = repairOf(db).Exchange(lifeOf(db).Context(), uid, repair.ExchangeChunk{Partitions: partitions})
 	q := replica.OpenExchange{To: uid, Epoch: v.Number, From: UID(db), Range: merkle.Range{Hi: store.LastToken},
 		Floors: replica.FloorRuns(Store(db).Horizons.AllHorizonsAsDots()), Partitions: partitions}
 	return err, (<-Cluster(db).Ask(v.Node(uid), replica.OpExchange, q.Append(nil), nil, run.Now().Add(time.Second))).Err
@@ -195,7 +197,7 @@ func NewManualHorizonRound(db *kvstore.DB) (step func(owner *kvstore.DB, step by
 		Horizon: Store(db).Clock.StampFromNow(-life.MaxRequest - life.MaxClockOffset)}
 	return func(owner *kvstore.DB, step byte) error {
 		m.Step = step
-		_, err := repairOf(owner).RequestRoundStep(UID(owner), m)
+		_, err := repairOf(owner).RequestGCRoundStep(UID(owner), m)
 		return err
 	}
 }
