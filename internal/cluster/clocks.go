@@ -22,8 +22,8 @@ import (
 // valid.
 const readingLifetimeIntervals = 5
 
-// A clockMonitor compares this node's wall clock with those of the live voters, to detect when it is wrong (rule:
-// clock-bound). It also keeps this node's hybrid logical clock in step with theirs.
+// A clockMonitor compares this node's wall clock with those of the live voters, to detect when it is wrong
+// (rule: clock-bound). It also keeps this node's hybrid logical clock in step with theirs.
 type clockMonitor struct {
 	cluster *Cluster
 	// wrong is set if the local wall clock is not within MaxClockOffset of a majority of the clocks, counting
@@ -103,8 +103,8 @@ func (e offsetEstimate) clamp(agreed time.Duration) time.Duration {
 	return min(max(agreed, e.offset-e.uncertainty), e.offset+e.uncertainty)
 }
 
-// HasComparedClock reports whether the local clock has been checked against other members since startup (rule:
-// compared-first). Until then the clock may be far off, and its readings must not be saved:
+// HasComparedClock reports whether the local clock has been checked against other members since startup
+// (rule: compared-first). Until then the clock may be far off, and its readings must not be saved:
 //   - A fast clock would save a time in the future, such as the upper bound on timestamps, and the node would later
 //     have to wait until then.
 //   - A slow clock would date a data loss or a repair request too early, and repair would miss later writes.
@@ -368,8 +368,8 @@ func (c *clockMonitor) updateSharedTimeLocked(wall time.Time, confirmed bool) {
 }
 
 // initSharedTime sets the cluster-wide time for timestamps to the median wall clock, if no member has issued a
-// timestamp yet. Otherwise the first member to become ready would set the time, however wrong its clock is (rule:
-// compared-first).
+// timestamp yet. Otherwise the first member to become ready would set the time, however wrong its clock is
+// (rule: compared-first).
 func (c *clockMonitor) initSharedTime() {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -244,8 +244,8 @@ func (c *strongCall) addDecisionToBatch(b *batch) error {
 	c.out.horizon = b.found.Horizon
 	c.out.at = b.now
 	c.out.answer = d.answer
-	// Postpone this write to the next batch if an earlier call in this batch is deleting the expired value (rule:
-	// seal). Otherwise two states would share a version, as in the case "a refusal beside a write" of TestSimTraps:
+	// Postpone this write to the next batch if an earlier call in this batch is deleting the expired value
+	// (rule: seal). Otherwise two states would share a version, as in the case "a refusal beside a write" of TestSimTraps:
 	//
 	//	 1. Call X's condition fails because the value has expired. X returns the version of the delete, 20.
 	//	 2. Call Y writes. Its value is sent instead of the delete, and also gets version 20.

@@ -208,8 +208,8 @@ func (c *readCall) read(
 }
 
 // dropResurrectedValuesLocked removes from joined, the merge of the owners' records, any value that a causal write
-// replaced while Paxos was re-proposing it. Such a value would otherwise come back as a sibling (rule:
-// missed-seal). If it removes a value, it clears out.holders, because no owner holds the resulting record.
+// replaced while Paxos was re-proposing it. Such a value would otherwise come back as a sibling
+// (rule: missed-seal). If it removes a value, it clears out.holders, because no owner holds the resulting record.
 func (c *readCall) dropResurrectedValuesLocked(joined replica.Record, out *readResult) replica.Record {
 	for _, own := range c.records {
 		left, dropped := paxos.MergeDroppingReplacedValues(joined, own)

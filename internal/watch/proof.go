@@ -112,8 +112,8 @@ func (q *readQuorum) isMetBy(sources []watchedOwner, matches func(*watchedOwner)
 	return q.need.Met(set)
 }
 
-// reportedUpTo returns the latest time up to which a read quorum has reported every stored write (rule:
-// watch-quorum).
+// reportedUpTo returns the latest time up to which a read quorum has reported every stored write
+// (rule: watch-quorum).
 func (q *readQuorum) reportedUpTo(sources []watchedOwner) (latest instant) {
 	for _, candidate := range q.owners {
 		at := sources[candidate].reportedUpTo()

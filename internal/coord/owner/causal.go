@@ -10,8 +10,8 @@ import (
 
 // This file handles causal writes that race with a Paxos ballot. Even a ballot with a lower timestamp can
 // re-propose, and thus restore, a value that the causal write replaced. Comparing timestamps therefore cannot show
-// that the write is safe. Instead, the owner inspects its local record after storing the write (rule:
-// missed-ballot).
+// that the write is safe. Instead, the owner inspects its local record after storing the write
+// (rule: missed-ballot).
 
 // replyToCausalWrite replies to a stored causal write with the key's resulting local record. The record is omitted if it
 // equals the record that was sent. If the key cannot be read, the status is Uncertain, because the write is already

@@ -68,8 +68,8 @@ func (o *Owner) serveScan(r cluster.Request) {
 //
 // The page omits records that the engine may purge at any time: tombstones and expired values older than the
 // tombstone GC horizon. The reply carries the lowest horizon in the range, so that the coordinator can interpret a
-// missing key. Another owner's tombstone below that horizon agrees with this page, but a live value does not (rule:
-// covered).
+// missing key. Another owner's tombstone below that horizon agrees with this page, but a live value does not
+// (rule: covered).
 func (o *Owner) ScanPage(m *Arena, q *replica.ScanRequest, opts PageOptions, deadline time.Time) (replica.ScanReply, error) {
 	end := o.store.DetectMovesDuringScan(q.Lo, q.Hi)
 	place := o.store.Place()

@@ -374,8 +374,8 @@ func (f *inFlightMessages) remove(d *hintDelivery) {
 
 // After the link to a remote data centre was down, each owner there has missed the same writes. So hints are sent
 // to one of these owners at a time, with a list of the others that need the same record. That owner forwards the
-// hints and returns their replies. A hint is still deleted only when its own owner confirms it (rule:
-// hint-until-held). An owner with a slow WAL is served separately, so that it does not slow down the others.
+// hints and returns their replies. A hint is still deleted only when its own owner confirms it
+// (rule: hint-until-held). An owner with a slow WAL is served separately, so that it does not slow down the others.
 
 // isWANLinkBusy reports whether n must wait because hints are being delivered to another member of its remote
 // data centre.

@@ -12,8 +12,8 @@
 //	sloppy-quorum hints                     sloppy.go
 //
 // Rules:
-//   - A hint is deleted only when its owner has the record on disk or has permanently rejected it (rule:
-//     hint-until-held).
+//   - A hint is deleted only when its owner has the record on disk or has permanently rejected it
+//     (rule: hint-until-held).
 //   - A sloppy-quorum hint is never replaced by a dirty mark. It is accepted only above the closed timestamp, which
 //     then stays below the hint. No horizon passes the closed timestamp of any member's hints, so no owner rejects
 //     the hint, or purges a newer tombstone, before the hint is delivered.

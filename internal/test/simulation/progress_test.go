@@ -53,8 +53,8 @@ func (s *sim) reaches(o *op, until time.Duration) bool {
 	}
 	reached := slices.DeleteFunc(slices.Clone(o.owners), func(i int) bool { return slices.Contains(away, i) })
 	if s.lostUnsynced {
-		// An owner that has lost unsynced writes does not count towards any level until it has recovered (rule:
-		// unsynced-lost). Recovery needs the other owners, so further faults can delay it long after the crash.
+		// An owner that has lost unsynced writes does not count towards any level until it has recovered
+		// (rule: unsynced-lost). Recovery needs the other owners, so further faults can delay it long after the crash.
 		reached = slices.DeleteFunc(reached, func(i int) bool { return slices.Contains(o.incomplete, i) })
 	}
 	needed := len(o.owners)
