@@ -100,7 +100,7 @@ func openAbsolute(dir string, o *Options) (*DB, error) {
 	}
 	again := *o
 	again.abandoned = errors.Is(reopen, cluster.ErrAbandoned)
-	// The second start sets the old data aside and joins as an empty node.
+	// Start the node again. This time it sets its old data aside and joins as an empty node.
 	return startNode(dir, &again)
 }
 
@@ -235,9 +235,8 @@ func (db *DB) Close() error {
 	return db.drainAndClose(0, func() { db.lastUploadErr = db.closeArchive(context.Background(), lastUploadTimeout) })
 }
 
-// drainAndClose closes the node. It first gives running calls up to drainTimeout to finish, and then tells the
-// other members that it is closing. After that the node learns of no new epochs, so a call that needs one would
-// fail.
+// drainAndClose gives running calls up to drainTimeout to finish, and then closes the node. It announces the close
+// only after that wait, because the announcement stops the membership updates that those calls may need.
 func (db *DB) drainAndClose(drainTimeout time.Duration, lastUpload func()) error {
 	db.waitAndLogIfSlow("calls of clients", db.clients.Drain)
 	if db.life.Calls.Shut() {

@@ -88,8 +88,8 @@ func (db *DB) mutateAndGet(ctx context.Context, w coord.Write, level Consistency
 	if err != nil {
 		return Item{Key: w.Key}, err
 	}
-	// Evaluate expiry as of Unix millisecond 1, so that the value is returned even if it has just expired. A delete
-	// made with Paxos is stored with that expiry time, so it still counts as absent.
+	// Return the written value even if it has just expired, by pretending that the time is 1 ms after the Unix
+	// epoch. Time 0 would be too early, because Paxos stores a delete as a value that expires at 1 ms.
 	it, err := db.opts.Conflicts.itemFromRecord(w.Key, written, func() time.Time { return time.UnixMilli(1) })
 	if err != nil || it.found {
 		return it, err
@@ -296,9 +296,9 @@ func (m Map) Set(name string) Set { return Set{m.at.withField(name, crdt.SetKind
 // Register returns the map's register with the given name.
 func (m Map) Register(name string) Register { return Register{m.at.withField(name, crdt.RegisterKind)} }
 
-// Remove removes a field. Set elements and register values written concurrently survive. If a node concurrently
-// adds to a counter, that node's whole contribution survives, including counts that it took over from nodes that
-// have restarted.
+// Remove removes a field. Set elements and register values written concurrently survive. A counter keeps a subtotal
+// per node, and a concurrent Add preserves that node's whole subtotal. This can include the old subtotals of
+// restarted nodes; see [Counter.Add].
 //
 // Removing the last field deletes the map's key, and with it the expiry.
 func (m Map) Remove(ctx context.Context, f crdt.Field, opts ...ChangeOption) error {

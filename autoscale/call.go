@@ -53,7 +53,8 @@ func (s *scaler) callProvisioner(ctx context.Context) error {
 			"step", claimed.Step, "order", claimed.ID, "node", claimed.NodeID, "try", claimed.Tries, "error", err)
 		return s.releaseClaim(ctx, claimed, unclaimed)
 	}
-	// A cancelled node may have asked to join just before it was stopped. If so, repeat the step to remove it.
+	// Cancelling a scale-up stops the new node, but that node may have just asked to join. If it has become a
+	// member, repeat the cancel step to remove it.
 	if claimed.Step == stepCancel && run.Pause(ctx, s.Interval) == nil && s.db.Ring().Index(claimed.NodeID) >= 0 {
 		return s.releaseClaim(ctx, claimed, unclaimed)
 	}

@@ -136,7 +136,8 @@ func (c *Client) recycleCall(k *call) {
 // arrived.
 func (t *task) sendAndReceive(r *route, q *wire.Request, p *wire.Reply) error {
 	if !r.Watches && (q.Level == coord.Strong || q.HasExtensions()) {
-		// Only nodes newer than version 0.2.0 set r.Watches. An older node would reject this request as malformed.
+		// The node runs version 0.2.0 or older, as its lack of watch support shows. It would reject this request as
+		// malformed.
 		return fmt.Errorf("%w: the call needs a version later than 0.2.0; upgrade %s, and any other member that is older",
 			errs.NotReady, r.Node)
 	}
@@ -298,7 +299,8 @@ func (c *Client) sweepSlowCalls() {
 		}
 		c.sweeper.asleep.Store(true)
 		if c.life.Calls.ActiveCalls() > 0 {
-			// Calls that started before asleep was set have not signalled the alarm, so signal it for them.
+			// A new call wakes the sweeper only if asleep is set. These calls may have started just before that, so
+			// the sweeper wakes itself.
 			c.sweeper.wake()
 		}
 		_, _ = run.Wait(c.life.Context(), run.Forever, c.sweeper.alarm)

@@ -47,8 +47,8 @@ type nodeHealth struct {
 
 	lastReplyAt, lastMeasuredAt, lastSentAt atomic.Int64 // instants from monotonicNow
 
-	// rank is the node's position in the random order in which a busy client fills nodes with concurrent writes.
-	// The lowest rank is used first.
+	// rank is a random number that orders the nodes. A busy client concentrates its writes on the lowest-ranked
+	// nodes, so that the writes share disk syncs.
 	rank uint64
 	// writes counts the in-flight writes to this node that any owner could have coordinated.
 	writes atomic.Int32
@@ -99,7 +99,8 @@ func (h *nodeHealth) noteLatency(now instant, took time.Duration) {
 type retryBudget struct {
 	// callsPerRequest is the number of calls that earn one retry or hedged read.
 	callsPerRequest int64
-	// credit is the number of calls that have not yet been spent on a retry or hedged read.
+	// credit is a token bucket. Each call adds one token, and each retry or hedged read costs callsPerRequest
+	// tokens.
 	credit atomic.Int64
 }
 

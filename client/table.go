@@ -112,7 +112,8 @@ type routeCriteria struct {
 	// measuresLatency is set for a Get. Such a request is occasionally sent to a slow node, to see whether the node
 	// has recovered.
 	measuresLatency bool
-	// bundled asks for the same owner that other in-flight writes use. See bundle.go.
+	// bundled prefers a node that is already handling other writes of this client, so that they share disk syncs.
+	// See bundle.go.
 	bundled bool
 	// avoid lists the nodes on which the request has failed, once per failure.
 	avoid []string

@@ -229,9 +229,9 @@ func (w *watcher) markUnconfirmed(since time.Time) {
 func (w *watcher) applyUpdate(n *watchUpdate, states []*watch.State[*wire.Item], began time.Time) watch.Update[*wire.Item] {
 	report := watch.Update[*wire.Item]{States: slices.Values(states), Whole: n.Whole}
 	if n.CaughtUp {
-		// Advance asOf to the latest time at which the watch is known to have been current. n.AsOf counts from when
-		// the node received the Listen request, so counting from when it was sent errs on the safe side. The watch
-		// is also current as of its start on this node.
+		// The node reports how current the watch is as an offset from when it received the poll. The client knows
+		// only when it sent the poll, which is earlier and therefore safe to use. A watch that has caught up is
+		// also at least as current as its start time, began.
 		w.asOf = laterTime(w.asOf, laterTime(n.requestedAt.Add(n.AsOf), began))
 		report.CaughtUp = !w.reportedCaughtUp || w.startRequest.Heartbeat
 		w.reportedCaughtUp = true

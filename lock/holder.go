@@ -25,7 +25,9 @@ func Holder(ctx context.Context, kv kvstore.KV, name string) (note []byte, token
 		return nil, 0, fmt.Errorf("lock %s: %w", kvstore.QuoteKey(name), errNotALock)
 	}
 	note, token = decodeValue(it.Value)
-	if token == 0 { // The lock has not been renewed yet.
+	if token == 0 {
+		// The token derives from the version of the write that took the lock. Only renewals store it in the value, so
+		// the item still has that version.
 		token = fencingToken(it.Version)
 	}
 	return note, token, nil

@@ -193,9 +193,8 @@ func (l *Lock) Release(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
 	err := l.deleteKeyOnce(ctx, version)
-	// Wait for the queue entry to be removed even if ctx has ended. Otherwise the caller might exit and leave the
-	// entry behind, or ask for the lock again and be blocked by it. The wait ends at most cleanupTimeout after
-	// Acquire.
+	// After Acquire, the holder leaves the queue of waiters in the background, which takes at most cleanupTimeout.
+	// Wait for that even if ctx has ended, because a leftover entry would block the next Acquire.
 	if l.leftQueue != nil {
 		<-l.leftQueue
 	}

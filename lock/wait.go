@@ -11,8 +11,8 @@ import (
 
 // awaitNextAttempt waits until it is worth trying for the lock again. It returns an error only if ctx ends.
 //
-// A waiter keeps its position only while another contender blocks it. A waiter whose writes fail lets the queue
-// expire, so that it does not delay others who could take the lock.
+// If the last attempt failed with anything but ErrHeld, it only backs off and does not renew the waiter's queue
+// entry. A waiter that cannot write should not delay those that can.
 func (c *contender) awaitNextAttempt(ctx context.Context, attemptErr error) error {
 	if !errors.Is(attemptErr, ErrHeld) {
 		return c.backOff(ctx)
@@ -23,7 +23,8 @@ func (c *contender) awaitNextAttempt(ctx context.Context, attemptErr error) erro
 	for ctx.Err() == nil {
 		q := c.queue
 		if c.isInOverflowSegment() || (!q.full && !q.needsWrite()) {
-			// The waiter's position is fixed, so let the next caller start joining the queue.
+			// Callers in one process join the queue one at a time. This waiter has its position, so let the next
+			// caller proceed.
 			c.arrival.leaveGate()
 		}
 		switch {
@@ -36,13 +37,16 @@ func (c *contender) awaitNextAttempt(ctx context.Context, attemptErr error) erro
 		case q.waitersAhead > 0:
 			c.awaitHeadOfQueue(ctx)
 			if q.waitersAhead == 0 && q.listed && q.serving {
-				// Try without watching the lock first. If the previous waiter held it only briefly, it is already free.
+				// This waiter has just become first in line. Try the lock before setting up a watch, because it may
+				// already be free.
 				return nil
 			}
 		case !q.serving:
 			mayTry := c.awaitPredecessor(ctx)
 			if q.serving {
-				c.front.renewOverflowMarkerIfDue(ctx) // The front queue may have expired, or have a short TTL.
+				// Waiters that did not fit into the lock's main (front) queue leave a marker there, so that
+				// newcomers know of them. Keep that marker from expiring.
+				c.front.renewOverflowMarkerIfDue(ctx)
 			}
 			if mayTry {
 				return nil

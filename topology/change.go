@@ -139,8 +139,8 @@ func (e *Epoch) WithIntent(intent []byte) (*Epoch, error) {
 	return d.finish()
 }
 
-// WithBallots returns a successor epoch that enables per-key Paxos (epoch format 3). All partitions count as
-// changed in the new epoch, so requests from nodes that have not learned it are refused.
+// WithBallots returns a successor epoch that enables per-key Paxos (epoch format 3). Owners then refuse all
+// requests from nodes that still use an earlier epoch.
 func (e *Epoch) WithBallots() (*Epoch, error) {
 	d := e.newBuilder()
 	d.Ballots = true
@@ -148,8 +148,9 @@ func (e *Epoch) WithBallots() (*Epoch, error) {
 	return d.finish()
 }
 
-// Abort returns a successor epoch that abandons all pending membership changes. The data stays with its old owners.
-// Joining members are made to leave, and leaving members that have already handed over all their data still leave.
+// Abort returns a successor epoch that cancels all pending membership changes. The data stays with its old owners,
+// and members that were joining must leave. A decommission still completes if the member has already handed over
+// all its data.
 func (e *Epoch) Abort() (*Epoch, error) {
 	d := e.newBuilder()
 	d.endMove(e.Ring)
@@ -202,8 +203,8 @@ func (e *Epoch) Expel(ids ...string) (next *Epoch, mustForce bool, err error) {
 		s.Joining = s.Joining && !mustForce
 		s.Leaving = false
 		if s.Goal.Weight > 0 {
-			// In a forced removal, let this member vote even if it is a standby that still awaits its data. It may
-			// be the only member left.
+			// Standbys have no vote on membership changes. A forced removal may leave nobody else, so promote this
+			// member without waiting for its data.
 			s.Standby = s.Standby && !mustForce
 			holders++
 		}

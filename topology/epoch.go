@@ -49,7 +49,7 @@ type Epoch struct {
 	// Policy controls the automatic choice of owners. It is zero unless Roles is set.
 	Policy Policy
 	// Origin identifies the backup that the cluster was restored from. It is opaque to this package and never
-	// changes. It must be empty unless Roles is set.
+	// changes. Only the encoding selected by Roles can store it, so it must be empty otherwise.
 	Origin string
 	// Ring assigns partitions to owners. During a Move it holds the old owners.
 	Ring *ring.Ring
@@ -216,8 +216,8 @@ func (e *Epoch) supersedes(prev *Epoch, hash [32]byte) bool {
 	return prev == nil || (e.Cluster == prev.Cluster && e.Name == prev.Name && e.Ring.Partitions() == prev.Ring.Partitions())
 }
 
-// An epochBuilder builds the next epoch from a copy of the current epoch. Every epoch with rebalancing state is
-// built this way, so that a rebalancing in progress is never dropped by accident.
+// An epochBuilder builds the next epoch. It starts from a copy of the current epoch, so that a rebalancing in
+// progress is never dropped by accident.
 type epochBuilder struct {
 	// Epoch is the epoch under construction. Changes to the member list in entries reach its rings only when finish
 	// is called.

@@ -72,8 +72,8 @@ func (s *tlsSettings) hardenConfig(c *tls.Config) *tls.Config {
 	c.ClientCAs, c.RootCAs = cmp.Or(c.ClientCAs, c.RootCAs), cmp.Or(c.RootCAs, c.ClientCAs)
 	hasOtherCheck := hasVerifyCallback(c) || s.hasClusterKey
 	if hasOtherCheck && (c.ClientAuth == tls.RequireAnyClientCert || (c.InsecureSkipVerify && c.ClientCAs == nil)) {
-		// Inbound peers are authenticated by the verification callback or the cluster key, not by a CA. If no CA is
-		// configured, the same applies to the peers that this node dials.
+		// The verification callback or the cluster key authenticates peers, so accept any client certificate. If no
+		// CA is configured, skip CA verification of server certificates too.
 		c.InsecureSkipVerify = c.InsecureSkipVerify || c.RootCAs == nil
 		c.ClientAuth = tls.RequireAnyClientCert
 		return c
@@ -175,8 +175,9 @@ func (hs *tlsHandshake) serverConfig(c *tls.Config) *tls.Config {
 	return h
 }
 
-// clientConfig returns the TLS configuration for dialing addr. It also consults the server-side callbacks, because
-// certificates and CAs that are renewed through them are meant for both directions.
+// clientConfig returns the TLS configuration for dialing addr. Package tls calls GetCertificate and
+// GetConfigForClient only for servers. They are called here too, so that rotated certificates and CAs also apply
+// when dialing.
 func (hs *tlsHandshake) clientConfig(ctx context.Context, nc net.Conn, addr string) (*tls.Config, error) {
 	c := hs.s.hardenConfig(hs.s.userConfig)
 	mine := c.Certificates

@@ -149,8 +149,7 @@ type Limits struct {
 	// connection is closed. Default 5 s.
 	WriteTimeout time.Duration
 	// StallTimeout is how long a Mux keeps a connection on which calls time out and nothing arrives. The default is
-	// 5 s. If a pending Peer.Bulk call has a longer timeout, that timeout applies instead, to both connections to
-	// the peer.
+	// 5 s. A pending Peer.Bulk call with a longer timeout extends this limit for all connections to that peer.
 	StallTimeout time.Duration
 }
 

@@ -29,8 +29,10 @@ const (
 // membership runs two state machines: gossip, which tracks the live nodes, and the topology agent, which agrees on
 // partition ownership.
 type membership struct {
-	cluster    *Cluster
-	confinedAt time.Time // owned by the membership loop
+	cluster *Cluster
+	// confinedAt is when this node last became, or stopped being, cut off from the other data centres. It is owned
+	// by the membership loop.
+	confinedAt time.Time
 	// beganRestore is set if this process has begun to load data from the archive, even if it has finished since.
 	beganRestore bool
 	// reachedMajority is set once this node has become ready by reaching a majority of the whole cluster, and not
@@ -45,10 +47,10 @@ type membership struct {
 	gossip     *gossip.Gossip // nil without a listener
 	agent      *topology.Agent
 	agentClock pace.DiskClock
-	// pending holds the writes and sends requested by the topology agent that wait for the disk to become writable.
+	// pending holds the topology agent's state changes and messages that must wait until the disk is writable.
 	pending []topology.Effects
-	// shouldLowerJoinFence is set when reads and writes may resume once the topology agent's state is saved. They
-	// are blocked while a node joins an empty cluster, because such a join copies no data.
+	// A node joins an empty cluster without copying data, so reads and writes are blocked during the join.
+	// shouldLowerJoinFence is set if they may resume as soon as the topology agent's state is saved.
 	shouldLowerJoinFence bool
 	// epochLearnedAt is when the last epoch was learned. Initially it is the node's start time.
 	epochLearnedAt time.Time
@@ -56,8 +58,8 @@ type membership struct {
 	firstEpoch *topology.Epoch
 	// bootstrapAt is when bootstrapCluster stops waiting for unresponsive seeds.
 	bootstrapAt time.Time
-	// findUnknownMembersUntil is when a node that starts as the only voter stops looking for members that are
-	// missing from its stored epoch. It is zero if there is no node to ask.
+	// A node whose stored membership lists it as the only voter may be out of date, so at startup it looks for
+	// other members. findUnknownMembersUntil is when it gives up, or zero if there is no node to ask.
 	findUnknownMembersUntil time.Time
 	askedForUnknownMembers  bool
 	// wasLeaving is set if the node was already leaving the cluster when this process started.
@@ -279,9 +281,9 @@ func (m *membership) tick() error {
 	if err := m.checkInitialDataSource(); err != nil {
 		return err
 	}
-	// Do not save an upper bound on timestamps until the wall clock has been checked against other members, even if
-	// the node already accepts writes. A bound from a clock that is an hour fast would block writes for an hour
-	// after the next restart (rule: compared-first).
+	// After a restart, writes wait until the clock passes a saved upper bound on timestamps. A bound from a clock
+	// that is an hour fast would block them for an hour. So save none until the clock has been checked against
+	// other members (rule: compared-first).
 	if !m.cluster.HasComparedClock() {
 		return nil
 	}

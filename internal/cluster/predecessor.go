@@ -50,8 +50,8 @@ func (c *Cluster) FindRunningMember(ctx context.Context, epoch *topology.Epoch, 
 			continue
 		}
 		if c.mux != nil {
-			// Reporting epoch 0 only starts the connection's idle timer, so that the connection is closed later if
-			// no member uses the address.
+			// Register the address, so that its connection is closed once idle. The epoch number 0 is a
+			// placeholder.
 			c.members.notePeerEpoch(m.Addr, 0)
 		}
 		calls = append(calls, startPing(mux.Peer(m.Addr), deadline))
@@ -61,8 +61,8 @@ func (c *Cluster) FindRunningMember(ctx context.Context, epoch *topology.Epoch, 
 		addr := call.peer.Addr()
 		switch err := call.wait(ctx); {
 		case err == nil && call.peer.Remote().Cluster == epoch.Cluster && !c.isSeed(addr):
-			// The cluster that wrote the archive is still running. That would be harmless if addr were a seed,
-			// because this node would then join that cluster and not restore a second one.
+			// A member of the old cluster has answered. Seeds are exempt, because this node would join a seed's
+			// cluster instead of restoring a duplicate.
 			return &LiveMember{Addr: addr}, nil
 		case isHandshakeRejection(err):
 			return &LiveMember{addr, err}, nil

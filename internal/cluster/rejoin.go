@@ -24,8 +24,8 @@ import (
 // cluster and starts over. It is longer than a reconnect takes.
 const abandonedAfter = 2 * time.Second
 
-// ErrAbandoned means that the cluster's owners have stopped. It wraps ErrReopen. The data directory must be set
-// aside before reopening, although its epoch still lists this node as a member.
+// ErrAbandoned means that all nodes that held the cluster's data have stopped, so this node must start over. The
+// caller must set the data directory aside and reopen the node. It wraps ErrReopen.
 var ErrAbandoned = fmt.Errorf("%w: the owners of the cluster that this node has met have stopped, "+
 	"and it is to come back from the archive; %w", errs.JoinRefused, ErrReopen)
 
@@ -86,11 +86,12 @@ func (m *membership) areAllOwnersGone() bool {
 	mayOwn := func(id transport.Identity) bool {
 		i := v.Ring.Index(id.Node)
 		if i < 0 {
-			// An unknown member of this cluster joined in a later epoch, and may be an owner.
+			// The peer is not in the local member list. If it has this cluster's ID, it joined more recently and
+			// may own data.
 			return id.Cluster == v.Cluster
 		}
-		// A peer whose handshake has no cluster ID is either a member that connected before it joined, or a new,
-		// empty node with that member's name. Only in the first case does gossip show the member as alive.
+		// A connection opened before the peer joined carries no cluster ID. Neither does one from an empty node
+		// that reuses a dead member's name. Use gossip to tell the live member from the empty node.
 		g, known := heardOf[id.Node]
 		joinedSince := id.Cluster == [16]byte{} && known && g.State != gossip.Dead
 		return v.Members[i].Weight > 0 && (id.Cluster == v.Cluster || joinedSince)

@@ -187,9 +187,11 @@ func (s *seedList) lookupErrors() (all []error) {
 // restart may be about to fix are not reported for this long.
 const RollingRestartPause = 5 * time.Minute
 
-// detectOutdatedSeeds detects an outdated seed list, with which a new node could not join. The list is outdated if it
-// has no dns:// or srv:// entries and none of its addresses has led to a member for RollingRestartPause. Existing
-// members keep working through remembered addresses. It must run after findPeerConflicts.
+// detectOutdatedSeeds checks that a new node could still join through the configured seeds. Existing members would
+// not notice otherwise, because they remember each other's addresses.
+//
+// A list without DNS seeds is outdated if none of its addresses has led to a member for RollingRestartPause. The
+// check must run after findPeerConflicts.
 func (m *membership) detectOutdatedSeeds(v *View, now time.Time) {
 	r := &m.reported
 	exists := func(addr string) bool {
@@ -385,8 +387,8 @@ func (m *membership) answerReachabilityQuery(r *transport.Request) {
 		r.Reply([]byte{replica.Reaching}, nil)
 		return
 	}
-	// Reporting epoch 0 only starts the idle timer of the connection to the sender, so that it is closed once it is
-	// unused.
+	// Register the sender's address, so that the connection opened below is closed once idle. The epoch number 0 is
+	// a placeholder.
 	m.notePeerEpoch(r.From.Addr, 0)
 	p := m.cluster.mux.Peer(r.From.Addr)
 	id := p.Remote()

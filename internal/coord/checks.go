@@ -30,8 +30,8 @@ type (
 	}
 	// lastChosenBallotKey is the map key under which assertions keep a key's highest chosen Paxos ballot.
 	lastChosenBallotKey clusterScopedKey
-	// A writeReadByPaxosKey is the map key under which assertions record that a value chosen by Paxos was computed
-	// from the given last-writer-wins write.
+	// A writeReadByPaxosKey identifies a last-writer-wins write that a committed Paxos update has read. Assertions
+	// use it as a map key.
 	writeReadByPaxosKey struct {
 		clusterScopedKey
 		write vclock.Dot
@@ -92,9 +92,9 @@ func (c *Coordinator) checkNoChosenValueDerivesFrom(w *Write, newer vclock.Dot) 
 	}
 }
 
-// checkOwnWriteAbsent asserts that the record found by a Paxos prepare contains no write from the call's earlier
-// attempts. The call has concluded from the value's header that those attempts failed, and is about to write again.
-// This verifies that conclusion independently, by comparing write IDs.
+// checkOwnWriteAbsent asserts that retrying a Paxos write will not apply it twice: the record found by the prepare
+// phase must contain none of the call's earlier attempts. It compares write IDs, independently of the logic that
+// decided to retry.
 func (c *strongCall) checkOwnWriteAbsent(found *paxos.PrepareResult) {
 	isOwn := func(s vclock.Sibling) bool { return s.Dot.Strong() && c.writeSentUnderBallot(s.Dot.Stamp) != nil }
 	if slices.ContainsFunc(found.Siblings, isOwn) {

@@ -252,8 +252,8 @@ func (g *multiKeyRead) collectAnswers(ctx context.Context, first ownerBatches, d
 	return 0
 }
 
-// countBatchReply counts one owner's answers. If they exceed the caller's memory budget, it counts nothing and
-// returns their size.
+// countBatchReply records one owner's answer for each key of a batch. If the values exceed the caller's memory
+// budget, it records nothing and returns their size.
 func (g *multiKeyRead) countBatchReply(ctx context.Context, s *ownerBatch) (neededMemory int) {
 	size := s.replyValueBytes()
 	fits := room.Take(ctx, size)

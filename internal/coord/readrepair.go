@@ -63,8 +63,8 @@ func (c *Coordinator) readRepair(
 	}
 	c.Counts.WriteBacks.Add(1)
 	if read.needsBallot {
-		// Count every owner that stores the record, even if it also holds a newer write. The Paxos ballot that
-		// follows settles the order.
+		// This read will finish with a Paxos round, which orders the record against newer writes. An owner that
+		// holds a newer write may therefore count towards the repair's quorum too.
 		call.earlierResponders = math.MaxUint64
 	}
 	out := call.send(ctx, v, &replica.Request{Key: bytesOf(f.Key), Record: read.Record, Repair: true}, behind, need, f, deadline)
@@ -93,9 +93,9 @@ var errPossiblyPurged = errors.New("holds a value that another owner has deleted
 // ownerUIDs is a set of owners that a read may exclude from its next attempt.
 type ownerUIDs []uint64
 
-// addHoldersAndCheckQuorum adds to d the owners that returned a value which another owner may have deleted and
-// purged. Read repair could resurrect such a value, so the read returns it only if a majority already holds it
-// (rule: disputed).
+// addHoldersAndCheckQuorum adds the owners that returned a value to d, and checks whether d is now a quorum. It is
+// used for an old value that another owner lacks, perhaps because it was deleted and the tombstone purged. Read
+// repair would resurrect such a value, so it is returned only if a majority already holds it (rule: disputed).
 //
 // mustReread means that too few holders are known so far, and the read must ask the other owners. An error means
 // that no more holders can be found.
@@ -121,8 +121,8 @@ func (d *ownerUIDs) addHoldersAndCheckQuorum(targets []cluster.Target, holders u
 	return false, errs.Unavailable
 }
 
-// excludableUIDs returns the owners in d if a read can meet its consistency level without asking them. Otherwise it
-// returns nil, and the read asks them again. That can still help, because a stale owner may have caught up by now.
+// excludableUIDs returns the owners that a repeated read should skip. That is d if the other owners can meet the
+// consistency level. Otherwise it is nil, in the hope that a stale owner in d has caught up by now.
 func (d ownerUIDs) excludableUIDs(targets []cluster.Target, need replica.Need) []uint64 {
 	if len(d) == 0 {
 		return nil

@@ -23,16 +23,16 @@ import (
 // A WriteVisibility says whether a rejected write was ever visible at an owner. A write also counts as visible if
 // the owner has stored a Paxos write that read it.
 //
-// The value is sent in the low bits of the rejection's timestamp, as the remainder modulo stampsPerBallot. The
-// nonzero values start at 101 because release 0.3.0 sends small remainders, with no such meaning, when a promise
-// for a whole token range rejects a write.
+// The value is sent in the low bits of the rejection's timestamp. The nonzero values start at 101, because release
+// 0.3.0 may send small, unrelated numbers in those bits.
 type WriteVisibility uint8
 
 const (
 	// NeverVisible means that the write was never visible at the owner, either directly or through a Paxos write
 	// that read it.
 	NeverVisible WriteVisibility = 0
-	// WasVisible means that the write, or a Paxos write that read it, was at some time the owner's newest record.
+	// WasVisible means that readers of this owner may have seen the rejected write, or a Paxos value computed from
+	// it.
 	WasVisible WriteVisibility = 101
 	// VisibilityUnknown means that the owner may have forgotten whether the write was visible.
 	VisibilityUnknown WriteVisibility = 102
@@ -41,8 +41,8 @@ const (
 	SupersededUnseen WriteVisibility = 103
 )
 
-// rejectionWithStatus returns the dot that an owner sends to reject a write. Its timestamp is stamp rounded up to a
-// multiple of stampsPerBallot, with status stored in the low bits.
+// rejectionWithStatus encodes the rejection of a write as a Paxos ballot at or above stamp. The ballot's low bits
+// carry status.
 func rejectionWithStatus(stamp uint64, status WriteVisibility) vclock.Dot {
 	return Dot(BallotAbove(stamp-1, 0) + uint64(status))
 }
@@ -147,8 +147,8 @@ func (a *Acceptor) hasVoted(token uint64, d vclock.Dot) bool {
 	return a.votes.has(token, d) || a.repairedWrites.lookup(token, d) == WasVisible
 }
 
-// ParentWriteOf returns the dot of the last-writer-wins write that was read and replaced by the first of the Paxos
-// writes that led to r. It returns zero if r's header names no such write.
+// ParentWriteOf returns the ID of the last-writer-wins write from which r was derived by one or more Paxos updates.
+// It returns zero if r records no such write.
 func ParentWriteOf(r *replica.Record) vclock.Dot {
 	s, found := paxosSiblingOf(r)
 	if h := decodeHeaderWithoutReceipts(&s); found && h.SincePlain {
@@ -168,17 +168,20 @@ func ProposedSiblingDot(r *replica.Record) vclock.Dot {
 // NoteRestart records that this owner has restarted, and no longer knows which writes up to stamp it has seen.
 func (a *Acceptor) NoteRestart(stamp uint64) { a.restartStamp.Store(stamp) }
 
-// NoteParentWrite remembers that a Paxos write has read the last-writer-wins write parent. Whenever a proposed
-// record becomes the owner's newest record, the owner must call it before replying.
+// NoteParentWrite records that a Paxos value was computed from parent, a last-writer-wins write, so that parent is
+// not retried and applied twice. An owner that stores such a value as its newest record must call it before
+// replying.
 func (a *Acceptor) NoteParentWrite(token uint64, parent vclock.Dot) {
 	if !parent.IsZero() && defences.Bases {
 		a.parentWrites.add(token, parent)
 	}
 }
 
-// NoteRepairedWrite must be called when the write d becomes visible indirectly, through repair or as a sibling of a
-// causal write. For a last-writer-wins write this counts as the owner's vote, unless a higher ballot is promised.
-// The owner repeats the vote if the coordinator's own message arrives later.
+// NoteRepairedWrite records that the write d reached this owner indirectly, through repair or as a sibling of
+// another write. It must be called when d becomes readable.
+//
+// The coordinator's own message may arrive later. The owner then acknowledges a last-writer-wins write, unless it
+// had promised a higher ballot before the repair.
 func (a *Acceptor) NoteRepairedWrite(token uint64, d vclock.Dot) {
 	if d.Strong() || a.Vote(token, d, nil) == 0 {
 		a.repairedWrites.add(token, d)
@@ -198,8 +201,8 @@ func (a *Acceptor) NoteRepairedWrite(token uint64, d vclock.Dot) {
 func (a *Acceptor) VoteOrReject(token uint64, d, newer vclock.Dot, now func() time.Time) vclock.Dot {
 	var promisesBeforeVote map[auditedPromise]uint64
 	if invariants.Enabled {
-		// Copy the promises for the assertion before calling Vote. Vote may promise a waiting ballot, which sees
-		// this write and so does not conflict with it.
+		// The assertion below needs the promises made before this write, so copy them now. Vote may grant a new
+		// promise to a waiting proposer, which sees the write and is no conflict.
 		promisesBeforeVote = a.promisesForAssertions(token)
 	}
 	promise := a.Vote(token, d, now)
@@ -280,8 +283,8 @@ const (
 // B and C therefore answer WasVisible. TestObjectionDecision covers each case below.
 func (f writeConflict) chooseResponse() (conflictResponse, WriteVisibility) {
 	if f.isPaxosWrite {
-		// A Paxos proposer learns its outcome from the value's Header. It only needs to be told if its record was
-		// certainly never visible here.
+		// A rejected proposer normally finds out whether its write took effect by reading the key's Header.
+		// SupersededUnseen tells it directly that no reader saw the write at this owner.
 		neverSeen := !f.hasHigherBallot && !f.newerMayBeCausal && !f.mayHaveForgotten && f.seenThroughRepair == NeverVisible
 		if neverSeen {
 			return rejectWithBallot, SupersededUnseen
@@ -291,9 +294,8 @@ func (f writeConflict) chooseResponse() (conflictResponse, WriteVisibility) {
 	builtOn := f.superseded && f.voted && f.seenByPaxos != NeverVisible
 	switch {
 	case builtOn:
-		// The owner voted for this write earlier, and the coordinator has resent it to learn its outcome. A Paxos
-		// write may have read it in the meantime. Answer WasVisible, because a repeated vote would not tell the
-		// coordinator that.
+		// The coordinator has resent a write that this owner already acknowledged. Acknowledging it again would
+		// hide that a Paxos update may have read it since, so answer WasVisible.
 		return rejectWithBallot, WasVisible
 	case f.voted, f.seenThroughRepair == WasVisible:
 		// The write had no conflict when it first arrived, so the owner's vote still stands.
@@ -303,8 +305,8 @@ func (f writeConflict) chooseResponse() (conflictResponse, WriteVisibility) {
 		// record here, and reads can return it if the promised ballot is withdrawn.
 		return rejectWithBallot, WasVisible
 	case f.seenByPaxos == WasVisible:
-		// A proposer read this write at another owner, and the value that it built on the write reached this owner
-		// first. The write has therefore taken effect.
+		// This owner already stores a Paxos value that was computed from the incoming write, so the write has taken
+		// effect through another owner.
 		return rejectWithBallot, WasVisible
 	case f.mayHaveForgotten:
 		// The owner may have seen the write before it restarted.
@@ -321,8 +323,8 @@ func (f writeConflict) chooseResponse() (conflictResponse, WriteVisibility) {
 	return rejectWithBallot, f.seenByPaxos
 }
 
-// MayRejectWrite reports whether this owner may have rejected, or may yet reject, the superseded last-writer-wins
-// write d. If onlyByBallot is set, only rejections caused by a ballot count.
+// MayRejectWrite reports whether this owner's past or future answer to d may be a rejection. d is a
+// last-writer-wins write that has been overwritten here. If onlyByBallot is set, only conflicts with Paxos count.
 func (a *Acceptor) MayRejectWrite(token uint64, d vclock.Dot, onlyByBallot bool) bool {
 	metBallot := a.Vote(token, d, nil) != 0 || a.ranges[rangeIndex(token)].maxForgotten.Load() > d.Stamp
 	return (metBallot || !onlyByBallot) && !a.hasVoted(token, d)

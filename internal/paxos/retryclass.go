@@ -10,11 +10,11 @@ const (
 	// Tentative marks a write that needs a majority. It is retried with a new timestamp if too many owners hold a
 	// newer write.
 	Tentative RetryClass = 0
-	// LowLevel marks a write at a consistency level below a majority, such as One. The actor IDs of causal writes
-	// also have this bit set, so the dot alone does not tell the two apart.
+	// LowLevel marks a write at a consistency level below a majority, such as One. Causal writes set the same bit
+	// in their IDs, so they look like LowLevel writes.
 	LowLevel RetryClass = 1
-	// Final marks a write that needs a majority, and whose timestamp is known to be above every write acknowledged
-	// before its call began. Any newer write must therefore be concurrent with it.
+	// Final marks a majority write that needs no retry with a higher timestamp. Its timestamp already exceeds that
+	// of every write acknowledged before its call began.
 	Final RetryClass = 2
 )
 

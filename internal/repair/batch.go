@@ -146,8 +146,8 @@ func (r *Repair) relayHintsToOwner(to *cluster.Node, batch replica.Batch, deadli
 	}
 }
 
-// mergeBatchReplies combines the replies into the first one. It concatenates their statuses and keeps the most
-// restrictive credit.
+// mergeBatchReplies combines the replies into the first one. It concatenates their statuses and keeps the strictest
+// flow-control limits.
 func mergeBatchReplies(all []replica.BatchReply) *replica.BatchReply {
 	first := &all[0]
 	for _, p := range all[1:] {

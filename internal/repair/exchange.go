@@ -111,9 +111,8 @@ type outgoingExchange struct {
 	// bytesPerToken is the average number of bytes per token in the peer's last reply, or 0 before the first reply.
 	bytesPerToken int
 	result        ExchangeResult
-	// timeoutStep is the backoff level that sets the timeout of messages with records. It is fixed for the whole
-	// session. The peer keeps an idle session open only about as long as the previous message's timeout, so a
-	// slower message could find the session expired.
+	// timeoutStep selects the timeout of messages that carry records. It must not grow during a session: the peer
+	// waits for each message only about as long as the previous message's timeout.
 	timeoutStep pace.Step
 	allowance   *pace.Allowance
 }
@@ -346,8 +345,8 @@ func (x *outgoingExchange) findDifferingTokens(own recordDigests, opened *replic
 		}
 	}
 	for _, d := range found {
-		// To prepare for tombstone GC, this node only needs to fetch what it lacks. Skip records that it already
-		// had, or has received since its scan.
+		// Before tombstone GC, this node only fetches records and sends none. Skip the differing records that it
+		// already has.
 		if x.purpose == beforeGC && (d.Here || x.hasRecordArrivedSinceScan(d, salt)) {
 			continue
 		}

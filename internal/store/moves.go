@@ -91,7 +91,7 @@ func (m *PartitionMoves) stateForEpoch(old, place *Place) (st *moveState, gains 
 	switch {
 	case old == nil:
 	case old.Move != nil && old.MoveID() == place.MoveID():
-		// The same move continues, so no further partitions are gained.
+		// The new epoch continues the same rebalancing, so keep the progress made so far.
 		st.leftover = before.leftover
 		st.received = before.received
 		gains = nil
@@ -100,8 +100,8 @@ func (m *PartitionMoves) stateForEpoch(old, place *Place) (st *moveState, gains 
 		if !defences.DropFirst {
 			st.leftover = nil
 		}
-		// The data directory must be an outdated copy if the node now owns a partition that it does not remember
-		// receiving, or if it does not remember other nodes joining its single-node cluster.
+		// Detect a data directory that was rolled back to an older copy. Such a node owns a partition that it has
+		// no record of receiving, or has missed other nodes joining its single-node cluster.
 		ownsUnreceived := place.Owned.Without(old.Owned).Without(before.received).Len() > 0 && defences.AwaitPulls
 		missedGrowth := old.hasMissedNodeJoins(place) && len(place.Ring.Owners(0)) > 1
 		if ownsUnreceived || missedGrowth {
@@ -184,8 +184,8 @@ func (m *PartitionMoves) DropLeftoverPartitions() error {
 	s.changing.Lock()
 	defer s.changing.Unlock()
 	if st.leftover.Overlaps(s.Place().Owned) {
-		// A concurrent epoch change gave these partitions back to this node and marked them as missing data.
-		// DropRanges erased that marker, so set it again.
+		// This node became an owner of some of these partitions again while they were being deleted. The deletion
+		// also erased the engine's "data is missing" marker, so set it again.
 		if err := s.tree.Doubt(0, LastToken, false); err != nil {
 			return errs.FromEngine(err)
 		}
@@ -218,9 +218,9 @@ func (pl *Place) tokenRanges(partitions ring.Set) iter.Seq2[uint64, uint64] {
 // MarkReceived records that the node has streamed all data of some partitions from their old owners, which also
 // repairs any earlier loss in the gained partitions. It fails if more data was lost since streaming began.
 //
-// The node takes over the old owners' tombstone GC state. A GC horizon asserts that all replicas have the same
-// writes up to it, so each horizon is capped at the start of the move: this node may have accepted later writes
-// that the old owners lack.
+// The node adopts the old owners' tombstone GC horizons, the timestamps up to which all replicas have the same
+// writes. It caps them at the start of the move, because since then it may have accepted writes that the old owners
+// lack.
 func (m *PartitionMoves) MarkReceived(place *Place, horizons map[int]replica.Horizon, loss DataLoss, began Generation) error {
 	s := m.store
 	t := m.store.Horizons.currentTable()
@@ -245,11 +245,12 @@ func (m *PartitionMoves) MarkReceived(place *Place, horizons map[int]replica.Hor
 		m.assertStreamedAllWrites(place, done)
 	}
 	gains := done.Without(place.Owned)
-	// The old owners' Paxos promises are not streamed. To honour them, promise the current timestamp as a ballot
-	// for all keys. It exceeds their ballots, because their replies have advanced this node's clock.
+	// A new owner must honour the old owners' Paxos promises, but does not receive them. It therefore rejects all
+	// ballots below its current timestamp. That covers those promises, because the old owners' replies have
+	// advanced its clock.
 	//
-	// A node that already owned the partition does this too. If the replica count shrinks, the new majority may
-	// consist only of owners that had not made a given promise.
+	// A continuing owner does the same. After the replica count shrinks, a majority might otherwise include no
+	// owner that made the promise.
 	if defences.MoveBlanket {
 		stamp := max(s.Clock.Last(), s.Clock.StampFromNow(0))
 		if err := s.Ballots.promiseBallotForPartitionsLocked(done, stamp, s.Place().mayNewOwnersDiverge(done)); err != nil {
@@ -300,8 +301,7 @@ func (m *PartitionMoves) Ingest(place *Place, fill func(*StreamIngester) error) 
 		return fill(in)
 	})
 	if rebuilding.Len() > 0 {
-		// If the disk is too full to rebuild lost data, make the node's status show that. A partition move does not
-		// need this, because it has its own error reporting.
+		// If recovering lost data failed because the disk is full, show that in the node's status.
 		m.store.noteNoSpace(err)
 	}
 	return errs.FromEngine(err)

@@ -43,8 +43,8 @@ type Write struct {
 	// Precondition, if not nil, is called with each record's partition just before the write. If it returns false,
 	// the record is rejected with replica.Behind. It must not block.
 	Precondition func(p int) bool
-	// CanReread is set if the caller can ask the other owners whether a very old record still exists. ApplyWrite
-	// then returns Reread for such a record, instead of rejecting it with replica.Behind. It applies only to a
+	// A very old record is normally rejected, because it could resurrect a deleted key. If CanReread is set,
+	// ApplyWrite returns Reread instead, so that the caller can check with the other owners. It applies only to a
 	// write of a single record.
 	CanReread bool
 	// CanWait is set if the caller can wait for a Paxos round that is in progress on the key. ApplyWrite then
@@ -94,9 +94,8 @@ func (w *Write) addToBatch(i int, rec lsm.Record, needsRetryTracking bool) {
 	if rec.Kind == lsm.Causal && !rec.Max.Strong() {
 		n.paxosSibling = paxos.ProposedSiblingDot(&w.Records[i].Record)
 	}
-	// The engine may normally guess from a table's maximum timestamp that a newer version exists. Make it look up
-	// the key instead. A coordinator that is told "superseded" may retry the write, relying on it never having been
-	// the newest version here.
+	// The engine's fast check for a newer version of the key has false positives, so ask for an exact lookup. A
+	// coordinator that was wrongly told "superseded" could retry the write and apply it twice.
 	rec.Exact = needsRetryTracking && defences.ExactNewer
 	w.batch = append(w.batch, rec)
 	w.accepted = append(w.accepted, n)
@@ -215,9 +214,8 @@ func (s *Store) CheckAcceptsWrites() replica.Status {
 	s.Clock.MarkInUse()
 	asyncNotRecorded := s.Damage.asyncSync && s.Keys.deferred.Load() != nil
 	if asyncNotRecorded && !s.Place().Alone() {
-		// A full disk has kept the node from recording that it acknowledges writes before syncing them. Reject
-		// writes until that is recorded. Otherwise the node would not know after a crash that it may have lost
-		// some.
+		// A node that acknowledges writes before syncing them must first save a marker, so that after a crash it
+		// knows that it may have lost some. The disk has been too full to save that marker.
 		return replica.NoSpace
 	}
 	admitted := s.JoinFence.admitWrite()
@@ -306,8 +304,7 @@ func (s *Store) ackReadRepairIfStored(w *Write, rec *lsm.Record) bool {
 // Unlike ApplyWrite, it may block on the disk and works on a full volume.
 func (s *Store) ConfirmReadRepairFromDisk(w *Write) bool {
 	c, err := s.Read(w.Records[0].Key)
-	// Check the request's epoch only after reading the record. If the epoch is still valid now, the record was
-	// stored before any change of the partition's owners.
+	// Validate the request after the read, so that a change of the partition's owners during the read is noticed.
 	if err != nil || s.CheckAcceptsWrites() != replica.OK || s.installingEpoch.Load() || s.Damage.IncompletePartitions() != nil {
 		return false
 	}
@@ -334,12 +331,11 @@ func (s *Store) readRepairAnswer(token uint64, d, newer vclock.Dot) replica.Many
 	return replica.ManyAnswer{Dot: s.Ballots.newerWriteToReport(token, d, newer)}
 }
 
-// RejectionForForgottenPromises returns the reply that rejects a read repair of write d as a precaution. It is used
-// if the node has forgotten its per-key Paxos promises, for example in a restart, and so cannot rule out a
-// conflict.
+// RejectionForForgottenPromises returns the reply to a read repair of write d from a node that has lost track of
+// its Paxos promises, as in a restart. The node rejects the repair because it cannot rule out a conflict.
 //
-// Unlike the rejection for a known conflict, the reply contains d. That lets a read within one data centre
-// recognize it and ignore it.
+// The reply names d itself as the conflicting write. A read limited to one data centre uses that to recognize and
+// ignore the rejection.
 func RejectionForForgottenPromises(d vclock.Dot) replica.ManyAnswer {
 	return replica.ManyAnswer{Status: replica.Superseded, Dot: d}
 }
@@ -425,8 +421,8 @@ func (s *Store) mayAckImmediately(w *Write) bool {
 	return w.Origin == Local
 }
 
-// walActiveWindow limits early acknowledgements under an asynchronous sync policy. Remote writes skip waiting for
-// the WAL only if it has completed a write this recently, so a node with a hung disk stops acknowledging.
+// Under an asynchronous sync policy, writes from other nodes are acknowledged without waiting for the WAL. That
+// stops if the WAL has completed no write for walActiveWindow, because the disk may be hung.
 const walActiveWindow = 20 * time.Millisecond
 
 // wasWALRecentlyActive reports whether the WAL completed a write that began within walActiveWindow of t.
@@ -508,9 +504,8 @@ func (s *Store) noteNoSpace(err error) {
 	}
 }
 
-// LacksSpace reports whether the file system recently rejected a write although it shows free space. That happens
-// when inodes or a quota run out. It also happens when the tables fetched to recover lost data do not fit, and are
-// deleted again.
+// LacksSpace reports whether a write recently failed for lack of disk space. The free byte count may not show this,
+// for example if inodes or a quota ran out, or if the files that did not fit were deleted again.
 func (s *Store) LacksSpace() bool {
 	at := s.noSpaceAt.Load()
 	return at != nil && run.Since(*at) < noSpaceWindow

@@ -7,9 +7,9 @@ import (
 	"strings"
 )
 
-// DecodeJSON decodes a JSON reply body, such as a status. An integer that overflows its int field is left at zero
-// without an error, as is any later value that does not fit its field. Otherwise a 32-bit client could not read the
-// status once a partition move had copied 2 GiB.
+// DecodeJSON is like json.Unmarshal, but skips a number that is too large for an int field. This lets a 32-bit
+// client read a status with byte counts above 2 GiB. Unmarshal reports only its first type error, so any that
+// follow the overflow are ignored too.
 func DecodeJSON(body []byte, value any) error {
 	err := json.Unmarshal(body, value)
 	if typeErr, ok := errors.AsType[*json.UnmarshalTypeError](err); ok && typeErr.Type.Kind() == reflect.Int {

@@ -160,8 +160,8 @@ func (c *Catalog) PartialView(cluster string, at, now int64) (*View, error) {
 	return v, nil
 }
 
-// catalogWithLostPagesMarked returns a catalog that marks the unreadable pages of the defective upload as lost. It checks the
-// whole upload, so that each defective upload causes at most one retry of a partial read.
+// catalogWithLostPagesMarked returns a copy of the catalog in which a damaged upload's unreadable pages are marked
+// as lost. It checks all of the upload's pages at once, so that a read need not fail and retry for each.
 func (v *View) catalogWithLostPagesMarked(ctx context.Context, defect *Defect) (*Catalog, error) {
 	next := *v.catalog
 	upload := defect.name.partName(0)
@@ -185,8 +185,8 @@ func (v *View) catalogWithLostPagesMarked(ctx context.Context, defect *Defect) (
 	return next.RefreshExcludingDefect(ctx, defect)
 }
 
-// MayLackWrites reports whether a partial view may lack writes, made before v.Reached, to keys with tokens from lo
-// to hi.
+// MayLackWrites reports whether this view of a damaged archive may lack writes to the token range [lo, hi]. Only
+// writes made before the time v.Reached count.
 func (v *View) MayLackWrites(lo, hi uint64) bool {
 	isCovered := v.history != nil
 	for token := lo; isCovered && token <= min(hi, store.LastToken); {
@@ -197,7 +197,7 @@ func (v *View) MayLackWrites(lo, hi uint64) bool {
 	if isCovered {
 		return false
 	}
-	// If every defect is confined to known pages, the tokens outside these pages are complete.
+	// If all damage to the archive has been traced to specific pages, only the keys in those pages can lack writes.
 	c := v.catalog
 	known := map[string]bool{}
 	isHit := false

@@ -31,7 +31,7 @@ type Writer struct {
 	*writerBuffers
 	ctx    context.Context
 	remote *Remote
-	// page holds the token range of the open page.
+	// page holds the token range of the page that is being filled.
 	page indexEntry
 	// part holds the token range of the object that is being filled.
 	part Part
@@ -62,7 +62,7 @@ func (w *Writer) extendPageBounds(token, stamp uint64) {
 	w.Highest = max(w.Highest, stamp)
 }
 
-// PendingBytes returns the size of the open page's records.
+// PendingBytes returns the size of the records added since the last page ended.
 func (w *Writer) PendingBytes() int { return len(w.records) }
 
 // AddBuffer writes all records of a buffer.
@@ -90,8 +90,8 @@ func (w *Writer) addEncoded(token uint64, encoded []byte) error {
 	return w.EndPage(lsm.Blocks{})
 }
 
-// EndPage closes the open page and stores the given table blocks in it. If there are blocks, their token range must
-// include the page's records.
+// EndPage finishes the current page. Besides records, a page may hold raw SSTable blocks. If blocks is not empty,
+// its token range must cover the records already added to the page.
 func (w *Writer) EndPage(blocks lsm.Blocks) error {
 	if len(blocks.Encoded) > 0 {
 		w.page.lo = blocks.Lo
@@ -154,8 +154,8 @@ func (w *Writer) Finish() (*Upload, error) {
 	return new(w.Upload), nil
 }
 
-// Abandon deletes the parts of an upload that failed before its head object was sent. Pruning later removes any
-// parts that remain.
+// Abandon deletes the objects of a failed upload. It does nothing once Finish has tried to commit the upload, which
+// may then be valid. Pruning later removes any orphaned objects.
 func (w *Writer) Abandon() {
 	var err error
 	for i := 0; i < len(w.Parts) && w.N == 0 && err == nil; i++ {

@@ -30,9 +30,8 @@ type gapFillingBackup struct {
 	through int64 // when the backup finished
 }
 
-// A gapFillTracker records, per partition, the last incremental backup with which this process has filled a gap in
-// the archived log. The entries are valid only while pin, the point since which the store keeps tombstones for such
-// backups, stays the same.
+// A gapFillTracker tracks the incremental backups that make up for writes missing from the archived log. It keeps
+// the latest backup of each partition, and starts over when the store's tombstone retention point, pin, moves.
 type gapFillTracker struct {
 	pin         *store.ArchivePosition
 	byPartition map[int]gapFillingBackup
@@ -61,8 +60,8 @@ func (bs *gapFillTracker) nextBackupStart(s *auditSnapshot, p int) *store.Archiv
 		return b.from
 	}
 	if !s.isLogArchivedThrough(end.Stream, max(end.Through, b.through)) {
-		// The log broke off again before the previous incremental backup had finished, so writes made during that
-		// backup may be missing. Repeat it from the same starting point.
+		// An incremental backup relies on the archived log for the writes made while it runs. The log has a gap
+		// during the previous backup, so repeat that backup.
 		return b.from
 	}
 	return end

@@ -26,8 +26,8 @@ import (
 const (
 	// chooseEvery is the interval at which the archive is polled until the cluster has formed.
 	chooseEvery = 2 * time.Second
-	// targetCheckTimeout limits how long a new cluster that restores nothing waits to learn whether its bucket is
-	// already in use.
+	// targetCheckTimeout limits the check that no other cluster uses the archive bucket. It applies when a new
+	// cluster starts empty.
 	targetCheckTimeout = 2 * time.Second
 	// memberDialTimeout is how long the members of the archived cluster have to answer.
 	memberDialTimeout = time.Second
@@ -83,8 +83,8 @@ type notReadyError struct{ error }
 
 func (d notReadyError) Unwrap() []error { return []error{d.error, errs.NotReady} }
 
-// Choose implements cluster.InitialDataSource. It returns the encoded state to restore and a hash of its source, or zero
-// values if the cluster starts empty.
+// Choose selects the backup from which a new cluster starts. It returns the encoded restore point and a hash of its
+// source, or zero values if the cluster starts empty. It implements cluster.InitialDataSource.
 func (r *Restorer) Choose(mayWait bool) (origin string, source uint64, err error) {
 	if r.Source == nil && r.Archiver == nil {
 		return "", 0, nil
@@ -156,7 +156,8 @@ func (r *Restorer) withBackups(use func(*restore.BackupSet) error) error {
 	copies, err := restore.OpenCompleteSet(r.Life, r.Source.FS, r.Source.Backups, archive.TimeFromMillis(r.Source.At),
 		path.Join(r.Store.Dir(), "sources.tmp"))
 	if errors.Is(err, errs.Locked) {
-		// Another initial member may be reading the same stopped node's directory.
+		// Another node of the new cluster may have locked the source directory to restore from it too. Try again
+		// later.
 		return notReadyError{err}
 	} else if err != nil {
 		return err
@@ -220,9 +221,8 @@ func (r *Restorer) restorePointFromArchive(ctx context.Context) (o archive.Origi
 	return o, err
 }
 
-// checkSourceIsCurrent returns an error if the archive that the new cluster will write to has newer data than the
-// archive that it restores from. The old cluster must then have switched archives. Both may be the same growing
-// bucket, so the source is listed again before an error is reported.
+// checkSourceIsCurrent guards against restoring from an archive that the old cluster had stopped using. It fails if
+// target, the archive that the new cluster will write to, has newer data than the source.
 func (r *Restorer) checkSourceIsCurrent(ctx context.Context, target *archive.Catalog) error {
 	end := func(c *archive.Catalog) int64 {
 		return c.NewestUpload(func(n archive.Name) bool { return n.Kind == archive.LogSegment }).Through
@@ -230,6 +230,8 @@ func (r *Restorer) checkSourceIsCurrent(ctx context.Context, target *archive.Cat
 	if end(target) <= end(r.catalog) {
 		return nil
 	}
+	// The source and the target may be the same bucket, listed at different times. List the source again to rule
+	// that out.
 	source, err := r.Source.Remote.List(ctx)
 	if err != nil || end(target) <= end(source) {
 		return err
@@ -246,8 +248,8 @@ func (r *Restorer) checkOldClusterStopped(ctx context.Context) error {
 		"stop it, or join it through {Options.Seeds|--seeds}, or give this cluster another {Options.Archive|--archive}, " +
 		"or none if this is a rehearsal"
 	if len(r.catalog.Histories) == 0 {
-		// The archive lacks the old cluster's topology, which only a partial restore tolerates. Treat that cluster
-		// as stopped, because it would otherwise have uploaded the topology again.
+		// A running cluster uploads its topology again if the archive has lost it. This archive has none, so treat
+		// the old cluster as stopped. Only a restore with AllowPartial gets here.
 		return nil
 	}
 	h := r.catalog.Histories[len(r.catalog.Histories)-1]

@@ -58,8 +58,8 @@ func (src *source) open(life *run.Lifecycle, fsys vfs.FS, coldDir, workDir strin
 	if src.dir == "" || errors.Is(err, fs.ErrNotExist) {
 		return store.ErrNoMember
 	}
-	// Take the lock only if a node may be running, in which case both files exist. Lock would create a missing lock
-	// file in the source.
+	// Lock the source to make sure that no node is using it. A directory in use has a manifest and a lock file.
+	// Skip any other directory, because Lock would create the lock file, and a source must not be modified.
 	if slices.Contains(names, "manifest") && slices.Contains(names, "lock") {
 		if src.lock, err = fsys.Lock(path.Join(data, "lock")); err == nil {
 			names, err = fsys.List(data)
@@ -77,7 +77,7 @@ func (src *source) open(life *run.Lifecycle, fsys vfs.FS, coldDir, workDir strin
 	cfg := store.Config{Dir: src.dir, FS: view}
 	if coldDir != "" {
 		cfg.ColdDir = path.Join(workDir, "cold")
-		// The engine must not move any more tables to the cold directory.
+		// The source is only being read, so disable the migration of old tables to cold storage.
 		cfg.ColdAfter = math.MaxInt64
 		if err := view.addColdTables(coldDir, cfg.ColdDir); err != nil {
 			return err

@@ -25,9 +25,10 @@ const (
 	numJobs
 )
 
-// jobPolicies gives each background job a deadline, after which its backlog is overdue. overdueShare is the
-// fraction of time for which the job may then run even on a fully loaded node. It is 1 only for jobs whose backlog
-// grows with application writes, because only those gain from slowing the writers down.
+// jobPolicies keeps a busy node from starving background jobs. A job whose work has waited past its deadline may
+// run for the fraction overdueShare of the time, whatever the load.
+//
+// A share of 1 slows down application writes. That helps only the jobs whose backlog those writes create.
 var jobPolicies = [numJobs]struct {
 	deadline     time.Duration
 	overdueShare float64
@@ -49,9 +50,9 @@ const (
 	minShare = 1.0 / 16
 	// idleCoreReserve is the fraction of CPU cores that is kept idle for bursts of application calls.
 	idleCoreReserve = 1.0 / 16
-	// idleFactor converts idle CPU into a job's share of time: the share is idleFactor times the number of idle
-	// cores. The job's own work leaves fewer cores idle, so a factor of 2 settles at two thirds of the CPU that the
-	// application does not use. Concurrent jobs split that amount.
+	// A background job may run for a fraction of the time equal to idleFactor times the number of idle cores. With
+	// a factor of 2, background work grows until it uses twice as much CPU as remains idle, which is two thirds of
+	// the spare CPU.
 	idleFactor = 2
 	// maxWriteDelay is the WAL latency at which the disk counts as saturated. From there on, even overdue
 	// background jobs may use only spare disk bandwidth. Otherwise application writes would time out and create

@@ -21,7 +21,7 @@ const (
 	// large because, during a membership change, all requests in flight may have to wait for the new configuration
 	// at once.
 	maxIdleRequests = 4096
-	// maxIdleRequestBytes is the size of the largest request that may wait on one of the extra goroutines. It
+	// maxIdleRequestBytes is the largest request to which RunMostlyIdle applies its higher concurrency limit. It
 	// bounds the memory that blocked requests hold.
 	maxIdleRequestBytes = 4 << 10
 )
@@ -35,8 +35,8 @@ func NewWorkers(limit int) *Workers {
 // blocks.
 func (w *Workers) Run(fn func()) bool { return w.tryStart(w.slots, fn) }
 
-// RunMostlyIdle is like Run, for a request that will spend most of its time blocked, for example until a membership
-// change arrives. Small requests count against a separate, higher limit first.
+// RunMostlyIdle is like Run, for a request that will spend most of its time blocked. Such a request costs little if
+// it is small, so up to maxIdleRequests of them may run in addition to the normal limit.
 func (w *Workers) RunMostlyIdle(requestBytes int, fn func()) bool {
 	return (requestBytes <= maxIdleRequestBytes && w.tryStart(w.idleSlots, fn)) || w.Run(fn)
 }
@@ -59,8 +59,8 @@ func (w *Workers) tryStart(slots chan struct{}, fn func()) bool {
 	return true
 }
 
-// Wait waits for all running functions and makes later calls to Run fail. Run may still be called during shutdown,
-// by the completion callbacks of pending WAL writes.
+// Wait waits for all running functions. Calling Run during or after Wait is safe and returns false. WAL completion
+// callbacks rely on that during shutdown.
 func (w *Workers) Wait() {
 	w.mu.Lock()
 	w.ended = true

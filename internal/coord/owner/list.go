@@ -14,8 +14,8 @@ import (
 // nodes have no handler for this operation.
 const OpList replica.Op = 31
 
-// A ListReply is a scan page for a watch, with a flag that says whether its records are safe from Paxos ballots in
-// progress. It is encoded as the page followed by one byte for the flag:
+// A ListReply is one page of the scan with which a watch loads its keys. It is encoded as the page followed by one
+// byte for Uncontested:
 //
 //	page | uncontested 1
 type ListReply struct {
@@ -39,15 +39,15 @@ func (o *Owner) scanPageForWatchInto(m *Arena, q *replica.ScanRequest, deadline 
 		c.Record = r.Record
 		c.Doubts = o.store.Ballots.DoubtsAboutRecord(sweepCount, lsm.Token(r.Key), r.Key, &c.Record, p.Dot.Stamp, run.Now)
 		c.MayHaveExpired = o.store.Watermark.MayHaveForgottenExpiry(&c.Record)
-		// Also distrust the record if promises were dropped during the scan. A Paxos ballot may have replaced the
-		// record after it was read, and no promise would be left to show that.
+		// A concurrent Paxos write is detected by its promise. If promises were discarded during the scan, such a
+		// write may have replaced the record unnoticed.
 		return c.MayBeContested() || c.PromiseDropped
 	}
 	return ListReply{p, err == nil && !slices.ContainsFunc(p.Records, mayBeContested)}, err
 }
 
-// encodeScanReply reads a page and appends the encoded reply to m.Message. It checks the records against Paxos
-// ballots in progress only for OpList.
+// encodeScanReply reads a page of records and appends it to m.Message, as a ListReply for OpList and as a
+// replica.ScanReply otherwise.
 func (o *Owner) encodeScanReply(m *Arena, op replica.Op, q *replica.ScanRequest, opts PageOptions, deadline time.Time) error {
 	if op == OpList {
 		p, err := o.scanPageForWatchInto(m, q, deadline)

@@ -42,8 +42,8 @@ func Replace(set vclock.Set, seen vclock.Version, value vclock.Sibling, now, slo
 
 // withoutExpired returns a copy of set without its expired siblings.
 //
-// It keeps an expired counter, set or map if Paxos merged other siblings into it and those have not expired. They
-// remain stored until the merged value is chosen, and removing that value would make them visible again.
+// There is one exception. A CRDT that Paxos has proposed hides the siblings that it was merged from. While any of
+// them is unexpired, the CRDT is kept, because removing it would make them reappear.
 func withoutExpired(set vclock.Set, now time.Time) vclock.Set {
 	merged := findProposedCRDT(set)
 	hidesSome := slices.ContainsFunc(set.Siblings, func(s vclock.Sibling) bool { return merged.includes(s) && !Expired(s, now) })
@@ -86,8 +86,8 @@ func Alive(set vclock.Set, now time.Time) (alive []vclock.Sibling) {
 	if len(alive) < 2 {
 		return alive
 	}
-	// A Paxos no-op re-proposes a value without making it newer, and both copies are stored until the no-op is
-	// chosen. Sort by the original dots and drop the duplicate.
+	// A value that Paxos proposes again unchanged is stored twice until the proposal commits. Both copies have the
+	// same original write ID (dot), so sort by it and drop the duplicate.
 	slices.SortStableFunc(alive, func(a, b vclock.Sibling) int { return b.Dot.Compare(a.Dot) })
 	return slices.CompactFunc(alive, func(a, b vclock.Sibling) bool { return a.Dot == b.Dot })
 }
@@ -105,8 +105,8 @@ func HasMergedSiblings(set vclock.Set) bool {
 type proposedCRDT struct {
 	dot     vclock.Dot
 	context vclock.History
-	// isNoOp is set if the Paxos ballot only re-proposed an existing value, instead of merging siblings into a new
-	// one. In that case context also contains the value's own original dot.
+	// isNoOp is set if Paxos proposed an existing value unchanged. context then includes that value's original
+	// write ID.
 	isNoOp bool
 }
 
@@ -114,8 +114,8 @@ func findProposedCRDT(set vclock.Set) proposedCRDT {
 	if len(set.Siblings) < 2 {
 		return proposedCRDT{}
 	}
-	// Prefer a value that was originally written through Paxos, judging by its original dot. The stored dot is no
-	// guide, because a causal write also gets a Paxos dot when it is re-proposed.
+	// Paxos can propose a new value, or repeat an existing one. Prefer a new value. Both kinds are stored under a
+	// Paxos write ID, so tell them apart by the original ID that VisibleSibling restores.
 	strong := slices.IndexFunc(set.Siblings, func(s vclock.Sibling) bool { return paxos.VisibleSibling(s).Dot.Strong() })
 	if strong < 0 {
 		strong = slices.IndexFunc(set.Siblings, func(s vclock.Sibling) bool { return s.Dot.Strong() })
@@ -129,7 +129,8 @@ func findProposedCRDT(set vclock.Set) proposedCRDT {
 	return proposedCRDT{dot: set.Siblings[strong].Dot, context: state.Context(), isNoOp: !shown.Dot.Strong()}
 }
 
-// includes reports whether s has been merged into m, even if a Paxos no-op has since re-proposed s under a new dot.
+// includes reports whether the sibling s has been merged into m. It identifies s by its original write ID, because
+// Paxos may have stored it again under a new one.
 func (m proposedCRDT) includes(s vclock.Sibling) bool {
 	if !s.Dot.Strong() {
 		return m.context.Contains(s.Dot)

@@ -105,8 +105,8 @@ type timeBucket struct {
 	sum       Sum
 }
 
-// add adds the checksum x, whose timestamps must lie within one bucket. If there are too many buckets, it merges
-// two old ones, but never across closed, the timestamp up to which replicas are about to compare their checksums.
+// add adds the checksum x, whose timestamps must lie within one bucket. If there are too many buckets, it first
+// calls mergeOldest.
 func (s *TimeBuckets) add(x timeBucket, width, closed uint64) {
 	first := x.low - x.low%width
 	i := len(*s)
@@ -129,8 +129,8 @@ func (a timeBucket) mergedWith(b timeBucket) timeBucket {
 	return timeBucket{min(a.low, b.low), max(a.high, b.high), a.sum.Plus(b.sum)}
 }
 
-// mergeOldest frees a slot by merging the two oldest adjacent buckets. It skips any pair whose time range includes
-// closed, the timestamp up to which replicas are about to compare their checksums.
+// mergeOldest frees a slot by merging the two oldest adjacent buckets. Replicas compare their checksums up to the
+// timestamp closed, so it skips a pair that would mix records from before and after that time.
 func (s *TimeBuckets) mergeOldest(width, closed uint64) {
 	i := 0
 	for (*s)[i].low/width <= closed/width && closed/width <= (*s)[i+1].high/width {
@@ -177,8 +177,8 @@ type Table struct {
 	width   uint64
 	horizon func(partition int) replica.Horizon
 	buffer  []RecordSum
-	// newest holds, for each partition, the time bucket that was updated last. Checksums accumulate here, and are
-	// moved to buckets when a record falls into another time bucket.
+	// newest buffers each partition's current time bucket. An entry is flushed to the buckets field when a record
+	// from another time range arrives.
 	newest  []timeBucket
 	buckets []TimeBuckets
 }
