@@ -30,9 +30,11 @@ type Call struct {
 	Prefix   string
 	Cursor   Cursor // always a key, even if the option came from Cursor.Text
 	KeysOnly bool
-	// NamePrefix is set if a Scan has both a Group and a Prefix option, and is the argument of that option. The
-	// field Prefix is then the group's prefix followed by NamePrefix. Implementations must also check each key's
-	// name against NamePrefix: names are padded within keys, so a shorter name may happen to match Prefix.
+	// NamePrefix is the argument of the Prefix option in a Scan of a Group. The field Prefix then holds the group's
+	// prefix followed by NamePrefix.
+	//
+	// Matching keys against the field Prefix is not enough, because the padding after a short name may match by
+	// accident. Implementations must also check that each key's name starts with NamePrefix.
 	NamePrefix string
 	// Key, WatchCursor and Heartbeat are the options of a Watch, which may have a Prefix instead of a Key.
 	Key         string

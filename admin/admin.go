@@ -150,8 +150,9 @@ func (h *handler) authorize(r *http.Request, class access.Class) (access.Caller,
 	case h.keyGuard.HasToken():
 		return h.keyGuard.Authenticate(r)
 	}
-	// No separate token protects the keys, so the caller needs the console's general credentials. In addition, it
-	// must hold an access grant or meet the other requirements of Options.Keys.
+	// The request asks for stored data, and Options.Keys sets no token for that. The caller therefore needs the
+	// console's general credentials. It must also hold an access grant, or meet the other requirements of
+	// Options.Keys.
 	caller, p := h.guard.Authenticate(r)
 	if p == nil && (caller.Grant() == "" || h.keyGuard.RequireCertificate) {
 		withoutGrants := *h.keyGuard

@@ -20,8 +20,8 @@ const (
 	// minWritesToBundle is the number of in-flight writes at which the client starts sending them to the same node.
 	// Fewer writes would gain little.
 	minWritesToBundle = 8
-	// maxBundleWrites limits the in-flight writes bundled on one node. More would gain little, and would all stall
-	// if the node hung.
+	// maxBundleWrites is how many concurrent writes the client sends to its preferred node before it uses another
+	// node. More would gain little, and would all stall if the node hung.
 	maxBundleWrites = 32
 	// maxBundledBatchKeys is the largest batch that is sent to as few owners as possible. Larger batches are faster
 	// when spread over several nodes.
@@ -51,9 +51,9 @@ type bundlingState struct {
 	resumeAt atomic.Int64
 }
 
-// mayBeBelowQuorum reports whether level l may need fewer owners than a majority. It treats Default as Quorum,
-// which is safe because a node with any other default level tells clients not to bundle writes
-// (wire.Layout.Bundles).
+// mayBeBelowQuorum reports whether consistency level l may need fewer owners than a majority. Such levels rule out
+// sending all writes through one node. Default can count as Quorum, because a node with another default level turns
+// that optimization off itself (see wire.Layout.Bundles).
 func mayBeBelowQuorum(l coord.Level) bool {
 	return l != coord.Default && l != coord.Quorum && l != coord.All && l != coord.Strong
 }
@@ -88,8 +88,8 @@ func canUseAnyOwner(e *wire.Entry) bool {
 	return e.Level == coord.Default || e.Level == coord.Quorum
 }
 
-// canBundleNow reports whether the client may send a call to any owner of its key, rather than to the first owner.
-// That depends on the client's read level and on the levels of its earlier calls.
+// canBundleNow reports whether the client may send a call to any owner of its key. A client that uses levels below
+// quorum must keep to the key's first owner, where it is most likely to see its own writes.
 func (c *Client) canBundleNow() bool {
 	return !mayBeBelowQuorum(coord.Level(c.opts.Read)) && c.bundling.isAllowed()
 }

@@ -37,7 +37,9 @@ func (p *queuePosition) findEndOfQueue(ctx context.Context) {
 	defer cancel()
 	counter, err := p.overflow.readCounter(ctx)
 	if err != nil {
-		return // The counter is unavailable, or its name is too long.
+		// The overflow queue's counter is unavailable, or its key would be too long. Assume that nobody waits
+		// there.
+		return
 	}
 	next, _ := decodeCounter(counter) // An invalid counter is treated as absent.
 	if next == 0 {
@@ -46,7 +48,8 @@ func (p *queuePosition) findEndOfQueue(ctx context.Context) {
 	// Treat the front queue as full while the overflow queue has waiters, so that new callers do not overtake them.
 	p.front.full = true
 	if !p.front.mayHaveOverflow {
-		// The front queue is short, so the counter may be left over from waiters that have died.
+		// Waiters use the overflow queue when the lock's front queue is full, but that queue is short now. The
+		// overflow queue's counter may be left over from waiters that have died.
 		idle := p.overflow.deleteCounterIfIdle(ctx, counter)
 		p.front.full = !idle
 	}
@@ -63,14 +66,17 @@ func (p *queuePosition) moveToOverflow(ctx context.Context) {
 	if err == nil {
 		p.queue = segment
 		p.front.mayHaveOverflow = true
-		// Give the front queue the segment's TTL, because the waiter will renew both at the segment's interval.
+		// The waiter will renew the keys of both the front queue and its overflow segment on one schedule, so they
+		// need the same TTL.
 		p.front.ttl = segment.ttl
-		// This ticket puts the waiter behind everybody who is in the front queue now.
+		// The lock's front queue is ordered by tickets, which are timestamps. Use the timestamp of the write just
+		// made, so that this waiter later enters that queue behind everybody who is in it now.
 		p.front.self.ticket = fencingToken(counter.Version)
 		return
 	}
 	if errors.Is(err, kvstore.ErrClosed) {
-		p.front.full = false // The next attempt at the lock returns the error.
+		// The store is closed. Let the caller try the lock again, which returns the same error.
+		p.front.full = false
 		return
 	}
 	// Thousands of callers may have failed together, so their retries are spread widely.
@@ -91,8 +97,8 @@ func (p *queuePosition) enterOrRenew(ctx context.Context) {
 	renewal := p.queue.listed
 	congested := p.queue.addOrRenewEntry(ctx)
 	if congested && !p.joined {
-		// Many callers have arrived at once. Use the overflow queue, because retrying on the front queue's key
-		// would further delay the writes that hand the lock over.
+		// Many callers are trying to join the lock's front queue at once. That queue is one key, which handing over
+		// the lock also writes. Retrying would delay the handover, so wait in the overflow queue instead.
 		p.front.full = true
 	}
 	p.joined = p.joined || p.queue.listed
@@ -101,8 +107,8 @@ func (p *queuePosition) enterOrRenew(ctx context.Context) {
 	}
 	p.overflow.renewCounterIfDue(ctx)
 	if p.queue.serving {
-		// Join the front queue too. Contenders up to version 0.6.0 see only that queue, and could otherwise starve
-		// this waiter.
+		// This waiter is first in the overflow queue. Contenders up to version 0.6.0 know only the front queue and
+		// could starve it, so list it there too.
 		p.front.waitersAhead = 0
 		p.front.mayBeListed = true
 		p.front.addOrRenewEntry(ctx)

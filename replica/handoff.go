@@ -38,8 +38,8 @@ type handoffTarget struct {
 	busy         bool
 	credit       int
 	due          time.Time
-	// marksDue is the earliest time to tell the target which partitions need repair. The request is sent once both
-	// marksDue and due have passed.
+	// marksDue is the earliest time to tell the target which partitions need repair because their hints were
+	// dropped. The field due, which delays all messages to the target, applies as well.
 	marksDue time.Time
 	failures int
 }

@@ -9,18 +9,19 @@ const (
 	throttleWindow = 100 * time.Millisecond
 	// throttleIdleWindows is the number of windows without requests after which the full rate is restored.
 	throttleIdleWindows = 20
-	// The background rate halves after a window whose latency exceeds throttleFactor times the baseline plus
-	// throttleSlack.
+	// The rate of background work is halved whenever the mean latency of client requests exceeds
+	// throttleFactor*baseline + throttleSlack. The baseline is their latency without background work.
 	throttleFactor = 2
 	throttleSlack  = time.Millisecond
-	// After a window with normal latency the rate doubles, but grows by at most 1/throttleStep of the full rate.
+	// While client latency is normal, the rate of background work doubles every throttleWindow, but grows by at
+	// most 1/throttleStep of the full rate.
 	throttleStep = 16
-	// The rate never falls below 1/throttleMaxSlowdown of the full rate.
+	// Background work never slows to less than 1/throttleMaxSlowdown of its full rate.
 	throttleMaxSlowdown = 256
-	// The rate never falls below 1/throttleShare of the clients' write rate in the last window.
+	// Background work never slows to less than 1/throttleShare of the rate at which clients have recently written.
 	throttleShare = 8
-	// The baseline latency grows by 1/throttleDrift in each slower window, so that a
-	// permanently slower disk becomes the baseline within a minute.
+	// While requests are slower than the latency that counts as normal, that baseline grows by 1/throttleDrift
+	// every throttleWindow. A permanently slower disk thus counts as normal within a minute.
 	throttleDrift = 256
 	// initialBaselineLatency is the baseline latency until one has been measured.
 	initialBaselineLatency = 2 * time.Millisecond

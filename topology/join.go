@@ -226,9 +226,9 @@ func (a *Agent) checkJoiner(m Member) error {
 		return err
 	}
 	e, err := a.Current().Admit(m)
-	// If the node gets no data yet, do not test whether the ring can be rebalanced onto it. The test could reject
-	// the node for unrelated reasons, for example when all owners are shutting down and waiting for this node to
-	// take over.
+	// A node that joins as a standby, or whose join is on hold, gets no data yet, so skip the trial rebalancing
+	// below. It could fail for unrelated reasons, for example when all owners are shutting down and waiting for
+	// this node to take over.
 	if err != nil || e.OnHold(m.ID) || e.joinsAsStandby(m) {
 		return err
 	}
@@ -326,7 +326,7 @@ func (a *Agent) isDeclaredLost(m Member) bool {
 	return a.Current().Standing(a.Current().memberIndex(m)).Lost
 }
 
-// isGone calls Config.Gone, if it is set.
+// isGone reports whether member m is down and may be replaced, and whether that answer is certain.
 func (a *Agent) isGone(m Member) (gone, sure bool) {
 	if a.cfg.Gone == nil {
 		return false, true

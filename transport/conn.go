@@ -278,8 +278,8 @@ func (r *frameReader) deliverFrames() (frames, size int, err error) {
 	return frames, size, err
 }
 
-// endBatch finishes a batch of frames and flushes the replies. It clears readerWillFlush before the flush, so a
-// concurrent reply is either included in the flush or starts its own write.
+// endBatch finishes a batch of frames and flushes the replies. While readerWillFlush is set, other goroutines leave
+// their replies for this flush. The flag is cleared first, so that no reply is left behind.
 func (r *frameReader) endBatch(frames int) {
 	r.c.e.count.framesIn.Add(uint64(frames))
 	if r.deferReplies {

@@ -11,7 +11,8 @@ import (
 // trimmed secret. Version 0.2 uses the exact bytes that it was given, so the common whitespace variants are tried
 // with such a peer. An acceptor tries them all at once, and a dialer tries one per connection.
 
-// secretVariants returns the whitespace variants of s that a peer may be configured with, most likely first.
+// secretVariants returns the secret s with each common kind of trailing whitespace, most likely first. Peers of
+// version 0.2 do not trim their secret, so theirs may end in a newline, for example.
 func secretVariants(s string) []string {
 	all := []string{s}
 	if s == "" {
@@ -58,8 +59,8 @@ type secretVariantError struct{ error }
 
 func (e secretVariantError) Unwrap() error { return e.error }
 
-// wrapIfSecretVariantMayMatch wraps a dialer's handshake error in a secretVariantError if another whitespace variant of
-// the secret is worth trying.
+// wrapIfSecretVariantMayMatch wraps a handshake error in a secretVariantError if the secret was refused by an old
+// peer that does not trim whitespace. The dialer then retries with different trailing whitespace.
 func wrapIfSecretVariantMayMatch(err error, theirs hello) error {
 	if theirs.flags&flagTrimsSecrets == 0 && (errors.Is(err, ErrBadKey) || errors.Is(err, ErrBadToken)) {
 		return secretVariantError{err}

@@ -19,13 +19,15 @@ import (
 // majority of the voters there but not of the whole cluster.
 func (c *Cluster) IsConfinedToCentre() bool { return c.confined.Load() }
 
-// CanServeDefaultLevels reports whether this node can serve its default consistency levels. Unlike Ready, it returns
-// false if the node is confined to its data centre and those levels need other centres.
+// CanServeDefaultLevels reports whether this node can serve its default consistency levels. A node that has reached
+// only its own data centre may be Ready, but cannot serve levels that need the other centres.
 func (c *Cluster) CanServeDefaultLevels() bool {
 	return c.Ready() && (!c.IsConfinedToCentre() || c.cfg.LocalLevels)
 }
 
-// ServesReadsInOwnCentre reports whether members in the same data centre may read from this node.
+// ServesReadsInOwnCentre reports whether members in the same data centre may read from this node. They may once a
+// majority has confirmed that its data directory is not an old copy, or while the node runs without the other
+// centres.
 func (c *Cluster) ServesReadsInOwnCentre() bool {
 	return c.IsConfinedToCentre() || c.IsDirectoryTrusted()
 }
@@ -73,7 +75,7 @@ func (m *membership) updateDataCentreConfinement() {
 		confined = confined && run.Since(m.cluster.startedAt) > m.cluster.cfg.SuspectAfter &&
 			v.SpansCentres() && !m.cluster.store.Self.FromBackup &&
 			m.cluster.clocks.hasDataCentreQuorum(v) &&
-			m.cluster.clocks.readingsAwaitingStaleDirCheck() == nil // last, to cover replies that arrived during the quorum check
+			m.cluster.clocks.readingsAwaitingStaleDirCheck() == nil // checked last, because a new reply may arrive during hasDataCentreQuorum
 	}
 	switch {
 	case confined != m.cluster.IsConfinedToCentre():
@@ -83,9 +85,9 @@ func (m *membership) updateDataCentreConfinement() {
 		m.publishView()
 	case confined && !m.cluster.Ready() &&
 		run.Since(m.confinedAt) > 2*m.cluster.cfg.GossipInterval && m.cluster.store.Clock.StartupDelay() == 0:
-		// The other data centres are unreachable, so start serving within this one. The wait of two gossip
-		// intervals has let this node agree on the time with the local members, and let those that started with it
-		// give up on the other centres too.
+		// The other data centres are unreachable, so start serving within this one. Two gossip intervals have
+		// passed since that decision. That is enough to synchronize clocks with the local members, and for those
+		// that are also starting to make the same decision.
 		m.cluster.life.Logger.Warn("kvstore: no majority of the members is within reach; " +
 			"until it is, this node serves only the levels that its data centre can meet")
 		m.cluster.ready.Store(true)

@@ -93,7 +93,8 @@ func (m *membership) noteRejectedAsDuplicate(from *Node, addr string) {
 		m.cluster.ready.Store(false)
 		m.cluster.trusted.Store(false)
 	}
-	// Ask for a newer epoch, in which this node may have been replaced.
+	// The other process with this node's ID may be its legitimate replacement. Ask for the next membership epoch to
+	// find out.
 	m.notePeerEpoch(from.Addr, m.cluster.View().Number+1)
 }
 

@@ -48,13 +48,14 @@ type Node struct {
 	Near      bool            // the member is in this node's data centre
 	SameZone  bool            // the member is in this node's data centre and zone
 	Dead      bool            // the failure detector has declared the member dead
-	OffLimits bool            // the member is in another data centre, and this node is confined to its own
+	OffLimits bool            // the member is in another data centre, and this node is running without the other centres
 	Degraded  bool            // the member reports a slow WAL
 	Full      bool            // the member reports that its volume is too full for values
 	SlowSyncs bool            // the member reports slow disk syncs, even without write load
 	Health    *Health         // shared by all views
 
-	trafficOffset Traffic // added to Peer's byte counters
+	// trafficOffset is added to Peer's byte counters, so that the member's totals carry over when Peer is replaced.
+	trafficOffset Traffic
 }
 
 // A Group is a set of partitions that have the same owners.

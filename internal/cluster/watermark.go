@@ -54,8 +54,9 @@ func (r *Request) PrependExpiryWatermark(scratch, head []byte) []byte {
 	return append(b, head...)
 }
 
-// TryReply is like transport.Responder.TryReply, but also sends the latest TTL deadline known to have passed. It is
-// used for all replies to reads, Paxos prepares, scans and watch requests.
+// TryReply is like transport.Responder.TryReply, but also sends the latest TTL deadline known to have passed. A
+// requester with a slower clock then treats the same values as expired. All replies to reads, Paxos prepares, scans
+// and watch requests use it.
 func (r *Request) TryReply(head, body []byte) bool {
 	var scratch [96]byte
 	return r.Responder.TryReply(r.PrependExpiryWatermark(scratch[:], head), body)

@@ -108,8 +108,8 @@ func (c *Coordinator) runWatchdog() {
 		}
 		s.asleep.Store(true)
 		if c.life.Calls.ActiveCalls() > 0 {
-			// Stay awake while calls are active. A call that began just before asleep was set has sent no wake-up
-			// signal.
+			// A new call wakes the watchdog only if asleep is set. The active calls may have begun before it was
+			// set, so the watchdog wakes itself.
 			s.wake()
 		}
 		_, _ = run.Wait(c.life.Context(), run.Forever, s.alarm)

@@ -31,8 +31,9 @@ func (k *expiryConfirmation) noteAnswer(i int, status replica.Status) {
 	if answered {
 		k.answered |= 1 << i
 	}
-	// During a partition move, count a new owner's answer as a confirmation even if its copy differs. That is safe
-	// because a write that extends the value's TTL would also need a majority of the old owners.
+	// During a partition move, a write that extends the value's TTL needs a majority of the old owners too, so
+	// their answers would reveal it. A new owner's answer can therefore confirm the expiry even if its copy
+	// differs.
 	if status == replica.OK || (answered && k.targets[i].Incoming) {
 		k.confirmed |= 1 << i
 	} else {
@@ -98,7 +99,8 @@ func awaitConfirmations(ctx context.Context, confirmations []expiryConfirmation,
 	for slices.ContainsFunc(confirmations, expiryConfirmation.isPending) {
 		if !slices.ContainsFunc(confirmations, lacksAnswers) {
 			// A majority has answered, but not all of them confirmed the expiry. Wait only briefly for the other
-			// owners. They may hang, and the read can delete the value through Paxos instead.
+			// owners, which may hang. The read has another way to make the expiry final: it can delete the value
+			// through Paxos.
 			deadline = run.Earlier(deadline, run.Now().Add(hedgePrepareAfter+run.Since(began)))
 		}
 		s, err := run.Wait(ctx, deadline, answered)

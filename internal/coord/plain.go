@@ -46,7 +46,8 @@ func (c *Coordinator) putPlain(ctx context.Context, w *Write) (none vclock.Versi
 	f := w.newFailure()
 	v, deadline, err := c.beginCall(ctx)
 	if w.mayBeStored && errs.IsAny(err, errs.NotReady) {
-		// The node has stopped accepting new calls, but PutMany has already sent this write once, so let it finish.
+		// This is the retry of a write that was first sent in a batch. Some owners may already have it, so let it
+		// finish although the node has stopped accepting new calls.
 		v, err = c.cluster.ViewForRunningCall()
 	}
 	for attempt := 0; attempt < MaxAttempts+2*len(w.responders); attempt++ {
@@ -108,8 +109,8 @@ func (c *Coordinator) sendPlainWrite(
 	}
 	switch {
 	case w.state == paxos.Tracing:
-		// This attempt resends the write only to ask whether readers could ever see it. Owners answer that in their
-		// rejections, so no rejection may be counted as an acknowledgement, as it can be in a normal retry.
+		// This attempt resends the write only to ask the owners whether readers could have seen it. They answer in
+		// their rejections. A normal retry counts some rejections as acknowledgements, so turn that off.
 		heard = 0
 	case paxos.RetryClassOf(w.sent.Dot) == paxos.Final:
 		heard = math.MaxUint64
@@ -121,8 +122,9 @@ func (c *Coordinator) sendPlainWrite(
 	return out, nil
 }
 
-// hasPromisedHigherBallot reports whether w needs a majority and this node has promised a Paxos ballot above w's
-// timestamp. That ballot may have read w, even if this node's earlier answer to w showed no conflict.
+// hasPromisedHigherBallot reports whether this node has promised a Paxos ballot above w's timestamp. That ballot
+// may have read w after this node stored it, so a retry could apply w twice. The result is false for a write that
+// needs no majority, because such writes are not ordered with Paxos.
 func (c *Coordinator) hasPromisedHigherBallot(w *Write, f *Failure, targets []cluster.Target) bool {
 	return mustOrderWithPaxosWrites(f, targets) && c.store.Ballots.HasPromiseAbove(ring.Token(w.Key), w.sent.Dot)
 }
@@ -231,9 +233,11 @@ func (c *Coordinator) retryWriteWithPaxos(ctx context.Context, w *Write, f *Fail
 // PlainVersion returns the version of the last-writer-wins write d, which covers all older writes.
 func PlainVersion(d vclock.Dot) vclock.Version { return vclock.Version{Past: vclock.History{Floor: d}} }
 
-// chooseRetryClass returns the tag that tells the owners whether a last-writer-wins write needs a majority, and
-// whether it may still be retried with a new timestamp. The tag is encoded in the write's ID. quorumHasAnswered
-// means that enough owners reported their newest timestamps in earlier attempts, so that this timestamp is final.
+// chooseRetryClass returns the tag that a last-writer-wins write carries in its ID. The tag tells the owners
+// whether the write needs a majority, and whether its timestamp is final.
+//
+// A write that meets a newer write is retried with a higher timestamp. That timestamp is final once a quorum has
+// answered earlier attempts, because it is then above everything that the quorum reported.
 func chooseRetryClass(needsMajority, quorumHasAnswered bool) paxos.RetryClass {
 	switch {
 	case !needsMajority:

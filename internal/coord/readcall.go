@@ -25,8 +25,8 @@ type readCall struct {
 	call
 	op  replica.Op
 	key []byte // aliases a string, so it never changes
-	// requestFlags holds the flags that tell an owner which unfinished Paxos ballots to report with its answer.
-	// They are kept here so that this node's own copy is checked in the same way as remote copies.
+	// requestFlags holds the flags of the request that is sent to remote owners. The read of this node's own copy
+	// uses them too, so that all owners report unfinished Paxos ballots by the same rules.
 	requestFlags replica.Request
 	moving       bool // the key's partition is being moved to new owners
 	sentEpoch    uint64
@@ -73,8 +73,8 @@ type readResult struct {
 	// possiblyPurged is set if one owner returned a value that another owner may have deleted, and whose tombstone
 	// it may have purged since.
 	possiblyPurged bool
-	// gcAdvancedDuringRead is set if no owner had the key, but tombstone GC advanced between their replies. The key
-	// then need not have been absent on all of them at the same time.
+	// gcAdvancedDuringRead is set if a "not found" result is unreliable because tombstone GC advanced between the
+	// owners' replies. The key may have been written, deleted and purged in the meantime.
 	gcAdvancedDuringRead bool
 	// digestMismatch is set if the owners' digests differed, so that their full records must be read.
 	digestMismatch bool
@@ -84,10 +84,11 @@ type readResult struct {
 	olderThanGCHorizon bool
 	ownerReconnected   bool
 	epoch              uint64
-	// needsBallot means that the record is not chosen, so that the read will end with a Paxos ballot.
+	// needsBallot is set if the record is not known to be committed, so that the read must finish with a round of
+	// Paxos.
 	needsBallot bool
-	// repairRefused means that read repair was refused, so the Paxos ballot must ask all live owners to find the
-	// record.
+	// repairRefused is set if a read above Quorum falls back to Paxos because a full disk refused its read repair.
+	// The record may still be on only one owner, so the prepare must ask all live owners.
 	repairRefused bool
 	// repairResponders lists the UIDs of the owners that answered a read repair which met a newer write.
 	repairResponders []uint64
@@ -161,8 +162,8 @@ func (c *readCall) read(
 		return readResult{neededMemory: n}
 	}
 	s := &c.state
-	// If the prepare succeeded only after asking extra owners, record the owners that have not answered as slow.
-	// The success shows that no competing ballot was holding them up.
+	// An owner may delay its answer to a Paxos prepare while a competing ballot runs. This prepare succeeded after
+	// asking extra owners, so there was no such ballot, and the owners that have not answered are simply slow.
 	if c.prepare != nil && c.asked > first && s.Verdict() == replica.Done {
 		c.markSilentOwnersSlowLocked(run.Now())
 	}
@@ -207,9 +208,11 @@ func (c *readCall) read(
 	return out
 }
 
-// dropResurrectedValuesLocked removes from joined, the merge of the owners' records, any value that a causal write
-// replaced while Paxos was re-proposing it. Such a value would otherwise come back as a sibling
-// (rule: missed-seal). If it removes a value, it clears out.holders, because no owner holds the resulting record.
+// dropResurrectedValuesLocked removes overwritten values from joined, the merge of the owners' records. Paxos gives
+// a value a new write ID when it re-proposes it. A concurrent causal write replaces only the old ID, so the value
+// would come back as a sibling (rule: missed-seal).
+//
+// If a value is removed, out.holders is cleared, because no owner holds the resulting record.
 func (c *readCall) dropResurrectedValuesLocked(joined replica.Record, out *readResult) replica.Record {
 	for _, own := range c.records {
 		left, dropped := paxos.MergeDroppingReplacedValues(joined, own)
@@ -360,8 +363,9 @@ func (c *readCall) noteAnswer(i int, held store.LocalRecord, epoch uint64, err e
 		err = cmp.Or(c.coord.store.Clock.Observe(held.Horizon.Stamp), err)
 	}
 	c.mu.Lock()
-	// Mark the answer if an unfinished Paxos ballot may undo it. A remote owner has already left out the ballots
-	// that do not matter at this read's level. For this node's own answer, IsUncertainForRead does that here.
+	// Mark the answer as contested if an unfinished Paxos ballot may still change the key. Not all ballots matter
+	// at every consistency level. Remote owners report only those that do, but this node's own answer must be
+	// filtered here.
 	if (held.Any() || held.MayHaveExpired) && (!c.targets[i].Local() || held.IsUncertainForRead(&c.requestFlags)) {
 		c.contested |= 1 << i
 	}
@@ -370,8 +374,8 @@ func (c *readCall) noteAnswer(i int, held store.LocalRecord, epoch uint64, err e
 	}
 	took := run.Since(c.start)
 	c.answers[i] = Answer{true, err, took}
-	// Record the owner's latency, unless the owner was asked late or the prepare may have waited for a competing
-	// ballot.
+	// Use took as a sample of the owner's latency. It would be too high if the owner was not asked at the start of
+	// the call, or made a Paxos prepare wait for a competing ballot.
 	waitedForTurn := c.prepare != nil && took >= hedgePrepareAfter+c.targets[i].RoundTrip()
 	if err == nil && i < c.first && !waitedForTurn {
 		c.targets[i].NoteRead(c.start.Add(took), took)
@@ -453,9 +457,11 @@ func (c *readCall) checkTimeouts(now time.Time) {
 	c.endIfOwnerUnresponsive(awaited)
 }
 
-// endIfOwnerUnresponsive ends the read if one of the awaited owners does not answer a liveness probe. It is used
-// when the remaining answers are not essential: the read has a fallback, or has already failed and only wants to
-// know whether all copies are corrupt. Such a read waits for an owner with a slow disk, but not for a frozen node.
+// endIfOwnerUnresponsive ends the read if one of the awaited owners does not answer a liveness probe. The read thus
+// waits for an owner with a slow disk, but not for a frozen node.
+//
+// It is only for reads that can do without the remaining answers: those with a fallback, and failed reads that wait
+// only to learn whether all copies are corrupt.
 func (c *readCall) endIfOwnerUnresponsive(awaited []*cluster.Node) {
 	for _, n := range awaited {
 		overdue := n.ProbeOverdue()

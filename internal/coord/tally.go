@@ -39,16 +39,18 @@ type writeReply struct {
 	err          error                 // nil if the owner has the write
 	unsure       bool                  // the owner may have the write despite err
 	newer        vclock.Dot            // the newer write or Paxos ballot that the owner has, if err is Superseded
-	parentStatus paxos.WriteVisibility // whether readers could ever see the write at the owner, if err is Superseded
+	parentStatus paxos.WriteVisibility // if err is Superseded, whether the write was ever the owner's newest record
 	epoch        uint64                // the owner's epoch
 	contested    bool                  // the owner stored a causal write while a ballot was in progress
-	// overwritten is set in the reply to a read repair if the owner received a newer write first. The repaired
-	// record is then unsafe to return, because its writer may still retry it with a new timestamp.
+	// overwritten is set in the reply to a read repair if the owner already had a newer write. The read must not
+	// return the older record then. Its writer may meet the newer write too and retry with a higher timestamp, so
+	// readers would see it take effect twice.
 	overwritten bool
 }
 
-// newWriteReply converts an owner's reply to a writeReply. In a rejection, newer identifies the conflicting write
-// or ballot, and also encodes whether the rejected write was ever visible. Only this function decodes that.
+// newWriteReply converts an owner's reply to a writeReply. In a rejection, the parameter newer is the ID of the
+// conflicting write or Paxos ballot. The owner also encodes in that ID whether readers could have seen the rejected
+// write, and only this function decodes that.
 func (c *Coordinator) newWriteReply(status replica.Status, newer vclock.Dot, epoch uint64) writeReply {
 	switch {
 	case status == replica.OK:
@@ -84,12 +86,12 @@ type tally struct {
 	orderedWithPaxos bool
 	isAccept         bool // the write is a Paxos accept, which never gets a new timestamp
 	isReadRepair     bool
-	// ignoresForgottenPromises makes a read repair count as acknowledged if an owner rejects it only because it may
-	// have forgotten a Paxos promise in a crash. It is set at LocalOne and LocalQuorum.
+	// An owner that has crashed may have forgotten Paxos promises, and rejects some read repairs as a precaution.
+	// ignoresForgottenPromises counts those rejections as acknowledgements. It is set at LocalOne and LocalQuorum.
 	ignoresForgottenPromises bool
-	// earlierResponders marks the owners whose answer counts as an acknowledgement even if they hold a newer write.
-	// Usually these owners answered an earlier attempt. Any newer write has reached them since, and is therefore
-	// concurrent with this call.
+	// earlierResponders has a bit for each owner that answered an earlier attempt, or all bits once the write's
+	// timestamp is final. A newer write at such an owner is concurrent with this call, and need not be overwritten.
+	// The owner's rejection therefore counts as an acknowledgement.
 	earlierResponders uint64
 	// earlierReports says at which owners readers could see the write, according to earlier attempts with the same
 	// timestamp. It is nil in the first attempt.
@@ -100,9 +102,10 @@ type tally struct {
 	answers []Answer // indexed like the write's targets
 	pending int
 	stored  uint64 // a bit for each owner that stored the write, even if it also has a newer one
-	// wasVisible marks the owners that acknowledged the write or report that readers could once see it.
-	// neverVisible marks the owners that report the opposite. supersededUnseen marks the owners at which a newer
-	// write arrived before this Paxos accept.
+	// These masks have a bit for each owner:
+	//   - wasVisible: the write was the owner's newest record at some time, so readers could see it.
+	//   - neverVisible: the owner reports that the write never was its newest record.
+	//   - supersededUnseen: the write is a Paxos accept, and a newer write reached the owner first.
 	wasVisible, neverVisible, supersededUnseen uint64
 
 	preempted                 bool   // a Paxos ballot conflicted with the write, or an accept was rejected
@@ -149,8 +152,8 @@ func (t *tally) noteTimedAnswer(took time.Duration, i int, a writeReply) {
 		t.preempted = true
 		t.unsure = true
 	case rejects && heardBefore:
-		// This owner did not have the newer write when it answered an earlier attempt. The two writes are therefore
-		// concurrent and either order is valid, so count the answer as an acknowledgement.
+		// The owner holds a newer write, which it did not have when it answered an earlier attempt. The two writes
+		// are therefore concurrent and either order is valid, so count the rejection as an acknowledgement.
 		a.err = nil
 		t.Ack(i)
 	case rejects:
@@ -174,8 +177,8 @@ func (t *tally) reinterpretReply(a writeReply) writeReply {
 		return writeReply{}
 	}
 	if a.contested && t.orderedWithPaxos && defences.CausalVotes {
-		// Treat the answer as a rejection, because an unfinished Paxos ballot at that owner may have missed the causal
-		// write.
+		// The owner stored this causal write while a Paxos ballot was in progress. The ballot may have read the key
+		// before the write arrived, so count the answer as a conflict with Paxos.
 		a.err = errs.Superseded
 		a.newer = paxos.Dot(0)
 		a.parentStatus = paxos.NeverVisible
@@ -267,10 +270,12 @@ func (t *tally) ackMask() (set uint64) {
 	return set
 }
 
-// canKeepTimestamp reports whether a write needs no new timestamp although some owner holds a newer write. That is
-// so if a majority acknowledged this write, which reads may then have returned. Those owners lacked the newer
-// write, so it cannot have completed before this write began, and may be ordered after it. The argument fails if
-// the newer write needed no majority (rule: superseded).
+// canKeepTimestamp reports whether a write can succeed without a retry although some owner holds a newer write
+// (rule: superseded).
+//
+// A write has to supersede only the writes that completed before it began. If a majority acknowledged this write,
+// they all lacked the newer write, which therefore had not completed. Reads may also have returned this write
+// already. The argument holds only if the newer write needs a majority too.
 func (t *tally) canKeepTimestamp(targets []cluster.Target) bool {
 	return t.Verdict() == replica.Restamp && t.orderedWithPaxos && !t.supersededByMinorityWrite && isMajority(targets, t.ackMask())
 }
@@ -282,9 +287,10 @@ func (t *tally) mayHaveBeenRead(targets []cluster.Target) bool {
 	return t.Verdict() == replica.Restamp && t.orderedWithPaxos && !t.supersededByMinorityWrite && isMajority(targets, ^unused)
 }
 
-// verdict returns the result of the attempt. It normally equals the result of the embedded quorum counter,
-// t.Verdict. The exception is a superseded write for which too few owners have answered to tell whether anyone has
-// read it. A retry with a new timestamp could apply it twice, so the write waits for more answers or fails instead.
+// verdict returns the result of the attempt. It differs from t.Verdict, the plain count of answers, in one case.
+//
+// A write that meets a newer write is normally retried with a higher timestamp. If a reader has already seen it,
+// that would apply it twice. While too few owners have answered to rule that out, the write waits or fails instead.
 func (t *tally) verdict(targets []cluster.Target) replica.Verdict {
 	wouldRestamp := t.Verdict() == replica.Restamp && !t.preempted && !t.isReadRepair
 	if !wouldRestamp {
@@ -327,9 +333,9 @@ func (t *tally) fillFailure(f *Failure, targets []cluster.Target) {
 	}
 }
 
-// markSilentOwnersSlow records a high latency for the owners that never answered, if the write was rejected by
-// another owner and then waited for them. Later writes in that situation do not wait for slow owners. This takes
-// effect long before the failure detector reacts.
+// markSilentOwnersSlow records a high latency for the owners that never answered a rejected write. After one
+// owner's rejection, a write waits for the other owners unless they are known to be slow. This spares later writes
+// that wait, long before the failure detector reacts.
 func (t *tally) markSilentOwnersSlow(targets []cluster.Target) {
 	waited := run.Since(t.start)
 	for i, a := range t.answers {
@@ -427,9 +433,11 @@ func (t *tally) collectVisibilityReports(targets []cluster.Target) *writeVisibil
 }
 
 // shouldAwaitVisibilityReports reports whether a last-writer-wins write that conflicted with Paxos should wait for
-// more answers. A retry is safe only if a majority says, in every attempt, that readers never saw the write. So
-// each answer matters, and the write waits for all responsive owners, unless a majority has already reported it as
-// visible.
+// more answers.
+//
+// The write may be retried only if a majority of the owners confirms that no reader saw it. An owner counts only if
+// it answered every attempt, so the write waits for all responsive owners. It stops early if a majority reports
+// that it was visible.
 func (t *tally) shouldAwaitVisibilityReports(targets []cluster.Target) bool {
 	metBallot := t.preempted || (t.earlierReports != nil && t.wasRejected())
 	if !metBallot || t.isAccept || t.stale || t.visibilityReportedByMajority(targets) == paxos.WasVisible {

@@ -54,11 +54,11 @@ type Header struct {
 	// list. It is initially the dot of the value that the first Paxos write replaced, or the tombstone GC horizon
 	// if the key was absent. It advances when old entries are dropped from the list.
 	Since vclock.Dot
-	// SincePlain is set if Since is the dot of a last-writer-wins ("plain") write, which the first Paxos write read
-	// and replaced.
+	// SincePlain is set if the field Since identifies a last-writer-wins ("plain") write, which the key's first
+	// Paxos write read and replaced.
 	SincePlain bool
-	// Expiry is set if this is a delete that removed a value whose TTL had passed. Its Version cannot be used as
-	// the time of deletion, because the ballot may have been picked just above the old value's timestamp.
+	// Expiry is set if this is a delete that removed a value whose TTL had passed. Such a delete may be backdated
+	// to just after the value was written, so its Version does not tell when it happened.
 	Expiry bool
 }
 
@@ -92,8 +92,8 @@ func (h *Header) encode(value []byte) []byte {
 	return append(b, value...)
 }
 
-// headerLen returns the size of a sibling's Header, or 0 if it has none. Even a sibling with a ballot's dot may
-// have none, because repair creates bare tombstones with the dots of purged values.
+// headerLen returns the size of the Paxos Header at the start of a sibling's value, or 0 if there is none. A Paxos
+// write ID does not guarantee a header: repair reuses the IDs of purged values for tombstones, which have no value.
 func headerLen(s *vclock.Sibling) int {
 	if !s.Dot.Strong() || len(s.Value) < headerBytes {
 		return 0
@@ -199,8 +199,8 @@ func VersionOf(set vclock.Set) vclock.Version {
 		last = Dot(receipts[len(receipts)-1].Ballot)
 	}
 	if slices.Contains(set.V, last) {
-		// The newest ballot wrote a new value instead of re-proposing an old one, so the whole history counts as
-		// the version.
+		// The newest ballot was a real write rather than a re-proposal, so there is no ballot to hide from the
+		// version.
 		return vclock.Version{Past: set.History}
 	}
 	past := vclock.History{Floor: set.Floor, V: slices.DeleteFunc(slices.Clone(set.V), vclock.Dot.Strong)}

@@ -22,8 +22,9 @@ import (
 // isLateWrite reports whether s is a last-writer-wins quorum write that arrived too late for a higher Paxos ballot
 // to read it. h is the history of the record that contains s.
 //
-// Had the ballot read s, it would have replaced s or given it a new dot, so it is enough that s is still there. Any
-// ballot in the version vector h.V is higher than s, because a last-writer-wins write clears all older entries.
+// A ballot replaces every value that it reads, or gives it a new dot. So if s survives next to a higher ballot,
+// that ballot did not read it. Any ballot in the version vector h.V is higher than s, because a last-writer-wins
+// write clears all older entries.
 func isLateWrite(h vclock.History, s vclock.Sibling) bool {
 	plainAtMajority := s.Dot == h.Floor && !s.Dot.Strong() && RetryClassOf(s.Dot) != LowLevel
 	return plainAtMajority && slices.ContainsFunc(h.V, vclock.Dot.Strong) && defences.LatePlain
@@ -35,8 +36,9 @@ func lateWriteIndex(set vclock.Set) int {
 	return slices.IndexFunc(set.Siblings, func(s vclock.Sibling) bool { return isLateWrite(set.History, s) })
 }
 
-// WithoutLateWrite returns set without the last-writer-wins write that a higher ballot has missed. The history
-// still contains that write, so other owners also drop the write when they merge the result.
+// WithoutLateWrite removes from set a last-writer-wins write that arrived after a higher Paxos ballot had read the
+// key. Its coordinator will retry that write, so showing it now would apply it twice. The write stays in the set's
+// history, so other owners drop it too when they merge the result.
 func WithoutLateWrite(set vclock.Set) vclock.Set {
 	if i := lateWriteIndex(set); i >= 0 {
 		set.Siblings = slices.Concat(set.Siblings[:i], set.Siblings[i+1:])

@@ -18,8 +18,8 @@ import (
 func (m *PartitionMoves) assertNewPartitionsWereStreamed(old, place *Place) {
 	m.store.withWriteHistory(place, func(_ *clusterWriteHistory, own *nodeWriteHistory) {
 		if old == nil {
-			// The node has restarted. Stop expecting it to have its earlier writes, because it may have lost some
-			// without noticing.
+			// A node may lose writes in a restart without noticing, so clear the list of writes that the assertions
+			// expect it to have.
 			own.store = m.store
 			own.writes = nil
 		}

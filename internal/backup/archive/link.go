@@ -14,8 +14,8 @@ const (
 	// transfer time is scaled up on a slow link.
 	baseRequestTimeout     = 10 * time.Second
 	expectedBytesPerSecond = 128 << 10
-	// probeTimeout is the timeout of the small request that checks whether the bucket still answers. The probe
-	// starts this long before a large request's normal timeout.
+	// When a large request is about to time out, a small probe request checks whether the bucket is down or the
+	// link is just slow. probeTimeout is how long the probe may take.
 	probeTimeout = 8 * time.Second
 	// largeRequestBytes is the size from which a request's duration is used to estimate the link's speed.
 	largeRequestBytes = 16 << 10
@@ -32,15 +32,16 @@ type bucketRequest struct {
 	// sizeIsEstimate is set if the call may transfer far fewer bytes, so that a quick answer does not prove that
 	// the link is fast.
 	sizeIsEstimate bool
-	// borrowsBuffer is set if the call reads its caller's memory, so that it must not be retried after a timeout.
+	// borrowsBuffer is set if the request sends its caller's buffer without copying it. Such a request is not
+	// retried after a timeout, because the abandoned try may still be reading the buffer when the retry returns.
 	borrowsBuffer bool
 	// minStep is a lower bound on the next try's adaptive timeout. It is raised when a try times out.
 	minStep pace.Step
 }
 
 // callWithAdaptiveTimeout runs call once, with a timeout based on the request's size and the link's recent speed.
-// If that was too short, it returns errSlowLink, and the next try gets more time. A bucket that does not answer
-// probes gets only the normal timeout.
+// If a large request times out although the bucket still answers small probes, the error is errSlowLink, and the
+// next try gets more time. If the probes time out too, the request gets no extra time for a slow link.
 func callWithAdaptiveTimeout[T any](ctx context.Context, r *Remote, t *bucketRequest, call func(context.Context) (T, error)) (T, error) {
 	usual := time.Duration(t.bytes) * time.Second / expectedBytesPerSecond
 	if t.bytes < largeRequestBytes {

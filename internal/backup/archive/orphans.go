@@ -7,11 +7,12 @@ import (
 	"time"
 )
 
-// orphanTimeout is how long parts may exist without a head object before their upload is considered failed.
+// An upload stores its data in part objects, and then commits by storing a head object. orphanTimeout is how long
+// parts may exist without a head before the upload is considered failed.
 const orphanTimeout = 24 * time.Hour
 
-// findOrphans returns the parts that have no head object, and a Dir's temporary files, keyed by their names in the
-// bucket.
+// findOrphans returns the leftovers of unfinished uploads, keyed by their names in the bucket. They are parts that
+// have no head object, and temporary files if the bucket is a local directory.
 func (c *Catalog) findOrphans() map[string]Name {
 	hasHead := map[Name]bool{}
 	for _, n := range c.headObjectNames() {
@@ -42,8 +43,9 @@ func (p *Pruner) expiredOrphans(c *Catalog, now int64) (names []string) {
 	for _, name := range slices.Sorted(maps.Keys(orphans)) {
 		seenSince[name] = cmp.Or(p.orphans[name], now)
 		timeout := orphanTimeout
-		// Use a shorter timeout for an object far older than the retention period. The timeout restarts with the
-		// process, so nodes that restart daily would otherwise never delete the object.
+		// Leftovers of an upload are normally deleted after this process has seen them for a day, which never
+		// happens on nodes that restart daily. So wait only an hour if the data is far older than the retention
+		// period.
 		if now-orphans[name].From > (3*p.Keep + orphanTimeout).Milliseconds() {
 			timeout = time.Hour
 		}

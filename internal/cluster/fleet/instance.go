@@ -47,10 +47,11 @@ const briefAbsence = 10 * time.Second
 // Advance returns how long each member has been unreachable after one more tick. isUnreachable is called with each
 // member's index in e.
 //
-// Whenever a voter disappears or returns, the other unreachable voters start again from zero, because the network
-// may be at fault. But then a machine that stalls occasionally could prevent a dead owner from ever being replaced.
-// So a voter that has been gone for longer than briefAbsence starts again only when another voter returns from such
-// a long absence.
+// Voters that come and go suggest a network fault rather than dead machines. So whenever a voter disappears or
+// returns, the durations of the other unreachable voters are reset to zero.
+//
+// A duration above briefAbsence is reset only when another voter returns from such a long absence. Otherwise one
+// machine that stalls now and then could keep a dead owner from ever being replaced.
 func (a Absences) Advance(tick time.Duration, e *topology.Epoch, isUnreachable func(i int) bool) Absences {
 	next := Absences{}
 	changed := false

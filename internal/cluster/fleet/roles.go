@@ -46,8 +46,8 @@ func PlanRoles(e *topology.Epoch, members []Member, canSpare func(ids []string) 
 		}
 		return next, nil, err
 	}
-	// Postpone turning off automatic role assignment while any standby is unreachable or stopping. Turning it off
-	// makes owners of only the running standbys, so the others would be left out.
+	// Turning off automatic role assignment promotes the running standbys to owners, once. An unreachable or
+	// stopping standby would miss that promotion, so keep the old policy while there is one.
 	if s.policy.Owners == 0 && s.anyMember(func(i int) bool { return !s.isOwner(i) && (!members[i].Answered || members[i].Stop != 0) }) {
 		s.policy = e.Policy
 	}
@@ -99,10 +99,12 @@ func (p *rolePlanner) recordShutdownStates() {
 	}
 }
 
-// reinstateReturnedOwners takes back owners that were declared lost but are running again, because their data may
-// be needed to replace another owner. Taking one back cancels the current partition move, so during a move it is
-// done only if another unreachable owner blocks that move. Owners that an operator removed, which keep a nonzero
-// Goal.Weight, are never taken back.
+// reinstateReturnedOwners takes back owners that were automatically declared lost but are running again. Their data
+// may be needed to replace another owner. Owners that an operator removed keep a nonzero Goal.Weight, and are never
+// taken back.
+//
+// Taking an owner back cancels any partition move in progress. It therefore waits for the move to end, unless
+// another unreachable owner blocks the move anyway.
 func (p *rolePlanner) reinstateReturnedOwners() {
 	blocked := p.anyMember(func(i int) bool {
 		return p.isOwner(i) && !p.next[i].Lost && p.isUnreachableByMajority(i, urgentReplaceAfter)
@@ -195,8 +197,8 @@ func (p *rolePlanner) checkReplaceable(i int) error {
 		}
 	}
 	owner := p.Members[i]
-	// An owner is normally replaced only if some member in its zone is ready. A member that is still starting does
-	// not count: it cannot take over yet, so a standby in another zone would be chosen in its place.
+	// An owner's replacement should come from the same zone, so normally wait until a member there is ready. A
+	// member that is still starting cannot take over yet, and the data would go to another zone.
 	answersInZone := func(j int) bool {
 		return p.members[j].Ready && p.Members[j].Zone == owner.Zone && p.Members[j].DataCenter == owner.DataCenter
 	}

@@ -76,8 +76,8 @@ func (d ValueDetail) TruncateValues(r replica.Record) replica.Record {
 	if err != nil {
 		return r // The code that later decodes r reports the corruption.
 	}
-	// If there are several siblings, do not truncate counters, sets and maps. The coordinator must decode them to
-	// find out which siblings they already include, and whether the rest can be merged.
+	// To tell whether several siblings really conflict, the coordinator has to try merging them. For that it needs
+	// the complete value of any counter, set or map among them.
 	keepCRDTs := d == States || len(set.Siblings) > 1
 	for i, s := range set.Siblings {
 		set.Siblings[i].Value = truncatedValue(s, keepCRDTs)
@@ -86,8 +86,9 @@ func (d ValueDetail) TruncateValues(r replica.Record) replica.Record {
 	return r
 }
 
-// truncatedValue returns the value of s cut to one byte, after any Paxos header, which is kept because it contains
-// the version. If keepCRDTs is set, a counter, set or map is returned whole.
+// truncatedValue shortens the value of s for a scan that does not need it. It keeps any Paxos header, which
+// contains the version, and one byte to show that the value is not empty. If keepCRDTs is set, a counter, set or
+// map is returned whole.
 func truncatedValue(s vclock.Sibling, keepCRDTs bool) []byte {
 	shown := paxos.VisibleSibling(s).Value
 	if len(shown) == 0 || (keepCRDTs && crdt.Encoded(shown)) {

@@ -13,8 +13,8 @@ import (
 	"example.com/kvstore/replica"
 )
 
-// The WAL counts as too busy for ordinary hints if client writes wait for it longer than the request timeout
-// divided by walDelayDivisor.
+// Hints compete with client writes for the WAL. Once client writes wait for it longer than 1/walDelayDivisor of the
+// request timeout, only hints that count towards a sloppy quorum are stored.
 const walDelayDivisor = 16
 
 // An outboxBatch collects changes to the stored hints (the outbox), to write them with one sync.
@@ -220,7 +220,7 @@ func (h *Hints) subtractFromBacklogs(counts []backlogDelta) {
 // dirtyMarkEntry returns the outbox entry that sets or clears the mark that an owner needs anti-entropy on a
 // partition.
 func (h *Hints) dirtyMarkEntry(m replica.Mark, present bool) store.OutboxEntry {
-	// Treat a mark that cannot be read as never written.
+	// Ignore a read error, and treat the entry as never written.
 	e, _ := h.store.ReadOutbox(m.StoreKey())
 	e.Present = present
 	return e

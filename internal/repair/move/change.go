@@ -273,8 +273,9 @@ func (c *Change) isComplete(v *cluster.View) (done bool, err error) {
 		done = done && v.AtGoal(v.Ring.Index(g.ID))
 	}
 	for _, id := range goals.Leave {
-		// The member id has not been removed yet. That counts as done only if the member is in the last stage of
-		// leaving and this node has already left, because this node would never hear of the final step.
+		// This member has yet to be removed, so normally the change is not done. But if this node has itself left
+		// the cluster, it will never hear of the removal. It is then enough that the member is in the last stage of
+		// leaving.
 		done = done && v.Self < 0 && v.Departing(v.Ring.Index(id))
 	}
 	if goals.N == 0 && goals.Goals == nil && c.removed == nil {

@@ -18,7 +18,8 @@ const (
 	maxPollInterval = time.Second
 	// maxProposers is the number of live voters that may propose the next epoch. More proposers would just conflict.
 	maxProposers = 3
-	// proposerStagger is how much longer each proposer waits than the previous one. It is extended on a slow disk.
+	// Several members may propose the next membership epoch. To avoid conflicts, each waits proposerStagger longer
+	// than the previous one. The delay is extended on a slow disk.
 	proposerStagger = 3 * time.Second
 	// minJoinBatchDelay delays rebalancing after a node joins, so that nodes started together receive their data in
 	// one move.
@@ -95,9 +96,9 @@ func (m *Mover) nextEpochToPropose(v *cluster.View, age time.Duration) *topology
 			return nil
 		}
 	}
-	// If the next epoch starts a rebalancing, it records a timestamp up to which the new owners reject writes. That
-	// timestamp must not be below any tombstone GC horizon, or above any write still in flight. The time one
-	// request timeout ago meets both conditions.
+	// If the next epoch starts a rebalancing, it records a cutoff timestamp, and the new owners reject older
+	// writes. The cutoff must cover all purged tombstones, but must not reject writes that are still in flight. The
+	// time one request timeout ago meets both conditions.
 	next, _ := v.Advance(s.reports, m.store.Clock.StampFromNow(-m.life.MaxRequest))
 	if next != nil && s.shouldDelayHandover(next) {
 		next = nil
@@ -111,7 +112,8 @@ func (m *Mover) nextEpochToPropose(v *cluster.View, age time.Duration) *topology
 	return next
 }
 
-// rankAmongProposers returns this node's position among the voters that propose epochs, or -1 if it is not one of them.
+// rankAmongProposers returns this node's position among the members that may propose the next membership epoch, or
+// -1. They are the first maxProposers voters that are up and not about to leave.
 func rankAmongProposers(v *cluster.View) int {
 	rank := 0
 	for i := 0; i < len(v.Nodes) && rank < maxProposers; i++ {

@@ -130,8 +130,9 @@ func (s *pollResult) fleetMembers() ([]fleet.Member, error) {
 	return members, nil
 }
 
-// planRoles decides from the poll which members should store data and which should stand by. It returns the epoch
-// to propose, if any. waiting explains why a necessary change cannot be made yet.
+// planRoles decides from the members' status reports which of them should store data and which should stand by. It
+// returns the epoch to propose, if any. The result named waiting explains why a necessary change cannot be made
+// yet.
 func (s *pollResult) planRoles() (next *topology.Epoch, waiting, err error) {
 	members, err := s.fleetMembers()
 	if err != nil {

@@ -21,9 +21,9 @@ import (
 // a new bound about this often. After a crash, the node waits at most this long for the time to pass the bound.
 const ceilingAhead = 2 * time.Second
 
-// On a slow disk, the saved upper bound on timestamps is set further into the future: by the time that
-// ceilingAheadSyncs syncs take, but at most by maxCeilingAhead. The clock starts saving the next bound when half of
-// that time is left. A sync can therefore take twice as long as usual without delaying a write.
+// Writes stall if the clock reaches its saved upper bound on timestamps before a higher bound is on disk. On a slow
+// disk, the bound is therefore set ahead by the duration of ceilingAheadSyncs syncs, up to maxCeilingAhead. Saving
+// the next bound starts when half of that time is left, so a sync may take twice as long as usual.
 const (
 	ceilingAheadSyncs = 4
 	maxCeilingAhead   = 30 * time.Second
@@ -32,15 +32,14 @@ const (
 // A Ceiling is the durable upper bound on the timestamps that a Clock issues.
 type Ceiling struct {
 	Stamp uint64
-	// SlowDiskMargin is how much further into the future than usual Stamp was set because the disk was slow.
-	// Without it, the next start would find Stamp unexpectedly far ahead, and conclude that the wall clock was set
-	// back.
+	// SlowDiskMargin is the extra time that was added to the upper bound because the disk was slow. It is saved so
+	// that the next start does not mistake the unusually high bound for a wall clock that was set back.
 	SlowDiskMargin time.Duration
 }
 
 // minCeilingRaise is the minimum distance between the current timestamp and a newly saved upper bound on
-// timestamps. It matters just after a crash, when the clock resumes from the old bound and is already as far ahead
-// of real time as a new bound would be.
+// timestamps. Just after a crash, the clock runs ahead of real time, and a bound computed from real time would
+// leave no room for new timestamps.
 const minCeilingRaise = 10 * time.Millisecond
 
 // A Clock issues this node's timestamps. It never exceeds a durable upper bound, the ceiling, and resumes from that
@@ -57,8 +56,8 @@ type Clock struct {
 	// time that it added to that bound because of a slow disk.
 	oldCeiling        uint64
 	oldSlowDiskMargin time.Duration
-	// resumed is the timestamp from which the clock continued at startup. It is the previous process's upper bound,
-	// or a higher timestamp that tombstone GC had saved.
+	// resumed is the timestamp from which the clock continued at startup. It is the upper bound on timestamps that
+	// the previous process saved, unless tombstone GC had saved a higher timestamp.
 	resumed uint64
 	// inherited is the upper bound on the timestamps of the cluster that this cluster was restored from.
 	inherited    atomic.Uint64
@@ -199,9 +198,9 @@ func (c *Clock) IsDirectoryRolledBack(earlierDurableStamp uint64) bool {
 	return earlierDurableStamp > c.oldCeiling
 }
 
-// StartupDelay returns how long the node must still wait after a crash until the current time is past all
-// timestamps that it may have issued. If the wait is longer than a crash can explain, it returns 0, and other nodes
-// coordinate this node's writes instead.
+// StartupDelay returns how long the node must still wait until the current time is past all timestamps that it may
+// have issued before a crash. That normally takes at most a few seconds. A longer gap suggests that the wall clock
+// was set back. StartupDelay then returns 0, and other nodes coordinate this node's writes instead.
 func (c *Clock) StartupDelay() time.Duration {
 	if d := vclock.StampTime(c.oldCeiling).Sub(c.timeKnownToPeers(run.Now(), c.life.Clock())); d <= ceilingAhead+c.oldSlowDiskMargin {
 		return max(d, 0)
@@ -351,8 +350,8 @@ func (c *Clock) RefreshCeiling() error {
 	return r.err
 }
 
-// raiseCeilingIfNear saves a higher upper bound on timestamps if the current bound is at most half as far ahead of
-// the clock as a new bound would be. It does nothing on an idle node.
+// raiseCeilingIfNear saves a higher upper bound on timestamps once the clock has used up half of its margin to the
+// current bound. It does nothing on an idle node.
 func (c *Clock) raiseCeilingIfNear() error {
 	c.saving.Lock()
 	defer c.saving.Unlock()
@@ -417,8 +416,8 @@ func (c *Clock) Close() error {
 
 // saveCeilingLocked makes ceiling durable and then allows timestamps up to it. c.saving must be held.
 func (c *Clock) saveCeilingLocked(ceiling Ceiling) error {
-	// Peers are told that the clock will never resume below durableStamp. The new upper bound cannot serve for
-	// that, because Close may lower it again. Use the last timestamp seen instead.
+	// durableStamp is a promise to peers that the clock will never restart below it. Promise only a timestamp that
+	// the clock has really reached, because Close lowers the saved upper bound to the last timestamp in use.
 	reached := min(c.Last(), ceiling.Stamp)
 	if err := c.save(ceiling); err != nil {
 		return errs.FromEngine(err)

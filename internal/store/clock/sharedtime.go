@@ -96,8 +96,8 @@ func (c *Clock) timeAt(now, wall time.Time) time.Time {
 	return wall
 }
 
-// timeKnownToPeers returns the current time as other nodes are expected to see it. It disregards this node's last
-// timestamp, which may be ahead of the time and unknown to them.
+// timeKnownToPeers returns the cluster's time, or the wall clock's time until the node has learned it. Unlike Time,
+// it never falls back to this node's last timestamp, which may be ahead of every other node's clock.
 func (c *Clock) timeKnownToPeers(now, wall time.Time) time.Time {
 	if c.shared.Load() == nil {
 		return wall
@@ -114,7 +114,8 @@ func (c *Clock) StampForMessage() uint64 {
 	return vclock.NewStamp(c.timeKnownToPeers(run.Now(), c.life.Clock()))
 }
 
-// Age returns a lower bound on how long ago another member issued the timestamp.
+// Age returns how long ago another member issued the timestamp. It subtracts the allowed clock skew, so the result
+// is a lower bound.
 func (c *Clock) Age(stamp uint64) time.Duration {
 	t := laterOf(c.life.Clock(), c.Time().Add(-restartSlack))
 	return max(t.Sub(vclock.StampTime(stamp))-c.life.MaxClockOffset, 0)
