@@ -27,7 +27,7 @@ func (it Item) Cursor() Cursor { return Cursor(cursor.FromKey(it.Key)) }
 func (c Cursor) Text() string {
 	key, err := cursor.Decode(string(c))
 	if err != nil {
-		// Return a text that is also invalid. Encoding the corrupt cursor would give it a valid checksum.
+		// A corrupt cursor must stay invalid as text. Encoding it normally would give it a valid checksum.
 		return cursor.Corrupted
 	}
 	return cursor.Encode(key)
@@ -36,8 +36,8 @@ func (c Cursor) Text() string {
 // MarshalText implements [encoding.TextMarshaler]. It returns the result of [Cursor.Text].
 func (c Cursor) MarshalText() ([]byte, error) { return []byte(c.Text()), nil }
 
-// MarshalJSON implements [json.Marshaler]. It writes [Cursor.Text] for a binary cursor, and any other cursor
-// unchanged, so that programs built with older versions can still use it.
+// MarshalJSON implements [json.Marshaler]. A JSON string cannot hold binary data, so a binary cursor is written as
+// [Cursor.Text]. Other cursors are written unchanged, for compatibility with older versions.
 func (c Cursor) MarshalJSON() ([]byte, error) {
 	if utf8.ValidString(string(c)) {
 		return json.Marshal(string(c))

@@ -65,7 +65,7 @@ func buildMemberViews(s *kvstore.Status, loads []kvstore.Load) []memberView {
 	return all
 }
 
-// isSlowOutlier reports whether d is much longer than the lower median of all. It sorts all in place.
+// isSlowOutlier reports whether d is much longer than the median of latencies, which it sorts in place.
 func isSlowOutlier(d time.Duration, latencies []time.Duration) bool {
 	if d < minSlowLatency || len(latencies) == 0 {
 		return false

@@ -122,8 +122,8 @@ type statusProvider interface {
 	Status(context.Context) (kvstore.Status, error)
 }
 
-// checkArchiveMatchesCluster fails if the archive belongs to another cluster, or if it appears idle but is really
-// lagging. It returns the cluster's ID, or "" if u.kv cannot report a status.
+// checkArchiveMatchesCluster fails if the archive belongs to another cluster, or does not yet cover the period to
+// be undone. It returns the cluster's ID, or "" if u.kv cannot report a status.
 func (u *undoOperation) checkArchiveMatchesCluster(ctx context.Context, reached time.Time) (string, error) {
 	node, ok := u.kv.(statusProvider)
 	if !ok {
@@ -248,7 +248,8 @@ func (u *undoOperation) revert(ctx context.Context, before, after kvstore.Item) 
 	var condition kvstore.WriteOption = kvstore.IfAbsent
 	unchanged := !after.Found() && !now.Modified.After(u.until)
 	if hasExpired(after) {
-		// A call that finds an expired value may delete it, so only a delete before the expiry counts as a change.
+		// The store deletes expired values by itself. Such a delete must not prevent the undo, so count the key as
+		// changed only if it was deleted before it expired.
 		unchanged = !now.Modified.After(u.until) || !now.Modified.Before(after.Expires)
 	}
 	if now.Found() {

@@ -47,7 +47,8 @@ func (l *link) reconnectLoop() {
 			pause = minRedialBackoff
 			l.route.health.unresponsive.Store(true)
 		}
-		// Keep a working connection open, because replies to in-flight calls may still arrive.
+		// The poll has failed, but the connection may still deliver replies to other calls. Close it only if it is
+		// broken or leads to the wrong cluster.
 		lost := errs.IsAny(err, transport.ErrDown, transport.ErrClosed) && !errors.Is(err, transport.ErrLeaving)
 		if lost || errors.Is(err, transport.ErrWrongCluster) {
 			peer.Close()
@@ -117,7 +118,7 @@ const maxClockReadings = 4
 // arrival, so converted deadlines are early by the network delay.
 type nodeClock struct {
 	id uint64
-	// ahead is a lower bound on how far the node's clock is ahead of the client's. It is the maximum of mu.ahead.
+	// ahead is a lower bound, in nanoseconds, on how far the node's clock is ahead of the client's.
 	ahead atomic.Int64
 
 	mu struct {

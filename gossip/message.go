@@ -12,10 +12,11 @@ const (
 	MaxMetaBytes    = 512
 	MaxMessageBytes = 64 << 10
 
-	// maxDigestBytes limits the size of the first ping in each gossip round, so that it fits in one packet.
+	// Each gossip round pings two members with a digest of the member table. maxDigestBytes limits the first ping,
+	// so that it fits in one packet.
 	maxDigestBytes = 1000
-	// maxShortDigestBytes limits the size of the second ping in each gossip round. It is enough for recent updates
-	// and the whole member table of a small cluster.
+	// maxShortDigestBytes limits the smaller of a gossip round's two pings. It is enough for the recent updates, or
+	// the whole member table of a small cluster.
 	maxShortDigestBytes = 400
 	// maxReplyBytes limits a reply that carries addresses and metadata.
 	maxReplyBytes = 32 << 10

@@ -69,8 +69,8 @@ func AcquireWithNote(ctx context.Context, kv kvstore.KV, name string, ttl time.D
 		case ctx.Err() == nil:
 			lastErr = err
 		}
-		// Skip the check for earlier waiters from now on if the caller is about to queue or may already hold the
-		// lock. After any other error, it has no place in the queue yet and must not overtake them.
+		// A newcomer checks for waiters before each attempt, so as not to overtake them. The check is no longer
+		// needed once it joins the queue (after ErrHeld), or may already hold the lock.
 		if errors.Is(err, ErrHeld) || c.mayHoldLock {
 			attempt = c.tryLock
 		}
@@ -111,11 +111,13 @@ type contender struct {
 	began   time.Time
 	arrival arrival
 
-	// wasFarFromHead is set once the waiter has waited behind at least protectedWaiters others in its queue.
+	// wasFarFromHead is set once at least protectedWaiters others were ahead in the queue. If such a waiter times
+	// out just before its turn, the lock is considered overloaded.
 	wasFarFromHead bool
 
 	predecessor precedingQueue
-	// orderFailures counts the consecutive failed attempts to learn whether any earlier queue still has waiters.
+	// orderFailures counts the consecutive errors while checking whether this waiter is next in line. After two,
+	// the waiter tries for the lock regardless.
 	orderFailures int
 
 	// pauses is the exponent of the next backoff delay. It grows with each pause, and is reset when the waiter
@@ -289,7 +291,8 @@ func (c *contender) didWriteReachNode(err error) bool {
 	if _, embedded := bridge.Observed(c.kv).(*kvstore.DB); embedded {
 		return true
 	}
-	// A wrapped KV may be a node or a client. Only errors that come from a node set QuorumError.Required.
+	// The KV may be a remote client, whose write may have failed before reaching a node. Only a node sets
+	// QuorumError.Required.
 	failed, ok := errors.AsType[*kvstore.QuorumError](err)
 	return ok && failed.Required > 0
 }
@@ -302,8 +305,8 @@ func (c *contender) giveUp(ctx context.Context, err error) error {
 	defer cancel()
 	mayStayLocked := false
 	if c.mayHoldLock {
-		// Even if the key is absent, the delete supersedes a write that has reached only a minority of the owners.
-		// It cannot stop a write that no node has started yet.
+		// Delete the lock's key even if it seems absent, because this contender's write may have reached a minority
+		// of the owners. A write that is still on its way to a node may take the lock afterwards.
 		_, removeErr := c.deleteIfOwned(ctx, kvstore.IfAbsent)
 		mayStayLocked = removeErr != nil || c.writeInFlight
 	}

@@ -14,7 +14,7 @@ import (
 // a burst would write to the queue's key at once, and delay the write that hands the lock to the next waiter.
 const maxArriving = 32
 
-// arrivals contains a gate for each lock that callers in this process are about to take or queue for.
+// arrivals limits, for each lock, how many callers in this process may be joining its queue at a time.
 var arrivals = struct {
 	sync.Mutex
 	gates map[gateKey]*arrivalGate
@@ -44,7 +44,8 @@ type arrival struct {
 func (a *arrival) enterGate(ctx context.Context, kv kvstore.KV, name string) error {
 	key := gateKey{bridge.Observed(kv), name}
 	if !reflect.ValueOf(key.kv).Comparable() {
-		return nil // Such a KV cannot be a map key.
+		// A KV that is not comparable cannot be a map key, so its callers are not limited.
+		return nil
 	}
 	arrivals.Lock()
 	g := arrivals.gates[key]

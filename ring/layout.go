@@ -39,7 +39,8 @@ const (
 	moveCost    = 1 << 22
 	moveCostOld = moveCost + 1
 	costPerHop  = 1
-	hopsPerUnit = 1 << 13 // exceeds the number of hops in any path
+	// A path's length is cost*hopsPerUnit + hops. No path has this many hops, so hops only break ties in cost.
+	hopsPerUnit = 1 << 13
 	unreached   = math.MaxInt64
 	epsilon     = 1e-6
 )

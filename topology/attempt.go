@@ -14,11 +14,11 @@ import (
 //	                                      +--> data, or too slow: the attempt goes on with
 //	                                           a new ballot, for no joiner, so that fences end
 //
-// Any other epoch begins at preparing. It needs only a majority of the voters, and does not block (fence) reads and
-// writes.
+// Once a member has promised such a join, it blocks (fences) reads and writes until the next epoch, so that the
+// cluster stays empty. The join fails if a member is dead or has data. Probing finds that out before any call is
+// blocked or an epoch is used up.
 //
-// Probing detects a member that is dead or has data. The join would then fail, after needlessly blocking calls and
-// using up an epoch.
+// Any other epoch begins at preparing. It needs only a majority of the voters, and blocks nothing.
 type epochAttempt struct {
 	proposer
 	probing bool
@@ -120,8 +120,8 @@ func (a *Agent) handleAttemptReply(from int, m *message) {
 		}
 	case m.kind == kindReject && m.flag:
 		a.noteClusterHasData()
-		// The join has failed, but decide an epoch anyway. Members that have already promised block reads and
-		// writes until they learn the next epoch.
+		// This kind of join needs an empty cluster, so it has failed. Members that promised it are blocking reads
+		// and writes until the next epoch, so decide an epoch without the joiners.
 		a.startPrepare(false)
 	case m.kind == kindReject:
 		a.abandonPaxosAttempt()

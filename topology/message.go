@@ -52,16 +52,25 @@ const (
 
 // A message is the decoded form of a request or reply between agents. The encoding is, with sizes in bytes:
 //
-//	version 1 | kind 1 | cluster 16 | epoch 8 | id string | address string | UID 8 | slot 8 | ballot 16 | by kind:
-//	join: cluster name, zone, data centre: strings; weight 8    refused: code 1, text string
-//	chain: blobs         probed: data 1     prepare: join 1
-//	promise: accepted ballot 16, value blob      reject: promised ballot 16, data 1      accept: value blob
-//	call: cluster name, address called: strings      deltas: blob, see encodeDelta
-//	present: as join; address called string, Expect 8, partitions 8, N 8, sloppy 1, knows of a cluster 1
+//	version 1 | kind 1 | cluster 16 | epoch 8 | id string | address string | UID 8 | slot 8 | ballot 16 | body
 //
-// Join, prepare and present messages may continue with a byte 1 if the sender reads epochs of format 2, a second
-// such byte for format 3, and a third for format 4. A present message then ends with a policy, encoded as in an
-// epoch. Further bytes are reserved for later versions.
+// The body depends on the kind:
+//
+//	join             cluster name string | zone string | data centre string | weight 8
+//	refused          code 1 | text string
+//	chain            one blob per epoch
+//	probe reply      has data 1
+//	prepare          is a join 1
+//	promise          accepted ballot 16 | value blob
+//	reject           promised ballot 16 | has data 1
+//	accept           value blob
+//	both deltas      blob, see encodeDelta
+//	roll call        cluster name string | polled address string
+//	roll call reply  as join | polled address string | Expect 8 | partitions 8 | N 8 | sloppy 1 | knows a cluster 1
+//
+// A join, prepare or roll call reply continues with a byte 1 for each of the epoch formats 2, 3 and 4 that the
+// sender can read. A roll call reply then ends with a policy, encoded as in an epoch. Further bytes are reserved
+// for later versions.
 type message struct {
 	kind byte
 	// cluster is the sender's cluster ID, or zero if the sender has not joined yet.
@@ -217,7 +226,8 @@ func decodeMessage(b []byte) (*message, error) {
 		for len(r.rest) > 0 {
 			e := r.blob()
 			if len(e) < minEpochBytes {
-				// Rejecting tiny epochs keeps memory use proportional to the message size.
+				// No valid epoch is this short. Without the check, many empty blobs could take far more memory than
+				// the message.
 				return nil, errMalformedMessage
 			}
 			m.epochs = append(m.epochs, e)

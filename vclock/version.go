@@ -58,9 +58,8 @@ func (s Set) Replace(v Version, w Sibling) (Set, Version) {
 		past = past.Add(v.Own)
 	}
 	s = s.Write(v.Past, w)
-	// Add the new write to the client's history. This implicitly adds all earlier writes of the same actor, which
-	// is harmless if they are superseded. The checks below discard the result if one of them is still a live
-	// sibling.
+	// Try adding the new write to the client's version vector. A vector entry also covers all earlier writes of the
+	// same actor, so the result is used only if none of them is still a sibling.
 	past = past.Add(w.Dot)
 	// If the version vector of s has been pruned (see History.Retire), prune the client's version likewise to keep
 	// it short.

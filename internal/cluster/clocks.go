@@ -119,8 +119,8 @@ func (c *Cluster) HasComparedClock() bool {
 // IsClockWrong reports whether this node's wall clock is far from most others.
 func (c *Cluster) IsClockWrong() bool { return c.clocks.wrong.Load() }
 
-// Time returns the time used to evaluate TTLs. It is the wall time, unless another member has already seen a later
-// TTL deadline pass.
+// Time returns the time used to evaluate TTLs. It is normally the wall time. If a member with a faster clock has
+// reported that a deadline has passed, Time skips ahead, so that the expired value does not reappear here.
 func (c *Cluster) Time() time.Time { return c.clampToExpiryWatermark(c.wallTime()) }
 
 // wallTime reads the wall clock, and corrects it if it is known to be wrong.
@@ -184,10 +184,9 @@ func (c *Cluster) CheckCanIssueTimestamps() error {
 // pollClocks re-evaluates the local clock and requests the time from the voters, or from a rotating subset in a
 // large cluster.
 //
-// Polling also helps to detect two processes with the same node ID. A connected voter is polled even if it seems
-// dead, because it may be ignoring this node's gossip as a duplicate's, which its reply would reveal. A live but
-// unconnected voter is always polled, because this node needs a connection to the original process to recognize a
-// duplicate.
+// Two kinds of voter are polled in order to detect duplicate processes with the same node ID:
+//   - A connected voter that seems dead. It may be ignoring this node as a duplicate, and its reply would say so.
+//   - A live but unconnected voter. This node can recognize a duplicate only while connected to the original.
 func (c *clockMonitor) pollClocks() {
 	v := c.cluster.View()
 	c.mu.Lock()
@@ -309,13 +308,14 @@ func (c *clockMonitor) evaluateClockLocked() (confirmed bool) {
 	} else if len(agree) < majority {
 		offset = slowest.offset
 	}
-	// Store c.noMajority before c.offset. Client writes load them in the opposite order, so a write that sees an
-	// offset without a majority behind it also sees c.noMajority set.
+	// The order of these stores matters. Client writes load offset and then noMajority, so they cannot mistake a
+	// disputed clock correction for an agreed one.
 	c.noMajority.Store(len(agree) < majority)
 	c.offset.Store(int64(offset))
 	c.wrong.Store(closeThen < majority)
 	if c.cluster.IsConfinedToCentre() {
-		// Require all clocks to agree, because a majority in one data centre may be a minority of the cluster.
+		// This node is cut off from the other data centres. A majority of the clocks that it can reach may be a
+		// minority of the cluster, so require all of them to agree.
 		majority = len(offsets)
 	}
 	// Record the time on which a majority agrees. Use the local wall clock if it is close to enough of the other
@@ -367,9 +367,9 @@ func (c *clockMonitor) updateSharedTimeLocked(wall time.Time, confirmed bool) {
 	c.cluster.store.Clock.SetSharedTime(t)
 }
 
-// initSharedTime sets the cluster-wide time for timestamps to the median wall clock, if no member has issued a
-// timestamp yet. Otherwise the first member to become ready would set the time, however wrong its clock is
-// (rule: compared-first).
+// initSharedTime starts a new cluster's timestamps at the median of the members' wall clocks. Without it, they
+// would follow the first member to become ready, however wrong its clock is (rule: compared-first). It does nothing
+// if timestamps already follow a cluster-wide time.
 func (c *clockMonitor) initSharedTime() {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -23,8 +23,9 @@ type writeCall struct {
 	call
 	local store.Write // the write to this node's store
 	self  int         // this node's index among the targets, or -1
-	// earlierResponders marks the owners whose answer counts as an acknowledgement even if they hold a newer write.
-	// The caller may set it before send, which clears it.
+	// earlierResponders is a bit mask of the owners that answered an earlier attempt. A newer write at such an
+	// owner is concurrent with this call, so it does not count as a rejection. The caller may set the mask before
+	// send, which clears it.
 	earlierResponders uint64
 	// earlierReports says at which owners readers could see the write in its earlier attempts. The caller may set
 	// it before send, which clears it.
@@ -61,8 +62,8 @@ type writeResult struct {
 	// higherBallotPromised is set if this node has promised a Paxos ballot above the write's timestamp, so that the
 	// ballot may have read the write. It is set only for last-writer-wins writes.
 	higherBallotPromised bool
-	// canKeepTimestamp is set if an owner holds a newer write, but a majority acknowledged this write first. A
-	// retry then needs no new timestamp.
+	// canKeepTimestamp is set if a majority acknowledged the write, although some owner holds a newer one. The two
+	// writes are then concurrent, so a retry needs no higher timestamp.
 	canKeepTimestamp bool
 	// mayHaveBeenRead is set if a quorum read may have returned the write before a newer write replaced it.
 	mayHaveBeenRead bool
@@ -93,7 +94,8 @@ func (c *writeCall) encodeRecord(set vclock.Set) replica.Record {
 }
 
 // send sends q to the targets and waits until enough have synced it, that becomes impossible, or the deadline
-// passes. On failure it fills in f. A causal write must already be synced locally. send releases c.
+// passes. It describes any failure in f. A causal write must already be synced locally. c must not be used
+// afterwards.
 func (c *writeCall) send(
 	ctx context.Context, v *cluster.View, q *replica.Request, targets []cluster.Target, need replica.Need, f *Failure, deadline time.Time,
 ) writeResult {
@@ -112,9 +114,8 @@ func (c *writeCall) send(
 	c.earlierResponders = 0
 	c.tally.earlierReports = c.earlierReports
 	c.earlierReports = nil
-	// An owner that rejects a repair has something newer, which is normally good enough to count as an
-	// acknowledgement. The exception is a read that may return the record only once enough owners have acknowledged
-	// it.
+	// An owner rejects a repair if it already has a newer record. Count that as success, unless a Get is waiting
+	// for the repair: the Get may return the record only once enough owners have really accepted it.
 	readRestsOnIt := f.Op == OpGet && !need.None()
 	if q.Repair && !readRestsOnIt {
 		c.tally.earlierResponders = math.MaxUint64
@@ -369,8 +370,9 @@ func (c *writeCall) awaitsLocalMajorityLocked() bool {
 	return pending > 0 && acked < replica.Majority(near)
 }
 
-// throttleLocked adds an acknowledged write to the backlog if it lacks a local majority. If the backlog is too
-// long, it releases mu and waits for that majority.
+// throttleLocked slows down writers that outpace replication. A write at level One can succeed before a majority of
+// this data centre's owners have it. If too many writes are in that state, throttleLocked releases mu and waits
+// briefly for the majority.
 func (c *writeCall) throttleLocked(ctx context.Context, deadline time.Time) {
 	c.inBacklog = c.awaitsLocalMajorityLocked()
 	if !c.inBacklog {

@@ -302,7 +302,9 @@ func (in *Inspector) FindPeerWithUndeliveredWrites(v *cluster.View, answers []cl
 	holders := map[uint64]string{}
 	for target, kept := range in.hints.Backlogs() {
 		if kept.Hints > 0 || kept.Partitions > 0 {
-			holders[v.Successor(target)] = "" // this node holds the missed writes itself, so there is no peer to name
+			// This node has hints for the target, so mark the target as behind. The holder's ID is needed only for
+			// peers.
+			holders[v.Successor(target)] = ""
 		}
 	}
 	var others []uint64 // members that store data and have replied

@@ -11,8 +11,8 @@ import (
 // audit that memory against an exact log, the ghost state, which only simulation tests keep. Callers must check
 // invariants.Enabled first.
 
-// An auditedWriteKey is a key in the exact log that simulation tests keep for assertions. Its presence means that
-// the write was added to container, which is a writeHistory or a recentVotes.
+// An auditedWriteKey records that a write was added to container, a writeHistory or a recentVotes. Those containers
+// are lossy, so simulation tests check their answers against a complete set of these keys.
 type auditedWriteKey struct {
 	container any
 	token     uint64
@@ -25,8 +25,8 @@ func recordWriteForAssertions(container any, token uint64, d vclock.Dot) {
 	}
 }
 
-// checkLookup asserts that status, the result of looking up the write d in h, agrees with the exact log that
-// simulation tests keep. A result of VisibilityUnknown is always allowed.
+// checkLookup asserts that h, which is lossy, gave a correct status for the write d. It works only in simulation
+// tests, which record every write added to h. VisibilityUnknown is always allowed.
 func (h *writeHistory) checkLookup(token uint64, d vclock.Dot, status WriteVisibility) {
 	if ghost := invariants.CurrentGhostState(); ghost != nil && status != VisibilityUnknown {
 		noted := ghost.Has(auditedWriteKey{h, token, d})
@@ -41,8 +41,8 @@ func (v *recentVotes) checkVoteWasCast(token uint64, d vclock.Dot) {
 	}
 }
 
-// An auditedPromisesKey is a key in the exact log that simulation tests keep for assertions. Its value holds the
-// promises that owner must still honour for token.
+// An auditedPromisesKey is the map key under which simulation tests track one acceptor's outstanding promises for
+// one token, in order to assert that none is broken.
 type auditedPromisesKey struct {
 	owner *Acceptor
 	token uint64
@@ -55,8 +55,8 @@ type auditedPromise struct {
 	ballot uint64
 }
 
-// promisesForAssertions returns a copy of the simulation's exact record of the promises for token, or nil outside a
-// simulation.
+// promisesForAssertions returns a copy of the outstanding promises for token, which simulation tests track
+// independently of the acceptor. It returns nil outside a simulation.
 func (a *Acceptor) promisesForAssertions(token uint64) map[auditedPromise]uint64 {
 	ghost := invariants.CurrentGhostState()
 	if ghost == nil {
@@ -82,8 +82,8 @@ func (a *Acceptor) checkPromiseLocked(p *Prepare) {
 	invariants.CurrentGhostState().Store(auditedPromisesKey{a, p.Token}, promises)
 }
 
-// dropAuditedPromisesLocked removes the promises for which shouldDrop returns true from the simulation's exact
-// record. The shard must be locked.
+// dropAuditedPromisesLocked makes simulation tests stop checking the promises for which shouldDrop returns true.
+// The token's shard must be locked.
 func (a *Acceptor) dropAuditedPromisesLocked(token uint64, shouldDrop func(p auditedPromise, id uint64) bool) {
 	if promises := a.promisesForAssertions(token); promises != nil {
 		maps.DeleteFunc(promises, shouldDrop)

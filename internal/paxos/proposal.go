@@ -64,9 +64,8 @@ type PrepareResult struct {
 
 // ReplaceSet makes NoOpRecord propose set instead of the values that the prepare found.
 func (f *PrepareResult) ReplaceSet(set vclock.Set) {
-	// Carry over the list of applied Paxos writes, in which proposers look up whether their write succeeded. Do not
-	// do so if set contains a newer Paxos or last-writer-wins write. That write may have overwritten a listed write
-	// before anyone saw it, and the list would then wrongly report success.
+	// Receipts tell proposers that their writes succeeded, so keep them if possible. They are unsafe to keep if set
+	// has a newer Paxos or last-writer-wins write, which may have overwritten those writes before anyone saw them.
 	if set.Floor == f.Floor && highestBallot(set.History) == highestBallot(f.History) {
 		f.replacedReceipts = f.inheritedHeader().Receipts
 	}
@@ -92,16 +91,15 @@ func (f *PrepareResult) inheritedHeaderInto(buf []Receipt) Header {
 		return Header{Receipts: buf[:0], Since: f.Max(), SincePlain: f.IsPlain()}
 	}
 	h := decodeHeaderInto(buf, &f.Siblings[i])
-	// Look for a sibling that readers can see and that was not written through Paxos. Readers never see a
-	// last-writer-wins quorum write or delete that arrived too late for the ballot (see late.go), so those do not
-	// count.
+	// Look for a sibling that was written outside Paxos. Ignore last-writer-wins quorum writes and deletes that a
+	// higher ballot has missed, because they are hidden from readers (see late.go).
 	isVisibleWithoutBallot := func(s vclock.Sibling) bool {
 		lateDelete := s.Tombstone && s.Dot == f.Floor && s.Dot.Less(h.Version)
 		return !s.Dot.Strong() && !lateDelete && !isLateWrite(f.History, s)
 	}
 	if slices.ContainsFunc(f.Siblings, isVisibleWithoutBallot) {
-		// Mark the list of applied writes as incomplete by raising Since. A sibling written outside Paxos may derive
-		// from Paxos writes that are not listed, and their proposers must not conclude that those writes were lost.
+		// The header claims to list the Paxos writes applied after h.Since. A sibling written outside Paxos may
+		// derive from unlisted ones. Raise Since, or their proposers would conclude that those writes were lost.
 		h.Since = f.Max()
 		h.SincePlain = false
 		h.Expiry = false
@@ -141,17 +139,16 @@ func (f *PrepareResult) causalNoOpRecord(h Header) vclock.Set {
 	case len(f.replacedReceipts) > 0:
 		h.Receipts = f.replacedReceipts
 	case i >= 0:
-		// The key has been through Paxos, but causal writes have since replaced every value that had a Header.
-		// VersionOf takes the ballot in a key's version from the last entry of Receipts. List the previous ballot
-		// there, so that re-proposing the record does not change its version.
+		// Re-proposing a record must not change its version, which includes the ballot of the last receipt. Causal
+		// writes have erased this key's receipts, so recreate the last one from the version vector.
 		h.Receipts = []Receipt{{Ballot: f.V[i].Stamp}}
 	}
 	noOp := vclock.Set{History: f.Add(Dot(f.Ballot)), Siblings: distinctVersions(WithoutLateWrite(f.Set).Siblings)}
 	for i := 0; i < min(len(noOp.Siblings), stampsPerBallot) && defences.SealSiblings; i++ {
 		shown := VisibleSibling(noOp.Siblings[i])
 		if shown.Tombstone && len(shown.Value) > 0 {
-			// This tombstone carries a payload. Convert it first, because encodeSibling discards the value of an
-			// ordinary tombstone.
+			// The tombstone of an emptied set or map holds CRDT state. encodeSibling would discard that state, so
+			// convert the tombstone to a form that keeps it.
 			shown = DeleteWithPayload(shown.Dot, shown.Value)
 		}
 		h.Version = shown.Dot
@@ -174,9 +171,8 @@ func (f *PrepareResult) WithCausalSiblings(record vclock.Set) vclock.Set {
 	}
 	record.Siblings = slices.Clip(record.Siblings)
 	for _, s := range f.Siblings {
-		// Add back only causal siblings newer than record.Floor, the dot up to which the record supersedes
-		// everything. An older sibling was either overwritten on purpose, or predates the tombstone GC horizon and
-		// is therefore stored on all owners.
+		// Siblings up to record.Floor need not be preserved. Either the record overwrites them on purpose, or they
+		// predate the tombstone GC horizon and are therefore on all owners.
 		causal := !s.Dot.Strong() && record.Floor.Less(s.Dot)
 		kept := slices.ContainsFunc(record.Siblings, func(k vclock.Sibling) bool { return k.Dot == s.Dot })
 		if causal && !s.Tombstone && !kept {
@@ -212,8 +208,8 @@ func (f *PrepareResult) encodeSibling(h *Header, v vclock.Sibling) vclock.Siblin
 	return vclock.Sibling{Dot: Dot(f.Ballot), Deadline: v.Deadline, Value: h.encode(v.Value)}
 }
 
-// IsBuiltOn reports whether the write d, which was made outside Paxos, is either still the newest value in f, or
-// was read and replaced by the first of the Paxos writes that led to f.
+// IsBuiltOn reports whether the non-Paxos write d is the origin of the key's current value. Either d is still the
+// newest value, or an unbroken series of Paxos writes began by reading d.
 func (f *PrepareResult) IsBuiltOn(d vclock.Dot) bool { return f.inheritedHeader().Since == d }
 
 // MayHaveReadCausalWrite reports whether a Paxos write may have read the causal write d as one of several siblings.
@@ -306,9 +302,9 @@ type Proposal struct {
 
 	// sentBallots lists the ballots under which the write was sent, in ascending order.
 	sentBallots []uint64
-	// interruptedAfter is 0 until another call on this node may write the key, and is then set to this proposal's
-	// first ballot. A header lists only each node's last write, so this node's entry for a later ballot may have
-	// replaced the evidence that this proposal succeeded.
+	// interruptedAfter is this proposal's first ballot if NoteInterrupted was called after sending, and otherwise
+	// 0. A record names only each node's last write, so a later write by this node may hide whether this proposal
+	// succeeded.
 	interruptedAfter uint64
 	// firstMaybeSeen is the ballot of the earliest attempt whose value a reader or another proposer may have seen.
 	// It is 0 if no attempt can have been seen.
@@ -317,8 +313,8 @@ type Proposal struct {
 
 // A Value is the new content of a key. It replaces all values that the prepare found.
 type Value struct {
-	// Sibling is the value or tombstone to write. If its Dot is zero, the write gets a new version. Otherwise
-	// callers keep seeing that Dot as the version.
+	// Sibling is the value or tombstone to write. Its Dot is the version that clients will see, and defaults to the
+	// ballot if it is zero.
 	vclock.Sibling
 	// Causal lets causal writes that the prepare did not find survive as siblings. Otherwise the value supersedes
 	// every write below the ballot.
@@ -346,8 +342,8 @@ func (p *Proposal) buildRecord(f *PrepareResult, v Value) vclock.Set {
 	}
 	// The header lists only each node's last write, so remove this node's previous entry.
 	h.Receipts = slices.DeleteFunc(h.Receipts, func(r Receipt) bool { return r.Node == p.Node })
-	// Drop the oldest entries while the list is full or their calls have ended. Raise Since to each dropped ballot.
-	// Otherwise its proposer would take the missing entry as proof that its write was lost.
+	// Drop the oldest receipts if there are too many or their calls have ended. A proposer whose ballot is above
+	// h.Since takes a missing receipt as proof that its write was lost, so raise Since to each dropped ballot.
 	for len(h.Receipts) > 0 && (len(h.Receipts) >= maxReceipts || h.Receipts[0].Ballot < p.ReceiptsFrom) {
 		if dropped := Dot(h.Receipts[0].Ballot); h.Since.Less(dropped) && defences.Since {
 			h.Since = dropped
@@ -381,8 +377,8 @@ func (p *Proposal) NoteLastAttemptNeverVisible() {
 	}
 }
 
-// NoteInterrupted records that another call of this node may now write the key. That write would erase the evidence
-// of whether this proposal took effect.
+// NoteInterrupted records that another call on this node may now write the key. A record names only each node's
+// last write, so this proposal may no longer be able to learn whether it took effect.
 func (p *Proposal) NoteInterrupted() {
 	if p.HasSentWrite() {
 		p.interruptedAfter = p.sentBallots[0]
@@ -407,9 +403,8 @@ func (p *Proposal) IsResolvedBy(f *PrepareResult) bool {
 func (p *Proposal) CanSkipAccept(f *PrepareResult, absenceIsFinal bool) bool {
 	foundNothing := len(f.Siblings) == 0 && !p.HasSentWrite()
 	if foundNothing && !absenceIsFinal {
-		// A majority has no record, so no value has been chosen. A write that surfaces later can be ordered after
-		// this call. Running the accept phase would do harm, because it would overwrite writes that only a minority
-		// holds (rule: low-seal).
+		// A majority has no record, so the key can be reported as absent. A write that only a minority holds can be
+		// ordered after this call. An accept phase would store a tombstone and destroy that write (rule: low-seal).
 		return true
 	}
 	return p.IsResolvedBy(f)

@@ -69,24 +69,24 @@ func wasReplacedDuringReproposal(own vclock.Set, noOp vclock.Sibling, incoming v
 		return false
 	}
 	h := decodeHeader(&noOp)
-	// Check that the owner really held this value: its highest ballot must be the ballot that last wrote the value.
-	// Contains is not enough, because all ballots share one version vector entry. A history with the failed ballot
-	// 15 appears to contain ballot 12, even if it never saw it.
+	// Check that the owner once held this value, by comparing its highest ballot with the ballot that wrote the
+	// value. own.Contains cannot tell, because a version vector keeps only the highest ballot: an owner that saw
+	// only ballot 15 appears to have seen ballot 12 too.
 	var written uint64
 	if n := len(h.Receipts); n > 0 {
 		written = h.Receipts[n-1].Ballot
 	}
 	highest := highestBallot(own.History)
 	sameBallots := highest == written || (written == 0 && highest < h.Version.Stamp)
-	// own.Floor is the newest write that overwrote all older values. If the value is older than that, a failed
-	// ballot may have removed it, so its absence does not prove that a causal write replaced it.
+	// A value can also vanish because a Paxos write overwrote it here and then failed. That is possible for any
+	// value older than own.Floor, the last write that overwrote the whole record.
 	belowFloor := h.Version.Less(own.Floor)
 	if !sameBallots || belowFloor || !own.Contains(h.Version) {
 		return false
 	}
-	// Look for the causal write that replaced the value: a newer sibling that incoming does not re-propose. Keep
-	// the value if that sibling could itself disappear. A sibling from Paxos could, because its ballot may have
-	// failed. So could a sibling older than noOp, because a failed ballot may yet overwrite it.
+	// Dropping the value is safe only if its replacement is a causal write that is sure to survive. A sibling
+	// written by Paxos is not, because its ballot may have failed. Nor is a sibling older than noOp, which a failed
+	// ballot may yet overwrite.
 	replaced := false
 	for _, s := range own.Siblings {
 		switch d := VisibleSibling(s).Dot; {
@@ -108,9 +108,9 @@ func hasProposedVersion(set vclock.Set, d vclock.Dot) bool {
 	return slices.ContainsFunc(set.Siblings, func(s vclock.Sibling) bool { return s.Dot.Strong() && VisibleSibling(s).Dot == d })
 }
 
-// HasMissedBallot reports whether an owner's record (theirs) includes a Paxos ballot that a causal write's record
-// (own) lacks. It checks the history as well as the siblings, because a re-proposed value may be gone at this owner
-// and survive at others (rule: missed-ballot).
+// HasMissedBallot reports whether a causal write was made without seeing a Paxos ballot that an owner has stored.
+// own is the write's record, and theirs is the owner's. A ballot counts even if its value is gone at that owner,
+// because the value may survive at others (rule: missed-ballot).
 func HasMissedBallot(own, theirs vclock.Set) bool {
 	ballot := highestBallot(theirs.History)
 	if i := paxosSiblingIndex(theirs); i >= 0 {

@@ -49,8 +49,8 @@ type WriteFacts struct {
 	// write.
 	Verdict   replica.Verdict
 	Preempted bool // an owner has promised or stored a higher ballot
-	// BallotAbove is set if the coordinator's own node has promised a ballot above the write. The promise may have
-	// come after the node's reply to the write, in which case Preempted does not reflect it.
+	// BallotAbove is set if the coordinator's own node has promised a Paxos ballot above the write's timestamp,
+	// even if it did so after acknowledging the write.
 	BallotAbove       bool
 	OrderedByMajority bool // a majority acknowledged the write, so any newer write is concurrent with it
 	MayHaveBeenRead   bool // a quorum read may have returned the write before it was superseded

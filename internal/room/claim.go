@@ -40,8 +40,8 @@ type Claim struct {
 		sync.Mutex
 		// used is the size of the values read, and held is the number of bytes reserved in the budget.
 		used, held int64
-		// granted is set once the claim has waited its turn for memory. The next read may then exceed the budget,
-		// so that it never has to wait twice.
+		// granted is set after a read has queued for memory. Its retry may then exceed the budget, so that no read
+		// has to queue twice.
 		granted bool
 		// noWait makes reads fail instead of waiting for memory.
 		noWait bool

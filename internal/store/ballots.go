@@ -36,9 +36,8 @@ type Ballots struct {
 	// hasSavedMarker is set once this process has recorded on disk that it may hold Paxos promises in memory. After
 	// a crash, that marker tells the next process that promises were lost.
 	hasSavedMarker atomic.Bool
-	// everPromised is set if this node may ever have promised a Paxos ballot. After a crash, such a node must
-	// assume that a ballot that it has forgotten can still undo its recent last-writer-wins writes. A node that has
-	// never used Paxos can skip that precaution.
+	// everPromised is set if this node may ever have promised a Paxos ballot. A crash loses the promises, so such a
+	// node must then assume that an unfinished ballot can still undo its recent last-writer-wins writes.
 	everPromised atomic.Bool
 	// restarted is set if the node started as a member of an existing multi-node cluster with Paxos. It may then
 	// have forgotten how its previous process replied to other nodes' writes.
@@ -123,8 +122,8 @@ func (b *Ballots) makePromiseDurableLocked(ctx context.Context, ballot uint64, i
 		}
 		err := errs.FromEngine(b.store.Keys.Set(Uint64KeyUpdate(keyBallots, unsavedPromisesMarker), Uint64KeyUpdate(keyPromised, mark)))
 		if errors.Is(err, errs.Uncertain) {
-			// The system key may or may not have been written, but the client's write has certainly not begun.
-			// Return a definite error, so that the client does not think that its write may have happened.
+			// Only this metadata write has an unknown outcome. The client's write has not begun, so report a
+			// definite failure.
 			return errs.ReadOnly
 		}
 		if err != nil {
@@ -181,9 +180,8 @@ func (b *Ballots) AdmitPrepare(epoch, token, ballot uint64) (status replica.Stat
 	case ballot <= s.Horizons.ForPartition(p).Promised:
 		return replica.Superseded, s.Horizons.ForPartition(p).Promised
 	case ballot <= s.Clock.PreviousRunCeiling() && place.Alone():
-		// Reject every ballot that may have been issued before the restart. Normally the previous case does so,
-		// because tombstone GC makes the partitions reject old timestamps. But GC does not run on a single node
-		// without data.
+		// Reject ballots from before the restart. Tombstone GC normally makes partitions reject such old
+		// timestamps, but it does not run on a single node without data.
 		return replica.Superseded, s.Clock.PreviousRunCeiling()
 	}
 	return replica.OK, 0
@@ -223,8 +221,8 @@ func (b *Ballots) acceptOrRejectWrite(rec *lsm.Record) vclock.Dot {
 	return b.VoteOrReject(rec.Token, rec.Max, rec.Newer, run.Now)
 }
 
-// newerWriteToReport is called for a read repair of write d, which the local write newer may have overwritten. It
-// returns newer if the reader must be told about it, and zero otherwise.
+// newerWriteToReport decides whether a read repair of the write d must tell the reader that this node holds a newer
+// write. It returns that write's dot if so, and otherwise zero.
 //
 // The reader must be told if this node may reject the original request to write d. The writer would then retry with
 // a higher timestamp, and readers could see d's value, then the newer value, and then d's value again
@@ -241,10 +239,9 @@ func (b *Ballots) newerWriteToReport(token uint64, d, newer vclock.Dot) vclock.D
 	return newer
 }
 
-// These constants limit the disk reads of the sweep that discards obsolete Paxos promises. For a promise older than
-// youngPromiseAge, only one in fullSweepEvery sweeps reads the key from disk, unless the promise table is over half
-// full. Such old promises usually stay needed until the tombstone GC horizon passes their ballots, which the sweep
-// notices without a read.
+// Checking whether a Paxos promise is obsolete may take a disk read. A promise that outlives youngPromiseAge
+// usually stays needed until tombstone GC passes its ballot, so only one in fullSweepEvery sweeps reads the disk
+// for it. The limit is lifted while the promise table is over half full.
 const (
 	youngPromiseAge = time.Second
 	fullSweepEvery  = 32
@@ -347,7 +344,8 @@ func (b *Ballots) blocksHorizonAdvance(partitions ring.Set, horizon uint64) bool
 	return slices.ContainsFunc(b.AnsweredPromises(horizon), hasMissed) || horizon < b.MaxLostPromise()
 }
 
-// close saves the highest outstanding Paxos promise, so that the restarted node rejects as few ballots as possible.
+// close saves the highest outstanding Paxos promise. The restarted node then needs to reject only ballots up to
+// that one, rather than every ballot that it might have promised.
 func (b *Ballots) close() error {
 	if !b.hasSavedMarker.Load() {
 		return nil

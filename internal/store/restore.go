@@ -115,7 +115,7 @@ func RemoveAll(fsys vfs.FS, name string) error {
 		return nil
 	}
 	if errors.Is(err, fs.ErrPermission) {
-		// Do not try to empty the directory. It may be a symbolic link, and List would follow it to unrelated files.
+		// name may be a symbolic link that could not be removed. Recursing into it would delete unrelated files.
 		return err
 	}
 	names, _ := fsys.List(name) // if listing fails, the final Remove reports an error
@@ -211,8 +211,8 @@ func (l *RestoreProgress) Ingest(fill func(*lsm.Intake) (ring.Set, error)) error
 	if err != nil {
 		return errs.FromEngine(err)
 	}
+	// Make sure that the clock stays ahead of the restored records' timestamps, even after a restart.
 	if err := s.Clock.RaiseCeilingAboveLastStamp(); err != nil {
-		// Make sure that the clock stays ahead of the restored records' timestamps, even after a restart.
 		return err
 	}
 	l.saving.Lock()

@@ -217,9 +217,9 @@ func (s *Store) load() error {
 	if err := s.Damage.detectLostUnsyncedWrites(); err != nil {
 		return errs.FromOpenError(s.cfg.Dir, err)
 	}
+	// If the directory is a backup, record that now. Loading the node's identity below may fail on mismatched
+	// options, and the next start must still know that the data came from a backup.
 	if err := s.convertBackupToNodeDir(); err != nil {
-		// Record that the directory came from a backup before loading the identity. That step rejects mismatched
-		// options, and the next start must still know about the backup.
 		return errs.FromOpenError(s.cfg.Dir, err)
 	}
 	knowsEpoch := s.Keys.Get(epochKey(1)) != nil || s.Keys.Get(keyNewestEpoch) != nil
@@ -235,7 +235,7 @@ func (s *Store) load() error {
 		return errs.FromOpenError(s.cfg.Dir, err)
 	}
 	s.Self.formerActorsUpTo.Store(s.Clock.PreviousRunCeiling())
-	// The node has data if the scan finds any record, or a corrupt range that other owners can repair.
+	// Check whether the node has any data. A corrupt range counts as data if other owners can repair it.
 	for _, err := range s.tree.Scan(0, LastToken) {
 		healable := s.Damage.replicated && errors.Is(err, lsm.ErrCorrupt)
 		if err != nil && !healable {
@@ -276,7 +276,9 @@ func (s *Store) Start() {
 		s.Ballots.restorePromisesAfterRestart()
 	}
 	if s.Place().Alone() {
-		s.Horizons.alone.stamp = s.Clock.PreviousRunCeiling() // tombstone GC may pass all timestamps of earlier runs
+		// On a single node, no write from before the restart can still arrive, so tombstones from then can be
+		// purged.
+		s.Horizons.alone.stamp = s.Clock.PreviousRunCeiling()
 		s.Horizons.AdvanceOnSingleNode()
 	}
 	s.life.Go(func() {

@@ -113,8 +113,8 @@ func (s *PartitionChecksums) ChecksumsUpTo(partitions ring.Set, stamp uint64) []
 		all = append(all, PartitionChecksum{Partition: p, Known: known, Sum: s.mu.table.Buckets(p).SumBetween(horizon, stamp, width)})
 		horizons = append(horizons, horizon)
 	}
-	// A checksum that omits records, for example after a restart, must match no peer's, so a nonce is added to it.
-	// Like a real checksum, the nonce changes with stamp, until stamp is above all omitted records.
+	// Matching checksums let replicas skip anti-entropy, so a checksum that omits records must match no peer's.
+	// This node-specific nonce stands in for the omitted records up to stamp.
 	unknown := run.MixBits(s.store.Self.Actor+min(stamp, s.mu.uncountedUpTo)) | 1
 	s.mu.Unlock()
 
@@ -129,8 +129,9 @@ func (s *PartitionChecksums) ChecksumsUpTo(partitions ring.Set, stamp uint64) []
 	return all
 }
 
-// noteHorizonAdvanced marks the partitions' checksums as valid after the GC horizon has advanced, and drops the
-// time buckets below it. It does nothing if the epoch has changed or data was lost in the meantime.
+// noteHorizonAdvanced marks the partitions' checksums as complete, and drops their time buckets below the new
+// tombstone GC horizon. The horizon advances only after anti-entropy, so all replicas now have any records that the
+// checksums omitted. It does nothing after an epoch change or a data loss since began.
 func (s *PartitionChecksums) noteHorizonAdvanced(partitions ring.Set, horizon uint64, began Generation) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

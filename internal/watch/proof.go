@@ -132,8 +132,8 @@ func (wc *watchCache) advanceCaughtUpTimeLocked() {
 		return
 	}
 	if len(wc.hub.mu.expiring) > 0 {
-		// Mark expired keys dirty before declaring the cache up to date, because a value may have expired during a
-		// read.
+		// A value may have expired while it was being read. Queue such keys for another read before declaring the
+		// cache up to date.
 		wc.hub.rereadExpiredLocked(wc.hub.now())
 	}
 	proven := wc.plan.quorums[0].reportedUpTo(wc.sources)
@@ -194,7 +194,8 @@ func (h *Hub) wakeNewWatchersLocked() {
 func (wc *watchCache) isLoadingLocked(now instant) bool {
 	busy := func(s *watchedOwner) bool { return s.isMakingProgress(now) }
 	healthy := func(s *watchedOwner) bool { return busy(s) || now-s.reportedUpTo() <= StaleAfter }
-	// After the scans have finished, the keys from their last pages may still have to be read.
+	// The initial load scans for keys and then reads their values. It is still running while many keys await that
+	// read.
 	working := wc.asOf == 0 && wc.reading && len(wc.dirty) > smallBatchKeys
 	for i := range wc.sources {
 		working = working || busy(&wc.sources[i])

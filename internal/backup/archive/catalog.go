@@ -179,8 +179,8 @@ func (c *Catalog) headObjectNames() []Name {
 	names := slices.DeleteFunc(slices.Collect(maps.Keys(c.listed)), func(n Name) bool { return n.Kind == part })
 	slices.SortFunc(names, func(a, b Name) int {
 		if a.Kind == Placement && b.Kind == Placement {
-			// Several uploads may store the same partition placement. Sort the newest first, because it uses the
-			// newest encryption key.
+			// The assignment of partitions to nodes may have been uploaded several times. Ignore From so that the
+			// latest copy, which uses the newest encryption key, sorts first.
 			a.From = 0
 			b.From = 0
 		}
@@ -311,8 +311,8 @@ func (c *Catalog) IsHarmless(f *Defect) bool {
 	from := f.name.Through
 	through := h.Covered.Last()
 	if f.name.Kind == LogSegment {
-		// Ignore the part of the log segment that precedes the first restorable time. A cluster's first segments
-		// begin before that time even if nothing is lost.
+		// Even in an intact archive, the log begins before the first restorable time. Only the part of the missing
+		// segment after that time matters.
 		from = max(f.name.From, h.Covered[0].From)
 		through = f.name.Through
 	}

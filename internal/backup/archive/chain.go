@@ -111,14 +111,14 @@ func (c *partitionClass) fullyArchivedTimesOfOwner(
 	return held, logged
 }
 
-// storedDataArchivedSince returns the time from which the archive has all of a node's records that the base backup
-// b may lack. It considers the log segments in ch, and the backups taken during them. If there is no such time, it
-// returns the constant never.
+// storedDataArchivedSince returns the earliest time for which all of one node's records can be restored. It assumes
+// a restore from the base backup b, the node's log segments ch, and the backups that the node took meanwhile. If
+// there is no such time, it returns the constant never.
 func (c *partitionClass) storedDataArchivedSince(ch *logSegmentChain, t *ownershipInterval, b *baseBackup) int64 {
 	since := int64(never)
-	// The base backup has every write with a timestamp up to b.horizon. No record is logged before its own
-	// timestamp. So if the node was already archiving its log as one of these owners at b.horizon, the log has
-	// all of its records that the base backup lacks.
+	// The base backup has every write with a timestamp up to b.horizon, and newer writes were logged after that
+	// time. If the node was already an owner and archiving its log by then, the backup and the log together have
+	// all its records.
 	if ch.timeNodeEnteredEpoch(t.first) < StampMillis(b.horizon) {
 		since = ch.first.From
 	}
@@ -141,9 +141,11 @@ func (c *partitionClass) storedDataArchivedSince(ch *logSegmentChain, t *ownersh
 	return since
 }
 
-// fillLogGapsFromBackups returns from, moved to earlier times if an incremental backup fills the gap between ch and
-// one of the node's previous chains of log segments. earlier holds the results for those chains. Times within the
-// gap still cannot be restored from this node's uploads:
+// fillLogGapsFromBackups accounts for incremental backups that make up for gaps in a node's archived log. ch is the
+// log after a gap, and from says when the archive becomes complete without such backups. earlier holds those times
+// for the previous stretches of the log. The result is from, or earlier times if a backup fills a gap.
+//
+// Times within a gap still cannot be restored from this node's uploads:
 //
 //  1. A's archived log reaches time 20. A logs a write at 25, overwrites it at 28, and crashes.
 //  2. At 40 A uploads an incremental backup that includes its changes since 20 (rule: archive-hold).

@@ -29,8 +29,8 @@ type View struct {
 	exact bool
 	// partial is set if the view tolerates missing or corrupt objects that end after v.Reached.
 	partial bool
-	// usesEarliestBase makes the view start from the base backup that a restore to v.Reached would use, even if
-	// there are newer ones. The view then includes tombstones that the newer backups have purged.
+	// usesEarliestBase makes the view ignore base backups that are newer than the time Reached requires. They may
+	// have purged tombstones that the caller needs to see.
 	usesEarliestBase bool
 }
 
@@ -260,8 +260,10 @@ func (c *Catalog) restorableViewAt(o Origin) (*View, error) {
 }
 
 // ViewsSince returns views that together contain all records written since v's time, including tombstones that
-// later backups have purged. They span the named cluster and the clusters that it was restored from. It fails if
-// one of these restores went back to before v's time.
+// later backups have purged.
+//
+// Each restore creates a new cluster, so the views cover the named cluster and its ancestors back to v's.
+// ViewsSince fails if one of those restores went back to before v's time.
 func (c *Catalog) ViewsSince(v *View, cluster string) (views []*View, err error) {
 	at := int64(never)
 	newest := c.History(cmp.Or(cluster, v.history.Cluster))
@@ -281,8 +283,9 @@ func (c *Catalog) ViewsSince(v *View, cluster string) (views []*View, err error)
 // Defects returns the missing or unusable objects that the view skips.
 func (v *View) Defects() []*Defect { return v.catalog.Defects }
 
-// RecoverFrom returns a new view of the same state after a failed read. It succeeds if the error is a Defect and
-// other objects contain the data. A partial view skips the lost data instead.
+// RecoverFrom handles a read that failed on a missing or corrupt object. It returns a view that reads the same data
+// from other objects, and fails if there are none. When salvaging a damaged archive, it skips the lost data
+// instead.
 func (v *View) RecoverFrom(ctx context.Context, failed error) (*View, error) {
 	defect, ok := errors.AsType[*Defect](failed)
 	if !ok {
@@ -336,7 +339,8 @@ func (v *View) scan(ctx context.Context, lo, hi uint64, wanted TokenFilter, visi
 		err := func() error {
 			defer r.Close()
 			return r.Read(lo, hi, Sink{Record: func(rec *replica.KeyRecord) error {
-				// A retry can resume at the next token, because no read can fail between two keys of one token.
+				// Remember where to resume after an error. Keys that share a token are read together, so resuming
+				// at the next token skips no key.
 				lo = lsm.Token(rec.Key) + 1
 				return visit(rec)
 			}})

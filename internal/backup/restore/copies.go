@@ -61,9 +61,11 @@ func OpenCompleteSet(life *run.Lifecycle, fsys vfs.FS, from []string, before tim
 	return c, nil
 }
 
-// open opens the backups, and fails if checkSources rejects them. Their hints are not stored in key order, so open
-// sorts them by copying them into hintStore, which must be empty. That store is then merged like any other source,
-// so that the backups' tombstone GC horizons apply to hints too, and an old hint cannot resurrect a deleted key.
+// open opens the backups, and fails if checkSources rejects them.
+//
+// A backup may contain hints, which are not stored in key order. open sorts them by copying them into hintStore,
+// which must be empty, and treats that store as one more backup. The tombstone GC horizons then apply to hints too,
+// so an old hint cannot resurrect a deleted key.
 func (c *BackupSet) open(
 	life *run.Lifecycle, fsys vfs.FS, hintStore *store.OfflineStore, from []string, scratchDir, coldDir string,
 	checkSources func([]*store.DirSummary) error,

@@ -103,8 +103,8 @@ func (l *replySizeLimiter) admitRecord(c *store.LocalRecord) replica.ManyAnswer 
 		return replica.ManyAnswer{Status: replica.Overloaded}
 	}
 	if c.MayBeContested() {
-		// A Paxos ballot in progress may undo this record, and a multi-key reply has no flag for that. Superseded
-		// makes the coordinator read the key separately.
+		// A Paxos round in progress may still undo this record, and only a single-key reply can say so. This status
+		// makes the coordinator read the key again on its own.
 		return replica.ManyAnswer{Status: replica.Superseded}
 	}
 	l.totalBytes += len(c.Value)

@@ -34,9 +34,9 @@ func emptiedCollectionKind(s vclock.Sibling) crdt.Kind {
 	return state.Kind()
 }
 
-// appendEmptiedCollections appends to alive the empty sets or maps that are stored in tombstones, so that merging
-// removes the deleted elements. It appends only states of the same kind as the live values, and makes them expire
-// with the last live value.
+// appendEmptiedCollections appends to alive the CRDT states found in set's tombstones. When a set or map becomes
+// empty, its tombstone records which elements were removed. Merging that state keeps a concurrent write from
+// bringing them back. The appended states expire with the last live value.
 func appendEmptiedCollections(alive []vclock.Sibling, set vclock.Set, merged proposedCRDT) []vclock.Sibling {
 	if !slices.ContainsFunc(set.Siblings, IsEmptyCollectionDelete) {
 		return alive

@@ -99,8 +99,8 @@ func (g Gauges) checkColdDir() error {
 	return wording.Errorf("the tables in {Options.ColdDir|--cold-dir} cannot be found; mount its volume again: %w", err)
 }
 
-// spaceNeededForCompaction returns an upper bound on the free space that the engine requires for compacting an eighth of
-// its tables. Without that space, the engine rejects puts.
+// spaceNeededForCompaction returns an upper bound on the disk space that the engine keeps free for compactions. The
+// engine rejects puts rather than use that space.
 func spaceNeededForCompaction(tableBytes int64) int64 { return min(tableBytes/5, 3<<29) }
 
 // spaceNeededForFlush returns an upper bound on the free space that the engine requires for flushing all its memtables.

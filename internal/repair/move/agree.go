@@ -99,8 +99,8 @@ func (m *Mover) proposeUntilAgreed(
 }
 
 // outdatedSoftwareError returns the error for a change that was refused because some member's software may be too
-// old. That includes members that are down and never announced their version, so the error adds advice on missing
-// members. If there are several, the operator must remove them all at once.
+// old. A member that is down may never have announced its version, so the error also advises how to remove all such
+// members at once.
 func (m *Mover) outdatedSoftwareError(ctx context.Context, v *cluster.View, refused error) error {
 	s := m.pollMembers(ctx, v)
 	if advice := cmp.Or(s.adviseForcedRecovery(), s.adviseRemoval()); advice != nil && ctx.Err() == nil {

@@ -50,8 +50,7 @@ func (m *Mover) topologyChangeForNewOptions(v *cluster.View, last Options) topol
 		goal.Zone = o.Zone
 	}
 	if o.Weight != last.Weight && (v.Policy.Owners == 0 || goal.Weight > 0) {
-		// Apply the new weight. The condition excludes standby nodes, whose weight stays 0 until they are promoted
-		// to store data.
+		// Apply the new weight, unless this node is a standby. A standby stores no data, so its weight stays 0.
 		goal.Weight = o.Weight
 	}
 	goal.DataCenter = o.DataCenter

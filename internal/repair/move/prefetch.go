@@ -150,8 +150,8 @@ func (f *pagePrefetcher) next() *page {
 func (f *pagePrefetcher) finishPage(pg *page, storeTime, pause time.Duration) {
 	f.window.NoteReply(pg.took, storeTime+pause, f.mover.store.Throttle.IsCPUSaturated())
 	if pg.took <= f.mover.life.MaxRequest/4 {
-		// Report the success, which may double the page size, only if the reply was fast compared with the normal
-		// timeout. On a slow link, larger pages could use all the bandwidth and starve gossip.
+		// Let the page size grow only after a fast reply. On a slow link, larger pages could use all the bandwidth
+		// and starve gossip.
 		f.allowance.Answered(pg.step, pg.took, f.mover.life.MaxRequest)
 	}
 	pg.free()
@@ -275,8 +275,8 @@ func (d *tokenDensityEstimator) estimatePageEnd(lo, hi, bytes uint64) uint64 {
 	if d.tokens == 0 || bytes < minSplitPageBytes {
 		return hi
 	}
-	// Size each range to fill half a page. A sender uses at most two thirds of a page for SSTable blocks, and
-	// aiming lower leaves room for ranges with more data than expected.
+	// Aim to fill only half a page. The sender may end a page when it is two thirds full, and a range may hold more
+	// data than estimated.
 	target := min(float64(bytes)/2, cmp.Or(d.fullPageBytes, pageBytes)*3/4)
 	pieces := math.Ceil(float64(hi-lo) / max(1, d.tokens*min(1, target/d.bytes)))
 	if pieces < 2 {
