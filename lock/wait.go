@@ -23,8 +23,8 @@ func (c *contender) awaitNextAttempt(ctx context.Context, attemptErr error) erro
 	for ctx.Err() == nil {
 		q := c.queue
 		if c.isInOverflowSegment() || (!q.full && !q.needsWrite()) {
-			// Callers in one process join the queue one at a time. This waiter has its position, so let the next
-			// caller proceed.
+			// A process limits how many of its callers join the queue at once. This waiter has its position, so let
+			// the next caller proceed.
 			c.arrival.leaveGate()
 		}
 		switch {
