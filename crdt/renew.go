@@ -6,9 +6,9 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// Renew gives an already applied mutation m a new ID (newDot), as if m had just been applied. The value stays the
-// same, but merging with a state that has not seen newDot can no longer undo m. The mutation's previous ID must be
-// in oldDots. The result found reports whether any part of s had one of those IDs.
+// Renew gives the already applied mutation m a new ID, newDot, and leaves the value unchanged. A merge removes an
+// item if the other state has seen the item's ID but lacks the item. The new ID protects m from states that have
+// seen only its old ID, which must be in oldDots. found reports whether s contained any of oldDots.
 //
 // A later mutation by the same actor may have absorbed m, by adding to the same counter or adding the same set
 // element. That counter total or set element is then retagged instead.
@@ -75,9 +75,8 @@ func (r *dotReplacer) replaceDots(s store, target Field, d vclock.Dot) store {
 	return s
 }
 
-// replaceItemDot finds the item whose dot is in r.old and replaces it with withNewDot(item). A later mutation by
-// the same actor may have overwritten that item. If orLater is set, the later mutation's item is then replaced
-// instead.
+// replaceItemDot applies withNewDot to the item that has one of the old mutation IDs (dots) in r.old. If there is
+// no such item and orLater is set, it uses a later item by the same actor, which may have overwritten the old item.
 func replaceItemDot[T dottedItem[T]](r *dotReplacer, items []T, orLater bool, withNewDot func(T) T) []T {
 	i := slices.IndexFunc(items, func(it T) bool {
 		_, isOld := slices.BinarySearchFunc(r.old, it.itemDot(), vclock.Dot.Compare)

@@ -12,8 +12,8 @@ import (
 	"example.com/kvstore/internal/check"
 )
 
-// Counter, Set and Map are like the methods of the node's DB, but record their mutations in the history. Check
-// verifies the final states, except for removed fields and for keys that were deleted, overwritten or expired.
+// Counter, Set and Map are like the methods of [kvstore.DB], but record each mutation so that [Cluster.Check] can
+// verify the final values. That check skips removed fields, and keys that were deleted, overwritten or expired.
 func (n *Node) Counter(key string) kvstore.Counter { return n.mergeable().Counter(key) }
 func (n *Node) Set(key string) kvstore.Set         { return n.mergeable().Set(key) }
 func (n *Node) Map(key string) kvstore.Map         { return n.mergeable().Map(key) }

@@ -15,10 +15,11 @@ const (
 	// segmentSize is the number of waiters in each segment of the overflow queue. It must be the same in all
 	// versions.
 	segmentSize = 64
-	// maxSegments limits how many earlier segments a waiter searches for other waiters. It may overtake waiters
-	// that are further ahead.
+	// maxSegments limits how many segments of a lock's queue a waiter searches for its predecessor. If the
+	// predecessor is further ahead than that, it may be overtaken.
 	maxSegments = 256
-	// frontIndex is the segment index that denotes the front queue, which comes before segment 0.
+	// A lock's first waiters join its front queue, and the rest overflow into segments numbered from 0. frontIndex
+	// stands for the front queue in that numbering.
 	frontIndex = -1
 	// counterTTL is the TTL of the counter that numbers the waiters. It removes a counter whose waiters have all
 	// died.
@@ -65,15 +66,16 @@ func (o *overflowQueue) takeSequenceNumber(ctx context.Context) (*queue, kvstore
 		return nil, counter, err
 	}
 	o.sequenceNumber = next - 1
-	// Tickets repeat only if the counter is reset, so a prefix of the contender's ID is enough to make the entry
-	// unique.
+	// The sequence number alone is unique unless the shared counter is reset. A short prefix of the waiter's ID is
+	// enough to cover that case.
 	self := queueEntry{ticket: uint64(next), contender: o.lock.contenderID()[:8]}
 	segment := &queue{lock: o.lock, name: o.queueName(o.segmentIndex()), self: self, ttl: maxQueueTTL}
 	segment.waitersAhead = int(o.sequenceNumber % segmentSize) // This is an estimate until the waiter has read the segment.
 	return segment, counter, nil
 }
 
-// renewCounterIfDue keeps the counter from expiring during a long wait in which nobody else arrives.
+// renewCounterIfDue extends the TTL of the counter that numbers a lock's waiters. Each new waiter extends it too,
+// but none may arrive during a long wait.
 func (o *overflowQueue) renewCounterIfDue(ctx context.Context) {
 	if run.Since(o.counterRenewedAt) < counterTTL/3 {
 		return
@@ -125,11 +127,12 @@ func (o *overflowQueue) deleteCounterIfIdle(ctx context.Context, counter kvstore
 	return !newer.Found()
 }
 
-// findLastQueue returns the existing queue with the highest index in [low, high]. The item is not Found if there is
-// none.
+// findLastQueue returns the index and contents of the last existing segment in [low, high]. A lock's waiting line
+// is split into numbered segments, each stored under its own key. If none exists, the item's Found method returns
+// false.
 func (o *overflowQueue) findLastQueue(ctx context.Context, low, high int64) (int64, kvstore.Item, error) {
 	low = max(low, high-maxSegments)
-	// The first key usually exists, so the batches start small.
+	// Search backwards in growing batches. The segment at index high usually exists, so one read is often enough.
 	for batch := int64(1); high >= low; batch *= 16 {
 		var names []string
 		for index := high; index >= low && index > high-batch; index-- {

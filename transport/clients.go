@@ -50,8 +50,9 @@ type Clients struct {
 // A Keeper supplies client credentials that can change while an endpoint is open. It must be safe for concurrent
 // use.
 type Keeper interface {
-	// Tokens returns the tokens that grant RoleGrantee. If the result is not nil, the endpoint counts as accepting
-	// clients, and a bad token gets ErrBadToken instead of ErrNoClients.
+	// Tokens returns additional tokens with which clients may authenticate, in the role RoleGrantee. A non-nil
+	// result, even an empty one, enables client access: a wrong token then fails with ErrBadToken instead of
+	// ErrNoClients.
 	Tokens() []string
 	// Admit decides whether to accept an authenticated client. It returns nil to refuse the client. Any other
 	// result is stored in the connection's Identity.Pass.

@@ -84,9 +84,9 @@ func (p *Peer) Call(op uint8, deadline time.Time, head, body []byte, c Completio
 	}
 	var distance time.Duration
 	if _, stream := l.c.(*streamConn); stream {
-		// A longer round trip raises the limit on pending calls, but only over byte streams. The additional calls
-		// get IDs out of sequence, which would break the duplicate detection (dedupWindow) that other transports
-		// need.
+		// A distant peer needs more calls in flight, so the limit on pending calls grows with the round-trip time.
+		// The extra calls get IDs out of sequence. That is safe only on byte streams, because other transports rely
+		// on the sequence to detect duplicates (see dedupWindow).
 		distance = max(p.RoundTrip(), time.Duration(p.m.maxRoundTrip.Load()))
 	}
 	id, ok := p.calls.addCall(c, tag, int64(deadline.Sub(p.m.start)), distance)
@@ -209,8 +209,8 @@ func (p *Peer) sweepExpiredCalls(t time.Time) (callsRemain bool) {
 	l := p.link.Load()
 	left := l != nil && l.peerLeaving.Load()
 	expired, callsRemain := p.calls.failExpiredCalls(int64(t.Sub(p.m.start)), ErrDeadline)
-	// Leave pings out of the count of expired calls. Otherwise a ping's timeout could close a silent connection
-	// whose real calls still have time left.
+	// Expired calls can get a silent connection closed as unresponsive. Do not count pings, which may time out
+	// while the real calls still have time left.
 	expired -= int(p.trips.expiredPings.Swap(0))
 	p.m.count.expired.Add(uint64(expired))
 	if l != nil {
@@ -401,7 +401,8 @@ type bulkConn struct {
 	}
 }
 
-// getOrDial returns the bulk handle for main, and dials it if necessary. It returns nil after closePermanently.
+// getOrDial returns the peer's second connection, which carries large messages, and dials it if necessary. It
+// returns nil after closePermanently.
 func (b *bulkConn) getOrDial(main *Peer) *Peer {
 	b.mu.Lock()
 	defer b.mu.Unlock()

@@ -35,8 +35,8 @@ type roundTripStats struct {
 // RoundTrip returns the shortest recent round-trip time to the peer, or 0 if none has been measured.
 func (p *Peer) RoundTrip() time.Duration { return time.Duration(p.trips.shortest.Load()) }
 
-// UsualRoundTrip returns the median of the recent round-trip times, or 0 until there are enough samples. If another
-// peer's RoundTrip is well above this value, the difference is due to distance and not jitter.
+// UsualRoundTrip returns the median of the recent round-trip times, or 0 until there are enough samples. Unlike
+// RoundTrip, which is their minimum, it includes the usual jitter.
 func (p *Peer) UsualRoundTrip() time.Duration { return time.Duration(p.trips.median.Load()) }
 
 // NoteAnswer records the round-trip time of a call that was sent at the given time and has just been answered. Use

@@ -109,8 +109,9 @@ func (c *Clock) Adopt(trustedStamp uint64) {
 // start from it after a restart, so that the clock never runs backwards. A few seconds above Now is a good value.
 func (c *Clock) SetCeiling(maxStamp uint64) { c.ceiling.Store(maxStamp) }
 
-// Now returns the current timestamp, for use in messages. It is not unique and may exceed the upper bound. The
-// clock does not record it, so a wall clock that jumps ahead and is corrected has no lasting effect.
+// Now returns the current timestamp, for use in messages. Unlike the result of Next, it is not unique and is not
+// limited by SetCeiling. Now does not advance the clock, so a brief forward jump of the wall clock has no lasting
+// effect.
 func (c *Clock) Now() uint64 { return max(NewStamp(c.now()), c.last.Load()) }
 
 // Last returns the highest timestamp issued or observed.

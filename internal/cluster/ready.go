@@ -31,9 +31,9 @@ func (c *Cluster) Ready() bool { return c.ready.Load() }
 // this node.
 func (c *Cluster) IsDirectoryTrusted() bool { return c.trusted.Load() }
 
-// IsStrandedWithoutMajority reports whether this member has reached no majority since it started, and the failure
-// detection timeout has passed. It then serves reads at level One, which may be stale anyway, so that the surviving
-// data can be exported (rule: stranded).
+// IsStrandedWithoutMajority reports whether this member has tried in vain to reach a majority since it started, for
+// longer than it takes to declare a node dead. Such a node serves reads at level One, which may be stale anyway, so
+// that its data can be exported (rule: stranded).
 func (c *Cluster) IsStrandedWithoutMajority() bool {
 	return !c.Ready() && !c.isLoadingRestoredData() &&
 		run.Since(c.startedAt) > c.cfg.deadAfter() &&
@@ -46,8 +46,9 @@ func (c *Cluster) isDeparting() bool {
 	return v != nil && v.Self >= 0 && v.Departing(int(v.Self))
 }
 
-// isCurrentMember reports whether this node is a member, and no peer reports a newer epoch or another process under
-// this node's name (rules: current-epoch, one-holder).
+// isCurrentMember reports whether this node is a member according to the newest epoch that any peer reports. It
+// returns false if that epoch is not installed yet, or if another process uses this node's ID (rules:
+// current-epoch, one-holder).
 func (m *membership) isCurrentMember() bool {
 	v := m.cluster.View()
 	return v != nil && v.Self >= 0 && m.cluster.clocks.newestEpoch() <= v.Number && m.recentDuplicateNodeError() == nil
@@ -61,8 +62,8 @@ func (c *Cluster) ServingView() (*View, error) {
 	return nil, c.NotReadyError()
 }
 
-// ViewForRunningCall is like ServingView, for a call that is already in progress. A departing node accepts no new calls,
-// but it is not removed until it has finished its current calls, which may already have written data.
+// ViewForRunningCall is like ServingView, but also succeeds while this node is leaving the cluster. Calls in
+// progress may already have written data, so they are allowed to finish before the node is removed.
 func (c *Cluster) ViewForRunningCall() (*View, error) {
 	if c.isDeparting() && c.IsDirectoryTrusted() && c.members.fatal.Load() == nil {
 		return c.View(), nil
@@ -132,9 +133,9 @@ func (m *membership) updateReadiness() {
 	}
 	majority := replica.Majority(v.Voters())
 	if m.cluster.clocks.countRespondingVoters() < majority || m.cluster.clocks.readingsAwaitingStaleDirCheck() != nil || !m.isCurrentMember() {
-		// The order of these conditions matters. If the voters' replies were counted last, one that had just
-		// arrived could complete the majority before it was checked for signs of a stale data directory or a newer
-		// epoch.
+		// Replies arrive concurrently, so the condition counts them first and validates them afterwards. In the
+		// opposite order, a reply could complete the majority without being checked for a stale data directory or a
+		// newer epoch.
 		return
 	}
 	if !m.cluster.IsDirectoryTrusted() {
@@ -148,8 +149,8 @@ func (m *membership) updateReadiness() {
 		}
 	}
 	serving, starting := m.cluster.clocks.respondingVoters()
-	// Wait briefly for the voters that are still starting. There are more voters than replicas per key, so some
-	// keys may lack a quorum even though a majority of the voters is up.
+	// If the cluster has more voting members than a key has replicas, a majority of the members can be up while
+	// some keys lack a quorum. So wait briefly for the members that are still starting.
 	if len(starting) > 0 && m.shouldWaitForStartingVoters() && m.cluster.store.Self.Starts > 1 && v.Voters() > v.Ring.N() {
 		return
 	}
@@ -157,8 +158,8 @@ func (m *membership) updateReadiness() {
 		// The other initial members are still loading restored data.
 		return
 	}
-	// Wait for the clock to pass the previous run's timestamps. Even a sole voter waits if a node is joining,
-	// because that node would adopt the skew.
+	// After a restart, this node's timestamps may be ahead of the wall clock. Any other member, even one that is
+	// only joining, would adopt them, so wait until the wall clock has caught up.
 	if len(v.Nodes) > 1 && m.cluster.store.Clock.StartupDelay() > 0 {
 		return
 	}
@@ -282,8 +283,8 @@ func (m *membership) notMemberError() error {
 				"else choose another {Options.NodeID|--node-id} and a new directory", *p)
 		}
 		if errors.Is(*p, topology.ErrTooManyLost) {
-			// Too many members have lost their data at once. Waiting may not help, because the nodes that replace
-			// them may need the data that this node has lost.
+			// This node has lost its data and cannot rejoin, because too many other members have lost theirs too.
+			// Waiting may not help, since their recovery may depend on this node's lost data.
 			return wording.Errorf("%w; if not, waiting helps only while another replacement still gets data: "+
 				"{Status|'kvctl status'} at a member tells "+
 				"whether it takes {DB.ForceRecoverWithDataLoss|'kvctl recover'}, and of which nodes", *p)
@@ -361,9 +362,9 @@ const (
 	rejectionReportedFor = 10 * time.Second
 )
 
-// A rejectionLog records and logs inbound connections that were rejected for a TLS or cluster key mismatch, because
-// the dialing node may never learn the cause. Mentioning them in NotReadyError is not enough: the first node of a
-// cluster is ready at once, and never returns that error.
+// A rejectionLog logs inbound connections that were rejected for a TLS or cluster key mismatch. The dialing node
+// may never learn the cause, so the accepting node must report it, even if that node is healthy and its own calls
+// succeed.
 type rejectionLog struct {
 	log *slog.Logger
 

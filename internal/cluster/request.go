@@ -27,8 +27,8 @@ type Request struct {
 	// TakesSkeletons is set if the sender accepts read digests that hash only version metadata (see
 	// replica.Record.AsSkeletonDigest).
 	TakesSkeletons bool
-	// TakesWatermarks is set if the sender accepts replies prefixed with the latest TTL deadline known to have
-	// passed (see watermark.go).
+	// TakesWatermarks is set if the reply may include this node's expiry watermark: the time up to which values
+	// count as expired, whatever a node's clock says (see watermark.go).
 	TakesWatermarks bool
 
 	sender   string // the sender's node ID

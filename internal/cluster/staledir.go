@@ -75,9 +75,9 @@ func (c *clockMonitor) readingsAwaitingStaleDirCheck() (byNodeID map[string]cloc
 	return byNodeID
 }
 
-// detectStaleDirectory marks the local data directory as stale if the tombstone GC horizons reported by a
-// peer prove it to be an old copy. A report from a newer epoch waits until that epoch is installed, because this
-// node may no longer own the partitions.
+// detectStaleDirectory marks the local data directory as stale if a peer's tombstone GC horizons prove it to be an
+// old copy. The proof holds only for partitions that this node still owns, so the check is postponed while the peer
+// knows a newer membership epoch.
 func (c *clockMonitor) detectStaleDirectory() {
 	for id, r := range c.readingsAwaitingStaleDirCheck() {
 		v := c.cluster.View()

@@ -32,8 +32,8 @@ const leaseRoundTrips = 3
 // A ballot is one Paxos attempt, a prepare and an accept, at the owners of one epoch.
 type ballot struct {
 	paxos.Prepare
-	// asksAll sends the prepare to all owners instead of only a majority. It is set when competing ballots are
-	// likely, because they would be blocked for as long as this prepare waits for an unresponsive owner.
+	// asksAll sends the prepare to all owners instead of only a majority, so that one slow owner cannot delay it.
+	// It is set when the key is likely to be contended, because competing ballots queue behind this one.
 	asksAll bool
 	// waitsForAll requires a promise from every live owner.
 	waitsForAll bool
@@ -88,21 +88,21 @@ func (c *Coordinator) prepare(ctx context.Context, b *ballot, f *Failure, deadli
 	case out.allDamaged:
 		err = errs.DataLoss
 	case err == nil && out.promised == 0 && c.store.Ballots.MustWaitForClock(b.Token, b.Ballot):
-		// Retry without an error. An owner that crashed has forgotten its Paxos promises, so to be safe it refuses
-		// all ballots up to a timestamp slightly in the future. If all nodes have crashed, ballots keep failing
-		// until the clock passes that timestamp.
+		// Leave err nil, so that the caller retries. An owner forgets its Paxos promises in a crash, so it then
+		// refuses all ballots up to a timestamp slightly in the future. A retry can succeed once the clock has
+		// passed that timestamp.
 	case err == nil && out.promised == 0 && !out.ownerReconnected:
 		err = c.awaitNewerEpochOrFail(ctx, b, f, deadline, out.epoch, out.Verdict)
 	}
 	return paxos.PrepareResult{}, c.finalOrRetryableError(ctx, f, deadline, err)
 }
 
-// mergeMinorityWrites reads all live owners and merges their records into found, the result of a Paxos prepare. The
-// prepare heard only a majority, so it can miss a newer write that a minority holds. Re-proposing found would then
+// mergeMinorityWrites reads all live owners and merges their records into the result of a Paxos prepare. A prepare
+// hears only a majority, so it can miss a newer write that a minority holds. Proposing the older record again would
 // overwrite that write (rule: low-seal).
 //
-// Only writes with a timestamp between found's and the ballot's are at risk, so the read is skipped if that gap is
-// small.
+// Only writes made between the older record and the ballot are at risk, so the read is skipped if those two are
+// close in time.
 func (c *Coordinator) mergeMinorityWrites(ctx context.Context, b *ballot, found *paxos.PrepareResult, deadline time.Time) {
 	gap := vclock.StampTime(b.Ballot).Sub(vclock.StampTime(max(found.Max().Stamp, found.Horizon)))
 	live := slices.DeleteFunc(slices.Clone(b.targets), func(t cluster.Target) bool { return t.Down })
@@ -156,8 +156,8 @@ func (c *Coordinator) awaitNewerEpochOrFail(
 	}
 	for _, r := range f.Replicas {
 		if r.Err == errs.Stale || r.Err == errs.Behind {
-			// The owner is changing its epoch, or no longer accepts timestamps as old as the Paxos ballot. A retry
-			// can succeed.
+			// These refusals are temporary: the owner is switching to a new membership epoch, or needs a ballot
+			// with a newer timestamp. Let the caller retry.
 			return nil
 		}
 	}
@@ -218,8 +218,8 @@ func (c *Coordinator) accept(ctx context.Context, b *ballot, set vclock.Set, f *
 	return cmp.Or(c.awaitNewerEpochOrFail(ctx, b, f, deadline, out.epoch, out.Verdict), errPreempted)
 }
 
-// replicateBeyondMajority copies a chosen record to more owners, if f's level needs more than the Paxos ballot's
-// majority.
+// replicateBeyondMajority copies the result of a Paxos write to more owners. Paxos guarantees only a majority,
+// which may not satisfy the call's consistency level, f.Level.
 func (c *Coordinator) replicateBeyondMajority(ctx context.Context, f *Failure, set vclock.Set, deadline time.Time) error {
 	if f.Level == Quorum || f.Level == Strong || len(set.Siblings) == 0 {
 		return nil
@@ -227,7 +227,8 @@ func (c *Coordinator) replicateBeyondMajority(ctx context.Context, f *Failure, s
 	return c.replicateChosen(ctx, f, set, deadline)
 }
 
-// replicateChosen copies a chosen record to the owners and waits until f's level is met.
+// replicateChosen sends a record that Paxos has chosen to the key's owners, and waits until the consistency level
+// f.Level is met.
 func (c *Coordinator) replicateChosen(ctx context.Context, f *Failure, set vclock.Set, deadline time.Time) error {
 	call := c.writes.Get()
 	if call == nil {

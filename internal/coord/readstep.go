@@ -85,9 +85,9 @@ func (f readSummary) nextStep() readStep {
 	return f.chooseRereadOrPaxos()
 }
 
-// chooseRereadOrPaxos decides whether to read again or to run Paxos when the record is not known to be chosen. If
-// the owners hold the same record but report an unfinished ballot, a Strong read runs Paxos at once. That ballot's
-// accept is already overdue, so more waiting is unlikely to help.
+// chooseRereadOrPaxos picks the next step of a read whose result a Paxos ballot could still undo. Ballots usually
+// finish quickly, so the read retries a few times before it runs Paxos itself. A Strong read retries only while the
+// owners' records differ. If they agree, the ballot has probably stalled, and waiting would not help.
 func (f readSummary) chooseRereadOrPaxos() readStep {
 	differ := f.levelMet && !f.agreed
 	if f.polls < maxReadPolls && (differ || !f.strong) {

@@ -46,8 +46,9 @@ type Acceptor struct {
 		// maxForgotten is the highest ballot among the range's per-key promises that ForgetPromises has dropped.
 		maxForgotten atomic.Uint64
 	}
-	// parentWrites remembers the last-writer-wins writes that a Paxos write has read and replaced. repairedWrites
-	// remembers the writes that arrived by repair.
+	// parentWrites and repairedWrites help to decide whether a rejected write has been visible nonetheless.
+	// parentWrites holds the last-writer-wins writes that a Paxos write has read and replaced. repairedWrites holds
+	// the writes that arrived by repair.
 	parentWrites, repairedWrites writeHistory
 	votes                        recentVotes
 	shards                       [1 << shardBits]struct {
@@ -73,9 +74,9 @@ type promiseEntry struct {
 	// ballot, the promise reverts to prevBallot.
 	ballot, prevBallot uint64
 	prepareID          uint64
-	// sentFingerprint identifies the record that this owner sent with its latest promise. If sameSentToAll is set,
-	// every proposer with an unfinished ballot has received that record or will receive a newer one. Otherwise
-	// sentFingerprint must not be used.
+	// An owner sends the key's record with each promise. sentFingerprint identifies the record that was sent last.
+	// It is valid only if sameSentToAll is set, which means that every unfinished ballot has seen that record or
+	// will see a newer one.
 	sentFingerprint vclock.Dot
 	sameSentToAll   bool
 	// sentAsExpired is set if every proposer that was sent the key's record knows that its TTL has passed, so none
@@ -99,8 +100,8 @@ type Prepare struct {
 	// Lease is how long the owner should hold back competing prepares and writes of the key, so that this proposer
 	// can finish its accept phase.
 	Lease time.Duration
-	// FindsExpired is set if the proposer is certain to treat the key's value as expired, even if its own clock is
-	// behind. The owner sets this field before calling NoteRecordSentToProposer.
+	// FindsExpired is set if the owner's reply tells the proposer that the key's value has expired, which overrides
+	// the proposer's own clock. The owner sets it before calling NoteRecordSentToProposer.
 	FindsExpired bool
 	// Decided is called once, with no lock held, when the prepare is granted or refused. It must not block. After
 	// OK, the owner must read the key and call NoteRecordSentToProposer. With Superseded, higher is the conflicting promise.
@@ -184,8 +185,8 @@ func (a *Acceptor) addEntryLocked(first *promiseEntry, token uint64, key string)
 	return e
 }
 
-// promiseLocked grants or refuses a prepare. It also refuses a ballot equal to the promise, so that each ballot
-// belongs to one proposer and names one record.
+// promiseLocked grants a prepare only if its ballot is strictly higher than the key's current promise. Two
+// proposers can pick the same ballot, and granting both would let them write different values under it.
 func (a *Acceptor) promiseLocked(now time.Time, e *promiseEntry, p *Prepare) prepareDecision {
 	promise := max(e.ballot, a.ranges[rangeIndex(p.Token)].promise.Load())
 	if p.Ballot < promise || (p.Ballot == promise && defences.StrictBallots) {
@@ -277,12 +278,12 @@ func answerFingerprint(r *replica.Record, horizon uint64) vclock.Dot {
 	return r.Dot
 }
 
-// isRangePromiseObsolete reports whether the record r is safe from all ballots up to rangePromise, the ballot that
-// counts as promised for a whole token range in place of forgotten per-key promises.
+// isRangePromiseObsolete is like isPromiseObsolete, for a ballot that counts as promised for every key in a token
+// range. Such a promise replaces the per-key promises after a recovery or partition move.
 //
-// Unlike isPromiseObsolete, it also accepts a newer causal record that has never been through Paxos. Otherwise
-// every causal write after a recovery or partition move would need Paxos. This exception does not apply to a record
-// with a tombstone, because a forgotten ballot could re-propose the deleted value.
+// It must not force all causal writes in the range through Paxos. So a newer causal record that Paxos has never
+// touched also makes the promise obsolete. A record with a tombstone does not, because a forgotten ballot could
+// bring the deleted value back.
 func isRangePromiseObsolete(rangePromise uint64, r *replica.Record, horizon uint64) bool {
 	if !r.Causal || r.Dot.Stamp <= rangePromise || rangePromise <= horizon {
 		return isPromiseObsolete(rangePromise, r, horizon)
@@ -345,11 +346,11 @@ func (a *Acceptor) RaiseRangePromise(lo, hi, stamp uint64) {
 	}
 }
 
-// NoteLostPromisesUpTo records that this owner may have promised ballots up to stamp and no longer remembers them,
-// for example after a restart.
+// NoteLostPromisesUpTo records that this owner may have promised ballots up to stamp and forgotten them, for
+// example in a restart.
 //
-// This distinguishes them from promises adopted from other owners. An adopted promise is less likely to invalidate
-// a read, because this owner first copied the other owners' data, including what those ballots wrote.
+// An owner also inherits promises when it copies a partition from other owners. Those are not recorded here. They
+// endanger fewer reads, because the copied data includes what their ballots wrote.
 func (a *Acceptor) NoteLostPromisesUpTo(stamp uint64) { storeMax(&a.maxLostPromise, stamp) }
 
 // MaxLostPromise returns an upper bound on the ballots that this owner promised and no longer remembers.
@@ -372,9 +373,8 @@ func (a *Acceptor) ForgottenBallotMayUndo(token uint64, r *replica.Record, horiz
 	case HasProposedValue(r):
 		return !isRangePromiseObsolete(rangePromise, r, horizon)
 	case !r.Causal && RetryClassOf(r.Dot) == LowLevel:
-		// r was written at a consistency level below a majority, which guarantees no order relative to Paxos
-		// writes. Returning true would make the reader re-propose r through Paxos. That would gain nothing, and
-		// could overwrite other writes at such levels.
+		// r was written at a consistency level below a majority, so a Paxos ballot is allowed to undo it. Reporting
+		// that risk would make the reader rewrite r through Paxos, which could overwrite other such writes.
 		return false
 	}
 	return !isRangePromiseObsolete(min(rangePromise, a.MaxLostPromise()), r, horizon)
@@ -481,9 +481,9 @@ func (a *Acceptor) DoubtsAboutRecord(sweepCount, token uint64, key []byte, r *re
 		first, mu := a.lockShard(token)
 		if e := first.find(string(key)); e != nil && !isPromiseObsolete(e.ballot, r, horizon) {
 			d.Contested = !e.allProposersHaveSeen(r, horizon)
-			// A running lease shows that the current proposer has not been given up on, but says nothing about the
-			// previous proposer. If the previous ballot is unfinished too, treat the lease as expired: the current
-			// ballot could be withdrawn and leave only that abandoned ballot.
+			// A ballot with a running lease is expected to finish. But its proposer may withdraw it, which
+			// reinstates the previous ballot. So rely on the lease only if the previous ballot can no longer change
+			// the key.
 			held := now().Before(e.leasedUntil) && isPromiseObsolete(e.prevBallot, r, horizon)
 			d.LeaseExpired = !d.Contested && !held && defences.Lapsed
 		}
@@ -600,9 +600,9 @@ func (p Promise) IsObsolete(r *replica.Record, horizon uint64) bool {
 // ForgetPromises drops the given per-key promises, except those that have changed in the meantime. Each promise
 // must be obsolete, or be covered by the promise for its whole token range.
 //
-// After finding a promise obsolete, the caller must wait until Vote has checked all writes that were already
-// stored. Otherwise one of them could be acknowledged although the dropped promise forbids it. Older writes that
-// arrive later need no promise to reject them, because the stored record is newer.
+// A write is stored first, and checked against the promises by Vote afterwards. After finding a promise obsolete,
+// the caller must therefore wait for the pending votes, or a write that the promise forbids could be acknowledged.
+// Forbidden writes that arrive later are rejected anyway, because the stored record is newer.
 func (a *Acceptor) ForgetPromises(now time.Time, promises []Promise) {
 	a.sweepCount.Add(1)
 	for _, p := range promises {
@@ -613,8 +613,8 @@ func (a *Acceptor) ForgetPromises(now time.Time, promises []Promise) {
 			a.endLeaseLocked(now, e)
 			a.removeEntryLocked(first, p.Token, e)
 			if invariants.Enabled && a.RangePromise(p.Token) < p.Ballot {
-				// No promise for the whole token range replaces this promise, so it was dropped as obsolete. The
-				// assertions must stop enforcing it too.
+				// The invariant checks keep their own copy of each promise. This promise has ended, rather than
+				// been merged into its token range's promise, so drop the copy too.
 				a.dropAuditedPromisesLocked(p.Token, func(promise auditedPromise, _ uint64) bool { return promise.key == p.Key })
 			}
 		}

@@ -20,11 +20,12 @@ func (a *Acceptor) BallotMayRenewExpired(sweepCount, token uint64, key []byte, r
 	if isOpen && !foundExpired {
 		return true
 	}
-	// Load the promise for the whole token range last. Another goroutine may be moving a per-key promise into it,
-	// and the opposite order could miss both. If r was not written through Paxos, count only the promises that this
-	// owner made itself, not those adopted from other owners.
+	// Another goroutine may be merging the key's promise into the promise for its whole token range. Read the
+	// range's promise second, because the opposite order could miss it in both places.
 	rangePromise := a.RangePromise(token)
 	if !HasProposedValue(r) {
+		// Promises inherited from other owners matter only for records written through Paxos. Count just the
+		// promises that this owner itself made and forgot.
 		rangePromise = min(rangePromise, a.MaxLostPromise())
 	}
 	return !isRangePromiseObsolete(rangePromise, r, horizon) || sweepCount != a.sweepCount.Load()

@@ -122,9 +122,9 @@ func (r *Repair) prepareRecovery(v *cluster.View) (err error) {
 		r.Counts.Damages.Add(1)
 		r.events.Damaged(DataLossEvent{Partitions: loss.Partitions})
 	}
-	// compensate runs if the node has also lost its own metadata, and assumes the worst about what that contained.
-	// The node may have promised to reject sloppy-quorum hints up to some timestamp, so it renews that promise. It
-	// may have had repairs pending, so it schedules a repair of every partition that it owns.
+	// compensate runs if the node has lost its metadata too. The metadata said which sloppy-quorum hints to reject
+	// and which partitions to repair. To be safe, reject all such hints up to the given timestamp, and repair every
+	// owned partition.
 	compensate := func(closed uint64) error {
 		if _, err := r.hints.RaiseClosedTimestamp(closed, r.requestDeadline()); err != nil {
 			return err
@@ -137,8 +137,9 @@ func (r *Repair) prepareRecovery(v *cluster.View) (err error) {
 	return damage.ClearLossesOfUnownedPartitions()
 }
 
-// recoverReplicaSet recovers partitions that have the same owners. It starts with those whose tombstone GC horizon
-// survived the loss, because only their recent records need comparing. The rest need a full comparison.
+// recoverReplicaSet recovers partitions that have the same owners. If this node still has a partition's tombstone
+// GC horizon, only the records newer than the horizon need comparing. Those partitions are quick to recover, so
+// they go first.
 func (r *Repair) recoverReplicaSet(v *cluster.View, g cluster.Group, loss store.DataLoss) error {
 	recoverWhere := func(horizonKept bool) error {
 		part := g
@@ -234,8 +235,9 @@ type recoverySources struct {
 	onlyUnsynced ring.Set
 }
 
-// prepareRecoverySources asks the other owners of g's partitions to reject new writes with timestamps up to
-// loss.UpTo, the newest that this node may have lost. Their replies show which of them have intact data.
+// prepareRecoverySources finds out which other owners of g's partitions have intact data. It also makes them reject
+// writes with timestamps up to loss.UpTo. This node may have acknowledged such a write and lost it, and would not
+// get it back if it reached the others only after the recovery.
 func (r *Repair) prepareRecoverySources(v *cluster.View, g cluster.Group, loss store.DataLoss) (h recoverySources) {
 	m := replica.RoundStep{Step: replica.RoundHeal, Epoch: v.Number, Owners: g.Owners, Horizon: loss.UpTo, Partitions: g.Partitions}
 	h.onlyUnsynced = g.Partitions.Without(r.store.Damage.PartitionsMissingSyncedData())

@@ -62,9 +62,8 @@ type SystemKeys struct {
 	// deferred holds the updates that could not be written at startup because the volume was full, or nil. The next
 	// Set writes them.
 	//
-	// They reach the disk before any write that this node coordinates, because the clock calls Set before it issues
-	// its first timestamp. Store.CheckAcceptsWrites decides whether writes from other nodes must be rejected
-	// meanwhile.
+	// A node calls Set to save its clock's upper bound before it coordinates its first write, so that write cannot
+	// overtake these updates. For writes from other nodes, see Store.CheckAcceptsWrites.
 	deferred atomic.Pointer[[]SystemKeyUpdate]
 	// flushing is held while Set writes the updates that were deferred on a full disk. Without it, a concurrent Set
 	// could write them a second time, over newer values.
@@ -203,8 +202,8 @@ func (k *SystemKeys) write(kind lsm.Kind, updates []SystemKeyUpdate) error {
 	return nil
 }
 
-// rewriteAll writes every system key to disk again. It keeps their versions, so that a concurrent Set takes
-// precedence.
+// rewriteAll writes every system key to disk again. The records keep their old versions, so they cannot overwrite
+// the newer values of a concurrent Set.
 func (k *SystemKeys) rewriteAll() error {
 	for batch := range slices.Chunk(k.sortedRecords(), 256) {
 		if err := k.tree.ApplySync(batch); err != nil {

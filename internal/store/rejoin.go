@@ -81,8 +81,8 @@ func (s *Store) epochToRejoin() *topology.Epoch {
 	if s.cfg.Abandoned || rejoinsAfterDismissal {
 		return last
 	}
-	// If this node bootstrapped its own cluster by mistake, return to the cluster that lists it as a member. That
-	// is safe only while the accidental cluster has no data and no other members.
+	// A member that restarts with an empty directory may bootstrap a new cluster by mistake. Return to the original
+	// cluster, but only while the new one has no data and no other members.
 	c, ok := s.LoadMembershipConflict()
 	claimed := ok && c.ID == s.Self.ID
 	if claimed && last.Number == 1 && s.HasNoUserData() {
@@ -173,8 +173,8 @@ func (s *Store) moveEngineFilesTo(oldDataDir string) error {
 	err = fsys.Rename(data, DataDir(oldDataDir))
 	_ = lock.Close()
 	if err != nil {
-		// Retry without the lock, because Windows cannot rename a directory that contains an open file. Another
-		// process's lock still makes the rename fail.
+		// Windows cannot rename a directory that contains an open file, so retry now that the lock file is closed.
+		// If another process has locked the directory meanwhile, the rename fails for the same reason.
 		err = fsys.Rename(data, DataDir(oldDataDir))
 	}
 	return cmp.Or(err, fsys.SyncDir(oldDataDir), fsys.SyncDir(s.cfg.Dir))

@@ -74,8 +74,8 @@ func (wc *watchCache) addEntryLocked(key string, fromScan bool) *entry {
 	return e
 }
 
-// markDirtyLocked marks e as dirty and schedules a read, unless the cached state already includes the writes in
-// history. A nil history forces the read. The since argument is a lower bound on when the writes were stored.
+// markDirtyLocked marks the cached key e as outdated and schedules a read, unless the cache already has all writes
+// in history. A nil history forces the read. The writes were stored no earlier than the time since.
 func (wc *watchCache) markDirtyLocked(e *entry, history *vclock.History, since, now instant) {
 	e.reportedAt = now
 	if history != nil && e.history().Covers(*history) {

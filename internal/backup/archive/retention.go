@@ -22,13 +22,15 @@ func (c *Catalog) findObsolete(keepFrom, spacing int64) (names []Name, replaceme
 	// source cluster to the earliest time that must stay restorable for this purpose.
 	inherited := map[*History]int64{}
 	for i, h := range slices.Backward(c.Histories) {
-		// Iterating backwards visits a restored cluster before its parent.
+		// A restored cluster may need uploads of the cluster that it was restored from. The loop runs backwards so
+		// that this need is already recorded in inherited.
 		from := min(keepFrom, cmp.Or(inherited[h], never))
 		if i == len(c.Histories)-1 {
 			from = min(from, h.Covered.Last())
 		}
 		if from <= 0 {
-			// Nothing can be restored, so any object may hold the last copy of its data.
+			// Delete nothing while no point in time can be restored. Any upload may then hold the last copy of its
+			// data.
 			return nil, nil
 		}
 		r := h.planRetention(from, spacing)
@@ -73,8 +75,8 @@ type retentionPlan struct {
 	history *History
 	// bases holds the base backups that are retained for at least one partition.
 	bases map[*Upload]bool
-	// keepsInitialState is set if some partition still replays its log on the cluster's initial state, instead of
-	// on an uploaded base backup.
+	// keepsInitialState is set if a restore of some partition must start from the data that the cluster was created
+	// with, instead of from a base backup.
 	keepsInitialState bool
 	// keepLogFrom is the time from which log segments and incremental backups are retained.
 	keepLogFrom int64
@@ -104,8 +106,8 @@ func (h *History) planRetention(from, spacing int64) *retentionPlan {
 	return r
 }
 
-// needsUpload reports whether u is a retained base backup, or a partition placement that a retained log segment may
-// refer to.
+// needsUpload reports whether u is a base backup or a placement that must be kept. A placement lists the owners of
+// each partition, and is kept while a retained log segment may refer to it.
 func (r *retentionPlan) needsUpload(u *Upload) bool {
 	if u.Kind != Placement {
 		return r.bases[u]
@@ -116,9 +118,9 @@ func (r *retentionPlan) needsUpload(u *Upload) bool {
 	})
 }
 
-// isObsolete reports whether the upload named n can be deleted. The caller has already excluded the retained base
-// backups and placements. u is nil if the header is unread or defective. The contents of a defective base backup
-// are unknown, so it is deleted only once it is older than the retained log.
+// isObsolete reports whether the upload named n can be deleted, given that needsUpload does not keep it. u is the
+// upload's header, or nil if that is unread or damaged. A damaged base backup has unknown contents, so it is kept
+// until it is older than the retained log.
 func (r *retentionPlan) isObsolete(n Name, u *Upload) bool {
 	isOld := n.Through < r.keepLogFrom
 	if n.Kind != BaseBackup {
@@ -128,25 +130,21 @@ func (r *retentionPlan) isObsolete(n Name, u *Upload) bool {
 	return (isOld || isIntact) && !r.wouldBeReportedMissing(n)
 }
 
-// wouldBeReportedMissing reports whether deleting a base backup would make the archive look damaged:
-//
-//  1. B uploads a base backup at time 20. Its log segments refer to it as B's latest backup.
-//  2. A uploads a base backup of the same partitions at 30, which makes B's obsolete.
-//  3. Another partition is restorable only until 18. History.findMissingUploads would blame B's deleted backup.
-//
-// TestTheLastBaseOfANodeStaysUntilAllIsCovered reproduces this. If the node's log segments are deleted too, nothing
-// refers to the base backup.
+// wouldBeReportedMissing reports whether deleting an obsolete base backup would make the archive look damaged. A
+// node's log segments refer to its latest backup. If that backup is gone and the archive cannot restore the time at
+// which it ended, History.findMissingUploads reports it as lost. See TestTheLastBaseOfANodeStaysUntilAllIsCovered.
 func (r *retentionPlan) wouldBeReportedMissing(base Name) bool {
 	last := r.history.LastLogSegment(base.UID)
 	isNamed := last != nil && last.Through >= r.keepLogFrom && base.Through >= last.LastBackupEnd
 	return isNamed && base.Through > r.history.Covered.Last()
 }
 
-// baseBackupsToKeep returns the base backups needed to restore every restorable time from since on. Further base
-// backups only speed up a restore, so it adds just the newest of them, and one per spacing milliseconds.
+// baseBackupsToKeep returns the base backups to keep for a retention period that starts at the given time. Besides
+// those that a restore needs, it keeps some that only make a restore faster: the newest, and one per spacing
+// milliseconds.
 //
-// Two pruners may run concurrently if their values of since differ by at most spacing. For every time that both
-// retain, they then keep a common base backup.
+// Two nodes may prune concurrently if their retention periods start at most spacing apart. For every time in both
+// periods, they keep a common base backup.
 func (c *partitionClass) baseBackupsToKeep(since, spacing int64) (kept []baseBackup) {
 	if len(c.bases) == 0 || c.history.endTime() < since {
 		return nil

@@ -52,8 +52,8 @@ type auditResult struct {
 	// caughtUpStreams identifies the members whose data is fully archived, by the IDs of their log streams. It is
 	// nil unless this node is one of them.
 	caughtUpStreams []uint64
-	// since is the earliest restore time to which caughtUpStreams applies. It is 0 if the archive lacks some of
-	// this node's data.
+	// since is the time from which the members in caughtUpStreams are fully archived. It is 0 if the archive lacks
+	// some of this node's data.
 	since int64
 
 	at      int64
@@ -138,9 +138,9 @@ func (s *auditSnapshot) findHealthyUploaders(reports []memberReport) (err error)
 	return err
 }
 
-// mayHaveLegacyUploader reports whether a member may still be archiving with version 0.4.0, which could leave
-// writes out of the archive. New base backups repair that, but they are postponed until no such member is left,
-// because each of its uploads would call for another repair.
+// mayHaveLegacyUploader reports whether a member may still be archiving with version 0.4.0. That version can omit
+// writes, so its uploads must be superseded by new base backups. Those backups wait until all members are upgraded,
+// or they would have to be repeated.
 func (s *auditSnapshot) mayHaveLegacyUploader(reports []memberReport, now int64) bool {
 	// A node that is not idle uploads at least once a minute.
 	const lately = 2 * time.Minute
@@ -183,8 +183,8 @@ func (m *maintenanceWorker) checkArchiveHealth(h *archive.History) error {
 	return nil
 }
 
-// logHarmlessDefect logs the newest defect once. The defect needs no repair, but whatever deleted the object may
-// delete more.
+// logHarmlessDefect warns once that the archive has lost an object that no restore needs. Whatever deleted that
+// object may also delete needed ones.
 func (m *maintenanceWorker) logHarmlessDefect() {
 	if len(m.catalog.Defects) == 0 {
 		return
@@ -197,8 +197,8 @@ func (m *maintenanceWorker) logHarmlessDefect() {
 	}
 }
 
-// fullyArchivedLogStreams returns the stream IDs of the members whose partitions are all fully archived, and the UIDs of
-// the other owners.
+// fullyArchivedLogStreams divides the members by whether all their data is archived. It returns the log stream IDs
+// of the members that are fully archived, and the UIDs of those that lag.
 func (s *auditSnapshot) fullyArchivedLogStreams() (streams, laggingUIDs []uint64) {
 	isLagging := make([]bool, len(s.Nodes))
 	for p := range s.Ring.Partitions() {
@@ -234,9 +234,9 @@ func (s *auditSnapshot) shouldUploadBaseBackup(p int, excludedUIDs []uint64) boo
 type uploadTask struct {
 	kind archive.Kind
 	job  pace.Job
-	// gap is the point at which the archived log broke off, from which an incremental backup must start. pin is the
-	// point since which the store has kept its tombstones for such backups, and is at or before gap. Both are nil
-	// unless the task fills a gap.
+	// gap and pin are set only for an incremental backup that fills a gap in the archived log. gap is where the log
+	// broke off. The backup must include deletes, so the store has kept all tombstones since pin, which is at or
+	// before gap.
 	gap, pin   *store.ArchivePosition
 	partitions ring.Set
 }
@@ -284,8 +284,8 @@ type backfillConditions struct {
 	closingAfterOverflow bool
 	// leavesToOthers is set if this node should not upload, because another owner may still do so.
 	leavesToOthers bool
-	// awaitsGCHorizon is set if the node has so much data that it should wait for the tombstone GC horizon to advance.
-	// Only one owner then has to upload that data.
+	// awaitsGCHorizon is set if a large backup should wait for the tombstone GC horizon to advance. Data older than
+	// the horizon is equal at all owners, so only one of them has to upload it.
 	awaitsGCHorizon bool
 	// logStreamBegan is the start of this node's current stream of log segments, in Unix milliseconds.
 	logStreamBegan int64
@@ -299,9 +299,9 @@ func (m *maintenanceWorker) backfillConditions(s *auditSnapshot) backfillConditi
 	c := backfillConditions{closing: m.archiver.life.Stopped()}
 	engine := m.archiver.store.Engine().Metrics()
 	c.logStreamBegan = m.archiver.lastLogSegment().StreamBegan
-	// A node that shuts down normally leaves backups to the other owners. If its upload buffer overflowed, it must
-	// save the dropped writes itself. It starts with an incremental backup, which stays usable if another owner
-	// uploads a base backup later.
+	// A closing node usually leaves backups to the other owners. But if its upload buffer overflowed, the dropped
+	// writes may not be archived by anyone, so it uploads them itself. It tries an incremental backup first, which
+	// stays usable if another owner uploads a base backup later.
 	c.closingAfterOverflow = c.closing && m.archiver.logUploader.overflowStream.Load() != 0 && !s.Alone()
 	if !s.Alone() && !c.closingAfterOverflow {
 		c.leavesToOthers = c.closing || waited < waitForOtherOwners+m.archiver.Every
@@ -322,8 +322,8 @@ type partitionState struct {
 	ownHorizon uint64
 	// caughtUpOwners lists the UIDs of the owners whose data is fully archived.
 	caughtUpOwners []uint64
-	// missedOwnerChange is set if the archive shows a change of owners that this node has not learned of. Until the
-	// node learns of it, its uploads do not help to restore later times.
+	// missedOwnerChange is set if the archive shows that the partition's owners changed in an epoch that this node
+	// has not seen yet. The node's uploads then cannot make times after the change restorable.
 	missedOwnerChange bool
 }
 
@@ -385,7 +385,8 @@ func (m *maintenanceWorker) planUploads(s *auditSnapshot) (_ []uploadTask, isCau
 	incomplete := m.archiver.store.Damage.IncompletePartitions()
 	c := m.backfillConditions(s)
 	isCaughtUp = true
-	// droppedWritesSaved stays true if any writes that overflowed this node's upload buffer are now archived.
+	// An overflowing upload buffer drops writes. droppedWritesSaved stays true if all such writes have since been
+	// archived.
 	droppedWritesSaved := true
 	needsHigherHorizon := false
 	for p := range s.Owned.All() {
@@ -401,8 +402,9 @@ func (m *maintenanceWorker) planUploads(s *auditSnapshot) (_ []uploadTask, isCau
 		isArchived := status.HasBase && slices.Contains(state.caughtUpOwners, s.self)
 		if !isArchived {
 			isCaughtUp = false
-			// A node that has missed a change of owners cannot catch up fully. One incremental backup is all that it
-			// can do, and that saves the writes that were dropped from its upload buffer.
+			// Writes that overflowed the upload buffer normally count as saved once their partition is fully
+			// archived. A node with an outdated list of owners cannot get that far, so one incremental backup is
+			// enough for it.
 			droppedWritesSaved = droppedWritesSaved && state.missedOwnerChange && m.withIncremental.Has(p)
 		}
 		if status.Suspect {

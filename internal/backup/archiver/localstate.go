@@ -140,8 +140,9 @@ func (up *logUploader) detectStaleDirectory(ctx context.Context, last archive.Na
 		}
 	}
 	if isOlder {
-		// The archived log contains writes that this older directory lacks, so no incremental backup may continue
-		// it. Forget where that log ended, and stop keeping tombstones for such a backup.
+		// The store keeps tombstones so that an incremental backup can continue where the archived log ended. A
+		// rolled-back directory lacks some of that log's writes and must not continue it, so release the
+		// tombstones.
 		if err := up.archiver.store.Hold.Release(); err != nil {
 			return err
 		}
@@ -162,8 +163,9 @@ func (up *logUploader) detectStaleDirectory(ctx context.Context, last archive.Na
 	return nil
 }
 
-// checkMembershipNotRolledBack returns an error if the whole cluster was rolled back to before a membership change.
-// New base backups cannot fix that, because the archive would still expect log segments from the later owners.
+// checkMembershipNotRolledBack returns an error if the whole cluster was rolled back to before a membership change
+// that the archive has recorded. New base backups cannot fix that, because the archive would still expect uploads
+// from the owners that the change assigned.
 func (up *logUploader) checkMembershipNotRolledBack(ctx context.Context) error {
 	catalog, err := up.archiver.Remote.EmptyCatalog().Refresh(ctx)
 	if err != nil {

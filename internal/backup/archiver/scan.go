@@ -23,8 +23,9 @@ const (
 	uploadTime  = 10 * time.Second
 	// basePageBytes is the size of a base backup's pages.
 	basePageBytes = 512 << 10
-	// minBytesForBlocks is the average partition size from which table blocks are uploaded instead of individual
-	// records. The blocks at both ends of a page are stored twice, which is wasteful for small partitions.
+	// minBytesForBlocks is the average partition size from which a backup copies whole SSTable blocks instead of
+	// individual records. A block that straddles two pages of the backup is stored twice, which is wasteful for
+	// small partitions.
 	minBytesForBlocks = 48 << 10
 	// maxRecordsScannedPerPage limits the number of records that one engine scan examines.
 	maxRecordsScannedPerPage = 4096
@@ -39,8 +40,8 @@ type partitionScanner struct {
 	blocks     []byte
 }
 
-// runUploadTask uploads one base or incremental backup with the first partitions of a task, and returns the
-// partitions that it included.
+// runUploadTask uploads one base or incremental backup. An upload's size is limited, so it may cover only some of
+// the task's partitions. The result is the set that it covered.
 func (m *maintenanceWorker) runUploadTask(ctx context.Context, place *store.Place, c uploadTask) (ring.Set, error) {
 	s := partitionScanner{
 		Writer: m.archiver.Remote.NewWriter(ctx, m.archiver.newUploadName(c.kind, m.audited.stream, m.archiver.collector.now())),
@@ -172,8 +173,8 @@ func (s *partitionScanner) addRecords(scan iter.Seq2[lsm.Record, error], horizon
 	recordsLeft := maxRecordsScannedPerPage
 	last := uint64(0)
 	if len(s.blocks) > 0 {
-		// The page already holds table blocks for a token range. Allow it more records, because if it ended before
-		// that range does, the remaining blocks would be stored again in the next page.
+		// The page already holds the SSTable blocks of its whole token range. Raise the limits so that the range's
+		// records fit too. If the page ended early, the next page would have to repeat some of the blocks.
 		limit = 8 * basePageBytes
 		recordsLeft = math.MaxInt
 	}

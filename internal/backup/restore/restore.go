@@ -120,8 +120,8 @@ func populateStore(life *run.Lifecycle, fsys vfs.FS, s *store.OfflineStore, from
 	for _, src := range sources {
 		format = max(format, src.store.Format())
 	}
-	// Start the new clock above the sources' clocks, so that fencing tokens never decrease. A token is a timestamp,
-	// and may have been issued for a record that no source contains.
+	// Fencing tokens are timestamps and must never decrease. The old cluster may have issued one that is newer than
+	// every restored record, so start the new clock above the old nodes' clocks.
 	if format >= 3 {
 		ceiling = max(ceiling, c.ClockUpperBound())
 	}

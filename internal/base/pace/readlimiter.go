@@ -8,9 +8,9 @@ const (
 	// slowReadThreshold is the latency above which a read may have queued at the disk. It is also the minimum interval
 	// between doublings of the read limit.
 	slowReadThreshold = 100 * time.Millisecond
-	// baselineLifetime is how long the limiter remembers the latency of a read on a lightly loaded disk. After
-	// that, all slow reads count as queued. They then lower the concurrency limit until the baseline can be
-	// measured again.
+	// baselineLifetime is how long a measurement of the disk's latency under light load stays valid. Without a
+	// valid measurement, every slow read is blamed on queueing. That lowers the concurrency limit until the load is
+	// light enough to measure again.
 	baselineLifetime = 5 * time.Second
 	// limitLifetime is how long a read limit stays in force after it was last changed or confirmed.
 	limitLifetime = 10 * time.Second
@@ -54,8 +54,8 @@ func (d *ReadLimiter) NoteRead(now time.Time, took time.Duration, concurrent int
 	}
 	limit := d.Limit(now)
 	queued := IsSlowRead(took) && took > 2*d.baseline
-	// A slow read starts a check for disk congestion, unless one is running. A running check is restarted if it
-	// began before this read and has seen no queued reads, because an unrelated outlier must have triggered it.
+	// One slow read may be an outlier, so it only starts a check for sustained congestion. If a check from before
+	// this read has found no queueing so far, it was a false alarm, and this read starts a new one.
 	unrelated := d.check.queuedReads == 0 && now.Add(-took).After(d.check.from)
 	if queued && (!d.IsCheckingCongestion() || unrelated) {
 		d.check = congestionCheck{from: now, minConcurrent: concurrent}

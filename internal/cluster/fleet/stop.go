@@ -66,8 +66,8 @@ func StoppingOwner(e *topology.Epoch, include func(i int) bool) string {
 	return ""
 }
 
-// isHandingOver reports whether member i has announced its shutdown, still owns data, and has no permission to stop
-// yet. It is always false unless roles are assigned automatically.
+// isHandingOver reports whether member i is shutting down but must wait, because it owns data and has no permission
+// to stop yet. This happens only in clusters that choose their owners automatically.
 func isHandingOver(e *topology.Epoch, i int) bool {
 	s := e.Standing(i)
 	return e.Policy.Owners > 0 && s.Stop != 0 && !s.Turn && e.Members[i].Weight > 0
@@ -90,9 +90,11 @@ func AreMostEphemeralOwnersStopping(e *topology.Epoch) bool {
 	return e.Policy.Owners > 0 && !e.Policy.Persistent && stopping > all/2
 }
 
-// IsMoveFutile reports whether the current partition move should be given up: all owners are shutting down and will
-// lose their disks, and too few nodes are taking over to form a majority. If the move finished, those few nodes
-// could not serve, yet their presence would keep new nodes from restoring the cluster from its archive.
+// IsMoveFutile reports whether the current partition move should be abandoned. That is so if all owners are
+// shutting down and will lose their disks, and their successors are too few to form a majority.
+//
+// Such a cluster must be restored from its archive. Finishing the move would leave survivors that cannot serve, but
+// that keep new nodes from starting the restore.
 func IsMoveFutile(e *topology.Epoch) bool {
 	stopping, all := countStopping(e, func(i int) bool { return e.Members[i].Weight > 0 })
 	stoppingAfter, allAfter := countStopping(e, func(i int) bool { return e.Target().Nodes()[i].Weight > 0 })

@@ -78,9 +78,11 @@ func (o *Owner) confirmExpiryOf(expired *replica.KeyRecord, epoch uint64, deadli
 	return status
 }
 
-// raiseExpiryWatermarkIfExpired reports whether all of r's values have expired and the expiry watermark now covers
-// them. The watermark is the time up to which values count as expired regardless of clocks. A Paxos proposer that
-// receives it with r cannot renew r, so reads need not wait for that proposer.
+// raiseExpiryWatermarkIfExpired makes r's expiry permanent if all its values have expired, and reports whether it
+// succeeded. It raises the expiry watermark, the time up to which values count as expired whatever a node's clock
+// says.
+//
+// A Paxos proposer that receives the watermark cannot extend r's TTL, so reads need not wait for that proposer.
 func (o *Owner) raiseExpiryWatermarkIfExpired(r *replica.Record) bool {
 	deadline := siblings.RecordExpiryTime(r)
 	if deadline == 0 || o.cluster.IsClockWrong() || deadline > o.cluster.AgreedTime().UnixMilli() {

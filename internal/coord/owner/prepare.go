@@ -129,8 +129,9 @@ func (o *Owner) Prepare(epoch uint64, prepare paxos.Prepare, deadline time.Time,
 	p.begin()
 }
 
-// begin refuses the prepare or submits it to the acceptor. Before submitting, it makes sure that the durable upper
-// bound on ballots covers this ballot, so that the node still honours the promise after a restart.
+// begin validates the prepare and submits it to the Paxos acceptor. Promises are kept only in memory, so after a
+// restart the node refuses all ballots up to a bound stored on disk. If this ballot exceeds that bound, begin
+// raises the bound first.
 func (p *pendingPrepare) begin() {
 	o := p.owner
 	ballots := &p.owner.store.Ballots
@@ -176,7 +177,8 @@ func (p *pendingPrepare) submitToAcceptor() {
 func (p *pendingPrepare) handleDecision(status replica.Status, higherBallot uint64) {
 	s := p.owner.store
 	if status == replica.OK {
-		// Check again in case a partition move has begun. A move that begins after this check will see the promise.
+		// The key's partition may have begun to move while the prepare was waiting, so validate the prepare again.
+		// A move that begins after this point will see the promise.
 		status, higherBallot = s.Ballots.AdmitPrepare(p.epoch, p.Token, p.Ballot)
 	}
 	if status != replica.OK {
@@ -212,9 +214,8 @@ func (p *pendingPrepare) answerWithRecord(c store.LocalRecord) {
 		p.FindsExpired = takesWatermark && p.owner.raiseExpiryWatermarkIfExpired(&c.Record)
 	}
 	if c.MayHaveExpired && !p.FindsExpired {
-		// This node may have told a reader that the value had expired, and then forgotten doing so. A proposer with
-		// a slower clock could revive the value, so refuse the prepare. The proposer then relies on the other
-		// owners or retries.
+		// A reader may already have been told that this value has expired, but a proposer with a slow clock could
+		// still extend its TTL. Refuse the prepare, so that the proposer uses other owners or retries.
 		p.refuse(replica.Behind, 0)
 		return
 	}
@@ -249,9 +250,9 @@ func (o *Owner) awaitLeaseEnd(ctx context.Context, leaseEnded <-chan struct{}, m
 	_, _ = run.Wait(ctx, run.Earlier(deadline, run.Now().Add(maxWait)), leaseEnded)
 }
 
-// voteOnLateProposal decides whether this node accepts a Paxos proposal that arrived so late that it first had to
-// be verified with the other owners. It returns errs.Superseded unless the proposed record is now stored locally
-// and no other ballot may undo it.
+// voteOnLateProposal returns nil if this node may acknowledge a Paxos proposal that verifyLateWrite has handled in
+// place of the normal write path. It returns errs.Superseded if the node now holds a different record, or if
+// another ballot may still undo the proposal.
 func (o *Owner) voteOnLateProposal(sent replica.KeyRecord) error {
 	c, err := o.store.Read(sent.Key)
 	if err == nil && (c.Any() || c.Dot != sent.Dot) {

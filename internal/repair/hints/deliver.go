@@ -80,9 +80,10 @@ func (h *Hints) liveNode(owner uint64) *cluster.Node {
 	return nil
 }
 
-// sendToOwner sends up to credit bytes of hints to an owner. If credit is 0, it sends the list of partitions that
-// need anti-entropy instead. It returns false after a failure. If an earlier message must be answered first, it
-// sends nothing and returns true; that answer resumes the delivery.
+// sendToOwner sends an owner its next message, and returns false on failure. credit is the number of bytes of hints
+// to send. If it is 0, the message lists the partitions that need anti-entropy instead.
+//
+// If an earlier message must be answered first, nothing is sent, and that answer resumes the delivery.
 func (h *Hints) sendToOwner(owner uint64, credit int) bool {
 	to := h.liveNode(owner)
 	f := h.inFlightTo(owner)
@@ -295,8 +296,8 @@ func (h *Hints) collectConfirmedHints(d *hintDelivery, statuses []replica.Status
 		case status == replica.OK:
 			h.Counts.Delivered.Add(1)
 		case status == replica.Behind, misdirected && !d.sloppy:
-			// Delete the hint, because the owner will never accept it. A sloppy-quorum hint that went to the wrong
-			// node is retried instead, because it may be the only copy of its write.
+			// The owner will never accept this hint, so delete it. The condition excludes misdirected sloppy-quorum
+			// hints, each of which may be the only copy of its write.
 			h.Counts.Refused.Add(1)
 		default:
 			retry = true
@@ -454,9 +455,8 @@ func (d *hintDelivery) hintCount() int {
 	return n
 }
 
-// collectConfirmedRelayedHints processes the statuses of the hints that d's recipient relayed to other owners. It
-// returns the entries that delete the confirmed hints, and the amounts to subtract from those owners' backlogs. An
-// owner that failed may be hanging, so nothing more is relayed to it during this scan of the stored hints.
+// collectConfirmedRelayedHints is like collectConfirmedHints, for the hints that d's recipient forwarded to other
+// owners in its data centre. It returns the deletions, and the amounts to subtract from those owners' backlogs.
 func (h *Hints) collectConfirmedRelayedHints(d *hintDelivery, statuses []replica.Status) (deletes []store.OutboxEntry, counts []backlogDelta) {
 	for _, s := range d.relayed {
 		done, size, retry := h.collectConfirmedHints(s, statuses)
@@ -464,6 +464,7 @@ func (h *Hints) collectConfirmedRelayedHints(d *hintDelivery, statuses []replica
 		deletes = append(deletes, done...)
 		counts = append(counts, backlogDelta{s.owner, len(done), size})
 		if retry {
+			// This owner may be hanging, so stop forwarding hints to it until the next scan of the stored hints.
 			f := h.inFlightTo(d.owner)
 			f.failedRelayTargets = append(f.failedRelayTargets, s.owner)
 		}

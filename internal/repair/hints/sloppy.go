@@ -16,15 +16,15 @@ import (
 	"example.com/kvstore/replica"
 )
 
-// RaiseClosedTimestamp durably raises the timestamp up to which this node rejects new sloppy-quorum hints. It aims
-// for target, but stays below the oldest such hint that is still undelivered, and returns the timestamp that it
-// reached. It fails with errs.Overloaded if the deadline passes first.
+// RaiseClosedTimestamp returns a timestamp up to which this node holds no sloppy-quorum hints, and durably promises
+// to accept none. It tries to raise that timestamp to target, but an undelivered hint may keep it lower. It fails
+// with errs.Overloaded if the deadline passes first.
 func (h *Hints) RaiseClosedTimestamp(target uint64, deadline time.Time) (uint64, error) {
 	return h.runOnHintGoroutine(deadline, func() (uint64, error) { return h.raiseClosedTimestamp(target) })
 }
 
-// isSloppyHintTooOld reports whether a sloppy-quorum hint with this timestamp is too old to accept. If the stored
-// threshold was lost, every such hint is rejected until recovery sets a new threshold.
+// isSloppyHintTooOld reports whether this node has promised to reject sloppy-quorum hints as old as stamp. A node
+// that has lost its metadata cannot know what it promised, so it rejects all such hints until it has recovered.
 func (h *Hints) isSloppyHintTooOld(stamp uint64) bool {
 	return stamp <= h.closedStamp || h.store.Damage.HasLostSystemKeys()
 }

@@ -26,9 +26,9 @@ type partitionCursor struct {
 	// the owner furthest along in tombstone GC, because one that is behind may still hold deleted values. Zero
 	// means the default order.
 	firstSourceUID uint64
-	// horizon is the tombstone GC state that this node adopts once it has the whole partition. Promised is the
-	// highest timestamp up to which any source rejects writes. Recorded is the lowest GC horizon of the sources
-	// that sent the bulk of a page.
+	// horizon accumulates the tombstone GC state that this node inherits from the old owners along with the
+	// partition. horizon.Promised is the highest timestamp up to which any of them rejects writes. horizon.Recorded
+	// is the lowest GC horizon among those that sent the bulk of a page.
 	horizon replica.Horizon
 }
 
@@ -46,7 +46,7 @@ type page struct {
 	pause time.Duration
 	// took is how long the fetch took.
 	took time.Duration
-	// step is the backoff level that determined the timeout for fetching the page.
+	// step records how far the adaptive fetch timeout had backed off when the page was requested.
 	step pace.Step
 	// firstReply holds the reply of the owner that was asked first, which sends the bulk of the page.
 	firstReply *replyBuffer
@@ -103,14 +103,14 @@ func (x *partitionStreamer) findRelayInDataCentre(p int, old []cluster.Target) (
 		return relay, false
 	}
 	slices.SortFunc(near, func(a, b cluster.Target) int { return cmp.Compare(a.UID, b.UID) })
-	// Divide the partitions among this data centre's new owners in contiguous ranges, which results in fewer
-	// SSTables than interleaving them.
+	// Each new owner in this data centre fetches a share of the partitions over the WAN, and relays it to the
+	// others. The shares are contiguous ranges, which results in fewer SSTables than interleaving them.
 	relay = near[p*len(near)/x.view.Ring.Partitions()]
 	if relay.Local() || !relay.Up() {
 		return relay, false
 	}
-	// Try the relay even if its handshake has not yet shown that it supports relaying. Nodes that joined together
-	// may still be connecting to each other.
+	// A node announces in its handshake whether it can relay partitions. Nodes that joined together may not be
+	// connected yet, so assume that an unconnected node can.
 	connecting := relay.Peer.Remote().Node == ""
 	return relay, connecting || relay.SparesLinks()
 }
@@ -171,8 +171,9 @@ func (x *partitionStreamer) fetchPage(r pageRequest) (*page, error) {
 			return nil, a.err
 		}
 		if x.rebuild != nil && a.Horizon.Recorded > q.Above && defences.FillHighest {
-			// This source is further along in tombstone GC, so the first source may be a stale copy that still has
-			// deleted values. Fetch the page again, with this source first.
+			// This owner has purged tombstones up to a later time than the owner that sent the bulk of the page.
+			// That other owner may be stale and still hold deleted values, so fetch the page again, mainly from
+			// this one.
 			pg.free()
 			r.firstSourceUID = a.source.UID
 			return x.fetchPage(r)
