@@ -263,8 +263,10 @@ type Bucket interface {
 }
 
 // DirBucket returns a Bucket backed by a directory that all nodes share. A missing directory is created only if its
-// parent exists and the node has never archived there. Place it two levels below a mount point, so that even new
-// nodes see an unmounted volume as an error rather than as an empty archive.
+// parent exists and the node has never archived there.
+//
+// Prefer a path such as /mnt/volume/kv/archive, two levels below the mount point. If the volume is not mounted, the
+// parent is then missing, and a new node reports an error instead of starting an empty archive.
 func DirBucket(dir string) Bucket { return &archive.Dir{FS: vfs.OS, Path: vfs.Abs(vfs.OS, dir)} }
 
 // An Archive configures continuous backup with point-in-time restore; see docs/backup.md. All nodes need the same
@@ -277,8 +279,9 @@ type Archive struct {
 	Keys [][]byte
 	// Unencrypted allows an archive without Keys.
 	Unencrypted bool
-	// Keep is how far into the past a restore can go. The default is 7 days. The latest state is kept forever, and
-	// a deleted value for about twice Keep. Lowering Keep does not affect data that is already archived.
+	// Keep is how far into the past a restore can go. The default is 7 days. The latest state can always be
+	// restored, however old it is. A deleted value may stay in the bucket for about twice Keep. Lowering Keep does
+	// not affect data that is already archived.
 	Keep time.Duration
 	// Every is the interval between a node's uploads, and so roughly the span of writes lost if all disks fail. The
 	// default is 1 s and the maximum a minute. A longer interval means fewer requests.
@@ -303,9 +306,11 @@ type RestoreFrom struct {
 	// At is the point in time to restore. The default is the latest. With Backups, it acts as
 	// RestoreOptions.Before.
 	At time.Time
-	// IfArchived forms an empty cluster if the Bucket is empty, so that the same options work for every start. If
-	// Options.Owners is also set, a new node that finds all owners stopped fails with ErrReopen, and restores the
-	// archive when it is reopened.
+	// IfArchived makes the restore optional: if the Bucket is empty, the cluster starts empty. The same options
+	// then work for every start.
+	//
+	// With Options.Owners, it also lets a cluster recover after all nodes that held data have stopped. A new node
+	// that finds the cluster in that state fails with ErrReopen, and restores the archive when it is opened again.
 	IfArchived bool
 	// AllowPartial restores the available data even if writes are known to be missing, for example because a data
 	// centre was offline or an object is corrupt. If writes from before the restored time may be missing, each node

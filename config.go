@@ -222,8 +222,8 @@ var sharedOptions = []struct {
 	{"MaxRequest", "{Options.MaxRequest|--max-request}", func(o *Options) []string { return []string{o.MaxRequest.String()} }},
 	{"MaxClockOffset", "{Options.MaxClockOffset|--max-clock-offset}",
 		func(o *Options) []string { return []string{o.MaxClockOffset.String()} }},
-	// MergeFunc and KeepSiblings count as equal here: a merge function affects only local reads, and kvctl cannot
-	// have one.
+	// Members need only agree on whether concurrent values are kept. They may differ in having a merge function,
+	// which affects only local reads and cannot be configured in kvctl.
 	{"Conflicts", "{Options.Conflicts|--conflicts}",
 		func(o *Options) []string { return []string{fmt.Sprint(o.Conflicts.keepsSiblings())} }},
 	{"AdminToken", "{Options.AdminToken|the admin token}", (*Options).adminTokenDigests},
@@ -481,7 +481,7 @@ type relativePathError struct {
 func (e *relativePathError) Error() string {
 	whole, err := regexp.Compile(`(^|[\s'"])` + regexp.QuoteMeta(e.absoluteDir) + `($|[\s'"/:;,])`)
 	if err != nil {
-		// Compilation fails only if the path is not valid UTF-8.
+		// The path is not valid UTF-8, which package regexp requires. Leave the message unchanged.
 		return e.error.Error()
 	}
 	return whole.ReplaceAllStringFunc(e.error.Error(), func(match string) string {

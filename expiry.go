@@ -14,9 +14,9 @@ import (
 
 // itemFromReadAtLevel converts a record that was read at the given level to an Item.
 //
-// A Strong read deletes a value that it finds expired. If the value expired only after that read, it is still
-// stored, so it is returned as live. Otherwise this caller would see it as expired, and a later caller could still
-// read it on a node with a slower clock (rule: seal).
+// A Strong read may report a value as expired only after deleting it. Otherwise a node with a slower clock could
+// still return the value later (rule: seal). So a value that has expired between the read and this call is returned
+// as live.
 func (db *DB) itemFromReadAtLevel(level Consistency, key string, rec replica.Record, clock func() time.Time) (Item, error) {
 	mayExpire := rec.Causal || rec.Deadline != 0
 	if level != Strong || !mayExpire {
@@ -38,9 +38,9 @@ func (db *DB) needsExpiryCheck(level Consistency, it *Item, rec *replica.Record)
 	return db.coord.HasJustExpired(it.Key, coord.Level(level), *rec)
 }
 
-// maxRereads limits how often a key is reread because another of its siblings expired during the read. Stopping is
-// safe: the last result shows the key as of the start of that read, plus later causal writes, which need not be
-// linearizable.
+// maxRereads limits how often a key is read again because one of its concurrent values (siblings) expired during
+// the read. The last result is then returned as it is. That is allowed because writes that create siblings need not
+// be linearizable.
 const maxRereads = 4
 
 // maxConfirmations limits how often a read asks the owners to confirm an expiry before it falls back to Paxos.
@@ -109,8 +109,9 @@ func (db *DB) rereadKeys(ctx context.Context, r *expiringReads, indexes []int) (
 	return unresolved
 }
 
-// deleteExpiredOrReread resolves an expiry that the owners have not confirmed. If the key's last value has expired, it
-// deletes the value so that no later read can find it. If only some siblings have expired, it reads the key again.
+// deleteExpiredOrReread handles a value that has expired by this node's clock, but perhaps not by the owners'
+// clocks. It deletes the value so that no later read can find it. If the key also has unexpired values, it reads
+// the key again instead.
 func (db *DB) deleteExpiredOrReread(ctx context.Context, level Consistency, it Item, got coord.Found) (_ Item, err error) {
 	key := it.Key
 	for attempt := 1; ; attempt++ {

@@ -10,7 +10,7 @@ import (
 	"example.com/kvstore/internal/base/run"
 )
 
-// continueOrder executes the next step of the order in progress, if that step is due.
+// continueOrder takes the next step in adding or removing a node, if that step is due.
 func (s *scaler) continueOrder(ctx context.Context) error {
 	status, err := s.db.Status(ctx)
 	if err != nil || status.Epoch != s.epoch {
@@ -31,7 +31,7 @@ func (s *scaler) continueOrder(ctx context.Context) error {
 	case step == stepStop:
 		return s.abandonStep(ctx, stepIdle, "another node has joined under its name")
 	}
-	// The order was cancelled, but its node is a member. Remove it, which hands over its data if it is up.
+	// The addition of this node was cancelled, but it has joined anyway. Remove it from the cluster again.
 	ctx, done := context.WithTimeout(ctx, s.Timeout)
 	defer done()
 	return s.db.Remove(ctx, m.ID)

@@ -17,8 +17,8 @@ type loadTrend struct {
 	sums         map[[2]string]float64 // keyed by metric name and node ID
 }
 
-// updateTrend adds a measurement to t and returns it. It starts a new trend if t is nil or called for a different
-// action.
+// updateTrend adds a load measurement to the trend t, and returns the trend. All measurements in a trend recommend
+// the same scaling action, so a different recommendation starts a new trend. t may be nil.
 func (p Policy) updateTrend(t *loadTrend, began time.Time, nodes []nodeLoad, replicas int) *loadTrend {
 	want, reason := p.recommendStep(nodes, replicas)
 	if t == nil || t.want != want {

@@ -109,8 +109,8 @@ func (u *updateTask) attempt(r *route) error {
 			err = u.reportFuncError(r, funcErr, sentValue, &p)
 			continue
 		}
-		// Version 0.2.0 would store a delete as an empty value. Setting KeepTTL makes it reject the request
-		// instead.
+		// A node of version 0.2.0 does not know the Delete flag, and would store an empty value. It does reject
+		// KeepTTL in this request, so set that flag too to make the delete fail there.
 		next.Value = value
 		next.Delete = deletes
 		next.KeepTTL = deletes
@@ -138,18 +138,19 @@ func (u *updateTask) attempt(r *route) error {
 // in p asks the client to run the function again.
 func (u *updateTask) reportFuncError(r *route, reason error, sentValue bool, p *wire.Reply) error {
 	q := wire.Request{Op: wire.Stop, Number: u.firstRequest.Number}
-	// IfUnchanged asks the node to verify the value. Version 0.2.0, which lacks r.Watches, would reject it as
-	// malformed.
+	// Ask the node to verify that the value passed to the Update function was current. Version 0.2.0 would reject
+	// that request, and is recognized by its lack of support for watches.
 	q.IfUnchanged = r.Watches
 	err := u.sendAndReceive(r, &q, p)
 	switch last, isAbort := err.(coord.Abort); {
 	case isAbort && !isTransient(last.Err):
-		// The node confirmed the abort. A transient error would mean that it gave up for its own reasons.
+		// The node aborted the Update because the client asked it to, and not because of a transient failure.
 		u.aborted = coord.Abort{Err: reason, Unknown: sentValue && last.Unknown}
 	case err != nil && sentValue && p.Number != q.Number:
 		return u.noReplyError(r, err, true)
 	case errors.Is(err, context.Canceled) && p.Number == q.Number:
-		// Nodes up to version 0.3.0 respond to every Stop request by cancelling the Update.
+		// Treat the cancellation as a successful abort. That is how nodes up to version 0.3.0 answer a Stop
+		// request.
 		u.aborted = coord.Abort{Err: reason, Unknown: sentValue}
 	default:
 		return err

@@ -112,8 +112,8 @@ func (r *reader) readStore(k Kind) (s store) {
 // readRequest reads one of the increments that a counter remembers in order to detect retries. The returned id
 // aliases the input.
 func (r *reader) readRequest() (d vclock.Dot, delta int64, id []byte) {
-	// This is the fast path for requests whose varints are one byte each. It dominates the cost of a counter with
-	// many IDs.
+	// Fast path for the common case that each varint is one byte long. A counter may remember many increments, and
+	// decoding them is then its main cost.
 	const idAt = minDotBytes + 2
 	if b := r.b[r.off:]; len(b) > idAt && int(b[0]) < min(len(r.actors), 0x80) && b[minDotBytes] < 0x80 {
 		if size := int(b[idAt-1]); 0 < size && size <= min(MaxRequestBytes, len(b)-idAt) {

@@ -144,8 +144,9 @@ func mergeItems[T dottedItem[T]](a []T, seenA mergeContext, b []T, seenB mergeCo
 	return insertAllByDot(j, itemsOfLaterBallot(lostA, seenA, lostB, seenB))
 }
 
-// mergeByDots keeps the items that both sides have, and the items that the other side has not seen. In lostA and
-// lostB it returns the dropped items that were written under Paxos ballots.
+// mergeByDots merges two item lists. An item is dropped if the other side has seen it and no longer has it. Dropped
+// items that were written through Paxos are returned in lostA and lostB, because the caller may have to restore
+// them (see itemsOfLaterBallot).
 func mergeByDots[T dottedItem[T]](a []T, seenA mergeContext, b []T, seenB mergeContext) (j, lostA, lostB []T) {
 	for len(a) > 0 || len(b) > 0 {
 		switch {

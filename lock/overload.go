@@ -23,9 +23,9 @@ const (
 // isOverloaded reports whether the queue has an overload mark that has not yet expired.
 func (f queueFlags) isOverloaded() bool { return run.Now().UnixMilli() < f.overloadedUntil }
 
-// markOverloadIfTurnMissed marks the queue as overloaded if the waiter has timed out after advancing to near its
-// head. Any other timeout shows only that the caller is impatient or the holder is slow. The write that leaves the
-// queue stores the mark.
+// markOverloadIfTurnMissed marks the queue as overloaded if the waiter timed out just before its turn, after
+// starting far back. That shows that the queue moves but is too long. Other timeouts may just mean an impatient
+// caller or a slow holder. The mark is saved when the waiter leaves the queue.
 func (c *contender) markOverloadIfTurnMissed(ctx context.Context) {
 	if ctx.Err() == context.DeadlineExceeded && c.wasFarFromHead && c.queue.waitersAhead < protectedWaiters {
 		lifetime := min(run.Since(c.began), maxOverloadMark)
@@ -77,8 +77,8 @@ func (c *contender) withdrawUntilQueueIsGone(ctx context.Context) error {
 	}
 }
 
-// shouldInheritOverloadFlag reports whether the preceding queue is marked as overloaded and the waiter's own queue
-// is not yet.
+// shouldInheritOverloadFlag reports whether to copy the overload mark from the queue ahead to the waiter's own
+// queue. The waiters of a busy lock are split over a chain of queues.
 func (c *contender) shouldInheritOverloadFlag() bool {
 	return c.predecessor.isOverloaded() && !c.queue.isOverloaded()
 }

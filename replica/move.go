@@ -25,8 +25,8 @@ type Pull struct {
 	Lo, Hi           uint64
 	// Above restricts the reply to records with a timestamp above this value.
 	Above uint64
-	// Promise, if not 0, is a timestamp at or below which the owner must stop accepting new writes before it
-	// replies. A requester that is recovering lost data sets it.
+	// Promise, if not 0, asks the owner to reject future writes with timestamps up to this value. A node that is
+	// recovering lost data sets it, so that no write that it has lost can reach the owner after the page was read.
 	Promise uint64
 	// Bytes is the requested page size.
 	Bytes uint64
@@ -173,8 +173,8 @@ func DecodePulledInto(records []KeyRecord, b []byte) (Pulled, error) {
 // Later versions may append to it.
 type Report struct {
 	Reply
-	// Keeps is set if the member stores sloppy-quorum hints. Serving is set if calls that it coordinates may still
-	// be running.
+	// Keeps is set if the member has undelivered sloppy-quorum hints. Serving is set if it may still be
+	// coordinating client calls. Either delays the removal of a leaving member.
 	Keeps, Serving bool
 	// Lacking is the number of moving partitions that the member has not yet stored completely and durably.
 	Lacking uint64

@@ -20,8 +20,8 @@ type Report struct {
 	Unfit string
 	// Lacking is the number of moving partitions that the member has not yet stored completely and durably.
 	Lacking int
-	// Keeps is set if the member stores sloppy-quorum hints. Serving is set if calls that it coordinates may still
-	// be running.
+	// Keeps is set if the member has undelivered sloppy-quorum hints. Serving is set if it may still be
+	// coordinating client calls. Either delays the removal of a leaving member.
 	Keeps, Serving bool
 }
 
@@ -29,8 +29,10 @@ type Report struct {
 func (r Report) Fit() (canTakeData bool) { return r.Answered && r.Unfit == "" }
 
 // Advance plans the next step of a pending membership change, given one report per member. It returns the epoch for
-// that step, which any member may propose. If a change is pending but no step is possible, waitReason explains why.
-// If the step begins a partition move, closedTimestamp becomes its Move.Stamp.
+// that step, which any member may propose. If no step is possible yet, waitReason explains why.
+//
+// If the step starts to move partitions, their new owners must reject new writes with timestamps up to
+// closedTimestamp.
 func (e *Epoch) Advance(reports []Report, closedTimestamp uint64) (next *Epoch, waitReason string) {
 	if e.Settled() {
 		return nil, ""
@@ -258,7 +260,8 @@ func (s *rebalancePlanner) tryBeginMove(stamp uint64) (*Epoch, error) {
 	return next, nil
 }
 
-// hasTooFewReplicas reports whether r has fewer replicas than both the current ring and the planned ring.
+// hasTooFewReplicas reports whether r has fewer replicas per partition than the cluster has now, and also fewer
+// than it will have after all pending membership changes.
 func (e *Epoch) hasTooFewReplicas(r *ring.Ring) bool {
 	if len(r.Owners(0)) >= len(e.Ring.Owners(0)) {
 		return false

@@ -23,8 +23,9 @@ type Policy struct {
 	ReplaceAfter time.Duration
 }
 
-// WithRoles returns a successor epoch in which members without data are non-voting standbys (epoch format 4). All
-// partitions count as changed, so requests from nodes that have not learned the epoch are refused.
+// WithRoles returns a successor epoch in which members without data are non-voting standbys (epoch format 4). It
+// marks every partition as changed in order to make the owners refuse requests from nodes that still use an older
+// epoch.
 func (e *Epoch) WithRoles() (*Epoch, error) {
 	d := e.newBuilder()
 	d.Ballots = true
@@ -71,8 +72,8 @@ func (e *Epoch) HoldsData(member int) bool {
 	return e.Members[member].Weight > 0 || e.Target().Nodes()[member].Weight > 0
 }
 
-// joinsAsStandby reports whether m would join as a standby, without data or a vote. Such a node must be added with
-// Admit, because only Epoch.Standings can record that status.
+// joinsAsStandby reports whether m would join as a standby, which has no data and no vote. Such a node must be
+// added with Epoch.Admit, the only way of joining that records this role.
 func (e *Epoch) joinsAsStandby(m Member) bool {
 	return e.Roles && (m.Weight == 0 || e.Policy.Owners > 0)
 }

@@ -11,15 +11,15 @@ import (
 // connection is closed if it stays silent after the probe has opened.
 
 const (
-	// pingAfterSilence is how long a connection may be silent, in addition to probeRoundTrips round trips, before
-	// it is pinged. Long-polling calls are answered more often than this.
+	// pingAfterSilence, plus probeRoundTrips round trips, is how long a connection may be silent before it is
+	// pinged. It exceeds the duration of a long poll, so that a healthy long poll causes no pings.
 	pingAfterSilence = 1100 * time.Millisecond
 	// probeInterval, plus probeRoundTrips round trips, is the pause between two checks of a silent connection. It
 	// is longer than TCP's first retransmission timeout.
 	probeInterval   = 250 * time.Millisecond
 	probeRoundTrips = 2
-	// pingsAfterProbe is the number of pings that may go unanswered after the probe connection has opened, before
-	// the silent connection is closed.
+	// A silent connection is tested by dialing a second one to the same peer. If that succeeds, the first is closed
+	// after pingsAfterProbe more unanswered pings.
 	pingsAfterProbe = 2
 	// minBytesPerSecond is the lowest bandwidth that is assumed for the transfer of a large message.
 	minBytesPerSecond = 128 << 10
@@ -60,9 +60,9 @@ func (pc *peerConn) closeIfUnresponsive(expired int, callsRemain bool) {
 	}
 }
 
-// stallTimeout returns how long the connection must have been silent before a timed-out call closes it. The result
-// is Limits.StallTimeout, or the longest timeout of a bulk call if that is more. Two sweep intervals are subtracted
-// from the latter, because silence is counted in whole intervals and may be underestimated.
+// stallTimeout returns how long the connection must have been silent before a timed-out call closes it. That is
+// normally Limits.StallTimeout. A call with a large message (a bulk call) can raise it to the call's own timeout,
+// minus a margin for the coarse measurement of silence.
 //
 // Bulk calls extend the main connection's timeout too. A large message may starve the main connection, and closing
 // the main connection would also abort that message.

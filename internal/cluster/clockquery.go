@@ -37,8 +37,8 @@ const (
 // the highest timestamp that the run has reported as saved on disk.
 type memberIncarnation struct{ actor, reached uint64 }
 
-// maxRunsPerMember limits how many process runs are remembered per member. The runs with the highest timestamps are
-// kept.
+// maxRunsPerMember limits how many incarnations (process starts) of each member this node remembers. It keeps those
+// that reported the highest timestamps.
 const maxRunsPerMember = 8
 
 // requestTime asks member n for its wall time, and records the reply asynchronously. If longForm is set, it also
@@ -184,9 +184,11 @@ func uint64At(b []byte, i int) uint64 {
 	return binary.LittleEndian.Uint64(b[8*i:])
 }
 
-// In a cluster with more than sampleAbove voters, a node polls the clocks of only sampleSize voters at a time, in
-// rotation. It goes back to polling all of them while it is not ready, while another process uses its node ID, or
-// while the sampled voters do not confirm its clock.
+// Polling every voting member's clock is costly in a large cluster. With more than sampleAbove voters, a node
+// therefore polls only sampleSize of them at a time, in rotation. It still polls all of them if:
+//   - it is not ready,
+//   - another process uses its node ID, or
+//   - the sampled voters do not confirm that its clock is right.
 const (
 	sampleAbove = 16
 	sampleSize  = 4

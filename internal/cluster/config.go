@@ -184,8 +184,8 @@ func isLoopbackAddr(addr string) bool {
 // These are the feature bits of the handshake. Some bits carry the node's data centre and zone, because a peer
 // needs them to choose compression and may not have the member list yet.
 const (
-	// featureWatermarks means that the node accepts replies prefixed with the latest TTL deadline known to have
-	// passed (see watermark.go).
+	// featureWatermarks means that the node understands replies that begin with an expiry watermark: a time up to
+	// which all TTLs are known to have run out (see watermark.go).
 	featureWatermarks = 1 << 4
 	// featureShortPages means that the node understands scan requests that ask for a smaller page of results than
 	// usual.

@@ -38,7 +38,8 @@ func (m *membership) openTopologyAgent(self topology.Member, chain []*topology.E
 	}
 	m.agent, err = topology.NewAgent(config)
 	if m.cluster.store.Damage.HasLostSystemKeys() && errors.Is(err, topology.ErrCorrupt) {
-		// The saved agent state belongs to an epoch that was lost to corruption. Start without the state.
+		// The saved consensus state refers to a membership epoch that was lost to disk corruption. Start without
+		// that state.
 		config.State = nil
 		m.agent, err = topology.NewAgent(config)
 	}
@@ -75,8 +76,9 @@ func (m *membership) applyTopologyEffects(effects ...topology.Effects) error {
 	return nil
 }
 
-// isDiskUnwritable reports whether err means that the disk currently accepts no writes. The node stays a member
-// then, because others can still read from it. Overloaded includes running out of file descriptors.
+// isDiskUnwritable reports whether err means that the disk currently accepts no writes. That includes
+// errs.Overloaded, which is returned when file descriptors run out. Such errors do not end the node's membership,
+// because it can still serve reads.
 func isDiskUnwritable(err error) bool {
 	return errs.IsAny(err, errs.NoSpace, errs.Overloaded, errs.ReadOnly, errs.Uncertain)
 }
@@ -191,9 +193,9 @@ func (m *membership) shouldRejoin() bool {
 	return m.cluster.cfg.Policy.Owners > 0 || m.wasLeaving || (m.readyAt.IsZero() && !m.cluster.IsDirectoryTrusted())
 }
 
-// askSeedForEpoch asks the next seed for a newer epoch if this node cannot reach a majority of the voters. It
-// applies only to clusters that replace members automatically, where all the members that this node knows may be
-// gone.
+// askSeedForEpoch asks the next seed for the current membership if this node cannot reach a majority of the voters.
+// In a cluster that replaces members automatically, all the members that this node knows may be gone. In other
+// clusters it does nothing.
 func (m *membership) askSeedForEpoch() {
 	v := m.cluster.View()
 	seeds := m.seeds.addrs()
@@ -304,9 +306,11 @@ func (m *membership) isKnownNotRebuilding(member topology.Member) bool {
 // the expiry time. Any call that saw the value unexpired has finished by then.
 const expiredValueRetention = 10 * time.Second
 
-// maxTombstoneGCLag is how far tombstone GC may fall behind before compactions free space themselves, by discarding
-// the contents of expired values. Until then the values are left to tombstone GC, which is safer because every
-// owner's clock confirms the expiry. Also, older releases never purge a record whose contents were discarded.
+// Expired values are normally removed by tombstone GC. maxTombstoneGCLag is how far GC may fall behind before
+// compactions start to discard the contents of those values instead.
+//
+// GC is preferred because it checks the expiry against every owner's clock, and because older releases never purge
+// a record that a compaction has emptied.
 const maxTombstoneGCLag = time.Minute
 
 // A monotonicTime estimates the current time without following wall clock jumps. It advances with the monotonic

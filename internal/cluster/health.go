@@ -51,8 +51,8 @@ type Health struct {
 	connectedAt atomic.Int64
 	// silent is set when a health probe times out, and cleared when the member next answers a read quickly.
 	silent atomic.Bool
-	// stalled is set when a read takes so long that it is hedged. It is cleared at the next check, unless the
-	// member also reports a slow WAL, which suggests that its disk was the cause.
+	// stalled is set when a read from the member is so slow that it is hedged. It stays set while the member
+	// reports a slow WAL, which suggests that the disk is to blame. Otherwise hasSlowDisk clears it.
 	stalled atomic.Bool
 	// stalledAt is the time of the last stalled read. It is reset to 0 after stallPenaltyDuration.
 	stalledAt atomic.Int64

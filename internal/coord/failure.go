@@ -38,8 +38,8 @@ type Failure struct {
 	Unknown bool
 
 	sloppy bool
-	// stranded marks a single-copy read that this node serves although it has not reached a majority of the cluster
-	// since it started.
+	// stranded is set if this node has not reached a majority of the cluster since it started, but serves this read
+	// anyway because its consistency level needs only one replica.
 	stranded bool
 }
 

@@ -10,7 +10,8 @@ import (
 // were sent anyway, only some owners would store it. Its outcome would be unknown, and read repair could not copy
 // it to the full owners.
 func (c *Coordinator) checkFreeSpace(targets []cluster.Target, need replica.Need, f *Failure) error {
-	// A write that was already sent continues, since the owners that stored it may still meet its level.
+	// Skip the check if an earlier attempt may have stored the write. Owners that already have it need no more
+	// space, so the retry may still succeed.
 	if f.Unknown {
 		return nil
 	}

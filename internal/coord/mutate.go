@@ -42,9 +42,9 @@ func (c *Coordinator) Mutate(ctx context.Context, w Write) (result replica.Recor
 func (c *Coordinator) mutate(ctx context.Context, w *Write, deadline time.Time) (result replica.Record, err error) {
 	w.Level = c.levelForSession(session.FromContext(ctx), w.Key, w.Level)
 	proposes := c.writePathOf(w) == ballotPath
-	// A Paxos prepare reads only a majority, so it can miss a write that few owners hold. The caller may have seen
-	// such a write, in its session or through a default read level such as All. In those cases read the key first,
-	// so that read repair copies the write to a majority.
+	// A mutation must build on every write that the caller has seen. Paxos reads only a majority, so it can miss a
+	// write that the caller saw in its session or at a level such as All. In those cases read the key first, so
+	// that read repair copies the write to a majority.
 	readsMore := c.cfg.Read == All || c.cfg.Read == EachQuorum || c.cfg.Read > AtLeast+1
 	if !proposes || session.HasSeen(ctx, w.Key) || readsMore {
 		var cancel context.CancelFunc
@@ -65,8 +65,8 @@ func (c *Coordinator) mutate(ctx context.Context, w *Write, deadline time.Time) 
 	return c.mutateStrong(ctx, w, deadline)
 }
 
-// mutateStrong changes a counter, set or map through Paxos. It stores the result as a causal value, so that
-// concurrent changes at low consistency levels merge with it.
+// mutateStrong changes a counter, set or map through Paxos. It stores the result with a version vector, so that
+// concurrent changes made without Paxos are merged with it instead of overwriting it.
 func (c *Coordinator) mutateStrong(ctx context.Context, w *Write, deadline time.Time) (replica.Record, error) {
 	call := c.newStrongCall(ctx, OpUpdate, w.Key, w.Level, deadline)
 	call.blind = !w.ReturnsValue
@@ -117,16 +117,16 @@ func (c *Coordinator) mutateStrong(ctx context.Context, w *Write, deadline time.
 	return replica.FromSet(*out.wrote), nil
 }
 
-// MutateCausal applies a mutation as a causal write. The coordinating owner merges its copy with priorRead and
-// applies the mutation under the write's dot. Each owner's changes are thus sequential, as package crdt requires.
-// Concurrent states remain siblings until the next mutation merges them.
+// MutateCausal changes a counter, set or map without Paxos. One owner merges its copy with priorRead, the record
+// that the caller has just read, and applies the mutation. Each owner's changes are thus sequential, as package
+// crdt requires. Concurrent results from different owners remain siblings until the next mutation merges them.
 func (c *Coordinator) MutateCausal(ctx context.Context, w Write, priorRead replica.Record) (replica.Record, error) {
 	w.Op = OpUpdate
 	w.Causal = true
 	w.priorRead = priorRead
 	if set, err := priorRead.Set(); err == nil && w.StrictType && holdsEmptyPlainValue(set, c.cluster.AgreedTime()) {
-		// Reject an empty value as the wrong type now. The owner that applies the mutation cannot do so, because a
-		// forwarded request does not carry the StrictType option.
+		// With StrictType, an empty value is a type error instead of an absent key. Check that here, because the
+		// option is not forwarded to the owner that applies the mutation.
 		return replica.Record{}, errs.FromCRDT(w.Key, crdt.ErrMalformed)
 	}
 	out, err := c.routeCausalWrite(ctx, &w)
@@ -188,10 +188,9 @@ func (c *Coordinator) buildMutationRecord(
 	return step, nil
 }
 
-// isIncludedInLaterChange reports whether a live value contains the effect of an earlier attempt of a mutation,
-// although a last-writer-wins write superseded that attempt. Each mutation writes the whole value, so this happens
-// if a later mutation started from the attempt's result. It returns errOutcomeUnknown if a value's causal context
-// no longer tracks writes that old individually.
+// isIncludedInLaterChange reports whether a live value already contains the effect of a mutation attempt. Even an
+// overwritten attempt can survive, because a later mutation may have built on its result. It returns
+// errOutcomeUnknown if the attempt is too old for the value's causal context to tell.
 func isIncludedInLaterChange(alive []vclock.Sibling, attempt vclock.Dot) (included bool, err error) {
 	for _, s := range alive {
 		state, _ := crdt.Decode(s.Value) // A value that is no CRDT has an empty context.
@@ -206,8 +205,8 @@ func isIncludedInLaterChange(alive []vclock.Sibling, attempt vclock.Dot) (includ
 	return included, nil
 }
 
-// A dotIssuer returns a new dot (write ID) for a mutation, with a timestamp greater than above. It may also return
-// a predicate that selects the writers whose counter totals can be compacted. See retiredActorFilter.
+// A dotIssuer returns a new dot (write ID) for a mutation, with a timestamp greater than its argument. Its second
+// result, if not nil, identifies writers that will never write again, whose entries in a counter can be combined.
 type dotIssuer func(above uint64) (vclock.Dot, func(vclock.Dot) bool, error)
 
 // renewMutationDot gives a mutation a new dot (write ID) without applying it again. It handles this sequence:
@@ -227,14 +226,15 @@ func renewMutationDot(w *Write, set vclock.Set, now time.Time, issue dotIssuer) 
 		return vclock.Sibling{}, err
 	}
 	if dot.Actor != w.supersededDot.Actor {
-		// Give up, because the node has lost data and changed its actor ID since the first attempt. The counter
-		// total under the old ID is no longer reliable.
+		// A counter keeps one total per writer ID. This node has lost data and taken a new ID since the first
+		// attempt, so its old total is unreliable. Give up.
 		return vclock.Sibling{}, errOutcomeUnknown
 	}
-	// Other mutations from this node may have been superseded by the same put (set.Floor). Once the state's version
-	// vector has the new dot, it will appear to include them all, and they would report success. That is right only
-	// if the state already has a write that this node made after the put. Otherwise merge in the key's history,
-	// which makes those mutations report an unknown outcome.
+	// The put that overwrote this mutation (set.Floor) may have overwritten others from this node too. A version
+	// vector covers all earlier dots of a writer, so the new dot would make those mutations look applied.
+	//
+	// They really are applied if the state has a write that this node made after the put. Otherwise merge in the
+	// key's history, which makes them report an unknown outcome instead of success.
 	hasAll := state.Context().Contains(vclock.Dot{Stamp: set.Floor.Stamp + 1, Actor: dot.Actor})
 	if !hasAll {
 		state = state.See(set.History)
@@ -257,9 +257,9 @@ func (c *Coordinator) mutatedValue(dst []byte, w *Write, set vclock.Set, now tim
 		return next, err
 	}
 	if next.Tombstone {
-		// The tombstone of an emptied set or map remembers which items were removed. Keep that information if
-		// another causal removal replaces the tombstone. A removal through Paxos leaves the tombstone in place
-		// anyway.
+		// The tombstone of an emptied set or map remembers which items were removed. A new tombstone that replaces
+		// it must keep that information. This does not concern removals through Paxos, which leave the old
+		// tombstone in place.
 		keepsEarlier := !next.Dot.Strong() && slices.ContainsFunc(set.Siblings, siblings.IsEmptyCollectionDelete)
 		switch {
 		case len(alive) == 0 && !keepsEarlier:
@@ -267,8 +267,8 @@ func (c *Coordinator) mutatedValue(dst []byte, w *Write, set vclock.Set, now tim
 		case len(alive) == 0, !c.cluster.View().AnyBeforeWatermarks:
 			return paxos.DeleteWithPayload(next.Dot, next.Value), nil
 		}
-		// Store the empty collection as a live value, because members on older releases do not merge the state
-		// inside a tombstone.
+		// An emptied set or map is normally stored as a tombstone that carries its CRDT state. Some member runs an
+		// older release that would not merge that state, so store an empty live value instead.
 		next.Tombstone = false
 	}
 	// Merging siblings can push a value over the size limit. Allow changes to such a value as long as they do not
@@ -286,8 +286,8 @@ func (c *Coordinator) mutatedValue(dst []byte, w *Write, set vclock.Set, now tim
 	return next, nil
 }
 
-// applyMutation applies w's mutation to the live values, ignoring size limits and TTL. seen is the key's history.
-// If the result is an empty set or map, Tombstone is set in addition to Value.
+// applyMutation applies w's mutation to the live values, ignoring size limits and TTL. seen is the key's version
+// history. An emptied set or map is returned with Tombstone set, and with its CRDT state still in Value.
 func applyMutation(dst []byte, w *Write, alive []vclock.Sibling, seen vclock.History, issue dotIssuer) (vclock.Sibling, error) {
 	if len(alive) == 1 && w.Mutation.Kind == crdt.SetKind {
 		if before, err := crdt.ParseSet(alive[0].Value); err == nil {

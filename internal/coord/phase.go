@@ -25,8 +25,9 @@ type ballotPhase struct {
 	failure  *Failure
 }
 
-// runPrepareOrAccept runs the prepare or accept of a batch. A call that is alone in its queue runs it inline. Otherwise a
-// separate goroutine runs it for as long as any queued call waits.
+// runPrepareOrAccept runs the next Paxos phase for a batch of calls on one key. If c is the only call, the phase
+// runs on its goroutine. Otherwise it gets its own goroutine, so that it continues for the other calls if c times
+// out.
 func (c *strongCall) runPrepareOrAccept(b *batch) error {
 	q := c.queue
 	c.coord.queues.Lock()
@@ -99,8 +100,8 @@ func (c *strongCall) errorFromBatchFailure(err error) error {
 	f.Level = c.failure.Level
 	f.Unknown = c.failure.Unknown
 	if f.Kind == errs.Partial && f.Cause != nil {
-		// Restore the original error kind. Failure.Because replaced it with errs.Partial because some call in the
-		// batch had an unknown outcome, which need not apply to this call.
+		// errs.Partial means that some call in the batch may have been applied, which need not be true of this
+		// call. Go back to the underlying error.
 		f.Kind = f.Cause
 		f.Cause = nil
 	}

@@ -95,9 +95,10 @@ func (c *Coordinator) NewScan(level Level, q Query) *Scan {
 // Detail returns how much of each value the scan returns.
 func (s *Scan) Detail() owner.ValueDetail { return s.detail }
 
-// NextPage returns the next records, including tombstones, and reports whether more follow. After errs.DataLoss the
-// scan can continue with the next partition. The caller owns the values, and should call FreePage when done. If ctx
-// has a memory budget, this page is charged to it instead of the previous page.
+// NextPage returns the next records, including tombstones, and reports whether more follow. The caller owns the
+// values, and should call FreePage when done. A memory budget in ctx is charged only for the latest page.
+//
+// If a partition is lost, NextPage returns errs.DataLoss. Calling it again continues with the next partition.
 func (s *Scan) NextPage(ctx context.Context) (records []ScannedRecord, more bool, err error) {
 	f := Failure{Op: OpScan, Key: s.after, Level: s.level}
 	claim := room.Of(ctx)
@@ -208,8 +209,8 @@ func (s *Scan) advance(hi uint64, last []byte) {
 	}
 }
 
-// noteFailedOwners records the owners that returned no page. An owner that failed is not asked for this page again,
-// unless it merely runs an older version.
+// noteFailedOwners records the owners that returned no page, so that a retry avoids them. An owner that is merely
+// too old to understand the request may be asked again in the older format.
 func (s *Scan) noteFailedOwners(chosen []cluster.Target, answers []Answer, failed map[uint64]error) {
 	waited := false
 	for i, a := range answers {

@@ -41,9 +41,9 @@ func (x *outgoingExchange) transferRecords(tokens []uint64) (done int, err error
 	return done, nil
 }
 
-// transferBatch reconciles as many of the tokens as fit into one request, and returns their number. It sends the
-// local record versions to learn what each node lacks. It pauses for throttling only after both directions are
-// done, because the peer may expire the session during a long pause.
+// transferBatch exchanges missing records with the peer, for as many of the tokens (key hashes) as fit into one
+// request. It returns the number of tokens done. Any throttling pause comes last, because the peer may time out the
+// session during a long pause.
 func (x *outgoingExchange) transferBatch(tokens []uint64, deadline time.Time) (done int, err error) {
 	msg, offered, err := x.encodeLocalVersions(tokens[:min(len(tokens), x.maxTokensPerRequest())])
 	if err != nil {

@@ -83,8 +83,8 @@ func (r *Repair) runDueGCRounds(nextIdleGroup *int) time.Duration {
 			r.Counts.FailedRounds.Add(1)
 			r.life.Logger.Debug("kvstore: round", "partitions", g.Partitions.Len(), "err", err)
 		case r.gcHorizonIfIdle(v, g) != 0 || g.Partitions.Overlaps(v.InMove):
-			// The partitions have no new writes or are being rebalanced, so do not shorten the delay before the
-			// next tombstone GC round.
+			// The partitions have no new writes or are being rebalanced, so their next tombstone GC round is not
+			// urgent.
 		case r.roundSizes.isLimited(g):
 			leftOut.Store(true)
 		default:
@@ -198,9 +198,8 @@ func (r *Repair) tryGCRound(v *cluster.View, g cluster.Group, unchangedHorizon u
 			}
 		}
 		if m.Step == replica.RoundRecord && unchangedHorizon == 0 {
-			// Along with a new tombstone GC horizon, the owners save the ID that each of them uses in version
-			// vectors. A round that keeps the old horizon sends no IDs, because those saved with a horizon must
-			// never change.
+			// Each new GC horizon is saved with the owners' current writer IDs, which shows that all other writers
+			// have retired. That list must never change afterwards, so it is sent only when the horizon advances.
 			m.SetActors(actors)
 		}
 		for _, uid := range append(others, r.store.Self.UID) {
@@ -222,9 +221,11 @@ func (r *Repair) tryGCRound(v *cluster.View, g cluster.Group, unchangedHorizon u
 }
 
 // retryGCStepUntilDone asks one owner to perform a step of a tombstone GC round, and retries while the owner is
-// busy. It gives up on a slow owner if the round could be split into smaller ones. A round of one partition
-// continues as long as the owner makes progress. Once the round has run for longFetchTime, the step is retried even
-// while the owner is down, so that the work done so far is not lost.
+// busy.
+//
+// If the owner is too slow, it gives up so that the round can restart with fewer partitions. A round of one
+// partition cannot shrink, and continues as long as it makes progress. A round older than longFetchTime even waits
+// for an owner that is down, to avoid losing its work.
 func (r *Repair) retryGCStepUntilDone(uid uint64, m replica.RoundStep, g cluster.Group, roundBegan time.Time) (replica.RoundReply, error) {
 	began := run.Now()
 	reminded := run.Now()
@@ -300,7 +301,7 @@ func (r *Repair) chooseGCHorizon(v *cluster.View, m replica.RoundStep) (uint64, 
 	}
 	for i := 0; i < len(v.Nodes) && v.Sloppy && defences.ClosedHints; i++ {
 		if v.Standing(i).Joining {
-			// A joining member accepts no sloppy-quorum hints.
+			// A joining member stores no sloppy-quorum hints, so there is no need to ask it.
 			continue
 		}
 		reply, err := r.RequestGCRoundStep(v.Nodes[i].UID, m)
@@ -378,8 +379,8 @@ func (h *recentGCHorizons) record(v *cluster.View, partitions ring.Set, horizon 
 	}
 }
 
-// minAcrossPartitions returns the lowest current tombstone GC horizon of the partitions, and their lowest previous
-// one. A result is 0 if it is unknown for any partition.
+// minAcrossPartitions returns the minimum, over the partitions, of their latest and of their second-latest
+// tombstone GC horizon. A result is 0 if it is unknown for any partition.
 func (h *recentGCHorizons) minAcrossPartitions(v *cluster.View, partitions ring.Set) (last, previous uint64) {
 	h.Lock()
 	defer h.Unlock()
@@ -514,9 +515,9 @@ func (s *gcRoundSizeLimits) isLimited(g cluster.Group) bool {
 }
 
 // adjustToFetchTime sets the number of partitions in g's next tombstone GC round, so that it takes about
-// targetFetchTime. fetchTime is how long the slowest owner needed, or would have needed, to fetch its missing
-// records in this round. A round that finished never lowers the number, because on a slow disk even the smallest
-// round takes long.
+// targetFetchTime. fetchTime is the slowest owner's time in this round, estimated if the round was aborted.
+//
+// Only an aborted round lowers the number, because on a slow disk even the smallest round takes long.
 func (s *gcRoundSizeLimits) adjustToFetchTime(g cluster.Group, fetchTime time.Duration, finished bool) {
 	s.Lock()
 	defer s.Unlock()

@@ -105,8 +105,8 @@ func (t *multiStepCall) end(last wire.Reply) {
 // replyAndAwaitStep sends p as an intermediate reply and waits for the client's next request.
 func (t *multiStepCall) replyAndAwaitStep(ctx context.Context, p wire.Reply) (err error) {
 	if t.unanswered == nil {
-		// The wait for the client's previous request failed, so there is no request to reply to. Update can still
-		// get here, because it retries when the key has changed, even after an error.
+		// An earlier wait for the client has failed, so there is no request to reply to. This is reachable because
+		// Update may run its callback again after an error, if the key has changed.
 		return errCallAbandoned
 	}
 	p.More = true

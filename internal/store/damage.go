@@ -167,8 +167,8 @@ func (d *DataLossTracker) PrepareRecovery() (DataLoss, error) {
 	}
 	err := s.Horizons.ResetHorizons(partitions)
 	if err == nil && partitions.Len() > 0 {
-		// Stop retaining tombstones for the archive. Some may be lost, and recovery cannot bring them back if the
-		// other owners have purged them.
+		// Tombstones are normally retained until they have been archived. Give that up: some may have been lost,
+		// and the other owners may have purged their copies.
 		err = s.Hold.Release()
 	}
 	s.changing.Lock()
@@ -229,9 +229,9 @@ func (d *DataLossTracker) MarkRecovered(l DataLoss, partitions ring.Set, horizon
 			return err
 		}
 	}
-	// Before the loss, this node may have promised to reject writes below some timestamp. Keep any such promise by
-	// rejecting everything up to the time of the loss, l.UpTo. Writes below the adopted tombstone GC horizon must
-	// be rejected too, and on a node that replaces a lost member that horizon may be higher.
+	// For tombstone GC, a node promises to reject writes below some timestamp. This node may have lost such a
+	// promise, so reject everything up to the time of the loss. If the GC horizon adopted from the other owners is
+	// higher, reject up to that.
 	for p := range partitions.All() {
 		t.advanceClosedTimestamp(p, max(l.UpTo, horizons[p].Stamp))
 		t.gcHorizons[p].Store(horizons[p].Stamp)

@@ -78,9 +78,8 @@ func (es *entrySet) find(key string) *entry {
 	return es.byKey[key]
 }
 
-// add inserts the entry of a new key. fromScan is true if the key came from a scan, which returns keys in token
-// order. Only such keys go into the append-only sorted list. Any other key might have a high token, which would
-// prevent the rest of the scan from being appended.
+// add inserts the entry of a new key. Keys from a scan arrive in token order, and are appended to the sorted list.
+// Other keys go into the map, because one high token in the list would block further appends.
 func (es *entrySet) add(e *entry, fromScan bool) {
 	if fromScan && es.inOrder.add(e) {
 		return
@@ -188,13 +187,13 @@ func (h *Hub) rereadExpiredLocked(now instant) time.Duration {
 		if !defences.WatchRenewal && f.applyReadResultLocked(e, ReadResult{e.state.Load().Value.Record, at}) {
 			f.announceChangesLocked(now)
 		}
-		// Backdate the expiry by the possible clock skew. A node with a faster clock may have seen the value expire
-		// earlier, and a watcher that started after that must not receive the value.
+		// A node with a faster clock sees the value expire earlier, and a watcher that started after that must not
+		// receive it. So treat the key as having changed up to the maximum clock skew before its expiry time.
 		lead := h.life.MaxClockOffset
 		if f.asOf >= f.newestWatcherStart {
-			// No watcher is waiting for its first snapshot, so limit the allowance for clock skew to one tick. Each
-			// expiry makes the cache appear out of date by that allowance, and with a large one, frequent expiries
-			// would cause Stale events.
+			// Allowing for the full clock skew matters only to a watcher that awaits its first snapshot, and there
+			// is none. Allow less, because each expiry makes the cache seem that far behind, which could cause
+			// Stale events.
 			lead = min(lead, tick)
 		}
 		since := now + left - lead

@@ -25,9 +25,9 @@ const (
 	// evictionFactor decides which watch cache ends when a growing cache exceeds the memory limit. Another cache is
 	// evicted only if it is more than evictionFactor times as large.
 	evictionFactor = 2
-	// notifyPausePerWatcher rate-limits notifications: after a change, a watch cache pauses this long per watcher,
-	// up to one tick in total. The value is about the CPU cost of notifying a remote watcher, so a busy cache uses
-	// about one core at most.
+	// notifyPausePerWatcher, times the number of watchers, is the pause between two notifications from a cache,
+	// capped at one tick. It is about the CPU time needed to notify one remote watcher, so a busy cache uses at
+	// most about one core.
 	notifyPausePerWatcher = 25 * time.Microsecond
 	// minNotifyPause is the shortest pause between notifications that is worth taking. Shorter pauses are skipped.
 	minNotifyPause = 5 * time.Millisecond
@@ -53,8 +53,9 @@ type watchCache struct {
 	log []*entry
 	// logStart is the sequence number of the change in log[0].
 	logStart uint64
-	// announced is the position in the change log up to which watchers have been notified. Later changes are held
-	// back until the next notification, unless a CaughtUp or Stale event must follow them.
+	// announced is the position in the change log up to which watchers have been notified. Notifications are
+	// rate-limited, so later changes normally wait. They are delivered early if a status event (CaughtUp or Stale)
+	// is due.
 	announced uint64
 	// pausedUntil rate-limits notifications: watchers are not woken for further changes before this time.
 	pausedUntil instant

@@ -26,9 +26,9 @@ const (
 	lateOwnerPenalty = 10 * tick
 	// maxLoads is the maximum number of concurrent initial loads. Each load holds two pages per owner.
 	maxLoads = 8
-	// largeLoadKeys is the number of keys above which a newly loaded cache waits one tick before it scans the
-	// owners outside its read quorum. The cache is already up to date without them, and the delay leaves the
-	// watchers CPU time to consume their large first snapshot.
+	// A new cache is loaded from a read quorum, and scans the remaining owners afterwards. With more than
+	// largeLoadKeys keys, it delays those scans by one tick, to leave the watchers CPU time for their first
+	// snapshot.
 	largeLoadKeys = 1 << 16
 )
 
@@ -60,9 +60,9 @@ type clockReadings struct {
 
 func (h *Hub) readClocks() clockReadings { return clockReadings{h.now(), h.cluster.AgreedTime()} }
 
-// maybeStartLoadLocked starts the initial load once a read quorum of owners is reporting the watch cache's changes.
-// The load thus uses the owners that answered fastest. If answeredLink goes to an owner that runs a version too old
-// to report changes, each owner is scanned separately instead.
+// maybeStartLoadLocked starts to fill the watch cache once a read quorum of owners has subscribed it to their
+// changes. It is called when an owner answers on answeredLink. If that owner is too old to support subscriptions,
+// the cache is filled by separate scans of each owner instead.
 func (wc *watchCache) maybeStartLoadLocked(answeredLink *longPollLink) {
 	confirmed := func(s *watchedOwner) bool { return s.subscribed }
 	if answeredLink.unsupported {
@@ -311,8 +311,9 @@ func (l *initialLoad) applyPages(owners []*watchedOwner, pages []owner.ListReply
 	return errs.Stale
 }
 
-// peekNextRecord returns the record that comes first in scan order among the pages. agreed is true if every page
-// starts with that same record, and no Paxos ballot in progress can undo any record in the pages.
+// peekNextRecord returns the first record, in scan order, among several owners' pages. agreed reports whether the
+// record can be used without a quorum read: all pages start with it, and none is affected by an unfinished Paxos
+// write.
 func peekNextRecord(pages []owner.ListReply) (first *replica.KeyRecord, agreed bool) {
 	agreed = true
 	for i := range pages {

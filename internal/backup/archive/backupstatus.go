@@ -18,11 +18,11 @@ type BackupStatus struct {
 	HasBase bool
 	// Horizon is the timestamp up to which the base backup contains every write.
 	Horizon uint64
-	// Uploaded is set if an owner has uploaded the base backup. It is false if the base is only the cluster's
-	// initial state.
+	// Uploaded is set if the base backup is a real upload. A new cluster has none yet, and its log is replayed on
+	// the state in which the cluster started.
 	Uploaded bool
-	// OwnersSinceEpoch is the epoch in which the partition got its current owners. An owner that is still in an
-	// earlier epoch cannot make newer times restorable by uploading.
+	// OwnersSinceEpoch is the membership epoch in which the partition got its current owners. An owner's uploads
+	// extend the restorable time range only once it has learned of this epoch.
 	OwnersSinceEpoch uint64
 	// Recovering is set while the cluster recovers from the forced removal of an owner. A base backup taken before
 	// the recovery ends would be unusable.
@@ -33,9 +33,8 @@ type BackupStatus struct {
 	// Stale is set if the base backup is older than the retention period, and should be replaced as soon as the
 	// partition's tombstone GC horizon advances.
 	Stale bool
-	// Suspect is set if the archived data may differ from the owners' data, so that a new base backup is due
-	// immediately. This happens after a partial restore, or if version 0.4.0 has uploaded log segments since the
-	// base.
+	// Suspect is set if the archive may differ from the live data, so that a new base backup is due immediately.
+	// The cause is a partial restore, or uploads by version 0.4.0, which could omit writes.
 	Suspect bool
 }
 

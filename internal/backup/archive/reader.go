@@ -17,7 +17,8 @@ import (
 // same size.
 const readAheadBytes = 8 << 20
 
-// A Sink receives the records of a view in scan order, including tombstones. It must not retain their memory.
+// A Sink receives the records read from an archive, including tombstones, in scan order. It must not retain their
+// memory.
 type Sink struct {
 	Record func(*replica.KeyRecord) error
 	// Blocks, if not nil, receives the table blocks of base backups without decoding. The sink must then merge them
@@ -25,7 +26,8 @@ type Sink struct {
 	Blocks func(lsm.Blocks) error
 }
 
-// A Reader reads token ranges of a view in ascending order. It must be closed, and cannot be used after an error.
+// A Reader reads archived records, one token range at a time and in ascending order. It must be closed, and cannot
+// be used after an error.
 type Reader struct {
 	*pagePrefetcher
 	view    *View
@@ -44,8 +46,8 @@ type Reader struct {
 	keys []keyVersions
 }
 
-// keyVersions accumulates the records of one key. Those from the base backup are merged into base, and those
-// replayed on top of it into all. Reader.flush then merges base into all.
+// keyVersions accumulates the archived records of one key. The base backup's record is kept apart from the later
+// records until Reader.flush merges them.
 type keyVersions struct {
 	all  replica.KeyRecord
 	base replica.Record

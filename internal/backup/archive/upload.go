@@ -61,23 +61,23 @@ type Header struct {
 	// Epoch is the epoch in which a base or incremental backup was read. Extents lists its partitions.
 	Epoch   uint64   `json:"epoch,omitempty"`
 	Extents []Extent `json:"extents,omitempty"`
-	// GapStream and GapFrom are set in an incremental backup that fills a gap in the node's archived log. GapStream
-	// identifies the sequence of log segments before the gap. GapFrom is a time in that sequence, and the backup
-	// has the node's changes since then.
+	// If a node fails to archive part of its log, it fills the gap with an incremental backup. In such a backup,
+	// GapStream identifies the interrupted sequence of log segments, and GapFrom is the time from which the backup
+	// includes changes.
 	GapStream uint64 `json:"gap_stream,omitempty"`
 	GapFrom   int64  `json:"gap_from,omitempty"`
 
 	// Topology is the encoded cluster topology. It is set only in an upload of kind Placement.
 	Topology []byte `json:"topology,omitempty"`
 
-	// Highest is the highest timestamp of the records that are not in table blocks. Clock is the highest timestamp
-	// that the node had seen.
+	// Highest is the highest timestamp among the upload's records, ignoring those that were copied as raw SSTable
+	// blocks. Clock is the highest timestamp that the node had seen.
 	Highest uint64 `json:"highest,omitempty"`
 	Clock   uint64 `json:"clock,omitempty"`
 	// Bytes is the size of all pages as they are stored.
 	Bytes int64 `json:"bytes,omitempty"`
-	// Parts lists the part objects in token order. The head object's own pages follow them, and are listed in
-	// Index.
+	// A large upload is split over several objects. Parts lists the additional objects in token order. The last
+	// pages are in the same object as this header, and Index locates them.
 	Parts []Part `json:"parts,omitempty"`
 	Index []byte `json:"index,omitempty"`
 }
@@ -111,8 +111,8 @@ type Part struct {
 	IndexBytes int    `json:"index_bytes"`
 }
 
-// IsFromLegacyVersion reports whether a log segment was written by version 0.4.0, whose incremental backups could omit
-// writes after a buffer overflow.
+// IsFromLegacyVersion reports whether a log segment was written by version 0.4.0. That version could leave writes
+// out of the archive when its upload buffer overflowed.
 func (h *Header) IsFromLegacyVersion() bool { return h.RunID == 0 }
 
 // ClusterIDOf returns the ID of the epoch's cluster, formatted as in object names.

@@ -57,12 +57,11 @@ type Archiver struct {
 		// reportedUntil is the latest restorable time that Status has computed from the members' progress reports.
 		// It may be reset when objects turn out to be missing from the bucket.
 		reportedUntil int64
-		// uploadedUntil is the latest restorable time according to uploaded log segments alone. Unlike
-		// reportedUntil, it does not rely on idle nodes saying that they have had no writes since their last
-		// upload.
+		// uploadedUntil is the latest restorable time according to the uploaded log segments. It may lag behind
+		// reportedUntil, because idle nodes report their progress without uploading anything.
 		uploadedUntil int64
-		// streams identifies the gapless sequence of log segments that each member was uploading at the last Status
-		// call. An ID that disappears shows that the member may have crashed.
+		// streams holds the IDs of the members' log streams at the last Status call. A stream is a gapless sequence
+		// of log segments, so if one has ended since then, its member may have crashed.
 		streams []uint64
 	}
 }

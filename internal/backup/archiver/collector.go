@@ -89,9 +89,10 @@ func (c *recordCollector) addRecord(r lsm.Record) {
 	}
 }
 
-// nowLocked returns the current time, which is never before an earlier result or a logged record's timestamp. It
-// also fills in this time in the batch's epoch markers that have none. A marker lacks a time if it was added before
-// the node was ready, when its clock may still have been wrong.
+// nowLocked returns the current time, which is never before an earlier result or a logged record's timestamp.
+//
+// While the node starts, its clock may be wrong, so membership changes are recorded without a time. nowLocked also
+// fills in those missing times.
 func (c *recordCollector) nowLocked() int64 {
 	clock := &c.a.store.Clock
 	stamp, _ := clock.StampForClockSync(c.a.cluster.Ready())

@@ -120,8 +120,8 @@ func validatePrefixes(field string, prefixes []string) *GrantError {
 	for i, prefix := range prefixes {
 		switch {
 		case strings.HasPrefix(prefix, "\xff"):
-			// Only the encoded keys of a key group start with 0xff. Access to them is checked against the group's
-			// name, so such a prefix would never match them.
+			// The byte 0xff is reserved for the internal encoding of grouped keys. Grants match such keys by their
+			// group's name, so this prefix would match nothing.
 			return &GrantError{Field: field, Item: i, Why: "a prefix must not begin with the byte 0xff; for a group give its name"}
 		case strings.Contains(prefix, "*"):
 			return &GrantError{Field: field, Item: i,

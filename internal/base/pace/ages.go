@@ -29,8 +29,9 @@ func (l *BacklogAges) RaiseAge(now time.Time, job Job, age time.Duration) {
 
 // SchedulePause records and returns how long the job must pause after working for the given time.
 //
-// The pause is proportional to the work, and so can be very long on a slow disk. A job may run faster once its
-// backlog is overdue, so the pause ends at that time, provided that it is long enough for the faster rate.
+// The pause is proportional to the work, and so can be very long on a slow disk. It is cut short when the job's
+// backlog becomes overdue, because an overdue job may run at a higher rate. The shortened pause still respects that
+// rate.
 func (l *BacklogAges) SchedulePause(now time.Time, job Job, g RateLimit, worked time.Duration) time.Duration {
 	pause := g.PauseAfter(worked)
 	if policy := jobPolicies[job]; policy.overdueShare > 0 {

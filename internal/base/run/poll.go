@@ -13,7 +13,7 @@ func Poll(ctx context.Context, check func() (notReady, fatal error)) error {
 	for {
 		notReady, fatal := check()
 		if ctx.Err() == nil {
-			// The result counts only if ctx did not interrupt the check.
+			// ctx is still live, so an error from check is real and not caused by cancellation.
 			if fatal != nil || notReady == nil {
 				return fatal
 			}

@@ -41,9 +41,9 @@ func (p *rolePlanner) chooseOwners(centreMembers []int) {
 	replicas := cmp.Or(p.GoalN, p.Ring.N())
 	minOwners := max(p.policy.Owners, replicas)
 	ranks := map[int]ownerRank{}
-	// Stopping or unreachable owners keep their role only to bring the number of owners up to kept. Normally that
-	// is the replication factor. If no healthy member is left, it is the full owner count, because moving data
-	// among stopping members gains nothing.
+	// kept is the number of owners below which even stopping or unreachable owners retain their data. It is
+	// normally the replication factor. If no member is healthy, it is the configured number of owners, because
+	// moving data between stopping members gains nothing.
 	kept := minOwners
 	for _, i := range centreMembers {
 		ranks[i] = p.rankMember(i, ownerBytes)
@@ -87,8 +87,8 @@ func (p *rolePlanner) chooseOwners(centreMembers []int) {
 	}
 }
 
-// pickBestRanked picks members in rank order. A member is picked only while fewer than slots[rank] members have
-// been chosen.
+// pickBestRanked picks owners from the candidates, best rank first. slots gives, for each rank, the total number of
+// owners at which members of that rank are no longer picked.
 func (p *rolePlanner) pickBestRanked(candidates []int, ranks map[int]ownerRank, slots [rankIneligible + 1]int) (chosen []int) {
 	inZone := map[string]int{}
 	rest := slices.DeleteFunc(slices.Clone(candidates), func(i int) bool { return p.next[i].Leaving })
@@ -134,9 +134,8 @@ func (p *rolePlanner) rankMember(i int, ownerBytes int64) ownerRank {
 	case st.Stop != 0, m.Dead, m.Unfit != "":
 		return rankIneligible
 	case !m.Answered:
-		// A standby that is already copying an owner's data remains the choice even if it misses a poll, so that
-		// the copy is not wasted. It is dropped only if a majority cannot reach it while an owner is waiting to
-		// shut down.
+		// The standby has not answered. If it is already copying data to become an owner, keep it, so that the copy
+		// is not wasted. Give up on it only if a majority cannot reach it and an owner is waiting to shut down.
 		if st.Goal.Weight > 0 && !(p.isUnreachableByMajority(i, successorTimeout) && p.anyMember(p.isWaitingToStop)) {
 			return rankStaying
 		}
@@ -158,8 +157,9 @@ func (p *rolePlanner) rankOwner(i int) ownerRank {
 		}
 		p.waiting = why
 	}
-	// Owners with persistent volumes normally stop one at a time and keep their data. An owner transfers its data
-	// to a standby only if it would have to wait for another owner that is stopping or unreachable.
+	// Owners with persistent volumes keep their data across a restart, but only one may be down at a time. If
+	// another owner is stopping or unreachable, this one hands its data to a standby instead of waiting for its
+	// turn.
 	blocksTurn := func(j int) bool {
 		missingOwner := p.isOwner(j) && p.isUnreachableByMajority(j, urgentReplaceAfter)
 		return j != i && (p.isWaitingToStop(j) || missingOwner)

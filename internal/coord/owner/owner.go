@@ -12,8 +12,8 @@ import (
 	"example.com/kvstore/transport"
 )
 
-// maxPendingReplyBytes limits the total size of the values that have been read for replies but not yet sent. Each
-// value is copied once more, into its message.
+// maxPendingReplyBytes limits the total size of the values that have been read for replies but not yet sent. Actual
+// memory use can be twice as high, because each value is copied into its reply.
 const maxPendingReplyBytes = 32 << 20
 
 // An Owner serves reads and writes from this node's local store.
@@ -27,7 +27,8 @@ type Owner struct {
 	replies *transport.Flusher
 	// promiseMade wakes the loop that drops obsolete Paxos promises.
 	promiseMade run.Signal
-	// leaseAwaited wakes the loop that ends expired leases.
+	// leaseAwaited wakes the loop that ends expired leases. A lease briefly reserves a key for one Paxos proposer,
+	// and makes other writes wait.
 	leaseAwaited run.Signal
 	replyBudget  *room.Budget
 	released     releasedPrepares

@@ -63,7 +63,8 @@ type Hints struct {
 	marks    map[replica.Mark]uint64
 	cursors  map[uint64]*hintCursor       // by owner UID
 	inFlight map[uint64]*inFlightMessages // by owner UID
-	// closedStamp is the durable timestamp at or below which sloppy-quorum hints are rejected.
+	// closedStamp is the timestamp up to which this node has durably promised to reject sloppy-quorum hints.
+	// Tombstone GC needs the promise, because a late hint could resurrect a deleted key.
 	closedStamp uint64
 	// minSloppyStamp is a lower bound on the timestamps of the stored sloppy-quorum hints.
 	minSloppyStamp uint64
@@ -129,8 +130,8 @@ func Open(life *run.Lifecycle, st *store.Store, cl *cluster.Cluster, limit int64
 			h.handoff.Kept(hint.Target, 1, e.Size())
 			h.minSloppyStamp = min(h.minSloppyStamp, sloppyHintTimestamp(&hint))
 			if hint.Counted {
-				// Record that this node holds data, even if its own replicas are empty. A sloppy-quorum hint may be
-				// the only copy of an acknowledged write.
+				// A sloppy-quorum hint may be the only copy of an acknowledged write, so this node must not count
+				// as empty when another node joins.
 				st.JoinFence.MarkHasData()
 			}
 		} else if mark, err := replica.DecodeMark(e.Key); err == nil {
@@ -167,8 +168,8 @@ func (h *Hints) StoreSloppyHint(epoch uint64, rec replica.KeyRecord, owners []ui
 	case status != replica.OK:
 		done(status)
 	case h.store.Place().Number != epoch && !h.store.Place().Movable():
-		// Reject the hint, because the key's owners may have changed since the write. This cluster has not enabled
-		// rebalancing yet, so nothing would redirect the hint to the new owners.
+		// The membership has changed since the write, so the hint may name the wrong owners. Only clusters with
+		// rebalancing enabled redirect such hints. This one does not, so reject it.
 		done(replica.NotReady)
 	case h.store.Damage.IsReplacingLostNode():
 		// Reject the hint. This node replaces a lost node, which may have promised to reject hints below some

@@ -21,8 +21,8 @@ import (
 // (rule: fill). It uses the same protocol as rebalancing. Package repair chooses the partitions and the owners to
 // stream from.
 
-// maxRecentRecordBytes limits the memory in which a rebuild buffers recent records to write them through the WAL.
-// Further records go directly into SSTables, like the older ones.
+// maxRecentRecordBytes limits the size of a recentRecordBuffer. Records that do not fit are written directly to
+// SSTables.
 const maxRecentRecordBytes = 16 << 20
 
 // A RebuildJob describes lost partitions to recover by streaming.
@@ -31,8 +31,8 @@ type RebuildJob struct {
 	// reject new writes with timestamps up to Loss.UpTo, the newest that this node may have lost.
 	Sources map[int][]uint64
 	Loss    store.DataLoss
-	// Began identifies the epoch and the data losses known at the start. The rebuild fails if either changes. The
-	// caller must read it before asking the sources to reject old writes.
+	// Began is a snapshot of the membership epoch and the known data losses. The rebuild fails if either changes.
+	// The caller must take the snapshot before it asks the owners in Sources to reject writes up to Loss.UpTo.
 	Began store.Generation
 	// Stored is called after each page is stored. Healed is called with the number of partitions that have just
 	// been fully rebuilt.
@@ -144,9 +144,9 @@ func (x *partitionStreamer) rebuildChunk(f *pagePrefetcher) error {
 	return nil
 }
 
-// A recentRecordBuffer keeps recent records out of the large SSTables that a rebuild writes, so that they can go
-// through the WAL instead. Recent means newer than the tombstone GC horizon. Anti-entropy reads only tables with
-// such records, so a single one would make it read a whole large table.
+// A recentRecordBuffer holds the streamed records that are newer than the tombstone GC horizon. Anti-entropy must
+// read every SSTable that contains such a record. A rebuild therefore writes them through the WAL, and keeps them
+// out of its large SSTables.
 type recentRecordBuffer struct {
 	minHorizon uint64 // the lowest tombstone GC horizon seen so far
 	batches    [][]replica.KeyRecord
