@@ -77,7 +77,7 @@ func (s *scaler) proposeOrder(ctx context.Context, nodes []nodeLoad, t *loadTren
 	if err != nil {
 		return err
 	}
-	// The timestamp distinguishes the ID from orders of an earlier cluster with the same epoch numbers.
+	// Include the time in the ID, because epoch numbers repeat if the cluster is recreated.
 	id := fmt.Sprintf("%d-%s", s.epoch+1, strconv.FormatInt(run.Now().UnixMilli(), 36))
 	o := Order{ID: id, NodeID: namePrefix + id, Zone: smallestZone(nodes), DataCenter: nodes[0].DataCenter, Reason: t.reason}
 	if t.want == stepLeave {

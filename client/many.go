@@ -129,7 +129,7 @@ func (b *batch) run(ctx context.Context, c *Client, name string, level kvstore.C
 }
 
 // splitByNode divides the batch into one sub-batch per node, keeping all entries for a key together. If bundled is
-// set, a key joins the first existing sub-batch whose node owns it.
+// set, it saves requests by preferring a replica that already has a sub-batch.
 func (b *batch) splitByNode(t *routingTable, local, bundled bool) (subBatches [][]int) {
 	var bundles []bundledSubBatch
 	byKey := map[string]int{}
@@ -246,7 +246,8 @@ func (b *batch) failSubBatch(subBatch []int, err error) {
 // restarts. See [kvstore.DB.Scan].
 func (c *Client) Scan(ctx context.Context, opts ...kvstore.ScanOption) iter.Seq2[kvstore.Item, error] {
 	call, bad := kvstore.CallOf(opts)
-	// Send the group's prefix without the name prefix, or the node would not recognize the group.
+	// In a scan of a key group, call.Prefix is the group's prefix followed by call.NamePrefix. Send the two
+	// separately, or the node would not recognize the group.
 	prefix := strings.TrimSuffix(call.Prefix, call.NamePrefix)
 	start := wire.Entry{
 		Key:     string(call.Cursor),

@@ -9,11 +9,12 @@ import (
 	"example.com/kvstore/internal/base/run"
 )
 
-// reentryGracePeriod is how long the live waiters of an expired queue have to rejoin it before later waiters
-// overtake them.
+// A queue of lock waiters is stored with a TTL. If it expires, its live waiters have reentryGracePeriod to rejoin
+// before later waiters overtake them.
 const reentryGracePeriod = 2 * maxBackoff
 
-// A precedingQueue is the last observed state of the nearest non-empty queue ahead of a waiter's overflow segment.
+// A long line of waiters for a lock is split into several queues: the front queue, followed by overflow segments. A
+// precedingQueue is the last observed state of the nearest non-empty queue ahead of a waiter's own.
 type precedingQueue struct {
 	queueFlags
 	index int64
@@ -26,9 +27,9 @@ type precedingQueue struct {
 // at least two thirds of its TTL left.
 func (p precedingQueue) hasProbablyExpired() bool { return p.expires.Sub(run.Now()) < minQueueTTL/3 }
 
-// awaitPredecessor is called by the first waiter of an overflow segment to wait for the queues ahead of it. It
-// returns when the preceding queue has changed or the segment's TTL needs renewal, and reports whether the waiter
-// should try to take the lock.
+// A long line of waiters for a lock is split into several queues. The first waiter of a later queue calls
+// awaitPredecessor to wait for the queues ahead. It returns when the preceding queue has changed or the waiter's
+// own queue needs its TTL renewed, and reports whether to try for the lock.
 func (c *contender) awaitPredecessor(ctx context.Context) bool {
 	q := c.queue
 	last := c.predecessor
@@ -45,12 +46,13 @@ func (c *contender) awaitPredecessor(ctx context.Context) bool {
 		c.predecessor = precedingQueue{}
 		if last.waiters > 1 || interrupted {
 			if last.serving && !q.rebuilt && last.hasProbablyExpired() {
-				// The preceding queue may have expired because of dead waiters, so drop this segment's dead waiters
-				// too. Waiting for its rebuilt flag is not enough, because it may be recreated and emptied during
-				// the pause below.
+				// The queue ahead has probably expired because its waiters crashed. This queue may have crashed
+				// waiters too, so drop them now. Do not wait for the other queue's rebuilt flag as proof: that
+				// queue may be recreated and emptied again during the pause below.
 				q.rebuild(ctx)
 			}
-			// The queue has probably expired rather than drained, so give its live waiters time to enter again.
+			// The queue ahead vanished before its waiters were seen to leave, so its TTL has probably run out. Give
+			// its live waiters time to rejoin instead of overtaking them.
 			_ = run.Pause(ctx, reentryGracePeriod) // The caller checks ctx.
 			return false
 		}
@@ -68,15 +70,16 @@ func (c *contender) awaitPredecessor(ctx context.Context) bool {
 	}
 	drained := c.watchPredecessor(ctx)
 	if drained {
-		// The drained queue was at the head of the line, so only the segments after it can still have earlier
-		// waiters.
+		// A lock's queues are served in index order, and the one being served has just emptied. Any waiters still
+		// ahead of this one must therefore be in a queue with a higher index.
 		exists, err = c.findPredecessor(ctx, c.predecessor.index+1)
 		q.serving = !exists && err == nil
 	}
 	return q.serving
 }
 
-// findPredecessor reports whether any queue with an index of at least low has waiters ahead of this contender.
+// A lock's waiters are spread over numbered queues. findPredecessor reports whether any queue numbered low or
+// higher has waiters ahead of this contender.
 func (c *contender) findPredecessor(ctx context.Context, low int64) (bool, error) {
 	ctx, cancel := context.WithTimeout(ctx, maxQueueTTL/2)
 	defer cancel()
@@ -91,7 +94,8 @@ func (c *contender) observePredecessor(index int64, it kvstore.Item) bool {
 	p.waiters = len(entries)
 	if index == frontIndex {
 		p.serving = true
-		// Count only earlier tickets, because contenders of older versions keep joining the front queue.
+		// Older releases know only the lock's first queue, and keep joining it even when later queues are in use.
+		// Count only the waiters that arrived before this one.
 		p.waiters = countEntriesAhead(entries, c.front.self.ticket)
 	}
 	if p.waiters == 0 {
@@ -101,9 +105,9 @@ func (c *contender) observePredecessor(index int64, it kvstore.Item) bool {
 	return true
 }
 
-// watchPredecessor waits until the preceding queue is empty or the waiter must update its own segment. If no watch
-// is available, it only pauses once. It reports whether the preceding queue emptied normally, with its last waiter
-// having had its turn.
+// watchPredecessor waits until the queue of lock waiters ahead of this contender's queue is empty, or until its own
+// queue needs an update. If watches are unavailable, it just pauses once. It reports whether the queue ahead
+// emptied because its last waiter was served.
 func (c *contender) watchPredecessor(ctx context.Context) (drained bool) {
 	ctx, cancel := context.WithTimeout(ctx, c.queue.timeUntilRenewal())
 	defer cancel()
@@ -122,9 +126,11 @@ func (c *contender) watchPredecessor(ctx context.Context) (drained bool) {
 	return seen == conditionEnded && !exists && c.predecessor.serving && c.predecessor.waiters == 1
 }
 
-// suspectsDeadWaiters reports whether the waiter's segment should be cleared of dead waiters, because its turn is
-// next and the preceding queue had to be cleared. A crashed process may have left waiters in every segment. Unless
-// they are dropped in advance, the lock stays idle at each segment's turn until that segment expires.
+// suspectsDeadWaiters reports whether this contender should remove crashed waiters from its queue now.
+//
+// A lock's waiters are spread over several queues, and a crashed process may have left entries in each. Each such
+// queue would leave the lock idle until its TTL ran out. So once the queue being served has needed a cleanup, the
+// next queue cleans up in advance.
 func (c *contender) suspectsDeadWaiters() bool {
 	waitedLong := run.Since(c.began) > minQueueTTL
 	return c.predecessor.serving && c.predecessor.rebuilt && !c.queue.rebuilt && waitedLong

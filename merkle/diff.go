@@ -47,8 +47,9 @@ type Diff struct {
 	contradicted []Range
 }
 
-// A splitLeaf is a leaf with too many records to list, which is compared in parts instead. Each part holds the
-// records whose salted digests lie in one subrange of span. indexes lists the parts that differ.
+// A splitLeaf is a Merkle leaf with too many records to list in one reply. Its records are divided into parts by
+// their digests, and compared part by part. span is the range of digests being divided, and indexes lists the parts
+// that differ.
 type splitLeaf struct {
 	leaf    uint32
 	span    Range

@@ -139,9 +139,9 @@ func (r *Read) Disputed() (valueMayBeDeleted bool) {
 	return r.absent != 0 && r.merged.Found() && r.merged.hasLiveValueAtGCHorizon(r.Horizon())
 }
 
-// SpansRound reports whether a "not found" result is unreliable because tombstone GC advanced during the read. That
-// shows as replies that all lack the key but have different GC horizons. A tombstone may have been purged between
-// the replies, so the key need not have been absent on all those owners at once.
+// SpansRound reports whether all replies say "not found" but have different tombstone GC horizons, which means that
+// GC advanced during the read. Such a result is unreliable. Between two replies the key may have been written,
+// deleted and purged, so the replies only appear to agree.
 func (r *Read) SpansRound() (gcAdvancedDuringRead bool) {
 	if r.merged.Found() {
 		return false

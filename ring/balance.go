@@ -251,8 +251,8 @@ func (f *minCostFlow) pushReplica(x int32) bool {
 	return false
 }
 
-// ringSections is the number of equal arcs into which the ring is divided when several nodes join. An existing node
-// offers all its partitions in one arc to the same new node first.
+// When several nodes join at once, each existing node spreads the partitions that it gives up among them. It
+// divides the ring into ringSections equal arcs, and picks a preferred new node for each arc.
 const ringSections = 256
 
 // firstRecipientIndex returns the index in f.reachable of the node to which node x first offers partition p.

@@ -75,8 +75,9 @@ func (p *proposer) recordPromise(from int, accepted ballot, value []byte) {
 // readyToPropose reports whether phase 2 may start, and returns the value that must be proposed. A nil value leaves
 // the choice to the proposer.
 //
-// A previously accepted value is never dropped, and needs only a majority. Its original proposer collected all the
-// required promises, and they hold until the epoch is decided.
+// A new value may need a promise from every member (needsAllPromises). A previously accepted value needs only a
+// majority, because its original proposer has already collected those promises, and they hold until the epoch is
+// decided.
 func (p *proposer) readyToPropose() (required []byte, ok bool) {
 	switch {
 	case p.value != nil || p.promised.len() <= p.voterCount/2:

@@ -96,9 +96,9 @@ func (a *Agent) membersLackingFormat(e *Epoch, format int, ignoredIDs ...string)
 	return older
 }
 
-// withFormerUIDs returns e with a record of the data directories that each member has replaced. It collects their
-// UIDs from the earlier epochs, which are discarded once the cluster starts to keep only its newest epoch (see
-// [Epoch.Movable]).
+// A member gets a new UID when its data directory is replaced. withFormerUIDs returns e with each member's former
+// UIDs, taken from the earlier epochs. They would otherwise be lost when the cluster starts to keep only its newest
+// epoch (see [Epoch.Movable]).
 func (a *Agent) withFormerUIDs(e *Epoch) *Epoch {
 	if a.Current().Movable() {
 		return e

@@ -9,7 +9,7 @@ import (
 	"example.com/kvstore/replica"
 )
 
-// This file contains the parts of the bridge that mainly serve this module's own packages and kvctl.
+// This file gives this module's other packages and kvctl access to unexported parts of package kvstore.
 
 // A Member exposes the cluster-level operations of a *kvstore.DB that the project's other packages need. See the DB
 // methods of the same names.

@@ -101,9 +101,9 @@ func (c *Coordinator) coordinateCausalWrite(ctx context.Context, v *cluster.View
 	}
 	who := w.from
 	if w.Mutation != nil {
-		// Writers queue for the key under their node's name, and an Update that conflicts keeps its place for its
-		// retry. Give mutations a different name, so that a finished mutation does not release the place of an
-		// Update from the same node.
+		// Writers take turns on a key, and are identified by their node's name. An Update that conflicts reserves a
+		// turn for its retry. Give CRDT mutations a different name, so that finishing one does not cancel a
+		// reservation from the same node.
 		who += " mutation"
 	}
 	if err := c.precedence.AwaitTurn(ctx, w.Key, who, deadline); err != nil {
@@ -133,7 +133,8 @@ func (c *Coordinator) storeAndReplicateCausalWrite(ctx context.Context, v *clust
 	}
 	w.above = vclock.Dot{}
 	shadowed := false // a last-writer-wins write superseded the previous attempt
-	// first is the record of the attempt that a last-writer-wins write superseded, if any.
+	// If a last-writer-wins write supersedes this write, it is retried. first then holds the original attempt's
+	// record.
 	var first replica.Record
 	for attempt := 0; ; attempt++ {
 		// Take a writeCall from the bounded pool before writing locally, so that an overloaded node fails without
@@ -193,18 +194,19 @@ func (c *Coordinator) storeAndReplicateCausalWrite(ctx context.Context, v *clust
 			return versionedResult{step.version, Found{Record: first}}, nil
 		case visible || !defences.Restamp:
 			if w.Mutation != nil {
-				// Return the mutation's own result, because the other owners' records may already include later
-				// changes.
+				// Return the record that this mutation produced, not the merge of the replicas' replies, which may
+				// already include later changes.
 				held = step.record
 			}
 			return versionedResult{step.version, Found{Record: held}}, nil
 		case step.dot.Stamp <= c.store.Horizons.ForPartition(p).Promised:
-			// Fail, because the clock has jumped and tombstone GC has passed the write's timestamp. GC makes the
-			// write look superseded in the key's history, whether or not a newer write has really replaced it.
+			// After a clock jump, tombstone GC can pass the timestamp of a write that is still in flight. The write
+			// then looks overwritten even if it was not. Its outcome cannot be determined, so fail.
 			return versionedResult{}, f.Because(fmt.Errorf("%w: a horizon passed the write while it was on its way", errs.Timeout))
 		case shadowed:
-			// The retry was superseded too, but counts as a success. It is newer than everything that the owners
-			// held at the first attempt, so the superseding write is concurrent and can be ordered after it.
+			// The write was already retried with a timestamp above everything that the replicas held, and has lost
+			// to a newer write again. That newer write must be concurrent, so report success: this write took
+			// effect and was then overwritten.
 			return versionedResult{step.version, Found{Record: step.record}}, nil
 		}
 		// Another owner holds a newer last-writer-wins write, which hides this write. Retry with a higher
@@ -225,8 +227,9 @@ func (w *Write) needsMajority(v *cluster.View) bool {
 	return !w.Sloppy && w.Level.NeedsMajority(len(v.Ring.Owners(v.Partition(bytesOf(w.Key)))))
 }
 
-// replicate sends a locally synced causal record to the other owners, or a repair to all owners, and retries in
-// newer epochs. It returns the merge of any differing records that they hold. It takes ownership of call.
+// replicate sends the causal write or read repair q to the key's owners, and retries if the membership changes. A
+// causal write must already be synced locally. Owners whose record differs from q's reply with it, and replicate
+// returns the merge of those records. It takes ownership of call.
 func (c *Coordinator) replicate(
 	ctx context.Context, v *cluster.View, call *writeCall, q *replica.Request, f *Failure, deadline time.Time,
 ) (ownersHold replica.Record, err error) {
@@ -265,9 +268,9 @@ type causalAttempt struct {
 	dot                vclock.Dot
 	version            vclock.Version
 	record             replica.Record
-	// absorbedRetiredActors is set if the attempt may have compacted a counter, by taking over the totals of
-	// writers that will never write again. Such an attempt becomes invalid if tombstone GC starts to advance in the
-	// partition.
+	// A counter keeps one total per writer. absorbedRetiredActors is set if the attempt may have folded the totals
+	// of retired writers into its own. The list of retired writers is valid only until the next round of tombstone
+	// GC begins, and so is such an attempt.
 	absorbedRetiredActors bool
 	// renewsDot is set if the attempt only assigns a new dot to a mutation that has already taken effect.
 	renewsDot bool
@@ -293,9 +296,9 @@ func (c *Coordinator) applyCausalWriteLocally(
 		return step, err
 	}
 	synced := make(chan error, 1)
-	// Mark the write as coming from anti-entropy. For other sources, the store suspects siblings older than the
-	// tombstone GC horizon of being deleted values. These siblings come from this node's own complete copy, so they
-	// need no such check. The Valid callback below checks that the new value is not too old.
+	// The store normally checks that a write's old values have not since been deleted and purged. The old values
+	// here were just read from the store itself, so skip that check by marking the write as anti-entropy data.
+	// Precondition below checks that the new value is not too old.
 	local := &store.Write{
 		Records: []replica.KeyRecord{{Key: bytesOf(w.Key), Record: step.record}},
 		Epoch:   v.Number,
@@ -361,8 +364,8 @@ func (c *Coordinator) buildCausalRecord(
 		return step, err
 	}
 	if set.Floor.Stamp <= step.horizon {
-		// Drop any last-writer-wins value that a higher Paxos ballot has superseded without seeing it. Do so before
-		// the history is pruned below, because such a value is recognized from the unpruned history.
+		// A last-writer-wins write that arrives after a newer Paxos write lingers as a sibling, although it counts
+		// as overwritten. Drop it now. It can no longer be recognized once the version vector is pruned below.
 		set = paxos.WithoutLateWrite(set)
 	}
 	set.History = set.History.Retire(store.MaxDotAtTimestamp(step.horizon))
@@ -457,9 +460,9 @@ func (c *Coordinator) causalWriteNeedsBallot(key string, step *causalAttempt, ow
 	return hidden && c.store.Ballots.MayRejectWrite(ring.Token(key), step.dot, true)
 }
 
-// commitCausalWriteWithPaxos gets a causal write chosen under a ballot of its own, after a conflict with another
-// ballot. This defeats all lower ballots, which could supersede the write unseen or restore the values that it
-// replaced.
+// commitCausalWriteWithPaxos commits a causal write that has raced with a Paxos proposal, by proposing the write
+// under a higher ballot. Otherwise the earlier proposal could still erase the write, or restore the values that the
+// write replaced.
 //
 // mustRetry is true if a ballot has already superseded the write. The caller must then repeat the write with a
 // timestamp above the returned record.
@@ -472,8 +475,8 @@ func (c *Coordinator) commitCausalWriteWithPaxos(
 	own, err := step.record.Set()
 	call.causalRecord = &own
 	if w.Mutation != nil {
-		// A mutation gets here only if the cluster enabled Paxos while it was running. Give up, because a retry
-		// could apply the mutation twice.
+		// Where Paxos is enabled, a CRDT mutation at this level uses it from the start. So this mutation began
+		// before the cluster enabled Paxos. Give up, because a retry could apply it twice.
 		err = errOutcomeUnknown
 	}
 	if err != nil {

@@ -18,14 +18,15 @@ import (
 // Failing that, it re-proposes the record through Paxos, which full owners accept. That is the last resort, because
 // it uses the space reserved for deletes (rule: refused-write-back).
 
-// refusedRepairState tracks the holders of a record whose read repair the other owners refused.
+// Owners with full disks refuse read repair. refusedRepairState lets the read retry without the owners that have
+// the newer record, so that nothing needs repair.
 type refusedRepairState struct {
 	holders         ownerUIDs // the owners that have the record; the read's next attempt does not ask them
 	exclusionFailed bool      // the read has already tried, and failed, to reach its level without the record's holders
 }
 
-// tryExcludeHolders records the owners that hold a record whose read repair was refused. It reports whether the
-// read can be retried without these owners.
+// tryExcludeHolders is called when read repair has failed to copy a record. It makes the next read attempt skip the
+// owners that hold the record, so that nothing needs repair. It reports whether such an attempt is possible.
 func (l *refusedRepairState) tryExcludeHolders(targets []cluster.Target, need replica.Need, holders uint64) bool {
 	known := maskOfUIDs(targets, l.holders)
 	l.holders = uidsOf(targets, known|holders)
@@ -91,9 +92,9 @@ func (c *Coordinator) fallBackToPaxosIfDiskFull(f *Failure, out *readResult, ref
 }
 
 const (
-	// These constants limit the bytes that a node's reads may re-propose through Paxos while disks are full. The
-	// limit is a fixed minimum plus a capped fraction of the node's stored bytes. The proposals use the space that
-	// the engine reserves for deletes, which is about 5% of its table size.
+	// If full disks refuse a read repair, the read writes the record through Paxos instead. That uses the space
+	// reserved for deletes, about 5% of the engine's table size. These constants limit such writes to a fixed
+	// minimum plus a capped fraction of the node's stored bytes.
 	minReproposalBytes      = 128 << 10
 	reproposalBudgetDivisor = 256
 	maxExtraReproposalBytes = 32 << 20
@@ -102,9 +103,9 @@ const (
 	reproposalOverheadBytes = 100
 )
 
-// A reproposalBudget limits the bytes that reads write to full disks by re-proposing records through Paxos. With one
-// owner down, reads would otherwise copy everything that a full owner has missed, and use up the space reserved for
-// deletes.
+// If full disks refuse a read repair, the read writes the record through Paxos instead, using the space reserved
+// for deletes. A reproposalBudget limits those bytes. With one owner down, reads would otherwise copy everything
+// that a full owner has missed, and leave no room for deletes.
 type reproposalBudget struct {
 	sync.Mutex
 	fullSince time.Time // when the current period with a full disk in the cluster began

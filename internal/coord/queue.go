@@ -125,8 +125,8 @@ func (q *keyQueue) setActiveCallLocked(to *strongCall) {
 	to.turn.Set()
 }
 
-// leaveQueue removes the call from its queue, if it is queued. The last call to leave releases any promised Paxos
-// ballot.
+// leaveQueue removes the call from its key's queue, if it is queued. If that leaves no call to finish a prepared
+// Paxos ballot, it tells the owners to stop waiting for that ballot.
 func (c *strongCall) leaveQueue() {
 	c.leaveMu.Lock()
 	c.coord.queues.Lock()
@@ -139,13 +139,15 @@ func (c *strongCall) leaveQueue() {
 	}
 }
 
-// leaveQueueLocked takes the call out of its queue, and returns the open batch if nobody is left to end it.
+// leaveQueueLocked takes the call out of its key's queue. Queued calls share one Paxos proposal, called a batch. If
+// no call is left to finish the current batch, that batch is returned.
 //
-// A call may leave between its decision and the accept (rule: known-outcome). TestSimDeclineRestsOnWhatIsChosen tests this:
+// If a call leaves after adding its write to an unsent batch, the whole batch is cancelled (rule: known-outcome).
+// TestSimDeclineRestsOnWhatIsChosen shows why:
 //
-//  1. Call X writes, and call Y decides on X's value. So X's write cannot be taken out of the batch any more.
+//  1. Call X adds a write, and call Y computes its result from X's value. So X's write cannot be removed alone.
 //  2. X's caller gives up, and is told that nothing was applied.
-//  3. The batch must not be sent. It is cancelled, and Y decides again under the next ballot.
+//  3. The batch must therefore not be sent. Y starts over in the next batch.
 //
 // In a long queue some call times out in every batch, so no batch would ever be sent. The batch after a cancelled
 // batch is therefore uncancellable, and X gets an unknown outcome (TestSimBusyKeyRecoversFromAPause).
@@ -194,8 +196,8 @@ func (c *strongCall) runUserFunction(function func()) {
 	lease := c.maxTurnDuration(q)
 	remaining := c.deadline.Sub(began)
 	if remaining < q.runTime.load() {
-		// The Update function is unlikely to finish before its deadline, so let it block the other queued calls only
-		// for the minimum time.
+		// Update functions on this key usually take longer than this call has left. It will probably time out, so
+		// do not let it block the other calls for long.
 		lease = initialLease
 	}
 	timer := time.AfterFunc(min(lease, remaining), func() {

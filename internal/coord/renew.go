@@ -90,9 +90,11 @@ func (c *strongMutation) renewDotOrFail(call *strongCall, f *paxos.PrepareResult
 	return d, nil
 }
 
-// renewDot returns a decision that tags the items added by an earlier, successful attempt with a new dot (write
-// ID), so that later merges keep them. f holds the key's current record, and applied identifies the earlier
-// attempt's write. It returns errOutcomeUnknown if a merge may already have removed the items.
+// renewDot handles a CRDT mutation that took effect although its Paxos attempt failed. A later merge could drop the
+// items that the attempt added (see strongMutation), so renewDot rewrites them with a new dot (write ID). It
+// returns errOutcomeUnknown if a merge may already have dropped them.
+//
+// f holds the key's current record, and applied is the ID of the failed attempt's write.
 func (c *strongMutation) renewDot(f *paxos.PrepareResult, now time.Time, applied vclock.Dot) (callDecision, error) {
 	if !c.addsItem() {
 		return callDecision{}, nil
@@ -109,11 +111,11 @@ func (c *strongMutation) renewDot(f *paxos.PrepareResult, now time.Time, applied
 	case !found && f.MayIncludeWriteAfter(applied):
 		return callDecision{}, errOutcomeUnknown
 	case wrongType != nil, state.Kind() == 0:
-		// A value of another type has replaced the mutated value.
+		// The CRDT has since been overwritten by a value of another type, so there is nothing left to update.
 		return callDecision{}, nil
 	}
-	// If the key has a single value, keep its version. Only internal IDs change, so conditional writes based on
-	// that version must still succeed. Merging several siblings may change the content, so the merge gets a new
+	// This write changes only the CRDT's internal IDs. Keep the version that clients see, so that their conditional
+	// writes still succeed. If several siblings were merged, however, the content may have changed and needs a new
 	// version.
 	renewed := vclock.Sibling{Value: state.Append(nil), Deadline: siblings.LastDeadline(alive)}
 	if len(alive) == 1 {

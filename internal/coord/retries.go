@@ -39,8 +39,7 @@ const (
 // A mistake here cannot break linearizability, because owners refuse ballots that are too low. It can only waste
 // time, or overwrite a write that no majority has acknowledged.
 type retryState struct {
-	// failed counts preempted ballots, and determines the backoff. Ballots that were deliberately chosen as low as
-	// possible are expected to fail, and are not counted.
+	// failed counts the Paxos ballots that lost to a higher one, and determines the backoff. See notePreempted.
 	failed int
 	// lease is the minimum time for which the next ballot asks the owners to hold off competing ballots.
 	lease          time.Duration
@@ -64,11 +63,11 @@ type retryState struct {
 	// lowAbove is the highest timestamp known to be stored or promised for the key. A batch that wants the lowest
 	// possible ballot picks one just above it.
 	lowAbove uint64
-	// released is the ballot that this proposer gave up in order to retry with a lower one, after finding that it
-	// had nothing to write.
+	// A proposer that finds nothing to write gives up its Paxos ballot and retries with a lower one, so that it
+	// does not overwrite newer writes. released is the ballot that it gave up.
 	released uint64
-	// returnedToCurrentTime is set once the proposer has given up on ballots just above the record, and gone back to
-	// ballots at the current time.
+	// A proposer with nothing to write tries the lowest possible Paxos ballot. returnedToCurrentTime is set once
+	// competition for the key has made it go back to using the current time as its ballot.
 	returnedToCurrentTime bool
 }
 
@@ -164,9 +163,9 @@ func (p *ballotPhase) getPromises(b *batch) (err error) {
 		err = errPreempted
 		q.oneWayLatency = furthest / 2
 	case b.refusedBy != 0:
-		// The next ballot's timestamp is moved ahead by the latency to the owners, so that it is not outdated on
-		// arrival. Use the prepare's duration if it is less than the round trip to the furthest owner, because a
-		// nearby majority is enough.
+		// Paxos ballots are timestamps, and this one was outdated when it arrived. Estimate the network delay, to
+		// add it to the next ballot. A nearby majority may answer before the furthest owner, so use the shorter of
+		// the two round trips.
 		q.oneWayLatency = max(q.oneWayLatency, min(took, furthest)/2)
 	}
 	q.hasPrepared = true
@@ -196,9 +195,9 @@ func (r *retryState) noteRefusedPrepare(refusedBy uint64) {
 	if refusedBy != r.released {
 		r.lowAbove = max(r.lowAbove, refusedBy)
 	}
-	// The proposer had nothing to write, and so tried the lowest possible ballot, but someone else has used the key
-	// since. Go back to a ballot at the current time: the calls may now want to write, and new calls may have
-	// joined. Also, a distant proposer that kept using the lowest ballot would always lose to nearby proposers.
+	// A proposer with nothing to write tries the lowest possible Paxos ballot. If someone else has used the key
+	// meanwhile, go back to a ballot at the current time. The queued calls may now have something to write, and a
+	// distant proposer's low ballots would always lose to nearby proposers.
 	if r.onlyNoOp && refusedBy > r.released && !r.returnedToCurrentTime {
 		r.onlyNoOp = false
 		r.returnedToCurrentTime = true
@@ -243,8 +242,8 @@ func (r *retryState) notePreemptedAccept(took time.Duration) {
 	}
 }
 
-// notePreempted counts a failed Paxos ballot. A ballot that was deliberately chosen as low as possible often fails,
-// so it does not increase the backoff.
+// notePreempted records that b's Paxos ballot lost to a higher one, which increases the backoff. The exception is a
+// batch that tried the lowest possible ballot (see chooseBallot), because that often fails.
 func (p *ballotPhase) notePreempted(b *batch) {
 	p.coord.Counts.Outbid.Add(1)
 	if !b.usesLowestBallot {

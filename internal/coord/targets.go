@@ -164,9 +164,9 @@ func maskWhere(targets []cluster.Target, meets func(cluster.Target) bool) (set u
 	return set
 }
 
-// targetsToAvoid returns a bit mask of the owners that a read should not wait for if it can run Paxos instead. The
-// mask always includes the owners that are down or not responding. It also includes owners that stall, if the level
-// can be met without them.
+// targetsToAvoid returns a bit mask of the owners that a read should not wait for, because falling back to Paxos is
+// faster. These are the owners that are down or not responding. Owners that merely stall are included too, if the
+// others can form the quorum.
 func targetsToAvoid(targets []cluster.Target, need replica.Need) uint64 {
 	unresponsive := maskWhere(targets, func(t cluster.Target) bool { return t.Down || t.Health.Stalls() })
 	if need.Possible(unresponsive, len(targets)) {
@@ -175,9 +175,9 @@ func targetsToAvoid(targets []cluster.Target, need replica.Need) uint64 {
 	return maskWhere(targets, func(t cluster.Target) bool { return t.Down || t.Health.Silent() })
 }
 
-// optionalReadTimeout returns the timeout for an extra read attempt that asks different owners in the hope of
-// avoiding Paxos or read repair. It is normally short. If most owners are slow, it is half of the remaining time,
-// because Paxos or a repair would be slower still and add load.
+// A read whose replies disagree may try other owners before it resorts to read repair or Paxos. optionalReadTimeout
+// returns the timeout for that extra attempt. It is normally short. If most owners are slow, it is half of the
+// remaining time, because a repair or Paxos would be slower still and add load.
 func optionalReadTimeout(targets []cluster.Target, need replica.Need, deadline time.Time) time.Duration {
 	slow := maskWhere(targets, func(t cluster.Target) bool { return t.Down || t.WasSlow() })
 	if need.Possible(slow, len(targets)) {
@@ -245,8 +245,8 @@ func chooseJointTargets(f *Failure, targets []cluster.Target) ([]cluster.Target,
 	return targets, need, err
 }
 
-// JointQuorumRank returns the sort key for an owner of a moving partition. Owners in both the old and the new quorum come
-// first.
+// JointQuorumRank ranks an owner of a moving partition; lower ranks are asked first. A call needs a quorum of both
+// the old and the new owners, so a healthy node that is in both sets has the lowest rank.
 func JointQuorumRank(t *cluster.Target) int {
 	switch {
 	case t.Down || t.Slow:

@@ -59,7 +59,8 @@ func (c *Coordinator) Update(ctx context.Context, w *Write, change UpdateFunc) (
 	if f, ok := err.(*Failure); ok && f.Kind == errs.Timeout {
 		deadline, _ := ctx.Deadline()
 		if slow := watch.SlowFunctionError(deadline); slow != nil {
-			// Omit the answer counts, which would wrongly suggest that the owners were slow.
+			// The caller's own function caused the timeout. Leave the number of replica replies out of the error,
+			// because it would suggest that the replicas were slow.
 			err = &Failure{Op: f.Op, Key: f.Key, Level: f.Level, Kind: f.Kind, Cause: slow, Unknown: f.Unknown}
 		}
 	}
@@ -140,8 +141,8 @@ func (c *Coordinator) updateStrong(ctx context.Context, w *Write, change UpdateF
 	return UpdateResult{Sibling: wrote, Version: paxos.VersionOf(*out.wrote)}, nil
 }
 
-// errAborted stands for the error that an Update function returned. The caller gets the real error once Paxos has
-// confirmed the value that the function saw.
+// errAborted is a placeholder for an error from the caller's Update function. That error may depend on the value
+// that the function read, so it is returned only after Paxos has confirmed the value.
 var errAborted = errors.New("the function has ended the update")
 
 func (u *strongUpdate) decide(f *paxos.PrepareResult, now time.Time) (callDecision, error) {
@@ -205,9 +206,11 @@ func cloneValues(set vclock.Set) vclock.Set {
 	return set
 }
 
-// A Step holds the extra settings of an Update that runs a Redis command or script. Such an Update always uses
-// Paxos, whatever the node's conflict resolver, or fails with ErrNoBallot. Its delete is written even if no value
-// was found, because an owner that was not asked may have a value.
+// A Step holds the extra settings of an Update that runs a Redis command or script. Such an Update differs from
+// others in two ways:
+//   - It uses Paxos under every conflict resolver, and fails with ErrNoBallot if it cannot.
+//   - Deleting a key that was not found still writes a tombstone, because an owner that was not asked may have a
+//     value.
 type Step struct {
 	// Expires is the expiry time of the new value, or zero for none. The Update's function sets it.
 	Expires time.Time

@@ -41,9 +41,9 @@ type causalUpdate struct {
 	key     string
 	options Options
 	held    replica.Record // the key's record, merged from the owners' latest answers
-	// stored identifies the last attempt that was written but then found to conflict, or is zero. The next attempt
-	// will overwrite it. The Update function is therefore given the values that this attempt replaced, instead of
-	// its own earlier result.
+	// An attempt may be written before its conflict is detected. stored is the write ID of the last such attempt,
+	// or zero, and replaced holds the values that it overwrote. The retry starts from those values, so that the
+	// change is not applied twice.
 	stored   vclock.Dot
 	replaced []vclock.Sibling
 
@@ -158,8 +158,8 @@ func (c *Coordinator) ReadBeforeWrite(ctx context.Context, key string, o *Option
 	}
 	wanted := downgradeStrongToQuorum(c.cfg.Read)
 	fallback := downgradeStrongToQuorum(o.Level)
-	// A sloppy write falls back to reading one owner. It can reach its level through hints, which a read cannot
-	// use.
+	// A sloppy-quorum write can succeed with most owners down, because other nodes store hints for them. Reads
+	// cannot use hints, so the read before such a write settles for one owner.
 	switch {
 	case o.Sloppy && fallback.isLocal():
 		fallback = LocalOne

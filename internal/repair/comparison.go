@@ -139,9 +139,9 @@ func (c *replicaComparison) throttleCategory() pace.Job {
 	return pace.Verify
 }
 
-// reportGCLagToThrottle tells the background throttle how far tombstone GC is behind schedule, so that it pauses
-// this comparison less. The longer GC lags, the more data there is to compare. It does nothing unless the
-// comparison is part of tombstone GC.
+// Tombstone GC must compare the replicas before it can advance, and the longer it lags, the more data there is to
+// compare. If c is such a comparison, reportGCLagToThrottle reports the lag, so that c is throttled less and can
+// catch up.
 func (c *replicaComparison) reportGCLagToThrottle() {
 	if c.throttleCategory() == pace.Round {
 		due := vclock.StampTime(c.repair.store.Clock.StampFromNow(-c.repair.life.MaxRequest - c.repair.life.MaxClockOffset))

@@ -230,9 +230,9 @@ func (h *Horizons) purgeableUpTo(token uint64) vclock.Dot {
 	if held := h.store.Hold.PinnedPosition(); held != nil && len(held.Horizons) == len(t.purgeable) {
 		stamp = min(stamp, held.Horizons[token>>t.shift])
 	}
-	// If a single-node cluster has issued no timestamp above its GC horizon, it is idle and may purge up to the
-	// wall clock time. A busy node must not, because a running client call may have read a recent record and still
-	// depend on it.
+	// In a single-node cluster the GC horizon advances only with writes. An idle node therefore purges up to the
+	// wall clock time instead, so that expired values are still removed. A busy node must not, because a running
+	// call may depend on a recent record that it has read.
 	if idle := h.alone.idle.Load(); idle > stamp && h.store.Clock.Last() <= stamp {
 		stamp = idle
 	}

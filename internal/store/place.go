@@ -320,8 +320,8 @@ func (s *Store) InstallEpochs(epochs []*topology.Epoch, state []byte, publish fu
 	} else if !place.Movable() {
 		learned = epochs[old.Number:]
 	}
-	// Some Paxos prepare requests may be waiting for a proposer of the old epoch. Wake them only after the new
-	// epoch is installed, because they would be rejected during the installation.
+	// A Paxos prepare waits while another proposer has reserved its key. End the reservations from the old epoch,
+	// but only after the new epoch is installed. A prepare that woke during the installation would be rejected.
 	defer s.Ballots.endStaleLeases(old)
 	s.changing.Lock()
 	defer s.changing.Unlock()

@@ -38,8 +38,11 @@ type LocalRecord struct {
 // replace with an older value.
 func (c *LocalRecord) MayBeContested() bool { return c.IsUncertainForRead(&replica.Request{}) }
 
-// IsUncertainForRead reports whether the coordinator of the read q must not take the record as final. Either an
-// unfinished Paxos round may change the record, or this node may have treated it as expired before a restart.
+// IsUncertainForRead reports whether the record needs further confirmation before the read q may return it. There
+// are two possible reasons:
+//   - An unfinished Paxos round may still change the record.
+//   - The record's TTL ends close to this node's restart, so an earlier read may already have reported it as
+//     expired.
 func (c *LocalRecord) IsUncertainForRead(q *replica.Request) bool {
 	if c.MayHaveExpired {
 		return true
@@ -50,8 +53,8 @@ func (c *LocalRecord) IsUncertainForRead(q *replica.Request) bool {
 	if (c.Contested && defences.ContestedReads) || (c.Missed && !q.Repair) {
 		return true
 	}
-	// For an ordinary write, no other uncertainty matters. A value proposed by Paxos may still lack a majority if
-	// its round is unfinished, or if a promise was discarded during this read.
+	// A value that Paxos has proposed is final only once a majority has accepted it. That is in doubt if its round
+	// is unfinished, or if this node discarded a Paxos promise during the read.
 	return (c.Contested || c.PromiseDropped) && paxos.HasProposedValue(&c.Record)
 }
 
@@ -60,8 +63,8 @@ func (c *LocalRecord) IsUncertainForRead(q *replica.Request) bool {
 // memory, which may be unmapped once the callback returns.
 func (s *Store) VisitInMemory(key []byte, use func(LocalRecord)) (used bool) {
 	token := lsm.Token(key)
-	// A partition, a Paxos promise or a tombstone may be discarded while the record is being read. Take a snapshot
-	// of all three states first, so that the result can allow for that.
+	// During the read, the partition may move away, Paxos promises may be discarded, and tombstones may be purged.
+	// Note the state of all three first, so that the record is interpreted against the state from before the read.
 	moves := s.Moves.state.Load()
 	drops := s.Ballots.PromiseSweepCount()
 	horizon := s.Horizons.horizonForToken(token)

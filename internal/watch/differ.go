@@ -66,8 +66,8 @@ type Event[T any] struct {
 // A Differ turns states into events by comparing them with what one consumer has already received. It is therefore
 // safe to pass it a state twice, or to pass a full snapshot when the changed keys are unknown.
 type Differ[T any] struct {
-	// inOrder holds the keys that were delivered to the consumer in ascending token order, as most keys of a large
-	// snapshot are.
+	// The keys delivered to the consumer are stored in two places. inOrder holds those that arrived in ascending
+	// token order, as most keys of a large snapshot do.
 	inOrder tokenOrderedList[deliveredKey]
 	// others holds the delivered keys that arrived out of token order.
 	others map[string]*deliveredKey
@@ -105,8 +105,9 @@ func NewDiffer[T any](filter wire.Filter, cursor string) (*Differ[T], error) {
 	return &Differ[T]{others: map[string]*deliveredKey{}, sum: empty, emptySum: empty, resumeCursor: cursor}, nil
 }
 
-// KnowsNoKeys reports whether the consumer has no live keys and is not resuming from a cursor. In that case a full
-// snapshot cannot imply any deletes, so the caller may split it into several ordinary updates.
+// KnowsNoKeys reports whether the consumer has no live keys and is not resuming from a cursor. A snapshot must
+// normally be passed whole, because a known key that it lacks counts as deleted. If no keys are known, the caller
+// may pass it in pieces.
 func (t *Differ[T]) KnowsNoKeys() bool {
 	return t.resumeCursor == "" && len(t.inOrder.items) == t.deadKeys && len(t.others) == 0
 }

@@ -34,8 +34,9 @@ func (r *Remote) Directory() string {
 	return ""
 }
 
-// RequireDirectory records that the directory at path has existed before. If the bucket is that directory and it is
-// missing, requests fail instead of creating it.
+// RequireDirectory makes requests fail, instead of creating the bucket's directory, if that directory is missing.
+// Use it for a path that has existed before, whose absence suggests an unmounted volume. It does nothing unless the
+// bucket is the directory at path.
 func (r *Remote) RequireDirectory(path string) {
 	if d, ok := r.bucket.(*Dir); ok && d.Path == path {
 		d.seen.Store(true)

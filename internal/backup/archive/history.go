@@ -36,8 +36,8 @@ type History struct {
 	// backups lists the base and incremental backups.
 	backups    []*Upload
 	placements map[uint64]*topology.Epoch
-	// placementByEpoch maps each epoch that a log segment mentions to the latest epoch, up to that one, in which
-	// any partition changed owners. That number is the key in placements.
+	// placementByEpoch finds the partition owners for each epoch that a log segment mentions. Not every epoch
+	// changes the owners, so it maps an epoch to the last one that did, which is a key in placements.
 	placementByEpoch map[uint64]uint64
 	// chains holds each node's gapless runs of log segments, oldest first, by node UID.
 	chains            map[uint64][]*logSegmentChain
@@ -200,8 +200,8 @@ func (h *History) partitionSignature(p int, placements []uint64) (sum uint64) {
 	return sum
 }
 
-// findMissingUploads returns a defect for each missing upload that other uploads refer to and that pruning cannot
-// have deleted by now.
+// findMissingUploads returns a defect for each upload that is referred to but is not in the bucket. It ignores
+// uploads that are old enough to have been pruned.
 func (h *History) findMissingUploads(now int64) (defects []*Defect) {
 	prunable := int64(never)
 	for _, c := range h.classes {
@@ -278,9 +278,9 @@ func (h *History) nodeID(uid uint64) string {
 // endTime returns the latest time that any node has archived.
 func (h *History) endTime() int64 { return h.LogSegments[len(h.LogSegments)-1].Through }
 
-// LastChange returns the latest time at which a node restarted its archived log after a gap, entered an epoch, or
-// finished a backup. Whether a later time is restorable depends only on how far the owners have uploaded their
-// logs: a read quorum of CaughtUpOwners must have reached that time.
+// LastChange returns when a node last resumed its archived log after a gap, entered a membership epoch, or finished
+// a backup. Since then the logs have only grown. A later time is therefore restorable once a read quorum of
+// CaughtUpOwners has uploaded logs up to it.
 func (h *History) LastChange() (last int64) {
 	for _, chains := range h.chains {
 		for _, c := range chains {

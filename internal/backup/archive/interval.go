@@ -34,8 +34,8 @@ func (c *partitionClass) addOwnershipInterval(e *topology.Epoch) {
 		if t.first <= last.first {
 			return
 		}
-		// The archive may have missed a change of owners. That is ruled out if a log segment mentions the epoch
-		// just before this interval, because the owners in that epoch are then known.
+		// The archive may lack some epochs, and so may have missed a change of owners between the last interval and
+		// this one. It has missed none if it knows the owners in the epoch just before this interval.
 		_, t.followsPrevious = c.history.placementByEpoch[t.first-1]
 		last.next = t.first
 	}
@@ -87,9 +87,9 @@ func (c *partitionClass) timesIntervalWasCurrent(i int, assumed inactivityAssump
 	return times
 }
 
-// timesBeforeNewOwnersTookOver returns the times at which the owners that the partition is moving to cannot yet
-// have acknowledged a write without the old owners. That is certain while the logs of a read quorum of the new
-// owners show no epoch after the interval t.
+// timesBeforeNewOwnersTookOver returns the times at which the partition had certainly not yet passed to its next
+// owners. The proof is in those owners' logs: a read quorum of them had entered no epoch after the interval t, so
+// they cannot have acknowledged a write on their own.
 func (c *partitionClass) timesBeforeNewOwnersTookOver(t *ownershipInterval, assumed inactivityAssumption) Spans {
 	in := map[int32]Spans{}
 	for _, owner := range t.epoch.Target().Owners(c.partition) {

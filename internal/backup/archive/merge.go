@@ -57,9 +57,11 @@ type cursor struct {
 	cutoff int64
 }
 
-// advance moves to the next record whose token is at least from. In a base backup it stays within the current page,
-// because the caller must handle each page's table blocks. In other uploads it decodes a new page only on the next
-// call, so that waiting cursors use little memory.
+// advance moves to the next record whose token is at least from.
+//
+// In a base backup it never leaves the current page, because a page also holds SSTable blocks that the caller must
+// process. In other uploads it stops at the start of a new page and sets c.pageUnopened. The next call decodes that
+// page, so that waiting cursors use little memory.
 func (c *cursor) advance(from uint64) error {
 	if c.pageUnopened && c.hi >= from {
 		if err := c.decodeCurrentPage(); err != nil {

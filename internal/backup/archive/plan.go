@@ -51,9 +51,9 @@ func (c *partitionClass) chooseBaseBackup(reached, at int64) *baseBackup {
 	return &c.bases[i]
 }
 
-// incompleteBaseBackups returns the base backups that a restore to the time reached must skip in favor of an older
-// one. The owner that took such a backup may have missed a write that is archived only in another owner's older
-// backup (TestANewerBaseThatCoversNothingHidesNoWriteOfAnOlderOne).
+// incompleteBaseBackups returns the base backups that a restore must skip because they may lack an acknowledged
+// write. A base backup holds the data of just one replica. That replica may have missed a write which is archived
+// only in another replica's older backup (TestANewerBaseThatCoversNothingHidesNoWriteOfAnOlderOne).
 func (c *partitionClass) incompleteBaseBackups(reached, at int64) (found []*Upload) {
 	for _, b := range slices.Backward(c.bases) {
 		switch {

@@ -88,8 +88,9 @@ func (r *Restorer) warnIfNotRestoring() {
 	}
 }
 
-// CheckLeftoverSettings returns an error if a restore setting is still in place that would roll the cluster back if
-// all nodes started empty.
+// CheckLeftoverSettings returns an error if a running cluster is still configured to restore a fixed time or an
+// earlier cluster. If all nodes ever started with empty disks, they would restore that state and lose all later
+// writes.
 func (r *Restorer) CheckLeftoverSettings() error {
 	const danger = "if all nodes ever start empty, they go back there and lose all later writes; " +
 		"remove it from the settings, and restart the nodes"

@@ -38,8 +38,8 @@ type memberReport struct {
 	// Stream identifies the gapless sequence of log segments that the member is uploading. Version 0.4.0 sends
 	// neither Stream nor Counting.
 	Stream uint64
-	// Since is the earliest restore time to which the list in Counting applies. It is 0 if the archive lacks some
-	// of the member's data, or if the member's last check of the bucket is out of date.
+	// Since is the time from which the members listed in Counting are known to be fully archived. It is 0 if the
+	// reporting member is not fully archived itself, or if its last check of the bucket is out of date.
 	Since int64
 	// Counting identifies the members whose data was found fully archived, by the IDs of their log streams.
 	Counting []uint64 `json:"Witnesses"`
@@ -167,8 +167,9 @@ func (a *Archiver) Status(ctx context.Context, v *cluster.View) (s Status) {
 		a.mu.uploadedUntil = 0
 	}
 	a.mu.uploadedUntil = max(a.mu.uploadedUntil, uploaded)
-	// Fall back to the time that was actually uploaded if a node has crashed or the bucket has failed. Any later
-	// time was reported as restorable only because idle nodes said that they had no new writes.
+	// Idle nodes advance the restorable time without uploading, by reporting that they have no new writes. Those
+	// reports are not in the bucket. So after a node crash or a bucket failure, go back to the time that the
+	// uploads have reached.
 	hasEnded := func(stream uint64) bool { return !slices.Contains(streams, stream) }
 	if s.Fault != "" || slices.ContainsFunc(a.mu.streams, hasEnded) {
 		a.mu.reportedUntil = a.mu.uploadedUntil
@@ -193,12 +194,13 @@ func (a *Archiver) Status(ctx context.Context, v *cluster.View) (s Status) {
 	return s
 }
 
-// restorableUntil returns the latest time up to which a read quorum of owners has archived all its data. Each
-// member's report lists the owners that it found fully archived on top of a base backup. The lists are evaluated
-// separately, because they may refer to different base backups.
+// restorableUntil returns the latest time up to which a read quorum of owners has archived all its data.
+//
+// Each member checks the bucket on its own, and reports which owners are fully archived. Members may start from
+// different base backups, so their findings cannot be combined. The report that gives the latest time wins.
 func restorableUntil(v *cluster.View, reports []memberReport, archivedUntil func(*memberReport) int64) (until int64) {
-	// Trust a member of version 0.4.0 when it says that it is fully archived. It reports no log stream ID, which is
-	// needed to compare that with the other members' findings.
+	// Members confirm each other's uploads by log stream ID. Version 0.4.0 reports no such ID, so a member of that
+	// version is simply trusted when it says that it is fully archived.
 	var sinceOfOlder int64
 	for _, r := range reports {
 		if r.Stream == 0 {

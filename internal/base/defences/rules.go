@@ -242,8 +242,8 @@ const (
 	// CausalVotes keeps a replica from counting towards a causal write's quorum while it has promised an unfinished
 	// Paxos ballot for the key. That ballot's proposer may not have seen the write.
 	CausalVotes = true
-	// Lapsed keeps a linearizable read from relying on a replica that has promised a Paxos ballot, if that ballot
-	// has not finished within the time reserved for it (its lease).
+	// Lapsed keeps a linearizable read from relying on a replica that has promised a Paxos ballot and has timed out
+	// waiting for its proposal. The proposal may have reached other replicas.
 	Lapsed = true
 	// ShownHorizon treats two "not found" answers as different if tombstone GC advanced between them, because a
 	// delete may have been purged in that time.
@@ -254,8 +254,9 @@ const (
 	// MissedBallots makes a replica reject a read repair if the record's version vector lacks a Paxos ballot that
 	// the replica knows for the key. The read then falls back to Paxos.
 	MissedBallots = true
-	// MissedRecords keeps tombstone GC from advancing past a record while the key has an unfinished Paxos ballot
-	// whose proposer has not seen that record.
+	// MissedRecords keeps tombstone GC from advancing past a record that an unfinished Paxos proposer has not seen.
+	// Records behind the GC horizon count as final, but that proposer could still replace this one with an older
+	// value.
 	MissedRecords = true
 	// VitalBallots lets a node with a full disk accept Paxos proposals that delete a key or keep its current value.
 	VitalBallots = true
@@ -268,9 +269,9 @@ const (
 	// MoveBlanket makes a new owner promise one Paxos ballot for all keys of a streamed partition, to replace the
 	// old owners' per-key promises.
 	MoveBlanket = true
-	// DeleteBlanket makes a causal delete go through Paxos if a replica has promised a ballot for a whole key
-	// range, as it does after losing its per-key promises. This applies even if the key's record shows no use of
-	// Paxos.
+	// DeleteBlanket applies to a replica that has lost its per-key Paxos promises, and so cannot tell which keys
+	// have an unfinished ballot. It makes a causal delete go through Paxos, even if the key's record shows no use
+	// of Paxos.
 	DeleteBlanket = true
 )
 
@@ -278,8 +279,8 @@ const (
 const (
 	// Firm makes a linearizable read ignore a replica's answer if an unfinished Paxos ballot could still undo it.
 	Firm = true
-	// SlowRead keeps a strong read from trusting answers so old that an owner may have lost the record and recovered
-	// since.
+	// SlowRead keeps a very slow linearizable read from trusting the replies that it has collected. A replica may
+	// have lost its data since it replied, and recovered without the record.
 	SlowRead = true
 	// ContestedReads keeps a majority read from relying on a write that a concurrent Paxos ballot has not seen, and
 	// so may undo.
@@ -287,15 +288,14 @@ const (
 	// ReadOnce keeps a majority read from returning a last-writer-wins write that its coordinator may still retry
 	// with a higher timestamp. The write would otherwise appear to take effect twice.
 	ReadOnce = true
-	// ReadBlankets makes a majority read allow for unfinished Paxos ballots that a replica no longer remembers
-	// individually. Such a replica keeps only one promised ballot for a whole key range.
+	// ReadBlankets applies to a replica that has lost its per-key Paxos promises, as in a restart. It makes the
+	// replica warn majority reads if a forgotten ballot could still undo its record.
 	ReadBlankets = true
 	// ReadExpiry makes a majority read that finds a just-expired value confirm the expiry with the owners, or
 	// delete the value. Otherwise a node with a slower clock could return the value again.
 	ReadExpiry = true
-	// LatePlain hides a last-writer-wins write that reached the replicas after a Paxos write with a higher ballot
-	// had read the key. If the key uses version vectors, the overwritten value would otherwise show up as a
-	// sibling.
+	// LatePlain hides a last-writer-wins write that arrives after a newer Paxos write has read the key. The Paxos
+	// write never saw it, so version vectors would otherwise keep both values as siblings.
 	LatePlain = true
 )
 
@@ -315,8 +315,8 @@ const (
 	MissedSeals = true
 	// SealExpiry makes Paxos propose a delete, rather than the key's current value, if that value has expired.
 	SealExpiry = true
-	// LowSeals makes a Paxos proposal that only confirms a key's current value use the lowest ballot that the
-	// acceptors allow.
+	// LowSeals makes Paxos use the lowest possible ballot when it only confirms a key's current value. Ballots are
+	// timestamps, so a higher one could overwrite a newer write that the proposer has not seen.
 	LowSeals = true
 	// SealSiblings applies when Paxos proposes a key's concurrent values (siblings) again. It gives each of them a
 	// new timestamp above all earlier ballots.
@@ -350,8 +350,8 @@ const (
 	// Renewal applies when a CRDT update retries and finds that its earlier Paxos proposal took effect after all.
 	// The update then writes its result again under its current ballot, so that a later merge cannot drop it.
 	Renewal = true
-	// SentExpiry postpones a write to the next Paxos ballot if the current ballot deletes an expired value.
-	// Otherwise the write would get the version that other callers were given for that delete.
+	// SentExpiry keeps a write out of a Paxos ballot that is deleting the key's expired value. A ballot produces
+	// one version, so the delete and the write would share it, and a conditional write could not tell them apart.
 	SentExpiry = true
 )
 

@@ -8,10 +8,9 @@ import (
 	"example.com/kvstore/replica"
 )
 
-// This file handles causal writes that race with a Paxos ballot. Even a ballot with a lower timestamp can
-// re-propose, and thus restore, a value that the causal write replaced. Comparing timestamps therefore cannot show
-// that the write is safe. Instead, the owner inspects its local record after storing the write
-// (rule: missed-ballot).
+// This file handles causal writes that race with Paxos. Paxos may propose a key's old value again just as a causal
+// write replaces it. That brings the old value back, even if the write has the higher timestamp. To detect the
+// race, an owner rereads the key after storing the write (rule: missed-ballot).
 
 // replyToCausalWrite replies to a stored causal write with the key's resulting local record. The record is omitted if it
 // equals the record that was sent. If the key cannot be read, the status is Uncertain, because the write is already
@@ -34,9 +33,9 @@ func (o *Owner) replyToCausalWrite(r cluster.Request, sent replica.KeyRecord) {
 	}
 }
 
-// isCausalReadRepair reports whether w is a read repair of a causal record that must be checked against concurrent
-// Paxos ballots. Records with a value proposed by Paxos need no such check, because the reader separately verifies
-// that no ballot in progress can undo that value.
+// isCausalReadRepair reports whether w is a read repair of a causal (version vector) record, and so must be checked
+// for a race with Paxos. It returns false if Paxos wrote one of the record's values, because the read's coordinator
+// then checks for that race itself.
 func (o *Owner) isCausalReadRepair(w *store.Write) bool {
 	if w.Source != replica.WrittenBack || len(w.Records) != 1 || !o.store.Place().Strong() {
 		return false

@@ -24,8 +24,8 @@ const (
 	// shortPageValues is the number of live values after which a page ends if PageOptions.Short is set: 100 to
 	// return, plus one that shows whether more follow.
 	shortPageValues = 101
-	// maxUntruncatedBytes limits the total size of a page's values before TruncateValues truncates them, because read
-	// repair may have to read and write the full values.
+	// A scan may ask for truncated values (TruncateValues). maxUntruncatedBytes limits the full size of a page's
+	// values even then, because read repair may have to copy them whole.
 	maxUntruncatedBytes = 16 * PageBytes
 	// clockCheckBytes is how many bytes of records a scan reads between deadline checks. It is less than one disk
 	// block.

@@ -64,7 +64,8 @@ func (o *Owner) write(w *store.Write, deadline time.Time) {
 func (o *Owner) writeSlowPath(w *store.Write, verdict store.WriteResult, deadline time.Time) {
 	for ; verdict == store.EpochChanging || verdict == store.KeyLeased; verdict = o.store.ApplyWrite(w) {
 		if verdict == store.KeyLeased {
-			// Wait for a lease only once. Otherwise a steady stream of Paxos ballots would starve the write.
+			// A Paxos proposer has briefly reserved the key. Wait for it, but only once, or a steady stream of
+			// proposers would starve the write.
 			w.CanWait = false
 			o.awaitLeaseEnd(o.life.Context(), w.LeaseEnded, maxLeaseWait, deadline)
 		}
@@ -125,7 +126,7 @@ func (o *Owner) serveWrite(r cluster.Request) {
 	w.Source = replica.Fresh
 	w.Began = r.Arrived
 	if r.IsOnWorker() {
-		// Do not count the time that the request has already waited as WAL latency.
+		// The request was delayed and handed to a worker, so keep it out of the WAL latency metric.
 		w.Began = time.Time{}
 	}
 	w.Records = append(w.Records[:0], replica.KeyRecord{Key: q.Key, Record: q.Record})

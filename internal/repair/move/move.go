@@ -45,8 +45,9 @@ type Mover struct {
 	// optionsAgreed is nil unless this node was restarted with a new zone, weight or data centre. It is closed when
 	// the cluster has accepted the new values, or the node has given up proposing them.
 	optionsAgreed chan struct{}
-	// closedStamp is the timestamp up to which this node rejects new writes to the partitions being rebalanced. A
-	// new owner that has lost data asks for this before it streams the partitions again.
+	// closedStamp is the timestamp up to which this node rejects new writes to moving partitions. It is raised when
+	// a new owner has lost data and copies the partitions again. Otherwise a write that the new owner acknowledged
+	// and then lost could arrive here too late to be copied.
 	closedStamp atomic.Uint64
 	// reading limits the concurrent scans that read data for streaming to other nodes.
 	reading run.Semaphore
@@ -64,8 +65,8 @@ type Mover struct {
 	// delayHandoverUntil is the latest time to which this stopping node may delay handing over its partitions, to
 	// see whether the whole cluster is shutting down. It is nil before shutdown.
 	delayHandoverUntil atomic.Pointer[time.Time]
-	// readinessWithheld is set while this node fails its readiness probe on purpose, because another owner is
-	// missing.
+	// readinessWithheld is set while this node fails its readiness probe on purpose, to pause a rolling deployment
+	// while another owner is missing.
 	readinessWithheld atomic.Bool
 	// optionsErr is the reason why the cluster has not yet accepted this node's new zone, weight or data centre.
 	optionsErr atomic.Pointer[error]
@@ -73,8 +74,8 @@ type Mover struct {
 	mu struct {
 		sync.Mutex
 		stats streamStats
-		// deferredJoins lists the IDs of the new nodes that must wait to join together with the rest of their
-		// membership change. An ID appears once for each unclosed Change that adds it.
+		// deferredJoins lists the IDs of new nodes that must not join on their own, because a pending Change will
+		// add them together with its other changes. An ID appears once for each such Change.
 		deferredJoins []string
 		// silentSince maps the UID of each unresponsive member to the time of its first missed poll.
 		silentSince map[uint64]time.Time

@@ -59,8 +59,8 @@ func (m *Mover) encodeLocalReport(v *cluster.View, key []byte) []byte {
 	pending := m.store.Moves.PartitionsToStream(v.Place)
 	lacking := v.Held.Intersect(v.InMove)
 	if m.cluster.IsDirectoryTrusted() {
-		// This node has verified that its data directory is not an old copy, so it lacks only the partitions that
-		// are damaged or not yet streamed. Without that check, it must report all its moving partitions as lacking.
+		// A node reports all its moving partitions as incomplete until it has verified that its data directory is
+		// not an old snapshot. This node has, so report only those that are damaged or not yet received.
 		lacking = lacking.Intersect(m.store.Damage.IncompletePartitions()).Union(pending)
 	}
 	if defences.AwaitPulls {
