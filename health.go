@@ -123,7 +123,7 @@ func (db *DB) checkServingState() error {
 	}
 	lacking := db.store.Damage.IncompletePartitions()
 	if !refuses {
-		// Missed writes count only if the node has the disk space to receive them.
+		// Missed writes make the node unhealthy too, but only if it has the disk space to catch up.
 		lacking = db.repair.PendingLocalRepairs().Union(lacking)
 	}
 	if n := v.Held.Intersect(lacking).Len(); n > 0 && !standby {
@@ -151,9 +151,11 @@ func (db *DB) checkCanAffordToLoseOwner(v *cluster.View) error {
 	return nil
 }
 
-// checkCentreHasOwners returns an error if this node's data centre has no owners, as happens when a deploy renames
-// the data centre. The node could not take over any data, so the deploy must not stop the old instances. The check
-// applies only to newly started standbys without persistent volumes. v may be nil.
+// checkCentreHasOwners returns an error if this node is a new standby in a data centre where no member stores data.
+// That happens when a deploy renames the data centre. The standby could not take over from the old instances, so
+// the deploy must not stop them.
+//
+// The check is skipped if volumes are persistent. v may be nil.
 func (db *DB) checkCentreHasOwners(v *cluster.View) error {
 	isNewStandby := v != nil && v.Self >= 0 && v.Standing(int(v.Self)).Standby && !db.wasHealthy.Load()
 	if !isNewStandby || db.opts.Proxy || v.Policy.Owners == 0 || v.Policy.Persistent {
@@ -332,7 +334,8 @@ func (db *DB) startLimitMonitor() {
 		Watched: func() int64 { return db.watches.Metrics().Bytes }, WatchBytes: db.opts.WatchBytes, MemoryBytes: db.opts.MemoryBytes,
 		HandoverBytes: db.opts.maxHandoverBytes()}
 	if db.opts.Seed == 0 {
-		// Measure the whole process only without a fixed Seed, which requires a deterministic run.
+		// A fixed Seed asks for a deterministic run. The process's memory and file descriptor use vary between
+		// runs, so they are monitored only without a Seed.
 		g.System = vfs.OS
 		g.MaxFiles = vfs.MaxFiles
 	}

@@ -130,8 +130,8 @@ func (c *archiveComparer) waitForArchive(ctx context.Context) (*archive.View, er
 		c.archiveStalled = run.Now().After(deadline)
 	}
 	if !known {
-		// The cluster's status is unavailable, so poll the bucket instead. viewAt waits as long as an upload may
-		// take, and fails if the archive still lags behind nodes that are not idle.
+		// The cluster cannot say how far the archive has caught up, so poll the bucket instead. If the expected
+		// uploads do not arrive in time, treat the archive as stalled.
 		_, err := c.archive.viewAt(ctx, now.Add(clockMargin/2))
 		c.archiveStalled = err != nil
 	}

@@ -74,7 +74,8 @@ func (c *Client) Touch(ctx context.Context, key string, ttl time.Duration) error
 	return err
 }
 
-// write sends a write request, and marks a ConflictError as Refused if the write was conditional.
+// write sends a write request. If the write's condition did not hold, it sets Refused in the returned
+// ConflictError.
 func (c *Client) write(ctx context.Context, op string, q *wire.Request, p *wire.Reply) error {
 	err := c.do(ctx, op, q, p)
 	if e, ok := err.(*kvstore.ConflictError); ok {
@@ -101,8 +102,8 @@ func (c *Client) MutateAndGet(ctx context.Context, key string, m crdt.Mutation, 
 	return itemFromWire(key, &p.Item), err
 }
 
-// mutate sends prefix followed by the encoded mutation. If a node is too old to decode the request, mutate tries
-// another node.
+// mutate sends a change to a counter, set or map. prefix is wire.AndGet to ask for the resulting value, and
+// otherwise empty. If a node is too old to decode the request, mutate tries another node.
 func (c *Client) mutate(ctx context.Context, key, prefix string, m *crdt.Mutation, level kvstore.Consistency, p *wire.Reply) error {
 	if err := m.Check(); err != nil {
 		return errs.Invalidf("%v", err)
@@ -142,8 +143,10 @@ type recordingTransport interface {
 	Recorders(ctx context.Context, c *Client) (kvstore.KV, kvstore.Mutator)
 }
 
-// recorders returns the wrappers that record calls in tests, and otherwise nil. Callers pass them a clone of their
-// options, so that the originals do not escape to the heap in production.
+// recorders returns the wrappers with which kvtest records this client's calls. Outside tests it returns nil.
+//
+// Arguments to the wrappers escape to the heap. Pass them a clone of a call's options, so that only tests pay for
+// that allocation.
 func (c *Client) recorders(ctx context.Context) (kvstore.KV, kvstore.Mutator) {
 	if c.recording == nil {
 		return nil, nil

@@ -20,8 +20,9 @@ type EncodedCounter struct {
 	requests, start int
 }
 
-// ParseCounter validates b like Decode. It returns false if b is malformed, or is not a counter with one actor and
-// one total. The result aliases b, which must not change.
+// ParseCounter validates an encoded counter without fully decoding it. It supports only the simplest form, with one
+// writer (actor) and one running total, and returns false for anything else. The result aliases b, which must not
+// change.
 func ParseCounter(b []byte) (c EncodedCounter, ok bool) {
 	r := reader{b: b}
 	kind, context := r.readHeader()
@@ -117,8 +118,8 @@ func (c EncodedCounter) applyWithoutDecoding(dst []byte, delta int64, id string,
 	return w.b, true
 }
 
-// requestIDRange returns the byte range of the ID of the request at offset. The ID is the request's last field. The
-// requests have been validated, so the actor index and the ID length take one byte each.
+// requestIDRange locates the deduplication ID in the encoded increment that starts at offset. The input must have
+// been validated, because the actor index and the ID length are assumed to take one byte each.
 func requestIDRange(requests []byte, offset int) (from, to int) {
 	offset += minDotBytes
 	for requests[offset] >= 0x80 {

@@ -127,8 +127,8 @@ func (s *ndjsonStream) sendItems(keys []string) error {
 	if batch, ok := errors.AsType[*kvstore.BatchError](err); ok {
 		for _, f := range batch.Failed {
 			if (s.lines == 0 && len(batch.Failed) == len(keys)) || errors.Is(f.Err, room.ErrFull) {
-				// End the whole response if no key could be read, or if memory ran out. The remaining keys would
-				// only wait for memory too.
+				// Fail the whole request if every key so far has failed. Do the same if the memory budget is
+				// exhausted, because the remaining keys could not get memory either.
 				return f.Err
 			}
 			failed[f.Index] = f.Err
@@ -168,7 +168,7 @@ func (s *ndjsonStream) readItems(keys []string) ([]kvstore.Item, error) {
 
 func (c *call) handleScan() error {
 	if c.r.Method == http.MethodHead {
-		// One item is enough to determine the status code.
+		// A HEAD response has no body, and scanning one item is enough to determine its status code.
 		c.limit = 1
 		if c.caller.SeesAll() {
 			c.prefix = ""

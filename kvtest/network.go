@@ -141,6 +141,7 @@ func (c *Cluster) queueingDelay(l transport.Link, bytes int) time.Duration {
 	defer c.queues.Unlock()
 	free := max(c.queues.busyUntil[link.Name], c.Now()) + time.Duration(bytes)*time.Second/time.Duration(link.BytesPerSecond)
 	c.queues.busyUntil[link.Name] = free
-	// Round to a multiple of the number of links, to preserve the alignment from paddingToLinkSlot.
+	// For a deterministic order, each link delivers only in its own nanosecond of a repeating cycle (see
+	// paddingToLinkSlot). Round the delay to whole cycles to preserve that.
 	return (free - c.Now()).Truncate(time.Duration(len(c.nodes) * len(c.nodes)))
 }

@@ -74,7 +74,8 @@ func (r recorder) Put(ctx context.Context, key string, value []byte, opts ...kvs
 func (r recorder) Delete(ctx context.Context, key string, opts ...kvstore.DeleteOption) error {
 	op := r.newOp(ctx, check.Delete, key, parseCallOptions(opts))
 	if op.Replaces == nil && !op.Strong && r.writesAreCausal() {
-		// A causal delete replaces the versions that it reads but does not report them, so its order cannot be checked.
+		// A causal delete does not report which versions it removed, so exempt it from the history's ordering
+		// checks.
 		op.Strict = false
 		op.Session = false
 	}

@@ -115,7 +115,7 @@ func (s *faultInjector) injectRandomFault() (fault string) {
 		return "skew"
 	case p < 86:
 		c.Skew(i, 0)
-		// At 1,000 ppm, a clock takes 240 s to drift by stormSkew.
+		// Drift by at most 1,000 ppm, which keeps the clock's offset within stormSkew for 240 s.
 		c.Drift(i, int64(s.IntN(2001)-1000))
 		return "drift"
 	case p < 92:

@@ -8,16 +8,17 @@ import (
 	"example.com/kvstore/internal/base/run"
 )
 
-// isOverflowMarker reports whether an item is a front queue without entries. The empty queue is kept as a marker
-// that tells new callers to look for waiters in the overflow segments. Without it, new callers would overtake those
-// waiters. Versions up to 0.6.0 treat the marker as an ordinary empty queue.
+// isOverflowMarker reports whether an item is a wait queue without entries.
+//
+// Waiters that do not fit in a lock's front queue wait in overflow queues. The front queue is then kept even when
+// empty, as a sign that new callers must line up behind those waiters. Versions up to 0.6.0 ignore the sign.
 func isOverflowMarker(it kvstore.Item) bool {
 	return isQueue(it) && !bytes.Contains(it.Value, newline)
 }
 
-// renewOverflowMarkerIfDue writes an empty front queue, which signals that the overflow segments have waiters. It
-// writes only if that marker is absent or a third of its TTL has passed. It never renews a queue with entries,
-// whose waiters may be dead. Errors are ignored, because the next waiter tries again.
+// renewOverflowMarkerIfDue keeps the lock's empty front queue from expiring, because its presence tells new callers
+// that others wait in overflow queues. A queue with entries is left to expire, since its waiters may be dead.
+// Errors are ignored, because the next waiter tries again.
 func (q *queue) renewOverflowMarkerIfDue(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, cleanupTimeout)
 	defer cancel()
@@ -36,8 +37,8 @@ func (q *queue) renewOverflowMarkerIfDue(ctx context.Context) {
 	})
 }
 
-// deleteOverflowMarker deletes the front queue if it has no entries. Errors are ignored, because the key expires
-// anyway.
+// deleteOverflowMarker deletes the empty queue that tells new callers to look for waiters in overflow queues.
+// Errors are ignored, because its key expires anyway.
 func (q *queue) deleteOverflowMarker(ctx context.Context) {
 	_ = q.update(ctx, false, func(it kvstore.Item) ([]queueEntry, error) {
 		if !isOverflowMarker(it) {

@@ -18,9 +18,9 @@ import (
 const (
 	// maxQueued limits the number of entries in a queue. Further waiters join the overflow queue.
 	maxQueued = 128
-	// nearlyFullLength is the length of the front queue at which its waiters assume that an overflow queue may
-	// exist. It is below maxQueued because a waiter may miss the moment when the queue is full. It is above
-	// segmentSize so that it never applies to a segment.
+	// nearlyFullLength is the queue length at which waiters assume that others have spilled into overflow queues.
+	// It is below maxQueued because a waiter may miss the moment when the queue is full. It must exceed
+	// segmentSize, so that the overflow queues themselves never reach it.
 	nearlyFullLength = maxQueued * 3 / 4
 	// minQueueTTL and maxQueueTTL limit the TTL of a queue, which is how long dead waiters delay the others.
 	minQueueTTL = time.Second
@@ -73,20 +73,22 @@ type queue struct {
 	// it on leaving.
 	renewedAt time.Time
 
-	// mayHaveOverflow is set on the front queue once this waiter has seen it nearly full, or has joined the
-	// overflow queue. The waiter then keeps the front queue's key even when it is empty; see isOverflowMarker.
+	// mayHaveOverflow is set if waiters may have spilled from this queue into overflow queues. This queue's key is
+	// then kept even when empty, so that new callers know to line up behind them.
 	mayHaveOverflow bool
 }
 
-// queueFlags are stored in a queue's header line. They are read by the queue's waiters and by the first waiter of
-// the next segment. The serving and rebuilt flags are never cleared.
+// queueFlags is the state that a lock's waiters share through the header line of their queue. The first waiter of
+// the following overflow queue reads it too. The serving and rebuilt flags are never cleared.
 type queueFlags struct {
-	// serving means that no earlier queue has waiters, so this queue's first waiter may take the lock.
+	// A lock with many waiters has a chain of queues. serving means that all queues ahead of this one are empty, so
+	// its first waiter may take the lock.
 	serving bool
 	// rebuilt means that the queue's entries were dropped and its live waiters had to rejoin, which removes dead
 	// waiters.
 	rebuilt bool
-	// overloadedUntil is the Unix time in milliseconds until which the queue counts as overloaded.
+	// overloadedUntil is set when a waiter times out shortly before its turn. Until this time, in Unix
+	// milliseconds, other waiters may leave the queue ahead of their deadlines.
 	overloadedUntil int64
 }
 
@@ -160,7 +162,8 @@ func (q *queue) updatePosition(it kvstore.Item) {
 		q.assignTicket(it)
 	}
 	q.waitersAhead = countEntriesAhead(entries, q.self.ticket)
-	// Only a waiter that re-enters at its old position may push the last entry out of a full queue.
+	// A full queue admits no newcomers. A waiter that was listed before may reclaim its position, which pushes out
+	// the last entry.
 	q.full = q.waitersAhead >= maxQueued || (len(entries) >= maxQueued && !q.mayBeListed)
 	q.renewedAt = time.Time{}
 }
@@ -187,9 +190,11 @@ func (q *queue) readPosition(ctx context.Context) (exists bool) {
 	return isQueue(it)
 }
 
-// addOrRenewEntry adds the waiter to the queue if necessary, and renews the queue's TTL if the waiter is first. After an
-// error, the waiter acts as if it were first until the next renewal is due. congested is true if the error was a
-// timeout or an overload.
+// addOrRenewEntry adds the waiter to the queue if necessary, and renews the queue's TTL if the waiter is first.
+// congested reports a timeout or an overload.
+//
+// The queue only provides fairness, so after an error the waiter competes for the lock directly until the next
+// renewal is due.
 func (q *queue) addOrRenewEntry(ctx context.Context) (congested bool) {
 	ctx, cancel := context.WithTimeout(ctx, q.ttl)
 	defer cancel()
@@ -201,9 +206,8 @@ func (q *queue) addOrRenewEntry(ctx context.Context) (congested bool) {
 		case err != nil:
 			return nil, err
 		case q.full, q.waitersAhead > 0 && (q.listed || first):
-			// Write nothing if the queue is full or already lists the waiter. Also write nothing if the waiter
-			// wrongly assumed that it was first: this update would renew the TTL, which only the first waiter may
-			// do.
+			// The waiter does not fit, is already listed, or has turned out not to be first. In the last case this
+			// write would renew the queue's TTL, which only the first waiter may do.
 			return nil, errUnchanged
 		}
 		if !q.listed {
@@ -213,8 +217,8 @@ func (q *queue) addOrRenewEntry(ctx context.Context) (congested bool) {
 		return entries[:min(len(entries), maxQueued)], nil
 	})
 	if errors.Is(err, kvstore.ErrConflict) {
-		// The update keeps losing to faster waiters. An unconditional write cannot lose, and the waiters that it
-		// drops will enter again.
+		// The read-modify-write keeps conflicting with faster waiters, so overwrite the queue with only this
+		// waiter. The others will notice and add themselves again.
 		_, err = q.lock.kv.Put(ctx, q.name, q.encode([]queueEntry{q.self}), kvstore.Strong, kvstore.TTL(q.ttl))
 		q.waitersAhead = 0
 		q.full = false
@@ -268,7 +272,8 @@ func (q *queue) leave(ctx context.Context) (emptied bool) {
 		if i < 0 {
 			return nil, errUnchanged
 		}
-		q.updatePosition(it) // The write must keep the flags that others have set.
+		// Load the queue's current header flags, so that this write preserves them.
+		q.updatePosition(it)
 		emptied = len(entries) == 1
 		return slices.Delete(entries, i, i+1), nil
 	})
@@ -340,7 +345,8 @@ func decodeFlags(it kvstore.Item) queueFlags {
 	}
 	if _, number, ok := bytes.Cut(header, []byte(overloadedFlag)); ok {
 		until, err := strconv.ParseInt(string(number), 10, 64)
-		// Ignore a mark from a clock that is far ahead, because it would last too long.
+		// Ignore a time too far in the future. A writer with a fast clock could otherwise keep the queue marked as
+		// overloaded for too long.
 		if err == nil && until <= run.Now().Add(2*maxOverloadMark).UnixMilli() {
 			flags.overloadedUntil = until
 		}

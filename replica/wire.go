@@ -138,14 +138,13 @@ type Request struct {
 	// In a write, Repair marks the request as read repair. The record is then a copy of an earlier write, so a
 	// replica with a newer record need not reject it.
 	//
-	// In a read, Repair limits which Paxos promises the replica reports in Reply.Open. A promise for this
-	// particular key counts, but a promise for a whole range of keys does not. Reads confined to one data centre
-	// set it.
+	// Reads that ask only one data centre reuse the flag. The replica then reports a pending Paxos write
+	// (Reply.Open) only if it made a promise for this very key, and ignores promises for whole key ranges.
 	Repair bool
 	// Digest lets the replica reply with a digest instead of the full record if the value is large.
 	Digest bool
-	// Firm asks the replica to always report a pending Paxos write in Reply.Open. By default it does so only if the
-	// stored record was itself written through Paxos.
+	// Firm is set for strongly consistent reads. It asks the replica to report any pending Paxos write to the key
+	// (Reply.Open). Other reads get that report only if the stored record was written through Paxos.
 	Firm bool
 	Key  []byte
 	// Record is the record to write. Reads do not use it.

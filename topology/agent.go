@@ -24,11 +24,11 @@ type Config struct {
 	Chain []*Epoch
 	// Seeds returns the addresses to which join requests are sent. It may be nil for a member.
 	Seeds func() []string
-	// Outside reports whether the seed at addr was outside the cluster when last seen. If Outside is nil, all seeds
-	// count as members.
+	// Outside reports whether the seed at addr was not a cluster member when last seen. If Outside is nil, all
+	// seeds count as members.
 	//
-	// A joining node asks only one member at a time. It asks all outside seeds at once, because they ignore the
-	// request unless they have since joined.
+	// Join requests go to one member at a time. They also go to all non-member seeds, in case one has since become
+	// a member.
 	Outside func(addr string) bool
 	// Seed seeds the random jitter of timeouts.
 	Seed uint64
@@ -138,8 +138,8 @@ type Agent struct {
 	joiners []joiner
 	// replacements are the nodes that have asked to replace members that are gone.
 	replacements []joiner
-	// hasData is set if new nodes cannot become owners immediately, and must go through Epoch.Admit. That is the
-	// case once some member has data, or a node asks to join as a standby.
+	// hasData is set once some member has data. New nodes must then join through Epoch.Admit instead of owning
+	// partitions immediately. A standby must always join that way, so its request sets the flag too.
 	hasData bool
 	// proposal is the pending epoch that was passed to Propose, or nil.
 	proposal   *Epoch
@@ -369,8 +369,8 @@ func (a *Agent) decodeNextEpoch(value []byte) (*Epoch, error) {
 	return e, nil
 }
 
-// blockCallsForJoin blocks reads and writes until the next epoch is decided. If there is already data, it blocks
-// nothing and returns true.
+// blockCallsForJoin blocks reads and writes until the next epoch is decided. This keeps an empty cluster empty, so
+// that a node can join without copying data. If there already is data, it blocks nothing and returns true.
 func (a *Agent) blockCallsForJoin() (hasData bool) {
 	if a.fenced {
 		return false
@@ -586,9 +586,8 @@ func (a *Agent) joinBatchDelay() time.Duration {
 
 // joinFenceTimeout returns how long a member blocks reads and writes while it waits for a join to be agreed.
 //
-// The timeout grows with the cluster size, because the slowest member must promise before any other gives up. It
-// doubles for each recent join that timed out, which shows as an epoch with unchanged members. It also doubles each
-// time this node's own Paxos attempt is preempted.
+// A join fails if any member gives up before the slowest has answered. The timeout therefore grows with the cluster
+// size, and doubles after each recent failed attempt.
 func (a *Agent) joinFenceTimeout() time.Duration {
 	wait := fenceTimeout * time.Duration(max(a.memberCount()/8, 1))
 	limit := maxFenceTimeout
@@ -597,6 +596,7 @@ func (a *Agent) joinFenceTimeout() time.Duration {
 		limit = maxAwaitedFenceTimeout
 	}
 	for i := max(len(a.chain)-failedJoinWindow, 1); i < len(a.chain); i++ {
+		// An epoch with unchanged members is the result of a join that timed out.
 		if slices.Equal(a.chain[i].Members, a.chain[i-1].Members) {
 			wait *= 2
 		}
@@ -604,8 +604,8 @@ func (a *Agent) joinFenceTimeout() time.Duration {
 	return a.jitter(min(min(wait, limit)<<min(a.failures, 3), maxFenceTimeout))
 }
 
-// shortenFenceIfCallsWait gives a pending join less time once it blocks a read or write. Client calls have priority
-// over joining nodes.
+// shortenFenceIfCallsWait shortens the timeout of a node's pending join if the join is blocking a read or write.
+// Client calls have priority over joining nodes.
 func (a *Agent) shortenFenceIfCallsWait() {
 	if !a.fenced || a.fenceAwaited || a.cfg.Awaited == nil || !a.cfg.Awaited() {
 		return

@@ -46,7 +46,7 @@ type Survey struct {
 	// if this node proposes that epoch.
 	Origin string
 	// Source is a fingerprint of the location from which the backup is restored, or 0 if there is no backup. Nodes
-	// with the same fingerprint can load each other's Origin.
+	// with the same fingerprint can read the same backups.
 	Source uint64
 }
 
@@ -172,8 +172,9 @@ func (a *Agent) scaleBootstrapWait(wait time.Duration) time.Duration {
 	return wait << min(a.maxBallotRound/2, maxBootstrapDoublings)
 }
 
-// proposeFirstEpoch starts Paxos phase 1 for the first epoch. To require q votes, it runs Paxos as if there were
-// 2q−1 voters. That is safe because bootstrapVoters has checked that there are no more seeds than that.
+// proposeFirstEpoch starts Paxos phase 1 for the first epoch. Bootstrapping requires a given number of votes, q,
+// but the proposer counts majorities, so it is told that there are 2q−1 voters. Any two quorums overlap, because
+// bootstrapVoters allows at most that many seeds.
 func (a *Agent) proposeFirstEpoch() {
 	a.maxBallotRound = max(a.maxBallotRound, a.acceptor.promised.round) + 1
 	quorum := a.cfg.Terms.Expect

@@ -30,7 +30,8 @@ type Standing struct {
 	Standby bool
 	// Stop is the ID of the member's process while that process is shutting down, and 0 otherwise.
 	Stop uint64
-	// Turn is set if it is this member's turn to shut down, so its process may exit without handing over its data.
+	// Members that keep their disks across a restart shut down one at a time, without handing over their data. Turn
+	// is set for the member that may do so now.
 	Turn bool
 }
 

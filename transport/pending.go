@@ -82,10 +82,11 @@ func (r *callRing) slot(id uint64) *callSlot {
 	return nil
 }
 
-// ensureSlot returns a usable call ID and its slot when id falls into an unallocated block. If the first block is
-// idle, it advances the ID to that block to save memory. Otherwise it allocates the missing block. Only a call's
-// first attempt may advance the ID, because even a full first block appears idle while failExpiredCalls scans it.
+// ensureSlot finds a slot for a call whose ID maps to a block of slots that is not allocated yet. To save memory,
+// it may return a higher ID that maps to the first block instead.
 func (r *callRing) ensureSlot(id uint64, firstProbe bool) (uint64, *callSlot) {
+	// Reuse the first block if it is idle, but try that only once per call. Even a full block appears idle while
+	// failExpiredCalls scans it.
 	if firstProbe && !r.used[0].Load() {
 		id = r.next.Add(r.size - id%r.size)
 	}
@@ -213,9 +214,9 @@ func (r *callRing) isIdle() bool {
 }
 
 const (
-	// roundTripPerRing is the round-trip time for which a peer is allowed one more callRing, up to 1<<ringBits
-	// rings. A distant peer needs more calls in flight for the same throughput, while a hung nearby peer should tie
-	// up few calls.
+	// A distant peer needs more calls in flight for the same throughput, while a hung nearby peer should tie up
+	// few. A peer's capacity for pending calls therefore grows by one callRing for each roundTripPerRing of
+	// latency, up to 1<<ringBits rings.
 	roundTripPerRing = 20 * time.Millisecond
 	ringBits         = 2
 	// ringShift is the bit position of the ring's index within a call ID.

@@ -12,8 +12,10 @@ import (
 const minSuspension = time.Second
 
 // A clock measures the time since its creation, including time during which the machine was suspended. It detects a
-// suspension because the monotonic clock stops while the wall clock keeps running. Setting the wall clock forward
-// looks the same, and makes a mirror seem older than it is until its next CaughtUp event.
+// suspension because the monotonic clock stops while the wall clock keeps running.
+//
+// Setting the wall clock forward looks the same. Mirrored data then seems staler than it is, until its watch next
+// confirms that it is current.
 type clock struct {
 	// read returns the elapsed time according to the monotonic clock and to the wall clock.
 	read  func() (awake, wall time.Duration)
@@ -50,7 +52,8 @@ func (c *clock) fromMonotonic(monotonic time.Duration) (t time.Duration, ok bool
 	return monotonic + s.total, s.lastWake == 0 || monotonic >= s.lastWake
 }
 
-// readAndDetectSuspension reads the monotonic clock, and records a forward jump of the wall clock as a suspension.
+// readAndDetectSuspension reads the monotonic clock, which stops while the machine sleeps. If the wall clock has
+// jumped ahead of it, the difference is recorded as time asleep.
 func (c *clock) readAndDetectSuspension() (monotonic time.Duration, s *suspendHistory) {
 	for {
 		last := c.state.Load()

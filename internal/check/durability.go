@@ -111,8 +111,8 @@ func (s *expectedFinalState) mayHaveExpired(r Op) bool {
 		return s.last.MayBeExpired(r.End)
 	}
 	if r.Version.Strong() && s.last.MayBeExpired(r.End) {
-		// Accept a version that no Put wrote. A Paxos call replaces an expired value with a tombstone, which has a
-		// new version.
+		// The read's version matches no Put, but expiry can still explain it. A Paxos call that finds an expired
+		// value replaces it with a tombstone, which has a new version.
 		return true
 	}
 	return slices.ContainsFunc(s.expiring, func(o Op) bool { return o.MayBeExpired(r.End) })

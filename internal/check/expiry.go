@@ -57,9 +57,8 @@ func applyTTLRenewals(history []Op) (renewed []Op) {
 	return renewed
 }
 
-// possibleExpiryWindow returns the earliest and latest time at which the value written by put may expire, given all
-// TTLs that it may have received. For the earliest time it ignores any TTL that was certainly renewed before it ran
-// out.
+// possibleExpiryWindow returns the earliest and latest time at which the value written by put may expire. It allows
+// for TTLs that Touch may have set, or that put may have inherited through KeepTTL.
 func possibleExpiryWindow(ops []Op, put *Op) *expiryWindow {
 	window := expiryWindow{first: never}
 	for i := range ops {

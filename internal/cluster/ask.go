@@ -100,9 +100,11 @@ func (c *Cluster) AskWithAdaptiveTimeout(ctx context.Context, step pace.Step, ui
 	return a
 }
 
-// UpdateAdaptiveTimeout adjusts allowance, the timeout that a background job uses for one member, given the answer
-// to its last request. A disconnect after a long wait counts as a timeout, because the transport may close a
-// connection that is blocked by one large message before the request itself times out.
+// UpdateAdaptiveTimeout tells allowance whether a background request was answered in time, so that it can adjust
+// later timeouts.
+//
+// The transport may close a connection that is stuck on a large message before the request times out. A disconnect
+// after a long wait therefore counts as a timeout too.
 func (c *Cluster) UpdateAdaptiveTimeout(allowance *pace.Allowance, step pace.Step, a Answer) {
 	blocked := errs.IsAny(a.Err, errs.Disconnected, errs.Down) && a.Took > c.life.MaxRequest/4
 	switch {

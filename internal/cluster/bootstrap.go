@@ -78,7 +78,8 @@ func (m *membership) bootstrapCluster(t time.Time) error {
 		err := p.Err()
 		switch {
 		case id.Cluster != [16]byte{}:
-			// Give up bootstrapping permanently, even if this seed later becomes unreachable.
+			// The seed already belongs to a cluster. Never create a second one, even if the seed later becomes
+			// unreachable.
 			m.firstEpoch = nil
 			return nil
 		case isHandshakeMismatch(err):
@@ -90,8 +91,8 @@ func (m *membership) bootstrapCluster(t time.Time) error {
 			m.bootstrapAt = t.Add(bootstrapSeedTimeout)
 			return nil
 		case id.Boot == m.cluster.store.Self.Actor:
-			// The seed's name resolved to this node. Keep waiting, because the next connection may reach a
-			// different node.
+			// This node has dialed itself. The seed's DNS name may also lead to other nodes, so treat the seed as
+			// not having answered yet.
 			silent = true
 		case id.Node == "" && !isConnRefused(err) && !errs.IsAny(err, transport.ErrWrongCluster):
 			silent = true
@@ -128,11 +129,12 @@ func (m *membership) startCheckForUnknownMembers(e *topology.Epoch) {
 	}
 }
 
-// AwaitBootstrap waits briefly for a node that can become ready on its own, because it bootstraps a cluster or is
-// the only voter. Otherwise its first calls would fail while it is still checking its seeds.
+// AwaitBootstrap waits briefly for the startup checks of a node that creates a cluster or is its only voter.
+// Without the wait, the node's first calls would fail.
 //
-// With Options.Rejoin it also waits to learn whether the node was removed, and returns ErrReopen if so. A standby
-// that last saw the data owners shutting down waits to learn whether they are gone, and returns ErrAbandoned if so.
+// It also waits to detect these cases:
+//   - ErrReopen: Options.Rejoin is set, and the node was removed from its cluster.
+//   - ErrAbandoned: the node is a standby, and the members that stored the data have shut down and are gone.
 func (c *Cluster) AwaitBootstrap() error {
 	if c.awaitsBootstrap {
 		_, _ = run.Wait(c.life.Context(), run.Now().Add(bootstrapWait), c.members.startupDone)
@@ -219,8 +221,7 @@ func (m *membership) describeSeeds() topology.Survey {
 		case isHandshakeMismatch(p.Err()):
 			s.Wait = fmt.Errorf("the seed %s runs and may be a member of a cluster", addr)
 		case id.Node == "":
-			// Dial without backoff. A seed that is reached too late is left out of the new cluster's initial
-			// members.
+			// The seed has not answered yet. Redial it without backoff, or the cluster may be formed without it.
 			p.Dial()
 		case id.Addr == "":
 			// The seed was still starting when it connected, so its handshake named no cluster. Reconnect to get a
@@ -250,9 +251,9 @@ func sortedUnique(list []string) []string { return slices.Compact(slices.Sorted(
 
 // An InitialDataSource chooses and loads the initial data of a new cluster. Package archiver has the only implementation.
 type InitialDataSource interface {
-	// Choose selects the archived data to restore, and returns its description for topology.Epoch.Origin and
-	// topology.Terms.Source. If mayWait is false, it returns NotReady until the choice is made. Errors other than
-	// NotReady and Unavailable are permanent.
+	// Choose selects the archived backup to restore. origin identifies the backup, and source is a fingerprint of
+	// its location. If mayWait is false, Choose returns NotReady instead of blocking. Errors other than NotReady
+	// and Unavailable are permanent.
 	Choose(mayWait bool) (origin string, source uint64, err error)
 	// Entered is called for each new epoch, before any request is served in that epoch.
 	Entered(*topology.Epoch)

@@ -39,8 +39,8 @@ type seedDiscovery struct {
 	// metMember is set once this node has encountered a member of any cluster. It will not bootstrap a cluster
 	// after that.
 	metMember bool
-	// memberBoots holds the process IDs (transport.Identity.Boot) of the seeds that have sent a message as members
-	// of a cluster. The handshake of such a seed names no cluster if the seed joined after connecting.
+	// memberBoots holds the process IDs (transport.Identity.Boot) of seeds whose messages show that they belong to
+	// a cluster. Handshakes alone would miss a seed that joined a cluster after connecting.
 	memberBoots map[uint64]bool
 }
 
@@ -90,9 +90,8 @@ func (m *membership) joinableSeeds() (all []string) {
 	return all
 }
 
-// acceptsTopologyMessage reports whether msg should be passed to the topology agent. A joining node ignores all
-// clusters but the one that it has chosen. No second cluster can then admit it, even one that a seed joined after
-// the handshake.
+// acceptsTopologyMessage reports whether msg should be passed to the topology agent. A joining node picks one
+// cluster and ignores messages from all others, so that two clusters cannot both admit it.
 func (m *membership) acceptsTopologyMessage(msg []byte) bool {
 	if m.cluster.View() != nil {
 		return true
@@ -231,9 +230,10 @@ func (q *epochInquiries) anyPending() bool {
 	return len(q.byAddr) > 0 && slices.ContainsFunc(slices.Collect(maps.Values(q.byAddr)), func(in epochInquiry) bool { return in.pending })
 }
 
-// isNewSingleNodeCluster reports whether this node created a single-node cluster and is still in its first epoch.
-// That may be a mistake, as when a member is restarted with an empty disk. It returns false if the epoch has no
-// listen address, as after Restore, because such a cluster is separate on purpose.
+// isNewSingleNodeCluster reports whether this node created a cluster that no other node has joined yet. It may have
+// done so by mistake, after restarting with an empty disk.
+//
+// A cluster created without a listen address, as by Restore, is separate on purpose and does not count.
 func (v *View) isNewSingleNodeCluster() bool {
 	return v != nil && v.Number == 1 && v.Alone() && v.Members[0].Addr != ""
 }
@@ -262,8 +262,9 @@ func (m *membership) isHidingClusterIDFrom(addr string) bool {
 	return m.inquiries.byAddr[addr].pending && m.cluster.View() != nil
 }
 
-// queueInboundConn notifies the membership loop that a member of some cluster has dialed this node. Members of the
-// node's own cluster are ignored, unless the cluster has only one voter.
+// queueInboundConn tells the membership loop about an inbound connection that may reveal members unknown to this
+// node. That is possible if the peer is in another cluster, or if this node has no cluster or knows of only one
+// voter.
 func (m *membership) queueInboundConn(c transport.Conn) {
 	id := c.Remote()
 	v := m.cluster.View()
@@ -320,9 +321,10 @@ func (m *membership) disconnectOtherClusters() {
 	})
 }
 
-// tickEpochInquiries resends and expires the requests with which this node asks other clusters for their epoch, to
-// see whether they list it as a member. A new single-node cluster also sends such a request to each seed of another
-// cluster. It cannot wait for the seed to dial, because the seed may not know this node's current address.
+// tickEpochInquiries resends and expires this node's requests for other clusters' member lists.
+//
+// A node that has just created its own cluster may really be a member of its seeds' cluster, so it asks those seeds
+// too. It cannot wait for them to dial, because they may not know its current address.
 func (m *membership) tickEpochInquiries(now time.Time) {
 	if m.cluster.View().isNewSingleNodeCluster() {
 		for _, addr := range m.seeds.addrs() {
@@ -367,7 +369,8 @@ func (m *membership) handleEpochInquiryReply(now time.Time, msg []byte) (consume
 		m.tickEpochInquiries(now)
 		return true, nil
 	case !newest:
-		// The message answers a join request that this node has also sent, so leave it to the topology agent.
+		// This is the reply to this node's join request, not to its request for the member list. The topology agent
+		// handles it.
 		return false, nil
 	}
 	m.endEpochInquiry(now, from)
@@ -394,9 +397,9 @@ func (m *membership) isListedByNameAndAddr(e *topology.Epoch) bool {
 	return ok && member.Addr == m.cluster.mux.Addr()
 }
 
-// findOwnMemberID looks for this node in e, the epoch of another cluster, and returns the ID that it should use
-// there. A match means that the node was meant to replace that member, and bootstrapped its own cluster by mistake.
-// Names and addresses get reused, so a match of only one of them needs further evidence.
+// findOwnMemberID returns the ID under which another cluster's epoch e lists this node. If it is listed, this node
+// should have rejoined that cluster instead of creating its own. Names and addresses get reused, so a matching name
+// or address alone is not proof.
 func (m *membership) findOwnMemberID(e *topology.Epoch, from string) (id string, ok bool) {
 	self := &m.cluster.store.Self
 	seeds := m.seeds.addrs()
@@ -495,9 +498,9 @@ type observedConflict struct {
 	at   time.Time
 }
 
-// An address that led to another cluster, or to a copy of this node, is redialed after conflictRecheckAfter. The
-// conflict is reported until it has not been seen for conflictExpiresAfter. One handshake without a cluster ID does
-// not clear it, because nodes sometimes omit that ID on purpose.
+// These intervals apply to an address that leads to another cluster, or to a copy of this node. The address is
+// redialed regularly, and the warning expires once the conflict has not been seen for a while. One clean handshake
+// is not enough, because nodes sometimes hide their cluster ID.
 const (
 	conflictRecheckAfter = 5 * time.Second
 	conflictExpiresAfter = 30 * time.Second

@@ -149,9 +149,9 @@ func (t *Target) isPreferredTo(u *Target) bool {
 	return t.tieBreaker < u.tieBreaker
 }
 
-// isNearerThan reports whether t's typical round-trip time is well below u's shortest. While t has too few samples
-// to know its typical time, three times its shortest is assumed, because the first samples may have been unusually
-// fast.
+// isNearerThan reports whether a typical round trip to t is much shorter than even the fastest one to u. A few
+// early samples may be unusually fast, so until there are enough, t's typical time is taken to be three times its
+// best.
 func (t *Target) isNearerThan(u *Target) bool {
 	return !t.Local() && IsMuchFarther(u.RoundTrip(), cmp.Or(t.Peer.UsualRoundTrip(), 3*t.RoundTrip()))
 }

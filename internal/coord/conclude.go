@@ -10,13 +10,14 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// endBatch runs the Paxos accept for a batch, or releases its ballot if nothing is to be sent.
+// endBatch finishes the Paxos round for a batch of calls on one key. It asks the owners to accept the resulting
+// record. If there is nothing to write, it tells them that the ballot is abandoned.
 func (p *ballotPhase) endBatch(b *batch) error {
 	q := p.queue
 	record, step := p.chooseBatchStep(b)
 	failure := *p.failure
-	// Reset the "may have been stored" flag in this copy of the failure, so that after the accept the flag
-	// describes this batch alone.
+	// Unknown means that a write may have been stored despite an error. Clear it in this copy, so that it reflects
+	// only the write below.
 	failure.Unknown = false
 	var err error
 	if step.SendsRecord() {
@@ -40,8 +41,8 @@ func (p *ballotPhase) endBatch(b *batch) error {
 	if err == errPreempted {
 		return nil
 	}
-	// The error goes to one call, whose write need not be in the failed batch. So report that call's own "may have
-	// been stored" flag, not the batch's. The calls that wrote in the batch had their flags set just above.
+	// The error is returned to the call that ran this Paxos round, which may have had no write in the batch. Tell
+	// it whether its own write may have been stored, not whether the batch was.
 	failure.Unknown = p.failure.Unknown
 	return failure.Because(err)
 }
@@ -54,8 +55,8 @@ func (p *ballotPhase) sendRecord(b *batch, record vclock.Set, f *Failure) error 
 	case nil:
 		p.removeReplacedSiblings(b, record)
 	case errPreempted:
-		// The owners hold off competing ballots only during this ballot's lease, which may have been too short. Ask
-		// for a longer lease in the retry.
+		// A competing proposer got in between this node's prepare and accept. Owners hold off competitors for a
+		// requested time, the lease, so ask for a longer lease in the retry.
 		p.notePreempted(b)
 		p.queue.lengthenLease(b)
 		p.queue.notePreemptedAccept(run.Since(sent))
@@ -97,7 +98,7 @@ func (p *ballotPhase) chooseBatchStep(b *batch) (record vclock.Set, step paxos.B
 	return record, step
 }
 
-// summarizeLocked collects the facts about b and its calls that determine whether b is sent, retried or abandoned.
+// summarizeLocked collects what package paxos needs to decide whether the batch is sent, retried or abandoned.
 func (b *batch) summarizeLocked(q *keyQueue) paxos.BatchFacts {
 	facts := paxos.BatchFacts{
 		HasWrites:            b.pending.HasWrite(),
@@ -120,8 +121,9 @@ func (b *batch) summarizeLocked(q *keyQueue) paxos.BatchFacts {
 			someAwait = true
 		}
 	}
-	// Cancel the batch if no call waits for it any more. Also cancel it, if allowed, when a call has timed out, so
-	// that no write is sent after its deadline (rule: not-late).
+	// A write should not be sent after its caller's deadline (rule: not-late), so one expired call cancels the
+	// whole batch. A batch marked uncancellable, to keep a busy key from starving, is still sent while any call
+	// waits for it.
 	facts.Cancelled = b.cancelled || !someAwait || (someLate && !b.uncancellable)
 	facts.CanUseLowBallot = !outcomeUnknown && b.replace == nil && q.lowBallots < maxLowBallots && defences.LowSeals
 	return facts
@@ -186,9 +188,9 @@ func (p *ballotPhase) removeReplacedSiblings(b *batch, record vclock.Set) {
 //
 // Without a majority of such rejections the value may have been read before the put came, and the outcome is unknown.
 func (b *batch) noteFailedAcceptLocked(q *keyQueue, mayBeStored bool) {
-	// The owners may have reported that a newer write arrived before the batch's record. That proves that nobody
-	// read the record only if the key was absent or held a last-writer-wins value. On a causal key, the record may
-	// stay visible as a sibling of the newer write (TestOvertakenWriteIsLostOnlyOnAPlainValue).
+	// Under last-writer-wins, a record that arrives after a newer write is never visible to readers. On a causal
+	// key it may stay visible as a sibling, so arriving late proves nothing
+	// (TestOvertakenWriteIsLostOnlyOnAPlainValue).
 	neverSeen := b.supersededUnseen && (len(b.found.Siblings) == 0 || b.found.IsPlain())
 	for _, call := range b.calls {
 		tookPart := call.queue == q && call.decidedIn == b
@@ -211,8 +213,8 @@ func (b *batch) endCallsLocked(q *keyQueue, record vclock.Set) {
 			continue
 		}
 		if call.out.postponed {
-			// The call has put off its write until the next batch. Clear its list of earlier attempts: they can no
-			// longer take effect, now that Paxos has chosen a record without them.
+			// The call will write in the next batch. Forget any writes that it proposed before: Paxos has chosen a
+			// record without them, so they can no longer take effect.
 			call.proposal = paxos.Proposal{Node: call.proposal.Node}
 			call.written = nil
 			call.decidedIn = nil

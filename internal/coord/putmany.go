@@ -93,8 +93,8 @@ var (
 
 // free returns the slices of the multi-key write to their pools.
 func (b *multiKeyWrite) free() {
-	// Include the element just past the end, so that the pool clears it. putBatched may have filled it for a write
-	// that then failed.
+	// The pool clears a slice only up to its length. A failed write may have left data in the element after that,
+	// so include it.
 	keyWriteSlices.Put(b.keys[:min(len(b.keys)+1, cap(b.keys))])
 	targetSlices.Put(b.targets)
 	answerSlices.Put(b.answers)
@@ -105,7 +105,7 @@ func (b *multiKeyWrite) free() {
 func (c *Coordinator) putBatched(ctx context.Context, writes []Write, todo []int, failed []error) (left []int) {
 	v, deadline, err := c.beginCall(ctx)
 	if len(todo) == 0 || err != nil || c.store.CheckAcceptsWrites() != replica.OK {
-		// The caller now performs the writes one by one, which reports any error.
+		// Fall back to individual writes, each of which reports its own error.
 		return todo
 	}
 	fail := func(i int, err error) {

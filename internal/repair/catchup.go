@@ -76,15 +76,15 @@ func (r *Repair) catchUpLoop() {
 	}
 }
 
-// awaitNextCatchUp sleeps until the next anti-entropy run should start, and returns the purpose of that run.
-// Normally it sleeps until nextRunAt and returns OnDemand.
+// awaitNextCatchUp sleeps until the next anti-entropy run is due, normally at nextRunAt, and returns the reason for
+// the run.
 //
-// It wakes early and returns afterRecovery if this node finishes recovering from data loss. The node stays
-// unhealthy until it has fetched the writes that it missed during the recovery, so the run should start as soon as
-// those writes are old enough to compare.
+// It wakes early after a recovery from data loss, because the node stays unhealthy until it has fetched the writes
+// that it missed meanwhile.
 func (r *Repair) awaitNextCatchUp(nextRunAt time.Time) ExchangePurpose {
 	for !r.cluster.HasComparedClock() && r.life.Pause(viewRetryDelay) {
-		// No exchange can start until this node's clock has been checked against its peers.
+		// Anti-entropy selects records by timestamp, so wait until this node's clock has been checked against its
+		// peers.
 	}
 	r.requests.fillInUnknownTimestamps(r.maxPossibleWriteTimestamp())
 	_, err := run.Wait(r.life.Context(), nextRunAt, r.requests.recovered)
@@ -135,8 +135,8 @@ func (r *Repair) repairMismatchedPartitions(v *cluster.View, peer *peerRepairSta
 	x.remaining.Partitions = unequal
 	x.differed = v.Ring.NewSet()
 	if x.remaining.From > 0 {
-		// Anti-entropy resumes in the middle of this partition, so it would miss a new difference in the earlier
-		// part. Even if it finds equal records, the partition's checksum mismatch must not be recorded as harmless.
+		// A checksum mismatch is dismissed as a false alarm if all the partition's records turn out equal. This run
+		// resumes in the middle of the first partition, so it cannot draw that conclusion there.
 		delete(found, first)
 	}
 	if x.isDone() {
@@ -196,8 +196,8 @@ func (r *Repair) exchangeNextChunk(x *antiEntropyPass, uid uint64) (finished rin
 	}
 	chunk := x.remaining
 	if chunk.Purpose == Routine && !skipsSharedPartition(v, chunk, shared) {
-		// Send nil, which stands for all shared partitions, instead of listing them. If the peer has lost data in
-		// one partition, it then skips that partition. With an explicit list it would reject the whole request.
+		// A peer rejects a request that names a partition in which it has lost data. Send nil, meaning all shared
+		// partitions, which lets the peer skip such a partition instead.
 		chunk.Partitions = nil
 	}
 	result, err := r.Exchange(r.life.Context(), uid, chunk)
@@ -267,9 +267,8 @@ type repairRequest struct {
 // not compared the clock with its peers yet. Their repair waits until a real timestamp is filled in.
 const unknownTimestamp = math.MaxUint64
 
-// needsExchangeWith reports whether this request calls for anti-entropy with the owner uid now. It returns false if
-// that owner was already compared. It also returns false if the missed writes may be newer than cutoff, because
-// anti-entropy would ignore them.
+// needsExchangeWith reports whether anti-entropy with the owner uid is still needed and can run now. Anti-entropy
+// ignores writes newer than cutoff, so it must wait until all the missed writes are older than that.
 func (n repairRequest) needsExchangeWith(uid, cutoff uint64) bool {
 	// Use < rather than <=. Both timestamps have only millisecond precision, so if they are equal, a missed write
 	// from later in that millisecond would not be compared.
@@ -294,8 +293,8 @@ func (rs *repairRequests) add(p int, upTo uint64, behindLocalOwners bool) {
 	rs.pendingAge.Set(run.Now(), true)
 }
 
-// fillInUnknownTimestamps completes the repair requests that were added before this node could trust its clock.
-// upTo becomes the upper bound on the timestamps of their missed writes.
+// fillInUnknownTimestamps sets the timestamp upTo on the repair requests that have none. Requests get no timestamp
+// until this node's clock has been checked against its peers.
 func (rs *repairRequests) fillInUnknownTimestamps(upTo uint64) {
 	rs.mu.Lock()
 	defer rs.mu.Unlock()

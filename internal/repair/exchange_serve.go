@@ -86,8 +86,8 @@ func (r *Repair) openSession(v *cluster.View, o *replica.OpenExchange, deadline 
 	replica.LowerFloors(s.horizons, o.Floors)
 	for i := range s.partitions.All() {
 		if theirs[i] != s.horizons[i] {
-			// This node has a lower tombstone GC horizon than the initiator. Reply without a session ID, which
-			// makes the initiator retry with the lower value.
+			// Both sides must use the same tombstone GC horizon, and this node's is lower. Send it without opening
+			// a session, so that the initiator retries with it.
 			return p.Append(nil), nil
 		}
 	}
@@ -243,9 +243,8 @@ func (ss *sessionTable) add(s *incomingSession) uint64 {
 	return id
 }
 
-// findAndExtend returns the session with the given ID, or nil. It keeps the session open long enough for the peer
-// to wait for pause and then send one more request. deadline is the current request's deadline. If it allows more
-// than the normal timeout, as on a slow link, the next request gets as long.
+// findAndExtend returns the session with the given ID, or nil, and postpones its expiry. The session stays open
+// long enough for the peer to pause and then send another request, even over a slow link.
 func (ss *sessionTable) findAndExtend(id uint64, pause time.Duration, deadline time.Time) *incomingSession {
 	ss.mu.Lock()
 	defer ss.mu.Unlock()

@@ -98,6 +98,6 @@ func (f *recoveryAttempt) recordChunkResult(result ExchangeResult, err error) er
 	return nil
 }
 
-// requiresRecoveryRestart reports whether a recovery must start over after err instead of resuming. That is the
-// case if an owner turns out to have lost data, or if comparing only recent records is not enough.
+// requiresRecoveryRestart reports whether err invalidates the progress of a recovery from data loss. That happens
+// if a source replica has lost data too, or if an incremental recovery has to become a full one.
 func requiresRecoveryRestart(err error) bool { return errs.IsAny(err, errs.Damaged, errHorizonReset) }

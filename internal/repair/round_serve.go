@@ -114,9 +114,10 @@ func (r *Repair) performGCRoundStep(m *replica.RoundStep, deadline time.Time) (p
 	return p
 }
 
-// fenceOldWritesForGCRound performs the first step of a tombstone GC round: this node promises to reject writes
-// with timestamps up to m.Horizon. It returns the ID that identifies this node's writes in version vectors, or 0 if
-// the node may have changed that ID since the time m.Horizon.
+// fenceOldWritesForGCRound makes this node reject writes with timestamps up to m.Horizon, which is the first step
+// of tombstone GC.
+//
+// It returns the node's ID in version vectors, or 0 if that ID may have changed since m.Horizon.
 func (r *Repair) fenceOldWritesForGCRound(m *replica.RoundStep, partitions ring.Set) (actor uint64, err error) {
 	x := &gcRoundState{
 		horizon:    m.Horizon,
@@ -245,8 +246,8 @@ func (r *Repair) fetchMissingRecords(x *gcRoundState, owners []uint64) error {
 	others := r.otherOwners(owners)
 	upTo := x.horizon
 	if r.isGCHorizonSaved(x.partitions, x.horizon) {
-		// The coordinator has seen no new writes, and so has left the tombstone GC horizon unchanged. Compare the
-		// newest writes too, in case only other owners accepted some.
+		// The round's coordinator proposes an unchanged tombstone GC horizon when it has seen no new writes. Other
+		// owners may have accepted some, so compare records of all ages.
 		upTo = math.MaxUint64
 	}
 	for i, uid := range others {
@@ -271,8 +272,8 @@ func (r *Repair) fetchMissingRecords(x *gcRoundState, owners []uint64) error {
 				// Give up, because a tombstone GC round must finish in the membership epoch in which it began.
 				return errs.Stale
 			}
-			// Give up after a few consecutive failures, unless the round has already run for long and much work
-			// would be lost.
+			// Give up after a few consecutive failures. A long-running GC round keeps trying, because it has more
+			// work to lose.
 			outOfTries := failed >= maxFetchFailures && run.Since(x.began) < longFetchTime
 			if x.expired() || outOfTries {
 				return errs.NotReady

@@ -51,9 +51,8 @@ type pinFileHeader struct {
 
 func (h *RetentionPin) filePath() string { return path.Join(h.store.cfg.Dir, "archived") }
 
-// Resume reloads the saved retention pin after a restart, and returns the last log segment that was archived before
-// the restart. It ignores a pin from any run but the previous one. Call Resume before LoadEpochs, which lets
-// compactions start purging tombstones.
+// Resume reloads the retention pin that the node's previous run saved, and returns the last log segment archived in
+// that run. Call it before LoadEpochs, or compactions could purge tombstones that are not archived yet.
 func (h *RetentionPin) Resume() (lastArchivedSegment ArchivedSegment) {
 	s := h.store
 	b, err := readFile(s.cfg.FS, h.filePath())
@@ -78,8 +77,8 @@ func (h *RetentionPin) Resume() (lastArchivedSegment ArchivedSegment) {
 // yet. It returns nil if nothing is pinned.
 func (h *RetentionPin) PinnedPosition() *ArchivePosition { return h.position.Load() }
 
-// CapturePosition returns an ArchivePosition that holds the current tombstone GC horizons. The caller uploads the
-// log to the archive and then fills in ArchivedSegment.
+// CapturePosition notes the current tombstone GC horizons before an upload to the archive. The caller fills in the
+// result's ArchivedSegment after the upload.
 //
 // The result is nil while the node is missing data. Keeping tombstones for the archive would be useless then: some
 // may be lost already, and recovery cannot bring them back if the other owners have purged them.
@@ -120,7 +119,9 @@ func (h *RetentionPin) AdvanceTo(p *ArchivePosition) {
 	b, _ := binary.Append(nil, binary.LittleEndian, pinFileHeader{s.Self.UID, s.Self.Starts, p.ArchivedSegment}) // Fixed sizes always encode.
 	b, _ = binary.Append(b, binary.LittleEndian, p.Horizons)
 	if err := replaceFile(s.cfg.FS, h.filePath(), binary.LittleEndian.AppendUint32(b, crc32.ChecksumIEEE(b))); err != nil {
-		_ = h.releaseLocked() // If the file cannot be removed either, the previous position stays pinned.
+		// The new position could not be saved, so drop the pin. If that fails too, the previous position stays
+		// pinned.
+		_ = h.releaseLocked()
 		return
 	}
 	h.position.Store(p)

@@ -70,8 +70,7 @@ func (s *Store) Checkpoint(ctx context.Context, dir string, hardLink bool, metad
 	}
 	err := vfs.MakeDir(s.cfg.FS, dir)
 	if err == nil && !hasEngineSubdir(s.cfg.FS, dir) {
-		// Write the metadata file only if dir holds no backup yet. An existing backup must stay intact, and makes the
-		// copy below fail.
+		// Do not overwrite the metadata of an existing backup. If dir holds one, copyTo reports the error.
 		err = writeMetadata(s.cfg.FS, dir, s.fillBackupMetadata(metadata))
 	}
 	if err == nil {
@@ -328,11 +327,11 @@ func NewestByEpoch(copies []*DirSummary) *DirSummary {
 	return slices.MaxFunc(copies, func(a, b *DirSummary) int { return cmp.Compare(a.Place.Number, b.Place.Number) })
 }
 
-// OwnedPartitions returns the partitions for which a restore may count backup c as a replica. newest is the most
-// recent backup in the restore.
+// OwnedPartitions returns the partitions for which backup c counts as a replica in a restore whose most recent
+// backup is newest.
 //
-// A partition is omitted if it got a new owner between the two backups without any data being copied, as happens
-// when a node joins an empty cluster.
+// A node that joins an empty cluster takes over partitions without copying data. A backup from before such a join
+// does not count for those partitions.
 func (c *DirSummary) OwnedPartitions(newest *DirSummary) ring.Set {
 	return c.Place.Owned.Without(newest.Place.partitionsReassignedWithoutCopy(c.Place.Epoch, newest.Chain))
 }
@@ -378,8 +377,8 @@ func (s *Store) loadDirSummary(fsys vfs.FS, damaged []lsm.Range) (c *DirSummary,
 	c.Lacking = max(metadata.Lacking, c.Place.Held.Intersect(missed.Union(pending).Union(c.Incomplete)).Len())
 	switch {
 	case metadata.Ready:
-		// Trust the time in the metadata file only if a majority had confirmed that the node's directory was up to
-		// date. Otherwise the data may be much older than the backup.
+		// The node had confirmed with a majority that its data was current, so the data is as recent as the backup.
+		// Without that confirmation, it could be much older.
 		c.Taken = metadata.Taken
 		c.Estimated = false
 	case s.Clock.StampAtStartup() > 0:

@@ -75,9 +75,11 @@ func (s *Store) lastValidGCHorizons(damaged []lsm.Range) []uint64 {
 	return former.horizons
 }
 
-// LastValidGCHorizons returns each partition's tombstone GC horizon, to be sent to peers. If this node's directory
-// is stale, it returns the values from before recovery reset them. A peer with an even older directory can then
-// detect that it is stale too, before this node copies data from it.
+// LastValidGCHorizons returns the tombstone GC horizons from which peers can tell whether their data directory is
+// outdated.
+//
+// Recovering an outdated directory resets its horizons, so in that case the earlier values are returned. A peer
+// that is even more outdated then finds out before this node copies from it.
 func (h *Horizons) LastValidGCHorizons() []vclock.Dot {
 	var horizons []vclock.Dot
 	for _, stamp := range h.store.lastValidGCHorizons(h.store.tree.Damaged()) {
@@ -114,8 +116,8 @@ func (s *Store) markDirectoryStale() error {
 		}
 	}
 	if len(added) != 1 {
-		// A file was lost at the same time, so the range that was marked as damaged above cannot be told from the
-		// file's range. Save nothing, so that both count as real data loss.
+		// Marking the directory as outdated adds exactly one damaged range. Any other comes from a file that was
+		// lost at the same time. The two cannot be told apart, so let both count as real data loss.
 		return nil
 	}
 	next.staleMarkers = append(s.loadStaleDirState().staleMarkers, added...)

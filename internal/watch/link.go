@@ -18,7 +18,7 @@ const (
 	minLinkPause = time.Millisecond
 	// maxLinkPause is the longest pause between two long polls of an owner whose keys change rapidly.
 	maxLinkPause = 20 * time.Millisecond
-	// minRetryBackoff is the shortest pause between failed requests. The pause doubles up to one tick.
+	// minRetryBackoff is the initial delay of the exponential backoff between failed polls.
 	minRetryBackoff = 10 * time.Millisecond
 )
 
@@ -33,7 +33,7 @@ type longPollLink struct {
 	id                     wire.LinkID
 	lastSent, lastAnswered uint64 // sequence numbers of the last request sent, and of the last whose reply was processed
 	sources                map[uint64]*watchedOwner
-	// remoteCaches counts the watch caches that poll this owner and include keys which this node does not store.
+	// remoteCaches counts the watch caches on this link that watch keys which are not stored locally.
 	remoteCaches int
 	// changes holds the filters to subscribe to or unsubscribe from, until the owner has acknowledged them.
 	changes []wire.FilterChange
@@ -43,7 +43,7 @@ type longPollLink struct {
 	reportedUpTo instant
 	// unsupported is set if the owner runs an old version without wire.OpLink.
 	unsupported bool
-	// pageTimedOutAt is when an initial load last timed out waiting for a page from this owner.
+	// pageTimedOutAt is when a watch last timed out while scanning this owner for the keys' initial values.
 	pageTimedOutAt instant
 	// lastProgressAt is when a scan of this owner last made progress.
 	lastProgressAt instant
@@ -167,9 +167,9 @@ func (l *longPollLink) pauseAfterReply(p *wire.LinkReply, lastPause time.Duratio
 	return 0
 }
 
-// isRedundantWithLocalStore reports whether the long-poll link goes to another node although this node stores all
-// the watched keys. Such a link can be polled less often, because the local store reports most changes first. It is
-// still needed for writes that this node missed, and to confirm that the watch caches are up to date.
+// isRedundantWithLocalStore reports whether the link polls another node only for keys that are also stored locally.
+// The local store then reports most changes first, so the link can poll less often. It must still poll, to find out
+// whether this node has missed writes.
 func (l *longPollLink) isRedundantWithLocalStore() bool {
 	l.hub.mu.Lock()
 	defer l.hub.mu.Unlock()
@@ -228,8 +228,8 @@ func (l *longPollLink) send(q *wire.LinkRequest) <-chan pollResult {
 	return done
 }
 
-// awaitResult waits for the result of q. It abandons a long poll, and returns false, as soon as there is a new
-// request to send. The owner then resends any reports from the abandoned reply.
+// awaitResult waits for the reply to q. If a newer request becomes ready during a long poll, it stops waiting and
+// returns false. No changes are lost, because the owner repeats them in its next reply.
 func (l *longPollLink) awaitResult(q *wire.LinkRequest, done <-chan pollResult) (out pollResult, ok bool) {
 	wakeup := l.wakeup
 	if q.Wait == 0 {

@@ -44,7 +44,8 @@ const (
 	// manyTries is the number of attempts for a read whose failure would restart a long job, such as a restore. The
 	// attempts span about a minute, and are allowed only after the bucket has answered once.
 	manyTries = 36
-	// triesPerTimeout is the number of tries that a request uses up when it times out.
+	// triesPerTimeout is how many failed attempts one timeout counts as, since it takes much longer than other
+	// failures.
 	triesPerTimeout = 4
 )
 
@@ -98,9 +99,9 @@ var (
 	errSlowLink = errors.New("the bucket answers, but a large request has run out of time")
 )
 
-// requestWithRetries repeats call until it succeeds or t.tries are used up. A timeout caused by a slow network link
-// does not count as a try. The exception is a call that may still be reading the caller's buffer, which must not be
-// retried.
+// requestWithRetries repeats call until it succeeds or has failed t.tries times. A timeout on a slow network link
+// normally does not count as a failure. It does count if t.borrowsBuffer is set: the abandoned call may still be
+// reading the caller's buffer, so the request must not be retried.
 func requestWithRetries[T any](ctx context.Context, r *Remote, t bucketRequest, call func(context.Context) (T, error)) (T, error) {
 	var lastErr error
 	for pause, tries := minRetryDelay, t.tries; ; pause = min(2*pause, maxRetryDelay) {
@@ -255,9 +256,11 @@ func (r *Remote) list(ctx context.Context, stopAtName string) (all []string, err
 	return all, nil
 }
 
-// findNameToStopListingAt returns an object name that sorts after everything now in the bucket, or "" if it finds
-// none. Without such a limit, a listing would never end while log segments arrive faster than they are listed. It
-// makes one guess, by adding lookahead to the time in lastName.
+// findNameToStopListingAt returns an object name that sorts after everything now in the bucket. Without such a
+// limit, a listing would never end while log segments arrive faster than they are listed.
+//
+// Segment names sort by time, so it tries lastName with its time advanced by lookahead. It returns "" if that is
+// not far enough.
 func (r *Remote) findNameToStopListingAt(ctx context.Context, lastName string, lookahead time.Duration) (string, error) {
 	n, ok := ParseName(lastName)
 	if !ok || n.Kind != LogSegment {

@@ -146,8 +146,8 @@ func (c *partitionClass) timesWithNoWriteMissing(b *baseBackup, assumed inactivi
 		// yet, so no owner's log is needed.
 		complete = spanBetween(max(c.history.bootstrappedAt, 1), c.history.bootstrappedAt)
 	}
-	// The loop visits the partition's successive sets of owners. noneMissing holds the times at which the archive
-	// has every write that the sets visited so far acknowledged.
+	// The partition's history is split into intervals at each change of owners. noneMissing holds the restore times
+	// for which the archive lacks no write from the intervals examined so far.
 	noneMissing := spanBetween(0, never)
 	for i := range c.intervals {
 		t := &c.intervals[i]
@@ -175,9 +175,8 @@ func (c *partitionClass) timesWithNoWriteMissing(b *baseBackup, assumed inactivi
 		//
 		// TestANewTermDoesNotMakeUpForAGapInTheOneBefore reproduces this.
 		held, logged := c.fullyArchivedTimesPerOwner(t, b, assumed)
-		// If noneMissing extends to infinity, the archive has every write that the partition's earlier owners
-		// acknowledged. An owner then needs only an unbroken log to be caught up. The result for the last set of
-		// owners is returned.
+		// If noneMissing has no end, every write from before this change of owners is archived. Only the writes
+		// that the owners have logged since then are still needed.
 		hasEarlierIntervals := noneMissing.contains(never)
 		caughtUp = c.caughtUpOwners(t, held, logged, hasEarlierIntervals)
 		noneMissing = union(c.timesWithReadQuorum(t.epoch.Ring, held),
@@ -206,8 +205,8 @@ func (c *partitionClass) fullyArchivedTimesPerOwner(
 	return held, logged
 }
 
-// caughtUpOwners returns the UIDs of the interval's owners whose data is fully archived up to their newest log
-// segment. hasEarlierIntervals is true if the archive contains every write of the earlier intervals.
+// caughtUpOwners returns the owners in t whose data is fully archived up to their newest log segment.
+// hasEarlierIntervals says whether all writes from before t began are archived.
 func (c *partitionClass) caughtUpOwners(t *ownershipInterval, held, logged map[int32]Spans, hasEarlierIntervals bool) (uids []uint64) {
 	for _, owner := range t.epoch.Ring.Owners(c.partition) {
 		last := c.history.LastLogSegment(t.epoch.Members[owner].UID)

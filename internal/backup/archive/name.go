@@ -23,7 +23,8 @@ const (
 	IncrementalBackup Kind = "patch"
 	// A Placement stores the topology of an epoch in which the owners of some partition changed.
 	Placement Kind = "placement"
-	// A part holds pages that did not fit into their upload's head object.
+	// A large upload is split into several objects. The head object holds its header, and each of the others is a
+	// part.
 	part Kind = "part"
 )
 
@@ -39,12 +40,12 @@ type Name struct {
 	Kind          Kind
 	From, Through int64
 	UID           uint64
-	// Stream identifies a sequence of one node's log segments without a gap. If Kind is Placement, it holds the
-	// number of the epoch in which the partition owners changed instead.
+	// Stream is an ID that a node's consecutive log segments share. It changes after a gap in the log. Names of
+	// kind Placement use this field for an epoch number.
 	Stream uint64
-	// Random is a random ID that an upload's head object and parts share.
+	// Random is a random ID shared by all objects of one upload.
 	Random uint64
-	// N is the size of the stored header in a head object, or the part number in a part.
+	// N is the part number if Kind is part. Otherwise it is the size of the object's header.
 	N int
 }
 
@@ -106,7 +107,7 @@ func newDefect(n Name, what string) *Defect {
 	return &Defect{n, fmt.Sprintf("the object %v %s", n, what), errs.Corrupt, what == isMissing}
 }
 
-// attributedTo returns a copy of a part's defect that refers to the upload's head object.
+// attributedTo returns a copy of the error that blames the whole upload named head, rather than one of its parts.
 func (f *Defect) attributedTo(head Name) *Defect { return &Defect{head, f.text, f.kind, f.missing} }
 
 func (f *Defect) Error() string { return "kvstore: in the archive, " + f.text }

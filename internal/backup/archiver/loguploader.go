@@ -18,8 +18,8 @@ const (
 	maxRetryDelay = 2 * time.Second
 	// refusedRetryDelay is the delay after an error that needs an operator, such as a wrong key.
 	refusedRetryDelay = time.Minute
-	// emptySegmentsUntilIdle is the number of empty log segments that are uploaded after the last write, at doubling
-	// intervals. The last of them declares the node idle.
+	// A node without writes uploads empty log segments, at doubling intervals, to show that the archive is still
+	// current. After emptySegmentsUntilIdle of them it declares itself idle, and uploads only heartbeats.
 	emptySegmentsUntilIdle = 3
 	// minPinInterval is the minimum time between two updates of the point up to which the store may purge
 	// tombstones. Each update writes a file.
@@ -43,14 +43,14 @@ type logUploader struct {
 	requestedThrough atomic.Int64
 	// lastBackupEnd is the end time of this node's latest base or incremental backup.
 	lastBackupEnd atomic.Int64
-	// gapsFilledBeforeStream is the ID of a stream, a gapless sequence of this node's log segments. Incremental
-	// backups have filled all gaps in the archived log before that stream.
+	// After each gap in the archived log, the node starts a new sequence of segments, called a stream. Incremental
+	// backups have filled all gaps before the stream with the ID gapsFilledBeforeStream.
 	gapsFilledBeforeStream atomic.Uint64
-	// overflowStream is the ID of the log stream that began after the upload buffer overflowed. It is reset to 0
-	// once the dropped records are archived.
+	// If the upload buffer overflows, records are dropped and a new sequence of log segments begins. overflowStream
+	// is the ID of that sequence. It is reset to 0 once a backup has archived the dropped records.
 	overflowStream atomic.Uint64
-	// progress records how far the log has been uploaded since its latest gap, while that gap is still unfilled. If
-	// the log breaks off again, the next incremental backup can start from there.
+	// progress records how far the log has been uploaded while an earlier gap in it still awaits an incremental
+	// backup. If a second gap occurs, the backup that fills it can start from this point.
 	progress atomic.Pointer[logUploadProgress]
 	// connected is set once this node has checked that it may write to the bucket. Clearing it makes the node
 	// repeat the check and upload the cluster's topology again.
@@ -125,8 +125,9 @@ func (up *logUploader) flush(ctx context.Context, when flushMode) error {
 	}
 	up.sending = up.archiver.collector.swapBatch(up.free)
 	if !up.sending.full {
-		// Once the batch is uploaded, the store may purge the tombstones up to pinPoint. This does not apply if the
-		// buffer overflowed, because an incremental backup must then still find the deletes that were dropped.
+		// The store keeps tombstones until they are archived, so let it purge those up to pinPoint after this
+		// upload. A batch that overflowed does not allow that, because it may have dropped deletes that a backup
+		// still has to find.
 		up.sending.pinPoint = pinPoint
 	}
 	up.wake.Clear()
@@ -211,7 +212,8 @@ func (up *logUploader) uploadBatch(ctx context.Context, closed bool) error {
 	pause := up.archiver.newPacer(ctx)
 	w.Pause = func() error {
 		if up.archiver.collector.isNearUploadSize() {
-			// Skip the pause, because a buffer overflow would slow writers down more than this upload does.
+			// New writes are filling the next buffer, so stop throttling this upload. An overflow would slow
+			// writers down more than an upload at full speed does.
 			return nil
 		}
 		return pause(pace.Archive)
@@ -247,8 +249,8 @@ func (up *logUploader) uploadBatch(ctx context.Context, closed bool) error {
 	return nil
 }
 
-// uploadNewPlacements uploads the topology for each change of partition owners in the batch, and once at each
-// startup. Reading these uploads back verifies that the bucket stores data correctly.
+// uploadNewPlacements uploads the cluster's topology at startup, and whenever partition owners have changed. It
+// reads each upload back, as a test that the bucket stores data correctly.
 func (up *logUploader) uploadNewPlacements(ctx context.Context, b *logBatch) error {
 	for i, m := range b.markers {
 		if m.Placement <= up.lastPlacement {

@@ -31,8 +31,8 @@ type Coverage struct {
 	newest *store.DirSummary
 }
 
-// CheckCoverage checks that the backups can be restored together, and reports how much of the cluster they contain.
-// copies must not be empty.
+// CheckCoverage checks that the backups can be restored together, and reports how much of the cluster's data they
+// contain. There must be at least one backup.
 func CheckCoverage(backups []*store.DirSummary) (Coverage, error) {
 	newest := store.NewestByEpoch(backups)
 	v := Coverage{newest: newest}

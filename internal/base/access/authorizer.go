@@ -134,9 +134,9 @@ func (a *Authorizer) WithToken(from Origin, token string) Caller {
 	return Caller{authorizer: a, from: from, token: hashToken(token)}
 }
 
-// WithoutToken returns a Caller that a server has accepted because of its address or its verified certificate. cert
-// may be nil. The Caller may access all keys while the node has no grants. Afterwards it has the rights granted to
-// the certificate.
+// WithoutToken returns a Caller for a client that was accepted by address or by verified certificate. If no access
+// grants are configured, the Caller may access all keys. Otherwise it has only the rights granted to cert, which
+// may be nil.
 func (a *Authorizer) WithoutToken(from Origin, cert *x509.Certificate, admin bool) Caller {
 	c := Caller{authorizer: a, from: from, fallback: anonymousRights}
 	if admin {

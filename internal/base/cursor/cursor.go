@@ -44,9 +44,11 @@ func Encode(key string) string {
 // IsText reports whether cursor starts like a result of Encode. It does not verify the checksum.
 func IsText(cursor string) bool { return strings.HasPrefix(cursor, marker) }
 
-// IsNameInGroup tells apart the two ways in which a user can say where to resume the scan of a key group. It
-// returns true if s is the name of an item in the group, and false if s is a cursor, even a corrupted one. An
-// encoded key of a different group counts as a name, because an index may use keys as names.
+// IsNameInGroup reports whether s is an item's name rather than a cursor. Users may pass either to resume the scan
+// of a key group.
+//
+// A corrupted cursor still counts as a cursor. A key from another group counts as a name, because a secondary index
+// may name its items after the keys that they point to.
 func IsNameInGroup(s, scannedGroup string) bool {
 	return s != "" && !IsText(s) && !isMangledGroupKey(s) && !strings.HasPrefix(s, group.Prefix(scannedGroup))
 }

@@ -57,8 +57,8 @@ func (p *Precedence) AwaitTurn(ctx context.Context, key, node string, deadline t
 	return err
 }
 
-// ReserveTurn queues a node whose Update of key was refused, unless it is already queued. If the node is first in
-// the queue, its turn starts now.
+// ReserveTurn queues a node whose Update of key lost a race, so that its retry goes ahead of later Updates. If the
+// node is first in the queue, its turn starts now.
 func (p *Precedence) ReserveTurn(key, node string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()

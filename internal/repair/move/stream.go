@@ -109,8 +109,8 @@ func (x *partitionStreamer) run(v *cluster.View) error {
 	if x.damaged.Len() == 0 {
 		x.loss = store.DataLoss{}
 	} else if damage.HasLostDataSince(x.loss) || damage.RecoveryDelay(x.loss) > 0 {
-		// This node has lost data in partitions that it is receiving. Stream nothing until the recovery code has
-		// recorded the loss and its waiting period is over.
+		// This node has lost data in partitions that it is receiving. Do not stream until recovery from that loss
+		// may begin; RecoveryDelay explains the wait.
 		return nil
 	}
 	todo := x.mover.store.Moves.PartitionsToStream(v.Place).Without(x.mover.store.Moves.PartitionsToDrop())
