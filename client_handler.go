@@ -98,8 +98,8 @@ func (s clientHandler) Update(ctx context.Context, q *wire.Request, fn func(wire
 		return newReply(it, err)
 	}
 	p := newReply(it, nil)
-	// A non-empty body signals that the item includes its value. After several runs of fn, the client cannot know
-	// which result was stored.
+	// The client's Update function ran several times, so the client cannot know which result was stored. A
+	// non-empty body tells it that the reply includes the stored value.
 	p.Body = []byte{1}
 	return p
 }
@@ -129,7 +129,8 @@ func (s clientHandler) apply(ctx context.Context, q *wire.Request) wire.Reply {
 			continue
 		}
 		options[i] = clientOptions{&e.Options}
-		b.add(batchOp{op: coord.OpPut, key: e.Key, value: e.Value, put: options[i : i+1]}) // Unlike Put, add does not copy the value again.
+		// Avoid b.Put, which would copy the value needlessly.
+		b.add(batchOp{op: coord.OpPut, key: e.Key, value: e.Value, put: options[i : i+1]})
 	}
 	return wire.Reply{Results: resultsFromError(b.Len(), s.db.Apply(ctx, &b, Consistency(q.Level)))}
 }

@@ -287,8 +287,8 @@ type Options struct {
 
 	// maxClusterFormat caps the supported cluster format, so that tests can imitate an older release.
 	maxClusterFormat int
-	// abandoned is set when Open restarts the node after cluster.ErrAbandoned. The node then sets its old data
-	// aside.
+	// abandoned is set when Open starts over because the owners of the node's previous cluster have stopped
+	// (cluster.ErrAbandoned). The node then moves its old data aside.
 	abandoned bool
 	// envWarnings contains a warning for each environment variable that FromEnv ignored.
 	envWarnings []string
@@ -370,8 +370,8 @@ type optionRow struct {
 	// fromEnv sets the option from its environment variable. It is nil if the option has no variable or needs
 	// special handling.
 	fromEnv func() error
-	// overriddenVariable returns the environment variable's name if the program has set a different value, and otherwise
-	// "".
+	// A value set in code overrides the option's environment variable. overriddenVariable returns the variable's
+	// name if the two conflict, and "" otherwise.
 	overriddenVariable func() string
 }
 

@@ -215,8 +215,8 @@ func (db *DB) Status(ctx context.Context) (Status, error) {
 			s.OtherGrants = append(s.OtherGrants, n.ID)
 		}
 	}
-	// Skip the advice about other members if this node has just started or the cluster is rejecting it. All members
-	// would wrongly appear unresponsive.
+	// To a node that has just started or that the cluster rejects, all members wrongly appear unresponsive. Such a
+	// node must not advise the operator about them.
 	if db.cluster.Ready() || db.cluster.IsStrandedWithoutMajority() {
 		// Trust the archive's status only if this node is ready and some owner has responded. A node that is not
 		// ready may not have read the bucket yet.

@@ -27,9 +27,10 @@ type scaler struct {
 
 	// epoch is the latest epoch number that this member has read.
 	epoch uint64
-	// intent is the cluster's agreed scaling state as of that epoch.
+	// intent is the scaling operation that the cluster has agreed on, as this member last read it.
 	intent intent
-	// epochSeen is when the cool-down last started. intentSeen is when this member last saw the intent change.
+	// epochSeen is when this member last saw the cluster's configuration change, which restarts the cool-down
+	// between scaling decisions. intentSeen is when it last saw the intent field change.
 	epochSeen, intentSeen time.Time
 	// owners lists the members that owned data in the last epoch read. It is kept so that a new epoch in which only
 	// standbys joined or left does not restart the cool-down.
@@ -108,8 +109,8 @@ func (s *scaler) isActive() bool {
 		nodes = s.owners
 	} else if s.intent.Step != stepIdle {
 		if s.intent.NodeID == s.self {
-			// The node that is being added or removed acts only to leave the cluster. Other members start and stop
-			// it.
+			// This node is the one being added or removed. Other members start and stop its instance, so leaving
+			// the cluster is the only step that it performs itself.
 			return s.intent.Step == stepLeave
 		}
 		nodes = slices.DeleteFunc(slices.Clone(nodes), func(n ring.Node) bool { return n.ID == s.intent.NodeID })

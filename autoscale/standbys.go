@@ -17,8 +17,10 @@ func (s *scaler) currentOwners() []ring.Node {
 }
 
 // changeRole promotes a standby or demotes an owner by changing its weight. The cluster completes the change by
-// itself, and picks another standby if the chosen one fails. Swapping the intent first only ensures that a single
-// member makes the decision.
+// itself, and picks another standby if the chosen one fails.
+//
+// Several members may decide to scale at once. Only the member whose compare-and-swap (swapIntent) succeeds goes
+// ahead.
 func (s *scaler) changeRole(ctx context.Context, status kvstore.Status, owners []nodeLoad, o Order, want orderStep) error {
 	weight := 0.0
 	if want == stepStart {

@@ -145,8 +145,8 @@ func (t *task) awaitRoute() (*route, error) {
 		}
 		wait := outageGracePeriod - run.Since(last.readyChangedAt)
 		if last.ready {
-			// The table lists a ready node that cannot be used. Wait briefly in case a lost connection has not been
-			// noticed yet.
+			// The routing table says that a node is ready, yet no usable route was found. The table may not reflect
+			// a lost connection yet, so wait briefly for an update.
 			wait = unresponsiveAfter
 		}
 		until := run.Now().Add(min(wait, t.deadline.Sub(run.Now())-slowSlack))

@@ -57,9 +57,9 @@ func (r countedRequest) compare(s countedRequest) int {
 
 // mergeCounters merges two counters.
 //
-// If a total that was written through Paxos survives the merge, the request IDs from the same side are kept too.
-// The normal merge rule could drop them: a replica that has seen a failed Paxos proposal can appear to have seen
-// and removed those IDs. A retried increment would then count twice.
+// A merge normally drops a request ID that one side has seen but no longer holds. A failed Paxos proposal can make
+// an ID look that way by mistake, and a retried increment would then count twice. So if one side's total was
+// written through Paxos and survives the merge, all of that side's request IDs are kept.
 func mergeCounters(a counter, seenA mergeContext, b counter, seenB mergeContext) counter {
 	totals := mergeItems(a.totals, seenA, b.totals, seenB)
 	requests, lostA, lostB := mergeByDots(a.requests, seenA, b.requests, seenB)
@@ -180,7 +180,8 @@ func (c counter) add(d vclock.Dot, delta int64, id string, actorEnded func(vcloc
 		next = c.addInSeparateTotal(d, delta, id)
 	}
 	if len(duplicates) > 0 {
-		// Recompute the duplicates only if there were some before. This method never adds an ID twice.
+		// An increment never creates a duplicate request ID, so only a non-empty list of duplicates can be out of
+		// date.
 		duplicates = next.duplicateRequests()
 	}
 	sum := next.valueWithoutDuplicates(duplicates)
@@ -190,10 +191,11 @@ func (c counter) add(d vclock.Dot, delta int64, id string, actorEnded func(vcloc
 	return next.dropOldestRequestIDs(duplicates), nil
 }
 
-// addInSeparateTotal starts an additional total for an actor whose total would overflow an int64. The counter's
-// value may still be small, if other actors have added deltas of the opposite sign. The new total holds delta and as
-// many of the actor's existing totals as fit. Increments that were counted twice stay recorded, so that reads
-// continue to subtract them.
+// addInSeparateTotal adds delta when the running total of d's writer would overflow an int64, by giving that writer
+// an additional total. Such an overflow is no error: the counter is the sum of all writers' totals, which may
+// cancel out.
+//
+// Increments that were counted twice stay recorded, so that reads continue to subtract them.
 func (c counter) addInSeparateTotal(d vclock.Dot, delta int64, id string) counter {
 	next := counter{requests: c.requests}
 	n := delta

@@ -122,14 +122,15 @@ func (h *handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		conn, _ = r.Context().Value(connKey{}).(net.Conn)
 	}
 	if pause.Late(conn) {
-		// This connection had unread requests while the process was paused, so its writes are rejected as too old
-		// from now on. Make the client reconnect.
+		// Requests queued up on this connection while the process was paused. They cannot be told from fresh
+		// requests, so all its writes are now rejected as too old. Make the client reconnect.
 		w.Header().Set("Connection", "close")
 	}
 	route, key := findRoute(r.URL.Path)
 	if route == nil && h.opts.Next != nil && !isRouteAfterCleaning(r.URL) {
 		if _, refusal := h.guard.Authenticate(r); conn != nil && refusal == nil {
-			// Try to protect the connection from eviction, but serve the request either way.
+			// At MaxConnections, the server closes idle connections to make room. Mark this one as busy, but serve
+			// the request even if that fails.
 			h.conns.markInUse(conn)
 		}
 		h.opts.Next.ServeHTTP(w, r)

@@ -215,8 +215,8 @@ func (g *Gossip) hasPlausibleVersion(m *member, e *entry) bool {
 	}
 	ahead := maxIncarnationJump
 	if m == g.self {
-		// Allow a larger incarnation jump in gossip about this node. A peer whose clock or counters are ahead may
-		// have accepted the entry, and this node can refute only entries that pass this check.
+		// This node must refute false gossip about itself, and cannot refute an entry that it rejects here. So
+		// accept a larger jump than the peers do, whose clocks or counters may be ahead.
 		ahead *= 2
 	}
 	return e.incarnation <= known+ahead && e.heartbeat <= heartbeat

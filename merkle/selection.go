@@ -16,9 +16,9 @@ type Reader func(lo, hi uint64, each func(token uint64, d Digest)) error
 // Slices is the number of parts into which an oversized leaf is split.
 const Slices = 4096
 
-// A leafSelection selects some of a leaf's records by their salted digests. The digest range span is divided into
-// equal parts, and indexes picks among them. Writers cannot predict salted digests, so records spread evenly over
-// the parts even if their tokens collide.
+// A leafSelection is a subset of a Merkle leaf's records, for comparing a leaf that is too large to list at once.
+// It divides a range of salted record digests into equal parts and selects some of them. Writers cannot predict
+// salted digests, so records spread evenly over the parts even if their tokens collide.
 type leafSelection struct {
 	leaf Range
 	salt Salt
@@ -82,8 +82,8 @@ func (s *leafSelection) digestRange() Range {
 
 var maxEntries = MaxEntries // Tests lower this limit.
 
-// listRecords returns up to MaxEntries selected records. If there are more, it narrows the selection. If that is
-// not enough, it splits the records into parts and returns one digest per part instead.
+// listRecords returns the selected records, deselecting parts of the leaf until at most MaxEntries records remain.
+// If even a single part has too many, it subdivides that part and returns one digest per subdivision instead.
 func (s *leafSelection) listRecords(read Reader) (entries []listedRecord, parts *leafPartDigests, err error) {
 	var digests []Digest // full digest of each entry
 	err = s.scanRecords(read, func(e listedRecord, d Digest) {

@@ -44,8 +44,9 @@ func Forgotten(local, remote Record, horizon vclock.Dot) (removal Record, needsR
 	if len(theirs.Siblings) == 0 {
 		return Record{Dot: horizon, Tombstone: true}, true, nil
 	}
-	// Extend the version history up to the GC horizon, so that it supersedes the deleted values. This cannot hide a
-	// future write, because owners accept no new write that old.
+	// A merge drops the values that the other record's history covers but that record does not hold. So extend the
+	// remote history to the GC horizon, to drop the deleted values. No future write is affected, because owners
+	// accept no new write that old.
 	theirs.History = theirs.History.Join(vclock.History{Floor: horizon})
 	return FromSet(theirs), true, nil
 }
@@ -60,16 +61,16 @@ func Heals(owners, completeOwners int) (canRecoverAllWrites bool) {
 type Source uint8
 
 const (
-	// Fresh means that the record comes from the write's coordinator, or from a hint that did not count towards the
-	// quorum.
+	// Fresh means that the record comes from the write's coordinator or from ordinary hinted handoff. For
+	// sloppy-quorum hints, see Counted.
 	Fresh Source = iota
 	// WrittenBack means that the record comes from read repair.
 	WrittenBack
 	// Exchanged means that the record was fetched from another owner, as in anti-entropy, and was current there at
 	// the time of the request.
 	Exchanged
-	// Counted means that the record is a hint that counted towards a sloppy quorum. It is accepted even if a new
-	// write of that age would be refused. That is safe because tombstone GC waits until such hints are delivered.
+	// Counted means that the record is a hint that counted towards a sloppy quorum. Owners normally refuse writes
+	// that arrive very late, but not these. That is safe because tombstone GC waits until such hints are delivered.
 	Counted
 )
 
@@ -94,8 +95,8 @@ const (
 func (h Horizon) Judge(from Source, minDot, maxDot vclock.Dot, purgeable bool) Judgement {
 	switch {
 	case from == Fresh && maxDot.Stamp <= h.Promised:
-		// Refuse a late write even if it is a delete. Ignoring the delete would acknowledge it without storing it
-		// anywhere.
+		// The write arrived too late to be stored. Refuse even a tombstone that is old enough to be purged, because
+		// Ignore would acknowledge a delete that is stored nowhere.
 		return Refuse
 	case purgeable && maxDot.Stamp <= h.Recorded:
 		return Ignore

@@ -218,8 +218,9 @@ type Usage struct {
 	Start        int64
 	Uptime       time.Duration
 	Calls, Bytes int64
-	// CPU is the processor time that the process has used across all Cores. Cores is 0 if it is unknown. Both may
-	// be scaled by the same factor to make Cores an integer, and CPU may wrap around.
+	// CPU is the processor time that the process has used, and may wrap around. Cores is the number of cores
+	// available, or 0 if unknown. A container may have a fraction of a core, so both fields may be scaled by the
+	// same factor to make Cores an integer.
 	CPU   time.Duration
 	Cores int64
 	// Delay is the recent latency of writes to the member's write-ahead log.

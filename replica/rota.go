@@ -15,7 +15,7 @@ const (
 	// tombstone GC horizon. The schedule is not persisted. After a restart, the first comparison happens at a
 	// random time within the interval, so that frequent restarts do not change the average rate.
 	verifyInterval = 24 * time.Hour
-	// recordsPerSecond limits the average read rate of exchanges, except after a call of Hurry.
+	// recordsPerSecond limits how fast anti-entropy reads records on average. Urgent repairs are exempt; see Hurry.
 	recordsPerSecond = 50_000
 	// exchangeRetryDelay is how long a peer is skipped after an exchange with it has failed.
 	exchangeRetryDelay = 10 * time.Second
@@ -69,7 +69,7 @@ type peerSchedule struct {
 	// retryAt is the earliest time for another exchange after a failure.
 	retryAt       time.Time
 	lastAttemptAt time.Time
-	// resumeToken is where an unfinished routine exchange continues.
+	// resumeToken is the ring position at which an unfinished periodic comparison with the peer continues.
 	resumeToken uint64
 	// repairRetryAt is the earliest time for another repair after a failed repair.
 	repairRetryAt time.Time
@@ -223,7 +223,8 @@ func (p *peerSchedule) nextRepairWork() ExchangeWork {
 	return ExchangeWork{Peer: p.uid, From: p.walkToken, Partitions: slices.Clone(p.walk), Whole: p.walkIsFullComparison}
 }
 
-// deferOmittedPartitions postpones the partitions that the caller has removed from w until the next repair pass.
+// deferOmittedPartitions moves the partitions of the current repair pass that w does not list to the next pass. A
+// caller of Rota.Next skips partitions by removing them from the work that it was given.
 func (p *peerSchedule) deferOmittedPartitions(w ExchangeWork) {
 	for _, partition := range p.walk {
 		if !containsPartition(w.Partitions, partition) {
@@ -285,8 +286,8 @@ func (r *Rota) needsRepair(partition uint32) bool {
 	return false
 }
 
-// PutOff defers routine work with a peer until the other peers have had their turns. After maxDeferrals deferrals
-// in a row it returns false, and the work must be done now.
+// PutOff postpones the periodic comparison with w.Peer until the other peers have had their turns. After
+// maxDeferrals postponements in a row it returns false, and the comparison must run now.
 func (r *Rota) PutOff(now time.Time, w ExchangeWork) (deferred bool) {
 	p := r.peers[w.Peer]
 	if p.deferrals == maxDeferrals {

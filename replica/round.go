@@ -51,7 +51,8 @@ type RoundStep struct {
 	Partitions []byte
 }
 
-// SetActors appends the owners' actor IDs to Partitions. It does nothing if any ID is zero.
+// SetActors adds the owners' actor IDs (their writer IDs in version vectors) to the message. The IDs have no field
+// of their own, and follow the bitmap in r.Partitions. SetActors does nothing if any ID is zero, meaning unknown.
 func (r *RoundStep) SetActors(actors []uint64) {
 	if slices.Contains(actors, 0) {
 		return

@@ -11,8 +11,8 @@ type failureDomains struct {
 	dc             []int32 // data centre number of each zone
 	zoneLo, zoneHi []int
 	replicas       []int // replicas per partition in each data centre
-	// extra is, for each data centre, the number of zones that hold one more replica of a partition than their
-	// minimum.
+	// A partition's replicas may not divide evenly among the zones. extra is the remainder in each data centre: the
+	// number of zones that must take one more replica.
 	extra []int
 }
 

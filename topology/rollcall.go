@@ -110,10 +110,11 @@ func (a *Agent) noteBootstrapPeer(m *message) {
 	}
 }
 
-// bootstrapVoters returns the distinct seeds that answer and may vote on the first epoch, or an error that explains
-// why this node must wait. It ensures that any two quorums of Terms.Expect voters overlap, so that only one cluster
-// can form (rule: one-founding). With a Policy the number of instances is not known in advance, so all seeds must
-// vote.
+// bootstrapVoters returns the seeds that may vote on forming a new cluster, or an error that explains why this node
+// must wait.
+//
+// Only one cluster may form, so Terms.Expect must be a majority of the seeds (rule: one-founding). If Policy.Owners
+// is set, the number of instances is not known in advance, and all seeds must vote instead.
 func (a *Agent) bootstrapVoters() (voters []Member, err error) {
 	r := &a.bootstrap.rollCall
 	terms := a.cfg.Terms

@@ -12,9 +12,9 @@ import (
 //
 // Yielding the processor is not enough for this, because an idle processor resumes the writer immediately.
 type writeCoalescer struct {
-	// holdCredit is positive if Mux.Hold was called recently. Hold refills it, and reads and writes count it down.
-	// At zero, connections can no longer rely on Hold to announce senders, and yield the processor to wait for them
-	// instead.
+	// Connections batch messages with the help of Mux.Hold if the application calls it, and otherwise by yielding
+	// the processor. holdCredit is positive while Hold is in use: each Hold refills it, and reads and writes count
+	// it down.
 	holdCredit atomic.Int32
 	// holds is the number of Mux.Hold calls that have not been released.
 	holds atomic.Int32
@@ -37,7 +37,8 @@ const (
 	maxCoalesceBytes    = 32 << 10
 )
 
-// maxHoldCredit is the number of reads and writes after a Mux.Hold that skip yielding the processor.
+// maxHoldCredit is how many reads and writes may pass without a Mux.Hold before connections fall back to batching
+// messages by yielding the processor.
 const maxHoldCredit = 16
 
 // Hold delays outgoing messages until the matching Release. Call it just before waking a goroutine that is likely
@@ -59,15 +60,15 @@ func (m *Mux) Release() {
 	}
 }
 
-// useHoldCredit reports whether Mux.Hold was called recently, in which case the caller can rely on Hold to announce
-// goroutines that are about to send. Each call decrements holdCredit, so the result turns false if the application
-// stops calling Hold.
+// useHoldCredit reports whether Mux.Hold was called recently, in which case the caller need not yield the processor
+// to batch messages. Each call decrements holdCredit, so the result turns false if the application stops calling
+// Hold.
 func (wc *writeCoalescer) useHoldCredit() bool {
 	return wc.holdCredit.Load() > 0 && wc.holdCredit.Add(-1) >= 0
 }
 
-// yieldToSenders yields the processor so that other senders can run, unless senders are being announced by
-// Mux.Hold.
+// yieldToSenders yields the processor, so that other goroutines can add their messages to the next write. It does
+// nothing if Mux.Hold, which batches messages without yielding, was called recently.
 func (wc *writeCoalescer) yieldToSenders() {
 	if !wc.useHoldCredit() {
 		wc.yielder.Yield()

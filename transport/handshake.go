@@ -190,7 +190,8 @@ func handshakeAsAcceptor(nc net.Conn, cfg *Config) (Identity, error) {
 	}
 	fromClient := theirs.flags&flagClient != 0
 	if !fromClient {
-		// The identity sent to a node may depend on who that node claims to be. See Config.Incognito.
+		// Config.Incognito may hide this node's cluster from certain peers. Now that the peer has named itself,
+		// encode the hello again.
 		mine.identity = cfg.identityFor(theirs.identity)
 		sent, err = appendHello(nil, mine)
 		if err != nil {
@@ -229,8 +230,8 @@ func secretForPeer(cfg *Config, theirs hello) string {
 	return cfg.credential()
 }
 
-// checkNodeConnection returns an error if a peer that claims to be a node negotiated TLS as a client. Such a peer
-// would have bypassed the certificate checks for nodes.
+// checkNodeConnection returns an error if a peer that claims to be a node has negotiated the ALPN protocol for
+// application clients. Such a peer would have bypassed the certificate checks for nodes.
 func checkNodeConnection(nc net.Conn) error {
 	if tlsState(nc).NegotiatedProtocol == clientALPN {
 		return fmt.Errorf("%w: a node's hello on a client's connection", ErrCorrupt)
@@ -323,7 +324,7 @@ func sendProof(w io.Writer, err error, proof []byte) error {
 	case verdict > 0:
 		msg[0] = byte(verdict)
 	default:
-		return err // the stream itself is broken
+		return err // an error without a status code means that the connection is broken
 	}
 	_, werr := w.Write(msg[:proofBytes])
 	if err != nil {

@@ -73,9 +73,10 @@ func (m *Mirror[T]) isLive(e *entry[T]) bool {
 	return e.expires > time.Duration(m.clockUpperBound.Load()) || !m.hasExpired(e.expires)
 }
 
-// hasExpired reports whether a value's expiry time has passed. If the mirror was up to date well after that time
-// and the cluster had not expired the value, the local clock must be ahead. hasExpired then returns false, and the
-// value stays until the watch reports its expiry.
+// hasExpired reports whether a value's expiry time has passed.
+//
+// The local clock may be ahead of the cluster's. That shows when the watch has caught up well past the expiry time
+// without reporting the expiry. The value then counts as live until the watch reports it.
 func (m *Mirror[T]) hasExpired(expires time.Duration) bool {
 	asOf := m.asOf.Load()
 	return m.clock.now() >= expires && (asOf == nil || *asOf-maxClockSkew < expires)
@@ -208,7 +209,7 @@ func (m *Mirror[T]) watchLoop(ctx context.Context, values *Values[T], group kvst
 		if ctx.Err() != nil || m.asOf.Load() == nil || !kvstore.Retryable(err) {
 			return
 		}
-		_ = run.Pause(ctx, retryAfter) // If ctx ends, the next watch fails.
+		_ = run.Pause(ctx, retryAfter) // a cancelled ctx is detected in the next iteration
 	}
 }
 
@@ -278,8 +279,8 @@ func (m *Mirror[T]) warnOfBadValue(e *Event[T]) {
 		"key", kvstore.QuoteKey(e.Key), "type", reflect.TypeFor[T]().String())
 }
 
-// storeEntry stores the event's value. If decodeErr is not nil, it records that error instead, and keeps the last
-// good value with the bad value's expiry time.
+// storeEntry stores the event's value and expiry time. If the value could not be decoded, it records decodeErr,
+// keeps the previous value, and updates only the expiry time.
 func (m *Mirror[T]) storeEntry(e *Event[T], decodeErr error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()

@@ -23,7 +23,8 @@ const (
 	maxBatchBytes = 4 << 20
 )
 
-// A batch is a promised ballot and the calls that share it. strongCall.advanceQueue drives it through three steps:
+// A batch is a group of calls on one key that share a Paxos ballot. strongCall.advanceQueue drives it through three
+// steps:
 //
 //  1. beginBatch collects the waiting calls and gets a majority to promise a ballot.
 //  2. addDecisionToBatch lets each call decide, seeing the writes of the calls before it. Nothing is sent yet.
@@ -34,11 +35,11 @@ const (
 // the queue's turn owns the batch, except for the fields that Coordinator.queues guards.
 type batch struct {
 	ballot
-	// usesLowestBallot is set if the ballot number is the lowest that the owners allow, instead of the current
-	// time.
+	// A Paxos ballot number is a timestamp, normally the current time. usesLowestBallot is set if the batch writes
+	// no new value and uses the lowest possible number instead, so as not to supersede concurrent writes.
 	usesLowestBallot bool
-	// aheadOfClock is set if the ballot number is a timestamp in the near future, chosen to outrank writes in
-	// flight.
+	// A Paxos ballot number is a timestamp. aheadOfClock is set if a retry has picked one slightly in the future,
+	// so that concurrent writes do not outrank it before it reaches the owners.
 	aheadOfClock bool
 	readOnly     bool                // no call in the batch can write
 	found        paxos.PrepareResult // the records that came with the promises
@@ -61,8 +62,8 @@ type batch struct {
 	// replace, if not nil, is the record to re-propose instead of the record that the prepare found.
 	replace *vclock.Set
 
-	// uncancellable means that the batch is sent even if a caller gives up after adding its write. It is set if an
-	// earlier batch was cancelled, so that a busy key still makes progress.
+	// A batch is normally cancelled if one of its writers gives up before it is sent. uncancellable prevents that.
+	// It is set after an earlier batch was cancelled, so that a busy key still makes progress.
 	uncancellable bool
 	// cancelled forbids sending the batch, and sent records that it was sent. Coordinator.queues guards both.
 	cancelled, sent bool
@@ -146,7 +147,8 @@ func (p *ballotPhase) beginBatch(b *batch) error {
 	b.began = run.Now()
 	b.now = p.coord.cluster.AgreedTime()
 	if err := p.coord.cluster.CheckTime(); err != nil {
-		// Give up, because the cluster's time became unreliable during the prepare and expiry cannot be checked.
+		// The calls need the current time to check TTLs. Give up, because this node no longer has a time that it
+		// can trust.
 		p.coord.releaseBallot(&b.ballot)
 		return p.failure.Because(err)
 	}
@@ -193,8 +195,8 @@ func (p *ballotPhase) appendBatchCalls(calls []*strongCall) []*strongCall {
 			// would delay both kinds.
 			continue
 		}
-		// Keep a call with a slow Update function out of another call's batch, which it would delay. Such a call is
-		// recognized by its lease (the time for which it may block the key), which grows after a slow run.
+		// The calls of a batch run one after another, so end the batch before an Update that is expected to be
+		// slow. A slow run of an Update function raises its time allowance above initialLease.
 		slow := c.lease != initialLease || (c.maxTurnDuration(p.queue) != initialLease && !anyHasSentWrite(p.queue.calls))
 		if (slow && c != first) || len(calls) == paxos.MaxBatch {
 			break
@@ -207,8 +209,8 @@ func (p *ballotPhase) appendBatchCalls(calls []*strongCall) []*strongCall {
 
 // nextCallLocked returns the next call that should choose its write, or nil if the batch should end.
 //
-// Even a full batch takes a call that sent a write under an earlier ballot. This batch will overwrite the entry in
-// the value's header that shows whether that write took effect, so the call must check it now.
+// A call that is retrying a write is returned even if the batch is full. It learns from the stored value's header
+// whether its earlier attempt took effect, and this batch will overwrite that evidence.
 func (b *batch) nextCallLocked() *strongCall {
 	for ; b.next < len(b.calls) && !b.cancelled; b.next++ {
 		c := b.calls[b.next]

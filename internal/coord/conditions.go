@@ -69,7 +69,8 @@ func (c *Coordinator) conditionFailsLocally(w *Write) (refused bool) {
 	}
 	c.store.VisitInMemory(key, func(own store.LocalRecord) {
 		if w.IfUnchanged && own.Dot.Less(w.Seen.Max()) {
-			// The local copy is stale, for example because two other owners acknowledged the last write.
+			// The caller has seen a newer version than this node has, so the local copy says nothing about the
+			// condition.
 			return
 		}
 		set, err := own.Set()
@@ -95,7 +96,8 @@ func (c *Coordinator) precheckCondition(ctx context.Context, w *Write) error {
 	err = checkCondition(w, set, siblings.Alive(set, now))
 	switch {
 	case siblings.AllExpired(set, now), siblings.SiblingExpiresBetween(set, asked, now):
-		// A value has expired, so the read cannot settle the condition. Let the Paxos write check it.
+		// A value has expired by this node's clock, but other nodes may still see it. Leave the condition to the
+		// Paxos write, which handles expiry safely.
 		return nil
 	case err == errs.Conflict:
 		return &Conflict{Key: w.Key, Held: got.Record, At: now}
@@ -103,9 +105,11 @@ func (c *Coordinator) precheckCondition(ctx context.Context, w *Write) error {
 	return err
 }
 
-// replicateSessionWrites reads the key at Quorum, so that read repair copies the writes that the session has seen
-// to a majority. The following Paxos prepare is then sure to find them. A failed read is an error only for a
-// conditional write. Strong is not used, because it could run Paxos even for an absent key.
+// replicateSessionWrites makes sure that the next Paxos prepare finds the writes that the caller's session has
+// seen. Those may be on only a minority of the owners, so it reads the key at Quorum, and read repair copies them
+// to a majority. Strong is not used, because it could run Paxos even for an absent key.
+//
+// A failed read is an error only if w is conditional.
 func (c *Coordinator) replicateSessionWrites(ctx context.Context, w *Write) error {
 	if !session.HasSeen(ctx, w.Key) {
 		return nil
@@ -157,7 +161,8 @@ func isCurrentVersion(v vclock.Version, set vclock.Set, alive []vclock.Sibling) 
 	case len(alive) == 0 && !newest.Tombstone:
 		return false
 	case len(alive) == 0 && siblings.AllExpired(set, endOfTime):
-		// The key holds a tombstone and a concurrent value that has expired. An expired value matches no version.
+		// Besides its tombstone, the key holds a concurrent value that has expired. Expiry counts as a change, so v
+		// is out of date.
 		return false
 	case set.IsPlain() && !mayNameNoOp:
 		return v.Max() == newest.Dot

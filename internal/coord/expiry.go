@@ -33,8 +33,8 @@ func (c *Coordinator) HasJustExpired(key string, level Level, rec replica.Record
 		// A single node has only one clock and knows all ballots, so the value cannot reappear.
 		return false
 	}
-	// Skip a last-writer-wins value that was written at a level below a majority. Deleting it through Paxos could
-	// also discard newer writes that only a minority holds.
+	// Do not make the expiry final for a last-writer-wins value that was written at a weak level such as One. That
+	// may take a delete through Paxos, which could discard newer writes that only a minority holds.
 	if !rec.Causal && !rec.Dot.Strong() && paxos.RetryClassOf(rec.Dot) == paxos.LowLevel {
 		return false
 	}
@@ -54,7 +54,8 @@ func (c *Coordinator) HasSiblingJustExpired(key string, level Level, rec *replic
 	}
 	oldest, newest, _ := vclock.EncodedDots(rec.Value) // The read has already validated the encoding.
 	if oldest == newest {
-		// The record has a single value, as most counters do, so skip decoding it.
+		// The record has a single value, so its expiry cannot uncover an older sibling. This shortcut saves
+		// decoding most counters.
 		return false
 	}
 	set, _ := rec.Set()
@@ -73,8 +74,8 @@ func (c *Coordinator) FollowUpDeadline(read *Found) time.Time {
 func (c *Coordinator) ReadAgain(ctx context.Context, key string, level Level) (Found, error) {
 	got, err := c.Read(ctx, key, level)
 	if err != nil && !room.Of(ctx).Short() {
-		// The read has failed for good. A read that only ran out of its memory budget is not counted, because it will
-		// be retried.
+		// Count the failure. A read that merely ran out of its memory budget is not counted, because it will be
+		// retried.
 		c.Counts.FailedGets.Add(1)
 	}
 	return got, err
@@ -101,12 +102,12 @@ func (c *Coordinator) DeleteExpired(ctx context.Context, key string, read Found)
 	got, err := runPaxosRead(func() *strongCall {
 		call := c.newStrongCall(ctx, OpGet, key, Quorum, deadline)
 		call.above = read.Dot.Stamp
-		// A read-only call uses the lowest possible Paxos ballot, just above the stored value's timestamp. Use that
-		// to delete a last-writer-wins value, so that the tombstone does not overwrite newer writes. Deleting a
+		// The tombstone of a last-writer-wins value must not overwrite newer writes, so it needs a timestamp just
+		// above the value's. Marking the call as read-only selects such a timestamp as its Paxos ballot. Deleting a
 		// causal value requires a normal write.
 		call.readOnly = !read.Causal
-		// The caller learns nothing about the expired value, so the call succeeds even if a later write overwrites
-		// the delete.
+		// If a later write replaces the key, it does not matter whether this delete took effect first. Report
+		// success in that case, instead of an unknown outcome.
 		call.blind = true
 		call.decide = func(f *paxos.PrepareResult, now time.Time) (callDecision, error) { return deleteIfExpired(f, now), nil }
 		return call

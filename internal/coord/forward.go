@@ -80,9 +80,9 @@ func (c *Coordinator) tryCoordinators(
 			continue
 		}
 		began := run.Now()
-		// A member that seemed to hang is tried again at the end of the list (i >= n). Skip it if it still ignores
-		// a probe and the call is only being forwarded because this node's clock is wrong. Failing quickly lets the
-		// client try another node.
+		// Candidates from index n on seemed to hang earlier, and get a second chance. A non-causal call is
+		// forwarded only because this node's clock is wrong, so the client could use another node. Such a call
+		// therefore skips a candidate that still hangs, to fail quickly.
 		skip := i >= n && !w.Causal && c.cluster.ProbeTimesOut(ctx, t.Node)
 		switch {
 		case t.Down:

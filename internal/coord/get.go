@@ -213,8 +213,8 @@ func (r *readProgress) askOwners(
 		call.excluded = append(call.excluded, r.bypass.full.excludableUIDs(targets, need)...)
 	}
 	if r.search == askedOthers || r.bypass.full != nil {
-		// This attempt skips some owners only to avoid Paxos or read repair. Limit its wait, because the owners
-		// that it asks instead may hang.
+		// This attempt is only an optimization: it looks for a quorum among other owners, which would save a Paxos
+		// round or a read repair. Use a short timeout, in case those owners hang.
 		call.optional = true
 		until = run.Earlier(until, run.Now().Add(optionalReadTimeout(targets, need, r.deadline)))
 	}
@@ -310,8 +310,10 @@ func (c *Coordinator) handleReadResult(
 }
 
 // retryAfterNewerWrite prepares to read again after read repair found that an owner has a newer write. It fails if
-// time is up. If two attempts in a row returned the same old record, the read is not reaching that owner. The next
-// attempt then asks only the record's holders and the owners that answered the repair.
+// the read's deadline has passed.
+//
+// A read asks only some owners, so it can keep missing the newer write. After two attempts with the same old
+// record, the next attempt asks only that record's holders and the owners that answered the repair.
 func (r *readProgress) retryAfterNewerWrite(ctx context.Context, targets []cluster.Target, out *readResult) error {
 	if out.Dot == r.lastOverwritten {
 		r.search = askedOthers

@@ -21,18 +21,18 @@ var errOutcomeUnknown = errors.New("another kind of write has replaced it on its
 type callDecision struct {
 	// write, if not nil, is the new value to propose. It replaces all values that the Paxos prepare found.
 	write *paxos.Value
-	// renew, if not nil, is the key's counter, set or map with unchanged content, but with a new write ID for the
-	// items that this call added in an earlier attempt. The new ID keeps later merges from dropping those items.
+	// renew, if not nil, rewrites a counter, set or map without changing its content. A retry uses it to give new
+	// write IDs to the items that its earlier attempt added, which later merges could otherwise drop.
 	renew *paxos.Value
-	// replace is re-proposed instead of the record that the prepare found. It creates no new version, so repeating
-	// it is safe.
+	// replace, if not nil, is the key's current record merged with a causal write. It is proposed as is, without a
+	// new version, so repeating it is safe.
 	replace *vclock.Set
 	// expire deletes an expired value. This does not count as a write by the caller.
 	expire bool
 	// answer is the error that the call returns once its batch is chosen, such as a failed condition.
 	answer error
-	// postpone makes the call wait for the next batch. Getting the current batch chosen first ensures that no write
-	// from the call's earlier attempts can still take effect.
+	// postpone makes the call write nothing now and decide again in the next batch. By then Paxos has chosen a
+	// record, so no write from the call's earlier attempts can still take effect.
 	postpone bool
 }
 
@@ -54,8 +54,8 @@ type strongCall struct {
 	// runsFunction means that the decide callback runs the user's Update function. Otherwise the callbacks must not
 	// block, and may run on the goroutine of another call.
 	runsFunction bool
-	// blind means that the caller learns nothing about the old value. If a last-writer-wins write overwrites the
-	// key while the call's outcome is unknown, the call can still succeed, as if applied just before that write.
+	// blind means that the call's result does not depend on the key's old value. If a last-writer-wins write hides
+	// whether such a call took effect, the call still succeeds, as if it had been applied and then overwritten.
 	blind bool
 	// readOnly means that the call never proposes a new value.
 	readOnly bool
@@ -63,8 +63,8 @@ type strongCall struct {
 	// batches only with each other, because their batch must re-propose the merged record instead of writing a new
 	// value.
 	causalRecord *vclock.Set
-	// absenceIsFinal means that if this call misses an earlier, partly stored write, that write must never become
-	// visible. A Strong get guarantees this.
+	// A failed write may survive on a minority of the owners. absenceIsFinal means that if this call does not see
+	// such a write, no later read may see it either. A Strong get guarantees this.
 	absenceIsFinal bool
 	// waitsForAll requires a promise from every live owner, because the call must find a record that only a
 	// minority may hold.
@@ -93,13 +93,13 @@ type strongCall struct {
 
 	failure   Failure
 	queue     *keyQueue // nil while the call is not queued
-	batched   bool      // the call has tried to share a ballot with other calls; selects the timeout message
+	batched   bool      // the call joined a batch while other calls were queued; used only to explain a timeout
 	phaseErr  error     // the error of a prepare or accept that ran in the background for this call
 	decideErr error     // the error from computing this call's write on another goroutine
 	decidedIn *batch    // the last batch in which the call chose what to write
 	out       callOutcome
-	// writeMayResurface means that the prepare did not find the call's earlier write, but a higher ballot may still
-	// find that write and get it chosen.
+	// writeMayResurface means that an earlier attempt sent a write that may survive on a minority of the owners.
+	// The latest Paxos prepare did not find it, but a later one still could, and would then commit it.
 	writeMayResurface bool
 	ended             bool // the call is complete, and the out field holds its result
 	proposal          paxos.Proposal

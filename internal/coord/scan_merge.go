@@ -23,8 +23,8 @@ func FreePage(records []ScannedRecord) { scannedSlices.Put(records) }
 // mergePages merges the owners' records key by key, up to the key last, or to the end if last is nil. mismatches
 // lists the indexes of the records on which the owners disagree.
 func (s *Scan) mergePages(pages []scanPage, last []byte) (records []ScannedRecord, mismatches []int) {
-	// During a partition move, new owners may lack records older than the old owners' tombstone GC horizon.
-	// Streaming will bring those records, so their absence is no mismatch.
+	// A new owner that is still receiving a partition may lack old records, and needs no read repair for them. Old
+	// means at or below the existing owners' tombstone GC horizon, which is computed here.
 	var horizon uint64
 	for _, p := range pages {
 		if !p.incoming {
@@ -41,8 +41,8 @@ func (s *Scan) mergePages(pages []scanPage, last []byte) (records []ScannedRecor
 		var rec *replica.Record
 		agreed := true
 		if common := popCommonRecord(pages); common != nil {
-			// This key is in every owner's page, so it cannot lie beyond the end of the shortest page, where the
-			// merge must stop.
+			// No bounds check is needed: the merge stops at the end of the shortest page, and this key is in every
+			// page.
 			key = common.Key
 			rec = &common.Record
 			if s.detail != owner.Values {
@@ -96,11 +96,12 @@ func (s *Scan) popAndMergeKey(r *replica.Read, key []byte, pages []scanPage, hor
 	r.Reset(replica.Need{Count: len(pages)}, len(pages))
 	for i := range pages {
 		if p := &pages[i]; len(p.Records) > 0 && bytes.Equal(p.Records[0].Key, key) {
-			r.Answer(i, s.detail.TruncateValues(p.Records[0].Record)) // The owner may have sent the whole value.
+			// Truncate the value as the scan requested, because not every owner does so itself.
+			r.Answer(i, s.detail.TruncateValues(p.Records[0].Record))
 			p.Records = p.Records[1:]
 		} else {
-			// This owner has no record of the key. That is no mismatch if the other owners hold a tombstone old
-			// enough for this owner to have purged it. It is always a mismatch if they hold a value.
+			// This owner has no record of the key, perhaps because it has purged a tombstone. Pass its GC horizon,
+			// so that lacking a tombstone that old does not count as a mismatch. Lacking a value always does.
 			r.Absent(i, p.Dot.Stamp)
 		}
 	}

@@ -63,8 +63,8 @@ func (s *Scan) requestPages(v *cluster.View, ranges []*tokenRange, budget *atomi
 		tr.asked = run.Now()
 		tr.replies = make(chan pageReply, len(tr.owners))
 		tr.step = s.pageSizeHalvings(tr.owners)
-		// Pages are merged only up to the end of the shortest page. So request short pages only if all owners
-		// support them.
+		// Request short pages only if all owners support them. The merge stops at the end of the shortest page, so
+		// the rest of a longer page would be wasted.
 		s.short = s.short && s.allSupportShortPages(tr.owners)
 		form := owner.PageOptions{Detail: s.detail, Step: tr.step, Short: s.short}
 		for i, t := range tr.owners {
@@ -134,9 +134,10 @@ func newPageArena(rangeCount int) *owner.Arena {
 	return owner.NewArena()
 }
 
-// pageSizeHalvings returns how many times the page size must be halved to suit the slowest owner. It returns 0 if any
-// owner can only send full pages. Otherwise most of that owner's page would be wasted, because pages are merged only
-// up to the end of the shortest.
+// pageSizeHalvings returns how many times the page size must be halved to suit the slowest owner.
+//
+// All owners should send pages of the same size, because the merge discards whatever follows the shortest page. So
+// the result is 0 if any owner can only send full pages.
 func (s *Scan) pageSizeHalvings(owners []cluster.Target) (step pace.Step) {
 	for _, t := range owners {
 		if s.olderVersion[t.UID] || s.coord.ServesStrandedRead(s.level) {
@@ -182,9 +183,9 @@ func (s *Scan) sendPageRequest(
 	}
 }
 
-// encodeRequest returns the message that asks a node for a page. It omits the page options if that node is too old
-// for them, or if this node has reached no majority since it started. The reply is then a full page of whole
-// values.
+// encodeRequest returns the message that asks a node for a scan page. Two kinds of request cannot carry page
+// options, and get a full page of whole values: requests to an older release, and those sent while this node is
+// stranded (has reached no majority since it started).
 func (s *Scan) encodeRequest(to *cluster.Node, q *replica.ScanRequest, form owner.PageOptions) (replica.Op, []byte) {
 	switch {
 	case s.coord.ServesStrandedRead(s.level):

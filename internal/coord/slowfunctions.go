@@ -12,8 +12,8 @@ import (
 // reorderAbove is the run time of Update functions above which a queue stops serving calls in arrival order.
 const reorderAbove = maxBatchTime / 5
 
-// maxSharedLease limits how long an Update function may block its key merely because earlier Update functions on
-// that key were slow.
+// The time for which an Update function may block its key grows with the run time of earlier functions on that key.
+// maxSharedLease caps that growth.
 const maxSharedLease = 4 * time.Second
 
 // A runTimeEstimate estimates how long a key's Update functions take. It rises at once and decays gradually.
@@ -39,8 +39,8 @@ func (q *keyQueue) reorderLocked() {
 	if len(q.calls) < 2 || (took < reorderAbove && !q.hasRejoined) {
 		return
 	}
-	// Keep the order if any call is retrying a write that it has already sent. That call must stay in the next
-	// batch, which will overwrite the entry in the value's header that shows whether the write took effect.
+	// A call that is retrying a write learns from the stored value's header whether its earlier attempt took
+	// effect. The next batch overwrites that evidence, so do not risk sorting such a call out of that batch.
 	if anyHasSentWrite(q.calls) {
 		return
 	}
@@ -50,7 +50,8 @@ func (q *keyQueue) reorderLocked() {
 	rank := func(c *strongCall) int {
 		switch {
 		case c.lease > initialLease:
-			// The call's function has already run once, and was slow.
+			// A call's lease is extended only after its Update function has run, so the function has produced a
+			// result.
 			return hasResult
 		case c.runsFunction && c.deadline.Before(needed):
 			return lacksTime

@@ -122,9 +122,9 @@ func (s *Store) loadOrCreateIdentity() error {
 				dir, wording.Of(startEmptyAdvice), err)
 		}
 	}
+	set := s.Keys.setOrDefer
 	// The time is mixed into the random IDs below, so that they differ even between runs with the same
 	// Options.Seed.
-	set := s.Keys.setOrDefer
 	wall := uint64(s.life.Clock().UnixNano())
 	switch {
 	case id == nil:

@@ -28,9 +28,9 @@ type passedDeadline struct {
 	keepUntil time.Time // when every clock will have passed the deadline, in monotonic time
 }
 
-// deadlinesNearRestart is the range of TTL deadlines within the maximum clock offset of this node's restart. The
-// previous process may have treated values with these deadlines as expired, because another member's clock was
-// ahead.
+// A node treats a value as expired early if it learns that the TTL has run out on a member with a faster clock. A
+// restart erases that knowledge. deadlinesNearRestart is the range of TTL deadlines that may be affected: those
+// within MaxClockOffset of the restart.
 type deadlinesNearRestart struct {
 	minDeadline, maxDeadline int64     // in Unix milliseconds
 	maxStamp                 uint64    // Values with a higher timestamp were written after the restart.
@@ -93,8 +93,8 @@ func (w *ExpiryWatermark) noteRestart(ago time.Duration, maxStamp uint64) {
 	})
 }
 
-// MayHaveBeenLostInRestart reports whether the node has restarted so recently that it may have forgotten a TTL deadline that has
-// passed on some members' clocks but not yet on all.
+// MayHaveBeenLostInRestart reports whether the watermark may be too low because the node has just restarted. The
+// watermark is kept only in memory, and the local clock needs up to MaxClockOffset to pass the lost value.
 func (w *ExpiryWatermark) MayHaveBeenLostInRestart() bool {
 	lost := w.lost.Load()
 	return lost != nil && run.Since(lost.keepUntil) <= 0

@@ -17,8 +17,8 @@ import (
 )
 
 const (
-	// maxScans limits how many watch caches scan one owner concurrently, not counting initial loads and small
-	// caches.
+	// maxScans limits how many watch caches rescan one owner concurrently. Initial loads and small caches have
+	// their own limits.
 	maxScans = 4
 	// maxSmallScans limits how many small watch caches scan one owner concurrently. Together they fetch at most 2
 	// MiB. The limit is high so that thousands of small caches can rescan an owner within StaleAfter.
@@ -54,14 +54,13 @@ type watchedOwner struct {
 	knownUpTo  instant
 	nextScanAt instant
 	failure    error // error from the last scan
-	// lastProgressAt is when the scan of the owner last received a page or waited for the watch cache's read queue
-	// to shrink.
+	// lastProgressAt is when the scan of the owner last received a page. It also advances while backpressure pauses
+	// the scan, so that the pause is not mistaken for a stall.
 	lastProgressAt instant
 	// expectedBytes is the watch cache's final size as predicted by the running scan, or 0.
 	expectedBytes int64
-	// queueProgressAt points to the time at which the scans ahead of this one in its queue last made progress. It
-	// is nil unless this scan is queued. Initial loads wait in a node-wide queue, and other scans in a queue per
-	// owner.
+	// Only a few scans run at once, and the rest wait in queues. While this owner's scan waits, queueProgressAt
+	// points to the time at which the scans ahead of it last made progress. Otherwise it is nil.
 	queueProgressAt *instant
 	// interrupted is the failed scan that should be resumed, or nil.
 	interrupted *ownerScan
@@ -77,7 +76,8 @@ type ownerScan struct {
 	began instant
 	// wasSubscribed is true if the owner was already reporting changes when the scan started.
 	wasSubscribed bool
-	// link is the ID that the owner's long-poll link had when the scan started.
+	// link identifies the long poll that was reporting the owner's changes when the scan started. If that poll
+	// restarts, changes may go unreported and the scan cannot resume.
 	link wire.LinkID
 
 	// partition is the start of the range of consecutive partitions that is being scanned.
@@ -349,9 +349,9 @@ func (s *watchedOwner) fetchPage(q replica.ScanRequest) (replica.ScanReply, erro
 	}
 }
 
-// requestPageWithEpochRetry requests a scan page with ask. It retries if the request is refused because of a new
-// epoch in which the owners are unchanged. Every restart of a member creates such epochs. Change reports continue
-// across them, so the scan can safely continue too.
+// requestPageWithEpochRetry requests a scan page by calling ask. An owner refuses requests from an outdated epoch
+// (membership version), and even a member's restart creates a new epoch. If the owners are still the same, they
+// have kept reporting changes, so the request is simply repeated with the new epoch.
 func (h *Hub) requestPageWithEpochRetry(q replica.ScanRequest, ask func(replica.ScanRequest) cluster.Answer) cluster.Answer {
 	for {
 		a := ask(q)

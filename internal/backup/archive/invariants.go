@@ -54,8 +54,8 @@ func (c *partitionClass) checkReadQuorum(at int64) {
 		c.partition, at)
 }
 
-// checkCaughtUpOwners asserts that the shortcut used for status reports agrees with the full computation: a time is
-// restorable if a read quorum of the fully archived owners has uploaded its log that far.
+// checkCaughtUpOwners asserts that status reports do not overstate which times are restorable. They use a shortcut:
+// a time counts as restorable once a read quorum of fully archived owners has uploaded its log that far.
 func (c *partitionClass) checkCaughtUpOwners() {
 	if len(c.intervals) == 0 {
 		return
@@ -151,11 +151,11 @@ func (h *History) checkRestorableAfterPruning(left *History, from int64, isDelet
 	if left == nil {
 		return
 	}
-	// Check that no upload that a restore would read is deleted. The two could disagree, because pruning selects
-	// uploads by the times in their names, while a restore selects them by their records' timestamps, from every
-	// owner.
+	// Pruning selects uploads by the times in their names, whereas a restore selects them by their records'
+	// timestamps. Check that pruning still deletes nothing that a restore would read.
 	for _, c := range left.classes {
-		// byNewer holds the times that can be restored from newer base backups, which a restore prefers.
+		// A restore uses the newest suitable base backup, so visit the backups newest first. byNewer accumulates
+		// the times that the visited backups can restore.
 		var byNewer Spans
 		for _, b := range slices.Backward(c.bases) {
 			times := intersection(b.covered, kept)

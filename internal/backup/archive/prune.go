@@ -113,8 +113,8 @@ func (p *Pruner) Prune(ctx context.Context, c *Catalog, cluster string, now int6
 	return nil
 }
 
-// WasDeleted reports whether the last call of Prune deleted the upload n, which its catalog still lists. That call
-// must have succeeded.
+// WasDeleted reports whether the last call of Prune, which must have succeeded, deleted the upload n. The Catalog
+// cannot tell, because Prune does not remove deleted uploads from it.
 func (p *Pruner) WasDeleted(n Name) bool { return p.deleted[n] }
 
 // mayBePrunedBy reports whether the given cluster can safely decide what to delete. It must have the encryption
@@ -158,10 +158,12 @@ func (p *Pruner) RetentionStart(c *Catalog, now int64) int64 {
 	return from
 }
 
-// excludeSparePlacements returns obsolete without the recent duplicates of retained Placement uploads. These are
-// kept as spares, in case the copy in use gets corrupted. A duplicate is still deleted if it is defective, or if it
-// uses an old encryption key, which could otherwise never be retired (TestNoCopyOfAPlacementKeepsAnOldKeyInUse in
-// package archiver).
+// excludeSparePlacements returns obsolete without the uploads that are worth keeping as spares. The same Placement
+// (the assignment of partitions to owners) may be uploaded several times, and a recent duplicate helps if the copy
+// in use gets corrupted.
+//
+// A duplicate is not kept if it is defective, or if it uses an old encryption key, which could otherwise never be
+// retired (TestNoCopyOfAPlacementKeepsAnOldKeyInUse in package archiver).
 func (p *Pruner) excludeSparePlacements(ctx context.Context, c *Catalog, obsolete []Name, replacements []*Upload) (rest []Name, err error) {
 	copies := map[Name]encryptionKey{}
 	for _, n := range obsolete {
@@ -230,8 +232,8 @@ func (p *Pruner) verifyReplacements(ctx context.Context, c *Catalog, uploads []*
 // verifyRemainingParts checks the integrity of an upload's header, and of the parts that earlier calls have not
 // read.
 //
-// The result of a check expires after a while. The time spent on parts that were read successfully does not count
-// towards that expiry, so that a long series of checks can finish. Time spent on failed reads does count, or
+// The pruner trusts a verified upload for only one GracePeriod. Time spent on successful reads extends that period,
+// so that early results do not expire before the last upload is verified. Time spent on failed reads does not, or
 // repeated failures would keep old results valid forever.
 func (p *Pruner) verifyRemainingParts(ctx context.Context, c *Catalog, u *Upload, now int64) error {
 	v, isBegun := p.partlyVerified[u.Name]

@@ -21,12 +21,12 @@ const (
 	// intervals multiplied by the number of owners, because each audit reads the new headers of all owners.
 	busyAuditInterval = 15 * time.Second
 	idleAuditInterval = 8 * time.Hour
-	// minRecheckDelay and maxRecheckDelay limit the backoff of a node that is not fully archived, or that waits for
-	// a member's log segment.
+	// While the archive lacks data from this node or another member, the node keeps checking on it. The delay
+	// between checks grows from minRecheckDelay to maxRecheckDelay.
 	minRecheckDelay = 250 * time.Millisecond
 	maxRecheckDelay = time.Minute
-	// busyFor is how long a node is considered busy after a write. By then the tombstone GC horizon has normally
-	// passed the write.
+	// busyFor is how long after a write a node keeps checking the bucket at the shorter busyAuditInterval. It is
+	// normally long enough for the tombstone GC horizon to pass the write.
 	busyFor = 2 * time.Minute
 )
 
@@ -57,15 +57,15 @@ type maintenanceWorker struct {
 	wroteAt     time.Time
 	// unfinished is set if more backups may have to be uploaded, so that the bucket is checked again at once.
 	unfinished bool
-	// withIncremental holds the partitions for which this node has uploaded an incremental backup since its log last broke
-	// off or the owners changed.
+	// withIncremental holds the partitions for which this node has uploaded an incremental backup. It is reset
+	// after a gap in the node's archived log or a change of owners.
 	withIncremental ring.Set
 	// ownSegments lists this node's uploaded log segments since the last gap in its log. They are the candidates
 	// for compaction.
 	ownSegments []*archive.Upload
 
 	gapBackups gapFillTracker
-	// uploadSizeLimit adapts the size limit of base and incremental backups to recent failures.
+	// uploadSizeLimit makes backup uploads smaller after uploads have failed.
 	uploadSizeLimit pace.Allowance
 
 	// madeBase is set when this node starts to upload a base backup. It is cleared once the node has nothing left
@@ -185,10 +185,11 @@ func (m *maintenanceWorker) auditAndRepair(ctx context.Context) {
 	}
 }
 
-// requestUploadsFromMembers asks all members to upload their logs past the latest backup or epoch change, so that
-// later times can become restorable. It also asks the members in m.toNotify to check the bucket for missing data.
-// Idle members would otherwise do neither for a long time. If a member still lags, the request is repeated after a
-// delay that grows with waited, the time spent asking so far.
+// requestUploadsFromMembers prompts idle members, which rarely contact the bucket by themselves. It asks all
+// members to upload their logs, so that times after the latest backup or epoch change become restorable. It also
+// asks those in m.toNotify to check the bucket for missing data.
+//
+// If a member still lags, a reminder is scheduled. Its delay grows with waited, the time spent asking so far.
 func (m *maintenanceWorker) requestUploadsFromMembers(ctx context.Context, v *cluster.View, waited time.Duration) {
 	since := m.archiver.lastAuditResult().since
 	isOwed := false
@@ -288,8 +289,8 @@ func (m *maintenanceWorker) compactLogSegments(ctx context.Context, segments []*
 }
 
 // newInterruptiblePacer returns a function that a background job calls between its steps to throttle itself. The
-// function returns errInterrupted if the archived log has broken off or the owners have changed since the job was
-// planned. It throttles less while many log segments are waiting to be compacted.
+// function returns errInterrupted once a gap in the archived log or a change of owners has made the job's plan
+// obsolete. It throttles less while many log segments are waiting to be compacted.
 func (m *maintenanceWorker) newInterruptiblePacer(ctx context.Context, job pace.Job) func() error {
 	pause := m.archiver.newPacer(ctx)
 	return func() error {

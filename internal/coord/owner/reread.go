@@ -26,8 +26,8 @@ func (o *Owner) verifyLateWrite(w *store.Write, deadline time.Time) error {
 	if err != nil {
 		return err
 	}
-	// For a read repair, keep asking until an owner confirms the record. The reader has just seen it on some owner,
-	// but the first owner to answer may lack it, as this node does.
+	// One owner's answer normally suffices. But a record that comes from read repair was just seen on some owner,
+	// so keep asking until an owner confirms it.
 	suffices := func(remote replica.Record) bool {
 		known, err := replica.Join(own.Record, remote)
 		return w.Source != replica.WrittenBack || err != nil || containsWritesUpTo(known, late.Record, before.Promised)

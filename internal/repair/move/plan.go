@@ -69,9 +69,9 @@ const (
 // emptyPageBytes is the encoded size of a streamed page without records.
 var emptyPageBytes = len(new(replica.Pulled).AppendHead(nil, 0))
 
-// EstimateReplicaComparisons estimates the cost of a rebalancing for the replicas that stay where they are. Some of
-// them must still ask the other owners for missing records. It returns their number, and the bytes that they
-// receive if no records are missing.
+// EstimateReplicaComparisons counts the replicas that a rebalancing must synchronize but not move, and the bytes
+// that they receive if they lack nothing. Such replicas exist when a partition gets fewer owners: the remaining
+// owners must fetch any writes that they missed.
 func EstimateReplicaComparisons(next *topology.Epoch) (replicas int, bytes int64) {
 	for p := range next.Ring.Partitions() {
 		owners := next.Ring.Owners(p)

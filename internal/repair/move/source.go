@@ -95,8 +95,8 @@ func (m *Mover) readPage(v *cluster.View, q *replica.Pull, buf *pageBuffers, dea
 		return nil, nil, err
 	}
 	if m.store.Horizons.ForPartition(p).Recorded > page.Horizon.Recorded {
-		// Make the requester retry. The tombstone GC horizon advanced during the scan, so the page may lack
-		// tombstones that are newer than the horizon in the reply.
+		// Tombstone GC advanced during the scan, and may have purged tombstones that the requester expects in this
+		// page. Make the requester retry.
 		return nil, nil, errs.Overloaded
 	}
 	page.Pause = m.store.Throttle.PauseAfter(job, run.Since(began))
@@ -178,14 +178,15 @@ func (m *Mover) admitPageRequest(v *cluster.View, q *replica.Pull, p int) error 
 	case m.store.Damage.IncompletePartitions().Has(p):
 		return errs.Damaged
 	case v.Moving(p) && m.store.Watermark.MayHaveBeenLostInRestart():
-		// Make the requester retry later. The reply must include the time up to which this node has confirmed TTLs
-		// as expired, and the node may have lost that value.
+		// The new owner must learn which TTLs this node has treated as expired, but a recent restart erased that
+		// knowledge. Make it retry until those TTLs have run out on the local clock too.
 		return errs.Overloaded
 	case q.Promise > m.store.Clock.StampFromNow(0):
 		return errs.ClockSkew
 	case q.Promise > min(m.closedStamp.Load(), m.store.Horizons.ForPartition(p).Promised):
-		// The requester may have acknowledged writes up to q.Promise and then lost them, so reject such writes from
-		// now on. If one arrived here after this page was read, it could reach its quorum with one copy too few.
+		// The requester may have acknowledged writes with timestamps up to q.Promise and then lost them. If such a
+		// write arrived here after this page was read, it could reach its quorum by counting the lost copy. So
+		// reject writes that old from now on.
 		if _, err := m.store.Horizons.AdvanceClosedTimestamp(v.Owned.Intersect(v.InMove), q.Promise); err != nil {
 			return err
 		}

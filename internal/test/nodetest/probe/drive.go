@@ -111,9 +111,9 @@ func RunAntiEntropy(db *kvstore.DB) (bytes int, err error) {
 	return bytes, nil
 }
 
-// RunAntiEntropyWith runs anti-entropy for the key's partition with node uid, and returns the result as err. This
-// node may refuse that if the two do not share the partition, so the function also sends the request directly, and
-// returns the peer's error as answer.
+// RunAntiEntropyWith tries anti-entropy for the key's partition with node uid in two ways. The first result comes
+// from the normal code path, which may refuse locally if the nodes do not share the partition. The second is the
+// peer's response to a request that bypasses the local checks.
 func RunAntiEntropyWith(db *kvstore.DB, uid uint64, key string) (err, answer error) {
 	v := Cluster(db).View()
 	partitions := v.Ring.NewSet(uint32(v.Partition([]byte(key))))
