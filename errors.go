@@ -114,7 +114,7 @@ func OutcomeOf(err error) Outcome {
 	if err == nil {
 		return Applied
 	}
-	if e, ok := errors.AsType[coord.Abort](err); ok {
+	if e, ok := errors.AsType[coord.UpdateFuncError](err); ok {
 		return failedOutcome(e.Unknown)
 	}
 	if e, ok := errors.AsType[*BatchError](err); ok {

@@ -15,7 +15,7 @@ func fail(op string, left Outcome, cause error, replicas ...error) error {
 	for _, err := range replicas {
 		f.Replicas = append(f.Replicas, coord.ReplicaError{Node: "n", Err: err})
 	}
-	return new(DB).toPublicError(f.Because(cause))
+	return new(DB).toPublicError(f.ErrorWithCause(cause))
 }
 
 // TestQuorumErrorIs: every documented error is found in a QuorumError by

@@ -24,7 +24,7 @@ func (db *DB) itemFromReadAtLevel(level Consistency, key string, rec replica.Rec
 	}
 	now := clock()
 	if set, err := rec.Set(); err == nil && siblings.AllExpired(set, now) {
-		now = time.UnixMilli(siblings.LastDeadline(siblings.Alive(set, time.UnixMilli(1))) - 1)
+		now = time.UnixMilli(siblings.LatestExpiry(siblings.LiveValues(set, time.UnixMilli(1))) - 1)
 	}
 	return db.opts.Conflicts.itemFromRecord(key, rec, func() time.Time { return now })
 }
@@ -56,17 +56,17 @@ type expiringReads struct {
 	failed  []error
 }
 
-// resolveExpiry calls resolveExpiries for a single key.
-func (db *DB) resolveExpiry(ctx context.Context, level Consistency, it Item, got coord.Found) (Item, error) {
+// confirmRecentExpiry calls confirmRecentExpiries for a single key.
+func (db *DB) confirmRecentExpiry(ctx context.Context, level Consistency, it Item, got coord.Found) (Item, error) {
 	r := expiringReads{level, []string{it.Key}, []coord.Found{got}, []Item{it}, []error{nil}}
-	db.resolveExpiries(ctx, &r, []int{0}, db.coord.FollowUpDeadline(&got))
+	db.confirmRecentExpiries(ctx, &r, []int{0}, db.coord.FollowUpDeadline(&got))
 	return r.items[0], r.failed[0]
 }
 
-// resolveExpiries completes the reads at the unresolved indexes, whose values have only just expired. It asks the
+// confirmRecentExpiries completes the reads at the unresolved indexes, whose values have only just expired. It asks the
 // owners to confirm the expiries, so that no later read returns those values. A key whose expiry is not confirmed
 // may have been written meanwhile, and is read again.
-func (db *DB) resolveExpiries(ctx context.Context, r *expiringReads, unresolved []int, deadline time.Time) {
+func (db *DB) confirmRecentExpiries(ctx context.Context, r *expiringReads, unresolved []int, deadline time.Time) {
 	ctx, cancel := context.WithDeadline(ctx, deadline)
 	defer cancel()
 	for attempt := 0; attempt < maxConfirmations && db.coord.CanConfirmExpiries(); attempt++ {

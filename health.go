@@ -117,7 +117,7 @@ func (db *DB) checkServingState() error {
 	}
 	standby := v.Standing(int(v.Self)).Standby
 	if standby && !db.wasHealthy.Load() {
-		if err := db.checkCanAffordToLoseOwner(v); err != nil {
+		if err := db.checkSafeToStopAnotherOwner(v); err != nil {
 			return err
 		}
 	}
@@ -135,28 +135,28 @@ func (db *DB) checkServingState() error {
 
 var errWaitingForOwner = errors.New("this node is new, and waits for an owner that is missing")
 
-// checkCanAffordToLoseOwner returns an error while it is unsafe to stop another owner in this data centre. Failing
+// checkSafeToStopAnotherOwner returns an error while it is unsafe to stop another owner in this data centre. Failing
 // the health check pauses a rolling deploy, which stops an old instance as soon as a new instance is healthy. Only
 // newly started standbys run this check, because otherwise all serving instances could become unhealthy at once.
-func (db *DB) checkCanAffordToLoseOwner(v *cluster.View) error {
-	if err := db.checkCentreHasOwners(v); err != nil {
+func (db *DB) checkSafeToStopAnotherOwner(v *cluster.View) error {
+	if err := db.checkDataCentreHasOwners(v); err != nil {
 		return notReadyf("%w", err)
 	}
 	if owner := fleet.StoppingOwner(v.Epoch, func(i int) bool { return v.Nodes[i].Near }); owner != "" {
 		return notReadyf("this node is new, and waits until %s has handed its data over", owner)
 	}
-	if owner := db.move.MissingOwner(v); owner != "" && !db.opts.Proxy {
+	if owner := db.move.UnavailableOwnerID(v); owner != "" && !db.opts.Proxy {
 		return notReadyf("%w, until %s is back or replaced", errWaitingForOwner, owner)
 	}
 	return nil
 }
 
-// checkCentreHasOwners returns an error if this node is a new standby in a data centre where no member stores data.
+// checkDataCentreHasOwners returns an error if this node is a new standby in a data centre where no member stores data.
 // That happens when a deploy renames the data centre. The standby could not take over from the old instances, so
 // the deploy must not stop them.
 //
 // The check is skipped if volumes are persistent. v may be nil.
-func (db *DB) checkCentreHasOwners(v *cluster.View) error {
+func (db *DB) checkDataCentreHasOwners(v *cluster.View) error {
 	isNewStandby := v != nil && v.Self >= 0 && v.Standing(int(v.Self)).Standby && !db.wasHealthy.Load()
 	if !isNewStandby || db.opts.Proxy || v.Policy.Owners == 0 || v.Policy.Persistent {
 		return nil
@@ -363,7 +363,7 @@ const adviceSeparator = ". Also, "
 // be set.
 func (db *DB) buildAdvice(ctx context.Context, s *Status, problems ...error) string {
 	var all []string
-	setup := []error{db.checkCentreHasOwners(db.cluster.View()), db.restorer.CheckLeftoverSettings(), db.archiveWarning}
+	setup := []error{db.checkDataCentreHasOwners(db.cluster.View()), db.restorer.CheckLeftoverSettings(), db.archiveWarning}
 	problems = slices.Concat(problems, setup, db.cluster.SetupProblems(), db.move.OptionErrors(), db.limits.SetupProblems())
 	for _, fault := range problems {
 		if fault != nil {

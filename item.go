@@ -176,7 +176,7 @@ func (r Resolver) itemFromRecord(key string, rec replica.Record, now func() time
 // and maps are merged automatically. Values are copied, unless mayAlias is set and there is only one sibling.
 func (r Resolver) resolveSiblings(key string, set vclock.Set, now time.Time, mayAlias bool) Item {
 	version := paxos.VersionOf(set)
-	alive := siblings.Alive(set, now)
+	alive := siblings.LiveValues(set, now)
 	switch {
 	case len(set.Siblings) == 0:
 		return Item{Key: key, Version: Version{version}}
@@ -206,7 +206,7 @@ func (r Resolver) resolveSiblings(key string, set vclock.Set, now time.Time, may
 	isState := err == nil && state.Kind() != 0
 	if isState {
 		merged.Value = state.Append(nil)
-		merged.Deadline = siblings.LastDeadline(alive)
+		merged.Deadline = siblings.LatestExpiry(alive)
 	} else if r.merge == nil {
 		merged.Value = items[0].Value
 	} else {
@@ -214,7 +214,7 @@ func (r Resolver) resolveSiblings(key string, set vclock.Set, now time.Time, may
 		for _, s := range items[1:] {
 			merged.Value = r.merge(merged.Value, s.Value)
 		}
-		merged.Deadline = siblings.LastDeadline(alive)
+		merged.Deadline = siblings.LatestExpiry(alive)
 	}
 	it := siblingItem(key, merged, version)
 	it.siblings = items

@@ -55,7 +55,7 @@ func (db *DB) Get(ctx context.Context, key string, opts ...GetOption) (Item, err
 	}
 	it, err := db.itemFromReadAtLevel(level, key, got.Record, db.cluster.Time)
 	if err == nil && db.needsExpiryCheck(level, &it, &got.Record) {
-		it, err = db.resolveExpiry(ctx, level, it, got)
+		it, err = db.confirmRecentExpiry(ctx, level, it, got)
 	}
 	watch.stop()
 	if err == nil && !it.found {
@@ -221,7 +221,7 @@ func (db *DB) update(ctx context.Context, w coord.Write, fn func(Item) ([]byte, 
 		}
 		return next, err
 	})
-	switch _, aborted := err.(coord.Abort); {
+	switch _, aborted := err.(coord.UpdateFuncError); {
 	case aborted:
 		return shown, err
 	case err != nil:

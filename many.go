@@ -36,7 +36,7 @@ var (
 
 // getMany implements GetMany, using alloc to allocate the result.
 func (db *DB) getMany(
-	ctx context.Context, keys []string, level Consistency, packing coord.Packing, alloc func(n int) []Item,
+	ctx context.Context, keys []string, level Consistency, packing coord.ResultAllocationMode, alloc func(n int) []Item,
 ) ([]Item, error) {
 	if len(keys) > MaxBatch {
 		return nil, errs.Invalidf("%d keys; read at most %d at a time", len(keys), MaxBatch)
@@ -72,7 +72,7 @@ func (db *DB) getMany(
 		}
 	}
 	if len(expired) > 0 {
-		db.resolveExpiries(ctx, &expiringReads{level, keys, got, items, failed}, expired, began.Add(db.life.MaxRequest))
+		db.confirmRecentExpiries(ctx, &expiringReads{level, keys, got, items, failed}, expired, began.Add(db.life.MaxRequest))
 	}
 	return items, db.batchError(keys, failed, true)
 }

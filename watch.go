@@ -201,7 +201,7 @@ func (db *DB) watchedItem(key string, r watch.ReadResult) Item {
 	return it
 }
 
-func (s clientHandler) Watch(begin wire.WatchStep, wake func()) (*watch.Watcher, error) {
+func (s clientHandler) Watch(begin wire.WatchCommand, wake func()) (*watch.Watcher, error) {
 	return s.db.startWatcher(begin.Filter, Consistency(begin.Level), begin.Heartbeat, wake)
 }
 

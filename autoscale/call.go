@@ -73,7 +73,7 @@ func (s *scaler) callWithTimeout(ctx context.Context, fn func(context.Context, O
 
 // claimStep records in the cluster's shared scaling state that this member executes the current step. The update
 // needs a majority, so a partitioned member cannot start a provisioner call.
-func (s *scaler) claimStep(ctx context.Context) (claimed intent, ok bool, err error) {
+func (s *scaler) claimStep(ctx context.Context) (claimed agreedScalingState, ok bool, err error) {
 	claimed = s.intent
 	claimed.Actor = s.self
 	claimed.Tries = claimed.Tries + 1
@@ -83,7 +83,7 @@ func (s *scaler) claimStep(ctx context.Context) (claimed intent, ok bool, err er
 
 // releaseClaim ends this member's claim on a step by storing next as the cluster's scaling state. It does nothing
 // if another member has taken over.
-func (s *scaler) releaseClaim(ctx context.Context, claimed, next intent) error {
+func (s *scaler) releaseClaim(ctx context.Context, claimed, next agreedScalingState) error {
 	for {
 		if err := s.refreshIntent(ctx); err != nil || s.intent != claimed {
 			return err

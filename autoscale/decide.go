@@ -96,8 +96,8 @@ func (s *scaler) proposeOrder(ctx context.Context, nodes []nodeLoad, t *loadTren
 		}
 	}
 	if s.usesStandbys() {
-		return s.changeRole(ctx, status, nodes, o, t.want)
+		return s.promoteOrDemoteMember(ctx, status, nodes, o, t.want)
 	}
-	_, err = s.swapIntent(ctx, intent{Order: o, Step: t.want})
+	_, err = s.swapIntent(ctx, agreedScalingState{Order: o, Step: t.want})
 	return err
 }

@@ -10,8 +10,8 @@ import (
 	"example.com/kvstore/internal/base/run"
 )
 
-// continueOrder takes the next step in adding or removing a node, if that step is due.
-func (s *scaler) continueOrder(ctx context.Context) error {
+// continueScalingOperation takes the next step in adding or removing a node, if that step is due.
+func (s *scaler) continueScalingOperation(ctx context.Context) error {
 	status, err := s.db.Status(ctx)
 	if err != nil || status.Epoch != s.epoch {
 		return err
@@ -104,12 +104,12 @@ func (s *scaler) leaveCluster(ctx context.Context, status kvstore.Status) error 
 	return err
 }
 
-func (s *scaler) advanceToStep(ctx context.Context, next orderStep) error {
+func (s *scaler) advanceToStep(ctx context.Context, next scalingStep) error {
 	_, err := s.swapIntent(ctx, s.intent.withStep(next))
 	return err
 }
 
-func (s *scaler) abandonStep(ctx context.Context, next orderStep, why string) error {
+func (s *scaler) abandonStep(ctx context.Context, next scalingStep, why string) error {
 	swapped, err := s.swapIntent(ctx, s.intent.withStep(next))
 	if swapped {
 		s.Logger.Error("autoscale: given up", "step", s.intent.Step, "order", s.intent.ID, "node", s.intent.NodeID, "why", why)

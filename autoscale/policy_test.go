@@ -49,7 +49,7 @@ func TestJudge(t *testing.T) {
 	for name, c := range map[string]struct {
 		nodes int
 		first kvstore.Load // the others are idle
-		want  orderStep
+		want  scalingStep
 	}{
 		"idle":             {4, kvstore.Load{FreeBytes: 1}, stepLeave},
 		"idle at N":        {3, kvstore.Load{FreeBytes: 1}, stepIdle},
@@ -87,12 +87,12 @@ func TestZonesStayBalanced(t *testing.T) {
 
 func TestIntentFormat(t *testing.T) {
 	const stored = `autoscale 1 {"ID":"i","NodeID":"n","Zone":"z","DataCenter":"d","Reason":"r","Step":"stop","Actor":"a","Tries":2}`
-	in, err := decodeIntent([]byte(stored))
+	in, err := decodeScalingState([]byte(stored))
 	require.NoError(t, err)
-	require.Equal(t, intent{Order{"i", "n", "z", "d", "r"}, stepStop, "a", 2}, in)
+	require.Equal(t, agreedScalingState{Order{"i", "n", "z", "d", "r"}, stepStop, "a", 2}, in)
 	require.Equal(t, stored, string(in.encode()))
 	for _, b := range []string{`{"Step":"stop"}`, intentPrefix + `{`, intentPrefix + `{"Step":"split"}`, intentPrefix + `{"Step":"stop","Tries":-1}`} {
-		_, err := decodeIntent([]byte(b))
+		_, err := decodeScalingState([]byte(b))
 		require.ErrorIs(t, err, errForeignIntent)
 	}
 }

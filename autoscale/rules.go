@@ -20,7 +20,7 @@ type nodeLoad struct {
 
 // recommendStep returns the action that one measurement of a data centre calls for: stepStart, stepLeave or
 // stepIdle.
-func (p Policy) recommendStep(nodes []nodeLoad, replicas int) (want orderStep, reason string) {
+func (p Policy) recommendStep(nodes []nodeLoad, replicas int) (want scalingStep, reason string) {
 	minNodes := max(p.Min, replicas)
 	switch {
 	case len(nodes) < minNodes:
@@ -44,7 +44,7 @@ func (p Policy) recommendStep(nodes []nodeLoad, replicas int) (want orderStep, r
 }
 
 // checkClusterStable returns an error if a membership change or an unhealthy member makes the wanted step unsafe.
-func checkClusterStable(s kvstore.Status, want orderStep) error {
+func checkClusterStable(s kvstore.Status, want scalingStep) error {
 	if s.Change != nil {
 		return fmt.Errorf("the members are changing, in epoch %d", s.Epoch)
 	}

@@ -28,7 +28,7 @@ type scaler struct {
 	// epoch is the latest epoch number that this member has read.
 	epoch uint64
 	// intent is the scaling operation that the cluster has agreed on, as this member last read it.
-	intent intent
+	intent agreedScalingState
 	// epochSeen is when this member last saw the cluster's configuration change, which restarts the cool-down
 	// between scaling decisions. intentSeen is when it last saw the intent field change.
 	epochSeen, intentSeen time.Time
@@ -90,19 +90,19 @@ func Run(ctx context.Context, db *kvstore.DB, policy Policy, provisioner Provisi
 // runOnce runs one iteration of the scaling loop. An error is the reason why scaling has to wait.
 func (s *scaler) runOnce(ctx context.Context) error {
 	switch err := s.refreshIntent(ctx); {
-	case err != nil || !s.isActive():
+	case err != nil || !s.shouldDriveScaling():
 		s.trends = nil
 		s.lastProgress = run.Now()
 		return err
 	case s.intent.Step == stepIdle || s.usesStandbys():
 		return s.evaluateLoad(ctx)
 	}
-	return s.continueOrder(ctx)
+	return s.continueScalingOperation(ctx)
 }
 
-// isActive reports whether this member should drive scaling. That is true of the first maxActiveScalers members by
+// shouldDriveScaling reports whether this member should drive scaling. That is true of the first maxActiveScalers members by
 // ID, of the member executing the current step, and of a node that has been ordered to leave.
-func (s *scaler) isActive() bool {
+func (s *scaler) shouldDriveScaling() bool {
 	nodes := s.db.Ring().Nodes()
 	if s.usesStandbys() {
 		// Consider only owners, because standbys may disappear at any time.
@@ -125,7 +125,7 @@ func (s *scaler) refreshIntent(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	in, err := decodeIntent(b)
+	in, err := decodeScalingState(b)
 	owners := s.currentOwners()
 	if epoch != s.epoch && (!s.usesStandbys() || in != s.intent || !slices.Equal(owners, s.owners)) {
 		s.epochSeen = run.Now()
@@ -143,7 +143,7 @@ func (s *scaler) refreshIntent(ctx context.Context) error {
 
 // swapIntent replaces the cluster's intent with next, unless the epoch has changed since refreshIntent. A decision
 // based on an outdated membership therefore has no effect.
-func (s *scaler) swapIntent(ctx context.Context, next intent) (swapped bool, err error) {
+func (s *scaler) swapIntent(ctx context.Context, next agreedScalingState) (swapped bool, err error) {
 	swapped, err = bridge.MemberOf(s.db).SwapIntent(ctx, s.epoch, next.encode())
 	if swapped && next.Step != s.intent.Step {
 		s.Logger.Info("autoscale: next step", "step", next.Step, "order", next.ID, "node", next.NodeID, "reason", next.Reason)

@@ -64,7 +64,7 @@ func TestAnotherMemberCarriesOn(t *testing.T) {
 	for _, c := range []struct {
 		name     string
 		from, to int
-		verb     orderStep
+		verb     scalingStep
 		harm     func(w *world, actor int)
 		lapses   bool // nobody can tell that the actor has stopped
 	}{
@@ -103,21 +103,21 @@ func TestAnotherMemberCarriesOn(t *testing.T) {
 // After each of these the order is given up, and the next one succeeds.
 func TestStartComesToNothing(t *testing.T) {
 	effort.Long(t)
-	allTries := append(slices.Repeat([]orderStep{stepStart}, maxTries), slices.Repeat([]orderStep{stepStop}, maxTries)...)
+	allTries := append(slices.Repeat([]scalingStep{stepStart}, maxTries), slices.Repeat([]scalingStep{stepStop}, maxTries)...)
 	wrongly := func(tune func(*kvstore.Options)) func(*world, call, func()) error {
 		return func(w *world, _ call, do func()) error { w.tune.set(tune); do(); return nil }
 	}
 	for _, c := range []struct {
 		name  string
-		calls []orderStep
+		calls []scalingStep
 		fault func(w *world, c call, do func()) error
 	}{
 		{"errors", allTries, func(*world, call, func()) error { return errors.New("no quota") }},
 		{"hangs", allTries, func(w *world, _ call, _ func()) error { time.Sleep(4 * w.policy.Timeout); return nil }},
-		{"no node", []orderStep{stepStart, stepStop}, func(*world, call, func()) error { return nil }},
-		{"a proxy", []orderStep{stepStart, stepStop}, wrongly(func(o *kvstore.Options) { o.Proxy = true })},
-		{"elsewhere", []orderStep{stepStart, stepStop}, wrongly(func(o *kvstore.Options) { o.DataCenter = "far" })},
-		{"dies joining", []orderStep{stepStart, stepStop}, func(w *world, c call, do func()) error {
+		{"no node", []scalingStep{stepStart, stepStop}, func(*world, call, func()) error { return nil }},
+		{"a proxy", []scalingStep{stepStart, stepStop}, wrongly(func(o *kvstore.Options) { o.Proxy = true })},
+		{"elsewhere", []scalingStep{stepStart, stepStop}, wrongly(func(o *kvstore.Options) { o.DataCenter = "far" })},
+		{"dies joining", []scalingStep{stepStart, stepStop}, func(w *world, c call, do func()) error {
 			w.tune.set(slowMoves)
 			if do(); c.verb == stepStart {
 				time.Sleep(4 * time.Second)
@@ -125,7 +125,7 @@ func TestStartComesToNothing(t *testing.T) {
 			}
 			return nil
 		}},
-		{"joins while it is stopped", []orderStep{stepStart, stepStop, stepStop}, func(w *world, c call, do func()) error {
+		{"joins while it is stopped", []scalingStep{stepStart, stepStop, stepStop}, func(w *world, c call, do func()) error {
 			if c.verb == stepStop {
 				w.launch(c.Order)
 				time.Sleep(4 * time.Second)

@@ -16,12 +16,12 @@ func (s *scaler) currentOwners() []ring.Node {
 	return slices.DeleteFunc(slices.Clone(s.db.Ring().Nodes()), func(n ring.Node) bool { return n.Weight == 0 })
 }
 
-// changeRole promotes a standby or demotes an owner by changing its weight. The cluster completes the change by
+// promoteOrDemoteMember promotes a standby or demotes an owner by changing its weight. The cluster completes the change by
 // itself, and picks another standby if the chosen one fails.
 //
 // Several members may decide to scale at once. Only the member whose compare-and-swap (swapIntent) succeeds goes
 // ahead.
-func (s *scaler) changeRole(ctx context.Context, status kvstore.Status, owners []nodeLoad, o Order, want orderStep) error {
+func (s *scaler) promoteOrDemoteMember(ctx context.Context, status kvstore.Status, owners []nodeLoad, o Order, want scalingStep) error {
 	weight := 0.0
 	if want == stepStart {
 		standbys := slices.DeleteFunc(status.Members, func(m kvstore.MemberStatus) bool {
@@ -36,7 +36,7 @@ func (s *scaler) changeRole(ctx context.Context, status kvstore.Status, owners [
 		o.Zone = best.Zone
 		weight = owners[0].Weight
 	}
-	swapped, err := s.swapIntent(ctx, intent{Order: o, Step: stepIdle})
+	swapped, err := s.swapIntent(ctx, agreedScalingState{Order: o, Step: stepIdle})
 	if !swapped {
 		return err
 	}

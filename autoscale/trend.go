@@ -9,7 +9,7 @@ import (
 
 // A loadTrend is a run of consecutive measurements of a data centre that all call for the same action.
 type loadTrend struct {
-	want   orderStep
+	want   scalingStep
 	reason string
 	since  time.Time
 

@@ -59,7 +59,7 @@ func (s *shared[T]) set(v T) { s.update(func(T) T { return v }) }
 // A call records one call of the provisioner.
 type call struct {
 	Order
-	verb orderStep
+	verb scalingStep
 	by   int
 	at   time.Duration
 }
@@ -184,12 +184,12 @@ func (w *world) status() kvstore.Status {
 }
 
 // step returns the current intent's step, or "" if it is unknown.
-func (w *world) step() orderStep {
+func (w *world) step() scalingStep {
 	b, _, err := bridge.MemberOf(w.db()).Intent(ctx)
 	if err != nil {
 		return ""
 	}
-	in, _ := decodeIntent(b)
+	in, _ := decodeScalingState(b)
 	return in.Step
 }
 
@@ -200,7 +200,7 @@ func (w *world) awaitRest(members int) {
 	})
 }
 
-func (w *world) awaitStep(s orderStep) {
+func (w *world) awaitStep(s scalingStep) {
 	w.T.Helper()
 	w.until(string(s), func() bool { return w.step() == s })
 }
@@ -211,7 +211,7 @@ func (w *world) awaitCalls(n int) {
 }
 
 // requireCalls checks that there were just these calls, all for one order.
-func (w *world) requireCalls(verbs ...orderStep) {
+func (w *world) requireCalls(verbs ...scalingStep) {
 	w.T.Helper()
 	require.Len(w.T, w.calls(), len(verbs))
 	for i, c := range w.calls() {
@@ -255,7 +255,7 @@ func (p provisioner) Stop(ctx context.Context, o Order) error {
 	})
 }
 
-func (p provisioner) call(ctx context.Context, verb orderStep, o Order, do func()) error {
+func (p provisioner) call(ctx context.Context, verb scalingStep, o Order, do func()) error {
 	c := call{o, verb, p.by, p.Now()}
 	p.made.update(func(made []call) []call { return append(made, c) })
 	if fault := p.fault.get(); fault != nil {

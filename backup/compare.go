@@ -85,7 +85,7 @@ type archiveComparer struct {
 	Comparison
 	kv kvstore.KV
 
-	suspects     []suspectKey // keys that appear to differ, in scan order
+	suspects     []possibleMismatch // keys that appear to differ, in scan order
 	suspectBytes int
 	// archiveStalled is set if the archive failed to catch up with the cluster, so it may lack recent deletes.
 	archiveStalled bool
@@ -103,7 +103,7 @@ func (c *archiveComparer) run(ctx context.Context) error {
 	if s, known := c.archiveStatus(ctx); known && s.Restored.IsZero() && c.archive.catalog.Load().History(s.ClusterID) == nil {
 		return fmt.Errorf("%w: this is the archive of another cluster; name the one that this cluster writes to", kvstore.ErrInvalid)
 	}
-	err = joinScans(latest.Scan(ctx), c.scanLive(ctx), func(pair *keyChange) error {
+	err = joinScans(latest.Scan(ctx), c.scanCluster(ctx), func(pair *keyChange) error {
 		archived := pair.before
 		live := pair.after
 		c.Keys++
@@ -112,7 +112,7 @@ func (c *archiveComparer) run(ctx context.Context) error {
 		case c.mayHaveChanged(archived) || c.mayHaveChanged(live):
 			c.Changed++
 		default:
-			c.suspects = append(c.suspects, suspectKey{key: live.Key})
+			c.suspects = append(c.suspects, possibleMismatch{key: live.Key})
 			c.suspectBytes += len(live.Key) + suspectOverheadBytes
 		}
 		if c.Progress != nil && c.Keys%progressEvery == 0 {
@@ -121,12 +121,12 @@ func (c *archiveComparer) run(ctx context.Context) error {
 		if c.suspectBytes < maxSuspectBytes {
 			return nil
 		}
-		return c.recheckSuspects(ctx)
+		return c.recheckPossibleMismatches(ctx)
 	})
 	if err != nil {
 		return err
 	}
-	return c.recheckSuspects(ctx)
+	return c.recheckPossibleMismatches(ctx)
 }
 
 // archiveStatus returns the cluster's archive status, if c.kv can report it.
@@ -155,7 +155,7 @@ func matchesLive(archived, live kvstore.Item) bool {
 	switch {
 	case ours == nil && theirs == nil:
 		return sameValueAndExpiry(archived, live)
-	case isMergeable(archived):
+	case isCRDT(archived):
 		// The siblings of a counter, set or map may have been merged on only one side.
 		return bytes.Equal(archived.Value, live.Value)
 	}
@@ -174,8 +174,8 @@ func waitToRetry(ctx context.Context, err error, failures int) bool {
 	return kvstore.Retryable(err) && failures < maxLiveReadAttempts && run.Pause(ctx, liveReadRetryDelay) == nil
 }
 
-// scanLive scans the cluster. After a transient error it resumes from the last key.
-func (c *archiveComparer) scanLive(ctx context.Context) iter.Seq2[kvstore.Item, error] {
+// scanCluster scans the cluster. After a transient error it resumes from the last key.
+func (c *archiveComparer) scanCluster(ctx context.Context) iter.Seq2[kvstore.Item, error] {
 	return func(yield func(kvstore.Item, error) bool) {
 		var after kvstore.Cursor
 		for failures := 1; ; failures++ {
@@ -202,9 +202,9 @@ func (c *archiveComparer) scanLive(ctx context.Context) iter.Seq2[kvstore.Item, 
 	}
 }
 
-// readLive reads keys from the cluster. It reads all owners while that works, because the archive may contain a
+// readFromCluster reads keys from the cluster. It reads all owners while that works, because the archive may contain a
 // write that only one owner has.
-func (c *archiveComparer) readLive(ctx context.Context, keys []string) ([]kvstore.Item, error) {
+func (c *archiveComparer) readFromCluster(ctx context.Context, keys []string) ([]kvstore.Item, error) {
 	if !c.readAllFailed {
 		items, err := c.kv.GetMany(ctx, keys, kvstore.All)
 		if err == nil {

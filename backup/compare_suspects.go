@@ -33,16 +33,16 @@ const (
 	clockMargin = time.Second
 )
 
-// A suspectKey is a key that appears to differ and must be rechecked. It omits the value, which may be large.
-type suspectKey struct {
+// A possibleMismatch is a key that appears to differ and must be rechecked. It omits the value, which may be large.
+type possibleMismatch struct {
 	key string
 	// version is the key's version in the cluster, read before waiting for the archive to catch up.
 	version kvstore.Version
 }
 
-// recheckSuspects rereads the keys that appeared to differ, reports the real differences, and clears c.suspects.
-func (c *archiveComparer) recheckSuspects(ctx context.Context) error {
-	suspects, err := c.filterUnchanged(ctx, c.suspects)
+// recheckPossibleMismatches rereads the keys that appeared to differ, reports the real differences, and clears c.suspects.
+func (c *archiveComparer) recheckPossibleMismatches(ctx context.Context) error {
+	suspects, err := c.dropKeysChangedInCluster(ctx, c.suspects)
 	c.suspects = nil
 	c.suspectBytes = 0
 	if err != nil || len(suspects) == 0 {
@@ -81,20 +81,20 @@ func (c *archiveComparer) recheckSuspects(ctx context.Context) error {
 	return err
 }
 
-// readSuspects reads the suspect keys from the cluster.
-func (c *archiveComparer) readSuspects(ctx context.Context, suspects []suspectKey) ([]kvstore.Item, error) {
+// readKeysFromCluster reads the suspect keys from the cluster.
+func (c *archiveComparer) readKeysFromCluster(ctx context.Context, suspects []possibleMismatch) ([]kvstore.Item, error) {
 	keys := make([]string, len(suspects))
 	for i, s := range suspects {
 		keys[i] = s.key
 	}
-	return c.readLive(ctx, keys)
+	return c.readFromCluster(ctx, keys)
 }
 
-// filterUnchanged drops the suspects that have changed in the cluster, and returns the rest with their current
+// dropKeysChangedInCluster drops the suspects that have changed in the cluster, and returns the rest with their current
 // versions.
-func (c *archiveComparer) filterUnchanged(ctx context.Context, suspects []suspectKey) (left []suspectKey, err error) {
+func (c *archiveComparer) dropKeysChangedInCluster(ctx context.Context, suspects []possibleMismatch) (left []possibleMismatch, err error) {
 	for batch := range slices.Chunk(suspects, suspectBatchSize) {
-		items, err := c.readSuspects(ctx, batch)
+		items, err := c.readKeysFromCluster(ctx, batch)
 		if err != nil {
 			return nil, err
 		}
@@ -102,7 +102,7 @@ func (c *archiveComparer) filterUnchanged(ctx context.Context, suspects []suspec
 			if c.mayHaveChanged(it) {
 				c.Changed++
 			} else {
-				left = append(left, suspectKey{batch[i].key, it.Version})
+				left = append(left, possibleMismatch{batch[i].key, it.Version})
 			}
 		}
 	}
@@ -139,8 +139,8 @@ func (c *archiveComparer) waitForArchive(ctx context.Context) (*archive.View, er
 }
 
 // reportDifferences reports the suspects that are still unchanged in the cluster but differ in the archive.
-func (c *archiveComparer) reportDifferences(ctx context.Context, suspects []suspectKey, archivedItems map[string]kvstore.Item) error {
-	items, err := c.readSuspects(ctx, suspects)
+func (c *archiveComparer) reportDifferences(ctx context.Context, suspects []possibleMismatch, archivedItems map[string]kvstore.Item) error {
+	items, err := c.readKeysFromCluster(ctx, suspects)
 	if err != nil {
 		return err
 	}

@@ -232,7 +232,7 @@ func (u *undoOperation) revertPending(ctx context.Context) (err error) {
 // revert undoes the change to one key. It returns an empty Action if there is nothing to do.
 func (u *undoOperation) revert(ctx context.Context, before, after kvstore.Item) (_ Action, why string, err error) {
 	const changedSince = "it has changed since"
-	if isMergeable(before) || isMergeable(after) {
+	if isCRDT(before) || isCRDT(after) {
 		return Skipped, "it is a counter, a set or a map", nil
 	}
 	now, err := u.kv.Get(ctx, after.Key, kvstore.Quorum)
@@ -282,7 +282,7 @@ func (u *undoOperation) revert(ctx context.Context, before, after kvstore.Item) 
 
 func hasExpired(it kvstore.Item) bool { return !it.Expires.IsZero() && !it.Expires.After(run.Now()) }
 
-func isMergeable(it kvstore.Item) bool {
+func isCRDT(it kvstore.Item) bool {
 	state, err := crdt.Decode(it.Value)
 	return err == nil && state.Kind() != 0
 }

@@ -74,15 +74,15 @@ func (b *bundlingState) noteRequest(q *wire.Request) {
 }
 
 func (b *bundlingState) isAllowed() bool {
-	resumes := instant(b.resumeAt.Load())
+	resumes := monotonicTime(b.resumeAt.Load())
 	return !b.weakReads.Load() && (resumes == 0 || monotonicNow() > resumes)
 }
 
-// canUseAnyOwner reports whether every owner of the key is an equally good coordinator for e, assuming that there
+// canAnyOwnerCoordinate reports whether every owner of the key is an equally good coordinator for e, assuming that there
 // is no session. That is false for conditional writes, which should queue at the key's first owner, and for writes
 // below quorum, which stay in order only if they share a coordinator.
-func canUseAnyOwner(e *wire.Entry) bool {
-	if e.HasExtensions() || e.Replaces || e.Sloppy {
+func canAnyOwnerCoordinate(e *wire.Entry) bool {
+	if e.NeedsExtendedEncoding() || e.Replaces || e.Sloppy {
 		return false
 	}
 	return e.Level == coord.Default || e.Level == coord.Quorum
@@ -100,7 +100,7 @@ func (c *Client) canBundleBatch(ctx context.Context, entries []wire.Entry) bool 
 		return false
 	}
 	for i := range entries {
-		if !canUseAnyOwner(&entries[i]) {
+		if !canAnyOwnerCoordinate(&entries[i]) {
 			return false
 		}
 	}

@@ -53,7 +53,7 @@ type call struct {
 	wakeAt  atomic.Int64
 	message []byte
 	routes  [2]*route
-	sentAt  [2]instant
+	sentAt  [2]monotonicTime
 
 	mu struct {
 		sync.Mutex
@@ -98,8 +98,8 @@ func (k *call) send(i uint64, r *route, op wire.Op, deadline time.Time) error {
 	return r.peer.Call(uint8(op), deadline, nil, k.message, k, k.mu.generation<<1|i)
 }
 
-// addPending records that one more reply is expected.
-func (k *call) addPending() {
+// addPendingReply records that one more reply is expected.
+func (k *call) addPendingReply() {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	k.mu.pending++
@@ -135,7 +135,7 @@ func (c *Client) recycleCall(k *call) {
 // sendAndReceive sends q over r and stores the reply in p. It returns the error in the reply, or the reason why no reply
 // arrived.
 func (t *task) sendAndReceive(r *route, q *wire.Request, p *wire.Reply) error {
-	if !r.Watches && (q.Level == coord.Strong || q.HasExtensions()) {
+	if !r.Watches && (q.Level == coord.Strong || q.NeedsExtendedEncoding()) {
 		// The node runs version 0.2.0 or older, as its lack of watch support shows. It would reject this request as
 		// malformed.
 		return fmt.Errorf("%w: the call needs a version later than 0.2.0; upgrade %s, and any other member that is older",
@@ -201,10 +201,10 @@ func (t *task) roundTrip(r *route, q *wire.Request, p *wire.Reply) error {
 
 // send sends the request, retrying while the connection is busy and the node is still responsive.
 func (t *task) send(k *call, r *route, op wire.Op) error {
-	k.addPending()
+	k.addPendingReply()
 	for pause := time.Millisecond; ; pause = min(2*pause, minRedialBackoff) {
 		err := k.send(0, r, op, t.deadline)
-		if !errors.Is(err, transport.ErrBusy) || monotonicNow()-instant(r.health.lastReplyAt.Load()) > heartbeatTimeout {
+		if !errors.Is(err, transport.ErrBusy) || monotonicNow()-monotonicTime(r.health.lastReplyAt.Load()) > heartbeatTimeout {
 			return err
 		}
 		if err := run.Pause(t.ctx, t.client.jitter(pause)); err != nil {
@@ -239,14 +239,14 @@ func (t *task) awaitReply(k *call, op wire.Op, mutates bool) error {
 			continue
 		}
 		k.wakeAt.Store(int64(now + min(now-slow, unresponsiveAfter/4)))
-		if t.hasKey && op != wire.Update && now-max(slow, instant(r.health.lastReplyAt.Load())) > unresponsiveAfter {
+		if t.hasKey && op != wire.Update && now-max(slow, monotonicTime(r.health.lastReplyAt.Load())) > unresponsiveAfter {
 			r.health.unresponsive.Store(true)
 		}
 		if mutates || k.routes[1] != nil {
 			continue
 		}
 		table := t.client.members.table.Load()
-		if table.ready && now-instant(r.health.lastReplyAt.Load()) > heartbeatTimeout && table.routeTo(r.Node) == nil {
+		if table.ready && now-monotonicTime(r.health.lastReplyAt.Load()) > heartbeatTimeout && table.routeTo(r.Node) == nil {
 			return errUnresponsive
 		} else if op == wire.Get || (op == wire.GetMany && r.health.unresponsive.Load()) {
 			t.hedge(k, op, table, now)
@@ -256,7 +256,7 @@ func (t *task) awaitReply(k *call, op wire.Op, mutates bool) error {
 
 // hedge sends a copy of a slow read to a second node, if a healthy node exists and the hedge budget allows it. If
 // the first node is unresponsive, the read has effectively failed, so the retry budget may be used too.
-func (t *task) hedge(k *call, op wire.Op, table *routingTable, now instant) {
+func (t *task) hedge(k *call, op wire.Op, table *routingTable, now monotonicTime) {
 	w := t.routeCriteria
 	w.avoid = append(slices.Clip(w.avoid), k.routes[0].Node)
 	r, cost := table.chooseRoute(&w, now)
@@ -270,7 +270,7 @@ func (t *task) hedge(k *call, op wire.Op, table *routingTable, now instant) {
 	default:
 		return
 	}
-	k.addPending()
+	k.addPendingReply()
 	if err := k.send(1, r, op, t.deadline); err != nil {
 		k.Complete(k.mu.generation<<1|1, nil, err)
 	}

@@ -128,7 +128,7 @@ func (c *Client) connect(ctx context.Context) error {
 	}
 	c.life.Go(c.sweepSlowCalls)
 	m.start()
-	t, err := m.awaitTable(ctx, deadline, func(t *routingTable) bool { return len(t.routes) > 0 || t.allProbed })
+	t, err := m.awaitRoutingTable(ctx, deadline, func(t *routingTable) bool { return len(t.routes) > 0 || t.allProbed })
 	if len(t.routes) == 0 {
 		err = t.newUnreachableError("no seed answers", err)
 		if len(t.addrErrors) > 0 && !slices.ContainsFunc(t.addrErrors, mayBeTemporary) {
@@ -136,7 +136,7 @@ func (c *Client) connect(ctx context.Context) error {
 		}
 		return err
 	}
-	t, _ = m.awaitTable(ctx, run.Now().Add(otherMembersTimeout), func(t *routingTable) bool { return t.allProbed })
+	t, _ = m.awaitRoutingTable(ctx, run.Now().Add(otherMembersTimeout), func(t *routingTable) bool { return t.allProbed })
 	m.update(m.chooseDefaultNodeLocked)
 	centre := c.opts.DataCenter
 	inCentre := func(n ring.Node) bool { return n.DataCenter == centre }
@@ -153,7 +153,7 @@ func (c *Client) Ready(ctx context.Context) error {
 	if ctx == nil {
 		return errNoContext
 	}
-	t, err := c.members.awaitTable(ctx, run.Forever, func(t *routingTable) bool { return t.ready })
+	t, err := c.members.awaitRoutingTable(ctx, run.Forever, func(t *routingTable) bool { return t.ready })
 	if err == nil || err == errs.Closed {
 		return err
 	}

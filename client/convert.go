@@ -31,7 +31,7 @@ func newEntry(key string, value []byte, call *kvstore.Call, level kvstore.Consis
 		e.Seen = call.IfUnchanged.Clock()
 	}
 	if e.Sloppy || e.Replaces {
-		level = nonStrongLevel(level)
+		level = downgradeStrongToQuorum(level)
 	}
 	e.Level = coord.Level(cmp.Or(call.Level, level))
 	switch {
@@ -44,8 +44,8 @@ func newEntry(key string, value []byte, call *kvstore.Call, level kvstore.Consis
 	return e, checkValueSize(value)
 }
 
-// nonStrongLevel replaces a default level of Strong with Quorum, for calls that do not support Strong.
-func nonStrongLevel(level kvstore.Consistency) kvstore.Consistency {
+// downgradeStrongToQuorum replaces a default level of Strong with Quorum, for calls that do not support Strong.
+func downgradeStrongToQuorum(level kvstore.Consistency) kvstore.Consistency {
 	if level == kvstore.Strong {
 		return kvstore.Quorum
 	}

@@ -27,12 +27,12 @@ const (
 	maxSavedRequests = 256
 )
 
-// An instant is a reading of a monotonic clock that fits into an atomic.
-type instant = time.Duration
+// An monotonicTime is a reading of a monotonic clock that fits into an atomic.
+type monotonicTime = time.Duration
 
 var clockOrigin = run.Now()
 
-func monotonicNow() instant { return run.Since(clockOrigin) }
+func monotonicNow() monotonicTime { return run.Since(clockOrigin) }
 
 // nodeHealth tracks a node's latency and circuit breaker. It uses no lock, and tolerates losing one of two
 // concurrent updates. The breaker has these states:
@@ -63,12 +63,12 @@ func (h *nodeHealth) isMuchSlowerThan(d time.Duration) bool {
 
 func slowThreshold(usual time.Duration) time.Duration { return slowFactor*usual + slowSlack }
 
-func (h *nodeHealth) isTrialCallDue(now instant) bool {
-	return now-instant(h.lastSentAt.Load()) > trialInterval
+func (h *nodeHealth) isRecoveryProbeDue(now monotonicTime) bool {
+	return now-monotonicTime(h.lastSentAt.Load()) > trialInterval
 }
 
 // noteReply records that the node has responded.
-func (h *nodeHealth) noteReply(now instant) {
+func (h *nodeHealth) noteReply(now monotonicTime) {
 	h.lastReplyAt.Store(int64(now))
 	if h.unresponsive.Load() {
 		h.unresponsive.Store(false)
@@ -85,7 +85,7 @@ func (h *nodeHealth) noteResult(err error) {
 }
 
 // noteLatency adds to the moving average how long a Get took, or has been waiting so far.
-func (h *nodeHealth) noteLatency(now instant, took time.Duration) {
+func (h *nodeHealth) noteLatency(now monotonicTime, took time.Duration) {
 	since := float64(max(int64(now)-h.lastMeasuredAt.Swap(int64(now)), 0))
 	mean := h.meanLatency()
 	if mean != 0 {

@@ -108,7 +108,7 @@ func (c *Client) mutate(ctx context.Context, key, prefix string, m *crdt.Mutatio
 	if err := m.Check(); err != nil {
 		return errs.Invalidf("%v", err)
 	}
-	e, err := newEntry(key, m.Append([]byte(prefix)), &kvstore.Call{Level: level}, nonStrongLevel(c.opts.Write))
+	e, err := newEntry(key, m.Append([]byte(prefix)), &kvstore.Call{Level: level}, downgradeStrongToQuorum(c.opts.Write))
 	if err != nil {
 		return err
 	}

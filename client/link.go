@@ -129,7 +129,7 @@ type nodeClock struct {
 }
 
 // addReading records a reading of the node's clock that arrived no later than now.
-func (c *nodeClock) addReading(reading time.Duration, now instant) {
+func (c *nodeClock) addReading(reading time.Duration, now monotonicTime) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if len(c.mu.ahead) == maxClockReadings {

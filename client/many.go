@@ -60,7 +60,7 @@ func (c *Client) Apply(ctx context.Context, writes *kvstore.Batch, opts ...kvsto
 	}
 	call, _ := kvstore.CallOf(opts) // These options cannot be invalid.
 	b := newBatch(wire.Apply, writes.Len())
-	level := cmp.Or(call.Level, nonStrongLevel(c.opts.Write))
+	level := cmp.Or(call.Level, downgradeStrongToQuorum(c.opts.Write))
 	defer b.free()
 	keys := make([]string, 0, writes.Len())
 	for w, bad := range writes.Writes() {
@@ -252,7 +252,7 @@ func (c *Client) Scan(ctx context.Context, opts ...kvstore.ScanOption) iter.Seq2
 	start := wire.Entry{
 		Key:     string(call.Cursor),
 		Value:   []byte(prefix),
-		Options: coord.Options{Level: coord.Level(cmp.Or(call.Level, nonStrongLevel(c.opts.Read)))},
+		Options: coord.Options{Level: coord.Level(cmp.Or(call.Level, downgradeStrongToQuorum(c.opts.Read)))},
 	}
 	scanOptions := wire.ScanOptions{KeysOnly: call.KeysOnly, NamePrefix: call.NamePrefix}
 	return func(yield func(kvstore.Item, error) bool) {

@@ -82,7 +82,7 @@ func (m *memberTracker) start() {
 	})
 }
 
-// stop wakes all goroutines blocked in awaitTable. The links must already have stopped.
+// stop wakes all goroutines blocked in awaitRoutingTable. The links must already have stopped.
 func (m *memberTracker) stop() {
 	last := *m.table.Load()
 	last.replaced = nil
@@ -256,8 +256,8 @@ func (m *memberTracker) chooseDefaultNodeLocked() {
 	}
 }
 
-// awaitTable waits for a routing table that satisfies accept. On error, it returns the latest table too.
-func (m *memberTracker) awaitTable(ctx context.Context, deadline time.Time, accept func(*routingTable) bool) (*routingTable, error) {
+// awaitRoutingTable waits for a routing table that satisfies accept. On error, it returns the latest table too.
+func (m *memberTracker) awaitRoutingTable(ctx context.Context, deadline time.Time, accept func(*routingTable) bool) (*routingTable, error) {
 	for {
 		t := m.table.Load()
 		if m.life.Stopped() {

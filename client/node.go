@@ -102,7 +102,7 @@ func (n Node) beginTask(ctx context.Context) (t task, r *route, err error) {
 	if t, err = n.c.beginTask(ctx, "", "", coord.Default); err != nil {
 		return t, nil, err
 	}
-	last, err := n.c.members.awaitTable(ctx, run.Now().Add(2*maxRedialBackoff), func(t *routingTable) bool {
+	last, err := n.c.members.awaitRoutingTable(ctx, run.Now().Add(2*maxRedialBackoff), func(t *routingTable) bool {
 		r = t.routeTo(n.id)
 		return r != nil
 	})

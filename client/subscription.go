@@ -22,7 +22,7 @@ type subscriptions struct {
 }
 
 // A subscription multiplexes all watches on one connection. Its goroutine keeps a Listen long poll pending to
-// receive updates. It also sends the commands (wire.WatchStep) that start, continue or end a watch. Only one
+// receive updates. It also sends the commands (wire.WatchCommand) that start, continue or end a watch. Only one
 // Subscribe request is in flight at a time, so the commands stay in order.
 type subscription struct {
 	client        *Client
@@ -33,7 +33,7 @@ type subscription struct {
 	// watches maps each watch's ID to the channel for its updates. Capacity 1 is enough, because the node sends an
 	// update only when the watch has asked for it.
 	watches  map[uint64]chan<- watchUpdate
-	commands []wire.WatchStep
+	commands []wire.WatchCommand
 
 	// done is closed when the subscription ends. Other goroutines may read err and lastReplyAt only after that.
 	done        chan struct{}
@@ -49,7 +49,7 @@ type watchUpdate struct {
 }
 
 // subscribe starts a watch on the node at r. Updates are delivered to inbox.
-func (c *Client) subscribe(r *route, begin wire.WatchStep, inbox chan<- watchUpdate) (*subscription, error) {
+func (c *Client) subscribe(r *route, begin wire.WatchCommand, inbox chan<- watchUpdate) (*subscription, error) {
 	if !c.life.Calls.Enter() {
 		return nil, errs.Closed
 	}
@@ -73,7 +73,7 @@ func (c *Client) subscribe(r *route, begin wire.WatchStep, inbox chan<- watchUpd
 }
 
 // queueWatchCommand queues a request to fetch a watch's next update or to end the watch.
-func (s *subscription) queueWatchCommand(step wire.WatchStep) {
+func (s *subscription) queueWatchCommand(step wire.WatchCommand) {
 	s.client.subscriptions.Lock()
 	defer s.client.subscriptions.Unlock()
 	s.commands = append(s.commands, step)
@@ -95,8 +95,8 @@ func (s *subscription) run() {
 	_, _ = sendAsync(s.route.peer, s.newSubscribeRequest(false, nil), run.Now().Add(heartbeatTimeout))
 }
 
-func (s *subscription) newSubscribeRequest(first bool, steps []wire.WatchStep) *wire.Request {
-	return &wire.Request{Op: wire.Subscribe, Number: s.number, Entry: wire.Entry{Value: wire.AppendSteps(nil, first, steps)}}
+func (s *subscription) newSubscribeRequest(first bool, steps []wire.WatchCommand) *wire.Request {
+	return &wire.Request{Op: wire.Subscribe, Number: s.number, Entry: wire.Entry{Value: wire.AppendWatchCommands(nil, first, steps)}}
 }
 
 // pollLoop sends queued watch commands and receives updates until a request fails or no watches remain.
@@ -149,7 +149,7 @@ func (s *subscription) sendAsync(q *wire.Request) (<-chan replyOrError, error) {
 
 // takeWatchCommands dequeues the commands for the next Subscribe request. If no watches remain, it unregisters the
 // subscription so that no new watch can join it.
-func (s *subscription) takeWatchCommands() (steps []wire.WatchStep, hasWatches bool) {
+func (s *subscription) takeWatchCommands() (steps []wire.WatchCommand, hasWatches bool) {
 	s.client.subscriptions.Lock()
 	defer s.client.subscriptions.Unlock()
 	if len(s.watches) == 0 {

@@ -134,7 +134,7 @@ const (
 
 // chooseRoute returns the route with the lowest cost, or nil if none is usable. Normally it leads to the first of
 // the key's nearest owners.
-func (t *routingTable) chooseRoute(criteria *routeCriteria, now instant) (best *route, minCost int) {
+func (t *routingTable) chooseRoute(criteria *routeCriteria, now monotonicTime) (best *route, minCost int) {
 	minCost = costUnusable
 	consider := func(r *route, cost int) {
 		if r.ClusterID == "" && t.ring != nil {
@@ -180,7 +180,7 @@ func (t *routingTable) chooseRoute(criteria *routeCriteria, now instant) (best *
 		for _, i := range owners {
 			if r := routes[i]; r == nil {
 				continue
-			} else if r.Degraded || (r.health.isMuchSlowerThan(quickest) && !(criteria.measuresLatency && r.health.isTrialCallDue(now))) {
+			} else if r.Degraded || (r.health.isMuchSlowerThan(quickest) && !(criteria.measuresLatency && r.health.isRecoveryProbeDue(now))) {
 				consider(r, costSlow)
 			} else if distant(i) {
 				consider(r, costDistant)
@@ -203,14 +203,14 @@ func (t *routingTable) isInClientZone(member int32) bool {
 	return t.zone != "" && t.ring.Nodes()[member].Zone == t.zone
 }
 
-func (r *route) cost(criteria *routeCriteria, now instant) (cost int) {
+func (r *route) cost(criteria *routeCriteria, now monotonicTime) (cost int) {
 	if !r.peer.Up() || (criteria.local && !r.near) {
 		return costUnusable
 	}
 	if !r.near {
 		cost += costOtherCentre
 	}
-	if r.health.isBreakerOpen() && !r.health.isTrialCallDue(now) {
+	if r.health.isBreakerOpen() && !r.health.isRecoveryProbeDue(now) {
 		cost += costBreakerOpen
 	}
 	for _, node := range criteria.avoid {

@@ -75,7 +75,7 @@ func (c *Client) do(ctx context.Context, name string, q *wire.Request, p *wire.R
 	if t.hasKey && name != "" {
 		t.addSession(q)
 	}
-	if q.Op == wire.Write && q.Session == nil && canUseAnyOwner(&q.Entry) {
+	if q.Op == wire.Write && q.Session == nil && canAnyOwnerCoordinate(&q.Entry) {
 		return t.sendBundledWrite(q, p)
 	}
 	return t.runWithRetries(func(r *route) error { return t.sendAndReceive(r, q, p) })
@@ -150,7 +150,7 @@ func (t *task) awaitRoute() (*route, error) {
 			wait = unresponsiveAfter
 		}
 		until := run.Now().Add(min(wait, t.deadline.Sub(run.Now())-slowSlack))
-		_, err := t.client.members.awaitTable(t.ctx, until, func(next *routingTable) bool {
+		_, err := t.client.members.awaitRoutingTable(t.ctx, until, func(next *routingTable) bool {
 			return next != last && (!last.ready || len(next.routes) != len(last.routes) || !next.ready)
 		})
 		switch {

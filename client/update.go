@@ -98,7 +98,7 @@ func (u *updateTask) attempt(r *route) error {
 		u.item = itemFromWire(u.key, &p.Item)
 		began := run.Now()
 		value, funcErr := u.fn(u.item)
-		u.stopwatch.NoteRun(began)
+		u.stopwatch.RecordUpdateFuncRun(began)
 		deletes := errors.Is(funcErr, kvstore.DeleteKey)
 		if deletes {
 			value = nil
@@ -142,16 +142,16 @@ func (u *updateTask) reportFuncError(r *route, reason error, sentValue bool, p *
 	// that request, and is recognized by its lack of support for watches.
 	q.IfUnchanged = r.Watches
 	err := u.sendAndReceive(r, &q, p)
-	switch last, isAbort := err.(coord.Abort); {
+	switch last, isAbort := err.(coord.UpdateFuncError); {
 	case isAbort && !isTransient(last.Err):
 		// The node aborted the Update because the client asked it to, and not because of a transient failure.
-		u.aborted = coord.Abort{Err: reason, Unknown: sentValue && last.Unknown}
+		u.aborted = coord.UpdateFuncError{Err: reason, Unknown: sentValue && last.Unknown}
 	case err != nil && sentValue && p.Number != q.Number:
 		return u.noReplyError(r, err, true)
 	case errors.Is(err, context.Canceled) && p.Number == q.Number:
 		// Treat the cancellation as a successful abort. That is how nodes up to version 0.3.0 answer a Stop
 		// request.
-		u.aborted = coord.Abort{Err: reason, Unknown: sentValue}
+		u.aborted = coord.UpdateFuncError{Err: reason, Unknown: sentValue}
 	default:
 		return err
 	}

@@ -14,15 +14,15 @@ import (
 // gets at most half of the limiter's slots, so that its backlog does not delay other keys.
 type updateLimiter struct {
 	total deadlineSemaphore
-	// unused holds *keyLimit values for reuse, because a semaphore is expensive to create.
+	// unused holds *perKeySemaphore values for reuse, because a semaphore is expensive to create.
 	unused sync.Pool
 
 	mu   sync.Mutex
-	keys map[string]*keyLimit // only keys that have users
+	keys map[string]*perKeySemaphore // only keys that have users
 }
 
-// A keyLimit limits the waiting Updates of one key.
-type keyLimit struct {
+// A perKeySemaphore limits the waiting Updates of one key.
+type perKeySemaphore struct {
 	key   string
 	slots deadlineSemaphore
 	// users counts the Updates that hold a slot or wait for one. It is guarded by updateLimiter.mu.
@@ -32,40 +32,40 @@ type keyLimit struct {
 func newUpdateLimiter() *updateLimiter {
 	return &updateLimiter{
 		total:  newDeadlineSemaphore(wire.MaxCalls / 2),
-		unused: sync.Pool{New: func() any { return &keyLimit{slots: newDeadlineSemaphore(wire.MaxCalls / 4)} }},
-		keys:   make(map[string]*keyLimit),
+		unused: sync.Pool{New: func() any { return &perKeySemaphore{slots: newDeadlineSemaphore(wire.MaxCalls / 4)} }},
+		keys:   make(map[string]*perKeySemaphore),
 	}
 }
 
 // acquire waits for a slot for an Update of key. If it succeeds, the caller must pass the result to release.
-func (l *updateLimiter) acquire(ctx context.Context, key string, deadline time.Time) (*keyLimit, error) {
-	k := l.addUser(key)
+func (l *updateLimiter) acquire(ctx context.Context, key string, deadline time.Time) (*perKeySemaphore, error) {
+	k := l.refKeySemaphore(key)
 	err := k.slots.acquire(ctx, deadline)
 	if err != nil {
-		l.removeUser(k)
+		l.unrefKeySemaphore(k)
 		return nil, err
 	}
 	err = l.total.acquire(ctx, deadline)
 	if err != nil {
 		k.slots.release()
-		l.removeUser(k)
+		l.unrefKeySemaphore(k)
 		return nil, err
 	}
 	return k, nil
 }
 
-func (l *updateLimiter) release(k *keyLimit) {
+func (l *updateLimiter) release(k *perKeySemaphore) {
 	l.total.release()
 	k.slots.release()
-	l.removeUser(k)
+	l.unrefKeySemaphore(k)
 }
 
-func (l *updateLimiter) addUser(key string) *keyLimit {
+func (l *updateLimiter) refKeySemaphore(key string) *perKeySemaphore {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	k := l.keys[key]
 	if k == nil {
-		k = l.unused.Get().(*keyLimit)
+		k = l.unused.Get().(*perKeySemaphore)
 		k.key = key
 		l.keys[key] = k
 	}
@@ -73,7 +73,7 @@ func (l *updateLimiter) addUser(key string) *keyLimit {
 	return k
 }
 
-func (l *updateLimiter) removeUser(k *keyLimit) {
+func (l *updateLimiter) unrefKeySemaphore(k *perKeySemaphore) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	k.users--

@@ -11,7 +11,7 @@ import (
 
 func TestUpdateLimiterForgetsIdleKeys(t *testing.T) {
 	l := newUpdateLimiter()
-	var held []*keyLimit
+	var held []*perKeySemaphore
 	// The first two keys reach their own limits, and the third is refused by the total limit.
 	for _, key := range []string{"a", "b", "c"} {
 		for range wire.MaxCalls {

@@ -54,7 +54,7 @@ type watcher struct {
 	routeCriteria
 	ctx          context.Context
 	yield        func(kvstore.Event, error) bool
-	startRequest wire.WatchStep
+	startRequest wire.WatchCommand
 	differ       *watch.Differ[*wire.Item]
 
 	asOf time.Time
@@ -73,7 +73,7 @@ func (w *watcher) initFromOptions(call *kvstore.Call) (err error) {
 	if w.ctx == nil {
 		return errNoContext
 	}
-	w.startRequest = wire.WatchStep{Begin: true, Level: coord.Level(call.Level), Heartbeat: call.Heartbeat}
+	w.startRequest = wire.WatchCommand{Begin: true, Level: coord.Level(call.Level), Heartbeat: call.Heartbeat}
 	w.unconfirmedSince = run.Now()
 	w.startRequest.Filter, err = watch.FilterOf(call.Key, call.Prefix, string(call.Cursor))
 	if err != nil {
@@ -154,7 +154,7 @@ func (w *watcher) watchAtNode(r *route) error {
 	if err != nil {
 		return err
 	}
-	defer s.queueWatchCommand(wire.WatchStep{Watch: w.startRequest.Watch, End: true})
+	defer s.queueWatchCommand(wire.WatchCommand{Watch: w.startRequest.Watch, End: true})
 	w.lastErr = fmt.Errorf("%w: node %s has not caught up", errs.Unavailable, r.Node)
 	var states []*watch.State[*wire.Item]
 	// If the caller has no earlier state to compare with, the initial snapshot is yielded as it arrives.
@@ -173,7 +173,7 @@ func (w *watcher) watchAtNode(r *route) error {
 		}
 		if n.More {
 			// Request the next part now, so that the node prepares it while the caller processes this one.
-			s.queueWatchCommand(wire.WatchStep{Watch: w.startRequest.Watch})
+			s.queueWatchCommand(wire.WatchCommand{Watch: w.startRequest.Watch})
 		}
 		states = appendStates(states, n.States)
 		n.Whole = n.Whole && !streamsSnapshot
@@ -194,13 +194,13 @@ func (w *watcher) watchAtNode(r *route) error {
 			return nil
 		}
 		if !n.More {
-			s.queueWatchCommand(wire.WatchStep{Watch: w.startRequest.Watch})
+			s.queueWatchCommand(wire.WatchCommand{Watch: w.startRequest.Watch})
 		}
 	}
 }
 
 // appendStates converts received key states to the form that watch.Differ takes. The results point into received.
-func appendStates(all []*watch.State[*wire.Item], received []wire.State) []*watch.State[*wire.Item] {
+func appendStates(all []*watch.State[*wire.Item], received []wire.WatchedKeyState) []*watch.State[*wire.Item] {
 	all = slices.Grow(all, len(received))
 	made := make([]watch.State[*wire.Item], len(received))
 	for i := range received {

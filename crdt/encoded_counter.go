@@ -35,7 +35,7 @@ func ParseCounter(b []byte) (c EncodedCounter, ok bool) {
 	c.start = r.off
 	var previous vclock.Dot
 	for i := range c.requests {
-		d, _, _ := r.readRequest()
+		d, _, _ := r.readRememberedIncrement()
 		if i > 0 && !previous.Less(d) {
 			r.fail("dots out of order")
 		}
@@ -60,7 +60,7 @@ func (c EncodedCounter) See(seen vclock.History) EncodedCounter {
 // AppendApplied applies the mutation m and appends the encoded result to dst. Its arguments, errors and panics are
 // the same as for State.TakeOver. The counter must come from ParseCounter.
 func (c EncodedCounter) AppendApplied(dst []byte, m Mutation, d vclock.Dot, actorEnded func(vclock.Dot) bool) ([]byte, error) {
-	if err := checkApply(CounterKind, c.context, &m, d); err != nil {
+	if err := checkApplyPreconditions(CounterKind, c.context, &m, d); err != nil {
 		return nil, err
 	}
 	if b, ok := c.applyWithoutDecoding(dst, m.Delta, m.Request, d); ok {

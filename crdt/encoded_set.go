@@ -41,8 +41,8 @@ func ParseSet(b []byte) (EncodedSet, error) {
 func (s EncodedSet) Context() vclock.History { return s.context }
 
 // See returns a copy of s whose causal context also includes the given history, like State.See.
-func (s EncodedSet) See(seen vclock.History) EncodedSet {
-	s.context = s.context.Join(seen)
+func (s EncodedSet) See(historyToAdd vclock.History) EncodedSet {
+	s.context = s.context.Join(historyToAdd)
 	return s
 }
 
@@ -55,7 +55,7 @@ func (s EncodedSet) Contains(element string) bool {
 // AppendApplied applies m like State.Apply and appends the encoded result to dst. It fails or panics in the same
 // cases as Apply. The set must come from ParseSet.
 func (s EncodedSet) AppendApplied(dst []byte, m Mutation, d vclock.Dot) ([]byte, error) {
-	if err := checkApply(SetKind, s.context, &m, d); err != nil {
+	if err := checkApplyPreconditions(SetKind, s.context, &m, d); err != nil {
 		return nil, err
 	}
 	if b, ok := s.applyWithoutDecoding(dst, sortedSetChanges(d, m.Add, m.Drop), d); ok {
@@ -103,7 +103,7 @@ func (s EncodedSet) applyWithoutDecoding(dst []byte, changes []element, d vclock
 		replaced[i].from = from
 		replaced[i].to = to
 		if from < to {
-			s.subtractElementDots(from, actors)
+			s.decrementActorRefCounts(from, actors)
 			elements--
 		}
 		if len(e.dots) == 0 {
@@ -160,9 +160,9 @@ func (s EncodedSet) find(name string) (from, to int) {
 	return len(s.b), len(s.b)
 }
 
-// subtractElementDots accounts for removing the set element at offset. It decrements the reference count of each
+// decrementActorRefCounts accounts for removing the set element at offset. It decrements the reference count of each
 // actor that had added the element.
-func (s EncodedSet) subtractElementDots(offset int, actors []actorEntry) {
+func (s EncodedSet) decrementActorRefCounts(offset int, actors []actorEntry) {
 	r := reader{b: s.b, off: offset}
 	r.bytes()
 	for range r.uvarint() {

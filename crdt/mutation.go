@@ -84,7 +84,7 @@ func (s State) Apply(m Mutation, d vclock.Dot) (State, error) { return s.TakeOve
 // Counts stay exact only if s includes all mutations of the ended actors, and each TakeOver has seen the result of
 // the previous one.
 func (s State) TakeOver(m Mutation, d vclock.Dot, actorEnded func(vclock.Dot) bool) (State, error) {
-	if err := checkApply(s.kind, s.context, &m, d); err != nil {
+	if err := checkApplyPreconditions(s.kind, s.context, &m, d); err != nil {
 		return State{}, err
 	}
 	next := State{m.Kind, s.context.Add(d), s.store}
@@ -108,9 +108,9 @@ func (s State) TakeOver(m Mutation, d vclock.Dot, actorEnded func(vclock.Dot) bo
 	return next, nil
 }
 
-// checkApply checks the preconditions of Apply for a state with the given kind and context. It panics if context
+// checkApplyPreconditions checks the preconditions of Apply for a state with the given kind and context. It panics if context
 // contains d.
-func checkApply(kind Kind, context vclock.History, m *Mutation, d vclock.Dot) error {
+func checkApplyPreconditions(kind Kind, context vclock.History, m *Mutation, d vclock.Dot) error {
 	if err := m.Check(); err != nil {
 		return err
 	}

@@ -82,7 +82,7 @@ func (r *reader) readStore(k Kind) (s store) {
 		n = r.readCount(minRequestBytes)
 		s.counter.requests = make([]countedRequest, 0, n)
 		for range n {
-			d, delta, id := r.readRequest()
+			d, delta, id := r.readRememberedIncrement()
 			s.counter.requests = append(s.counter.requests, countedRequest{d, r.lastBytesAsString(len(id)), delta})
 		}
 		checkDotOrder(r, s.counter.totals)
@@ -109,9 +109,9 @@ func (r *reader) readStore(k Kind) (s store) {
 	return s
 }
 
-// readRequest reads one of the increments that a counter remembers in order to detect retries. The returned id
+// readRememberedIncrement reads one of the increments that a counter remembers in order to detect retries. The returned id
 // aliases the input.
-func (r *reader) readRequest() (d vclock.Dot, delta int64, id []byte) {
+func (r *reader) readRememberedIncrement() (d vclock.Dot, delta int64, id []byte) {
 	// Fast path for the common case that each varint is one byte long. A counter may remember many increments, and
 	// decoding them is then its main cost.
 	const idAt = minDotBytes + 2

@@ -150,7 +150,7 @@ func (s *ndjsonStream) sendItems(keys []string) error {
 }
 
 func (s *ndjsonStream) readItems(keys []string) ([]kvstore.Item, error) {
-	if s.storeChargesReadMemory() {
+	if s.isReadMemoryTrackedByStore() {
 		return s.handler.kv.GetMany(&s.readClaim, keys, s.level)
 	}
 	s.readClaim.Hurry(false)
@@ -182,7 +182,7 @@ func (c *call) handleScan() error {
 	if c.isBudgetExhausted() {
 		return room.ErrFull
 	}
-	if !c.storeChargesReadMemory() {
+	if !c.isReadMemoryTrackedByStore() {
 		if err := c.reserveMemory(assumedScanBytes); err != nil {
 			return err
 		}

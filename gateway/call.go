@@ -97,9 +97,9 @@ func (c *call) isBudgetExhausted() bool {
 	return c.handler.buffered.Beside()-c.reservedBytes > c.handler.opts.MaxBufferedBytes
 }
 
-// storeChargesReadMemory reports whether the store is a local node, which charges values to the memory budget before
+// isReadMemoryTrackedByStore reports whether the store is a local node, which charges values to the memory budget before
 // it reads them.
-func (c *call) storeChargesReadMemory() bool {
+func (c *call) isReadMemoryTrackedByStore() bool {
 	_, node := bridge.Observed(c.handler.kv).(*kvstore.DB)
 	return node
 }

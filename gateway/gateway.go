@@ -127,7 +127,7 @@ func (h *handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set("Connection", "close")
 	}
 	route, key := findRoute(r.URL.Path)
-	if route == nil && h.opts.Next != nil && !isRouteAfterCleaning(r.URL) {
+	if route == nil && h.opts.Next != nil && !cleanedPathMatchesRoute(r.URL) {
 		if _, refusal := h.guard.Authenticate(r); conn != nil && refusal == nil {
 			// At MaxConnections, the server closes idle connections to make room. Mark this one as busy, but serve
 			// the request even if that fails.

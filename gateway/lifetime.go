@@ -21,7 +21,7 @@ func (c *call) initContexts() (end context.CancelFunc) {
 	switch {
 	case c.conn != nil:
 		c.ctx = c.handler.serverCtx
-	case c.mayHalfClose():
+	case c.clientMayHalfClose():
 		if deadline, ok := c.ctx.Deadline(); ok {
 			c.ctx, end = context.WithDeadline(context.WithoutCancel(c.ctx), deadline)
 		} else {
@@ -45,7 +45,7 @@ func (c *call) initContexts() (end context.CancelFunc) {
 // isFromHTTPServer reports whether the request came through an http.Server.
 func (c *call) isFromHTTPServer() bool { return c.r.Context().Value(http.ServerContextKey) != nil }
 
-func (c *call) mayHalfClose() bool { return c.r.ProtoMajor == 1 && c.isFromHTTPServer() }
+func (c *call) clientMayHalfClose() bool { return c.r.ProtoMajor == 1 && c.isFromHTTPServer() }
 
 // rejectIfDelayedByPause refuses a write that may have been waiting while the process was paused (rule: not-late).
 // Its client may have given up long ago, and the write could overwrite a newer value. This check must be the last

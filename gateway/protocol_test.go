@@ -122,7 +122,7 @@ func TestScanLastsAsLongAsItsCaller(t *testing.T) {
 
 // TestCutScanIsNoticedInHTTP10, where the end of the connection is that of the answer.
 func TestCutScanIsNoticedInHTTP10(t *testing.T) {
-	effort.NotUnderWine(t, "Wine shows the reset of a connection as its regular end, unless the reader is waiting for it")
+	effort.SkipUnderWine(t, "Wine shows the reset of a connection as its regular end, unless the reader is waiting for it")
 	const scan = "GET /scan HTTP/1.0\r\n\r\n"
 	for _, failure := range []error{nil, kvstore.ErrUnavailable} {
 		store := scanner{items: func(yield func(kvstore.Item, error) bool) {

@@ -72,9 +72,9 @@ func findRoute(path string) (_ *route, key string) {
 	return nil, ""
 }
 
-// isRouteAfterCleaning reports whether u matches a gateway route once its path is cleaned. Such a request must not
+// cleanedPathMatchesRoute reports whether u matches a gateway route once its path is cleaned. Such a request must not
 // reach an http.ServeMux, whose redirect to the cleaned path could name a different key.
-func isRouteAfterCleaning(u *url.URL) bool {
+func cleanedPathMatchesRoute(u *url.URL) bool {
 	clean := path.Clean(u.EscapedPath())
 	if strings.HasSuffix(u.EscapedPath(), "/") {
 		clean += "/"

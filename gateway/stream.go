@@ -78,7 +78,7 @@ func (s *ndjsonStream) abortResponse() {
 // client has disconnected or has just closed its sending side. So after EOF from the client, an idle stream
 // periodically sends a space, which JSON parsers ignore.
 func (s *ndjsonStream) runUntilDisconnect(produce func(*ndjsonStream) error) error {
-	if !s.mayHalfClose() {
+	if !s.clientMayHalfClose() {
 		return produce(s)
 	}
 	ctx, cancel := context.WithCancel(s.ctx)

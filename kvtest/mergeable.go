@@ -96,9 +96,9 @@ func mayDiscardMutations(o *Op, now time.Duration) bool {
 	return !writtenBack || o.MayBeExpired(now)
 }
 
-// checkMergeables verifies the final states of counters, sets and maps against their mutations. otherOps holds all
+// checkFinalCRDTStates verifies the final states of counters, sets and maps against their mutations. otherOps holds all
 // other recorded calls.
-func (c *Cluster) checkMergeables(nodes []*Node, changes []check.CRDTChange, otherOps []Op) []Violation {
+func (c *Cluster) checkFinalCRDTStates(nodes []*Node, changes []check.CRDTChange, otherOps []Op) []Violation {
 	final := map[string]crdt.State{}
 	unread := map[string]error{}
 	for i, change := range changes {

@@ -53,7 +53,7 @@ func (c *Cluster) decideMessageFate(l transport.Link, n uint64) transport.Fate {
 	if c.o.Distance != nil && !isClientLink {
 		f.Delay += c.o.Distance(from.Index, to.Index)
 	}
-	f.Delay += c.paddingToLinkSlot(from.Index*len(c.nodes)+to.Index, f.Delay)
+	f.Delay += c.tieBreakingDelay(from.Index*len(c.nodes)+to.Index, f.Delay)
 	if to.lastProcess.Load().dead.Load() || (isClientLink && to.cutFromClients.Load()) {
 		f.Drop = true
 	}
@@ -61,10 +61,10 @@ func (c *Cluster) decideMessageFate(l transport.Link, n uint64) transport.Fate {
 	return f
 }
 
-// paddingToLinkSlot returns the few nanoseconds of extra delay that keep messages on different links from arriving
+// tieBreakingDelay returns the few nanoseconds of extra delay that keep messages on different links from arriving
 // at the same instant, which would make their order unpredictable. After padding, the arrival time modulo the
 // number of links equals the link's index.
-func (c *Cluster) paddingToLinkSlot(link int, delay time.Duration) time.Duration {
+func (c *Cluster) tieBreakingDelay(link int, delay time.Duration) time.Duration {
 	links := time.Duration(len(c.nodes) * len(c.nodes))
 	at := c.Now() + delay
 	return (time.Duration(link) - at%links + links) % links
@@ -142,6 +142,6 @@ func (c *Cluster) queueingDelay(l transport.Link, bytes int) time.Duration {
 	free := max(c.queues.busyUntil[link.Name], c.Now()) + time.Duration(bytes)*time.Second/time.Duration(link.BytesPerSecond)
 	c.queues.busyUntil[link.Name] = free
 	// For a deterministic order, each link delivers only in its own nanosecond of a repeating cycle (see
-	// paddingToLinkSlot). Round the delay to whole cycles to preserve that.
+	// tieBreakingDelay). Round the delay to whole cycles to preserve that.
 	return (free - c.Now()).Truncate(time.Duration(len(c.nodes) * len(c.nodes)))
 }

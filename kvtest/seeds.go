@@ -86,8 +86,8 @@ func testedPackage() string {
 	return "."
 }
 
-// exitStalled prints the stacks and the replay command of a stuck simulation, and exits the process.
-func exitStalled(test string, seed uint64, stall time.Duration, stacks []byte) {
+// reportStallAndExit prints the stacks and the replay command of a stuck simulation, and exits the process.
+func reportStallAndExit(test string, seed uint64, stall time.Duration, stacks []byte) {
 	fmt.Fprintf(os.Stderr, "%s\nkvtest: %s: nothing happened for %v of real time; seed %d; replay: %s\n",
 		stacks, test, stall, seed, replayCommand(test, seed))
 	os.Exit(2)

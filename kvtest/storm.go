@@ -68,7 +68,7 @@ func (c *Cluster) Faults() map[string]uint64 { return maps.Clone(c.faults) }
 func (s *faultInjector) injectRandomFault() (fault string) {
 	c := s.c
 	i := s.IntN(len(s.c.nodes))
-	if c.o.LoseDisks && s.IntN(20) == 0 && c.nodes[i].Runs() && s.allNodesComplete() {
+	if c.o.LoseDisks && s.IntN(20) == 0 && c.nodes[i].Runs() && s.allNodesUpWithFullData() {
 		c.Crash(i)
 		c.LoseDisk(i)
 		return "lost disk"
@@ -148,8 +148,8 @@ func (s *faultInjector) toggleFlappingNode() {
 	s.c.Partition([]int{s.flapping})
 }
 
-// allNodesComplete reports whether all nodes are running and have all of their data.
-func (s *faultInjector) allNodesComplete() bool {
+// allNodesUpWithFullData reports whether all nodes are running and have all of their data.
+func (s *faultInjector) allNodesUpWithFullData() bool {
 	for _, n := range s.c.nodes {
 		if n.spare {
 			continue

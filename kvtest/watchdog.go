@@ -45,7 +45,7 @@ func (c *Cluster) startWatchdog(name string) (stop func()) {
 		stacks := make([]byte, 16<<20)
 		stacks = stacks[:runtime.Stack(stacks, true)]
 		// Exit instead of calling t.Fatal, after which the stuck bubble would never end.
-		exitStalled(name, c.Seed, c.o.Stall, stacks)
+		reportStallAndExit(name, c.Seed, c.o.Stall, stacks)
 	}()
 	return func() { close(done); <-gone }
 }

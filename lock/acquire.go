@@ -96,7 +96,7 @@ func TryWithNote(ctx context.Context, kv kvstore.KV, name string, ttl time.Durat
 	}
 	l, err := c.tryLockIfNoWaiters(ctx)
 	if err == errHasWaiters {
-		err = c.readHeldError(ctx)
+		err = c.lockHeldErrorWithItem(ctx)
 	}
 	if err != nil {
 		return nil, c.giveUp(ctx, err)
@@ -164,7 +164,7 @@ func checkArguments(ctx context.Context, kv kvstore.KV, name string) error {
 }
 
 // errHasWaiters is the ErrHeld returned when a contender has found waiters and has not read the lock itself.
-var errHasWaiters error = heldError{kvstore.ErrConflict}
+var errHasWaiters error = lockHeldError{kvstore.ErrConflict}
 
 // tryLockIfNoWaiters tries to take the lock unless others are waiting for it. Without that check, a holder that
 // asks again right after Release would always beat the waiters.
@@ -179,13 +179,13 @@ func (c *contender) tryLockIfNoWaiters(ctx context.Context) (*Lock, error) {
 	return c.tryLock(ctx)
 }
 
-// readHeldError reads the lock's item and returns an ErrHeld that contains it, as callers of Try expect.
-func (c *contender) readHeldError(ctx context.Context) error {
+// lockHeldErrorWithItem reads the lock's item and returns an ErrHeld that contains it, as callers of Try expect.
+func (c *contender) lockHeldErrorWithItem(ctx context.Context) error {
 	it, err := c.kv.Get(ctx, c.name, kvstore.Strong)
 	if err != nil && !errors.Is(err, kvstore.ErrNotFound) {
 		return err
 	}
-	return heldError{&kvstore.ConflictError{Item: it, Refused: true}}
+	return lockHeldError{&kvstore.ConflictError{Item: it, Refused: true}}
 }
 
 // tryLock tries to take the lock now. After a write of unknown outcome it writes again, which either takes the lock
@@ -214,7 +214,7 @@ func (c *contender) tryLock(ctx context.Context) (*Lock, error) {
 		case refused && found.Expires.IsZero():
 			return nil, errNotALock
 		case refused:
-			return nil, heldError{err}
+			return nil, lockHeldError{err}
 		case kvstore.OutcomeOf(err) == kvstore.NotApplied:
 			return nil, err
 		}
@@ -239,7 +239,7 @@ func (c *contender) writeLock(ctx context.Context, condition kvstore.PutOption) 
 	if err := c.checkReady(ctx); err != nil {
 		return kvstore.Version{}, err
 	}
-	version, err := c.putDespiteCancel(ctx, condition)
+	version, err := c.putWithDelayedCancel(ctx, condition)
 	if kvstore.OutcomeOf(err) == kvstore.Unknown {
 		c.mayHoldLock = true
 		c.writeInFlight = ctx.Err() == context.Canceled && !c.didWriteReachNode(err)
@@ -247,10 +247,10 @@ func (c *contender) writeLock(ctx context.Context, condition kvstore.PutOption) 
 	return version, err
 }
 
-// putDespiteCancel writes the lock's key, and lets the write go on for half of cleanupTimeout if ctx is cancelled.
+// putWithDelayedCancel writes the lock's key, and lets the write go on for half of cleanupTimeout if ctx is cancelled.
 // A client cannot recall a write that it has sent, so an immediate undo could overtake the write and leave the lock
 // taken. A deadline needs no such delay, because the node enforces it too.
-func (c *contender) putDespiteCancel(ctx context.Context, condition kvstore.PutOption) (kvstore.Version, error) {
+func (c *contender) putWithDelayedCancel(ctx context.Context, condition kvstore.PutOption) (kvstore.Version, error) {
 	if _, embedded := bridge.Observed(c.kv).(*kvstore.DB); embedded || ctx.Done() == nil {
 		return c.put(ctx, 0, condition)
 	}
@@ -265,7 +265,7 @@ func (c *contender) putDespiteCancel(ctx context.Context, condition kvstore.PutO
 	c.cleanupSpent = min(run.Since(began), grace)
 	if err == nil {
 		c.mayHoldLock = true
-		return kvstore.Version{}, coord.Abort{Err: ctx.Err()}
+		return kvstore.Version{}, coord.UpdateFuncError{Err: ctx.Err()}
 	}
 	return version, err
 }
@@ -315,20 +315,20 @@ func (c *contender) giveUp(ctx context.Context, err error) error {
 	if mayStayLocked {
 		subject += fmt.Sprintf(" may stay taken for %v", c.ttl)
 	}
-	return acquireError{subject, coord.Abort{Err: err, Unknown: mayStayLocked}}
+	return acquireError{subject, coord.UpdateFuncError{Err: err, Unknown: mayStayLocked}}
 }
 
 // An acquireError is an error from Acquire or Try. Its outcome describes the whole call, not just the last write.
 type acquireError struct {
 	subject string
-	outcome coord.Abort
+	outcome coord.UpdateFuncError
 }
 
 func (e acquireError) Error() string { return e.subject + ": " + e.outcome.Err.Error() }
 func (e acquireError) Unwrap() error { return e.outcome }
 
-// A heldError wraps ErrHeld together with the conflict that revealed the holder.
-type heldError struct{ conflict error }
+// A lockHeldError wraps ErrHeld together with the conflict that revealed the holder.
+type lockHeldError struct{ conflict error }
 
-func (heldError) Error() string     { return "held by another" }
-func (e heldError) Unwrap() []error { return []error{ErrHeld, e.conflict} }
+func (lockHeldError) Error() string     { return "held by another" }
+func (e lockHeldError) Unwrap() []error { return []error{ErrHeld, e.conflict} }

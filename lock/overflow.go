@@ -116,7 +116,7 @@ func (o *overflowQueue) deleteCounterIfIdle(ctx context.Context, counter kvstore
 	if next == 0 {
 		return true
 	}
-	_, last, err := o.findLastQueue(ctx, 0, (next-1)/segmentSize)
+	_, last, err := o.findLastQueueSegment(ctx, 0, (next-1)/segmentSize)
 	if last.Found() {
 		return false
 	}
@@ -127,10 +127,10 @@ func (o *overflowQueue) deleteCounterIfIdle(ctx context.Context, counter kvstore
 	return !newer.Found()
 }
 
-// findLastQueue returns the index and contents of the last existing segment in [low, high]. A lock's waiting line
+// findLastQueueSegment returns the index and contents of the last existing segment in [low, high]. A lock's waiting line
 // is split into numbered segments, each stored under its own key. If none exists, the item's Found method returns
 // false.
-func (o *overflowQueue) findLastQueue(ctx context.Context, low, high int64) (int64, kvstore.Item, error) {
+func (o *overflowQueue) findLastQueueSegment(ctx context.Context, low, high int64) (int64, kvstore.Item, error) {
 	low = max(low, high-maxSegments)
 	// Search backwards in growing batches. The segment at index high usually exists, so one read is often enough.
 	for batch := int64(1); high >= low; batch *= 16 {

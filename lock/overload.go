@@ -33,10 +33,10 @@ func (c *contender) markOverloadIfTurnMissed(ctx context.Context) {
 	}
 }
 
-// withdrawalTime returns the time, shortly before the deadline of ctx, at which the waiter leaves an overloaded
+// timeToLeaveOverloadedQueue returns the time, shortly before the deadline of ctx, at which the waiter leaves an overloaded
 // queue unless it is near the head. It returns false if ctx has no deadline. The time differs between waiters, so
 // that the queue shrinks gradually and the remaining waiters reach its head with time to spare.
-func (c *contender) withdrawalTime(ctx context.Context) (time.Time, bool) {
+func (c *contender) timeToLeaveOverloadedQueue(ctx context.Context) (time.Time, bool) {
 	deadline, ok := ctx.Deadline()
 	if !ok {
 		return time.Time{}, false
@@ -46,19 +46,19 @@ func (c *contender) withdrawalTime(ctx context.Context) (time.Time, bool) {
 	return deadline.Add(-time.Duration(share * float64(longest))), true
 }
 
-// shouldWithdraw reports whether the waiter should leave an overloaded queue now, because it is far from the head
+// shouldLeaveOverloadedQueue reports whether the waiter should leave an overloaded queue now, because it is far from the head
 // and its deadline is near.
-func (c *contender) shouldWithdraw(ctx context.Context) bool {
+func (c *contender) shouldLeaveOverloadedQueue(ctx context.Context) bool {
 	if !c.queue.isOverloaded() || c.queue.waitersAhead < protectedWaiters {
 		return false
 	}
-	at, ok := c.withdrawalTime(ctx)
+	at, ok := c.timeToLeaveOverloadedQueue(ctx)
 	return ok && !run.Now().Before(at)
 }
 
-// withdrawUntilQueueIsGone leaves the queue and waits until the lock has no waiters, so that the contender can start
+// leaveQueueAndWaitUntilEmpty leaves the queue and waits until the lock has no waiters, so that the contender can start
 // again as a new caller. It returns an error only if ctx ends, which is the usual result under lasting overload.
-func (c *contender) withdrawUntilQueueIsGone(ctx context.Context) error {
+func (c *contender) leaveQueueAndWaitUntilEmpty(ctx context.Context) error {
 	cleanup, cancel := context.WithTimeout(context.WithoutCancel(ctx), cleanupTimeout)
 	defer cancel()
 	c.leave(cleanup)

@@ -49,7 +49,7 @@ func (c *contender) awaitPredecessor(ctx context.Context) bool {
 				// The queue ahead has probably expired because its waiters crashed. This queue may have crashed
 				// waiters too, so drop them now. Do not wait for the other queue's rebuilt flag as proof: that
 				// queue may be recreated and emptied again during the pause below.
-				q.rebuild(ctx)
+				q.evictOtherWaiters(ctx)
 			}
 			// The queue ahead vanished before its waiters were seen to leave, so its TTL has probably run out. Give
 			// its live waiters time to rejoin instead of overtaking them.
@@ -60,7 +60,7 @@ func (c *contender) awaitPredecessor(ctx context.Context) bool {
 		return true
 	}
 	if c.suspectsDeadWaiters() {
-		q.rebuild(ctx)
+		q.evictOtherWaiters(ctx)
 		return false
 	}
 	if c.shouldInheritOverloadFlag() {
@@ -83,12 +83,12 @@ func (c *contender) awaitPredecessor(ctx context.Context) bool {
 func (c *contender) findPredecessor(ctx context.Context, low int64) (bool, error) {
 	ctx, cancel := context.WithTimeout(ctx, maxQueueTTL/2)
 	defer cancel()
-	index, it, err := c.overflow.findLastQueue(ctx, low, c.overflow.segmentIndex()-1)
-	return c.observePredecessor(index, it), err
+	index, it, err := c.overflow.findLastQueueSegment(ctx, low, c.overflow.segmentIndex()-1)
+	return c.recordQueueAhead(index, it), err
 }
 
-// observePredecessor reports whether a queue has waiters ahead of this contender, and if so records its state.
-func (c *contender) observePredecessor(index int64, it kvstore.Item) bool {
+// recordQueueAhead reports whether a queue has waiters ahead of this contender, and if so records its state.
+func (c *contender) recordQueueAhead(index int64, it kvstore.Item) bool {
 	p := precedingQueue{queueFlags: decodeFlags(it), index: index, expires: it.Expires}
 	entries, _ := decodeQueue(it) // An invalid queue is treated as empty.
 	p.waiters = len(entries)
@@ -114,7 +114,7 @@ func (c *contender) watchPredecessor(ctx context.Context) (drained bool) {
 	index := c.predecessor.index
 	exists := true
 	seen := c.watchWhile(ctx, c.overflow.queueName(index), func(it kvstore.Item) bool {
-		exists = c.observePredecessor(index, it)
+		exists = c.recordQueueAhead(index, it)
 		return exists && !c.suspectsDeadWaiters() && !c.shouldInheritOverloadFlag()
 	})
 	if seen == conditionUnknown {

@@ -240,8 +240,8 @@ func (q *queue) addOrRenewEntry(ctx context.Context) (congested bool) {
 	return errs.IsAny(err, context.DeadlineExceeded, kvstore.ErrOverloaded)
 }
 
-// rebuild drops all other waiters from the queue, and gives the live ones time to enter again.
-func (q *queue) rebuild(ctx context.Context) {
+// evictOtherWaiters drops all other waiters from the queue, and gives the live ones time to enter again.
+func (q *queue) evictOtherWaiters(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, cleanupTimeout)
 	defer cancel()
 	began := run.Now()

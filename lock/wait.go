@@ -32,8 +32,8 @@ func (c *contender) awaitNextAttempt(ctx context.Context, attemptErr error) erro
 			c.moveToOverflow(ctx)
 		case q.needsWrite():
 			c.enterOrRenew(ctx)
-		case c.shouldWithdraw(ctx):
-			return c.withdrawUntilQueueIsGone(ctx)
+		case c.shouldLeaveOverloadedQueue(ctx):
+			return c.leaveQueueAndWaitUntilEmpty(ctx)
 		case q.waitersAhead > 0:
 			c.awaitHeadOfQueue(ctx)
 			if q.waitersAhead == 0 && q.listed && q.serving {
@@ -81,9 +81,9 @@ func (c *contender) awaitHeadOfQueue(ctx context.Context) {
 	q := c.queue
 	before := c.queue.waitersAhead
 	c.wasFarFromHead = c.wasFarFromHead || before >= protectedWaiters
-	stays := func() bool { return q.waitersAhead > 0 && !q.needsWrite() && !c.shouldWithdraw(ctx) }
+	stays := func() bool { return q.waitersAhead > 0 && !q.needsWrite() && !c.shouldLeaveOverloadedQueue(ctx) }
 	watching := ctx
-	if at, ok := c.withdrawalTime(ctx); ok && q.waitersAhead >= protectedWaiters && run.Now().Before(at) {
+	if at, ok := c.timeToLeaveOverloadedQueue(ctx); ok && q.waitersAhead >= protectedWaiters && run.Now().Before(at) {
 		var cancel context.CancelFunc
 		watching, cancel = context.WithDeadline(ctx, at)
 		defer cancel()

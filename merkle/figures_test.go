@@ -31,7 +31,7 @@ func expectedBytes(s Shape, n, k float64) float64 {
 	d, m := int(s.Depth), float64(s.leafCount())
 	listed := n * (1 - math.Pow(1-1/m, k)) // others in a differing leaf
 	listed += k * math.Pow(1-1/m, k)
-	entry := float64(tokenBytes(s.leafRange(0)) + shortBytes)
+	entry := float64(tokenOffsetWidth(s.leafRange(0)) + shortBytes)
 	return sum + differ(d)*(1+index(d)) + listed*entry + 36*math.Ceil(differ(d)/MaxItems)
 }
 

@@ -196,7 +196,7 @@ func appendLeafContents(dst []byte, s *leafSelection, entries []listedRecord, pa
 		return dst
 	}
 	dst = binary.AppendUvarint(dst, 2*uint64(len(entries)))
-	width := tokenBytes(s.leaf)
+	width := tokenOffsetWidth(s.leaf)
 	var b [8]byte
 	for _, e := range entries {
 		binary.BigEndian.PutUint64(b[:], e.token-s.leaf.Lo)
@@ -206,15 +206,15 @@ func appendLeafContents(dst []byte, s *leafSelection, entries []listedRecord, pa
 	return dst
 }
 
-// tokenBytes returns the number of bytes needed to encode a token as an offset into leaf.
-func tokenBytes(leaf Range) int { return (bits.Len64(leaf.Hi-leaf.Lo) + 7) / 8 }
+// tokenOffsetWidth returns the number of bytes needed to encode a token as an offset into leaf.
+func tokenOffsetWidth(leaf Range) int { return (bits.Len64(leaf.Hi-leaf.Lo) + 7) / 8 }
 
 // decodeLeafContents decodes the peer's reply for one leaf from the start of data. It returns the selected records
 // or, if there were too many to list, one salted digest for each part of the selection.
 func decodeLeafContents(data []byte, s *leafSelection) (entries []listedRecord, parts []uint64, rest []byte, err error) {
 	head, n := binary.Uvarint(data)
 	data = data[max(n, 0):]
-	width := tokenBytes(s.leaf)
+	width := tokenOffsetWidth(s.leaf)
 	count := head / 2
 	each := width + shortBytes
 	if head&1 == 1 {

@@ -102,8 +102,8 @@ func (r *Rota) getOrAddPeer(uid uint64) *peerSchedule {
 }
 
 // Need schedules a repair of the partition with each of the given peers, which are its other owners.
-func (r *Rota) Need(partition uint32, peers []uint64) {
-	for _, uid := range peers {
+func (r *Rota) Need(partition uint32, peersToRepairWith []uint64) {
+	for _, uid := range peersToRepairWith {
 		if p := r.getOrAddPeer(uid); !p.nextWalk[partition] {
 			p.nextWalk[partition] = false
 		}

@@ -21,7 +21,7 @@ import (
 // integral.
 func (l *layout) balanceReplicas() {
 	l.fillEmptySlots()
-	joiners := l.staggerDonatedPartitions()
+	joiners := l.staggerTransfersToNewNodes()
 	f := &minCostFlow{
 		layout:     l,
 		joiners:    joiners,
@@ -49,12 +49,12 @@ func (l *layout) balanceReplicas() {
 		func(x int32) bool { return held(x) < minLoad(x) })
 }
 
-// staggerDonatedPartitions makes each existing node start giving away partitions at a different point of the ring
+// staggerTransfersToNewNodes makes each existing node start giving away partitions at a different point of the ring
 // when several nodes join. Otherwise they would all give away the same partitions, and the joining nodes would get
 // every replica of them. Shuffling would also work, but adjacent partitions are cheaper to move and scan.
 //
 // It returns the joining nodes, or nil if fewer than two join or there are no existing nodes.
-func (l *layout) staggerDonatedPartitions() (joiners []int32) {
+func (l *layout) staggerTransfersToNewNodes() (joiners []int32) {
 	var old [][]int32
 	for x, n := range l.nodes {
 		switch {
@@ -103,7 +103,7 @@ func (f *minCostFlow) moveReplicas(limit int64, gives, takes func(x int32) bool)
 	for f.findShortestPaths() && f.takerDist/hopsPerUnit <= limit {
 		moved := false
 		for x := range int32(len(f.nodes)) {
-			for f.dist[x] == 0 && f.canGive(x) && f.pushReplica(x) {
+			for f.dist[x] == 0 && f.canGive(x) && f.moveReplicaAlongShortestPath(x) {
 				moved = true
 			}
 		}
@@ -223,12 +223,12 @@ func (f *minCostFlow) canTransfer(p int, x, y int32) bool {
 	return !slices.Contains(row, y) && f.domains.canReplaceOwner(row, x, f.domains.zone[y])
 }
 
-// pushReplica moves one replica along a shortest path from x to a node that can take it, and reports whether it
+// moveReplicaAlongShortestPath moves one replica along a shortest path from x to a node that can take it, and reports whether it
 // succeeded. A partition that leads to a dead end is not tried again until the next search.
 //
 // The edges of one path cannot conflict. Two conflicting edges within a partition could be replaced by one edge, so
 // the path would not be the shortest.
-func (f *minCostFlow) pushReplica(x int32) bool {
+func (f *minCostFlow) moveReplicaAlongShortestPath(x int32) bool {
 	if f.dist[x] == f.takerDist && f.canTake(x) {
 		return true
 	}
@@ -242,7 +242,7 @@ func (f *minCostFlow) pushReplica(x int32) bool {
 			if ahead != edgeLength(f.newReplicaCost[y]-loss) && ahead != edgeLength(-loss) {
 				continue
 			}
-			if ahead == edgeLength(f.assignmentCost(p, y)-loss) && f.canTransfer(p, x, y) && f.pushReplica(y) {
+			if ahead == edgeLength(f.assignmentCost(p, y)-loss) && f.canTransfer(p, x, y) && f.moveReplicaAlongShortestPath(y) {
 				f.transferReplica(p, x, y)
 				return true
 			}

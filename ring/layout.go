@@ -90,7 +90,7 @@ func (l *layout) keepOldOwners(r, old *Ring) {
 	}
 	for p := range l.partitions {
 		for _, x := range l.oldOwners(p) {
-			if x >= 0 && l.domains.canAddOwner(l.ownersOf(p), l.domains.zone[x]) {
+			if x >= 0 && l.domains.canAddOwnerFromZone(l.ownersOf(p), l.domains.zone[x]) {
 				l.addOwner(p, x)
 			}
 		}
@@ -185,7 +185,7 @@ func (l *layout) assignClockwise() {
 		start := scaleIndex(p, len(circle), l.partitions)
 		for i := 0; i < len(circle) && l.ownerCount[p] < l.ownersPerPartition; i++ {
 			x := circle[(start+i)%len(circle)].node
-			if !slices.Contains(l.ownersOf(p), x) && l.domains.canAddOwner(l.ownersOf(p), l.domains.zone[x]) {
+			if !slices.Contains(l.ownersOf(p), x) && l.domains.canAddOwnerFromZone(l.ownersOf(p), l.domains.zone[x]) {
 				l.addOwner(p, x)
 			}
 		}
@@ -203,7 +203,7 @@ func (l *layout) fillEmptySlots() {
 	for p := range l.partitions {
 		for l.ownerCount[p] < l.ownersPerPartition {
 			for z := range fits {
-				fits[z] = l.domains.canAddOwner(l.ownersOf(p), int32(z))
+				fits[z] = l.domains.canAddOwnerFromZone(l.ownersOf(p), int32(z))
 			}
 			best := int32(-1)
 			bestMissing := 0.0

@@ -305,7 +305,7 @@ func bruteMoves(old, next *Ring, loose bool) int {
 			return
 		}
 		for x := from; int(x) < len(l.nodes); x++ {
-			if l.nodes[x].Weight > 0 && l.domains.canAddOwner(row, l.domains.zone[x]) {
+			if l.nodes[x].Weight > 0 && l.domains.canAddOwnerFromZone(row, l.domains.zone[x]) {
 				grow(append(row, x), x+1)
 			}
 		}

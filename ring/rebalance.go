@@ -64,7 +64,7 @@ func Resize(old *Ring, nodes []Node, replicas int) (*Ring, Report, error) {
 			r.changed[p] = r.epoch
 		}
 	}
-	r.balanceFirstOwners()
+	r.balancePrimaryOwners()
 	return r, report, nil
 }
 

@@ -53,7 +53,7 @@ func New(partitions, replicas int, nodes []Node) (*Ring, error) {
 	for p := range r.changed {
 		r.changed[p] = 1
 	}
-	r.balanceFirstOwners()
+	r.balancePrimaryOwners()
 	return r, nil
 }
 
@@ -202,11 +202,11 @@ func (s *indexSet) remove(i int32) {
 	}
 }
 
-// balanceFirstOwners reorders the owners of the partitions that changed in this epoch, so that each node comes
+// balancePrimaryOwners reorders the owners of the partitions that changed in this epoch, so that each node comes
 // first in a fair share of the owner lists. This matters because first owners take most of the traffic. Each
 // partition keeps its set of owners. The loop ends because every swap lowers the sum of squared differences from
 // the shares.
-func (r *Ring) balanceFirstOwners() {
+func (r *Ring) balancePrimaryOwners() {
 	// over[x] is the number of partitions that list node x first, minus the node's fair share.
 	over := make([]float64, len(r.nodes))
 	for i, x := range r.owners {

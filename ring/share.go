@@ -86,9 +86,9 @@ func (d *failureDomains) countInZone(owners []int32, z int32) (n int) {
 	return n
 }
 
-// canAddOwner reports whether, after adding a node from zone z to owners, the list can still be completed within
+// canAddOwnerFromZone reports whether, after adding a node from zone z to owners, the list can still be completed within
 // all zone limits.
-func (d *failureDomains) canAddOwner(owners []int32, z int32) bool {
+func (d *failureDomains) canAddOwnerFromZone(owners []int32, z int32) bool {
 	switch n := d.countInZone(owners, z); {
 	case n < d.zoneLo[z]:
 		return true

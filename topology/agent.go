@@ -604,9 +604,9 @@ func (a *Agent) joinFenceTimeout() time.Duration {
 	return a.jitter(min(min(wait, limit)<<min(a.failures, 3), maxFenceTimeout))
 }
 
-// shortenFenceIfCallsWait shortens the timeout of a node's pending join if the join is blocking a read or write.
+// shortenJoinTimeoutIfCallsBlocked shortens the timeout of a node's pending join if the join is blocking a read or write.
 // Client calls have priority over joining nodes.
-func (a *Agent) shortenFenceIfCallsWait() {
+func (a *Agent) shortenJoinTimeoutIfCallsBlocked() {
 	if !a.fenced || a.fenceAwaited || a.cfg.Awaited == nil || !a.cfg.Awaited() {
 		return
 	}

@@ -40,7 +40,7 @@ func (a *Agent) tickPaxosAttempt() {
 	if a.now.Sub(a.proposedAt) > proposalTimeout {
 		a.proposal = nil
 	}
-	a.shortenFenceIfCallsWait()
+	a.shortenJoinTimeoutIfCallsBlocked()
 	wanted := a.proposal != nil || len(reachableJoiners(a.replacements)) > 0 || (a.hasData && len(reachableJoiners(a.joiners)) > 0)
 	t := a.attempt
 	switch {
@@ -183,7 +183,7 @@ func (a *Agent) buildProposal(forJoin bool) []byte {
 	case forJoin:
 		e, err = cur.withNewOwners(slices.DeleteFunc(joiners, cur.joinsAsStandby))
 	case len(replacements) > 0:
-		e, _ = cur.withReplacements(replacements)
+		e, _ = cur.withReplacedMembers(replacements)
 	case a.hasData && len(joiners) > 0:
 		e, err = cur.Admit(joiners...)
 	default:

@@ -221,9 +221,9 @@ func (e *Epoch) Expel(ids ...string) (next *Epoch, mustForce bool, err error) {
 	return next, mustForce, err
 }
 
-// withReplacementsViaBuilder implements withReplacements for an epoch that has rebalancing state. Each replacement
+// withReplacedMembersKeepingRebalance implements withReplacedMembers for an epoch that has rebalancing state. Each replacement
 // node inherits the old member's zone and weight, including any pending change to them.
-func (e *Epoch) withReplacementsViaBuilder(replacements []Member) (*Epoch, error) {
+func (e *Epoch) withReplacedMembersKeepingRebalance(replacements []Member) (*Epoch, error) {
 	d := e.newBuilder()
 	for _, m := range replacements {
 		s := d.findEntry(m.ID)

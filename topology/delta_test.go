@@ -29,7 +29,7 @@ func randomSuccessor(rng *rand.Rand, e *Epoch) (next *Epoch) {
 		next, _ = e.WithChange(Change{Goals: []ring.Node{m.Node}, N: rng.IntN(5)})
 	case 6:
 		m.Addr, m.UID = fmt.Sprint(rng.Uint32()), rng.Uint64()
-		next, _ = e.withReplacements([]Member{m})
+		next, _ = e.withReplacedMembers([]Member{m})
 	case 7:
 		next, _ = e.WithHolds(m.UID, []string{"x", "y"}[:rng.IntN(3)])
 	case 8:

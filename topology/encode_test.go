@@ -28,7 +28,7 @@ func movingEpoch(t testing.TB) *Epoch {
 	e := ok(testEpoch(t).Admit(member("joiner"), member("held"), member("leaver"), member("lost")))
 	e, _, err := e.Expel("p")
 	e = ok(ok(e, err).WithChange(Change{Leave: []string{"leaver"}, Lose: []string{"lost"}, N: 2}))
-	e = ok(e.withReplacements([]Member{member("a")}))
+	e = ok(e.withReplacedMembers([]Member{member("a")}))
 	e = ok(e.WithHolds(8, []string{"held", "awaited"}))
 	e = ok(e.WithIntent([]byte("intent")))
 	e, _, err = e.beginMove(e.targetNodes(func(int) bool { return true }), 77)

@@ -136,11 +136,11 @@ func (e *Epoch) withNewOwners(added []Member) (*Epoch, error) {
 	}, nil
 }
 
-// withReplacements returns the epoch after e in which nodes with new data directories replace the members with the
+// withReplacedMembers returns the epoch after e in which nodes with new data directories replace the members with the
 // same IDs. Only the addresses and UIDs change.
-func (e *Epoch) withReplacements(replacements []Member) (*Epoch, error) {
+func (e *Epoch) withReplacedMembers(replacements []Member) (*Epoch, error) {
 	if e.Movable() {
-		return e.withReplacementsViaBuilder(replacements)
+		return e.withReplacedMembersKeepingRebalance(replacements)
 	}
 	members := slices.Clone(e.Members)
 	var ids []string

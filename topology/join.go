@@ -291,7 +291,7 @@ func (a *Agent) handleReplaceRequest(request *message) {
 	gone := false
 	sure := true
 	if ok && (i < 0 || a.replacements[i].Is(m) || !a.replacements[i].reachable) {
-		gone, sure = a.isGone(old)
+		gone, sure = a.isMemberDown(old)
 	}
 	switch cur := a.Current(); {
 	case old.UID != 0 && a.isDeclaredLost(old):
@@ -326,8 +326,8 @@ func (a *Agent) isDeclaredLost(m Member) bool {
 	return a.Current().Standing(a.Current().memberIndex(m)).Lost
 }
 
-// isGone reports whether member m is down and may be replaced, and whether that answer is certain.
-func (a *Agent) isGone(m Member) (gone, sure bool) {
+// isMemberDown reports whether member m is down and may be replaced, and whether that answer is certain.
+func (a *Agent) isMemberDown(m Member) (gone, sure bool) {
 	if a.cfg.Gone == nil {
 		return false, true
 	}
@@ -340,7 +340,7 @@ func (a *Agent) mayReplaceMember(m Member) bool {
 	if !ok {
 		return false
 	}
-	gone, _ := a.isGone(old)
+	gone, _ := a.isMemberDown(old)
 	return gone && !a.wouldLoseMajority(m)
 }
 

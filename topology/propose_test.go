@@ -99,7 +99,7 @@ func TestBallotsStay(t *testing.T) {
 	founded.Ballots = true
 	heir.UID++
 	for _, e := range []*Epoch{begun, &founded} {
-		later := []*Epoch{ok(e.Admit(member("d"))), ok(e.withReplacements([]Member{heir})), ok(e.WithIntent([]byte{1}))}
+		later := []*Epoch{ok(e.Admit(member("d"))), ok(e.withReplacedMembers([]Member{heir})), ok(e.WithIntent([]byte{1}))}
 		if !e.Movable() {
 			later = append(later, ok(e.withNewOwners([]Member{member("d")})))
 		}

@@ -239,7 +239,7 @@ func (e *streamEndpoint) handshakeConfig(host string) *Config {
 	cfg := e.cfg
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	cfg.Clients.atCapacity = 2*e.mu.accepted >= cfg.Limits.maxAccepted() || 2*e.mu.perHost[host] >= cfg.Limits.maxAcceptedPerHost() ||
+	cfg.Clients.atCapacity = 2*e.mu.accepted >= cfg.Limits.maxInboundConns() || 2*e.mu.perHost[host] >= cfg.Limits.maxInboundConnsPerHost() ||
 		(cfg.Clients.Most > 0 && e.mu.clients >= cfg.Clients.Most)
 	return &cfg
 }

@@ -137,25 +137,25 @@ func (c *streamConn) connect(addr string) (net.Conn, error) {
 
 // runHandshake runs the TLS and protocol handshakes on a new connection, within HandshakeTimeout. addr is empty if
 // the connection was accepted.
-func (c *streamConn) runHandshake(nc net.Conn, addr string) (net.Conn, error) {
+func (c *streamConn) runHandshake(nc net.Conn, dialedAddr string) (net.Conn, error) {
 	if err := nc.SetDeadline(now().Add(c.e.cfg.Limits.handshakeTimeout())); err != nil {
 		return nil, err
 	}
-	dialer := addr != ""
+	dialer := dialedAddr != ""
 	m := tlsHandshake{s: c.e.security}
-	sc, err := m.run(c.ctx, nc, addr)
+	sc, err := m.run(c.ctx, nc, dialedAddr)
 	if err != nil {
 		return nil, err
 	}
 	cfg := c.e.handshakeConfig(c.host)
 	if dialer {
 		toAddr := cfg.withCredential(c.credential)
-		toAddr.Identity = func() Identity { return c.e.cfg.identityFor(Identity{Addr: addr}) }
+		toAddr.Identity = func() Identity { return c.e.cfg.identityFor(Identity{Addr: dialedAddr}) }
 		cfg = &toAddr
 	}
 	id, err := handshake(sc, cfg, dialer)
 	if err != nil {
-		return nil, m.explainLateError(err)
+		return nil, m.explainPostHandshakeError(err)
 	}
 	if err := nc.SetDeadline(time.Time{}); err != nil {
 		return nil, err

@@ -162,7 +162,7 @@ func handshakeAsDialer(nc net.Conn, cfg *Config) (Identity, error) {
 	if cfg.AsClient {
 		return theirs.identity, wrapIfSecretVariantMayMatch(authenticateAsClient(nc, mine, theirs, transcript), theirs)
 	}
-	if err := checkNodeConnection(nc); err != nil {
+	if err := rejectClientALPN(nc); err != nil {
 		return Identity{}, err
 	}
 	if err := sendProof(nc, checkHellosCompatible(mine, theirs), transcript.proof(dialerRole)); err != nil {
@@ -206,7 +206,7 @@ func handshakeAsAcceptor(nc net.Conn, cfg *Config) (Identity, error) {
 	if fromClient {
 		return cfg.Clients.authenticateClient(nc, mine, theirs, transcript)
 	}
-	if err := checkNodeConnection(nc); err != nil {
+	if err := rejectClientALPN(nc); err != nil {
 		return Identity{}, err
 	}
 	return theirs.identity, verifyAndAnswerProof(nc, cfg, checkHellosCompatible(mine, theirs), transcript)
@@ -230,9 +230,9 @@ func secretForPeer(cfg *Config, theirs hello) string {
 	return cfg.credential()
 }
 
-// checkNodeConnection returns an error if a peer that claims to be a node has negotiated the ALPN protocol for
+// rejectClientALPN returns an error if a peer that claims to be a node has negotiated the ALPN protocol for
 // application clients. Such a peer would have bypassed the certificate checks for nodes.
-func checkNodeConnection(nc net.Conn) error {
+func rejectClientALPN(nc net.Conn) error {
 	if tlsState(nc).NegotiatedProtocol == clientALPN {
 		return fmt.Errorf("%w: a node's hello on a client's connection", ErrCorrupt)
 	}

@@ -250,9 +250,9 @@ func (m *Mux) Close() error {
 // nondeterministic.
 const sweepInterval = 20*time.Millisecond + 7*time.Nanosecond
 
-// armSweeper schedules sweepExpiredCalls unless it is already scheduled. It is called after a pending call has been
+// scheduleTimeoutSweep schedules sweepExpiredCalls unless it is already scheduled. It is called after a pending call has been
 // registered.
-func (m *Mux) armSweeper() {
+func (m *Mux) scheduleTimeoutSweep() {
 	if m.sweeperArmed.Load() || !m.sweeperArmed.CompareAndSwap(false, true) {
 		return
 	}
@@ -294,7 +294,7 @@ func (m *Mux) sweepExpiredCalls() {
 			callsRemain = callsRemain || !p.calls.isIdle()
 		}
 		if callsRemain {
-			m.armSweeper()
+			m.scheduleTimeoutSweep()
 		}
 		return
 	}

@@ -94,7 +94,7 @@ func (p *Peer) Call(op uint8, deadline time.Time, head, body []byte, c Completio
 		p.m.count.busy.Add(1)
 		return ErrBusy
 	}
-	p.m.armSweeper()
+	p.m.scheduleTimeoutSweep()
 	if l.peerLeaving.Load() {
 		// The peer is shutting down, and the connection may close without waiting for this call. See handleLeave.
 		if _, _, ours := p.calls.takeCall(id); ours {
@@ -119,7 +119,7 @@ func (p *Peer) Call(op uint8, deadline time.Time, head, body []byte, c Completio
 		// A timeout or the closing connection has already completed the call.
 		return nil
 	}
-	return p.countIfBusy(err)
+	return p.countBusyError(err)
 }
 
 // Send sends the one-way message head+body. Both slices are copied before it returns. A nil error does not
@@ -133,10 +133,10 @@ func (p *Peer) Send(op uint8, head, body []byte) error {
 	s.b = append(appendOneWayHeader(s.b, op), head...)
 	err = l.c.Send(s.b, body)
 	s.free()
-	return p.countIfBusy(err)
+	return p.countBusyError(err)
 }
 
-func (p *Peer) countIfBusy(err error) error {
+func (p *Peer) countBusyError(err error) error {
 	if errors.Is(err, ErrBusy) {
 		p.m.count.busy.Add(1)
 	}

@@ -36,9 +36,9 @@ func (c *sniffingConn) Read(b []byte) (int, error) {
 	return n, err
 }
 
-// isNode reports whether the connection started with a node's hello, with or without TLS. It may read more bytes,
+// startsWithNodeHello reports whether the connection started with a node's hello, with or without TLS. It may read more bytes,
 // blocking until the handshake deadline.
-func (c *sniffingConn) isNode() bool {
+func (c *sniffingConn) startsWithNodeHello() bool {
 	switch {
 	case bytes.HasPrefix(c.prefix, []byte(magic)):
 		return c.fillPrefix(helloHeader+2) && binary.LittleEndian.Uint16(c.prefix[helloHeader:])&flagClient == 0

@@ -35,7 +35,7 @@ func (s Stream) Open(cfg Config) (Endpoint, error) {
 		cfg:      cfg,
 		addr:     cfg.Advertise,
 		security: newTLSSettings(&cfg),
-		budget:   newMemoryBudget(cfg.Limits.largeBytes()),
+		budget:   newMemoryBudget(cfg.Limits.largeMessageBudget()),
 	}
 	e.mu.open = make(map[*streamConn]bool)
 	e.mu.perHost = make(map[string]int)
@@ -195,7 +195,7 @@ func (e *streamEndpoint) serveAccepted(c *streamConn, nc net.Conn) {
 func (c *streamConn) runAcceptorHandshake(nc net.Conn) (net.Conn, error) {
 	who := &sniffingConn{Conn: nc}
 	sc, err := c.runHandshake(who, "")
-	if errors.Is(err, ErrTLS) && !who.isNode() {
+	if errors.Is(err, ErrTLS) && !who.startsWithNodeHello() {
 		return nil, notNodeError{err}
 	}
 	who.handshakeDone = true
@@ -230,7 +230,7 @@ func (e *streamEndpoint) registerAccepted(c *streamConn) error {
 }
 
 func (e *streamEndpoint) canAcceptLocked(host string) bool {
-	return e.mu.accepted < e.cfg.Limits.maxAccepted() && e.mu.perHost[host] < e.cfg.Limits.maxAcceptedPerHost()
+	return e.mu.accepted < e.cfg.Limits.maxInboundConns() && e.mu.perHost[host] < e.cfg.Limits.maxInboundConnsPerHost()
 }
 
 func (e *streamEndpoint) removeHandshakingLocked(c *streamConn) {

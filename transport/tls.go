@@ -137,9 +137,9 @@ func (hs *tlsHandshake) run(ctx context.Context, nc net.Conn, addr string) (net.
 	return tc, nil
 }
 
-// explainLateError adds TLS advice to an error that occurred after the TLS handshake. In TLS 1.3, a dialer learns
+// explainPostHandshakeError adds TLS advice to an error that occurred after the TLS handshake. In TLS 1.3, a dialer learns
 // that its certificate was rejected only on its first read.
-func (hs *tlsHandshake) explainLateError(err error) error {
+func (hs *tlsHandshake) explainPostHandshakeError(err error) error {
 	var op *net.OpError
 	switch {
 	case hs.s == nil:
@@ -222,16 +222,16 @@ func (hs *tlsHandshake) clientConfig(ctx context.Context, nc net.Conn, addr stri
 		c.ServerName, _, _ = strings.Cut(hostOf(addr), "%")
 		if hs.s.nameOf != nil && !c.InsecureSkipVerify {
 			if name := hs.s.nameOf(addr); name != "" && name != c.ServerName {
-				acceptEitherName(c, name, c.ServerName)
+				acceptEitherServerName(c, name, c.ServerName)
 			}
 		}
 	}
 	return c, nil
 }
 
-// acceptEitherName makes c accept a certificate for either name. Package tls supports only one ServerName, so its
+// acceptEitherServerName makes c accept a certificate for either name. Package tls supports only one ServerName, so its
 // verification is reimplemented here.
-func acceptEitherName(c *tls.Config, name, other string) {
+func acceptEitherServerName(c *tls.Config, name, other string) {
 	peer := c.VerifyPeerCertificate
 	connection := c.VerifyConnection
 	c.ServerName = name

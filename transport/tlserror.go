@@ -44,13 +44,13 @@ func (hs *tlsHandshake) adviceForError(err error, isDialer bool) string {
 		return "TLS.VerifyConnection wants the name of this node in the certificate of another: on accepted connections ServerName " +
 			"is the local node's name, so leave names out of that check"
 	case errors.As(err, &record):
-		return "the other side speaks no TLS: " + hs.adviceNoTLS()
+		return "the other side speaks no TLS: " + hs.adviceForPlaintextPeer()
 	case errors.As(err, &op) && op.Op == "remote error":
 		return hs.adviceForOwnCertificate(isDialer)
 	case errors.As(err, &timeout) && timeout.Timeout():
 		return "the other side does not answer: it may be overloaded, or no kvstore node"
 	case isDialer && (errors.Is(err, io.EOF) || errors.As(err, &op)):
-		return "the other side hung up: perhaps it has no TLS; " + hs.adviceNoTLS()
+		return "the other side hung up: perhaps it has no TLS; " + hs.adviceForPlaintextPeer()
 	case strings.Contains(err.Error(), "didn't provide a certificate"):
 		return wording.Of("give that node a certificate: {TLS.Certificates or TLS.GetCertificate|--tls-cert and --tls-key}")
 	case strings.Contains(err.Error(), "version"):
@@ -60,8 +60,8 @@ func (hs *tlsHandshake) adviceForError(err error, isDialer bool) string {
 	return ""
 }
 
-// adviceNoTLS returns the advice for when this side uses TLS and the peer does not.
-func (hs *tlsHandshake) adviceNoTLS() string {
+// adviceForPlaintextPeer returns the advice for when this side uses TLS and the peer does not.
+func (hs *tlsHandshake) adviceForPlaintextPeer() string {
 	if hs.s.asClient {
 		return wording.Of("leave {Options.TLS|--tls-ca, --tls-cert and --tls-key} out, or give the nodes TLS")
 	}

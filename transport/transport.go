@@ -159,13 +159,13 @@ const (
 	maxPendingCalls = 1 << 20
 )
 
-func (l *Limits) frameBytes() int         { return cmp.Or(l.FrameBytes, 16<<20) }
-func (l *Limits) queueBytes() int         { return cmp.Or(l.QueueBytes, 4<<20) }
-func (l *Limits) largeBytes() int         { return max(cmp.Or(l.LargeBytes, 64<<20), l.frameBytes()) }
-func (l *Limits) maxCalls() int           { return cmp.Or(l.Calls, 4096) }
-func (l *Limits) maxAccepted() int        { return cmp.Or(l.Accepted, 4096) }
-func (l *Limits) maxAcceptedPerHost() int { return cmp.Or(l.AcceptedPerHost, 1024) }
-func (l *Limits) maxHandshakes() int      { return cmp.Or(l.Handshakes, 256) }
+func (l *Limits) frameBytes() int             { return cmp.Or(l.FrameBytes, 16<<20) }
+func (l *Limits) queueBytes() int             { return cmp.Or(l.QueueBytes, 4<<20) }
+func (l *Limits) largeMessageBudget() int     { return max(cmp.Or(l.LargeBytes, 64<<20), l.frameBytes()) }
+func (l *Limits) maxCalls() int               { return cmp.Or(l.Calls, 4096) }
+func (l *Limits) maxInboundConns() int        { return cmp.Or(l.Accepted, 4096) }
+func (l *Limits) maxInboundConnsPerHost() int { return cmp.Or(l.AcceptedPerHost, 1024) }
+func (l *Limits) maxHandshakes() int          { return cmp.Or(l.Handshakes, 256) }
 
 func (l *Limits) handshakeTimeout() time.Duration { return cmp.Or(l.HandshakeTimeout, 5*time.Second) }
 func (l *Limits) frameTimeout() time.Duration     { return cmp.Or(l.FrameTimeout, 10*time.Second) }

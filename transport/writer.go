@@ -200,7 +200,7 @@ func (w *frameWriter) enqueueFrame(head, body []byte, queueOnly, canRetry bool) 
 	if queueOnly || w.mu.writing || w.mu.nc == nil || w.readerWillFlush.Load() {
 		return false, nil
 	}
-	deferred := w.deferWriteLocked()
+	deferred := w.tryDelayWriteLocked()
 	if deferred {
 		return false, nil
 	}
@@ -213,9 +213,9 @@ func (w *frameWriter) enqueueFrame(head, body []byte, queueOnly, canRetry bool) 
 	return false, nil
 }
 
-// deferWriteLocked reports whether the write should wait for more frames. If so, the writeCoalescer calls
+// tryDelayWriteLocked reports whether the write should wait for more frames. If so, the writeCoalescer calls
 // resumeDelayedWrite later.
-func (w *frameWriter) deferWriteLocked() bool {
+func (w *frameWriter) tryDelayWriteLocked() bool {
 	if len(w.mu.buf) >= maxCoalesceBytes {
 		return false
 	}
@@ -293,7 +293,7 @@ func (w *frameWriter) takeNextBuffer(first bool) (more, closed bool) {
 		w.mu.buf = nil
 		w.mu.spare = nil
 		return false, true
-	case w.mu.frames == 0, !first && w.deferWriteLocked():
+	case w.mu.frames == 0, !first && w.tryDelayWriteLocked():
 		w.mu.writing = false
 		return false, false
 	}

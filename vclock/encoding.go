@@ -106,11 +106,11 @@ func decodeSet(b []byte, scratch *singleWriteSet) (Set, error) {
 	if scratch.decode(b) {
 		return Set{History{scratch.floor, scratch.entry[:]}, scratch.sibling[:]}, nil
 	}
-	return readSet(b)
+	return decodeSetSlow(b)
 }
 
-// readSet is the slow path of DecodeSet, which handles any set.
-func readSet(b []byte) (Set, error) {
+// decodeSetSlow is the slow path of DecodeSet, which handles any set.
+func decodeSetSlow(b []byte) (Set, error) {
 	r := reader{b: b}
 	s := Set{History: r.readHistory()}
 	if n := r.readCount(MaxSiblings, minSiblingBytes); n > 0 {

@@ -95,7 +95,7 @@ func (r *reader) readDot() Dot {
 }
 
 // readCount reads the number of items that follow, each of which takes at least size bytes.
-func (r *reader) readCount(limit, size int) int {
+func (r *reader) readCount(limit, minItemBytes int) int {
 	if r.err != nil {
 		return 0
 	}
@@ -104,7 +104,7 @@ func (r *reader) readCount(limit, size int) int {
 	case n <= 0 || (n > 1 && r.b[r.off+n-1] == 0):
 		r.fail("a bad number")
 		return 0
-	case v > uint64(len(r.b)-r.off-n)/uint64(size):
+	case v > uint64(len(r.b)-r.off-n)/uint64(minItemBytes):
 		r.fail("truncated")
 		return 0
 	case v > uint64(limit):

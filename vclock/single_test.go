@@ -26,7 +26,7 @@ func TestSingleAgreesWithReader(t *testing.T) {
 		if !new(singleWriteSet).decode(b) {
 			return
 		}
-		want, err := readSet(b)
+		want, err := decodeSetSlow(b)
 		got, _ := DecodeSet(b)
 		lo, hi, _ := EncodedDots(b)
 		if err != nil || !got.Equal(want) || lo != want.Min() || hi != want.Max() {
@@ -50,8 +50,8 @@ func TestSingleAgreesWithReader(t *testing.T) {
 func TestJoinOfSingles(t *testing.T) {
 	for _, a := range singles() {
 		for _, b := range singles() {
-			x, _ := readSet(a)
-			y, _ := readSet(b)
+			x, _ := decodeSetSlow(a)
+			y, _ := decodeSetSlow(b)
 			joined, err := JoinEncoded(a, b)
 			require.NoError(t, err)
 			require.Equal(t, AppendSet(nil, Join(x, y)), joined, "%v and %v", x, y)

@@ -63,17 +63,17 @@ func (s Set) Replace(v Version, w Sibling) (Set, Version) {
 	past = past.Add(w.Dot)
 	// If the version vector of s has been pruned (see History.Retire), prune the client's version likewise to keep
 	// it short.
-	if short := past.Join(History{Floor: s.Floor}); len(short.V) < len(past.V) && s.hasNoOlderSiblingIn(short) {
+	if short := past.Join(History{Floor: s.Floor}); len(short.V) < len(past.V) && s.areOlderSiblingsAbsentFrom(short) {
 		return s, Version{Past: short}
 	}
-	if !s.hasNoOlderSiblingIn(past) {
+	if !s.areOlderSiblingsAbsentFrom(past) {
 		return s, Version{v.Past, w.Dot}
 	}
 	return s, Version{Past: past}
 }
 
-// hasNoOlderSiblingIn reports whether past contains none of the siblings of s, apart from the newest.
-func (s Set) hasNoOlderSiblingIn(past History) bool {
+// areOlderSiblingsAbsentFrom reports whether past contains none of the siblings of s, apart from the newest.
+func (s Set) areOlderSiblingsAbsentFrom(past History) bool {
 	for _, other := range s.Siblings[1:] {
 		if past.Contains(other.Dot) {
 			return false

@@ -79,7 +79,7 @@ func parseTimeOrAge(s string) (time.Time, error) {
 
 // containsIncrementalBackups reports whether a user-supplied directory contains incremental backups.
 func containsIncrementalBackups(dir string) bool {
-	return series.IsSeriesDir(vfs.OS, filename.ToPortable(dir))
+	return series.IsIncrementalBackupDir(vfs.OS, filename.ToPortable(dir))
 }
 
 // expandBackupSets replaces each directory written by 'backup --all' with its per-member subdirectories.

@@ -15,7 +15,7 @@ type nodeAction struct {
 	restores bool
 	// checkAllowed, if not nil, may refuse the action because of the state of the cluster.
 	checkAllowed func(nodes []*node) refusalReason
-	do           func(*game, context.Context, *node) error
+	do           func(*interactiveDemo, context.Context, *node) error
 	// announcement is shown after the node's name once the action has run.
 	announcement string
 }
@@ -23,46 +23,49 @@ type nodeAction struct {
 var nodeActions = []nodeAction{
 	{
 		name: "kill", allowedStates: []string{stateServing, stateJoining, stateFrozen, stateCutOff},
-		do:           func(_ *game, _ context.Context, n *node) error { n.kill(); return nil },
+		do:           func(_ *interactiveDemo, _ context.Context, n *node) error { n.kill(); return nil },
 		announcement: "got SIGKILL. Its directory stays.",
 	},
 	{
 		name: "start", allowedStates: []string{stateKilled, stateEmptied}, restores: true,
-		do:           (*game).startNode,
+		do:           (*interactiveDemo).startNode,
 		announcement: "starts, and gets what it lacks from the others.",
 	},
 	{
 		name: "freeze", allowedStates: []string{stateServing}, checkAllowed: checkCanFreeze,
-		do:           func(_ *game, _ context.Context, n *node) error { return n.setState(stateFrozen).freeze() },
+		do:           func(_ *interactiveDemo, _ context.Context, n *node) error { return n.setState(stateFrozen).freeze() },
 		announcement: "got SIGSTOP. Its connections stay open, and it answers nothing.",
 	},
 	{
 		name: "thaw", allowedStates: []string{stateFrozen}, restores: true,
-		do:           func(_ *game, _ context.Context, n *node) error { return n.setState(stateServing).thaw() },
+		do:           func(_ *interactiveDemo, _ context.Context, n *node) error { return n.setState(stateServing).thaw() },
 		announcement: "resumes where it stopped.",
 	},
 	{
 		name: "cut", allowedStates: []string{stateServing},
-		do: func(_ *game, ctx context.Context, n *node) error {
+		do: func(_ *interactiveDemo, ctx context.Context, n *node) error {
 			return postJSON(ctx, n.setState(stateCutOff).API+"/cable", true)
 		},
 		announcement: "is cut off. It runs, but all that it sends or is sent vanishes.",
 	},
 	{
 		name: "reconnect", allowedStates: []string{stateCutOff}, restores: true,
-		do: func(_ *game, ctx context.Context, n *node) error {
+		do: func(_ *interactiveDemo, ctx context.Context, n *node) error {
 			return postJSON(ctx, n.setState(stateServing).API+"/cable", false)
 		},
 		announcement: "has its network back.",
 	},
 	{
 		name: "empty", allowedStates: []string{stateServing, stateFrozen, stateCutOff, stateKilled}, checkAllowed: checkCanLoseDisk,
-		do:           func(_ *game, _ context.Context, n *node) error { n.filling.Store(true); return n.killAndWipe() },
+		do: func(_ *interactiveDemo, _ context.Context, n *node) error {
+			n.filling.Store(true)
+			return n.killAndWipe()
+		},
 		announcement: "got SIGKILL, and its directory is deleted. Start it to see it fill again.",
 	},
 	{
 		name: "remove", allowedStates: []string{stateServing}, checkAllowed: checkCanRemoveNode,
-		do:           (*game).removeNode,
+		do:           (*interactiveDemo).removeNode,
 		announcement: "hands its data over to the others.",
 	},
 }

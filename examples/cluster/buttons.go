@@ -51,7 +51,7 @@ type panelNode struct {
 //	POST /play/link/cut, /mend    cuts or restores the link, with -regions
 //
 // A POST returns the panelState, or status 409 and the reason why the action is not possible now.
-func (g *game) routes() http.Handler {
+func (g *interactiveDemo) routes() http.Handler {
 	mux := http.NewServeMux()
 	mux.Handle("GET /play/{file}", http.FileServerFS(panelFiles))
 	mux.HandleFunc("GET /play/board", func(w http.ResponseWriter, _ *http.Request) { g.writePanelState(w, nil) })
@@ -76,7 +76,7 @@ func (g *game) routes() http.Handler {
 	})
 }
 
-func (g *game) serveNodeAction(w http.ResponseWriter, r *http.Request) {
+func (g *interactiveDemo) serveNodeAction(w http.ResponseWriter, r *http.Request) {
 	i := slices.IndexFunc(nodeActions, func(m nodeAction) bool { return m.name == r.PathValue("move") })
 	if i < 0 {
 		http.Error(w, "no such move; GET /play/board lists them", http.StatusNotFound)
@@ -101,7 +101,7 @@ func (g *game) serveNodeAction(w http.ResponseWriter, r *http.Request) {
 	}))
 }
 
-func (g *game) serveLoad(w http.ResponseWriter, r *http.Request) {
+func (g *interactiveDemo) serveLoad(w http.ResponseWriter, r *http.Request) {
 	rate, err := strconv.Atoi(r.FormValue("rate"))
 	if err != nil || rate < minRate || rate > maxRate {
 		http.Error(w, fmt.Sprintf("rate is %q; use %d to %d requests a second", r.FormValue("rate"), minRate, maxRate),
@@ -116,7 +116,7 @@ func (g *game) serveLoad(w http.ResponseWriter, r *http.Request) {
 }
 
 // writePanelState responds with err if it is not nil, and otherwise with the panel's state.
-func (g *game) writePanelState(w http.ResponseWriter, err error) {
+func (g *interactiveDemo) writePanelState(w http.ResponseWriter, err error) {
 	switch {
 	case errors.As(err, new(refusalReason)):
 		http.Error(w, err.Error(), http.StatusConflict)
@@ -128,7 +128,7 @@ func (g *game) writePanelState(w http.ResponseWriter, err error) {
 	}
 }
 
-func (g *game) panelState() panelState {
+func (g *interactiveDemo) panelState() panelState {
 	s := &g.score
 	nodes := g.progress.nodes()
 	b := panelState{

@@ -20,8 +20,8 @@ const (
 	finalCheckTimeout = 30 * time.Second
 )
 
-// A game is the interactive demo of -play. A load runs while the user applies nodeActions to the nodes.
-type game struct {
+// A interactiveDemo is the interactive demo of -play. A load runs while the user applies nodeActions to the nodes.
+type interactiveDemo struct {
 	*tour
 	// activeLoad is the running load while user actions are accepted, and nil otherwise.
 	activeLoad atomic.Pointer[loadGenerator]
@@ -47,7 +47,7 @@ func (r refusalReason) Error() string { return string(r) }
 const notRunning refusalReason = "The demo is starting or ending."
 
 // run accepts user actions until ctx is done.
-func (g *game) run(ctx context.Context) (string, error) {
+func (g *interactiveDemo) run(ctx context.Context) (string, error) {
 	g.ctx = ctx
 	g.mu.nodesCreated = len(g.nodes)
 	for _, n := range g.nodes {
@@ -67,7 +67,7 @@ func (g *game) run(ctx context.Context) (string, error) {
 }
 
 // verify restores everything that the user left broken, and then checks every key.
-func (g *game) verify(ctx context.Context) (string, error) {
+func (g *interactiveDemo) verify(ctx context.Context) (string, error) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), finalCheckTimeout)
 	defer cancel()
 	if err := g.restoreLink(); err != nil {
@@ -93,7 +93,7 @@ func (g *game) verify(ctx context.Context) (string, error) {
 }
 
 // runExclusive calls do while no other user action runs. It fails if the demo is starting or ending.
-func (g *game) runExclusive(do func(context.Context) error) error {
+func (g *interactiveDemo) runExclusive(do func(context.Context) error) error {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if g.activeLoad.Load() == nil {
@@ -105,7 +105,7 @@ func (g *game) runExclusive(do func(context.Context) error) error {
 }
 
 // runUnlessKilled calls do while no user action runs, unless p has been killed.
-func (g *game) runUnlessKilled(p *process, do func()) {
+func (g *interactiveDemo) runUnlessKilled(p *process, do func()) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if !p.killed.Load() {
@@ -114,14 +114,14 @@ func (g *game) runUnlessKilled(p *process, do func()) {
 }
 
 // announce shows a message in the browser and in the terminal.
-func (g *game) announce(format string, a ...any) {
+func (g *interactiveDemo) announce(format string, a ...any) {
 	news := fmt.Sprintf(format, a...)
 	g.lastEvent.Store(&news)
 	g.showMessage("%s", news)
 }
 
 // startNode starts n with the current nodes as its seeds.
-func (g *game) startNode(ctx context.Context, n *node) error {
+func (g *interactiveDemo) startNode(ctx context.Context, n *node) error {
 	c := n.config
 	c.Seeds = nil
 	c.Expect = 0
@@ -138,7 +138,7 @@ func (g *game) startNode(ctx context.Context, n *node) error {
 }
 
 // monitorNode keeps n's state up to date for as long as its current process runs.
-func (g *game) monitorNode(n *node) {
+func (g *interactiveDemo) monitorNode(n *node) {
 	state, p := n.state()
 	ctx, cancel := context.WithCancel(g.ctx)
 	g.monitors.Go(func() {
@@ -172,7 +172,7 @@ func (g *game) monitorNode(n *node) {
 }
 
 // handleProcessExit handles an exit that the demo did not cause, such as a kill from a shell.
-func (g *game) handleProcessExit(n *node, p *process) {
+func (g *interactiveDemo) handleProcessExit(n *node, p *process) {
 	if p.killed.Load() || p.stopped.Load() {
 		return
 	}
@@ -187,7 +187,7 @@ func (g *game) handleProcessExit(n *node, p *process) {
 }
 
 // addNode starts a new node.
-func (g *game) addNode(ctx context.Context) error {
+func (g *interactiveDemo) addNode(ctx context.Context) error {
 	nodes := g.progress.nodes()
 	if why := checkCanAddNode(nodes); why != "" {
 		return why
@@ -216,7 +216,7 @@ func (g *game) addNode(ctx context.Context) error {
 }
 
 // removeNode decommissions n in the background and then stops it. The handover waits for members that are down.
-func (g *game) removeNode(_ context.Context, n *node) error {
+func (g *interactiveDemo) removeNode(_ context.Context, n *node) error {
 	n.setState(stateLeaving)
 	g.monitors.Go(func() {
 		for !g.tryRemoveMember(n) {
@@ -237,7 +237,7 @@ func (g *game) removeNode(_ context.Context, n *node) error {
 }
 
 // tryRemoveMember requests the removal of a node, and reports whether it has left the cluster.
-func (g *game) tryRemoveMember(gone *node) bool {
+func (g *interactiveDemo) tryRemoveMember(gone *node) bool {
 	if g.client.Remove(g.ctx, gone.config.ID) == nil {
 		return true
 	}

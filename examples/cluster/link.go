@@ -20,8 +20,8 @@ const (
 	maxDelayedWrites = 1024
 )
 
-// withRegionLink wraps s so that connections to the other region have added latency and can be cut.
-func withRegionLink(s transport.Stream, c nodeConfig) transport.Stream {
+// withSimulatedWAN wraps s so that connections to the other region have added latency and can be cut.
+func withSimulatedWAN(s transport.Stream, c nodeConfig) transport.Stream {
 	link := new(virtualCable)
 	dial := s.Dial
 	link.pulled.Store(exists(c.CutFile))

@@ -198,7 +198,7 @@ func parseFlags(args []string, errs io.Writer) (settings, error) {
 // newTerminalDisplay returns a display that repaints the terminal f, or that prints plain lines if f does not
 // support escape sequences.
 func newTerminalDisplay(f *os.File, t *tour) display {
-	enabled := enableEscapes(f)
+	enabled := enableANSIEscapes(f)
 	if !enabled {
 		return headlessDisplay{f}
 	}

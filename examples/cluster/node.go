@@ -122,12 +122,12 @@ func (n *node) setState(state string) *process {
 func (n *node) start(ctx context.Context) error { return n.startAs(ctx, n.config.ID) }
 
 // startAs starts the node's process with the given member ID.
-func (n *node) startAs(ctx context.Context, member string) error {
+func (n *node) startAs(ctx context.Context, memberID string) error {
 	n.mu.Lock()
-	n.mu.memberID = member
+	n.mu.memberID = memberID
 	n.mu.Unlock()
 	c := n.config
-	c.ID = member
+	c.ID = memberID
 	p, err := startProcess(ctx, c, n.log)
 	if err != nil {
 		return n.withLogTail(err)

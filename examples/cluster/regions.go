@@ -62,7 +62,7 @@ func (t *tour) globalConsistency() kvstore.Consistency {
 // file also reaches nodes that are frozen or start later.
 func (t *tour) cutFile() string { return filepath.Join(t.dir, "link-is-cut") }
 
-func (g *game) restoreLink() error {
+func (g *interactiveDemo) restoreLink() error {
 	err := os.Remove(g.cutFile())
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
@@ -71,7 +71,7 @@ func (g *game) restoreLink() error {
 }
 
 // linkState returns the state of the link between the regions: "up", "cut", or "" without -regions.
-func (g *game) linkState() string {
+func (g *interactiveDemo) linkState() string {
 	switch {
 	case !g.regions:
 		return ""
@@ -81,14 +81,14 @@ func (g *game) linkState() string {
 	return "up"
 }
 
-func (g *game) serveCutLink(w http.ResponseWriter, _ *http.Request) {
+func (g *interactiveDemo) serveCutLink(w http.ResponseWriter, _ *http.Request) {
 	g.writePanelState(w, g.runExclusive(func(context.Context) error {
 		g.announce("The link is cut. Each region goes on alone, and keeps what the other misses.")
 		return os.WriteFile(g.cutFile(), nil, 0o644)
 	}))
 }
 
-func (g *game) serveRestoreLink(w http.ResponseWriter, _ *http.Request) {
+func (g *interactiveDemo) serveRestoreLink(w http.ResponseWriter, _ *http.Request) {
 	g.writePanelState(w, g.runExclusive(func(context.Context) error {
 		g.announce("The link is back, and the regions catch up.")
 		return g.restoreLink()

@@ -10,8 +10,8 @@ import (
 // maxProblems limits how many error messages are kept for display. All errors are counted.
 const maxProblems = 10
 
-// A score counts the demo's requests and any violations of the store's guarantees.
-type score struct {
+// A requestStats counts the demo's requests and any violations of the store's guarantees.
+type requestStats struct {
 	// acked counts acknowledged writes, and read counts answered reads.
 	acked, read atomic.Int64
 	// lost counts the keys for which a read missed an acknowledged write that it had to see. wrong counts the reads
@@ -33,12 +33,12 @@ type score struct {
 }
 
 // passed reports whether there were no lost writes, wrong reads or unexpected failures.
-func (s *score) passed() bool {
+func (s *requestStats) passed() bool {
 	return s.lost.Load() == 0 && s.wrong.Load() == 0 && s.errors.Load() == 0
 }
 
 // verdict returns the final message for a demo that ended with err.
-func (s *score) verdict(err error) string {
+func (s *requestStats) verdict(err error) string {
 	acked := formatCount(int(s.acked.Load()))
 	switch {
 	case !s.passed():
@@ -53,7 +53,7 @@ func (s *score) verdict(err error) string {
 }
 
 // addProblem keeps an error message for the summary.
-func (s *score) addProblem(problem string) {
+func (s *requestStats) addProblem(problem string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if len(s.mu.problems) < maxProblems {
@@ -61,7 +61,7 @@ func (s *score) addProblem(problem string) {
 	}
 }
 
-func (s *score) problems() []string {
+func (s *requestStats) problems() []string {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.mu.problems[:len(s.mu.problems):len(s.mu.problems)]

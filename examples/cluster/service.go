@@ -100,7 +100,7 @@ func serveNode(c nodeConfig, in io.Reader, out io.Writer) error {
 		options.DataCenter = c.Region
 		options.Read = kvstore.LocalQuorum
 		options.Write = kvstore.LocalQuorum
-		options.Transport = withRegionLink(plug.transport(), c)
+		options.Transport = withSimulatedWAN(plug.transport(), c)
 	}
 	refuse := func(err error) error {
 		_ = json.NewEncoder(out).Encode(startupMessage{Error: err.Error(), Taken: errors.Is(err, kvstore.ErrListen)})

@@ -4,5 +4,5 @@ package main
 
 import "os"
 
-// enableEscapes returns true, because terminals outside Windows support escape sequences without setup.
-func enableEscapes(*os.File) bool { return true }
+// enableANSIEscapes returns true, because terminals outside Windows support escape sequences without setup.
+func enableANSIEscapes(*os.File) bool { return true }

@@ -7,9 +7,9 @@ import (
 
 var setConsoleMode = syscall.NewLazyDLL("kernel32.dll").NewProc("SetConsoleMode")
 
-// enableEscapes turns on escape sequences for the console f and reports whether it succeeded. The legacy Windows
+// enableANSIEscapes turns on escape sequences for the console f and reports whether it succeeded. The legacy Windows
 // console would otherwise print them as text.
-func enableEscapes(f *os.File) bool {
+func enableANSIEscapes(f *os.File) bool {
 	const virtualTerminalProcessing = 0x4
 	var mode uint32
 	if syscall.GetConsoleMode(syscall.Handle(f.Fd()), &mode) != nil {

@@ -50,7 +50,7 @@ type tour struct {
 	killed   atomic.Pointer[time.Time]
 	front    *frontProxy
 	// game is nil without -play.
-	game *game
+	game *interactiveDemo
 	// load is the background load, or nil.
 	load *loadGenerator
 	// cloud is nil without -autoscale.
@@ -59,14 +59,14 @@ type tour struct {
 	// lastNoteAt is when showMessageRateLimited last showed a message.
 	lastNoteAt time.Time
 	progress   progress
-	score      score
+	score      requestStats
 	latencies  *latencies
 }
 
 func newTour(s settings) *tour {
 	t := &tour{settings: s, dir: s.dir, latencies: newLatencies()}
 	if s.play {
-		t.game = &game{tour: t}
+		t.game = &interactiveDemo{tour: t}
 	}
 	return t
 }
@@ -112,9 +112,9 @@ func (t *tour) script() []scriptStep {
 	script := []scriptStep{
 		{"start", t.start},
 		{"store", t.storeFiles},
-		{"read one", func(ctx context.Context) (string, error) { return t.readBack(ctx, kvstore.One) }},
-		{"read quorum", func(ctx context.Context) (string, error) { return t.readBack(ctx, kvstore.Quorum) }},
-		{"read all", func(ctx context.Context) (string, error) { return t.readBack(ctx, kvstore.All) }},
+		{"read one", func(ctx context.Context) (string, error) { return t.readStoredFiles(ctx, kvstore.One) }},
+		{"read quorum", func(ctx context.Context) (string, error) { return t.readStoredFiles(ctx, kvstore.Quorum) }},
+		{"read all", func(ctx context.Context) (string, error) { return t.readStoredFiles(ctx, kvstore.All) }},
 		{"kill", t.killNodeUnderLoad},
 		{"restart", t.restartKilledNode},
 		{"converge", t.readUntilConverged},
@@ -122,7 +122,7 @@ func (t *tour) script() []scriptStep {
 	}
 	if t.settings.files == 0 {
 		script = append(script, scriptStep{"store more", t.storeRemainingFiles},
-			scriptStep{"verify", func(ctx context.Context) (string, error) { return t.readBack(ctx, kvstore.Quorum) }})
+			scriptStep{"verify", func(ctx context.Context) (string, error) { return t.readStoredFiles(ctx, kvstore.Quorum) }})
 	}
 	return script
 }
@@ -266,8 +266,8 @@ func (t *tour) storeFilesUntilDone(ctx, budgetCtx context.Context) string {
 	return fmt.Sprintf("%s files, %s, put at quorum: %s/s", formatCount(n), formatSize(totalBytes(rest[:n])), formatCount(rate))
 }
 
-// readBack reads every file that is stored.
-func (t *tour) readBack(ctx context.Context, level kvstore.Consistency) (string, error) {
+// readStoredFiles reads every file that is stored.
+func (t *tour) readStoredFiles(ctx context.Context, level kvstore.Consistency) (string, error) {
 	began := time.Now()
 	before := t.score.read.Load()
 	t.forEachEntry(ctx, t.stored, func(e *ledgerEntry) { t.get(ctx, t.kv, e, level, level != kvstore.One) })

@@ -17,12 +17,12 @@ func ConditionalWrites(history []Op) []Violation {
 		}
 		writes := slices.DeleteFunc(applyTTLRenewals(ops), func(o Op) bool { return o.Kind == Get || o.Outcome == NotApplied })
 		for i := range writes {
-			if why := writes[i].checkCondition(writes); why != "" {
+			if why := writes[i].describeConditionViolation(writes); why != "" {
 				violations = append(violations, Violation{"K10", writes[i], why})
 			}
 		}
 		for _, o := range ops {
-			mayBeFound := func(p Op) bool { return p.mayBeFoundByTouch(writes, &o) }
+			mayBeFound := func(p Op) bool { return p.mayHaveWrittenTouchedValue(writes, &o) }
 			if o.Kind == Touch && o.Outcome == Applied && !slices.ContainsFunc(writes, mayBeFound) {
 				violations = append(violations, Violation{"K10", o, "there was no value to renew"})
 			}
@@ -31,9 +31,9 @@ func ConditionalWrites(history []Op) []Violation {
 	return violations
 }
 
-// checkCondition returns why the IfAbsent or IfUnchanged condition of the write o cannot have held, or "" if it may
+// describeConditionViolation returns why the IfAbsent or IfUnchanged condition of the write o cannot have held, or "" if it may
 // have. o must point to an element of writes.
-func (o *Op) checkCondition(writes []Op) string {
+func (o *Op) describeConditionViolation(writes []Op) string {
 	for i := range writes {
 		p := &writes[i]
 		if p == o || o.Outcome != Applied || p.Outcome != Applied || !p.Strict {
@@ -79,8 +79,8 @@ func (o *Op) mayBeDeletedOrExpiredBefore(writes []Op, nextWrite *Op) bool {
 	return false
 }
 
-// mayBeFoundByTouch reports whether o may have written the value whose TTL the call touch renewed.
-func (o *Op) mayBeFoundByTouch(writes []Op, touch *Op) bool {
+// mayHaveWrittenTouchedValue reports whether o may have written the value whose TTL the call touch renewed.
+func (o *Op) mayHaveWrittenTouchedValue(writes []Op, touch *Op) bool {
 	return o.Kind == Put && !touch.ackedBefore(o) &&
 		!slices.ContainsFunc(writes, func(w Op) bool { return w.ackedBefore(touch) && w.definitelyReplaces(o) })
 }

@@ -122,7 +122,7 @@ func checkMonotonic(rule string, allOps, ops []Op, isChecked func(*Op) bool) []V
 		broken := false
 		switch {
 		case o.Kind == Get:
-			broken = !required.areIncludedIn(seen) && !purgeExplainsMiss(allOps, o) && !o.mayHaveLostSiblingsToTouch(allOps)
+			broken = !required.areIncludedIn(seen) && !tombstoneGCExplainsNotFound(allOps, o) && !o.mayHaveLostSiblingsToTouch(allOps)
 		case o.Replaces != nil && o.Kind == Delete:
 			seen = *o.Replaces
 		case o.Kind == Delete:

@@ -96,11 +96,11 @@ func latestExpiryByValue(ops []Op) map[string]time.Duration {
 	return gone
 }
 
-// expiryExplainsMiss reports whether expiry can explain why get found nothing. That requires both of these:
+// expiryExplainsNotFound reports whether expiry can explain why get found nothing. That requires both of these:
 //   - At least one value may have expired.
 //   - Each Put acknowledged before get began may have expired or been overwritten. The overwriting call must be a
 //     delete, a Put that may have expired, or another Put acknowledged before get began.
-func expiryExplainsMiss(ops []Op, get *Op) bool {
+func expiryExplainsNotFound(ops []Op, get *Op) bool {
 	if !slices.ContainsFunc(ops, func(o Op) bool { return o.MayBeExpired(get.End) }) {
 		return false
 	}

@@ -185,9 +185,9 @@ func RunAll(history, final []Op) []Violation {
 	return append(v, Outcomes(all)...)
 }
 
-// purgeExplainsMiss reports whether tombstone GC can explain why get found nothing, not even a tombstone. kvstore
+// tombstoneGCExplainsNotFound reports whether tombstone GC can explain why get found nothing, not even a tombstone. kvstore
 // purges tombstones and expired values once all owners have them.
-func purgeExplainsMiss(ops []Op, get *Op) bool {
+func tombstoneGCExplainsNotFound(ops []Op, get *Op) bool {
 	if get.Kind != Get || get.Found || !get.Version.IsZero() {
 		return false
 	}
@@ -198,7 +198,7 @@ func purgeExplainsMiss(ops []Op, get *Op) bool {
 		}
 	}
 	// A delete explains the miss if it may have taken effect after the last acknowledged Put and before get ended.
-	return expiryExplainsMiss(ops, get) || slices.ContainsFunc(ops, func(d Op) bool {
+	return expiryExplainsNotFound(ops, get) || slices.ContainsFunc(ops, func(d Op) bool {
 		return d.Kind == Delete && d.Start < get.End && (d.Outcome == Unknown || (d.Outcome == Applied && d.End >= last))
 	})
 }

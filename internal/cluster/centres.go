@@ -75,7 +75,7 @@ func (m *membership) updateDataCentreConfinement() {
 		confined = confined && run.Since(m.cluster.startedAt) > m.cluster.cfg.SuspectAfter &&
 			v.SpansCentres() && !m.cluster.store.Self.FromBackup &&
 			m.cluster.clocks.hasDataCentreQuorum(v) &&
-			m.cluster.clocks.readingsAwaitingStaleDirCheck() == nil // checked last, because a new reply may arrive during hasDataCentreQuorum
+			m.cluster.clocks.uncheckedGCHorizonReports() == nil // checked last, because a new reply may arrive during hasDataCentreQuorum
 	}
 	switch {
 	case confined != m.cluster.IsConfinedToCentre():

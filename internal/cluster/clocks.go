@@ -77,16 +77,16 @@ type clockReading struct {
 	fromBackup bool
 }
 
-// An offsetEstimate is how far another clock is ahead of the local clock, plus or minus an uncertainty.
-type offsetEstimate struct{ offset, uncertainty time.Duration }
+// An clockOffsetEstimate is how far another clock is ahead of the local clock, plus or minus an uncertainty.
+type clockOffsetEstimate struct{ offset, uncertainty time.Duration }
 
-func (e offsetEstimate) compare(other offsetEstimate) int {
+func (e clockOffsetEstimate) compare(other clockOffsetEstimate) int {
 	return cmp.Or(cmp.Compare(e.offset, other.offset), cmp.Compare(e.uncertainty, other.uncertainty))
 }
 
 // mostPreciseOverlapping returns the most precise estimate whose error interval overlaps e's, which may be e itself. The
 // estimate from a distant member is only accurate to half a round trip.
-func (e offsetEstimate) mostPreciseOverlapping(others []offsetEstimate) offsetEstimate {
+func (e clockOffsetEstimate) mostPreciseOverlapping(others []clockOffsetEstimate) clockOffsetEstimate {
 	best := e
 	for _, other := range others {
 		overlaps := (other.offset - e.offset).Abs() <= other.uncertainty+e.uncertainty
@@ -97,9 +97,9 @@ func (e offsetEstimate) mostPreciseOverlapping(others []offsetEstimate) offsetEs
 	return best
 }
 
-// clamp returns the offset within e's error interval that is closest to the previously agreed offset. A reading
+// clampToErrorInterval returns the offset within e's error interval that is closest to the previously agreed offset. A reading
 // taken across a process pause is wrong by up to half the pause, and must not replace a precise offset.
-func (e offsetEstimate) clamp(agreed time.Duration) time.Duration {
+func (e clockOffsetEstimate) clampToErrorInterval(agreed time.Duration) time.Duration {
 	return min(max(agreed, e.offset-e.uncertainty), e.offset+e.uncertainty)
 }
 
@@ -174,7 +174,7 @@ func (c *Cluster) CheckCanIssueTimestamps() error {
 	if v := c.View(); v == nil || len(v.Nodes) == 1 || c.IsClockWrong() {
 		return c.CheckWallClock()
 	}
-	if lead := c.store.Clock.ExcessSkew(c.store.Clock.Last()); lead > 0 {
+	if lead := c.store.Clock.SkewBeyondLimit(c.store.Clock.Last()); lead > 0 {
 		return fmt.Errorf("%w: this node's stamps are ahead of the other members', as its clock was wrong; "+
 			"it coordinates writes again in %v", errs.ClockSkew, lead)
 	}
@@ -280,12 +280,12 @@ func (c *clockMonitor) evaluateClockLocked() (confirmed bool) {
 	wall := c.cluster.life.Clock()
 	now := run.Now()
 	bound := c.cluster.life.MaxClockOffset
-	offsets := make([]offsetEstimate, 1, len(c.mu.readings)+1) // The local clock counts too.
+	offsets := make([]clockOffsetEstimate, 1, len(c.mu.readings)+1) // The local clock counts too.
 	closeThen := 1
 	closeNow := 1
 	for _, r := range c.mu.readings {
 		offset := r.wall.Add(now.Sub(r.at)).Sub(wall)
-		offsets = append(offsets, offsetEstimate{offset, r.uncertainty})
+		offsets = append(offsets, clockOffsetEstimate{offset, r.uncertainty})
 		if r.minSkew <= bound {
 			closeThen++
 		}
@@ -293,17 +293,17 @@ func (c *clockMonitor) evaluateClockLocked() (confirmed bool) {
 			closeNow++
 		}
 	}
-	slices.SortFunc(offsets, offsetEstimate.compare)
+	slices.SortFunc(offsets, clockOffsetEstimate.compare)
 	slowest := offsets[0]
 	median := offsets[len(offsets)/2]
 	majority := replica.Majority(len(offsets))
-	agree := slices.DeleteFunc(offsets, func(e offsetEstimate) bool { return (e.offset - median.offset).Abs() > bound })
+	agree := slices.DeleteFunc(offsets, func(e clockOffsetEstimate) bool { return (e.offset - median.offset).Abs() > bound })
 	best := median.mostPreciseOverlapping(agree)
 	offset := best.offset
 	if agreed := c.agreed.Load(); agreed != nil {
 		offset = agreed.Time.Add(now.Sub(agreed.At)).Sub(wall)
 		if len(agree) >= majority {
-			offset = best.clamp(offset)
+			offset = best.clampToErrorInterval(offset)
 		}
 	} else if len(agree) < majority {
 		offset = slowest.offset
@@ -416,7 +416,7 @@ func (c *clockMonitor) countRespondingVoters() int {
 // dead.
 func (c *clockMonitor) isUnknownToGossip(id string) bool {
 	_, heard := c.cluster.GossipStates()[id]
-	return !heard && c.cluster.started.Load() && run.Since(c.cluster.startedAt) > c.cluster.cfg.deadAfter()
+	return !heard && c.cluster.started.Load() && run.Since(c.cluster.startedAt) > c.cluster.cfg.failureDetectionTime()
 }
 
 func (c *clockMonitor) countClocksLocked() int {

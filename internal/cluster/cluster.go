@@ -68,8 +68,8 @@ type Config struct {
 	EpochLearned  func(number uint64, members int)
 }
 
-// deadAfter returns how long it takes to declare an unresponsive member dead, including a safety margin.
-func (c *Config) deadAfter() time.Duration { return 2*c.SuspectAfter + 5*c.GossipInterval }
+// failureDetectionTime returns how long it takes to declare an unresponsive member dead, including a safety margin.
+func (c *Config) failureDetectionTime() time.Duration { return 2*c.SuspectAfter + 5*c.GossipInterval }
 
 // A Cluster manages one node's membership and its connections to other nodes.
 type Cluster struct {

@@ -118,7 +118,7 @@ func (r *duplicateNodeError) Error() string {
 // last for twice the failure detection timeout, to rule out a process that has died unnoticed.
 func (m *membership) stopServingIfDuplicate() error {
 	r := m.recentDuplicateNodeError()
-	if r == nil || r.last.Sub(r.since) < 2*m.cluster.cfg.deadAfter() || m.cluster.Ready() {
+	if r == nil || r.last.Sub(r.since) < 2*m.cluster.cfg.failureDetectionTime() || m.cluster.Ready() {
 		return nil
 	}
 	m.cluster.retired.Store(true)

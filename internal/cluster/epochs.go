@@ -22,7 +22,7 @@ import (
 func (m *membership) openTopologyAgent(self topology.Member, chain []*topology.Epoch, state []byte) (err error) {
 	config := topology.Config{
 		Self: self, Name: m.cluster.cfg.Cluster, State: state, Chain: chain, Seed: m.cluster.randomSeed(),
-		Seeds: m.joinableSeeds, Outside: m.isNonMember, TakenFor: 2 * m.cluster.cfg.deadAfter(),
+		Seeds: m.joinableSeeds, Outside: m.isNonMember, TakenFor: 2 * m.cluster.cfg.failureDetectionTime(),
 		Fence: m.cluster.store.JoinFence.Raise, Unfence: func() { m.shouldLowerJoinFence = true }, Awaited: m.cluster.store.JoinFence.HasWaiters,
 		Address: m.gossipAddr, Gone: m.isMemberGone, Whole: m.isKnownNotRebuilding,
 		Terms: m.bootstrapSettings(), Survey: m.describeSeeds,
@@ -203,11 +203,11 @@ func (m *membership) askSeedForEpoch() {
 		return
 	}
 	m.nextSeed++
-	m.askForEpoch(seeds[m.nextSeed%len(seeds)])
+	m.requestNewerEpochs(seeds[m.nextSeed%len(seeds)])
 }
 
-// askForEpoch asks the node at addr for any epochs newer than this node's.
-func (m *membership) askForEpoch(addr string) {
+// requestNewerEpochs asks the node at addr for any epochs newer than this node's.
+func (m *membership) requestNewerEpochs(addr string) {
 	v := m.cluster.View()
 	self := v.Members[v.Self]
 	self.Addr = m.cluster.mux.Addr()
@@ -266,7 +266,7 @@ func (c *Cluster) callTopologyAgent(ctx context.Context, v *View, call func(time
 }
 
 // DeadAfter returns how long it takes to declare an unresponsive member dead, including a safety margin.
-func (c *Cluster) DeadAfter() time.Duration { return c.cfg.deadAfter() }
+func (c *Cluster) DeadAfter() time.Duration { return c.cfg.failureDetectionTime() }
 
 // gossipFlagChecker returns a function that reports whether flag is set in a member's latest gossip metadata.
 func (m *membership) gossipFlagChecker(flag byte) func(topology.Member) bool {
@@ -288,7 +288,7 @@ func (m *membership) isMemberGone(member topology.Member) (gone, sure bool) {
 	if g, ok := m.gossipState(member); ok {
 		return g.State == gossip.Dead, g.State != gossip.Suspect
 	}
-	gone = run.Since(m.epochLearnedAt) > m.cluster.cfg.deadAfter()
+	gone = run.Since(m.epochLearnedAt) > m.cluster.cfg.failureDetectionTime()
 	return gone, gone
 }
 

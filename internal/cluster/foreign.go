@@ -178,8 +178,8 @@ const (
 	maxInquiries = 64
 )
 
-// An epochInquiry tracks a request for the current epoch of a node in another cluster.
-type epochInquiry struct {
+// An foreignEpochRequest tracks a request for the current epoch of a node in another cluster.
+type foreignEpochRequest struct {
 	pending bool
 	// until is when a pending request times out. After the request has ended, it is when the same node may be asked
 	// again.
@@ -190,44 +190,44 @@ type epochInquiry struct {
 	newestEpoch uint64
 }
 
-// epochInquiries tracks the requests for other clusters' epochs, by peer address. Only the membership loop modifies
+// foreignEpochRequests tracks the requests for other clusters' epochs, by peer address. Only the membership loop modifies
 // it.
-type epochInquiries struct {
+type foreignEpochRequests struct {
 	sync.Mutex
-	byAddr map[string]epochInquiry
+	byAddr map[string]foreignEpochRequest
 }
 
 // state reports whether a request for the epoch of the node at addr is pending, and whether a new request may be
 // sent.
-func (q *epochInquiries) state(addr string) (pending, mayAsk bool) {
+func (q *foreignEpochRequests) state(addr string) (pending, mayAsk bool) {
 	q.Lock()
 	defer q.Unlock()
 	in, known := q.byAddr[addr]
 	return in.pending, !known && len(q.byAddr) < maxInquiries
 }
 
-func (q *epochInquiries) set(addr string, in epochInquiry) {
+func (q *foreignEpochRequests) set(addr string, in foreignEpochRequest) {
 	q.Lock()
 	defer q.Unlock()
 	q.byAddr[addr] = in
 }
 
-func (q *epochInquiries) forget(addr string) {
+func (q *foreignEpochRequests) forget(addr string) {
 	q.Lock()
 	defer q.Unlock()
 	delete(q.byAddr, addr)
 }
 
-func (q *epochInquiries) reset() {
+func (q *foreignEpochRequests) reset() {
 	q.Lock()
 	defer q.Unlock()
-	q.byAddr = map[string]epochInquiry{}
+	q.byAddr = map[string]foreignEpochRequest{}
 }
 
 // anyPending reports whether any request for another cluster's epoch is pending. It takes no lock, so only the
 // membership loop may call it.
-func (q *epochInquiries) anyPending() bool {
-	return len(q.byAddr) > 0 && slices.ContainsFunc(slices.Collect(maps.Values(q.byAddr)), func(in epochInquiry) bool { return in.pending })
+func (q *foreignEpochRequests) anyPending() bool {
+	return len(q.byAddr) > 0 && slices.ContainsFunc(slices.Collect(maps.Values(q.byAddr)), func(in foreignEpochRequest) bool { return in.pending })
 }
 
 // isNewSingleNodeCluster reports whether this node created a cluster that no other node has joined yet. It may have
@@ -280,8 +280,8 @@ func (m *membership) handleInboundConn(now time.Time, id *transport.Identity) {
 	m.discoverSeedClusters(now)
 	switch v := m.cluster.View(); {
 	case v == nil && len(m.discovery.clusters) == 0 && m.seeds.formerEpoch.Load() == nil, v.isNewSingleNodeCluster() && v.isOtherCluster(id):
-		m.startEpochInquiry(now, id.Addr)
-		m.tickEpochInquiries(now)
+		m.requestForeignEpoch(now, id.Addr)
+		m.retryForeignEpochRequests(now)
 	case v != nil && id.Cluster == v.Cluster && v.Ring.Index(id.Node) < 0:
 		// The caller belongs to this cluster but is not in the local member list, which must be out of date. Ask it
 		// for a newer epoch.
@@ -290,7 +290,7 @@ func (m *membership) handleInboundConn(now time.Time, id *transport.Identity) {
 	m.disconnectOtherClusters()
 }
 
-func (m *membership) startEpochInquiry(now time.Time, addr string) {
+func (m *membership) requestForeignEpoch(now time.Time, addr string) {
 	if _, free := m.inquiries.state(addr); !free || addr == m.cluster.mux.Addr() {
 		return
 	}
@@ -299,12 +299,12 @@ func (m *membership) startEpochInquiry(now time.Time, addr string) {
 		// redialed without backoff.
 		m.cluster.mux.Peer(addr).Close()
 	}
-	m.inquiries.set(addr, epochInquiry{pending: true, until: now.Add(inquiryTimeout)})
+	m.inquiries.set(addr, foreignEpochRequest{pending: true, until: now.Add(inquiryTimeout)})
 }
 
-func (m *membership) endEpochInquiry(now time.Time, addr string) {
+func (m *membership) endForeignEpochRequest(now time.Time, addr string) {
 	wasIncognito := m.isHidingClusterIDFrom(addr)
-	m.inquiries.set(addr, epochInquiry{until: now.Add(inquiryCooldown)})
+	m.inquiries.set(addr, foreignEpochRequest{until: now.Add(inquiryCooldown)})
 	if wasIncognito {
 		m.cluster.mux.Peer(addr).Close()
 	}
@@ -321,22 +321,22 @@ func (m *membership) disconnectOtherClusters() {
 	})
 }
 
-// tickEpochInquiries resends and expires this node's requests for other clusters' member lists.
+// retryForeignEpochRequests resends and expires this node's requests for other clusters' member lists.
 //
 // A node that has just created its own cluster may really be a member of its seeds' cluster, so it asks those seeds
 // too. It cannot wait for them to dial, because they may not know its current address.
-func (m *membership) tickEpochInquiries(now time.Time) {
+func (m *membership) retryForeignEpochRequests(now time.Time) {
 	if m.cluster.View().isNewSingleNodeCluster() {
 		for _, addr := range m.seeds.addrs() {
 			if errors.Is(m.cluster.mux.Peer(addr).Err(), transport.ErrWrongCluster) {
-				m.startEpochInquiry(now, addr)
+				m.requestForeignEpoch(now, addr)
 			}
 		}
 	}
 	for _, addr := range slices.Sorted(maps.Keys(m.inquiries.byAddr)) {
 		switch in := m.inquiries.byAddr[addr]; {
 		case now.After(in.until) && in.pending:
-			m.endEpochInquiry(now, addr)
+			m.endForeignEpochRequest(now, addr)
 		case now.After(in.until):
 			m.inquiries.forget(addr)
 		case in.pending && !now.Before(in.resendAt):
@@ -350,9 +350,9 @@ func (m *membership) tickEpochInquiries(now time.Time) {
 	}
 }
 
-// handleEpochInquiryReply processes msg if it answers this node's request for another cluster's epoch. If consumed is
+// handleForeignEpochReply processes msg if it answers this node's request for another cluster's epoch. If consumed is
 // true, the message must not be passed to the topology agent. An error takes the node out of service.
-func (m *membership) handleEpochInquiryReply(now time.Time, msg []byte) (consumed bool, err error) {
+func (m *membership) handleForeignEpochReply(now time.Time, msg []byte) (consumed bool, err error) {
 	if !m.inquiries.anyPending() {
 		return false, nil
 	}
@@ -366,14 +366,14 @@ func (m *membership) handleEpochInquiryReply(now time.Time, msg []byte) (consume
 		in.newestEpoch = e.Number
 		in.resendAt = now
 		m.inquiries.set(from, in)
-		m.tickEpochInquiries(now)
+		m.retryForeignEpochRequests(now)
 		return true, nil
 	case !newest:
 		// This is the reply to this node's join request, not to its request for the member list. The topology agent
 		// handles it.
 		return false, nil
 	}
-	m.endEpochInquiry(now, from)
+	m.endForeignEpochRequest(now, from)
 	switch v := m.cluster.View(); {
 	case v == nil && m.isListedByNameAndAddr(e):
 		m.firstEpoch = nil

@@ -90,7 +90,7 @@ type membership struct {
 	// The following fields may be read by any goroutine.
 	reach          reachabilityReports
 	rejected       rejectionLog
-	inquiries      epochInquiries
+	inquiries      foreignEpochRequests
 	gossipSnapshot atomic.Pointer[[]gossip.Member]
 	fatal          atomic.Pointer[error] // why the node will never be ready
 	denied         atomic.Pointer[error] // why the cluster has not admitted the node yet
@@ -233,7 +233,7 @@ func (m *membership) handleEvent(in membershipEvent) error {
 	case in.call != nil:
 		return m.applyTopologyEffects(in.call(m.topologyAgentTime(now)))
 	case in.op == replica.OpTopology:
-		if taken, err := m.handleEpochInquiryReply(now, in.body); taken || !m.acceptsTopologyMessage(in.body) {
+		if taken, err := m.handleForeignEpochReply(now, in.body); taken || !m.acceptsTopologyMessage(in.body) {
 			return err
 		}
 		return m.applyTopologyEffects(m.agent.Step(m.topologyAgentTime(now), in.body))
@@ -250,7 +250,7 @@ func (m *membership) tick() error {
 	m.logProblems(now)
 	m.checkReachability(now)
 	m.discoverSeedClusters(now)
-	m.tickEpochInquiries(now)
+	m.retryForeignEpochRequests(now)
 	if m.isGossiping() && !now.Before(m.gossip.Next()) {
 		m.tickGossip(now)
 		m.cluster.clocks.pollClocks()

@@ -70,15 +70,15 @@ func (c *Cluster) FindRunningMember(ctx context.Context, epoch *topology.Epoch, 
 			hungUp = append(hungUp, LiveMember{addr, err})
 		}
 	}
-	return c.redialWithOppositeTLS(ctx, hungUp, timeout)
+	return c.findNodeWithTLSMismatch(ctx, hungUp, timeout)
 }
 
 func (c *Cluster) isSeed(addr string) bool { return slices.Contains(c.members.seeds.addrs(), addr) }
 
-// redialWithOppositeTLS returns the first entry of hungUp that turns out to be a running node, or nil. A node closes the
+// findNodeWithTLSMismatch returns the first entry of hungUp that turns out to be a running node, or nil. A node closes the
 // connection if only one side uses TLS, but so does a proxy whose backend is down. To tell them apart, each address
 // is dialed again with the opposite TLS setting and without credentials.
-func (c *Cluster) redialWithOppositeTLS(ctx context.Context, hungUp []LiveMember, timeout time.Duration) (*LiveMember, error) {
+func (c *Cluster) findNodeWithTLSMismatch(ctx context.Context, hungUp []LiveMember, timeout time.Duration) (*LiveMember, error) {
 	if len(hungUp) == 0 {
 		return nil, nil
 	}

@@ -36,7 +36,7 @@ func (c *Cluster) IsDirectoryTrusted() bool { return c.trusted.Load() }
 // that its data can be exported (rule: stranded).
 func (c *Cluster) IsStrandedWithoutMajority() bool {
 	return !c.Ready() && !c.isLoadingRestoredData() &&
-		run.Since(c.startedAt) > c.cfg.deadAfter() &&
+		run.Since(c.startedAt) > c.cfg.failureDetectionTime() &&
 		c.members.fatal.Load() == nil && c.members.isCurrentMember() && !c.isDeparting()
 }
 
@@ -132,7 +132,7 @@ func (m *membership) updateReadiness() {
 		return
 	}
 	majority := replica.Majority(v.Voters())
-	if m.cluster.clocks.countRespondingVoters() < majority || m.cluster.clocks.readingsAwaitingStaleDirCheck() != nil || !m.isCurrentMember() {
+	if m.cluster.clocks.countRespondingVoters() < majority || m.cluster.clocks.uncheckedGCHorizonReports() != nil || !m.isCurrentMember() {
 		// Replies arrive concurrently, so the condition counts them first and validates them afterwards. In the
 		// opposite order, a reply could complete the majority without being checked for a stale data directory or a
 		// newer epoch.

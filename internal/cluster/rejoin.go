@@ -64,7 +64,7 @@ func (m *membership) failIfAllOwnersGone(now time.Time) error {
 		// Ask the seeds for a newer epoch before giving up. Standbys may have taken over the data without this
 		// node's knowledge.
 		for _, addr := range m.seeds.addrs() {
-			m.askForEpoch(addr)
+			m.requestNewerEpochs(addr)
 		}
 	}
 	return nil
@@ -78,7 +78,7 @@ func (m *membership) areAllOwnersGone() bool {
 		return false
 	case v == nil:
 		isMember := func(id transport.Identity) bool { return id.Cluster != [16]byte{} || m.discovery.memberBoots[id.Boot] }
-		return m.discovery.metMember && m.epochBeforeRejoin() == nil && m.isSureNoSeedMatches(isMember)
+		return m.discovery.metMember && m.epochBeforeRejoin() == nil && m.canRuleOutAllSeeds(isMember)
 	case !m.cluster.isStandbyOfStoppingCluster(v) || !m.isCurrentMember():
 		return false
 	}
@@ -96,13 +96,13 @@ func (m *membership) areAllOwnersGone() bool {
 		joinedSince := id.Cluster == [16]byte{} && known && g.State != gossip.Dead
 		return v.Members[i].Weight > 0 && (id.Cluster == v.Cluster || joinedSince)
 	}
-	return m.isSureNoSeedMatches(mayOwn) && !slices.ContainsFunc(v.Nodes, func(n Node) bool { return !n.Local() && mayOwn(n.Peer.Remote()) })
+	return m.canRuleOutAllSeeds(mayOwn) && !slices.ContainsFunc(v.Nodes, func(n Node) bool { return !n.Local() && mayOwn(n.Peer.Remote()) })
 }
 
-// isSureNoSeedMatches reports whether it is certain that no running seed satisfies the predicate. A seed that refuses
+// canRuleOutAllSeeds reports whether it is certain that no running seed satisfies the predicate. A seed that refuses
 // connections is not running. An unresponsive seed makes the result false, because it may only be cut off by a
 // network partition.
-func (m *membership) isSureNoSeedMatches(matches func(transport.Identity) bool) bool {
+func (m *membership) canRuleOutAllSeeds(matches func(transport.Identity) bool) bool {
 	none := !m.seeds.hasUnresolvedName()
 	for _, addr := range m.seeds.configuredAddrs() {
 		if addr == m.seeds.ownAddr {

@@ -54,7 +54,7 @@ func (c *Cluster) HandleOnWorker(op replica.Op, serve func(Request)) {
 // inside serve. serve may block, and does not occupy the workers that reads need.
 func (c *Cluster) HandleQueued(op replica.Op, serve func(Request)) {
 	c.Handle(op, func(r Request) {
-		r.runOnWorker(serve, func(fn func()) bool { return c.life.Workers.RunMostlyIdle(len(r.Body), fn) })
+		r.runOnWorker(serve, func(fn func()) bool { return c.life.Workers.RunBlockingRequest(len(r.Body), fn) })
 	})
 }
 
@@ -153,7 +153,7 @@ func (r Request) RetryAfter(wait func(context.Context, time.Time) error) {
 			return
 		}
 		r.cluster.handlers[r.Op](r)
-	}, func(fn func()) bool { return r.cluster.life.Workers.RunMostlyIdle(len(r.Body), fn) })
+	}, func(fn func()) bool { return r.cluster.life.Workers.RunBlockingRequest(len(r.Body), fn) })
 }
 
 // Admit performs the checks common to all requests, given the decoding error and the request's target UID, epoch

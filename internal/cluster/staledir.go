@@ -58,10 +58,10 @@ func (c *clockMonitor) needsGCHorizonsFrom(id string) bool {
 	return !c.mu.horizonsCompared[id]
 }
 
-// readingsAwaitingStaleDirCheck returns the peers' clock replies that say how far the peer has purged tombstones,
+// uncheckedGCHorizonReports returns the peers' clock replies that say how far the peer has purged tombstones,
 // and have not been compared with the local data directory yet. That comparison shows whether the directory is an
 // old copy.
-func (c *clockMonitor) readingsAwaitingStaleDirCheck() (byNodeID map[string]clockReading) {
+func (c *clockMonitor) uncheckedGCHorizonReports() (byNodeID map[string]clockReading) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for id, r := range c.mu.readings {
@@ -79,7 +79,7 @@ func (c *clockMonitor) readingsAwaitingStaleDirCheck() (byNodeID map[string]cloc
 // old copy. The proof holds only for partitions that this node still owns, so the check is postponed while the peer
 // knows a newer membership epoch.
 func (c *clockMonitor) detectStaleDirectory() {
-	for id, r := range c.readingsAwaitingStaleDirCheck() {
+	for id, r := range c.uncheckedGCHorizonReports() {
 		v := c.cluster.View()
 		i := v.Ring.Index(id)
 		if i < 0 || r.epoch > v.Number {

@@ -49,15 +49,15 @@ type ballot struct {
 	targetBuf targetBuffer
 }
 
-// prepare asks a majority of the owners to promise the Paxos ballot. After success, the caller must call accept or
+// runPaxosPrepare asks a majority of the owners to promise the Paxos ballot. After success, the caller must call accept or
 // releaseBallot. The error is errPreempted, errPossiblyPurged, or a failure built from f.
-func (c *Coordinator) prepare(ctx context.Context, b *ballot, f *Failure, deadline time.Time) (paxos.PrepareResult, error) {
+func (c *Coordinator) runPaxosPrepare(ctx context.Context, b *ballot, f *Failure, deadline time.Time) (paxos.PrepareResult, error) {
 	if err := c.chooseAcceptors(ctx, b, f, deadline); err != nil {
 		return paxos.PrepareResult{}, err
 	}
 	call := c.reads.Get()
 	if call == nil {
-		return paxos.PrepareResult{}, f.Because(errTooManyReads)
+		return paxos.PrepareResult{}, f.ErrorWithCause(errTooManyReads)
 	}
 	call.prepared = b.Prepare
 	call.prepared.Lease = min(b.Lease+leaseRoundTrips*cluster.LongestRoundTrip(b.targets), paxos.MaxLease)
@@ -72,7 +72,7 @@ func (c *Coordinator) prepare(ctx context.Context, b *ballot, f *Failure, deadli
 	promised := out.Verdict == replica.Done && err == nil && !out.possiblyPurged
 	if promised {
 		holders := copiesRequiredForRead(b.targets, Quorum, b.need, out.olderThanGCHorizon)
-		found := paxos.PrepareResult{Ballot: b.Ballot, Set: set, Horizon: out.horizon, Chosen: c.isChosen(b.targets, holders, &out)}
+		found := paxos.PrepareResult{Ballot: b.Ballot, Set: set, Horizon: out.horizon, Chosen: c.isRecordCommitted(b.targets, holders, &out)}
 		if invariants.Enabled {
 			c.checkPrepareFoundChosenRecord(b.Key, &found)
 		}
@@ -136,7 +136,7 @@ func (c *Coordinator) chooseAcceptors(ctx context.Context, b *ballot, f *Failure
 		err = c.cluster.CheckTime()
 	}
 	if err != nil {
-		return f.Because(err)
+		return f.ErrorWithCause(err)
 	}
 	majority := f
 	if f.Level != Quorum && f.Level != Strong {
@@ -161,7 +161,7 @@ func (c *Coordinator) awaitNewerEpochOrFail(
 			return nil
 		}
 	}
-	return WaitError(ctx, v)
+	return QuorumFailureCause(ctx, v)
 }
 
 // finalOrRetryableError returns the call's final error if err is set or the deadline has passed. Otherwise it returns
@@ -169,10 +169,10 @@ func (c *Coordinator) awaitNewerEpochOrFail(
 func (c *Coordinator) finalOrRetryableError(ctx context.Context, f *Failure, deadline time.Time, err error) error {
 	if err == nil && !hasTimeLeft(ctx, deadline) {
 		f.Cause = errPreempted
-		err = WaitError(ctx, replica.Pending)
+		err = QuorumFailureCause(ctx, replica.Pending)
 	}
 	if err != nil {
-		return f.Because(err)
+		return f.ErrorWithCause(err)
 	}
 	return errPreempted
 }
@@ -192,9 +192,9 @@ func (c *Coordinator) releaseBallot(b *ballot) {
 	}
 }
 
-// accept sends the record of a promised Paxos ballot, and returns nil if a majority votes for it. Otherwise it
+// runPaxosAccept sends the record of a promised Paxos ballot, and returns nil if a majority votes for it. Otherwise it
 // returns errPreempted or the cause of the failure, and f.Unknown says whether an owner may have the record.
-func (c *Coordinator) accept(ctx context.Context, b *ballot, set vclock.Set, f *Failure, deadline time.Time) error {
+func (c *Coordinator) runPaxosAccept(ctx context.Context, b *ballot, set vclock.Set, f *Failure, deadline time.Time) error {
 	call := c.writes.Get()
 	if call == nil {
 		c.releaseBallot(b)
@@ -224,15 +224,15 @@ func (c *Coordinator) replicateBeyondMajority(ctx context.Context, f *Failure, s
 	if f.Level == Quorum || f.Level == Strong || len(set.Siblings) == 0 {
 		return nil
 	}
-	return c.replicateChosen(ctx, f, set, deadline)
+	return c.replicatePaxosResult(ctx, f, set, deadline)
 }
 
-// replicateChosen sends a record that Paxos has chosen to the key's owners, and waits until the consistency level
+// replicatePaxosResult sends a record that Paxos has chosen to the key's owners, and waits until the consistency level
 // f.Level is met.
-func (c *Coordinator) replicateChosen(ctx context.Context, f *Failure, set vclock.Set, deadline time.Time) error {
+func (c *Coordinator) replicatePaxosResult(ctx context.Context, f *Failure, set vclock.Set, deadline time.Time) error {
 	call := c.writes.Get()
 	if call == nil {
-		return f.Because(errTooManyWrites)
+		return f.ErrorWithCause(errTooManyWrites)
 	}
 	q := replica.Request{Key: bytesOf(f.Key), Record: replica.FromSet(set), Repair: true}
 	_, err := c.replicate(ctx, c.cluster.View(), call, &q, f, deadline)

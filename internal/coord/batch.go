@@ -132,7 +132,7 @@ func (p *ballotPhase) beginBatch(b *batch) error {
 	}
 	p.chooseBallot(b)
 	asked := p.coord.cluster.AgreedTime()
-	err := p.getPromises(b)
+	err := p.runPaxosPrepare(b)
 	if err == errPreempted {
 		p.notePreempted(b)
 		return nil
@@ -150,7 +150,7 @@ func (p *ballotPhase) beginBatch(b *batch) error {
 		// The calls need the current time to check TTLs. Give up, because this node no longer has a time that it
 		// can trust.
 		p.coord.releaseBallot(&b.ballot)
-		return p.failure.Because(err)
+		return p.failure.ErrorWithCause(err)
 	}
 	// Start over if one of the key's siblings expired during the prepare (rule: sibling-expiry). Suppose that the
 	// owners reported siblings x and y, a put then replaced both, and then y expired. The calls would see x alone,
@@ -182,7 +182,7 @@ func (p *ballotPhase) beginBatch(b *batch) error {
 func (p *ballotPhase) appendBatchCalls(calls []*strongCall) []*strongCall {
 	p.coord.queues.Lock()
 	defer p.coord.queues.Unlock()
-	p.queue.reorderLocked()
+	p.queue.prioritizeSlowUpdatesLocked()
 	for _, c := range p.queue.calls {
 		first := p.queue.calls[0]
 		if (c.causalRecord == nil) != (first.causalRecord == nil) {
@@ -197,7 +197,7 @@ func (p *ballotPhase) appendBatchCalls(calls []*strongCall) []*strongCall {
 		}
 		// The calls of a batch run one after another, so end the batch before an Update that is expected to be
 		// slow. A slow run of an Update function raises its time allowance above initialLease.
-		slow := c.lease != initialLease || (c.maxTurnDuration(p.queue) != initialLease && !anyHasSentWrite(p.queue.calls))
+		slow := c.lease != initialLease || (c.maxTimeBlockingQueue(p.queue) != initialLease && !anyHasSentWrite(p.queue.calls))
 		if (slow && c != first) || len(calls) == paxos.MaxBatch {
 			break
 		}
@@ -236,7 +236,7 @@ func (c *strongCall) addDecisionToBatch(b *batch) error {
 	case err != nil:
 		return err
 	case c.ctx.Err() != nil || run.Since(c.deadline) > 0:
-		return c.failure.Because(cmp.Or(run.ContextErr(c.ctx), errs.Timeout))
+		return c.failure.ErrorWithCause(cmp.Or(run.ContextErr(c.ctx), errs.Timeout))
 	case c.queue == nil:
 		// The Update function ran too long, and the other calls have continued without this call.
 		return nil

@@ -51,7 +51,7 @@ func (c *Coordinator) routeCausalWrite(ctx context.Context, w *Write) (versioned
 	v, deadline, err := c.beginCall(ctx)
 	for range MaxAttempts {
 		if err != nil {
-			return versionedResult{}, f.Because(err)
+			return versionedResult{}, f.ErrorWithCause(err)
 		}
 		p := v.Partition(bytesOf(w.Key))
 		targets, _, failed := chooseTargets(v, p, &f, nil)
@@ -68,17 +68,17 @@ func (c *Coordinator) routeCausalWrite(ctx context.Context, w *Write) (versioned
 			sortInRingOrder(v, p, targets)
 		}
 		sortHealthyFirst(targets)
-		out, epoch, failed := c.tryCoordinators(ctx, v, targets, w, &f, deadline)
+		out, epoch, failed := c.offerCallToCoordinators(ctx, v, targets, w, &f, deadline)
 		if failed != errAllRefused {
 			return out, failed
 		}
 		epoch = max(epoch, c.store.Place().Number)
 		if epoch <= v.Number {
-			return versionedResult{}, f.Because(cmp.Or(c.cluster.CheckCanIssueTimestamps(), errs.Partial))
+			return versionedResult{}, f.ErrorWithCause(cmp.Or(c.cluster.CheckCanIssueTimestamps(), errs.Partial))
 		}
 		v, err = c.viewAtEpoch(ctx, epoch, deadline)
 	}
-	return versionedResult{}, f.Because(fmt.Errorf("%w: it met a newer epoch %d times in a row", errs.NotReady, MaxAttempts))
+	return versionedResult{}, f.ErrorWithCause(fmt.Errorf("%w: it met a newer epoch %d times in a row", errs.NotReady, MaxAttempts))
 }
 
 // coordinateCausalWrite performs a causal write at this node, an owner.
@@ -107,7 +107,7 @@ func (c *Coordinator) coordinateCausalWrite(ctx context.Context, v *cluster.View
 		who += " mutation"
 	}
 	if err := c.precedence.AwaitTurn(ctx, w.Key, who, deadline); err != nil {
-		return versionedResult{}, w.newFailure().Because(err)
+		return versionedResult{}, w.newFailure().ErrorWithCause(err)
 	}
 	out, err := c.storeAndReplicateCausalWrite(ctx, v, *w, deadline)
 	if errors.Is(err, errs.Conflict) {
@@ -141,7 +141,7 @@ func (c *Coordinator) storeAndReplicateCausalWrite(ctx context.Context, v *clust
 		// storing anything.
 		call := c.writes.Get()
 		if call == nil {
-			return versionedResult{}, f.Because(errTooManyWrites)
+			return versionedResult{}, f.ErrorWithCause(errTooManyWrites)
 		}
 		step, err := c.applyCausalWriteLocally(ctx, v, &w, &f, deadline)
 		if err != nil {
@@ -153,7 +153,7 @@ func (c *Coordinator) storeAndReplicateCausalWrite(ctx context.Context, v *clust
 			case errors.Is(err, errs.Behind) && attempt == 0:
 				continue // The tombstone GC horizon advanced during the attempt, which is rare.
 			case !isRefusal || f.Unknown:
-				err = f.Because(err)
+				err = f.ErrorWithCause(err)
 			}
 			return versionedResult{}, err
 		}
@@ -162,14 +162,14 @@ func (c *Coordinator) storeAndReplicateCausalWrite(ctx context.Context, v *clust
 		doubts := c.store.Ballots.DoubtsAboutRecord(step.promiseForgetCount, ring.Token(w.Key), bytesOf(w.Key), &step.record, step.horizon, run.Now)
 		call.localContested = doubts.Any()
 		ownersHold, err := c.replicate(ctx, v, call, &replica.Request{Key: bytesOf(w.Key), Record: step.record}, &f, deadline)
-		votedBesideBallot := err == nil && w.needsMajority(v) && c.causalWriteNeedsBallot(w.Key, &step, ownersHold)
+		votedBesideBallot := err == nil && w.needsMajority(v) && c.causalWriteNeedsPaxos(w.Key, &step, ownersHold)
 		if err == errPreempted || votedBesideBallot {
 			out, again, err := c.commitCausalWriteWithPaxos(ctx, &w, &step, deadline)
 			if err != nil || !again {
 				return out, err
 			}
 			if attempt == MaxAttempts {
-				return versionedResult{}, f.Because(fmt.Errorf("%w: strong writes have superseded it %d times in a row",
+				return versionedResult{}, f.ErrorWithCause(fmt.Errorf("%w: strong writes have superseded it %d times in a row",
 					errs.Timeout, MaxAttempts))
 			}
 			w.Seen = step.version
@@ -187,7 +187,7 @@ func (c *Coordinator) storeAndReplicateCausalWrite(ctx context.Context, v *clust
 		visible := set.Floor.Less(step.dot)
 		switch {
 		case err != nil:
-			return versionedResult{}, f.Because(err)
+			return versionedResult{}, f.ErrorWithCause(err)
 		case visible && step.renewsDot:
 			// This attempt only gave the mutation a new timestamp, so return the value that the first attempt
 			// produced.
@@ -202,7 +202,7 @@ func (c *Coordinator) storeAndReplicateCausalWrite(ctx context.Context, v *clust
 		case step.dot.Stamp <= c.store.Horizons.ForPartition(p).Promised:
 			// After a clock jump, tombstone GC can pass the timestamp of a write that is still in flight. The write
 			// then looks overwritten even if it was not. Its outcome cannot be determined, so fail.
-			return versionedResult{}, f.Because(fmt.Errorf("%w: a horizon passed the write while it was on its way", errs.Timeout))
+			return versionedResult{}, f.ErrorWithCause(fmt.Errorf("%w: a horizon passed the write while it was on its way", errs.Timeout))
 		case shadowed:
 			// The write was already retried with a timestamp above everything that the replicas held, and has lost
 			// to a newer write again. That newer write must be concurrent, so report success: this write took
@@ -250,13 +250,13 @@ func (c *Coordinator) replicate(
 		case out.epoch > v.Number, out.ownerReconnected:
 			v, err = c.viewAtEpoch(ctx, out.epoch, deadline)
 		default:
-			err = WaitError(ctx, out.Verdict)
+			err = QuorumFailureCause(ctx, out.Verdict)
 		}
 		if err != nil {
-			return ownersHold, f.Because(err)
+			return ownersHold, f.ErrorWithCause(err)
 		}
 	}
-	return ownersHold, f.Because(errTooManyWrites)
+	return ownersHold, f.ErrorWithCause(errTooManyWrites)
 }
 
 // A causalAttempt is one attempt of a causal write at its coordinator.
@@ -282,7 +282,7 @@ func (c *Coordinator) applyCausalWriteLocally(
 	ctx context.Context, v *cluster.View, w *Write, f *Failure, deadline time.Time,
 ) (step causalAttempt, err error) {
 	// Wait before taking the key lock, so that several writes wait concurrently.
-	c.awaitBallotLease(ctx, v, w, deadline)
+	c.awaitPendingPaxosRound(ctx, v, w, deadline)
 	unlock := func() {}
 	if defences.KeyLocks {
 		unlock, err = c.applying.Lock(ctx, w.Key, deadline)
@@ -394,18 +394,18 @@ func (c *Coordinator) buildCausalRecord(
 	return step, err
 }
 
-// awaitBallotLease delays a causal write while this node has promised a Paxos ballot for the key and still waits
+// awaitPendingPaxosRound delays a causal write while this node has promised a Paxos ballot for the key and still waits
 // for its accept (the ballot's lease). The ballot may re-propose the value that the write replaces, which would
 // bring that value back as a sibling.
 //
 // A write that needs a majority removes such a sibling afterwards, so it waits only briefly. A write at a lower
 // level cannot do that, and waits for the whole lease.
-func (c *Coordinator) awaitBallotLease(ctx context.Context, v *cluster.View, w *Write, deadline time.Time) {
+func (c *Coordinator) awaitPendingPaxosRound(ctx context.Context, v *cluster.View, w *Write, deadline time.Time) {
 	replaces := w.Mutation == nil && !w.Seen.Max().IsZero()
 	if replaces && !w.needsMajority(v) {
-		c.owner.AwaitLease(ctx, bytesOf(w.Key), deadline)
+		c.owner.AwaitPaxosLeaseEnd(ctx, bytesOf(w.Key), deadline)
 	}
-	c.owner.AwaitLeaseBriefly(ctx, bytesOf(w.Key), deadline)
+	c.owner.AwaitPaxosLeaseEndBriefly(ctx, bytesOf(w.Key), deadline)
 }
 
 // newCausalDot returns the dot (timestamp and actor ID) for a causal write.
@@ -443,11 +443,11 @@ func (c *Coordinator) readLocalCopy(ctx context.Context, key string, deadline ti
 	return own.Set()
 }
 
-// causalWriteNeedsBallot reports whether a causal write must go through Paxos although enough owners have
+// causalWriteNeedsPaxos reports whether a causal write must go through Paxos although enough owners have
 // acknowledged it. There are two such cases:
 //   - Another owner's record includes a Paxos ballot that this node has missed.
 //   - The write has been superseded, and a Paxos write may have read it before that.
-func (c *Coordinator) causalWriteNeedsBallot(key string, step *causalAttempt, ownersHold replica.Record) bool {
+func (c *Coordinator) causalWriteNeedsPaxos(key string, step *causalAttempt, ownersHold replica.Record) bool {
 	if !ownersHold.Found() {
 		return false
 	}
@@ -480,14 +480,14 @@ func (c *Coordinator) commitCausalWriteWithPaxos(
 		err = errOutcomeUnknown
 	}
 	if err != nil {
-		return result, false, call.failure.Because(err)
+		return result, false, call.failure.ErrorWithCause(err)
 	}
 	// aboveFloor is set if the causal write is newer than the last write that replaced all of the key's values.
 	var aboveFloor bool
 	call.decide = func(f *paxos.PrepareResult, _ time.Time) (callDecision, error) {
 		aboveFloor = f.Floor.Less(step.dot)
 		if aboveFloor && f.MayHaveReplacedCausalWrite(step.dot) {
-			return callDecision{}, call.failure.Because(errOutcomeUnknown)
+			return callDecision{}, call.failure.ErrorWithCause(errOutcomeUnknown)
 		}
 		if aboveFloor && f.HasLostCausalWrite(step.dot) {
 			mustRetry = true
@@ -502,9 +502,9 @@ func (c *Coordinator) commitCausalWriteWithPaxos(
 		// replace.
 		touched := len(paxos.WithoutSeenReproposals(f.Set, w.Seen).Siblings) < len(f.Siblings)
 		if !touched && f.MayHaveReadCausalWrite(step.dot) {
-			return callDecision{}, call.failure.Because(errOutcomeUnknown)
+			return callDecision{}, call.failure.ErrorWithCause(errOutcomeUnknown)
 		}
-		mustRetry = !f.IsBuiltOn(step.dot) || touched
+		mustRetry = !f.OriginatesFromWrite(step.dot) || touched
 		return callDecision{}, nil
 	}
 	out, err := call.run()

@@ -92,10 +92,10 @@ func (c *Coordinator) checkNoChosenValueDerivesFrom(w *Write, newer vclock.Dot) 
 	}
 }
 
-// checkOwnWriteAbsent asserts that retrying a Paxos write will not apply it twice: the record found by the prepare
+// assertEarlierAttemptsNotApplied asserts that retrying a Paxos write will not apply it twice: the record found by the prepare
 // phase must contain none of the call's earlier attempts. It compares write IDs, independently of the logic that
 // decided to retry.
-func (c *strongCall) checkOwnWriteAbsent(found *paxos.PrepareResult) {
+func (c *strongCall) assertEarlierAttemptsNotApplied(found *paxos.PrepareResult) {
 	isOwn := func(s vclock.Sibling) bool { return s.Dot.Strong() && c.writeSentUnderBallot(s.Dot.Stamp) != nil }
 	if slices.ContainsFunc(found.Siblings, isOwn) {
 		invariants.Check(false, "receipts", "a call decides anew on %v of %q, which has its own write", found.Max(), c.failure.Key)
@@ -124,15 +124,15 @@ func (c *strongCall) checkWriteWasChosen(record vclock.Set) {
 	}
 }
 
-// checkWriteIsFromLastRun asserts that an Update's successful write came from the last run of its function.
-func (u *strongUpdate) checkWriteIsFromLastRun(wrote *vclock.Set) {
+// assertWriteIsFromLastCallback asserts that an Update's successful write came from the last run of its function.
+func (u *strongUpdate) assertWriteIsFromLastCallback(wrote *vclock.Set) {
 	if slices.Contains(u.earlierWrites, wrote) {
 		invariants.Check(false, "last-run", "an update of %q ends with the write of an earlier run", u.failure.Key)
 	}
 }
 
-// checkNotDigest asserts that a read returns a full record rather than a digest.
-func checkNotDigest(key string, got *Found) {
+// assertFullRecord asserts that a read returns a full record rather than a digest.
+func assertFullRecord(key string, got *Found) {
 	if got.Digest {
 		invariants.Check(false, "write-back", "a read of %q answers with a digest", key)
 	}

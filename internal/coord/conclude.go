@@ -10,9 +10,9 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// endBatch finishes the Paxos round for a batch of calls on one key. It asks the owners to accept the resulting
+// proposeOrAbandonBatch finishes the Paxos round for a batch of calls on one key. It asks the owners to accept the resulting
 // record. If there is nothing to write, it tells them that the ballot is abandoned.
-func (p *ballotPhase) endBatch(b *batch) error {
+func (p *ballotPhase) proposeOrAbandonBatch(b *batch) error {
 	q := p.queue
 	record, step := p.chooseBatchStep(b)
 	failure := *p.failure
@@ -34,7 +34,7 @@ func (p *ballotPhase) endBatch(b *batch) error {
 		return nil
 	case err == nil:
 		q.retryState = retryState{}
-		b.endCallsLocked(q, record)
+		b.deliverResultsLocked(q, record)
 		return nil
 	}
 	b.noteFailedAcceptLocked(q, failure.Unknown)
@@ -44,13 +44,13 @@ func (p *ballotPhase) endBatch(b *batch) error {
 	// The error is returned to the call that ran this Paxos round, which may have had no write in the batch. Tell
 	// it whether its own write may have been stored, not whether the batch was.
 	failure.Unknown = p.failure.Unknown
-	return failure.Because(err)
+	return failure.ErrorWithCause(err)
 }
 
-// sendRecord asks the owners to accept the batch's record. It reports errors as Coordinator.accept does.
+// sendRecord asks the owners to accept the batch's record. It reports errors as Coordinator.runPaxosAccept does.
 func (p *ballotPhase) sendRecord(b *batch, record vclock.Set, f *Failure) error {
 	sent := run.Now()
-	err := p.coord.accept(p.ctx, &b.ballot, b.recordToSend(record), f, p.deadline)
+	err := p.coord.runPaxosAccept(p.ctx, &b.ballot, b.recordToSend(record), f, p.deadline)
 	switch err {
 	case nil:
 		p.removeReplacedSiblings(b, record)
@@ -69,7 +69,7 @@ func (p *ballotPhase) sendRecord(b *batch, record vclock.Set, f *Failure) error 
 // batch in time, or learns that its write was sent.
 func (p *ballotPhase) chooseBatchStep(b *batch) (record vclock.Set, step paxos.BatchStep) {
 	if b.replace != nil {
-		b.found.ReplaceSet(*b.replace)
+		b.found.SetValuesToPropose(*b.replace)
 	}
 	if b.pending.HasWrite() {
 		*b.lastWrite = b.pending.Finish()
@@ -78,7 +78,7 @@ func (p *ballotPhase) chooseBatchStep(b *batch) (record vclock.Set, step paxos.B
 	found := b.found
 	p.coord.queues.Lock()
 	defer p.coord.queues.Unlock()
-	step = b.summarizeLocked(q).NextStep()
+	step = b.collectBatchFactsLocked(q).NextStep()
 	q.adjustAfterBatch(b, step)
 	switch step {
 	case paxos.BatchAnswer:
@@ -98,14 +98,14 @@ func (p *ballotPhase) chooseBatchStep(b *batch) (record vclock.Set, step paxos.B
 	return record, step
 }
 
-// summarizeLocked collects what package paxos needs to decide whether the batch is sent, retried or abandoned.
-func (b *batch) summarizeLocked(q *keyQueue) paxos.BatchFacts {
+// collectBatchFactsLocked collects what package paxos needs to decide whether the batch is sent, retried or abandoned.
+func (b *batch) collectBatchFactsLocked(q *keyQueue) paxos.BatchFacts {
 	facts := paxos.BatchFacts{
 		HasWrites:            b.pending.HasWrite(),
 		IsLowBallot:          b.usesLowestBallot,
 		LeaseExpired:         run.Since(b.began) > b.Lease,
 		CanSkipAccept:        !b.expire && b.replace == nil,
-		HasTimestampsForNoOp: b.found.HasTimestampsForNoOp(),
+		HasTimestampsForNoOp: b.found.HasEnoughTimestampsToRepropose(),
 		MustDeleteExpired:    b.expire,
 	}
 	var outcomeUnknown, someLate, someAwait bool
@@ -144,7 +144,7 @@ func (b *batch) markWritesSentLocked(q *keyQueue) {
 	for _, call := range q.calls {
 		switch {
 		case call.decidedIn != b:
-			call.proposal.NoteInterrupted()
+			call.proposal.NoteCompetingLocalCall()
 		case call.out.wrote != nil:
 			call.noteWriteSent(b.Ballot)
 		}
@@ -171,7 +171,7 @@ func (b *batch) recordToSend(record vclock.Set) vclock.Set {
 // ignored: the siblings then remain, as if they were concurrent writes.
 func (p *ballotPhase) removeReplacedSiblings(b *batch, record vclock.Set) {
 	if len(b.recordToSend(record).Siblings) > len(record.Siblings) {
-		_ = p.coord.replicateChosen(p.ctx, &Failure{Op: OpUpdate, Key: b.Key, Level: Quorum, Unknown: true}, record, p.deadline)
+		_ = p.coord.replicatePaxosResult(p.ctx, &Failure{Op: OpUpdate, Key: b.Key, Level: Quorum, Unknown: true}, record, p.deadline)
 	}
 }
 
@@ -204,9 +204,9 @@ func (b *batch) noteFailedAcceptLocked(q *keyQueue, mayBeStored bool) {
 	}
 }
 
-// endCallsLocked gives the calls of b their results and wakes them, after Paxos has chosen record. Each call then
+// deliverResultsLocked gives the calls of b their results and wakes them, after Paxos has chosen record. Each call then
 // removes itself from the queue. The next batch starts only when all have done so.
-func (b *batch) endCallsLocked(q *keyQueue, record vclock.Set) {
+func (b *batch) deliverResultsLocked(q *keyQueue, record vclock.Set) {
 	active := q.active
 	for _, call := range b.calls {
 		if call.queue != q || call.decidedIn != b {

@@ -142,7 +142,7 @@ func TestNextBatchAwaitsEndedCalls(t *testing.T) {
 		for _, c := range b.calls {
 			c.decidedIn = b
 		}
-		b.endCallsLocked(q, vclock.Set{})
+		b.deliverResultsLocked(q, vclock.Set{})
 		(&ballotPhase{coord: coordinator, queue: q}).wakeNextCall(b, nil)
 		for _, i := range order {
 			require.True(t, q.active.ended)

@@ -24,7 +24,7 @@ var deletion = paxos.Value{Sibling: vclock.Sibling{Tombstone: true}}
 func (c *Coordinator) putStrong(ctx context.Context, w Write) (vclock.Version, error) {
 	deadline, err := c.life.Deadline(ctx)
 	if err != nil {
-		return vclock.Version{}, w.newFailure().Because(err)
+		return vclock.Version{}, w.newFailure().ErrorWithCause(err)
 	}
 	if refusal := c.precheckCondition(ctx, &w); refusal != nil {
 		return vclock.Version{}, refusal
@@ -74,7 +74,7 @@ func (c *Coordinator) conditionFailsLocally(w *Write) (refused bool) {
 			return
 		}
 		set, err := own.Set()
-		refused = err == nil && checkCondition(w, set, siblings.Alive(set, c.cluster.AgreedTime())) != nil
+		refused = err == nil && checkCondition(w, set, siblings.LiveValues(set, c.cluster.AgreedTime())) != nil
 	})
 	return refused
 }
@@ -93,7 +93,7 @@ func (c *Coordinator) precheckCondition(ctx context.Context, w *Write) error {
 		return c.replicateSessionWrites(ctx, w)
 	}
 	now := c.cluster.AgreedTime()
-	err = checkCondition(w, set, siblings.Alive(set, now))
+	err = checkCondition(w, set, siblings.LiveValues(set, now))
 	switch {
 	case siblings.AllExpired(set, now), siblings.SiblingExpiresBetween(set, asked, now):
 		// A value has expired by this node's clock, but other nodes may still see it. Leave the condition to the
@@ -116,7 +116,7 @@ func (c *Coordinator) replicateSessionWrites(ctx context.Context, w *Write) erro
 	}
 	_, err := c.Read(ctx, w.Key, Quorum)
 	if err != nil && w.IsConditional() {
-		return w.newFailure().Because(failureKind(err))
+		return w.newFailure().ErrorWithCause(failureKind(err))
 	}
 	return nil
 }
@@ -172,7 +172,7 @@ func isCurrentVersion(v vclock.Version, set vclock.Set, alive []vclock.Sibling) 
 }
 
 func decidePut(w *Write, set vclock.Set, now time.Time) callDecision {
-	alive := siblings.Alive(set, now)
+	alive := siblings.LiveValues(set, now)
 	if err := checkCondition(w, set, alive); err != nil {
 		return decideWithoutWrite(set, now, err)
 	}
@@ -192,15 +192,15 @@ func decidePut(w *Write, set vclock.Set, now time.Time) callDecision {
 			value.Dot = vclock.Dot{}
 		}
 	case w.KeepTTL && len(alive) > 0:
-		value.Deadline = siblings.LastDeadline(alive)
+		value.Deadline = siblings.LatestExpiry(alive)
 	}
 	return callDecision{write: &value}
 }
 
 // decideWithoutWrite returns a decision in which the call writes no value and returns answer to its caller. If the
 // key's value has expired, the decision also deletes it. Otherwise a node with a slower clock could still read it.
-func decideWithoutWrite(set vclock.Set, now time.Time, answer error) callDecision {
-	return callDecision{answer: answer, expire: siblings.AllExpired(set, now)}
+func decideWithoutWrite(set vclock.Set, now time.Time, callerErr error) callDecision {
+	return callDecision{answer: callerErr, expire: siblings.AllExpired(set, now)}
 }
 
 // isMergeable reports whether the values are counters, sets or maps of one kind.

@@ -70,7 +70,7 @@ type Coordinator struct {
 	updating, applying keylock.Locks
 	queues             keyQueues
 	randomCounter      atomic.Uint64
-	precedence         keylock.Precedence
+	precedence         keylock.UpdateRetryQueues
 }
 
 // New returns a Coordinator and registers its handler for forwarded calls.

@@ -7,20 +7,20 @@ import (
 	"example.com/kvstore/internal/store"
 )
 
-// A Packing says whether the keys and values of a multi-key result share allocations.
-type Packing bool
+// A ResultAllocationMode says whether the keys and values of a multi-key result share allocations.
+type ResultAllocationMode bool
 
 const (
 	// Unpacked allocates each key and value separately, so that retaining one does not keep the others alive.
-	Unpacked Packing = false
+	Unpacked ResultAllocationMode = false
 	// Packed lets small keys and values share an allocation. It suits callers that drop them all at once.
-	Packed Packing = true
+	Packed ResultAllocationMode = true
 )
 
 // A resultCopier copies keys and values out of pooled reply buffers, so that the caller of a multi-key read or scan
 // can keep them.
 type resultCopier struct {
-	packing Packing
+	packing ResultAllocationMode
 	keys    strings.Builder
 	values  owner.Arena // never freed, because the caller keeps the values
 }

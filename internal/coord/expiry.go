@@ -39,7 +39,7 @@ func (c *Coordinator) HasJustExpired(key string, level Level, rec replica.Record
 		return false
 	}
 	set, _ := rec.Set() // The read has already validated the encoding.
-	return len(siblings.Alive(set, c.earliestStartOfRunningCalls())) > 0
+	return len(siblings.LiveValues(set, c.earliestStartOfRunningCalls())) > 0
 }
 
 // HasSiblingJustExpired reports whether one of rec's siblings may have expired during a read at the given level. If
@@ -97,7 +97,7 @@ func (c *Coordinator) DeleteExpired(ctx context.Context, key string, read Found)
 	deadline, err := c.life.Deadline(ctx)
 	if err != nil {
 		f := Failure{Op: OpGet, Key: key, Level: Quorum}
-		return Found{}, f.Because(err)
+		return Found{}, f.ErrorWithCause(err)
 	}
 	got, err := runPaxosRead(func() *strongCall {
 		call := c.newStrongCall(ctx, OpGet, key, Quorum, deadline)

@@ -30,7 +30,7 @@ func TestDeleteOfExpiredCounterShowsNoOlderValue(t *testing.T) {
 		record = new(paxos.Proposal).Write(&second, *d.write)
 	}
 	stored := vclock.Join(untrimmed, second.WithCausalSiblings(record))
-	require.Empty(t, siblings.Alive(stored, time.UnixMilli(1)), "not even a slow clock finds the counter or the number")
+	require.Empty(t, siblings.LiveValues(stored, time.UnixMilli(1)), "not even a slow clock finds the counter or the number")
 }
 
 // TestExpiryBesideADeleteChangesTheKey: a version that has shown a value no longer holds when that has expired, also
@@ -39,6 +39,6 @@ func TestExpiryBesideADeleteChangesTheKey(t *testing.T) {
 	set, _ := vclock.Set{}.Replace(vclock.Version{}, vclock.Sibling{Dot: vclock.Dot{Stamp: 1, Actor: 1}, Value: []byte("v"), Deadline: 1000})
 	set, _ = set.Replace(vclock.Version{}, vclock.Sibling{Dot: vclock.Dot{Stamp: 2, Actor: 3}, Tombstone: true})
 	seen := vclock.Version{Past: set.History}
-	require.True(t, isCurrentVersion(seen, set, siblings.Alive(set, time.UnixMilli(999))))
-	require.False(t, isCurrentVersion(seen, set, siblings.Alive(set, time.UnixMilli(1000))))
+	require.True(t, isCurrentVersion(seen, set, siblings.LiveValues(set, time.UnixMilli(999))))
+	require.False(t, isCurrentVersion(seen, set, siblings.LiveValues(set, time.UnixMilli(1000))))
 }

@@ -101,10 +101,10 @@ func (e *Failure) isRead() bool { return e.Op == OpGet || e.Op == OpScan }
 // Unwrap returns the kind of failure.
 func (e *Failure) Unwrap() error { return e.Kind }
 
-// Because returns the error for a call that failed with cause. Errors such as errs.Unavailable tell the caller that
+// ErrorWithCause returns the error for a call that failed with cause. Errors such as errs.Unavailable tell the caller that
 // nothing was written. If the write may have been stored, Because replaces such a cause with errs.Partial, and
 // mentions the cause only in the message.
-func (e Failure) Because(cause error) error {
+func (e Failure) ErrorWithCause(cause error) error {
 	e.Kind = cause
 	switch {
 	case errs.IsAny(cause, errs.Timeout, context.Canceled):
@@ -165,9 +165,9 @@ func downReplicas(targets []cluster.Target) []ReplicaError {
 	return out
 }
 
-// WaitError returns why a call did not meet its level: too many owners failed, the context was cancelled, or time
+// QuorumFailureCause returns why a call did not meet its level: too many owners failed, the context was cancelled, or time
 // ran out.
-func WaitError(ctx context.Context, v replica.Verdict) error {
+func QuorumFailureCause(ctx context.Context, v replica.Verdict) error {
 	switch {
 	case v == replica.Impossible:
 		return errs.Partial

@@ -41,7 +41,7 @@ func (c *Coordinator) forwardOnClockSkew(ctx context.Context, w Write) (versione
 	f := w.newFailure()
 	v, deadline, err := c.beginCall(ctx)
 	if err != nil {
-		return versionedResult{}, f.Because(err)
+		return versionedResult{}, f.ErrorWithCause(err)
 	}
 	order := slices.Clone(v.Ring.Owners(v.Partition(bytesOf(w.Key))))
 	for i := range int32(len(v.Nodes)) {
@@ -57,19 +57,19 @@ func (c *Coordinator) forwardOnClockSkew(ctx context.Context, w Write) (versione
 	}
 	slices.SortStableFunc(up, func(a, b cluster.Target) int { return cmp.Compare(a.Rank(), b.Rank()) })
 	sortHealthyFirst(up)
-	out, _, err := c.tryCoordinators(ctx, v, up[:min(len(up), maxSkewForwardTargets)], &w, &f, deadline)
+	out, _, err := c.offerCallToCoordinators(ctx, v, up[:min(len(up), maxSkewForwardTargets)], &w, &f, deadline)
 	if err == errAllRefused {
-		err = f.Because(cmp.Or(c.cluster.CheckCanIssueTimestamps(), errs.ClockSkew))
+		err = f.ErrorWithCause(cmp.Or(c.cluster.CheckCanIssueTimestamps(), errs.ClockSkew))
 	}
 	return out, err
 }
 
-// tryCoordinators offers a call to the candidates in turn until one takes it. If none does it returns
+// offerCallToCoordinators offers a call to the candidates in turn until one takes it. If none does it returns
 // errAllRefused, with their reasons in f, and the newest epoch that they named.
 //
 // A write cannot move to another coordinator while its outcome is unknown, or it could be applied twice. Candidates
 // that seem to hang are therefore tried last (rule: one-coordinator).
-func (c *Coordinator) tryCoordinators(
+func (c *Coordinator) offerCallToCoordinators(
 	ctx context.Context, v *cluster.View, candidates []cluster.Target, w *Write, f *Failure, deadline time.Time,
 ) (out versionedResult, epoch uint64, err error) {
 	f.Replicas = nil
@@ -161,17 +161,17 @@ func (c *Coordinator) forward(
 	case err != nil, mustEnd:
 		f.Unknown = !f.isRead()
 		f.Replicas = []ReplicaError{{Node: to.ID, Err: cmp.Or(a.Err, errs.NoAnswer)}}
-		return versionedResult{}, f.Because(cmp.Or(err, a.Err))
+		return versionedResult{}, f.ErrorWithCause(cmp.Or(err, a.Err))
 	case a.Err == errs.Timeout:
 		// The deadline passed before the call was sent.
-		return versionedResult{}, f.Because(a.Err)
+		return versionedResult{}, f.ErrorWithCause(a.Err)
 	case a.Err != nil:
 		return versionedResult{}, refusalError{a.Err}
 	}
 	p, err := replica.DecodeForwardReply(a.Body)
 	f.Unknown = !f.isRead() && (err != nil || p.Unknown)
 	if err != nil {
-		return versionedResult{}, f.Because(err)
+		return versionedResult{}, f.ErrorWithCause(err)
 	}
 	// Advance the local clock past the record. If its timestamp is too far ahead, ignore the error: the record is
 	// only returned to the caller, not stored here.
@@ -225,14 +225,14 @@ func errorFromForwardReply(p *replica.ForwardReply, f *Failure, node string) err
 	f.Required = int(p.Required)
 	f.Received = int(p.Received)
 	f.Alive = int(p.Alive)
-	kind := errs.FromFault(p.Fault)
+	kind := errs.FromFaultCode(p.Fault)
 	told := fmt.Errorf("%w, says %s: %s", kind, node, p.Text)
 	switch {
 	case errs.IsAny(kind, errs.Unavailable, errs.Timeout, errs.Partial, errs.DataLoss):
 		f.Replicas = []ReplicaError{{Node: node, Err: errors.New(p.Text)}}
-		return f.Because(kind)
+		return f.ErrorWithCause(kind)
 	case f.Unknown, errs.IsAny(kind, errs.TooManySiblings, errs.Invalid, errs.WrongType, errs.Overflow, errs.ValueTooLarge):
-		return f.Because(told)
+		return f.ErrorWithCause(told)
 	}
 	return refusalError{told}
 }
@@ -331,7 +331,7 @@ func (c *Coordinator) replyToForwardedCall(r cluster.Request, out versionedResul
 		p.Dot.Stamp = out.horizon
 	}
 	if err != nil {
-		p.Fault = errs.ToFault(err)
+		p.Fault = errs.ToFaultCode(err)
 		p.Text = err.Error()
 	}
 	switch e := err.(type) {

@@ -18,20 +18,20 @@ import (
 // Failing that, it re-proposes the record through Paxos, which full owners accept. That is the last resort, because
 // it uses the space reserved for deletes (rule: refused-write-back).
 
-// Owners with full disks refuse read repair. refusedRepairState lets the read retry without the owners that have
+// Owners with full disks refuse read repair. refusedReadRepair lets the read retry without the owners that have
 // the newer record, so that nothing needs repair.
-type refusedRepairState struct {
+type refusedReadRepair struct {
 	holders         ownerUIDs // the owners that have the record; the read's next attempt does not ask them
 	exclusionFailed bool      // the read has already tried, and failed, to reach its level without the record's holders
 }
 
-// tryExcludeHolders is called when read repair has failed to copy a record. It makes the next read attempt skip the
+// trySkipOwnersWithRecord is called when read repair has failed to copy a record. It makes the next read attempt skip the
 // owners that hold the record, so that nothing needs repair. It reports whether such an attempt is possible.
-func (l *refusedRepairState) tryExcludeHolders(targets []cluster.Target, need replica.Need, holders uint64) bool {
+func (l *refusedReadRepair) trySkipOwnersWithRecord(targets []cluster.Target, need replica.Need, holders uint64) bool {
 	known := maskOfUIDs(targets, l.holders)
 	l.holders = uidsOf(targets, known|holders)
 	someAreNew := holders&^known != 0
-	if someAreNew && !l.exclusionFailed && l.holders.excludableUIDs(targets, need) != nil {
+	if someAreNew && !l.exclusionFailed && l.holders.ownersToSkipOnRetry(targets, need) != nil {
 		return true
 	}
 	l.holders = nil
@@ -50,7 +50,7 @@ type fullDiskBypass struct {
 // It reports whether it did.
 func (d *fullDiskBypass) tryExcludeFullOwners(targets []cluster.Target, need replica.Need, holders uint64) bool {
 	full := maskWhere(targets, func(t cluster.Target) bool { return t.Full })
-	if d.taken || full&^holders == 0 || !need.Possible(full|targetsToAvoid(targets, need), len(targets)) {
+	if d.taken || full&^holders == 0 || !need.Possible(full|unresponsiveTargetMask(targets, need), len(targets)) {
 		return false
 	}
 	d.full = uidsOf(targets, full)
@@ -58,9 +58,9 @@ func (d *fullDiskBypass) tryExcludeFullOwners(targets []cluster.Target, need rep
 	return true
 }
 
-// endBypass makes the read ask owners with full disks again, and reports whether the attempt that just ended
+// stopSkippingFullOwners makes the read ask owners with full disks again, and reports whether the attempt that just ended
 // skipped them. It must be called after each attempt.
-func (d *fullDiskBypass) endBypass() bool {
+func (d *fullDiskBypass) stopSkippingFullOwners() bool {
 	was := d.full != nil
 	d.full = nil
 	return was

@@ -29,7 +29,7 @@ func (c *Coordinator) checkFreeSpace(targets []cluster.Target, need replica.Need
 	failure := *f
 	failure.Received = 0
 	failure.Replicas = reasons
-	return failure.Because(errs.Partial)
+	return failure.ErrorWithCause(errs.Partial)
 }
 
 // predictPutError returns the error that a put is expected to get from the target, or nil.

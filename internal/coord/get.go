@@ -49,8 +49,8 @@ func readResultFromSiblings(set vclock.Set, horizon uint64) Found {
 	return copyAsReadResult(replica.FromSet(set), 0)
 }
 
-// MemoryToRead returns the bytes that a reader needs for rec, including space to merge its siblings.
-func MemoryToRead(rec *replica.Record) int {
+// MemoryNeededToRead returns the bytes that a reader needs for rec, including space to merge its siblings.
+func MemoryNeededToRead(rec *replica.Record) int {
 	if rec.Causal {
 		return 2 * len(rec.Value)
 	}
@@ -116,8 +116,8 @@ type readProgress struct {
 	polls           int
 	overwritten     int // number of attempts whose read repair met a newer write
 	lastOverwritten vclock.Dot
-	search          quorumSearchState
-	unrepairable    refusedRepairState
+	search          alternateQuorumState
+	unrepairable    refusedReadRepair
 	bypass          fullDiskBypass
 }
 
@@ -150,12 +150,12 @@ func (c *Coordinator) getFromOwners(ctx context.Context, r *readProgress) (Found
 			v, err = c.ViewForRead(ctx, level, r.deadline)
 		}
 		if err != nil {
-			return Found{}, f.Because(err)
+			return Found{}, f.ErrorWithCause(err)
 		}
 		if waited {
 			start = run.Now()
 		}
-		f.stranded = c.ServesStrandedRead(level)
+		f.stranded = c.CanReadWithoutMajority(level)
 		targets, need, failed := chooseTargets(v, v.Ring.Partition(token), f, targetBuf[:0])
 		if failed != nil {
 			return Found{}, failed
@@ -174,7 +174,7 @@ func (c *Coordinator) getFromOwners(ctx context.Context, r *readProgress) (Found
 		}
 		call := c.reads.Get()
 		if call == nil {
-			return Found{}, f.Because(errTooManyReads)
+			return Found{}, f.ErrorWithCause(errTooManyReads)
 		}
 		out := r.askOwners(ctx, call, v, targets, need, start)
 		var step readStep
@@ -182,7 +182,7 @@ func (c *Coordinator) getFromOwners(ctx context.Context, r *readProgress) (Found
 		switch {
 		case err == nil && step == stepAnswer:
 			if invariants.Enabled {
-				checkNotDigest(key, &out.Found)
+				assertFullRecord(key, &out.Found)
 			}
 			return out.Found, nil
 		case err == nil && step == stepBallot:
@@ -193,7 +193,7 @@ func (c *Coordinator) getFromOwners(ctx context.Context, r *readProgress) (Found
 			err = c.cluster.AwaitEpochUntilClose(ctx, epoch, r.deadline)
 		}
 	}
-	return Found{}, f.Because(cmp.Or(err, fmt.Errorf("%w: its owners changed, or took long to repair, %d times in a row",
+	return Found{}, f.ErrorWithCause(cmp.Or(err, fmt.Errorf("%w: its owners changed, or took long to repair, %d times in a row",
 		errs.Timeout, MaxAttempts)))
 }
 
@@ -201,22 +201,22 @@ func (c *Coordinator) getFromOwners(ctx context.Context, r *readProgress) (Found
 func (r *readProgress) askOwners(
 	ctx context.Context, call *readCall, v *cluster.View, targets []cluster.Target, need replica.Need, start time.Time,
 ) readResult {
-	call.excluded = r.disputedHolders.excludableUIDs(targets, need)
+	call.excluded = r.disputedHolders.ownersToSkipOnRetry(targets, need)
 	if r.unrepairable.holders != nil {
-		call.excluded = append(call.excluded, r.unrepairable.holders.excludableUIDs(targets, need)...)
+		call.excluded = append(call.excluded, r.unrepairable.holders.ownersToSkipOnRetry(targets, need)...)
 	}
 	until := r.deadline
 	if r.search == askedOthers {
-		call.excluded = append(call.excluded, r.contestedOwners.excludableUIDs(targets, need)...)
+		call.excluded = append(call.excluded, r.contestedOwners.ownersToSkipOnRetry(targets, need)...)
 	}
 	if r.bypass.full != nil {
-		call.excluded = append(call.excluded, r.bypass.full.excludableUIDs(targets, need)...)
+		call.excluded = append(call.excluded, r.bypass.full.ownersToSkipOnRetry(targets, need)...)
 	}
 	if r.search == askedOthers || r.bypass.full != nil {
 		// This attempt is only an optimization: it looks for a quorum among other owners, which would save a Paxos
 		// round or a read repair. Use a short timeout, in case those owners hang.
 		call.optional = true
-		until = run.Earlier(until, run.Now().Add(optionalReadTimeout(targets, need, r.deadline)))
+		until = run.Earlier(until, run.Now().Add(extraReadAttemptTimeout(targets, need, r.deadline)))
 	}
 	digests := !r.noDigests && len(targets) <= replica.MaxDigests
 	return call.read(ctx, v, targets, need, digests, &r.failure, start, until)
@@ -227,7 +227,7 @@ func (c *Coordinator) handleReadResult(
 	ctx context.Context, r *readProgress, v *cluster.View, targets []cluster.Target, need replica.Need, out *readResult,
 ) (readStep, error) {
 	f := &r.failure
-	wasBypass := r.bypass.endBypass()
+	wasBypass := r.bypass.stopSkippingFullOwners()
 	if wasBypass && out.Verdict != replica.Done && out.neededMemory == 0 && hasTimeLeft(ctx, r.deadline) {
 		return stepRetry, nil
 	}
@@ -259,7 +259,7 @@ func (c *Coordinator) handleReadResult(
 		case again:
 			step = stepRetry
 		case err != nil && isReadRepairRefused(err, f):
-			avoided := r.unrepairable.tryExcludeHolders(targets, need, out.holders)
+			avoided := r.unrepairable.trySkipOwnersWithRecord(targets, need, out.holders)
 			if avoided {
 				return stepRetry, nil
 			}
@@ -269,10 +269,10 @@ func (c *Coordinator) handleReadResult(
 	switch step {
 	case stepFail:
 		if r.unrepairable.holders != nil && hasTimeLeft(ctx, r.deadline) {
-			r.unrepairable = refusedRepairState{exclusionFailed: true}
+			r.unrepairable = refusedReadRepair{exclusionFailed: true}
 			return stepRetry, nil
 		}
-		err = WaitError(ctx, out.Verdict)
+		err = QuorumFailureCause(ctx, out.Verdict)
 		if out.allDamaged && !f.Level.isLocal() {
 			err = errs.DataLoss
 		}
@@ -326,7 +326,7 @@ func (r *readProgress) retryAfterNewerWrite(ctx context.Context, targets []clust
 		return nil
 	}
 	r.failure.Cause = errOverwritten
-	return WaitError(ctx, replica.Pending)
+	return QuorumFailureCause(ctx, replica.Pending)
 }
 
 // pauseBeforePoll waits before rereading a key on which a Paxos ballot is in progress. The first two rereads do not
@@ -377,8 +377,8 @@ func (c *Coordinator) summarizeReadAttempt(
 	mayLoseToBallot := atMajority && (out.contested != 0 || paxos.HasProposedValue(&out.Record))
 	facts.mustBeChosen = facts.strong || mayLoseToBallot
 	if facts.mustBeChosen {
-		facts.chosen = c.isChosen(targets, holders, out)
-		facts.canAskOthers = need.Possible(out.contested|targetsToAvoid(targets, need), len(targets))
+		facts.chosen = c.isRecordCommitted(targets, holders, out)
+		facts.canAskOthers = need.Possible(out.contested|unresponsiveTargetMask(targets, need), len(targets))
 	}
 	if facts.strong && (out.Causal || out.Deadline != 0) {
 		set, decodeErr := out.Set()
@@ -387,12 +387,12 @@ func (c *Coordinator) summarizeReadAttempt(
 	return facts, err
 }
 
-// isChosen reports whether a majority holds the record that was read, and no unfinished Paxos ballot can undo it.
+// isRecordCommitted reports whether a majority holds the record that was read, and no unfinished Paxos ballot can undo it.
 // It returns false for a very slow read, during which an owner may have lost the record and recovered without it.
 //
 // During a partition move, ballots at the new owners are ignored, because every ballot also needs a majority of the
 // old owners.
-func (c *Coordinator) isChosen(targets []cluster.Target, holders replica.Need, read *readResult) bool {
+func (c *Coordinator) isRecordCommitted(targets []cluster.Target, holders replica.Need, read *readResult) bool {
 	before, _ := oldAndNewOwners(targets)
 	uncontested := read.holders &^ (read.contested & before)
 	if !defences.Firm {
@@ -418,7 +418,7 @@ func (c *Coordinator) getFromMemory(ctx context.Context, key string, level Level
 // ViewForRead returns the cluster view for a read. A cluster without data briefly blocks all requests while a node
 // joins it, and ViewForRead waits for that to end.
 func (c *Coordinator) ViewForRead(ctx context.Context, level Level, deadline time.Time) (*cluster.View, error) {
-	if c.ServesStrandedRead(level) {
+	if c.CanReadWithoutMajority(level) {
 		return c.cluster.View(), nil
 	}
 	if !c.cluster.Ready() {
@@ -430,10 +430,10 @@ func (c *Coordinator) ViewForRead(ctx context.Context, level Level, deadline tim
 	return c.cluster.ServingView()
 }
 
-// ServesStrandedRead reports whether this node is stranded but still serves reads at the given level. A node is
+// CanReadWithoutMajority reports whether this node is stranded but still serves reads at the given level. A node is
 // stranded if it has failed to reach a majority of the cluster since it started. It then serves only reads that
 // need a single copy.
-func (c *Coordinator) ServesStrandedRead(level Level) bool {
+func (c *Coordinator) CanReadWithoutMajority(level Level) bool {
 	return (level == One || level == LocalOne || level == AtLeast+1) && c.cluster.IsStrandedWithoutMajority()
 }
 
@@ -441,7 +441,7 @@ func (c *Coordinator) ServesStrandedRead(level Level) bool {
 // diskDeadline is not nil. If ok is false, the caller should ask the owners.
 func (c *Coordinator) getLocal(ctx context.Context, key string, diskDeadline *time.Time) (got Found, ok bool) {
 	take := func(own store.LocalRecord) {
-		ok = !own.MayBeContested() && room.Take(ctx, MemoryToRead(&own.Record))
+		ok = !own.MayBeChangedByPaxos() && room.Take(ctx, MemoryNeededToRead(&own.Record))
 		if ok {
 			got = copyAsReadResult(own.Record, own.Horizon.Stamp)
 		}
@@ -488,13 +488,13 @@ func (c *Coordinator) getInSession(ctx context.Context, key string, level Level)
 		// A write that the session saw may have been deleted and purged, and is then missing from the record's
 		// history. So treat all writes up to the tombstone GC horizon as included.
 		purged := vclock.History{Floor: store.MaxDotAtTimestamp(got.horizon)}
-		if s.IsCoveredBy(key, vclock.Version{Past: set.History.Join(purged)}) {
+		if s.AreSeenWritesIncludedIn(key, vclock.Version{Past: set.History.Join(purged)}) {
 			session.NoteRecord(ctx, key, got.Record)
 			return got, nil
 		}
 	}
 	f := Failure{Op: OpGet, Key: key, Level: level}
-	return Found{}, f.Because(fmt.Errorf("%w: no owner that answered has what the session has seen", errs.Unavailable))
+	return Found{}, f.ErrorWithCause(fmt.Errorf("%w: no owner that answered has what the session has seen", errs.Unavailable))
 }
 
 // Peek is a non-blocking Get for serving remote clients. ok is true if the level needs only the local copy and that

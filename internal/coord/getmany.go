@@ -15,7 +15,7 @@ import (
 
 // GetMany reads each keys[i] for which failed[i] is nil. It stores the result in got[i], which must be zero, or the
 // error in failed[i]. If the memory budget of ctx runs out (room.Claim.Short), the whole result is invalid.
-func (c *Coordinator) GetMany(ctx context.Context, keys []string, level Level, packing Packing, got []Found, failed []error) {
+func (c *Coordinator) GetMany(ctx context.Context, keys []string, level Level, packing ResultAllocationMode, got []Found, failed []error) {
 	c.Counts.Gets.Add(uint64(len(keys)))
 	todo := make([]int, 0, len(keys))
 	for i := range keys {
@@ -29,13 +29,13 @@ func (c *Coordinator) GetMany(ctx context.Context, keys []string, level Level, p
 
 // ReadMany is like GetMany, but reads only the keys at the indexes in todo, and does not add them to the metrics'
 // count of reads.
-func (c *Coordinator) ReadMany(ctx context.Context, keys []string, level Level, packing Packing, todo []int, got []Found, failed []error) {
-	oneByOne := level == Strong || session.FromContext(ctx) != nil || len(todo) <= 1
-	if !oneByOne && !c.mustForwardReads() && !c.ServesStrandedRead(level) {
-		todo = c.getBatched(ctx, keys, level, packing, todo, got)
+func (c *Coordinator) ReadMany(ctx context.Context, keys []string, level Level, packing ResultAllocationMode, keyIndexes []int, got []Found, failed []error) {
+	oneByOne := level == Strong || session.FromContext(ctx) != nil || len(keyIndexes) <= 1
+	if !oneByOne && !c.mustForwardReads() && !c.CanReadWithoutMajority(level) {
+		keyIndexes = c.getBatched(ctx, keys, level, packing, keyIndexes, got)
 	}
 	claim := room.Of(ctx)
-	run.ForEachParallel(MaxParallelKeys, todo, func(i int) {
+	run.ForEachParallel(MaxParallelKeys, keyIndexes, func(i int) {
 		if claim.Short() {
 			failed[i] = room.ErrFull
 			return
@@ -156,19 +156,19 @@ func (g *multiKeyRead) addToNextOwnerBatch(n int, all *ownerBatches, capacity in
 
 // getBatched reads keys with one message per owner. It returns the indexes of the keys that must be read
 // individually, to repair a difference or to get an exact error.
-func (c *Coordinator) getBatched(ctx context.Context, keys []string, level Level, packing Packing, todo []int, got []Found) (left []int) {
+func (c *Coordinator) getBatched(ctx context.Context, keys []string, level Level, packing ResultAllocationMode, keyIndexes []int, got []Found) (left []int) {
 	deadline, ended := c.life.Deadline(ctx)
 	v, err := c.ViewForRead(ctx, level, deadline)
 	if ended != nil || err != nil {
-		return todo
+		return keyIndexes
 	}
-	g := multiKeyRead{coord: c, view: v, keys: keys, reads: keyReadSlices.Get(len(todo))[:0]}
+	g := multiKeyRead{coord: c, view: v, keys: keys, reads: keyReadSlices.Get(len(keyIndexes))[:0]}
 	defer g.free()
 	var first ownerBatches
 	start := run.Now()
-	expected := len(todo) * len(v.Holders(0)) / len(v.Nodes)
+	expected := len(keyIndexes) * len(v.Holders(0)) / len(v.Nodes)
 	var plan *readPlan
-	for _, i := range todo {
+	for _, i := range keyIndexes {
 		if p := v.Partition(bytesOf(keys[i])); plan == nil || !sameOwners(v, plan.partition, p) {
 			plan = planRead(v, p, level, start)
 		}
@@ -185,7 +185,7 @@ func (c *Coordinator) getBatched(ctx context.Context, keys []string, level Level
 		// Wait for memory, and let the caller read the keys one by one. If the wait fails, those reads report the
 		// error.
 		_ = room.Of(ctx).Wait(ctx, deadline, neededMemory)
-		return todo
+		return keyIndexes
 	}
 	copies := resultCopier{packing: packing}
 	for n := range g.reads {
@@ -226,7 +226,7 @@ func (g *multiKeyRead) collectAnswers(ctx context.Context, first ownerBatches, d
 			outstanding--
 			g.answered = append(g.answered, s)
 			silent = slices.DeleteFunc(silent, func(other *ownerBatch) bool { return other == s })
-			neededMemory = g.countBatchReply(ctx, s)
+			neededMemory = g.recordBatchReply(ctx, s)
 			if neededMemory > 0 {
 				return neededMemory
 			}
@@ -252,9 +252,9 @@ func (g *multiKeyRead) collectAnswers(ctx context.Context, first ownerBatches, d
 	return 0
 }
 
-// countBatchReply records one owner's answer for each key of a batch. If the values exceed the caller's memory
+// recordBatchReply records one owner's answer for each key of a batch. If the values exceed the caller's memory
 // budget, it records nothing and returns their size.
-func (g *multiKeyRead) countBatchReply(ctx context.Context, s *ownerBatch) (neededMemory int) {
+func (g *multiKeyRead) recordBatchReply(ctx context.Context, s *ownerBatch) (neededMemory int) {
 	size := s.replyValueBytes()
 	fits := room.Take(ctx, size)
 	if !fits || (slices.ContainsFunc(s.reply.Answers, isValueOmitted) && room.Of(ctx).Hurried()) {

@@ -29,7 +29,7 @@ func (c *Coordinator) Mutate(ctx context.Context, w Write) (result replica.Recor
 	if err == nil {
 		result, err = c.mutate(ctx, &w, deadline)
 	} else {
-		err = w.newFailure().Because(err)
+		err = w.newFailure().ErrorWithCause(err)
 	}
 	// Do not count a wrong type, an overflow or an oversized value as a failed write. Like "not found", they are
 	// normal results.
@@ -72,7 +72,7 @@ func (c *Coordinator) mutateStrong(ctx context.Context, w *Write, deadline time.
 	call.blind = !w.ReturnsValue
 	change := strongMutation{Mutation: w.Mutation}
 	call.onAlreadyApplied = func(f *paxos.PrepareResult, now time.Time) (callDecision, error) {
-		return change.renewDotOrFail(call, f, now)
+		return change.reassignWriteIDOrFail(call, f, now)
 	}
 	defer change.value.release()
 	// Copy the field, so that the closure does not capture w and force it onto the heap.
@@ -84,7 +84,7 @@ func (c *Coordinator) mutateStrong(ctx context.Context, w *Write, deadline time.
 			if above > lastUsableStamp {
 				return vclock.Dot{}, nil, errs.FromCRDT(own.Key, crdt.ErrMalformed)
 			}
-			return change.issueDot(f, above), nil, nil
+			return change.issueWriteID(f, above), nil, nil
 		})
 		// A removal from an absent key needs no write. If the value has merely expired, still write the tombstone,
 		// or a node with a slower clock could keep using the value.
@@ -138,7 +138,7 @@ func (c *Coordinator) MutateCausal(ctx context.Context, w Write, priorRead repli
 
 // holdsEmptyPlainValue reports whether the key's only live value is a last-writer-wins value of length zero.
 func holdsEmptyPlainValue(set vclock.Set, now time.Time) bool {
-	alive := siblings.Alive(set, now)
+	alive := siblings.LiveValues(set, now)
 	return set.IsPlain() && len(alive) == 1 && len(alive[0].Value) == 0
 }
 
@@ -170,7 +170,7 @@ func (c *Coordinator) buildMutationRecord(
 	}
 	now := c.cluster.AgreedTime()
 	if !w.supersededDot.IsZero() {
-		step.renewsDot, err = isIncludedInLaterChange(siblings.Alive(set, now), w.supersededDot)
+		step.renewsDot, err = valuesIncludeMutation(siblings.LiveValues(set, now), w.supersededDot)
 	}
 	var next vclock.Sibling
 	switch {
@@ -188,10 +188,10 @@ func (c *Coordinator) buildMutationRecord(
 	return step, nil
 }
 
-// isIncludedInLaterChange reports whether a live value already contains the effect of a mutation attempt. Even an
+// valuesIncludeMutation reports whether a live value already contains the effect of a mutation attempt. Even an
 // overwritten attempt can survive, because a later mutation may have built on its result. It returns
 // errOutcomeUnknown if the attempt is too old for the value's causal context to tell.
-func isIncludedInLaterChange(alive []vclock.Sibling, attempt vclock.Dot) (included bool, err error) {
+func valuesIncludeMutation(alive []vclock.Sibling, attempt vclock.Dot) (included bool, err error) {
 	for _, s := range alive {
 		state, _ := crdt.Decode(s.Value) // A value that is no CRDT has an empty context.
 		switch seen := state.Context(); {
@@ -216,7 +216,7 @@ type dotIssuer func(above uint64) (vclock.Dot, func(vclock.Dot) bool, error)
 //  3. That result may exist only on this node. Merging it with a state that has seen the put would remove all items
 //     with older dots, so the mutation needs a dot above the put.
 func renewMutationDot(w *Write, set vclock.Set, now time.Time, issue dotIssuer) (vclock.Sibling, error) {
-	alive := siblings.Alive(set, now)
+	alive := siblings.LiveValues(set, now)
 	state, err := siblings.MergeCRDTs(alive)
 	if err != nil {
 		return vclock.Sibling{}, errOutcomeUnknown
@@ -240,7 +240,7 @@ func renewMutationDot(w *Write, set vclock.Set, now time.Time, issue dotIssuer) 
 		state = state.See(set.History)
 	}
 	state, _ = state.Renew(*w.Mutation, []vclock.Dot{w.supersededDot}, dot)
-	return vclock.Sibling{Dot: dot, Value: state.Append(nil), Deadline: siblings.LastDeadline(alive)}, nil
+	return vclock.Sibling{Dot: dot, Value: state.Append(nil), Deadline: siblings.LatestExpiry(alive)}, nil
 }
 
 // mutatedValue applies w's mutation to set and returns the new sibling, with its value appended to dst. Removing an
@@ -251,7 +251,7 @@ func (c *Coordinator) mutatedValue(dst []byte, w *Write, set vclock.Set, now tim
 		return vclock.Sibling{}, errs.FromCRDT(w.Key, crdt.ErrMalformed)
 	}
 	m := w.Mutation
-	alive := siblings.Alive(set, now)
+	alive := siblings.LiveValues(set, now)
 	next, err := applyMutation(dst, w, alive, set.History, issue)
 	if err != nil {
 		return next, err
@@ -279,7 +279,7 @@ func (c *Coordinator) mutatedValue(dst []byte, w *Write, set vclock.Set, now tim
 		return vclock.Sibling{}, wording.Errorf("%w: a %v of %d bytes; {Options.MaxValueBytes|--max-value-bytes} is %d",
 			errs.ValueTooLarge, m.Kind, n, c.cfg.MaxValueBytes)
 	}
-	next.Deadline = siblings.LastDeadline(alive)
+	next.Deadline = siblings.LatestExpiry(alive)
 	if m.TTL != 0 && (!m.IfNone || next.Deadline == 0) {
 		next.Deadline = now.Add(m.TTL).UnixMilli()
 	}

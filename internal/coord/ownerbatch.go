@@ -95,7 +95,7 @@ func (s *ownerBatch) add(at keyAndOwnerIndex, key string, rec replica.Record) {
 // replyValueBytes returns the memory that the values of the reply take.
 func (s *ownerBatch) replyValueBytes() (n int) {
 	for i := range s.reply.Answers {
-		n += MemoryToRead(&s.reply.Answers[i].Record)
+		n += MemoryNeededToRead(&s.reply.Answers[i].Record)
 	}
 	return n
 }

@@ -58,7 +58,7 @@ func (c *strongCall) runPrepareOrAccept(b *batch) error {
 // run performs the accept if b is already prepared, and otherwise the prepare.
 func (p *ballotPhase) run(b *batch) error {
 	if p.queue.batch == b {
-		return p.endBatch(b)
+		return p.proposeOrAbandonBatch(b)
 	}
 	return p.beginBatch(b)
 }
@@ -93,7 +93,7 @@ func (c *strongCall) errorFromBatchFailure(err error) error {
 	}
 	shared, ok := err.(*Failure)
 	if !ok {
-		return c.failure.Because(err)
+		return c.failure.ErrorWithCause(err)
 	}
 	f := *shared
 	f.Op = c.failure.Op
@@ -105,5 +105,5 @@ func (c *strongCall) errorFromBatchFailure(err error) error {
 		f.Kind = f.Cause
 		f.Cause = nil
 	}
-	return f.Because(f.Kind)
+	return f.ErrorWithCause(f.Kind)
 }

@@ -52,7 +52,7 @@ func (c *Coordinator) putPlain(ctx context.Context, w *Write) (none vclock.Versi
 	}
 	for attempt := 0; attempt < MaxAttempts+2*len(w.responders); attempt++ {
 		if err != nil {
-			return none, f.Because(err)
+			return none, f.ErrorWithCause(err)
 		}
 		if w.state == paxos.Inquiring {
 			step, failed := c.checkOutcomeByReading(ctx, w, &f)
@@ -72,7 +72,7 @@ func (c *Coordinator) putPlain(ctx context.Context, w *Write) (none vclock.Versi
 		step := c.chooseNextWriteStep(w, &out, v.Number, out.epoch > v.Number || out.ownerReconnected)
 		switch {
 		case step == paxos.WriteFail:
-			return none, f.Because(WaitError(ctx, out.Verdict))
+			return none, f.ErrorWithCause(QuorumFailureCause(ctx, out.Verdict))
 		case step.IsFinal():
 			return c.finishPlainWrite(ctx, w, step, &f, deadline)
 		case step == paxos.WriteFollowEpoch:
@@ -81,7 +81,7 @@ func (c *Coordinator) putPlain(ctx context.Context, w *Write) (none vclock.Versi
 			v, err = c.cluster.ViewForRunningCall()
 		}
 	}
-	return none, f.Because(fmt.Errorf("%w: its owners changed %d times in a row", errs.Timeout, MaxAttempts))
+	return none, f.ErrorWithCause(fmt.Errorf("%w: its owners changed %d times in a row", errs.Timeout, MaxAttempts))
 }
 
 // sendPlainWrite sends the write to the owners once. It returns an error only if nothing could be sent.
@@ -101,11 +101,11 @@ func (c *Coordinator) sendPlainWrite(
 		heard = maskOfUIDs(targets, w.responders)
 	}
 	if err := c.assignTimestampOnce(ctx, w, chooseRetryClass(mustOrderWithPaxosWrites(f, targets), need.Met(heard)), deadline); err != nil {
-		return out, f.Because(err)
+		return out, f.ErrorWithCause(err)
 	}
 	call := c.writes.Get()
 	if call == nil {
-		return out, f.Because(errTooManyWrites)
+		return out, f.ErrorWithCause(errTooManyWrites)
 	}
 	switch {
 	case w.state == paxos.Tracing:
@@ -161,11 +161,11 @@ func (c *Coordinator) checkOutcomeByReading(ctx context.Context, w *Write, f *Fa
 	f.Unknown = true
 	got, err := c.Read(ctx, w.Key, Quorum)
 	if err != nil {
-		return paxos.WriteFail, f.Because(failureKind(err))
+		return paxos.WriteFail, f.ErrorWithCause(failureKind(err))
 	}
 	w.held, err = got.Set()
 	if err != nil {
-		return paxos.WriteFail, f.Because(err)
+		return paxos.WriteFail, f.ErrorWithCause(err)
 	}
 	facts := w.summarizeAttempts()
 	facts.InHistory = w.held.Contains(w.sent.Dot)
@@ -212,7 +212,7 @@ func (c *Coordinator) finishPlainWrite(
 	case paxos.WritePropose:
 		return c.retryWriteWithPaxos(ctx, w, f, deadline)
 	}
-	return vclock.Version{}, f.Because(errOutcomeUnknown)
+	return vclock.Version{}, f.ErrorWithCause(errOutcomeUnknown)
 }
 
 // retryWriteWithPaxos repeats a superseded last-writer-wins write under a Paxos ballot of its own.

@@ -197,7 +197,7 @@ func (c *strongCall) decideUnlessAlreadyApplied(b *batch) (callDecision, error) 
 	switch writeOutcome, ballot := c.proposal.Outcome(&b.found); {
 	case writeOutcome == paxos.Lost:
 		if invariants.Enabled {
-			c.checkOwnWriteAbsent(&b.found)
+			c.assertEarlierAttemptsNotApplied(&b.found)
 		}
 		c.writeMayResurface = c.proposal.HasSentWrite() && !c.proposal.IsResolvedBy(&b.found)
 		return c.decide(seen, b.now)
@@ -210,7 +210,7 @@ func (c *strongCall) decideUnlessAlreadyApplied(b *batch) (callDecision, error) 
 	}
 	c.failure.Replicas = nil
 	c.failure.Unknown = true
-	return callDecision{}, c.failure.Because(errOutcomeUnknown)
+	return callDecision{}, c.failure.ErrorWithCause(errOutcomeUnknown)
 }
 
 // noteWriteSent records that the call's write is being sent under the Paxos ballot.

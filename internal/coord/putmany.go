@@ -42,10 +42,10 @@ func (c *Coordinator) PutMany(ctx context.Context, writes []Write, failed []erro
 		switch n, singly := sequence[writes[i].Key]; {
 		case failed[i] != nil:
 		case singly:
-			c.countWrite(&writes[i])
+			c.recordWriteMetrics(&writes[i])
 			sequences[n] = append(sequences[n], i)
 		case distinct || last[writes[i].Key] == i:
-			c.countWrite(&writes[i])
+			c.recordWriteMetrics(&writes[i])
 			together = append(together, i)
 		default:
 			overwritten = append(overwritten, i)
@@ -102,23 +102,23 @@ func (b *multiKeyWrite) free() {
 
 // putBatched sends last-writer-wins writes with one message per owner. It returns the indexes of the writes that
 // must continue individually, because they were superseded or met a newer epoch.
-func (c *Coordinator) putBatched(ctx context.Context, writes []Write, todo []int, failed []error) (left []int) {
+func (c *Coordinator) putBatched(ctx context.Context, writes []Write, writeIndexes []int, failed []error) (retryIndividually []int) {
 	v, deadline, err := c.beginCall(ctx)
-	if len(todo) == 0 || err != nil || c.store.CheckAcceptsWrites() != replica.OK {
+	if len(writeIndexes) == 0 || err != nil || c.store.CheckAcceptsWrites() != replica.OK {
 		// Fall back to individual writes, each of which reports its own error.
-		return todo
+		return writeIndexes
 	}
 	fail := func(i int, err error) {
 		failed[i] = err
 		c.Counts.FailedWrites.Add(1)
 	}
-	b := &multiKeyWrite{coord: c, start: run.Now(), keys: keyWriteSlices.Get(len(todo))[:0]}
+	b := &multiKeyWrite{coord: c, start: run.Now(), keys: keyWriteSlices.Get(len(writeIndexes))[:0]}
 	var all ownerBatches
 	owners := len(v.Holders(0))
-	b.targets = targetSlices.Get(owners * len(todo))
-	b.answers = answerSlices.Get(owners * len(todo))
-	expected := len(todo) * owners / len(v.Nodes)
-	for _, i := range todo {
+	b.targets = targetSlices.Get(owners * len(writeIndexes))
+	b.answers = answerSlices.Get(owners * len(writeIndexes))
+	expected := len(writeIndexes) * owners / len(v.Nodes)
+	for _, i := range writeIndexes {
 		w := &writes[i]
 		n := len(b.keys)
 		k := &b.keys[:n+1][n]
@@ -136,7 +136,7 @@ func (c *Coordinator) putBatched(ctx context.Context, writes []Write, todo []int
 		}
 		atMajority := mustOrderWithPaxosWrites(&k.failure, k.targets)
 		if err := c.assignTimestampOnce(ctx, w, chooseRetryClass(atMajority, false), deadline); err != nil {
-			fail(i, k.failure.Because(err))
+			fail(i, k.failure.ErrorWithCause(err))
 			continue
 		}
 		for j := range k.targets {
@@ -167,16 +167,16 @@ func (c *Coordinator) putBatched(ctx context.Context, writes []Write, todo []int
 		newerEpoch := k.isDecided(k.targets) && max(k.epoch, c.store.Place().Number) > v.Number
 		switch c.chooseNextWriteStep(w, &out, v.Number, newerEpoch) {
 		case paxos.WriteFail:
-			fail(k.index, k.failure.Because(WaitError(ctx, out.Verdict)))
+			fail(k.index, k.failure.ErrorWithCause(QuorumFailureCause(ctx, out.Verdict)))
 			continue
 		case paxos.WriteFollowEpoch:
 			// Wait for the newer epoch before the write is retried. If the wait fails, the retry reports the error.
 			_ = c.cluster.AwaitEpochUntilClose(ctx, k.epoch, deadline)
 		}
-		left = append(left, k.index)
+		retryIndividually = append(retryIndividually, k.index)
 	}
 	b.storeHintsAndFree(deadline)
-	return left
+	return retryIndividually
 }
 
 // awaitWriteOutcomes counts answers until every write is decided or the deadline passes.

@@ -106,7 +106,7 @@ func (c *strongCall) awaitTurn() (ended bool, err error) {
 	if c.batched {
 		c.failure.Cause = errNoSharedBallotChosen
 	}
-	return false, c.failure.Because(err)
+	return false, c.failure.ErrorWithCause(err)
 }
 
 // nextActiveCallLocked returns the call that should become active next: a completed call that is still queued, or
@@ -168,7 +168,7 @@ func (c *strongCall) leaveQueueLocked() (abandoned *batch) {
 	i := slices.Index(q.calls, c)
 	q.calls = slices.Delete(q.calls, i, i+1)
 	c.queue = nil
-	c.proposal.NoteInterrupted()
+	c.proposal.NoteCompetingLocalCall()
 	if len(q.calls) > 0 {
 		if q.active == c {
 			q.setActiveCallLocked(q.nextActiveCallLocked())
@@ -193,7 +193,7 @@ func (c *strongCall) runUserFunction(function func()) {
 	began := run.Now()
 	left := make(chan struct{})
 	q := c.queue
-	lease := c.maxTurnDuration(q)
+	lease := c.maxTimeBlockingQueue(q)
 	remaining := c.deadline.Sub(began)
 	if remaining < q.runTime.load() {
 		// Update functions on this key usually take longer than this call has left. It will probably time out, so

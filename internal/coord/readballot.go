@@ -40,7 +40,7 @@ func (c *Coordinator) finishReadWithPaxos(
 			case call.waitsForAll && !includesRecord(f.Set, record):
 				// The Paxos prepare did not find the record that the read saw, so the owner that holds it must have
 				// gone down.
-				return callDecision{}, call.failure.Because(errs.Unavailable)
+				return callDecision{}, call.failure.ErrorWithCause(errs.Unavailable)
 			}
 			return callDecision{}, nil
 		}

@@ -383,8 +383,8 @@ func (c *readCall) noteAnswer(i int, held store.LocalRecord, epoch uint64, err e
 	switch {
 	case !c.waiting:
 		// Ignore a late answer, because the coordinator may be using the merged value.
-	case err == nil && !room.Take(c.caller, MemoryToRead(&held.Record)):
-		c.neededMemory = MemoryToRead(&held.Record)
+	case err == nil && !room.Take(c.caller, MemoryNeededToRead(&held.Record)):
+		c.neededMemory = MemoryNeededToRead(&held.Record)
 		c.wakeLocked()
 	case err == nil && held.Found():
 		held.Value = c.copyValueLocked(i, held.Value)

@@ -85,7 +85,7 @@ func (c *Coordinator) readRepair(
 	}
 	f.Received += bits.OnesCount64(read.holders)
 	read.epoch = max(read.epoch, out.epoch)
-	return false, WaitError(ctx, out.Verdict)
+	return false, QuorumFailureCause(ctx, out.Verdict)
 }
 
 var errPossiblyPurged = errors.New("holds a value that another owner has deleted and purged")
@@ -121,9 +121,9 @@ func (d *ownerUIDs) addHoldersAndCheckQuorum(targets []cluster.Target, holders u
 	return false, errs.Unavailable
 }
 
-// excludableUIDs returns the owners that a repeated read should skip. That is d if the other owners can meet the
+// ownersToSkipOnRetry returns the owners that a repeated read should skip. That is d if the other owners can meet the
 // consistency level. Otherwise it is nil, in the hope that a stale owner in d has caught up by now.
-func (d ownerUIDs) excludableUIDs(targets []cluster.Target, need replica.Need) []uint64 {
+func (d ownerUIDs) ownersToSkipOnRetry(targets []cluster.Target, need replica.Need) []uint64 {
 	if len(d) == 0 {
 		return nil
 	}

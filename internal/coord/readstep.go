@@ -23,15 +23,15 @@ type readSummary struct {
 	canAskOthers bool // the level can be met without the owners that reported an unfinished Paxos ballot
 
 	polls  int
-	search quorumSearchState
+	search alternateQuorumState
 }
 
-// A quorumSearchState says whether a read has tried to avoid Paxos by reading from a different quorum, one in which
+// A alternateQuorumState says whether a read has tried to avoid Paxos by reading from a different quorum, one in which
 // no owner reports an unfinished ballot.
-type quorumSearchState uint8
+type alternateQuorumState uint8
 
 const (
-	notSearched quorumSearchState = iota
+	notSearched alternateQuorumState = iota
 	// askedOthers means that the attempt excluded the owners that reported an unfinished Paxos ballot.
 	askedOthers
 	// othersNoHelp means that every available majority includes an owner that reports an unfinished Paxos ballot.

@@ -34,21 +34,21 @@ type strongMutation struct {
 // timestamp.
 const lastUsableStamp = math.MaxUint64 - 1<<32
 
-// issueDot returns and remembers the dot (write ID) for this attempt of the mutation. Its timestamp is the Paxos
+// issueWriteID returns and remembers the dot (write ID) for this attempt of the mutation. Its timestamp is the Paxos
 // ballot number, or above+1 if that is higher.
-func (c *strongMutation) issueDot(f *paxos.PrepareResult, above uint64) vclock.Dot {
+func (c *strongMutation) issueWriteID(f *paxos.PrepareResult, above uint64) vclock.Dot {
 	d := paxos.Dot(max(f.Ballot, above+1))
 	c.dots = append(c.dots, d)
 	return d
 }
 
-// assignDotToScriptItems tags the items that a Redis script added to a CRDT with the dot (write ID) of the current
+// assignWriteIDToScriptItems tags the items that a Redis script added to a CRDT with the dot (write ID) of the current
 // Paxos ballot. It records the items in c.Mutation, and returns the value to write.
 //
 // The script does not know the ballot, so it uses provisional dots just above the key's version. They cannot stay.
 // All ballots share one version vector entry, so a concurrent write that has seen any higher ballot, even a no-op
 // or a failed one, appears to have seen and removed the items.
-func (c *strongMutation) assignDotToScriptItems(f *paxos.PrepareResult, alive []vclock.Sibling, value []byte) []byte {
+func (c *strongMutation) assignWriteIDToScriptItems(f *paxos.PrepareResult, alive []vclock.Sibling, value []byte) []byte {
 	state, err := crdt.Decode(value)
 	newest := state.Context().Max()
 	if err != nil || !newest.Strong() {
@@ -60,7 +60,7 @@ func (c *strongMutation) assignDotToScriptItems(f *paxos.PrepareResult, alive []
 	}
 	m, madeUp := state.AddedByBallots(known)
 	state = state.See(f.History)
-	dot := c.issueDot(f, newest.Stamp-1)
+	dot := c.issueWriteID(f, newest.Stamp-1)
 	if len(madeUp) == 0 {
 		return state.See(vclock.History{}.Add(dot)).Append(nil)
 	}
@@ -79,30 +79,30 @@ func mergedCausalContext(alive []vclock.Sibling) (seen vclock.History) {
 	return seen
 }
 
-// renewDotOrFail gives the mutation a new dot (write ID) when a retry finds that an earlier attempt took effect. If
+// reassignWriteIDOrFail gives the mutation a new dot (write ID) when a retry finds that an earlier attempt took effect. If
 // that is impossible, it fails the call with an unknown outcome.
-func (c *strongMutation) renewDotOrFail(call *strongCall, f *paxos.PrepareResult, now time.Time) (callDecision, error) {
-	d, err := c.renewDot(f, now, call.out.wrote.Max())
+func (c *strongMutation) reassignWriteIDOrFail(call *strongCall, f *paxos.PrepareResult, now time.Time) (callDecision, error) {
+	d, err := c.reassignWriteID(f, now, call.out.wrote.Max())
 	if err != nil {
 		call.failure.Unknown = true
-		return d, call.failure.Because(err)
+		return d, call.failure.ErrorWithCause(err)
 	}
 	return d, nil
 }
 
-// renewDot handles a CRDT mutation that took effect although its Paxos attempt failed. A later merge could drop the
-// items that the attempt added (see strongMutation), so renewDot rewrites them with a new dot (write ID). It
+// reassignWriteID handles a CRDT mutation that took effect although its Paxos attempt failed. A later merge could drop the
+// items that the attempt added (see strongMutation), so reassignWriteID rewrites them with a new dot (write ID). It
 // returns errOutcomeUnknown if a merge may already have dropped them.
 //
 // f holds the key's current record, and applied is the ID of the failed attempt's write.
-func (c *strongMutation) renewDot(f *paxos.PrepareResult, now time.Time, applied vclock.Dot) (callDecision, error) {
+func (c *strongMutation) reassignWriteID(f *paxos.PrepareResult, now time.Time, applied vclock.Dot) (callDecision, error) {
 	if !c.addsItem() {
 		return callDecision{}, nil
 	}
-	alive := siblings.Alive(f.Set, now)
+	alive := siblings.LiveValues(f.Set, now)
 	state, wrongType := siblings.MergeCRDTs(alive)
 	old := c.dots
-	state, found := state.See(f.History).Renew(*c.Mutation, old, c.issueDot(f, state.Context().Max().Stamp))
+	state, found := state.See(f.History).Renew(*c.Mutation, old, c.issueWriteID(f, state.Context().Max().Stamp))
 	switch {
 	case len(alive) == 0 && !slices.ContainsFunc(f.Siblings, siblings.IsEmptyCollectionDelete):
 		// The key was deleted or has expired since the mutation took effect, so no item is left that needs a new
@@ -117,7 +117,7 @@ func (c *strongMutation) renewDot(f *paxos.PrepareResult, now time.Time, applied
 	// This write changes only the CRDT's internal IDs. Keep the version that clients see, so that their conditional
 	// writes still succeed. If several siblings were merged, however, the content may have changed and needs a new
 	// version.
-	renewed := vclock.Sibling{Value: state.Append(nil), Deadline: siblings.LastDeadline(alive)}
+	renewed := vclock.Sibling{Value: state.Append(nil), Deadline: siblings.LatestExpiry(alive)}
 	if len(alive) == 1 {
 		renewed.Dot = alive[0].Dot
 	}

@@ -20,7 +20,7 @@ func TestRenewedChange(t *testing.T) {
 	field := func(kind crdt.Kind) crdt.Field { return crdt.Field{Name: "f", Kind: kind} }
 	other := crdt.Mutation{Kind: crdt.MapKind, Field: crdt.Field{Name: "other", Kind: crdt.CounterKind}, Delta: 1}
 	stateOf := func(set vclock.Set) crdt.State {
-		state, err := siblings.MergeCRDTs(siblings.Alive(set, now))
+		state, err := siblings.MergeCRDTs(siblings.LiveValues(set, now))
 		require.NoError(t, err)
 		return state
 	}
@@ -46,7 +46,7 @@ func TestRenewedChange(t *testing.T) {
 				sealed := (&paxos.PrepareResult{Ballot: seal, Set: record}).NoOpRecord()
 				renew := func(found vclock.Set) (callDecision, error) {
 					change := strongMutation{Mutation: &m, dots: []vclock.Dot{paxos.Dot(first)}}
-					return change.renewDot(&paxos.PrepareResult{Ballot: retry, Set: found}, now, paxos.Dot(first))
+					return change.reassignWriteID(&paxos.PrepareResult{Ballot: retry, Set: found}, now, paxos.Dot(first))
 				}
 
 				_, err := renew(vclock.Join(sealed, onLost))

@@ -87,7 +87,7 @@ func (p *ballotPhase) backOff() error {
 	if p.queue.failed > 0 {
 		p.failure.Cause = errPreempted
 	}
-	return p.failure.Because(cmp.Or(run.ContextErr(p.ctx), errs.Timeout))
+	return p.failure.ErrorWithCause(cmp.Or(run.ContextErr(p.ctx), errs.Timeout))
 }
 
 // chooseBallot picks the ballot number and lease for b's Paxos prepare. Ballot numbers are timestamps. They need
@@ -114,7 +114,7 @@ func (p *ballotPhase) chooseBallot(b *batch) {
 		above = max(above, call.above)
 		b.waitsForAll = b.waitsForAll || call.waitsForAll
 	}
-	lease := min(max(q.lease, b.calls[0].maxTurnDuration(q)), paxos.MaxLease)
+	lease := min(max(q.lease, b.calls[0].maxTimeBlockingQueue(q)), paxos.MaxLease)
 	p.coord.queues.Unlock()
 	b.Prepare = paxos.Prepare{Key: key, Token: ring.Token(key), ID: p.coord.randomUint64(), Lease: lease}
 	b.asksAll = q.hasPrepared || p.coord.store.Ballots.IsLeased(b.Token, key)
@@ -143,12 +143,12 @@ func (c *Coordinator) randomUint64() uint64 {
 	return run.MixBits(c.store.Self.Actor + c.randomCounter.Add(1))
 }
 
-// getPromises runs the Paxos prepare for b, and updates the queue's retry state with the result.
-func (p *ballotPhase) getPromises(b *batch) (err error) {
+// runPaxosPrepare runs the Paxos prepare for b, and updates the queue's retry state with the result.
+func (p *ballotPhase) runPaxosPrepare(b *batch) (err error) {
 	q := p.queue
 	p.coord.Counts.Ballots.Add(1)
 	asked := run.Now()
-	b.found, err = p.coord.prepare(p.ctx, &b.ballot, p.failure, p.deadline)
+	b.found, err = p.coord.runPaxosPrepare(p.ctx, &b.ballot, p.failure, p.deadline)
 	took := run.Since(asked)
 	q.lastPrepare = took
 	if err == nil && (q.fastestPrepare == 0 || took < q.fastestPrepare) {
@@ -158,7 +158,7 @@ func (p *ballotPhase) getPromises(b *batch) (err error) {
 	writesAtPresentTime := !b.readOnly && !b.usesLowestBallot && !b.aheadOfClock
 	furthest := cluster.LongestRoundTrip(b.targets)
 	switch {
-	case err == nil && writesAtPresentTime && b.foundRecentPlainWrite(q.fastestPrepare):
+	case err == nil && writesAtPresentTime && b.foundRecentNonPaxosWrite(q.fastestPrepare):
 		p.coord.releaseBallot(&b.ballot)
 		err = errPreempted
 		q.oneWayLatency = furthest / 2
@@ -174,14 +174,14 @@ func (p *ballotPhase) getPromises(b *batch) (err error) {
 	return err
 }
 
-// foundRecentPlainWrite reports whether the prepare found a last-writer-wins write from within about a round trip
+// foundRecentNonPaxosWrite reports whether the prepare found a last-writer-wins write from within about a round trip
 // of the ballot. More such writes are then likely in flight, so the caller restarts with a ballot in the near
 // future. TestSimBallotLeadsAmongPlainWrites shows what would happen otherwise:
 //
 //  1. Owners A and B promise ballot 10. A put with the timestamp 15 is on its way.
 //  2. A gets the ballot's record before the put, and B after it. C is silent.
 //  3. The put has erased the record, and no majority can say which came first. The calls' outcome is unknown.
-func (b *batch) foundRecentPlainWrite(roundTrip time.Duration) bool {
+func (b *batch) foundRecentNonPaxosWrite(roundTrip time.Duration) bool {
 	last := b.found.Max()
 	return b.found.IsPlain() && !last.Strong() && vclock.StampTime(b.Ballot).Sub(vclock.StampTime(last.Stamp)) < 2*roundTrip
 }

@@ -41,7 +41,7 @@ type Scan struct {
 
 	level   Level
 	detail  owner.ValueDetail
-	packing Packing
+	packing ResultAllocationMode
 	prefix  string // the key prefix that is sent to the owners
 	name    string // the prefix that a key's name within its key group must have
 	after   string // all keys up to this key have been returned
@@ -68,7 +68,7 @@ type Query struct {
 	// Detail says how much of each value is returned.
 	Detail owner.ValueDetail
 	// Packing says whether the keys and values of a page share memory.
-	Packing Packing
+	Packing ResultAllocationMode
 	// ShortFirstPage requests a small first page when scanning a key group, for a caller that may want only a few
 	// items.
 	ShortFirstPage bool
@@ -107,7 +107,7 @@ func (s *Scan) NextPage(ctx context.Context) (records []ScannedRecord, more bool
 		err = claim.Reserve(ctx, deadline, pageCopies*(owner.PageBytes+s.coord.cfg.MaxValueBytes))
 	}
 	if err != nil {
-		return nil, false, f.Because(err)
+		return nil, false, f.ErrorWithCause(err)
 	}
 	if s.lo > s.end {
 		// The scan was resumed past the end of its token range.
@@ -120,7 +120,7 @@ func (s *Scan) NextPage(ctx context.Context) (records []ScannedRecord, more bool
 	}
 	size := 0
 	for i := range records {
-		size += len(records[i].Key) + MemoryToRead(&records[i].Record)
+		size += len(records[i].Key) + MemoryNeededToRead(&records[i].Record)
 	}
 	claim.Keep(size)
 	return records, more, err
@@ -134,7 +134,7 @@ func (s *Scan) readPage(ctx context.Context, f Failure, deadline time.Time) (rec
 		// to a node with a better clock.
 		err = cmp.Or(err, s.coord.cluster.CheckTime())
 		if err != nil {
-			return nil, false, f.Because(err)
+			return nil, false, f.ErrorWithCause(err)
 		}
 		p := v.Ring.Partition(s.lo)
 		chosen, spare, tooFew := s.chooseOwners(v, p, failed, &f)
@@ -152,7 +152,7 @@ func (s *Scan) readPage(ctx context.Context, f Failure, deadline time.Time) (rec
 		case len(chosen) == 0:
 			return nil, false, tooFew
 		}
-		tr := s.longestRangeFrom(v, s.lo, p+s.span, chosen, failed)
+		tr := s.longestRangeServedByOwners(v, s.lo, p+s.span, chosen, failed)
 		start := run.Now()
 		until := deadline
 		if spare && defences.SpareReads {
@@ -165,7 +165,7 @@ func (s *Scan) readPage(ctx context.Context, f Failure, deadline time.Time) (rec
 			f.Received = len(pages)
 			f.Replicas = ReplicaErrors(chosen, answers, start)
 			if !hasTimeLeft(ctx, deadline) {
-				return nil, false, f.Because(WaitError(ctx, replica.Pending))
+				return nil, false, f.ErrorWithCause(QuorumFailureCause(ctx, replica.Pending))
 			}
 			if slices.ContainsFunc(answers, func(a Answer) bool { return a.Err == errs.Stale }) {
 				err := s.coord.cluster.AwaitEpochUntilClose(ctx, v.Number+1, deadline)
@@ -196,7 +196,7 @@ func (s *Scan) readPage(ctx context.Context, f Failure, deadline time.Time) (rec
 		s.span = min(2*s.span, maxPagePartitions)
 		return records, s.lo <= s.end, nil
 	}
-	return nil, false, f.Because(fmt.Errorf("%w: owners failed again and again", errs.Timeout))
+	return nil, false, f.ErrorWithCause(fmt.Errorf("%w: owners failed again and again", errs.Timeout))
 }
 
 // advance moves the scan past the key last or, if last is nil, past the token hi.
@@ -239,7 +239,7 @@ func (s *Scan) noteFailedOwners(chosen []cluster.Target, answers []Answer, faile
 // If corruption leaves too few owners, it returns them along with the error, so that the caller can check whether
 // any copy is intact.
 func (s *Scan) chooseOwners(v *cluster.View, p int, failed map[uint64]error, f *Failure) (chosen []cluster.Target, hasSpareOwners bool, err error) {
-	f.stranded = s.coord.ServesStrandedRead(f.Level)
+	f.stranded = s.coord.CanReadWithoutMajority(f.Level)
 	targets, need, err := chooseTargets(v, p, f, nil)
 	if err != nil {
 		return nil, false, err
@@ -259,7 +259,7 @@ func (s *Scan) chooseOwners(v *cluster.View, p int, failed map[uint64]error, f *
 	}
 	if !need.Possible(out, len(targets)) {
 		f.Replicas = replicas
-		err = f.Because(errs.Partial)
+		err = f.ErrorWithCause(errs.Partial)
 		if slices.ContainsFunc(replicas, func(r ReplicaError) bool { return r.Err != nil && !errors.Is(r.Err, errs.Damaged) }) {
 			return nil, false, err
 		}
@@ -268,7 +268,7 @@ func (s *Scan) chooseOwners(v *cluster.View, p int, failed map[uint64]error, f *
 		a := &targets[i]
 		b := &targets[j]
 		return cmp.Or(cmp.Compare(s.failureCounts[a.UID], s.failureCounts[b.UID]), cmp.Compare(JointQuorumRank(a), JointQuorumRank(b)),
-			cmp.Compare(scanRank(a), scanRank(b)), a.CompareStalls(b), strings.Compare(a.ID, b.ID))
+			cmp.Compare(ownerRankForScan(a), ownerRankForScan(b)), a.CompareStalls(b), strings.Compare(a.ID, b.ID))
 	})
 	for _, i := range slices.Backward(order) {
 		if out>>i&1 == 0 && need.Possible(out|1<<i, len(targets)) {
@@ -284,10 +284,10 @@ func (s *Scan) chooseOwners(v *cluster.View, p int, failed map[uint64]error, f *
 	return chosen, hasSpareOwners, err
 }
 
-// scanRank returns the sort key by which a scan picks owners, lowest first. It follows Target.Rank, but puts an
+// ownerRankForScan returns the sort key by which a scan picks owners, lowest first. It follows Target.Rank, but puts an
 // owner with a full disk after the other nearby owners. Such an owner may lack many values, and the scan would have
 // to reread each of them.
-func scanRank(t *cluster.Target) int {
+func ownerRankForScan(t *cluster.Target) int {
 	const near = 1
 	if t.Full && t.Rank() <= near {
 		return 2*near + 1
@@ -295,9 +295,9 @@ func scanRank(t *cluster.Target) int {
 	return 2 * t.Rank()
 }
 
-// longestRangeFrom returns the longest token range from lo that the chosen owners can serve. The range stops before
+// longestRangeServedByOwners returns the longest token range from lo that the chosen owners can serve. The range stops before
 // endPartition.
-func (s *Scan) longestRangeFrom(v *cluster.View, lo uint64, endPartition int, chosen []cluster.Target, failed map[uint64]error) *tokenRange {
+func (s *Scan) longestRangeServedByOwners(v *cluster.View, lo uint64, endPartition int, chosen []cluster.Target, failed map[uint64]error) *tokenRange {
 	first := v.Ring.Partition(lo)
 	hasSameChoice := func(p int) bool {
 		f := Failure{Op: OpScan, Level: s.level}
@@ -388,7 +388,7 @@ func (s *Scan) planReadAhead(v *cluster.View, endPartition int, maxTokens float6
 		if err != nil {
 			break
 		}
-		tr := s.longestRangeFrom(v, lo, endPartition, chosen, nil)
+		tr := s.longestRangeServedByOwners(v, lo, endPartition, chosen, nil)
 		if float64(tr.hi-s.lo) > maxTokens {
 			break
 		}

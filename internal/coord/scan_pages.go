@@ -140,7 +140,7 @@ func newPageArena(rangeCount int) *owner.Arena {
 // the result is 0 if any owner can only send full pages.
 func (s *Scan) pageSizeHalvings(owners []cluster.Target) (step pace.Step) {
 	for _, t := range owners {
-		if s.olderVersion[t.UID] || s.coord.ServesStrandedRead(s.level) {
+		if s.olderVersion[t.UID] || s.coord.CanReadWithoutMajority(s.level) {
 			return 0
 		}
 		step = max(step, t.Health.Allowances.Pages.Next())
@@ -154,7 +154,7 @@ func (s *Scan) allSupportShortPages(owners []cluster.Target) bool {
 			return false
 		}
 	}
-	return !s.coord.ServesStrandedRead(s.level)
+	return !s.coord.CanReadWithoutMajority(s.level)
 }
 
 // sendPageRequest requests a page from another node and decodes it into m. A scan of all keys is sent as bulk
@@ -186,14 +186,14 @@ func (s *Scan) sendPageRequest(
 // encodeRequest returns the message that asks a node for a scan page. Two kinds of request cannot carry page
 // options, and get a full page of whole values: requests to an older release, and those sent while this node is
 // stranded (has reached no majority since it started).
-func (s *Scan) encodeRequest(to *cluster.Node, q *replica.ScanRequest, form owner.PageOptions) (replica.Op, []byte) {
+func (s *Scan) encodeRequest(to *cluster.Node, q *replica.ScanRequest, options owner.PageOptions) (replica.Op, []byte) {
 	switch {
-	case s.coord.ServesStrandedRead(s.level):
+	case s.coord.CanReadWithoutMajority(s.level):
 		return replica.OpScanStranded, q.Append(nil)
-	case form == owner.PageOptions{} || s.olderVersion[to.UID]:
+	case options == owner.PageOptions{} || s.olderVersion[to.UID]:
 		return replica.OpScan, q.Append(nil)
 	}
-	return owner.OpScanKeys, q.Append(form.Append(nil))
+	return owner.OpScanKeys, q.Append(options.Append(nil))
 }
 
 // awaitPages waits for the owners until the given time. It returns the pages that arrived, and each owner's status.

@@ -30,11 +30,11 @@ func (r *runTimeEstimate) hangTimeout() time.Duration {
 	return min(max(2*r.load(), initialLease), maxSharedLease)
 }
 
-// reorderLocked sorts a queue of slow Updates so that the calls most likely to succeed run first. Calls whose
+// prioritizeSlowUpdatesLocked sorts a queue of slow Updates so that the calls most likely to succeed run first. Calls whose
 // function has already produced a result go to the front, because any other write would force a rerun. Calls that
 // are close to their deadline go to the back. In arrival order, every call in an overloaded queue would start too
 // late.
-func (q *keyQueue) reorderLocked() {
+func (q *keyQueue) prioritizeSlowUpdatesLocked() {
 	took := q.runTime.load()
 	if len(q.calls) < 2 || (took < reorderAbove && !q.hasRejoined) {
 		return
@@ -66,8 +66,8 @@ func (q *keyQueue) reorderLocked() {
 	})
 }
 
-// maxTurnDuration returns how long the call may keep the other calls of its queue waiting.
-func (c *strongCall) maxTurnDuration(q *keyQueue) time.Duration {
+// maxTimeBlockingQueue returns how long the call may keep the other calls of its queue waiting.
+func (c *strongCall) maxTimeBlockingQueue(q *keyQueue) time.Duration {
 	if !c.runsFunction {
 		return c.lease
 	}

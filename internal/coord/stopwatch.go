@@ -17,8 +17,8 @@ type Stopwatch struct {
 // StartStopwatch returns a Stopwatch for an Update that begins now.
 func StartStopwatch() Stopwatch { return Stopwatch{began: run.Now()} }
 
-// NoteRun records that the Update function ran from start until now.
-func (s *Stopwatch) NoteRun(start time.Time) {
+// RecordUpdateFuncRun records that the Update function ran from start until now.
+func (s *Stopwatch) RecordUpdateFuncRun(start time.Time) {
 	s.ran += run.Since(start)
 	s.runs++
 }

@@ -211,7 +211,7 @@ func (t *tally) noteWriteVisibility(i int, a writeReply) {
 
 // result summarizes the answers so far.
 func (t *tally) result(targets []cluster.Target) writeResult {
-	out := writeResult{Verdict: t.verdict(targets), newer: t.Newer(), epoch: t.epoch}
+	out := writeResult{Verdict: t.attemptVerdict(targets), newer: t.Newer(), epoch: t.epoch}
 	if out.Verdict == replica.Done {
 		return out
 	}
@@ -227,13 +227,13 @@ func (t *tally) result(targets []cluster.Target) writeResult {
 
 // isDecided reports whether the attempt has a verdict, or must be repeated in a newer epoch.
 func (t *tally) isDecided(targets []cluster.Target) bool {
-	return t.verdict(targets) != replica.Pending || t.stale
+	return t.attemptVerdict(targets) != replica.Pending || t.stale
 }
 
-// mayYetSucceed reports whether a write that some owner rejected can still reach its consistency level or a
+// mayStillReachQuorum reports whether a write that some owner rejected can still reach its consistency level or a
 // majority through responsive owners that have yet to answer. Waiting briefly for them is better than a retry,
 // which would apply the write twice if it has already been read.
-func (t *tally) mayYetSucceed(targets []cluster.Target) bool {
+func (t *tally) mayStillReachQuorum(targets []cluster.Target) bool {
 	if t.Verdict() == replica.Done || !t.wasRejected() || t.stale {
 		return false
 	}
@@ -257,7 +257,7 @@ func (t *tally) shouldAwaitMoreAnswers(targets []cluster.Target) bool {
 	if !t.orderedWithPaxos || t.overwritten {
 		return false
 	}
-	return t.mayYetSucceed(targets) || t.shouldAwaitVisibilityReports(targets)
+	return t.mayStillReachQuorum(targets) || t.shouldAwaitVisibilityReports(targets)
 }
 
 // ackMask returns a mask with a bit for each target that has acknowledged the write.
@@ -287,11 +287,11 @@ func (t *tally) mayHaveBeenRead(targets []cluster.Target) bool {
 	return t.Verdict() == replica.Restamp && t.orderedWithPaxos && !t.supersededByMinorityWrite && isMajority(targets, ^unused)
 }
 
-// verdict returns the result of the attempt. It differs from t.Verdict, the plain count of answers, in one case.
+// attemptVerdict returns the result of the attempt. It differs from t.Verdict, the plain count of answers, in one case.
 //
 // A write that meets a newer write is normally retried with a higher timestamp. If a reader has already seen it,
 // that would apply it twice. While too few owners have answered to rule that out, the write waits or fails instead.
-func (t *tally) verdict(targets []cluster.Target) replica.Verdict {
+func (t *tally) attemptVerdict(targets []cluster.Target) replica.Verdict {
 	wouldRestamp := t.Verdict() == replica.Restamp && !t.preempted && !t.isReadRepair
 	if !wouldRestamp {
 		return t.Verdict()
@@ -453,8 +453,8 @@ func (t *tally) shouldAwaitVisibilityReports(targets []cluster.Target) bool {
 
 // isMajority reports whether the bit mask set has a majority of the owners. During a move it needs a majority of
 // both the old and the new owners.
-func isMajority(targets []cluster.Target, set uint64) bool {
-	hasMajorityOf := func(of uint64) bool { return of == 0 || 2*bits.OnesCount64(set&of) > bits.OnesCount64(of) }
+func isMajority(targets []cluster.Target, ownerMask uint64) bool {
+	hasMajorityOf := func(of uint64) bool { return of == 0 || 2*bits.OnesCount64(ownerMask&of) > bits.OnesCount64(of) }
 	before, after := oldAndNewOwners(targets)
 	return hasMajorityOf(before) && hasMajorityOf(after)
 }

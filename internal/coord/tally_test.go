@@ -100,7 +100,7 @@ func TestNoGuessAtAll(t *testing.T) {
 		targets, restamps := make([]cluster.Target, owners), 0
 		var search func(now tally, objections int)
 		search = func(now tally, objections int) {
-			if now.verdict(targets) == replica.Restamp && !now.canKeepTimestamp(targets) {
+			if now.attemptVerdict(targets) == replica.Restamp && !now.canKeepTimestamp(targets) {
 				restamps++
 				require.Less(t, owners-objections, replica.Majority(owners), "%v", now.answers)
 			}

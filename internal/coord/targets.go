@@ -51,7 +51,7 @@ func chooseTargets(v *cluster.View, p int, f *Failure, dst []cluster.Target) ([]
 		err = errs.Unavailable
 	}
 	if err != nil {
-		return nil, need, f.Because(err)
+		return nil, need, f.ErrorWithCause(err)
 	}
 	return targets, need, nil
 }
@@ -164,10 +164,10 @@ func maskWhere(targets []cluster.Target, meets func(cluster.Target) bool) (set u
 	return set
 }
 
-// targetsToAvoid returns a bit mask of the owners that a read should not wait for, because falling back to Paxos is
+// unresponsiveTargetMask returns a bit mask of the owners that a read should not wait for, because falling back to Paxos is
 // faster. These are the owners that are down or not responding. Owners that merely stall are included too, if the
 // others can form the quorum.
-func targetsToAvoid(targets []cluster.Target, need replica.Need) uint64 {
+func unresponsiveTargetMask(targets []cluster.Target, need replica.Need) uint64 {
 	unresponsive := maskWhere(targets, func(t cluster.Target) bool { return t.Down || t.Health.Stalls() })
 	if need.Possible(unresponsive, len(targets)) {
 		return unresponsive
@@ -175,10 +175,10 @@ func targetsToAvoid(targets []cluster.Target, need replica.Need) uint64 {
 	return maskWhere(targets, func(t cluster.Target) bool { return t.Down || t.Health.Silent() })
 }
 
-// A read whose replies disagree may try other owners before it resorts to read repair or Paxos. optionalReadTimeout
+// A read whose replies disagree may try other owners before it resorts to read repair or Paxos. extraReadAttemptTimeout
 // returns the timeout for that extra attempt. It is normally short. If most owners are slow, it is half of the
 // remaining time, because a repair or Paxos would be slower still and add load.
-func optionalReadTimeout(targets []cluster.Target, need replica.Need, deadline time.Time) time.Duration {
+func extraReadAttemptTimeout(targets []cluster.Target, need replica.Need, deadline time.Time) time.Duration {
 	slow := maskWhere(targets, func(t cluster.Target) bool { return t.Down || t.WasSlow() })
 	if need.Possible(slow, len(targets)) {
 		return hedgeDelay(targets)

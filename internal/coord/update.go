@@ -48,7 +48,7 @@ func (c *Coordinator) Update(ctx context.Context, w *Write, change UpdateFunc) (
 	defer cancel()
 	watch := StartStopwatch()
 	timed := func(held vclock.Set, now time.Time) (Write, error) {
-		defer watch.NoteRun(run.Now())
+		defer watch.RecordUpdateFuncRun(run.Now())
 		return change(held, now)
 	}
 	if path == ballotPath {
@@ -64,7 +64,7 @@ func (c *Coordinator) Update(ctx context.Context, w *Write, change UpdateFunc) (
 			err = &Failure{Op: f.Op, Key: f.Key, Level: f.Level, Kind: f.Kind, Cause: slow, Unknown: f.Unknown}
 		}
 	}
-	if _, declined := err.(Abort); err != nil && !declined {
+	if _, declined := err.(UpdateFuncError); err != nil && !declined {
 		c.Counts.FailedWrites.Add(1)
 	}
 	return wrote, err
@@ -98,7 +98,7 @@ func (c *Coordinator) updateStrong(ctx context.Context, w *Write, change UpdateF
 	u.runsFunction = true
 	if w.Step != nil {
 		u.onAlreadyApplied = func(f *paxos.PrepareResult, now time.Time) (callDecision, error) {
-			return u.added.renewDotOrFail(u.strongCall, f, now)
+			return u.added.reassignWriteIDOrFail(u.strongCall, f, now)
 		}
 	}
 	defer func() {
@@ -110,7 +110,7 @@ func (c *Coordinator) updateStrong(ctx context.Context, w *Write, change UpdateF
 		// Read first, so that read repair copies the session's earlier writes to a majority, where the Paxos ballot
 		// will find them.
 		if _, err := c.Read(ctx, w.Key, Quorum); err != nil {
-			return UpdateResult{}, u.failure.Because(failureKind(err))
+			return UpdateResult{}, u.failure.ErrorWithCause(failureKind(err))
 		}
 	}
 	if err := c.readRepairIfLevelAll(ctx, w); err != nil {
@@ -124,14 +124,14 @@ func (c *Coordinator) updateStrong(ctx context.Context, w *Write, change UpdateF
 		return UpdateResult{}, &Conflict{Key: w.Key, Held: noteReadInSession(ctx, w.Key, out.held), At: out.at}
 	case out.answer != nil:
 		noteReadInSession(ctx, w.Key, out.held)
-		return UpdateResult{}, Abort{Err: u.abort}
+		return UpdateResult{}, UpdateFuncError{Err: u.abort}
 	case out.wrote == nil:
 		// The function deleted a key that was already absent.
 		noteReadInSession(ctx, w.Key, out.held)
 		return UpdateResult{Sibling: vclock.Sibling{Tombstone: true}, Version: paxos.VersionOf(out.held)}, nil
 	}
 	if invariants.Enabled {
-		u.checkWriteIsFromLastRun(out.wrote)
+		u.assertWriteIsFromLastCallback(out.wrote)
 	}
 	session.NoteRecord(ctx, w.Key, replica.FromSet(*out.wrote))
 	wrote := paxos.VisibleSibling(out.wrote.Siblings[0])
@@ -146,7 +146,7 @@ func (c *Coordinator) updateStrong(ctx context.Context, w *Write, change UpdateF
 var errAborted = errors.New("the function has ended the update")
 
 func (u *strongUpdate) decide(f *paxos.PrepareResult, now time.Time) (callDecision, error) {
-	alive := siblings.Alive(f.Set, now)
+	alive := siblings.LiveValues(f.Set, now)
 	// Compare the expiry time and bytes as well as the write's ID. A sibling keeps its ID when its TTL is changed,
 	// or when the items inside a CRDT value are retagged.
 	same := func(a, b vclock.Sibling) bool {
@@ -162,7 +162,7 @@ func (u *strongUpdate) decide(f *paxos.PrepareResult, now time.Time) (callDecisi
 			return callDecision{answer: errs.Conflict}, nil
 		}
 		if u.coord.life.Closing.Load() {
-			return callDecision{}, u.failure.Because(errs.Closed)
+			return callDecision{}, u.failure.ErrorWithCause(errs.Closed)
 		}
 		if u.runs > 0 {
 			u.coord.Counts.Reruns.Add(1)
@@ -180,7 +180,7 @@ func (u *strongUpdate) decide(f *paxos.PrepareResult, now time.Time) (callDecisi
 	u.added.Mutation = nil
 	switch deletes := u.write.Op == OpDelete; {
 	case u.closed:
-		return callDecision{}, u.failure.Because(errs.Closed)
+		return callDecision{}, u.failure.ErrorWithCause(errs.Closed)
 	case u.abort != nil:
 		return decideWithoutWrite(f.Set, now, errAborted), nil
 	case deletes && len(alive) == 0 && u.write.Step == nil:
@@ -192,7 +192,7 @@ func (u *strongUpdate) decide(f *paxos.PrepareResult, now time.Time) (callDecisi
 	}
 	value := vclock.Sibling{Value: u.write.Value, Deadline: u.coord.expiryUnixMillis(&u.write.Options)}
 	if u.write.Step != nil {
-		value.Value = u.added.assignDotToScriptItems(f, alive, value.Value)
+		value.Value = u.added.assignWriteIDToScriptItems(f, alive, value.Value)
 	}
 	causal := needsCausalMerge(f.Set, alive, value.Value)
 	return callDecision{write: &paxos.Value{Sibling: value, Causal: causal}}, nil

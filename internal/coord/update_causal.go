@@ -18,14 +18,14 @@ import (
 // initialLockLease is how long the first run of a causal Update's function may block other Updates of the key.
 const initialLockLease = 500 * time.Millisecond
 
-// An Abort wraps the error with which an Update's function ended the Update.
-type Abort struct {
+// An UpdateFuncError wraps the error with which an Update's function ended the Update.
+type UpdateFuncError struct {
 	Err     error
 	Unknown bool // the result of an earlier run of the Update function was stored, and may remain
 }
 
 // Error returns the function's error message, with a note if the outcome is unknown.
-func (e Abort) Error() string {
+func (e UpdateFuncError) Error() string {
 	if !e.Unknown {
 		return e.Err.Error()
 	}
@@ -33,7 +33,7 @@ func (e Abort) Error() string {
 }
 
 // Unwrap returns the error of the function.
-func (e Abort) Unwrap() error { return e.Err }
+func (e UpdateFuncError) Unwrap() error { return e.Err }
 
 // A causalUpdate is the state that a causal Update keeps between attempts.
 type causalUpdate struct {
@@ -78,7 +78,7 @@ func (u *causalUpdate) run(ctx context.Context, change UpdateFunc) (*UpdateResul
 		}
 		w, err := u.runUpdateFunc(ctx, change, shown)
 		if err != nil {
-			return nil, Abort{err, !u.stored.IsZero()}
+			return nil, UpdateFuncError{err, !u.stored.IsZero()}
 		}
 		w.onOwnerHang = u.unlockKey
 		if wrote, err := u.write(ctx, shown, &w); wrote != nil || err != nil {
@@ -98,7 +98,7 @@ func (u *causalUpdate) lockAndRead(ctx context.Context) (err error) {
 	deadline, _ := ctx.Deadline()
 	u.unlock, err = u.coord.updating.Lock(ctx, u.key, deadline)
 	if err != nil {
-		return Failure{Op: OpUpdate, Key: u.key, Level: u.options.Level, Cause: errQueuedTooLong}.Because(err)
+		return Failure{Op: OpUpdate, Key: u.key, Level: u.options.Level, Cause: errQueuedTooLong}.ErrorWithCause(err)
 	}
 	if !u.coord.life.Calls.Enter() {
 		return errs.Closed
@@ -239,7 +239,7 @@ func (u *causalUpdate) write(ctx context.Context, shown vclock.Set, w *Write) (*
 	u.stored = out.version.Max()
 	u.replaced = shown.Siblings
 	wrote := &UpdateResult{vclock.Sibling{Dot: u.stored, Tombstone: w.Op == OpDelete, Value: w.Value}, out.version}
-	others := slices.DeleteFunc(siblings.Alive(set, u.coord.cluster.AgreedTime()), u.isOwnAttempt)
+	others := slices.DeleteFunc(siblings.LiveValues(set, u.coord.cluster.AgreedTime()), u.isOwnAttempt)
 	switch i := slices.IndexFunc(set.Siblings, u.isOwnAttempt); {
 	case i >= 0 && len(others) > 0:
 		return nil, nil
@@ -263,14 +263,14 @@ func (u *causalUpdate) finalError(err error) error {
 		return err
 	}
 	switch e := err.(type) {
-	case Abort:
+	case UpdateFuncError:
 	case *Conflict:
 		e.Unknown = true
 	case *Failure:
 		e.Unknown = true
-		return e.Because(e.Kind)
+		return e.ErrorWithCause(e.Kind)
 	default:
-		return Failure{Op: OpUpdate, Key: u.key, Level: u.options.Level, Unknown: true}.Because(err)
+		return Failure{Op: OpUpdate, Key: u.key, Level: u.options.Level, Unknown: true}.ErrorWithCause(err)
 	}
 	return err
 }

@@ -51,11 +51,11 @@ func (w *Write) newFailure() Failure {
 
 // Put performs a put or a delete and returns its version.
 func (c *Coordinator) Put(ctx context.Context, w *Write) (vclock.Version, error) {
-	c.countWrite(w)
+	c.recordWriteMetrics(w)
 	return c.put(ctx, w)
 }
 
-func (c *Coordinator) countWrite(w *Write) {
+func (c *Coordinator) recordWriteMetrics(w *Write) {
 	if w.Op == OpPut {
 		c.Counts.Puts.Add(1)
 	} else {
@@ -137,8 +137,8 @@ const (
 
 // chooseWritePath decides whether w is a last-writer-wins, causal or Paxos write. No other code makes that choice.
 // hasBallots says whether the cluster's data format supports Paxos, and owners is the key's number of owners.
-func chooseWritePath(w *Write, hasBallots bool, owners int) writePath {
-	mayPropose := hasBallots && !w.Sloppy && w.Level.NeedsMajority(owners)
+func chooseWritePath(w *Write, supportsPaxos bool, owners int) writePath {
+	mayPropose := supportsPaxos && !w.Sloppy && w.Level.NeedsMajority(owners)
 	switch {
 	case w.Level == Strong:
 		return ballotPath
@@ -205,9 +205,9 @@ func (o *Options) extensionFlags() [4]*bool {
 	return [...]*bool{&o.IfAbsent, &o.IfUnchanged, &o.KeepTTL, &o.Touch}
 }
 
-// HasExtensions reports whether o uses an option that was added after version 0.2.0, and so needs extra bytes in a
+// NeedsExtendedEncoding reports whether o uses an option that was added after version 0.2.0, and so needs extra bytes in a
 // message.
-func (o *Options) HasExtensions() bool { return o.IsConditional() || o.KeepTTL }
+func (o *Options) NeedsExtendedEncoding() bool { return o.IsConditional() || o.KeepTTL }
 
 // AppendExtensions appends the options that were added after version 0.2.0. The encoding is one byte of flags,
 // followed by Seen as text if IfUnchanged is set.

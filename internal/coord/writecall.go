@@ -294,7 +294,7 @@ func (c *writeCall) noteAnswer(i int, a writeReply) {
 	c.mu.Lock()
 	c.tally.noteAnswer(i, a)
 	if c.inBacklog {
-		c.updateBacklogLocked(a)
+		c.updateReplicationBacklogLocked(a)
 	} else if c.waiting {
 		c.wakeOrShortenDeadlineLocked()
 	}
@@ -396,9 +396,9 @@ func (c *writeCall) throttleLocked(ctx context.Context, deadline time.Time) {
 	}
 }
 
-// updateBacklogLocked handles a late answer, and removes the write from the backlog once it no longer awaits a
+// updateReplicationBacklogLocked handles a late answer, and removes the write from the backlog once it no longer awaits a
 // local majority.
-func (c *writeCall) updateBacklogLocked(a writeReply) {
+func (c *writeCall) updateReplicationBacklogLocked(a writeReply) {
 	c.inBacklog = c.awaitsLocalMajorityLocked()
 	if c.inBacklog {
 		return

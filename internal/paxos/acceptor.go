@@ -214,12 +214,12 @@ func (a *Acceptor) endLeaseLocked(now time.Time, e *promiseEntry) (decisions []p
 	}
 	for len(e.waiting) > 0 && e.leasedUntil.IsZero() {
 		decisions = append(decisions, a.promiseLocked(now, e, e.waiting[0]))
-		a.removeWaitingLocked(e, 0)
+		a.removeQueuedPrepareLocked(e, 0)
 	}
 	return decisions
 }
 
-func (a *Acceptor) removeWaitingLocked(e *promiseEntry, i int) {
+func (a *Acceptor) removeQueuedPrepareLocked(e *promiseEntry, i int) {
 	e.waiting = slices.Delete(e.waiting, i, i+1)
 	a.size.Add(-1)
 	a.waiters.Add(-1)
@@ -241,7 +241,7 @@ func (a *Acceptor) NoteRecordSentToProposer(p *Prepare, r *replica.Record, horiz
 	//  2. A promises ballot 20 to proposer Q, and shows it the old value.
 	//  3. A stores a put, and the read for P finds that. Q has not seen the put, so A's answer with it is contested.
 	if e != nil && e.ballot == p.Ballot && e.prepareID == p.ID {
-		e.sentFingerprint = answerFingerprint(r, horizon)
+		e.sentFingerprint = readResultFingerprint(r, horizon)
 		e.sameSentToAll = earlierObsolete || earlierShown
 		e.sentAsExpired = p.FindsExpired && (earlierObsolete || e.sentAsExpired)
 		e.readPending = false
@@ -258,16 +258,16 @@ func (a *Acceptor) NoteRecordSentToProposer(p *Prepare, r *replica.Record, horiz
 // allProposersHaveSeen reports whether every proposer with an unfinished ballot received r with its promise. e may
 // be nil.
 func (e *promiseEntry) allProposersHaveSeen(r *replica.Record, horizon uint64) bool {
-	return e != nil && e.sameSentToAll && e.sentFingerprint == answerFingerprint(r, horizon)
+	return e != nil && e.sameSentToAll && e.sentFingerprint == readResultFingerprint(r, horizon)
 }
 
-// answerFingerprint returns a value by which to tell whether two reads of a key found the same record. Usually that
+// readResultFingerprint returns a value by which to tell whether two reads of a key found the same record. Usually that
 // is the record's dot, with two exceptions:
 //   - For an absent record it is the tombstone GC horizon. If the horizon moved between the reads, a delete may
 //     have been written and purged in between.
 //   - For a record with causal siblings it includes a hash of the record's structure, because two such records can
 //     differ and still have the same newest dot.
-func answerFingerprint(r *replica.Record, horizon uint64) vclock.Dot {
+func readResultFingerprint(r *replica.Record, horizon uint64) vclock.Dot {
 	switch {
 	case !r.Found() && defences.ShownHorizon:
 		return vclock.Dot{Stamp: horizon}
@@ -324,7 +324,7 @@ func (a *Acceptor) ReleasePrepare(now time.Time, p *Prepare) {
 	} else if e != nil {
 		if i := slices.IndexFunc(e.waiting, func(q *Prepare) bool { return q.ID == p.ID }); i >= 0 {
 			decisions = []prepareDecision{{e.waiting[i], replica.Superseded, e.ballot}}
-			a.removeWaitingLocked(e, i)
+			a.removeQueuedPrepareLocked(e, i)
 		}
 	}
 	mu.Unlock()
@@ -399,8 +399,8 @@ func (a *Acceptor) AllPromisesBelow(stamp uint64) bool {
 //
 // Vote must be called after the write has become visible to reads. Otherwise a ballot could be promised after the
 // vote and still miss the write.
-func (a *Acceptor) Vote(token uint64, d vclock.Dot, now func() time.Time) (conflictingPromise uint64) {
-	if a.AllPromisesBelow(d.Stamp) {
+func (a *Acceptor) Vote(token uint64, writeID vclock.Dot, now func() time.Time) (conflictingPromise uint64) {
+	if a.AllPromisesBelow(writeID.Stamp) {
 		return 0
 	}
 	r := &a.ranges[rangeIndex(token)]
@@ -409,7 +409,7 @@ func (a *Acceptor) Vote(token uint64, d vclock.Dot, now func() time.Time) (confl
 		e, mu := a.lockShard(token)
 		for ; e != nil; e = e.next {
 			conflictingPromise = max(conflictingPromise, e.ballot)
-			if d.Strong() && e.ballot <= d.Stamp {
+			if writeID.Strong() && e.ballot <= writeID.Stamp {
 				decisions = append(decisions, a.endLeaseLocked(now(), e)...)
 			}
 		}
@@ -418,7 +418,7 @@ func (a *Acceptor) Vote(token uint64, d vclock.Dot, now func() time.Time) (confl
 	// Load the promise for the whole token range last. Another goroutine may be moving a per-key promise into it,
 	// and the opposite order could miss both.
 	conflictingPromise = max(conflictingPromise, r.promise.Load())
-	if !d.Less(Dot(conflictingPromise)) {
+	if !writeID.Less(Dot(conflictingPromise)) {
 		conflictingPromise = 0
 	}
 	deliverDecisions(decisions)

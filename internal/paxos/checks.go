@@ -91,9 +91,9 @@ func (a *Acceptor) dropAuditedPromisesLocked(token uint64, shouldDrop func(p aud
 	}
 }
 
-// checkVote asserts that a first vote for the write d breaks no promise. This catches a promise that was wrongly
+// assertVoteBreaksNoPromise asserts that a first vote for the write d breaks no promise. This catches a promise that was wrongly
 // released or forgotten.
-func checkVote(d vclock.Dot, promises map[auditedPromise]uint64) {
+func assertVoteBreaksNoPromise(d vclock.Dot, promises map[auditedPromise]uint64) {
 	for p := range promises {
 		invariants.Check(!d.Less(Dot(p.ballot)), "vote-when-visible", "votes for %v, but has promised %d for %q", d, p.ballot, p.key)
 	}

@@ -64,10 +64,10 @@ func TestReceiptsAreBounded(t *testing.T) {
 	for i := range proposals {
 		proposals[i].Node, f.Ballot = uint64(i), BallotAbove(f.Ballot, 0)
 		f.Set = proposals[i].Write(&f, Value{})
-		require.False(t, AddsNoValue(f.Set))
+		require.False(t, HasOnlyDeletesAndReproposals(f.Set))
 	}
 	f.Ballot = BallotAbove(f.Ballot, 0)
-	require.True(t, AddsNoValue(f.NoOpRecord()) && AddsNoValue(f.ExpiryRecord()))
+	require.True(t, HasOnlyDeletesAndReproposals(f.NoOpRecord()) && HasOnlyDeletesAndReproposals(f.ExpiryRecord()))
 	for i := range proposals {
 		fate, _ := proposals[i].Outcome(&f)
 		require.Equal(t, []Outcome{Unknown, Applied}[i/maxReceipts], fate)

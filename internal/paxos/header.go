@@ -243,9 +243,9 @@ func paxosSiblingOf(r *replica.Record) (s vclock.Sibling, found bool) {
 	return vclock.Sibling{}, false
 }
 
-// AddsNoValue reports whether a proposed record contains only deletes and re-proposed values. A newly written value
+// HasOnlyDeletesAndReproposals reports whether a proposed record contains only deletes and re-proposed values. A newly written value
 // is recognized by its header, which lists the record's own ballot among the applied writes.
-func AddsNoValue(set vclock.Set) bool {
+func HasOnlyDeletesAndReproposals(set vclock.Set) bool {
 	own := func(r Receipt) bool { return r.Ballot == set.Max().Stamp }
 	return !slices.ContainsFunc(distinctVersions(set.Siblings), func(s vclock.Sibling) bool {
 		return !VisibleSibling(s).Tombstone && slices.ContainsFunc(decodeHeader(&s).Receipts, own)
@@ -266,10 +266,10 @@ func isReproposalCoveredBy(s vclock.Sibling, v vclock.Version) bool {
 	return s.Dot.Strong() && v.Contains(VisibleSibling(s).Dot)
 }
 
-// Replace applies a causal write: it adds value to set, and removes the siblings that the writer has seen. Unlike
+// ApplyCausalWrite applies a causal write: it adds value to set, and removes the siblings that the writer has seen. Unlike
 // vclock.Set.Replace, it recognizes siblings that Paxos has re-proposed under new dots. The returned version covers
 // such a sibling only if the writer has seen it.
-func Replace(set vclock.Set, seen vclock.Version, value vclock.Sibling) (vclock.Set, vclock.Version) {
+func ApplyCausalWrite(set vclock.Set, seen vclock.Version, value vclock.Sibling) (vclock.Set, vclock.Version) {
 	next, version := WithoutSeenReproposals(set, seen).Replace(seen, value)
 	if slices.ContainsFunc(next.Siblings, func(s vclock.Sibling) bool { return isReproposalCoveredBy(s, version) }) {
 		version = vclock.Version{Past: seen.Past, Own: value.Dot}

@@ -11,8 +11,8 @@ import (
 // supplies the functions that the search cannot import without a cycle.
 func init() {
 	p := &paxos.Product
-	p.Alive, p.AllExpired = siblings.Alive, siblings.AllExpired
-	p.MergeStates, p.LastDeadline = siblings.MergeCRDTs, siblings.LastDeadline
+	p.Alive, p.AllExpired = siblings.LiveValues, siblings.AllExpired
+	p.MergeStates, p.LastDeadline = siblings.MergeCRDTs, siblings.LatestExpiry
 	p.OpenTo = func(r replica.Record, d paxos.Doubts, q *replica.Request) bool {
 		return (&store.LocalRecord{Record: r, Doubts: d}).IsUncertainForRead(q)
 	}

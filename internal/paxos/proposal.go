@@ -56,14 +56,14 @@ type PrepareResult struct {
 	// Chosen is set if a majority holds exactly Set and no earlier ballot can undo it.
 	Chosen bool
 
-	// replacedReceipts is the list of applied Paxos writes from the header of the values that ReplaceSet removed.
+	// replacedReceipts is the list of applied Paxos writes from the header of the values that SetValuesToPropose removed.
 	// It is carried into the next record, so that the proposers of those writes can still learn that they
 	// succeeded.
 	replacedReceipts []Receipt
 }
 
-// ReplaceSet makes NoOpRecord propose set instead of the values that the prepare found.
-func (f *PrepareResult) ReplaceSet(set vclock.Set) {
+// SetValuesToPropose makes NoOpRecord propose set instead of the values that the prepare found.
+func (f *PrepareResult) SetValuesToPropose(set vclock.Set) {
 	// Receipts tell proposers that their writes succeeded, so keep them if possible. They are unsafe to keep if set
 	// has a newer Paxos or last-writer-wins write, which may have overwritten those writes before anyone saw them.
 	if set.Floor == f.Floor && highestBallot(set.History) == highestBallot(f.History) {
@@ -182,10 +182,10 @@ func (f *PrepareResult) WithCausalSiblings(record vclock.Set) vclock.Set {
 	return record
 }
 
-// HasTimestampsForNoOp reports whether the values in f can be re-proposed under f's ballot. Each sibling needs its
+// HasEnoughTimestampsToRepropose reports whether the values in f can be re-proposed under f's ballot. Each sibling needs its
 // own timestamp between the newest write in f and the ballot. If there are too few, the proposer needs a higher
 // ballot.
-func (f *PrepareResult) HasTimestampsForNoOp() bool {
+func (f *PrepareResult) HasEnoughTimestampsToRepropose() bool {
 	return f.Max().Stamp+uint64(min(len(f.Siblings), stampsPerBallot)) <= f.Ballot
 }
 
@@ -208,15 +208,15 @@ func (f *PrepareResult) encodeSibling(h *Header, v vclock.Sibling) vclock.Siblin
 	return vclock.Sibling{Dot: Dot(f.Ballot), Deadline: v.Deadline, Value: h.encode(v.Value)}
 }
 
-// IsBuiltOn reports whether the non-Paxos write d is the origin of the key's current value. Either d is still the
+// OriginatesFromWrite reports whether the non-Paxos write d is the origin of the key's current value. Either d is still the
 // newest value, or an unbroken series of Paxos writes began by reading d.
-func (f *PrepareResult) IsBuiltOn(d vclock.Dot) bool { return f.inheritedHeader().Since == d }
+func (f *PrepareResult) OriginatesFromWrite(d vclock.Dot) bool { return f.inheritedHeader().Since == d }
 
 // MayHaveReadCausalWrite reports whether a Paxos write may have read the causal write d as one of several siblings.
 // d must have been overwritten, that is, be older than f.Floor.
 //
 // False positives are possible, because a Header names only the newest sibling that was read, and any write outside
-// Paxos erases the Header. If d was that newest sibling, the result is false: use IsBuiltOn to detect this case.
+// Paxos erases the Header. If d was that newest sibling, the result is false: use OriginatesFromWrite to detect this case.
 func (f *PrepareResult) MayHaveReadCausalWrite(d vclock.Dot) bool {
 	return !hasHeader(f.Set) || d.Less(f.inheritedHeader().Since)
 }
@@ -292,7 +292,7 @@ func (f *PrepareResult) OutcomeOfPlainWrite(d vclock.Dot) Outcome {
 //
 // A Header lists only the last write of each node, so a later write by this node hides this proposal's outcome. A
 // proposal that has sent a write must therefore take part in every PendingRecord of its node and key, or else
-// NoteInterrupted must be called.
+// NoteCompetingLocalCall must be called.
 type Proposal struct {
 	// Node is the ID of the proposing node. A value's header lists each applied write under this ID.
 	Node uint64
@@ -302,7 +302,7 @@ type Proposal struct {
 
 	// sentBallots lists the ballots under which the write was sent, in ascending order.
 	sentBallots []uint64
-	// interruptedAfter is this proposal's first ballot if NoteInterrupted was called after sending, and otherwise
+	// interruptedAfter is this proposal's first ballot if NoteCompetingLocalCall was called after sending, and otherwise
 	// 0. A record names only each node's last write, so a later write by this node may hide whether this proposal
 	// succeeded.
 	interruptedAfter uint64
@@ -377,9 +377,9 @@ func (p *Proposal) NoteLastAttemptNeverVisible() {
 	}
 }
 
-// NoteInterrupted records that another call on this node may now write the key. A record names only each node's
+// NoteCompetingLocalCall records that another call on this node may now write the key. A record names only each node's
 // last write, so this proposal may no longer be able to learn whether it took effect.
-func (p *Proposal) NoteInterrupted() {
+func (p *Proposal) NoteCompetingLocalCall() {
 	if p.HasSentWrite() {
 		p.interruptedAfter = p.sentBallots[0]
 	}

@@ -41,9 +41,9 @@ const (
 	SupersededUnseen WriteVisibility = 103
 )
 
-// rejectionWithStatus encodes the rejection of a write as a Paxos ballot at or above stamp. The ballot's low bits
+// encodeRejection encodes the rejection of a write as a Paxos ballot at or above stamp. The ballot's low bits
 // carry status.
-func rejectionWithStatus(stamp uint64, status WriteVisibility) vclock.Dot {
+func encodeRejection(stamp uint64, status WriteVisibility) vclock.Dot {
 	return Dot(BallotAbove(stamp-1, 0) + uint64(status))
 }
 
@@ -212,7 +212,7 @@ func (a *Acceptor) VoteOrReject(token uint64, d, newer vclock.Dot, now func() ti
 	unopposed := promise == 0 && newer.IsZero()
 	if unopposed {
 		if invariants.Enabled {
-			checkVote(d, promisesBeforeVote)
+			assertVoteBreaksNoPromise(d, promisesBeforeVote)
 		}
 		a.votes.add(token, d)
 		return vclock.Dot{}
@@ -238,7 +238,7 @@ func (a *Acceptor) VoteOrReject(token uint64, d, newer vclock.Dot, now func() ti
 	case rejectWithWrite:
 		return newer
 	}
-	return rejectionWithStatus(max(promise, newer.Stamp), status)
+	return encodeRejection(max(promise, newer.Stamp), status)
 }
 
 // A writeConflict is what an owner knows about an incoming write that conflicts with a Paxos promise or a newer
@@ -325,7 +325,7 @@ func (f writeConflict) chooseResponse() (conflictResponse, WriteVisibility) {
 
 // MayRejectWrite reports whether this owner's past or future answer to d may be a rejection. d is a
 // last-writer-wins write that has been overwritten here. If onlyByBallot is set, only conflicts with Paxos count.
-func (a *Acceptor) MayRejectWrite(token uint64, d vclock.Dot, onlyByBallot bool) bool {
+func (a *Acceptor) MayRejectWrite(token uint64, d vclock.Dot, paxosConflictsOnly bool) bool {
 	metBallot := a.Vote(token, d, nil) != 0 || a.ranges[rangeIndex(token)].maxForgotten.Load() > d.Stamp
-	return (metBallot || !onlyByBallot) && !a.hasVoted(token, d)
+	return (metBallot || !paxosConflictsOnly) && !a.hasVoted(token, d)
 }

@@ -6,7 +6,7 @@ import (
 )
 
 // Fingerprint returns a short identifier by which two owners can check that they hold the same record for a key.
-func Fingerprint(r *replica.Record) vclock.Dot { return answerFingerprint(r, 0) }
+func Fingerprint(r *replica.Record) vclock.Dot { return readResultFingerprint(r, 0) }
 
 // BallotMayRenewExpired reports whether a Paxos ballot in progress may have read the record r before it expired,
 // and could still extend its TTL (rule: read-expiry). sweepCount is the result of PromiseSweepCount, and horizon is

@@ -67,7 +67,7 @@ func TestReplaceKeepsReceipts(t *testing.T) {
 	for want, seen := range map[Outcome]vclock.Set{Applied: strong, Unknown: (&PrepareResult{Ballot: lost, Set: old}).NoOpRecord()} {
 		causal := seen.Write(seen.History, vclock.Sibling{Dot: vclock.Dot{Stamp: lost + stampsPerBallot, Actor: 2}})
 		f := PrepareResult{Ballot: sealed, Set: strong}
-		f.ReplaceSet(f.MergeCausalWrite(causal, VersionOf(seen)))
+		f.SetValuesToPropose(f.MergeCausalWrite(causal, VersionOf(seen)))
 		fate, _ := p.Outcome(&PrepareResult{Set: f.NoOpRecord()})
 		require.Equal(t, want, fate)
 	}

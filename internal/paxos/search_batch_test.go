@@ -194,10 +194,10 @@ func (s *search) decideIn(w *world, r *batch, c int) (known bool) {
 // conclude returns the record that the key will hold if the batch is chosen, and the batch's next step.
 func (s *search) conclude(r *batch) (record vclock.Set, step BatchStep) {
 	if r.replace != nil {
-		r.found.ReplaceSet(*r.replace)
+		r.found.SetValuesToPropose(*r.replace)
 	}
 	facts := BatchFacts{HasWrites: r.draft.HasWrite(), CanSkipAccept: !r.expire && r.replace == nil,
-		HasTimestampsForNoOp: r.found.HasTimestampsForNoOp(), MustDeleteExpired: r.expire}
+		HasTimestampsForNoOp: r.found.HasEnoughTimestampsToRepropose(), MustDeleteExpired: r.expire}
 	for _, out := range r.outcomes {
 		facts.CanSkipAccept = facts.CanSkipAccept && out.proposal.CanSkipAccept(&r.found, s.calls[out.call].kind == get)
 	}

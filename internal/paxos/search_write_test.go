@@ -98,7 +98,7 @@ func (s *search) stampCausal(w *world, c int, n uint8, i int) bool {
 	if k.again {
 		seen.Past = seen.Past.Add(s.records[k.own].Dot)
 	}
-	set, _ := Replace(s.sets[o.record], seen, s.valueOf(c, d))
+	set, _ := ApplyCausalWrite(s.sets[o.record], seen, s.valueOf(c, d))
 	k.own, k.again = s.send(w, set), false
 	k.sending = k.own
 	w.enter(c, writing)

@@ -25,9 +25,9 @@ func TestSealsKeepTheVersion(t *testing.T) {
 				require.Equal(t, before.String(), VersionOf(set).String(), "seed %d, step %d", seed, step)
 				continue
 			case kind < 4:
-				set, _ = Replace(set, before, value)
+				set, _ = ApplyCausalWrite(set, before, value)
 			case kind < 5:
-				set, _ = Replace(set, vclock.Version{}, value)
+				set, _ = ApplyCausalWrite(set, vclock.Version{}, value)
 			case kind < 6:
 				set = vclock.Plain(value)
 			default:

@@ -145,7 +145,7 @@ func (f WriteFacts) stepAfterOutcomeRead() WriteStep {
 	case f.Outcome == Unknown:
 		return WriteGiveUp
 	}
-	return f.retryOrPropose()
+	return f.retryOrFallBackToPaxos()
 }
 
 func (f WriteFacts) stepAfterVisibilityQuery() WriteStep {
@@ -158,11 +158,11 @@ func (f WriteFacts) stepAfterVisibilityQuery() WriteStep {
 	case f.Visibility == VisibilityUnknown:
 		return WriteGiveUp
 	}
-	return f.retryOrPropose()
+	return f.retryOrFallBackToPaxos()
 }
 
-// retryOrPropose returns the next step for a write that certainly did not take effect.
-func (f WriteFacts) retryOrPropose() WriteStep {
+// retryOrFallBackToPaxos returns the next step for a write that certainly did not take effect.
+func (f WriteFacts) retryOrFallBackToPaxos() WriteStep {
 	if f.BallotRetries < MaxBallotRetries {
 		return WriteRetryAboveBallot
 	}

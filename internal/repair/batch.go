@@ -31,7 +31,7 @@ func (r *Repair) storeBatch(q cluster.Request, b *replica.Batch, done func(repli
 	w := &store.Write{Records: b.Records, Epoch: b.Epoch}
 	job := pace.CatchUp
 	if b.Exchanged {
-		s := r.sessions.findAndExtend(b.Session, 0, q.Deadline)
+		s := r.sessions.findAndKeepAlive(b.Session, 0, q.Deadline)
 		if s == nil {
 			q.ReplyWithStatus(replica.Stale)
 			return false
@@ -39,7 +39,7 @@ func (r *Repair) storeBatch(q cluster.Request, b *replica.Batch, done func(repli
 		// Some of these records are so old that this node should already have them. Checking whether it has lost
 		// them needs disk reads, so switch to a worker goroutine. The goroutine that reads the connection must not
 		// block.
-		if !q.IsOnWorker() && slices.ContainsFunc(b.Records, s.isHeldByAllOwners) {
+		if !q.IsOnWorker() && slices.ContainsFunc(b.Records, s.mustExistOnAllOwners) {
 			q.ServeOnWorker(r.serveBatch)
 			return false
 		}
@@ -87,7 +87,7 @@ func (r *Repair) storeBatch(q cluster.Request, b *replica.Batch, done func(repli
 		p.Credit = r.store.Throttle.GrantSenderCredit(job, len(q.Body), 0)
 		// The flow-control credit tells the sender to pause. Extend the session so that it does not expire during
 		// that pause.
-		r.sessions.findAndExtend(b.Session, p.Credit.After, q.Deadline)
+		r.sessions.findAndKeepAlive(b.Session, p.Credit.After, q.Deadline)
 	} else {
 		p.Credit = r.store.Throttle.GrantSenderCredit(job, len(q.Body), run.Since(began))
 	}

@@ -91,7 +91,7 @@ func (r *Repair) awaitNextCatchUp(nextRunAt time.Time) ExchangePurpose {
 	if err != nil {
 		return OnDemand
 	}
-	r.life.Pause(min(r.requests.timeUntilAllRepairable(r.antiEntropyCutoff()), 2*r.life.MaxClockOffset+cutoffMargin) + 10*time.Millisecond)
+	r.life.Pause(min(r.requests.timeUntilAllRepairable(r.newestTimestampToCompare()), 2*r.life.MaxClockOffset+cutoffMargin) + 10*time.Millisecond)
 	return afterRecovery
 }
 
@@ -100,12 +100,12 @@ func (r *Repair) awaitNextCatchUp(nextRunAt time.Time) ExchangePurpose {
 func (r *Repair) repairMissedWrites(peer *peerRepairState, purpose ExchangePurpose) {
 	x := &peer.requested
 	if x.isDone() {
-		cutoff := r.antiEntropyCutoff()
+		cutoff := r.newestTimestampToCompare()
 		due := r.filterPendingRepairs(func(_ int, n repairRequest) bool { return n.needsExchangeWith(peer.uid, cutoff) })
 		*x = antiEntropyPass{remaining: ExchangeChunk{Purpose: purpose, Partitions: due, AboveHorizon: true, forRepairRequests: true}, cutoff: cutoff}
 	}
 	for x.canContinueNow() {
-		r.requests.markExchanged(r.exchangeNextChunk(x, peer.uid), peer.uid, x.cutoff)
+		r.requests.markRepairedFromPeer(r.exchangeNextChunk(x, peer.uid), peer.uid, x.cutoff)
 		r.removeFinishedRepairRequests()
 	}
 }
@@ -131,7 +131,7 @@ func (r *Repair) repairMismatchedPartitions(v *cluster.View, peer *peerRepairSta
 	// writes that have reached only one of the nodes so far.
 	first := v.Ring.Partition(x.remaining.From)
 	ahead := v.Ring.Select(func(p int) bool { return p >= first }).Intersect(v.Shared(peer.uid)).Without(r.store.Damage.IncompletePartitions())
-	unequal, found := r.findMismatchedPartitions(v, peer.uid, ahead, r.antiEntropyCutoff()-r.store.Sums.BucketWidth(), peer.harmlessDifferences)
+	unequal, found := r.findMismatchedPartitions(v, peer.uid, ahead, r.newestTimestampToCompare()-r.store.Sums.BucketWidth(), peer.harmlessDifferences)
 	x.remaining.Partitions = unequal
 	x.differed = v.Ring.NewSet()
 	if x.remaining.From > 0 {
@@ -305,9 +305,9 @@ func (rs *repairRequests) fillInUnknownTimestamps(upTo uint64) {
 	}
 }
 
-// markExchanged records that anti-entropy with the owner uid has repaired the partitions up to the timestamp
+// markRepairedFromPeer records that anti-entropy with the owner uid has repaired the partitions up to the timestamp
 // cutoff.
-func (rs *repairRequests) markExchanged(partitions ring.Set, uid, cutoff uint64) {
+func (rs *repairRequests) markRepairedFromPeer(partitions ring.Set, uid, cutoff uint64) {
 	rs.mu.Lock()
 	defer rs.mu.Unlock()
 	for p, old := range rs.mu.byPartition {

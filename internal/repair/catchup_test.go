@@ -18,15 +18,15 @@ func TestNeedsDue(t *testing.T) {
 
 	n.add(partition, 10, true)
 	require.False(t, due(owner, 10))
-	n.markExchanged(all, owner, 10)
-	n.markExchanged(ring.Set{0x7f}, owner, 11)
+	n.markRepairedFromPeer(all, owner, 10)
+	n.markRepairedFromPeer(ring.Set{0x7f}, owner, 11)
 	require.True(t, due(owner, 11))
-	n.markExchanged(all, owner, 11)
+	n.markRepairedFromPeer(all, owner, 11)
 	require.False(t, due(owner, 12))
 	require.True(t, due(other, 12))
 
 	n.add(partition, 20, true)
-	n.markExchanged(all, other, 12)
+	n.markRepairedFromPeer(all, other, 12)
 	require.True(t, due(owner, 21))
 	require.True(t, due(other, 21))
 }

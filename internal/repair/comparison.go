@@ -125,7 +125,7 @@ func (c *replicaComparison) isGCHorizonUnchanged(p int) bool {
 
 // throttleCategory returns the kind of background work that this comparison counts as, which determines how much it
 // is slowed down in favour of clients. Both nodes compute the same category.
-func (c *replicaComparison) throttleCategory() pace.Job {
+func (c *replicaComparison) throttleCategory() pace.JobKind {
 	switch {
 	case c.routine:
 		return pace.Routine
@@ -346,10 +346,10 @@ func (s recordDigests) buildTree(shape merkle.Shape) (*merkle.Tree, error) {
 	return b.Tree(), nil
 }
 
-// isHeldByAllOwners reports whether r is a live record that is no newer than the tombstone GC horizon. Every owner
+// mustExistOnAllOwners reports whether r is a live record that is no newer than the tombstone GC horizon. Every owner
 // must have such a record. Tombstones and expired values do not count, because an owner may have purged them. Peers
 // that run an older release still send such expired values.
-func (c *replicaComparison) isHeldByAllOwners(r replica.KeyRecord) bool {
+func (c *replicaComparison) mustExistOnAllOwners(r replica.KeyRecord) bool {
 	horizon := c.horizons[c.view.Partition(r.Key)]
 	return !horizon.Less(r.Dot) && !r.Gone(horizon.Stamp)
 }
@@ -358,7 +358,7 @@ func (c *replicaComparison) isHeldByAllOwners(r replica.KeyRecord) bool {
 // node's tombstone GC horizon is ahead of the peer's, because the record may then have expired and been purged
 // here.
 func (c *replicaComparison) isLostLocally(r replica.KeyRecord) bool {
-	if !c.isHeldByAllOwners(r) {
+	if !c.mustExistOnAllOwners(r) {
 		return false
 	}
 	p := c.view.Partition(r.Key)

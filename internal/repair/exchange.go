@@ -128,7 +128,7 @@ func (r *Repair) Exchange(ctx context.Context, uid uint64, chunk ExchangeChunk) 
 	requested := chunk.Partitions
 	x := &outgoingExchange{ctx: ctx, peer: v.Reach(uid), purpose: chunk.Purpose, forRepairRequests: chunk.forRepairRequests,
 		credit: replica.BatchBytes, replicaComparison: replicaComparison{
-			repair: r, view: v, Range: merkle.Range{Lo: chunk.From, Hi: store.LastToken}, cutoff: r.antiEntropyCutoff(),
+			repair: r, view: v, Range: merkle.Range{Lo: chunk.From, Hi: store.LastToken}, cutoff: r.newestTimestampToCompare(),
 			aboveHorizon: chunk.AboveHorizon, routine: chunk.Purpose == Routine, salvage: chunk.Purpose >= recoverFromIntact}}
 	switch chunk.Purpose {
 	case beforeGC:
@@ -201,9 +201,9 @@ func (r *Repair) exchangeAllChunks(uid uint64, chunk ExchangeChunk, maxAttempts 
 	}
 }
 
-// antiEntropyCutoff returns the timestamp of the newest writes that an anti-entropy exchange may compare if
+// newestTimestampToCompare returns the timestamp of the newest writes that an anti-entropy exchange may compare if
 // it starts now.
-func (r *Repair) antiEntropyCutoff() uint64 {
+func (r *Repair) newestTimestampToCompare() uint64 {
 	return r.store.Clock.StampFromNow(-r.life.MaxClockOffset - cutoffMargin)
 }
 

@@ -116,7 +116,7 @@ func (r *Repair) openSession(v *cluster.View, o *replica.OpenExchange, deadline 
 func (r *Repair) continueSession(msg []byte, deadline time.Time) ([]byte, error) {
 	kind, id, body, err := replica.DecodeAsk(msg)
 	head := r.store.ReplyHeader(replica.OK)
-	switch s := r.sessions.findAndExtend(id, 0, deadline); {
+	switch s := r.sessions.findAndKeepAlive(id, 0, deadline); {
 	case err != nil:
 	case kind == replica.ExchangeEnd:
 		r.sessions.end(id)
@@ -243,9 +243,9 @@ func (ss *sessionTable) add(s *incomingSession) uint64 {
 	return id
 }
 
-// findAndExtend returns the session with the given ID, or nil, and postpones its expiry. The session stays open
+// findAndKeepAlive returns the session with the given ID, or nil, and postpones its expiry. The session stays open
 // long enough for the peer to pause and then send another request, even over a slow link.
-func (ss *sessionTable) findAndExtend(id uint64, pause time.Duration, deadline time.Time) *incomingSession {
+func (ss *sessionTable) findAndKeepAlive(id uint64, pause time.Duration, deadline time.Time) *incomingSession {
 	ss.mu.Lock()
 	defer ss.mu.Unlock()
 	s := ss.mu.open[id]

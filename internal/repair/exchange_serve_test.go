@@ -17,12 +17,12 @@ func TestSessionOutlastsASlowRequest(t *testing.T) {
 		ss.init(run.NewLifecycle(run.Settings{MaxRequest: 10 * time.Second}))
 		require.True(t, ss.reserveSlot(run.Forever))
 		id := ss.add(new(incomingSession))
-		require.NotNil(t, ss.findAndExtend(id, 0, time.Now().Add(time.Minute)))
+		require.NotNil(t, ss.findAndKeepAlive(id, 0, time.Now().Add(time.Minute)))
 
 		time.Sleep(time.Minute)
-		require.NotNil(t, ss.findAndExtend(id, 0, time.Now().Add(time.Second)))
+		require.NotNil(t, ss.findAndKeepAlive(id, 0, time.Now().Add(time.Second)))
 
 		time.Sleep(16 * time.Second)
-		require.Nil(t, ss.findAndExtend(id, 0, time.Now()), "after a usual request it has the usual time")
+		require.Nil(t, ss.findAndKeepAlive(id, 0, time.Now()), "after a usual request it has the usual time")
 	})
 }

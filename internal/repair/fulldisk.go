@@ -43,7 +43,7 @@ func (r *Repair) fetchDeletesIfDiskFull(v *cluster.View, peer *peerRepairState) 
 	}
 	if x.isDone() {
 		shared := v.Shared(peer.uid).Without(r.store.Damage.IncompletePartitions())
-		unequal, _ := r.findMismatchedPartitions(v, peer.uid, shared, r.antiEntropyCutoff()-r.store.Sums.BucketWidth(), peer.harmlessDifferences)
+		unequal, _ := r.findMismatchedPartitions(v, peer.uid, shared, r.newestTimestampToCompare()-r.store.Sums.BucketWidth(), peer.harmlessDifferences)
 		*x = missedDeletesFetch{antiEntropyPass: antiEntropyPass{remaining: ExchangeChunk{Purpose: fetchDeletes, Partitions: unequal, AboveHorizon: true}}}
 	}
 	for x.canContinueNow() && run.Since(began) < catchUpInterval {

@@ -93,7 +93,7 @@ func (r *Repair) recoverLostData() time.Duration {
 		if g.Partitions.Len() == 0 {
 			continue
 		}
-		if err := r.recoverReplicaSet(v, g, loss); err != nil {
+		if err := r.recoverPartitionGroup(v, g, loss); err != nil {
 			log.Warn("kvstore: lost data is not back yet", "partitions", g.Partitions.Len(), "err", err)
 		}
 		if r.life.Stopped() || damage.HasLostDataSince(loss) {
@@ -137,10 +137,10 @@ func (r *Repair) prepareRecovery(v *cluster.View) (err error) {
 	return damage.ClearLossesOfUnownedPartitions()
 }
 
-// recoverReplicaSet recovers partitions that have the same owners. If this node still has a partition's tombstone
+// recoverPartitionGroup recovers partitions that have the same owners. If this node still has a partition's tombstone
 // GC horizon, only the records newer than the horizon need comparing. Those partitions are quick to recover, so
 // they go first.
-func (r *Repair) recoverReplicaSet(v *cluster.View, g cluster.Group, loss store.DataLoss) error {
+func (r *Repair) recoverPartitionGroup(v *cluster.View, g cluster.Group, loss store.DataLoss) error {
 	recoverWhere := func(horizonKept bool) error {
 		part := g
 		incomplete := r.store.Damage.IncompletePartitions()

@@ -534,10 +534,10 @@ func (s *gcRoundSizeLimits) adjustToFetchTime(g cluster.Group, fetchTime time.Du
 	}
 }
 
-// fetchProgress returns how far this node is in fetching missing records from its peers, from 0 to
+// computeFetchProgress returns how far this node is in fetching missing records from its peers, from 0 to
 // fullFetchProgress. The node visits peerCount peers in order, and has reached lastToken at the peer with
 // peerIndex.
-func fetchProgress(v *cluster.View, partitions ring.Set, peerIndex, peerCount int, lastToken uint64) uint64 {
+func computeFetchProgress(v *cluster.View, partitions ring.Set, peerIndex, peerCount int, lastToken uint64) uint64 {
 	var done float64
 	for p := range partitions.All() {
 		if lo, hi := v.Tokens(p); lastToken >= lo {

@@ -266,7 +266,7 @@ func (r *Repair) fetchMissingRecords(x *gcRoundState, owners []uint64) error {
 				failed++
 			} else {
 				failed = 0
-				x.progress.Store(fetchProgress(v, chunk.Partitions, i, len(others), result.End))
+				x.progress.Store(computeFetchProgress(v, chunk.Partitions, i, len(others), result.End))
 			}
 			if r.store.Place().Number != x.generation.Epoch {
 				// Give up, because a tombstone GC round must finish in the membership epoch in which it began.

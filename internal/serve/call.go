@@ -266,7 +266,7 @@ func (w *workerPool) tryRun(c *call) bool {
 	w.live.Go(func() {
 		for c := range next {
 			c.runOnWorker()
-			if !w.tryPark(next) {
+			if !w.tryAddIdleWorker(next) {
 				return
 			}
 		}
@@ -274,8 +274,8 @@ func (w *workerPool) tryRun(c *call) bool {
 	return true
 }
 
-// tryPark adds a worker to the idle list. It returns false if the worker should exit instead.
-func (w *workerPool) tryPark(next chan *call) bool {
+// tryAddIdleWorker adds a worker to the idle list. It returns false if the worker should exit instead.
+func (w *workerPool) tryAddIdleWorker(next chan *call) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if w.mu.closed || len(w.mu.idle) == maxIdleWorkers {

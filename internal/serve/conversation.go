@@ -156,7 +156,7 @@ func (t *multiStepCall) runSteps(ctx context.Context) wire.Reply {
 				// The Update has not sent anything to the client or written anything yet, so it is safe to refuse.
 				return nil, errClosing
 			}
-			t.setChargedBytes(size + int64(it.Size()))
+			t.setMemoryUsage(size + int64(it.Size()))
 			if t.unanswered == t.call && t.size > smallMessageBytes && t.server.bytes.Load() > buffers.Bound(maxRequestBytes) {
 				// The value pushes the node over its memory limit. Its size was not known when the Update was
 				// admitted.
@@ -165,7 +165,7 @@ func (t *multiStepCall) runSteps(ctx context.Context) wire.Reply {
 			if err := t.replyAndAwaitStep(ctx, wire.Reply{Result: wire.Result{Item: it}}); err != nil {
 				return nil, err
 			}
-			t.setChargedBytes(size + t.unanswered.size)
+			t.setMemoryUsage(size + t.unanswered.size)
 			if t.unanswered.q.Delete {
 				return nil, errs.DeleteKey
 			}

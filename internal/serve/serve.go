@@ -54,7 +54,7 @@ type Node interface {
 	Update(ctx context.Context, q *wire.Request, fn func(wire.Item) ([]byte, error)) wire.Reply
 	// Watch starts watching the keys that begin selects. wake is called when the watcher may have an update to
 	// poll.
-	Watch(begin wire.WatchStep, wake func()) (*watch.Watcher, error)
+	Watch(begin wire.WatchCommand, wake func()) (*watch.Watcher, error)
 	// Watched converts the state of a watched key to an item.
 	Watched(state *watch.State[watch.ReadResult]) wire.Item
 	// Administer runs a long admin operation. It reports progress by calling step, until step returns false.
@@ -94,8 +94,8 @@ type conn struct {
 }
 
 // New creates a Server and registers it with cl.
-func New(life *run.Lifecycle, cl *cluster.Cluster, node Node, judge *access.Authorizer) *Server {
-	s := &Server{life: life, cluster: cl, node: node, judge: judge, calls: run.NewGate(), closing: make(chan struct{})}
+func New(life *run.Lifecycle, cl *cluster.Cluster, node Node, authorizer *access.Authorizer) *Server {
+	s := &Server{life: life, cluster: cl, node: node, judge: authorizer, calls: run.NewGate(), closing: make(chan struct{})}
 	s.clock = newUptimeClock(node.Layout(nil).Node)
 	s.readBudget = room.NewBudget(buffers.Bound(maxReadBytes))
 	s.unsentBudget = room.NewBudget(buffers.Bound(maxUnsentBytes))
@@ -216,8 +216,8 @@ func (c *call) adjustRunningTotals(n int64) {
 	c.server.bytes.Add(n * c.size)
 }
 
-// setChargedBytes changes how many bytes a running call counts towards maxRequestBytes.
-func (c *call) setChargedBytes(size int64) {
+// setMemoryUsage changes how many bytes a running call counts towards maxRequestBytes.
+func (c *call) setMemoryUsage(size int64) {
 	c.server.bytes.Add(size - c.size)
 	c.size = size
 }

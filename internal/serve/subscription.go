@@ -68,7 +68,7 @@ type servedWatch struct {
 // routeToSubscription passes a Subscribe or Listen request to the connection's subscription, and starts a new subscription if
 // the request asks for that. It runs on the connection's reader goroutine.
 func (c *call) routeToSubscription() {
-	first, _, err := wire.DecodeSteps(c.q.Value)
+	first, _, err := wire.DecodeWatchCommands(c.q.Value)
 	s := c.conn.subscription.Load()
 	if c.q.Op == wire.Subscribe && err == nil && first && (s == nil || s.number < c.q.Number) {
 		next := &subscription{
@@ -159,7 +159,7 @@ func (s *subscription) handleCall(c *call) bool {
 		s.listenedAt = run.Now()
 		return true
 	}
-	_, steps, err := wire.DecodeSteps(c.q.Value)
+	_, steps, err := wire.DecodeWatchCommands(c.q.Value)
 	if err != nil {
 		c.reply(errorReply(err))
 		return false
@@ -184,7 +184,7 @@ func (s *subscription) handleCall(c *call) bool {
 	return len(steps) > 0
 }
 
-func (s *subscription) beginWatch(step wire.WatchStep) {
+func (s *subscription) beginWatch(step wire.WatchCommand) {
 	w := &servedWatch{id: step.Watch, filter: step.Filter, wantsUpdate: true, refusal: authorizeWatch(s.caller, step.Filter)}
 	if w.refusal == nil && len(s.watches) >= maxWatches {
 		w.refusal = errTooManyWatches
@@ -272,11 +272,11 @@ func (s *subscription) pollWatch(w *servedWatch, bytesLeft int) (n wire.WatchUpd
 	if n.Err != nil || !ok {
 		return n, ok || (w.wantsUpdate && n.Err != nil)
 	}
-	n.States = make([]wire.State, 0, min(len(w.changes), wire.TypicalStatesPerReply))
+	n.States = make([]wire.WatchedKeyState, 0, min(len(w.changes), wire.TypicalStatesPerReply))
 	for bytesLeft > 0 && len(w.changes) > 0 {
 		if state := w.changes.Pop(); state != nil {
 			it := s.server.node.Watched(state)
-			n.States = append(n.States, wire.State{Hash: state.Hash, Deadline: state.Deadline, Item: it})
+			n.States = append(n.States, wire.WatchedKeyState{Hash: state.Hash, Deadline: state.Deadline, Item: it})
 			bytesLeft -= it.Size()
 		}
 	}

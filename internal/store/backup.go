@@ -64,7 +64,7 @@ func (s *Store) Checkpoint(ctx context.Context, dir string, hardLink bool, metad
 	if err := checkOutsideEngineDir(s.cfg.FS, dir); err != nil {
 		return err
 	}
-	if series.IsSeriesDir(s.cfg.FS, dir) {
+	if series.IsIncrementalBackupDir(s.cfg.FS, dir) {
 		return errs.Invalidf("%s holds incremental backups; "+
 			"{call BackupIncremental|run 'kvctl backup' with --keep} to add one, or name a new directory", dir)
 	}
@@ -218,7 +218,7 @@ func (s *Store) checkDirIsNotParentOfBackups() error {
 	if _, err := s.readIdentity(); err == nil { // An identity file without engine files belongs to a node that has lost its data.
 		return nil
 	}
-	if series.IsSeriesDir(fsys, dir) {
+	if series.IsIncrementalBackupDir(fsys, dir) {
 		return errs.Invalidf("%s holds no node, but incremental backups; "+
 			"to put the node back into its cluster, {open|give as --dir} a copy of the last subdirectory; "+
 			"for a cluster of its own, {call Restore with |run 'kvctl restore --dir NEW }%s{|'}", dir, dir)
@@ -231,9 +231,9 @@ func (s *Store) checkDirIsNotParentOfBackups() error {
 	return nil
 }
 
-// checkNotParentOrChildOfNode returns an error if dir is one level above or below a node's directory. It would otherwise open as
+// checkNotParentOrChildOfDataDir returns an error if dir is one level above or below a node's directory. It would otherwise open as
 // a new, empty node and might replace the intended node.
-func checkNotParentOrChildOfNode(fsys vfs.FS, dir string) error {
+func checkNotParentOrChildOfDataDir(fsys vfs.FS, dir string) error {
 	above := path.Join(filename.ToPortable(dir), "..")
 	below := DataDir(dir)
 	switch {
@@ -252,19 +252,19 @@ func findBackupSubdir(fsys vfs.FS, dir string) string {
 	names, _ := fsys.List(dir) // the engine reports a listing error later
 	for _, name := range slices.Sorted(slices.Values(names)) {
 		inside := path.Join(dir, name)
-		if _, err := fsys.Stat(path.Join(inside, metadataFileName)); err == nil || series.IsSeriesDir(fsys, inside) {
+		if _, err := fsys.Stat(path.Join(inside, metadataFileName)); err == nil || series.IsIncrementalBackupDir(fsys, inside) {
 			return inside
 		}
 	}
 	return ""
 }
 
-// isPartlyConvertedBackup reports whether the directory is a backup whose first start as a node was interrupted.
+// wasStartFromBackupInterrupted reports whether the directory is a backup whose first start as a node was interrupted.
 //
 // The engine's files may already look like a node's, so such a backup is recognized by its metadata file. Release
 // 0.2.0 leaves that file behind after a successful start too. The node's start counter must therefore still equal
 // the count in the file.
-func (s *Store) isPartlyConvertedBackup() bool {
+func (s *Store) wasStartFromBackupInterrupted() bool {
 	n, err := loadMetadata(s.cfg.FS, s.cfg.Dir)
 	starts, _ := s.Keys.GetUint64(keyStarts) // a decoding error is reported later, by loadOrCreateIdentity
 	uid, _ := s.Keys.GetUint64(keyUID)
@@ -276,7 +276,7 @@ func (s *Store) isPartlyConvertedBackup() bool {
 // started from a backup, and removes the backup's metadata file.
 func (s *Store) convertBackupToNodeDir() error {
 	if s.Self.FromBackup {
-		if err := s.Keys.setOrDefer(flagKeyUpdate(keyFromBackup)); err != nil {
+		if err := s.Keys.setOrDeferIfDiskFull(flagKeyUpdate(keyFromBackup)); err != nil {
 			return err
 		}
 	}

@@ -86,7 +86,7 @@ func (s *Store) PruneBackups(ctx context.Context, backup string, keep int) (inc 
 	dir := path.Dir(backup)
 	unknown := errs.Invalidf("%s is no incremental backup of this node; "+
 		"name the directory that {BackupIncremental|'kvctl backup --keep'} has added", backup)
-	if !series.IsSeriesDir(fsys, dir) {
+	if !series.IsIncrementalBackupDir(fsys, dir) {
 		return inc, unknown
 	}
 	lock, err := lockBackupSeries(ctx, fsys, dir)
@@ -149,10 +149,10 @@ func checkBackupSeriesDir(fsys vfs.FS, dir string) error {
 	if err := checkOutsideEngineDir(fsys, dir); err != nil {
 		return err
 	}
-	if series.IsSeriesDir(fsys, dir) {
+	if series.IsIncrementalBackupDir(fsys, dir) {
 		return nil
 	}
-	if parent := path.Dir(path.Clean(dir)); series.IsSeriesDir(fsys, parent) {
+	if parent := path.Dir(path.Clean(dir)); series.IsIncrementalBackupDir(fsys, parent) {
 		return errs.Invalidf("%s lies among the incremental backups of one node; name a directory outside of %s", dir, parent)
 	}
 	names, _ := fsys.List(dir) // a listing error surfaces when the directory is used
@@ -223,7 +223,7 @@ func renameForDeletion(fsys vfs.FS, dir string) error {
 	if _, err := fsys.Stat(dir); errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}
-	_, next, err := series.ListDiscarded(fsys, path.Dir(dir))
+	_, next, err := series.ListDirsAwaitingDeletion(fsys, path.Dir(dir))
 	if err != nil {
 		return err
 	}
@@ -232,7 +232,7 @@ func renameForDeletion(fsys vfs.FS, dir string) error {
 
 // deleteDiscardedBackups deletes the discarded backups in dir, and returns a warning for each one that it cannot delete.
 func deleteDiscardedBackups(fsys vfs.FS, dir string) (warnings []string) {
-	discarded, _, err := series.ListDiscarded(fsys, dir)
+	discarded, _, err := series.ListDirsAwaitingDeletion(fsys, dir)
 	if err == nil && discarded != nil {
 		// Sync the renames first. Otherwise a crash could restore the original name of a half-deleted backup.
 		err = fsys.SyncDir(dir)

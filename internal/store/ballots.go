@@ -221,19 +221,19 @@ func (b *Ballots) acceptOrRejectWrite(rec *lsm.Record) vclock.Dot {
 	return b.VoteOrReject(rec.Token, rec.Max, rec.Newer, run.Now)
 }
 
-// newerWriteToReport decides whether a read repair of the write d must tell the reader that this node holds a newer
+// newerWriteToReportToReader decides whether a read repair of the write d must tell the reader that this node holds a newer
 // write. It returns that write's dot if so, and otherwise zero.
 //
 // The reader must be told if this node may reject the original request to write d. The writer would then retry with
 // a higher timestamp, and readers could see d's value, then the newer value, and then d's value again
 // (rule: read-once).
-func (b *Ballots) newerWriteToReport(token uint64, d, newer vclock.Dot) vclock.Dot {
+func (b *Ballots) newerWriteToReportToReader(token uint64, d, newer vclock.Dot) vclock.Dot {
 	finality := paxos.RetryClassOf(d)
 	mayBeStampedAgain := !d.Strong() && finality != paxos.LowLevel
 	if newer.IsZero() || !mayBeStampedAgain || !defences.ReadOnce {
 		return vclock.Dot{}
 	}
-	if b.store.hasClientCallEnded(d) || !b.MayRejectWrite(token, d, finality == paxos.Final) {
+	if b.store.isPastClientTimeout(d) || !b.MayRejectWrite(token, d, finality == paxos.Final) {
 		return vclock.Dot{}
 	}
 	return newer
@@ -322,14 +322,14 @@ func (b *Ballots) localRecordSatisfies(key []byte, mayReadDisk bool, condition f
 	return err == nil && met
 }
 
-// blocksHorizonAdvance reports whether an unfinished Paxos ballot prevents advancing the partitions' tombstone GC
+// blocksTombstoneGC reports whether an unfinished Paxos ballot prevents advancing the partitions' tombstone GC
 // horizon (rule: missed-record). It may block on the disk.
 //
 // Reads treat every record below the horizon as final. A record is not final yet if a proposer with a higher ballot
 // has not seen it, because that proposer may replace it with an older value. Only the promise in memory warns reads
 // of this, and a crash would lose it. The delay is temporary: a later horizon will be above the ballot, which can
 // then no longer write.
-func (b *Ballots) blocksHorizonAdvance(partitions ring.Set, horizon uint64) bool {
+func (b *Ballots) blocksTombstoneGC(partitions ring.Set, horizon uint64) bool {
 	s := b.store
 	rising := s.Place().Ring.Select(func(p int) bool { return partitions.Has(p) && s.Horizons.ForPartition(p).Recorded < horizon })
 	if rising.Len() == 0 || !defences.MissedRecords {

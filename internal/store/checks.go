@@ -87,7 +87,7 @@ func (s *Store) assertReplyMatchesHistory(w *Write, rec *lsm.Record, n acceptedR
 	}
 	here := writeWasNewest{s, writeID{rec.Token, rec.Max}}
 	if n.needsRetryTracking && rec.Kind != lsm.Causal && !s.Damage.NeedsRecovery() {
-		s.assertNewerDotIsExact(ghost, rec)
+		s.assertSupersedingVersionIsCorrect(ghost, rec)
 	}
 	if w.Source == replica.Fresh && answer.Strong() {
 		use := paxos.VisibilityFromRejection(answer)
@@ -106,10 +106,10 @@ func (s *Store) assertReplyMatchesHistory(w *Write, rec *lsm.Record, n acceptedR
 	}
 }
 
-// assertNewerDotIsExact verifies rec.Newer, the field in which the engine reports a stored version that supersedes
+// assertSupersedingVersionIsCorrect verifies rec.Newer, the field in which the engine reports a stored version that supersedes
 // rec. If the engine missed such a version, the replica would acknowledge a write that no read can see. If it
 // reported a version that does not exist, the coordinator would repeat a write that has already taken effect.
-func (s *Store) assertNewerDotIsExact(ghost *invariants.GhostState, rec *lsm.Record) {
+func (s *Store) assertSupersedingVersionIsCorrect(ghost *invariants.GhostState, rec *lsm.Record) {
 	if rec.Newer.IsZero() {
 		late := ghost.Has(writeArrivedSuperseded{s, writeID{rec.Token, rec.Max}})
 		invariants.Check(!late, "superseded", "takes %v for its newest, but has stored a higher dot", rec.Max)

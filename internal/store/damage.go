@@ -372,7 +372,7 @@ func (d *DataLossTracker) detectLostUnsyncedWrites() (err error) {
 	}
 	switch {
 	case isAsync && !wasAsync:
-		err = s.Keys.setOrDefer(flagKeyUpdate(keyAsyncSync))
+		err = s.Keys.setOrDeferIfDiskFull(flagKeyUpdate(keyAsyncSync))
 	case !isAsync && wasAsync:
 		err = s.Keys.Remove(keyAsyncSync)
 		if errors.Is(err, lsm.ErrNoSpace) {
@@ -453,7 +453,7 @@ func (d *DataLossTracker) BlockWritesIfReplacingNode() error {
 	case !d.IsReplacingLostNode():
 		return s.Keys.Remove(keyReplacing)
 	case !begun:
-		return s.Keys.setOrDefer(flagKeyUpdate(keyReplacing))
+		return s.Keys.setOrDeferIfDiskFull(flagKeyUpdate(keyReplacing))
 	}
 	return nil
 }

@@ -129,7 +129,7 @@ func (h *Horizons) Sync(partitions ring.Set) error {
 func (h *Horizons) AdvanceHorizon(partitions ring.Set, stamp uint64, began Generation, writerIDs []uint64) error {
 	s := h.store
 	t := h.currentTable()
-	if s.Ballots.blocksHorizonAdvance(partitions, stamp) {
+	if s.Ballots.blocksTombstoneGC(partitions, stamp) {
 		return errs.Superseded
 	}
 	s.changing.Lock()
@@ -192,10 +192,10 @@ func (h *Horizons) saveLocked(partitions ring.Set) error {
 	return errs.FromEngine(keys.Set(changed...))
 }
 
-// classifyWrite decides whether to store, ignore or reject a record of partition p, based on its age. Storing a
+// checkRecordAge decides whether to store, ignore or reject a record of partition p, based on its age. Storing a
 // very old record could resurrect a key whose tombstone has been purged. The caller must have entered
 // Store.barrier.
-func (h *Horizons) classifyWrite(p int, rec *lsm.Record, from replica.Source) replica.Judgement {
+func (h *Horizons) checkRecordAge(p int, rec *lsm.Record, from replica.Source) replica.Judgement {
 	if rec.Min.Stamp > h.currentTable().maxClosed.Load() || !defences.ClosedStamp {
 		return replica.Take
 	}

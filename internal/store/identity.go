@@ -122,7 +122,7 @@ func (s *Store) loadOrCreateIdentity() error {
 				dir, wording.Of(startEmptyAdvice), err)
 		}
 	}
-	set := s.Keys.setOrDefer
+	set := s.Keys.setOrDeferIfDiskFull
 	// The time is mixed into the random IDs below, so that they differ even between runs with the same
 	// Options.Seed.
 	wall := uint64(s.life.Clock().UnixNano())

@@ -159,9 +159,9 @@ func (k *SystemKeys) Set(updates ...SystemKeyUpdate) error {
 	return err
 }
 
-// setOrDefer is like Set, but defers the write if the volume is full, so that the node can still open and serve
+// setOrDeferIfDiskFull is like Set, but defers the write if the volume is full, so that the node can still open and serve
 // reads.
-func (k *SystemKeys) setOrDefer(updates ...SystemKeyUpdate) error {
+func (k *SystemKeys) setOrDeferIfDiskFull(updates ...SystemKeyUpdate) error {
 	if err := k.Set(updates...); !errors.Is(err, lsm.ErrNoSpace) {
 		return err
 	}

@@ -19,7 +19,7 @@ import (
 // PartitionMoves tracks the local state of partitions that move between nodes. A partition goes through these
 // states:
 //
-//	        move begins         Ingest, MarkReceived         commit
+//	        move begins         Ingest, MarkPartitionsReceived         commit
 //	empty ──────────────> gained ─────────────────> received ──────> owned
 //	  ▲                     │ cancel                    │ cancel       │ moves away
 //	  └── data dropped ── leftover <────────────────────┴──────────────┘
@@ -28,7 +28,7 @@ import (
 // until that data is dropped. The leftover data may contain keys that the owners have since deleted and purged
 // (rule: drop-first).
 //
-// Only one goroutine may call MarkReceived and DropLeftoverPartitions.
+// Only one goroutine may call MarkPartitionsReceived and DropLeftoverPartitions.
 type PartitionMoves struct {
 	store *Store
 	// state is nil until the cluster's format version supports partition moves. Writers hold Store.changing.
@@ -215,13 +215,13 @@ func (pl *Place) tokenRanges(partitions ring.Set) iter.Seq2[uint64, uint64] {
 	}
 }
 
-// MarkReceived records that the node has streamed all data of some partitions from their old owners, which also
+// MarkPartitionsReceived records that the node has streamed all data of some partitions from their old owners, which also
 // repairs any earlier loss in the gained partitions. It fails if more data was lost since streaming began.
 //
 // The node adopts the old owners' tombstone GC horizons, the timestamps up to which all replicas have the same
 // writes. It caps them at the start of the move, because since then it may have accepted writes that the old owners
 // lack.
-func (m *PartitionMoves) MarkReceived(place *Place, horizons map[int]replica.Horizon, loss DataLoss, began Generation) error {
+func (m *PartitionMoves) MarkPartitionsReceived(place *Place, horizons map[int]replica.Horizon, loss DataLoss, began Generation) error {
 	s := m.store
 	t := m.store.Horizons.currentTable()
 	s.changing.Lock()

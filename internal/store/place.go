@@ -288,7 +288,7 @@ func (s *Store) ResumeFromEpochs(epochs []*topology.Epoch, state []byte) error {
 		err = s.Damage.BlockWritesIfReplacingNode()
 	}
 	if err == nil && s.Damage.HasLostSystemKeys() {
-		err = s.Keys.setOrDefer(append(keyUpdatesForEpochs(state, epochs), s.Moves.state.Load().encodeAsKeyUpdates()...)...)
+		err = s.Keys.setOrDeferIfDiskFull(append(keyUpdatesForEpochs(state, epochs), s.Moves.state.Load().encodeAsKeyUpdates()...)...)
 	}
 	if err != nil {
 		return errs.FromOpenError(s.cfg.Dir, err)

@@ -33,10 +33,10 @@ type LocalRecord struct {
 	MayHaveExpired bool
 }
 
-// MayBeContested reports whether an unfinished Paxos round may still change the record, so that a quorum read must
+// MayBeChangedByPaxos reports whether an unfinished Paxos round may still change the record, so that a quorum read must
 // resolve it first. The record may be a proposal that no majority accepted, or a write that Paxos is about to
 // replace with an older value.
-func (c *LocalRecord) MayBeContested() bool { return c.IsUncertainForRead(&replica.Request{}) }
+func (c *LocalRecord) MayBeChangedByPaxos() bool { return c.IsUncertainForRead(&replica.Request{}) }
 
 // IsUncertainForRead reports whether the record needs further confirmation before the read q may return it. There
 // are two possible reasons:
@@ -211,7 +211,7 @@ func (c *LocalRecord) containsOrSupersedes(r replica.Record) (held bool, newer v
 func isAllowedOnFullDisk(r *lsm.Record) bool {
 	set, err := ToReplicaRecord(*r).Set()
 	ofBallot := err == nil && r.Max.Strong()
-	return ofBallot && paxos.AddsNoValue(set) && defences.VitalBallots
+	return ofBallot && paxos.HasOnlyDeletesAndReproposals(set) && defences.VitalBallots
 }
 
 // A Reader is the read-only interface of the storage engine. See lsm.Tree for its methods.

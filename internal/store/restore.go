@@ -196,7 +196,7 @@ func (l *RestoreProgress) resumeLoading(place *Place) error {
 		return err
 	}
 	s.Damage.signalLoss()
-	return s.Keys.setOrDefer(SystemKeyUpdate{keyLoading, place.Ring.NewSet()})
+	return s.Keys.setOrDeferIfDiskFull(SystemKeyUpdate{keyLoading, place.Ring.NewSet()})
 }
 
 // Ingest stores the records that the fill callback adds, and then marks the partitions that it returns as restored.

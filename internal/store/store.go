@@ -149,7 +149,7 @@ func openDir(life *run.Lifecycle, cfg Config) (*Store, error) {
 	if err := s.checkDirIsNotParentOfBackups(); err != nil {
 		return nil, err
 	}
-	if err := checkNotParentOrChildOfNode(cfg.FS, cfg.Dir); err != nil {
+	if err := checkNotParentOrChildOfDataDir(cfg.FS, cfg.Dir); err != nil {
 		return nil, err
 	}
 	s.Self.FromBackup = isCheckpoint(cfg.FS, cfg.Dir)
@@ -213,7 +213,7 @@ func (s *Store) load() error {
 	if err := s.Damage.loadSystemKeys(); err != nil {
 		return errs.FromOpenError(s.cfg.Dir, err)
 	}
-	s.Self.FromBackup = s.Self.FromBackup || s.isPartlyConvertedBackup()
+	s.Self.FromBackup = s.Self.FromBackup || s.wasStartFromBackupInterrupted()
 	if err := s.Damage.detectLostUnsyncedWrites(); err != nil {
 		return errs.FromOpenError(s.cfg.Dir, err)
 	}

@@ -156,7 +156,7 @@ func (s *Store) ApplyWrite(w *Write) WriteResult {
 				return Handled
 			}
 		}
-		switch j := s.Horizons.classifyWrite(place.Ring.Partition(rec.Token), &rec, w.Source); {
+		switch j := s.Horizons.checkRecordAge(place.Ring.Partition(rec.Token), &rec, w.Source); {
 		case j == replica.Take:
 			s.dropResurrectedSiblingsAsync(w.Epoch, &w.Records[i])
 			if invariants.Enabled {
@@ -184,12 +184,12 @@ func (s *Store) needsRetryTracking(w *Write, rec *lsm.Record) bool {
 	if rec.Kind == lsm.Causal && !rec.Max.Strong() {
 		return false
 	}
-	return w.Origin != Background || !s.hasClientCallEnded(rec.Max)
+	return w.Origin != Background || !s.isPastClientTimeout(rec.Max)
 }
 
-// hasClientCallEnded reports whether the client call that made write d must have timed out by now, allowing for
+// isPastClientTimeout reports whether the client call that made write d must have timed out by now, allowing for
 // clock skew.
-func (s *Store) hasClientCallEnded(d vclock.Dot) bool {
+func (s *Store) isPastClientTimeout(d vclock.Dot) bool {
 	return d.Stamp < s.Clock.StampFromNow(-s.life.MaxRequest-2*s.life.MaxClockOffset)
 }
 
@@ -286,7 +286,7 @@ func (s *Store) ackReadRepairIfStored(w *Write, rec *lsm.Record) bool {
 	dot := rec.Max
 	if w.Origin == Remote {
 		if held, newer := s.hasRecordInMemory(rec); held {
-			w.Answers[0].Dot = s.Ballots.newerWriteToReport(token, dot, newer)
+			w.Answers[0].Dot = s.Ballots.newerWriteToReportToReader(token, dot, newer)
 			w.Done(nil)
 			return true
 		}
@@ -314,7 +314,7 @@ func (s *Store) ConfirmReadRepairFromDisk(w *Write) bool {
 		return false
 	}
 	w.reset()
-	w.Answers[0].Dot = s.Ballots.newerWriteToReport(rec.Token, rec.Max, newer)
+	w.Answers[0].Dot = s.Ballots.newerWriteToReportToReader(rec.Token, rec.Max, newer)
 	w.Done(nil)
 	return true
 }
@@ -328,7 +328,7 @@ func (s *Store) readRepairAnswer(token uint64, d, newer vclock.Dot) replica.Many
 	if !d.Strong() && s.Ballots.ForgottenBallotMayUndo(token, &replica.Record{Dot: d}, s.Horizons.horizonForToken(token)) {
 		return RejectionForForgottenPromises(d)
 	}
-	return replica.ManyAnswer{Dot: s.Ballots.newerWriteToReport(token, d, newer)}
+	return replica.ManyAnswer{Dot: s.Ballots.newerWriteToReportToReader(token, d, newer)}
 }
 
 // RejectionForForgottenPromises returns the reply to a read repair of write d from a node that has lost track of
@@ -481,7 +481,7 @@ func (w *Write) finish(err error) {
 		if w.Source != replica.Fresh && n.needsRetryTracking && isNewest {
 			w.store.Ballots.NoteRepairedWrite(rec.Token, rec.Max)
 		}
-		if !n.paxosSibling.IsZero() && !w.store.hasClientCallEnded(n.paxosSibling) {
+		if !n.paxosSibling.IsZero() && !w.store.isPastClientTimeout(n.paxosSibling) {
 			w.store.Ballots.NoteRepairedWrite(rec.Token, n.paxosSibling)
 		}
 		if invariants.Enabled {

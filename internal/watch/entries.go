@@ -19,8 +19,8 @@ type entry struct {
 	// state is nil until the key has been read. Watchers load it without holding Hub.mu.
 	state atomic.Pointer[State[ReadResult]]
 	// readAt is the start time of the read that produced state, or 0 if the state came from the initial load.
-	readAt     instant
-	reportedAt instant
+	readAt     monotonicTime
+	reportedAt monotonicTime
 	// lastScanSerial is the serial number of the last scan that returned the key. It is used to find cached keys
 	// that an owner no longer has.
 	lastScanSerial uint64
@@ -173,7 +173,7 @@ type expiryHeap []*expiryItem
 // rereadExpiredLocked schedules a read of each key whose earliest expiry time has passed. The read is needed
 // because the value may have been renewed (rule: watch-renewal). It returns the time until the next expiry, capped
 // at one tick.
-func (h *Hub) rereadExpiredLocked(now instant) time.Duration {
+func (h *Hub) rereadExpiredLocked(now monotonicTime) time.Duration {
 	for len(h.mu.expiring) > 0 {
 		first := h.mu.expiring[0]
 		at := h.cluster.AgreedTime()

@@ -37,13 +37,13 @@ const (
 type watchCache struct {
 	// quietUntil is the time before which tickLocked has nothing to do. It lets an idle watch cache skip most
 	// ticks.
-	quietUntil instant
+	quietUntil monotonicTime
 	ended      error
 
 	cacheKey
 	hub      *Hub
 	id       uint64
-	began    instant
+	began    monotonicTime
 	watchers []*Watcher
 	bytes    int64
 
@@ -58,7 +58,7 @@ type watchCache struct {
 	// is due.
 	announced uint64
 	// pausedUntil rate-limits notifications: watchers are not woken for further changes before this time.
-	pausedUntil instant
+	pausedUntil monotonicTime
 	// announceScheduled is set while a timer is waiting to announce changes at pausedUntil.
 	announceScheduled bool
 
@@ -66,20 +66,20 @@ type watchCache struct {
 	sources []watchedOwner // the state of each owner, in the order of plan.owners
 	// asOf is the time up to which the watch cache is known to reflect all acknowledged writes. It is 0 until the
 	// cache has first caught up.
-	asOf instant
+	asOf monotonicTime
 	// newestWatcherStart is when the newest watcher started. It is reset to 0 once the cache has caught up to that
 	// time, so that no watcher is waiting for its first snapshot.
-	newestWatcherStart instant
+	newestWatcherStart monotonicTime
 
 	// awaitingLoad is set until a read quorum of owners has started to report the watch cache's changes. The
 	// initial scan must not start earlier.
 	awaitingLoad bool
 	// lastForgetAt is when the watch cache last dropped a key that a read had found deleted. A scan page requested
 	// before then may still contain the key's old value.
-	lastForgetAt instant
+	lastForgetAt monotonicTime
 
 	// dirty holds the keys for which an owner has reported a write that the watch cache has not yet seen in a read.
-	dirty     map[*entry]*unreadWrites
+	dirty     map[*entry]*writesMissingFromCache
 	readQueue []*entry
 	// readQueueAdvanced is closed when a batch is taken from readQueue. It is nil unless a scan is waiting for the
 	// queue to shrink.
@@ -90,7 +90,7 @@ type watchCache struct {
 }
 
 // findOrAddCacheLocked returns the watch cache for a filter and level, creating it if necessary.
-func (h *Hub) findOrAddCacheLocked(s cacheKey, now instant) *watchCache {
+func (h *Hub) findOrAddCacheLocked(s cacheKey, now monotonicTime) *watchCache {
 	h.reconnectIfOwnersChangedLocked()
 	if f := h.mu.caches[s]; f != nil {
 		return f
@@ -141,7 +141,7 @@ func (wc *watchCache) chargeMemoryLocked(n int64) {
 		return
 	}
 	for _, other := range h.mu.all {
-		other.forgetDeadKeysLocked(h.now())
+		other.evictDeletedKeysLocked(h.now())
 	}
 	for h.mu.bytes > h.maxBytes && wc.ended == nil {
 		victim := wc.cacheToEvictLocked()
@@ -182,9 +182,9 @@ func (h *Hub) tooLargeError(bytes int64) error {
 		errs.Overloaded, h.maxBytes, bytes)
 }
 
-// forgetDeadKeysLocked removes deleted and expired keys from the cache, unless an owner has reported a change to
+// evictDeletedKeysLocked removes deleted and expired keys from the cache, unless an owner has reported a change to
 // them after the given time.
-func (wc *watchCache) forgetDeadKeysLocked(before instant) {
+func (wc *watchCache) evictDeletedKeysLocked(before monotonicTime) {
 	if wc.dead == 0 {
 		return
 	}
@@ -228,7 +228,7 @@ func (wc *watchCache) wakeWatchersLocked() {
 
 // announceChangesLocked wakes the watchers after a change. If notifications are paused, it schedules the wakeup for
 // pausedUntil.
-func (wc *watchCache) announceChangesLocked(now instant) {
+func (wc *watchCache) announceChangesLocked(now monotonicTime) {
 	switch {
 	case wc.announceScheduled:
 	case now < wc.pausedUntil:
@@ -251,10 +251,10 @@ func (wc *watchCache) announceChangesLocked(now instant) {
 
 // tickLocked does the watch cache's periodic work. It retries failed reads and scans, and wakes the watchers that
 // are due a CaughtUp or Stale event.
-func (wc *watchCache) tickLocked(now instant) {
+func (wc *watchCache) tickLocked(now monotonicTime) {
 	wc.rereadDirtyLocked()
 	if now/deadKeyRetention != (now-tick)/deadKeyRetention || wc.entries.len() <= 1 {
-		wc.forgetDeadKeysLocked(now - deadKeyRetention)
+		wc.evictDeletedKeysLocked(now - deadKeyRetention)
 	}
 	quiet := len(wc.dirty) == 0 && wc.dead == 0
 	for i := range wc.sources {

@@ -25,9 +25,9 @@ const (
 	maxReadingCaches = 128
 )
 
-// An instant is a time on this node's monotonic clock. It counts from one hour before the hub was created, so that
+// An monotonicTime is a time on this node's monotonic clock. It counts from one hour before the hub was created, so that
 // the zero instant is long in the past.
-type instant = time.Duration
+type monotonicTime = time.Duration
 
 // A Hub runs the watches of one node, and reports this node's writes to all watching nodes.
 type Hub struct {
@@ -39,7 +39,7 @@ type Hub struct {
 	cluster  *cluster.Cluster
 	owner    *owner.Owner
 	coord    *coord.Coordinator
-	reporter reporter
+	reporter changeReporter
 	maxBytes int64
 	origin   time.Time
 	alarm    run.Signal // wakes runTimerLoop
@@ -68,7 +68,7 @@ type Hub struct {
 		serial uint64
 		bytes  int64
 		// lastProgressAt is when any watch cache's scan of an owner last made progress.
-		lastProgressAt instant
+		lastProgressAt monotonicTime
 	}
 }
 
@@ -84,7 +84,7 @@ func New(life *run.Lifecycle, st *store.Store, cl *cluster.Cluster, ow *owner.Ow
 		alarm: run.NewSignal(), reading: run.NewSemaphore(maxReadingCaches), loading: run.NewSemaphore(maxLoads)}
 	h.mu.caches = map[cacheKey]*watchCache{}
 	h.mu.links = map[uint64]*longPollLink{}
-	h.reporter = reporter{life: life, store: st, cluster: cl, startTask: h.startTask}
+	h.reporter = changeReporter{life: life, store: st, cluster: cl, startTask: h.startTask}
 	h.reporter.mu.links = map[wire.LinkID]*inboundPollLink{}
 	return h
 }
@@ -115,11 +115,11 @@ func (h *Hub) startTask(task func()) bool {
 	return !h.tasks.closed
 }
 
-func (h *Hub) now() instant { return run.Since(h.origin) }
+func (h *Hub) now() monotonicTime { return run.Since(h.origin) }
 
 // runTimerLoop handles ticks and expiries until the node stops. It sleeps while nothing is watched.
 func (h *Hub) runTimerLoop() {
-	for due := instant(0); !h.life.Stopped(); {
+	for due := monotonicTime(0); !h.life.Stopped(); {
 		h.mu.Lock()
 		now := h.now()
 		next := run.Forever
@@ -136,7 +136,7 @@ func (h *Hub) runTimerLoop() {
 	}
 }
 
-func (h *Hub) tickLocked(now instant) {
+func (h *Hub) tickLocked(now monotonicTime) {
 	h.mu.all = slices.DeleteFunc(h.mu.all, func(f *watchCache) bool { return f.ended != nil })
 	h.reconnectIfOwnersChangedLocked()
 	for _, f := range h.mu.all {

@@ -40,13 +40,13 @@ type longPollLink struct {
 	// pollNow makes the next request ask for an immediate reply.
 	pollNow bool
 	// reportedUpTo is the time up to which the owner has reported every write that it stored.
-	reportedUpTo instant
+	reportedUpTo monotonicTime
 	// unsupported is set if the owner runs an old version without wire.OpLink.
 	unsupported bool
 	// pageTimedOutAt is when a watch last timed out while scanning this owner for the keys' initial values.
-	pageTimedOutAt instant
+	pageTimedOutAt monotonicTime
 	// lastProgressAt is when a scan of this owner last made progress.
-	lastProgressAt instant
+	lastProgressAt monotonicTime
 	failure        error
 
 	// small and large are the queues of watch caches that are waiting to scan this owner. Caches that are known to
@@ -116,7 +116,7 @@ func (l *longPollLink) restartLocked() {
 	l.changes = nil
 	for _, id := range slices.Sorted(maps.Keys(l.sources)) {
 		s := l.sources[id]
-		s.knownUpTo = s.reportedUpTo()
+		s.knownUpTo = s.writesKnownUpTo()
 		s.subscribed = false
 		s.cache.quietUntil = 0
 		s.fullyScanned = s.fullyScanned && !defences.WatchRelist
@@ -245,7 +245,7 @@ func (l *longPollLink) awaitResult(q *wire.LinkRequest, done <-chan pollResult) 
 }
 
 // handleResult processes the result of the request q, which was sent at the given time.
-func (l *longPollLink) handleResult(q *wire.LinkRequest, sent instant, out *pollResult) {
+func (l *longPollLink) handleResult(q *wire.LinkRequest, sent monotonicTime, out *pollResult) {
 	h := l.hub
 	h.mu.Lock()
 	defer h.mu.Unlock()

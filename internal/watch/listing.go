@@ -51,17 +51,17 @@ type watchedOwner struct {
 	scanning bool
 	// knownUpTo is a time up to which the watch cache has learned of every write that the owner stored. It comes
 	// from finished scans and earlier polls, so it stays valid if the current long poll fails.
-	knownUpTo  instant
-	nextScanAt instant
+	knownUpTo  monotonicTime
+	nextScanAt monotonicTime
 	failure    error // error from the last scan
 	// lastProgressAt is when the scan of the owner last received a page. It also advances while backpressure pauses
 	// the scan, so that the pause is not mistaken for a stall.
-	lastProgressAt instant
+	lastProgressAt monotonicTime
 	// expectedBytes is the watch cache's final size as predicted by the running scan, or 0.
 	expectedBytes int64
 	// Only a few scans run at once, and the rest wait in queues. While this owner's scan waits, queueProgressAt
 	// points to the time at which the scans ahead of it last made progress. Otherwise it is nil.
-	queueProgressAt *instant
+	queueProgressAt *monotonicTime
 	// interrupted is the failed scan that should be resumed, or nil.
 	interrupted *ownerScan
 }
@@ -73,7 +73,7 @@ type watchedOwner struct {
 // report changes, the scan is trusted only for writes stored before it began.
 type ownerScan struct {
 	// began is when the scan started.
-	began instant
+	began monotonicTime
 	// wasSubscribed is true if the owner was already reporting changes when the scan started.
 	wasSubscribed bool
 	// link identifies the long poll that was reporting the owner's changes when the scan started. If that poll
@@ -94,8 +94,8 @@ type scanQueue struct {
 	workers int // number of goroutines serving the queue
 }
 
-// reportedUpTo returns the time up to which the watch cache has learned of every write that the owner stored.
-func (s *watchedOwner) reportedUpTo() instant {
+// writesKnownUpTo returns the time up to which the watch cache has learned of every write that the owner stored.
+func (s *watchedOwner) writesKnownUpTo() monotonicTime {
 	if s.subscribed && (s.fullyScanned || !defences.WatchListed) {
 		return max(s.knownUpTo, s.link.reportedUpTo)
 	}
@@ -104,22 +104,22 @@ func (s *watchedOwner) reportedUpTo() instant {
 
 // isMakingProgress reports whether the scan of the owner has advanced recently, or is queued behind scans that are
 // advancing.
-func (s *watchedOwner) isMakingProgress(now instant) bool {
-	recent := func(at instant) bool { return now-at <= StaleAfter }
+func (s *watchedOwner) isMakingProgress(now monotonicTime) bool {
+	recent := func(at monotonicTime) bool { return now-at <= StaleAfter }
 	waits := s.queueProgressAt != nil && recent(*s.queueProgressAt) && recent(s.link.reportedUpTo)
 	return s.failure == nil && (recent(s.lastProgressAt) || waits)
 }
 
 // markScanDequeuedLocked records that the scan of this owner has finished waiting in its queue. If the scans ahead
 // of it were making progress, the wait counts as progress too, so that queueing alone causes no Stale event.
-func (s *watchedOwner) markScanDequeuedLocked(now instant) {
+func (s *watchedOwner) markScanDequeuedLocked(now monotonicTime) {
 	if s.isMakingProgress(now) {
 		s.lastProgressAt = now
 	}
 	s.queueProgressAt = nil
 }
 
-func (s *watchedOwner) scanIfDueLocked(now instant) {
+func (s *watchedOwner) scanIfDueLocked(now monotonicTime) {
 	l := s.link
 	if s.cache.awaitingLoad {
 		s.cache.maybeStartLoadLocked(l)
@@ -190,7 +190,7 @@ func (l *longPollLink) runQueuedScans(q *scanQueue) {
 
 // nextScanLocked returns the interrupted scan to resume, or a new scan. A scan cannot resume after its long-poll
 // link has restarted, because writes to the keys already scanned may have gone unreported (rule: watch-relist).
-func (s *watchedOwner) nextScanLocked(now instant) *ownerScan {
+func (s *watchedOwner) nextScanLocked(now monotonicTime) *ownerScan {
 	old := s.interrupted
 	s.interrupted = nil
 	if old != nil && old.link == s.link.id && old.wasSubscribed == s.subscribed {
@@ -201,7 +201,7 @@ func (s *watchedOwner) nextScanLocked(now instant) *ownerScan {
 
 // finishScanLocked records a completed scan of the owner. subscribedThroughout is true if the owner was reporting
 // changes for the whole duration of the scan.
-func (s *watchedOwner) finishScanLocked(began instant, subscribedThroughout bool) {
+func (s *watchedOwner) finishScanLocked(began monotonicTime, subscribedThroughout bool) {
 	s.cache.hub.Counts.Listings.Add(1)
 	s.knownUpTo = max(s.knownUpTo, began)
 	s.fullyScanned = subscribedThroughout
@@ -236,7 +236,7 @@ func (s *watchedOwner) scanRange(epoch, lo, hi uint64, ls *ownerScan) error {
 		lo = ring.Token(string(ls.after))
 	}
 	q := replica.ScanRequest{To: s.link.uid, Epoch: epoch, Lo: lo, Hi: hi, After: ls.after, Prefix: []byte(f.Key)}
-	size := newSizeForecast(f.Key, lo, hi)
+	size := newCacheSizeEstimator(f.Key, lo, hi)
 	for {
 		page, err := s.fetchPage(q)
 		if err != nil {
@@ -277,7 +277,7 @@ func (s *watchedOwner) scanRange(epoch, lo, hi uint64, ls *ownerScan) error {
 //
 // This backpressure bounds memory: every scanned key occupies a cache entry until it has been read, even if it
 // turns out to be deleted.
-func (wc *watchCache) awaitReadQueueSpaceLocked(waiting ...*watchedOwner) (now instant) {
+func (wc *watchCache) awaitReadQueueSpaceLocked(waiting ...*watchedOwner) (now monotonicTime) {
 	for h := wc.hub; ; {
 		now = h.now()
 		for _, s := range waiting {
@@ -308,7 +308,7 @@ func (wc *watchCache) resumeScansLocked() {
 // noteScannedRecordLocked schedules a read of a scanned key if the record's version differs from the cached one,
 // and returns the key's entry. Even an older record causes a read, because the owners may have lost the newer
 // write, and a watch must show what reads return.
-func (s *watchedOwner) noteScannedRecordLocked(r *replica.KeyRecord, now instant) *entry {
+func (s *watchedOwner) noteScannedRecordLocked(r *replica.KeyRecord, now monotonicTime) *entry {
 	f := s.cache
 	key := string(r.Key)
 	history := historyOf(r.Record)
@@ -380,7 +380,7 @@ func (h *Hub) readLocalPage(q replica.ScanRequest) (replica.ScanReply, error) {
 
 // rereadMissingKeysLocked schedules reads of the cached keys that this owner should store but that its scan did not
 // return.
-func (s *watchedOwner) rereadMissingKeysLocked(v *cluster.View, scanned []*entry, now instant) {
+func (s *watchedOwner) rereadMissingKeysLocked(v *cluster.View, scanned []*entry, now monotonicTime) {
 	serial := s.cache.hub.nextSerialLocked()
 	for _, e := range scanned {
 		e.lastScanSerial = serial
@@ -392,7 +392,7 @@ func (s *watchedOwner) rereadMissingKeysLocked(v *cluster.View, scanned []*entry
 // rereadMissingKeysLocked schedules reads of the live or queued keys that the scan with the given serial number did not
 // return. Such a key may have been deleted and its tombstone purged (rule: watch-missing). Keys for which
 // ownersStoreKey returns false were outside the scan, and are skipped.
-func (wc *watchCache) rereadMissingKeysLocked(serial uint64, since, now instant, ownersStoreKey func(key string) bool) {
+func (wc *watchCache) rereadMissingKeysLocked(serial uint64, since, now monotonicTime, ownersStoreKey func(key string) bool) {
 	for _, e := range wc.entries.all() {
 		if e.lastScanSerial != serial && (e.hasValue() || e.queued) && defences.WatchMissing && ownersStoreKey(e.key) {
 			wc.markDirtyLocked(e, nil, since, now)

@@ -42,7 +42,7 @@ type initialLoad struct {
 	sources       []watchedOwner  // all owners of the watched keys
 	scannedOwners []*watchedOwner // the read quorum of owners whose pages are fetched and compared together
 	links         []wire.LinkID   // the ID of each scanned owner's long poll when the load began
-	size          sizeForecast
+	size          cacheSizeEstimator
 }
 
 // A pageResult is a page from one owner, or the error from requesting it.
@@ -54,7 +54,7 @@ type pageResult struct {
 // clockReadings holds one point in time on two clocks: the local monotonic clock, and the cluster time by which
 // values expire.
 type clockReadings struct {
-	instant instant
+	instant monotonicTime
 	time    time.Time
 }
 
@@ -79,7 +79,7 @@ func (wc *watchCache) maybeStartLoadLocked(answeredLink *longPollLink) {
 		plan:    wc.plan,
 		serial:  wc.hub.nextSerialLocked(),
 		sources: wc.sources,
-		size:    newSizeForecast(wc.Key, lo, hi),
+		size:    newCacheSizeEstimator(wc.Key, lo, hi),
 	}
 	for i := range wc.sources {
 		s := &wc.sources[i]
@@ -379,23 +379,23 @@ const (
 	forecastMargin = 1.5
 )
 
-// A sizeForecast estimates from the first pages of a scan how much memory all its keys will use. Tokens are hashes,
+// A cacheSizeEstimator estimates from the first pages of a scan how much memory all its keys will use. Tokens are hashes,
 // so the pages are a random sample of the range.
-type sizeForecast struct {
+type cacheSizeEstimator struct {
 	lo, hi, reached uint64
 	ofGroup         bool
 	keys, size      int
 }
 
-func newSizeForecast(prefix string, lo, hi uint64) sizeForecast {
+func newCacheSizeEstimator(prefix string, lo, hi uint64) cacheSizeEstimator {
 	_, ofGroup := group.ParsePrefix(prefix)
-	return sizeForecast{lo: lo, hi: hi, ofGroup: ofGroup}
+	return cacheSizeEstimator{lo: lo, hi: hi, ofGroup: ofGroup}
 }
 
 // addPage adds the live keys of a scan page, which ends at endToken, to the sample. The estimate assumes that keys
 // are spread evenly over the tokens. Keys in a key group are stored next to each other instead, so they are ignored
 // unless the watch covers only that group.
-func (c *sizeForecast) addPage(records []replica.KeyRecord, endToken uint64, now time.Time) {
+func (c *cacheSizeEstimator) addPage(records []replica.KeyRecord, endToken uint64, now time.Time) {
 	c.reached = endToken
 	stamp := vclock.NewStamp(now)
 	for i := range records {
@@ -414,7 +414,7 @@ func isInKeyGroup(key []byte) bool {
 }
 
 // estimatedBytes returns the estimated memory usage of all keys in the range, or 0 while the sample is too small.
-func (c *sizeForecast) estimatedBytes() int64 {
+func (c *cacheSizeEstimator) estimatedBytes() int64 {
 	if c.keys < minSampleKeys || c.reached <= c.lo {
 		return 0
 	}

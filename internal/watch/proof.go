@@ -112,12 +112,12 @@ func (q *readQuorum) isMetBy(sources []watchedOwner, matches func(*watchedOwner)
 	return q.need.Met(set)
 }
 
-// reportedUpTo returns the latest time up to which a read quorum has reported every stored write
+// changesReportedUpTo returns the latest time up to which a read quorum has reported every stored write
 // (rule: watch-quorum).
-func (q *readQuorum) reportedUpTo(sources []watchedOwner) (latest instant) {
+func (q *readQuorum) changesReportedUpTo(sources []watchedOwner) (latest monotonicTime) {
 	for _, candidate := range q.owners {
-		at := sources[candidate].reportedUpTo()
-		if q.isMetBy(sources, func(s *watchedOwner) bool { return s.reportedUpTo() >= at }) || !defences.WatchQuorum {
+		at := sources[candidate].writesKnownUpTo()
+		if q.isMetBy(sources, func(s *watchedOwner) bool { return s.writesKnownUpTo() >= at }) || !defences.WatchQuorum {
 			latest = max(latest, at)
 		}
 	}
@@ -136,9 +136,9 @@ func (wc *watchCache) advanceCaughtUpTimeLocked() {
 		// cache up to date.
 		wc.hub.rereadExpiredLocked(wc.hub.now())
 	}
-	proven := wc.plan.quorums[0].reportedUpTo(wc.sources)
+	proven := wc.plan.quorums[0].changesReportedUpTo(wc.sources)
 	for i := 1; i < len(wc.plan.quorums); i++ {
-		proven = min(proven, wc.plan.quorums[i].reportedUpTo(wc.sources))
+		proven = min(proven, wc.plan.quorums[i].changesReportedUpTo(wc.sources))
 	}
 	for _, g := range wc.dirty {
 		if proven <= wc.asOf || !defences.WatchOpen {
@@ -151,7 +151,7 @@ func (wc *watchCache) advanceCaughtUpTimeLocked() {
 
 // pollOwnersForNewWatcherLocked polls all owners immediately. A new watcher gets its first snapshot only after a
 // read quorum has reported all writes up to the watcher's start.
-func (wc *watchCache) pollOwnersForNewWatcherLocked(start instant) {
+func (wc *watchCache) pollOwnersForNewWatcherLocked(start monotonicTime) {
 	if wc.newestWatcherStart == 0 {
 		wc.hub.mu.awaited = append(wc.hub.mu.awaited, wc)
 	}
@@ -191,9 +191,9 @@ func (h *Hub) wakeNewWatchersLocked() {
 
 // isLoadingLocked reports whether the watch cache is behind only because it has many keys to load: enough owners
 // are current or being scanned, and no read is failing.
-func (wc *watchCache) isLoadingLocked(now instant) bool {
+func (wc *watchCache) isLoadingLocked(now monotonicTime) bool {
 	busy := func(s *watchedOwner) bool { return s.isMakingProgress(now) }
-	healthy := func(s *watchedOwner) bool { return busy(s) || now-s.reportedUpTo() <= StaleAfter }
+	healthy := func(s *watchedOwner) bool { return busy(s) || now-s.writesKnownUpTo() <= StaleAfter }
 	// The initial load scans for keys and then reads their values. It is still running while many keys await that
 	// read.
 	working := wc.asOf == 0 && wc.reading && len(wc.dirty) > smallBatchKeys
@@ -205,7 +205,7 @@ func (wc *watchCache) isLoadingLocked(now instant) bool {
 }
 
 // staleCauseLocked returns an error that explains why the watch cache is stale.
-func (wc *watchCache) staleCauseLocked(now instant) error {
+func (wc *watchCache) staleCauseLocked(now monotonicTime) error {
 	h := wc.hub
 	switch {
 	case !h.cluster.Ready():
@@ -219,7 +219,7 @@ func (wc *watchCache) staleCauseLocked(now instant) error {
 	}
 	var silent []string
 	for i := range wc.sources {
-		if s := &wc.sources[i]; now-s.reportedUpTo() > StaleAfter-tick {
+		if s := &wc.sources[i]; now-s.writesKnownUpTo() > StaleAfter-tick {
 			silent = append(silent, fmt.Sprintf("%s: %v", h.mu.view.Node(s.link.uid).ID, cmp.Or(s.link.failure, s.failure, errs.NoAnswer)))
 		}
 	}

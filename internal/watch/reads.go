@@ -35,10 +35,10 @@ type ReadResult struct {
 	At     time.Time
 }
 
-// unreadWrites describes the writes that the cached state of a dirty entry may be missing.
-type unreadWrites struct {
+// writesMissingFromCache describes the writes that the cached state of a dirty entry may be missing.
+type writesMissingFromCache struct {
 	// since is a lower bound on the time at which any of the missing writes was acknowledged.
-	since instant
+	since monotonicTime
 	// reported is the union of the versions that owners have reported. The entry stays dirty until a read includes
 	// them all.
 	reported vclock.History
@@ -50,7 +50,7 @@ type unreadWrites struct {
 // noteKeyChangedLocked records that an owner has stored the writes in history, and schedules a read of key if the
 // watch cache lacks them. If history is nil, the key is always read. The since argument is a lower bound on when
 // the writes were stored.
-func (wc *watchCache) noteKeyChangedLocked(key string, history *vclock.History, since, now instant) {
+func (wc *watchCache) noteKeyChangedLocked(key string, history *vclock.History, since, now monotonicTime) {
 	e := wc.entries.find(key)
 	if e == nil {
 		e = wc.addEntryLocked(key, false)
@@ -76,17 +76,17 @@ func (wc *watchCache) addEntryLocked(key string, fromScan bool) *entry {
 
 // markDirtyLocked marks the cached key e as outdated and schedules a read, unless the cache already has all writes
 // in history. A nil history forces the read. The writes were stored no earlier than the time since.
-func (wc *watchCache) markDirtyLocked(e *entry, history *vclock.History, since, now instant) {
+func (wc *watchCache) markDirtyLocked(e *entry, history *vclock.History, since, now monotonicTime) {
 	e.reportedAt = now
 	if history != nil && e.history().Covers(*history) {
 		return
 	}
 	if wc.dirty == nil {
-		wc.dirty = map[*entry]*unreadWrites{}
+		wc.dirty = map[*entry]*writesMissingFromCache{}
 	}
 	g := wc.dirty[e]
 	if g == nil {
-		g = &unreadWrites{since: since}
+		g = &writesMissingFromCache{since: since}
 		wc.dirty[e] = g
 	}
 	g.since = max(min(since, g.since), e.readAt)
@@ -234,9 +234,9 @@ func stateFromRead(key string, r ReadResult) (s *State[ReadResult], expires int6
 	alive := []vclock.Sibling{{Dot: r.Record.Dot}}
 	if rec := &r.Record; !rec.Found() || rec.Causal || rec.Tombstone || rec.Deadline != 0 || rec.Dot.Strong() {
 		set, _ := rec.Set() // The read has already validated the record.
-		alive = siblings.Alive(set, r.At)
+		alive = siblings.LiveValues(set, r.At)
 	}
-	s = &State[ReadResult]{Key: key, Deadline: siblings.LastDeadline(alive), Value: r}
+	s = &State[ReadResult]{Key: key, Deadline: siblings.LatestExpiry(alive), Value: r}
 	for _, v := range alive {
 		s.Hash += run.MixBits(run.MixBits(run.MixBits(ring.Token(key)^v.Dot.Stamp)^v.Dot.Actor) ^ uint64(v.Deadline))
 		if v.Deadline != 0 && (expires == 0 || v.Deadline < expires) {
@@ -286,7 +286,7 @@ func expiredAt(old *State[ReadResult], r ReadResult) int64 {
 // A quorum read can miss a write that only one owner has stored so far. The cache cannot simply wait for a second
 // owner to report that write: the second owner could store it, complete the write's quorum, and become unreachable
 // before reporting.
-func (wc *watchCache) finishReadLocked(e *entry, readStart instant, reportedMeanwhile bool) {
+func (wc *watchCache) finishReadLocked(e *entry, readStart monotonicTime, reportedMeanwhile bool) {
 	e.queued = false
 	e.readAt = readStart
 	if wc.ended != nil {

@@ -31,9 +31,9 @@ const (
 	maxMessageBytes = 512 << 10
 )
 
-// A reporter is the owner's side of watches. It reports the writes that this node stores to all watching nodes,
+// A changeReporter is the owner's side of watches. It reports the writes that this node stores to all watching nodes,
 // including this node.
-type reporter struct {
+type changeReporter struct {
 	life    *run.Lifecycle
 	store   *store.Store
 	cluster *cluster.Cluster
@@ -84,7 +84,7 @@ type pendingRequest struct {
 }
 
 // serve handles an OpLink request from another node. It runs on the connection's reader goroutine.
-func (o *reporter) serve(r cluster.Request) {
+func (o *changeReporter) serve(r cluster.Request) {
 	q, err := wire.DecodeLinkRequest(r.Body)
 	if r.Admit(err, q.To, q.Epoch, 0) == nil {
 		return
@@ -100,7 +100,7 @@ func (o *reporter) serve(r cluster.Request) {
 
 // handleRequest makes q the pending request of its long-poll link, without blocking. The answer callback is called
 // exactly once.
-func (o *reporter) handleRequest(q *wire.LinkRequest, arrived time.Time, answer func(wire.LinkReply, error)) {
+func (o *changeReporter) handleRequest(q *wire.LinkRequest, arrived time.Time, answer func(wire.LinkReply, error)) {
 	replaced, ok := o.registerRequest(q, &pendingRequest{arrived, arrived.Add(q.Wait), answer})
 	if !ok {
 		answer(wire.LinkReply{Gone: true}, nil)
@@ -111,7 +111,7 @@ func (o *reporter) handleRequest(q *wire.LinkRequest, arrived time.Time, answer 
 
 // registerRequest applies the filter changes in q, makes q the long-poll link's pending request, and returns the
 // request that q replaces. ok is false if the link is unknown or has already received a later request.
-func (o *reporter) registerRequest(q *wire.LinkRequest, poll *pendingRequest) (replaced *pendingRequest, ok bool) {
+func (o *changeReporter) registerRequest(q *wire.LinkRequest, poll *pendingRequest) (replaced *pendingRequest, ok bool) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	l := o.mu.links[q.Link]
@@ -151,7 +151,7 @@ func (o *reporter) registerRequest(q *wire.LinkRequest, poll *pendingRequest) (r
 	return replaced, true
 }
 
-func (o *reporter) openLinkLocked(q *wire.LinkRequest) *inboundPollLink {
+func (o *changeReporter) openLinkLocked(q *wire.LinkRequest) *inboundPollLink {
 	l := &inboundPollLink{id: q.Link, generation: o.store.Generation(q.Epoch), wakeup: run.NewSignal(), subscriptions: map[uint64]*subscription{}}
 	l.mu.lastRequestAt = run.Now()
 	started := o.startTask(func() { o.serveLink(l) })
@@ -165,7 +165,7 @@ func (o *reporter) openLinkLocked(q *wire.LinkRequest) *inboundPollLink {
 
 // observeRecord queues a report for each watch cache whose filter matches rec. The engine calls it for every record
 // that becomes visible.
-func (o *reporter) observeRecord(rec lsm.Record) {
+func (o *changeReporter) observeRecord(rec lsm.Record) {
 	var space [8]*subscription
 	o.mu.RLock()
 	matched := o.mu.index.appendMatches(space[:0], rec.Key)
@@ -216,7 +216,7 @@ func (l *inboundPollLink) addReportLocked(r wire.Report) {
 }
 
 // serveLink answers a long-poll link's requests until the link has to be dropped.
-func (o *reporter) serveLink(l *inboundPollLink) {
+func (o *changeReporter) serveLink(l *inboundPollLink) {
 	defer o.dropLink(l)
 	for {
 		now := run.Now()
@@ -278,14 +278,14 @@ func (l *inboundPollLink) takeDueReply(now time.Time) (poll *pendingRequest, p w
 	return poll, p, nextCheck
 }
 
-func (o *reporter) hasNoSubscriptions(l *inboundPollLink) bool {
+func (o *changeReporter) hasNoSubscriptions(l *inboundPollLink) bool {
 	o.mu.RLock()
 	defer o.mu.RUnlock()
 	return len(l.subscriptions) == 0
 }
 
 // dropLink removes a long-poll link. After the last link is removed, the engine stops calling observeRecord.
-func (o *reporter) dropLink(l *inboundPollLink) {
+func (o *changeReporter) dropLink(l *inboundPollLink) {
 	o.mu.Lock()
 	delete(o.mu.links, l.id)
 	for _, s := range l.subscriptions {

@@ -26,16 +26,16 @@ type Watcher struct {
 	cache     *watchCache
 	wake      func()
 	heartbeat bool
-	start     instant
+	start     monotonicTime
 
 	// begun is set once the consumer has received its first full snapshot.
 	begun bool
 	// next is the sequence number of the first change that the consumer has not received.
 	next uint64
 	// asOf is the time that the consumer's last CaughtUp update reported.
-	asOf instant
+	asOf monotonicTime
 	// notifiedAt is when the consumer last received a CaughtUp update, or an empty update during the initial load.
-	notifiedAt instant
+	notifiedAt monotonicTime
 	stale      bool
 }
 
@@ -176,16 +176,16 @@ func (w *Watcher) isFirstSnapshotReadyLocked() bool {
 // isStaleLocked reports whether the watch cache was last known to be up to date more than StaleAfter ago. A new
 // watcher is not stale while the initial load makes progress. Otherwise a client would switch to another node and
 // start loading again.
-func (w *Watcher) isStaleLocked(now instant) bool {
+func (w *Watcher) isStaleLocked(now monotonicTime) bool {
 	return now-max(w.cache.asOf, w.start) > StaleAfter && (w.begun || !w.cache.isLoadingLocked(now))
 }
 
 // isLoadingNoticeDueLocked reports whether it is time to tell the consumer that the initial load is still running.
-func (w *Watcher) isLoadingNoticeDueLocked(now instant) bool {
+func (w *Watcher) isLoadingNoticeDueLocked(now monotonicTime) bool {
 	return !w.begun && now-w.notifiedAt >= minHeartbeatInterval && w.cache.isLoadingLocked(now)
 }
 
-func (w *Watcher) isCaughtUpEventDueLocked(now instant) bool {
+func (w *Watcher) isCaughtUpEventDueLocked(now monotonicTime) bool {
 	switch {
 	case !w.begun:
 		return w.isFirstSnapshotReadyLocked()
@@ -195,7 +195,7 @@ func (w *Watcher) isCaughtUpEventDueLocked(now instant) bool {
 	return w.stale || (w.heartbeat && now-w.notifiedAt >= minHeartbeatInterval)
 }
 
-func (w *Watcher) hasUpdateLocked(now instant) bool {
+func (w *Watcher) hasUpdateLocked(now monotonicTime) bool {
 	return w.isCaughtUpEventDueLocked(now) || w.isLoadingNoticeDueLocked(now) || (!w.stale && w.isStaleLocked(now))
 }
 

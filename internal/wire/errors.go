@@ -89,7 +89,7 @@ func appendError(b []byte, err error, audience wording.Reader) []byte {
 		return b
 	case *Conflict:
 		return e.Item.append(appendFlags(append(b, formConflict), e.Unknown))
-	case coord.Abort:
+	case coord.UpdateFuncError:
 		return appendPlainError(appendFlags(append(b, formAbort), e.Unknown), e.Err, audience)
 	}
 	return appendPlainError(b, err, audience)
@@ -118,7 +118,7 @@ func (r *decoder) readError() error {
 		r.readItem(&e.Item, len(r.b))
 		return e
 	case formAbort:
-		var e coord.Abort
+		var e coord.UpdateFuncError
 		r.readFlags(&e.Unknown)
 		e.Err = r.readPlainError(r.readByte())
 		if e.Err == nil {

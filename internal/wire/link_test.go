@@ -22,13 +22,13 @@ func TestMessagesOfWatches(t *testing.T) {
 	reply := LinkReply{More: true, Held: time.Millisecond, Reports: []Report{{7, "k1", vclock.History{Floor: vclock.Dot{Stamp: 8, Actor: 9}}}}}
 	comesBack(t, reply, reply.Append(new(replica.Reply).AppendHead(nil)), DecodeLinkReply)
 
-	steps := []WatchStep{{Watch: 1, Begin: true, Filter: filter, Level: coord.All, Heartbeat: true}, {Watch: 2}, {Watch: 3, End: true}}
-	comesBack(t, steps, AppendSteps(nil, true, steps), func(b []byte) ([]WatchStep, error) {
-		_, steps, err := DecodeSteps(b)
+	steps := []WatchCommand{{Watch: 1, Begin: true, Filter: filter, Level: coord.All, Heartbeat: true}, {Watch: 2}, {Watch: 3, End: true}}
+	comesBack(t, steps, AppendWatchCommands(nil, true, steps), func(b []byte) ([]WatchCommand, error) {
+		_, steps, err := DecodeWatchCommands(b)
 		return steps, err
 	})
 
-	news := WatchUpdate{Watch: 1, Whole: true, CaughtUp: true, AsOf: -time.Second, States: []State{{2, 3, Item{Key: "k1", Value: []byte("v"), Found: true}}}}
+	news := WatchUpdate{Watch: 1, Whole: true, CaughtUp: true, AsOf: -time.Second, States: []WatchedKeyState{{2, 3, Item{Key: "k1", Value: []byte("v"), Found: true}}}}
 	comesBack(t, []WatchUpdate{news}, news.Append(nil, wording.Go), DecodeWatchUpdates)
 }
 

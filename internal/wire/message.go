@@ -194,12 +194,12 @@ func DecodeRequest(op Op, b []byte) (Request, error) {
 }
 
 func (e *Entry) append(b []byte) []byte {
-	b = append(appendFlags(b, e.Delete, e.Sloppy, e.Replaces, e.HasExtensions()), byte(e.Level))
+	b = append(appendFlags(b, e.Delete, e.Sloppy, e.Replaces, e.NeedsExtendedEncoding()), byte(e.Level))
 	b = appendBytes(appendBytes(appendUvarint(b, e.TTL), e.Key), e.Value)
 	if e.Replaces {
 		b = appendVersion(b, &e.Seen)
 	}
-	if e.HasExtensions() {
+	if e.NeedsExtendedEncoding() {
 		// Newer options, such as write conditions, follow here. A node of version 0.2.0 rejects the flag bit that
 		// announces them, so it cannot silently ignore a condition.
 		b = appendBytes(b, e.AppendExtensions(nil))

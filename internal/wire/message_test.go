@@ -26,7 +26,7 @@ var (
 		{Options: coord.Options{IfAbsent: true, Touch: true}},
 	}}
 	reply = Reply{More: true, Number: 7, ClockReading: 11, Body: []byte("b"), Session: excerpt, Results: []Result{
-		{Item: item}, {Err: &Conflict{item, true}}, {Err: coord.Abort{Err: access.ErrDenied, Unknown: true}},
+		{Item: item}, {Err: &Conflict{item, true}}, {Err: coord.UpdateFuncError{Err: access.ErrDenied, Unknown: true}},
 		{Err: &coord.Failure{Op: "put", Required: 2, Alive: 1, Kind: errs.Timeout, Unknown: true, Replicas: []coord.ReplicaError{{Node: "n", Err: errs.NoSpace, Took: 8}}}},
 	}}
 )
@@ -52,7 +52,7 @@ func TestAConcealedErrorCarriesNoKey(t *testing.T) {
 	failure := &coord.Failure{Op: coord.OpScan, Key: "hush", Kind: errs.Timeout, Cause: fmt.Errorf("key %q", "hush"),
 		Replicas: []coord.ReplicaError{{Node: "n", Err: wording.Errorf("key %q; use {Repair|repair}", "hush")}}}
 	conflict := &Conflict{Item: Item{Key: "hush", Value: []byte("hush"), Found: true}}
-	for _, err := range []error{failure, conflict, coord.Abort{Err: failure}, fmt.Errorf("%w", failure), errors.Join(conflict, failure)} {
+	for _, err := range []error{failure, conflict, coord.UpdateFuncError{Err: failure}, fmt.Errorf("%w", failure), errors.Join(conflict, failure)} {
 		concealed := new(access.Caller).Conceal(err)
 		for _, reader := range []wording.Reader{wording.Go, wording.Kvctl} {
 			p := Reply{Result: Result{Err: concealed}, reader: reader}

@@ -97,7 +97,7 @@ func (op Op) Class() access.Class { return operations[op].class }
 // Class returns the permission that op needs for this entry. A write that reveals the key's contents, such as a
 // conditional write, also needs read permission.
 func (e *Entry) Class(op Op) access.Class {
-	if op.IsWrite() && (e.HasExtensions() || (op == Mutate && bytes.HasPrefix(e.Value, []byte(AndGet)))) {
+	if op.IsWrite() && (e.NeedsExtendedEncoding() || (op == Mutate && bytes.HasPrefix(e.Value, []byte(AndGet)))) {
 		return access.ReadWrite
 	}
 	return op.Class()

@@ -19,11 +19,11 @@ const MaxSteps = 1024
 // It caps the preallocation of WatchUpdate.States.
 const TypicalStatesPerReply = 5000
 
-// A WatchStep is a client's command for one watch: begin it, end it, or (if neither flag is set) send its next
+// A WatchCommand is a client's command for one watch: begin it, end it, or (if neither flag is set) send its next
 // update. The node sends one WatchUpdate for each step that does not end the watch. The encoding is:
 //
 //	watch | flags 1 | level 1 and key, if it begins
-type WatchStep struct {
+type WatchCommand struct {
 	Watch      uint64
 	Begin, End bool
 	Filter
@@ -50,19 +50,19 @@ type WatchUpdate struct {
 	AsOf time.Duration
 	// Err is the reason for staleness if Stale is set. Otherwise a non-nil Err means that the watch has ended.
 	Err    error
-	States []State
+	States []WatchedKeyState
 }
 
-// A State is the state of one watched key, and is the wire form of watch.State.
-type State struct {
+// A WatchedKeyState is the state of one watched key, and is the wire form of watch.State.
+type WatchedKeyState struct {
 	Hash     uint64
 	Deadline int64
 	Item     Item
 }
 
-// AppendSteps encodes commands for a client's watches as the Value of a Subscribe request. If newSubscription is
+// AppendWatchCommands encodes commands for a client's watches as the Value of a Subscribe request. If newSubscription is
 // true, the node first discards the connection's existing watches.
-func AppendSteps(b []byte, newSubscription bool, steps []WatchStep) []byte {
+func AppendWatchCommands(b []byte, newSubscription bool, steps []WatchCommand) []byte {
 	b = appendUvarint(appendFlags(b, newSubscription), len(steps))
 	for _, s := range steps {
 		b = appendFlags(appendUvarint(b, s.Watch), s.Begin, s.End, s.Prefix, s.Heartbeat)
@@ -73,12 +73,12 @@ func AppendSteps(b []byte, newSubscription bool, steps []WatchStep) []byte {
 	return b
 }
 
-// DecodeSteps is the reverse of AppendSteps.
-func DecodeSteps(b []byte) (newSubscription bool, steps []WatchStep, err error) {
+// DecodeWatchCommands is the reverse of AppendWatchCommands.
+func DecodeWatchCommands(b []byte) (newSubscription bool, steps []WatchCommand, err error) {
 	r := decoder{b: b}
 	r.readFlags(&newSubscription)
 	for n := r.readCount(MaxSteps); n > 0 && r.err == nil; n-- {
-		s := WatchStep{Watch: r.readUvarint()}
+		s := WatchCommand{Watch: r.readUvarint()}
 		r.readFlags(&s.Begin, &s.End, &s.Prefix, &s.Heartbeat)
 		if s.Begin {
 			s.Level = coord.Level(r.readByte())
@@ -113,7 +113,7 @@ func DecodeWatchUpdates(b []byte) (all []WatchUpdate, err error) {
 		count := r.readCount(len(r.b))
 		n.States = slices.Grow(n.States, min(count, TypicalStatesPerReply))
 		for ; count > 0 && r.err == nil; count-- {
-			n.States = append(n.States, State{r.readUvarint(), int64(r.readUvarint()), Item{}})
+			n.States = append(n.States, WatchedKeyState{r.readUvarint(), int64(r.readUvarint()), Item{}})
 			r.readItem(&n.States[len(n.States)-1].Item, vclock.MaxSiblings)
 		}
 		all = append(all, n)

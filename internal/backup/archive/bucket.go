@@ -207,9 +207,9 @@ func (r *Remote) get(ctx context.Context, name Name, offset, length int) ([]byte
 	failed, _ := errors.AsType[*BucketError](err)
 	switch {
 	case failed != nil && (errors.Is(failed.cause, fs.ErrNotExist) || failed.cause == errStillListed):
-		return nil, newDefect(name, isMissing)
+		return nil, newBadObjectError(name, isMissing)
 	case err == nil && len(data) != length:
-		return nil, newDefect(name, "is cut short")
+		return nil, newBadObjectError(name, "is cut short")
 	}
 	return data, err
 }

@@ -20,7 +20,7 @@ type Catalog struct {
 	// Histories has one entry for each cluster in the archive, with the newest cluster last.
 	Histories []*History
 	// Defects lists the objects that are known to be missing or unusable, with the newest last.
-	Defects []*Defect
+	Defects []*BadObjectError
 
 	remote *Remote
 	listed map[Name]bool
@@ -31,7 +31,7 @@ type Catalog struct {
 	uploads []*Upload
 	// unreadable records the uploads in which a page turned out to be missing or corrupt. Each upload is keyed by
 	// the name of its first part object.
-	unreadable map[Name]*Defect
+	unreadable map[Name]*BadObjectError
 	// lost holds the unreadable token ranges that a partial restore has found in each upload. Each upload is keyed
 	// by the name of its first part object.
 	lost map[Name]lostTokenRanges
@@ -49,7 +49,7 @@ func (c *Catalog) Refresh(ctx context.Context) (*Catalog, error) {
 	const listings = 4
 	for i := 1; ; i++ {
 		next, err := c.load(ctx)
-		sameText := func(a, b *Defect) bool { return a.text == b.text }
+		sameText := func(a, b *BadObjectError) bool { return a.text == b.text }
 		if err != nil || i == listings || len(next.Defects) == 0 || slices.EqualFunc(c.Defects, next.Defects, sameText) {
 			return next, err
 		}
@@ -83,9 +83,9 @@ func (c *Catalog) MaxLogUploadInterval() time.Duration {
 
 // RefreshExcludingDefect is like Refresh, but treats the upload with the defect f as unusable. The new listing may show
 // that compaction or pruning has merely deleted the upload.
-func (c *Catalog) RefreshExcludingDefect(ctx context.Context, f *Defect) (*Catalog, error) {
+func (c *Catalog) RefreshExcludingDefect(ctx context.Context, f *BadObjectError) (*Catalog, error) {
 	next := *c
-	next.unreadable = map[Name]*Defect{f.name.partName(0): f}
+	next.unreadable = map[Name]*BadObjectError{f.name.partName(0): f}
 	maps.Copy(next.unreadable, c.unreadable)
 	return next.Refresh(ctx)
 }
@@ -146,7 +146,7 @@ func (r *Remote) listUpToName(ctx context.Context, name string) (*Catalog, error
 		}
 	}
 	if len(c.listed) == 0 && misnamed != "" {
-		return nil, classifiedErrorf(errs.Incompatible, "there is no archive here, but the object %q looks like part of one; "+
+		return nil, errorfWithSentinel(errs.Incompatible, "there is no archive here, but the object %q looks like part of one; "+
 			"name the directory or prefix that has the objects as they were written", misnamed)
 	}
 	return c, nil
@@ -220,7 +220,7 @@ func (c *Catalog) readUploadHeaders(ctx context.Context, names []Name, known map
 		mu.Lock()
 		defer mu.Unlock()
 		c.heads[n] = u
-		if defect, ok := errors.AsType[*Defect](failed); ok {
+		if defect, ok := errors.AsType[*BadObjectError](failed); ok {
 			c.Defects = append(c.Defects, defect)
 		} else if failed != nil {
 			err = cmp.Or(err, failed)
@@ -236,11 +236,11 @@ func (c *Catalog) readUploadHeaders(ctx context.Context, names []Name, known map
 		defect := c.unreadable[n.partName(0)]
 		for i := range u.Parts {
 			if !c.listed[n.partName(i)] {
-				defect = newDefect(n.partName(i), isMissing)
+				defect = newBadObjectError(n.partName(i), isMissing)
 			}
 		}
 		if defect != nil {
-			c.Defects = append(c.Defects, defect.attributedTo(n))
+			c.Defects = append(c.Defects, defect.withObjectName(n))
 		} else {
 			intact = append(intact, u)
 		}
@@ -279,14 +279,14 @@ func (c *Catalog) buildHistories(uploads []*Upload) {
 		h.computeRestorableTimes()
 		c.recordMissingUploads(h.findMissingUploads(latest))
 	}
-	slices.SortFunc(c.Defects, func(a, b *Defect) int {
+	slices.SortFunc(c.Defects, func(a, b *BadObjectError) int {
 		return cmp.Or(cmp.Compare(a.name.Through, b.name.Through), cmp.Compare(a.text, b.text))
 	})
 }
 
 // recordMissingUploads adds to c.Defects the uploads that other uploads refer to, but that are absent. If such an
 // upload is in the bucket but is unusable, for example corrupt, its defect gives that reason instead of "missing".
-func (c *Catalog) recordMissingUploads(absent []*Defect) {
+func (c *Catalog) recordMissingUploads(absent []*BadObjectError) {
 	known := c.Defects
 	for _, a := range absent {
 		for _, f := range known {
@@ -303,7 +303,7 @@ func (c *Catalog) recordMissingUploads(absent []*Defect) {
 // IsHarmless reports whether a defect needs no action, because it is a missing object that no restore needs. A
 // missing log segment is harmless if the times that it spans are still restorable. A missing backup is harmless if
 // all later times are.
-func (c *Catalog) IsHarmless(f *Defect) bool {
+func (c *Catalog) IsHarmless(f *BadObjectError) bool {
 	h := c.History(f.name.Cluster)
 	if !f.missing || h == nil || h.Covered == nil || f.name.Kind == Placement {
 		return false
@@ -337,7 +337,7 @@ func (c *Catalog) CheckNotForked() error {
 			describe := func(h *History) string {
 				return fmt.Sprintf("%s (with node %s, until %s)", h.Cluster, h.Epoch.Members[0].ID, FormatTime(h.endTime()))
 			}
-			return classifiedErrorf(errs.Incompatible, "two clusters have written to this archive side by side, %s and %s; "+
+			return errorfWithSentinel(errs.Incompatible, "two clusters have written to this archive side by side, %s and %s; "+
 				"give each that still runs an archive of its own, "+
 				"and to read or restore one, name it {as ClusterID|with --cluster-id}", describe(h), describe(newest))
 		}
@@ -353,7 +353,7 @@ func (c *Catalog) CheckMayWrite(ctx context.Context, cluster string, origin Orig
 	})
 	if own.Cluster == "" {
 		if other := c.NewestUpload(func(Name) bool { return true }); other.Cluster != "" {
-			return classifiedErrorf(errs.Incompatible, "the archive belongs to another cluster, %s; "+
+			return errorfWithSentinel(errs.Incompatible, "the archive belongs to another cluster, %s; "+
 				"to go on with its data, start empty nodes that also have it as "+
 				"{Options.RestoreFrom|--restore-from}, or else name an empty directory or prefix", other.Cluster)
 		}

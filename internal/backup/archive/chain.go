@@ -134,7 +134,7 @@ func (c *partitionClass) storedDataArchivedSince(ch *logSegmentChain, t *ownersh
 	//
 	// TestAPatchCountsOnlyForABaseWhoseHorizonItReaches reproduces this.
 	for _, incremental := range c.incrementals {
-		if ch.spansBackup(incremental, t) && incremental.extentOf(c.partition).Horizon <= b.horizon {
+		if ch.spansBackup(incremental, t) && incremental.rangeContainingPartition(c.partition).Horizon <= b.horizon {
 			since = min(since, incremental.Through)
 		}
 	}
@@ -157,7 +157,7 @@ func (c *partitionClass) fillLogGapsFromBackups(
 ) coverageStartTimes {
 	chains := c.history.chains[ch.first.UID]
 	for _, incremental := range c.incrementals {
-		if !ch.spansBackup(incremental, t) || !incremental.extentOf(c.partition).FillsLogGap {
+		if !ch.spansBackup(incremental, t) || !incremental.rangeContainingPartition(c.partition).FillsLogGap {
 			continue
 		}
 		for i, before := range earlier {

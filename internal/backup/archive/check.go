@@ -28,7 +28,7 @@ func (r *Remote) Check(ctx context.Context, cluster string) (c *Catalog, objects
 	if err != nil {
 		return r.EmptyCatalog(), 0, 0, err
 	}
-	defects := map[Name]*Defect{}
+	defects := map[Name]*BadObjectError{}
 	for _, n := range c.headObjectNames() {
 		u := c.heads[n]
 		err := error(nil)
@@ -40,7 +40,7 @@ func (r *Remote) Check(ctx context.Context, cluster string) (c *Catalog, objects
 			bytes += u.Bytes + int64(preambleBytes+n.N)
 			err = r.verifyPages(ctx, u, 0, func(int) error { return ctx.Err() })
 		}
-		if defect, ok := errors.AsType[*Defect](err); ok {
+		if defect, ok := errors.AsType[*BadObjectError](err); ok {
 			defects[n.partName(0)] = defect
 		} else if err != nil {
 			return c, objects, bytes, err
@@ -67,12 +67,12 @@ func (c *Catalog) checkRestorable(cluster string) error {
 		// c.Defects omits uploads that another upload supersedes, such as the inputs of a compaction. A full check
 		// reports their defects too.
 		if f := c.unreadable[n.partName(0)]; f != nil {
-			defects = append(defects, f.attributedTo(n))
+			defects = append(defects, f.withObjectName(n))
 		}
 	}
 	for _, f := range defects {
 		if strings.HasPrefix(f.name.Cluster, cluster) && !c.IsHarmless(f) {
-			return classifiedErrorf(f.kind, "in the archive, %s; the latest time that works without it is %s", f.text, FormatTime(v.Reached))
+			return errorfWithSentinel(f.kind, "in the archive, %s; the latest time that works without it is %s", f.text, FormatTime(v.Reached))
 		}
 	}
 	return nil

@@ -20,14 +20,16 @@ const (
 	compactionReadAheadBytes = 4 << 20
 )
 
-// GracePeriod returns how long history is kept beyond the given retention period. It also limits the time span of a
+// RetentionGracePeriod returns how long history is kept beyond the given retention period. It also limits the time span of a
 // compacted log segment, so that the segment can be pruned on schedule.
-func GracePeriod(keep time.Duration) time.Duration { return min(keep/7, 24*time.Hour) }
+func RetentionGracePeriod(retention time.Duration) time.Duration {
+	return min(retention/7, 24*time.Hour)
+}
 
 // NextSegmentsToCompact chooses consecutive log segments of one node to compact, or returns nil. It normally combines
 // only segments of the same compaction level. If ended is true, no more segments will follow, so levels may be
 // mixed.
-func NextSegmentsToCompact(segments []*Upload, ended bool, keep time.Duration) []*Upload {
+func NextSegmentsToCompact(segments []*Upload, ended bool, retention time.Duration) []*Upload {
 	for first := range segments {
 		n := 0
 		bytes := int64(0)
@@ -39,7 +41,7 @@ func NextSegmentsToCompact(segments []*Upload, ended bool, keep time.Duration) [
 				break
 			}
 			bytes += u.Bytes
-			full = bytes > maxCompactionBytes || (bytes > 0 && u.Through-segments[first].From > max(GracePeriod(keep), time.Minute).Milliseconds())
+			full = bytes > maxCompactionBytes || (bytes > 0 && u.Through-segments[first].From > max(RetentionGracePeriod(retention), time.Minute).Milliseconds())
 			if full || n == SegmentsPerCompaction {
 				break
 			}
@@ -54,14 +56,14 @@ func NextSegmentsToCompact(segments []*Upload, ended bool, keep time.Duration) [
 
 // CompactLogSegments uploads one log segment that contains all the records of the given segments, and reads it back. It
 // does not delete its inputs.
-func (r *Remote) CompactLogSegments(ctx context.Context, segments []*Upload, random uint64, pause func() error) (*Upload, error) {
+func (r *Remote) CompactLogSegments(ctx context.Context, segments []*Upload, uploadID uint64, pause func() error) (*Upload, error) {
 	if invariants.Enabled {
 		checkSegmentsContiguous(segments)
 	}
 	last := segments[len(segments)-1]
 	name := last.Name
 	name.From = segments[0].From
-	name.Random = random
+	name.Random = uploadID
 	name.N = 0
 	w := r.NewWriter(ctx, name)
 	f := r.newPagePrefetcher(ctx)

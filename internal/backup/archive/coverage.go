@@ -35,7 +35,7 @@ import (
 //	 └─ caughtUpOwners ── baseBackup.caughtUpOwners                           for the status
 //
 // So any change to which owners count belongs in fullyArchivedTimesOfOwner. If that function uses more facts about a
-// partition, History.partitionSignature must hash them, or checkSameRestorableTimes fails. checkCaughtUpOwners fails if
+// partition, History.hashPartitionHistory must hash them, or checkSameRestorableTimes fails. checkCaughtUpOwners fails if
 // the two branches disagree. No assertion can see which writes a gap has lost, so each race below names a test that
 // reproduces it, and TestSimArchive compares restores with the writes.
 //
@@ -45,7 +45,7 @@ import (
 //   - Each base backup is evaluated separately. An owner may count for one and not for another, so owners that count
 //     for different base backups do not form a quorum (TestOwnersThatCountForDifferentBasesDoNotAddUp in package
 //     archiver).
-//   - All partitions of a class have the same coverage. So History.partitionSignature must hash every fact about a
+//   - All partitions of a class have the same coverage. So History.hashPartitionHistory must hash every fact about a
 //     partition that this file, interval.go or chain.go uses.
 //   - From History.LastChange on, a time is covered once a read quorum of the caught-up owners has archived it. The
 //     status relies on this, because it reads no objects.
@@ -113,7 +113,7 @@ func (c *partitionClass) collectBackups() {
 		c.bases = append(c.bases, baseBackup{ended: c.history.LogSegments[0].StreamBegan})
 	}
 	for _, u := range c.history.backups {
-		switch x := u.extentOf(c.partition); {
+		switch x := u.rangeContainingPartition(c.partition); {
 		case x == nil:
 		case u.Kind == BaseBackup:
 			c.bases = append(c.bases, baseBackup{upload: u, horizon: x.Horizon, epoch: u.Epoch, ended: u.Through})
@@ -186,7 +186,7 @@ func (c *partitionClass) timesWithNoWriteMissing(b *baseBackup, assumed inactivi
 			// still has. Treat these times as not restorable, or a restore would bring those writes back.
 			noneMissing = nil
 		}
-		complete = union(complete, intersection(noneMissing, c.timesIntervalWasCurrent(i, assumed)))
+		complete = union(complete, intersection(noneMissing, c.timesOwnersWereInCharge(i, assumed)))
 	}
 	return complete, caughtUp
 }

@@ -71,7 +71,7 @@ func (r trio) nextTerm() {
 	}
 	e, err := change()
 	require.NoError(r.t, err)
-	require.Greater(r.t, PlacementNumberOf(e), PlacementNumberOf(r.epoch))
+	require.Greater(r.t, LastOwnershipChangeEpoch(e), LastOwnershipChangeEpoch(r.epoch))
 	r.enter(e)
 }
 

@@ -242,7 +242,7 @@ func FuzzArchive(f *testing.F) {
 			require.True(t, errs.IsAny(err, errs.Corrupt, errs.DataLoss), err)
 		}
 		c, _, _, _ := l.Check(t.Context(), "")
-		c.findObsolete(5, 1)
+		c.findObsoleteUploads(5, 1)
 	})
 }
 

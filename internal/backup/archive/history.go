@@ -68,7 +68,7 @@ func appendEpochMarkers(marks, next []EpochMarker) []EpochMarker {
 // times have been pruned: a slow upload or compaction may deliver a segment after pruning has deleted its
 // placement.
 type missingPlacement struct {
-	*Defect
+	*BadObjectError
 	until, keep int64
 }
 
@@ -116,7 +116,7 @@ func (h *History) usableEpochMarkers(u *Upload) []EpochMarker {
 			until = rest[0].Time
 		}
 		n := Name{Cluster: h.Cluster, Kind: Placement, Stream: m.Placement, Through: u.Through}
-		defect := &Defect{n, fmt.Sprintf("the object %s-placement-*-%016x-* is missing", n.Cluster, n.Stream), errs.Corrupt, true}
+		defect := &BadObjectError{n, fmt.Sprintf("the object %s-placement-*-%016x-* is missing", n.Cluster, n.Stream), errs.Corrupt, true}
 		h.missingPlacements = append(h.missingPlacements, missingPlacement{defect, until, u.Keep})
 		return rest
 	}
@@ -160,7 +160,7 @@ func (h *History) computeRestorableTimes() {
 	h.Covered = spanBetween(1, never)
 	h.coveredIfIdle = spanBetween(1, never)
 	for p := range h.Epoch.Ring.Partitions() {
-		signature := h.partitionSignature(p, placements)
+		signature := h.hashPartitionHistory(p, placements)
 		c := bySignature[signature]
 		if c == nil {
 			c = h.newPartitionClass(p, placements)
@@ -176,8 +176,8 @@ func (h *History) computeRestorableTimes() {
 	}
 }
 
-// partitionSignature returns a hash of everything that determines the times to which partition p can be restored.
-func (h *History) partitionSignature(p int, placements []uint64) (sum uint64) {
+// hashPartitionHistory returns a hash of everything that determines the times to which partition p can be restored.
+func (h *History) hashPartitionHistory(p int, placements []uint64) (sum uint64) {
 	for _, number := range placements {
 		e := h.placements[number]
 		sum = run.MixBits(sum ^ e.Ring.Changed(p))
@@ -190,7 +190,7 @@ func (h *History) partitionSignature(p int, placements []uint64) (sum uint64) {
 		}
 	}
 	for _, u := range h.backups {
-		if x := u.extentOf(p); x != nil {
+		if x := u.rangeContainingPartition(p); x != nil {
 			sum = run.MixBits(run.MixBits(sum^u.Random) ^ x.Horizon)
 			if x.FillsLogGap {
 				sum++
@@ -202,7 +202,7 @@ func (h *History) partitionSignature(p int, placements []uint64) (sum uint64) {
 
 // findMissingUploads returns a defect for each upload that is referred to but is not in the bucket. It ignores
 // uploads that are old enough to have been pruned.
-func (h *History) findMissingUploads(now int64) (defects []*Defect) {
+func (h *History) findMissingUploads(now int64) (defects []*BadObjectError) {
 	prunable := int64(never)
 	for _, c := range h.classes {
 		var highest uint64
@@ -213,7 +213,7 @@ func (h *History) findMissingUploads(now int64) (defects []*Defect) {
 	}
 	for _, u := range h.missingPlacements {
 		if h.classes == nil || u.until >= min(prunable, now-u.keep) {
-			defects = append(defects, u.Defect)
+			defects = append(defects, u.BadObjectError)
 		}
 	}
 	for uid, chains := range h.chains {
@@ -230,7 +230,7 @@ func (h *History) findMissingUploads(now int64) (defects []*Defect) {
 			}
 			if n.From < n.Through && n.Through >= prunedUntil {
 				defects = append(defects,
-					&Defect{n, fmt.Sprintf("the objects %s-tail-*-%016x-* with the writes of node %s from %s to %s are missing",
+					&BadObjectError{n, fmt.Sprintf("the objects %s-tail-*-%016x-* with the writes of node %s from %s to %s are missing",
 						n.Cluster, uid, h.nodeID(uid), FormatTime(n.From), FormatTime(n.Through)), errs.Corrupt, true})
 			}
 		}
@@ -238,7 +238,7 @@ func (h *History) findMissingUploads(now int64) (defects []*Defect) {
 		isLatestUpload := func(u *Upload) bool { return u.UID == uid && u.Through == scanned }
 		if scanned > h.Covered.Last() && !slices.ContainsFunc(h.backups, isLatestUpload) {
 			n := Name{Cluster: h.Cluster, Kind: BaseBackup, UID: uid, Through: scanned}
-			defects = append(defects, &Defect{n, fmt.Sprintf("the object with the data that node %s had at %s is missing",
+			defects = append(defects, &BadObjectError{n, fmt.Sprintf("the object with the data that node %s had at %s is missing",
 				h.nodeID(uid), FormatTime(scanned)), errs.Corrupt, true})
 		}
 	}

@@ -60,9 +60,9 @@ func (t *ownershipInterval) invalidatesBaseBackup(b *baseBackup) bool {
 	return t.forced && b.epoch < t.next
 }
 
-// timesIntervalWasCurrent returns the times at which the i-th ownership interval was certainly in force. It
+// timesOwnersWereInCharge returns the times at which the i-th ownership interval was certainly in force. It
 // excludes any time at which later owners may already have acknowledged a write.
-func (c *partitionClass) timesIntervalWasCurrent(i int, assumed inactivityAssumption) Spans {
+func (c *partitionClass) timesOwnersWereInCharge(i int, assumed inactivityAssumption) Spans {
 	t := &c.intervals[i]
 	later := c.intervals[i+1:]
 	times := spanBetween(t.began, never)

@@ -137,23 +137,23 @@ func (c *Catalog) withoutUploads(isGone func(*Upload) bool) *Catalog {
 
 // checkRestorableAfterPruning asserts that pruning changes neither the restorable times from the given time on, nor the
 // records that they restore. left is the history after pruning, and may be nil.
-func (h *History) checkRestorableAfterPruning(left *History, from int64, isDeleted func(*Upload) bool) {
+func (h *History) checkRestorableAfterPruning(afterPruning *History, from int64, isDeleted func(*Upload) bool) {
 	kept := h.Covered.Since(from)
 	if kept == nil {
 		return
 	}
 	var covered Spans
-	if left != nil {
-		covered = left.Covered
+	if afterPruning != nil {
+		covered = afterPruning.Covered
 	}
 	invariants.Check(covered.includes(kept), "archive-keeps", "cluster %s is to keep %v, but the bases that stay and were read cover %v",
 		h.Cluster, kept, covered)
-	if left == nil {
+	if afterPruning == nil {
 		return
 	}
 	// Pruning selects uploads by the times in their names, whereas a restore selects them by their records'
 	// timestamps. Check that pruning still deletes nothing that a restore would read.
-	for _, c := range left.classes {
+	for _, c := range afterPruning.classes {
 		// A restore uses the newest suitable base backup, so visit the backups newest first. byNewer accumulates
 		// the times that the visited backups can restore.
 		var byNewer Spans

@@ -29,8 +29,8 @@ func (l lostTokenRanges) overlaps(lo, hi uint64) bool {
 	return slices.ContainsFunc(l, func(r tokenRange) bool { return r.lo <= hi && lo <= r.hi })
 }
 
-// excludeFromFilter returns a filter that is like wanted, but rejects the pages and parts that are lost.
-func (l lostTokenRanges) excludeFromFilter(wanted TokenFilter) TokenFilter {
+// filterOutLostRanges returns a filter that is like wanted, but rejects the pages and parts that are lost.
+func (l lostTokenRanges) filterOutLostRanges(wanted TokenFilter) TokenFilter {
 	return func(lo, hi uint64) bool {
 		return wanted(lo, hi) && !slices.ContainsFunc(l, func(r tokenRange) bool { return r.lo <= lo && hi <= r.hi })
 	}
@@ -51,7 +51,7 @@ func (c *Catalog) lostTokensOf(u *Upload) lostTokenRanges {
 // missing or corrupt.
 func (r *Remote) findUnreadablePages(ctx context.Context, u *Upload) (lost lostTokenRanges, err error) {
 	note := func(err error, tokens tokenRange) error {
-		if _, isDefect := errors.AsType[*Defect](err); !isDefect {
+		if _, isDefect := errors.AsType[*BadObjectError](err); !isDefect {
 			return err
 		}
 		lost = append(lost, tokens)
@@ -68,7 +68,7 @@ func (r *Remote) findUnreadablePages(ctx context.Context, u *Upload) (lost lostT
 		}
 		for _, e := range entries {
 			read := func() ([]byte, error) { return r.get(ctx, name, start+e.offset, e.size) }
-			page := pageReader{upload: u, indexEntry: e, window: fetchWindow{name: name, part: i, offset: e.offset, fetchData: read}}
+			page := pageReader{upload: u, indexEntry: e, window: fetchedPages{name: name, part: i, offset: e.offset, fetchData: read}}
 			if err := note(page.decodeCurrentPage(), tokenRange{e.lo, e.hi}); err != nil {
 				return nil, err
 			}

@@ -32,7 +32,7 @@ func (f *pagePrefetcher) openCursor(u *Upload, wanted TokenFilter, windowBytes i
 // openCursorAtPart is like openCursor, but skips the upload's part objects before firstPart.
 func (f *pagePrefetcher) openCursorAtPart(u *Upload, firstPart int, wanted TokenFilter, windowBytes int) *cursor {
 	ctx, cancel := context.WithCancel(f.ctx)
-	c := &cursor{pageReader: pageReader{ctx: ctx, upload: u, windows: make(chan fetchWindow)}, close: cancel}
+	c := &cursor{pageReader: pageReader{ctx: ctx, upload: u, windows: make(chan fetchedPages)}, close: cancel}
 	f.running.Go(func() { f.remote.fetchPages(ctx, u, firstPart, wanted, windowBytes, c.windows) })
 	return c
 }

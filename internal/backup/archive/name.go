@@ -89,8 +89,8 @@ func (n Name) partName(i int) Name {
 	return n
 }
 
-// A Defect is an error that describes a missing or unusable object.
-type Defect struct {
+// A BadObjectError is an error that describes a missing or unusable object.
+type BadObjectError struct {
 	name Name
 	text string
 	kind error
@@ -103,15 +103,17 @@ const (
 	isDamaged = "is damaged, or was swapped with another"
 )
 
-func newDefect(n Name, what string) *Defect {
-	return &Defect{n, fmt.Sprintf("the object %v %s", n, what), errs.Corrupt, what == isMissing}
+func newBadObjectError(n Name, what string) *BadObjectError {
+	return &BadObjectError{n, fmt.Sprintf("the object %v %s", n, what), errs.Corrupt, what == isMissing}
 }
 
-// attributedTo returns a copy of the error that blames the whole upload named head, rather than one of its parts.
-func (f *Defect) attributedTo(head Name) *Defect { return &Defect{head, f.text, f.kind, f.missing} }
+// withObjectName returns a copy of the error that blames the whole upload named head, rather than one of its parts.
+func (f *BadObjectError) withObjectName(head Name) *BadObjectError {
+	return &BadObjectError{head, f.text, f.kind, f.missing}
+}
 
-func (f *Defect) Error() string { return "kvstore: in the archive, " + f.text }
-func (f *Defect) Unwrap() error { return f.kind }
+func (f *BadObjectError) Error() string { return "kvstore: in the archive, " + f.text }
+func (f *BadObjectError) Unwrap() error { return f.kind }
 
 // TimeFromMillis converts Unix milliseconds to a time.Time. It returns the zero time for 0.
 func TimeFromMillis(millis int64) time.Time {

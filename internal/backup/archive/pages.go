@@ -19,8 +19,8 @@ func TokensBetween(first, last uint64) TokenFilter {
 	return func(lo, hi uint64) bool { return lo <= last && hi >= first }
 }
 
-// A fetchWindow is the result of one read request: some pages of one object, or an error.
-type fetchWindow struct {
+// A fetchedPages is the result of one read request: some pages of one object, or an error.
+type fetchedPages struct {
 	name    Name
 	part    int
 	entries []indexEntry
@@ -34,7 +34,7 @@ type fetchWindow struct {
 
 // fetchPages reads an upload's wanted pages, starting at firstPart, and sends them in windows of about size bytes.
 // It stops at an error or when ctx ends.
-func (r *Remote) fetchPages(ctx context.Context, u *Upload, firstPart int, wanted TokenFilter, size int, windows chan<- fetchWindow) {
+func (r *Remote) fetchPages(ctx context.Context, u *Upload, firstPart int, wanted TokenFilter, size int, windows chan<- fetchedPages) {
 	defer close(windows)
 	for i := firstPart; i <= len(u.Parts); i++ {
 		if i < len(u.Parts) && !wanted(u.Parts[i].Lo, u.Parts[i].Hi) {
@@ -43,7 +43,7 @@ func (r *Remote) fetchPages(ctx context.Context, u *Upload, firstPart int, wante
 		name, start, entries, err := r.readIndex(ctx, u, i)
 		entries = slices.DeleteFunc(entries, func(e indexEntry) bool { return !wanted(e.lo, e.hi) })
 		for len(entries) > 0 || err != nil {
-			w := fetchWindow{name: name, part: i, err: err}
+			w := fetchedPages{name: name, part: i, err: err}
 			if err == nil {
 				n, end := countPagesInWindow(entries, size)
 				w.offset = entries[0].offset
@@ -99,7 +99,7 @@ func (r *Remote) readIndex(ctx context.Context, u *Upload, i int) (name Name, st
 	}
 	entries, decoded := decodeIndex(index)
 	if !opened || !decoded {
-		return name, 0, nil, newDefect(name, isDamaged)
+		return name, 0, nil, newBadObjectError(name, isDamaged)
 	}
 	return name, start, entries, nil
 }
@@ -108,8 +108,8 @@ func (r *Remote) readIndex(ctx context.Context, u *Upload, i int) (name Name, st
 type pageReader struct {
 	ctx     context.Context
 	upload  *Upload
-	windows chan fetchWindow // unbuffered; closed by fetchPages
-	window  fetchWindow
+	windows chan fetchedPages // unbuffered; closed by fetchPages
+	window  fetchedPages
 	plain   []byte
 
 	// The remaining fields describe the current page. done is set after the last page.
@@ -173,7 +173,7 @@ func (p *pageReader) decodeCurrentPage() (err error) {
 	return nil
 }
 
-func (p *pageReader) corruptionError() error { return newDefect(p.window.name, isDamaged) }
+func (p *pageReader) corruptionError() error { return newBadObjectError(p.window.name, isDamaged) }
 
 // decodePage splits a page into its table blocks and records. The parameter memory is a buffer for the decompressed
 // records.

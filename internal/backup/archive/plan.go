@@ -54,34 +54,34 @@ func (c *partitionClass) chooseBaseBackup(reached, at int64) *baseBackup {
 // incompleteBaseBackups returns the base backups that a restore must skip because they may lack an acknowledged
 // write. A base backup holds the data of just one replica. That replica may have missed a write which is archived
 // only in another replica's older backup (TestANewerBaseThatCoversNothingHidesNoWriteOfAnOlderOne).
-func (c *partitionClass) incompleteBaseBackups(reached, at int64) (found []*Upload) {
+func (c *partitionClass) incompleteBaseBackups(completeUntil, restoreTime int64) (found []*Upload) {
 	for _, b := range slices.Backward(c.bases) {
 		switch {
 		case b.upload == nil:
-		case b.covered.latestUpTo(at) >= max(reached, 1):
+		case b.covered.latestUpTo(restoreTime) >= max(completeUntil, 1):
 			return found
-		case StampMillis(b.horizon) < reached && !b.complete.contains(reached):
+		case StampMillis(b.horizon) < completeUntil && !b.complete.contains(completeUntil):
 			found = append(found, b.upload)
 		}
 	}
 	return nil
 }
 
-func (c *partitionClass) planReadFromBaseBackup(b *baseBackup, token uint64, at int64) readPlan {
+func (c *partitionClass) planReadFromBaseBackup(b *baseBackup, token uint64, restoreTime int64) readPlan {
 	p := readPlan{hi: store.LastToken, base: b.upload, horizon: b.horizon, ended: b.ended}
 	if b.upload == nil && c.history.parent != nil {
 		p = (&View{At: c.history.Origin.At, Reached: c.history.Origin.Reached, history: c.history.parent}).planRead(token)
 	}
 	_, hi := c.history.Epoch.Ring.Range(c.history.Epoch.Ring.Partition(token))
 	p.hi = min(p.hi, hi)
-	p.sources = append(p.sources, c.uploadsToReplay(b, at)...)
+	p.sources = append(p.sources, c.uploadsToReplay(b, restoreTime)...)
 	return p
 }
 
 // uploadsToReplay returns the log segments and incremental backups to replay on top of the base backup b, up to the
 // given time. It includes the uploads of all owners, not just a quorum, because any of them may have writes made at
 // a lower consistency level.
-func (c *partitionClass) uploadsToReplay(b *baseBackup, at int64) (found []recordSource) {
+func (c *partitionClass) uploadsToReplay(b *baseBackup, restoreTime int64) (found []recordSource) {
 	holders := map[uint64]bool{}
 	for _, t := range c.intervals {
 		for _, i := range t.epoch.Holders(c.partition) {
@@ -94,8 +94,8 @@ func (c *partitionClass) uploadsToReplay(b *baseBackup, at int64) (found []recor
 		}
 	}
 	for _, u := range slices.Concat(c.history.LogSegments, c.incrementals) {
-		if holders[u.UID] && u.mayHaveRecordsNewerThan(b.horizon, at) {
-			found = append(found, recordSource{u, at})
+		if holders[u.UID] && u.mayHaveRecordsNewerThan(b.horizon, restoreTime) {
+			found = append(found, recordSource{u, restoreTime})
 		}
 	}
 	return found
@@ -103,6 +103,6 @@ func (c *partitionClass) uploadsToReplay(b *baseBackup, at int64) (found []recor
 
 // mayHaveRecordsNewerThan reports whether the upload may contain records whose timestamps exceed horizon. It
 // ignores records logged after the given restore time.
-func (u *Upload) mayHaveRecordsNewerThan(horizon uint64, at int64) bool {
-	return u.Highest > horizon && u.From <= at && (u.Kind == LogSegment || u.Through <= at)
+func (u *Upload) mayHaveRecordsNewerThan(horizon uint64, restoreTime int64) bool {
+	return u.Highest > horizon && u.From <= restoreTime && (u.Kind == LogSegment || u.Through <= restoreTime)
 }

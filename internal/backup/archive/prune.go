@@ -27,7 +27,7 @@ import (
 //   - A covered time since RetentionStart stays covered, and so does the latest covered time, however old it is. This
 //     also holds with concurrent pruners, within the limit stated on Pruner.
 //   - No log segment or incremental backup is deleted that a restore to such a time would replay.
-//   - Nothing is deleted unless its replacement was read within the last GracePeriod. The time spent reading
+//   - Nothing is deleted unless its replacement was read within the last RetentionGracePeriod. The time spent reading
 //     replacements is not counted, whether in one call or in several interrupted calls.
 //   - Pruning leaves nothing that a check would mistake for a lost object.
 //
@@ -35,7 +35,7 @@ import (
 
 // A Pruner deletes the objects that are not needed to restore any time within the retention period, Keep. Several
 // pruners may run at once, for example during a network partition. That is safe if the oldest times that they
-// retain are at most one GracePeriod apart.
+// retain are at most one RetentionGracePeriod apart.
 type Pruner struct {
 	Keep time.Duration
 	// Pause is called between pages and between deletes. If it returns an error, pruning stops.
@@ -74,7 +74,7 @@ func (p *Pruner) Prune(ctx context.Context, c *Catalog, cluster string, now int6
 		return nil
 	}
 	keepFrom := p.RetentionStart(c, now)
-	obsolete, replacements := c.findObsolete(keepFrom, GracePeriod(p.Keep).Milliseconds())
+	obsolete, replacements := c.findObsoleteUploads(keepFrom, RetentionGracePeriod(p.Keep).Milliseconds())
 	obsolete, err := p.excludeSparePlacements(ctx, c, obsolete, replacements)
 	if err != nil {
 		return err
@@ -128,7 +128,7 @@ func (p *Pruner) WasDeleted(n Name) bool { return p.deleted[n] }
 // TestOnlyTheSoleSuccessorPrunes reproduces this.
 func (c *Catalog) mayBePrunedBy(cluster string) bool {
 	isNewest := c.Histories[len(c.Histories)-1].Cluster == cluster
-	lacksKey := slices.ContainsFunc(c.Defects, func(f *Defect) bool { return f.kind == errs.Incompatible })
+	lacksKey := slices.ContainsFunc(c.Defects, func(f *BadObjectError) bool { return f.kind == errs.Incompatible })
 	return isNewest && c.CheckNotForked() == nil && !lacksKey
 }
 
@@ -146,7 +146,7 @@ func (p *Pruner) RetentionStart(c *Catalog, now int64) int64 {
 		p.firstCallAt = run.Now()
 	}
 	now = min(now, p.firstCallMillis+run.Since(p.firstCallAt).Milliseconds())
-	before := func(keep time.Duration) int64 { return now - (keep + GracePeriod(keep)).Milliseconds() }
+	before := func(keep time.Duration) int64 { return now - (keep + RetentionGracePeriod(keep)).Milliseconds() }
 	from := before(p.Keep)
 	for _, h := range c.Histories {
 		for _, u := range h.LogSegments {
@@ -168,7 +168,7 @@ func (p *Pruner) excludeSparePlacements(ctx context.Context, c *Catalog, obsolet
 	copies := map[Name]encryptionKey{}
 	for _, n := range obsolete {
 		i := slices.IndexFunc(replacements, func(u *Upload) bool {
-			return n.Kind == Placement && u.supersedes(n) && u.Through-n.Through < GracePeriod(p.Keep).Milliseconds()
+			return n.Kind == Placement && u.supersedes(n) && u.Through-n.Through < RetentionGracePeriod(p.Keep).Milliseconds()
 		})
 		if i < 0 {
 			rest = append(rest, n)
@@ -195,7 +195,7 @@ func (p *Pruner) readEncryptionKeyOf(ctx context.Context, c *Catalog, n Name) (k
 		return known, true, nil
 	}
 	u, err := c.remote.ReadHeader(ctx, n)
-	if _, isDefect := errors.AsType[*Defect](err); isDefect {
+	if _, isDefect := errors.AsType[*BadObjectError](err); isDefect {
 		return encryptionKey{}, false, nil
 	}
 	if err != nil {
@@ -211,7 +211,7 @@ func (p *Pruner) verifyReplacements(ctx context.Context, c *Catalog, uploads []*
 		p.verified = map[Name]int64{}
 		p.partlyVerified = map[Name]verifyProgress{}
 	}
-	oldest := now - (GracePeriod(p.Keep) + p.verifyDuration).Milliseconds()
+	oldest := now - (RetentionGracePeriod(p.Keep) + p.verifyDuration).Milliseconds()
 	maps.DeleteFunc(p.verified, func(_ Name, at int64) bool { return at < oldest })
 	maps.DeleteFunc(p.partlyVerified, func(_ Name, v verifyProgress) bool { return v.since < oldest })
 	for _, u := range uploads {
@@ -219,7 +219,7 @@ func (p *Pruner) verifyReplacements(ctx context.Context, c *Catalog, uploads []*
 			continue
 		}
 		err := p.verifyRemainingParts(ctx, c, u, now)
-		if _, isDefect := errors.AsType[*Defect](err); isDefect {
+		if _, isDefect := errors.AsType[*BadObjectError](err); isDefect {
 			delete(p.partlyVerified, u.Name)
 		}
 		if err != nil {
@@ -232,7 +232,7 @@ func (p *Pruner) verifyReplacements(ctx context.Context, c *Catalog, uploads []*
 // verifyRemainingParts checks the integrity of an upload's header, and of the parts that earlier calls have not
 // read.
 //
-// The pruner trusts a verified upload for only one GracePeriod. Time spent on successful reads extends that period,
+// The pruner trusts a verified upload for only one RetentionGracePeriod. Time spent on successful reads extends that period,
 // so that early results do not expire before the last upload is verified. Time spent on failed reads does not, or
 // repeated failures would keep old results valid forever.
 func (p *Pruner) verifyRemainingParts(ctx context.Context, c *Catalog, u *Upload, now int64) error {

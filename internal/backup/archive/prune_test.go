@@ -22,7 +22,9 @@ const testKeep = 70 * time.Millisecond
 func newPruner() *Pruner { return &Pruner{Keep: testKeep, Pause: func() error { return nil }} }
 
 // whenKeeping is the time at which a pruner with testKeep keeps the times since from.
-func whenKeeping(from int64) int64 { return from + (testKeep + GracePeriod(testKeep)).Milliseconds() }
+func whenKeeping(from int64) int64 {
+	return from + (testKeep + RetentionGracePeriod(testKeep)).Milliseconds()
+}
 
 // prune has a new pruner of the present cluster keep the times since from.
 func (l *lone) prune(from int64) error {
@@ -95,7 +97,7 @@ func withLargeBase(t *testing.T) (r trio, tail, base *Upload) {
 func (l *lone) pruneForTwoPages(p *Pruner, began time.Time) error {
 	pages := 0
 	p.Pause = func() error {
-		time.Sleep(GracePeriod(testKeep))
+		time.Sleep(RetentionGracePeriod(testKeep))
 		pages++
 		if pages == 2 {
 			return errs.Stale
@@ -122,7 +124,7 @@ func TestInterruptedVerificationMissesNoDamage(t *testing.T) {
 		pause time.Duration
 	}{
 		"in the part at which it stopped": {1, 0},
-		"in a part that it read long ago": {0, 2 * GracePeriod(testKeep)},
+		"in a part that it read long ago": {0, 2 * RetentionGracePeriod(testKeep)},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -302,7 +304,7 @@ func TestTheLastBaseOfANodeStaysUntilAllIsCovered(t *testing.T) {
 	c, err := r.EmptyCatalog().Refresh(t.Context())
 	require.NoError(t, err)
 	pruned := func() bool {
-		names, _ := c.findObsolete(10, 8)
+		names, _ := c.findObsoleteUploads(10, 8)
 		return slices.ContainsFunc(names, func(n Name) bool { return n.Kind == BaseBackup && n.UID == 2 })
 	}
 	require.True(t, pruned())
@@ -322,7 +324,7 @@ func TestTwoPrunersDoNotDeleteWhatTheOtherReliesOn(t *testing.T) {
 		}
 		listed, late := r.catalog(), early+spacing
 		for _, keepFrom := range []int64{early, late} {
-			obsolete, _ := listed.findObsolete(keepFrom, spacing)
+			obsolete, _ := listed.findObsoleteUploads(keepFrom, spacing)
 			for _, n := range obsolete {
 				require.NoError(t, r.delete(t.Context(), n.String()))
 			}

@@ -17,9 +17,9 @@ import (
 // same size.
 const readAheadBytes = 8 << 20
 
-// A Sink receives the records read from an archive, including tombstones, in scan order. It must not retain their
+// A RecordSink receives the records read from an archive, including tombstones, in scan order. It must not retain their
 // memory.
-type Sink struct {
+type RecordSink struct {
 	Record func(*replica.KeyRecord) error
 	// Blocks, if not nil, receives the table blocks of base backups without decoding. The sink must then merge them
 	// with the records passed to Record.
@@ -34,7 +34,7 @@ type Reader struct {
 	wanted  TokenFilter
 	cursors map[*Upload]*cursor
 
-	sink    Sink
+	sink    RecordSink
 	horizon uint64
 	// blocks holds the table blocks in the current page of the base backup. They were already passed to the sink.
 	blocks lsm.Blocks
@@ -59,7 +59,7 @@ func (v *View) NewReader(ctx context.Context, wanted TokenFilter) *Reader {
 }
 
 // Read passes the keys with tokens from lo to hi to the sink.
-func (r *Reader) Read(lo, hi uint64, sink Sink) error {
+func (r *Reader) Read(lo, hi uint64, sink RecordSink) error {
 	r.sink = sink
 	hi = min(hi, store.LastToken)
 	for lo <= hi {
@@ -80,7 +80,7 @@ func (r *Reader) Read(lo, hi uint64, sink Sink) error {
 
 func (r *Reader) cursorFor(u *Upload, cursorCount int) *cursor {
 	if r.cursors[u] == nil {
-		r.cursors[u] = r.openCursor(u, r.view.catalog.lostTokensOf(u).excludeFromFilter(r.wanted), readAheadBytes/2/cursorCount)
+		r.cursors[u] = r.openCursor(u, r.view.catalog.lostTokensOf(u).filterOutLostRanges(r.wanted), readAheadBytes/2/cursorCount)
 	}
 	return r.cursors[u]
 }
@@ -155,7 +155,7 @@ func (r *Reader) seekBaseBackupPage(c *cursor, token uint64) error {
 		return nil
 	})
 	c.records = c.records[:0]
-	for _, encoded := range r.sorter.sorted {
+	for _, encoded := range r.sorter.yieldInTokenOrder {
 		c.records = append(c.records, encoded...)
 	}
 	c.rest = c.records

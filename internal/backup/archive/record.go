@@ -31,7 +31,7 @@ func appendRecord(b []byte, r *lsm.Record, logged int64) []byte {
 	return append(append(b, r.Key...), r.Value...)
 }
 
-func stampOf(encoded []byte) uint64 { return binary.BigEndian.Uint64(encoded[9:]) }
+func encodedRecordTimestamp(encoded []byte) uint64 { return binary.BigEndian.Uint64(encoded[9:]) }
 
 // A record is a decoded archive record. Its key and value point into the encoded bytes.
 type record struct {
@@ -66,7 +66,7 @@ func (r *record) decode(b []byte) bool {
 	if keyEnd > lsm.MaxKeyBytes || end < keyEnd || end > uint64(len(rest)) {
 		return false
 	}
-	r.Dot = vclock.Dot{Stamp: stampOf(b), Actor: binary.LittleEndian.Uint64(b[1:])}
+	r.Dot = vclock.Dot{Stamp: encodedRecordTimestamp(b), Actor: binary.LittleEndian.Uint64(b[1:])}
 	r.Causal = b[0] == byte(lsm.Causal)
 	r.Tombstone = b[0] == byte(lsm.Tombstone)
 	r.lag = int64(fields[0])
@@ -129,8 +129,8 @@ func (b *Buffer) Reset() {
 	b.bytes = 0
 }
 
-// sorted yields the tokens and the encoded records, in the order of the tokens.
-func (b *Buffer) sorted(yield func(uint64, []byte) bool) {
+// yieldInTokenOrder yields the tokens and the encoded records, in the order of the tokens.
+func (b *Buffer) yieldInTokenOrder(yield func(uint64, []byte) bool) {
 	sortSlots(b.slots, 56)
 	for _, s := range b.slots {
 		if !yield(s.token, b.chunks[s.chunk][s.offset:][:s.size]) {

@@ -13,10 +13,10 @@ import (
 //	base        '----------'        the newest one that covers keepFrom stays, and some later ones
 //	log deleted | kept
 
-// findObsolete returns, in deletion order, the uploads that are not needed to restore any time since keepFrom. It
+// findObsoleteUploads returns, in deletion order, the uploads that are not needed to restore any time since keepFrom. It
 // also returns the retained uploads that replace them. Of the base backups that only speed up a restore, one is
 // retained per spacing milliseconds.
-func (c *Catalog) findObsolete(keepFrom, spacing int64) (names []Name, replacements []*Upload) {
+func (c *Catalog) findObsoleteUploads(keepFrom, spacing int64) (names []Name, replacements []*Upload) {
 	heads := c.headObjectNames()
 	// A restored cluster replays its log on top of the cluster that it was restored from. inherited maps such a
 	// source cluster to the earliest time that must stay restorable for this purpose.

@@ -110,7 +110,7 @@ func (r *salvageableCluster) planRead(c *Catalog, token uint64, reached, at int6
 		incomplete = h.classOf[h.Epoch.Ring.Partition(token)].incompleteBaseBackups(reached, at)
 	}
 	for _, u := range slices.Backward(r.bases) {
-		x := u.extentOf(partition)
+		x := u.rangeContainingPartition(partition)
 		if x == nil || u.Through > at || slices.Contains(incomplete, u) {
 			continue
 		}
@@ -162,7 +162,7 @@ func (c *Catalog) PartialView(cluster string, at, now int64) (*View, error) {
 
 // catalogWithLostPagesMarked returns a copy of the catalog in which a damaged upload's unreadable pages are marked
 // as lost. It checks all of the upload's pages at once, so that a read need not fail and retry for each.
-func (v *View) catalogWithLostPagesMarked(ctx context.Context, defect *Defect) (*Catalog, error) {
+func (v *View) catalogWithLostPagesMarked(ctx context.Context, defect *BadObjectError) (*Catalog, error) {
 	next := *v.catalog
 	upload := defect.name.partName(0)
 	next.lost = map[Name]lostTokenRanges{upload: {{0, endToken}}}
@@ -207,5 +207,5 @@ func (v *View) MayLackWrites(lo, hi uint64) bool {
 			isHit = isHit || c.lostTokensOf(u).overlaps(lo, hi)
 		}
 	}
-	return isHit || len(known) == 0 || slices.ContainsFunc(c.Defects, func(f *Defect) bool { return !known[f.text] })
+	return isHit || len(known) == 0 || slices.ContainsFunc(c.Defects, func(f *BadObjectError) bool { return !known[f.text] })
 }

@@ -38,7 +38,7 @@ func NewKeys(secrets [][]byte) (keys Keys, err error) {
 			return nil, errs.Invalidf("a key of the archive has %d bytes; use a random secret of %d or more", len(s), minKeyBytes)
 		}
 		k := encryptionKey{secret: []byte(secret.Bare(string(s)))}
-		copy(k.id[:], k.derive("key id"))
+		copy(k.id[:], k.deriveSubkey("key id"))
 		keys = append(keys, k)
 	}
 	if keys == nil {
@@ -47,7 +47,7 @@ func NewKeys(secrets [][]byte) (keys Keys, err error) {
 	return keys, nil
 }
 
-func (k encryptionKey) derive(purpose string) []byte {
+func (k encryptionKey) deriveSubkey(purpose string) []byte {
 	derived, err := hkdf.Key(sha256.New, k.secret, []byte(magic), purpose, 32)
 	if err != nil {
 		panic(err) // hkdf.Key fails only for an invalid length.
@@ -71,7 +71,7 @@ func (keys Keys) findByPreamble(n Name, preamble []byte) (encryptionKey, error) 
 	why := "was sealed with another key; give the key that the archive was written with {in Keys|as --archive-key-file}"
 	switch {
 	case crc32.Checksum(preamble[:12], castagnoli) != binary.LittleEndian.Uint32(preamble[12:]):
-		return encryptionKey{}, newDefect(n, isDamaged)
+		return encryptionKey{}, newBadObjectError(n, isDamaged)
 	case string(preamble[:4]) != magic:
 		why = "is of a newer format; use a newer version"
 	case keys[0].secret == nil:
@@ -79,7 +79,7 @@ func (keys Keys) findByPreamble(n Name, preamble []byte) (encryptionKey, error) 
 	case [8]byte(preamble[4:]) == [8]byte{}:
 		why = "is not encrypted; give no key for this archive"
 	}
-	defect := newDefect(n, wording.Of(why))
+	defect := newBadObjectError(n, wording.Of(why))
 	defect.kind = errs.Incompatible
 	return encryptionKey{}, defect
 }
@@ -98,7 +98,7 @@ func (k encryptionKey) newSealer(n Name) sealer {
 		return sealer{checksumSeed: crc32.Checksum([]byte(upload), castagnoli)}
 	}
 	// Neither call can fail with a 32-byte key.
-	block, _ := aes.NewCipher(k.derive(upload))
+	block, _ := aes.NewCipher(k.deriveSubkey(upload))
 	aead, _ := cipher.NewGCMWithRandomNonce(block)
 	return sealer{aead: aead}
 }

@@ -36,14 +36,14 @@ func newTrio(t *testing.T) trio {
 // enter makes e the current epoch and uploads its placement.
 func (r trio) enter(e *topology.Epoch) {
 	r.epoch = e
-	w := r.NewWriter(r.t.Context(), Name{Cluster: ClusterIDOf(e), Kind: Placement, From: 2, Through: 2, UID: ownerA, Stream: PlacementNumberOf(e)})
+	w := r.NewWriter(r.t.Context(), Name{Cluster: ClusterIDOf(e), Kind: Placement, From: 2, Through: 2, UID: ownerA, Stream: LastOwnershipChangeEpoch(e)})
 	w.Topology, _ = e.AppendBinary(nil)
 	r.finish(w)
 }
 
 // mark returns a marker that puts a node in the current epoch from the given time on.
 func (r trio) mark(at int64) EpochMarker {
-	return EpochMarker{at, r.epoch.Number, PlacementNumberOf(r.epoch)}
+	return EpochMarker{at, r.epoch.Number, LastOwnershipChangeEpoch(r.epoch)}
 }
 
 func (r trio) beginAt(uid uint64, kind Kind, from, through int64) *Writer {

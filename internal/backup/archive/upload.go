@@ -59,8 +59,8 @@ type Header struct {
 	Level int `json:"level,omitempty"`
 
 	// Epoch is the epoch in which a base or incremental backup was read. Extents lists its partitions.
-	Epoch   uint64   `json:"epoch,omitempty"`
-	Extents []Extent `json:"extents,omitempty"`
+	Epoch   uint64           `json:"epoch,omitempty"`
+	Extents []PartitionRange `json:"extents,omitempty"`
 	// If a node fails to archive part of its log, it fills the gap with an incremental backup. In such a backup,
 	// GapStream identifies the interrupted sequence of log segments, and GapFrom is the time from which the backup
 	// includes changes.
@@ -90,8 +90,8 @@ type EpochMarker struct {
 	Placement uint64 `json:"placement"`
 }
 
-// An Extent is a run of partitions in a base or incremental backup.
-type Extent struct {
+// An PartitionRange is a run of partitions in a base or incremental backup.
+type PartitionRange struct {
 	First int `json:"first"`
 	Last  int `json:"last"`
 	// Horizon is a timestamp. In a base backup it is the partitions' tombstone GC horizon when they were read. In
@@ -118,9 +118,9 @@ func (h *Header) IsFromLegacyVersion() bool { return h.RunID == 0 }
 // ClusterIDOf returns the ID of the epoch's cluster, formatted as in object names.
 func ClusterIDOf(e *topology.Epoch) string { return fmt.Sprintf("%x", e.Cluster) }
 
-// PlacementNumberOf returns the number that identifies e's placement of partitions on nodes. It is the last epoch,
+// LastOwnershipChangeEpoch returns the number that identifies e's placement of partitions on nodes. It is the last epoch,
 // up to e, in which the owners of any partition changed.
-func PlacementNumberOf(e *topology.Epoch) (number uint64) {
+func LastOwnershipChangeEpoch(e *topology.Epoch) (number uint64) {
 	for p := range e.Ring.Partitions() {
 		number = max(number, e.Ring.Changed(p))
 	}
@@ -129,15 +129,15 @@ func PlacementNumberOf(e *topology.Epoch) (number uint64) {
 
 // AddPartition adds partition p to h.Extents. Partitions must be added in ascending order.
 func (h *Header) AddPartition(p int, horizon uint64, fillsLogGap bool) {
-	if n := len(h.Extents) - 1; n >= 0 && h.Extents[n] == (Extent{h.Extents[n].First, p - 1, horizon, fillsLogGap}) {
+	if n := len(h.Extents) - 1; n >= 0 && h.Extents[n] == (PartitionRange{h.Extents[n].First, p - 1, horizon, fillsLogGap}) {
 		h.Extents[n].Last = p
 		return
 	}
-	h.Extents = append(h.Extents, Extent{p, p, horizon, fillsLogGap})
+	h.Extents = append(h.Extents, PartitionRange{p, p, horizon, fillsLogGap})
 }
 
-// extentOf returns the extent that contains partition p, or nil.
-func (h *Header) extentOf(p int) *Extent {
+// rangeContainingPartition returns the extent that contains partition p, or nil.
+func (h *Header) rangeContainingPartition(p int) *PartitionRange {
 	i := sort.Search(len(h.Extents), func(i int) bool { return h.Extents[i].Last >= p })
 	if i == len(h.Extents) || h.Extents[i].First > p {
 		return nil
@@ -160,7 +160,7 @@ func (r *Remote) ReadHeader(ctx context.Context, n Name) (*Upload, error) {
 	text, unpacked := decompress(nil, packed, maxHeaderBytes)
 	decoded := u.decode(text)
 	if !opened || !unpacked || !decoded {
-		return nil, newDefect(n, isDamaged)
+		return nil, newBadObjectError(n, isDamaged)
 	}
 	return u, nil
 }

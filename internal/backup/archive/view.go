@@ -34,14 +34,14 @@ type View struct {
 	usesEarliestBase bool
 }
 
-// A classifiedError has its own message, but also matches the sentinel error kind.
-type classifiedError struct{ error, kind error }
+// A errorWithSentinel has its own message, but also matches the sentinel error kind.
+type errorWithSentinel struct{ error, kind error }
 
-func (r classifiedError) Error() string   { return r.error.Error() }
-func (r classifiedError) Unwrap() []error { return []error{r.error, r.kind} }
+func (r errorWithSentinel) Error() string   { return r.error.Error() }
+func (r errorWithSentinel) Unwrap() []error { return []error{r.error, r.kind} }
 
-func classifiedErrorf(kind error, format string, a ...any) error {
-	return classifiedError{wording.Errorf("kvstore: "+format, a...), kind}
+func errorfWithSentinel(kind error, format string, a ...any) error {
+	return errorWithSentinel{wording.Errorf("kvstore: "+format, a...), kind}
 }
 
 // View returns the state at the given time, or the latest archived state if at is 0. cluster is a prefix of a
@@ -85,7 +85,7 @@ const maxCoverageLag = 10 * time.Second
 // missingWritesError returns an error which says that the archive may lack writes, and suggests nearest as the time
 // to restore instead.
 func missingWritesError(kind error, cause string, nearest int64) error {
-	return classifiedErrorf(kind, "in the archive, %s; the nearest time that works is %s, which gives up all later writes; "+
+	return errorfWithSentinel(kind, "in the archive, %s; the nearest time that works is %s, which gives up all later writes; "+
 		"to keep what is left of them, restore {with AllowPartial|with --allow-partial}", cause, FormatTime(nearest))
 }
 
@@ -121,7 +121,7 @@ func (v *View) checkUploadLag() error {
 			return b.dropTimesBeforeSnapshot(complete).Last() >= enough
 		}
 		if !slices.ContainsFunc(c.bases, reachesEnough) {
-			return classifiedErrorf(errs.DataLoss, "in the archive, there are writes until %s, "+
+			return errorfWithSentinel(errs.DataLoss, "in the archive, there are writes until %s, "+
 				"but too few owners have archived theirs; if the others are lost, "+
 				"restore {with AllowPartial|with --allow-partial}, which keeps these writes; "+
 				"without it the nearest time that works is %s, which gives them up",
@@ -137,16 +137,16 @@ func (c *Catalog) matchingHistories(cluster string) ([]*History, error) {
 	named := slices.DeleteFunc(slices.Clone(c.Histories), func(h *History) bool { return !strings.HasPrefix(h.Cluster, cluster) })
 	switch {
 	case c.IsEmpty():
-		return nil, classifiedErrorf(errs.Invalid, "the archive is empty, or not there; check its address")
+		return nil, errorfWithSentinel(errs.Invalid, "the archive is empty, or not there; check its address")
 	case len(c.Defects) == 0 && c.NewestUpload(func(n Name) bool { return n.Kind != Placement }).Cluster == "":
-		return nil, classifiedErrorf(errs.Corrupt, "in the archive, all objects with data are missing, so no time can be restored; "+
+		return nil, errorfWithSentinel(errs.Corrupt, "in the archive, all objects with data are missing, so no time can be restored; "+
 			"if its cluster has just started, try again in a few seconds; if the cluster has ended in its first second, empty the archive")
 	case len(c.Histories) == 0:
 		return nil, c.notRestorableError(nil, 0)
 	case cluster == "":
 		return c.Histories, c.CheckNotForked()
 	case len(named) != 1:
-		return nil, classifiedErrorf(errs.Incompatible, "the archive has %d clusters with the id %s; its newest is another cluster, %s",
+		return nil, errorfWithSentinel(errs.Incompatible, "the archive has %d clusters with the id %s; its newest is another cluster, %s",
 			len(named), cluster, c.Histories[len(c.Histories)-1].Cluster)
 	}
 	return named, nil
@@ -200,10 +200,10 @@ func (c *Catalog) notRestorableError(histories []*History, at int64) error {
 		nearest += " with this key"
 	}
 	if kind == errs.Corrupt && len(c.salvageableClusters()) > 0 {
-		return classifiedErrorf(kind, "the archive cannot give %s: %s; "+
+		return errorfWithSentinel(kind, "the archive cannot give %s: %s; "+
 			"%s, or restore all that is left {with AllowPartial|with --allow-partial}", what, cause, nearest)
 	}
-	return classifiedErrorf(kind, "the archive cannot give %s: %s; %s", what, cause, nearest)
+	return errorfWithSentinel(kind, "the archive cannot give %s: %s; %s", what, cause, nearest)
 }
 
 // Origin returns the Origin for a new cluster that is restored from v.
@@ -276,18 +276,18 @@ func (c *Catalog) ViewsSince(v *View, cluster string) (views []*View, err error)
 		}
 		at = h.Origin.At
 	}
-	return nil, classifiedErrorf(errs.Invalid, "the state of %s is not one that this cluster had, "+
+	return nil, errorfWithSentinel(errs.Invalid, "the state of %s is not one that this cluster had, "+
 		"since a restore has gone back before it; name another time", FormatTime(v.At))
 }
 
 // Defects returns the missing or unusable objects that the view skips.
-func (v *View) Defects() []*Defect { return v.catalog.Defects }
+func (v *View) Defects() []*BadObjectError { return v.catalog.Defects }
 
 // RecoverFrom handles a read that failed on a missing or corrupt object. It returns a view that reads the same data
 // from other objects, and fails if there are none. When salvaging a damaged archive, it skips the lost data
 // instead.
 func (v *View) RecoverFrom(ctx context.Context, failed error) (*View, error) {
-	defect, ok := errors.AsType[*Defect](failed)
+	defect, ok := errors.AsType[*BadObjectError](failed)
 	if !ok {
 		return nil, failed
 	}
@@ -338,7 +338,7 @@ func (v *View) scan(ctx context.Context, lo, hi uint64, wanted TokenFilter, visi
 		r := v.NewReader(ctx, func(first, last uint64) bool { return ahead(first, last) && wanted(first, last) })
 		err := func() error {
 			defer r.Close()
-			return r.Read(lo, hi, Sink{Record: func(rec *replica.KeyRecord) error {
+			return r.Read(lo, hi, RecordSink{Record: func(rec *replica.KeyRecord) error {
 				// Remember where to resume after an error. Keys that share a token are read together, so resuming
 				// at the next token skips no key.
 				lo = lsm.Token(rec.Key) + 1

@@ -67,7 +67,7 @@ func (w *Writer) PendingBytes() int { return len(w.records) }
 
 // AddBuffer writes all records of a buffer.
 func (w *Writer) AddBuffer(b *Buffer) error {
-	for token, encoded := range b.sorted {
+	for token, encoded := range b.yieldInTokenOrder {
 		if err := w.addEncoded(token, encoded); err != nil {
 			return err
 		}
@@ -82,7 +82,7 @@ func (w *Writer) addEncoded(token uint64, encoded []byte) error {
 			return err
 		}
 	}
-	w.extendPageBounds(token, stampOf(encoded))
+	w.extendPageBounds(token, encodedRecordTimestamp(encoded))
 	w.records = append(w.records, encoded...)
 	if w.PendingBytes() < PageBytes {
 		return nil
@@ -171,7 +171,7 @@ func (w *Writer) putObject(n Name, object []byte) error {
 		return err
 	}
 	stored, err := w.remote.get(w.ctx, n, 0, len(object))
-	if _, isDefect := errors.AsType[*Defect](err); isDefect || (err == nil && !bytes.Equal(stored, object)) {
+	if _, isDefect := errors.AsType[*BadObjectError](err); isDefect || (err == nil && !bytes.Equal(stored, object)) {
 		// Delete the object, or readers would report it as corrupt.
 		_ = w.remote.delete(w.ctx, n.String())
 		return &BucketError{"written", errors.New("the bucket gives back other bytes than it was sent")}

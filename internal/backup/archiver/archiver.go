@@ -163,7 +163,7 @@ func (a *Archiver) releaseTombstonesOnLowDisk() {
 
 // newPacer returns a function that a job calls between its steps. The function pauses as long as the store's
 // throttle requires.
-func (a *Archiver) newPacer(ctx context.Context) func(pace.Job) error {
+func (a *Archiver) newPacer(ctx context.Context) func(pace.JobKind) error {
 	// A step shorter than shortestStep is not worth a timer. Time beyond longestStep was spent waiting for the
 	// bucket, and is not counted as work.
 	const (
@@ -171,7 +171,7 @@ func (a *Archiver) newPacer(ctx context.Context) func(pace.Job) error {
 		longestStep  = 4 * time.Millisecond
 	)
 	since := run.Now()
-	return func(job pace.Job) error {
+	return func(job pace.JobKind) error {
 		if worked := run.Since(since); worked >= shortestStep && !a.life.Stopped() {
 			_ = run.Pause(ctx, a.store.Throttle.PauseAfter(job, min(worked, longestStep)))
 			since = run.Now()

@@ -80,7 +80,7 @@ var errVanished = errors.New("kvstore: objects that this node has just written a
 func (m *maintenanceWorker) auditBucket(ctx context.Context, v *cluster.View, reports []memberReport) (*auditSnapshot, error) {
 	err := m.archiver.logUploader.flush(ctx, flushAlways)
 	last := m.archiver.lastLogSegment()
-	now := streamAndPlacement{last.Stream, archive.PlacementNumberOf(v.Epoch)}
+	now := streamAndPlacement{last.Stream, archive.LastOwnershipChangeEpoch(v.Epoch)}
 	if now != m.audited {
 		m.audited = now
 		m.behindSince = run.Now()
@@ -179,13 +179,13 @@ func (m *maintenanceWorker) checkArchiveHealth(h *archive.History) error {
 			return f
 		}
 	}
-	m.logHarmlessDefect()
+	m.warnOfMissingUnneededObject()
 	return nil
 }
 
-// logHarmlessDefect warns once that the archive has lost an object that no restore needs. Whatever deleted that
+// warnOfMissingUnneededObject warns once that the archive has lost an object that no restore needs. Whatever deleted that
 // object may also delete needed ones.
-func (m *maintenanceWorker) logHarmlessDefect() {
+func (m *maintenanceWorker) warnOfMissingUnneededObject() {
 	if len(m.catalog.Defects) == 0 {
 		return
 	}
@@ -217,7 +217,9 @@ func (s *auditSnapshot) fullyArchivedLogStreams() (streams, laggingUIDs []uint64
 	return streams, laggingUIDs
 }
 
-func (s *auditSnapshot) isPruner() bool { return s.healthyUploaders[0] == s.self && s.Owned.Len() > 0 }
+func (s *auditSnapshot) shouldThisNodePrune() bool {
+	return s.healthyUploaders[0] == s.self && s.Owned.Len() > 0
+}
 
 // shouldUploadBaseBackup reports whether this node should upload the base backup of partition p. The work is divided among
 // the healthy owners that are not in excludedUIDs. Each gets a contiguous range of partitions, so that a restore
@@ -233,7 +235,7 @@ func (s *auditSnapshot) shouldUploadBaseBackup(p int, excludedUIDs []uint64) boo
 // An uploadTask is a set of partitions for which this node must upload a base or incremental backup.
 type uploadTask struct {
 	kind archive.Kind
-	job  pace.Job
+	job  pace.JobKind
 	// gap and pin are set only for an incremental backup that fills a gap in the archived log. gap is where the log
 	// broke off. The backup must include deletes, so the store has kept all tombstones since pin, which is at or
 	// before gap.

@@ -44,10 +44,10 @@ type recordCollector struct {
 		batch *logBatch
 		time  int64 // the last reading of the clock
 		// readAt is when addRecord last read the clock.
-		readAt               time.Time
-		place                *store.Place
-		placementNumber      uint64
-		everStoredPartitions bool
+		readAt                   time.Time
+		place                    *store.Place
+		lastOwnershipChangeEpoch uint64
+		everStoredPartitions     bool
 		// idle is set if the last log segment declared the node idle.
 		idle bool
 		// unsent is set while a batch has been swapped out but not yet uploaded.
@@ -135,7 +135,7 @@ func (c *recordCollector) recordEpochChangeLocked() {
 		b.epochs = append(b.epochs, nil)
 	}
 	c.mu.place = place
-	c.mu.placementNumber = archive.PlacementNumberOf(place.Epoch)
+	c.mu.lastOwnershipChangeEpoch = archive.LastOwnershipChangeEpoch(place.Epoch)
 	c.mu.everStoredPartitions = c.mu.everStoredPartitions || place.Held.Len() > 0
 	// Make the next record read the clock, which also assigns a time to this epoch change.
 	c.mu.readAt = time.Time{}
@@ -143,7 +143,7 @@ func (c *recordCollector) recordEpochChangeLocked() {
 		c.endBatchLocked()
 	}
 	if b.through == 0 {
-		b.markers = append(b.markers, archive.EpochMarker{Epoch: place.Number, Placement: c.mu.placementNumber})
+		b.markers = append(b.markers, archive.EpochMarker{Epoch: place.Number, Placement: c.mu.lastOwnershipChangeEpoch})
 		b.epochs = append(b.epochs, place.Epoch)
 	}
 	if c.a.cluster.Ready() {
@@ -171,7 +171,7 @@ func (c *recordCollector) swapBatch(next *logBatch) *logBatch {
 	b.full = b.through != 0
 	*next = logBatch{Buffer: next.Buffer, follows: !b.full, epochs: []*topology.Epoch{c.mu.place.Epoch}}
 	c.endBatchLocked()
-	next.markers = []archive.EpochMarker{{Time: c.mu.time, Epoch: c.mu.place.Number, Placement: c.mu.placementNumber}}
+	next.markers = []archive.EpochMarker{{Time: c.mu.time, Epoch: c.mu.place.Number, Placement: c.mu.lastOwnershipChangeEpoch}}
 	c.mu.batch = next
 	c.mu.unsent = true
 	return b
@@ -213,8 +213,8 @@ func (c *recordCollector) hasEverStoredPartitions() bool {
 	return c.mu.everStoredPartitions
 }
 
-func (c *recordCollector) placementNumber() uint64 {
+func (c *recordCollector) lastOwnershipChangeEpoch() uint64 {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.mu.placementNumber
+	return c.mu.lastOwnershipChangeEpoch
 }

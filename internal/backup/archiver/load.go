@@ -227,7 +227,7 @@ func (l *loader) loadFromArchive(ctx context.Context) error {
 			return err
 		}
 	}
-	for err := l.splitAndLoad(ctx, l.loadFromView); err != nil; err = l.splitAndLoad(ctx, l.loadFromView) {
+	for err := l.splitAndLoad(ctx, l.loadFromArchiveView); err != nil; err = l.splitAndLoad(ctx, l.loadFromArchiveView) {
 		view, err := l.view.RecoverFrom(ctx, err)
 		if err != nil {
 			return err
@@ -287,7 +287,7 @@ func formatRanges(numbers []int) string {
 // nothing is missing up to the restored time.
 func (r *Restorer) PartialRestoreWarning() string { return *cmp.Or(r.partialWarning.Load(), new("")) }
 
-func (l *loader) loadFromView(ctx context.Context, toLoad ring.Set) error {
+func (l *loader) loadFromArchiveView(ctx context.Context, toLoad ring.Set) error {
 	partitions := l.place.Ring
 	reader := l.view.NewReader(ctx, func(lo, hi uint64) bool {
 		p := partitions.Partition(lo)
@@ -298,7 +298,7 @@ func (l *loader) loadFromView(ctx context.Context, toLoad ring.Set) error {
 	})
 	defer reader.Close()
 	return l.ingest(ctx, toLoad, func(in *lsm.Intake, lo, hi uint64) (bytes int, err error) {
-		err = reader.Read(lo, hi, archive.Sink{
+		err = reader.Read(lo, hi, archive.RecordSink{
 			Record: func(r *replica.KeyRecord) error {
 				rec, err := store.EngineRecord(r)
 				if err != nil {

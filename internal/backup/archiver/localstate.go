@@ -102,9 +102,9 @@ func (l *LocalState) update(edit func(*savedState)) {
 	}
 }
 
-// isOlderThan reports whether the data directory was rolled back to a state from before this node uploaded the
+// predatesLogSegment reports whether the data directory was rolled back to a state from before this node uploaded the
 // given log segment.
-func (r savedState) isOlderThan(segment *archive.Upload) bool {
+func (r savedState) predatesLogSegment(segment *archive.Upload) bool {
 	switch segment.RunID {
 	case 0:
 		// Version 0.4.0 did not record which run wrote a log segment.
@@ -129,10 +129,10 @@ func (up *logUploader) detectStaleDirectory(ctx context.Context, last archive.Na
 	isOlder := last.Cluster != "" && known.IsBackup
 	if last.Cluster != "" && !isOlder {
 		segment, err := up.archiver.Remote.ReadHeader(ctx, last)
-		if _, isDefect := errors.AsType[*archive.Defect](err); err != nil && !isDefect {
+		if _, isDefect := errors.AsType[*archive.BadObjectError](err); err != nil && !isDefect {
 			return err
 		}
-		isOlder = err == nil && known.isOlderThan(segment)
+		isOlder = err == nil && known.predatesLogSegment(segment)
 	}
 	if isOlder || known.IsBackup || known.PutBack != 0 {
 		if err := up.checkMembershipNotRolledBack(ctx); err != nil {
@@ -207,7 +207,7 @@ func (m *maintenanceWorker) checkRestoreSource(ctx context.Context, last *archiv
 	if err == nil {
 		m.sourceCompared = true
 		m.archiver.recordStageResult(stageCheckRestoreSource, nil)
-	} else if _, isDefect := errors.AsType[*archive.Defect](err); isDefect {
+	} else if _, isDefect := errors.AsType[*archive.BadObjectError](err); isDefect {
 		m.archiver.recordStageResult(stageCheckRestoreSource,
 			wording.Errorf("kvstore: {Options.RestoreFrom|--restore-from} cannot read what this node archives, "+
 				"so the cluster would not come back "+

@@ -193,9 +193,9 @@ func (up *logUploader) beginLogStream(b *logBatch) {
 	up.progress.Store(&logUploadProgress{stream: up.stream.Stream})
 }
 
-func (up *logUploader) uploadBatch(ctx context.Context, closed bool) error {
+func (up *logUploader) uploadBatch(ctx context.Context, nodeIsClosing bool) error {
 	b := up.sending
-	if err := up.uploadNewPlacements(ctx, b); err != nil {
+	if err := up.uploadTopologyChanges(ctx, b); err != nil {
 		return err
 	}
 	empty := min(up.emptySegmentCount+1, emptySegmentsUntilIdle)
@@ -205,7 +205,7 @@ func (up *logUploader) uploadBatch(ctx context.Context, closed bool) error {
 	w := up.archiver.Remote.NewWriter(ctx, up.archiver.newUploadName(archive.LogSegment, up.stream.Stream, b.markers[0].Time))
 	defer w.Abandon()
 	w.Through = b.through
-	w.Header = archive.Header{StreamBegan: up.stream.Began, EpochMarkers: b.markers, Idle: empty == emptySegmentsUntilIdle && !closed, Closed: closed,
+	w.Header = archive.Header{StreamBegan: up.stream.Began, EpochMarkers: b.markers, Idle: empty == emptySegmentsUntilIdle && !nodeIsClosing, Closed: nodeIsClosing,
 		Every: up.archiver.Every.Milliseconds(), Keep: up.archiver.Keep.Milliseconds(), LastBackupEnd: up.lastBackupEnd.Load(),
 		Clock: up.archiver.store.Clock.Last(),
 		RunID: up.archiver.store.Self.Actor, DurableStamp: up.archiver.store.Clock.DurableStamp()}
@@ -226,7 +226,7 @@ func (up *logUploader) uploadBatch(ctx context.Context, closed bool) error {
 		return err
 	}
 	up.stream.Through = b.through
-	up.stream.Closed = closed
+	up.stream.Closed = nodeIsClosing
 	up.sending = nil
 	up.free = b
 	up.emptySegmentCount = empty
@@ -249,9 +249,9 @@ func (up *logUploader) uploadBatch(ctx context.Context, closed bool) error {
 	return nil
 }
 
-// uploadNewPlacements uploads the cluster's topology at startup, and whenever partition owners have changed. It
+// uploadTopologyChanges uploads the cluster's topology at startup, and whenever partition owners have changed. It
 // reads each upload back, as a test that the bucket stores data correctly.
-func (up *logUploader) uploadNewPlacements(ctx context.Context, b *logBatch) error {
+func (up *logUploader) uploadTopologyChanges(ctx context.Context, b *logBatch) error {
 	for i, m := range b.markers {
 		if m.Placement <= up.lastPlacement {
 			continue

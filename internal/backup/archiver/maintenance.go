@@ -83,7 +83,7 @@ type maintenanceWorker struct {
 }
 
 func (a *Archiver) currentStreamAndPlacement() streamAndPlacement {
-	return streamAndPlacement{a.lastLogSegment().Stream, a.collector.placementNumber()}
+	return streamAndPlacement{a.lastLogSegment().Stream, a.collector.lastOwnershipChangeEpoch()}
 }
 
 func (m *maintenanceWorker) loop() {
@@ -145,16 +145,16 @@ func (m *maintenanceWorker) nextAuditTime() time.Time {
 	case m.unfinished:
 		pause = 0
 	case !m.behindSince.IsZero():
-		pause = backOff(m.auditedAt.Sub(m.behindSince))
+		pause = recheckDelay(m.auditedAt.Sub(m.behindSince))
 	case m.auditedAt.Sub(m.wroteAt) < busyFor:
 		pause = busyAuditInterval * owners
 	}
-	return m.auditedAt.Add(min(pause, max(archive.GracePeriod(m.archiver.Keep), time.Second)) + m.archiver.store.Self.Jitter())
+	return m.auditedAt.Add(min(pause, max(archive.RetentionGracePeriod(m.archiver.Keep), time.Second)) + m.archiver.store.Self.Jitter())
 }
 
-// backOff returns the delay before rechecking a problem that has lasted for the given duration.
-func backOff(lasted time.Duration) time.Duration {
-	return min(max(lasted/4, minRecheckDelay), maxRecheckDelay)
+// recheckDelay returns the delay before rechecking a problem that has lasted for the given duration.
+func recheckDelay(problemAge time.Duration) time.Duration {
+	return min(max(problemAge/4, minRecheckDelay), maxRecheckDelay)
 }
 
 // auditAndRepair audits the archive and uploads at most one missing base or incremental backup. If nothing is
@@ -180,7 +180,7 @@ func (m *maintenanceWorker) auditAndRepair(ctx context.Context) {
 		m.madeBase = false
 	}
 	m.requestUploadsFromMembers(ctx, v, 0)
-	if s.isPruner() {
+	if s.shouldThisNodePrune() {
 		m.handleCleanupResult(ctx, m.pruneAndCompact(ctx, v, s.history))
 	}
 }
@@ -203,14 +203,14 @@ func (m *maintenanceWorker) requestUploadsFromMembers(ctx context.Context, v *cl
 	m.toNotify = unheard
 	m.remindAt = time.Time{}
 	if isOwed {
-		m.remindAt = run.Now().Add(backOff(waited) + m.archiver.store.Self.Jitter())
+		m.remindAt = run.Now().Add(recheckDelay(waited) + m.archiver.store.Self.Jitter())
 	}
 }
 
 // handleCleanupResult records the result of compaction or pruning. If they found a defective object, it schedules a
 // bucket audit to replace the data.
 func (m *maintenanceWorker) handleCleanupResult(ctx context.Context, err error) {
-	if defect, ok := errors.AsType[*archive.Defect](err); ok {
+	if defect, ok := errors.AsType[*archive.BadObjectError](err); ok {
 		var without *archive.Catalog
 		without, err = m.catalog.RefreshExcludingDefect(ctx, defect)
 		m.catalog = cmp.Or(without, m.catalog)
@@ -267,9 +267,9 @@ func (m *maintenanceWorker) takeNewLogSegments() {
 
 // compactLogSegments compacts the log segments of one stream, deletes the inputs, and returns the segments that
 // remain.
-func (m *maintenanceWorker) compactLogSegments(ctx context.Context, segments []*archive.Upload, ended bool) ([]*archive.Upload, error) {
+func (m *maintenanceWorker) compactLogSegments(ctx context.Context, segments []*archive.Upload, streamEnded bool) ([]*archive.Upload, error) {
 	for {
-		inputs := archive.NextSegmentsToCompact(segments, ended, m.archiver.Keep)
+		inputs := archive.NextSegmentsToCompact(segments, streamEnded, m.archiver.Keep)
 		if inputs == nil {
 			return segments, nil
 		}
@@ -282,7 +282,7 @@ func (m *maintenanceWorker) compactLogSegments(ctx context.Context, segments []*
 		}
 		first := slices.Index(segments, inputs[0])
 		segments = slices.Replace(segments, first, first+len(inputs), compacted)
-		if err != nil || (!ended && !m.unfinished && run.Now().After(m.nextAuditTime())) {
+		if err != nil || (!streamEnded && !m.unfinished && run.Now().After(m.nextAuditTime())) {
 			return segments, err
 		}
 	}
@@ -291,7 +291,7 @@ func (m *maintenanceWorker) compactLogSegments(ctx context.Context, segments []*
 // newInterruptiblePacer returns a function that a background job calls between its steps to throttle itself. The
 // function returns errInterrupted once a gap in the archived log or a change of owners has made the job's plan
 // obsolete. It throttles less while many log segments are waiting to be compacted.
-func (m *maintenanceWorker) newInterruptiblePacer(ctx context.Context, job pace.Job) func() error {
+func (m *maintenanceWorker) newInterruptiblePacer(ctx context.Context, job pace.JobKind) func() error {
 	pause := m.archiver.newPacer(ctx)
 	return func() error {
 		if m.archiver.currentStreamAndPlacement() != m.audited {

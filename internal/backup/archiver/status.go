@@ -66,7 +66,7 @@ func (a *Archiver) localReport() memberReport {
 			r.Current = min(now, last.Through+archive.Heartbeat.Milliseconds())
 		}
 	}
-	if known.streamAndPlacement == (streamAndPlacement{last.Stream, a.collector.placementNumber()}) {
+	if known.streamAndPlacement == (streamAndPlacement{last.Stream, a.collector.lastOwnershipChangeEpoch()}) {
 		r.Since = known.since
 		r.Counting = known.caughtUpStreams
 	}
@@ -141,7 +141,7 @@ type Status struct {
 func (a *Archiver) Status(ctx context.Context, v *cluster.View) (s Status) {
 	reports := a.collectReports(ctx, v, 0)
 	covered := slices.MaxFunc(reports, func(x, y memberReport) int { return cmp.Compare(x.Audited, y.Audited) }).Covered
-	placement := archive.PlacementNumberOf(v.Epoch)
+	placement := archive.LastOwnershipChangeEpoch(v.Epoch)
 	since := int64(1)
 	var streams []uint64
 	for i := range reports {

@@ -59,9 +59,9 @@ func MemoryLimits(read ReadFileFunc) []MemoryLimit {
 		switch {
 		case len(parts) < 3:
 		case parts[1] == "":
-			all = append(all, version2.limitsBelowRoot(read, parts[2])...)
+			all = append(all, version2.readNonRootLimits(read, parts[2])...)
 		case slices.Contains(strings.Split(parts[1], ","), "memory"):
-			all = append(all, version1.limitsBelowRoot(read, parts[2])...)
+			all = append(all, version1.readNonRootLimits(read, parts[2])...)
 		}
 	}
 	return all
@@ -87,8 +87,8 @@ func sumMemoryStats(read ReadFileFunc, dir string, names []string) (bytes int64)
 	return bytes
 }
 
-// limitsBelowRoot returns the limits of a cgroup and its ancestors, except the root.
-func (v *fileLayout) limitsBelowRoot(read ReadFileFunc, group string) (all []MemoryLimit) {
+// readNonRootLimits returns the limits of a cgroup and its ancestors, except the root.
+func (v *fileLayout) readNonRootLimits(read ReadFileFunc, group string) (all []MemoryLimit) {
 	for group = path.Join("/", group); group != "/"; group = path.Dir(group) {
 		all = append(all, v.readGroupLimits(read, group)...)
 	}

@@ -26,7 +26,7 @@ var encoding = base64.RawURLEncoding.Strict()
 // FromKey returns the scan cursor for a key, which is normally the key itself. If Decode would mistake the raw key
 // for an encoded or corrupted cursor, FromKey returns the encoded form instead.
 func FromKey(key string) string {
-	if IsText(key) || isMangledGroupKey(key) {
+	if IsEncoded(key) || isMangledGroupKey(key) {
 		return Encode(key)
 	}
 	return key
@@ -41,8 +41,8 @@ func Encode(key string) string {
 	return marker + encoding.EncodeToString(binary.BigEndian.AppendUint32(b, crc32.ChecksumIEEE(b)))
 }
 
-// IsText reports whether cursor starts like a result of Encode. It does not verify the checksum.
-func IsText(cursor string) bool { return strings.HasPrefix(cursor, marker) }
+// IsEncoded reports whether cursor starts like a result of Encode. It does not verify the checksum.
+func IsEncoded(cursor string) bool { return strings.HasPrefix(cursor, marker) }
 
 // IsNameInGroup reports whether s is an item's name rather than a cursor. Users may pass either to resume the scan
 // of a key group.
@@ -50,7 +50,7 @@ func IsText(cursor string) bool { return strings.HasPrefix(cursor, marker) }
 // A corrupted cursor still counts as a cursor. A key from another group counts as a name, because a secondary index
 // may name its items after the keys that they point to.
 func IsNameInGroup(s, scannedGroup string) bool {
-	return s != "" && !IsText(s) && !isMangledGroupKey(s) && !strings.HasPrefix(s, group.Prefix(scannedGroup))
+	return s != "" && !IsEncoded(s) && !isMangledGroupKey(s) && !strings.HasPrefix(s, group.Prefix(scannedGroup))
 }
 
 // Decode returns the key that a cursor stands for. It accepts both a raw key and a result of Encode.
@@ -59,7 +59,7 @@ func Decode(cursor string) (string, error) {
 		return "", errs.Invalidf("the cursor is corrupted: JSON or a similar format has replaced its binary bytes; " +
 			"start the scan again without it{, and pass cursors on with the type Cursor or as Cursor.Text|}")
 	}
-	if !IsText(cursor) {
+	if !IsEncoded(cursor) {
 		return cursor, nil
 	}
 	b, err := encoding.DecodeString(cursor[len(marker):])

@@ -72,8 +72,8 @@ func FromStatus(s replica.Status) error {
 	return errors.New(s.String())
 }
 
-// ToFault returns the code that represents err in the reply to a forwarded call. err must not be nil.
-func ToFault(err error) replica.Fault {
+// ToFaultCode returns the code that represents err in the reply to a forwarded call. err must not be nil.
+func ToFaultCode(err error) replica.Fault {
 	for _, row := range translations {
 		if row.fault != 0 && errors.Is(err, row.err) {
 			return row.fault
@@ -82,8 +82,8 @@ func ToFault(err error) replica.Fault {
 	return replica.FaultPartial
 }
 
-// FromFault returns the error for a fault code in the reply to a forwarded call.
-func FromFault(f replica.Fault) error {
+// FromFaultCode returns the error for a fault code in the reply to a forwarded call.
+func FromFaultCode(f replica.Fault) error {
 	for _, row := range translations {
 		if row.fault == f {
 			return row.err

@@ -24,7 +24,7 @@ func TestRoundTrip(t *testing.T) {
 			require.Equal(t, want, FromStatus(ToStatus(sent)))
 		}
 		if row.fault != 0 {
-			require.Equal(t, want, FromFault(ToFault(sent)))
+			require.Equal(t, want, FromFaultCode(ToFaultCode(sent)))
 		}
 		for _, err := range row.engine {
 			require.ErrorIs(t, FromEngine(err), row.err)
@@ -37,9 +37,9 @@ func TestRoundTrip(t *testing.T) {
 func TestUnknownErrors(t *testing.T) {
 	require.Equal(t, replica.Uncertain, ToStatus(io.EOF))
 	require.Equal(t, replica.Uncertain, ToStatus(errors.Join(lsm.ErrReadOnly, lsm.ErrUncertain)))
-	require.False(t, NotApplied(FromFault(ToFault(io.EOF))))
+	require.False(t, NotApplied(FromFaultCode(ToFaultCode(io.EOF))))
 	require.Error(t, FromStatus(200))
-	require.Error(t, FromFault(200))
+	require.Error(t, FromFaultCode(200))
 	require.Error(t, FromRPCError(&transport.RemoteError{Code: uint8(replica.OK)}))
 }
 

@@ -14,7 +14,7 @@ const inactivityTimeout = 10 * time.Second
 type BacklogAges [numJobs]struct{ since, until time.Time }
 
 // NoteWork records that the job is active, and returns the age of its outstanding work.
-func (l *BacklogAges) NoteWork(now time.Time, job Job) time.Duration {
+func (l *BacklogAges) NoteWork(now time.Time, job JobKind) time.Duration {
 	if now.After(l[job].until) {
 		l[job].since = now
 	}
@@ -22,8 +22,8 @@ func (l *BacklogAges) NoteWork(now time.Time, job Job) time.Duration {
 	return max(now.Sub(l[job].since), 0)
 }
 
-// RaiseAge records that the job is active, and that its outstanding work has at least the given age.
-func (l *BacklogAges) RaiseAge(now time.Time, job Job, age time.Duration) {
+// EnsureAgeAtLeast records that the job is active, and that its outstanding work has at least the given age.
+func (l *BacklogAges) EnsureAgeAtLeast(now time.Time, job JobKind, age time.Duration) {
 	l[job].since = now.Add(-max(age, l.NoteWork(now, job)))
 }
 
@@ -32,7 +32,7 @@ func (l *BacklogAges) RaiseAge(now time.Time, job Job, age time.Duration) {
 // The pause is proportional to the work, and so can be very long on a slow disk. It is cut short when the job's
 // backlog becomes overdue, because an overdue job may run at a higher rate. The shortened pause still respects that
 // rate.
-func (l *BacklogAges) SchedulePause(now time.Time, job Job, g RateLimit, worked time.Duration) time.Duration {
+func (l *BacklogAges) SchedulePause(now time.Time, job JobKind, g RateLimit, worked time.Duration) time.Duration {
 	pause := g.PauseAfter(worked)
 	if policy := jobPolicies[job]; policy.overdueShare > 0 {
 		untilOverdue := policy.deadline - l.NoteWork(now, job)
@@ -44,7 +44,7 @@ func (l *BacklogAges) SchedulePause(now time.Time, job Job, g RateLimit, worked 
 
 // NotePause records that the job was told to pause until the given time, so that the pause does not count as
 // inactivity.
-func (l *BacklogAges) NotePause(until time.Time, job Job) {
+func (l *BacklogAges) NotePause(until time.Time, job JobKind) {
 	if end := until.Add(inactivityTimeout); end.After(l[job].until) {
 		l[job].until = end
 	}

@@ -18,15 +18,15 @@ func TestLedger(t *testing.T) {
 	require.Equal(t, 45*time.Second, l.NoteWork(at(145), CatchUp), "a rest is no break")
 	require.Zero(t, l.NoteWork(at(1000), CatchUp), "the peer was away")
 
-	l.RaiseAge(at(1000), Round, time.Minute)
-	l.RaiseAge(at(1001), Round, time.Second)
+	l.EnsureAgeAtLeast(at(1000), Round, time.Minute)
+	l.EnsureAgeAtLeast(at(1001), Round, time.Second)
 	require.Equal(t, 62*time.Second, l.NoteWork(at(1002), Round), "the oldest debt counts")
 }
 
 func TestRestEndsWhenTheDebtIsOverdue(t *testing.T) {
 	const step = 4 * time.Second
 	now, least := time.Unix(100, 0), RateLimit{Share: minShare}
-	for job, want := range map[Job]time.Duration{Routine: 15 * step, Move: 15 * step, CatchUp: 30 * time.Second, Verify: 5 * time.Second, Heal: step} {
+	for job, want := range map[JobKind]time.Duration{Routine: 15 * step, Move: 15 * step, CatchUp: 30 * time.Second, Verify: 5 * time.Second, Heal: step} {
 		var l BacklogAges
 		l.NoteWork(now, job)
 		require.Equal(t, want, l.SchedulePause(now, job, least, step), "job %d", job)

@@ -2,12 +2,12 @@ package pace
 
 import "time"
 
-// A Job is a kind of background work.
-type Job uint8
+// A JobKind is a kind of background work.
+type JobKind uint8
 
 const (
 	// Routine is work that nobody waits for: routine anti-entropy, sampling and scrubbing.
-	Routine Job = iota
+	Routine JobKind = iota
 	// Move copies partitions to their new owners.
 	Move
 	// Verify compares all records between replicas, daily or on request.
@@ -93,7 +93,7 @@ type RateLimit struct {
 
 // RateLimitFor returns how fast a job may run. The job gets the capacity that the application leaves unused, or a minimum
 // that grows with the age of its outstanding work, whichever is more.
-func RateLimitFor(l Load, job Job, backlogAge time.Duration) RateLimit {
+func RateLimitFor(l Load, job JobKind, backlogAge time.Duration) RateLimit {
 	if !l.HasActiveCallers {
 		return RateLimit{Share: 1, LogRate: l.SpareLogRate}
 	}
@@ -114,8 +114,8 @@ func (g RateLimit) PauseAfter(worked time.Duration) time.Duration {
 	return time.Duration(float64(worked) * (1/g.Share - 1))
 }
 
-// MessageSize scales fullSize down according to the job's share of time. An application call may have to wait while
+// ScaleMessageSize scales fullSize down according to the job's share of time. An application call may have to wait while
 // one message is processed, so messages are smaller on a busy node.
-func (g RateLimit) MessageSize(fullSize int) int {
+func (g RateLimit) ScaleMessageSize(fullSize int) int {
 	return int(float64(fullSize) * max(g.Share, minMessageFraction))
 }

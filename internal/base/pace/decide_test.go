@@ -12,7 +12,7 @@ func TestShareOfTheTime(t *testing.T) {
 	const s, ms = time.Second, time.Millisecond
 	for _, c := range []struct {
 		name        string
-		job         Job
+		job         JobKind
 		age, delay  time.Duration
 		idle        float64 // part of the cores
 		of2, ofMany float64 // the share with 2 cores, and with 64
@@ -50,7 +50,7 @@ func TestShareOfTheLog(t *testing.T) {
 	const written, s, ms = 1000, time.Second, time.Millisecond
 	for _, c := range []struct {
 		name        string
-		job         Job
+		job         JobKind
 		age, delay  time.Duration
 		spare, want int64
 	}{
@@ -87,6 +87,6 @@ func TestJobsShareIdleCores(t *testing.T) {
 func TestGrant(t *testing.T) {
 	require.Zero(t, RateLimit{Share: 1}.PauseAfter(time.Second))
 	require.Equal(t, 15*time.Second, RateLimit{Share: minShare}.PauseAfter(time.Second))
-	require.Equal(t, 400, RateLimit{Share: 0.5}.MessageSize(800))
-	require.Equal(t, 100, RateLimit{Share: minShare}.MessageSize(800))
+	require.Equal(t, 400, RateLimit{Share: 0.5}.ScaleMessageSize(800))
+	require.Equal(t, 100, RateLimit{Share: minShare}.ScaleMessageSize(800))
 }

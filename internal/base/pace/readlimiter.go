@@ -68,7 +68,7 @@ func (d *ReadLimiter) NoteRead(now time.Time, took time.Duration, concurrent int
 	sustained := false
 	if d.IsCheckingCongestion() {
 		d.check.addRead(now, took, concurrent, queued)
-		sustained = d.check.isMostlyQueued()
+		sustained = d.check.queuedReadsDominate()
 	}
 	switch {
 	case sustained && d.check.isComplete(now):
@@ -131,7 +131,7 @@ func (c *congestionCheck) addRead(now time.Time, took time.Duration, concurrent 
 	}
 }
 
-func (c *congestionCheck) isMostlyQueued() bool {
+func (c *congestionCheck) queuedReadsDominate() bool {
 	return float64(c.queuedTime) > queuedShare*float64(c.totalTime)
 }
 

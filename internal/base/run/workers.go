@@ -21,7 +21,7 @@ const (
 	// large because, during a membership change, all requests in flight may have to wait for the new configuration
 	// at once.
 	maxIdleRequests = 4096
-	// maxIdleRequestBytes is the largest request to which RunMostlyIdle applies its higher concurrency limit. It
+	// maxIdleRequestBytes is the largest request to which RunBlockingRequest applies its higher concurrency limit. It
 	// bounds the memory that blocked requests hold.
 	maxIdleRequestBytes = 4 << 10
 )
@@ -35,9 +35,9 @@ func NewWorkers(limit int) *Workers {
 // blocks.
 func (w *Workers) Run(fn func()) bool { return w.tryStart(w.slots, fn) }
 
-// RunMostlyIdle is like Run, for a request that will spend most of its time blocked. Such a request costs little if
+// RunBlockingRequest is like Run, for a request that will spend most of its time blocked. Such a request costs little if
 // it is small, so up to maxIdleRequests of them may run in addition to the normal limit.
-func (w *Workers) RunMostlyIdle(requestBytes int, fn func()) bool {
+func (w *Workers) RunBlockingRequest(requestBytes int, fn func()) bool {
 	return (requestBytes <= maxIdleRequestBytes && w.tryStart(w.idleSlots, fn)) || w.Run(fn)
 }
 

@@ -6,8 +6,8 @@ import (
 	"example.com/kvstore/topology"
 )
 
-// An Instance is a member's report about its own process. It is sent as JSON, so the field names must not change.
-type Instance struct {
+// An InstanceStatus is a member's report about its own process. It is sent as JSON, so the field names must not change.
+type InstanceStatus struct {
 	// Policy and Weight come from the member's options. Weight is 0 for a proxy, a member that never stores data.
 	Policy topology.Policy
 	Weight float64
@@ -19,7 +19,7 @@ type Instance struct {
 	// UsedBytes is the size of the member's data. FreeBytes is the free space on its volume, or −1 if unknown.
 	UsedBytes, FreeBytes int64
 	// Missed records how long this member has been unable to reach each other member.
-	Missed Absences
+	Missed UnreachableDurations
 	// HeldBack is set if this new instance reports itself as not ready to its platform, such as Kubernetes, because
 	// a data owner is unreachable.
 	HeldBack bool `json:",omitempty"`
@@ -32,14 +32,14 @@ type Instance struct {
 // Instance is zero.
 type Member struct {
 	topology.Report
-	Instance
+	InstanceStatus
 	// Silent is set if the member did not reply at all. A member that replied from a different epoch is not silent.
 	Silent bool
 }
 
-// Absences maps a member's UID to how long it has been unreachable. The durations are sums of ticks rather than
+// UnreachableDurations maps a member's UID to how long it has been unreachable. The durations are sums of ticks rather than
 // clock differences, so a pause of the observing node does not count against other members.
-type Absences map[uint64]time.Duration
+type UnreachableDurations map[uint64]time.Duration
 
 // briefAbsence is how long a voter may appear unreachable merely because its machine is overloaded.
 const briefAbsence = 10 * time.Second
@@ -52,8 +52,8 @@ const briefAbsence = 10 * time.Second
 //
 // A duration above briefAbsence is reset only when another voter returns from such a long absence. Otherwise one
 // machine that stalls now and then could keep a dead owner from ever being replaced.
-func (a Absences) Advance(tick time.Duration, e *topology.Epoch, isUnreachable func(i int) bool) Absences {
-	next := Absences{}
+func (a UnreachableDurations) Advance(tick time.Duration, e *topology.Epoch, isUnreachable func(i int) bool) UnreachableDurations {
+	next := UnreachableDurations{}
 	changed := false
 	longOneEnded := false
 	for i, m := range e.Members {
@@ -74,9 +74,9 @@ func (a Absences) Advance(tick time.Duration, e *topology.Epoch, isUnreachable f
 	return next
 }
 
-// AnnouncedPolicy returns the policy that all live members are configured with. It returns e.Policy if they
+// UnanimousPolicy returns the policy that all live members are configured with. It returns e.Policy if they
 // disagree or one has not replied.
-func AnnouncedPolicy(e *topology.Epoch, members []Member) topology.Policy {
+func UnanimousPolicy(e *topology.Epoch, members []Member) topology.Policy {
 	policy := e.Policy
 	first := true
 	for _, m := range members {

@@ -36,7 +36,7 @@ type rolePlanner struct {
 // been replaced. canSpare must report whether every write acknowledged by a quorum survives without the given
 // members.
 func PlanRoles(e *topology.Epoch, members []Member, canSpare func(ids []string) bool) (next *topology.Epoch, whyNotReplaced, err error) {
-	s := &rolePlanner{Epoch: e, members: members, canSpare: canSpare, policy: AnnouncedPolicy(e, members), next: copyMemberStates(e)}
+	s := &rolePlanner{Epoch: e, members: members, canSpare: canSpare, policy: UnanimousPolicy(e, members), next: copyMemberStates(e)}
 	if !e.Roles {
 		if s.policy.Owners > 0 {
 			next, err = e.WithRoles()

@@ -51,18 +51,18 @@ func askFor(members []Member, p topology.Policy) {
 
 func TestAbsencesOfVotersBeginAgain(t *testing.T) {
 	e := founded(t, 1, false).Epoch
-	a := Absences{1: 10}.Advance(1, e, func(i int) bool { return i == 0 || i == 3 })
-	require.Equal(t, Absences{1: 11, 4: 1}, a, "a standby has gone")
-	require.Equal(t, Absences{1: 1, 2: 1, 4: 2}, a.Advance(1, e, func(i int) bool { return i != 2 }), "a voter has gone")
+	a := UnreachableDurations{1: 10}.Advance(1, e, func(i int) bool { return i == 0 || i == 3 })
+	require.Equal(t, UnreachableDurations{1: 11, 4: 1}, a, "a standby has gone")
+	require.Equal(t, UnreachableDurations{1: 1, 2: 1, 4: 2}, a.Advance(1, e, func(i int) bool { return i != 2 }), "a voter has gone")
 }
 
 func TestALongAbsenceOutlastsBriefOnes(t *testing.T) {
 	e := founded(t, 0, false).Epoch
 	first := func(i int) bool { return i == 0 }
-	a := Absences{1: time.Minute}.Advance(1, e, func(i int) bool { return i < 2 })
-	require.Equal(t, Absences{1: time.Minute + 1, 2: 1}, a, "another voter has gone")
-	require.Equal(t, Absences{1: time.Minute + 2}, a.Advance(1, e, first), "and is back at once")
-	require.Equal(t, Absences{1: 1}, Absences{1: time.Minute, 2: time.Minute}.Advance(1, e, first), "a network heals")
+	a := UnreachableDurations{1: time.Minute}.Advance(1, e, func(i int) bool { return i < 2 })
+	require.Equal(t, UnreachableDurations{1: time.Minute + 1, 2: 1}, a, "another voter has gone")
+	require.Equal(t, UnreachableDurations{1: time.Minute + 2}, a.Advance(1, e, first), "and is back at once")
+	require.Equal(t, UnreachableDurations{1: 1}, UnreachableDurations{1: time.Minute, 2: time.Minute}.Advance(1, e, first), "a network heals")
 }
 
 // The owners are c, d and e, in zones of their own, and a and b stand by.
@@ -84,7 +84,7 @@ func TestLowOrdinalsTakePlacesBack(t *testing.T) {
 		var members []Member
 		for i, zone := range c.zones {
 			all = append(all, topology.Member{Node: ring.Node{ID: string(rune('a' + i)), Zone: string(zone), Weight: 1}, UID: uint64(i + 1)})
-			members = append(members, Member{Report: topology.Report{Answered: true}, Instance: Instance{Policy: e.Policy, Weight: 1, Ready: true, Uptime: time.Hour}})
+			members = append(members, Member{Report: topology.Report{Answered: true}, InstanceStatus: InstanceStatus{Policy: e.Policy, Weight: 1, Ready: true, Uptime: time.Hour}})
 		}
 		var err error
 		e.Members = all[2:]

@@ -73,14 +73,14 @@ func founded(t *testing.T, standbys int, persistent bool) state {
 }
 
 func (s *state) survey() (members []Member, reports []topology.Report) {
-	missed := Absences{}
+	missed := UnreachableDurations{}
 	for i, m := range s.Members {
 		missed[m.UID] = s.of(i).missed
 	}
 	for i := range s.Members {
 		m := Member{Silent: true, Report: topology.Report{Dead: s.of(i).missed > replaceAfter}}
 		if s.up(i) {
-			m = Member{Report: topology.Report{Answered: true}, Instance: Instance{Policy: s.Policy, Weight: 1, Stop: s.of(i).stop, Ready: true, Uptime: minStandbyUptime, Missed: missed}}
+			m = Member{Report: topology.Report{Answered: true}, InstanceStatus: InstanceStatus{Policy: s.Policy, Weight: 1, Stop: s.of(i).stop, Ready: true, Uptime: minStandbyUptime, Missed: missed}}
 		}
 		if s.lacks(i) {
 			m.Lacking = 1

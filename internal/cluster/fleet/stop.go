@@ -90,12 +90,12 @@ func AreMostEphemeralOwnersStopping(e *topology.Epoch) bool {
 	return e.Policy.Owners > 0 && !e.Policy.Persistent && stopping > all/2
 }
 
-// IsMoveFutile reports whether the current partition move should be abandoned. That is so if all owners are
+// ShouldAbandonPartitionMove reports whether the current partition move should be abandoned. That is so if all owners are
 // shutting down and will lose their disks, and their successors are too few to form a majority.
 //
 // Such a cluster must be restored from its archive. Finishing the move would leave survivors that cannot serve, but
 // that keep new nodes from starting the restore.
-func IsMoveFutile(e *topology.Epoch) bool {
+func ShouldAbandonPartitionMove(e *topology.Epoch) bool {
 	stopping, all := countStopping(e, func(i int) bool { return e.Members[i].Weight > 0 })
 	stoppingAfter, allAfter := countStopping(e, func(i int) bool { return e.Target().Nodes()[i].Weight > 0 })
 	return e.Move != nil && AreMostEphemeralOwnersStopping(e) && stopping == all && stoppingAfter > allAfter/2

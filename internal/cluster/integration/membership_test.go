@@ -70,7 +70,7 @@ func TestNamesakeRefused(t *testing.T) {
 			c.Restart(i)
 		}
 		c.Settle()
-		sim.AwaitRunning(c, 3)
+		sim.AwaitFirstNodesJoined(c, 3)
 		before := believed(c, 3)
 		c.Restart(3)
 		for id := range 400 {
@@ -109,7 +109,7 @@ func TestFencedMembers(t *testing.T) {
 				c.Restart(i)
 			}
 			c.Settle()
-			sim.AwaitRunning(c, 3)
+			sim.AwaitFirstNodesJoined(c, 3)
 			before := c.Node(0).DB().Ring().Epoch()
 			c.Restart(3)
 			for c.Node(0).DB().Ring().Epoch() == before { // a message takes longer than this sleep
@@ -149,7 +149,7 @@ func TestFencedReads(t *testing.T) {
 	sim.Run(t, 1, nil, func(c *kvtest.Cluster) {
 		sim.AwaitMembers(c, 3)
 		c.Settle()
-		lower := probe.RaiseJoinFence(c.Node(1).DB())
+		lower := probe.BlockWritesAsDuringJoin(c.Node(1).DB())
 		defer lower()
 		short, cancel := context.WithTimeout(ctx, time.Second)
 		defer cancel()
@@ -201,7 +201,7 @@ func TestMemberWithoutListener(t *testing.T) {
 func TestEmptyDirectory(t *testing.T) {
 	t.Parallel() // it waits
 	quick := func(o *kvstore.Options) { o.SuspectAfter, o.Partitions = 200*time.Millisecond, 64 }
-	dbs := launch.OpenThree(t, quick)
+	dbs := launch.OpenThreeNodes(t, quick)
 	for k := range 100 {
 		require.Eventually(t, func() bool {
 			_, err := dbs[k%3].Put(ctx, fmt.Sprint("key", k), []byte("v"))

@@ -56,7 +56,7 @@ func init() {
 
 // serveNames returns the name server. Parallel tests share it, so each must use distinct names.
 func serveNames(t *testing.T) *nameServer {
-	effort.NotUnderWine(t, "Wine lacks a call with which Go opens a socket for UDP")
+	effort.SkipUnderWine(t, "Wine lacks a call with which Go opens a socket for UDP")
 	nameUsers.Lock()
 	defer nameUsers.Unlock()
 	s := names.Load()

@@ -18,7 +18,7 @@ import (
 // with none, is told so and stays out.
 func TestClusterKey(t *testing.T) {
 	key := []byte("a secret of sixteen bytes or more")
-	dbs := launch.OpenThree(t, func(o *kvstore.Options) { o.ClusterKey = key })
+	dbs := launch.OpenThreeNodes(t, func(o *kvstore.Options) { o.ClusterKey = key })
 	_, err := dbs[0].Put(ctx, "k", []byte("v"), kvstore.All)
 	require.NoError(t, err)
 	s, err := dbs[0].Status(ctx)
@@ -39,7 +39,7 @@ func TestClusterKey(t *testing.T) {
 func TestJoinRefused(t *testing.T) {
 	effort.Long(t)
 	t.Parallel() // it waits
-	dbs := launch.OpenThree(t, nil)
+	dbs := launch.OpenThreeNodes(t, nil)
 	_, err := dbs[0].Put(ctx, "k", []byte("v"))
 	require.NoError(t, err)
 	s, err := dbs[0].Status(ctx)

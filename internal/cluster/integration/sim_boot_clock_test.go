@@ -130,6 +130,6 @@ func TestSimStartBesideOneFastClock(t *testing.T) {
 }
 
 func TestSimBootClockDefences(t *testing.T) {
-	sim.SkipWithoutRuleSwitches(t)
-	launch.RequireFailsWithout(t, "ComparedClock", "TestSimWrongClockAtBootLeavesNoTrace")
+	sim.SkipUnlessRulesCanBeDisabled(t)
+	launch.RequireTestFailsWithoutRule(t, "ComparedClock", "TestSimWrongClockAtBootLeavesNoTrace")
 }

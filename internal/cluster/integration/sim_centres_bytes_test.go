@@ -46,7 +46,7 @@ func TestSimOneCopyCrosses(t *testing.T) {
 		require.Equal(c.T, 3*keys, len(sim.LocalRecords(c, 3))+len(sim.LocalRecords(c, 4))+len(sim.LocalRecords(c, 5))+len(sim.LocalRecords(c, 6)))
 
 		sim.PutIncompressible(c, keys, size, kvstore.All)
-		sim.Fill(c.T, c.Node(1).DB(), "single", keys, size, kvstore.All)
+		sim.FillWithIncompressibleValues(c.T, c.Node(1).DB(), "single", keys, size, kvstore.All)
 		require.InDelta(c.T, 1.1, (crossed(c)-moved)/(2*keys*size), 0.1)
 	})
 }
@@ -85,7 +85,7 @@ func TestSimHintsCrossOnce(t *testing.T) {
 
 		c.Partition(westCentre)
 		c.Stop(4)
-		sim.Fill(c.T, c.Node(0).DB(), "later", keys, 10)
+		sim.FillWithIncompressibleValues(c.T, c.Node(0).DB(), "later", keys, 10)
 		time.Sleep(30 * time.Second)
 		c.Heal()
 		time.Sleep(30 * time.Second)

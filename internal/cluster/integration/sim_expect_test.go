@@ -113,7 +113,7 @@ func TestSimExpectLostDisks(t *testing.T) {
 		sim.Put(c, 0, "k", 1)
 		sim.LoseDisk(c, 0)
 		c.Settle()
-		sim.AwaitComplete(c, time.Minute)
+		sim.AwaitDataRecovered(c, time.Minute)
 		sim.Get(c, 0, "k", 1, kvstore.All)
 
 		sim.LoseDisk(c, 0)

@@ -93,7 +93,7 @@ func TestSimFoundLostDisk(t *testing.T) {
 					c.Restart(2)
 				}
 				c.Settle()
-				sim.AwaitComplete(c, time.Minute)
+				sim.AwaitDataRecovered(c, time.Minute)
 				for k := range 20 {
 					sim.Get(c, 0, fmt.Sprint("key", k), k, kvstore.All)
 				}
@@ -170,7 +170,7 @@ func TestSimFoundStarting(t *testing.T) {
 		require.Empty(c.T, s.Members)
 		c.Heal()
 		c.Settle()
-		sim.AwaitComplete(c, time.Minute)
+		sim.AwaitDataRecovered(c, time.Minute)
 		sim.Get(c, 0, "k", 1, kvstore.All)
 	})
 }
@@ -195,7 +195,7 @@ func TestSimFoundEstranged(t *testing.T) {
 		c.Crash(0)
 		c.Restart(0)
 		c.Settle()
-		sim.AwaitComplete(c, time.Minute)
+		sim.AwaitDataRecovered(c, time.Minute)
 		sim.Get(c, 0, "k", 1, kvstore.All)
 	})
 }

@@ -63,7 +63,7 @@ func TestSimJoinAfterRounds(t *testing.T) {
 	sim.Run(t, 1, &kvtest.Options{Stopped: true, Nodes: 3}, func(c *kvtest.Cluster) {
 		c.Restart(0)
 		c.Restart(1)
-		sim.AwaitRunning(c, 2)
+		sim.AwaitFirstNodesJoined(c, 2)
 		for c.Node(0).DB().Metrics().Rounds == 0 || c.Node(1).DB().Metrics().Rounds == 0 {
 			time.Sleep(time.Second)
 		}

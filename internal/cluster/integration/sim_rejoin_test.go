@@ -34,7 +34,7 @@ func TestSimRejoin(t *testing.T) {
 	for _, how := range []string{"left", "removed", "removed, and nobody is there", "replaced"} {
 		t.Run(how, func(t *testing.T) {
 			configured(t, kvtest.Options{Nodes: 4}, func(c *kvtest.Cluster, set map[int]func(*kvstore.Options)) {
-				sim.AwaitChanges(c)
+				sim.AwaitStableMembership(c)
 				for k := range 20 {
 					sim.Put(c, 1, fmt.Sprint("key", k), k)
 				}
@@ -60,7 +60,7 @@ func TestSimRejoin(t *testing.T) {
 					set[0] = seeded("n1:1")
 					sim.LoseDisk(c, 0)
 					c.Settle()
-					sim.AwaitComplete(c, time.Minute)
+					sim.AwaitDataRecovered(c, time.Minute)
 					c.Crash(0)
 					c.PutDisk(0, old)
 				default:
@@ -82,8 +82,8 @@ func TestSimRejoin(t *testing.T) {
 				}
 				c.Restart(0)
 				require.NoError(c.T, sim.ReadyError(c, 0))
-				sim.AwaitChanges(c)
-				sim.AwaitComplete(c, time.Minute)
+				sim.AwaitStableMembership(c)
+				sim.AwaitDataRecovered(c, time.Minute)
 				for k := range 20 {
 					_, err := c.Node(0).DB().Get(ctx, fmt.Sprint("key", k), kvstore.All)
 					require.Equal(c.T, k < 10, errors.Is(err, kvstore.ErrNotFound), "%d: %v", k, err)
@@ -98,13 +98,13 @@ func TestSimRejoin(t *testing.T) {
 // TestSimRejoinBounded: however often a node rejoins, one old directory is kept, with its cold tables.
 func TestSimRejoinBounded(t *testing.T) {
 	configured(t, kvtest.Options{Nodes: 2}, func(c *kvtest.Cluster, set map[int]func(*kvstore.Options)) {
-		sim.AwaitChanges(c)
+		sim.AwaitStableMembership(c)
 		set[1] = func(o *kvstore.Options) { o.Rejoin, o.ColdDir, o.ColdAfter = true, "/cold", time.Second }
 		c.Stop(1)
 		require.NoError(c.T, vfs.MakeDir(c.Node(1).Disk(), "/cold/of-another-node"))
 		c.Restart(1)
 		for round := range 3 {
-			sim.AwaitChanges(c)
+			sim.AwaitStableMembership(c)
 			c.Settle()
 			sim.Put(c, 0, "k", round)
 			require.NoError(c.T, probe.Compact(c.Node(1).DB()))
@@ -132,7 +132,7 @@ func TestSimRejoinCrash(t *testing.T) {
 			if round > 0 {
 				c.Restart(1)
 			}
-			sim.AwaitChanges(c)
+			sim.AwaitStableMembership(c)
 			sim.Put(c, 0, "k", round)
 			require.NoError(c.T, c.Node(1).DB().Leave(ctx))
 			c.Stop(1)

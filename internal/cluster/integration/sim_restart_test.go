@@ -26,7 +26,7 @@ func TestSimRestartsBehind(t *testing.T) {
 			old := c.Node(2).Disk()
 			sim.LoseDisk(c, 2)
 			c.Settle()
-			sim.AwaitComplete(c, time.Minute)
+			sim.AwaitDataRecovered(c, time.Minute)
 			c.Stop(2)
 			sim.Put(c, 0, "k", 2)
 			c.PutDisk(2, old)

@@ -68,7 +68,7 @@ func firstLosesDisk(c *kvtest.Cluster) {
 func hasItsPlace(c *kvtest.Cluster, node int) {
 	c.T.Helper()
 	c.Settle()
-	sim.AwaitComplete(c, time.Minute)
+	sim.AwaitDataRecovered(c, time.Minute)
 	item, err := c.Node(node).DB().Get(ctx, "k", kvstore.All)
 	require.NoError(c.T, err)
 	require.Equal(c.T, "v", string(item.Value))
@@ -196,7 +196,7 @@ func TestSimNotClaimed(t *testing.T) {
 // not form a cluster with other empty ones.
 func TestSimCalledHome(t *testing.T) {
 	configured(t, kvtest.Options{Spares: 1}, func(c *kvtest.Cluster, set map[int]func(*kvstore.Options)) {
-		sim.AwaitChanges(c)
+		sim.AwaitStableMembership(c)
 		_, err := c.Node(1).DB().Put(ctx, "k", []byte("v"), kvstore.All)
 		require.NoError(c.T, err)
 		set[0] = func(o *kvstore.Options) { o.Seeds, o.Expect = []string{"n0:1", "n3:1"}, 2 }
@@ -204,7 +204,7 @@ func TestSimCalledHome(t *testing.T) {
 		sim.LoseDisk(c, 0)
 		time.Sleep(3 * time.Second)
 		c.Restart(3)
-		sim.AwaitChanges(c)
+		sim.AwaitStableMembership(c)
 		require.Len(c.T, memberIDs(c, 3), 4)
 		_, err = c.Node(3).DB().Get(ctx, "k")
 		require.NoError(c.T, err)
@@ -281,7 +281,7 @@ func TestSimBackupWaitsForMembers(t *testing.T) {
 		require.NoError(c.T, errors.Join(disk.Rename("/node", "/old"), disk.Rename("/backup", "/node")))
 		c.Restart(1)
 		c.Restart(2)
-		sim.AwaitChanges(c)
+		sim.AwaitStableMembership(c)
 		c.Crash(0)
 		time.Sleep(time.Minute)
 		sim.Put(c, 1, "k", 2)

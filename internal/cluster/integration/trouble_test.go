@@ -96,7 +96,7 @@ func TestMovedMember(t *testing.T) {
 		c.Restart(0)
 		sim.Until(c, time.Minute, "the new data centre", func() bool { return c.Node(0).DB().Ring().Nodes()[0].DataCenter == "b" })
 		c.Restart(1)
-		sim.AwaitChanges(c)
+		sim.AwaitStableMembership(c)
 		sim.Get(c, 1, "k", 1, kvstore.LocalQuorum)
 		c.Stop(1)
 		_, err := kvstore.Open("/node", &kvstore.Options{FS: c.Node(1).Disk(), DataCenter: "c", Listen: "x:1", Transport: transport.NewNetwork(nil).Transport("x")})

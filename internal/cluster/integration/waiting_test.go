@@ -53,7 +53,7 @@ func TestSimAdviceTakenName(t *testing.T) {
 		for i := range 3 {
 			c.Restart(i)
 		}
-		sim.AwaitRunning(c, 3)
+		sim.AwaitFirstNodesJoined(c, 3)
 		c.Restart(3)
 		err := sim.ReadyError(c, 3)
 		require.ErrorIs(c.T, err, topology.ErrNameTaken)

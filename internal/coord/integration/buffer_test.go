@@ -40,7 +40,7 @@ func TestSimLargeChangesKeepTheirValues(t *testing.T) {
 		}
 		c.Heal()
 		c.Settle()
-		sim.AwaitHints(c, time.Minute)
+		sim.AwaitHintsDelivered(c, time.Minute)
 		for i := range 3 * keys {
 			key := fmt.Sprint("set", i/3)
 			elements, err := db(c, i).Set(key).Elements(ctx, kvstore.One)

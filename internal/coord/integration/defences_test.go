@@ -59,7 +59,7 @@ func TestSimBallotDefences(t *testing.T) {
 
 // TestSimStagedDefences is the same for the rules that have a test of their own.
 func TestSimStagedDefences(t *testing.T) {
-	sim.SkipWithoutRuleSwitches(t)
+	sim.SkipUnlessRulesCanBeDisabled(t)
 	for _, staged := range []struct{ rule, test string }{
 		{"ExactNewer", "TestSimOtherKeysOvertakeNoWrite"},
 		{"Beside", "TestSimLosingBallotKeepsLowWrites"},
@@ -67,6 +67,6 @@ func TestSimStagedDefences(t *testing.T) {
 		{"Renewal", "TestSimChangeOutlastsALostBallot"},
 		{"SharedPhases", "TestSimBusyKeyRecoversFromAPause"},
 	} {
-		t.Run(staged.rule, func(t *testing.T) { launch.RequireFailsWithout(t, staged.rule, staged.test) })
+		t.Run(staged.rule, func(t *testing.T) { launch.RequireTestFailsWithoutRule(t, staged.rule, staged.test) })
 	}
 }

@@ -63,7 +63,7 @@ func TestBatchOrder(t *testing.T) {
 // TestBatches: what Apply wrote GetMany reads, in the order of the keys, and it is
 // what single calls see; both take one message to each node.
 func TestBatches(t *testing.T) {
-	dbs := launch.OpenThree(t, nil)
+	dbs := launch.OpenThreeNodes(t, nil)
 	want := map[string]string{}
 	draw := rand.New(rand.NewPCG(1, 1))
 	var b kvstore.Batch
@@ -414,7 +414,7 @@ func TestBatchMeetsEpoch(t *testing.T) {
 		lag := probe.PrepareEpochRollback(c.Node(0).DB())
 		sim.LoseDisk(c, 2)
 		c.Settle()
-		sim.AwaitComplete(c, time.Minute)
+		sim.AwaitDataRecovered(c, time.Minute)
 		for _, write := range []func() error{
 			func() error { _, err := c.Node(0).DB().Put(ctx, "a", []byte("put")); return err },
 			func() error {

@@ -73,7 +73,7 @@ func TestMergeable(t *testing.T) {
 
 // TestMergeableErrors: what is refused leaves nothing behind, and says what it met.
 func TestMergeableErrors(t *testing.T) {
-	dbs := launch.OpenThree(t, func(o *kvstore.Options) { o.MaxValueBytes = 1000 })
+	dbs := launch.OpenThreeNodes(t, func(o *kvstore.Options) { o.MaxValueBytes = 1000 })
 	// Whoever is asked, the first owner answers.
 	for i, db := range dbs {
 		key := func(s string) string { return fmt.Sprint(s, i) }
@@ -121,7 +121,7 @@ func TestMergeableErrors(t *testing.T) {
 // TestMergeableTogether: many callers through all nodes; everything counts, and reads
 // of whatever kind show it.
 func TestMergeableTogether(t *testing.T) {
-	dbs := launch.OpenThree(t, func(o *kvstore.Options) {
+	dbs := launch.OpenThreeNodes(t, func(o *kvstore.Options) {
 		o.Conflicts = kvstore.MergeFunc(func(a, b []byte) []byte { panic("called for what merges by itself") })
 	})
 	const callers, each = 6, 20

@@ -176,7 +176,7 @@ func TestSimReadsOnFullVolumes(t *testing.T) {
 			for _, err := range n.DB().Scan(ctx) {
 				must.NoError(err)
 			}
-			must.Zero(probe.NoOpCount(n.DB()), "these reads take no room")
+			must.Zero(probe.PaxosNoOpCount(n.DB()), "these reads take no room")
 		}
 		it, err := db.Get(ctx, "strong", kvstore.Strong)
 		must.NoError(err)

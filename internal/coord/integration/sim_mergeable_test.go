@@ -422,8 +422,8 @@ func TestSimCountsTakenOver(t *testing.T) {
 					require.Equal(c.T, sum[field].Load(), n, "node %d, field %d", i, field)
 				}
 			}
-			sim.RequireSame(c, 0, 1)
-			sim.RequireSame(c, 0, 2)
+			sim.RequireSameRecords(c, 0, 1)
+			sim.RequireSameRecords(c, 0, 2)
 		})
 	})
 }
@@ -468,7 +468,7 @@ func TestSimCountsTakenOverLate(t *testing.T) {
 		before := probe.HorizonOf(c.Node(away).DB(), "counter").Recorded
 		require.Eventually(c.T, func() bool {
 			for _, i := range owners {
-				_ = probe.RunHorizonRounds(c.Node(i).DB()) // some keys have the other node as an owner
+				_ = probe.RunTombstoneGCRounds(c.Node(i).DB()) // some keys have the other node as an owner
 			}
 			return probe.HorizonOf(c.Node(away).DB(), "counter").Recorded > before
 		}, 20*time.Second, time.Second)

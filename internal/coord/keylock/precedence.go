@@ -13,12 +13,12 @@ import (
 // rerun the Update's callback and make a round trip, yet barely delays the other nodes if the retry never comes.
 const turnDuration = 100 * time.Millisecond
 
-// A Precedence keeps optimistic read-modify-write calls (Updates) from starving. It runs on the first of a key's
+// A UpdateRetryQueues keeps optimistic read-modify-write calls (Updates) from starving. It runs on the first of a key's
 // owners. When a node's Update loses a race, the node joins a queue, and other nodes wait up to turnDuration for
 // its retry. Otherwise distant nodes and slow callbacks would always lose.
 //
 // A Precedence is not a lock: no queue exists until an Update loses, and only Updates and mutations wait.
-type Precedence struct {
+type UpdateRetryQueues struct {
 	mu struct {
 		sync.Mutex
 		queues map[string]*nodeQueue // by key
@@ -41,7 +41,7 @@ type queuedNode struct {
 }
 
 // AwaitTurn waits until node is first in the queue for key. It returns immediately if the key has no queue.
-func (p *Precedence) AwaitTurn(ctx context.Context, key, node string, deadline time.Time) error {
+func (p *UpdateRetryQueues) AwaitTurn(ctx context.Context, key, node string, deadline time.Time) error {
 	p.mu.Lock()
 	l := p.mu.queues[key]
 	if l == nil {
@@ -59,7 +59,7 @@ func (p *Precedence) AwaitTurn(ctx context.Context, key, node string, deadline t
 
 // ReserveTurn queues a node whose Update of key lost a race, so that its retry goes ahead of later Updates. If the
 // node is first in the queue, its turn starts now.
-func (p *Precedence) ReserveTurn(key, node string) {
+func (p *UpdateRetryQueues) ReserveTurn(key, node string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	l := p.mu.queues[key]
@@ -76,7 +76,7 @@ func (p *Precedence) ReserveTurn(key, node string) {
 }
 
 // Leave removes node from the queue for key, if it is queued.
-func (p *Precedence) Leave(key, node string) {
+func (p *UpdateRetryQueues) Leave(key, node string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if l := p.mu.queues[key]; l != nil {
@@ -86,7 +86,7 @@ func (p *Precedence) Leave(key, node string) {
 	}
 }
 
-func (p *Precedence) removeLocked(key string, l *nodeQueue, i int) {
+func (p *UpdateRetryQueues) removeLocked(key string, l *nodeQueue, i int) {
 	// Wake any other Updates from the same node, which share this entry.
 	l.nodes[i].admit()
 	l.nodes = slices.Delete(l.nodes, i, i+1)
@@ -101,7 +101,7 @@ func (p *Precedence) removeLocked(key string, l *nodeQueue, i int) {
 }
 
 // startTurnLocked starts the turn of the first node in the queue. The turn lasts for turnDuration.
-func (p *Precedence) startTurnLocked(key string, l *nodeQueue) {
+func (p *UpdateRetryQueues) startTurnLocked(key string, l *nodeQueue) {
 	first := l.nodes[0]
 	first.admit()
 	if l.timeout != nil {

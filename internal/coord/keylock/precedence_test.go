@@ -14,7 +14,7 @@ import (
 // hang when the first gives up their place.
 func TestPrecedenceSharedPlace(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		var p Precedence
+		var p UpdateRetryQueues
 		p.ReserveTurn("k", "a")
 		go p.AwaitTurn(t.Context(), "k", "b", run.Now().Add(turnDuration/2))
 		require.NoError(t, p.AwaitTurn(t.Context(), "k", "b", run.Now().Add(time.Minute)))

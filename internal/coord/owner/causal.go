@@ -44,10 +44,10 @@ func (o *Owner) isCausalReadRepair(w *store.Write) bool {
 	return r.Causal && !paxos.HasProposedValue(r) && defences.MissedBallots
 }
 
-// rejectIfBallotMissed adds a check to the completion callback of w, a read repair of a causal record. The repair
+// rejectIfRacedWithPaxos adds a check to the completion callback of w, a read repair of a causal record. The repair
 // is rejected if this node knows of a Paxos ballot that the record does not reflect. The reader then falls back to
 // reading the key through Paxos.
-func (o *Owner) rejectIfBallotMissed(w *store.Write) {
+func (o *Owner) rejectIfRacedWithPaxos(w *store.Write) {
 	// Copy the record, because the check below needs it after the caller may have reused its buffer.
 	w.CloneRecords()
 	done := w.Done

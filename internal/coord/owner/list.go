@@ -21,7 +21,7 @@ const OpList replica.Op = 31
 type ListReply struct {
 	replica.ScanReply
 	// Uncontested is true if no Paxos ballot in progress can undo any of the records. See
-	// store.LocalRecord.MayBeContested.
+	// store.LocalRecord.MayBeChangedByPaxos.
 	Uncontested bool
 }
 
@@ -41,7 +41,7 @@ func (o *Owner) scanPageForWatchInto(m *Arena, q *replica.ScanRequest, deadline 
 		c.MayHaveExpired = o.store.Watermark.MayHaveForgottenExpiry(&c.Record)
 		// A concurrent Paxos write is detected by its promise. If promises were discarded during the scan, such a
 		// write may have replaced the record unnoticed.
-		return c.MayBeContested() || c.PromiseDropped
+		return c.MayBeChangedByPaxos() || c.PromiseDropped
 	}
 	return ListReply{p, err == nil && !slices.ContainsFunc(p.Records, mayBeContested)}, err
 }

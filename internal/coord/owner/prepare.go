@@ -63,7 +63,7 @@ func (o *Owner) servePrepare(r cluster.Request) {
 	remote := o.newPendingPrepare(q.Epoch, p, r.Deadline)
 	remote.request = r
 	remote.request.Body = nil
-	remote.begin()
+	remote.validateAndSubmit()
 }
 
 // replyToPrepare sends the result of a prepare to a remote proposer: the local record c if status is OK, and
@@ -126,13 +126,13 @@ func (p *pendingPrepare) answer(status replica.Status, c store.LocalRecord, high
 func (o *Owner) Prepare(epoch uint64, prepare paxos.Prepare, deadline time.Time, answer PrepareCallback) {
 	p := o.newPendingPrepare(epoch, prepare, deadline)
 	p.local = answer
-	p.begin()
+	p.validateAndSubmit()
 }
 
-// begin validates the prepare and submits it to the Paxos acceptor. Promises are kept only in memory, so after a
+// validateAndSubmit validates the prepare and submits it to the Paxos acceptor. Promises are kept only in memory, so after a
 // restart the node refuses all ballots up to a bound stored on disk. If this ballot exceeds that bound, begin
 // raises the bound first.
-func (p *pendingPrepare) begin() {
+func (p *pendingPrepare) validateAndSubmit() {
 	o := p.owner
 	ballots := &p.owner.store.Ballots
 	status, higherBallot := ballots.AdmitPrepare(p.epoch, p.Token, p.Ballot)
@@ -144,7 +144,7 @@ func (p *pendingPrepare) begin() {
 	case ballots.CanPromiseWithoutSync(p.Ballot):
 		p.submitToAcceptor()
 	default:
-		started := o.life.Workers.RunMostlyIdle(len(p.Key), func() {
+		started := o.life.Workers.RunBlockingRequest(len(p.Key), func() {
 			if err := ballots.MakePromiseDurable(o.life.Context(), p.Ballot, p.deadline); err != nil {
 				p.answer(errs.ToStatus(err), store.LocalRecord{}, 0)
 				return
@@ -229,14 +229,14 @@ func (p *pendingPrepare) refuse(status replica.Status, higherBallot uint64) {
 	p.answer(status, store.LocalRecord{}, higherBallot)
 }
 
-// AwaitLeaseBriefly waits up to maxLeaseWait while a Paxos ballot holds the lease on key. A write that did not wait
+// AwaitPaxosLeaseEndBriefly waits up to maxLeaseWait while a Paxos ballot holds the lease on key. A write that did not wait
 // would preempt the ballot.
-func (o *Owner) AwaitLeaseBriefly(ctx context.Context, key []byte, deadline time.Time) {
+func (o *Owner) AwaitPaxosLeaseEndBriefly(ctx context.Context, key []byte, deadline time.Time) {
 	o.awaitLeaseEnd(ctx, o.store.Ballots.LeaseEndSignal(lsm.Token(key), key, run.Now), maxLeaseWait, deadline)
 }
 
-// AwaitLease is like AwaitLeaseBriefly, but waits for the full length of the lease.
-func (o *Owner) AwaitLease(ctx context.Context, key []byte, deadline time.Time) {
+// AwaitPaxosLeaseEnd is like AwaitPaxosLeaseEndBriefly, but waits for the full length of the lease.
+func (o *Owner) AwaitPaxosLeaseEnd(ctx context.Context, key []byte, deadline time.Time) {
 	o.awaitLeaseEnd(ctx, o.store.Ballots.LeaseEndSignal(lsm.Token(key), key, run.Now), paxos.MaxLease, deadline)
 }
 

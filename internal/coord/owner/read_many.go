@@ -102,7 +102,7 @@ func (l *replySizeLimiter) admitRecord(c *store.LocalRecord) replica.ManyAnswer 
 	if l.full {
 		return replica.ManyAnswer{Status: replica.Overloaded}
 	}
-	if c.MayBeContested() {
+	if c.MayBeChangedByPaxos() {
 		// A Paxos round in progress may still undo this record, and only a single-key reply can say so. This status
 		// makes the coordinator read the key again on its own.
 		return replica.ManyAnswer{Status: replica.Superseded}

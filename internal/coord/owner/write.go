@@ -17,7 +17,7 @@ func (o *Owner) Write(w *store.Write, deadline time.Time) {
 	w.CanReread = true
 	w.CanWait = true
 	if o.isCausalReadRepair(w) {
-		o.rejectIfBallotMissed(w)
+		o.rejectIfRacedWithPaxos(w)
 	}
 	if w.Source == replica.WrittenBack && len(w.Records) == 1 && o.store.Engine().Refuses() {
 		o.ackIfStoredElseWrite(w, deadline)
@@ -50,7 +50,7 @@ func (o *Owner) write(w *store.Write, deadline time.Time) {
 		slowly := func() { o.writeSlowPath(w, verdict, deadline) }
 		started := false
 		if verdict != store.Reread {
-			started = o.life.Workers.RunMostlyIdle(size, slowly)
+			started = o.life.Workers.RunBlockingRequest(size, slowly)
 		} else {
 			started = o.life.Workers.Run(slowly)
 		}

@@ -46,8 +46,8 @@ func FromContext(ctx context.Context) *Session {
 	return s
 }
 
-// IsCoveredBy reports whether v includes every write of key that the session has seen.
-func (s *Session) IsCoveredBy(key string, v vclock.Version) bool {
+// AreSeenWritesIncludedIn reports whether v includes every write of key that the session has seen.
+func (s *Session) AreSeenWritesIncludedIn(key string, v vclock.Version) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	k := s.mu.seen[key]

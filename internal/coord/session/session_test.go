@@ -17,9 +17,9 @@ func TestASessionDoesNotGoBack(t *testing.T) {
 	s := FromContext(NewContext(t.Context()))
 	s.NoteVersion("k", upTo(5))
 	s.NoteVersion("k", upTo(3))
-	require.False(t, s.IsCoveredBy("k", upTo(4)))
-	require.True(t, s.IsCoveredBy("k", upTo(5)))
-	require.True(t, s.IsCoveredBy("other", upTo(1)))
+	require.False(t, s.AreSeenWritesIncludedIn("k", upTo(4)))
+	require.True(t, s.AreSeenWritesIncludedIn("k", upTo(5)))
+	require.True(t, s.AreSeenWritesIncludedIn("other", upTo(1)))
 }
 
 func TestAFullSessionKeepsItsKeys(t *testing.T) {
@@ -36,7 +36,7 @@ func TestAnExcerptGoesThereAndBack(t *testing.T) {
 	FromContext(client).NoteVersion("k", upTo(5))
 
 	node := ExcerptOf(client, []string{"k"}).Context(t.Context())
-	require.False(t, FromContext(node).IsCoveredBy("k", upTo(4)))
+	require.False(t, FromContext(node).AreSeenWritesIncludedIn("k", upTo(4)))
 	require.False(t, FromContext(node).CanTrack("other"))
 
 	FromContext(node).NoteVersion("k", upTo(7))

@@ -45,7 +45,7 @@ func appendEmptiedCollections(alive []vclock.Sibling, set vclock.Set, merged pro
 	if err != nil || state.Kind() == 0 {
 		return alive
 	}
-	deadline := LastDeadline(alive)
+	deadline := LatestExpiry(alive)
 	for _, s := range set.Siblings {
 		if emptiedCollectionKind(s) == state.Kind() && !merged.includes(s) {
 			shown := paxos.VisibleSibling(s)

@@ -27,13 +27,13 @@ const (
 // the sibling limits, Replace also drops every sibling that is deleted or expired at the time now.
 func Replace(set vclock.Set, seen vclock.Version, value vclock.Sibling, now, slowestClock time.Time) (vclock.Set, vclock.Version, error) {
 	set = withoutExpired(set, slowestClock)
-	next, version := paxos.Replace(set, seen, value)
+	next, version := paxos.ApplyCausalWrite(set, seen, value)
 	if checkSiblingLimits(next) == nil || !defences.SiblingLimit {
 		return next, version, nil
 	}
 	set = withoutExpired(set, now)
 	set.Siblings = slices.DeleteFunc(set.Siblings, func(s vclock.Sibling) bool { return s.Tombstone })
-	next, version = paxos.Replace(set, seen, value)
+	next, version = paxos.ApplyCausalWrite(set, seen, value)
 	if len(next.Siblings) < len(set.Siblings) {
 		return next, version, nil
 	}
@@ -71,8 +71,8 @@ func checkSiblingLimits(set vclock.Set) error {
 		errs.TooManySiblings, n, size, MaxSiblings, MaxSiblingBytes)
 }
 
-// Alive returns the siblings that are neither deleted nor expired, in the form in which callers see them.
-func Alive(set vclock.Set, now time.Time) (alive []vclock.Sibling) {
+// LiveValues returns the siblings that are neither deleted nor expired, in the form in which callers see them.
+func LiveValues(set vclock.Set, now time.Time) (alive []vclock.Sibling) {
 	set = paxos.WithoutLateWrite(set)
 	merged := findProposedCRDT(set)
 	for _, s := range set.Siblings {
@@ -154,13 +154,13 @@ func SiblingExpiresBetween(set vclock.Set, start, end time.Time) bool {
 	if len(set.Siblings) < 2 || !slices.ContainsFunc(set.Siblings, expiresMeanwhile) {
 		return false
 	}
-	before := len(Alive(set, start))
-	return before > 1 && len(Alive(set, end)) < before
+	before := len(LiveValues(set, start))
+	return before > 1 && len(LiveValues(set, end)) < before
 }
 
-// LastDeadline returns the latest deadline among values, which is also the deadline of their merged value. It
+// LatestExpiry returns the latest deadline among values, which is also the deadline of their merged value. It
 // returns 0 if any value never expires.
-func LastDeadline(values []vclock.Sibling) (last int64) {
+func LatestExpiry(values []vclock.Sibling) (last int64) {
 	for _, s := range values {
 		if s.Deadline == 0 {
 			return 0
@@ -185,7 +185,7 @@ func RecordExpiryTime(r *replica.Record) int64 {
 		return paxos.VisibleSibling(set.Siblings[0]).Deadline
 	}
 	set, _ := r.Set() // A corrupt record has no values.
-	return LastDeadline(Alive(set, time.UnixMilli(1)))
+	return LatestExpiry(LiveValues(set, time.UnixMilli(1)))
 }
 
 // MergeCRDTs merges values that are counters, sets or maps. It ignores empty values, which an Update stores when

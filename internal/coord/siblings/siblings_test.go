@@ -19,12 +19,12 @@ func sibling(stamp uint64, deadline int64) vclock.Sibling {
 func TestAliveAreNewestFirst(t *testing.T) {
 	deleted := vclock.Sibling{Dot: vclock.Dot{Stamp: 4, Actor: 1}, Tombstone: true}
 	set := vclock.Set{Siblings: []vclock.Sibling{sibling(1, 0), sibling(2, 1000), sibling(3, 1001), deleted}}
-	require.Equal(t, []vclock.Sibling{sibling(3, 1001), sibling(1, 0)}, Alive(set, time.UnixMilli(1000)))
+	require.Equal(t, []vclock.Sibling{sibling(3, 1001), sibling(1, 0)}, LiveValues(set, time.UnixMilli(1000)))
 }
 
 func TestLastDeadline(t *testing.T) {
-	require.EqualValues(t, 9, LastDeadline([]vclock.Sibling{sibling(1, 9), sibling(2, 5)}))
-	require.Zero(t, LastDeadline([]vclock.Sibling{sibling(1, 9), sibling(2, 0)}))
+	require.EqualValues(t, 9, LatestExpiry([]vclock.Sibling{sibling(1, 9), sibling(2, 5)}))
+	require.Zero(t, LatestExpiry([]vclock.Sibling{sibling(1, 9), sibling(2, 0)}))
 }
 
 func TestExpiredSiblingsMakeRoom(t *testing.T) {
@@ -56,13 +56,13 @@ func TestAChangeThatABallotHasMergedLendsItNoExpiry(t *testing.T) {
 	next := vclock.Sibling{Value: change(state, paxos.Dot(found.Ballot)).Append(nil), Deadline: 1000}
 	sent := found.WithCausalSiblings(new(paxos.Proposal).Write(&found, paxos.Value{Sibling: next, Causal: true}))
 	require.Len(t, sent.Siblings, 2)
-	require.EqualValues(t, 1000, LastDeadline(Alive(sent, time.UnixMilli(1))))
-	require.Empty(t, Alive(sent, time.UnixMilli(1000)))
+	require.EqualValues(t, 1000, LatestExpiry(LiveValues(sent, time.UnixMilli(1))))
+	require.Empty(t, LiveValues(sent, time.UnixMilli(1000)))
 	sealed := (&paxos.PrepareResult{Ballot: paxos.BallotAbove(found.Ballot, 1), Set: sent}).NoOpRecord()
-	require.Empty(t, Alive(sealed, time.UnixMilli(1000)), "a seal does not bring the change back")
+	require.Empty(t, LiveValues(sealed, time.UnixMilli(1000)), "a seal does not bring the change back")
 
 	unseen, _ := vclock.Set{}.Replace(vclock.Version{}, vclock.Sibling{Dot: other, Value: change(crdt.State{}, other).Append(nil)})
-	require.Len(t, Alive(vclock.Join(sent, unseen), time.UnixMilli(1)), 2)
+	require.Len(t, LiveValues(vclock.Join(sent, unseen), time.UnixMilli(1)), 2)
 }
 
 // TestNumberStaysTakenIn: a ballot makes a counter of a number that a causal put has written, and leaves that beside it.
@@ -76,19 +76,19 @@ func TestNumberStaysTakenIn(t *testing.T) {
 	sealed := (&paxos.PrepareResult{Ballot: paxos.BallotAbove(found.Ballot, 1), Set: sent}).NoOpRecord()
 	for _, set := range []vclock.Set{sent, sealed} {
 		require.Len(t, set.Siblings, 2)
-		alive := Alive(set, time.Time{})
+		alive := LiveValues(set, time.Time{})
 		require.Len(t, alive, 1)
 		require.Equal(t, value.Value, alive[0].Value)
 
 		later := time.UnixMilli(5000)
-		require.Empty(t, Alive(set, later), "the number expires with the counter")
+		require.Empty(t, LiveValues(set, later), "the number expires with the counter")
 		require.True(t, AllExpired(set, later), "so a read has both deleted, or a slower clock would show the counter again")
 		require.False(t, AllExpired(set, time.UnixMilli(999)))
 		next, _, err := Replace(set, vclock.Version{}, vclock.Sibling{Dot: vclock.Dot{Stamp: 9000, Actor: 3}, Value: []byte("new")}, later, later)
 		require.NoError(t, err)
-		require.Len(t, Alive(next, later), 1, "the number stays hidden")
+		require.Len(t, LiveValues(next, later), 1, "the number stays hidden")
 		require.Len(t, next.Siblings, 3, "but is kept, since the counter may not be chosen")
 		sealedAgain := (&paxos.PrepareResult{Ballot: paxos.BallotAbove(next.Max().Stamp, 1), Set: next}).NoOpRecord()
-		require.Len(t, Alive(sealedAgain, later), 1, "the seal of a newer value does not take the counter's place")
+		require.Len(t, LiveValues(sealedAgain, later), 1, "the seal of a newer value does not take the counter's place")
 	}
 }

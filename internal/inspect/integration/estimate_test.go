@@ -31,14 +31,14 @@ func TestSimEstimatedKeys(t *testing.T) {
 		c.Settle()
 		time.Sleep(20 * time.Second)
 		about(0)
-		sim.ApplyAll(c.T, c.Node(0).DB(), 0, keys, true)
+		sim.PutOrDeleteKeyRange(c.T, c.Node(0).DB(), 0, keys, true)
 		c.Settle()
 		about(keys)
-		sim.ApplyAll(c.T, c.Node(1).DB(), 0, keys, true)
-		sim.ApplyAll(c.T, c.Node(1).DB(), 0, keys/2, false)
+		sim.PutOrDeleteKeyRange(c.T, c.Node(1).DB(), 0, keys, true)
+		sim.PutOrDeleteKeyRange(c.T, c.Node(1).DB(), 0, keys/2, false)
 		time.Sleep(sim.TwoRounds)
 		about(keys / 2)
-		sim.ApplyAll(c.T, c.Node(1).DB(), keys/2, keys, false)
+		sim.PutOrDeleteKeyRange(c.T, c.Node(1).DB(), keys/2, keys, false)
 		time.Sleep(sim.TwoRounds)
 		about(0)
 	})
@@ -54,7 +54,7 @@ func TestSimEstimatedKeysOfAGroup(t *testing.T) {
 		for _, err := range db.Change(ctx, kvstore.Change{}) {
 			require.NoError(c.T, err)
 		}
-		sim.ApplyAll(c.T, db, 0, others, true)
+		sim.PutOrDeleteKeyRange(c.T, db, 0, others, true)
 		var b kvstore.Batch
 		for i := range grouped {
 			b.Put(kvstore.Group("prices").Key(fmt.Sprint(i)), nil)
@@ -90,7 +90,7 @@ func TestSimEstimatedKeysOfFarMembers(t *testing.T) {
 	}
 	sim.Run(t, 1, o, func(c *kvtest.Cluster) {
 		c.Settle()
-		sim.ApplyAll(c.T, c.Node(0).DB(), 0, keys, true)
+		sim.PutOrDeleteKeyRange(c.T, c.Node(0).DB(), 0, keys, true)
 		c.Settle()
 		c.Freeze(1, time.Second)
 		began := time.Now()
@@ -107,7 +107,7 @@ func TestZstd(t *testing.T) {
 			o := &kvstore.Options{FS: vfs.NewMem(1), MemoryBytes: 1 << 20, Zstd: zstd}
 			db, err := kvstore.Open("d", o)
 			require.NoError(t, err)
-			sim.ApplyAll(t, db, 0, 10_000, true)
+			sim.PutOrDeleteKeyRange(t, db, 0, 10_000, true)
 			time.Sleep(time.Minute)
 			size[zstd] = db.Metrics().Engine.TableBytes
 			require.NoError(t, db.Close())

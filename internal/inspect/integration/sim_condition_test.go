@@ -40,14 +40,14 @@ func TestSimSafeToStop(t *testing.T) {
 			for i := range 3 {
 				s := sim.Status(c, i)
 				require.Zero(c.T, s.AtRisk)
-				require.Empty(c.T, sim.UnsafeToStop(s))
+				require.Empty(c.T, sim.IDsUnsafeToStop(s))
 			}
 		}
 		well()
 
 		c.Crash(2)
 		s := sim.Status(c, 0) // at once, while gossip takes it for alive
-		require.Equal(c.T, "n0 n1", sim.UnsafeToStop(s))
+		require.Equal(c.T, "n0 n1", sim.IDsUnsafeToStop(s))
 		require.Equal(c.T, 64, s.AtRisk)
 		require.Equal(c.T, "n2", lacking(s)) // it may come back with nothing
 		sim.Put(c, 0, "key1", 2)
@@ -55,17 +55,17 @@ func TestSimSafeToStop(t *testing.T) {
 		well()
 
 		sim.LoseDisk(c, 2)
-		require.Equal(c.T, "n0 n1", sim.UnsafeToStop(sim.Status(c, 0)))
+		require.Equal(c.T, "n0 n1", sim.IDsUnsafeToStop(sim.Status(c, 0)))
 		c.Settle()
 		s = sim.Status(c, 1) // ready, and has nothing yet
 		require.Equal(c.T, "n2", lacking(s))
 		require.Equal(c.T, 64, s.Members[2].Lacking)
-		require.Equal(c.T, "n0 n1", sim.UnsafeToStop(s))
+		require.Equal(c.T, "n0 n1", sim.IDsUnsafeToStop(s))
 		well()
 
 		c.Freeze(1, time.Minute)
 		began := c.Now()
-		require.Equal(c.T, "n0 n2", sim.UnsafeToStop(sim.Status(c, 0)))
+		require.Equal(c.T, "n0 n2", sim.IDsUnsafeToStop(sim.Status(c, 0)))
 		require.Less(c.T, c.Now()-began, time.Second)
 		time.Sleep(time.Minute)
 		well()
@@ -80,13 +80,13 @@ func TestSimSafeToStopFew(t *testing.T) {
 			c.Settle()
 			s := sim.Status(c, 0)
 			require.Equal(c.T, 64, s.AtRisk)
-			require.Empty(c.T, sim.UnsafeToStop(s))
+			require.Empty(c.T, sim.IDsUnsafeToStop(s))
 			if n == 2 {
 				c.Crash(1)
-				require.Equal(c.T, "n0", sim.UnsafeToStop(sim.Status(c, 0)))
+				require.Equal(c.T, "n0", sim.IDsUnsafeToStop(sim.Status(c, 0)))
 				c.Restart(1)
 				c.Settle()
-				require.Empty(c.T, sim.UnsafeToStop(sim.Status(c, 0)))
+				require.Empty(c.T, sim.IDsUnsafeToStop(sim.Status(c, 0)))
 			}
 		})
 	}
@@ -111,10 +111,10 @@ func TestSimSafeToStopMissed(t *testing.T) {
 			has, err := probe.LocalRecords(c.Node(1).DB())
 			require.NoError(c.T, err)
 			if held = len(has); held < keys {
-				require.Contains(c.T, sim.UnsafeToStop(s), "n0", "n1 has %d keys", held)
+				require.Contains(c.T, sim.IDsUnsafeToStop(s), "n0", "n1 has %d keys", held)
 			}
 		}
-		require.Eventually(c.T, func() bool { return sim.UnsafeToStop(sim.Status(c, 0)) == "" }, time.Minute, 100*time.Millisecond)
+		require.Eventually(c.T, func() bool { return sim.IDsUnsafeToStop(sim.Status(c, 0)) == "" }, time.Minute, 100*time.Millisecond)
 	})
 }
 
@@ -126,11 +126,11 @@ func TestSimSafeToStopCentres(t *testing.T) {
 		c.Settle()
 		s := sim.Status(c, 0)
 		require.Zero(c.T, s.AtRisk)
-		require.Empty(c.T, sim.UnsafeToStop(s))
+		require.Empty(c.T, sim.IDsUnsafeToStop(s))
 		c.Crash(5)
 		s = sim.Status(c, 0)
 		require.Equal(c.T, 64, s.AtRisk)
-		require.Equal(c.T, "n3 n4", sim.UnsafeToStop(s))
+		require.Equal(c.T, "n3 n4", sim.IDsUnsafeToStop(s))
 	})
 }
 
@@ -153,7 +153,7 @@ func TestSimSafeToStopRefuses(t *testing.T) {
 				for _, i := range []int{0, 2} {
 					s := sim.Status(c, i)
 					require.Equal(c.T, 64, s.AtRisk)
-					require.Equal(c.T, "n0 n2", sim.UnsafeToStop(s))
+					require.Equal(c.T, "n0 n2", sim.IDsUnsafeToStop(s))
 				}
 			})
 		})

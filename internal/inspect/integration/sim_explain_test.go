@@ -61,7 +61,7 @@ func TestSimExplain(t *testing.T) {
 		}
 		c.Restart(2)
 		c.Settle()
-		sim.AwaitHints(c, time.Minute)
+		sim.AwaitHintsDelivered(c, time.Minute)
 		require.Equal(c.T, map[string]string{"n0": "value", "n1": "value", "n2": "value"}, replicaStates(explain()))
 		require.NoError(c.T, c.Node(1).Delete(ctx, "key", kvstore.All))
 		require.Equal(c.T, map[string]string{"n0": "tombstone", "n1": "tombstone", "n2": "tombstone"}, replicaStates(explain()))
@@ -139,7 +139,7 @@ func TestSimExplainElsewhere(t *testing.T) {
 
 		c.Restart(2)
 		c.Settle()
-		sim.AwaitHints(c, time.Minute)
+		sim.AwaitHintsDelivered(c, time.Minute)
 		require.Equal(c.T, map[string]string{"n0": "value", "n1": "value", "n2": "value"}, replicaStates(explain()))
 	})
 }
@@ -147,7 +147,7 @@ func TestSimExplainElsewhere(t *testing.T) {
 // TestSimExplainMark: there was no room for a hint, so the partition is marked, first by
 // who had none, then by the owner itself until it has exchanged the partition.
 func TestSimExplainMark(t *testing.T) {
-	sim.SkipWithoutRuleSwitches(t)
+	sim.SkipUnlessRulesCanBeDisabled(t)
 	o := &kvtest.Options{Nodes: 4, Configure: func(_ int, o *kvstore.Options) { o.HintBytes = 10 }}
 	sim.Run(t, 1, o, func(c *kvtest.Cluster) {
 		sim.AwaitMembers(c, 4)
@@ -166,7 +166,7 @@ func TestSimExplainMark(t *testing.T) {
 		sim.DisableRule(c.T, "Exchange")
 		c.Restart(2)
 		c.Settle()
-		sim.AwaitHints(c, time.Minute)
+		sim.AwaitHintsDelivered(c, time.Minute)
 		require.Equal(c.T, map[string]string{"n0": "value", "n1": "value", "n2": "absent mark at n2"}, explain())
 		*defences.Switch("Exchange") = true
 		time.Sleep(time.Minute)

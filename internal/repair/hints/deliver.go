@@ -153,7 +153,7 @@ func (h *Hints) sendToOwner(owner uint64, credit int) bool {
 
 // fillBatch reads hints into q up to credit bytes. It reads at least one, unless all remaining hints are in flight.
 // It returns false after a read error, or if the owner has no hints.
-func (h *Hints) fillBatch(d *hintDelivery, q *replica.Batch, credit int) bool {
+func (h *Hints) fillBatch(d *hintDelivery, q *replica.Batch, maxBytes int) bool {
 	c, resumed := h.cursors[d.owner]
 	if !resumed {
 		c = &hintCursor{}
@@ -171,7 +171,7 @@ func (h *Hints) fillBatch(d *hintDelivery, q *replica.Batch, credit int) bool {
 			break
 		}
 		size += hint.Size()
-		fitsBatch := size <= credit && hint.Counted == q.Counted
+		fitsBatch := size <= maxBytes && hint.Counted == q.Counted
 		if len(q.Records) > 0 && !fitsBatch {
 			break
 		}
@@ -185,7 +185,7 @@ func (h *Hints) fillBatch(d *hintDelivery, q *replica.Batch, credit int) bool {
 		return true
 	case resumed:
 		// The previous scan of the stored hints has ended. Start a new scan from the beginning.
-		return h.fillBatch(d, q, credit)
+		return h.fillBatch(d, q, maxBytes)
 	}
 	// A full scan found no hint, so the backlog counters are wrong. Reset them.
 	n, _, size := h.handoff.Pending(d.owner)

@@ -46,7 +46,7 @@ func TestSimHints(t *testing.T) {
 		c.Restart(2)
 		back := c.Now()
 		c.Settle()
-		sim.AwaitHints(c, away)
+		sim.AwaitHintsDelivered(c, away)
 		took := c.Now() - back
 		c.T.Logf("away %v, %d hints, caught up %v after its start", away, hints, took)
 		require.Less(c.T, took, away)
@@ -91,7 +91,7 @@ func TestSimHintsSurvive(t *testing.T) {
 					time.Sleep(10 * time.Second)
 					c.Restart(target)
 					c.Settle()
-					sim.AwaitHints(c, time.Minute)
+					sim.AwaitHintsDelivered(c, time.Minute)
 					if nodes == 3 {
 						require.Zero(c.T, sim.CountStaleKeys(c, target, ids))
 					}
@@ -132,7 +132,7 @@ func TestSimHintsAtFallback(t *testing.T) {
 		}
 		c.Restart(3)
 		c.Settle()
-		sim.AwaitHints(c, time.Minute)
+		sim.AwaitHintsDelivered(c, time.Minute)
 	})
 }
 
@@ -157,7 +157,7 @@ func TestSimHintsBounded(t *testing.T) {
 		}
 		c.Restart(2)
 		c.Settle()
-		sim.AwaitHints(c, time.Minute)
+		sim.AwaitHintsDelivered(c, time.Minute)
 	})
 }
 
@@ -181,7 +181,7 @@ func TestSimMarkHitAgain(t *testing.T) {
 		}
 		time.Sleep(100 * time.Millisecond)
 		require.Equal(c.T, 1, marked())
-		sim.AwaitHints(c, 5*time.Second)
+		sim.AwaitHintsDelivered(c, 5*time.Second)
 	})
 }
 
@@ -257,7 +257,7 @@ func TestSimHintsYield(t *testing.T) {
 		c.Restart(0)
 		c.Restart(2)
 		c.Settle()
-		sim.AwaitHints(c, time.Minute)
+		sim.AwaitHintsDelivered(c, time.Minute)
 		for start := c.Now(); sim.CountStaleKeys(c, 1, hinted) > 0; time.Sleep(time.Second) {
 			require.Less(c.T, c.Now()-start, 2*time.Minute)
 		}

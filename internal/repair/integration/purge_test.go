@@ -23,7 +23,7 @@ import (
 func TestRoundRepeated(t *testing.T) {
 	db := launch.Open(t, "", nil)
 	launch.AwaitReady(t, db)
-	require.Equal(t, make([]replica.Status, 4), probe.RunSingleNodeHorizonRound(db))
+	require.Equal(t, make([]replica.Status, 4), probe.RunSingleNodeTombstoneGCRound(db))
 }
 
 // TestForgottenMeanwhile: a causal write whose coordinator has read the key, and
@@ -72,7 +72,7 @@ func forgottenBase(t *testing.T) []string {
 	launch.AwaitReady(t, db)
 	require.NoError(t, db.Set("k").Add(ctx, "old"))
 	ahead.Store(int64(time.Minute))
-	require.NoError(t, probe.AddToPurgedSet(db, "k", "new"))
+	require.NoError(t, probe.AddToSetDuringPurge(db, "k", "new"))
 	elements, err := db.Set("k").Elements(ctx)
 	require.NoError(t, err)
 	return elements

@@ -82,7 +82,7 @@ func TestSimDamagedTable(t *testing.T) {
 			require.NotEqual(c.T, actor, probe.CausalActor(c.Node(1).DB()), "dots of it may be lost")
 			time.Sleep(30 * time.Second)
 			w.Stop()
-			sim.AwaitComplete(c, time.Minute)
+			sim.AwaitDataRecovered(c, time.Minute)
 			m := c.Node(1).DB().Metrics()
 			require.NotZero(c.T, m.Damages)
 			require.NotZero(c.T, m.Healed)
@@ -117,7 +117,7 @@ func TestSimDamagedAtRest(t *testing.T) {
 		require.NotZero(c.T, sim.CountIncompletePartitions(c))
 		c.Heal()
 		c.Settle()
-		sim.AwaitComplete(c, time.Minute)
+		sim.AwaitDataRecovered(c, time.Minute)
 		require.Equal(c.T, before, sim.LocalRecords(c, 1))
 		c.Check()
 	})
@@ -140,7 +140,7 @@ func TestSimLostTable(t *testing.T) {
 			c.Restart(2)
 			c.Settle()
 			require.NotZero(c.T, sim.CountIncompletePartitions(c))
-			sim.AwaitComplete(c, 2*time.Minute)
+			sim.AwaitDataRecovered(c, 2*time.Minute)
 			sim.AwaitConvergence(c, time.Minute)
 			c.Check()
 		})
@@ -171,7 +171,7 @@ func TestSimDamagedAndApart(t *testing.T) {
 		require.NoError(c.T, err, "another owner has it")
 		c.Heal()
 		c.Settle()
-		sim.AwaitComplete(c, time.Minute)
+		sim.AwaitDataRecovered(c, time.Minute)
 		c.Check()
 	})
 }
@@ -199,7 +199,7 @@ func TestSimDamagedExchange(t *testing.T) {
 		}
 		c.Heal()
 		c.Settle()
-		sim.AwaitComplete(c, time.Minute)
+		sim.AwaitDataRecovered(c, time.Minute)
 		c.Check()
 	})
 }
@@ -226,7 +226,7 @@ func TestSimTwoDamaged(t *testing.T) {
 			sim.CorruptFile(c, 2, two[len(two)-1])
 			meet(c, 1, keys)
 			meet(c, 2, keys)
-			sim.AwaitComplete(c, 2*time.Minute)
+			sim.AwaitDataRecovered(c, 2*time.Minute)
 			sim.AwaitConvergence(c, time.Minute)
 			for i := range c.Nodes() {
 				require.Equal(c.T, before, sim.LocalRecords(c, i))
@@ -447,7 +447,7 @@ func TestSimDamagedLog(t *testing.T) {
 			for i := range keys {
 				sim.Get(c, i%3, fmt.Sprint("key", i), 2*keys+i)
 			}
-			sim.AwaitComplete(c, 2*time.Minute)
+			sim.AwaitDataRecovered(c, 2*time.Minute)
 			sim.AwaitConvergence(c, time.Minute)
 			c.Check()
 		})
@@ -485,7 +485,7 @@ func TestSimDamagedStorm(t *testing.T) {
 					w.Stop()
 					c.Settle()
 					require.NoError(c.T, probe.Scrub(c.Node(victim).DB()))
-					sim.AwaitComplete(c, 5*time.Minute)
+					sim.AwaitDataRecovered(c, 5*time.Minute)
 					sim.AwaitConvergence(c, 5*time.Minute)
 					c.Check()
 				})
@@ -512,7 +512,7 @@ func TestSimFlippedBit(t *testing.T) {
 			}
 			require.NoError(c.T, probe.Scrub(c.Node(1).DB()))
 			require.NotZero(c.T, sim.CountIncompletePartitions(c))
-			sim.AwaitComplete(c, time.Minute)
+			sim.AwaitDataRecovered(c, time.Minute)
 			for i := range c.Nodes() {
 				require.Equal(c.T, before, sim.LocalRecords(c, i))
 			}

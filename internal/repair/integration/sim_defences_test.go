@@ -112,7 +112,7 @@ func lateHint(t *testing.T, seed uint64, set func(*kvstore.Options)) []check.Vio
 		require.Zero(c.T, sim.CountTombstones(c))
 		c.Restart(3)
 		c.Settle()
-		sim.AwaitHints(c, time.Minute)
+		sim.AwaitHintsDelivered(c, time.Minute)
 		return c.Violations()
 	})
 }
@@ -193,7 +193,7 @@ func missedByTwo(c *kvtest.Cluster) ([]kvtest.Violation, int) {
 	}
 	c.Restart(0)
 	c.Settle()
-	sim.AwaitComplete(c, 2*time.Minute)
+	sim.AwaitDataRecovered(c, 2*time.Minute)
 	return c.Violations(), 0
 }
 

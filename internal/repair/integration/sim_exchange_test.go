@@ -130,7 +130,7 @@ func TestSimExchangeAfterMarks(t *testing.T) {
 		c.Settle()
 		require.NotZero(c.T, c.Node(2).DB().Metrics().NeedExchange, "needs are durable")
 		sim.AwaitConvergence(c, 2*time.Minute)
-		sim.AwaitHints(c, time.Minute)
+		sim.AwaitHintsDelivered(c, time.Minute)
 		for start := c.Now(); c.Node(2).DB().Metrics().NeedExchange > 0; time.Sleep(time.Second) {
 			require.Less(c.T, c.Now()-start, 2*time.Minute)
 		}
@@ -317,7 +317,7 @@ func TestSimRepairBytes(t *testing.T) {
 				require.Equal(c.T, kinds[0], p.Received)
 				require.Equal(c.T, kinds[1]+kinds[2], p.Sent)
 				require.Less(c.T, p.Bytes, tt.bytes)
-				sim.RequireSame(c, 0, 1)
+				sim.RequireSameRecords(c, 0, 1)
 				again := sim.Repair(c, 1, kvstore.RepairWith(c.Node(0).ID()))
 				require.Zero(c.T, again.Differed+again.Sent+again.Received)
 			})

@@ -253,7 +253,7 @@ func TestSimLateHint(t *testing.T) {
 				require.Zero(c.T, sim.CountTombstones(c))
 				c.Restart(keeper)
 				c.Settle()
-				sim.AwaitHints(c, time.Minute)
+				sim.AwaitHintsDelivered(c, time.Minute)
 				_, err := c.Node(owner).DB().Get(ctx, key, kvstore.One)
 				if closes {
 					require.ErrorIs(c.T, err, kvstore.ErrNotFound)
@@ -491,7 +491,7 @@ func TestSimLateSibling(t *testing.T) {
 		}()
 		time.Sleep(time.Millisecond)
 		require.False(c.T, stall[late].Load(), "the write reads a table")
-		go func() { drove <- probe.RunHorizonRounds(c.Node(late).DB()) }()
+		go func() { drove <- probe.RunTombstoneGCRounds(c.Node(late).DB()) }()
 		for probe.HorizonOf(c.Node(first).DB(), key).Recorded == 0 {
 			time.Sleep(20 * time.Microsecond)
 		}

@@ -54,8 +54,8 @@ func TestSimIdleWritesNothing(t *testing.T) {
 
 				db := c.Node(0).DB()
 				tableBytes := func(m kvstore.Metrics) uint64 { return m.Engine.TableBytes }
-				sim.Fill(c.T, db, "kept", 10, 10, kvstore.TTL(1000*time.Hour))
-				sim.Fill(c.T, db, "expiring", 100, data/100, kvstore.TTL(3*time.Minute))
+				sim.FillWithIncompressibleValues(c.T, db, "kept", 10, 10, kvstore.TTL(1000*time.Hour))
+				sim.FillWithIncompressibleValues(c.T, db, "expiring", 100, data/100, kvstore.TTL(3*time.Minute))
 				require.NoError(c.T, db.Delete(ctx, "kept0"))
 				time.Sleep(sim.TwoRounds)
 				requireNoWrites(c)
@@ -151,7 +151,7 @@ func TestSimMoveAge(t *testing.T) {
 	}}
 	sim.Run(t, 1, o, func(c *kvtest.Cluster) {
 		c.Ready()
-		sim.Fill(c.T, c.Node(0).DB(), "key", 30, 100_000)
+		sim.FillWithIncompressibleValues(c.T, c.Node(0).DB(), "key", 30, 100_000)
 		c.Restart(3)
 		joiner := c.Node(3).DB()
 		time.Sleep(31 * time.Minute)

@@ -42,7 +42,7 @@ func lapse(t *testing.T, seed uint64, set func(*kvstore.Options)) []check.Violat
 			_, _ = c.Node(1+i%2).Get(ctx, fmt.Sprint("key", i))
 		}
 		c.Heal()
-		sim.AwaitComplete(c, 2*time.Minute)
+		sim.AwaitDataRecovered(c, 2*time.Minute)
 		return c.Violations()
 	})
 }
@@ -74,7 +74,7 @@ func TestSimLazyStorm(t *testing.T) {
 				c.Crash(victim)
 				time.Sleep(time.Duration(draw.IntN(20)) * time.Second)
 				c.Restart(victim)
-				sim.AwaitComplete(c, 2*time.Minute)
+				sim.AwaitDataRecovered(c, 2*time.Minute)
 			}
 			w.Stop()
 			c.Settle()
@@ -124,7 +124,7 @@ func TestSimLazyBlackout(t *testing.T) {
 		require.Error(c.T, err)
 		require.NotErrorIs(c.T, err, kvstore.ErrNotFound)
 		c.Restart(2)
-		sim.AwaitComplete(c, time.Minute)
+		sim.AwaitDataRecovered(c, time.Minute)
 		require.NotZero(c.T, healed.Load())
 		require.NotZero(c.T, lossy.Load())
 		c.Settle()
@@ -186,7 +186,7 @@ func TestSimLazyRestart(t *testing.T) {
 		c.Crash(1)
 		c.Restart(1)
 		require.NotZero(c.T, sim.CountIncompletePartitions(c))
-		sim.AwaitComplete(c, time.Minute)
+		sim.AwaitDataRecovered(c, time.Minute)
 		c.Stop(1)
 		c.Restart(1)
 		require.Zero(c.T, sim.CountIncompletePartitions(c))
@@ -234,11 +234,11 @@ func TestSimLazyKillCost(t *testing.T) {
 				}
 				require.NotZero(c.T, sim.CountIncompletePartitions(c))
 				read.Store(0)
-				sim.AwaitComplete(c, time.Minute)
+				sim.AwaitDataRecovered(c, time.Minute)
 				scrubs := len(victims) * stored * size // each start reads its tables once, in the background
 				require.Less(c.T, read.Load(), int64(scrubs+stored*size/2))
 				require.NotZero(c.T, probe.HorizonOf(c.Node(2).DB(), "key0").Recorded)
-				sim.RequireSame(c, 0, 2)
+				sim.RequireSameRecords(c, 0, 2)
 			})
 		})
 	}
@@ -258,7 +258,7 @@ func TestSimLazySnapshot(t *testing.T) {
 			c.Restart(i)
 		}
 		c.Settle()
-		sim.AwaitComplete(c, time.Minute)
+		sim.AwaitDataRecovered(c, time.Minute)
 		return sim.CountLiveKeys(c, 2, keys)
 	}
 	t.Run("rounds have passed", func(t *testing.T) {

@@ -40,7 +40,7 @@ func TestSimLostDisk(t *testing.T) {
 			sim.LoseDisk(c, lost)
 			c.Settle()
 			require.NotZero(c.T, sim.CountIncompletePartitions(c))
-			sim.AwaitComplete(c, time.Minute)
+			sim.AwaitDataRecovered(c, time.Minute)
 			require.Equal(c.T, uint64(1), c.Node(lost).DB().Metrics().Damages)
 			time.Sleep(time.Second)
 			w.Stop()
@@ -92,7 +92,7 @@ func TestSimLostDiskAgain(t *testing.T) {
 					sim.LoseDisk(c, i)
 				}
 				c.Settle()
-				sim.AwaitComplete(c, 2*time.Minute)
+				sim.AwaitDataRecovered(c, 2*time.Minute)
 			}
 			w.Stop()
 			sim.AwaitConvergence(c, time.Minute)
@@ -117,7 +117,7 @@ func TestSimLostDiskCentres(t *testing.T) {
 				sim.LoseDisk(c, i)
 			}
 			c.Settle()
-			sim.AwaitComplete(c, time.Minute)
+			sim.AwaitDataRecovered(c, time.Minute)
 			for _, i := range tt.lost {
 				sim.Get(c, i, "key", 1, kvstore.LocalOne)
 			}
@@ -139,7 +139,7 @@ func TestSimCentreCutOff(t *testing.T) {
 			c.Restart(i)
 		}
 		c.Settle()
-		sim.AwaitRunning(c, 6)
+		sim.AwaitFirstNodesJoined(c, 6)
 		c.Partition([]int{1, 3})
 		for k := range 10 {
 			key := fmt.Sprint("key", k)
@@ -174,7 +174,7 @@ func TestSimLostDiskFound(t *testing.T) {
 		old := c.Node(2).Disk()
 		sim.LoseDisk(c, 2)
 		c.Settle()
-		sim.AwaitComplete(c, time.Minute)
+		sim.AwaitDataRecovered(c, time.Minute)
 		for k := range 20 {
 			sim.Put(c, k%3, fmt.Sprint("key", k), 100+k)
 		}
@@ -221,8 +221,8 @@ func TestSimLostDiskHints(t *testing.T) {
 				c.Restart(i)
 			}
 			c.Settle()
-			sim.AwaitComplete(c, time.Minute)
-			sim.AwaitHints(c, time.Minute)
+			sim.AwaitDataRecovered(c, time.Minute)
+			sim.AwaitHintsDelivered(c, time.Minute)
 			sim.AwaitConvergence(c, time.Minute)
 			for k := range 40 {
 				sim.Get(c, 1, fmt.Sprint("key", k), k, kvstore.All)
@@ -298,7 +298,7 @@ func TestSimLostDiskTwo(t *testing.T) {
 		c.PutDisk(denied, old[denied])
 		c.Restart(denied)
 		c.Settle()
-		sim.AwaitComplete(c, time.Minute)
+		sim.AwaitDataRecovered(c, time.Minute)
 		sim.AwaitConvergence(c, time.Minute)
 		for k := range 40 {
 			sim.Get(c, 3-denied, fmt.Sprint("key", k), k, kvstore.All)
@@ -335,7 +335,7 @@ func TestSimLostDiskMark(t *testing.T) {
 		require.True(c.T, probe.IsReplacingLostNode(c.Node(2).DB()))
 		c.Restart(1)
 		c.Settle()
-		sim.AwaitComplete(c, 2*time.Minute)
+		sim.AwaitDataRecovered(c, 2*time.Minute)
 		require.False(c.T, probe.IsReplacingLostNode(c.Node(2).DB()))
 		sim.AwaitConvergence(c, time.Minute)
 		c.Check()
@@ -369,7 +369,7 @@ func TestSimLostDiskApart(t *testing.T) {
 			c.Restart(i)
 		}
 		c.Settle()
-		sim.AwaitRunning(c, 7)
+		sim.AwaitFirstNodesJoined(c, 7)
 		keys := putShared(c)
 		c.Partition([]int{0, 1, 2})
 		time.Sleep(20 * time.Second)
@@ -385,7 +385,7 @@ func TestSimLostDiskApart(t *testing.T) {
 		c.Crash(2) // nobody's node any more
 		c.Heal()
 		c.Settle()
-		sim.AwaitComplete(c, 2*time.Minute)
+		sim.AwaitDataRecovered(c, 2*time.Minute)
 		for _, key := range keys {
 			h := probe.HorizonOf(c.Node(7).DB(), key)
 			require.NotZero(c.T, h.Recorded)
@@ -419,7 +419,7 @@ func followed(t *testing.T, seed uint64, set func(*kvstore.Options), names ...st
 			c.Restart(i)
 		}
 		c.Settle()
-		sim.AwaitRunning(c, 5)
+		sim.AwaitFirstNodesJoined(c, 5)
 		keys := putShared(c)
 		c.Partition([]int{1, 2})
 		time.Sleep(20 * time.Second)
@@ -473,7 +473,7 @@ func TestSimLostDiskMoved(t *testing.T) {
 		c.Settle()
 		sim.LoseDisk(c, 1)
 		c.Settle()
-		sim.AwaitComplete(c, time.Minute)
+		sim.AwaitDataRecovered(c, time.Minute)
 		_, err := c.Node(1).Get(ctx, "k", kvstore.All)
 		require.NoError(c.T, err)
 		c.Check()
@@ -498,7 +498,7 @@ func TestSimFill(t *testing.T) {
 		defer w.Stop()
 		sim.LoseDisk(c, 2)
 		c.Settle()
-		sim.AwaitComplete(c, 5*time.Second)
+		sim.AwaitDataRecovered(c, 5*time.Second)
 		w.Stop()
 		m := c.Node(2).DB().Metrics()
 		require.GreaterOrEqual(c.T, m.ExchangedReceived, uint64(keys))
@@ -511,7 +511,7 @@ func TestSimFill(t *testing.T) {
 		}
 		require.Less(c.T, scanned, 100, "the next round reads the tables of the fill")
 		time.Sleep(time.Minute)
-		sim.RequireSame(c, 0, 2)
+		sim.RequireSameRecords(c, 0, 2)
 	})
 }
 
@@ -565,13 +565,13 @@ func TestSimFillOlderCopy(t *testing.T) {
 		require.NotZero(c.T, sim.CountIncompletePartitions(c))
 		half := c.Node(2).Disk().CrashSynced()
 		delay.Store(0)
-		sim.AwaitComplete(c, time.Minute)
+		sim.AwaitDataRecovered(c, time.Minute)
 		deleteAndPurge(c, keys)
 		c.Stop(2)
 		c.PutDisk(2, half)
 		c.Restart(2)
 		c.Settle()
-		sim.AwaitComplete(c, time.Minute)
+		sim.AwaitDataRecovered(c, time.Minute)
 		require.Zero(c.T, c.Node(2).DB().Metrics().ExchangeTokens, "it has not healed by pages")
 		return sim.CountLiveKeys(c, 2, keys)
 	})
@@ -597,7 +597,7 @@ func TestSimFillFromOlderCopy(t *testing.T) {
 		c.Restart(0)
 		sim.LoseDisk(c, 2)
 		c.Settle()
-		sim.AwaitComplete(c, time.Minute)
+		sim.AwaitDataRecovered(c, time.Minute)
 		return sim.CountLiveKeys(c, 2, keys)
 	})
 }

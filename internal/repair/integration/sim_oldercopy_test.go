@@ -210,7 +210,7 @@ func oldDirectory(c *kvtest.Cluster) (violations []kvtest.Violation, differ int)
 	for i := range oldKeys {
 		_, _ = c.Node(i%3).Get(ctx, fmt.Sprint("key", i))
 	}
-	sim.AwaitComplete(c, 2*time.Minute)
+	sim.AwaitDataRecovered(c, 2*time.Minute)
 	time.Sleep(time.Minute)
 	return c.Violations(), sim.CountDivergedKeys(c)
 }
@@ -231,7 +231,7 @@ func TestSimOldDirectoryUnknown(t *testing.T) {
 			for start := c.Now(); c.Node(2).DB().Metrics().Healed == 0; time.Sleep(time.Second) {
 				require.Less(c.T, c.Now()-start, time.Minute)
 			}
-			sim.AwaitComplete(c, time.Minute)
+			sim.AwaitDataRecovered(c, time.Minute)
 			sim.AwaitConvergence(c, time.Minute)
 			c.Check()
 		})

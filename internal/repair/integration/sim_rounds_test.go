@@ -57,7 +57,7 @@ func TestSimExchangePieces(t *testing.T) {
 		require.Equal(c.T, missing, differed)
 		require.Greater(c.T, steps, 2)
 		delay.Store(0)
-		sim.RequireSame(c, 0, 1)
+		sim.RequireSameRecords(c, 0, 1)
 	})
 }
 
@@ -85,7 +85,7 @@ func TestSimLaggingRound(t *testing.T) {
 			time.Sleep(time.Second)
 		}
 		c.T.Logf("after %v: %+v", c.Now()-start, exchanged(c))
-		sim.RequireSame(c, 0, 1)
+		sim.RequireSameRecords(c, 0, 1)
 	})
 }
 
@@ -339,13 +339,13 @@ func TestSimRepairAcrossRound(t *testing.T) {
 		defer delay.Store(0)
 		driven := make(chan error, 1)
 		time.AfterFunc(100*time.Millisecond, func() {
-			driven <- errors.Join(append(probe.RunHorizonRounds(c.Node(0).DB()), probe.RunHorizonRounds(c.Node(1).DB())...)...)
+			driven <- errors.Join(append(probe.RunTombstoneGCRounds(c.Node(0).DB()), probe.RunTombstoneGCRounds(c.Node(1).DB())...)...)
 		})
 		for _, err := range c.Node(1).DB().Repair(ctx) {
 			require.NoError(c.T, err)
 		}
 		require.NoError(c.T, <-driven)
-		sim.RequireSame(c, 0, 1)
+		sim.RequireSameRecords(c, 0, 1)
 	})
 }
 

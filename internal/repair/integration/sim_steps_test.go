@@ -31,7 +31,7 @@ func byHand(t *testing.T, set func(*kvstore.Options), scene func(c *kvtest.Clust
 		c.Settle()
 		sim.Put(c, 0, "key", 1)
 		time.Sleep(2 * time.Second)
-		round := probe.NewManualHorizonRound(c.Node(0).DB())
+		round := probe.NewManualTombstoneGCRound(c.Node(0).DB())
 		step := func(node int, step byte) error { return round(c.Node(node).DB(), step) }
 		for node := range 3 {
 			require.NoError(c.T, step(node, replica.RoundPromise))
@@ -74,7 +74,7 @@ func TestSimHealTakesLowestHorizon(t *testing.T) {
 		}
 		require.NoError(c.T, step(0, replica.RoundRecord))
 		require.NoError(c.T, probe.EraseKeyAndMarkLost(c.Node(2).DB(), "key"))
-		sim.AwaitComplete(c, 10*time.Second)
+		sim.AwaitDataRecovered(c, 10*time.Second)
 		require.NotZero(c.T, probe.HorizonOf(c.Node(0).DB(), "key").Recorded)
 		require.Zero(c.T, probe.HorizonOf(c.Node(2).DB(), "key").Recorded)
 	})

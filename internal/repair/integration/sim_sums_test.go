@@ -97,7 +97,7 @@ func TestSimSumsOfTwo(t *testing.T) {
 			before := read.Load()
 			for range 6 {
 				round++
-				sim.Fill(c.T, db, fmt.Sprint("key", round, "/"), 20, 100)
+				sim.FillWithIncompressibleValues(c.T, db, fmt.Sprint("key", round, "/"), 20, 100)
 				require.NoError(c.T, probe.Flush(db))
 				time.Sleep(5 * time.Second)
 			}

@@ -31,7 +31,7 @@ func TestSimRecordThatOutlastsARequest(t *testing.T) {
 			c.Stop(2)
 			sim.PutIncompressible(c, 1, size, kvstore.Quorum)
 			c.Restart(2)
-			sim.AwaitHints(c, 30*time.Second)
+			sim.AwaitHintsDelivered(c, 30*time.Second)
 		})
 	})
 	t.Run("an exchange", func(t *testing.T) {
@@ -57,7 +57,7 @@ func TestSimRecordThatOutlastsARequest(t *testing.T) {
 			sim.PutIncompressible(c, 1, size, kvstore.Quorum)
 			sim.LoseDisk(c, 2)
 			sim.Until(c, time.Minute, "the replacement", func() bool { return probe.IsReplacingLostNode(c.Node(2).DB()) })
-			sim.AwaitComplete(c, 3*time.Minute)
+			sim.AwaitDataRecovered(c, 3*time.Minute)
 			require.Len(c.T, sim.LocalRecords(c, 2), 1)
 		})
 	})
@@ -106,7 +106,7 @@ func TestSimHealGoesOnWhereItWas(t *testing.T) {
 		}
 		slow.Store(false)
 		require.Greater(c.T, outages, 2)
-		sim.RequireSame(c, 0, 2)
+		sim.RequireSameRecords(c, 0, 2)
 	})
 }
 
@@ -136,7 +136,7 @@ func TestSimHealWithSourcesThatOutlastARequest(t *testing.T) {
 		}
 		sim.LoseDisk(c, 2)
 		sim.Until(c, 3*time.Minute, "the replacement", func() bool { return probe.IsReplacingLostNode(c.Node(2).DB()) })
-		sim.AwaitComplete(c, 3*time.Minute)
+		sim.AwaitDataRecovered(c, 3*time.Minute)
 		require.GreaterOrEqual(c.T, len(sim.LocalRecords(c, 2)), 10)
 	})
 }

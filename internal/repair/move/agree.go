@@ -29,9 +29,9 @@ const (
 	versionWaitTimeout = 3 * time.Second
 )
 
-// viewIfMember returns this node's view of the cluster. It fails unless the node is a member and has verified that
+// clusterViewIfMember returns this node's view of the cluster. It fails unless the node is a member and has verified that
 // its data directory is not an old copy.
-func (m *Mover) viewIfMember() (*cluster.View, error) {
+func (m *Mover) clusterViewIfMember() (*cluster.View, error) {
 	if v := m.cluster.View(); v != nil && v.Self >= 0 && m.cluster.IsDirectoryTrusted() {
 		return v, nil
 	}
@@ -43,7 +43,7 @@ func (m *Mover) viewIfMember() (*cluster.View, error) {
 func (m *Mover) pollForMajority(ctx context.Context, ids []string) (s *pollResult, unresponsive []string, err error) {
 	unresponsive = ids
 	for n := 1; ; n++ {
-		v, err := m.viewIfMember()
+		v, err := m.clusterViewIfMember()
 		err = cmp.Or(run.ContextErr(ctx), err)
 		if err != nil {
 			return nil, nil, err
@@ -74,7 +74,7 @@ func (m *Mover) proposeUntilAgreed(
 	ctx context.Context, versionTimeout time.Duration, nextEpoch func(*cluster.View) (*topology.Epoch, error), ignoredIDs ...string,
 ) error {
 	for began := run.Now(); ; {
-		v, err := m.viewIfMember()
+		v, err := m.clusterViewIfMember()
 		if err != nil {
 			return err
 		}
@@ -122,9 +122,9 @@ func majorityLostError(advice error) error {
 		cmp.Or(advice, errStartOrRecover))
 }
 
-// classifyTopologyError wraps an error from package topology in the matching public error kind. It returns next
+// wrapTopologyError wraps an error from package topology in the matching public error kind. It returns next
 // unchanged.
-func classifyTopologyError(next *topology.Epoch, err error) (*topology.Epoch, error) {
+func wrapTopologyError(next *topology.Epoch, err error) (*topology.Epoch, error) {
 	switch {
 	case errors.Is(err, topology.ErrMajorityLost):
 		err = majorityLostError(nil)
@@ -163,7 +163,7 @@ func (m *Mover) AbortChanges(ctx context.Context) error {
 		if !open {
 			return nil, nil
 		}
-		return classifyTopologyError(v.Abort())
+		return wrapTopologyError(v.Abort())
 	})
 	if err != nil {
 		return err
@@ -179,7 +179,7 @@ func (m *Mover) AbortChanges(ctx context.Context) error {
 // Intent returns a copy of the opaque value that callers can store in the cluster's configuration with SwapIntent.
 // It also returns the number of the newest known epoch.
 func (m *Mover) Intent() (intent []byte, epoch uint64, err error) {
-	v, err := m.viewIfMember()
+	v, err := m.clusterViewIfMember()
 	if err != nil {
 		return nil, 0, err
 	}
@@ -199,7 +199,7 @@ func (m *Mover) SwapIntent(ctx context.Context, epoch uint64, intent []byte) (sw
 			return nil, nil
 		}
 		proposed = true
-		return classifyTopologyError(v.WithIntent(intent))
+		return wrapTopologyError(v.WithIntent(intent))
 	})
 	return swapped, err
 }
@@ -228,7 +228,7 @@ func epochEnablingAutomaticRoles(v *cluster.View) (*topology.Epoch, error) {
 	if v.Roles {
 		return nil, nil
 	}
-	next, err := classifyTopologyError(v.WithRoles())
+	next, err := wrapTopologyError(v.WithRoles())
 	if err == nil && !fleet.HasMajority(next, func(i int) bool { return v.Nodes[i].Up() }) {
 		return nil, fmt.Errorf("%w: format 4 can begin only while most members with data are up; start or remove the others first",
 			errs.Unavailable)
@@ -253,7 +253,7 @@ func epochEnablingPaxos(v *cluster.View) (*topology.Epoch, error) {
 		return nil, fmt.Errorf("%w: format 3 can begin only while most members are up; start %s",
 			errs.Unavailable, strings.Join(down, ", "))
 	}
-	return classifyTopologyError(v.WithBallots())
+	return wrapTopologyError(v.WithBallots())
 }
 
 // A formatUpgradeAttempt is one client call's attempt to upgrade the cluster format so that it allows Paxos writes.

@@ -145,7 +145,7 @@ func (c *Change) Close() {
 func (c *Change) validateAndDeferJoins(ctx context.Context) error {
 	c.began = run.Now()
 	c.lastCaughtUpAt = run.Now()
-	v, err := c.mover.viewIfMember()
+	v, err := c.mover.clusterViewIfMember()
 	if err == nil {
 		trial := c.request
 		trial.Add = slices.Clone(trial.Add)
@@ -181,7 +181,7 @@ func (c *Change) validateAndDeferJoins(ctx context.Context) error {
 		if !slices.ContainsFunc(c.deferredJoins, func(id string) bool { return !v.OnHold(id) }) {
 			return nil, nil
 		}
-		return classifyTopologyError(v.WithHolds(c.mover.store.Self.UID, sortedUnique(append(joinsDeferredByThisNode(v), c.deferredJoins...))))
+		return wrapTopologyError(v.WithHolds(c.mover.store.Self.UID, sortedUnique(append(joinsDeferredByThisNode(v), c.deferredJoins...))))
 	}, away...)
 }
 
@@ -236,7 +236,7 @@ func (c *Change) proposeTargetMembership(ctx context.Context, laggingIDs ...stri
 // epochWithTargetMembership returns the next epoch, with goals as its target membership. It checks again that
 // enough replicas remain, because a concurrent change may have removed members since this one was validated.
 func (c *Change) epochWithTargetMembership(v *cluster.View, goals topology.Change) (*topology.Epoch, error) {
-	next, err := classifyTopologyError(v.WithChange(goals))
+	next, err := wrapTopologyError(v.WithChange(goals))
 	if err != nil {
 		return nil, err
 	}
@@ -334,9 +334,9 @@ func (r *ChangeRequest) Plan(e *topology.Epoch) (*topology.Epoch, ring.Report, e
 			joiners = append(joiners, topology.Member{Node: n, UID: 1})
 		}
 	}
-	e, err := classifyTopologyError(e.Admit(joiners...))
+	e, err := wrapTopologyError(e.Admit(joiners...))
 	if err == nil {
-		e, err = classifyTopologyError(e.WithChange(r.toTopologyChange(e)))
+		e, err = wrapTopologyError(e.WithChange(r.toTopologyChange(e)))
 	}
 	if err != nil {
 		return nil, ring.Report{}, err

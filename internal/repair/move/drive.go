@@ -30,8 +30,8 @@ const (
 
 // pollInterval returns how long to wait between polls of the members. It grows with age, the time already spent
 // waiting for the membership change to advance.
-func pollInterval(age time.Duration) time.Duration {
-	return min(max(age/8, minPollInterval), maxPollInterval)
+func pollInterval(waited time.Duration) time.Duration {
+	return min(max(waited/8, minPollInterval), maxPollInterval)
 }
 
 // driveLoop advances membership changes by proposing one epoch after another. It sleeps while no change is in
@@ -106,7 +106,7 @@ func (m *Mover) nextEpochToPropose(v *cluster.View, age time.Duration) *topology
 	switch {
 	case next == nil && m.queue.ShouldRestartMove(run.Now(), v.Epoch, m.cfg.StopWithin):
 		return v.Replan(s.reports)
-	case next != nil && v.Move == nil && m.cluster.RestoresAutomatically() && fleet.IsMoveFutile(next):
+	case next != nil && v.Move == nil && m.cluster.RestoresAutomatically() && fleet.ShouldAbandonPartitionMove(next):
 		return nil
 	}
 	return next

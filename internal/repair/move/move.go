@@ -80,7 +80,7 @@ type Mover struct {
 		// silentSince maps the UID of each unresponsive member to the time of its first missed poll.
 		silentSince map[uint64]time.Time
 		// currentAbsences records how long members have been away. It is replaced, never modified in place.
-		currentAbsences fleet.Absences
+		currentAbsences fleet.UnreachableDurations
 		// departingSince is when this node first noticed that it had stopped accepting client calls in order to
 		// leave the cluster.
 		departingSince time.Time

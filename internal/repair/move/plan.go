@@ -123,11 +123,11 @@ func (m *Mover) EstimatePartitionSizes(ctx context.Context, v *cluster.View, par
 
 // buildSizesReply returns an encoded reply with size estimates for the requested partitions. It covers only
 // partitions whose first live owner is this node, so that each partition is sampled once.
-func (m *Mover) buildSizesReply(v *cluster.View, asked []byte) []byte {
+func (m *Mover) buildSizesReply(v *cluster.View, partitionBitmap []byte) []byte {
 	mine := v.Ring.Select(func(p int) bool {
 		owners := v.Ring.Owners(p)
 		first := slices.IndexFunc(owners, func(i int32) bool { return v.Nodes[i].Up() })
-		return ring.Set(asked).Has(p) && first >= 0 && owners[first] == v.Self
+		return ring.Set(partitionBitmap).Has(p) && first >= 0 && owners[first] == v.Self
 	})
 	reply := replica.SizesReply{Reply: m.store.ReplyHeader(replica.OK), Sizes: m.samplePartitionSizes(v, mine)}
 	return reply.Append(nil)

@@ -135,7 +135,7 @@ func (f *pagePrefetcher) next() *page {
 		}
 		f.queue = slices.Insert(f.queue, 0, rest)
 	}
-	f.density.add(pg.after.next-head.lo, uint64(pg.bytes), f.requestFor(head).bytes, short && got.rest == nil)
+	f.density.addPageSample(pg.after.next-head.lo, uint64(pg.bytes), f.requestFor(head).bytes, short && got.rest == nil)
 	if before, ok := f.returned[pg.partition]; ok {
 		h := &pg.after.horizon
 		h.Promised = max(h.Promised, before.horizon.Promised)
@@ -251,10 +251,10 @@ type tokenDensityEstimator struct {
 	fullPageBytes float64
 }
 
-// add updates the estimate with one page. If the page filled up before the end of its token range (endedEarly), the
+// addPageSample updates the estimate with one page. If the page filled up before the end of its token range (endedEarly), the
 // estimate was wrong, and the earlier samples are discarded. bytes is capped at the requested size, because an
 // oversized record still takes only one page.
-func (d *tokenDensityEstimator) add(tokens, bytes, asked uint64, endedEarly bool) {
+func (d *tokenDensityEstimator) addPageSample(tokens, bytes, asked uint64, endedEarly bool) {
 	const (
 		kept     = 0.75
 		recovery = 1.02
@@ -304,7 +304,7 @@ const (
 
 // throttleCategory returns the kind of background work that streaming counts as: recovery of lost data, or
 // rebalancing.
-func throttleCategory(isRebuild bool) pace.Job {
+func throttleCategory(isRebuild bool) pace.JobKind {
 	if isRebuild {
 		return pace.Heal
 	}
@@ -319,11 +319,11 @@ func (m *Mover) isMoveUrgent() bool {
 }
 
 // pageSize returns the largest page that this node currently wants to send or receive.
-func (m *Mover) pageSize(job pace.Job) uint64 {
+func (m *Mover) pageSize(job pace.JobKind) uint64 {
 	if m.isMoveUrgent() {
 		return pageBytes
 	}
-	return uint64(m.store.Throttle.AllowedPace(job).MessageSize(pageBytes))
+	return uint64(m.store.Throttle.AllowedPace(job).ScaleMessageSize(pageBytes))
 }
 
 // pauseAfterPage returns how long to pause after a page that took storeTime to store. The pause leaves time for

@@ -30,7 +30,7 @@ func TestDensityEndsPartition(t *testing.T) {
 				if short {
 					hi = at[0] - 1
 				}
-				d.add(hi+1-lo, uint64(heads+n*recordSize), pageSize, short)
+				d.addPageSample(hi+1-lo, uint64(heads+n*recordSize), pageSize, short)
 				lo = hi + 1
 			}
 		}

@@ -23,7 +23,7 @@ const absenceTick = 500 * time.Millisecond
 // absenceLoop tracks how long members have been unreachable, so that absent owners can be replaced. It sleeps
 // unless this node is a voter and the cluster chooses automatically which members store data.
 func (m *Mover) absenceLoop() {
-	var missed fleet.Absences
+	var missed fleet.UnreachableDurations
 	for running := true; running; {
 		v := m.cluster.View()
 		if v != nil && v.Self >= 0 && v.Policy.Owners > 0 && v.Standing(int(v.Self)).Votes() {
@@ -44,15 +44,15 @@ func (m *Mover) absenceLoop() {
 }
 
 // mayBeDown reports whether the connection state or gossip leaves any doubt that a member is running.
-func mayBeDown(n *cluster.Node, heardOf map[string]gossip.Member) bool {
-	g, known := heardOf[n.ID]
+func mayBeDown(n *cluster.Node, gossipByID map[string]gossip.Member) bool {
+	g, known := gossipByID[n.ID]
 	return !n.Local() && (!n.Up() || !known || g.State != gossip.Alive)
 }
 
-// MissingOwner returns the ID of an owner in this data centre that does not answer or was declared lost, or "" if
+// UnavailableOwnerID returns the ID of an owner in this data centre that does not answer or was declared lost, or "" if
 // there is none. It applies only to clusters with automatically chosen owners and ephemeral disks, where such an
 // owner's data may vanish at any moment. In other clusters it returns "".
-func (m *Mover) MissingOwner(v *cluster.View) string {
+func (m *Mover) UnavailableOwnerID(v *cluster.View) string {
 	if v.Policy.Owners == 0 || v.Policy.Persistent {
 		return ""
 	}
@@ -76,7 +76,7 @@ func (m *Mover) MissingOwner(v *cluster.View) string {
 // the usual delay.
 func (m *Mover) SetReadinessWithheld(withheld bool) { m.readinessWithheld.Store(withheld) }
 
-func (m *Mover) currentAbsences() fleet.Absences {
+func (m *Mover) currentAbsences() fleet.UnreachableDurations {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return m.mu.currentAbsences
@@ -94,7 +94,7 @@ func (m *Mover) encodeInstanceStatus(v *cluster.View) string {
 	if err != nil {
 		free = -1
 	}
-	b, _ := json.Marshal(fleet.Instance{Policy: m.cfg.Policy, Weight: m.cfg.Options.Weight, Stop: m.stopID.Load(), Ready: m.cluster.Ready(),
+	b, _ := json.Marshal(fleet.InstanceStatus{Policy: m.cfg.Policy, Weight: m.cfg.Options.Weight, Stop: m.stopID.Load(), Ready: m.cluster.Ready(),
 		Uptime: run.Since(m.started), UsedBytes: int64(engine.HotBytes) + engine.MemtableBytes, FreeBytes: free, Missed: m.currentAbsences(),
 		HeldBack: m.readinessWithheld.Load(), Patient: m.mayDelayHandover()})
 	return string(b)
@@ -123,7 +123,7 @@ func (s *pollResult) fleetMembers() ([]fleet.Member, error) {
 	members := make([]fleet.Member, len(s.reports))
 	for i, r := range s.reports {
 		members[i] = fleet.Member{Report: r, Silent: s.epochs[i] == 0}
-		if err := json.Unmarshal([]byte(cmp.Or(s.replies[i].Instance, "{}")), &members[i].Instance); err != nil {
+		if err := json.Unmarshal([]byte(cmp.Or(s.replies[i].Instance, "{}")), &members[i].InstanceStatus); err != nil {
 			return nil, err
 		}
 	}

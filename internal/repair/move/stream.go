@@ -153,7 +153,7 @@ func (x *partitionStreamer) streamChunk(f *pagePrefetcher) error {
 			}
 			reached[pg.partition] = pg.after
 			size += pg.bytes
-			x.countStoredPage(pg, records)
+			x.addPageToMetrics(pg, records)
 			storeTime := run.Since(began)
 			f.finishPage(pg, storeTime, max(x.pauseAfterPage(pg, storeTime), transferTime(int64(pg.bytes), x.mover.cfg.BytesPerSecond)))
 		}
@@ -173,8 +173,8 @@ func (x *partitionStreamer) writeThroughWAL(records []replica.KeyRecord) error {
 	return x.mover.store.ApplyWriteAndWait(&store.Write{Records: records, Epoch: x.view.Number, Source: replica.Exchanged})
 }
 
-// countStoredPage adds a stored page to the metrics and the move's statistics.
-func (x *partitionStreamer) countStoredPage(pg *page, records int) {
+// addPageToMetrics adds a stored page to the metrics and the move's statistics.
+func (x *partitionStreamer) addPageToMetrics(pg *page, records int) {
 	x.mover.Counts.BytesIn.Add(uint64(pg.bytes))
 	x.mover.updateStats(func(t *streamStats) {
 		t.records += int64(records)
@@ -208,7 +208,7 @@ func (x *partitionStreamer) recordProgress(reached map[int]partitionCursor) erro
 		}
 	}
 	if len(done) > 0 {
-		if err := x.mover.store.Moves.MarkReceived(x.view.Place, done, x.loss, x.began); err != nil {
+		if err := x.mover.store.Moves.MarkPartitionsReceived(x.view.Place, done, x.loss, x.began); err != nil {
 			return err
 		}
 	}

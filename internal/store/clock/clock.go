@@ -239,7 +239,7 @@ func (c *Clock) Observe(stamp uint64) error {
 	if stamp <= last {
 		return nil
 	}
-	if vclock.StampTime(stamp).Equal(vclock.StampTime(last)) || c.ExcessSkew(stamp) <= 0 {
+	if vclock.StampTime(stamp).Equal(vclock.StampTime(last)) || c.SkewBeyondLimit(stamp) <= 0 {
 		c.stamps.Adopt(stamp)
 		return nil
 	}

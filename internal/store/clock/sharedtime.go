@@ -121,12 +121,12 @@ func (c *Clock) Age(stamp uint64) time.Duration {
 	return max(t.Sub(vclock.StampTime(stamp))-c.life.MaxClockOffset, 0)
 }
 
-// ExcessSkew returns how far stamp is beyond the latest timestamp that a healthy member could issue now. The result
+// SkewBeyondLimit returns how far stamp is beyond the latest timestamp that a healthy member could issue now. The result
 // is zero or negative for an acceptable timestamp.
 //
 // The limit counts from the wall clock or the cluster's time, whichever is later. After the clocks were set
 // forward, other members may adopt the new time before this node does.
-func (c *Clock) ExcessSkew(stamp uint64) time.Duration {
+func (c *Clock) SkewBeyondLimit(stamp uint64) time.Duration {
 	now := run.Now()
 	wall := c.life.WallTimeAt(now)
 	return c.excessSkewAt(stamp, wall, c.timeAt(now, wall))

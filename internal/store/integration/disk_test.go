@@ -155,7 +155,7 @@ func TestSimOutOfDescriptors(t *testing.T) {
 			_, err := db.Put(ctx, "last", nil, kvstore.All)
 			require.NoError(c.T, err)
 			require.NoError(c.T, c.Node(2).DB().Health(ctx))
-			sim.RequireSame(c, 0, 2)
+			sim.RequireSameRecords(c, 0, 2)
 		})
 	}
 }
@@ -207,7 +207,7 @@ func TestColdBottom(t *testing.T) {
 		db, err := kvstore.Open("d", o)
 		require.NoError(t, err)
 		for range 2 {
-			sim.ApplyAll(t, db, 0, 10_000, true)
+			sim.PutOrDeleteKeyRange(t, db, 0, 10_000, true)
 			time.Sleep(time.Minute)
 			m := db.Metrics().Engine
 			require.Less(t, m.HotBytes, m.TableBytes/8)

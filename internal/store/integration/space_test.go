@@ -26,7 +26,7 @@ func TestSpaceComesBack(t *testing.T) {
 	const data = 5 << 20
 	deleted := func(n, size int) func(*testing.T, *kvstore.DB) {
 		return func(t *testing.T, db *kvstore.DB) {
-			sim.Fill(t, db, "k", data/size, size)
+			sim.FillWithIncompressibleValues(t, db, "k", data/size, size)
 			for i := range n {
 				require.NoError(t, db.Delete(t.Context(), fmt.Sprint("k", i)))
 			}
@@ -41,20 +41,20 @@ func TestSpaceComesBack(t *testing.T) {
 		{"deleted", 1 << 20, deleted(data/10000, 10000), 0},
 		{"half deleted", 1 << 20, deleted(data/10000/2, 10000), data / 2},
 		{"replaced", 1 << 20, func(t *testing.T, db *kvstore.DB) {
-			sim.Fill(t, db, "k", data/10000, 10000)
-			sim.Fill(t, db, "k", data/10000, 10)
+			sim.FillWithIncompressibleValues(t, db, "k", data/10000, 10000)
+			sim.FillWithIncompressibleValues(t, db, "k", data/10000, 10)
 		}, 0},
 		{"a few large values, deleted", 1 << 20, func(t *testing.T, db *kvstore.DB) {
-			sim.Fill(t, db, "small", 1000, 10)
+			sim.FillWithIncompressibleValues(t, db, "small", 1000, 10)
 			deleted(10, data/10)(t, db)
 		}, 0},
 		{"a few large values, expired", 1 << 20, func(t *testing.T, db *kvstore.DB) {
-			sim.Fill(t, db, "small", 1000, 10)
-			sim.Fill(t, db, "k", 10, data/10, kvstore.TTL(time.Second))
+			sim.FillWithIncompressibleValues(t, db, "small", 1000, 10)
+			sim.FillWithIncompressibleValues(t, db, "k", 10, data/10, kvstore.TTL(time.Second))
 		}, 0},
 		{"expired, beside some that have not", 1 << 20, func(t *testing.T, db *kvstore.DB) {
-			sim.Fill(t, db, "small", 100, 10, kvstore.TTL(10000*time.Hour))
-			sim.Fill(t, db, "k", data/10000, 10000, kvstore.TTL(time.Second))
+			sim.FillWithIncompressibleValues(t, db, "small", 100, 10, kvstore.TTL(10000*time.Hour))
+			sim.FillWithIncompressibleValues(t, db, "k", data/10000, 10000, kvstore.TTL(time.Second))
 		}, 0},
 	} {
 		t.Run(c.name, func(t *testing.T) {
@@ -175,7 +175,7 @@ func TestOpenWithoutRoom(t *testing.T) {
 				o := &kvstore.Options{FS: disk, MemoryBytes: 2 << 20, Sync: policy}
 				db, err := kvstore.Open("d", o)
 				require.NoError(t, err)
-				sim.Fill(t, db, "k", 1000, 1000)
+				sim.FillWithIncompressibleValues(t, db, "k", 1000, 1000)
 				require.NoError(t, db.Counter("c").Add(t.Context(), 7))
 				require.NoError(t, db.Close())
 				for range 3 {
@@ -202,7 +202,7 @@ func TestOpenWithoutRoom(t *testing.T) {
 				disk.SetCapacity(1 << 30)
 				time.Sleep(5 * time.Second)
 				require.NoError(t, db.Counter("c").Add(t.Context(), 1))
-				sim.Fill(t, db, "more", 1000, 1000)
+				sim.FillWithIncompressibleValues(t, db, "more", 1000, 1000)
 			})
 		})
 	}

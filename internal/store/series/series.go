@@ -89,9 +89,9 @@ func parseBackupNames(dir string, entries []string) (all []Backup) {
 	return all
 }
 
-// IsSeriesDir reports whether dir is a directory of incremental backups, or a copy of one. It need not contain a
+// IsIncrementalBackupDir reports whether dir is a directory of incremental backups, or a copy of one. It need not contain a
 // backup yet.
-func IsSeriesDir(fsys vfs.FS, dir string) bool {
+func IsIncrementalBackupDir(fsys vfs.FS, dir string) bool {
 	entries, _ := fsys.List(dir) // a listing error surfaces when the directory is used
 	return slices.Contains(entries, LockName) || parseBackupNames(dir, entries) != nil
 }
@@ -131,8 +131,8 @@ func sortNewestFirst(byNumber []Backup) []Backup {
 	return all
 }
 
-// ListDiscarded returns the subdirectories of dir that await deletion, and an unused path for the next such directory.
-func ListDiscarded(fsys vfs.FS, dir string) (all []string, next string, err error) {
+// ListDirsAwaitingDeletion returns the subdirectories of dir that await deletion, and an unused path for the next such directory.
+func ListDirsAwaitingDeletion(fsys vfs.FS, dir string) (all []string, next string, err error) {
 	entries, err := fsys.List(dir)
 	if err != nil {
 		return nil, "", err
@@ -178,7 +178,7 @@ func IsStillBackup(fsys vfs.FS, dir string) bool {
 func ChooseBackups(fsys vfs.FS, dirs []string, before time.Time) (chosen []string, err error) {
 	var noBackupErr error
 	for _, dir := range dirs {
-		if !IsSeriesDir(fsys, dir) {
+		if !IsIncrementalBackupDir(fsys, dir) {
 			if !before.IsZero() {
 				return nil, errs.Invalidf("{Before|--before} chooses among incremental backups, and %s holds none; "+
 					"name the directory that was given to {BackupIncremental|'kvctl backup --keep'}", dir)

@@ -107,7 +107,7 @@ type timeBucket struct {
 
 // add adds the checksum x, whose timestamps must lie within one bucket. If there are too many buckets, it first
 // calls mergeOldest.
-func (s *TimeBuckets) add(x timeBucket, width, closed uint64) {
+func (s *TimeBuckets) add(x timeBucket, width, compareUpTo uint64) {
 	first := x.low - x.low%width
 	i := len(*s)
 	for i > 0 && (*s)[i-1].high >= first {
@@ -118,8 +118,8 @@ func (s *TimeBuckets) add(x timeBucket, width, closed uint64) {
 		return
 	}
 	if len(*s) == maxBuckets {
-		s.mergeOldest(width, closed)
-		s.add(x, width, closed)
+		s.mergeOldest(width, compareUpTo)
+		s.add(x, width, compareUpTo)
 		return
 	}
 	*s = slices.Insert(*s, i, x)
@@ -131,9 +131,9 @@ func (a timeBucket) mergedWith(b timeBucket) timeBucket {
 
 // mergeOldest frees a slot by merging the two oldest adjacent buckets. Replicas compare their checksums up to the
 // timestamp closed, so it skips a pair that would mix records from before and after that time.
-func (s *TimeBuckets) mergeOldest(width, closed uint64) {
+func (s *TimeBuckets) mergeOldest(width, compareUpTo uint64) {
 	i := 0
-	for (*s)[i].low/width <= closed/width && closed/width <= (*s)[i+1].high/width {
+	for (*s)[i].low/width <= compareUpTo/width && compareUpTo/width <= (*s)[i+1].high/width {
 		i++ // at most two pairs are skipped, because buckets do not overlap
 	}
 	*s = slices.Replace(*s, i, i+2, (*s)[i].mergedWith((*s)[i+1]))

@@ -10,14 +10,14 @@ import (
 
 // NoteBacklogAge records how long a background job's work had already been waiting when the job started. The age of
 // a backlog affects how fast the job may run. By default it counts from when the job became active.
-func (t *Throttle) NoteBacklogAge(job pace.Job, age time.Duration) {
+func (t *Throttle) NoteBacklogAge(job pace.JobKind, age time.Duration) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.mu.debts.RaiseAge(run.Now(), job, age)
+	t.mu.debts.EnsureAgeAtLeast(run.Now(), job, age)
 }
 
 // AllowedPace returns how fast a background job may run under the current load, and records that the job is active.
-func (t *Throttle) AllowedPace(job pace.Job) pace.RateLimit {
+func (t *Throttle) AllowedPace(job pace.JobKind) pace.RateLimit {
 	var load pace.Load
 	load.HasActiveCallers = t.IsBusy()
 	if load.HasActiveCallers && t.cores != nil {
@@ -42,11 +42,11 @@ func (t *Throttle) IsCPUSaturated() bool {
 }
 
 // PauseAfter returns how long a job must pause after working for the given time.
-func (t *Throttle) PauseAfter(job pace.Job, worked time.Duration) time.Duration {
+func (t *Throttle) PauseAfter(job pace.JobKind, worked time.Duration) time.Duration {
 	return t.schedulePause(job, t.AllowedPace(job), worked)
 }
 
-func (t *Throttle) schedulePause(job pace.Job, grant pace.RateLimit, worked time.Duration) time.Duration {
+func (t *Throttle) schedulePause(job pace.JobKind, grant pace.RateLimit, worked time.Duration) time.Duration {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return t.mu.debts.SchedulePause(run.Now(), job, grant, worked)
@@ -54,7 +54,7 @@ func (t *Throttle) schedulePause(job pace.Job, grant pace.RateLimit, worked time
 
 // ChargeWrittenBytes records the bytes that a job has written to the WAL, and returns how long the job must wait
 // before it writes more. All jobs share one token bucket, so their rates do not add up.
-func (t *Throttle) ChargeWrittenBytes(job pace.Job, bytes int) time.Duration {
+func (t *Throttle) ChargeWrittenBytes(job pace.JobKind, bytes int) time.Duration {
 	rate := float64(t.AllowedPace(job).LogRate)
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -73,7 +73,7 @@ func (t *Throttle) ChargeWrittenBytes(job pace.Job, bytes int) time.Duration {
 //
 // The size is not reduced below the job's allowed rate times the WAL latency. The job writes one batch at a time,
 // so with smaller batches it could not reach that rate.
-func (t *Throttle) MaxWALBatchSize(job pace.Job, fullSize int) int {
+func (t *Throttle) MaxWALBatchSize(job pace.JobKind, fullSize int) int {
 	rate := min(t.AllowedPace(job).LogRate, backgroundRate)
 	duringOneWrite := int64(float64(rate) * t.WriteDelay().Seconds())
 	return int(min(max(int64(fullSize)*rate/backgroundRate, duringOneWrite), int64(fullSize)))
@@ -81,10 +81,10 @@ func (t *Throttle) MaxWALBatchSize(job pace.Job, fullSize int) int {
 
 // GrantSenderCredit implements flow control for a background job that receives batches from another node. Given the
 // size and processing time of the last batch, it returns how much the sender may send next, and when.
-func (t *Throttle) GrantSenderCredit(job pace.Job, bytes int, worked time.Duration) replica.Credit {
+func (t *Throttle) GrantSenderCredit(job pace.JobKind, bytes int, worked time.Duration) replica.Credit {
 	grant := t.AllowedPace(job)
 	return replica.Credit{
-		Bytes: uint32(min(grant.MessageSize(replica.BatchBytes), t.MaxWALBatchSize(job, replica.BatchBytes))),
+		Bytes: uint32(min(grant.ScaleMessageSize(replica.BatchBytes), t.MaxWALBatchSize(job, replica.BatchBytes))),
 		After: max(t.ChargeWrittenBytes(job, bytes), t.schedulePause(job, grant, worked).Round(time.Millisecond)),
 	}
 }

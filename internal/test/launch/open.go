@@ -30,8 +30,8 @@ func AwaitReady(t testing.TB, dbs ...*kvstore.DB) {
 	}
 }
 
-// OpenThree opens three nodes on loopback sockets and real disks.
-func OpenThree(t testing.TB, configure func(*kvstore.Options)) []*kvstore.DB {
+// OpenThreeNodes opens three nodes on loopback sockets and real disks.
+func OpenThreeNodes(t testing.TB, configure func(*kvstore.Options)) []*kvstore.DB {
 	t.Helper()
 	var dbs []*kvstore.DB
 	var seeds []string

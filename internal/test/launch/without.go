@@ -8,9 +8,9 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// RequireFailsWithout asserts that the named test fails when a safety rule is disabled. It runs the test in a child
+// RequireTestFailsWithoutRule asserts that the named test fails when a safety rule is disabled. It runs the test in a child
 // process, with sim.Main's -without flag.
-func RequireFailsWithout(t *testing.T, rule, test string) {
+func RequireTestFailsWithoutRule(t *testing.T, rule, test string) {
 	out, err := exec.Command(os.Args[0], "-without", rule, "-test.run", "^"+test+"$").CombinedOutput()
 	require.Error(t, err, "%s passes without the rule %s", test, rule)
 	require.Contains(t, string(out), "--- FAIL: "+test)

@@ -179,7 +179,7 @@ func TestSimLevelsNeedTheirOwners(t *testing.T) {
 		}
 		t.Run(fmt.Sprintf("%d local, %d remote", reach.local, reach.remote), func(t *testing.T) {
 			sim.RunWhenReady(t, &kvtest.Options{Nodes: 6, Configure: twoCentres}, func(t *testing.T, c *kvtest.Cluster) {
-				sim.AwaitChanges(c)
+				sim.AwaitStableMembership(c)
 				putText(c, 0, "read", "value", kvstore.All)
 				isolate(c, slices.Concat([]int{0, 1, 2}[:reach.local], []int{3, 4, 5}[:reach.remote])...)
 				db := c.Node(0).DB()
@@ -209,7 +209,7 @@ func TestSimEachQuorumIntersectsLocalQuorum(t *testing.T) {
 		{kvstore.LocalQuorum, kvstore.EachQuorum, []int{0, 1}},
 	} {
 		sim.RunWhenReady(t, &kvtest.Options{Nodes: 6, Configure: twoCentres}, func(t *testing.T, c *kvtest.Cluster) {
-			sim.AwaitChanges(c)
+			sim.AwaitStableMembership(c)
 			putText(c, 0, "key", "old", kvstore.All)
 			c.Partition(tt.reached)
 			putText(c, 0, "key", "new", tt.write)

@@ -23,7 +23,7 @@ func TestLargeValues(t *testing.T) {
 	if effort.Race { // which watches every byte that is copied
 		size = 1 << 20
 	}
-	dbs := launch.OpenThree(t, func(o *kvstore.Options) { o.MaxValueBytes = size })
+	dbs := launch.OpenThreeNodes(t, func(o *kvstore.Options) { o.MaxValueBytes = size })
 	value := func(i int) []byte { return bytes.Repeat([]byte{byte(i), 1, 2, 3}, size/4) }
 	for i := range 3 {
 		_, err := dbs[i].Put(ctx, fmt.Sprint(i), value(i), kvstore.All)

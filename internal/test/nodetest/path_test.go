@@ -123,7 +123,7 @@ func TestPathCost(t *testing.T) {
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			// A new cluster is usually measured before its first anti-entropy round and its first flush.
-			dbs := launch.OpenThree(t, c.configure)
+			dbs := launch.OpenThreeNodes(t, c.configure)
 			each(t, dbs, len(keys), func(db *kvstore.DB, i int) error {
 				_, err := db.Put(ctx, keys[i%len(keys)], value, kvstore.All)
 				return err
@@ -144,7 +144,7 @@ func TestHintCost(t *testing.T) {
 		t.Skip("pools drop what they hold")
 	}
 	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(2))
-	dbs := launch.OpenThree(t, quiet)
+	dbs := launch.OpenThreeNodes(t, quiet)
 	require.NoError(t, dbs[2].Close())
 	value := make([]byte, 100)
 	var keys atomic.Uint64
@@ -157,7 +157,7 @@ func TestHintCost(t *testing.T) {
 }
 
 func BenchmarkPutQuorum(b *testing.B) {
-	dbs := launch.OpenThree(b, nil)
+	dbs := launch.OpenThreeNodes(b, nil)
 	value := make([]byte, 100)
 	b.ReportAllocs()
 	b.ResetTimer()
@@ -168,7 +168,7 @@ func BenchmarkPutQuorum(b *testing.B) {
 }
 
 func BenchmarkGetQuorum(b *testing.B) {
-	dbs := launch.OpenThree(b, nil)
+	dbs := launch.OpenThreeNodes(b, nil)
 	value := make([]byte, 100)
 	each(b, dbs, 100_000, func(db *kvstore.DB, i int) error {
 		_, err := db.Put(ctx, fmt.Sprintf("key-%012d", i%100_000), value, kvstore.All)

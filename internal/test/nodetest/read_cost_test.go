@@ -37,7 +37,7 @@ func TestReadsAllocateLittle(t *testing.T) {
 	if effort.Race {
 		t.Skip("pools drop what they hold")
 	}
-	dbs := launch.OpenThree(t, func(o *kvstore.Options) { o.GossipInterval = time.Second })
+	dbs := launch.OpenThreeNodes(t, func(o *kvstore.Options) { o.GossipInterval = time.Second })
 	db := dbs[0]
 	var b kvstore.Batch
 	var keys []string

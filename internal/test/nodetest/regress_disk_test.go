@@ -278,11 +278,11 @@ func TestFullVolumeDuringJoin(t *testing.T) {
 			c.Restart(i)
 		}
 		c.Settle()
-		sim.AwaitRunning(c, 3)
+		sim.AwaitFirstNodesJoined(c, 3)
 		s.Full.Store(true)
 		c.Restart(3)
 		time.Sleep(20 * time.Second)
-		sim.AwaitRunning(c, 3)
+		sim.AwaitFirstNodesJoined(c, 3)
 		require.Empty(c.T, states(c, "suspect", "dead"))
 		s.Full.Store(false)
 		c.Settle()

@@ -22,6 +22,6 @@ func TestMissedWriteIsSeenUntilItArrives(t *testing.T) {
 		require.Equal(t, 1, sim.CountStaleKeys(c, 2, map[string]int{"key": 2}))
 		c.Heal()
 		sim.AwaitConvergence(c, time.Minute)
-		sim.RequireSame(c, 0, 2)
+		sim.RequireSameRecords(c, 0, 2)
 	})
 }

@@ -64,7 +64,7 @@ func TestSimMixed(t *testing.T) {
 				stay(2, 2*time.Second, still, func() { time.Sleep(quiet) })
 			}
 			sim.ReportViolations(c, check.Liveness(c.History(), check.LivenessRequirements{Phases: phases}))
-			sim.AwaitComplete(c, 2*time.Minute)
+			sim.AwaitDataRecovered(c, 2*time.Minute)
 			sim.AwaitConvergence(c, 2*time.Minute) // before Check reads, which repairs
 			sim.RepairUntilTreesAgree(c)
 			c.Check()

@@ -57,7 +57,7 @@ func TestSimDoomstone(t *testing.T) {
 					case "handoff":
 						c.Restart(3)
 						c.Settle()
-						sim.AwaitHints(c, time.Minute)
+						sim.AwaitHintsDelivered(c, time.Minute)
 					}
 					for i := range 3 {
 						it, err := c.Node(i).Get(ctx, key)

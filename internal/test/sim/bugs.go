@@ -90,7 +90,7 @@ func (b *Bug) runWithBug(t *testing.T, seed uint64) (found []check.Violation, ch
 		})()
 	}
 	if b.Off != "" {
-		SkipWithoutRuleSwitches(t)
+		SkipUnlessRulesCanBeDisabled(t)
 		defer defences.Off(b.Off)()
 	}
 	found = b.Find(t, seed, b.Set)
@@ -108,12 +108,12 @@ func disableRuleGlobally(rule string) error {
 
 // DisableRule disables a safety rule until the test ends. Without the build tag "invariants" it skips the test.
 func DisableRule(t testing.TB, rule string) {
-	SkipWithoutRuleSwitches(t)
+	SkipUnlessRulesCanBeDisabled(t)
 	t.Cleanup(defences.Off(rule))
 }
 
-// SkipWithoutRuleSwitches skips the test unless this build can disable safety rules.
-func SkipWithoutRuleSwitches(t testing.TB) {
+// SkipUnlessRulesCanBeDisabled skips the test unless this build can disable safety rules.
+func SkipUnlessRulesCanBeDisabled(t testing.TB) {
 	if defences.Switch("Hints") == nil {
 		t.Skip("go test -tags=invariants runs it: a rule is switched off")
 	}

@@ -47,8 +47,8 @@ func Status(c *kvtest.Cluster, i int) kvstore.Status {
 	return s
 }
 
-// UnsafeToStop returns the space-separated IDs of the members that must not be stopped now.
-func UnsafeToStop(s kvstore.Status) string {
+// IDsUnsafeToStop returns the space-separated IDs of the members that must not be stopped now.
+func IDsUnsafeToStop(s kvstore.Status) string {
 	var names []string
 	for _, m := range s.Members {
 		if !m.SafeToStop {
@@ -96,8 +96,8 @@ func PutIncompressible(c *kvtest.Cluster, keys, size int, level kvstore.Consiste
 	}
 }
 
-// Fill puts n values that do not compress.
-func Fill(t testing.TB, db *kvstore.DB, name string, n, size int, opts ...kvstore.PutOption) {
+// FillWithIncompressibleValues puts n values that do not compress.
+func FillWithIncompressibleValues(t testing.TB, db *kvstore.DB, name string, n, size int, opts ...kvstore.PutOption) {
 	t.Helper()
 	value := make([]byte, size)
 	random := rand.NewChaCha8(sha256.Sum256([]byte(name)))
@@ -108,8 +108,8 @@ func Fill(t testing.TB, db *kvstore.DB, name string, n, size int, opts ...kvstor
 	}
 }
 
-// ApplyAll writes the keys numbered in [from, to) in batches, or deletes them if put is false.
-func ApplyAll(t testing.TB, db *kvstore.DB, from, to int, put bool) {
+// PutOrDeleteKeyRange writes the keys numbered in [from, to) in batches, or deletes them if put is false.
+func PutOrDeleteKeyRange(t testing.TB, db *kvstore.DB, from, to int, put bool) {
 	for from < to {
 		var b kvstore.Batch
 		for ; from < to && b.Len() < 500; from++ {

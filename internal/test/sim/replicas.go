@@ -43,8 +43,8 @@ func ConvergenceViolations(c *kvtest.Cluster, after check.RepairStage) []check.V
 	return check.Convergence(CollectNodeContents(c), OwnerIDs(c), after)
 }
 
-// RequireSame asserts that nodes a and b store identical records.
-func RequireSame(c *kvtest.Cluster, a, b int) {
+// RequireSameRecords asserts that nodes a and b store identical records.
+func RequireSameRecords(c *kvtest.Cluster, a, b int) {
 	c.T.Helper()
 	left, err := probe.HashLocalRecords(c.Node(a).DB())
 	require.NoError(c.T, err)

@@ -58,8 +58,8 @@ func AwaitMembers(c *kvtest.Cluster, n int) {
 	}
 }
 
-// AwaitRunning waits until each of the first n nodes reports n members.
-func AwaitRunning(c *kvtest.Cluster, n int) {
+// AwaitFirstNodesJoined waits until each of the first n nodes reports n members.
+func AwaitFirstNodesJoined(c *kvtest.Cluster, n int) {
 	c.T.Helper()
 	for deadline := c.Now() + time.Minute; ; time.Sleep(50 * time.Millisecond) {
 		all := true
@@ -75,8 +75,8 @@ func AwaitRunning(c *kvtest.Cluster, n int) {
 	}
 }
 
-// AwaitChanges waits until all membership changes have finished and all running nodes are ready.
-func AwaitChanges(c *kvtest.Cluster) {
+// AwaitStableMembership waits until all membership changes have finished and all running nodes are ready.
+func AwaitStableMembership(c *kvtest.Cluster) {
 	c.T.Helper()
 	Until(c, 10*time.Minute, "the end of all changes", func() bool { return IsMembershipStable(c) })
 }
@@ -91,8 +91,8 @@ func IsMembershipStable(c *kvtest.Cluster) bool {
 	})
 }
 
-// AwaitHints waits until no node has pending hints, and returns how long that took.
-func AwaitHints(c *kvtest.Cluster, timeout time.Duration) time.Duration {
+// AwaitHintsDelivered waits until no node has pending hints, and returns how long that took.
+func AwaitHintsDelivered(c *kvtest.Cluster, timeout time.Duration) time.Duration {
 	c.T.Helper()
 	start := c.Now()
 	for {
@@ -107,8 +107,8 @@ func AwaitHints(c *kvtest.Cluster, timeout time.Duration) time.Duration {
 	}
 }
 
-// AwaitComplete waits until all running nodes have recovered from any data loss.
-func AwaitComplete(c *kvtest.Cluster, timeout time.Duration) {
+// AwaitDataRecovered waits until all running nodes have recovered from any data loss.
+func AwaitDataRecovered(c *kvtest.Cluster, timeout time.Duration) {
 	c.T.Helper()
 	for start := c.Now(); CountIncompletePartitions(c) > 0; time.Sleep(time.Second + 37) {
 		if c.Now()-start > timeout {

@@ -51,7 +51,7 @@ func TestSimQueuedLoadsOutlastNewEpochs(t *testing.T) {
 		Configure: func(_ int, o *kvstore.Options) { o.Owners = 3 },
 	}
 	sim.RunWhenReady(t, o, func(t *testing.T, c *kvtest.Cluster) {
-		sim.AwaitChanges(c)
+		sim.AwaitStableMembership(c)
 		began := time.Now()
 		followers := make([]*follower, 800)
 		for i := range followers {

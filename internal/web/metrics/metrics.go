@@ -116,7 +116,7 @@ func OfCluster(s *kvstore.Status) (all []Sample) {
 		all = append(all, Sample{prefix + "members", "Members, by their state as this node sees it.",
 			map[string]string{"state": state}, in[state]})
 	}
-	return slices.Concat(all, sampleMetrics(clusterMetrics, summarizeStatus(s)), linkSamples(s))
+	return slices.Concat(all, sampleMetrics(clusterMetrics, summarizeStatus(s)), peerConnectionSamples(s))
 }
 
 func buildInfoSample() Sample {
@@ -124,9 +124,9 @@ func buildInfoSample() Sample {
 	return Sample{prefix + "build_info", "The versions of kvstore and Go; always 1.", labels, 1}
 }
 
-// linkSamples returns metrics about this node's connections to other members, aggregated by zone. If every node had
+// peerConnectionSamples returns metrics about this node's connections to other members, aggregated by zone. If every node had
 // one series per member, the number of series would grow quadratically with the cluster's size.
-func linkSamples(s *kvstore.Status) (all []Sample) {
+func peerConnectionSamples(s *kvstore.Status) (all []Sample) {
 	type zoneLinkStats struct{ down, trip float64 }
 	siteOf := map[string]cluster.Site{}
 	totals := map[cluster.Site]*zoneLinkStats{}

@@ -124,7 +124,7 @@ func TestRestoreWithLostProgress(t *testing.T) {
 				w.Restart(1)
 				w.Equal(16, w.db().Metrics().Incomplete)
 				w.Settle()
-				sim.AwaitComplete(w.Cluster, 5*time.Minute)
+				sim.AwaitDataRecovered(w.Cluster, 5*time.Minute)
 				w.NotContains(sim.LocalRecords(w.Cluster, 1), "k1")
 				w.holds(w.db(), w.model)
 			})

@@ -23,7 +23,7 @@ func TestChangeOverTCP(t *testing.T) {
 	t.Parallel() // it waits
 	ctx, cancel := context.WithTimeout(ctx, 5*time.Minute)
 	defer cancel()
-	dbs := launch.OpenThree(t, func(o *kvstore.Options) { o.Partitions, o.MemoryBytes = 32, 16<<20 })
+	dbs := launch.OpenThreeNodes(t, func(o *kvstore.Options) { o.Partitions, o.MemoryBytes = 32, 16<<20 })
 	value := func(i int) []byte { return bytes.Repeat([]byte{byte(i)}, 1<<20>>min(i, 12+i%10)) }
 	var acked []int
 	var writing sync.WaitGroup

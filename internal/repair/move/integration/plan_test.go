@@ -83,7 +83,7 @@ func TestPlan(t *testing.T) {
 // TestPlanOfFewerOwners: the owners that stay copy too, and the plan counts what the progress does.
 func TestPlanOfFewerOwners(t *testing.T) {
 	sim.Run(t, 1, &kvtest.Options{}, func(c *kvtest.Cluster) {
-		sim.AwaitChanges(c)
+		sim.AwaitStableMembership(c)
 		sim.Put(c, 0, "key", 1)
 		c.Settle()
 		db := c.Node(0).DB()

@@ -18,7 +18,7 @@ func TestSimBackupOfFirstNode(t *testing.T) {
 		backup := c.Node(0).Disk().CrashSynced()
 		c.Restart(1)
 		c.Restart(2)
-		sim.AwaitChanges(c)
+		sim.AwaitStableMembership(c)
 		time.Sleep(10 * time.Second)
 		sim.Put(c, 0, "later", 1)
 		sim.AwaitConvergence(c, time.Minute)
@@ -31,7 +31,7 @@ func TestSimBackupOfFirstNode(t *testing.T) {
 		time.Sleep(time.Minute) // its horizon passes "later"
 		c.Restart(1)
 		c.Restart(2)
-		sim.AwaitChanges(c)
+		sim.AwaitStableMembership(c)
 		time.Sleep(2 * time.Minute)
 		sim.Get(c, 1, "later", 1, kvstore.All)
 		require.Contains(c.T, sim.LocalRecords(c, 0), "later")

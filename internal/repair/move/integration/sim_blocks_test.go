@@ -50,13 +50,13 @@ func TestSimFillByBlocks(t *testing.T) {
 		stored := c.Node(0).DB().Metrics().Engine.TableBytes
 		sim.LoseDisk(c, 2)
 		c.Settle()
-		sim.AwaitComplete(c, time.Minute)
+		sim.AwaitDataRecovered(c, time.Minute)
 		m := c.Node(2).DB().Metrics()
 		require.GreaterOrEqual(c.T, m.ExchangedReceived, uint64(bulkKeys))
 		require.Less(c.T, float64(m.ExchangeBytes), 1.1*float64(stored), "as records they take a quarter more")
 		require.Zero(c.T, sim.CountLiveKeys(c, 2, 20))
 		require.Zero(c.T, m.Engine.CompactedBytes)
-		sim.RequireSame(c, 0, 2)
+		sim.RequireSameRecords(c, 0, 2)
 	})
 }
 

@@ -28,14 +28,14 @@ import (
 func withData(t *testing.T, o *kvtest.Options, scenario func(c *kvtest.Cluster)) {
 	t.Helper()
 	sim.Run(t, 1, o, func(c *kvtest.Cluster) {
-		sim.AwaitChanges(c)
+		sim.AwaitStableMembership(c)
 		c.Settle()
 		a := newArchivist(c)
 		a.write(c.Node(0), 400)
 		a.write(c.Node(0), 100)
 		require.Greater(c.T, len(a.holds), 400)
 		scenario(c)
-		sim.AwaitChanges(c)
+		sim.AwaitStableMembership(c)
 		sim.AwaitConvergence(c, 2*time.Minute)
 		sim.ReportViolations(c, a.violations())
 	})
@@ -200,7 +200,7 @@ func TestSimAbortChange(t *testing.T) {
 		_, err := carryOut(soon, c.Node(0).DB(), change)
 		require.ErrorIs(c.T, err, kvstore.ErrTimeout)
 		require.ErrorContains(c.T, err, "n3 has not asked")
-		sim.AwaitChanges(c)
+		sim.AwaitStableMembership(c)
 
 		for _, starts := range []bool{false, true} {
 			ended := carryOutAside(c.Node(0).DB(), change)
@@ -278,8 +278,8 @@ func TestSimChangeByOptions(t *testing.T) {
 		mustChange(c, 0, kvstore.Change{Weights: map[string]float64{"n3": 3}})
 		c.Retire(3)
 		c.Restart(3) // in the place of its lost disk
-		sim.AwaitChanges(c)
-		sim.AwaitComplete(c, time.Minute)
+		sim.AwaitStableMembership(c)
+		sim.AwaitDataRecovered(c, time.Minute)
 		restart(3, "")
 	})
 }
@@ -369,7 +369,7 @@ func TestSimGrowWhenFull(t *testing.T) {
 		for i := 3; i < 6; i++ {
 			c.Restart(i)
 		}
-		sim.AwaitChanges(c)
+		sim.AwaitStableMembership(c)
 		time.Sleep(time.Minute)
 		for i := range 30 {
 			require.NoError(c.T, fill(-i))
@@ -411,14 +411,14 @@ func TestSimBackupOfTheFirst(t *testing.T) {
 		backup := c.Node(0).Disk().CrashSynced()
 		c.Restart(1)
 		c.Restart(2)
-		sim.AwaitChanges(c)
+		sim.AwaitStableMembership(c)
 		sim.Put(c, 0, "later", 1)
 		c.Stop(0)
 		c.PutDisk(0, backup)
 		c.Restart(0)
 		c.Ready()
 		sim.Get(c, 0, "later", 1)
-		sim.AwaitComplete(c, time.Minute)
+		sim.AwaitDataRecovered(c, time.Minute)
 	})
 }
 

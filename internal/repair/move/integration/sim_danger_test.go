@@ -36,7 +36,7 @@ func TestSimFewerReplicas(t *testing.T) {
 		}
 	}}
 	sim.Run(t, 1, o, func(c *kvtest.Cluster) {
-		sim.AwaitChanges(c)
+		sim.AwaitStableMembership(c)
 		sim.Put(c, 0, "key", 1)
 		db, before := c.Node(0).DB(), sim.Status(c, 0)
 		require.Zero(c.T, before.MissingReplicas)
@@ -71,7 +71,7 @@ func TestSimFewerReplicas(t *testing.T) {
 // Of two members that leave at once, only one may if the other is then needed.
 func TestSimKeepReplicasAtOnce(t *testing.T) {
 	sim.Run(t, 1, &kvtest.Options{Nodes: 4}, func(c *kvtest.Cluster) {
-		sim.AwaitChanges(c)
+		sim.AwaitStableMembership(c)
 		sim.Put(c, 0, "key", 1)
 		first := carryOutAside(c.Node(0).DB(), kvstore.Change{Remove: []string{"n2"}, KeepReplicas: true})
 		second := carryOutAside(c.Node(1).DB(), kvstore.Change{Remove: []string{"n3"}, KeepReplicas: true})
@@ -98,7 +98,7 @@ func TestSimAwaitSafeToStop(t *testing.T) {
 
 		left := carryOutAside(c.Node(0).DB(), kvstore.Change{Remove: []string{"n3"}})
 		awaitCopying(c, 0)
-		require.Contains(c.T, sim.UnsafeToStop(sim.Status(c, 0)), "n3")
+		require.Contains(c.T, sim.IDsUnsafeToStop(sim.Status(c, 0)), "n3")
 		require.ErrorContains(c.T, awaitSafeToStop(c, 3, time.Second), "it is leaving")
 		require.NoError(c.T, awaitSafeToStop(c, 3, 10*time.Minute))
 		c.Retire(3)
@@ -110,7 +110,7 @@ func TestSimAwaitSafeToStop(t *testing.T) {
 func TestSimHealthyOnceHealed(t *testing.T) {
 	for _, nodes := range []int{3, 6} {
 		sim.Run(t, 1, &kvtest.Options{Nodes: nodes}, func(c *kvtest.Cluster) {
-			sim.AwaitChanges(c)
+			sim.AwaitStableMembership(c)
 			newArchivist(c).write(c.Node(0), 100)
 			c.Stop(2)
 			c.LoseDisk(2)
@@ -137,7 +137,7 @@ func TestSimSlowIsNotDown(t *testing.T) {
 			var distance atomic.Int64
 			o := &kvtest.Options{Nodes: slow.nodes, Distance: func(int, int) time.Duration { return time.Duration(distance.Load()) }}
 			sim.Run(t, 1, o, func(c *kvtest.Cluster) {
-				sim.AwaitChanges(c)
+				sim.AwaitStableMembership(c)
 				c.Settle()
 				distance.Store(int64(slow.network))
 				for i := range slow.nodes {
@@ -162,7 +162,7 @@ func TestSimSlowIsNotDown(t *testing.T) {
 					s := sim.Status(c, 0)
 					require.Zero(c.T, s.NoQuorum)
 					require.Empty(c.T, s.Advice)
-					require.Empty(c.T, sim.UnsafeToStop(s))
+					require.Empty(c.T, sim.IDsUnsafeToStop(s))
 					require.NoError(c.T, c.Node(0).DB().Health(ctx))
 					time.Sleep(330 * time.Millisecond)
 				}
@@ -174,7 +174,7 @@ func TestSimSlowIsNotDown(t *testing.T) {
 // One slow disk among quick ones is a reason to send the callers elsewhere.
 func TestSimOneSlowDiskIsUnhealthy(t *testing.T) {
 	sim.Run(t, 1, nil, func(c *kvtest.Cluster) {
-		sim.AwaitChanges(c)
+		sim.AwaitStableMembership(c)
 		c.SlowDisk(1, 2*time.Second)
 		require.ErrorContains(c.T, c.Node(1).DB().Health(ctx), "check the disk")
 		require.NoError(c.T, c.Node(0).DB().Health(ctx))
@@ -202,7 +202,7 @@ func TestSimPlannedBytes(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			sim.Run(t, 1, &kvtest.Options{Nodes: 4, Spares: 1, Configure: func(i int, o *kvstore.Options) { o.Proxy = i == 3 }}, func(c *kvtest.Cluster) {
-				sim.AwaitChanges(c)
+				sim.AwaitStableMembership(c)
 				var puts, deletes kvstore.Batch
 				for k := range data.keys {
 					puts.Put(fmt.Sprint("session/", k), data.value)
@@ -222,7 +222,7 @@ func TestSimPlannedBytes(t *testing.T) {
 				p, err := c.Node(3).DB().Plan(ctx, kvstore.Change{Add: []ring.Node{{ID: "n4", Weight: 1}}}) // at the proxy
 				require.NoError(c.T, err)
 				c.Restart(4)
-				sim.AwaitChanges(c)
+				sim.AwaitStableMembership(c)
 				require.InEpsilon(c.T, c.Node(4).DB().Metrics().MovedInBytes, p.Bytes, 0.1)
 			})
 		})

@@ -276,7 +276,7 @@ func TestSimLongMove(t *testing.T) {
 		s.T.Logf("%d epochs, %v, %d bytes", s.place(0).Number-move, took, got)
 		require.InEpsilon(s.T, keys*size, got, 0.15)
 		require.Less(s.T, took, keys*size/rate*time.Second*5/4)
-		sim.RequireSame(s.Cluster, 0, 3)
+		sim.RequireSameRecords(s.Cluster, 0, 3)
 	})
 }
 

@@ -116,7 +116,7 @@ func TestSimExpelledReturn(t *testing.T) {
 func TestSimRecoverTells(t *testing.T) {
 	for _, gone := range [][]string{{"n2", "n3", "n4"}, {"n2", "n3", "n4", "n5", "n6"}} {
 		sim.Run(t, 1, &kvtest.Options{Nodes: 7}, func(c *kvtest.Cluster) {
-			sim.AwaitChanges(c)
+			sim.AwaitStableMembership(c)
 			a := newArchivist(c)
 			a.write(c.Node(0), 300)
 			sim.AwaitConvergence(c, time.Minute)
@@ -139,7 +139,7 @@ func TestSimRecoverTells(t *testing.T) {
 					a.holds[key] = ""
 				}
 			}
-			sim.AwaitChanges(c)
+			sim.AwaitStableMembership(c)
 			sim.ReportViolations(c, a.violations())
 		})
 	}
@@ -154,7 +154,7 @@ func TestSimRecoverInMove(t *testing.T) {
 		sim.Until(c, time.Minute, "half of the keys", func() bool { return len(sim.LocalRecords(c, 1)) > 200 })
 		c.Retire(0)
 		mustRecover(c, 1, "n0")
-		sim.AwaitChanges(c)
+		sim.AwaitStableMembership(c)
 		sim.AwaitConvergence(c, 2*time.Minute)
 		require.Greater(c.T, len(sim.LocalRecords(c, 2)), 200)
 	})

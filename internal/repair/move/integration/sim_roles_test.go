@@ -22,7 +22,7 @@ func withRoles(t *testing.T, nodes, spares int, configure func(int, *kvstore.Opt
 		configure(i, o)
 	}}, func(c *kvtest.Cluster) {
 		c.Settle()
-		sim.Fill(c.T, c.Node(0).DB(), "key", 100, 4000)
+		sim.FillWithIncompressibleValues(c.T, c.Node(0).DB(), "key", 100, 4000)
 		test(c)
 	})
 }

@@ -57,7 +57,7 @@ func staged(t *testing.T, seed uint64, o kvtest.Options, set func(*kvstore.Optio
 		defer giveUp()
 		s.Cluster, s.asked = c, asked
 		s.epochs.c.Store(c)
-		sim.AwaitChanges(c)
+		sim.AwaitStableMembership(c)
 		for i := range 20 {
 			s.keys = append(s.keys, fmt.Sprint("k", i))
 			sim.Until(c, time.Minute, "a first write", func() bool { return s.put(0, s.keys[i], kvstore.All) == nil })
@@ -219,11 +219,11 @@ func (s *stage) change(change kvstore.Change) {
 func (s *stage) rounds() (tombstonesLeft int) {
 	time.Sleep(2 * time.Second) // MaxRequest and MaxClockOffset
 	for _, n := range s.Running() {
-		failed := probe.RunHorizonRounds(n.DB())
+		failed := probe.RunTombstoneGCRounds(n.DB())
 		if errors.Is(errors.Join(failed...), errs.Stale) {
 			// A new epoch aborts a horizon round. Retry, as the node's own loop would.
 			time.Sleep(2 * time.Second)
-			probe.RunHorizonRounds(n.DB())
+			probe.RunTombstoneGCRounds(n.DB())
 		}
 	}
 	return sim.CountTombstones(s.Cluster)
@@ -288,7 +288,7 @@ func (s *stage) judge(members int) {
 	s.T.Helper()
 	s.finish()
 	require.Len(s.T, s.place(s.informed()[0]).Members, members)
-	sim.AwaitComplete(s.Cluster, 2*time.Minute)
+	sim.AwaitDataRecovered(s.Cluster, 2*time.Minute)
 	sim.AwaitConvergence(s.Cluster, 3*time.Minute)
 	s.Check()
 }

@@ -45,7 +45,7 @@ func testStoppingSuccessor(t *testing.T, cutFor time.Duration) {
 	}
 	sim.Run(t, 1, options, func(c *kvtest.Cluster) {
 		c.Settle()
-		sim.Fill(c.T, c.Node(owner).DB(), "key", 10, 100)
+		sim.FillWithIncompressibleValues(c.T, c.Node(owner).DB(), "key", 10, 100)
 		moveBegins := ownersEpoch.Load() + 2 // the epoch before it records the owner's stop
 		ownerStopped := make(chan error, 1)
 		go func() { ownerStopped <- c.Node(owner).DB().Shutdown(ctx) }()

@@ -66,7 +66,7 @@ func changingCluster(t *testing.T, seed uint64, done map[string]int) (found []ch
 	}
 	sim.Run(t, seed, o, func(c *kvtest.Cluster) {
 		epochs.c.Store(c)
-		sim.AwaitChanges(c)
+		sim.AwaitStableMembership(c)
 		a, op := newArchivist(c), &operator{Rand: rand.New(rand.NewPCG(seed, 0x09)), c: c, destroys: destroys}
 		if a.write(c.Node(0), 100); !destroys {
 			a.weak = map[string]string{}

@@ -138,7 +138,7 @@ func DeleteAndPurge(db *kvstore.DB, key string) error {
 	if err := tree(db).ApplySync([]lsm.Record{{Token: rec.Token, Key: rec.Key, Min: rec.Max, Max: rec.Max, Kind: lsm.Tombstone}}); err != nil {
 		return err
 	}
-	if s := RunSingleNodeHorizonRound(db); s[2] != replica.OK {
+	if s := RunSingleNodeTombstoneGCRound(db); s[2] != replica.OK {
 		return fmt.Errorf("round: %v", s)
 	}
 	return Compact(db)

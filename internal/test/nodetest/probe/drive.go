@@ -23,9 +23,9 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// RaiseJoinFence makes the node hold back writes, as it does while a new member joins an empty cluster. The
+// BlockWritesAsDuringJoin makes the node hold back writes, as it does while a new member joins an empty cluster. The
 // returned function lets them proceed.
-func RaiseJoinFence(db *kvstore.DB) (lower func()) {
+func BlockWritesAsDuringJoin(db *kvstore.DB) (lower func()) {
 	Store(db).JoinFence.Raise()
 	return Store(db).JoinFence.Lower
 }
@@ -60,9 +60,9 @@ func ChargeThrottle(db *kvstore.DB, bytes int) {
 	Store(db).Throttle.ChargeWrittenBytes(pace.Routine, bytes)
 }
 
-// RunSingleNodeHorizonRound runs the three steps of a tombstone GC round on a single-node cluster, and then sends
+// RunSingleNodeTombstoneGCRound runs the three steps of a tombstone GC round on a single-node cluster, and then sends
 // the last step again as a duplicate. It returns the four statuses.
-func RunSingleNodeHorizonRound(db *kvstore.DB) (statuses []replica.Status) {
+func RunSingleNodeTombstoneGCRound(db *kvstore.DB) (statuses []replica.Status) {
 	v := Cluster(db).View()
 	life := lifeOf(db)
 	m := replica.RoundStep{Epoch: v.Number, Round: 1, Owners: []uint64{UID(db)}, Partitions: v.Owned,
@@ -74,8 +74,8 @@ func RunSingleNodeHorizonRound(db *kvstore.DB) (statuses []replica.Status) {
 	return statuses
 }
 
-// RunHorizonRounds immediately runs the tombstone GC rounds that the node coordinates, and returns their errors.
-func RunHorizonRounds(db *kvstore.DB) (failed []error) {
+// RunTombstoneGCRounds immediately runs the tombstone GC rounds that the node coordinates, and returns their errors.
+func RunTombstoneGCRounds(db *kvstore.DB) (failed []error) {
 	v := Cluster(db).View()
 	for _, g := range repairOf(db).ReplicaSetsToCoordinate(v) {
 		failed = append(failed, repairOf(db).RunGCRound(v, g))
@@ -83,9 +83,9 @@ func RunHorizonRounds(db *kvstore.DB) (failed []error) {
 	return failed
 }
 
-// AddToPurgedSet adds an element to the set at key, but deletes and purges the set between reading it and writing the
+// AddToSetDuringPurge adds an element to the set at key, but deletes and purges the set between reading it and writing the
 // change.
-func AddToPurgedSet(db *kvstore.DB, key, element string) error {
+func AddToSetDuringPurge(db *kvstore.DB, key, element string) error {
 	ctx := context.Background()
 	base, err := coordOf(db).Get(ctx, key, coord.Quorum)
 	if err = cmp.Or(err, DeleteAndPurge(db, key)); err != nil {
@@ -114,7 +114,7 @@ func RunAntiEntropy(db *kvstore.DB) (bytes int, err error) {
 // RunAntiEntropyWith tries anti-entropy for the key's partition with node uid in two ways. The first result comes
 // from the normal code path, which may refuse locally if the nodes do not share the partition. The second is the
 // peer's response to a request that bypasses the local checks.
-func RunAntiEntropyWith(db *kvstore.DB, uid uint64, key string) (err, answer error) {
+func RunAntiEntropyWith(db *kvstore.DB, uid uint64, key string) (err, peerErr error) {
 	v := Cluster(db).View()
 	partitions := v.Ring.NewSet(uint32(v.Partition([]byte(key))))
 	_, err = repairOf(db).Exchange(lifeOf(db).Context(), uid, repair.ExchangeChunk{Partitions: partitions})
@@ -187,9 +187,9 @@ func StoreSloppyHint(db *kvstore.DB, key string, member uint64, clockOffset time
 	return <-kept
 }
 
-// NewManualHorizonRound prepares a round of tombstone GC for one set of the node's partitions that have the same
+// NewManualTombstoneGCRound prepares a round of tombstone GC for one set of the node's partitions that have the same
 // owners. It returns a function that runs one step of the round at one owner.
-func NewManualHorizonRound(db *kvstore.DB) (step func(owner *kvstore.DB, step byte) error) {
+func NewManualTombstoneGCRound(db *kvstore.DB) (step func(owner *kvstore.DB, step byte) error) {
 	v := Cluster(db).View()
 	life := lifeOf(db)
 	g := v.Groups()[0]

@@ -62,8 +62,8 @@ const (
 	MaxReaders    = store.MaxReaders
 )
 
-// NoOpCount returns how many Paxos proposals the node has sent that only confirm a key's current value.
-func NoOpCount(db *kvstore.DB) uint64 { return coordOf(db).Counts.NoOps.Load() }
+// PaxosNoOpCount returns how many Paxos proposals the node has sent that only confirm a key's current value.
+func PaxosNoOpCount(db *kvstore.DB) uint64 { return coordOf(db).Counts.NoOps.Load() }
 
 // UID returns the unique ID of the node's data directory.
 func UID(db *kvstore.DB) uint64 { return Store(db).Self.UID }
