@@ -531,7 +531,7 @@ type Load struct {
 // sorted by member ID. Loads takes up to 4 s longer if some members do not respond.
 func (db *DB) Loads(ctx context.Context, over time.Duration) (loads []Load, err error) {
 	if over < 100*time.Millisecond {
-		return nil, errs.Invalidf("the interval for Loads is %v; use at least 100ms", over)
+		return nil, errs.Invalidf("the interval for measuring loads is %v; use at least 100ms", over)
 	}
 	err = db.runUntilClose(ctx, func(ctx context.Context) error {
 		measured, err := db.inspect.MeasureLoads(ctx, over)

@@ -134,7 +134,7 @@ func (s *tlsSettings) withSimulatedClientHello(ctx context.Context, local, remot
 	}}).HandshakeContext(ctx)
 }
 
-var errHelloCaptured = errors.New("the simulated ClientHello has been captured")
+var errHelloCaptured = errors.New("the simulated TLS hello has been captured")
 
 // A bufferConn is a net.Conn without a peer. It reads from one buffer and writes to another.
 type bufferConn struct {

@@ -24,7 +24,7 @@ const (
 
 var (
 	errStopped       = errors.New("kvstore: the client has ended the call")
-	errCallAbandoned = fmt.Errorf("%w: the node has abandoned the call because it is closing or has waited too long", errs.NotReady)
+	errCallAbandoned = fmt.Errorf("%w: the node has given up the call because it is closing or has waited too long", errs.NotReady)
 )
 
 // A multiStepCall is a call that takes several round trips: an Update, whose callback runs in the client, or an
