@@ -58,7 +58,9 @@ func TestExportThenImport(t *testing.T) {
 			// A second import counts nothing twice, and what was imported can be changed.
 			require.NoError(t, im.readBatches(ctx, file, records.Options{}, im.storeBatch))
 			require.NoError(t, errors.Join(to.Counter("counter").Add(ctx, 1), to.Set("set").Remove(ctx, "\xff")))
-			for key, want := range map[string]string{"counter": "6", "set": "[]", "map": `{"register:r":["v"]}`} {
+			_, err := to.Get(ctx, "set")
+			require.ErrorIs(t, err, kvstore.ErrNotFound, "removing the last element deletes the key")
+			for key, want := range map[string]string{"counter": "6", "map": `{"register:r":["v"]}`} {
 				it, _ := to.Get(ctx, key)
 				require.Equal(t, want, displayValue(it))
 			}
