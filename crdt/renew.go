@@ -76,7 +76,7 @@ func (r *dotReplacer) replaceDots(s store, target Field, d vclock.Dot) store {
 }
 
 // replaceItemDot applies withNewDot to the item that has one of the old mutation IDs (dots) in r.old. If there is
-// no such item and orLater is set, it uses a later item by the same actor, which may have overwritten the old item.
+// no such item and fallBackToLaterItem is set, it uses a later item by the same actor, which may have overwritten the old item.
 func replaceItemDot[T dottedItem[T]](r *dotReplacer, items []T, fallBackToLaterItem bool, withNewDot func(T) T) []T {
 	i := slices.IndexFunc(items, func(it T) bool {
 		_, isOld := slices.BinarySearchFunc(r.old, it.itemDot(), vclock.Dot.Compare)

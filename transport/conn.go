@@ -135,7 +135,7 @@ func (c *streamConn) connect(addr string) (net.Conn, error) {
 	return nil, refusal
 }
 
-// runHandshake runs the TLS and protocol handshakes on a new connection, within HandshakeTimeout. addr is empty if
+// runHandshake runs the TLS and protocol handshakes on a new connection, within HandshakeTimeout. dialedAddr is empty if
 // the connection was accepted.
 func (c *streamConn) runHandshake(nc net.Conn, dialedAddr string) (net.Conn, error) {
 	if err := nc.SetDeadline(now().Add(c.e.cfg.Limits.handshakeTimeout())); err != nil {

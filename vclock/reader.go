@@ -94,7 +94,7 @@ func (r *reader) readDot() Dot {
 	return decodeDot(b)
 }
 
-// readCount reads the number of items that follow, each of which takes at least size bytes.
+// readCount reads the number of items that follow, each of which takes at least minItemBytes.
 func (r *reader) readCount(limit, minItemBytes int) int {
 	if r.err != nil {
 		return 0

@@ -197,7 +197,7 @@ func decidePut(w *Write, set vclock.Set, now time.Time) callDecision {
 	return callDecision{write: &value}
 }
 
-// decideWithoutWrite returns a decision in which the call writes no value and returns answer to its caller. If the
+// decideWithoutWrite returns a decision in which the call writes no value and returns callerErr to its caller. If the
 // key's value has expired, the decision also deletes it. Otherwise a node with a slower clock could still read it.
 func decideWithoutWrite(set vclock.Set, now time.Time, callerErr error) callDecision {
 	return callDecision{answer: callerErr, expire: siblings.AllExpired(set, now)}

@@ -102,7 +102,7 @@ func (e *Failure) isRead() bool { return e.Op == OpGet || e.Op == OpScan }
 func (e *Failure) Unwrap() error { return e.Kind }
 
 // ErrorWithCause returns the error for a call that failed with cause. Errors such as errs.Unavailable tell the caller that
-// nothing was written. If the write may have been stored, Because replaces such a cause with errs.Partial, and
+// nothing was written. If the write may have been stored, ErrorWithCause replaces such a cause with errs.Partial, and
 // mentions the cause only in the message.
 func (e Failure) ErrorWithCause(cause error) error {
 	e.Kind = cause

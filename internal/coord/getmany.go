@@ -27,7 +27,7 @@ func (c *Coordinator) GetMany(ctx context.Context, keys []string, level Level, p
 	c.ReadMany(ctx, keys, level, packing, todo, got, failed)
 }
 
-// ReadMany is like GetMany, but reads only the keys at the indexes in todo, and does not add them to the metrics'
+// ReadMany is like GetMany, but reads only the keys at keyIndexes, and does not add them to the metrics'
 // count of reads.
 func (c *Coordinator) ReadMany(ctx context.Context, keys []string, level Level, packing ResultAllocationMode, keyIndexes []int, got []Found, failed []error) {
 	oneByOne := level == Strong || session.FromContext(ctx) != nil || len(keyIndexes) <= 1

@@ -451,7 +451,7 @@ func (t *tally) shouldAwaitVisibilityReports(targets []cluster.Target) bool {
 	return false
 }
 
-// isMajority reports whether the bit mask set has a majority of the owners. During a move it needs a majority of
+// isMajority reports whether ownerMask has a majority of the owners. During a move it needs a majority of
 // both the old and the new owners.
 func isMajority(targets []cluster.Target, ownerMask uint64) bool {
 	hasMajorityOf := func(of uint64) bool { return of == 0 || 2*bits.OnesCount64(ownerMask&of) > bits.OnesCount64(of) }

@@ -136,7 +136,7 @@ const (
 )
 
 // chooseWritePath decides whether w is a last-writer-wins, causal or Paxos write. No other code makes that choice.
-// hasBallots says whether the cluster's data format supports Paxos, and owners is the key's number of owners.
+// supportsPaxos says whether the cluster's data format supports Paxos, and owners is the key's number of owners.
 func chooseWritePath(w *Write, supportsPaxos bool, owners int) writePath {
 	mayPropose := supportsPaxos && !w.Sloppy && w.Level.NeedsMajority(owners)
 	switch {

@@ -392,9 +392,9 @@ func (a *Acceptor) AllPromisesBelow(stamp uint64) bool {
 	return a.size.Load() == 0 && a.maxRangePromise.Load() < stamp
 }
 
-// Vote checks the client write d against this owner's Paxos promises. It returns 0 if the owner may acknowledge
+// Vote checks the client write writeID against this owner's Paxos promises. It returns 0 if the owner may acknowledge
 // (vote for) the write, and otherwise the higher ballot that it has promised. Only the token is known here, so
-// promises for all keys with that token count. If d was written by the promised ballot, Vote also ends that
+// promises for all keys with that token count. If writeID was written by the promised ballot, Vote also ends that
 // ballot's lease on the key.
 //
 // Vote must be called after the write has become visible to reads. Otherwise a ballot could be promised after the

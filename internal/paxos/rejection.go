@@ -324,7 +324,7 @@ func (f writeConflict) chooseResponse() (conflictResponse, WriteVisibility) {
 }
 
 // MayRejectWrite reports whether this owner's past or future answer to d may be a rejection. d is a
-// last-writer-wins write that has been overwritten here. If onlyByBallot is set, only conflicts with Paxos count.
+// last-writer-wins write that has been overwritten here. If paxosConflictsOnly is set, only conflicts with Paxos count.
 func (a *Acceptor) MayRejectWrite(token uint64, d vclock.Dot, paxosConflictsOnly bool) bool {
 	metBallot := a.Vote(token, d, nil) != 0 || a.ranges[rangeIndex(token)].maxForgotten.Load() > d.Stamp
 	return (metBallot || !paxosConflictsOnly) && !a.hasVoted(token, d)

@@ -190,7 +190,7 @@ func (r *Remote) delete(ctx context.Context, name string) error {
 	return err
 }
 
-// get returns exactly length bytes of an object. It returns a Defect if the object is missing or too short.
+// get returns exactly length bytes of an object. It returns a BadObjectError if the object is missing or too short.
 func (r *Remote) get(ctx context.Context, name Name, offset, length int) ([]byte, error) {
 	if err := r.gets.LockWithDeadline(ctx, run.Forever); err != nil {
 		return nil, err

@@ -136,7 +136,7 @@ func (c *Catalog) withoutUploads(isGone func(*Upload) bool) *Catalog {
 }
 
 // checkRestorableAfterPruning asserts that pruning changes neither the restorable times from the given time on, nor the
-// records that they restore. left is the history after pruning, and may be nil.
+// records that they restore. afterPruning is the history after pruning, and may be nil.
 func (h *History) checkRestorableAfterPruning(afterPruning *History, from int64, isDeleted func(*Upload) bool) {
 	kept := h.Covered.Since(from)
 	if kept == nil {

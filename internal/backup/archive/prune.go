@@ -67,7 +67,7 @@ type verifyProgress struct {
 }
 
 // Prune deletes the objects that are no longer needed at the time now, on behalf of the given cluster. If an upload
-// that replaces them is corrupt, Prune deletes nothing and returns the Defect.
+// that replaces them is corrupt, Prune deletes nothing and returns the BadObjectError.
 func (p *Pruner) Prune(ctx context.Context, c *Catalog, cluster string, now int64) error {
 	p.deleted = map[Name]bool{}
 	if !c.mayBePrunedBy(cluster) {

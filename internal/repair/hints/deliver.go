@@ -151,7 +151,7 @@ func (h *Hints) sendToOwner(owner uint64, credit int) bool {
 	return true
 }
 
-// fillBatch reads hints into q up to credit bytes. It reads at least one, unless all remaining hints are in flight.
+// fillBatch reads hints into q up to maxBytes. It reads at least one, unless all remaining hints are in flight.
 // It returns false after a read error, or if the owner has no hints.
 func (h *Hints) fillBatch(d *hintDelivery, q *replica.Batch, maxBytes int) bool {
 	c, resumed := h.cursors[d.owner]

@@ -28,7 +28,7 @@ const (
 	maxJoinBatchDelay = 3 * time.Second
 )
 
-// pollInterval returns how long to wait between polls of the members. It grows with age, the time already spent
+// pollInterval returns how long to wait between polls of the members. It grows with waited, the time already spent
 // waiting for the membership change to advance.
 func pollInterval(waited time.Duration) time.Duration {
 	return min(max(waited/8, minPollInterval), maxPollInterval)

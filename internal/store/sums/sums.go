@@ -130,7 +130,7 @@ func (a timeBucket) mergedWith(b timeBucket) timeBucket {
 }
 
 // mergeOldest frees a slot by merging the two oldest adjacent buckets. Replicas compare their checksums up to the
-// timestamp closed, so it skips a pair that would mix records from before and after that time.
+// timestamp compareUpTo, so it skips a pair that would mix records from before and after that time.
 func (s *TimeBuckets) mergeOldest(width, compareUpTo uint64) {
 	i := 0
 	for (*s)[i].low/width <= compareUpTo/width && compareUpTo/width <= (*s)[i+1].high/width {
