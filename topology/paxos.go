@@ -52,7 +52,7 @@ func (a *acceptor) accept(b ballot, v []byte) bool {
 type proposer struct {
 	ballot     ballot
 	voterCount int
-	// needsAllPromises is set if proposing a new value requires a promise from every member, not just a majority.
+	// needsAllPromises is set if proposing a new value requires a promise from every voter, not just a majority.
 	needsAllPromises bool
 	promised         bitSet
 	accepted         bitSet
@@ -75,7 +75,7 @@ func (p *proposer) recordPromise(from int, accepted ballot, value []byte) {
 // readyToPropose reports whether phase 2 may start, and returns the value that must be proposed. A nil value leaves
 // the choice to the proposer.
 //
-// A new value may need a promise from every member (needsAllPromises). A previously accepted value needs only a
+// A new value may need a promise from every voter (needsAllPromises). A previously accepted value needs only a
 // majority, because its original proposer has already collected those promises, and they hold until the epoch is
 // decided.
 func (p *proposer) readyToPropose() (required []byte, ok bool) {

@@ -39,7 +39,8 @@ type batch struct {
 	// no new value and uses the lowest possible number instead, so as not to supersede concurrent writes.
 	usesLowestBallot bool
 	// A Paxos ballot number is a timestamp. aheadOfClock is set if a retry has picked one slightly in the future,
-	// so that concurrent writes do not outrank it before it reaches the owners.
+	// so that concurrent writes do not outrank it before it reaches the owners. It stays false on the first retry
+	// if no prepare has succeeded yet, because the time that a prepare takes is then unknown.
 	aheadOfClock bool
 	readOnly     bool                // no call in the batch can write
 	found        paxos.PrepareResult // the records that came with the promises

@@ -140,7 +140,7 @@ func (c *strongCall) leaveQueue() {
 }
 
 // leaveQueueLocked takes the call out of its key's queue. Queued calls share one Paxos proposal, called a batch. If
-// no call is left to finish the current batch, that batch is returned.
+// neither a call nor a background goroutine is left to finish the current batch, that batch is returned.
 //
 // If a call leaves after adding its write to an unsent batch, the whole batch is cancelled (rule: known-outcome).
 // TestSimDeclineRestsOnWhatIsChosen shows why:

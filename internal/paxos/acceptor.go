@@ -510,7 +510,7 @@ func (a *Acceptor) HasPromiseAbove(token uint64, d vclock.Dot) bool {
 }
 
 // IsLeased reports whether a proposer holds the lease on key: its ballot was promised, and it has neither sent its
-// value nor withdrawn the ballot.
+// value nor withdrawn the ballot. A lease that has timed out counts only until the acceptor notices and ends it.
 func (a *Acceptor) IsLeased(token uint64, key string) bool {
 	if a.ranges[rangeIndex(token)].entries.Load() == 0 {
 		return false

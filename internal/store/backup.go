@@ -45,7 +45,8 @@ type BackupMetadata struct {
 	// Starts is how many times the node had started when the backup was made. A higher count in the backup's engine
 	// shows that the backup has since been opened as a node.
 	Starts uint64 `json:"starts"`
-	// Ready is set if the node had confirmed with a majority that its data directory was not stale.
+	// Ready is set if the node had confirmed with a majority that its data directory was not stale. If its
+	// default levels are local, confirming that within its own data centre is enough.
 	Ready      bool `json:"ready"`
 	Partitions int  `json:"partitions"`
 	Lacking    int  `json:"lacking"`
@@ -377,8 +378,8 @@ func (s *Store) loadDirSummary(fsys vfs.FS, damaged []lsm.Range) (c *DirSummary,
 	c.Lacking = max(metadata.Lacking, c.Place.Held.Intersect(missed.Union(pending).Union(c.Incomplete)).Len())
 	switch {
 	case metadata.Ready:
-		// The node had confirmed with a majority that its data was current, so the data is as recent as the backup.
-		// Without that confirmation, it could be much older.
+		// The node had confirmed that its data directory was not stale, so treat the data as being as recent as
+		// the backup. Without that confirmation, it could be much older.
 		c.Taken = metadata.Taken
 		c.Estimated = false
 	case s.Clock.StampAtStartup() > 0:

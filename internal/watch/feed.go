@@ -78,7 +78,8 @@ type watchCache struct {
 	// before then may still contain the key's old value.
 	lastForgetAt monotonicTime
 
-	// dirty holds the keys for which an owner has reported a write that the watch cache has not yet seen in a read.
+	// dirty holds the keys that must be read again. Either an owner has reported a write that the watch cache has
+	// not yet seen in a read, or an owner lacks what the cache holds.
 	dirty     map[*entry]*writesMissingFromCache
 	readQueue []*entry
 	// readQueueAdvanced is closed when a batch is taken from readQueue. It is nil unless a scan is waiting for the

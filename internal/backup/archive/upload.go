@@ -90,7 +90,7 @@ type EpochMarker struct {
 	Placement uint64 `json:"placement"`
 }
 
-// An PartitionRange is a run of partitions in a base or incremental backup.
+// A PartitionRange is a run of partitions in a base or incremental backup.
 type PartitionRange struct {
 	First int `json:"first"`
 	Last  int `json:"last"`

@@ -18,7 +18,8 @@ import (
 
 const (
 	// A node periodically audits the bucket, to check that its data is archived. It waits for one of these
-	// intervals multiplied by the number of owners, because each audit reads the new headers of all owners.
+	// intervals multiplied by the number of voters, which approximates the number of owners, because each audit
+	// reads the new headers of all owners.
 	busyAuditInterval = 15 * time.Second
 	idleAuditInterval = 8 * time.Hour
 	// While the archive lacks data from this node or another member, the node keeps checking on it. The delay
