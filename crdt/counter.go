@@ -20,15 +20,15 @@ const (
 
 // A counter is a CRDT counter. It holds one total per actor, and the IDs of the newest requests.
 //
-// An actor's new total replaces its previous total, so the size depends on the number of actors, not of increments.
-// Only if an increment would overflow a total does the actor start an additional one.
+// An actor's new total replaces its previous total, so the size grows with the number of actors, not of increments.
+// An actor starts an additional total only to avoid an overflow.
 //
-// Request IDs are kept to detect retries. If two actors counted the same ID concurrently, the increment with the
-// smallest dot wins. Reads subtract each duplicate until its actor corrects its own total. Dropping an ID that was
-// counted once does not change the value, so any replica may do it at any time.
+// Request IDs detect retries. If two actors counted the same request concurrently, the increment with the smallest
+// dot wins. Reads subtract the duplicate until the actor that counted it corrects its total. Any replica may forget
+// the ID of a request that was counted only once, because that leaves the value unchanged.
 //
-// The totals of actors that will never write again stay until a live actor adds them to its own. That actor's
-// causal context covers the old totals, so merging removes them from all other replicas. See State.TakeOver.
+// When an actor will never write again, a live actor may add the old total to its own (State.TakeOver). Merging
+// then removes the old total from the other replicas.
 type counter struct {
 	totals   []actorTotal
 	requests []countedRequest
@@ -57,9 +57,10 @@ func (r countedRequest) compare(s countedRequest) int {
 
 // mergeCounters merges two counters.
 //
-// A merge normally drops a request ID that one side has seen but no longer holds. A failed Paxos proposal can make
-// an ID look that way by mistake, and a retried increment would then count twice. So if one side's total was
-// written through Paxos and survives the merge, all of that side's request IDs are kept.
+// Normally, a request ID is dropped if one side's causal context covers it but that side no longer holds it. After
+// a failed Paxos proposal, a context can cover an ID that its side never received. Dropping that ID would let a
+// retry count twice. Therefore, if one side's Paxos-written total wins the merge, that side's Paxos-written request
+// IDs are all kept.
 func mergeCounters(a counter, seenA mergeContext, b counter, seenB mergeContext) counter {
 	totals := mergeItems(a.totals, seenA, b.totals, seenB)
 	requests, lostA, lostB := mergeByDots(a.requests, seenA, b.requests, seenB)
@@ -100,7 +101,7 @@ type duplicateRequest struct{ first, again int }
 // duplicates.
 func (c *counter) duplicateRequests() []duplicateRequest {
 	if len(c.requests) < 2 {
-		// Skip findDuplicates, whose large frame would grow the stack.
+		// A duplicate takes two requests. Returning early also avoids the large stack frame of findDuplicates.
 		return nil
 	}
 	return c.findDuplicates()
@@ -132,9 +133,9 @@ func (c *counter) findDuplicates() (found []duplicateRequest) {
 	return found
 }
 
-// add returns the counter with delta added, using d as the ID of the mutation. It adds nothing if the request ID is
-// not empty and was already counted. If the counter is already outside the int64 range, a delta that moves it back
-// is allowed.
+// add returns the counter with delta added, using d as the ID of the mutation. id is an optional request ID; a
+// request that was already counted adds nothing. If the counter is outside the int64 range, add accepts a delta
+// that moves it back towards that range.
 //
 // actorEnded, if not nil, identifies the actors that will never write again. Their totals are folded into the total
 // of d's actor, unless that would overflow.
@@ -157,8 +158,8 @@ func (c counter) add(d vclock.Dot, delta int64, id string, actorEnded func(vcloc
 	for _, at := range slices.Backward(duplicates) {
 		r := requests[at.again]
 		if r.dot.Actor == d.Actor || (actorEnded != nil && actorEnded(r.dot) && !hasTotalForActor(totals, r.dot.Actor)) {
-			// Undo an increment that was counted twice. It is part of this actor's total, which no other actor may
-			// change.
+			// This request was counted twice, so subtract the duplicate. Only the actor whose total includes the
+			// duplicate may do so.
 			own.sub(r.delta)
 			requests = slices.Delete(requests, at.again, at.again+1)
 		}
@@ -180,8 +181,8 @@ func (c counter) add(d vclock.Dot, delta int64, id string, actorEnded func(vcloc
 		next = c.addInSeparateTotal(d, delta, id)
 	}
 	if len(duplicates) > 0 {
-		// An increment never creates a duplicate request ID, so only a non-empty list of duplicates can be out of
-		// date.
+		// Recompute the list of requests that were counted twice, because some may have been corrected above. An
+		// empty list stays empty, because an increment never creates a duplicate.
 		duplicates = next.duplicateRequests()
 	}
 	sum := next.valueWithoutDuplicates(duplicates)
@@ -191,9 +192,8 @@ func (c counter) add(d vclock.Dot, delta int64, id string, actorEnded func(vcloc
 	return next.dropOldestRequestIDs(duplicates), nil
 }
 
-// addInSeparateTotal adds delta when the running total of d's writer would overflow an int64, by giving that writer
-// an additional total. Such an overflow is no error: the counter is the sum of all writers' totals, which may
-// cancel out.
+// addInSeparateTotal records delta in an additional total for d's actor, whose existing total would overflow an
+// int64. The counter's value may still be in range, because other actors' totals may have the opposite sign.
 //
 // Increments that were counted twice stay recorded, so that reads continue to subtract them.
 func (c counter) addInSeparateTotal(d vclock.Dot, delta int64, id string) counter {
@@ -219,7 +219,8 @@ func hasTotalForActor(totals []actorTotal, actor uint64) bool {
 	return slices.ContainsFunc(totals, func(t actorTotal) bool { return t.dot.Actor == actor })
 }
 
-// dropOldestRequestIDs drops the oldest request IDs beyond MaxRequests. It keeps IDs that were counted more than once.
+// dropOldestRequestIDs drops the oldest request IDs beyond MaxRequests. It keeps the IDs that were counted more
+// than once, because reads need them to subtract the duplicates.
 func (c counter) dropOldestRequestIDs(duplicates []duplicateRequest) counter {
 	over := len(c.requests) - MaxRequests
 	if over <= 0 {
@@ -271,8 +272,8 @@ func (x *int128) int64() (int64, error) {
 	return 0, ErrOverflow
 }
 
-// Count returns the value of a counter, or 0 for the zero State. It returns ErrOverflow if concurrent increments
-// add up to a value outside the int64 range, until later increments bring the value back into range.
+// Count returns the value of a counter, or 0 for the zero State. Concurrent increments can add up to a value
+// outside the int64 range. Count then returns ErrOverflow until later increments bring the value back.
 func (s State) Count() (int64, error) {
 	sum := s.store.counter.value()
 	return sum.int64()

@@ -9,14 +9,15 @@ import (
 )
 
 // An EncodedCounter is a counter that can be updated without decoding it. Unlike a State it allocates nothing for
-// its request IDs, and an update is little more than one copy of the bytes. It has a single total, and all its dots
-// belong to one actor.
+// its request IDs, and an update is little more than one copy of the bytes. It supports only counters with a single
+// writer (actor) and a single running total.
 type EncodedCounter struct {
 	b       []byte
 	context vclock.History
 	actor   uint64
 	total   int64
-	// requests is the number of request IDs. They are encoded in b[start:].
+	// requests is the number of request IDs that the counter remembers to detect retries. start is the offset in
+	// the encoding at which they begin.
 	requests, start int
 }
 
@@ -57,8 +58,9 @@ func (c EncodedCounter) See(seen vclock.History) EncodedCounter {
 	return c
 }
 
-// AppendApplied applies the mutation m and appends the encoded result to dst. Its arguments, errors and panics are
-// the same as for State.TakeOver. The counter must come from ParseCounter.
+// AppendApplied applies the mutation m, whose unique ID is d, and appends the encoded result to dst. actorEnded
+// identifies the writers that will never write again, whose totals may be combined. Errors and panics are as for
+// State.TakeOver. The counter must come from ParseCounter.
 func (c EncodedCounter) AppendApplied(dst []byte, m Mutation, d vclock.Dot, actorEnded func(vclock.Dot) bool) ([]byte, error) {
 	if err := checkApplyPreconditions(CounterKind, c.context, &m, d); err != nil {
 		return nil, err
@@ -118,8 +120,8 @@ func (c EncodedCounter) applyWithoutDecoding(dst []byte, delta int64, id string,
 	return w.b, true
 }
 
-// requestIDRange locates the deduplication ID in the encoded increment that starts at offset. The input must have
-// been validated, because the actor index and the ID length are assumed to take one byte each.
+// requestIDRange returns the byte range of the request ID in the encoded increment that starts at offset. The input
+// must have passed ParseCounter, which ensures that the actor index and the ID length take one byte each.
 func requestIDRange(requests []byte, offset int) (from, to int) {
 	offset += minDotBytes
 	for requests[offset] >= 0x80 {
@@ -133,7 +135,8 @@ func requestIDRange(requests []byte, offset int) (from, to int) {
 // findRequestID reports whether the counter contains id, and whether it contains any ID twice. There must be at
 // most MaxRequests IDs. It uses a hash table on the stack, like counter.findDuplicates.
 func (c EncodedCounter) findRequestID(id string) (known, duplicates bool) {
-	// A span is a byte range in requests. Each request is under 100 bytes, so offsets fit in 16 bits.
+	// A span is the byte range of one request ID. A counter has at most MaxRequests encoded requests of under 100
+	// bytes each, so the offsets fit in 16 bits.
 	type span struct{ from, to uint16 }
 	var table [4 * MaxRequests]span
 	requests := c.b[c.start:]

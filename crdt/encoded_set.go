@@ -17,12 +17,13 @@ type EncodedSet struct {
 	actors  []actorEntry
 	// count is the number of elements.
 	count int
-	// starts is a sparse index. It holds the offset in b of each run of elementsPerRun elements.
+	// starts is a sparse index for binary search. It holds the byte offset of the first element in each group of
+	// elementsPerRun elements.
 	starts []int
 }
 
-// ParseSet checks b as Decode does, and fails with ErrKind if it is a counter or a map. The result refers
-// to b, which must not change.
+// ParseSet validates an encoded set without decoding its elements. It returns ErrKind if b holds a counter or a
+// map. The result aliases b, which must not change.
 func ParseSet(b []byte) (EncodedSet, error) {
 	r := reader{b: b}
 	kind, context := r.readHeader()
@@ -79,8 +80,9 @@ func decodeApplyAndAppend(
 	return state.Append(dst), nil
 }
 
-// applyWithoutDecoding copies the encoding and splices in the changed elements. It returns false if the set gains
-// or loses an actor, because the other elements refer to actors by index.
+// applyWithoutDecoding copies the encoding and splices in the changed elements. It returns false if the header's
+// list of actors (writers) would change. Elements refer to that list by index, so all of them would need
+// re-encoding.
 func (s EncodedSet) applyWithoutDecoding(dst []byte, changes []element, d vclock.Dot) (_ []byte, ok bool) {
 	w := writer{b: dst, actors: make([]uint64, len(s.actors))}
 	for i, a := range s.actors {

@@ -51,7 +51,7 @@ const (
 	minFieldBytes = 1 + 1 + 1 + minDotBytes + 1
 )
 
-// Encoded reports whether b starts with the magic prefix of an encoded state, in any format.
+// Encoded reports whether b starts with the magic prefix of an encoded State. It does not check the format version.
 func Encoded(b []byte) (hasStateMagic bool) {
 	return len(b) > len(magic) && string(b[:len(magic)]) == magic
 }
@@ -108,8 +108,8 @@ func (w *writer) collectActorsAndSize(s *store) {
 	}
 }
 
-// collectActor adds d's actor to w.actors, unless it is already the last entry. All Paxos writes share one actor, so the
-// list usually stays at a single entry and is cheap to sort.
+// collectActor adds d's actor to the list of actors for the header, skipping consecutive duplicates. All Paxos
+// writes share one actor, so the list usually has a single entry and is cheap to sort.
 func (w *writer) collectActor(d vclock.Dot) {
 	w.size += minDotBytes
 	if n := len(w.actors); n == 0 || w.actors[n-1] != d.Actor {

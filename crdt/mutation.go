@@ -25,8 +25,8 @@ type Mutation struct {
 	Value []byte
 
 	// TTL, if not zero, makes the whole value expire that long after the change, in whole milliseconds. If IfNone
-	// is set, TTL applies only to a value without an expiry. Apply ignores both fields, which the code that stores
-	// the state must implement.
+	// is set, an existing expiry is kept. State.Apply ignores both fields; expiry is up to the code that stores the
+	// state.
 	TTL    time.Duration
 	IfNone bool
 }

@@ -17,11 +17,13 @@ type reader struct {
 	off    int
 	err    error
 	actors []actorEntry
-	// copied is a copy of b, made on first use, that all decoded strings share.
+	// copied is the whole input as a string, made on first use. Decoded strings are substrings of it, which saves
+	// an allocation for each.
 	copied string
 }
 
-// An actorEntry is an entry in a state's actor list, with statistics about the actor's dots read so far.
+// An actorEntry describes one actor (writer) listed in the header of an encoded state. It counts the actor's
+// mutation IDs (dots) as they are decoded, so that the header can be validated.
 type actorEntry struct {
 	id   uint64
 	dots int
@@ -58,8 +60,9 @@ func (r *reader) readHeader() (kind Kind, context vclock.History) {
 	return kind, context
 }
 
-// checkActors verifies that every actor in the header is used by some dot, and that the causal context contains
-// each actor's newest dot, and hence all its dots. It must be called after the state's content has been read.
+// checkActors validates the header's list of actors after the state's content has been read. Each actor must have
+// at least one dot in the content, and the causal context must contain all those dots. Checking an actor's newest
+// dot is enough.
 func (r *reader) checkActors(context vclock.History) {
 	for _, a := range r.actors {
 		switch {
@@ -139,7 +142,8 @@ func (r *reader) readSet() set {
 		return set{}
 	}
 	s := make(set, n)
-	firstDots := make([]elementDot, len(s)) // Most elements have one dot, and need no slice of their own.
+	// Most set elements have a single dot, so allocate the first dots of all elements together.
+	firstDots := make([]elementDot, len(s))
 	r.off = starts[0]
 	for i := range s {
 		s[i] = element{r.readString(), firstDots[i : i : i+1]}
@@ -166,8 +170,8 @@ func (r *reader) validateAndIndexElements() (n int, starts []int) {
 	return n, starts
 }
 
-// validateElementRun validates the next n elements and returns the last name. They must sort after previous, which is nil at
-// the start of the set.
+// validateElementRun validates the next n set elements and returns the name of the last. The elements must sort
+// after the name previous, which is nil at the start of the set.
 func (r *reader) validateElementRun(n int, previous []byte) (last []byte) {
 	for {
 		n, previous = r.validateElementsFast(n, previous)
@@ -183,9 +187,9 @@ func (r *reader) validateElementRun(n int, previous []byte) (last []byte) {
 	}
 }
 
-// validateElementsFast is the fast path of validateElementRun, and dominates the cost of large sets. It validates up to n
-// elements, as long as they are in order and have one dot and one-byte varints. It returns the number of elements
-// left and the last name.
+// validateElementsFast validates up to n set elements of the common form: correctly ordered, with one dot and only
+// one-byte varints. It stops at any other element, and returns how many of the n are left and the last valid name.
+// Parsing a large set spends most of its time here.
 func (r *reader) validateElementsFast(n int, previous []byte) (left int, last []byte) {
 	b := r.b[r.off:]
 	actors := r.actors[:min(len(r.actors), 0x80)]

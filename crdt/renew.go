@@ -6,20 +6,23 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// Renew gives the already applied mutation m a new ID, newDot, and leaves the value unchanged. A merge removes an
-// item if the other state has seen the item's ID but lacks the item. The new ID protects m from states that have
-// seen only its old ID, which must be in oldDots. found reports whether s contained any of oldDots.
+// Renew retags the items that the mutation m created with a new ID, newDot, and leaves the value unchanged. oldDots
+// lists the IDs under which m may have been applied, and found reports whether s held any of them.
 //
-// A later mutation by the same actor may have absorbed m, by adding to the same counter or adding the same set
-// element. That counter total or set element is then retagged instead.
+// A merge removes an item if the other state has seen the item's ID but lacks the item. Retagging keeps m's items
+// alive in a merge with a state that has seen only the old IDs.
+//
+// If the same actor has since incremented the same counter or added the same set element, that newer item includes
+// m and is retagged instead.
 func (s State) Renew(m Mutation, oldDots []vclock.Dot, newDot vclock.Dot) (next State, found bool) {
 	r := dotReplacer{m: m, old: slices.SortedFunc(slices.Values(oldDots), vclock.Dot.Compare)}
 	next = State{s.kind, s.context.Add(newDot), r.replaceDots(s.store, Field{}, newDot)}
 	return next, r.found
 }
 
-// AddedByBallots finds the counter increments and set additions that were written through Paxos and are not in the
-// history seen. It returns them as arguments for Renew: one combined mutation, and their IDs (dots).
+// AddedByBallots finds the counter increments and set additions that were written through Paxos and are missing
+// from the given history. It returns one combined mutation and their IDs (dots), which the caller can pass to Renew
+// to give them a new ID.
 func (s State) AddedByBallots(seen vclock.History) (m Mutation, dots []vclock.Dot) {
 	isNew := func(d vclock.Dot) bool { return d.Strong() && !seen.Contains(d) }
 	m.Kind = s.kind
@@ -51,8 +54,8 @@ type dotReplacer struct {
 	found bool
 }
 
-// replaceDots replaces the dots listed in r.old with d throughout s. target names the map field that s belongs to,
-// and is zero if s is the top-level value.
+// replaceDots returns a copy of s in which the items of the renewed mutation carry the new ID d. target names the
+// map field that s belongs to, and is zero if s is the top-level value.
 func (r *dotReplacer) replaceDots(s store, target Field, d vclock.Dot) store {
 	changed := target == r.m.Field && !r.m.Remove
 	s.counter.totals = replaceItemDot(r, s.counter.totals, changed, func(t actorTotal) actorTotal { return actorTotal{d, t.n} })
@@ -75,8 +78,9 @@ func (r *dotReplacer) replaceDots(s store, target Field, d vclock.Dot) store {
 	return s
 }
 
-// replaceItemDot applies withNewDot to the item that has one of the old mutation IDs (dots) in r.old. If there is
-// no such item and fallBackToLaterItem is set, it uses a later item by the same actor, which may have overwritten the old item.
+// replaceItemDot finds the item that carries one of the mutation's old IDs (dots), and replaces it with the result
+// of withNewDot. A later write by the same actor may have overwritten that item. In that case the later item is
+// replaced, if fallBackToLaterItem is set.
 func replaceItemDot[T dottedItem[T]](r *dotReplacer, items []T, fallBackToLaterItem bool, withNewDot func(T) T) []T {
 	i := slices.IndexFunc(items, func(it T) bool {
 		_, isOld := slices.BinarySearchFunc(r.old, it.itemDot(), vclock.Dot.Compare)

@@ -11,9 +11,8 @@ import (
 // MaxNameBytes is the maximum length of a set element and of a map field's name.
 const MaxNameBytes = 4 << 10
 
-// A set is an observed-remove set, stored as a sorted list of elements. Each element carries the dots of its
-// additions that no later addition or removal has observed. There is more than one dot only after concurrent
-// additions.
+// A set is an observed-remove set, stored as a sorted list of elements. Each element carries the ID (dot) of its
+// latest addition, or several dots if it was added concurrently.
 type set []element
 
 type element struct {
@@ -21,7 +20,7 @@ type element struct {
 	dots []elementDot
 }
 
-// An elementDot is the dot of one addition of a set element. It implements dottedItem and has no content.
+// An elementDot is the unique ID (dot) of one addition of a set element.
 type elementDot vclock.Dot
 
 func (m elementDot) itemDot() vclock.Dot    { return vclock.Dot(m) }
@@ -50,8 +49,8 @@ func (s set) addAndRemove(d vclock.Dot, add, remove []string) set {
 	return append(out, s...)
 }
 
-// sortedSetChanges returns the added and removed elements, sorted and without duplicates. An element that is only
-// removed has no dot.
+// sortedSetChanges returns the added and removed elements in one sorted list without duplicates. Added elements
+// carry the dot d, and removed elements carry no dot. An element in both lists counts as added.
 func sortedSetChanges(d vclock.Dot, add, remove []string) []element {
 	changes := make([]element, 0, len(add)+len(remove))
 	dots := []elementDot{elementDot(d)}

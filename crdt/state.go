@@ -60,7 +60,8 @@ type State struct {
 	store   store
 }
 
-// A store holds the content of a state or map field. Only the struct field for its kind is used.
+// A store holds the content of a CRDT: a counter, a set, a register or the fields of a map. Only one of the four is
+// in use.
 type store struct {
 	counter  counter
 	set      set
@@ -100,8 +101,8 @@ func (s State) merge(t State, siblings bool) (State, error) {
 	return State{s.kind, context, merged}, nil
 }
 
-// See returns a copy of s whose causal context also includes the given history. In later merges, items that the
-// history covers and s lacks count as removed.
+// See returns a copy of s whose causal context also includes the given history. If s lacks an item that was written
+// within that history, later merges treat the item as removed.
 func (s State) See(seen vclock.History) State {
 	s.context = s.context.Join(seen)
 	return s
@@ -145,8 +146,8 @@ func mergeItems[T dottedItem[T]](a []T, seenA mergeContext, b []T, seenB mergeCo
 }
 
 // mergeByDots merges two item lists. An item is dropped if the other side has seen it and no longer has it. Dropped
-// items that were written through Paxos are returned in lostA and lostB, because the caller may have to restore
-// them (see itemsOfLaterBallot).
+// items that were written through Paxos are returned in lostA and lostB. The caller may have to restore them,
+// because a failed Paxos proposal can make an item look removed.
 func mergeByDots[T dottedItem[T]](a []T, seenA mergeContext, b []T, seenB mergeContext) (j, lostA, lostB []T) {
 	for len(a) > 0 || len(b) > 0 {
 		switch {
@@ -180,9 +181,9 @@ func mergeByDots[T dottedItem[T]](a []T, seenA mergeContext, b []T, seenB mergeC
 // itemsOfLaterBallot breaks the tie when each side of a merge appears to have removed the other's Paxos-written
 // items. It returns the items of the side with the later ballot, which has seen every chosen write.
 //
-// All Paxos writes share one version vector entry, so a write appears to have seen all writes with lower ballots.
-// It may in fact have missed a proposal that was never chosen, and a non-Paxos write may have built on that
-// proposal. Sequential mutations never cause a tie.
+// A tie arises because all Paxos writes share one version vector entry, which makes a write appear to have seen
+// every lower ballot. In fact the write may have missed a proposal that was never chosen. A non-Paxos write that
+// built on that proposal keeps the proposal's items alive. Sequential mutations never cause a tie.
 func itemsOfLaterBallot[T dottedItem[T]](a []T, seenA mergeContext, b []T, seenB mergeContext) []T {
 	if !seenA.mayHaveLosingBallots || len(a) == 0 || len(b) == 0 {
 		return nil

@@ -2,19 +2,20 @@ package gossip
 
 import "time"
 
-// A runningClock converts the caller's times into a monotonic time that advances only while this node runs. A
-// backward jump counts as no time. An event that arrives long after the time returned by Next means that the
-// process was starved or stopped, or that the clock jumped. Replies may then be waiting unread, so the lost time
-// must not count towards timeouts.
+// A runningClock measures how long this node has been running, from the wall times that the caller passes in. It
+// ignores backward jumps. It also skips the time by which a tick is badly overdue, which means that the process
+// stalled or the wall clock jumped. Replies may be waiting unread after a stall, so that time must not count
+// towards timeouts.
 type runningClock struct {
-	// last is the time of the last event, by the caller's clock.
+	// last is the wall time that the caller passed in most recently.
 	last time.Time
 	// elapsed is how long this node has been running.
 	elapsed time.Duration
 	started bool
 }
 
-// advance moves the clock to now, but not beyond limit. It reports whether time was discarded because of the limit.
+// advance adds the time since the previous call to the elapsed time, and caps the total at limit. It reports
+// whether the cap discarded any time.
 func (c *runningClock) advance(now time.Time, limit time.Duration) (lost bool) {
 	if !c.started {
 		c.last = now
@@ -34,12 +35,13 @@ func (c *runningClock) advance(now time.Time, limit time.Duration) (lost bool) {
 	return false
 }
 
-// maxHealth is the highest (worst) health score. Timeouts grow by a factor of at most 1 + maxHealth.
+// maxHealth is the worst score that a node can give its own health; 0 is healthy. Failure detection timeouts are
+// multiplied by 1 plus the score.
 const maxHealth = 3
 
 // localHealth is Lifeguard's local health multiplier (Dadgar et al. 2017, section IV.A): a node that may itself be
-// unhealthy gives the others more time. The score rises when the process stalls, when a probe gets no reply from
-// the target or from any relaying member, and when this node is suspected. It falls with every answered probe.
+// unhealthy waits longer before it suspects its peers. The score rises when the process stalls, when a probe gets
+// no reply at all, and when a peer suspects this node. It falls with every answered probe.
 type localHealth struct {
 	score int
 	// lostTime is set if the process has stalled or the clock has jumped since the last gossip round.

@@ -20,7 +20,7 @@ type Config struct {
 	Incarnation uint64
 	// Seeds are the addresses used to discover the cluster. They are retried indefinitely.
 	Seeds []string
-	// Meta is the node's initial metadata. See SetMeta.
+	// Meta is the node's initial metadata: up to MaxMetaBytes opaque bytes that gossip spreads to all members.
 	Meta []byte
 
 	// Interval is the time between rounds. The default is 1 s. An update spreads in about 2 + log2(members)/2
@@ -74,7 +74,7 @@ type Gossip struct {
 	clock  runningClock
 	health localHealth
 	random *rand.Rand
-	// now is the time of the current event, by the caller's clock.
+	// now is the time that the caller passed with the tick or message being handled.
 	now time.Time
 
 	self *member
@@ -83,12 +83,12 @@ type Gossip struct {
 	// countByState holds the number of members in each state.
 	countByState [Dead + 1]int
 	forgotten    map[string]bool
-	// allowed is the filter set by Restrict. If it is nil, all members are allowed.
+	// allowed reports whether a node ID may be in the member table. If it is nil, all IDs are allowed.
 	allowed func(id string) bool
 
 	nextRoundAt time.Duration
-	// indirectProbeAt is when other members are asked to retry this node's unanswered probes, or 0 if none is
-	// pending.
+	// indirectProbeAt is when this node will ask other members to ping the peers that have not answered it. It is 0
+	// if nothing is scheduled.
 	indirectProbeAt time.Duration
 
 	// probeOrder is the shuffled queue of members to probe next.
@@ -102,7 +102,7 @@ type Gossip struct {
 	// digestAt is the index of the first member to list in the next ping. Successive pings cycle through the member
 	// table.
 	digestAt int
-	// foundAt is the index of the member that findMember returned last.
+	// foundAt is the index in the member table at which the last lookup succeeded. The next lookup starts there.
 	foundAt int
 	changed []*member
 	// suspectedByPeer is set if a peer has reported this node as suspect or dead since the last round.
@@ -138,8 +138,7 @@ func New(c Config) *Gossip {
 	return g
 }
 
-// Tick runs the timers that are due and returns the messages to send. Calling it before Next
-// does no harm.
+// Tick runs the timers that are due and returns the messages to send. Calling it early is harmless.
 func (g *Gossip) Tick(now time.Time) []Message {
 	g.advanceClock(now)
 	if g.indirectProbeAt > 0 && g.clock.elapsed >= g.indirectProbeAt {
@@ -152,8 +151,8 @@ func (g *Gossip) Tick(now time.Time) []Message {
 	return g.takeOutgoing()
 }
 
-// Next returns when Tick should be called, by the caller's clock. Any event may change the result. Before the first
-// event it is the zero time, which means immediately.
+// Next returns when Tick should be called, by the caller's clock. The result may change with every tick or message.
+// A new Gossip returns the zero time, which means immediately.
 func (g *Gossip) Next() (nextTickAt time.Time) {
 	if !g.clock.started {
 		return time.Time{}
@@ -168,7 +167,7 @@ func (g *Gossip) nextDeadline() time.Duration {
 	return g.nextRoundAt
 }
 
-// advanceClock updates the time at the start of an event and detects stalls.
+// advanceClock updates the time before a tick or message is handled, and detects whether the process has stalled.
 func (g *Gossip) advanceClock(now time.Time) {
 	g.now = now
 	limit := max(g.clock.elapsed, g.nextDeadline()+g.config.interval()/2)

@@ -35,7 +35,7 @@ type Member struct {
 	ID    string
 	Addr  string
 	State State
-	// Incarnation grows with every restart and every refutation.
+	// Incarnation grows whenever the member restarts or refutes false gossip about itself.
 	Incarnation uint64
 	// Heartbeat grows by about one per Interval within an incarnation.
 	Heartbeat uint64
@@ -66,21 +66,21 @@ func (v version) compare(w version) int {
 	return cmp.Or(cmp.Compare(v.incarnation, w.incarnation), cmp.Compare(v.heartbeat, w.heartbeat), cmp.Compare(v.state, w.state))
 }
 
-// An addrAndMeta holds a member's address and metadata. They rarely change, so they are sent only to peers that
-// lack them. They are versioned by the incarnation and the heartbeat at which they were set (bodyAt).
+// An addrAndMeta holds a member's address and metadata. These rarely change, so a peer receives them only if its
+// copy is missing or outdated. The incarnation and heartbeat at which they were set serve as their version.
 type addrAndMeta struct {
 	addr string
 	meta []byte
 }
 
-// A member is the mutable state of which Member is a snapshot. Its time.Duration fields are points in time on this
-// node's runningClock.
+// A member is this node's mutable record of one cluster member. Its time.Duration fields are points in time,
+// measured in this node's running time.
 type member struct {
 	version
 	addrAndMeta
 	id string
-	// bodyAt is the heartbeat at which the address and metadata were set, or 0 if they are unknown for this
-	// incarnation.
+	// bodyAt is the member's heartbeat count when it last set its address and metadata (the body of a gossip
+	// entry). It is 0 if this node lacks them for the current incarnation.
 	bodyAt uint64
 	seen   time.Time
 
@@ -90,9 +90,9 @@ type member struct {
 	suspectAt time.Duration
 	// sendsLeft is how many more times the member's latest update is sent with priority.
 	sendsLeft int
-	// queued is set while the member is in Gossip.updates.
+	// queued is set while the member is in the queue of recent updates, which are gossiped first.
 	queued bool
-	// changed is set while the member is in Gossip.changed.
+	// changed is set if the member has a change that Gossip.Changes has yet to return.
 	changed bool
 	// before is the member's state at the last call of Changes.
 	before State
@@ -100,7 +100,8 @@ type member struct {
 	removed bool
 }
 
-// hasNewerAddrAndMeta reports whether m's address and metadata are newer than those identified by (incarnation, bodyAt).
+// hasNewerAddrAndMeta reports whether m's address and metadata are newer than a copy that was set in the given
+// incarnation, at heartbeat bodyAt.
 func (m *member) hasNewerAddrAndMeta(incarnation, bodyAt uint64) bool {
 	return incarnation < m.incarnation || (incarnation == m.incarnation && bodyAt < m.bodyAt)
 }

@@ -14,8 +14,8 @@ const (
 	// milliseconds. A received incarnation is rejected if it exceeds both the known incarnation and the current
 	// time by more than this.
 	maxIncarnationJump = uint64(24 * time.Hour / time.Millisecond)
-	// maxHeartbeatJump is how far a heartbeat may exceed the known heartbeat: 12 days of rounds at 1 s. A larger
-	// jump is accepted only from the member itself.
+	// maxHeartbeatJump is how far a gossiped heartbeat counter may exceed the recorded one. It equals 12 days of
+	// one-second rounds. A larger jump is accepted only from the member itself.
 	maxHeartbeatJump = 1 << 20
 	// maxHeartbeat and maxIncarnation are absolute limits that no honest member reaches.
 	maxHeartbeat   = 1 << 40
@@ -28,7 +28,7 @@ type mergeResult uint8
 const (
 	// noReplyNeeded means that the received entry was already known, was applied, or was rejected.
 	noReplyNeeded mergeResult = iota
-	// localIsBehind means that this node lacks the address and metadata to which the entry refers.
+	// localIsBehind means that this node needs to request the member's current address and metadata.
 	localIsBehind
 	// localIsAhead means that this node has newer information than the entry.
 	localIsAhead
@@ -87,8 +87,8 @@ func (g *Gossip) Step(now time.Time, msg []byte) []Message {
 // adoptVersionFromDirectAck accepts the incarnation and heartbeat that a member reports in reply to this node's own
 // probe. It does so even if they are implausibly high, or lower than the recorded values.
 //
-// The probe contained the recorded values, and the member normally raises its own above them. A lower reply means
-// that the recorded values were forged and are too high for the member to refute.
+// A lower value is trusted because the probe told the member what this node had recorded. The member would normally
+// have raised its incarnation above that record. If it did not, the record is forged, and too high to refute.
 func (g *Gossip) adoptVersionFromDirectAck(h *header) {
 	m := g.findMember(h.from.id)
 	v := h.from.version
@@ -119,8 +119,8 @@ func (g *Gossip) noteSenderAlive(h *header) {
 	}
 }
 
-// probeToVerifyVersion asks m directly when gossip about m cannot be trusted. The probe contains the doubtful
-// version, so that m can refute it. It goes to addr, because the recorded address may be wrong too.
+// probeToVerifyVersion pings m to check doubtful gossip about it. The ping contains the claimed version, so that m
+// can refute the claim. The ping is sent to addr, because m's recorded address may be wrong too.
 func (g *Gossip) probeToVerifyVersion(m *member, addr string, claimed version) {
 	if g.clock.elapsed < m.nextVerifyAt {
 		return
@@ -132,7 +132,7 @@ func (g *Gossip) probeToVerifyVersion(m *member, addr string, claimed version) {
 }
 
 // mergeAndAppendReply merges the received entry e, and appends to b what the sender should learn about that member.
-// Each reply may contain less than the message that it answers, so that every exchange ends:
+// To keep two nodes from replying to each other forever, each step allows fewer kinds of content:
 //   - A ping is answered with newer versions, metadata, and requests for missing metadata.
 //   - A direct or indirect ack is answered with metadata and requests.
 //   - A delta is answered with metadata only.
@@ -215,16 +215,16 @@ func (g *Gossip) hasPlausibleVersion(m *member, e *entry) bool {
 	}
 	ahead := maxIncarnationJump
 	if m == g.self {
-		// This node must refute false gossip about itself, and cannot refute an entry that it rejects here. So
-		// accept a larger jump than the peers do, whose clocks or counters may be ahead.
+		// Accept a larger incarnation jump in gossip about this node itself. Peers whose clocks or counters are
+		// ahead may believe such gossip, and this node can refute only the entries that it accepts.
 		ahead *= 2
 	}
 	return e.incarnation <= known+ahead && e.heartbeat <= heartbeat
 }
 
-// mergeEntryAboutSelf handles an entry about this node. An entry above the node's own version may be a suspicion, a
-// leftover from before a restart, or a forgery. The node refutes it by raising its incarnation, which no other node
-// may do. A suspicion below the node's version is already refuted by the newer heartbeat.
+// mergeEntryAboutSelf handles gossip about this node. An entry that is newer than the node's own version is a
+// suspicion, a leftover from before a restart, or a forgery. The node refutes it by raising its own incarnation. An
+// older suspicion needs no action, because the node's newer heartbeat already refutes it.
 func (g *Gossip) mergeEntryAboutSelf(e *entry) mergeResult {
 	s := g.self
 	if e.state != Alive {

@@ -40,9 +40,9 @@ const (
 	kindAck
 	// kindDelta carries the addresses and metadata that the peer requested.
 	kindDelta
-	// kindPingRequest asks the receiver to probe the member named in header.about.
+	// kindPingRequest asks the receiver to probe a third member on the sender's behalf.
 	kindPingRequest
-	// kindIndirectAck reports that the member named in header.about has answered the sender.
+	// kindIndirectAck tells the node that requested an indirect probe that the target has answered.
 	kindIndirectAck
 )
 
@@ -76,7 +76,7 @@ type entry struct {
 	version
 	id     []byte
 	bodyAt uint64
-	// hasBody is set if addr and meta are present.
+	// hasBody is set if the entry includes the member's address and metadata.
 	hasBody bool
 	addr    []byte
 	meta    []byte
@@ -135,7 +135,8 @@ func appendMemberRequest(b []byte, id []byte) []byte {
 	return append(b, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0)
 }
 
-// A reader decodes a message without allocating. After an error, bad stays set and reads past the end return zero.
+// A reader decodes a message without allocating. Malformed input sets the bad flag, which stays set. Reading past
+// the end returns zero values.
 type reader struct {
 	b   []byte
 	bad bool
@@ -192,7 +193,7 @@ func (r *reader) uvarint() uint64 {
 	return v
 }
 
-// string reads a short string of at least low and at most high bytes.
+// string reads a string with a one-byte length prefix. A length outside [low, high] marks the message as malformed.
 func (r *reader) string(low, high int) []byte {
 	s := r.bytes(uint64(r.byte()))
 	if len(s) < low || len(s) > high {

@@ -17,9 +17,11 @@ type probe struct {
 	nonce uint64
 	// sentAt is when the probe was last sent.
 	sentAt time.Duration
-	// nextVerifyAt is the earliest time for another probe that checks doubtful gossip about the member.
+	// nextVerifyAt rate-limits the probes that check implausible gossip about the member. It is the earliest time
+	// for the next such probe.
 	nextVerifyAt time.Duration
-	// silentSince is the time since which there has been no sign, direct or by gossip, that the member is alive.
+	// silentSince is when the timeout for suspecting the member started: at the first unanswered probe, or at the
+	// latest gossip that the member is alive.
 	silentSince time.Duration
 }
 
@@ -114,14 +116,14 @@ func (g *Gossip) sendIndirectProbes() {
 			skip = append(skip, h)
 			g.send(h.addr, appendEntry(g.newMessage(kindPingRequest, m.nonce, m.id), m, false))
 		}
-		// If no member was available to probe indirectly, the lack of replies must not worsen this node's health
-		// score.
+		// Silence from the members asked to probe indirectly suggests that this node's own network is broken. If
+		// there was nobody to ask, avoid that conclusion by acting as if one had answered.
 		m.helperAnswered = m.helperAnswered || len(skip) == 1
 	}
 }
 
-// evaluateProbes processes the pending probes at the end of a round. It drops the answered probes, keeps the others
-// for retry, and suspects members that have been silent for too long.
+// evaluateProbes processes the pending probes at the end of a round. It drops the answered probes, keeps the
+// unanswered ones for retry, and suspects members that have been silent for too long.
 func (g *Gossip) evaluateProbes() {
 	worse := g.health.lostTime || g.suspectedByPeer
 	g.health.lostTime = false
@@ -148,8 +150,8 @@ func (g *Gossip) evaluateProbes() {
 	}
 }
 
-// expireSuspects declares members dead that have been suspected for too long. The timeout grows with the cluster
-// size, as does the time that a refutation needs to spread.
+// expireSuspects declares a member dead once it has been suspected for too long. The timeout grows with the cluster
+// size, because a refutation takes longer to spread in a larger cluster.
 func (g *Gossip) expireSuspects() {
 	if g.countByState[Suspect] == 0 {
 		return

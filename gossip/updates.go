@@ -5,8 +5,9 @@ import (
 	"slices"
 )
 
-// sendsPerDoubling controls how often an update is retransmitted: each node sends it sendsPerDoubling *
-// log2(members) times (Das et al. 2002, section 4.1). After that it is an ordinary digest entry.
+// sendsPerDoubling controls how often an update is retransmitted: each node sends it with priority sendsPerDoubling
+// * log2(members) times (Das et al. 2002, section 4.1). After that, the update spreads only as pings cycle through
+// the member table.
 //
 // An update is a new member, or a change of incarnation, state, address or metadata. Updates are sent before other
 // entries, newest first and then round-robin.
@@ -24,7 +25,8 @@ func (g *Gossip) queueUpdate(m *member) {
 	}
 }
 
-// appendUpdates appends the queued updates, except any about skip, until b reaches limit.
+// appendUpdates appends entries for the recently changed members, as long as b stays within limit bytes. It leaves
+// out the member skip.
 func (g *Gossip) appendUpdates(b []byte, limit int, skip *member) []byte {
 	for range len(g.updates) {
 		mark := len(b)
@@ -45,8 +47,9 @@ func (g *Gossip) appendUpdates(b []byte, limit int, skip *member) []byte {
 	return b
 }
 
-// appendDigest fills up to half of the remaining space with queued updates, and the rest with other members in
-// round-robin order. Successive digests thus cover the whole table.
+// appendDigest appends a summary of the member table to b, up to a total of limit bytes. Recently changed members
+// get up to half of the space. The remaining members fill the rest in round-robin order, so that successive digests
+// cover the whole table.
 func (g *Gossip) appendDigest(b []byte, limit int, skip *member) []byte {
 	b = g.appendUpdates(b, (len(b)+limit)/2, skip)
 	for range len(g.members) {
@@ -65,8 +68,8 @@ func (g *Gossip) appendDigest(b []byte, limit int, skip *member) []byte {
 	return b
 }
 
-// appendMembers appends full member entries, for a peer whose member table is clearly smaller than the local one.
-// It starts at a random position, so that successive replies cover different members.
+// appendMembers appends members with their addresses and metadata, to help a peer that knows too few members catch
+// up. It starts at a random position, so that successive replies cover different members.
 func (g *Gossip) appendMembers(b []byte, limit int) []byte {
 	start := g.random.IntN(len(g.members))
 	for i := range g.members {

@@ -24,9 +24,9 @@ type Builder struct {
 
 	// buf holds the hash input of the current leaf: leafPrefix, then each record's token and digest.
 	buf []byte
-	// overflowHash consumes the contents of buf whenever buf fills up.
+	// overflowHash hashes a leaf incrementally when its records do not all fit in the buffer.
 	overflowHash hash.Hash
-	// overflowed is set once part of the current leaf has been written to overflowHash.
+	// overflowed is set once the current leaf has outgrown the buffer and is being hashed incrementally.
 	overflowed bool
 }
 

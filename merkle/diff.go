@@ -32,16 +32,17 @@ type Diff struct {
 	salt Salt
 	read Reader
 
-	// level is the tree level of the nodes in todo.
+	// level is the tree level that is being compared. The root is at level 0.
 	level int
 	// todo lists the differing nodes that have not been examined yet, in ascending order.
 	todo []uint32
 	// next collects the differing nodes of the next level.
 	next []uint32
-	// splitLeaves is a stack of the oversized leaves being compared, with the innermost split last.
+	// splitLeaves is a stack of the leaves that have too many records for one reply and are compared in parts. A
+	// part that is still too large is split again and pushed on top.
 	splitLeaves []splitLeaf
 
-	// pending is the request that awaits a reply. Its indexes are empty if there is none.
+	// pending is the request that awaits a reply, or the zero value if there is none.
 	pending      diffRequest
 	ranges       []Range
 	contradicted []Range
@@ -90,7 +91,7 @@ func (d *Diff) startLevel(level int) {
 func (d *Diff) Done() bool { return len(d.todo) == 0 && len(d.splitLeaves) == 0 }
 
 // Ranges returns the token ranges of the differing leaves, sorted and with adjacent ranges merged. The list is
-// complete once the first request for records is made. The slice must not be modified.
+// complete once the comparison has reached the leaf level. The slice must not be modified.
 func (d *Diff) Ranges() []Range { return d.ranges }
 
 // Contradicted returns the ranges whose digests differ although their children or records are equal. Either a tree

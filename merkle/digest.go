@@ -18,9 +18,10 @@ func Sum(data []byte) Digest {
 	return Digest(sum[:DigestBytes])
 }
 
-// A Salt is 16 random bytes that the requester chooses for each comparison, after both trees are built. Digests are
-// sent as 8 bytes of SHA-256(salt, digest). Writers cannot know the salt, so for any records a difference is missed
-// with probability 2^-64. Without a salt, 2^32 attempts would find two records that collide in 8 bytes.
+// A Salt is 16 random bytes that the requester chooses for each comparison, after both trees are built. To save
+// space, messages carry only 8 bytes of SHA-256(salt, digest). Without a salt, an attacker could find two records
+// that collide in 8 bytes with 2^32 attempts. With it, a difference is missed with probability 2^-64, whatever the
+// records.
 type Salt [16]byte
 
 const shortBytes = 8

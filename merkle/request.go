@@ -18,8 +18,8 @@ const (
 	// MaxReplyBytes is the maximum size of a reply from [Tree.Answer].
 	MaxReplyBytes = 256 << 10
 
-	// MaxEntries is the maximum number of records that a reply lists for one leaf. A larger leaf is split into
-	// parts (see [Slices]), whose digests are compared first.
+	// MaxEntries is the maximum number of records that a reply lists for one leaf. For a larger leaf, the reply
+	// divides the records into [Slices] parts and holds one digest per part.
 	MaxEntries = 12 << 10
 )
 
@@ -34,7 +34,8 @@ const (
 type diffRequest struct {
 	shape Shape
 	salt  Salt
-	// level is the tree level of the requested nodes. It is sliceLevel in a request for parts of an oversized leaf.
+	// level is the tree level of the requested nodes. The special value sliceLevel requests parts of a leaf that
+	// has too many records for one reply.
 	level   int
 	leaf    uint32
 	span    Range
@@ -209,8 +210,9 @@ func appendLeafContents(dst []byte, s *leafSelection, entries []listedRecord, pa
 // tokenOffsetWidth returns the number of bytes needed to encode a token as an offset into leaf.
 func tokenOffsetWidth(leaf Range) int { return (bits.Len64(leaf.Hi-leaf.Lo) + 7) / 8 }
 
-// decodeLeafContents decodes the peer's reply for one leaf from the start of data. It returns the selected records
-// or, if there were too many to list, one salted digest for each part of the selection.
+// decodeLeafContents decodes the peer's reply for one leaf from the start of data. Normally it returns the
+// requested records in entries. If the peer had too many records to list, it returns in parts one salted digest per
+// group of records.
 func decodeLeafContents(data []byte, s *leafSelection) (entries []listedRecord, parts []uint64, rest []byte, err error) {
 	head, n := binary.Uvarint(data)
 	data = data[max(n, 0):]

@@ -13,7 +13,7 @@ import (
 // tree's range.
 type Reader func(lo, hi uint64, each func(token uint64, d Digest)) error
 
-// Slices is the number of parts into which an oversized leaf is split.
+// Slices is the number of parts into which a leaf is split if it has too many records to list in one reply.
 const Slices = 4096
 
 // A leafSelection is a subset of a Merkle leaf's records, for comparing a leaf that is too large to list at once.
@@ -50,8 +50,8 @@ func leafPartCount(span Range) uint64 { return span.partIndex(Slices, span.Hi) +
 // A listedRecord identifies a record in a reply by its token and its 8-byte salted digest.
 type listedRecord struct{ token, short uint64 }
 
-// scanRecords calls visit for every selected record. It checks the selection as each record is read, so visit may
-// narrow the selection.
+// scanRecords reads the leaf and calls visit for each record that s selects. visit may narrow s, which takes effect
+// from the next record.
 func (s *leafSelection) scanRecords(read Reader, visit func(e listedRecord, d Digest)) error {
 	var outside error
 	err := read(s.leaf.Lo, s.leaf.Hi, func(token uint64, d Digest) {
@@ -69,10 +69,11 @@ func (s *leafSelection) scanRecords(read Reader, visit func(e listedRecord, d Di
 	return outside
 }
 
-// halveSelection deselects the second half of the leaf's selected parts.
+// halveSelection drops the second half of the selected parts of the leaf, to make the reply smaller.
 func (s *leafSelection) halveSelection() { s.indexes = s.indexes[:len(s.indexes)/2] }
 
-// digestRange returns the range of salted digests that s selects. s.indexes must have at most one entry.
+// digestRange returns the range of salted digests that s selects. s must select either its whole range or a single
+// part.
 func (s *leafSelection) digestRange() Range {
 	if len(s.indexes) == 0 {
 		return s.span
@@ -82,8 +83,9 @@ func (s *leafSelection) digestRange() Range {
 
 var maxEntries = MaxEntries // Tests lower this limit.
 
-// listRecords returns the selected records, deselecting parts of the leaf until at most MaxEntries records remain.
-// If even a single part has too many, it subdivides that part and returns one digest per subdivision instead.
+// listRecords returns the leaf's records that s selects. If they exceed MaxEntries, it narrows s to fewer parts of
+// the leaf. If even a single part has too many records, it splits that part again and returns one digest per piece
+// instead of the records.
 func (s *leafSelection) listRecords(read Reader) (entries []listedRecord, parts *leafPartDigests, err error) {
 	var digests []Digest // full digest of each entry
 	err = s.scanRecords(read, func(e listedRecord, d Digest) {

@@ -26,8 +26,8 @@ type Range struct{ Lo, Hi uint64 }
 // The following methods divide a Range into n parts, where n is a power of two. All parts except the last have the
 // same size.
 
-// maxPartOffset returns the size of each of the n parts minus one. The size itself would overflow for a part that
-// spans all tokens.
+// maxPartOffset divides r into n parts and returns the largest offset within a part, which is the part's size minus
+// one. The size itself would overflow for a part that spans all tokens.
 func (r Range) maxPartOffset(n uint64) uint64 { return (r.Hi - r.Lo) / n }
 
 // partIndex returns the index of the part that contains x when r is divided into n parts.

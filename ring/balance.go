@@ -5,7 +5,8 @@ import (
 	"slices"
 )
 
-// balanceReplicas moves replicas until every node holds its share, give or take one.
+// balanceReplicas moves replicas until every node is within one of its share, the number of replicas that it should
+// hold.
 //
 // It solves a minimum-cost flow problem by successive shortest paths (Ahuja, Magnanti, Orlin: Network Flows,
 // section 9.7), taking many equally short paths at a time. A path x -> y -> z transfers one partition from x to y
@@ -30,15 +31,16 @@ func (l *layout) balanceReplicas() {
 		candidates: make([][]int32, len(l.domains.dc)),
 	}
 	held := func(x int32) int { return len(l.held[x]) }
-	// First bring each node towards its target replica count using only cheap moves: moves to new nodes, and moves
-	// of replicas that must move anyway.
+	// First bring each node towards its target replica count using only cheap moves. A move is cheap if it goes to
+	// a joining node, or if the replica has to move anyway.
 	f.moveReplicas(moveCost,
 		func(x int32) bool { return held(x) > l.shareCeil[x] },
 		func(x int32) bool { return held(x) < l.shareCeil[x] })
 	f.moveReplicas(moveCost,
 		func(x int32) bool { return held(x) > l.shareFloor[x] },
 		func(x int32) bool { return held(x) < l.shareFloor[x] })
-	// Then allow moves to existing nodes, but only to correct loads that are off by more than 1.
+	// Then also move replicas between existing nodes, but only for nodes that are more than one replica off their
+	// target count.
 	maxLoad := func(x int32) int { return int(math.Floor(l.share[x] + 1 + epsilon)) }
 	minLoad := func(x int32) int { return int(math.Ceil(l.share[x] - 1 - epsilon)) }
 	f.moveReplicas(unreached,
@@ -49,9 +51,10 @@ func (l *layout) balanceReplicas() {
 		func(x int32) bool { return held(x) < minLoad(x) })
 }
 
-// staggerTransfersToNewNodes makes each existing node start giving away partitions at a different point of the ring
-// when several nodes join. Otherwise they would all give away the same partitions, and the joining nodes would get
-// every replica of them. Shuffling would also work, but adjacent partitions are cheaper to move and scan.
+// staggerTransfersToNewNodes rotates each existing node's list of partitions by a different amount when several
+// nodes join. A node gives partitions away in list order. Without the rotation, all nodes would give away the same
+// partitions, and every replica of those partitions would move at once. Shuffling would also work, but adjacent
+// partitions are cheaper to move and scan.
 //
 // It returns the joining nodes, or nil if fewer than two join or there are no existing nodes.
 func (l *layout) staggerTransfersToNewNodes() (joiners []int32) {
@@ -78,20 +81,23 @@ func (l *layout) staggerTransfersToNewNodes() (joiners []int32) {
 // A minCostFlow holds the state of the shortest-path searches that balance a layout.
 type minCostFlow struct {
 	*layout
-	// canGive and canTake report whether node x may end up with one replica fewer or one more.
+	// canGive reports whether node x has a replica to spare. canTake reports whether it has room for another
+	// replica.
 	canGive, canTake func(x int32) bool
 	// joiners lists the nodes that are being added to the ring. It is nil unless there are several.
 	joiners []int32
-	// dist is the length of the shortest path to each node from any node with a replica to spare. See edgeLength
-	// for the unit.
+	// dist is the length of the shortest path to each node from any node with a replica to spare. A length combines
+	// the path's cost with its number of hops, which breaks ties.
 	dist []int64
-	// takerDist is the distance to the nearest node that can take a replica.
+	// takerDist is the length of the shortest path from a node with a replica to spare to a node with room for one.
 	takerDist int64
-	// reachable lists the nodes that a path may visit.
+	// reachable lists the nodes that the last shortest-path search reached.
 	reachable []int32
-	// next[x] is the index in held[x] of the first partition that node x has not yet tried to give away.
+	// next holds, for each node, a cursor into its list of partitions. The cursor is at the first partition that
+	// the node has not yet tried to give away.
 	next []int
-	// candidates is scratch space for relaxEdges. It lists, by zone, the nodes whose distance may decrease.
+	// candidates is scratch space for the shortest-path search. It lists, by zone, the nodes to which the current
+	// node may offer a shorter path.
 	candidates [][]int32
 }
 
@@ -113,8 +119,8 @@ func (f *minCostFlow) moveReplicas(limit int64, gives, takes func(x int32) bool)
 	}
 }
 
-// findShortestPaths computes dist with a label-correcting algorithm. It reports whether any node that can take a
-// replica is reachable.
+// findShortestPaths computes each node's distance from the nodes that have a replica to spare, using the
+// queue-based Bellman-Ford algorithm. It reports whether a node with room for a replica is reachable.
 func (f *minCostFlow) findShortestPaths() bool {
 	var queue []int32
 	queued := make([]bool, len(f.nodes))
@@ -164,7 +170,7 @@ func edgeLength(cost int64) int64 { return cost*hopsPerUnit + costPerHop }
 
 // relaxEdges examines the edges that leave node x, and calls update for each node to which it finds a shorter path.
 func (f *minCostFlow) relaxEdges(x int32, update func(y int32, dist int64)) {
-	// Backward edges return a partition to a node that owned it in the old ring.
+	// First examine the flow graph's backward edges, which undo a move by returning a partition to its old owner.
 	for _, p := range f.held[x] {
 		for _, y := range f.oldOwners(int(p)) {
 			if y < 0 {
@@ -226,8 +232,8 @@ func (f *minCostFlow) canTransfer(p int, x, y int32) bool {
 // moveReplicaAlongShortestPath moves one replica along a shortest path from x to a node that can take it, and reports whether it
 // succeeded. A partition that leads to a dead end is not tried again until the next search.
 //
-// The edges of one path cannot conflict. Two conflicting edges within a partition could be replaced by one edge, so
-// the path would not be the shortest.
+// The transfers along one path cannot conflict. If two transfers of the same partition conflicted, a single
+// transfer could replace them, and the path would not be the shortest.
 func (f *minCostFlow) moveReplicaAlongShortestPath(x int32) bool {
 	if f.dist[x] == f.takerDist && f.canTake(x) {
 		return true
@@ -251,8 +257,8 @@ func (f *minCostFlow) moveReplicaAlongShortestPath(x int32) bool {
 	return false
 }
 
-// When several nodes join at once, each existing node spreads the partitions that it gives up among them. It
-// divides the ring into ringSections equal arcs, and picks a preferred new node for each arc.
+// ringSections is the number of equal arcs into which the ring is divided when several nodes join at once. An
+// existing node prefers one joining node per arc, which spreads its partitions over the joining nodes.
 const ringSections = 256
 
 // firstRecipientIndex returns the index in f.reachable of the node to which node x first offers partition p.
@@ -269,7 +275,8 @@ func (f *minCostFlow) firstRecipientIndex(p int, x int32) int {
 	return place
 }
 
-// transferReplica replaces x with y as an owner of partition p, which must be held[x][next[x]].
+// transferReplica replaces node x with node y as an owner of partition p. The cursor f.next[x] must point at p in
+// x's list of partitions.
 func (f *minCostFlow) transferReplica(p int, x, y int32) {
 	row := f.ownersOf(p)
 	row[slices.Index(row, x)] = y

@@ -20,8 +20,9 @@ import (
 //	partitions q times: r owners, each a varint, an index into nodes;
 //	             epoch - changed, a varint
 //
-// r is the sum, over all data centres, of n or the number of weighted nodes there, whichever is smaller. A ring
-// with several data centres that was encoded before n applied to each of them has fewer owners and is rejected.
+// q is the number of partitions, n the number of replicas per data centre, and r the number of owners per
+// partition. Each data centre contributes n owners, or all its nodes of positive weight if it has fewer. Decode
+// rejects old multi-data-centre rings in which n was the total for all data centres.
 //
 // Equal rings have equal encodings. Checksums are left to the enclosing format.
 const magic = "kvr1"

@@ -19,9 +19,9 @@ type layout struct {
 	// shareFloor and shareCeil are each node's target replica count, rounded down and up.
 	shareFloor, shareCeil []int
 
-	// owners has one row of ownersPerPartition slots for each partition. Rows are filled from the left.
+	// owners is a table of node indexes with one fixed-size row per partition. Each row is filled from the left.
 	owners []int32
-	// ownerCount is the number of filled slots in each row of owners.
+	// ownerCount is the number of owners assigned to each partition so far.
 	ownerCount []int
 	// held lists the partitions that each node owns.
 	held [][]int32
@@ -33,13 +33,14 @@ type layout struct {
 	newReplicaCost []int64
 }
 
-// These constants define the cost of moving a replica. A move to an existing node costs slightly more, so ties are
-// broken in favour of leaving existing nodes alone.
+// These constants define the cost that rebalancing minimizes. Moving a replica to an existing node costs slightly
+// more than moving it to a joining node, so ties favour the joining node.
 const (
 	moveCost    = 1 << 22
 	moveCostOld = moveCost + 1
 	costPerHop  = 1
-	// A path's length is cost*hopsPerUnit + hops. No path has this many hops, so hops only break ties in cost.
+	// hopsPerUnit is the factor by which a path's cost is multiplied before its hop count is added. No path has
+	// this many hops, so the hop count only breaks ties between paths of equal cost.
 	hopsPerUnit = 1 << 13
 	unreached   = math.MaxInt64
 	epsilon     = 1e-6
@@ -69,7 +70,8 @@ func newLayout(r *Ring, old *Ring) *layout {
 	return l
 }
 
-// keepOldOwners copies the owners of old that the new nodes and failure domains still permit.
+// keepOldOwners starts the layout with the old ring's owners. It leaves out nodes that no longer hold data, and
+// owners that would put too many replicas in one zone or data centre.
 func (l *layout) keepOldOwners(r, old *Ring) {
 	index := make([]int32, len(old.nodes))
 	for i, n := range old.nodes {
@@ -97,11 +99,11 @@ func (l *layout) keepOldOwners(r, old *Ring) {
 	}
 }
 
-// roundReplicaTargets rounds the nodes' fractional replica targets to whole numbers. Nodes that already hold more
-// replicas are rounded up first, then new nodes.
+// roundReplicaTargets rounds the nodes' fractional replica targets to whole numbers, in the zones that are at their
+// minimum or maximum number of replicas. The targets in such a zone must add up to exactly that limit. Otherwise
+// rounding would shift replicas between zones, and the next join would have to move them back.
 //
-// It applies to zones that hold their minimum or maximum number of replicas. The targets in such a zone must add up
-// to exactly that limit, or the next node to join would find replicas in the wrong zone.
+// Nodes that already hold more replicas are rounded up first. On a tie, joining nodes go first.
 func (l *layout) roundReplicaTargets() {
 	d := l.domains
 	for z := range d.dc {
@@ -195,9 +197,10 @@ func (l *layout) assignClockwise() {
 // scaleIndex returns i * to / from. It uses int64 because the product of two partition counts can overflow 32 bits.
 func scaleIndex(i, to, from int) int { return int(int64(i) * int64(to) / int64(from)) }
 
-// fillEmptySlots assigns every empty owner slot to a node that the failure domains allow. It prefers new nodes, and
-// then the node furthest below its share. This minimizes the cost of each partition on its own, regardless of load.
-// (The greedy algorithm is exact because nested limits form a matroid.)
+// fillEmptySlots adds owners to every partition that has too few, within the zone and data centre limits. It
+// prefers joining nodes, and then the node furthest below its target replica count. This gives each partition its
+// cheapest owners, but may leave the load unbalanced. (The greedy choice is optimal because the nested limits form
+// a matroid.)
 func (l *layout) fillEmptySlots() {
 	fits := make([]bool, len(l.domains.dc))
 	for p := range l.partitions {

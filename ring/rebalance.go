@@ -68,8 +68,8 @@ func Resize(old *Ring, nodes []Node, replicas int) (*Ring, Report, error) {
 	return r, report, nil
 }
 
-// Renewed returns a ring with the same placement and the next epoch, in which the nodes with the given IDs count as
-// replaced: every partition that they own is marked as changed. Unknown IDs are ignored.
+// Renewed returns a ring with the same placement and the next epoch. It marks every partition that the given nodes
+// own as changed in that epoch, as if the nodes had been replaced. Unknown IDs are ignored.
 func (r *Ring) Renewed(replacedNodeIDs ...string) (*Ring, error) {
 	if r.epoch == math.MaxUint64 {
 		return nil, fmt.Errorf("ring: no epoch follows %d", r.epoch)
@@ -85,9 +85,9 @@ func (r *Ring) Renewed(replacedNodeIDs ...string) (*Ring, error) {
 	return &next, nil
 }
 
-// Carry returns a copy of r for newEpoch in which no replica has moved. newEpoch must not be lower than r's epoch.
-// The node list may differ from r's only in nodes of weight 0. lastChanged supplies the value of [Ring.Changed] for
-// each partition.
+// Carry carries r's replica placement over to newEpoch, which must be at least r's epoch, and returns the new ring.
+// The node list may differ from r's only in nodes of weight 0, which hold no data. lastChanged returns the epoch in
+// which a partition's owners last changed.
 func (r *Ring) Carry(newEpoch uint64, nodes []Node, lastChanged func(p int) uint64) (*Ring, error) {
 	nodes, err := sortNodes(nodes)
 	if err != nil {

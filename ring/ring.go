@@ -15,14 +15,14 @@ type Ring struct {
 	epoch uint64
 	// n is the configured number of replicas per data centre.
 	n int
-	// r is the actual number of owners per partition. Each data centre contributes n, or its number of weighted
-	// nodes if that is smaller.
+	// r is the actual number of owners per partition, over all data centres. A data centre with too few nodes
+	// contributes fewer owners than configured.
 	r     int
 	shift uint   // a token's partition is token >> shift
 	nodes []Node // sorted by ID
 	zone  []int32
-	// owners holds r node indexes for each partition, in preference order. Invariant: a partition's owners are
-	// distinct and have a positive weight.
+	// owners holds the node indexes of each partition's owners, in preference order, one partition after another.
+	// Invariant: a partition's owners are distinct and have a positive weight.
 	owners  []int32
 	changed []uint64
 }
@@ -106,8 +106,8 @@ func (r *Ring) Epoch() uint64 { return r.epoch }
 // Partitions returns Q, the number of partitions.
 func (r *Ring) Partitions() int { return len(r.changed) }
 
-// N returns the configured number of replicas per data centre. A data centre with fewer weighted nodes has fewer
-// replicas. The total over all data centres is len(r.Owners(p)), which is the same for every p.
+// N returns the configured number of replicas per data centre. A data centre with fewer than N nodes of positive
+// weight has one replica on each of them. Every partition has the same total number of owners.
 func (r *Ring) N() (replicasPerDataCenter int) { return r.n }
 
 // Replicated reports whether partitions have more than one owner, or will once enough nodes have joined.
@@ -145,7 +145,7 @@ func (r *Ring) Index(id string) int {
 // nodes follow in the order in which they own the next partitions clockwise, except that nodes from zones not yet
 // listed come first. Every node of positive weight appears once. It does not allocate if dst has enough capacity.
 func (r *Ring) AppendPreference(dst []int32, p int) []int32 {
-	// These sets hold the nodes and zones that are not listed yet.
+	// These sets hold the nodes and zones that are still missing from the preference list.
 	var nodes, zones indexSet
 	for x := range r.nodes {
 		if r.nodes[x].Weight > 0 {
@@ -174,7 +174,7 @@ func (r *Ring) AppendPreference(dst []int32, p int) []int32 {
 		list(r.owners[i%len(r.owners)])
 	}
 	for x := 0; nodes.len > 0; x++ {
-		// The remaining nodes own no partition.
+		// Finally, append the nodes that own no partition.
 		list(int32(x))
 	}
 	return dst
@@ -202,10 +202,11 @@ func (s *indexSet) remove(i int32) {
 	}
 }
 
-// balancePrimaryOwners reorders the owners of the partitions that changed in this epoch, so that each node comes
-// first in a fair share of the owner lists. This matters because first owners take most of the traffic. Each
-// partition keeps its set of owners. The loop ends because every swap lowers the sum of squared differences from
-// the shares.
+// balancePrimaryOwners reorders owner lists so that each node is the first owner of a fair share of the partitions,
+// because first owners take most of the traffic. It touches only the partitions that changed in this epoch, and
+// moves no data.
+//
+// The loop ends because every swap lowers the sum of the nodes' squared deviations from their fair shares.
 func (r *Ring) balancePrimaryOwners() {
 	// over[x] is the number of partitions that list node x first, minus the node's fair share.
 	over := make([]float64, len(r.nodes))
@@ -261,7 +262,7 @@ type Node struct {
 	Weight float64
 }
 
-// sortNodes returns a sorted, checked copy of nodes.
+// sortNodes validates nodes and returns a copy sorted by ID.
 func sortNodes(nodes []Node) ([]Node, error) {
 	s := slices.Clone(nodes)
 	slices.SortFunc(s, func(a, b Node) int { return cmp.Compare(a.ID, b.ID) })
@@ -291,8 +292,8 @@ func checkNodes(nodes []Node) error {
 	return nil
 }
 
-// countOwners counts the nodes of positive weight, up to maxPerDC in each data centre. If maxPerDC is N, the result
-// is the number of owners per partition.
+// countOwners returns the number of owners that a partition has with maxPerDC replicas per data centre. It counts
+// the nodes of positive weight, up to maxPerDC in each data centre.
 func countOwners(nodes []Node, maxPerDC int) int {
 	h := 0
 	in := make(map[string]int)

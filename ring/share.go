@@ -2,13 +2,14 @@ package ring
 
 import "slices"
 
-// failureDomains describes how replicas must be spread over data centres and zones. Each data centre holds n
-// replicas of every partition, or one per node if it has fewer nodes. Within a data centre, replicas are spread
-// over the zones as evenly as the zone sizes allow. A zone holds zoneLo or zoneHi replicas, and the two differ by
-// at most 1.
+// failureDomains describes how replicas must be spread over data centres and zones. Each data centre holds the
+// configured number of replicas of every partition, or one per node if it has fewer nodes. Within a data centre,
+// replicas are spread over the zones as evenly as the zone sizes allow.
 type failureDomains struct {
-	zone           []int32 // zone number of each node
-	dc             []int32 // data centre number of each zone
+	zone []int32 // zone number of each node
+	dc   []int32 // data centre number of each zone
+	// zoneLo and zoneHi are the minimum and maximum number of replicas of one partition in each zone. They differ
+	// by at most 1.
 	zoneLo, zoneHi []int
 	replicas       []int // replicas per partition in each data centre
 	// A partition's replicas may not divide evenly among the zones. extra is the remainder in each data centre: the
@@ -46,9 +47,9 @@ func newFailureDomains(nodes []Node, zone []int32, n int) *failureDomains {
 	return d
 }
 
-// spreadOverZones distributes n replicas over the zones of the next data centre. size[z] is the number of nodes in
-// zone z. Each round adds one replica to every zone that has an unused node, until too few replicas remain for a
-// full round.
+// spreadOverZones distributes n replicas over the zones of one data centre, and records the resulting limits in d.
+// size[z] is the number of nodes in zone z. Each round adds one replica to every zone that has an unused node,
+// until too few replicas remain for a full round.
 func (d *failureDomains) spreadOverZones(zones []int32, size []int, n int) {
 	left := n
 	for {
@@ -63,7 +64,7 @@ func (d *failureDomains) spreadOverZones(zones []int32, size []int, n int) {
 		left -= len(zones)
 	}
 	if len(zones) == 0 {
-		// Every node already holds a replica, so the rest cannot be placed.
+		// The data centre has run out of nodes, so lower its replica count to one per node.
 		n -= left
 		left = 0
 	}
@@ -86,8 +87,8 @@ func (d *failureDomains) countInZone(owners []int32, z int32) (n int) {
 	return n
 }
 
-// canAddOwnerFromZone reports whether, after adding a node from zone z to owners, the list can still be completed within
-// all zone limits.
+// canAddOwnerFromZone reports whether a node from zone z may be added to a partition's owners. Zone z must stay
+// within its maximum, and enough slots must remain for every other zone to reach its minimum.
 func (d *failureDomains) canAddOwnerFromZone(owners []int32, z int32) bool {
 	switch n := d.countInZone(owners, z); {
 	case n < d.zoneLo[z]:
@@ -157,8 +158,9 @@ func (g *shareGroup) distributeReplicas(total float64, out []float64) {
 	}
 }
 
-// replicaShares returns the number of replicas that each node should hold. A data centre's replicas are divided in
-// proportion to weight, subject to the zone limits and a maximum of q per node.
+// replicaShares returns the number of replicas that each node should hold in a ring of q partitions. A data
+// centre's replicas are divided in proportion to node weight, within the zone limits. No node gets more than one
+// replica per partition.
 func (d *failureDomains) replicaShares(nodes []Node, q int) []float64 {
 	centres := make([]shareGroup, len(d.replicas))
 	zones := make([]*shareGroup, len(d.dc))

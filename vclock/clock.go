@@ -56,8 +56,8 @@ func NewClock(now func() time.Time, maxOffset time.Duration, startAbove uint64) 
 }
 
 // Next returns a timestamp greater than its argument and than every timestamp issued or observed so far. It returns
-// a FutureError if the argument exceeds both Last and the allowed clock skew, and ErrCeiling if the result would
-// exceed the upper bound. On error, the clock is unchanged.
+// a FutureError if the argument would advance the clock beyond the allowed clock skew, and ErrCeiling if the result
+// would exceed the bound set by SetCeiling. On error, the clock is unchanged.
 func (c *Clock) Next(above uint64) (uint64, error) {
 	now := c.now()
 	if above > c.last.Load() {

@@ -29,7 +29,7 @@ const (
 	minSiblingBytes = dotBytes + 1 + 1
 )
 
-// These limits on an encoded set are far above what coordinators allow for a key. They keep a decoder's allocations
+// These limits on an encoded sibling set are far above what a write may create. They keep a decoder's allocations
 // below 5 MiB and below 4 times the size of its input.
 const (
 	MaxActors   = 1 << 16 // entries in a version vector
@@ -40,8 +40,8 @@ var (
 	// ErrMalformed is returned for input that is corrupt or was not produced by an Append function.
 	ErrMalformed = errors.New("vclock: malformed encoding")
 
-	// ErrLimit is returned when an encoding exceeds, or would exceed, MaxActors or MaxSiblings. Merge the siblings
-	// with a causal write.
+	// ErrLimit is returned when an encoding exceeds, or would exceed, MaxActors or MaxSiblings. To reduce the
+	// siblings, read them and write one value that supersedes them all.
 	ErrLimit = errors.New("vclock: more actors or siblings than an encoding may hold")
 )
 
@@ -171,8 +171,9 @@ func JoinEncoded(a, b []byte) ([]byte, error) {
 	return AppendSet(make([]byte, 0, maxEncodedSetSize(j)), j), nil
 }
 
-// EncodedDots returns the Min and Max of an encoded Set without allocating. Unlike DecodeSet, it does not check
-// that the history contains the siblings.
+// EncodedDots returns, for an encoded Set, the dot of its oldest sibling and the newest dot in its history, like
+// Set.Min and Set.Max. It does not allocate. Unlike DecodeSet, it does not check that the history contains the
+// siblings.
 func EncodedDots(b []byte) (lo, hi Dot, err error) {
 	if one := new(singleWriteSet); one.decode(b) {
 		return one.entry[0], one.entry[0], nil

@@ -18,7 +18,7 @@ type History struct {
 	V     []Dot
 }
 
-// Contains reports whether d has been seen.
+// Contains reports whether the history includes the write identified by d.
 func (h History) Contains(d Dot) bool {
 	if d.Compare(h.Floor) <= 0 {
 		return true
@@ -94,12 +94,12 @@ func (h History) Add(d Dot) History {
 	return h.Join(History{V: []Dot{d}})
 }
 
-// Retire returns h with a pruned version vector. It removes the entries at or below gcHorizon, and raises Floor to
-// the highest removed entry so that the history still contains them.
+// Retire returns h with a pruned version vector. It removes the entries at or below gcHorizon. To keep those writes
+// in the history, it raises Floor, below which every write counts as seen, to the highest removed entry.
 //
-// The caller must ensure that no replica will ever learn of a new write at or below gcHorizon. Such a write could
-// fall below the raised Floor and be dropped as already seen. All other writes below it are already superseded, or
-// are live siblings stored with h.
+// The caller must ensure that all replicas already have every write up to gcHorizon. A write that arrived later
+// could fall below the raised Floor and be dropped as already seen. Known writes are safe: each is either
+// superseded or stored with h as a live sibling.
 func (h History) Retire(gcHorizon Dot) History {
 	floor := h.Floor
 	left := 0
@@ -125,7 +125,7 @@ func (h History) Retire(gcHorizon Dot) History {
 	return r
 }
 
-// Max returns the greatest dot among h.Floor and h.V. No write in the history is newer.
+// Max returns the greatest dot in h. No write in the history is newer.
 func (h History) Max() Dot {
 	m := h.Floor
 	for _, d := range h.V {
@@ -136,7 +136,7 @@ func (h History) Max() Dot {
 	return m
 }
 
-// String formats the history as its floor followed by the entries of V in brackets.
+// String formats h.Floor, followed by the version vector in brackets.
 func (h History) String() string {
 	var b strings.Builder
 	b.WriteString(h.Floor.String())
@@ -151,7 +151,7 @@ func (h History) String() string {
 	return b.String()
 }
 
-// findActor returns the index of the actor's entry in V and reports whether it exists.
+// findActor returns the index of the actor's entry in the version vector and reports whether the entry exists.
 func (h History) findActor(actor uint64) (int, bool) {
 	lo, hi := 0, len(h.V)
 	for lo < hi {

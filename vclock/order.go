@@ -15,8 +15,8 @@ func (o Order) String() string {
 	return [...]string{"equal", "before", "after", "concurrent"}[o]
 }
 
-// causalOrder returns the order of a relative to b. covers means that a has seen all of b's writes, and covered
-// means the reverse.
+// causalOrder returns the causal order of one version relative to another. covers means that the first has seen all
+// writes of the second, and covered means the reverse.
 func causalOrder(covers, covered bool) Order {
 	switch {
 	case covers && covered:

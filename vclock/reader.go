@@ -115,7 +115,7 @@ func (r *reader) readCount(limit, minItemBytes int) int {
 	return int(v)
 }
 
-// take returns the next n bytes, which are never nil unless there was an error.
+// take returns the next n bytes. It returns nil only after an error.
 func (r *reader) take(n int) []byte {
 	if r.err != nil {
 		return nil

@@ -11,8 +11,8 @@ import (
 type Sibling struct {
 	Dot       Dot
 	Tombstone bool // the write was a delete
-	// Deadline is the expiry time in Unix milliseconds, or 0 if the value never expires. It may be negated; see
-	// Expiry.
+	// Deadline is the expiry time in Unix milliseconds, or 0 if the value never expires. It is negated once a
+	// replica has discarded the bytes of the expired value.
 	Deadline int64
 	Value    []byte
 }
@@ -90,12 +90,13 @@ func Join(a, b Set) Set {
 }
 
 // Write returns the set after the causal write w. The argument seen is the history that the client read before
-// writing. Siblings in that history are superseded, and the others remain alongside w.
+// writing. w supersedes the siblings in that history, and all other siblings remain.
 //
-// w.Dot must be greater than s.Max() and seen.Max(); use Clock.Next to get such a timestamp. Otherwise Write
-// panics, because the dot would already count as seen and the write would be lost. The caller must store the result
-// durably before sending it anywhere, so that a set containing an actor's dot reflects all of that actor's earlier
-// causal writes.
+// w.Dot must be greater than every dot in s and seen; use Clock.Next to get such a timestamp. Otherwise Write
+// panics, because w could count as already seen and be lost.
+//
+// The caller must store the result durably before sending it anywhere. The actor's next write will claim to have
+// seen w, so the actor must not lose w in a crash.
 func (s Set) Write(seen History, w Sibling) Set {
 	j := Join(s, Set{History: seen})
 	if top := j.Max(); !top.Less(w.Dot) {
@@ -105,7 +106,7 @@ func (s Set) Write(seen History, w Sibling) Set {
 	return Set{j.History.Add(w.Dot), append(append(siblings, w), j.Siblings...)}
 }
 
-// Min returns the smallest dot of the siblings, or Max if there are no siblings.
+// Min returns the dot of the oldest sibling. If there are no siblings, it returns the greatest dot in the history.
 func (s Set) Min() Dot {
 	if n := len(s.Siblings); n > 0 {
 		return s.Siblings[n-1].Dot

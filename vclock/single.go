@@ -2,17 +2,17 @@ package vclock
 
 import "encoding/binary"
 
-// A singleWriteSet is inline storage for a set with one actor and one sibling. Paxos writes and keys with a single
-// writer produce such sets. They are decoded many times per write, so they have a fast path that avoids the general
-// decoder.
+// A singleWriteSet holds a decoded Set with one actor and one sibling, without heap allocation. Paxos writes and
+// keys with a single writer produce such sets. This fast path exists because a set is decoded many times per write.
 type singleWriteSet struct {
 	floor   Dot
 	entry   [1]Dot
 	sibling [1]Sibling
 }
 
-// decode decodes b and reports whether it is a valid set with one vector entry and one sibling that have the same
-// dot. On false, the caller falls back to a reader, which also produces the error for malformed input.
+// decode decodes b into s and reports whether b is a valid set that holds a single write: one sibling, whose dot is
+// the only version vector entry. On false, the caller must use the general decoder, which also reports malformed
+// input.
 func (s *singleWriteSet) decode(b []byte) bool {
 	const (
 		floorAt   = 2

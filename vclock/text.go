@@ -27,7 +27,8 @@ func (h *History) UnmarshalText(b []byte) error {
 	return r.err
 }
 
-// MarshalText encodes v.Past, followed by v.Own if it is set, in the same text form as [History.MarshalText].
+// MarshalText returns the canonical text form of v, which consists of letters, digits, '-' and '_'. It encodes the
+// history that the client read, followed by the dot of the client's own write if v has one.
 func (v Version) MarshalText() ([]byte, error) {
 	b := AppendHistory(nil, v.Past)
 	if !v.Own.IsZero() {

@@ -7,7 +7,7 @@ package vclock
 // node. Suppose that clients A and then B write through one node without seeing each other. Adding B's dot to B's
 // history would also add A's dot, and B's next write would supersede a value that nobody had read.
 //
-// Invariant: Past does not contain Own, unless Own is zero (there is none).
+// Invariant: Own is either zero or absent from Past.
 type Version struct {
 	Past History
 	Own  Dot
@@ -45,12 +45,12 @@ func (v Version) String() string {
 	return v.Past.String() + " + " + v.Own.String()
 }
 
-// Replace is like Write, but takes the Version that the client has seen. The new write w supersedes the values in
-// v. Replace also returns the client's new version, which includes w but none of the siblings that remain alongside
-// w.
+// Replace applies a client's write w, which supersedes the values that the client has seen according to v. It
+// returns the new set and the client's new version. That version includes w, but none of the siblings that are
+// concurrent with w.
 //
-// If this replica does not know v.Own, that value remains as a sibling of w until a
-// later write replaces both. No write is lost.
+// If the client's previous write (v.Own) has not reached this replica, it remains as a sibling of w until a later
+// write replaces both. No write is lost.
 func (s Set) Replace(v Version, w Sibling) (Set, Version) {
 	past := v.Past
 	if s.Contains(v.Own) {
@@ -58,8 +58,8 @@ func (s Set) Replace(v Version, w Sibling) (Set, Version) {
 		past = past.Add(v.Own)
 	}
 	s = s.Write(v.Past, w)
-	// Try adding the new write to the client's version vector. A vector entry also covers all earlier writes of the
-	// same actor, so the result is used only if none of them is still a sibling.
+	// Tentatively add the new write to the client's version vector. The entry also covers the actor's earlier
+	// writes, so the checks below discard this vector if it covers a sibling that the client has not seen.
 	past = past.Add(w.Dot)
 	// If the version vector of s has been pruned (see History.Retire), prune the client's version likewise to keep
 	// it short.
@@ -72,7 +72,8 @@ func (s Set) Replace(v Version, w Sibling) (Set, Version) {
 	return s, Version{Past: past}
 }
 
-// areOlderSiblingsAbsentFrom reports whether past contains none of the siblings of s, apart from the newest.
+// areOlderSiblingsAbsentFrom reports whether all siblings of s that are older than the newest one are absent from
+// the history past.
 func (s Set) areOlderSiblingsAbsentFrom(past History) bool {
 	for _, other := range s.Siblings[1:] {
 		if past.Contains(other.Dot) {
