@@ -117,7 +117,7 @@ func decodeKeyRecords(b []byte, n int) ([]KeyRecord, []byte, error) {
 // decodeKeyRecordsInto is like decodeKeyRecords but reuses the records slice if it is large enough.
 func decodeKeyRecordsInto(records []KeyRecord, b []byte, n int) ([]KeyRecord, []byte, error) {
 	if n < 0 || n > len(b)/(keyRecordHeaderSize+1) {
-		// On 32-bit platforms a large count becomes negative.
+		// The input is too short for n records, or the 32-bit count has overflowed an int.
 		return nil, nil, ErrMalformed
 	}
 	if records == nil {
@@ -197,8 +197,9 @@ func DecodeBatchReply(b []byte, recordCount int) (BatchReply, error) {
 	return p, nil
 }
 
-// OpSharedBatch carries a SharedBatch. The reply is a BatchReply that lists the status of each record at the
-// receiver, followed by the statuses from each owner to which records were forwarded.
+// OpSharedBatch delivers hints that the receiver stores and also relays to other owners in its data centre (see
+// [SharedBatch]). The BatchReply lists the receiver's status for each record, and then the statuses from those
+// other owners.
 const OpSharedBatch Op = 36
 
 // A SharedBatch is a batch of hints that the receiver also relays to other owners in its data centre. Each entry of

@@ -39,7 +39,8 @@ const (
 	ExchangeSums = 5
 )
 
-// MaxFloors limits the length of a message's run-length encoded list of tombstone GC horizons.
+// MaxFloors is the maximum number of [FloorRun] entries in one anti-entropy message. A floor is a partition's
+// tombstone GC horizon.
 const MaxFloors = 1 << 16
 
 // A FloorRun is one entry of a run-length encoded list: Count adjacent partitions have the tombstone GC horizon
@@ -60,8 +61,8 @@ type OpenExchange struct {
 	From uint64
 	// Above restricts the comparison to records that are newer than their partition's tombstone GC horizon.
 	Above bool
-	// Rest asks the responder to include the partitions in which it has lost data, and to send whatever records
-	// remain in them.
+	// Rest asks the responder to send the records that remain in partitions where it has lost data. Normally it
+	// leaves such partitions out of the exchange.
 	Rest bool
 	// Patient marks background work that no caller waits for. Both sides give client requests priority over it.
 	Patient bool
@@ -191,11 +192,12 @@ func LowerFloors(floors []vclock.Dot, peerFloors []FloorRun) {
 //	reply head | session 8 | root 16 | shape 17 | runs 4 | (count 4 | floor 8+8)* | partitions, a bit each, or nothing
 type ExchangeOpened struct {
 	Reply
-	// Session identifies the exchange. It is 0 if the responder has lower tombstone GC horizons than the initiator,
-	// which must then send another OpenExchange with the responder's horizons.
+	// Session identifies the exchange, or is 0 if no exchange was opened. That happens if the responder's tombstone
+	// GC horizons are lower than the initiator's. The initiator must then retry with the lower horizons.
 	Session uint64
 	Root    merkle.Digest
-	// Shape describes the responder's Merkle tree. Its range may end before the requested Hi.
+	// Shape describes the responder's Merkle tree, which may cover only the first part of the requested token
+	// range.
 	Shape merkle.Shape
 	// Floors holds the responder's tombstone GC horizon for every partition.
 	Floors []FloorRun
@@ -238,7 +240,8 @@ func CutReply(b []byte) (Reply, []byte, error) {
 	return p, b[replyHeaderSize:], err
 }
 
-// AppendAsk encodes the header of an ExchangeAsk or ExchangeEnd message.
+// AppendAsk encodes the header of a request within an anti-entropy session: the message kind, such as ExchangeAsk,
+// and the session ID.
 func AppendAsk(dst []byte, kind byte, session uint64) []byte {
 	return binary.LittleEndian.AppendUint64(append(dst, kind), session)
 }
@@ -251,9 +254,9 @@ func DecodeAsk(b []byte) (kind byte, session uint64, rest []byte, err error) {
 	return b[0], binary.LittleEndian.Uint64(b[1:]), b[9:], nil
 }
 
-// A Version identifies the content of one replica's record for a key. A last-writer-wins record is identified by
-// its dot. A causal record also needs a digest, because two sets of siblings may differ even though their highest
-// dots are equal.
+// A Version identifies the content of one replica's record for a key. For a last-writer-wins record, the write's
+// unique ID (its dot) is enough. A record with a version vector also needs a digest, because two replicas may share
+// the newest write but hold different siblings.
 type Version struct {
 	Dot vclock.Dot
 	// Causal is the digest of a record with a version vector. It is zero for a last-writer-wins record.
@@ -316,7 +319,7 @@ func AppendTokenVersions(dst []byte, t *TokenVersions) []byte {
 	return dst
 }
 
-// DecodeTokenVersions decodes all items of an ExchangeVersions. Keys alias b.
+// DecodeTokenVersions decodes a sequence of items written by AppendTokenVersions. Keys alias b.
 func DecodeTokenVersions(b []byte) ([]TokenVersions, error) {
 	var items []TokenVersions
 	for len(b) > 0 {
@@ -381,7 +384,8 @@ func (t *TokenVersions) Compare(local []KeyRecord) (send []int, want [][]byte) {
 	return send, want
 }
 
-// An ExchangeMissing answers an ExchangeVersions. The encoding is, with sizes in bytes:
+// An ExchangeMissing is the anti-entropy reply to a list of key versions (ExchangeVersions). It carries the records
+// that the initiator lacks, and requests those that the responder lacks. The encoding is, with sizes in bytes:
 //
 //	reply head | answered 4 | records 4 | record* | wanted 4 | (key length 2 | key)*
 type ExchangeMissing struct {
@@ -444,9 +448,9 @@ func DecodeExchangeMissing(b []byte) (ExchangeMissing, error) {
 	return m, nil
 }
 
-// AskSums requests an owner's partition checksums up to the timestamp UpTo. The reply is a reply header followed by
-// 16 bytes for each group of Chunk partitions, in order. Versions up to 0.3.0 refuse the request. The encoding is,
-// with sizes in bytes:
+// AskSums asks an owner for checksums of its partitions, covering the writes up to the timestamp UpTo. Chunk is the
+// number of partitions per checksum. The reply has the usual header, followed by the 16-byte checksums in order.
+// Releases up to 0.3.0 refuse the request. The encoding is, with sizes in bytes:
 //
 //	kind 1 | to 8 | epoch 8 | stamp 8 | up to 8 | chunk 4 | partitions, a bit each
 type AskSums struct {

@@ -71,7 +71,8 @@ const (
 //
 //	length 4 | mutation | record
 type ForwardRequest struct {
-	// Request must not have Record or Repair set. Its Stamp is zero if the sender has no reliable clock.
+	// Request holds the key and the common header. Its Record and Repair fields must be unset. Its Stamp is zero if
+	// the sender has no reliable clock.
 	Request
 	Level uint8
 	// Get marks the call as a read. The fields below are then unused.
@@ -91,8 +92,8 @@ type ForwardRequest struct {
 	Value []byte
 	// Mutation, if not nil, is an encoded CRDT mutation that is sent instead of Value.
 	Mutation []byte
-	// Base is the key's record as read by the node that sends Mutation. The coordinator merges Base with its own
-	// record and applies the mutation. The result supersedes both records.
+	// Base is the record that the sender read before it requested the CRDT mutation. The coordinator merges Base
+	// into its own record of the key, and applies Mutation to the merged value. The result supersedes both records.
 	Base Record
 }
 
@@ -205,7 +206,8 @@ func (q *ForwardRequest) decodeMutation(b []byte) (err error) {
 // by the merged record of the owners that answered, which is empty after a last-writer-wins write. Any other fault
 // is followed by an error message.
 type ForwardReply struct {
-	// Reply is the common header. Its Record is unused, and its Dot is set only for a read that found nothing.
+	// Reply is the common header. Reply.Record is unused. Reply.Dot is set only for a read that found nothing, and
+	// then holds the tombstone GC horizon.
 	Reply
 	Fault Fault
 	// Unknown is set if the write failed but may still have been applied.

@@ -14,9 +14,8 @@ const (
 	// handoffRetryDelay is the delay after the first failure. It doubles up to maxHandoffRetryDelay.
 	handoffRetryDelay    = 200 * time.Millisecond
 	maxHandoffRetryDelay = 5 * time.Second
-	// dirtyMarkInterval is the minimum interval between repair requests to one node. A repair request is sent when
-	// hints for the node had to be dropped. Without a minimum, continuous writes could trigger the same request
-	// over and over.
+	// dirtyMarkInterval limits how often a node is asked to repair the partitions whose hints were dropped (see
+	// [Mark]). Without the limit, every further dropped hint could trigger the same request again.
 	dirtyMarkInterval = time.Second
 )
 
@@ -38,8 +37,8 @@ type handoffTarget struct {
 	busy         bool
 	credit       int
 	due          time.Time
-	// marksDue is the earliest time to tell the target which partitions need repair because their hints were
-	// dropped. The field due, which delays all messages to the target, applies as well.
+	// marksDue is the earliest time to send the target another request to repair the partitions whose hints were
+	// dropped.
 	marksDue time.Time
 	failures int
 }
@@ -72,8 +71,8 @@ func (h *Handoff) Kept(target uint64, hintsAdded int, bytesAdded int64) {
 	t.bytes += bytesAdded
 }
 
-// Marked adjusts the count of partitions that target must repair because their hints were dropped (see [Mark]). The
-// adjustment is negative when marks are deleted.
+// Marked adds dirtyMarksAdded to the number of dirty marks stored for target. A dirty mark names a partition that
+// target must repair because its hints were dropped. A negative number records deleted marks.
 func (h *Handoff) Marked(target uint64, dirtyMarksAdded int) {
 	h.getOrAddTarget(target).marks += dirtyMarksAdded
 }
@@ -107,9 +106,11 @@ func (t *handoffTarget) nextSendTime() (at time.Time, ok bool) {
 	return t.due, true
 }
 
-// Due returns the node that has waited longest for hints, and the size limit of the next batch for it. If the limit
-// is zero, the caller should instead tell the node which partitions to repair (see [Mark]). Due does not return the
-// same node again until Sent, Answered or Failed is called.
+// Due picks the live node that has waited longest, and returns how many bytes of hints to send to it. A size of
+// zero means that hints for the node were dropped, and that the caller should send it the list of partitions to
+// repair.
+//
+// Due does not pick the same node again until Sent, Answered or Failed is called.
 func (h *Handoff) Due(now time.Time, isAlive func(target uint64) bool) (target uint64, maxBatchBytes int, ok bool) {
 	var best *handoffTarget
 	var since time.Time
@@ -137,8 +138,8 @@ func (h *Handoff) Due(now time.Time, isAlive func(target uint64) bool) (target u
 // Sent records that a batch is in flight, and lets the next batch start without waiting for the reply.
 func (h *Handoff) Sent(target uint64) { h.getOrAddTarget(target).busy = false }
 
-// Answered records a successful reply from target and the flow-control credit that it grants. If c.Bytes is zero,
-// as in the reply to a repair request, the previous batch size stays in effect.
+// Answered records a successful reply from target. The credit c sets the size of the next batch of hints and the
+// delay before it. If c.Bytes is zero, the size stays unchanged.
 func (h *Handoff) Answered(now time.Time, target uint64, c Credit) {
 	t := h.getOrAddTarget(target)
 	t.busy = false
@@ -157,8 +158,8 @@ func (h *Handoff) Failed(now time.Time, target uint64) {
 	t.failures++
 }
 
-// Next returns the latest time at which to call Due again, or false if nothing is waiting to be sent. A target that
-// comes back up is due immediately.
+// Next returns the time at which the next batch of hints is due, or false if nothing is waiting to be sent. It
+// includes targets that are down, so the time may be in the past.
 func (h *Handoff) Next() (nextDueAt time.Time, ok bool) {
 	for _, t := range h.targets {
 		if due, some := t.nextSendTime(); !t.busy && some && (!ok || due.Before(nextDueAt)) {

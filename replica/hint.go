@@ -11,17 +11,17 @@ import (
 // A Hint is a write that one owner missed, kept by another node until the owner
 // has it.
 type Hint struct {
-	// Target is the UID of the owner.
+	// Target is the UID of the owner that missed the write.
 	Target uint64
 	// Epoch is the epoch in which the write was acknowledged.
 	Epoch uint64
-	// Counted is set for a sloppy-quorum hint, which counted towards the write's consistency level in place of the
-	// owner.
+	// Counted is set if the hint counted as the missing owner's acknowledgement in a sloppy quorum.
 	Counted bool
 	KeyRecord
 }
 
-// These are the key prefixes under which a node stores each [Hint] and [Mark] in its system key space.
+// These are the key prefixes under which a node stores hints, and the marks that record dropped hints. The keys are
+// in the system key space, apart from user data.
 const (
 	HintPrefix = "hint/"
 	MarkPrefix = "mark/"
@@ -107,7 +107,7 @@ func cutPrefixAndTargetUID(key []byte, prefix string) (target uint64, rest []byt
 //	target count 1, plus 128 if Counted is set | target 8 … | write request
 type HintRequest struct {
 	Targets []uint64
-	// Counted is set if each hint counts towards the write's consistency level in place of its target.
+	// Counted is set for a sloppy-quorum write, in which each stored hint counts as one owner's acknowledgement.
 	Counted bool
 	Request
 }

@@ -17,11 +17,11 @@ import (
 // Invariant: Recorded <= Promised.
 type Horizon struct{ Promised, Recorded uint64 }
 
-// Forgotten detects local values that were deleted on another owner, which has since purged the tombstones. It
-// returns a record that removes those values when merged with local, or false if there are none.
+// Forgotten finds values in local that another owner has deleted and whose tombstones it has already purged. If
+// there are any, it returns a record that removes them when merged with local.
 //
-// A value counts as deleted if it is no newer than the tombstone GC horizon and remote lacks it. The record remote
-// must therefore come from an owner that has lost no data.
+// Every owner has received all writes up to the tombstone GC horizon. If remote lacks a value that old, the value
+// was therefore deleted. This holds only if remote comes from an owner that has lost no data.
 func Forgotten(local, remote Record, horizon vclock.Dot) (removal Record, needsRemoval bool, err error) {
 	merged, err := Join(local, remote)
 	if err != nil {
@@ -44,9 +44,9 @@ func Forgotten(local, remote Record, horizon vclock.Dot) (removal Record, needsR
 	if len(theirs.Siblings) == 0 {
 		return Record{Dot: horizon, Tombstone: true}, true, nil
 	}
-	// A merge drops the values that the other record's history covers but that record does not hold. So extend the
-	// remote history to the GC horizon, to drop the deleted values. No future write is affected, because owners
-	// accept no new write that old.
+	// Make the remote version vector cover all writes up to the GC horizon. A merge then treats the old values that
+	// remote lacks as overwritten, and drops them. This cannot hide a future write, because owners accept no new
+	// write that old.
 	theirs.History = theirs.History.Join(vclock.History{Floor: horizon})
 	return FromSet(theirs), true, nil
 }
@@ -61,16 +61,16 @@ func Heals(owners, completeOwners int) (canRecoverAllWrites bool) {
 type Source uint8
 
 const (
-	// Fresh means that the record comes from the write's coordinator or from ordinary hinted handoff. For
-	// sloppy-quorum hints, see Counted.
+	// Fresh means that the record is a new write. It comes from its coordinator, or from a hint that did not count
+	// towards the write's quorum.
 	Fresh Source = iota
 	// WrittenBack means that the record comes from read repair.
 	WrittenBack
 	// Exchanged means that the record was fetched from another owner, as in anti-entropy, and was current there at
 	// the time of the request.
 	Exchanged
-	// Counted means that the record is a hint that counted towards a sloppy quorum. Owners normally refuse writes
-	// that arrive very late, but not these. That is safe because tombstone GC waits until such hints are delivered.
+	// Counted means that the record is a hint that counted towards a sloppy quorum. Unlike other writes, it is
+	// never refused for arriving too late. That is safe because tombstone GC waits until such hints are delivered.
 	Counted
 )
 
@@ -85,18 +85,19 @@ const (
 	// Reread means that storing the record could resurrect a deleted value whose tombstone has been purged. The
 	// owner must instead read the key's current state from owners that have lost no data.
 	Reread
-	// Ignore means that the owner need not store the record: it is a tombstone or an expired value that is old
-	// enough to be purged. Judge never returns Ignore if the source is Fresh.
+	// Ignore means that the owner need not store the record, which is a tombstone or an expired value that is old
+	// enough to be purged. A new write (source Fresh) that old is refused instead.
 	Ignore
 )
 
-// Judge decides whether an owner should store, reject, reread or ignore an incoming record. minDot and maxDot are
-// the record's oldest and newest writes, and purgeable is the result of Record.Gone(h.Recorded).
+// Judge decides what an owner does with an incoming record, given how far tombstone GC has advanced. minDot and
+// maxDot identify the record's oldest and newest writes. purgeable says whether GC may already remove the record
+// (see [Record.Gone]).
 func (h Horizon) Judge(from Source, minDot, maxDot vclock.Dot, purgeable bool) Judgement {
 	switch {
 	case from == Fresh && maxDot.Stamp <= h.Promised:
-		// The write arrived too late to be stored. Refuse even a tombstone that is old enough to be purged, because
-		// Ignore would acknowledge a delete that is stored nowhere.
+		// The write arrived too late to be stored. Refuse it even if it is a tombstone that GC would purge anyway.
+		// Otherwise the owner would acknowledge a delete that it never applied.
 		return Refuse
 	case purgeable && maxDot.Stamp <= h.Recorded:
 		return Ignore
@@ -127,11 +128,11 @@ func (e *Ended) Has(actorsLastDot vclock.Dot) (actorHasEnded bool) {
 	return actorsLastDot.Stamp <= e.Horizon && !slices.Contains(e.Current, actorsLastDot.Actor)
 }
 
-// Open reports whether an owner may still use e to compact CRDT counters. Compaction adds the totals of ended actors
-// to the owner's own total, and must happen only once.
+// Open reports whether e is still current, meaning that no later round of tombstone GC has begun. Only then may an
+// owner compact a CRDT counter, by moving the counts of writers that have ended into its own count.
 //
-// Open returns false as soon as the owners start to agree on the next tombstone GC horizon. They merge their data
-// during that agreement, so whoever compacts afterwards sees all earlier compactions.
+// The restriction keeps a count from being moved twice. The owners merge their data in every round, so an owner
+// that compacts after a round sees all compactions from before it.
 func (e *Ended) Open(h Horizon) (mayCompactCounters bool) {
 	return h.Recorded == e.Horizon && h.Promised == e.Horizon
 }

@@ -18,8 +18,8 @@ const OpCondition Op = 46
 //
 //	reply head | refuses 1 | length 4 | incomplete, a bit each | needed, a bit each | (UID 8 | hints 4 | partitions 4)*
 //
-// The length is the size of each bitmap, or 0 if both are empty. If Counted is set, the header's Dot.Stamp holds
-// Keys and its Dot.Actor is 1. Keys cannot be appended, because older versions reject extra bytes after the list.
+// The length is the size of each bitmap, or 0 if both are empty. The key count (Keys) is sent in the header's
+// Dot.Stamp, with Dot.Actor set to 1, because older releases reject extra bytes at the end.
 type ConditionReply struct {
 	Reply
 	// Refuses is set if the member currently rejects writes because its volume is full or its disk is failing or
@@ -212,7 +212,7 @@ type LoadReply struct {
 	Usage
 }
 
-// Usage is the body of a LoadReply. All numbers are signed.
+// Usage holds a member's request counters and its CPU and disk usage. It is the body of a LoadReply.
 type Usage struct {
 	// Start changes each time the member restarts. Uptime, Calls and Bytes count from that restart.
 	Start        int64

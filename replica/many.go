@@ -136,8 +136,8 @@ type ManyReply struct {
 	Answers []ManyAnswer
 }
 
-// A ManyAnswer is the result for one key. Dot is set if the status is Superseded. Record is set if a read found the
-// key.
+// A ManyAnswer is the result for one key of a multi-key request. If a write was superseded, Dot identifies the
+// newer write. If a read found the key, Record holds its data.
 type ManyAnswer struct {
 	Status Status
 	Dot    vclock.Dot

@@ -25,26 +25,28 @@ type Pull struct {
 	Lo, Hi           uint64
 	// Above restricts the reply to records with a timestamp above this value.
 	Above uint64
-	// Promise, if not 0, asks the owner to reject future writes with timestamps up to this value. A node that is
-	// recovering lost data sets it, so that no write that it has lost can reach the owner after the page was read.
+	// Promise, if not 0, asks the owner to reject future writes with timestamps up to this value. A node sets it
+	// while recovering lost data. Otherwise a write that the node acknowledged and then lost could reach the owner
+	// just after the page was read, and the recovery would miss it.
 	Promise uint64
 	// Bytes is the requested page size.
 	Bytes uint64
-	// Largest is the maximum size of a single record, or 0 for no limit. A record that exceeds Bytes is sent in a
-	// page of its own. If the first record also exceeds Largest, the reply is Overloaded.
+	// Largest is the size of the largest record that the requester accepts, or 0 for no limit. It may exceed the
+	// page size, because a large record gets a page of its own. If the page would start with a record above the
+	// limit, the reply has the status Overloaded.
 	Largest uint64
 	// Have lists the records that the requester already has, in token order. See AppendHave.
 	Have []byte
-	// Blocks allows the reply to contain raw SSTable blocks. On the wire it is a dummy entry at the end of Have.
-	// Older versions ignore that entry because it matches no record.
+	// Blocks allows the reply to contain raw SSTable blocks. For compatibility it is encoded as a dummy entry at
+	// the end of the Have list, which older releases ignore.
 	Blocks bool
 }
 
 const (
 	pullHeaderSize = 9 * 8
 	haveEntrySize  = 16
-	// blocksToken and blocksFormat form the dummy entry that is appended to Pull.Have to request raw SSTable
-	// blocks.
+	// A Pull requests raw SSTable blocks by adding a dummy entry to its list of records to skip (Pull.Have).
+	// blocksToken and blocksFormat are that entry's token and fingerprint.
 	blocksToken  = math.MaxUint64
 	blocksFormat = 1
 )
@@ -173,8 +175,8 @@ func DecodePulledInto(records []KeyRecord, b []byte) (Pulled, error) {
 // Later versions may append to it.
 type Report struct {
 	Reply
-	// Keeps is set if the member has undelivered sloppy-quorum hints. Serving is set if it may still be
-	// coordinating client calls. Either delays the removal of a leaving member.
+	// Keeps is set if the member still keeps sloppy-quorum hints that it must deliver. Serving is set if it may
+	// still be coordinating client calls. A leaving member is not removed while either is set.
 	Keeps, Serving bool
 	// Lacking is the number of moving partitions that the member has not yet stored completely and durably.
 	Lacking uint64

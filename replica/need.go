@@ -73,5 +73,5 @@ func (n Need) Met(answeredMask uint64) (hasQuorum bool) {
 	return true
 }
 
-// Majority returns the smallest size for which any two subsets of n nodes intersect.
+// Majority returns the smallest number that is more than half of n.
 func Majority(n int) int { return n/2 + 1 }

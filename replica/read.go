@@ -9,8 +9,8 @@ import (
 
 func countOwners(mask uint64) int { return bits.OnesCount64(mask) }
 
-// readProgress is the part of a Read that Reset must clear. Its bit sets determine which entries of the Read's
-// arrays are valid.
+// readProgress is the part of a Read that Reset clears. The Read's large arrays need no clearing, because the bit
+// sets here record which of their entries are in use.
 type readProgress struct {
 	need             Need
 	owners           int
@@ -109,8 +109,9 @@ func (r *Read) mergeAnswer(rec Record) (Record, error) {
 	return Join(r.merged, rec)
 }
 
-// Absent records that an owner has no record of the key. The owner may have purged a tombstone or an expired value
-// at or below gcHorizon, so it does not count as stale for lacking such a record. See Record.Gone.
+// Absent records that an owner has no record of the key. gcHorizon is the timestamp up to which that owner may have
+// purged tombstones and expired values. If the other owners hold only such purgeable data, the owner counts as up
+// to date.
 func (r *Read) Absent(owner int, gcHorizon uint64) {
 	r.Answer(owner, Record{})
 	if r.answered>>owner&1 == 1 {
@@ -130,18 +131,18 @@ func (r *Read) Horizon() (maxGCHorizon uint64) {
 	return maxGCHorizon
 }
 
-// Disputed reports whether the value that the read found may have been deleted. That is the case if some owner
-// lacks the key although the value is older than that owner's tombstone GC horizon.
+// Disputed reports whether one owner returned a value that another owner appears to have deleted and purged.
 //
-// That owner has received all writes that old. Unless it has lost data, it has therefore purged the value's
-// tombstone. The reply with the value then predates the delete, or comes from a stale data directory.
+// An owner has received every write up to its tombstone GC horizon. If it has no record of a value that old, it has
+// either purged the key after a delete or lost data. After a delete, the value can come only from an earlier reply
+// or from a stale data directory.
 func (r *Read) Disputed() (valueMayBeDeleted bool) {
 	return r.absent != 0 && r.merged.Found() && r.merged.hasLiveValueAtGCHorizon(r.Horizon())
 }
 
-// SpansRound reports whether all replies say "not found" but have different tombstone GC horizons, which means that
-// GC advanced during the read. Such a result is unreliable. Between two replies the key may have been written,
-// deleted and purged, so the replies only appear to agree.
+// SpansRound reports whether the read found nothing while a round of tombstone GC was completing, which shows as
+// different GC horizons in the replies. Such a "not found" is unreliable: the key may have been written, deleted
+// and purged between two replies.
 func (r *Read) SpansRound() (gcAdvancedDuringRead bool) {
 	if r.merged.Found() {
 		return false
@@ -186,8 +187,9 @@ func (r *Read) Damaged(owner int) {
 // Possible reports whether the owners that have not failed can still meet the quorum.
 func (r *Read) Possible() (canReachQuorum bool) { return r.need.Possible(r.failed, r.owners) }
 
-// Verdict returns the outcome so far: Pending, Done or Impossible. While every reply has reported corruption, the
-// read stays Pending until all owners have replied, because the caller needs to know whether an intact copy exists.
+// Verdict returns the outcome so far: Pending, Done or Impossible. If all replies so far report corruption, it
+// stays Pending even when a quorum is out of reach. The remaining replies tell the caller whether an intact copy
+// exists.
 func (r *Read) Verdict() Verdict {
 	switch {
 	case r.need.Met(r.answered):
@@ -200,10 +202,10 @@ func (r *Read) Verdict() Verdict {
 	return Pending
 }
 
-// Settle compares the digest replies with the merge of the full replies. It returns false if some owner may have
-// data that the merge lacks, in which case the read must be repeated without digests. The digest of an older
-// last-writer-wins record only shows that its owner is stale. Until Settle is called, all owners that sent a digest
-// count as stale.
+// Settle compares the digest replies with the record merged from the full replies. It returns false if a digest may
+// stand for newer or concurrent data. The read must then be repeated without digests.
+//
+// An owner that sent a digest counts as up to date only after Settle has found that its digest matches.
 func (r *Read) Settle() (digestsAddNothing bool) {
 	if r.digests == 0 {
 		return true
@@ -226,8 +228,8 @@ func (r *Read) Settle() (digestsAddNothing bool) {
 	return true
 }
 
-// isLegacyDigestOf reports whether r is the digest that versions up to 0.5.0 send for the causal record s. That
-// digest also hashes the values; see AsDigest.
+// isLegacyDigestOf reports whether r is a digest of s in the form that releases up to 0.5.0 send. Those releases
+// hash the sibling values as well as their metadata.
 func (r Record) isLegacyDigestOf(s Record) bool {
 	return s.Causal && r.Dot == s.Dot && r.Same(s.AsDigest())
 }

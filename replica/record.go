@@ -15,7 +15,8 @@ type Record struct {
 	// Dot is the unique ID of the write. For a causal record, which may combine several writes, it is the highest
 	// dot in the version history.
 	Dot vclock.Dot
-	// Causal is set if Value is an encoded vclock.Set.
+	// Causal is set if Value holds a version vector and sibling values (an encoded vclock.Set) instead of one
+	// last-writer-wins value.
 	Causal    bool
 	Tombstone bool
 	// Deadline is when the value expires, in Unix milliseconds, or 0 for no expiry. It is negative if the value has
@@ -28,7 +29,7 @@ type Record struct {
 	Digest bool
 }
 
-// DigestBytes is the size of the hash in a causal record's digest.
+// DigestBytes is the size of the hash that replaces a record's sibling values in the reply to a digest read.
 const DigestBytes = 16
 
 // AsDigest returns the record's digest. The result does not share memory with r.
@@ -41,9 +42,9 @@ func (r Record) AsDigest() Record {
 	return d
 }
 
-// AsSkeletonDigest is like AsDigest but hashes only the metadata of sibling values, so its cost is independent of
-// their size (see vclock.AppendSkeleton). A Read accepts both kinds of digest. Coordinators up to version 0.5.0
-// treat this kind as a mismatch.
+// AsSkeletonDigest is like AsDigest but hashes only the record's skeleton: its version metadata, without the bytes
+// of the values. That is cheaper for large values. A Read accepts both kinds of digest, but releases up to 0.5.0
+// treat a skeleton digest as a mismatch.
 func (r Record) AsSkeletonDigest() Record {
 	d := Record{Dot: r.Dot, Causal: r.Causal, Tombstone: r.Tombstone, Deadline: r.Deadline, Digest: true}
 	if r.Causal {
@@ -104,8 +105,7 @@ func (r Record) hasLiveValueAtGCHorizon(horizon uint64) bool {
 	})
 }
 
-// Expired reports whether the value's deadline has passed at the coordinator's
-// wall clock (Unix milliseconds).
+// Expired reports whether the value has expired at nowMillis, the coordinator's time in Unix milliseconds.
 func (r Record) Expired(nowMillis int64) bool {
 	return r.Deadline != 0 && r.Deadline <= nowMillis
 }

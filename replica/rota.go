@@ -19,28 +19,28 @@ const (
 	recordsPerSecond = 50_000
 	// exchangeRetryDelay is how long a peer is skipped after an exchange with it has failed.
 	exchangeRetryDelay = 10 * time.Second
-	// repairRetryDelay is the delay before a failed repair is retried with the same peer. It keeps a failing repair
-	// from starving routine exchanges.
+	// repairRetryDelay is the delay before a failed repair is retried with the same peer. It leaves time for
+	// periodic anti-entropy while a repair keeps failing.
 	repairRetryDelay = 20 * time.Second
 	// maxConsecutiveRepairs limits how many requested repairs run in a row, so that a stream of requests cannot
 	// starve routine anti-entropy.
 	maxConsecutiveRepairs = 4
-	// maxDeferrals is how many times in a row a routine exchange with one peer may be deferred.
+	// maxDeferrals is how many times in a row the periodic anti-entropy exchange with one peer may be postponed.
 	maxDeferrals = 12
 )
 
-// An ExchangeWork describes the next anti-entropy exchange with a peer. It starts at token From and extends as far
-// as one comparison can.
+// An ExchangeWork describes the next anti-entropy exchange with a peer. The exchange starts at the token From, and
+// covers as much of the ring as the two nodes can compare at once.
 type ExchangeWork struct {
 	Peer uint64
-	// Routine is set if all shared partitions are compared. Otherwise only Partitions are.
+	// Routine is set for a periodic exchange, which compares all partitions shared with the peer. Other exchanges
+	// repair only the listed Partitions.
 	Routine bool
 	From    uint64
 	// Partitions lists the partitions that need repair, in ascending order.
 	Partitions []uint32
-	// Whole extends the comparison to data older than the tombstone GC horizon, to verify it. Repairing missed
-	// writes does not require that, because the horizon advances only after the owners have merged all older
-	// writes.
+	// Whole requests a comparison of all data, as an integrity check. Otherwise data older than the tombstone GC
+	// horizon is skipped, because all owners are known to have received it.
 	Whole bool
 }
 
@@ -56,7 +56,8 @@ type Rota struct {
 	rng                *rand.Rand
 	nextExchangeAt     time.Time
 	consecutiveRepairs int
-	// urgentWalks is the number of remaining repair passes that run without pauses. See Hurry.
+	// urgentWalks is how many more passes over the partitions that need repair will run without rate limiting.
+	// Hurry sets it.
 	urgentWalks int
 	peers       map[uint64]*peerSchedule
 }
@@ -64,7 +65,7 @@ type Rota struct {
 type peerSchedule struct {
 	uid           uint64
 	lastRoutineAt time.Time
-	// nextVerifyAt is when the next full comparison is due.
+	// nextVerifyAt is when all data shared with the peer, however old, is next compared.
 	nextVerifyAt time.Time
 	// retryAt is the earliest time for another exchange after a failure.
 	retryAt       time.Time
@@ -73,14 +74,14 @@ type peerSchedule struct {
 	resumeToken uint64
 	// repairRetryAt is the earliest time for another repair after a failed repair.
 	repairRetryAt time.Time
-	// deferrals counts how many times in a row the routine exchange was deferred.
+	// deferrals counts how many times in a row the periodic exchange with the peer was postponed.
 	deferrals int
 	// nextWalk holds the partitions for the next repair pass, mapped to true if they need a full comparison.
 	nextWalk map[uint32]bool
 	// walk holds the remaining partitions of the current repair pass, in ascending order.
 	walk                 []uint32
 	walkIsFullComparison bool
-	// walkToken is the token at which the current repair pass continues.
+	// walkToken is the ring position at which the repair of the partitions in walk continues.
 	walkToken uint64
 }
 
@@ -123,9 +124,8 @@ func (r *Rota) Keep(sharesPartition func(peer uint64) bool) (droppedPartitions [
 	return slices.Compact(droppedPartitions)
 }
 
-// KeepShared drops pending work on partitions that a peer no longer shares with this
-// node, and returns those partitions. shared lists a peer's shared partitions,
-// ascending.
+// KeepShared drops the pending repairs of partitions that a peer no longer shares with this node, and returns those
+// partitions. The callback must return the partitions that are still shared with a peer, in ascending order.
 func (r *Rota) KeepShared(shared func(peer uint64) []uint32) (droppedPartitions []uint32) {
 	for uid, p := range r.peers {
 		both := shared(uid)
@@ -160,11 +160,11 @@ func (r *Rota) Hurry(now time.Time, peerCount int) {
 // Hurries reports whether the urgent repairs that Hurry started are still running.
 func (r *Rota) Hurries() (hasUrgentRepairs bool) { return r.urgentWalks > 0 }
 
-// Turn returns the earliest time for the next exchange.
+// Turn returns the earliest time at which the next anti-entropy exchange may start.
 func (r *Rota) Turn() (nextExchangeAt time.Time) { return r.nextExchangeAt }
 
-// Next returns the next anti-entropy exchange to run with one of livePeers, which must all share partitions with
-// this node. When a full comparison with a peer is due, Next calls the shared function to list the partitions.
+// Next returns the next anti-entropy exchange to run with one of livePeers, or false if none is due. The callback
+// must return the partitions that a peer shares with this node. Each of livePeers must share at least one.
 func (r *Rota) Next(now time.Time, livePeers []uint64, shared func(peer uint64) []uint32) (w ExchangeWork, ok bool) {
 	if now.Before(r.nextExchangeAt) {
 		return w, false
@@ -223,8 +223,8 @@ func (p *peerSchedule) nextRepairWork() ExchangeWork {
 	return ExchangeWork{Peer: p.uid, From: p.walkToken, Partitions: slices.Clone(p.walk), Whole: p.walkIsFullComparison}
 }
 
-// deferOmittedPartitions moves the partitions of the current repair pass that w does not list to the next pass. A
-// caller of Rota.Next skips partitions by removing them from the work that it was given.
+// deferOmittedPartitions postpones the repair of the partitions that the caller has removed from w.Partitions. They
+// move from the current repair pass to the next.
 func (p *peerSchedule) deferOmittedPartitions(w ExchangeWork) {
 	for _, partition := range p.walk {
 		if !containsPartition(w.Partitions, partition) {
@@ -234,11 +234,12 @@ func (p *peerSchedule) deferOmittedPartitions(w ExchangeWork) {
 	p.walk = slices.Clone(w.Partitions)
 }
 
-// Done records that the exchange w has finished up to endToken, having read the given number of records. It returns
-// the partitions that need no further repair with any peer.
+// Done records that the exchange w has finished, and returns the partitions that need no further repair with any
+// peer.
 //
-// isLast is true if endToken is the highest token. The sorted list compared holds the partitions of w that lie
-// wholly at or below endToken. The caller may have removed partitions from w to defer them to the next repair pass.
+// The exchange read the given number of records and stopped at endToken. isLast says whether that is the end of the
+// ring. The argument compared lists the partitions that were fully covered, in ascending order. Partitions that the
+// caller has removed from w are repaired later.
 func (r *Rota) Done(now time.Time, w ExchangeWork, compared []uint32, isLast bool, endToken uint64, records int) (repaired []uint32) {
 	p := r.peers[w.Peer]
 	reading := time.Duration(records) * time.Second / recordsPerSecond

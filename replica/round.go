@@ -47,7 +47,8 @@ type RoundStep struct {
 	Horizon uint64
 	// Owners holds the owners' UIDs in ascending order.
 	Owners []uint64
-	// Partitions is a bitmap of partitions, optionally followed by the owners' actor IDs. See SetActors.
+	// Partitions is a bitmap of the partitions to which the step applies. SetActors may append the owners' version
+	// vector IDs to it.
 	Partitions []byte
 }
 
@@ -63,8 +64,8 @@ func (r *RoundStep) SetActors(actors []uint64) {
 	}
 }
 
-// Actors returns the actor IDs stored by SetActors, or nil if there are none. The argument is the number of
-// partitions in the ring.
+// Actors returns the IDs that the owners use in version vectors, or nil if the message carries none. partitionCount
+// is the number of partitions in the ring.
 func (r *RoundStep) Actors(partitionCount int) (actors []uint64) {
 	bits := (partitionCount + 7) / 8
 	if len(r.Partitions) != bits+8*len(r.Owners) {
@@ -107,7 +108,7 @@ func DecodeRoundStep(b []byte) (RoundStep, error) {
 	return r, nil
 }
 
-// A RoundReply answers a RoundStep. The encoding is, with sizes in bytes:
+// A RoundReply is an owner's reply to one step of a tombstone GC round. The encoding is, with sizes in bytes:
 //
 //	reply head | lost, a bit each
 //

@@ -7,21 +7,22 @@ import (
 const (
 	// throttleWindow is the interval at which request latency is evaluated.
 	throttleWindow = 100 * time.Millisecond
-	// throttleIdleWindows is the number of windows without requests after which the full rate is restored.
+	// throttleIdleWindows is the number of throttleWindow intervals without client requests after which background
+	// work returns to its full rate.
 	throttleIdleWindows = 20
 	// The rate of background work is halved whenever the mean latency of client requests exceeds
 	// throttleFactor*baseline + throttleSlack. The baseline is their latency without background work.
 	throttleFactor = 2
 	throttleSlack  = time.Millisecond
-	// While client latency is normal, the rate of background work doubles every throttleWindow, but grows by at
-	// most 1/throttleStep of the full rate.
+	// throttleStep limits how fast background work speeds up once client latency is normal. Its rate doubles at
+	// each adjustment, but gains at most 1/throttleStep of the full rate.
 	throttleStep = 16
 	// Background work never slows to less than 1/throttleMaxSlowdown of its full rate.
 	throttleMaxSlowdown = 256
 	// Background work never slows to less than 1/throttleShare of the rate at which clients have recently written.
 	throttleShare = 8
-	// While requests are slower than the latency that counts as normal, that baseline grows by 1/throttleDrift
-	// every throttleWindow. A permanently slower disk thus counts as normal within a minute.
+	// throttleDrift sets how fast the baseline (normal) latency follows a lasting slowdown. The baseline rises by
+	// at most 1/throttleDrift per window, so a permanently slower disk counts as normal within a minute.
 	throttleDrift = 256
 	// initialBaselineLatency is the baseline latency until one has been measured.
 	initialBaselineLatency = 2 * time.Millisecond
@@ -35,13 +36,15 @@ const (
 type Throttle struct {
 	bucket  Bucket
 	maxRate int64
-	// latency is the mean request latency in the last window with requests, or the length of a stall.
+	// latency is the most recent mean latency of client requests. If requests are stalled, it is how long they have
+	// made no progress.
 	latency time.Duration
 	// baseline is the mean request latency without interference from background work.
 	baseline time.Duration
 	// inFlight counts the running client requests.
 	inFlight int
-	// lastProgressAt is when a request last succeeded, or last started while no other was running.
+	// lastProgressAt is the time from which a stall is measured. It is reset when a request succeeds, and when a
+	// request ends an idle period.
 	lastProgressAt time.Time
 	window         struct {
 		// index is the window's number, counted from the Unix epoch. It is 0 before the first window.
@@ -81,7 +84,7 @@ func (t *Throttle) Served(now time.Time, latency time.Duration) {
 // however high the latency is, so that it finishes even under sustained load.
 func (t *Throttle) Wrote(clientBytes int64) { t.window.bytes += clientBytes }
 
-// Failed records that a request ended without a usable latency.
+// Failed records that a client request has failed. Its latency is left out of the mean.
 func (t *Throttle) Failed(now time.Time) {
 	t.adjustRate(now)
 	t.inFlight--
@@ -112,7 +115,7 @@ func (t *Throttle) Delay(now time.Time) (recentLatency time.Duration) {
 	return t.latency
 }
 
-// adjustRate adjusts the rate if a window has ended.
+// adjustRate recomputes the rate of background work from the latency of client requests, once per throttleWindow.
 func (t *Throttle) adjustRate(now time.Time) {
 	w := &t.window
 	index := now.UnixNano() / int64(throttleWindow)

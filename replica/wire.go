@@ -43,8 +43,8 @@ type Status uint8
 const (
 	// OK means that the write is durable on the replica, or that the requested record follows.
 	OK Status = iota
-	// Superseded means that the replica has, or may have, a newer write of the key. Reply.Dot is at least as new as
-	// that write. The replica has merged the request's record nonetheless.
+	// Superseded means that the replica may already have a newer write of the key. It has still merged the
+	// request's record. To take precedence, the write must be retried with a timestamp above Reply.Dot.
 	Superseded
 	// Stale means that the partition's ownership has changed since the request's epoch. Reply.Epoch is the
 	// replica's epoch.
@@ -88,13 +88,13 @@ func (s Status) String() string {
 	return "unknown status"
 }
 
-// Duplicate is the error code for a call whose sender has the name of a member that is running at another address.
-// The error text is that address.
+// Duplicate means that the call was rejected because another process is already running under the sender's node
+// name. The error text is that process's address.
 const Duplicate Status = 41
 
 // OpReadStranded and OpScanStranded are like OpRead and OpScan, but work without a majority of the cluster. A
-// member that has been cut off from the majority ever since it started uses them for reads at consistency level
-// One.
+// member is stranded if it has not reached a majority since it started. It then uses these ops for reads at
+// consistency level One.
 const OpReadStranded, OpScanStranded Op = 25, 26
 
 var (
@@ -109,12 +109,12 @@ const (
 	requestHeaderSize = 8 + 8 + 8 + 1 + 2
 	recordHeaderSize  = 1 + 8 + 8 + 8
 	replyHeaderSize   = 1 + 8 + 8 + 8 + 8
-	// These flags encode Request.Repair, Request.Digest and Request.Firm.
+	// These are the bits of a request's flags byte. Each encodes one boolean field of Request.
 	flagRepair     = 1 << 0
 	flagWantDigest = 1 << 1
 	flagFirm       = 1 << 2
-	// These are the bits of a record's flags byte. flagOpen encodes Reply.Open, and flagDigest encodes
-	// Record.Digest. Those two occur only in replies.
+	// These are the bits of a record's flags byte. Two occur only in replies: flagOpen reports a pending Paxos
+	// write to the key, and flagDigest says that the value was omitted.
 	flagOpen      = 1 << 3
 	flagTombstone = 1 << 0
 	flagCausal    = 1 << 1
@@ -135,16 +135,17 @@ type Request struct {
 	Epoch uint64
 	// Stamp is the sender's hybrid clock.
 	Stamp uint64
-	// In a write, Repair marks the request as read repair. The record is then a copy of an earlier write, so a
-	// replica with a newer record need not reject it.
+	// Repair marks a write as read repair. The record is a copy of an earlier write, so the request can succeed
+	// even if the replica has a newer record.
 	//
-	// Reads that ask only one data centre reuse the flag. The replica then reports a pending Paxos write
-	// (Reply.Open) only if it made a promise for this very key, and ignores promises for whole key ranges.
+	// In a read, the flag instead means that only one data centre is being asked. When the replica checks for
+	// pending Paxos writes, it then considers only promises made for this key, and ignores those that cover a whole
+	// key range.
 	Repair bool
 	// Digest lets the replica reply with a digest instead of the full record if the value is large.
 	Digest bool
-	// Firm is set for strongly consistent reads. It asks the replica to report any pending Paxos write to the key
-	// (Reply.Open). Other reads get that report only if the stored record was written through Paxos.
+	// Firm marks a strongly consistent read. The replica must then say in Reply.Open whether a Paxos write to the
+	// key is pending. For other reads, it checks that only if the stored record was written through Paxos.
 	Firm bool
 	Key  []byte
 	// Record is the record to write. Reads do not use it.
@@ -277,17 +278,17 @@ type Reply struct {
 	Epoch uint64
 	// Dot has a meaning that depends on the reply:
 	//   - With status Superseded, it identifies the newer write.
-	//   - For a read that found no record, it is the replica's tombstone GC horizon.
-	//   - For a RoundFloor, it is the highest GC horizon that the member's undelivered hints allow.
+	//   - For a read that found no record, it is the timestamp up to which the replica may have purged tombstones.
+	//   - For a RoundFloor request, it is how far tombstone GC may advance without passing an undelivered hint.
 	Dot vclock.Dot
 	// Record is set for an OK read.
 	Record Record
-	// Open is set if a pending Paxos write may still replace Record. The replica has promised that write's ballot,
-	// and the write may not have seen Record.
+	// Open is set if the replica has promised a ballot to a Paxos write that is still pending. That write may
+	// replace Record without having read it.
 	Open bool
 }
 
-// AppendHead encodes a reply to a write.
+// AppendHead encodes the header with which every reply starts. The reply to a write consists only of this header.
 func (p *Reply) AppendHead(dst []byte) []byte {
 	dst = append(dst, byte(p.Status))
 	dst = binary.LittleEndian.AppendUint64(dst, p.Stamp)
@@ -340,6 +341,6 @@ func DecodeReply(b []byte) (Reply, error) {
 	return p, err
 }
 
-// OpService asks where a member offers a service. The request is a read request whose key is the
-// name of the service. The answer is a reply head and then the address, empty if there is none.
+// OpService asks for the address at which a member offers a named service. The request is encoded as for OpRead,
+// with the name as its key. The reply is the usual header, followed by the address if there is one.
 const OpService Op = 51

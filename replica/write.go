@@ -16,8 +16,8 @@ const (
 	Pending Verdict = iota
 	// Done means that the consistency level is met.
 	Done
-	// Restamp means that an owner has a newer write of the key. The coordinator must retry with a timestamp above
-	// Write.Newer before it acknowledges. Otherwise a write that was acknowledged earlier would hide this write.
+	// Restamp means that an owner holds a write of the key with a higher timestamp. The coordinator must retry with
+	// a timestamp above Write.Newer. Otherwise its write could lose to one that had finished before it began.
 	Restamp
 	// Impossible means that too few owners remain to meet the consistency level.
 	Impossible
@@ -26,8 +26,7 @@ const (
 // A Write tracks the replies to one attempt of a quorum write. The attempt has a fixed timestamp and epoch. The
 // caller passes in each owner's answer once. A Write does no I/O.
 //
-// Invariant: acked and failed are disjoint, so acked + failed + outstanding is
-// the number of owners.
+// Invariant: no owner is in both acked and failed.
 type Write struct {
 	need          Need
 	owners        int
@@ -63,8 +62,9 @@ func (w *Write) Superseded(owner int, newerWrite vclock.Dot) {
 	}
 }
 
-// Verdict returns the outcome so far. A write with enough acknowledgements is Done regardless of other replies,
-// because its quorum intersects the quorum of every previously acknowledged write.
+// Verdict returns the outcome so far. Once a quorum has acknowledged, the write is Done even if another owner holds
+// a newer write. That newer write must be concurrent: had it completed earlier, an owner in the quorum would have
+// reported it.
 func (w *Write) Verdict() Verdict {
 	switch {
 	case w.need.Met(w.acked):

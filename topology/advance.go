@@ -13,15 +13,15 @@ import (
 type Report struct {
 	// Dead is set if the failure detector has declared the member dead. Overdue is set if that happened long ago.
 	Dead, Overdue bool
-	// Answered is set if the member itself reported the fields below, during this epoch. Second-hand information is
-	// not used, because it could predate the current rebalancing.
+	// Answered is set if the member itself supplied the fields below during this epoch. Information relayed by
+	// other nodes does not count, because it could predate the current rebalancing.
 	Answered bool
 	// Unfit is the reason why the member cannot take data. It is empty if the member can.
 	Unfit string
 	// Lacking is the number of moving partitions that the member has not yet stored completely and durably.
 	Lacking int
-	// Keeps is set if the member has undelivered sloppy-quorum hints. Serving is set if it may still be
-	// coordinating client calls. Either delays the removal of a leaving member.
+	// Keeps is set if the member still keeps sloppy-quorum hints that it must deliver. Serving is set if it may
+	// still be coordinating client calls. A leaving member is not removed while either is set.
 	Keeps, Serving bool
 }
 
@@ -56,9 +56,8 @@ func (e *Epoch) Advance(reports []Report, closedTimestamp uint64) (next *Epoch, 
 	return nil, strings.Join(s.waitReasons[:min(len(s.waitReasons), maxWaitReasons)], "; ")
 }
 
-// Replan returns a successor epoch that cancels an outdated partition move, so that a new move can be planned. It
-// returns nil unless the members' target weights or zones have changed since the move began, and the new move could
-// begin immediately.
+// Replan returns a successor epoch that cancels the running partition move, if the members' target weights or zones
+// have changed and a new move could begin immediately. Otherwise it returns nil.
 func (e *Epoch) Replan(reports []Report) *Epoch {
 	s := &rebalancePlanner{Epoch: e, reports: reports}
 	if e.Move == nil || s.onlyNewOwnersHaveData() {
@@ -83,12 +82,13 @@ func (e *Epoch) withMoveCancelled() (*Epoch, error) {
 	return d.finish()
 }
 
-// maxWaitReasons limits how many reasons for waiting Advance returns.
+// maxWaitReasons limits how many reasons Advance lists when a membership change cannot proceed.
 const maxWaitReasons = 8
 
 const reasonNoRemainingMajority = "too few of the members that stay answer: start the others, or remove them"
 
-// A rebalancePlanner holds the input of one call of Advance and collects the reasons to wait.
+// A rebalancePlanner works out the next step of a membership change from an epoch and the members' reports. If no
+// step is possible, it collects the reasons.
 type rebalancePlanner struct {
 	*Epoch
 	reports     []Report
@@ -101,8 +101,8 @@ func (s *rebalancePlanner) addWaitReason(format string, a ...any) {
 	}
 }
 
-// checkMemberAvailable reports whether member i answers and, if takesData is set, can take data. If not, it records a
-// reason to wait.
+// checkMemberAvailable reports whether member i is responding. If takesData is set, the member must also be able to
+// receive data. On failure, the reason is added to s.waitReasons.
 func (s *rebalancePlanner) checkMemberAvailable(i int, takesData bool) bool {
 	switch id, r := s.Members[i].ID, s.reports[i]; {
 	case !r.Answered && r.Unfit != "":
@@ -170,8 +170,9 @@ func (s *rebalancePlanner) tryChangeWithoutMovingData() (*Epoch, error) {
 	return nil, nil
 }
 
-// canRemoveLeavingMember reports whether member i can be removed without losing hints or running calls. A node that
-// died while joining is safe to remove, because joining nodes store no sloppy-quorum hints.
+// canRemoveLeavingMember reports whether member i can be removed now. Normally it must first deliver its
+// sloppy-quorum hints and finish its client calls. There is nothing to wait for if it is permanently gone, or if it
+// died while joining, since joining nodes store no such hints.
 func (s *rebalancePlanner) canRemoveLeavingMember(i int) bool {
 	switch st, r := s.Standings[i], s.reports[i]; {
 	case st.Lost, st.Joining && r.Dead:
@@ -187,8 +188,9 @@ func (s *rebalancePlanner) canRemoveLeavingMember(i int) bool {
 	return false
 }
 
-// targetNodes returns the target zone and weight of every member that is not leaving. A joining member is included
-// only if it is ready and no [Hold] delays it.
+// targetNodes returns the members onto which data should be rebalanced, with their target zones and weights. These
+// are the established members that are staying, and the joining members that are ready and not on hold (see
+// [Hold]).
 func (e *Epoch) targetNodes(isJoinerReady func(i int) bool) (nodes []ring.Node) {
 	for i, m := range e.Members {
 		if s := e.Standing(i); !s.Leaving && (!s.Joining || (!e.OnHold(m.ID) && isJoinerReady(i))) {
@@ -250,7 +252,7 @@ func (s *rebalancePlanner) tryBeginMove(stamp uint64) (*Epoch, error) {
 	for i := range s.Members {
 		needed := holders.has(i) && !s.Standings[i].Lost
 		if needed && !s.checkMemberAvailable(i, pullers.has(i)) {
-			// Keep going, to collect every reason to wait.
+			// Check the remaining members too, so that all unavailable members are reported.
 			ready = false
 		}
 	}
@@ -270,7 +272,8 @@ func (e *Epoch) hasTooFewReplicas(r *ring.Ring) bool {
 	return err != nil || len(r.Owners(0)) < len(planned.Owners(0))
 }
 
-// membersInMove returns the union of membersOf(p) over all moving partitions p.
+// membersInMove calls membersOf for each partition whose owners are changing, and returns the set of all members
+// listed.
 func (e *Epoch) membersInMove(membersOf func(p int) []int32) (members bitSet) {
 	for p := range e.Ring.Select(e.Moving).All() {
 		for _, i := range membersOf(p) {
@@ -280,11 +283,13 @@ func (e *Epoch) membersInMove(membersOf func(p int) []int32) (members bitSet) {
 	return members
 }
 
-// mustCancelMove reports whether the move must be cancelled and planned again. That is the case if the move:
-//   - makes keys unavailable, or would leave them with lost members
-//   - sends data to a member that is leaving or is no longer meant to become an owner
-//   - takes data from an owner that is now meant to keep it
-//   - waits for a dead joiner for too long, or while other changes are waiting
+// mustCancelMove reports whether the running partition move must be cancelled and planned again. That is the case
+// if:
+//   - a partition's old owners have a working majority, but its new owners do not
+//   - most of a partition's new owners are permanently gone, unlike its old owners
+//   - data is moving to a member that is leaving or is no longer meant to become an owner
+//   - data is moving away from an owner that is now meant to keep it
+//   - a joining node has been dead for too long, or is unavailable and holds up other changes
 func (s *rebalancePlanner) mustCancelMove() bool {
 	if s.onlyNewOwnersHaveData() {
 		return false
@@ -320,8 +325,9 @@ func (s *rebalancePlanner) mustCancelMove() bool {
 	}).Len() > 0
 }
 
-// onlyNewOwnersHaveData reports whether some partitions survive only at their new owners, while no partition survives
-// only at its old owners.
+// onlyNewOwnersHaveData reports whether completing the partition move would save data that cancelling it would
+// lose. That is so if some partition has lost all its old owners but still has a new owner, and the reverse is true
+// of no partition.
 func (s *rebalancePlanner) onlyNewOwnersHaveData() bool {
 	orphans := func(r *ring.Ring) ring.Set {
 		return r.Select(func(p int) bool { return countMembers(r.Owners(p), s.isLost) == len(r.Owners(p)) })
@@ -365,8 +371,8 @@ func (s *rebalancePlanner) tryCommitMove() (*Epoch, error) {
 		}
 	}
 	if s.Roles && answering <= voters/2 {
-		// Do not complete the move yet. It would take the vote away from the former owners, and without a live
-		// majority of the remaining voters the cluster could agree on no further epoch.
+		// Do not complete the move yet. Members that give up all their data also stop voting on epochs, and too few
+		// of the remaining voters are reachable to form a majority.
 		s.addWaitReason(reasonNoRemainingMajority)
 		return nil, nil
 	}

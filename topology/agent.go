@@ -19,8 +19,7 @@ type Config struct {
 	Name string
 	// State is the last persisted Effects.State, or nil on the first start.
 	State []byte
-	// Chain holds the persisted epochs, oldest first, as returned by Agent.Chain(0). It is empty for a node that
-	// has yet to join.
+	// Chain holds the persisted epochs, oldest first. It is empty for a node that has yet to join.
 	Chain []*Epoch
 	// Seeds returns the addresses to which join requests are sent. It may be nil for a member.
 	Seeds func() []string
@@ -33,16 +32,18 @@ type Config struct {
 	// Seed seeds the random jitter of timeouts.
 	Seed uint64
 
-	// Fence makes this node block reads and writes while a join is being agreed, and reports whether the node has
-	// ever accepted a write. Fence itself does not wait, so a concurrent write must either be reflected in the
-	// result or be blocked. Reads are blocked because other nodes may already be writing in the next epoch. Unfence
-	// lets calls resume once the learned epochs are published.
+	// Fence starts blocking reads and writes, to keep the cluster empty while a join is being agreed. Reads are
+	// included because other nodes may already be writing in the next epoch. Unfence lets calls resume once the
+	// newly agreed epochs are published.
 	//
-	// Both may be nil for a node that never holds data. NewAgent calls Fence if the node was fenced before a
-	// restart.
+	// Fence returns without waiting, and reports whether this node has ever accepted a write. A concurrent write
+	// must either count in that result or be blocked.
+	//
+	// Both functions may be nil for a node that never holds data. NewAgent calls Fence if the node was fenced
+	// before a restart.
 	Fence   func() (hasData bool)
 	Unfence func()
-	// Awaited reports whether Fence is currently blocking a read or write. It may be nil.
+	// Awaited reports whether a read or write is waiting because Fence has blocked it. Awaited may be nil.
 	Awaited func() bool
 
 	// Address returns a member's current address. Any or all members may have new addresses since the epoch was
@@ -58,14 +59,14 @@ type Config struct {
 	// Upgraded reports whether a member has announced that it supports rebalancing (epoch format 2). If Upgraded is
 	// nil, this node cannot move data, and nodes can join only while the cluster is empty.
 	Upgraded func(Member) bool
-	// ReadsBallots reports whether a member has announced that it supports per-key Paxos (epoch format 3). If
-	// ReadsBallots or Upgraded is nil, this node does not announce that support itself.
+	// ReadsBallots reports whether a member has announced that it can decode epoch format 3, which enables per-key
+	// Paxos. This node announces format 3 only if both ReadsBallots and Upgraded are set.
 	ReadsBallots func(Member) bool
-	// ReadsRoles reports whether a member has announced that it supports standbys (epoch format 4). If ReadsRoles
-	// is nil, this node does not announce that support itself.
+	// ReadsRoles reports whether a member has announced that it can decode epoch format 4, which enables standbys.
+	// This node announces format 4 only if ReadsRoles is set.
 	ReadsRoles func(Member) bool
-	// TakenFor is how long a joining node keeps retrying while its ID is reported as taken. The member with that ID
-	// may yet be declared gone.
+	// TakenFor is how long a joining node keeps retrying after the cluster replies that a member already has its
+	// ID. If that member is declared dead in the meantime, the node can replace it.
 	TakenFor time.Duration
 
 	// Terms holds the bootstrap settings. If Terms.Expect is above 0 and no cluster exists, a joining node forms a
@@ -117,11 +118,12 @@ type Agent struct {
 	acceptor acceptor
 	// dirty is set if the acceptor or fenced field has changed and must be persisted.
 	dirty bool
-	// fenced is set while this node blocks reads and writes for a join. That lasts from its Paxos promise until the
-	// next epoch is decided. The flag is persisted.
+	// fenced is set while this node blocks reads and writes to keep the cluster empty for a joining node. The block
+	// starts when this node promises the join's Paxos ballot, and ends when the next epoch is decided. The flag is
+	// persisted.
 	fenced bool
-	// fenceDeadline is when this node gives up on the join that blocks its reads and writes. It then proposes the
-	// next epoch itself, which unblocks them.
+	// fenceDeadline limits how long a pending join may block this node's reads and writes. At the deadline, this
+	// node proposes the next epoch itself, because any new epoch ends the block.
 	fenceDeadline time.Time
 	// fenceAwaited is set once a read or write has had to wait for the pending join.
 	fenceAwaited bool
@@ -131,15 +133,17 @@ type Agent struct {
 	maxBallotRound uint64
 	// failures counts the Paxos attempts abandoned since the newest epoch was learned.
 	failures int
-	// nextAttemptAt is the earliest time to start another Paxos attempt, unless fenceDeadline passes first.
+	// nextAttemptAt is the earliest time to start another Paxos attempt. An attempt to unblock reads and writes
+	// after a stalled join may start sooner.
 	nextAttemptAt time.Time
 
 	// joiners are the nodes that have asked this member to admit them.
 	joiners []joiner
 	// replacements are the nodes that have asked to replace members that are gone.
 	replacements []joiner
-	// hasData is set once some member has data. New nodes must then join through Epoch.Admit instead of owning
-	// partitions immediately. A standby must always join that way, so its request sets the flag too.
+	// hasData is set once some member is known to have data. From then on, new nodes join without partitions and
+	// receive them by rebalancing. A join request from a standby also sets the flag, because a standby must join
+	// without partitions too.
 	hasData bool
 	// proposal is the pending epoch that was passed to Propose, or nil.
 	proposal   *Epoch
@@ -192,8 +196,8 @@ func (a *Agent) Current() *Epoch {
 	return a.chain[len(a.chain)-1]
 }
 
-// Chain returns the stored epochs with numbers above afterEpoch. Once the epochs are self-contained (see
-// [Epoch.Movable]), only the newest is stored.
+// Chain returns the stored epochs with numbers above afterEpoch. Once the cluster has rebalancing state (see
+// [Epoch.Movable]), the agent stores only the newest epoch.
 func (a *Agent) Chain(afterEpoch uint64) []*Epoch {
 	return slices.DeleteFunc(slices.Clone(a.chain), func(e *Epoch) bool { return e.Number <= afterEpoch })
 }
@@ -278,8 +282,8 @@ func (a *Agent) handleMessageAsMember(m *message) {
 	from := cur.memberIndex(m.from)
 	if from < 0 || a.selfIndex < 0 {
 		if cur.Movable() {
-			// Send the newest epoch. The sender or this node was removed from the cluster, and the sender may not
-			// know yet.
+			// Either the sender or this node is no longer a member. Send the newest epoch in case the sender has
+			// missed the removal.
 			a.sendEpochsAfter(m.from.Addr, m.epoch)
 		}
 		return
@@ -332,8 +336,8 @@ func (a *Agent) handlePrepare(m *message) {
 	// Postpone this node's own proposals, so that they do not preempt the sender's ballot.
 	a.nextAttemptAt = laterTime(a.nextAttemptAt, a.now.Add(a.backoff(2)))
 	if a.fenced && a.acceptor.promised.less(m.ballot) {
-		// Keep reads and writes blocked for longer, but only for a new ballot. Otherwise a proposer that cannot
-		// receive replies, and keeps repeating its request, would block them forever.
+		// A new ballot gets more time to finish before this node gives up on the pending join. A repeated request
+		// does not. Otherwise a proposer that never receives replies could keep reads and writes blocked forever.
 		a.fenceDeadline = laterTime(a.fenceDeadline, a.now.Add(a.joinFenceTimeout()))
 	}
 	// Persist the promise only if it is new. Otherwise repeated requests would pile up syncs on a slow disk.
@@ -386,7 +390,8 @@ func (a *Agent) blockCallsForJoin() (hasData bool) {
 	return false
 }
 
-// checkHasData reports whether this node has data. Finding out briefly blocks reads and writes; see Config.Fence.
+// checkHasData reports whether this node has data. It briefly blocks reads and writes, so that the check cannot
+// race with a write.
 func (a *Agent) checkHasData() (hasData bool) {
 	if a.fenced || a.cfg.Fence == nil {
 		return false
@@ -507,8 +512,8 @@ func (a *Agent) State() []byte { return a.encodeState() }
 //
 //	"kva1" | epoch to be decided 8 | fenced 1 | promised 16 | accepted 16 | value blob | CRC32C
 //
-// This node's own attempt need not be stored. An attempt begins with a promise by the local acceptor, so any later
-// attempt has a higher ballot.
+// The proposer state is not stored. This node promises each of its own ballots before using it, so the stored
+// promise keeps it from reusing a ballot after a restart.
 func (a *Agent) encodeState() []byte {
 	b := binary.LittleEndian.AppendUint64([]byte(stateMagic), a.nextEpochNumber())
 	b = appendFlag(b, a.fenced)
@@ -547,15 +552,18 @@ const (
 	// grows up to maxBatchDelay.
 	batchDelay    = 20 * time.Millisecond
 	maxBatchDelay = time.Second
-	// fenceTimeout is how long a member blocks reads and writes for a join before it gives up and proposes the next
-	// epoch itself. In a large or slow cluster the timeout grows up to maxFenceTimeout.
+	// fenceTimeout is how long a member blocks reads and writes while a node joins an empty cluster. After that,
+	// the member proposes the next epoch itself to end the block. In a large or slow cluster the timeout grows up
+	// to maxFenceTimeout.
 	fenceTimeout    = 2 * time.Second
 	maxFenceTimeout = 16 * time.Second
-	// maxAwaitedFenceTimeout is used instead of maxFenceTimeout once a read or write is waiting for the join.
+	// maxAwaitedFenceTimeout caps the timeout of a pending join once the join is holding up a client's read or
+	// write.
 	maxAwaitedFenceTimeout = 5 * time.Second
 	// joinerTimeout is how long a joiner is remembered after its last request.
 	joinerTimeout = 15 * time.Second
-	// maxFetchTries limits the requests for a newer epoch. Fetching restarts when a peer mentions the epoch again.
+	// maxFetchTries is how many times a missing epoch is requested before the agent gives up. It starts again when
+	// a peer next mentions that epoch.
 	maxFetchTries = 8
 	// triesBeforePeerSwitch is the number of unanswered requests after which an epoch may be fetched from another
 	// peer.
@@ -565,7 +573,8 @@ const (
 	maxDeltaTries = 3
 )
 
-// failedJoinWindow is the number of recent epochs that joinFenceTimeout searches for failed joins.
+// failedJoinWindow is the number of recent epochs in which failed joins are counted. Each failure doubles the
+// timeout of the next join.
 const failedJoinWindow = 8
 
 // jitter returns a random duration between d/2 and 3d/2.
@@ -596,7 +605,7 @@ func (a *Agent) joinFenceTimeout() time.Duration {
 		limit = maxAwaitedFenceTimeout
 	}
 	for i := max(len(a.chain)-failedJoinWindow, 1); i < len(a.chain); i++ {
-		// An epoch with unchanged members is the result of a join that timed out.
+		// A join that times out ends with an epoch that adds no member. Allow more time for each such failure.
 		if slices.Equal(a.chain[i].Members, a.chain[i-1].Members) {
 			wait *= 2
 		}

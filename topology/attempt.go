@@ -23,7 +23,7 @@ type epochAttempt struct {
 	proposer
 	probing bool
 	probed  bitSet
-	// join is set if the attempt adds new nodes to a cluster without data.
+	// join is set if the attempt adds new nodes to an empty cluster.
 	join bool
 	// delta encodes the proposed epoch relative to the current epoch. It may be nil.
 	delta []byte
@@ -57,8 +57,8 @@ func (a *Agent) tickPaxosAttempt() {
 	}
 }
 
-// askIfMembersHaveData starts the probing phase of a join. Joining nodes can become owners immediately only if no
-// member has data.
+// askIfMembersHaveData starts a join by asking every member whether it has data. If none has, the joining nodes can
+// become owners immediately.
 func (a *Agent) askIfMembersHaveData() {
 	if a.checkHasData() {
 		a.noteClusterHasData()
@@ -120,8 +120,9 @@ func (a *Agent) handleAttemptReply(from int, m *message) {
 		}
 	case m.kind == kindReject && m.flag:
 		a.noteClusterHasData()
-		// This kind of join needs an empty cluster, so it has failed. Members that promised it are blocking reads
-		// and writes until the next epoch, so decide an epoch without the joiners.
+		// A member has data, which rules out adding the new nodes as owners immediately. Other members may already
+		// be blocking reads and writes for the join. Start a new ballot, because only a decided epoch unblocks
+		// them.
 		a.startPrepare(false)
 	case m.kind == kindReject:
 		a.abandonPaxosAttempt()
@@ -216,7 +217,7 @@ func reachableJoiners(joiners []joiner) (all []Member) {
 	return all
 }
 
-// announceChosenEpoch learns and announces the epoch that a majority has accepted.
+// announceChosenEpoch adopts the epoch that a majority has accepted, and sends it to the members.
 func (a *Agent) announceChosenEpoch() {
 	e, err := a.decodeNextEpoch(a.attempt.value)
 	if err != nil {
@@ -225,7 +226,7 @@ func (a *Agent) announceChosenEpoch() {
 	a.announceEpoch(e)
 }
 
-// announceEpoch learns e and sends it to its members and to the members that it removes.
+// announceEpoch adopts e as the current epoch. It sends e to all members, including those that e removes.
 func (a *Agent) announceEpoch(e *Epoch) {
 	prev := a.Current()
 	a.learnEpoch(e)

@@ -17,7 +17,7 @@ const (
 	// absentSeedDelay is the delay before proposing the first epoch if some seed does not answer. That seed may be
 	// starting, or may be a member of an existing cluster.
 	absentSeedDelay = 5 * time.Second
-	// maxBootstrapDoublings limits how often scaleBootstrapWait doubles a delay.
+	// maxBootstrapDoublings limits the exponential backoff between attempts to form a new cluster.
 	maxBootstrapDoublings = 6
 )
 
@@ -29,8 +29,8 @@ type Terms struct {
 	Partitions, N int
 	Sloppy        bool
 	Policy        Policy
-	// Source identifies the backup from which the cluster is restored, if any. The agent copies it from
-	// Survey.Source.
+	// Source is a fingerprint of the backup location from which the new cluster is restored, or 0. The agent fills
+	// it in from Survey.Source.
 	Source uint64
 }
 
@@ -59,12 +59,13 @@ type Survey struct {
 //	   +---------------- the voters change -------+-------------+-------------+
 type bootstrapState struct {
 	rollCall
-	// clusterExists is set once an existing cluster has been seen. It is never cleared. Otherwise this node could
-	// form a second cluster while the members are unreachable.
+	// clusterExists is set once this node has seen an existing cluster. It stays set, so that the node cannot form
+	// a second cluster if the first becomes unreachable.
 	clusterExists bool
-	// voters lists the seeds that vote on the first epoch. It is nil while this node may neither propose nor vote.
+	// voters lists the seeds that vote on the first epoch. It is nil while the conditions for forming a cluster are
+	// not met.
 	voters []Member
-	// quorumSince is the time since which there have been enough voters.
+	// quorumSince is when the number of responding seeds last became large enough to form a cluster.
 	quorumSince time.Time
 	// waitReason explains why this node may not vote on the first epoch yet.
 	waitReason error
@@ -160,21 +161,25 @@ func (a *Agent) handleBootstrapMessage(m *message) {
 	case m.kind == kindReject:
 		a.abandonPaxosAttempt()
 	}
-	if m.kind == kindPrepare || m.kind == kindAccept || m.kind == kindReject { // Another voter's attempt needs time to finish.
+	if m.kind == kindPrepare || m.kind == kindAccept || m.kind == kindReject {
+		// Another node is proposing. Delay this node's next attempt, to avoid preempting it.
 		a.nextAttemptAt = laterTime(a.nextAttemptAt, a.now.Add(a.scaleBootstrapWait(a.backoff(2))))
 	}
 }
 
-// scaleBootstrapWait doubles wait for every two ballot rounds tried so far. Bootstrapping may need every voter, and
-// a voter with a slow disk does not answer while it syncs. With fixed delays, the fast voters would always preempt
-// each other, or consider the slow voter absent, before it has voted.
+// scaleBootstrapWait applies exponential backoff to wait, doubling it for every two Paxos rounds tried so far.
+//
+// Forming a cluster may need the vote of a node with a slow disk, which is silent while it syncs. With fixed
+// delays, the other nodes might always start a new ballot, or give up on that node, before its vote arrives.
 func (a *Agent) scaleBootstrapWait(wait time.Duration) time.Duration {
 	return wait << min(a.maxBallotRound/2, maxBootstrapDoublings)
 }
 
-// proposeFirstEpoch starts Paxos phase 1 for the first epoch. Bootstrapping requires a given number of votes, q,
-// but the proposer counts majorities, so it is told that there are 2q−1 voters. Any two quorums overlap, because
-// bootstrapVoters allows at most that many seeds.
+// proposeFirstEpoch starts Paxos phase 1 for the first epoch.
+//
+// The quorum is a given number of seeds, q. The proposer type only counts majorities, so its voter count is set to
+// 2q−1, of which q is a majority. Any two quorums overlap, because bootstrapping is refused with more than 2q−1
+// seeds.
 func (a *Agent) proposeFirstEpoch() {
 	a.maxBallotRound = max(a.maxBallotRound, a.acceptor.promised.round) + 1
 	quorum := a.cfg.Terms.Expect
@@ -221,8 +226,8 @@ func (a *Agent) encodeFirstEpoch() (_ []byte, err error) {
 	terms := a.cfg.Terms
 	e := &Epoch{Name: a.cfg.Name, Number: 1, Sloppy: terms.Sloppy, Members: f.answeringNodes(f.voters)}
 	if terms.Policy.Owners > 0 || terms.Source != 0 {
-		// Start the cluster with only the voting seeds. The other nodes may be configured with a different Policy
-		// or a different backup to restore.
+		// Start the cluster with only the voting seeds. Only they have been checked to have the same owner policy
+		// and the same backup to restore.
 		e.Members = f.voters
 	}
 	e.Ballots = f.allSupportEpochFormat(e.Members, 3)
@@ -233,7 +238,7 @@ func (a *Agent) encodeFirstEpoch() (_ []byte, err error) {
 		e.Members = terms.Policy.pickInitialOwners(e.Members)
 	}
 	binary.LittleEndian.PutUint64(e.Cluster[:], a.rng.Uint64())
-	// The UID ensures that the cluster ID is not zero.
+	// Use this node's UID, which is never zero, as half of the cluster ID. A zero ID would mean "no cluster".
 	binary.LittleEndian.PutUint64(e.Cluster[8:], a.cfg.Self.UID)
 	var nodes []ring.Node
 	for _, m := range e.Members {
@@ -246,8 +251,8 @@ func (a *Agent) encodeFirstEpoch() (_ []byte, err error) {
 	return e.AppendBinary(nil)
 }
 
-// announceFirstEpoch sends the chosen first epoch to its members. The epoch may come from an earlier attempt and
-// omit this node, which then joins in the usual way.
+// announceFirstEpoch sends the chosen first epoch to its members. Paxos may have chosen an earlier proposal that
+// omits this node. This node must then join like any new node.
 func (a *Agent) announceFirstEpoch() {
 	value := a.attempt.value
 	a.abandonPaxosAttempt()

@@ -13,7 +13,7 @@ import (
 // This file builds the epochs for requested membership changes. Such an epoch only records the desired state.
 // Advance then plans the steps that lead to it.
 
-// MaxIntentBytes is the maximum size of Epoch.Intent.
+// MaxIntentBytes is the maximum size of the caller-defined data in an epoch (Epoch.Intent).
 const MaxIntentBytes = 4 << 10
 
 // ErrMajorityLost is returned for a change that would declare a majority of a partition's owners lost. Those owners
@@ -21,7 +21,7 @@ const MaxIntentBytes = 4 << 10
 var ErrMajorityLost = errors.New("topology: most owners of some partitions would be lost")
 
 // Admit returns a successor epoch that adds the given nodes as joining members, which own no data yet. If the
-// cluster has a Policy, they become standbys immediately.
+// cluster chooses its owners automatically (see [Policy]), they are added as standbys instead.
 func (e *Epoch) Admit(joiners ...Member) (*Epoch, error) {
 	d := e.newBuilder()
 	for _, m := range joiners {
@@ -37,8 +37,8 @@ func (e *Epoch) Admit(joiners ...Member) (*Epoch, error) {
 
 // A Change describes a requested change of the members or of the replica count.
 type Change struct {
-	// Goals holds new zones and weights for members. Listing a joining member here releases any [Hold] that keeps
-	// it from receiving data.
+	// Goals holds new zones and weights for members. If a listed member's join was put on hold (see [Hold]), the
+	// join now proceeds.
 	Goals []ring.Node
 	// Leave lists the members to decommission. Lose lists the members to remove without waiting for them or their
 	// data.
@@ -117,8 +117,8 @@ func (e *Epoch) PlanMove() (*Epoch, ring.Report, error) {
 	return e.beginMove(e.targetNodes(func(int) bool { return true }), 0)
 }
 
-// WithHolds returns a successor epoch that postpones moving data to the given joining nodes (see [Hold]). The list
-// replaces any earlier list from the member holderUID.
+// WithHolds returns a successor epoch that postpones moving data to the given joining nodes (see [Hold]). holderUID
+// identifies the member that requests this. Its earlier holds are released.
 func (e *Epoch) WithHolds(holderUID uint64, joinerIDs []string) (*Epoch, error) {
 	d := e.newBuilder()
 	d.Holds = slices.DeleteFunc(d.Holds, func(h Hold) bool { return h.By == holderUID || slices.Contains(joinerIDs, h.ID) })
@@ -169,8 +169,9 @@ func (e *Epoch) Abort() (*Epoch, error) {
 	return d.finish()
 }
 
-// forcedEpochGap is how far the epoch number jumps, at least, when an epoch is installed without consensus. The
-// expelled members may keep agreeing on epochs among themselves, but will never catch up.
+// forcedEpochGap is the minimum jump in the epoch number when a minority removes the other members by force. The
+// removed members may still be running and agreeing on epochs of their own. The jump keeps the forced epoch newer
+// than all of those.
 const forcedEpochGap = 1_000_000
 
 // Expel returns an epoch that forcibly removes the given members, even if data is lost with them.
@@ -203,8 +204,8 @@ func (e *Epoch) Expel(ids ...string) (next *Epoch, mustForce bool, err error) {
 		s.Joining = s.Joining && !mustForce
 		s.Leaving = false
 		if s.Goal.Weight > 0 {
-			// Standbys have no vote on membership changes. A forced removal may leave nobody else, so promote this
-			// member without waiting for its data.
+			// A forced removal may leave only standbys, which cannot vote on epochs. Give this future owner its
+			// vote now, before it has received its data.
 			s.Standby = s.Standby && !mustForce
 			holders++
 		}
@@ -221,8 +222,8 @@ func (e *Epoch) Expel(ids ...string) (next *Epoch, mustForce bool, err error) {
 	return next, mustForce, err
 }
 
-// withReplacedMembersKeepingRebalance implements withReplacedMembers for an epoch that has rebalancing state. Each replacement
-// node inherits the old member's zone and weight, including any pending change to them.
+// withReplacedMembersKeepingRebalance returns a successor epoch in which the given nodes replace the members with
+// the same IDs. Any rebalancing continues: each node inherits the old member's current and target zone and weight.
 func (e *Epoch) withReplacedMembersKeepingRebalance(replacements []Member) (*Epoch, error) {
 	d := e.newBuilder()
 	for _, m := range replacements {
@@ -242,7 +243,8 @@ func (e *Epoch) withReplacedMembersKeepingRebalance(replacements []Member) (*Epo
 
 func trimFormerUIDs(uids []uint64) []uint64 { return uids[max(len(uids)-maxFormerUIDs, 0):] }
 
-// Former returns the UIDs of the lost data directories that m has replaced, oldest first.
+// Former returns the UIDs that member m had earlier, oldest first. A member gets a new UID each time its data
+// directory is lost and replaced.
 func Former(chain []*Epoch, m Member) (replacedUIDs []uint64) {
 	for _, e := range chain {
 		if i := e.Ring.Index(m.ID); i >= 0 {

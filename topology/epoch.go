@@ -40,16 +40,17 @@ type Epoch struct {
 	Members []Member
 	// Sloppy is set if hints may count towards a write's consistency level.
 	Sloppy bool
-	// Ballots is set if per-key Paxos is enabled, so that owners store promises. It implies epoch format 3 or
-	// later, and is never cleared.
+	// Ballots is set if per-key Paxos is enabled. It requires version 3 or later of the epoch encoding, and is
+	// never cleared.
 	Ballots bool
-	// Roles is set if the cluster supports standbys, which are members without data or a vote. Once set, it is
-	// never cleared. It requires Ballots and selects epoch format 4.
+	// Roles is set if the cluster supports standbys, which are members without data or a vote. It selects version 4
+	// of the epoch encoding, and is never cleared. Ballots must be set too.
 	Roles bool
-	// Policy controls the automatic choice of owners. It is zero unless Roles is set.
+	// Policy controls the automatic choice of which members own data. It applies only if the cluster supports
+	// standbys (Roles), and is zero otherwise.
 	Policy Policy
 	// Origin identifies the backup that the cluster was restored from. It is opaque to this package and never
-	// changes. Only the encoding selected by Roles can store it, so it must be empty otherwise.
+	// changes. It must be empty before version 4 of the epoch encoding (see [Epoch.Format]).
 	Origin string
 	// Ring assigns partitions to owners. During a Move it holds the old owners.
 	Ring *ring.Ring
@@ -63,9 +64,9 @@ type Epoch struct {
 	GoalN int
 	// Move is the rebalancing in progress, or nil.
 	Move *Move
-	// Holds lists the joiners that must not receive data yet, sorted by ID.
+	// Holds lists the joining nodes whose data transfer is postponed, sorted by ID.
 	Holds []Hold
-	// Intent holds caller-defined bytes on which the members have agreed. See WithIntent.
+	// Intent holds opaque bytes with which the members can agree on a task that only one of them should perform.
 	Intent []byte
 }
 
@@ -207,8 +208,9 @@ func (e *Epoch) isDirectSuccessorOf(prev *Epoch, hash [32]byte) bool {
 		e.Format() >= prev.Format() && (e.Movable() || !prev.Movable()) && e.Ring.Partitions() == prev.Ring.Partitions()
 }
 
-// supersedes reports whether a node whose newest epoch is prev may adopt e. Normally e must be the direct
-// successor, but the epochs in between may be skipped if e is self-contained (see [Epoch.Movable]).
+// supersedes reports whether a node whose newest epoch is prev may adopt e. A new cluster's epochs must be adopted
+// one by one. An epoch with rebalancing state (see [Epoch.Movable]) does not depend on its predecessors, so a node
+// may skip ahead to it.
 func (e *Epoch) supersedes(prev *Epoch, hash [32]byte) bool {
 	if !e.Movable() || (prev != nil && e.Number <= prev.Number+1) {
 		return e.isDirectSuccessorOf(prev, hash)
@@ -219,12 +221,13 @@ func (e *Epoch) supersedes(prev *Epoch, hash [32]byte) bool {
 // An epochBuilder builds the next epoch. It starts from a copy of the current epoch, so that a rebalancing in
 // progress is never dropped by accident.
 type epochBuilder struct {
-	// Epoch is the epoch under construction. Changes to the member list in entries reach its rings only when finish
-	// is called.
+	// Epoch is the epoch under construction. Its member list and rings are rebuilt from the entries field when
+	// finish is called.
 	Epoch
 	prev    *Epoch
 	entries []memberEntry
-	// changedPartitions holds the partitions for which owners will refuse requests from earlier epochs.
+	// changedPartitions holds the partitions that count as changed in the new epoch. Their owners will refuse
+	// requests from nodes that still use an earlier epoch.
 	changedPartitions ring.Set
 }
 
@@ -253,8 +256,8 @@ func (d *epochBuilder) findEntry(id string) *memberEntry {
 	return nil
 }
 
-// retainMembers removes all members except the given ones. If a removed member had postponed moving data to a
-// joining node, that [Hold] is released.
+// retainMembers keeps only the given members. It also releases the joins that the removed members had put on hold
+// (see [Hold]).
 func (d *epochBuilder) retainMembers(entries []memberEntry) {
 	d.entries = entries
 	d.Holds = slices.DeleteFunc(d.Holds, func(h Hold) bool {

@@ -12,11 +12,12 @@ var (
 	ErrHasData = errors.New("topology: the cluster already holds data, " +
 		"and takes a new node only when that node and all members run a version later than 0.1.0; " +
 		"upgrade, start or remove those that are older or down")
-	// ErrNameTaken means that a member with another data directory has this node ID, and is alive or cannot be
+	// ErrNameTaken means that the joining node's ID belongs to an existing member, which is alive or cannot be
 	// replaced. Choose another ID, or stop that member first.
 	ErrNameTaken = errors.New("topology: the node id is that of another data directory")
-	// ErrTooManyLost means that, counting this node, a majority of a partition's owners have lost their data
-	// directories. The node is admitted once another of them has recovered its data or has returned.
+	// ErrTooManyLost means that this node cannot rejoin with an empty data directory yet, because a majority of
+	// some partition's owners would then be without their data. It is admitted once one of the other owners has its
+	// data back.
 	ErrTooManyLost = errors.New("topology: too many owners of one partition have lost their directories; " +
 		"if one of the old directories is still there, start its node with it")
 	// ErrWrongCluster means that the seed belongs to a cluster with another name. Correct the seeds or the name.

@@ -13,9 +13,8 @@ type epochFetch struct {
 	retryAt time.Time
 }
 
-// notePeerEpoch starts fetching from the peer at addr if it knows a newer epoch. If a fetch from another peer has
-// gone unanswered, it switches to addr. Otherwise one unreachable peer would stall the calls that need this node to
-// know the newer epoch.
+// notePeerEpoch starts fetching from the peer at addr if that peer has a newer epoch. The new fetch replaces any
+// fetch from a peer that has stopped answering, because client calls may be waiting for the epoch.
 func (a *Agent) notePeerEpoch(addr string, epoch uint64) {
 	if cur := a.Current(); cur == nil || epoch <= cur.Number {
 		return
@@ -39,7 +38,8 @@ func (a *Agent) tickEpochFetch() {
 	}
 	since := a.Current().Number
 	if f.tries > 0 && a.Current().Movable() {
-		// Ask for the whole epoch, in case a delta could not be applied.
+		// The last reply may have been a delta that this node could not apply. Claim to have no epoch, so that the
+		// peer sends the full encoding.
 		since = 0
 	}
 	a.send(f.addr, &message{kind: kindFetch, slot: since})
@@ -85,7 +85,8 @@ func (a *Agent) learnReceivedEpochs(m *message) {
 
 // An encodedEpoch caches the full and delta encodings of the newest epoch. They are computed on first use.
 type encodedEpoch struct {
-	// prev is the epoch that this node had before, or nil. The delta is relative to it.
+	// prev is the epoch against which the delta is computed: the one that this node held before the newest. It may
+	// be nil.
 	prev        *Epoch
 	full, delta []byte
 }
@@ -132,8 +133,8 @@ func Sender(msg []byte) (addr string, cluster [16]byte) {
 	return m.from.Addr, m.cluster
 }
 
-// Answer returns the last epoch in a reply to an Inquiry, and reports whether it is the newest epoch that the
-// sender knows. It returns nil for any other message.
+// Answer decodes the reply to a request for epochs (see [Inquiry]). It returns the last epoch in the reply, and
+// whether that is the sender's newest. It returns nil for any other message.
 func Answer(inquiryReply []byte) (e *Epoch, isNewest bool) {
 	m, err := decodeMessage(inquiryReply)
 	if err != nil || m.kind != kindChain || len(m.epochs) == 0 {

@@ -11,23 +11,25 @@ import (
 // joinState is the state of a node that is trying to become a member.
 type joinState struct {
 	wanted bool
-	// nameTaken holds the times of the first and last refusal in an unbroken series of ErrNameTaken refusals.
+	// nameTaken records when the cluster began to refuse this node because its ID is in use, and when it last did
+	// so.
 	nameTaken struct{ since, lastRefusedAt time.Time }
 	denied    error
 	// seeds holds the seed addresses as of the last tick.
 	seeds []string
 	// nextSeed selects the seed to ask next, in round-robin order.
 	nextSeed int
-	// tries counts the requests since a new seed last appeared.
+	// tries counts the join requests sent, for backoff. It is reset when a new seed appears.
 	tries      int
 	lastSentAt time.Time
 	retryAt    time.Time
-	// pending holds the epochs received so far, until one of them includes this node.
+	// pending buffers the epochs received while joining. They are adopted once the newest lists this node as a
+	// member.
 	pending []*Epoch
 }
 
-// A joiner is a node that has asked this member to admit it. It is proposed for an epoch only after it has proven
-// reachable at its address. See recordJoinRequest.
+// A joiner is a node that has asked this member to admit it. The member proposes to add the node only after
+// reaching it at its advertised address.
 type joiner struct {
 	Member
 	lastRequestAt time.Time
@@ -47,8 +49,8 @@ func (a *Agent) Join(now time.Time) Effects {
 	return a.takeEffects()
 }
 
-// Found bootstraps a new cluster with firstEpoch, which comes from Bootstrap, and stops trying to join. It does
-// nothing if a member has answered, because there is then a cluster to join.
+// Found creates (founds) a new cluster from firstEpoch, the result of Bootstrap, and stops trying to join. It does
+// nothing if a member of an existing cluster has already answered a join request.
 func (a *Agent) Found(now time.Time, firstEpoch *Epoch) Effects {
 	a.now = now
 	if j := &a.join; j.wanted && j.pending == nil && j.denied == nil {
@@ -67,7 +69,7 @@ func (a *Agent) tickJoin() {
 	seeds := slices.DeleteFunc(slices.Clone(a.cfg.Seeds()), func(s string) bool { return s == a.cfg.Self.Addr })
 	if slices.ContainsFunc(seeds, func(s string) bool { return !slices.Contains(j.seeds, s) }) {
 		if soon := j.lastSentAt.Add(a.jitter(2 * initialRetryDelay)); soon.Before(j.retryAt) {
-			// Retry soon but not immediately, because the seed that was asked last may be about to answer.
+			// A new seed has appeared, so retry early. Still leave a moment for the reply to the previous request.
 			j.retryAt = soon
 		}
 		j.tries = 0
@@ -117,8 +119,8 @@ func (a *Agent) handleMessageAsJoiner(m *message) {
 	}
 }
 
-// Denied returns the reason why this node has not been admitted yet, while it keeps retrying. It returns nil before
-// the first answer.
+// Denied returns the latest temporary refusal of this node's join request, or nil if there was none. The agent
+// keeps retrying after such a refusal.
 func (a *Agent) Denied() (joinRefusal error) { return a.join.denied }
 
 // noteNameTaken records an ErrNameTaken refusal and returns how long such refusals have continued.
@@ -226,8 +228,8 @@ func (a *Agent) checkJoiner(m Member) error {
 		return err
 	}
 	e, err := a.Current().Admit(m)
-	// A node that joins as a standby, or whose join is on hold, gets no data yet, so skip the trial rebalancing
-	// below. It could fail for unrelated reasons, for example when all owners are shutting down and waiting for
+	// Skip the trial rebalancing below if the node gets no data yet, as a standby or because its join is on hold.
+	// The trial could fail for unrelated reasons, for example because all owners are shutting down and waiting for
 	// this node to take over.
 	if err != nil || e.OnHold(m.ID) || e.joinsAsStandby(m) {
 		return err
@@ -282,8 +284,8 @@ func (a *Agent) markJoinerReachable(m Member) {
 	}
 }
 
-// handleReplaceRequest handles a node's request to replace the member with the same ID. While it is unknown whether
-// that member is gone, there is no reply and the node retries.
+// handleReplaceRequest handles a node's request to replace the member with the same ID. It sends no reply until it
+// is certain whether that member is down. The node keeps retrying meanwhile.
 func (a *Agent) handleReplaceRequest(request *message) {
 	m := request.from
 	i := slices.IndexFunc(a.replacements, func(j joiner) bool { return j.ID == m.ID })
@@ -312,8 +314,8 @@ func (a *Agent) handleReplaceRequest(request *message) {
 	}
 }
 
-// memberToReplace returns the member that m may replace once that member is gone. Neither the local node nor the
-// only owner of some data can be replaced.
+// memberToReplace returns the existing member with m's ID, and reports whether m could replace it if it were down.
+// The local node cannot be replaced, nor can a member that may hold the only copy of some data.
 func (a *Agent) memberToReplace(m Member) (old Member, ok bool) {
 	cur := a.Current()
 	known := slices.ContainsFunc(cur.Members, func(o Member) bool { return o.UID == m.UID })
@@ -321,7 +323,7 @@ func (a *Agent) memberToReplace(m Member) (old Member, ok bool) {
 	return old, ok && !known && (cur.Ring.Replicated() || old.Weight == 0) && !old.Is(a.cfg.Self) && !a.isDeclaredLost(old)
 }
 
-// isDeclaredLost reports whether m is marked Lost, and so will be removed without having to answer.
+// isDeclaredLost reports whether the current epoch marks m as permanently gone.
 func (a *Agent) isDeclaredLost(m Member) bool {
 	return a.Current().Standing(a.Current().memberIndex(m)).Lost
 }
@@ -344,10 +346,12 @@ func (a *Agent) mayReplaceMember(m Member) bool {
 	return gone && !a.wouldLoseMajority(m)
 }
 
-// wouldLoseMajority reports whether admitting these replacement nodes would leave a majority of a partition's
-// owners without data, overall or in one data centre. That is unsafe because the replaced nodes may be merely
-// unreachable, and would still form a quorum among themselves. A data centre's only owner is exempt, because it
-// gets its data from the other data centres.
+// wouldLoseMajority reports whether, with these replacements, most owners of some partition would be without their
+// data. That is unsafe: the replaced nodes may still be running behind a network partition, and form a quorum of
+// their own.
+//
+// The check also applies within each data centre that has several of the owners. A data centre's only owner
+// recovers from the other data centres.
 func (a *Agent) wouldLoseMajority(replacements ...Member) bool {
 	cur := a.Current()
 	empty := make([]bool, len(cur.Members))

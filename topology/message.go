@@ -9,7 +9,7 @@ import (
 // MaxMessageBytes is the maximum size of a message, and therefore of an epoch.
 const MaxMessageBytes = 8 << 20
 
-// maxChainBytes limits the total size of the epochs in one message. A message always carries at least one epoch.
+// maxChainBytes limits the total size of the epochs in one message. A single larger epoch is sent on its own.
 const maxChainBytes = 512 << 10
 
 const (
@@ -34,7 +34,8 @@ const (
 	// kindPrepare and kindPromise are the request and reply of Paxos phase 1.
 	kindPrepare
 	kindPromise
-	// kindReject rejects a request of either Paxos phase, because the member has seen a higher ballot or has data.
+	// kindReject rejects a Paxos request. Either the member has promised a higher ballot, or it has data and the
+	// proposed join requires an empty cluster.
 	kindReject
 	// kindAccept and kindAccepted are the request and reply of Paxos phase 2.
 	kindAccept
@@ -87,7 +88,8 @@ type message struct {
 	name string
 	// code identifies the error in kindRefused.
 	code byte
-	// text holds the details in kindRefused, and the polled address in kindRollCall and kindRollCallReply.
+	// text is the error detail in kindRefused. In kindRollCall and its reply, it is the address to which the
+	// request was sent.
 	text string
 	// epochs holds the encoded epochs in kindChain.
 	epochs [][]byte
@@ -98,12 +100,14 @@ type message struct {
 	flag bool
 	// acceptorBallot is the accepted ballot in kindPromise, and the promised ballot in kindReject.
 	acceptorBallot ballot
-	// value is the encoded epoch in kindPromise and kindAccept, or the delta in the delta kinds.
+	// value is the encoded epoch in kindPromise and kindAccept. In kindAcceptDelta and kindChainDelta, it holds
+	// only the changes from an earlier epoch.
 	value []byte
 	// terms holds the sender's bootstrap settings in kindRollCallReply.
 	terms Terms
 
-	// These flags record which versions of the epoch encoding the sender can decode. See carriesMaxEpochFormat.
+	// These flags record which versions of the epoch encoding the sender can decode. Only some kinds of message
+	// carry them.
 	format2, format3, format4 bool
 }
 
@@ -183,8 +187,7 @@ func (m *message) encode() []byte {
 	return b
 }
 
-// OnlyLearns reports whether msg only requests or carries agreed epochs, and so takes no part in agreeing on a new
-// epoch.
+// OnlyLearns reports whether msg merely requests or delivers epochs that are already decided.
 func OnlyLearns(msg []byte) (isEpochTransfer bool) {
 	return len(msg) > 1 && msg[0] == messageVersion && (msg[1] == kindFetch || msg[1] == kindChain || msg[1] == kindChainDelta)
 }
@@ -226,8 +229,8 @@ func decodeMessage(b []byte) (*message, error) {
 		for len(r.rest) > 0 {
 			e := r.blob()
 			if len(e) < minEpochBytes {
-				// No valid epoch is this short. Without the check, many empty blobs could take far more memory than
-				// the message.
+				// No valid epoch is this short. Without this check, a message full of empty entries would decode to
+				// a slice many times its own size.
 				return nil, errMalformedMessage
 			}
 			m.epochs = append(m.epochs, e)

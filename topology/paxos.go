@@ -45,8 +45,8 @@ func (a *acceptor) accept(b ballot, v []byte) bool {
 	return true
 }
 
-// A proposer is the Paxos proposer state for one ballot. It need not be persisted. Every attempt starts with a
-// durable promise by the local acceptor, so the first attempt after a restart has a higher ballot.
+// A proposer is the Paxos proposer state for one ballot. It need not be persisted. A node durably promises each of
+// its own ballots first, which keeps it from reusing a ballot after a restart.
 //
 //	preparing --enough promises--> accepting --majority accepted--> chosen
 type proposer struct {
@@ -75,9 +75,9 @@ func (p *proposer) recordPromise(from int, accepted ballot, value []byte) {
 // readyToPropose reports whether phase 2 may start, and returns the value that must be proposed. A nil value leaves
 // the choice to the proposer.
 //
-// A new value may need a promise from every voter (needsAllPromises). A previously accepted value needs only a
-// majority, because its original proposer has already collected those promises, and they hold until the epoch is
-// decided.
+// If needsAllPromises is set, a new value needs a promise from every voter. A majority is still enough to propose a
+// previously accepted value again. Its first proposer has collected all the promises it needed, and those hold
+// until the epoch is decided.
 func (p *proposer) readyToPropose() (required []byte, ok bool) {
 	switch {
 	case p.value != nil || p.promised.len() <= p.voterCount/2:

@@ -10,12 +10,11 @@ import (
 // proposalTimeout is how long an agent tries to get a proposal agreed.
 const proposalTimeout = 5 * time.Second
 
-// Propose tries for a few seconds to get the cluster to agree on the epoch next, which must come from a method of
-// the current Epoch. A competing epoch may win instead, in which case the caller should inspect it and decide
-// again.
+// Propose tries for a few seconds to get the cluster to agree on next, which must be the direct successor of the
+// current epoch. If a competing epoch wins, the caller should inspect that epoch and decide again.
 //
-// Propose returns ErrOlderMembers if the epoch upgrades the format and a member may be unable to read it, unless
-// that member is Lost or listed in ignoredIDs.
+// If next uses a newer encoding, all members must be known to support it, or Propose returns ErrOlderMembers. The
+// check skips members that are permanently gone or listed in ignoredIDs.
 func (a *Agent) Propose(now time.Time, next *Epoch, ignoredIDs ...string) (Effects, error) {
 	a.now = now
 	if a.selfIndex < 0 || !next.isDirectSuccessorOf(a.Current(), a.hash) {
@@ -30,8 +29,9 @@ func (a *Agent) Propose(now time.Time, next *Epoch, ignoredIDs ...string) (Effec
 	return a.takeEffects(), nil
 }
 
-// Force installs an epoch without agreement and sends it to the members. See Epoch.Expel. It does nothing if next
-// was not derived from the newest epoch, and returns the same errors as Propose.
+// Force installs next without running Paxos and sends it to the members. It lets a cluster recover after losing its
+// majority (see [Epoch.Expel]). It does nothing if next was not derived from the newest epoch, and returns the same
+// errors as Propose.
 func (a *Agent) Force(now time.Time, next *Epoch) (Effects, error) {
 	a.now = now
 	if a.selfIndex < 0 || next.Prev != a.hash {
@@ -44,9 +44,9 @@ func (a *Agent) Force(now time.Time, next *Epoch) (Effects, error) {
 	return a.takeEffects(), err
 }
 
-// Format returns the highest encoding version among the agent's stored epochs, including a proposal that it has
-// accepted. Before storing a version above 1, the caller must ensure that older releases refuse to open the data
-// directory.
+// Format returns the highest encoding version among the epochs that the agent has learned or accepted. Older
+// releases cannot decode versions above 1. Before persisting such an epoch, the caller must make those releases
+// refuse to open the data directory.
 func (a *Agent) Format() int {
 	if cur := a.Current(); cur != nil {
 		return max(cur.Format(), encodedEpochFormat(a.acceptor.value))
@@ -67,7 +67,8 @@ func (a *Agent) maxReadableFormat() int {
 	return 4
 }
 
-// checkMembersSupportFormat returns an error if a member may be unable to read e's format. Lost members are ignored.
+// checkMembersSupportFormat returns an error if some member may be unable to decode e. It skips members that are
+// permanently gone or listed in ignoredIDs.
 func (a *Agent) checkMembersSupportFormat(e *Epoch, ignoredIDs ...string) error {
 	older := a.membersLackingFormat(e, e.Format(), ignoredIDs...)
 	why := ErrOlderMembers
@@ -96,9 +97,8 @@ func (a *Agent) membersLackingFormat(e *Epoch, format int, ignoredIDs ...string)
 	return older
 }
 
-// A member gets a new UID when its data directory is replaced. withFormerUIDs returns e with each member's former
-// UIDs, taken from the earlier epochs. They would otherwise be lost when the cluster starts to keep only its newest
-// epoch (see [Epoch.Movable]).
+// withFormerUIDs returns e with a record of the UIDs that each member had before its data directory was replaced.
+// It collects them from the earlier epochs, which are discarded once e is adopted.
 func (a *Agent) withFormerUIDs(e *Epoch) *Epoch {
 	if a.Current().Movable() {
 		return e

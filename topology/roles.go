@@ -9,23 +9,22 @@ import (
 	"example.com/kvstore/ring"
 )
 
-// A Policy makes the cluster choose automatically which members own data. The caller of this package picks the
-// owners and applies its choice with WithStandings.
+// A Policy configures the automatic choice of which members own data. The choice itself is made outside this
+// package, and applied with WithStandings.
 //
-// Under a policy, nodes join as standbys, without data. No change may leave a data centre short of replicas, except
-// a forced removal (Epoch.Expel).
+// Under a policy, nodes join as standbys, without data. Only a forced removal (Epoch.Expel) may leave a data centre
+// short of replicas.
 type Policy struct {
 	// Owners is the minimum number of members with data in each data centre. Zero disables the policy.
 	Owners int
-	// Persistent is set if data directories outlive their processes.
+	// Persistent is set if nodes keep their data directories across restarts.
 	Persistent bool
 	// ReplaceAfter is how long a member must be dead before it is replaced.
 	ReplaceAfter time.Duration
 }
 
-// WithRoles returns a successor epoch in which members without data are non-voting standbys (epoch format 4). It
-// marks every partition as changed in order to make the owners refuse requests from nodes that still use an older
-// epoch.
+// WithRoles returns a successor epoch in which members without data are non-voting standbys (epoch format 4).
+// Owners then refuse all requests from nodes that still use an earlier epoch.
 func (e *Epoch) WithRoles() (*Epoch, error) {
 	d := e.newBuilder()
 	d.Ballots = true
@@ -72,8 +71,8 @@ func (e *Epoch) HoldsData(member int) bool {
 	return e.Members[member].Weight > 0 || e.Target().Nodes()[member].Weight > 0
 }
 
-// joinsAsStandby reports whether m would join as a standby, which has no data and no vote. Such a node must be
-// added with Epoch.Admit, the only way of joining that records this role.
+// joinsAsStandby reports whether m would join as a standby, which has no data and no vote. Standbys must be added
+// with Epoch.Admit, even to an empty cluster.
 func (e *Epoch) joinsAsStandby(m Member) bool {
 	return e.Roles && (m.Weight == 0 || e.Policy.Owners > 0)
 }
@@ -103,8 +102,8 @@ func countOwnersByDataCenter(nodes []ring.Node) map[string]int {
 	return owners
 }
 
-// pickInitialOwners selects the bootstrapping nodes that start as owners. Under a policy it picks the lowest-numbered
-// IDs, spread over the zones. The other nodes join afterwards as standbys.
+// pickInitialOwners selects the nodes that own data in a new cluster. If p.Owners is set, it picks that many per
+// data centre, spread over the zones and preferring low IDs. The remaining nodes join later as standbys.
 func (p Policy) pickInitialOwners(candidates []Member) (owners []Member) {
 	rest := slices.DeleteFunc(slices.Clone(candidates), func(m Member) bool { return m.Weight == 0 })
 	inCentre := map[string]int{}

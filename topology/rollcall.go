@@ -19,13 +19,13 @@ const (
 	maxRollCallAnswerTTL = 30 * time.Second
 )
 
-// A rollCall tracks which node answers at which address before a cluster exists. An answer echoes the address that
-// was polled, so a node is recognised under any of its names.
+// A rollCall discovers the nodes that can form a new cluster, by polling their addresses. Each answer repeats the
+// polled address, which reveals when several addresses lead to the same node.
 type rollCall struct {
 	survey     Survey
 	nextCallAt time.Time
-	// advertised maps each address that a node has advertised to the time of its last message. It holds at most
-	// MaxJoiners entries.
+	// advertised maps the advertised address of each discovered node to the time of that node's last message. It
+	// holds at most MaxJoiners entries.
 	advertised map[string]time.Time
 	// answers maps each polled address to its latest answer.
 	answers map[string]rollCallAnswer
@@ -113,8 +113,9 @@ func (a *Agent) noteBootstrapPeer(m *message) {
 // bootstrapVoters returns the seeds that may vote on forming a new cluster, or an error that explains why this node
 // must wait.
 //
-// Only one cluster may form, so Terms.Expect must be a majority of the seeds (rule: one-founding). If Policy.Owners
-// is set, the number of instances is not known in advance, and all seeds must vote instead.
+// To keep two clusters from forming, the required number of votes (Terms.Expect) must be a majority of the seeds
+// (rule: one-founding). If owners are chosen automatically (see [Policy]), the number of nodes is not known in
+// advance, and every seed must vote.
 func (a *Agent) bootstrapVoters() (voters []Member, err error) {
 	r := &a.bootstrap.rollCall
 	terms := a.cfg.Terms
@@ -187,7 +188,8 @@ func (r *rollCall) allSupportEpochFormat(nodes []Member, format int) bool {
 	return !slices.ContainsFunc(nodes, func(m Member) bool { return r.answers[m.Addr].format < format })
 }
 
-// answeringNodes returns the voters and all other answering nodes whose IDs do not conflict, sorted by ID.
+// answeringNodes returns the voters and the other reachable nodes discovered during bootstrap, sorted by ID. If two
+// nodes share an ID or UID, only the first is included.
 func (r *rollCall) answeringNodes(voters []Member) []Member {
 	all := slices.Clone(voters)
 	for _, addr := range slices.Sorted(maps.Keys(r.answers)) {

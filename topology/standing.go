@@ -20,7 +20,8 @@ type Standing struct {
 	// Expelled is set if the member was removed by force. It also counts as Lost, cannot vote, and must not serve
 	// again. See Epoch.Expel.
 	Expelled bool
-	// Former holds the UIDs of up to maxFormerUIDs data directories that the member most recently replaced.
+	// Former holds the UIDs that the member had before its data directory was replaced. Only the last maxFormerUIDs
+	// are kept.
 	Former []uint64
 
 	// The remaining fields are zero unless standbys are enabled (see Epoch.Roles).
@@ -28,10 +29,10 @@ type Standing struct {
 	// Standby is set if the member owns no data and does not vote. A member gains or loses its vote together with
 	// its data, when a rebalancing completes.
 	Standby bool
-	// Stop is the ID of the member's process while that process is shutting down, and 0 otherwise.
+	// Stop is nonzero while the member is shutting down. The value identifies the process that is stopping.
 	Stop uint64
-	// Members that keep their disks across a restart shut down one at a time, without handing over their data. Turn
-	// is set for the member that may do so now.
+	// Turn is set if it is this member's turn to shut down. Members that keep their disks across a restart shut
+	// down one at a time, instead of handing over their data.
 	Turn bool
 }
 
@@ -47,8 +48,8 @@ type Move struct {
 	To *ring.Ring
 	// Since is the number of the epoch in which the move began. It identifies the move.
 	Since uint64
-	// Stamp is a timestamp at or below which the new owners must refuse new writes from the start (their initial
-	// closed timestamp). It is opaque to this package.
+	// Stamp is the new owners' initial write cutoff: they refuse new writes with timestamps at or below it. This
+	// package only stores the value.
 	Stamp uint64
 }
 
@@ -76,14 +77,14 @@ func (e *Epoch) Format() int {
 	return 1
 }
 
-// Movable reports whether the epoch has Standings, the per-member state that rebalancing requires. Such an epoch is
-// self-contained, so nodes need not keep its predecessors.
+// Movable reports whether the epoch carries the state needed to move data between members (Standings).
 //
-// A new cluster's epochs are not Movable, because nodes that join an empty cluster become owners without moving
-// data. Once one epoch is Movable, all later epochs are. Every epoch of format 2 is Movable.
+// A new cluster's epochs lack that state, because joining an empty cluster moves no data. Once an epoch has it, so
+// do all later epochs, and nodes keep only the newest. Every epoch of format 2 is Movable.
 func (e *Epoch) Movable() (hasRebalanceState bool) { return e.Standings != nil }
 
-// Standing returns the lifecycle state of the member with the given index. It works even if e.Standings is nil.
+// Standing returns the lifecycle state of the member with the given index. If the epoch records no such state, the
+// result describes an ordinary member with no pending change.
 func (e *Epoch) Standing(member int) Standing {
 	if e.Standings == nil {
 		return Standing{Goal: e.Members[member].Node}
@@ -101,7 +102,7 @@ func (e *Epoch) Voters() (n int) {
 	return n
 }
 
-// OnHold reports whether a [Hold] keeps the joining node from receiving data.
+// OnHold reports whether moving data to the given joining node has been postponed (see [Hold]).
 func (e *Epoch) OnHold(joinerID string) bool {
 	return slices.ContainsFunc(e.Holds, func(h Hold) bool { return h.ID == joinerID })
 }
@@ -154,9 +155,9 @@ func (e *Epoch) addedOwners(p int) []int32 {
 	return subtractMembers(e.Target().Owners(p), e.Ring.Owners(p))
 }
 
-// Pullers returns the members that must stream a moving partition from all its old owners. Normally these are the
-// members that gain the partition. If a data centre loses more owners than it gains, all new owners must stream it,
-// because a write could otherwise end up on only a minority of them.
+// Pullers returns the members that must copy a moving partition from all its old owners. Normally only the added
+// owners must. If a data centre ends up with fewer owners, the owners that stay must copy it too. Otherwise a write
+// held mostly by the departing owners could be left on only a minority.
 func (e *Epoch) Pullers(partition int) (streamingMembers []int32) {
 	if !e.Moving(partition) {
 		return nil
