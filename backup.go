@@ -79,8 +79,8 @@ func (db *DB) runBackup(ctx context.Context, dir string, write func(context.Cont
 	})
 }
 
-// backupMetadata reports whether this node is ready and how many of its partitions lack data. A partition also
-// counts as lacking data while another node has undelivered hints for it.
+// backupMetadata returns the state to record in a backup: whether this node is ready, and how many of its
+// partitions lack data. That count includes partitions for which other nodes still hold hints.
 func (db *DB) backupMetadata(ctx context.Context) store.BackupMetadata {
 	// The error can be ignored, because whatever makes Status fail also stops the backup.
 	s, _ := db.Status(ctx)
@@ -303,8 +303,8 @@ type RestoreFrom struct {
 	// Backups lists backup directories to restore instead of a Bucket; see Restore. They must cover a whole
 	// cluster.
 	Backups []string
-	// At is the point in time to restore. The default is the latest. With Backups, it acts as
-	// RestoreOptions.Before.
+	// At is the point in time to restore. The default is the latest. If Backups is set, At selects the newest
+	// backups that began before this time; see RestoreOptions.Before.
 	At time.Time
 	// IfArchived makes the restore optional: if the Bucket is empty, the cluster starts empty. The same options
 	// then work for every start.
@@ -330,7 +330,8 @@ type ArchiveStatus struct {
 	// RestorableFrom and RestorableUntil are the earliest and latest times that can be restored, or zero if none
 	// can be yet. RestorableUntil keeps advancing while the cluster is idle.
 	RestorableFrom, RestorableUntil time.Time
-	// Behind is the time since RestorableUntil, or since the node started if RestorableUntil is zero.
+	// Behind is how far the archive lags: the age of the latest restorable state. If nothing can be restored yet,
+	// it is the time since the node started.
 	Behind time.Duration
 	// Gaps lists the most recent intervals within the restorable range that cannot be restored. A gap is detected
 	// within about a minute.
@@ -367,8 +368,8 @@ func (s ArchiveStatus) String() (lines string) {
 }
 
 func (db *DB) archiveStatus(ctx context.Context, v *cluster.View) ArchiveStatus {
-	// v.Origin describes the restore, if any, that created the cluster. If it cannot be parsed, Restored stays
-	// zero.
+	// v.Origin describes the restore, if any, that created the cluster. If it cannot be parsed, the status shows no
+	// restore time.
 	origin, _ := archive.ParseOrigin(v.Origin)
 	s := ArchiveStatus{Enabled: db.archiver != nil, ClusterID: archive.ClusterIDOf(v.Epoch), Restored: archive.TimeFromMillis(origin.Reached)}
 	if s.Enabled {
@@ -417,8 +418,8 @@ func (r *RestoreFrom) validate() error {
 	return err
 }
 
-// restoresAutomatically reports whether the options describe a service without persistent volumes that restores its
-// archive after all instances have stopped.
+// restoresAutomatically reports whether the cluster is configured to restore itself from its archive after all
+// instances have stopped and lost their disks.
 func (o *Options) restoresAutomatically() bool {
 	return o.Owners > 0 && !o.Persistent && o.Expect > 0 && o.Archive != nil && o.RestoreFrom != nil && o.RestoreFrom.IfArchived
 }

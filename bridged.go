@@ -64,7 +64,7 @@ func (b bridgedOptions) GiveDoubts(d *settings.Warnings) { b.o.loaderWarnings = 
 
 func (b bridgedOptions) UpToFormat(format int) { b.o.maxClusterFormat = format }
 
-// bridgedDB adapts a DB to the interfaces bridge.DB and bridge.Node.
+// bridgedDB exposes a DB's internals to the project's other packages. It implements bridge.DB and bridge.Node.
 type bridgedDB struct{ db *DB }
 
 var _ bridge.Node[Item, Consistency] = bridgedDB{}

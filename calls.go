@@ -252,8 +252,8 @@ func TTLIfNone(d time.Duration) ChangeOption { return ttlIfNoneOption(d) }
 func (ttlIfNoneOption) counterOption() {}
 func (ttlIfNoneOption) changeOption()  {}
 
-// The methods below make every PutOption a ChangeOption. Counters, sets and maps must accept the result of TTL,
-// whose type is PutOption. buildMutation rejects the options that they do not support.
+// The marker methods below let every PutOption be passed to counters, sets and maps. That is needed for TTL, which
+// returns a PutOption. Unsupported options are rejected at run time.
 
 func (ttlOption) counterOption()       {}
 func (ttlOption) changeOption()        {}

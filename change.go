@@ -133,7 +133,7 @@ type Recovery struct {
 	Partitions int
 }
 
-// MayHaveLost reports whether a key lies in an Unsure partition.
+// MayHaveLost reports whether writes to the key may have been lost, because most owners of its partition are gone.
 func (r Recovery) MayHaveLost(key string) bool {
 	p, _ := bits.Mul64(ring.Token(key), uint64(r.Partitions))
 	_, found := slices.BinarySearch(r.Unsure, uint32(p))
@@ -191,9 +191,8 @@ type Plan struct {
 	// Moves lists the replicas that would move. An empty From means a new replica, and an empty To means a dropped
 	// replica.
 	Moves []ring.Move
-	// Compared is the number of replicas that stay on their node but must be synchronized with the other owners,
-	// because their partition will have fewer owners. Progress.Total is Compared plus the number of Moves whose To
-	// is not empty.
+	// Compared is the number of replicas that do not move, but must be synchronized because their partition will
+	// have fewer owners. Progress.Total counts these replicas plus the Moves that have a destination.
 	Compared int
 	// Bytes estimates the uncompressed size of the data to transfer. The owners sample their records for up to a
 	// second to compute it.
@@ -201,7 +200,8 @@ type Plan struct {
 	// Replicas is the number of replicas of each key after the change, across all data centres. WantedReplicas is
 	// the configured number.
 	Replicas, WantedReplicas int
-	// Duration is a rough estimate for a cluster under load. An idle one is faster, and one without idle cores slower.
+	// Duration is a rough estimate of how long the change takes under load. An idle cluster is faster, and a
+	// cluster with saturated CPUs is slower.
 	Duration time.Duration
 	// Members lists every node that is a member before or after the change, sorted by ID.
 	Members []PlannedMember

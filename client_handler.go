@@ -146,7 +146,7 @@ func (s clientHandler) scan(ctx context.Context, q *wire.Request) wire.Reply {
 		query.Detail = owner.Keys
 	}
 	if q.Number == 0 {
-		// q.Number is the token at which to resume. It is 0 only in the first request of a scan.
+		// This is the first request of a scan. Later requests carry the key hash at which to resume in q.Number.
 		query.ShortFirstPage = true
 		// Check that the cursor belongs to the scanned group, which clients up to version 0.6.0 do not do.
 		err := cursor.CheckKeyInScannedGroup(q.Key, string(q.Value))
@@ -184,11 +184,11 @@ func (s clientHandler) scan(ctx context.Context, q *wire.Request) wire.Reply {
 	return page.Reply
 }
 
-// nextAuthorizedPage returns the items of the next scan page that the caller may read, and the token at which the
-// page began.
+// nextAuthorizedPage returns the items of the next scan page that the caller may read, and the key hash at which
+// the page began.
 //
-// It reads on if the first page contains only forbidden keys. The position returned to the client is rounded down
-// so that it reveals no such key, and the client could otherwise request the same page forever.
+// If the first page contains only forbidden keys, it fetches another. A client's resume position is rounded down to
+// hide forbidden keys, so stopping after that page could make the client request it forever.
 func (s clientHandler) nextAuthorizedPage(
 	ctx context.Context, scan *coord.Scan, caller *access.Caller,
 ) (results []wire.Result, from uint64, more bool, err error) {
@@ -235,7 +235,7 @@ func (it *Item) toWire() (w wire.Item) {
 	return w
 }
 
-// fillWireItem is like toWire, but stores the result in w, which must be zero.
+// fillWireItem copies the item, without its key, into w for sending to a client. w must be zero.
 func (it *Item) fillWireItem(w *wire.Item) {
 	w.Value = it.Value
 	w.Found = it.found
@@ -303,7 +303,7 @@ func (s clientHandler) answerDiagnosticRequest(ctx context.Context, q *wire.Requ
 		return jsonReply(s.db.Plan(ctx, change))
 	case wire.Explain:
 		e, err := s.db.Explain(ctx, q.Key)
-		// Errors cannot be encoded as JSON, so they are sent separately as results.
+		// Error values cannot be encoded as JSON, so move them from the explanation to the reply's Results.
 		var reasons []wire.Result
 		for i, r := range e.Replicas {
 			reasons = append(reasons, wire.Result{Err: r.Err})
@@ -352,7 +352,7 @@ func (s clientHandler) Administer(ctx context.Context, q *wire.Request, sendRepl
 		err = s.db.Backup(ctx, q.Key)
 	case wire.BackupIncremental:
 		number, onlyPrunes := strings.CutPrefix(string(q.Value), wire.OnlyPrune)
-		// A malformed number becomes 0, which both calls below reject.
+		// A malformed number becomes 0, which PruneBackups and BackupIncremental reject.
 		keep, _ := strconv.Atoi(number)
 		if onlyPrunes {
 			return jsonReply(s.db.PruneBackups(ctx, q.Key, keep))

@@ -85,7 +85,7 @@ func (o *Options) validate() error {
 	}
 	owners := o.N
 	if o.DataCenter != "" {
-		// Other data centres may add replicas, so a level above N can be valid.
+		// N counts the replicas in one data centre. With several, a consistency level may require more than N.
 		owners = replica.MaxOwners
 	}
 	if _, err := coord.Level(o.Read).RequiredCount(owners); err != nil {
@@ -222,8 +222,8 @@ var sharedOptions = []struct {
 	{"MaxRequest", "{Options.MaxRequest|--max-request}", func(o *Options) []string { return []string{o.MaxRequest.String()} }},
 	{"MaxClockOffset", "{Options.MaxClockOffset|--max-clock-offset}",
 		func(o *Options) []string { return []string{o.MaxClockOffset.String()} }},
-	// Members need only agree on whether concurrent values are kept. They may differ in having a merge function,
-	// which affects only local reads and cannot be configured in kvctl.
+	// Compare only whether members keep concurrent values as siblings. A merge function may be set on just some
+	// members: it affects only local reads, and kvctl cannot configure one.
 	{"Conflicts", "{Options.Conflicts|--conflicts}",
 		func(o *Options) []string { return []string{fmt.Sprint(o.Conflicts.keepsSiblings())} }},
 	{"AdminToken", "{Options.AdminToken|the admin token}", (*Options).adminTokenDigests},
@@ -249,8 +249,9 @@ func (o *Options) adminTokenDigests() []string {
 	return o.secretDigests([]byte(o.AdminToken), []byte(o.SecondAdminToken))
 }
 
-// archiveKeyDigests returns digests of the archive keys, which are too long and random to guess. It returns nil for
-// a proxy, which never uploads.
+// archiveKeyDigests returns digests of the archive's encryption keys, for comparison with other members. Sharing
+// the digests is safe, because the keys are too long and random to guess. It returns nil for a proxy, which never
+// uploads.
 func (o *Options) archiveKeyDigests() []string {
 	if o.Proxy {
 		return nil

@@ -17,8 +17,8 @@ type EventListener struct {
 	// EpochLearned is called when this node learns of a new epoch, that is, a new version of the membership.
 	EpochLearned func(EpochInfo)
 	// Damaged is called when this node finds that it has lost data, and Healed when it has recovered the data from
-	// the other owners. In between, it serves no reads of the affected partitions. Records counted in
-	// DamageInfo.Missing are recovered immediately.
+	// the other owners. In between, the node serves no reads of the affected partitions. If only individual records
+	// were lost (DamageInfo.Missing), they are recovered immediately.
 	Damaged, Healed func(DamageInfo)
 	// Moved is called as this node receives data during rebalancing. The figures cover only this node.
 	Moved func(Progress)
@@ -49,8 +49,8 @@ type DamageInfo struct {
 	// Missing, in a Damaged event, counts individual records that were lost although no file is known to be
 	// corrupt. Anti-entropy found them on another owner and restores them, and their partitions stay readable.
 	Missing int
-	// Lost, in a Healed event, reports that all owners crashed under SyncEvery or SyncNever, so that none had
-	// complete data. Only writes that survived on some owner were recovered.
+	// Lost is set in a Healed event if the recovery may be incomplete, because all owners crashed while using
+	// SyncEvery or SyncNever. Only writes that survived on some owner were recovered.
 	Lost bool
 }
 

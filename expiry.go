@@ -14,9 +14,9 @@ import (
 
 // itemFromReadAtLevel converts a record that was read at the given level to an Item.
 //
-// A Strong read may report a value as expired only after deleting it. Otherwise a node with a slower clock could
-// still return the value later (rule: seal). So a value that has expired between the read and this call is returned
-// as live.
+// At the level Strong, a value that has expired since the read is still returned as live. A Strong read may treat a
+// value as expired only after deleting it, or else a node with a slower clock could return the value later (rule:
+// seal).
 func (db *DB) itemFromReadAtLevel(level Consistency, key string, rec replica.Record, clock func() time.Time) (Item, error) {
 	mayExpire := rec.Causal || rec.Deadline != 0
 	if level != Strong || !mayExpire {
@@ -29,8 +29,8 @@ func (db *DB) itemFromReadAtLevel(level Consistency, key string, rec replica.Rec
 	return db.opts.Conflicts.itemFromRecord(key, rec, func() time.Time { return now })
 }
 
-// needsExpiryCheck reports whether a value in rec expired so recently that the read must check with the owners
-// before returning.
+// needsExpiryCheck reports whether a value in rec has only just expired. Clocks differ, so the read must then
+// confirm the expiry with the key's owners before returning.
 func (db *DB) needsExpiryCheck(level Consistency, it *Item, rec *replica.Record) bool {
 	if it.found {
 		return db.coord.HasSiblingJustExpired(it.Key, coord.Level(level), rec)
@@ -38,16 +38,16 @@ func (db *DB) needsExpiryCheck(level Consistency, it *Item, rec *replica.Record)
 	return db.coord.HasJustExpired(it.Key, coord.Level(level), *rec)
 }
 
-// maxRereads limits how often a key is read again because one of its concurrent values (siblings) expired during
-// the read. The last result is then returned as it is. That is allowed because writes that create siblings need not
-// be linearizable.
+// maxRereads limits how often a read is repeated because one of the key's siblings expired meanwhile. At the limit,
+// the read returns its last result. That is allowed because keys with siblings need not be linearizable.
 const maxRereads = 4
 
-// maxConfirmations limits how often a read asks the owners to confirm an expiry before it falls back to Paxos.
+// maxConfirmations limits how often a read asks a key's owners to confirm that its value has expired. After that,
+// the read deletes the value through Paxos.
 const maxConfirmations = 4
 
-// expiringReads holds the results of a Get or GetMany while recent expiries are checked. All slices are indexed
-// like keys.
+// expiringReads holds the results of a Get or GetMany while the owners are asked to confirm that values have
+// expired. Each slice has one element per key.
 type expiringReads struct {
 	level   Consistency
 	keys    []string
@@ -56,15 +56,16 @@ type expiringReads struct {
 	failed  []error
 }
 
-// confirmRecentExpiry calls confirmRecentExpiries for a single key.
+// confirmRecentExpiry asks a key's owners to confirm that its value has just expired, and returns the read's final
+// result.
 func (db *DB) confirmRecentExpiry(ctx context.Context, level Consistency, it Item, got coord.Found) (Item, error) {
 	r := expiringReads{level, []string{it.Key}, []coord.Found{got}, []Item{it}, []error{nil}}
 	db.confirmRecentExpiries(ctx, &r, []int{0}, db.coord.FollowUpDeadline(&got))
 	return r.items[0], r.failed[0]
 }
 
-// confirmRecentExpiries completes the reads at the unresolved indexes, whose values have only just expired. It asks the
-// owners to confirm the expiries, so that no later read returns those values. A key whose expiry is not confirmed
+// confirmRecentExpiries asks the owners to confirm that values have just expired, so that no later read returns
+// them. The argument unresolved lists the indexes of the affected keys in r. If an expiry is not confirmed, the key
 // may have been written meanwhile, and is read again.
 func (db *DB) confirmRecentExpiries(ctx context.Context, r *expiringReads, unresolved []int, deadline time.Time) {
 	ctx, cancel := context.WithDeadline(ctx, deadline)

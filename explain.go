@@ -28,10 +28,10 @@ type Explanation struct {
 	Replicas []ReplicaState
 	// Fallbacks lists the nodes that store hints for the key while an owner is down, in order of preference.
 	Fallbacks []string
-	// Promised is the time up to which some owner rejects the timestamps of new writes. Horizon is the time up to
-	// which some owner may have purged tombstones. Each is zero if no owner has reported it.
+	// Promised and Horizon are the latest values among the key's owners, or zero if no owner has sent one. An owner
+	// rejects new writes with timestamps up to Promised, and may have purged tombstones up to Horizon.
 	Promised, Horizon time.Time
-	// Silent lists the members that did not report their hints, with the reasons.
+	// Silent lists the members that failed to answer the query for their hints, each with its error.
 	Silent []ReplicaError
 }
 
@@ -45,14 +45,14 @@ type ReplicaState struct {
 	Version Version
 	// Item is the replica's value, with all siblings. It is set by DB.Explain, but not by a client's Explain.
 	Item Item `json:"-"`
-	// Promised is the time up to which this owner rejects the timestamps of new writes. Horizon is the time up to
-	// which it may have purged tombstones. Each is zero if the owner has not reported it.
+	// This owner rejects new writes with timestamps up to Promised, and may have purged tombstones up to Horizon.
+	// Each time is zero if it is unknown.
 	Promised, Horizon time.Time
 	// Hints lists the members that store a hint for this owner, that is, a write of the key that the owner has
 	// missed.
 	Hints []string
-	// Marks lists the members that could not store hints for the key's partition, and noted instead that this owner
-	// needs anti-entropy repair. Once notified, the owner itself is listed until the repair is done.
+	// Marks lists the members that have marked this owner's partition for anti-entropy repair, because they could
+	// not store hints for it. Once the owner learns of a mark, it is listed itself until the repair is done.
 	Marks []string
 	// Err is the reason why the replica could not be read, or nil.
 	Err error
@@ -133,8 +133,8 @@ func (db *DB) replicaState(node, key string, rec replica.Record, err error) Repl
 	return s
 }
 
-// addHints records what the member holderID stores for the owner ownerUID. It adds holderID to s.Hints if that is a
-// hint, and to s.Marks if it is a note that the owner needs repair.
+// addHints adds the member holderID to s.Hints if it holds a hint for this replica, and to s.Marks if it has marked
+// the replica for repair. ownerUID identifies the replica's node, and kept lists the member's hints and marks.
 func (s *ReplicaState) addHints(ownerUID uint64, holderID string, kept []replica.Missed) {
 	for _, m := range kept {
 		if m.Owner == ownerUID && m.Hint {

@@ -48,8 +48,10 @@ func toAccessGrants(grants []Grant) []access.Grant {
 	return all
 }
 
-// initAccessControl sets up authorization. Audit lines go to log unless Options.Audit is set. They contain key
-// names, so log must not feed RecentLog, which the console shows to users who may not read keys.
+// initAccessControl sets up authorization. Audit lines go to Options.Audit, or else to the given logger.
+//
+// That logger must bypass DB.RecentLog. Audit lines contain key names, and the web console shows the recent log
+// even to users without access to keys.
 func (db *DB) initAccessControl(log *slog.Logger) error {
 	o := &db.opts
 	if o.Audit != nil {

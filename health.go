@@ -52,10 +52,11 @@ const (
 //   - Slow syncs of up to half of MaxRequest, if half of the other members are slow too.
 //   - A full volume and the writes missed because of it, if half of the other members reject writes too.
 //
-// A standby stays healthy while it receives an owner's data. However, a new standby is unhealthy during a handover,
-// so that a deploy cannot outrun the data. Without Options.Persistent, it is also unhealthy while its data centre
-// has no owners or an owner is missing; the missing owner is then replaced within seconds. A standby is new until
-// Health first succeeds, so leave the first call to the platform's probe. Scraping the metrics does not count.
+// A standby (see Options.Owners) stays healthy while it receives an owner's data. However, a new standby is
+// unhealthy while an owner is handing its data over, which keeps a rolling deploy from stopping the next owner too
+// early. Without Options.Persistent, a new standby is also unhealthy while its data centre has no owners or an
+// owner is missing; the missing owner is then replaced within seconds. A standby is new until Health first
+// succeeds, so leave the first call to the platform's probe. Scraping the metrics does not count.
 //
 // Calls within 100 ms share one sync and one query to the other members.
 func (db *DB) Health(ctx context.Context) error {
@@ -81,13 +82,13 @@ func (db *DB) checkHealth(ctx context.Context) error {
 	p := db.currentHealthProbe()
 	if _, err := run.Wait(ctx, p.began.Add(probeSyncTimeout), p.done); err != nil {
 		if ended := run.ContextErr(ctx); ended != nil {
-			// Return now, because the checks below would wait for other members.
+			// The caller has given up. Skip the remaining checks, which would wait for other members.
 			return ended
 		}
 		return cmp.Or(db.checkSyncLatency(p, run.Since(p.began), 0), p.checkMissedWrites(), db.checkServingState())
 	}
-	// Check the local state again. Just before answering the probe, a member may have told this node that it needs
-	// repair. That member then no longer reports the missed writes, and only the local state shows them.
+	// Check the local state again. During the probe, a peer may have told this node to repair writes that it
+	// missed. The peer's reply then omits those writes, and only the local state shows them.
 	return cmp.Or(p.err, db.checkServingState())
 }
 
@@ -95,9 +96,10 @@ func notReadyf(format string, a ...any) error {
 	return fmt.Errorf("%w: %w", ErrNotReady, fmt.Errorf(format, a...))
 }
 
-// checkServingState runs the health checks that do not wait for the disk. It tolerates a full volume if other
-// members are full too, because taking them all out of service would also stop reads, and the deletes that free
-// space.
+// checkServingState runs the health checks that do not wait for the disk.
+//
+// A full volume is tolerated if other members are full too. Taking all of them out of service would also stop
+// reads, and the deletes that free space.
 func (db *DB) checkServingState() error {
 	v, err := db.cluster.ServingView()
 	refuses := db.store.Engine().Refuses()
@@ -135,9 +137,10 @@ func (db *DB) checkServingState() error {
 
 var errWaitingForOwner = errors.New("this node is new, and waits for an owner that is missing")
 
-// checkSafeToStopAnotherOwner returns an error while it is unsafe to stop another owner in this data centre. Failing
-// the health check pauses a rolling deploy, which stops an old instance as soon as a new instance is healthy. Only
-// newly started standbys run this check, because otherwise all serving instances could become unhealthy at once.
+// checkSafeToStopAnotherOwner returns an error while it is unsafe to stop another owner in this data centre.
+//
+// A rolling deploy stops an old instance as soon as a new one is healthy, so failing the health check pauses the
+// deploy. Only new instances without data run this check. Otherwise all instances could become unhealthy at once.
 func (db *DB) checkSafeToStopAnotherOwner(v *cluster.View) error {
 	if err := db.checkDataCentreHasOwners(v); err != nil {
 		return notReadyf("%w", err)
@@ -151,9 +154,9 @@ func (db *DB) checkSafeToStopAnotherOwner(v *cluster.View) error {
 	return nil
 }
 
-// checkDataCentreHasOwners returns an error if this node is a new standby in a data centre where no member stores data.
-// That happens when a deploy renames the data centre. The standby could not take over from the old instances, so
-// the deploy must not stop them.
+// checkDataCentreHasOwners returns an error if this node is new and no member in its data centre stores data. That
+// happens when a rolling deploy renames the data centre. The new instances cannot take over the data, so the deploy
+// must not stop the old ones.
 //
 // The check is skipped if volumes are persistent. v may be nil.
 func (db *DB) checkDataCentreHasOwners(v *cluster.View) error {
@@ -252,7 +255,8 @@ func (db *DB) currentHealthProbe() *healthProbe {
 // peerReports gives access to the other members' replies to a health probe. Its functions block until the replies
 // arrive.
 type peerReports struct {
-	// checkMissedWrites returns an error if another member holds writes that this node has missed and could store.
+	// checkMissedWrites returns an error if another member holds writes that this node has missed. It returns nil
+	// while this node's disk accepts no writes.
 	checkMissedWrites func() error
 	// othersRefuseWrites reports whether at least half of the other members reject writes.
 	othersRefuseWrites func() bool
@@ -267,7 +271,7 @@ func (db *DB) requestPeerReports(deadline time.Time) peerReports {
 	}
 	wait := db.cluster.AskAll(v, replica.OpCondition, []byte{'*'}, nil, deadline)
 	var all []cluster.Answer
-	answered := make(chan struct{}) // closed when all is set
+	answered := make(chan struct{}) // closed once the replies have been collected
 	db.life.Go(func() {
 		defer close(answered)
 		all = wait(db.life.Context())
@@ -354,7 +358,7 @@ func (db *DB) readLimits(reader wording.Reader, all bool) (found []Limit) {
 }
 
 // Every lasting problem that a node knows of belongs in Status.Advice, because nobody may be reading the log. The
-// console's summary and the KvstoreNeedsHelp alert are derived from it.
+// web console's summary and the Prometheus alert KvstoreNeedsHelp are derived from that field.
 
 // adviceSeparator separates the problems in Status.Advice.
 const adviceSeparator = ". Also, "
@@ -389,8 +393,8 @@ func formatAdvice(ctx context.Context, err error) string {
 	return strings.TrimPrefix(wording.For(ctx).Tell(err), "kvstore: ")
 }
 
-// fieldWarnings returns the warnings for Status.Advice that are derived from other fields of s. It omits the
-// "indexes" limit, which large nodes reach permanently and which only costs extra reads.
+// fieldWarnings returns the warnings in Status.Advice that restate other fields of s, such as Limits and Links. It
+// does not warn when table indexes outgrow their memory: that is normal on large nodes, and only costs extra reads.
 func (s Status) fieldWarnings() []string {
 	all := s.warnings()
 	for _, l := range s.Limits {
@@ -404,8 +408,8 @@ func (s Status) fieldWarnings() []string {
 	return all
 }
 
-// adviceWithoutFieldWarnings returns s.Advice without the text from fieldWarnings. It is for callers that display
-// the underlying Status fields themselves.
+// adviceWithoutFieldWarnings returns s.Advice without the warnings that restate other fields of s. It is for
+// callers that display those fields themselves.
 func (s Status) adviceWithoutFieldWarnings() string {
 	return strings.TrimSuffix(strings.TrimSuffix(s.Advice, strings.Join(s.fieldWarnings(), adviceSeparator)), adviceSeparator)
 }

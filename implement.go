@@ -17,7 +17,7 @@ import (
 // A Call contains the parsed options of one call; see [CallOf]. Fields for absent options are zero.
 type Call struct {
 	Level    Consistency
-	TTL      time.Duration // for ExpiresAt, the remaining time
+	TTL      time.Duration // if the option was ExpiresAt, the time left until then
 	Sloppy   bool
 	Replaces *Version
 	// IfAbsent and IfUnchanged are the write's conditions. If either is set, Level is Strong. A KV that does not
@@ -28,13 +28,13 @@ type Call struct {
 	// Prefix, Cursor and KeysOnly are the options of a Scan. For a Group, Prefix is the binary prefix that all keys
 	// of the group share.
 	Prefix   string
-	Cursor   Cursor // always a key, even if the option came from Cursor.Text
+	Cursor   Cursor // the key after which to resume, already decoded if it was given as text
 	KeysOnly bool
-	// NamePrefix is the argument of the Prefix option in a Scan of a Group. The field Prefix then holds the group's
-	// prefix followed by NamePrefix.
+	// NamePrefix restricts a Scan of a Group to the names that start with it. The Prefix field then holds the
+	// group's prefix followed by NamePrefix.
 	//
-	// Matching keys against the field Prefix is not enough, because the padding after a short name may match by
-	// accident. Implementations must also check that each key's name starts with NamePrefix.
+	// Implementations must check each key's name against NamePrefix. Comparing the key with Prefix is not enough:
+	// short names are padded within their keys, and the padding may match by accident.
 	NamePrefix string
 	// Key, WatchCursor and Heartbeat are the options of a Watch, which may have a Prefix instead of a Key.
 	Key         string
@@ -134,7 +134,7 @@ func NewItem(key string, value []byte, siblings ...Item) Item {
 	return Item{Key: key, Value: value, found: true, siblings: siblings, conflicted: len(siblings) > 0}
 }
 
-// Resolved returns a copy of the item for which Conflicted reports false.
+// Resolved returns a copy of the item whose siblings count as resolved, so that Conflicted returns false.
 func (it Item) Resolved() Item {
 	it.conflicted = false
 	return it

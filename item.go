@@ -88,8 +88,8 @@ func (v Version) String() string {
 // Limits on the siblings of one key, not counting expired or deleted values. A causal write that would exceed a
 // limit fails with ErrTooManySiblings, unless it reduces the number of siblings.
 const (
-	MaxSiblings     = siblings.MaxSiblings     // 100
-	MaxSiblingBytes = siblings.MaxSiblingBytes // 1 MiB of values together; one value alone may be larger
+	MaxSiblings     = siblings.MaxSiblings     // at most 100 concurrent values
+	MaxSiblingBytes = siblings.MaxSiblingBytes // at most 1 MiB in total, unless there is only one value
 )
 
 // A Resolver determines how concurrently written values are resolved. It is [LastWriterWins] (the zero Resolver),
@@ -122,8 +122,8 @@ func MergeFunc(merge func(a, b []byte) []byte) Resolver {
 	return Resolver{name: mergeResolverName, merge: merge}
 }
 
-// KeepsSiblings reports whether Options.Conflicts is KeepSiblings or a MergeFunc, so that a Put
-// needs Replaces to supersede anything.
+// KeepsSiblings reports whether concurrent values are kept as siblings, that is, whether Options.Conflicts is
+// KeepSiblings or a MergeFunc. If so, a Put overwrites existing values only with the Replaces option.
 func (db *DB) KeepsSiblings() bool { return db.opts.Conflicts.keepsSiblings() }
 
 // keepsSiblings reports whether r is KeepSiblings or a MergeFunc. With either, a write supersedes only the values

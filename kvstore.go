@@ -47,7 +47,7 @@ type DB struct {
 	limits  limits.Monitor
 	// closed has capacity 1 and holds the result of Close once the node has closed.
 	closed chan error
-	// lastUploadErr is the result of the final archive upload. It is set before the send on closed.
+	// lastUploadErr is the result of the final archive upload. It may be read once the node has closed.
 	lastUploadErr error
 
 	archiver *archiver.Archiver // nil without Options.Archive
@@ -55,7 +55,8 @@ type DB struct {
 	// archiveWarning is the problem that Open found in the archive configuration, or nil.
 	archiveWarning error
 
-	// log and audit queue log lines. They are the same queue unless Options.Audit is set.
+	// log and audit buffer the lines for Options.Logger and Options.Audit. They are the same queue if Audit is not
+	// set.
 	log, audit *outlet.CallbackQueue
 	journal    outlet.RecentLog
 	events     outlet.CallbackQueue
@@ -100,7 +101,8 @@ func openAbsolute(dir string, o *Options) (*DB, error) {
 	}
 	again := *o
 	again.abandoned = errors.Is(reopen, cluster.ErrAbandoned)
-	// Start the node again. This time it sets its old data aside and joins as an empty node.
+	// The node's old membership is no longer valid. On this second start, it sets its data aside and joins as an
+	// empty node.
 	return startNode(dir, &again)
 }
 
@@ -235,8 +237,9 @@ func (db *DB) Close() error {
 	return db.drainAndClose(0, func() { db.lastUploadErr = db.closeArchive(context.Background(), lastUploadTimeout) })
 }
 
-// drainAndClose gives running calls up to drainTimeout to finish, and then closes the node. It announces the close
-// only after that wait, because the announcement stops the membership updates that those calls may need.
+// drainAndClose gives running calls up to drainTimeout to finish, and then closes the node. Only after that wait
+// does it tell its peers that it is closing. Telling them stops membership updates, which the running calls may
+// need.
 func (db *DB) drainAndClose(drainTimeout time.Duration, lastUpload func()) error {
 	db.waitAndLogIfSlow("calls of clients", db.clients.Drain)
 	if db.life.Calls.Shut() {
@@ -383,9 +386,11 @@ func (db *DB) checkSafeToStop(ctx context.Context) error {
 // handoverRate is the expected throughput, in bytes per second, when a stopping owner hands its data over.
 const handoverRate = 64 << 20
 
-// maxHandoverBytes returns how much data an owner can hand over within StopWithin, or 0 if owners keep their data.
-// It leaves a third of that time for draining, agreeing on the change and closing, plus the time for the final
-// archive upload.
+// maxHandoverBytes estimates how much data a stopping node can transfer to other members within StopWithin. It
+// returns 0 if nodes keep their data when they stop.
+//
+// A third of StopWithin is reserved for draining calls, agreeing on the membership change and closing. The final
+// archive upload takes further time.
 func (o *Options) maxHandoverBytes() int64 {
 	if o.Owners == 0 || o.Persistent {
 		return 0

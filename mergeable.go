@@ -88,13 +88,13 @@ func (db *DB) mutateAndGet(ctx context.Context, w coord.Write, level Consistency
 	if err != nil {
 		return Item{Key: w.Key}, err
 	}
-	// Return the written value even if it has just expired, by pretending that the time is 1 ms after the Unix
-	// epoch. Time 0 would be too early, because Paxos stores a delete as a value that expires at 1 ms.
+	// Evaluate expiry at 1 ms after the Unix epoch, so that the written value is returned even if its TTL has just
+	// run out. Time 0 would also bring back deletes, which Paxos stores as values that expire at 1 ms.
 	it, err := db.opts.Conflicts.itemFromRecord(w.Key, written, func() time.Time { return time.UnixMilli(1) })
 	if err != nil || it.found {
 		return it, err
 	}
-	// The key has no value, but callers decode the result, so return an encoded empty state. The dot is arbitrary.
+	// The key has no value, but callers expect an encoded CRDT, so build an empty one. Any timestamp will do.
 	empty, err := crdt.State{}.Apply(*w.Mutation, vclock.Dot{Stamp: 1})
 	it.Value = empty.Append(nil)
 	it.found = true
@@ -190,7 +190,7 @@ func (c Counter) AddAndGet(ctx context.Context, delta int64, opts ...CounterOpti
 	}
 	n, err := c.countFromState(c.at.stateFromItem(it))
 	if err != nil {
-		// The error is not wrapped, because ErrOverflow would imply that the change had no effect.
+		// The counter has been changed. Do not wrap err, because callers take ErrOverflow to mean that it has not.
 		return 0, fmt.Errorf("kvstore: the change was made, but the count cannot be told: %v", err)
 	}
 	return n, nil
@@ -226,12 +226,13 @@ type Set struct{ at crdtLocation }
 // Set returns the set at key.
 func (db *DB) Set(key string) Set { return mutatorBackedMergeable{db}.Set(key) }
 
-// Add adds an element of at most crdt.MaxNameBytes (4 KiB): see Update.
+// Add adds an element of at most crdt.MaxNameBytes (4 KiB) to the set. It has the same options and errors as
+// [Set.Update].
 func (s Set) Add(ctx context.Context, element string, opts ...ChangeOption) error {
 	return s.Update(ctx, []string{element}, nil, opts...)
 }
 
-// Remove removes an element: see Update.
+// Remove removes an element from the set. It has the same options and errors as [Set.Update].
 func (s Set) Remove(ctx context.Context, element string, opts ...ChangeOption) error {
 	return s.Update(ctx, nil, []string{element}, opts...)
 }
@@ -296,9 +297,10 @@ func (m Map) Set(name string) Set { return Set{m.at.withField(name, crdt.SetKind
 // Register returns the map's register with the given name.
 func (m Map) Register(name string) Register { return Register{m.at.withField(name, crdt.RegisterKind)} }
 
-// Remove removes a field. Set elements and register values written concurrently survive. A counter keeps a subtotal
-// per node, and a concurrent Add preserves that node's whole subtotal. This can include the old subtotals of
-// restarted nodes; see [Counter.Add].
+// Remove removes a field from the map. Set elements and register values written concurrently survive.
+//
+// A counter is stored as one subtotal per node. If a node adds to the counter concurrently, its whole subtotal
+// survives the removal. That includes any counts that it has absorbed from restarted nodes; see [Counter.Add].
 //
 // Removing the last field deletes the map's key, and with it the expiry.
 func (m Map) Remove(ctx context.Context, f crdt.Field, opts ...ChangeOption) error {

@@ -30,8 +30,8 @@ type Metrics struct {
 	// Reruns counts how often an Update ran its function again because of a concurrent write.
 	Reruns uint64
 	// Ballots counts the Paxos rounds that this node started for conditional writes, Update and the level Strong.
-	// Outbid counts the rounds that lost to another call on the same key and were retried. Seals counts the rounds
-	// that rewrote an unchanged value to confirm it.
+	// Outbid counts the rounds that were preempted by another call and retried. Seals counts the no-op rounds,
+	// which propose a key's current value again to confirm it.
 	Ballots, Outbid, Seals uint64
 	// Forwards counts calls passed to another node: causal writes sent to an owner of their key, and all calls
 	// while this node's clock is wrong.
@@ -54,15 +54,15 @@ type Metrics struct {
 	// HintsYielded counts hints that were skipped because the write-ahead log was overloaded. Their partitions are
 	// marked for anti-entropy instead.
 	HintsYielded uint64
-	// HintsCounted counts the Sloppy writes that this node stored in place of an owner.
+	// HintsCounted counts the sloppy-quorum writes that this node stored as hints in place of an unavailable owner.
 	HintsCounted uint64
 	// Exchanges counts the anti-entropy comparisons that this node started, and FailedExchanges those that did not
 	// finish. ExchangeBytes is the size of their messages, and ExchangeTokens the number of key hashes that
 	// differed. ExchangedSent and ExchangedReceived count the records copied.
 	Exchanges, FailedExchanges, ExchangeBytes, ExchangeTokens, ExchangedSent, ExchangedReceived uint64
-	// Rounds counts how often the tombstone GC horizon, the time up to which this node may purge tombstones, was
-	// confirmed or advanced. FailedRounds counts this node's failed attempts to advance it. Rereads counts writes
-	// that arrived so late that they had to be checked against the other owners.
+	// Rounds counts the tombstone GC rounds that confirmed or advanced the time up to which this node may purge
+	// tombstones. FailedRounds counts the rounds that this node started and that failed. Rereads counts writes that
+	// arrived so late that they had to be checked against the other owners.
 	Rounds, FailedRounds, Rereads uint64
 	// HorizonAge is the time since all owners of this node's partitions were last known to have every write. Keys
 	// deleted or expired since then cannot be purged yet. While all owners are up, it stays below about a minute,
@@ -92,8 +92,8 @@ type Metrics struct {
 	Watches, StaleWatches, WatchLinks int
 	// WatchBytes is the memory used by the active watches.
 	WatchBytes int64
-	// WatchReports counts the reports of changed keys received from owners. WatchListings counts the full listings
-	// of watched keys.
+	// WatchReports counts the change notifications that this node's watches received from owners. WatchListings
+	// counts how often a watch listed all of its keys.
 	WatchReports, WatchListings uint64
 	// DroppedLogLines and DroppedEvents count what was dropped because Options.Logger or Options.Events was too
 	// slow or failed.
@@ -238,14 +238,16 @@ type latencyStripe [len(callLabels)][len(levelLabels)][len(latencyBounds) + 1]st
 
 // A latencyRecorder holds the latency histograms, with one stripe per processor to avoid cache line contention.
 type latencyRecorder struct {
-	// began is the origin for all timings. Measuring from it takes one clock read, whereas time.Now takes two.
+	// began is when the recorder was created. Calls are timed as offsets from it, because time.Since reads only the
+	// monotonic clock, whereas time.Now also reads the wall clock.
 	began   time.Time
 	stripes []latencyStripe
-	// localStripe holds pointers into stripes. A sync.Pool tends to return the same pointer on the same processor.
+	// localStripe picks the shard of counters that a call updates. A sync.Pool tends to return the same shard on
+	// the same processor, which avoids contention.
 	localStripe sync.Pool
 }
 
-// A latencyRecorderPointer is nil until MeasureLatencies is called.
+// A latencyRecorderPointer points to a node's latency histograms. It is nil until DB.MeasureLatencies is called.
 type latencyRecorderPointer = atomic.Pointer[latencyRecorder]
 
 // MeasureLatencies turns on the histograms in Metrics.Latencies, at a cost of two clock reads per call. Calling it

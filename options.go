@@ -223,9 +223,9 @@ type Options struct {
 	// MemoryBytes also limits the write-ahead log segments and the space reserved for a full volume. These take a
 	// few MB of disk at first, and grow with writes to about a quarter of MemoryBytes.
 	MemoryBytes int64
-	// HintBytes limits the disk space for hints, the writes that this node keeps for a node that missed them. The
-	// limit applies per node, and the default is 64 MiB. Hints are also skipped while the write-ahead log is
-	// overloaded. A returning node finds the writes without hints by comparing replicas, which is slower.
+	// HintBytes limits the disk space for hints, the writes that this node keeps for a peer that missed them. The
+	// limit applies per peer, and the default is 64 MiB. No hints are stored beyond the limit, or while the
+	// write-ahead log is overloaded. The peer then catches up by comparing replicas, which is slower.
 	HintBytes int64
 	// WatchBytes limits the memory for keys and values watched on this node, including by its clients. The default
 	// is 64 MiB. Watches of the same keys share memory. A watch that would exceed the limit ends with
@@ -253,8 +253,9 @@ type Options struct {
 	// of keys and values.
 	MaxKeyBytes, MaxValueBytes int
 	// MaxRequest is the timeout of every request, unless its context has an earlier deadline. The default is 10 s.
-	// It must be the same on all nodes: an owner may reject an older write, because it may already have purged the
-	// tombstone that supersedes the write.
+	//
+	// It must be the same on all nodes. An owner may reject a write older than its own MaxRequest, because it may
+	// already have purged a tombstone that supersedes the write.
 	MaxRequest time.Duration
 	// MaxClockOffset is how far a peer's timestamp may be ahead of the local clock before it is rejected. The
 	// default is 500 ms. It must be the same on all nodes. A node whose clock differs from the majority's by more
@@ -287,8 +288,8 @@ type Options struct {
 
 	// maxClusterFormat caps the supported cluster format, so that tests can imitate an older release.
 	maxClusterFormat int
-	// abandoned is set when Open starts over because the owners of the node's previous cluster have stopped
-	// (cluster.ErrAbandoned). The node then moves its old data aside.
+	// abandoned tells the node to move its old data aside and start empty. Open sets it after finding that the
+	// members that stored its previous cluster's data have stopped (cluster.ErrAbandoned).
 	abandoned bool
 	// envWarnings contains a warning for each environment variable that FromEnv ignored.
 	envWarnings []string
@@ -370,8 +371,8 @@ type optionRow struct {
 	// fromEnv sets the option from its environment variable. It is nil if the option has no variable or needs
 	// special handling.
 	fromEnv func() error
-	// A value set in code overrides the option's environment variable. overriddenVariable returns the variable's
-	// name if the two conflict, and "" otherwise.
+	// overriddenVariable returns the name of the option's environment variable if the program has set the option to
+	// a different value. Otherwise it returns "".
 	overriddenVariable func() string
 }
 

@@ -26,8 +26,8 @@ func Prefix(p string) ScanOption { return prefixOption(p) }
 // expiry, but their Value and their siblings' Values are nil.
 const KeysOnly detailOption = detailOption(owner.Keys)
 
-// crdtStatesOnly is a scan option like KeysOnly, except that counters, sets and maps keep their values. Other
-// packages get it from bridge.StatesOnly.
+// crdtStatesOnly is a scan option that returns the values of counters, sets and maps, and omits all other values.
+// Package bridge exposes it to the project's other packages.
 const crdtStatesOnly = detailOption(owner.States)
 
 type detailOption owner.ValueDetail
@@ -119,7 +119,8 @@ func newItems(n int) []Item { return make([]Item, n) }
 func (db *DB) scannedItem(r *coord.ScannedRecord, detail owner.ValueDetail) (it Item, err error) {
 	resolver := db.opts.Conflicts
 	if detail != owner.Values && resolver.merge != nil {
-		// Do not call the user's merge function, because the values have been truncated.
+		// This scan does not fetch whole values, so the user's merge function cannot run. Pick the newest sibling
+		// instead.
 		resolver.merge = func(newest, _ []byte) []byte { return newest }
 	}
 	it, err = resolver.itemFromRecord(r.Key, r.Record, db.cluster.Time)

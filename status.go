@@ -25,7 +25,8 @@ type Status struct {
 	NodeID, Cluster string
 	// Ready reports whether the node coordinates requests.
 	Ready bool
-	// KeepsSiblings is the result of DB.KeepsSiblings. Versions up to 0.2.0 do not report it.
+	// KeepsSiblings reports whether the node keeps concurrent values as siblings; see DB.KeepsSiblings. Versions up
+	// to 0.2.0 do not report it.
 	KeepsSiblings bool
 	// Epoch is the newest version of the membership that the node knows, or 0 before it has joined.
 	Epoch uint64
@@ -50,10 +51,12 @@ type Status struct {
 	// covers readiness, unresponsive members, lost data that cannot recover automatically, misconfiguration, and
 	// the problems in the fields below. It is empty if there is nothing to do.
 	Advice string
-	// EstimatedKeys is the result of DB.EstimatedKeys. Versions up to 0.2.0 do not report it.
+	// EstimatedKeys is the approximate number of keys in the cluster; see DB.EstimatedKeys. Versions up to 0.2.0 do
+	// not report it.
 	EstimatedKeys int64
-	// These ages show how far the node's background work is behind; see Metrics. CompactionAge is
-	// Metrics.Engine.DebtAge. Versions up to 0.3.0 do not report them.
+	// These ages show how far the node is behind with tombstone GC, hint delivery, recovery of missing data,
+	// rebalancing and compaction, respectively. See Metrics, where CompactionAge is Engine.DebtAge. Versions up to
+	// 0.3.0 do not report them.
 	HorizonAge, HintAge, CatchUpAge, MoveAge, CompactionAge time.Duration
 	// Limits lists the resources that this node has nearly exhausted. Metrics.Limits lists all resources.
 	Limits []Limit
@@ -105,9 +108,11 @@ type MemberStatus struct {
 	// Stopping reports that the member has called Shutdown and has not restarted since.
 	Stopping bool
 	// Lacking is the number of partitions for which the member is missing data, because it lost its disk, missed
-	// writes, or is still receiving them. Each pending hint counts as a partition, so the true number may be lower.
-	// A Silent member counts as lacking all its partitions, because it may return empty. A Joining member other
-	// than a proxy lacks at least 1.
+	// writes, or is still receiving the partitions.
+	//
+	// The number may be too high. Each pending hint counts as one partition. An unresponsive member counts as
+	// lacking all its partitions, because it may return with an empty disk. A joining member that will store data
+	// lacks at least 1.
 	Lacking int
 	// SafeToStop reports that every key keeps its quorum, overall and in each data centre, without this member.
 	// Members with a full or hung disk do not count towards a quorum. It is false while the member is Leaving, or
@@ -215,8 +220,8 @@ func (db *DB) Status(ctx context.Context) (Status, error) {
 			s.OtherGrants = append(s.OtherGrants, n.ID)
 		}
 	}
-	// To a node that has just started or that the cluster rejects, all members wrongly appear unresponsive. Such a
-	// node must not advise the operator about them.
+	// Give advice about other members only if this node can judge their state. If it has just started or the
+	// cluster rejects it, even healthy members appear unresponsive.
 	if db.cluster.Ready() || db.cluster.IsStrandedWithoutMajority() {
 		// Trust the archive's status only if this node is ready and some owner has responded. A node that is not
 		// ready may not have read the bucket yet.
@@ -388,8 +393,9 @@ func (db *DB) AwaitSafeToStop(ctx context.Context) error {
 	})
 }
 
-// CheckSafeToStop returns nil if the node is SafeToStop and no other member lacks data, or if the node is not a
-// member. Otherwise it returns ErrNotReady with the reason. It ignores Silent members that own no partitions.
+// CheckSafeToStop returns ErrNotReady, with the reason, if stopping the given node is unsafe. Stopping is safe if
+// the node's MemberStatus.SafeToStop is true and all other members have their data. Unresponsive members without
+// partitions are ignored. A node outside the cluster is always safe to stop.
 func (s Status) CheckSafeToStop(nodeID string) error {
 	i := slices.IndexFunc(s.Members, func(m MemberStatus) bool { return m.ID == nodeID })
 	if i < 0 {
@@ -522,8 +528,8 @@ type Load struct {
 	// Err is set if the member could not be measured because it is down, restarted meanwhile, or runs version
 	// 0.1.0.
 	Err error
-	// RoundTrip is the member's response time, the shorter of the two that Loads measures. It is 0 for the local
-	// node.
+	// RoundTrip is the member's response time. DB.Loads queries each member twice and keeps the shorter time. It is
+	// 0 for the local node.
 	RoundTrip time.Duration
 }
 

@@ -84,7 +84,7 @@ type Event struct {
 	AsOf time.Time
 	// Cause is the error that keeps the watch from being current. It is set only for Stale.
 	Cause error
-	// Position is the value that Cursor returns.
+	// Position is the point from which another watch can resume after this event. [Event.Cursor] returns it.
 	Position WatchCursor
 }
 

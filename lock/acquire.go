@@ -13,7 +13,7 @@ import (
 	"example.com/kvstore/internal/coord"
 )
 
-// MinTTL is the shortest TTL that a lock may have. A useful TTL is far longer: see Acquire.
+// MinTTL is the shortest TTL that a lock may have. Ten seconds or more suit most uses; see Acquire.
 const MinTTL = 10 * time.Millisecond
 
 // ErrHeld is returned by Try if the lock is held or is about to pass to a waiter. The returned error also wraps a
@@ -28,9 +28,10 @@ const maxImmediateRetries = 3
 // Acquire waits until it has the lock or ctx ends. It also waits while the cluster is unavailable. Waiters are
 // served in order of arrival, and a holder that asks again waits like any other caller. The queue is stored in keys
 // that begin with name+".lock-queue". A waiter that dies delays the others by at most five seconds. Waiters use a
-// watch if kv is a kvstore.Watcher, and otherwise poll up to eight times a second. While waiters time out just before
-// their turns, those far back in the queue give up their places up to two seconds before their deadlines, so that
-// the rest can be served.
+// watch if kv is a kvstore.Watcher, and otherwise poll up to eight times a second.
+//
+// Under overload, the queue can grow until waiters time out just before their turns. Waiters far from the head then
+// leave the queue up to two seconds before their deadlines, so that the rest can be served.
 //
 // ttl is how long the lock stays taken after its holder has died. A holder keeps the lock through a pause or an
 // outage of up to ttl/3, and the nodes' clocks must agree to within ttl/3. Ten seconds or more suit most uses.
@@ -69,8 +70,8 @@ func AcquireWithNote(ctx context.Context, kv kvstore.KV, name string, ttl time.D
 		case ctx.Err() == nil:
 			lastErr = err
 		}
-		// A newcomer checks for waiters before each attempt, so as not to overtake them. The check is no longer
-		// needed once it joins the queue (after ErrHeld), or may already hold the lock.
+		// From now on, skip the check for earlier waiters. Either this caller is about to join the queue, which
+		// enforces the order, or one of its writes may already have taken the lock.
 		if errors.Is(err, ErrHeld) || c.mayHoldLock {
 			attempt = c.tryLock
 		}
@@ -111,8 +112,8 @@ type contender struct {
 	began   time.Time
 	arrival arrival
 
-	// wasFarFromHead is set once at least protectedWaiters others were ahead in the queue. If such a waiter times
-	// out just before its turn, the lock is considered overloaded.
+	// wasFarFromHead is set if this waiter ever stood far back in the queue. If such a waiter advances and then
+	// times out just before its turn, it marks the queue as overloaded.
 	wasFarFromHead bool
 
 	predecessor precedingQueue
@@ -123,8 +124,8 @@ type contender struct {
 	// pauses is the exponent of the next backoff delay. It grows with each pause, and is reset when the waiter
 	// advances.
 	pauses int
-	// retriedWithoutPause is set once the contender has retried without a backoff because it could not watch the
-	// lock's holder. Only one such retry is allowed.
+	// retriedWithoutPause is set once the contender has used its only immediate retry. That retry follows the first
+	// failure to watch the lock's key; after later failures, the contender backs off.
 	retriedWithoutPause bool
 	// conditionsChecked is set once the KV is known to respect write conditions.
 	conditionsChecked bool
@@ -133,7 +134,8 @@ type contender struct {
 	// writeInFlight is set if a write was cancelled on its way to a node. The node may still apply the write until
 	// the write's deadline.
 	writeInFlight bool
-	// cleanupSpent is the part of cleanupTimeout that was spent waiting for a write after the caller cancelled.
+	// cleanupSpent is how long the contender waited for a pending write after the caller cancelled. It is deducted
+	// from the timeout for the remaining cleanup.
 	cleanupSpent time.Duration
 }
 
@@ -163,7 +165,8 @@ func checkArguments(ctx context.Context, kv kvstore.KV, name string) error {
 	return nil
 }
 
-// errHasWaiters is the ErrHeld returned when a contender has found waiters and has not read the lock itself.
+// errHasWaiters means that other callers are already queued for the lock. It matches ErrHeld, but does not contain
+// the lock's current value.
 var errHasWaiters error = lockHeldError{kvstore.ErrConflict}
 
 // tryLockIfNoWaiters tries to take the lock unless others are waiting for it. Without that check, a holder that
@@ -179,7 +182,7 @@ func (c *contender) tryLockIfNoWaiters(ctx context.Context) (*Lock, error) {
 	return c.tryLock(ctx)
 }
 
-// lockHeldErrorWithItem reads the lock's item and returns an ErrHeld that contains it, as callers of Try expect.
+// lockHeldErrorWithItem reads the lock's key and returns an ErrHeld that contains the result, as Try documents.
 func (c *contender) lockHeldErrorWithItem(ctx context.Context) error {
 	it, err := c.kv.Get(ctx, c.name, kvstore.Strong)
 	if err != nil && !errors.Is(err, kvstore.ErrNotFound) {
@@ -188,9 +191,11 @@ func (c *contender) lockHeldErrorWithItem(ctx context.Context) error {
 	return lockHeldError{&kvstore.ConflictError{Item: it, Refused: true}}
 }
 
-// tryLock tries to take the lock now. After a write of unknown outcome it writes again, which either takes the lock
-// or shows that the earlier write succeeded. It also repeats a write that took half the TTL or more, because too
-// little of the TTL may remain.
+// tryLock tries to take the lock now, with a conditional write.
+//
+// If the write's outcome is unknown, tryLock writes again. The second write either takes the lock or reveals that
+// the first one did. tryLock also repeats a write that took half the TTL or more, because the lock could be about
+// to expire.
 func (c *contender) tryLock(ctx context.Context) (*Lock, error) {
 	var condition kvstore.PutOption = kvstore.IfAbsent
 	for attempt := 0; ; attempt++ {
@@ -247,9 +252,11 @@ func (c *contender) writeLock(ctx context.Context, condition kvstore.PutOption) 
 	return version, err
 }
 
-// putWithDelayedCancel writes the lock's key, and lets the write go on for half of cleanupTimeout if ctx is cancelled.
-// A client cannot recall a write that it has sent, so an immediate undo could overtake the write and leave the lock
-// taken. A deadline needs no such delay, because the node enforces it too.
+// putWithDelayedCancel writes the lock's key. If ctx is cancelled, the write gets a short grace period to finish.
+//
+// A cancelled Acquire deletes the key to undo its write. Without the grace period, a remote client's delete could
+// arrive before the write, and the lock would stay taken. An expired deadline needs no grace period, because the
+// node enforces the deadline too.
 func (c *contender) putWithDelayedCancel(ctx context.Context, condition kvstore.PutOption) (kvstore.Version, error) {
 	if _, embedded := bridge.Observed(c.kv).(*kvstore.DB); embedded || ctx.Done() == nil {
 		return c.put(ctx, 0, condition)
@@ -270,7 +277,8 @@ func (c *contender) putWithDelayedCancel(ctx context.Context, condition kvstore.
 	return version, err
 }
 
-// withDelayedCancel returns a context that has the values and the deadline of ctx, but is cancelled later by delay.
+// withDelayedCancel returns a context with the values and the deadline of ctx. When ctx is cancelled, the returned
+// context is cancelled only after the given delay.
 func withDelayedCancel(ctx context.Context, delay time.Duration) (context.Context, context.CancelFunc) {
 	delayed := context.WithoutCancel(ctx)
 	var cancel context.CancelFunc
@@ -291,8 +299,8 @@ func (c *contender) didWriteReachNode(err error) bool {
 	if _, embedded := bridge.Observed(c.kv).(*kvstore.DB); embedded {
 		return true
 	}
-	// The KV may be a remote client, whose write may have failed before reaching a node. Only a node sets
-	// QuorumError.Required.
+	// A remote client's write may have failed before it reached a node. An error that states the required quorum
+	// size can only have come from a node.
 	failed, ok := errors.AsType[*kvstore.QuorumError](err)
 	return ok && failed.Required > 0
 }
@@ -306,7 +314,7 @@ func (c *contender) giveUp(ctx context.Context, err error) error {
 	mayStayLocked := false
 	if c.mayHoldLock {
 		// Delete the lock's key even if it seems absent, because this contender's write may have reached a minority
-		// of the owners. A write that is still on its way to a node may take the lock afterwards.
+		// of the replicas. The delete cannot undo a write that is still on its way to a node.
 		_, removeErr := c.deleteIfOwned(ctx, kvstore.IfAbsent)
 		mayStayLocked = removeErr != nil || c.writeInFlight
 	}
@@ -318,7 +326,8 @@ func (c *contender) giveUp(ctx context.Context, err error) error {
 	return acquireError{subject, coord.UpdateFuncError{Err: err, Unknown: mayStayLocked}}
 }
 
-// An acquireError is an error from Acquire or Try. Its outcome describes the whole call, not just the last write.
+// An acquireError is an error from Acquire or Try. For such an error, kvstore.OutcomeOf returns Unknown if any
+// write of the call may have left the lock taken.
 type acquireError struct {
 	subject string
 	outcome coord.UpdateFuncError

@@ -25,26 +25,27 @@ type gateKey struct {
 	name string
 }
 
-// An arrivalGate enforces maxArriving for one lock. The caller that creates the gate passes without a slot, so that
-// an uncontended lock needs no semaphore.
+// An arrivalGate lets at most maxArriving callers join one lock's queue at a time. The first caller bypasses the
+// semaphore, so that an uncontended lock need not allocate one.
 type arrivalGate struct {
 	key     gateKey
-	slots   run.Semaphore // created by the second caller
-	callers int           // guarded by arrivals
+	slots   run.Semaphore // nil until a second caller arrives
+	callers int           // guarded by arrivals.Mutex
 }
 
-// An arrival tracks one call of Acquire while it waits at an arrivalGate or counts towards its limit.
+// An arrival is the state of one Acquire call at the gate that limits how many callers join a lock's queue at once.
 type arrival struct {
-	gate    *arrivalGate // nil after leaveGate
+	gate    *arrivalGate // nil once the caller has left the gate
 	hasSlot bool
 }
 
-// enterGate waits until the gate admits the caller, in order of arrival. The caller must call leaveGate, even after
-// an error.
+// enterGate waits until the caller may start joining the lock's queue. Callers are admitted in order of arrival, a
+// limited number at a time. The caller must call leaveGate, even after an error.
 func (a *arrival) enterGate(ctx context.Context, kv kvstore.KV, name string) error {
 	key := gateKey{bridge.Observed(kv), name}
 	if !reflect.ValueOf(key.kv).Comparable() {
-		// A KV that is not comparable cannot be a map key, so its callers are not limited.
+		// Skip the limit on concurrent callers. It is tracked in a map keyed by KV, and this KV cannot be a map
+		// key.
 		return nil
 	}
 	arrivals.Lock()
@@ -68,7 +69,8 @@ func (a *arrival) enterGate(ctx context.Context, kv kvstore.KV, name string) err
 	return err
 }
 
-// leaveGate lets the next caller through the gate. It may be called more than once.
+// leaveGate frees the slot taken by enterGate, so that another caller can start joining the lock's queue. It may be
+// called more than once.
 func (a *arrival) leaveGate() {
 	g := a.gate
 	if g == nil {

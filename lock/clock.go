@@ -6,8 +6,8 @@ import (
 	"example.com/kvstore/internal/base/run"
 )
 
-// suspendCheckInterval is how often a holder checks whether its machine was suspended. Timers stop during a
-// suspension, so the deadline's timer alone would fire too late.
+// suspendCheckInterval is how often a lock's holder checks whether its machine was suspended. Timers stop during a
+// suspension, so a timer alone would detect the lock's expiry too late.
 const suspendCheckInterval = 250 * time.Millisecond
 
 // wallClock returns the time without a monotonic reading. Tests replace it to simulate a suspended machine.

@@ -26,8 +26,8 @@ func Holder(ctx context.Context, kv kvstore.KV, name string) (note []byte, token
 	}
 	note, token = decodeValue(it.Value)
 	if token == 0 {
-		// The token derives from the version of the write that took the lock. Only renewals store it in the value, so
-		// the item still has that version.
+		// The value contains the fencing token only after the first renewal. Until then, derive the token from the
+		// key's version, as the holder did.
 		token = fencingToken(it.Version)
 	}
 	return note, token, nil

@@ -18,12 +18,12 @@ import (
 )
 
 const (
-	// cleanupTimeout limits cleanup after the caller's context has ended, and best-effort calls on the queue's
-	// keys.
+	// cleanupTimeout is the timeout for cleaning up after the caller's context has ended. It also applies to
+	// best-effort reads and writes of the lock's wait queue.
 	cleanupTimeout = time.Second
 	// maxBackoff is the longest pause between two attempts.
 	maxBackoff = 250 * time.Millisecond
-	// maxNoteBytes limits the size of a note, because every renewal writes the note again.
+	// maxNoteBytes limits the size of the note that a holder stores with its lock. Every renewal rewrites the note.
 	maxNoteBytes = 1 << 10
 )
 
@@ -40,7 +40,7 @@ type lockKey struct {
 	kv          kvstore.KV
 	name        string
 	ttl         time.Duration
-	valuePrefix string // "lock CONTENDER "
+	valuePrefix string // "lock <contender ID> ", the start of each value that this contender writes
 	note        string
 	writes      atomic.Uint64
 }
@@ -93,8 +93,8 @@ func (k *lockKey) isOwnRenewal(it kvstore.Item, token uint64) bool {
 	return bytes.HasPrefix(it.Value, fmt.Appendf(nil, "%s%d ", k.valuePrefix, token))
 }
 
-// deleteIfOwned deletes the lock's key if this contender wrote its value. condition describes the key's expected
-// state. alreadyLost reports that the lock was certainly gone before this call could delete it.
+// deleteIfOwned deletes the lock's key if this contender wrote its value. The first attempt uses the given write
+// condition. alreadyLost is true if the key was certainly absent or held by somebody else before the delete.
 func (k *lockKey) deleteIfOwned(ctx context.Context, condition kvstore.DeleteOption) (alreadyLost bool, err error) {
 	unanswered := 0
 	for attempt := 0; ; attempt++ {

@@ -41,7 +41,8 @@ type Lock struct {
 
 	// releasing serializes calls of Release, and guards the fields below.
 	releasing run.Semaphore
-	// releaseFailed is set if an earlier Release failed, in which case it may still have deleted the key.
+	// releaseFailed is set if an earlier Release returned an error. That call may nevertheless have deleted the
+	// key.
 	releaseFailed bool
 	// released is set once a Release has completed. Later calls return the same releaseErr.
 	released   bool
@@ -123,7 +124,8 @@ func (l *Lock) renew() {
 	if !l.checkHeldLocked() {
 		return
 	}
-	l.deadline.Reset(max(l.timeUntilDeadline(), 1)) // The timer is late if the machine has slept.
+	// Timers stop while the machine is suspended, so recompute when the lock counts as lost.
+	l.deadline.Reset(max(l.timeUntilDeadline(), 1))
 	if l.lastWriteSentAt.age() < l.key.ttl/4 {
 		l.renewal.Reset(l.timeUntilRenewal())
 		return

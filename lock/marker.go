@@ -10,15 +10,18 @@ import (
 
 // isOverflowMarker reports whether an item is a wait queue without entries.
 //
-// Waiters that do not fit in a lock's front queue wait in overflow queues. The front queue is then kept even when
-// empty, as a sign that new callers must line up behind those waiters. Versions up to 0.6.0 ignore the sign.
+// Waiters that do not fit in a lock's front queue wait in overflow segments. The front queue is then kept even when
+// empty, as a marker that tells new callers to line up behind those waiters. Releases up to 0.6.0 ignore the
+// marker.
 func isOverflowMarker(it kvstore.Item) bool {
 	return isQueue(it) && !bytes.Contains(it.Value, newline)
 }
 
-// renewOverflowMarkerIfDue keeps the lock's empty front queue from expiring, because its presence tells new callers
-// that others wait in overflow queues. A queue with entries is left to expire, since its waiters may be dead.
-// Errors are ignored, because the next waiter tries again.
+// renewOverflowMarkerIfDue extends the TTL of the lock's front queue if that queue is empty. The empty queue is a
+// marker that tells new callers to line up behind the waiters in overflow segments.
+//
+// A queue with entries is not renewed, since its waiters may be dead. Errors are ignored, because the next waiter
+// tries again.
 func (q *queue) renewOverflowMarkerIfDue(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, cleanupTimeout)
 	defer cancel()
@@ -37,8 +40,8 @@ func (q *queue) renewOverflowMarkerIfDue(ctx context.Context) {
 	})
 }
 
-// deleteOverflowMarker deletes the empty queue that tells new callers to look for waiters in overflow queues.
-// Errors are ignored, because its key expires anyway.
+// deleteOverflowMarker deletes the lock's front queue if it is empty. The empty queue was kept as a marker that
+// more waiters are in overflow segments. Errors are ignored, because the key expires anyway.
 func (q *queue) deleteOverflowMarker(ctx context.Context) {
 	_ = q.update(ctx, false, func(it kvstore.Item) ([]queueEntry, error) {
 		if !isOverflowMarker(it) {

@@ -15,14 +15,14 @@ const (
 	// segmentSize is the number of waiters in each segment of the overflow queue. It must be the same in all
 	// versions.
 	segmentSize = 64
-	// maxSegments limits how many segments of a lock's queue a waiter searches for its predecessor. If the
-	// predecessor is further ahead than that, it may be overtaken.
+	// maxSegments limits how many segments of a lock's queue a waiter searches for earlier waiters. It may overtake
+	// waiters beyond that limit.
 	maxSegments = 256
 	// A lock's first waiters join its front queue, and the rest overflow into segments numbered from 0. frontIndex
 	// stands for the front queue in that numbering.
 	frontIndex = -1
-	// counterTTL is the TTL of the counter that numbers the waiters. It removes a counter whose waiters have all
-	// died.
+	// counterTTL is the TTL of the key that gives waiters their sequence numbers. The TTL removes the key if all
+	// waiters die without deleting it.
 	counterTTL = time.Hour
 	// counterFormat is the format of the counter's value, which contains the next waiter's sequence number.
 	counterFormat = "next waiter %d"
@@ -66,16 +66,16 @@ func (o *overflowQueue) takeSequenceNumber(ctx context.Context) (*queue, kvstore
 		return nil, counter, err
 	}
 	o.sequenceNumber = next - 1
-	// The sequence number alone is unique unless the shared counter is reset. A short prefix of the waiter's ID is
-	// enough to cover that case.
+	// The entry must be unique, but sequence numbers repeat if their counter is reset. A short prefix of the
+	// waiter's random ID distinguishes waiters with the same number.
 	self := queueEntry{ticket: uint64(next), contender: o.lock.contenderID()[:8]}
 	segment := &queue{lock: o.lock, name: o.queueName(o.segmentIndex()), self: self, ttl: maxQueueTTL}
 	segment.waitersAhead = int(o.sequenceNumber % segmentSize) // This is an estimate until the waiter has read the segment.
 	return segment, counter, nil
 }
 
-// renewCounterIfDue extends the TTL of the counter that numbers a lock's waiters. Each new waiter extends it too,
-// but none may arrive during a long wait.
+// renewCounterIfDue extends the TTL of the counter that numbers a lock's waiters. Otherwise the counter could
+// expire during a long wait in which no new waiter increments it.
 func (o *overflowQueue) renewCounterIfDue(ctx context.Context) {
 	if run.Since(o.counterRenewedAt) < counterTTL/3 {
 		return
@@ -86,7 +86,8 @@ func (o *overflowQueue) renewCounterIfDue(ctx context.Context) {
 	_, _ = o.updateCounter(ctx, func(next int64) int64 { return max(next, o.sequenceNumber+1) })
 }
 
-// readCounter returns the counter's item, which is not Found if there is no counter.
+// readCounter reads the counter that numbers the lock's waiters. If the key is absent, it returns a zero Item and
+// no error.
 func (o *overflowQueue) readCounter(ctx context.Context) (kvstore.Item, error) {
 	counter, err := o.lock.kv.Get(ctx, o.counterName(), kvstore.Quorum)
 	if errors.Is(err, kvstore.ErrNotFound) {
@@ -109,8 +110,8 @@ func (o *overflowQueue) updateCounter(ctx context.Context, change func(next int6
 	return counter, err
 }
 
-// deleteCounterIfIdle deletes the sequence counter if no overflow segment has a waiter. New callers then join the
-// front queue again. It returns false if it finds waiters.
+// deleteCounterIfIdle deletes the counter that numbers the overflow queue's waiters, if no such waiters remain.
+// Without the counter, new callers join the front queue again. idle is false if waiters were found.
 func (o *overflowQueue) deleteCounterIfIdle(ctx context.Context, counter kvstore.Item) (idle bool) {
 	next, _ := decodeCounter(counter) // An invalid counter is treated as absent.
 	if next == 0 {
@@ -127,9 +128,8 @@ func (o *overflowQueue) deleteCounterIfIdle(ctx context.Context, counter kvstore
 	return !newer.Found()
 }
 
-// findLastQueueSegment returns the index and contents of the last existing segment in [low, high]. A lock's waiting line
-// is split into numbered segments, each stored under its own key. If none exists, the item's Found method returns
-// false.
+// findLastQueueSegment returns the index and contents of the last existing segment of the lock's wait queue with an
+// index in [low, high]. It returns a zero Item if there is no such segment.
 func (o *overflowQueue) findLastQueueSegment(ctx context.Context, low, high int64) (int64, kvstore.Item, error) {
 	low = max(low, high-maxSegments)
 	// Search backwards in growing batches. The segment at index high usually exists, so one read is often enough.

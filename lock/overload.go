@@ -14,9 +14,11 @@ import (
 const (
 	// maxEarlyWithdrawal limits how long before its deadline a waiter may leave an overloaded queue.
 	maxEarlyWithdrawal = 2 * time.Second
-	// maxOverloadMark limits how long one timeout marks a queue as overloaded.
+	// maxOverloadMark is the longest time for which a queue stays marked as overloaded after a waiter has timed
+	// out.
 	maxOverloadMark = 4 * time.Second
-	// protectedWaiters is the number of waiters at the head of a queue that keep their places even under overload.
+	// protectedWaiters is the number of waiters at the head of a queue that keep their places under overload.
+	// Waiters behind them leave early to shorten the queue.
 	protectedWaiters = 4
 )
 
@@ -33,9 +35,11 @@ func (c *contender) markOverloadIfTurnMissed(ctx context.Context) {
 	}
 }
 
-// timeToLeaveOverloadedQueue returns the time, shortly before the deadline of ctx, at which the waiter leaves an overloaded
-// queue unless it is near the head. It returns false if ctx has no deadline. The time differs between waiters, so
-// that the queue shrinks gradually and the remaining waiters reach its head with time to spare.
+// timeToLeaveOverloadedQueue returns when this waiter should give up its place if the queue is overloaded. That is
+// shortly before the deadline of ctx; without a deadline, the second result is false.
+//
+// Each waiter gets a different time. The queue thus shrinks gradually, and the remaining waiters reach its head
+// with time to spare.
 func (c *contender) timeToLeaveOverloadedQueue(ctx context.Context) (time.Time, bool) {
 	deadline, ok := ctx.Deadline()
 	if !ok {
@@ -66,7 +70,7 @@ func (c *contender) leaveQueueAndWaitUntilEmpty(ctx context.Context) error {
 	c.predecessor = precedingQueue{}
 	c.wasFarFromHead = false
 	for {
-		// Poll, because a watch would add to the cost of every hand-over.
+		// Poll the queue's key. A watch would have to be notified every time the lock changes hands.
 		if err := run.Pause(ctx, maxBackoff); err != nil {
 			return err
 		}
@@ -77,8 +81,8 @@ func (c *contender) leaveQueueAndWaitUntilEmpty(ctx context.Context) error {
 	}
 }
 
-// shouldInheritOverloadFlag reports whether to copy the overload mark from the queue ahead to the waiter's own
-// queue. The waiters of a busy lock are split over a chain of queues.
+// shouldInheritOverloadFlag reports whether the queue ahead of this waiter's queue is marked as overloaded while
+// its own is not yet. The waiter then copies the mark, which spreads it along the lock's chain of queues.
 func (c *contender) shouldInheritOverloadFlag() bool {
 	return c.predecessor.isOverloaded() && !c.queue.isOverloaded()
 }

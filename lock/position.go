@@ -14,7 +14,8 @@ import (
 type queuePosition struct {
 	front    *queue
 	overflow overflowQueue
-	queue    *queue // either front or a segment
+	// queue is where the contender waits now: the front queue or an overflow segment.
+	queue *queue
 	// joined is set once the waiter has been listed in a queue or sent to the overflow.
 	joined bool
 }
@@ -37,8 +38,8 @@ func (p *queuePosition) findEndOfQueue(ctx context.Context) {
 	defer cancel()
 	counter, err := p.overflow.readCounter(ctx)
 	if err != nil {
-		// The overflow queue's counter is unavailable, or its key would be too long. Assume that nobody waits
-		// there.
+		// Assume that the overflow queue has no waiters. Either the store is unavailable, or the lock's name is too
+		// long to form the overflow queue's key.
 		return
 	}
 	next, _ := decodeCounter(counter) // An invalid counter is treated as absent.
@@ -48,8 +49,8 @@ func (p *queuePosition) findEndOfQueue(ctx context.Context) {
 	// Treat the front queue as full while the overflow queue has waiters, so that new callers do not overtake them.
 	p.front.full = true
 	if !p.front.mayHaveOverflow {
-		// Waiters use the overflow queue when the lock's front queue is full, but that queue is short now. The
-		// overflow queue's counter may be left over from waiters that have died.
+		// The counter suggests that waiters have overflowed the front queue, yet the front queue is short. Check
+		// whether those waiters still exist, since they may have died and left the counter behind.
 		idle := p.overflow.deleteCounterIfIdle(ctx, counter)
 		p.front.full = !idle
 	}
@@ -66,11 +67,10 @@ func (p *queuePosition) moveToOverflow(ctx context.Context) {
 	if err == nil {
 		p.queue = segment
 		p.front.mayHaveOverflow = true
-		// The waiter will renew the keys of both the front queue and its overflow segment on one schedule, so they
-		// need the same TTL.
+		// The waiter renews its overflow segment and the lock's front queue together, so give both the same TTL.
 		p.front.ttl = segment.ttl
-		// The lock's front queue is ordered by tickets, which are timestamps. Use the timestamp of the write just
-		// made, so that this waiter later enters that queue behind everybody who is in it now.
+		// This waiter may later join the lock's front queue, which is sorted by timestamp. Give it the timestamp of
+		// the counter update above, which places it behind all waiters that are there now.
 		p.front.self.ticket = fencingToken(counter.Version)
 		return
 	}
@@ -91,14 +91,14 @@ func (p *queuePosition) moveToOverflow(ctx context.Context) {
 	}
 }
 
-// enterOrRenew adds the waiter to its queue if necessary. If the waiter is first, it also renews the TTLs of the
-// queue and its related keys.
+// enterOrRenew adds the waiter to its queue if necessary. If the waiter is first in line, it also keeps the queue's
+// keys from expiring.
 func (p *queuePosition) enterOrRenew(ctx context.Context) {
 	renewal := p.queue.listed
 	congested := p.queue.addOrRenewEntry(ctx)
 	if congested && !p.joined {
-		// Many callers are trying to join the lock's front queue at once. That queue is one key, which handing over
-		// the lock also writes. Retrying would delay the handover, so wait in the overflow queue instead.
+		// Too many callers are writing the front queue's key, so wait in the overflow queue instead. Retrying here
+		// would delay the write to the same key that lets the next waiter take its turn.
 		p.front.full = true
 	}
 	p.joined = p.joined || p.queue.listed
@@ -107,8 +107,8 @@ func (p *queuePosition) enterOrRenew(ctx context.Context) {
 	}
 	p.overflow.renewCounterIfDue(ctx)
 	if p.queue.serving {
-		// This waiter is first in the overflow queue. Contenders up to version 0.6.0 know only the front queue and
-		// could starve it, so list it there too.
+		// This waiter is next in line, so add it to the front queue as well. Callers running release 0.6.0 or older
+		// do not see the overflow queue, and could otherwise keep overtaking it.
 		p.front.waitersAhead = 0
 		p.front.mayBeListed = true
 		p.front.addOrRenewEntry(ctx)
@@ -125,7 +125,7 @@ func (p *queuePosition) leave(ctx context.Context) {
 	if emptied && p.front.mayHaveOverflow {
 		counter, err := p.overflow.readCounter(ctx)
 		if err != nil {
-			return // The remaining keys expire by themselves.
+			return // The queue's keys have TTLs, so the cleanup can be skipped.
 		}
 		idle := p.overflow.deleteCounterIfIdle(ctx, counter)
 		if idle {

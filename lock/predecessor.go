@@ -9,8 +9,8 @@ import (
 	"example.com/kvstore/internal/base/run"
 )
 
-// A queue of lock waiters is stored with a TTL. If it expires, its live waiters have reentryGracePeriod to rejoin
-// before later waiters overtake them.
+// reentryGracePeriod is how long waiters get to rejoin their queue after its key has expired. After that, waiters
+// in later queues may overtake them.
 const reentryGracePeriod = 2 * maxBackoff
 
 // A long line of waiters for a lock is split into several queues: the front queue, followed by overflow segments. A
@@ -18,24 +18,24 @@ const reentryGracePeriod = 2 * maxBackoff
 type precedingQueue struct {
 	queueFlags
 	index int64
-	// waiters is the number of that queue's waiters that must be served before the observing waiter.
+	// waiters counts the entries in the preceding queue that are ahead of this contender.
 	waiters int
 	expires time.Time
 }
 
-// hasProbablyExpired reports whether the queue's TTL is over or nearly so. A queue whose first waiter is alive has
-// at least two thirds of its TTL left.
+// hasProbablyExpired reports whether the queue's last known expiry time has passed or is very near. A live waiter
+// would have renewed the TTL long before.
 func (p precedingQueue) hasProbablyExpired() bool { return p.expires.Sub(run.Now()) < minQueueTTL/3 }
 
-// A long line of waiters for a lock is split into several queues. The first waiter of a later queue calls
-// awaitPredecessor to wait for the queues ahead. It returns when the preceding queue has changed or the waiter's
-// own queue needs its TTL renewed, and reports whether to try for the lock.
+// awaitPredecessor waits for the queues ahead of this contender's overflow segment to empty, and reports whether to
+// try for the lock. It returns early if the contender must renew or update its own segment. Only a segment's first
+// waiter calls it.
 func (c *contender) awaitPredecessor(ctx context.Context) bool {
 	q := c.queue
 	last := c.predecessor
 	exists, err := c.findPredecessor(ctx, frontIndex)
 	if errors.Is(err, kvstore.ErrClosed) {
-		return true // The next attempt at the lock returns the error.
+		return true // Stop waiting. The next attempt to take the lock fails with ErrClosed too.
 	}
 	if err != nil || (!exists && !q.listed) {
 		return c.pauseAfterQueueError(ctx)
@@ -46,9 +46,11 @@ func (c *contender) awaitPredecessor(ctx context.Context) bool {
 		c.predecessor = precedingQueue{}
 		if last.waiters > 1 || interrupted {
 			if last.serving && !q.rebuilt && last.hasProbablyExpired() {
-				// The queue ahead has probably expired because its waiters crashed. This queue may have crashed
-				// waiters too, so drop them now. Do not wait for the other queue's rebuilt flag as proof: that
-				// queue may be recreated and emptied again during the pause below.
+				// The queue ahead has probably expired because a process crashed. That process may have waiters in
+				// this queue too, so evict all other waiters; the live ones will rejoin.
+				//
+				// Do this before the pause below. By its end, the queue ahead may have been rebuilt and emptied,
+				// leaving no sign of the crash.
 				q.evictOtherWaiters(ctx)
 			}
 			// The queue ahead vanished before its waiters were seen to leave, so its TTL has probably run out. Give
@@ -70,8 +72,8 @@ func (c *contender) awaitPredecessor(ctx context.Context) bool {
 	}
 	drained := c.watchPredecessor(ctx)
 	if drained {
-		// A lock's queues are served in index order, and the one being served has just emptied. Any waiters still
-		// ahead of this one must therefore be in a queue with a higher index.
+		// The queue at the head of the line has just emptied. Check whether any queue between that one and this
+		// contender's own still has waiters.
 		exists, err = c.findPredecessor(ctx, c.predecessor.index+1)
 		q.serving = !exists && err == nil
 	}
@@ -94,8 +96,8 @@ func (c *contender) recordQueueAhead(index int64, it kvstore.Item) bool {
 	p.waiters = len(entries)
 	if index == frontIndex {
 		p.serving = true
-		// Older releases know only the lock's first queue, and keep joining it even when later queues are in use.
-		// Count only the waiters that arrived before this one.
+		// Count only the waiters that arrived before this contender. The front queue may also contain later
+		// arrivals, because older releases never use the overflow segments.
 		p.waiters = countEntriesAhead(entries, c.front.self.ticket)
 	}
 	if p.waiters == 0 {
@@ -105,9 +107,10 @@ func (c *contender) recordQueueAhead(index int64, it kvstore.Item) bool {
 	return true
 }
 
-// watchPredecessor waits until the queue of lock waiters ahead of this contender's queue is empty, or until its own
-// queue needs an update. If watches are unavailable, it just pauses once. It reports whether the queue ahead
-// emptied because its last waiter was served.
+// watchPredecessor watches the queue ahead of this contender's queue until it is empty. It returns early if the
+// contender must renew or update its own queue. If watches are unavailable, it just pauses once.
+//
+// drained is true if the last waiter of the watched queue has had its turn.
 func (c *contender) watchPredecessor(ctx context.Context) (drained bool) {
 	ctx, cancel := context.WithTimeout(ctx, c.queue.timeUntilRenewal())
 	defer cancel()
@@ -126,11 +129,11 @@ func (c *contender) watchPredecessor(ctx context.Context) (drained bool) {
 	return seen == conditionEnded && !exists && c.predecessor.serving && c.predecessor.waiters == 1
 }
 
-// suspectsDeadWaiters reports whether this contender should remove crashed waiters from its queue now.
+// suspectsDeadWaiters reports whether this contender's queue probably contains crashed waiters, because the queue
+// just ahead did.
 //
-// A lock's waiters are spread over several queues, and a crashed process may have left entries in each. Each such
-// queue would leave the lock idle until its TTL ran out. So once the queue being served has needed a cleanup, the
-// next queue cleans up in advance.
+// A crashed process may have left entries in each of a lock's queues. Evicting them before their turn saves the
+// lock from sitting idle until each queue expires.
 func (c *contender) suspectsDeadWaiters() bool {
 	waitedLong := run.Since(c.began) > minQueueTTL
 	return c.predecessor.serving && c.predecessor.rebuilt && !c.queue.rebuilt && waitedLong

@@ -18,9 +18,9 @@ import (
 const (
 	// maxQueued limits the number of entries in a queue. Further waiters join the overflow queue.
 	maxQueued = 128
-	// nearlyFullLength is the queue length at which waiters assume that others have spilled into overflow queues.
-	// It is below maxQueued because a waiter may miss the moment when the queue is full. It must exceed
-	// segmentSize, so that the overflow queues themselves never reach it.
+	// nearlyFullLength is the length of the front queue at which its waiters assume that it has overflowed. The
+	// threshold is below the capacity, because a waiter may miss the moment when the queue is full. It must exceed
+	// segmentSize, or a full overflow segment would seem to have overflowed too.
 	nearlyFullLength = maxQueued * 3 / 4
 	// minQueueTTL and maxQueueTTL limit the TTL of a queue, which is how long dead waiters delay the others.
 	minQueueTTL = time.Second
@@ -28,7 +28,8 @@ const (
 	// queueHeader starts every queue's value, so that a user's value under the same key is recognized and left
 	// alone.
 	queueHeader = "queue for "
-	// These suffixes of a queue's header line encode its queueFlags. Older versions ignore them.
+	// These strings are appended to the first line of a queue's value, one for each flag that is set. Older
+	// releases ignore them.
 	servingFlag    = " serving"
 	rebuiltFlag    = " rebuilt"
 	overloadedFlag = " overloaded-until="
@@ -73,30 +74,30 @@ type queue struct {
 	// it on leaving.
 	renewedAt time.Time
 
-	// mayHaveOverflow is set if waiters may have spilled from this queue into overflow queues. This queue's key is
-	// then kept even when empty, so that new callers know to line up behind them.
+	// mayHaveOverflow is set if more waiters may be in overflow segments behind this queue. This queue's key is
+	// then kept even when empty, which tells new callers to look for those waiters.
 	mayHaveOverflow bool
 }
 
-// queueFlags is the state that a lock's waiters share through the header line of their queue. The first waiter of
-// the following overflow queue reads it too. The serving and rebuilt flags are never cleared.
+// queueFlags is the state that a lock's waiters share through the first line of their queue's value. The first
+// waiter of the next queue also reads these flags. Once set, serving and rebuilt stay set.
 type queueFlags struct {
 	// A lock with many waiters has a chain of queues. serving means that all queues ahead of this one are empty, so
 	// its first waiter may take the lock.
 	serving bool
-	// rebuilt means that the queue's entries were dropped and its live waiters had to rejoin, which removes dead
-	// waiters.
+	// rebuilt means that the queue has been purged of dead waiters: its entries were dropped, and the live waiters
+	// had to rejoin.
 	rebuilt bool
-	// overloadedUntil is set when a waiter times out shortly before its turn. Until this time, in Unix
-	// milliseconds, other waiters may leave the queue ahead of their deadlines.
+	// overloadedUntil is the time, in Unix milliseconds, until which the queue counts as overloaded. Meanwhile,
+	// waiters far from the head leave early. A waiter sets it on timing out just before its turn.
 	overloadedUntil int64
 }
 
-// A queueEntry represents one waiter. Entries are served in ticket order.
+// A queueEntry represents one waiter. Waiters are served in ascending order of ticket.
 //
-// In the front queue, the ticket is the timestamp of the lock or queue value that first blocked the waiter.
-// Timestamps grow, so later callers cannot starve it. In an overflow segment, the ticket comes from a shared
-// counter.
+// In the front queue, a ticket approximates the waiter's arrival time: it is the timestamp of the lock's or queue's
+// value that the waiter first saw. Later callers therefore cannot starve the waiter. In an overflow segment, a
+// ticket is a sequence number from a shared counter.
 type queueEntry struct {
 	ticket    uint64
 	contender string
@@ -115,8 +116,8 @@ func newFrontQueue(k *lockKey) *queue {
 // timeUntilRenewal returns the time until the first waiter must renew the queue's TTL.
 func (q *queue) timeUntilRenewal() time.Duration { return q.ttl/3 - run.Since(q.renewedAt) }
 
-// assignTicket sets the waiter's ticket, its sort key in the queue, to the timestamp of the item that blocks it. An
-// existing ticket is kept.
+// assignTicket gives the waiter a ticket, its sort key in the queue, if it has none yet. The ticket is the
+// timestamp of blocker, the value of the lock or queue that made the caller wait.
 func (q *queue) assignTicket(blocker kvstore.Item) {
 	if q.self.ticket == 0 {
 		q.self.ticket = blocker.Version.Clock().Max().Stamp
@@ -152,7 +153,8 @@ func (q *queue) updatePosition(it kvstore.Item) {
 		q.waitersAhead = bytes.Count(it.Value[:offset], newline)
 		q.full = false
 		if wasBehind && q.waitersAhead == 0 {
-			// The previous first waiter renewed the queue's TTL when it left.
+			// This waiter is now first, and must keep the queue from expiring. Its predecessor has just renewed the
+			// TTL on leaving.
 			q.renewedAt = run.Now()
 		}
 		return
@@ -162,8 +164,8 @@ func (q *queue) updatePosition(it kvstore.Item) {
 		q.assignTicket(it)
 	}
 	q.waitersAhead = countEntriesAhead(entries, q.self.ticket)
-	// A full queue admits no newcomers. A waiter that was listed before may reclaim its position, which pushes out
-	// the last entry.
+	// A full queue admits no newcomers. However, a waiter whose entry was lost may rejoin at its old position,
+	// which pushes out the last entry.
 	q.full = q.waitersAhead >= maxQueued || (len(entries) >= maxQueued && !q.mayBeListed)
 	q.renewedAt = time.Time{}
 }
@@ -191,10 +193,10 @@ func (q *queue) readPosition(ctx context.Context) (exists bool) {
 }
 
 // addOrRenewEntry adds the waiter to the queue if necessary, and renews the queue's TTL if the waiter is first.
-// congested reports a timeout or an overload.
+// congested is true if the write timed out or the store was overloaded.
 //
-// The queue only provides fairness, so after an error the waiter competes for the lock directly until the next
-// renewal is due.
+// After an error, the waiter acts as if it were first until the next renewal is due. That is safe, because the
+// queue provides only fairness.
 func (q *queue) addOrRenewEntry(ctx context.Context) (congested bool) {
 	ctx, cancel := context.WithTimeout(ctx, q.ttl)
 	defer cancel()
@@ -206,8 +208,8 @@ func (q *queue) addOrRenewEntry(ctx context.Context) (congested bool) {
 		case err != nil:
 			return nil, err
 		case q.full, q.waitersAhead > 0 && (q.listed || first):
-			// The waiter does not fit, is already listed, or has turned out not to be first. In the last case this
-			// write would renew the queue's TTL, which only the first waiter may do.
+			// Skip the write if the queue is full or already lists this waiter. Also skip it if the waiter wrongly
+			// believed that it was first: the write would renew the TTL, which only the first waiter may do.
 			return nil, errUnchanged
 		}
 		if !q.listed {

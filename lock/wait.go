@@ -44,8 +44,8 @@ func (c *contender) awaitNextAttempt(ctx context.Context, attemptErr error) erro
 		case !q.serving:
 			mayTry := c.awaitPredecessor(ctx)
 			if q.serving {
-				// Waiters that did not fit into the lock's main (front) queue leave a marker there, so that
-				// newcomers know of them. Keep that marker from expiring.
+				// The lock's front queue is empty now. Keep its key from expiring, because new callers look for
+				// waiters in the overflow segments only while that key exists.
 				c.front.renewOverflowMarkerIfDue(ctx)
 			}
 			if mayTry {
@@ -57,8 +57,8 @@ func (c *contender) awaitNextAttempt(ctx context.Context, attemptErr error) erro
 				return nil
 			case conditionUnknown:
 				if !c.retriedWithoutPause {
-					// Retry once immediately, because the lock has often become free between the failed attempt and the
-					// watch.
+					// The watch did not find the lock held, which often means that it has just been released. Retry
+					// at once, but only the first time.
 					c.retriedWithoutPause = true
 					return nil
 				}
@@ -113,11 +113,11 @@ func (c *contender) watchHolder(ctx context.Context, limit time.Duration) watchR
 	})
 }
 
-// A watchResult is what watchWhile has learned about its condition.
+// A watchResult is the outcome of watching a key for as long as its value meets a condition.
 type watchResult int
 
 const (
-	// conditionUnknown means that the watch was unavailable or stale, or never saw the condition hold.
+	// conditionUnknown means that the watch failed or fell behind, or that the condition was false from the start.
 	conditionUnknown watchResult = iota
 	// conditionHolds means that the condition held until the context ended.
 	conditionHolds

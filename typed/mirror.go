@@ -22,13 +22,15 @@ const (
 	// retryAfter is the pause before a mirror restarts its watch after a retryable error, such as an overloaded
 	// node.
 	retryAfter = 5 * time.Second
-	// clockPollInterval is how often a mirror updates Mirror.clockUpperBound.
+	// clockPollInterval is how often a mirror refreshes the cached time that reads use to check for expiry.
 	clockPollInterval = 500 * time.Millisecond
-	// expiryLookahead is how far ahead of the clock Mirror.clockUpperBound is set.
+	// expiryLookahead is added to a mirror's cached time, so that it stays ahead of the real time between
+	// refreshes.
 	expiryLookahead = 2 * time.Second
 	// maxClockSkew is how far the local clock may be ahead of the cluster's and still be trusted to expire values.
 	maxClockSkew = time.Second
-	// maxStaleAge is the age at which Err reports a stale mirror, even if the cause is retryable.
+	// maxStaleAge is how far a mirror may fall behind because of a retryable error before Mirror.Err returns that
+	// error.
 	maxStaleAge = time.Minute
 	// maxWarnings limits how many undecodable or conflicting values a mirror logs, since every value in a group may
 	// be affected.
@@ -42,7 +44,8 @@ const (
 type Mirror[T any] struct {
 	entries atomic.Pointer[table[T]] // modified only by watchLoop
 	began   time.Time
-	// clock measures the time since began. It is the time base of clockUpperBound, asOf and the entries' expiry times.
+	// clock measures the time since the mirror was created. The mirror stores points in time as readings of this
+	// clock.
 	clock *clock
 	// clockUpperBound is a cached time that is kept slightly ahead of the clock. A value with a later expiry time
 	// is still live, so Get need not read the clock, which would cost more than the lookup itself.
@@ -50,7 +53,7 @@ type Mirror[T any] struct {
 	// asOf is the time up to which the mirror is known to reflect all writes. It is nil until the group is loaded.
 	asOf   atomic.Pointer[time.Duration]
 	stop   context.CancelCauseFunc
-	loaded chan struct{} // closed at the first CaughtUp
+	loaded chan struct{} // closed once the initial load is complete
 	ended  chan struct{} // closed when watchLoop has returned
 
 	mu struct {
@@ -59,14 +62,14 @@ type Mirror[T any] struct {
 		bad map[string]error
 		// failed is the error that ended the last watch. It is cleared when a new watch has caught up.
 		failed error
-		// stale is the cause of the last Stale event. It is cleared when the watch has caught up.
+		// stale is the reason why the watch has fallen behind, or nil once it has caught up.
 		stale error
 	}
 }
 
 type entry[T any] struct {
 	value   T
-	expires time.Duration // measured by Mirror.clock
+	expires time.Duration // relative to the mirror's creation
 }
 
 func (m *Mirror[T]) isLive(e *entry[T]) bool {
@@ -75,14 +78,15 @@ func (m *Mirror[T]) isLive(e *entry[T]) bool {
 
 // hasExpired reports whether a value's expiry time has passed.
 //
-// The local clock may be ahead of the cluster's. That shows when the watch has caught up well past the expiry time
-// without reporting the expiry. The value then counts as live until the watch reports it.
+// If the watch is up to date well beyond that time and has sent no Expired event, the local clock must be ahead of
+// the cluster's. The value then counts as live until the event arrives.
 func (m *Mirror[T]) hasExpired(expires time.Duration) bool {
 	asOf := m.asOf.Load()
 	return m.clock.now() >= expires && (asOf == nil || *asOf-maxClockSkew < expires)
 }
 
-// pollClock advances clockUpperBound until ctx ends. After that, every read of a value with a TTL checks the clock.
+// pollClock periodically refreshes the cached time that reads use to check for expiry. When ctx ends, it disables
+// the cache, and reads fall back to the real clock.
 func (m *Mirror[T]) pollClock(ctx context.Context) {
 	for {
 		m.clockUpperBound.Store(int64(m.clock.now() + expiryLookahead))
@@ -163,12 +167,13 @@ func (m *Mirror[T]) All() iter.Seq2[string, T] {
 // its age grows. Time during which the machine was suspended counts too.
 func (m *Mirror[T]) Age() time.Duration { return m.clock.now() - *m.asOf.Load() }
 
-// Err returns the reason why the mirror has stopped, such as kvstore.ErrClosed. It also returns the reason why the
-// mirror is stale, if that has lasted for a minute or is not kvstore.Retryable, as when a client's cluster was
-// restored from a backup. A stale mirror keeps retrying, and Err returns nil again once it catches up.
-//
-// Err also reports values that cannot be decoded or have a conflict, until they are replaced or deleted. Meanwhile
-// their names keep their last good value, if they had one.
+// Err returns nil if the mirror is healthy. Otherwise it returns the cause of these problems:
+//   - The mirror has stopped, for example with kvstore.ErrClosed.
+//   - The mirror has been stale for a minute, or is stale because of an error that is not kvstore.Retryable, as
+//     when a client's cluster was restored from a backup. It keeps retrying, and the error clears once it catches
+//     up.
+//   - A value cannot be decoded or has a conflict. Until that value is replaced or deleted, Get returns the last
+//     good value, if there was one.
 func (m *Mirror[T]) Err() error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -247,8 +252,8 @@ func (m *Mirror[T]) applyEvents(events iter.Seq2[Event[T], error]) error {
 	return errors.New("typed: the watch has ended without an error")
 }
 
-// noteCaughtUp records the time of a CaughtUp event. It ignores a time from before a suspension of the machine,
-// which would make the mirror seem fresher than it is.
+// noteCaughtUp records that the mirror reflects all writes up to asOf. It does nothing if the machine has been
+// suspended since then, because the mirror's age would omit the time asleep.
 func (m *Mirror[T]) noteCaughtUp(asOf time.Time) {
 	at, ok := m.clock.fromMonotonic(asOf.Sub(m.began))
 	if !ok {
@@ -321,7 +326,7 @@ func (m *Mirror[T]) setStale(cause error) {
 	m.mu.stale = cause
 }
 
-// knownNames returns all names in the mirror, including those with a bad value.
+// knownNames returns all names in the mirror, including those whose value cannot be decoded or has a conflict.
 func (m *Mirror[T]) knownNames() map[string]bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()

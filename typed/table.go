@@ -14,7 +14,8 @@ type table[T any] struct {
 	slotIndex  map[string]int
 	slots      []slot[T]
 	emptySlots int
-	// lateEntries maps the names that were added after sharing to their *entry[T].
+	// lateEntries holds the names added after concurrent readers gained access to the table. Its values have the
+	// type *entry[T].
 	lateEntries sync.Map
 }
 

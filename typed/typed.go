@@ -94,7 +94,7 @@ func (v *Values[T]) Update(ctx context.Context, key string, fn func(*T) error, o
 	}
 	it, err := v.decode(written)
 	if err != nil {
-		// The error is not wrapped, because ErrWrongType would imply that nothing was written.
+		// The value has been written. Do not wrap err, because callers take ErrWrongType to mean that nothing was.
 		return none, fmt.Errorf("typed: the codec cannot read what it has written: %v", err)
 	}
 	return it.Value, nil
