@@ -14,8 +14,9 @@ import (
 	"example.com/kvstore/internal/wire"
 )
 
-// Status returns the state of the cluster as one node sees it, even if that node is not ready. It asks the default
-// node (see [Client.Node]) if that responds. See [kvstore.DB.Status].
+// Status returns the state of the cluster as one node sees it, even if that node is not ready. It asks the seed
+// that Dial chose as the default (see [Client.Node]), or another node if that seed is unavailable. See
+// [kvstore.DB.Status].
 func (c *Client) Status(ctx context.Context) (s kvstore.Status, err error) {
 	if t := c.members.table.Load(); len(t.routes) > 0 {
 		if s, err = c.Node(cmp.Or(t.routeTo(t.defaultNode), t.routes[0]).Node).Status(ctx); !errs.IsAny(err, errs.Unavailable, errs.NotReady) {
@@ -62,8 +63,9 @@ func (c *Client) Plan(ctx context.Context, change kvstore.Change) (kvstore.Plan,
 	return plan, err
 }
 
-// Change changes the cluster's membership. It requires administrator rights. If the node that reports the progress
-// fails, pass an empty Change to keep following it. See [kvstore.DB.Change].
+// Change changes the cluster's membership and yields the progress. It requires administrator rights. If the
+// reporting node fails, call Change again with an empty kvstore.Change to keep receiving progress. See
+// [kvstore.DB.Change].
 func (c *Client) Change(ctx context.Context, change kvstore.Change) iter.Seq2[kvstore.Progress, error] {
 	return func(yield func(kvstore.Progress, error) bool) {
 		c.anyNodeExcept(change.Remove...).Change(ctx, change)(yield)
@@ -117,7 +119,7 @@ func (c *Client) Upgrade(ctx context.Context) error {
 		return err
 	}
 	if s.Epoch > 0 && s.Format == 0 {
-		// A member that reports no format is too old to understand the Upgrade request.
+		// This node reports no cluster format version, which means that it predates the Upgrade request.
 		return fmt.Errorf("%w: format 3 can begin only when all members run a version later than 0.2.0; upgrade %s, and any other that is older",
 			errs.NotReady, s.NodeID)
 	}

@@ -21,10 +21,10 @@ const (
 	// Fewer writes would gain little.
 	minWritesToBundle = 8
 	// maxBundleWrites is how many concurrent writes the client sends to its preferred node before it uses another
-	// node. More would gain little, and would all stall if the node hung.
+	// node. A higher limit would gain little, and more writes would stall if the node hung.
 	maxBundleWrites = 32
-	// maxBundledBatchKeys is the largest batch that is sent to as few owners as possible. Larger batches are faster
-	// when spread over several nodes.
+	// A batch of up to maxBundledBatchKeys keys is sent to as few nodes as possible. Larger batches are faster when
+	// spread over several nodes.
 	maxBundledBatchKeys = 128
 	// assumedReplicationDelay is how long a write below quorum is assumed to take to reach the remaining owners.
 	assumedReplicationDelay = unresponsiveAfter
@@ -38,27 +38,29 @@ func nodeRank(node string, seed uint64) uint64 {
 	return run.MixBits(cmp.Or(seed, processSeed) ^ ring.Token(node))
 }
 
-// bundlingState tracks whether the client may bundle writes, that is, send them to one node rather than to each
-// key's first owner. Calls below quorum turn bundling off, because they usually see the caller's earlier writes
-// only if all calls for a key go to the same owner.
+// bundlingState tracks whether the client may bundle writes, that is, send them through one node instead of each
+// key's first owner. Calls below quorum turn bundling off. At such consistency levels, a read is likely to see an
+// earlier write only if both go to the same owner.
 type bundlingState struct {
-	// writes counts the client's in-flight writes that any owner could coordinate.
+	// writes counts the client's in-flight writes that may be sent to any replica of their key.
 	writes atomic.Int32
 	// weakReads is set permanently once the client has read below quorum.
 	weakReads atomic.Bool
-	// resumeAt is the instant at which bundling resumes after a write below quorum, or 0 if there was no such
-	// write.
+	// resumeAt is when the client may again concentrate its writes on one node. Each write below quorum suspends
+	// that optimization briefly. resumeAt is 0 until the first such write.
 	resumeAt atomic.Int64
 }
 
-// mayBeBelowQuorum reports whether consistency level l may need fewer owners than a majority. Such levels rule out
-// sending all writes through one node. Default can count as Quorum, because a node with another default level turns
-// that optimization off itself (see wire.Layout.Bundles).
+// mayBeBelowQuorum reports whether consistency level l may need fewer replicas than a majority.
+//
+// Default is treated as Quorum. That is safe because a node with a different default level tells clients not to
+// concentrate their writes on it (wire.Layout.Bundles).
 func mayBeBelowQuorum(l coord.Level) bool {
 	return l != coord.Default && l != coord.Quorum && l != coord.All && l != coord.Strong
 }
 
-// noteRequest suspends bundling if q may be below quorum. It is called for every request.
+// noteRequest is called for every request. If q's consistency level may be below quorum, the client stops
+// concentrating its writes on one node: briefly after a write, and permanently after a read.
 func (b *bundlingState) noteRequest(q *wire.Request) {
 	isWeak := mayBeBelowQuorum(q.Level)
 	for i := range q.Entries {
@@ -78,9 +80,9 @@ func (b *bundlingState) isAllowed() bool {
 	return !b.weakReads.Load() && (resumes == 0 || monotonicNow() > resumes)
 }
 
-// canAnyOwnerCoordinate reports whether every owner of the key is an equally good coordinator for e, assuming that there
-// is no session. That is false for conditional writes, which should queue at the key's first owner, and for writes
-// below quorum, which stay in order only if they share a coordinator.
+// canAnyOwnerCoordinate reports whether e may be sent to any replica of its key, as an ordinary quorum write
+// outside a session may. Conditional writes should instead queue at the key's first replica. Writes below quorum go
+// there too, because they stay in order only if they share a coordinator.
 func canAnyOwnerCoordinate(e *wire.Entry) bool {
 	if e.NeedsExtendedEncoding() || e.Replaces || e.Sloppy {
 		return false
@@ -114,7 +116,8 @@ type bundledSubBatch struct {
 	member int32 // the node's index in the ring
 }
 
-// findSubBatchAtOwner returns the index of the first bundled sub-batch whose node owns the token.
+// findSubBatchAtOwner returns the index of the first sub-batch that goes to a replica of the key whose hash is
+// token.
 func (t *routingTable) findSubBatchAtOwner(bundles []bundledSubBatch, token uint64) (index int, ok bool) {
 	for _, b := range bundles {
 		if slices.Contains(t.ring.Owners(t.ring.Partition(token)), b.member) {
@@ -124,8 +127,9 @@ func (t *routingTable) findSubBatchAtOwner(bundles []bundledSubBatch, token uint
 	return 0, false
 }
 
-// chooseBundleRoute returns the route to the best-ranked eligible owner with fewer than maxBundleWrites in flight,
-// or nil.
+// chooseBundleRoute picks the replica on which to concentrate writes. It returns the first eligible one, in the
+// client's order of preference, that has fewer than maxBundleWrites writes in flight. It returns nil if there is
+// none.
 func chooseBundleRoute(routes []*route, owners []int32, isEligible func(owner int32) bool) (best *route) {
 	for _, i := range owners {
 		r := routes[i]

@@ -24,8 +24,8 @@ const (
 	// sweepInterval is how often the client checks for slow calls. The extra nanoseconds keep it from coinciding
 	// with other timers in a simulation.
 	sweepInterval = 5*time.Millisecond + 23*time.Nanosecond
-	// unresponsiveAfter is how long a node may stay unresponsive, once a request is already slow, before the client
-	// avoids it.
+	// unresponsiveAfter is how much longer the client waits for any reply from a node once a request is overdue.
+	// After that, the client avoids the node.
 	unresponsiveAfter = 200 * time.Millisecond
 )
 
@@ -45,8 +45,8 @@ func decodeReplyOrError(reply []byte, err error) (a replyOrError) {
 	return a
 }
 
-// A call is one in-flight request. In its arrays, index 0 is the original request and index 1 the hedged copy, if
-// any. Calls are pooled.
+// A call is the pooled state of one in-flight request. In routes and sentAt, index 0 describes the original request
+// and index 1 its hedged copy, if any.
 type call struct {
 	wake run.Signal
 	// wakeAt is when the slowCallSweeper should wake the goroutine that waits for this call, or 0 for never.
@@ -136,8 +136,7 @@ func (c *Client) recycleCall(k *call) {
 // arrived.
 func (t *task) sendAndReceive(r *route, q *wire.Request, p *wire.Reply) error {
 	if !r.Watches && (q.Level == coord.Strong || q.NeedsExtendedEncoding()) {
-		// The node runs version 0.2.0 or older, as its lack of watch support shows. It would reject this request as
-		// malformed.
+		// Only nodes of version 0.2.0 or older lack watches. Such a node would reject this request as malformed.
 		return fmt.Errorf("%w: the call needs a version later than 0.2.0; upgrade %s, and any other member that is older",
 			errs.NotReady, r.Node)
 	}
@@ -145,9 +144,9 @@ func (t *task) sendAndReceive(r *route, q *wire.Request, p *wire.Reply) error {
 	if !q.Op.IsWrite() {
 		return t.roundTrip(r, q, p)
 	}
-	// A write's deadline is expressed in the node's clock. If the node rejects the write as late while the client
-	// is still waiting, the client has misjudged that clock. The rejection includes a fresh clock reading, so retry
-	// once.
+	// A write's deadline is converted to the node's clock using an estimated offset. If the estimate is wrong, the
+	// node may reject the write as expired while the client is still waiting. The rejection carries the node's
+	// current time, so correct the estimate and retry once.
 	for again := false; ; again = true {
 		q.Deadline = r.clock.toNodeDeadline(t.deadline)
 		err := t.roundTrip(r, q, p)
@@ -176,7 +175,7 @@ func (t *task) roundTrip(r *route, q *wire.Request, p *wire.Reply) error {
 	if err := t.send(k, r, q.Op); err != nil {
 		return t.noReplyError(r, err, false)
 	}
-	// The first request of an Update only reads. The write is sent in a later wire.Next.
+	// A wire.Update request only reads the key. The new value follows in a separate request, wire.Next.
 	mutates := !q.Op.IsRead() && q.Op != wire.Update && q.Op != wire.Stop
 	if err := t.awaitReply(k, q.Op, mutates); err != nil {
 		return t.noReplyError(r, err, mutates)
@@ -213,8 +212,8 @@ func (t *task) send(k *call, r *route, op wire.Op) error {
 	}
 }
 
-// awaitReply waits until k is done, which the transport guarantees by the deadline. It hedges slow reads, and
-// abandons a read-only request as soon as its node is considered down.
+// awaitReply waits until the call k has a reply or has failed, which happens by its deadline. It hedges slow reads,
+// and abandons a read-only request as soon as its node is considered down.
 func (t *task) awaitReply(k *call, op wire.Op, mutates bool) error {
 	r := k.routes[0]
 	slow := k.sentAt[0] + slowThreshold(max(r.health.meanLatency(), r.peer.RoundTrip()))
@@ -276,7 +275,8 @@ func (t *task) hedge(k *call, op wire.Op, table *routingTable, now monotonicTime
 	}
 }
 
-// A slowCallSweeper periodically wakes slow calls, so that each call does not need its own timer.
+// A slowCallSweeper periodically wakes the goroutines whose replies are overdue, so that they can hedge or give up.
+// This saves a timer per call.
 type slowCallSweeper struct {
 	// asleep is set while no calls are in flight.
 	asleep atomic.Bool
@@ -299,8 +299,7 @@ func (c *Client) sweepSlowCalls() {
 		}
 		c.sweeper.asleep.Store(true)
 		if c.life.Calls.ActiveCalls() > 0 {
-			// A new call wakes the sweeper only if asleep is set. These calls may have started just before that, so
-			// the sweeper wakes itself.
+			// Keep sweeping while calls are in flight. A call that started before asleep was set sends no wake-up.
 			c.sweeper.wake()
 		}
 		_, _ = run.Wait(c.life.Context(), run.Forever, c.sweeper.alarm)

@@ -25,13 +25,14 @@ import (
 )
 
 // ErrDenied means that a node rejected the client's credentials, or that they do not permit the call. Dial also
-// returns it if either side rejects the other's certificate for a reason other than its validity period. The
-// message says what to change. ErrDenied also matches kvstore.ErrInvalid.
+// returns it if either side rejects the other's certificate, unless the certificate is merely expired or not yet
+// valid. The message says what to change. ErrDenied also matches kvstore.ErrInvalid.
 var ErrDenied = access.ErrDenied
 
 var errNoContext = errs.Invalidf("nil context")
 
-// otherMembersTimeout is how long Dial waits for the other members after the first has responded.
+// otherMembersTimeout is how long Dial waits for connections to the rest of the cluster once one node has
+// responded.
 const otherMembersTimeout = 250 * time.Millisecond
 
 // A Client is a connection to a cluster. It is safe for concurrent use, and one Client is enough for a process.
@@ -83,7 +84,7 @@ func Dial(ctx context.Context, seeds []string, o *Options) (*Client, error) {
 	c.retries.init(callsPerRetry, initialRetries)
 	c.hedges.init(callsPerHedge, 0)
 	if err := c.connect(ctx); err != nil {
-		_ = c.Close() // The connection error is more useful.
+		_ = c.Close() // Report why connecting failed, even if Close fails too.
 		return nil, err
 	}
 	return c, nil

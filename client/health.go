@@ -27,7 +27,7 @@ const (
 	maxSavedRequests = 256
 )
 
-// An monotonicTime is a reading of a monotonic clock that fits into an atomic.
+// A monotonicTime is the time elapsed since clockOrigin. Unlike a time.Time, it fits into an atomic.Int64.
 type monotonicTime = time.Duration
 
 var clockOrigin = run.Now()
@@ -50,7 +50,7 @@ type nodeHealth struct {
 	// rank is a random number that orders the nodes. A busy client concentrates its writes on the lowest-ranked
 	// nodes, so that the writes share disk syncs.
 	rank uint64
-	// writes counts the in-flight writes to this node that any owner could have coordinated.
+	// writes counts the in-flight writes for which the client was free to choose a replica, and chose this node.
 	writes atomic.Int32
 }
 
@@ -84,7 +84,7 @@ func (h *nodeHealth) noteResult(err error) {
 	}
 }
 
-// noteLatency adds to the moving average how long a Get took, or has been waiting so far.
+// noteLatency updates the node's average latency. took is how long a Get took, or has been waiting so far.
 func (h *nodeHealth) noteLatency(now monotonicTime, took time.Duration) {
 	since := float64(max(int64(now)-h.lastMeasuredAt.Swap(int64(now)), 0))
 	mean := h.meanLatency()

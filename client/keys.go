@@ -145,8 +145,8 @@ type recordingTransport interface {
 
 // recorders returns the wrappers with which kvtest records this client's calls. Outside tests it returns nil.
 //
-// Arguments to the wrappers escape to the heap. Pass them a clone of a call's options, so that only tests pay for
-// that allocation.
+// Callers pass the wrappers a clone of their options slice. Passing the original would make it escape to the heap,
+// which would cost an allocation in production too.
 func (c *Client) recorders(ctx context.Context) (kvstore.KV, kvstore.Mutator) {
 	if c.recording == nil {
 		return nil, nil

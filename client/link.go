@@ -24,9 +24,9 @@ const (
 	maxRedialBackoff = 500 * time.Millisecond
 )
 
-// A link maintains one connection to one address. It always has an AwaitLayout long poll pending, through which the
-// node reports cluster changes. Calls use the link only after the node's first reply. Before that, a closing node
-// would not wait for this client's calls.
+// A link maintains one connection to one address. It keeps a long poll (wire.AwaitLayout) pending, through which
+// the node reports cluster changes. Calls use the link only after the node has answered the first poll. Until then,
+// the node could shut down without waiting for this client's calls.
 type link struct {
 	*memberTracker
 	addr string
@@ -34,7 +34,8 @@ type link struct {
 
 	// These fields are written by reconnectLoop while it holds memberTracker.mu.
 	route *route // nil while the node does not answer
-	// err is the reason why route is nil. It is nil until the first attempt has ended.
+	// err is why the node is unreachable. It is nil while the node answers, and during the first connection
+	// attempt.
 	err error
 }
 
@@ -114,8 +115,8 @@ func sendAsync(peer *transport.Peer, q *wire.Request, deadline time.Time) (<-cha
 // reading, and keeping only a few lets the estimate follow clocks that drift or pause.
 const maxClockReadings = 4
 
-// A nodeClock converts the client's deadlines to one node's monotonic clock. It treats each reading as taken on
-// arrival, so converted deadlines are early by the network delay.
+// A nodeClock converts the client's deadlines to one node's monotonic clock, using clock readings from the node's
+// replies. It ignores the time that a reply spends in transit, which makes converted deadlines slightly early.
 type nodeClock struct {
 	id uint64
 	// ahead is a lower bound, in nanoseconds, on how far the node's clock is ahead of the client's.
@@ -128,7 +129,8 @@ type nodeClock struct {
 	}
 }
 
-// addReading records a reading of the node's clock that arrived no later than now.
+// addReading updates the estimated clock offset. reading is the node's time from a reply, and now is the client's
+// time after that reply arrived.
 func (c *nodeClock) addReading(reading time.Duration, now monotonicTime) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -27,7 +27,7 @@ func (c *Client) GetMany(ctx context.Context, keys []string, opts ...kvstore.Get
 	if len(keys) > kvstore.MaxBatch {
 		return nil, errs.Invalidf("%d keys; read at most %d at a time", len(keys), kvstore.MaxBatch)
 	}
-	call, _ := kvstore.CallOf(opts) // These options cannot be invalid.
+	call, _ := kvstore.CallOf(opts) // A GetOption is always valid.
 	b := newBatch(wire.GetMany, len(keys))
 	defer b.free()
 	b.items = make([]kvstore.Item, len(keys))
@@ -58,7 +58,7 @@ func (c *Client) Apply(ctx context.Context, writes *kvstore.Batch, opts ...kvsto
 		return errs.Invalidf("a batch of %d operations with %d bytes; at most %d with %d bytes",
 			writes.Len(), size, kvstore.MaxBatch, kvstore.MaxBatchBytes)
 	}
-	call, _ := kvstore.CallOf(opts) // These options cannot be invalid.
+	call, _ := kvstore.CallOf(opts) // A BatchOption is always valid.
 	b := newBatch(wire.Apply, writes.Len())
 	level := cmp.Or(call.Level, downgradeStrongToQuorum(c.opts.Write))
 	defer b.free()
@@ -190,7 +190,7 @@ func (b *batch) sendSubBatch(t *task, r *route, subBatch []int) (retry []int, er
 			}
 		}
 		rest = rest[len(p.Results):]
-		// Large values can fill a reply before all keys are answered, so size the next request by this reply.
+		// A node answers only as many keys as fit in one reply. Ask for at most twice that many next time.
 		maxEntries = 2 * len(p.Results)
 		p.Free()
 	}
@@ -246,8 +246,8 @@ func (b *batch) failSubBatch(subBatch []int, err error) {
 // restarts. See [kvstore.DB.Scan].
 func (c *Client) Scan(ctx context.Context, opts ...kvstore.ScanOption) iter.Seq2[kvstore.Item, error] {
 	call, bad := kvstore.CallOf(opts)
-	// In a scan of a key group, call.Prefix is the group's prefix followed by call.NamePrefix. Send the two
-	// separately, or the node would not recognize the group.
+	// A scan of a key group (keys stored in one partition) may filter by NamePrefix, which call.Prefix then ends
+	// with. Send that filter separately, because the node recognizes a group only by its exact prefix.
 	prefix := strings.TrimSuffix(call.Prefix, call.NamePrefix)
 	start := wire.Entry{
 		Key:     string(call.Cursor),
@@ -266,7 +266,7 @@ func (c *Client) Scan(ctx context.Context, opts ...kvstore.ScanOption) iter.Seq2
 			for i := range p.Results {
 				sent := &p.Results[i].Item
 				if !group.NameHasPrefix(sent.Key, call.NamePrefix) {
-					// Filter by name here too, because an older node ignores NamePrefix and sends the whole group.
+					// Older nodes ignore the NamePrefix filter, so the client applies it too.
 					continue
 				}
 				it := itemFromWire(sent.Key, sent)

@@ -210,8 +210,8 @@ func (m *memberTracker) applyLayoutLocked(l *link, peer *transport.Peer, layout 
 	return nil
 }
 
-// collectAddrsLocked merges the member addresses reported by all connected nodes, which may differ while a change
-// propagates. It keeps the old addresses until some connected node is ready and up to date.
+// collectAddrsLocked sets memberAddrs to the union of the addresses that the connected nodes report. Their reports
+// may differ during a membership change. Old addresses are kept until some connected node is ready and up to date.
 func (m *memberTracker) collectAddrsLocked() {
 	var addrs, last []string
 	current := false

@@ -25,8 +25,8 @@ type Node struct {
 	id string
 }
 
-// Node returns a handle for the node with the given ID. The empty ID selects the default node: the seed that Dial
-// chose by preferring a ready node, then a member, and then the first to respond.
+// Node returns a handle for the node with the given ID. The empty ID selects the default node, which Dial chose
+// among the seeds. Dial prefers a ready node, then a cluster member, and then the first seed to respond.
 func (c *Client) Node(id string) Node { return Node{c, cmp.Or(id, c.members.table.Load().defaultNode)} }
 
 // ID returns the node's ID.
@@ -50,7 +50,8 @@ func (n Node) Checkpoint(ctx context.Context, dir string) error {
 	return n.runToCompletion(ctx, wire.Checkpoint, dir)
 }
 
-// Backup is like Checkpoint, but never shares files with the node. See [kvstore.DB.Backup].
+// Backup is like Checkpoint, but always copies the node's files instead of hard-linking them. See
+// [kvstore.DB.Backup].
 func (n Node) Backup(ctx context.Context, dir string) error {
 	return n.runToCompletion(ctx, wire.Backup, dir)
 }
@@ -75,7 +76,7 @@ func (n Node) requestIncrementalBackup(ctx context.Context, dir, keep string) (k
 
 // Repair synchronizes the node's data with the other owners. See [kvstore.DB.Repair].
 func (n Node) Repair(ctx context.Context, opts ...kvstore.RepairOption) iter.Seq2[kvstore.Progress, error] {
-	call, _ := kvstore.CallOf(opts) // These options cannot be invalid.
+	call, _ := kvstore.CallOf(opts) // A RepairOption is always valid.
 	return func(yield func(kvstore.Progress, error) bool) {
 		n.streamProgress(ctx, requestWithNodeIDs(wire.Repair, call.RepairWith), yield)
 	}
@@ -96,8 +97,8 @@ func requestWithNodeIDs(op wire.Op, nodes []string) wire.Request {
 	return q
 }
 
-// beginTask starts a task and returns a route to the node. If there is no route, it waits for the next connection
-// attempt.
+// beginTask prepares a call to the node and returns the connection to use. If the node is not connected, beginTask
+// waits long enough for one more connection attempt.
 func (n Node) beginTask(ctx context.Context) (t task, r *route, err error) {
 	if t, err = n.c.beginTask(ctx, "", "", coord.Default); err != nil {
 		return t, nil, err
@@ -149,8 +150,8 @@ func (n Node) runLongOperation(ctx context.Context, q wire.Request, p *wire.Repl
 	}
 }
 
-// AwaitSafeToStop returns nil when the node may be stopped. See [kvstore.DB.AwaitSafeToStop]. While
-// the node does not answer, another member is asked about it.
+// AwaitSafeToStop waits until the node may safely be stopped. If the node is unreachable, the decision is based on
+// another member's view of the cluster. See [kvstore.DB.AwaitSafeToStop].
 func (n Node) AwaitSafeToStop(ctx context.Context) error {
 	// known is set once the node has been seen, to distinguish a node that has since left from a mistyped ID.
 	known := false

@@ -45,7 +45,7 @@ type Options struct {
 	// SeedsOnly makes the client connect only to its seeds. Use it if the seeds are proxies or load balancers.
 	SeedsOnly bool
 
-	// Replaceable dependencies, for tests.
+	// The remaining options are meant for tests.
 
 	// Transport must match the nodes' transport, and come from transport.Stream or a transport.Network. The default
 	// is TCP.

@@ -12,7 +12,7 @@ import (
 	"example.com/kvstore/transport"
 )
 
-// maxSubscribeKeyBytes limits the total size of the keys in one Subscribe request. The last key may exceed it.
+// Watches are added to a Subscribe request until their keys total at least maxSubscribeKeyBytes.
 const maxSubscribeKeyBytes = 256 << 10
 
 // subscriptions holds one subscription for each of the client's connections that carries watches.
@@ -41,8 +41,8 @@ type subscription struct {
 	lastReplyAt time.Time
 }
 
-// A watchUpdate is a node's message for one watch, with the time at which the Listen request that fetched it was
-// sent.
+// A watchUpdate is a node's message for one watch. requestedAt is when the client sent the long poll that returned
+// the message.
 type watchUpdate struct {
 	wire.WatchUpdate
 	requestedAt time.Time

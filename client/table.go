@@ -21,11 +21,11 @@ import (
 // A routingTable is an immutable snapshot of the reachable nodes and of which keys they own.
 type routingTable struct {
 	epoch  uint64
-	ring   *ring.Ring // may be nil
-	zone   string     // Options.Zone
+	ring   *ring.Ring // nil until a node has reported the ring
+	zone   string     // the client's zone, from Options.Zone
 	routes []*route
-	// byMember is indexed by lane (connection number) and then by the member's index in ring. Unreachable members
-	// are nil.
+	// byMember[c][i] is the route that connection number c uses for the i-th member of ring. It is nil if that
+	// member is unreachable.
 	byMember [][]*route
 	// defaultNode is the ID of the seed used for status requests.
 	defaultNode string
@@ -112,8 +112,8 @@ type routeCriteria struct {
 	// measuresLatency is set for a Get. Such a request is occasionally sent to a slow node, to see whether the node
 	// has recovered.
 	measuresLatency bool
-	// bundled prefers a node that is already handling other writes of this client, so that they share disk syncs.
-	// See bundle.go.
+	// bundled selects a node that is already handling other writes of this client, so that the writes share disk
+	// syncs.
 	bundled bool
 	// avoid lists the nodes on which the request has failed, once per failure.
 	avoid []string
@@ -132,14 +132,14 @@ const (
 	costUnusable     = costNotReady << 1
 )
 
-// chooseRoute returns the route with the lowest cost, or nil if none is usable. Normally it leads to the first of
-// the key's nearest owners.
+// chooseRoute returns the route with the lowest cost, or nil if none is usable. Normally that is the route to the
+// key's nearest replica, with ties broken by ring order.
 func (t *routingTable) chooseRoute(criteria *routeCriteria, now monotonicTime) (best *route, minCost int) {
 	minCost = costUnusable
 	consider := func(r *route, cost int) {
 		if r.ClusterID == "" && t.ring != nil {
-			// Skip a node that belongs to no cluster, because it could join a different one before the request
-			// arrives.
+			// Skip a node that has not joined a cluster yet. By the time the request arrives, it might have joined
+			// the wrong one.
 			return
 		}
 		cost += r.cost(criteria, now)

@@ -35,7 +35,7 @@ type task struct {
 	routeCriteria
 	ctx      context.Context
 	deadline time.Time
-	// opName is the value for QuorumError.Op. It is empty for status and administration calls.
+	// opName names the operation in a QuorumError. It is empty for status and administration calls.
 	opName string
 	key    string
 	level  coord.Level
@@ -44,7 +44,8 @@ type task struct {
 	isRedirect bool
 }
 
-// beginTask starts a task. A task without a key gets a random token, which spreads such calls over the nodes.
+// beginTask creates the state for one API call. A call without a key is routed by a random hash, which spreads such
+// calls over the nodes.
 func (c *Client) beginTask(ctx context.Context, name, key string, level coord.Level) (t task, err error) {
 	if ctx == nil {
 		return t, errNoContext

@@ -63,7 +63,7 @@ func (u *updateTask) annotateErrorIfFuncWasSlow(err error) error {
 	}
 	told := *q
 	if errors.Is(q, errs.Timeout) {
-		// Drop the per-replica details, which would wrongly blame the node.
+		// The user's function caused the timeout. Drop the per-replica errors, which would blame the node.
 		told = kvstore.QuorumError{Op: q.Op, Key: q.Key, Level: q.Level}
 	}
 	return kvstore.NewQuorumError(told, q.Unwrap(), slow, kvstore.OutcomeOf(q))
@@ -76,8 +76,8 @@ func (u *updateTask) attempt(r *route) error {
 		return u.noReplyError(nil, err, false)
 	}
 	if end := run.Now().Add(r.MaxRequest); end.Before(u.deadline) {
-		// The node waits at most MaxRequest for fn. Keep the shorter deadline for retries, since all nodes have
-		// that limit.
+		// The node gives up on an Update after MaxRequest. All nodes have that limit, so the shortened deadline
+		// also applies to retries on other nodes.
 		u.deadline = end
 	}
 	u.firstRequest.Number = u.client.lastOperationID.Add(1)
@@ -93,7 +93,8 @@ func (u *updateTask) attempt(r *route) error {
 	var p wire.Reply
 	err = u.sendAndReceive(r, &u.firstRequest, &p)
 	u.client.updateLimiter.release(limit)
-	// Once a value has been sent, only the node's final reply can prove that nothing was stored.
+	// Run fn each time the node asks for a new value. Once a value has been sent, a failure has an unknown outcome
+	// unless the node's final reply says that nothing was stored.
 	for sentValue := false; err == nil && p.More; {
 		u.item = itemFromWire(u.key, &p.Item)
 		began := run.Now()
@@ -109,8 +110,8 @@ func (u *updateTask) attempt(r *route) error {
 			err = u.reportFuncError(r, funcErr, sentValue, &p)
 			continue
 		}
-		// A node of version 0.2.0 does not know the Delete flag, and would store an empty value. It does reject
-		// KeepTTL in this request, so set that flag too to make the delete fail there.
+		// KeepTTL is set on a delete only to make nodes of version 0.2.0 reject the request. They would otherwise
+		// ignore the Delete flag and store an empty value.
 		next.Value = value
 		next.Delete = deletes
 		next.KeepTTL = deletes
@@ -125,7 +126,7 @@ func (u *updateTask) attempt(r *route) error {
 	finished = p.Number == next.Number
 	if err == nil && u.aborted == nil {
 		if len(p.Body) == 0 {
-			// An empty body means that the last value sent was stored. Otherwise the reply contains the stored value.
+			// The node stored the value that the client sent last, and did not send it back.
 			p.Item.Value = bytes.Clone(next.Value)
 		}
 		u.item = itemFromWire(u.key, &p.Item)
@@ -133,24 +134,23 @@ func (u *updateTask) attempt(r *route) error {
 	return err
 }
 
-// reportFuncError tells the node that the Update function returned an error. The function may have seen an
-// uncommitted write, so the node verifies the value before it aborts. If the key has a different value, the reply
-// in p asks the client to run the function again.
+// reportFuncError tells the node that the Update function returned an error. The error may be based on an
+// uncommitted value, so the node checks that the function's input was current before it aborts the Update. If the
+// input was not current, the reply in p asks the client to run the function again.
 func (u *updateTask) reportFuncError(r *route, reason error, sentValue bool, p *wire.Reply) error {
 	q := wire.Request{Op: wire.Stop, Number: u.firstRequest.Number}
-	// Ask the node to verify that the value passed to the Update function was current. Version 0.2.0 would reject
-	// that request, and is recognized by its lack of support for watches.
+	// Ask the node to verify that the value passed to the Update function was current. Only nodes that are new
+	// enough to support watches (after version 0.2.0) accept this flag.
 	q.IfUnchanged = r.Watches
 	err := u.sendAndReceive(r, &q, p)
 	switch last, isAbort := err.(coord.UpdateFuncError); {
 	case isAbort && !isTransient(last.Err):
-		// The node aborted the Update because the client asked it to, and not because of a transient failure.
+		// The node has aborted the Update as requested.
 		u.aborted = coord.UpdateFuncError{Err: reason, Unknown: sentValue && last.Unknown}
 	case err != nil && sentValue && p.Number != q.Number:
 		return u.noReplyError(r, err, true)
 	case errors.Is(err, context.Canceled) && p.Number == q.Number:
-		// Treat the cancellation as a successful abort. That is how nodes up to version 0.3.0 answer a Stop
-		// request.
+		// Nodes up to version 0.3.0 confirm an aborted Update by replying with context.Canceled.
 		u.aborted = coord.UpdateFuncError{Err: reason, Unknown: sentValue}
 	default:
 		return err

@@ -9,16 +9,16 @@ import (
 	"example.com/kvstore/internal/wire"
 )
 
-// An updateLimiter limits how many Updates may be waiting on the nodes for their turn at a key. Without it, waiting
-// Updates could use all of a connection's request slots, and the running Update could not send its value. One key
-// gets at most half of the limiter's slots, so that its backlog does not delay other keys.
+// An updateLimiter limits how many of the client's Updates may be queued on the nodes behind other Updates of the
+// same key. Queued Updates could otherwise use all of a connection's request slots, leaving none for the running
+// Update to send its value. One key gets at most half of the limit, so that its backlog does not delay other keys.
 type updateLimiter struct {
 	total deadlineSemaphore
 	// unused holds *perKeySemaphore values for reuse, because a semaphore is expensive to create.
 	unused sync.Pool
 
 	mu   sync.Mutex
-	keys map[string]*perKeySemaphore // only keys that have users
+	keys map[string]*perKeySemaphore // only keys for which an Update holds or awaits a slot
 }
 
 // A perKeySemaphore limits the waiting Updates of one key.

@@ -23,8 +23,9 @@ import (
 var errTooOldToWatch = fmt.Errorf("%w: the nodes that answer run version 0.2.0, which has no watches; upgrade one of them",
 	errs.Unavailable)
 
-// Watch follows a key, a group or a prefix. One node runs the watch for the client. If that node fails or becomes
-// stale, another node takes over, and only the differences are reported. See [kvstore.DB.Watch].
+// Watch yields the changes to a key, a key group or a prefix. One node runs the watch for the client. If that node
+// fails or falls behind, another node takes over, and the caller receives only what changed meanwhile. See
+// [kvstore.DB.Watch].
 func (c *Client) Watch(ctx context.Context, opts ...kvstore.WatchOption) iter.Seq2[kvstore.Event, error] {
 	call, bad := kvstore.CallOf(opts)
 	return func(yield func(kvstore.Event, error) bool) {
@@ -63,8 +64,8 @@ type watcher struct {
 	reportedCaughtUp, reportedStale bool
 	// staleNeedsOperator is set if the last Stale event had a cause that only an operator can fix.
 	staleNeedsOperator bool
-	// unconfirmedSince is the time since which no node has confirmed that the watch is current, or zero. The reason
-	// is in lastErr.
+	// unconfirmedSince is when the client began waiting for a node to confirm that the watch is up to date. It is
+	// zero while the watch is confirmed. lastErr says why the confirmation is missing.
 	unconfirmedSince time.Time
 	lastErr          error
 }
@@ -80,7 +81,7 @@ func (w *watcher) initFromOptions(call *kvstore.Call) (err error) {
 		return err
 	}
 	if call.Level == kvstore.Default && w.client.opts.Read != kvstore.Default {
-		// LevelOf cannot fail here, because it rejects only explicit levels.
+		// Use the client's default read level. LevelOf never fails if its first argument is Default.
 		w.startRequest.Level, _ = watch.LevelOf(coord.Default, coord.Level(w.client.opts.Read), math.MaxInt)
 	}
 	w.local = isLocalLevel(w.startRequest.Level)
@@ -157,7 +158,8 @@ func (w *watcher) watchAtNode(r *route) error {
 	defer s.queueWatchCommand(wire.WatchCommand{Watch: w.startRequest.Watch, End: true})
 	w.lastErr = fmt.Errorf("%w: node %s has not caught up", errs.Unavailable, r.Node)
 	var states []*watch.State[*wire.Item]
-	// If the caller has no earlier state to compare with, the initial snapshot is yielded as it arrives.
+	// A new watch yields the initial snapshot as it arrives. A resumed watch first collects the whole snapshot, to
+	// compare it with the keys that the caller has already seen.
 	streamsSnapshot := w.differ.KnowsNoKeys()
 	for {
 		n, ok, err := w.awaitUpdate(inbox, s.done, nil)
@@ -224,14 +226,14 @@ func (w *watcher) markUnconfirmed(since time.Time) {
 	}
 }
 
-// applyUpdate records a node's update and returns what to report to the caller. It suppresses a repeated CaughtUp,
-// such as after a failover, unless the caller asked for heartbeats.
+// applyUpdate records a node's update and returns what to report to the caller. A caller that already knows that
+// the watch is up to date gets another CaughtUp event only if it asked for heartbeats.
 func (w *watcher) applyUpdate(n *watchUpdate, states []*watch.State[*wire.Item], began time.Time) watch.Update[*wire.Item] {
 	report := watch.Update[*wire.Item]{States: slices.Values(states), Whole: n.Whole}
 	if n.CaughtUp {
-		// The node reports how current the watch is as an offset from when it received the poll. The client knows
-		// only when it sent the poll, which is earlier and therefore safe to use. A watch that has caught up is
-		// also at least as current as its start time, began.
+		// Advance asOf, the time up to which the watch has seen all changes. n.AsOf is relative to when the node
+		// received the poll. Adding it to the earlier time at which the client sent the poll errs on the safe side.
+		// A watch that has caught up has also seen everything from before it began.
 		w.asOf = laterTime(w.asOf, laterTime(n.requestedAt.Add(n.AsOf), began))
 		report.CaughtUp = !w.reportedCaughtUp || w.startRequest.Heartbeat
 		w.reportedCaughtUp = true
@@ -249,8 +251,8 @@ func (w *watcher) applyUpdate(n *watchUpdate, states []*watch.State[*wire.Item],
 	return report
 }
 
-// needsOperatorAction reports whether err keeps a watch stale until an operator acts. The watch still retries, because
-// the fix may be made on the nodes.
+// needsOperatorAction reports whether only an operator can fix err. A watch keeps retrying after such an error,
+// because the operator may fix it on the nodes while the client runs.
 func needsOperatorAction(err error) bool { return errs.IsAny(err, ErrDenied, errs.Replaced) }
 
 func laterTime(a, b time.Time) time.Time {
@@ -276,8 +278,8 @@ func (w *watcher) yieldEvents(n watch.Update[*wire.Item]) error {
 
 // awaitUpdate returns the next update from inbox. It returns ok = false if subscriptionDone or pause fires first.
 //
-// While waiting, it yields a Stale event if no node has confirmed the watch for too long. It yields a second Stale
-// event if the cause changes to one that only an operator can fix.
+// While waiting, it yields a Stale event once watch.StaleAfter passes without a node confirming that the watch is
+// up to date. It yields a second Stale event if an error then occurs that only an operator can fix.
 func (w *watcher) awaitUpdate(
 	inbox <-chan watchUpdate, subscriptionDone <-chan struct{}, pause <-chan time.Time,
 ) (n watchUpdate, ok bool, err error) {

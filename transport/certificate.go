@@ -117,8 +117,8 @@ func (s *tlsSettings) advertisedAddr(listenAddr string, boundAddr net.Addr) stri
 }
 
 // withSimulatedClientHello calls f with the ClientHelloInfo of a client that dials this endpoint by the given name.
-// The callbacks of a tls.Config need this argument, and some inspect it. It comes from an in-memory handshake,
-// because a ClientHelloInfo built by hand has no context.
+// That lets f invoke tls.Config callbacks such as GetCertificate. The ClientHelloInfo comes from an in-memory
+// handshake, because one built by hand would have a nil Context.
 func (s *tlsSettings) withSimulatedClientHello(ctx context.Context, local, remote net.Addr, name string, f func(*tls.ClientHelloInfo)) {
 	// If no name is known, use an IP address, for which package tls sends no server name (SNI).
 	name = cmp.Or(s.userConfig.ServerName, name, "127.0.0.1")

@@ -21,7 +21,7 @@ const (
 	RoleNode Role = iota
 	RoleClient
 	RoleAdmin
-	// RoleGrantee is the role of a client that authenticated with one of Keeper.Tokens.
+	// RoleGrantee is the role of a client whose token was supplied at run time by Keeper.Tokens.
 	RoleGrantee
 )
 
@@ -43,7 +43,7 @@ type Clients struct {
 	// Keeper, if not nil, supplies additional tokens and makes the final decision about each client.
 	Keeper Keeper
 
-	// atCapacity is set when the remaining connection slots are reserved for nodes.
+	// atCapacity makes the handshake refuse clients, because the remaining connection slots are reserved for nodes.
 	atCapacity bool
 }
 
@@ -96,7 +96,8 @@ const (
 	perClientReservedBytes = 64 << 10
 )
 
-// admit decides whether to accept a client. It sets v.Token and v.Role, and returns the client's Identity.Pass.
+// admit authenticates a client, and returns an error if it must be refused. It sets v.Token and v.Role. pass is the
+// application's data for the client, as returned by Keeper.Admit.
 func (c *Clients) admit(v *Visitor, peerKnows func(token string) bool) (pass any, err error) {
 	if c.atCapacity {
 		return nil, errTooManyConns
@@ -151,8 +152,8 @@ func (c *Clients) matchToken(hasCertificate bool, peerKnows func(token string) b
 	return "", 0, ErrBadToken
 }
 
-// checkClientVersion checks that a client and a node share a protocol version. Unlike between nodes, cluster names,
-// cluster IDs and features need not match.
+// checkClientVersion checks that a client and a node share a protocol version. It ignores the cluster name, cluster
+// ID and features, which only nodes must agree on.
 func checkClientVersion(client, node Identity) error {
 	client.Name = node.Name
 	client.Cluster = node.Cluster
@@ -251,8 +252,8 @@ func (r Responder) Conn() Conn { return r.c }
 // leaves the connection open and returns false.
 func (r Responder) Offer(body []byte) bool { return r.TryReply(nil, body) }
 
-// TryReply is like Offer, but sends head followed by body. Both methods leave part of the queue free for Reply,
-// which cannot be retried.
+// TryReply answers the call with head followed by body, or returns false if the connection's queue is too full.
+// Like Offer, it leaves part of the queue free for Reply, whose callers cannot retry.
 func (r Responder) TryReply(head, body []byte) bool {
 	if r.c == nil {
 		return true

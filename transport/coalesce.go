@@ -12,9 +12,9 @@ import (
 //
 // Yielding the processor is not enough for this, because an idle processor resumes the writer immediately.
 type writeCoalescer struct {
-	// Connections batch messages with the help of Mux.Hold if the application calls it, and otherwise by yielding
-	// the processor. holdCredit is positive while Hold is in use: each Hold refills it, and reads and writes count
-	// it down.
+	// holdCredit is positive if the application has recently called Mux.Hold to batch messages. Each Hold resets it
+	// to maxHoldCredit, and socket reads and writes decrement it. At zero, connections batch messages by yielding
+	// the processor instead.
 	holdCredit atomic.Int32
 	// holds is the number of Mux.Hold calls that have not been released.
 	holds atomic.Int32
@@ -23,22 +23,22 @@ type writeCoalescer struct {
 		// writers lists the connections whose writes are being delayed.
 		writers []*frameWriter
 	}
-	// releases counts the calls of releaseHold since the delayed writes were last resumed.
+	// releases counts the calls of Mux.Release since delayed writes last went out. It is used to bound their delay.
 	releases atomic.Uint32
 	// yielder yields the processor to other goroutines. All connections of the endpoint share it.
 	yielder run.AdaptiveYielder
 }
 
-// These constants limit how long a write is delayed for batching: for maxCoalesceReleases calls of Mux.Release, or
-// until maxCoalesceBytes are queued. Without them a write could wait forever on a machine with many cores, where
-// some Mux.Hold is always outstanding.
+// A write that Mux.Hold has delayed for batching goes out at the latest after maxCoalesceReleases calls of
+// Mux.Release, or once maxCoalesceBytes are queued. Otherwise it could wait forever on a machine with many cores,
+// where Holds overlap continuously.
 const (
 	maxCoalesceReleases = 64
 	maxCoalesceBytes    = 32 << 10
 )
 
-// maxHoldCredit is how many reads and writes may pass without a Mux.Hold before connections fall back to batching
-// messages by yielding the processor.
+// After maxHoldCredit socket reads and writes without a call of Mux.Hold, connections assume that the application
+// has stopped using Hold to batch messages. They then yield the processor before writing instead.
 const maxHoldCredit = 16
 
 // Hold delays outgoing messages until the matching Release. Call it just before waking a goroutine that is likely
@@ -60,9 +60,8 @@ func (m *Mux) Release() {
 	}
 }
 
-// useHoldCredit reports whether Mux.Hold was called recently, in which case the caller need not yield the processor
-// to batch messages. Each call decrements holdCredit, so the result turns false if the application stops calling
-// Hold.
+// useHoldCredit reports whether the application has recently called Mux.Hold to batch messages. It also decrements
+// holdCredit, so that the result turns false once the application stops calling Hold.
 func (wc *writeCoalescer) useHoldCredit() bool {
 	return wc.holdCredit.Load() > 0 && wc.holdCredit.Add(-1) >= 0
 }
@@ -91,8 +90,8 @@ func (wc *writeCoalescer) releaseHold() {
 	}
 }
 
-// delayWriteIfHeld reports whether a Mux.Hold is outstanding. If so, it registers o, and releaseHold later restarts
-// o's write.
+// delayWriteIfHeld reports whether Mux.Hold is currently delaying writes. If so, it adds o to the writers that are
+// resumed when the delay ends.
 func (wc *writeCoalescer) delayWriteIfHeld(o *frameWriter) bool {
 	wc.mu.Lock()
 	defer wc.mu.Unlock()

@@ -16,8 +16,8 @@ import (
 	"example.com/kvstore/internal/base/socket"
 )
 
-// streamConn is a connection over a byte stream. One goroutine connects it and
-// then reads it, and is the only one that calls the handler; another one writes.
+// A streamConn is a connection over a byte stream. It has a reader goroutine and a writer goroutine. The reader
+// also establishes the connection and makes all calls to the handler.
 type streamConn struct {
 	e *streamEndpoint
 	h Handler // nil until an accepted connection is open
@@ -29,8 +29,8 @@ type streamConn struct {
 	readingLargeFrame atomic.Bool
 	ctx               context.Context // done when the connection is closed
 	cancel            context.CancelFunc
-	// credential is the cluster key or token for the current dial attempt. Attempts differ in the whitespace around
-	// the secret (see secretVariants). Only connect and runHandshake use this field.
+	// credential is the cluster key or token for the current dial attempt. Its trailing whitespace varies between
+	// attempts, to match old peers that do not trim their secret. Only connect and runHandshake use this field.
 	credential string
 
 	mu struct {
@@ -56,7 +56,7 @@ func (c *streamConn) Queue(head, body []byte) error {
 }
 func (c *streamConn) Flush() { c.out.flush() }
 
-// withCloseReason adds the reason why the connection closed to ErrDown. Other errors are returned unchanged.
+// withCloseReason returns err, annotated with the reason why the connection closed if err is ErrDown.
 func (c *streamConn) withCloseReason(err error) error {
 	if err != ErrDown {
 		return err
@@ -112,7 +112,7 @@ func (c *streamConn) setNetConn(nc net.Conn) error {
 }
 
 // connect dials addr and runs the handshake. Peers of version 0.2 do not trim whitespace from the cluster key or
-// token. If such a peer refuses the secret, connect redials with each of the other secretVariants.
+// token. If such a peer refuses the secret, connect redials with each common kind of trailing whitespace.
 func (c *streamConn) connect(addr string) (net.Conn, error) {
 	var refusal error
 	for _, variant := range secretVariants(c.e.cfg.credential()) {
@@ -238,7 +238,8 @@ func (r *frameReader) run() error {
 			return err
 		}
 		if batch > 1 {
-			// Let the goroutines that this batch woke send their messages before the next read.
+			// The delivered frames may have woken other goroutines. Let those send their messages before the next
+			// read.
 			r.c.e.coalescer.yieldToSenders()
 		}
 		if n > readBufferBytes/2 {
@@ -278,8 +279,8 @@ func (r *frameReader) deliverFrames() (frames, size int, err error) {
 	return frames, size, err
 }
 
-// endBatch finishes a batch of frames and flushes the replies. While readerWillFlush is set, other goroutines leave
-// their replies for this flush. The flag is cleared first, so that no reply is left behind.
+// endBatch finishes a batch of received frames and flushes the queued replies. It clears readerWillFlush before
+// flushing. Otherwise a reply queued just after the flush would wait for a flush that never comes.
 func (r *frameReader) endBatch(frames int) {
 	r.c.e.count.framesIn.Add(uint64(frames))
 	if r.deferReplies {
@@ -289,8 +290,9 @@ func (r *frameReader) endBatch(frames int) {
 	r.c.h.BatchEnd(r.c)
 }
 
-// updateReadDeadline requires a partly received frame to arrive within FrameTimeout. The deadline is not moved for
-// every frame, so under continuous traffic a frame may get only half of that time.
+// updateReadDeadline sets the read deadline so that a partly received frame must be complete within FrameTimeout.
+// The deadline is extended only once half of it has elapsed. Under continuous traffic, a frame may therefore get as
+// little as half of FrameTimeout.
 func (r *frameReader) updateReadDeadline(newFrame bool) error {
 	if r.n == 0 {
 		if r.deadlineSetAt.IsZero() {
@@ -379,7 +381,7 @@ type memoryBudget struct {
 	// acquireLock lets only one reader reserve memory at a time. Otherwise readers that each hold part of what they
 	// need could deadlock.
 	acquireLock chan struct{}
-	// units is a semaphore with one element per unit in use. Its capacity is the budget.
+	// units is a counting semaphore. It holds one element for every budgetUnit bytes that are reserved.
 	units chan struct{}
 }
 

@@ -30,8 +30,8 @@ func (c *streamConn) dial(addr string) (net.Conn, error) {
 	return dialParallel(ctx, s.Dial, addrs, min(dialFallbackDelay, timeout/time.Duration(2*len(addrs)+1)))
 }
 
-// dialParallel dials addrs with staggered starts, returns the first connection and closes the others. Each dial
-// starts pause after the previous one, or as soon as all earlier dials have failed.
+// dialParallel dials addrs concurrently, returns the first connection that opens, and closes any later ones.
+// stagger is the delay between starting two dials. The delay is skipped if all earlier dials have failed.
 func dialParallel(
 	ctx context.Context, dial func(context.Context, string) (net.Conn, error), addrs []string, stagger time.Duration,
 ) (net.Conn, error) {

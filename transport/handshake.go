@@ -19,7 +19,8 @@ import (
 const magic = "kvstore\n"
 
 const (
-	// maxHello is the maximum size of a hello. It limits the memory allocated for an unauthenticated peer.
+	// maxHello is the maximum size of the first handshake message. It limits the memory allocated for an
+	// unauthenticated peer.
 	maxHello    = 4 << 10
 	helloHeader = len(magic) + 2
 	nonceBytes  = 32
@@ -61,7 +62,7 @@ type hello struct {
 	identity Identity
 }
 
-// appendHello appends the encoding of h to dst:
+// appendHello appends the encoding of h to dst. The fields and their sizes in bytes are:
 //
 //	magic 8 | length 2 | flags 2 | nonce 32 | identity
 func appendHello(dst []byte, h hello) ([]byte, error) {
@@ -132,8 +133,8 @@ func handshake(nc net.Conn, cfg *Config, isDialer bool) (Identity, error) {
 	return handshakeAsAcceptor(nc, cfg)
 }
 
-// handshakeAsDialer runs the dialer's side of the handshake. The dialer goes first in both exchanges: the hello
-// messages, and the proofs that each side knows the secret.
+// handshakeAsDialer runs the dialer's side of the handshake. The two sides exchange hello messages, and then HMACs
+// which prove that they know the shared secret. The dialer sends first each time.
 func handshakeAsDialer(nc net.Conn, cfg *Config) (Identity, error) {
 	binding, err := channelBinding(nc)
 	if err != nil {
@@ -190,8 +191,8 @@ func handshakeAsAcceptor(nc net.Conn, cfg *Config) (Identity, error) {
 	}
 	fromClient := theirs.flags&flagClient != 0
 	if !fromClient {
-		// Config.Incognito may hide this node's cluster from certain peers. Now that the peer has named itself,
-		// encode the hello again.
+		// Encode the hello again now that the peer is known, because Config.Incognito may hide this node's cluster
+		// ID from that peer.
 		mine.identity = cfg.identityFor(theirs.identity)
 		sent, err = appendHello(nil, mine)
 		if err != nil {
@@ -239,8 +240,8 @@ func rejectClientALPN(nc net.Conn) error {
 	return nil
 }
 
-// verifyAndAnswerProof verifies that the dialing node knows the cluster key, and replies with the acceptor's own
-// proof or with an error code. The refusal argument is the result of checkHellosCompatible.
+// verifyAndAnswerProof checks the HMAC by which the dialing node proves that it knows the cluster key. It replies
+// with this side's HMAC or with an error code. A non-nil refusal rejects the dialer even if its HMAC is correct.
 func verifyAndAnswerProof(nc net.Conn, cfg *Config, refusal error, transcript handshakeTranscript) error {
 	var got [proofBytes]byte
 	_, err := io.ReadFull(nc, got[:])
@@ -256,8 +257,8 @@ func verifyAndAnswerProof(nc net.Conn, cfg *Config, refusal error, transcript ha
 	if refusal == nil {
 		refusal = err
 	}
-	// The dialer still awaits an answer if its proof arrived, whether right or wrong. Other errors mean that it has
-	// refused the connection or disconnected.
+	// A dialer that sent an HMAC, even a wrong one, is waiting for an answer. Any other error means that the dialer
+	// has refused the connection or disconnected.
 	dialerListens := err == nil || errors.Is(err, errProofMismatch)
 	if !dialerListens {
 		return refusal
@@ -314,8 +315,8 @@ func (t handshakeTranscript) keyMatcher(peerProof []byte, role string) func(key 
 	return func(key string) bool { return hmac.Equal(peerProof, t.withKey(key).proof(role)) }
 }
 
-// sendProof sends proof if err is nil. Otherwise it sends the status code for err, if there is one, and returns
-// err.
+// sendProof sends proof, the HMAC which shows that this side knows the secret. If err is not nil, sendProof refuses
+// the peer instead: it sends the status code for err, if there is one, and returns err.
 func sendProof(w io.Writer, err error, proof []byte) error {
 	msg := make([]byte, 1, proofBytes)
 	switch verdict := slices.IndexFunc(verdictErrors, func(r error) bool { return errors.Is(err, r) }); {
@@ -337,7 +338,7 @@ func sendProof(w io.Writer, err error, proof []byte) error {
 // in transit.
 var errProofMismatch = fmt.Errorf("%w: the proof does not match", ErrBadKey)
 
-// readProof reads the other side's proof and compares it in constant time.
+// readProof reads the peer's handshake HMAC and compares it with want in constant time.
 func readProof(r io.Reader, want []byte) error {
 	var b [proofBytes]byte
 	if _, err := io.ReadFull(r, b[:]); err != nil {
@@ -356,8 +357,8 @@ func verifyProof(b [proofBytes]byte, want []byte) error {
 	return fmt.Errorf("%w: verdict %d", ErrCorrupt, b[0])
 }
 
-// channelBinding returns keying material that ties the handshake's proofs to the TLS session, or nil without TLS.
-// It prevents a man in the middle from relaying the proofs between two sessions.
+// channelBinding returns keying material that is unique to the TLS session, or nil without TLS. The handshake's
+// HMACs include it, so that a man in the middle cannot relay them to another session.
 func channelBinding(nc net.Conn) ([]byte, error) {
 	tc, ok := nc.(*tls.Conn)
 	if !ok {

@@ -31,9 +31,11 @@ type Identity struct {
 	Features uint64
 	// Boot is a random number that is chosen each time the node starts.
 	Boot uint64
-	// Role is determined by the acceptor during the handshake. It is not transmitted.
+	// Role says whether the peer authenticated as a node or as a kind of client. The accepting side sets it during
+	// the handshake. It is not transmitted.
 	Role Role
-	// Pass is the value that Keeper.Admit returned for a client. It is not transmitted.
+	// Pass is the application's data for an authenticated client, as returned by Keeper.Admit. It is not
+	// transmitted.
 	Pass any
 }
 

@@ -11,11 +11,11 @@ import (
 // connection is closed if it stays silent after the probe has opened.
 
 const (
-	// pingAfterSilence, plus probeRoundTrips round trips, is how long a connection may be silent before it is
-	// pinged. It exceeds the duration of a long poll, so that a healthy long poll causes no pings.
+	// A connection is pinged once it has received nothing for pingAfterSilence plus probeRoundTrips round trips.
+	// That is longer than a node takes to answer a long poll, so waiting for one causes no pings.
 	pingAfterSilence = 1100 * time.Millisecond
-	// probeInterval, plus probeRoundTrips round trips, is the pause between two checks of a silent connection. It
-	// is longer than TCP's first retransmission timeout.
+	// Checks of a silent connection are spaced by probeInterval plus probeRoundTrips round trips. That gives TCP
+	// time to retransmit a lost packet.
 	probeInterval   = 250 * time.Millisecond
 	probeRoundTrips = 2
 	// A silent connection is tested by dialing a second one to the same peer. If that succeeds, the first is closed
@@ -31,7 +31,7 @@ type silenceState struct {
 	length          time.Duration
 	pings           int
 	probe           *probeHandler
-	pingsSinceProbe int // pings sent since the probe connection opened
+	pingsSinceProbe int // pings sent since a test connection showed that the peer is reachable
 }
 
 // closeIfUnresponsive closes a connection that has died without an error. A silent connection counts as dead if a
@@ -60,12 +60,11 @@ func (pc *peerConn) closeIfUnresponsive(expired int, callsRemain bool) {
 	}
 }
 
-// stallTimeout returns how long the connection must have been silent before a timed-out call closes it. That is
-// normally Limits.StallTimeout. A call with a large message (a bulk call) can raise it to the call's own timeout,
-// minus a margin for the coarse measurement of silence.
+// stallTimeout returns how long the connection may receive nothing before a timed-out call closes it. That is
+// normally Limits.StallTimeout. A call made through Peer.Bulk can extend it to just under the call's own timeout.
 //
-// Bulk calls extend the main connection's timeout too. A large message may starve the main connection, and closing
-// the main connection would also abort that message.
+// The extension applies to the peer's main connection too. A large transfer may starve the main connection, and
+// closing the main connection would abort the transfer.
 func (pc *peerConn) stallTimeout() time.Duration {
 	longest := pc.longestBulkTimeout.Load()
 	if second := pc.bulk.currentConn(); second != nil {
@@ -74,8 +73,8 @@ func (pc *peerConn) stallTimeout() time.Duration {
 	return max(pc.p.m.cfg.Limits.stallTimeout(), time.Duration(longest)-2*sweepInterval)
 }
 
-// noteBulkCall records the timeout of a call on the connection for large messages. On a slow link the transfer may
-// need all of that time, and the connection must not be closed as stalled when shorter calls time out meanwhile.
+// noteBulkCall records the timeout of a call with a large message. On a slow link the transfer may take that long,
+// and the connection must not be closed as stalled in the meantime.
 func (pc *peerConn) noteBulkCall(remaining time.Duration) {
 	for {
 		longest := pc.longestBulkTimeout.Load()
@@ -86,8 +85,9 @@ func (pc *peerConn) noteBulkCall(remaining time.Duration) {
 	}
 }
 
-// probeSilentConn takes the next step in testing a silent connection: it pings, dials a probe connection, pings
-// again, and finally closes.
+// probeSilentConn takes one step in testing a connection that receives nothing. Successive calls ping the peer,
+// dial a second connection to check that the peer is reachable, ping again, and finally close the silent
+// connection.
 func (pc *peerConn) probeSilentConn() {
 	s := &pc.silence
 	s.pings++
@@ -101,15 +101,15 @@ func (pc *peerConn) probeSilentConn() {
 	case s.pingsSinceProbe >= pingsAfterProbe && !pc.mayBeBusyWithLargeMessage():
 		pc.c.Close()
 	default:
-		// The ping counts even if the queue is too full to send it, because none of the many queued calls has been
-		// answered either.
+		// Count the ping as unanswered even if a full queue keeps it from being sent. A queue full of unanswered
+		// calls is equally good evidence of a dead connection.
 		pc.p.Ping()
 		s.pingsSinceProbe++
 	}
 }
 
-// A largeMessage records the largest message above readBufferBytes that a connection has sent within the last
-// FrameTimeout.
+// A largeMessage records the size of the largest message that a connection has sent recently. It is used to tell a
+// slow transfer from a dead connection.
 type largeMessage struct {
 	bytes   int
 	expires time.Time

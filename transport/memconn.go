@@ -7,11 +7,10 @@ import (
 	"sync/atomic"
 )
 
-// memConn is one end of a connection of a Network.
+// A memConn is one end of a connection in an in-memory Network.
 //
-// Its events (open, message, end) are queued in an inbox, which the delivering
-// goroutine drains unless another one already does. Handlers thus run one at a time and
-// never under a lock.
+// Calls to its Handler are queued in inbox, which only one goroutine drains at a time. Handler methods thus run
+// sequentially, and never under a lock.
 type memConn struct {
 	e      *memEndpoint
 	h      Handler
@@ -31,7 +30,8 @@ type memConn struct {
 	inbox         []func()
 	running       bool
 
-	// finished is set once Handler.Closed has been called. Only functions run from the inbox access it.
+	// finished is set once Handler.Closed has been called. It needs no lock, because runSerially serializes all
+	// access.
 	finished bool
 }
 
@@ -158,8 +158,8 @@ func (c *memConn) markOpen(theirs Identity) {
 	})
 }
 
-// receive delivers an arriving message to the handler. If this end is closed, it notifies the sender instead. The
-// network may reorder a message ahead of the handshake's reply, in which case the message opens the connection.
+// receive delivers an arriving message to the handler. If this end is closed, it notifies the sender instead. A
+// message that overtakes the handshake's reply also opens the connection.
 func (c *memConn) receive(msg []byte) {
 	if !c.isOpen() {
 		c.markOpen(c.remoteEnd().e.cfg.Identity().withDefaultVersions())

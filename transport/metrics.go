@@ -21,7 +21,8 @@ type Metrics struct {
 	Refused uint64
 
 	Dials uint64
-	// Lost counts the outbound connections that ended, excluding bulk connections (see Peer.Bulk).
+	// Lost counts the outbound connections that ended. The extra connections for large messages (see Peer.Bulk) are
+	// not counted.
 	Lost      uint64
 	Busy      uint64 // sends that failed with ErrBusy
 	Expired   uint64 // calls that ended with ErrDeadline

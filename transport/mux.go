@@ -26,8 +26,9 @@ type MuxConfig struct {
 	// Preview, if not nil, is called with a batch of calls before they are passed to Handle one by one, so that it
 	// can prefetch their data. It must not block or retain the calls. Only transports over byte streams call it.
 	Preview func([]Preview)
-	// Pings enables liveness probes. The peers must immediately answer or refuse an empty call with operation 0. A
-	// connection that a firewall has silently dropped is then replaced within about two seconds.
+	// Pings enables liveness probes, which replace a connection within about two seconds if a firewall silently
+	// drops it. A ping is an empty call with operation 0, which the peer's handler must answer or refuse
+	// immediately.
 	Pings bool
 	// Compress reports whether to compress large messages for a peer. See Config.Compress.
 	Compress func(other Identity) bool
@@ -159,7 +160,7 @@ func (m *Mux) addInbound(c Conn) {
 		_ = c.Send(appendLeaveMessage(nil), nil)
 	}
 	m.mu.Unlock()
-	// Arrived is called after the connection is registered, because the callback may call HangUp immediately.
+	// Run the callback after registering the connection, so that the callback can close it with HangUp.
 	if m.cfg.Arrived != nil {
 		m.cfg.Arrived(c)
 	}
@@ -195,12 +196,12 @@ func (m *Mux) HangUp(shouldClose func(Identity) bool) {
 	}
 }
 
-// Leave drains inbound connections before Close, so that peers are not left with
-// unknown outcomes. Each peer is told to send no more requests, and disconnects once
-// its pending calls are answered; requests are handled as usual meanwhile. Leave
-// returns when all have disconnected or the time is up. Peers that connect meanwhile
-// are told the same, but a request sent just before Close may still be lost. Leave must
-// not be called concurrently.
+// Leave drains inbound connections before Close, so that peers learn the outcome of their pending calls. It tells
+// every peer, including any that connects later, to stop sending requests and to disconnect once its calls are
+// answered. Requests are handled as usual meanwhile.
+//
+// Leave returns when all peers have disconnected or the timeout expires. A request sent just before Close may still
+// be lost. Leave must not be called concurrently.
 func (m *Mux) Leave(timeout time.Duration) {
 	gone := make(chan struct{})
 	m.mu.Lock()
@@ -225,9 +226,8 @@ func (m *Mux) Leave(timeout time.Duration) {
 	}
 }
 
-// Close closes all connections; pending calls end with ErrClosed. It waits for
-// the last handler and completion, so it must not be called from one. It may be
-// called twice.
+// Close closes all connections and fails pending calls with ErrClosed. It waits for running handlers and
+// Completions to return, so they must not call it. Close may be called more than once.
 func (m *Mux) Close() error {
 	m.mu.Lock()
 	m.mu.closed = true

@@ -135,7 +135,7 @@ func (n *Network) transmit(l Link, onDelivery, onDone func()) {
 	n.transmitBytes(l, 0, onDelivery, onDone)
 }
 
-// transmitBytes is like transmit, for a message of the given size.
+// transmitBytes simulates sending one message over l, like transmit. The size determines the queueing delay.
 func (n *Network) transmitBytes(l Link, size int, onDelivery, onDone func()) {
 	n.mu.Lock()
 	number := n.mu.sent[l]
@@ -260,8 +260,8 @@ func (e *memEndpoint) Dial(addr string, h Handler) Conn {
 		n.o.Schedule(n.o.Now(), func() { h.Closed(c, wrapErrDown(ErrShutdown)) })
 		return c
 	}
-	// The extra nanoseconds keep this timeout from firing at the same instant as a timer that the caller started
-	// together with the dial.
+	// Time out the handshake. The extra nanoseconds keep simulations deterministic, by avoiding a tie with a timer
+	// that the caller started at the same instant.
 	n.o.Schedule(n.o.Now().Add(e.cfg.Limits.handshakeTimeout()+3*time.Nanosecond), func() {
 		if !c.isOpen() {
 			c.closeWithError(errNoAnswer, false)
@@ -366,9 +366,9 @@ func (c Chances) Fate(l Link, n uint64) Fate {
 // drawWithProbability returns true with probability p, given a uniformly distributed hash h.
 func drawWithProbability(h uint64, p float64) bool { return float64(h>>11)/(1<<53) < p }
 
-// seededHash hashes a seed, two names and a number (FNV-1a, finished with the SplitMix64 mixer). Jitter and message
-// faults use it instead of a shared random generator, so that adding a random draw elsewhere does not change what a
-// seed does.
+// seededHash hashes a seed, two names and a number (FNV-1a, finished with the SplitMix64 mixer). It supplies the
+// randomness for jitter and injected faults. With a shared random generator, one extra draw anywhere would change
+// all later results for the same seed.
 func seededHash(seed uint64, a, b string, n uint64) uint64 {
 	const prime = 1099511628211
 	h := uint64(14695981039346656037) ^ splitMix64(seed)

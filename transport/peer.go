@@ -14,15 +14,15 @@ type Peer struct {
 	addr   string
 	calls  *pendingCalls
 	trips  roundTripStats
-	volume *byteCounters // shared with the peer's bulk connection
-	// isBulk is set if this handle is another Peer's connection for large messages.
+	volume *byteCounters // includes the peer's second connection, for large messages
+	// isBulk is set on the extra handle that Peer.Bulk creates for large messages.
 	isBulk bool
 	link   atomic.Pointer[peerConn] // nil while there is no connection
 	// down is set from the failure of a connection until the next connection opens.
 	down atomic.Bool
-	// hadBulk is set if the second connection, for large messages, was in use when the main connection ended. It is
-	// then redialed as soon as the main connection is back. Otherwise a large message would be retried on the main
-	// connection, and could stall it again.
+	// hadBulk is set if the second connection, for large messages, was in use when the main connection ended. The
+	// second connection is then redialed as soon as the main one reopens. Otherwise a retried large message could
+	// stall the main connection.
 	hadBulk atomic.Bool
 
 	mu struct {
@@ -40,8 +40,8 @@ type Peer struct {
 const (
 	minRedialBackoff = 50 * time.Millisecond
 	maxRedialBackoff = 2 * time.Second
-	// maxLeaveBackoffSteps limits the backoff for a peer that accepts connections but immediately announces its
-	// shutdown, because it may restart soon.
+	// maxLeaveBackoffSteps limits how often the redial delay doubles for a peer that is shutting down but still
+	// accepts connections. Such a peer may restart soon.
 	maxLeaveBackoffSteps = 3
 )
 
@@ -85,8 +85,8 @@ func (p *Peer) Call(op uint8, deadline time.Time, head, body []byte, c Completio
 	var distance time.Duration
 	if _, stream := l.c.(*streamConn); stream {
 		// A distant peer needs more calls in flight, so the limit on pending calls grows with the round-trip time.
-		// The extra calls get IDs out of sequence. That is safe only on byte streams, because other transports rely
-		// on the sequence to detect duplicates (see dedupWindow).
+		// Only byte streams allow this. Calls above the normal limit get IDs from a separate range, which would
+		// break the duplicate detection that other transports need.
 		distance = max(p.RoundTrip(), time.Duration(p.m.maxRoundTrip.Load()))
 	}
 	id, ok := p.calls.addCall(c, tag, int64(deadline.Sub(p.m.start)), distance)
@@ -96,7 +96,7 @@ func (p *Peer) Call(op uint8, deadline time.Time, head, body []byte, c Completio
 	}
 	p.m.scheduleTimeoutSweep()
 	if l.peerLeaving.Load() {
-		// The peer is shutting down, and the connection may close without waiting for this call. See handleLeave.
+		// Withdraw the call. The peer is shutting down, and the connection may close before a reply could arrive.
 		if _, _, ours := p.calls.takeCall(id); ours {
 			return wrapErrDown(ErrLeaving)
 		}
@@ -186,8 +186,8 @@ func (p *Peer) connect() (*peerConn, error) {
 	return p.link.Load(), nil
 }
 
-// dialLocked starts a connection. Dial does no I/O and calls no handler before
-// it returns, so it may be called under the lock.
+// dialLocked starts a connection. Holding p.mu is safe, because Endpoint.Dial returns without doing I/O or calling
+// a handler.
 func (p *Peer) dialLocked() {
 	p.m.count.dials.Add(1)
 	l := &peerConn{p: p}
@@ -209,8 +209,8 @@ func (p *Peer) sweepExpiredCalls(t time.Time) (callsRemain bool) {
 	l := p.link.Load()
 	left := l != nil && l.peerLeaving.Load()
 	expired, callsRemain := p.calls.failExpiredCalls(int64(t.Sub(p.m.start)), ErrDeadline)
-	// Expired calls can get a silent connection closed as unresponsive. Do not count pings, which may time out
-	// while the real calls still have time left.
+	// Do not count expired pings. They could get the connection closed as unresponsive while real calls still have
+	// time left.
 	expired -= int(p.trips.expiredPings.Swap(0))
 	p.m.count.expired.Add(uint64(expired))
 	if l != nil {
@@ -243,7 +243,8 @@ type peerConn struct {
 
 	silence   silenceState
 	sentLarge atomic.Pointer[largeMessage]
-	// longestBulkTimeout is the longest timeout, in nanoseconds, of any bulk call since the connection was last idle.
+	// longestBulkTimeout is the longest timeout, in nanoseconds, of any call with a large message since the
+	// connection was last idle.
 	longestBulkTimeout atomic.Int64
 }
 
@@ -295,8 +296,8 @@ func (pc *peerConn) Receive(c Conn, msg []byte) {
 	}
 }
 
-// handleLeave handles the peer's shutdown notice by marking the peer down until it is redialed. The connection
-// stays open for pending calls, and the sweeper closes it afterwards.
+// handleLeave handles the peer's shutdown notice by marking the peer down until it is redialed. The connection is
+// closed once its pending calls have ended.
 //
 // Invariant: peerLeaving is set before the check for pending calls. A call that is registered too late for that
 // check therefore sees peerLeaving, and is not sent.
@@ -368,9 +369,8 @@ func (p *Peer) nextBackoffLocked() time.Duration {
 	return d - time.Duration(h%uint64(d/2))
 }
 
-// bulkIdleTimeout is the minimum time that a bulk connection stays open after its last use. It is closed within
-// twice that time, before a firewall would drop it. The extra nanoseconds avoid ties with other timers in a
-// simulation.
+// The connection for large messages is closed after being idle for one to two times bulkIdleTimeout, which is
+// before a firewall would drop it. The extra nanoseconds avoid ties with other timers in a simulation.
 const bulkIdleTimeout = 15*time.Second + 11*time.Nanosecond
 
 // Bulk returns the handle to use for one call with a large request or reply, so that other calls do not queue
@@ -415,7 +415,7 @@ func (b *bulkConn) getOrDial(main *Peer) *Peer {
 	return b.mu.peer
 }
 
-// currentConn returns the bulk connection, or nil if there is none.
+// currentConn returns the connection for large messages, or nil if there is none.
 func (b *bulkConn) currentConn() *peerConn {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -436,8 +436,8 @@ func (b *bulkConn) closeIfIdle() {
 	b.closeLocked()
 }
 
-// closePermanently closes the bulk connection and prevents redials. It is called when the main connection ends,
-// because the same failure has probably affected both.
+// closePermanently closes the connection for large messages and prevents redials. It is called when the peer's main
+// connection ends, because the same failure has probably affected both.
 func (b *bulkConn) closePermanently() (wasInUse bool) {
 	b.mu.Lock()
 	defer b.mu.Unlock()

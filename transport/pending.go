@@ -82,11 +82,11 @@ func (r *callRing) slot(id uint64) *callSlot {
 	return nil
 }
 
-// ensureSlot finds a slot for a call whose ID maps to a block of slots that is not allocated yet. To save memory,
-// it may return a higher ID that maps to the first block instead.
+// ensureSlot returns an ID and a slot for a call whose id maps to an unallocated block of slots. It either
+// allocates that block or, to save memory, skips ahead to an ID in the first block.
 func (r *callRing) ensureSlot(id uint64, firstProbe bool) (uint64, *callSlot) {
-	// Reuse the first block if it is idle, but try that only once per call. Even a full block appears idle while
-	// failExpiredCalls scans it.
+	// If the first block of slots is idle, skip ahead to it instead of allocating another block. Try this only once
+	// per call, because even a full block appears idle while failExpiredCalls scans it.
 	if firstProbe && !r.used[0].Load() {
 		id = r.next.Add(r.size - id%r.size)
 	}
@@ -166,8 +166,8 @@ func (r *callRing) takeCall(id uint64) (c Completion, tag uint64, ok bool) {
 // failExpiredCalls completes with err every call whose deadline is not after now. It returns the number of expired
 // calls, and whether other calls are still pending.
 func (r *callRing) failExpiredCalls(now int64, err error) (expired int, callsRemain bool) {
-	// When failing all calls, scan every block. A concurrent check for timeouts may have temporarily cleared r.used
-	// for a block that still holds calls.
+	// When failing all calls, scan even the blocks that are marked unused. A concurrent check for timeouts briefly
+	// marks a block unused although it still holds calls.
 	failingAll := now == math.MaxInt64
 	for b := range r.used {
 		if !r.used[b].Load() && !failingAll {
@@ -214,12 +214,12 @@ func (r *callRing) isIdle() bool {
 }
 
 const (
-	// A distant peer needs more calls in flight for the same throughput, while a hung nearby peer should tie up
-	// few. A peer's capacity for pending calls therefore grows by one callRing for each roundTripPerRing of
-	// latency, up to 1<<ringBits rings.
+	// The limit on a peer's pending calls grows by one callRing for each roundTripPerRing of round-trip time,
+	// because a distant peer needs more calls in flight for the same throughput. A nearby peer keeps a low limit,
+	// so that few calls get stuck if it hangs.
 	roundTripPerRing = 20 * time.Millisecond
 	ringBits         = 2
-	// ringShift is the bit position of the ring's index within a call ID.
+	// The top ringBits bits of a call ID say which callRing holds the call. Shifting by ringShift extracts them.
 	ringShift = 64 - ringBits
 )
 
@@ -276,6 +276,6 @@ func (p *pendingCalls) isIdle() bool {
 	return true
 }
 
-// failAll completes every pending call with err. It may miss a call that is being registered concurrently, but that
-// call's send fails and removes it.
+// failAll completes every pending call with err after the connection has closed. It may miss a call that is being
+// registered concurrently. Peer.Call removes such a call itself when sending fails.
 func (p *pendingCalls) failAll(err error) { p.failExpiredCalls(math.MaxInt64, err) }

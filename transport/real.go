@@ -10,7 +10,7 @@ import (
 // now returns the current time for deadlines. Only differences are used, so a jump of the wall clock is harmless.
 func now() time.Time { return time.Now() }
 
-// until returns the time left until t. It is cheaper than now, because it reads only the monotonic clock.
+// until returns the time left until t. It reads only the monotonic clock, which is cheaper than calling time.Now.
 func until(t time.Time) time.Duration { return time.Until(t) }
 
 // newNonce returns a random challenge for one handshake.

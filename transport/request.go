@@ -14,7 +14,7 @@ type Request struct {
 	Op       uint8
 	Body     []byte    // valid only until the handler returns
 	Deadline time.Time // zero for a one-way message
-	// Arrived is when the batch containing the call was read. It is zero for a one-way message.
+	// Arrived is when the call was read from the connection. It is zero for a one-way message.
 	Arrived time.Time
 	From    Identity
 	Responder
@@ -69,7 +69,7 @@ func (r Responder) handleSendError(err error) {
 // requests in groups. The zero value is ready to use. A Flusher is not safe for concurrent use.
 type Flusher struct{ touched []Conn }
 
-// Reply queues the reply head+body, copied before it returns, until Flush.
+// Reply copies head+body and queues it as the answer to r's call. Flush sends the queued replies.
 func (f *Flusher) Reply(r Responder, head, body []byte) {
 	if r.c == nil {
 		return
@@ -176,7 +176,8 @@ type Preview struct {
 // previewFrames is the maximum number of frames whose calls are passed to MuxConfig.Preview at once.
 const previewFrames = 32
 
-// previewCalls passes the calls in the first frames of b to MuxConfig.Preview, if there is more than one call.
+// previewCalls shows MuxConfig.Preview the next calls in the read buffer b, so that it can prefetch their data. A
+// single call is not previewed.
 func (in *inboundHandler) previewCalls(b []byte) {
 	if in.m.cfg.Preview == nil {
 		return
@@ -198,15 +199,16 @@ func (in *inboundHandler) previewCalls(b []byte) {
 	}
 }
 
-// dedupWindowSize is the number of recent call IDs that a dedupWindow remembers. An older call is dropped. The size
-// is far above the default Limits.Calls, so that happens only to a call that was delayed for a long time.
+// dedupWindowSize is the number of recent call IDs that are remembered to detect duplicates. A call with an older
+// ID is dropped. This affects only calls that were delayed for a long time, because the window is far larger than
+// the default limit on pending calls.
 const dedupWindowSize = 1 << 16
 
 // A dedupWindow detects duplicate calls on a connection by their IDs. Without it, the duplicate of a refused call
 // could run after the caller was told that nothing happened.
 //
-// Byte streams never duplicate messages, and skip this check. It could drop valid calls there, because an
-// overloaded sender skips many IDs while it searches for a free call slot.
+// Byte streams never duplicate messages, and do not use a dedupWindow. It could drop valid calls there, because an
+// overloaded sender skips so many IDs that a recent call can fall out of the window.
 type dedupWindow struct {
 	// seen has one bit for each ID in (top-dedupWindowSize, top], at index ID mod dedupWindowSize.
 	seen [dedupWindowSize / 64]uint64

@@ -13,8 +13,8 @@ const (
 	opPing = 0
 	// pingTimeout is how long to wait for the answer to a ping.
 	pingTimeout = 2 * time.Second
-	// roundTripSamples is the number of recent round trips whose minimum is used. It is large enough to ignore a
-	// delayed sample, and small enough to notice a longer route soon.
+	// roundTripSamples is the number of recent samples from which the round-trip time is estimated. It is large
+	// enough to ignore an outlier, and small enough to notice a lasting increase soon.
 	roundTripSamples = 4
 )
 
@@ -40,8 +40,8 @@ func (p *Peer) RoundTrip() time.Duration { return time.Duration(p.trips.shortest
 func (p *Peer) UsualRoundTrip() time.Duration { return time.Duration(p.trips.median.Load()) }
 
 // NoteAnswer records the round-trip time of a call that was sent at the given time and has just been answered. Use
-// it only for calls that the peer answers immediately. Of overlapping calls only the first is recorded, because one
-// pause on either node delays them all and would look like a longer route.
+// it only for calls that the peer answers immediately. A call that overlaps the previous sample is ignored.
+// Otherwise one pause on either node could inflate all samples at once.
 func (p *Peer) NoteAnswer(sent time.Time) {
 	t := &p.trips
 	answered := now()

@@ -8,8 +8,8 @@ import (
 )
 
 // Whitespace around a key or token is ignored. If both sides set flagTrimsSecrets, they authenticate with the
-// trimmed secret. Version 0.2 uses the exact bytes that it was given, so the common whitespace variants are tried
-// with such a peer. An acceptor tries them all at once, and a dialer tries one per connection.
+// trimmed secret. A peer of version 0.2 does not trim its secret, so this side tries each common kind of trailing
+// whitespace. An acceptor checks all variants in one handshake, whereas a dialer needs a new connection for each.
 
 // secretVariants returns the secret s with each common kind of trailing whitespace, most likely first. Peers of
 // version 0.2 do not trim their secret, so theirs may end in a newline, for example.
@@ -26,7 +26,8 @@ func secretVariants(s string) []string {
 	return all
 }
 
-// findSecretVariant returns the first of secretVariants(s) for which peerKnows returns true.
+// findSecretVariant tries the secret s with each common kind of trailing whitespace, and returns the first variant
+// that peerKnows accepts.
 func findSecretVariant(s string, peerKnows func(string) bool) (variant string, found bool) {
 	all := secretVariants(s)
 	if i := slices.IndexFunc(all, peerKnows); i >= 0 {

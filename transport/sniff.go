@@ -55,10 +55,10 @@ func (c *sniffingConn) fillPrefix(n int) bool {
 	return err == nil
 }
 
-// A notNodeError wraps the TLS handshake error of a dialer that is not a node. See Config.Refused.
+// A notNodeError marks a TLS handshake error as caused by a client or a health check rather than by another node.
 type notNodeError struct{ error }
 
 func (e notNodeError) Unwrap() error { return e.error }
 
-// NoNode is a marker method by which Config.Refused callbacks recognize the error.
+// NoNode is a marker method. It tells a Config.Refused callback that the refused dialer was not a cluster node.
 func (notNodeError) NoNode() {}

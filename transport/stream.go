@@ -16,7 +16,7 @@ import (
 // Stream is a Transport over byte streams, such as TCP, Unix sockets or a faulty in-memory stream for tests.
 // PROTOCOL.md specifies its frames and handshake.
 type Stream struct {
-	// Listen may be nil if no endpoint listens.
+	// Listen opens a listener on addr. It may be nil if all endpoints only dial.
 	Listen func(addr string) (net.Listener, error)
 	// Dial connects to addr. It must return when ctx is done.
 	Dial func(ctx context.Context, addr string) (net.Conn, error)
@@ -68,14 +68,14 @@ type streamEndpoint struct {
 	count      trafficCounters
 	coalescer  writeCoalescer
 	goroutines sync.WaitGroup
-	// queuedForClients counts the bytes queued for all clients. See frameWriter.allClientsQueued.
+	// queuedForClients counts the queued reply bytes that are charged to the memory limit which all clients share.
 	queuedForClients atomic.Int64
 
 	mu struct {
 		sync.Mutex
 		closed bool
-		// open holds all connections that are not in handshaking. The value is true for accepted connections, and
-		// false for dialed ones.
+		// open holds the dialed connections (with the value false) and the accepted connections that have finished
+		// their handshake (true).
 		open     map[*streamConn]bool
 		accepted int
 		clients  int            // number of accepted connections from clients
@@ -190,8 +190,8 @@ func (e *streamEndpoint) serveAccepted(c *streamConn, nc net.Conn) {
 	e.unregisterConn(c)
 }
 
-// runAcceptorHandshake runs the handshake of an inbound connection. After a TLS error it returns a notNodeError if
-// the dialer is not a node.
+// runAcceptorHandshake runs the handshake of an inbound connection. A TLS error is wrapped in a notNodeError if the
+// dialer appears to be a client or a health check.
 func (c *streamConn) runAcceptorHandshake(nc net.Conn) (net.Conn, error) {
 	who := &sniffingConn{Conn: nc}
 	sc, err := c.runHandshake(who, "")
@@ -301,9 +301,9 @@ func lingerBeforeClose(nc net.Conn) {
 	_, _ = io.Copy(io.Discard, io.LimitReader(nc, 64<<10))
 }
 
-// closeListener closes ln and frees its address immediately. Closing alone is not enough, because a concurrently
-// forked child process holds a copy of the socket until it calls exec. macOS cannot shut down a listener, so there
-// the address stays in use until then.
+// closeListener closes ln and frees its address immediately. It shuts the socket down first, because a concurrently
+// forked child process keeps a copy of the socket open until it calls exec. On macOS the shutdown has no effect,
+// and the address stays in use until that exec.
 func closeListener(ln net.Listener) error {
 	if s, ok := ln.(syscall.Conn); ok {
 		if raw, err := s.SyscallConn(); err == nil {

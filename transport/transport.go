@@ -47,8 +47,8 @@ type Config struct {
 	Compress func(other Identity) bool
 	// Accept returns the handler for an inbound connection. It may be nil if Listen is empty.
 	Accept func() Handler
-	// Clients configures which clients are accepted in addition to nodes. The Role in Conn.Remote distinguishes
-	// them.
+	// Clients configures which clients are accepted in addition to nodes. To tell a client from a node, check the
+	// Role of Conn.Remote.
 	Clients Clients
 	// GetClientCAs, if not nil, is called for each connection to get the current value of Clients.CAs.
 	GetClientCAs func() *x509.CertPool
@@ -75,8 +75,8 @@ type Endpoint interface {
 	// the connection is open are queued. A connection that could not be opened
 	// is reported by Handler.Closed and stays closed: the caller dials again.
 	Dial(addr string, h Handler) Conn
-	// Close closes all connections and waits until the last handler has
-	// returned; so it must not be called from a handler. It may be called twice.
+	// Close closes all connections and waits for all handlers to return. A handler must therefore not call it.
+	// Close may be called more than once.
 	Close() error
 }
 
@@ -130,9 +130,9 @@ type Limits struct {
 	// LargeBytes limits the total size of the messages over 64 KiB that an endpoint is receiving at the same time.
 	// Readers wait while the limit is reached. The default is 64 MiB, and the minimum is FrameBytes.
 	LargeBytes int
-	// Calls is the maximum number of pending calls per peer, rounded up to a power of two. The default is 4096, and
-	// each costs 64 bytes for a busy peer. Over a byte stream, the limit grows by Calls for each 20 ms of
-	// Peer.RoundTrip, up to four times Calls.
+	// Calls is the maximum number of pending calls per peer, rounded up to a power of two. The default is 4096. A
+	// busy peer uses 64 bytes per allowed call. Over a byte stream, distant peers get a higher limit: it grows by
+	// this amount for each 20 ms of round-trip time, up to four times the configured value.
 	Calls int
 	// Accepted limits the open inbound connections in total, and AcceptedPerHost limits them per host. The defaults
 	// are 4096 and 1024.

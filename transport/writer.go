@@ -30,13 +30,13 @@ type frameWriter struct {
 	// onError closes the connection after a failed write.
 	onError func(error)
 	wake    chan struct{}
-	// readerWillFlush is set while the reader handles a batch. The reader flushes afterwards, so senders need not
-	// wake the writer.
+	// readerWillFlush is set while the reader goroutine handles a batch of requests. The reader flushes the queued
+	// replies afterwards, so senders need not wake the writer goroutine.
 	readerWillFlush atomic.Bool
 	// compresses is set by the handshake if compression is enabled. It applies to both directions.
 	compresses atomic.Bool
-	// allClientsQueued counts the bytes queued for all clients, excluding perClientReservedBytes for each. It is
-	// nil unless the peer is a client.
+	// allClientsQueued counts the queued bytes of all client connections, beyond the first perClientReservedBytes
+	// of each. It is nil if the peer is a node.
 	allClientsQueued *atomic.Int64
 
 	mu struct {
@@ -46,7 +46,8 @@ type frameWriter struct {
 		frames        int      // number of frames in buf
 		spare         []byte
 		inFlightBytes int // size of the buffer being written
-		// charged is this connection's contribution to allClientsQueued.
+		// charged is how many of this connection's queued bytes count against the memory limit that all clients
+		// share.
 		charged int
 		writing bool
 		// coalescing is set while the write is delayed to batch it with more frames. resumeDelayedWrite clears it.
@@ -68,8 +69,8 @@ const (
 	// clientChunkBytes is the size of one blocking write to a client, which the client must read within
 	// WriteTimeout.
 	clientChunkBytes = 256 << 10
-	// nodeChunkBytes is how much a node must read within WriteTimeout, and send within FrameTimeout. It is small
-	// because nodes must still transfer all their data when several connections share a slow link.
+	// Large transfers between nodes are timed in chunks of nodeChunkBytes: WriteTimeout and FrameTimeout apply to
+	// each chunk. Chunks are small, so that they finish in time even when several connections share a slow link.
 	nodeChunkBytes = readBufferBytes
 )
 
@@ -103,8 +104,8 @@ func (w *frameWriter) start(nc net.Conn) bool {
 	return true
 }
 
-// wakeLocked makes the writer goroutine responsible for the queued frames. The caller must have found mu.writing
-// false or have set it itself, so no other wake-up is pending and the channel send cannot block.
+// wakeLocked wakes the writer goroutine to write the queued frames. mu.writing must be false, or must have been set
+// by the caller. This guarantees that the wake channel is empty and that sending on it cannot block.
 func (w *frameWriter) wakeLocked() {
 	w.mu.writing = true
 	w.wake <- struct{}{}
@@ -143,16 +144,15 @@ func (w *frameWriter) isQueueFullLocked(size int, canRetry bool) bool {
 	return waiting > 0 && waiting+size > limit
 }
 
-// exceedsAllClientsLimit reports whether a frame would exceed the memory limit that all client queues share. A
-// frame is always allowed if nothing else counts against the limit, because with little memory the limit can be
-// smaller than one reply.
+// exceedsAllClientsLimit reports whether a frame would exceed the memory limit that all client queues share. One
+// frame is always allowed while the usage is zero, because on a small machine a single reply can exceed the limit.
 func (w *frameWriter) exceedsAllClientsLimit(size int) bool {
 	queued := w.allClientsQueued.Load()
 	return queued > 0 && queued+int64(size) > buffers.Bound(allClientsQueueBytes)
 }
 
-// updateSharedUsageLocked updates this connection's share of allClientsQueued. It must be called whenever the
-// number of queued bytes changes.
+// updateSharedUsageLocked charges this connection's queued bytes to the memory limit that all clients share. It
+// must be called whenever the number of queued bytes changes.
 func (w *frameWriter) updateSharedUsageLocked() {
 	beyond := max(len(w.mu.buf)+w.mu.inFlightBytes-perClientReservedBytes, 0)
 	if w.mu.closed {
@@ -213,8 +213,8 @@ func (w *frameWriter) enqueueFrame(head, body []byte, queueOnly, canRetry bool) 
 	return false, nil
 }
 
-// tryDelayWriteLocked reports whether the write should wait for more frames. If so, the writeCoalescer calls
-// resumeDelayedWrite later.
+// tryDelayWriteLocked tries to postpone the next socket write so that more frames can join it, and reports whether
+// it did. The writeCoalescer resumes a postponed write.
 func (w *frameWriter) tryDelayWriteLocked() bool {
 	if len(w.mu.buf) >= maxCoalesceBytes {
 		return false
@@ -233,8 +233,8 @@ func (w *frameWriter) resumeDelayedWrite() {
 	}
 }
 
-// flush makes one non-blocking attempt to write the buffer. If another goroutine is
-// already writing, that goroutine will empty it.
+// flush makes one non-blocking attempt to write the queued frames. If another goroutine is already writing, flush
+// leaves the frames to that goroutine.
 func (w *frameWriter) flush() {
 	w.mu.Lock()
 	if w.mu.writing || w.mu.closed || w.mu.nc == nil || w.mu.frames == 0 {
@@ -250,8 +250,8 @@ func (w *frameWriter) flush() {
 	w.swapBuffersLocked()
 	w.mu.Unlock()
 
-	// Ignore the error, because the writer goroutine will get it too. That goroutine holds none of the sender's
-	// locks, so it can safely close the connection.
+	// Ignore the error. The writer goroutine retries the write, gets the error too, and closes the connection.
+	// Closing it here would be unsafe, because the caller may hold locks.
 	_ = w.writeNonBlocking()
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -282,8 +282,8 @@ func (w *frameWriter) run() {
 	}
 }
 
-// takeNextBuffer moves the queued frames to w.cur, or marks the writer idle if there are none. Except for the first
-// buffer after a wake-up, it may also go idle to wait for more frames.
+// takeNextBuffer moves the queued frames to w.cur for writing, or marks the writer idle if there are none. first is
+// true if the writer has just been woken. Otherwise the writer may also go idle to let more frames accumulate.
 func (w *frameWriter) takeNextBuffer(first bool) (more, closed bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()

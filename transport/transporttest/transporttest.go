@@ -161,8 +161,7 @@ func (h *recordingHandler) reportViolations(s *suite) {
 	}
 }
 
-// openAcceptor opens a new node that creates a recordingHandler for each inbound connection, and sends it on the
-// returned channel.
+// openAcceptor opens a new node. The returned channel receives the recordingHandler of each inbound connection.
 func (s *suite) openAcceptor(node string) (transport.Endpoint, <-chan *recordingHandler) {
 	s.Helper()
 	logs := make(chan *recordingHandler, 16)
@@ -376,7 +375,8 @@ func (l *lockingHandler) Closed(c transport.Conn, err error) {
 	l.recordingHandler.Closed(c, err)
 }
 
-// testQueueIsBounded checks that a peer that does not read neither blocks the sender nor uses unlimited memory.
+// testQueueIsBounded checks that Send returns ErrBusy when the peer stops reading, instead of blocking or queueing
+// without limit.
 func testQueueIsBounded(s *suite) {
 	here := newRecordingHandler()
 	there := newRecordingHandler()
