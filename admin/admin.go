@@ -34,8 +34,10 @@ import (
 // Options configures a Handler. A nil *Options selects the defaults.
 type Options struct {
 	// Token is required for /status, /metrics and the console, as "Authorization: Bearer TOKEN". If it is empty,
-	// these paths are served only on loopback or with a verified client certificate. If the node has grants, their
-	// credentials are accepted too, and every caller needs credentials.
+	// these paths are served only on loopback or with a verified client certificate.
+	//
+	// If the node has access grants, every caller needs credentials, and the token or certificate of a grant is
+	// accepted too.
 	Token string
 	// SecondToken is accepted in addition to Token, which allows the token to be rotated.
 	SecondToken string
@@ -61,7 +63,7 @@ type Options struct {
 }
 
 // Credentials controls who may see keys and values in the console. The fields have the same meaning as in Options.
-// If no token is set here, callers must also satisfy Options.
+// If no token is set here, callers also need the credentials that Options requires for the rest of the console.
 type Credentials struct {
 	Token, SecondToken string
 	RequireCertificate bool
@@ -107,8 +109,8 @@ func Handler(db *kvstore.DB, o *Options) http.Handler {
 	return h
 }
 
-// A route is the handler for a path and the permission that it requires. A handler that shows keys must also check
-// each key against requestCaller.
+// A route holds the handler for a path and the permission that the path requires. A handler that shows keys must
+// also check that the caller may read each key.
 type route struct {
 	serve func(*handler, http.ResponseWriter, *http.Request)
 	class access.Class
@@ -137,7 +139,8 @@ func findRoute(path string) (route, bool) {
 	return r, ok
 }
 
-// authorize returns the caller of a request that needs the given permission, or the reason to refuse the request.
+// authorize checks that r has the credentials for the given class of access. It returns the caller's identity, or
+// the error response to send.
 func (h *handler) authorize(r *http.Request, class access.Class) (access.Caller, *web.Problem) {
 	switch {
 	case class == access.Open:
@@ -150,9 +153,9 @@ func (h *handler) authorize(r *http.Request, class access.Class) (access.Caller,
 	case h.keyGuard.HasToken():
 		return h.keyGuard.Authenticate(r)
 	}
-	// The request asks for stored data, and Options.Keys sets no token for that. The caller therefore needs the
-	// console's general credentials. It must also hold an access grant, or meet the other requirements of
-	// Options.Keys.
+	// The request asks for stored data, which has no token of its own in Options.Keys. Check the console's general
+	// credentials first, and then the remaining requirements of Options.Keys. A caller with an access grant needs
+	// the second check only if a certificate is required.
 	caller, p := h.guard.Authenticate(r)
 	if p == nil && (caller.Grant() == "" || h.keyGuard.RequireCertificate) {
 		withoutGrants := *h.keyGuard
@@ -202,8 +205,8 @@ func writeBody(w http.ResponseWriter, mediaType string, body []byte) {
 
 const plainText = "text/plain; charset=utf-8"
 
-// serveLivez fails only if the node must be reopened. It ignores a full disk or a lost majority, because a restart
-// fixes neither.
+// serveLivez serves the liveness probe, which fails only if the node must be restarted. A full disk or a lost
+// majority does not fail the probe, because a restart fixes neither.
 func (h *handler) serveLivez(w http.ResponseWriter, r *http.Request) {
 	web.SetContentType(w, plainText)
 	now, cancel := context.WithCancel(r.Context())

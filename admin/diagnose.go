@@ -32,7 +32,7 @@ type finding struct {
 	Remedy   string   `json:"remedy"`
 }
 
-// certExpiryWarningPeriod is how long before a certificate expires the console starts to warn.
+// The console warns about a certificate that expires within certExpiryWarningPeriod.
 const certExpiryWarningPeriod = 14 * 24 * time.Hour
 
 // diagnoseCluster returns at least one finding about the cluster's health, with the most severe first.
@@ -135,7 +135,7 @@ func diagnoseGrants(s *kvstore.Status) (all []finding) {
 	return all
 }
 
-// archiveLagWarningThreshold is how far the archive may lag before the console warns.
+// archiveLagWarningThreshold is how far the continuous backup may lag behind the cluster before the console warns.
 const archiveLagWarningThreshold = time.Minute
 
 func diagnoseArchive(a *kvstore.ArchiveStatus) []finding {
@@ -151,8 +151,8 @@ func diagnoseArchive(a *kvstore.ArchiveStatus) []finding {
 	return nil
 }
 
-// diagnoseLimits reports resources that are near their limit. It ignores the limit on index memory, because a large
-// node is permanently at that limit, which only causes more reads.
+// diagnoseLimits reports resources that are near their limit. It skips the memory for table indexes. A large node
+// always uses all of that memory, and the only effect is more disk reads.
 func diagnoseLimits(s *kvstore.Status) (all []finding) {
 	for _, l := range s.Limits {
 		if l.Resource != "indexes" {
@@ -216,8 +216,8 @@ func (n memberIDs) singularOrPlural(singular, plural string) string {
 	return plural
 }
 
-// formatSentence returns the members' names followed by the singular or plural predicate. It names at most three
-// members.
+// formatSentence returns a sentence about the members, such as "a is slow" or "a and b are slow". The arguments are
+// the two forms of the text after the names. At most three members are named.
 func (n memberIDs) formatSentence(singular, plural string) string {
 	subject := strings.Join(n, " and ")
 	if len(n) == 3 {

@@ -32,7 +32,7 @@ type keyDetails struct {
 // replicaDetails describes one owner's replica of a key.
 type replicaDetails struct {
 	Node  string       `json:"node"`
-	State string       `json:"state"` // as in kvstore.ReplicaState
+	State string       `json:"state"` // such as "absent"; copied from kvstore.ReplicaState.State
 	Error string       `json:"error,omitempty"`
 	Item  itemPreview  `json:"item"`
 	Clock []clockEntry `json:"clock"`
@@ -95,7 +95,7 @@ func newItemPreview(it kvstore.Item, limit int) itemPreview {
 // maxConcurrentReads limits the number of requests that read values at the same time.
 const maxConcurrentReads = 4
 
-// withReadSlot calls read once fewer than maxConcurrentReads other requests are reading values.
+// withReadSlot waits for one of the maxConcurrentReads semaphore slots, and calls read while holding it.
 func withReadSlot[Answer any](h *handler, r *http.Request, read func(*http.Request) (Answer, error)) (none Answer, _ error) {
 	select {
 	case h.readSlots <- struct{}{}:
@@ -147,7 +147,7 @@ func (h *handler) readKeyDetails(r *http.Request) (j keyDetails, err error) {
 	return j, err
 }
 
-// ownerTimeout limits how long an unresponsive owner can delay the view of a key.
+// ownerTimeout limits how long the console waits for a key's replicas when it shows the key's details.
 const ownerTimeout = 1500 * time.Millisecond
 
 // oldestMissedWriteMillis returns the Unix time in milliseconds of the oldest write that another replica holds and
@@ -160,7 +160,8 @@ func oldestMissedWriteMillis(s kvstore.ReplicaState, all []kvstore.ReplicaState)
 	for _, other := range all {
 		for _, d := range dotsNewestFirst(toVectorClock(other.Version)) {
 			written := vclock.StampTime(d.Stamp)
-			// An owner may already have dropped a tombstone that another still has.
+			// A replica that has already garbage-collected a tombstone is up to date, even if another replica still
+			// holds that tombstone.
 			purged := s.State == "absent" && !other.Item.Found() && !written.After(s.Horizon)
 			if !seen.Contains(d) && !purged && (since == 0 || written.UnixMilli() < since) {
 				since = written.UnixMilli()
@@ -182,8 +183,8 @@ func dotsNewestFirst(v vclock.Version) []vclock.Dot {
 	return dots
 }
 
-// writerLabel returns a short label for the actor that made a write. Each node picks a random actor ID when it
-// starts.
+// writerLabel returns a short label for the writer of the vector clock entry d. The label is derived from the actor
+// ID, which each node picks at random when it starts.
 func writerLabel(d vclock.Dot) string {
 	switch d.Actor {
 	case vclock.StrongActor:
@@ -191,7 +192,8 @@ func writerLabel(d vclock.Dot) string {
 	case math.MaxUint64:
 		return "all"
 	}
-	// Drop the lowest bit of the actor, which encodes the write's consistency level.
+	// Shorten the writer's ID to four hex digits. Ignore its lowest bit, which encodes the write's consistency
+	// level.
 	return fmt.Sprintf("%04x", uint16(d.Actor>>32)^uint16(d.Actor>>1))
 }
 
@@ -199,7 +201,7 @@ func writerLabel(d vclock.Dot) string {
 type keyListPage struct {
 	Items []itemPreview `json:"items"`
 	Next  string        `json:"next,omitempty"`
-	// Partial is set if the caller's grant may hide some keys.
+	// Partial is set if keys may be missing from the list because the caller lacks permission to see them.
 	Partial bool `json:"partial,omitempty"`
 }
 

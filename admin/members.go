@@ -7,7 +7,7 @@ import (
 	"example.com/kvstore"
 )
 
-// A memberView extends a kvstore.MemberStatus with what the console derives from it.
+// A memberView is a member's status plus what the console shows beside it: a label, the load and warning flags.
 type memberView struct {
 	*kvstore.MemberStatus `json:"-"`
 	// Label describes the member's state in a word or two, and Severity ranks that state.
@@ -38,7 +38,8 @@ func buildMemberViews(s *kvstore.Status, loads []kvstore.Load) []memberView {
 	}
 	all := make([]memberView, len(s.Members))
 	var delays []time.Duration
-	// Round trips are compared within each data centre, because a distant member is not a slow one.
+	// Compare round-trip times only within a data centre, so that a member is not flagged as slow for being far
+	// away.
 	trips := map[string][]time.Duration{}
 	for i := range all {
 		m := &all[i]

@@ -58,8 +58,8 @@ func (p *prometheusWriter) writeMetrics(all []Metric) {
 	}
 }
 
-// labelNames returns the label names of m in output order. The order is alphabetical, except for kvstore_node_info,
-// whose existing order scripts may depend on.
+// labelNames returns the label names of m in output order, which is normally alphabetical. The labels of
+// kvstore_node_info keep a fixed order, because users' scripts may depend on it.
 func labelNames(m Metric) []string {
 	if m.Name == "kvstore_node_info" {
 		return []string{"cluster", "node", "zone", "data_center"}

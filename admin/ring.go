@@ -59,7 +59,7 @@ func (h *handler) serveRing(w http.ResponseWriter, _ *http.Request) {
 type keyPlacement struct {
 	Token     string   `json:"token"`
 	Partition int      `json:"partition"`
-	Position  int      `json:"position"` // index of the partition in partitionsInDrawingOrder
+	Position  int      `json:"position"` // index of the partition in the console's drawing of the ring
 	Owners    []string `json:"owners"`
 }
 

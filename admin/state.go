@@ -55,12 +55,12 @@ func (h *handler) serveState(w http.ResponseWriter, r *http.Request) {
 	writeEncodedJSON(w, body, err)
 }
 
-// loadGracePeriod is added to two poll intervals to get the maximum age of a load measurement that is still shown.
-// It allows for an unresponsive member, which delays the next measurement.
+// loadGracePeriod is how long the console keeps showing a load measurement after it is two poll intervals old. An
+// unresponsive member can delay the next measurement.
 const loadGracePeriod = 8 * time.Second
 
 func (h *handler) readState(ctx context.Context) (*consoleState, error) {
-	// Phrase the advice in terms of kvctl, because the console's reader is an operator with a shell.
+	// Ask for a status whose advice names kvctl commands instead of Go APIs, because operators read the console.
 	status, err := h.db.Status(wording.Kvctl.Context(ctx))
 	if err != nil {
 		return nil, err

@@ -12,8 +12,9 @@ import (
 // order.
 const maxTries = 5
 
-// canCallProvisioner reports whether this member may call the provisioner now. The backoff after a failure must be
-// over, and any other member that has claimed the call must be gone or have timed out.
+// canCallProvisioner reports whether this member may call the provisioner now. After a failed call, it must wait
+// for a backoff. If another member is making the call, this member may take over only once that member is gone or
+// has timed out.
 func (s *scaler) canCallProvisioner(status kvstore.Status) bool {
 	in := s.intent
 	age := run.Since(s.intentSeen)
@@ -24,8 +25,8 @@ func (s *scaler) canCallProvisioner(status kvstore.Status) bool {
 	return actor == nil || actor.Self || actor.State == "dead" || age-2*s.Interval > s.Timeout
 }
 
-// callProvisioner claims the current step of the scaling order for this member, and then asks the provisioner to
-// start or stop the node. That node must not be a member.
+// callProvisioner asks the provisioner to start or stop the node that is being added or removed. It first records
+// in the cluster that this member is making the call. The node must not currently be a cluster member.
 func (s *scaler) callProvisioner(ctx context.Context) error {
 	do := s.provisioner.Stop
 	onSuccess := stepIdle
@@ -81,8 +82,8 @@ func (s *scaler) claimStep(ctx context.Context) (claimed agreedScalingState, ok 
 	return claimed, ok, err
 }
 
-// releaseClaim ends this member's claim on a step by storing next as the cluster's scaling state. It does nothing
-// if another member has taken over.
+// releaseClaim records that this member is no longer executing the current scaling step, by changing the cluster's
+// scaling state from claimed to next. It does nothing if another member has taken over the step.
 func (s *scaler) releaseClaim(ctx context.Context, claimed, next agreedScalingState) error {
 	for {
 		if err := s.refreshIntent(ctx); err != nil || s.intent != claimed {

@@ -30,7 +30,8 @@ func (s *scaler) evaluateLoad(ctx context.Context) error {
 	if run.Since(s.epochSeen) < s.CoolDown {
 		return nil
 	}
-	// Rotate through the data centres, so that failing orders in one do not block the others.
+	// Start after the data centre that was scaled last. Otherwise one whose scaling keeps failing would starve the
+	// rest.
 	names := slices.Sorted(maps.Keys(centres))
 	if i := slices.Index(names, s.intent.DataCenter); i >= 0 {
 		names = slices.Concat(names[i+1:], names[:i+1])
@@ -48,7 +49,8 @@ func (s *scaler) evaluateLoad(ctx context.Context) error {
 	return err
 }
 
-// measureLoads measures for one Policy.Interval, and returns the data-owning nodes with their loads by data centre.
+// measureLoads measures the cluster's load for one Policy.Interval. It returns the loads of the nodes that own
+// data, grouped by data centre.
 func (s *scaler) measureLoads(ctx context.Context) (map[string][]nodeLoad, error) {
 	loads, err := s.db.Loads(ctx, s.Interval)
 	centres := map[string][]nodeLoad{}
@@ -89,8 +91,8 @@ func (s *scaler) proposeOrder(ctx context.Context, nodes []nodeLoad, t *loadTren
 			err = s.checkRemainingCapacity(t, plan)
 		}
 		if err != nil {
-			// Discard the averaged load and start over. Otherwise old, higher measurements would keep blocking the
-			// removal.
+			// The node cannot be removed yet. Start a new load average, because old, higher measurements would
+			// otherwise keep blocking the removal.
 			delete(s.trends, o.DataCenter)
 			return err
 		}

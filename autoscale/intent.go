@@ -8,21 +8,23 @@ import (
 	"example.com/kvstore/internal/wording"
 )
 
-// An scalingStep is the state of a scaling order. The package comment shows the transitions.
+// A scalingStep is a stage in adding or removing a node. The package comment shows the transitions.
 type scalingStep string
 
 const (
-	stepIdle   scalingStep = "rest"   // no order is in progress
+	stepIdle   scalingStep = "rest"   // no node is being added or removed
 	stepStart  scalingStep = "start"  // Provisioner.Start must be called
 	stepJoin   scalingStep = "join"   // waiting for the new node to join and receive its data
-	stepCancel scalingStep = "cancel" // the new node was abandoned, and must be removed and then stopped
+	stepCancel scalingStep = "cancel" // adding the node failed, so it must be removed and then stopped
 	stepLeave  scalingStep = "leave"  // the departing node is handing over its data
 	stepStop   scalingStep = "stop"   // Provisioner.Stop must be called
 )
 
-// An agreedScalingState is the scaling order and step that the members have agreed on. It is stored as intentPrefix followed by
-// JSON, so its field names must not change. It contains no timestamps: each member measures time from when it first
-// saw the intent, so clock skew does not matter.
+// An agreedScalingState records which node the members have agreed to add or remove, and how far that has got. It
+// is stored as JSON, so its field names must not change.
+//
+// It contains no timestamps. Each member measures time from when it first saw the state, which makes clock skew
+// irrelevant.
 type agreedScalingState struct {
 	Order
 	Step scalingStep
@@ -36,7 +38,8 @@ const intentPrefix = "autoscale 1 "
 var errForeignIntent = wording.Errorf("the cluster's intent is of another program or of a later version; " +
 	"{DB.SwapIntent|that program} can clear it")
 
-// withStep returns an intent for the same order at the start of step s.
+// withStep returns the state advanced to step s. It keeps the Order, and resets the executing member and the
+// attempt count.
 func (in agreedScalingState) withStep(s scalingStep) agreedScalingState {
 	return agreedScalingState{Order: in.Order, Step: s}
 }

@@ -14,7 +14,7 @@ type loadMetric struct {
 	read func(kvstore.Load) float64
 	// isFraction is set if the metric ranges from 0 to 1.
 	isFraction bool
-	// useMax is set if the nodes' maximum is used instead of their mean.
+	// useMax is set if scaling follows the highest value among the nodes instead of their mean.
 	useMax bool
 }
 

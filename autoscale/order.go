@@ -50,8 +50,8 @@ func (s *scaler) awaitJoin(ctx context.Context, status kvstore.Status, m *kvstor
 	case m != nil && m.Leaving:
 		return s.abandonStep(ctx, stepCancel, "its join was aborted")
 	case m != nil && !m.Joining && m.Weight == 0:
-		// A node of weight 0 adds no capacity. If it were accepted, the load would stay high and nodes would be
-		// added endlessly.
+		// The new node has weight 0, so it stores no data and adds no capacity. Accepting such nodes would leave
+		// the load high, and the cluster would grow endlessly.
 		return s.abandonStep(ctx, stepCancel, "it has joined as a proxy")
 	case m != nil && m.DataCenter != s.intent.DataCenter:
 		return s.abandonStep(ctx, stepCancel, "it has joined another data centre")
@@ -79,8 +79,8 @@ func (s *scaler) awaitLeave(ctx context.Context, status kvstore.Status, m *kvsto
 	return nil
 }
 
-// leaveCluster removes this node from the cluster. The departing node does this itself, because another member
-// might briefly see it as down and proceed without data that only this node holds.
+// leaveCluster removes this node from the cluster. The departing node runs its own removal. If another member ran
+// it and briefly saw this node as down, the removal would skip data that only this node holds.
 func (s *scaler) leaveCluster(ctx context.Context, status kvstore.Status) error {
 	stay := 0
 	for _, m := range status.Members {

@@ -12,8 +12,8 @@ import (
 	"example.com/kvstore/internal/wording"
 )
 
-// A Policy determines when nodes are added and removed. It requires Max and at least one Band. Each data centre is
-// scaled separately, and proxies are not counted.
+// A Policy determines when nodes are added and removed. It requires Max and a target range (Band) for at least one
+// metric. Each data centre is scaled separately, and only members that store data are counted.
 type Policy struct {
 	// Min and Max limit the number of nodes. A Min below the cluster's replica count N is treated as N.
 	Min, Max int
@@ -21,7 +21,8 @@ type Policy struct {
 	// Calls, Bytes, CPU and QueueDelay are target ranges for the corresponding fields of kvstore.Load, averaged
 	// over the nodes. QueueDelay is in seconds.
 	Calls, Bytes, CPU, QueueDelay Band
-	// Disk is the target range for UsedBytes / (UsedBytes + FreeBytes) on the fullest node.
+	// Disk is the target range for the used fraction of disk space on the fullest node, computed from the UsedBytes
+	// and FreeBytes of kvstore.Load.
 	Disk Band
 
 	// GrowAfter is how long at least one metric must stay above its band before a node is added. The default is 1
@@ -30,8 +31,8 @@ type Policy struct {
 	// ShrinkAfter is how long all metrics must stay below their bands before a node is removed. The default is 15
 	// minutes.
 	ShrinkAfter time.Duration
-	// CoolDown is how long scaling pauses after Run starts, after an order ends, and after any membership change.
-	// The default is 5 minutes.
+	// CoolDown is how long scaling pauses after Run starts, after an attempt to add or remove a node ends, and
+	// after any membership change. The default is 5 minutes.
 	CoolDown time.Duration
 	// Interval is the duration of one measurement. The default is 10 s, and the minimum 100 ms.
 	Interval time.Duration

@@ -6,8 +6,8 @@ import "context"
 // retried with the same Order, possibly on another member, for up to five attempts. Both methods must therefore be
 // idempotent. They should return when ctx is done.
 type Provisioner interface {
-	// Start starts a node with an empty directory, with Options.Seeds, and with the order's NodeID,
-	// Zone and DataCenter. It need not wait until the node runs.
+	// Start starts a new node in an empty directory. The node's kvstore.Options must have Seeds, and the NodeID,
+	// Zone and DataCenter from o. Start need not wait until the node runs.
 	Start(ctx context.Context, o Order) error
 	// Stop stops a node that is not a member of the cluster, and may delete its directory. It is also called with
 	// the same Order after an unsuccessful Start, so it must succeed if the node does not exist.
@@ -16,7 +16,7 @@ type Provisioner interface {
 
 // An Order is the cluster's decision to add or remove one node.
 type Order struct {
-	// ID is the idempotency key. It is unique to this decision, and the same in all calls for it.
+	// ID is an idempotency key. It is unique to this Order, and stays the same when a Provisioner call is retried.
 	ID string
 	// NodeID identifies the node. For a new node it is "auto-" followed by ID, which is a valid host name.
 	NodeID           string

@@ -18,8 +18,8 @@ type nodeLoad struct {
 	load kvstore.Load
 }
 
-// recommendStep returns the action that one measurement of a data centre calls for: stepStart, stepLeave or
-// stepIdle.
+// recommendStep decides from one load measurement whether a data centre should grow (stepStart), shrink (stepLeave)
+// or keep its size (stepIdle).
 func (p Policy) recommendStep(nodes []nodeLoad, replicas int) (want scalingStep, reason string) {
 	minNodes := max(p.Min, replicas)
 	switch {

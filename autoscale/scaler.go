@@ -13,8 +13,8 @@ import (
 	"example.com/kvstore/ring"
 )
 
-// maxActiveScalers is the number of members that measure load and execute orders. If all members did, each node's
-// traffic would grow with the size of the cluster.
+// maxActiveScalers is the number of members that measure the cluster's load and add or remove nodes. A measurement
+// contacts every node, so if all members measured, each node's traffic would grow with the cluster.
 const maxActiveScalers = 3
 
 // A scaler holds one member's autoscaling state. It is owned by the goroutine that calls Run.
@@ -25,18 +25,18 @@ type scaler struct {
 	self        string
 	calls       sync.WaitGroup // running provisioner calls
 
-	// epoch is the latest epoch number that this member has read.
+	// epoch is the number of the latest cluster configuration that this member has read.
 	epoch uint64
 	// intent is the scaling operation that the cluster has agreed on, as this member last read it.
 	intent agreedScalingState
-	// epochSeen is when this member last saw the cluster's configuration change, which restarts the cool-down
-	// between scaling decisions. intentSeen is when it last saw the intent field change.
+	// epochSeen is when this member last saw the cluster's configuration change. The cool-down between scaling
+	// decisions counts from then. intentSeen is when it last saw the agreed scaling state change.
 	epochSeen, intentSeen time.Time
-	// owners lists the members that owned data in the last epoch read. It is kept so that a new epoch in which only
-	// standbys joined or left does not restart the cool-down.
+	// owners lists the members that owned data when the cluster's configuration was last read. It is used to
+	// recognize changes that affect only members without data, which do not restart the cool-down.
 	owners []ring.Node
 
-	// lastProgress is when the current order was last seen to make progress.
+	// lastProgress is when the addition or removal of a node was last seen to make progress.
 	lastProgress time.Time
 	// trends holds the load trend of each data centre. It is reset whenever the cool-down restarts.
 	trends map[string]*loadTrend
@@ -46,8 +46,8 @@ type scaler struct {
 // member, including proxies. The node need not be ready. Run fails with kvstore.ErrInvalid if the policy is
 // invalid, or as soon as Policy.Max is below the cluster's N. It logs all other errors and continues.
 //
-// With kvstore.Options.Owners the provisioner must be nil. Run then promotes standbys and demotes
-// owners, and leaves it to the platform to start and stop instances.
+// If kvstore.Options.Owners is set, the provisioner must be nil, and the platform starts and stops instances. Run
+// then scales by promoting standbys (members without data) to owners of data, and by demoting owners.
 func Run(ctx context.Context, db *kvstore.DB, policy Policy, provisioner Provisioner) error {
 	if ctx == nil || db == nil {
 		return invalidf("Run needs a context and a DB, and one of them is nil")
@@ -105,7 +105,7 @@ func (s *scaler) runOnce(ctx context.Context) error {
 func (s *scaler) shouldDriveScaling() bool {
 	nodes := s.db.Ring().Nodes()
 	if s.usesStandbys() {
-		// Consider only owners, because standbys may disappear at any time.
+		// Let only members that own data drive scaling. The rest are standbys, which may disappear at any time.
 		nodes = s.owners
 	} else if s.intent.Step != stepIdle {
 		if s.intent.NodeID == s.self {
@@ -119,7 +119,8 @@ func (s *scaler) shouldDriveScaling() bool {
 	return s.intent.Actor == s.self || slices.ContainsFunc(nodes[:min(maxActiveScalers, len(nodes))], isSelf)
 }
 
-// refreshIntent loads the latest epoch and intent from local state, without contacting other members.
+// refreshIntent reloads the agreed scaling state (s.intent) and its epoch from the local node, without contacting
+// other members.
 func (s *scaler) refreshIntent(ctx context.Context) error {
 	b, epoch, err := bridge.MemberOf(s.db).Intent(ctx)
 	if err != nil {
@@ -141,8 +142,8 @@ func (s *scaler) refreshIntent(ctx context.Context) error {
 	return err
 }
 
-// swapIntent replaces the cluster's intent with next, unless the epoch has changed since refreshIntent. A decision
-// based on an outdated membership therefore has no effect.
+// swapIntent replaces the cluster's agreed scaling state with next, in a compare-and-swap. The swap fails if the
+// cluster's configuration has changed since this member last read it, so an outdated decision has no effect.
 func (s *scaler) swapIntent(ctx context.Context, next agreedScalingState) (swapped bool, err error) {
 	swapped, err = bridge.MemberOf(s.db).SwapIntent(ctx, s.epoch, next.encode())
 	if swapped && next.Step != s.intent.Step {

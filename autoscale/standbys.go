@@ -9,18 +9,19 @@ import (
 	"example.com/kvstore/ring"
 )
 
-// usesStandbys reports whether the scaler promotes and demotes members instead of calling a provisioner.
+// usesStandbys reports whether the cluster grows by giving data to standbys, which are running members without
+// data, instead of starting nodes through a provisioner.
 func (s *scaler) usesStandbys() bool { return s.provisioner == nil }
 
 func (s *scaler) currentOwners() []ring.Node {
 	return slices.DeleteFunc(slices.Clone(s.db.Ring().Nodes()), func(n ring.Node) bool { return n.Weight == 0 })
 }
 
-// promoteOrDemoteMember promotes a standby or demotes an owner by changing its weight. The cluster completes the change by
-// itself, and picks another standby if the chosen one fails.
+// promoteOrDemoteMember turns a standby (a member without data) into an owner of data, or the reverse, by changing
+// its weight in the ring. The cluster completes the change by itself, and picks another standby if the chosen one
+// fails.
 //
-// Several members may decide to scale at once. Only the member whose compare-and-swap (swapIntent) succeeds goes
-// ahead.
+// If several members decide to scale at once, a compare-and-swap lets only one go ahead.
 func (s *scaler) promoteOrDemoteMember(ctx context.Context, status kvstore.Status, owners []nodeLoad, o Order, want scalingStep) error {
 	weight := 0.0
 	if want == stepStart {

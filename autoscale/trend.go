@@ -7,7 +7,8 @@ import (
 	"example.com/kvstore"
 )
 
-// A loadTrend is a run of consecutive measurements of a data centre that all call for the same action.
+// A loadTrend is a series of consecutive load measurements of a data centre that all recommend the same action:
+// grow, shrink or do nothing.
 type loadTrend struct {
 	want   scalingStep
 	reason string
@@ -35,9 +36,10 @@ func (p Policy) updateTrend(t *loadTrend, began time.Time, nodes []nodeLoad, rep
 }
 
 // checkRemainingCapacity returns an error if the planned removal would push a remaining node's load above its
-// target range, which would make the cluster grow again. It assumes that a node's load is proportional to its
-// partitions. It uses the average of all measurements in t, because a single measurement would sooner or later pass
-// by chance.
+// target range, which would make the cluster grow again.
+//
+// It assumes that a node's load is proportional to its number of partitions. It averages the measurements in t, so
+// that a brief dip in load cannot permit the removal.
 func (p Policy) checkRemainingCapacity(t *loadTrend, plan kvstore.Plan) error {
 	for _, f := range p.enabledMetrics() {
 		for _, m := range plan.Members {

@@ -54,7 +54,8 @@ func (a *Archive) Of(clusterID string) *Archive {
 	return part
 }
 
-// viewAt returns the archive's state at time t. It lists the bucket again unless the cached catalog covers t.
+// viewAt returns the archive's state at time t. It uses the cached listing of the bucket if that is enough to
+// restore t, and otherwise lists the bucket again.
 func (a *Archive) viewAt(ctx context.Context, t time.Time) (*archive.View, error) {
 	if ctx == nil {
 		return nil, errs.Invalidf("the context is nil")
@@ -72,7 +73,7 @@ func (a *Archive) viewAt(ctx context.Context, t time.Time) (*archive.View, error
 	return c.View(a.cluster, at, run.Now().UnixMilli())
 }
 
-// Contents is the result of Archive.Check.
+// Contents describes an archive's size and the times that it can restore. Archive.Check returns it.
 type Contents struct {
 	// Any time from RestorableFrom to RestorableUntil can be restored, except within Gaps. While the cluster is
 	// idle, RestorableUntil may be up to 20 minutes old.

@@ -1,6 +1,7 @@
 // Package backup reads archives and node backups without opening a node.
 //
-// Open returns an Archive, which can read keys as of any covered time, undo bad writes, and verify itself.
+// Open returns an Archive, a cluster's continuous backup. It can read keys as of a past time, undo bad writes, and
+// verify itself.
 //
 // kvstore.DB.Backup copies one node, which holds only its own partitions and may have missed writes. Check reports
 // whether a set of such copies contains all of a cluster's data, and kvstore.Restore builds a cluster from them.
@@ -27,7 +28,8 @@ import (
 
 // Options configures Check. A nil *Options selects the defaults.
 type Options struct {
-	// ColdDir is the kvstore.Options.ColdDir of stopped nodes. Backups and checkpoints need none.
+	// ColdDir is the kvstore.Options.ColdDir that the nodes ran with. It is needed only to check the data
+	// directories of stopped nodes.
 	ColdDir string
 	// Before selects which incremental backup to check by time, like kvstore.RestoreOptions.Before.
 	Before time.Time
@@ -37,7 +39,8 @@ type Options struct {
 
 // A Set is the result of Check for a set of backup directories.
 type Set struct {
-	// Copies has one entry per directory. A directory of incremental backups may have two; see Check.
+	// Copies has one entry per directory. If the newest backup in a directory of incremental backups lacks data,
+	// the newest complete one gets a second entry.
 	Copies []Copy
 	// AsOf is the time before which the copies contain every write that a quorum acknowledged. It is zero if there
 	// are Gaps, or if the time is unknown.
@@ -46,7 +49,7 @@ type Set struct {
 	Gaps, Notes []string
 }
 
-// A Copy is a backup, a checkpoint or the directory of a stopped node.
+// A Copy describes one copy of a node's data: a backup, a checkpoint or the directory of a stopped node.
 type Copy struct {
 	Dir string
 	// Err is the reason why the copy cannot be restored. If it is set, the fields after Files are empty.
@@ -58,12 +61,12 @@ type Copy struct {
 	// ClusterID distinguishes clusters with the same name.
 	ClusterID string
 	Epoch     uint64
-	// Taken is when the copy began. If Estimated is set, it is the approximate time of the last write instead. That
-	// applies to a stopped node, a node that was not ready, and a copy made by version 0.2.0 or earlier.
+	// Taken is when the copy began. That time is unknown for a stopped node, a node that was not ready, and a copy
+	// made by version 0.2.0 or earlier. Estimated is then set, and Taken is the approximate time of the last write.
 	Taken     time.Time
 	Estimated bool
-	// Partitions is the number of partitions that the node owned at the time of the copy. Lacking is the number in
-	// which it lacked data. See kvstore.MemberStatus.
+	// Partitions is the number of partitions that the node owned at the time of the copy. Lacking is how many of
+	// them were missing data, as in kvstore.MemberStatus.
 	Partitions, Lacking int
 }
 
@@ -72,8 +75,8 @@ type Copy struct {
 // written by kvstore.DB.BackupIncremental, it checks the newest backup and, if that lacks data, also the newest
 // complete backup.
 //
-// The set is complete if it includes enough complete owners of each partition that every write at Quorum or
-// LocalQuorum reached one of them, such as two of three. With SloppyQuorum it must include every member.
+// The set is complete if it has enough complete replicas of each partition, such as two of three, to overlap every
+// write at Quorum or LocalQuorum. With SloppyQuorum it must include every member.
 //
 // The error is nil if all copies are intact and the set is complete. Otherwise it wraps kvstore.ErrDataLoss if
 // there are Gaps, and the errors that Restore would return for the directories. The returned Set is valid even if

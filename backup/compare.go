@@ -68,8 +68,8 @@ func (a *Archive) Compare(ctx context.Context, kv kvstore.KV, o *CompareOptions)
 	return c.Comparison, err
 }
 
-// An archiveMismatchError wraps kvstore.ErrDataLoss but replaces its text. That text advises a restore, whereas
-// here the archive is at fault and the cluster is intact.
+// An archiveMismatchError reports that the archive differs from the cluster. It wraps kvstore.ErrDataLoss but hides
+// that error's advice to restore a backup, because the cluster is intact and the archive is at fault.
 type archiveMismatchError struct{ keys int }
 
 func (e archiveMismatchError) Error() string {
@@ -142,7 +142,8 @@ func (c *archiveComparer) archiveStatus(ctx context.Context) (_ kvstore.ArchiveS
 // expiryMargin is the clock skew allowed between this machine and the cluster when checking for expiry.
 const expiryMargin = time.Minute
 
-// mayHaveChanged reports whether an item was written after the archive's time, or may count as expired on one side.
+// mayHaveChanged reports whether an item may legitimately differ between the archive and the cluster. That is the
+// case if it was written after the archived snapshot, or if it has expired or is about to.
 func (c *archiveComparer) mayHaveChanged(it kvstore.Item) bool {
 	return it.Modified.After(c.Comparison.At) || (it.Found() && !it.Expires.IsZero() && it.Expires.Before(run.Now().Add(expiryMargin)))
 }
@@ -156,7 +157,8 @@ func matchesLive(archived, live kvstore.Item) bool {
 	case ours == nil && theirs == nil:
 		return sameValueAndExpiry(archived, live)
 	case isCRDT(archived):
-		// The siblings of a counter, set or map may have been merged on only one side.
+		// Compare a counter, set or map by its merged value. The cluster may already have merged siblings that the
+		// archive still holds separately, or the reverse.
 		return bytes.Equal(archived.Value, live.Value)
 	}
 	return slices.EqualFunc(ours, theirs, sameValueAndExpiry)
@@ -202,8 +204,8 @@ func (c *archiveComparer) scanCluster(ctx context.Context) iter.Seq2[kvstore.Ite
 	}
 }
 
-// readFromCluster reads keys from the cluster. It reads all owners while that works, because the archive may contain a
-// write that only one owner has.
+// readFromCluster reads keys from all their replicas, because the archive may contain a write that reached only
+// one. Once such a read has failed, it uses quorum reads instead.
 func (c *archiveComparer) readFromCluster(ctx context.Context, keys []string) ([]kvstore.Item, error) {
 	if !c.readAllFailed {
 		items, err := c.kv.GetMany(ctx, keys, kvstore.All)

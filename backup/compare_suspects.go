@@ -14,14 +14,16 @@ import (
 	"example.com/kvstore/ring"
 )
 
-// A scan does not show when a key was deleted, and a write may be stored long after its timestamp. A key that
-// appears to differ is therefore only a suspect. It is read from the cluster, then from the archive once the
-// archive has caught up, and then from the cluster again. If the key did not change between the two cluster reads,
-// the archive must match.
+// This file rechecks the suspects: keys that differed between the scans of the archive and the cluster. Such a
+// difference may come from a recent change, because a scan does not show when a key was deleted, and a write may be
+// stored long after its timestamp.
+//
+// A suspect is read from the cluster, then from the archive once that has caught up, and then from the cluster
+// again. If the two cluster reads agree, the archive must match them.
 
 const (
-	// Keys that appear to differ are rechecked once they use maxSuspectBytes of memory. Each counts as its length
-	// plus suspectOverheadBytes.
+	// Keys that appear to differ are queued, and rechecked when the queue reaches maxSuspectBytes. A key counts as
+	// its length plus suspectOverheadBytes.
 	maxSuspectBytes      = 8 << 20
 	suspectOverheadBytes = 128
 	// suspectBatchSize is the number of keys that one GetMany call rechecks.
@@ -56,8 +58,8 @@ func (c *archiveComparer) recheckPossibleMismatches(ctx context.Context) error {
 	for i, s := range suspects {
 		tokens[i] = ring.Token(s.key)
 	}
-	// The suspects and the archive's records are both in scan order. A batch of suspects can therefore be compared
-	// as soon as the scan has passed its last key.
+	// The keys to recheck are in the same order as the archive's records. A batch of keys can therefore be compared
+	// as soon as the archive scan has passed the last key in the batch.
 	archived := map[string]kvstore.Item{}
 	reportNextBatch := func() error {
 		batch := suspects[:min(len(suspects), suspectBatchSize)]
@@ -81,7 +83,7 @@ func (c *archiveComparer) recheckPossibleMismatches(ctx context.Context) error {
 	return err
 }
 
-// readKeysFromCluster reads the suspect keys from the cluster.
+// readKeysFromCluster returns the cluster's current items for the keys that appeared to differ from the archive.
 func (c *archiveComparer) readKeysFromCluster(ctx context.Context, suspects []possibleMismatch) ([]kvstore.Item, error) {
 	keys := make([]string, len(suspects))
 	for i, s := range suspects {
@@ -90,8 +92,8 @@ func (c *archiveComparer) readKeysFromCluster(ctx context.Context, suspects []po
 	return c.readFromCluster(ctx, keys)
 }
 
-// dropKeysChangedInCluster drops the suspects that have changed in the cluster, and returns the rest with their current
-// versions.
+// dropKeysChangedInCluster rereads the keys that appeared to differ from the archive, and drops those that a recent
+// write or expiry explains. It returns the remaining keys with their current versions.
 func (c *archiveComparer) dropKeysChangedInCluster(ctx context.Context, suspects []possibleMismatch) (left []possibleMismatch, err error) {
 	for batch := range slices.Chunk(suspects, suspectBatchSize) {
 		items, err := c.readKeysFromCluster(ctx, batch)
@@ -117,7 +119,8 @@ func (c *archiveComparer) waitForArchive(ctx context.Context) (*archive.View, er
 	now := run.Now()
 	deadline := run.Now().Add(c.archive.catalog.Load().MaxLogUploadInterval() + catchUpTimeout)
 	if known && !s.RestorableUntil.IsZero() {
-		// Use the cluster's clock instead of this machine's.
+		// Take the current time from the cluster's clock instead of this machine's: it is the archive's latest
+		// restorable time plus its lag.
 		now = s.RestorableUntil.Add(s.Behind)
 	}
 	c.archiveStalled = c.archiveStalled || (known && !s.Enabled)
@@ -125,7 +128,7 @@ func (c *archiveComparer) waitForArchive(ctx context.Context) (*archive.View, er
 		if err := run.Pause(ctx, poll); err != nil {
 			return nil, err
 		}
-		// After an error RestorableUntil is zero, so the loop continues.
+		// If the status call fails, s shows no restorable time, and the loop polls again.
 		s, _ = c.archiveStatus(ctx)
 		c.archiveStalled = run.Now().After(deadline)
 	}
@@ -138,7 +141,8 @@ func (c *archiveComparer) waitForArchive(ctx context.Context) (*archive.View, er
 	return c.archive.viewAt(ctx, time.Time{})
 }
 
-// reportDifferences reports the suspects that are still unchanged in the cluster but differ in the archive.
+// reportDifferences compares the given keys with the cluster a final time. Each key that is unchanged in the
+// cluster and still differs from the archive is counted, and passed to the Differs callback.
 func (c *archiveComparer) reportDifferences(ctx context.Context, suspects []possibleMismatch, archivedItems map[string]kvstore.Item) error {
 	items, err := c.readKeysFromCluster(ctx, suspects)
 	if err != nil {
@@ -147,8 +151,8 @@ func (c *archiveComparer) reportDifferences(ctx context.Context, suspects []poss
 	for i, live := range items {
 		archived := archivedItems[suspects[i].key]
 		wasInFlight := c.archiveStalled && live.Modified.After(archived.Modified) && live.Modified.After(c.Comparison.At.Add(-clockMargin))
-		// An empty version is not a new write. The key's tombstone may simply have been purged since the first
-		// read.
+		// If the key now has no version, its tombstone may have been garbage-collected since the previous read. Do
+		// not mistake that change of version for a new write.
 		wasPurged := live.Version.Equal(kvstore.Version{})
 		wasRewritten := !live.Version.Equal(suspects[i].version) && !wasPurged
 		switch {

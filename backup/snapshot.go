@@ -45,8 +45,9 @@ func (s *Snapshot) loadView(ctx context.Context) (*archive.View, error) {
 	return s.view.Load(), nil
 }
 
-// Reached returns the time up to which the snapshot contains every write that a quorum acknowledged. It is earlier
-// than the requested time only if the nodes were idle when the archive ended.
+// Reached returns the time up to which the snapshot contains every write that a quorum acknowledged. That is
+// normally the time passed to Archive.At. It is earlier only if the archive ends before then, at a point when the
+// nodes were idle.
 func (s *Snapshot) Reached(ctx context.Context) (time.Time, error) {
 	v, err := s.loadView(ctx)
 	if err != nil {
@@ -98,7 +99,7 @@ func (s *Snapshot) scanPrefix(ctx context.Context, call kvstore.Call) iter.Seq2[
 	})
 }
 
-// Get is like kvstore.DB.Get. It reads one page of each upload that may contain the key.
+// Get is like kvstore.DB.Get. It downloads one page from each archive object that may contain the key.
 func (s *Snapshot) Get(ctx context.Context, key string, _ ...kvstore.GetOption) (kvstore.Item, error) {
 	if key == "" {
 		return kvstore.Item{}, errs.Invalidf("empty key")

@@ -69,7 +69,8 @@ type undoOperation struct {
 	done    []Undone
 }
 
-// A keyChange holds a key's item from each of two scans, and the result of reverting it.
+// A keyChange pairs the items that two scans returned for the same key. Undo also stores in it the result of
+// reverting the key.
 type keyChange struct {
 	before, after kvstore.Item
 	Undone
@@ -141,8 +142,8 @@ func (u *undoOperation) checkArchiveMatchesCluster(ctx context.Context, reached 
 	return s.Archive.ClusterID, err
 }
 
-// findLaterDeletes fills u.deleted from the archive. The cluster cannot provide this, because it purges tombstones
-// quickly.
+// findLaterDeletes records in u.deleted the keys that were deleted after the period being undone. It reads them
+// from the archive, because the cluster may already have purged their tombstones.
 func (u *undoOperation) findLaterDeletes(ctx context.Context, before *Snapshot, cluster string, call kvstore.Call) error {
 	since, err := before.loadView(ctx)
 	if err != nil {
@@ -174,8 +175,8 @@ func joinScans(before, after iter.Seq2[kvstore.Item, error], visit func(*keyChan
 	next, stop := iter.Pull2(before)
 	defer stop()
 	old, err, more := next()
-	// visitUnmatched advances the first scan up to the given key, visiting the items that the second scan lacks. An
-	// empty key visits all remaining items.
+	// visitUnmatched visits the items that precede key and occur only in the "before" scan. If key is empty, it
+	// visits the rest of that scan.
 	visitUnmatched := func(key string) error {
 		for ; err == nil && more && (key == "" || precedesInScan(old.Key, []byte(key))); old, err, more = next() {
 			if err := visit(&keyChange{before: old, after: kvstore.Item{Key: old.Key}}); err != nil {
@@ -206,8 +207,8 @@ func joinScans(before, after iter.Seq2[kvstore.Item, error], visit func(*keyChan
 // precedesInScan reports whether key comes before other in scan order.
 func precedesInScan(key string, other []byte) bool { return store.CompareKeys([]byte(key), other) < 0 }
 
-// sameValueAndExpiry reports whether two items have the same value and expiry. Expiries may differ by less than a
-// second, because network latency delays an expiry that a client sets.
+// sameValueAndExpiry reports whether two items have the same value and expiry time. It tolerates expiry times less
+// than a second apart, because an expiry that a client sets is shifted by the network latency.
 func sameValueAndExpiry(a, b kvstore.Item) bool {
 	if !a.Found() || !b.Found() {
 		return a.Found() == b.Found()
@@ -248,8 +249,8 @@ func (u *undoOperation) revert(ctx context.Context, before, after kvstore.Item) 
 	var condition kvstore.WriteOption = kvstore.IfAbsent
 	unchanged := !after.Found() && !now.Modified.After(u.until)
 	if hasExpired(after) {
-		// The store deletes expired values by itself. Such a delete must not prevent the undo, so count the key as
-		// changed only if it was deleted before it expired.
+		// The value to undo has expired, and the store may have deleted it automatically. That must not prevent the
+		// undo. Count the key as changed only if it was deleted before the expiry time.
 		unchanged = !now.Modified.After(u.until) || !now.Modified.Before(after.Expires)
 	}
 	if now.Found() {

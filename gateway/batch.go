@@ -15,8 +15,8 @@ import (
 )
 
 const (
-	// maxKeysPerRead is the number of keys of a batch that are read together. A whole batch could hold gigabytes of
-	// values.
+	// maxKeysPerRead limits how many keys of a batch are read from the store at once. Reading the whole batch could
+	// load gigabytes of values into memory.
 	maxKeysPerRead = 32
 	// These are estimates for stores that do not report how much memory their reads use. The gateway reserves
 	// assumedScanBytes for a scan, and assumedValueBytes for each key of a batch.
@@ -104,7 +104,7 @@ func (c *call) handleBatchGet() error {
 	return c.streamResponse(func(s *ndjsonStream) error {
 		for keys := range c.readClaim.Windows(all, maxKeysPerRead) {
 			if err := c.authorizeKeys(keys...); err != nil {
-				// The grant was revoked while the client was reading the response.
+				// The caller's permission was revoked while the response was being streamed.
 				return err
 			}
 			if err := s.sendItems(keys); err != nil {
@@ -115,9 +115,10 @@ func (c *call) handleBatchGet() error {
 	})
 }
 
-// sendItems reads keys and sends one line for each. It sends nothing if the values are too large to read together,
-// and the caller then retries with fewer keys. If every key fails before any line was sent, it returns the error so
-// that it becomes the HTTP status.
+// sendItems reads keys and sends one line for each.
+//
+// If the values do not fit in the memory budget together, it sends nothing, and the caller retries with fewer keys.
+// If all keys fail before the response has begun, it returns the first error, which becomes the HTTP status.
 func (s *ndjsonStream) sendItems(keys []string) error {
 	items, err := s.readItems(keys)
 	if s.readClaim.Short() {
@@ -190,7 +191,7 @@ func (c *call) handleScan() error {
 	return c.streamResponse(func(s *ndjsonStream) (failure error) {
 		for it, err := range c.handler.kv.Scan(&c.readClaim, opts...) {
 			if denied := c.authorize(); denied != nil {
-				// The grant was revoked during the scan.
+				// The caller's permission was revoked during the scan.
 				return denied
 			}
 			if err == nil && !c.caller.Sees(it.Key) {
@@ -198,7 +199,8 @@ func (c *call) handleScan() error {
 			}
 			err = c.caller.Conceal(err)
 			if errors.Is(err, kvstore.ErrDataLoss) {
-				// Keep scanning, because the keys after the lost range are still readable.
+				// The cluster has lost one range of keys. Scan the remaining ranges, and report the loss at the
+				// end.
 				failure = cmp.Or(failure, err)
 				continue
 			}

@@ -23,8 +23,8 @@ import (
 )
 
 const (
-	// unmeteredBytes is the largest allocation that does not count against the memory budget, so that large
-	// requests cannot starve small ones.
+	// Allocations of up to unmeteredBytes are exempt from the memory budget. Small requests therefore still succeed
+	// when large ones have used up the budget.
 	unmeteredBytes = room.FreeBytes
 	// httpBufferBytes is the size of net/http's response buffer. A write of up to this size does not block on the
 	// client.
@@ -38,9 +38,9 @@ type call struct {
 	params
 	w    http.ResponseWriter
 	r    *http.Request
-	conn net.Conn // nil outside a Server
-	// delayedByPause is set if the request may have been waiting while the process was paused, as by SIGSTOP. See
-	// rejectIfDelayedByPause.
+	conn net.Conn // nil if the handler runs in the application's own http.Server
+	// delayedByPause is set if the request may have been waiting while the process was paused, as by SIGSTOP. Such
+	// a write is rejected, because its client may have given up long ago.
 	delayedByPause bool
 
 	caller access.Caller
@@ -83,8 +83,8 @@ func (c *call) releaseAllMemory() {
 	c.readClaim.Release()
 }
 
-// chargeReadBytes ensures that n bytes read from the store are charged to the memory budget. A local node has
-// already charged them while reading.
+// chargeReadBytes ensures that n bytes read from the store count against the gateway's memory budget. If the store
+// has already charged them, as a *kvstore.DB does, they are not counted twice.
 func (c *call) chargeReadBytes(n int) error {
 	if n > unmeteredBytes && (c.isBudgetExhausted() || !c.readClaim.Cover(n)) {
 		return room.ErrFull
@@ -97,8 +97,8 @@ func (c *call) isBudgetExhausted() bool {
 	return c.handler.buffered.Beside()-c.reservedBytes > c.handler.opts.MaxBufferedBytes
 }
 
-// isReadMemoryTrackedByStore reports whether the store is a local node, which charges values to the memory budget before
-// it reads them.
+// isReadMemoryTrackedByStore reports whether the store itself charges the values that it reads to the gateway's
+// memory budget. Only a *kvstore.DB does.
 func (c *call) isReadMemoryTrackedByStore() bool {
 	_, node := bridge.Observed(c.handler.kv).(*kvstore.DB)
 	return node
@@ -115,7 +115,7 @@ func (c *call) readBody() ([]byte, error) {
 	case n > 0:
 		limit = n
 	}
-	// Not every ResponseWriter supports deadlines.
+	// Ignore the error, because not every ResponseWriter supports deadlines.
 	_ = http.NewResponseController(c.w).SetReadDeadline(run.Now().Add(c.handler.opts.Patience))
 	from := http.MaxBytesReader(c.w, c.r.Body, c.handler.opts.MaxBodyBytes)
 	var b []byte
@@ -129,7 +129,8 @@ func (c *call) readBody() ([]byte, error) {
 			if err := c.reserveMemory(more); err != nil {
 				return nil, err
 			}
-			// slices.Grow would allocate more than was reserved.
+			// Grow the buffer by hand, because slices.Grow would allocate more than was reserved in the memory
+			// budget.
 			b = append(make([]byte, 0, len(b)+more), b...)
 		}
 		n, err := from.Read(b[len(b):cap(b)])
@@ -157,7 +158,7 @@ func (c *call) bodyError(err error) error {
 func (c *call) extendWriteDeadline() { c.setWriteDeadline(run.Now().Add(c.handler.opts.Patience)) }
 
 func (c *call) setWriteDeadline(t time.Time) {
-	// Not every ResponseWriter supports deadlines.
+	// Ignore the error, because not every ResponseWriter supports deadlines.
 	_ = http.NewResponseController(c.w).SetWriteDeadline(t)
 }
 
@@ -183,8 +184,8 @@ func (c *call) sendHeader(status int, mediaType string, n int) bool {
 	return c.r.Method != http.MethodHead
 }
 
-// sendItem responds with an item as JSON. To avoid buffering a large item, it encodes it twice: once to get the
-// length and once to send it.
+// sendItem responds with an item as JSON. A large item is encoded twice instead of being buffered: once to compute
+// Content-Length, and once to send it.
 func (c *call) sendItem(status int, it kvstore.Item) error {
 	size := totalValueBytes(it)
 	line := itemTemplate(it)
@@ -247,7 +248,8 @@ func (c *call) authorize() error {
 	case class == access.Follow || class == access.List:
 		target = c.prefix
 	case class == access.Read || class == access.Write:
-		// A batch names no key in its URL. Its keys are checked once the body has been read.
+		// A batch names its keys in the body, and they are authorized once that has been read. For now, require
+		// only the access class that every authenticated caller has.
 		class = access.Status
 	}
 	return c.checkPermission(class, target)
@@ -275,7 +277,7 @@ func (c *call) authorizeKeys(keys ...string) error {
 
 func (c *call) checkPermission(class access.Class, target string) error {
 	if c.caller.May(class, target) {
-		// This fast path avoids allocating the operation's name.
+		// Return early, to avoid building the operation name that only a denial needs.
 		return nil
 	}
 	return c.caller.Check(c.r.Method+" "+c.route.path, class, target)

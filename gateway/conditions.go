@@ -14,7 +14,7 @@ import (
 
 // An entityTag is one member of If-Match or If-None-Match.
 type entityTag struct {
-	text           string // the tag without its expiryETagSuffix
+	text           string // the tag without the hash of expiry times that a JSON response appends
 	fullText       string
 	weak, wildcard bool
 }
@@ -64,7 +64,7 @@ func (t entityTag) matchesItem(it kvstore.Item) bool {
 		return v.Equal(it.Version)
 	}
 	// Compare only the newest write in each vector clock. A Put and the next Get can return different clocks for
-	// the same value, and both ETags must match it.
+	// the same value, and a client may send back either one as its ETag.
 	return v.Clock().Max() == it.Version.Clock().Max()
 }
 
@@ -132,8 +132,8 @@ func (c *call) preconditionOption() kvstore.WriteOption {
 
 var errPrecondition = errors.New("the precondition is false")
 
-// writeConditionally executes a PUT or DELETE with preconditions. If no write option expresses them, it evaluates
-// them inside an Update, which is also atomic.
+// writeConditionally executes a PUT or DELETE with preconditions. Simple preconditions become kvstore.IfAbsent or
+// kvstore.IfUnchanged. All others are evaluated inside an atomic Update.
 func (c *call) writeConditionally(value []byte) (version kvstore.Version, err error) {
 	deletes := c.r.Method == http.MethodDelete
 	condition := c.preconditionOption()

@@ -8,8 +8,8 @@ import (
 	"sync"
 )
 
-// A connLimiter limits the number of a Server's connections. Any connection may be evicted unless it is serving an
-// authenticated request, so that neither unauthenticated nor idle clients can lock others out.
+// A connLimiter limits the number of a Server's connections. At the limit, it evicts an idle or unauthenticated
+// connection to admit a new one, so that such connections cannot lock other clients out.
 type connLimiter struct {
 	limit int
 	mu    struct {
@@ -63,8 +63,8 @@ func (l *connLimiter) markInUse(c net.Conn) bool {
 	return true
 }
 
-// markIdle makes c evictable again after a request. An unauthenticated request does not change c's position in the
-// eviction order.
+// markIdle makes c evictable again after a request. If the request was unauthenticated, c has been evictable all
+// along, and keeps its place in the eviction order.
 func (l *connLimiter) markIdle(c net.Conn) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -95,12 +95,12 @@ func (l *connLimiter) abortAll() {
 // abortConn closes c without a TLS close_notify alert. The alert would block on a client that is not reading, and
 // would make a truncated response look complete.
 func abortConn(c net.Conn) {
-	// The http.Server notices the close and reports StateClosed.
+	// No further cleanup is needed here. The http.Server notices the close and calls its ConnState hook.
 	_ = underlyingConn(c).Close()
 }
 
-// setResetOnClose sets whether closing c sends a TCP reset, which the client sees as an error. It also applies if
-// the process exits.
+// setResetOnClose sets whether closing c sends a TCP reset, which the client sees as an error. The setting also
+// applies when c is closed because the process exits.
 func setResetOnClose(c net.Conn, reset bool) {
 	linger := -1
 	if reset {

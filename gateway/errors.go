@@ -35,7 +35,7 @@ var errorStatuses = []struct {
 	{kvstore.ErrClosed, http.StatusServiceUnavailable, "closed"},
 	{kvstore.ErrReadOnly, http.StatusServiceUnavailable, "read_only"},
 	{context.DeadlineExceeded, http.StatusGatewayTimeout, "timeout"}, // includes kvstore.ErrTimeout
-	{kvstore.ErrPartial, http.StatusGatewayTimeout, "partial"},       // like a timeout, but detected sooner
+	{kvstore.ErrPartial, http.StatusGatewayTimeout, "partial"},       // the outcome is unknown, as after a timeout
 	{context.Canceled, http.StatusGatewayTimeout, "canceled"},
 	{kvstore.ErrNoSpace, http.StatusInsufficientStorage, "no_space"},
 	{kvstore.ErrDataLoss, http.StatusInternalServerError, "data_loss"},

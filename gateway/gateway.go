@@ -32,13 +32,13 @@ type Options struct {
 	// Token is required with every request, as "Authorization: Bearer TOKEN". If it is empty, requests are served
 	// only on loopback or with a verified client certificate.
 	//
-	// If the store is a *kvstore.DB with grants, their tokens and certificates are also accepted, with their
-	// permissions, and every request needs credentials. Token allows access to all keys.
+	// Token allows access to all keys. If the store is a *kvstore.DB with access grants, every request needs
+	// credentials. The token or certificate of a grant is then accepted too, with that grant's permissions.
 	Token string
 	// SecondToken is accepted in addition to Token, which allows the token to be rotated.
 	SecondToken string
-	// RequireCertificate requires a verified client certificate, even on loopback. If the server uses
-	// tls.VerifyClientCertIfGiven, the public paths of Next, such as health probes, still need no certificate.
+	// RequireCertificate requires a verified client certificate, even on loopback. To let health probes reach the
+	// Next handler without a certificate, configure TLS with tls.VerifyClientCertIfGiven.
 	RequireCertificate bool
 	// Authenticated declares that the service or a proxy has already authenticated every request. Requests are then
 	// served on any address without a Token, and may access all keys regardless of grants.
@@ -58,8 +58,8 @@ type Options struct {
 
 	// The remaining fields apply only to Listen.
 
-	// TLS enables HTTPS. Client certificates count as credentials if you set your own ClientCAs, and also
-	// RequireCertificate or tls.RequireAndVerifyClientCert.
+	// TLS enables HTTPS. To authenticate clients by certificate, set TLS.ClientCAs to your own authorities. Then
+	// either set RequireCertificate, or set TLS.ClientAuth to tls.RequireAndVerifyClientCert.
 	TLS *tls.Config
 	// MaxConnections limits the open connections. The default is 2,048, or an eighth of the process's open-file
 	// limit if that is less. At the limit, the connection that has been idle or unauthenticated for longest is
@@ -122,15 +122,15 @@ func (h *handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		conn, _ = r.Context().Value(connKey{}).(net.Conn)
 	}
 	if pause.Late(conn) {
-		// Requests queued up on this connection while the process was paused. They cannot be told from fresh
-		// requests, so all its writes are now rejected as too old. Make the client reconnect.
+		// The process was paused, and stale requests may be queued on this connection. They look like fresh
+		// requests, so the gateway rejects every write that arrives on the connection. Make the client reconnect.
 		w.Header().Set("Connection", "close")
 	}
 	route, key := findRoute(r.URL.Path)
 	if route == nil && h.opts.Next != nil && !cleanedPathMatchesRoute(r.URL) {
 		if _, refusal := h.guard.Authenticate(r); conn != nil && refusal == nil {
-			// At MaxConnections, the server closes idle connections to make room. Mark this one as busy, but serve
-			// the request even if that fails.
+			// Try to protect this connection from being closed as idle when the server reaches MaxConnections. The
+			// request may be a health probe, so serve it even without that protection.
 			h.conns.markInUse(conn)
 		}
 		h.opts.Next.ServeHTTP(w, r)

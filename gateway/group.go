@@ -11,7 +11,8 @@ import (
 	"example.com/kvstore/internal/web/itemjson"
 )
 
-// This file converts between store keys and the pairs of group and name that HTTP clients use.
+// An HTTP client names a key in a kvstore.Group with two strings: the group, and the name within it. This file
+// converts between such pairs and the single key that the store uses.
 
 // joinKey returns the store key for name within group. A nil group means that the key has no group.
 func joinKey(group *jsonBytes, name string) string {
@@ -35,7 +36,8 @@ func urlPathForKey(key string) string {
 	return url.PathEscape(string(name)) + "?group=" + url.QueryEscape(string(*group))
 }
 
-// applyGroupToKey replaces the name in p.key with the full store key, which includes p.group.
+// applyGroupToKey combines the request's group parameter and key name into the key that the store uses, and saves
+// it in p.key.
 func (p *params) applyGroupToKey() error {
 	if p.group != nil && p.key == "" && !p.keyInQuery {
 		return invalidf("give a name in the group, as in /kv/NAME?group=GROUP; /scan?group=GROUP lists them")

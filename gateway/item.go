@@ -21,7 +21,8 @@ type jsonItem struct {
 	Siblings []jsonItem `json:"siblings,omitempty"`
 }
 
-// A jsonTemplate is a line of JSON whose values are encoded only while it is written, which avoids copying them.
+// A jsonTemplate is a line of JSON with placeholders for stored values. The values are encoded only while the line
+// is written, which avoids copying large values in memory.
 type jsonTemplate struct {
 	// skeleton is the encoded JSON, with null in place of each value.
 	skeleton []byte
@@ -36,7 +37,8 @@ func itemTemplate(it kvstore.Item) (l jsonTemplate) {
 	return l
 }
 
-// extractValues appends the item's values to t.values, and returns its JSON form without them.
+// extractValues appends the values of the item and its siblings to t.values. It returns the item's JSON form, with
+// null in place of each value.
 func (t *jsonTemplate) extractValues(it kvstore.Item) jsonItem {
 	out := jsonItem{Item: itemjson.FromItem[jsonBytes](it)}
 	if it.Found() {
@@ -70,8 +72,8 @@ func (t jsonTemplate) write(w io.Writer) error {
 	return err
 }
 
-// writeJSONBytes appends value to b in the encoding of jsonBytes, and flushes b to w whenever it grows large. It
-// returns the unflushed bytes.
+// writeJSONBytes appends value to the buffer b as a JSON string, or as {"base64":"..."} if it is not valid UTF-8.
+// It flushes the buffer to w whenever it grows large, and returns the unflushed bytes.
 func writeJSONBytes(w io.Writer, b, value []byte) ([]byte, error) {
 	readable := utf8.Valid(value)
 	begin := `{"base64":"`

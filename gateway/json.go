@@ -103,7 +103,7 @@ func strictDecoder(b []byte) *json.Decoder {
 	return d
 }
 
-// decodingCopies is about how many copies of a body are made while it is decoded.
+// decodingCopies estimates the memory needed to decode a JSON request body, as a multiple of the body's size.
 const decodingCopies = 4
 
 // readJSON decodes the request body as JSON. It ignores Content-Type, because curl -d labels every body as a form.
@@ -123,7 +123,7 @@ func (c *call) readJSON(into any, example string) error {
 			return nil
 		}
 	} else if e, ok := err.(*json.UnmarshalTypeError); ok {
-		// Replace the message, which mentions Go types.
+		// Replace package json's error message, whose Go type names mean nothing to an HTTP client.
 		err = fmt.Errorf("unexpected %s before byte %d", e.Value, e.Offset)
 	}
 	return invalidf("the body must be JSON like %s: %.200v", example, err)

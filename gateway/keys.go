@@ -15,7 +15,8 @@ func (c *call) handleGet() error {
 	it, err := c.handler.kv.Get(&c.readClaim, c.key, c.level)
 	if err != nil {
 		if errors.Is(err, kvstore.ErrNotFound) {
-			// Send the tombstone's version, which the client can pass as the "replaces" parameter.
+			// Send a version even for a missing key. The client can pass it as the "replaces" parameter of a later
+			// write, to supersede the key's tombstone.
 			c.setETag(it.Version.String())
 		}
 		return err
@@ -107,9 +108,9 @@ func itemETag(it kvstore.Item) string {
 	return it.Version.String() + siblingCountSeparator + strconv.Itoa(expiring)
 }
 
-// expiryETagSuffix returns a hash of the item's expiry times, to append to the ETag of a JSON response. The JSON
-// shows these times, and Touch changes them without changing the version. Only If-None-Match on a read compares the
-// suffix.
+// expiryETagSuffix returns a hash of the item's expiry times, to append to the ETag of a JSON response. The
+// response shows these times, and Touch can change them without changing the version. The suffix is used only to
+// validate a client's cached copy (If-None-Match on a read).
 func expiryETagSuffix(it kvstore.Item) string {
 	var expiries []byte
 	for i, value := range append([]kvstore.Item{it}, it.Siblings()...) {
@@ -124,7 +125,7 @@ func expiryETagSuffix(it kvstore.Item) string {
 	return fmt.Sprintf("%s%x", expiryHashSeparator, sum[:8])
 }
 
-// These ETag separators never occur in the text of a version.
+// These separators mark the suffixes that may follow the version in an ETag. They never occur in a version itself.
 const (
 	siblingCountSeparator = "~"
 	expiryHashSeparator   = siblingCountSeparator + "e"

@@ -11,10 +11,9 @@ import (
 
 // initContexts creates the request's contexts, and returns a function that cancels them.
 //
-// Package http cancels a request at the end of the connection's input. That cancellation is ignored, because a
-// client may half-close the connection and still wait for the response (RFC 9112, 9.6). The store limits the
-// duration of a single call, and a streaming response detects a disconnect by writing. See
-// ndjsonStream.runUntilDisconnect.
+// Package http cancels a request when the client closes its sending side. These contexts ignore that, because such
+// a client may still be waiting for the response (RFC 9112, 9.6). An abandoned request still ends: calls to the
+// store time out, and writes to a streaming response fail.
 func (c *call) initContexts() (end context.CancelFunc) {
 	c.ctx = c.r.Context()
 	end = func() {}
@@ -54,7 +53,7 @@ func (c *call) rejectIfDelayedByPause() error {
 	if !c.delayedByPause && !c.mayBeDelayedByPause() {
 		return nil
 	}
-	// More delayed requests may be queued on the same connection.
+	// Close the connection, because more requests that waited during the process pause may be queued on it.
 	c.w.Header().Set("Connection", "close")
 	return pause.ErrLate
 }
@@ -66,8 +65,9 @@ func (c *call) mayBeDelayedByPause() bool {
 	return c.isFromHTTPServer() && c.handler.pauses.Lately()
 }
 
-// A pauseAwareContext is cancelled once the process is found to have been paused. The writes of a batch may run one
-// at a time, each with a fresh deadline, so without it the remaining writes would still be applied after the pause.
+// A pauseAwareContext cancels itself when it finds that the process was paused, as by SIGSTOP. This keeps the rest
+// of a batch from being applied long after the client gave up. The store's timeouts are not enough, because each
+// write of a batch may get a fresh deadline.
 type pauseAwareContext struct {
 	context.Context
 	cancel context.CancelFunc

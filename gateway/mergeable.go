@@ -27,8 +27,8 @@ func (c *call) setValueKindHeader(value []byte) {
 	c.w.Header().Set("Value-Kind", kind)
 }
 
-// requireMergeable adapts a handler that needs a kvstore.Mergeable. The result responds with 501 if the store is
-// not one.
+// requireMergeable wraps a handler for counters or sets. The wrapper responds with 501 if the store does not
+// implement kvstore.Mergeable.
 func requireMergeable(serve func(*call, kvstore.Mergeable) error) func(*call) error {
 	return func(c *call) error {
 		m, ok := c.handler.kv.(kvstore.Mergeable)
@@ -78,7 +78,8 @@ func (c *call) handleCounterAdd(m kvstore.Mergeable) error {
 		return err
 	}
 	if change.ID == "" {
-		// Use the idempotency header as the request ID, because clients that send it retry automatically.
+		// Fall back to the Idempotency-Key header as the request ID. Clients that send this header retry
+		// automatically, and without an ID a retry could increment the counter twice.
 		change.ID = jsonBytes(strings.Trim(cmp.Or(c.r.Header.Get("Idempotency-Key"), c.r.Header.Get("X-Idempotency-Key")), `"`))
 	}
 	counter := m.Counter(c.key)

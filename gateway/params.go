@@ -25,7 +25,8 @@ type params struct {
 	limit                       int
 }
 
-// parse parses a URL query. It rejects unknown parameters, because a misspelt ttl would keep a value forever.
+// parse parses a URL query. It rejects unknown parameters instead of ignoring them. Otherwise a typo in "ttl", for
+// example, would silently store a value that never expires.
 func (p *params) parse(query string, allowed []string) error {
 	var seen uint
 	for pair := range strings.SplitSeq(query, "&") {

@@ -135,9 +135,9 @@ func (c *call) serve(r *route) error {
 	return op.serve(c)
 }
 
-// handleUnknownPath returns 404, or redirects if the path only has extra leading slashes, as happens when a base
-// URL ends in a slash. The redirect preserves the key. Paths with dot segments are not redirected, because the
-// client would resolve them.
+// handleUnknownPath responds with 404, or redirects a path with extra leading slashes, such as //kv/a, to /kv/a.
+// Clients send such paths when their base URL ends in a slash. A path with "." or ".." segments gets the 404,
+// because the client would resolve them in a redirect and reach a different key.
 func (c *call) handleUnknownPath() error {
 	p := c.r.URL.Path
 	r, _ := findRoute("/" + strings.TrimLeft(p, "/"))
@@ -151,7 +151,8 @@ func (c *call) handleUnknownPath() error {
 	return nil
 }
 
-// checkHeaders rejects writes with unsupported headers, because ignoring them would store the wrong data.
+// checkHeaders rejects a write with an unsupported header, such as Content-Range. Ignoring the header would store
+// the wrong data.
 func (c *call) checkHeaders() error {
 	switch h := c.r.Header; {
 	case c.isGetOrHead():

@@ -23,7 +23,8 @@ const (
 	readHeaderTimeout = 10 * time.Second
 	// idleTimeout exceeds the one minute for which load balancers usually keep an idle connection.
 	idleTimeout = 2 * time.Minute
-	// handlerTimeout is how long a handler may run before it writes, unless it extends its deadline.
+	// handlerTimeout is the time that the server's write timeout allows for a handler to produce its response. A
+	// handler can extend its own deadline.
 	handlerTimeout = time.Minute
 )
 
@@ -94,8 +95,9 @@ func listen(addr string, o *Options, hasGrants bool) (net.Listener, error) {
 
 var errPublicClients = invalidf("TLS for HTTP would accept the client certificates of every public authority; set ClientCAs")
 
-// perConnTLSConfig returns a callback that selects the TLS configuration for each connection. A result of the
-// user's GetConfigForClient must follow the same rules as a static configuration.
+// perConnTLSConfig returns a callback that selects the TLS configuration for each connection, using the user's
+// GetConfigForClient if there is one. The callback offers only HTTP/1.1, and rejects a configuration that accepts
+// client certificates from public authorities.
 func perConnTLSConfig(userConfig *tls.Config) func(*tls.ClientHelloInfo) (*tls.Config, error) {
 	return func(hello *tls.ClientHelloInfo) (c *tls.Config, err error) {
 		if userConfig.GetConfigForClient != nil {
@@ -163,7 +165,8 @@ func (s *Server) Close() error {
 	defer s.pauses.Stop()
 	s.conns.abortAll()
 	_ = s.http.Close() // fails if Shutdown has already closed the listener
-	// Cancel explicitly, because package http does not notice that a connection with unread input has closed.
+	// Cancel the running requests explicitly. Package http does not notice that a connection has closed while it
+	// still has unread input.
 	s.cancel()
 	s.running.Wait()
 	if s.err != http.ErrServerClosed {

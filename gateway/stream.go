@@ -28,9 +28,9 @@ type ndjsonStream struct {
 	}
 }
 
-// streamResponse responds with the lines that produce sends. An error after the first line cannot change the status
-// code. It is sent as the last line and the connection is aborted, so that no client mistakes a partial response
-// for a complete one.
+// streamResponse responds with the lines that produce sends. If produce fails after the first line, it is too late
+// to change the status code. The error is then sent as the last line and the connection is aborted, so that no
+// client mistakes the partial response for a complete one.
 func (c *call) streamResponse(produce func(*ndjsonStream) error) error {
 	s := &ndjsonStream{call: c}
 	web.SetContentType(c.w, "application/x-ndjson")
@@ -69,7 +69,7 @@ func (s *ndjsonStream) abortResponse() {
 		}
 	}
 	if s.isFromHTTPServer() {
-		// Only an http.Server recovers from this panic.
+		// Abort the connection. The panic is safe only under an http.Server, which recovers from it.
 		panic(http.ErrAbortHandler)
 	}
 }

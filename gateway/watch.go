@@ -26,8 +26,8 @@ var errTooManyWatches = fmt.Errorf("%w: the gateway's other connections are kept
 // A watchRegistry counts a handler's running watches, and ends them at shutdown.
 type watchRegistry struct {
 	running atomic.Int64
-	// shutdowns maps each http.Server to a context that is cancelled when it shuts down. Otherwise Shutdown would
-	// wait forever for the event streams.
+	// shutdowns maps each http.Server to a context that is cancelled when that server shuts down. The context ends
+	// the server's watches, for which Shutdown would otherwise wait forever.
 	shutdowns sync.Map
 }
 
@@ -107,7 +107,7 @@ func (c *call) handleWatch() error {
 	case err != nil && !over:
 		_ = s.write("event: error\ndata: ", jsonLine(problemFromError(err))) // fails if the client has disconnected
 	case !s.mu.headerSent:
-		// Write a comment so that the response header is sent.
+		// No event was sent. Write a server-sent event comment, which clients ignore, to send the response header.
 		_ = s.write(":", jsonLine(nil))
 	}
 	// Limit the time that net/http spends writing the end of the response.
@@ -120,7 +120,7 @@ type eventStream struct {
 	*call
 	// caughtUp is set once the initial state of the watched keys has been sent.
 	caughtUp bool
-	// refusal holds a permanent error once the caller has lost permission to watch.
+	// refusal holds the authorization error once the caller has lost permission to watch. It is never cleared.
 	refusal struct {
 		sync.Mutex
 		err error
@@ -136,8 +136,8 @@ type eventStream struct {
 	}
 }
 
-// updateWriteDeadline sets the write deadline, unless a final deadline is already set. Extending a final deadline
-// would let a client that is not reading delay the shutdown.
+// updateWriteDeadline sets the write deadline. After a call with final set, further calls do nothing. Otherwise a
+// client that has stopped reading could get a later deadline and delay the shutdown.
 func (s *eventStream) updateWriteDeadline(t time.Time, final bool) {
 	s.deadline.Lock()
 	defer s.deadline.Unlock()
@@ -171,8 +171,8 @@ func (s *eventStream) waitForRevocation(ctx context.Context) {
 	s.updateWriteDeadline(run.Now().Add(disconnectProbeInterval), true)
 }
 
-// startMonitors starts sending keep-alive comments. It returns a context that is cancelled when the request ends,
-// the client disconnects or loses permission, or the server shuts down.
+// startMonitors starts the goroutines that send keep-alives and detect when the watch must end. The returned
+// context is cancelled when the request ends, the client disconnects or loses permission, or the server shuts down.
 func (s *eventStream) startMonitors() (ctx context.Context, end func()) {
 	ctx, cancel := context.WithCancel(s.ctx)
 	server, _ := s.r.Context().Value(http.ServerContextKey).(shutdownNotifier)
@@ -226,8 +226,8 @@ func (s *eventStream) sendKeepAlives(ctx context.Context) {
 	}
 }
 
-// A freshnessEvent is the payload of the caught_up and stale events. It carries an age instead of a time, because
-// the client's clock may differ.
+// A freshnessEvent tells a watching client how up to date its data is. It is the payload of the caught_up and stale
+// events. It carries an age instead of a time, because the client's clock may differ from the server's.
 type freshnessEvent struct {
 	AgeMillis *int64 `json:"age_ms,omitempty"`
 	Error     string `json:"error,omitempty"`
@@ -241,7 +241,8 @@ func (s *eventStream) send(e kvstore.Event) error {
 			return err
 		}
 		defer s.releaseMemory(totalValueBytes(e.Item))
-		// The initial state is not flushed event by event. The caught_up event that follows it flushes the rest.
+		// A watch begins by sending the current values of its keys. Buffer those events until the caught_up event
+		// that ends them, and flush every later event at once.
 		return s.writeEvent(head, itemTemplate(e.Item), s.caughtUp)
 	}
 	s.caughtUp = s.caughtUp || e.Kind == kvstore.CaughtUp

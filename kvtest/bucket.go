@@ -160,8 +160,8 @@ func (b *Bucket) Delete(ctx context.Context, name string) error {
 	})
 }
 
-// A nodeBucket wraps the archive's bucket for one run of a node. Its writes are delayed while the node is frozen,
-// and fail once the node has crashed.
+// A nodeBucket is the archive bucket as one simulated process sees it. Writes are delayed while the node is frozen,
+// and fail once the process has crashed.
 type nodeBucket struct {
 	kvstore.Bucket
 	node    *Node

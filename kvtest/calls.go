@@ -39,8 +39,8 @@ func (n *Node) Touch(ctx context.Context, key string, ttl time.Duration) error {
 	return n.recorder().Touch(ctx, key, ttl)
 }
 
-// Update replaces the key's value with the result of fn. Every value that fn returns is recorded as a write, but
-// only the last can count as acknowledged.
+// Update replaces the key's value with the result of fn, which may be called several times. The history records
+// each result as a write. Those of the earlier attempts get an unknown outcome.
 func (n *Node) Update(
 	ctx context.Context, key string, fn func(kvstore.Item) ([]byte, error), opts ...kvstore.PutOption,
 ) (kvstore.Item, error) {
@@ -52,8 +52,8 @@ func (n *Node) GetMany(ctx context.Context, keys []string, opts ...kvstore.GetOp
 	return n.recorder().GetMany(ctx, keys, opts...)
 }
 
-// Apply executes the writes of b. A batch returns no versions, so Check treats even an acknowledged write as having
-// an unknown outcome.
+// Apply executes the writes of b. Check needs a write's version to verify that the write survived, and a batch
+// returns no versions. Even its successful writes are therefore recorded with an unknown outcome.
 func (n *Node) Apply(ctx context.Context, b *kvstore.Batch, opts ...kvstore.BatchOption) error {
 	return n.recorder().Apply(ctx, b, opts...)
 }
@@ -68,8 +68,8 @@ func (n *Node) Scan(ctx context.Context, opts ...kvstore.ScanOption) iter.Seq2[k
 
 func (n *Node) recorder() recorder { return recorder{c: n.c, node: n} }
 
-// writesAreCausal reports whether all writes through the node are causal, because its conflict resolver is not
-// LastWriterWins.
+// writesAreCausal reports whether a write through the node replaces only the versions that its author has seen.
+// That is the case when the conflict resolver is anything other than LastWriterWins.
 func (n *Node) writesAreCausal() bool {
 	r := n.conflicts.Load()
 	return r != nil && r.String() != kvstore.LastWriterWins.String()
@@ -126,7 +126,7 @@ func (n *Node) Watch(ctx context.Context, opts ...kvstore.WatchOption) iter.Seq2
 			return
 		}
 		if ctx != nil {
-			// A nil context is passed on unchanged, so that the DB rejects it.
+			// Cancel the watch if the node crashes. A nil context is left as it is, for the DB to reject.
 			var cancel context.CancelFunc
 			ctx, cancel = context.WithCancel(ctx)
 			defer cancel()

@@ -15,15 +15,15 @@ import (
 // clientPrefix is the prefix of clients' names in the simulated network.
 const clientPrefix = "client"
 
-// maxDials is the number of attempts to connect a client. client.Dial asks each seed only once because TCP
-// retransmits, but the simulated network loses messages permanently.
+// maxDials is the number of attempts to connect a client. client.Dial contacts each seed once and relies on TCP to
+// retransmit. The simulated network does not retransmit, so a lost message can fail an attempt.
 const maxDials = 10
 
 // Client returns a client that connects over the simulated network. It uses the given nodes as seeds, or all nodes
 // if none are given. o may be nil. The client is closed when the scenario ends.
 //
-// The client can reach all sides of a Partition; see CutClients. Its calls are recorded in the history that Check
-// verifies.
+// Partition does not affect the client; use CutClients to disconnect it from a node. Its calls are recorded in the
+// history that Check verifies.
 func (c *Cluster) Client(o *client.Options, seeds ...int) *client.Client {
 	c.T.Helper()
 	var addrs []string
@@ -48,16 +48,16 @@ func (c *Cluster) Client(o *client.Options, seeds ...int) *client.Client {
 	return cl
 }
 
-// A recordingTransport is the transport of a simulated client. The client detects its Recorders method, and uses it
-// to record calls in the history.
+// A recordingTransport is the transport of a simulated client. It adds a Recorders method, through which package
+// client records each call in the history that Check verifies.
 type recordingTransport struct {
 	transport.Transport
 	c           *Cluster
 	read, write kvstore.Consistency
 }
 
-// Recorders returns wrappers of cl that record a call in the history. It returns nil if the call already comes from
-// such a wrapper.
+// Recorders returns wrappers of cl that record its calls in the history. It returns nil if ctx shows that the
+// current call is already being recorded.
 func (t recordingTransport) Recorders(ctx context.Context, cl *client.Client) (kvstore.KV, kvstore.Mutator) {
 	if ctx == nil || ctx.Value(recordingKey{}) != nil {
 		return nil, nil

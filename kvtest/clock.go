@@ -9,7 +9,7 @@ import (
 type skewedClock struct {
 	offset atomic.Int64 // nanoseconds
 	drift  atomic.Int64 // parts per million
-	since  atomic.Int64 // virtual nanoseconds when drift was set
+	since  atomic.Int64 // virtual time at which drift was set, in nanoseconds
 }
 
 // Skew sets the clock of node i to the true time plus clockOffset, and stops its drift.
@@ -37,7 +37,7 @@ func (k *skewedClock) offsetAt(now time.Duration) time.Duration {
 // now returns the time on the node's wall clock.
 func (n *Node) now() time.Time { return time.Now().Add(n.clock.offsetAt(n.c.Now())) }
 
-// trackClockError wraps clock so that every reading updates the largest observed error, c.clockError.
+// trackClockError wraps clock to record in c.clockError the furthest that any reading has been from the true time.
 func (c *Cluster) trackClockError(clock func() time.Time) func() time.Time {
 	return func() time.Time {
 		t := clock()
@@ -49,9 +49,8 @@ func (c *Cluster) trackClockError(clock func() time.Time) func() time.Time {
 	}
 }
 
-// maxClockSkew returns an upper bound on how far two nodes' clocks have differed. The bound is three times the
-// largest clock error: once for each node, and once for the measurement error of a node that corrects its clock
-// from its peers.
+// maxClockSkew returns an upper bound on how far two nodes' clocks have differed. Each of the two clocks may be off
+// by the largest error observed. A node that corrects its clock from its peers may add that error a third time.
 func (c *Cluster) maxClockSkew() time.Duration {
 	return 3 * min(time.Duration(c.clockError.Load()), 50*365*24*time.Hour)
 }

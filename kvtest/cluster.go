@@ -36,7 +36,7 @@ type Cluster struct {
 	storms  uint64 // number of Storm calls so far
 	faults  map[string]uint64
 
-	// clockError is the largest error of any clock reading by a node, in nanoseconds.
+	// clockError is the furthest that any node's clock reading has been from the true time, in nanoseconds.
 	clockError atomic.Int64
 
 	history struct {
@@ -141,7 +141,8 @@ func (c *Cluster) Settle() {
 
 const settlePollInterval = 100*time.Millisecond + 17*time.Nanosecond
 
-// whyNotSettled describes a running node that another node does not consider alive. It returns "" if there is none.
+// whyNotSettled returns "" if all running nodes consider each other alive. Otherwise it describes the first problem
+// found.
 func (c *Cluster) whyNotSettled() string {
 	runs := map[string]bool{}
 	for _, n := range c.nodes {
@@ -182,9 +183,8 @@ type Options struct {
 	Nodes int
 	// Stopped leaves all nodes stopped until the scenario calls Restart. By default, Run starts them in order.
 	Stopped bool
-	// Spares is the number of additional nodes, numbered from Nodes up, that Run and Storm do not start. A spare
-	// joins the cluster when Restart starts it. If there are spares, spares and restarted nodes use all nodes as
-	// seeds.
+	// Spares is the number of additional nodes that stay down until Restart starts them, and then join the cluster.
+	// Their indexes start at Nodes. If Spares is set, a spare or restarted node uses all nodes as its seeds.
 	Spares int
 	// Configure changes a node's options before each of its starts.
 	Configure func(i int, o *kvstore.Options)
@@ -207,7 +207,7 @@ type Options struct {
 	// default is 20 s, which is too short for a scenario with millions of keys.
 	Stall time.Duration
 
-	// keepTrace also keeps the trace as text, for this package's tests.
+	// keepTrace stores the simulation's events as text in addition to hashing them, for this package's tests.
 	keepTrace bool
 }
 

@@ -30,7 +30,7 @@ func mergeCounterExample(merge func(a, b []byte) []byte, randomValue func(r *ran
 	r := rand.New(rand.NewPCG(1, 2))
 	pool := [][]byte{}
 	for range mergeCases {
-		// Reuse earlier values and merge results, because replicas encounter both.
+		// Pick three inputs. Some are earlier inputs or merge results, because real replicas merge those again too.
 		var v [3][]byte
 		for i := range v {
 			if len(pool) > 0 && r.IntN(2) == 0 {

@@ -24,8 +24,8 @@ func (n *Node) mergeable() kvstore.Mergeable {
 	return kvstore.MergeableBy(recordingMutator{n.recorder()})
 }
 
-// A recordingMutator executes calls on counters, sets and maps through a node or client, and records the mutations.
-// Reads are not recorded, because Check would see merged values that nobody wrote.
+// A recordingMutator executes calls on counters, sets and maps, and records the mutations in the history. It omits
+// reads. They return merged values, which Check would report as values that nobody wrote.
 type recordingMutator struct{ r recorder }
 
 func (m recordingMutator) Get(ctx context.Context, key string, opts ...kvstore.GetOption) (it kvstore.Item, err error) {
@@ -83,7 +83,7 @@ func (c *Cluster) recordedMutations() (all []check.CRDTChange, keys map[string]b
 }
 
 // mayDiscardMutations reports whether the call o may have deleted, overwritten or expired the counter, set or map
-// at its key. A Put that only writes back a state that was read erases nothing until its TTL expires.
+// at its key. A Put that merely writes back a state read earlier counts only once its TTL may have expired.
 func mayDiscardMutations(o *Op, now time.Duration) bool {
 	if o.Kind == check.Get || o.Outcome == check.NotApplied {
 		return false

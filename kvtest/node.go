@@ -34,7 +34,7 @@ type Node struct {
 	boots int
 	// lostDisk is set once LoseDisk has replaced the node's original disk.
 	lostDisk bool
-	spare    bool // see Options.Spares
+	spare    bool // stays down until the scenario calls Restart
 	clock    skewedClock
 
 	extraSyncDelay atomic.Int64 // in nanoseconds
@@ -66,8 +66,8 @@ type nodeProcess struct {
 	powerCut chan struct{}
 }
 
-// countCrashPoint is called before each message or storage change, and cuts the power at the step chosen by
-// CrashAt.
+// countCrashPoint advances the countdown that Cluster.CrashAt started, and simulates a power failure when it
+// reaches zero. It is called before the node sends a message or changes its storage.
 func (b *nodeProcess) countCrashPoint() {
 	if b.stepsUntilCrash.Load() > 0 && b.stepsUntilCrash.Add(-1) == 0 {
 		b.dead.Store(true)
@@ -141,7 +141,8 @@ func (c *Cluster) Restart(i int) {
 	case i > 0:
 		o.Seeds = []string{c.nodes[0].addr}
 	case n.lostDisk && len(c.nodes) > 1:
-		// Node 0 has lost its disk, and would bootstrap a second cluster without a seed.
+		// Node 0 normally starts without seeds. After losing its disk it needs one, or it would bootstrap a second
+		// cluster.
 		o.Seeds = []string{c.nodes[1].addr}
 	}
 	if c.o.Configure != nil {
@@ -199,8 +200,8 @@ func (c *Cluster) Crash(i int) {
 	}()
 }
 
-// Retire crashes node i if it is running, destroys its disk and makes it a spare. Use it for a node that has left
-// the cluster, or that will be removed as dead.
+// Retire crashes node i if it is running, and destroys its disk. The node then stays down, even during a Storm,
+// until Restart is called. Use it for a node that has left the cluster, or that will be removed as dead.
 func (c *Cluster) Retire(i int) {
 	c.T.Helper()
 	if c.nodes[i].Runs() {

@@ -16,5 +16,6 @@ func testCommand() string {
 	return "go test"
 }
 
-// pauseGC does nothing in this build, because the standard runtime preempts goroutines anyway.
+// pauseGC does nothing without the "replayable" build tag. Pausing garbage collection would not make runs
+// reproducible, because the standard runtime also preempts goroutines for other reasons.
 func pauseGC() (release func()) { return func() {} }

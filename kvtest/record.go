@@ -16,9 +16,10 @@ import (
 )
 
 // Record returns a KV that forwards calls to kv and records them in the history that Check verifies. kv may be any
-// layer in front of the cluster that preserves keys, values and versions, such as a cache. The result implements
-// kvstore.Toucher, but Touch fails with ErrInvalid unless kv does too. Nested calls that kv makes with the same
-// context are not recorded again.
+// layer in front of the cluster that preserves keys, values and versions, such as a cache. Nested calls that kv
+// makes with the same context are not recorded again.
+//
+// The result implements kvstore.Toucher. If kv has no Touch method, Touch fails with ErrInvalid.
 func (c *Cluster) Record(kv kvstore.KV) kvstore.KV { return recorder{c: c, kv: kv} }
 
 // A recorder executes calls and adds them to the history. The calls go to the node field if it is set, and to kv
@@ -74,8 +75,8 @@ func (r recorder) Put(ctx context.Context, key string, value []byte, opts ...kvs
 func (r recorder) Delete(ctx context.Context, key string, opts ...kvstore.DeleteOption) error {
 	op := r.newOp(ctx, check.Delete, key, parseCallOptions(opts))
 	if op.Replaces == nil && !op.Strong && r.writesAreCausal() {
-		// A causal delete does not report which versions it removed, so exempt it from the history's ordering
-		// checks.
+		// This delete removes only the versions that it has seen, and does not tell the caller which those were.
+		// Exempt it from the history's ordering checks.
 		op.Strict = false
 		op.Session = false
 	}
@@ -122,7 +123,7 @@ func (r recorder) Update(
 		return value, err
 	}
 	if fn == nil {
-		// Pass the nil function on, so that the store rejects it.
+		// Do not wrap a nil callback. The store must see the nil in order to reject the call.
 		noting = nil
 	}
 	var it kvstore.Item
@@ -270,7 +271,8 @@ func (r recorder) addWriteToHistory(op pendingOp, err error) {
 	}
 }
 
-// writesAreCausal reports whether the configured conflict resolver makes all writes causal.
+// writesAreCausal reports whether the configured conflict resolver makes a write replace only the versions that its
+// author has seen, instead of letting the last writer win.
 func (r recorder) writesAreCausal() bool {
 	if r.node != nil {
 		return r.node.writesAreCausal()

@@ -10,8 +10,8 @@ import (
 // testCommand returns the command that built this test.
 func testCommand() string { return "tools/replayable.sh" }
 
-// gcMemoryLimit is the memory use at which garbage collection runs despite pauseGC. Such a run may not be
-// reproducible.
+// gcMemoryLimit is the memory use at which garbage collection runs even though pauseGC has disabled it. A
+// simulation that reaches this limit may not be reproducible.
 const gcMemoryLimit = 4 << 30
 
 // pauseGC disables garbage collection until release is called, so that it cannot preempt goroutines. It also
@@ -20,7 +20,7 @@ func pauseGC() (release func()) {
 	percent := debug.SetGCPercent(-1)
 	limit := debug.SetMemoryLimit(gcMemoryLimit)
 	runtime.GC()
-	runtime.GC() // A pool keeps its items through one collection.
+	runtime.GC() // It takes two collections to empty a sync.Pool.
 	return func() {
 		debug.SetGCPercent(percent)
 		debug.SetMemoryLimit(limit)

@@ -18,9 +18,9 @@ var (
 		"how many seeds kvtest.Seeds runs, instead of its default; also -seeds, unless the program has such a flag")
 )
 
-// shortNamesFlag is an internal flag that defines the aliases -seed and -seeds while the command line is parsed.
-// They cannot be defined in init, because the program may define the same names later, and package flag has no
-// other hook.
+// shortNamesFlag names a flag that this package inserts into os.Args as a hook into flag parsing. Its handler
+// defines the aliases -seed and -seeds if those names are still free. Defining them in init would clash with a
+// program that defines the same names later.
 const shortNamesFlag = "kvtest.short-names"
 
 // shortName matches -seed or -seeds followed by a number, in arguments that are joined by newlines.

@@ -115,7 +115,8 @@ func (s *faultInjector) injectRandomFault() (fault string) {
 		return "skew"
 	case p < 86:
 		c.Skew(i, 0)
-		// Drift by at most 1,000 ppm, which keeps the clock's offset within stormSkew for 240 s.
+		// Drift by at most 1 ms per second. The clock then needs at least 240 s to exceed stormSkew, the largest
+		// offset that Storm should cause.
 		c.Drift(i, int64(s.IntN(2001)-1000))
 		return "drift"
 	case p < 92:
@@ -183,7 +184,7 @@ func (s *faultInjector) powerCycleAllNodes() {
 // partitionMinority isolates a random minority of the nodes if mayDisrupt allows it, and reports whether it did.
 func (s *faultInjector) partitionMinority() bool {
 	if len(s.c.nodes) < 3 {
-		return false // There is no minority.
+		return false // With so few nodes, even one node is not a minority.
 	}
 	order := s.Perm(len(s.c.nodes))
 	minority := order[:1+s.IntN((len(order)-1)/2)]
@@ -200,7 +201,8 @@ func (s *faultInjector) partitionMinority() bool {
 	return true
 }
 
-// mayDisrupt reports whether a majority stays healthy if node i fails. One time in 20, it returns true regardless.
+// mayDisrupt reports whether Storm may inject a fault into node i. It may if a majority of the nodes would stay
+// healthy, and otherwise one time in 20.
 func (s *faultInjector) mayDisrupt(i int) bool {
 	harmed := 1
 	all := 0
@@ -216,5 +218,5 @@ func (s *faultInjector) mayDisrupt(i int) bool {
 	return harmed <= (all-1)/2 || s.IntN(20) == 0
 }
 
-// needsRestart reports whether the node is down and is not a spare.
+// needsRestart reports whether Storm should start the node because it is down. Spare nodes are meant to stay down.
 func (n *Node) needsRestart() bool { return !n.Runs() && !n.spare }

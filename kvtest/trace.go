@@ -10,9 +10,8 @@ import (
 	"time"
 )
 
-// A trace is a hash over events, in the order of their virtual instants. Events
-// of one instant are sorted first, since goroutines that are woken together run
-// in any order.
+// A trace is a running hash of a simulation's events, in order of virtual time. Simultaneous events are sorted
+// before they are hashed, because goroutines that wake together may run in any order.
 type trace struct {
 	// events counts the events so far. The watchdog reads it to detect progress.
 	events atomic.Uint64

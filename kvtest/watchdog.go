@@ -44,7 +44,7 @@ func (c *Cluster) startWatchdog(name string) (stop func()) {
 		}
 		stacks := make([]byte, 16<<20)
 		stacks = stacks[:runtime.Stack(stacks, true)]
-		// Exit instead of calling t.Fatal, after which the stuck bubble would never end.
+		// Exit the process. With t.Fatal the test would hang, waiting for the stuck goroutines of the simulation.
 		reportStallAndExit(name, c.Seed, c.o.Stall, stacks)
 	}()
 	return func() { close(done); <-gone }

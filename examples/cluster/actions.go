@@ -11,7 +11,7 @@ type nodeAction struct {
 	name string
 	// allowedStates lists the node states in which the action is offered.
 	allowedStates []string
-	// restores is set if the action undoes another action.
+	// restores is set if the action repairs a fault, for example by restarting a killed node.
 	restores bool
 	// checkAllowed, if not nil, may refuse the action because of the state of the cluster.
 	checkAllowed func(nodes []*node) refusalReason
@@ -88,8 +88,8 @@ func checkCanFreeze([]*node) refusalReason {
 	return ""
 }
 
-// checkCanLoseDisk refuses while a node is still receiving or handing over data. The store guarantees durability
-// only if a minority of a key's disks is lost.
+// checkCanLoseDisk refuses to wipe a disk while any node is still receiving or handing over data. The store
+// guarantees durability only as long as a majority of each key's replicas is intact.
 func checkCanLoseDisk(nodes []*node) refusalReason {
 	for _, n := range nodes {
 		state, _ := n.state()

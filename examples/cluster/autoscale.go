@@ -9,8 +9,9 @@ import (
 	"example.com/kvstore"
 )
 
-// quietRate and busyRate are the requests per second and per node that make the cluster shrink and grow. Each
-// request causes about three calls on the nodes, so the rates are well below and well above targetCallRate.
+// quietRate makes the cluster shrink, and busyRate makes it grow. Both are in client requests per second per node.
+// A request causes about three calls on the nodes, which puts the rates well below and well above the autoscaler's
+// target range.
 const quietRate, busyRate = 4, 60
 
 // scalingTimeout limits how long the cluster may take to adapt to the load.

@@ -25,7 +25,7 @@ func generateSmallKeys(n int) *dataset {
 	return c
 }
 
-// storeKeys puts every key.
+// storeKeys writes the first value of every generated key, in batches.
 func (t *tour) storeKeys(ctx context.Context) (string, error) {
 	began := time.Now()
 	err := t.forEachBatch(ctx, func(entries []ledgerEntry) error {
@@ -49,7 +49,7 @@ func (t *tour) storeKeys(ctx context.Context) (string, error) {
 	return fmt.Sprintf("%s small keys put at %v: %s/s", formatCount(t.keys), t.globalConsistency(), formatCount(rate)), err
 }
 
-// verifyKeys ends the load and reads every key.
+// verifyKeys stops the background load, and checks every key against its last acknowledged write.
 func (t *tour) verifyKeys(ctx context.Context) (string, error) {
 	if t.load != nil {
 		t.load.stop()

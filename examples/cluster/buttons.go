@@ -14,7 +14,8 @@ import (
 const (
 	// panelModule is the path of the script that puts the buttons into the console.
 	panelModule = "/play/panel.js"
-	// standalonePanel is a page with only the buttons, for when no node serves a console.
+	// standalonePanel is the path of a page with only the demo's buttons. It replaces the web console while all
+	// nodes are down.
 	standalonePanel = "/play/alone.html"
 )
 

@@ -16,7 +16,7 @@ type fakeCloud struct {
 	tour   *tour
 	server *localServer
 	mu     struct {
-		// The mutex is held while a start or stop order runs.
+		// The mutex is held while a node is being started or stopped.
 		sync.Mutex
 		// seen holds the IDs of the orders already handled, so that a repeated order starts no second node.
 		seen   map[string]bool
@@ -56,7 +56,8 @@ func (c *fakeCloud) orderHandler(do func(context.Context, autoscale.Order) error
 	})
 }
 
-// runningNodes returns the number of running node processes. It waits for any order in progress.
+// runningNodes returns the number of running node processes. It first waits for any node that is being started or
+// stopped.
 func (c *fakeCloud) runningNodes() int {
 	c.mu.Lock()
 	defer c.mu.Unlock()

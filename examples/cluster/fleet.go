@@ -33,7 +33,8 @@ func startNodes(ctx context.Context, dir string, n int, common nodeConfig) ([]*n
 			return nil, err
 		}
 		for _, node := range nodes {
-			// The data directories record addresses that the next attempt will not use.
+			// Delete the node's data directory before retrying. It records the old addresses, and the next attempt
+			// picks new ones.
 			if err := os.RemoveAll(node.config.Dir); err != nil {
 				return nil, err
 			}

@@ -20,7 +20,7 @@ const (
 	finalCheckTimeout = 30 * time.Second
 )
 
-// A interactiveDemo is the interactive demo of -play. A load runs while the user applies nodeActions to the nodes.
+// An interactiveDemo runs the -play mode, in which the user kills, freezes and adds nodes under a background load.
 type interactiveDemo struct {
 	*tour
 	// activeLoad is the running load while user actions are accepted, and nil otherwise.
@@ -53,8 +53,8 @@ func (g *interactiveDemo) run(ctx context.Context) (string, error) {
 	for _, n := range g.nodes {
 		g.monitorNode(n)
 	}
-	// The load's calls are not cancelled with ctx, because a cancelled write could still be applied during the
-	// final verification.
+	// Let the load's requests finish even when ctx is cancelled. A cancelled write could still take effect later,
+	// during the final verification.
 	g.load = g.startLoad(context.WithoutCancel(ctx), initialRate)
 	g.activeLoad.Store(g.load)
 	g.showMessage("Open the console and break something. Ctrl-C checks all keys and ends the demo.")
@@ -104,7 +104,8 @@ func (g *interactiveDemo) runExclusive(do func(context.Context) error) error {
 	return do(ctx)
 }
 
-// runUnlessKilled calls do while no user action runs, unless p has been killed.
+// runUnlessKilled calls do under the lock that serializes user actions. It does nothing if the process p has been
+// killed.
 func (g *interactiveDemo) runUnlessKilled(p *process, do func()) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -215,7 +216,8 @@ func (g *interactiveDemo) addNode(ctx context.Context) error {
 	return nil
 }
 
-// removeNode decommissions n in the background and then stops it. The handover waits for members that are down.
+// removeNode decommissions n in the background and then stops it. If other members are down, n waits for them
+// before it can finish handing over its data.
 func (g *interactiveDemo) removeNode(_ context.Context, n *node) error {
 	n.setState(stateLeaving)
 	g.monitors.Go(func() {
@@ -241,7 +243,8 @@ func (g *interactiveDemo) tryRemoveMember(gone *node) bool {
 	if g.client.Remove(g.ctx, gone.config.ID) == nil {
 		return true
 	}
-	// The removal may have finished even though the member that reported its progress failed.
+	// Remove also fails if the member that serves the call dies, although the removal may have finished. Ask the
+	// nodes whether it has.
 	return slices.ContainsFunc(g.progress.nodes(), func(n *node) bool {
 		r, err := n.fetchStatus(g.ctx)
 		_, member := r.member(gone.config.ID)

@@ -13,7 +13,7 @@ import (
 const (
 	// extraNodes is the number of nodes that -grow and -autoscale add and then remove.
 	extraNodes = 3
-	// growRate is the requests a second during -grow.
+	// growRate is the background load of the -grow demo, in requests per second.
 	growRate = 1000
 	// changeTimeout limits a demo step that moves data.
 	changeTimeout = 20 * time.Minute

@@ -14,8 +14,8 @@ const tagBytes = 32
 
 type checksum = [sha256.Size]byte
 
-// A ledgerEntry tracks the expected value of one key. Only one caller uses it at a time, so the result of each read
-// can be checked.
+// A ledgerEntry tracks the expected value of one key. Only one goroutine reads or writes the key at a time, so it
+// knows what each read must return.
 type ledgerEntry struct {
 	// key is the file's path relative to the source directory, or a generated name.
 	key string
@@ -30,7 +30,7 @@ type ledgerEntry struct {
 	puts, acked int
 	// unknownOutcome lists the versions after acked that may or may not have been stored.
 	unknownOutcome []int
-	// lost is set once a read has missed an acknowledged version that it was required to see.
+	// lost is set once a read has shown that an acknowledged write to this key was lost.
 	lost bool
 }
 

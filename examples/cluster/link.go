@@ -45,7 +45,8 @@ func exists(file string) bool {
 	return err == nil
 }
 
-// A delayedConn delays each write by a whole round trip, so the other end does not need to add latency.
+// A delayedConn simulates the latency between regions. Only the dialing end of a connection is wrapped, so it
+// delays each write by the whole round-trip time.
 type delayedConn struct {
 	net.Conn
 	writes chan delayedWrite

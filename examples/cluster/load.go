@@ -8,8 +8,8 @@ import (
 	"time"
 )
 
-// A loadGenerator reads and writes random keys until it is stopped or too many requests have failed. Each caller
-// has its own keys, so it knows what each read must return.
+// A loadGenerator reads and writes random keys until it is stopped or too many requests have failed. Each of its
+// goroutines, called callers, has its own keys, and therefore knows what each read must return.
 type loadGenerator struct {
 	stopping   context.Context
 	end        context.CancelFunc
@@ -31,7 +31,7 @@ func (t *tour) startLoad(ctx context.Context, rate int) *loadGenerator {
 	return l
 }
 
-// requestInterval returns the time between the starts of one caller's requests.
+// requestInterval returns how often each of the load's goroutines starts a request.
 func (l *loadGenerator) requestInterval() time.Duration {
 	rate := l.rate.Load()
 	if rate == 0 {
@@ -40,7 +40,8 @@ func (l *loadGenerator) requestInterval() time.Duration {
 	return time.Duration(l.numCallers) * time.Second / time.Duration(rate)
 }
 
-// runCaller runs the request loop of caller number c.
+// runCaller runs goroutine number c of the load. It reads and writes random keys from its own share until the load
+// stops.
 func (l *loadGenerator) runCaller(ctx context.Context, t *tour, c int) {
 	rng := rand.New(rand.NewPCG(1, uint64(c)))
 	own := (len(l.entries) - c + l.numCallers - 1) / l.numCallers

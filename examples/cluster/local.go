@@ -18,7 +18,7 @@ import (
 // localTransport carries HTTP requests between the demo's processes. It ignores proxy settings.
 var localTransport = &http.Transport{MaxIdleConnsPerHost: 16, IdleConnTimeout: time.Minute, DisableCompression: true}
 
-// A localServer is an HTTP server on loopback, for local programs and for its own pages.
+// A localServer is an HTTP server on loopback that rejects changes requested by other web sites.
 type localServer struct {
 	addr    string
 	http    http.Server

@@ -38,7 +38,7 @@ type node struct {
 		// process is the most recently started process, or nil.
 		process *process
 		state   string
-		// memberID is the node's ID in the cluster, which may differ from config.ID.
+		// memberID is the node's ID in the cluster. It differs from config.ID if the autoscaler named the node.
 		memberID string
 		// servingCtx is cancelled when the node leaves stateServing.
 		servingCtx    context.Context
@@ -145,7 +145,7 @@ func (n *node) awaitReady(ctx context.Context) error {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if n.mu.state == stateJoining && n.mu.process == p {
-		// The process may have been killed while this call was waiting.
+		// Mark the node as serving only if its process was not killed or replaced during the wait.
 		n.setStateAndProcessLocked(stateServing, p)
 	}
 	return nil

@@ -25,11 +25,11 @@ type frontProxy struct {
 	server *localServer
 	// nodes returns the current nodes, or nil before they have started.
 	nodes func() []*node
-	// last is the node that answered the last request. The proxy sticks to it while it serves, because the console
-	// shows the rates of one node.
+	// last is the node that answered the previous request. The proxy keeps using that node while it is up, because
+	// the console computes rates from successive readings of one node's counters.
 	last atomic.Pointer[node]
-	// files maps the paths of the console's scripts and styles to cachedFile values. The standalone panel needs
-	// them while all nodes are down.
+	// files caches the console's scripts and styles as cachedFile values, by URL path. The page with the demo's
+	// buttons needs them even while all nodes are down.
 	files sync.Map
 }
 

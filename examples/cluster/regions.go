@@ -58,8 +58,8 @@ func (t *tour) globalConsistency() kvstore.Consistency {
 	return kvstore.Quorum
 }
 
-// cutFile returns the path of a file that exists while the link between the regions is cut. Unlike a message, a
-// file also reaches nodes that are frozen or start later.
+// cutFile returns the path of a file whose existence tells the nodes that the link between the regions is cut. A
+// file is used because a message would miss nodes that are frozen or start later.
 func (t *tour) cutFile() string { return filepath.Join(t.dir, "link-is-cut") }
 
 func (g *interactiveDemo) restoreLink() error {

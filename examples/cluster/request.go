@@ -64,9 +64,9 @@ func (t *tour) get(ctx context.Context, from kvstore.KV, e *ledgerEntry, level k
 	t.verifyRead(e, item.Value, err == nil, level, mustBeFresh)
 }
 
-// callWithRetries makes a call and retries it after retryable errors, as long as mayRetry allows. Package client
-// never retries a write that may have been applied. The demo can, because it resends the same value and is the
-// key's only writer.
+// callWithRetries makes a call and retries it after retryable errors, as long as mayRetry allows. Unlike package
+// client, it even retries a write that may have been applied. That is safe because the demo resends the same value
+// and is the key's only writer.
 func (t *tour) callWithRetries(ctx context.Context, call func() error) error {
 	began := time.Now()
 	for attempt := 1; ; attempt++ {
@@ -86,8 +86,8 @@ func (t *tour) mayRetry(began time.Time, attempts int) bool {
 	case t.changesMembers():
 		return time.Since(began) < retryTimeout
 	}
-	// Only a call that was running when the node was killed may be retried, because that node may have been its
-	// coordinator.
+	// The default demo kills one node. Retry a call once if it began before the client could notice the kill,
+	// because it may have been sent to that node.
 	killed := t.killed.Load()
 	return attempts == 1 && killed != nil && began.Before(killed.Add(killDetectionTime))
 }
@@ -104,7 +104,7 @@ func (t *tour) recordFailedCall(ctx context.Context, call string, err error) {
 	}
 }
 
-// verifyRead checks the result of a read and updates the score.
+// verifyRead checks the result of a read against the key's expected value, and counts stale or wrong results.
 func (t *tour) verifyRead(e *ledgerEntry, value []byte, found bool, level kvstore.Consistency, mustBeFresh bool) {
 	t.score.read.Add(1)
 	switch e.checkRead(value, found) {

@@ -14,15 +14,15 @@ const maxProblems = 10
 type requestStats struct {
 	// acked counts acknowledged writes, and read counts answered reads.
 	acked, read atomic.Int64
-	// lost counts the keys for which a read missed an acknowledged write that it had to see. wrong counts the reads
-	// that returned bytes that were never written.
+	// lost counts the keys for which a read showed that an acknowledged write was lost. wrong counts the reads that
+	// returned bytes that were never written.
 	lost, wrong atomic.Int64
 	// staleAtOne counts the reads at level One that returned an older version. That is allowed, because the replica
 	// may be outside the write's quorum.
 	staleAtOne atomic.Int64
 	// errors counts unexpected failures. refused counts the requests that found no quorum with -play.
 	errors, refused atomic.Int64
-	// retries counts all attempts except the first of each call.
+	// retries counts how often failed calls were sent again.
 	retries atomic.Int64
 
 	mu struct {

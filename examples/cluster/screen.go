@@ -38,7 +38,7 @@ type screen struct {
 	out  io.Writer
 	size func() (width, height int)
 	tour *tour
-	stop chan struct{} // closed by close
+	stop chan struct{} // closed to stop the painting goroutine
 	loop sync.WaitGroup
 	mu   struct {
 		sync.Mutex
@@ -185,7 +185,7 @@ func (s *screen) pollNodes(nodes []*node) {
 		calls := r.Metrics.Gets + r.Metrics.Puts
 		row.perSecond = 0
 		if calls >= row.calls {
-			// The counter restarts at 0 when the node restarts.
+			// Compute a rate only if the counter has not gone backwards, as it does when the node restarts.
 			row.perSecond = float64(calls-row.calls) / now.Sub(s.painted).Seconds()
 		}
 		row.report = r

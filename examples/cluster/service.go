@@ -29,10 +29,12 @@ type nodeConfig struct {
 	Expect          int
 	MaxValueBytes   int
 	Partitions      int
-	// Cloud is the address of the fakeCloud with -autoscale. MinNodes is then the minimum cluster size.
+	// These fields are set with -autoscale. Cloud is the address of the simulated cloud provider that starts and
+	// stops nodes, and MinNodes is the minimum cluster size.
 	Cloud    string
 	MinNodes int
-	// Play routes the node's traffic through a virtualCable and adds the buttons to its console.
+	// Play is set in the interactive demo. It lets the user cut the node's network, and adds the demo's buttons to
+	// the node's web console.
 	Play bool
 	// These fields are set with -regions. Far lists the addresses in the other region, and the link to them is cut
 	// while CutFile exists.
@@ -44,7 +46,7 @@ type nodeConfig struct {
 type startupMessage struct {
 	// HTTP is the address of the gateway and the console.
 	HTTP string
-	// API is the address that serves controlRoutes.
+	// API is the address of the HTTP API through which the parent process controls this child.
 	API string
 	// Error is the reason why the node failed to start, or "".
 	Error string

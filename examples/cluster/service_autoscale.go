@@ -25,7 +25,8 @@ func runAutoscaler(db *kvstore.DB, c nodeConfig) {
 	}
 }
 
-// A provisioner starts and stops nodes through the parent's fakeCloud. Its value is the fakeCloud's address.
+// A provisioner starts and stops nodes through the simulated cloud provider in the parent process. The string is
+// that provider's address.
 type provisioner string
 
 func (p provisioner) Start(ctx context.Context, o autoscale.Order) error {

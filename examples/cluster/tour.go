@@ -49,11 +49,11 @@ type tour struct {
 	regional []*client.Client
 	killed   atomic.Pointer[time.Time]
 	front    *frontProxy
-	// game is nil without -play.
+	// game runs the interactive mode. It is nil without the -play flag.
 	game *interactiveDemo
 	// load is the background load, or nil.
 	load *loadGenerator
-	// cloud is nil without -autoscale.
+	// cloud starts and stops nodes for the autoscaler. It is nil without the -autoscale flag.
 	cloud *fakeCloud
 	show  display
 	// lastNoteAt is when showMessageRateLimited last showed a message.
@@ -185,7 +185,8 @@ func (t *tour) start(ctx context.Context) (_ string, err error) {
 		common.MinNodes = t.settings.nodes
 	}
 	if t.autoscale || t.play {
-		// With so few keys, the time to rebalance depends on the number of partitions, so use fewer.
+		// These demos store few keys, so rebalancing time depends mostly on the number of partitions. Use fewer
+		// partitions than the default to keep it short.
 		common.Partitions = 256
 	}
 	if t.regions {
@@ -250,7 +251,7 @@ func (t *tour) storeFiles(ctx context.Context) (string, error) {
 		result, t.callers, t.source, t.files.skipped, formatSize(int64(t.maxFile))), ctx.Err()
 }
 
-// storeRemainingFiles writes the files that storeFiles had no time for.
+// storeRemainingFiles writes the files that were left when the demo's first, time-limited round of writes ended.
 func (t *tour) storeRemainingFiles(ctx context.Context) (string, error) {
 	result := t.storeFilesUntilDone(ctx, ctx)
 	return result, ctx.Err()
