@@ -14,7 +14,8 @@ import (
 // volume logLoop waits for space. Among writers, only ApplySync waits for the disk.
 
 // asyncBatchDelay is how long a busy asynchronous WAL collects records before writing them, to save system calls.
-// The odd nanoseconds avoid ties with other timers in simulations.
+// The extra nanoseconds keep it from firing together with another timer, which would make simulation tests
+// nondeterministic.
 const asyncBatchDelay = 2*time.Millisecond + 13*time.Nanosecond
 
 // applyAsync returns when the batch is in the buffer and visible. It waits only while the buffer is full.
@@ -131,8 +132,8 @@ func (t *Tree) commitAsync() (committed bool) {
 func isFromSubmit(e *wal.Entry) bool { return !e.Sync && !e.Applied }
 
 // prepareAsyncCommit prepares for a WAL write. It rotates the memtable if necessary, and reserves enough disk space
-// to flush the largest memtable. The commit group needs no extra space, because asynchronous writers have already
-// inserted their records into a memtable.
+// to flush the largest memtable. That covers the records about to be logged, because asynchronous writers insert
+// them into a memtable first.
 func (t *Tree) prepareAsyncCommit() error {
 	err := t.prepareMemtable()
 	if err != nil || t.closing.Load() {
@@ -141,8 +142,8 @@ func (t *Tree) prepareAsyncCommit() error {
 	// Reserve space for the largest memtable, which may be an immutable one that writers overfilled.
 	err = t.ensureFlushReserveFor(t.largestMemtableSize())
 	if err != nil && !t.space.refusingPuts.Load() {
-		// Measure the free disk space again and retry. On a nearly full volume, the measurement lowers the limit on
-		// buffered writes. Less space then has to be reserved for flushing them.
+		// Measure the free disk space and retry. If the volume is nearly full, the check shrinks the WAL buffer.
+		// With fewer buffered writes, a smaller reservation is enough.
 		t.awaitSpaceCheck()
 		err = t.ensureFlushReserveFor(t.largestMemtableSize())
 	}
@@ -203,8 +204,8 @@ func (t *Tree) waitForSpace(g *wal.Group, cause error) {
 	for _, e := range append(g.DropUnacknowledged(), t.queue.DropUnacknowledged()...) {
 		completeEntry(&e, t.logFullError())
 	}
-	// Wake the writers that wait for buffer space. This is repeated on every call, because a writer may have
-	// started to wait just after logBlocked was set.
+	// Wake the writers that wait for buffer space, so that they fail instead of hanging. Do so on every call,
+	// because a writer may have started to wait just after the previous wakeup.
 	t.queue.WakeSpaceWaiters()
 	t.completeRotationRequests(nil, cause)
 	if t.o.GroupDone != nil {
@@ -236,9 +237,9 @@ func (t *Tree) syncBeforeWait() {
 // Invariant I5: a key is not purged, nor a range dropped, while the WAL may still hold copies of its flushed
 // records.
 
-// lastMemtableWithWALCopies returns the number of the last memtable whose WAL segments may hold the records that
-// are now being flushed. With an asynchronous sync policy, a record can be logged after its memtable was frozen. At
-// the latest, it lands in a segment of the memtable after the active one.
+// lastMemtableWithWALCopies returns the number of the memtable that must be flushed before the WAL is free of all
+// records written so far. Under an asynchronous sync policy, that is the successor of the active memtable: records
+// that are still buffered may be logged in its segments. Under SyncAlways the result is 0.
 func (t *Tree) lastMemtableWithWALCopies() uint64 {
 	if !t.o.Sync.async || !defences.PurgeStrays {
 		return 0
@@ -253,8 +254,8 @@ func (r *run) mayHaveRecordsInWAL() bool {
 	return slices.ContainsFunc(r.files, (*tableFile).mayHaveRecordsInWAL)
 }
 
-// lastMemtableWithWALCopiesOf returns the number of the last memtable whose WAL segments may still hold records of
-// the given runs.
+// lastMemtableWithWALCopiesOf returns the number of the memtable that must be flushed before the WAL is free of all
+// records of the given runs.
 func lastMemtableWithWALCopiesOf(runs []*run) (last uint64) {
 	for _, r := range runs {
 		for _, f := range r.files {

@@ -39,7 +39,8 @@ const (
 	logBufferDivisor = 64
 	// Working memory for flushes and compactions gets 1/workMemoryDivisor of the memory budget.
 	workMemoryDivisor = 16
-	// Table indexes and filters normally leave 1/normalCacheDivisor of their shared memory to the record cache.
+	// The record cache shares its memory with table indexes and filters, and normally keeps at least
+	// 1/normalCacheDivisor of it.
 	normalCacheDivisor = 4
 	// The record cache always keeps 1/minCacheDivisor of the memory that it shares with table indexes and filters.
 	minCacheDivisor = 16

@@ -40,8 +40,8 @@ func (t *Tree) writeThroughCache(r *Record) {
 	}
 }
 
-// cacheInvalidationSet is the set of tokens whose cache entries a change of tables invalidates. The set is the union of its
-// fields.
+// A cacheInvalidationSet lists the tokens to evict from the record cache when tables change. A token is in the set
+// if any of the fields includes it.
 type cacheInvalidationSet struct {
 	lo, hi uint64 // inclusive range, empty if lo > hi
 	tokens []uint64
@@ -116,8 +116,7 @@ func (l *lookup) searchCache(t *Tree, v *version, token uint64, key []byte) bool
 		return false
 	}
 	if !sameMemory(r.Value, l.r.Value) {
-		// Reuse the value's buffer in the next lookup. The condition above excludes memory that belongs to a
-		// memtable or to the caller.
+		// The cache has copied the value into a buffer. Keep that buffer for the next lookup.
 		l.copied = r.Value
 	}
 	l.mergeRecord(t, key, &r, false)
@@ -161,11 +160,11 @@ const (
 	// records. Until then, a read caches only the record that it asked for.
 	minWarmingReads       = 8
 	recordsPerWarmingRead = 256
-	// One in warmEvery reads of a frequently read table also caches the neighbouring records. That costs about as
-	// much as the other reads together. Doing it on every read would occupy all cores for seconds.
+	// One in warmEvery reads of a frequently read table also caches the neighbouring records. This roughly doubles
+	// the average cost of a read. Doing it on every read would occupy all cores for seconds.
 	warmEvery = 16
-	// warmLargeEvery is the shortest interval between two reads that warm the cache. The interval shrinks from
-	// warmEvery as records grow beyond smallRecordBytes, because each such read then caches fewer of them.
+	// Tables with large records warm the cache more often, because each read finds fewer neighbouring records to
+	// cache. At most one in warmLargeEvery reads does so. Records count as large above smallRecordBytes.
 	warmLargeEvery   = 4
 	smallRecordBytes = 128
 
@@ -249,8 +248,8 @@ func (t *Tree) shouldCacheAll(m *memTable, view *memtable.View, read *base.Bits)
 }
 
 // cacheFlushedRecords caches the records that are likely to be read again after memtable m is flushed. It must run
-// while m is still in the tree. It spreads its work over half of the target flush duration, and returns how long it
-// paused.
+// while m is still in the tree. Like the flush itself, it pauses to leave CPU time for requests. It returns the
+// total length of those pauses.
 func (t *Tree) cacheFlushedRecords(m *memTable, view *memtable.View) (paused time.Duration) {
 	read := m.readBits.Load()
 	if read == nil || t.cache == nil {

@@ -411,9 +411,10 @@ func (b *incrementalBackup) hasIntactTable(m table.Meta) (bool, error) {
 	return err == nil, nil
 }
 
-// Inspect is like CheckFS, but creates no file, not even the lock file. It also returns the newest record of each
-// key at SystemToken, sorted by key, which is where a program stores its own state. It returns no records if the
-// report has Problems. The cold directory may be "".
+// Inspect is like CheckFS, but creates no file, not even the lock file. The cold directory may be "".
+//
+// Inspect also returns the state that the program has stored under SystemToken: the newest record of each key,
+// sorted by key. It returns no records if the report has Problems.
 func Inspect(fsys vfs.FS, dir, cold string) (_ Report, system []Record, err error) {
 	if fsys == vfs.OS {
 		dir = filename.ToPortable(dir)

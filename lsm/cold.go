@@ -222,8 +222,9 @@ func (r *recovery) listColdTables() error {
 	return t.lockColdDir()
 }
 
-// warnOfOtherColdDirs logs the subdirectories of ColdDir that belong to other trees. It is called for an empty
-// tree, which may be the replacement of a lost tree whose cold tables nobody will delete.
+// warnOfOtherColdDirs logs the subdirectories of ColdDir that belong to other trees. It is called when an empty
+// tree opens. If this tree replaces one whose main directory was lost, the operator must delete the old tree's
+// subdirectory.
 func (t *Tree) warnOfOtherColdDirs() {
 	// The error can be ignored here, since moving a table to the directory will report it.
 	names, _ := t.o.FS.List(t.o.ColdDir)

@@ -29,8 +29,8 @@ type syncTimer struct {
 	due   atomic.Bool // set by the timer
 }
 
-// logLoop commits groups of batches to the WAL until Close or a failure. It owns t.log and the active memtable's
-// WAL accounting, except while a lone writer commits in its place.
+// logLoop commits groups of batches to the WAL until Close or a failure. It owns t.log and the counters of the
+// active memtable's WAL size. While logLoop sleeps, a writer may take over both to commit its own batch.
 func (t *Tree) logLoop() {
 	defer t.background.Done()
 	linger := stoppedTimer(t.queue.Signal)
@@ -65,8 +65,8 @@ func (t *Tree) awaitSyncCommitGroup(yields *commitYielders) {
 	if !t.severalWriters {
 		return
 	}
-	// The writers that the last commit group woke are about to submit again. If they run first, one sync serves
-	// them all. Threads and processes that share the core often add to the group too.
+	// Yield to the writers that the last commit woke. They are about to submit again, and one sync can then serve
+	// them all. Yield the OS thread too, since other threads and processes on this core may also be about to write.
 	yields.goroutines.Yield()
 	yields.goroutines.Yield()
 	if t.unauditedFS() == vfs.OS {
@@ -164,8 +164,8 @@ func (t *Tree) takeCommitGroup() wal.Group {
 func (t *Tree) growFlushReserveForCommit(g *wal.Group) error {
 	err := t.ensureFlushReserveFor(t.activeMemtableSize() + int64(len(g.Bytes)))
 	if err == nil || t.space.refusingPuts.Load() {
-		// Ignore a failed reservation while puts are refused. checkHeadroom has already rejected the batches that a
-		// nearly full volume must not accept.
+		// Once the volume is known to be nearly full, a failed reservation is not an error. Puts are then rejected
+		// before they get here, and deletes must continue.
 		return nil
 	}
 	wake(t.space.checkSignal)

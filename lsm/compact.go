@@ -60,7 +60,8 @@ func (t *Tree) compactLoop() {
 		switch {
 		case vfs.Lacking(err):
 			t.reportShortage("compaction", err)
-			// Sleep instead of waiting for a signal. compactNext has already sent one, so the loop would spin.
+			// Sleep before retrying. Waiting on compactSignal would spin, because the failed attempt has itself
+			// signalled that channel.
 			t.pause(retryAfter)
 			continue
 		case errors.Is(err, errCompactionDeferred), errors.Is(err, errColdGone):
@@ -98,7 +99,7 @@ func (t *Tree) handleCompactionError(err error, runs ...*run) error {
 		errors.Is(err, ErrClosed), vfs.Lacking(err):
 		return err
 	case t.quarantineEnabled() && errors.Is(err, base.ErrUnreadable):
-		// The table will be reread, and quarantined if the error persists. See noteReadError.
+		// An I/O error may be transient. The table will be reread later, and quarantined if it fails again.
 		return err
 	}
 	return t.fail(err)
@@ -129,11 +130,11 @@ type compactionJob struct {
 	// reclaimsSpace is set if the job's purpose is to free disk space. Such a job may use the space preallocated
 	// for compactions on a nearly full volume.
 	reclaimsSpace bool
-	// claimedBytes is the disk space that the job has added to spaceState.claimed.
+	// claimedBytes is the disk space set aside for the job's output until the job finishes.
 	claimedBytes int64
 	// manual is the Compact call that requested the job, or nil for an automatic compaction.
 	manual *manualCompaction
-	// table, if not nil, is the only table to rewrite. See pickTableToTrim.
+	// table is set if the job only rewrites this one table, to remove the records that DropRange has hidden.
 	table *tableFile
 }
 
@@ -173,7 +174,7 @@ func (t *Tree) compactNext() (again bool, err error) {
 	}
 	j, err := t.beginCompaction()
 	if j == nil {
-		// A pending Compact call may be finished, because its keyspace slices were already fully compacted.
+		// Looking for a job may have shown that a pending Compact call has nothing left to do. Let it return.
 		t.completeManualCompactions()
 		return false, err
 	}
@@ -286,8 +287,8 @@ func (t *Tree) beginCompactionLocked(
 		case trim != nil && len(t.mu.busy) == 0 && (len(chosen.Runs) == 0 || t.space.refusingPuts.Load()):
 			j = trim
 		case trim != nil && t.space.refusingPuts.Load():
-			// Start no compaction. The running job needs the little free space. After that, it is needed to rewrite
-			// a table without its dropped ranges.
+			// The volume is nearly full, and another job is running. Start nothing, and save the free space for the
+			// trim job, which reclaims the space of dropped token ranges.
 			return nil, nil
 		case err != nil:
 			return nil, err
@@ -365,9 +366,9 @@ func (t *Tree) pickCompactionLocked(
 		errCompactionDeferred, availableBytes, j.Slice)
 }
 
-// mustDeferBottomCompactionLocked reports whether a new bottom-level compaction must wait for running ones.
-// Normally one goroutine is kept free for short compactions. A nearly full volume has headroom for only one bottom
-// compaction: two would each count on all of it and leave no space for the WAL.
+// mustDeferBottomCompactionLocked reports whether a new bottom-level compaction must wait for running ones. Such
+// compactions are long, so they must leave one goroutine free for short jobs. On a nearly full volume only one may
+// run at a time, because two could fill the disk and block the WAL.
 func (t *Tree) mustDeferBottomCompactionLocked(slice []compaction.Run, chosen []int) bool {
 	if t.space.refusingPuts.Load() {
 		return t.mu.bottoms > 0
@@ -434,9 +435,9 @@ func (t *Tree) finishCompaction(j *compactionJob, err error) {
 	}
 }
 
-// inputs returns the sorted runs that the job changes. When only one key group is compacted, runs without records
-// of that group are left out. The manifest records a dropped token range for each input, and needless ranges would
-// pile up on the bottom run.
+// inputs returns the sorted runs that the job changes. A job for one key group (a set of adjacent keys) skips the
+// runs that have none of its keys. Otherwise each such job would add a useless dropped range for those runs to the
+// manifest.
 func (j *compactionJob) inputs() ([]*run, error) {
 	if !j.keyGroupOnly {
 		return j.runs, nil
@@ -608,8 +609,8 @@ func (t *Tree) needsChunking(bytes uint64) bool { return bytes > 2*t.o.chunkByte
 func (t *Tree) limitJobToNextChunkLocked(j *compactionJob) {
 	start := j.startOfOldestTable()
 	targets := slices.DeleteFunc(slices.Clone(j.v.slices[j.slice]), func(r *run) bool {
-		// Rule out runs of other levels and busy runs. Also rule out a run that is not an input but has a table at
-		// the chunk's first token. That table would have to be rewritten too, which increases write amplification.
+		// Keep only idle runs of the output level. A run that overlaps the start of the chunk qualifies only if it
+		// is already an input. Otherwise adding to it would mean rewriting an extra table.
 		return r.level != j.level || t.mu.busy[r] || (!slices.Contains(j.runs, r) && r.findTable(start) != nil)
 	})
 	slices.SortStableFunc(targets, func(a, b *run) int { return cmp.Compare(b.bytes, a.bytes) })
@@ -738,9 +739,9 @@ func (t *Tree) Compact(ctx context.Context) error {
 	}
 }
 
-// nextManualJobLocked returns the next job requested by Compact, or nil. It skips keyspace slices with busy runs.
-// On a nearly full volume, it returns nil while another bottom-level compaction runs (see
-// mustDeferBottomCompactionLocked).
+// nextManualJobLocked returns the next job requested by Compact, or nil. It skips keyspace slices that are already
+// being compacted. On a nearly full volume, it returns nil while another bottom-level compaction runs, since there
+// is space for only one.
 func (t *Tree) nextManualJobLocked(v *version) *compactionJob {
 	if t.space.refusingPuts.Load() && t.mu.bottoms > 0 {
 		return nil
@@ -774,7 +775,7 @@ func (v *version) isFullyCompacted(runs []*run) bool {
 	})
 }
 
-// awaitsManualCompactionLocked reports whether Compact waits for a keyspace slice.
+// awaitsManualCompactionLocked reports whether a pending Compact call has yet to start on the given keyspace slice.
 func (t *Tree) awaitsManualCompactionLocked(slice int) bool {
 	return slices.ContainsFunc(t.mu.manualCompactions, func(m *manualCompaction) bool { return slices.Contains(m.todo, slice) })
 }

@@ -20,8 +20,8 @@ const maxQuarantined = 8
 // A Range is an inclusive token range whose data was lost with a quarantined file and has not been recovered yet.
 // Reads in the range return ErrCorrupt, unless they find a last-writer-wins record newer than MaxDot.
 type Range struct {
-	// File is the number of the corrupt table or of the first corrupt WAL segment. It is 0 for lost unsynced writes
-	// (see Doubt).
+	// File is the number of the corrupt table or of the first corrupt WAL segment. It is 0 if the lost records were
+	// acknowledged but never synced.
 	File   uint64
 	Lo, Hi uint64
 	// MaxDot is the highest dot (write ID) that may be lost, or the maximum possible dot if that is unknown.
@@ -123,7 +123,7 @@ func (t *Tree) checkWritable() error {
 // outage of the volume pass.
 const rereadDelay = 10 * time.Second
 
-// An unreadableTable is a table that had an I/O error. It is reread when Tree.elapsed reaches due.
+// An unreadableTable is a table that had an I/O error, with the time since Open at which to read it again.
 type unreadableTable struct {
 	f   *tableFile
 	due time.Duration
@@ -364,7 +364,8 @@ func (t *Tree) maintenanceLoop() {
 	}
 }
 
-// Isolate enables Options.Isolate until Close. Call it once the tree's data is replicated elsewhere.
+// Isolate enables the quarantine of corrupt files until Close, like Options.Isolate. Call it once the tree's data
+// is replicated elsewhere.
 func (t *Tree) Isolate() { t.isolated.Store(true) }
 
 func (t *Tree) quarantineEnabled() bool { return t.o.Isolate || t.isolated.Load() }

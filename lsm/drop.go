@@ -177,9 +177,11 @@ func (v *version) isAnyDropped(f *tableFile, lo, hi uint64) bool {
 // the table.
 const minTrimFraction = 0.01
 
-// pickTableToTrim returns a job that rewrites one table without its dropped token ranges, or nil. It picks the table
-// that frees the most bytes, preferring tables that would fit on disk even if they did not shrink. The output size
-// is only an estimate, and a job that keeps running out of space would keep the other tables from being trimmed.
+// pickTableToTrim returns a job that rewrites one table without its dropped token ranges, or nil. It picks the
+// table that frees the most bytes.
+//
+// It first considers only tables of which a full copy would fit on disk. Rewriting a larger table might run out of
+// space again and again, and hold up all others.
 func (t *Tree) pickTableToTrim(v *version, availableBytes int64) *compactionJob {
 	availableBytes += t.space.fileBytes.Load()
 	sure := t.bestTableToTrim(v, func(bytes, _ int64) bool { return bytes <= availableBytes })

@@ -60,7 +60,8 @@ func (t *Tree) reportShortage(op string, err error) {
 	notifyListener(t.o.Logger, t.o.Events.NoSpace, SpaceInfo{op, err})
 }
 
-// lastShortageError returns the last shortage if it was an ErrExhausted, and ErrNoSpace otherwise.
+// lastShortageError returns the error to report for the resource that ran out most recently: an ErrExhausted for
+// descriptors or memory, and otherwise ErrNoSpace.
 func (t *Tree) lastShortageError() error {
 	if err := t.lastShortage.Load(); err != nil && errors.Is(*err, ErrExhausted) {
 		return *err
@@ -73,7 +74,8 @@ func (t *Tree) flushBlockedError() error {
 	return fmt.Errorf("lsm: flushing a memtable: %w", t.lastShortageError())
 }
 
-// logFullError returns the error for new writes while an asynchronous WAL waits for space. See retryUntilSpace.
+// logFullError returns the error for new writes while earlier, acknowledged writes are still waiting for disk
+// space.
 func (t *Tree) logFullError() error {
 	return fmt.Errorf("lsm: the log has no room for what was accepted before: %w", t.lastShortageError())
 }

@@ -53,7 +53,8 @@ func (t *Tree) appendBlocks(v *version, b Blocks, limit int) (_ Blocks, sent []*
 		return b, nil, nil
 	}
 	slice := t.sliceIndex(b.Lo)
-	// Stop at the end of the keyspace slice even if it yields no blocks, since the next slice may yield some.
+	// Limit the range to the current keyspace slice, even if that has no blocks to export. The next call can then
+	// export the following slice as blocks, which is cheaper than scanning it.
 	b.Hi = min(b.Hi, t.sliceSpan(slice).Hi)
 	runs := slices.SortedStableFunc(slices.Values(v.slices[slice]), func(x, y *run) int { return cmp.Compare(y.bytes, x.bytes) })
 	var all uint64 // total size of the slice

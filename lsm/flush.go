@@ -61,7 +61,8 @@ func (t *Tree) awaitRunningFlush() error {
 	t.mu.Unlock()
 	m := t.newestImmutable()
 	if m == nil || t.flushBlocked.Load() {
-		// Do not wait for a flush that lacks disk space. The caller's rotation request will report that error.
+		// There is no flush to wait for, or it is stuck for lack of disk space. In that case the caller gets the
+		// error when it requests its own flush.
 		return nil
 	}
 	m.flushWanted.Store(true)
@@ -113,8 +114,8 @@ func (t *Tree) flushLoop() {
 			t.flushBlocked.Store(false)
 			wake(t.flushEnded)
 			if t.space.refusingPuts.Load() {
-				// Delete the spare WAL segments now, because compactions need their space. samplingLoop normally
-				// deletes them, but a steady stream of deletes keeps it too busy.
+				// The volume is nearly full, so delete the spare WAL segments now to make space for compactions.
+				// The periodic cleanup in samplingLoop may be delayed by a steady stream of deletes.
 				t.log.RemoveIdleSegments()
 				wake(t.space.samplingSignal)
 			}
@@ -279,9 +280,9 @@ func (t *Tree) allocFileNumber() uint64 { return t.nextFile.Add(1) - 1 }
 // maxTableBytes is the size at which a table of a run ends and the next begins.
 const maxTableBytes = 128 << 20
 
-// A runWriter normally waits for a finished table to be synced. If the table belongs to the previous keyspace
-// slice, it stops waiting after slowSyncThreshold, and lets up to maxConcurrentSyncs syncs run at once. On a slow
-// disk, a flush would otherwise sync its tables one by one while writers wait.
+// A flush writes one table per keyspace slice, and normally syncs them one at a time. On a slow disk that would
+// stall writers. If a sync takes longer than slowSyncThreshold, the next table's sync starts anyway, up to
+// maxConcurrentSyncs at once.
 const (
 	slowSyncThreshold  = 250 * time.Millisecond
 	maxConcurrentSyncs = defaultSlices
@@ -295,7 +296,7 @@ type runWriter struct {
 	t     *Tree
 	level uint8
 	cold  bool // the tables go to the cold directory
-	// intake is set for ingested tables, which assignIngestedTablesToRun may later move to the bottom level.
+	// intake is set if the tables are written by Import. Such tables may end up in the bottom level.
 	intake    bool
 	bytes     uint64 // expected size of each run, or 0 if unknown
 	slice     int
@@ -541,8 +542,8 @@ func (o *runWriter) dir() string {
 
 func (o *runWriter) name(id uint64) string { return path.Join(o.dir(), base.TableName(id)) }
 
-// endTable starts finishing the current table in the background. It first waits for earlier tables, unless the disk
-// is slow (see slowSyncThreshold).
+// endTable starts finishing and syncing the current table in the background. It first waits until earlier tables
+// are synced. On a slow disk, that wait may end after slowSyncThreshold.
 func (o *runWriter) endTable() error {
 	var slow <-chan time.Time
 	if n := len(o.finishing); n > 0 && n < maxConcurrentSyncs && o.finishing[n-1].Slice != o.current.Slice {

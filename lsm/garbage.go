@@ -18,16 +18,16 @@ import (
 // space would be reclaimed, the slice is compacted. An idle tree flushes its memtable first.
 
 const (
-	// samplingInterval is how often garbage is estimated. The odd nanoseconds avoid ties with other timers, whose
-	// order a simulation could not reproduce.
+	// samplingInterval is how often garbage is estimated. The extra nanoseconds keep it from firing together with
+	// another timer, which would make simulation tests nondeterministic.
 	samplingInterval = 10*time.Second + 37*time.Nanosecond
 	// maxSamplesPerState is how many times an idle, unchanged tree is sampled, since one sample may miss a few
 	// large values. A busy tree tolerates more garbage, and is sampled only once after each change of its tables.
 	maxSamplesPerState = 16
 	// minGarbageBytes is the least garbage that justifies a compaction.
 	minGarbageBytes = 64 << 10
-	// Garbage sampling advances the time that Tree.Expired returns whenever about another 1/expirySteps of the data
-	// has expired.
+	// Expired data is purged in batches. Tree.Expired asks for the next purge once another 1/expirySteps of all
+	// data has expired.
 	expirySteps = 32
 )
 
@@ -56,7 +56,7 @@ type samplerState struct {
 	// expiries lists the times at which large amounts of data expire, according to the samples taken since the tree
 	// last changed.
 	expiries []int64
-	// pacer paces the current sample across all of its token ranges.
+	// pacer inserts pauses into sampling, to leave CPU time for requests.
 	pacer *work.Pacer
 }
 
@@ -192,7 +192,7 @@ func (t *Tree) scheduleGarbageCompactions() (again bool) {
 	found, err := t.estimateGarbage(v, thorough)
 	t.releaseVersion(v, 0)
 	if err != nil {
-		return false // The next read or compaction will report the error.
+		return false // Ignore the read error. The next get or compaction of that table will hit it too.
 	}
 	if w.samplesOfState == 1 {
 		w.resampleAfter = math.MaxInt64
@@ -223,8 +223,8 @@ func (t *Tree) scheduleGarbageCompactions() (again bool) {
 }
 
 // garbageThreshold returns the fraction of garbage at which an idle or nearly full tree compacts a keyspace slice.
-// While puts are refused, the threshold is the fraction of all data that must be freed to accept puts again. It
-// falls to the minimum once deletes start to use the space reserved for compactions.
+// On a nearly full volume, it is the fraction of all data that must be freed before puts are accepted again. If
+// even the space reserved for compactions is running out, it is minGarbageShare.
 func (t *Tree) garbageThreshold() float64 {
 	if !t.space.refusingPuts.Load() {
 		return compaction.PurgeShare
@@ -306,8 +306,8 @@ func (t *Tree) toleratedGarbage(runs []*run, n int) (bytes, share float64) {
 // slice.
 type sampleStats struct {
 	read, written float64
-	expiring      []expiringBytes // output that will become purgeable later
-	strippable    []expiringBytes // values in the output that can be dropped once they expire
+	expiring      []expiringBytes // surviving records, and when they can be purged
+	strippable    []expiringBytes // surviving values, and when they expire
 	// records is the number of records in the sample, and alive is the number of live user keys in it. Unlike the
 	// byte counts, they are not extrapolated.
 	records, alive int
@@ -415,9 +415,9 @@ func (v *version) memCursors(lo, hi uint64) (cursors []cursor) {
 	return cursors
 }
 
-// isGarbageFree reports whether the runs of a keyspace slice are known to contain no garbage. Table metadata
-// usually answers that, but does not reveal deleted multi-version (causal) records or system keys. A table that may
-// have those counts as garbage-free only after many samples have found no garbage.
+// isGarbageFree reports whether the runs of a keyspace slice are known to contain no garbage. For last-writer-wins
+// user records, the counts in the table metadata are enough. A table with other kinds of records counts as
+// garbage-free only after many samples have found none.
 func (v *version) isGarbageFree(runs []*run) bool {
 	return len(runs) == 0 || (len(runs) == 1 && !slices.ContainsFunc(runs[0].files, func(f *tableFile) bool {
 		needsSamples := !f.onlyPlainUserRecords && runs[0].cleanSamples < maxSamplesPerState

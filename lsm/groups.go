@@ -15,20 +15,21 @@ import (
 // range is compacted. The cost depends on the size of the group, not on the data around it.
 
 const (
-	// minSkippedBytes is how many bytes of purgeable records a scan must skip before it reports them as garbage.
-	// They must also be at least 1/rewritePerSkippedByte of the bytes read.
+	// minSkippedBytes is how many bytes of tombstones and expired records a scan must skip before they count
+	// towards a compaction of the scanned range.
 	minSkippedBytes = 16 << 10
-	// rewritePerSkippedByte is how many bytes a compaction may rewrite for each byte of garbage that scans have
-	// skipped.
+	// A token range is compacted once scans have wasted enough work on its tombstones. Each byte that they skipped
+	// justifies rewriting rewritePerSkippedByte bytes.
 	rewritePerSkippedByte = 8
-	// maxTrackedGroups limits the number of key groups whose garbage is tracked. Reports about further groups are
-	// ignored.
+	// maxTrackedGroups limits the number of key groups (sets of adjacent keys) whose garbage is tracked. Garbage
+	// that scans find in further groups is ignored.
 	maxTrackedGroups = 1024
 	// maxGroupCompactions limits the number of key groups compacted in one sampling interval.
 	maxGroupCompactions = 64
 )
 
-// keyGroupGarbage is the garbage that scans have skipped in one key group since it was last scheduled or compacted.
+// keyGroupGarbage counts the garbage that scans have skipped in one key group, a set of adjacent keys. The count
+// restarts when the group is scheduled for compaction, and when that compaction begins.
 type keyGroupGarbage struct {
 	// span runs from the group's first token to the highest token that a scan has reached.
 	span    base.Span
@@ -51,7 +52,8 @@ func (s *keyGroupScanStats) add(r *Record, purgeable bool) {
 	}
 }
 
-// isWithinKeyGroup reports whether the range from lo to hi has several tokens and lies within one key group.
+// isWithinKeyGroup reports whether the range from lo to hi has several tokens and lies within one key group. The
+// tokens of a key group share their upper 32 bits.
 func isWithinKeyGroup(lo, hi uint64) bool {
 	return lo < hi && lo>>32 == hi>>32 && lo < FirstSystemToken
 }
@@ -97,8 +99,9 @@ func (t *Tree) scheduleKeyGroupCompactions() {
 	wake(t.compactSignal)
 }
 
-// keyGroupsWorthCompacting returns the key groups whose garbage justifies a compaction, worst first. It returns nil
-// until their total garbage also justifies flushing the memtables.
+// keyGroupsWorthCompacting returns the key groups (sets of adjacent keys) with enough garbage for a compaction,
+// worst first. Compacting them requires a flush, so it returns nil if their total garbage is too small to justify
+// one.
 func (t *Tree) keyGroupsWorthCompacting() []keyGroupGarbage {
 	v := t.acquireVersion(0)
 	if v == nil {

@@ -34,16 +34,17 @@ type spaceState struct {
 	shortfall atomic.Int64
 	// bytesToDelete estimates how many bytes of keys and values must be deleted before puts are accepted again.
 	bytesToDelete atomic.Int64
-	// lowSpaceAllowance is how many more bytes may be written, while puts are refused, for records that tombstone
-	// GC is waiting for (see Record.Owed).
+	// lowSpaceAllowance is how many more bytes a nearly full volume accepts in records marked Owed. Tombstones
+	// cannot be purged until those records are stored.
 	lowSpaceAllowance atomic.Int64
-	// nextCheckAt is the total of logged bytes at which free space is checked again.
+	// nextCheckAt schedules the next check of the free space. The check is due once this many bytes have been
+	// written to the WAL since Open.
 	nextCheckAt atomic.Int64
-	// mustCheckAt is the total of WAL bytes at which the volume may have filled up. Beyond it, WAL writes wait
-	// until free space has been checked. The estimate counts each byte in the WAL, in the space reserved for
-	// flushes, and in a table.
+	// mustCheckAt is the number of WAL bytes, counted since Open, at which the volume may have filled up. Beyond
+	// it, WAL writes wait until the free space has been checked.
 	mustCheckAt atomic.Int64
-	// maxBuffered limits the acknowledged bytes that an asynchronous WAL has not written yet. See limitWALToSpareSpace.
+	// maxBuffered limits the bytes that are acknowledged but not yet written to the WAL. It shrinks as the volume
+	// fills, so that those bytes will still fit.
 	maxBuffered    atomic.Int64
 	checkSignal    chan struct{} // capacity 1: wakes headroomLoop
 	checkDone      chan struct{} // capacity 1: wakes awaitSpaceCheck
@@ -53,7 +54,7 @@ type spaceState struct {
 
 	// fileLock is a channel used as a mutex. It guards changes to the headroom file, fileBytes and lent.
 	fileLock chan struct{}
-	// fileBytes is the size of the headroom file.
+	// fileBytes is the size of the headroom file, which preallocates disk space for compactions.
 	fileBytes atomic.Int64
 	// lent is set while the WAL or a flush has borrowed some of the disk space that is preallocated for
 	// compactions.
@@ -61,21 +62,22 @@ type spaceState struct {
 }
 
 const (
-	// spaceCheckInterval is how often an idle tree checks free space. The odd nanoseconds avoid ties with other
-	// timers in simulations.
+	// spaceCheckInterval is how often an idle tree checks free space. The extra nanoseconds keep it from firing
+	// together with another timer, which would make simulation tests nondeterministic.
 	spaceCheckInterval = 10*time.Second + 53*time.Nanosecond
 	// spaceCheckTimeout is how long writers wait for a check of the free space.
 	spaceCheckTimeout = time.Second
-	// compactionWaitPause is how long the WAL pauses each time it has used minCheckBytes or more of the space
-	// reserved for compactions.
+	// compactionWaitPause is the length of the pauses that slow down WAL writes once they start to use the disk
+	// space reserved for compactions.
 	compactionWaitPause = 250 * time.Millisecond
 	// Free space is checked again after 1/spareDivisor of the spare space has been written. Other programs use the
 	// volume too, so the interval is capped at 1/spareDivisor of a memtable.
 	spareDivisor = 4
 	// minCheckBytes is the usual minimum of WAL bytes between two checks of the free space.
 	minCheckBytes = 64 << 10
-	// An asynchronous WAL may buffer 1/bufferedDivisor of the spare disk space. The share is small because a second
-	// buffer is being written, and each byte takes space in the WAL, the flush reserve and a table.
+	// Acknowledged writes in the WAL buffer are limited to 1/bufferedDivisor of the spare disk space. The fraction
+	// is small because there are two buffers, and each byte needs disk space three times: in the WAL, in the
+	// reservation for its flush, and in a table.
 	bufferedDivisor = 16
 	// maxCompactionHeadroom limits the disk space reserved for compactions. Small volumes have small keyspace
 	// slices and reserve less.
@@ -109,16 +111,16 @@ func (t *Tree) checkSpaceIfDue() {
 	}
 }
 
-// yieldToCompactions pauses the WAL so that sampling and compactions can catch up. Deletes take space until they
-// are compacted, and at full speed they would leave too little for any compaction.
+// yieldToCompactions pauses WAL writes on a nearly full volume, so that compactions can catch up. Deletes use disk
+// space until they are compacted. At full speed they would fill the volume before a compaction could run.
 func (t *Tree) yieldToCompactions() {
 	wake(t.space.samplingSignal)
 	t.syncBeforeWait()
 	t.pause(compactionWaitPause)
 }
 
-// awaitSpaceCheck waits for headroomLoop's next check of the free space. After a timeout, writers do not wait again
-// until a check completes. Meanwhile only the file system can refuse writes.
+// awaitSpaceCheck requests a check of the free space and waits for the result. If the check times out, later writes
+// proceed without waiting until a check has completed.
 func (t *Tree) awaitSpaceCheck() {
 	select {
 	case <-t.space.checkDone:
@@ -137,7 +139,8 @@ func (t *Tree) awaitSpaceCheck() {
 	}
 }
 
-// headroomLoop monitors the volume's free space and maintains the headroom file.
+// headroomLoop monitors the volume's free space. When it runs low, the loop preallocates space for compactions in
+// the headroom file.
 func (t *Tree) headroomLoop() {
 	defer t.workers.Done()
 	timer := time.NewTimer(spaceCheckInterval)
@@ -199,8 +202,9 @@ func (t *Tree) checkSpaceNow() (forCompaction, slack int64) {
 	refusingPuts := slack < 0
 	t.space.shortfall.Store(-slack)
 	t.space.bytesToDelete.Store(v.bytesToDelete(-slack))
-	// Let records that tombstone GC is waiting for (Record.Owed) use the space that flushes and compactions do not
-	// need. Allow only a fraction of it, because each byte is stored several times.
+	// Even a nearly full volume accepts some records marked Owed, because tombstones cannot be purged without them.
+	// They may use a fraction of the space that is left after flushes and compactions, since each byte is stored
+	// several times.
 	t.space.lowSpaceAllowance.Store((free - forFlush - forCompaction) / spareDivisor)
 	spare := slack
 	if refusingPuts {
@@ -280,11 +284,13 @@ func (t *Tree) adjustHeadroomFile(forCompaction, slack int64) {
 	want := min(forCompaction, availableBytes, max(held, unclaimed))
 	nearlyRight := held >= want-want/spareDivisor && held <= want+want/spareDivisor
 	if t.reserve.released.Load() && held > availableBytes {
-		// Shrink the headroom file. Flushes have used up their own reserved space and need some of this.
+		// A flush has used up the space reserved for it. Shrink the reservation for compactions to give flushes
+		// more.
 		nearlyRight = false
 	}
 	if t.space.lent.Load() && want == min(forCompaction, availableBytes) && want != held {
-		// Restore the file's full size now. Until then, the WAL and flushes cannot borrow from it again.
+		// The WAL or a flush has borrowed some of the space reserved for compactions. Restore the reservation now,
+		// because they may not borrow again until then.
 		nearlyRight = false
 	}
 	if want < minCheckBytes || nearlyRight {
@@ -323,7 +329,7 @@ func (t *Tree) resizeHeadroomFile(size int64) bool {
 	return true
 }
 
-// releaseHeadroom deletes the headroom file to free its space.
+// releaseHeadroom deletes the file that preallocates disk space for compactions, which makes that space available.
 func (t *Tree) releaseHeadroom() {
 	t.space.fileLock <- struct{}{}
 	defer func() { <-t.space.fileLock }()
@@ -345,8 +351,8 @@ func (t *Tree) releaseHeadroomForFlush(m *memTable) bool {
 	return true
 }
 
-// releasePartOfHeadroom lends some of the space reserved for compactions to the WAL or a flush, and reports whether
-// it did. It fails if an earlier loan has not been restored.
+// releasePartOfHeadroom frees part of the disk space reserved for compactions, for use by the WAL or a flush. It
+// reports whether it did. It works only once until the reservation has been restored.
 func (t *Tree) releasePartOfHeadroom() bool {
 	t.space.fileLock <- struct{}{}
 	defer func() { <-t.space.fileLock }()
@@ -410,8 +416,8 @@ func (t *Tree) Full() (noSpaceErr error) {
 		t.space.bytesToDelete.Load()/1e6+1, t.space.shortfall.Load()/1e6+1, ErrNoSpace)
 }
 
-// AcceptsWhenFull reports whether a record is accepted even while the volume is too full for values.
-// A batch is refused whole if one of its records is not.
+// AcceptsWhenFull reports whether r may be written even while the volume is too full for ordinary puts. If one
+// record of a batch is refused, the whole batch is.
 func (t *Tree) AcceptsWhenFull(r *Record) bool {
 	return isDeleteOrSmallSystemRecord(r) || (t.o.Vital != nil && t.o.Vital(r))
 }

@@ -128,8 +128,8 @@ func (t *Tree) assignIngestedTablesToRun(tables []*tableFile, taken []*run) *run
 		case into != nil:
 			f.Run = into.files[0].Run
 		case f.Level == compaction.Bottom && peers > 1:
-			// Use level 1, because the bottom level already has two sorted runs. Unlike in other levels, no
-			// compaction is triggered by the number of runs there.
+			// The bottom level already has two sorted runs, so use level 1. Extra runs trigger a compaction in
+			// level 1, whereas at the bottom they would pile up.
 			f.Level = 1
 		}
 	}
@@ -190,7 +190,7 @@ type ingestStream struct {
 	key   []byte // key of the last record added, or nil
 }
 
-// An Intake triggers a check of the free space every intakeCheckBytes.
+// An import triggers a check of the free disk space after every intakeCheckBytes of data.
 const intakeCheckBytes = 16 << 20
 
 func (t *Tree) newIntake() *Intake {

@@ -45,7 +45,7 @@ func (c *viewCursor) Close() error {
 	return nil
 }
 
-// memCursor walks a range of a memtable for a scan, which may stop early.
+// A memCursor iterates over a token range of a memtable. It suits scans that may stop early.
 type memCursor struct {
 	c memtable.Cursor
 	r Record
@@ -125,7 +125,7 @@ type merger struct {
 	t       *Tree
 	cursors []cursor
 	live    []cursorHead // cursors with a pending record, in descending order
-	taken   []cursor     // cursors that contributed to r, which Next must advance
+	taken   []cursor     // cursors whose records were merged into r; Next advances them
 	r       Record
 	bytes   int // total key and value size of the records merged into r
 	err     error

@@ -15,11 +15,12 @@ import (
 	"example.com/kvstore/lsm/vfs"
 )
 
-// An evictionRank is the priority of a filter or index in the metadata cache. Lower ranks save more reads per byte
-// and get memory first. Ranks need not adapt to the workload, because hashing spreads reads evenly over a run.
+// An evictionRank is the priority of a filter or index in the metadata cache. Lower ranks save more disk reads per
+// byte and get memory first. The ranks are fixed, because hashing spreads any workload evenly over the tables of a
+// run.
 //
-// Filters above the bottom level come first, since each saves two reads per get. Their rank is their level, because
-// the filters of smaller runs take less memory.
+// Bloom filters above the bottom level come first, since each saves two disk reads per get. Among them, level 0
+// ranks first, then level 1 and so on, because smaller runs have smaller filters.
 type evictionRank int
 
 const (
@@ -97,10 +98,10 @@ type metadataCache struct {
 	files  int
 	rcu    rcuState
 	shared table.SharedReadState
-	// available[r] is the memory left for loading an index or filter of eviction rank r. It excludes the memory of
-	// top-level indexes and of everything with equal or higher priority. Entries below indexRank are unused.
+	// available holds, for each eviction rank, how many more bytes may be loaded. Memory used by less important
+	// ranks counts as available, since it can be evicted. Entries below indexRank are unused.
 	available [fileRank]atomic.Int64
-	// filterParts[level] is how many sixteenths of each Bloom filter of that level are loaded.
+	// filterParts holds, for each level, the fraction of every Bloom filter that is kept in memory, in sixteenths.
 	filterParts [indexRank]atomic.Int32
 
 	opens, evictions atomic.Uint64
@@ -402,15 +403,15 @@ func (f *tableFile) shouldLoadIndex(o *table.TopIndex) bool {
 	return f.index.Load() == nil && f.t.metadata.fits(indexRank, o.IndexBytes())
 }
 
-// hasMetadataToLoad reports whether the table's top-level index is missing, or a filter or index that would fit in
-// memory.
+// hasMetadataToLoad reports whether any of the table's metadata should be read from disk. The top-level index is
+// always needed. The filter and full index are loaded only if they fit in memory.
 func (f *tableFile) hasMetadataToLoad() bool {
 	o := f.topIndex.Load()
 	return o == nil || f.filterPartsToLoad(o) > 0 || f.shouldLoadIndex(o)
 }
 
-// unloadedBytes returns how many bytes of the table's filter and index are not in memory. It counts them even if
-// they would fit, because other tables compete for the same free memory.
+// unloadedBytes returns how many bytes of the table's filter and index are only on disk, whether or not there is
+// memory to load them.
 func (f *tableFile) unloadedBytes() (bytes int64) {
 	o := f.topIndex.Load()
 	if o == nil {
@@ -522,12 +523,13 @@ func (f *tableFile) removeOrQuarantine() {
 // (sixteenths) of its filter. Loading half of every filter yields about 10 % false positives, whereas loading every
 // second filter would yield 50 %.
 
-// filterSizes holds the total size of a set of filters, indexed by how many sixteenths of each are loaded.
+// filterSizes gives the memory needed to load a set of Bloom filters in part. Element i is their total size if i
+// sixteenths of each filter are loaded.
 type filterSizes [table.FilterParts + 1]int64
 
-// When memory is short, only some sixteenths of a Bloom filter are loaded. The filter is reloaded once
-// minFilterRegrowth more of them fit. With a lower threshold, large filters would be reread whenever small tables
-// come and go.
+// When memory is short, Bloom filters are only partly loaded. minFilterRegrowth is how many more sixteenths of a
+// filter must fit before it is reloaded. With a lower threshold, large filters would be reread whenever small
+// tables come and go.
 const minFilterRegrowth = 3
 
 // adjustFilterSizeTotalLocked adds a table's Bloom filter size to the total of its level, or subtracts it if sign
@@ -552,9 +554,9 @@ func (m *metadataCache) filterPartsThatFit(r evictionRank, o *table.TopIndex) in
 	return 0
 }
 
-// divideFilterMemoryLocked divides the available memory among the Bloom filters of one level and returns the amount
-// that they claim. It evicts filters that are too large or much too small, and the next reader reloads them at the
-// right size.
+// divideFilterMemoryLocked decides what fraction of each Bloom filter of one level fits into availableBytes, and
+// returns the memory that the level takes. It evicts filters of which too much or far too little is loaded. The
+// next reader reloads them at the right size.
 func (m *metadataCache) divideFilterMemoryLocked(r evictionRank, availableBytes int64) (claimed int64) {
 	sizes := &m.mu.upper[r]
 	parts := table.FilterParts
@@ -571,8 +573,8 @@ func (m *metadataCache) divideFilterMemoryLocked(r evictionRank, availableBytes 
 	for _, p := range m.mu.parts[r] {
 		if p.filterParts <= parts-minFilterRegrowth || (p.filterParts < parts && ample) {
 			m.evictLocked(p)
-			// Evict only one undersized Bloom filter per call, because reads of its table are slower until it is
-			// reloaded.
+			// Evict only one partly loaded Bloom filter per call. Reads of its table are slower until the filter is
+			// reloaded at the larger size.
 			break
 		}
 	}

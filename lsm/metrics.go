@@ -262,7 +262,7 @@ func (t *Tree) EstimatedKeys() int64 {
 	return int64(math.Round(max(keys, 0)))
 }
 
-// liveKeyDelta returns the sum of LiveKeyDelta over all memtables.
+// liveKeyDelta estimates the net number of keys that the memtables add to the tree.
 func (v *version) liveKeyDelta() (keys int64) {
 	for _, m := range v.mems {
 		keys += int64(m.LiveKeyDelta())
@@ -270,9 +270,9 @@ func (v *version) liveKeyDelta() (keys int64) {
 	return keys
 }
 
-// correctKeyCount records the error in the memtables' count of new keys, by comparing it with the result of
-// sampling. Overwrites, and deletes of absent keys, cause the error. EstimatedKeys subtracts it until the oldest
-// memtable is flushed.
+// correctKeyCount records by how much the memtables overcount new keys, according to a sample. A memtable cannot
+// tell whether a key already exists in a table, so it miscounts overwrites and deletes of absent keys.
+// EstimatedKeys applies the correction until the oldest memtable is flushed.
 func (v *version) correctKeyCount(countedKeys int64, sampledKeys float64) {
 	v.mems[len(v.mems)-1].keyOvercount.Store(countedKeys - int64(math.Round(sampledKeys)))
 }

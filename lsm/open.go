@@ -162,8 +162,8 @@ func (t *Tree) start() {
 	wake(t.compactSignal)
 }
 
-// Recovery rewrites the whole WAL into one segment if it is no larger than shortLogBytes and 1/shortLogDivisor of a
-// memtable.
+// Recovery copies a short WAL into one new segment. A WAL counts as short up to 1/shortLogDivisor of the memtable
+// size or shortLogBytes, whichever is less.
 const shortLogDivisor = 16
 
 // A recovery holds the state of Open while it rebuilds a tree from its directory.
@@ -562,7 +562,8 @@ func (r *recovery) removeOrphans() {
 		case !live:
 			leftovers = append(leftovers, name)
 		case !cold:
-			// Do not retry this removal later, since the live table may be moved to this path.
+			// This file was left by an interrupted move to the cold directory. Try to remove it only once: a later
+			// retry could delete the table after it has really been moved there.
 			t.o.FS.Remove(name)
 			t.stats.orphans.Add(1)
 		}
@@ -660,7 +661,7 @@ func (q *replayQueue) flush() error {
 	return q.wait()
 }
 
-// apply inserts the records of batch for which token % workers == worker.
+// apply inserts one worker's share of the batch into the memtables. Records are divided among the workers by token.
 func (q *replayQueue) apply(batch []loggedGroup, worker, workers uint64) {
 	top := uint64(0)
 	damaged := uint64(0)

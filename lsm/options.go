@@ -53,12 +53,12 @@ func (p SyncPolicy) String() string {
 type Compression uint8
 
 const (
-	// S2 is fast and halves typical values; the default.
+	// S2 is the default. It is fast and halves the size of typical values.
 	S2 Compression = iota
-	// NoCompression stores blocks as they are: for values that are compressed already.
+	// NoCompression stores blocks unchanged. Use it if the values are already compressed.
 	NoCompression
-	// Zstd is smaller than S2 for text and the like. A read of a table costs about
-	// a microsecond more, and flushes and compactions several times the CPU.
+	// Zstd compresses text and similar data better than S2. It adds about a microsecond to each table read, and
+	// makes flushes and compactions use several times as much CPU.
 	Zstd
 )
 
@@ -113,9 +113,9 @@ type Options struct {
 	// data and is rewritten least often. The option also applies to ingested records, which may go directly to the
 	// bottom. It may change from one Open to the next.
 	ZstdBottom bool
-	// BitsPerKey is the mean size of the tables' Bloom filters: 10 bits let 0.8 %
-	// of absent keys through. Large tables get somewhat less and small ones more.
-	// Negative: no filters. Default 10.
+	// BitsPerKey is the mean size of the tables' Bloom filters. Large tables get somewhat fewer bits per key and
+	// small tables more. A negative value disables the filters. The default is 10, which gives 0.8 % false
+	// positives.
 	BitsPerKey float64
 
 	// MaxOpenFiles limits the number of table files kept open. Other tables are opened on demand. The limit can be
@@ -173,8 +173,9 @@ type Options struct {
 	// time. It lets a program pace these tasks together with its own background work. It must not block. By
 	// default, they run a sixteenth of the time while readers or writers are busy.
 	Rest func(worked time.Duration) time.Duration
-	// Loading reports whether the tree is being filled by Import and is not serving requests yet. Only urgent
-	// compactions run meanwhile. Call HorizonMoved afterwards to start the others. Loading must not block.
+	// Loading reports whether the tree is being filled by Import and is not serving requests yet. All but urgent
+	// compactions are postponed meanwhile. Once loading is done, call HorizonMoved, which wakes the compaction
+	// goroutines. Loading must not block.
 	Loading func() bool
 	// GroupDone is called after the completion callbacks of a commit group have run. It runs on the committing
 	// goroutine, which may be a writer's, and must not block.
@@ -184,9 +185,9 @@ type Options struct {
 	// ID is used.
 	Identity [16]byte
 
-	// Random generates the salts of log segments, the Identity, and the size for Stagger. Its results must be
-	// unpredictable to anyone who writes to the tree. It is called by one goroutine at a time. Default:
-	// crypto/rand.
+	// Random is the source of randomness for log segment salts, the directory's Identity, and staggered memtable
+	// sizes. Its results must be unpredictable to anyone who writes to the tree. It is called by one goroutine at a
+	// time. Default: crypto/rand.
 	Random func() uint64
 	// FS is the file system. Default vfs.OS.
 	FS vfs.FS

@@ -33,8 +33,8 @@ const (
 	// maxPause is the longest that throttling delays one write. If that is not enough, writes eventually stall.
 	maxPause = 10 * time.Millisecond
 
-	// asyncPause is the delay that throttled asynchronous writers may accumulate before they sleep. Their writes
-	// take only microseconds, so with a threshold of minPause one write in ten would sleep.
+	// asyncPause is how much throttling delay builds up before an asynchronous writer sleeps. It is large so that
+	// few writes are affected, since such a write normally takes only microseconds.
 	asyncPause = maxPause
 	// maxBacklog limits the accumulated throttling delay. Writes beyond it add no further delay.
 	maxBacklog = asyncPause + maxPause
@@ -45,23 +45,24 @@ const (
 	// The write rate is recomputed after every rateUpdateBytes written to the WAL.
 	rateUpdateBytes = 256 << 10
 
-	// minPaceTime and maxPaceTime limit the time over which the compaction backlog is spread, to avoid latency
-	// spikes for writers. Pacing stops once compactions fall behind.
+	// Compactions are slowed down to avoid latency spikes for writers, unless they fall behind. They aim to clear
+	// their backlog in a time between minPaceTime and maxPaceTime.
 	minPaceTime = 500 * time.Millisecond
 	maxPaceTime = 20 * time.Second
 	// minPacedBytes is the smallest backlog used to compute the compaction rate, so that small compactions finish
 	// quickly.
 	minPacedBytes = 64 << 20
-	// maxFlushTime limits the time over which a flush is spread.
+	// maxFlushTime is the longest duration to which a flush is deliberately slowed down.
 	maxFlushTime = 2 * time.Second
-	// minFlushTimeToPaceSort is the shortest target duration of a flush at which sorting the memtable is slowed
-	// down too.
+	// Flushes are slowed down to leave CPU time for requests. If a flush may take at least minFlushTimeToPaceSort,
+	// the initial sort of the memtable is slowed down too.
 	minFlushTimeToPaceSort = 200 * time.Millisecond
 
 	// minStaggeredBytes is the smallest memtable size to which Options.Stagger applies.
 	minStaggeredBytes = 16 << 20
 
-	// The sort of a paced flush runs 1/sortTimeDivisor of the time and sleeps for the rest.
+	// When a flush is in no hurry, it sorts the memtable for only 1/sortTimeDivisor of the time and sleeps for the
+	// rest.
 	sortTimeDivisor = 3
 
 	// Writers still count as busy for writerBusyGrace after their last burst.
@@ -82,7 +83,8 @@ func (h *throttle) reserve(now time.Duration, n int, rate uint64) time.Duration 
 	cost := int64(float64(n) / float64(rate) * float64(time.Second))
 	for {
 		free := h.nextSlot.Load()
-		// Unused time is not saved up, and the backlog is capped at maxBacklog.
+		// The write starts at the next free time slot. Idle time earns no credit for a later burst, and the wait is
+		// capped at maxBacklog.
 		from := min(max(free, int64(now)), int64(now+maxBacklog))
 		if h.nextSlot.CompareAndSwap(free, min(from+cost, int64(now+maxBacklog))) {
 			return time.Duration(from) - now
@@ -93,8 +95,8 @@ func (h *throttle) reserve(now time.Duration, n int, rate uint64) time.Duration 
 // pacingState is the state of throttling and pacing.
 type pacingState struct {
 	writers throttle
-	// unpaced counts bytes from non-blocking writes such as Submit. logLoop is throttled for them instead of the
-	// callers.
+	// unpaced counts the bytes of non-blocking writes, such as Submit, that have not been throttled yet. Their
+	// callers must not sleep, so logLoop sleeps instead.
 	unpaced atomic.Int64
 	// logged is the total of WAL bytes when the write rate was last updated. It is owned by logLoop.
 	logged uint64
@@ -108,7 +110,7 @@ type pacingState struct {
 	lastFillTime atomic.Int64
 	// flushRate is the measured flush throughput in bytes per second.
 	flushRate atomic.Uint64
-	// tablePressure holds the result of compaction.WritePressure, as float64 bits.
+	// tablePressure is how far compactions are behind, up to a maximum of 1. It is stored as float64 bits.
 	tablePressure atomic.Uint64
 	// pending is the input size of the compactions that are due but have not started.
 	pending atomic.Int64
@@ -119,7 +121,8 @@ type pacingState struct {
 	readers readActivity
 	// yielder is shared by flushes and compactions to yield the processor.
 	yielder work.AdaptiveYielder
-	// firstLimit is the size limit of the first memtable after Open or an explicit flush. See Options.Stagger.
+	// firstLimit is the size limit of the first memtable after Open or an explicit flush. With Options.Stagger it
+	// is random, so that replicas flush at different times.
 	firstLimit int64
 }
 
@@ -203,9 +206,9 @@ func (t *Tree) staggerFirstMemtable() {
 	t.pacing.limit = t.pacing.firstLimit
 }
 
-// setMemtableLimit sets the size limit of a new memtable. It uses the full size if writes filled the previous
-// memtable. After Open or an explicit flush it uses the staggered size, since other replicas may have rotated at
-// the same time.
+// setMemtableLimit sets the size at which a new memtable is flushed. That is normally MemtableBytes. After Open or
+// an explicit flush, all replicas may start a memtable at the same moment. Options.Stagger then selects a random
+// smaller size, so that they do not flush together.
 func (t *Tree) setMemtableLimit(previousWasFull bool) {
 	t.pacing.limit = t.pacing.firstLimit
 	if previousWasFull && t.stats.groups.Load() > 0 {
@@ -225,8 +228,8 @@ func (t *Tree) noteFlushRate(n int64, took time.Duration) {
 	t.pacing.flushRate.Store(now)
 }
 
-// targetCompactionDuration returns the time over which the compaction backlog is spread. It is longer under
-// SyncAlways, where a compaction delays every step of a write.
+// targetCompactionDuration returns the time in which compactions aim to clear their backlog. They run more slowly
+// under SyncAlways, where they add more to the latency of writes.
 func (t *Tree) targetCompactionDuration(projectedFill time.Duration) time.Duration {
 	over := t.memtableFillTime(projectedFill) * 3 / 4
 	if !t.o.Sync.async {
@@ -252,8 +255,8 @@ func (t *Tree) isFlushLagging(m *memTable, progress float64) bool {
 	return next == nil || next.number > m.number+1 || float64(next.size()) > progress*flushDeadlineFraction*float64(t.o.MemtableBytes)
 }
 
-// targetFlushDuration returns the time over which a flush is spread. It is longer under SyncAlways, where WAL syncs
-// queue behind the flush's disk writes.
+// targetFlushDuration returns the duration to which a flush is slowed down. It is longer under SyncAlways, where
+// WAL syncs queue behind the flush's disk writes.
 func (t *Tree) targetFlushDuration() time.Duration {
 	fill := t.memtableFillTime(t.projectedMemtableFillTime())
 	if t.o.Sync.async {
@@ -312,8 +315,9 @@ func (t *Tree) backgroundPause(worked time.Duration) time.Duration {
 	return pace.RateLimitFor(load, pace.Routine, 0).PauseAfter(worked)
 }
 
-// newSamplingPacer returns the pacer for sampling version v. It does not pause while space is short, or once a
-// memtable of v has been flushed, since holding v keeps that memory allocated.
+// newSamplingPacer returns a pacer that slows down the garbage sampling of version v. Sampling runs at full speed
+// if disk space is short. It also does so once a memtable of v has been flushed, because that memory cannot be
+// freed until sampling ends.
 func (t *Tree) newSamplingPacer(v *version) *work.Pacer {
 	return work.NewPacer(func(worked time.Duration) time.Duration {
 		if t.space.refusingPuts.Load() || v.mems[len(v.mems)-1].number <= t.flushed.Load() {
@@ -334,15 +338,16 @@ func (t *Tree) newSortPacer(m *memTable) *work.Pacer {
 }
 
 const (
-	// paceBytes is how much a compaction reads before its first pause. If it later reads this much without any
-	// concurrent write, it stops pausing for writers.
+	// A compaction pauses only while it competes with requests. It assumes that writers have stopped once it has
+	// read paceBytes without seeing a write. It also reads this much before its first pause.
 	paceBytes = 512 << 10
 	// stepBytes is how much a compaction reads between chances to pause, which takes about 100 µs. A request may
 	// wait that long each time it needs a processor.
 	stepBytes = 64 << 10
-	// maxCatchUp limits how much lost time a compaction makes up for, for example after a late timer.
+	// maxCatchUp limits the delay that a rate-limited compaction makes up for by skipping pauses, for example after
+	// it overslept.
 	maxCatchUp = time.Millisecond
-	// maxTimeSlice limits how long a compaction runs without yielding after it had to wait for a processor.
+	// maxTimeSlice is the longest that a compaction keeps the CPU to make up for time lost in its last yield.
 	maxTimeSlice = 2 * time.Millisecond
 )
 
@@ -351,7 +356,7 @@ type compactionPacer struct {
 	t     *Tree
 	bytes int   // bytes read since the last pacing decision
 	step  int   // bytes between pacing decisions
-	left  int64 // this compaction's share of pacingState.reading
+	left  int64 // unread input that still counts in the compaction backlog
 	raw   int64 // uncompressed bytes that remain to be read
 	// due is when the compaction would reach its current position at the target rate.
 	due             time.Duration
@@ -431,7 +436,8 @@ const (
 	rateWindow = 50 * time.Millisecond
 	// busyReads is the number of reads per second at which readers count as busy.
 	busyReads = 2000
-	// maxProjectedFillTime caps projectedMemtableFillTime. It is long enough to select the slowest pace.
+	// maxProjectedFillTime caps the estimate of how long a memtable takes to fill. At this value, background work
+	// already runs at its slowest pace.
 	maxProjectedFillTime = time.Minute
 )
 
@@ -442,7 +448,7 @@ type readActivity struct {
 		at       time.Duration // start of the current measurement window
 		reads    int64         // total reads at the start of the window
 		logged   uint64        // total WAL bytes at the start of the window
-		fillTime time.Duration // projectedMemtableFillTime as of the previous window
+		fillTime time.Duration // time to fill a memtable at the last window's write rate; 0 unless readers were busy
 	}
 	reads [readSlots]paddedCounter // reads since Open, sharded by reader slot
 }
@@ -484,12 +490,13 @@ func (t *Tree) areCompactionsUrgent() bool {
 const (
 	// idleAfter is the time without flushes or heavy writes after which the tree counts as idle.
 	idleAfter = 5 * time.Second
-	// idleAfterOpen replaces idleAfter at startup, so that the tree soon cleans up after the previous process.
+	// idleAfterOpen is how soon after Open a quiet tree counts as idle. It is short, so that cleanup left by the
+	// previous process starts early.
 	idleAfterOpen = time.Second
 	// busyBytes is the write rate, in bytes per second, above which writers count as busy.
 	busyBytes = 256 << 10
-	// maxBusy limits how long writes to one memtable keep the tree from becoming idle. Only an idle tree looks for
-	// garbage in memtables.
+	// maxBusy is how long heavy writes without a flush can keep the tree from counting as idle. The limit is needed
+	// because garbage in memtables is normally found only in the idle state.
 	maxBusy = 30 * time.Second
 )
 
@@ -535,15 +542,15 @@ func (t *Tree) postponeIdle() {
 	t.activity.timer.Reset(idleAfter)
 }
 
-// A backlogAgeTracker measures how long due compactions have waited to start. Under sustained load some compaction is
-// always due. The clock therefore takes a snapshot of the backlog, and restarts once compactions of that many bytes
-// have started.
+// A backlogAgeTracker measures how long due compactions have waited to start. Under sustained load the backlog is
+// never empty, so the tracker times one portion at a time. It notes the size of the backlog, and restarts once
+// compactions of that total size have begun.
 type backlogAgeTracker struct {
 	mu struct {
 		sync.Mutex
 		since time.Duration // when the snapshot of the backlog was taken
-		// paidAt is the total of compaction input bytes at which the backlog that is being timed counts as cleared.
-		// It is 0 if no compaction is due.
+		// paidAt ends the current measurement: the age restarts once the input of all compactions begun since Open
+		// reaches this many bytes. It is 0 if no compaction is due.
 		paidAt uint64
 	}
 }

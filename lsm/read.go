@@ -29,8 +29,9 @@ type lookup struct {
 	foundInTable bool
 }
 
-// holdLargeReadSlots sets whether the lookup keeps holding the semaphore that limits large block reads after such a
-// read returns. It first releases the semaphore if it is held.
+// holdLargeReadSlots controls the lookup's use of the semaphore that limits concurrent reads of large blocks. If
+// keep is true, later reads keep their slot after they return, while the block is still in use. Any slot held now
+// is released.
 func (l *lookup) holdLargeReadSlots(keep bool) {
 	l.releaseLargeReadSlots()
 	l.scratch[0].HoldLargeReadSlot, l.scratch[1].HoldLargeReadSlot = keep, keep
@@ -334,9 +335,9 @@ func (l *lookup) searchMemory(t *Tree, v *version, token uint64, key []byte) boo
 	return !worst.Caches && (l.searchCache(t, v, token, key) || l.isComplete(t, v, token, nil))
 }
 
-// Overwritten reports whether the write with ID d has been overwritten, judging by the records that [Tree.Latest]
-// finds for token. There must be at least one, and all must be last-writer-wins records newer than d. It does no
-// I/O.
+// Overwritten reports whether the memtables show that the write with ID d has been overwritten. It finds the newest
+// memtable that has records for token, and returns true if all of them are last-writer-wins records newer than d.
+// It does no I/O.
 func (t *Tree) Overwritten(token uint64, d vclock.Dot) bool {
 	some := false
 	all := true

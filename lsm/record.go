@@ -30,11 +30,11 @@ type Record = base.Record
 type Kind = base.Kind
 
 const (
-	// Value is a plain value: one dot, the last writer wins.
+	// Value is a last-writer-wins value, the result of a single write.
 	Value = base.Value
-	// Tombstone is a plain delete.
+	// Tombstone is a last-writer-wins delete.
 	Tombstone = base.Tombstone
-	// Causal is an encoded vclock.Set: siblings under a version vector.
+	// Causal is a set of concurrent values (siblings) with their version vector, encoded as a vclock.Set.
 	Causal = base.Causal
 )
 
@@ -45,7 +45,7 @@ const (
 	SystemToken      uint64 = base.SystemToken
 )
 
-// LocalActor is the actor in the dots (write IDs) of Put and Delete.
+// LocalActor is the writer ID that Put and Delete use in the dots (write IDs) of their records.
 const LocalActor = 0
 
 // Limits of one record and of one batch.

@@ -43,8 +43,8 @@ func (t *Tree) largestMemtableSize() (n int64) {
 	return n
 }
 
-// minReserveCapacity returns the memtable size that the flush reserve must cover: the current size, plus the bytes
-// that asynchronous writers can add before the next check.
+// minReserveCapacity returns the memtable size for whose flush disk space must be reserved. That is the current
+// size, plus the bytes that asynchronous writers can add before the next commit.
 func (t *Tree) minReserveCapacity(memtableBytes int64) int64 {
 	if t.o.Sync.async {
 		return max(memtableBytes, min(memtableBytes+t.space.maxBuffered.Load(), t.o.MemtableBytes))
@@ -64,7 +64,8 @@ func (t *Tree) createFlushReserve() error {
 	defer func() { <-r.lock }()
 	n := t.preferredReserveCapacity(t.largestMemtableSize())
 	if claimed := t.space.claimed.Load(); claimed > 0 && r.released.Load() && t.freeBytes()-claimed < reserveBytes(n) {
-		// The flush reserve would take the space of a running compaction, which may be about to free more.
+		// Do not reserve space for flushes yet. A running compaction needs that space, and may free more when it
+		// finishes.
 		return ErrNoSpace
 	}
 	f, err := t.o.FS.Create(t.flushReservePath())
@@ -82,11 +83,12 @@ func (t *Tree) createFlushReserve() error {
 	return nil
 }
 
-// reserveGrowthStep is the extra space added when the flush reserve has to grow on the write path.
+// reserveGrowthStep is the margin added when a write has to enlarge the disk space reserved for flushes, so that
+// the next writes need not.
 const reserveGrowthStep = 64 << 10
 
-// ensureFlushReserveFor grows the flush reserve, if it exists, to suffice for flushing a memtable of n bytes. It
-// returns ErrNoSpace if the volume is too full.
+// ensureFlushReserveFor reserves enough disk space to flush a memtable of n bytes. It does nothing while the
+// reserve file is missing, and returns ErrNoSpace if the volume is too full.
 func (t *Tree) ensureFlushReserveFor(n int64) error {
 	return t.extendFlushReserve(n, max(t.minReserveCapacity(n), min(t.minReserveCapacity(n)+reserveGrowthStep, t.o.MemtableBytes)))
 }
@@ -119,9 +121,9 @@ func (t *Tree) extendFlushReserve(n, wanted int64) error {
 	return nil
 }
 
-// growFlushReserveInAdvance grows the flush reserve in the background, before writers have to wait for it. It does
-// nothing on a nearly full volume, where compactions need the space and a failed allocation may still take all of
-// it.
+// growFlushReserveInAdvance reserves more disk space for flushes in the background, so that writers need not wait
+// for the allocation. It does nothing on a nearly full volume. Even a failed allocation could take the space that
+// compactions need there.
 func (t *Tree) growFlushReserveInAdvance() {
 	n := t.active.Load().size()
 	if !t.isFlushReserveLow(n) {
@@ -134,15 +136,14 @@ func (t *Tree) growFlushReserveInAdvance() {
 	}
 }
 
-// isFlushReserveLow reports whether a memtable of n bytes will soon need a larger flush reserve.
+// isFlushReserveLow reports whether a memtable of n bytes will soon outgrow the disk space reserved for its flush.
 func (t *Tree) isFlushReserveLow(n int64) bool {
 	c := t.reserve.covers.Load()
 	return c > 0 && t.minReserveCapacity(min(2*n, t.o.MemtableBytes)) > c
 }
 
-// prepareSegment preallocates the next WAL segment. It does nothing while the flush reserve is missing, because
-// flushes and manifest edits then need the remaining free space. flushLoop wakes prepareLoop after it recreates the
-// reserve.
+// prepareSegment preallocates the next WAL segment. It does nothing while no disk space is reserved for flushes,
+// because they have priority for the remaining space. It is called again once the reservation is restored.
 func (t *Tree) prepareSegment() error {
 	t.reserve.lock <- struct{}{}
 	defer func() { <-t.reserve.lock }()
@@ -203,8 +204,8 @@ func (t *Tree) withReservedSpace(write func() error) error {
 func (t *Tree) releaseFlushReserveLocked() bool {
 	t.reserve.released.Store(true)
 	if t.reserve.file == nil {
-		// Remove any reserve file left by the previous process. This process replaces that file only after its
-		// first flushes.
+		// This process has no reserve file open, but the previous process may have left one. Remove it to free its
+		// space.
 		return t.o.FS.Remove(t.flushReservePath()) == nil
 	}
 	t.o.Logger.Warn("lsm: the volume is full; the reserve is used")
@@ -222,9 +223,9 @@ func (t *Tree) deleteFlushReserveLocked() bool {
 	return t.o.FS.Remove(t.flushReservePath()) == nil
 }
 
-// shrinkFlushReserveForWAL frees disk space for a WAL write by shrinking the flush reserve, and reports whether it did.
-// It frees half of the space that the memtables and buffered writes do not need. Otherwise the reserve could hold
-// all free space, and not even a delete could be logged.
+// shrinkFlushReserveForWAL gives up some of the disk space reserved for flushes so that a WAL write can succeed,
+// and reports whether it did. Without this, the reservation could take all free space and block even deletes. It
+// keeps what the memtables and buffered writes need, and frees half of the rest.
 func (t *Tree) shrinkFlushReserveForWAL(writeBytes int64) bool {
 	r := &t.reserve
 	r.lock <- struct{}{}
@@ -237,7 +238,7 @@ func (t *Tree) shrinkFlushReserveForWAL(writeBytes int64) bool {
 	return r.file.Truncate(reserveBytes(covers)) == nil
 }
 
-// shrinkFlushReserve shrinks the flush reserve to suit the current memtables.
+// shrinkFlushReserve reduces the disk space reserved for flushes to suit the current memtables.
 func (t *Tree) shrinkFlushReserve() error {
 	r := &t.reserve
 	r.lock <- struct{}{}
@@ -247,7 +248,8 @@ func (t *Tree) shrinkFlushReserve() error {
 		return nil
 	}
 	r.covers.Store(n)
-	// Wake logLoop to check the reserved space again. It may have just accepted writes that need more than remains.
+	// Wake logLoop to check the reservation again. Writes accepted a moment ago may need the space that is being
+	// released.
 	t.queue.Signal()
 	return r.file.Truncate(reserveBytes(n))
 }
@@ -285,7 +287,7 @@ func (t *Tree) shrinkLogAndReserve() error {
 		return err
 	}
 	if t.flushAll(&rotationRequest{lowPriority: true, force: true}) != nil {
-		return nil // flushLoop reports its own failures
+		return nil // A failed flush has already been logged.
 	}
 	return t.shrinkFlushReserve()
 }

@@ -16,8 +16,7 @@ const maxSegments = 8
 type rotationRequest struct {
 	// force rotates even an empty memtable, so that its WAL segments are released.
 	force bool
-	// lowPriority lets the flush keep its normal pace, because the caller only wants to free space. See
-	// isFlushUrgent.
+	// lowPriority lets the flush run at its slow background pace, because the caller only wants to free space.
 	lowPriority bool
 	// m is the memtable whose flush the caller must wait for, or nil if everything is flushed.
 	m   *memTable
@@ -67,8 +66,8 @@ func (t *Tree) rotateIfDue() error {
 		}
 		t.completeRotationRequests(t.newestImmutable(), err)
 	}
-	// Ignore a failed rotation if the memtable can still take writes, or if the tree is closing. Writes then
-	// continue in the current WAL segment.
+	// A failed rotation fails the commit only if the memtable is full and the tree is staying open. Otherwise
+	// writes continue in the current WAL segment.
 	closing := errors.Is(err, ErrClosed) || (vfs.Lacking(err) && t.closing.Load())
 	if !full || closing {
 		return nil
@@ -84,8 +83,8 @@ func (t *Tree) hasRotationRequests() (asked, forced bool) {
 	return len(t.mu.rotations) > 0, forced
 }
 
-// isFull reports whether the active memtable m must be replaced before another commit group is written. Its log
-// counts too, since that grows with each overwrite and the next Open would have to replay it.
+// isFull reports whether the active memtable m must be replaced before another commit group is written. The size of
+// its WAL counts too: overwrites keep a memtable small, but lengthen the WAL that the next Open must replay.
 func (t *Tree) isFull(m *memTable) bool {
 	size := max(m.Bytes(), m.earlierLogBytes+t.log.Bytes())
 	noSegment := t.log.Segment() == 0 // The tree was opened on a full volume.
@@ -143,8 +142,8 @@ func (t *Tree) stallUntilFlush() {
 	notifyListener(t.o.Logger, t.o.Events.StallEnded, i)
 }
 
-// rotate freezes the active memtable and starts a new one with its own WAL segment. The full argument is false if
-// the rotation was requested before the memtable reached its limit.
+// rotate freezes the active memtable and starts a new one with its own WAL segment. memtableFull is false if the
+// rotation was requested before the memtable reached its limit.
 func (t *Tree) rotate(memtableFull bool) error {
 	first := append(make([]byte, wal.GroupHeaderBytes), t.recoveredTail...)
 	err := t.rotateLog(first)
@@ -183,8 +182,8 @@ func (t *Tree) rotate(memtableFull bool) error {
 	return nil
 }
 
-// noteMemtableFillTime records how long the active memtable took to fill, which sets the pace of its flush. A memtable that
-// is frozen early would have lasted longer, so it can only raise the estimate.
+// noteMemtableFillTime records how long the active memtable took to fill, which sets the pace of its flush. For a
+// memtable that is not full, the time is only a lower bound, and is recorded only if it exceeds the previous value.
 func (t *Tree) noteMemtableFillTime(memtableFull bool) {
 	now := t.elapsed()
 	took := int64(now - t.pacing.rotatedAt)
@@ -195,7 +194,8 @@ func (t *Tree) noteMemtableFillTime(memtableFull bool) {
 	t.activity.busySince = 0
 }
 
-// prepareLoop preallocates the next WAL segment and grows the flush reserve before logLoop needs them.
+// prepareLoop preallocates disk space for the next WAL segment and for the next flush, so that commits need not
+// wait for it.
 func (t *Tree) prepareLoop() {
 	defer t.workers.Done()
 	for !t.stopped.Load() && t.failure() == nil {

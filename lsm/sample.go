@@ -21,7 +21,7 @@ const (
 	sampleBytes    = 1 << 20
 	sampleRecords  = 32
 	maxSampleBytes = 4 << 20
-	// busySampleBytes replaces sampleBytes under load, where a rough estimate is good enough.
+	// busySampleBytes is how much is read to estimate garbage under load, where a rough estimate is good enough.
 	busySampleBytes = sampleBytes / 4
 	// minStrata and maxStrata limit the number of token ranges in one sample. Each range costs a read of at least
 	// minReadBytes in every run, so a keyspace slice with many runs or large records gets fewer ranges.
@@ -140,7 +140,8 @@ func (d *tokenDistribution) chooseSample(n int, thorough bool) (spans []base.Spa
 	}
 	stratumCost := uint64(len(d.runs)) * max(meanRecord, minReadBytes)
 	strata := min(max(size/stratumCost, minStrata), maxStrata)
-	cells := (bytes + size - 1) / size // cells per stratum
+	// Each stratum (an equal share of the data) is divided into this many cells, of which one is sampled.
+	cells := (bytes + size - 1) / size
 	for i := range strata {
 		// Multiples of irrational numbers make the chosen position vary evenly, both from sample to sample and from
 		// stratum to stratum.

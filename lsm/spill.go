@@ -29,7 +29,8 @@ type spillState struct {
 	// unchecked is how many more WAL bytes may be replayed before memory usage is checked. Checks are rare because
 	// each must drain the replayQueue.
 	unchecked int64
-	// err is the error of a failed spill. It is kept separately so that it is not mistaken for WAL corruption.
+	// err is the error from writing memtables to tables. It is kept separately so that it is not mistaken for WAL
+	// corruption.
 	err error
 }
 

@@ -58,18 +58,18 @@ type Tree struct {
 	memtables, flushed atomic.Uint64
 
 	queue *wal.Buffer
-	// The next five fields are owned by logLoop, or by a writer in commitAsLeader. Other goroutines may call only
-	// the methods of log that manage spare segments, such as PrepareNextSegment and ReleaseSegmentsBefore.
+	// The next five fields are owned by the goroutine that is committing: logLoop, or a writer that commits its own
+	// batch. Other goroutines may use log only to prepare, release or remove spare segments.
 	log            *wal.Writer
-	recoveredTail  []byte // records to copy into the next WAL segment; see openWithoutWALSegment
+	recoveredTail  []byte // recovered records that a full volume kept Open from copying to a new WAL segment
 	sync           syncTimer
 	severalWriters bool      // the last commit group had more than one batch
-	lastFlush      lastFlush // read by Close after logLoop has exited
+	lastFlush      lastFlush // the flush that Close waits for; read after logLoop has exited
 
 	manifest *manifest.Manifest
 	editLock chan struct{} // capacity 1: serializes manifest edits
 
-	flushEnded        chan struct{} // capacity 1: wakes logLoop when a memtable was flushed, or cannot be
+	flushEnded        chan struct{} // capacity 1: wakes logLoop when a flush finishes or fails
 	flushSignal       chan struct{} // capacity 1: wakes flushLoop
 	prepareSignal     chan struct{} // capacity 1: wakes prepareLoop
 	compactSignal     chan struct{} // capacity 1: wakes a compactLoop
@@ -93,8 +93,8 @@ type Tree struct {
 	closing          atomic.Bool   // Close has begun, and has closed the queue
 	isolated         atomic.Bool   // set by Isolate to enable quarantine
 	closeStarted     chan struct{}
-	// flushBlocked is set while there is no space for a flush, for a compaction that flushes wait for, or for the
-	// flush reserve.
+	// flushBlocked is set while a lack of space holds up flushes. What ran out of space may be the flush itself, a
+	// compaction that it waits for, or the reservation for the next flush.
 	flushBlocked atomic.Bool
 	reserve      flushReserve
 	logBlocked   atomic.Bool           // an asynchronous WAL is waiting for disk space
@@ -109,8 +109,8 @@ type Tree struct {
 		manualCompactions []*manualCompaction        // Compact calls in progress
 		busy              map[*run]bool              // runs that are being compacted or moved
 		bottoms           int                        // number of running bottom compactions
-		garbage           []sliceGarbage             // the latest estimate for each slice
-		expiries          []int64                    // times at which much sampled data expires; see Expired
+		garbage           []sliceGarbage             // estimated garbage in each keyspace slice
+		expiries          []int64                    // Unix milliseconds at which large amounts of data expire
 		groupGarbage      map[uint64]keyGroupGarbage // keyed by the first token of each key group
 		dueGroups         []keyGroupGarbage          // key groups scheduled for compaction
 		// unusedTables lists the tables that no version references and that are waiting to be discarded.
@@ -122,11 +122,11 @@ type Tree struct {
 		closed       bool
 		err          error // the first failure, which made the tree read-only
 	}
-	closeDone     chan struct{} // closed when Close has finished; closeErr is set before
+	closeDone     chan struct{} // closed when Close has finished and closeErr is set
 	closeErr      error
 	background    sync.WaitGroup // tracks logLoop
 	workers       sync.WaitGroup // tracks all background goroutines except logLoop
-	closeBlockers sync.WaitGroup // calls that Close waits for; see tryBlockClose
+	closeBlockers sync.WaitGroup // running calls, such as Ingest, that Close waits for
 }
 
 // Identity returns the unique ID of the directory. A restored checkpoint gets a different ID from its source tree.
@@ -327,7 +327,7 @@ func (t *Tree) awaitFlushOnClose() {
 // Format returns the format version of the directory, which is 1 until it is raised.
 func (t *Tree) Format() int { return int(t.manifest.State().Version()) }
 
-// RaiseFormat is RaiseFormatTo(2).
+// RaiseFormat permanently raises the directory's format version to 2. See RaiseFormatTo.
 func (t *Tree) RaiseFormat() error { return t.RaiseFormatTo(2) }
 
 // RaiseFormatTo permanently raises the directory's format version, up to 4. Releases that know only lower versions

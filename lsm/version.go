@@ -40,7 +40,7 @@ type memTable struct {
 	cachedMaxDot    atomic.Pointer[vclock.Dot] // nil until the memtable is immutable
 	readBits        atomic.Pointer[base.Bits]  // bitmap of the tokens read; nil before the first read
 	numReadBits     uint64
-	keyOvercount    atomic.Int64 // correction for EstimatedKeys; see correctKeyCount
+	keyOvercount    atomic.Int64 // by how much the memtables overcount new keys, according to sampling
 }
 
 // mayHaveDotAbove reports whether the frozen memtable may hold a dot (write ID) above d. Most writes arrive in
@@ -81,17 +81,18 @@ type tableFile struct {
 	topIndex            atomic.Pointer[table.TopIndex]
 	file, filter, index atomic.Pointer[tableResource]
 	topIndexBytes       int64        // guarded by metadataCache.mu
-	countedRank         evictionRank // rank under which the filter is accounted; guarded by metadataCache.mu
+	countedRank         evictionRank // rank whose memory total includes this table's filter; guarded by metadataCache.mu
 	loading             atomic.Bool  // a goroutine is loading the filter or the index
 
 	versions    atomic.Int64  // number of versions and pins that reference the table
-	handles     atomic.Int64  // open descriptors, minus discardedBias once the table is discarded
+	handles     atomic.Int64  // number of open descriptors; made negative when the table is discarded
 	reads       atomic.Uint64 // read count, used for cache warming
 	obsolete    atomic.Bool   // removed from the manifest, so the file is to be deleted
 	corrupt     atomic.Bool
 	unreadable  atomic.Bool // had an I/O error and is scheduled for a reread
 	quarantined atomic.Bool // removed from the manifest as corrupt; the file is kept
-	// walCopiesUntil is the number of the last memtable whose WAL segments may hold copies of this table's records.
+	// walCopiesUntil is a memtable number. Until that memtable is flushed, the WAL may still hold copies of this
+	// table's records.
 	walCopiesUntil uint64
 	// onlyPlainUserRecords is set if the table is known to have no causal or system records.
 	onlyPlainUserRecords bool
@@ -140,9 +141,9 @@ type version struct {
 	dropped map[uint64]base.Spans
 }
 
-// readaheadLimitFor returns the total table size up to which reads use readahead to warm the page cache. The tables
-// must fit into half of the machine's memory. They must also load within a second or two, since meanwhile each get
-// reads about a hundred times what it needs.
+// readaheadLimitFor returns the largest total table size for which gets use readahead to warm the page cache. The
+// tables must fit into half of the machine's memory. The limit is at most 1 GiB so that warming ends within
+// seconds, because readahead makes a get read about a hundred times as much.
 func readaheadLimitFor(memory int64) uint64 { return uint64(min(memory/2, 1<<30)) }
 
 // isSmallEnoughForReadahead reports whether the total size of the tables is within readaheadLimit.
@@ -239,8 +240,9 @@ func (t *Tree) unrefAndQueueUnusedTables(dead []*tableFile) {
 }
 
 // installVersion copies the current version, lets f modify the copy, and makes it current. f must do no I/O.
-// Damaged and dropped ranges are copied from the old version, not from the manifest. A rotation can run between a
-// manifest edit and its version, and must not expose the edit's ranges without its tables.
+//
+// Damaged and dropped ranges are copied from the old version. The manifest may already contain a concurrent edit,
+// whose ranges must become visible only together with its tables.
 func (t *Tree) installVersion(f func(v *version)) {
 	t.mu.Lock()
 	old := t.version.Load()
@@ -446,9 +448,9 @@ func (t *Tree) describeRuns(v *version) [][]compaction.Run {
 // horizonSamples is the number of tokens at which sliceGCHorizon queries Options.Horizon.
 const horizonSamples = 64
 
-// sliceGCHorizon estimates the lowest tombstone GC horizon in a keyspace slice by sampling tokens. It ignores
-// tokens that have no horizon because they belong to other nodes. It returns the maximum dot when the horizon
-// should not influence the choice of compactions, as on a nearly full volume.
+// sliceGCHorizon estimates the lowest tombstone GC horizon in a keyspace slice by sampling tokens. It skips tokens
+// without a horizon, which belong to other nodes. If compactions should be chosen regardless of the horizon, as on
+// a nearly full volume, it returns the highest possible value.
 func (t *Tree) sliceGCHorizon(slice int, runs []*run) vclock.Dot {
 	low := unknownDot
 	if t.o.Horizon == nil || len(runs) < 2 || t.space.refusingPuts.Load() {
@@ -464,8 +466,8 @@ func (t *Tree) sliceGCHorizon(slice int, runs []*run) vclock.Dot {
 }
 
 // estimatePurgeable estimates how many records of f a compaction of its whole keyspace slice would drop. It returns
-// 0 until the tombstone GC horizon has passed all records of f. It also returns 0 if f is the output of such a
-// compaction and repeating that would purge nothing more.
+// 0 until the tombstone GC horizon has passed all records of f, or if the last compaction has already purged all it
+// could.
 func (t *Tree) estimatePurgeable(f *tableFile) uint64 {
 	if f.Tombstones+f.Expiring == 0 || (f.purged && !t.hasGCHorizonPassed(f.firstUnpurged)) || f.mayHaveRecordsInWAL() {
 		return 0

@@ -53,8 +53,8 @@ func (t *Tree) write(r Record) error {
 	for err == nil && !newer.IsZero() && defences.Restamp {
 		newer, err = t.writeWithNewTimestamp(newer.Stamp, &r, w)
 		if err != nil {
-			// The retry failed, but the first attempt was stored. Whether that attempt is visible is unknown,
-			// because the newer timestamp that caused the retry may belong to another key.
+			// The retry failed, but the first attempt was stored and may be visible. The check that found it hidden
+			// by a newer write can give false positives.
 			err = fmt.Errorf("%w: %w", ErrUncertain, err)
 		}
 	}
@@ -63,8 +63,8 @@ func (t *Tree) write(r Record) error {
 	return err
 }
 
-// writeWithNewTimestamp applies r with a new timestamp greater than minStamp, and returns the resulting
-// Record.Newer.
+// writeWithNewTimestamp applies r with a new timestamp greater than minStamp. If a newer stored write may hide r,
+// it returns that write's dot (write ID).
 func (t *Tree) writeWithNewTimestamp(minStamp uint64, r *Record, w *writeWaiter) (newer vclock.Dot, err error) {
 	stamp, err := t.clock.Next(minStamp)
 	if err != nil {
@@ -129,8 +129,9 @@ func (t *Tree) SubmitHere(batch []Record, done func(error)) {
 	}
 }
 
-// TryApply applies the batch only if that needs no waiting: the policy is SyncEvery or SyncNever, the log is
-// keeping up, and Record.Exact requires no table read. Otherwise it does nothing and returns false.
+// TryApply is like Apply, but does nothing and returns false if it would have to wait. It always would under
+// SyncAlways. Under other policies it would if the log is lagging, or if a record with Exact set requires a table
+// read.
 func (t *Tree) TryApply(batch []Record) (tried bool, err error) {
 	if !t.o.Sync.async || !t.queue.IsUnderHalfFull() || t.mayReadTables(batch) {
 		return false, nil
@@ -262,8 +263,8 @@ func (t *Tree) validateRecord(r *Record) error {
 	return nil
 }
 
-// findNewerDot computes Record.Newer for r, which has just been merged into the active memtable. inActive is the
-// newer dot (write ID) found in that memtable, or zero.
+// findNewerDot returns the dot (write ID) of a stored write that may supersede r, or zero. The caller has just
+// merged r into the active memtable, and passes any newer dot found there as inActive.
 //
 // Memtables are searched for the key. Tables are read only if r.Exact is set. Otherwise a table's highest dot is
 // used, which may belong to another key. Lost or unreadable tables are assumed to contain the key.
@@ -353,9 +354,9 @@ func (v *version) newerDotInTables(t *Tree, r *Record, bound vclock.Dot) vclock.
 	l := t.lookups.Get().(*lookup)
 	defer t.lookups.Put(l)
 	defer func() { l.r = Record{} }()
-	// Try the cache first, since all commits wait for this lookup and the writer has usually just read the key. If
-	// the cached record is newer than r, search the tables anyway. Under an asynchronous sync policy, that record
-	// may have been written after r.
+	// Try the cache first, because commits wait for this lookup and the writer has usually just read the key. The
+	// cache can only show that there is no newer version. A newer cached record is inconclusive, since it may come
+	// from a concurrent write that arrived after r.
 	l.r = *r
 	l.found = true
 	if l.searchCache(t, v, r.Token, r.Key) && dotIfNewer(l.r.Max, r).IsZero() {
@@ -370,10 +371,9 @@ func (v *version) newerDotInTables(t *Tree, r *Record, bound vclock.Dot) vclock.
 	return dotIfNewer(l.r.Max, r)
 }
 
-// supersedingDot returns the ID of a stored write that overrides the multi-version (causal) record r, or zero if
-// there is none. That is a later write by the same actor, or the floor of the key's history, up to which it includes
-// all writes. Writes of other actors are concurrent and do not override r. If the key cannot be read, it returns the
-// bound argument.
+// supersedingDot returns the dot (write ID) that overrides the multi-version (causal) record r, or zero if there is
+// none. Concurrent writes of other actors do not count. r is overridden by a later write of the same actor, or if
+// the stored record covers all writes up to a later dot. If the key cannot be read, the result is bound.
 func (v *version) supersedingDot(t *Tree, r *Record, bound vclock.Dot) vclock.Dot {
 	l := t.lookups.Get().(*lookup)
 	defer t.lookups.Put(l)
@@ -399,7 +399,8 @@ func (v *version) supersedingDot(t *Tree, r *Record, bound vclock.Dot) vclock.Do
 	return dotIfNewer(covering, r)
 }
 
-// mayReadTables reports whether computing Record.Newer for the batch may require a table read.
+// mayReadTables reports whether applying the batch may require a table read, to check whether a key already has a
+// newer write.
 func (t *Tree) mayReadTables(batch []Record) bool {
 	if len(batch) == 0 {
 		return false

@@ -23,7 +23,8 @@ type FS struct {
 		files map[string]*fileHistory
 		// nameSeq counts file creations and renames.
 		nameSeq uint64
-		// synced holds, for each directory, the value of nameSeq when its last successful sync began.
+		// synced maps each directory to the number of the last file creation or rename before its latest successful
+		// sync began. Directory entries up to that number are durable.
 		synced map[string]uint64
 	}
 }
@@ -31,7 +32,8 @@ type FS struct {
 // A fileHistory is the sync state of one file. It is guarded by FS.mu.
 type fileHistory struct {
 	dir string
-	// nameSeq is the FS's nameSeq when the file got its name, or 0 if the file already existed.
+	// nameSeq is the sequence number of the creation or rename that gave the file its name. It is 0 if the file
+	// already existed.
 	nameSeq uint64
 	// unsynced covers the bytes written since the last sync.
 	unsynced ByteRange
@@ -50,7 +52,7 @@ func (e ByteRange) Len() int64 { return e.To - e.From }
 // StartsBefore reports whether any byte of e lies before off.
 func (e ByteRange) StartsBefore(off int64) bool { return e.Len() > 0 && e.From < off }
 
-// union returns the smallest extent that contains both e and other.
+// union returns the smallest range that contains both e and other.
 func (e ByteRange) union(other ByteRange) ByteRange {
 	switch {
 	case e.Len() == 0:

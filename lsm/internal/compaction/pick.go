@@ -35,8 +35,8 @@ const (
 	// MaxUpperRatio is the size of a keyspace slice's upper runs, relative to its bottom run, at which they are
 	// compacted into it. It assumes evenly filled slices (see pickSliceForBottomCompaction).
 	MaxUpperRatio = 0.8
-	// ColdUpperRatio replaces MaxUpperRatio if bottom runs are written to the cold volume. It keeps about a tenth of all
-	// bytes in upper runs.
+	// ColdUpperRatio is the ratio of upper-level to bottom-level bytes that triggers a compaction when the bottom
+	// level is on the cold (slower) volume. It keeps about a tenth of all data on the main volume.
 	ColdUpperRatio = 0.15
 	// PurgeShare is the share of purgeable bytes that by itself triggers the compaction of a keyspace slice.
 	PurgeShare = 0.25
@@ -194,8 +194,9 @@ func pickExcessLevel0(slices [][]Run, isEligible func(int) bool) (Job, bool) {
 	return Job{}, false
 }
 
-// newBottomCompaction returns a job that compacts keyspace slice s into the bottom level. It omits busy runs, and
-// recent runs that must stay separate (see newRecentRunPredicate).
+// newBottomCompaction returns a job that compacts keyspace slice s into the bottom level. It omits runs that are
+// already being compacted. It also omits small runs of recent writes, which anti-entropy can scan faster while they
+// stay separate.
 func newBottomCompaction(s int, runs []Run, c PickOptions) Job {
 	j := Job{Slice: s, Level: Bottom}
 	apart := newRecentRunPredicate(runs, c)
@@ -367,9 +368,10 @@ const (
 	fewRuns = 2 * RunsPerTier
 )
 
-// newRecentRunPredicate returns a predicate for the upper runs that must be compacted separately because they have
-// records newer than the tombstone GC horizon. It matches nothing if those runs are large, or if the keyspace slice
-// has much garbage, since removing the garbage may require all runs.
+// newRecentRunPredicate returns a function that reports whether an upper run must be kept apart from older data.
+// That applies to runs with records newer than the tombstone GC horizon, which anti-entropy still has to scan. No
+// run is kept apart if the recent runs are large, or if the keyspace slice needs a full compaction to remove
+// garbage.
 func newRecentRunPredicate(runs []Run, c PickOptions) func(Run) bool {
 	var aboveHorizon, bottom uint64
 	wasteful := false

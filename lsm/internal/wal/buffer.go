@@ -95,7 +95,8 @@ type Buffer struct {
 		asleep bool
 		// writerMayLead lets a writer commit the group instead of waking the log goroutine.
 		writerMayLead bool
-		// batching lets writes accumulate: the log goroutine is not woken until the urgent flag is set.
+		// batching is set while the log goroutine lets writes accumulate. It is then woken only when a writer waits
+		// for the commit or enough data is buffered.
 		batching bool
 		// urgent is set once a writer waits for the commit group, or the group is large enough to write.
 		urgent bool

@@ -161,12 +161,12 @@ func followsReleasedSegment(fs vfs.FS, dir string, firstLiveSegment uint64, g gr
 	return false, nil
 }
 
-// containsPreviousGroup reports whether the file contains the header of the commit group before g, left over from a
-// segment older than firstLiveSegment.
+// containsPreviousGroup reports whether the file still contains the header of the commit group before g, left over
+// from a segment older than firstLiveSegment. It cannot verify the checksum, which depends on the number that the
+// file had before it was recycled.
 //
-// The checksum cannot be verified, because a recycled file's former number is unknown. A segment's first group does
-// not count. Recovery may have copied it to the same offset of the now empty segment, and g may follow that lost
-// copy.
+// The search skips the file's first group. Recovery copies groups to that offset, so g could be the successor of a
+// lost copy instead.
 func (s *segmentFile) containsPreviousGroup(g groupHeader, firstLiveSegment uint64) (bool, error) {
 	head, err := s.bytes(0, headBytes)
 	if err != nil {

@@ -19,7 +19,8 @@ const Version = 1
 // contain it.
 const headBytes = base.HeaderBytes + 12
 
-// appendFileHeader appends the header of a segment that has at least length bytes.
+// appendFileHeader appends a segment's file header. The header records the file's minimum length, so that recovery
+// can detect truncation.
 func appendFileHeader(dst []byte, number uint64, length int64) []byte {
 	return base.AppendHeader(dst, base.LogMagic, base.Header{Version: Version, Number: number, Length: uint32(length / base.LengthUnit)})
 }

@@ -39,7 +39,7 @@ func checkDurable(f vfs.File, number uint64, end int64, occasion string) {
 // readable group is not enough, since after a failed sync it may exist only in the page cache.
 func (r *replayer) checkResumesAtDurableGroup(at Position) {
 	proven := max(r.maxSynced, r.closed.Sequence)
-	inSegment := at.Segment != 0 // Otherwise writing resumes at the start of the log.
+	inSegment := at.Segment != 0 // Segment 0 means that writing resumes at the start of the log.
 	invariants.Check(!inSegment || at.Sequence <= proven, "torn-or-damaged",
 		"the log goes on behind group %d, but only those up to %d are known to be durable", at.Sequence, proven)
 }

@@ -42,8 +42,8 @@ type ExpectedBounds struct {
 	Closed base.LogEnd
 	// NewestTable is the highest file number of a table.
 	NewestTable uint64
-	// ClosedBeforeFrom is set if the last clean shutdown recorded an end that was already before the first segment.
-	// This indicates that the first segment was always empty.
+	// ClosedBeforeFrom is set if, at the last clean shutdown, the log ended before segment From. That indicates
+	// that the segment never held any commits.
 	ClosedBeforeFrom bool
 	// DeclaredEmpty is set if an operator has created a marker file to confirm that the first segment never held
 	// data.
@@ -132,8 +132,8 @@ type replayer struct {
 	last, delivered Position
 	// begun is set once a valid commit group has been found.
 	begun bool
-	// waiting holds the valid commit groups that are not yet known to be durable. They are discarded if the next
-	// segment shows that an earlier recovery has replaced them.
+	// waiting holds the valid commit groups that have not been passed to the visitor, because they may never have
+	// been synced. They are discarded if an earlier recovery turns out to have continued the log without them.
 	waiting  []groupRange
 	rereader rereader
 	// truncationErr is set if the latest segment is shorter than its header says and may have lost commits. It is
@@ -147,9 +147,9 @@ type replayer struct {
 	maxSynced uint64
 }
 
-// checkReachedShutdownPosition returns a corruption error if replay has not reached the position at which the log
-// ended at the last clean shutdown. The argument next is the segment about to be read, and the check applies only
-// once it lies beyond that position. Data that an interrupted Open wrote to later segments does not count.
+// checkReachedShutdownPosition checks that the log is as long as it was at the last clean shutdown. It is called
+// before replay moves on to segment next. It returns a corruption error if that would skip past the recorded end
+// without having reached it.
 func (r *replayer) checkReachedShutdownPosition(dir string, next uint64) error {
 	if next <= r.closed.Segment || r.closed.Segment == 0 || r.reachedClosedEnd || !defences.LogEnd {
 		return nil
@@ -206,8 +206,8 @@ func (s *segmentFile) ignoreHeaderErrorIfUnused(badHead error, required bool) er
 	if required || errors.Is(badHead, base.ErrIncompatible) {
 		return badHead
 	}
-	// The head is made durable before anything else is written, even in a recycled file. So any non-zero byte after
-	// the head proves that it was once intact.
+	// A segment's header is synced before anything else is written, even in a recycled file. If any data follows,
+	// the header was once intact and is now corrupt.
 	written, err := s.hasNonZeroBytes(headBytes)
 	if err != nil {
 		return s.readError(err)

@@ -69,7 +69,7 @@ type Writer struct {
 	capacity     int64    // length at which the log should move to a larger segment
 	size         int64    // file size before the first group was written
 	writeBackOff int64    // offset up to which writeback has been started
-	filled       int64    // offset up to which the file's blocks have ever been written
+	filled       int64    // end of the written part of the file, including zero-fill and earlier uses
 	zeroed       bool     // set if zeros were written ahead since the last sync
 	cachedFrom   int64    // offset from which groups may still be in the page cache
 	synced       uint64   // highest sequence known to be durable
@@ -83,9 +83,9 @@ type Writer struct {
 		sync.Mutex
 		live          []uint64 // segments in use, ascending
 		idle          []uint64 // released segments waiting to be recycled
-		ahead         int      // 1 if Writer.next is set, otherwise 0
+		ahead         int      // number of segments created in advance: 0 or 1
 		capacity      int64    // target size of new segments
-		preallocLimit int64    // set by SetPreallocLimit
+		preallocLimit int64    // limits the bytes preallocated for a new segment
 		largest       int64    // size of the largest segment since the last ShrinkSegments
 
 		// filled records how much of each earlier segment this Writer has written, so that a recycled file is not
@@ -102,7 +102,7 @@ type segment struct {
 	file     vfs.File
 	number   uint64
 	salt     uint64
-	capacity int64 // initial value of Writer.capacity
+	capacity int64 // length at which the log should move to a larger segment
 	size     int64
 	filled   int64
 }

@@ -22,7 +22,7 @@ import (
 
 const (
 	pageBytes = 4 << 10
-	// Each zero-fill is as large as the used part of the segment, clamped to these limits.
+	// The log is zero-filled ahead of the write offset in growing steps, from firstAheadBytes up to aheadBytes.
 	firstAheadBytes = 16 << 10
 	aheadBytes      = 256 << 10
 )
@@ -70,7 +70,8 @@ func (w *Writer) zeroFillAhead() error {
 	if !w.o.ZeroFillAhead || w.off <= w.filled || w.off >= w.size {
 		return nil
 	}
-	ahead := min(max(w.off, firstAheadBytes), aheadBytes) // A short-lived log writes few zeros.
+	// Grow the step with the segment, so that a short-lived log writes few zeros.
+	ahead := min(max(w.off, firstAheadBytes), aheadBytes)
 	w.filled = min(roundDownToPage(w.off+ahead), w.size)
 	w.zeroed = true
 	return w.writeZeros(roundUpToPage(w.off), w.filled)
