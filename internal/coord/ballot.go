@@ -32,15 +32,16 @@ const leaseRoundTrips = 3
 // A ballot is one Paxos attempt, a prepare and an accept, at the owners of one epoch.
 type ballot struct {
 	paxos.Prepare
-	// asksAll sends the prepare to all owners instead of only a majority, so that one slow owner cannot delay it.
-	// It is set when the key is likely to be contended, because competing ballots queue behind this one.
+	// asksAll sends the Paxos prepare to all owners instead of only a majority. It is set for a contended key,
+	// where one slow owner would otherwise delay every proposer that waits behind this ballot.
 	asksAll bool
 	// waitsForAll requires a promise from every live owner.
 	waitsForAll bool
 
 	// refusedBy is the higher ballot that an owner had already promised when it refused this prepare, or 0.
 	refusedBy uint64
-	// supersededUnseen is set if the Paxos ballot's record was not chosen and nobody can have read it.
+	// supersededUnseen is set if the Paxos accept failed because a newer write reached a majority first. No read
+	// can have returned the proposed value in that case.
 	supersededUnseen bool
 
 	view      *cluster.View
@@ -49,8 +50,11 @@ type ballot struct {
 	targetBuf targetBuffer
 }
 
-// runPaxosPrepare asks a majority of the owners to promise the Paxos ballot. After success, the caller must call accept or
-// releaseBallot. The error is errPreempted, errPossiblyPurged, or a failure built from f.
+// runPaxosPrepare asks a majority of the owners to promise the Paxos ballot. After success, the caller must call
+// runPaxosAccept or releaseBallot.
+//
+// The error errPreempted asks for a retry with a higher ballot. The error errPossiblyPurged asks the caller to
+// repair the key first, because an owner may have returned a deleted value. All other errors are final.
 func (c *Coordinator) runPaxosPrepare(ctx context.Context, b *ballot, f *Failure, deadline time.Time) (paxos.PrepareResult, error) {
 	if err := c.chooseAcceptors(ctx, b, f, deadline); err != nil {
 		return paxos.PrepareResult{}, err
@@ -101,8 +105,8 @@ func (c *Coordinator) runPaxosPrepare(ctx context.Context, b *ballot, f *Failure
 // hears only a majority, so it can miss a newer write that a minority holds. Proposing the older record again would
 // overwrite that write (rule: low-seal).
 //
-// Only writes made between the older record and the ballot are at risk, so the read is skipped if those two are
-// close in time.
+// Only writes with a timestamp between the record's and the ballot's are at risk. The read is skipped if that
+// interval is very short.
 func (c *Coordinator) mergeMinorityWrites(ctx context.Context, b *ballot, found *paxos.PrepareResult, deadline time.Time) {
 	gap := vclock.StampTime(b.Ballot).Sub(vclock.StampTime(max(found.Max().Stamp, found.Horizon)))
 	live := slices.DeleteFunc(slices.Clone(b.targets), func(t cluster.Target) bool { return t.Down })
@@ -146,8 +150,9 @@ func (c *Coordinator) chooseAcceptors(ctx context.Context, b *ballot, f *Failure
 	return err
 }
 
-// awaitNewerEpochOrFail handles a failed prepare or accept. It returns nil if a retry may succeed, after catching up
-// with any newer epoch.
+// awaitNewerEpochOrFail decides whether a failed prepare or accept is worth retrying. If the membership has
+// changed, it waits until this node knows the new epoch. It returns nil to ask for a retry, and otherwise the cause
+// of the failure.
 func (c *Coordinator) awaitNewerEpochOrFail(
 	ctx context.Context, b *ballot, f *Failure, deadline time.Time, epoch uint64, v replica.Verdict,
 ) error {

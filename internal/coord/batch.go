@@ -28,19 +28,18 @@ const (
 //
 //  1. beginBatch collects the waiting calls and gets a majority to promise a ballot.
 //  2. addDecisionToBatch lets each call decide, seeing the writes of the calls before it. Nothing is sent yet.
-//  3. endBatch sends the last value or a no-op, or releases the ballot. On success all calls end.
+//  3. proposeOrAbandonBatch sends the last value or a no-op, or releases the ballot. On success all calls end.
 //     Otherwise they wait for the next batch, where they learn whether their writes took effect.
 //
-// No call returns a result before step 3 succeeds, because the state that it saw might never be sent. The holder of
-// the queue's turn owns the batch, except for the fields that Coordinator.queues guards.
+// No call returns a result before step 3 succeeds, because the state that it saw might never be sent. Only the
+// goroutine that runs the current step may use the batch, apart from the fields that Coordinator.queues guards.
 type batch struct {
 	ballot
 	// A Paxos ballot number is a timestamp, normally the current time. usesLowestBallot is set if the batch writes
 	// no new value and uses the lowest possible number instead, so as not to supersede concurrent writes.
 	usesLowestBallot bool
-	// A Paxos ballot number is a timestamp. aheadOfClock is set if a retry has picked one slightly in the future,
-	// so that concurrent writes do not outrank it before it reaches the owners. It stays false on the first retry
-	// if no prepare has succeeded yet, because the time that a prepare takes is then unknown.
+	// aheadOfClock is set if the Paxos ballot, a timestamp, was deliberately placed in the near future to outrank
+	// concurrent writes. A first retry counts only if the node has measured how far ahead the ballot must be.
 	aheadOfClock bool
 	readOnly     bool                // no call in the batch can write
 	found        paxos.PrepareResult // the records that came with the promises
@@ -60,7 +59,8 @@ type batch struct {
 	bytes     int         // total size of the written values
 	writers   int         // number of calls that have written
 	expire    bool        // an expired value must be deleted
-	// replace, if not nil, is the record to re-propose instead of the record that the prepare found.
+	// replace, if not nil, is the key's current record merged with the batch's causal writes. The batch proposes
+	// this merged record.
 	replace *vclock.Set
 
 	// A batch is normally cancelled if one of its writers gives up before it is sent. uncancellable prevents that.
@@ -71,7 +71,7 @@ type batch struct {
 }
 
 // advanceQueue performs one step for the calls queued on c's key: it runs the Paxos prepare, lets one call choose
-// its write, or runs the accept. c must be the queue's active call.
+// its write, or runs the accept. The calls take turns at this work, and it must be c's turn.
 func (c *strongCall) advanceQueue() error {
 	if err := c.phaseErr; err != nil {
 		c.phaseErr = nil
@@ -163,8 +163,8 @@ func (p *ballotPhase) beginBatch(b *batch) error {
 	// Each write in the batch needs its own timestamp as its version, between the timestamps of the current record
 	// and of the Paxos ballot. Admit only as many calls as there are such timestamps.
 	b.calls = b.calls[:min(len(b.calls), max(b.found.BatchCapacity(), 1))]
-	// A value's header lists recent writes (receipts), so that a retrying call can tell whether its write took
-	// effect. Drop the entries whose calls must have timed out by now, even by a slow clock.
+	// A value's header lists the recent Paxos writes, which lets a retrying call tell whether its write took
+	// effect. Entries older than receiptsFrom can be dropped, because their calls have certainly timed out.
 	receiptsFrom := p.coord.store.Clock.StampFromNow(-p.coord.life.MaxRequest - 2*p.coord.life.MaxClockOffset)
 	b.pending = paxos.NewPendingRecord(b.found, p.coord.store.Self.Actor, receiptsFrom)
 	p.coord.queues.Lock()
@@ -196,8 +196,9 @@ func (p *ballotPhase) appendBatchCalls(calls []*strongCall) []*strongCall {
 			// would delay both kinds.
 			continue
 		}
-		// The calls of a batch run one after another, so end the batch before an Update that is expected to be
-		// slow. A slow run of an Update function raises its time allowance above initialLease.
+		// The calls of a batch run one after another, so a slow Update function would delay them all. Leave such an
+		// Update for the next batch. It can be recognized by its time limit, which earlier slow runs have raised
+		// above the default.
 		slow := c.lease != initialLease || (c.maxTimeBlockingQueue(p.queue) != initialLease && !anyHasSentWrite(p.queue.calls))
 		if (slow && c != first) || len(calls) == paxos.MaxBatch {
 			break
@@ -210,8 +211,8 @@ func (p *ballotPhase) appendBatchCalls(calls []*strongCall) []*strongCall {
 
 // nextCallLocked returns the next call that should choose its write, or nil if the batch should end.
 //
-// A call that is retrying a write is returned even if the batch is full. It learns from the stored value's header
-// whether its earlier attempt took effect, and this batch will overwrite that evidence.
+// A call that is retrying a write is returned even if the batch is full. That call must check in the stored value's
+// header whether its earlier attempt took effect, before this batch overwrites the header.
 func (b *batch) nextCallLocked() *strongCall {
 	for ; b.next < len(b.calls) && !b.cancelled; b.next++ {
 		c := b.calls[b.next]

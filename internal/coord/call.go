@@ -108,8 +108,8 @@ func (c *Coordinator) runWatchdog() {
 		}
 		s.asleep.Store(true)
 		if c.life.Calls.ActiveCalls() > 0 {
-			// A new call wakes the watchdog only if asleep is set. The active calls may have begun before it was
-			// set, so the watchdog wakes itself.
+			// Calls that began before asleep was set have not signalled the watchdog. Signal it on their behalf, or
+			// their deadlines would go unchecked.
 			s.wake()
 		}
 		_, _ = run.Wait(c.life.Context(), run.Forever, s.alarm)

@@ -24,7 +24,8 @@ import (
 type versionedResult struct {
 	// version includes the write itself and all earlier writes that the writer had seen.
 	version vclock.Version
-	// Found is the merge of the owners' answers or, for a mutation, the record that it produced.
+	// Found is the key's record, merged from the owners' answers. For a change to a counter, set or map, it is the
+	// record right after that change.
 	Found
 }
 
@@ -101,9 +102,9 @@ func (c *Coordinator) coordinateCausalWrite(ctx context.Context, v *cluster.View
 	}
 	who := w.from
 	if w.Mutation != nil {
-		// Writers take turns on a key, and are identified by their node's name. An Update that conflicts reserves a
-		// turn for its retry. Give CRDT mutations a different name, so that finishing one does not cancel a
-		// reservation from the same node.
+		// An Update that conflicts reserves the key for its retry, under its node's name. Any write that finishes
+		// under that name ends the reservation. Use a different name for CRDT mutations, to leave the reservation
+		// intact.
 		who += " mutation"
 	}
 	if err := c.precedence.AwaitTurn(ctx, w.Key, who, deadline); err != nil {
@@ -133,8 +134,7 @@ func (c *Coordinator) storeAndReplicateCausalWrite(ctx context.Context, v *clust
 	}
 	w.above = vclock.Dot{}
 	shadowed := false // a last-writer-wins write superseded the previous attempt
-	// If a last-writer-wins write supersedes this write, it is retried. first then holds the original attempt's
-	// record.
+	// first holds the record of the original attempt, if the write had to be retried with a higher timestamp.
 	var first replica.Record
 	for attempt := 0; ; attempt++ {
 		// Take a writeCall from the bounded pool before writing locally, so that an overloaded node fails without
@@ -227,9 +227,9 @@ func (w *Write) needsMajority(v *cluster.View) bool {
 	return !w.Sloppy && w.Level.NeedsMajority(len(v.Ring.Owners(v.Partition(bytesOf(w.Key)))))
 }
 
-// replicate sends the causal write or read repair q to the key's owners, and retries if the membership changes. A
-// causal write must already be synced locally. Owners whose record differs from q's reply with it, and replicate
-// returns the merge of those records. It takes ownership of call.
+// replicate sends q, a causal write or repair, to the key's owners, and retries if the membership changes. A causal
+// write must already be synced locally. An owner that holds a different record sends that record back, and
+// replicate returns the merge of all such records. It takes ownership of call.
 func (c *Coordinator) replicate(
 	ctx context.Context, v *cluster.View, call *writeCall, q *replica.Request, f *Failure, deadline time.Time,
 ) (ownersHold replica.Record, err error) {
@@ -268,9 +268,9 @@ type causalAttempt struct {
 	dot                vclock.Dot
 	version            vclock.Version
 	record             replica.Record
-	// A counter keeps one total per writer. absorbedRetiredActors is set if the attempt may have folded the totals
-	// of retired writers into its own. The list of retired writers is valid only until the next round of tombstone
-	// GC begins, and so is such an attempt.
+	// absorbedRetiredActors is set if the attempt may have compacted a CRDT counter, by taking over the totals of
+	// writers that no longer exist. Only one owner may do that per round of tombstone GC. The attempt must
+	// therefore be stored before the next round begins.
 	absorbedRetiredActors bool
 	// renewsDot is set if the attempt only assigns a new dot to a mutation that has already taken effect.
 	renewsDot bool
@@ -296,9 +296,9 @@ func (c *Coordinator) applyCausalWriteLocally(
 		return step, err
 	}
 	synced := make(chan error, 1)
-	// The store normally checks that a write's old values have not since been deleted and purged. The old values
-	// here were just read from the store itself, so skip that check by marking the write as anti-entropy data.
-	// Precondition below checks that the new value is not too old.
+	// Mark the write as anti-entropy data. This skips the store's check for old siblings that have since been
+	// deleted and purged, which is unnecessary for siblings that were just read from the same store. The age of the
+	// new value is checked separately below.
 	local := &store.Write{
 		Records: []replica.KeyRecord{{Key: bytesOf(w.Key), Record: step.record}},
 		Epoch:   v.Number,
@@ -364,8 +364,8 @@ func (c *Coordinator) buildCausalRecord(
 		return step, err
 	}
 	if set.Floor.Stamp <= step.horizon {
-		// A last-writer-wins write that arrives after a newer Paxos write lingers as a sibling, although it counts
-		// as overwritten. Drop it now. It can no longer be recognized once the version vector is pruned below.
+		// Drop any last-writer-wins value that a newer Paxos write has overwritten but that is still stored as a
+		// sibling. Detecting such a value needs the version vector entries that are pruned below.
 		set = paxos.WithoutLateWrite(set)
 	}
 	set.History = set.History.Retire(store.MaxDotAtTimestamp(step.horizon))
@@ -394,12 +394,12 @@ func (c *Coordinator) buildCausalRecord(
 	return step, err
 }
 
-// awaitPendingPaxosRound delays a causal write while this node has promised a Paxos ballot for the key and still waits
-// for its accept (the ballot's lease). The ballot may re-propose the value that the write replaces, which would
-// bring that value back as a sibling.
+// awaitPendingPaxosRound delays a causal write while this node waits for the accept of a Paxos ballot on the key.
+// That ballot may write the key's old value again, and the old value would then survive as a sibling of the new
+// value.
 //
-// A write that needs a majority removes such a sibling afterwards, so it waits only briefly. A write at a lower
-// level cannot do that, and waits for the whole lease.
+// A write that needs a majority waits only briefly, because it can remove the sibling afterwards. A write at a
+// lower level waits until the ballot finishes or times out.
 func (c *Coordinator) awaitPendingPaxosRound(ctx context.Context, v *cluster.View, w *Write, deadline time.Time) {
 	replaces := w.Mutation == nil && !w.Seen.Max().IsZero()
 	if replaces && !w.needsMajority(v) {
@@ -410,9 +410,9 @@ func (c *Coordinator) awaitPendingPaxosRound(ctx context.Context, v *cluster.Vie
 
 // newCausalDot returns the dot (timestamp and actor ID) for a causal write.
 //
-// Call it only after reading the local copy. A write must include all earlier writes with the same actor ID, so a
-// node that loses data changes its ID before it serves reads again. An ID fetched before the read could be the old
-// ID, although the copy has lost that ID's writes.
+// Call it only after reading the local copy. A dot implies that the record includes all earlier writes by the same
+// actor. A node that loses data therefore switches to a new actor ID, and that switch may happen just before the
+// read.
 func (c *Coordinator) newCausalDot(ctx context.Context, above uint64, deadline time.Time) (vclock.Dot, error) {
 	stamp, err := c.newTimestamp(ctx, above, deadline)
 	if err != nil {
@@ -475,8 +475,8 @@ func (c *Coordinator) commitCausalWriteWithPaxos(
 	own, err := step.record.Set()
 	call.causalRecord = &own
 	if w.Mutation != nil {
-		// Where Paxos is enabled, a CRDT mutation at this level uses it from the start. So this mutation began
-		// before the cluster enabled Paxos. Give up, because a retry could apply it twice.
+		// This CRDT mutation began before the cluster enabled Paxos, or it would have used Paxos from the start.
+		// Give up, because a retry could apply the mutation twice.
 		err = errOutcomeUnknown
 	}
 	if err != nil {

@@ -10,14 +10,14 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// proposeOrAbandonBatch finishes the Paxos round for a batch of calls on one key. It asks the owners to accept the resulting
-// record. If there is nothing to write, it tells them that the ballot is abandoned.
+// proposeOrAbandonBatch finishes the Paxos round for a batch of calls on one key. It either asks the owners to
+// accept the resulting record, or withdraws the ballot if there is nothing to send.
 func (p *ballotPhase) proposeOrAbandonBatch(b *batch) error {
 	q := p.queue
 	record, step := p.chooseBatchStep(b)
 	failure := *p.failure
-	// Unknown means that a write may have been stored despite an error. Clear it in this copy, so that it reflects
-	// only the write below.
+	// Reset the "outcome unknown" flag in this copy. Afterwards the flag says whether the accept below may have
+	// been stored, regardless of earlier attempts.
 	failure.Unknown = false
 	var err error
 	if step.SendsRecord() {
@@ -41,13 +41,14 @@ func (p *ballotPhase) proposeOrAbandonBatch(b *batch) error {
 	if err == errPreempted {
 		return nil
 	}
-	// The error is returned to the call that ran this Paxos round, which may have had no write in the batch. Tell
-	// it whether its own write may have been stored, not whether the batch was.
+	// The call that receives this error may have had no write in the batch. Restore that call's own "outcome
+	// unknown" flag.
 	failure.Unknown = p.failure.Unknown
 	return failure.ErrorWithCause(err)
 }
 
-// sendRecord asks the owners to accept the batch's record. It reports errors as Coordinator.runPaxosAccept does.
+// sendRecord asks the owners to accept the batch's record. It returns errPreempted if a higher ballot may succeed.
+// After an error, f.Unknown says whether an owner may have stored the record.
 func (p *ballotPhase) sendRecord(b *batch, record vclock.Set, f *Failure) error {
 	sent := run.Now()
 	err := p.coord.runPaxosAccept(p.ctx, &b.ballot, b.recordToSend(record), f, p.deadline)
@@ -121,24 +122,20 @@ func (b *batch) collectBatchFactsLocked(q *keyQueue) paxos.BatchFacts {
 			someAwait = true
 		}
 	}
-	// A write should not be sent after its caller's deadline (rule: not-late), so one expired call cancels the
-	// whole batch. A batch marked uncancellable, to keep a busy key from starving, is still sent while any call
-	// waits for it.
+	// A write should not be sent after its caller's deadline (rule: not-late), so one expired call normally cancels
+	// the whole batch. On a busy key that could happen to every batch. The batch after a cancelled batch is
+	// therefore sent as long as any call still waits for it.
 	facts.Cancelled = b.cancelled || !someAwait || (someLate && !b.uncancellable)
 	facts.CanUseLowBallot = !outcomeUnknown && b.replace == nil && q.lowBallots < maxLowBallots && defences.LowSeals
 	return facts
 }
 
-// markWritesSentLocked records that the batch's record is being sent. This also affects waiting calls outside the
-// batch. A value's header lists only the last ballot under which each node wrote, called that node's receipt
-// (rule: receipts). See TestCallThatSitsOutABatchLosesItsReceipt:
+// markWritesSentLocked tells every queued call that the batch is being sent, including the calls outside the batch.
 //
-//  1. Call X writes under ballot 10. Owner A stores the record, but B and C have promised a higher ballot.
-//  2. This node's ballot 20 finds the record at A. Call Y builds on it, and receipt 20 replaces receipt 10.
-//  3. A later ballot finds Y's value. X's receipt is missing, although its write took effect.
-//
-// If X takes part in ballot 20, it sees its receipt in time, and receipt 20 covers it from then on. Otherwise X is
-// marked as interrupted, and treats any later receipt of this node as an unknown outcome.
+// A retrying call learns whether its write took effect from the value's header, which lists only the last write of
+// each node (rule: receipts). This batch replaces this node's entry. A call in the batch has already checked the
+// old entry. A call outside the batch has lost that chance. If it later finds the new entry, it must report an
+// unknown outcome instead of repeating its write (TestCallThatSitsOutABatchLosesItsReceipt).
 func (b *batch) markWritesSentLocked(q *keyQueue) {
 	b.sent = true
 	for _, call := range q.calls {
@@ -151,13 +148,13 @@ func (b *batch) markWritesSentLocked(q *keyQueue) {
 	}
 }
 
-// recordToSend returns record with the causal siblings that it replaces added back, if they fit the size limit.
-// They must stay stored until Paxos has chosen the record (rule: replace-when-chosen).
-// TestSimLosingBallotKeepsLowWrites shows what would happen otherwise:
+// recordToSend returns the record for the Paxos accept: the new value together with the causal siblings that it
+// replaces, if they fit the size limit. The siblings must stay stored until the new value is chosen
+// (rule: replace-when-chosen). Otherwise a write could be lost (TestSimLosingBallotKeepsLowWrites):
 //
-//  1. A change at One is acknowledged, and only owner A has it.
-//  2. Ballot 10 finds it at A, and takes it into its record. That reaches only A, where it would replace the change.
-//  3. B and C choose ballot 20, which has seen neither. It supersedes the record of ballot 10, and the change would be gone.
+//  1. A causal write at level One is acknowledged, and only owner A has it.
+//  2. Ballot 10 reads that write and computes a new value. The accept reaches only A, and replaces the write.
+//  3. Owners B and C choose ballot 20, which has seen neither value and overwrites the value of ballot 10.
 func (b *batch) recordToSend(record vclock.Set) vclock.Set {
 	whole := b.found.WithCausalSiblings(record)
 	if len(whole.Siblings) > len(record.Siblings) && len(replica.FromSet(whole).Value) > store.MaxRecordBytes {
@@ -166,30 +163,24 @@ func (b *batch) recordToSend(record vclock.Set) vclock.Set {
 	return whole
 }
 
-// removeReplacedSiblings cleans up after Paxos has chosen record. The accept still carried the siblings that record
-// replaces, so that they would survive if the ballot failed. This sends the record again without them. Errors are
-// ignored: the siblings then remain, as if they were concurrent writes.
+// removeReplacedSiblings deletes the siblings that a chosen Paxos value replaces, by sending the record again
+// without them. They were kept until now in case the ballot failed. Errors are ignored: the siblings then remain,
+// as if they were concurrent writes.
 func (p *ballotPhase) removeReplacedSiblings(b *batch, record vclock.Set) {
 	if len(b.recordToSend(record).Siblings) > len(record.Siblings) {
 		_ = p.coord.replicatePaxosResult(p.ctx, &Failure{Op: OpUpdate, Key: b.Key, Level: Quorum, Unknown: true}, record, p.deadline)
 	}
 }
 
-// noteFailedAcceptLocked updates the writers of a batch whose accept has failed. mayBeStored means that an owner may
-// have the record, so that a later ballot may still find it.
+// noteFailedAcceptLocked tells each call that wrote in the batch what is known about its write after the Paxos
+// accept has failed. mayBeStored means that an owner may have stored the write, where a later ballot could find it.
 //
-// Each writer normally learns its outcome from the value's header during the next ballot. A last-writer-wins put
-// erases that header, and then only the owners' rejections reveal the outcome. See TestSimOvertakenUpdateRunsAgain:
-//
-//  1. Owners A and B promise ballot 10, and an Update decides.
-//  2. A put with the timestamp 15 reaches A and B.
-//  3. The Update's record reaches them. It is never their newest, and both answer paxos.SupersededUnseen.
-//  4. The next ballot finds the put. No majority can have shown the Update's value, so the Update runs again.
-//
-// Without a majority of such rejections the value may have been read before the put came, and the outcome is unknown.
+// A call normally learns its outcome from the value's header in the next ballot, but a concurrent put erases that
+// header. If a majority reports that the put arrived first, nobody has read the call's write, and the call can
+// safely run again (TestSimOvertakenUpdateRunsAgain). Without such a majority, its outcome is unknown.
 func (b *batch) noteFailedAcceptLocked(q *keyQueue, mayBeStored bool) {
-	// Under last-writer-wins, a record that arrives after a newer write is never visible to readers. On a causal
-	// key it may stay visible as a sibling, so arriving late proves nothing
+	// Decide whether the rejected proposal was hidden from all readers. That is certain only on a last-writer-wins
+	// key, and only if a newer write arrived first. On a causal key the proposal may still be readable as a sibling
 	// (TestOvertakenWriteIsLostOnlyOnAPlainValue).
 	neverSeen := b.supersededUnseen && (len(b.found.Siblings) == 0 || b.found.IsPlain())
 	for _, call := range b.calls {

@@ -79,9 +79,9 @@ func (c *Coordinator) conditionFailsLocally(w *Write) (refused bool) {
 	return refused
 }
 
-// precheckCondition fails a conditional write without running Paxos, if the local copy violates the condition and a
-// Strong read confirms that. For example, clients that keep trying to create a lock key then do not preempt the
-// ballots of the client that holds the lock.
+// precheckCondition tries to reject a conditional write without running Paxos. It fails the write if the local copy
+// violates the condition and a Strong read confirms that. This keeps clients that poll for a lock from preempting
+// the ballots of the lock's holder.
 func (c *Coordinator) precheckCondition(ctx context.Context, w *Write) error {
 	if !c.conditionFailsLocally(w) {
 		return c.replicateSessionWrites(ctx, w)
@@ -105,9 +105,9 @@ func (c *Coordinator) precheckCondition(ctx context.Context, w *Write) error {
 	return err
 }
 
-// replicateSessionWrites makes sure that the next Paxos prepare finds the writes that the caller's session has
-// seen. Those may be on only a minority of the owners, so it reads the key at Quorum, and read repair copies them
-// to a majority. Strong is not used, because it could run Paxos even for an absent key.
+// replicateSessionWrites copies the writes that the caller's session has seen to a majority of the owners, where
+// the next Paxos prepare will find them. It relies on the read repair of a Quorum read. A Strong read would cost
+// more, because it may run Paxos even for an absent key.
 //
 // A failed read is an error only if w is conditional.
 func (c *Coordinator) replicateSessionWrites(ctx context.Context, w *Write) error {
@@ -144,9 +144,9 @@ func checkCondition(w *Write, set vclock.Set, alive []vclock.Sibling) error {
 	return nil
 }
 
-// isCurrentVersion reports whether the key is unchanged since the caller obtained version v. v must include the
-// key's newest write and all live values, and no write that the key's history lacks. An expired value matches no
-// version.
+// isCurrentVersion reports whether the key is unchanged since the caller obtained version v. That requires that v
+// includes the key's newest write and all live values, and that v's newest write is in the key's history. Expiry
+// counts as a change.
 //
 // A test for equality would be too strict, because a causal write and the next read return different versions for
 // the same value.

@@ -20,8 +20,8 @@ type expiryConfirmation struct {
 	targets            []cluster.Target
 	need               replica.Need
 	confirmed, refused uint64
-	// answered marks the owners that have checked their copy and raised their expiry watermark, the time up to
-	// which they treat values as expired.
+	// answered has a bit for each owner that has checked its copy and will treat the value as expired from now on,
+	// whether or not its copy matched.
 	answered uint64
 }
 
@@ -31,9 +31,8 @@ func (k *expiryConfirmation) noteAnswer(i int, status replica.Status) {
 	if answered {
 		k.answered |= 1 << i
 	}
-	// During a partition move, a write that extends the value's TTL needs a majority of the old owners too, so
-	// their answers would reveal it. A new owner's answer can therefore confirm the expiry even if its copy
-	// differs.
+	// An owner that is still receiving the partition counts as confirming even if its copy differs. That is safe
+	// because any extension of the TTL must also reach a majority of the old owners, which would report it.
 	if status == replica.OK || (answered && k.targets[i].Incoming) {
 		k.confirmed |= 1 << i
 	} else {

@@ -65,8 +65,9 @@ type Coordinator struct {
 	// forwarded is the worker pool for calls that other nodes have forwarded. These calls wait for the network, so
 	// they must not occupy the workers that serve reads.
 	forwarded *run.Workers
-	// updating and applying are per-key locks. A causal Update holds updating from its read to its write. A causal
-	// write holds applying from its local read to its sync. updating is acquired first.
+	// These are per-key locks for causal writes, in the order in which they are acquired:
+	//   - updating is held by an Update from its read until its write.
+	//   - applying is held by an owner from reading its copy until the new record is synced.
 	updating, applying keylock.Locks
 	queues             keyQueues
 	randomCounter      atomic.Uint64

@@ -30,11 +30,12 @@ func (c *Coordinator) HasJustExpired(key string, level Level, rec replica.Record
 		return false
 	}
 	if c.cluster.View().Alone() && !c.store.Ballots.HasPromiseAbove(ring.Token(key), rec.Dot) {
-		// A single node has only one clock and knows all ballots, so the value cannot reappear.
+		// In a single-node cluster no other clock can lag behind, and the check above rules out a pending Paxos
+		// write. The expired value therefore cannot reappear.
 		return false
 	}
-	// Do not make the expiry final for a last-writer-wins value that was written at a weak level such as One. That
-	// may take a delete through Paxos, which could discard newer writes that only a minority holds.
+	// Accept that a last-writer-wins value may briefly reappear if it was written at a weak level such as One.
+	// Preventing that may take a delete through Paxos, which could discard newer writes that only a minority holds.
 	if !rec.Causal && !rec.Dot.Strong() && paxos.RetryClassOf(rec.Dot) == paxos.LowLevel {
 		return false
 	}
@@ -81,7 +82,8 @@ func (c *Coordinator) ReadAgain(ctx context.Context, key string, level Level) (F
 	return got, err
 }
 
-// earliestStartOfRunningCalls returns the earliest time, by any clock, at which a call that is still under way can have begun.
+// earliestStartOfRunningCalls returns a lower bound on the start time of every call in flight in the cluster. It
+// allows for the request timeout and for clock skew.
 func (c *Coordinator) earliestStartOfRunningCalls() time.Time {
 	return c.cluster.Time().Add(-c.life.MaxRequest - c.life.MaxClockOffset)
 }
@@ -91,8 +93,8 @@ func (c *Coordinator) levelNeedsMajority(key string, level Level) bool {
 	return level.NeedsMajority(len(v.Ring.Owners(v.Partition(bytesOf(key)))))
 }
 
-// DeleteExpired uses a Paxos ballot to delete the expired value that a read found, unless it was replaced or
-// renewed. It returns the key's resulting record, and checks expiry as a Strong read does.
+// DeleteExpired deletes through Paxos the expired value that a read found, and returns the key's resulting record.
+// It keeps the value if a concurrent write has replaced it or extended its TTL.
 func (c *Coordinator) DeleteExpired(ctx context.Context, key string, read Found) (Found, error) {
 	deadline, err := c.life.Deadline(ctx)
 	if err != nil {
@@ -102,9 +104,9 @@ func (c *Coordinator) DeleteExpired(ctx context.Context, key string, read Found)
 	got, err := runPaxosRead(func() *strongCall {
 		call := c.newStrongCall(ctx, OpGet, key, Quorum, deadline)
 		call.above = read.Dot.Stamp
-		// The tombstone of a last-writer-wins value must not overwrite newer writes, so it needs a timestamp just
-		// above the value's. Marking the call as read-only selects such a timestamp as its Paxos ballot. Deleting a
-		// causal value requires a normal write.
+		// Delete a last-writer-wins value with a timestamp just above its own, so that newer writes survive.
+		// Read-only calls get exactly such a timestamp as their Paxos ballot. A causal value is deleted by a normal
+		// write.
 		call.readOnly = !read.Causal
 		// If a later write replaces the key, it does not matter whether this delete took effect first. Report
 		// success in that case, instead of an unknown outcome.
@@ -120,12 +122,12 @@ func (c *Coordinator) DeleteExpired(ctx context.Context, key string, read Found)
 	return got, nil
 }
 
-// deleteIfExpired returns a decision that deletes the key's value if it has expired. A causal value normally gets a
-// causal delete, which lets concurrent writes survive.
+// deleteIfExpired returns a decision that deletes the key's value if it has expired.
 //
-// The exception is an expired counter, set or map whose record still stores older siblings that were merged into
-// it. A causal delete would expose those siblings to readers until Paxos has chosen the delete. So in that case the
-// delete replaces the whole record (rule: replace-when-chosen).
+// For a causal value, the delete normally removes only the siblings that were read, which lets concurrent writes
+// survive. But a counter, set or map may still be stored next to the older siblings that it replaced. The delete
+// then overwrites the whole record, because readers could otherwise see those siblings again
+// (rule: replace-when-chosen).
 func deleteIfExpired(f *paxos.PrepareResult, now time.Time) callDecision {
 	d := decideWithoutWrite(f.Set, now, nil)
 	if d.expire && !f.IsPlain() && !siblings.HasMergedSiblings(f.Set) {

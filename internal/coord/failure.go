@@ -208,7 +208,8 @@ type refusalError struct{ error }
 
 func (r refusalError) Unwrap() error { return r.error }
 
-// asRefusal wraps err in a refusal, unless it is a timeout or cancellation.
+// asRefusal wraps err in a refusalError, which lets the caller try another node. It returns timeouts and
+// cancellations unchanged.
 func asRefusal(err error) error {
 	if errs.IsAny(err, errs.Timeout, context.Canceled) {
 		return err

@@ -80,9 +80,9 @@ func (c *Coordinator) offerCallToCoordinators(
 			continue
 		}
 		began := run.Now()
-		// Candidates from index n on seemed to hang earlier, and get a second chance. A non-causal call is
-		// forwarded only because this node's clock is wrong, so the client could use another node. Such a call
-		// therefore skips a candidate that still hangs, to fail quickly.
+		// Candidates from index n on seemed to hang earlier, and are getting a second chance. A read or
+		// last-writer-wins write skips a candidate that still hangs. Failing quickly is better for such a call,
+		// because the client can retry it at any node with a good clock.
 		skip := i >= n && !w.Causal && c.cluster.ProbeTimesOut(ctx, t.Node)
 		switch {
 		case t.Down:

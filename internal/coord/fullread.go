@@ -18,11 +18,11 @@ import (
 // Failing that, it re-proposes the record through Paxos, which full owners accept. That is the last resort, because
 // it uses the space reserved for deletes (rule: refused-write-back).
 
-// Owners with full disks refuse read repair. refusedReadRepair lets the read retry without the owners that have
-// the newer record, so that nothing needs repair.
+// A refusedReadRepair is the state of a read whose read repair was refused, usually because disks are full. The
+// read retries without the owners that have the newer record, in the hope that the remaining owners agree.
 type refusedReadRepair struct {
 	holders         ownerUIDs // the owners that have the record; the read's next attempt does not ask them
-	exclusionFailed bool      // the read has already tried, and failed, to reach its level without the record's holders
+	exclusionFailed bool      // a retry that skipped the owners with the newer record has already failed
 }
 
 // trySkipOwnersWithRecord is called when read repair has failed to copy a record. It makes the next read attempt skip the
@@ -38,16 +38,15 @@ func (l *refusedReadRepair) trySkipOwnersWithRecord(targets []cluster.Target, ne
 	return false
 }
 
-// A fullDiskBypass lets a read retry once without the owners whose disks are full, instead of repairing them. The
-// remaining owners usually all have the record, so the retry needs no read repair, which could cost every read a
-// disk sync.
+// A fullDiskBypass lets a read retry once without the owners whose disks are full. The remaining owners usually all
+// have the latest record. The retry thus avoids a read repair and its disk sync.
 type fullDiskBypass struct {
 	full  ownerUIDs // the owners with full disks that the read's next attempt skips, or nil
 	taken bool
 }
 
-// tryExcludeFullOwners makes the next attempt bypass the full owners, if one of them lacks the record and the others suffice.
-// It reports whether it did.
+// tryExcludeFullOwners makes the read's next attempt skip the owners with full disks, and reports whether it did.
+// It does so only if a full owner is stale and the remaining owners can form a quorum.
 func (d *fullDiskBypass) tryExcludeFullOwners(targets []cluster.Target, need replica.Need, holders uint64) bool {
 	full := maskWhere(targets, func(t cluster.Target) bool { return t.Full })
 	if d.taken || full&^holders == 0 || !need.Possible(full|unresponsiveTargetMask(targets, need), len(targets)) {
@@ -73,8 +72,8 @@ func isReadRepairRefused(err error, f *Failure) bool {
 }
 
 // fallBackToPaxosIfDiskFull decides how a read continues after owners refused its read repair. Owners with full
-// disks still accept Paxos proposals. So if a disk is full and the byte budget for such proposals is not used up,
-// it returns stepBallot. Otherwise it returns stepFail and refusal.
+// disks still accept Paxos proposals, so the read may write the record through Paxos instead, within a byte budget.
+// If no disk is full or the budget is spent, the read fails with the given error.
 func (c *Coordinator) fallBackToPaxosIfDiskFull(f *Failure, out *readResult, refusal error) (readStep, error) {
 	isFull := func(r ReplicaError) bool { return errors.Is(r.Err, errs.NoSpace) }
 	if !slices.ContainsFunc(f.Replicas, isFull) || !c.store.Place().Strong() {

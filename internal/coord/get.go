@@ -24,8 +24,8 @@ import (
 // Found is the result of a read: the merged record, if any. The caller owns the value's memory.
 type Found struct {
 	replica.Record
-	// horizon is the owners' tombstone GC horizon. Every write to the key up to this timestamp is either reflected
-	// in the record, or was deleted and its tombstone purged. If a record was found, horizon is only a lower bound.
+	// horizon is the timestamp up to which the owners may have purged tombstones. An older write that is missing
+	// from the record has been deleted. If a record was found, the owners' real horizon may be higher.
 	horizon uint64
 	// deadline is the read's deadline. It also limits work that follows the read, such as confirming that a value
 	// has expired. It is zero for in-memory and multi-key reads.
@@ -114,7 +114,7 @@ type readProgress struct {
 	knownHorizon    uint64
 	noDigests       bool // request full records from all owners
 	polls           int
-	overwritten     int // number of attempts whose read repair met a newer write
+	overwritten     int // number of attempts that were retried because an owner had a newer write
 	lastOverwritten vclock.Dot
 	search          alternateQuorumState
 	unrepairable    refusedReadRepair
@@ -312,8 +312,9 @@ func (c *Coordinator) handleReadResult(
 // retryAfterNewerWrite prepares to read again after read repair found that an owner has a newer write. It fails if
 // the read's deadline has passed.
 //
-// A read asks only some owners, so it can keep missing the newer write. After two attempts with the same old
-// record, the next attempt asks only that record's holders and the owners that answered the repair.
+// A read asks only some owners, and could keep missing the newer write. If the same outdated record is read twice
+// in a row, the next attempt therefore turns to the owners that answered the repair, besides those that returned
+// the record.
 func (r *readProgress) retryAfterNewerWrite(ctx context.Context, targets []cluster.Target, out *readResult) error {
 	if out.Dot == r.lastOverwritten {
 		r.search = askedOthers
@@ -330,8 +331,8 @@ func (r *readProgress) retryAfterNewerWrite(ctx context.Context, targets []clust
 }
 
 // pauseBeforePoll waits before rereading a key on which a Paxos ballot is in progress. The first two rereads do not
-// wait, because an accept finishes quickly. If stopTryingOtherOwners is set, the next attempt does not look for a
-// quorum among owners that the ballot has not reached.
+// wait, because an accept finishes quickly. stopTryingOtherOwners tells the next attempt that asking a different
+// quorum would not help.
 func (r *readProgress) pauseBeforePoll(ctx context.Context, stopTryingOtherOwners bool) error {
 	r.polls++
 	r.search = notSearched
@@ -430,9 +431,8 @@ func (c *Coordinator) ViewForRead(ctx context.Context, level Level, deadline tim
 	return c.cluster.ServingView()
 }
 
-// CanReadWithoutMajority reports whether this node is stranded but still serves reads at the given level. A node is
-// stranded if it has failed to reach a majority of the cluster since it started. It then serves only reads that
-// need a single copy.
+// CanReadWithoutMajority reports whether this node has failed to reach a majority of the cluster since it started,
+// but may still serve a read at the given level. Only levels that need a single copy qualify.
 func (c *Coordinator) CanReadWithoutMajority(level Level) bool {
 	return (level == One || level == LocalOne || level == AtLeast+1) && c.cluster.IsStrandedWithoutMajority()
 }

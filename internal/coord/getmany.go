@@ -52,7 +52,8 @@ type readPlan struct {
 	partition int
 	targets   []cluster.Target
 	first     int // targets[:first] are asked at the start
-	// need says which owners must answer. holders says which must have a record before the read may return it.
+	// need is the quorum that must answer the read. holders is the quorum that must store a record before the read
+	// may return that record.
 	need, holders replica.Need
 	space         [3]cluster.Target
 }
@@ -78,7 +79,8 @@ type keyRead struct {
 	*readPlan
 	index int // the key's index in the keys passed to GetMany
 	asked int // number of targets asked so far
-	// answered and failed have a bit for each target.
+	// answered and failed are bit masks of the owners that have answered and that have failed, indexed like
+	// targets.
 	answered, failed uint64
 	record           *replica.Record // the record from one owner's answer, preferably this node's
 	own              bool            // the record field holds this node's own copy

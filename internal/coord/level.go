@@ -81,8 +81,9 @@ func (c Level) requiredAnswers(targets []cluster.Target) (need replica.Need, err
 	return need, err
 }
 
-// quorumGroups returns the groups of targets that must answer, each with its required count. There is one group, or
-// one per data centre if the level counts that way. Only targets in the bit mask owners are included.
+// quorumGroups returns the sets of targets from which the level needs answers, each with the required count.
+// LocalOne, LocalQuorum and EachQuorum have one set per data centre involved, and other levels have a single set.
+// The parameter owners is a bit mask of the targets to consider.
 func (c Level) quorumGroups(targets []cluster.Target, owners uint64) (groups []replica.Group, err error) {
 	if !c.countsPerDataCentre() {
 		n, err := c.RequiredCount(bits.OnesCount64(owners))

@@ -142,8 +142,8 @@ func holdsEmptyPlainValue(set vclock.Set, now time.Time) bool {
 	return set.IsPlain() && len(alive) == 1 && len(alive[0].Value) == 0
 }
 
-// buildMutationRecord applies w's change to a counter, set or map, and returns step with the resulting record. It
-// starts from the merge of own, this node's copy, and the record that the caller read beforehand.
+// buildMutationRecord applies w's change to a counter, set or map, and returns the attempt with its new record
+// filled in. The change is applied to this node's copy merged with the record that the caller read beforehand.
 func (c *Coordinator) buildMutationRecord(
 	ctx context.Context, v *cluster.View, w *Write, own vclock.Set, step causalAttempt, deadline time.Time,
 ) (causalAttempt, error) {
@@ -230,11 +230,11 @@ func renewMutationDot(w *Write, set vclock.Set, now time.Time, issue dotIssuer) 
 		// attempt, so its old total is unreliable. Give up.
 		return vclock.Sibling{}, errOutcomeUnknown
 	}
-	// The put that overwrote this mutation (set.Floor) may have overwritten others from this node too. A version
-	// vector covers all earlier dots of a writer, so the new dot would make those mutations look applied.
+	// The put that overwrote this mutation may also have overwritten other mutations from this node. They must not
+	// be mistaken for applied just because the version vector gets a newer dot from this node.
 	//
-	// They really are applied if the state has a write that this node made after the put. Otherwise merge in the
-	// key's history, which makes them report an unknown outcome instead of success.
+	// If the CRDT has a write that this node made after the put, it includes them all. Otherwise add the key's
+	// history to the CRDT's context, which makes their callers report an unknown outcome.
 	hasAll := state.Context().Contains(vclock.Dot{Stamp: set.Floor.Stamp + 1, Actor: dot.Actor})
 	if !hasAll {
 		state = state.See(set.History)
@@ -257,9 +257,8 @@ func (c *Coordinator) mutatedValue(dst []byte, w *Write, set vclock.Set, now tim
 		return next, err
 	}
 	if next.Tombstone {
-		// The tombstone of an emptied set or map remembers which items were removed. A new tombstone that replaces
-		// it must keep that information. This does not concern removals through Paxos, which leave the old
-		// tombstone in place.
+		// If the key has the tombstone of an emptied set or map, carry over its record of the removed items into
+		// the new tombstone. A removal through Paxos can skip this, because it leaves the old tombstone in place.
 		keepsEarlier := !next.Dot.Strong() && slices.ContainsFunc(set.Siblings, siblings.IsEmptyCollectionDelete)
 		switch {
 		case len(alive) == 0 && !keepsEarlier:
@@ -357,13 +356,12 @@ func isEmptySet(value []byte, context vclock.History, dot vclock.Dot) bool {
 	return err == nil && len(value) <= len(empty.Append(nil))
 }
 
-// retiredActorFilter supports the compaction of counters. A counter keeps one total per actor (writer ID), so it
-// would grow with every restart. A write may therefore absorb the totals of actors that will never write again.
-// retiredActorFilter returns a predicate that selects those actors, or nil if this write may absorb none. See
-// crdt/DESIGN.md.
+// retiredActorFilter returns a predicate that selects the actors (writer IDs) that will never write again. A CRDT
+// counter keeps one total per actor, and would grow with every restart unless a write folded the retired totals
+// into its own. See crdt/DESIGN.md.
 //
-// To avoid absorbing a total twice, only one owner may compact for each value of the tombstone GC horizon. It is
-// the first owner in one of the data centres, because mutations are routed to those owners.
+// If two owners folded the same total, it would count twice. Each round of tombstone GC therefore selects one of
+// the owners to which mutations are routed. At all other owners the result is nil.
 func (c *Coordinator) retiredActorFilter(v *cluster.View, p int, step *causalAttempt) func(vclock.Dot) bool {
 	if v.Moving(p) {
 		return nil

@@ -160,8 +160,9 @@ func (c *Coordinator) sendOwnerBatch(s *ownerBatch, op replica.Op, deadline time
 	return c.cluster.SendInto(s.memory.Message, s.to, s.to.Peer, op, request.Message, nil, deadline, done)
 }
 
-// deliver sends the batch on answered. For a read it also records the owner's latency, even if nobody waits any
-// more. The latency is per key, so that a large batch does not make its owner look slow.
+// deliver hands the answered batch to the coordinator through the given channel. For a read it also records the
+// owner's latency, even if the coordinator has stopped waiting. The latency is per key, so that a large batch does
+// not make its owner look slow.
 func (s *ownerBatch) deliver(op replica.Op, answered chan<- *ownerBatch) {
 	if op == replica.OpReadMany && s.failed.err == nil {
 		took := run.Since(s.sent)

@@ -30,11 +30,11 @@ type plainWrite struct {
 	// visibilityReports holds the owners' reports of whether readers could ever see the write. It is nil until an
 	// attempt has failed.
 	visibilityReports *writeVisibilityReports
-	// held is the record that was found when the key was last read to learn whether the write took effect.
+	// held is the key's record according to the last read that checked whether this write took effect.
 	held vclock.Set
 
-	// responders lists the UIDs of the owners that answered an earlier attempt in respondersEpoch. If one of them
-	// now reports a newer write, that write is concurrent with this call, and so does not force another retry
+	// responders lists the UIDs of the owners that answered an earlier attempt in respondersEpoch. Any newer write
+	// that they report later must have arrived during this call. Such a concurrent write needs no further retry
 	// (rule: superseded).
 	responders      []uint64
 	respondersEpoch uint64
@@ -109,8 +109,9 @@ func (c *Coordinator) sendPlainWrite(
 	}
 	switch {
 	case w.state == paxos.Tracing:
-		// This attempt resends the write only to ask the owners whether readers could have seen it. They answer in
-		// their rejections. A normal retry counts some rejections as acknowledgements, so turn that off.
+		// This attempt only asks the owners whether readers could have seen the write, and their rejections carry
+		// the answer. Treat all owners as asked for the first time, because a repeated rejection would count as an
+		// acknowledgement.
 		heard = 0
 	case paxos.RetryClassOf(w.sent.Dot) == paxos.Final:
 		heard = math.MaxUint64
@@ -123,8 +124,8 @@ func (c *Coordinator) sendPlainWrite(
 }
 
 // hasPromisedHigherBallot reports whether this node has promised a Paxos ballot above w's timestamp. That ballot
-// may have read w after this node stored it, so a retry could apply w twice. The result is false for a write that
-// needs no majority, because such writes are not ordered with Paxos.
+// may already have read w, in which case a retry would apply w twice. Only writes that need a majority are
+// protected from this, and the result is false for all others.
 func (c *Coordinator) hasPromisedHigherBallot(w *Write, f *Failure, targets []cluster.Target) bool {
 	return mustOrderWithPaxosWrites(f, targets) && c.store.Ballots.HasPromiseAbove(ring.Token(w.Key), w.sent.Dot)
 }
@@ -233,11 +234,11 @@ func (c *Coordinator) retryWriteWithPaxos(ctx context.Context, w *Write, f *Fail
 // PlainVersion returns the version of the last-writer-wins write d, which covers all older writes.
 func PlainVersion(d vclock.Dot) vclock.Version { return vclock.Version{Past: vclock.History{Floor: d}} }
 
-// chooseRetryClass returns the tag that a last-writer-wins write carries in its ID. The tag tells the owners
-// whether the write needs a majority, and whether its timestamp is final.
+// chooseRetryClass returns the tag in a last-writer-wins write's ID that says whether the write needs a majority,
+// and whether its timestamp may still be raised.
 //
-// A write that meets a newer write is retried with a higher timestamp. That timestamp is final once a quorum has
-// answered earlier attempts, because it is then above everything that the quorum reported.
+// Once a quorum has answered earlier attempts, the next timestamp exceeds that of every write that completed before
+// the call. It never has to be raised again.
 func chooseRetryClass(needsMajority, quorumHasAnswered bool) paxos.RetryClass {
 	switch {
 	case !needsMajority:
@@ -261,8 +262,9 @@ func (c *Coordinator) assignTimestampOnce(ctx context.Context, w *Write, class p
 	return err
 }
 
-// resetForNewTimestamp prepares to retry w with a timestamp above newer, the newest write that the owners in
-// responders hold. Each owner can force such a retry only once per epoch, so w cannot starve (rule: superseded).
+// resetForNewTimestamp prepares to retry w with a higher timestamp, after owners have reported a newer write.
+// responders lists the owners that answered. Each owner can force such a retry only once per epoch, which keeps w
+// from starving (rule: superseded).
 func (c *Coordinator) resetForNewTimestamp(w *Write, newer vclock.Dot, responders []uint64, epoch uint64) {
 	if invariants.Enabled {
 		c.checkNoChosenValueDerivesFrom(w, newer)

@@ -21,15 +21,17 @@ var errOutcomeUnknown = errors.New("another kind of write has replaced it on its
 type callDecision struct {
 	// write, if not nil, is the new value to propose. It replaces all values that the Paxos prepare found.
 	write *paxos.Value
-	// renew, if not nil, rewrites a counter, set or map without changing its content. A retry uses it to give new
-	// write IDs to the items that its earlier attempt added, which later merges could otherwise drop.
+	// renew, if not nil, is the key's counter, set or map with the same content but new write IDs for the items
+	// that this call added. It is needed when a failed ballot took effect anyway, because a later merge could
+	// mistake items with that ballot's ID for removed items.
 	renew *paxos.Value
 	// replace, if not nil, is the key's current record merged with a causal write. It is proposed as is, without a
 	// new version, so repeating it is safe.
 	replace *vclock.Set
-	// expire deletes an expired value. This does not count as a write by the caller.
+	// expire asks for the key's expired value to be deleted as a side effect of the call.
 	expire bool
-	// answer is the error that the call returns once its batch is chosen, such as a failed condition.
+	// answer is an error for the caller, such as a failed condition. It is returned only after Paxos has confirmed
+	// the value on which it is based.
 	answer error
 	// postpone makes the call write nothing now and decide again in the next batch. By then Paxos has chosen a
 	// record, so no write from the call's earlier attempts can still take effect.
@@ -43,10 +45,9 @@ type strongCall struct {
 	ctx      context.Context
 	deadline time.Time
 
-	// decide chooses what the call writes, given the record that the Paxos prepare found and the time for expiry
-	// checks. It runs once per ballot, unless an earlier attempt has taken effect. An error ends the call at once,
-	// with an unknown outcome if a write was sent. It must not return errPossiblyPurged, which would restart the
-	// call.
+	// decide chooses what the call writes, given the key's record and the current time. It runs again for each
+	// ballot until a write has taken effect. An error ends the call at once, with an unknown outcome if a write was
+	// already sent. decide must not return errPossiblyPurged, which is reserved for restarting the call.
 	decide func(f *paxos.PrepareResult, now time.Time) (callDecision, error)
 	// onAlreadyApplied, if not nil, runs instead of decide when a retry finds that the call's earlier write took
 	// effect.
@@ -54,14 +55,14 @@ type strongCall struct {
 	// runsFunction means that the decide callback runs the user's Update function. Otherwise the callbacks must not
 	// block, and may run on the goroutine of another call.
 	runsFunction bool
-	// blind means that the call's result does not depend on the key's old value. If a last-writer-wins write hides
-	// whether such a call took effect, the call still succeeds, as if it had been applied and then overwritten.
+	// blind means that the call's result does not depend on the key's old value. If a concurrent put overwrites the
+	// key, such a call can report success without knowing whether its own write was applied first.
 	blind bool
 	// readOnly means that the call never proposes a new value.
 	readOnly bool
-	// causalRecord, if not nil, is a causal write that decide may merge into the key's record. Such calls share
-	// batches only with each other, because their batch must re-propose the merged record instead of writing a new
-	// value.
+	// causalRecord is set if the call commits an existing causal write through Paxos, and holds that write. Such
+	// calls are batched only with each other, because one proposal cannot both merge existing writes and write a
+	// new value.
 	causalRecord *vclock.Set
 	// A failed write may survive on a minority of the owners. absenceIsFinal means that if this call does not see
 	// such a write, no later read may see it either. A Strong get guarantees this.
@@ -80,8 +81,8 @@ type strongCall struct {
 	// function.
 	closed bool
 
-	// turn wakes the call's goroutine when the call becomes its queue's active call or is completed. It is created
-	// on the first wait, with the Coordinator.queues lock held.
+	// turn wakes the waiting call when it is complete, or when it must take over running Paxos for its queue. The
+	// signal is created on the first wait, with the Coordinator.queues lock held.
 	turn run.Signal
 	// leaveMu is held while another goroutine computes this call's write. It keeps the call from returning while
 	// its caller's buffers are in use. It is acquired before the Coordinator.queues lock.
@@ -113,7 +114,7 @@ type sentWrite struct {
 	*vclock.Set
 }
 
-// A callOutcome is a call's provisional result. It becomes final when the call's batch is chosen.
+// A callOutcome is a call's provisional result. It becomes final when the Paxos round succeeds.
 type callOutcome struct {
 	// held is the record that the call saw, and chosen is the key's record after the whole batch. Both share memory
 	// with the results of the batch's other calls.
@@ -149,7 +150,8 @@ func (c *strongCall) run() (callOutcome, error) {
 	return c.out, c.coord.replicateBeyondMajority(c.ctx, &c.failure, c.out.chosen, c.deadline)
 }
 
-// checkEnoughOwnersUp fails if too few owners are up for a level above a majority, before anything is written.
+// checkEnoughOwnersUp fails early if too few owners are up for a consistency level such as All. Paxos alone would
+// commit the write with just a majority.
 func (c *strongCall) checkEnoughOwnersUp() error {
 	f := &c.failure
 	v := c.coord.cluster.View()
@@ -161,8 +163,8 @@ func (c *strongCall) checkEnoughOwnersUp() error {
 	return err
 }
 
-// runInQueue adds the call to its key's queue and blocks until the call is complete. Whenever the call is the
-// queue's active call, it performs the next Paxos step for all queued calls.
+// runInQueue adds the call to its key's queue and blocks until the call is complete. Meanwhile the queued calls
+// take turns running the Paxos steps for the whole queue.
 func (c *strongCall) runInQueue() error {
 	defer c.leaveQueue() // deferred, because the user's Update function may panic
 	for {
@@ -232,8 +234,9 @@ func (c *strongCall) writeSentUnderBallot(ballot uint64) *vclock.Set {
 	return nil
 }
 
-// rereadPossiblyPurgedKey runs a Quorum read to find out whether a value was deleted and purged, and to repair the
-// owners. The call leaves the queue first, because the read may need a Paxos ballot itself.
+// rereadPossiblyPurgedKey handles a prepare that found a value which another owner may have deleted and purged. It
+// runs a Quorum read, which settles the question and repairs the owners. The call leaves the key's queue first,
+// because the read may have to join that queue itself.
 func (c *strongCall) rereadPossiblyPurgedKey() error {
 	c.leaveQueue()
 	_, err := c.coord.coordinateRead(c.ctx, c.failure.Key, Quorum)

@@ -37,8 +37,8 @@ type keyQueue struct {
 	// that.
 	active *strongCall
 	cancel context.CancelFunc // cancels a prepare or accept that runs in the background
-	// batch is the group of calls between a successful prepare and the end of its accept, or nil. Only the
-	// goroutine that runs Paxos for the queue changes it.
+	// batch holds the calls whose Paxos round is in progress. It is set from a successful prepare until the accept
+	// ends. Only the goroutine that runs Paxos for the queue changes it.
 	batch *batch
 	// hasRejoined means that the queue should be sorted again. It is set when a call returns to the queue after
 	// being removed because its Update function ran too long.
@@ -109,12 +109,11 @@ func (c *strongCall) awaitTurn() (ended bool, err error) {
 	return false, c.failure.ErrorWithCause(err)
 }
 
-// nextActiveCallLocked returns the call that should become active next: a completed call that is still queued, or
-// else the oldest call. The queue must not be empty.
+// nextActiveCallLocked returns the call that takes charge of the queue next: a completed call that is still queued,
+// or else the oldest call. The queue must not be empty.
 //
-// Preferring completed calls delays the next batch until they have returned. Their callers often write again at
-// once, and can then join that batch. Otherwise they would just miss it, and each batch would serve only half of
-// the callers (TestNextBatchAwaitsEndedCalls).
+// This delays the next batch until all completed calls have returned. Their callers often write again at once, and
+// would otherwise just miss that batch (TestNextBatchAwaitsEndedCalls).
 func (q *keyQueue) nextActiveCallLocked() *strongCall {
 	ended := slices.IndexFunc(q.calls, func(c *strongCall) bool { return c.ended })
 	return q.calls[max(ended, 0)]
@@ -139,18 +138,15 @@ func (c *strongCall) leaveQueue() {
 	}
 }
 
-// leaveQueueLocked takes the call out of its key's queue. Queued calls share one Paxos proposal, called a batch. If
-// neither a call nor a background goroutine is left to finish the current batch, that batch is returned.
+// leaveQueueLocked takes the call out of its key's queue. If nobody is left to finish the current batch (the calls'
+// shared Paxos proposal), it returns that batch.
 //
-// If a call leaves after adding its write to an unsent batch, the whole batch is cancelled (rule: known-outcome).
-// TestSimDeclineRestsOnWhatIsChosen shows why:
+// If the call's write is in an unsent batch, the caller is told that nothing was applied (rule: known-outcome).
+// Later calls may have built on that write, so the whole batch is cancelled and they start over
+// (TestSimDeclineRestsOnWhatIsChosen).
 //
-//  1. Call X adds a write, and call Y computes its result from X's value. So X's write cannot be removed alone.
-//  2. X's caller gives up, and is told that nothing was applied.
-//  3. The batch must therefore not be sent. Y starts over in the next batch.
-//
-// In a long queue some call times out in every batch, so no batch would ever be sent. The batch after a cancelled
-// batch is therefore uncancellable, and X gets an unknown outcome (TestSimBusyKeyRecoversFromAPause).
+// On a busy key this could cancel every batch. The batch after a cancelled batch is therefore sent anyway, and a
+// call that leaves it gets an unknown outcome (TestSimBusyKeyRecoversFromAPause).
 func (c *strongCall) leaveQueueLocked() (abandoned *batch) {
 	q := c.queue
 	if q == nil {
@@ -184,11 +180,10 @@ func (c *strongCall) leaveQueueLocked() (abandoned *batch) {
 	return b
 }
 
-// runUserFunction runs an Update's function while the other calls on the key wait.
+// runUserFunction runs an Update's function while the other calls on the key wait. The function may be slow, hang,
+// or write the same key. If it exceeds its time limit, the call leaves the queue until the function returns.
 //
-// The function may close the node, so the call does not count as in flight meanwhile, or Close would wait for it.
-// The function may also be slow, hang, or write the same key. So the call is removed from the queue when its lease
-// or deadline expires, and rejoins after the function returns.
+// The call does not count as in flight meanwhile. Otherwise a function that closes the node would deadlock.
 func (c *strongCall) runUserFunction(function func()) {
 	began := run.Now()
 	left := make(chan struct{})
@@ -216,7 +211,7 @@ func (c *strongCall) runUserFunction(function func()) {
 			<-left
 			c.overrunTime = took
 		}
-		// Extend the lease to twice the measured run time, so that a rerun of the function can finish within it.
+		// Allow a rerun of the function to block the key for twice as long as this run took.
 		c.lease = max(c.lease, 2*took)
 	}()
 	function()

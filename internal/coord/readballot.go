@@ -15,8 +15,8 @@ import (
 // owner promises nothing for about two seconds, or longer with a slow disk.
 const ballotRetryTimeout = 3 * time.Second
 
-// finishReadWithPaxos completes a read whose record is not known to be chosen, by running a Paxos ballot above
-// that record.
+// finishReadWithPaxos completes a read that found a possibly uncommitted record. It runs a round of Paxos and
+// returns the committed record.
 func (c *Coordinator) finishReadWithPaxos(
 	ctx context.Context, key string, level Level, read *readResult, deadline time.Time,
 ) (Found, error) {

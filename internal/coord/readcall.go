@@ -79,8 +79,8 @@ type readResult struct {
 	// digestMismatch is set if the owners' digests differed, so that their full records must be read.
 	digestMismatch bool
 	allDamaged     bool
-	// olderThanGCHorizon is set if the record's timestamp is at or below an owner's tombstone GC horizon. Owners
-	// that are still receiving the partition are ignored.
+	// olderThanGCHorizon is set if the record is at or below the tombstone GC horizon, which implies that all
+	// existing owners have it. The horizons of owners that are still receiving the partition are ignored.
 	olderThanGCHorizon bool
 	ownerReconnected   bool
 	epoch              uint64
@@ -90,7 +90,8 @@ type readResult struct {
 	// repairRefused is set if a read above Quorum falls back to Paxos because a full disk refused its read repair.
 	// The record may still be on only one owner, so the prepare must ask all live owners.
 	repairRefused bool
-	// repairResponders lists the UIDs of the owners that answered a read repair which met a newer write.
+	// repairResponders lists the UIDs of the owners that answered the read repair. It is set only if the repair
+	// failed because an owner had a newer write.
 	repairResponders []uint64
 	// neededMemory is the size of a value that exceeded the caller's memory budget. If it is set, all other fields
 	// are zero.
@@ -162,8 +163,8 @@ func (c *readCall) read(
 		return readResult{neededMemory: n}
 	}
 	s := &c.state
-	// An owner may delay its answer to a Paxos prepare while a competing ballot runs. This prepare succeeded after
-	// asking extra owners, so there was no such ballot, and the owners that have not answered are simply slow.
+	// Mark the owners that have not answered the Paxos prepare as slow. A competing ballot cannot explain their
+	// delay, because the owners that were asked in their place have promised.
 	if c.prepare != nil && c.asked > first && s.Verdict() == replica.Done {
 		c.markSilentOwnersSlowLocked(run.Now())
 	}
@@ -363,9 +364,9 @@ func (c *readCall) noteAnswer(i int, held store.LocalRecord, epoch uint64, err e
 		err = cmp.Or(c.coord.store.Clock.Observe(held.Horizon.Stamp), err)
 	}
 	c.mu.Lock()
-	// Mark the answer as contested if an unfinished Paxos ballot may still change the key. Not all ballots matter
-	// at every consistency level. Remote owners report only those that do, but this node's own answer must be
-	// filtered here.
+	// Mark the answer as contested if an unfinished Paxos ballot may still change the key. A remote owner has
+	// already checked whether the ballot matters at this consistency level. For the local answer, that check
+	// happens here.
 	if (held.Any() || held.MayHaveExpired) && (!c.targets[i].Local() || held.IsUncertainForRead(&c.requestFlags)) {
 		c.contested |= 1 << i
 	}
@@ -374,8 +375,8 @@ func (c *readCall) noteAnswer(i int, held store.LocalRecord, epoch uint64, err e
 	}
 	took := run.Since(c.start)
 	c.answers[i] = Answer{true, err, took}
-	// Use took as a sample of the owner's latency. It would be too high if the owner was not asked at the start of
-	// the call, or made a Paxos prepare wait for a competing ballot.
+	// Record the owner's latency, but skip misleading samples: hedged requests were sent late, and a slow Paxos
+	// prepare may have been waiting for a competing ballot.
 	waitedForTurn := c.prepare != nil && took >= hedgePrepareAfter+c.targets[i].RoundTrip()
 	if err == nil && i < c.first && !waitedForTurn {
 		c.targets[i].NoteRead(c.start.Add(took), took)
@@ -401,9 +402,8 @@ func (c *readCall) noteAnswer(i int, held store.LocalRecord, epoch uint64, err e
 		c.epoch = max(c.epoch, epoch)
 		c.state.Fail(i)
 	}
-	// Stop waiting once the result is known, the epoch is outdated, or an owner has promised a higher ballot. In
-	// the last case, waiting for owners that may hang would keep this ballot's promises in place and delay the
-	// higher ballot.
+	// Stop waiting once the result is known, the epoch is outdated, or an owner has promised a higher ballot. A
+	// prepare that has lost should give up at once, because the promises that it holds delay the winner.
 	if c.state.Verdict() != replica.Pending || err == errs.Stale || err == errs.Superseded {
 		c.wakeLocked()
 	}
@@ -414,8 +414,8 @@ func (c *readCall) noteAnswer(i int, held store.LocalRecord, epoch uint64, err e
 	c.release()
 }
 
-// copyValueLocked copies target i's value out of its temporary buffer. Equal large values share one copy. That is
-// safe because large buffers are never reused: see dropLargeValues.
+// copyValueLocked copies target i's value out of its temporary buffer. Equal large values share one copy, which is
+// safe because large buffers are never reused.
 func (c *readCall) copyValueLocked(i int, value []byte) []byte {
 	if len(value) > maxRetainedValueBytes && bytes.Equal(value, c.state.Joined().Value) {
 		return c.state.Joined().Value

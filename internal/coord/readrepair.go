@@ -63,8 +63,8 @@ func (c *Coordinator) readRepair(
 	}
 	c.Counts.WriteBacks.Add(1)
 	if read.needsBallot {
-		// This read will finish with a Paxos round, which orders the record against newer writes. An owner that
-		// holds a newer write may therefore count towards the repair's quorum too.
+		// Count an owner as repaired even if it reports a newer write. That is safe because this read will take its
+		// result from a Paxos round afterwards.
 		call.earlierResponders = math.MaxUint64
 	}
 	out := call.send(ctx, v, &replica.Request{Key: bytesOf(f.Key), Record: read.Record, Repair: true}, behind, need, f, deadline)
@@ -93,12 +93,12 @@ var errPossiblyPurged = errors.New("holds a value that another owner has deleted
 // ownerUIDs is a set of owners that a read may exclude from its next attempt.
 type ownerUIDs []uint64
 
-// addHoldersAndCheckQuorum adds the owners that returned a value to d, and checks whether d is now a quorum. It is
-// used for an old value that another owner lacks, perhaps because it was deleted and the tombstone purged. Read
-// repair would resurrect such a value, so it is returned only if a majority already holds it (rule: disputed).
+// addHoldersAndCheckQuorum adds the owners that returned a value to d, and checks whether they now form a quorum.
+// Reads use it for an old value that another owner may have deleted and purged. Read repair could resurrect such a
+// value, so a read returns the value only if a majority already holds it (rule: disputed).
 //
-// mustReread means that too few holders are known so far, and the read must ask the other owners. An error means
-// that no more holders can be found.
+// mustReread asks the read to look for the value at the remaining owners. An error means that this search has
+// failed.
 func (d *ownerUIDs) addHoldersAndCheckQuorum(targets []cluster.Target, holders uint64, enough replica.Need, f *Failure) (mustReread bool, err error) {
 	before := len(*d)
 	for i, t := range targets {
@@ -121,8 +121,8 @@ func (d *ownerUIDs) addHoldersAndCheckQuorum(targets []cluster.Target, holders u
 	return false, errs.Unavailable
 }
 
-// ownersToSkipOnRetry returns the owners that a repeated read should skip. That is d if the other owners can meet the
-// consistency level. Otherwise it is nil, in the hope that a stale owner in d has caught up by now.
+// ownersToSkipOnRetry returns the owners in d if the read can reach its quorum without them. Otherwise it returns
+// nil, and the retry asks them again in the hope that they have caught up.
 func (d ownerUIDs) ownersToSkipOnRetry(targets []cluster.Target, need replica.Need) []uint64 {
 	if len(d) == 0 {
 		return nil

@@ -14,7 +14,7 @@ type readSummary struct {
 	ownerReconnected     bool // an owner that was unreachable has reconnected
 	digestMismatch       bool // the owners' digests differed, so their full records must be read
 	gcAdvancedDuringRead bool // no owner had the key, but tombstone GC advanced between their replies
-	possiblyPurged       bool // one owner may have deleted and purged the value, and too few others hold it
+	possiblyPurged       bool // the value is on too few owners, and another owner may have deleted and purged it
 
 	mustBeChosen bool // the read may return the record only if Paxos has chosen it
 	chosen       bool
@@ -26,8 +26,8 @@ type readSummary struct {
 	search alternateQuorumState
 }
 
-// A alternateQuorumState says whether a read has tried to avoid Paxos by reading from a different quorum, one in which
-// no owner reports an unfinished ballot.
+// An alternateQuorumState tracks a read's search for a quorum in which no owner reports an unfinished Paxos ballot.
+// Finding such a quorum saves the read from running Paxos itself.
 type alternateQuorumState uint8
 
 const (

@@ -45,9 +45,9 @@ func (c *strongMutation) issueWriteID(f *paxos.PrepareResult, above uint64) vclo
 // assignWriteIDToScriptItems tags the items that a Redis script added to a CRDT with the dot (write ID) of the current
 // Paxos ballot. It records the items in c.Mutation, and returns the value to write.
 //
-// The script does not know the ballot, so it uses provisional dots just above the key's version. They cannot stay.
-// All ballots share one version vector entry, so a concurrent write that has seen any higher ballot, even a no-op
-// or a failed one, appears to have seen and removed the items.
+// The script does not know the ballot, and gives its items temporary, lower dots. With those dots the items could
+// be lost. All ballots share one version vector entry, so a concurrent write that has seen any higher ballot would
+// appear to have seen and removed the items.
 func (c *strongMutation) assignWriteIDToScriptItems(f *paxos.PrepareResult, alive []vclock.Sibling, value []byte) []byte {
 	state, err := crdt.Decode(value)
 	newest := state.Context().Max()
@@ -90,9 +90,9 @@ func (c *strongMutation) reassignWriteIDOrFail(call *strongCall, f *paxos.Prepar
 	return d, nil
 }
 
-// reassignWriteID handles a CRDT mutation that took effect although its Paxos attempt failed. A later merge could drop the
-// items that the attempt added (see strongMutation), so reassignWriteID rewrites them with a new dot (write ID). It
-// returns errOutcomeUnknown if a merge may already have dropped them.
+// reassignWriteID gives a new dot (write ID) to the CRDT items of a mutation that took effect although its Paxos
+// ballot failed. Another replica's version vector may cover the old dot without having the items, and a merge would
+// then treat them as removed. It returns errOutcomeUnknown if that may already have happened.
 //
 // f holds the key's current record, and applied is the ID of the failed attempt's write.
 func (c *strongMutation) reassignWriteID(f *paxos.PrepareResult, now time.Time, applied vclock.Dot) (callDecision, error) {

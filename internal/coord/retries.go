@@ -28,18 +28,18 @@ const (
 	// timestamp, before it uses the current time. Several tries may be needed, because each refusal reveals only one
 	// timestamp to exceed.
 	maxLowBallots = 6
-	// slowAccept is the duration above which a Paxos accept counts as slow. It may then take longer than the owners
-	// are willing to hold off competing ballots.
+	// slowAccept is the duration above which a Paxos accept counts as slow. Owners hold off competing ballots only
+	// for a limited time, so a slow accept risks being preempted.
 	slowAccept = paxos.MaxLease / 2
 )
 
-// retryState determines the timestamp and lease of a key's next Paxos ballot from the failures since the last
-// success. paxos.BatchFacts.NextStep decides whether to retry at all.
+// retryState holds what a key's proposer has learned from its failed Paxos ballots since the last success. It
+// determines the next ballot's timestamp, and how long that ballot reserves the key.
 //
 // A mistake here cannot break linearizability, because owners refuse ballots that are too low. It can only waste
 // time, or overwrite a write that no majority has acknowledged.
 type retryState struct {
-	// failed counts the Paxos ballots that lost to a higher one, and determines the backoff. See notePreempted.
+	// failed counts the Paxos ballots that lost to a higher ballot. The backoff grows with this count.
 	failed int
 	// lease is the minimum time for which the next ballot asks the owners to hold off competing ballots.
 	lease          time.Duration
@@ -60,14 +60,14 @@ type retryState struct {
 	// lowBallots counts the attempts to use a ballot just above the stored record's timestamp, instead of the
 	// current time. Batches that write nothing do that, so that they do not overwrite newer writes.
 	lowBallots int
-	// lowAbove is the highest timestamp known to be stored or promised for the key. A batch that wants the lowest
-	// possible ballot picks one just above it.
+	// lowAbove is the highest timestamp known to be stored or promised for the key. A proposer that only confirms
+	// the current value picks its ballot just above this timestamp, to avoid overwriting newer writes.
 	lowAbove uint64
-	// A proposer that finds nothing to write gives up its Paxos ballot and retries with a lower one, so that it
-	// does not overwrite newer writes. released is the ballot that it gave up.
+	// released is the last Paxos ballot that the proposer withdrew because it had nothing new to write. It then
+	// retries with a lower ballot, to avoid overwriting concurrent writes.
 	released uint64
-	// A proposer with nothing to write tries the lowest possible Paxos ballot. returnedToCurrentTime is set once
-	// competition for the key has made it go back to using the current time as its ballot.
+	// returnedToCurrentTime is set once contention has made the proposer switch from the lowest possible Paxos
+	// ballot back to a ballot at the current time. This switch happens at most once.
 	returnedToCurrentTime bool
 }
 
@@ -90,9 +90,8 @@ func (p *ballotPhase) backOff() error {
 	return p.failure.ErrorWithCause(cmp.Or(run.ContextErr(p.ctx), errs.Timeout))
 }
 
-// chooseBallot picks the ballot number and lease for b's Paxos prepare. Ballot numbers are timestamps. They need
-// not be issued by this node's clock, since no owner promises a number twice. So even a node with a wrong clock can
-// propose.
+// chooseBallot picks the ballot number for b's Paxos prepare, and the time for which the ballot reserves the key.
+// Ballot numbers are timestamps. A wrong clock does not make them unsafe, because no owner promises a number twice.
 //
 // The first ballot is the current time, and retries are slightly ahead of it. A batch that writes nothing takes the
 // lowest ballot that the owners allow (rule: low-seal). The test case "a strong read beside a lone write" shows
@@ -163,9 +162,9 @@ func (p *ballotPhase) runPaxosPrepare(b *batch) (err error) {
 		err = errPreempted
 		q.oneWayLatency = furthest / 2
 	case b.refusedBy != 0:
-		// Paxos ballots are timestamps, and this one was outdated when it arrived. Estimate the network delay, to
-		// add it to the next ballot. A nearby majority may answer before the furthest owner, so use the shorter of
-		// the two round trips.
+		// The ballot, a timestamp, was already outdated when it reached the owners. Estimate the one-way network
+		// delay, so that the next ballot can be that far ahead. The round trip to the furthest owner may overstate
+		// the delay if a majority is nearby, so cap it at the duration of this prepare.
 		q.oneWayLatency = max(q.oneWayLatency, min(took, furthest)/2)
 	}
 	q.hasPrepared = true
@@ -190,22 +189,22 @@ func (b *batch) foundRecentNonPaxosWrite(roundTrip time.Duration) bool {
 // owner refused the prepare. refusedBy is 0 if no owner refused.
 func (r *retryState) noteRefusedPrepare(refusedBy uint64) {
 	r.above = max(r.above, refusedBy)
-	// An owner may have refused because of this proposer's own previous ballot, if the message that releases that
-	// ballot has not arrived yet. There is no need to exceed that ballot.
+	// Ignore a refusal that was caused by this proposer's own withdrawn ballot. The owner will drop that promise as
+	// soon as the withdrawal arrives.
 	if refusedBy != r.released {
 		r.lowAbove = max(r.lowAbove, refusedBy)
 	}
-	// A proposer with nothing to write tries the lowest possible Paxos ballot. If someone else has used the key
-	// meanwhile, go back to a ballot at the current time. The queued calls may now have something to write, and a
-	// distant proposer's low ballots would always lose to nearby proposers.
+	// The proposer had nothing to write and tried the lowest possible Paxos ballot, but another node has used the
+	// key since. Use the current time as the next ballot. The new value may give the queued calls something to
+	// write, and a minimal ballot would keep losing to proposers that are closer to the owners.
 	if r.onlyNoOp && refusedBy > r.released && !r.returnedToCurrentTime {
 		r.onlyNoOp = false
 		r.returnedToCurrentTime = true
 	}
 }
 
-// adjustAfterBatch records why batch b must be retried, if it must, so that the next Paxos ballot is higher, lower
-// or has a longer lease as needed.
+// adjustAfterBatch updates the retry state for the step that batch b takes next. If the step is a retry, this makes
+// the next Paxos ballot higher or lower, or lets it reserve the key for longer.
 func (r *retryState) adjustAfterBatch(b *batch, step paxos.BatchStep) {
 	r.onlyNoOp = false
 	switch step {
@@ -222,7 +221,7 @@ func (r *retryState) adjustAfterBatch(b *batch, step paxos.BatchStep) {
 	}
 }
 
-// lengthenLease makes the next Paxos ballot request twice the lease of b.
+// lengthenLease doubles the time for which the next Paxos ballot asks the owners to hold off competitors.
 func (r *retryState) lengthenLease(b *batch) { r.lease = min(2*b.Lease, paxos.MaxLease) }
 
 // notePreemptedAccept records the duration of a Paxos accept that lost to a higher ballot. From the second slow
@@ -242,8 +241,8 @@ func (r *retryState) notePreemptedAccept(took time.Duration) {
 	}
 }
 
-// notePreempted records that b's Paxos ballot lost to a higher one, which increases the backoff. The exception is a
-// batch that tried the lowest possible ballot (see chooseBallot), because that often fails.
+// notePreempted records that b's Paxos ballot lost to a higher ballot, and increases the backoff. A ballot that was
+// deliberately chosen as low as possible is expected to lose often, and leaves the backoff unchanged.
 func (p *ballotPhase) notePreempted(b *batch) {
 	p.coord.Counts.Outbid.Add(1)
 	if !b.usesLowestBallot {

@@ -43,7 +43,7 @@ type Scan struct {
 	detail  owner.ValueDetail
 	packing ResultAllocationMode
 	prefix  string // the key prefix that is sent to the owners
-	name    string // the prefix that a key's name within its key group must have
+	name    string // in a scan of one key group, the required prefix of the part of a key after the group
 	after   string // all keys up to this key have been returned
 	lo      uint64 // the first token of the next page
 	end     uint64 // the last token (key hash) at which a matching key can be stored
@@ -183,8 +183,8 @@ func (s *Scan) readPage(ctx context.Context, f Failure, deadline time.Time) (rec
 		filled := s.fractionOfPageFilled(pages)
 		records, last, err := s.mergeAndRepair(ctx, tr, pages)
 		if errors.Is(err, errs.DataLoss) {
-			// Rereading a key revealed that its copies are corrupt. Request the page again: the owners now know
-			// about the corruption, and will return the keys before it.
+			// All copies of one key turned out to be corrupt. Request the page again. The owners have now noticed
+			// the corruption, and will end their pages before that key.
 			continue
 		} else if err != nil {
 			return nil, false, err
@@ -236,8 +236,8 @@ func (s *Scan) noteFailedOwners(chosen []cluster.Target, answers []Answer, faile
 // chooseOwners returns a minimal set of owners to ask for partition p. It prefers owners that have not failed,
 // stalled or run out of space, and makes the same choice for all partitions with the same owners.
 //
-// If corruption leaves too few owners, it returns them along with the error, so that the caller can check whether
-// any copy is intact.
+// If too few owners remain because the rest have corrupt copies, it returns both an error and the remaining owners.
+// The caller can then check whether any copy is intact.
 func (s *Scan) chooseOwners(v *cluster.View, p int, failed map[uint64]error, f *Failure) (chosen []cluster.Target, hasSpareOwners bool, err error) {
 	f.stranded = s.coord.CanReadWithoutMajority(f.Level)
 	targets, need, err := chooseTargets(v, p, f, nil)
@@ -318,7 +318,8 @@ func (s *Scan) longestRangeServedByOwners(v *cluster.View, lo uint64, endPartiti
 // Position returns where the next page begins: after the given key, and at or after the given token.
 func (s *Scan) Position() (after string, token uint64) { return s.after, s.lo }
 
-// Resume continues a scan at the token returned by Position. Query.After must be the key from the same call.
+// Resume continues an earlier scan from the token that its Position method returned. The key that Position returned
+// must have been passed as Query.After.
 func (s *Scan) Resume(token uint64) { s.lo = max(s.lo, token) }
 
 // With more nodes than replicas, the owners change every few partitions, so one token range rarely fills a page. A

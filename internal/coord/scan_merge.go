@@ -100,8 +100,8 @@ func (s *Scan) popAndMergeKey(r *replica.Read, key []byte, pages []scanPage, hor
 			r.Answer(i, s.detail.TruncateValues(p.Records[0].Record))
 			p.Records = p.Records[1:]
 		} else {
-			// This owner has no record of the key, perhaps because it has purged a tombstone. Pass its GC horizon,
-			// so that lacking a tombstone that old does not count as a mismatch. Lacking a value always does.
+			// This owner has no record of the key. Pass on its tombstone GC horizon. If the other owners hold only
+			// a tombstone older than that horizon, this owner has simply purged it and needs no repair.
 			r.Absent(i, p.Dot.Stamp)
 		}
 	}

@@ -183,9 +183,9 @@ func (s *Scan) sendPageRequest(
 	}
 }
 
-// encodeRequest returns the message that asks a node for a scan page. Two kinds of request cannot carry page
-// options, and get a full page of whole values: requests to an older release, and those sent while this node is
-// stranded (has reached no majority since it started).
+// encodeRequest returns the message that asks a node for a scan page. It omits the page options if the receiver
+// runs an older release, or if this node has not reached a majority since it started. The reply is then a full-size
+// page with complete values.
 func (s *Scan) encodeRequest(to *cluster.Node, q *replica.ScanRequest, options owner.PageOptions) (replica.Op, []byte) {
 	switch {
 	case s.coord.CanReadWithoutMajority(s.level):
@@ -227,11 +227,11 @@ func (tr *tokenRange) shrinkPages(answers []Answer) {
 	}
 }
 
-// recordFullPageLatency records how long the owners took to send a page that reached its size limit. If that limit
-// was reduced earlier, it grows again once a page twice as large would arrive well within firstPageWait.
+// recordFullPageLatency records how long the owners took to send a full page. If slow replies have reduced the page
+// size earlier, fast replies let it grow again.
 func (tr *tokenRange) recordFullPageLatency() {
-	// Pages.Answered assumes that the timeout doubles each time the page size is halved. A scan's timeout is the
-	// same for all page sizes, so halve the base timeout as many times to compensate.
+	// The page size controller doubles the given timeout for each time that the page size was halved. A scan wants
+	// the same timeout for all page sizes, so divide by that factor in advance.
 	usual := 2 * firstPageWait >> tr.step
 	for _, t := range tr.owners {
 		t.Health.Allowances.Pages.Answered(tr.step, run.Since(tr.asked)-t.RoundTrip(), usual)

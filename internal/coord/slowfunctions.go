@@ -12,8 +12,8 @@ import (
 // reorderAbove is the run time of Update functions above which a queue stops serving calls in arrival order.
 const reorderAbove = maxBatchTime / 5
 
-// The time for which an Update function may block its key grows with the run time of earlier functions on that key.
-// maxSharedLease caps that growth.
+// maxSharedLease caps the time for which an Update function may block its key merely because earlier functions on
+// that key were slow.
 const maxSharedLease = 4 * time.Second
 
 // A runTimeEstimate estimates how long a key's Update functions take. It rises at once and decays gradually.
@@ -39,8 +39,8 @@ func (q *keyQueue) prioritizeSlowUpdatesLocked() {
 	if len(q.calls) < 2 || (took < reorderAbove && !q.hasRejoined) {
 		return
 	}
-	// A call that is retrying a write learns from the stored value's header whether its earlier attempt took
-	// effect. The next batch overwrites that evidence, so do not risk sorting such a call out of that batch.
+	// Keep the order if any call is retrying a write. That call must be in the next batch, which overwrites the
+	// header that tells whether its earlier attempt took effect.
 	if anyHasSentWrite(q.calls) {
 		return
 	}
@@ -50,8 +50,8 @@ func (q *keyQueue) prioritizeSlowUpdatesLocked() {
 	rank := func(c *strongCall) int {
 		switch {
 		case c.lease > initialLease:
-			// A call's lease is extended only after its Update function has run, so the function has produced a
-			// result.
+			// This call's Update function has already produced a result, because only a finished run raises the
+			// call's time limit.
 			return hasResult
 		case c.runsFunction && c.deadline.Before(needed):
 			return lacksTime

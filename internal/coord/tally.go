@@ -42,15 +42,15 @@ type writeReply struct {
 	parentStatus paxos.WriteVisibility // if err is Superseded, whether the write was ever the owner's newest record
 	epoch        uint64                // the owner's epoch
 	contested    bool                  // the owner stored a causal write while a ballot was in progress
-	// overwritten is set in the reply to a read repair if the owner already had a newer write. The read must not
-	// return the older record then. Its writer may meet the newer write too and retry with a higher timestamp, so
-	// readers would see it take effect twice.
+	// overwritten is set in the reply to a read repair if the owner already had a newer write. The read must then
+	// discard the older value. That value's writer may still retry with a higher timestamp, and readers would see
+	// the value appear twice.
 	overwritten bool
 }
 
-// newWriteReply converts an owner's reply to a writeReply. In a rejection, the parameter newer is the ID of the
-// conflicting write or Paxos ballot. The owner also encodes in that ID whether readers could have seen the rejected
-// write, and only this function decodes that.
+// newWriteReply converts an owner's reply to a writeReply. For a rejection, the parameter newer identifies the
+// conflicting write or Paxos ballot. Its low bits say whether readers could have seen the rejected write, and are
+// decoded only here.
 func (c *Coordinator) newWriteReply(status replica.Status, newer vclock.Dot, epoch uint64) writeReply {
 	switch {
 	case status == replica.OK:
@@ -80,8 +80,8 @@ type tally struct {
 
 	// The next group of fields describes the write, and is set before the first answer arrives.
 
-	// orderedWithPaxos is set if the write needs a majority, and so must be ordered consistently with Paxos writes.
-	// If it conflicts with a ballot, that ballot may already have read it, and a simple retry could apply it twice
+	// orderedWithPaxos is set if the write needs a majority. Such a write must take effect at most once even if it
+	// races with a Paxos write. Before a retry, the coordinator therefore checks whether Paxos has already read it
 	// (rule: plain-once).
 	orderedWithPaxos bool
 	isAccept         bool // the write is a Paxos accept, which never gets a new timestamp
@@ -89,9 +89,9 @@ type tally struct {
 	// An owner that has crashed may have forgotten Paxos promises, and rejects some read repairs as a precaution.
 	// ignoresForgottenPromises counts those rejections as acknowledgements. It is set at LocalOne and LocalQuorum.
 	ignoresForgottenPromises bool
-	// earlierResponders has a bit for each owner that answered an earlier attempt, or all bits once the write's
-	// timestamp is final. A newer write at such an owner is concurrent with this call, and need not be overwritten.
-	// The owner's rejection therefore counts as an acknowledgement.
+	// earlierResponders is a bit mask of the owners that answered an earlier attempt. If such an owner now reports
+	// a newer write, the two writes are concurrent, and the reply counts as an acknowledgement. All bits are set if
+	// the write will keep its timestamp regardless.
 	earlierResponders uint64
 	// earlierReports says at which owners readers could see the write, according to earlier attempts with the same
 	// timestamp. It is nil in the first attempt.
@@ -169,8 +169,8 @@ func (t *tally) noteTimedAnswer(took time.Duration, i int, a writeReply) {
 	t.pending--
 }
 
-// reinterpretReply turns an acknowledgement into a rejection, or the reverse, where the right reading depends on
-// facts that the owner lacks, such as the call's consistency level.
+// reinterpretReply adjusts an owner's reply using facts that only the coordinator knows, such as the consistency
+// level. An acknowledgement may become a rejection, and vice versa.
 func (t *tally) reinterpretReply(a writeReply) writeReply {
 	rejectedByRangePromise := t.isReadRepair && a.err == errs.Superseded && !a.newer.IsZero()
 	if rejectedByRangePromise && t.ignoresForgottenPromises {
@@ -190,9 +190,8 @@ func (t *tally) reinterpretReply(a writeReply) writeReply {
 	return a
 }
 
-// noteWriteVisibility records whether the write was ever the newest record at target i, so that readers could see
-// it. An acknowledgement means that it was. A rejection says explicitly whether it was, unless the owner no longer
-// knows.
+// noteWriteVisibility records whether readers of target i could ever see the write. An acknowledged write was
+// visible. For a rejected write, the owner's reply says whether it was visible, if the owner still knows.
 func (t *tally) noteWriteVisibility(i int, a writeReply) {
 	votes := a.err == nil
 	rejects := a.err == errs.Superseded
@@ -225,14 +224,15 @@ func (t *tally) result(targets []cluster.Target) writeResult {
 	return out
 }
 
-// isDecided reports whether the attempt has a verdict, or must be repeated in a newer epoch.
+// isDecided reports whether enough owners have answered to settle the attempt, or an owner has reported a newer
+// epoch.
 func (t *tally) isDecided(targets []cluster.Target) bool {
 	return t.attemptVerdict(targets) != replica.Pending || t.stale
 }
 
-// mayStillReachQuorum reports whether a write that some owner rejected can still reach its consistency level or a
-// majority through responsive owners that have yet to answer. Waiting briefly for them is better than a retry,
-// which would apply the write twice if it has already been read.
+// mayStillReachQuorum reports whether the outstanding answers of responsive owners could still give a rejected
+// write a majority, or satisfy its consistency level. A short wait is then safer than a retry, which could apply
+// the write twice.
 func (t *tally) mayStillReachQuorum(targets []cluster.Target) bool {
 	if t.Verdict() == replica.Done || !t.wasRejected() || t.stale {
 		return false
@@ -270,12 +270,12 @@ func (t *tally) ackMask() (set uint64) {
 	return set
 }
 
-// canKeepTimestamp reports whether a write can succeed without a retry although some owner holds a newer write
+// canKeepTimestamp reports whether a write may keep its timestamp although some owner holds a newer write
 // (rule: superseded).
 //
-// A write has to supersede only the writes that completed before it began. If a majority acknowledged this write,
-// they all lacked the newer write, which therefore had not completed. Reads may also have returned this write
-// already. The argument holds only if the newer write needs a majority too.
+// It may if a majority has acknowledged it and the newer write needs a majority too. The acknowledging owners
+// lacked the newer write, which proves that the two writes are concurrent. Either order is then valid, whereas a
+// new timestamp could make readers see this write twice.
 func (t *tally) canKeepTimestamp(targets []cluster.Target) bool {
 	return t.Verdict() == replica.Restamp && t.orderedWithPaxos && !t.supersededByMinorityWrite && isMajority(targets, t.ackMask())
 }
@@ -287,10 +287,11 @@ func (t *tally) mayHaveBeenRead(targets []cluster.Target) bool {
 	return t.Verdict() == replica.Restamp && t.orderedWithPaxos && !t.supersededByMinorityWrite && isMajority(targets, ^unused)
 }
 
-// attemptVerdict returns the result of the attempt. It differs from t.Verdict, the plain count of answers, in one case.
+// attemptVerdict returns whether the attempt has succeeded, has failed, is pending, or needs a retry with a higher
+// timestamp.
 //
-// A write that meets a newer write is normally retried with a higher timestamp. If a reader has already seen it,
-// that would apply it twice. While too few owners have answered to rule that out, the write waits or fails instead.
+// Such a retry would apply the write twice if a reader has already seen it. While too few owners have answered to
+// rule that out, the attempt stays pending. It fails if the missing answers can no longer arrive.
 func (t *tally) attemptVerdict(targets []cluster.Target) replica.Verdict {
 	wouldRestamp := t.Verdict() == replica.Restamp && !t.preempted && !t.isReadRepair
 	if !wouldRestamp {
@@ -333,9 +334,8 @@ func (t *tally) fillFailure(f *Failure, targets []cluster.Target) {
 	}
 }
 
-// markSilentOwnersSlow records a high latency for the owners that never answered a rejected write. After one
-// owner's rejection, a write waits for the other owners unless they are known to be slow. This spares later writes
-// that wait, long before the failure detector reacts.
+// markSilentOwnersSlow records a high latency for the owners that never answered a rejected write. Later rejected
+// writes then stop waiting for those owners, long before the failure detector declares them down.
 func (t *tally) markSilentOwnersSlow(targets []cluster.Target) {
 	waited := run.Since(t.start)
 	for i, a := range t.answers {
@@ -379,17 +379,15 @@ func (t *tally) ownersNeedingHint(targets []cluster.Target) (uids []uint64) {
 	return uids
 }
 
-// writeVisibilityReports collects the owners' reports of whether readers could ever see a last-writer-wins write,
-// over all attempts with one timestamp. They decide whether the write is repeated after a newer write has replaced
-// it (rule: plain-once).
-//
-// If it was visible at a majority, the newer write cannot have completed before this call began, so the write
-// counts as applied. If it was never visible at a majority, no quorum read has returned it, so repeating it is
-// safe. A single report proves neither.
+// writeVisibilityReports records at which owners readers could ever see a last-writer-wins write, over all attempts
+// with one timestamp. This decides whether the write is retried after a newer write has replaced it
+// (rule: plain-once):
+//   - If a majority reports it as visible, the two writes were concurrent, and the write counts as applied.
+//   - If a majority reports it as never visible, no quorum read has returned it, and a retry is safe.
 type writeVisibilityReports struct {
 	// wasVisible lists the UIDs of the owners at which readers could see the write at some time. neverVisible lists
-	// the owners that refused the write, or reported it as never visible, in every attempt. An owner whose answer
-	// was lost even once is not in neverVisible, because it may have accepted the write and forgotten that.
+	// the owners that ruled this out in every attempt. Every attempt matters, because an owner whose reply was lost
+	// may have exposed the write and since forgotten that.
 	wasVisible, neverVisible []uint64
 	verdict                  paxos.WriteVisibility
 }

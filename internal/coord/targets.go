@@ -16,9 +16,9 @@ import (
 // A targetBuffer lets a call list a typical number of targets without allocating.
 type targetBuffer [8]cluster.Target
 
-// chooseTargets returns the owners of partition p to ask, reusing dst, and the answers that f's level requires. It
-// fills in the counts of f, and fails if too few owners are up. A read at a local level stays in this data centre,
-// but a write goes to all owners.
+// chooseTargets returns the owners of partition p to ask, and the quorum that the consistency level f.Level
+// requires. It reuses dst, records the numbers of required and live owners in f, and fails if too few are up. A
+// read at LocalOne or LocalQuorum stays in this data centre, but a write goes to all owners.
 func chooseTargets(v *cluster.View, p int, f *Failure, dst []cluster.Target) ([]cluster.Target, replica.Need, error) {
 	targets := v.Targets(dst, p)
 	moving := v.Moving(p)
@@ -100,9 +100,10 @@ func hedgeDelay(targets []cluster.Target) time.Duration {
 
 func isInOtherDataCentre(t cluster.Target) bool { return !t.Near }
 
-// assignHintHolders assigns each owner that is down a live member that keeps a sloppy-quorum hint for it. It tries the
-// partition's fallback nodes, and then this node. If the level counts per data centre, the member must be in the
-// owner's data centre. A member stands in for only one owner, so that each acknowledgement is a separate copy.
+// assignHintHolders picks a live stand-in for each owner that is down, to store its hint in a sloppy quorum. It
+// tries the partition's fallback nodes, and then this node. If the level counts per data centre, the stand-in must
+// be in the owner's data centre. A node stands in for only one owner, so that each acknowledgement is a separate
+// copy.
 func assignHintHolders(v *cluster.View, p int, level Level, targets []cluster.Target) {
 	if !slices.ContainsFunc(targets, func(t cluster.Target) bool { return t.Down }) {
 		return
@@ -164,9 +165,9 @@ func maskWhere(targets []cluster.Target, meets func(cluster.Target) bool) (set u
 	return set
 }
 
-// unresponsiveTargetMask returns a bit mask of the owners that a read should not wait for, because falling back to Paxos is
-// faster. These are the owners that are down or not responding. Owners that merely stall are included too, if the
-// others can form the quorum.
+// unresponsiveTargetMask returns a bit mask of the owners that a read should avoid when it looks for another
+// quorum, because running Paxos is faster than waiting for them. The mask has the owners that are down or silent.
+// It also has those that stall now and then, if a quorum remains without them.
 func unresponsiveTargetMask(targets []cluster.Target, need replica.Need) uint64 {
 	unresponsive := maskWhere(targets, func(t cluster.Target) bool { return t.Down || t.Health.Stalls() })
 	if need.Possible(unresponsive, len(targets)) {
@@ -175,9 +176,9 @@ func unresponsiveTargetMask(targets []cluster.Target, need replica.Need) uint64 
 	return maskWhere(targets, func(t cluster.Target) bool { return t.Down || t.Health.Silent() })
 }
 
-// A read whose replies disagree may try other owners before it resorts to read repair or Paxos. extraReadAttemptTimeout
-// returns the timeout for that extra attempt. It is normally short. If most owners are slow, it is half of the
-// remaining time, because a repair or Paxos would be slower still and add load.
+// extraReadAttemptTimeout returns how long a read may spend asking other owners before it resorts to read repair or
+// Paxos. The timeout is normally short. If every quorum includes a slow owner, it is half of the remaining time,
+// because a repair or Paxos would be slower still and add load.
 func extraReadAttemptTimeout(targets []cluster.Target, need replica.Need, deadline time.Time) time.Duration {
 	slow := maskWhere(targets, func(t cluster.Target) bool { return t.Down || t.WasSlow() })
 	if need.Possible(slow, len(targets)) {

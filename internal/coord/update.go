@@ -36,8 +36,9 @@ type UpdateResult struct {
 
 // Update replaces the value of w's key with the result of the function change, at w's consistency level.
 //
-// Unlike the other methods, Update itself registers as a call in flight (run.Lifecycle.Calls), for which closing
-// the node waits. It unregisters while change runs, so that change can close the node without a deadlock.
+// Callers of the other methods must register with run.Lifecycle.Calls, which makes Close wait for them. Update does
+// that itself, and unregisters while the function runs. The function can therefore close the node without a
+// deadlock.
 func (c *Coordinator) Update(ctx context.Context, w *Write, change UpdateFunc) (wrote UpdateResult, err error) {
 	path := c.writePathOf(w)
 	if w.Step != nil && path != ballotPath {
@@ -147,8 +148,8 @@ var errAborted = errors.New("the function has ended the update")
 
 func (u *strongUpdate) decide(f *paxos.PrepareResult, now time.Time) (callDecision, error) {
 	alive := siblings.LiveValues(f.Set, now)
-	// Compare the expiry time and bytes as well as the write's ID. A sibling keeps its ID when its TTL is changed,
-	// or when the items inside a CRDT value are retagged.
+	// Equal write IDs do not prove that a value is unchanged, so also compare its expiry time and bytes. A value
+	// keeps its ID when its TTL or its internal CRDT metadata changes.
 	same := func(a, b vclock.Sibling) bool {
 		return a.Dot == b.Dot && a.Deadline == b.Deadline && bytes.Equal(a.Value, b.Value)
 	}

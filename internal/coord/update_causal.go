@@ -41,9 +41,9 @@ type causalUpdate struct {
 	key     string
 	options Options
 	held    replica.Record // the key's record, merged from the owners' latest answers
-	// An attempt may be written before its conflict is detected. stored is the write ID of the last such attempt,
-	// or zero, and replaced holds the values that it overwrote. The retry starts from those values, so that the
-	// change is not applied twice.
+	// stored is the ID of the last attempt that was written and only then found to conflict, or zero. replaced
+	// holds the values that this attempt overwrote. The retry starts from those values, to avoid applying the
+	// change twice.
 	stored   vclock.Dot
 	replaced []vclock.Sibling
 
@@ -184,10 +184,9 @@ func downgradeStrongToQuorum(level Level) Level {
 	return level
 }
 
-// preliminaryReadTimeout returns how long the read before a read-modify-write tries the node's default read level
-// before it falls back to the write's level. Without this limit it could wait for unreachable owners, since a
-// network split takes seconds to detect. The timeout allows for hedging and read repair, and leaves the write at
-// least half of its time.
+// preliminaryReadTimeout limits the first read of a read-modify-write, which uses the node's default read level.
+// After this time the read falls back to the write's level, instead of waiting seconds for a network split to be
+// detected. The timeout allows for hedging and read repair, but is at most half of the remaining time.
 func (c *Coordinator) preliminaryReadTimeout(ctx context.Context, key string) time.Duration {
 	var targetBuf targetBuffer
 	targets := targetBuf[:0]
@@ -198,9 +197,9 @@ func (c *Coordinator) preliminaryReadTimeout(ctx context.Context, key string) ti
 	return min(4*hedgeDelay(targets), deadline.Sub(run.Now())/2)
 }
 
-// visibleSiblings returns the siblings to pass to the Update function. If an earlier attempt was stored and then
-// found to conflict, its value is left out and the values that it replaced are put back, so that the change is not
-// applied twice. Another writer may have replaced those values too, but that cannot be detected.
+// visibleSiblings returns the siblings to pass to the Update function. On a retry it hides the value that the
+// previous attempt stored, and restores the values that this value replaced. Otherwise the change would be applied
+// twice. The values are restored even if another writer has replaced them too, which cannot be detected.
 func (u *causalUpdate) visibleSiblings() (vclock.Set, error) {
 	set, err := u.held.Set()
 	if !u.stored.IsZero() {

@@ -127,11 +127,11 @@ func (c *Coordinator) expiryUnixMillis(o *Options) int64 {
 type writePath uint8
 
 const (
-	// plainPath supersedes all writes with lower timestamps. See plain.go.
+	// plainPath is for last-writer-wins writes, which replace all writes with lower timestamps.
 	plainPath writePath = iota
-	// causalPath supersedes only the values that the writer has seen. See causal.go.
+	// causalPath is for causal writes, which replace only the values that the writer has seen.
 	causalPath
-	// ballotPath makes the write linearizable by Paxos. See propose.go.
+	// ballotPath is for linearizable writes, which go through Paxos.
 	ballotPath
 )
 

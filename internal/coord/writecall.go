@@ -23,12 +23,12 @@ type writeCall struct {
 	call
 	local store.Write // the write to this node's store
 	self  int         // this node's index among the targets, or -1
-	// earlierResponders is a bit mask of the owners that answered an earlier attempt. A newer write at such an
-	// owner is concurrent with this call, so it does not count as a rejection. The caller may set the mask before
-	// send, which clears it.
+	// earlierResponders is a bit mask of the owners that answered an earlier attempt. If such an owner now reports
+	// a newer write, the two writes are concurrent, and the reply counts as an acknowledgement. The mask applies
+	// only to the next send.
 	earlierResponders uint64
-	// earlierReports says at which owners readers could see the write in its earlier attempts. The caller may set
-	// it before send, which clears it.
+	// earlierReports lists the owners at which earlier attempts of the write were, or were never, visible to
+	// readers. It applies only to the next send.
 	earlierReports *writeVisibilityReports
 	// localContested is set if this node stored the causal write while a Paxos ballot was in progress.
 	localContested bool
@@ -71,8 +71,8 @@ type writeResult struct {
 	overwritten      bool
 	ownerReconnected bool
 	epoch            uint64 // the newest cluster epoch reported by an owner that refused the write
-	// ownersHold is set for a causal write. Owners whose record differs from the one sent reply with their record,
-	// and this is the merge of those replies.
+	// ownersHold is the merge of the records that the owners sent back for a causal write. An owner sends its
+	// record if that differs from the coordinator's.
 	ownersHold replica.Record
 }
 
@@ -114,8 +114,8 @@ func (c *writeCall) send(
 	c.earlierResponders = 0
 	c.tally.earlierReports = c.earlierReports
 	c.earlierReports = nil
-	// An owner rejects a repair if it already has a newer record. Count that as success, unless a Get is waiting
-	// for the repair: the Get may return the record only once enough owners have really accepted it.
+	// An owner rejects a repair if it already has a newer record. For most repairs that is as good as success. It
+	// is a real failure only for a Get that needs the repaired record on a quorum before returning it.
 	readRestsOnIt := f.Op == OpGet && !need.None()
 	if q.Repair && !readRestsOnIt {
 		c.tally.earlierResponders = math.MaxUint64
@@ -310,8 +310,8 @@ func (c *writeCall) wakeOrShortenDeadlineLocked() {
 	if !decided && !t.preempted {
 		return
 	}
-	// If a Paxos ballot has preempted the write, still wait until enough owners have stored it. The coordinator
-	// next reads the key to learn the write's outcome, and that read should find it.
+	// After a conflict with a Paxos ballot, the coordinator reads the key to learn whether the write took effect.
+	// Wait until a quorum has stored the write, so that this read will find it.
 	mayGoOn := decided || t.need.Met(t.stored)
 	if mayGoOn && !t.shouldAwaitMoreAnswers(c.targets) {
 		c.wakeLocked()

@@ -28,25 +28,24 @@ const (
 
 // An Acceptor holds the Paxos promises of one owner, in memory only. The zero value is ready to use.
 //
-// A key's promise is the higher of the ballot in its entry and its range promise. A range promise applies to a
-// whole token range. It stands in for promises that this owner has forgotten, or that another owner may have given.
+// Besides a promise per key, it keeps one ballot per token range, which counts as promised for every key in the
+// range. This range promise stands in for promises that this owner has forgotten, or that another owner may have
+// given.
 //
-// A promise is open until the key's record covers it or the tombstone GC horizon passes it. Then it is obsolete. An
-// open ballot may still get a value chosen that ignores what this owner has stored since the promise. An answer is
-// uncontested if that cannot happen, because the promise is obsolete or its proposer was shown the same record. See
-// Doubts.
+// A promise is obsolete once the key's record or the tombstone GC horizon has reached its ballot. Until then, the
+// proposer may overwrite a record that arrived after the promise. DoubtsAboutRecord tells readers of that risk.
 //
 // To keep proposers from preempting each other forever, a ballot gets a short lease on its key. Higher ballots wait
 // in order until its record arrives. Leases matter only for progress, never for safety.
 type Acceptor struct {
 	ranges [1 << rangeBits]struct {
 		promise atomic.Uint64
-		// entries counts the range's promise entries. While it is zero, lookups need no lock.
+		// entries counts the keys in this token range that have a promise. While it is zero, lookups need no lock.
 		entries atomic.Int32
 		// maxForgotten is the highest ballot among the range's per-key promises that ForgetPromises has dropped.
 		maxForgotten atomic.Uint64
 	}
-	// parentWrites and repairedWrites help to decide whether a rejected write has been visible nonetheless.
+	// These histories tell whether a write had already been seen before its coordinator's message arrived.
 	// parentWrites holds the last-writer-wins writes that a Paxos write has read and replaced. repairedWrites holds
 	// the writes that arrived by repair.
 	parentWrites, repairedWrites writeHistory
@@ -74,9 +73,8 @@ type promiseEntry struct {
 	// ballot, the promise reverts to prevBallot.
 	ballot, prevBallot uint64
 	prepareID          uint64
-	// An owner sends the key's record with each promise. sentFingerprint identifies the record that was sent last.
-	// It is valid only if sameSentToAll is set, which means that every unfinished ballot has seen that record or
-	// will see a newer one.
+	// sentFingerprint identifies the record that the owner sent with its latest promise. It is valid only if
+	// sameSentToAll is set, meaning that no unfinished proposer was sent an older record.
 	sentFingerprint vclock.Dot
 	sameSentToAll   bool
 	// sentAsExpired is set if every proposer that was sent the key's record knows that its TTL has passed, so none
@@ -100,11 +98,12 @@ type Prepare struct {
 	// Lease is how long the owner should hold back competing prepares and writes of the key, so that this proposer
 	// can finish its accept phase.
 	Lease time.Duration
-	// FindsExpired is set if the owner's reply tells the proposer that the key's value has expired, which overrides
-	// the proposer's own clock. The owner sets it before calling NoteRecordSentToProposer.
+	// FindsExpired is set if the owner's reply will make the proposer treat the key's value as expired, even if the
+	// proposer's clock is behind. The owner sets it before calling NoteRecordSentToProposer.
 	FindsExpired bool
-	// Decided is called once, with no lock held, when the prepare is granted or refused. It must not block. After
-	// OK, the owner must read the key and call NoteRecordSentToProposer. With Superseded, higher is the conflicting promise.
+	// Decided is called once, with no lock held, when the prepare is granted or refused. It must not block. If the
+	// status is OK, the owner must read the key and call NoteRecordSentToProposer. If it is Superseded, the second
+	// argument is the ballot that was already promised.
 	Decided func(status replica.Status, higher uint64)
 
 	prevBallot uint64 // the promise that this prepare replaced
@@ -204,7 +203,8 @@ func (a *Acceptor) promiseLocked(now time.Time, e *promiseEntry, p *Prepare) pre
 	return prepareDecision{Prepare: p, status: replica.OK}
 }
 
-// endLeaseLocked wakes the waiting writes and promises the lowest waiting ballot.
+// endLeaseLocked ends the current proposer's reservation of the key. It wakes the waiting writes, and grants the
+// queued prepare with the lowest ballot.
 func (a *Acceptor) endLeaseLocked(now time.Time, e *promiseEntry) (decisions []prepareDecision) {
 	e.leasedUntil = time.Time{}
 	if e.leaseEnded != nil {
@@ -234,12 +234,9 @@ func (a *Acceptor) NoteRecordSentToProposer(p *Prepare, r *replica.Record, horiz
 	e := first.find(p.Key)
 	earlierObsolete := isPromiseObsolete(p.prevBallot, r, horizon)
 	earlierShown := e.allProposersHaveSeen(r, horizon)
-	// Update the entry only if p still holds the promise. Otherwise a slow read for a withdrawn prepare could mark
-	// a record as seen by a proposer that never received it (TestLateReadOfAReleasedPrepare):
-	//
-	//  1. Owner A promises ballot 20 to proposer P, and begins to read the key from its disk. P gives up and releases it.
-	//  2. A promises ballot 20 to proposer Q, and shows it the old value.
-	//  3. A stores a put, and the read for P finds that. Q has not seen the put, so A's answer with it is contested.
+	// Update the entry only if p still holds the promise. While the record was being read from disk, p may have
+	// been withdrawn and the same ballot promised to another proposer. That proposer never received this record,
+	// and must not be noted as having seen it (TestLateReadOfAReleasedPrepare).
 	if e != nil && e.ballot == p.Ballot && e.prepareID == p.ID {
 		e.sentFingerprint = readResultFingerprint(r, horizon)
 		e.sameSentToAll = earlierObsolete || earlierShown
@@ -278,12 +275,12 @@ func readResultFingerprint(r *replica.Record, horizon uint64) vclock.Dot {
 	return r.Dot
 }
 
-// isRangePromiseObsolete is like isPromiseObsolete, for a ballot that counts as promised for every key in a token
-// range. Such a promise replaces the per-key promises after a recovery or partition move.
+// isRangePromiseObsolete reports whether the record r is safe from all ballots up to rangePromise. After a crash or
+// partition move, an owner must assume that it has promised that ballot for every key in a token range.
 //
-// It must not force all causal writes in the range through Paxos. So a newer causal record that Paxos has never
-// touched also makes the promise obsolete. A record with a tombstone does not, because a forgotten ballot could
-// bring the deleted value back.
+// A newer causal record counts as safe if it has no Paxos history and no tombstone. Otherwise all causal writes in
+// the range would need Paxos. Tombstones are excluded because a forgotten ballot could bring the deleted value
+// back.
 func isRangePromiseObsolete(rangePromise uint64, r *replica.Record, horizon uint64) bool {
 	if !r.Causal || r.Dot.Stamp <= rangePromise || rangePromise <= horizon {
 		return isPromiseObsolete(rangePromise, r, horizon)
@@ -295,9 +292,9 @@ func isRangePromiseObsolete(rangePromise uint64, r *replica.Record, horizon uint
 	return err == nil && (exempt || set.Contains(Dot(rangePromise)))
 }
 
-// isPromiseObsolete reports whether a write under ballot can no longer change the key. That is so if the tombstone
-// GC horizon has passed the ballot, or if r includes or supersedes it. For a causal record a higher timestamp is
-// not enough, because the ballot's value could become its sibling.
+// isPromiseObsolete reports whether a write under the given ballot can no longer change the key. That is the case
+// once the tombstone GC horizon has passed the ballot, or the history of the record r covers the ballot. A newer
+// causal write alone is not enough, because the ballot's value could become its sibling.
 func isPromiseObsolete(ballot uint64, r *replica.Record, horizon uint64) bool {
 	switch {
 	case ballot <= horizon:
@@ -349,8 +346,8 @@ func (a *Acceptor) RaiseRangePromise(lo, hi, stamp uint64) {
 // NoteLostPromisesUpTo records that this owner may have promised ballots up to stamp and forgotten them, for
 // example in a restart.
 //
-// An owner also inherits promises when it copies a partition from other owners. Those are not recorded here. They
-// endanger fewer reads, because the copied data includes what their ballots wrote.
+// It is not called for promises that are taken over from a partition's previous owners. Those need less caution,
+// because the values written under them are copied along with the partition.
 func (a *Acceptor) NoteLostPromisesUpTo(stamp uint64) { storeMax(&a.maxLostPromise, stamp) }
 
 // MaxLostPromise returns an upper bound on the ballots that this owner promised and no longer remembers.
@@ -367,14 +364,15 @@ func (a *Acceptor) ForgottenBallotMayUndo(token uint64, r *replica.Record, horiz
 	rangePromise := a.RangePromise(token)
 	switch {
 	case rangePromise <= horizon, r.Dot.Stamp <= horizon, !defences.ReadBlankets:
-		// A record older than the tombstone GC horizon has reached all owners, and no unfinished ballot has missed
-		// it (rule: missed-record).
+		// No forgotten ballot is a threat. Ballots below the tombstone GC horizon have ended. Records below it are
+		// on all owners, where every unfinished ballot has read them (rule: missed-record).
 		return false
 	case HasProposedValue(r):
 		return !isRangePromiseObsolete(rangePromise, r, horizon)
 	case !r.Causal && RetryClassOf(r.Dot) == LowLevel:
-		// r was written at a consistency level below a majority, so a Paxos ballot is allowed to undo it. Reporting
-		// that risk would make the reader rewrite r through Paxos, which could overwrite other such writes.
+		// r was written at a level such as One, which gives no protection against concurrent Paxos ballots.
+		// Returning true would make the reader commit r through Paxos, and that could overwrite newer writes at the
+		// same level.
 		return false
 	}
 	return !isRangePromiseObsolete(min(rangePromise, a.MaxLostPromise()), r, horizon)
@@ -454,8 +452,8 @@ type Doubts struct {
 	// Contested is set if a proposer whose ballot is still in progress has not seen the record, and may therefore
 	// replace it with an older value.
 	Contested bool
-	// UnderRangePromise is set if the record does not supersede the ballot promised for its whole token range. That
-	// ballot stands in for forgotten per-key promises, one of which may conflict with the record.
+	// UnderRangePromise is set if a promise unknown to this owner may conflict with the record. After a crash or
+	// partition move, the owner knows only an upper bound on the ballots promised in each token range.
 	UnderRangePromise bool
 	// Missed is set if the owner may have promised a ballot before the record arrived, and then forgotten the
 	// promise. That ballot's proposer never saw the record, and could overwrite it with an older value.
@@ -463,8 +461,8 @@ type Doubts struct {
 	// LeaseExpired is set if a proposer has read the record but did not finish within its lease. It may have failed
 	// after writing a new value to other owners, and that value could still surface.
 	LeaseExpired bool
-	// PromiseDropped means that a promise was forgotten during the read, perhaps because a newer record made it
-	// obsolete.
+	// PromiseDropped is set if the acceptor discarded promises while the record was being read. A promise that
+	// conflicts with the record may have been among them.
 	PromiseDropped bool
 }
 
@@ -481,9 +479,9 @@ func (a *Acceptor) DoubtsAboutRecord(sweepCount, token uint64, key []byte, r *re
 		first, mu := a.lockShard(token)
 		if e := first.find(string(key)); e != nil && !isPromiseObsolete(e.ballot, r, horizon) {
 			d.Contested = !e.allProposersHaveSeen(r, horizon)
-			// A ballot with a running lease is expected to finish. But its proposer may withdraw it, which
-			// reinstates the previous ballot. So rely on the lease only if the previous ballot can no longer change
-			// the key.
+			// Assume that the proposer is still at work if its reservation of the key (its lease) has time left.
+			// Also require that the previous ballot can no longer change the key, because that ballot becomes
+			// current again if the proposer withdraws.
 			held := now().Before(e.leasedUntil) && isPromiseObsolete(e.prevBallot, r, horizon)
 			d.LeaseExpired = !d.Contested && !held && defences.Lapsed
 		}
@@ -597,12 +595,13 @@ func (p Promise) IsObsolete(r *replica.Record, horizon uint64) bool {
 	return isPromiseObsolete(p.Ballot, r, horizon)
 }
 
-// ForgetPromises drops the given per-key promises, except those that have changed in the meantime. Each promise
-// must be obsolete, or be covered by the promise for its whole token range.
+// ForgetPromises drops the given per-key promises, skipping any that have changed in the meantime. A promise may be
+// dropped if its ballot can no longer change the key, or if a ballot at least as high is promised for its whole
+// token range.
 //
-// A write is stored first, and checked against the promises by Vote afterwards. After finding a promise obsolete,
-// the caller must therefore wait for the pending votes, or a write that the promise forbids could be acknowledged.
-// Forbidden writes that arrive later are rejected anyway, because the stored record is newer.
+// The caller must first wait for writes that are stored but have yet to call Vote. Otherwise they could be
+// acknowledged in breach of a dropped promise. Writes that arrive later are safe, because the newer stored record
+// rejects them.
 func (a *Acceptor) ForgetPromises(now time.Time, promises []Promise) {
 	a.sweepCount.Add(1)
 	for _, p := range promises {
@@ -613,8 +612,7 @@ func (a *Acceptor) ForgetPromises(now time.Time, promises []Promise) {
 			a.endLeaseLocked(now, e)
 			a.removeEntryLocked(first, p.Token, e)
 			if invariants.Enabled && a.RangePromise(p.Token) < p.Ballot {
-				// The invariant checks keep their own copy of each promise. This promise has ended, rather than
-				// been merged into its token range's promise, so drop the copy too.
+				// The promise is no longer binding, so remove it from the copy that the invariant checks keep.
 				a.dropAuditedPromisesLocked(p.Token, func(promise auditedPromise, _ uint64) bool { return promise.key == p.Key })
 			}
 		}

@@ -12,8 +12,8 @@ package paxos
 //	 |  v                 v released                    v preempted
 //	 +--+-----------------+-----------------------------+
 type BatchFacts struct {
-	// Cancelled is set if the batch must not be sent. That is so if a call that added a write has given up, if it
-	// is too late for a call's deadline, or if no call is waiting for the result.
+	// Cancelled is set if the batch must not be sent, because a call in it has given up or timed out, or because no
+	// call waits for the result.
 	Cancelled bool
 	// HasWrites is set if at least one call in the batch wants to change the key.
 	HasWrites bool
@@ -22,10 +22,10 @@ type BatchFacts struct {
 	IsLowBallot  bool
 	LeaseExpired bool
 
-	// CanSkipAccept is set if all calls can be answered from the prepare alone. See Proposal.CanSkipAccept.
+	// CanSkipAccept is set if all calls can be answered from the result of the prepare, without an accept phase.
 	CanSkipAccept bool
-	// HasTimestampsForNoOp is set if the key's values can be re-proposed under this ballot. Each sibling needs its
-	// own timestamp between the key's newest write and the ballot.
+	// HasTimestampsForNoOp is set if the ballot is high enough to propose the key's current values again. Each
+	// sibling needs its own timestamp between the key's newest write and the ballot.
 	HasTimestampsForNoOp bool
 	// CanUseLowBallot is set if the batch may retry with a ballot just above the key's newest write, instead of one
 	// derived from the current time. It is false after too many such attempts have failed.
@@ -43,7 +43,7 @@ const (
 	BatchAbandon BatchStep = iota
 	// BatchRetryHigh prepares again, with a ballot derived from the current time.
 	BatchRetryHigh
-	// BatchRetryLonger prepares again, and asks the owners for a longer lease on the key.
+	// BatchRetryLonger prepares again, and asks the owners to hold off competing ballots for longer.
 	BatchRetryLonger
 	// BatchRetryLow prepares again, with a ballot just above the timestamp of the key's newest write.
 	BatchRetryLow
@@ -75,8 +75,8 @@ func (f BatchFacts) NextStep() BatchStep {
 	case f.HasWrites && f.IsLowBallot:
 		return BatchRetryHigh
 	case f.HasWrites && f.LeaseExpired:
-		// The lease on the key has expired, so a competing write may already have preempted this ballot. Retry now,
-		// while nothing has been sent. A rejected accept could leave the outcome unknown.
+		// The owners have stopped holding off competitors, and may already have promised a higher ballot. Retry
+		// now, while nothing has been sent. A rejected accept could leave the outcome unknown.
 		return BatchRetryLonger
 	case f.HasWrites:
 		return BatchSendWrites

@@ -11,8 +11,8 @@ import (
 // audit that memory against an exact log, the ghost state, which only simulation tests keep. Callers must check
 // invariants.Enabled first.
 
-// An auditedWriteKey records that a write was added to container, a writeHistory or a recentVotes. Those containers
-// are lossy, so simulation tests check their answers against a complete set of these keys.
+// An auditedWriteKey identifies a write that was added to one of the acceptor's lossy, fixed-size tables.
+// Simulation tests keep an exact set of these keys, and check the tables' answers against it.
 type auditedWriteKey struct {
 	container any
 	token     uint64

@@ -18,7 +18,8 @@ func Dot(ballot uint64) vclock.Dot { return vclock.Dot{Stamp: ballot, Actor: vcl
 // siblings.
 const stampsPerBallot = 128
 
-// BallotAbove returns the lowest ballot above stamp, advanced by skip further ballots.
+// BallotAbove returns a ballot above the given timestamp. Ballots are multiples of stampsPerBallot, and the first
+// ballotsToSkip candidates are skipped.
 func BallotAbove(stamp, ballotsToSkip uint64) uint64 {
 	return (stamp/stampsPerBallot + 1 + ballotsToSkip) * stampsPerBallot
 }
@@ -27,9 +28,9 @@ func BallotAbove(stamp, ballotsToSkip uint64) uint64 {
 // Header, so the delete is stored and purged as a value that expired long ago.
 const deleteDeadline = 1
 
-// DeleteWithPayload returns a delete marker that carries payload, such as the CRDT state of a set that became
-// empty. The payload is kept until the delete is purged, even if Paxos re-proposes it as one of several siblings.
-// VisibleSibling converts the marker to a tombstone whose Value is the payload.
+// DeleteWithPayload returns a delete marker that carries data, such as the CRDT state of a set that became empty.
+// Readers see a tombstone with the payload as its value. The payload lasts until the delete is purged, even if
+// Paxos proposes the key's siblings again.
 func DeleteWithPayload(d vclock.Dot, payload []byte) vclock.Sibling {
 	return vclock.Sibling{Dot: d, Deadline: deleteDeadline, Value: payload}
 }
@@ -50,9 +51,9 @@ type Header struct {
 	// Receipts lists the Paxos writes newer than Since that led to this value, oldest first. Only each node's last
 	// write is kept.
 	Receipts []Receipt
-	// Since says how far back Receipts is complete: Paxos writes at or before this dot may be missing from the
-	// list. It is initially the dot of the value that the first Paxos write replaced, or the tombstone GC horizon
-	// if the key was absent. It advances when old entries are dropped from the list.
+	// Since is the point after which the header's list of Paxos writes is complete. It starts as the dot of the
+	// value that the first Paxos write replaced, or as the tombstone GC horizon if the key was absent. It advances
+	// when old entries are dropped from the list.
 	Since vclock.Dot
 	// SincePlain is set if the field Since identifies a last-writer-wins ("plain") write, which the key's first
 	// Paxos write read and replaced.
@@ -64,8 +65,7 @@ type Header struct {
 
 // A Receipt is an entry in a value's Header. It tells the proposer Node that its write under Ballot took effect.
 //
-// An entry with Node 0 belongs to no proposer. It only names the ballot from which VersionOf computes the key's
-// version.
+// An entry with Node 0 is a placeholder, which only preserves the ballot that is part of the key's version.
 type Receipt struct{ Node, Ballot uint64 }
 
 const (
@@ -92,8 +92,8 @@ func (h *Header) encode(value []byte) []byte {
 	return append(b, value...)
 }
 
-// headerLen returns the size of the Paxos Header at the start of a sibling's value, or 0 if there is none. A Paxos
-// write ID does not guarantee a header: repair reuses the IDs of purged values for tombstones, which have no value.
+// headerLen returns the size of the Paxos Header at the start of a sibling's value, or 0 if there is none. Even a
+// sibling with a Paxos write ID may lack a header, if repair has replaced its value with a tombstone.
 func headerLen(s *vclock.Sibling) int {
 	if !s.Dot.Strong() || len(s.Value) < headerBytes {
 		return 0
@@ -199,8 +199,8 @@ func VersionOf(set vclock.Set) vclock.Version {
 		last = Dot(receipts[len(receipts)-1].Ballot)
 	}
 	if slices.Contains(set.V, last) {
-		// The newest ballot was a real write rather than a re-proposal, so there is no ballot to hide from the
-		// version.
+		// The newest ballot wrote a new value, so the key's whole history is its version. Only ballots that left
+		// the value unchanged have to be left out.
 		return vclock.Version{Past: set.History}
 	}
 	past := vclock.History{Floor: set.Floor, V: slices.DeleteFunc(slices.Clone(set.V), vclock.Dot.Strong)}
@@ -252,9 +252,9 @@ func HasOnlyDeletesAndReproposals(set vclock.Set) bool {
 	})
 }
 
-// WithoutSeenReproposals returns set without the siblings that Paxos re-proposed and whose original dots are in
-// seen. A causal write replaces all values that its writer has seen. A normal merge would miss these copies,
-// because re-proposing gave them new dots.
+// WithoutSeenReproposals removes from set the copies that Paxos has made of values in the version seen. Paxos gives
+// a value a new dot when it proposes the value again. A causal write that replaces the original would otherwise
+// leave the copy behind as a sibling.
 func WithoutSeenReproposals(set vclock.Set, seen vclock.Version) vclock.Set {
 	if paxosSiblingIndex(set) >= 0 && defences.SeenSeals {
 		set.Siblings = slices.DeleteFunc(slices.Clone(set.Siblings), func(s vclock.Sibling) bool { return isReproposalCoveredBy(s, seen) })

@@ -7,24 +7,22 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// A ballot's record normally supersedes the last-writer-wins writes below it. A causal record, such as a counter,
-// does not. A last-writer-wins write that the ballot missed then survives the merge as a sibling. No majority can
-// have voted for this late write, so its coordinator repeats it. It must stay hidden meanwhile, or it would take
-// effect twice (rule: late-plain).
+// This file hides last-writer-wins writes that arrive too late for a Paxos ballot (rule: late-plain). The ballot's
+// record normally overwrites such a write. But a causal record, such as a counter, keeps it as a sibling:
 //
-//  1. Owners A and B promise ballot 20, and show the counter.
-//  2. A put with the timestamp 15 reaches all owners. A and B reject it.
-//  3. The changed counter arrives under ballot 20, and stands beside the put.
-//  4. The put's coordinator finds that the ballot was not built on it, and retries it with a new timestamp.
+//  1. Owners A and B promise ballot 20, and return the counter.
+//  2. A put with the timestamp 15 arrives. A and B store it, but reject it because of their promise.
+//  3. The changed counter arrives under ballot 20, and becomes a sibling of the put.
+//  4. The put's coordinator learns that the ballot never read the put, and retries with a new timestamp.
 //
-// Between steps 3 and 4 the key holds only the counter. The test case "a put is too late for a counter" tests this.
+// If readers saw the put between steps 3 and 4, it would take effect twice. See the test case "a put is too late
+// for a counter".
 
 // isLateWrite reports whether s is a last-writer-wins quorum write that arrived too late for a higher Paxos ballot
 // to read it. h is the history of the record that contains s.
 //
-// A ballot replaces every value that it reads, or gives it a new dot. So if s survives next to a higher ballot,
-// that ballot did not read it. Any ballot in the version vector h.V is higher than s, because a last-writer-wins
-// write clears all older entries.
+// A last-writer-wins write clears all older entries from the version vector, so any ballot listed there is higher
+// than s. Had that ballot read s, it would have replaced s or given it a new dot.
 func isLateWrite(h vclock.History, s vclock.Sibling) bool {
 	plainAtMajority := s.Dot == h.Floor && !s.Dot.Strong() && RetryClassOf(s.Dot) != LowLevel
 	return plainAtMajority && slices.ContainsFunc(h.V, vclock.Dot.Strong) && defences.LatePlain

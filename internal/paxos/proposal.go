@@ -56,16 +56,18 @@ type PrepareResult struct {
 	// Chosen is set if a majority holds exactly Set and no earlier ballot can undo it.
 	Chosen bool
 
-	// replacedReceipts is the list of applied Paxos writes from the header of the values that SetValuesToPropose removed.
-	// It is carried into the next record, so that the proposers of those writes can still learn that they
-	// succeeded.
+	// replacedReceipts preserves the header's list of applied Paxos writes when the values that carried it are
+	// replaced. The list is copied into the next record, where the proposers of those writes can still learn that
+	// they succeeded.
 	replacedReceipts []Receipt
 }
 
-// SetValuesToPropose makes NoOpRecord propose set instead of the values that the prepare found.
+// SetValuesToPropose replaces the values that the prepare found with the given set, which will be proposed in their
+// place.
 func (f *PrepareResult) SetValuesToPropose(set vclock.Set) {
-	// Receipts tell proposers that their writes succeeded, so keep them if possible. They are unsafe to keep if set
-	// has a newer Paxos or last-writer-wins write, which may have overwritten those writes before anyone saw them.
+	// Keep the header's list of applied writes, which tells their proposers that they succeeded. Drop the list if
+	// set has a newer Paxos or last-writer-wins write, because the listed writes may then have been overwritten
+	// before anyone saw them.
 	if set.Floor == f.Floor && highestBallot(set.History) == highestBallot(f.History) {
 		f.replacedReceipts = f.inheritedHeader().Receipts
 	}
@@ -91,15 +93,16 @@ func (f *PrepareResult) inheritedHeaderInto(buf []Receipt) Header {
 		return Header{Receipts: buf[:0], Since: f.Max(), SincePlain: f.IsPlain()}
 	}
 	h := decodeHeaderInto(buf, &f.Siblings[i])
-	// Look for a sibling that was written outside Paxos. Ignore last-writer-wins quorum writes and deletes that a
-	// higher ballot has missed, because they are hidden from readers (see late.go).
+	// Look for a sibling that was written outside Paxos and that readers can see. A last-writer-wins write is
+	// hidden from readers if it arrived too late for a higher ballot to read it.
 	isVisibleWithoutBallot := func(s vclock.Sibling) bool {
 		lateDelete := s.Tombstone && s.Dot == f.Floor && s.Dot.Less(h.Version)
 		return !s.Dot.Strong() && !lateDelete && !isLateWrite(f.History, s)
 	}
 	if slices.ContainsFunc(f.Siblings, isVisibleWithoutBallot) {
-		// The header claims to list the Paxos writes applied after h.Since. A sibling written outside Paxos may
-		// derive from unlisted ones. Raise Since, or their proposers would conclude that those writes were lost.
+		// A sibling written outside Paxos may be based on Paxos writes that the header does not list. Mark the list
+		// as complete only from this point on. Otherwise the proposers of those writes would conclude that they had
+		// failed.
 		h.Since = f.Max()
 		h.SincePlain = false
 		h.Expiry = false
@@ -107,8 +110,8 @@ func (f *PrepareResult) inheritedHeaderInto(buf []Receipt) Header {
 	return h
 }
 
-// NoOpRecord returns a record that re-proposes the values in f under f's ballot. Callers see no change of value or
-// version. HasTimestampsForNoOp must be true.
+// NoOpRecord returns a record that proposes the values in f again under f's ballot. Callers see no change of value
+// or version. HasEnoughTimestampsToRepropose must be true.
 func (f *PrepareResult) NoOpRecord() vclock.Set {
 	h := f.inheritedHeader()
 	// If the key is absent, propose a tombstone with the zero version. Readers treat that as an absent key too.
@@ -129,9 +132,9 @@ func (f *PrepareResult) NoOpRecord() vclock.Set {
 // causalNoOpRecord returns a record that re-proposes all siblings in f unchanged. Each sibling gets a new dot,
 // taken from the timestamps reserved for f's ballot.
 //
-// Keeping the old dots could lose data. Suppose a lower ballot replaced the siblings at one owner and then failed.
-// When its record is merged with this one, it removes the old dots, and this higher ballot removes its value. No
-// value would be left.
+// Keeping the old dots could lose data. Suppose that a lower, failed ballot replaced the siblings with a value X at
+// one owner. In a merge, X would supersede the old dots and this ballot would supersede X, which leaves no value at
+// all.
 func (f *PrepareResult) causalNoOpRecord(h Header) vclock.Set {
 	switch i := slices.IndexFunc(f.V, vclock.Dot.Strong); {
 	case hasHeader(f.Set):
@@ -139,8 +142,8 @@ func (f *PrepareResult) causalNoOpRecord(h Header) vclock.Set {
 	case len(f.replacedReceipts) > 0:
 		h.Receipts = f.replacedReceipts
 	case i >= 0:
-		// Re-proposing a record must not change its version, which includes the ballot of the last receipt. Causal
-		// writes have erased this key's receipts, so recreate the last one from the version vector.
+		// The version that clients see includes the last ballot listed in the header, and must stay the same.
+		// Causal writes have erased the header, so restore that ballot from the version vector.
 		h.Receipts = []Receipt{{Ballot: f.V[i].Stamp}}
 	}
 	noOp := vclock.Set{History: f.Add(Dot(f.Ballot)), Siblings: distinctVersions(WithoutLateWrite(f.Set).Siblings)}
@@ -158,21 +161,22 @@ func (f *PrepareResult) causalNoOpRecord(h Header) vclock.Set {
 	return noOp
 }
 
-// WithCausalSiblings returns the proposed record with the causal writes that it would replace added back from f as
-// siblings. The proposer sends this form first, and removes those siblings only after Paxos has chosen the record
+// WithCausalSiblings returns the proposed record together with the causal siblings that it replaces. The proposer
+// sends this form first, and removes the siblings only after Paxos has chosen the record
 // (rule: replace-when-chosen).
 //
-// A causal write may exist at only one owner. If record replaced it there, and then lost to a ballot that had not
-// seen the write, the write's value would be gone everywhere.
+// A causal write may exist at only one owner. If a proposal replaced it there and then lost to another ballot, the
+// write would be gone everywhere.
 func (f *PrepareResult) WithCausalSiblings(record vclock.Set) vclock.Set {
 	if f.Chosen || !defences.Beside {
-		// Nothing needs adding back. A majority holds the causal writes, so every higher ballot finds them too.
+		// The causal siblings are safe without extra copies. A majority holds them, so every higher ballot will
+		// find them.
 		return record
 	}
 	record.Siblings = slices.Clip(record.Siblings)
 	for _, s := range f.Siblings {
-		// Siblings up to record.Floor need not be preserved. Either the record overwrites them on purpose, or they
-		// predate the tombstone GC horizon and are therefore on all owners.
+		// Keep only causal siblings newer than record.Floor, the point up to which the record covers all writes.
+		// Older siblings are either overwritten on purpose, or old enough to be on all owners already.
 		causal := !s.Dot.Strong() && record.Floor.Less(s.Dot)
 		kept := slices.ContainsFunc(record.Siblings, func(k vclock.Sibling) bool { return k.Dot == s.Dot })
 		if causal && !s.Tombstone && !kept {
@@ -212,11 +216,11 @@ func (f *PrepareResult) encodeSibling(h *Header, v vclock.Sibling) vclock.Siblin
 // newest value, or an unbroken series of Paxos writes began by reading d.
 func (f *PrepareResult) OriginatesFromWrite(d vclock.Dot) bool { return f.inheritedHeader().Since == d }
 
-// MayHaveReadCausalWrite reports whether a Paxos write may have read the causal write d as one of several siblings.
-// d must have been overwritten, that is, be older than f.Floor.
+// MayHaveReadCausalWrite reports whether a Paxos write may have read the causal write d along with a newer sibling.
+// d must have been overwritten since. OriginatesFromWrite covers the case in which d itself was the newest sibling.
 //
-// False positives are possible, because a Header names only the newest sibling that was read, and any write outside
-// Paxos erases the Header. If d was that newest sibling, the result is false: use OriginatesFromWrite to detect this case.
+// The result errs towards true, because a header names only the newest sibling that was read, and any write outside
+// Paxos erases the header.
 func (f *PrepareResult) MayHaveReadCausalWrite(d vclock.Dot) bool {
 	return !hasHeader(f.Set) || d.Less(f.inheritedHeader().Since)
 }
@@ -227,8 +231,9 @@ func (f *PrepareResult) MayIncludeWriteAfter(d vclock.Dot) bool {
 	return d.Less(f.inheritedHeader().Since)
 }
 
-// MergeCausalWrite merges f with the record of a causal write. It drops the re-proposed copies of the values that
-// the writer has seen, since the write replaces them. The caller must propose the result with NoOpRecord.
+// MergeCausalWrite merges the prepare's result with a causal write. The write replaces all values that its writer
+// has seen, including the copies that Paxos has stored under new dots. The caller must propose the result with
+// NoOpRecord.
 func (f *PrepareResult) MergeCausalWrite(write vclock.Set, seen vclock.Version) vclock.Set {
 	return WithoutSeenReproposals(vclock.Join(f.Set, write), seen)
 }
@@ -252,12 +257,13 @@ func (f *PrepareResult) MayHaveReplacedCausalWrite(d vclock.Dot) bool {
 	return f.HasLostCausalWrite(d) && slices.ContainsFunc(f.Siblings, func(s vclock.Sibling) bool { return d.Less(VisibleSibling(s).Dot) })
 }
 
-// OutcomeOfPlainWrite determines whether the last-writer-wins write d took effect. f must be chosen and have d in
-// its history. If the result is Overwritten, the caller must ask the owners whether d was ever visible.
-//
-// It matters what replaced d. Another last-writer-wins write reads nothing, so d can be ordered just before it. A
-// Paxos or causal write depends on what it read, so d can precede it only if it read d. If causal writes have
-// erased the Header that would tell, the result is Unknown.
+// OutcomeOfPlainWrite determines whether the last-writer-wins write d took effect. f must be a committed record
+// with d in its history. The result is:
+//   - Applied, if d is still the key's value or a Paxos write has read d.
+//   - Lost, if a Paxos write replaced d without reading it.
+//   - Overwritten, if another last-writer-wins write replaced d. That write read nothing, so d may have come just
+//     before it. The caller must ask the owners whether d was ever visible.
+//   - Unknown, if the evidence is gone, for example because causal writes have erased the Paxos header.
 func (f *PrepareResult) OutcomeOfPlainWrite(d vclock.Dot) Outcome {
 	var h Header
 	i := paxosSiblingIndex(f.Set)
@@ -268,9 +274,8 @@ func (f *PrepareResult) OutcomeOfPlainWrite(d vclock.Dot) Outcome {
 	atFloor := f.Floor == d
 	stillHeld := atFloor && highestBallot(f.History) == 0
 	isLateSibling := atFloor && lateWriteIndex(f.Set) >= 0
-	// Determine whether another last-writer-wins write replaced d. For a key that has been through Paxos, a newer
-	// write in the history does not prove that: it may have arrived too late for a ballot and never taken effect
-	// (see late.go). Only the Header is reliable then.
+	// Determine whether another last-writer-wins write replaced d. If the key has been through Paxos, trust only
+	// the header. The history may also list writes that lost to a ballot and never took effect.
 	replacedByPlain := h.SincePlain || (!atFloor && highestBallot(f.History) == 0)
 	switch {
 	case stillHeld, h.Since == d:
@@ -290,9 +295,8 @@ func (f *PrepareResult) OutcomeOfPlainWrite(d vclock.Dot) Outcome {
 // Once a write is sent, its outcome is open until a ballot at or above it is chosen. Until then an owner may hold
 // the write, and another proposer may find it there and build on it.
 //
-// A Header lists only the last write of each node, so a later write by this node hides this proposal's outcome. A
-// proposal that has sent a write must therefore take part in every PendingRecord of its node and key, or else
-// NoteCompetingLocalCall must be called.
+// The proposal learns its outcome from the value's Header, which lists only the last write of each node. If this
+// node sends another write for the key without including this proposal, it must call NoteCompetingLocalCall.
 type Proposal struct {
 	// Node is the ID of the proposing node. A value's header lists each applied write under this ID.
 	Node uint64
@@ -302,9 +306,8 @@ type Proposal struct {
 
 	// sentBallots lists the ballots under which the write was sent, in ascending order.
 	sentBallots []uint64
-	// interruptedAfter is this proposal's first ballot if NoteCompetingLocalCall was called after sending, and otherwise
-	// 0. A record names only each node's last write, so a later write by this node may hide whether this proposal
-	// succeeded.
+	// interruptedAfter is the ballot after which other calls on this node may have written the key, or 0. A header
+	// lists only each node's last write, so their writes may hide whether this proposal succeeded.
 	interruptedAfter uint64
 	// firstMaybeSeen is the ballot of the earliest attempt whose value a reader or another proposer may have seen.
 	// It is 0 if no attempt can have been seen.
@@ -342,8 +345,9 @@ func (p *Proposal) buildRecord(f *PrepareResult, v Value) vclock.Set {
 	}
 	// The header lists only each node's last write, so remove this node's previous entry.
 	h.Receipts = slices.DeleteFunc(h.Receipts, func(r Receipt) bool { return r.Node == p.Node })
-	// Drop the oldest receipts if there are too many or their calls have ended. A proposer whose ballot is above
-	// h.Since takes a missing receipt as proof that its write was lost, so raise Since to each dropped ballot.
+	// Drop the oldest entries from the list of applied writes if the list is full or their calls have ended.
+	// Advance h.Since, the point after which the list is complete. Otherwise a proposer would take its missing
+	// entry to mean that its write had failed.
 	for len(h.Receipts) > 0 && (len(h.Receipts) >= maxReceipts || h.Receipts[0].Ballot < p.ReceiptsFrom) {
 		if dropped := Dot(h.Receipts[0].Ballot); h.Since.Less(dropped) && defences.Since {
 			h.Since = dropped
@@ -367,9 +371,9 @@ func (p *Proposal) NoteSent(ballot uint64) {
 	}
 }
 
-// NoteLastAttemptNeverVisible records that nobody can have read the value that was sent last. The proposer knows
-// this if, when the value arrived, a majority of the owners already held a newer last-writer-wins write and had
-// promised no higher ballot.
+// NoteLastAttemptNeverVisible records that nobody can have read the value that was sent last. Call it if a majority
+// of the owners reports that a newer last-writer-wins write arrived first, and that they have promised no higher
+// ballot.
 func (p *Proposal) NoteLastAttemptNeverVisible() {
 	// Clear firstMaybeSeen only if it names the last attempt. An earlier attempt may still have been read.
 	if p.firstMaybeSeen == p.sentBallots[len(p.sentBallots)-1] {
@@ -388,8 +392,8 @@ func (p *Proposal) NoteCompetingLocalCall() {
 // HasSentWrite reports whether the proposal has sent a write, which may or may not have taken effect.
 func (p *Proposal) HasSentWrite() bool { return len(p.sentBallots) > 0 }
 
-// IsResolvedBy reports whether the prepare result f settles the proposal's outcome. That requires that f is chosen,
-// and that no write which the proposal sent earlier can still replace it.
+// IsResolvedBy reports whether the prepare result f settles the proposal's outcome. It does if f's record is
+// committed, and is at least as new as every write that the proposal has sent.
 func (p *Proposal) IsResolvedBy(f *PrepareResult) bool {
 	if !defences.Seal {
 		return true

@@ -41,8 +41,8 @@ const (
 	SupersededUnseen WriteVisibility = 103
 )
 
-// encodeRejection encodes the rejection of a write as a Paxos ballot at or above stamp. The ballot's low bits
-// carry status.
+// encodeRejection returns the dot that an owner sends to reject a write. The dot is a Paxos ballot at or above
+// stamp, whose low bits say whether the rejected write was ever visible.
 func encodeRejection(stamp uint64, status WriteVisibility) vclock.Dot {
 	return Dot(BallotAbove(stamp-1, 0) + uint64(status))
 }
@@ -168,9 +168,9 @@ func ProposedSiblingDot(r *replica.Record) vclock.Dot {
 // NoteRestart records that this owner has restarted, and no longer knows which writes up to stamp it has seen.
 func (a *Acceptor) NoteRestart(stamp uint64) { a.restartStamp.Store(stamp) }
 
-// NoteParentWrite records that a Paxos value was computed from parent, a last-writer-wins write, so that parent is
-// not retried and applied twice. An owner that stores such a value as its newest record must call it before
-// replying.
+// NoteParentWrite records that a Paxos write has read and replaced the given last-writer-wins write. This keeps the
+// replaced write from being retried and applied twice. An owner that stores the Paxos write as its newest record
+// must call NoteParentWrite before replying.
 func (a *Acceptor) NoteParentWrite(token uint64, parent vclock.Dot) {
 	if !parent.IsZero() && defences.Bases {
 		a.parentWrites.add(token, parent)
@@ -195,14 +195,14 @@ func (a *Acceptor) NoteRepairedWrite(token uint64, d vclock.Dot) {
 // VoteOrReject decides whether the owner acknowledges (votes for) the client write d, which it has just stored.
 // newer is the dot of a newer write that the owner holds, or zero.
 //
-// It returns zero to vote. To reject, it returns a dot at or above every conflicting write and promise. That dot is
-// marked as a Paxos ballot if d is a Paxos write, or if a ballot above d was promised or stored. The mark is set
-// even if the ballot's value has since been overwritten, because the ballot may have read d.
+// It returns zero to acknowledge. To reject, it returns a dot at or above every conflicting write and promise. That
+// dot is a Paxos ballot if Paxos may be involved in the conflict, even through a value that has since been
+// overwritten. This warns the coordinator that a Paxos write may have read d.
 func (a *Acceptor) VoteOrReject(token uint64, d, newer vclock.Dot, now func() time.Time) vclock.Dot {
 	var promisesBeforeVote map[auditedPromise]uint64
 	if invariants.Enabled {
-		// The assertion below needs the promises made before this write, so copy them now. Vote may grant a new
-		// promise to a waiting proposer, which sees the write and is no conflict.
+		// Copy the promises now for the assertion below. Vote may grant a new promise to a waiting proposer, and
+		// this write is not bound by that later promise.
 		promisesBeforeVote = a.promisesForAssertions(token)
 	}
 	promise := a.Vote(token, d, now)
@@ -269,7 +269,7 @@ type conflictResponse uint8
 const (
 	repeatVote conflictResponse = iota
 	rejectWithWrite
-	rejectWithBallot // the rejection names a ballot, and says whether the write was ever visible
+	rejectWithBallot // reject because of a Paxos ballot, and say whether readers could have seen the write
 )
 
 // chooseResponse decides how the owner answers a conflicting write. The coordinator retries a last-writer-wins
@@ -283,8 +283,8 @@ const (
 // B and C therefore answer WasVisible. TestObjectionDecision covers each case below.
 func (f writeConflict) chooseResponse() (conflictResponse, WriteVisibility) {
 	if f.isPaxosWrite {
-		// A rejected proposer normally finds out whether its write took effect by reading the key's Header.
-		// SupersededUnseen tells it directly that no reader saw the write at this owner.
+		// If it is certain that no reader saw the rejected proposal at this owner, say so. The proposer needs this
+		// when a newer put has erased the header from which it normally learns its outcome.
 		neverSeen := !f.hasHigherBallot && !f.newerMayBeCausal && !f.mayHaveForgotten && f.seenThroughRepair == NeverVisible
 		if neverSeen {
 			return rejectWithBallot, SupersededUnseen
@@ -319,12 +319,14 @@ func (f writeConflict) chooseResponse() (conflictResponse, WriteVisibility) {
 		// write.
 		return rejectWithBallot, VisibilityUnknown
 	}
-	// Report the write as never visible, or as unknown if the fixed-size history may have dropped it.
+	// The last question is whether a Paxos write has read this write. The answer is NeverVisible, or
+	// VisibilityUnknown if the owner's fixed-size table of such writes may have evicted the entry.
 	return rejectWithBallot, f.seenByPaxos
 }
 
-// MayRejectWrite reports whether this owner's past or future answer to d may be a rejection. d is a
-// last-writer-wins write that has been overwritten here. If paxosConflictsOnly is set, only conflicts with Paxos count.
+// MayRejectWrite reports whether this owner may have rejected the write d, or may yet reject it. d must already
+// have been overwritten at this owner. If paxosConflictsOnly is set, only rejections caused by a Paxos ballot
+// count.
 func (a *Acceptor) MayRejectWrite(token uint64, d vclock.Dot, paxosConflictsOnly bool) bool {
 	metBallot := a.Vote(token, d, nil) != 0 || a.ranges[rangeIndex(token)].maxForgotten.Load() > d.Stamp
 	return (metBallot || !paxosConflictsOnly) && !a.hasVoted(token, d)

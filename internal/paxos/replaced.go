@@ -13,9 +13,9 @@ import (
 // re-proposed copy has a new dot, so a merge would bring the value back. This file detects the case from the
 // owner's record before the merge (rule: missed-seal).
 
-// MergeDroppingReplacedValues merges incoming with the owner's record, own. It drops each value that Paxos
-// re-proposed in incoming but that a causal write in own has already replaced. If there is no such value, dropped
-// is false and merged is empty.
+// MergeDroppingReplacedValues merges an incoming record with the owner's record, without resurrecting replaced
+// values. Paxos may have copied a value under a new dot while a causal write replaced the original at this owner.
+// Such copies are dropped. If there are none, it returns an empty record and false.
 func MergeDroppingReplacedValues(incoming, own replica.Record) (merged replica.Record, dropped bool) {
 	if !own.Causal || own.Digest || !defences.MissedSeals {
 		return merged, false
@@ -61,32 +61,30 @@ func isReproposedValue(s vclock.Sibling) bool {
 //  3. A causal put at One replaces the value at C, under the dot 30. C's history has 10 and 30, but not 20.
 //  4. The no-op reaches C. A merge keeps both siblings, so the value that was replaced would be back.
 //
-// C's record proves the replacement: its history has the value's version, the value is gone, and a newer write is there.
-// But a ballot that has lost may have removed the value as well, and then the no-op is its only copy. The result is false
-// wherever that may be so. TestWithoutReplaced has a row for each such case.
+// C can detect this: the value is in its history, but a newer write has taken its place. However, a failed ballot
+// can also remove a value, and the re-proposed copy is then the only copy left. The result is false whenever that
+// is possible. TestWithoutReplaced lists those cases.
 func wasReplacedDuringReproposal(own vclock.Set, noOp vclock.Sibling, incoming vclock.Set) bool {
 	if !isReproposedValue(noOp) || own.Contains(noOp.Dot) {
 		return false
 	}
 	h := decodeHeader(&noOp)
-	// Check that the owner once held this value, by comparing its highest ballot with the ballot that wrote the
-	// value. own.Contains cannot tell, because a version vector keeps only the highest ballot: an owner that saw
-	// only ballot 15 appears to have seen ballot 12 too.
+	// Check that the owner once held this value: its highest ballot must be exactly the ballot that wrote the
+	// value. A higher ballot proves nothing, because an owner can receive ballot 15 without ever seeing ballot 12.
 	var written uint64
 	if n := len(h.Receipts); n > 0 {
 		written = h.Receipts[n-1].Ballot
 	}
 	highest := highestBallot(own.History)
 	sameBallots := highest == written || (written == 0 && highest < h.Version.Stamp)
-	// A value can also vanish because a Paxos write overwrote it here and then failed. That is possible for any
-	// value older than own.Floor, the last write that overwrote the whole record.
+	// Keep the value if it is older than the last write that overwrote the owner's whole record. That write may
+	// have been a failed Paxos proposal, in which case the value is still valid.
 	belowFloor := h.Version.Less(own.Floor)
 	if !sameBallots || belowFloor || !own.Contains(h.Version) {
 		return false
 	}
-	// Dropping the value is safe only if its replacement is a causal write that is sure to survive. A sibling
-	// written by Paxos is not, because its ballot may have failed. Nor is a sibling older than noOp, which a failed
-	// ballot may yet overwrite.
+	// Drop the value only if a causal write newer than the re-proposal has replaced it. Other replacements may not
+	// last: a Paxos write may have failed, and a failed ballot may still overwrite an older causal write.
 	replaced := false
 	for _, s := range own.Siblings {
 		switch d := VisibleSibling(s).Dot; {
@@ -114,8 +112,8 @@ func hasProposedVersion(set vclock.Set, d vclock.Dot) bool {
 func HasMissedBallot(own, theirs vclock.Set) bool {
 	ballot := highestBallot(theirs.History)
 	if i := paxosSiblingIndex(theirs); i >= 0 {
-		// Check the sibling's dot too. The version vector omits dots below History.Floor, so it may not list the
-		// ballot that wrote this sibling.
+		// Also check the ballot that wrote this sibling, because the version vector may have been pruned of that
+		// ballot.
 		ballot = max(ballot, theirs.Siblings[i].Dot.Stamp)
 	}
 	return ballot != 0 && !own.Contains(Dot(ballot))

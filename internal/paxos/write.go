@@ -4,10 +4,10 @@ import "example.com/kvstore/replica"
 
 // A WriteState says what a last-writer-wins write does in its next attempt.
 //
-// Nearly every write succeeds at once. If the owners hold a newer write, it needs a higher timestamp. But if a read
-// or a Paxos write has already seen it, a retry would apply it twice (rule: plain-once). So the coordinator first
-// reads the key (inquiring). If another last-writer-wins write has erased the evidence, it resends the write to ask
-// each owner whether it was ever visible (tracing).
+// Nearly every write succeeds at once. A write that meets a newer write needs a retry with a higher timestamp. That
+// retry would apply the write twice if a read or a Paxos write has already seen it (rule: plain-once). To find out,
+// the coordinator first reads the key (inquiring). If the read is inconclusive, the coordinator asks each owner
+// whether the write was ever visible there (tracing).
 //
 // In the diagram, "restamp" is a retry above a newer last-writer-wins write, and "retry" is a retry above a ballot.
 //
@@ -139,8 +139,8 @@ func (f WriteFacts) stepAfterOutcomeRead() WriteStep {
 	case f.Outcome == Overwritten && f.Visibility == WasVisible:
 		return WriteReplicate
 	case f.Outcome == Overwritten:
-		// Ask the owners whether the write was visible before it was overwritten. They can tell by now, because any
-		// Paxos write that read it has reached a majority.
+		// Ask the owners whether anyone saw the write before it was overwritten. Their answers are now reliable,
+		// because any Paxos write that was based on this write has reached a majority.
 		return WriteTrace
 	case f.Outcome == Unknown:
 		return WriteGiveUp
