@@ -26,8 +26,8 @@ type Answer struct {
 	Took time.Duration
 }
 
-// Replacement reports whether a came from a node that is waiting to replace member n. Such a node has n's name and
-// address, but was started with an empty directory and so knows no epoch.
+// Replacement reports whether the answer came from a new node that is waiting to replace member n. Such a node has
+// n's name and address, but was started with an empty directory and so knows no epoch.
 func (n *Node) Replacement(a Answer) (isFromReplacementNode bool) {
 	return !n.Local() && a.Body != nil && a.Epoch == 0 && n.Peer.Remote().Node == n.ID
 }
@@ -156,8 +156,9 @@ func (c *Cluster) sendAndWaitWhileUp(ctx context.Context, uid, epoch uint64, sen
 	}
 }
 
-// AskAll sends a request, encoded like a read, to all other members concurrently. The caller supplies this node's
-// answer through own. The returned function waits for the answers and returns them in the order of v.Nodes.
+// AskAll sends a request to all other members concurrently. The request uses the wire format of a read, with key as
+// its payload. The caller supplies this node's answer on the channel own. The returned function waits for the
+// answers and returns them in the order of v.Nodes.
 func (c *Cluster) AskAll(v *View, op replica.Op, key []byte, own <-chan Answer, deadline time.Time) func(context.Context) []Answer {
 	asked := make([]<-chan Answer, len(v.Nodes))
 	for i := range v.Nodes {
@@ -211,9 +212,8 @@ func Decode[T any](a Answer, decode func([]byte) (T, error)) (reply T, err error
 	return decode(a.Body)
 }
 
-// ObserveReply advances the clock to the reply's timestamp, and fetches the reply's epoch if it is newer. Send
-// calls it automatically. Single reads and writes must not allocate, so they use Node.Peer directly and call
-// ObserveReply themselves.
+// ObserveReply advances the local clock to a reply's timestamp, and fetches the sender's membership epoch if it is
+// newer. Send does this automatically. Code that bypasses Send to avoid allocations must call ObserveReply itself.
 func (c *Cluster) ObserveReply(p *replica.Reply, from *Node) {
 	// Observe fails only to reject a timestamp that is too far ahead. The reply itself is still usable.
 	_ = c.store.Clock.Observe(p.Stamp)

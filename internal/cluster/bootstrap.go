@@ -18,8 +18,8 @@ import (
 // bootstrapSeedTimeout is how long a node with Options.Bootstrap waits for unresponsive seeds.
 const bootstrapSeedTimeout = 5 * time.Second
 
-// bootstrapWait limits how long Open waits for the cluster to form. Seeds that refuse the connection delay it by
-// only a few milliseconds.
+// bootstrapWait limits how long Open waits for the cluster to form. If the seeds are not running and refuse
+// connections, forming the cluster takes only a few milliseconds.
 const bootstrapWait = time.Second
 
 // prepareBootstrap creates the first epoch if this new node may bootstrap a cluster. If there are no seeds to
@@ -108,17 +108,17 @@ func (m *membership) bootstrapCluster(t time.Time) error {
 	return m.applyTopologyEffects(m.agent.Found(m.topologyAgentTime(t), first))
 }
 
-// A node whose stored epoch lists it as the only voter may be running on an old backup, so at startup it waits to
-// hear from members that joined later. It normally waits for unknownMembersWait. If it knows that it was started
-// from a backup, it waits for redialWait, which gives running members time to redial it.
+// A node that appears to be the cluster's only voter may have been started from a backup that predates the other
+// members. It therefore waits at startup to hear from them, normally for unknownMembersWait. A node that is known
+// to come from a backup waits for redialWait, which gives running members time to reconnect.
 const (
 	unknownMembersWait = bootstrapWait * 3 / 4
 	redialWait         = 3 * time.Second
 )
 
-// startCheckForUnknownMembers sets how long this node looks for other members before it serves. That is necessary
-// only if its stored epoch e lists it as the only voter, because the data directory may be a backup from before
-// more nodes joined.
+// startCheckForUnknownMembers sets how long this node looks for other members before it serves. The node looks only
+// if the stored membership e lists it as the sole voter. That membership may come from a backup that predates the
+// other members.
 func (m *membership) startCheckForUnknownMembers(e *topology.Epoch) {
 	switch {
 	case e.Voters() > 1 || m.cluster.mux == nil:
@@ -205,7 +205,9 @@ func (m *membership) bootstrapSettings() topology.Terms {
 func (m *membership) describeSeeds() topology.Survey {
 	var s topology.Survey
 	s.Origin, s.Source, s.Wait = m.cluster.cfg.Origin.Choose(false)
-	if m.seeds.hasUnresolvedName() { // check first, or a lookup that ends in between could leave s.Addrs incomplete
+	if m.seeds.hasUnresolvedName() {
+		// Check for unresolved DNS names before collecting s.Addrs. In the opposite order, a lookup could finish
+		// between the two steps, and an incomplete list would be taken as complete.
 		s.Wait = errors.New("the seeds cannot be counted until each name has an address")
 	}
 	if m.inquiries.anyPending() {
@@ -233,7 +235,8 @@ func (m *membership) describeSeeds() topology.Survey {
 	return s
 }
 
-// clusterNotFormedError combines the topology agent's reason for waiting with any DNS and connection errors of the seeds.
+// clusterNotFormedError explains why the cluster has not formed yet. It adds the seeds' DNS and connection errors
+// to the reason given in waiting.
 func (m *membership) clusterNotFormedError(waiting error) error {
 	why := append(errorList{waiting}, m.seeds.unresolvedErrors()...)
 	for _, addr := range m.seeds.addrs() {
@@ -251,9 +254,9 @@ func sortedUnique(list []string) []string { return slices.Compact(slices.Sorted(
 
 // An InitialDataSource chooses and loads the initial data of a new cluster. Package archiver has the only implementation.
 type InitialDataSource interface {
-	// Choose selects the archived backup to restore. origin identifies the backup, and source is a fingerprint of
-	// its location. If mayWait is false, Choose returns NotReady instead of blocking. Errors other than NotReady
-	// and Unavailable are permanent.
+	// Choose selects the backup to restore. origin is the encoded restore point, and source is a hash that
+	// identifies the source cluster and the requested time. If mayWait is false, Choose returns NotReady instead of
+	// blocking. Errors other than NotReady and Unavailable are permanent.
 	Choose(mayWait bool) (origin string, source uint64, err error)
 	// Entered is called for each new epoch, before any request is served in that epoch.
 	Entered(*topology.Epoch)

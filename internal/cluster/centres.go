@@ -25,9 +25,9 @@ func (c *Cluster) CanServeDefaultLevels() bool {
 	return c.Ready() && (!c.IsConfinedToCentre() || c.cfg.LocalLevels)
 }
 
-// ServesReadsInOwnCentre reports whether members in the same data centre may read from this node. They may once a
-// majority has confirmed that its data directory is not an old copy, or while the node runs without the other
-// centres.
+// ServesReadsInOwnCentre reports whether members in the same data centre may read from this node. Normally a
+// cluster-wide majority must first confirm that the node's data directory is up to date. That check is waived if
+// the node started while the other data centres were unreachable.
 func (c *Cluster) ServesReadsInOwnCentre() bool {
 	return c.IsConfinedToCentre() || c.IsDirectoryTrusted()
 }
@@ -75,7 +75,7 @@ func (m *membership) updateDataCentreConfinement() {
 		confined = confined && run.Since(m.cluster.startedAt) > m.cluster.cfg.SuspectAfter &&
 			v.SpansCentres() && !m.cluster.store.Self.FromBackup &&
 			m.cluster.clocks.hasDataCentreQuorum(v) &&
-			m.cluster.clocks.uncheckedGCHorizonReports() == nil // checked last, because a new reply may arrive during hasDataCentreQuorum
+			m.cluster.clocks.uncheckedGCHorizonReports() == nil // checked last, to include replies that have just arrived
 	}
 	switch {
 	case confined != m.cluster.IsConfinedToCentre():
@@ -85,9 +85,9 @@ func (m *membership) updateDataCentreConfinement() {
 		m.publishView()
 	case confined && !m.cluster.Ready() &&
 		run.Since(m.confinedAt) > 2*m.cluster.cfg.GossipInterval && m.cluster.store.Clock.StartupDelay() == 0:
-		// The other data centres are unreachable, so start serving within this one. Two gossip intervals have
-		// passed since that decision. That is enough to synchronize clocks with the local members, and for those
-		// that are also starting to make the same decision.
+		// The other data centres are unreachable, so start serving within this one. The delay of two gossip
+		// intervals has let the local members synchronize their clocks, and switch to local-only service too if
+		// they are also starting.
 		m.cluster.life.Logger.Warn("kvstore: no majority of the members is within reach; " +
 			"until it is, this node serves only the levels that its data centre can meet")
 		m.cluster.ready.Store(true)
@@ -100,9 +100,9 @@ func (m *membership) updateDataCentreConfinement() {
 	}
 }
 
-// hasDataCentreQuorum reports whether a majority of the voters in this data centre, including at least one other node,
-// have recently reported their time. The time must also be trustworthy: either one of them is still synchronized
-// with the cluster, or all their wall clocks agree with this node's.
+// hasDataCentreQuorum reports whether a majority of this data centre's voters, including at least one other node,
+// have recently reported a trustworthy time. The time is trustworthy if one of those voters is still synchronized
+// with the cluster, or if all their wall clocks agree with this node's.
 func (c *clockMonitor) hasDataCentreQuorum(v *View) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()

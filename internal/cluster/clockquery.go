@@ -67,8 +67,8 @@ func (c *clockMonitor) requestTime(n *Node, longForm bool) {
 			}
 			n.Peer.NoteAnswer(sent)
 			if n.Peer.UsualRoundTrip() == 0 {
-				// There are too few samples of the round-trip time, and a process pause may have inflated this one.
-				// Take another.
+				// Measure the round-trip time again. There are too few samples so far to tell whether a process
+				// pause has inflated one.
 				n.Peer.Ping()
 			}
 			c.handleTimeReply(n.ID, body, run.Since(sent))
@@ -86,8 +86,9 @@ func (c *clockMonitor) handleTimeReply(id string, body []byte, took time.Duratio
 		starting:    len(body)%8 == 1,
 	}
 	r.minSkew = max(r.wall.Sub(c.cluster.life.Clock()).Abs()-r.uncertainty, 0)
-	// Estimate the reply's travel time as half the round trip, but cap it. A long round trip may be due to a
-	// process pause in either direction, and an overestimate would push timestamps ahead of every member's clock.
+	// Estimate the reply's travel time, which is added to the member's timestamp, as half the round trip. Cap the
+	// estimate, because a process pause can inflate the round trip, and adding too much would push timestamps into
+	// the future.
 	wayBack := min(took, c.cluster.life.MaxClockOffset) / 2
 	if len(body) >= 32 {
 		r.hlcTime = extrapolateTimestamp(uint64At(body, 2), wayBack)
@@ -135,8 +136,8 @@ func (c *clockMonitor) buildTimeReply(request []byte) []byte {
 	return reply
 }
 
-// recordMemberIncarnation remembers the timestamp that a member's current process has reported. It returns the
-// highest timestamp that the member's other processes reported, from which the member can tell whether its
+// recordMemberIncarnation remembers the timestamp that a member says it has saved on disk in its current run. It
+// returns the highest such timestamp from the member's other runs. If the member started with a lower one, its data
 // directory was rolled back.
 func (c *clockMonitor) recordMemberIncarnation(uid uint64, current memberIncarnation) (highestEarlierTimestamp uint64) {
 	c.mu.Lock()
@@ -196,7 +197,8 @@ const (
 
 // A clockPollRotation tracks the rotation in which the voters' clocks are polled. It is guarded by clockMonitor.mu.
 type clockPollRotation struct {
-	// order holds the member indexes. It is shuffled because adjacent members often share a zone and a time server.
+	// order holds the member indexes in polling order. It is shuffled so that each sample has independent clocks:
+	// adjacent members often share a zone and a time server.
 	order []int
 	next  int
 	// lastSampledAt is the last time that only a subset of the voters was polled.

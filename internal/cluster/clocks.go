@@ -29,11 +29,14 @@ type clockMonitor struct {
 	// wrong is set if the local wall clock is not within MaxClockOffset of a majority of the clocks, counting
 	// itself. If there are only two clocks and they disagree, both are wrong.
 	wrong atomic.Bool
-	// offset is the correction, in nanoseconds, that is added to the local wall clock if that clock is wrong.
+	// offset is the correction, in nanoseconds, that is added to the local wall clock if that clock is wrong. The
+	// corrected clock follows the first of these that is available:
+	//   - the median of the voters' clocks, if a majority agrees on the time;
+	//   - the last time on which a majority agreed, plus the time elapsed since;
+	//   - the slowest clock.
 	//
-	// Normally it corrects to the median of the voters' clocks. If no majority agrees on the time, it corrects to
-	// the last agreed time or, failing that, to the slowest clock. Being slow is the safe error: no value expires
-	// early, and timestamps can jump forward at once but need hours to fall back.
+	// A slow clock is safer than a fast one. It expires no value early, and timestamps can catch up at once,
+	// whereas a lead takes hours to undo.
 	offset atomic.Int64
 	// noMajority is set while no majority of the clocks agrees on the time.
 	noMajority atomic.Bool
@@ -77,15 +80,15 @@ type clockReading struct {
 	fromBackup bool
 }
 
-// An clockOffsetEstimate is how far another clock is ahead of the local clock, plus or minus an uncertainty.
+// A clockOffsetEstimate is how far another clock is ahead of the local clock, plus or minus an uncertainty.
 type clockOffsetEstimate struct{ offset, uncertainty time.Duration }
 
 func (e clockOffsetEstimate) compare(other clockOffsetEstimate) int {
 	return cmp.Or(cmp.Compare(e.offset, other.offset), cmp.Compare(e.uncertainty, other.uncertainty))
 }
 
-// mostPreciseOverlapping returns the most precise estimate whose error interval overlaps e's, which may be e itself. The
-// estimate from a distant member is only accurate to half a round trip.
+// mostPreciseOverlapping returns the estimate with the smallest uncertainty among e and those in others that are
+// consistent with e. This helps if e comes from a distant member, because the uncertainty is half a round trip.
 func (e clockOffsetEstimate) mostPreciseOverlapping(others []clockOffsetEstimate) clockOffsetEstimate {
 	best := e
 	for _, other := range others {
@@ -97,17 +100,17 @@ func (e clockOffsetEstimate) mostPreciseOverlapping(others []clockOffsetEstimate
 	return best
 }
 
-// clampToErrorInterval returns the offset within e's error interval that is closest to the previously agreed offset. A reading
-// taken across a process pause is wrong by up to half the pause, and must not replace a precise offset.
+// clampToErrorInterval adjusts the previously agreed clock offset just enough to lie within e's margin of error. An
+// imprecise estimate, such as one taken across a process pause, therefore leaves a precise offset unchanged.
 func (e clockOffsetEstimate) clampToErrorInterval(agreed time.Duration) time.Duration {
 	return min(max(agreed, e.offset-e.uncertainty), e.offset+e.uncertainty)
 }
 
-// HasComparedClock reports whether the local clock has been checked against other members since startup
-// (rule: compared-first). Until then the clock may be far off, and its readings must not be saved:
-//   - A fast clock would save a time in the future, such as the upper bound on timestamps, and the node would later
-//     have to wait until then.
-//   - A slow clock would date a data loss or a repair request too early, and repair would miss later writes.
+// HasComparedClock reports whether the local clock has been checked against other members since startup (rule:
+// compared-first). Until then the clock may be far off, and its readings must not be saved:
+//   - A fast clock would save a timestamp bound far in the future. After a restart, the node would have to wait
+//     until that time.
+//   - A slow clock would record a data loss as earlier than it was. Repair would then miss the writes in between.
 func (c *Cluster) HasComparedClock() bool {
 	if c.IsDirectoryTrusted() || !defences.ComparedClock {
 		return true
@@ -184,9 +187,11 @@ func (c *Cluster) CheckCanIssueTimestamps() error {
 // pollClocks re-evaluates the local clock and requests the time from the voters, or from a rotating subset in a
 // large cluster.
 //
-// Two kinds of voter are polled in order to detect duplicate processes with the same node ID:
-//   - A connected voter that seems dead. It may be ignoring this node as a duplicate, and its reply would say so.
-//   - A live but unconnected voter. This node can recognize a duplicate only while connected to the original.
+// Two more cases help to detect a second process with the same node ID:
+//   - A connected voter is polled even if it seems dead. It may be ignoring this node as a duplicate, and its reply
+//     would say so.
+//   - A live voter without a connection is always polled, which opens one. This node needs the connection to tell
+//     that voter from a duplicate.
 func (c *clockMonitor) pollClocks() {
 	v := c.cluster.View()
 	c.mu.Lock()
@@ -272,9 +277,9 @@ func (c *clockMonitor) expireReadingsLocked() {
 	maps.DeleteFunc(c.mu.sample.rejectedAt, isStale)
 }
 
-// evaluateClockLocked compares the local wall clock with the voters' recent readings, and updates its correction
-// and the time on which they agree. It reports whether the local clock is close to a majority of the clocks. That
-// must hold both when the readings were taken and now, because the local clock may have jumped since.
+// evaluateClockLocked compares the local wall clock with recent readings of the voters' clocks, and updates
+// c.offset and c.agreed. It reports whether the local clock is close to a majority of the clocks. The local clock
+// may have jumped, so it must be close both now and when the readings were taken.
 func (c *clockMonitor) evaluateClockLocked() (confirmed bool) {
 	c.expireReadingsLocked()
 	wall := c.cluster.life.Clock()
@@ -308,8 +313,8 @@ func (c *clockMonitor) evaluateClockLocked() (confirmed bool) {
 	} else if len(agree) < majority {
 		offset = slowest.offset
 	}
-	// The order of these stores matters. Client writes load offset and then noMajority, so they cannot mistake a
-	// disputed clock correction for an agreed one.
+	// Store noMajority before offset. Client writes load them in the opposite order, so a write that sees the new
+	// clock correction also sees whether a majority supports it.
 	c.noMajority.Store(len(agree) < majority)
 	c.offset.Store(int64(offset))
 	c.wrong.Store(closeThen < majority)
@@ -318,9 +323,8 @@ func (c *clockMonitor) evaluateClockLocked() (confirmed bool) {
 		// minority of the cluster, so require all of them to agree.
 		majority = len(offsets)
 	}
-	// Record the time on which a majority agrees. Use the local wall clock if it is close to enough of the other
-	// clocks. It is more precise than their median, because a remote reading taken across a process pause is wrong
-	// by up to half the pause.
+	// Record the time on which a majority agrees. Prefer the local wall clock if it is part of that majority.
+	// Readings of remote clocks are less precise, because a process pause during the request distorts them.
 	switch enough := max(majority, c.quorumSizeLocked()); {
 	case closeNow >= enough:
 		c.agreed.Store(&clock.SharedTime{Time: wall.Round(0), At: now})
@@ -331,9 +335,9 @@ func (c *clockMonitor) evaluateClockLocked() (confirmed bool) {
 	return min(closeThen, closeNow, len(agree)) >= max(majority, c.quorumSizeLocked())
 }
 
-// updateSharedTimeLocked recomputes the cluster-wide time from which this node derives its timestamps. That time is
-// the median of the members' hybrid logical clocks, or the local wall time if it is later and a majority confirms
-// it.
+// updateSharedTimeLocked recomputes the cluster-wide time from which this node derives its timestamps. It uses the
+// median of the members' hybrid logical clocks. If confirmed is set, a majority agrees with the local wall clock,
+// and the later of the median and wall is used.
 func (c *clockMonitor) updateSharedTimeLocked(wall time.Time, confirmed bool) {
 	if len(c.mu.readings) == 0 || c.countClocksLocked() < c.quorumSizeLocked() {
 		// Too few voters have reported their clocks. Timestamps keep advancing from the last cluster-wide time that
@@ -367,9 +371,9 @@ func (c *clockMonitor) updateSharedTimeLocked(wall time.Time, confirmed bool) {
 	c.cluster.store.Clock.SetSharedTime(t)
 }
 
-// initSharedTime starts a new cluster's timestamps at the median of the members' wall clocks. Without it, they
-// would follow the first member to become ready, however wrong its clock is (rule: compared-first). It does nothing
-// if timestamps already follow a cluster-wide time.
+// initSharedTime starts a new cluster's timestamps at the median of the members' wall clocks. Otherwise the first
+// member to become ready would set the time for all, however wrong its clock (rule: compared-first). It does
+// nothing if this node's timestamps are already synchronized with the cluster.
 func (c *clockMonitor) initSharedTime() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -380,8 +384,8 @@ func (c *clockMonitor) initSharedTime() {
 	c.cluster.store.Clock.SetSharedTime(c.cluster.life.Clock().Add(time.Duration(c.offset.Load())))
 }
 
-// extrapolateTimestamp extrapolates a timestamp that was current the given duration ago to the present. It returns
-// the zero value if stamp is 0.
+// extrapolateTimestamp estimates a clock's current time from stamp, an earlier reading of that clock. ago is the
+// age of the reading. The result is zero if stamp is 0.
 func extrapolateTimestamp(stamp uint64, ago time.Duration) clock.SharedTime {
 	if stamp == 0 {
 		return clock.SharedTime{}
@@ -390,10 +394,10 @@ func extrapolateTimestamp(stamp uint64, ago time.Duration) clock.SharedTime {
 }
 
 // countRespondingVoters returns how many voters have recently reported their time, including this node if it votes.
-// There are two exceptions:
-//   - On a node that has no timestamp yet, it returns 0 until all live voters have replied. The last to reply might
-//     be the only one that has issued timestamps, which this node's clock must follow.
-//   - In a large cluster, where only a sample is polled, every voter counts unless it has rejected this node.
+// A large cluster polls only a sample, so there the count includes all voters that have not rejected this node.
+//
+// On a node that has no timestamp yet, the count is 0 until all live voters have replied. The node's clock must
+// follow any existing timestamps, and the last voter to reply may be the only one that has any.
 func (c *clockMonitor) countRespondingVoters() int {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -411,9 +415,8 @@ func (c *clockMonitor) countRespondingVoters() int {
 	return c.countClocksLocked()
 }
 
-// isUnknownToGossip reports whether gossip has not mentioned a member in the whole failure detection timeout since
-// this node started. This catches a member that died before all the others started, which gossip never marks as
-// dead.
+// isUnknownToGossip reports whether this node has run for a whole failure detection timeout without hearing any
+// gossip about the member. Gossip never marks a member as dead if it died before the running nodes started.
 func (c *clockMonitor) isUnknownToGossip(id string) bool {
 	_, heard := c.cluster.GossipStates()[id]
 	return !heard && c.cluster.started.Load() && run.Since(c.cluster.startedAt) > c.cluster.cfg.failureDetectionTime()

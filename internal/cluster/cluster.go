@@ -45,8 +45,8 @@ type Config struct {
 	GetClientCAs                 func() *x509.CertPool
 	Transport                    transport.Transport
 
-	// Policy says how many members own data and when standbys replace them. A cluster that this node bootstraps
-	// starts with it.
+	// Policy says how many members store data, and when spare members replace them. It becomes the initial policy
+	// if this node bootstraps a cluster.
 	Policy topology.Policy
 	// Origin chooses the initial data if this node bootstraps a cluster.
 	Origin InitialDataSource
@@ -271,8 +271,8 @@ func (c *Cluster) Addr() string {
 	return c.mux.Addr()
 }
 
-// ViewOf returns the View of a *kvstore.DB. The root package sets it for version 0.3.0 of contrib/resp. Newer code
-// uses package bridge.
+// ViewOf returns the View of a *kvstore.DB. It is set by package kvstore, and exists only because version 0.3.0 of
+// the Redis server in contrib/resp calls it. Newer code uses package bridge.
 var ViewOf func(db any) *View
 
 // Replaced returns a channel that is closed when a newer view is published. v may be nil.

@@ -11,9 +11,9 @@ import (
 	"example.com/kvstore/transport"
 )
 
-// Two processes may run under one member's name, each on a copy of its directory. If both counted, quorums would
-// not intersect. A member therefore rejects the second process as long as it is connected to the first, or gossip
-// shows that the first is alive (rule: one-holder).
+// Two processes may run under one member's name, each on a copy of its directory. If both could vote, two quorums
+// might have no process in common. Members therefore reject the second process while they are connected to the
+// first, or while gossip shows that the first is alive (rule: one-holder).
 
 // findDuplicateOfSender returns the address of another live process that has the same node ID as the sender of r,
 // or "" if there is none.
@@ -31,8 +31,8 @@ func (c *Cluster) findDuplicateOfSender(r *transport.Request) string {
 	holder := transport.Identity{}
 	switch {
 	case r.Op == replica.OpTopology && topology.OnlyLearns(r.Body) && (v.Predecessors(n.UID) != nil || v.Movable()):
-	// Let the message through. The sender may have been replaced or removed, and needs the new epoch to find that
-	// out.
+	// Accept this membership message even from a duplicate process. The sender may have been replaced or removed,
+	// and can find that out only by fetching the new epoch.
 	case n.Local() && c.Ready():
 		holder = c.identity()
 	case !n.Local() && c.isAliveButDisconnected(n):
@@ -93,7 +93,7 @@ func (m *membership) noteRejectedAsDuplicate(from *Node, addr string) {
 		m.cluster.ready.Store(false)
 		m.cluster.trusted.Store(false)
 	}
-	// The other process with this node's ID may be its legitimate replacement. Ask for the next membership epoch to
+	// This node may have been replaced by the other process that uses its ID. Ask for the next membership epoch to
 	// find out.
 	m.notePeerEpoch(from.Addr, m.cluster.View().Number+1)
 }
@@ -113,9 +113,9 @@ func (r *duplicateNodeError) Error() string {
 		"stop this node, or stop that one and start this one again", r.addr)
 }
 
-// stopServingIfDuplicate permanently takes this node out of service if it is not ready and members keep reporting
-// another process with its ID. Otherwise this copy would take over whenever the original restarts. The reports must
-// last for twice the failure detection timeout, to rule out a process that has died unnoticed.
+// stopServingIfDuplicate permanently takes an unready node out of service if members keep reporting another process
+// with the same node ID. Otherwise this process would take over whenever the other one restarts. The reports must
+// last for twice the failure detection timeout, which shows that the other process is really alive.
 func (m *membership) stopServingIfDuplicate() error {
 	r := m.recentDuplicateNodeError()
 	if r == nil || r.last.Sub(r.since) < 2*m.cluster.cfg.failureDetectionTime() || m.cluster.Ready() {

@@ -52,9 +52,9 @@ func (m *membership) openTopologyAgent(self topology.Member, chain []*topology.E
 	return nil
 }
 
-// topologyAgentTime returns the time to pass to the topology agent. This time runs slower on a slow disk, which
-// stretches the agent's timeouts. Agreeing on an epoch takes at least four syncs, so proposals would otherwise keep
-// timing out or preempting each other.
+// topologyAgentTime returns the time to pass to the topology agent, which runs consensus on membership changes. On
+// a slow disk this time advances more slowly, which lengthens the agent's timeouts. A change takes at least four
+// disk syncs, so proposals would otherwise keep timing out or preempting each other.
 func (m *membership) topologyAgentTime(now time.Time) time.Time {
 	return m.agentClock.Advance(now, &m.cluster.store.Keys.SyncTime)
 }
@@ -100,8 +100,8 @@ func (m *membership) persistAndSend(e topology.Effects) (err error) {
 		return err
 	}
 	if m.shouldLowerJoinFence {
-		// Reads and writes were blocked so that the cluster stayed empty while a node joined. Unblock them only now
-		// that the resulting epoch is installed.
+		// A node can join an empty cluster without copying data, provided that reads and writes are blocked during
+		// the join. The outcome of the join is now on disk, so unblock them.
 		m.shouldLowerJoinFence = false
 		m.cluster.store.JoinFence.Lower()
 	}
@@ -148,9 +148,9 @@ func (m *membership) installEpochs(epochs []*topology.Epoch, state []byte) error
 	return nil
 }
 
-// saveEpochsToIdentityFile writes a backup copy of the epochs to the node's identity file, which takes two syncs.
-// On a slow disk it does so in the background. Otherwise each new epoch would pause gossip for so long that the
-// other members would declare this node dead, and cancel the transfer of data to it (TestSimSlowJoinerOfOneNode).
+// saveEpochsToIdentityFile writes a backup copy of the membership epochs to the node's identity file. This takes
+// two syncs, so on a slow disk it runs in the background. Blocking would pause gossip until the other members
+// declared this node dead and canceled its join (TestSimSlowJoinerOfOneNode).
 func (m *membership) saveEpochsToIdentityFile(epochs []*topology.Epoch) {
 	m.epochsToSave.Store(&epochs)
 	save := func() {
@@ -194,8 +194,8 @@ func (m *membership) shouldRejoin() bool {
 }
 
 // askSeedForEpoch asks the next seed for the current membership if this node cannot reach a majority of the voters.
-// In a cluster that replaces members automatically, all the members that this node knows may be gone. In other
-// clusters it does nothing.
+// It applies only to clusters that replace members automatically, where all the members that this node knows may
+// have been replaced.
 func (m *membership) askSeedForEpoch() {
 	v := m.cluster.View()
 	seeds := m.seeds.addrs()
@@ -292,8 +292,8 @@ func (m *membership) isMemberGone(member topology.Member) (gone, sure bool) {
 	return gone, gone
 }
 
-// isKnownNotRebuilding returns false if a member is still rebuilding the data of a lost node that it replaced, or
-// if its state is unknown.
+// isKnownNotRebuilding reports whether a member is known to have its data. A member that replaces a lost node lacks
+// that node's data until it has rebuilt it from the other owners.
 func (m *membership) isKnownNotRebuilding(member topology.Member) bool {
 	if member.UID == m.cluster.store.Self.UID {
 		return !m.cluster.store.Damage.IsReplacingLostNode()
@@ -302,8 +302,8 @@ func (m *membership) isKnownNotRebuilding(member topology.Member) bool {
 	return (len(g.Meta) >= metaLen && !gossipMeta(g.Meta).hasFlag(flagReplacing)) || !defences.OneReplacement
 }
 
-// expiredValueRetention is how long an expired value's contents are kept after even the slowest acceptable clock has passed
-// the expiry time. Any call that saw the value unexpired has finished by then.
+// expiredValueRetention is how long a value's contents are kept after its TTL has expired, in addition to an
+// allowance for clock skew. By then, any call that saw the live value has finished.
 const expiredValueRetention = 10 * time.Second
 
 // Expired values are normally removed by tombstone GC. maxTombstoneGCLag is how far GC may fall behind before
@@ -314,10 +314,10 @@ const expiredValueRetention = 10 * time.Second
 const maxTombstoneGCLag = time.Minute
 
 // A monotonicTime estimates the current time without following wall clock jumps. It advances with the monotonic
-// clock. It also catches up with the tombstone GC horizon, a time that every owner's clock has passed.
+// clock, and never falls behind the tombstone GC horizon, a time that every owner's clock has passed.
 //
-// On a new node it starts at the majority's wall time. After a restart it starts at the GC horizon, because wall
-// clocks may be wrong after a reboot.
+// On a new node it starts at the wall time on which a majority agrees. After a restart it starts at the GC horizon,
+// because wall clocks may be wrong after a reboot.
 type monotonicTime struct{ clock.SharedTime }
 
 func (e *monotonicTime) now(agreed *clock.SharedTime, horizon time.Time, firstStart bool) time.Time {

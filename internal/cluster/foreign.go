@@ -34,7 +34,7 @@ type seedDiscovery struct {
 	deadline time.Time
 	// heardAll is set once every seed has replied or failed, or the deadline has passed.
 	heardAll bool
-	// chosen is the ID of the cluster whose messages this node answers.
+	// chosen is the ID of the cluster that this node is trying to join. Messages from other clusters are ignored.
 	chosen [16]byte
 	// metMember is set once this node has encountered a member of any cluster. It will not bootstrap a cluster
 	// after that.
@@ -160,12 +160,11 @@ func errorPtrOrNil(err error) *error {
 	return &err
 }
 
-// The following code lets a node that has lost its directory find its cluster again (rule: claimed). The old
-// members keep dialing it. The node asks such a caller for its epoch, and looks for itself in the member list. This
-// is called an epoch inquiry.
+// The following code lets a node that has lost its data directory find its cluster again (rule: claimed). The old
+// members keep dialing the node. The node asks one of them for its member list, and looks for itself in that list.
 //
-// A node inquires only if it has no cluster, or has merely bootstrapped a single-node cluster. It omits its own
-// cluster ID from the handshake, so the other side accepts the connection without special support.
+// A node asks only if it has no cluster, or has just created a single-node cluster. It omits its own cluster ID
+// from the handshake, so that the old member accepts the connection as it would from a new node.
 
 const (
 	// A request for another cluster's epoch is resent every inquireEvery until inquiryTimeout has passed. The same
@@ -173,12 +172,12 @@ const (
 	inquireEvery    = 250 * time.Millisecond
 	inquiryTimeout  = 10 * time.Second
 	inquiryCooldown = time.Minute
-	// maxInquiries limits how many nodes of other clusters are being asked for their epoch, or were asked within
-	// inquiryCooldown. Further nodes are rejected without being asked.
+	// maxInquiries limits the number of pending and recent requests for other clusters' member lists. At the limit,
+	// further nodes of other clusters are simply rejected.
 	maxInquiries = 64
 )
 
-// An foreignEpochRequest tracks a request for the current epoch of a node in another cluster.
+// A foreignEpochRequest tracks a request for another cluster's current epoch, which includes its member list.
 type foreignEpochRequest struct {
 	pending bool
 	// until is when a pending request times out. After the request has ended, it is when the same node may be asked
@@ -255,9 +254,9 @@ func (m *membership) shouldHideClusterID(other transport.Identity) bool {
 	return open || (free && other.Addr != "" && v.isOtherCluster(&other))
 }
 
-// isHidingClusterIDFrom reports whether this node omitted its cluster ID when it connected to addr, a node of
-// another cluster, in order to fetch that cluster's member list. Nothing else may be sent there, because the peer
-// would mistake this node's gossip for its own cluster's.
+// isHidingClusterIDFrom reports whether this node is connected to addr without a cluster ID, in order to fetch
+// another cluster's member list. The connection must carry no other messages, because the peer would take them to
+// be from its own cluster.
 func (m *membership) isHidingClusterIDFrom(addr string) bool {
 	return m.inquiries.byAddr[addr].pending && m.cluster.View() != nil
 }
@@ -312,8 +311,8 @@ func (m *membership) endForeignEpochRequest(now time.Time, addr string) {
 }
 
 // disconnectOtherClusters closes inbound connections from nodes of other clusters. Those nodes redial, and learn
-// from the new handshake that they have reached the wrong cluster. A node that this node is still asking for its
-// epoch stays connected.
+// from the new handshake that they have reached the wrong cluster. A connection stays open while a request for that
+// peer's member list is pending.
 func (m *membership) disconnectOtherClusters() {
 	v := m.cluster.View()
 	m.cluster.mux.HangUp(func(id transport.Identity) bool {
@@ -323,8 +322,9 @@ func (m *membership) disconnectOtherClusters() {
 
 // retryForeignEpochRequests resends and expires this node's requests for other clusters' member lists.
 //
-// A node that has just created its own cluster may really be a member of its seeds' cluster, so it asks those seeds
-// too. It cannot wait for them to dial, because they may not know its current address.
+// If this node has just created a cluster, it also sends requests to seeds of another cluster, which may list it as
+// a member. Waiting for those seeds to connect is not enough, because they may not know this node's current
+// address.
 func (m *membership) retryForeignEpochRequests(now time.Time) {
 	if m.cluster.View().isNewSingleNodeCluster() {
 		for _, addr := range m.seeds.addrs() {
@@ -397,9 +397,9 @@ func (m *membership) isListedByNameAndAddr(e *topology.Epoch) bool {
 	return ok && member.Addr == m.cluster.mux.Addr()
 }
 
-// findOwnMemberID returns the ID under which another cluster's epoch e lists this node. If it is listed, this node
-// should have rejoined that cluster instead of creating its own. Names and addresses get reused, so a matching name
-// or address alone is not proof.
+// findOwnMemberID returns the ID under which another cluster's member list e includes this node. A listed node
+// should have rejoined that cluster instead of creating its own. Names and addresses get reused, so a match of only
+// the name or only the address needs further evidence.
 func (m *membership) findOwnMemberID(e *topology.Epoch, from string) (id string, ok bool) {
 	self := &m.cluster.store.Self
 	seeds := m.seeds.addrs()
@@ -498,9 +498,9 @@ type observedConflict struct {
 	at   time.Time
 }
 
-// These intervals apply to an address that leads to another cluster, or to a copy of this node. The address is
-// redialed regularly, and the warning expires once the conflict has not been seen for a while. One clean handshake
-// is not enough, because nodes sometimes hide their cluster ID.
+// An address that leads to another cluster, or to a copy of this node, causes a warning. The address is redialed
+// after conflictRecheckAfter, and the warning ends once the conflict has been absent for conflictExpiresAfter. A
+// single handshake cannot show that the conflict is over, because the peer may omit its cluster ID.
 const (
 	conflictRecheckAfter = 5 * time.Second
 	conflictExpiresAfter = 30 * time.Second
@@ -537,7 +537,8 @@ func (m *membership) findPeerConflicts(v *View, now time.Time) {
 	m.reported.conflicts.Store(&found)
 }
 
-// checkPeerConflict examines the last handshake with addr. It returns the zero value if there is no conflict.
+// checkPeerConflict checks whether the last handshake with addr revealed a node of another cluster, or a copy of
+// this node. It returns the zero value if there is no such conflict.
 func (m *membership) checkPeerConflict(
 	v *View, addr string, ifForeign peerConflict, before observedConflict, now time.Time,
 ) observedConflict {

@@ -45,12 +45,12 @@ const (
 	flagSlowSyncs
 )
 
-// flagExpiryWatermarks is a bit in the second flag byte. It means that the node tells its peers the latest TTL
-// deadline that it has seen pass, and supports deleting sets and maps that have become empty.
+// flagExpiryWatermarks, in the second flag byte, advertises two features. The node tells its peers up to what time
+// TTLs have expired, and it can delete sets and maps that have become empty.
 const flagExpiryWatermarks = 1
 
-// lacksWatermarkSupport reports whether b comes from a release without expiry watermarks, with which nodes tell
-// each other the latest TTL deadline that they have seen pass.
+// lacksWatermarkSupport reports whether b comes from an older release that does not exchange expiry watermarks. A
+// watermark tells peers up to what time TTLs have expired.
 func (b gossipMeta) lacksWatermarkSupport() bool {
 	return len(b) > 0 && (len(b) <= metaLen || b[metaLen]&flagExpiryWatermarks == 0)
 }
@@ -178,8 +178,8 @@ func (m *membership) applyGossipChanges() {
 			m.cluster.cfg.MemberChanged(c.ID, c.Addr, c.Before.String(), c.State.String())
 		}
 		if c.State == gossip.Alive && c.ID != m.cluster.store.Self.ID {
-			// The member is alive, so reset the peer to redial without backoff. Keep the connection of a member
-			// that is closing, because it still has requests to answer.
+			// The member is alive, so close its failed connection, which makes the transport redial without
+			// backoff. If the member is shutting down, keep the connection, because replies may still arrive on it.
 			if p := m.cluster.mux.Peer(c.Addr); !p.Up() && !errors.Is(p.Err(), transport.ErrLeaving) {
 				p.Close()
 			}
@@ -202,12 +202,11 @@ const (
 	slowSamples  = 3
 )
 
-// A slowWALDetector decides whether this node's WAL is slow. Nodes avoid a slow owner when they choose one to
-// coordinate a key's causal writes. The result is gossiped so that they all make the same choice.
+// A slowWALDetector decides whether this node's WAL is slow. The result is gossiped, so that all nodes avoid the
+// same slow owners when they choose a coordinator for a key's causal writes.
 type slowWALDetector struct {
 	degraded bool
-	// contrarySamples counts the consecutive latency samples that were fast although degraded is set, or slow
-	// although it is not.
+	// contrarySamples counts the consecutive latency samples that contradict the current value of degraded.
 	contrarySamples int
 }
 

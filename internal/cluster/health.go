@@ -24,10 +24,10 @@ const (
 	// hung. A distant member gets more time for a probe, up to maxProbeTimeout.
 	HangsAfter      = 200 * time.Millisecond
 	maxProbeTimeout = time.Second
-	// stallPenaltyDuration is how long a member that stalled a read is ranked behind other members at the same
-	// distance. Mean latency alone would miss packet loss, which stalls few reads but dominates p99.
+	// stallPenaltyDuration is how long reads avoid a member after one very slow reply, if an equally near member is
+	// available. Mean latency alone would miss packet loss, which delays few reads but dominates p99.
 	stallPenaltyDuration = time.Minute
-	// probeValidFor is how long a member is not probed again after a healthy reply.
+	// probeValidFor is how long the result of a successful health probe is reused.
 	probeValidFor = 10 * time.Millisecond
 	// probeRequest is the one-byte body that marks an OpClock request as a health probe. The reply includes the WAL
 	// latency.
@@ -51,8 +51,8 @@ type Health struct {
 	connectedAt atomic.Int64
 	// silent is set when a health probe times out, and cleared when the member next answers a read quickly.
 	silent atomic.Bool
-	// stalled is set when a read from the member is so slow that it is hedged. It stays set while the member
-	// reports a slow WAL, which suggests that the disk is to blame. Otherwise hasSlowDisk clears it.
+	// stalled is set when a read from the member is so slow that it is hedged. Together with a slow WAL, it
+	// indicates a slow disk. It is cleared once the member's WAL is found to be fast.
 	stalled atomic.Bool
 	// stalledAt is the time of the last stalled read. It is reset to 0 after stallPenaltyDuration.
 	stalledAt atomic.Int64
@@ -60,7 +60,7 @@ type Health struct {
 
 	mu struct {
 		sync.Mutex
-		// healthyAt is the last time that the member was known not to be hung.
+		// healthyAt is the last time that the member was known to be responsive.
 		healthyAt time.Time
 		hangs     bool
 		probe     *probe // the probe in flight, or nil
@@ -108,9 +108,9 @@ func (h *Health) noteStall(now time.Time) {
 	h.stalledAt.Store(now.UnixNano())
 }
 
-// clearOldReadStall forgets the member's last stalled read after stallPenaltyDuration, so that reads stop avoiding
-// the member. If the member reports a slow disk, the stall is forgotten at once: that report already steers reads
-// away, and ends as soon as the disk recovers.
+// clearOldReadStall forgets the member's last very slow read after stallPenaltyDuration, so that reads stop
+// avoiding the member. If the member reports a slow disk, the read is forgotten at once. Reads then avoid the
+// member only until its disk recovers.
 func (n *Node) clearOldReadStall(now time.Time) {
 	h := n.Health
 	if at := h.stalledAt.Load(); time.Duration(now.UnixNano()-at).Abs() > stallPenaltyDuration || n.Degraded {
@@ -128,13 +128,13 @@ func (h *Health) Stalls() (isSlowOrUnresponsive bool) {
 // since.
 func (h *Health) Silent() (missedProbe bool) { return h.silent.Load() }
 
-// WasSlow reports whether the member is stalling, recently stalled a read, or reports a slow disk.
+// WasSlow reports whether the member answers reads slowly, has recently done so, or reports a slow disk.
 func (n *Node) WasSlow() bool {
 	return n.Health.Stalls() || n.Health.stalledAt.Load() != 0 || n.Degraded
 }
 
-// hasSlowDisk reports whether the member has a slow WAL and has also stalled a read. The average latency hides a
-// slow disk as long as most reads hit the cache.
+// hasSlowDisk reports whether the member has a slow WAL and has also answered a read very slowly. The average read
+// latency would not reveal a slow disk while most reads hit the cache.
 func (n *Node) hasSlowDisk() bool {
 	stalled := n.Health.stalled.Load()
 	if stalled && !n.Degraded {

@@ -49,8 +49,8 @@ type membership struct {
 	agentClock pace.DiskClock
 	// pending holds the topology agent's state changes and messages that must wait until the disk is writable.
 	pending []topology.Effects
-	// A node joins an empty cluster without copying data, so reads and writes are blocked during the join.
-	// shouldLowerJoinFence is set if they may resume as soon as the topology agent's state is saved.
+	// The join fence blocks reads and writes while a node joins an empty cluster, so that there is no data to copy.
+	// shouldLowerJoinFence is set if they may resume once the membership state has been saved.
 	shouldLowerJoinFence bool
 	// epochLearnedAt is when the last epoch was learned. Initially it is the node's start time.
 	epochLearnedAt time.Time
@@ -58,8 +58,8 @@ type membership struct {
 	firstEpoch *topology.Epoch
 	// bootstrapAt is when bootstrapCluster stops waiting for unresponsive seeds.
 	bootstrapAt time.Time
-	// A node whose stored membership lists it as the only voter may be out of date, so at startup it looks for
-	// other members. findUnknownMembersUntil is when it gives up, or zero if there is no node to ask.
+	// findUnknownMembersUntil is the deadline of the search for other members at startup, or zero if there is no
+	// search. A node searches if it appears to be the only voter, because its stored membership may be out of date.
 	findUnknownMembersUntil time.Time
 	askedForUnknownMembers  bool
 	// wasLeaving is set if the node was already leaving the cluster when this process started.
@@ -186,8 +186,8 @@ func (m *membership) enqueue(in membershipEvent) {
 
 func (m *membership) loop() {
 	due := run.Now() // time of the next tick
-	// Events that arrive during a tick are handled before the next tick. A tick may wait for the disk, so a slow
-	// disk would otherwise starve incoming messages.
+	// backlog counts the queued events that must be handled before the next tick. Ticks may wait for the disk, so
+	// on a slow disk they could otherwise run back to back and starve incoming messages.
 	backlog := 0
 	for !m.cluster.life.Stopped() && m.otherClusterErr == nil {
 		var err error
@@ -281,9 +281,9 @@ func (m *membership) tick() error {
 	if err := m.checkInitialDataSource(); err != nil {
 		return err
 	}
-	// After a restart, writes wait until the clock passes a saved upper bound on timestamps. A bound from a clock
-	// that is an hour fast would block them for an hour. So save none until the clock has been checked against
-	// other members (rule: compared-first).
+	// Do not save an upper bound on timestamps until the clock has been checked against other members (rule:
+	// compared-first). After a restart, writes wait until the clock passes that bound, so a bound from a clock that
+	// is an hour fast would block writes for an hour.
 	if !m.cluster.HasComparedClock() {
 		return nil
 	}

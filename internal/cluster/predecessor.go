@@ -23,14 +23,14 @@ import (
 // A LiveMember is a node that responds at the address of another cluster's member.
 type LiveMember struct {
 	Addr string
-	// Refusal is the handshake error if the node's cluster could not be determined. It is nil for a confirmed
-	// member.
+	// Refusal is set if the node rejected the handshake, which leaves its cluster unknown. It is nil if the node
+	// confirmed that it belongs to the expected cluster.
 	Refusal error
 }
 
-// FindRunningMember dials the members of another cluster's epoch, and returns one that responds within the timeout,
-// or nil. A node that rejects the handshake also counts as running. For example, a test cluster that restores
-// production's archive rarely has production's key, certificates and name.
+// FindRunningMember dials the members of another cluster, as listed in epoch, and returns one that responds within
+// the timeout, or nil. A rejected handshake counts as a response, because this node may lack the other cluster's
+// credentials. That is typical when a test cluster restores a production archive.
 func (c *Cluster) FindRunningMember(ctx context.Context, epoch *topology.Epoch, timeout time.Duration) (*LiveMember, error) {
 	mux := c.mux
 	if mux == nil {
@@ -50,8 +50,8 @@ func (c *Cluster) FindRunningMember(ctx context.Context, epoch *topology.Epoch, 
 			continue
 		}
 		if c.mux != nil {
-			// Register the address, so that its connection is closed once idle. The epoch number 0 is a
-			// placeholder.
+			// Report the address to the membership loop, which closes the connection once it is idle. The peer's
+			// epoch is unknown, so pass 0.
 			c.members.notePeerEpoch(m.Addr, 0)
 		}
 		calls = append(calls, startPing(mux.Peer(m.Addr), deadline))
@@ -61,8 +61,8 @@ func (c *Cluster) FindRunningMember(ctx context.Context, epoch *topology.Epoch, 
 		addr := call.peer.Addr()
 		switch err := call.wait(ctx); {
 		case err == nil && call.peer.Remote().Cluster == epoch.Cluster && !c.isSeed(addr):
-			// A member of the old cluster has answered. Seeds are exempt, because this node would join a seed's
-			// cluster instead of restoring a duplicate.
+			// The old cluster is still running. A member that is also a seed need not be reported, because this
+			// node will then join the old cluster instead of restoring a second copy.
 			return &LiveMember{Addr: addr}, nil
 		case isHandshakeRejection(err):
 			return &LiveMember{addr, err}, nil

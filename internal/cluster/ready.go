@@ -25,15 +25,15 @@ import (
 // Ready reports whether this node is ready to coordinate reads and writes.
 func (c *Cluster) Ready() bool { return c.ready.Load() }
 
-// IsDirectoryTrusted reports whether a majority has confirmed that this node's data directory is not an old copy,
-// such as a restored snapshot. Until they have, quorum reads do not use this node (rule: older-copy). The check
-// compares the directory with the peers' tombstone GC horizons, and with the timestamps that they remember from
-// this node.
+// IsDirectoryTrusted reports whether a majority has confirmed that this node's data directory is current, rather
+// than an old copy such as a restored snapshot. Quorum reads use this node only after that (rule: older-copy). An
+// old copy is recognized because it lags behind the peers' tombstone GC horizons, or behind timestamps that this
+// node sent them earlier.
 func (c *Cluster) IsDirectoryTrusted() bool { return c.trusted.Load() }
 
-// IsStrandedWithoutMajority reports whether this member has tried in vain to reach a majority since it started, for
-// longer than it takes to declare a node dead. Such a node serves reads at level One, which may be stale anyway, so
-// that its data can be exported (rule: stranded).
+// IsStrandedWithoutMajority reports whether this member has been unable to reach a majority since it started, for
+// longer than the failure detection timeout. To let an operator export its data, such a node still serves reads at
+// level One, which are allowed to be stale (rule: stranded).
 func (c *Cluster) IsStrandedWithoutMajority() bool {
 	return !c.Ready() && !c.isLoadingRestoredData() &&
 		run.Since(c.startedAt) > c.cfg.failureDetectionTime() &&
@@ -133,9 +133,9 @@ func (m *membership) updateReadiness() {
 	}
 	majority := replica.Majority(v.Voters())
 	if m.cluster.clocks.countRespondingVoters() < majority || m.cluster.clocks.uncheckedGCHorizonReports() != nil || !m.isCurrentMember() {
-		// Replies arrive concurrently, so the condition counts them first and validates them afterwards. In the
-		// opposite order, a reply could complete the majority without being checked for a stale data directory or a
-		// newer epoch.
+		// A majority has not confirmed this node yet. The order of the checks above matters, because peers' replies
+		// arrive concurrently. If the replies were counted last, a new one could complete the majority without
+		// having been checked for a stale data directory or a newer epoch.
 		return
 	}
 	if !m.cluster.IsDirectoryTrusted() {
@@ -158,8 +158,8 @@ func (m *membership) updateReadiness() {
 		// The other initial members are still loading restored data.
 		return
 	}
-	// After a restart, this node's timestamps may be ahead of the wall clock. Any other member, even one that is
-	// only joining, would adopt them, so wait until the wall clock has caught up.
+	// After a restart, this node's timestamps may be ahead of the wall clock. Wait until the wall clock has caught
+	// up. Otherwise the skew would spread to the other members, including those that are still joining.
 	if len(v.Nodes) > 1 && m.cluster.store.Clock.StartupDelay() > 0 {
 		return
 	}
@@ -283,8 +283,8 @@ func (m *membership) notMemberError() error {
 				"else choose another {Options.NodeID|--node-id} and a new directory", *p)
 		}
 		if errors.Is(*p, topology.ErrTooManyLost) {
-			// This node has lost its data and cannot rejoin, because too many other members have lost theirs too.
-			// Waiting may not help, since their recovery may depend on this node's lost data.
+			// This node has lost its data, and so have too many other members for it to be readmitted. Waiting may
+			// not help, because those members may need this node's data to recover.
 			return wording.Errorf("%w; if not, waiting helps only while another replacement still gets data: "+
 				"{Status|'kvctl status'} at a member tells "+
 				"whether it takes {DB.ForceRecoverWithDataLoss|'kvctl recover'}, and of which nodes", *p)
@@ -358,7 +358,8 @@ const (
 	// interval.
 	rejectionLogInterval = time.Minute
 	maxLoggedRejections  = 16
-	// rejectionReportedFor is how long readiness errors mention a rejected connection.
+	// rejectionReportedFor is how long a rejected inbound connection is mentioned in errors that explain why the
+	// node is not ready.
 	rejectionReportedFor = 10 * time.Second
 )
 

@@ -61,8 +61,8 @@ func (m *membership) failIfAllOwnersGone(now time.Time) error {
 		return ErrAbandoned
 	}
 	if m.cluster.View() != nil {
-		// Ask the seeds for a newer epoch before giving up. Standbys may have taken over the data without this
-		// node's knowledge.
+		// Ask the seeds for a newer membership epoch before giving up on the cluster. Spare members may have taken
+		// over the data without this node's knowledge.
 		for _, addr := range m.seeds.addrs() {
 			m.requestNewerEpochs(addr)
 		}
@@ -70,7 +70,8 @@ func (m *membership) failIfAllOwnersGone(now time.Time) error {
 	return nil
 }
 
-// areAllOwnersGone reports whether this node is waiting for a cluster whose owners are gone, as far as its seeds show.
+// areAllOwnersGone reports whether this node is waiting for a cluster in which all nodes that stored data have
+// stopped. It judges by the state of its seeds.
 func (m *membership) areAllOwnersGone() bool {
 	v := m.cluster.View()
 	switch {
@@ -90,8 +91,8 @@ func (m *membership) areAllOwnersGone() bool {
 			// may own data.
 			return id.Cluster == v.Cluster
 		}
-		// A connection opened before the peer joined carries no cluster ID. Neither does one from an empty node
-		// that reuses a dead member's name. Use gossip to tell the live member from the empty node.
+		// A peer with a member's name but no cluster ID is ambiguous. It may be that member, connected since before
+		// it joined, or an empty node that reuses a dead member's name. Gossip shows whether the member is alive.
 		g, known := heardOf[id.Node]
 		joinedSince := id.Cluster == [16]byte{} && known && g.State != gossip.Dead
 		return v.Members[i].Weight > 0 && (id.Cluster == v.Cluster || joinedSince)
@@ -99,8 +100,8 @@ func (m *membership) areAllOwnersGone() bool {
 	return m.canRuleOutAllSeeds(mayOwn) && !slices.ContainsFunc(v.Nodes, func(n Node) bool { return !n.Local() && mayOwn(n.Peer.Remote()) })
 }
 
-// canRuleOutAllSeeds reports whether it is certain that no running seed satisfies the predicate. A seed that refuses
-// connections is not running. An unresponsive seed makes the result false, because it may only be cut off by a
+// canRuleOutAllSeeds reports whether every seed is either stopped or has an identity for which matches returns
+// false. A seed counts as stopped only if it refuses connections. An unresponsive seed may be running behind a
 // network partition.
 func (m *membership) canRuleOutAllSeeds(matches func(transport.Identity) bool) bool {
 	none := !m.seeds.hasUnresolvedName()

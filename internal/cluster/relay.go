@@ -38,8 +38,9 @@ const (
 	// relayedWriteTimeout is how long a relayed write waits for the coordinator to request its result. It allows
 	// for retries of that request.
 	relayedWriteTimeout = 8 * resultRequestTimeout
-	// maxWaitingBytes limits the memory of the relayed writes and result requests that wait for each other. Each is
-	// charged its length plus messageOverheadBytes.
+	// An owner executes a relayed write once it has both the write and the coordinator's request for the result.
+	// maxWaitingBytes limits the memory of messages that await their counterpart. Each is charged its length plus
+	// messageOverheadBytes.
 	maxWaitingBytes      = 32 << 20
 	messageOverheadBytes = 512
 )
@@ -56,9 +57,9 @@ type relayMatcher struct {
 	}
 }
 
-// An unmatchedRelayMessage is one of the two messages that an owner needs to execute a relayed write: the write
-// itself, or the coordinator's request for its result. It waits for the other message. A write is prefixed with its
-// op byte.
+// An unmatchedRelayMessage holds the first of the two messages that an owner needs to execute a relayed write,
+// until the second arrives. It is either the write itself, prefixed with its operation code, or the coordinator's
+// request for the result.
 type unmatchedRelayMessage struct {
 	resultRequest Request
 	request       []byte
@@ -193,7 +194,8 @@ const (
 	// relay.
 	slowLinkBytesPerSecond = 256 << 10
 	// maxUnansweredBytes limits the total size of the writes that await a reply from one member in another data
-	// centre. The member's send queue does not limit them, because their contents travel through a relay.
+	// centre. The limit on that member's send queue is not enough, because the writes are forwarded through another
+	// node.
 	maxUnansweredBytes = 32 << 20
 )
 
@@ -228,9 +230,11 @@ type multicast struct {
 	answered atomic.Bool
 }
 
-// Multicast sends one write to several members of the same remote data centre (see SharesLink). request must begin
-// with the field for the target's UID, and Multicast retains it. done is called once per member, like a
-// transport.Completion, possibly before Multicast returns.
+// Multicast sends one write to several members of the same remote data centre. If possible it sends a single copy,
+// which one member forwards to the rest.
+//
+// The first 8 bytes of request are a placeholder for each recipient's UID. Multicast retains request. done is
+// called once per member, like a transport.Completion, possibly before Multicast returns.
 func (c *Cluster) Multicast(to []*Node, op replica.Op, request []byte, deadline time.Time, done func(i int, reply []byte, err error)) {
 	id := run.MixBits(c.store.Self.Actor + c.relays.lastID.Add(1))
 	m := &multicast{to: to, op: op, request: request, deadline: deadline, done: done, id: id}
@@ -281,9 +285,9 @@ func (m *multicast) sendToRelay(targets []int) (remaining []int) {
 	return remaining
 }
 
-// requestRelayedWriteResult asks target i for the result of the relayed write. This small request can overtake a
-// large write, so it is retried while the write may still be in transit. Resending the write itself would only
-// congest a slow network further.
+// requestRelayedWriteResult asks target i for the result of a write that another node forwards to it. This small
+// request may arrive before a large write does, so the request is retried while the write may be in transit.
+// Resending the write would only congest a slow network further.
 func (m *multicast) requestRelayedWriteResult(i int) {
 	sent := run.Now()
 	pending := !m.answered.Load()

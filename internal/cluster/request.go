@@ -18,7 +18,7 @@ import (
 // that it stays on the stack.
 type Request struct {
 	transport.Responder
-	// Body is valid until the handler returns, unless the handler was called by ServeOnWorker.
+	// Body is valid only until the handler returns. A handler run by ServeOnWorker gets a copy, which it may keep.
 	Body     []byte
 	Arrived  time.Time // measured with run.Now
 	Deadline time.Time
@@ -27,8 +27,8 @@ type Request struct {
 	// TakesSkeletons is set if the sender accepts read digests that hash only version metadata (see
 	// replica.Record.AsSkeletonDigest).
 	TakesSkeletons bool
-	// TakesWatermarks is set if the reply may include this node's expiry watermark: the time up to which values
-	// count as expired, whatever a node's clock says (see watermark.go).
+	// TakesWatermarks is set if the sender understands replies that begin with an expiry watermark. The watermark
+	// tells it up to what time TTLs have expired, even if its own clock is behind.
 	TakesWatermarks bool
 
 	sender   string // the sender's node ID
@@ -50,8 +50,8 @@ func (c *Cluster) HandleOnWorker(op replica.Op, serve func(Request)) {
 	c.Handle(op, func(r Request) { r.ServeOnWorker(serve) })
 }
 
-// HandleQueued registers a handler for requests, such as scans, that arrive in bursts and wait for their turn
-// inside serve. serve may block, and does not occupy the workers that reads need.
+// HandleQueued is like HandleOnWorker, for requests that may block for a long time, such as scans that queue behind
+// each other. They do not occupy the workers that reads need.
 func (c *Cluster) HandleQueued(op replica.Op, serve func(Request)) {
 	c.Handle(op, func(r Request) {
 		r.runOnWorker(serve, func(fn func()) bool { return c.life.Workers.RunBlockingRequest(len(r.Body), fn) })
@@ -69,7 +69,8 @@ func (c *Cluster) dispatch(r *transport.Request) {
 	}
 	switch serve, holder := c.handlers[r.Op], c.findDuplicateOfSender(r); {
 	case r.Op != replica.OpTopology && c.View().isOtherCluster(&r.From):
-		// Nodes of another cluster may only exchange epochs (see foreign.go).
+		// Reject the request. A node of another cluster may send only membership messages, with which a node that
+		// has lost its data finds its old cluster.
 		r.Fail(uint8(replica.NotReady), "this node is of another cluster")
 	case holder != "":
 		r.Fail(uint8(replica.Duplicate), holder)
@@ -167,8 +168,8 @@ func (r Request) Admit(decodeErr error, targetUID, epoch, stamp uint64) *View {
 	case v == nil || c.life.Closing.Load():
 		r.ReplyWithStatus(replica.NotReady)
 	case (r.onWorker || !r.Arrived.Before(r.Deadline)) && c.CountIfExpired(r.Deadline):
-		// The request's deadline has passed. The first condition saves reading the clock for a request that has only
-		// just arrived.
+		// The request's deadline has passed. To save reading the clock, this is checked only for requests that
+		// waited for a worker or were already late on arrival.
 		r.ReplyWithStatus(replica.Overloaded)
 	case c.store.Clock.Observe(stamp) != nil:
 		r.ReplyWithStatus(replica.ClockSkew)

@@ -103,8 +103,8 @@ func (s *seedList) memberAddrs(e *topology.Epoch) (addrs []string) {
 }
 
 // mayJoinThrough reports whether this node may join the given cluster through addr. A configured seed may lead to
-// any cluster. A remembered member address must lead to this node's former cluster, because another cluster may
-// have reused it.
+// any cluster. An address remembered from the node's former cluster must still lead to that cluster, because
+// addresses get reused.
 func (s *seedList) mayJoinThrough(addr string, cluster [16]byte) bool {
 	home := s.formerEpoch.Load()
 	return home == nil || home.Cluster == cluster || slices.Contains(s.fixed, addr) ||
@@ -183,15 +183,15 @@ func (s *seedList) lookupErrors() (all []error) {
 	return all
 }
 
-// RollingRestartPause is the assumed maximum pause between two nodes of a rolling restart. Problems that such a
-// restart may be about to fix are not reported for this long.
+// RollingRestartPause is the longest expected delay between the restarts of two nodes in a rolling restart.
+// Warnings about problems that such a restart may be fixing are held back for this long.
 const RollingRestartPause = 5 * time.Minute
 
-// detectOutdatedSeeds checks that a new node could still join through the configured seeds. Existing members would
-// not notice otherwise, because they remember each other's addresses.
+// detectOutdatedSeeds checks that a new node could still join through the configured seeds. Outdated seeds would
+// otherwise go unnoticed, because existing members remember each other's addresses.
 //
-// A list without DNS seeds is outdated if none of its addresses has led to a member for RollingRestartPause. The
-// check must run after findPeerConflicts.
+// The seeds are outdated if they are all fixed addresses, and none has led to a member for the duration
+// RollingRestartPause. The check must run after findPeerConflicts.
 func (m *membership) detectOutdatedSeeds(v *View, now time.Time) {
 	r := &m.reported
 	exists := func(addr string) bool {
@@ -322,8 +322,9 @@ func isIP(host string) bool {
 	return err == nil
 }
 
-// A node that is not ready dials the other nodes and asks whether they can reach it. Each sender dials its own
-// connections, so a node that advertises a wrong address can send messages but receives none.
+// A node that is not ready asks the other nodes whether they can connect to it. This detects a wrong advertised
+// address. Nodes send requests only over connections that they have dialed, so a node with a wrong address can send
+// requests but receives none.
 
 const (
 	// reachCheckInterval is how often a node that is not ready checks whether other nodes can reach it.
@@ -387,8 +388,8 @@ func (m *membership) answerReachabilityQuery(r *transport.Request) {
 		r.Reply([]byte{replica.Reaching}, nil)
 		return
 	}
-	// Register the sender's address, so that the connection opened below is closed once idle. The epoch number 0 is
-	// a placeholder.
+	// Report the sender's address to the membership loop, which closes the connection opened below once it is idle.
+	// The sender's epoch is unknown, so pass 0.
 	m.notePeerEpoch(r.From.Addr, 0)
 	p := m.cluster.mux.Peer(r.From.Addr)
 	id := p.Remote()

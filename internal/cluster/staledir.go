@@ -13,9 +13,10 @@ import (
 // recorded, this node's disk must have been rolled back. After each start, a node requests every voter's horizons
 // along with its time, and does not trust its directory until it has compared them.
 
-// A very recent backup looks current, because tombstone GC has not advanced since it was taken. But a node knows
-// when it was started from a backup, and treats its data as stale if another owner was not. If all owners were
-// started from backups, the whole cluster has been restored, and no directory is stale.
+// Tombstone GC horizons cannot reveal a very recent backup, because they have not advanced since it was taken. So
+// nodes also tell each other whether they were started from a backup. Such a node is stale if another owner still
+// has its original directory. If all owners were started from backups, the whole cluster has been restored, and
+// none is stale.
 
 // appendGCHorizons adds the fields to an OpClock reply that let the member uid detect whether its data directory is
 // stale. The first says whether this node was started from a backup. The rest are the tombstone GC horizons of the
@@ -25,8 +26,8 @@ func (c *clockMonitor) appendGCHorizons(reply []byte, uid uint64) []byte {
 	if v.Node(uid) == nil {
 		return reply
 	}
-	// A node that finds its own directory stale resets its tombstone GC horizons. Send the values from before any
-	// such reset, so that a peer with an even older directory can still detect that it is stale.
+	// Send the last valid tombstone GC horizons. The current ones may have been reset because this node's own
+	// directory is stale, and would then not reveal that the peer's directory is even older.
 	proven := c.cluster.store.Horizons.LastValidGCHorizons()
 	horizons := make([]vclock.Dot, v.Ring.Partitions())
 	for p := range v.Shared(uid).All() {
@@ -58,9 +59,8 @@ func (c *clockMonitor) needsGCHorizonsFrom(id string) bool {
 	return !c.mu.horizonsCompared[id]
 }
 
-// uncheckedGCHorizonReports returns the peers' clock replies that say how far the peer has purged tombstones,
-// and have not been compared with the local data directory yet. That comparison shows whether the directory is an
-// old copy.
+// uncheckedGCHorizonReports returns the peers' replies whose tombstone GC horizons have yet to be compared with the
+// local data directory. The comparison shows whether the directory is an old copy.
 func (c *clockMonitor) uncheckedGCHorizonReports() (byNodeID map[string]clockReading) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -75,9 +75,9 @@ func (c *clockMonitor) uncheckedGCHorizonReports() (byNodeID map[string]clockRea
 	return byNodeID
 }
 
-// detectStaleDirectory marks the local data directory as stale if a peer's tombstone GC horizons prove it to be an
-// old copy. The proof holds only for partitions that this node still owns, so the check is postponed while the peer
-// knows a newer membership epoch.
+// detectStaleDirectory marks the local data directory as stale if a peer's tombstone GC horizons show it to be an
+// old copy. The comparison is valid only for partitions that this node still owns, so it is postponed while the
+// peer knows a newer membership epoch.
 func (c *clockMonitor) detectStaleDirectory() {
 	for id, r := range c.uncheckedGCHorizonReports() {
 		v := c.cluster.View()

@@ -12,7 +12,8 @@ import (
 )
 
 // HedgeAfter is how long a read waits, in addition to the round-trip time, before it sends a hedged request to one
-// more owner. The failure detector needs seconds to notice a node that hangs with its connections open.
+// more owner. Without hedging, a hung owner would stall reads for the seconds that the failure detector needs to
+// notice it.
 const HedgeAfter = 100 * time.Millisecond
 
 // An owner is slow if its read latency exceeds slowFactor times the fastest owner's latency, plus slowSlack. The
@@ -22,8 +23,8 @@ const (
 	slowSlack  = 5 * time.Millisecond
 )
 
-// IsMuchFarther reports whether roundTrip is significantly longer than the shortest round-trip time. For smaller
-// differences it is better to spread the load evenly. A zero duration means unknown.
+// IsMuchFarther reports whether roundTrip exceeds shortest by enough that requests should prefer the nearer node,
+// rather than be spread evenly. A zero duration means unknown.
 func IsMuchFarther(roundTrip, shortest time.Duration) bool {
 	return shortest > 0 && roundTrip > shortest+min(shortest, 5*time.Millisecond)+time.Millisecond
 }
@@ -53,8 +54,8 @@ type Target struct {
 	// While the partition is moving, Incoming is set if the member is gaining it, and Outgoing if the member is
 	// losing it.
 	Incoming, Outgoing bool
-	// tieBreaker orders targets that are otherwise equal. It is the member's distance after this node in the member
-	// list, or 0 if this node does not store the partition.
+	// tieBreaker orders equally good targets, so that different coordinators prefer different peers. It is the
+	// member's index relative to this node's, or 0 if this node does not store the partition.
 	tieBreaker uint16
 	// StandIn, if not nil, is the node that stores a sloppy-quorum hint on behalf of this member.
 	StandIn *Node
@@ -63,12 +64,12 @@ type Target struct {
 // Target returns n as a Target for a call that begins now.
 func (n *Node) Target() Target { return Target{Node: n, Down: !n.Up() || n.OffLimits} }
 
-// Targets returns the owners of partition p, including nodes that it is moving to, in the order in which a read
-// should try them (see isPreferredTo). It reuses dst.
+// Targets returns the owners of partition p, including nodes that p is moving to, in the order in which a read
+// should try them: fast and near owners first. It reuses dst.
 //
-// Equally good owners keep the order of the preference list, unless this node is itself an owner. It then prefers
-// the owner that follows it in the member list. Each node thus favours a different peer, which spreads the load,
-// and its reads can be batched on one connection.
+// If this node stores p, ties go to the owner that follows this node in the member list. Each node then favours a
+// different peer, which spreads the load and lets reads be batched on one connection. Otherwise ties follow the
+// preference list.
 func (v *View) Targets(dst []Target, p int) []Target {
 	dst = dst[:0]
 	quickest := int64(math.MaxInt64 / (2 * slowFactor))
@@ -149,9 +150,8 @@ func (t *Target) isPreferredTo(u *Target) bool {
 	return t.tieBreaker < u.tieBreaker
 }
 
-// isNearerThan reports whether a typical round trip to t is much shorter than even the fastest one to u. A few
-// early samples may be unusually fast, so until there are enough, t's typical time is taken to be three times its
-// best.
+// isNearerThan reports whether a typical round trip to t is much shorter than even the fastest one to u. Until
+// there are enough samples, t's typical round trip is cautiously estimated as three times its fastest.
 func (t *Target) isNearerThan(u *Target) bool {
 	return !t.Local() && IsMuchFarther(u.RoundTrip(), cmp.Or(t.Peer.UsualRoundTrip(), 3*t.RoundTrip()))
 }

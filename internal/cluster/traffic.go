@@ -35,9 +35,9 @@ func (v *View) Traffic() map[Site]Traffic {
 
 func (v *View) siteOf(i int) Site { return Site{v.Members[i].DataCenter, v.Members[i].Zone} }
 
-// inheritTrafficCounters carries the traffic counters of old over to the unpublished view v. A Peer's own counters are not
-// enough, because the Peer is replaced when its member restarts, and is reused by the next member at the same
-// address.
+// inheritTrafficCounters carries the per-member byte counts over from the view old to the new view v. The
+// transport's own counters are not enough: they are reset when a member restarts, and are shared by successive
+// members at the same address.
 func (v *View) inheritTrafficCounters(old *View) {
 	for i := range v.Nodes {
 		n := &v.Nodes[i]

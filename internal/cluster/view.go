@@ -15,7 +15,7 @@ import (
 	"example.com/kvstore/transport"
 )
 
-// A View is an epoch and, for each of its members, how to reach it. It is immutable.
+// A View is an immutable snapshot of the cluster: the membership epoch, and each member's state and connection.
 type View struct {
 	*store.Place
 	// Nodes are the members, in the order of Ring.Nodes.
@@ -23,8 +23,8 @@ type View struct {
 	// AnyFull is set if any member's volume is full. FullSince is when AnyFull last became true.
 	AnyFull   bool
 	FullSince time.Time
-	// AnyBeforeWatermarks is true if a member was last seen running version 0.6.0 or older. Those versions lack
-	// expiry watermarks, with which nodes tell each other the latest TTL deadline that has passed.
+	// AnyBeforeWatermarks is set if a member was last seen running version 0.6.0 or older. Those versions do not
+	// exchange expiry watermarks, which tell peers up to what time TTLs have expired.
 	AnyBeforeWatermarks bool
 	// Groups returns this node's partitions, grouped by their owners. The result is computed once per epoch and
 	// must not be modified.
@@ -48,7 +48,7 @@ type Node struct {
 	Near      bool            // the member is in this node's data centre
 	SameZone  bool            // the member is in this node's data centre and zone
 	Dead      bool            // the failure detector has declared the member dead
-	OffLimits bool            // the member is in another data centre, and this node is running without the other centres
+	OffLimits bool            // the member is in another data centre, and this node is restricted to its own
 	Degraded  bool            // the member reports a slow WAL
 	Full      bool            // the member reports that its volume is too full for values
 	SlowSyncs bool            // the member reports slow disk syncs, even without write load

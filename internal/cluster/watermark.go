@@ -36,7 +36,8 @@ func (c *Cluster) ConsumeExpiryWatermark(reply []byte) []byte {
 	if len(reply) < watermarkBytes || reply[0] != watermarkTag {
 		return reply
 	}
-	// A deadline so far ahead that the sender's clock must be wrong is ignored.
+	// Ignore the result. It is false only if the TTL deadline is so far ahead that the sender's clock must be
+	// wrong.
 	c.RaiseExpiryWatermark(int64(binary.LittleEndian.Uint64(reply[1:])))
 	return reply[watermarkBytes:]
 }

@@ -5,8 +5,9 @@ import (
 	"time"
 )
 
-// A new base backup is due when the log segments and incremental backups that it would replace cost more to read
-// than the base itself, plus slackBytes. The cost of reading an upload is its size plus requestBytes.
+// A new base backup is due once replaying the log would cost more than reading a base backup, by a margin of
+// slackBytes. Costs are measured in bytes. Each upload to replay costs its size, plus requestBytes for the overhead
+// of fetching it.
 const (
 	slackBytes   = 8 << 20
 	requestBytes = 64 << 10
@@ -18,11 +19,11 @@ type BackupStatus struct {
 	HasBase bool
 	// Horizon is the timestamp up to which the base backup contains every write.
 	Horizon uint64
-	// Uploaded is set if the base backup is a real upload. A new cluster has none yet, and its log is replayed on
-	// the state in which the cluster started.
+	// Uploaded is set if the base backup is stored in the bucket. Until a cluster's first backup, the cluster's
+	// initial state serves as the base, and Uploaded is false.
 	Uploaded bool
-	// OwnersSinceEpoch is the membership epoch in which the partition got its current owners. An owner's uploads
-	// extend the restorable time range only once it has learned of this epoch.
+	// OwnersSinceEpoch is the membership epoch in which the partition got its current owners. A node that is still
+	// in an earlier epoch has missed that change, so its uploads do not help to restore later times.
 	OwnersSinceEpoch uint64
 	// Recovering is set while the cluster recovers from the forced removal of an owner. A base backup taken before
 	// the recovery ends would be unusable.
@@ -76,8 +77,8 @@ func (c *partitionClass) backupStatus(horizon uint64, keepFrom int64, currentKey
 		n.Suspect = b.upload.From <= c.history.legacyLogEnd
 	}
 
-	// A log segment contains writes to all of a node's partitions. To compare sizes, scale the base backup to the
-	// same number of partitions.
+	// Compare the size of the log with the size of the base backup. A log segment covers all of a node's
+	// partitions, whereas the backup may cover only a few, so scale the backup's size to a whole node.
 	r := c.history.Epoch.Ring
 	token, _ := r.Range(c.partition)
 	p := c.planReadFromBaseBackup(b, token, never)
@@ -98,9 +99,8 @@ func (c *partitionClass) backupStatus(horizon uint64, keepFrom int64, currentKey
 			spared += s.Bytes + requestBytes
 		}
 	}
-	// Check whether the archive holds log segments that only a newer base backup would allow it to prune. Such
-	// segments may contain values that were since deleted, or need an old encryption key. Both are reasons to take
-	// a new base backup.
+	// Log segments cannot be pruned until a newer base backup replaces them. Check whether any such segments should
+	// be removed, because they may hold deleted values or use an old encryption key.
 	pins := slices.ContainsFunc(c.history.LogSegments, func(u *Upload) bool {
 		return u.Through >= StampMillis(b.horizon) && (u.Bytes > 0 || u.key.id != currentKey.id)
 	})
@@ -109,9 +109,9 @@ func (c *partitionClass) backupStatus(horizon uint64, keepFrom int64, currentKey
 	return n
 }
 
-// CaughtUpOwners returns the UIDs of the owners of partition p whose data is archived without a gap since the
-// newest base backup. A new time becomes restorable when a read quorum of these owners has uploaded its log that
-// far.
+// CaughtUpOwners returns the UIDs of those owners of partition p whose data is archived without a gap since the
+// newest base backup. The partition can be restored to a time T once a read quorum of them has uploaded logs up to
+// T.
 func (h *History) CaughtUpOwners(p int) []uint64 {
 	bases := h.classOf[p].bases
 	if len(bases) == 0 {

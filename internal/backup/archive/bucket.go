@@ -55,7 +55,7 @@ type Remote struct {
 	bucket   Bucket
 	keys     Keys
 	requests run.Semaphore
-	// gets limits concurrent reads. A read waits here before its timeout starts.
+	// gets limits concurrent reads. Time spent waiting for this semaphore does not count towards a read's timeout.
 	gets run.Semaphore
 	// readSlots reduces the number of concurrent large reads on a slow network link: the slower the link, the more
 	// of the maxGets slots each read takes. readSlotsLock is held while a read acquires its slots.
@@ -63,8 +63,8 @@ type Remote struct {
 	// RetryReadsLonger makes failed reads retry for about a minute. It must be set before the first request.
 	RetryReadsLonger bool
 	hasAnswered      atomic.Bool
-	// uplink and downlink adapt the timeouts of uploads and downloads to the network link, which other requests and
-	// nodes share.
+	// uplink and downlink adapt the timeouts of uploads and downloads to the observed network speed, which varies
+	// with other traffic.
 	uplink, downlink pace.Allowance
 }
 
@@ -99,9 +99,11 @@ var (
 	errSlowLink = errors.New("the bucket answers, but a large request has run out of time")
 )
 
-// requestWithRetries repeats call until it succeeds or has failed t.tries times. A timeout on a slow network link
-// normally does not count as a failure. It does count if t.borrowsBuffer is set: the abandoned call may still be
-// reading the caller's buffer, so the request must not be retried.
+// requestWithRetries repeats call until it succeeds or has failed t.tries times. If a try times out only because
+// the network is slow, it is repeated without being counted.
+//
+// A request that borrows the caller's buffer ends at its first timeout, because the abandoned try may still be
+// reading the buffer.
 func requestWithRetries[T any](ctx context.Context, r *Remote, t bucketRequest, call func(context.Context) (T, error)) (T, error) {
 	var lastErr error
 	for pause, tries := minRetryDelay, t.tries; ; pause = min(2*pause, maxRetryDelay) {
@@ -175,8 +177,8 @@ func (r *Remote) put(ctx context.Context, name string, data []byte) error {
 	return err
 }
 
-// putWithMoreRetries stores an object whose failure would abort a longer job. It copies data, because a try that
-// timed out may still be reading after a later try has succeeded.
+// putWithMoreRetries is like put, but retries for longer. It is used where a failure would abort a long job. It
+// copies data, because an attempt that timed out may still be reading the bytes after this function returns.
 func (r *Remote) putWithMoreRetries(ctx context.Context, name string, data []byte) error {
 	data = bytes.Clone(data)
 	t := bucketRequest{verb: "written", link: &r.uplink, bytes: len(data), tries: someTries}
@@ -222,7 +224,8 @@ func (r *Remote) confirmObjectMissing(ctx context.Context, name string) error {
 	page, err := r.bucket.List(ctx, name[:len(name)-1])
 	switch {
 	case err != nil:
-		// Flatten the error, so that a missing bucket is not mistaken for a missing object.
+		// Keep only the error's text. If the bucket itself is missing, err matches fs.ErrNotExist, which the caller
+		// would take to mean that the object is missing.
 		return errors.New(err.Error())
 	case slices.Contains(page, name):
 		return errStillListed
@@ -259,8 +262,8 @@ func (r *Remote) list(ctx context.Context, stopAtName string) (all []string, err
 // findNameToStopListingAt returns an object name that sorts after everything now in the bucket. Without such a
 // limit, a listing would never end while log segments arrive faster than they are listed.
 //
-// Segment names sort by time, so it tries lastName with its time advanced by lookahead. It returns "" if that is
-// not far enough.
+// Segment names sort by time, so the result is lastName with its time advanced by lookahead. If the bucket has
+// objects even beyond that name, the result is "".
 func (r *Remote) findNameToStopListingAt(ctx context.Context, lastName string, lookahead time.Duration) (string, error) {
 	n, ok := ParseName(lastName)
 	if !ok || n.Kind != LogSegment {

@@ -81,8 +81,8 @@ func (c *Catalog) MaxLogUploadInterval() time.Duration {
 	return 4*time.Duration(every)*time.Millisecond + time.Second
 }
 
-// RefreshExcludingDefect is like Refresh, but treats the upload with the defect f as unusable. The new listing may show
-// that compaction or pruning has merely deleted the upload.
+// RefreshExcludingDefect is like Refresh, but leaves out the upload that failed to read with the error f. The
+// upload is not necessarily damaged: the new listing may show that compaction or pruning has deleted it.
 func (c *Catalog) RefreshExcludingDefect(ctx context.Context, f *BadObjectError) (*Catalog, error) {
 	next := *c
 	next.unreadable = map[Name]*BadObjectError{f.name.partName(0): f}
@@ -179,8 +179,8 @@ func (c *Catalog) headObjectNames() []Name {
 	names := slices.DeleteFunc(slices.Collect(maps.Keys(c.listed)), func(n Name) bool { return n.Kind == part })
 	slices.SortFunc(names, func(a, b Name) int {
 		if a.Kind == Placement && b.Kind == Placement {
-			// The assignment of partitions to nodes may have been uploaded several times. Ignore From so that the
-			// latest copy, which uses the newest encryption key, sorts first.
+			// Uploads of the same cluster topology are duplicates. Ignore their start times so that the latest
+			// copy, which uses the newest encryption key, sorts first.
 			a.From = 0
 			b.From = 0
 		}
@@ -196,8 +196,8 @@ func (n Name) supersedes(other Name) bool {
 		(n.Kind == Placement || (n.Kind == LogSegment && n.From <= other.From && other.Through <= n.Through))
 }
 
-// splitRedundantUploads splits sorted names into the uploads to read first, and the redundant copies that are needed
-// only if one of the first is defective.
+// splitRedundantUploads splits sorted upload names into two lists. The uploads in first contain all the data. Those
+// in copies duplicate some of it, and are read only as a fallback.
 func splitRedundantUploads(names []Name) (first, copies []Name) {
 	for _, n := range names {
 		if len(first) > 0 && first[len(first)-1].supersedes(n) {
@@ -209,8 +209,8 @@ func splitRedundantUploads(names []Name) (first, copies []Name) {
 	return first, copies
 }
 
-// readUploadHeaders reads the named headers that are not in known. It returns the uploads without a known defect, and adds
-// the defects of the others to c.Defects.
+// readUploadHeaders returns the named uploads that are intact, and records the damaged ones in c.Defects. known is
+// a cache of headers that need not be fetched again.
 func (c *Catalog) readUploadHeaders(ctx context.Context, names []Name, known map[Name]*Upload) (intact []*Upload, err error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -284,8 +284,8 @@ func (c *Catalog) buildHistories(uploads []*Upload) {
 	})
 }
 
-// recordMissingUploads adds to c.Defects the uploads that other uploads refer to, but that are absent. If such an
-// upload is in the bucket but is unusable, for example corrupt, its defect gives that reason instead of "missing".
+// recordMissingUploads adds the errors in absent, each of which reports a missing upload, to c.Defects. An upload
+// also appears to be missing if it could not be read. In that case the read error replaces the message.
 func (c *Catalog) recordMissingUploads(absent []*BadObjectError) {
 	known := c.Defects
 	for _, a := range absent {
@@ -300,9 +300,9 @@ func (c *Catalog) recordMissingUploads(absent []*BadObjectError) {
 	}
 }
 
-// IsHarmless reports whether a defect needs no action, because it is a missing object that no restore needs. A
-// missing log segment is harmless if the times that it spans are still restorable. A missing backup is harmless if
-// all later times are.
+// IsHarmless reports whether f is about a missing object that no restore needs. That is true of a log segment if
+// the period that it covered can still be restored, and of a backup if all times after the backup can still be
+// restored.
 func (c *Catalog) IsHarmless(f *BadObjectError) bool {
 	h := c.History(f.name.Cluster)
 	if !f.missing || h == nil || h.Covered == nil || f.name.Kind == Placement {
@@ -311,8 +311,8 @@ func (c *Catalog) IsHarmless(f *BadObjectError) bool {
 	from := f.name.Through
 	through := h.Covered.Last()
 	if f.name.Kind == LogSegment {
-		// Even in an intact archive, the log begins before the first restorable time. Only the part of the missing
-		// segment after that time matters.
+		// Ignore the part of the missing segment that precedes the archive's first restorable time. Even an intact
+		// archive cannot restore the very beginning of its log.
 		from = max(f.name.From, h.Covered[0].From)
 		through = f.name.Through
 	}

@@ -17,8 +17,8 @@ type logSegmentChain struct {
 	markers []EpochMarker
 }
 
-// timeNodeEnteredEpoch returns when the node first entered the given epoch or a later one. It returns the constant never
-// if these log segments show no such epoch.
+// timeNodeEnteredEpoch returns when the node first reached at least the given membership epoch. If it did not do so
+// during these log segments, the result is infinity (the constant never).
 func (c *logSegmentChain) timeNodeEnteredEpoch(epoch uint64) int64 {
 	if i := slices.IndexFunc(c.markers, func(m EpochMarker) bool { return m.Epoch >= epoch }); i >= 0 {
 		return c.markers[i].Time
@@ -26,8 +26,9 @@ func (c *logSegmentChain) timeNodeEnteredEpoch(epoch uint64) int64 {
 	return never
 }
 
-// spansBackup reports whether the node took the given backup entirely during this chain of log segments, and within
-// the ownership interval t. If so, the chain contains the writes that arrived too late to be in the backup.
+// spansBackup reports whether these log segments cover the whole time during which their node took the given
+// backup. They then contain any concurrent writes that the backup missed. The backup must also date from t, a
+// period with one set of owners.
 func (c *logSegmentChain) spansBackup(upload *Upload, t *ownershipInterval) bool {
 	duringChain := upload.Stream == c.first.Stream && c.first.From <= upload.From && upload.Through <= c.last.Through
 	return duringChain && t.first <= upload.Epoch && upload.Epoch < t.next
@@ -65,15 +66,19 @@ func (h *History) logCompleteUntil(ch *logSegmentChain, assumed inactivityAssump
 	return last.Through
 }
 
-// coverageStartTimes records when the archive becomes complete for one node. held is the time from which it has all
-// data that the node stored. logged is the time from which it has at least the writes that the node received in one
-// ownership interval. A time that is not reached is the constant never.
+// coverageStartTimes holds the times from which one node's uploads are complete, in two senses:
+//   - held: they contain all data that the node stored.
+//   - logged: they contain at least the writes that the node received since the partition's owners changed.
+//
+// A field is infinite (the constant never) if there is no such time.
 type coverageStartTimes struct{ held, logged int64 }
 
-// fullyArchivedTimesOfOwner returns the times at which one owner's data is fully archived, on top of the base backup b:
-//   - held: the archive has every record newer than b's tombstone GC horizon that the owner stored.
-//   - logged: the archive has at least the writes that the owner received during the ownership interval t. This is
-//     a superset of held.
+// fullyArchivedTimesOfOwner returns the times at which the base backup b and the uploads of the owner uid together
+// are complete, in two senses:
+//   - held: they contain all data that the owner stored.
+//   - logged: they contain at least the writes that the owner received during t, a period with one set of owners.
+//
+// Every time in held is also in logged.
 func (c *partitionClass) fullyArchivedTimesOfOwner(
 	uid uint64, t *ownershipInterval, b *baseBackup, assumed inactivityAssumption,
 ) (held, logged Spans) {
@@ -82,13 +87,12 @@ func (c *partitionClass) fullyArchivedTimesOfOwner(
 	for _, ch := range c.history.chains[uid] {
 		from := coverageStartTimes{held: c.storedDataArchivedSince(ch, t, b), logged: never}
 
-		// If the node's archived log is unbroken since before the partition got this set of owners (the interval
-		// t), it contains every write that the node logged in the interval. The exception is a node A that enters
-		// the interval twice:
+		// A gapless log that began before this change of owners contains all of the node's writes since the change.
+		// But a node that is rolled back can go through the same change twice, and only the first time counts:
 		//
-		//  1. A's directory is copied. A then enters the interval, and acknowledges a write that it does not upload.
-		//  2. A is started on the copy, and begins a new chain in the epoch before the interval.
-		//  3. A enters the interval again. The new chain seems to span all of it, but lacks the write.
+		//   1. Node A's directory is copied. The owners change, and A acknowledges a write that it does not upload.
+		//   2. A is restarted from the copy, and begins a new log in the epoch before the change.
+		//   3. A learns of the change again. The new log looks complete, but lacks the write.
 		//
 		// TestAnOwnerThatEntersATermTwiceDoesNotCountByItsSecondChain reproduces this.
 		if ch.markers[0].Epoch < t.first && !wasInInterval {
@@ -101,8 +105,8 @@ func (c *partitionClass) fullyArchivedTimesOfOwner(
 
 		through := c.history.logCompleteUntil(ch, assumed)
 		if ch.timeNodeEnteredEpoch(t.next) < never {
-			// The archived log reaches past the next change of owners. The node can accept no more writes under the
-			// old set of owners, so the archive has all of those writes, whatever time is restored.
+			// The node's archived log extends past the next change of owners, so it already holds every write that
+			// the node will ever accept under the old owners. Treat it as complete for all later times.
 			through = never
 		}
 		held = union(held, spanBetween(from.held, through))
@@ -111,14 +115,13 @@ func (c *partitionClass) fullyArchivedTimesOfOwner(
 	return held, logged
 }
 
-// storedDataArchivedSince returns the earliest time for which all of one node's records can be restored. It assumes
-// a restore from the base backup b, the node's log segments ch, and the backups that the node took meanwhile. If
-// there is no such time, it returns the constant never.
+// storedDataArchivedSince returns the earliest time at which the archive holds all of one node's records. It
+// considers the base backup b, the node's log segments ch, and the backups that the node took during ch. If records
+// are always missing, it returns infinity (the constant never).
 func (c *partitionClass) storedDataArchivedSince(ch *logSegmentChain, t *ownershipInterval, b *baseBackup) int64 {
 	since := int64(never)
-	// The base backup has every write with a timestamp up to b.horizon, and newer writes were logged after that
-	// time. If the node was already an owner and archiving its log by then, the backup and the log together have
-	// all its records.
+	// The base backup contains every write up to the timestamp b.horizon. If the node was an owner and was
+	// archiving its log before then, the log contains the node's remaining writes.
 	if ch.timeNodeEnteredEpoch(t.first) < StampMillis(b.horizon) {
 		since = ch.first.From
 	}
@@ -141,9 +144,11 @@ func (c *partitionClass) storedDataArchivedSince(ch *logSegmentChain, t *ownersh
 	return since
 }
 
-// fillLogGapsFromBackups accounts for incremental backups that make up for gaps in a node's archived log. ch is the
-// log after a gap, and from says when the archive becomes complete without such backups. earlier holds those times
-// for the previous stretches of the log. The result is from, or earlier times if a backup fills a gap.
+// fillLogGapsFromBackups returns the times from which a node's uploads are complete, taking into account
+// incremental backups that fill gaps in its log. The parameters are:
+//   - ch: the log segments that follow a gap.
+//   - from: the result if no backup fills that gap.
+//   - earlier: the results for the node's earlier runs of segments.
 //
 // Times within a gap still cannot be restored from this node's uploads:
 //

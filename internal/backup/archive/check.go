@@ -6,8 +6,9 @@ import (
 	"strings"
 )
 
-// verifyPages reads every page of an upload, starting at firstPart. The head object counts as the last part. After
-// each page it calls onPage with the page's part number.
+// verifyPages checks an upload's integrity by reading its pages. An upload is stored as a sequence of objects, and
+// reading starts at the object with index firstPart. onPage is called after each page, with the index of the page's
+// object.
 func (r *Remote) verifyPages(ctx context.Context, u *Upload, firstPart int, onPage func(part int) error) error {
 	f := r.newPagePrefetcher(ctx)
 	defer f.Close()

@@ -70,12 +70,12 @@ type partitionClass struct {
 
 // A baseBackup is a full snapshot of some partitions, on top of which log segments can be replayed.
 type baseBackup struct {
-	// upload is nil for the cluster's initial state, which is either empty or restored from its parent cluster.
+	// upload is the backup in the bucket. It is nil if this baseBackup stands for the data with which the cluster
+	// was created, which is either empty or restored from another cluster.
 	upload *Upload
 	// horizon is the timestamp up to which the base backup contains every write.
 	horizon uint64
-	// epoch is the epoch in which the owner read the base backup from its disk, and ended is the time at which it
-	// finished.
+	// epoch is the membership epoch in which the backup was taken. ended is the time at which the backup finished.
 	epoch uint64
 	ended int64
 	// complete holds the times at which this base backup and the later uploads contain every acknowledged write.
@@ -139,15 +139,15 @@ func (b *baseBackup) dropTimesBeforeSnapshot(times Spans) Spans {
 }
 
 // timesWithNoWriteMissing returns the times at which the base backup b and the later uploads contain every
-// acknowledged write. It also returns the owners whose next log segments will extend these times.
+// acknowledged write. It also returns the UIDs of the current owners whose data is fully archived so far.
 func (c *partitionClass) timesWithNoWriteMissing(b *baseBackup, assumed inactivityAssumption) (complete Spans, caughtUp []uint64) {
 	if b.upload == nil {
 		// The initial state is always restorable at the instant of the cluster's creation. Nothing had been written
 		// yet, so no owner's log is needed.
 		complete = spanBetween(max(c.history.bootstrappedAt, 1), c.history.bootstrappedAt)
 	}
-	// The partition's history is split into intervals at each change of owners. noneMissing holds the restore times
-	// for which the archive lacks no write from the intervals examined so far.
+	// Walk through the periods between changes of owners, oldest first. noneMissing holds the restore times for
+	// which all writes of the periods visited so far are archived.
 	noneMissing := spanBetween(0, never)
 	for i := range c.intervals {
 		t := &c.intervals[i]
@@ -175,8 +175,8 @@ func (c *partitionClass) timesWithNoWriteMissing(b *baseBackup, assumed inactivi
 		//
 		// TestANewTermDoesNotMakeUpForAGapInTheOneBefore reproduces this.
 		held, logged := c.fullyArchivedTimesPerOwner(t, b, assumed)
-		// If noneMissing has no end, every write from before this change of owners is archived. Only the writes
-		// that the owners have logged since then are still needed.
+		// Check whether every write from before this change of owners is archived. That is the case if noneMissing
+		// extends to infinity (the constant never).
 		hasEarlierIntervals := noneMissing.contains(never)
 		caughtUp = c.caughtUpOwners(t, held, logged, hasEarlierIntervals)
 		noneMissing = union(c.timesWithReadQuorum(t.epoch.Ring, held),
@@ -191,9 +191,9 @@ func (c *partitionClass) timesWithNoWriteMissing(b *baseBackup, assumed inactivi
 	return complete, caughtUp
 }
 
-// fullyArchivedTimesPerOwner returns two sets of times for each owner, by member index. At the times in held, the
-// archive has all data that the owner stored. At the times in logged, it has at least the writes that the owner
-// received during the interval t.
+// fullyArchivedTimesPerOwner returns the times at which each owner's uploads are complete, keyed by member index.
+// At the times in held, the archive has all data that the owner stored. At the times in logged, the archive has at
+// least the writes that the owner received during the period t.
 func (c *partitionClass) fullyArchivedTimesPerOwner(
 	t *ownershipInterval, b *baseBackup, assumed inactivityAssumption,
 ) (held, logged map[int32]Spans) {
@@ -220,8 +220,9 @@ func (c *partitionClass) caughtUpOwners(t *ownershipInterval, held, logged map[i
 	return uids
 }
 
-// timesWithReadQuorum returns the times that timesByOwner lists for a read quorum of the owners in r, both overall
-// and in each data centre. Fewer owners may all have missed a write:
+// timesWithReadQuorum returns the times that a read quorum of owners has archived, given the times that each owner
+// has archived. It requires a quorum both overall and in each data centre, because fewer owners may all have missed
+// a write:
 //
 //  1. A and B acknowledge a write, which C misses.
 //  2. C uploads a log segment that ends after the write, and does not have it.

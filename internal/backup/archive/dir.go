@@ -108,8 +108,8 @@ func (d *Dir) Delete(_ context.Context, name string) error {
 	return err
 }
 
-// exists reports whether the directory exists. It returns false without an error only if the directory is new and
-// can be created in an existing parent.
+// exists reports whether the directory exists. A missing directory is an error if it suggests an unmounted volume,
+// for example if the directory existed earlier or its parent is missing too.
 func (d *Dir) exists() (bool, error) {
 	info, err := d.FS.Stat(d.Path)
 	switch {

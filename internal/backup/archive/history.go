@@ -36,8 +36,8 @@ type History struct {
 	// backups lists the base and incremental backups.
 	backups    []*Upload
 	placements map[uint64]*topology.Epoch
-	// placementByEpoch finds the partition owners for each epoch that a log segment mentions. Not every epoch
-	// changes the owners, so it maps an epoch to the last one that did, which is a key in placements.
+	// placementByEpoch maps each membership epoch seen in the log to its key in placements. Epochs with the same
+	// partition owners share a key: the number of the epoch that assigned those owners.
 	placementByEpoch map[uint64]uint64
 	// chains holds each node's gapless runs of log segments, oldest first, by node UID.
 	chains            map[uint64][]*logSegmentChain
@@ -53,7 +53,8 @@ type History struct {
 	legacyLogEnd int64
 }
 
-// appendEpochMarkers appends the epoch markers of the next log segment, skipping epochs that are already marked.
+// appendEpochMarkers joins the lists of membership epochs of two consecutive log segments, without repeating an
+// epoch.
 func appendEpochMarkers(marks, next []EpochMarker) []EpochMarker {
 	for _, m := range next {
 		if len(marks) == 0 || m.Epoch > marks[len(marks)-1].Epoch {
@@ -63,10 +64,11 @@ func appendEpochMarkers(marks, next []EpochMarker) []EpochMarker {
 	return marks
 }
 
-// A missingPlacement records that a log segment refers to a placement (an assignment of partitions to owners) that
-// is not in the bucket. The placement is needed only to restore times up to until. Its absence is harmless if those
-// times have been pruned: a slow upload or compaction may deliver a segment after pruning has deleted its
-// placement.
+// A missingPlacement records that the bucket lacks the list of partition owners (a Placement upload) that a log
+// segment refers to. until is the last time for which a restore needs the list.
+//
+// The loss is harmless if that time has expired. For example, a slow upload may deliver an old segment after the
+// list has been pruned.
 type missingPlacement struct {
 	*BadObjectError
 	until, keep int64
@@ -102,8 +104,8 @@ func newHistory(uploads []*Upload) *History {
 	return h
 }
 
-// usableEpochMarkers returns the epoch markers of a log segment for which the partition owners are known. If the
-// upload that lists an epoch's owners is missing, the markers up to and including that epoch are dropped, and the
+// usableEpochMarkers returns the membership epochs of log segment u that a restore can use. A restore needs each
+// epoch's partition owners. If the archive lacks them for some epoch, only the later epochs are returned, and the
 // loss is recorded in h.missingPlacements.
 func (h *History) usableEpochMarkers(u *Upload) []EpochMarker {
 	for i, m := range slices.Backward(u.EpochMarkers) {
@@ -223,8 +225,8 @@ func (h *History) findMissingUploads(now int64) (defects []*BadObjectError) {
 			n.Through = c.first.From
 			prunedUntil := prunable
 			if i > 0 {
-				// Do not report a gap that pruning may have made. Pruning deletes the oldest log segments first,
-				// but a slow compaction can upload some of them again, which leaves a gap after them.
+				// Ignore a gap in the log if it is old enough to result from pruning. A slow compaction can upload
+				// its output after the following segments were pruned, which leaves such a gap.
 				n.From = max(n.From, chains[i-1].last.Through)
 				prunedUntil = min(prunable, now-chains[i-1].last.Keep)
 			}
@@ -278,9 +280,9 @@ func (h *History) nodeID(uid uint64) string {
 // endTime returns the latest time that any node has archived.
 func (h *History) endTime() int64 { return h.LogSegments[len(h.LogSegments)-1].Through }
 
-// LastChange returns when a node last resumed its archived log after a gap, entered a membership epoch, or finished
-// a backup. Since then the logs have only grown. A later time is therefore restorable once a read quorum of
-// CaughtUpOwners has uploaded logs up to it.
+// LastChange returns the last time at which any node resumed its log after a gap, entered a membership epoch, or
+// finished a backup. After that time, what can be restored depends only on how far the owners have uploaded their
+// logs.
 func (h *History) LastChange() (last int64) {
 	for _, chains := range h.chains {
 		for _, c := range chains {

@@ -11,14 +11,15 @@ import (
 // partition is being rebalanced form a separate interval, which belongs to the old owners. coverage.go describes
 // the model.
 type ownershipInterval struct {
-	// The interval consists of the epochs in [first, next). In the last known interval, next is the constant never.
+	// The interval consists of the epochs in [first, next). If it has not ended yet, next is infinite (the constant
+	// never).
 	first, next uint64
 	// epoch is the topology of one of the interval's epochs.
 	epoch *topology.Epoch
-	// began is the earliest time at which a log segment shows any node in this ownership interval or a later one.
+	// began is when the first node reached or passed this interval's first epoch, according to the archived logs.
 	began int64
-	// followsPrevious is set if the archive proves that there was no other change of owners between the previous
-	// interval and this one.
+	// followsPrevious is set if this set of owners is known to have taken over directly from the previous one.
+	// Otherwise the archive may have missed a change of owners in between.
 	followsPrevious bool
 	// forced is set if an owner was expelled by force, so that the cluster may discard acknowledged writes.
 	forced bool
@@ -34,8 +35,8 @@ func (c *partitionClass) addOwnershipInterval(e *topology.Epoch) {
 		if t.first <= last.first {
 			return
 		}
-		// The archive may lack some epochs, and so may have missed a change of owners between the last interval and
-		// this one. It has missed none if it knows the owners in the epoch just before this interval.
+		// The archive may have missed some epochs, and with them a change of owners. These owners are known to
+		// follow the previous ones directly only if the epoch just before t.first is archived.
 		_, t.followsPrevious = c.history.placementByEpoch[t.first-1]
 		last.next = t.first
 	}
@@ -60,8 +61,8 @@ func (t *ownershipInterval) invalidatesBaseBackup(b *baseBackup) bool {
 	return t.forced && b.epoch < t.next
 }
 
-// timesOwnersWereInCharge returns the times at which the i-th ownership interval was certainly in force. It
-// excludes any time at which later owners may already have acknowledged a write.
+// timesOwnersWereInCharge returns the times at which the i-th set of owners was certainly responsible for the
+// partition. It excludes any time at which later owners may already have acknowledged a write.
 func (c *partitionClass) timesOwnersWereInCharge(i int, assumed inactivityAssumption) Spans {
 	t := &c.intervals[i]
 	later := c.intervals[i+1:]
@@ -87,9 +88,9 @@ func (c *partitionClass) timesOwnersWereInCharge(i int, assumed inactivityAssump
 	return times
 }
 
-// timesBeforeNewOwnersTookOver returns the times at which the partition had certainly not yet passed to its next
-// owners. The proof is in those owners' logs: a read quorum of them had entered no epoch after the interval t, so
-// they cannot have acknowledged a write on their own.
+// timesBeforeNewOwnersTookOver returns the times at which the owners that follow the period t had certainly not
+// taken over yet. At those times, the logs of a read quorum of the new owners still show an old epoch. The rest of
+// the new owners are too few to acknowledge a write.
 func (c *partitionClass) timesBeforeNewOwnersTookOver(t *ownershipInterval, assumed inactivityAssumption) Spans {
 	in := map[int32]Spans{}
 	for _, owner := range t.epoch.Target().Owners(c.partition) {
@@ -104,9 +105,9 @@ func (c *partitionClass) timesBeforeNewOwnersTookOver(t *ownershipInterval, assu
 	return c.timesWithReadQuorum(t.epoch.Target(), in)
 }
 
-// wasMoveAborted reports whether the partition move in interval t is known to have ended without changing the
-// owners. A later interval in which the same move is still running proves nothing, because the new owners may have
-// completed the move before the old owners learned of it.
+// wasMoveAborted reports whether the archive shows that the partition move during t was canceled, leaving the old
+// owners in place. A move that still appears to be running does not count: the new owners may have completed it
+// without the old owners' knowledge.
 func (c *partitionClass) wasMoveAborted(t *ownershipInterval, later []ownershipInterval) bool {
 	from := c.ownerUIDs(t.epoch, t.epoch.Ring)
 	to := c.ownerUIDs(t.epoch, t.epoch.Target())

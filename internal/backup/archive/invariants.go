@@ -54,8 +54,9 @@ func (c *partitionClass) checkReadQuorum(at int64) {
 		c.partition, at)
 }
 
-// checkCaughtUpOwners asserts that status reports do not overstate which times are restorable. They use a shortcut:
-// a time counts as restorable once a read quorum of fully archived owners has uploaded its log that far.
+// checkCaughtUpOwners asserts that the archive's status never claims a time that cannot be restored. The status
+// uses a simplified rule, which this check compares with the full computation: time T is restorable once a read
+// quorum of fully archived owners has uploaded logs up to T.
 func (c *partitionClass) checkCaughtUpOwners() {
 	if len(c.intervals) == 0 {
 		return
@@ -115,8 +116,8 @@ func (p *Pruner) checkDeletes(c *Catalog, objects []string, keepFrom int64) {
 	for _, f := range left.Defects {
 		invariants.Check(len(c.Defects) > 0 || left.IsHarmless(f), "archive-keeps", "after pruning, %s", f.text)
 	}
-	// A base backup that the pruner has not read in full may be corrupt, so the retained times must be restorable
-	// without such backups.
+	// Check that the retention period stays restorable using only the base backups that the pruner has verified.
+	// Any other base backup may be corrupt.
 	proven := c.withoutUploads(func(u *Upload) bool { return isDeleted(u) || (u.Kind == BaseBackup && p.verified[u.Name] == 0) })
 	for i, h := range c.Histories {
 		from := keepFrom
@@ -135,8 +136,8 @@ func (c *Catalog) withoutUploads(isGone func(*Upload) bool) *Catalog {
 	return left
 }
 
-// checkRestorableAfterPruning asserts that pruning changes neither the restorable times from the given time on, nor the
-// records that they restore. afterPruning is the history after pruning, and may be nil.
+// checkRestorableAfterPruning asserts that a restore to any time at or after from gives the same result before and
+// after pruning. afterPruning is what will remain of h, and may be nil.
 func (h *History) checkRestorableAfterPruning(afterPruning *History, from int64, isDeleted func(*Upload) bool) {
 	kept := h.Covered.Since(from)
 	if kept == nil {

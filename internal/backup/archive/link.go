@@ -29,8 +29,8 @@ type bucketRequest struct {
 	link  *pace.Allowance
 	bytes int
 	tries int
-	// sizeIsEstimate is set if the call may transfer far fewer bytes, so that a quick answer does not prove that
-	// the link is fast.
+	// sizeIsEstimate is set if the request may transfer much less than the bytes field says. Its duration is then
+	// not used to estimate the network's speed.
 	sizeIsEstimate bool
 	// borrowsBuffer is set if the request sends its caller's buffer without copying it. Such a request is not
 	// retried after a timeout, because the abandoned try may still be reading the buffer when the retry returns.
@@ -39,9 +39,12 @@ type bucketRequest struct {
 	minStep pace.Step
 }
 
-// callWithAdaptiveTimeout runs call once, with a timeout based on the request's size and the link's recent speed.
-// If a large request times out although the bucket still answers small probes, the error is errSlowLink, and the
-// next try gets more time. If the probes time out too, the request gets no extra time for a slow link.
+// callWithAdaptiveTimeout runs call once, with a timeout based on the request's size and the network's recent
+// speed.
+//
+// While a large request is slow, small probe requests check that the bucket is up. If a probe times out, the
+// request is abandoned. If only the large request times out, the error is errSlowLink, and the next try gets more
+// time.
 func callWithAdaptiveTimeout[T any](ctx context.Context, r *Remote, t *bucketRequest, call func(context.Context) (T, error)) (T, error) {
 	usual := time.Duration(t.bytes) * time.Second / expectedBytesPerSecond
 	if t.bytes < largeRequestBytes {
@@ -74,8 +77,9 @@ func callWithAdaptiveTimeout[T any](ctx context.Context, r *Remote, t *bucketReq
 	return value, err
 }
 
-// probeBucketUntilTimeout distinguishes a slow link from an outage. After each pause it requests an empty listing, until
-// ctx ends or a listing times out. It reports whether the last listing that ctx did not interrupt succeeded.
+// probeBucketUntilTimeout reports whether the bucket still answers small requests, which distinguishes a slow
+// network from an outage. It sends a probe after each pause, until ctx ends or a probe times out. The last finished
+// probe determines the result.
 func (r *Remote) probeBucketUntilTimeout(ctx context.Context, pause time.Duration) (succeeded bool) {
 	for run.Pause(ctx, pause) == nil {
 		_, err := callWithTimeout(ctx, r, probeTimeout, func(ctx context.Context) ([]string, error) { return r.bucket.List(ctx, "~") })

@@ -11,8 +11,8 @@ type lostTokenRanges []tokenRange
 
 type tokenRange struct{ lo, hi uint64 }
 
-// lookup reports whether a token lies in an unreadable range. The second result is a token up to which the answer
-// stays the same.
+// lookup reports whether token lies in an unreadable range. The same answer holds for all tokens in [token,
+// through].
 func (l lostTokenRanges) lookup(token uint64) (isLost bool, through uint64) {
 	through = endToken
 	for _, r := range l {

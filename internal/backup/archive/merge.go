@@ -53,15 +53,15 @@ type cursor struct {
 	// record's token.
 	pageUnopened bool
 	close        func()
-	// cutoff is the time after which logged records are ignored.
+	// cutoff is the time being restored. Records that were logged later are skipped.
 	cutoff int64
 }
 
-// advance moves to the next record whose token is at least from.
-//
-// In a base backup it never leaves the current page, because a page also holds SSTable blocks that the caller must
-// process. In other uploads it stops at the start of a new page and sets c.pageUnopened. The next call decodes that
-// page, so that waiting cursors use little memory.
+// advance moves to the next record whose token is at least from. At the end of a page:
+//   - A cursor on a base backup stops. The caller must move to the next page, and process that page's SSTable
+//     blocks.
+//   - Any other cursor moves to the next page and sets c.pageUnopened. Decoding the page is left to the next call,
+//     so that idle cursors use little memory.
 func (c *cursor) advance(from uint64) error {
 	if c.pageUnopened && c.hi >= from {
 		if err := c.decodeCurrentPage(); err != nil {

@@ -45,12 +45,13 @@ type Name struct {
 	Stream uint64
 	// Random is a random ID shared by all objects of one upload.
 	Random uint64
-	// N is the part number if Kind is part. Otherwise it is the size of the object's header.
+	// N has two uses. For an object of kind part, it is the object's index within its upload. For other kinds, it
+	// is the size of the object's header in bytes.
 	N int
 }
 
-// String returns the object's name in the bucket. A compacted log segment sorts after its inputs, so a listing that
-// misses the deleted inputs still finds the compacted segment.
+// String returns the object's name in the bucket. The output of a compaction sorts after its inputs. A listing that
+// runs concurrently with the compaction therefore sees either the inputs or the output.
 func (n Name) String() string {
 	return fmt.Sprintf("%s-%s-%012x-%012x-%016x-%016x-%016x-%x%s", n.Cluster, n.Kind, n.Through, n.Through-n.From, n.UID,
 		n.Stream, n.Random, n.N, suffix)
@@ -107,7 +108,8 @@ func newBadObjectError(n Name, what string) *BadObjectError {
 	return &BadObjectError{n, fmt.Sprintf("the object %v %s", n, what), errs.Corrupt, what == isMissing}
 }
 
-// withObjectName returns a copy of the error that blames the whole upload named head, rather than one of its parts.
+// withObjectName returns a copy of the error that refers to the object head. It is used to attribute damage in one
+// object to the whole upload.
 func (f *BadObjectError) withObjectName(head Name) *BadObjectError {
 	return &BadObjectError{head, f.text, f.kind, f.missing}
 }

@@ -18,8 +18,8 @@ type Origin struct {
 	Ceiling uint64 `json:"ceiling"`
 	// Partial records whether kvstore.RestoreFrom.AllowPartial was set.
 	Partial bool `json:"partial,omitempty"`
-	// Generation is 0 unless the new cluster keeps writing to the archive that it was restored from. In that case
-	// it exceeds the generation of every other cluster there.
+	// Generation orders the clusters that have written to one archive. A restored cluster that keeps writing to its
+	// source archive gets a higher generation than all earlier clusters. Any other cluster has generation 0.
 	Generation int `json:"generation,omitempty"`
 }
 

@@ -11,8 +11,8 @@ import (
 // parts may exist without a head before the upload is considered failed.
 const orphanTimeout = 24 * time.Hour
 
-// findOrphans returns the leftovers of unfinished uploads, keyed by their names in the bucket. They are parts that
-// have no head object, and temporary files if the bucket is a local directory.
+// findOrphans returns the leftovers of unfinished uploads, keyed by their names in the bucket. They are data
+// objects whose upload never stored its header, and temporary files if the bucket is a local directory.
 func (c *Catalog) findOrphans() map[string]Name {
 	hasHead := map[Name]bool{}
 	for _, n := range c.headObjectNames() {
@@ -27,9 +27,9 @@ func (c *Catalog) findOrphans() map[string]Name {
 	return orphans
 }
 
-// expiredOrphans returns the part objects that this pruner has seen without a head object for so long that their
-// upload must have failed. It measures from the first sighting, because the time in an object's name does not show
-// its age:
+// expiredOrphans returns the objects of uploads that have been unfinished for so long that they must have failed.
+// An upload stores its data (the parts) first and its header (the head) last. A part's age counts from when this
+// pruner first saw it, because the time in its name can be much older:
 //
 //  1. A compacts log segments that are days old. It stores the first part, whose name has the time of the oldest
 //     segment.
@@ -43,9 +43,8 @@ func (p *Pruner) expiredOrphans(c *Catalog, now int64) (names []string) {
 	for _, name := range slices.Sorted(maps.Keys(orphans)) {
 		seenSince[name] = cmp.Or(p.orphans[name], now)
 		timeout := orphanTimeout
-		// Leftovers of an upload are normally deleted after this process has seen them for a day, which never
-		// happens on nodes that restart daily. So wait only an hour if the data is far older than the retention
-		// period.
+		// The timeout starts again whenever this process restarts, so a node that restarts daily would never delete
+		// an unfinished upload. Use a shorter timeout if the upload's data is far older than the retention period.
 		if now-orphans[name].From > (3*p.Keep + orphanTimeout).Milliseconds() {
 			timeout = time.Hour
 		}

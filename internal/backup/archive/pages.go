@@ -28,12 +28,12 @@ type fetchedPages struct {
 	offset int
 	data   []byte
 	err    error
-	// fetchData reads the window's data. It is called on demand if the window is too large to prefetch.
+	// fetchData reads the pages from the bucket. It is called on demand if they are too large to prefetch.
 	fetchData func() ([]byte, error)
 }
 
-// fetchPages reads an upload's wanted pages, starting at firstPart, and sends them in windows of about size bytes.
-// It stops at an error or when ctx ends.
+// fetchPages reads the pages of u that wanted accepts, starting with the object at index firstPart. It sends them
+// to the channel windows in batches of about size bytes. It stops at an error or when ctx ends.
 func (r *Remote) fetchPages(ctx context.Context, u *Upload, firstPart int, wanted TokenFilter, size int, windows chan<- fetchedPages) {
 	defer close(windows)
 	for i := firstPart; i <= len(u.Parts); i++ {
@@ -82,7 +82,7 @@ func countPagesInWindow(entries []indexEntry, size int) (n, end int) {
 }
 
 // readIndex returns the page index of an upload's i-th object, and the offset of the first page in that object. The
-// part objects come first, and i == len(u.Parts) selects the head object.
+// object that holds the upload's header is numbered last, after those in u.Parts.
 func (r *Remote) readIndex(ctx context.Context, u *Upload, i int) (name Name, start int, entries []indexEntry, err error) {
 	name = u.Name
 	start = preambleBytes + u.N
@@ -104,7 +104,7 @@ func (r *Remote) readIndex(ctx context.Context, u *Upload, i int) (name Name, st
 	return name, start, entries, nil
 }
 
-// A pageReader reads the pages of one upload in order, while a goroutine prefetches the next window.
+// A pageReader reads the pages of one upload in order, while a goroutine prefetches the next batch of pages.
 type pageReader struct {
 	ctx     context.Context
 	upload  *Upload

@@ -34,12 +34,12 @@ func (v *View) planRead(token uint64) readPlan {
 	return c.planReadFromBaseBackup(c.chooseBaseBackup(v.Reached, basedBy), token, v.At)
 }
 
-// chooseBaseBackup chooses the base backup for a restore. The restore must contain every acknowledged write up to
-// reached, which must be a restorable time, and no write after at.
+// chooseBaseBackup chooses the base backup for a restore to some time in the range [reached, at]. The start of the
+// range must be restorable.
 //
-// It returns the newest backup that either can restore a time in that range or was taken in it. A backup taken in
-// the range may hold writes that are in no log segment, for example if its node's upload buffer overflowed just
-// before shutdown.
+// It returns the newest backup that can restore a time in the range, or that was taken during the range. The latter
+// may hold writes that are missing from the log, for example because an upload buffer overflowed just before
+// shutdown.
 func (c *partitionClass) chooseBaseBackup(reached, at int64) *baseBackup {
 	incomplete := c.incompleteBaseBackups(reached, at)
 	i := len(c.bases) - 1
@@ -88,8 +88,9 @@ func (c *partitionClass) uploadsToReplay(b *baseBackup, restoreTime int64) (foun
 			holders[t.epoch.Members[i].UID] = true
 		}
 		if t.forced && t.next <= b.epoch {
-			// An owner was removed by force before the base backup was taken. Ignore the owners up to then, because
-			// their log segments may contain writes that the cluster lost in that removal.
+			// An owner was removed by force before the base backup was taken, and the cluster may have lost writes
+			// as a result. Forget the owners collected so far, because replaying their logs could bring those
+			// writes back.
 			clear(holders)
 		}
 	}

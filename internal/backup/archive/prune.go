@@ -53,8 +53,8 @@ type Pruner struct {
 	verifyDuration time.Duration
 	// orphans records when each orphaned object was first seen.
 	orphans map[string]int64
-	// placementCopies caches the encryption key of each duplicate Placement upload that is kept as a spare, so that
-	// its header is read only once.
+	// placementCopies caches the encryption key of each spare copy of the cluster topology, so that the copy's
+	// header is read only once.
 	placementCopies map[Name]encryptionKey
 	// deleted holds the uploads that the last call of Prune deleted.
 	deleted map[Name]bool
@@ -80,7 +80,7 @@ func (p *Pruner) Prune(ctx context.Context, c *Catalog, cluster string, now int6
 		return err
 	}
 	if len(obsolete) == 0 {
-		// Base backups are large, so check their integrity only if older uploads are about to be deleted.
+		// No upload is obsolete, so skip the costly verification of the retained base backups.
 		replacements = nil
 	}
 
@@ -158,9 +158,8 @@ func (p *Pruner) RetentionStart(c *Catalog, now int64) int64 {
 	return from
 }
 
-// excludeSparePlacements returns obsolete without the uploads that are worth keeping as spares. The same Placement
-// (the assignment of partitions to owners) may be uploaded several times, and a recent duplicate helps if the copy
-// in use gets corrupted.
+// excludeSparePlacements removes recent duplicates of the cluster topology (Placement uploads) from the list of
+// uploads to delete. They are kept as spares, in case the copy in use gets corrupted.
 //
 // A duplicate is not kept if it is defective, or if it uses an old encryption key, which could otherwise never be
 // retired (TestNoCopyOfAPlacementKeepsAnOldKeyInUse in package archiver).
@@ -229,12 +228,11 @@ func (p *Pruner) verifyReplacements(ctx context.Context, c *Catalog, uploads []*
 	return nil
 }
 
-// verifyRemainingParts checks the integrity of an upload's header, and of the parts that earlier calls have not
-// read.
+// verifyRemainingParts checks the integrity of an upload, resuming where an earlier call stopped.
 //
-// The pruner trusts a verified upload for only one RetentionGracePeriod. Time spent on successful reads extends that period,
-// so that early results do not expire before the last upload is verified. Time spent on failed reads does not, or
-// repeated failures would keep old results valid forever.
+// The result of a check expires after RetentionGracePeriod. Checking all uploads may take longer than that, so time
+// spent on successful reads postpones the expiry. Failed reads do not postpone it, or repeated failures would keep
+// old results valid forever.
 func (p *Pruner) verifyRemainingParts(ctx context.Context, c *Catalog, u *Upload, now int64) error {
 	v, isBegun := p.partlyVerified[u.Name]
 	if !isBegun {
@@ -279,8 +277,9 @@ func (c *Catalog) compactionOutputs() (found []*Upload) {
 	return found
 }
 
-// objectNamesOfUpload returns the names of an upload's objects in deletion order. The head comes first, because
-// parts without a head are harmless orphans, while a head without its parts is a defect.
+// objectNamesOfUpload returns the names of an upload's objects in deletion order. The object with the header comes
+// first. An interrupted deletion then leaves only unreferenced data, rather than a header that refers to missing
+// data.
 func (c *Catalog) objectNamesOfUpload(head Name) []string {
 	names := []string{head.String()}
 	for i := 0; c.listed[head.partName(i)]; i++ {

@@ -125,8 +125,9 @@ func (r *Reader) executePlan(p *readPlan, lo, hi uint64) error {
 	return nil
 }
 
-// seekBaseBackupPage moves a base backup's cursor to the first page that ends at or after token. If the sink does
-// not accept blocks, it decodes them and sorts their records in with the page's other records.
+// seekBaseBackupPage moves a base backup's cursor to the first page that ends at or after token. A page may hold
+// raw SSTable blocks. If r.sink accepts only records, the blocks are decoded and merged with the page's other
+// records.
 func (r *Reader) seekBaseBackupPage(c *cursor, token uint64) error {
 	if c.done || (c.size > 0 && c.hi >= token) {
 		return nil
@@ -164,10 +165,11 @@ func (r *Reader) seekBaseBackupPage(c *cursor, token uint64) error {
 	return err
 }
 
-// mergeRecord merges the cursor's record into the versions of its key. A record from a log segment or incremental
-// backup is skipped if it was logged after the restore time. It is also skipped if it is at or below the base
-// backup's tombstone GC horizon, because the base already reflects it, and replaying it could resurrect a deleted
-// key.
+// mergeRecord merges the cursor's record into the versions of its key. When replaying on top of a base backup, it
+// skips:
+//   - Records that were logged after the restore time.
+//   - Records at or below the backup's tombstone GC horizon. The backup already reflects them, and replaying one
+//     could resurrect a deleted key.
 func (r *Reader) mergeRecord(c *cursor) error {
 	inBase := c.upload.Kind == BaseBackup
 	if !inBase && (c.Dot.Stamp <= r.horizon || StampMillis(c.Dot.Stamp)+c.lag > c.cutoff) {
@@ -250,8 +252,9 @@ func (r *Reader) flush() error {
 	return nil
 }
 
-// removePurgedSiblings removes sibling values that a record from the log still carries, although the base backup
-// shows that they were deleted and purged (invariant I5).
+// removePurgedSiblings keeps deleted values from reappearing (invariant I5). A record from the log may still carry
+// an old sibling value. If the base backup shows that the sibling was deleted and its tombstone purged, the sibling
+// is removed.
 func (r *Reader) removePurgedSiblings(k *keyVersions) error {
 	if lowest, err := store.LowestStamp(&k.all); err != nil {
 		return errors.Join(errs.Corrupt, err)

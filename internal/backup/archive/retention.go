@@ -13,17 +13,17 @@ import (
 //	base        '----------'        the newest one that covers keepFrom stays, and some later ones
 //	log deleted | kept
 
-// findObsoleteUploads returns, in deletion order, the uploads that are not needed to restore any time since keepFrom. It
-// also returns the retained uploads that replace them. Of the base backups that only speed up a restore, one is
-// retained per spacing milliseconds.
+// findObsoleteUploads returns, in deletion order, the uploads that are not needed to restore any time since
+// keepFrom. It also returns the retained uploads that replace them. To keep restores fast, it retains an extra base
+// backup every spacing milliseconds.
 func (c *Catalog) findObsoleteUploads(keepFrom, spacing int64) (names []Name, replacements []*Upload) {
 	heads := c.headObjectNames()
-	// A restored cluster replays its log on top of the cluster that it was restored from. inherited maps such a
-	// source cluster to the earliest time that must stay restorable for this purpose.
+	// A restored cluster may still depend on the uploads of the cluster that it was restored from. inherited maps
+	// each such source cluster to the earliest time that must therefore stay restorable.
 	inherited := map[*History]int64{}
 	for i, h := range slices.Backward(c.Histories) {
-		// A restored cluster may need uploads of the cluster that it was restored from. The loop runs backwards so
-		// that this need is already recorded in inherited.
+		// If a newer cluster was restored from h and still depends on it, keep h restorable from that restore
+		// point. Newer clusters are visited first, so inherited[h] is already set.
 		from := min(keepFrom, cmp.Or(inherited[h], never))
 		if i == len(c.Histories)-1 {
 			from = min(from, h.Covered.Last())
@@ -118,9 +118,10 @@ func (r *retentionPlan) needsUpload(u *Upload) bool {
 	})
 }
 
-// isObsolete reports whether the upload named n can be deleted, given that needsUpload does not keep it. u is the
-// upload's header, or nil if that is unread or damaged. A damaged base backup has unknown contents, so it is kept
-// until it is older than the retained log.
+// isObsolete reports whether the upload named n can be deleted. The caller must first have ruled out the uploads
+// that needsUpload selects. u is the upload's header, or nil if the header is unread or damaged.
+//
+// A damaged base backup has unknown contents, so it is kept until it is older than the retained log.
 func (r *retentionPlan) isObsolete(n Name, u *Upload) bool {
 	isOld := n.Through < r.keepLogFrom
 	if n.Kind != BaseBackup {
@@ -131,20 +132,19 @@ func (r *retentionPlan) isObsolete(n Name, u *Upload) bool {
 }
 
 // wouldBeReportedMissing reports whether deleting an obsolete base backup would make the archive look damaged. A
-// node's log segments refer to its latest backup. If that backup is gone and the archive cannot restore the time at
-// which it ended, History.findMissingUploads reports it as lost. See TestTheLastBaseOfANodeStaysUntilAllIsCovered.
+// node's log segments refer to its latest backup, and integrity checks expect that backup to exist until the
+// restorable times have reached its end time (TestTheLastBaseOfANodeStaysUntilAllIsCovered).
 func (r *retentionPlan) wouldBeReportedMissing(base Name) bool {
 	last := r.history.LastLogSegment(base.UID)
 	isNamed := last != nil && last.Through >= r.keepLogFrom && base.Through >= last.LastBackupEnd
 	return isNamed && base.Through > r.history.Covered.Last()
 }
 
-// baseBackupsToKeep returns the base backups to keep for a retention period that starts at the given time. Besides
-// those that a restore needs, it keeps some that only make a restore faster: the newest, and one per spacing
-// milliseconds.
+// baseBackupsToKeep returns the base backups needed to restore any time at or after since. To keep restores fast,
+// it adds the newest backup, and one for every spacing milliseconds.
 //
-// Two nodes may prune concurrently if their retention periods start at most spacing apart. For every time in both
-// periods, they keep a common base backup.
+// Two nodes may safely prune at once if their values of since differ by at most spacing. For each time that both
+// retain, there is then a backup that both keep.
 func (c *partitionClass) baseBackupsToKeep(since, spacing int64) (kept []baseBackup) {
 	if len(c.bases) == 0 || c.history.endTime() < since {
 		return nil
@@ -183,8 +183,8 @@ func (c *partitionClass) baseBackupsToKeep(since, spacing int64) (kept []baseBac
 	return kept
 }
 
-// oldestNeededBaseBackup returns the index of the oldest base backup that is needed to keep all restorable times from the
-// given time on.
+// oldestNeededBaseBackup returns the index of the oldest base backup that is needed to restore times at or after
+// since.
 func (c *partitionClass) oldestNeededBaseBackup(since int64) int {
 	needed := c.covered.Since(since)
 	i := len(c.bases) - 1

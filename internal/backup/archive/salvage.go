@@ -28,8 +28,8 @@ type salvageableCluster struct {
 	hasPlacement        bool
 	partitions, members int
 	bases, replayable   []*Upload // sorted by end time
-	// expelled maps the UID of each node that was removed by force to the number of the first archived placement
-	// that shows the removal.
+	// expelled holds the nodes that were removed by force. It maps each node's UID to the epoch of the first
+	// archived topology that shows the removal.
 	expelled map[uint64]uint64
 }
 
@@ -50,8 +50,8 @@ func (c *Catalog) salvageableClusters() (all []*salvageableCluster) {
 	all = slices.DeleteFunc(all, func(r *salvageableCluster) bool { return r.end == 0 })
 	for i, r := range all {
 		if !r.hasPlacement && i > 0 {
-			// A later cluster may write to an archive only if it was restored from it, so assume that the previous
-			// cluster is its origin.
+			// The record of this cluster's origin is lost. Assume that it was restored from the previous cluster,
+			// because only a restored cluster may write to an existing archive.
 			r.origin = Origin{Cluster: all[i-1].cluster, At: all[i-1].end, Generation: all[i-1].origin.Generation + 1}
 		}
 	}
@@ -185,8 +185,8 @@ func (v *View) catalogWithLostPagesMarked(ctx context.Context, defect *BadObject
 	return next.RefreshExcludingDefect(ctx, defect)
 }
 
-// MayLackWrites reports whether this view of a damaged archive may lack writes to the token range [lo, hi]. Only
-// writes made before the time v.Reached count.
+// MayLackWrites reports whether damage to the archive may have lost writes to the token range [lo, hi]. It
+// considers only writes up to v.Reached, the time up to which the view is meant to be complete.
 func (v *View) MayLackWrites(lo, hi uint64) bool {
 	isCovered := v.history != nil
 	for token := lo; isCovered && token <= min(hi, store.LastToken); {

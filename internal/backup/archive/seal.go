@@ -60,8 +60,9 @@ func (k encryptionKey) appendPreamble(b []byte) []byte {
 	return binary.LittleEndian.AppendUint32(b, crc32.Checksum(b[len(b)-12:], castagnoli))
 }
 
-// findByPreamble returns the key that a preamble identifies. The preamble's checksum distinguishes a wrong key from
-// corruption. A reader with keys rejects unencrypted objects, because anybody could have written them.
+// findByPreamble returns the encryption key whose ID appears in preamble, the first bytes of an object. The
+// preamble's checksum distinguishes a wrong key from corruption. If encryption is configured, unencrypted objects
+// are rejected, because anybody could have written them.
 func (keys Keys) findByPreamble(n Name, preamble []byte) (encryptionKey, error) {
 	for _, k := range keys {
 		if bytes.Equal(k.appendPreamble(nil), preamble) {
@@ -88,7 +89,8 @@ func (keys Keys) findByPreamble(n Name, preamble []byte) (encryptionKey, error) 
 // appends a checksum instead.
 type sealer struct {
 	aead cipher.AEAD // nil if the archive is not encrypted
-	// checksumSeed is the CRC of the upload's name. It binds unencrypted data to its upload.
+	// checksumSeed is the CRC of the upload's name. Seeding checksums with it detects data that belongs to another
+	// upload.
 	checksumSeed uint32
 }
 

@@ -15,7 +15,8 @@ import (
 )
 
 const (
-	// maxPageBytes limits the size of a page. It allows for the largest record in addition to the page's blocks.
+	// maxPageBytes limits the size of a page. It leaves room for a record of the maximum size next to the page's
+	// raw SSTable blocks.
 	maxPageBytes    = 2 * store.MaxRecordBytes
 	maxHeaderBytes  = 8 << 20
 	maxObjectBytes  = 2 * maxPageBytes
@@ -39,7 +40,8 @@ type Header struct {
 	StreamBegan int64 `json:"began,omitempty"`
 	// EpochMarkers lists the epochs that the node was in during the log segment.
 	EpochMarkers []EpochMarker `json:"marks,omitempty"`
-	// Idle is set if the node uploads its next log segment only after a write or after Heartbeat.
+	// Idle is set if the node has had no recent writes. It then pauses its uploads until the next write, or for at
+	// most the Heartbeat interval.
 	Idle bool `json:"idle,omitempty"`
 	// Closed is set in the last log segment before the node shuts down.
 	Closed bool `json:"closed,omitempty"`
@@ -58,7 +60,8 @@ type Header struct {
 	// Level counts how often the log segment's records have been compacted.
 	Level int `json:"level,omitempty"`
 
-	// Epoch is the epoch in which a base or incremental backup was read. Extents lists its partitions.
+	// Epoch is the membership epoch in which a base or incremental backup was taken. Extents lists the partitions
+	// in the backup.
 	Epoch   uint64           `json:"epoch,omitempty"`
 	Extents []PartitionRange `json:"extents,omitempty"`
 	// If a node fails to archive part of its log, it fills the gap with an incremental backup. In such a backup,
@@ -94,16 +97,17 @@ type EpochMarker struct {
 type PartitionRange struct {
 	First int `json:"first"`
 	Last  int `json:"last"`
-	// Horizon is a timestamp. In a base backup it is the partitions' tombstone GC horizon when they were read. In
-	// an incremental backup it is the timestamp above which all of the node's records are included.
+	// Horizon is the timestamp that bounds what the backup is sure to contain. A base backup contains every write
+	// up to Horizon, which is the partitions' tombstone GC horizon. An incremental backup contains all of its
+	// node's records above Horizon.
 	Horizon uint64 `json:"floor"`
 	// FillsLogGap is set if this incremental backup fills the gap in its node's archived log that began at
 	// Header.GapFrom.
 	FillsLogGap bool `json:"bridges,omitempty"`
 }
 
-// A Part describes a part object. The object holds Bytes of pages with the tokens from Lo to Hi, followed by an
-// index of IndexBytes.
+// A Part describes one of the objects into which a large upload is split. The object holds the pages for the token
+// range [Lo, Hi], followed by their index. Bytes and IndexBytes are the sizes of these two sections.
 type Part struct {
 	Lo         uint64 `json:"lo"`
 	Hi         uint64 `json:"hi"`
@@ -118,8 +122,8 @@ func (h *Header) IsFromLegacyVersion() bool { return h.RunID == 0 }
 // ClusterIDOf returns the ID of the epoch's cluster, formatted as in object names.
 func ClusterIDOf(e *topology.Epoch) string { return fmt.Sprintf("%x", e.Cluster) }
 
-// LastOwnershipChangeEpoch returns the number that identifies e's placement of partitions on nodes. It is the last epoch,
-// up to e, in which the owners of any partition changed.
+// LastOwnershipChangeEpoch returns the number of the last epoch, up to e, in which the owners of any partition
+// changed. The archive uses it to identify an assignment of partitions to nodes.
 func LastOwnershipChangeEpoch(e *topology.Epoch) (number uint64) {
 	for p := range e.Ring.Partitions() {
 		number = max(number, e.Ring.Changed(p))
@@ -136,7 +140,7 @@ func (h *Header) AddPartition(p int, horizon uint64, fillsLogGap bool) {
 	h.Extents = append(h.Extents, PartitionRange{p, p, horizon, fillsLogGap})
 }
 
-// rangeContainingPartition returns the extent that contains partition p, or nil.
+// rangeContainingPartition returns the range in h.Extents that contains partition p, or nil.
 func (h *Header) rangeContainingPartition(p int) *PartitionRange {
 	i := sort.Search(len(h.Extents), func(i int) bool { return h.Extents[i].Last >= p })
 	if i == len(h.Extents) || h.Extents[i].First > p {
@@ -219,7 +223,8 @@ func decodeIndex(index []byte) (entries []indexEntry, ok bool) {
 	return entries, len(index) == 0
 }
 
-// lastToken returns the highest token of the upload's pages. The last page is always in the head object.
+// lastToken returns the highest token of the upload's pages. The last page is always stored with the header, so
+// h.Index includes it.
 func (h *Header) lastToken() uint64 {
 	if len(h.Index) < indexEntryBytes {
 		return 0

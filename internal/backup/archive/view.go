@@ -27,14 +27,14 @@ type View struct {
 	salvage *salvageableCluster
 	// exact is set if the caller asked for the time At, and exactly that time can be restored.
 	exact bool
-	// partial is set if the view tolerates missing or corrupt objects that end after v.Reached.
+	// partial is set if the caller accepts that damage to the archive may have lost writes after the time Reached.
 	partial bool
-	// usesEarliestBase makes the view ignore base backups that are newer than the time Reached requires. They may
-	// have purged tombstones that the caller needs to see.
+	// usesEarliestBase makes the view start from an older base backup and replay more of the log. It skips the
+	// backups taken after the time Reached, because they may have purged tombstones that the caller needs to see.
 	usesEarliestBase bool
 }
 
-// A errorWithSentinel has its own message, but also matches the sentinel error kind.
+// An errorWithSentinel is an error with its own message that errors.Is also matches to a sentinel error, kind.
 type errorWithSentinel struct{ error, kind error }
 
 func (r errorWithSentinel) Error() string   { return r.error.Error() }
@@ -78,8 +78,9 @@ func (c *Catalog) restorableView(cluster string, at, now int64) (*View, error) {
 	return v, nil
 }
 
-// maxCoverageLag, plus Catalog.MaxLogUploadInterval, is how far the newest archived write may be ahead of the latest
-// restorable time. Beyond that, restoring the latest state fails.
+// Owners upload at different moments, so the newest archived write is usually later than the latest restorable
+// time. maxCoverageLag is how much lag is tolerated in addition to the upload interval. With more lag, restoring
+// the latest state fails.
 const maxCoverageLag = 10 * time.Second
 
 // missingWritesError returns an error which says that the archive may lack writes, and suggests nearest as the time
@@ -89,8 +90,9 @@ func missingWritesError(kind error, cause string, nearest int64) error {
 		"to keep what is left of them, restore {with AllowPartial|with --allow-partial}", cause, FormatTime(nearest))
 }
 
-// checkDefects returns an error if a defective object may hold the only copy of some records. That is the case if
-// it ends after v.Reached. Parent clusters whose state the view depends on are checked too.
+// checkDefects returns an error if a missing or corrupt object may hold the only copy of some records. The view is
+// known to be complete up to v.Reached, so only objects with later data matter. If the view depends on a cluster
+// that this one was restored from, that cluster is checked too.
 func (v *View) checkDefects(cluster string) error {
 	for _, f := range v.catalog.Defects {
 		if !v.exact && f.name.Through > v.Reached && strings.HasPrefix(f.name.Cluster, cluster) {
@@ -262,8 +264,8 @@ func (c *Catalog) restorableViewAt(o Origin) (*View, error) {
 // ViewsSince returns views that together contain all records written since v's time, including tombstones that
 // later backups have purged.
 //
-// Each restore creates a new cluster, so the views cover the named cluster and its ancestors back to v's.
-// ViewsSince fails if one of those restores went back to before v's time.
+// Each restore creates a new cluster, so the records may be spread over a series of clusters, from v's to the named
+// one. ViewsSince fails if one of those clusters was restored to a time before v.
 func (c *Catalog) ViewsSince(v *View, cluster string) (views []*View, err error) {
 	at := int64(never)
 	newest := c.History(cmp.Or(cluster, v.history.Cluster))

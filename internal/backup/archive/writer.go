@@ -77,7 +77,8 @@ func (w *Writer) AddBuffer(b *Buffer) error {
 
 func (w *Writer) addEncoded(token uint64, encoded []byte) error {
 	if len(encoded) >= PageBytes {
-		// A large record gets its own page, so that a reader holds it in memory only while it is at that token.
+		// Give a large record its own page, so that a reader need not keep it in memory while reading the
+		// neighbouring records.
 		if err := w.EndPage(lsm.Blocks{}); err != nil {
 			return err
 		}
@@ -134,7 +135,8 @@ func (w *Writer) endPart() error {
 	return w.putObject(w.Name.partName(number), object)
 }
 
-// Finish stores the head object, which completes the upload. The upload may exist even if Finish returns an error.
+// Finish commits the upload by storing the object that holds its header. The upload may exist even if Finish
+// returns an error.
 func (w *Writer) Finish() (*Upload, error) {
 	if err := w.EndPage(lsm.Blocks{}); err != nil {
 		return nil, err
@@ -172,7 +174,7 @@ func (w *Writer) putObject(n Name, object []byte) error {
 	}
 	stored, err := w.remote.get(w.ctx, n, 0, len(object))
 	if _, isDefect := errors.AsType[*BadObjectError](err); isDefect || (err == nil && !bytes.Equal(stored, object)) {
-		// Delete the object, or readers would report it as corrupt.
+		// The stored object differs from what was sent. Delete it, or readers would report the archive as corrupt.
 		_ = w.remote.delete(w.ctx, n.String())
 		return &BucketError{"written", errors.New("the bucket gives back other bytes than it was sent")}
 	}

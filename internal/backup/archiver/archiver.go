@@ -23,7 +23,8 @@ type Config struct {
 	// BufferBytes limits the buffer that collects the next log segment. A second buffer may be uploading at the
 	// same time.
 	BufferBytes int
-	// DiskIsShort reports whether the node needs the disk space that tombstones occupy.
+	// DiskIsShort reports whether the node is low on disk space. If so, a stuck archiver stops retaining
+	// tombstones.
 	DiskIsShort func() bool
 	LocalState  *LocalState
 	// AutoRestoreSource is the archive that the cluster restores automatically after all nodes have stopped, or
@@ -60,8 +61,8 @@ type Archiver struct {
 		// uploadedUntil is the latest restorable time according to the uploaded log segments. It may lag behind
 		// reportedUntil, because idle nodes report their progress without uploading anything.
 		uploadedUntil int64
-		// streams holds the IDs of the members' log streams at the last Status call. A stream is a gapless sequence
-		// of log segments, so if one has ended since then, its member may have crashed.
+		// streams identifies the gapless sequence of log segments that each member was uploading at the last Status
+		// call. If an ID is absent at the next call, that member may have crashed.
 		streams []uint64
 	}
 }
@@ -164,8 +165,8 @@ func (a *Archiver) releaseTombstonesOnLowDisk() {
 // newPacer returns a function that a job calls between its steps. The function pauses as long as the store's
 // throttle requires.
 func (a *Archiver) newPacer(ctx context.Context) func(pace.JobKind) error {
-	// A step shorter than shortestStep is not worth a timer. Time beyond longestStep was spent waiting for the
-	// bucket, and is not counted as work.
+	// The pause depends on how long the job has worked since its last pause. Less than shortestStep is not worth a
+	// timer. Work is capped at longestStep, because the excess was probably spent waiting for the bucket.
 	const (
 		shortestStep = 250 * time.Microsecond
 		longestStep  = 4 * time.Millisecond

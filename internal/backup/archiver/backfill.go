@@ -21,9 +21,9 @@ const (
 	// waitForOtherOwners, plus one upload interval, is how long a node waits before it uploads data that the
 	// archive seems to lack. The other owners' next log segments may make that upload unnecessary.
 	waitForOtherOwners = 2 * time.Second
-	// A store larger than smallStoreBytes waits up to maxHorizonWait for the tombstone GC horizon to advance before
-	// its first base backup. Data older than the horizon is equal at all owners, so only one of them has to upload
-	// it.
+	// A node with more than smallStoreBytes of data delays its first base backup, for up to maxHorizonWait, until
+	// the tombstone GC horizon advances. This saves uploads: all owners have the same data below the horizon, so
+	// only one owner has to upload that data.
 	smallStoreBytes = 4 << 20
 	maxHorizonWait  = time.Minute
 )
@@ -49,8 +49,8 @@ type auditSnapshot struct {
 // is fully archived. Status uses it instead of reading the bucket.
 type auditResult struct {
 	streamAndPlacement
-	// caughtUpStreams identifies the members whose data is fully archived, by the IDs of their log streams. It is
-	// nil unless this node is one of them.
+	// caughtUpStreams lists the members whose data is fully archived. Each is identified by the ID of its current
+	// sequence of log segments. The list is nil while this node's own data is not fully archived.
 	caughtUpStreams []uint64
 	// since is the time from which the members in caughtUpStreams are fully archived. It is 0 if the archive lacks
 	// some of this node's data.
@@ -138,9 +138,8 @@ func (s *auditSnapshot) findHealthyUploaders(reports []memberReport) (err error)
 	return err
 }
 
-// mayHaveLegacyUploader reports whether a member may still be archiving with version 0.4.0. That version can omit
-// writes, so its uploads must be superseded by new base backups. Those backups wait until all members are upgraded,
-// or they would have to be repeated.
+// mayHaveLegacyUploader reports whether a member may still be archiving with version 0.4.0, which can omit writes.
+// New base backups repair such omissions, but are worth taking only after all members have been upgraded.
 func (s *auditSnapshot) mayHaveLegacyUploader(reports []memberReport, now int64) bool {
 	// A node that is not idle uploads at least once a minute.
 	const lately = 2 * time.Minute
@@ -221,9 +220,9 @@ func (s *auditSnapshot) shouldThisNodePrune() bool {
 	return s.healthyUploaders[0] == s.self && s.Owned.Len() > 0
 }
 
-// shouldUploadBaseBackup reports whether this node should upload the base backup of partition p. The work is divided among
-// the healthy owners that are not in excludedUIDs. Each gets a contiguous range of partitions, so that a restore
-// reads long runs of one node's blocks.
+// shouldUploadBaseBackup reports whether this node should upload the base backup of partition p. The work is
+// divided among the healthy owners that are not in excludedUIDs. Each owner gets a contiguous range of partitions,
+// so that a restore can read large sequential pieces of each backup.
 func (s *auditSnapshot) shouldUploadBaseBackup(p int, excludedUIDs []uint64) bool {
 	owners := slices.DeleteFunc(s.Owners(p), func(uid uint64) bool {
 		return uid != s.self && (!slices.Contains(s.healthyUploaders, uid) || slices.Contains(excludedUIDs, uid))
@@ -236,9 +235,9 @@ func (s *auditSnapshot) shouldUploadBaseBackup(p int, excludedUIDs []uint64) boo
 type uploadTask struct {
 	kind archive.Kind
 	job  pace.JobKind
-	// gap and pin are set only for an incremental backup that fills a gap in the archived log. gap is where the log
-	// broke off. The backup must include deletes, so the store has kept all tombstones since pin, which is at or
-	// before gap.
+	// These fields are set only for an incremental backup that fills a gap in the archived log. gap is the position
+	// at which the log broke off. pin is the position, at or before gap, since which the store has retained
+	// tombstones so that the backup can include deletes.
 	gap, pin   *store.ArchivePosition
 	partitions ring.Set
 }
@@ -269,8 +268,8 @@ type backfillAction uint8
 
 const (
 	leaveAlone backfillAction = iota
-	// raiseHorizon uploads nothing yet, and prompts the tombstone GC horizon to advance. A base backup is known to
-	// be complete only up to that horizon, so one taken now would not help.
+	// raiseHorizon postpones the backup and prompts tombstone GC to advance its horizon. A base backup is known to
+	// contain all writes only up to that horizon, which is still too old for a backup to be useful.
 	raiseHorizon
 	fillLogGap
 	makeIncremental
@@ -284,7 +283,8 @@ type backfillConditions struct {
 	// closingAfterOverflow is set if the node is closing after its upload buffer overflowed. The other owners may not have
 	// archived the dropped writes either.
 	closingAfterOverflow bool
-	// leavesToOthers is set if this node should not upload, because another owner may still do so.
+	// leavesToOthers is set if this node should skip its backups for now, because other owners may still upload the
+	// missing data.
 	leavesToOthers bool
 	// awaitsGCHorizon is set if a large backup should wait for the tombstone GC horizon to advance. Data older than
 	// the horizon is equal at all owners, so only one of them has to upload it.
@@ -301,9 +301,9 @@ func (m *maintenanceWorker) backfillConditions(s *auditSnapshot) backfillConditi
 	c := backfillConditions{closing: m.archiver.life.Stopped()}
 	engine := m.archiver.store.Engine().Metrics()
 	c.logStreamBegan = m.archiver.lastLogSegment().StreamBegan
-	// A closing node usually leaves backups to the other owners. But if its upload buffer overflowed, the dropped
-	// writes may not be archived by anyone, so it uploads them itself. It tries an incremental backup first, which
-	// stays usable if another owner uploads a base backup later.
+	// A closing node usually leaves backups to the other owners. But writes dropped from its full upload buffer may
+	// be missing from every owner's log, so the node must back them up before it stops. An incremental backup is
+	// tried first, because it stays usable if another owner uploads a base backup later.
 	c.closingAfterOverflow = c.closing && m.archiver.logUploader.overflowStream.Load() != 0 && !s.Alone()
 	if !s.Alone() && !c.closingAfterOverflow {
 		c.leavesToOthers = c.closing || waited < waitForOtherOwners+m.archiver.Every
@@ -324,8 +324,8 @@ type partitionState struct {
 	ownHorizon uint64
 	// caughtUpOwners lists the UIDs of the owners whose data is fully archived.
 	caughtUpOwners []uint64
-	// missedOwnerChange is set if the archive shows that the partition's owners changed in an epoch that this node
-	// has not seen yet. The node's uploads then cannot make times after the change restorable.
+	// missedOwnerChange is set if the archive shows a change of the partition's owners that this node has not
+	// learned of yet. This node's uploads then do not help to restore times after the change.
 	missedOwnerChange bool
 }
 
@@ -348,8 +348,9 @@ func (c *backfillConditions) chooseBackupRenewalAction(s *auditSnapshot, state *
 // true if the node has already uploaded an incremental backup for it.
 func (c *backfillConditions) chooseCatchUpAction(s *auditSnapshot, state *partitionState, hasIncremental bool) backfillAction {
 	p := state.partition
-	// If the data directory was rolled back, the archive may contain writes that the cluster no longer has. A
-	// restore would revive them, unless it starts from a base backup whose horizon is later than the rollback.
+	// If the data directory was rolled back, the archive may contain writes that the cluster has lost, and a
+	// restore would revive them. A restore replays only writes newer than its base backup's tombstone GC horizon,
+	// so the risk lasts until that horizon is later than the rollback.
 	mayRevive := c.rolledBackAt != 0 && archive.StampMillis(min(state.ownHorizon, state.Horizon)) <= c.rolledBackAt
 	canFillGap := s.gap != nil && s.Ring.Changed(p) <= s.gap.Epoch
 	roundIsDue := c.awaitsGCHorizon && archive.StampMillis(state.ownHorizon) <= c.logStreamBegan
@@ -404,14 +405,14 @@ func (m *maintenanceWorker) planUploads(s *auditSnapshot) (_ []uploadTask, isCau
 		isArchived := status.HasBase && slices.Contains(state.caughtUpOwners, s.self)
 		if !isArchived {
 			isCaughtUp = false
-			// Writes that overflowed the upload buffer normally count as saved once their partition is fully
-			// archived. A node with an outdated list of owners cannot get that far, so one incremental backup is
-			// enough for it.
+			// The partition is not fully archived, so writes dropped from the upload buffer may still be missing.
+			// Make an exception if this node has missed a change of owners and has uploaded an incremental backup,
+			// which is all that such a node can do.
 			droppedWritesSaved = droppedWritesSaved && state.missedOwnerChange && m.withIncremental.Has(p)
 		}
 		if status.Suspect {
-			// The partition needs a new base backup. Pretend that a write has just happened, because a node with
-			// recent writes checks the bucket much more often.
+			// The partition needs a new base backup soon. Setting wroteAt switches to the short interval between
+			// bucket checks that is used after writes.
 			m.wroteAt = run.Now()
 		}
 		if incomplete.Has(p) || status.Recovering {
@@ -457,8 +458,8 @@ func (m *maintenanceWorker) triggerGCHorizonAdvance() {
 	m.wroteAt = run.Now()
 }
 
-// publishAuditResult makes the result of a bucket audit available to Status. s is nil if the audit did not find
-// this node's log segments.
+// publishAuditResult saves the result of a check of the bucket, for Status to report. s is nil if this node's log
+// segments were missing from the bucket.
 func (m *maintenanceWorker) publishAuditResult(s *auditSnapshot, isCaughtUp bool) {
 	next := auditResult{streamAndPlacement: m.audited, at: m.archiver.collector.now()}
 	if s != nil {

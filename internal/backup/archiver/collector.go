@@ -23,7 +23,7 @@ const clockReadInterval = 250 * time.Microsecond
 type logBatch struct {
 	archive.Buffer
 	markers []archive.EpochMarker
-	// epochs holds the topology for each entry of markers.
+	// epochs[i] is the cluster topology of the membership epoch that markers[i] records.
 	epochs []*topology.Epoch
 	// through is the batch's end time, or 0 while the batch still accepts records.
 	through int64
@@ -31,7 +31,8 @@ type logBatch struct {
 	follows bool
 	// full is set if the batch filled up before it was swapped out, so that later records were dropped.
 	full bool
-	// pinPoint is the point up to which the store may purge tombstones once the batch is uploaded, or nil.
+	// pinPoint, if not nil, is how far archiving will have got once this batch is uploaded. The store may then
+	// purge the tombstones before that position.
 	pinPoint *store.ArchivePosition
 }
 
@@ -89,10 +90,11 @@ func (c *recordCollector) addRecord(r lsm.Record) {
 	}
 }
 
-// nowLocked returns the current time, which is never before an earlier result or a logged record's timestamp.
+// nowLocked returns the current time. The result never decreases, and is at least the timestamp of every logged
+// record.
 //
-// While the node starts, its clock may be wrong, so membership changes are recorded without a time. nowLocked also
-// fills in those missing times.
+// It also assigns this time to the batch's membership changes that have none yet. Changes during startup are
+// recorded without a time, because the clock may still be wrong.
 func (c *recordCollector) nowLocked() int64 {
 	clock := &c.a.store.Clock
 	stamp, _ := clock.StampForClockSync(c.a.cluster.Ready())

@@ -166,8 +166,8 @@ type loader struct {
 	bytes    atomic.Int64
 }
 
-// A readRangeFunc reads the records in the token range [lo, hi], adds them to the given Intake, and returns their
-// total size.
+// A readRangeFunc reads the records in the token range [lo, hi], passes them to the storage engine's bulk loader
+// in, and returns their total size.
 type readRangeFunc func(in *lsm.Intake, lo, hi uint64) (bytes int, err error)
 
 // splitAndLoad divides the pending partitions into ranges, and loads the ranges concurrently.

@@ -33,7 +33,8 @@ type LocalState struct {
 type savedState struct {
 	// Start is the random ID of the last process that archived from this data directory.
 	Start uint64
-	// Since is when that process began to archive. The log segments of all earlier processes end before this time.
+	// Since is when the node's most recent run began to archive. The log segments of all earlier runs end before
+	// this time.
 	Since int64
 	// Ceiling is an upper bound on the timestamps that the last archiving process issued, or 0 while that process
 	// is running.
@@ -54,9 +55,9 @@ type savedState struct {
 	PutBack int64
 }
 
-// OpenLocalState loads the archiver's persistent state. It also saves two facts that a later startup could not
-// recover: whether the data directory came from a backup, and how far the previous run's clock may have got. Nodes
-// without an archive call it too, because they may be given their archive again later.
+// OpenLocalState loads the archiver's persistent state. It also saves two facts that are known only at this
+// startup: whether the data directory came from a backup, and an upper bound on the previous run's timestamps. It
+// must be called even if archiving is off, because archiving may be turned on again later.
 func OpenLocalState(st *store.Store) *LocalState {
 	l := &LocalState{store: st}
 	// The key is absent if the node has never archived, which leaves the zero state.
@@ -140,9 +141,8 @@ func (up *logUploader) detectStaleDirectory(ctx context.Context, last archive.Na
 		}
 	}
 	if isOlder {
-		// The store keeps tombstones so that an incremental backup can continue where the archived log ended. A
-		// rolled-back directory lacks some of that log's writes and must not continue it, so release the
-		// tombstones.
+		// The data directory is an old copy, so an incremental backup from it cannot continue the archived log.
+		// Release the tombstones that the store was retaining for such a backup.
 		if err := up.archiver.store.Hold.Release(); err != nil {
 			return err
 		}
@@ -198,7 +198,8 @@ func (up *logUploader) warnIfArchiveVanished(listing *archive.Catalog, cluster s
 	}
 }
 
-// checkRestoreSource records an error if the source for automatic restores cannot read what this node archives.
+// checkRestoreSource verifies that the bucket and keys configured for automatic restores can read this node's
+// uploads. It records a failure in the archive's status.
 func (m *maintenanceWorker) checkRestoreSource(ctx context.Context, last *archive.Upload) {
 	if m.archiver.AutoRestoreSource == nil || m.sourceCompared {
 		return

@@ -8,8 +8,8 @@ import (
 )
 
 // When the upload buffer overflows, the node's archived log gets a gap. An incremental backup fills the gap by
-// uploading the records written since it began. Meanwhile a retention pin keeps the store from purging the
-// tombstones that the backup needs (rule: archive-hold).
+// uploading the records written since the gap began. Meanwhile the store retains all tombstones from a position
+// called the pin, so that the backup includes deletes (rule: archive-hold).
 //
 // The pin advances only if all partitions are backed up before the next overflow. With frequent write bursts,
 // backups that always started at the pin would never catch up. So this file tracks progress per partition. Once a
@@ -30,15 +30,15 @@ type gapFillingBackup struct {
 	through int64 // when the backup finished
 }
 
-// A gapFillTracker tracks the incremental backups that make up for writes missing from the archived log. It keeps
-// the latest backup of each partition, and starts over when the store's tombstone retention point, pin, moves.
+// A gapFillTracker remembers, for each partition, the latest incremental backup that filled a gap in the archived
+// log. Its entries are valid only while the store retains tombstones from the same position, pin.
 type gapFillTracker struct {
 	pin         *store.ArchivePosition
 	byPartition map[int]gapFillingBackup
 }
 
-// recordBackup records an incremental backup of the given partitions. pin is the point since which the store keeps
-// tombstones for the archive. If it has moved, the earlier entries are discarded.
+// recordBackup records an incremental backup of the given partitions. pin is the position since which the store
+// retains tombstones for the archive. If pin has changed since the last call, all earlier backups are forgotten.
 func (bs *gapFillTracker) recordBackup(pin *store.ArchivePosition, partitions ring.Set, b gapFillingBackup) {
 	if bs.pin != pin {
 		bs.pin = pin
@@ -60,8 +60,8 @@ func (bs *gapFillTracker) nextBackupStart(s *auditSnapshot, p int) *store.Archiv
 		return b.from
 	}
 	if !s.isLogArchivedThrough(end.Stream, max(end.Through, b.through)) {
-		// An incremental backup relies on the archived log for the writes made while it runs. The log has a gap
-		// during the previous backup, so repeat that backup.
+		// The archived log broke off again before the previous backup had finished. Writes made during that backup
+		// may be in neither the backup nor the log, so repeat the backup from the same position.
 		return b.from
 	}
 	return end

@@ -39,18 +39,18 @@ const (
 type logUploader struct {
 	archiver *Archiver
 	wake     run.Signal
-	// requestedThrough is the time through which a member has asked this node to upload a log segment.
+	// requestedThrough is the time up to which a member has asked this node to upload its log.
 	requestedThrough atomic.Int64
 	// lastBackupEnd is the end time of this node's latest base or incremental backup.
 	lastBackupEnd atomic.Int64
-	// After each gap in the archived log, the node starts a new sequence of segments, called a stream. Incremental
-	// backups have filled all gaps before the stream with the ID gapsFilledBeforeStream.
+	// gapsFilledBeforeStream records how far incremental backups have repaired the archived log. It is the ID of a
+	// stream (a gapless sequence of log segments) before which all gaps are filled.
 	gapsFilledBeforeStream atomic.Uint64
 	// If the upload buffer overflows, records are dropped and a new sequence of log segments begins. overflowStream
 	// is the ID of that sequence. It is reset to 0 once a backup has archived the dropped records.
 	overflowStream atomic.Uint64
-	// progress records how far the log has been uploaded while an earlier gap in it still awaits an incremental
-	// backup. If a second gap occurs, the backup that fills it can start from this point.
+	// progress records how far the current sequence of log segments is uploaded, while a gap before it is still
+	// unfilled. If the log breaks off again, the backup for the new gap can start from this position.
 	progress atomic.Pointer[logUploadProgress]
 	// connected is set once this node has checked that it may write to the bucket. Clearing it makes the node
 	// repeat the check and upload the cluster's topology again.
@@ -125,9 +125,8 @@ func (up *logUploader) flush(ctx context.Context, when flushMode) error {
 	}
 	up.sending = up.archiver.collector.swapBatch(up.free)
 	if !up.sending.full {
-		// The store keeps tombstones until they are archived, so let it purge those up to pinPoint after this
-		// upload. A batch that overflowed does not allow that, because it may have dropped deletes that a backup
-		// still has to find.
+		// Once this batch is uploaded, the store may purge the tombstones before pinPoint. This is skipped for a
+		// full batch, which may have dropped deletes. Their tombstones must stay until a backup has copied them.
 		up.sending.pinPoint = pinPoint
 	}
 	up.wake.Clear()
@@ -267,8 +266,9 @@ func (up *logUploader) uploadTopologyChanges(ctx context.Context, b *logBatch) e
 	return nil
 }
 
-// advanceRetentionPin lets compactions purge tombstones up to a point before which all writes are archived. It
-// keeps the old point while a gap in the archived log still awaits an incremental backup.
+// advanceRetentionPin tells the store that all writes before the given position are archived, so that compactions
+// may purge their tombstones. While the archived log has an unfilled gap, it only notes the position, because the
+// backup that fills the gap needs the tombstones.
 func (up *logUploader) advanceRetentionPin(to *store.ArchivePosition) {
 	old := up.archiver.store.Hold.PinnedPosition()
 	switch {

@@ -17,17 +17,17 @@ import (
 )
 
 const (
-	// A node periodically audits the bucket, to check that its data is archived. It waits for one of these
-	// intervals multiplied by the number of voters, which approximates the number of owners, because each audit
-	// reads the new headers of all owners.
+	// These are the intervals at which a busy and an idle node check that their data is in the bucket. Each check
+	// reads the new headers of all owners, so the intervals are multiplied by the cluster's size (its number of
+	// voters).
 	busyAuditInterval = 15 * time.Second
 	idleAuditInterval = 8 * time.Hour
-	// While the archive lacks data from this node or another member, the node keeps checking on it. The delay
-	// between checks grows from minRecheckDelay to maxRecheckDelay.
+	// While the archive lacks data from any member, this node keeps checking whether the data has arrived. The
+	// delay between checks grows from minRecheckDelay to maxRecheckDelay.
 	minRecheckDelay = 250 * time.Millisecond
 	maxRecheckDelay = time.Minute
-	// busyFor is how long after a write a node keeps checking the bucket at the shorter busyAuditInterval. It is
-	// normally long enough for the tombstone GC horizon to pass the write.
+	// busyFor is how long after a write a node keeps checking the bucket frequently. By then the tombstone GC
+	// horizon has normally passed the write, so that a new base backup could replace the write's log segment.
 	busyFor = 2 * time.Minute
 )
 
@@ -44,8 +44,8 @@ type streamAndPlacement struct{ stream, placement uint64 }
 type maintenanceWorker struct {
 	archiver *Archiver
 	wake     run.Signal
-	// auditWanted requests a bucket audit, because an upload has failed or another member has uploaded a base
-	// backup. Any goroutine may set it.
+	// auditWanted asks the worker to check the bucket for missing data, because an upload has failed or another
+	// member has uploaded a base backup. Any goroutine may set it.
 	auditWanted atomic.Bool
 
 	catalog *archive.Catalog
@@ -158,8 +158,8 @@ func recheckDelay(problemAge time.Duration) time.Duration {
 	return min(max(problemAge/4, minRecheckDelay), maxRecheckDelay)
 }
 
-// auditAndRepair audits the archive and uploads at most one missing base or incremental backup. If nothing is
-// missing, one node of the cluster also prunes.
+// auditAndRepair checks which of this node's data the archive lacks, and uploads at most one backup to supply it.
+// If nothing is missing, one node of the cluster also prunes the archive.
 func (m *maintenanceWorker) auditAndRepair(ctx context.Context) {
 	defer func() { m.auditedAt = run.Now() }()
 	v := m.archiver.cluster.View()
@@ -186,11 +186,12 @@ func (m *maintenanceWorker) auditAndRepair(ctx context.Context) {
 	}
 }
 
-// requestUploadsFromMembers prompts idle members, which rarely contact the bucket by themselves. It asks all
-// members to upload their logs, so that times after the latest backup or epoch change become restorable. It also
-// asks those in m.toNotify to check the bucket for missing data.
+// requestUploadsFromMembers asks all members to upload their logs now, so that times after the latest backup or
+// epoch change become restorable. Idle members would otherwise take long to do so. The members in m.toNotify are
+// also asked to check the bucket for missing data.
 //
-// If a member still lags, a reminder is scheduled. Its delay grows with waited, the time spent asking so far.
+// If a member still lags, the request is repeated later. waited is the time since the first request, and determines
+// the backoff.
 func (m *maintenanceWorker) requestUploadsFromMembers(ctx context.Context, v *cluster.View, waited time.Duration) {
 	since := m.archiver.lastAuditResult().since
 	isOwed := false

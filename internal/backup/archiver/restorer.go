@@ -61,7 +61,8 @@ type Restorer struct {
 	quietCatalog   *archive.Catalog
 	lastLoadError  atomic.Pointer[error]
 	partialWarning atomic.Pointer[string]
-	// backups is held while the backups are open, because there is only one working directory.
+	// backups serializes access to the source backups, because opening them always uses the same temporary
+	// directory.
 	backups      run.Semaphore
 	becameMember run.Signal
 }
@@ -248,8 +249,8 @@ func (r *Restorer) checkOldClusterStopped(ctx context.Context) error {
 		"stop it, or join it through {Options.Seeds|--seeds}, or give this cluster another {Options.Archive|--archive}, " +
 		"or none if this is a rehearsal"
 	if len(r.catalog.Histories) == 0 {
-		// A running cluster uploads its topology again if the archive has lost it. This archive has none, so treat
-		// the old cluster as stopped. Only a restore with AllowPartial gets here.
+		// The archive has no record of the old cluster's topology. A running cluster would have uploaded it again,
+		// so assume that the old cluster has stopped. Only a restore with AllowPartial gets here.
 		return nil
 	}
 	h := r.catalog.Histories[len(r.catalog.Histories)-1]

@@ -141,8 +141,8 @@ func (s *partitionScanner) scanPartition(place *store.Place, p int, gap *store.A
 		lo = page.Hi + 1
 	}
 	if s.Kind == archive.IncrementalBackup && gap == nil {
-		// Read the tombstone GC horizon again. If it advanced during the scan, older tombstones may have been
-		// purged, so the backup is complete only above the new value.
+		// Read the tombstone GC horizon again, because it may have advanced during the scan. Tombstones below the
+		// new horizon may have been purged before the scan reached them, so the backup is complete only above it.
 		horizon = max(horizon, s.store.Horizons.ForPartition(p).Recorded)
 	}
 	s.AddPartition(p, horizon, gap != nil)
@@ -166,15 +166,16 @@ func (s *partitionScanner) scanPage(lo, hi, horizon uint64) (page lsm.Blocks, er
 	return page, err
 }
 
-// addRecords adds the scanned records whose timestamps exceed horizon to the page, and returns the last token that
-// it has finished.
+// addRecords adds the scanned records whose timestamps exceed horizon to the current page, until the page is full.
+// It returns the end of the token range that it has covered.
 func (s *partitionScanner) addRecords(scan iter.Seq2[lsm.Record, error], horizon, hi uint64) (uint64, error) {
 	limit := archive.PageBytes
 	recordsLeft := maxRecordsScannedPerPage
 	last := uint64(0)
 	if len(s.blocks) > 0 {
-		// The page already holds the SSTable blocks of its whole token range. Raise the limits so that the range's
-		// records fit too. If the page ended early, the next page would have to repeat some of the blocks.
+		// The page already holds raw SSTable blocks for a token range. Raise the limits so that the range's
+		// remaining records fit into the same page. Splitting the range over two pages would store some blocks
+		// twice.
 		limit = 8 * basePageBytes
 		recordsLeft = math.MaxInt
 	}

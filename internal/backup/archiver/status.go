@@ -19,9 +19,11 @@ import (
 	"example.com/kvstore/replica"
 )
 
-// opArchive asks a member how far it has archived. It is encoded as a read request. The key is an 8-byte time
-// through which the member should upload a log segment, followed by the UIDs of any members that should audit the
-// bucket. The reply head is followed by a memberReport in JSON.
+// opArchive asks a member how far it has archived. The request is encoded like a read, with a key that holds:
+//   - an 8-byte time up to which the member should upload its log, and
+//   - the UIDs of any members that should check the bucket for missing data.
+//
+// The reply is the usual header followed by a memberReport in JSON.
 const opArchive replica.Op = 52
 
 const (
@@ -38,12 +40,14 @@ type memberReport struct {
 	// Stream identifies the gapless sequence of log segments that the member is uploading. Version 0.4.0 sends
 	// neither Stream nor Counting.
 	Stream uint64
-	// Since is the time from which the members listed in Counting are known to be fully archived. It is 0 if the
-	// reporting member is not fully archived itself, or if its last check of the bucket is out of date.
+	// Since is the time from which the archive is known to hold all data of the members in the Counting field. It
+	// is 0 if the sender's own data is incompletely archived, or if its last check of the bucket is out of date.
 	Since int64
-	// Counting identifies the members whose data was found fully archived, by the IDs of their log streams.
+	// Counting lists the members that count towards a restore's read quorum, because their data is fully archived.
+	// Each is identified by the Stream field of its own report.
 	Counting []uint64 `json:"Witnesses"`
-	// Placement is the last epoch in which partition owners had changed when the member last checked the bucket.
+	// Placement identifies the partition owners that the member knew when it last checked the bucket. It is the
+	// number of the epoch that assigned those owners.
 	Placement uint64
 	// Able is set if the member could upload a base backup.
 	Able bool
@@ -161,15 +165,15 @@ func (a *Archiver) Status(ctx context.Context, v *cluster.View) (s Status) {
 	uploaded := restorableUntil(v, reports, func(r *memberReport) int64 { return r.Through })
 	a.mu.Lock()
 	if covered == nil && a.store.Clock.Time().Sub(archive.TimeFromMillis(a.mu.reportedUntil)) > a.Keep {
-		// Forget the cached restorable time once it is older than the retention period. No current member confirms
-		// it, and a member that has since left may have pruned its uploads.
+		// No member reports any restorable time, and the cached time is older than the retention period. Forget the
+		// cached time, because a former member may have pruned the uploads that it relied on.
 		a.mu.reportedUntil = 0
 		a.mu.uploadedUntil = 0
 	}
 	a.mu.uploadedUntil = max(a.mu.uploadedUntil, uploaded)
-	// Idle nodes advance the restorable time without uploading, by reporting that they have no new writes. Those
-	// reports are not in the bucket. So after a node crash or a bucket failure, go back to the time that the
-	// uploads have reached.
+	// reportedUntil relies on idle nodes' reports that they have had no writes, but a restore sees only what is in
+	// the bucket. After a node crash or a bucket failure, fall back to the time that the uploads themselves have
+	// reached.
 	hasEnded := func(stream uint64) bool { return !slices.Contains(streams, stream) }
 	if s.Fault != "" || slices.ContainsFunc(a.mu.streams, hasEnded) {
 		a.mu.reportedUntil = a.mu.uploadedUntil
@@ -196,11 +200,11 @@ func (a *Archiver) Status(ctx context.Context, v *cluster.View) (s Status) {
 
 // restorableUntil returns the latest time up to which a read quorum of owners has archived all its data.
 //
-// Each member checks the bucket on its own, and reports which owners are fully archived. Members may start from
-// different base backups, so their findings cannot be combined. The report that gives the latest time wins.
+// Each member reports which owners it found to be fully archived on top of a base backup. Members may have used
+// different base backups, so each report is evaluated separately, and the latest result is returned.
 func restorableUntil(v *cluster.View, reports []memberReport, archivedUntil func(*memberReport) int64) (until int64) {
-	// Members confirm each other's uploads by log stream ID. Version 0.4.0 reports no such ID, so a member of that
-	// version is simply trusted when it says that it is fully archived.
+	// Reports identify the fully archived members by the IDs of their logs. Version 0.4.0 sends no such ID, so rely
+	// on such a member's own claim to be fully archived. sinceOfOlder is the time from which all those claims hold.
 	var sinceOfOlder int64
 	for _, r := range reports {
 		if r.Stream == 0 {
@@ -224,8 +228,8 @@ func restorableUntil(v *cluster.View, reports []memberReport, archivedUntil func
 	return until
 }
 
-// timeArchivedByQuorum returns the latest time that a read quorum of every partition's owners has reached. reached is in
-// the order of v.Nodes.
+// timeArchivedByQuorum returns the latest time that a read quorum of every partition's owners has archived.
+// reached[i] is the time up to which v.Nodes[i] has archived.
 func timeArchivedByQuorum(v *cluster.View, reached []int64) int64 {
 	until := int64(math.MaxInt64)
 	var times []int64
