@@ -106,8 +106,8 @@ func (e clockOffsetEstimate) clampToErrorInterval(agreed time.Duration) time.Dur
 	return min(max(agreed, e.offset-e.uncertainty), e.offset+e.uncertainty)
 }
 
-// HasComparedClock reports whether the local clock has been checked against other members since startup (rule:
-// compared-first). Until then the clock may be far off, and its readings must not be saved:
+// HasComparedClock reports whether the local clock has been checked against other members since startup
+// (rule: compared-first). Until then the clock may be far off, and its readings must not be saved:
 //   - A fast clock would save a timestamp bound far in the future. After a restart, the node would have to wait
 //     until that time.
 //   - A slow clock would record a data loss as earlier than it was. Repair would then miss the writes in between.

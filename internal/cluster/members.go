@@ -281,9 +281,9 @@ func (m *membership) tick() error {
 	if err := m.checkInitialDataSource(); err != nil {
 		return err
 	}
-	// Do not save an upper bound on timestamps until the clock has been checked against other members (rule:
-	// compared-first). After a restart, writes wait until the clock passes that bound, so a bound from a clock that
-	// is an hour fast would block writes for an hour.
+	// Do not save an upper bound on timestamps until the clock has been checked against other members
+	// (rule: compared-first). After a restart, writes wait until the clock passes that bound, so a bound from a
+	// clock that is an hour fast would block writes for an hour.
 	if !m.cluster.HasComparedClock() {
 		return nil
 	}
