@@ -119,6 +119,6 @@ var (
 	Late            = pause.Late
 	SecretMatches   = secret.Matches
 	PlainVersion    = coord.PlainVersion
-	HorizonDot      = store.MaxDotAtTimestamp
+	HorizonDot      = store.HorizonDot
 	WordingOf       = wording.Of
 )

@@ -368,7 +368,7 @@ func (c *Coordinator) buildCausalRecord(
 		// sibling. Detecting such a value needs the version vector entries that are pruned below.
 		set = paxos.WithoutLateWrite(set)
 	}
-	set.History = set.History.Retire(store.MaxDotAtTimestamp(step.horizon))
+	set.History = set.History.Retire(store.HorizonDot(step.horizon))
 	if w.Mutation != nil {
 		return c.buildMutationRecord(ctx, v, w, set, step, deadline)
 	}

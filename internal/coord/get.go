@@ -487,7 +487,7 @@ func (c *Coordinator) getInSession(ctx context.Context, key string, level Level)
 		}
 		// A write that the session saw may have been deleted and purged, and is then missing from the record's
 		// history. So treat all writes up to the tombstone GC horizon as included.
-		purged := vclock.History{Floor: store.MaxDotAtTimestamp(got.horizon)}
+		purged := vclock.History{Floor: store.HorizonDot(got.horizon)}
 		if s.AreSeenWritesIncludedIn(key, vclock.Version{Past: set.History.Join(purged)}) {
 			session.NoteRecord(ctx, key, got.Record)
 			return got, nil

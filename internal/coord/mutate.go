@@ -150,7 +150,7 @@ func (c *Coordinator) buildMutationRecord(
 	// Remove deleted values from the earlier read, which may have come from a stale owner. A value counts as
 	// deleted if this node lacks it and it is older than the tombstone GC horizon.
 	read := w.priorRead
-	deletes, purged, err := replica.Forgotten(read, replica.FromSet(own), store.MaxDotAtTimestamp(step.horizon))
+	deletes, purged, err := replica.Forgotten(read, replica.FromSet(own), store.HorizonDot(step.horizon))
 	if err == nil && purged && defences.ForgottenBase {
 		read, err = replica.Join(read, deletes)
 	}

@@ -202,7 +202,7 @@ func (c *replicaComparison) lowestGCHorizon() vclock.Dot {
 	if !c.aboveHorizon {
 		return vclock.Dot{}
 	}
-	lowest := store.MaxDotAtTimestamp(math.MaxUint64)
+	lowest := store.HorizonDot(math.MaxUint64)
 	for p := range c.partitions.All() {
 		if c.horizons[p].Less(lowest) {
 			lowest = c.horizons[p]

@@ -222,7 +222,7 @@ func (x *outgoingExchange) run(requested ring.Set) error {
 	if x.routine {
 		// Skip keys that were overwritten very recently. A later anti-entropy run compares them.
 		tokens = slices.DeleteFunc(tokens, func(t uint64) bool {
-			return x.repair.store.Engine().Overwritten(t, store.MaxDotAtTimestamp(x.cutoff))
+			return x.repair.store.Engine().Overwritten(t, store.HorizonDot(x.cutoff))
 		})
 	}
 	if x.purpose == fetchDeletes {

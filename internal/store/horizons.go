@@ -55,9 +55,11 @@ func (s *Store) CheckGeneration(began Generation) error {
 	return nil
 }
 
-// MaxDotAtTimestamp returns a dot (a write ID) that sorts after all writes with the given timestamp. For timestamp
+// HorizonDot returns a dot (a write ID) that sorts after all writes with the given timestamp. For timestamp
 // 0 it returns the zero dot.
-func MaxDotAtTimestamp(stamp uint64) vclock.Dot {
+//
+// Versions 0.2.0 and 0.3.0 of contrib/resp call it, so its name must not change.
+func HorizonDot(stamp uint64) vclock.Dot {
 	if stamp == 0 {
 		return vclock.Dot{}
 	}
@@ -77,7 +79,7 @@ func (h *Horizons) ForPartition(p int) replica.Horizon {
 // HorizonAsDot returns the tombstone GC horizon of partition p in a form that can be compared with write IDs
 // (dots). Anti-entropy only needs to compare the records above it.
 func (h *Horizons) HorizonAsDot(p int) vclock.Dot {
-	return MaxDotAtTimestamp(h.currentTable().gcHorizons[p].Load())
+	return HorizonDot(h.currentTable().gcHorizons[p].Load())
 }
 
 // AllHorizonsAsDots returns the tombstone GC horizon of every partition, in a form that can be compared with write
@@ -220,7 +222,7 @@ func (h *Horizons) horizonForToken(token uint64) uint64 {
 func (h *Horizons) purgeableUpTo(token uint64) vclock.Dot {
 	if token > LastToken || !defences.Purge {
 		// Tombstones of the node's metadata can always be purged, because it is not replicated.
-		return MaxDotAtTimestamp(math.MaxUint64)
+		return HorizonDot(math.MaxUint64)
 	}
 	t := h.table.Load()
 	if t == nil {
@@ -236,7 +238,7 @@ func (h *Horizons) purgeableUpTo(token uint64) vclock.Dot {
 	if idle := h.alone.idle.Load(); idle > stamp && h.store.Clock.Last() <= stamp {
 		stamp = idle
 	}
-	return MaxDotAtTimestamp(stamp)
+	return HorizonDot(stamp)
 }
 
 // partitionsPerHorizonKey is the number of partitions whose horizons are stored in one system key.

@@ -73,7 +73,7 @@ func (s *Store) VisitInMemory(key []byte, use func(LocalRecord)) (used bool) {
 		if s.Moves.checkRangeNotMovedSince(moves, token, token) != nil {
 			return
 		}
-		c := LocalRecord{Horizon: MaxDotAtTimestamp(horizon)}
+		c := LocalRecord{Horizon: HorizonDot(horizon)}
 		if found {
 			c.Record = ToReplicaRecord(rec)
 		}
@@ -120,7 +120,7 @@ func (s *Store) visitRecord(key []byte, use func(LocalRecord)) error {
 		if moved != nil {
 			return
 		}
-		c := LocalRecord{Horizon: MaxDotAtTimestamp(horizon)}
+		c := LocalRecord{Horizon: HorizonDot(horizon)}
 		if found {
 			c.Record = ToReplicaRecord(rec)
 		}

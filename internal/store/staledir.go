@@ -83,7 +83,7 @@ func (s *Store) lastValidGCHorizons(damaged []lsm.Range) []uint64 {
 func (h *Horizons) LastValidGCHorizons() []vclock.Dot {
 	var horizons []vclock.Dot
 	for _, stamp := range h.store.lastValidGCHorizons(h.store.tree.Damaged()) {
-		horizons = append(horizons, MaxDotAtTimestamp(stamp))
+		horizons = append(horizons, HorizonDot(stamp))
 	}
 	return horizons
 }

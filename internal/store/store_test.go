@@ -200,7 +200,7 @@ func TestFailedHeal(t *testing.T) {
 	loss, err := s.Damage.PrepareRecovery()
 	require.NoError(t, err)
 	s.Keys.deferred.Store(&[]SystemKeyUpdate{flagKeyUpdate(strings.Repeat("k", MaxKeyBytes+1))}) // Set fails
-	require.Error(t, s.Damage.MarkRecovered(loss, s.Place().Owned, slices.Repeat([]vclock.Dot{MaxDotAtTimestamp(20)}, 64), s.Generation(1)))
+	require.Error(t, s.Damage.MarkRecovered(loss, s.Place().Owned, slices.Repeat([]vclock.Dot{HorizonDot(20)}, 64), s.Generation(1)))
 	s.Keys.deferred.Store(nil)
 	w := writeOf(20, "k")
 	w.Source, w.Records[0].Tombstone, w.Records[0].Value = replica.Exchanged, true, nil

@@ -106,7 +106,7 @@ func (r *Reader) executePlan(p *readPlan, lo, hi uint64) error {
 			if !base.done && base.lo <= hi {
 				cursors = append(segments, base)
 				last = min(hi, base.hi)
-				r.blocks = lsm.Blocks{Lo: max(lo, base.lo), Hi: last, Floor: store.MaxDotAtTimestamp(math.MaxUint64), Encoded: base.blocks}
+				r.blocks = lsm.Blocks{Lo: max(lo, base.lo), Hi: last, Floor: store.HorizonDot(math.MaxUint64), Encoded: base.blocks}
 			}
 		}
 		if len(r.blocks.Encoded) > 0 {
@@ -276,7 +276,7 @@ func (r *Reader) removePurgedSiblings(k *keyVersions) error {
 	if err != nil {
 		return err
 	}
-	deletes, purged, err := replica.Forgotten(k.all.Record, base, store.MaxDotAtTimestamp(r.horizon))
+	deletes, purged, err := replica.Forgotten(k.all.Record, base, store.HorizonDot(r.horizon))
 	if !purged {
 		return err
 	}

@@ -153,10 +153,10 @@ func (s *partitionScanner) scanPartition(place *store.Place, p int, gap *store.A
 // that it read.
 func (s *partitionScanner) scanPage(lo, hi, horizon uint64) (page lsm.Blocks, err error) {
 	if s.Kind == archive.IncrementalBackup {
-		page.Hi, err = s.addRecords(s.store.Engine().ScanAbove(lo, hi, store.MaxDotAtTimestamp(horizon)), horizon, hi)
+		page.Hi, err = s.addRecords(s.store.Engine().ScanAbove(lo, hi, store.HorizonDot(horizon)), horizon, hi)
 		return page, err
 	}
-	want := lsm.Blocks{Lo: lo, Hi: hi, Floor: store.MaxDotAtTimestamp(math.MaxUint64), Encoded: s.blocks[:0]}
+	want := lsm.Blocks{Lo: lo, Hi: hi, Floor: store.HorizonDot(math.MaxUint64), Encoded: s.blocks[:0]}
 	err = s.store.Engine().Export(want, s.blockBytes, func(got lsm.Blocks, rest iter.Seq2[lsm.Record, error]) (err error) {
 		page = got
 		s.blocks = got.Encoded

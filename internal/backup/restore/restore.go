@@ -177,7 +177,7 @@ func mergeKey(sources []*cursor, key []byte, p int) (_ lsm.Record, err error) {
 		if !src.horizonValid.Has(p) || src.contents.Horizons[p] == 0 || all.Same(src.record()) {
 			continue
 		}
-		deletes, purged, err := replica.Forgotten(all, src.record(), store.MaxDotAtTimestamp(src.contents.Horizons[p]))
+		deletes, purged, err := replica.Forgotten(all, src.record(), store.HorizonDot(src.contents.Horizons[p]))
 		if purged {
 			all, err = replica.Join(all, deletes)
 		}

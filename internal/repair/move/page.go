@@ -189,7 +189,7 @@ func (x *partitionStreamer) fetchPage(r pageRequest) (*page, error) {
 	if err := pg.merge(more, q.Hi); err != nil || !checksPurged {
 		return pg, err
 	}
-	return pg, x.addTombstonesForPurgedKeys(pg, q.Lo, store.MaxDotAtTimestamp(q.Above))
+	return pg, x.addTombstonesForPurgedKeys(pg, q.Lo, store.HorizonDot(q.Above))
 }
 
 // fetchFromFirstSource fetches the bulk of a page from from[0]. It then narrows q, so that the remaining sources
@@ -212,7 +212,7 @@ func (x *partitionStreamer) fetchFromFirstSource(from []cluster.Target, q *repli
 	}
 	if !a.source.Local() {
 		pg.records = a.Records
-		pg.blocks = lsm.Blocks{Lo: q.Lo, Floor: store.MaxDotAtTimestamp(q.Above), Encoded: a.Blocks}
+		pg.blocks = lsm.Blocks{Lo: q.Lo, Floor: store.HorizonDot(q.Above), Encoded: a.Blocks}
 	}
 	return nil
 }

@@ -128,7 +128,7 @@ func (x *partitionStreamer) rebuildChunk(f *pagePrefetcher) error {
 		x.cursors[p] = at
 		if at.done {
 			done.Add(p)
-			horizons[p] = store.MaxDotAtTimestamp(at.horizon.Recorded)
+			horizons[p] = store.HorizonDot(at.horizon.Recorded)
 			delete(x.cursors, p)
 		}
 	}

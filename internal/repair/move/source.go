@@ -72,7 +72,7 @@ func (m *Mover) readPage(v *cluster.View, q *replica.Pull, buf *pageBuffers, dea
 	if withBlocks {
 		// Send old data as raw table blocks. Up to the tombstone GC horizon all owners have the same data, so it
 		// needs no merging. Leave a third of the page for individual records, which are larger on the wire.
-		want := lsm.Blocks{Lo: q.Lo, Hi: q.Hi, Floor: store.MaxDotAtTimestamp(page.Horizon.Recorded), Encoded: page.Blocks}
+		want := lsm.Blocks{Lo: q.Lo, Hi: q.Hi, Floor: store.HorizonDot(page.Horizon.Recorded), Encoded: page.Blocks}
 		err = m.store.Engine().Export(want, page.limit*2/3, func(got lsm.Blocks, rest iter.Seq2[lsm.Record, error]) error {
 			page.Blocks = got.Encoded
 			page.End = got.Hi
@@ -87,7 +87,7 @@ func (m *Mover) readPage(v *cluster.View, q *replica.Pull, buf *pageBuffers, dea
 		page.Blocks = page.Blocks[:0]
 		page.records = page.records[:0]
 		page.count = 0
-		err = m.readRecords(q, m.store.Engine().ScanAbove(q.Lo, q.Hi, store.MaxDotAtTimestamp(q.Above)), &page)
+		err = m.readRecords(q, m.store.Engine().ScanAbove(q.Lo, q.Hi, store.HorizonDot(q.Above)), &page)
 	}
 	buf.records = page.records
 	buf.blocks = page.Blocks
