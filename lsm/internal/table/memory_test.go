@@ -2,6 +2,7 @@ package table
 
 import (
 	"bytes"
+	"os"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -17,6 +18,12 @@ func TestMemoryOfReader(t *testing.T) {
 	f, m := build(t, WriterOptions{BlockBytes: minBlockBytes}, everyFeature())
 	good := bytesOf(t, f)
 	before := offheap.AllocatedBytes()
+	// To trap a use after free, the invariants build gives the filter and the index a whole page each. MemoryBytes
+	// reports their size in a normal build.
+	var padding int64
+	if offheap.TrapsUseAfterFree {
+		padding = 2 * int64(os.Getpagesize())
+	}
 	failed := 0
 	for at := range good {
 		b := bytes.Clone(good)
@@ -25,7 +32,7 @@ func TestMemoryOfReader(t *testing.T) {
 		if err != nil {
 			failed++
 		} else {
-			require.GreaterOrEqual(t, r.MemoryBytes(), offheap.AllocatedBytes()-before)
+			require.GreaterOrEqual(t, r.MemoryBytes()+padding, offheap.AllocatedBytes()-before)
 			require.NoError(t, r.Close())
 		}
 		require.Equal(t, before, offheap.AllocatedBytes(), "byte %d", at)
