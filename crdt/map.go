@@ -2,8 +2,11 @@ package crdt
 
 import (
 	"cmp"
+	"fmt"
 	"slices"
 	"strings"
+
+	"example.com/kvstore/vclock"
 )
 
 // A field is one entry of a map. It is identified by both name and kind, so fields with the same name and different
@@ -90,4 +93,64 @@ func (s State) Field(f Field) (State, bool) {
 		return State{}, false
 	}
 	return State{kind: f.Kind, context: s.context, store: s.store.fields[i].store}, true
+}
+
+// ApplyToFields applies mutations of a map in order, as one change with the unique ID d. Unlike repeated calls of
+// [State.Apply], it copies the map only once. Its requirements and errors are those of Apply. It also returns ErrKind
+// for a mutation that is not for a map, and ErrLimit if a field is changed twice without being removed in between.
+func (s State) ApplyToFields(mutations []Mutation, d vclock.Dot) (State, error) {
+	if len(mutations) == 0 {
+		return s, nil
+	}
+	changed := make(map[Field]store, len(mutations))
+	for i := range mutations {
+		m := &mutations[i]
+		if m.Kind != MapKind {
+			return State{}, fmt.Errorf("%w: a %v has no fields", ErrKind, m.Kind)
+		}
+		if err := checkApplyPreconditions(s.kind, s.context, m, d); err != nil {
+			return State{}, err
+		}
+		if m.Remove {
+			changed[m.Field] = store{}
+			continue
+		}
+		content, again := changed[m.Field]
+		if !content.isEmpty() {
+			// A counter cannot hold two totals or two request IDs with the same dot.
+			return State{}, fmt.Errorf("%w: more than one change of the field %q", ErrLimit, m.Field.Name)
+		}
+		if !again {
+			before, _ := s.Field(m.Field)
+			content = before.store
+		}
+		content, err := content.apply(m, d, nil)
+		if err != nil {
+			return State{}, err
+		}
+		changed[m.Field] = content
+	}
+	return State{MapKind, s.context.Add(d), store{fields: replaceFields(s.store.fields, changed)}}, nil
+}
+
+// replaceFields is like setField for many fields at once.
+func replaceFields(fields []field, changed map[Field]store) []field {
+	changes := make([]field, 0, len(changed))
+	for f, content := range changed {
+		changes = append(changes, field{f.Name, f.Kind, content})
+	}
+	slices.SortFunc(changes, func(f, g field) int { return f.compare(&g) })
+	out := make([]field, 0, len(fields)+len(changes))
+	for _, f := range changes {
+		i, found := findField(fields, f.name, f.kind)
+		out = append(out, fields[:i]...)
+		if found {
+			i++
+		}
+		fields = fields[i:]
+		if !f.store.isEmpty() {
+			out = append(out, f)
+		}
+	}
+	return append(out, fields...)
 }

@@ -1,0 +1,99 @@
+// Package redishash defines how a Redis hash is stored in a CRDT map. The Redis server and kvctl share it.
+//
+// A field whose value is an integer (see crdt.ParseCount) is a counter, and any other field is a register. Go code can
+// also build maps that no hash corresponds to. Their sets are not part of the hash, and a register hides a counter
+// of the same name.
+package redishash
+
+import (
+	"slices"
+	"strconv"
+
+	"example.com/kvstore/crdt"
+	"example.com/kvstore/vclock"
+)
+
+func counterField(name string) crdt.Field  { return crdt.Field{Name: name, Kind: crdt.CounterKind} }
+func registerField(name string) crdt.Field { return crdt.Field{Name: name, Kind: crdt.RegisterKind} }
+
+// Names returns the names of the hash's fields in ascending order.
+func Names(hash crdt.State) []string {
+	names := make([]string, 0, hash.Len())
+	for _, f := range hash.Fields() {
+		if f.Kind != crdt.SetKind {
+			names = append(names, f.Name)
+		}
+	}
+	return slices.Compact(names)
+}
+
+// Contains reports whether the hash has a field with the given name.
+func Contains(hash crdt.State, name string) bool {
+	_, isRegister := hash.Field(registerField(name))
+	_, isCounter := hash.Field(counterField(name))
+	return isRegister || isCounter
+}
+
+// Value returns a field's value, which must not be modified. It is nil only if the field does not exist. Value returns
+// crdt.ErrOverflow if concurrent additions have taken a counter out of range.
+func Value(hash crdt.State, name string) ([]byte, error) {
+	if register, ok := hash.Field(registerField(name)); ok {
+		if newest := register.Values()[0]; newest != nil {
+			return newest, nil
+		}
+		return []byte{}, nil
+	}
+	counter, ok := hash.Field(counterField(name))
+	if !ok {
+		return nil, nil
+	}
+	n, err := counter.Count()
+	return strconv.AppendInt(nil, n, 10), err
+}
+
+// AppendSet appends the mutations that set a field of hash to value.
+//
+// A counter is adjusted by the difference. It thus keeps its request IDs, and concurrent additions still count once.
+func AppendSet(dst []crdt.Mutation, hash crdt.State, name string, value []byte) []crdt.Mutation {
+	n, isCount := crdt.ParseCount(value)
+	if !isCount {
+		dst = appendRemoval(dst, hash, counterField(name))
+		return append(dst, crdt.Mutation{Kind: crdt.MapKind, Field: registerField(name), Value: value})
+	}
+	dst = appendRemoval(dst, hash, registerField(name))
+	counter, _ := hash.Field(counterField(name))
+	old, err := counter.Count()
+	differenceOverflows := (n-old < n) != (old > 0)
+	if err != nil || differenceOverflows {
+		dst = appendRemoval(dst, hash, counterField(name))
+		old = 0
+	}
+	return append(dst, crdt.Mutation{Kind: crdt.MapKind, Field: counterField(name), Delta: n - old})
+}
+
+// AppendDelete appends the mutations that delete a field of hash.
+func AppendDelete(dst []crdt.Mutation, hash crdt.State, name string) []crdt.Mutation {
+	dst = appendRemoval(dst, hash, counterField(name))
+	return appendRemoval(dst, hash, registerField(name))
+}
+
+func appendRemoval(dst []crdt.Mutation, hash crdt.State, f crdt.Field) []crdt.Mutation {
+	if _, ok := hash.Field(f); !ok {
+		return dst
+	}
+	return append(dst, crdt.Mutation{Kind: crdt.MapKind, Field: f, Remove: true})
+}
+
+// Encode returns the value to put at a key so that it holds a hash with the given fields, of which there must be at
+// least one. Equal hashes have equal encodings. Encode returns crdt.ErrLimit if a name is too long.
+func Encode(fields map[string]string) ([]byte, error) {
+	mutations := make([]crdt.Mutation, 0, len(fields))
+	for name, value := range fields {
+		mutations = AppendSet(mutations, crdt.State{}, name, []byte(value))
+	}
+	hash, err := crdt.State{}.ApplyToFields(mutations, vclock.Dot{Actor: vclock.StrongActor, Stamp: 1})
+	if err != nil {
+		return nil, err
+	}
+	return hash.Append(nil), nil
+}
