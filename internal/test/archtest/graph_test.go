@@ -80,6 +80,7 @@ var graph = map[string]edges{
 	"internal/base/outlet":     {},
 	"internal/base/release":    {},
 	"internal/base/buffers":    {imports: []string{"lsm/vfs"}},
+	"internal/redishash":       {imports: []string{"crdt", "vclock"}},
 	"internal/secret":          {},
 	"internal/wording":         {},
 	"internal/base/defences":   {},
