@@ -156,7 +156,7 @@ func matchesLive(archived, live kvstore.Item) bool {
 	switch {
 	case ours == nil && theirs == nil:
 		return sameValueAndExpiry(archived, live)
-	case isCRDT(archived):
+	case kindOf(archived.Value) != 0:
 		// Compare a counter, set or map by its merged value. The cluster may already have merged siblings that the
 		// archive still holds separately, or the reverse.
 		return bytes.Equal(archived.Value, live.Value)

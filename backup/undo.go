@@ -42,25 +42,39 @@ type Undone struct {
 }
 
 // Undo reverts the writes made to a kvstore.Group or kvstore.Prefix in the period (since, until], while the cluster
-// keeps running. Each key is reverted with a new conditional write. Keys that changed after until are skipped, as
-// are counters, sets, maps and keys with siblings. Keys that already have their earlier value are omitted from the
-// result.
+// keeps running. Each key is reverted with a new conditional write, which replaces a counter, set or map as a whole.
+// Keys whose value or expiry changed after until are skipped, as are keys that had conflicting values. Keys that
+// already have their earlier value are omitted from the result.
+//
+// A Prefix does not select the groups whose names begin with it. Their changed keys are reported as skipped, and
+// [Archive.UndoKeys] reverts them.
 //
 // Undo is not atomic. After an error it returns what it has done so far, and it is safe to repeat. It holds the
 // names of the keys in memory.
 func (a *Archive) Undo(ctx context.Context, kv kvstore.KV, since, until time.Time, scope kvstore.ScanOption) ([]Undone, error) {
-	return (&undoOperation{archive: a, kv: kv, since: since, until: until}).run(ctx, scope)
+	return a.UndoKeys(ctx, kv, since, until, keysOf(scope))
 }
 
 // PlanUndo is a dry run of Undo. It makes the same reads, but writes nothing.
 func (a *Archive) PlanUndo(ctx context.Context, kv kvstore.KV, since, until time.Time, scope kvstore.ScanOption) ([]Undone, error) {
-	return (&undoOperation{archive: a, kv: kv, since: since, until: until, dryRun: true}).run(ctx, scope)
+	return a.PlanUndoKeys(ctx, kv, since, until, keysOf(scope))
+}
+
+// UndoKeys is like Undo, but can also select many groups, or a part of one.
+func (a *Archive) UndoKeys(ctx context.Context, kv kvstore.KV, since, until time.Time, keys Keys) ([]Undone, error) {
+	return (&undoOperation{archive: a, kv: kv, since: since, until: until, keys: keys}).run(ctx)
+}
+
+// PlanUndoKeys is a dry run of UndoKeys.
+func (a *Archive) PlanUndoKeys(ctx context.Context, kv kvstore.KV, since, until time.Time, keys Keys) ([]Undone, error) {
+	return (&undoOperation{archive: a, kv: kv, since: since, until: until, keys: keys, dryRun: true}).run(ctx)
 }
 
 type undoOperation struct {
 	archive      *Archive
 	kv           kvstore.KV
 	since, until time.Time
+	keys         Keys
 	dryRun       bool
 
 	// deleted maps each key that was deleted after the period being undone to the time of the delete.
@@ -77,15 +91,16 @@ type keyChange struct {
 	err error
 }
 
-func (u *undoOperation) run(ctx context.Context, keys kvstore.ScanOption) ([]Undone, error) {
-	call, err := kvstore.CallOf([]kvstore.ScanOption{keys})
+func (u *undoOperation) run(ctx context.Context) ([]Undone, error) {
 	u.until = run.Earlier(u.until, run.Now())
 	switch {
 	case ctx == nil || u.kv == nil:
 		return nil, errs.Invalidf("Undo needs a context and the cluster")
-	case err != nil || call.Prefix == "":
+	case u.keys == Keys{}:
 		return nil, errs.Invalidf("an undo needs {a Group or a Prefix|--group or a --prefix} that is not empty, " +
 			"so that locks and other data stay as they are")
+	case u.keys.GroupPrefix != "" && (u.keys.Group != nil || u.keys.Prefix != ""):
+		return nil, errs.Invalidf("{Keys.GroupPrefix|--group-prefix} cannot be combined with a group or a prefix")
 	case u.since.IsZero() || !u.since.Before(u.until):
 		return nil, errs.Invalidf("an undo needs two times; {since|--since} must be in the past, and before {until|--until}")
 	}
@@ -97,12 +112,12 @@ func (u *undoOperation) run(ctx context.Context, keys kvstore.ScanOption) ([]Und
 	}
 	cluster, err := u.checkArchiveMatchesCluster(ctx, reached)
 	if err == nil {
-		err = u.findLaterDeletes(ctx, before, cluster, call)
+		err = u.findLaterDeletes(ctx, before, cluster)
 	}
 	if err != nil {
 		return nil, err
 	}
-	err = joinScans(before.scanPrefix(ctx, call), after.scanPrefix(ctx, call), func(c *keyChange) error {
+	err = joinScans(u.keys.scan(ctx, before), u.keys.scan(ctx, after), func(c *keyChange) error {
 		expired := !c.after.Found() && !c.before.Expires.IsZero() && !c.before.Expires.After(u.until)
 		if !sameValueAndExpiry(c.before, c.after) && !expired {
 			u.pending = append(u.pending, c)
@@ -144,7 +159,7 @@ func (u *undoOperation) checkArchiveMatchesCluster(ctx context.Context, reached 
 
 // findLaterDeletes records in u.deleted the keys that were deleted after the period being undone. It reads them
 // from the archive, because the cluster may already have purged their tombstones.
-func (u *undoOperation) findLaterDeletes(ctx context.Context, before *Snapshot, cluster string, call kvstore.Call) error {
+func (u *undoOperation) findLaterDeletes(ctx context.Context, before *Snapshot, cluster string) error {
 	since, err := before.loadView(ctx)
 	if err != nil {
 		return err
@@ -158,7 +173,7 @@ func (u *undoOperation) findLaterDeletes(ctx context.Context, before *Snapshot, 
 	for _, v := range views {
 		onwards := u.archive.At(time.Time{})
 		onwards.view.Store(v)
-		for it, err := range onwards.scanPrefix(ctx, call) {
+		for it, err := range u.keys.scan(ctx, onwards) {
 			if err != nil {
 				return err
 			}
@@ -213,7 +228,7 @@ func sameValueAndExpiry(a, b kvstore.Item) bool {
 	if !a.Found() || !b.Found() {
 		return a.Found() == b.Found()
 	}
-	return bytes.Equal(a.Value, b.Value) && a.Expires.Sub(b.Expires).Abs() < time.Second && len(a.Siblings()) == len(b.Siblings())
+	return bytes.Equal(a.Value, b.Value) && a.Expires.Sub(b.Expires).Abs() < time.Second && conflicts(a) == conflicts(b)
 }
 
 func (u *undoOperation) revertPending(ctx context.Context) (err error) {
@@ -233,8 +248,8 @@ func (u *undoOperation) revertPending(ctx context.Context) (err error) {
 // revert undoes the change to one key. It returns an empty Action if there is nothing to do.
 func (u *undoOperation) revert(ctx context.Context, before, after kvstore.Item) (_ Action, why string, err error) {
 	const changedSince = "it has changed since"
-	if isCRDT(before) || isCRDT(after) {
-		return Skipped, "it is a counter, a set or a map", nil
+	if !u.keys.contains(after.Key) {
+		return Skipped, "it is in a group, which only a group prefix selects", nil
 	}
 	now, err := u.kv.Get(ctx, after.Key, kvstore.Quorum)
 	if err != nil && !errors.Is(err, kvstore.ErrNotFound) {
@@ -255,7 +270,7 @@ func (u *undoOperation) revert(ctx context.Context, before, after kvstore.Item) 
 	}
 	if now.Found() {
 		condition = kvstore.IfUnchanged(now.Version)
-		unchanged = now.Version.Clock().Max() == after.Version.Clock().Max() && len(now.Siblings()) == len(after.Siblings())
+		unchanged = isSameWrite(now, after)
 	}
 	action := Deleted
 	if before.Found() {
@@ -266,7 +281,7 @@ func (u *undoOperation) revert(ctx context.Context, before, after kvstore.Item) 
 		return "", "", nil
 	case !unchanged:
 		return Skipped, changedSince, nil
-	case before.Siblings() != nil:
+	case conflicts(before) > 0:
 		return Skipped, "it had several values", nil
 	case u.dryRun:
 		return action, "", nil
@@ -283,7 +298,38 @@ func (u *undoOperation) revert(ctx context.Context, before, after kvstore.Item) 
 
 func hasExpired(it kvstore.Item) bool { return !it.Expires.IsZero() && !it.Expires.After(run.Now()) }
 
-func isCRDT(it kvstore.Item) bool {
-	state, err := crdt.Decode(it.Value)
-	return err == nil && state.Kind() != 0
+// isSameWrite reports whether the cluster's item is still the one that the archive has.
+func isSameWrite(live, archived kvstore.Item) bool {
+	if live.Version.Clock().Max() != archived.Version.Clock().Max() {
+		return false
+	}
+	if n := conflicts(archived); n > 0 {
+		// The values cannot be compared, because only the cluster has the user's merge function.
+		return conflicts(live) == n
+	}
+	// Neither a Touch nor a concurrent change to a counter, set or map need raise the version's newest timestamp.
+	return sameValueAndExpiry(live, archived)
+}
+
+// conflicts returns the number of the item's siblings, or 0 if they merge into one counter, set or map.
+func conflicts(it kvstore.Item) int {
+	if it.Siblings() == nil {
+		return 0
+	}
+	kind := kindOf(it.Value)
+	for _, sibling := range it.Siblings() {
+		if kind == 0 || (len(sibling.Value) > 0 && kindOf(sibling.Value) != kind) {
+			return len(it.Siblings())
+		}
+	}
+	return 0
+}
+
+// kindOf returns the kind of an encoded counter, set or map, and 0 for any other value.
+func kindOf(value []byte) crdt.Kind {
+	state, err := crdt.Decode(value)
+	if err != nil {
+		return 0
+	}
+	return state.Kind()
 }

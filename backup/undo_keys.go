@@ -1,0 +1,55 @@
+package backup
+
+import (
+	"context"
+	"iter"
+	"strings"
+
+	"example.com/kvstore"
+	"example.com/kvstore/internal/base/group"
+)
+
+// Keys selects the keys of [Archive.UndoKeys]. At least one field must be set.
+type Keys struct {
+	// Prefix selects the keys that begin with it or, if Group is set, the names in that group that do.
+	Prefix string
+	// Group selects the keys of one group. It is a pointer because the empty string is a valid group.
+	Group *kvstore.Group
+	// GroupPrefix selects all groups whose names begin with it. It cannot be combined with the other fields.
+	GroupPrefix string
+}
+
+// keysOf converts a kvstore.Group or kvstore.Prefix. Any other option yields the zero Keys, which an undo refuses.
+func keysOf(scope kvstore.ScanOption) Keys {
+	call, _ := kvstore.CallOf([]kvstore.ScanOption{scope})
+	if name, ok := group.ParsePrefix(call.Prefix); ok {
+		return Keys{Group: new(kvstore.Group(name))}
+	}
+	return Keys{Prefix: call.Prefix}
+}
+
+func (k Keys) contains(key string) bool {
+	g, name, inGroup := kvstore.SplitKey(key)
+	switch {
+	case k.GroupPrefix != "":
+		return inGroup && strings.HasPrefix(string(g), k.GroupPrefix)
+	case k.Group != nil:
+		return inGroup && g == *k.Group && strings.HasPrefix(name, k.Prefix)
+	}
+	return strings.HasPrefix(key, k.Prefix)
+}
+
+// scan iterates over the selected keys of s, including deleted and expired keys. For a Prefix alone it adds the
+// groups whose names begin with it, so that an undo can report them.
+func (k Keys) scan(ctx context.Context, s *Snapshot) iter.Seq2[kvstore.Item, error] {
+	lo, hi := group.TokenRange("")
+	if k.Group != nil {
+		lo, hi = group.TokenRange(group.Prefix(string(*k.Group)))
+	}
+	prefixOnly := k == Keys{Prefix: k.Prefix}
+	omitted := Keys{GroupPrefix: k.Prefix}
+	return s.scanTokenRange(ctx, lo, hi, func(raw []byte) bool {
+		key := string(raw)
+		return k.contains(key) || (prefixOnly && omitted.contains(key))
+	})
+}
