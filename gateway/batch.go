@@ -175,7 +175,10 @@ func (c *call) handleScan() error {
 			c.prefix = ""
 		}
 	}
-	c.prefix = c.caller.Narrow(c.prefix)
+	if c.group == nil {
+		// Grants apply to the name of a group, not to the names within it.
+		c.prefix = c.caller.Narrow(c.prefix)
+	}
 	opts, err := c.scanOptions()
 	if err != nil {
 		return err

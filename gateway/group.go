@@ -46,14 +46,11 @@ func (p *params) applyGroupToKey() error {
 	return nil
 }
 
-// scanOptions returns the options for a scan: its level, its group or prefix, and its cursor.
+// scanOptions returns the options for a scan: its level, group, prefix and cursor.
 func (p *params) scanOptions() ([]kvstore.ScanOption, error) {
 	opts := []kvstore.ScanOption{p.level, kvstore.Prefix(p.prefix)}
 	cursorGroup := p.cursorGroup
 	if p.group != nil {
-		if p.prefix != "" {
-			return nil, invalidf("give a group or a prefix, not both")
-		}
 		opts = append(opts, kvstore.Group(*p.group))
 		if cursorGroup == nil && cursor.IsNameInGroup(p.cursor, string(*p.group)) {
 			cursorGroup = p.group

@@ -52,7 +52,10 @@ func TestGroups(t *testing.T) {
 		}
 	}
 
-	c.want(400, "GET /scan?group=a&prefix=b", "")
+	got = c.items(200, "GET /scan?group=sessions/ann&prefix=ph", "")
+	require.Len(t, got, 1)
+	require.EqualValues(t, "1", *got[0].Value)
+	require.Empty(t, c.get("/scan?group=sessions/ann&prefix=ph&cursor=phone"))
 	c.want(400, "GET /scan?group=a&cursor=x&cursor_group=b", "")
 	c.want(400, "DELETE /kv/?group=sessions/ann", "")
 	c.want(204, "DELETE /kv/phone?group=sessions/ann", "")
