@@ -32,25 +32,22 @@ ends in .gz is compressed. Writes during the export may or may not be in it.`,
 	}
 	var format records.Format
 	level := addLevelFlag(cmd)
-	group := addNamedGroupFlag(cmd, "group", "only the keys of this `group`")
+	selected := addSelectionFlags(cmd)
 	cmd.Flags().Var(newParsedFlag(&format, "jsonl|csv|tsv", records.ParseFormat), "format",
 		"the kind of file (default by its name, else jsonl)")
-	prefix := cmd.Flags().String("prefix", "", "only keys that begin with this")
 	return withCluster(cmd, func(ctx context.Context, r *remote, args []string) error {
-		selected, err := group.scanPrefix(*prefix)
-		if err != nil {
+		if err := selected.validate(); err != nil {
 			return err
 		}
-		r.warnIfKeysHidden(ctx, out, selected, group)
 		name := cmp.Or(args...)
 		e := exporter{
 			out:    out,
 			format: cmp.Or(format, records.FormatOf(name), records.JSONL),
-			items:  r.newRetrier(out).scan(ctx, r, *level, selected, ""),
+			items:  selected.scan(ctx, r, r, out, *level, ""),
 		}
-		if e.format != records.JSONL && *prefix == "" {
+		if e.format != records.JSONL {
 			// The CSV header is written first, so find out now whether it needs a group column.
-			e.groupColumn = group.given || hasGroups(ctx, r, *level)
+			e.groupColumn = selected.inGroups() || (selected.prefix == "" && hasGroups(ctx, r, *level))
 		}
 		if name == "" || name == "-" || name == os.Stdout.Name() {
 			return e.write(out.stdout)

@@ -7,6 +7,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"example.com/kvstore"
+	"example.com/kvstore/cmd/kvctl/internal/records"
 )
 
 // A groupFlag is the value of --group. It distinguishes an empty group name from a missing flag, so that --group
@@ -46,22 +47,15 @@ func (g *groupFlag) displayKey(key string) string {
 	return kvstore.QuoteKey(key)
 }
 
-// scanPrefix returns the key prefix to scan: the group's prefix if --group is given, and prefix otherwise.
-func (g *groupFlag) scanPrefix(prefix string) (string, error) {
-	switch {
-	case !g.given:
-		return prefix, nil
-	case prefix != "":
-		return "", usagef("give --group or a prefix, not both")
-	}
-	call, err := kvstore.CallOf([]kvstore.ScanOption{g.Group})
-	return call.Prefix, err
+// keyToJSON returns a key and its group as printed by -o json.
+func keyToJSON(key string) records.Object {
+	named := records.Record{Key: key}.Object()
+	return records.Object{Group: named.Group, Key: named.Key}
 }
 
-// hasGroups reports whether any key belongs to a group. Such keys start with the byte 0xff. Errors are left for the
-// caller's own scan to report.
+// hasGroups reports whether any key belongs to a group. Errors are left for the caller's own scan to report.
 func hasGroups(ctx context.Context, kv kvstore.KV, level kvstore.Consistency) bool {
-	for it, err := range kv.Scan(ctx, level, kvstore.Prefix("\xff"), kvstore.KeysOnly) {
+	for it, err := range kv.Scan(ctx, level, kvstore.Prefix(groupMarker), kvstore.KeysOnly) {
 		if _, _, ok := kvstore.SplitKey(it.Key); ok || (err != nil && !errors.Is(err, kvstore.ErrDataLoss)) {
 			return ok
 		}

@@ -150,57 +150,33 @@ func openInput(ctx context.Context, name string) (_ io.ReadCloser, err error) {
 	return r, nil
 }
 
-func delCommand(out *output) *cobra.Command {
-	cmd := &cobra.Command{
-		Use: "del KEY...", Aliases: []string{"delete"}, Args: argCountBetween(1, unlimitedArgs),
-		Short:   "Delete keys, whether or not they have a value",
-		Example: "  kvctl del greeting balance",
-	}
-	level := addLevelFlag(cmd)
-	replaces := addReplacesFlag(cmd)
-	ifVersion := addIfVersionFlag(cmd)
-	group := addGroupFlag(cmd)
-	return withCluster(cmd, func(ctx context.Context, r *remote, keys []string) error {
-		if (*replaces != nil || *ifVersion != nil) && len(keys) > 1 {
-			return usagef("a version belongs to one key; give only that with --replaces or --if-version")
-		}
-		for i, key := range keys {
-			if err := r.Delete(ctx, group.key(key), *level, *replaces, *ifVersion); err != nil {
-				return fmt.Errorf("after %d of %d keys: %w", i, len(keys), wrapConditionError(err, *ifVersion != nil))
-			}
-		}
-		return out.printResult(jsonObject{"deleted": len(keys)}, "")
-	})
-}
-
 func scanCommand(out *output) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "scan [PREFIX]", Args: argCountBetween(0, 1), Short: "List keys and values, in no useful order",
 		Long: `List keys and values, in no useful order.
 
-With --group only that group is read. With a prefix all keys of the cluster are.`,
+With --group only that group is read, and a prefix selects names in it. Otherwise
+all keys of the cluster are read. A prefix alone leaves out the keys of groups.`,
 		Example: `  kvctl scan session/
   kvctl scan --group sessions/ann
+  kvctl scan --group-prefix sessions/
   kvctl scan --keys-only --limit 2`,
 	}
 	level := addLevelFlag(cmd)
-	group := addGroupFlag(cmd)
+	selected := addSelectionFlags(cmd)
+	group := selected.group
 	f := cmd.Flags()
-	prefix := f.String("prefix", "", "the same as the argument")
 	after := f.String("after", "", "go on behind this `key` of an earlier scan")
-	afterGroup := addNamedGroupFlag(cmd, "after-group", "the `group` of that key, in a scan of all keys")
+	afterGroup := addNamedGroupFlag(cmd, "after-group", "the `group` of that key, in a scan of several groups")
 	limit := f.Uint("limit", 0, "stop after so many keys")
 	keysOnly := f.Bool("keys-only", false, "leave the values out")
 	return withClusterOrArchive(cmd, out, func(ctx context.Context, r *remote, kv kvstore.KV, args []string) (err error) {
-		selected, err := group.scanPrefix(cmp.Or(append(args, *prefix)...))
-		if err != nil {
+		selected.prefix = cmp.Or(append(args, selected.prefix)...)
+		if err := selected.validate(); err != nil {
 			return err
 		}
 		if !afterGroup.given && cursor.IsNameInGroup(*after, string(group.Group)) {
 			afterGroup = group
-		}
-		if !f.Changed("from") {
-			r.warnIfKeysHidden(ctx, out, selected, group)
 		}
 		var opts []kvstore.ScanOption
 		if *keysOnly {
@@ -209,14 +185,14 @@ With --group only that group is read. With a prefix all keys of the cluster are.
 		w := bufio.NewWriter(out.stdout)
 		n := uint(0)
 		defer func() { err = cmp.Or(err, w.Flush()) }()
-		for it, err := range r.newRetrier(out).scan(ctx, kv, *level, selected, afterGroup.key(*after), opts...) {
+		for it, err := range selected.scan(ctx, r, kv, out, *level, afterGroup.key(*after), opts...) {
 			if err != nil {
 				return err
 			}
-			if j := itemToJSON(it); *keysOnly {
-				err = out.print(w, records.Object{Group: j.Group, Key: j.Key}, group.displayKey(it.Key))
+			if *keysOnly {
+				err = out.print(w, keyToJSON(it.Key), group.displayKey(it.Key))
 			} else {
-				err = out.print(w, j, group.displayKey(it.Key)+"\t"+displayValue(it))
+				err = out.print(w, itemToJSON(it), group.displayKey(it.Key)+"\t"+displayValue(it))
 			}
 			n++
 			if err != nil || n == *limit {

@@ -281,18 +281,3 @@ func (r *remote) targetNode(id string) (client.Node, error) {
 	}
 	return r.Node(id), nil
 }
-
-// warnIfKeysHidden warns if the caller's grant may hide keys from a prefix scan. A group scan needs no warning,
-// because it is either complete or rejected. Errors are left for the scan to report.
-func (r *remote) warnIfKeysHidden(ctx context.Context, out *output, prefix string, group *groupFlag) {
-	if group.given {
-		return
-	}
-	s, err := r.Status(ctx)
-	if err != nil || len(s.Readable) == 0 {
-		return
-	}
-	if !slices.ContainsFunc(s.Readable, func(readable string) bool { return strings.HasPrefix(prefix, readable) }) {
-		out.notef("the grant leaves out all keys but those that begin with %q; for all, use a token that may read them", s.Readable)
-	}
-}

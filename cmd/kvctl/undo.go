@@ -5,12 +5,12 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
 
-	"example.com/kvstore"
 	"example.com/kvstore/backup"
 	"example.com/kvstore/cmd/kvctl/internal/records"
 )
@@ -22,9 +22,10 @@ func undoCommand(out *output) *cobra.Command {
 		Long: `Take back the writes to a prefix or group, with the values of an archive.
 
 Keys that were written between the two times get their earlier value again, or
-are deleted, while the cluster serves. Keys that have changed since are listed
-and skipped, and so are counters, sets and maps. It is safe to repeat.`,
-		Example: `  kvctl undo --from $ARCHIVE --since $DEPLOYED --until $STOPPED --prefix cart/ --dry-run`,
+are deleted, while the cluster serves. That includes counters, sets and maps.
+Keys that have changed since are listed and skipped. It is safe to repeat.`,
+		Example: `  kvctl undo --from $ARCHIVE --since $DEPLOYED --until $STOPPED --prefix cart/ --dry-run
+  kvctl undo --from $ARCHIVE --since $DEPLOYED --until $STOPPED --group-prefix sessions/`,
 	}
 	var (
 		access       archiveFlags
@@ -35,15 +36,15 @@ and skipped, and so are counters, sets and maps. It is safe to repeat.`,
 	f.Var(newParsedFlag(&since, "time", parseTimeOrAge), "since",
 		"when the bad writes began, such as 2026-01-02T09:00:00Z, or how long ago")
 	f.Var(newParsedFlag(&until, "time", parseTimeOrAge), "until", "when they ended; 0s is now")
-	prefix := f.String("prefix", "", "the `text` that the keys begin with")
-	group := addGroupFlag(cmd)
+	selected := addSelectionFlags(cmd)
 	dry := f.Bool("dry-run", false, "only list what it would do")
 	access.addFlags(f)
 	return withRemote(cmd, func(ctx context.Context, r *remote, _ []string) error {
-		selected, err := group.scanPrefix(*prefix)
-		switch {
-		case err != nil || selected == "":
-			return cmp.Or(err, usagef("name the keys with --prefix or --group, so that locks and other data stay as they are"))
+		switch err := selected.validate(); {
+		case err != nil:
+			return err
+		case selected.prefix == "" && selected.groupPrefix.Group == "" && !selected.group.given:
+			return usagef("name the keys with --prefix, --group or --group-prefix, so that locks and other data stay as they are")
 		case since.IsZero() || until.IsZero():
 			return usagef("give both --since and --until, each as a time or as how long ago; 0s is now")
 		}
@@ -55,15 +56,24 @@ and skipped, and so are counters, sets and maps. It is safe to repeat.`,
 			return err
 		}
 		defer r.Close()
-		undo := opened.Undo
+		undo := opened.UndoKeys
 		if *dry {
-			undo = opened.PlanUndo
+			undo = opened.PlanUndoKeys
 		}
-		done, err := undo(ctx, r.Client, since, until, kvstore.Prefix(selected))
+		keys := backup.Keys{Prefix: selected.prefix, GroupPrefix: string(selected.groupPrefix.Group)}
+		if selected.group.given {
+			keys.Group = &selected.group.Group
+		}
+		done, err := undo(ctx, r.Client, since, until, keys)
 		if err != nil && done == nil {
 			return err
 		}
-		return cmp.Or(err, printUndoResults(out, group, done, *dry))
+		isOmitted := func(u backup.Undone) bool { return !selected.inGroups() && !strings.HasPrefix(u.Key, selected.prefix) }
+		if i := slices.IndexFunc(done, isOmitted); i >= 0 {
+			selected.noteOmittedGroup(out, done[i].Key)
+			done = slices.DeleteFunc(done, isOmitted)
+		}
+		return cmp.Or(err, printUndoResults(out, selected.group, done, *dry))
 	})
 }
 
@@ -73,12 +83,11 @@ func printUndoResults(out *output, group *groupFlag, done []backup.Undone, dry b
 	counts := map[backup.Action]int{}
 	for _, u := range done {
 		counts[u.Action]++
-		named := itemToJSON(kvstore.Item{Key: u.Key})
 		out.print(w, struct {
 			records.Object
 			Action backup.Action `json:"action"`
 			Why    string        `json:"why,omitempty"`
-		}{records.Object{Group: named.Group, Key: named.Key}, u.Action, u.Why}, strings.TrimSpace(fmt.Sprintf("%s\t%s\t%s",
+		}{keyToJSON(u.Key), u.Action, u.Why}, strings.TrimSpace(fmt.Sprintf("%s\t%s\t%s",
 			u.Action, group.displayKey(u.Key), u.Why)))
 	}
 	err := w.Flush()

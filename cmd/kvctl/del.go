@@ -1,0 +1,215 @@
+package main
+
+import (
+	"bufio"
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"example.com/kvstore"
+)
+
+// wildcards are the characters with which users of Redis or a shell write patterns.
+const wildcards = "*?["
+
+// These limit one batch of a bulk delete. The last key may exceed deleteBatchBytes.
+const (
+	deleteBatchKeys  = 1024
+	deleteBatchBytes = 256 << 10
+)
+
+func delCommand(out *output) *cobra.Command {
+	cmd := &cobra.Command{
+		Use: "del KEY...", Aliases: []string{"delete"},
+		Short: "Delete keys by name, by prefix or by group",
+		Long: `Delete keys by name, whether or not they have a value. A key is never a pattern.
+
+--prefix, --group with --all, and --group-prefix delete many keys. They ask for
+confirmation on a terminal, and need --yes elsewhere. Such a delete is not
+atomic, and is safe to repeat.`,
+		Example: `  kvctl del greeting balance
+  kvctl del --prefix cache: --dry-run
+  kvctl del --group sessions/ann --all --yes
+  kvctl del --group-prefix sessions/ --yes`,
+	}
+	level := addLevelFlag(cmd)
+	replaces := addReplacesFlag(cmd)
+	ifVersion := addIfVersionFlag(cmd)
+	selected := addSelectionFlags(cmd)
+	selected.searchAllGroups = true
+	f := cmd.Flags()
+	all := f.Bool("all", false, "with --group: all keys of the group")
+	dryRun := f.Bool("dry-run", false, "only list the keys of the prefix or group")
+	yes := f.BoolP("yes", "y", false, "do not ask for confirmation")
+	cmd.Args = func(cmd *cobra.Command, keys []string) error {
+		bulk := *all || f.Changed("prefix") || selected.groupPrefix.given
+		switch {
+		case !bulk && len(keys) == 0:
+			return errors.New("wrong number of arguments; use kvctl del KEY..., --prefix, --group with --all, or --group-prefix")
+		case (*replaces != nil || *ifVersion != nil) && len(keys) != 1:
+			return errors.New("a version belongs to one key; give only that with --replaces or --if-version")
+		case len(keys) > 0 && (bulk || *dryRun):
+			return errors.New("--prefix, --group-prefix, --all and --dry-run cannot be combined with keys")
+		case *all && !selected.inGroups():
+			return errors.New("--all needs --group")
+		case f.Changed("prefix") && selected.prefix == "", selected.groupPrefix.given && selected.groupPrefix.Group == "":
+			return errors.New("an empty prefix would delete everything; give at least one character")
+		case bulk && !*yes && !*dryRun && !canPrompt():
+			return errors.New("there is no terminal to ask for confirmation; add --yes to delete, or --dry-run to list the keys")
+		}
+		return selected.validate()
+	}
+	return withCluster(cmd, func(ctx context.Context, r *remote, keys []string) error {
+		if len(keys) == 0 {
+			d := bulkDelete{remote: r, out: out, selected: selected, level: *level}
+			switch {
+			case *dryRun:
+				return d.list(ctx)
+			case *yes:
+				return d.run(ctx, out)
+			}
+			return d.confirmAndRun(ctx)
+		}
+		for i, name := range keys {
+			key := selected.group.key(name)
+			if strings.ContainsAny(name, wildcards) {
+				if _, err := r.Get(ctx, key, *level); err != nil {
+					out.notef("%q is taken as one key, not as a pattern; to delete many keys, use --prefix", name)
+				}
+			}
+			if err := r.Delete(ctx, key, *level, *replaces, *ifVersion); err != nil {
+				return fmt.Errorf("after %d of %d keys: %w", i, len(keys), wrapConditionError(err, *ifVersion != nil))
+			}
+		}
+		return out.printResult(jsonObject{"deleted": len(keys)}, "")
+	})
+}
+
+// canPrompt reports whether standard input is a terminal. The null device is a character device too, and is what cron
+// and systemd provide.
+func canPrompt() bool {
+	stdin, _ := os.Stdin.Stat()
+	null, _ := os.Stat(os.DevNull)
+	return isTerminal(os.Stdin) && !os.SameFile(stdin, null)
+}
+
+// A bulkDelete deletes the keys of a selection. It holds one batch of keys in memory.
+type bulkDelete struct {
+	remote   *remote
+	out      *output
+	selected *selection
+	level    kvstore.Consistency
+}
+
+// forEachBatch passes the selected keys to handle in batches, and returns the number of keys that were handled. The
+// scan prints its notes to notes, and verb describes the progress. A lost partition is reported after all others.
+func (d *bulkDelete) forEachBatch(
+	ctx context.Context, notes *output, verb string, handle func(keys []string) error,
+) (handled int, failed error) {
+	var keys []string
+	size := 0
+	for it, err := range d.selected.scan(ctx, d.remote, d.remote, notes, d.level, "", kvstore.KeysOnly) {
+		if err != nil {
+			failed = err
+			continue
+		}
+		if !d.selected.inGroups() && groupHasPrefix(it.Key, "") {
+			// A binary prefix has matched the encoding of a group by accident.
+			continue
+		}
+		keys = append(keys, strings.Clone(it.Key))
+		size += len(it.Key)
+		d.out.printProgress("%s: %d keys so far", verb, handled+len(keys))
+		if len(keys) < deleteBatchKeys && size < deleteBatchBytes {
+			continue
+		}
+		if err := handle(keys); err != nil {
+			return handled, err
+		}
+		handled += len(keys)
+		keys = keys[:0]
+		size = 0
+	}
+	if len(keys) > 0 {
+		if err := handle(keys); err != nil {
+			return handled, cmp.Or(failed, err)
+		}
+		handled += len(keys)
+	}
+	if handled == 0 && failed == nil && strings.ContainsAny(d.selected.String(), wildcards) {
+		notes.notef("there are no keys %v; a prefix is not a pattern, so leave out any wildcard", d.selected)
+	}
+	return handled, failed
+}
+
+// list prints the keys that run would delete.
+func (d *bulkDelete) list(ctx context.Context) error {
+	w := bufio.NewWriter(d.out.stdout)
+	n, err := d.forEachBatch(ctx, d.out, "listing", func(keys []string) error {
+		for _, key := range keys {
+			d.out.print(w, keyToJSON(key), d.selected.group.displayKey(key))
+		}
+		return w.Flush()
+	})
+	if err == nil {
+		text := fmt.Sprintf("a dry run, which has deleted nothing; %d would be deleted", n)
+		d.out.printToStderr(jsonObject{"deleted": n, "dry_run": true}, text)
+	}
+	return err
+}
+
+// confirmAndRun counts the keys, and deletes them if the user agrees.
+func (d *bulkDelete) confirmAndRun(ctx context.Context) error {
+	n, err := d.forEachBatch(ctx, d.out, "counting", func([]string) error { return nil })
+	if err != nil {
+		return err
+	}
+	if n == 0 {
+		return d.printTotal(0)
+	}
+	fmt.Fprintf(d.out.stderr, "Delete all keys %v (%d found)? [y/N] ", d.selected, n)
+	in, err := openInput(ctx, "-")
+	if err != nil {
+		return err
+	}
+	defer in.Close()
+	lines := bufio.NewScanner(in)
+	lines.Scan()
+	if answer := strings.ToLower(strings.TrimSpace(lines.Text())); answer != "y" && answer != "yes" {
+		return errors.New("nothing was deleted; answer y, or add --yes")
+	}
+	// The count has already printed the notes about groups and grants.
+	d.selected.searchAllGroups = false
+	return d.run(ctx, &output{stderr: io.Discard})
+}
+
+// run deletes the keys.
+func (d *bulkDelete) run(ctx context.Context, notes *output) error {
+	retrier := d.remote.newRetrier(d.out)
+	n, err := d.forEachBatch(ctx, notes, "deleting", func(keys []string) error {
+		var batch kvstore.Batch
+		for _, key := range keys {
+			batch.Delete(key)
+		}
+		for {
+			err := d.remote.Apply(ctx, &batch, d.level)
+			if !retrier.waitToRetry(ctx, err) {
+				return wrapWriteError(err)
+			}
+		}
+	})
+	if err != nil {
+		return fmt.Errorf("stopped with %d or more keys deleted; the command is safe to repeat: %w", n, err)
+	}
+	return d.printTotal(n)
+}
+
+func (d *bulkDelete) printTotal(n int) error {
+	return d.out.printResult(jsonObject{"deleted": n}, fmt.Sprintf("%d deleted", n))
+}
