@@ -1,6 +1,7 @@
 # The steps that run plain "go test" in this module and the nested modules.
 
 step_nested() {
+	show redis-server --version # The install step provides it. Without it, the tests against Redis would be skipped.
 	show go mod download -C contrib/s3 # TestTutorial runs "go mod tidy" offline.
 	for module in $(modules); do
 		echo "in $module:"

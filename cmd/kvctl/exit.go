@@ -7,6 +7,7 @@ import (
 
 	"example.com/kvstore"
 	"example.com/kvstore/client"
+	"example.com/kvstore/cmd/kvctl/internal/rediscopy"
 	"example.com/kvstore/lsm"
 )
 
@@ -34,7 +35,7 @@ var exitCodes = []struct {
 	code int
 	errs []error
 }{
-	{exitDenied, []error{client.ErrDenied}},
+	{exitDenied, []error{client.ErrDenied, rediscopy.ErrDenied}},
 	{exitCannotOpen, []error{kvstore.ErrLocked, kvstore.ErrIncompatible, kvstore.ErrJoinRefused, kvstore.ErrListen, lsm.ErrLocked,
 		lsm.ErrIncompatible}},
 	{exitDamaged, []error{kvstore.ErrDataLoss, kvstore.ErrCorrupt}},
@@ -43,7 +44,7 @@ var exitCodes = []struct {
 	{exitInvalid, []error{kvstore.ErrInvalid, kvstore.ErrKeyTooLarge, kvstore.ErrValueTooLarge, lsm.ErrInvalid}},
 	{exitNotFound, []error{kvstore.ErrNotFound}},
 	{exitRetry, []error{kvstore.ErrUnavailable, kvstore.ErrOverloaded, kvstore.ErrNotReady, kvstore.ErrClockSkew, kvstore.ErrClosed,
-		kvstore.ErrTimeout, kvstore.ErrPartial}},
+		kvstore.ErrTimeout, kvstore.ErrPartial, rediscopy.ErrUnavailable}},
 }
 
 func exitCode(err error) int {

@@ -17,24 +17,35 @@ import (
 
 	"example.com/kvstore"
 	"example.com/kvstore/cmd/kvctl/internal/records"
+	"example.com/kvstore/cmd/kvctl/internal/rediscopy"
+	"example.com/kvstore/crdt"
 	"example.com/kvstore/lsm/vfs"
 )
 
 func exportCommand(out *output) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "export [FILE]", Args: argCountBetween(0, 1), Short: "Write all keys as JSON lines or CSV, to a file or standard output",
-		Long: `Write all keys as JSON lines or CSV, to a file or standard output.
+		Use: "export [FILE | URL]", Args: argCountBetween(0, 1), Short: "Write all keys as JSON lines or CSV, or copy them to Redis",
+		Long: `Write all keys as JSON lines or CSV, to a file or standard output, or copy them
+to a Redis server.
 
 The file appears, or replaces an older one, only when it is whole. A name that
-ends in .gz is compressed. Writes during the export may or may not be in it.`,
+ends in .gz is compressed. Writes during the export may or may not be in it.
+
+` + redisHelp,
 		Example: `  kvctl export all.jsonl
-  kvctl export --prefix session/ --format csv`,
+  kvctl export --prefix session/ --format csv
+  kvctl export redis://127.0.0.1:6379/1`,
 	}
 	var format records.Format
 	level := addLevelFlag(cmd)
 	selected := addSelectionFlags(cmd)
 	cmd.Flags().Var(newParsedFlag(&format, "jsonl|csv|tsv", records.ParseFormat), "format",
 		"the kind of file (default by its name, else jsonl)")
+	dryRun := cmd.Flags().Bool("dry-run", false, "write nothing to Redis, and report what would be refused")
+	redis := addRedisFlags(cmd)
+	cmd.PreRunE = func(cmd *cobra.Command, args []string) error {
+		return checkTransferFlags(cmd, cmp.Or(args...), []string{"format"}, []string{"dry-run"})
+	}
 	return withCluster(cmd, func(ctx context.Context, r *remote, args []string) error {
 		if err := selected.validate(); err != nil {
 			return err
@@ -45,8 +56,19 @@ ends in .gz is compressed. Writes during the export may or may not be in it.`,
 			format: cmp.Or(format, records.FormatOf(name), records.JSONL),
 			items:  selected.scan(ctx, r, r, out, *level, ""),
 		}
+		if rediscopy.IsURL(name) {
+			target, err := redis.startCopy(ctx, name, r.options.Timeout)
+			if err != nil {
+				return err
+			}
+			defer target.Close()
+			toRedis := redisExporter{out: out, target: target, dryRun: *dryRun}
+			return toRedis.run(ctx, e.items)
+		}
 		if e.format != records.JSONL {
-			// The CSV header is written first, so find out now whether it needs a group column.
+			// The CSV header is written first, so find out now which columns it needs.
+			silent := &output{stdout: io.Discard, stderr: io.Discard}
+			e.contentColumns = hasCRDTs(selected.scan(ctx, r, r, silent, *level, ""))
 			e.groupColumn = selected.inGroups() || (selected.prefix == "" && hasGroups(ctx, r, *level))
 		}
 		if name == "" || name == "-" || name == os.Stdout.Name() {
@@ -70,16 +92,24 @@ type exporter struct {
 	keys   int
 	// groupColumn is set if the CSV output has a column for groups.
 	groupColumn bool
+	// contentColumns is set if the CSV output has columns that describe counters, sets and maps.
+	contentColumns bool
+}
+
+// hasCRDTs reports whether any item may be a counter, set or map. Errors are left for the caller's own scan to report.
+func hasCRDTs(items iter.Seq2[kvstore.Item, error]) bool {
+	for it, err := range items {
+		if err != nil || crdt.Encoded(it.Value) {
+			return true
+		}
+	}
+	return false
 }
 
 // write exports all items to file. If the scan reports data loss, it still exports the remaining keys, and then
 // marks the output as incomplete.
 func (e *exporter) write(file io.Writer) (failed error) {
-	newWriter := records.NewWriter
-	if e.groupColumn {
-		newWriter = records.NewGroupWriter
-	}
-	w := newWriter(file, e.format)
+	w := records.NewWriterWithColumns(file, e.format, records.Columns{Group: e.groupColumn, Content: e.contentColumns})
 	withSiblings := 0
 	for it, err := range e.items {
 		if err != nil {

@@ -5,7 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
+	"iter"
 	"slices"
 	"time"
 
@@ -15,6 +15,7 @@ import (
 	"example.com/kvstore"
 	"example.com/kvstore/client"
 	"example.com/kvstore/cmd/kvctl/internal/records"
+	"example.com/kvstore/cmd/kvctl/internal/rediscopy"
 )
 
 const (
@@ -24,15 +25,19 @@ const (
 
 func importCommand(out *output) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "import [FILE]", Args: argCountBetween(0, 1), Short: "Store the records of JSON lines or CSV, from a file or standard input",
-		Long: `Store the records of JSON lines or CSV, from a file or standard input.
+		Use: "import [FILE | URL]", Args: argCountBetween(0, 1), Short: "Store the records of JSON lines or CSV, or the keys of Redis",
+		Long: `Store the records of JSON lines or CSV, from a file or standard input, or copy
+the keys of a Redis server.
 
-Fields or columns are key, value, and optionally expires or ttl. The last record
-of a key wins. Lines that cannot be used are reported, the others are stored,
-and the exit code is then 11. Other fields and columns are left out with a
-warning, unless --strict refuses them.`,
+Fields or columns are key, value, and optionally type, and expires or ttl. The
+last record of a key wins. Lines that cannot be used are reported, the others
+are stored, and the exit code is then 11. Other fields and columns are left out
+with a warning, unless --strict refuses them.
+
+` + redisHelp,
 		Example: `  kvctl import all.jsonl
-  kvctl import users.csv --key-field id --value-field name`,
+  kvctl import users.csv --key-field id --value-field name
+  kvctl import redis://127.0.0.1:6379 --dry-run`,
 	}
 	var o records.Options
 	level := addLevelFlag(cmd)
@@ -47,35 +52,41 @@ warning, unless --strict refuses them.`,
 		"what separates cells (default detected: comma, semicolon, tab or bar)")
 	f.Var(newParsedFlag(&o.Charset, "name", htmlindex.Get), "charset", "such as windows-1252 (default detected: UTF-8 or UTF-16)")
 	f.BoolVar(&o.Strict, "strict", false, "refuse, and not only warn of, what would be left out or may be cut off")
-	dryRun := f.Bool("dry-run", false, "print the records that would be stored as JSON lines, and store nothing")
+	dryRun := f.Bool("dry-run", false, "store nothing; report what would be refused, and print the records of a file as JSON lines")
 	cmd.MarkFlagsMutuallyExclusive("header", "no-header")
-	withCluster(cmd, func(ctx context.Context, r *remote, args []string) error {
-		im := importer{kv: r, out: out, level: *level, ttl: *ttl, retrier: r.newRetrier(out)}
-		im.tokenIsValid = func(ctx context.Context) bool {
-			_, err := r.Status(ctx)
-			return !isDenied(err)
+	source := addRedisSourceFlags(cmd)
+	newImporter := func() *importer { return &importer{out: out, level: *level, ttl: *ttl, dryRun: *dryRun} }
+	withRemote(cmd, func(ctx context.Context, r *remote, args []string) error {
+		im := newImporter()
+		name := cmp.Or(args...)
+		if rediscopy.IsURL(name) {
+			return im.importFromRedis(ctx, r, name, source)
 		}
-		status, err := r.Status(ctx)
-		for im.retrier.waitToRetry(ctx, err) {
-			status, err = r.Status(ctx)
-		}
-		if err == nil {
-			im.keepsSiblings = status.KeepsSiblings
-			err = im.readBatches(ctx, cmp.Or(args...), o, im.storeBatch)
-		}
-		return cmp.Or(err, out.printResult(im.summary()))
-	})
-	connected := cmd.RunE
-	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		if im := (importer{out: out, ttl: *ttl, dryRun: *dryRun}); im.dryRun {
-			err := im.readBatches(cmd.Context(), cmp.Or(args...), o, im.printBatch)
-			if err == nil || exitCode(err) == exitRefused {
-				out.printToStderr(im.summary())
-				out.notef("a dry run asks no node, so an import may also refuse keys and values that are too large for it")
-			}
+		if err := im.connect(ctx, r); err != nil {
 			return err
 		}
-		return connected(cmd, args)
+		defer r.Close()
+		err := im.readBatches(ctx, name, o, im.storeBatch)
+		return cmp.Or(err, out.printResult(im.summary()))
+	})
+	withConnectionFlags := cmd.RunE
+	cmd.RunE = func(cmd *cobra.Command, args []string) error {
+		name := cmp.Or(args...)
+		onlyForFiles := []string{"format", "key-field", "value-field", "header", "no-header", "delimiter", "charset"}
+		err := checkTransferFlags(cmd, name, onlyForFiles, []string{"prefix", "max-key-bytes", "max-value-bytes"})
+		if err != nil {
+			return err
+		}
+		if !*dryRun || rediscopy.IsURL(name) {
+			return withConnectionFlags(cmd, args)
+		}
+		im := newImporter()
+		err = im.readBatches(cmd.Context(), name, o, im.printBatch)
+		if err == nil || exitCode(err) == exitRefused {
+			out.printToStderr(im.summary())
+			out.notef("a dry run asks no node, so an import may also refuse keys and values that are too large for it")
+		}
+		return err
 	}
 	return cmd
 }
@@ -90,8 +101,8 @@ func parseDelimiter(s string) (byte, error) {
 	return s[0], nil
 }
 
-// An importer writes a file's records to the cluster. It stores one batch at a time, so that records take effect in
-// the file's order.
+// An importer writes records to the cluster. It stores one batch at a time, so that records take effect in
+// the order of their source.
 type importer struct {
 	kv      kvstore.KV
 	out     *output
@@ -110,15 +121,40 @@ type importer struct {
 	imported, expired, refused int
 	// skippedLines counts the lines of malformed records, excluding the first line of each.
 	skippedLines int
-	// firstUnconfirmedLine is the line of the first write with an unknown outcome, or 0. A hung node may still
-	// apply that write later.
-	firstUnconfirmedLine int
+	refusals     refusalReport
+	// firstUnconfirmed is the first record whose write had an unknown outcome, or nil. A hung node may still apply
+	// that write later.
+	firstUnconfirmed *records.Record
+}
+
+// A batchHandler stores a batch of records, or stands in for that in a dry run.
+type batchHandler func(context.Context, []records.Record) error
+
+// connect connects r and makes it the destination of the import. After a success, the caller must close r.
+func (im *importer) connect(ctx context.Context, r *remote) error {
+	if err := r.connect(ctx); err != nil {
+		return err
+	}
+	im.kv = r
+	im.retrier = r.newRetrier(im.out)
+	im.tokenIsValid = func(ctx context.Context) bool {
+		_, err := r.Status(ctx)
+		return !isDenied(err)
+	}
+	status, err := r.Status(ctx)
+	for im.retrier.waitToRetry(ctx, err) {
+		status, err = r.Status(ctx)
+	}
+	if err != nil {
+		r.Close()
+		return err
+	}
+	im.keepsSiblings = status.KeepsSiblings
+	return nil
 }
 
 // readBatches reads the named file and passes its records to handle in batches.
-func (im *importer) readBatches(
-	ctx context.Context, name string, o records.Options, handle func(context.Context, []records.Record) error,
-) error {
+func (im *importer) readBatches(ctx context.Context, name string, o records.Options, handle batchHandler) error {
 	file, err := openInput(ctx, name)
 	if err != nil {
 		return err
@@ -130,37 +166,74 @@ func (im *importer) readBatches(
 	if err != nil {
 		return usagef("%v", err)
 	}
+	return im.handleBatches(ctx, r.All(), handle)
+}
+
+// handleBatches passes the records of source to handle in batches, and reports the refused ones.
+func (im *importer) handleBatches(ctx context.Context, source iter.Seq2[records.Record, error], handle batchHandler) error {
+	defer im.refusals.printSummaries(im.out)
 	var batch []records.Record
-	for size := 0; ; {
-		rec, err := r.Read()
+	var readErr error
+	size := 0
+	for rec, err := range source {
 		if refusal, ok := errors.AsType[*records.Refusal](err); ok {
 			im.reportRefusal(refusal)
 			continue
 		}
+		if err != nil {
+			readErr = err
+			break
+		}
 		n := len(rec.Key) + len(rec.Value)
-		if len(batch) > 0 && (err != nil || len(batch) == batchRecords || size+n > batchBytes) {
+		if len(batch) > 0 && (len(batch) == batchRecords || size+n > batchBytes) {
 			if err := handle(ctx, batch); err != nil {
-				return fmt.Errorf("stopped, with the lines before %d done; import the file again: %w", batch[0].Line, err)
+				return stoppedError(batch[0], err)
 			}
 			batch = nil
 			size = 0
 		}
-		switch {
-		case err == io.EOF && im.firstUnconfirmedLine > 0:
-			return exitf(exitUnknown, "the file was imported, but from line %d on some writes went unconfirmed and were sent again; "+
-				"a node that hung may yet store those over newer values, so import the file again when all members answer",
-				im.firstUnconfirmedLine)
-		case err == io.EOF && im.denied:
-			return fmt.Errorf("%v: %w", im.refusedError(), client.ErrDenied)
-		case err == io.EOF && im.refused > 0:
-			return im.refusedError()
-		case err == io.EOF:
-			return nil
-		case err != nil:
-			return fmt.Errorf("the file was not read to its end: %w", err)
-		}
 		batch = append(batch, rec)
 		size += n
+	}
+	if len(batch) > 0 {
+		if err := handle(ctx, batch); err != nil {
+			return stoppedError(batch[0], err)
+		}
+	}
+	return cmp.Or(readErr, im.finalError())
+}
+
+// stoppedError returns the error for an import that failed at the given record.
+func stoppedError(at records.Record, cause error) error {
+	if at.Line == 0 {
+		return fmt.Errorf("the import is incomplete, and is safe to run again: %w", cause)
+	}
+	return fmt.Errorf("stopped, with the lines before %d done; import the file again: %w", at.Line, cause)
+}
+
+// finalError returns the outcome of an import that has handled all records.
+func (im *importer) finalError() error {
+	switch {
+	case im.firstUnconfirmed != nil && im.firstUnconfirmed.Line == 0:
+		return exitf(exitUnknown, "the keys were imported, but some writes went unconfirmed and were sent again; "+
+			"a node that hung may yet store those over newer values, so run the import again when all members answer")
+	case im.firstUnconfirmed != nil:
+		return exitf(exitUnknown, "the file was imported, but from line %d on some writes went unconfirmed and were sent again; "+
+			"a node that hung may yet store those over newer values, so import the file again when all members answer",
+			im.firstUnconfirmed.Line)
+	case im.denied:
+		return fmt.Errorf("%v: %w", im.refusedError(), client.ErrDenied)
+	case im.refused > 0:
+		return im.refusedError()
+	}
+	return nil
+}
+
+func (im *importer) printProgress() {
+	if im.dryRun {
+		im.out.printProgress("%d checked so far", im.imported+im.expired+im.refused)
+	} else {
+		im.out.printProgress("%d imported so far", im.imported)
 	}
 }
 
@@ -181,7 +254,7 @@ func (im *importer) refusedError() error {
 	rest := "all others were taken"
 	if im.skippedLines > 0 {
 		rest = fmt.Sprintf("they run on over %d more lines, which are left out and may be good records: "+
-			"look for a stray or missing quote where each begins, mend it, and import the file again", im.skippedLines)
+			"look for a stray or missing quote where each begins, fix it, and import the file again", im.skippedLines)
 	}
 	switch {
 	case im.dryRun && im.skippedLines > 0:
@@ -197,7 +270,20 @@ func (im *importer) refusedError() error {
 func (im *importer) reportRefusal(r *records.Refusal) {
 	im.refused++
 	im.skippedLines += r.MoreLines
-	im.out.printToStderr(r, r.Error())
+	im.refusals.add(im.out, r)
+	im.printProgress()
+}
+
+// refusalByNode describes a record that a node has rejected.
+func refusalByNode(r records.Record, err error) *records.Refusal {
+	// Keys from Redis are only summarized, so use the same reasons as for the keys that were too large to be sent.
+	switch {
+	case r.Line == 0 && errors.Is(err, kvstore.ErrKeyTooLarge):
+		err = records.ErrKeyTooLarge
+	case r.Line == 0 && errors.Is(err, kvstore.ErrValueTooLarge):
+		err = records.ErrValueTooLarge
+	}
+	return &records.Refusal{Line: r.Line, Key: r.Key, Reason: err.Error()}
 }
 
 func (im *importer) printBatch(_ context.Context, batch []records.Record) error {
@@ -220,7 +306,7 @@ func (im *importer) printBatch(_ context.Context, batch []records.Record) error 
 }
 
 func (im *importer) storeBatch(ctx context.Context, batch []records.Record) (err error) {
-	im.out.printProgress("%d imported so far", im.imported)
+	im.printProgress()
 	for {
 		batch, err = im.tryBatch(ctx, batch)
 		if !im.retrier.waitToRetry(ctx, err) {
@@ -250,14 +336,14 @@ func (im *importer) tryBatch(ctx context.Context, batch []records.Record) (retry
 	for i, err := range errs {
 		r := live[i]
 		if kvstore.OutcomeOf(err) == kvstore.Unknown {
-			im.firstUnconfirmedLine = cmp.Or(im.firstUnconfirmedLine, r.Line)
+			im.firstUnconfirmed = cmp.Or(im.firstUnconfirmed, &live[i])
 		}
 		switch {
 		case errors.Is(err, kvstore.ErrKeyTooLarge), errors.Is(err, kvstore.ErrValueTooLarge), errors.Is(err, kvstore.ErrTooManySiblings):
-			im.reportRefusal(&records.Refusal{Line: r.Line, Reason: err.Error()})
+			im.reportRefusal(refusalByNode(r, err))
 		case isDenied(err) && !revoked:
 			im.denied = true
-			im.reportRefusal(&records.Refusal{Line: r.Line, Reason: err.Error()})
+			im.reportRefusal(refusalByNode(r, err))
 		case err != nil || failed[r.Key]:
 			retry = append(retry, r)
 			cause = cmp.Or(cause, err)
@@ -346,21 +432,24 @@ const duplicateCheckBatchSize = 64
 
 // An importWrite holds the write options and the result for one record.
 type importWrite struct {
-	// replaces, if not nil, makes the write replace an equal stored value.
+	// replaces, if not nil, makes the write replace stored values.
 	replaces kvstore.PutOption
-	// repeated is set if a later record in the batch has the same key and value.
+	// repeated is set if a later record in the batch has the same key and value, or overwrites the key.
 	repeated bool
 	err      error
 }
 
 // findDuplicateValues makes each record replace an equal value that its key already has. In a cluster that keeps
-// siblings, a retry or a second import would otherwise create identical siblings.
+// siblings, a retry or a second import would otherwise create identical siblings. A record that overwrites its key
+// replaces all values.
 func (im *importer) findDuplicateValues(ctx context.Context, batch []records.Record, writes []importWrite) {
 	later := map[[2]string]bool{}
+	overwritten := map[string]bool{}
 	for i, r := range slices.Backward(batch) {
 		pair := [2]string{r.Key, r.Value}
-		writes[i].repeated = later[pair]
+		writes[i].repeated = later[pair] || overwritten[r.Key]
 		later[pair] = true
+		overwritten[r.Key] = overwritten[r.Key] || r.Overwrites
 	}
 	for part := range slices.Chunk(batch, duplicateCheckBatchSize) {
 		keys := make([]string, len(part))
@@ -370,7 +459,9 @@ func (im *importer) findDuplicateValues(ctx context.Context, batch []records.Rec
 		items, err := im.kv.GetMany(ctx, keys, im.level)
 		for i, err := range splitBatchError(len(part), err) {
 			writes[i].err = err
-			if err == nil {
+			if err == nil && part[i].Overwrites {
+				writes[i].replaces = kvstore.Replaces(items[i].Version)
+			} else if err == nil {
 				writes[i].replaces = replaceDuplicateOption(items[i], part[i].Value)
 			}
 		}

@@ -1,7 +1,6 @@
 package main
 
 import (
-	"bytes"
 	"encoding/json"
 	"time"
 
@@ -27,17 +26,7 @@ type itemJSON struct {
 	Siblings []itemJSON `json:"siblings,omitempty"`
 }
 
-// A jsonText is a byte string that is marshaled as in an export: as a JSON string if it is text, and as base64
-// otherwise.
-type jsonText string
-
-func (t jsonText) MarshalJSON() ([]byte, error) {
-	var b bytes.Buffer
-	e := json.NewEncoder(&b)
-	e.SetEscapeHTML(false)
-	err := e.Encode(records.Bytes(string(t)))
-	return b.Bytes(), err
-}
+type jsonText = records.Text
 
 func itemToJSON(it kvstore.Item) itemJSON {
 	named := records.Record{Key: it.Key}.Object()

@@ -16,6 +16,7 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
+	"example.com/kvstore/cmd/kvctl/internal/rediscopy"
 	"example.com/kvstore/internal/base/release"
 	"example.com/kvstore/internal/wording"
 )
@@ -41,7 +42,8 @@ func main() {
 		os.Exit(int(status))
 	}
 	if !parsed {
-		err = usagef("%v\nSee '%s --help'.", err, cmd.CommandPath())
+		// The message may quote a misplaced argument.
+		err = usagef("%s\nSee '%s --help'.", rediscopy.HideCredentials(err.Error()), cmd.CommandPath())
 	}
 	code := exitCode(err)
 	if ctx.Err() != nil {

@@ -36,7 +36,8 @@ func TestScripts(t *testing.T) {
 		t.Skip("the scripts send signals")
 	}
 	testscript.Run(t, testscript.Params{
-		Dir: "testdata",
+		Dir:       "testdata",
+		Condition: func(string) (bool, error) { return canSkipRedis(), nil }, // The only custom condition is [no-redis].
 		Setup: func(e *testscript.Env) error {
 			e.Values["nodes"] = map[string]*exec.Cmd{}
 			e.Values["sessions"] = map[string]tls.ClientSessionCache{}
@@ -47,6 +48,7 @@ func TestScripts(t *testing.T) {
 		Cmds: map[string]func(*testscript.TestScript, bool, []string){
 			"start": start, "term": term, "exits": exits, "await": await, "ports": ports, "send": send, "certificate": certificate,
 			"secure": secure, "knock": knock, "now": now,
+			"redis": redisScriptCommand,
 		},
 	})
 }
@@ -60,7 +62,8 @@ func TestScriptsRunEveryExample(t *testing.T) {
 		scripts = append(scripts, text...)
 	}
 	root := rootCommand(&output{})
-	ports := strings.NewReplacer("127.0.0.1:7470", "$PORT1", "127.0.0.1:7471", "$PORT2", "127.0.0.1:7472", "$PORT3")
+	ports := strings.NewReplacer("127.0.0.1:7470", "$PORT1", "127.0.0.1:7471", "$PORT2", "127.0.0.1:7472", "$PORT3",
+		"127.0.0.1:6379", "$REDIS")
 	for _, cmd := range append(root.Commands(), root) {
 		require.NotEmpty(t, cmd.Example, cmd.Name())
 		for line := range strings.Lines(cmd.Example) {

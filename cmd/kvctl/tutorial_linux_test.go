@@ -18,6 +18,9 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"example.com/kvstore"
+	"example.com/kvstore/contrib/resp"
 )
 
 var (
@@ -91,7 +94,11 @@ func TestTutorial(t *testing.T) {
 	}
 	steps = withWritesDuringRehearsal(t, steps, httpPorts)
 	steps = append(steps, productionSteps(t, here.Replace(readPage(t, "production.md")))...)
+	runSteps(t, steps)
+}
 
+// runSteps runs the steps in one shell and checks their output.
+func runSteps(t *testing.T, steps []step) {
 	const separator = "==== the next step\n"
 	var script strings.Builder
 	for _, s := range steps {
@@ -105,6 +112,22 @@ func TestTutorial(t *testing.T) {
 		want := strings.ReplaceAll(regexp.QuoteMeta(strings.TrimSpace(s.output)), `\.\.\.`, ".*")
 		require.Regexp(t, "(?s)^"+want+"$", strings.TrimSpace(outputs[i]), s.commands)
 	}
+}
+
+// TestMigratingFromRedis follows docs/migrating-from-redis.md.
+func TestMigratingFromRedis(t *testing.T) {
+	t.Parallel()
+	_, redisPort, _ := net.SplitHostPort(startRedis(t).Options().Addr)
+	db := listeningNode(t, kvstore.LastWriterWins)
+	addr, err := freeAddr()
+	require.NoError(t, err)
+	server, err := resp.Listen(addr, db, nil)
+	require.NoError(t, err)
+	defer server.Close()
+	_, ownPort, _ := net.SplitHostPort(addr)
+	page := strings.NewReplacer("6379", redisPort, "7479", ownPort).Replace(readPage(t, "migrating-from-redis.md"))
+	setUp := step{commands: "exec 2>&1; export KVSTORE_TIMEOUT=1m KVSTORE_ADDR=" + db.Addr() + "\n"}
+	runSteps(t, append([]step{setUp}, stepsOf(t, page)...))
 }
 
 // needModuleGraph skips the test, but fails it in CI, if the module cache lacks the go.mod files of old versions that

@@ -8,11 +8,19 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"regexp"
 	"strings"
 	"unicode/utf16"
 	"unicode/utf8"
 
 	"golang.org/x/text/encoding/htmlindex"
+)
+
+var (
+	// rdbHeader matches the start of a Redis snapshot, but not of a CSV file with a key such as REDIS2024.
+	rdbHeader = regexp.MustCompile(`^(REDIS\d{4}|VALKEY\d{3})([^\t -~]|$)`)
+	// redisCommand matches the start of a command in the Redis protocol, as in an append-only file.
+	redisCommand = regexp.MustCompile(`^\*\d+\r\n\$\d+\r\n`)
 )
 
 // A decodedInput is a file's content converted to UTF-8. Invalid characters in the file remain detectable after the
@@ -42,6 +50,12 @@ func decodeInput(file io.Reader, o *Options) (decodedInput, error) {
 	// Ignore a read error here, because a later read returns it again.
 	sample, _ := in.Peek(sampleBytes)
 	switch {
+	case rdbHeader.Match(sample):
+		return decodedInput{}, errors.New("this is an RDB file of Redis, which kvctl cannot read; " +
+			"start redis-server in a directory that contains it as dump.rdb, and run 'kvctl import redis://127.0.0.1:6379'")
+	case redisCommand.Match(sample):
+		return decodedInput{}, errors.New("this file contains Redis commands; " +
+			"load it into a Redis server with redis-cli, and run 'kvctl import redis://HOST:PORT'")
 	case startsWith(in, "PK\x03\x04"), startsWith(in, "\xd0\xcf\x11\xe0"):
 		return decodedInput{}, errors.New("this is a workbook or an archive; save the sheet as CSV")
 	case startsWith(in, "\x28\xb5\x2f\xfd"), startsWith(in, "\xfd7zXZ"), startsWith(in, "BZh91AY&SY"):

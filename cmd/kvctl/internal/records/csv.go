@@ -94,6 +94,9 @@ func (l *csvLayout) nextRecord(t *textScanner, o *Options) ([]rawFields, error) 
 	if t.err == io.EOF && l.columns[min(len(cells), len(l.columns))-1] == "encoding" && f.isMissingPercentMarker() {
 		return nil, errTruncatedRow
 	}
+	if t.err == io.EOF && f.hasTruncatedContent() {
+		return nil, errTruncatedRow
+	}
 	return []rawFields{f}, nil
 }
 
@@ -120,6 +123,13 @@ func (f rawFields) isMissingPercentMarker() bool {
 	}
 	cells, encoding := encodeCells(group, key, value)
 	return encoding == percentEncoding && cells == [...]string{f["group"], f["key"], f["value"]}
+}
+
+// hasTruncatedContent reports whether a row of an export contains only the beginning of its value's readable content.
+func (f rawFields) hasTruncatedContent() bool {
+	value, _ := f.decodeField("value") // An invalid value is reported later.
+	_, whole := describeValue(value, CSV)
+	return f.has("content") && len(f["content"]) < len(whole) && strings.HasPrefix(whole, f["content"])
 }
 
 // readRow reads one row. It consumes the whole row even if the row is malformed.

@@ -6,12 +6,16 @@ import (
 	"errors"
 	"fmt"
 	"regexp"
+	"slices"
 	"strings"
 	"unicode/utf8"
 )
 
 // wholeObject is the Options.ValueField that selects the entire JSON object as the value.
 const wholeObject = "."
+
+// ignoredExpiryField is present in the rawFields of a whole object that seems to contain an expiry.
+const ignoredExpiryField = "ignored_expiry"
 
 var (
 	// objectLine matches a line that starts a JSON object.
@@ -118,6 +122,8 @@ func (r *jsonReader) parseObject(object []byte) ([]rawFields, error) {
 		field := r.options.fieldForName(name.(string))
 		switch {
 		case field != "":
+		case r.options.ValueField == wholeObject && expiryFieldForName(normalizeName(name.(string))) != "":
+			f[ignoredExpiryField] = ""
 		case printed != nil && name == "group":
 			field = "group"
 		case printed != nil && isItemMetadata(name.(string)):
@@ -159,7 +165,8 @@ func (f rawFields) setJSON(name string, raw []byte) error {
 			return f.setJSON(name+"_base64", []byte(`"`+strings.TrimSuffix(rest, "}")))
 		}
 		f[name] = text
-		if name != "value" && strings.IndexByte("{[tf", raw[0]) >= 0 {
+		allowsAnyJSON := name == "type" || slices.Contains(contentFields, name) || isForeignExpiry(name)
+		if !allowsAnyJSON && strings.IndexByte("{[tf", raw[0]) >= 0 {
 			return fmt.Errorf("the %s is neither a string nor a number", name)
 		}
 	}

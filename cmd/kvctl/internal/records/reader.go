@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"iter"
 	"strings"
 	"unicode/utf8"
 
@@ -67,9 +68,17 @@ func (o *Options) fieldForName(name string) string {
 		if key == "key" {
 			return "group"
 		}
-	case "key_base64", "value_base64", "expires", "ttl", "encoding":
+	case "key_base64", "value_base64", "encoding":
 		if o.ValueField != wholeObject {
 			return name
+		}
+	case "type", "content", "members", "hash":
+		if o.ValueField == "" {
+			return name
+		}
+	default:
+		if o.ValueField != wholeObject {
+			return expiryFieldForName(name)
 		}
 	}
 	return ""
@@ -143,8 +152,8 @@ func (r *Reader) Read() (Record, error) {
 			// Discard the partial record before a read error.
 			break
 		}
+		var rec Record
 		for i := 0; i < len(all) && err == nil; i++ {
-			var rec Record
 			rec, err = r.parseRecord(all[i])
 			r.pending = append(r.pending, rec)
 		}
@@ -153,7 +162,7 @@ func (r *Reader) Read() (Record, error) {
 		}
 		if err != nil {
 			r.pending = nil
-			return Record{}, r.newRefusal(err)
+			return Record{}, r.newRefusal(rec.Key, err)
 		}
 	}
 	if len(r.pending) == 0 {
@@ -164,19 +173,54 @@ func (r *Reader) Read() (Record, error) {
 	return rec, nil
 }
 
+// All iterates over the results of Read until the file ends.
+func (r *Reader) All() iter.Seq2[Record, error] {
+	return func(yield func(Record, error) bool) {
+		for {
+			rec, err := r.Read()
+			switch _, refused := err.(*Refusal); {
+			case err == io.EOF:
+				return
+			case err != nil && !refused:
+				yield(rec, fmt.Errorf("the file was not read to its end: %w", err))
+				return
+			}
+			if !yield(rec, err) {
+				return
+			}
+		}
+	}
+}
+
 func (r *Reader) parseRecord(f rawFields) (Record, error) {
 	if r.source.usesReplacementChar && bytes.ContainsRune(r.scanner.record.Bytes(), utf8.RuneError) {
 		return Record{}, errNotUTF8
 	}
-	rec, err := f.toRecord()
-	rec.Line = r.scanner.firstLine
-	switch hasTTL := strings.TrimSpace(f["ttl"]) != ""; {
-	case hasTTL && !rec.Expires.IsZero():
-		r.scanner.warn("the ttl is left out where expires is given too")
-	case hasTTL && rec.TTL == 0 && err == nil:
-		r.scanner.warn("a ttl of 0 is left out, so the record does not expire by it")
+	key, err := f.decodeKey()
+	if err != nil {
+		return Record{}, err
 	}
+	rec := Record{Key: key, Line: r.scanner.firstLine}
+	if err := r.setValue(&rec, f); err != nil {
+		return rec, err
+	}
+	encoding := strings.TrimSpace(f["encoding"])
+	if encoding != "" && !strings.EqualFold(encoding, percentEncoding) && !descriptiveEncoding.MatchString(encoding) {
+		r.scanner.warn(fmt.Sprintf("the encoding %.40q is left out, and the value is stored as it is", encoding))
+	}
+	if f.has(ignoredExpiryField) {
+		r.noteOnce("--value-field . stores a ttl or other expiry as part of the value, so the record does not expire by it")
+	}
+	err = r.setExpiry(&rec, f)
 	return rec, err
+}
+
+// noteOnce reports an assumption about the current record, unless it was reported for an earlier one.
+func (r *Reader) noteOnce(note string) {
+	if !r.warned[note] {
+		r.warned[note] = true
+		r.options.Note(fmt.Sprintf("line %d: %s", r.scanner.firstLine, note))
+	}
 }
 
 // reportWarnings reports the current record's warnings, each at most once per file. In strict mode it returns an
@@ -188,17 +232,15 @@ func (r *Reader) reportWarnings() error {
 			return fmt.Errorf("%s; %s", warning, strictSuffix)
 		case r.warned[warning]:
 		case len(r.warned) < maxNotes || warning == missingNewlineWarning:
-			r.warned[warning] = true
-			r.options.Note(fmt.Sprintf("line %d: %s", r.scanner.firstLine, warning))
-		case !r.warned[moreNotes]:
-			r.warned[moreNotes] = true
-			r.options.Note(fmt.Sprintf("line %d: %s", r.scanner.firstLine, moreNotes))
+			r.noteOnce(warning)
+		default:
+			r.noteOnce(moreNotes)
 		}
 	}
 	return nil
 }
 
-func (r *Reader) newRefusal(err error) *Refusal {
+func (r *Reader) newRefusal(key string, err error) *Refusal {
 	t := r.scanner
 	switch {
 	case bytes.Contains(t.record.Bytes(), []byte(failedExport)):
@@ -209,7 +251,7 @@ func (r *Reader) newRefusal(err error) *Refusal {
 	if t.lastLine > t.firstLine {
 		err = fmt.Errorf("%w (the record goes on to line %d)", err, t.lastLine)
 	}
-	return &Refusal{Line: t.firstLine, Reason: err.Error(), MoreLines: t.lastLine - t.firstLine}
+	return &Refusal{Line: t.firstLine, Key: key, Reason: err.Error(), MoreLines: t.lastLine - t.firstLine}
 }
 
 func startsWith(in *bufio.Reader, prefix string) bool {

@@ -8,8 +8,11 @@ import (
 	"encoding/base64"
 	"errors"
 	"fmt"
+	"math"
 	"net/url"
 	"path/filepath"
+	"regexp"
+	"strconv"
 	"strings"
 	"time"
 	"unicode/utf8"
@@ -23,14 +26,18 @@ type Record struct {
 	// Expires is the expiry time, or zero for none. A file may specify TTL instead.
 	Expires time.Time
 	TTL     time.Duration
-	// Line is the line on which the record starts in its file.
+	// Line is the line on which the record starts in its file, or 0 if the record is not from a file.
 	Line int
+	// Overwrites is set if the record must replace all values of its key, even in a cluster that keeps siblings.
+	Overwrites bool
 }
 
 // A Refusal is the error for a rejected record. Reading can continue with the next record.
 type Refusal struct {
 	Line   int    `json:"line"`
 	Reason string `json:"reason"`
+	// Key is the record's key, if it is known.
+	Key string `json:"-"`
 	// MoreLines is the number of lines after Line that the malformed record consumed. After an unterminated quote,
 	// those lines may be valid records.
 	MoreLines int `json:"lines_left_out,omitempty"`
@@ -65,57 +72,44 @@ func FormatOf(name string) Format {
 	return f
 }
 
-// ParseTTL parses a duration such as "90m", or a number of seconds.
-func ParseTTL(s string) (time.Duration, error) {
-	unit := ""
-	if strings.Trim(s, "0123456789.") == "" {
-		unit = "s"
-	}
-	d, err := time.ParseDuration(s + unit)
-	if err != nil || (d != 0 && d < time.Millisecond) {
-		return 0, fmt.Errorf("%.40q is no TTL; use seconds, or a duration from 1ms up such as 90m", s)
-	}
-	return d, nil
-}
-
-// parseTime parses an RFC 3339 time, or one of the variants that databases write.
-func parseTime(s string) (time.Time, error) {
-	for _, zone := range []string{"Z07:00", "Z0700", "Z07", " Z07:00", " Z0700", " UTC"} {
-		for _, layout := range []string{"2006-01-02T15:04:05", time.DateTime} {
-			if t, err := time.Parse(layout+zone, s); err == nil {
-				return t, nil
-			}
-		}
-	}
-	return time.Time{}, fmt.Errorf("expires is %.40q; use a time with its zone, such as 2030-01-31T12:00:00Z", s)
-}
-
 // rawFields holds the undecoded parts of a record, keyed by the names that Options.fieldForName returns.
 type rawFields map[string]string
 
-func (f rawFields) toRecord() (r Record, err error) {
-	if r.Key, err = f.decodeField("key"); err != nil {
-		return r, err
-	}
-	if f.has("group") {
+// decodeKey returns the record's full key, which includes its group.
+func (f rawFields) decodeKey() (string, error) {
+	key, err := f.decodeField("key")
+	switch {
+	case err != nil:
+		return "", err
+	case f.has("group"):
 		group, err := f.decodeField("group")
-		if err != nil {
-			return r, err
-		}
-		r.Key = kvstore.Group(group).Key(r.Key)
+		return kvstore.Group(group).Key(key), err
+	case key == "":
+		return "", errors.New("the key is empty")
 	}
-	if r.Key == "" {
-		return r, errors.New("the key is empty")
+	return key, nil
+}
+
+// unsupportedEncoding matches the values of the field "encoding" that cannot be ignored: a truncated "percent", and
+// encodings of bytes as text, which may or may not apply to the key too.
+var unsupportedEncoding = regexp.MustCompile(`(?i)^(p|pe|per|perc|perce|percen|b(ase)?-?\d+.*|hex.*|url.*)$`)
+
+// descriptiveEncoding matches the values of the field "encoding" that mean plain text, or that only describe how Redis
+// kept the value in memory.
+var descriptiveEncoding = regexp.MustCompile(
+	`(?i)^(utf-?8|ascii|string|raw|int|embstr|set|intset|hash|hashtable|listpack|ziplist|zipmap)$`)
+
+// normalizeInteger rewrites an integer that a spreadsheet or data frame has saved as "-1.0" or "3.6E+03". It returns
+// any other text unchanged, including numbers that a float64 may not represent exactly.
+func normalizeInteger(text string) string {
+	if !strings.ContainsAny(text, ".eE") {
+		return text
 	}
-	if r.Value, err = f.decodeField("value"); err != nil {
-		return r, err
+	n, err := strconv.ParseFloat(text, 64)
+	if err != nil || n != math.Trunc(n) || math.Abs(n) >= 1<<53 {
+		return text
 	}
-	if s := strings.TrimSpace(f["expires"]); s != "" {
-		r.Expires, err = parseTime(s)
-	} else if s := strings.TrimSpace(f["ttl"]); s != "" {
-		r.TTL, err = ParseTTL(s)
-	}
-	return r, err
+	return strconv.FormatInt(int64(n), 10)
 }
 
 func (f rawFields) has(name string) bool {
@@ -146,7 +140,7 @@ func (f rawFields) decodeField(name string) (string, error) {
 		return "", errNotUTF8
 	case strings.EqualFold(encoding, percentEncoding):
 		return url.PathUnescape(text)
-	case encoding != "":
+	case encoding != "" && unsupportedEncoding.MatchString(encoding):
 		return "", fmt.Errorf("encoding is %.40q; use %q or nothing, or the field %s_base64", encoding, percentEncoding, name)
 	}
 	return text, nil

@@ -36,6 +36,9 @@ type Object struct {
 	Key      any       `json:"key"`
 	Value    any       `json:"value,omitempty"`
 	Expires  time.Time `json:"expires,omitzero"`
+	// Type and Content describe a counter, set or map for other programs. Value is its encoded state.
+	Type    string          `json:"type,omitempty"`
+	Content json.RawMessage `json:"content,omitempty"`
 }
 
 // Object returns the record's JSON form.
@@ -53,6 +56,9 @@ func (r Record) fileObject() Object {
 	o := r.Object()
 	o.KeyGroup = o.Group
 	o.Group = nil
+	kind, content := describeValue(r.Value, JSONL)
+	o.Type = kind
+	o.Content = json.RawMessage(content)
 	return o
 }
 
@@ -65,28 +71,48 @@ func Bytes(s string) any {
 	return map[string][]byte{"base64": []byte(s)}
 }
 
+// A Text is a byte string that is marshaled as in an export: as a JSON string if it is text, and as base64
+// otherwise.
+type Text string
+
+// MarshalJSON implements json.Marshaler.
+func (t Text) MarshalJSON() ([]byte, error) { return marshalJSON(Bytes(string(t))) }
+
+// marshalJSON is like json.Marshal, but does not escape HTML.
+func marshalJSON(v any) ([]byte, error) {
+	var b bytes.Buffer
+	e := json.NewEncoder(&b)
+	e.SetEscapeHTML(false)
+	err := e.Encode(v)
+	return bytes.TrimSpace(b.Bytes()), err
+}
+
 func isControl(r rune) bool { return unicode.IsControl(r) && r != '\n' && r != '\r' && r != '\t' }
 
 // A Writer writes records in a form that a Reader can read back. Call Flush or Abort after the last record. Until
 // then the output ends in the middle of a record, so the file of a killed process does not look complete.
 type Writer struct {
-	file   io.Writer
-	buffer bytes.Buffer
-	json   *json.Encoder
-	csv    *csv.Writer
-	// groups is set if the first CSV column holds the key's group.
-	groups bool
+	file    io.Writer
+	buffer  bytes.Buffer
+	json    *json.Encoder
+	csv     *csv.Writer
+	columns Columns
+}
+
+// Columns selects the optional columns of a CSV file.
+type Columns struct {
+	// Group adds a first column for the key's group. Without it, keys in a group are written in their raw encoding.
+	Group bool
+	// Content adds two last columns for the type and the readable content of counters, sets and maps.
+	Content bool
 }
 
 // NewWriter returns a Writer that writes to file in the given format.
-func NewWriter(file io.Writer, f Format) *Writer { return newWriter(file, f, false) }
+func NewWriter(file io.Writer, f Format) *Writer { return NewWriterWithColumns(file, f, Columns{}) }
 
-// NewGroupWriter is like NewWriter, but adds a group column to CSV. Without that column, keys in a group are
-// written in their raw encoding.
-func NewGroupWriter(file io.Writer, f Format) *Writer { return newWriter(file, f, true) }
-
-func newWriter(file io.Writer, f Format, groups bool) *Writer {
-	w := &Writer{file: file, groups: groups}
+// NewWriterWithColumns is like NewWriter, but adds optional columns to CSV.
+func NewWriterWithColumns(file io.Writer, f Format, columns Columns) *Writer {
+	w := &Writer{file: file, columns: columns}
 	if f == JSONL {
 		w.json = json.NewEncoder(&w.buffer)
 		w.json.SetEscapeHTML(false)
@@ -96,7 +122,7 @@ func newWriter(file io.Writer, f Format, groups bool) *Writer {
 	if f == TSV {
 		w.csv.Comma = '\t'
 	}
-	w.writeRow(groupField, "key", "value", "expires", "encoding")
+	w.writeRow(groupField, "key", "value", "expires", "encoding", "type", "content")
 	return w
 }
 
@@ -104,7 +130,7 @@ func newWriter(file io.Writer, f Format, groups bool) *Writer {
 func (w *Writer) Write(r Record) error {
 	if w.json == nil {
 		group, name, _ := kvstore.SplitKey(r.Key)
-		if !w.groups || group == "" {
+		if !w.columns.Group || group == "" {
 			// An empty group cell means that the key has no group, so write the full key.
 			group = ""
 			name = r.Key
@@ -114,7 +140,8 @@ func (w *Writer) Write(r Record) error {
 		if !r.Expires.IsZero() {
 			expires = r.Expires.UTC().Format(time.RFC3339Nano)
 		}
-		w.writeRow(cells[0], cells[1], cells[2], expires, encoding)
+		kind, content := describeValue(r.Value, CSV)
+		w.writeRow(cells[0], cells[1], cells[2], expires, encoding, kind, content)
 	} else if err := w.json.Encode(r.fileObject()); err != nil {
 		return err
 	}
@@ -125,10 +152,13 @@ func (w *Writer) Write(r Record) error {
 	return err
 }
 
-// writeRow writes a CSV row. The first cell is the group, which is dropped if there is no group column. Writing to
-// the buffer cannot fail.
+// writeRow writes a CSV row. It drops the cells of optional columns that the file lacks. Writing to the buffer
+// cannot fail.
 func (w *Writer) writeRow(cells ...string) {
-	if !w.groups {
+	if !w.columns.Content {
+		cells = cells[:len(cells)-2]
+	}
+	if !w.columns.Group {
 		cells = cells[1:]
 	}
 	w.csv.Write(cells)

@@ -1,0 +1,114 @@
+package main
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"iter"
+
+	"example.com/kvstore"
+	"example.com/kvstore/cmd/kvctl/internal/records"
+	"example.com/kvstore/cmd/kvctl/internal/rediscopy"
+)
+
+// A redisExporter copies keys to Redis in batches.
+type redisExporter struct {
+	out    *output
+	target *rediscopy.Client
+	dryRun bool
+
+	// batch holds the entries that are not yet written, and pendingBytes is their size.
+	batch        []rediscopy.Entry
+	pendingBytes int
+
+	exported, refused, locks, withSiblings int
+	refusals                               refusalReport
+}
+
+// run copies the items and prints the result.
+func (e *redisExporter) run(ctx context.Context, items iter.Seq2[kvstore.Item, error]) error {
+	e.out.notef("%s", copyCaveat)
+	err := e.copyItems(ctx, items)
+	e.refusals.printSummaries(e.out)
+	if e.locks > 0 {
+		e.out.notef("%d keys of locks are left out, because their holders cannot renew or release them in Redis", e.locks)
+	}
+	if e.withSiblings > 0 {
+		e.out.notef("%d keys have concurrent values (siblings); Redis gets only the value that 'kvctl get' prints", e.withSiblings)
+	}
+	switch {
+	case err != nil:
+		err = fmt.Errorf("the export is incomplete, and is safe to run again: %w", err)
+	case e.refused > 0 && e.dryRun:
+		err = exitf(exitRefused, "the keys named above would be refused; nothing was stored")
+	case e.refused > 0:
+		err = exitf(exitRefused, "the keys named above were refused; all others were copied")
+	}
+	return cmp.Or(err, e.out.printResult(jsonObject{"exported": e.exported, "refused": e.refused}, e.summary()))
+}
+
+func (e *redisExporter) summary() string {
+	if e.dryRun {
+		return fmt.Sprintf("%d would be exported, %d refused", e.exported, e.refused)
+	}
+	return fmt.Sprintf("%d exported, %d refused", e.exported, e.refused)
+}
+
+// copyItems copies all items. If the scan reports data loss, it copies the remaining keys before it fails.
+func (e *redisExporter) copyItems(ctx context.Context, items iter.Seq2[kvstore.Item, error]) (failed error) {
+	for it, err := range items {
+		if err != nil {
+			failed = err
+			continue
+		}
+		e.add(it)
+		if len(e.batch) < batchRecords && e.pendingBytes < batchBytes {
+			continue
+		}
+		if err := e.flush(ctx); err != nil {
+			return err
+		}
+	}
+	return cmp.Or(failed, e.flush(ctx))
+}
+
+func (e *redisExporter) add(it kvstore.Item) {
+	if rediscopy.IsLock(it) {
+		e.locks++
+		return
+	}
+	entry, err := rediscopy.NewEntry(it)
+	if err != nil {
+		e.refuse(&records.Refusal{Key: it.Key, Reason: err.Error()})
+		return
+	}
+	if unmergedSiblings(it) != nil {
+		e.withSiblings++
+	}
+	e.batch = append(e.batch, entry)
+	e.pendingBytes += len(it.Key) + len(it.Value)
+}
+
+func (e *redisExporter) flush(ctx context.Context) (err error) {
+	var refused []*records.Refusal
+	if !e.dryRun {
+		refused, err = e.target.Write(ctx, e.batch)
+		if err != nil {
+			return err
+		}
+	}
+	for _, r := range refused {
+		e.refuse(r)
+	}
+	e.exported += len(e.batch) - len(refused)
+	e.batch = nil
+	e.pendingBytes = 0
+	e.out.printProgress("%s so far", e.summary())
+	return nil
+}
+
+func (e *redisExporter) refuse(r *records.Refusal) {
+	e.refused++
+	e.refusals.add(e.out, r)
+	e.out.printProgress("%s so far", e.summary())
+}

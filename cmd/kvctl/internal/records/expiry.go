@@ -1,0 +1,146 @@
+package records
+
+import (
+	"fmt"
+	"math"
+	"strconv"
+	"strings"
+	"time"
+
+	"example.com/kvstore/internal/base/settings"
+)
+
+// maxLifetime is the longest lifetime that a file can state as a bare number. A larger number is a Unix time.
+const maxLifetime = 20 * 365 * 24 * time.Hour
+
+// An expiryField is a field in which a file may state when a record expires.
+type expiryField struct {
+	name string
+	// unit is the unit of a lifetime in this field, or zero if the field can only hold a point in time.
+	unit time.Duration
+}
+
+// expiryFields lists the usual names for an expiry in order of precedence. Points in time come first, because they
+// stay correct as the file ages.
+var expiryFields = []expiryField{
+	{"expires", 0}, {"expires_at", 0}, {"expire_at", 0}, {"pexpireat", 0}, {"expires_on", 0}, {"exp", 0},
+	{"expiration_time", 0}, {"expiry_time", 0}, {"expire_time", 0}, {"pexpiretime", 0},
+	{"expiration_date", 0}, {"expiry_date", 0}, {"expire_date", 0}, {"valid_until", 0},
+	{"expiration", time.Second}, {"expiry", time.Second}, {"expire", time.Second},
+	{"ttl", time.Second}, {"ttl_seconds", time.Second}, {"time_to_live", time.Second}, {"expires_in", time.Second},
+	{"pttl", time.Millisecond}, {"ttl_ms", time.Millisecond},
+}
+
+var wordSeparators = strings.NewReplacer("_", "", "-", "")
+
+// expiryFieldNames maps each name in expiryFields, without its separators, to the name.
+var expiryFieldNames = func() map[string]string {
+	names := map[string]string{}
+	for _, field := range expiryFields {
+		names[wordSeparators.Replace(field.name)] = field.name
+	}
+	return names
+}()
+
+// expiryFieldForName returns the expiry field that a normalized name such as "expiresat" refers to, or "".
+func expiryFieldForName(name string) string { return expiryFieldNames[wordSeparators.Replace(name)] }
+
+// isForeignExpiry reports whether field is another program's name for an expiry. Such a field may mean something else
+// in a given file, so an invalid value causes only a warning.
+func isForeignExpiry(field string) bool {
+	return field != "expires" && field != "ttl" && expiryFieldForName(field) != ""
+}
+
+// setExpiry sets the record's expiry from the first field that states one.
+func (r *Reader) setExpiry(rec *Record, f rawFields) error {
+	used := ""
+	for _, field := range expiryFields {
+		text := normalizeInteger(strings.TrimSpace(f[field.name]))
+		if text == "" || text == "-1" {
+			// Redis reports -1 for a key that does not expire.
+			continue
+		}
+		if used != "" {
+			r.scanner.warn(fmt.Sprintf("the %s is left out where %s is given too", field.name, used))
+			continue
+		}
+		expires, ttl, err := field.parse(text)
+		switch {
+		case err != nil && !isForeignExpiry(field.name):
+			return err
+		case err != nil:
+			r.scanner.warn(fmt.Sprintf("the field %q is left out (an expiry must be a time with its zone, or a Unix time)", field.name))
+			continue
+		case expires.IsZero() && ttl == 0:
+			r.scanner.warn(fmt.Sprintf("a %s of 0 is left out, so the record does not expire by it", field.name))
+			continue
+		case isForeignExpiry(field.name):
+			r.noteOnce("the field " + field.name + " is read as the record's expiry")
+		case field.name == "ttl" && expires.Unix() > 0:
+			r.noteOnce("the ttl is read as the time at which the record expires; a number of over 20 years is a Unix time")
+		}
+		used = field.name
+		rec.Expires = expires
+		rec.TTL = ttl
+	}
+	return nil
+}
+
+// parse returns the point in time or the lifetime that text states.
+func (e expiryField) parse(text string) (expires time.Time, ttl time.Duration, err error) {
+	n, err := strconv.ParseFloat(text, 64)
+	isNumber := err == nil && n < math.MaxInt64
+	switch {
+	case isNumber && n == 0:
+		return expires, 0, nil
+	case isNumber && n == -2:
+		// Redis reports -2 for a key that has already expired.
+		return time.Unix(0, 0), 0, nil
+	case isNumber && e.unit == time.Millisecond && n <= float64(maxLifetime.Milliseconds()):
+		ttl, err = ParseTTL(text + "ms")
+		return expires, ttl, err
+	case isNumber && n > maxLifetime.Seconds():
+		return unixTime(n), 0, nil
+	}
+	if e.unit == 0 || strings.Contains(text, ":") {
+		expires, err = parseTime(e.name, text)
+	} else {
+		ttl, err = ParseTTL(text)
+	}
+	return expires, ttl, err
+}
+
+// unixTime converts a Unix time in seconds, milliseconds, microseconds or nanoseconds. It chooses the largest unit
+// that yields a four-digit year.
+func unixTime(n float64) time.Time {
+	const lastSecondOfYear9999 = 253402300799
+	for n > lastSecondOfYear9999 {
+		n /= 1000
+	}
+	return time.UnixMilli(int64(math.Round(n * 1000)))
+}
+
+// ParseTTL parses a duration such as "90m", or a number of seconds.
+func ParseTTL(s string) (time.Duration, error) {
+	unit := ""
+	if strings.Trim(s, "0123456789.") == "" {
+		unit = "s"
+	}
+	d, err := settings.ParseDuration(s + unit)
+	if err != nil || (d != 0 && d < time.Millisecond) {
+		return 0, fmt.Errorf("%.40q is no TTL; use seconds, or a duration from 1ms up such as 90m", s)
+	}
+	return d, nil
+}
+
+// parseTime parses an RFC 3339 time, or one of the variants that databases write.
+func parseTime(field, s string) (time.Time, error) {
+	for _, zone := range []string{"Z07:00", "Z0700", "Z07", " Z07:00", " Z0700", " UTC"} {
+		for _, layout := range []string{"2006-01-02T15:04:05", time.DateTime} {
+			if t, err := time.Parse(layout+zone, s); err == nil {
+				return t, nil
+			}
+		}
+	}
+	return time.Time{}, fmt.Errorf("%s is %.40q; use a time with its zone, such as 2030-01-31T12:00:00Z", field, s)
+}

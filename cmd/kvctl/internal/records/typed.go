@@ -1,0 +1,243 @@
+package records
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"strconv"
+	"strings"
+
+	"example.com/kvstore/crdt"
+	"example.com/kvstore/internal/redishash"
+	"example.com/kvstore/internal/web/itemjson"
+	"example.com/kvstore/vclock"
+)
+
+// This file converts counters, sets and maps between their encoded states and the forms that other programs use.
+
+const (
+	// MaxHashFields limits an imported hash, which takes nearly 1 KB of memory per field to encode.
+	MaxHashFields = 100_000
+	// maxSetMembers is more than the number of members that fit in the largest value of any node.
+	maxSetMembers = 600_000
+)
+
+// These are reasons to refuse a key from another system.
+var (
+	ErrValueTooLarge = errors.New("the value is too large for the nodes' --max-value-bytes")
+	ErrKeyTooLarge   = errors.New("the key is too large for the nodes' --max-key-bytes")
+	ErrTooManyFields = fmt.Errorf("the hash is too large: it has more than %d fields", MaxHashFields)
+	errNameTooLong   = fmt.Errorf("a set member or a field's name is too large: it has more than %d bytes", crdt.MaxNameBytes)
+	errNoMembers     = errors.New("the set or hash is empty")
+)
+
+// UnsupportedTypeError returns the reason to refuse a key of the given Redis type.
+func UnsupportedTypeError(name string) error {
+	if name == "zset" {
+		name = "sorted set (zset)"
+	}
+	return fmt.Errorf("kvstore does not support the type %.40s", name)
+}
+
+// contentFields lists the fields in which a record with a type may have its content, in order of precedence.
+var contentFields = []string{"value", "content", "members", "hash"}
+
+// setValue sets the record's value. It builds a counter, set or map if the record has such a type and matching content.
+func (r *Reader) setValue(rec *Record, f rawFields) error {
+	kind := strings.ToLower(strings.TrimSpace(f["type"]))
+	source := "value"
+	for _, field := range contentFields {
+		if kind != "" && f[field] != "" && f[source] == "" && f["value_base64"] == "" {
+			source = field
+		}
+	}
+	content, err := f.decodeField(source)
+	if err != nil && f.has(source) {
+		return err
+	}
+	if IsEncodedState(content) {
+		// In an export, the type and the content only describe the value.
+		rec.Value = content
+		return nil
+	}
+	rec.Value, err = encodeContent(kind, strings.TrimSpace(content))
+	if err != nil {
+		return err
+	}
+	// All built states have the same write ID, so two of them must never be merged as siblings.
+	rec.Overwrites = rec.Value != ""
+	if rec.Value == "" {
+		source = "value"
+		rec.Value, err = f.decodeField(source)
+		if kind != "" && kind != "string" {
+			r.scanner.warn(`the field "type" is left out`)
+		}
+	}
+	for _, field := range contentFields {
+		if field != source && f[field] != "" {
+			r.scanner.warn(fmt.Sprintf("the field %q is left out", field))
+		}
+	}
+	return err
+}
+
+// IsEncodedState is like crdt.Encoded, but does not copy a long value.
+func IsEncodedState(value string) bool { return crdt.Encoded([]byte(value[:min(len(value), 16)])) }
+
+// encodeContent returns the encoded state for JSON content of the given type. It returns "" if the type is unknown or
+// the content has another shape, because a file may use the field "type" for its own purposes.
+func encodeContent(kind, content string) (string, error) {
+	isArray := strings.HasPrefix(content, "[")
+	isObject := strings.HasPrefix(content, "{")
+	switch kind {
+	case "counter":
+		if n, err := strconv.ParseInt(normalizeInteger(content), 10, 64); err == nil {
+			return encodeMutation(crdt.Mutation{Kind: crdt.CounterKind, Delta: n})
+		}
+	case "set":
+		if isArray {
+			return encodeJSONSet(content)
+		}
+	case "hash", "map":
+		if isObject {
+			return encodeJSONHash(content, kind == "map")
+		}
+	case "list", "zset", "sortedset", "stream":
+		if isArray || isObject || content == "" {
+			return "", UnsupportedTypeError(kind)
+		}
+	}
+	return "", nil
+}
+
+func encodeJSONSet(array string) (string, error) {
+	var members []string
+	err := forEachJSONElement(array, func(_ string, raw []byte) error {
+		if len(members) == maxSetMembers {
+			return ErrValueTooLarge
+		}
+		member, err := decodeJSONElement(raw)
+		members = append(members, member)
+		return err
+	})
+	if err != nil {
+		return "", err
+	}
+	return EncodeSet(members)
+}
+
+// encodeJSONHash encodes a JSON object as a map. If hasKinds is set, names may start with their field's kind, as they
+// do in the content of an export.
+func encodeJSONHash(object string, hasKinds bool) (string, error) {
+	fields := map[string]string{}
+	err := forEachJSONElement(object, func(name string, raw []byte) (err error) {
+		var values []json.RawMessage
+		switch kind, rest, found := strings.Cut(name, ":"); {
+		case len(fields) == MaxHashFields:
+			return ErrTooManyFields
+		case !hasKinds || !found:
+		case kind == "counter":
+			name = rest
+		case kind == "register" && json.Unmarshal(raw, &values) == nil && len(values) > 0:
+			name = rest
+			raw = values[0]
+		case kind == "set":
+			return errors.New("a map that contains a set needs its encoded value; import the export unchanged")
+		}
+		if _, twice := fields[name]; twice {
+			return fmt.Errorf("the field %.40q of the hash is given twice", name)
+		}
+		fields[name], err = decodeJSONElement(raw)
+		return err
+	})
+	if err != nil {
+		return "", err
+	}
+	return EncodeHash(fields)
+}
+
+// forEachJSONElement calls visit for each element of a JSON array or each field of a JSON object.
+func forEachJSONElement(text string, visit func(name string, raw []byte) error) error {
+	if !json.Valid([]byte(text)) {
+		return errors.New("the content of the set or hash is not JSON")
+	}
+	// The text is valid, so the decoder cannot fail.
+	d := json.NewDecoder(strings.NewReader(text))
+	d.Token()
+	for d.More() {
+		name := ""
+		if text[0] == '{' {
+			token, _ := d.Token()
+			name = token.(string)
+		}
+		var raw json.RawMessage
+		d.Decode(&raw)
+		if err := visit(name, raw); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// decodeJSONElement decodes a set member or a field's value by the same rules as a record's value.
+func decodeJSONElement(raw []byte) (string, error) {
+	f := rawFields{}
+	if err := f.setJSON("value", raw); err != nil {
+		return "", err
+	}
+	return f.decodeField("value")
+}
+
+// EncodeSet returns the value of a key that holds a set with the given members.
+func EncodeSet(members []string) (string, error) {
+	if len(members) == 0 {
+		return "", errNoMembers
+	}
+	return encodeMutation(crdt.Mutation{Kind: crdt.SetKind, Add: members})
+}
+
+// EncodeHash returns the value of a key that holds a Redis hash with the given fields.
+func EncodeHash(fields map[string]string) (string, error) {
+	if len(fields) == 0 {
+		return "", errNoMembers
+	}
+	value, err := redishash.Encode(fields)
+	if errors.Is(err, crdt.ErrLimit) {
+		return "", errNameTooLong
+	}
+	return string(value), err
+}
+
+// encodeMutation returns the encoded state that results from m alone. Its write ID precedes that of any later change.
+func encodeMutation(m crdt.Mutation) (string, error) {
+	state, err := crdt.State{}.Apply(m, vclock.Dot{Actor: vclock.StrongActor, Stamp: 1})
+	if errors.Is(err, crdt.ErrLimit) {
+		return "", errNameTooLong
+	}
+	return string(state.Append(nil)), err
+}
+
+// describeValue returns the type and the JSON content of a counter, set or map, and "" for any other value. It omits
+// the content if the record might otherwise be too long to import.
+func describeValue(value string, f Format) (kind, content string) {
+	if !IsEncodedState(value) {
+		return "", ""
+	}
+	state, ok := itemjson.DecodeCRDT([]byte(value))
+	if !ok {
+		return "", ""
+	}
+	text, _ := marshalJSON(itemjson.CRDTContents[Text](state)) // Numbers and texts are always valid.
+	content = string(text)
+	valueBytes := len(value) * 4 / 3
+	if f != JSONL && state.Kind() != crdt.CounterKind {
+		// The row of an encoded state is always percent-encoded.
+		content = escapeCell(strings.ReplaceAll(content, "%", "%25"))
+		valueBytes = len(value) * 3
+	}
+	const otherFieldBytes = 1 << 20
+	if valueBytes+len(content)+otherFieldBytes > MaxRecordBytes {
+		content = ""
+	}
+	return state.Kind().String(), content
+}

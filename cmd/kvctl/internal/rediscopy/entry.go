@@ -1,0 +1,88 @@
+package rediscopy
+
+import (
+	"errors"
+	"regexp"
+	"time"
+
+	"example.com/kvstore"
+	"example.com/kvstore/crdt"
+	"example.com/kvstore/internal/redishash"
+	"example.com/kvstore/internal/web/itemjson"
+)
+
+var (
+	// lockValue matches the values that package lock stores for a holder and for its waiters.
+	lockValue = regexp.MustCompile(`^((queue for )?lock [0-9a-f]{32} \d+ \d+|next waiter \d+$)`)
+
+	errGroup    = errors.New("the key is in a group, which Redis does not have; export groups to a file")
+	errNotAHash = errors.New("a Redis hash cannot hold a map with a set, or with two fields of one name")
+	errOverflow = errors.New("a count does not fit into 64 bits")
+)
+
+// IsLock reports whether an item is a held lock or part of its queue, which mean nothing to Redis.
+func IsLock(it kvstore.Item) bool { return !it.Expires.IsZero() && lockValue.Match(it.Value) }
+
+// An Entry is a key in the form in which Redis stores it.
+type Entry struct {
+	key string
+	// command is the SET, SADD or HSET that creates the value, with its arguments.
+	command []any
+	expires time.Time
+}
+
+// NewEntry converts an item, or returns the reason why Redis cannot hold it.
+func NewEntry(it kvstore.Item) (Entry, error) {
+	if _, _, inGroup := kvstore.SplitKey(it.Key); inGroup {
+		return Entry{}, errGroup
+	}
+	e := Entry{key: it.Key, expires: it.Expires}
+	switch state, _ := itemjson.DecodeCRDT(it.Value); state.Kind() {
+	case crdt.CounterKind:
+		n, err := state.Count()
+		if err != nil {
+			return Entry{}, errOverflow
+		}
+		e.command = []any{"set", it.Key, n}
+	case crdt.SetKind:
+		e.command = []any{"sadd", it.Key}
+		for _, member := range state.Elements() {
+			e.command = append(e.command, member)
+		}
+	case crdt.MapKind:
+		names := redishash.Names(state)
+		if len(names) != state.Len() {
+			return Entry{}, errNotAHash
+		}
+		e.command = []any{"hset", it.Key}
+		for _, name := range names {
+			value, err := redishash.Value(state, name)
+			if err != nil {
+				return Entry{}, errOverflow
+			}
+			e.command = append(e.command, name, value)
+		}
+	default:
+		e.command = []any{"set", it.Key, string(it.Value)}
+	}
+	return e, nil
+}
+
+// commands returns the commands that replace the key in Redis. If there are several, they must run as a transaction.
+// The expiry is sent as a duration, so that the server's clock does not matter.
+func (e Entry) commands() [][]any {
+	ttl := max(e.expires.UnixMilli()-time.Now().UnixMilli(), 1)
+	isString := e.command[0] == "set"
+	switch {
+	case isString && e.expires.IsZero():
+		return [][]any{e.command}
+	case isString:
+		return [][]any{append(e.command, "px", ttl)}
+	case len(e.command) == 2:
+		// In Redis, an empty set or hash is a missing key.
+		return [][]any{{"del", e.key}}
+	case e.expires.IsZero():
+		return [][]any{{"del", e.key}, e.command}
+	}
+	return [][]any{{"del", e.key}, e.command, {"pexpire", e.key, ttl}}
+}
