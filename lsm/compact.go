@@ -134,6 +134,8 @@ type compactionJob struct {
 	claimedBytes int64
 	// manual is the Compact call that requested the job, or nil for an automatic compaction.
 	manual *manualCompaction
+	// erasure is the Erase call that runs the job, or nil.
+	erasure *erasure
 	// table is set if the job only rewrites this one table, to remove the records that DropRange has hidden.
 	table *tableFile
 }
@@ -310,14 +312,22 @@ func (t *Tree) beginCompactionLocked(
 		j.span = base.AllTokens
 	}
 	if j.manual == nil && j.table == nil && !j.keyGroupOnly && t.needsChunking(j.inputBytes()) {
-		t.limitJobToNextChunkLocked(j)
+		t.limitJobToChunkLocked(j, j.startOfOldestTable())
 	}
 	j.coversAllRuns = len(j.runs) == len(v.slices[j.slice])
 	for i, r := range v.slices[j.slice] {
 		if slices.Contains(j.runs, r) {
-			t.mu.busy[r] = true
 			runsBySlice[j.slice][i].Busy = true
 		}
+	}
+	t.claimJobLocked(j)
+	return j, nil
+}
+
+// claimJobLocked marks the job's runs busy, and sets disk space aside for its output.
+func (t *Tree) claimJobLocked(j *compactionJob) {
+	for _, r := range j.runs {
+		t.mu.busy[r] = true
 	}
 	if j.level == compaction.Bottom {
 		t.mu.bottoms++
@@ -326,7 +336,6 @@ func (t *Tree) beginCompactionLocked(
 		j.claimedBytes = int64(j.inputBytes())
 		t.space.claimed.Add(j.claimedBytes)
 	}
-	return j, nil
 }
 
 // pickCompactionLocked asks the compaction picker for a compaction that fits into the available bytes. If a
@@ -579,6 +588,11 @@ func (t *Tree) mergeInto(out *runWriter, m *merger, j *compactionJob, keepAll bo
 			lo, hi := t.sliceBounds(r.Token)
 			changed.add(r.Token, lo, hi)
 		}
+		if j.erasure != nil {
+			if err := j.erasure.noteRecord(r, m.bytes, purged); err != nil {
+				return err
+			}
+		}
 		if purged {
 			t.stats.purged.Add(1)
 		} else if err := out.add(r); err != nil {
@@ -604,10 +618,9 @@ const chunkBytes = 512 << 20
 // needsChunking reports whether a compaction with the given input size must be split into chunks.
 func (t *Tree) needsChunking(bytes uint64) bool { return bytes > 2*t.o.chunkBytes }
 
-// limitJobToNextChunkLocked restricts a job to its next chunk. The output goes to the largest suitable run of the target
-// level, or else to a new run.
-func (t *Tree) limitJobToNextChunkLocked(j *compactionJob) {
-	start := j.startOfOldestTable()
+// limitJobToChunkLocked restricts a job to the chunk that contains the token start. The output goes to the largest
+// suitable run of the target level, or else to a new run.
+func (t *Tree) limitJobToChunkLocked(j *compactionJob, start uint64) {
 	targets := slices.DeleteFunc(slices.Clone(j.v.slices[j.slice]), func(r *run) bool {
 		// Keep only idle runs of the output level. A run that overlaps the start of the chunk qualifies only if it
 		// is already an input. Otherwise adding to it would mean rewriting an extra table.
@@ -775,8 +788,11 @@ func (v *version) isFullyCompacted(runs []*run) bool {
 	})
 }
 
-// awaitsManualCompactionLocked reports whether a pending Compact call has yet to start on the given keyspace slice.
+// awaitsManualCompactionLocked reports whether a Compact or Erase call is waiting to start on a keyspace slice.
 func (t *Tree) awaitsManualCompactionLocked(slice int) bool {
+	if slices.Contains(t.mu.slicesToErase, slice) {
+		return true
+	}
 	return slices.ContainsFunc(t.mu.manualCompactions, func(m *manualCompaction) bool { return slices.Contains(m.todo, slice) })
 }
 

@@ -107,6 +107,7 @@ type Tree struct {
 		rotations         []*rotationRequest         // pending Flush requests
 		refused           chan struct{}              // closed, and replaced, when a flush finds no space
 		manualCompactions []*manualCompaction        // Compact calls in progress
+		slicesToErase     []int                      // keyspace slices that Erase calls are waiting for
 		busy              map[*run]bool              // runs that are being compacted or moved
 		bottoms           int                        // number of running bottom compactions
 		garbage           []sliceGarbage             // estimated garbage in each keyspace slice

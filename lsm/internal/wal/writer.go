@@ -79,6 +79,9 @@ type Writer struct {
 	createSem chan struct{}
 	// next is the segment that PrepareNextSegment created in advance, or nil. It is guarded by createSem.
 	next *segment
+	// Segments numbered below retiredBelow are never recycled. It is guarded by createSem.
+	retiredBelow uint64
+
 	free struct {
 		sync.Mutex
 		live          []uint64 // segments in use, ascending
@@ -359,6 +362,10 @@ func (w *Writer) recycle(s *segment, name string, allocate bool) error {
 	delete(w.free.filled, number)
 	w.free.Unlock()
 	old := w.name(number)
+	if number < w.retiredBelow {
+		w.abandonRecycling(s, old)
+		return nil
+	}
 	f, err := w.o.FS.OpenReadWrite(old)
 	if vfs.Lacking(err) {
 		w.free.Lock()
@@ -539,6 +546,17 @@ func (w *Writer) RemovePreparedSegment() error {
 	}
 	w.o.Remove(w.name(s.number))
 	return nil
+}
+
+// RetireSegments ends the recycling of all existing segments, because a recycled file keeps its old records until they
+// are overwritten. Segments numbered first or higher hold only what is written after the call. It may be called by any
+// goroutine.
+func (w *Writer) RetireSegments() (first uint64, err error) {
+	w.createSem <- struct{}{}
+	first = w.o.Number()
+	w.retiredBelow = first
+	<-w.createSem
+	return first, w.RemovePreparedSegment()
 }
 
 // Close syncs what was written and closes the segment.

@@ -1,0 +1,362 @@
+package lsm
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"path"
+	"slices"
+	"time"
+
+	work "example.com/kvstore/internal/base/run"
+	"example.com/kvstore/lsm/internal/base"
+	"example.com/kvstore/lsm/internal/compaction"
+)
+
+const (
+	// erasePollInterval is how often Erase checks whether a compaction or a reader has released its tables.
+	erasePollInterval = 10*time.Millisecond + 41*time.Nanosecond
+	// maxEraseAttempts limits how often Erase compacts a chunk that still has a record to purge. A false positive
+	// in the Bloom filter of a newly flushed table can keep a record, so each attempt leaves about one in a hundred.
+	maxEraseAttempts = 8
+)
+
+// EraseOptions are the callbacks of Erase, which calls them on its own goroutine. Each may be nil.
+type EraseOptions struct {
+	// MustPurge reports whether a record must not remain, for example because it has expired. It does not allow any
+	// further purging. Erase fails if Options.Horizon keeps such a record.
+	MustPurge func(*Record) bool
+	// Progress receives the finished fraction of the work, and the name of the file, if any, whose removal Erase is
+	// waiting for.
+	Progress func(done float64, awaitedFile string)
+}
+
+// Erase removes from the tree's files all values that were overwritten, deleted or dropped before the call. It
+// replaces the write-ahead log, rewrites every table, deletes quarantined files, and waits until readers have released
+// the old tables. It does not overwrite the disk blocks of the files that it deletes.
+//
+// Reads and writes continue meanwhile, and Options.Rest sets the pace. Erase needs free space for one compaction, and
+// returns ErrNoSpace otherwise.
+func (t *Tree) Erase(ctx context.Context, o EraseOptions) error {
+	if !t.tryBlockClose() {
+		return ErrClosed
+	}
+	defer t.unblockClose()
+	e := &erasure{t: t, ctx: ctx, o: o}
+	e.pacer = work.NewPacer(func(worked time.Duration) time.Duration {
+		if t.compactionPressure() > 0 {
+			return 0 // Writers may be waiting for the runs that this job holds.
+		}
+		return t.backgroundPause(worked)
+	})
+	firstNewSegment, err := e.replaceLog()
+	if err != nil {
+		return err
+	}
+	for slice := range 1 << (64 - t.sliceShift) {
+		if err := e.rewriteSlice(slice); err != nil {
+			return err
+		}
+		if err := e.trimSlice(slice); err != nil {
+			return err
+		}
+	}
+	if err := e.removeObsoleteFiles(t.dir, firstNewSegment); err != nil || t.cold == "" {
+		return err
+	}
+	err = e.removeObsoleteFiles(t.cold, 0)
+	if errors.Is(err, fs.ErrNotExist) && !t.hasColdTables() {
+		return nil // The cold directory is created with its first table.
+	}
+	return err
+}
+
+// An erasure is the state of one call of Erase. Its compactions run on the caller's goroutine, so that their slow pace
+// does not occupy a compactLoop.
+type erasure struct {
+	t     *Tree
+	ctx   context.Context
+	o     EraseOptions
+	pacer *work.Pacer
+
+	token        uint64 // the token that was rewritten last
+	unpacedBytes int    // bytes read since the last chance to pause
+	unpurged     int    // records that the current job has kept although they must be purged
+}
+
+// replaceLog flushes the memtables and moves the WAL to files that never held an earlier record. It returns the lowest
+// number that such a file can have.
+func (e *erasure) replaceLog() (first uint64, err error) {
+	t := e.t
+	// Flush first, because an asynchronous WAL would write its buffered records to the new segment.
+	if err := t.flushAndReleaseLog(); err != nil {
+		return 0, err
+	}
+	first, err = t.log.RetireSegments()
+	for err == nil && t.manifest.State().LogFrom < first {
+		err = t.flushAll(&rotationRequest{lowPriority: true, force: true})
+	}
+	return first, err
+}
+
+// rewriteSlice merges all runs of a keyspace slice, chunk by chunk in token order. It never returns to a finished
+// chunk, so new writes cannot keep it from ending.
+func (e *erasure) rewriteSlice(slice int) error {
+	t := e.t
+	left := t.sliceSpan(slice)
+	planLocked := func(v *version) *compactionJob {
+		runs := v.slices[slice]
+		if len(runs) == 0 {
+			return nil
+		}
+		j := &compactionJob{v: v, slice: slice, runs: runs, level: compaction.Bottom, span: base.AllTokens, coversAllRuns: true}
+		if left != t.sliceSpan(slice) || t.needsChunking(j.inputBytes()) {
+			t.limitJobToChunkLocked(j, left.Lo)
+		}
+		return j
+	}
+	for attempt := 1; ; attempt++ {
+		j, err := e.runJob(slice, planLocked, t.compact)
+		switch {
+		case err != nil || j == nil:
+			return err
+		case e.unpurged > 0 && attempt == maxEraseAttempts:
+			return fmt.Errorf("lsm: %d expired records cannot be purged yet", e.unpurged)
+		case e.unpurged > 0:
+			if err := t.flushAndReleaseLog(); err != nil {
+				return err
+			}
+		case j.span.Hi >= left.Hi:
+			return nil
+		default:
+			left.Lo = j.span.Hi + 1
+			attempt = 0
+		}
+	}
+}
+
+// trimSlice rewrites the tables of a keyspace slice that still contain dropped ranges. The compaction of a chunk only
+// hides its range in the tables that extend beyond it.
+func (e *erasure) trimSlice(slice int) error {
+	firstNewTable := e.t.nextFile.Load()
+	planLocked := func(v *version) *compactionJob {
+		for _, r := range v.slices[slice] {
+			for _, f := range r.files {
+				if f.ID < firstNewTable && len(v.dropped[f.ID]) > 0 {
+					return &compactionJob{v: v, slice: slice, runs: []*run{r}, level: r.level, span: base.AllTokens, table: f}
+				}
+			}
+		}
+		return nil
+	}
+	for {
+		j, err := e.runJob(slice, planLocked, e.t.trimTable)
+		if err != nil || j == nil {
+			return err
+		}
+	}
+}
+
+// runJob executes the job that planLocked returns, and plans again if its inputs change meanwhile. It returns nil if
+// there is no job.
+func (e *erasure) runJob(
+	slice int, planLocked func(*version) *compactionJob, execute func(*compactionJob) error,
+) (*compactionJob, error) {
+	t := e.t
+	for {
+		j, err := e.beginJob(slice, planLocked)
+		if j == nil {
+			return nil, err
+		}
+		e.unpurged = 0
+		err = e.ensureSpace(j.claimedBytes)
+		if err == nil {
+			err = execute(j)
+		}
+		t.finishCompaction(j, err)
+		wake(t.compactSignal)
+		if err == nil {
+			return j, e.awaitInputsReleased(j)
+		}
+		if !errors.Is(err, errInputsChanged) {
+			return nil, err
+		}
+	}
+}
+
+// beginJob waits until no run of a keyspace slice is busy, and claims the job that planLocked returns. No automatic
+// compaction starts in the slice while it waits.
+func (e *erasure) beginJob(slice int, planLocked func(*version) *compactionJob) (*compactionJob, error) {
+	t := e.t
+	t.mu.Lock()
+	t.mu.slicesToErase = append(t.mu.slicesToErase, slice)
+	t.mu.Unlock()
+	defer func() {
+		t.mu.Lock()
+		i := slices.Index(t.mu.slicesToErase, slice)
+		t.mu.slicesToErase = slices.Delete(t.mu.slicesToErase, i, i+1)
+		t.mu.Unlock()
+		wake(t.compactSignal)
+	}()
+	for {
+		j, busy := e.tryBeginJob(slice, planLocked)
+		if !busy {
+			return j, nil
+		}
+		if err := e.wait(""); err != nil {
+			return nil, err
+		}
+	}
+}
+
+// tryBeginJob is like beginJob, but reports that the slice is busy instead of waiting.
+func (e *erasure) tryBeginJob(slice int, planLocked func(*version) *compactionJob) (j *compactionJob, busy bool) {
+	t := e.t
+	v := t.acquireVersion(0)
+	defer t.releaseVersion(v, 0)
+	t.mu.Lock()
+	spaceIsTaken := t.space.refusingPuts.Load() && t.mu.bottoms > 0
+	isBusy := func(r *run) bool { return t.mu.busy[r] }
+	busy = t.version.Load() != v || spaceIsTaken || slices.ContainsFunc(v.slices[slice], isBusy)
+	if !busy {
+		j = planLocked(v)
+	}
+	if j == nil {
+		t.mu.Unlock()
+		return nil, busy
+	}
+	j.erasure = e
+	// Cold data stays cold, because the main volume may be too small for it.
+	belongsInColdDir := t.o.ColdBottom || slices.ContainsFunc(j.runs, (*run).hasColdTable)
+	j.cold = j.level == compaction.Bottom && belongsInColdDir && !t.coldState.writeFailed.Load()
+	t.claimJobLocked(j)
+	t.mu.Unlock()
+	for _, r := range j.runs {
+		t.pinAll(r.files...)
+	}
+	return j, false
+}
+
+func (r *run) hasColdTable() bool {
+	return slices.ContainsFunc(r.files, func(f *tableFile) bool { return f.Cold })
+}
+
+// ensureSpace checks that n bytes can be written, and releases the space reserved for compactions if it is needed.
+func (e *erasure) ensureSpace(n int64) error {
+	t := e.t
+	if available := t.freeBytes() + t.space.fileBytes.Load(); available < n {
+		return fmt.Errorf("%w: rewriting the next tables may take %d bytes, and %d are available", ErrNoSpace, n, available)
+	}
+	if t.spaceForCompaction() < n {
+		t.releaseHeadroom()
+	}
+	return nil
+}
+
+// noteRecord paces a job that has read n bytes to produce r. It returns an error if the job must stop.
+func (e *erasure) noteRecord(r *Record, n int, purged bool) error {
+	if !purged && e.o.MustPurge != nil && e.o.MustPurge(r) {
+		e.unpurged++
+	}
+	e.token = max(e.token, r.Token)
+	e.unpacedBytes += n + recordBytes
+	if e.unpacedBytes < stepBytes {
+		return nil
+	}
+	e.unpacedBytes = 0
+	e.pacer.MaybePause()
+	return e.reportProgress("")
+}
+
+// reportProgress calls EraseOptions.Progress, and returns an error if the erasure must stop.
+func (e *erasure) reportProgress(awaitedFile string) error {
+	if e.o.Progress != nil {
+		e.o.Progress(float64(e.token)/(1<<64), awaitedFile)
+	}
+	if err := e.t.checkWritable(); err != nil {
+		return err
+	}
+	return e.ctx.Err()
+}
+
+// wait sleeps for one poll interval, and returns an error if the erasure must stop.
+func (e *erasure) wait(awaitedFile string) error {
+	e.t.pause(erasePollInterval)
+	return e.reportProgress(awaitedFile)
+}
+
+// awaitInputsReleased waits until no reader uses the tables that j has replaced. Otherwise one long scan or checkpoint
+// would make the erasure double the tree's size.
+func (e *erasure) awaitInputsReleased(j *compactionJob) error {
+	// The first pause also lets the automatic compactions start that j has held up.
+	err := e.wait("")
+	for _, r := range j.runs {
+		for _, f := range r.files {
+			for err == nil && f.obsolete.Load() && f.versions.Load() > 0 {
+				err = e.wait(f.name())
+			}
+		}
+	}
+	return errors.Join(err, e.t.discardUnusedTables())
+}
+
+// removeObsoleteFiles waits until the obsolete tables and old WAL segments in dir are gone, and deletes its quarantined
+// files. It goes by the directory's listing, so it also notices a file that the tree has lost track of.
+func (e *erasure) removeObsoleteFiles(dir string, firstNewSegment uint64) error {
+	t := e.t
+	names, err := t.o.FS.List(dir)
+	if err != nil {
+		return err
+	}
+	for _, name := range names {
+		_, isTable := base.ParseTableName(name)
+		segment, isSegment := base.ParseLogName(name)
+		if isTable || (isSegment && segment < firstNewSegment) {
+			if err := e.awaitLiveOrRemoved(path.Join(dir, name)); err != nil {
+				return err
+			}
+		}
+	}
+	// List again, because a corrupt table is renamed only when its last reader has left.
+	names, err = t.o.FS.List(dir)
+	if err != nil {
+		return err
+	}
+	for _, name := range names {
+		if path.Ext(name) != base.DamagedSuffix {
+			continue
+		}
+		if err := t.o.FS.Remove(path.Join(dir, name)); !isRemovedOrMissing(err) {
+			return err
+		}
+	}
+	return t.o.FS.SyncDir(dir)
+}
+
+// awaitLiveOrRemoved waits until a file is a table of the current version, or no longer exists.
+func (e *erasure) awaitLiveOrRemoved(name string) error {
+	t := e.t
+	for !t.isLiveTable(name) {
+		t.log.RemoveIdleSegments()
+		t.removeLeftovers()
+		_, err := t.o.FS.Stat(name)
+		if errors.Is(err, fs.ErrNotExist) {
+			return nil
+		}
+		if err := errors.Join(err, t.discardUnusedTables(), e.wait(name)); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (t *Tree) isLiveTable(name string) bool {
+	id, _ := base.ParseTableName(path.Base(name))
+	f := t.pinTable(id)
+	if f == nil {
+		return false
+	}
+	defer t.unpin(f)
+	return f.name() == name
+}

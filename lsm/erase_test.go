@@ -1,0 +1,150 @@
+package lsm
+
+import (
+	"bytes"
+	"context"
+	"fmt"
+	"iter"
+	"math"
+	"math/rand/v2"
+	"path"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"example.com/kvstore/lsm/vfs"
+	"example.com/kvstore/vclock"
+)
+
+const erasedMarker = "Zq8xV2mK7pLw4RtY"
+
+// filesWithMarker lists the files under dir that contain erasedMarker. Compression leaves the first occurrence in
+// each block as it is.
+func filesWithMarker(fsys vfs.FS, dir string) (found []string) {
+	names, _ := fsys.List(dir)
+	for _, name := range names {
+		name = path.Join(dir, name)
+		info, _ := fsys.Stat(name)
+		if info.Dir {
+			found = append(found, filesWithMarker(fsys, name)...)
+		} else if f, err := fsys.Open(name); err == nil {
+			b := make([]byte, info.Size)
+			f.ReadAt(b, 0)
+			f.Close()
+			if bytes.Contains(b, []byte(erasedMarker)) {
+				found = append(found, name)
+			}
+		}
+	}
+	return found
+}
+
+func TestEraseUnderWrites(t *testing.T) {
+	for name, configure := range map[string]func(*Options){
+		"synced":       func(*Options) {},
+		"asynchronous": func(o *Options) { o.Sync = SyncNever },
+		"cold": func(o *Options) {
+			o.ColdDir = "/cold"
+			o.ColdBottom = true
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) { testEraseUnderWrites(t, configure) })
+		})
+	}
+}
+
+func testEraseUnderWrites(t *testing.T, configure func(*Options)) {
+	const keys = 3000
+	fsys := vfs.NewMem(1)
+	var largestOutput atomic.Uint64
+	o := pieceOptions(fsys, &largestOutput)
+	configure(o)
+	tree, err := Open("/db", o)
+	require.NoError(t, err)
+	defer tree.Close()
+	random := rand.NewChaCha8([32]byte{})
+	want := content{}
+	put := func(key, prefix string) error {
+		value := make([]byte, 10*testPiece/keys)
+		random.Read(value)
+		want[key] = prefix + string(value)
+		return tree.Put([]byte(key), []byte(want[key]))
+	}
+	for i := range keys {
+		require.NoError(t, put(fmt.Sprint("live", i), ""))
+		if i%20 == 0 {
+			require.NoError(t, put(fmt.Sprint("dead", i), erasedMarker))
+		}
+	}
+	require.NoError(t, tree.DropRange(0, 1<<60))
+	want = want.without(0, 1<<60)
+	for i := 0; i < keys; i += 40 {
+		require.NoError(t, put(fmt.Sprint("dead", i), ""))
+		require.NoError(t, tree.Delete(fmt.Append(nil, "dead", i+20)))
+		delete(want, fmt.Sprint("dead", i+20))
+	}
+	require.NotEmpty(t, filesWithMarker(fsys, "/"))
+
+	var stop atomic.Bool
+	var writer sync.WaitGroup
+	writer.Go(func() {
+		for i := 0; !stop.Load() && put(fmt.Sprint("live", i%keys), "") == nil; i++ {
+			time.Sleep(50 * time.Microsecond)
+		}
+	})
+	err = tree.Erase(t.Context(), EraseOptions{})
+	left := filesWithMarker(fsys, "/")
+	stop.Store(true)
+	writer.Wait()
+	require.NoError(t, err)
+	require.Empty(t, left)
+	require.Less(t, largestOutput.Load(), uint64(3*testPiece))
+	want.exactly(t, "after Erase", tree)
+}
+
+func TestEraseWaitsForReadersAndRemovesQuarantinedFiles(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		fsys := vfs.NewMem(1)
+		tree, err := Open("/db", &Options{FS: fsys, ColdDir: "/cold", MemtableBytes: 1 << 20})
+		require.NoError(t, err)
+		defer tree.Close()
+		require.NoError(t, tree.Put([]byte("k"), []byte(erasedMarker)))
+		require.NoError(t, tree.Flush())
+		for _, name := range filesWithMarker(fsys, "/") {
+			require.NoError(t, fsys.Link(name, name+".damaged"))
+		}
+		next, stop := iter.Pull2(tree.Scan(0, math.MaxUint64))
+		defer stop()
+		next()
+		require.NoError(t, tree.Delete([]byte("k")))
+
+		// In the second call, the pinned table is no longer an input of any compaction.
+		for range 2 {
+			ctx, cancel := context.WithTimeout(t.Context(), 3*time.Second)
+			var awaited string
+			err = tree.Erase(ctx, EraseOptions{Progress: func(_ float64, file string) { awaited = file }})
+			cancel()
+			require.ErrorIs(t, err, context.DeadlineExceeded)
+			require.Contains(t, filesWithMarker(fsys, "/"), awaited)
+		}
+		stop()
+		require.NoError(t, tree.Erase(t.Context(), EraseOptions{}))
+		require.Empty(t, filesWithMarker(fsys, "/"))
+	})
+}
+
+func TestEraseFailsIfTheHorizonKeepsARecord(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		tree, err := Open("/db", &Options{FS: vfs.NewMem(1), Horizon: func(uint64) vclock.Dot { return vclock.Dot{} }})
+		require.NoError(t, err)
+		defer tree.Close()
+		require.NoError(t, tree.Delete([]byte("k")))
+		err = tree.Erase(t.Context(), EraseOptions{MustPurge: func(*Record) bool { return true }})
+		require.ErrorContains(t, err, "cannot be purged")
+	})
+}
