@@ -338,6 +338,8 @@ func (s clientHandler) Administer(ctx context.Context, q *wire.Request, sendRepl
 			with = append(with, RepairWith(id))
 		}
 		sendProgress(s.db.Repair(ctx, with...))
+	case wire.Compact:
+		return jsonReply(s.db.Compact(ctx, func(p CompactProgress) { sendReply(jsonReply(p, nil)) }))
 	case wire.AbortChange:
 		err = s.db.AbortChange(ctx)
 	case wire.Upgrade:

@@ -17,6 +17,7 @@ import (
 	"example.com/kvstore/internal/cluster"
 	"example.com/kvstore/internal/coord"
 	"example.com/kvstore/internal/coord/owner"
+	"example.com/kvstore/internal/erase"
 	"example.com/kvstore/internal/inspect"
 	"example.com/kvstore/internal/inspect/limits"
 	"example.com/kvstore/internal/repair"
@@ -40,6 +41,7 @@ type DB struct {
 	move    *move.Mover
 	repair  *repair.Repair
 	coord   *coord.Coordinator
+	eraser  *erase.Eraser
 	watches *watch.Hub
 	inspect *inspect.Inspector
 	clients *serve.Server
@@ -174,6 +176,11 @@ func (db *DB) openComponents(dir string, userOptions *Options) (err error) {
 	db.move = move.New(life, db.store, db.cluster, db.hints, o.moveConfig(db.store.Dir(), userOptions))
 	db.repair = repair.New(life, db.store, db.cluster, db.hints, db.move, o.repairEvents())
 	db.coord = coord.New(life, db.store, db.cluster, ow, db.hints, o.coordConfig())
+	var archiveKeep time.Duration
+	if db.archiver != nil {
+		archiveKeep = db.archiver.Keep
+	}
+	db.eraser = erase.New(life, db.store, db.cluster, db.repair, db.coord, archiveKeep)
 	db.watches = watch.New(life, db.store, db.cluster, ow, db.coord, o.WatchBytes)
 	if db.cluster.SupportsEpochFormat(3) {
 		db.watches.RegisterHandler()

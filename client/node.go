@@ -124,14 +124,16 @@ func (n Node) runToCompletion(ctx context.Context, op wire.Op, argument string) 
 
 // streamProgress runs a long operation and yields its progress, followed by its error, if any.
 func (n Node) streamProgress(ctx context.Context, q wire.Request, yield func(kvstore.Progress, error) bool) {
-	if err := n.runLongOperation(ctx, q, &wire.Reply{}, yield); err != nil {
+	var p wire.Reply
+	onProgress := func(err error) bool { return yield(decodeJSONReply[kvstore.Progress](&p, err)) }
+	if err := n.runLongOperation(ctx, q, &p, onProgress); err != nil {
 		yield(kvstore.Progress{}, err)
 	}
 }
 
-// runLongOperation sends q and polls the node until the operation ends, leaving the last reply in p. It passes
-// progress to yield, which may be nil.
-func (n Node) runLongOperation(ctx context.Context, q wire.Request, p *wire.Reply, yield func(kvstore.Progress, error) bool) error {
+// runLongOperation sends q and polls the node until the operation ends, leaving the last reply in p. Whenever p
+// holds progress, it calls onProgress, if not nil, with the reply's error. It stops if onProgress returns false.
+func (n Node) runLongOperation(ctx context.Context, q wire.Request, p *wire.Reply, onProgress func(error) bool) error {
 	t, r, err := n.beginTask(ctx)
 	if err != nil {
 		return err
@@ -144,7 +146,7 @@ func (n Node) runLongOperation(ctx context.Context, q wire.Request, p *wire.Repl
 		if !p.More {
 			return err
 		}
-		if p.Body != nil && yield != nil && !yield(decodeJSONReply[kvstore.Progress](p, err)) {
+		if p.Body != nil && onProgress != nil && !onProgress(err) {
 			return nil
 		}
 	}

@@ -81,7 +81,7 @@ func rootCommand(out *output) *cobra.Command {
 	group("A node", serveCommand, checkpointCommand, restoreCommand, checkCommand)
 	group("Keys", getCommand, putCommand, delCommand, touchCommand, scanCommand, watchCommand, importCommand, exportCommand,
 		undoCommand, lockCommand)
-	group("The cluster", statusCommand, waitCommand, ringCommand, explainCommand, repairCommand, benchCommand)
+	group("The cluster", statusCommand, waitCommand, ringCommand, explainCommand, repairCommand, compactCommand, benchCommand)
 	group("Members", planCommand, changeCommand, abortCommand, leaveCommand, removeCommand, recoverCommand, upgradeCommand)
 	root.AddCommand(versionCommand(out))
 	root.InitDefaultCompletionCmd()

@@ -48,6 +48,7 @@ type Repair struct {
 	requests       repairRequests
 	recovering     pace.BacklogTimer
 	rounds         activeGCRounds
+	roundsWanted   run.Signal
 	recentHorizons recentGCHorizons
 	roundSizes     gcRoundSizeLimits
 	idCounter      atomic.Uint64
@@ -62,6 +63,7 @@ type Repair struct {
 func New(life *run.Lifecycle, st *store.Store, cl *cluster.Cluster, hi *hints.Hints, mover *move.Mover, events DataLossCallbacks) *Repair {
 	r := &Repair{life: life, store: st, cluster: cl, hints: hi, mover: mover, events: events, outgoingSlots: run.NewSemaphore(maxSessions)}
 	r.sessions.init(life)
+	r.roundsWanted = run.NewSignal()
 	r.timeouts.mu.byJob = map[exchangeTimeoutKey]*pace.Allowance{}
 	r.rounds.byID = map[uint64]*gcRoundState{}
 	r.roundSizes.byOwners = map[uint64]int{}

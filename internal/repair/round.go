@@ -57,7 +57,7 @@ func (r *Repair) roundLoop() {
 		pause = singleNodeInterval
 	}
 	pause += r.store.Self.Jitter()
-	for r.life.Pause(pause) {
+	for r.awaitNextGCRounds(pause) {
 		pause = roundInterval
 		if r.store.Place().Alone() {
 			pause = singleNodeInterval
@@ -67,6 +67,15 @@ func (r *Repair) roundLoop() {
 			pause = r.runDueGCRounds(&nextIdleGroup)
 		}
 	}
+}
+
+// StartGCRoundsNow ends the pause before this node's next tombstone GC rounds. It does not wait for them.
+func (r *Repair) StartGCRoundsNow() { r.roundsWanted.Set() }
+
+// awaitNextGCRounds waits until the pause ends or StartGCRoundsNow is called. It returns false if the node stops.
+func (r *Repair) awaitNextGCRounds(pause time.Duration) bool {
+	_, _ = run.Wait(r.life.Context(), run.Now().Add(pause), r.roundsWanted)
+	return !r.life.Stopped()
 }
 
 // runDueGCRounds runs the tombstone GC rounds that are due, and returns the delay before the next call:

@@ -18,6 +18,7 @@
 //	Checkpoint             backups and their metadata                       backup.go, backup_series.go
 //	OfflineStore           engines that a restore reads and fills           restore.go
 //	RetentionPin           the archive's write feed and retention pin       archive.go
+//	Erase                  removing dead values from the files              erase.go
 //	(checks)               test-only checks of replies against stored data  checks.go
 //	Clock                  timestamps that never go backwards               package clock
 //	Throttle               pacing of background work                        package throttle

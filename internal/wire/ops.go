@@ -37,6 +37,7 @@ const (
 	Subscribe
 	Listen
 	BackupIncremental
+	Compact
 )
 
 // OnlyPrune is a prefix for the Value of a BackupIncremental request. It asks the node to delete old backups
@@ -81,6 +82,7 @@ var operations = [256]struct {
 	Remove:            {"remove", access.Admin, traitMultiStep},
 	Leave:             {"leave", access.Admin, traitMultiStep},
 	Repair:            {"repair", access.Admin, traitMultiStep},
+	Compact:           {"compact", access.Admin, traitMultiStep},
 	Checkpoint:        {"checkpoint", access.Admin, traitMultiStep},
 	Backup:            {"backup", access.Admin, traitMultiStep},
 	BackupIncremental: {"incremental backup", access.Admin, traitMultiStep},

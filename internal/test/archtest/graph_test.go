@@ -125,12 +125,13 @@ var graph = map[string]edges{
 	"internal/backup/archive":  {imports: part("internal/base/filename", "internal/base/pace", "internal/backup/restore", "internal/secret", "internal/store", "lsm", "lsm/vfs", "topology"), modules: []string{compress}},
 	"internal/backup/archiver": {imports: part("internal/base/filename", "internal/backup/archive", "internal/cluster", "internal/base/pace", "internal/backup/restore", "internal/store", "lsm", "lsm/vfs", "topology")},
 	"internal/wire":            {imports: part("internal/base/access", "internal/coord/session", "internal/coord")},
+	"internal/erase":           {imports: part("crdt", "internal/base/pace", "internal/cluster", "internal/coord", "internal/coord/siblings", "internal/repair", "internal/store", "lsm")},
 	"internal/watch":           {imports: part("internal/coord/siblings", "internal/cluster", "internal/coord", "internal/base/group", "internal/coord/owner", "internal/store", "internal/wire", "lsm")},
 	"internal/serve":           {imports: part("internal/base/buffers", "internal/base/access", "internal/coord/session", "internal/cluster", "internal/coord", "internal/watch", "internal/wire", "transport")},
 
 	// The root wires the above.
 	".": {imports: part("internal/base/cursor", "internal/base/filename", "internal/backup/archive", "internal/backup/archiver", "internal/cluster/fleet", "internal/base/settings", "topology", "internal/base/access", "internal/inspect/limits", "internal/bridge", "internal/coord/session", "internal/coord/siblings", "crdt", "internal/strong", "gossip", "internal/cluster", "internal/coord", "internal/backup/restore", "internal/repair/hints", "internal/inspect", "internal/repair/move", "internal/base/outlet", "internal/coord/owner",
-		"internal/repair", "internal/secret", "internal/serve", "internal/store", "internal/watch", "internal/wire", "lsm", "lsm/vfs", "transport")},
+		"internal/erase", "internal/repair", "internal/secret", "internal/serve", "internal/store", "internal/watch", "internal/wire", "lsm", "lsm/vfs", "transport")},
 
 	// Above the root.
 	"client":       {imports: part("internal/base/access", "internal/coord/session", ".", "crdt", "internal/cluster", "internal/coord", "internal/store", "internal/watch", "internal/wire", "transport"), tests: []string{"gateway", "internal/bridge", "internal/test/sim", "kvtest", "lsm/vfs"}},

@@ -1,0 +1,49 @@
+package main
+
+import (
+	"context"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"example.com/kvstore"
+)
+
+func compactCommand(out *output) *cobra.Command {
+	return withCluster(&cobra.Command{
+		Use: "compact", Args: argCountBetween(0, 0), Short: "Erase deleted, overwritten and expired values from the files of all members",
+		Long: `Erase deleted data. When the command succeeds, no file in a member's live data, including logs
+and hints, holds a value that was deleted, overwritten or expired before it began.
+
+Every member rewrites all of its data, so all must be up. Other calls go on and have priority.
+The command needs administrator rights, and is safe to interrupt and to repeat.
+
+It says how long the archive keeps the values. It leaves alone backups, checkpoints, exports,
+snapshots of volumes, directories set aside, and the directories of removed members.`,
+		Example: "  kvctl compact",
+	}, func(ctx context.Context, r *remote, _ []string) error {
+		var shown string
+		var shownAt time.Time
+		var stage string
+		result, err := r.Compact(ctx, func(p kvstore.CompactProgress) {
+			if p.Stage == stage && (p.String() == shown || time.Since(shownAt) < time.Second) {
+				return
+			}
+			stage = p.Stage
+			shown = p.String()
+			shownAt = time.Now()
+			out.notef("%s", shown)
+		})
+		if err != nil {
+			return err
+		}
+		return out.printResult(jsonObject{
+			"done":                  true,
+			"erased_before":         result.Began.UTC(),
+			"members":               result.Members,
+			"archive_keeps_seconds": 2 * result.ArchiveKeep.Seconds(),
+			"set_aside":             result.SetAside,
+			"summary":               result.String(),
+		}, result.String())
+	})
+}

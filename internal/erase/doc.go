@@ -1,0 +1,21 @@
+// Package erase implements DB.Compact, which removes deleted, overwritten and expired values from the files of all
+// members. One node takes all members through these stages. A stage begins when all have finished the previous one.
+//
+//  1. Begin. Each member issues a timestamp. The highest is the cutoff, and is above every finished write.
+//  2. Synchronize. Each member waits until tombstone GC has passed the cutoff. All owners then have every delete,
+//     refuse late copies of the old values, and may purge what has expired.
+//  3. Clean siblings. A live record may hold dead data in a sibling, which no compaction drops. Each owner replaces
+//     such records with an ordinary write at level All that leaves the key's value unchanged.
+//  4. Deliver hints. Each member waits until its earlier hints are gone.
+//  5. Rewrite. Each member replaces its write-ahead log and its tables.
+//
+// The package adds no replication rule, and purges nothing that a normal compaction could not. It keeps its state in
+// memory, so a restart of any member fails the call.
+//
+//	drive.go      the coordinating node
+//	member.go     the messages, and a member's jobs
+//	stages.go     what a member does in each stage
+//	siblings.go   dead data in live records
+//
+// This package calls coord, repair, cluster and store. The root package calls it.
+package erase

@@ -1,0 +1,146 @@
+package erase
+
+import (
+	"fmt"
+	"time"
+
+	"example.com/kvstore/internal/base/run"
+	"example.com/kvstore/internal/store"
+	"example.com/kvstore/lsm"
+	"example.com/kvstore/replica"
+	"example.com/kvstore/vclock"
+)
+
+// stages lists the stages in order. Their indexes are part of the wire format.
+var stages = [...]struct {
+	name string
+	run  func(j *job, cutoff uint64) error
+}{
+	{"contacting members", (*job).begin},
+	{"synchronizing replicas", (*job).synchronize},
+	{"cleaning siblings", (*job).cleanSiblings},
+	{"delivering hints", (*job).awaitHints},
+	{"rewriting files", (*job).rewriteFiles},
+}
+
+// recheckInterval is how often a stage checks the condition that it waits for.
+const recheckInterval = 500 * time.Millisecond
+
+func (j *job) pause() error { return run.Pause(j.ctx, recheckInterval+j.eraser.store.Self.Jitter()) }
+
+// issueStamp returns a timestamp above lowerBound and above all writes that this node has seen.
+func (j *job) issueStamp(lowerBound uint64) (uint64, error) {
+	e := j.eraser
+	for !e.cluster.Ready() {
+		j.setProgress(0, "the node to become ready")
+		if err := j.pause(); err != nil {
+			return 0, err
+		}
+	}
+	if err := e.cluster.CheckCanIssueTimestamps(); err != nil {
+		return 0, err
+	}
+	return e.store.Clock.Next(j.ctx, lowerBound, run.Now().Add(e.life.MaxRequest))
+}
+
+func (j *job) begin(uint64) error {
+	e := j.eraser
+	stamp, err := j.issueStamp(0)
+	setAside := e.store.SetAsideDir()
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	j.report = report{Stamp: stamp, ArchiveKeep: e.archiveKeep, SetAside: setAside}
+	return err
+}
+
+// synchronize waits until this node may purge everything up to the cutoff, and has dropped the partitions that it no
+// longer owns.
+func (j *job) synchronize(cutoff uint64) error {
+	e := j.eraser
+	s := e.store
+	// An expired value is purged only when the horizon is in a later millisecond than its deadline.
+	horizon := vclock.NewStamp(vclock.StampTime(cutoff).Add(time.Millisecond))
+	// The horizons of an idle cluster stand still. Issuing a timestamp makes them advance, as a write would.
+	if _, err := j.issueStamp(horizon); err != nil {
+		return err
+	}
+	for {
+		generation := s.Generation(0)
+		awaitHorizon, awaitArchive := s.Horizons.CountUnpurgeable(horizon)
+		done := 1 - float64(awaitHorizon+awaitArchive)/float64(max(s.Place().Owned.Len(), 1))
+		isTooRecent := s.Clock.StampFromNow(-e.life.MaxRequest-e.life.MaxClockOffset) < horizon
+		switch {
+		case awaitHorizon > 0 && s.Place().Alone():
+			e.repair.StartGCRoundsNow()
+			j.setProgress(done, "earlier requests to end")
+		case awaitHorizon > 0 && isTooRecent:
+			j.setProgress(done, "earlier requests to end")
+		case awaitHorizon > 0:
+			e.repair.StartGCRoundsNow()
+			j.setProgress(done, fmt.Sprintf("the owners of %d partitions to compare their data", awaitHorizon))
+		case awaitArchive > 0:
+			j.setProgress(done, "the archive to receive the deletes")
+		case s.Moves.PartitionsToDrop().Len() > 0:
+			j.setProgress(done, "moved partitions to be dropped")
+		default:
+			e.mu.Lock()
+			j.intact = &generation
+			e.mu.Unlock()
+			return nil
+		}
+		if err := j.pause(); err != nil {
+			return err
+		}
+	}
+}
+
+// awaitHints waits until the hints of all earlier writes are delivered. That includes writes after the cutoff, because
+// an owner that had missed a delete may have copied the deleted value into a new record.
+func (j *job) awaitHints(uint64) error {
+	upTo, err := j.issueStamp(0)
+	if err != nil {
+		return err
+	}
+	for {
+		left := 0
+		for entry, err := range j.eraser.store.ScanOutbox {
+			if err != nil {
+				return err
+			}
+			if hint, err := replica.DecodeHint(entry.Key, entry.Value); err == nil && hint.Dot.Stamp <= upTo {
+				left++
+			}
+		}
+		if left == 0 {
+			return nil
+		}
+		j.setProgress(0, fmt.Sprintf("%d hints to be delivered", left))
+		if err := j.pause(); err != nil {
+			return err
+		}
+	}
+}
+
+func (j *job) rewriteFiles(cutoff uint64) error {
+	expiredAt := j.expiryCutoff(cutoff)
+	return j.eraser.store.Erase(j.ctx, lsm.EraseOptions{
+		MustPurge: func(r *lsm.Record) bool {
+			mayExpire := r.Kind == lsm.Causal || r.Deadline > 0
+			return mayExpire && hasExpiredValue(store.ToReplicaRecord(*r), cutoff, expiredAt)
+		},
+		Progress: func(done float64, awaitedFile string) {
+			if awaitedFile == "" {
+				j.setProgress(done, "")
+			} else {
+				j.setProgress(done, "the removal of "+awaitedFile+", which a scan or a backup may be reading")
+			}
+		},
+	})
+}
+
+// expiryCutoff returns the time by which a value must have expired to be erased. Timestamps can be far ahead of the
+// wall clock if that was set back.
+func (j *job) expiryCutoff(cutoff uint64) time.Time {
+	e := j.eraser
+	return run.Earlier(vclock.StampTime(cutoff), e.cluster.AgreedTime().Add(-e.life.MaxClockOffset))
+}
