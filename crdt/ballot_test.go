@@ -82,3 +82,28 @@ func TestRequestStaysWithItsTotal(t *testing.T) {
 		require.EqualValues(t, 111, n)
 	}
 }
+
+// A Redis command changes several fields under one dot. All of them must survive a merge with a state that has seen a
+// higher ballot, including a counter that a later ballot has added to.
+func TestRenewedFieldsOutlastALostBallot(t *testing.T) {
+	ballot := func(stamp uint64) vclock.Dot { return vclock.Dot{Stamp: stamp, Actor: vclock.StrongActor} }
+	changes := []Mutation{
+		{Kind: MapKind, Field: Field{"b", CounterKind}, Delta: 1},
+		{Kind: MapKind, Field: Field{"a", CounterKind}, Delta: 2},
+		{Kind: MapKind, Field: Field{"c", RegisterKind}, Value: []byte("x")},
+	}
+	state, err := State{}.ApplyToFields(changes, ballot(10))
+	require.NoError(t, err)
+	m, dots := state.AddedByBallots(vclock.History{})
+	require.Equal(t, []vclock.Dot{ballot(10)}, dots)
+	state, err = state.Apply(changes[0], ballot(11))
+	require.NoError(t, err)
+	renewed, found := state.Renew(m, dots, ballot(30))
+	require.True(t, found)
+	merged, err := renewed.MergeSibling(State{kind: MapKind}.See(vclock.History{}.Add(ballot(20))))
+	require.NoError(t, err)
+	require.Equal(t, []Field{changes[1].Field, changes[0].Field, changes[2].Field}, merged.Fields())
+
+	_, err = state.ApplyToFields(append(changes, changes[0]), ballot(40))
+	require.ErrorIs(t, err, ErrLimit)
+}

@@ -16,6 +16,7 @@ import (
 // m and is retagged instead.
 func (s State) Renew(m Mutation, oldDots []vclock.Dot, newDot vclock.Dot) (next State, found bool) {
 	r := dotReplacer{m: m, old: slices.SortedFunc(slices.Values(oldDots), vclock.Dot.Compare)}
+	r.added = slices.Sorted(slices.Values(m.Add))
 	next = State{s.kind, s.context.Add(newDot), r.replaceDots(s.store, Field{}, newDot)}
 	return next, r.found
 }
@@ -23,6 +24,9 @@ func (s State) Renew(m Mutation, oldDots []vclock.Dot, newDot vclock.Dot) (next 
 // AddedByBallots finds the counter increments and set additions that were written through Paxos and are missing
 // from the given history. It returns one combined mutation and their IDs (dots), which the caller can pass to Renew
 // to give them a new ID.
+//
+// In a map it finds the changed counters and registers. The mutation then has no Field, lists the names of the
+// counters in Add, and is valid only for Renew.
 func (s State) AddedByBallots(seen vclock.History) (m Mutation, dots []vclock.Dot) {
 	isNew := func(d vclock.Dot) bool { return d.Strong() && !seen.Contains(d) }
 	m.Kind = s.kind
@@ -42,6 +46,20 @@ func (s State) AddedByBallots(seen vclock.History) (m Mutation, dots []vclock.Do
 			dots = append(dots, newest)
 		}
 	}
+	for i := range s.store.fields {
+		f := &s.store.fields[i]
+		for _, t := range f.store.counter.totals {
+			if isNew(t.dot) {
+				m.Add = append(m.Add, f.name)
+				dots = append(dots, t.dot)
+			}
+		}
+		for _, v := range f.store.register {
+			if isNew(v.dot) {
+				dots = append(dots, v.dot)
+			}
+		}
+	}
 	slices.SortFunc(dots, vclock.Dot.Compare)
 	return m, slices.Compact(dots)
 }
@@ -50,24 +68,35 @@ func (s State) AddedByBallots(seen vclock.History) (m Mutation, dots []vclock.Do
 type dotReplacer struct {
 	m Mutation
 	// old holds the dots to replace, in ascending order.
-	old   []vclock.Dot
+	old []vclock.Dot
+	// added holds m.Add in ascending order.
+	added []string
 	found bool
+}
+
+// addsTo reports whether the mutation adds to the given map field, or to the top-level value if target is zero.
+func (r *dotReplacer) addsTo(target Field) bool {
+	if r.m.Field == (Field{}) && target.Kind == CounterKind {
+		// The mutation comes from AddedByBallots, and may stand for changes of several fields.
+		_, listed := slices.BinarySearch(r.added, target.Name)
+		return listed
+	}
+	return target == r.m.Field && !r.m.Remove
 }
 
 // replaceDots returns a copy of s in which the items of the renewed mutation carry the new ID d. target names the
 // map field that s belongs to, and is zero if s is the top-level value.
 func (r *dotReplacer) replaceDots(s store, target Field, d vclock.Dot) store {
-	changed := target == r.m.Field && !r.m.Remove
+	changed := r.addsTo(target)
 	s.counter.totals = replaceItemDot(r, s.counter.totals, changed, func(t actorTotal) actorTotal { return actorTotal{d, t.n} })
 	s.counter.requests = replaceItemDot(r, s.counter.requests, false, func(q countedRequest) countedRequest {
 		return countedRequest{d, q.id, q.delta}
 	})
 	s.register = replaceItemDot(r, s.register, false, func(a registerValue) registerValue { return registerValue{d, a.value} })
 
-	added := slices.Sorted(slices.Values(r.m.Add))
 	s.set = slices.Clone(s.set)
 	for i, e := range s.set {
-		_, wasAdded := slices.BinarySearch(added, e.name)
+		_, wasAdded := slices.BinarySearch(r.added, e.name)
 		s.set[i].dots = replaceItemDot(r, e.dots, changed && wasAdded, func(elementDot) elementDot { return elementDot(d) })
 	}
 

@@ -81,7 +81,7 @@ type strongUpdate struct {
 	write Write            // the write that the Update function last returned
 	abort error            // the error that the Update function last returned
 
-	added strongMutation // the items that a Redis script has added to a counter or set
+	added strongMutation // the items that a Redis script has added to a counter, set or map
 
 	// earlierWrites lists the writes that were sent before the Update function last ran. Only assertions use it.
 	earlierWrites []*vclock.Set
