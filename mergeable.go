@@ -131,6 +131,9 @@ func (db *DB) mutate(ctx context.Context, w coord.Write, level Consistency) (wri
 // A Counter is an integer that any node can increment or decrement. Changes made on both sides of a network split
 // add up when it heals. An absent key counts as 0, so [DB.Delete] resets a counter.
 //
+// A plain value that is a decimal integer, such as "42", counts as that number. The first Add turns it into a counter
+// and keeps its expiry. That Add needs a majority level, such as the default, and otherwise returns ErrWrongType.
+//
 // A Counter is a cheap handle and caches no data.
 type Counter struct{ at crdtLocation }
 
@@ -202,7 +205,16 @@ func (c Counter) AddAndGet(ctx context.Context, delta int64, opts ...CounterOpti
 // Besides the errors of Get, Value can return ErrWrongType. If concurrent changes together overflow an int64, it
 // returns ErrOverflow until further changes bring the count back into range.
 func (c Counter) Value(ctx context.Context, opts ...GetOption) (int64, error) {
-	return c.countFromState(c.at.readState(ctx, opts))
+	it, err := c.at.getItem(ctx, opts)
+	if err != nil {
+		return 0, err
+	}
+	if c.at.kind == crdt.CounterKind && it.siblings == nil {
+		if n, ok := crdt.ParseCount(it.Value); ok {
+			return n, nil
+		}
+	}
+	return c.countFromState(c.at.stateFromItem(it))
 }
 
 func (c Counter) countFromState(s crdt.State, err error) (int64, error) {

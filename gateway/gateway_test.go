@@ -235,7 +235,7 @@ func BenchmarkGet(b *testing.B) {
 func TestWrongRouteSaysWhatTheKeyHolds(t *testing.T) {
 	db := open(t, nil)
 	c := caller{t, Handler(db, nil)}
-	c.want(204, "PUT /kv/a", "1")
+	c.want(204, "PUT /kv/a", "one")
 	c.want(204, "POST /counters/n", `{"add":1}`)
 	c.want(204, "POST /sets/%22%0A", `{"add":["x"]}`)
 	require.NoError(t, db.Map("m").Counter("n").Add(t.Context(), 1))

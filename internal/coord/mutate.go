@@ -3,7 +3,9 @@ package coord
 import (
 	"cmp"
 	"context"
+	"fmt"
 	"slices"
+	"strconv"
 	"time"
 
 	"example.com/kvstore/crdt"
@@ -297,6 +299,9 @@ func applyMutation(dst []byte, w *Write, alive []vclock.Sibling, seen vclock.His
 		if before, ok := crdt.ParseCounter(alive[0].Value); ok {
 			return applyToEncodedCounter(dst, w, before, seen, issue)
 		}
+		if n, ok := crdt.ParseCount(alive[0].Value); ok {
+			return applyToPlainNumber(dst, w, n, seen, issue)
+		}
 	}
 	before, err := siblings.MergeCRDTs(alive)
 	if err != nil {
@@ -341,6 +346,31 @@ func applyToEncodedCounter(dst []byte, w *Write, before crdt.EncodedCounter, see
 		return vclock.Sibling{}, errs.FromCRDT(w.Key, err)
 	}
 	return vclock.Sibling{Dot: dot, Value: value}, nil
+}
+
+// applyToPlainNumber turns a plain value that holds the number n into a counter, and applies w's mutation to it. It
+// does so only under a Paxos ballot. Otherwise two owners could each convert the value, and their counters would
+// merge to twice the number.
+func applyToPlainNumber(dst []byte, w *Write, n int64, seen vclock.History, issue dotIssuer) (vclock.Sibling, error) {
+	dot, _, err := issue(seen.Max().Stamp)
+	if err != nil {
+		return vclock.Sibling{}, err
+	}
+	if !dot.Strong() {
+		return vclock.Sibling{}, fmt.Errorf("%w: key %s has a plain number; to make it a counter, add to it once at the level quorum",
+			errs.WrongType, group.Quote(w.Key))
+	}
+	// The request ID is the one with which the Redis server converts a number at a low level. The start needs a
+	// dot of its own, because the mutation may have a request ID too.
+	start := crdt.Mutation{Kind: crdt.CounterKind, Delta: n, Request: "\x00" + strconv.FormatInt(n, 10)}
+	counter, err := crdt.State{}.Apply(start, paxos.Dot(dot.Stamp-1))
+	if err == nil {
+		counter, err = counter.See(seen).Apply(*w.Mutation, dot)
+	}
+	if err != nil {
+		return vclock.Sibling{}, errs.FromCRDT(w.Key, err)
+	}
+	return vclock.Sibling{Dot: dot, Value: counter.Append(dst)}, nil
 }
 
 // mergedValueSize returns the size of the merge of values, which must be of one kind.

@@ -20,7 +20,7 @@ var (
 	Unavailable     = newPublicError("not enough live owners")
 	Conflict        = newPublicError("conflicting concurrent writes")
 	TooManySiblings = newPublicError("too many siblings")
-	WrongType       = newPublicError("the key holds something else")
+	WrongType       = newPublicError("wrong type of value")
 	Overflow        = newPublicError("the count does not fit into 64 bits")
 	Overloaded      = newPublicError("overloaded")
 	NotReady        = newPublicError("not ready")

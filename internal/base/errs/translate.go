@@ -215,7 +215,9 @@ func FromCRDT(key string, err error) error {
 	case errors.Is(err, crdt.ErrMalformed):
 		// The bytes do not decode as a CRDT. Corruption would have failed a checksum earlier, so the key must hold
 		// an ordinary value.
-		err = errors.New("it has a plain value, not a counter, set or map")
+		return fmt.Errorf("%w: key %s has a plain value, not a counter, set or map; get and put it as an ordinary key, "+
+			"or use another key (a plain value serves as a counter only if it is one integer, such as 42)", WrongType, group.Quote(key))
 	}
-	return fmt.Errorf("%w than the call wants: key %s: %v; use another key, or delete this one first", WrongType, group.Quote(key), err)
+	kinds := strings.TrimPrefix(err.Error(), crdt.ErrKind.Error()+": ")
+	return fmt.Errorf("%w: key %s holds %s; use the calls for the type that it holds, or another key", WrongType, group.Quote(key), kinds)
 }

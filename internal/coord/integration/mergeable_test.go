@@ -365,3 +365,29 @@ func TestCounterWithTheLastStamp(t *testing.T) {
 		require.Error(t, db(c, 0).Counter("key").Add(ctx, 1, kvstore.One))
 	})
 }
+
+func TestPlainNumberIsACounter(t *testing.T) {
+	sim.RunWhenReady(t, &kvtest.Options{}, func(t *testing.T, c *kvtest.Cluster) {
+		put(t, db(c, 0), "n", "41000")
+		n := db(c, 1).Counter("n")
+		require.Equal(t, int64(41000), sim.ReadCounter(t, n))
+		require.ErrorIs(t, n.Add(ctx, 1, kvstore.One), kvstore.ErrWrongType)
+		require.ErrorIs(t, n.Add(ctx, math.MaxInt64), kvstore.ErrOverflow)
+		_, err := db(c, 1).Map("n").Counter("field").Value(ctx)
+		require.ErrorIs(t, err, kvstore.ErrWrongType)
+		for range 2 {
+			count, err := n.AddAndGet(ctx, 1, kvstore.RequestID("once"))
+			require.NoError(t, err)
+			require.Equal(t, int64(41001), count)
+		}
+		require.NoError(t, n.Add(ctx, 1, kvstore.One))
+		require.Equal(t, int64(41002), sim.ReadCounter(t, n, kvstore.All))
+
+		for _, text := range []string{"007", "+7", "-0", "7.0", "7\n", "9223372036854775808"} {
+			put(t, db(c, 0), "n", text)
+			require.ErrorIs(t, n.Add(ctx, 1), kvstore.ErrWrongType, text)
+			_, err := n.Value(ctx)
+			require.ErrorIs(t, err, kvstore.ErrWrongType, text)
+		}
+	})
+}
