@@ -239,14 +239,14 @@ func TestCountsMadeApartSurviveAStep(t *testing.T) {
 func TestStepSurvivesChangesThatHaveSeenASeal(t *testing.T) {
 	o := &kvtest.Options{Configure: func(_ int, o *kvstore.Options) { o.Read = kvstore.One }}
 	withWires(t, o, func(t testing.TB, c *kvtest.Cluster, at []*wire) {
-		require.Equal(t, []string{":1", ":1"}, at[0].pipe("INCR n", "SADD s a"))
+		require.Equal(t, []string{":1", ":1", ":1"}, at[0].pipe("INCR n", "SADD s a", "HSET h n 1"))
 		time.Sleep(time.Second)
 		for i := range at { // The floors make the next strong read seal.
 			c.Crash(i)
 			c.Restart(i)
 			c.Settle()
 		}
-		for _, key := range []string{"n", "s"} {
+		for _, key := range []string{"n", "s", "h"} {
 			_, err := c.Node(0).DB().Get(t.Context(), key, kvstore.Strong)
 			require.NoError(t, err)
 		}
@@ -259,9 +259,12 @@ func TestStepSurvivesChangesThatHaveSeenASeal(t *testing.T) {
 		require.NoError(t, c.Node(2).DB().Set("s").Add(t.Context(), "y", kvstore.One))
 		require.Equal(t, "*1 :11", w.pipe("MULTI", "INCRBY n 10", "EXEC")[2])
 		require.Equal(t, "*1 :1", w.pipe("MULTI", "SADD s x", "EXEC")[2])
+		require.NoError(t, c.Node(2).DB().Map("h").Counter("n").Add(t.Context(), 100, kvstore.One))
+		require.Equal(t, ":2", w.do("HSET h n 11 m 5 r x"))
 		c.Heal()
 		time.Sleep(2 * time.Minute) // for the owners to compare
 		require.Equal(t, []string{"$111", ":3"}, w.pipe("GET n", "SCARD s"))
+		require.Equal(t, "*6 $m $5 $n $111 $r $x", w.do("HGETALL h"))
 	})
 }
 
@@ -428,7 +431,7 @@ func TestStoppedScriptEndsItsTransaction(t *testing.T) {
 		"while true do end":                   "^-ERR.*steps",
 		"string.rep('a', 1e9)":                "^-ERR.*MiB",
 		"cmsgpack.pack(1)":                    "^-ERR.*cmsgpack",
-		"redis.call('hset', KEYS[1], 'a', 1)": "^-ERR.*HSET",
+		"redis.call('zadd', KEYS[1], 1, 'a')": "^-ERR.*ZADD",
 		"redis.call('get', 'other')":          "^-CROSSSLOT",
 		"#!lua\nreturn 1":                     "^-EXECABORT",
 	} {

@@ -16,7 +16,7 @@ import (
 
 func TestRefusalsChangeNothing(t *testing.T) {
 	w := dial(t, single(t, nil).Addr())
-	for _, line := range []string{"HSET k f v", "KEYS *", "WHAT", "GET"} {
+	for _, line := range []string{"ZADD k 1 v", "KEYS *", "WHAT", "GET"} {
 		require.Regexp(t, `^\+OK,\+QUEUED,-ERR.*,-EXECABORT.*,nil$`, strings.Join(w.pipe("MULTI", "SET k v", line, "EXEC", "GET k"), ","))
 	}
 	for _, lines := range [][]string{
@@ -44,7 +44,7 @@ func TestValuesAreThoseOfTheNode(t *testing.T) {
 	require.NoError(t, s.db.Counter("n").Add(ctx, 10))
 	require.NoError(t, s.db.Set("s").Remove(ctx, "a"))
 	require.NoError(t, s.db.Map("m").Counter("c").Add(ctx, 1))
-	require.Equal(t, []string{"$16", ":1", ":0", ":1", "+map", "-" + string(errWrongType)}, w.pipe("GET n", "PERSIST n", "EXISTS s", "INCR s", "TYPE m", "GET m"))
+	require.Equal(t, []string{"$16", ":1", ":0", ":1", "+hash", "-" + string(errWrongType)}, w.pipe("GET n", "PERSIST n", "EXISTS s", "INCR s", "TYPE m", "GET m"))
 	it, err := s.db.Get(ctx, "n")
 	require.NoError(t, err)
 	require.Contains(t, w.do("SET k "+strings.ReplaceAll(strconv.QuoteToASCII(string(it.Value)), " ", `\x20`)), "encoding of a counter")
@@ -133,6 +133,8 @@ func TestScanGoesOnAtAnotherServer(t *testing.T) {
 func TestInfoEstimatesTheKeys(t *testing.T) {
 	w := dial(t, single(t, nil).Addr())
 	require.Regexp(t, `# Keyspace\r\nestimated_keys:\d+\r`, w.do("INFO keyspace"))
+	w.do("SET k v")
+	require.Contains(t, w.do("INFO keyspace"), "\ndb0:keys=1,expires=0,avg_ttl=0\r\n")
 }
 
 func TestDocsNameEveryCommand(t *testing.T) {

@@ -3,10 +3,7 @@ package resp
 import (
 	"bytes"
 	"cmp"
-	"math"
-	"math/big"
 	"slices"
-	"strconv"
 	"time"
 )
 
@@ -119,44 +116,20 @@ func appendCommand(r *request) error {
 	return cmp.Or(rejectCRDTEncoding(text), r.answer(len(text)))
 }
 
-// incrByFloat implements INCRBYFLOAT. Like Redis, it uses the 64-bit mantissa of a C long double and keeps 17
-// decimal places.
 func incrByFloat(r *request) error {
 	text, err := r.pending.text()
 	if err != nil {
 		return err
 	}
-	if text == nil {
-		text = []byte("0")
+	old, oldIsValid := parseFloat(zeroIfMissing(text))
+	delta, deltaIsValid := parseFloat(r.args[2])
+	if !oldIsValid || !deltaIsValid {
+		return errNotFloat
 	}
-	sum := new(big.Float).SetPrec(64)
-	for _, s := range [][]byte{text, r.args[2]} {
-		f, err := strconv.ParseFloat(string(s), 64)
-		if math.IsInf(f, 0) {
-			return errorf("increment would produce NaN or Infinity")
-		}
-		if err != nil || math.IsNaN(f) || len(s) > maxFloatBytes {
-			return errNotFloat
-		}
-		if f == 0 {
-			// Skip zero terms, which may have a huge exponent that is slow to apply.
-			continue
-		}
-		term, _, err := big.ParseFloat(string(s), 10, 64, big.ToNearestEven)
-		if err != nil {
-			return errNotFloat
-		}
-		sum.Add(sum, term)
-	}
-	text = bytes.TrimSuffix(bytes.TrimRight(sum.Append(nil, 'f', 17), "0"), []byte("."))
-	if string(text) == "-0" {
-		text = text[1:]
+	text, err = formatSum(old, delta)
+	if err != nil {
+		return err
 	}
 	r.pending.put(text, r.pending.expiry())
 	return r.answer(text)
 }
-
-const (
-	maxFloatBytes            = 5 << 10
-	errNotFloat   replyError = "ERR value is not a valid float"
-)

@@ -6,7 +6,7 @@
 //	}
 //	defer srv.Close()
 //
-// Strings, counters and sets are ordinary kvstore values, with the same guarantees. Any member serves any key.
+// Strings, counters, sets and hashes are ordinary kvstore values, with the same guarantees. Any member serves any key.
 // Transactions, Lua scripts and conditional commands such as SET NX are atomic on one key, even if a member fails.
 // docs/redis.md lists the commands, the limits and the differences from Redis.
 //

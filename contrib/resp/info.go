@@ -37,8 +37,10 @@ func infoCommand(r *request) error {
 		"rejected_connections", r.server.rejected.Load(), "evicted_clients", evicted, "total_redirects", r.server.redirects.Load())
 	add("Replication", "role", "master", "connected_slaves", 0)
 	add("Cluster", "cluster_enabled", 1)
-	// Avoid the usual db0 line, because tools would treat its key count as exact.
-	add("Keyspace", "estimated_keys", r.server.db.EstimatedKeys())
+	// Dump tools skip a database that has no line here. Unlike Redis, list it even with a count of 0, because the
+	// estimate can be 0 while there are keys.
+	keys := r.server.db.EstimatedKeys()
+	add("Keyspace", "estimated_keys", keys, "db0", fmt.Sprintf("keys=%d,expires=0,avg_ttl=0", keys))
 	return r.answer(verbatimReply(strings.Join(sections, "\r\n")))
 }
 

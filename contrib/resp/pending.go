@@ -24,7 +24,7 @@ type pendingValue struct {
 	// state.
 	seen    vclock.History
 	changed bool
-	// deleted is set if a command explicitly deleted the key, as opposed to removing the last elements of a set.
+	// deleted is set if a command explicitly deleted the key, as opposed to removing the last element or field.
 	deleted bool
 	// ownsValue is set if APPEND allocated the value's bytes, so that it may use their spare capacity.
 	ownsValue bool
@@ -71,11 +71,15 @@ func (p *pendingValue) expiry() time.Time {
 // counter with any timestamp.
 const lastUsableStamp = math.MaxUint64 - 1<<32
 
+func (p *pendingValue) hasUnusableStamp() bool {
+	return max(p.seen.Max().Stamp, p.state.Context().Max().Stamp) > lastUsableStamp
+}
+
 // mutateCRDT applies m to a counter or set. The result is still a CRDT that the node can merge.
 func (p *pendingValue) mutateCRDT(m crdt.Mutation) error {
 	state := p.state
 	changes := []crdt.Mutation{m}
-	if max(p.seen.Max().Stamp, state.Context().Max().Stamp) > lastUsableStamp {
+	if p.hasUnusableStamp() {
 		return errWrongType
 	}
 	switch {
@@ -110,8 +114,13 @@ func (p *pendingValue) mutateCRDT(m crdt.Mutation) error {
 	return err
 }
 
-// applyAndEncode applies changes to a CRDT state and returns the encoded result. Each change gets a temporary dot
-// (write ID), which the node later replaces with the dot of the Paxos ballot.
+// temporaryDot returns a dot (write ID) for the next change of state. The node later replaces it with the dot of the
+// Paxos ballot.
+func temporaryDot(state crdt.State) vclock.Dot {
+	return vclock.Dot{Actor: vclock.StrongActor, Stamp: state.Context().Max().Stamp + 1}
+}
+
+// applyAndEncode applies changes to a CRDT state and returns the encoded result.
 func (p *pendingValue) applyAndEncode(state crdt.State, changes ...crdt.Mutation) ([]byte, error) {
 	state = state.See(p.seen)
 	for _, m := range changes {
@@ -119,8 +128,7 @@ func (p *pendingValue) applyAndEncode(state crdt.State, changes ...crdt.Mutation
 			return nil, errorf("%v", err)
 		}
 		var err error
-		dot := vclock.Dot{Actor: vclock.StrongActor, Stamp: state.Context().Max().Stamp + 1}
-		if state, err = state.Apply(m, dot); err != nil {
+		if state, err = state.Apply(m, temporaryDot(state)); err != nil {
 			// The kind and the element names were already checked, so the error must be an overflow.
 			return nil, errOverflow
 		}
@@ -151,17 +159,15 @@ func (p *pendingValue) encodeNewValue(data []byte) []byte {
 	return counted.Value
 }
 
-// bytesToStore returns the bytes to write at the end of the update, with all set edits applied.
-func (p *pendingValue) bytesToStore() []byte {
-	if p.edits == nil {
-		return p.Value
+// bytesToStore returns the bytes to write at the end of the update, with all edits applied.
+func (p *pendingValue) bytesToStore() ([]byte, error) {
+	switch {
+	case p.edits != nil:
+		return p.applyAndEncode(p.state, p.edits.mutation())
+	case p.hashEdits != nil:
+		return p.encodeHash()
 	}
-	data, err := p.applyAndEncode(p.state, p.edits.mutation())
-	if err != nil {
-		// This cannot happen, because each edit was checked and a set cannot overflow.
-		return p.Value
-	}
-	return data
+	return p.Value, nil
 }
 
 // updateAtomically applies edit to key as one Paxos read-modify-write at the given level. edit may run more than
@@ -178,12 +184,12 @@ func (r *request) updateAtomically(key string, level kvstore.Consistency, edit f
 		case editErr != nil || !pending.changed:
 			return nil, errUnchanged
 		case !pending.exists():
-			// Emptying a set must not remove concurrent additions that this update has not seen.
+			// Emptying a set or hash must not remove concurrent additions that this update has not seen.
 			step.SparesUnseen = !pending.deleted
 			return nil, kvstore.DeleteKey
 		}
 		step.Expires = r.server.clampExpiry(pending.Expires)
-		return pending.bytesToStore(), nil
+		return pending.bytesToStore()
 	}
 	for outcomeUnknown := false; ; {
 		r.releaseValueMemory()

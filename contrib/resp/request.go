@@ -1,13 +1,11 @@
 package resp
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"fmt"
 	"os"
 	"slices"
-	"strconv"
 	"strings"
 	"sync"
 	"time"
@@ -15,6 +13,7 @@ import (
 	"github.com/tidwall/redcon"
 
 	"example.com/kvstore/contrib/resp/internal/script"
+	"example.com/kvstore/crdt"
 	"example.com/kvstore/internal/bridge"
 )
 
@@ -97,11 +96,8 @@ func (r *request) stringArgsFrom(i int) []string {
 
 // parseInt parses an integer as strictly as Redis, which accepts only the canonical decimal form.
 func parseInt(b []byte) (int64, error) {
-	var buf [20]byte
-	if len(b) <= len(buf) {
-		if n, err := strconv.ParseInt(string(b), 10, 64); err == nil && bytes.Equal(b, strconv.AppendInt(buf[:0], n, 10)) {
-			return n, nil
-		}
+	if n, ok := crdt.ParseCount(b); ok {
+		return n, nil
 	}
 	return 0, errNotInteger
 }
@@ -112,6 +108,8 @@ type (
 	// A mapReply holds alternating names and values.
 	mapReply []any
 	setReply []string
+	// A bulkReply is a string, or a null if it is nil.
+	bulkReply []byte
 	// A verbatimReply is text that clients display unchanged.
 	verbatimReply string
 	status        = redcon.SimpleString
@@ -136,6 +134,8 @@ func (r *request) answer(v any) error {
 	case string:
 		r.growReply(len(v))
 		r.reply = redcon.AppendBulkString(r.reply, v)
+	case bulkReply:
+		r.appendBulk(v)
 	case []string:
 		r.reply = redcon.AppendArray(r.reply, len(v))
 		for _, s := range v {

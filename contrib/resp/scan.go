@@ -27,7 +27,9 @@ const (
 	maxPatternBytes = 1 << 10
 )
 
-// A scanQuery holds the parsed arguments of SCAN, SSCAN or KEYS.
+const errInvalidCursor replyError = "ERR invalid cursor"
+
+// A scanQuery holds the parsed arguments of SCAN, SSCAN, HSCAN or KEYS.
 type scanQuery struct {
 	from              cursor
 	pattern, typeName string
@@ -39,7 +41,7 @@ type scanQuery struct {
 func (r *request) parseScanQuery(i int) (scanQuery, error) {
 	from, err := strconv.ParseUint(r.upperArg(i), 10, cursorBits)
 	if err != nil {
-		return scanQuery{}, errorf("invalid cursor")
+		return scanQuery{}, errInvalidCursor
 	}
 	q := scanQuery{from: cursor(from), pattern: "*", count: 10}
 	for i++; i < len(r.args) && err == nil; i += 2 {
@@ -50,6 +52,10 @@ func (r *request) parseScanQuery(i int) (scanQuery, error) {
 			q.pattern, err = r.patternArg(i + 1)
 		case option == "TYPE" && !r.cmd.takesKeys():
 			q.typeName = strings.ToLower(r.upperArg(i + 1))
+			if q.typeName == "map" {
+				// Versions up to 0.6.0 used this name for the type.
+				q.typeName = "hash"
+			}
 		case option == "COUNT":
 			if q.count, err = parseInt(r.args[i+1]); err == nil && q.count < 1 {
 				err = errSyntax

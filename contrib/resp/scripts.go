@@ -140,6 +140,10 @@ func cutReply(b []byte) (reply any, rest []byte) {
 	case b[0] == '$':
 		return string(rest[:n]), rest[n+2:]
 	default:
+		if b[0] == '%' {
+			// The length of a map counts pairs.
+			n *= 2
+		}
 		all := make([]any, n)
 		for i := range all {
 			all[i], rest = cutReply(rest)

@@ -129,7 +129,7 @@ func TestWhatTheLibraryLacksIsNamed(t *testing.T) {
 func TestACommandThatIsLackingStopsTheScript(t *testing.T) {
 	c := dial(t, single(t, nil).Addr())
 	for call, why := range map[string]string{
-		"redis.call('hset', KEYS[1], 'f', 'v')": "HSET is not supported",
+		"redis.call('zadd', KEYS[1], '1', 'v')": "ZADD is not supported",
 		"redis.pcall('bitcount', KEYS[1])":      `unknown command "BITCOUNT"`,
 		"pcall(redis.call, 'keys', '*')":        "KEYS is not allowed in a script",
 	} {
@@ -155,6 +155,7 @@ func TestAScriptThatRunsOutOfTimeIsBlamed(t *testing.T) {
 func TestAStepCostsWhatItsCommandsDo(t *testing.T) {
 	c := dial(t, single(t, nil).Addr())
 	for name, forms := range map[string][]string{
+		"a hash":   {"HSET k a# x", "HINCRBY k b# 1", "HGET k a#", "HDEL k b#", "HLEN k", "EXPIRE k 100#", "EXISTS k"},
 		"a set":    {"SADD k a#", "SADD k b#", "SISMEMBER k a#", "SREM k b#", "SCARD k", "EXPIRE k 100#", "EXISTS k"},
 		"a string": {"APPEND k " + strings.Repeat("x", 200), "STRLEN k", "EXPIRE k 100#"},
 		"a count":  {"INCRBY k #", "GET k"},

@@ -6,58 +6,41 @@ import (
 	"example.com/kvstore/crdt"
 )
 
-// setEdits records the elements that an atomic update has added to or removed from a set. They are applied to the
-// CRDT state once at the end, because each change of the state takes time proportional to the set's size.
-//
-// The edits form a list of immutable layers, so a copy of a pendingValue remains valid for rollback. Each layer is
-// less than half the size of the next older layer, which keeps the list short.
+// setEdits records the elements that an atomic update has added to or removed from a set.
 type setEdits struct {
-	present map[string]bool
-	older   *setEdits
-	// growth is the net change in the set's size from this layer and all older layers.
+	present *editLayer[bool]
+	// growth is the net change in the set's size.
 	growth int
 }
 
 // recordSetEdit records a mutation of an existing set as a new layer of edits.
 func (v *value) recordSetEdit(m crdt.Mutation) {
-	e := &setEdits{map[string]bool{}, v.edits, v.setSize() - v.state.Len()}
+	var e setEdits
+	if v.edits != nil {
+		e = *v.edits
+	}
+	changes := map[string]bool{}
 	for _, name := range m.Drop {
-		e.present[name] = false
+		changes[name] = false
 	}
 	for _, name := range m.Add {
-		e.present[name] = true
+		changes[name] = true
 	}
-	for name, present := range e.present {
+	for name, present := range changes {
 		if was := v.contains(name); present && !was {
 			e.growth++
 		} else if was && !present {
 			e.growth--
 		}
 	}
-	for e.older != nil && len(e.older.present) <= 2*len(e.present) {
-		e.mergeOlderLayer()
-	}
-	v.edits = e
+	e.present = e.present.with(changes)
+	v.edits = &e
 }
 
-// mergeOlderLayer merges the next older layer into e, which must not be shared yet.
-func (e *setEdits) mergeOlderLayer() {
-	for name, present := range e.older.present {
-		if _, newer := e.present[name]; !newer {
-			e.present[name] = present
-		}
-	}
-	e.older = e.older.older
-}
-
-// mutation returns the edits of all layers as one mutation.
+// mutation returns all edits as one mutation.
 func (e *setEdits) mutation() crdt.Mutation {
-	all := setEdits{present: map[string]bool{}, older: e}
-	for all.older != nil {
-		all.mergeOlderLayer()
-	}
 	m := crdt.Mutation{Kind: crdt.SetKind}
-	for name, present := range all.present {
+	for name, present := range e.present.all() {
 		if present {
 			m.Add = append(m.Add, name)
 		} else {
@@ -76,8 +59,8 @@ func (v *value) setSize() int {
 }
 
 func (v *value) contains(name string) bool {
-	for e := v.edits; e != nil; e = e.older {
-		if present, edited := e.present[name]; edited {
+	if v.edits != nil {
+		if present, edited := v.edits.present.find(name); edited {
 			return present
 		}
 	}

@@ -99,8 +99,8 @@ func (c *setChange) readAndMutate() error {
 	r.releaseValueMemory()
 	before, err := r.loadForWrite(r.key)
 	_, typeErr := asSet(before)
-	if err == nil && c.add && !before.Expires.IsZero() && !before.exists() {
-		// Clients see the key as new, so it must not inherit the empty set's expiry.
+	if err == nil && c.add && !before.exists() && (!before.Expires.IsZero() || before.state.Kind() == crdt.MapKind) {
+		// Clients see the key as new, so it must not inherit an empty value's expiry or type.
 		err = r.deleteEmpty(before)
 	}
 	if err = cmp.Or(err, typeErr); err != nil {
@@ -125,7 +125,7 @@ func (r *request) deleteEmpty(v value) error {
 
 // asSet returns v's set state, or ErrWrongType. A missing value counts as an empty set.
 func asSet(v value) (crdt.State, error) {
-	if v.Found() && v.state.Kind() != crdt.SetKind && !v.isPlaceholder() {
+	if v.exists() && v.state.Kind() != crdt.SetKind && !v.isPlaceholder() {
 		return crdt.State{}, kvstore.ErrWrongType
 	}
 	return v.state, nil

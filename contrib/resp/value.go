@@ -19,6 +19,8 @@ type value struct {
 	state crdt.State
 	// edits holds set changes that are not yet applied to state or Item.Value. Only a pendingValue has edits.
 	edits *setEdits
+	// hashEdits holds the same for a hash.
+	hashEdits *hashEdits
 	// keyVersion covers all siblings of the key, even if Item is only one of them.
 	keyVersion kvstore.Version
 }
@@ -42,9 +44,17 @@ func valueOf(it kvstore.Item) value {
 	return v
 }
 
-// exists reports whether the key exists for Redis clients, to whom an empty set is a missing key.
+// exists reports whether the key exists for Redis clients, to whom an empty set or map is a missing key.
 func (v *value) exists() bool {
-	return v.Found() && (v.state.Kind() != crdt.SetKind || v.setSize() > 0)
+	switch {
+	case !v.Found():
+		return false
+	case v.hashEdits != nil:
+		return v.hashEdits.size > 0 || v.hashEdits.hasSets
+	case v.state.Kind() == crdt.MapKind:
+		return v.state.Len() > 0
+	}
+	return v.state.Kind() != crdt.SetKind || v.setSize() > 0
 }
 
 // isPlaceholder reports whether v is an empty value written by DB.Update, as opposed to an empty string stored by
@@ -59,8 +69,10 @@ func (v *value) typeName() string {
 	switch {
 	case !v.exists():
 		return "none"
-	case v.state.Kind() == crdt.SetKind, v.state.Kind() == crdt.MapKind:
-		return v.state.Kind().String()
+	case v.state.Kind() == crdt.SetKind:
+		return "set"
+	case v.state.Kind() == crdt.MapKind:
+		return "hash"
 	}
 	return "string"
 }

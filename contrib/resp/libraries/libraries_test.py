@@ -36,6 +36,13 @@ class Libraries(unittest.TestCase):
         clients[1].delete("py:lock")
         self.assertRaises(redis.exceptions.LockNotOwnedError, lock.release)
 
+    def test_hashes_of_redis_py(self):
+        clients = [redis.Redis.from_url(url) for url in URLS]
+        clients[0].pipeline().hset("py:cart", mapping={"owner": "ada", "milk": 1}).expire("py:cart", 600).execute()
+        at_each(clients, 4, lambda client: client.hincrby("py:cart", "milk"))
+        self.assertEqual(clients[1].hgetall("py:cart"), {b"owner": b"ada", b"milk": b"13"})
+        self.assertEqual(dict(clients[2].hscan_iter("py:cart", match="m*")), {b"milk": b"13"})
+
     def test_sessions_of_django(self):
         django.conf.settings.configure(
             SECRET_KEY="for this test",

@@ -118,6 +118,9 @@ func (s state) apply(o *op) (next []state) {
 	for _, met := range s.shown() {
 		for _, rule := range s.rulesOf(o) {
 			e := rule(o, met)
+			if e.refusesSiblings && len(s.siblings) > 1 {
+				e = answers(wrongType)
+			}
 			fits := e.writes
 			if o.outcome == answered {
 				fits = e.answer == o.answer && o.saw.fits(s, met)

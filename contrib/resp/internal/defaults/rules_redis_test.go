@@ -1,7 +1,9 @@
 package defaults
 
 import (
+	"cmp"
 	"fmt"
+	"maps"
 	"slices"
 	"strconv"
 	"strings"
@@ -71,9 +73,9 @@ func keepCounter(found value, e effect) effect {
 	return e
 }
 
-// runCommand returns the effect of one command. Redis treats an empty set as a missing key.
+// runCommand returns the effect of one command. Redis treats an empty set or map as a missing key.
 func runCommand(o *op, words []string, v value) effect {
-	if v.content == (content{kind: set}) {
+	if v.empty() {
 		v = value{}
 	}
 	name, args := words[0], words[min(2, len(words)):]
@@ -81,7 +83,7 @@ func runCommand(o *op, words []string, v value) effect {
 	case "EXISTS":
 		return answers(truth(v.kind != absent))
 	case "TYPE":
-		return answers([...]string{"+none", "+string", "+string", "+set", "+map"}[v.kind])
+		return answers([...]string{"+none", "+string", "+string", "+set", "+hash"}[v.kind])
 	case "KEYS", "SCAN":
 		return answers(truth(v.kind != absent))
 	case "DEL", "UNLINK":
@@ -104,6 +106,10 @@ func runCommand(o *op, words []string, v value) effect {
 		return answers(array(strings.Replace(textReply(v), wrongTypeReply, nilReply, 1)))
 	case "SADD", "SREM", "SMEMBERS", "SCARD", "SISMEMBER", "SMISMEMBER", "SSCAN", "SUNION", "SINTER", "SDIFF":
 		return onSet(name, args, v)
+	case "HSET", "HMSET", "HSETNX", "HDEL", "HINCRBY", "HINCRBYFLOAT":
+		return changeHash(name, args, v)
+	case "HGET", "HMGET", "HGETALL", "HEXISTS", "HLEN", "HKEYS", "HVALS", "HSTRLEN", "HSCAN":
+		return answers(readHash(name, args, v))
 	}
 	return onString(o, name, args, v)
 }
@@ -300,4 +306,84 @@ func onSet(name string, args []string, v value) effect {
 		return answers(array("$0", array(replies...)))
 	}
 	return answers(array(replies...))
+}
+
+// hashFields returns the reply of HGET for each field that exists.
+func hashFields(v value) map[string]string {
+	fields := map[string]string{}
+	if v.counts {
+		fields[counterField] = fmt.Sprint("$", v.count)
+	}
+	if v.text != "" {
+		fields[registerField] = "$" + v.text
+	}
+	return fields
+}
+
+// changeHash models the writes of a hash, for the fields that the table uses with each command.
+func changeHash(name string, args []string, v value) effect {
+	if v.kind != absent && v.kind != record {
+		return answers(wrongTypeReply)
+	}
+	before := len(hashFields(v))
+	v.kind = record
+	switch {
+	case name == "HDEL" && before == 0, name == "HSETNX" && v.text != "":
+		return answers(":0")
+	case name == "HDEL" && v.elements == "":
+		return writes(value{}, integer(before))
+	case name == "HDEL":
+		return writes(value{content: content{kind: record, elements: v.elements}, expiry: v.expiry}, integer(before))
+	case name == "HSETNX":
+		v.text = args[1]
+		return writes(v, ":1")
+	}
+	n, _ := strconv.ParseInt(args[1], 10, 64)
+	v.counts = true
+	switch name {
+	case "HINCRBY":
+		v.count += n
+		return writes(v, integer(v.count))
+	case "HINCRBYFLOAT":
+		v.count += n
+		return writes(v, fmt.Sprint("$", v.count))
+	case "HMSET":
+		v.count = n
+		return writes(v, okReply)
+	}
+	v.count = n
+	v.text = args[3]
+	return writes(v, integer(2-before))
+}
+
+func readHash(name string, args []string, v value) string {
+	if v.kind != absent && v.kind != record {
+		return wrongTypeReply
+	}
+	fields := hashFields(v)
+	switch name {
+	case "HGET":
+		return cmp.Or(fields[args[0]], nilReply)
+	case "HMGET":
+		return array(cmp.Or(fields[args[0]], nilReply), cmp.Or(fields[args[1]], nilReply))
+	case "HEXISTS":
+		return truth(fields[args[0]] != "")
+	case "HLEN":
+		return integer(len(fields))
+	case "HSTRLEN":
+		return integer(len(strings.TrimPrefix(fields[args[0]], "$")))
+	}
+	var replies []string
+	for _, field := range slices.Sorted(maps.Keys(fields)) {
+		if name != "HVALS" {
+			replies = append(replies, "$"+field)
+		}
+		if name != "HKEYS" {
+			replies = append(replies, fields[field])
+		}
+	}
+	if name == "HSCAN" {
+		return array("$0", array(replies...))
+	}
+	return array(replies...)
 }

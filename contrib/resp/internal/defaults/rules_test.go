@@ -16,6 +16,8 @@ type effect struct {
 	next   value // the new value, if writes is set
 	// keepsVersion is set if conditions and causal writes do not count the write as a change.
 	keepsVersion bool
+	// refusesSiblings is set if the call answers wrongType instead when the key has several values.
+	refusesSiblings bool
 }
 
 func answers(answer string) effect { return effect{answer: answer} }
@@ -108,14 +110,28 @@ func readText(_ *op, v value) effect {
 	return answers(v.String())
 }
 
-// reading returns the rule for reading a counter, set or map.
-func reading(k kind, tell func(*op, value) any) rule {
+// ofKind restricts a rule to absent keys and to values of kind k. A plain number serves as a counter.
+func ofKind(k kind, then rule) rule {
 	return func(o *op, v value) effect {
-		if v.kind != absent && v.kind != k {
+		if v.kind == absent || v.kind == k {
+			return then(o, v)
+		}
+		n, isNumber := v.number()
+		if k != counter || !isNumber {
 			return answers(wrongType)
 		}
-		return answers(fmt.Sprint(tell(o, v)))
+		v.content = content{kind: counter, count: n, counts: true}
+		e := then(o, v)
+		e.refusesSiblings = true
+		return e
 	}
+}
+
+// reading returns the rule for reading a counter, set or map.
+func reading(k kind, tell func(*op, value) any) rule {
+	return ofKind(k, func(o *op, v value) effect {
+		return answers(fmt.Sprint(tell(o, v)))
+	})
 }
 
 func itsCount(_ *op, v value) any    { return v.count }
@@ -126,10 +142,7 @@ func hasElement(o *op, v value) any  { return v.elements.has(o.asked) }
 
 // changing returns the rule for changing a counter, set or map.
 func changing(k kind, change func(*op, *value)) rule {
-	return func(o *op, v value) effect {
-		if v.kind != absent && v.kind != k {
-			return answers(wrongType)
-		}
+	return ofKind(k, func(o *op, v value) effect {
 		next := v
 		next.kind = k
 		change(o, &next)
@@ -143,7 +156,7 @@ func changing(k kind, change func(*op, *value)) rule {
 			next.expiry = o.expiry()
 		}
 		return writes(next, done)
-	}
+	})
 }
 
 // telling wraps the rule for a change so that it answers with the resulting value.

@@ -24,6 +24,11 @@ var stepCommands = slices.Concat(
 	commands(strongWrite, set, "SADD key element", "SREM key element", "SREM key a b c"),
 	commands(plainRead, set, "SMEMBERS key", "SCARD key", "SISMEMBER key element", "SMISMEMBER key a b", "SSCAN key 0",
 		"SUNION key", "SINTER key", "SDIFF key"),
+	// The field n is the map's counter, and r is its register. A suffix is never a number.
+	commands(strongWrite, record, "HSET key n text r suffix", "HMSET key n text", "HSETNX key r suffix", "HDEL key n r",
+		"HINCRBY key n delta", "HINCRBYFLOAT key n delta"),
+	commands(plainRead, record, "HGET key n", "HMGET key n r", "HGETALL key", "HEXISTS key n", "HLEN key", "HKEYS key", "HVALS key",
+		"HSTRLEN key r", "HSCAN key 0"),
 )
 
 // commands makes the rows of single commands.
