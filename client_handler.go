@@ -35,7 +35,8 @@ func (s clientHandler) Peek(key string, level coord.Level) (wire.Item, bool) {
 	}
 	defer db.life.Calls.Leave()
 	level = cmp.Or(level, coord.Level(db.opts.Read))
-	watch := db.startStopwatch(callGet, Consistency(level))
+	var watch stopwatch
+	watch.prepareForGet(db, Consistency(level))
 	got, ok := db.coord.Peek(key, level)
 	if !ok {
 		return wire.Item{}, false
@@ -44,7 +45,7 @@ func (s clientHandler) Peek(key string, level coord.Level) (wire.Item, bool) {
 	if err != nil || db.needsExpiryCheck(Consistency(level), &it, &got.Record) {
 		return wire.Item{}, false
 	}
-	watch.stop()
+	watch.stop(context.Background(), key, nil)
 	return it.toWire(), true
 }
 
@@ -158,7 +159,7 @@ func (s clientHandler) scan(ctx context.Context, q *wire.Request) wire.Reply {
 	scan.Resume(q.Number)
 	watch := s.db.startStopwatch(callScan, level)
 	results, from, more, err := s.nextAuthorizedPage(ctx, scan, q.Caller)
-	watch.stop()
+	watch.stopScan(query.Prefix, q.Number == 0, err)
 	var page wire.Page
 	added := page.Add(results)
 	if added < len(results) {
@@ -295,6 +296,8 @@ func (s clientHandler) answerDiagnosticRequest(ctx context.Context, q *wire.Requ
 			status.Readable = q.Caller.Readable()
 		}
 		return jsonReply(status, err)
+	case wire.HotKeys, wire.SlowCalls, wire.EstimateUsage, wire.CountUsage:
+		return s.answerReportRequest(ctx, q)
 	case wire.Plan:
 		change, err := decodeChange(q)
 		if err != nil {

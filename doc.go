@@ -23,6 +23,7 @@
 //   - Concurrent writers: [DB.Counter], [DB.Set] and [DB.Map] merge by themselves; see also [Replaces].
 //   - From other processes: [example.com/kvstore/client]; HTTP in [example.com/kvstore/gateway].
 //   - Health: [DB.Status], [DB.Health], [DB.Metrics]; probes and the console in [example.com/kvstore/admin].
+//   - What is busy, large or slow: [DB.HotKeys], [DB.Usage], [DB.SlowCalls].
 //   - Members: [DB.AwaitSafeToStop], [DB.Leave], [DB.Remove], [DB.Plan], [DB.Change].
 //   - Backups: [DB.Backup], [Restore], [example.com/kvstore/backup].
 //   - Tests: take a [Store], and simulate a cluster with [example.com/kvstore/kvtest].

@@ -43,6 +43,8 @@ type ReplicaState struct {
 	State string
 	// Version is the version of the replica's copy, or zero if it has none.
 	Version Version
+	// Bytes is the size of the replica's value, or of all its siblings. Versions up to 0.6.0 do not report it.
+	Bytes int64
 	// Item is the replica's value, with all siblings. It is set by DB.Explain, but not by a client's Explain.
 	Item Item `json:"-"`
 	// This owner rejects new writes with timestamps up to Promised, and may have purged tombstones up to Horizon.
@@ -113,6 +115,10 @@ func (db *DB) Explain(ctx context.Context, key string) (Explanation, error) {
 func (db *DB) replicaState(node, key string, rec replica.Record, err error) ReplicaState {
 	it, undecodable := KeepSiblings.itemFromRecord(key, rec, db.cluster.Time)
 	s := ReplicaState{Node: node, Version: it.Version, Item: it, Err: cmp.Or(err, undecodable)}
+	for _, sibling := range it.siblings {
+		s.Bytes += int64(len(sibling.Value))
+	}
+	s.Bytes = cmp.Or(s.Bytes, int64(len(it.Value)))
 	switch {
 	case undecodable != nil, errors.Is(err, errs.Damaged):
 		s.State = "damaged"
@@ -159,6 +165,9 @@ func (e Explanation) String() string {
 	fmt.Fprintf(&b, "%s: token %016x, partition %d, epoch %d\n", QuoteKey(e.Key), e.Token, e.Partition, e.Epoch)
 	for _, r := range e.Replicas {
 		fmt.Fprintf(&b, "  %-20s %-10s %v", r.Node, r.State, r.Version)
+		if r.Bytes > 0 {
+			fmt.Fprintf(&b, ", %d bytes", r.Bytes)
+		}
 		if len(r.Hints) > 0 {
 			fmt.Fprintf(&b, ", a hint waits for it at %s", strings.Join(r.Hints, ", "))
 		}

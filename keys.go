@@ -47,17 +47,20 @@ func (db *DB) Get(ctx context.Context, key string, opts ...GetOption) (Item, err
 			return Item{Key: key}, err
 		}
 	}
-	watch := db.startStopwatch(callGet, level)
-	got, err := db.coord.Get(ctx, key, coord.Level(level))
+	var watch stopwatch
+	watch.prepareForGet(db, level)
+	got, err := db.coord.Get(ctx, key, coord.Level(level), watch.start)
 	if err != nil {
-		watch.stop()
-		return Item{Key: key}, db.toPublicError(err)
+		err = db.toPublicError(err)
+		watch.stop(ctx, key, err)
+		return Item{Key: key}, err
 	}
 	it, err := db.itemFromReadAtLevel(level, key, got.Record, db.cluster.Time)
 	if err == nil && db.needsExpiryCheck(level, &it, &got.Record) {
+		watch.start()
 		it, err = db.confirmRecentExpiry(ctx, level, it, got)
 	}
-	watch.stop()
+	watch.stop(ctx, key, err)
 	if err == nil && !it.found {
 		err = ErrNotFound
 	}
@@ -110,12 +113,13 @@ func (db *DB) write(ctx context.Context, call callKind, w *coord.Write) (Version
 			return Version{}, err
 		}
 	}
-	defer db.startStopwatch(call, Consistency(w.Level)).stop()
+	watch := db.startStopwatch(call, Consistency(w.Level))
 	version, err := db.coord.Put(ctx, w)
 	err = db.toPublicError(err)
 	if e, ok := err.(*ConflictError); ok {
 		e.Refused = w.IsConditional()
 	}
+	watch.stop(ctx, w.Key, err)
 	return Version{version}, err
 }
 
@@ -211,21 +215,28 @@ func (db *DB) update(ctx context.Context, w coord.Write, fn func(Item) ([]byte, 
 			return Item{Key: key}, err
 		}
 	}
-	defer db.startStopwatch(callUpdate, Consistency(w.Level)).stop()
+	watch := db.startStopwatch(callUpdate, Consistency(w.Level))
 	var shown Item
 	wrote, err := db.coord.Update(ctx, &w, func(siblings vclock.Set, now time.Time) (coord.Write, error) {
+		before := watch.elapsed()
 		shown = db.opts.Conflicts.resolveSiblings(key, siblings, now, false)
 		next, err := db.runUpdateFunc(w, shown, fn)
+		watch.inFunction += watch.elapsed() - before
 		if w.Step != nil && next.Op == coord.OpUpdate {
 			next.Expires = unixMillisOrZero(w.Step.Expires)
 		}
 		return next, err
 	})
-	switch _, aborted := err.(coord.UpdateFuncError); {
+	_, aborted := err.(coord.UpdateFuncError)
+	if !aborted {
+		err = db.toPublicError(err)
+	}
+	watch.stop(ctx, key, err)
+	switch {
 	case aborted:
 		return shown, err
 	case err != nil:
-		return Item{Key: key}, db.toPublicError(err)
+		return Item{Key: key}, err
 	case wrote.Tombstone:
 		return Item{Key: key, Version: Version{wrote.Version}}, nil
 	}

@@ -11,6 +11,7 @@ import (
 
 	"example.com/kvstore/internal/backup/archiver"
 	"example.com/kvstore/internal/base/access"
+	"example.com/kvstore/internal/base/activity"
 	"example.com/kvstore/internal/base/errs"
 	"example.com/kvstore/internal/base/outlet"
 	"example.com/kvstore/internal/base/run"
@@ -66,6 +67,13 @@ type DB struct {
 	probes     healthProbes
 	wasHealthy atomic.Bool
 	latencies  latencyRecorderPointer
+
+	// opened is the time from which stopwatches count.
+	opened  time.Time
+	hotKeys *activity.HotKeys
+	slowLog activity.SlowLog
+	// sharesCalls is set once a Redis server has combined commands. Until then, no context holds a sharedCall.
+	sharesCalls atomic.Bool
 }
 
 // Open opens the node whose data is in dir, creating it if necessary. If dir is "", the node keeps everything in
@@ -159,6 +167,8 @@ func startNode(dir string, o *Options) (*DB, error) {
 func (db *DB) openComponents(dir string, userOptions *Options) (err error) {
 	o := &db.opts
 	life := db.life
+	db.opened = run.Now()
+	db.hotKeys = activity.NewHotKeys()
 	replies := new(transport.Flusher)
 	if db.store, err = store.Open(life, o.storeConfig(dir, replies.Flush)); err != nil {
 		return err

@@ -51,7 +51,7 @@ func (db *DB) getMany(
 			return nil, err
 		}
 	}
-	defer db.startStopwatch(callGetMany, level).stop()
+	watch := db.startStopwatch(callGetMany, level)
 	items := alloc(len(keys))
 	failed := make([]error, len(keys))
 	for i, key := range keys {
@@ -74,7 +74,9 @@ func (db *DB) getMany(
 	if len(expired) > 0 {
 		db.confirmRecentExpiries(ctx, &expiringReads{level, keys, got, items, failed}, expired, began.Add(db.life.MaxRequest))
 	}
-	return items, db.batchError(keys, failed, true)
+	err := db.batchError(keys, failed, true)
+	watch.stopBatch(ctx, keys, failed)
+	return items, err
 }
 
 // A Batch collects writes for [DB.Apply]. The zero Batch is ready to use. A Batch is not safe for concurrent use.
@@ -149,7 +151,7 @@ func (db *DB) Apply(ctx context.Context, b *Batch, opts ...BatchOption) error {
 	if err != nil {
 		return err
 	}
-	defer db.startStopwatch(callApply, level).stop()
+	watch := db.startStopwatch(callApply, level)
 	keys := make([]string, b.Len())
 	writes := writeSlices.Get(b.Len())
 	failed := make([]error, b.Len())
@@ -167,5 +169,7 @@ func (db *DB) Apply(ctx context.Context, b *Batch, opts ...BatchOption) error {
 		}
 	}
 	db.coord.PutMany(ctx, writes, failed)
-	return db.batchError(keys, failed, false)
+	err = db.batchError(keys, failed, false)
+	watch.stopBatch(ctx, keys, failed)
+	return err
 }

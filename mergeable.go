@@ -121,11 +121,13 @@ func (db *DB) mutate(ctx context.Context, w coord.Write, level Consistency) (wri
 		return written, err
 	}
 	defer db.life.Calls.Leave()
-	defer db.startStopwatch(callMutate, level).stop()
+	watch := db.startStopwatch(callMutate, level)
 	w.Op = coord.OpUpdate
 	w.Level = coord.Level(level)
 	written, err = db.coord.Mutate(ctx, w)
-	return written, db.toPublicError(err)
+	err = db.toPublicError(err)
+	watch.stop(ctx, w.Key, err)
+	return written, err
 }
 
 // A Counter is an integer that any node can increment or decrement. Changes made on both sides of a network split

@@ -9,7 +9,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/wording"
 	"example.com/kvstore/lsm"
 	"example.com/kvstore/transport"
@@ -224,6 +223,8 @@ const (
 	callMutate
 )
 
+func (c callKind) isWrite() bool { return c >= callPut }
+
 var (
 	callLabels = [...]string{"get", "get_many", "scan", "put", "delete", "update", "apply", "mutate"}
 	// levelLabels contains the metric label of each consistency level, starting with One. All AtLeast levels share
@@ -238,9 +239,6 @@ type latencyStripe [len(callLabels)][len(levelLabels)][len(latencyBounds) + 1]st
 
 // A latencyRecorder holds the latency histograms, with one stripe per processor to avoid cache line contention.
 type latencyRecorder struct {
-	// began is when the recorder was created. Calls are timed as offsets from it, because time.Since reads only the
-	// monotonic clock, whereas time.Now also reads the wall clock.
-	began   time.Time
 	stripes []latencyStripe
 	// localStripe picks the shard of counters that a call updates. A sync.Pool tends to return the same shard on
 	// the same processor, which avoids contention.
@@ -253,53 +251,34 @@ type latencyRecorderPointer = atomic.Pointer[latencyRecorder]
 // MeasureLatencies turns on the histograms in Metrics.Latencies, at a cost of two clock reads per call. Calling it
 // again has no effect. It is called by admin.Handler.
 func (db *DB) MeasureLatencies() {
-	l := &latencyRecorder{began: run.Now(), stripes: make([]latencyStripe, runtime.GOMAXPROCS(0))}
+	l := &latencyRecorder{stripes: make([]latencyStripe, runtime.GOMAXPROCS(0))}
 	var turn atomic.Uint32
 	l.localStripe.New = func() any { return &l.stripes[turn.Add(1)%uint32(len(l.stripes))] }
 	db.latencies.CompareAndSwap(nil, l)
 }
 
-// A stopwatch times one call. The zero stopwatch does nothing.
-type stopwatch struct {
-	recorder *latencyRecorder
-	start    time.Duration
-	call     callKind
-	level    int
-}
-
-// startStopwatch starts timing a call if latencies are being measured. The level may be Default.
-func (db *DB) startStopwatch(call callKind, level Consistency) stopwatch {
+// recordLatency adds a call to its histogram, if latencies are measured. The level may be Default.
+func (db *DB) recordLatency(call callKind, level Consistency, took time.Duration) {
 	l := db.latencies.Load()
 	if l == nil {
-		return stopwatch{}
+		return
 	}
-	return stopwatch{l, run.Since(l.began), call, db.levelIndex(call, level)}
-}
-
-func (s stopwatch) stop() {
-	if s.recorder != nil {
-		s.record()
-	}
-}
-
-func (s stopwatch) record() {
-	took := run.Since(s.recorder.began) - s.start
 	i := 0
 	for i < len(latencyBounds) && took > latencyBounds[i] {
 		i++
 	}
-	stripe := s.recorder.localStripe.Get().(*latencyStripe)
-	bucket := &stripe[s.call][s.level][i]
+	stripe := l.localStripe.Get().(*latencyStripe)
+	bucket := &stripe[call][db.levelIndex(call, level)][i]
 	bucket.calls.Add(1)
 	bucket.nanos.Add(uint64(took))
-	s.recorder.localStripe.Put(stripe)
+	l.localStripe.Put(stripe)
 }
 
 // levelIndex returns the index of a call's level in levelLabels.
 func (db *DB) levelIndex(call callKind, level Consistency) int {
 	if level == Default {
 		level = db.opts.Read
-		if call >= callPut {
+		if call.isWrite() {
 			level = db.opts.Write
 		}
 	}

@@ -65,10 +65,11 @@ func (db *DB) Scan(ctx context.Context, opts ...ScanOption) iter.Seq2[Item, erro
 			yield(Item{}, err)
 			return
 		}
-		for scan := db.coord.NewScan(coord.Level(level), query); ; {
+		scan := db.coord.NewScan(coord.Level(level), query)
+		for first := true; ; first = false {
 			watch := db.startStopwatch(callScan, level)
 			items, more, err := fetchScanPage(ctx, db, scan, itemSlices.Get, setItem)
-			watch.stop()
+			watch.stopScan(query.Prefix, first, err)
 			for i := range items {
 				if !yield(items[i], nil) {
 					return
@@ -157,11 +158,11 @@ func (db *DB) Pages(ctx context.Context, from uint64, opts ...ScanOption) iter.S
 		}
 		scan := db.coord.NewScan(coord.Level(cmp.Or(call.Level, db.opts.Read)), query)
 		scan.Resume(from)
-		for {
+		for first := true; ; first = false {
 			before, _ := scan.Position()
 			watch := db.startStopwatch(callScan, call.Level)
 			items, more, err := fetchScanPage(ctx, db, scan, newItems, setItem)
-			watch.stop()
+			watch.stopScan(query.Prefix, first, err)
 			after, next := scan.Position()
 			if !yield(Page{Items: items, Next: next, Full: after != before, Last: !more}, err) || !more {
 				return

@@ -13,6 +13,7 @@ import (
 	"example.com/kvstore/gossip"
 	"example.com/kvstore/internal/base/errs"
 	"example.com/kvstore/internal/base/run"
+	"example.com/kvstore/internal/base/usage"
 	"example.com/kvstore/internal/inspect"
 	"example.com/kvstore/internal/repair/move"
 	"example.com/kvstore/internal/wording"
@@ -54,6 +55,9 @@ type Status struct {
 	// EstimatedKeys is the approximate number of keys in the cluster; see DB.EstimatedKeys. Versions up to 0.2.0 do
 	// not report it.
 	EstimatedKeys int64
+	// DataBytes is the size of the tables and memtables of each responding member, by ID. It includes replicas and
+	// data that awaits compaction; see DB.Usage for the live data. Versions up to 0.6.0 do not report it.
+	DataBytes map[string]int64 `json:",omitempty"`
 	// These ages show how far the node is behind with tombstone GC, hint delivery, recovery of missing data,
 	// rebalancing and compaction, respectively. See Metrics, where CompactionAge is Engine.DebtAge. Versions up to
 	// 0.3.0 do not report them.
@@ -186,6 +190,7 @@ func (db *DB) Status(ctx context.Context) (Status, error) {
 		asking.Go(func() { s.Change = new(toPublicProgress(db.move.Progress(ctx, v))) })
 	}
 	asking.Go(func() { s.Archive = db.archiveStatus(ctx, v) })
+	asking.Go(func() { s.DataBytes = db.inspect.DataBytes(ctx) })
 	var otherSettings []error
 	asking.Go(func() { otherSettings = db.compareSettings(ctx, v) })
 	conditions, atRisk, noQuorum := db.inspect.PollMemberStatuses(ctx, v)
@@ -294,6 +299,7 @@ func (s Status) String() string {
 	if s.EstimatedKeys > 0 {
 		fmt.Fprintf(&b, "an estimated %d keys\n", s.EstimatedKeys)
 	}
+	b.WriteString(s.formatDataBytes())
 	b.WriteString(s.formatBacklog())
 	b.WriteString(s.Archive.String())
 	if s.Change != nil {
@@ -358,6 +364,18 @@ func (s Status) formatBacklog() (lines string) {
 		lines += fmt.Sprintf("compactions of %s have waited for %v\n", s.NodeID, s.CompactionAge.Round(time.Minute))
 	}
 	return lines
+}
+
+// formatDataBytes returns a line with the size of each member's data.
+func (s Status) formatDataBytes() string {
+	var sizes []string
+	for _, id := range slices.Sorted(maps.Keys(s.DataBytes)) {
+		sizes = append(sizes, usage.FormatBytes(s.DataBytes[id])+" on "+id)
+	}
+	if sizes == nil {
+		return ""
+	}
+	return "data: " + strings.Join(sizes, ", ") + "\n"
 }
 
 // totalReplicas returns the number of replicas of each key across all data centres, excluding joining members.
@@ -557,6 +575,8 @@ func (db *DB) newLoadGauges() inspect.Gauges {
 			return db.coord.ReadCount() + c.Puts.Load() + c.Deletes.Load() + c.Updates.Load() + c.ServedForwards.Load() + o.Writes.Load()
 		},
 		FreeBytes: func() (int64, error) { return db.opts.FS.Free(db.store.Dir()) },
+		HotKeys:   db.hotKeys,
+		SlowLog:   &db.slowLog,
 		NoCPU:     db.opts.Seed != 0,
 	}
 }

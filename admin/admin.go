@@ -129,6 +129,9 @@ var routes = map[string]route{
 	"/console/api/place": {(*handler).serveKeyPlacement, access.Status},
 	"/console/api/key":   {(*handler).serveKeyDetails, access.Read},
 	"/console/api/keys":  {(*handler).serveKeyList, access.List},
+	"/console/api/top":   {(*handler).serveHotKeys, access.List},
+	"/console/api/usage": {(*handler).serveUsage, access.List},
+	"/console/api/slow":  {(*handler).serveSlowCalls, access.Open}, // checks access itself, to accept either token
 }
 
 func findRoute(path string) (route, bool) {

@@ -1,6 +1,7 @@
 package admin
 
 import (
+	"context"
 	"crypto/x509"
 	"encoding/json"
 	"errors"
@@ -44,6 +45,10 @@ func TestWhoSeesKeys(t *testing.T) {
 		"a certificate for keys":  {Options{Keys: &Credentials{RequireCertificate: true}}, "", 200, 403},
 		"a certificate for all":   {Options{RequireCertificate: true, Keys: &Credentials{Token: "k"}}, "k", 403, 403},
 	} {
+		expired, cancel := context.WithTimeout(ctx, 0)
+		_, err := db.Get(expired, "users-key")
+		cancel()
+		require.ErrorIs(t, err, kvstore.ErrTimeout)
 		h := Handler(db, &c.options)
 		for path := range routes {
 			if path == "/console/api/loads" && c.status == 200 { // it takes a second
@@ -52,7 +57,9 @@ func TestWhoSeesKeys(t *testing.T) {
 			w, r := httptest.NewRecorder(), httptest.NewRequest("GET", path+"?key=users-key", nil)
 			r.Header.Set("Authorization", "Bearer "+c.token)
 			h.ServeHTTP(w, r)
-			isForKeys := strings.HasPrefix(path, "/console/api/key")
+			isForKeys := strings.HasPrefix(path, "/console/api/key") || path == "/console/api/top" || path == "/console/api/usage"
+			// Slow calls are served to either token, but have keys only for the token of the keys.
+			isForKeys = isForKeys || (path == "/console/api/slow" && c.keys == 200)
 			require.Equal(t, isForKeys && c.keys == 200, strings.Contains(w.Body.String(), "users-"), "%s: %s", name, path)
 			if isForKeys {
 				require.Equal(t, c.keys, w.Code, "%s: %s", name, path)

@@ -129,6 +129,7 @@ func explainCommand(out *output) *cobra.Command {
 				"node":    s.Node,
 				"state":   s.State,
 				"version": s.Version,
+				"bytes":   s.Bytes,
 				"hints":   nonNilSlice(s.Hints),
 				"marks":   nonNilSlice(s.Marks),
 			}

@@ -82,6 +82,7 @@ func rootCommand(out *output) *cobra.Command {
 	group("Keys", getCommand, putCommand, delCommand, touchCommand, scanCommand, watchCommand, importCommand, exportCommand,
 		undoCommand, lockCommand)
 	group("The cluster", statusCommand, waitCommand, ringCommand, explainCommand, repairCommand, compactCommand, benchCommand)
+	group("Reports", topCommand, usageCommand, slowCommand)
 	group("Members", planCommand, changeCommand, abortCommand, leaveCommand, removeCommand, recoverCommand, upgradeCommand)
 	root.AddCommand(versionCommand(out))
 	root.InitDefaultCompletionCmd()

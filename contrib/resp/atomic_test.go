@@ -451,7 +451,7 @@ func TestScriptsOfOneKeyShareBallots(t *testing.T) {
 	s := single(t, nil)
 	lines := slices.Repeat([]string{eval("return redis.call('incr', KEYS[1])", "1 n")}, 1000)
 	require.Equal(t, numbered(":%d", 1001)[1:], dial(t, s.Addr()).pipe(lines...))
-	require.Less(t, s.db.Metrics().Updates, uint64(100))
+	require.Less(t, s.db.Metrics().Ballots, uint64(100))
 }
 
 func TestTransactionIsBounded(t *testing.T) {

@@ -86,7 +86,7 @@ func TestPipelinesShareWritesButNotFailures(t *testing.T) {
 	s := listen(t, openNode(t, kvstore.Options{MaxValueBytes: 500}), nil)
 	w, large := dial(t, s.Addr()), strings.Repeat("x", 501)
 	require.Equal(t, numbered(":%d", 1001)[1:], w.pipe(slices.Repeat([]string{"INCR n"}, 1000)...))
-	require.Less(t, s.db.Metrics().Updates, uint64(50))
+	require.Less(t, s.db.Metrics().Ballots, uint64(50))
 	require.Regexp(t, `^:1,-ERR.*MaxValueBytes.*,:1$`, strings.Join(w.pipe("SADD s a", "SADD s "+large, "SADD s b"), ","))
 	require.Regexp(t, `^\+OK,-ERR.*MaxValueBytes.*,\+OK$`, strings.Join(w.pipe("SET a 1", "SET a "+large, "SET b 1"), ","))
 	require.Equal(t, "$1", w.do("GET a"))

@@ -8,12 +8,16 @@ import (
 	"time"
 
 	"example.com/kvstore"
+	"example.com/kvstore/internal/bridge"
 )
 
 // keyQueues serializes the read-modify-write commands on each key. Waiters with the same command share one write,
 // so a hot key costs one sync per group of clients instead of one per command. A connection has at most one waiter
 // per key, so waiters may run in any order.
 type keyQueues struct {
+	// shareCall lets the node count the commands of a shared write one by one.
+	shareCall func(context.Context) bridge.SharedCall
+
 	mu struct {
 		sync.Mutex
 		// waiting has an entry, possibly empty, for each key that is being modified.
@@ -28,14 +32,15 @@ type keyWaiter struct {
 	ctx context.Context
 	// lead wakes the waiter. It either delivers a group of waiters whose requests this waiter must execute, or is
 	// closed because the requests are done. It has capacity 1.
-	lead chan []*keyWaiter
+	lead    chan []*keyWaiter
+	arrived time.Time
 }
 
 // runInTurn executes the requests once their key is free. It returns when they have their replies, and no later
 // than their deadline.
 func (q *keyQueues) runInTurn(rs []*request) {
 	key := rs[0].key
-	waiter := &keyWaiter{rs, rs[0].ctx, make(chan []*keyWaiter, 1)}
+	waiter := &keyWaiter{rs, rs[0].ctx, make(chan []*keyWaiter, 1), time.Now()}
 	group := []*keyWaiter{waiter}
 	busy := q.enqueueIfBusy(key, waiter)
 	if busy {
@@ -46,20 +51,33 @@ func (q *keyQueues) runInTurn(rs []*request) {
 	}
 	// Use the group's earliest deadline for the shared write. With a later deadline, a command could take effect
 	// after its client has timed out and resent it.
-	var all []*request
-	for _, g := range group {
-		all = append(all, g.requests...)
-	}
-	for _, r := range all {
-		r.ctx = waiter.ctx
-	}
 	began := time.Now()
-	runCombined(all)
+	q.runGroup(waiter.ctx, group)
 	for _, g := range group {
 		close(g.lead)
 	}
 	if next := q.nextGroup(key, time.Since(began)); next != nil {
 		next[0].lead <- next
+	}
+}
+
+// runGroup executes the waiters' requests as one write, and records each in the node's metrics and reports.
+func (q *keyQueues) runGroup(ctx context.Context, group []*keyWaiter) {
+	began := time.Now()
+	shared := q.shareCall(ctx)
+	var all []*request
+	for _, g := range group {
+		all = append(all, g.requests...)
+	}
+	for _, r := range all {
+		r.ctx = shared
+	}
+	runCombined(all)
+	for _, g := range group {
+		for _, r := range g.requests {
+			r.ctx = ctx
+			shared.RecordCommand(r.key, r.cmd.hasFlag(flagWrites), began.Sub(g.arrived), r.err)
+		}
 	}
 }
 
@@ -77,7 +95,7 @@ func (q *keyQueues) waitForTurn(key string, waiter *keyWaiter) []*keyWaiter {
 		return <-waiter.lead
 	}
 	// The deadline has passed, so the node rejects the requests immediately.
-	runCombined(waiter.requests)
+	q.runGroup(waiter.ctx, []*keyWaiter{waiter})
 	return nil
 }
 

@@ -8,7 +8,13 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"example.com/kvstore/internal/bridge"
 )
+
+type unrecordedCall struct{ context.Context }
+
+func (unrecordedCall) RecordCommand(string, bool, time.Duration, error) {}
 
 // TestTurnsKeepToTheirOwnTime has turns queue behind a slow write. None is written under a later deadline than its
 // own, or with less than half its time, and none is answered after its deadline. The last has too little time for a write.
@@ -25,7 +31,7 @@ func TestTurnsKeepToTheirOwnTime(t *testing.T) {
 			time.Sleep(10 * time.Second)
 			return nil
 		}}
-		var queue keyQueues
+		queue := keyQueues{shareCall: func(ctx context.Context) bridge.SharedCall { return unrecordedCall{ctx} }}
 		queue.mu.waiting = map[string][]*keyWaiter{}
 		seconds := []time.Duration{20, 110, 5, 35, 45, 100, 25}
 		failures, took := make([]error, len(seconds)), make([]time.Duration, len(seconds))

@@ -232,8 +232,22 @@ func (r *request) execute(run func(*request) error) {
 // runBatch executes the requests with one call to the node, under the first request's deadline. It returns false if
 // they cannot be batched.
 func runBatch(rs []*request) bool {
-	done := rs[0].beginCommand() == nil && rs[0].cmd.runBatch(rs)
+	done := rs[0].beginCommand() == nil && runAndRecordBatch(rs)
 	rs[0].endCommand(slices.ContainsFunc(rs, func(r *request) bool { return r.err != nil }))
+	return done
+}
+
+// runAndRecordBatch executes a batch, and records each of its requests in the node's metrics and reports.
+func runAndRecordBatch(rs []*request) bool {
+	first := rs[0]
+	shared := first.server.node.ShareCall(first.ctx)
+	first.ctx = shared
+	done := first.cmd.runBatch(rs)
+	if done {
+		for _, r := range rs {
+			shared.RecordCommand(r.key, r.cmd.hasFlag(flagWrites), 0, r.err)
+		}
+	}
 	return done
 }
 

@@ -110,6 +110,7 @@ func serve(listener net.Listener, db *kvstore.DB, o Options) *Server {
 	s.ctx, s.cancel = context.WithCancel(context.Background())
 	s.interpreters = make(chan struct{}, min(runtime.GOMAXPROCS(0), maxInterpreters))
 	s.mu.conns = map[*conn]struct{}{}
+	s.keyQueues.shareCall = s.node.ShareCall
 	s.keyQueues.mu.waiting = map[string][]*keyWaiter{}
 	s.budget.limit = o.bufferBytes()
 	s.readBudget = bridge.NewBudget(int64(o.bufferBytes() / readBudgetDivisor))

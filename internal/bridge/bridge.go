@@ -6,6 +6,7 @@ package bridge
 
 import (
 	"context"
+	"time"
 
 	"example.com/kvstore/crdt"
 	"example.com/kvstore/internal/base/access"
@@ -38,6 +39,17 @@ type Node[Item, Level any] interface {
 	// transport.Mux.Hold.
 	Hold()
 	Release()
+	// ShareCall returns a context for calls that execute several commands at once.
+	ShareCall(ctx context.Context) SharedCall
+}
+
+// A SharedCall is a context whose calls do not appear in the node's metrics and reports. The commands that they
+// execute appear instead. Its calls must run one at a time.
+type SharedCall interface {
+	context.Context
+	// RecordCommand records one command after the calls have returned. queued is how long the command waited for
+	// other commands on its key before ShareCall.
+	RecordCommand(key string, isWrite bool, queued time.Duration, err error)
 }
 
 // NodeOf returns the internal operations of db, which must be a *kvstore.DB.

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"time"
 
+	"example.com/kvstore/internal/base/activity"
 	"example.com/kvstore/internal/base/defences"
 	"example.com/kvstore/internal/base/errs"
 	"example.com/kvstore/internal/base/run"
@@ -107,7 +108,10 @@ func (c *Coordinator) coordinateCausalWrite(ctx context.Context, v *cluster.View
 		// intact.
 		who += " mutation"
 	}
-	if err := c.precedence.AwaitTurn(ctx, w.Key, who, deadline); err != nil {
+	began := run.Now()
+	err := c.precedence.AwaitTurn(ctx, w.Key, who, deadline)
+	c.owner.Waits.NoteIfLong(w.Key, activity.OtherCalls, began)
+	if err != nil {
 		return versionedResult{}, w.newFailure().ErrorWithCause(err)
 	}
 	out, err := c.storeAndReplicateCausalWrite(ctx, v, *w, deadline)
@@ -281,15 +285,18 @@ type causalAttempt struct {
 func (c *Coordinator) applyCausalWriteLocally(
 	ctx context.Context, v *cluster.View, w *Write, f *Failure, deadline time.Time,
 ) (step causalAttempt, err error) {
+	began := run.Now()
 	// Wait before taking the key lock, so that several writes wait concurrently.
 	c.awaitPendingPaxosRound(ctx, v, w, deadline)
 	unlock := func() {}
 	if defences.KeyLocks {
 		unlock, err = c.applying.Lock(ctx, w.Key, deadline)
+		c.owner.Waits.NoteIfLong(w.Key, activity.OtherCalls, began)
 		if err != nil {
 			return step, err
 		}
 	}
+	defer c.owner.Waits.NoteIfLong(w.Key, activity.LocalDisk, run.Now())
 	step, err = c.buildCausalRecord(ctx, v, w, deadline)
 	if err != nil {
 		unlock()

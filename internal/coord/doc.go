@@ -20,6 +20,7 @@
 //	forwarding      forward.go
 //	quorums         level.go, targets.go
 //	errors          failure.go
+//	slow calls      waits.go records which owners were late
 //	memory          buffer.go pools large values, and copier.go copies multi-key results
 //	assertions      checks.go, under the build tag invariants
 //

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"example.com/kvstore/crdt"
+	"example.com/kvstore/internal/base/activity"
 	"example.com/kvstore/internal/base/defences"
 	"example.com/kvstore/internal/base/errs"
 	"example.com/kvstore/internal/base/run"
@@ -75,7 +76,9 @@ func (c *Coordinator) offerCallToCoordinators(
 	f.Replicas = nil
 	for i, n := 0, len(candidates); i < len(candidates); i++ {
 		t := candidates[i]
+		probed := run.Now()
 		if i < n && !t.Down && c.cluster.IsHung(ctx, t.Node) {
+			c.owner.Waits.NoteIfLong(w.Key, causeOfWaitFor(t.Node), probed)
 			candidates = append(candidates, t)
 			continue
 		}
@@ -146,6 +149,7 @@ func (c *Coordinator) forward(
 		return versionedResult{}, errs.Invalidf("a version of more than %d bytes", replica.MaxVersionBytes)
 	}
 	c.Counts.Forwards.Add(1)
+	defer c.owner.Waits.NoteIfLong(w.Key, activity.Member(to.ID), run.Now())
 	answer := c.cluster.Ask(to, replica.OpForward, head, q.Body(), deadline)
 	var a cluster.Answer
 	if f.isRead() {

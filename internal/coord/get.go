@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"time"
 
+	"example.com/kvstore/internal/base/activity"
 	"example.com/kvstore/internal/base/defences"
 	"example.com/kvstore/internal/base/errs"
 	"example.com/kvstore/internal/base/invariants"
@@ -58,10 +59,19 @@ func MemoryNeededToRead(rec *replica.Record) int {
 }
 
 // Get reads a key. An absent key is not an error. The value is charged to the memory budget (room.Claim) of ctx, if
-// it has one.
-func (c *Coordinator) Get(ctx context.Context, key string, level Level) (Found, error) {
+// it has one. Get calls beforeWait unless it can answer from memory at once.
+func (c *Coordinator) Get(ctx context.Context, key string, level Level, beforeWait func()) (got Found, err error) {
 	c.Counts.Gets.Add(1)
-	got, err := c.getInSession(ctx, key, level)
+	if session.FromContext(ctx) != nil || c.mustForwardReads() {
+		beforeWait()
+		got, err = c.getInSession(ctx, key, level)
+	} else {
+		if got, ok := c.getFromMemory(ctx, key, level); ok && ctx.Err() == nil {
+			return got, nil
+		}
+		beforeWait()
+		got, err = c.coordinateWaitingRead(ctx, key, level)
+	}
 	if err != nil {
 		c.Counts.FailedGets.Add(1)
 	}
@@ -126,6 +136,11 @@ func (c *Coordinator) coordinateRead(ctx context.Context, key string, level Leve
 	if got, ok := c.getFromMemory(ctx, key, level); ok && ctx.Err() == nil {
 		return got, nil
 	}
+	return c.coordinateWaitingRead(ctx, key, level)
+}
+
+// coordinateWaitingRead coordinates a read that needs the disk or other owners.
+func (c *Coordinator) coordinateWaitingRead(ctx context.Context, key string, level Level) (Found, error) {
 	r := readProgress{failure: Failure{Op: OpGet, Key: key, Level: level}}
 	got, err := c.getFromOwners(ctx, &r)
 	got.deadline = r.deadline
@@ -169,6 +184,7 @@ func (c *Coordinator) getFromOwners(ctx context.Context, r *readProgress) (Found
 				diskDeadline = &r.deadline
 			}
 			if got, ok := c.getLocal(ctx, key, diskDeadline); ok {
+				c.owner.Waits.NoteIfLong(key, activity.LocalDisk, start)
 				return got, nil
 			}
 		}
@@ -287,7 +303,9 @@ func (c *Coordinator) handleReadResult(
 		r.contestedOwners = uidsOf(targets, out.contested)
 		r.noDigests = true
 	case stepPoll:
+		began := run.Now()
 		err = r.pauseBeforePoll(ctx, facts.agreed || !facts.levelMet)
+		c.owner.Waits.Note(f.Key, activity.OtherCalls, began)
 	case stepBallot:
 		err = nil
 		// At levels above Quorum, run read repair before Paxos. The prepare asks only a majority, and could miss

@@ -226,6 +226,7 @@ func (g *multiKeyRead) collectAnswers(ctx context.Context, first ownerBatches, d
 		s, err := run.Wait(ctx, run.Earlier(hedgeAt, deadline), answered)
 		if err == nil {
 			outstanding--
+			g.noteWaitFor(s)
 			g.answered = append(g.answered, s)
 			silent = slices.DeleteFunc(silent, func(other *ownerBatch) bool { return other == s })
 			neededMemory = g.recordBatchReply(ctx, s)
@@ -233,6 +234,9 @@ func (g *multiKeyRead) collectAnswers(ctx context.Context, first ownerBatches, d
 				return neededMemory
 			}
 			continue
+		}
+		for _, s := range silent {
+			g.noteWaitFor(s)
 		}
 		if ctx.Err() != nil || !hedgeAt.Before(deadline) {
 			return 0

@@ -48,6 +48,7 @@ func (c *Coordinator) PutMany(ctx context.Context, writes []Write, failed []erro
 			c.recordWriteMetrics(&writes[i])
 			together = append(together, i)
 		default:
+			c.recordWriteMetrics(&writes[i])
 			overwritten = append(overwritten, i)
 		}
 	}
@@ -61,6 +62,9 @@ func (c *Coordinator) PutMany(ctx context.Context, writes []Write, failed []erro
 	})
 	for _, i := range overwritten {
 		failed[i] = failed[last[writes[i].Key]]
+		if failed[i] != nil {
+			c.Counts.FailedWrites.Add(1)
+		}
 	}
 }
 
@@ -152,6 +156,7 @@ func (c *Coordinator) putBatched(ctx context.Context, writes []Write, writeIndex
 	b.outstanding = len(all)
 	c.sendOwnerBatches(v, replica.OpWriteMany, all, b.answered, deadline)
 	b.awaitWriteOutcomes(ctx, deadline)
+	b.noteLateOwners()
 	for n := range b.keys {
 		k := &b.keys[n]
 		w := &writes[b.keys[n].index]

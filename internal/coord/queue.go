@@ -8,6 +8,7 @@ import (
 	"sync"
 	"time"
 
+	"example.com/kvstore/internal/base/activity"
 	"example.com/kvstore/internal/base/errs"
 	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/coord/keylock"
@@ -85,6 +86,7 @@ func (c *strongCall) awaitTurn() (ended bool, err error) {
 			err = c.joinQueueLocked()
 		}
 		ended = c.ended
+		key := c.failure.Key
 		hasTurn := c.queue != nil && c.queue.active == c
 		if !ended && !hasTurn && c.turn == nil {
 			c.turn = run.NewSignal()
@@ -94,7 +96,9 @@ func (c *strongCall) awaitTurn() (ended bool, err error) {
 			return ended, nil
 		}
 		if err == nil {
+			began := run.Now()
 			_, err = run.Wait(c.ctx, c.deadline, c.turn)
+			c.coord.owner.Waits.NoteIfLong(key, activity.OtherCalls, began)
 		}
 	}
 	c.leaveQueue()

@@ -163,6 +163,9 @@ func (c *readCall) read(
 		return readResult{neededMemory: n}
 	}
 	s := &c.state
+	if mayHaveWaitedLong(s.Verdict(), c.answers) {
+		c.noteLateOwnersLocked(f.Key)
+	}
 	// Mark the owners that have not answered the Paxos prepare as slow. A competing ballot cannot explain their
 	// delay, because the owners that were asked in their place have promised.
 	if c.prepare != nil && c.asked > first && s.Verdict() == replica.Done {

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"time"
 
+	"example.com/kvstore/internal/base/activity"
 	"example.com/kvstore/internal/base/defences"
 	"example.com/kvstore/internal/base/errs"
 	"example.com/kvstore/internal/base/run"
@@ -73,6 +74,9 @@ type retryState struct {
 
 // backOff pauses a queue whose ballots keep failing. It returns an error if no time is left for another ballot.
 func (p *ballotPhase) backOff() error {
+	if p.queue.failed > 0 || p.queue.pauseForRival > 0 {
+		defer p.coord.owner.Waits.Note(p.queue.key, activity.OtherCalls, run.Now())
+	}
 	if yield := p.queue.pauseForRival; yield > 0 {
 		p.queue.pauseForRival = 0
 		_ = run.Pause(p.ctx, min(yield, p.deadline.Sub(run.Now()))) // the context is checked below

@@ -160,6 +160,7 @@ func (s *Scan) readPage(ctx context.Context, f Failure, deadline time.Time) (rec
 		}
 		s.requestPages(v, []*tokenRange{tr}, nil, deadline)
 		pages, answers := tr.awaitPages(ctx, until)
+		s.coord.noteLateOwners(ScanWaitKey, s.level, tr.owners, answers, tr.asked)
 		if len(pages) < len(chosen) {
 			tr.shrinkPages(answers)
 			f.Received = len(pages)
@@ -361,7 +362,8 @@ func (s *Scan) readAhead(ctx context.Context, records []ScannedRecord, first uin
 		s.requestPages(v, wave, budget, deadline)
 		until := run.Earlier(end, run.Now().Add(wait))
 		for _, tr := range wave {
-			pages, _ := tr.awaitPages(ctx, until)
+			pages, answers := tr.awaitPages(ctx, until)
+			s.coord.noteLateOwners(ScanWaitKey, s.level, tr.owners, answers, tr.asked)
 			if len(pages) < len(tr.owners) || filled >= 1 || !run.Now().Before(end) {
 				return records
 			}

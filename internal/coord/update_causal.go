@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"example.com/kvstore/internal/base/activity"
 	"example.com/kvstore/internal/base/errs"
 	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/coord/session"
@@ -96,7 +97,9 @@ func (u *causalUpdate) lockAndRead(ctx context.Context) (err error) {
 		return nil
 	}
 	deadline, _ := ctx.Deadline()
+	began := run.Now()
 	u.unlock, err = u.coord.updating.Lock(ctx, u.key, deadline)
+	u.coord.owner.Waits.NoteIfLong(u.key, activity.OtherCalls, began)
 	if err != nil {
 		return Failure{Op: OpUpdate, Key: u.key, Level: u.options.Level, Cause: errQueuedTooLong}.ErrorWithCause(err)
 	}

@@ -140,13 +140,16 @@ func (c *writeCall) send(
 	out := c.tally.result(targets)
 	out.ownersHold = c.ownersHold
 	out.ownerReconnected = c.ownerReconnected
+	if mayHaveWaitedLong(out.Verdict, c.tally.answers) {
+		c.coord.noteLateOwners(f.Key, f.Level, targets, c.tally.answers, c.tally.start)
+	}
 	if out.Verdict != replica.Done {
 		c.tally.fillFailure(f, targets)
 		c.tally.markSilentOwnersSlow(targets)
 	}
 	mayNeedHint := out.Verdict == replica.Done && c.tally.Acked() < len(targets) && !q.Repair
 	if mayNeedHint && !f.Level.NeedsMajority(len(targets)) {
-		c.throttleLocked(ctx, deadline)
+		c.throttleLocked(ctx, f, deadline)
 	}
 	// Clear the owners' merged record only now. Answers can add to it during any wait above, and it must not leak
 	// into the next write that uses this pooled call.
@@ -373,7 +376,7 @@ func (c *writeCall) awaitsLocalMajorityLocked() bool {
 // throttleLocked slows down writers that outpace replication. A write at level One can succeed before a majority of
 // this data centre's owners have it. If too many writes are in that state, throttleLocked releases mu and waits
 // briefly for the majority.
-func (c *writeCall) throttleLocked(ctx context.Context, deadline time.Time) {
+func (c *writeCall) throttleLocked(ctx context.Context, f *Failure, deadline time.Time) {
 	c.inBacklog = c.awaitsLocalMajorityLocked()
 	if !c.inBacklog {
 		return
@@ -391,6 +394,7 @@ func (c *writeCall) throttleLocked(ctx context.Context, deadline time.Time) {
 	c.deadline = now.Add(maxThrottleDelay)
 	c.mu.Unlock()
 	c.awaitAndLock(ctx.Done())
+	c.coord.noteLateOwners(f.Key, LocalQuorum, c.targets, c.tally.answers, c.tally.start)
 	if c.inBacklog && ctx.Err() == nil {
 		c.coord.backlog.stuck.Store(true)
 	}

@@ -4,6 +4,8 @@
 //	missing data, and whether a member is safe to stop   condition.go
 //	the horizons and hints for one key                   explain.go
 //	the load on each member                              load.go
+//	hot keys, slow calls and the members' sizes          reports.go
+//	keys and bytes by prefix                             usage.go, usage_local.go
 //	connectivity between members                         links.go
 //	settings that differ between members                 settings.go
 //	the risks of a membership change                     risks.go

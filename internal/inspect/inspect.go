@@ -28,6 +28,7 @@ type Inspector struct {
 
 	services     sync.Map // maps a service name to its address
 	lastKeyCount atomic.Pointer[keyCountEstimate]
+	usageReaders run.Semaphore
 }
 
 // New returns an Inspector and registers its request handlers with cl.
@@ -35,6 +36,8 @@ func New(
 	life *run.Lifecycle, st *store.Store, cl *cluster.Cluster, hi *hints.Hints, re *repair.Repair, g Gauges, grants func() uint64,
 ) *Inspector {
 	in := &Inspector{life: life, store: st, cluster: cl, hints: hi, repair: re, gauges: g, grants: grants, started: run.Now()}
+	in.usageReaders = run.NewSemaphore(maxUsageReaders)
+	cl.HandleQueued(opReports, in.serveReport)
 	cl.HandleBroadcast(replica.OpCondition, in.encodeStatusReply)
 	cl.HandleBroadcast(replica.OpExplain, in.encodeKeyReport)
 	cl.HandleBroadcast(replica.OpLoad, in.encodeUsage)

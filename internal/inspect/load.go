@@ -7,6 +7,7 @@ import (
 	"math"
 	"time"
 
+	"example.com/kvstore/internal/base/activity"
 	"example.com/kvstore/internal/base/errs"
 	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/cluster"
@@ -27,6 +28,8 @@ var errRestarted = fmt.Errorf("%w: it has started or joined just now", errs.NotR
 type Gauges struct {
 	Calls     func() uint64
 	FreeBytes func() (int64, error)
+	HotKeys   *activity.HotKeys
+	SlowLog   *activity.SlowLog
 	// NoCPU disables measuring CPU time, for runs that must be deterministic.
 	NoCPU bool
 }

@@ -3,6 +3,7 @@ package store
 import (
 	"bytes"
 	"cmp"
+	"context"
 	"iter"
 	"time"
 
@@ -229,6 +230,7 @@ type Reader interface {
 	Expired() int64
 	EstimatedKeys() int64
 	EstimatedBytes(lo, hi uint64) int64
+	Sample(ctx context.Context, want lsm.Sample) (coverage func(lo, hi uint64) float64, err error)
 	Metrics() lsm.Metrics
 }
 

@@ -40,6 +40,14 @@ const (
 	Compact
 )
 
+// These operations ask for reports. Versions up to 0.6.0 do not know them.
+const (
+	HotKeys Op = 160 + iota
+	SlowCalls
+	EstimateUsage
+	CountUsage
+)
+
 // OnlyPrune is a prefix for the Value of a BackupIncremental request. It asks the node to delete old backups
 // without taking a new one. An older node expects Value to be a plain number, so it refuses the request and takes
 // no unwanted backup.
@@ -71,6 +79,12 @@ var operations = [256]struct {
 	Scan:    {"scan", access.List, traitReads},
 	Status:  {"status", access.Status, traitReads},
 	Plan:    {"plan", access.Status, traitReads},
+
+	// A report leaves out the keys that its caller may not read.
+	HotKeys:       {"top", access.Status, traitReads},
+	SlowCalls:     {"slow", access.Status, traitReads},
+	EstimateUsage: {"usage", access.Status, traitReads},
+	CountUsage:    {"exact usage", access.Status, traitReads},
 
 	Write:  {"write", access.Write, traitWrites},
 	Apply:  {"apply", access.Write, traitWrites},

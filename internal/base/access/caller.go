@@ -303,3 +303,16 @@ func MarkMonitoringCall(ctx context.Context) context.Context {
 
 // IsMonitoringCall reports whether ctx comes from MarkMonitoringCall.
 func IsMonitoringCall(ctx context.Context) bool { return ctx.Value(monitoringContextKey{}) != nil }
+
+type reportReaderKey struct{}
+
+// WithReportReader returns a context in which a node's reports name only the keys that c may read.
+func WithReportReader(ctx context.Context, c *Caller) context.Context {
+	return context.WithValue(ctx, reportReaderKey{}, c)
+}
+
+// ReportReader returns the caller that was passed to WithReportReader, or nil.
+func ReportReader(ctx context.Context) *Caller {
+	c, _ := ctx.Value(reportReaderKey{}).(*Caller)
+	return c
+}

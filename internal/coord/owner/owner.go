@@ -3,6 +3,7 @@ package owner
 import (
 	"sync/atomic"
 
+	"example.com/kvstore/internal/base/activity"
 	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/cluster"
 	"example.com/kvstore/internal/paxos"
@@ -20,6 +21,8 @@ const maxPendingReplyBytes = 32 << 20
 type Owner struct {
 	// Counts holds counters for kvstore.Metrics.
 	Counts struct{ Reads, Writes, Batches, Digests, Rereads atomic.Uint64 }
+	// Waits holds the recent long waits of this owner and of the node's coordinator.
+	Waits activity.Waits
 
 	life    *run.Lifecycle
 	store   *store.Store

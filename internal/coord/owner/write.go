@@ -5,7 +5,9 @@ import (
 	"sync"
 	"time"
 
+	"example.com/kvstore/internal/base/activity"
 	"example.com/kvstore/internal/base/errs"
+	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/cluster"
 	"example.com/kvstore/internal/store"
 	"example.com/kvstore/replica"
@@ -67,7 +69,9 @@ func (o *Owner) writeSlowPath(w *store.Write, verdict store.WriteResult, deadlin
 			// A Paxos proposer has briefly reserved the key. Wait for it, but only once, or a steady stream of
 			// proposers would starve the write.
 			w.CanWait = false
+			began := run.Now()
 			o.awaitLeaseEnd(o.life.Context(), w.LeaseEnded, maxLeaseWait, deadline)
+			o.Waits.NoteIfLong(string(w.Records[0].Key), activity.Lease, began)
 		}
 		if o.store.AwaitEpochChange(o.life.Context(), deadline) != nil || o.cluster.CountIfExpired(deadline) {
 			w.FinishWithStatus(replica.NotReady)

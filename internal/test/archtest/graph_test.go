@@ -96,6 +96,9 @@ var graph = map[string]edges{
 
 	// The parts of a node, from the bottom up.
 	"internal/base/errs":       {imports: []string{"crdt", "internal/base/group", "internal/base/run", "lsm", "replica", "transport"}},
+	"report":                   {},
+	"internal/base/activity":   {imports: []string{"internal/base/group", "internal/base/run", "report", "ring"}},
+	"internal/base/usage":      {imports: []string{"internal/base/activity", "internal/base/errs", "report"}},
 	"internal/base/cursor":     {imports: []string{"internal/base/errs", "internal/base/group"}},
 	"internal/base/access":     {imports: []string{"internal/base/errs", "internal/base/group", "internal/base/run", "internal/secret"}},
 	"internal/room":            {imports: []string{"internal/base/errs", "internal/base/run"}},
@@ -116,7 +119,7 @@ var graph = map[string]edges{
 	"internal/strong":          {imports: []string{"internal/coord"}},
 	"internal/bridge":          {imports: part("internal/base/settings", "internal/base/access", "internal/base/socket", "crdt", "internal/cluster", "internal/coord", "internal/pause", "internal/secret", "internal/store")},
 	"internal/repair/move":     {imports: part("gossip", "internal/cluster/fleet", "internal/base/pace", "internal/cluster", "internal/repair/hints", "internal/store", "lsm", "topology")},
-	"internal/inspect":         {imports: part("internal/cluster", "internal/repair/hints", "internal/repair", "internal/store")},
+	"internal/inspect":         {imports: part("internal/coord/siblings", "lsm", "internal/cluster", "internal/repair/hints", "internal/repair", "internal/store")},
 	"internal/inspect/limits":  {imports: part("internal/base/cgroup", "lsm", "lsm/vfs")},
 	"internal/base/settings":   {imports: []string{"internal/base/filename", "lsm", "lsm/vfs"}},
 	"internal/cluster/fleet":   {imports: []string{"topology"}, tests: []string{"ring"}},
@@ -135,7 +138,7 @@ var graph = map[string]edges{
 
 	// Above the root.
 	"client":       {imports: part("internal/base/access", "internal/coord/session", ".", "crdt", "internal/cluster", "internal/coord", "internal/store", "internal/watch", "internal/wire", "transport"), tests: []string{"gateway", "internal/bridge", "internal/test/sim", "kvtest", "lsm/vfs"}},
-	"admin":        {imports: []string{".", "internal/bridge", "internal/web/metrics", "internal/base/access", "internal/base/group", "internal/web/itemjson", "internal/base/run", "internal/web", "ring", "vclock"}, tests: []string{"client", "internal/base/release", "internal/test/sim", "kvtest"}},
+	"admin":        {imports: []string{".", "report", "internal/bridge", "internal/web/metrics", "internal/base/access", "internal/base/group", "internal/web/itemjson", "internal/base/run", "internal/web", "ring", "vclock"}, tests: []string{"client", "internal/base/release", "internal/test/sim", "kvtest"}},
 	"backup":       {imports: part(".", "internal/base/filename", "internal/bridge", "crdt", "internal/backup/archive", "internal/backup/restore", "internal/store/series", "internal/store", "lsm", "lsm/vfs"), tests: []string{"kvtest"}},
 	"autoscale":    {imports: []string{".", "internal/bridge", "internal/base/outlet", "internal/base/run", "ring"}, tests: []string{"internal/check", "internal/test/sim", "kvtest"}},
 	"gateway":      {imports: []string{".", "internal/base/cursor", "internal/base/buffers", "internal/bridge", "crdt", "internal/base/access", "internal/base/group", "internal/web/itemjson", "internal/pause", "internal/room", "internal/base/run", "internal/web", "lsm/vfs"}, tests: []string{"admin", "kvtest"}},
@@ -173,7 +176,7 @@ var everywhere = []string{"internal/wording", "internal/base/invariants"}
 
 // part adds what every part of a node may import.
 func part(imports ...string) []string {
-	return append(imports, "internal/base/defences", "internal/base/errs", "internal/base/group", "internal/paxos", "internal/room", "internal/base/run", "internal/base/worst", "replica", "ring", "vclock")
+	return append(imports, "report", "internal/base/activity", "internal/base/usage", "internal/base/defences", "internal/base/errs", "internal/base/group", "internal/paxos", "internal/room", "internal/base/run", "internal/base/worst", "replica", "ring", "vclock")
 }
 
 // wholeNodes is what tests may import that try a part in whole nodes.

@@ -22,3 +22,18 @@ func (t *Table) SampleTokens(n int) []uint64 {
 	slices.Sort(tokens)
 	return tokens
 }
+
+// RecordSizes yields the token of each record, and the size of its key and value.
+func (v *View) RecordSizes(yield func(token, bytes uint64) bool) {
+	for i, it := range v.items {
+		r := v.At(i)
+		if !yield(it.token, uint64(len(r.Key)+len(r.Value))) {
+			return
+		}
+	}
+}
+
+// Cursor returns a cursor over the view's records with tokens in [lo, hi]. It is valid until the view is closed.
+func (v *View) Cursor(lo, hi uint64) Cursor {
+	return Cursor{fresh: &View{t: v.t}, cached: View{t: v.t, items: itemsInRange(v.items, lo, hi)}}
+}

@@ -33,3 +33,17 @@ func (o *TopIndex) FractionUpTo(index *Index, token uint64) float64 {
 	}
 	return (float64(x.offset[i]-x.offset[0]) + bytes) / float64(x.offset[n]-x.offset[0])
 }
+
+// BlockSizes yields the first token and the size on disk of each block, without I/O. If the table's full index is
+// not in memory, it treats each index page as one block.
+func (r *Reader) BlockSizes(yield func(token, bytes uint64) bool) {
+	x := r.index
+	if x == nil {
+		x = &r.pages.Index
+	}
+	for i, token := range x.first {
+		if !yield(token, x.offset[i+1]-x.offset[i]) {
+			return
+		}
+	}
+}

@@ -1,0 +1,123 @@
+package admin
+
+import (
+	"net/http"
+	"net/url"
+
+	"example.com/kvstore/internal/base/access"
+	"example.com/kvstore/report"
+)
+
+// This file serves the reports to the console. Each row gets a URL query for its link, because a script cannot
+// easily build one from a binary key.
+
+// maxListedSizes limits the prefixes that the console shows, and also the largest keys and groups.
+const maxListedSizes = 100
+
+type rowLink struct {
+	Query string `json:"query,omitempty"`
+}
+
+func linkTo(n report.Name) rowLink {
+	q := url.Values{}
+	if n.Truncated {
+		return rowLink{}
+	}
+	if n.Kind == report.Group || n.Kind == report.GroupKey {
+		q.Set("group", string(n.Group))
+	}
+	if n.Kind == report.Key || n.Kind == report.GroupKey {
+		q.Set("key", string(n.Key))
+	}
+	return rowLink{q.Encode()}
+}
+
+func (h *handler) serveHotKeys(w http.ResponseWriter, r *http.Request) {
+	type row struct {
+		report.HotKey
+		rowLink
+	}
+	if err := requestCaller(r).Check("console", access.List, ""); err != nil {
+		writeJSON(w, nil, err)
+		return
+	}
+	list, err := h.db.HotKeys(access.WithReportReader(r.Context(), requestCaller(r)))
+	linked := report.List[row]{Rows: []row{}, Scope: list.Scope}
+	for _, hot := range list.Rows {
+		linked.Rows = append(linked.Rows, row{hot, linkTo(hot.Name)})
+	}
+	writeJSON(w, linked, err)
+}
+
+// serveSlowCalls accepts the credentials for keys, or those for the status. With the latter it hides all keys.
+func (h *handler) serveSlowCalls(w http.ResponseWriter, r *http.Request) {
+	type row struct {
+		report.SlowCall
+		rowLink
+	}
+	reader, refusal := h.authorize(r, access.List)
+	if refusal != nil {
+		reader = access.Caller{}
+		_, refusal = h.authorize(r, access.Status)
+	}
+	if refusal != nil {
+		h.guard.Reject(w, r, refusal)
+		return
+	}
+	list, err := h.db.SlowCalls(access.WithReportReader(r.Context(), &reader))
+	linked := report.List[row]{Rows: []row{}, Scope: list.Scope}
+	for _, call := range list.Rows {
+		linked.Rows = append(linked.Rows, row{call, linkTo(call.Name)})
+	}
+	writeJSON(w, linked, err)
+}
+
+type linkedUsage struct {
+	report.Usage
+	Prefixes []linkedPrefix `json:"prefixes"`
+	Largest  []linkedSize   `json:"largest"`
+}
+
+type linkedPrefix struct {
+	report.PrefixSize
+	rowLink
+}
+
+type linkedSize struct {
+	report.NamedSize
+	rowLink
+}
+
+func (h *handler) serveUsage(w http.ResponseWriter, r *http.Request) {
+	u, err := withReadSlot(h, r, h.readUsage)
+	writeJSON(w, u, err)
+}
+
+func (h *handler) readUsage(r *http.Request) (linkedUsage, error) {
+	q, err := parseQuery(r)
+	if err != nil {
+		return linkedUsage{}, err
+	}
+	if err := requestCaller(r).Check("console", access.List, ""); err != nil {
+		return linkedUsage{}, err
+	}
+	under := q.Get("prefix")
+	u, err := h.db.Usage(access.WithReportReader(r.Context(), requestCaller(r)), &report.UsageOptions{Prefix: under})
+	linked := linkedUsage{u, []linkedPrefix{}, []linkedSize{}}
+	for i, p := range u.Prefixes {
+		if i >= maxListedSizes {
+			linked.Other.Keys += p.Keys
+			linked.Other.Bytes += p.Bytes
+			continue
+		}
+		row := linkedPrefix{PrefixSize: p}
+		if string(p.Prefix) != under && !p.Truncated {
+			row.Query = url.Values{"prefix": {string(p.Prefix)}}.Encode()
+		}
+		linked.Prefixes = append(linked.Prefixes, row)
+	}
+	for _, large := range u.Largest[:min(len(u.Largest), maxListedSizes)] {
+		linked.Largest = append(linked.Largest, linkedSize{large, linkTo(large.Name)})
+	}
+	return linked, err
+}

@@ -1,0 +1,66 @@
+package client
+
+import (
+	"context"
+	"errors"
+	"fmt"
+
+	"example.com/kvstore/internal/base/errs"
+	"example.com/kvstore/internal/base/usage"
+	"example.com/kvstore/internal/coord"
+	"example.com/kvstore/internal/wire"
+	"example.com/kvstore/report"
+)
+
+// HotKeys returns the busiest keys and groups that the client may read. See [example.com/kvstore.DB.HotKeys].
+func (c *Client) HotKeys(ctx context.Context) (report.List[report.HotKey], error) {
+	var p wire.Reply
+	return decodeJSONReply[report.List[report.HotKey]](&p, c.requestReport(ctx, &wire.Request{Op: wire.HotKeys}, &p))
+}
+
+// SlowCalls returns the latest slow and failed calls, without the keys that the client may not read. See
+// [example.com/kvstore.DB.SlowCalls].
+func (c *Client) SlowCalls(ctx context.Context) (report.List[report.SlowCall], error) {
+	var p wire.Reply
+	return decodeJSONReply[report.List[report.SlowCall]](&p, c.requestReport(ctx, &wire.Request{Op: wire.SlowCalls}, &p))
+}
+
+// Usage measures the keys that the client may read. An exact count consists of many requests, and runs for as long
+// as ctx allows. See [example.com/kvstore.DB.Usage].
+func (c *Client) Usage(ctx context.Context, o *report.UsageOptions) (report.Usage, error) {
+	return usage.Collect(o, func(query usage.Query) (usage.Part, error) {
+		q := wire.Request{Op: wire.EstimateUsage, Number: query.From, Entry: wire.Entry{Value: []byte(query.Prefix)}}
+		if query.Exact {
+			q.Op = wire.CountUsage
+		}
+		var p wire.Reply
+		return decodeJSONReply[usage.Part](&p, c.requestReport(ctx, &q, &p))
+	})
+}
+
+var errReportsUnsupported = fmt.Errorf("%w: the nodes that answer run version 0.6.0 or older, which has no reports; upgrade them",
+	errs.NotReady)
+
+// requestReport sends q to any node, and tries the other nodes if that one is too old to know the request.
+func (c *Client) requestReport(ctx context.Context, q *wire.Request, p *wire.Reply) error {
+	t, err := c.beginTask(ctx, "", "", coord.Default)
+	if err != nil {
+		return err
+	}
+	isUnknown := func(err error) bool { return errors.Is(err, errs.Invalid) && !errors.Is(err, ErrDenied) }
+	err = t.runWithRetries(func(r *route) error { return t.sendAndReceive(r, q, p) })
+	if !isUnknown(err) {
+		return err
+	}
+	failure := errReportsUnsupported
+	for _, r := range c.members.table.Load().routes {
+		err := t.sendAndReceive(r, q, p)
+		if err == nil {
+			return nil
+		}
+		if !isUnknown(err) {
+			failure = err
+		}
+	}
+	return failure
+}

@@ -1,0 +1,244 @@
+package main
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"math"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"example.com/kvstore/internal/base/activity"
+	"example.com/kvstore/internal/base/usage"
+	"example.com/kvstore/report"
+)
+
+// defaultTableRows is how many rows of a report a table shows without --limit.
+const defaultTableRows = 20
+
+// addRowLimitFlag adds --limit, and returns a function that returns its effective value.
+func addRowLimitFlag(cmd *cobra.Command, out *output) func() int {
+	limit := cmd.Flags().Uint("limit", 0, "show at most `n` rows; 0 means all (default 20 in a table, all in JSON)")
+	return func() int {
+		if !out.json && !cmd.Flags().Changed("limit") {
+			return defaultTableRows
+		}
+		return cmp.Or(int(min(*limit, math.MaxInt32)), math.MaxInt32)
+	}
+}
+
+// printRows prints up to limit rows, as a table or as one JSON object per line.
+func printRows[Row any](out *output, rows []Row, limit int, header string, format func(Row) string) error {
+	if len(rows) > limit {
+		defer out.notef("%d more rows; --limit 0 shows all", len(rows)-limit)
+		rows = rows[:limit]
+	}
+	table := []string{header}
+	for _, row := range rows {
+		if !out.json {
+			table = append(table, format(row))
+		} else if err := out.printResult(row, ""); err != nil {
+			return err
+		}
+	}
+	if len(table) == 1 {
+		return nil
+	}
+	return out.printResult(nil, formatTable(table))
+}
+
+// printScope says on stderr what a report leaves out.
+func printScope(out *output, scope report.Scope) {
+	for _, m := range scope.Missing {
+		text := fmt.Sprintf("member %s is missing from this report: %s", m.Node, strings.TrimPrefix(m.Reason, "kvstore: "))
+		out.printToStderr(jsonObject{"note": text, "missing": m.Node}, text)
+	}
+	if scope.Restricted {
+		out.notef("this report shows only the keys that the token may read")
+	}
+}
+
+// formatName formats a key or group as a table cell.
+func formatName(n report.Name) string {
+	text := "-"
+	switch n.Kind {
+	case report.Key:
+		text = quoteIfNeeded(string(n.Key))
+	case report.GroupKey:
+		text = fmt.Sprintf("%q of group %q", n.Key, n.Group)
+	case report.Group:
+		text = fmt.Sprintf("group %q", n.Group)
+	case report.Hidden:
+		text = "(hidden)"
+	}
+	if n.Truncated {
+		text += " (truncated)"
+	}
+	return text
+}
+
+func topCommand(out *output) *cobra.Command {
+	cmd := &cobra.Command{
+		Use: "top", Args: argCountBetween(0, 0), Short: "Show the busiest keys and groups of the last minute",
+		Example: "  kvctl top",
+	}
+	limit := addRowLimitFlag(cmd, out)
+	return withCluster(cmd, func(ctx context.Context, r *remote, _ []string) error {
+		list, err := r.HotKeys(ctx)
+		if err != nil {
+			return err
+		}
+		defer printScope(out, list.Scope)
+		if len(list.Rows) == 0 {
+			out.notef("no calls in the last minute")
+		}
+		return printRows(out, list.Rows, limit(), "reads/s\twrites/s\tkey", func(k report.HotKey) string {
+			return fmt.Sprintf("%.2f\t%.2f\t%s", k.ReadsPerSecond, k.WritesPerSecond, formatName(k.Name))
+		})
+	})
+}
+
+// A slowCallJSON has the field "key" even if the call has no key or the key is hidden.
+type slowCallJSON struct {
+	report.SlowCall
+	Key report.Text `json:"key"`
+}
+
+func slowCommand(out *output) *cobra.Command {
+	cmd := &cobra.Command{
+		Use: "slow", Args: argCountBetween(0, 0), Short: "Show recent slow and failed calls, and what they waited for",
+		Long: `Show the latest calls that took more than 100 ms or failed, slowest first.
+
+A call waits for a member, for the local disk of the node in its row, for other
+calls on the key, or for the caller's function. Calls are kept for up to an hour.`,
+		Example: "  kvctl slow",
+	}
+	limit := addRowLimitFlag(cmd, out)
+	return withCluster(cmd, func(ctx context.Context, r *remote, _ []string) error {
+		list, err := r.SlowCalls(ctx)
+		if err != nil {
+			return err
+		}
+		defer printScope(out, list.Scope)
+		var rows []slowCallJSON
+		for _, call := range activity.LatestCalls(list.Rows, limit()) {
+			rows = append(rows, slowCallJSON{call, call.Key})
+		}
+		if len(rows) == 0 {
+			out.notef("no slow or failed calls in the last hour")
+		} else if earlier := len(list.Rows) - len(rows); earlier > 0 {
+			defer out.notef("%d earlier calls; --limit 0 shows all", earlier)
+		}
+		return printRows(out, rows, len(rows), "took\tage\tnode\tcall\twaited for\tresult\tkey", formatSlowCall)
+	})
+}
+
+func formatSlowCall(c slowCallJSON) string {
+	name := formatName(c.Name)
+	if c.Keys > 1 {
+		name += fmt.Sprintf(" and %d more", c.Keys-1)
+	}
+	age := max(time.Since(c.Time), 0).Round(time.Second)
+	return fmt.Sprintf("%.3fs\t%v\t%s\t%s\t%s\t%s\t%s", c.Seconds, age, c.Node, c.Call, c.WaitedFor, cmp.Or(c.Error, "ok"), name)
+}
+
+func usageCommand(out *output) *cobra.Command {
+	cmd := &cobra.Command{
+		Use: "usage [PREFIX]", Args: argCountBetween(0, 1), Short: "Show keys and bytes by prefix, or the largest keys and groups",
+		Long: `Show keys and bytes by prefix, estimated from a sample in about a second.
+
+A prefix ends with the first / or : of a key or of its group's name. With PREFIX,
+it ends with the next one. Each live key and value counts once, before
+compression and replication.`,
+		Example: `  kvctl usage
+  kvctl usage sessions/
+  kvctl usage --largest --exact`,
+	}
+	var o report.UsageOptions
+	largest := cmd.Flags().Bool("largest", false, "list the largest keys and groups instead of prefixes")
+	cmd.Flags().BoolVar(&o.Exact, "exact", false, "read all data instead of a sample")
+	limit := addRowLimitFlag(cmd, out)
+	return withCluster(cmd, func(ctx context.Context, r *remote, args []string) error {
+		if len(args) > 0 {
+			o.Prefix = args[0]
+		}
+		bar := usageBar{out: out}
+		o.Progress = bar.show
+		u, err := r.Usage(ctx, &o)
+		bar.end()
+		if err != nil {
+			return err
+		}
+		if u.Coverage <= 0 {
+			printScope(out, u.Scope)
+			return exitf(exitRetry, "no member could read its data; try again when 'kvctl status' shows them ready")
+		}
+		defer printUsageSummary(out, &u, *largest)
+		formatSize := func(s report.Size) string {
+			share := 100 * float64(s.Bytes) / float64(max(u.Total.Bytes, s.Bytes, 1))
+			return fmt.Sprintf("%s\t%.1f%%\t%d\t", usage.FormatBytes(s.Bytes), share, s.Keys)
+		}
+		if *largest {
+			return printRows(out, u.Largest, limit(), "bytes\tshare\tkeys\tkey or group", func(n report.NamedSize) string {
+				return formatSize(n.Size) + formatName(n.Name)
+			})
+		}
+		return printRows(out, u.Prefixes, limit(), "bytes\tshare\tkeys\tprefix", func(p report.PrefixSize) string {
+			name := formatName(report.Name{Kind: report.Key, Key: p.Prefix, Truncated: p.Truncated})
+			if string(p.Prefix) == o.Prefix {
+				name += " (no further / or :)"
+			}
+			return formatSize(p.Size) + name
+		})
+	})
+}
+
+// printUsageSummary prints the totals below the table, or on stderr with -o json.
+func printUsageSummary(out *output, u *report.Usage, listedLargest bool) {
+	text := fmt.Sprintf("%s in %d keys, counted exactly", usage.FormatBytes(u.Total.Bytes), u.Total.Keys)
+	if !u.Exact {
+		text = fmt.Sprintf("about %s in %d keys; this is an estimate from a sample, and --exact reads everything",
+			usage.FormatBytes(u.Total.Bytes), u.Total.Keys)
+	}
+	if !listedLargest && u.Other.Keys > 0 {
+		text += fmt.Sprintf("\nthere are too many prefixes to track: %s in %d keys are in no row",
+			usage.FormatBytes(u.Other.Bytes), u.Other.Keys)
+	}
+	if out.json {
+		out.printToStderr(jsonObject{"note": text, "exact": u.Exact, "total": u.Total, "other": u.Other, "coverage": u.Coverage}, text)
+	} else {
+		if !listedLargest && len(u.Largest) > 0 {
+			first := u.Largest[0]
+			text += fmt.Sprintf("\nthe largest is %s with %s; --largest lists more", formatName(first.Name), usage.FormatBytes(first.Bytes))
+		}
+		out.printResult(nil, text)
+	}
+	if u.Coverage < 1 {
+		out.notef("%.1f%% of the partitions are not counted, because none of their owners could read them", 100*(1-u.Coverage))
+	}
+	printScope(out, u.Scope)
+}
+
+// A usageBar shows the progress of an exact count: as a bar on a terminal, and elsewhere as occasional notes.
+type usageBar struct {
+	out   *output
+	drawn bool
+}
+
+func (b *usageBar) show(done float64) {
+	const width = 40
+	if b.out.json || !isTerminal(b.out.stderr) {
+		b.out.printProgress("%.0f%% counted so far", 100*done)
+		return
+	}
+	b.drawn = true
+	fmt.Fprintf(b.out.stderr, "\r[%-*s] %3.0f%%", width, strings.Repeat("#", int(done*width)), 100*done)
+}
+
+func (b *usageBar) end() {
+	if b.drawn {
+		fmt.Fprintln(b.out.stderr)
+	}
+}

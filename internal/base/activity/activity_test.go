@@ -1,0 +1,67 @@
+package activity
+
+import (
+	"strconv"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+	"unsafe"
+
+	"github.com/stretchr/testify/require"
+
+	"example.com/kvstore/internal/base/group"
+	"example.com/kvstore/report"
+	"example.com/kvstore/ring"
+)
+
+func TestHotKeyAmongAMillionAndThenAtLowTraffic(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		h := NewHotKeys()
+		for i := range 1_000_000 {
+			h.Count(strconv.Itoa(i), false)
+			if i%100 == 0 {
+				h.Count("hot", true)
+				time.Sleep(time.Millisecond)
+			}
+		}
+		require.InEpsilon(t, 1000, h.Rates(Readable{""})[ring.Token("hot")].WritesPerSecond, 0.15)
+		for range 120 {
+			h.Count("rare", false)
+			time.Sleep(time.Second)
+		}
+		rates := h.Rates(Readable{""})
+		require.Len(t, rates, 1)
+		require.EqualValues(t, 1, rates[ring.Token("rare")].ReadsPerSecond)
+	})
+}
+
+func TestMemoryIsFixed(t *testing.T) {
+	h := NewHotKeys()
+	key := group.Key("g", strings.Repeat("k", 60_000))
+	require.Zero(t, testing.AllocsPerRun(100, func() { h.Count(key, false) }))
+	require.True(t, h.Rates(Readable{"g"})[ring.Token(key)].Truncated)
+	require.Empty(t, h.Rates(Readable{"f", "gg", "k"}))
+	const maxCallBytes = unsafe.Sizeof(report.SlowCall{}) + 3*report.MaxNameBytes
+	require.Less(t, int(unsafe.Sizeof(*h)+unsafe.Sizeof(Waits{})+2*maxLoggedCalls*maxCallBytes), 1_000_000)
+}
+
+func TestQuickFailuresDoNotDisplaceSlowCalls(t *testing.T) {
+	var log SlowLog
+	var now time.Time
+	log.Add(report.SlowCall{Time: now, Seconds: 1})
+	for range 1000 {
+		log.Add(report.SlowCall{Time: now.Add(time.Second), Error: "overloaded"})
+	}
+	latest := LatestCalls(log.Recent(now, nil), 20)
+	require.Len(t, latest, 20)
+	require.EqualValues(t, 1, latest[0].Seconds)
+	require.Empty(t, log.Recent(now.Add(2*maxCallAge), nil))
+}
+
+func BenchmarkCount(b *testing.B) {
+	h := NewHotKeys()
+	for b.Loop() {
+		h.Count("user/123456789", false)
+	}
+}

@@ -1,0 +1,196 @@
+package activity
+
+import (
+	"math/bits"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"example.com/kvstore/internal/base/run"
+	"example.com/kvstore/report"
+	"example.com/kvstore/ring"
+)
+
+const (
+	// The first exactCalls calls of a period are all counted. After that, the sampling rate halves whenever the
+	// number of calls doubles, down to one call in maxWeight.
+	exactCalls = 2048
+	maxWeight  = 32
+	// A period ends periodLength after half of exactCalls were made, so a quiet node never samples. The odd
+	// nanoseconds keep the timer from firing together with others in a simulation.
+	periodLength = time.Second + 37*time.Nanosecond
+
+	// Rates cover the current interval and the previous ones, which together last 55 to 60 seconds.
+	intervals      = 12
+	intervalLength = 5 * time.Second
+
+	// A key is certain to be tracked if it has more than 1/shardEntries of its shard's calls. With evenly spread
+	// other keys, that is 0.2% of the node's calls.
+	shards       = 64
+	shardEntries = 8
+)
+
+// HotKeys finds the keys and groups with the most calls. Each shard runs the Space-Saving algorithm (Metwally,
+// Agrawal and El Abbadi 2005) on a sample of the calls.
+type HotKeys struct {
+	// calls holds the number of the sampling period in its upper half, and the period's calls in its lower half.
+	calls     atomic.Uint64
+	endPeriod *time.Timer
+	started   time.Time
+	shards    [shards]hotShard
+}
+
+// A hotShard tracks the names whose hashes select it. Its lock guards all fields.
+type hotShard struct {
+	sync.Mutex
+	interval int64 // the number of the latest interval
+	hashes   [shardEntries]uint64
+	// The entry with the lowest priority is replaced. Its successor inherits the priority but not the counts, so
+	// that it has time to prove itself and its rates are not overstated.
+	priorities [shardEntries]uint64
+	entries    [shardEntries]hotEntry
+}
+
+// A hotEntry holds a name and its calls. The name is stored inline to avoid an allocation.
+type hotEntry struct {
+	counts           [intervals]callCounts
+	kind             string
+	groupEnd, keyEnd int
+	truncated        bool
+	text             [report.MaxNameBytes]byte
+}
+
+type callCounts struct{ reads, writes uint32 }
+
+// NewHotKeys returns a HotKeys that has seen no calls.
+func NewHotKeys() *HotKeys {
+	h := &HotKeys{started: run.Now()}
+	h.endPeriod = time.AfterFunc(periodLength, func() { h.calls.Store((h.calls.Load()>>32 + 1) << 32) })
+	h.endPeriod.Stop()
+	return h
+}
+
+// Count records a call for key, and for its group if it has one.
+func (h *HotKeys) Count(key string, isWrite bool) {
+	n := h.calls.Add(1)
+	weight := min(uint32(1)<<bits.Len32(uint32(n)/exactCalls), maxWeight)
+	// Hash the call's number, because taking every nth call would miss keys that recur in a fixed pattern.
+	if uint32(run.MixBits(n))&(weight-1) != 0 {
+		return
+	}
+	if uint32(n) == exactCalls/2 {
+		h.endPeriod.Reset(periodLength)
+	}
+	calls := callCounts{reads: weight}
+	if isWrite {
+		calls = callCounts{writes: weight}
+	}
+	name := NameOf(key)
+	uptime := run.Since(h.started)
+	h.add(uptime, ring.Token(key), &name, calls)
+	if name.Kind == report.GroupKey {
+		h.addToGroup(uptime, name.Group, calls)
+	}
+}
+
+// CountScan records a scan of a group as one read.
+func (h *HotKeys) CountScan(group report.Text) {
+	h.addToGroup(run.Since(h.started), group, callCounts{reads: 1})
+}
+
+func (h *HotKeys) addToGroup(uptime time.Duration, group report.Text, calls callCounts) {
+	// Invert the hash to tell the group from a key of the same name.
+	h.add(uptime, ^ring.Token(string(group)), &report.Name{Kind: report.Group, Group: group}, calls)
+}
+
+func (h *HotKeys) add(uptime time.Duration, hash uint64, name *report.Name, calls callCounts) {
+	s := &h.shards[hash%shards]
+	s.Lock()
+	s.advanceLocked(uptime)
+	i := s.findOrLowestLocked(hash)
+	e := &s.entries[i]
+	if s.hashes[i] != hash {
+		s.hashes[i] = hash
+		e.reset(name)
+	}
+	s.priorities[i] += uint64(calls.reads + calls.writes)
+	current := &e.counts[s.interval%intervals]
+	current.reads += calls.reads
+	current.writes += calls.writes
+	s.Unlock()
+}
+
+// findOrLowestLocked returns the index of the entry with the given hash, or else of the entry to replace.
+func (s *hotShard) findOrLowestLocked(hash uint64) (lowest int) {
+	for i := range s.hashes {
+		if s.hashes[i] == hash {
+			return i
+		}
+		if s.priorities[i] < s.priorities[lowest] {
+			lowest = i
+		}
+	}
+	return lowest
+}
+
+// advanceLocked forgets the calls of expired intervals. It resets each priority to the calls that remain, so that
+// keys which are no longer busy make way.
+func (s *hotShard) advanceLocked(uptime time.Duration) {
+	now := int64(uptime / intervalLength)
+	if now <= s.interval {
+		return
+	}
+	for i := range s.entries {
+		e := &s.entries[i]
+		for n := max(s.interval, now-intervals) + 1; n <= now; n++ {
+			e.counts[n%intervals] = callCounts{}
+		}
+		reads, writes := e.totals()
+		s.priorities[i] = reads + writes
+	}
+	s.interval = now
+}
+
+func (e *hotEntry) reset(name *report.Name) {
+	clear(e.counts[:])
+	e.kind = name.Kind
+	e.groupEnd = copy(e.text[:], name.Group)
+	e.keyEnd = e.groupEnd + copy(e.text[e.groupEnd:], name.Key)
+	e.truncated = e.keyEnd < len(name.Group)+len(name.Key)
+}
+
+func (e *hotEntry) totals() (reads, writes uint64) {
+	for _, c := range e.counts {
+		reads += uint64(c.reads)
+		writes += uint64(c.writes)
+	}
+	return reads, writes
+}
+
+// Rates returns the tracked keys and groups that the reader may see, by hash. The hash tells truncated names apart.
+func (h *HotKeys) Rates(reader Readable) map[uint64]report.HotKey {
+	uptime := run.Since(h.started)
+	window := min(uptime, (intervals-1)*intervalLength+uptime%intervalLength)
+	seconds := max(window.Seconds(), 1)
+	rates := map[uint64]report.HotKey{}
+	for n := range h.shards {
+		s := &h.shards[n]
+		s.Lock()
+		s.advanceLocked(uptime)
+		for i := range s.entries {
+			e := &s.entries[i]
+			reads, writes := e.totals()
+			text := report.Text(e.text[:e.keyEnd])
+			name := report.Name{Kind: e.kind, Group: text[:e.groupEnd], Key: text[e.groupEnd:], Truncated: e.truncated}
+			if reads+writes > 0 && reader.Allows(name) {
+				rates[s.hashes[i]] = report.HotKey{
+					Name:            name,
+					ReadsPerSecond:  float64(reads) / seconds,
+					WritesPerSecond: float64(writes) / seconds,
+				}
+			}
+		}
+		s.Unlock()
+	}
+	return rates
+}

@@ -1,0 +1,89 @@
+package usage
+
+import (
+	"cmp"
+	"math"
+	"slices"
+
+	"example.com/kvstore/internal/base/errs"
+	"example.com/kvstore/report"
+)
+
+// A Query asks for an estimate of the whole cluster, or for the part of an exact count that begins at the token From.
+type Query struct {
+	Prefix report.Text
+	Exact  bool
+	From   uint64
+}
+
+// Check returns an error if q is invalid.
+func (q Query) Check() error {
+	if len(q.Prefix) > report.MaxNameBytes {
+		return errs.Invalidf("a prefix of %d bytes; use at most %d", len(q.Prefix), report.MaxNameBytes)
+	}
+	return nil
+}
+
+// A Part is the answer to a Query.
+type Part struct {
+	Counts
+	report.Scope
+	// Sampled is set if the counts are estimates.
+	Sampled bool
+	// Uncovered is the share of the cluster's partitions that this part has skipped, because no owner answered.
+	Uncovered float64
+	// Next is the token at which an exact count continues, or 0 at the end.
+	Next uint64
+}
+
+// Collect builds a report from the parts that fetch returns. The nodes keep no state between the parts, so any node
+// can serve the next one. o may be nil.
+func Collect(o *report.UsageOptions, fetch func(Query) (Part, error)) (report.Usage, error) {
+	o = cmp.Or(o, &report.UsageOptions{})
+	q := Query{Prefix: report.Text(o.Prefix), Exact: o.Exact}
+	if err := q.Check(); err != nil {
+		return report.Usage{}, err
+	}
+	u := report.Usage{Coverage: 1}
+	tally := NewTally(o.Prefix)
+	for more := true; more; {
+		part, err := fetch(q)
+		if err != nil {
+			return report.Usage{}, err
+		}
+		tally.Merge(part.Counts, 1)
+		u.Exact = !part.Sampled
+		u.Coverage -= part.Uncovered
+		u.Restricted = u.Restricted || part.Restricted
+		for _, m := range part.Missing {
+			if !slices.ContainsFunc(u.Missing, func(known report.MissingMember) bool { return known.Node == m.Node }) {
+				u.Missing = append(u.Missing, m)
+			}
+		}
+		more = part.Next > q.From
+		q.From = part.Next
+		if o.Exact && o.Progress != nil {
+			o.Progress(float64(cmp.Or(part.Next, math.MaxUint64)) / math.MaxUint64)
+		}
+	}
+	fillReport(&u, tally.Counts())
+	return u, nil
+}
+
+func fillReport(u *report.Usage, c Counts) {
+	u.Total = c.Total
+	u.Other = c.Dropped
+	u.Prefixes = c.Prefixes
+	slices.SortStableFunc(u.Prefixes, func(a, b report.PrefixSize) int { return cmp.Compare(b.Bytes, a.Bytes) })
+	for i := range u.Prefixes {
+		if p := &u.Prefixes[i]; len(p.Prefix) > report.MaxNameBytes {
+			p.Prefix = p.Prefix[:report.MaxNameBytes]
+			p.Truncated = true
+		}
+	}
+	for _, g := range c.Groups {
+		u.Largest = append(u.Largest, g.NamedSize)
+	}
+	u.Largest = append(keepLargest(u.Largest), c.Keys...)
+	slices.SortFunc(u.Largest, largestFirst)
+}

@@ -1,0 +1,221 @@
+// Package usage adds up keys and bytes by prefix, and finds the largest keys and groups, in bounded memory. Members
+// count their records in a Tally and send it as a Part, and Collect merges the parts into a report.
+package usage
+
+import (
+	"cmp"
+	"math"
+	"slices"
+	"strings"
+
+	"example.com/kvstore/internal/base/activity"
+	"example.com/kvstore/report"
+)
+
+const (
+	// maxLargest is the number of keys, and of groups, that a report lists.
+	maxLargest = 100
+	// maxSampledGroups is the number of groups that a Tally retains. It exceeds maxLargest, because a sample's groups
+	// are scaled only at the end.
+	maxSampledGroups = 1024
+	// minKeysToScale is how many keys of a group a sample must contain for an estimate of its size.
+	minKeysToScale = 4
+	// maxPrefixBytes limits the memory of the prefixes that a Tally retains, each of which costs prefixOverhead
+	// besides its text. That allows for about 5,000 short prefixes.
+	maxPrefixBytes = 384 << 10
+	prefixOverhead = 64
+)
+
+// A Tally accumulates sizes. Each of its tables grows to twice its limit, and then drops its smallest entries.
+type Tally struct {
+	under       string
+	total       report.Size
+	prefixes    map[report.Text]*report.Size // a text longer than report.MaxNameBytes is truncated
+	prefixBytes int
+	dropped     report.Size // the sum of the prefixes that were dropped
+	keys        []report.NamedSize
+	minKeyBytes int64 // keys up to this size are not among the largest
+	// groups is in the order of arrival. A scan's first and last group may continue in another part, so these two
+	// are never dropped.
+	groups []Group
+}
+
+// A Group is the size of a key group, or of the part of it that was read.
+type Group struct {
+	report.NamedSize
+	// Range is the upper half of the tokens of the group's keys.
+	Range uint32
+}
+
+// NewTally returns a Tally of the keys and groups whose names begin with under.
+func NewTally(under string) *Tally {
+	return &Tally{under: under, prefixes: map[report.Text]*report.Size{}}
+}
+
+func addSize(sum *report.Size, s report.Size) {
+	sum.Keys += s.Keys
+	sum.Bytes += s.Bytes
+}
+
+func scaleSize(s report.Size, factor float64) report.Size {
+	return report.Size{Keys: int64(math.Round(float64(s.Keys) * factor)), Bytes: int64(math.Round(float64(s.Bytes) * factor))}
+}
+
+// Add counts a live key. It does not retain the name's memory.
+func (t *Tally) Add(token uint64, name report.Name, bytes int64) {
+	text := activity.MatchedText(name)
+	rest, ok := strings.CutPrefix(string(text), t.under)
+	if !ok {
+		return
+	}
+	size := report.Size{Keys: 1, Bytes: bytes}
+	addSize(&t.total, size)
+	end := len(t.under) + strings.IndexAny(rest, "/:") + 1
+	t.addPrefix(text[:min(end, report.MaxNameBytes+1)], size)
+	t.addKey(report.NamedSize{Name: name, Size: size})
+	if name.Kind == report.GroupKey {
+		whole := report.Name{Kind: report.Group, Group: name.Group}
+		t.addGroup(Group{report.NamedSize{Name: whole, Size: size}, uint32(token >> 32)})
+	}
+}
+
+func (t *Tally) addPrefix(prefix report.Text, size report.Size) {
+	if sum := t.prefixes[prefix]; sum != nil {
+		addSize(sum, size)
+		return
+	}
+	if t.prefixBytes > 2*maxPrefixBytes {
+		t.trimPrefixes()
+	}
+	t.prefixes[report.Text(strings.Clone(string(prefix)))] = new(size)
+	t.prefixBytes += len(prefix) + prefixOverhead
+}
+
+// trimPrefixes keeps and returns the prefixes that have the largest share of the keys or of the bytes.
+func (t *Tally) trimPrefixes() []report.PrefixSize {
+	rows := make([]report.PrefixSize, 0, len(t.prefixes))
+	for prefix, size := range t.prefixes {
+		rows = append(rows, report.PrefixSize{Prefix: prefix, Size: *size})
+	}
+	meanBytes := t.total.Bytes / max(t.total.Keys, 1)
+	slices.SortFunc(rows, func(a, b report.PrefixSize) int {
+		byShare := cmp.Compare(b.Bytes+b.Keys*meanBytes, a.Bytes+a.Keys*meanBytes)
+		return cmp.Or(byShare, cmp.Compare(a.Prefix, b.Prefix))
+	})
+	for t.prefixBytes > maxPrefixBytes {
+		smallest := rows[len(rows)-1].Prefix
+		addSize(&t.dropped, *t.prefixes[smallest])
+		delete(t.prefixes, smallest)
+		t.prefixBytes -= len(smallest) + prefixOverhead
+		rows = rows[:len(rows)-1]
+	}
+	return rows
+}
+
+func largestFirst(a, b report.NamedSize) int {
+	if a.Bytes != b.Bytes {
+		return cmp.Compare(b.Bytes, a.Bytes)
+	}
+	return a.Compare(b.Name)
+}
+
+func (t *Tally) addKey(key report.NamedSize) {
+	if key.Bytes <= t.minKeyBytes {
+		return
+	}
+	key.Name = activity.TruncatedCopy(key.Name)
+	t.keys = append(t.keys, key)
+	if len(t.keys) > 2*maxLargest {
+		t.keys = keepLargest(t.keys)
+		t.minKeyBytes = t.keys[maxLargest-1].Bytes
+	}
+}
+
+func keepLargest(rows []report.NamedSize) []report.NamedSize {
+	slices.SortFunc(rows, largestFirst)
+	return rows[:min(len(rows), maxLargest)]
+}
+
+func (t *Tally) addGroup(g Group) {
+	// A group's keys are adjacent, except that they mix with those of other groups in the same range.
+	text := g.Group[:min(len(g.Group), report.MaxNameBytes)]
+	for i := len(t.groups) - 1; i >= 0 && t.groups[i].Range == g.Range; i-- {
+		if t.groups[i].Group == text {
+			addSize(&t.groups[i].Size, g.Size)
+			return
+		}
+	}
+	if len(t.groups) > 2*maxSampledGroups {
+		t.trimGroups(maxSampledGroups)
+	}
+	g.Name = activity.TruncatedCopy(g.Name)
+	t.groups = append(t.groups, g)
+}
+
+// trimGroups merges the entries of each group, and keeps the first group, the last group and the n largest.
+func (t *Tally) trimGroups(n int) {
+	type identity struct {
+		text  report.Text
+		token uint32
+	}
+	indexes := map[identity]int{}
+	merged := t.groups[:0]
+	for _, g := range t.groups {
+		id := identity{g.Group, g.Range}
+		if i, ok := indexes[id]; ok {
+			addSize(&merged[i].Size, g.Size)
+		} else {
+			indexes[id] = len(merged)
+			merged = append(merged, g)
+		}
+	}
+	if last := len(merged) - 1; last > n+1 {
+		slices.SortFunc(merged[1:last], func(a, b Group) int { return largestFirst(a.NamedSize, b.NamedSize) })
+		merged = slices.Delete(merged, n+1, last)
+	}
+	t.groups = merged
+}
+
+// ScaleGroups extrapolates each group from the sampled share of its token range, which coverage returns. Scaling a
+// group like the sample as a whole would inflate every small group that happened to be read.
+func (t *Tally) ScaleGroups(coverage func(lo, hi uint64) float64) {
+	t.trimGroups(maxSampledGroups)
+	for i := range t.groups {
+		g := &t.groups[i]
+		lo := uint64(g.Range) << 32
+		// A few keys say little about the rest of their group, so they count only for themselves.
+		if g.Keys >= minKeysToScale {
+			g.Size = scaleSize(g.Size, 1/coverage(lo, lo|math.MaxUint32))
+		}
+	}
+}
+
+// Counts is the contents of a Tally, as they are sent.
+type Counts struct {
+	Total, Dropped report.Size
+	Prefixes       []report.PrefixSize
+	Keys           []report.NamedSize
+	Groups         []Group
+}
+
+// Counts returns the tally's contents.
+func (t *Tally) Counts() Counts {
+	t.trimGroups(maxSampledGroups)
+	prefixes := t.trimPrefixes()
+	return Counts{t.total, t.dropped, prefixes, keepLargest(t.keys), t.groups}
+}
+
+// Merge adds c to the tally, with its total and its prefixes multiplied by scale.
+func (t *Tally) Merge(c Counts, scale float64) {
+	addSize(&t.total, scaleSize(c.Total, scale))
+	addSize(&t.dropped, scaleSize(c.Dropped, scale))
+	for _, p := range c.Prefixes {
+		t.addPrefix(p.Prefix, scaleSize(p.Size, scale))
+	}
+	for _, key := range c.Keys {
+		t.addKey(key)
+	}
+	for _, g := range c.Groups {
+		t.addGroup(g)
+	}
+}

@@ -1,0 +1,100 @@
+package coord
+
+import (
+	"time"
+
+	"example.com/kvstore/internal/base/activity"
+	"example.com/kvstore/internal/base/run"
+	"example.com/kvstore/internal/cluster"
+	"example.com/kvstore/replica"
+)
+
+// This file records which owners a call has waited for, so that the report of slow calls can name them.
+
+// ScanWaitKey is the key under which the waits of scans are recorded. No stored key is empty.
+const ScanWaitKey = ""
+
+// mayHaveWaitedLong reports whether a request failed or got a late answer. It reads no clock.
+func mayHaveWaitedLong(verdict replica.Verdict, answers []Answer) bool {
+	for i := range answers {
+		if answers[i].Took >= activity.MinWait {
+			return true
+		}
+	}
+	return verdict != replica.Done
+}
+
+// isLate reports whether the answer was outstanding for most of a long wait.
+func (a *Answer) isLate(waited time.Duration) bool {
+	return waited >= activity.MinWait && (!a.Done || a.Took > waited/2)
+}
+
+func causeOfWaitFor(n *cluster.Node) activity.Cause {
+	if n.Local() {
+		return activity.LocalDisk
+	}
+	return activity.Member(n.ID)
+}
+
+// noteLateOwners records the targets that have delayed a request which began at start.
+func (c *Coordinator) noteLateOwners(key string, level Level, targets []cluster.Target, answers []Answer, start time.Time) {
+	waited := run.Since(start)
+	for i, t := range targets {
+		if answers[i].isLate(waited) && (t.Near || !level.isLocal()) {
+			c.owner.Waits.Note(key, causeOfWaitFor(t.Node), start)
+		}
+	}
+}
+
+// noteLateOwnersLocked records what has delayed the read or the Paxos prepare.
+func (c *readCall) noteLateOwnersLocked(key string) {
+	waits := &c.coord.owner.Waits
+	waited := run.Since(c.start)
+	// If this node delays its own promise although its disk is fine, another call holds the key at the owners.
+	for i := range c.asked {
+		isOwnPromise := c.prepare != nil && c.targets[i].Local()
+		if isOwnPromise && c.answers[i].isLate(waited) && c.coord.store.IsDiskResponsive(run.Now()) {
+			waits.Note(key, activity.OtherCalls, c.start)
+			return
+		}
+	}
+	hedgedAfter := hedgeDelay(c.targets) + watchdogInterval
+	if c.prepare != nil {
+		hedgedAfter += hedgePrepareAfter - cluster.HedgeAfter
+	}
+	for i, t := range c.targets[:c.asked] {
+		a := &c.answers[i]
+		switch {
+		case !a.isLate(waited):
+		case i >= c.first && waited < 2*hedgedAfter:
+			// This owner is late only because it was asked late.
+		case c.prepare != nil && !t.Local() && c.state.Verdict() == replica.Done && waited > 2*t.RoundTrip():
+			waits.Note(key, activity.Promise(t.ID), c.start)
+		default:
+			waits.Note(key, causeOfWaitFor(t.Node), c.start)
+		}
+	}
+}
+
+// noteLateOwners records the owners that have delayed the batch, under the key of the write that took longest.
+func (b *multiKeyWrite) noteLateOwners() {
+	waited := run.Since(b.start)
+	for n := 0; n < len(b.keys) && waited >= activity.MinWait; n++ {
+		k := &b.keys[n]
+		var prompt uint64
+		for i := range k.answers {
+			if k.answers[i].Err == nil && !k.answers[i].isLate(waited) {
+				prompt |= 1 << i
+			}
+		}
+		if !k.need.Met(prompt) {
+			b.coord.noteLateOwners(k.failure.Key, k.failure.Level, k.targets, k.answers, b.start)
+			return
+		}
+	}
+}
+
+// noteWaitFor records the wait for an owner's part of a batched read, under the read's first key.
+func (g *multiKeyRead) noteWaitFor(s *ownerBatch) {
+	g.coord.owner.Waits.NoteIfLong(g.keys[0], causeOfWaitFor(s.to), s.sent)
+}

@@ -1,0 +1,227 @@
+package integration_test
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"example.com/kvstore"
+	"example.com/kvstore/client"
+	"example.com/kvstore/internal/test/nodetest/probe"
+	"example.com/kvstore/internal/test/sim"
+	"example.com/kvstore/kvtest"
+	"example.com/kvstore/report"
+)
+
+func must[T any](value T, err error) T {
+	if err != nil {
+		panic(err)
+	}
+	return value
+}
+
+func updateAfter(d time.Duration) func(kvstore.Item) ([]byte, error) {
+	return func(kvstore.Item) ([]byte, error) {
+		time.Sleep(d)
+		return []byte("v"), nil
+	}
+}
+
+func TestSimHotKeysCountEachCallOnce(t *testing.T) {
+	sim.RunWhenReady(t, nil, func(t *testing.T, c *kvtest.Cluster) {
+		ctx := t.Context()
+		remote := c.Client(nil)
+		group := kvstore.Group("g\xff")
+		key := group.Key("k\xfe")
+		time.Sleep(time.Minute)
+		for _, kv := range []kvstore.Store{c.Node(0).DB(), c.Node(1).DB(), remote} {
+			var batch kvstore.Batch
+			batch.Put(key, nil)
+			batch.Delete(key)
+			require.NoError(t, kv.Apply(ctx, &batch))
+			must(kv.Put(ctx, key, nil, kvstore.IfAbsent))
+			must(kv.Update(ctx, key, updateAfter(0), kvstore.All))
+			must(kv.Get(ctx, key))
+			must(kv.Get(ctx, key, kvstore.One))
+			must(kv.GetMany(ctx, []string{key, "counter"}))
+			require.NoError(t, kv.Counter("counter").Add(ctx, 1))
+			for range kv.Scan(ctx, group) {
+			}
+		}
+		var got []string
+		for _, row := range must(remote.HotKeys(ctx)).Rows {
+			const callsPerRate = 57.5 / 3
+			got = append(got, fmt.Sprintf("%s,%s %.0f %.0f", row.Group, row.Key, row.ReadsPerSecond*callsPerRate, row.WritesPerSecond*callsPerRate))
+		}
+		require.Equal(t, []string{"g\xff, 4 4", "g\xff,k\xfe 3 4", ",counter 1 1"}, got)
+	})
+}
+
+func TestSimSlowCallsNameTheirWaits(t *testing.T) {
+	var readDelay atomic.Int64
+	options := &kvtest.Options{Configure: func(_ int, o *kvstore.Options) { sim.SlowReads(o, &readDelay) }}
+	sim.RunWhenReady(t, options, func(t *testing.T, c *kvtest.Cluster) {
+		ctx := t.Context()
+		db := c.Node(0).DB()
+		expect := func(call, key, waitedFor string) {
+			t.Helper()
+			time.Sleep(2 * time.Second)
+			rows := must(db.SlowCalls(ctx)).Rows
+			if !slices.ContainsFunc(rows, func(r report.SlowCall) bool {
+				return r.Call == call && string(r.Key) == key && r.WaitedFor == waitedFor
+			}) {
+				t.Errorf("no %s of %q has waited for %s: %v", call, key, waitedFor, rows)
+			}
+		}
+		_, err := db.Get(ctx, "cold")
+		require.ErrorIs(t, err, kvstore.ErrNotFound)
+		must(db.Put(ctx, "cold", nil, kvstore.All))
+		sim.Flush(c, 0)
+		must(db.Put(ctx, "taken", nil))
+		_, err = db.Put(ctx, "taken", nil, kvstore.IfAbsent)
+		require.ErrorIs(t, err, kvstore.ErrConflict)
+		require.Empty(t, must(db.SlowCalls(ctx)).Rows)
+
+		must(c.Client(nil).Update(ctx, "function", updateAfter(300*time.Millisecond)))
+		expect("update", "function", "the caller's function")
+
+		for _, nodes := range []int{1, 3} {
+			key := fmt.Sprint("busy", nodes)
+			var callers sync.WaitGroup
+			for i := range 12 {
+				callers.Go(func() { must(c.Node(i%nodes).DB().Update(ctx, key, updateAfter(20*time.Millisecond))) })
+			}
+			callers.Wait()
+			expect("update", key, "other calls on the key")
+		}
+
+		for node, cause := range []string{"the local disk", "member n1"} {
+			c.SlowDisk(node, 300*time.Millisecond)
+			must(db.Put(ctx, cause, nil, kvstore.All))
+			expect("put", cause, cause)
+			var batch kvstore.Batch
+			batch.Put(cause, nil)
+			batch.Put("second", nil)
+			require.NoError(t, db.Apply(ctx, &batch, kvstore.All))
+			expect("apply", cause, cause)
+			require.NoError(t, db.Counter("n"+cause).Add(ctx, 1, kvstore.All))
+			expect("mutate", "n"+cause, cause)
+			c.SlowDisk(node, 0)
+		}
+
+		c.Freeze(2, 300*time.Millisecond)
+		must(db.Get(ctx, "taken", kvstore.All))
+		expect("get", "taken", "member n2")
+		c.Freeze(2, 300*time.Millisecond)
+		must(db.GetMany(ctx, []string{"taken", "second"}, kvstore.All))
+		expect("get_many", "taken", "member n2")
+		c.Freeze(2, 300*time.Millisecond)
+		for range db.Scan(ctx, kvstore.Group("g"), kvstore.All) {
+		}
+		expect("scan", "", "member n2")
+
+		readDelay.Store(int64(300 * time.Millisecond))
+		must(db.Get(ctx, "cold", kvstore.All))
+		readDelay.Store(0)
+		expect("get", "cold", "the local disk")
+
+		c.Stop(2)
+		_, err = db.Put(ctx, "failed", nil, kvstore.All)
+		require.Error(t, err)
+		expect("put", "failed", "member n2")
+	})
+}
+
+func TestSimReportsWithMissingMembers(t *testing.T) {
+	sim.RunWhenReady(t, &kvtest.Options{Nodes: 5}, func(t *testing.T, c *kvtest.Cluster) {
+		ctx := t.Context()
+		db := c.Node(0).DB()
+		for i := range 100 {
+			must(db.Put(ctx, fmt.Sprintf("a/b:%02d", i), []byte("1234")))
+		}
+		must(db.Update(ctx, "plain", updateAfter(0)))
+		must(db.Put(ctx, "a/expired", nil, kvstore.TTL(time.Millisecond)))
+		require.NoError(t, db.Delete(ctx, "a/b:00"))
+		require.NoError(t, db.Delete(ctx, "a/b:01", kvstore.Strong))
+		c.Settle()
+		require.Len(t, must(db.Status(ctx)).DataBytes, 5)
+		require.Contains(t, must(db.Explain(ctx, "a/b:50")).String(), ", 4 bytes")
+
+		const opReports = 70
+		probe.RemoveHandler(c.Node(3).DB(), opReports)
+		c.Freeze(4, 10*time.Second)
+		scopes := []report.Scope{must(db.HotKeys(ctx)).Scope, must(db.SlowCalls(ctx)).Scope}
+		size := report.Size{Keys: 98, Bytes: 980}
+		for _, exact := range []bool{false, true} {
+			u := must(db.Usage(ctx, &report.UsageOptions{Exact: exact}))
+			require.True(t, u.Exact)
+			require.Equal(t, []report.PrefixSize{{Prefix: "a/", Size: size}, {Size: report.Size{Keys: 1, Bytes: 6}}}, u.Prefixes)
+			u = must(db.Usage(ctx, &report.UsageOptions{Prefix: "a/", Exact: exact}))
+			require.Equal(t, []report.PrefixSize{{Prefix: "a/b:", Size: size}}, u.Prefixes)
+			scopes = append(scopes, u.Scope)
+		}
+		for _, scope := range scopes {
+			require.Len(t, scope.Missing, 2)
+			require.Contains(t, scope.Missing[0].Reason, "older version")
+			require.Equal(t, "n4", scope.Missing[1].Node)
+		}
+		c.Stop(1)
+		c.Stop(2)
+		require.InDelta(t, 0.6, must(db.Usage(ctx, nil)).Coverage, 0.05)
+	})
+}
+
+// TestSimExactUsageInParts slows the disk down, so that the count is interrupted inside a group.
+func TestSimExactUsageInParts(t *testing.T) {
+	var readDelay atomic.Int64
+	options := &kvtest.Options{Nodes: 1, Configure: func(_ int, o *kvstore.Options) { sim.SlowReads(o, &readDelay) }}
+	sim.RunWhenReady(t, options, func(t *testing.T, c *kvtest.Cluster) {
+		var batch kvstore.Batch
+		for i := range 4000 {
+			batch.Put(kvstore.Group("g").Key(fmt.Sprint(i)), randomBytes[i*200:][:200])
+		}
+		require.NoError(t, c.Node(0).DB().Apply(t.Context(), &batch))
+		sim.Flush(c, 0)
+		readDelay.Store(int64(200 * time.Millisecond))
+		var progress []float64
+		o := report.UsageOptions{Exact: true, Progress: func(done float64) { progress = append(progress, done) }}
+		u := must(c.Client(nil).Usage(t.Context(), &o))
+		require.EqualValues(t, 4000, u.Total.Keys)
+		require.Equal(t, u.Total, u.Largest[0].Size)
+		require.Greater(t, len(progress), 1)
+		require.EqualValues(t, 1, progress[len(progress)-1])
+	})
+}
+
+func TestReportsShowOnlyReadableKeys(t *testing.T) {
+	ctx := t.Context()
+	db := must(kvstore.Open("", &kvstore.Options{Listen: "127.0.0.1:0", ClusterKey: []byte("0123456789abcdef0123456789abcdef"),
+		Grants: []kvstore.Grant{{Name: "shop", Tokens: []string{"shop"}, Read: []string{"cart/"}}, {Name: "monitor", Tokens: []string{"monitor"}}}}))
+	defer db.Close()
+	require.NoError(t, db.Ready(ctx))
+	expired, cancel := context.WithTimeout(ctx, 0)
+	defer cancel()
+	for _, key := range []string{"cart/1", "secret/1", kvstore.Group("secret/g").Key("cart/secret")} {
+		must(db.Put(ctx, key, nil))
+		_, err := db.Put(expired, key, nil)
+		require.ErrorIs(t, err, kvstore.ErrTimeout)
+	}
+	for _, token := range []string{"shop", "monitor"} {
+		remote := must(client.Dial(ctx, []string{db.Addr()}, &client.Options{Token: token}))
+		defer remote.Close()
+		exact := &report.UsageOptions{Exact: true}
+		for _, r := range []any{must(remote.HotKeys(ctx)), must(remote.SlowCalls(ctx)), must(remote.Usage(ctx, nil)), must(remote.Usage(ctx, exact))} {
+			text := fmt.Sprintf("%+v", r)
+			require.NotContains(t, text, "secret")
+			require.Contains(t, text, "Restricted:true")
+			require.Equal(t, token == "shop", strings.Contains(text, "cart/"), text)
+		}
+	}
+}

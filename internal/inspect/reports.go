@@ -1,0 +1,253 @@
+package inspect
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"maps"
+	"slices"
+	"time"
+
+	"example.com/kvstore/internal/base/activity"
+	"example.com/kvstore/internal/base/errs"
+	"example.com/kvstore/internal/base/run"
+	"example.com/kvstore/internal/base/usage"
+	"example.com/kvstore/internal/cluster"
+	"example.com/kvstore/replica"
+	"example.com/kvstore/report"
+)
+
+// opReports asks a member for its part of a report. The request is a reportRequest in JSON, and the reply head is
+// followed by a reportReply in JSON.
+const opReports replica.Op = 70
+
+// These are the values of reportRequest.Kind.
+const (
+	kindHotKeys   = "top"
+	kindSlowCalls = "slow"
+	kindUsage     = "usage"
+	kindDataBytes = "size"
+)
+
+const (
+	// reportTimeout is how long a member may take to report what it has in memory.
+	reportTimeout = time.Second
+	maxHotKeys    = 100
+	maxSlowCalls  = 512
+	// maxReportRequestBytes limits a request, which consists mostly of the prefixes of the reader's grant.
+	maxReportRequestBytes = 4 << 20
+)
+
+type reportRequest struct {
+	To, Epoch, Stamp uint64
+	Kind             string
+	Reader           activity.Readable `json:",omitempty"`
+	// The remaining fields ask for the usage of the given partitions, which ascend, within about Time.
+	Usage      usage.Query   `json:",omitzero"`
+	Partitions []int         `json:",omitempty"`
+	Time       time.Duration `json:",omitempty"`
+}
+
+type reportReply struct {
+	HotKeys   map[uint64]report.HotKey `json:",omitempty"`
+	SlowCalls []report.SlowCall        `json:",omitempty"`
+	Usage     usage.Part               `json:",omitzero"`
+	DataBytes int64                    `json:",omitempty"`
+}
+
+func decodeReportRequest(b []byte) (q reportRequest, err error) {
+	if len(b) > maxReportRequestBytes {
+		return q, replica.ErrMalformed
+	}
+	if err := json.Unmarshal(b, &q); err != nil {
+		return q, err
+	}
+	previous := -1
+	for _, p := range q.Partitions {
+		if p <= previous {
+			return q, replica.ErrMalformed
+		}
+		previous = p
+	}
+	return q, q.Usage.Check()
+}
+
+func decodeReportReply(b []byte) (p reportReply, err error) {
+	_, body, err := replica.CutReply(b)
+	if err == nil {
+		err = json.Unmarshal(body, &p)
+	}
+	return p, err
+}
+
+func (in *Inspector) serveReport(r cluster.Request) {
+	q, err := decodeReportRequest(r.Body)
+	if r.Admit(err, q.To, q.Epoch, q.Stamp) == nil {
+		return
+	}
+	if a := in.answerReport(&q, r.Deadline); a.Err != nil {
+		r.ReplyWithStatus(errs.ToStatus(a.Err))
+	} else {
+		r.Reply(a.Body, nil)
+	}
+}
+
+// answerReport returns this node's part of a report.
+func (in *Inspector) answerReport(q *reportRequest, deadline time.Time) cluster.Answer {
+	var p reportReply
+	var err error
+	switch q.Kind {
+	case kindHotKeys:
+		p.HotKeys = in.gauges.HotKeys.Rates(q.Reader)
+	case kindSlowCalls:
+		p.SlowCalls = in.gauges.SlowLog.Recent(run.Now(), q.Reader)
+	case kindDataBytes:
+		engine := in.store.Engine().Metrics()
+		p.DataBytes = int64(engine.TableBytes) + engine.MemtableBytes
+	case kindUsage:
+		p.Usage, err = in.measureLocalUsage(q, deadline)
+	default:
+		err = errs.Invalid
+	}
+	if err != nil {
+		return cluster.Answer{Err: err}
+	}
+	body, err := json.Marshal(p)
+	head := in.store.ReplyHeader(replica.OK)
+	return cluster.Answer{Body: append(head.AppendHead(nil), body...), Err: err}
+}
+
+// A survey asks members for their parts of one report, and remembers which of them failed.
+type survey struct {
+	in     *Inspector
+	ctx    context.Context
+	view   *cluster.View
+	reader activity.Readable
+	failed []error // in the order of view.Nodes
+}
+
+func (in *Inspector) newSurvey(ctx context.Context, reader activity.Readable) (*survey, error) {
+	v := in.cluster.View()
+	if v == nil || v.Self < 0 {
+		return nil, in.cluster.NotReadyError()
+	}
+	return &survey{in, ctx, v, reader, make([]error, len(v.Nodes))}, run.ContextErr(ctx)
+}
+
+// limitTimeout shortens a timeout to half of the caller's remaining time, so that a hung member does not fail the
+// whole report.
+func (s *survey) limitTimeout(timeout time.Duration) time.Duration {
+	deadline, _ := s.in.life.Deadline(s.ctx)
+	return min(timeout+s.in.cluster.ExtraNetworkDelay(s.view), deadline.Sub(run.Now())/2)
+}
+
+// ask sends q to member i. The returned function waits for the reply. If there is none, it sets s.failed[i] and
+// returns the zero reply.
+func (s *survey) ask(i int, q reportRequest, timeout time.Duration) func() reportReply {
+	n := &s.view.Nodes[i]
+	deadline := run.Now().Add(s.limitTimeout(timeout))
+	q.To = n.UID
+	q.Epoch = s.view.Number
+	q.Stamp = s.in.store.Clock.Now()
+	q.Reader = s.reader
+	answer := make(chan cluster.Answer, 1)
+	var unsent error
+	switch {
+	case !n.Up():
+		unsent = errs.Down
+	case n.Local():
+		started := s.in.life.Workers.Run(func() { answer <- s.in.answerReport(&q, deadline) })
+		if !started {
+			unsent = errs.Overloaded
+		}
+	default:
+		body, _ := json.Marshal(q) // Numbers and strings cannot fail.
+		unsent = s.in.cluster.Send(n, opReports, body, nil, deadline, func(a cluster.Answer) { answer <- a })
+	}
+	if unsent != nil {
+		answer <- cluster.Answer{Err: unsent}
+	}
+	return func() reportReply {
+		a, err := run.Wait(s.ctx, deadline, answer)
+		a.Err = cmp.Or(err, a.Err)
+		if a.Err == errs.Invalid && a.Body == nil {
+			a.Err = errs.Older
+		}
+		p, err := cluster.Decode(a, decodeReportReply)
+		if err != nil {
+			s.failed[i] = err
+			return reportReply{}
+		}
+		return p
+	}
+}
+
+// askAll is like ask for all members.
+func (s *survey) askAll(kind string, timeout time.Duration) (replies []func() reportReply) {
+	for i := range s.view.Nodes {
+		replies = append(replies, s.ask(i, reportRequest{Kind: kind}, timeout))
+	}
+	return replies
+}
+
+func (s *survey) scope() report.Scope {
+	scope := report.Scope{Restricted: !s.reader.AllowsAll()}
+	for i, err := range s.failed {
+		if err != nil {
+			scope.Missing = append(scope.Missing, report.MissingMember{Node: s.view.Nodes[i].ID, Reason: err.Error()})
+		}
+	}
+	return scope
+}
+
+// DataBytes returns the size of each responding member's data, by ID.
+func (in *Inspector) DataBytes(ctx context.Context) map[string]int64 {
+	s, err := in.newSurvey(ctx, nil)
+	if err != nil {
+		return nil
+	}
+	sizes := map[string]int64{}
+	for i, await := range s.askAll(kindDataBytes, statusTimeout) {
+		reply := await()
+		if s.failed[i] == nil {
+			sizes[s.view.Nodes[i].ID] = reply.DataBytes
+		}
+	}
+	return sizes
+}
+
+// HotKeys returns the cluster's busiest keys and groups. Only its coordinator counts a call, so the members' rates
+// add up.
+func (in *Inspector) HotKeys(ctx context.Context, reader activity.Readable) (list report.List[report.HotKey], err error) {
+	s, err := in.newSurvey(ctx, reader)
+	if err != nil {
+		return list, err
+	}
+	sums := map[uint64]report.HotKey{}
+	for _, await := range s.askAll(kindHotKeys, reportTimeout) {
+		for hash, row := range await().HotKeys {
+			row.ReadsPerSecond += sums[hash].ReadsPerSecond
+			row.WritesPerSecond += sums[hash].WritesPerSecond
+			sums[hash] = row
+		}
+	}
+	rows := slices.SortedFunc(maps.Values(sums), func(a, b report.HotKey) int {
+		return cmp.Or(cmp.Compare(b.ReadsPerSecond+b.WritesPerSecond, a.ReadsPerSecond+a.WritesPerSecond), a.Compare(b.Name))
+	})
+	list.Rows = rows[:min(len(rows), maxHotKeys)]
+	list.Scope = s.scope()
+	return list, run.ContextErr(ctx)
+}
+
+// SlowCalls returns the cluster's latest slow and failed calls, slowest first.
+func (in *Inspector) SlowCalls(ctx context.Context, reader activity.Readable) (list report.List[report.SlowCall], err error) {
+	s, err := in.newSurvey(ctx, reader)
+	if err != nil {
+		return list, err
+	}
+	for _, await := range s.askAll(kindSlowCalls, reportTimeout) {
+		list.Rows = activity.LatestCalls(append(list.Rows, await().SlowCalls...), maxSlowCalls)
+	}
+	list.Scope = s.scope()
+	return list, run.ContextErr(ctx)
+}

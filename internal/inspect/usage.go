@@ -1,0 +1,163 @@
+package inspect
+
+import (
+	"context"
+	"time"
+
+	"example.com/kvstore/internal/base/activity"
+	"example.com/kvstore/internal/base/run"
+	"example.com/kvstore/internal/base/usage"
+	"example.com/kvstore/ring"
+)
+
+const (
+	// usageTime is how long members read for an estimate, or for one part of an exact count.
+	usageTime = 800 * time.Millisecond
+	// usageTimeout is how long a member may take before its partitions go to other owners.
+	usageTimeout = 4 * time.Second
+)
+
+// A usageSurvey has one owner of each partition count it.
+type usageSurvey struct {
+	*survey
+	members []MemberStatus
+	tally   *usage.Tally
+	part    usage.Part
+}
+
+// Usage answers a query about the keys that reader may read.
+func (in *Inspector) Usage(ctx context.Context, reader activity.Readable, q usage.Query) (usage.Part, error) {
+	if err := q.Check(); err != nil {
+		return usage.Part{}, err
+	}
+	base, err := in.newSurvey(ctx, reader)
+	if err != nil {
+		return usage.Part{}, err
+	}
+	s := usageSurvey{survey: base, tally: usage.NewTally(string(q.Prefix))}
+	// Find the members that hang, are too old or lack data, before any work is given to them.
+	probes := s.askAll(kindUsage, statusTimeout)
+	s.members, _, _ = in.PollMemberStatuses(ctx, s.view)
+	for _, await := range probes {
+		await()
+	}
+	if q.Exact {
+		s.countFrom(q)
+	} else {
+		s.estimate(q)
+	}
+	s.part.Counts = s.tally.Counts()
+	s.part.Scope = s.scope()
+	return s.part, run.ContextErr(ctx)
+}
+
+// canCount reports whether member i has answered so far, and has lost no data of partition p.
+func (s *usageSurvey) canCount(i int32, p int) bool {
+	return s.failed[i] == nil && !s.members[i].IncompletePartitions().Has(p)
+}
+
+// isUpToDate reports whether member i seems to have all acknowledged writes of partition p.
+func (s *usageSurvey) isUpToDate(i int32, p int) bool {
+	m := &s.members[i]
+	n := &s.view.Nodes[i]
+	return m.countsForQuorum(p) && m.pendingHints == 0 && !ring.Set(m.reply.Needed).Has(p) && !n.Degraded && !n.SlowSyncs
+}
+
+// chooseOwner returns the member that counts partition p, or -1 if none can. In order of importance, it looks for
+// an owner that is up to date, is in this data centre, and is the preferred member.
+func (s *usageSurvey) chooseOwner(p, preferred int) int {
+	best := -1
+	bestRank := 0
+	for _, i := range s.view.Ring.Owners(p) {
+		rank := 1
+		if int(i) == preferred {
+			rank++
+		}
+		if s.view.Nodes[i].Near {
+			rank += 2
+		}
+		if s.isUpToDate(i, p) {
+			rank += 4
+		}
+		if s.canCount(i, p) && rank > bestRank {
+			best = int(i)
+			bestRank = rank
+		}
+	}
+	return best
+}
+
+func (s *usageSurvey) askForUsage(i int, q usage.Query, partitions []int) func() reportReply {
+	readTime := min(usageTime, s.limitTimeout(usageTimeout)/2)
+	return s.ask(i, reportRequest{Kind: kindUsage, Usage: q, Partitions: partitions, Time: readTime}, usageTimeout)
+}
+
+func (s *usageSurvey) skipPartition() { s.part.Uncovered += 1 / float64(s.view.Ring.Partitions()) }
+
+// estimate has the members sample their partitions concurrently, and reassigns the partitions of those that fail.
+func (s *usageSurvey) estimate(q usage.Query) {
+	counted := make([]bool, s.view.Ring.Partitions())
+	for retry := true; retry; {
+		assigned := make([][]int, len(s.members))
+		for p := range counted {
+			if i := s.chooseOwner(p, -1); i >= 0 && !counted[p] {
+				assigned[i] = append(assigned[i], p)
+			}
+		}
+		replies := make([]func() reportReply, len(assigned))
+		for i, partitions := range assigned {
+			if len(partitions) > 0 {
+				replies[i] = s.askForUsage(i, q, partitions)
+			}
+		}
+		retry = false
+		for i, await := range replies {
+			if await == nil {
+				continue
+			}
+			part := await().Usage
+			s.tally.Merge(part.Counts, 1)
+			s.part.Sampled = s.part.Sampled || part.Sampled
+			for _, p := range assigned[i] {
+				counted[p] = s.failed[i] == nil
+			}
+			retry = retry || (s.failed[i] != nil && s.ctx.Err() == nil)
+		}
+	}
+	for _, done := range counted {
+		if !done {
+			s.skipPartition()
+		}
+	}
+}
+
+// countFrom counts the keys from q.From on in token order, for about usageTime. Only one member reads at a time,
+// which limits the load on the cluster.
+func (s *usageSurvey) countFrom(q usage.Query) {
+	r := s.view.Ring
+	until := run.Now().Add(min(usageTime, s.limitTimeout(usageTimeout)/2))
+	for s.ctx.Err() == nil {
+		first := r.Partition(q.From)
+		i := s.chooseOwner(first, int(s.view.Self))
+		if i < 0 {
+			s.skipPartition()
+			_, last := r.Range(first)
+			q.From = last + 1
+		} else {
+			var partitions []int
+			for p := first; p < r.Partitions() && s.chooseOwner(p, i) == i; p++ {
+				partitions = append(partitions, p)
+			}
+			part := s.askForUsage(i, q, partitions)().Usage
+			if s.failed[i] != nil {
+				continue
+			}
+			s.tally.Merge(part.Counts, 1)
+			q.From = part.Next
+		}
+		s.part.Next = q.From
+		if q.From == 0 || run.Since(until) > 0 {
+			return
+		}
+	}
+}

@@ -1,0 +1,172 @@
+package inspect
+
+import (
+	"cmp"
+	"context"
+	"math/bits"
+	"time"
+	"unsafe"
+
+	"example.com/kvstore/internal/base/activity"
+	"example.com/kvstore/internal/base/errs"
+	"example.com/kvstore/internal/base/run"
+	"example.com/kvstore/internal/base/usage"
+	"example.com/kvstore/internal/coord/siblings"
+	"example.com/kvstore/internal/store"
+	"example.com/kvstore/lsm"
+	"example.com/kvstore/replica"
+	"example.com/kvstore/ring"
+)
+
+const (
+	// maxUsageReaders limits the requests for which a node reads at once. Each takes a core and some megabytes.
+	maxUsageReaders = 2
+	// An exact count checks its time after each clockCheckBytes of records.
+	clockCheckBytes = 16 << 10
+)
+
+// A usageReader counts this node's records for one request.
+type usageReader struct {
+	*reportRequest
+	engine store.Reader
+	ring   *ring.Ring
+	now    time.Time // decides which values have expired
+}
+
+// measureLocalUsage counts or samples this node's copies of the partitions in q.
+func (in *Inspector) measureLocalUsage(q *reportRequest, deadline time.Time) (part usage.Part, err error) {
+	if len(q.Partitions) == 0 {
+		return part, nil
+	}
+	ctx, cancel := context.WithDeadline(in.life.Context(), deadline)
+	defer cancel()
+	if in.usageReaders.LockWithDeadline(ctx, run.Forever) != nil {
+		return part, errs.Overloaded
+	}
+	defer in.usageReaders.Unlock()
+	// A request that has had to queue reads less, so that it still answers in time.
+	q.Time = min(q.Time, deadline.Sub(run.Now())/2)
+	r := usageReader{q, in.store.Engine(), in.store.Place().Ring, in.cluster.Time()}
+	var moveChecks []func() error
+	for _, p := range q.Partitions {
+		if p >= r.ring.Partitions() {
+			return part, errs.NotOwner
+		}
+		moveChecks = append(moveChecks, in.store.DetectMovesDuringScan(r.ring.Range(p)))
+		if status := in.store.Place().Admit(q.Epoch, p); status != replica.OK {
+			return part, errs.FromStatus(status)
+		}
+	}
+	if q.Usage.Exact {
+		part, err = r.count(ctx)
+	} else {
+		part, err = r.sample(ctx)
+	}
+	if err != nil && ctx.Err() != nil {
+		return part, errs.Overloaded
+	}
+	if err != nil {
+		return part, errs.FromEngine(err)
+	}
+	for _, check := range moveChecks {
+		err = cmp.Or(err, check())
+	}
+	return part, err
+}
+
+// ranges yields the token ranges of the request's partitions, without the node's system keys.
+func (r *usageReader) ranges(yield func(lo, hi uint64) bool) {
+	for _, p := range r.Partitions {
+		lo, hi := r.ring.Range(p)
+		if !yield(lo, min(hi, store.LastToken)) {
+			return
+		}
+	}
+}
+
+func (r *usageReader) newTally() *usage.Tally { return usage.NewTally(string(r.Usage.Prefix)) }
+
+func (r *usageReader) sample(ctx context.Context) (part usage.Part, err error) {
+	total := r.newTally()
+	stratum := r.newTally()
+	coverage, err := r.engine.Sample(ctx, lsm.Sample{
+		Ranges: r.ranges,
+		Time:   r.Time,
+		Visit:  func(rec *lsm.Record) { r.addIfLive(stratum, rec) },
+		EndStratum: func(scale float64) {
+			total.Merge(stratum.Counts(), scale)
+			stratum = r.newTally()
+			part.Sampled = part.Sampled || scale > 1
+		},
+	})
+	if err != nil {
+		return part, err
+	}
+	total.ScaleGroups(coverage)
+	part.Counts = total.Counts()
+	return part, nil
+}
+
+// count reads the request's partitions, which are adjacent, from the query's position until its time is up.
+func (r *usageReader) count(ctx context.Context) (part usage.Part, err error) {
+	tally := r.newTally()
+	until := run.Now().Add(r.Time)
+	_, end := r.ring.Range(r.Partitions[len(r.Partitions)-1])
+	part.Next = end + 1 // This wraps to 0 after the last partition.
+	previous := r.Usage.From
+	unchecked := 0
+	for rec, err := range r.engine.Scan(r.Usage.From, min(end, store.LastToken)) {
+		if err != nil {
+			return part, err
+		}
+		if unchecked >= clockCheckBytes && rec.Token != previous {
+			unchecked = 0
+			// The position goes to the client, which may lack the right to read these keys. To keep their hashes from
+			// it, the count stops at a round number, and inside a group only if the group takes long.
+			overdue := run.Since(until)
+			if rec.Token>>32 == previous>>32 {
+				overdue -= r.Time / 4
+			}
+			if overdue > 0 || ctx.Err() != nil {
+				part.Next = roundestTokenAfter(previous, rec.Token)
+				break
+			}
+		}
+		previous = rec.Token
+		unchecked += len(rec.Key) + len(rec.Value)
+		r.addIfLive(tally, &rec)
+	}
+	part.Counts = tally.Counts()
+	return part, nil
+}
+
+// roundestTokenAfter returns the token in (lo, hi] that has the most trailing zero bits.
+func roundestTokenAfter(lo, hi uint64) uint64 { return hi &^ (1<<(bits.Len64(lo^hi)-1) - 1) }
+
+// addIfLive adds a record to tally if it has a value that the reader may read. All live siblings count.
+func (r *usageReader) addIfLive(tally *usage.Tally, stored *lsm.Record) {
+	name := activity.NameOf(unsafe.String(unsafe.SliceData(stored.Key), len(stored.Key)))
+	if !r.Reader.Allows(name) {
+		return
+	}
+	rec := store.ToReplicaRecord(*stored)
+	if !rec.Causal && !rec.Dot.Strong() {
+		if !rec.Tombstone && !rec.Expired(r.now.UnixMilli()) {
+			tally.Add(stored.Token, name, int64(len(stored.Key)+len(rec.Value)))
+		}
+		return
+	}
+	set, err := rec.Set()
+	if err != nil {
+		// No read can return a value from this record.
+		return
+	}
+	bytes := len(stored.Key)
+	live := siblings.LiveValues(set, r.now)
+	for _, s := range live {
+		bytes += len(s.Value)
+	}
+	if len(live) > 0 {
+		tally.Add(stored.Token, name, int64(bytes))
+	}
+}

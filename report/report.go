@@ -1,0 +1,97 @@
+// Package report defines the results of the methods HotKeys, Usage and SlowCalls of kvstore.DB and client.Client.
+// They show what is busy, large or slow in a whole cluster. The manual is docs/reports.md.
+package report
+
+import "time"
+
+// A Scope says what a report leaves out.
+type Scope struct {
+	// Missing lists the members that did not contribute.
+	Missing []MissingMember `json:"missing,omitempty"`
+	// Restricted is set if the caller's token may not read all keys. The report names only those that it may read.
+	Restricted bool `json:"restricted,omitempty"`
+}
+
+// A MissingMember is a member that is down, did not answer in time, or runs version 0.6.0 or older.
+type MissingMember struct {
+	Node   string `json:"node"`
+	Reason string `json:"reason"`
+}
+
+// A List is a report that consists of rows, largest first.
+type List[Row any] struct {
+	Rows []Row `json:"rows"`
+	Scope
+}
+
+// A HotKey is a busy key or group, with its average rates over about the last minute.
+type HotKey struct {
+	Name
+	ReadsPerSecond  float64 `json:"reads_per_second"`
+	WritesPerSecond float64 `json:"writes_per_second"`
+}
+
+// A SlowCall is a call that took more than 100 ms or failed.
+type SlowCall struct {
+	// Time is when the call ended, and Node is the member that coordinated it.
+	Time time.Time `json:"time"`
+	Node string    `json:"node"`
+	// Call is "get", "get_many", "scan" (one page), "put", "delete", "update", "apply" or "mutate".
+	Call string `json:"call"`
+	// Name is the call's key. For a batch it is one of the keys, and Keys is their number.
+	Name
+	Keys    int     `json:"keys,omitempty"`
+	Seconds float64 `json:"seconds"`
+	// WaitedFor names the members or stages that took the time, or the members that made the call fail.
+	WaitedFor string `json:"waited_for"`
+	// Error is the kind of failure, or "" if the call was only slow.
+	Error string `json:"error,omitempty"`
+}
+
+// UsageOptions selects what Usage measures. A nil *UsageOptions asks for an estimate of all keys.
+type UsageOptions struct {
+	// Prefix restricts the report to the keys and groups whose names begin with it. The reported prefixes then end
+	// with the first / or : after it.
+	Prefix string
+	// Exact reads all data instead of a sample.
+	Exact bool
+	// Progress, if not nil, is called while Exact reads, with the finished share of the work, from 0 to 1.
+	Progress func(done float64)
+}
+
+// A Usage says what fills the store.
+type Usage struct {
+	// Exact is false if the figures are estimated from a sample.
+	Exact bool `json:"exact"`
+	// Coverage is the share of the partitions that were counted. It is 1 unless all owners of some are missing.
+	Coverage float64 `json:"coverage"`
+	Total    Size    `json:"total"`
+	// Prefixes lists the largest prefixes. Keys without a further / or : appear under UsageOptions.Prefix itself.
+	Prefixes []PrefixSize `json:"prefixes"`
+	// Other is the part of Total that Prefixes omits because there are thousands of prefixes. If it is not zero, it
+	// may include some keys of the smaller listed prefixes.
+	Other Size `json:"other"`
+	// Largest lists the largest keys and groups, up to 100 of each.
+	Largest []NamedSize `json:"largest"`
+	Scope
+}
+
+// A Size counts live keys, and the bytes of those keys and their values before compression and replication.
+type Size struct {
+	Keys  int64 `json:"keys"`
+	Bytes int64 `json:"bytes"`
+}
+
+// A PrefixSize is the size of the keys and groups whose names begin with Prefix.
+type PrefixSize struct {
+	Prefix Text `json:"prefix"`
+	// Truncated is set if Prefix was cut off after MaxNameBytes.
+	Truncated bool `json:"truncated,omitempty"`
+	Size
+}
+
+// A NamedSize is the size of one key or group.
+type NamedSize struct {
+	Name
+	Size
+}

@@ -1,0 +1,67 @@
+package kvstore
+
+import (
+	"context"
+
+	"example.com/kvstore/internal/base/access"
+	"example.com/kvstore/internal/base/activity"
+	"example.com/kvstore/internal/base/usage"
+	"example.com/kvstore/internal/wire"
+	"example.com/kvstore/report"
+)
+
+// HotKeys returns the cluster's 100 busiest keys and groups over about the last minute. It covers calls through
+// every protocol. A member that cannot report is named in the result, and is not an error.
+func (db *DB) HotKeys(ctx context.Context) (list report.List[report.HotKey], err error) {
+	err = db.runUntilClose(ctx, func(ctx context.Context) (err error) {
+		list, err = db.inspect.HotKeys(ctx, readableBy(ctx))
+		return err
+	})
+	return list, err
+}
+
+// SlowCalls returns the cluster's latest calls that took more than 100 ms or failed, and what they waited for. Each
+// member keeps up to 128 of both kinds for an hour. A missing key or a condition that does not hold is no failure.
+// A member that cannot report is named in the result, and is not an error.
+func (db *DB) SlowCalls(ctx context.Context) (list report.List[report.SlowCall], err error) {
+	err = db.runUntilClose(ctx, func(ctx context.Context) (err error) {
+		list, err = db.inspect.SlowCalls(ctx, readableBy(ctx))
+		return err
+	})
+	return list, err
+}
+
+// Usage returns the cluster's keys and bytes by prefix, and its largest keys and groups. By default it estimates
+// them from a sample, in about a second. It reads one replica of each key, and needs no quorum. A member that cannot
+// report is named in the result, and other owners take its place. o may be nil.
+func (db *DB) Usage(ctx context.Context, o *report.UsageOptions) (report.Usage, error) {
+	return usage.Collect(o, func(q usage.Query) (usage.Part, error) { return db.usagePart(ctx, q) })
+}
+
+func (db *DB) usagePart(ctx context.Context, q usage.Query) (part usage.Part, err error) {
+	err = db.runUntilClose(ctx, func(ctx context.Context) (err error) {
+		part, err = db.inspect.Usage(ctx, readableBy(ctx), q)
+		return err
+	})
+	return part, err
+}
+
+// readableBy returns the keys that a report may name. The program that embeds the node may see all keys.
+func readableBy(ctx context.Context) activity.Readable {
+	if caller := access.ReportReader(ctx); caller != nil {
+		return activity.NewReadable(caller.Readable()...)
+	}
+	return activity.NewReadable("")
+}
+
+func (s clientHandler) answerReportRequest(ctx context.Context, q *wire.Request) wire.Reply {
+	ctx = access.WithReportReader(ctx, q.Caller)
+	switch q.Op {
+	case wire.HotKeys:
+		return jsonReply(s.db.HotKeys(ctx))
+	case wire.SlowCalls:
+		return jsonReply(s.db.SlowCalls(ctx))
+	}
+	query := usage.Query{Prefix: report.Text(q.Value), Exact: q.Op == wire.CountUsage, From: q.Number}
+	return jsonReply(s.db.usagePart(ctx, query))
+}

@@ -1,0 +1,131 @@
+package kvstore
+
+import (
+	"context"
+	"errors"
+	"sync/atomic"
+	"time"
+
+	"example.com/kvstore/internal/base/activity"
+	"example.com/kvstore/internal/bridge"
+	"example.com/kvstore/report"
+)
+
+// A sharedCall implements bridge.SharedCall.
+type sharedCall struct {
+	context.Context
+	// watch holds the start of the shared work, and the kind and level of its last write or else its last read.
+	watch stopwatch
+	// keys holds the keys of a batch.
+	keys []string
+	// reads and writes are what the calls have added to the node's counters. The commands add only the rest.
+	reads, writes struct{ calls, failures int }
+	// took is the duration of the shared work. It is valid once ended is set.
+	took  time.Duration
+	ended bool
+}
+
+type sharedCallKey struct{}
+
+func (b bridgedDB) ShareCall(ctx context.Context) bridge.SharedCall {
+	if !b.db.sharesCalls.Load() {
+		b.db.sharesCalls.Store(true)
+	}
+	return &sharedCall{Context: ctx, watch: b.db.startStopwatch(callGet, Default)}
+}
+
+func (db *DB) sharedCallOf(ctx context.Context) (c *sharedCall) {
+	if db.sharesCalls.Load() {
+		c, _ = ctx.Value(sharedCallKey{}).(*sharedCall)
+	}
+	return c
+}
+
+func (c *sharedCall) Value(key any) any {
+	if key == (sharedCallKey{}) {
+		return c
+	}
+	return c.Context.Value(key)
+}
+
+// include notes a call that was made for the commands. results has an error or nil for each of its keys.
+func (c *sharedCall) include(s *stopwatch, results []error) {
+	if len(results) == 1 && errors.Is(results[0], bridge.ErrNoBallot) {
+		// The call was not counted, and is repeated without Paxos.
+		return
+	}
+	if s.call.isWrite() || !c.watch.call.isWrite() {
+		c.watch.call = s.call
+		c.watch.level = s.level
+	}
+	c.watch.inFunction += s.inFunction
+	counted := &c.reads
+	if s.call.isWrite() {
+		counted = &c.writes
+	}
+	counted.calls += len(results)
+	for _, err := range results {
+		if failureKind(err) != nil {
+			counted.failures++
+		}
+	}
+}
+
+func (c *sharedCall) RecordCommand(key string, isWrite bool, queued time.Duration, err error) {
+	if !c.ended {
+		c.ended = true
+		c.took = c.watch.elapsed()
+	}
+	s := c.watch
+	s.began -= queued
+	s.queued = queued
+	if s.db.checkKey(key) != nil {
+		return
+	}
+	switch {
+	case s.call == callApply:
+		s.call = callPut
+	case s.call == callGetMany:
+		s.call = callGet
+	case s.call == callGet && isWrite:
+		// The command has found nothing to change.
+		s.call = callUpdate
+		s.level = Default
+	}
+	c.addToCounters(s.call, err)
+	s.db.hotKeys.Count(key, isWrite)
+	took := c.took + queued
+	s.db.recordLatency(s.call, s.level, took)
+	if isSlowOrFailed(took, err) {
+		s.logCall(took, report.SlowCall{Name: activity.NameOf(key)}, append([]string{key}, c.keys...), err)
+	}
+}
+
+func (c *sharedCall) addToCounters(call callKind, err error) {
+	counts := &c.watch.db.coord.Counts
+	counted := &c.writes
+	calls := &counts.Updates
+	failures := &counts.FailedWrites
+	switch call {
+	case callGet:
+		counted = &c.reads
+		calls = &counts.Gets
+		failures = &counts.FailedGets
+	case callPut:
+		calls = &counts.Puts
+	case callDelete:
+		calls = &counts.Deletes
+	}
+	addUnlessCounted(calls, &counted.calls)
+	if failureKind(err) != nil {
+		addUnlessCounted(failures, &counted.failures)
+	}
+}
+
+func addUnlessCounted(counter *atomic.Uint64, counted *int) {
+	if *counted > 0 {
+		*counted--
+	} else {
+		counter.Add(1)
+	}
+}

@@ -1,0 +1,195 @@
+package kvstore
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"strings"
+	"time"
+
+	"example.com/kvstore/internal/base/activity"
+	"example.com/kvstore/internal/base/errs"
+	"example.com/kvstore/internal/base/group"
+	"example.com/kvstore/internal/base/run"
+	"example.com/kvstore/internal/coord"
+	"example.com/kvstore/internal/room"
+	"example.com/kvstore/report"
+)
+
+// A stopwatch records one call in the latency histograms, the hot keys and the log of slow calls.
+type stopwatch struct {
+	db *DB
+	// began is the call's start as an offset from db.opened. Reading an offset needs only the monotonic clock.
+	began time.Duration
+	// inFunction is the time spent in an Update's function, and queued is a Redis command's wait for its turn.
+	inFunction, queued time.Duration
+	running            bool
+	call               callKind
+	level              Consistency // may be Default
+}
+
+func (db *DB) startStopwatch(call callKind, level Consistency) stopwatch {
+	return stopwatch{db: db, began: run.Since(db.opened), running: true, call: call, level: level}
+}
+
+// prepareForGet initializes s, but starts it only if latencies are measured. A get from memory cannot be slow, so
+// it need not read the clock.
+func (s *stopwatch) prepareForGet(db *DB, level Consistency) {
+	s.db = db
+	s.level = level
+	if db.latencies.Load() != nil {
+		s.start()
+	}
+}
+
+// start starts the stopwatch unless it is running.
+func (s *stopwatch) start() {
+	if !s.running {
+		s.running = true
+		s.began = run.Since(s.db.opened)
+	}
+}
+
+func (s *stopwatch) elapsed() time.Duration {
+	if !s.running {
+		return 0
+	}
+	return run.Since(s.db.opened) - s.began
+}
+
+// stop records a call on one key. err is the public error.
+func (s *stopwatch) stop(ctx context.Context, key string, err error) {
+	if shared := s.db.sharedCallOf(ctx); shared != nil {
+		shared.include(s, []error{err})
+		return
+	}
+	s.db.hotKeys.Count(key, s.call.isWrite())
+	if !s.running {
+		return
+	}
+	took := s.elapsed()
+	s.db.recordLatency(s.call, s.level, took)
+	if isSlowOrFailed(took, err) {
+		s.logCall(took, report.SlowCall{Name: activity.NameOf(key)}, []string{key}, err)
+	}
+}
+
+// stopBatch records a call on several keys. failed holds their public errors.
+func (s *stopwatch) stopBatch(ctx context.Context, keys []string, failed []error) {
+	if shared := s.db.sharedCallOf(ctx); shared != nil {
+		shared.keys = keys
+		shared.include(s, failed)
+		return
+	}
+	took := s.elapsed()
+	s.db.recordLatency(s.call, s.level, took)
+	if len(keys) == 0 || (s.call == callGetMany && room.Of(ctx).Short()) {
+		// A server repeats a read that ran out of memory, so its keys are counted then.
+		return
+	}
+	for i, key := range keys {
+		if failed[i] == nil || s.db.checkKey(key) == nil {
+			s.db.hotKeys.Count(key, s.call.isWrite())
+		}
+	}
+	shown := max(slices.IndexFunc(failed, func(err error) bool { return failureKind(err) != nil }), 0)
+	if isSlowOrFailed(took, failed[shown]) {
+		s.logCall(took, report.SlowCall{Name: activity.NameOf(keys[shown]), Keys: len(keys)}, keys, failed[shown])
+	}
+}
+
+// stopScan records one page of a scan for prefix.
+func (s *stopwatch) stopScan(prefix string, isFirstPage bool, err error) {
+	var name report.Name
+	if g, ok := group.ParsePrefix(prefix); ok {
+		name = report.Name{Kind: report.Group, Group: report.Text(g)}
+		if isFirstPage {
+			s.db.hotKeys.CountScan(name.Group)
+		}
+	}
+	took := s.elapsed()
+	s.db.recordLatency(s.call, s.level, took)
+	if isSlowOrFailed(took, err) {
+		s.logCall(took, report.SlowCall{Name: name}, []string{coord.ScanWaitKey}, err)
+	}
+}
+
+func isSlowOrFailed(took time.Duration, err error) bool {
+	return took > activity.SlowAfter || (err != nil && failureKind(err) != nil)
+}
+
+// failureKinds lists the errors that mean that the store has failed a call. Other errors are answers, or the
+// caller's own doing.
+var failureKinds = []error{errs.Timeout, errs.Unavailable, errs.Partial, errs.Overloaded, errs.NotReady, errs.ClockSkew,
+	errs.NoSpace, errs.ReadOnly, errs.DataLoss, errs.Corrupt, errs.TooManySiblings, errs.Conflict}
+
+// failureKind returns the sentinel error of a failure, whose text contains no key. It returns nil if err is no
+// failure.
+func failureKind(err error) error {
+	switch e := err.(type) {
+	case nil, coord.UpdateFuncError:
+		return nil
+	case *ConflictError:
+		if e.Refused {
+			return nil
+		}
+	}
+	for _, kind := range failureKinds {
+		if errors.Is(err, kind) {
+			return kind
+		}
+	}
+	return nil
+}
+
+// logCall completes the entry for a slow or failed call, and adds it to the log. The call's waits were recorded
+// under one of waitKeys.
+func (s *stopwatch) logCall(took time.Duration, entry report.SlowCall, waitKeys []string, err error) {
+	const maxCauses = 4
+	entry.Time = run.Now()
+	entry.Node = s.db.store.Self.ID
+	entry.Call = callLabels[s.call]
+	entry.Seconds = took.Seconds()
+	if kind := failureKind(err); kind != nil {
+		entry.Error = strings.TrimPrefix(kind.Error(), "kvstore: ")
+	} else if errors.Is(err, context.Canceled) {
+		entry.Error = "cancelled by the caller"
+	}
+	var causes []string
+	for i := 0; i < len(waitKeys) && causes == nil && took >= activity.MinWait; i++ {
+		delays := []activity.Delay{{Cause: activity.Function, Took: s.inFunction}, {Cause: activity.OtherCalls, Took: s.queued}}
+		delays = append(delays, s.db.coord.Owner().Waits.Since(waitKeys[i], s.db.opened.Add(s.began))...)
+		causes = activity.MainCauses(took, delays)
+	}
+	causes = s.appendFailedOwners(causes, err)
+	entry.WaitedFor = strings.Join(causes[:min(len(causes), maxCauses)], "; ")
+	if len(causes) == 0 {
+		entry.WaitedFor = "this node"
+	}
+	s.db.slowLog.Add(entry)
+}
+
+// appendFailedOwners appends the owners that made a call fail, unless causes names them already.
+func (s *stopwatch) appendFailedOwners(causes []string, err error) []string {
+	e, ok := errors.AsType[*QuorumError](err)
+	if !ok {
+		return causes
+	}
+	hasWaits := len(causes) > 0
+	for _, r := range e.Replicas {
+		cause := activity.Member(r.Node)
+		switch {
+		case r.Err == nil, hasWaits && errs.IsAny(r.Err, errs.NoAnswer, errs.Timeout):
+			// An owner that was asked just before the deadline is not to blame.
+			continue
+		case r.Err == errs.Superseded:
+			cause = activity.OtherCalls
+		case r.Node == s.db.store.Self.ID:
+			cause = activity.LocalDisk
+		}
+		if !slices.Contains(causes, cause.String()) {
+			causes = append(causes, cause.String())
+		}
+	}
+	return causes
+}
