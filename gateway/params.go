@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"example.com/kvstore"
+	"example.com/kvstore/internal/base/settings"
 )
 
 // params holds the parameters from a request's URL.
@@ -120,7 +121,7 @@ func parseDuration(s string) (time.Duration, error) {
 	if strings.Trim(s, "0123456789.") == "" {
 		s += "s"
 	}
-	if d, err := time.ParseDuration(s); err == nil && d >= time.Millisecond {
+	if d, err := settings.ParseDuration(s); err == nil && d >= time.Millisecond {
 		return d, nil
 	}
 	return 0, errors.New("use seconds, or a duration such as 500ms or 1h30m, of at least 1ms")

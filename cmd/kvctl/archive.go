@@ -97,8 +97,8 @@ type archiveConfig struct {
 
 func (c *archiveConfig) addFlags(f *pflag.FlagSet) {
 	f.StringVar(&c.to, "archive", "", "keep a continuous backup at this `URL`: "+urlForms)
-	f.DurationVar(&c.archive.Keep, "archive-keep", 0, "how far back any time can be restored (default 168h)")
-	f.DurationVar(&c.archive.Every, "archive-every", 0, "the time between uploads (default 1s)")
+	addDurationFlag(f, &c.archive.Keep, "archive-keep", 0, "how far back any time can be restored (default 168h)")
+	addDurationFlag(f, &c.archive.Every, "archive-every", 0, "the time between uploads (default 1s)")
 	f.StringVar(&c.from, "restore-from", "",
 		"give a new cluster the data of the archive at this `URL`, or of the backups in this directory")
 	f.Var(newParsedFlag(&c.restore.At, "time", settings.ParseTime), "at",

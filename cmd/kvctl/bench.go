@@ -30,7 +30,7 @@ by themselves if that fails.`,
 	b := bench{prefix: "kvctl-bench/" + rand.Text()[:8] + "/", valueBytes: 100}
 	level := addLevelFlag(cmd)
 	f := cmd.Flags()
-	f.DurationVar(&b.duration, "duration", 5*time.Second, "the time for each kind of call")
+	addDurationFlag(f, &b.duration, "duration", 5*time.Second, "the time for each kind of call")
 	f.IntVar(&b.callers, "callers", 64, "calls at a time")
 	f.Int64Var(&b.keys, "keys", 100_000, "the most keys to write")
 	f.Var(sizeFlag(&b.valueBytes), "value-bytes", "the size of a value (default 100)")

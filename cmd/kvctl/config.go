@@ -67,8 +67,8 @@ func (c *config) flags() *pflag.FlagSet {
 
 	f.IntVar(&o.Owners, "owners", 0, "so many instances keep data, and the others stand by to replace them (default all keep data)")
 	f.BoolVar(&o.Persistent, "persistent", false, "with --owners: directories outlive their instances, so a stop moves no data")
-	f.DurationVar(&o.ReplaceAfter, "replace-after", 0, "with --owners: how long a dead member keeps its place (default 5m)")
-	f.DurationVar(&o.StopWithin, "stop-within", 0, "with --owners: the time from SIGTERM until the platform kills the node (default 30s)")
+	addDurationFlag(f, &o.ReplaceAfter, "replace-after", 0, "with --owners: how long a dead member keeps its place (default 5m)")
+	addDurationFlag(f, &o.StopWithin, "stop-within", 0, "with --owners: the time from SIGTERM until the platform kills the node (default 30s)")
 	f.Var(newParsedFlag(&c.scaling, "policy", parseAutoscalePolicy), "autoscale",
 		"with --owners: promote and demote standbys by load, as in "+scalingExample)
 
@@ -107,14 +107,14 @@ func (c *config) flags() *pflag.FlagSet {
 	f.Var(sizeFlag(&o.MaxKeyBytes), "max-key-bytes", "the longest key (default 4KiB)")
 	f.Var(sizeFlag(&o.MaxValueBytes), "max-value-bytes", "the longest value (default 1MiB)")
 	f.StringVar(&o.ColdDir, "cold-dir", "", "a second `directory`, for old tables")
-	f.DurationVar(&o.ColdAfter, "cold-after", 0, "the age at which tables go there (default 168h)")
+	addDurationFlag(f, &o.ColdAfter, "cold-after", 0, "the age at which tables go there (default 168h)")
 	f.BoolVar(&o.ColdBottom, "cold-bottom", false, "keep over three quarters of the data in --cold-dir, whatever their age")
 	f.BoolVar(&o.Zstd, "zstd", false, "compress the bulk of the data with Zstandard: less disk, more CPU")
-	f.DurationVar(&o.MaxClockOffset, "max-clock-offset", 0, "how far clocks may differ (default 500ms)")
-	f.DurationVar(&o.MaxRequest, "max-request", 0, "the longest time for a request (default 10s)")
-	f.DurationVar(&o.GossipInterval, "gossip-interval", 0, "the time between rounds of gossip (default 1s)")
-	f.DurationVar(&o.SuspectAfter, "suspect-after", 0, "how long a silent member is suspected (default 5s)")
-	f.DurationVar(&c.drain, "drain", 0, "on SIGTERM, fail /readyz but go on serving for this long")
+	addDurationFlag(f, &o.MaxClockOffset, "max-clock-offset", 0, "how far clocks may differ (default 500ms)")
+	addDurationFlag(f, &o.MaxRequest, "max-request", 0, "the longest time for a request (default 10s)")
+	addDurationFlag(f, &o.GossipInterval, "gossip-interval", 0, "the time between rounds of gossip (default 1s)")
+	addDurationFlag(f, &o.SuspectAfter, "suspect-after", 0, "how long a silent member is suspected (default 5s)")
+	addDurationFlag(f, &c.drain, "drain", 0, "on SIGTERM, fail /readyz but go on serving for this long")
 	f.TextVar(&c.logLevel, "log-level", slog.LevelInfo, "the least `severity` that is logged: debug, info, warn or error")
 	return f
 }

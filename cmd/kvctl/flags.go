@@ -2,6 +2,7 @@ package main
 
 import (
 	"strings"
+	"time"
 
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
@@ -69,4 +70,28 @@ func levelFlag(to *kvstore.Consistency) pflag.Value {
 
 func sizeFlag[T int | int64](to *T) pflag.Value {
 	return newParsedFlag(to, "size", settings.ParseSize[T])
+}
+
+// addDurationFlag is like pflag's DurationVar, but the flag also accepts days.
+func addDurationFlag(f *pflag.FlagSet, to *time.Duration, name string, value time.Duration, usage string) {
+	*to = value
+	f.Var((*durationFlag)(to), name, usage)
+}
+
+type durationFlag time.Duration
+
+func (d *durationFlag) Type() string { return "duration" }
+
+func (d *durationFlag) Set(s string) error {
+	parsed, err := settings.ParseDuration(s)
+	*d = durationFlag(parsed)
+	return err
+}
+
+// String returns "0" for the zero duration, so that the help does not show it as a default.
+func (d *durationFlag) String() string {
+	if *d == 0 {
+		return "0"
+	}
+	return time.Duration(*d).String()
 }

@@ -57,7 +57,7 @@ was waiting for, and exits with 4.`,
 	})
 	timeout := cmd.Flags().Lookup("timeout")
 	timeout.Usage = "the longest time to wait (default no limit; --safe-to-stop gives up if it cannot connect in 10s)"
-	timeout.DefValue = "0s"
+	timeout.DefValue = "0"
 	return cmd
 }
 

@@ -18,6 +18,7 @@ import (
 	"example.com/kvstore"
 	"example.com/kvstore/backup"
 	"example.com/kvstore/internal/base/filename"
+	"example.com/kvstore/internal/base/settings"
 	"example.com/kvstore/internal/store/series"
 	"example.com/kvstore/lsm/vfs"
 )
@@ -67,7 +68,7 @@ const beforeHelp = "of incremental backups take the last that began before this 
 
 // parseTimeOrAge parses an RFC 3339 time, or a duration that is subtracted from the current time.
 func parseTimeOrAge(s string) (time.Time, error) {
-	if ago, err := time.ParseDuration(s); err == nil && ago >= 0 {
+	if ago, err := settings.ParseDuration(s); err == nil && ago >= 0 {
 		return time.Now().Add(-ago), nil
 	}
 	at, err := time.Parse(time.RFC3339, s)
@@ -172,7 +173,7 @@ that of 'backup --keep' for the newest backup of each node.`,
 	f.StringVar(&o.ColdDir, "cold-dir", "", "the node's second `directory`, if it has one")
 	f.Var(newParsedFlag(&o.Before, "time", parseTimeOrAge), "before", beforeHelp)
 	f.BoolVar(&strict, "strict", false, "fail unless a single directory holds a whole cluster")
-	f.DurationVar(&maxAge, "max-age", 0, "fail if writes that are older than this may be missing; implies --strict")
+	addDurationFlag(f, &maxAge, "max-age", 0, "fail if writes that are older than this may be missing; implies --strict")
 	f.BoolVar(&compare, "compare", false, "also compare the archive with the running cluster, key by key")
 	access.addFlags(f)
 	connected := withRemote(cmd, check).RunE

@@ -125,7 +125,7 @@ var flagTypeDescriptions = map[string]string{
 	"int":      "a whole number",
 	"float64":  "a number",
 	"bool":     "true or false",
-	"duration": "a duration such as 500ms, 10s or 2h",
+	"duration": "a duration such as 500ms, 10s, 2h or 7d",
 }
 
 // lookUpFlag finds a flag by any accepted spelling of its name, or by the name of the corresponding Go option.

@@ -9,7 +9,6 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"time"
 )
 
 // Getenv returns the value of the environment variable KVSTORE_<name>. An empty variable is treated as unset.
@@ -78,7 +77,7 @@ var (
 	ParseInt      = withFriendlyError("a whole number", strconv.Atoi)
 	ParseFloat    = withFriendlyError("a number", func(s string) (float64, error) { return strconv.ParseFloat(s, 64) })
 	ParseBool     = withFriendlyError("true or false", strconv.ParseBool)
-	ParseDuration = withFriendlyError("a duration such as 500ms, 10s or 2h", time.ParseDuration)
+	ParseDuration = withFriendlyError("a duration such as 500ms, 10s, 2h or 7d", parseDurationWithDays)
 )
 
 func withFriendlyError[T any](expected string, parse func(string) (T, error)) func(string) (T, error) {

@@ -61,7 +61,7 @@ func ParseSize[T int | int64](s string) (T, error) {
 
 // ParseSyncPolicy parses a sync policy: "always", "never" or an interval.
 func ParseSyncPolicy(s string) (lsm.SyncPolicy, error) {
-	switch d, err := time.ParseDuration(s); {
+	switch d, err := ParseDuration(s); {
 	case s == "always":
 		return lsm.SyncAlways, nil
 	case s == "never":
