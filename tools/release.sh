@@ -54,5 +54,7 @@ commit=$(git commit-tree -p HEAD -m "release: the nested modules require $versio
 	printf "create refs/tags/%s $commit\n" "${tags[@]:1}"
 } | git update-ref --stdin
 
+# A detached HEAD has no branch to push. The tags then carry the commits.
+branch=$(git branch --show-current)
 echo "tagged; to publish it:"
-echo "  git push --atomic origin HEAD ${tags[*]}"
+echo "  git push --atomic origin ${branch:+HEAD }${tags[*]}"
