@@ -39,7 +39,7 @@ its type and its meaning. Durations are in nanoseconds.`,
 		case !s.Ready && s.Advice != "":
 			return fmt.Errorf("%w: the advice in the status of %q says what helps", kvstore.ErrNotReady, s.NodeID)
 		case s.NoQuorum > 0 && s.Advice != "":
-			return exitf(exitRetry, "the quorum is lost; %s", s.Advice)
+			return exitf(exitRetry, "the quorum is lost; the advice in the status of %q says what helps", s.NodeID)
 		case !s.Ready:
 			return fmt.Errorf("%w: the log of %q says what it waits for", kvstore.ErrNotReady, s.NodeID)
 		case s.NoQuorum > 0:

@@ -5,6 +5,7 @@ import (
 	"context"
 	"crypto/tls"
 	"crypto/x509"
+	"errors"
 	"fmt"
 	"net"
 	"sync/atomic"
@@ -134,6 +135,10 @@ func (c *Cluster) Listen() error {
 			c.life.Pause(lead)
 		}
 		if err := c.openMux(); err != nil {
+			if opErr, ok := errors.AsType[*net.OpError](err); ok {
+				// The outer errors only repeat the address.
+				err = opErr.Err
+			}
 			return fmt.Errorf("%w on %q: %w; choose an address of this machine on which no other process listens",
 				errs.Listen, c.cfg.Listen, err)
 		}

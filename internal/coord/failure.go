@@ -74,8 +74,11 @@ func (e *Failure) Error() string {
 		b.WriteString("no usable answer came")
 	case e.Required == 0:
 		b.WriteString("over before anything was sent")
+	case e.Received == 0 && e.Alive < e.Required:
+		fmt.Fprintf(&b, "the call needs %d of the owners, and can reach %d", e.Required, e.Alive)
 	default:
-		fmt.Fprintf(&b, "%d of %d needed answers, live owners: %d", e.Received, e.Required, e.Alive)
+		fmt.Fprintf(&b, "the call needs %d of the owners, can reach %d, and got a usable answer from %d",
+			e.Required, e.Alive, e.Received)
 	}
 	if e.Cause != nil && !slices.ContainsFunc(e.Replicas, func(r ReplicaError) bool { return r.Err == e.Cause }) {
 		fmt.Fprintf(&b, "; %v", e.Cause)

@@ -81,9 +81,10 @@ func (s *pollResult) adviseForcedRecovery() error {
 	case s.archiveMayLag:
 		recovery = wording.Errorf("%w; otherwise %w", errCheckArchive, recovery)
 	case s.archives:
-		recovery = wording.Errorf("%w; only if the archive is of no use, %w, also from the archive's latest state", errUseArchive, recovery)
+		recovery = wording.Errorf("%w. Only if the archive is unusable, %w, also from the archive's latest state",
+			errUseArchive, recovery)
 	}
-	return wording.Errorf("the cluster cannot do without %s: start each with its own directory; if those are gone for good, %w",
+	return wording.Errorf("the cluster cannot do without %s: start each with its own directory. If those are permanently lost, %w",
 		strings.Join(goneIDs, ", "), recovery)
 }
 
@@ -92,9 +93,9 @@ func (s *pollResult) adviseForcedRecovery() error {
 //
 // The advice includes AllowPartial, to keep the writes that the survivors have accepted since. Too few owners have
 // archived those writes for a normal restore to include them.
-var errUseArchive = wording.Errorf("stop all members and restore the archive, " +
-	"by starting empty nodes with {Options.RestoreFrom|--restore-from} and " +
-	"{AllowPartial|--allow-partial}, which also keeps the writes since the loss, and keep the old directories until that has worked")
+var errUseArchive = wording.Errorf("stop all members and restore the archive. " +
+	"To do so, start empty nodes with {Options.RestoreFrom|--restore-from} and " +
+	"{AllowPartial|--allow-partial}, which also keeps the writes since the loss. Keep the old directories until that has worked")
 
 // errCheckArchive advises checking how recent the backup archive is before restoring it. An outdated archive may
 // lose more data than a forced recovery.
@@ -196,7 +197,7 @@ func (s *pollResult) withLinkOutageWarning(advice error) error {
 		if advice != nil && !slices.ContainsFunc(s.Nodes, answers) {
 			return wording.Errorf("all of data centre %q is silent, so check the link first: "+
 				"calls at {LocalQuorum|level local_quorum} do not need it, "+
-				"and go on there too; give its nodes up only if they are stopped and stay so; %w", n.Centre, advice)
+				"and go on there too; give its nodes up only if they are stopped and stay so. Meanwhile, %w", n.Centre, advice)
 		}
 	}
 	return advice

@@ -256,7 +256,7 @@ func AddHandoverAdvice(v *cluster.View, err error) error {
 		n := &v.Nodes[i]
 		hasShutDown := !n.Local() && !n.Up() && v.Standing(i).Stop != 0
 		if hasShutDown && v.HoldsData(i) {
-			return wording.Errorf("%w; if instances do not come back with their names and directories, set {Options.Owners|--owners}, "+
+			return wording.Errorf("%w. If instances do not come back with their names and directories, set {Options.Owners|--owners}, "+
 				"so that they hand their data over", err)
 		}
 	}
