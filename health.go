@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"example.com/kvstore/internal/base/access"
+	"example.com/kvstore/internal/base/condition"
 	"example.com/kvstore/internal/base/errs"
 	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/cluster"
@@ -358,7 +359,8 @@ func (db *DB) readLimits(reader wording.Reader, all bool) (found []Limit) {
 }
 
 // Every lasting problem that a node knows of belongs in Status.Advice, because nobody may be reading the log. The
-// web console's summary and the Prometheus alert KvstoreNeedsHelp are derived from that field.
+// web console's summary and the Prometheus alert KvstoreNeedsHelp are derived from that field. The log is derived
+// from the same conditions; see conditions.go.
 
 // adviceSeparator separates the problems in Status.Advice.
 const adviceSeparator = ". Also, "
@@ -367,8 +369,9 @@ const adviceSeparator = ". Also, "
 // be set.
 func (db *DB) buildAdvice(ctx context.Context, s *Status, problems ...error) string {
 	var all []string
-	setup := []error{db.checkDataCentreHasOwners(db.cluster.View()), db.restorer.CheckLeftoverSettings(), db.archiveWarning}
-	problems = slices.Concat(problems, setup, db.cluster.SetupProblems(), db.move.OptionErrors(), db.limits.SetupProblems())
+	for _, c := range db.setupConditions() {
+		problems = append(problems, c.Advice)
+	}
 	for _, fault := range problems {
 		if fault != nil {
 			all = append(all, formatAdvice(ctx, fault))
@@ -377,13 +380,32 @@ func (db *DB) buildAdvice(ctx context.Context, s *Status, problems ...error) str
 	return strings.Join(slices.Concat(all, db.opts.ignoredVariableWarnings(), db.opts.loaderWarnings.All(), s.fieldWarnings()), adviceSeparator)
 }
 
-// compareSettings returns an error for each setting in which other members differ from this node.
-func (db *DB) compareSettings(ctx context.Context, v *cluster.View) (faults []error) {
+// setupConditions returns the problems with this node's configuration and environment.
+func (db *DB) setupConditions() (all []condition.Condition) {
+	if err := db.checkDataCentreHasOwners(db.cluster.View()); err != nil {
+		all = append(all, condition.Warning("membership", "this data centre has no owners", "this data centre has owners", err).
+			After(condition.RestartGrace))
+	}
+	if err := db.restorer.CheckLeftoverSettings(); err != nil {
+		all = append(all, condition.Warning("options", "the settings of a restore are left over",
+			"the settings of a restore no longer apply", err))
+	}
+	if db.archiveWarning != nil {
+		all = append(all, condition.Condition{Advice: db.archiveWarning})
+	}
+	return slices.Concat(all, db.cluster.SetupProblems(), db.move.SetupProblems(), db.limits.SetupProblems())
+}
+
+// compareSettings returns a condition for each setting in which other members differ from this node.
+func (db *DB) compareSettings(ctx context.Context, v *cluster.View) (faults []condition.Condition) {
 	others := db.inspect.MismatchedSettings(ctx, v)
 	for _, s := range sharedOptions {
 		if ids := others[s.name]; ids != nil {
-			faults = append(faults, wording.Errorf(s.wording+" is not the same at %s as at %s; restart those where it is wrong, one at a time, with the right one",
-				strings.Join(ids, ", "), db.store.Self.ID))
+			advice := wording.Errorf(s.wording+" is not the same at %s as at %s; restart those where it is wrong, one at a time, with the right one",
+				strings.Join(ids, ", "), db.store.Self.ID)
+			name := wording.Of(s.wording)
+			faults = append(faults, condition.Warning("options", "the members differ in "+name,
+				"no difference is seen any more in "+name, advice))
 		}
 	}
 	return faults
@@ -395,15 +417,25 @@ func formatAdvice(ctx context.Context, err error) string {
 
 // fieldWarnings returns the warnings in Status.Advice that restate other fields of s, such as Limits and Links. It
 // does not warn when table indexes outgrow their memory: that is normal on large nodes, and only costs extra reads.
-func (s Status) fieldWarnings() []string {
+func (s Status) fieldWarnings() (all []string) {
+	s.Limits = slices.DeleteFunc(slices.Clone(s.Limits), func(l Limit) bool { return l.Resource == "indexes" })
+	for _, c := range s.fieldConditions() {
+		all = append(all, c.Advice.Error())
+	}
+	return all
+}
+
+// fieldConditions returns the problems with grants, network links, disks, limits and the archive.
+func (s Status) fieldConditions() []condition.Condition {
 	all := s.warnings()
 	for _, l := range s.Limits {
-		if l.Resource != "indexes" {
-			all = append(all, s.formatNearLimit(l))
-		}
+		all = append(all, condition.Warning("limit", "this node nears a limit: "+l.Resource,
+			"this node is clear of a limit again: "+l.Resource, errors.New(s.formatNearLimit(l))))
 	}
 	if s.Archive.Fault != "" {
-		all = append(all, "the archive is in trouble: "+s.Archive.Fault)
+		advice := errors.New("the archive is in trouble: " + s.Archive.Fault)
+		all = append(all, condition.Warning("archive", "the archive needs attention",
+			"the problem with the archive is resolved", advice).After(condition.BriefGrace))
 	}
 	return all
 }
@@ -419,20 +451,27 @@ func (s Status) formatNearLimit(l Limit) string {
 }
 
 // warnings describes the problems with grants, network links and disks.
-func (s Status) warnings() (all []string) {
+func (s Status) warnings() (all []condition.Condition) {
 	if s.GrantsFault != "" {
-		all = append(all, fmt.Sprintf("%s keeps its earlier grants, and has revoked nothing: %s", s.NodeID, s.GrantsFault))
+		advice := fmt.Errorf("%s keeps its earlier grants, and has revoked nothing: %s", s.NodeID, s.GrantsFault)
+		all = append(all, condition.Warning("grants", "the new grants cannot be used", "the grants are valid again", advice))
 	}
 	if len(s.OtherGrants) > 0 {
-		all = append(all, fmt.Sprintf("the grants of %s differ from those of %s; give all members the same",
-			strings.Join(s.OtherGrants, ", "), s.NodeID))
+		advice := fmt.Errorf("the grants of %s differ from those of %s; give all members the same",
+			strings.Join(s.OtherGrants, ", "), s.NodeID)
+		all = append(all, condition.Warning("grants", "the members have different grants",
+			"the members have the same grants again", advice).After(condition.RestartGrace))
 	}
 	if trouble := s.formatBrokenLinks(); trouble != "" {
-		all = append(all, trouble+"; if that lasts, check the routes and firewalls between them")
+		advice := errors.New(trouble + "; if that lasts, check the routes and firewalls between them")
+		all = append(all, condition.Warning("links", "links between members are down",
+			"the links between members are up again", advice).After(condition.RestartGrace))
 	}
 	for _, m := range s.Members {
 		if m.RefusesWrites {
-			all = append(all, m.ID+" takes no writes; make room on its volume, which may also lack inodes or quota, or check its disk and restart it")
+			advice := fmt.Errorf("%s takes no writes; make room on its volume, which may also lack inodes or quota, "+
+				"or check its disk and restart it", m.ID)
+			all = append(all, condition.Warning("no-writes", "rejects writes", "no longer reports rejecting writes", advice).Of(m.ID))
 		}
 	}
 	return all

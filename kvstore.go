@@ -157,6 +157,7 @@ func startNode(dir string, o *Options) (*DB, error) {
 	if db.archiver != nil {
 		db.archiver.Start()
 	}
+	db.life.Go(db.logConditions)
 	if given.Owners > 0 && !given.Persistent && given.Listen != "" && given.Archive == nil {
 		db.opts.Logger.Warn(wording.Of("kvstore: without {Options.Persistent|--persistent} the data lasts only while instances run; make backups, best with {Options.Archive|--archive}"))
 	}

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"log/slog"
 	"maps"
 	"slices"
 	"strings"
@@ -11,9 +12,11 @@ import (
 	"time"
 
 	"example.com/kvstore/gossip"
+	"example.com/kvstore/internal/base/condition"
 	"example.com/kvstore/internal/base/errs"
 	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/base/usage"
+	"example.com/kvstore/internal/cluster"
 	"example.com/kvstore/internal/inspect"
 	"example.com/kvstore/internal/repair/move"
 	"example.com/kvstore/internal/wording"
@@ -160,18 +163,53 @@ func (db *DB) Status(ctx context.Context) (Status, error) {
 	if db.life.Closing.Load() {
 		return Status{}, ErrClosed
 	}
-	s := Status{NodeID: db.store.Self.ID, Cluster: db.opts.Cluster, Ready: db.cluster.CanServeDefaultLevels(), KeepsSiblings: db.KeepsSiblings()}
+	r := db.collectStatus(ctx, requestedStatus)
+	problems := []error{r.trouble}
+	for _, c := range r.otherSettings {
+		problems = append(problems, c.Advice)
+	}
+	r.status.Advice = db.buildAdvice(ctx, &r.status, problems...)
+	return r.status, nil
+}
+
+// A statusMode says how collectStatus learns about the other members.
+type statusMode int
+
+const (
+	// requestedStatus sends all queries at once, because a caller is waiting.
+	requestedStatus statusMode = iota
+	// backgroundStatus sends one query after the other, which keeps simulations deterministic.
+	backgroundStatus
+	// localStatus sends nothing, and leaves out what only the other members know.
+	localStatus
+)
+
+// A statusReport is the source of both Status.Advice and the conditions in the log.
+type statusReport struct {
+	status Status        // without Advice
+	view   *cluster.View // nil before the node has joined
+	// trouble is the advice about readiness and membership, or nil.
+	trouble       error
+	otherSettings []condition.Condition
+	// lostPartitions is the number of partitions in which this node has lost data.
+	lostPartitions int
+}
+
+func (db *DB) collectStatus(ctx context.Context, mode statusMode) *statusReport {
+	r := new(statusReport)
+	s := &r.status
+	*s = Status{NodeID: db.store.Self.ID, Cluster: db.opts.Cluster, Ready: db.cluster.CanServeDefaultLevels(), KeepsSiblings: db.KeepsSiblings()}
 	s.Limits = db.readLimits(wording.For(ctx), false)
 	s.GrantsFault = db.access.RefusedChange()
-	var trouble error
 	if !s.Ready {
-		trouble = db.cluster.NotReadyError()
+		r.trouble = db.cluster.NotReadyError()
 	}
 	v := db.cluster.View()
 	if v == nil {
-		s.Advice = db.buildAdvice(ctx, &s, trouble)
-		return s, nil
+		return r
 	}
+	r.view = v
+	r.lostPartitions = v.Held.Intersect(db.store.Damage.IncompletePartitions()).Len()
 	held, wanted := move.CountReplicas(v.Ring)
 	s.Epoch = v.Number
 	s.N = v.Ring.N()
@@ -185,22 +223,16 @@ func (db *DB) Status(ctx context.Context) (Status, error) {
 	states := db.cluster.GossipStates()
 	kept := db.hints.Backlogs()
 	now := run.Now()
-	var asking sync.WaitGroup
-	if !v.Settled() && v.Self >= 0 {
-		asking.Go(func() { s.Change = new(toPublicProgress(db.move.Progress(ctx, v))) })
+	var members []inspect.MemberStatus
+	if mode == localStatus {
+		members = db.inferClusterStatus(r)
+	} else {
+		members = db.pollClusterStatus(ctx, r, mode)
 	}
-	asking.Go(func() { s.Archive = db.archiveStatus(ctx, v) })
-	asking.Go(func() { s.DataBytes = db.inspect.DataBytes(ctx) })
-	var otherSettings []error
-	asking.Go(func() { otherSettings = db.compareSettings(ctx, v) })
-	conditions, atRisk, noQuorum := db.inspect.PollMemberStatuses(ctx, v)
-	asking.Wait()
-	s.AtRisk = atRisk
-	s.NoQuorum = noQuorum
-	s.EstimatedKeys = db.inspect.EstimateKeyCountFromStatuses(v, conditions)
-	seen := make([]move.MemberHealth, len(conditions))
+	s.Members = make([]MemberStatus, 0, len(members))
+	seen := make([]move.MemberHealth, len(members))
 	for i, n := range v.Members {
-		c := &conditions[i]
+		c := &members[i]
 		seen[i] = move.MemberHealth{Answers: !c.IsUnresponsive(), Replacement: c.Replacement, Incomplete: c.IncompletePartitions()}
 		m := MemberStatus{ID: n.ID, Addr: v.Nodes[i].Addr, Zone: n.Zone, DataCenter: n.DataCenter, Weight: n.Weight, State: stateUnknown,
 			Partitions: c.Partitions, Primary: c.Primary, Lacking: c.Lacking, SafeToStop: c.SafeToStop,
@@ -233,10 +265,47 @@ func (db *DB) Status(ctx context.Context) (Status, error) {
 		ownerAnswers := slices.ContainsFunc(s.Members, func(m MemberStatus) bool { return m.Weight > 0 && !m.Silent })
 		archiveIsKnown := s.Archive.Enabled && db.cluster.Ready() && ownerAnswers
 		archiveInDoubt := archiveIsKnown && (s.Archive.RestorableUntil.IsZero() || s.Archive.Fault != "")
-		trouble = cmp.Or(move.AddHandoverAdvice(v, db.move.OperatorAdvice(ctx, v, seen, archiveInDoubt)), trouble)
+		advice := db.move.OperatorAdvice(ctx, v, seen, archiveInDoubt, mode != localStatus)
+		r.trouble = cmp.Or(move.AddHandoverAdvice(v, advice), r.trouble)
 	}
-	s.Advice = db.buildAdvice(ctx, &s, append([]error{trouble}, otherSettings...)...)
-	return s, nil
+	return r
+}
+
+// pollClusterStatus fills in the parts of r that come from the other members, and returns the members' statuses.
+func (db *DB) pollClusterStatus(ctx context.Context, r *statusReport, mode statusMode) (members []inspect.MemberStatus) {
+	s := &r.status
+	v := r.view
+	var asking sync.WaitGroup
+	ask := asking.Go
+	if mode == backgroundStatus {
+		ask = func(query func()) { query() }
+	}
+	if !v.Settled() && v.Self >= 0 {
+		ask(func() { s.Change = new(toPublicProgress(db.move.Progress(ctx, v))) })
+	}
+	ask(func() { s.Archive = db.archiveStatus(ctx, v) })
+	if mode == requestedStatus {
+		ask(func() { s.DataBytes = db.inspect.DataBytes(ctx) })
+	}
+	ask(func() { r.otherSettings = db.compareSettings(ctx, v) })
+	members, s.AtRisk, s.NoQuorum = db.inspect.PollMemberStatuses(ctx, v)
+	asking.Wait()
+	s.EstimatedKeys = db.inspect.EstimateKeyCountFromStatuses(v, members)
+	return members
+}
+
+// inferClusterStatus is like pollClusterStatus, but uses only what this node already knows.
+func (db *DB) inferClusterStatus(r *statusReport) (members []inspect.MemberStatus) {
+	s := &r.status
+	if !r.view.Settled() {
+		s.Change = new(Progress)
+	}
+	if db.archiver != nil {
+		// RestorableUntil is unknown, so any advice to restore says to check the archive first.
+		s.Archive = ArchiveStatus{Enabled: true, Fault: db.archiver.LocalFault()}
+	}
+	members, s.NoQuorum = db.inspect.InferMemberStatuses(r.view)
+	return members
 }
 
 // EstimatedKeys returns the approximate number of keys in the cluster, based on the members that respond. It
@@ -261,7 +330,7 @@ func (s Status) String() string {
 		advice += s.formatNearLimit(l) + "\n"
 	}
 	for _, warning := range s.warnings() {
-		advice += "warning: " + warning + "\n"
+		advice += "warning: " + warning.Advice.Error() + "\n"
 	}
 	if s.Epoch == 0 && len(s.Members) == 0 {
 		return fmt.Sprintf("%s has not joined cluster %s\n%s", s.NodeID, s.Cluster, advice)
@@ -300,7 +369,9 @@ func (s Status) String() string {
 		fmt.Fprintf(&b, "an estimated %d keys\n", s.EstimatedKeys)
 	}
 	b.WriteString(s.formatDataBytes())
-	b.WriteString(s.formatBacklog())
+	for _, c := range s.backlogConditions() {
+		fmt.Fprintln(&b, c.Advice)
+	}
 	b.WriteString(s.Archive.String())
 	if s.Change != nil {
 		fmt.Fprintf(&b, "changing: %v\n", s.Change)
@@ -345,25 +416,28 @@ func (s Status) String() string {
 	return b.String()
 }
 
-// formatBacklog returns a line for each kind of background work that is more than minReportedBacklogAge behind.
-func (s Status) formatBacklog() (lines string) {
-	if s.HorizonAge > minReportedBacklogAge {
-		lines += fmt.Sprintf("the horizon is %v old: keys that were deleted or have expired since then still take space\n",
-			s.HorizonAge.Round(time.Minute))
+// backlogConditions returns a condition for each kind of background work that is more than minReportedBacklogAge
+// behind.
+func (s Status) backlogConditions() (all []condition.Condition) {
+	for _, b := range []struct {
+		work   string
+		age    time.Duration
+		level  slog.Level
+		format string // takes the node's ID and the age
+	}{
+		{"tombstone GC", s.HorizonAge, slog.LevelWarn,
+			"the horizon is %[2]v old: keys that were deleted or have expired since then still take space"},
+		{"hinted handoff", s.HintAge, slog.LevelWarn, "%s has kept hints for %v"},
+		{"repair", s.CatchUpAge, slog.LevelWarn, "%s has been catching up for %v"},
+		{"rebalancing", s.MoveAge, slog.LevelInfo, "%s has been copying partitions for %v"},
+		{"compaction", s.CompactionAge, slog.LevelWarn, "compactions of %s have waited for %v"},
+	} {
+		if b.age > minReportedBacklogAge {
+			advice := fmt.Errorf(b.format, s.NodeID, b.age.Round(time.Minute))
+			all = append(all, condition.Warning("backlog", b.work+" is behind", b.work+" has caught up", advice).At(b.level))
+		}
 	}
-	if s.HintAge > minReportedBacklogAge {
-		lines += fmt.Sprintf("%s has kept hints for %v\n", s.NodeID, s.HintAge.Round(time.Minute))
-	}
-	if s.CatchUpAge > minReportedBacklogAge {
-		lines += fmt.Sprintf("%s has been catching up for %v\n", s.NodeID, s.CatchUpAge.Round(time.Minute))
-	}
-	if s.MoveAge > minReportedBacklogAge {
-		lines += fmt.Sprintf("%s has been copying partitions for %v\n", s.NodeID, s.MoveAge.Round(time.Minute))
-	}
-	if s.CompactionAge > minReportedBacklogAge {
-		lines += fmt.Sprintf("compactions of %s have waited for %v\n", s.NodeID, s.CompactionAge.Round(time.Minute))
-	}
-	return lines
+	return all
 }
 
 // formatDataBytes returns a line with the size of each member's data.

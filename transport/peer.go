@@ -20,6 +20,8 @@ type Peer struct {
 	link   atomic.Pointer[peerConn] // nil while there is no connection
 	// down is set from the failure of a connection until the next connection opens.
 	down atomic.Bool
+	// left is set from the peer's shutdown notice until the next connection opens.
+	left atomic.Bool
 	// hadBulk is set if the second connection, for large messages, was in use when the main connection ended. The
 	// second connection is then redialed as soon as the main one reopens. Otherwise a retried large message could
 	// stall the main connection.
@@ -51,6 +53,9 @@ func (p *Peer) Addr() string { return p.addr }
 // Up reports whether the peer is considered reachable. It is true before the first dial, and false from a failed or
 // lost connection until the next connection opens.
 func (p *Peer) Up() bool { return !p.down.Load() }
+
+// Left reports whether the peer has announced its shutdown with [Mux.Leave], and has not been reached since.
+func (p *Peer) Left() bool { return p.left.Load() }
 
 // Err returns the reason why the peer is down, or nil if it is up.
 func (p *Peer) Err() error {
@@ -264,6 +269,7 @@ func (pc *peerConn) Opened(Conn) {
 	if !p.mu.closed {
 		p.mu.err = nil
 		p.down.Store(false)
+		p.left.Store(false)
 	}
 }
 
@@ -304,6 +310,7 @@ func (pc *peerConn) Receive(c Conn, msg []byte) {
 func (pc *peerConn) handleLeave() {
 	p := pc.p
 	pc.peerLeaving.Store(true)
+	p.left.Store(true)
 	p.mu.Lock()
 	if now().Sub(pc.openedAt) < maxRedialBackoff {
 		p.mu.attempt = min(pc.attempts, maxLeaveBackoffSteps)

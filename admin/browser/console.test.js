@@ -58,7 +58,7 @@ async function wellAndIll(t) {
     await page.locator("#calls .chart path.c1[d*=L]").waitFor({ state: "attached" });
     await sees(page, "#storage", /Log written[\d.]+ KiB\/s.*Recent writes[1-9].*Compaction.*Repair.*Catching up/);
     await sees(page, "#links tbody tr", / → .*up[\d.]+ [µm]s[\d.]+ [KM]iB$/);
-    await sees(page, "#events li", "n2 is alive");
+    await sees(page, "#events li", "The members have agreed");
     await page.click("#metrics summary");
     await sees(page, "#metrics tr", "go_goroutines");
     const writes = page.locator("#metrics tr", { hasText: "kvstore_writes_total" }).locator("td");
@@ -171,7 +171,7 @@ async function tokensAndMoves(t) {
   await sees(page, "#verdict", /n2 does not answer.*start/i);
   await page.locator("#ring path.is-bad[data-id=n2]").first().waitFor();
   await sees(page, "#members [data-id=n3] [data-label='Safe to stop']", /^no$/);
-  await sees(page, "#events li", /n2 (has not been heard of|is taken for dead).*What to do/);
+  await sees(page, "#events li", /n2 is unreachable.*What to do/);
   await fitsEveryWidth(page);
 }
 

@@ -101,7 +101,6 @@ func (f *grantsFile) reloadLoop(ctx context.Context, db *kvstore.DB, log *slog.L
 		}
 		if err != nil {
 			bridge.JudgeOf(db).RefuseChange(err)
-			log.Warn("--grants: what is there now cannot be used; the node goes on with the grants that it has read before", "err", err)
 		} else if changed {
 			log.Info("--grants: the file was read again", "grants", len(f.grants))
 		}

@@ -301,7 +301,8 @@ func (s *server) awaitReady(ctx context.Context) error {
 			}
 		case err.Error() != last:
 			last = err.Error()
-			log.Warn(strings.TrimSuffix(last, ": "+context.DeadlineExceeded.Error()))
+			// Waiting is normal at first. If it lasts, the node logs an error.
+			log.Info(strings.TrimSuffix(last, ": "+context.DeadlineExceeded.Error()))
 		}
 	}
 }

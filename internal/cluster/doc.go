@@ -8,6 +8,7 @@
 //	Multicast        relaying a write to another data centre        relay.go
 //	Handle           requests from other nodes                      request.go
 //	membership loop  gossip and agreement on epochs                 members.go, gossip.go, epochs.go
+//	epoch log        what each new epoch has changed                epochlog.go
 //	joining          seeds; the first epoch of a cluster            seeds.go, bootstrap.go
 //	Ready            whether a node serves, and why not             ready.go
 //	confinement      a node that reaches only its data centre       centres.go

@@ -135,14 +135,25 @@ func (m *membership) installEpochs(epochs []*topology.Epoch, state []byte) error
 		m.inquiries.reset()
 		m.disconnectOtherClusters()
 	}
+	if !joined && old.Self >= 0 {
+		was := old.Standing(int(old.Self))
+		m.leavesAsPlanned.Store(!m.readyAt.IsZero() && !was.Lost && (was.Leaving || was.Stop != 0))
+	}
 	m.stopServingIfRemoved()
 	if err := m.cluster.cfg.CheckOptions(m.cluster.View()); joined && err != nil {
-		m.cluster.life.Logger.Error("kvstore: this node has joined, but its options do not fit the cluster", "err", err)
 		m.optionsErr.Store(&err)
 	}
 	m.saveEpochsToIdentityFile(chain)
+	var last *topology.Epoch
+	if !joined {
+		last = old.Epoch
+	}
 	for _, e := range epochs {
-		m.cluster.life.Logger.Info("kvstore: new epoch", "epoch", e.Number, "members", len(e.Members))
+		// A joining node may also learn epochs from before its time, which are not news.
+		if !joined || e == epochs[len(epochs)-1] {
+			m.logEpoch(last, e)
+			last = e
+		}
 		m.cluster.cfg.EpochLearned(e.Number, len(e.Members))
 	}
 	return nil

@@ -3,12 +3,14 @@ package cluster
 import (
 	"errors"
 	"fmt"
+	"log/slog"
 	"maps"
 	"slices"
 	"strings"
 	"sync"
 	"time"
 
+	"example.com/kvstore/internal/base/condition"
 	"example.com/kvstore/internal/base/errs"
 	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/store"
@@ -479,6 +481,12 @@ const (
 	duplicateSeed                         // a seed runs on a copy of this node's directory
 )
 
+var peerConflictNames = map[peerConflict]string{
+	foreignSeed:   "another cluster at a seed",
+	foreignMember: "another cluster at a member's address",
+	duplicateSeed: "a copy of this node at a seed",
+}
+
 // peerConflictAdvice holds the advice to the operator for each conflict. In "{a|b}", a is shown to users of the Go
 // API and b to users of kvctl.
 var peerConflictAdvice = map[peerConflict]string{
@@ -506,14 +514,14 @@ const (
 	conflictExpiresAfter = 30 * time.Second
 )
 
-// findPeerConflicts checks the connections to seeds and members, and logs each new conflict.
+// findPeerConflicts checks the connections to seeds and members, and records the conflicts.
 func (m *membership) findPeerConflicts(v *View, now time.Time) {
 	var before map[string]observedConflict
 	if p := m.reported.conflicts.Load(); p != nil {
 		before = *p
 	}
 	found := map[string]observedConflict{}
-	check := func(addr string, ifForeign peerConflict, attrs ...any) {
+	check := func(addr string, ifForeign peerConflict) {
 		if found[addr].kind != 0 {
 			return
 		}
@@ -522,17 +530,14 @@ func (m *membership) findPeerConflicts(v *View, now time.Time) {
 			return
 		}
 		found[addr] = s
-		if s.kind != before[addr].kind {
-			m.cluster.life.Logger.Error("kvstore: "+wording.Of(peerConflictAdvice[s.kind]), attrs...)
-		}
 	}
 	for i := range v.Nodes {
 		if n := &v.Nodes[i]; n.Peer != nil {
-			check(n.Addr, foreignMember, "peer", n.ID, "addr", n.Addr)
+			check(n.Addr, foreignMember)
 		}
 	}
 	for _, addr := range m.seeds.addrs() {
-		check(addr, foreignSeed, "seed", addr)
+		check(addr, foreignSeed)
 	}
 	m.reported.conflicts.Store(&found)
 }
@@ -557,26 +562,32 @@ func (m *membership) checkPeerConflict(
 	return before
 }
 
-// SetupProblems returns the configuration problems that do not stop this node from serving. Each error includes
-// advice.
-func (c *Cluster) SetupProblems() (faults []error) {
+// SetupProblems returns the configuration problems that do not stop this node from serving.
+func (c *Cluster) SetupProblems() (faults []condition.Condition) {
 	if c.clocks.wrong.Load() {
-		faults = append(faults, errors.New(wrongClockMessage))
+		faults = append(faults, condition.Warning("clock", "the clock of this node is wrong",
+			"the clock of this node is right again", errors.New(wrongClockMessage)).At(slog.LevelError))
 	}
 	if unfit := c.members.optionsErr.Load(); unfit != nil {
-		faults = append(faults, fmt.Errorf("this node has joined, but will not start again with its options: %w", *unfit))
+		advice := fmt.Errorf("this node has joined, but will not start again with its options: %w", *unfit)
+		faults = append(faults, condition.Warning("options", "this node's options do not fit the cluster",
+			"this node's options fit the cluster", advice).At(slog.LevelError))
 	}
 	if c.Ready() {
 		// While the node is not ready, NotReadyError reports the seed and handshake problems instead.
-		faults = append(faults, c.members.seeds.lookupErrors()...)
+		faults = append(faults, c.members.seeds.lookupProblems()...)
 		if c.members.reported.seedsGone.Load() {
-			faults = append(faults, wording.Errorf("no seed of this node leads to a member (%s), "+
+			advice := wording.Errorf("no seed of this node leads to a member (%s), "+
 				"so a new node with these seeds cannot join; "+
-				"set {Options.Seeds|--seeds} to addresses of present members", strings.Join(c.members.seeds.fixed, ", ")))
+				"set {Options.Seeds|--seeds} to addresses of present members", strings.Join(c.members.seeds.fixed, ", "))
+			faults = append(faults, condition.Warning("seeds", "the seeds are outdated", "the seeds are valid again", advice))
 		}
 		if err := c.members.rejected.recentError(); err != nil {
-			faults = append(faults, wording.Errorf("%w; give all nodes the same "+
-				"{ClusterKey and authorities in TLS|--cluster-key and --tls-ca}, or stop that one", err))
+			advice := wording.Errorf("%w; give all nodes the same "+
+				"{ClusterKey and authorities in TLS|--cluster-key and --tls-ca}, or stop that one", err)
+			// A single rejection is only an event, which rejectionLog has logged.
+			faults = append(faults, condition.Warning("credentials", "a node connects with the wrong credentials",
+				"no node connects with the wrong credentials any more", advice).After(2*rejectionReportedFor))
 		}
 	}
 	found := c.members.reported.conflicts.Load()
@@ -589,7 +600,9 @@ func (c *Cluster) SetupProblems() (faults []error) {
 		addrs[kind] = append(addrs[kind], addr)
 	}
 	for _, kind := range slices.Sorted(maps.Keys(addrs)) {
-		faults = append(faults, wording.Errorf("%s: "+peerConflictAdvice[kind], strings.Join(addrs[kind], ", ")))
+		advice := wording.Errorf("%s: "+peerConflictAdvice[kind], strings.Join(addrs[kind], ", "))
+		faults = append(faults, condition.Warning("wrong-peer", "found "+peerConflictNames[kind],
+			"there is no longer "+peerConflictNames[kind], advice).At(slog.LevelError))
 	}
 	return faults
 }

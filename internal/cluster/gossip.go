@@ -174,7 +174,7 @@ func (m *membership) applyGossipChanges() {
 	known := m.cluster.View()
 	for _, c := range changes {
 		if c.State != c.Before {
-			m.cluster.life.Logger.Info("kvstore: member", "peer", c.ID, "state", c.State.String(), "before", c.Before.String())
+			m.cluster.life.Logger.Debug("kvstore: member", "peer", c.ID, "state", c.State.String(), "before", c.Before.String())
 			m.cluster.cfg.MemberChanged(c.ID, c.Addr, c.Before.String(), c.State.String())
 		}
 		if c.State == gossip.Alive && c.ID != m.cluster.store.Self.ID {

@@ -64,7 +64,10 @@ type membership struct {
 	askedForUnknownMembers  bool
 	// wasLeaving is set if the node was already leaving the cluster when this process started.
 	wasLeaving bool
-	trustedAt  time.Time
+	// leavesAsPlanned is set if this node was leaving or shutting down in the previous epoch, so that its removal
+	// is no cause for a warning.
+	leavesAsPlanned atomic.Bool
+	trustedAt       time.Time
 	// abandonedAt is when this node first found that all data owners had stopped. It is zero while an owner may be
 	// running.
 	abandonedAt time.Time
@@ -247,7 +250,7 @@ func (m *membership) handleEvent(in membershipEvent) error {
 // tick runs the periodic work of gossip and the topology agent.
 func (m *membership) tick() error {
 	now := run.Now()
-	m.logProblems(now)
+	m.detectSetupProblems(now)
 	m.checkReachability(now)
 	m.discoverSeedClusters(now)
 	m.retryForeignEpochRequests(now)

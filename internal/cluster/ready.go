@@ -46,6 +46,9 @@ func (c *Cluster) isDeparting() bool {
 	return v != nil && v.Self >= 0 && v.Departing(int(v.Self))
 }
 
+// IsOutOfCluster reports whether this node has left the cluster, is about to, or cannot take part in it.
+func (c *Cluster) IsOutOfCluster() bool { return c.isDeparting() || c.members.fatal.Load() != nil }
+
 // isCurrentMember reports whether this node is a member according to the newest epoch that any peer reports. It
 // returns false if that epoch is not installed yet, or if another process uses this node's ID (rules:
 // current-epoch, one-holder).
@@ -194,7 +197,9 @@ func (m *membership) shouldWaitForStartingVoters() bool {
 func (m *membership) setFatalError(err error) {
 	if m.fatal.CompareAndSwap(nil, &err) {
 		level := slog.LevelError
-		if err == errDismissed || err == ErrAbandoned {
+		if m.leavesAsPlanned.Load() && m.cluster.View().Self < 0 {
+			level = slog.LevelInfo
+		} else if err == errDismissed || err == ErrAbandoned {
 			level = slog.LevelWarn
 		}
 		m.cluster.life.Logger.Log(m.cluster.life.Context(), level, "kvstore: this node does not take part in the cluster", "err", err)
@@ -430,49 +435,28 @@ func (l *rejectionLog) recentError() error {
 	return l.mu.last
 }
 
-// reportEvery is the interval between checks for problems to log. A node that is not ready logs the reason every
-// notReadyEvery.
-const (
-	reportEvery   = time.Second
-	notReadyEvery = 10 * time.Second
-)
+// reportEvery is the interval between checks for set-up problems.
+const reportEvery = time.Second
 
 const wrongClockMessage = "the clock of this node is far from most others'; set it right: until then other members coordinate its calls"
 
-// reportedProblems tracks which problems have been logged, so that each is logged only once.
+// reportedProblems holds what detectSetupProblems has found.
 type reportedProblems struct {
-	next, notReady time.Time
-	conflicts      atomic.Pointer[map[string]observedConflict] // keyed by address; read by any goroutine
-	clockWrong     bool
+	next      time.Time
+	conflicts atomic.Pointer[map[string]observedConflict] // keyed by address; read by any goroutine
 	// seedValidAt is the last time that a member was found at one of the seeds given as host:port.
 	seedValidAt time.Time
 	seedsGone   atomic.Bool // read by any goroutine
 }
 
-// logProblems logs problems that an operator would not learn about from failed calls.
-func (m *membership) logProblems(t time.Time) {
+// detectSetupProblems looks for problems that an operator would not learn about from failed calls.
+func (m *membership) detectSetupProblems(t time.Time) {
 	r := &m.reported
-	log := m.cluster.life.Logger
 	if t.Before(r.next) {
 		return
 	}
-	if r.next.IsZero() {
-		r.notReady = t.Add(notReadyEvery)
-	}
 	r.next = t.Add(reportEvery)
-	if wrong := m.cluster.clocks.wrong.Load(); wrong != r.clockWrong {
-		r.clockWrong = wrong
-		if wrong {
-			log.Error("kvstore: " + wrongClockMessage)
-		} else {
-			log.Info("kvstore: the clock of this node is right again")
-		}
-	}
 	v := m.cluster.View()
-	if !m.cluster.ready.Load() && m.fatal.Load() == nil && !t.Before(r.notReady) {
-		r.notReady = t.Add(notReadyEvery)
-		log.Warn("kvstore: still not ready", "err", m.cluster.NotReadyError())
-	}
 	if v == nil {
 		return
 	}

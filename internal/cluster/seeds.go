@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"log/slog"
 	"net"
 	"net/netip"
 	"slices"
@@ -16,6 +15,7 @@ import (
 	"syscall"
 	"time"
 
+	"example.com/kvstore/internal/base/condition"
 	"example.com/kvstore/internal/base/errs"
 	"example.com/kvstore/internal/base/names"
 	"example.com/kvstore/internal/base/run"
@@ -129,7 +129,7 @@ func (s *seedList) startResolvers(life *run.Lifecycle) {
 	for _, n := range s.names {
 		life.Go(func() {
 			for pause := time.Duration(0); life.Pause(pause); {
-				if n.resolve(life.Context(), life.Logger) {
+				if n.resolve(life.Context()) {
 					s.changed.Store(true)
 				}
 				pause = lookupEveryUnready
@@ -168,16 +168,18 @@ func (s *seedList) unresolvedErrors() (all errorList) {
 	return all
 }
 
-// lookupErrors returns an error for each DNS seed whose last lookup failed, even if it has addresses from an
+// lookupProblems returns a condition for each DNS seed whose last lookup failed, even if it has addresses from an
 // earlier lookup.
-func (s *seedList) lookupErrors() (all []error) {
+func (s *seedList) lookupProblems() (all []condition.Condition) {
 	for _, n := range s.names {
 		n.mu.Lock()
 		err := n.mu.err
 		n.mu.Unlock()
 		if err != nil {
-			all = append(all, wording.Errorf("the seed %s is not found, so no node can meet the cluster through it; "+
-				"correct {Options.Seeds|--seeds} or the DNS: %w", n.seed, err))
+			advice := wording.Errorf("the seed %s is not found, so no node can meet the cluster through it; "+
+				"correct {Options.Seeds|--seeds} or the DNS: %w", n.seed, err)
+			all = append(all, condition.Warning("seeds", "a seed's name is not found: "+n.seed,
+				"a seed's name is found again: "+n.seed, advice).After(condition.RestartGrace))
 		}
 	}
 	return all
@@ -238,7 +240,7 @@ func (n *dnsSeed) cachedAddrs() []string {
 
 // resolve performs one DNS lookup and reports whether the addresses changed. If the lookup fails, the previous
 // addresses are kept.
-func (n *dnsSeed) resolve(ctx context.Context, log *slog.Logger) (changed bool) {
+func (n *dnsSeed) resolve(ctx context.Context) (changed bool) {
 	n.mu.Lock()
 	n.mu.began = run.Now()
 	n.mu.Unlock()
@@ -252,9 +254,6 @@ func (n *dnsSeed) resolve(ctx context.Context, log *slog.Logger) (changed bool) 
 	}
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	if err != nil && n.mu.err == nil && ctx.Err() == nil {
-		log.Warn("kvstore: a seed's name is not found; it is looked up again and again", "seed", n.seed, "err", err)
-	}
 	n.mu.began = time.Time{}
 	n.mu.err = err
 	if err != nil {

@@ -56,6 +56,8 @@ type Node struct {
 
 	// trafficOffset is added to Peer's byte counters, so that the member's totals carry over when Peer is replaced.
 	trafficOffset Traffic
+	// leftEarlier carries the member's shutdown notice over when Peer is replaced.
+	leftEarlier bool
 }
 
 // A Group is a set of partitions that have the same owners.
@@ -96,6 +98,16 @@ func (n *Node) Local() bool { return n.Peer == nil }
 
 // Up reports whether n is this node, or is considered reachable by both the failure detector and the transport.
 func (n *Node) Up() bool { return n.Local() || (!n.Dead && n.Peer.Up()) }
+
+// hasSentShutdownNotice reports whether n has closed in an orderly way, and has not answered since.
+func (n *Node) hasSentShutdownNotice() bool {
+	return !n.Local() && (n.Peer.Left() || (n.leftEarlier && n.RoundTrip() == 0))
+}
+
+// HasAnnouncedStop reports whether the member with index i is stopping or has stopped on purpose.
+func (v *View) HasAnnouncedStop(i int) bool {
+	return v.Standing(i).Stop != 0 || v.Nodes[i].hasSentShutdownNotice()
+}
 
 // RoundTrip returns the network round-trip time to n. It is 0 for this node, and before the first reply.
 func (n *Node) RoundTrip() time.Duration {
@@ -226,6 +238,7 @@ func (m *membership) publishView() {
 		n.SameZone = n.Near && member.Zone == m.cluster.cfg.Zone
 		if before := old.Node(n.UID); before != nil {
 			n.Health = before.Health
+			n.leftEarlier = before.hasSentShutdownNotice()
 		}
 		if g, ok := states[n.ID]; ok && gossipMeta(g.Meta).matchesUID(n.UID) {
 			n.Addr = g.Addr

@@ -69,11 +69,10 @@ func (c *MemberStatus) countsForQuorum(p int) bool {
 // to miss their deadline.
 func (in *Inspector) WALStallThreshold() time.Duration { return in.life.MaxRequest / 2 }
 
-func (in *Inspector) encodeStatusReply(v *cluster.View, key []byte) []byte {
+// ownStatus returns whether this node rejects writes, and which data it lacks.
+func (in *Inspector) ownStatus(v *cluster.View) replica.ConditionReply {
 	refuses := in.store.Engine().Refuses() || in.store.LacksSpace() || in.store.Throttle.WriteDelay() > in.WALStallThreshold()
-	p := replica.ConditionReply{Reply: in.store.ReplyHeader(replica.OK), Refuses: refuses}
-	p.Keys = in.store.Engine().EstimatedKeys()
-	p.Counted = true
+	p := replica.ConditionReply{Refuses: refuses}
 	incomplete := v.Held
 	needed := v.Held.Intersect(in.repair.PendingRepairs().Union(in.store.Moves.PartitionsToStream(v.Place)))
 	if in.cluster.ServesReadsInOwnCentre() {
@@ -83,6 +82,15 @@ func (in *Inspector) encodeStatusReply(v *cluster.View, key []byte) []byte {
 		p.Incomplete = incomplete
 		p.Needed = needed
 	}
+	return p
+}
+
+func (in *Inspector) encodeStatusReply(v *cluster.View, key []byte) []byte {
+	header := in.store.ReplyHeader(replica.OK)
+	p := in.ownStatus(v)
+	p.Reply = header
+	p.Keys = in.store.Engine().EstimatedKeys()
+	p.Counted = true
 	for uid, b := range in.hints.Backlogs() {
 		if b.Hints > 0 || b.Partitions > 0 {
 			p.Kept = append(p.Kept, replica.Kept{Target: uid, Hints: uint32(b.Hints), Partitions: uint32(b.Partitions)})
@@ -133,10 +141,7 @@ func (in *Inspector) PollMemberStatuses(ctx context.Context, v *cluster.View) (a
 				c.Lacking++
 			}
 		}
-		risk := assessQuorumRisk(v, v.Ring.Owners(p), p, all)
-		if v.Moving(p) {
-			risk = max(risk, assessQuorumRisk(v, v.Move.To.Owners(p), p, all))
-		}
+		risk := assessPartition(v, p, all)
 		if risk == quorumLost {
 			noQuorum++
 		}
@@ -157,6 +162,40 @@ func (in *Inspector) PollMemberStatuses(ctx context.Context, v *cluster.View) (a
 	markVotersUnsafeToStop(v, all)
 	markUnsafeToStopDueToBrokenLinks(v, all)
 	return all, atRisk, noQuorum
+}
+
+// InferMemberStatuses is like PollMemberStatuses, but sends no request. It relies on gossip and the state of the
+// connections, and assumes that the other members have their data. Of the exported fields it sets only Lacking.
+func (in *Inspector) InferMemberStatuses(v *cluster.View) (all []MemberStatus, noQuorum int) {
+	all = make([]MemberStatus, len(v.Nodes))
+	healthy := &replica.ConditionReply{}
+	allHealthy := true
+	for i := range all {
+		c := &all[i]
+		switch n := &v.Nodes[i]; {
+		case n.Local():
+			c.reply = new(in.ownStatus(v))
+			c.Lacking = c.IncompletePartitions().Union(c.reply.Needed).Len()
+		case n.Up() && n.Full:
+			c.reply = &replica.ConditionReply{Refuses: true}
+		case n.Up():
+			c.reply = healthy
+		}
+		allHealthy = allHealthy && !c.IsUnresponsive() && !c.RefusesWrites() && c.Lacking == 0
+	}
+	if allHealthy {
+		return all, 0
+	}
+	return all, v.Ring.Select(func(p int) bool { return assessPartition(v, p, all) == quorumLost }).Len()
+}
+
+// assessPartition calls assessQuorumRisk for the old and any new owners of partition p, and returns the higher risk.
+func assessPartition(v *cluster.View, p int, all []MemberStatus) quorumRisk {
+	risk := assessQuorumRisk(v, v.Ring.Owners(p), p, all)
+	if v.Moving(p) {
+		risk = max(risk, assessQuorumRisk(v, v.Move.To.Owners(p), p, all))
+	}
+	return risk
 }
 
 // markVotersUnsafeToStop clears SafeToStop for members whose shutdown would leave no majority of the voters. Without a

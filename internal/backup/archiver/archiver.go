@@ -212,22 +212,20 @@ func (a *Archiver) stageError(s workStage) error {
 	return a.mu.stageErrors[s]
 }
 
-// recordStageResult stores the result of a stage, and logs when the stage starts or stops failing.
+// recordStageResult stores the result of a stage for the status.
 func (a *Archiver) recordStageResult(s workStage, err error) {
 	if a.life.Stopped() || errs.IsAny(err, errInterrupted, errs.Stale) {
 		return
 	}
 	a.mu.Lock()
-	before := a.mu.stageErrors[s]
+	defer a.mu.Unlock()
 	a.mu.stageErrors[s] = err
-	a.mu.Unlock()
-	switch log := a.life.Logger; {
-	case (err == nil) == (before == nil):
-	case err == nil:
-		log.Info("kvstore: a problem with the archive is resolved", "was", before)
-	case s == stageCleanup:
-		log.Warn("kvstore: the archive keeps more objects than it needs", "err", err)
-	default:
-		log.Error("kvstore: the archive is in trouble", "err", err)
+}
+
+// LocalFault is like Status.Fault, but covers only this node, and sends no request.
+func (a *Archiver) LocalFault() string {
+	if fault := a.localReport().Fault; fault != "" {
+		return a.store.Self.ID + ": " + fault
 	}
+	return ""
 }

@@ -14,20 +14,14 @@ import (
 	"example.com/kvstore/lsm/vfs"
 )
 
-func TestOnlyChangesAreLogged(t *testing.T) {
-	var (
-		log strings.Builder
-		m   Monitor
-	)
-	life := run.NewLifecycle(run.Settings{Clock: run.Now, Logger: slog.New(slog.NewTextHandler(&log, nil))})
-	defer life.Stop()
+func TestNearHasHysteresis(t *testing.T) {
+	var m Monitor
 	var near []bool
 	for _, used := range []int64{84, 86, 120, 81, 79, 84} {
-		m.recordReadings(life, []Reading{{Resource: "disk", Used: used, Most: 100, Advice: "{Go|kvctl}"}})
+		m.recordReadings([]Reading{{Resource: "disk", Used: used, Most: 100, Advice: "{Go|kvctl}"}})
 		near = append(near, m.Readings()[0].Near)
 	}
 	require.Equal(t, []bool{false, true, true, true, false, false}, near)
-	require.Regexp(t, `^.*WARN.*nears a limit: disk" used=86 most=100 advice=Go\n.*INFO.*used=79 most=100\n$`, log.String())
 }
 
 func TestProcess(t *testing.T) {

@@ -4,6 +4,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"example.com/kvstore/internal/base/condition"
 	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/wording"
 )
@@ -41,7 +42,7 @@ func (m *Monitor) Start(life *run.Lifecycle, g Gauges) {
 	}
 	life.Go(func() {
 		for wait := firstPollDelay; life.Pause(wait); wait = pollInterval {
-			m.recordReadings(life, g.read())
+			m.recordReadings(g.read())
 			m.coldDirErr.Store(new(g.checkColdDir()))
 		}
 	})
@@ -58,14 +59,14 @@ func (m *Monitor) checkMemoryBudget(life *run.Lifecycle, budget, available int64
 	}
 }
 
-// SetupProblems returns an error for each misconfiguration: a memory budget above the available memory, or a cold
+// SetupProblems returns each misconfiguration: a memory budget above the available memory, or a cold
 // storage directory that cannot be found.
-func (m *Monitor) SetupProblems() (faults []error) {
+func (m *Monitor) SetupProblems() (faults []condition.Condition) {
 	if m.overBudget {
-		faults = append(faults, wording.Errorf(overBudgetMessage))
+		faults = append(faults, condition.Condition{Advice: wording.Errorf(overBudgetMessage)})
 	}
 	if gone := m.coldDirErr.Load(); gone != nil && *gone != nil {
-		faults = append(faults, *gone)
+		faults = append(faults, condition.Warning("cold-dir", "the cold directory is missing", "the cold directory is back", *gone))
 	}
 	return faults
 }
@@ -78,8 +79,8 @@ func (m *Monitor) Readings() []Reading {
 	return nil
 }
 
-// recordReadings stores new readings, and logs each resource that has come near its limit or has recovered.
-func (m *Monitor) recordReadings(life *run.Lifecycle, all []Reading) {
+// recordReadings stores new readings, and marks the resources that are near their limit.
+func (m *Monitor) recordReadings(all []Reading) {
 	wasNear := map[string]bool{}
 	for _, r := range m.Readings() {
 		wasNear[r.Resource] = r.Near
@@ -91,14 +92,6 @@ func (m *Monitor) recordReadings(life *run.Lifecycle, all []Reading) {
 			share = clearFraction
 		}
 		r.Near = float64(r.Used) >= share*float64(r.Most)
-		switch {
-		case r.Near == wasNear[r.Resource]:
-		case r.Near:
-			life.Logger.Warn("kvstore: this node nears a limit: "+r.Resource,
-				"used", r.Used, "most", r.Most, "advice", wording.Of(r.Advice))
-		default:
-			life.Logger.Info("kvstore: this node is clear of a limit again: "+r.Resource, "used", r.Used, "most", r.Most)
-		}
 	}
 	m.latest.Store(&all)
 }

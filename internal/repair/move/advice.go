@@ -28,8 +28,9 @@ type MemberHealth struct {
 }
 
 // OperatorAdvice returns an error that tells the operator what to do, or nil if nothing is needed. health has one
-// entry per member. archiveMayLag is true if the backup archive may be far behind the cluster's data.
-func (m *Mover) OperatorAdvice(ctx context.Context, v *cluster.View, health []MemberHealth, archiveMayLag bool) error {
+// entry per member. archiveMayLag is true if the backup archive may be far behind the cluster's data. Unless
+// mayPoll is set, it leaves out the advice for which it would have to ask the members.
+func (m *Mover) OperatorAdvice(ctx context.Context, v *cluster.View, health []MemberHealth, archiveMayLag, mayPoll bool) error {
 	s := &pollResult{View: v, replies: make([]replica.Report, len(health)), epochs: make([]uint64, len(health)),
 		archives: m.cluster.HasArchive(), archiveMayLag: archiveMayLag}
 	for i, member := range health {
@@ -40,11 +41,18 @@ func (m *Mover) OperatorAdvice(ctx context.Context, v *cluster.View, health []Me
 			s.replaced = append(s.replaced, v.Nodes[i].ID)
 		}
 	}
-	switch advice := cmp.Or(m.adviseRestore(ctx, s), s.adviseForcedRecovery()); {
+	advice := s.adviseForcedRecovery()
+	if mayPoll {
+		advice = cmp.Or(m.adviseRestore(ctx, s), advice)
+	}
+	switch {
 	case advice != nil:
 		return s.withLinkOutageWarning(advice)
 	case v.Policy.Owners > 0:
-		return cmp.Or(s.withLinkOutageWarning(m.explainWhyOwnerNotReplaced(ctx, v)),
+		if mayPoll {
+			advice = m.explainWhyOwnerNotReplaced(ctx, v)
+		}
+		return cmp.Or(s.withLinkOutageWarning(advice),
 			s.warnOfUnnamedDataCentre(), s.warnOfMisspeltDataCentre(), s.warnOfUndersizedDataCentres())
 	}
 	return cmp.Or(s.withLinkOutageWarning(s.adviseRemoval()), m.warnOfPolicyMismatch(v), s.warnOfUnnamedDataCentre(),

@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"time"
 
+	"example.com/kvstore/internal/base/condition"
 	"example.com/kvstore/internal/base/errs"
 	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/cluster"
@@ -114,11 +115,12 @@ func (m *Mover) applyOptions(last Options) {
 
 const notInEffect = "the new {Zone, Weight or Proxy|--zone, --weight or --proxy} is not in effect yet"
 
-// OptionErrors returns the reason why a zone, weight or data centre that changed at this node's restart is not in
+// SetupProblems returns the reason why a zone, weight or data centre that changed at this node's restart is not in
 // effect yet, or nil.
-func (m *Mover) OptionErrors() []error {
+func (m *Mover) SetupProblems() []condition.Condition {
 	if fault := m.optionsErr.Load(); fault != nil {
-		return []error{*fault}
+		c := condition.Warning("options", "changed options are pending", "the changed options are in effect", *fault)
+		return []condition.Condition{c.After(condition.BriefGrace)}
 	}
 	return nil
 }
@@ -129,7 +131,8 @@ func (m *Mover) agreeOnOptions(last Options) bool {
 	defer close(m.optionsAgreed)
 	defer m.optionsErr.Store(nil)
 
-	for ctx, logged := m.life.Context(), false; m.cluster.AwaitReady(ctx) == nil; logged = true {
+	ctx := m.life.Context()
+	for m.cluster.AwaitReady(ctx) == nil {
 		err := m.AgreeOnEpoch(ctx, func(v *cluster.View) (*topology.Epoch, error) {
 			wanted := m.topologyChangeForNewOptions(v, last)
 			if wanted.Goals == nil {
@@ -143,9 +146,6 @@ func (m *Mover) agreeOnOptions(last Options) bool {
 		})
 		if err == nil {
 			return m.propagateEpoch(ctx) == nil
-		}
-		if !logged && !m.life.Stopped() {
-			m.life.Logger.Warn("kvstore: "+wording.Of(notInEffect), "err", err)
 		}
 		m.optionsErr.Store(new(wording.Errorf(notInEffect+": %w", err)))
 		m.life.Pause(optionsRetryDelay)

@@ -78,6 +78,7 @@ var graph = map[string]edges{
 	"internal/base/names":      {},
 	"internal/base/older":      {imports: []string{"internal/bridge"}},
 	"internal/base/outlet":     {},
+	"internal/base/condition":  {},
 	"internal/base/release":    {},
 	"internal/base/buffers":    {imports: []string{"lsm/vfs"}},
 	"internal/redishash":       {imports: []string{"crdt", "vclock"}},
@@ -176,7 +177,7 @@ var everywhere = []string{"internal/wording", "internal/base/invariants"}
 
 // part adds what every part of a node may import.
 func part(imports ...string) []string {
-	return append(imports, "report", "internal/base/activity", "internal/base/usage", "internal/base/defences", "internal/base/errs", "internal/base/group", "internal/paxos", "internal/room", "internal/base/run", "internal/base/worst", "replica", "ring", "vclock")
+	return append(imports, "report", "internal/base/activity", "internal/base/usage", "internal/base/condition", "internal/base/defences", "internal/base/errs", "internal/base/group", "internal/paxos", "internal/room", "internal/base/run", "internal/base/worst", "replica", "ring", "vclock")
 }
 
 // wholeNodes is what tests may import that try a part in whole nodes.

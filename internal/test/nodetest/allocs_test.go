@@ -17,6 +17,7 @@ const modulePrefix = "example.com/kvstore/"
 var backgroundWork = []string{
 	"internal/repair.",
 	"gossip.",
+	"example.com/kvstore.(*DB).logConditions",
 	"internal/inspect/limits.",
 	"internal/cluster.(*membership).",
 	"internal/cluster.(*clockMonitor).",
@@ -96,6 +97,9 @@ func TestBackgroundWorkNamesExist(t *testing.T) {
 	program, err := os.ReadFile(path)
 	require.NoError(t, err)
 	for _, name := range backgroundWork {
-		require.True(t, bytes.Contains(program, []byte(modulePrefix+name)), "no function is named %s", name)
+		if !strings.HasPrefix(name, strings.TrimSuffix(modulePrefix, "/")) {
+			name = modulePrefix + name
+		}
+		require.True(t, bytes.Contains(program, []byte(name)), "no function is named %s", name)
 	}
 }

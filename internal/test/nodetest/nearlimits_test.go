@@ -66,6 +66,7 @@ func TestDiskIsNearBeforePutsAreRefused(t *testing.T) {
 		require.Empty(t, near)
 		require.NoError(t, db.Close())
 		require.Equal(t, 1, strings.Count(log.String(), "nears a limit: disk"))
+		require.Regexp(t, `WARN.*nears a limit: disk.*Options.ColdDir.*\n(.*\n)*.*INFO.*clear of a limit again: disk.*duration=`, log.String())
 	})
 }
 
