@@ -469,7 +469,7 @@ func (s Status) warnings() (all []condition.Condition) {
 	}
 	for _, m := range s.Members {
 		if m.RefusesWrites {
-			advice := fmt.Errorf("%s takes no writes; make room on its volume, which may also lack inodes or quota, "+
+			advice := fmt.Errorf("%s takes no writes; make space on its volume, which may also lack inodes or quota, "+
 				"or check its disk and restart it", m.ID)
 			all = append(all, condition.Warning("no-writes", "rejects writes", "no longer reports rejecting writes", advice).Of(m.ID))
 		}

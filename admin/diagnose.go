@@ -79,7 +79,7 @@ func diagnoseQuorums(s *kvstore.Status, members []memberView) []finding {
 	}
 	away := selectMembers(members, func(m *memberView) bool { return m.Silent })
 	silence := away.formatSentence("does not answer", "do not answer")
-	bringBack := cmp.Or(advice, "Start "+away.singularOrPlural("it", "them")+" again, or mend the network in between.")
+	bringBack := cmp.Or(advice, "Start "+away.singularOrPlural("it", "them")+" again, or fix the network in between.")
 	switch {
 	case s.NoQuorum > 0 && len(away) > 0:
 		return []finding{{severityError, "Some keys have no quorum, because " + silence + ".", bringBack}}
@@ -103,7 +103,7 @@ func diagnoseMembers(members []memberView) (all []finding) {
 	if stuck := selectMembers(members, func(m *memberView) bool { return m.RefusesWrites }); len(stuck) > 0 {
 		all = append(all, finding{severityWarning,
 			stuck.formatSentence("takes no writes: its disk is full, hangs or has failed.", "take no writes: their disks are full, hang or have failed."),
-			"Make room on the volume; after a failure, check the disk and restart the node. Its own console tells which it is."})
+			"Free up space on the volume; after a failure, check the disk and restart the node. Its own console tells which it is."})
 	}
 	if slow := selectMembers(members, func(m *memberView) bool { return m.SlowDisk && !m.RefusesWrites }); len(slow) > 0 {
 		all = append(all, finding{severityWarning,
@@ -125,7 +125,7 @@ func diagnoseMembers(members []memberView) (all []finding) {
 func diagnoseGrants(s *kvstore.Status) (all []finding) {
 	if s.GrantsFault != "" {
 		all = append(all, finding{severityWarning, s.NodeID + " keeps its earlier grants, and has revoked nothing.",
-			"Mend the new ones: " + s.GrantsFault})
+			"Fix the new ones: " + s.GrantsFault})
 	}
 	if len(s.OtherGrants) > 0 {
 		says := fmt.Sprintf("The grants of %s differ from those of %s.", strings.Join(s.OtherGrants, ", "), s.NodeID)

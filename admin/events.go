@@ -68,7 +68,7 @@ var remedies = []struct {
 	words  []string
 	remedy string
 }{
-	{[]string{"volume is", "full volume"}, "Enlarge the volume or delete keys. Writes are taken again when there is room."},
+	{[]string{"volume is", "full volume"}, "Enlarge the volume or delete keys. Writes are taken again when there is free space."},
 	{[]string{"no more writes"}, "Check the disk, then restart the node. The other owners have its keys meanwhile."},
 	{[]string{"may be lost", "had synced are lost"}, "Compare what matters with a backup, and write again what is missing."},
 	{[]string{"is not back yet", "healing of lost data"}, "Start all other owners. The data then comes back by itself."},

@@ -58,5 +58,5 @@ func TestTheVerdictNamesMembersWithOtherGrants(t *testing.T) {
 func TestTheVerdictTellsOfFaultyGrants(t *testing.T) {
 	found := diagnoseCluster(&kvstore.Status{NodeID: "a", Ready: true, GrantsFault: "grants.yaml: line 3",
 		Advice: "a keeps its earlier grants, and has revoked nothing: grants.yaml: line 3"}, nil, nil, time.Time{})
-	require.Equal(t, []finding{{severityWarning, "a keeps its earlier grants, and has revoked nothing.", "Mend the new ones: grants.yaml: line 3"}}, found)
+	require.Equal(t, []finding{{severityWarning, "a keeps its earlier grants, and has revoked nothing.", "Fix the new ones: grants.yaml: line 3"}}, found)
 }

@@ -234,7 +234,7 @@ func (t *Tree) warnOfOtherColdDirs() {
 	})
 	if len(names) > 0 {
 		slices.Sort(names)
-		t.o.Logger.Warn("lsm: the cold directory has other subdirectories; delete one only if the directory that it belonged to is lost for good",
+		t.o.Logger.Warn("lsm: the cold directory has other subdirectories; delete one only if the directory that it belonged to is permanently lost",
 			"in", t.o.ColdDir, "others", strings.Join(names, " "))
 	}
 }

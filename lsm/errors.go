@@ -77,7 +77,7 @@ func (t *Tree) flushBlockedError() error {
 // logFullError returns the error for new writes while earlier, acknowledged writes are still waiting for disk
 // space.
 func (t *Tree) logFullError() error {
-	return fmt.Errorf("lsm: the log has no room for what was accepted before: %w", t.lastShortageError())
+	return fmt.Errorf("lsm: the log has no space for what was accepted before: %w", t.lastShortageError())
 }
 
 // Refuses reports whether puts are currently refused, because the volume is full or the tree has failed.

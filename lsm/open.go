@@ -721,7 +721,7 @@ func openOnFullVolume(open func(full bool) (*Tree, error), o *Options, dir strin
 			err = again
 		}
 	}
-	o.Logger.Warn("lsm: the volume is full, and nothing can be written before there is room", "error", err)
+	o.Logger.Warn("lsm: the volume is full, and nothing can be written before there is free space", "error", err)
 	return open(true)
 }
 

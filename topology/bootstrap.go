@@ -76,7 +76,7 @@ type bootstrapState struct {
 var (
 	errClusterExists = errors.New("topology: there is a cluster already; it lets a new node in when most members are up, " +
 		"and one that lost its directory when they take the old one for dead; " +
-		"so wait, and only if that whole cluster is gone for good, restart this node to form a new one")
+		"so wait, and only if that whole cluster is permanently gone, restart this node to form a new one")
 	errVoting = errors.New("topology: enough nodes answer, and are about to form the cluster")
 )
 
@@ -266,7 +266,7 @@ func (a *Agent) announceFirstEpoch() {
 		a.fx.Joined = true
 	} else {
 		a.bootstrap.attemptErr = errors.New("topology: a cluster was agreed on without this node, and none of its members answers; " +
-			"start them, or if they are gone for good, start all nodes with empty directories")
+			"start them, or if they are permanently gone, start all nodes with empty directories")
 	}
 	for _, m := range e.Members {
 		if !m.Is(a.cfg.Self) {

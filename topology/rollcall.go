@@ -127,7 +127,7 @@ func (a *Agent) bootstrapVoters() (voters []Member, err error) {
 		switch same := slices.IndexFunc(voters, func(m Member) bool { return m.ID == p.ID || m.UID == p.UID }); {
 		case p.clusterExists:
 			return nil, fmt.Errorf("topology: the seed %s has met a member of a cluster; "+
-				"start the members, or if they are gone for good, restart that seed", addr)
+				"start the members, or if they are permanently gone, restart that seed", addr)
 		case !r.isNodeReachable(addr):
 		case p.terms.Expect == 0:
 			return nil, wording.Errorf("topology: the seed %s has no {Expect|--expect}, or was a member and has lost its data; "+
@@ -151,7 +151,7 @@ func (a *Agent) bootstrapVoters() (voters []Member, err error) {
 	switch maxNodes := len(voters) + len(absent); {
 	case terms.Policy.Owners > 0 && len(absent) > 0:
 		return nil, fmt.Errorf("topology: the seeds at %s do not answer, and may be members of a cluster; "+
-			"start them, or if they are gone for good, take them out of the seeds "+
+			"start them, or if they are permanently gone, take them out of the seeds "+
 			"(Kubernetes lists the pod of a lost machine as Terminating: delete it by force, with 'kubectl delete pod')",
 			strings.Join(absent, ", "))
 	case terms.Policy.Owners == 0 && terms.Expect <= maxNodes/2:

@@ -24,7 +24,7 @@ const columns = [
   { title: "CPU", means: "The share of its cores that its process uses", cell: (m) => (m.load && m.load.CPU >= 0 ? percent(m.load.CPU) : none) },
   { title: "Disk wait", means: "How long its latest writes waited for the disk", cell: (m) => duration((m.load?.QueueDelay ?? NaN) / 1e9), stands: (m) => m.slowDisk },
   { title: "Round trip", means: "How long it takes to answer this node", cell: (m) => duration(m.load && !m.Self ? m.load.RoundTrip / 1e9 : NaN), stands: (m) => m.slowAnswers },
-  { title: "Disk free", means: "The room on its volume", cell: (m) => (m.load && m.load.FreeBytes >= 0 ? bytes(m.load.FreeBytes) : none), stands: (m) => m.shortOfDisk },
+  { title: "Disk free", means: "The free space on its volume", cell: (m) => (m.load && m.load.FreeBytes >= 0 ? bytes(m.load.FreeBytes) : none), stands: (m) => m.shortOfDisk },
   { title: "Lacks", means: "Partitions whose data it has yet to get", cell: (m) => (m.Silent ? none : count(m.Lacking)), stands: (m) => !m.Silent && m.Lacking > 0 },
   { title: "Hints", means: "Writes that this node keeps for it", cell: (m) => count(m.Kept.Hints), stands: (m) => m.Kept.Hints > 0 },
   { title: "Safe to stop", means: "Whether all keys keep their quorum without it", cell: safety, stands: (m) => !m.SafeToStop },

@@ -269,7 +269,7 @@ func backUpAllMembers(ctx context.Context, out *output, r *remote, write backupF
 		if slices.ContainsFunc(made, func(w backupResult) bool { return w.keep > 0 }) {
 			where = ""
 		}
-		err = fmt.Errorf("not every member has a complete copy:\n%w\ntake another backup%s when that is mended; "+
+		err = fmt.Errorf("not every member has a complete copy:\n%w\ntake another backup%s when that is fixed; "+
 			"'kvctl check' tells whether these copies are enough", err, where)
 	}
 	return cmp.Or(err, out.printResult(jsonObject{"dir": dir, "copies": copies, "complete": err == nil}, strings.Join(lines, "\n")))

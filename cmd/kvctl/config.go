@@ -102,7 +102,7 @@ func (c *config) flags() *pflag.FlagSet {
 
 	f.Var(sizeFlag(&o.MemoryBytes), "memory-bytes", "the budget for caches and buffers (default a quarter of memory, at most 1GiB)")
 	f.Var(sizeFlag(&o.WatchBytes), "watch-bytes", "memory for the keys and values that are watched at this node (default 64MiB)")
-	f.Var(sizeFlag(&o.HintBytes), "hint-bytes", "room for the writes that each other node missed (default 64MiB)")
+	f.Var(sizeFlag(&o.HintBytes), "hint-bytes", "disk space for the writes that each other node missed (default 64MiB)")
 	f.Var(sizeFlag(&o.MoveBytesPerSecond), "move-bytes-per-second", "a cap on data that moves to this node")
 	f.Var(sizeFlag(&o.MaxKeyBytes), "max-key-bytes", "the longest key (default 4KiB)")
 	f.Var(sizeFlag(&o.MaxValueBytes), "max-value-bytes", "the longest value (default 1MiB)")

@@ -59,7 +59,7 @@ func repairCommand(out *output) *cobra.Command {
 
 func upgradeCommand(out *output) *cobra.Command {
 	return withCluster(&cobra.Command{
-		Use: "upgrade", Args: argCountBetween(0, 0), Short: "Begin the newest format, for good, once all members run this version",
+		Use: "upgrade", Args: argCountBetween(0, 0), Short: "Begin the newest format, irreversibly, once all members run this version",
 		Long: `Begin the newest format that all members know. Conditions, locks and the level strong need
 format 3, which also makes updates safe against concurrent deletes. In format 4 proxies have no vote.
 

@@ -30,7 +30,7 @@ func addChangeFlags(cmd *cobra.Command) *changeFlags {
 	c := new(changeFlags)
 	f := cmd.Flags()
 	f.StringSliceVar(&c.add, "add", nil, "the `ids` of nodes that join; start them once the change has begun")
-	f.StringSliceVar(&c.remove, "remove", nil, "the `ids` of members that go for good")
+	f.StringSliceVar(&c.remove, "remove", nil, "the `ids` of members that leave permanently")
 	f.StringToStringVar(&c.weights, "weight", nil, "`id=weight` of a member or an added node; 0 makes a member a proxy")
 	f.StringToStringVar(&c.zones, "zone", nil, "`id=zone` of a member or an added node")
 	f.StringToStringVar(&c.centres, "data-center", nil, "`id=name` of an added node")
@@ -179,7 +179,7 @@ var errEmptyID = usagef("the node's id is empty; 'kvctl status' lists the member
 
 func leaveCommand(out *output) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "leave NODE", Args: argCountBetween(1, 1), Short: "Have a running member hand its data over and go for good",
+		Use: "leave NODE", Args: argCountBetween(1, 1), Short: "Have a running member hand its data over and leave permanently",
 		Example: "  kvctl leave n4",
 	}
 	keep := addKeepReplicasFlag(cmd)
@@ -217,7 +217,7 @@ func (r *remote) addLeaveAdvice(ctx context.Context, id string, err error) error
 	case s.Advice != "":
 		return fmt.Errorf("%w\nonly a running member can leave; %s", err, s.Advice)
 	}
-	return fmt.Errorf("%w\nonly a running member can leave; if it is gone for good, use 'kvctl remove %s'", err, id)
+	return fmt.Errorf("%w\nonly a running member can leave; if it is permanently gone, use 'kvctl remove %s'", err, id)
 }
 
 // waitForChange waits until a membership change has finished, discarding its progress reports.
@@ -232,8 +232,8 @@ func waitForChange(steps iter.Seq2[kvstore.Progress, error]) error {
 
 func removeCommand(out *output) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "remove NODE", Args: argCountBetween(1, 1), Short: "Take a dead member out for good; what only it had is lost",
-		Long: `Take a dead member out for good; what only it had is lost.
+		Use: "remove NODE", Args: argCountBetween(1, 1), Short: "Remove a dead member permanently; what only it had is lost",
+		Long: `Remove a dead member permanently; what only it had is lost.
 
 A member that answers is refused: use 'kvctl leave', or stop it first.`,
 		Example: "  kvctl remove n3",
@@ -310,8 +310,8 @@ func withProgress(
 func recoverCommand(out *output) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "recover GONE...", Args: argCountBetween(1, unlimitedArgs),
-		Short: "Go on without a majority that is gone for good, losing data",
-		Long: `Make the surviving members the cluster when a majority is gone for good.
+		Short: "Go on without a majority that is permanently gone, losing data",
+		Long: `Make the surviving members the cluster when a majority is permanently gone.
 
 Start all survivors, which need not become ready, and name all members that are
 gone. Acknowledged writes may be lost, and deleted keys may be back. If the

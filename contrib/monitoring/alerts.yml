@@ -31,7 +31,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "Prometheus finds no node of {{ $labels.job }}"
-          description: "Start the nodes, or mend their discovery. If the cluster was retired, silence this for a week."
+          description: "Start the nodes, or fix their discovery. If the cluster was retired, silence this for a week."
 
       - alert: KvstoreNodeFlapping
         expr: resets(up[30m]) > 2 and on (job) job:kvstore:known
@@ -212,7 +212,7 @@ groups:
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} knows of something that does not mend itself, such as seeds of another cluster"
+          summary: "{{ $labels.instance }} knows of something that does not fix itself, such as seeds of another cluster"
           description: "kvctl status at that node says what to do."
 
       - alert: KvstoreGrantsFaulty

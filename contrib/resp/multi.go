@@ -92,7 +92,7 @@ func (r *request) queueInTransaction() error {
 	}
 	reserve := func() bool { return r.server.budget.tryReserve(&r.share, r.memoryUsage()+size) }
 	if !r.waitForMemory(time.Now().Add(r.server.timeout), reserve) {
-		return replyError(codeRejected + " there is no room for the transaction now; send all of it again")
+		return replyError(codeRejected + " there is not enough memory for the transaction now; send all of it again")
 	}
 	args := make([][]byte, len(r.args))
 	for i, arg := range r.args {

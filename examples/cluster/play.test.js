@@ -160,7 +160,7 @@ test("regions go on while their link is cut", { timeout: 5 * patience }, async (
   await press("Kill n5");
   await press("Start n5");
   await page.locator(".play li[data-id=n5] .badge", { hasText: "serving" }).waitFor();
-  await press("Mend the link");
+  await press("Restore the link");
   await link(/west → eastup/);
   await page.close();
   await demo.stop();

@@ -139,7 +139,7 @@ func (d *seedDiscovery) conflictError() error {
 }
 
 var errAlreadyInCluster = wording.Errorf("this node belongs to a cluster and forms no other; " +
-	"start the members, or name one in {Options.Seeds|--seeds}, or if all are gone for good, start with an empty directory")
+	"start the members, or name one in {Options.Seeds|--seeds}, or if all are permanently gone, start with an empty directory")
 
 // recordWhyNotMember saves the reason why this node has not joined yet, for NotReadyError to report.
 func (m *membership) recordWhyNotMember() {

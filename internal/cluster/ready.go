@@ -236,7 +236,7 @@ func (c *Cluster) NotReadyError() error {
 	}
 	if newest := c.clocks.newestEpoch(); newest > v.Number {
 		return fmt.Errorf("%w: the cluster is in epoch %d, which this node has yet to fetch and store; "+
-			"if that lasts, see that its volume has room", errs.NotReady, newest)
+			"if that lasts, see that its volume has free space", errs.NotReady, newest)
 	}
 	if wait := c.store.Clock.StartupDelay(); wait > 0 {
 		return fmt.Errorf("%w: the clock must first pass stamps that this node issued before it was last stopped, in %v",
@@ -258,7 +258,7 @@ func (c *Cluster) NotReadyError() error {
 	}
 	waiting := fmt.Errorf("%w: waiting to hear from a majority of the %d members", errs.NotReady, v.Voters())
 	if c.IsStrandedWithoutMajority() {
-		waiting = wording.Errorf("%w (meanwhile reads at level One are served; if the others are gone for good, %w)",
+		waiting = wording.Errorf("%w (meanwhile reads at level One are served; if the others are permanently gone, %w)",
 			waiting, c.lostMajorityAdvice())
 	}
 	why = append(why, m.seeds.unresolvedErrors()...)
@@ -325,7 +325,7 @@ func (m *membership) notMemberError() error {
 		default:
 			return wording.Errorf("%s is asked; it lets a new node in when most members are up (all, before the first write), "+
 				"and one that lost its directory when they take the old one for dead; "+
-				"if half of them or more are gone for good, {call DB.ForceRecoverWithDataLoss|run 'kvctl recover'} at a survivor", addr)
+				"if half of them or more are permanently gone, {call DB.ForceRecoverWithDataLoss|run 'kvctl recover'} at a survivor", addr)
 		}
 	}
 	switch allOutside := outside > 0 && outside == len(addrs) && why == nil; {

@@ -238,7 +238,7 @@ func deleteDiscardedBackups(fsys vfs.FS, dir string) (warnings []string) {
 		err = fsys.SyncDir(dir)
 	}
 	if err != nil {
-		return []string{fmt.Sprintf("old backups in %s still take room; check the volume: %v", dir, err)}
+		return []string{fmt.Sprintf("old backups in %s still take space; check the volume: %v", dir, err)}
 	}
 	for _, old := range discarded {
 		if err := RemoveAll(fsys, old); err != nil {

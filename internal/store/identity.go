@@ -318,7 +318,7 @@ func (s *Store) writeIdentity(name string, id *Identity) error {
 			return nil
 		}
 		if _, err := DecodeIdentity(old); err != nil {
-			s.life.Logger.Warn("kvstore: a damaged file is written anew; what it held is known", "error", err, "file", name)
+			s.life.Logger.Warn("kvstore: a damaged file is rewritten; what it held is known", "error", err, "file", name)
 		}
 	}
 	return replaceFile(s.cfg.FS, name, text)

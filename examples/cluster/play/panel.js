@@ -164,7 +164,7 @@ export function showPanel(panel, h, onBoard) {
       row.update(node);
     }
     // With regions no nodes can be added, so the button controls the link between them instead.
-    const [label, path] = { up: ["Cut the link", "link/cut"], cut: ["Mend the link", "link/mend"] }[board.Link] ?? ["Add a node", "nodes"];
+    const [label, path] = { up: ["Cut the link", "link/cut"], cut: ["Restore the link", "link/mend"] }[board.Link] ?? ["Add a node", "nodes"];
     write(add, label);
     add.classList.toggle("primary", board.Link === "cut");
     wire(add, press, path, board.Link ? "" : board.NoMore);

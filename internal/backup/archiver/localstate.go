@@ -189,11 +189,11 @@ func (up *logUploader) warnIfArchiveVanished(listing *archive.Catalog, cluster s
 	case listing.HasCluster(cluster) || (!known.Stored && up.previousRun.Stream == 0):
 	case dir != "" && dir == known.Directory:
 		up.archiver.recordStageResult(stageFindEarlierUploads, fmt.Errorf("kvstore: all that was archived to %s has gone, "+
-			"and is written there anew; "+
+			"and is written there again; "+
 			"if its volume is not mounted, stop this node, move the new files onto the volume, mount it, and start the node; "+
 			"if it is lost, restart this node", dir))
 	default:
-		up.archiver.life.Logger.Warn("kvstore: the archive has nothing of what this node has archived before, and begins anew; " +
+		up.archiver.life.Logger.Warn("kvstore: the archive has nothing of what this node has archived before, and starts over; " +
 			"unless that is meant, check its address and volume")
 	}
 }

@@ -37,7 +37,7 @@ func TestFirst(t *testing.T) {
 			}
 			return "a", nil
 		}, "a", nil, 3 * time.Second},
-		{"a question that was lost for good", func(ctx context.Context, n int) (string, error) {
+		{"a question that was permanently lost", func(ctx context.Context, n int) (string, error) {
 			if n == 0 {
 				return "", errors.Join(wait(ctx, 1500*time.Millisecond), silent)
 			}

@@ -74,7 +74,7 @@ func (p *rolePlanner) chooseOwners(centreMembers []int) {
 		case slices.Contains(chosen, i):
 			st.Goal.Weight = cmp.Or(st.Goal.Weight, p.Members[i].Weight, p.members[i].Weight)
 			if ranks[i] >= rankStopping {
-				p.waiting = fmt.Errorf("no standby can take the place of %s; start another instance, with room for %d MB",
+				p.waiting = fmt.Errorf("no standby can take the place of %s; start another instance, with disk space for %d MB",
 					p.Members[i].ID, 2*ownerBytes/1e6+1)
 			}
 		case ranks[i] == rankGone:

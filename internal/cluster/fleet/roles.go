@@ -210,7 +210,7 @@ func (p *rolePlanner) checkReplaceable(i int) error {
 		return nil
 	case !p.anyMember(answersInZone):
 		return wording.Errorf("%s is not replaced while nobody in its %s answers; "+
-			"start an instance there, or if that is gone for good, use {DB.Remove|'kvctl remove'}", owner.ID, describeLocation(owner))
+			"start an instance there, or if that is permanently gone, use {DB.Remove|'kvctl remove'}", owner.ID, describeLocation(owner))
 	case !p.isUnreachableByMajority(i, p.policy.ReplaceAfter):
 		return fmt.Errorf("%s does not answer; a standby takes its place once most owners have missed it for %v",
 			owner.ID, p.policy.ReplaceAfter)

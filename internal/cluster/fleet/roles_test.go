@@ -22,7 +22,7 @@ func TestWhoReplaces(t *testing.T) {
 		{"the newest", func(m []Member) { m[3].Uptime = time.Hour }, "bce", ""},
 		{"one that is fit", func(m []Member) { m[3].Unfit = "full" }, "bce", ""},
 		{"one with room", func(m []Member) { m[1].UsedBytes, m[3].FreeBytes, m[4].FreeBytes = 5, 9, 10 }, "bce", ""},
-		{"nobody has room", func(m []Member) { m[1].UsedBytes = 5e6 }, "abc", "with room for 11 MB"},
+		{"nobody has room", func(m []Member) { m[1].UsedBytes = 5e6 }, "abc", "with disk space for 11 MB"},
 		{"only one voter misses it", func(m []Member) { m[1].Missed = nil }, "abc", "once most owners have missed it"},
 		{"another owner is starting", func(m []Member) { m[1].Ready = false }, "abc", "other owners of its keys"},
 		{"one asks for more owners", func(m []Member) { m[1].Policy.Owners = 4 }, "bcd", ""},

@@ -183,7 +183,7 @@ func TestSimStatusTellsOfReplacementThatIsTooSmall(t *testing.T) {
 		c.Node(2).Disk().SetCapacity(5 << 19)
 		c.Restart(2)
 		time.Sleep(40 * time.Second)
-		require.Contains(c.T, sim.Status(c, 0).Advice, "n2 takes no writes; make room")
+		require.Contains(c.T, sim.Status(c, 0).Advice, "n2 takes no writes; make space")
 		c.Node(2).Disk().SetCapacity(1 << 30)
 		time.Sleep(30 * time.Second)
 		require.Zero(c.T, sim.Status(c, 0).Members[2].Lacking)

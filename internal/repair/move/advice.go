@@ -133,7 +133,7 @@ func (s *pollResult) adviseRemoval() error {
 			"such a node takes its old place once the members count the old one as dead, "+
 			"or its log says why not; to do without it, stop it and use %w", strings.Join(goneIDs, ", "), removal)
 	}
-	return wording.Errorf("no answer from %s: start %s, with an empty directory if its own is lost; if gone for good, use %w",
+	return wording.Errorf("no answer from %s: start %s, with an empty directory if its own is lost; if permanently gone, use %w",
 		strings.Join(down, ", "), each, removal)
 }
 

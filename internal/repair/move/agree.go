@@ -112,7 +112,7 @@ func (m *Mover) outdatedSoftwareError(ctx context.Context, v *cluster.View, refu
 // errStartOrRecover advises the operator to restart the missing members or to recover without them. It is used when
 // their IDs are not known.
 var errStartOrRecover = wording.Errorf("start the members that are down; " +
-	"if they are gone for good, restore the archive if there is one, " +
+	"if they are permanently gone, restore the archive if there is one, " +
 	"or else stop what is left of them and name them to {DB.ForceRecoverWithDataLoss|'kvctl recover'}")
 
 // majorityLostError returns the error for a removal that would lose a majority of some partition's owners. advice
@@ -278,7 +278,7 @@ func (m *Mover) EnsurePaxosEnabled(ctx context.Context) error {
 		return err
 	}
 	return fmt.Errorf("%w: the call needs format 3, on which the members have not agreed so far; "+
-		"see that most are up and have room on their volumes, and call again", errs.NotReady)
+		"see that most are up and have free space on their volumes, and call again", errs.NotReady)
 }
 
 func (m *Mover) awaitPaxosEnabled(ctx context.Context) (err error) {

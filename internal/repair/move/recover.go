@@ -106,7 +106,7 @@ func (s *pollResult) excludeReplacedMembers(goneIDs []string) []string {
 // instead means that the member has been removed in the meantime.
 func checkMembersToExpel(v *cluster.View, goneIDs []string, validatedEarlier bool) (alreadyExpelled bool, err error) {
 	if len(goneIDs) == 0 {
-		return false, errs.Invalidf("name the members that are gone for good; {Status|'kvctl status'} lists them")
+		return false, errs.Invalidf("name the members that are permanently gone; {Status|'kvctl status'} lists them")
 	}
 	alreadyExpelled = true
 	for _, id := range goneIDs {

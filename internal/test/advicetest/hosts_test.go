@@ -113,7 +113,7 @@ var volumeRows = []row{
 	{
 		name:  "the archive's volume is mounted late",
 		cause: startWithBareMountPoint,
-		says:  []string{"is written there anew"},
+		says:  []string{"is written there again"},
 		remedy: func(w *world) {
 			w.NoError(w.host.Rename("/volume", "/aside"))
 			w.NoError(w.host.Rename("/unmounted", "/volume"))

@@ -60,7 +60,7 @@ var machineRows = []row{
 			w.form(0, 1, 2)
 			w.Node(2).Disk().SetCapacity(w.Node(2).Disk().Used())
 		},
-		says: []string{"make room on its volume", "puts are refused when the volume is full"},
+		says: []string{"make space on its volume", "puts are refused when the volume is full"},
 		remedy: func(w *world) {
 			i := w.culprit("%s takes no writes")
 			w.Equal(i, w.culprit("%s is near a limit"))

@@ -17,7 +17,7 @@ var memberRows = []row{
 		remedy: func(w *world) { w.start(w.named("no answer from %s: start")...) },
 	},
 	{
-		name:   "a member is gone for good",
+		name:   "a member is permanently gone",
 		cause:  func(w *world) { w.form(0, 1, 2, 3); w.lose(3) },
 		says:   []string{"no answer from"},
 		remedy: func(w *world) { w.obey("no answer from") },
@@ -42,7 +42,7 @@ var memberRows = []row{
 		remedy: func(w *world) { w.start(w.named("cannot do without %s: start")...) },
 	},
 	{
-		name: "most members are gone for good",
+		name: "most members are permanently gone",
 		cause: func(w *world) {
 			w.form(0, 1, 2)
 			w.moment = time.Now()
@@ -193,7 +193,7 @@ var memberRows = []row{
 			w.stop(2)
 			w.start(3)
 		},
-		says:   []string{"start it, or remove it if it is gone for good"},
+		says:   []string{"start it, or remove it if it is permanently gone"},
 		remedy: func(w *world) { w.start(w.culprit("%s does not answer: start it")) },
 	},
 	{

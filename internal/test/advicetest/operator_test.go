@@ -115,7 +115,7 @@ func (op *operator) step() {
 		}
 	}
 	for i, s := range statuses {
-		if len(statuses) == len(op.Nodes()) && strings.Contains(s.Advice, "whole cluster is gone for good, restart this node") {
+		if len(statuses) == len(op.Nodes()) && strings.Contains(s.Advice, "whole cluster is permanently gone, restart this node") {
 			op.T.Logf("%v: restarts %s", op.Now(), s.NodeID)
 			op.Stop(i)
 			op.Restart(i)

@@ -70,7 +70,7 @@ var ownerRows = []row{
 			w.fails(w.briefly(w.Node(2).DB().Shutdown))
 			w.lose(2)
 		},
-		says: []string{"start another instance, with room for"},
+		says: []string{"start another instance, with disk space for"},
 		remedy: func(w *world) {
 			w.Equal(2, w.culprit("can take the place of %s;"))
 			w.start(3)
@@ -99,7 +99,7 @@ var ownerRows = []row{
 		},
 	},
 	{
-		name:   "a zone is gone for good",
+		name:   "a zone is permanently gone",
 		cause:  loseZone,
 		says:   []string{"start an instance there, or if"},
 		remedy: func(w *world) { w.NoError(w.db().Remove(w.ctx, w.Node(w.culprit("%s is not replaced")).ID())) },

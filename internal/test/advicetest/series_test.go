@@ -130,7 +130,7 @@ var seriesRows = []row{
 			}))
 			w.backUp("/series")
 		},
-		says: []string{"still take room; check the volume"},
+		says: []string{"still take space; check the volume"},
 		remedy: func(w *world) {
 			w.diskFaults[0].Store(nil)
 			w.relyOnSeries("/series")

@@ -49,7 +49,7 @@ var voteRows = []row{
 		forAll: true,
 	},
 	{
-		name:  "the founders are gone for good",
+		name:  "the founders are permanently gone",
 		cause: agreeWithoutMembers,
 		says:  []string{"a cluster was agreed on without this node"},
 		remedy: func(w *world) {

@@ -416,7 +416,7 @@ func (w *Writer) Write(b []byte) error {
 		return w.err
 	}
 	if w.file == nil {
-		return fmt.Errorf("lsm: writing the log: there is no room for a segment: %w", vfs.ErrNoSpace)
+		return fmt.Errorf("lsm: writing the log: there is no space for a segment: %w", vfs.ErrNoSpace)
 	}
 	g, err := w.nextGroupHeader(b, w.salt)
 	if err != nil {
