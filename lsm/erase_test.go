@@ -148,3 +148,65 @@ func TestEraseFailsIfTheHorizonKeepsARecord(t *testing.T) {
 		require.ErrorContains(t, err, "cannot be purged")
 	})
 }
+
+func TestEraseOnAFullVolume(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		v := fillVolume(t, func(n int) []byte {
+			if n == 0 {
+				return []byte(erasedMarker)
+			}
+			return noise(n)
+		})
+		require.NoError(t, v.tree.Delete(key(0)))
+		require.NoError(t, v.tree.Erase(t.Context(), EraseOptions{}))
+		require.Empty(t, filesWithMarker(v, "/"))
+
+		v.onTableWrite(func(vfs.Op) { v.fillUp() })
+		require.ErrorIs(t, v.tree.Erase(t.Context(), EraseOptions{}), ErrNoSpace)
+		v.onTableWrite(func(vfs.Op) {})
+		v.SetCapacity(1 << 30)
+		require.NoError(t, v.tree.Erase(t.Context(), EraseOptions{}))
+	})
+}
+
+func TestEraseWithDropsCheckpointsAndCrashes(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		disk := vfs.NewMem(1)
+		var largestOutput atomic.Uint64
+		tree := open(t, pieceOptions(disk, &largestOutput))
+		defer tree.Close()
+		require.NoError(t, tree.Put([]byte("dead"), []byte(erasedMarker)))
+		want := content{}
+		for i := range 300 {
+			value := incompressible(i, 5*testPiece/300)
+			want[string(key(i))] = string(value)
+			require.NoError(t, tree.Put(key(i), value))
+		}
+		require.NoError(t, tree.Delete([]byte("dead")))
+
+		var steps uint64
+		err := tree.Erase(t.Context(), EraseOptions{Progress: func(float64, string) {
+			steps++
+			if steps%3 != 0 || steps > 24 {
+				return
+			}
+			at := fmt.Sprint("step", steps)
+			if steps%9 == 0 {
+				require.NoError(t, tree.DropRange(steps<<59, (steps+1)<<59))
+				want = want.without(steps<<59, (steps+1)<<59)
+				require.NoError(t, tree.Checkpoint("/"+at))
+				want.restored(t, at, disk, "/"+at)
+			}
+			crashed := disk.Crash(steps)
+			reopened := open(t, pieceOptions(crashed, &largestOutput))
+			defer reopened.Close()
+			require.NoError(t, reopened.Erase(t.Context(), EraseOptions{}))
+			require.Empty(t, filesWithMarker(crashed.Strict(), tree.dir))
+			want.exactly(t, at, reopened)
+		}})
+		require.NoError(t, err)
+		require.Greater(t, steps, uint64(9))
+		require.Empty(t, filesWithMarker(disk.Strict(), tree.dir))
+		want.exactly(t, "after Erase", tree)
+	})
+}
