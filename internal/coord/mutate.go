@@ -77,9 +77,15 @@ func (c *Coordinator) mutateStrong(ctx context.Context, w *Write, deadline time.
 		return change.reassignWriteIDOrFail(call, f, now)
 	}
 	defer change.value.release()
-	// Copy the field, so that the closure does not capture w and force it onto the heap.
+	// Copy the fields, so that the closure does not capture w and force it onto the heap.
 	strictType := w.StrictType
+	skipOtherValues := w.SkipOtherValues
 	call.decide = func(f *paxos.PrepareResult, now time.Time) (callDecision, error) {
+		if skipOtherValues {
+			if alive := siblings.LiveValues(f.Set, now); len(alive) > 0 && !isMergeable(alive) {
+				return callDecision{}, nil
+			}
+		}
 		own := Write{Key: call.failure.Key, Mutation: change.Mutation, StrictType: strictType}
 		memory := change.value.bufferForSize(totalValueBytes(f.Siblings))
 		next, err := c.mutatedValue((*memory)[:0], &own, f.Set, now, func(above uint64) (vclock.Dot, func(vclock.Dot) bool, error) {

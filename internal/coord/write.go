@@ -26,6 +26,9 @@ type Write struct {
 	// StrictType makes Mutation fail with a type error if a last-writer-wins put has stored an empty value at the
 	// key. By default such a key is treated as absent.
 	StrictType bool
+	// SkipOtherValues makes a Mutation through Paxos do nothing if the key has a value, even an empty one, that is no
+	// counter, set or map.
+	SkipOtherValues bool
 	// ReturnsValue means that the caller wants the value that results from Mutation.
 	ReturnsValue bool
 	// Step holds the extra settings of an Update that runs a Redis command or script. It is nil for all other

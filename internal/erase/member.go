@@ -41,6 +41,8 @@ type report struct {
 	Finished   bool
 	Done       float64
 	WaitingFor string
+	// Steps grows while the member works. Done alone would look like a stall while tables are rewritten a second time.
+	Steps uint64
 	// Failure is the text of the error that ended the stage, and Status its class.
 	Failure string
 	Status  replica.Status
@@ -172,6 +174,9 @@ func (j *job) setProgress(done float64, waitingFor string) {
 	defer j.eraser.mu.Unlock()
 	j.report.Done = done
 	j.report.WaitingFor = waitingFor
+	if waitingFor == "" {
+		j.report.Steps++
+	}
 	if run.Now().After(j.expires) {
 		j.cancel()
 	}

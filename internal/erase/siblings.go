@@ -2,6 +2,7 @@ package erase
 
 import (
 	"bytes"
+	"errors"
 	"fmt"
 	"slices"
 	"time"
@@ -14,6 +15,7 @@ import (
 	"example.com/kvstore/internal/coord/siblings"
 	"example.com/kvstore/internal/paxos"
 	"example.com/kvstore/internal/store"
+	"example.com/kvstore/internal/wording"
 	"example.com/kvstore/lsm"
 	"example.com/kvstore/replica"
 	"example.com/kvstore/vclock"
@@ -68,7 +70,8 @@ func (j *job) cleanSiblings(cutoff uint64) error {
 // cleanKey writes a key until its local record holds no dead data.
 func (j *job) cleanKey(key string, finder deadSiblingFinder) error {
 	e := j.eraser
-	for attempt := range maxCleanAttempts {
+	var writeErr error
+	for attempt := 0; ; attempt++ {
 		if attempt > 1 {
 			if err := j.pause(); err != nil {
 				return err
@@ -82,18 +85,40 @@ func (j *job) cleanKey(key string, finder deadSiblingFinder) error {
 		if w == nil {
 			return nil
 		}
+		if attempt == maxCleanAttempts {
+			return cleaningError(e.store.Place().Partition([]byte(key)), writeErr)
+		}
 		w.Key = key
 		w.Level = coord.All
-		// The next read shows whether the write has worked here, and the other owners check their own records. The
-		// error is not reported, because it names the key.
-		if w.Mutation != nil {
-			_, _ = e.coord.Mutate(j.ctx, *w)
-		} else {
-			_, _ = e.coord.Put(j.ctx, w)
+		// The next read shows whether the write has worked here, and the other owners check their own records.
+		switch {
+		case w.Mutation == nil:
+			_, writeErr = e.coord.Put(j.ctx, w)
+		case e.store.Place().Strong():
+			w.SkipOtherValues = true // A put may have replaced the set or map since the read.
+			_, writeErr = e.coord.Mutate(j.ctx, *w)
+		default:
+			// Without Paxos, the write could undo a concurrent delete.
+			return wording.Errorf("the cluster's data format is too old; run {Upgrade|'kvctl upgrade'}, and compact again")
 		}
 	}
-	return fmt.Errorf("a key in partition %d has dead siblings, and cannot be written to all of its owners",
-		e.store.Place().Partition([]byte(key)))
+}
+
+// cleaningError says why a key could not be cleaned. It includes only the class of writeErr, whose text names the key.
+func cleaningError(partition int, writeErr error) error {
+	causes := []error{writeErr}
+	if failure, ok := writeErr.(*coord.Failure); ok {
+		for _, r := range failure.Replicas {
+			causes = append(causes, r.Err)
+		}
+	}
+	text := fmt.Sprintf("a key in partition %d has dead siblings, and cannot be written to all of its owners", partition)
+	for _, class := range []error{errs.NoSpace, errs.ReadOnly, errs.ClockSkew, errs.Overloaded, errs.TooManySiblings} {
+		if errors.Is(errors.Join(causes...), class) {
+			return fmt.Errorf("%w: %s", class, text)
+		}
+	}
+	return errors.New(text)
 }
 
 // A deadSiblingFinder recognizes records that hold data which no read returns and no compaction drops.
