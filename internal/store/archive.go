@@ -176,3 +176,11 @@ func (s *Store) SetWriteObserver(observer func(lsm.Record)) {
 
 // AwaitPendingWrites waits until every write accepted so far has been passed to the observers or has failed.
 func (s *Store) AwaitPendingWrites() { _ = s.tree.ApplySync(nil) }
+
+// AwaitObservers is like AwaitPendingWrites, but also waits for the calls of ApplyWrite that are in progress.
+func (s *Store) AwaitObservers() error {
+	s.changing.Lock()
+	s.barrier.Drain()
+	s.changing.Unlock()
+	return s.tree.ApplySync(nil)
+}

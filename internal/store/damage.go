@@ -171,6 +171,9 @@ func (d *DataLossTracker) PrepareRecovery() (DataLoss, error) {
 		// and the other owners may have purged their copies.
 		err = s.Hold.Release()
 	}
+	if err == nil {
+		err = errs.FromEngine(s.Floors.forget())
+	}
 	s.changing.Lock()
 	defer s.changing.Unlock()
 	if err == nil {

@@ -39,7 +39,7 @@ func (w *Write) assertAbovePurgeHorizon(err error) {
 	s := w.store
 	isNew := err == nil && w.Source == replica.Fresh
 	t := s.Horizons.currentTable()
-	for i := range w.batch {
+	for i := range w.accepted {
 		rec := &w.batch[i]
 		if purgeable := t.purgeable[rec.Token>>t.shift].Load(); isNew && rec.Max.Stamp <= purgeable {
 			invariants.Check(false, "refuse-closed", "the write %v is stored, but tombstones are purged up to %d", rec.Max, purgeable)
@@ -49,7 +49,7 @@ func (w *Write) assertAbovePurgeHorizon(err error) {
 		return
 	}
 	s.withWriteHistory(s.Place(), func(_ *clusterWriteHistory, own *nodeWriteHistory) {
-		for i := range w.batch {
+		for i := range w.accepted {
 			rec := &w.batch[i]
 			own.noteStoredRecord(rec)
 			if isNew && own.store == s {

@@ -110,6 +110,13 @@ func (k *SystemKeys) Get(key string) []byte {
 	return nil
 }
 
+// version returns the version of key's newest record, or 0.
+func (k *SystemKeys) version(key string) uint64 {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	return k.mu.records[key].Max.Stamp
+}
+
 // GetUint64 returns the number at key, or 0.
 func (k *SystemKeys) GetUint64(key string) (uint64, error) {
 	b := k.Get(key)

@@ -66,6 +66,7 @@ type Store struct {
 	Ballots   Ballots
 	Watermark ExpiryWatermark
 	Hold      RetentionPin
+	Floors    LogFloors
 	Loading   RestoreProgress
 	Throttle  throttle.Throttle
 
@@ -126,6 +127,8 @@ func openDir(life *run.Lifecycle, cfg Config) (*Store, error) {
 	s.Damage = DataLossTracker{store: s, lossSignal: run.NewSignal(), quarantined: run.NewSignal(), markingStale: run.NewSemaphore(1)}
 	s.Hold.store = s
 	s.Hold.saving = run.NewSemaphore(1)
+	s.Floors.store = s
+	s.Floors.saving = run.NewSemaphore(1)
 	s.Loading.store = s
 	s.Loading.saving = run.NewSemaphore(1)
 	s.Horizons.opened = run.Now()

@@ -374,6 +374,9 @@ func (s *Store) submitToWAL(w *Write) {
 	} else if s.tree.Refuses() {
 		s.rejectPutsOnFullDisk(w)
 	}
+	if threshold := s.Floors.threshold.Load(); threshold != 0 {
+		w.batch = appendMarkerIfLate(w.batch, threshold)
+	}
 	if s.mayAckImmediately(w) {
 		if tried, err := s.tree.TryApply(w.batch); tried {
 			w.finish(err)
