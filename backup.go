@@ -338,6 +338,9 @@ type ArchiveStatus struct {
 	Gaps []Gap
 	// Fault is a human-readable description of any member's problem with the archive, and how to fix it.
 	Fault string
+	// Stall is set while the archive is more than a minute behind. It names the members that the archive waits for,
+	// and says what to do.
+	Stall string
 	// Restored is the point in time from which this cluster was restored, or zero if it was not.
 	Restored time.Time
 }
@@ -364,6 +367,9 @@ func (s ArchiveStatus) String() (lines string) {
 	if s.Fault != "" {
 		lines += "warning: archive: " + s.Fault + "\n"
 	}
+	if s.Stall != "" {
+		lines += "warning: the archive is falling behind: " + s.Stall + "\n"
+	}
 	return lines
 }
 
@@ -378,6 +384,7 @@ func (db *DB) archiveStatus(ctx context.Context, v *cluster.View) ArchiveStatus 
 		s.RestorableUntil = archive.TimeFromMillis(found.Until)
 		s.Behind = found.Behind
 		s.Fault = found.Fault
+		s.Stall = found.Stall
 		for _, g := range found.Gaps {
 			s.Gaps = append(s.Gaps, Gap{archive.TimeFromMillis(g.From), archive.TimeFromMillis(g.Through)})
 		}
@@ -430,7 +437,15 @@ func (o *Options) archiveMemoryBytes() int64 {
 	if o.Archive == nil || o.MemoryBytes < 8<<20 {
 		return 0
 	}
-	return min(o.MemoryBytes/4, 64<<20)
+	return min(o.MemoryBytes/4, max(o.MemoryBytes/8, 64<<20), 1<<30)
+}
+
+// archiveBufferBytes returns the size of each of the archiver's two upload buffers. They share the archive's memory
+// with the objects in transit, whose size is fixed.
+func (o *Options) archiveBufferBytes() int {
+	const transitBytes = 16 << 20
+	memory := o.archiveMemoryBytes()
+	return int(max((memory-transitBytes)/2, memory*3/16, 1<<20))
 }
 
 // openArchive configures the archiver and the restorer. The options must already be validated.
@@ -443,7 +458,7 @@ func (db *DB) openArchive() {
 	config := archiver.Config{
 		LocalState:  archiver.OpenLocalState(db.store),
 		DiskIsShort: db.isLowOnDiskSpace,
-		BufferBytes: int(max(o.archiveMemoryBytes()*3/16, 1<<20)),
+		BufferBytes: o.archiveBufferBytes(),
 	}
 	if r := o.RestoreFrom; r != nil {
 		source := &archiver.Source{

@@ -28,8 +28,6 @@ const (
 	// fullStopGrace is how long planned stops may break the quorum before that is an error. It lets a whole cluster
 	// shut down without one.
 	fullStopGrace = 20 * time.Second
-	// maxNormalArchiveLag is how far the archive may be behind before that is a condition.
-	maxNormalArchiveLag = time.Minute
 )
 
 // logConditions logs the beginning and end of each condition until the node begins to stop.
@@ -184,11 +182,6 @@ func (r *statusReport) clusterConditions() (all []condition.Condition) {
 		advice := fmt.Errorf("each key lacks %d of its replicas; add members", s.MissingReplicas)
 		all = append(all, condition.Warning("few-replicas", "there are fewer owners than replicas",
 			"the number of owners has changed", advice).At(slog.LevelInfo).After(condition.BriefGrace))
-	}
-	if a := &s.Archive; a.Behind > maxNormalArchiveLag && a.Fault == "" && !a.RestorableUntil.IsZero() {
-		advice := fmt.Errorf("the last %v cannot be restored; most owners of every key must run and reach the bucket",
-			a.Behind.Round(time.Second))
-		all = append(all, condition.Warning("archive-behind", "the archive is behind", "the archive's lag has ended", advice))
 	}
 	return all
 }

@@ -437,6 +437,10 @@ func (s Status) fieldConditions() []condition.Condition {
 		all = append(all, condition.Warning("archive", "the archive needs attention",
 			"the problem with the archive is resolved", advice).After(condition.BriefGrace))
 	}
+	if s.Archive.Stall != "" {
+		advice := errors.New("the archive is falling behind: " + s.Archive.Stall)
+		all = append(all, condition.Warning("archive-behind", "the archive is behind", "the archive's lag has ended", advice))
+	}
 	return all
 }
 

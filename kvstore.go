@@ -185,6 +185,9 @@ func (db *DB) openComponents(dir string, userOptions *Options) (err error) {
 		return errs.FromOpenError(dir, err)
 	}
 	db.move = move.New(life, db.store, db.cluster, db.hints, o.moveConfig(db.store.Dir(), userOptions))
+	if db.archiver != nil {
+		db.move.DelayStreaming = db.archiver.DelaysMove
+	}
 	db.repair = repair.New(life, db.store, db.cluster, db.hints, db.move, o.repairEvents())
 	db.coord = coord.New(life, db.store, db.cluster, ow, db.hints, o.coordConfig())
 	var archiveKeep time.Duration

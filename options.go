@@ -104,7 +104,7 @@ type Options struct {
 	// Continuous backup and restore; see docs/backup.md.
 
 	// Archive, if set, keeps an encrypted backup of the cluster in a bucket, about a second out of date. It uses a
-	// quarter of MemoryBytes, up to 64 MiB.
+	// quarter of MemoryBytes up to 64 MiB, or an eighth up to 1 GiB if that is more.
 	Archive *Archive
 	// RestoreFrom, if set, loads an archive or backups into a new cluster of any size.
 	RestoreFrom *RestoreFrom

@@ -139,9 +139,10 @@ func diagnoseGrants(s *kvstore.Status) (all []finding) {
 const archiveLagWarningThreshold = time.Minute
 
 func diagnoseArchive(a *kvstore.ArchiveStatus) []finding {
-	remedy := cmp.Or(toSentence(a.Fault), "Most owners of every key, in each data centre, must run and reach the bucket.")
+	remedy := cmp.Or(toSentence(a.Fault), toSentence(a.Stall),
+		"Most owners of every key, in each data centre, must run and reach the bucket.")
 	switch {
-	case a.Enabled && a.RestorableUntil.IsZero() && a.Fault == "":
+	case a.Enabled && a.RestorableUntil.IsZero() && a.Fault == "" && a.Stall == "":
 		return []finding{{severityTransient, "The archive cannot be restored yet.", "The members are uploading their data."}}
 	case a.Behind > archiveLagWarningThreshold:
 		return []finding{{severityWarning, fmt.Sprintf("The archive is %v behind.", a.Behind.Round(time.Second)), remedy}}

@@ -199,6 +199,13 @@ groups:
           summary: "The archive of {{ $labels.instance }} is {{ $value | humanizeDuration }} behind"
           description: "Newer writes could be lost with all disks. kvctl status says why."
 
+      - alert: KvstoreArchiveGap
+        expr: time() - (kvstore_archive_last_gap_timestamp_seconds > 0) < 3600
+        labels: {severity: warning}
+        annotations:
+          summary: "The archive of {{ $labels.instance }} cannot restore a period of the last hour"
+          description: "Later times can be restored. kvctl status shows the period. If no nodes crashed, check the link to the bucket."
+
       - alert: KvstoreArchiveFaulty
         expr: kvstore_archive_faulty == 1
         for: 10m

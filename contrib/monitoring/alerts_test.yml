@@ -284,6 +284,15 @@ tests:
       - {eval_time: 17m, expr: 'count(ALERTS{alertname="KvstoreArchiveFaulty",alertstate="firing"})', exp_samples: [{value: 1}]}
       - {eval_time: 22m, expr: 'count(ALERTS{alertname="KvstoreArchiveFaulty",alertstate="firing"})', exp_samples: []}
 
+  - name: the archive has a gap
+    interval: 1m
+    input_series:
+      - {series: 'kvstore_archive_last_gap_timestamp_seconds{job="db",instance="n1"}', values: 0x4 300x70}
+    promql_expr_test:
+      - {eval_time: 3m, expr: 'count(ALERTS{alertname="KvstoreArchiveGap",alertstate="firing"})', exp_samples: []}
+      - {eval_time: 10m, expr: 'count(ALERTS{alertname="KvstoreArchiveGap",alertstate="firing"})', exp_samples: [{value: 1}]}
+      - {eval_time: 70m, expr: 'count(ALERTS{alertname="KvstoreArchiveGap",alertstate="firing"})', exp_samples: []}
+
   - name: the seeds are wrong, and are corrected
     interval: 1m
     input_series:

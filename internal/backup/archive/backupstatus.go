@@ -37,6 +37,9 @@ type BackupStatus struct {
 	// Suspect is set if the archive may differ from the live data, so that a new base backup is due immediately.
 	// The cause is a partial restore, or uploads by version 0.4.0, which could omit writes.
 	Suspect bool
+	// OwnersWithCompleteLog lists the UIDs of the owners that have archived all their writes since the owners last
+	// changed. They count as soon as the writes from before that change are archived.
+	OwnersWithCompleteLog []uint64
 }
 
 // BackupStatusFunc returns a memoizing function that computes the BackupStatus of partition p for an owner with the
@@ -70,6 +73,7 @@ func (c *partitionClass) backupStatus(horizon uint64, keepFrom int64, currentKey
 	n.Uploaded = b.upload != nil
 	n.Recovering = last.forced
 	n.HasBase = !slices.ContainsFunc(c.intervals, func(t ownershipInterval) bool { return t.invalidatesBaseBackup(b) })
+	n.OwnersWithCompleteLog = c.ownersWithCompleteLog(b)
 
 	if b.upload == nil {
 		n.Suspect = c.history.legacyLogEnd > 0 || c.history.Origin.Partial

@@ -66,6 +66,8 @@ type Remote struct {
 	// uplink and downlink adapt the timeouts of uploads and downloads to the observed network speed, which varies
 	// with other traffic.
 	uplink, downlink pace.Allowance
+
+	bytesRead, bulkBytesWritten atomic.Int64
 }
 
 // NewRemote returns a Remote that encrypts with the first of the keys. Without secret keys, it reads and writes
@@ -75,6 +77,11 @@ func NewRemote(b Bucket, keys Keys) *Remote {
 		bucket: b, keys: keys, requests: run.NewSemaphore(maxRequests),
 		gets: run.NewSemaphore(maxGets), readSlots: run.NewSemaphore(maxGets), readSlotsLock: run.NewSemaphore(1),
 	}
+}
+
+// BulkTraffic returns the bytes read and written so far. New log segments are not counted.
+func (r *Remote) BulkTraffic() (read, written int64) {
+	return r.bytesRead.Load(), r.bulkBytesWritten.Load()
 }
 
 // A BucketError reports a failed request to the bucket. It does not mean that the archive is damaged. It wraps
@@ -181,6 +188,7 @@ func (r *Remote) put(ctx context.Context, name string, data []byte) error {
 // copies data, because an attempt that timed out may still be reading the bytes after this function returns.
 func (r *Remote) putWithMoreRetries(ctx context.Context, name string, data []byte) error {
 	data = bytes.Clone(data)
+	r.bulkBytesWritten.Add(int64(len(data)))
 	t := bucketRequest{verb: "written", link: &r.uplink, bytes: len(data), tries: someTries}
 	_, err := requestWithRetries(ctx, r, t, func(ctx context.Context) (any, error) { return nil, r.bucket.Put(ctx, name, data) })
 	return err
@@ -198,6 +206,7 @@ func (r *Remote) get(ctx context.Context, name Name, offset, length int) ([]byte
 		return nil, err
 	}
 	defer r.gets.Unlock()
+	r.bytesRead.Add(int64(length))
 	t := bucketRequest{verb: "read", link: &r.downlink, bytes: length, tries: r.maxReadAttempts()}
 	data, err := requestWithRetries(ctx, r, t, func(ctx context.Context) ([]byte, error) {
 		data, err := r.bucket.Get(ctx, name.String(), int64(offset), length)

@@ -14,6 +14,12 @@ const (
 	// SegmentsPerCompaction is the number of log segments of one level that are compacted into one segment of the next
 	// level.
 	SegmentsPerCompaction = 16
+	// If those segments have largeCompactionBytes or more, segmentsPerLargeCompaction are compacted at once instead,
+	// so that their records need no second pass.
+	largeCompactionBytes       = 32 << 20
+	segmentsPerLargeCompaction = 64
+	// finalSegmentBytes is the size from which a log segment is not compacted again.
+	finalSegmentBytes = 128 << 20
 	// maxCompactionBytes limits the total size of the log segments that are compacted into one.
 	maxCompactionBytes = 1 << 30
 	// compactionReadAheadBytes limits how much of its input a compaction prefetches.
@@ -26,32 +32,95 @@ func RetentionGracePeriod(retention time.Duration) time.Duration {
 	return min(retention/7, 24*time.Hour)
 }
 
-// NextSegmentsToCompact chooses consecutive log segments of one node to compact, or returns nil. It normally combines
-// only segments of the same compaction level. If ended is true, no more segments will follow, so levels may be
-// mixed.
+// NextSegmentsToCompact chooses consecutive log segments of one node to compact, or returns nil. Small compactions
+// go first, because they remove the most objects for their cost. ended is true if no more segments will follow.
 func NextSegmentsToCompact(segments []*Upload, ended bool, retention time.Duration) []*Upload {
-	for first := range segments {
-		n := 0
-		bytes := int64(0)
-		full := false
-		for _, u := range segments[first:] {
-			follows := n == 0 || u.From == segments[first+n-1].Through
-			alike := u.IsFromLegacyVersion() == segments[first].IsFromLegacyVersion() && (u.Level == segments[first].Level || ended)
-			if !follows || !alike {
-				break
-			}
-			bytes += u.Bytes
-			full = bytes > maxCompactionBytes || (bytes > 0 && u.Through-segments[first].From > max(RetentionGracePeriod(retention), time.Minute).Milliseconds())
-			if full || n == SegmentsPerCompaction {
-				break
-			}
-			n++
-		}
-		if n == SegmentsPerCompaction || (n >= 3 && full) || (n >= 2 && ended) {
-			return segments[first : first+n]
+	due := dueCompactions(segments, ended, retention)
+	if len(due) == 0 {
+		return nil
+	}
+	firstSmall := slices.IndexFunc(due, func(inputs []*Upload) bool { return !IsLargeCompaction(inputs) })
+	return due[max(firstSmall, 0)]
+}
+
+// CountSegmentsToCompact returns how many of a running stream's segments are due for compaction, and how many of
+// those belong to small compactions.
+func CountSegmentsToCompact(segments []*Upload, retention time.Duration) (all, small int) {
+	for _, inputs := range dueCompactions(segments, false, retention) {
+		all += len(inputs)
+		if !IsLargeCompaction(inputs) {
+			small += len(inputs)
 		}
 	}
-	return nil
+	return all, small
+}
+
+// IsLargeCompaction reports whether compacting the segments is worth postponing in favour of other work.
+func IsLargeCompaction(inputs []*Upload) bool {
+	var bytes int64
+	for _, u := range inputs {
+		bytes += u.Bytes
+	}
+	return bytes >= largeCompactionBytes
+}
+
+// dueCompactions returns the inputs of the compactions that are due, oldest first. It normally combines only segments
+// of the same level. Levels are mixed where no more segments can follow: at the end of an ended stream, and before a
+// segment of the final size.
+func dueCompactions(segments []*Upload, ended bool, retention time.Duration) (due [][]*Upload) {
+	for len(segments) > 0 {
+		end := slices.IndexFunc(segments, func(u *Upload) bool { return u.Bytes >= finalSegmentBytes })
+		isClosed := ended || end >= 0
+		if end < 0 {
+			end = len(segments)
+		}
+		groups := groupSegments(segments[:end], false, retention)
+		if groups == nil && isClosed {
+			groups = groupSegments(segments[:end], true, retention)
+		}
+		due = append(due, groups...)
+		segments = segments[min(end+1, len(segments)):]
+	}
+	return due
+}
+
+// groupSegments returns disjoint runs of segments that are each worth compacting into one.
+func groupSegments(segments []*Upload, mixLevels bool, retention time.Duration) (groups [][]*Upload) {
+	for len(segments) > 0 {
+		n, full := countCompactable(segments, mixLevels, retention)
+		switch {
+		case (n >= 3 && full) || (n >= 2 && mixLevels):
+			groups = append(groups, segments[:n])
+		case full:
+			n = 1
+		}
+		segments = segments[n:]
+	}
+	return groups
+}
+
+// countCompactable returns how many of the leading segments fit into one compaction, and whether that compaction has
+// reached a limit.
+func countCompactable(segments []*Upload, mixLevels bool, retention time.Duration) (n int, full bool) {
+	first := segments[0]
+	maxSpan := max(RetentionGracePeriod(retention), time.Minute).Milliseconds()
+	var bytes int64
+	for _, u := range segments {
+		follows := n == 0 || u.From == segments[n-1].Through
+		alike := u.IsFromLegacyVersion() == first.IsFromLegacyVersion() && (u.Level == first.Level || mixLevels)
+		if !follows || !alike {
+			break
+		}
+		bytes += u.Bytes
+		if bytes > maxCompactionBytes || (bytes > 0 && u.Through-first.From > maxSpan) {
+			return n, true
+		}
+		n++
+		if n == segmentsPerLargeCompaction || (n == SegmentsPerCompaction && bytes < largeCompactionBytes) {
+			return n, true
+		}
+	}
+	return n, false
 }
 
 // CompactLogSegments uploads one log segment that contains all the records of the given segments, and reads it back. It
@@ -86,7 +155,7 @@ func (r *Remote) CompactLogSegments(ctx context.Context, segments []*Upload, upl
 		w.EpochMarkers = appendEpochMarkers(w.EpochMarkers, u.EpochMarkers)
 		w.Clock = max(w.Clock, u.Clock)
 		w.Keep = max(w.Keep, u.Keep)
-		cursors = append(cursors, f.openCursor(u, allTokens, compactionReadAheadBytes/SegmentsPerCompaction))
+		cursors = append(cursors, f.openCursor(u, allTokens, compactionReadAheadBytes/max(len(segments), SegmentsPerCompaction)))
 	}
 	if err := mergeCursors(cursors, 0, store.LastToken, func(c *cursor) error { return w.addEncoded(c.token, c.encoded) }); err != nil {
 		return nil, err

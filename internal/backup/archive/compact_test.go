@@ -36,3 +36,36 @@ func TestAFoldFailsIfTheBucketGarblesIt(t *testing.T) {
 	require.ErrorContains(t, err, "other bytes than it was sent")
 	require.Equal(t, before, r.objects())
 }
+
+func TestCompactionBoundsRewritesAndSegments(t *testing.T) {
+	for name, c := range map[string]struct {
+		size      func(second int64) int64
+		maxPasses int64
+	}{
+		"bulk load": {func(int64) int64 { return 4 << 20 }, 1},
+		"steady":    {func(int64) int64 { return 512 << 10 }, 2},
+		"bursts":    {func(second int64) int64 { return 1000 + (second/90%7/6)*(4<<20) }, 2},
+	} {
+		var segments []*Upload
+		var logged, rewritten int64
+		for second := range int64(10_000) {
+			segments = append(segments, &Upload{Name: Name{From: second, Through: second + 1}, Header: Header{Bytes: c.size(second)}})
+			logged += c.size(second)
+			inputs := NextSegmentsToCompact(segments, false, time.Hour)
+			if inputs == nil {
+				continue
+			}
+			output := &Upload{Name: Name{From: inputs[0].From}}
+			for _, u := range inputs {
+				output.Through = u.Through
+				output.Bytes += u.Bytes
+				output.Level = max(output.Level, u.Level+1)
+			}
+			rewritten += output.Bytes
+			first := slices.Index(segments, inputs[0])
+			segments = slices.Replace(segments, first, first+len(inputs), output)
+		}
+		require.LessOrEqual(t, rewritten, c.maxPasses*logged, name)
+		require.Less(t, int64(len(segments)), 100+logged/finalSegmentBytes, name)
+	}
+}

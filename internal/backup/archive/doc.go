@@ -10,6 +10,7 @@
 //	View, Reader    reading the keys as of one time      view.go, plan.go, reader.go, pages.go, merge.go
 //	                reading a damaged archive            salvage.go, lost.go
 //	BackupStatus    whether a new base backup is due     backupstatus.go
+//	LogGap          which incremental backup is due      loggap.go
 //	                combining log segments into one      compact.go
 //	Pruner          deleting expired uploads             prune.go, retention.go, orphans.go
 //	                assertions on coverage and pruning   invariants.go

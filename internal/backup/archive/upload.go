@@ -60,8 +60,8 @@ type Header struct {
 	// Level counts how often the log segment's records have been compacted.
 	Level int `json:"level,omitempty"`
 
-	// Epoch is the membership epoch in which a base or incremental backup was taken. Extents lists the partitions
-	// in the backup.
+	// Epoch is the membership epoch in which a base or incremental backup was taken. A backup that fills a gap names
+	// an epoch of that gap instead. Extents lists the partitions in the backup.
 	Epoch   uint64           `json:"epoch,omitempty"`
 	Extents []PartitionRange `json:"extents,omitempty"`
 	// If a node fails to archive part of its log, it fills the gap with an incremental backup. In such a backup,
@@ -99,7 +99,7 @@ type PartitionRange struct {
 	Last  int `json:"last"`
 	// Horizon is the timestamp that bounds what the backup is sure to contain. A base backup contains every write
 	// up to Horizon, which is the partitions' tombstone GC horizon. An incremental backup contains all of its
-	// node's records above Horizon.
+	// node's records above Horizon, except perhaps for those that the node logged during the backup's time span.
 	Horizon uint64 `json:"floor"`
 	// FillsLogGap is set if this incremental backup fills the gap in its node's archived log that began at
 	// Header.GapFrom.

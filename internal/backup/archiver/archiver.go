@@ -45,6 +45,9 @@ type Archiver struct {
 	idCounter   atomic.Uint64
 	opened      time.Time
 	noRetries   atomic.Bool // set by StopRetrying
+	// delayedMove is the move that DelaysMove last saw, and delayMoveUntil is when that move stops waiting.
+	delayedMove    uint64
+	delayMoveUntil time.Time
 
 	mu struct {
 		sync.Mutex
@@ -52,6 +55,9 @@ type Archiver struct {
 		last *archive.Upload
 		// newSegments lists the uploaded log segments that the maintenance loop has not seen yet.
 		newSegments []*archive.Upload
+		logRate     logRate
+		// gapBounds describes the gaps since the retention pin, oldest first.
+		gapBounds []gapBound
 		// lastAuditResult is what the node found when it last checked which of its data the bucket contains.
 		lastAuditResult auditResult
 		stageErrors     [numStages]error
@@ -94,6 +100,7 @@ func New(life *run.Lifecycle, st *store.Store, cl *cluster.Cluster, cfg Config) 
 	a.maintenance = maintenanceWorker{archiver: a, wake: run.NewSignal(), catalog: cfg.Remote.EmptyCatalog(), pruner: archive.Pruner{Keep: cfg.Keep}}
 	cfg.Remote.RequireDirectory(cfg.LocalState.get().Directory)
 	a.collector.init(a, a.logUploader.previousRun.Through)
+	a.resumeGapBounds()
 	st.SetArchiveObserver(a.collector.addRecord)
 	cl.HandleBroadcast(opArchive, a.handleReportRequest)
 	return a
@@ -104,6 +111,7 @@ func (a *Archiver) Start() {
 	a.life.Go(a.logUploader.loop)
 	a.life.Go(a.maintenance.loop)
 	a.life.Go(a.releaseTombstonesOnLowDisk)
+	a.life.Go(a.saveLogFloors)
 }
 
 // Close uploads the remaining writes. The node must have stopped writing. Close retries until ctx ends, and then

@@ -9,7 +9,6 @@ import (
 
 	"example.com/kvstore/internal/backup/archive"
 	"example.com/kvstore/internal/base/errs"
-	"example.com/kvstore/internal/base/pace"
 	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/cluster"
 	"example.com/kvstore/internal/store"
@@ -36,9 +35,12 @@ type auditSnapshot struct {
 	history *archive.History
 	// healthyUploaders lists the sorted UIDs of the members that could upload a base backup.
 	healthyUploaders []uint64
-	// gap is the point at which this node's archived log broke off. It is nil if there is no gap that an
-	// incremental backup can fill.
-	gap *store.ArchivePosition
+	// last is the log segment that this node uploaded just before it listed the bucket.
+	last *archive.Upload
+	// pin is the position since which the store has retained tombstones, or nil.
+	pin *store.ArchivePosition
+	// waitForOtherLogs is how long this node waits for other members to complete their archived logs.
+	waitForOtherLogs time.Duration
 	// bucketIsShared is set if all archiving members write to this bucket.
 	bucketIsShared bool
 	// hasLegacyWriter is set if a member may still upload log segments with version 0.4.0.
@@ -105,9 +107,9 @@ func (m *maintenanceWorker) auditBucket(ctx context.Context, v *cluster.View, re
 		return nil, errVanished
 	}
 	m.ownSegments = slices.DeleteFunc(slices.Clone(s.history.LogSegments), func(t *archive.Upload) bool { return t.Stream != last.Stream })
-	if held := m.archiver.store.Hold.PinnedPosition(); held != nil && held.Stream != last.Stream && s.isLogArchivedThrough(held.Stream, held.Through) {
-		s.gap = held
-	}
+	s.last = last
+	s.pin = m.archiver.store.Hold.PinnedPosition()
+	s.waitForOtherLogs = s.maxWaitForOtherLogs(reports)
 	m.archiver.recordStageResult(stageAudit, cmp.Or(s.findHealthyUploaders(reports), m.checkArchiveHealth(s.history)))
 	m.checkRestoreSource(ctx, last)
 	s.hasLegacyWriter = s.mayHaveLegacyUploader(reports, last.Through)
@@ -234,11 +236,10 @@ func (s *auditSnapshot) shouldUploadBaseBackup(p int, excludedUIDs []uint64) boo
 // An uploadTask is a set of partitions for which this node must upload a base or incremental backup.
 type uploadTask struct {
 	kind archive.Kind
-	job  pace.JobKind
-	// These fields are set only for an incremental backup that fills a gap in the archived log. gap is the position
-	// at which the log broke off. pin is the position, at or before gap, since which the store has retained
-	// tombstones so that the backup can include deletes.
-	gap, pin   *store.ArchivePosition
+	// isRenewal is set for a base backup that coverage does not need.
+	isRenewal bool
+	// gap is set only for an incremental backup that fills a gap in the archived log.
+	gap        *gapFill
 	partitions ring.Set
 }
 
@@ -256,6 +257,11 @@ func (m *maintenanceWorker) uploadNextBackup(ctx context.Context, s *auditSnapsh
 			m.withIncremental = m.withIncremental.Union(done)
 		} else {
 			m.madeBase = true
+		}
+		if c.isRenewal {
+			for p := range done.All() {
+				m.nextRenewal = p + 1
+			}
 		}
 		m.unfinished = err == nil
 		return err
@@ -286,6 +292,8 @@ type backfillConditions struct {
 	// leavesToOthers is set if this node should skip its backups for now, because other owners may still upload the
 	// missing data.
 	leavesToOthers bool
+	// awaitsOtherLogs is set while other members are archiving their writes from before the last change of owners.
+	awaitsOtherLogs bool
 	// awaitsGCHorizon is set if a large backup should wait for the tombstone GC horizon to advance. Data older than
 	// the horizon is equal at all owners, so only one of them has to upload it.
 	awaitsGCHorizon bool
@@ -307,6 +315,7 @@ func (m *maintenanceWorker) backfillConditions(s *auditSnapshot) backfillConditi
 	c.closingAfterOverflow = c.closing && m.archiver.logUploader.overflowStream.Load() != 0 && !s.Alone()
 	if !s.Alone() && !c.closingAfterOverflow {
 		c.leavesToOthers = c.closing || waited < waitForOtherOwners+m.archiver.Every
+		c.awaitsOtherLogs = waited < s.waitForOtherLogs
 		large := int64(engine.TableBytes)+engine.MemtableBytes > smallStoreBytes
 		isDown := func(n cluster.Node) bool { return !n.Up() }
 		c.awaitsGCHorizon = waited < maxHorizonWait && large && !slices.ContainsFunc(s.Nodes, isDown)
@@ -327,6 +336,8 @@ type partitionState struct {
 	// missedOwnerChange is set if the archive shows a change of the partition's owners that this node has not
 	// learned of yet. This node's uploads then do not help to restore times after the change.
 	missedOwnerChange bool
+	// gap is the oldest gap in this node's archived log that it can fill, or zero.
+	gap archive.LogGap
 }
 
 // chooseBackupRenewalAction chooses the action for a partition that this node has fully archived. Such a partition
@@ -352,7 +363,6 @@ func (c *backfillConditions) chooseCatchUpAction(s *auditSnapshot, state *partit
 	// restore would revive them. A restore replays only writes newer than its base backup's tombstone GC horizon,
 	// so the risk lasts until that horizon is later than the rollback.
 	mayRevive := c.rolledBackAt != 0 && archive.StampMillis(min(state.ownHorizon, state.Horizon)) <= c.rolledBackAt
-	canFillGap := s.gap != nil && s.Ring.Changed(p) <= s.gap.Epoch
 	roundIsDue := c.awaitsGCHorizon && archive.StampMillis(state.ownHorizon) <= c.logStreamBegan
 	incrementalSuffices := state.HasBase && state.Uploaded && state.ownHorizon <= state.Horizon
 	switch {
@@ -360,11 +370,13 @@ func (c *backfillConditions) chooseCatchUpAction(s *auditSnapshot, state *partit
 		return raiseHorizon
 	case mayRevive:
 		// An incremental backup cannot undo the rolled-back writes, so a new base backup is needed.
-	case canFillGap && !hasIncremental:
+	case state.gap != archive.LogGap{}:
 		return fillLogGap
 	case c.closingAfterOverflow && !hasIncremental:
 		return makeIncremental
 	case state.missedOwnerChange || c.leavesToOthers:
+		return leaveAlone
+	case c.awaitsOtherLogs && state.HasBase && slices.Contains(state.OwnersWithCompleteLog, s.self):
 		return leaveAlone
 	case roundIsDue && !state.Uploaded:
 		return raiseHorizon
@@ -380,10 +392,11 @@ func (c *backfillConditions) chooseCatchUpAction(s *auditSnapshot, state *partit
 // planUploads returns the uploads to make, most urgent first. It also reports whether all of this node's partitions
 // are fully archived.
 func (m *maintenanceWorker) planUploads(s *auditSnapshot) (_ []uploadTask, isCaughtUp bool) {
-	gapFill := uploadTask{kind: archive.IncrementalBackup, job: pace.Archive, pin: s.gap, partitions: s.Ring.NewSet()}
-	incremental := uploadTask{kind: archive.IncrementalBackup, job: pace.Archive, partitions: s.Ring.NewSet()}
-	base := uploadTask{kind: archive.BaseBackup, job: pace.Archive, partitions: s.Ring.NewSet()}
-	renewal := uploadTask{kind: archive.BaseBackup, job: pace.Routine, partitions: s.Ring.NewSet()}
+	incremental := uploadTask{kind: archive.IncrementalBackup, partitions: s.Ring.NewSet()}
+	base := uploadTask{kind: archive.BaseBackup, partitions: s.Ring.NewSet()}
+	renewal := uploadTask{kind: archive.BaseBackup, isRenewal: true, partitions: s.Ring.NewSet()}
+	gaps := map[int]archive.LogGap{}
+	gapOf := s.logGapFunc()
 	statusOf := m.catalog.BackupStatusFunc(s.history, m.archiver.collector.now(), m.archiver.Keep)
 	incomplete := m.archiver.store.Damage.IncompletePartitions()
 	c := m.backfillConditions(s)
@@ -401,6 +414,7 @@ func (m *maintenanceWorker) planUploads(s *auditSnapshot) (_ []uploadTask, isCau
 			ownHorizon:        horizon,
 			caughtUpOwners:    s.history.CaughtUpOwners(p),
 			missedOwnerChange: status.OwnersSinceEpoch > s.Number,
+			gap:               gapOf(p, s.Ring.Changed(p)),
 		}
 		isArchived := status.HasBase && slices.Contains(state.caughtUpOwners, s.self)
 		if !isArchived {
@@ -428,7 +442,7 @@ func (m *maintenanceWorker) planUploads(s *auditSnapshot) (_ []uploadTask, isCau
 		case raiseHorizon:
 			needsHigherHorizon = true
 		case fillLogGap:
-			gapFill.partitions.Add(p)
+			gaps[p] = state.gap
 		case makeIncremental:
 			incremental.partitions.Add(p)
 		case makeBase:
@@ -443,11 +457,14 @@ func (m *maintenanceWorker) planUploads(s *auditSnapshot) (_ []uploadTask, isCau
 	if droppedWritesSaved {
 		m.archiver.logUploader.overflowStream.CompareAndSwap(m.audited.stream, 0)
 	}
-	if gapFill.partitions.Len() == 0 && !s.Owned.Overlaps(incomplete) {
+	if len(gaps) == 0 && !s.Owned.Overlaps(incomplete) {
 		m.archiver.logUploader.gapsFilledBeforeStream.Store(m.audited.stream)
 	}
-	gapFill.gap, gapFill.partitions = m.gapBackups.oldestGap(s, gapFill.partitions)
-	return []uploadTask{gapFill, incremental, base, renewal}, isCaughtUp
+	// Renew in turn. Under heavy writes the first partitions are due again before the last ones have been reached.
+	if rest := s.Ring.Select(func(p int) bool { return p >= m.nextRenewal && renewal.partitions.Has(p) }); rest.Len() > 0 {
+		renewal.partitions = rest
+	}
+	return []uploadTask{m.taskForOldestGap(s, gaps), incremental, base, renewal}, isCaughtUp
 }
 
 // triggerGCHorizonAdvance makes the tombstone GC horizons advance in an idle cluster, by issuing a timestamp as a

@@ -2,6 +2,7 @@ package archiver
 
 import (
 	"cmp"
+	"math"
 	"sync"
 	"time"
 
@@ -14,6 +15,10 @@ import (
 
 // maxEpochMarkers limits the number of epochs in one batch. A batch that would exceed it is treated as full.
 const maxEpochMarkers = 256
+
+// maxUploadTriggerBytes limits the size at which a batch is uploaded early. The rest of a larger buffer is a reserve
+// for slow uploads.
+const maxUploadTriggerBytes = 16 << 20
 
 // clockReadInterval is how long records share one clock reading. Reading the clock costs more than copying a
 // record.
@@ -29,11 +34,21 @@ type logBatch struct {
 	through int64
 	// follows is set if no record was missed between the previous batch and this one.
 	follows bool
+	// gap describes the records before this batch if the previous batch overflowed.
+	gap stampBounds
 	// full is set if the batch filled up before it was swapped out, so that later records were dropped.
 	full bool
 	// pinPoint, if not nil, is how far archiving will have got once this batch is uploaded. The store may then
 	// purge the tombstones before that position.
 	pinPoint *store.ArchivePosition
+}
+
+// stampBounds bounds the timestamps of the records that the node has logged since a stream began. Floors are exclusive.
+type stampBounds struct{ floorOfStream, floorOfDropped, ceiling uint64 }
+
+func (s *stampBounds) resetFloors() {
+	s.floorOfStream = math.MaxUint64
+	s.floorOfDropped = math.MaxUint64
 }
 
 // A recordCollector copies the node's writes into a batch. While the batch is full it drops records, which leaves a
@@ -53,6 +68,9 @@ type recordCollector struct {
 		idle bool
 		// unsent is set while a batch has been swapped out but not yet uploaded.
 		unsent bool
+		stamps stampBounds
+		// overflowedAt is the end time of the last batch that dropped records, or 0.
+		overflowedAt int64
 	}
 }
 
@@ -60,6 +78,7 @@ func (c *recordCollector) init(a *Archiver, after int64) {
 	c.a = a
 	c.mu.batch = new(logBatch)
 	c.mu.time = after
+	c.mu.stamps.resetFloors()
 }
 
 // addRecord copies a logged record into the current batch. It runs on the path of every write.
@@ -76,15 +95,19 @@ func (c *recordCollector) addRecord(r lsm.Record) {
 		c.nowLocked()
 		c.mu.readAt = run.Now()
 	}
-	if b.through != 0 {
-		return
-	}
-	if b.Bytes() >= c.a.BufferBytes {
+	floor := max(r.Max.Stamp, 1) - 1
+	c.mu.stamps.floorOfStream = min(c.mu.stamps.floorOfStream, floor)
+	c.mu.stamps.ceiling = max(c.mu.stamps.ceiling, r.Max.Stamp)
+	if b.through == 0 && b.Bytes() >= c.a.BufferBytes {
 		c.endBatchLocked()
+	}
+	if b.through != 0 {
+		c.mu.stamps.floorOfDropped = min(c.mu.stamps.floorOfDropped, floor)
+		c.mu.overflowedAt = b.through
 		return
 	}
 	b.Add(&r, c.mu.time)
-	if c.mu.idle || b.Bytes() >= c.a.BufferBytes/3 {
+	if c.mu.idle || b.Bytes() >= c.uploadTriggerBytes() {
 		c.mu.idle = false
 		c.a.logUploader.wake.Set()
 	}
@@ -110,6 +133,39 @@ func (c *recordCollector) now() int64 {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.nowLocked()
+}
+
+// tick returns a time that is later than the end of every batch that has ended.
+func (c *recordCollector) tick() int64 {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.mu.time++
+	return c.nowLocked()
+}
+
+// lastClockReading returns a time by which all records so far were logged.
+func (c *recordCollector) lastClockReading() int64 {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.mu.time
+}
+
+// highestStamp returns the highest timestamp that the node has logged since it started.
+func (c *recordCollector) highestStamp() uint64 {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.mu.stamps.ceiling
+}
+
+// hasOverflowedSince reports whether records may be missing after the log segment that ends at the given time.
+func (c *recordCollector) hasOverflowedSince(through int64) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.mu.overflowedAt >= through
+}
+
+func (c *recordCollector) uploadTriggerBytes() int {
+	return min(c.a.BufferBytes/3, maxUploadTriggerBytes)
 }
 
 // NoteEpochEntered records in the current batch that the node has entered a new epoch.
@@ -174,6 +230,12 @@ func (c *recordCollector) swapBatch(next *logBatch) *logBatch {
 	*next = logBatch{Buffer: next.Buffer, follows: !b.full, epochs: []*topology.Epoch{c.mu.place.Epoch}}
 	c.endBatchLocked()
 	next.markers = []archive.EpochMarker{{Time: c.mu.time, Epoch: c.mu.place.Number, Placement: c.mu.lastOwnershipChangeEpoch}}
+	if b.full {
+		next.gap = c.mu.stamps
+		// The clock also covers the records that were stored without being logged.
+		next.gap.ceiling = max(next.gap.ceiling, c.a.store.Clock.Last())
+		c.mu.stamps.resetFloors()
+	}
 	c.mu.batch = next
 	c.mu.unsent = true
 	return b
@@ -206,7 +268,7 @@ func (b *logBatch) hasUnarchivedChanges() bool {
 func (c *recordCollector) isNearUploadSize() bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.mu.batch.Bytes() >= c.a.BufferBytes/8
+	return c.mu.batch.Bytes() >= c.uploadTriggerBytes()*3/8
 }
 
 func (c *recordCollector) hasEverStoredPartitions() bool {

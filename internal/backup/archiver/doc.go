@@ -1,7 +1,7 @@
 // Package archiver uploads a node's data to an archive, and loads the data of a restored cluster.
 //
 //	Archiver    uploading the node's writes as log segments     archiver.go, collector.go, loguploader.go
-//	            audits, log compaction and pruning              maintenance.go
+//	            audits, log compaction and pruning              maintenance.go, housekeeping.go
 //	            choosing and uploading backups                  backfill.go, loggaps.go, scan.go
 //	LocalState  detecting a stale directory or a lost archive   localstate.go
 //	Status      how far the members have archived               status.go

@@ -1,85 +1,244 @@
 package archiver
 
 import (
-	"sync/atomic"
+	"cmp"
+	"maps"
+	"math"
+	"slices"
+	"time"
 
+	"example.com/kvstore/internal/backup/archive"
+	"example.com/kvstore/internal/base/run"
+	"example.com/kvstore/internal/cluster"
 	"example.com/kvstore/internal/store"
-	"example.com/kvstore/ring"
+	"example.com/kvstore/vclock"
 )
 
-// When the upload buffer overflows, the node's archived log gets a gap. An incremental backup fills the gap by
-// uploading the records written since the gap began. Meanwhile the store retains all tombstones from a position
-// called the pin, so that the backup includes deletes (rule: archive-hold).
+// A crash or an overflow of the upload buffer leaves a gap in the node's archived log. An incremental backup fills
+// the gap from the node's disk. Meanwhile the store retains all tombstones from a position called the pin, so that
+// the backup includes deletes (rule: archive-hold).
 //
-// The pin advances only if all partitions are backed up before the next overflow. With frequent write bursts,
-// backups that always started at the pin would never catch up. So this file tracks progress per partition. Once a
-// partition's gap is filled, its next backup starts at the next gap. The partitions that are furthest behind go
-// first.
+// The archive itself shows which gaps are still open (archive.LogGap). This file keeps the backups small, by
+// bounding the timestamps of the records in each gap (rule: archive-gap).
 
-// A logUploadProgress records how far one stream of log segments has been uploaded. If the stream breaks off, an
-// incremental backup can start from that point.
-type logUploadProgress struct {
-	stream uint64
-	point  atomic.Pointer[store.ArchivePosition] // nil until a point is recorded
+const (
+	// floorInterval is the time between two saved log floors. floorLag is how far a floor stays behind the clock, so
+	// that ordinary writes are above it.
+	floorInterval = 5 * time.Second
+	floorLag      = 2 * time.Second
+	// maxGapBounds limits the remembered gaps. The oldest and the newest ones are kept.
+	maxGapBounds = 64
+
+	// After a change of owners, a node waits for the other members' logs before it resorts to base backups. It waits
+	// longer for a member that is uploading than for one that has failed or has not answered.
+	maxWaitForUploadingMember = 10 * time.Minute
+	maxWaitForFailingMember   = 30 * time.Second
+	// maxMoveDelay limits how long a growing cluster waits for gaps to be filled.
+	maxMoveDelay = 2 * time.Minute
+)
+
+// A gapBound bounds the timestamps of the records that the node logged between a point of an ended stream and the
+// beginning of its current stream. They are above Stamp, and at most ceiling.
+type gapBound struct {
+	store.LogFloor
+	ceiling uint64
+	// generation invalidates the bound after a data loss, because recovery stores records without logging them.
+	generation store.Generation
 }
 
-// A gapFillingBackup describes a partition's latest incremental backup that filled a gap in the archived log.
-type gapFillingBackup struct {
-	from    *store.ArchivePosition
-	into    *logUploadProgress
-	through int64 // when the backup finished
+// A gapFill describes an incremental backup that fills a gap.
+type gapFill struct {
+	gapBound
+	pin   *store.ArchivePosition
+	epoch uint64
+	// needsLogFrom is the beginning of the current stream if the backup omits that stream's records, or else 0. It
+	// becomes the backup's start time, so that readers count the backup only if they have the log from then on.
+	needsLogFrom int64
 }
 
-// A gapFillTracker remembers, for each partition, the latest incremental backup that filled a gap in the archived
-// log. Its entries are valid only while the store retains tombstones from the same position, pin.
-type gapFillTracker struct {
-	pin         *store.ArchivePosition
-	byPartition map[int]gapFillingBackup
-}
-
-// recordBackup records an incremental backup of the given partitions. pin is the position since which the store
-// retains tombstones for the archive. If pin has changed since the last call, all earlier backups are forgotten.
-func (bs *gapFillTracker) recordBackup(pin *store.ArchivePosition, partitions ring.Set, b gapFillingBackup) {
-	if bs.pin != pin {
-		bs.pin = pin
-		bs.byPartition = map[int]gapFillingBackup{}
-	}
-	for p := range partitions.All() {
-		bs.byPartition[p] = b
+// resumeGapBounds loads the bounds of the gaps that earlier runs have left. Their highest timestamps are unknown.
+func (a *Archiver) resumeGapBounds() {
+	for _, floor := range a.store.Floors.Resume() {
+		a.mu.gapBounds = append(a.mu.gapBounds, gapBound{floor, math.MaxUint64, a.store.Generation(0)})
 	}
 }
 
-// nextBackupStart returns the point from which the next incremental backup of partition p must start.
-func (bs *gapFillTracker) nextBackupStart(s *auditSnapshot, p int) *store.ArchivePosition {
-	b, isBridged := bs.byPartition[p]
-	if !isBridged || bs.pin != s.gap {
-		return s.gap
+// noteOverflow records the bounds of the gap after a stream, and extends the earlier gaps over that stream. next is
+// the first batch after the gap.
+func (a *Archiver) noteOverflow(ended store.ArchivedSegment, next *logBatch) {
+	bound := gapBound{
+		LogFloor:   store.LogFloor{Stream: ended.Stream, Through: ended.Through, Stamp: next.gap.floorOfDropped},
+		ceiling:    next.gap.ceiling,
+		generation: a.store.Generation(0),
 	}
-	end := b.into.point.Load()
-	if end == nil || end.Stream == s.history.LastLogSegment(s.self).Stream {
-		return b.from
+	pin := a.store.Hold.PinnedPosition()
+	isRecovering := a.store.Damage.NeedsRecovery()
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if pin == nil || pin.Stream == ended.Stream {
+		a.mu.gapBounds = nil
 	}
-	if !s.isLogArchivedThrough(end.Stream, max(end.Through, b.through)) {
-		// The archived log broke off again before the previous backup had finished. Writes made during that backup
-		// may be in neither the backup nor the log, so repeat the backup from the same position.
-		return b.from
+	for i := range a.mu.gapBounds {
+		earlier := &a.mu.gapBounds[i]
+		earlier.Stamp = min(earlier.Stamp, next.gap.floorOfStream)
+		earlier.ceiling = max(earlier.ceiling, bound.ceiling)
 	}
-	return end
+	if len(a.mu.gapBounds) == maxGapBounds {
+		a.mu.gapBounds = slices.Delete(a.mu.gapBounds, 1, 2)
+	}
+	if !isRecovering {
+		a.mu.gapBounds = append(a.mu.gapBounds, bound)
+	}
 }
 
-// oldestGap returns the earliest unfilled gap in the archived log of the given partitions, and the partitions that
-// have this gap. gap is nil if the set is empty.
-func (bs *gapFillTracker) oldestGap(s *auditSnapshot, partitions ring.Set) (gap *store.ArchivePosition, behind ring.Set) {
-	behind = s.Ring.NewSet()
-	for p := range partitions.All() {
-		own := bs.nextBackupStart(s, p)
-		if gap == nil || own.Through < gap.Through {
-			gap = own
-			behind = s.Ring.NewSet()
+// logGapFunc returns a function that finds the gap that this node should fill next for a partition.
+func (s *auditSnapshot) logGapFunc() func(p int, ownersSince uint64) archive.LogGap {
+	if s.pin == nil || s.pin.Stream == s.last.Stream {
+		return func(int, uint64) archive.LogGap { return archive.LogGap{} }
+	}
+	return s.history.LogGapFunc(archive.LogPosition{Stream: s.pin.Stream, Through: s.pin.Through, Epoch: s.pin.Epoch}, s.last)
+}
+
+// taskForOldestGap returns the backup for the partitions that are furthest behind. They go first, so that all
+// partitions make progress even if the buffer keeps overflowing.
+func (m *maintenanceWorker) taskForOldestGap(s *auditSnapshot, gaps map[int]archive.LogGap) uploadTask {
+	if len(gaps) == 0 {
+		return uploadTask{}
+	}
+	oldest := slices.MinFunc(slices.Collect(maps.Values(gaps)), func(a, b archive.LogGap) int {
+		return cmp.Or(cmp.Compare(a.Archived.Through, b.Archived.Through), cmp.Compare(a.Epoch, b.Epoch))
+	})
+	return uploadTask{
+		kind:       archive.IncrementalBackup,
+		gap:        m.archiver.planGapFill(s, oldest),
+		partitions: s.Ring.Select(func(p int) bool { return gaps[p] == oldest }),
+	}
+}
+
+// planGapFill returns the smallest backup that fills the gap. Without a known bound, that backup has all records
+// above the pinned horizons.
+func (a *Archiver) planGapFill(s *auditSnapshot, gap archive.LogGap) *gapFill {
+	fill := &gapFill{pin: s.pin, epoch: gap.Epoch}
+	fill.Through = min(s.pin.Through, gap.Archived.Through)
+	fill.ceiling = math.MaxUint64
+	fill.generation = a.store.Generation(0)
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	for _, bound := range a.mu.gapBounds {
+		// The bound of an earlier stream holds too, but the last one that applies is the tightest.
+		applies := bound.Through < gap.Archived.From || (bound.Stream == gap.Stream && bound.Through <= gap.Archived.Through)
+		if applies && bound.generation == fill.generation && s.history.HasWholeStream(s.last) {
+			fill.gapBound = bound
+			fill.needsLogFrom = s.last.StreamBegan
 		}
-		if own == gap {
-			behind.Add(p)
+	}
+	fill.Stream = gap.Stream
+	fill.Through = max(fill.Through, gap.Archived.From)
+	// If a base backup's horizon falls into the gap, pruning deletes the log before the gap. The incremental backup
+	// then counts only if its floor is not above that horizon.
+	fill.Stamp = min(fill.Stamp, vclock.NewStamp(archive.TimeFromMillis(fill.Through)))
+	return fill
+}
+
+// saveLogFloors keeps a recent log floor on disk, which bounds the gap that a crash would leave.
+func (a *Archiver) saveLogFloors() {
+	var saved uint64
+	for a.life.Pause(floorInterval + a.store.Self.Jitter()) {
+		stamp := min(a.collector.highestStamp(), a.store.Clock.StampFromNow(-floorLag))
+		began := a.store.Generation(0)
+		if stamp <= saved || a.store.Damage.NeedsRecovery() {
+			continue
+		}
+		if err := a.store.Floors.Raise(stamp); err != nil {
+			continue
+		}
+		last := a.awaitNextLogSegment()
+		if last == nil {
+			return
+		}
+		// If saving fails, the previous floor stays valid.
+		err := a.store.Floors.Save(store.LogFloor{Stream: last.Stream, Through: last.Through, Stamp: stamp}, began)
+		if err == nil {
+			saved = stamp
 		}
 	}
-	return gap, behind
+}
+
+// awaitNextLogSegment returns an uploaded log segment that ends after all records logged so far, or nil if the node
+// stops first.
+func (a *Archiver) awaitNextLogSegment() *archive.Upload {
+	lastLogged := a.collector.lastClockReading()
+	for a.life.Pause(time.Second + a.store.Self.Jitter()) {
+		isCurrent := !a.collector.hasUnarchivedChanges()
+		if last := a.lastLogSegment(); isCurrent || last.Through > lastLogged {
+			return last
+		}
+	}
+	return nil
+}
+
+// hasGapToFill reports whether the node's log has a gap for which incremental backups are still to come.
+func (a *Archiver) hasGapToFill() bool {
+	last := a.lastLogSegment()
+	pin := a.store.Hold.PinnedPosition()
+	if pin == nil {
+		return false
+	}
+	hasEarlierGap := pin.Stream != last.Stream && a.logUploader.gapsFilledBeforeStream.Load() != last.Stream
+	return hasEarlierGap || a.collector.hasOverflowedSince(last.Through)
+}
+
+// maxWaitForOtherLogs returns how long it is worth waiting for the other members to archive what they logged before
+// the last change of owners. It returns 0 if they all have.
+func (s *auditSnapshot) maxWaitForOtherLogs(reports []memberReport) (limit time.Duration) {
+	placement := archive.LastOwnershipChangeEpoch(s.Epoch)
+	for i, r := range reports {
+		// A member audits the bucket only after it has uploaded its log.
+		isDone := !r.FillsGap && r.Placement >= placement
+		switch n := &s.Nodes[i]; {
+		case isDone || n.Local() || !n.Up() || !s.HoldsData(i):
+		case r.Able:
+			return maxWaitForUploadingMember
+		default:
+			limit = maxWaitForFailingMember
+		}
+	}
+	return limit
+}
+
+// DelaysMove reports whether this node should wait before it streams its new partitions. Only an owner can fill a gap
+// in its log, so joins that replace most owners of a partition would turn their small backups into base backups.
+// Only one goroutine may call it.
+func (a *Archiver) DelaysMove(v *cluster.View) bool {
+	if a.delayedMove != v.MoveID() {
+		a.delayedMove = v.MoveID()
+		a.delayMoveUntil = run.Now().Add(maxMoveDelay)
+	}
+	if run.Now().After(a.delayMoveUntil) || isUrgentMove(v) {
+		return false
+	}
+	fillsGap := func(r memberReport) bool { return r.FillsGap && r.Able }
+	if slices.ContainsFunc(a.collectReports(a.life.Context(), v, 0), fillsGap) {
+		return true
+	}
+	a.delayMoveUntil = time.Time{}
+	return false
+}
+
+// isUrgentMove reports whether the current move adds replicas, or an owner is down or leaving.
+func isUrgentMove(v *cluster.View) bool {
+	keepsData := make([]bool, len(v.Nodes))
+	for p := range v.Ring.Partitions() {
+		for _, i := range v.Target().Owners(p) {
+			keepsData[i] = true
+		}
+	}
+	isLost := func(i int32) bool { return !keepsData[i] || !v.Nodes[i].Up() }
+	for p := range v.Ring.Partitions() {
+		owners := v.Ring.Owners(p)
+		if len(v.Target().Owners(p)) > len(owners) || slices.ContainsFunc(owners, isLost) {
+			return true
+		}
+	}
+	return false
 }

@@ -49,9 +49,6 @@ type logUploader struct {
 	// If the upload buffer overflows, records are dropped and a new sequence of log segments begins. overflowStream
 	// is the ID of that sequence. It is reset to 0 once a backup has archived the dropped records.
 	overflowStream atomic.Uint64
-	// progress records how far the current sequence of log segments is uploaded, while a gap before it is still
-	// unfilled. If the log breaks off again, the backup for the new gap can start from this position.
-	progress atomic.Pointer[logUploadProgress]
 	// connected is set once this node has checked that it may write to the bucket. Clearing it makes the node
 	// repeat the check and upload the cluster's topology again.
 	connected atomic.Bool
@@ -180,6 +177,7 @@ func (up *logUploader) beginLogStream(b *logBatch) {
 	stream := up.archiver.newRandomID()
 	if up.stream.Stream != 0 {
 		up.overflowStream.Store(stream)
+		up.archiver.noteOverflow(up.stream, b)
 		up.archiver.life.Logger.Warn("kvstore: the bucket has not kept up with the writes; this node makes up for them from its disk",
 			"from", archive.FormatTime(up.stream.Through), "until", archive.FormatTime(b.markers[0].Time))
 	}
@@ -189,7 +187,6 @@ func (up *logUploader) beginLogStream(b *logBatch) {
 		b.markers[0].Time = up.previousRun.Through
 	}
 	up.previousRun = store.ArchivedSegment{}
-	up.progress.Store(&logUploadProgress{stream: up.stream.Stream})
 }
 
 func (up *logUploader) uploadBatch(ctx context.Context, nodeIsClosing bool) error {
@@ -235,6 +232,7 @@ func (up *logUploader) uploadBatch(ctx context.Context, nodeIsClosing bool) erro
 	}
 	up.archiver.mu.Lock()
 	up.archiver.mu.last = u
+	up.archiver.mu.logRate.add(run.Now(), u.Bytes)
 	up.archiver.mu.newSegments = append(up.archiver.mu.newSegments, u)
 	up.archiver.mu.Unlock()
 	up.archiver.collector.markBatchSent(u.Idle)
@@ -267,7 +265,7 @@ func (up *logUploader) uploadTopologyChanges(ctx context.Context, b *logBatch) e
 }
 
 // advanceRetentionPin tells the store that all writes before the given position are archived, so that compactions
-// may purge their tombstones. While the archived log has an unfilled gap, it only notes the position, because the
+// may purge their tombstones. While the archived log has an unfilled gap, it does nothing, because the
 // backup that fills the gap needs the tombstones.
 func (up *logUploader) advanceRetentionPin(to *store.ArchivePosition) {
 	old := up.archiver.store.Hold.PinnedPosition()
@@ -276,10 +274,6 @@ func (up *logUploader) advanceRetentionPin(to *store.ArchivePosition) {
 		return
 	case old == nil:
 	case old.Stream != up.stream.Stream && up.gapsFilledBeforeStream.Load() != up.stream.Stream:
-		to.Stream = up.stream.Stream
-		to.Began = up.stream.Began
-		to.Through = up.stream.Through
-		up.progress.Load().point.Store(to)
 		return
 	case old.Stream == up.stream.Stream && old.Epoch == to.Epoch && slices.Equal(old.Horizons, to.Horizons) && !up.stream.Closed:
 		return

@@ -29,6 +29,9 @@ const (
 	// busyFor is how long after a write a node keeps checking the bucket frequently. By then the tombstone GC
 	// horizon has normally passed the write, so that a new base backup could replace the write's log segment.
 	busyFor = 2 * time.Minute
+	// maxPruningDelay is how long the renewal of base backups may postpone pruning. Under heavy writes some base
+	// backup is always due.
+	maxPruningDelay = 30 * time.Minute
 )
 
 // errInterrupted aborts a backup, compaction or pruning whose plan is out of date, for example after a change of
@@ -65,7 +68,11 @@ type maintenanceWorker struct {
 	// for compaction.
 	ownSegments []*archive.Upload
 
-	gapBackups gapFillTracker
+	budget trafficBudget
+	// nextRenewal is the partition with which the renewal of base backups continues.
+	nextRenewal int
+	// auditFailed is set if the last audit could not use the bucket.
+	auditFailed bool
 	// uploadSizeLimit makes backup uploads smaller after uploads have failed.
 	uploadSizeLimit pace.Allowance
 
@@ -78,6 +85,7 @@ type maintenanceWorker struct {
 	// remindAt is when to ask lagging members again to upload their logs, or zero if none is lagging.
 	remindAt time.Time
 
+	prunedAt         time.Time
 	polledAt         time.Time
 	sourceCompared   bool
 	lastLoggedDefect string
@@ -109,11 +117,7 @@ func (m *maintenanceWorker) loop() {
 			m.requestUploadsFromMembers(ctx, m.archiver.cluster.View(), run.Since(m.auditedAt))
 		}
 		m.takeNewLogSegments()
-		if archive.NextSegmentsToCompact(m.ownSegments, false, m.archiver.Keep) != nil {
-			var err error
-			m.ownSegments, err = m.compactLogSegments(ctx, m.ownSegments, false)
-			m.handleCleanupResult(ctx, err)
-		}
+		m.compactOwnLog(ctx)
 	}
 }
 
@@ -165,6 +169,12 @@ func (m *maintenanceWorker) auditAndRepair(ctx context.Context) {
 	v := m.archiver.cluster.View()
 	reports := m.archiver.collectReports(ctx, v, m.archiver.collector.now())
 	s, err := m.auditBucket(ctx, v, reports)
+	if err == nil && m.auditFailed {
+		// The bucket is back. Clear the errors of the outage now, because the backups may take long.
+		m.archiver.recordStageResult(stageBackfill, nil)
+		m.archiver.recordStageResult(stageCleanup, nil)
+	}
+	m.auditFailed = err != nil
 	if err == nil {
 		err = m.uploadNextBackup(ctx, s)
 	}
@@ -173,10 +183,11 @@ func (m *maintenanceWorker) auditAndRepair(ctx context.Context) {
 		m.behindSince = cmp.Or(m.behindSince, run.Now())
 		return
 	}
-	if m.unfinished || !m.behindSince.IsZero() {
+	isPruningOverdue := run.Since(cmp.Or(m.prunedAt, m.archiver.opened)) > maxPruningDelay
+	if !m.behindSince.IsZero() || (m.unfinished && !isPruningOverdue) {
 		return
 	}
-	if m.madeBase {
+	if m.madeBase && !m.unfinished {
 		_, m.toNotify = s.fullyArchivedLogStreams()
 		m.madeBase = false
 	}
@@ -184,6 +195,7 @@ func (m *maintenanceWorker) auditAndRepair(ctx context.Context) {
 	if s.shouldThisNodePrune() {
 		m.handleCleanupResult(ctx, m.pruneAndCompact(ctx, v, s.history))
 	}
+	m.prunedAt = run.Now()
 }
 
 // requestUploadsFromMembers asks all members to upload their logs now, so that times after the latest backup or
@@ -225,7 +237,7 @@ func (m *maintenanceWorker) handleCleanupResult(ctx context.Context, err error) 
 // pruneAndCompact prunes the archive, and compacts the segments of logs that are no longer written to, including
 // those of earlier clusters.
 func (m *maintenanceWorker) pruneAndCompact(ctx context.Context, v *cluster.View, h *archive.History) error {
-	m.pruner.Pause = m.newInterruptiblePacer(ctx, pace.Routine)
+	m.pruner.Pause = m.newHousekeepingPacer(ctx)
 	if err := m.pruner.Prune(ctx, m.catalog, h.Cluster, m.archiver.lastAuditResult().at); err != nil {
 		return err
 	}
@@ -242,10 +254,24 @@ func (m *maintenanceWorker) pruneAndCompact(ctx context.Context, v *cluster.View
 			}
 		}
 	}
+	began := run.Now()
 	for _, stream := range slices.Sorted(maps.Keys(ended)) {
 		left := slices.DeleteFunc(ended[stream], func(t *archive.Upload) bool { return m.pruner.WasDeleted(t.Name) })
-		if _, err := m.compactLogSegments(ctx, left, true); err != nil {
-			return err
+		for {
+			inputs := archive.NextSegmentsToCompact(left, true, m.archiver.Keep)
+			if inputs == nil {
+				break
+			}
+			if run.Since(began) > busyAuditInterval {
+				// Continue after the next audit, so that this node's own log is not neglected.
+				m.unfinished = true
+				return nil
+			}
+			var err error
+			left, err = m.compactLogSegments(ctx, left, inputs)
+			if err != nil {
+				return err
+			}
 		}
 	}
 	return nil
@@ -267,44 +293,16 @@ func (m *maintenanceWorker) takeNewLogSegments() {
 	m.archiver.mu.newSegments = nil
 }
 
-// compactLogSegments compacts the log segments of one stream, deletes the inputs, and returns the segments that
-// remain.
-func (m *maintenanceWorker) compactLogSegments(ctx context.Context, segments []*archive.Upload, streamEnded bool) ([]*archive.Upload, error) {
-	for {
-		inputs := archive.NextSegmentsToCompact(segments, streamEnded, m.archiver.Keep)
-		if inputs == nil {
-			return segments, nil
-		}
-		compacted, err := m.archiver.Remote.CompactLogSegments(ctx, inputs, m.archiver.newRandomID(), m.newInterruptiblePacer(ctx, pace.Routine))
-		if err != nil {
-			return segments, err
-		}
-		for i := 0; i < len(inputs) && err == nil; i++ {
-			err = m.archiver.Remote.Delete(ctx, inputs[i])
-		}
-		first := slices.Index(segments, inputs[0])
-		segments = slices.Replace(segments, first, first+len(inputs), compacted)
-		if err != nil || (!streamEnded && !m.unfinished && run.Now().After(m.nextAuditTime())) {
-			return segments, err
-		}
+// compactLogSegments compacts inputs, which are some of the segments of one stream, and deletes them. It returns the
+// segments that remain.
+func (m *maintenanceWorker) compactLogSegments(ctx context.Context, segments, inputs []*archive.Upload) ([]*archive.Upload, error) {
+	compacted, err := m.archiver.Remote.CompactLogSegments(ctx, inputs, m.archiver.newRandomID(), m.newHousekeepingPacer(ctx))
+	if err != nil {
+		return segments, err
 	}
-}
-
-// newInterruptiblePacer returns a function that a background job calls between its steps to throttle itself. The
-// function returns errInterrupted once a gap in the archived log or a change of owners has made the job's plan
-// obsolete. It throttles less while many log segments are waiting to be compacted.
-func (m *maintenanceWorker) newInterruptiblePacer(ctx context.Context, job pace.JobKind) func() error {
-	pause := m.archiver.newPacer(ctx)
-	return func() error {
-		if m.archiver.currentStreamAndPlacement() != m.audited {
-			return errInterrupted
-		}
-		m.archiver.mu.Lock()
-		waiting := len(m.archiver.mu.newSegments)
-		m.archiver.mu.Unlock()
-		if waiting > archive.SegmentsPerCompaction {
-			return pause(pace.Archive)
-		}
-		return pause(job)
+	for i := 0; i < len(inputs) && err == nil; i++ {
+		err = m.archiver.Remote.Delete(ctx, inputs[i])
 	}
+	first := slices.Index(segments, inputs[0])
+	return slices.Replace(segments, first, first+len(inputs), compacted), err
 }

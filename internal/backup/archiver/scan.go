@@ -38,19 +38,27 @@ type partitionScanner struct {
 	// blockBytes limits the size of the table blocks in one page.
 	blockBytes int
 	blocks     []byte
+	// gap is set if the backup fills a gap in the archived log.
+	gap *gapFill
+	// hasOmitted is set once a record was left out because it is newer than the gap.
+	hasOmitted bool
 }
 
 // runUploadTask uploads one base or incremental backup. An upload's size is limited, so it may cover only some of
 // the task's partitions. The result is the set that it covered.
 func (m *maintenanceWorker) runUploadTask(ctx context.Context, place *store.Place, c uploadTask) (ring.Set, error) {
+	from := m.archiver.collector.now()
+	if c.gap != nil && c.gap.needsLogFrom != 0 {
+		from = c.gap.needsLogFrom
+	}
 	s := partitionScanner{
-		Writer: m.archiver.Remote.NewWriter(ctx, m.archiver.newUploadName(c.kind, m.audited.stream, m.archiver.collector.now())),
+		Writer: m.archiver.Remote.NewWriter(ctx, m.archiver.newUploadName(c.kind, m.audited.stream, from)),
+		gap:    c.gap,
 		store:  m.archiver.store,
 	}
 	defer s.Abandon()
 	step := m.uploadSizeLimit.Next()
 	began := run.Now()
-	end := m.archiver.logUploader.progress.Load()
 	done, err := m.uploadPartitions(ctx, &s, place, c, maxUploadBytes(step))
 	if err != nil {
 		m.lowerUploadSizeLimit(s.Bytes)
@@ -58,9 +66,6 @@ func (m *maintenanceWorker) runUploadTask(ctx context.Context, place *store.Plac
 	}
 	if s.Bytes >= maxUploadBytes(step) {
 		m.uploadSizeLimit.Answered(step, run.Since(began), uploadTime)
-	}
-	if c.gap != nil && end.stream == m.audited.stream {
-		m.gapBackups.recordBackup(c.pin, done, gapFillingBackup{from: c.gap, into: end, through: s.Through})
 	}
 	return done, nil
 }
@@ -83,31 +88,45 @@ func (m *maintenanceWorker) uploadPartitions(
 	ctx context.Context, s *partitionScanner, place *store.Place, c uploadTask, limit int64,
 ) (ring.Set, error) {
 	s.Epoch = place.Number
-	s.Pause = m.newInterruptiblePacer(ctx, c.job)
+	s.Pause = m.newBackupPacer(ctx, c)
 	s.ReadBack = true
 	if m.archiver.store.Engine().Metrics().TableBytes >= minBytesForBlocks*uint64(place.Held.Len()) {
 		s.blockBytes = basePageBytes
 	}
+	began := m.archiver.store.Generation(0)
 	if c.gap != nil {
+		s.Epoch = c.gap.epoch
 		s.GapStream = c.gap.Stream
 		s.GapFrom = c.gap.Through
+		began = c.gap.generation
 	}
 	done := place.Ring.NewSet()
-	began := m.archiver.store.Generation(0)
 	for p := range c.partitions.All() {
 		if s.Bytes >= limit {
 			break
 		}
-		if err := s.scanPartition(place, p, c.gap); err != nil {
+		horizon, err := s.scanPartition(place, p)
+		if c.gap != nil && s.store.Place().Ring.Changed(p) != place.Ring.Changed(p) && (err == nil || errs.IsAny(err, errs.Stale)) {
+			// The partition may have moved away. Keep the finished ones, and let the next audit decide on the rest.
+			break
+		}
+		if err != nil {
 			return nil, err
 		}
+		s.AddPartition(p, horizon, c.gap != nil)
 		done.Add(p)
 	}
 	lostData := m.archiver.store.Generation(0) != began || done.Overlaps(m.archiver.store.Damage.IncompletePartitions())
-	if lostData || (c.gap != nil && m.archiver.store.Hold.PinnedPosition() != c.pin) {
+	if lostData || done.Len() == 0 || (c.gap != nil && m.archiver.store.Hold.PinnedPosition() != c.gap.pin) {
 		return nil, errInterrupted
 	}
 	s.Through = m.archiver.collector.now()
+	if s.hasOmitted {
+		// An omitted record may have overwritten one from the gap, so the backup must end after it is in the log.
+		// The wait fails only if the engine has stopped accepting writes.
+		_ = s.store.AwaitObservers()
+		s.Through = m.archiver.collector.tick()
+	}
 	s.Clock = m.archiver.store.Clock.Last()
 	if _, err := s.Finish(); err != nil {
 		return nil, err
@@ -117,17 +136,34 @@ func (m *maintenanceWorker) uploadPartitions(
 	return done, nil
 }
 
-func (s *partitionScanner) scanPartition(place *store.Place, p int, gap *store.ArchivePosition) error {
+// newBackupPacer returns a function that a backup calls between its steps to throttle itself. The function returns
+// errInterrupted once a new gap in the archived log or a change of owners has made the backup useless.
+func (m *maintenanceWorker) newBackupPacer(ctx context.Context, c uploadTask) func() error {
+	if c.isRenewal {
+		return m.newHousekeepingPacer(ctx)
+	}
+	pause := m.archiver.newPacer(ctx)
+	return func() error {
+		now := m.archiver.currentStreamAndPlacement()
+		if now.stream != m.audited.stream || (now.placement != m.audited.placement && c.gap == nil) {
+			return errInterrupted
+		}
+		return pause(pace.Archive)
+	}
+}
+
+// scanPartition adds the records of partition p to the backup, and returns the horizon for the backup's header.
+func (s *partitionScanner) scanPartition(place *store.Place, p int) (uint64, error) {
 	horizon := s.store.Horizons.ForPartition(p).Recorded
-	if gap != nil {
-		horizon = gap.Horizons[p]
+	if s.gap != nil {
+		horizon = max(s.gap.pin.Horizons[p], s.gap.Stamp)
 	}
 	lo, hi := place.Tokens(p)
 	end := s.store.DetectMovesDuringScan(lo, hi)
 	for lo <= hi {
 		page, err := s.scanPage(lo, hi, horizon)
 		if err != nil {
-			return errs.FromEngine(err)
+			return 0, errs.FromEngine(err)
 		}
 		if s.Kind == archive.BaseBackup || s.PendingBytes() >= archive.PageBytes {
 			err = s.EndPage(page)
@@ -136,17 +172,16 @@ func (s *partitionScanner) scanPartition(place *store.Place, p int, gap *store.A
 			err = s.Pause()
 		}
 		if err != nil {
-			return err
+			return 0, err
 		}
 		lo = page.Hi + 1
 	}
-	if s.Kind == archive.IncrementalBackup && gap == nil {
+	if s.Kind == archive.IncrementalBackup && s.gap == nil {
 		// Read the tombstone GC horizon again, because it may have advanced during the scan. Tombstones below the
 		// new horizon may have been purged before the scan reached them, so the backup is complete only above it.
 		horizon = max(horizon, s.store.Horizons.ForPartition(p).Recorded)
 	}
-	s.AddPartition(p, horizon, gap != nil)
-	return end()
+	return horizon, end()
 }
 
 // scanPage reads up to one page of data, starting at the token lo. It returns the table blocks and the token range
@@ -190,7 +225,10 @@ func (s *partitionScanner) addRecords(scan iter.Seq2[lsm.Record, error], horizon
 		if err != nil {
 			return 0, err
 		}
-		if rec.Max.Stamp > horizon {
+		// A causal record is never omitted, because it may combine newer siblings with one from the gap.
+		if s.gap != nil && rec.Kind == lsm.Value && rec.Max.Stamp > s.gap.ceiling {
+			s.hasOmitted = true
+		} else if rec.Max.Stamp > horizon {
 			s.Add(&rec)
 		}
 		recordsLeft--

@@ -30,6 +30,8 @@ const (
 	reportTimeout = 500 * time.Millisecond
 	// maxSpans limits the number of restorable time spans in a report. The oldest spans are left out.
 	maxSpans = 32
+	// stallThreshold is how far the archive may be behind before the status explains why.
+	stallThreshold = time.Minute
 )
 
 // A memberReport describes one member's archiving progress. Its times are Unix milliseconds.
@@ -51,6 +53,8 @@ type memberReport struct {
 	Placement uint64
 	// Able is set if the member could upload a base backup.
 	Able bool
+	// FillsGap is set while the member has a gap in its archived log that it will fill with incremental backups.
+	FillsGap bool `json:",omitempty"`
 	// Covered holds the times that were restorable when the member last checked the bucket. Audited is the time of
 	// that check.
 	Covered archive.Spans
@@ -74,6 +78,7 @@ func (a *Archiver) localReport() memberReport {
 		r.Since = known.since
 		r.Counting = known.caughtUpStreams
 	}
+	r.FillsGap = a.hasGapToFill()
 	failed := cmp.Or(a.stageError(stageSend), a.stageError(stageBackfill))
 	r.Able = failed == nil && !a.store.Damage.NeedsRecovery()
 	if failed == nil && a.LocalState.get().PutBack != 0 {
@@ -135,10 +140,10 @@ func (a *Archiver) collectReports(ctx context.Context, v *cluster.View, uploadTh
 
 // A Status describes which times can be restored from the archive. See kvstore.ArchiveStatus.
 type Status struct {
-	From, Until int64
-	Behind      time.Duration
-	Gaps        archive.Spans
-	Fault       string
+	From, Until  int64
+	Behind       time.Duration
+	Gaps         archive.Spans
+	Fault, Stall string
 }
 
 // Status computes the archive's status from the members' reports. It does not access the bucket.
@@ -195,7 +200,46 @@ func (a *Archiver) Status(ctx context.Context, v *cluster.View) (s Status) {
 	if s.Until == 0 {
 		s.Behind = run.Since(a.opened)
 	}
+	if s.Behind > stallThreshold {
+		s.Stall = a.explainStall(v, reports, s.Behind)
+	}
 	return s
+}
+
+// explainStall names the members that keep the archive from advancing, and says what to do.
+func (a *Archiver) explainStall(v *cluster.View, reports []memberReport, behind time.Duration) string {
+	// A node that is becoming idle uploads at up to four times its usual interval.
+	maxLag := stallThreshold/2 + 4*a.Every
+	var silent, catchingUp, slow []string
+	for i, r := range reports {
+		switch id := v.Nodes[i].ID; {
+		case !v.HoldsData(i):
+		case r.Through == 0 && !r.Able:
+			silent = append(silent, id)
+		case r.Since == 0 || r.FillsGap:
+			catchingUp = append(catchingUp, id)
+		case a.store.Clock.Time().Sub(archive.TimeFromMillis(r.Current)) > maxLag:
+			slow = append(slow, id)
+		}
+	}
+	var causes []string
+	add := func(format string, ids []string) {
+		if ids != nil {
+			causes = append(causes, fmt.Sprintf(format, strings.Join(ids, ", ")))
+		}
+	}
+	add("it is catching up from the disks of %s", catchingUp)
+	add("the uploads of %s are late", slow)
+	add("no uploads are reported by %s", silent)
+	switch {
+	case catchingUp == nil && behind <= maxLag:
+		return ""
+	case catchingUp == nil && slow == nil:
+		causes = append(causes, "most owners of every key, in each data centre, must run and reach the bucket")
+	default:
+		causes = append(causes, "keep these members running, and if this lasts, check their link to the bucket or write less")
+	}
+	return strings.Join(causes, "; ")
 }
 
 // restorableUntil returns the latest time up to which a read quorum of owners has archived all its data.

@@ -33,6 +33,10 @@ type Config struct {
 
 // A Mover performs one node's part in membership changes and rebalancing.
 type Mover struct {
+	// DelayStreaming, if not nil, reports whether this node should wait before it streams its new partitions. It must
+	// be set before the Mover starts.
+	DelayStreaming func(*cluster.View) bool
+
 	// Counts holds the counters that kvstore.Metrics reports.
 	Counts struct{ BytesIn, BytesOut atomic.Uint64 }
 

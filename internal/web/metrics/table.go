@@ -37,6 +37,15 @@ var clusterMetrics = []metricDef[*statusSummary]{
 		func(r *statusSummary) any { return max(r.Archive.RestorableUntil.Unix(), 0) }},
 	{"archive_behind_seconds", "Time whose writes could be lost with all disks; 0 without an archive.",
 		func(r *statusSummary) any { return r.Archive.Behind.Seconds() }},
+	{"archive_gaps", "Recent periods within the archive's range that cannot be restored.",
+		func(r *statusSummary) any { return len(r.Archive.Gaps) }},
+	{"archive_last_gap_timestamp_seconds", "The end of the last period that cannot be restored; 0 if there is none.",
+		func(r *statusSummary) any {
+			if len(r.Archive.Gaps) == 0 {
+				return 0
+			}
+			return r.Archive.Gaps[len(r.Archive.Gaps)-1].Before.Unix()
+		}},
 	{"archive_faulty", "Whether some member has trouble with the archive; the status says which.",
 		func(r *statusSummary) any { return r.Archive.Fault != "" }},
 	{"advice_pending", "Whether the status of this node has advice, such as for seeds of another cluster.",
