@@ -5,6 +5,7 @@ import (
 	"crypto/x509"
 	"encoding/json"
 	"errors"
+	"fmt"
 	"log/slog"
 	"math"
 	"net/http"
@@ -227,7 +228,7 @@ func TestBrowsingGivesEveryKeyOnce(t *testing.T) {
 		require.NoError(t, db.Counter(key).Add(ctx, 7))
 		want = append(want, queryForKey(key))
 	}
-	for _, next := range []string{"group=g", "browse="} {
+	for _, next := range []string{"group=g", "browse=", "prefix=g"} {
 		var got []string
 		for next != "" {
 			page := ask[keyListPage](t, h, "keys?"+next)
@@ -239,9 +240,35 @@ func TestBrowsingGivesEveryKeyOnce(t *testing.T) {
 		}
 		require.ElementsMatch(t, want, got)
 	}
+	require.Empty(t, ask[keyListPage](t, h, "keys?prefix=n").Items)
+	require.Len(t, ask[keyListPage](t, h, "keys?group=g&prefix="+strings.Repeat("n", 2*keysPerPage)).Items, 3)
+	require.Equal(t, 400, get(h, "/console/api/keys?from=x").Code)
 	for _, bad := range []string{"key?key=", "key?group=g&key=%zz", "place?key=%zz", "keys?group=%zz", "key?key=" + strings.Repeat("k", 1<<17)} {
 		require.Equal(t, 400, get(h, "/console/api/"+bad).Code, "%.30s", bad)
 	}
+}
+
+func TestBrowsingPausesALongSearch(t *testing.T) {
+	withProbes(t, kvtest.Options{Nodes: 5, MinDelay: 150 * time.Millisecond}, func(c probed) {
+		db := c.Node(0).DB()
+		for batch := range 16 {
+			var b kvstore.Batch
+			b.Put(fmt.Sprint("rare/", batch), nil)
+			for i := range 1500 {
+				b.Put(fmt.Sprint("common/", batch, "/", i), nil)
+			}
+			require.NoError(c.T, db.Apply(ctx, &b, kvstore.All))
+		}
+		h := Handler(db, &Options{Keys: &Credentials{}})
+		page := ask[keyListPage](c.T, h, "keys?prefix=rare/")
+		require.True(c.T, page.Unfinished)
+		found := len(page.Items)
+		for page.Next != "" {
+			page = ask[keyListPage](c.T, h, "keys?"+page.Next)
+			found += len(page.Items)
+		}
+		require.Equal(c.T, 16, found)
+	})
 }
 
 func TestOnlyAFewRequestsReadValuesAtOnce(t *testing.T) {

@@ -59,12 +59,12 @@ func diagnoseCluster(s *kvstore.Status, members []memberView, metrics []Metric, 
 func healthyFinding(s *kvstore.Status, members []memberView) finding {
 	if len(members) == 1 {
 		return finding{severityOK, "All is well: the only member answers.",
-			"Each key has one copy. With three members the cluster would outlast the loss of one."}
+			"Each key has one replica. With three members the cluster would survive the loss of one."}
 	}
 	f := finding{severityOK, fmt.Sprintf("All is well: all %d members answer and have their data.", len(members)),
 		"Any one member can stop, and calls go on."}
 	if s.AtRisk > 0 {
-		f.Remedy = "Each key has fewer than three copies, so calls at quorum fail while one of its owners is stopped."
+		f.Remedy = "Each key has fewer than three replicas, so calls at quorum fail while one of its owners is stopped."
 	}
 	return f
 }
@@ -75,7 +75,7 @@ func diagnoseQuorums(s *kvstore.Status, members []memberView) []finding {
 	advice := toSentence(bridge.AdviceBeyondFields(s))
 	if !s.Ready {
 		return []finding{{severityError, s.NodeID + " is not ready, and takes no calls.",
-			cmp.Or(advice, "Its recent events tell what it waits for.")}}
+			cmp.Or(advice, "Its recent events show what it waits for.")}}
 	}
 	away := selectMembers(members, func(m *memberView) bool { return m.Silent })
 	silence := away.formatSentence("does not answer", "do not answer")
@@ -103,7 +103,7 @@ func diagnoseMembers(members []memberView) (all []finding) {
 	if stuck := selectMembers(members, func(m *memberView) bool { return m.RefusesWrites }); len(stuck) > 0 {
 		all = append(all, finding{severityWarning,
 			stuck.formatSentence("takes no writes: its disk is full, hangs or has failed.", "take no writes: their disks are full, hang or have failed."),
-			"Free up space on the volume; after a failure, check the disk and restart the node. Its own console tells which it is."})
+			"Free up space on the volume; after a failure, check the disk and restart the node. Its own console shows which it is."})
 	}
 	if slow := selectMembers(members, func(m *memberView) bool { return m.SlowDisk && !m.RefusesWrites }); len(slow) > 0 {
 		all = append(all, finding{severityWarning,
@@ -168,13 +168,13 @@ func diagnoseLimits(s *kvstore.Status) (all []finding) {
 func diagnoseDataMovement(s *kvstore.Status, members []memberView) []finding {
 	switch behind := selectMembers(members, func(m *memberView) bool { return m.Lacking > 0 && m.Severity == severityTransient }); {
 	case s.Change != nil && s.Change.Waiting != "":
-		return []finding{{severityWarning, "A change of the members is held up.", toSentence(s.Change.Waiting)}}
+		return []finding{{severityWarning, "A membership change is blocked.", toSentence(s.Change.Waiting)}}
 	case s.Change != nil:
 		return []finding{{severityTransient, "The members are changing, and data is moving to its new owners.",
 			"There is nothing to do. Calls go on meanwhile."}}
 	case len(behind) > 0:
 		return []finding{{severityTransient,
-			behind.formatSentence("is catching up on writes that it lacks.", "are catching up on writes that they lack."),
+			behind.formatSentence("is catching up on missed writes.", "are catching up on missed writes."),
 			"That ends by itself. Until then, stop only members that are safe to stop."}}
 	}
 	return nil

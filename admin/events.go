@@ -73,7 +73,7 @@ var remedies = []struct {
 	{[]string{"may be lost", "had synced are lost"}, "Compare what matters with a backup, and write again what is missing."},
 	{[]string{"is not back yet", "healing of lost data"}, "Start all other owners. The data then comes back by itself."},
 	{[]string{"data of this node is gone", "older copy of itself", "does not remember a move", "as an empty one"},
-		"Keep the other members up until this one lacks nothing."},
+		"Keep the other members up until this one has no missing partitions."},
 	{[]string{"damage", "is lost", "cannot be read"},
 		"The other owners bring the data back by themselves. Check this disk, and replace it if that happens again."},
 	{[]string{"another cluster"}, "Check the seeds, and which directory each node was started with."},
@@ -81,7 +81,7 @@ var remedies = []struct {
 	{[]string{"does not take part"}, "Follow the advice above. Usually more members have to be started."},
 	{[]string{"add nodes"}, "Add members, or lower the number of replicas with kvctl change --replicas."},
 	{[]string{"hints could not be stored"}, "Check the free space on this disk. kvctl repair brings the owners together at once."},
-	{[]string{"copy may lack data"}, "Make another backup when this node lacks nothing."},
+	{[]string{"copy may lack data"}, "Make another backup when this node has no missing partitions."},
 	{[]string{"lsm: "}, "Check this node's disk, and its limits of open files and memory."},
 }
 

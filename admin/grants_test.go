@@ -31,6 +31,8 @@ func TestEveryRouteHasAClassAndShowsOnlyGrantedKeys(t *testing.T) {
 		ask("shop", "/console/api/keys?group=user/g", 403)
 		require.Contains(t, ask("shop", "/console/api/keys", 200), "cart/1")
 		require.Contains(t, ask("all", "/console/api/keys", 200), "user/1")
+		ask("shop", "/console/api/keys?prefix=user/", 403)
+		ask("shop", "/console/api/keys?group=user/g&prefix=cart/", 403)
 		for path, route := range routes {
 			require.NotZero(t, route.class, path)
 			if route.class == access.Open {

@@ -13,7 +13,6 @@ import (
 
 	"example.com/kvstore"
 	"example.com/kvstore/internal/base/access"
-	"example.com/kvstore/internal/base/group"
 	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/web/itemjson"
 	"example.com/kvstore/vclock"
@@ -62,7 +61,6 @@ const (
 	maxDetailValueBytes = 1024
 	// maxListedValueBytes is how much of a value is shown in a list of keys or siblings.
 	maxListedValueBytes = 120
-	keysPerPage         = 25
 )
 
 // newItemPreview returns a preview with at most limit bytes of the value. A counter, set or map is decoded and
@@ -195,56 +193,4 @@ func writerLabel(d vclock.Dot) string {
 	// Shorten the writer's ID to four hex digits. Ignore its lowest bit, which encodes the write's consistency
 	// level.
 	return fmt.Sprintf("%04x", uint16(d.Actor>>32)^uint16(d.Actor>>1))
-}
-
-// A keyListPage is one page of keys. Next is the URL query for the next page.
-type keyListPage struct {
-	Items []itemPreview `json:"items"`
-	Next  string        `json:"next,omitempty"`
-	// Partial is set if keys may be missing from the list because the caller lacks permission to see them.
-	Partial bool `json:"partial,omitempty"`
-}
-
-func (h *handler) serveKeyList(w http.ResponseWriter, r *http.Request) {
-	l, err := withReadSlot(h, r, h.readKeyList)
-	writeJSON(w, l, err)
-}
-
-// readKeyList returns the page of keys that follows the "after" parameter, limited to the "group" parameter if
-// present. It reads each key from one owner.
-func (h *handler) readKeyList(r *http.Request) (keyListPage, error) {
-	l := keyListPage{Items: []itemPreview{}}
-	q, err := parseQuery(r)
-	if err != nil {
-		return l, err
-	}
-	opts := []kvstore.ScanOption{kvstore.One, kvstore.Cursor(q.Get("after"))}
-	caller := requestCaller(r)
-	prefix := ""
-	if q.Has("group") {
-		opts = append(opts, kvstore.Group(q.Get("group")))
-		prefix = group.Prefix(q.Get("group"))
-	}
-	if err := caller.Check("console", access.List, prefix); err != nil {
-		return l, err
-	}
-	l.Partial = !caller.May(access.Follow, prefix)
-	for it, err := range h.db.Scan(r.Context(), opts...) {
-		if err != nil {
-			return l, caller.Conceal(err)
-		}
-		if !caller.Sees(it.Key) {
-			continue
-		}
-		if len(l.Items) == keysPerPage {
-			l.Next = q.Encode()
-			break
-		}
-		listed := newItemPreview(it, maxListedValueBytes)
-		listed.Query = queryForKey(it.Key)
-		listed.Siblings = nil
-		l.Items = append(l.Items, listed)
-		q.Set("after", string(it.Cursor()))
-	}
-	return l, nil
 }

@@ -42,6 +42,9 @@ async function fitsEveryWidth(page) {
   }
 }
 
+/** @type {import("../console/api.js").Usage} */
+const noUsage = { exact: true, coverage: 1, total: { keys: 0, bytes: 0 }, other: { keys: 0, bytes: 0 }, prefixes: [], largest: [] };
+
 /** @param {TestContext} t */
 async function wellAndIll(t) {
   const { url, tell, stop } = await stage(t);
@@ -56,7 +59,7 @@ async function wellAndIll(t) {
     await sees(page, "#members [data-id=n2] [data-label='Safe to stop']", "yes");
     for (const call of ["getone", "getquorum", "putquorum"]) await sees(page, "#calls tbody tr", new RegExp(`^${call}[\\d.]+.* [µm]?s$`));
     await page.locator("#calls .chart path.c1[d*=L]").waitFor({ state: "attached" });
-    await sees(page, "#storage", /Log written[\d.]+ KiB\/s.*Recent writes[1-9].*Compaction.*Repair.*Catching up/);
+    await sees(page, "#storage", /Write-ahead log[\d.]+ KiB\/s.*Memtables[1-9].*Compaction.*Repair.*Catching up/);
     await sees(page, "#links tbody tr", / → .*up[\d.]+ [µm]s[\d.]+ [KM]iB$/);
     await sees(page, "#events li", "The members have agreed");
     await page.click("#metrics summary");
@@ -102,9 +105,35 @@ async function wellAndIll(t) {
     await sees(page, ".copies .value", "\\xfe\\x01");
   });
 
+  await t.test("usage and hot keys lead to keys, and Browse filters by prefix", async () => {
+    for (const key of ["img/small/1", "img/large/1", "img/large/2"]) tell("put", key, "x".repeat(5000));
+    await page.goto(`${url}#key=img/large/2`);
+    await sees(page, "#journey .summary", "All 3 owners agree: the key has this value");
+    await sees(page, ".copies .value", "xxx");
+    await page.click("#usage [name=refresh]");
+    await page.locator("#usage [name=open]", { hasText: "img/" }).press("Enter");
+    await sees(page, "#usage nav :focus", "img/");
+    await page.locator("#usage [name=open]", { hasText: "img/large/" }).click();
+    await sees(page, "#usage .prefixes", /Directly under img\/large\/.*2 keys/);
+    await page.click("#usage .total a");
+    await sees(page, "#journey .summary", "2 keys with the prefix img/large/");
+    await page.click("#usage nav :text('All keys')");
+    await sees(page, "#usage tbody a", "sessions");
+
+    await page.fill("#journey [name=key]", "img/s");
+    await page.click("#journey [name=browse]");
+    await sees(page, "#journey .summary", "1 key with the prefix img/s");
+
+    tell("heat", "img/small/1");
+    await page.locator("#hot a", { hasText: "img/small/1" }).press("Enter");
+    await sees(page, "#journey .summary", "All 3 owners agree");
+    await sees(page, "#journey h2:focus", "Journey");
+    assert.equal(await page.locator("main img, #markup").count(), 0);
+  });
+
   await t.test("a screen reader is told what everything is", async () => {
     const tree = await page.locator("main").ariaSnapshot();
-    for (const name of ["Is it well?", "Ring", "Members", "Journey of a key", "Calls", "Disk and memory", "Recent events"]) {
+    for (const name of ["Cluster health", "Hot keys", "Slow calls", "Usage", "Ring", "Members", "Journey of a key", "Calls", "Disk and memory", "Recent events"]) {
       assert.ok(tree.includes(`region "${name}"`), name);
     }
     assert.match(tree, /status:\s+- '?heading/);
@@ -121,6 +150,9 @@ async function wellAndIll(t) {
 
     tell("lag", "n2", "300ms");
     await sees(page, "#verdict", "n2 is slow: it answers much later");
+    tell("lag", "n3", "300ms");
+    await sees(page, "#slow tbody tr", /sessions › user-.* at n1 · waited for .*n[23]/);
+    tell("lag", "n3", "0s");
     tell("lag", "n2", "0s");
     tell("disk", "n3", "600ms");
     await sees(page, "#verdict", "n3 is slow: its writes wait for its disk");
@@ -157,18 +189,25 @@ async function tokensAndMoves(t) {
   };
   await sees(page, "#verdict h1", "needs a token");
   await give("wrong");
-  await sees(page, "#verdict h1", "does not take that token");
+  await sees(page, "#verdict h1", "does not accept that token");
   await give("for-status");
   await sees(page, "#journey .summary", /belongs to n\d, n\d and n\d. Keys and values need the token for keys/);
-  assert.doesNotMatch(await page.content(), /secret/);
+  await sees(page, "#hot", "needs a token");
+  assert.doesNotMatch(await page.content(), /secret|sessions/);
+  await page.click("#usage [name=unlock]");
+  await page.locator("#journey [name=token]:focus").waitFor();
   await give("for-keys");
   await sees(page, ".copies .value", "secret");
+  await sees(page, "#usage tbody", "sessions");
 
   tell("join", "n4");
-  await sees(page, "#move", /n4 is joining. [\d,]+ of [\d,]+ copies of partitions have arrived/);
+  await sees(page, "#move", /n4 is joining. [\d,]+ of [\d,]+ partition replicas have arrived/);
   await sees(page, "#members [data-id=n4] .state", "joining");
   tell("stop", "n2");
   await sees(page, "#verdict", /n2 does not answer.*start/i);
+  await sees(page, "#hot .problems", /Missing from this report: .*n2/);
+  const [members, ring] = await Promise.all(["#members", "#ring"].map((panel) => page.locator(panel).boundingBox()));
+  assert.ok(members && ring && members.y < ring.y, "a phone shows the members first");
   await page.locator("#ring path.is-bad[data-id=n2]").first().waitFor();
   await sees(page, "#members [data-id=n3] [data-label='Safe to stop']", /^no$/);
   await sees(page, "#events li", /n2 is unreachable.*What to do/);
@@ -187,6 +226,9 @@ async function largeAndLong(t) {
   let states = 0, pace = 1000;
   const answers = {
     loads: () => ({}),
+    top: () => ({ rows: [{ kind: "key", key: `k${states}`, query: `key=k${states}`, reads_per_second: states, writes_per_second: 0 }] }),
+    slow: () => ({ rows: [], missing: ids.map((node) => ({ node, reason: "no answer" })) }),
+    usage: () => noUsage,
     ring: () => ({
       partitions: 400, members: ids,
       runs: ids.flatMap((_, i) => [1, 3, 5, 7].map((step) => ({ owners: [i, (i + step) % 100, (i + 2 * step) % 100], count: 1 }))),
@@ -239,10 +281,61 @@ async function largeAndLong(t) {
   assert.ok(after.usedSize < before.usedSize + 250_000, "memory piles up");
 }
 
+/**
+ * Serves the reports that a small healthy cluster does not produce.
+ * @param {TestContext} t
+ */
+async function unusualReports(t) {
+  const { url } = await stage(t, "-members", "1");
+  /** @type {State} */
+  const state = await (await fetch(`${url}api/state`)).json();
+  state.pace = 300;
+  state.status.Archive = { Enabled: true, RestorableUntil: new Date(state.time - 3 * 86_400_000).toISOString() };
+  /** @type {Record<string, object | undefined>} */
+  const answers = { state, top: { rows: [] }, slow: { rows: [] }, usage: noUsage };
+  const page = await openPage(t, url, {
+    allow: /status of 503/,
+    prepare: (page) => page.route(/\/api\/(state|top|slow|usage)/, (route) => {
+      const json = answers[new URL(route.request().url()).pathname.split("/").pop() ?? ""];
+      return route.fulfill(json ? { json } : { status: 503, json: { message: "not ready" } });
+    }),
+  });
+  await sees(page, "#verdict .figures", /restorable until \d+ \w+ \d{4}, \d\d:\d\d:\d\d3 days ago/);
+  await sees(page, "#hot", "No key or group has been busy");
+  await sees(page, "#slow", "No recent call");
+  await sees(page, "#usage", "There are no keys");
+
+  answers.top = undefined;
+  await sees(page, "#hot", "could not be loaded: not ready");
+
+  const key = `<img src="x">\u202e${"long".repeat(60)}`;
+  const size = { keys: 99_999, bytes: 9e8 };
+  const names = [{ kind: "key", key, truncated: true }, { kind: "group key", group: { base64: "/wA=" }, key, query: "key=k" }];
+  const call = { time: new Date().toISOString(), node: "n1", call: "put", seconds: 2, waited_for: "n2", error: "timeout" };
+  answers.top = { restricted: true, rows: names.map((name) => ({ ...name, reads_per_second: 99_999, writes_per_second: 0.5 })) };
+  answers.slow = { rows: [...names, { kind: "hidden" }].map((name) => ({ ...name, ...call })) };
+  answers.usage = {
+    exact: false, coverage: 0.5, total: size, other: size, missing: [{ node: "n2", reason: "no answer" }],
+    prefixes: [{ prefix: key, query: "prefix=p", ...size }], largest: names.map((name) => ({ ...name, ...size })),
+  };
+  await page.click("#usage [name=refresh]");
+  await page.click("#usage [name=open]");
+  for (const panel of ["#hot", "#slow", "#usage"]) await sees(page, panel, '\\xff\\x00 › <img src="x">\\u{202e}long');
+  await sees(page, "#hot .problems", /^Only keys that your token may read/);
+  await sees(page, "#slow tr", /hidden key.*Failed: timeout/);
+  await sees(page, "#usage", /n2 \(no answer\).*Only 50 % of the partitions.*estimate.*Other prefixes/s);
+  assert.equal(await page.locator("main img").count(), 0);
+  await fitsEveryWidth(page);
+
+  state.showsKeys = false;
+  await sees(page, "#usage", "This console shows no keys");
+}
+
 // They mostly wait for the page's next refresh, so they run side by side.
 describe("the console", { concurrency: true }, () => {
   const limit = { timeout: 240_000 };
   test("three members, well and ill", limit, wellAndIll);
   test("tokens, a move and a lost member", limit, tokensAndMoves);
+  test("empty, failed, partial and estimated reports", limit, unusualReports);
   test("a page with 100 members stays open and does not grow", limit, largeAndLong);
 });

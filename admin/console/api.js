@@ -27,7 +27,18 @@
  * @typedef {{ node: string, state: string, error?: string, item: Item, clock: { writer: string, time: number }[] | null,
  *   behindSince?: number, hints?: string[], marks?: string[] }} Copy
  * @typedef {{ time: number, place: Place, copies: Copy[] | null }} Journey
- * @typedef {{ items: Item[], next?: string, partial?: boolean }} Listing
+ * @typedef {{ items: Item[], next?: string, partial?: boolean, unfinished?: boolean }} Listing
+ * @typedef {{ missing?: { node: string, reason: string }[], restricted?: boolean }} Report
+ * @typedef {{ kind: "key" | "group key" | "group" | "hidden" | "", group?: Bytes, key?: Bytes, truncated?: boolean,
+ *   query?: string }} Name
+ * @typedef {Report & { rows: (Name & { reads_per_second: number, writes_per_second: number })[] }} HotKeys
+ * @typedef {Name & { time: string, node: string, call: string, keys?: number, seconds: number, waited_for: string,
+ *   error?: string }} SlowCall
+ * @typedef {Report & { rows: SlowCall[] }} SlowCalls
+ * @typedef {{ keys: number, bytes: number }} Size
+ * @typedef {Size & { prefix: Bytes, truncated?: boolean, query?: string }} PrefixUsage
+ * @typedef {Report & { exact: boolean, coverage: number, total: Size, other: Size, prefixes: PrefixUsage[],
+ *   largest: (Name & Size)[] }} Usage
  */
 
 /** The error for a failed API request. Its status is 0 if no response arrived. */
@@ -87,7 +98,7 @@ export async function ask(path, use = "status") {
     throw new Refusal(status, body.message);
   } catch (error) {
     if (error instanceof Refusal) throw error;
-    throw status >= 300 ? new Refusal(status, `the answer has the status ${status}`) : new Refusal(0, "no answer came");
+    throw status >= 300 ? new Refusal(status, `HTTP status ${status}`) : new Refusal(0, "the node did not respond");
   } finally {
     clearTimeout(timer);
   }

@@ -18,7 +18,7 @@ const rates = [
 /** @type {Line[]} */
 const latencies = [
   { name: "median", colour: "c3", of: (calls) => percentile(calls, 0.5) },
-  { name: "99 %", colour: "c2", of: (calls) => percentile(calls, 0.99) },
+  { name: "p99", colour: "c2", of: (calls) => percentile(calls, 0.99) },
 ];
 
 /**
@@ -61,9 +61,9 @@ function chart(title, lines, steps, format, least) {
 
 /** @param {Calls[]} calls */
 function table(calls) {
-  if (calls.length === 0) return h("p", { class: "empty" }, "This node has had no calls yet. Other members may have: their table shows the load of each.");
+  if (calls.length === 0) return h("p", { class: "empty" }, "This node has had no calls yet. The table of members shows the load of the others.");
   return h("table", { "aria-label": "Calls by kind and level" },
-    h("thead", null, h("tr", null, ["Call", "Level", "Calls/s", "Median", "90 %", "99 %"].map((title, i) =>
+    h("thead", null, h("tr", null, ["Call", "Level", "Calls/s", "Median", "p90", "p99"].map((title, i) =>
       h("th", { scope: "col", class: i > 1 && "right" }, title)))),
     h("tbody", null, calls.map((c) => h("tr", { class: c.calls === 0 && "muted" },
       h("th", { scope: "row" }, c.call.replace("_", " ")),
@@ -77,7 +77,7 @@ export function showCalls(past) {
   const steps = past.samples.slice(1).map((now, i) => ({ time: now.time, calls: callsBetween(past.samples[i], now) }));
   const failures = past.rate("read_failures_total") + past.rate("write_failures_total");
   show(find("#calls .body"),
-    h("div", { class: "charts" }, chart("Calls a second", rates, steps, figure, 10), chart("Latency", latencies, steps, duration, 1e-4)),
+    h("div", { class: "charts" }, chart("Calls per second", rates, steps, figure, 10), chart("Latency", latencies, steps, duration, 1e-4)),
     table(callsBetween(...past.recent())),
     h("p", { class: `note ${failures > 0 ? "bad" : "muted"}` },
       `In the last ${recently / 1000} s `, failures > 0 ? `calls have failed for ${figure(failures)} keys a second.` : "no call has failed."));

@@ -7,7 +7,7 @@ import { colourOf } from "./ring.js";
 /** @typedef {import("./api.js").Copy} Copy */
 
 /** The text for each state in which an owner has no value. @type {Record<string, string>} */
-const lacking = { absent: "Holds nothing.", tombstone: "Holds a mark that the key was deleted.", expired: "Holds a value that has expired." };
+const lacking = { absent: "Holds nothing.", tombstone: "Holds a tombstone: the key was deleted.", expired: "Holds a value that has expired." };
 
 /** The maximum number of siblings or vector clock entries on a card. */
 const shownLines = 6;
@@ -29,8 +29,8 @@ export function summary(copies) {
   const names = (/** @type {Copy[]} */ some) => listed(some.map((c) => c.node));
   const [silent, answered] = [copies.filter((c) => c.error), copies.filter((c) => !c.error)];
   const behind = copies.filter((c) => c.behindSince);
-  const silence = silent.length > 0 ? ` ${names(silent)} cannot tell.` : "";
-  if (answered.length === 0) return "No owner of this key can tell what it holds.";
+  const silence = silent.length > 0 ? ` ${names(silent)} could not be read.` : "";
+  if (answered.length === 0) return "No replica of this key could be read.";
   if (behind.length > 0) return `${names(behind)} ${behind.length > 1 ? "are" : "is"} behind.${silence}`;
   const { state, item } = answered[0];
   const who = answered.length === 1 ? `${answered[0].node} says that` : `${silent.length > 0 ? names(answered) : `All ${answered.length} owners`} agree:`;
@@ -45,8 +45,8 @@ export function summary(copies) {
  */
 function standing(c, now) {
   const waits = [
-    c.hints && `${listed(c.hints)} ${c.hints.length > 1 ? "keep" : "keeps"} a write for it, and will hand that over.`,
-    c.marks && "It is due to compare this partition with the other owners.",
+    c.hints && `${listed(c.hints)} ${c.hints.length > 1 ? "keep" : "keeps"} a hint for it, and will deliver that write.`,
+    c.marks && "Anti-entropy is pending for this partition.",
   ].filter(Boolean).join(" ");
   if (c.error) return h("p", { class: "standing" }, `${c.error}. ${waits}`);
   if (!c.behindSince) return waits && h("p", { class: "standing" }, waits);

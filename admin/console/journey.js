@@ -49,7 +49,7 @@ function drawJourney({ place, copies, time: now }) {
   }
   const copy = newest(copies);
   if (copy && copy.item.version !== changes[0]?.copy.item.version) changes = [{ time: now, copy }, ...changes.slice(0, keptChanges - 1)];
-  const note = h("p", { class: "note muted" }, "Following a key repairs nothing. A clock has the latest write that the copy has seen of each writer.");
+  const note = h("p", { class: "note muted" }, "This view triggers no read repair. The clock lists each writer's latest write that the replica has seen.");
   draw(summary(copies), place, cards(copies, now), note, changes.length > 1 && h("div", { class: "changes" },
     h("h3", null, "Changes that this page has seen"),
     h("ol", null, changes.map(({ time: seen, copy: { item, state } }) => h("li", null,
@@ -58,14 +58,19 @@ function drawJourney({ place, copies, time: now }) {
 }
 
 /** @param {import("./api.js").Listing} listing */
-function drawListing({ items, next, partial }) {
+function drawListing({ items, next, partial, unfinished }) {
   const group = wanted().get("group");
-  const where = group === null ? (partial ? " that your grant may read" : " in the store") : [" in the group ", text(group)];
+  const prefix = wanted().get("prefix");
+  const where = [
+    prefix ? [" with the prefix ", text(prefix)] : [],
+    group === null ? (partial ? " that your grant may read" : " in the store") : [" in the group ", text(group)],
+  ].flat();
+  const more = next && h("p", { class: "note" }, h("a", { href: `#${next}` }, unfinished ? "Continue searching" : "Next keys"));
   if (items.length === 0) {
-    draw(["There are no keys", where, "."].flat());
+    draw([wanted().has("after") ? "Found no more keys" : "Found no keys", ...where, unfinished ? " so far." : "."], undefined, more);
     return;
   }
-  draw([next || wanted().has("after") ? `${items.length} of the keys` : plural(items.length, "key"), where, ", in no order. Choose one to follow it."].flat(), undefined,
+  draw([next || wanted().has("after") ? `${items.length} of the keys` : plural(items.length, "key"), ...where, ", unsorted. Choose one to follow it."], undefined,
     h("div", { class: "scrolls" }, h("table", { class: "keys", "aria-label": "Keys" },
       h("thead", null, h("tr", null, h("th", { scope: "col" }, "Key"), h("th", { scope: "col" }, "Value"), h("th", { scope: "col", class: "right" }, "Size"))),
       h("tbody", null, items.map((item) => h("tr", null,
@@ -73,7 +78,7 @@ function drawListing({ items, next, partial }) {
           group === null && item.group !== undefined && h("span", { class: "muted" }, text(item.group), " › "), text(item.key ?? ""))),
         h("td", { class: "left" }, valueOf(item)),
         h("td", null, bytes(item.size))))))),
-    next && h("p", { class: "note" }, h("a", { href: `#${next}` }, "Next keys")));
+    more);
 }
 
 /**
@@ -91,7 +96,7 @@ async function read() {
     return () => drawListing(listing);
   }
   return () => draw(refused, undefined, h("p", { class: "empty" }, showsKeys
-    ? "Type a key to see where it lives, what each owner holds, and who is behind. Or browse a group, or all keys."
+    ? "Type a key to see where it lives, what each owner holds, and who is behind. Or browse a prefix, a group, or all keys."
     : "Type a key to see its place on the ring, and its owners."));
 }
 
@@ -124,7 +129,7 @@ function follow() {
   // A token that was denied access to the previous key may have access to this key.
   refused = "";
   unlock.hidden = true;
-  input("key").value = wanted().get("key") ?? "";
+  input("key").value = wanted().get("key") ?? wanted().get("prefix") ?? "";
   input("group").value = wanted().get("group") ?? "";
   // The focused link is about to be removed, so move the focus to the heading.
   if (find("#journey .body").contains(document.activeElement)) find("#journey h2").focus();
@@ -152,7 +157,18 @@ export function showJourney(state) {
   else if ((wanted().has("key") || failed) && !waiting) void refresh();
 }
 
-const browse = () => go({ browse: "" });
+/** Brings the panel into view, for a link in another panel. */
+export function focusJourney() {
+  find("#journey h2").focus({ preventScroll: true });
+  find("#journey").scrollIntoView();
+}
+
+export function askForKeysToken() {
+  unlock.hidden = false;
+  find("#journey .unlock input").focus();
+}
+
+const browse = () => go(input("key").value ? { prefix: input("key").value } : { browse: "" });
 
 form.addEventListener("submit", (event) => {
   event.preventDefault();

@@ -1,6 +1,7 @@
 // The console polls the node's state at the interval that the node specifies, and passes it to the panels. Polling
 // stops while the console is paused or the tab is hidden.
 
+import { showActivity } from "./activity.js";
 import { ask, membersOf, Refusal, setToken, tokenFor } from "./api.js";
 import { showCalls } from "./calls.js";
 import { find, h, show } from "./dom.js";
@@ -12,6 +13,7 @@ import { Past } from "./past.js";
 import { showRing } from "./ring.js";
 import { showLinks } from "./links.js";
 import { showStorage } from "./storage.js";
+import { showUsage } from "./usage.js";
 import { showFigures, showFindings } from "./verdict.js";
 
 /** @typedef {import("./api.js").State} State */
@@ -45,9 +47,11 @@ async function showState(state) {
     version !== "" && ` · ${version}`);
   for (const scope of document.querySelectorAll(".scope")) show(scope, `at ${status.NodeID}`);
   showFindings(state.verdict, status.Cluster);
-  showFigures(status, past);
+  showFigures(status, past, state.time);
   showMembers(status, members);
   showJourney(state);
+  showActivity(state);
+  showUsage(state);
   showCalls(past);
   showStorage(past, members.find((m) => m.Self)?.load);
   showLinks(status);
@@ -73,16 +77,16 @@ function showRefusal({ status, message }) {
     find("#panels").hidden = pause.hidden = true;
     signIn.hidden = false;
     showFindings([tokenFor("status")
-      ? { tone: "warn", says: "The node does not take that token.", remedy: "Give the one that /status takes." }
-      : { tone: "warn", says: "This console needs a token.", remedy: "Give the one that /status takes." }]);
+      ? { tone: "warn", says: "The node does not accept that token.", remedy: "Enter the token for /status." }
+      : { tone: "warn", says: "This console needs a token.", remedy: "Enter the token for /status." }]);
     find("#sign-in input").focus();
     return;
   }
   const since = latest ? ` What you see below is from ${time(latest.time)}.` : "";
   showFindings([{
     tone: "bad",
-    says: status === 0 ? `${latest?.status.NodeID ?? "The node"} does not answer this page.` : `The node cannot tell how it is: ${message}.`,
-    remedy: `The cluster may be well: open the console of another member. This page keeps trying.${since}`,
+    says: status === 0 ? `${latest?.status.NodeID ?? "The node"} does not answer this page.` : `The node cannot report its status: ${message}.`,
+    remedy: `The cluster may be healthy: open the console of another member. This page keeps trying.${since}`,
   }], latest?.status.Cluster);
 }
 
@@ -121,7 +125,7 @@ signIn.addEventListener("submit", (event) => {
 pause.addEventListener("click", () => {
   paused = !paused;
   pause.classList.toggle("primary", paused);
-  show(pause, paused ? "Paused: go on" : "Pause");
+  show(pause, paused ? "Resume" : "Pause");
   void refresh();
 });
 document.addEventListener("visibilitychange", refresh);

@@ -25,7 +25,7 @@ const columns = [
   { title: "Disk wait", means: "How long its latest writes waited for the disk", cell: (m) => duration((m.load?.QueueDelay ?? NaN) / 1e9), stands: (m) => m.slowDisk },
   { title: "Round trip", means: "How long it takes to answer this node", cell: (m) => duration(m.load && !m.Self ? m.load.RoundTrip / 1e9 : NaN), stands: (m) => m.slowAnswers },
   { title: "Disk free", means: "The free space on its volume", cell: (m) => (m.load && m.load.FreeBytes >= 0 ? bytes(m.load.FreeBytes) : none), stands: (m) => m.shortOfDisk },
-  { title: "Lacks", means: "Partitions whose data it has yet to get", cell: (m) => (m.Silent ? none : count(m.Lacking)), stands: (m) => !m.Silent && m.Lacking > 0 },
+  { title: "Missing partitions", means: "Partitions whose data it has not received yet", cell: (m) => (m.Silent ? none : count(m.Lacking)), stands: (m) => !m.Silent && m.Lacking > 0 },
   { title: "Hints", means: "Writes that this node keeps for it", cell: (m) => count(m.Kept.Hints), stands: (m) => m.Kept.Hints > 0 },
   { title: "Safe to stop", means: "Whether all keys keep their quorum without it", cell: safety, stands: (m) => !m.SafeToStop },
 ];
@@ -63,7 +63,7 @@ function draw() {
   show(find("#members tbody"), shown.map(row));
   show(find("#members .note"),
     !search.hidden && `${words ? `${shown.length} of ` : ""}${members.length} members, the worst first. `,
-    "Lacks: partitions that a member has yet to get. Hints: writes that this node keeps for it.");
+    "Hints are writes that this node keeps for a member that missed them (hinted handoff).");
 }
 
 const byName = new Intl.Collator("en", { numeric: true });
@@ -94,10 +94,10 @@ function showMove(change) {
   };
   show(find("#move .body"),
     h("p", null, who((m) => m.Joining, "joining"), who((m) => m.Leaving, "leaving"),
-      change.Total > 0 ? `${count(change.Partitions)} of ${count(change.Total)} copies of partitions have arrived, with ${bytes(change.Bytes)}.` : "No data is moving yet.",
+      change.Total > 0 ? `${count(change.Partitions)} of ${count(change.Total)} partition replicas have arrived, with ${bytes(change.Bytes)}.` : "No data is moving yet.",
       change.Rate > 0 && !change.Waiting && ` At ${bytes(change.Rate)} a second the rest takes about ${duration(change.Left / 1e9)}.`),
-    h("progress", { max: Math.max(change.Total, 1), value: change.Partitions, "aria-label": "Copies that have arrived" }),
-    change.Waiting && h("p", { class: "warn" }, `It is held up: ${change.Waiting}`));
+    h("progress", { max: Math.max(change.Total, 1), value: change.Partitions, "aria-label": "Replicas that have arrived" }),
+    change.Waiting && h("p", { class: "warn" }, `Rebalancing is blocked: ${change.Waiting}`));
 }
 
 show(find("#members thead"), h("tr", { role: "row" },

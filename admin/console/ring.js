@@ -132,7 +132,7 @@ function draw() {
   const copies = layout.runs[0]?.owners.length ?? 0;
   const [big, small] = pointed ? [count(pointed.Partitions), `partitions at ${pointed.ID.slice(-12)}`]
     : place ? [count(place.partition), "is the key's partition"]
-    : [count(layout.partitions), `partitions, ${plural(copies, "copy", "copies")}`];
+    : [count(layout.partitions), `partitions, ${plural(copies, "replica")}`];
   show(find("#ring .marks"), labels(), needle(), svg("text", { class: "big", y: -8 }, big), svg("text", { class: "small", y: 20 }, small));
   show(find("#ring .route"), route());
 

@@ -28,11 +28,11 @@ export function showStorage(past, load) {
   const used = load?.UsedBytes ?? past.value("table_bytes") - cold;
   const free = load?.FreeBytes ?? -1;
   /** @type {Fact[]} */
-  const disk = [["Tables", count(past.value("tables"))], ["Log written", `${bytes(past.rate("log_written_bytes_total"))}/s`]];
+  const disk = [["Tables", count(past.value("tables"))], ["Write-ahead log", `${bytes(past.rate("log_written_bytes_total"))}/s`]];
   if (cold > 0) disk.push(["In the cold directory", bytes(cold)]);
 
   /** @type {[string, number, string][]} */
-  const memory = [["Recent writes", past.value("memtable_bytes"), "c0"], ["Cache", past.value("cache_bytes"), "c1"], ["Indexes", past.value("index_bytes"), "c2"]];
+  const memory = [["Memtables", past.value("memtable_bytes"), "c0"], ["Cache", past.value("cache_bytes"), "c1"], ["Indexes", past.value("index_bytes"), "c2"]];
   const budget = past.value("memory_budget_bytes");
   const debt = past.value("compaction_debt_bytes");
   const heldUp = past.rate("log_stall_seconds_total");
@@ -45,14 +45,14 @@ export function showStorage(past, load) {
     part("Memory", `${bytes(memory.reduce((sum, [, n]) => sum + n, 0))} of ${bytes(budget)}`,
       bar(budget, memory.map(([, n, colour]) => [n, colour])),
       memory.map(([label, n, colour]) => [label, bytes(n), colour])),
-    part("Compaction", debt > 0 ? `${bytes(debt)} to do` : "nothing to do", null, [
+    part("Compaction", debt > 0 ? `${bytes(debt)} pending` : "idle", null, [
       ["Rewritten", `${bytes(past.rate("compacted_bytes_total"))}/s`],
       ["Waiting", behind("compaction_age_seconds")],
-      ["Writes held up", `${percent(Math.min(heldUp, 1))} of the time`],
+      ["Write stalls", `${percent(Math.min(heldUp, 1))} of the time`],
     ]),
-    part("Repair", horizon > 0 ? `replicas proven equal ${duration(horizon)} ago` : "nothing to do", null, [
-      ["Keeps hints", behind("hint_age_seconds")],
+    part("Repair", horizon > 0 ? `replicas in sync ${duration(horizon)} ago` : "idle", null, [
+      ["Hinted handoff", behind("hint_age_seconds")],
       ["Catching up", behind("catch_up_age_seconds")],
-      ["Copying partitions", behind("move_age_seconds")],
+      ["Rebalancing", behind("move_age_seconds")],
     ]));
 }

@@ -1,7 +1,7 @@
 // Renders the health summary at the top of the page.
 
 import { find, h, show } from "./dom.js";
-import { count, duration, figure, none } from "./format.js";
+import { count, duration, figure, none, time } from "./format.js";
 import { callsBetween, percentile, rateOf } from "./past.js";
 
 /** Each severity has a symbol, so that no information is conveyed by colour alone. */
@@ -28,19 +28,21 @@ export function showFindings([first, ...others], cluster = "kvstore") {
 /**
  * @param {import("./api.js").Status} status
  * @param {import("./past.js").Past} past
+ * @param {number} now the node's time
  */
-export function showFigures(status, past) {
+export function showFigures(status, past, now) {
   const members = status.Members ?? [];
   const calls = callsBetween(...past.recent());
   const figures = [
     ["Members answering", `${members.filter((m) => !m.Silent).length} of ${members.length}`],
     ["Keys, estimated", count(status.EstimatedKeys)],
-    [`Calls a second at ${status.NodeID}`, past.samples.length > 1 ? figure(rateOf(calls)) : none],
-    ["99 % of them within", duration(percentile(calls, 0.99))],
+    [`Calls/s at ${status.NodeID}`, past.samples.length > 1 ? figure(rateOf(calls)) : none],
+    ["p99 latency", duration(percentile(calls, 0.99))],
   ];
   if (status.Archive?.Enabled) {
-    const until = new Date(status.Archive.RestorableUntil);
-    figures.push(["Archive restorable until", until.getTime() > 0 ? until.toLocaleTimeString() : none]);
+    const until = Date.parse(status.Archive.RestorableUntil);
+    const age = duration(Math.max(1, Math.round((now - until) / 1000)));
+    figures.push(until > 0 ? [`Archive restorable until ${time(until)}`, `${age} ago`] : ["Archive not restorable yet", none]);
   }
   show(find("#verdict .figures"), figures.map(([label, value]) =>
     h("div", null, h("dt", { class: "label" }, label), h("dd", { class: "figure" }, value))));

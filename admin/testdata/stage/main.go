@@ -133,6 +133,10 @@ func obey(db *kvstore.DB, verb string, args []string) {
 		retry(func() (kvstore.Version, error) {
 			return db.Put(ctx, kvstore.Group(args[0]).Key("\xff\x00"), []byte("\xfe\x01"))
 		})
+	case "heat": // KEY
+		for range 2000 {
+			db.Get(ctx, args[0], kvstore.One)
+		}
 	case "disk": // NODE DURATION
 		syncTimes.Store(args[0], must(time.ParseDuration(args[1])))
 	case "lag": // NODE DURATION

@@ -1,0 +1,98 @@
+package admin
+
+import (
+	"fmt"
+	"net/http"
+	"strconv"
+	"strings"
+	"time"
+
+	"example.com/kvstore"
+	"example.com/kvstore/internal/base/access"
+	"example.com/kvstore/internal/base/group"
+	"example.com/kvstore/internal/base/run"
+)
+
+const (
+	keysPerPage = 25
+	// maxSearchTime limits one request's search for a rare prefix, which would otherwise read the whole store.
+	maxSearchTime = 2 * time.Second
+)
+
+// A keyListPage is one page of keys. Next is the URL query for the next page.
+type keyListPage struct {
+	Items []itemPreview `json:"items"`
+	Next  string        `json:"next,omitempty"`
+	// Partial is set if keys may be missing from the list because the caller lacks permission to see them.
+	Partial bool `json:"partial,omitempty"`
+	// Unfinished is set if the page is short because the search ran out of time.
+	Unfinished bool `json:"unfinished,omitempty"`
+}
+
+func (h *handler) serveKeyList(w http.ResponseWriter, r *http.Request) {
+	l, err := withReadSlot(h, r, h.readKeyList)
+	writeJSON(w, l, err)
+}
+
+// readKeyList returns the page of keys that follows the key "after" and the hash "from". It reads each key from one
+// owner. With a "group", the parameter "prefix" selects names in that group. Otherwise it selects both keys and
+// groups, as in the usage report.
+func (h *handler) readKeyList(r *http.Request) (keyListPage, error) {
+	l := keyListPage{Items: []itemPreview{}}
+	q, err := parseQuery(r)
+	if err != nil {
+		return l, err
+	}
+	from, err := strconv.ParseUint(q.Get("from"), 10, 64)
+	if err != nil && q.Has("from") {
+		return l, fmt.Errorf("%w: the position in the link is not a number; browse again from the start", kvstore.ErrInvalid)
+	}
+	opts := []kvstore.ScanOption{kvstore.One, kvstore.Cursor(q.Get("after"))}
+	caller := requestCaller(r)
+	prefix := q.Get("prefix")
+	inGroup := q.Has("group")
+	if inGroup {
+		opts = append(opts, kvstore.Group(q.Get("group")), kvstore.Prefix(prefix))
+		prefix = group.Prefix(q.Get("group"))
+	}
+	if err := caller.Check("console", access.List, prefix); err != nil {
+		return l, err
+	}
+	l.Partial = !caller.May(access.Follow, prefix)
+	began := run.Now()
+	for page, err := range h.db.Pages(r.Context(), from, opts...) {
+		if err != nil {
+			return l, caller.Conceal(err)
+		}
+		for _, it := range page.Items {
+			selected := inGroup || keyOrGroupHasPrefix(it.Key, prefix)
+			if !selected || !caller.Sees(it.Key) {
+				continue
+			}
+			if len(l.Items) == keysPerPage {
+				l.Next = q.Encode()
+				return l, nil
+			}
+			listed := newItemPreview(it, maxListedValueBytes)
+			listed.Query = queryForKey(it.Key)
+			listed.Siblings = nil
+			l.Items = append(l.Items, listed)
+			q.Set("after", string(it.Cursor()))
+		}
+		if !inGroup && !page.Last && run.Since(began) > maxSearchTime {
+			q.Set("from", strconv.FormatUint(caller.Blur(from, page.Next), 10))
+			l.Next = q.Encode()
+			l.Unfinished = true
+			break
+		}
+	}
+	return l, nil
+}
+
+// keyOrGroupHasPrefix reports whether key begins with prefix or, if it belongs to a group, the group's name does.
+func keyOrGroupHasPrefix(key, prefix string) bool {
+	if name, _, ok := group.Split(key); ok {
+		return strings.HasPrefix(name, prefix)
+	}
+	return strings.HasPrefix(key, prefix)
+}
