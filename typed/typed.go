@@ -136,7 +136,7 @@ func (v *Values[T]) decode(it kvstore.Item) (Item[T], error) {
 	}
 	value, err := v.codec.Decode(it.Value)
 	if err != nil {
-		return Item[T]{Item: it}, fmt.Errorf("%w than %v: key %s: %w",
+		return Item[T]{Item: it}, fmt.Errorf("%w for %v: key %s: %w",
 			kvstore.ErrWrongType, reflect.TypeFor[T](), kvstore.QuoteKey(it.Key), err)
 	}
 	return Item[T]{it, value}, nil

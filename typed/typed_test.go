@@ -84,7 +84,7 @@ func TestBadValuesAreNoZeroValues(t *testing.T) {
 		require.NoError(t, err)
 		got, err := carts.Get(ctx, group.Key(value))
 		require.ErrorIs(t, err, kvstore.ErrWrongType, value)
-		require.ErrorContains(t, err, `of group "carts"`)
+		require.Regexp(t, `wrong type of value for \w+\.cart: key .* of group "carts"`, err.Error())
 		require.Zero(t, got)
 		_, err = carts.Update(ctx, group.Key(value), add("milk"))
 		require.ErrorIs(t, err, kvstore.ErrWrongType, value)
