@@ -21,14 +21,15 @@ type expiryField struct {
 }
 
 // expiryFields lists the usual names for an expiry in order of precedence. Points in time come first, because they
-// stay correct as the file ages.
+// stay correct as the file ages. The last names often describe the value, such as a coupon, so any other expiry wins.
 var expiryFields = []expiryField{
-	{"expires", 0}, {"expires_at", 0}, {"expire_at", 0}, {"pexpireat", 0}, {"expires_on", 0}, {"exp", 0},
+	{"expires", 0}, {"expires_at", 0}, {"expire_at", 0}, {"pexpireat", 0},
 	{"expiration_time", 0}, {"expiry_time", 0}, {"expire_time", 0}, {"pexpiretime", 0},
-	{"expiration_date", 0}, {"expiry_date", 0}, {"expire_date", 0}, {"valid_until", 0},
+	{"expires_at_ms", 0}, {"expire_at_ms", 0},
 	{"expiration", time.Second}, {"expiry", time.Second}, {"expire", time.Second},
 	{"ttl", time.Second}, {"ttl_seconds", time.Second}, {"time_to_live", time.Second}, {"expires_in", time.Second},
 	{"pttl", time.Millisecond}, {"ttl_ms", time.Millisecond},
+	{"expiration_date", 0}, {"expiry_date", 0}, {"expire_date", 0}, {"expires_on", 0}, {"valid_until", 0}, {"exp", 0},
 }
 
 var wordSeparators = strings.NewReplacer("_", "", "-", "")
@@ -64,6 +65,11 @@ func (r *Reader) setExpiry(rec *Record, f rawFields) error {
 			r.scanner.warn(fmt.Sprintf("the %s is left out where %s is given too", field.name, used))
 			continue
 		}
+		if isForeignExpiry(field.name) && lacksZone(text) {
+			// SQL databases write such times. An expiry that is some hours off is better than none.
+			r.scanner.warn(fmt.Sprintf("the field %q has no time zone, so UTC is assumed", field.name))
+			text += "Z"
+		}
 		expires, ttl, err := field.parse(text)
 		switch {
 		case err != nil && !isForeignExpiry(field.name):
@@ -93,8 +99,8 @@ func (e expiryField) parse(text string) (expires time.Time, ttl time.Duration, e
 	switch {
 	case isNumber && n == 0:
 		return expires, 0, nil
-	case isNumber && n == -2:
-		// Redis reports -2 for a key that has already expired.
+	case isNumber && n == -2, isNumber && n < 0 && e.unit != 0 && isForeignExpiry(e.name):
+		// For a key that has already expired, Redis reports -2, and other programs report a negative lifetime.
 		return time.Unix(0, 0), 0, nil
 	case isNumber && e.unit == time.Millisecond && n <= float64(maxLifetime.Milliseconds()):
 		ttl, err = ParseTTL(text + "ms")
@@ -131,6 +137,12 @@ func ParseTTL(s string) (time.Duration, error) {
 		return 0, fmt.Errorf("%.40q is no TTL; use seconds, or a duration from 1ms up such as 90m", s)
 	}
 	return d, nil
+}
+
+// lacksZone reports whether text is a date and time without a time zone.
+func lacksZone(text string) bool {
+	_, err := time.Parse(time.DateTime, strings.Replace(text, "T", " ", 1))
+	return err == nil
 }
 
 // parseTime parses an RFC 3339 time, or one of the variants that databases write.

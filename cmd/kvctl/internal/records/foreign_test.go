@@ -26,6 +26,7 @@ func TestExpiriesOfOtherSystems(t *testing.T) {
 		`ttl=1700000000`: at, `TTL=1700000000000`: at, `ttl=1.7e9`: at, `expires=1700000000000000000`: at,
 		`expiration="2023-11-14T23:13:20+01:00"`: at, `expireAt=1700000000.0`: at, `Expires At=1700000000`: at,
 		`expiry=60`: {TTL: time.Minute}, `pttl=1700000000`: {TTL: 1_700_000 * time.Second}, `pttl=1700000000000`: at,
+		`expires_in=-5`: {Expires: time.Unix(0, 0)}, `expires_at_ms=1700000000000`: at,
 	} {
 		name, value, _ := strings.Cut(field, "=")
 		for _, text := range []string{`{"key":"a","value":1,"` + name + `":` + value + "}", "key,value," + name + "\na,1," + value + "\n"} {
@@ -34,6 +35,22 @@ func TestExpiriesOfOtherSystems(t *testing.T) {
 			require.Equal(t, want.Expires.UTC(), got.Expires.UTC(), text)
 			require.Equal(t, want.TTL, got.TTL, text)
 		}
+	}
+}
+
+func TestDoubtfulExpiries(t *testing.T) {
+	for fields, want := range map[string]Record{
+		`"ttl":60,"expiry_date":"2023-11-14T22:13:20Z"`: {TTL: time.Minute},
+		`"ttl":60,"expireat":1700000000`:                {Expires: time.Unix(1_700_000_000, 0)},
+		`"expires_at":"2023-11-14 22:13:20.000"`:        {Expires: time.Unix(1_700_000_000, 0)},
+	} {
+		text := `{"key":"a","value":1,` + fields + "}"
+		got, err := readFirst(text, Options{})
+		require.NoError(t, err, text)
+		require.Equal(t, want.Expires.UTC(), got.Expires.UTC(), text)
+		require.Equal(t, want.TTL, got.TTL, text)
+		_, err = readFirst(text, Options{Strict: true})
+		require.IsType(t, &Refusal{}, err, text)
 	}
 }
 
