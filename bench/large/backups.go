@@ -15,11 +15,11 @@ const incrementalBackups = 20
 func (r *run) measureBackups(ctx context.Context) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	p, err := r.loadProgress(1)
+	p, err := r.loadProgress()
 	if err != nil {
 		return err
 	}
-	n, err := r.startNode(ctx, "n1", false)
+	n, err := r.startNode(ctx, "n1")
 	if err != nil {
 		return err
 	}
@@ -40,7 +40,7 @@ func (r *run) measureBackups(ctx context.Context) error {
 			return err
 		}
 		began := time.Now()
-		cpu := totalCPU(n)
+		cpu := n.usage().cpu
 		if err := n.do(command{Op: "backup", Dir: filepath.Join(r.dir, "backups"), Count: 2}); err != nil {
 			return err
 		}
@@ -50,9 +50,9 @@ func (r *run) measureBackups(ctx context.Context) error {
 		} else {
 			copied += float64(b.CopiedBytes)
 		}
-		r.printRow("backup", time.Since(began), totalCPU(n)-cpu, "%.3f of a full one; %v", float64(b.CopiedBytes)/full, b)
+		r.printRow("backup", time.Since(began), n.usage().cpu-cpu, "%.3f of a full one; %v", float64(b.CopiedBytes)/full, b)
 	}
-	r.printRow("all", time.Since(start), totalCPU(n), "after the first, %.3f of a full one on average", copied/incrementalBackups/full)
+	r.printRow("all", time.Since(start), n.usage().cpu, "after the first, %.3f of a full one on average", copied/incrementalBackups/full)
 	return nil
 }
 

@@ -22,30 +22,25 @@ import (
 // at a time.
 const bucketBits = 12
 
-// bulkFill closes the nodes and ingests the missing keys below r.bulk into each node's tables. The nodes' horizons
-// must already be past the records' timestamps, or anti-entropy would compare all of the ingested data.
-func (r *run) bulkFill(ctx context.Context, p progress, nodes ...*node) (progress, error) {
+// bulkFill closes the node and ingests the missing keys below r.bulk into its tables.
+func (r *run) bulkFill(ctx context.Context, p progress, n *node) (progress, error) {
 	to := min(r.bulk, r.keys)
 	if int64(to) > math.MaxUint32 {
 		return p, fmt.Errorf("-bulk is at most %d", uint32(math.MaxUint32))
 	}
-	for _, n := range nodes {
-		if err := n.do(command{Op: "close"}); err != nil {
-			return p, err
-		}
+	if err := n.do(command{Op: "close"}); err != nil {
+		return p, err
 	}
 	began := time.Now()
 	written := vclock.NewStamp(time.Now().Add(-time.Hour))
 	before := meter.Self.CPU()
-	for _, n := range nodes {
-		tree, err := lsm.Open(filepath.Join(n.dir, "data"), &lsm.Options{Horizon: func(uint64) vclock.Dot { return vclock.Dot{} }})
-		if err != nil {
-			return p, err
-		}
-		err = tree.Ingest(sortedRecords(ctx, p.Keys, to, r.value, written))
-		if err := errors.Join(err, tree.Close(), ctx.Err()); err != nil {
-			return p, err
-		}
+	tree, err := lsm.Open(filepath.Join(n.dir, "data"), &lsm.Options{Horizon: func(uint64) vclock.Dot { return vclock.Dot{} }})
+	if err != nil {
+		return p, err
+	}
+	err = tree.Ingest(sortedRecords(ctx, p.Keys, to, r.value, written))
+	if err := errors.Join(err, tree.Close(), ctx.Err()); err != nil {
+		return p, err
 	}
 	after := meter.Self.CPU()
 	r.printRow("bulk", time.Since(began), after-before, "%d keys, written straight into tables", to-p.Keys)

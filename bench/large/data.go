@@ -4,8 +4,11 @@ import (
 	"bytes"
 	"context"
 	"encoding/binary"
+	"errors"
 	"fmt"
+	"hash/maphash"
 	"math/rand/v2"
+	"sync"
 	"time"
 
 	"example.com/kvstore"
@@ -45,15 +48,32 @@ func value(i int, buf []byte) []byte {
 	return buf
 }
 
-// putKeys writes the keys numbered [from, to) in batches. It retries failed batches, because calls can time out on
-// an overloaded machine.
+// splitAmongWriters divides the keys numbered [from, to) into equal parts, and calls write for all parts concurrently.
+func splitAmongWriters(writers int64, from, to int, write func(from, to int) error) error {
+	var writing sync.WaitGroup
+	failed := make([]error, writers)
+	keys := int64(to - from)
+	for i := range writers {
+		writing.Go(func() { failed[i] = write(from+int(keys*i/writers), from+int(keys*(i+1)/writers)) })
+	}
+	writing.Wait()
+	return errors.Join(failed...)
+}
+
+// putKeys writes the keys numbered [from, to) in batches.
 func putKeys(ctx context.Context, kv kvstore.KV, from, to, size int) error {
-	var b kvstore.Batch
 	buf := make([]byte, size)
-	batchKeys := min(max(batchBytes/(16+size), 1), kvstore.MaxBatch)
+	batchKeys := min(max(batchBytes/(keyBytes+size), 1), kvstore.MaxBatch)
+	return applyBatches(ctx, kv, from, to, batchKeys, func(b *kvstore.Batch, i int) { b.Put(key(i), value(i, buf)) })
+}
+
+// applyBatches calls add for the keys numbered [from, to), and applies the resulting batches. It retries failed
+// batches, because calls can time out on an overloaded machine.
+func applyBatches(ctx context.Context, kv kvstore.KV, from, to, batchKeys int, add func(*kvstore.Batch, int)) error {
+	var b kvstore.Batch
 	for i := from; i < to; b.Reset() {
 		for ; i < to && b.Len() < batchKeys; i++ {
-			b.Put(key(i), value(i, buf))
+			add(&b, i)
 		}
 		err := kv.Apply(ctx, &b)
 		for tries := 0; err != nil && tries < 100 && pause(ctx, 200*time.Millisecond) == nil; tries++ {
@@ -64,6 +84,25 @@ func putKeys(ctx context.Context, kv kvstore.KV, from, to, size int) error {
 		}
 	}
 	return nil
+}
+
+var digestSeed = maphash.MakeSeed()
+
+// digestStore scans a store and returns a hash of its keys and values that does not depend on their order. It fails
+// unless it finds the given number of keys.
+func digestStore(ctx context.Context, kv kvstore.KV, keys int, opts ...kvstore.ScanOption) (digest uint64, err error) {
+	found := 0
+	for it, err := range kv.Scan(ctx, opts...) {
+		if err != nil {
+			return 0, err
+		}
+		digest += maphash.String(digestSeed, it.Key+string(it.Value))
+		found++
+	}
+	if found != keys {
+		return 0, fmt.Errorf("%d of %d keys are there", found, keys)
+	}
+	return digest, nil
 }
 
 // callStats summarizes the failures and latencies of a series of calls.

@@ -22,21 +22,20 @@ const (
 // A progress records how many keys have been loaded into a directory, and at what total cost, so that a later run
 // can resume.
 type progress struct {
-	Nodes, Value, Keys int
+	Value, Keys int
 	// Bulk is the number of keys that were ingested directly into tables. The cost figures exclude them.
 	Bulk      int
 	Wall, CPU time.Duration
-	// Flushed and Compacted are the bytes of tables that the first node wrote.
+	// Flushed and Compacted are the bytes of tables that the node wrote.
 	Flushed, Compacted uint64
 	PeakMB             float64
-	Ended              time.Time // time of the last put
 }
 
 func (r *run) progressFile() string { return filepath.Join(r.dir, "progress.json") }
 
 // loadProgress reads the progress that earlier runs have saved, and checks that it matches this run's settings.
-func (r *run) loadProgress(nodes int) (progress, error) {
-	p := progress{Nodes: nodes, Value: r.value}
+func (r *run) loadProgress() (progress, error) {
+	p := progress{Value: r.value}
 	text, err := os.ReadFile(r.progressFile())
 	if errors.Is(err, fs.ErrNotExist) {
 		return p, nil
@@ -44,8 +43,8 @@ func (r *run) loadProgress(nodes int) (progress, error) {
 	if err == nil {
 		err = json.Unmarshal(text, &p)
 	}
-	if err == nil && (p.Nodes != nodes || p.Value != r.value) {
-		err = fmt.Errorf("%s was filled for %d nodes with -value %d; name another directory", r.dir, p.Nodes, p.Value)
+	if err == nil && p.Value != r.value {
+		err = fmt.Errorf("%s was filled with -value %d; name another directory", r.dir, p.Value)
 	}
 	return p, err
 }
@@ -61,10 +60,9 @@ func (r *run) saveProgress(p progress) error {
 	return os.Rename(r.progressFile()+".tmp", r.progressFile())
 }
 
-// fill writes the remaining keys through the first node. It may stop early, so it sets r.keys to the number of keys
+// fill writes the remaining keys to the node. It may stop early, so it sets r.keys to the number of keys
 // actually stored.
-func (r *run) fill(ctx context.Context, p progress, nodes ...*node) error {
-	n := nodes[0]
+func (r *run) fill(ctx context.Context, p progress, n *node) error {
 	for began, lastReport := time.Now(), time.Now(); p.Keys < r.keys; {
 		free, err := vfs.OS.Free(r.dir)
 		if err != nil {
@@ -76,18 +74,17 @@ func (r *run) fill(ctx context.Context, p progress, nodes ...*node) error {
 		}
 		to := p.Keys + min(max(stepBytes/(16+r.value), 1), r.keys-p.Keys)
 		start := time.Now()
-		cpu := totalCPU(nodes...)
+		cpu := n.usage().cpu
 		before := n.last.Engine
 		if err := n.do(command{Op: "put", From: p.Keys, To: to, Value: r.value}); err != nil {
 			return errors.Join(err, ctx.Err())
 		}
 		p.Keys = to
 		p.Wall += time.Since(start)
-		p.CPU += totalCPU(nodes...) - cpu
+		p.CPU += n.usage().cpu - cpu
 		p.Flushed += n.last.Engine.FlushedBytes - before.FlushedBytes
 		p.Compacted += n.last.Engine.CompactedBytes - before.CompactedBytes
 		p.PeakMB = max(p.PeakMB, n.usage().peak)
-		p.Ended = time.Now()
 		if err := r.saveProgress(p); err != nil {
 			return err
 		}
@@ -100,7 +97,6 @@ func (r *run) fill(ctx context.Context, p progress, nodes ...*node) error {
 		return errors.New("no key was written; make room, or lower -spare")
 	}
 	r.keys = p.Keys
-	r.filled = p.Ended
 	r.printFillRow("fill", p, n)
 	return nil
 }

@@ -3,9 +3,9 @@
 package main
 
 import (
-	"errors"
+	"os"
 	"os/exec"
 )
 
-func evictFromPageCache(string) error { return errors.ErrUnsupported }
-func dieWithParent(*exec.Cmd)         {}
+func evictFromPageCache(*os.File) {}
+func dieWithParent(*exec.Cmd)     {}

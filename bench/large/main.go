@@ -1,7 +1,7 @@
 // Command large runs kvstore at sizes that no test reaches, and reports the time and resources used.
 //
 //	go run . one -dir DIR -keys 1e9      # fill, Open, gets, a kill and a restart
-//	go run . three -dir DIR -keys 1e8    # one of three loses its disk under load
+//	go run . heavy -dir DIR -kvctl PATH  # far more data than memory: failures under load, and a restore
 //	go run . many -dir DIR -nodes 100 -kvctl PATH
 //	go run . backups -dir DIR -keys 1e7  # the size of incremental backups
 //
@@ -16,6 +16,8 @@ import (
 	"io"
 	"os"
 	"os/signal"
+	"path/filepath"
+	"regexp"
 	"syscall"
 	"time"
 
@@ -39,8 +41,11 @@ type run struct {
 	memory string
 	idle   time.Duration
 
-	filled time.Time // when the fill ended
-	out    io.Writer
+	archive bool
+	outage  time.Duration
+	phases  regexp.Regexp
+
+	out io.Writer
 }
 
 func main() {
@@ -60,27 +65,34 @@ func execute(ctx context.Context, args []string, out io.Writer) error {
 	r := &run{out: out}
 	trials := map[string]func(context.Context) error{
 		"one":     r.measureOneNode,
-		"three":   r.measureThreeNodes,
+		"heavy":   r.measureHeavy,
 		"many":    r.measureManyNodes,
 		"backups": r.measureBackups,
 	}
 	if len(args) == 0 || trials[args[0]] == nil {
-		return errors.New("begin with one, three, many or backups; -h after it lists the flags")
+		return errors.New("begin with one, heavy, many or backups; -h after it lists the flags")
+	}
+	defaults := run{keys: 1e6, value: 8, rate: 200, memory: "16MiB"}
+	if args[0] == "heavy" {
+		defaults = run{keys: 8e6, value: 1000, rate: 2000, memory: "256MiB"}
 	}
 	f := flag.NewFlagSet(args[0], flag.ContinueOnError)
 	f.StringVar(&r.dir, "dir", "", "the `directory` for the data, which stays (required)")
-	keys := f.Float64("keys", 1e6, "keys to fill in")
-	bulk := f.Float64("bulk", 0, "one, three: so many of the keys are written straight into tables, not put")
-	f.IntVar(&r.value, "value", 8, "bytes of a value, at least 8; beyond those, half of them compress")
+	keys := f.Float64("keys", float64(defaults.keys), "keys to fill in")
+	bulk := f.Float64("bulk", 0, "one: so many of the keys are written straight into tables, not put")
+	f.IntVar(&r.value, "value", defaults.value, "bytes of a value, at least 8; beyond those, half of them compress")
 	f.IntVar(&r.gets, "gets", 20_000, "gets for each row that measures them")
-	f.IntVar(&r.rate, "rate", 200, "three, many: calls a second while data moves")
+	f.IntVar(&r.rate, "rate", defaults.rate, "heavy, many: calls a second of the load")
 	f.Float64Var(&r.minFreeGB, "spare", 8, "end the fill when fewer `GB` of the volume are free")
 	f.DurationVar(&r.fillFor, "fill-for", 0, "end the fill after so long, and measure with the keys that there are")
 	f.DurationVar(&r.timeout, "patience", 12*time.Hour, "the longest wait for a node or a cluster")
-	f.StringVar(&r.kvctl, "kvctl", "kvctl", "many: the `program` that serves")
+	f.StringVar(&r.kvctl, "kvctl", "kvctl", "heavy, many: the `program` that serves")
 	f.IntVar(&r.nodes, "nodes", 10, "many: the processes that form the cluster")
-	f.StringVar(&r.memory, "memory", "16MiB", "many: the --memory-bytes of each")
-	f.DurationVar(&r.idle, "idle", time.Minute, "many: how long idle nodes are watched")
+	f.StringVar(&r.memory, "memory", defaults.memory, "heavy, many: the --memory-bytes of each")
+	f.DurationVar(&r.idle, "idle", time.Minute, "many: how long idle nodes are watched; heavy: the length of the phase steady")
+	f.BoolVar(&r.archive, "archive", true, "heavy: keep an archive")
+	f.DurationVar(&r.outage, "outage", 100*time.Second, "heavy: how long a node is away")
+	f.TextVar(&r.phases, "phases", regexp.MustCompile("."), "heavy: a `regexp` that selects the phases after the fill")
 	if err := f.Parse(args[1:]); err != nil {
 		return err
 	}
@@ -92,6 +104,11 @@ func execute(ctx context.Context, args []string, out io.Writer) error {
 	if meter.Self.Resident() == 0 {
 		return errors.New("this program measures processes as only Linux allows")
 	}
+	dir, err := filepath.Abs(r.dir)
+	if err != nil {
+		return err
+	}
+	r.dir = dir
 	if err := os.MkdirAll(r.dir, 0o755); err != nil {
 		return err
 	}

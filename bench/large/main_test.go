@@ -12,6 +12,8 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"example.com/kvstore"
 )
 
 func TestMain(m *testing.M) {
@@ -56,14 +58,35 @@ func TestClusters(t *testing.T) {
 	if os.Getenv("KVSTORE_TORTURE") == "" {
 		t.Skip("waits for real nodes to be found dead; set KVSTORE_TORTURE=1")
 	}
-	out, err := small(t, "three", t.TempDir(), "-keys", "1000")
-	require.NoError(t, err)
-	require.Contains(t, out, "gets at n3 without n2")
-
 	kvctl := filepath.Join(t.TempDir(), "kvctl")
 	built, err := exec.CommandContext(t.Context(), "go", "build", "-C", "../../cmd/kvctl", "-o", kvctl, ".").CombinedOutput()
 	require.NoError(t, err, "%s", built)
+
+	out, err := small(t, "heavy", t.TempDir(), "-keys", "1000", "-rate", "100", "-idle", "100ms", "-outage", "1s", "-kvctl", kvctl)
+	require.NoError(t, err, out)
+	require.Contains(t, out, "all 250 keys equal the cluster's")
+
 	out, err = small(t, "many", t.TempDir(), "-keys", "1000", "-nodes", "4", "-idle", "100ms", "-kvctl", kvctl)
 	require.NoError(t, err)
 	require.Contains(t, out, "a scan finds all 1000")
+}
+
+func TestCheckedLoadNoticesWrongAnswers(t *testing.T) {
+	ctx := t.Context()
+	db, err := kvstore.Open(t.TempDir(), nil)
+	require.NoError(t, err)
+	defer db.Close()
+	l := newCheckedLoad(&run{keys: minCheckedKeys, value: minCheckedValueBytes})
+	require.ErrorIs(t, l.get(ctx, db, 0), errWrongAnswer, "the key is missing")
+
+	require.NoError(t, l.put(ctx, db, 0, 2))
+	require.NoError(t, l.get(ctx, db, 0))
+	current, err := digestStore(ctx, db, 1)
+	require.NoError(t, err)
+
+	require.NoError(t, putKeys(ctx, db, 0, 1, l.valueBytes))
+	require.ErrorIs(t, l.get(ctx, db, 0), errWrongAnswer, "the value is outdated")
+	outdated, err := digestStore(ctx, db, 1)
+	require.NoError(t, err)
+	require.NotEqual(t, current, outdated)
 }

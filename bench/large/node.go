@@ -3,12 +3,9 @@ package main
 import (
 	"context"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"log/slog"
 	"os"
-	"sync"
-	"time"
 
 	"example.com/kvstore"
 	"example.com/kvstore/lsm"
@@ -27,8 +24,7 @@ const writers = 4
 type command struct {
 	Op string
 
-	Dir, ID, Listen string
-	Seeds           []string
+	Dir, ID string
 
 	From, To, Value, Count int
 }
@@ -36,18 +32,13 @@ type command struct {
 // An answer holds the result of a command and the node's current state.
 type answer struct {
 	Err    string
-	Addr   string
 	Calls  callStats
-	Status kvstore.Status
 	Backup kvstore.BackupInfo
 	Engine lsm.Metrics
-	// Horizon is the oldest horizon (the time up to which all owners have every write) among a sample of keys.
-	Horizon time.Time
 }
 
 type server struct {
-	db       *kvstore.DB
-	stopLoad func() (callStats, error)
+	db *kvstore.DB
 }
 
 func serveCommands() (exitCode int) {
@@ -66,7 +57,6 @@ func serveCommands() (exitCode int) {
 			a.Err = err.Error()
 		}
 		if s.db != nil {
-			a.Addr = s.db.Addr()
 			a.Engine = s.db.Metrics().Engine
 		}
 		if out.Encode(a) != nil {
@@ -79,30 +69,13 @@ func (s *server) handleCommand(ctx context.Context, o command, a *answer) (err e
 	switch o.Op {
 	case "open":
 		log := slog.New(slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: slog.LevelWarn}))
-		s.db, err = kvstore.Open(o.Dir, &kvstore.Options{NodeID: o.ID, Listen: o.Listen, Seeds: o.Seeds, Logger: log.With("node", o.ID)})
+		s.db, err = kvstore.Open(o.Dir, &kvstore.Options{NodeID: o.ID, Logger: log.With("node", o.ID)})
 	case "ready":
 		err = s.db.Ready(ctx)
-	case "status":
-		a.Status, err = s.db.Status(ctx)
-	case "horizon":
-		a.Horizon, err = s.oldestHorizon(ctx)
 	case "put":
-		var writing sync.WaitGroup
-		failed := make([]error, writers)
-		keys := int64(o.To - o.From)
-		for i := range int64(writers) {
-			writing.Go(func() {
-				failed[i] = putKeys(ctx, s.db, o.From+int(keys*i/writers), o.From+int(keys*(i+1)/writers), o.Value)
-			})
-		}
-		writing.Wait()
-		err = errors.Join(failed...)
+		err = splitAmongWriters(writers, o.From, o.To, func(from, to int) error { return putKeys(ctx, s.db, from, to, o.Value) })
 	case "get":
 		a.Calls, err = getKeys(ctx, s.db, o.To, o.Value, o.Count)
-	case "begin load":
-		s.stopLoad = startLoad(ctx, s.db, o.To, o.Value, o.Count)
-	case "end load":
-		a.Calls, err = s.stopLoad()
 	case "backup":
 		a.Backup, err = s.db.BackupIncremental(ctx, o.Dir, o.Count)
 	case "close":
@@ -111,18 +84,4 @@ func (s *server) handleCommand(ctx context.Context, o command, a *answer) (err e
 		err = fmt.Errorf("no order %q", o.Op)
 	}
 	return err
-}
-
-func (s *server) oldestHorizon(ctx context.Context) (time.Time, error) {
-	lowest := time.Now()
-	for i := range 64 {
-		e, err := s.db.Explain(ctx, key(i))
-		if err != nil {
-			return time.Time{}, err
-		}
-		if e.Horizon.Before(lowest) {
-			lowest = e.Horizon
-		}
-	}
-	return lowest, nil
 }

@@ -2,7 +2,6 @@ package main
 
 import (
 	"context"
-	"path/filepath"
 	"time"
 )
 
@@ -13,11 +12,11 @@ const rewrittenKeys = 500_000
 func (r *run) measureOneNode(ctx context.Context) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	p, err := r.loadProgress(1)
+	p, err := r.loadProgress()
 	if err != nil {
 		return err
 	}
-	n, err := r.startNode(ctx, "n1", false)
+	n, err := r.startNode(ctx, "n1")
 	if err != nil {
 		return err
 	}
@@ -32,11 +31,11 @@ func (r *run) measureOneNode(ctx context.Context) error {
 		return err
 	}
 	began := time.Now()
-	cpu := totalCPU(n)
+	cpu := n.usage().cpu
 	if err := n.do(command{Op: "close"}); err != nil {
 		return err
 	}
-	r.printRow("Close", time.Since(began), totalCPU(n)-cpu, "")
+	r.printRow("Close", time.Since(began), n.usage().cpu-cpu, "")
 
 	n, err = r.reopen(ctx, n, "Open after Close")
 	if err != nil {
@@ -65,11 +64,9 @@ func (r *run) measureOneNode(ctx context.Context) error {
 // took to become ready.
 func (r *run) reopen(ctx context.Context, old *node, name string) (*node, error) {
 	old.kill()
-	if err := evictFromPageCache(filepath.Join(r.dir, "n1")); err != nil {
-		return nil, err
-	}
+	evictIdleFiles(old.dir, 0)
 	began := time.Now()
-	n, err := r.startNode(ctx, "n1", false)
+	n, err := r.startNode(ctx, "n1")
 	if err != nil {
 		return nil, err
 	}
@@ -86,7 +83,7 @@ func (r *run) reopen(ctx context.Context, old *node, name string) (*node, error)
 // background work.
 func (r *run) measureNodeGets(name string, n *node) error {
 	began := time.Now()
-	cpu := totalCPU(n)
+	cpu := n.usage().cpu
 	before := n.last.Engine
 	if err := n.do(command{Op: "get", To: r.keys, Value: r.value, Count: r.gets}); err != nil {
 		return err

@@ -18,6 +18,7 @@ import (
 type usage struct {
 	cpu                     time.Duration
 	resident, private, peak float64
+	readGB, writtenGB       float64
 	descriptors             int
 }
 
@@ -54,8 +55,18 @@ func (p *process) kill() {
 // process reports the exit.
 func (p *process) usage() usage {
 	m := meter.Process(p.cmd.Process.Pid)
-	return usage{m.CPU(), float64(m.Resident()) / 1e6, float64(m.Anonymous()) / 1e6, float64(m.Peak()) / 1e6, m.Descriptors()}
+	return usage{
+		cpu:         m.CPU(),
+		resident:    float64(m.Resident()) / 1e6,
+		private:     float64(m.Anonymous()) / 1e6,
+		peak:        float64(m.Peak()) / 1e6,
+		readGB:      float64(m.DeviceRead()) / 1e9,
+		writtenGB:   float64(m.DeviceWritten()) / 1e9,
+		descriptors: m.Descriptors(),
+	}
 }
+
+func (p *process) hasExited() bool { return meter.Process(p.cmd.Process.Pid).Resident() == 0 }
 
 // A node is a child process that runs an embedded kvstore node with default options.
 type node struct {
@@ -64,9 +75,8 @@ type node struct {
 	last answer
 }
 
-// startNode starts a node in the subdirectory id. If listen is true, the node listens on an ephemeral loopback
-// port.
-func (r *run) startNode(ctx context.Context, id string, listen bool, seeds ...string) (*node, error) {
+// startNode starts a node in the subdirectory id.
+func (r *run) startNode(ctx context.Context, id string) (*node, error) {
 	self, err := os.Executable()
 	if err != nil {
 		return nil, err
@@ -76,11 +86,7 @@ func (r *run) startNode(ctx context.Context, id string, listen bool, seeds ...st
 		return nil, err
 	}
 	n := &node{process: p, dir: filepath.Join(r.dir, id)}
-	o := command{Op: "open", Dir: n.dir, ID: id, Seeds: seeds}
-	if listen {
-		o.Listen = "127.0.0.1:0"
-	}
-	if err := n.do(o); err != nil {
+	if err := n.do(command{Op: "open", Dir: n.dir, ID: id}); err != nil {
 		n.kill()
 		return nil, err
 	}
@@ -97,12 +103,4 @@ func (n *node) do(o command) error {
 		return fmt.Errorf("%s: %s", o.Op, n.last.Err)
 	}
 	return nil
-}
-
-// totalCPU returns the combined CPU time of the nodes.
-func totalCPU(nodes ...*node) (sum time.Duration) {
-	for _, n := range nodes {
-		sum += n.usage().cpu
-	}
-	return sum
 }
