@@ -142,11 +142,11 @@ func (s *Store) visitRecord(key []byte, use func(LocalRecord)) error {
 // saturated, the read is queued, and fails with Overloaded if it cannot start in time. On error the callback is not
 // called.
 func (s *Store) VisitWithDeadline(key []byte, deadline time.Time, use func(LocalRecord)) error {
-	turn, inTime := s.readQueue.Enter(run.Now(), deadline)
+	turn, inTime := s.Throttle.Reads.Enter(run.Now(), deadline)
 	if !inTime {
 		return errs.Overloaded
 	}
-	defer s.readQueue.Leave(turn)
+	defer s.Throttle.Reads.Leave(turn)
 	return s.visitRecord(key, use)
 }
 
@@ -157,7 +157,7 @@ func (s *Store) ReadWithDeadline(key []byte, deadline time.Time) (c LocalRecord,
 }
 
 // IsDiskResponsive reports whether a disk read that begins now can be expected to finish soon.
-func (s *Store) IsDiskResponsive(now time.Time) bool { return s.readQueue.IsDiskResponsive(now) }
+func (s *Store) IsDiskResponsive(now time.Time) bool { return s.Throttle.Reads.IsDiskResponsive(now) }
 
 // ReadWithAllSiblings reads the complete record for a result of ScanAbove, which may omit a key's older concurrent
 // versions (siblings).

@@ -75,7 +75,6 @@ type Store struct {
 	tree            *lsm.Tree
 	readers         *run.Workers
 	peerReaders     *run.Workers
-	readQueue       throttle.ReadQueue
 	siblingCleanups *run.Workers
 	archiveObserver func(lsm.Record) // passes each write to the backup archive; may be nil
 

@@ -6,6 +6,17 @@ import "time"
 // than the normal pause between two anti-entropy sessions.
 const inactivityTimeout = 10 * time.Second
 
+// A job counts as running for the time that its next step may take. A transfer waits for another node. The archive's
+// steps are short, and its regular small uploads must not hold housekeeping back all the time.
+const (
+	transferStepTime = time.Second
+	archiveStepTime  = 10 * time.Millisecond
+)
+
+// maxCatchUpPriority is how long CatchUp holds housekeeping back. An overloaded replica may miss writes all the time,
+// and finding them gets more expensive while tombstone GC lags.
+const maxCatchUpPriority = 2 * time.Minute
+
 // BacklogAges tracks how old each background job's backlog is. The age is the time for which the job has been
 // continuously active on this node. So work that merely waits for an unreachable peer does not age, and both ends
 // of a transfer compute the same age without communicating.
@@ -34,7 +45,8 @@ func (l *BacklogAges) EnsureAgeAtLeast(now time.Time, job JobKind, age time.Dura
 // rate.
 func (l *BacklogAges) SchedulePause(now time.Time, job JobKind, g RateLimit, worked time.Duration) time.Duration {
 	pause := g.PauseAfter(worked)
-	if policy := jobPolicies[job]; policy.overdueShare > 0 {
+	outranked := job.isHousekeeping() && l.HasPriorityWork(now)
+	if policy := jobPolicies[job]; policy.overdueShare > 0 && !outranked {
 		untilOverdue := policy.deadline - l.NoteWork(now, job)
 		pause = min(pause, max(untilOverdue, RateLimit{Share: policy.overdueShare}.PauseAfter(worked)))
 	}
@@ -48,4 +60,22 @@ func (l *BacklogAges) NotePause(until time.Time, job JobKind) {
 	if end := until.Add(inactivityTimeout); end.After(l[job].until) {
 		l[job].until = end
 	}
+}
+
+// HasPriorityWork reports whether a job other than housekeeping is running or pausing between two steps.
+func (l *BacklogAges) HasPriorityWork(now time.Time) bool {
+	for job := range numJobs {
+		if job.isHousekeeping() || (job == CatchUp && now.Sub(l[job].since) > maxCatchUpPriority) {
+			continue
+		}
+		stepTime := transferStepTime
+		if job == Archive {
+			stepTime = archiveStepTime
+		}
+		resumedAt := l[job].until.Add(-inactivityTimeout)
+		if now.Before(resumedAt.Add(stepTime)) {
+			return true
+		}
+	}
+	return false
 }

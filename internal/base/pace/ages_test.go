@@ -33,3 +33,12 @@ func TestRestEndsWhenTheDebtIsOverdue(t *testing.T) {
 		require.Equal(t, want+step, l.NoteWork(now.Add(want+step), job), "the rest of job %d is no break", job)
 	}
 }
+
+func TestEndlessCatchUpLosesItsPriority(t *testing.T) {
+	var l BacklogAges
+	now := time.Unix(1000, 0)
+	l.NoteWork(now, CatchUp)
+	require.True(t, l.HasPriorityWork(now))
+	l.EnsureAgeAtLeast(now, CatchUp, maxCatchUpPriority+time.Second)
+	require.False(t, l.HasPriorityWork(now))
+}

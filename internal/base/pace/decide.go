@@ -25,6 +25,10 @@ const (
 	numJobs
 )
 
+// isHousekeeping reports whether the job has the lowest priority. The other jobs create a copy of data that is
+// missing at a replica or in the archive.
+func (job JobKind) isHousekeeping() bool { return job == Routine || job == Verify || job == Round }
+
 // jobPolicies keeps a busy node from starving background jobs. A job whose work has waited past its deadline may
 // run for the fraction overdueShare of the time, whatever the load.
 //
@@ -58,6 +62,18 @@ const (
 	// background jobs may use only spare disk bandwidth. Otherwise application writes would time out and create
 	// more repair work.
 	maxWriteDelay = 50 * time.Millisecond
+	// targetDelay is the latency that application calls should stay below. Housekeeping gives up idle capacity as
+	// their delay approaches it.
+	targetDelay = 10 * time.Millisecond
+	// wakeupsPerCall is roughly how often a call waits for a core on one node.
+	wakeupsPerCall = 4
+	// outrankedShare is the most time that housekeeping may use while a job of higher priority is running. The limit
+	// ends when its own backlog is maxOutrankedAge old, so that it keeps up even during a very long rebuild.
+	outrankedShare  = 1.0 / 8
+	maxOutrankedAge = 10 * time.Minute
+	// idleLogRate is the number of bytes per second that CatchUp may write if a whole core is idle and application
+	// writes are not delayed. The rate falls to zero as their delay reaches twice targetDelay.
+	idleLogRate = 16 << 20
 	// An overdue job may write catchUpFactor times as fast as the application, so that its backlog shrinks.
 	catchUpFactor = 2
 	// minMessageFraction is the smallest fraction of their full size to which a job's messages shrink when CPU is
@@ -74,6 +90,12 @@ type Load struct {
 	Cores, IdleCores float64
 	// WriteDelay is the recent WAL latency of application writes.
 	WriteDelay time.Duration
+	// ReadDelay is the recent latency of application reads that needed the disk.
+	ReadDelay time.Duration
+	// CoreDelay is how long runnable goroutines have recently waited for a core, on average.
+	CoreDelay time.Duration
+	// HasPriorityWork is set while a job other than housekeeping is running.
+	HasPriorityWork bool
 	// CallerWriteRate is the application's write rate in bytes per second.
 	CallerWriteRate int64
 	// SpareLogRate is the additional bytes per second that the WAL can accept without slowing application writes.
@@ -97,17 +119,45 @@ func RateLimitFor(l Load, job JobKind, backlogAge time.Duration) RateLimit {
 	if !l.HasActiveCallers {
 		return RateLimit{Share: 1, LogRate: l.SpareLogRate}
 	}
-	urgency := jobPolicies[job].overdueShare
-	if backlogAge < jobPolicies[job].deadline {
-		urgency *= float64(backlogAge) / float64(jobPolicies[job].deadline)
+	idle := l.idleShare(job)
+	urgency := l.guaranteedShare(job, backlogAge)
+	logRate := urgency * headroom(l.WriteDelay, maxWriteDelay) * catchUpFactor * float64(l.CallerWriteRate)
+	if job == CatchUp {
+		// SpareLogRate collapses whenever latency doubles, even if it is still very low. At the remaining rate, a
+		// replica would need about as long to catch up as it was away.
+		logRate = max(logRate, idle*headroom(l.WriteDelay, 2*targetDelay)*idleLogRate)
 	}
-	diskHeadroom := max(1-float64(l.WriteDelay)/float64(maxWriteDelay), 0)
-	leftOver := min(idleFactor*(l.IdleCores-idleCoreReserve*l.Cores), 1) * diskHeadroom
-	return RateLimit{
-		Share:   max(leftOver, urgency, minShare),
-		LogRate: max(l.SpareLogRate, int64(urgency*diskHeadroom*catchUpFactor*float64(l.CallerWriteRate))),
-	}
+	return RateLimit{Share: max(idle, urgency, minShare), LogRate: max(l.SpareLogRate, int64(logRate))}
 }
+
+// idleShare returns the fraction of time for which a job may run on capacity that nothing of higher priority needs.
+func (l Load) idleShare(job JobKind) float64 {
+	idle := min(idleFactor*(l.IdleCores-idleCoreReserve*l.Cores), 1)
+	delay := max(l.WriteDelay, l.ReadDelay, wakeupsPerCall*l.CoreDelay)
+	switch {
+	case !job.isHousekeeping():
+		return idle * headroom(delay, maxWriteDelay)
+	case l.HasPriorityWork:
+		return 0
+	}
+	return idle * headroom(delay, targetDelay)
+}
+
+// guaranteedShare returns the fraction of time for which a job may run even if that slows the application down.
+func (l Load) guaranteedShare(job JobKind, backlogAge time.Duration) float64 {
+	policy := jobPolicies[job]
+	share := policy.overdueShare
+	if backlogAge < policy.deadline {
+		share *= float64(backlogAge) / float64(policy.deadline)
+	}
+	if job.isHousekeeping() && l.HasPriorityWork && backlogAge < maxOutrankedAge {
+		return min(share, outrankedShare)
+	}
+	return share
+}
+
+// headroom falls from 1 to 0 as the delay grows from 0 to the limit.
+func headroom(delay, limit time.Duration) float64 { return max(1-float64(delay)/float64(limit), 0) }
 
 // PauseAfter returns how long a job must pause to stay within its share after working for the given time.
 func (g RateLimit) PauseAfter(worked time.Duration) time.Duration {

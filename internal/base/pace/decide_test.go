@@ -90,3 +90,41 @@ func TestGrant(t *testing.T) {
 	require.Equal(t, 400, RateLimit{Share: 0.5}.ScaleMessageSize(800))
 	require.Equal(t, 100, RateLimit{Share: minShare}.ScaleMessageSize(800))
 }
+
+func TestHousekeepingYieldsToMissingCopies(t *testing.T) {
+	l := Load{HasActiveCallers: true, Cores: 2, IdleCores: 1, HasPriorityWork: true}
+	for _, job := range []JobKind{Move, Heal, CatchUp, Archive} {
+		assert.EqualValues(t, 1, RateLimitFor(l, job, 0).Share, "job %d", job)
+	}
+	assert.Equal(t, minShare, RateLimitFor(l, Routine, time.Hour).Share)
+	for _, job := range []JobKind{Verify, Round} {
+		assert.Equal(t, outrankedShare, RateLimitFor(l, job, time.Minute).Share, "job %d", job)
+		assert.Equal(t, jobPolicies[job].overdueShare, RateLimitFor(l, job, maxOutrankedAge).Share, "job %d must keep up", job)
+	}
+}
+
+func TestJobsYieldToWaitingCallers(t *testing.T) {
+	for name, l := range map[string]Load{
+		"writes": {WriteDelay: targetDelay},
+		"reads":  {ReadDelay: targetDelay},
+		"cores":  {CoreDelay: targetDelay / wakeupsPerCall},
+	} {
+		l.HasActiveCallers = true
+		l.Cores = 2
+		l.IdleCores = 1
+		assert.Equal(t, minShare, RateLimitFor(l, Routine, 0).Share, name)
+		assert.InDelta(t, 0.8, RateLimitFor(l, Move, 0).Share, 1e-9, name)
+	}
+}
+
+func TestCatchUpUsesIdleCapacity(t *testing.T) {
+	const spare = 100
+	rate := func(job JobKind, idleCores float64, delay time.Duration) int64 {
+		l := Load{HasActiveCallers: true, Cores: 2, IdleCores: idleCores, WriteDelay: delay, SpareLogRate: spare}
+		return RateLimitFor(l, job, 0).LogRate
+	}
+	assert.Greater(t, rate(CatchUp, 1, 3*time.Millisecond), int64(10<<20))
+	assert.EqualValues(t, spare, rate(CatchUp, 0, 0), "no core is idle")
+	assert.EqualValues(t, spare, rate(CatchUp, 1, 2*targetDelay), "writes are slow")
+	assert.EqualValues(t, spare, rate(Routine, 1, 0))
+}

@@ -2,6 +2,7 @@ package run
 
 import (
 	"io/fs"
+	"runtime/metrics"
 	"strconv"
 	"strings"
 	"sync"
@@ -36,13 +37,19 @@ type cpuSample struct {
 	used, idle time.Duration
 	// idleCores is the moving average of the number of idle cores.
 	idleCores float64
+	// wakeups counts a sample of the times that a goroutine became runnable. waited is how long these goroutines
+	// then waited for a core in total, and coreDelay is the moving average of one such wait.
+	wakeups           uint64
+	waited, coreDelay time.Duration
 }
 
 // NewIdleMeter returns a meter that measures from now on.
 func NewIdleMeter() *IdleMeter {
 	return newIdleMeter(func() cpuSample {
 		used, _ := CPUTime()
-		return cpuSample{at: Now(), cores: AvailableCores(), used: used, idle: idleTime(systemFiles)}
+		s := cpuSample{at: Now(), cores: AvailableCores(), used: used, idle: idleTime(systemFiles)}
+		s.wakeups, s.waited = schedulerWaits()
+		return s
 	})
 }
 
@@ -56,7 +63,7 @@ func newIdleMeter(sample func() cpuSample) *IdleMeter {
 func (m *IdleMeter) Read() (cores, idle float64) {
 	if m.sampling.TryLock() {
 		if last := m.last.Load(); Since(last.at) >= idleSampleInterval {
-			m.last.Store(last.estimateIdleCores(m.sample()))
+			m.last.Store(last.updateAverages(m.sample()))
 		}
 		m.sampling.Unlock()
 	}
@@ -64,9 +71,13 @@ func (m *IdleMeter) Read() (cores, idle float64) {
 	return last.cores, last.idleCores
 }
 
-// estimateIdleCores fills in next.idleCores from the counters' change between c and next. A core counts as idle
+// CoreDelay returns how long runnable goroutines have recently waited for a core, as of the last call of Read. Work
+// that comes in bursts causes such waits even if cores are idle on average.
+func (m *IdleMeter) CoreDelay() time.Duration { return m.last.Load().coreDelay }
+
+// updateAverages fills in the moving averages of next from the counters' change since c. A core counts as idle
 // only if it is within the process's unused quota and other processes are not using it.
-func (c *cpuSample) estimateIdleCores(next cpuSample) *cpuSample {
+func (c *cpuSample) updateAverages(next cpuSample) *cpuSample {
 	passed := float64(next.at.Sub(c.at))
 	idle := 0.0
 	if next.used > 0 {
@@ -75,8 +86,27 @@ func (c *cpuSample) estimateIdleCores(next cpuSample) *cpuSample {
 	if next.idle > 0 {
 		idle = min(idle, float64(next.idle-c.idle)/passed)
 	}
-	next.idleCores = c.idleCores + (max(idle, 0)-c.idleCores)*min(passed/float64(idleSmoothingTime), 1)
+	weight := min(passed/float64(idleSmoothingTime), 1)
+	next.idleCores = c.idleCores + (max(idle, 0)-c.idleCores)*weight
+	delay := (next.waited - c.waited) / time.Duration(max(next.wakeups-c.wakeups, 1))
+	next.coreDelay = c.coreDelay + time.Duration(float64(delay-c.coreDelay)*weight)
 	return &next
+}
+
+// schedulerWaits sums up the runtime's histogram of the time that goroutines were runnable before they ran.
+func schedulerWaits() (count uint64, total time.Duration) {
+	sample := []metrics.Sample{{Name: "/sched/latencies:seconds"}}
+	metrics.Read(sample)
+	if sample[0].Value.Kind() != metrics.KindFloat64Histogram {
+		return 0, 0
+	}
+	h := sample[0].Value.Float64Histogram()
+	for i, n := range h.Counts {
+		count += n
+		// The first bucket has no lower bound.
+		total += time.Duration(n) * time.Duration(max(h.Buckets[i], 0)*float64(time.Second))
+	}
+	return count, total
 }
 
 // idleTime returns the total idle time of the cores that the process may run on, from /proc/stat under root.

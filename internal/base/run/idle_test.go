@@ -41,6 +41,28 @@ func TestIdleMeter(t *testing.T) {
 	}
 }
 
+func TestCoreDelay(t *testing.T) {
+	require.Eventually(t, func() bool {
+		count, total := schedulerWaits()
+		return count > 0 && total > 0
+	}, time.Minute, time.Millisecond)
+
+	synctest.Test(t, func(t *testing.T) {
+		var s cpuSample
+		m := newIdleMeter(func() cpuSample {
+			s.at = time.Now()
+			return s
+		})
+		for _, delay := range []time.Duration{time.Millisecond, 0} {
+			s.wakeups += 10
+			s.waited += 10 * delay
+			time.Sleep(idleSmoothingTime)
+			m.Read()
+			require.Equal(t, delay, m.CoreDelay())
+		}
+	})
+}
+
 func statFiles(status, stat string) fstest.MapFS {
 	return fstest.MapFS{"proc/self/status": {Data: []byte(status)}, "proc/stat": {Data: []byte(stat)}}
 }

@@ -1,4 +1,4 @@
-// Package throttle schedules a node's background work. It measures client traffic, write-ahead log (WAL) latency
+// Package throttle schedules a node's background work. It measures client traffic, read and write latency
 // and CPU usage, and uses package pace to decide how long each job must pause. Each node has one Throttle, which
 // package store owns.
 //

@@ -18,18 +18,27 @@ func (t *Throttle) NoteBacklogAge(job pace.JobKind, age time.Duration) {
 
 // AllowedPace returns how fast a background job may run under the current load, and records that the job is active.
 func (t *Throttle) AllowedPace(job pace.JobKind) pace.RateLimit {
-	var load pace.Load
-	load.HasActiveCallers = t.IsBusy()
+	load := t.currentLoad()
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return pace.RateLimitFor(load, job, t.mu.debts.NoteWork(run.Now(), job))
+}
+
+func (t *Throttle) currentLoad() pace.Load {
+	load := pace.Load{HasActiveCallers: t.IsBusy()}
 	if load.HasActiveCallers && t.cores != nil {
 		load.Cores, load.IdleCores = t.cores.Read()
+		load.CoreDelay = t.cores.CoreDelay()
 	}
 	now := run.Now()
+	load.ReadDelay = t.Reads.delay(now)
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	load.WriteDelay = t.mu.state.Delay(now)
 	load.SpareLogRate = t.mu.state.Rate(now)
 	load.CallerWriteRate = t.mu.writeRate
-	return pace.RateLimitFor(load, job, t.mu.debts.NoteWork(now, job))
+	load.HasPriorityWork = t.mu.debts.HasPriorityWork(now)
+	return load
 }
 
 // IsCPUSaturated reports whether almost no CPU is idle, regardless of what is using it.

@@ -14,6 +14,13 @@ import (
 // the ReadQueue caps it at once, without waiting for further latency measurements.
 const rapidGrowth = 3
 
+const (
+	// averagedReads is roughly the number of reads over which their latency is averaged.
+	averagedReads = 64
+	// readDelayLifetime is how long after the last read that average stays valid.
+	readDelayLifetime = time.Second
+)
+
 // A ReadQueue makes client reads wait while the disk is overloaded, as decided by a pace.ReadLimiter. It admits the
 // newest waiting read first, because the oldest reads are about to time out. The zero value is ready to use.
 type ReadQueue struct {
@@ -27,6 +34,8 @@ type ReadQueue struct {
 	lastProgressAt atomic.Int64
 	// lastWasSlow is set if the most recently finished read was slow.
 	lastWasSlow atomic.Bool
+	// meanLatency is a moving average in nanoseconds. Losing a concurrent update is harmless.
+	meanLatency atomic.Int64
 
 	mu struct {
 		sync.Mutex
@@ -85,6 +94,8 @@ func (q *ReadQueue) Leave(t ReadPermit) {
 	slow := pace.IsSlowRead(took)
 	q.lastProgressAt.Store(now.UnixNano())
 	q.lastWasSlow.Store(slow)
+	mean := q.meanLatency.Load()
+	q.meanLatency.Store(mean + (int64(took)-mean)/averagedReads)
 	hasQueued := slow && t.concurrent >= pace.MinReadLimit
 	if !q.limited.Load() && !q.checking.Load() && !hasQueued {
 		return
@@ -98,6 +109,19 @@ func (q *ReadQueue) Leave(t ReadPermit) {
 		q.mu.interimLimit = others + 1
 	}
 	q.admitLocked(now)
+}
+
+// delay returns the recent latency of reads. If they are stalled, it returns the time since one last finished.
+func (q *ReadQueue) delay(now time.Time) time.Duration {
+	mean := time.Duration(q.meanLatency.Load())
+	sinceProgress := now.Sub(time.Unix(0, q.lastProgressAt.Load()))
+	switch {
+	case q.inFlight.Load() > 0:
+		return max(mean, sinceProgress)
+	case sinceProgress > readDelayLifetime:
+		return 0
+	}
+	return mean
 }
 
 // IsDiskResponsive reports whether a read that begins now can be expected to end soon.

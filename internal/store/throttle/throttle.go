@@ -26,8 +26,10 @@ const (
 	minDelayForTracking = 20 * time.Millisecond
 )
 
-// A Throttle measures client traffic and paces background work accordingly. It never delays clients.
+// A Throttle measures client traffic and paces background work accordingly.
 type Throttle struct {
+	// Reads admits the client reads that need the disk, and measures their latency.
+	Reads ReadQueue
 	// cores measures idle CPU. If it is nil, no core counts as idle.
 	cores *run.IdleMeter
 	mu    struct {

@@ -89,3 +89,41 @@ func TestStepsReachTheirRateOnASlowLog(t *testing.T) {
 		require.GreaterOrEqual(t, int64(th.MaxWALBatchSize(pace.CatchUp, full)), rate)
 	})
 }
+
+func TestThrottleMeasuresDiskReads(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var th Throttle
+		th.Init(nil)
+		for range 5 * averagedReads {
+			permit, _ := th.Reads.Enter(time.Now(), run.Forever)
+			time.Sleep(8 * time.Millisecond)
+			th.Reads.Leave(permit)
+		}
+		require.InEpsilon(t, 8*time.Millisecond, th.currentLoad().ReadDelay, 0.02)
+		time.Sleep(2 * readDelayLifetime)
+		require.Zero(t, th.currentLoad().ReadDelay, "the readers are gone")
+		th.Reads.Enter(time.Now(), run.Forever)
+		time.Sleep(time.Minute)
+		require.Equal(t, time.Minute, th.currentLoad().ReadDelay, "a read hangs")
+	})
+}
+
+func TestHousekeepingPausesDuringOtherJobs(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var th Throttle
+		th.Init(nil)
+		roundPauses := func() bool {
+			th.NoteWriteStart(time.Now(), nil)
+			th.NoteWriteEnd(time.Now(), nil, nil)
+			th.NoteBacklogAge(pace.Round, time.Minute)
+			return th.PauseAfter(pace.Round, time.Millisecond) > 0
+		}
+		require.False(t, roundPauses())
+		for job, endsWithin := range map[pace.JobKind]time.Duration{pace.Heal: time.Second, pace.Archive: time.Second / 10} {
+			time.Sleep(th.PauseAfter(job, 2*time.Second))
+			require.True(t, roundPauses(), "job %d is running", job)
+			time.Sleep(endsWithin)
+			require.False(t, roundPauses(), "job %d has ended", job)
+		}
+	})
+}
