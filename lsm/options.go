@@ -171,7 +171,8 @@ type Options struct {
 	ScrubBytesPerSecond int64
 	// Rest returns the minimum pause for garbage sampling or a rate-limited scrub after it has worked for the given
 	// time. It lets a program pace these tasks together with its own background work. It must not block. By
-	// default, they run a sixteenth of the time while readers or writers are busy.
+	// default, they run a sixteenth of the time while readers or writers are busy. While readers are busy, Rest also
+	// slows down compactions that are faster than the current writes require.
 	Rest func(worked time.Duration) time.Duration
 	// Loading reports whether the tree is being filled by Import and is not serving requests yet. All but urgent
 	// compactions are postponed meanwhile. Once loading is done, call HorizonMoved, which wakes the compaction

@@ -349,6 +349,13 @@ const (
 	maxCatchUp = time.Millisecond
 	// maxTimeSlice is the longest that a compaction keeps the CPU to make up for time lost in its last yield.
 	maxTimeSlice = 2 * time.Millisecond
+	// A compaction keeps up with the writers if it reads keepUpFactor times as fast as they write, which is well above
+	// the write amplification of a large tree.
+	keepUpFactor = 16
+	// Writers that take slowFillTime to fill a memtable are far slower than flushes, so that mildPressure does not
+	// delay them. A large tree often has enough runs for such pressure.
+	slowFillTime = 4 * time.Second
+	mildPressure = 0.25
 )
 
 // A compactionPacer limits the rate of one compaction.
@@ -363,6 +370,7 @@ type compactionPacer struct {
 	logged          uint64 // total WAL bytes at the last pacing decision
 	bytesSinceWrite int    // bytes read since the WAL last grew, up to paceBytes
 	nextYieldAt     time.Duration
+	resumedAt       time.Duration // when the last pacing decision and its pause ended
 	// yieldsToReaders makes the compaction slow down for busy readers too. It is not set for manual or
 	// space-reclaiming compactions.
 	yieldsToReaders bool
@@ -371,7 +379,7 @@ type compactionPacer struct {
 func (t *Tree) newCompactionPacer(bytes uint64) *compactionPacer {
 	t.pacing.reading.Add(int64(bytes))
 	return &compactionPacer{
-		t: t, step: paceBytes, left: int64(bytes), due: t.elapsed(),
+		t: t, step: paceBytes, left: int64(bytes), due: t.elapsed(), resumedAt: t.elapsed(),
 		bytesSinceWrite: paceBytes, logged: t.stats.logBytes.Load(),
 	}
 }
@@ -416,16 +424,39 @@ func (p *compactionPacer) noteRead(bytes int) {
 	if logged != p.logged {
 		p.bytesSinceWrite = 0
 	}
-	p.due += time.Duration(float64(p.bytes) / rate * float64(time.Second))
+	p.due += p.stepDuration(rate, projectedFill, now-p.resumedAt)
 	p.due = min(max(p.due, now-maxCatchUp), now+10*maxPause)
 	p.bytes = 0
 	p.step = stepBytes
 	p.logged = logged
-	if (p.bytesSinceWrite == paceBytes && projectedFill == 0) || t.compactionPressure() > 0 {
+	if (p.bytesSinceWrite == paceBytes && projectedFill == 0) || t.areCompactionsBehind(projectedFill) {
 		p.due = now
 	} else if p.due-now >= minPause {
 		t.pause(p.due - now)
 	}
+	p.resumedAt = t.elapsed()
+}
+
+// stepDuration returns how long the current step should take, including its pause. The given rate grows with the
+// backlog, and thus with the size of the tree. While readers are busy, a compaction exceeds the rate that the
+// writers need only as far as Options.Rest allows.
+func (p *compactionPacer) stepDuration(rate float64, projectedFill, worked time.Duration) time.Duration {
+	t := p.t
+	atRate := time.Duration(float64(p.bytes) / rate * float64(time.Second))
+	toKeepUp := time.Duration(float64(projectedFill) * float64(p.bytes) / float64(t.o.MemtableBytes) / keepUpFactor)
+	if t.o.Rest == nil || toKeepUp <= atRate {
+		return atRate
+	}
+	return max(atRate, min(worked+t.o.Rest(worked), toKeepUp))
+}
+
+// areCompactionsBehind reports whether compactions must stop pausing, because their backlog may delay writers. A
+// program that paces its background work through Options.Rest tolerates mild pressure while writes are slow.
+func (t *Tree) areCompactionsBehind(projectedFill time.Duration) bool {
+	if t.o.Rest != nil && projectedFill >= slowFillTime {
+		return t.compactionPressure() > mildPressure
+	}
+	return t.compactionPressure() > 0
 }
 
 // Flushes and compactions normally run faster if the last memtable filled quickly. After a burst of writes has
@@ -435,7 +466,7 @@ const (
 	// rateWindow is the minimum interval over which read and write rates are measured.
 	rateWindow = 50 * time.Millisecond
 	// busyReads is the number of reads per second at which readers count as busy.
-	busyReads = 2000
+	busyReads = 200
 	// maxProjectedFillTime caps the estimate of how long a memtable takes to fill. At this value, background work
 	// already runs at its slowest pace.
 	maxProjectedFillTime = time.Minute

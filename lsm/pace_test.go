@@ -318,6 +318,38 @@ func TestYieldsToReaders(t *testing.T) {
 	}
 }
 
+// TestLargeCompactionFollowsTheWriteRate runs a compaction of 8 GiB alongside 500 reads and 1 MiB of writes a second.
+func TestLargeCompactionFollowsTheWriteRate(t *testing.T) {
+	const backlog, writeRate, readRate = 8 << 30, 1 << 20, 500
+	for name, c := range map[string]struct {
+		rest     time.Duration
+		pressure float64
+		want     time.Duration // for reading as much as is written in a second
+	}{
+		"a busy node":   {rest: time.Hour, want: time.Second / keepUpFactor},
+		"idle cores":    {want: maxPaceTime * writeRate / backlog},
+		"mild pressure": {rest: time.Hour, pressure: 0.1, want: time.Second / keepUpFactor},
+		"high pressure": {rest: time.Hour, pressure: 0.5},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			o := small(vfs.NewMem(1))
+			o.MemtableBytes = 32 << 20
+			o.Rest = func(time.Duration) time.Duration { return c.rest }
+			tree := open(t, o)
+			defer tree.Close()
+			time.Sleep(time.Second + time.Millisecond)
+			p := tree.newCompactionPacer(backlog)
+			p.yieldsToReaders = true
+			tree.pacing.readers.reads[0].Add(readRate)
+			tree.stats.logBytes.Add(writeRate)
+			tree.pacing.tablePressure.Store(math.Float64bits(c.pressure))
+			began := time.Now()
+			p.noteRead(writeRate)
+			require.InDelta(t, c.want, time.Since(began), float64(time.Millisecond), name)
+		})
+	}
+}
+
 // TestFlushAfterBurst: the memtable that a burst has filled is flushed slowly beside readers,
 // but at once when writers have half filled the next one.
 func TestFlushAfterBurst(t *testing.T) {
