@@ -90,6 +90,8 @@ func (r *Repair) storeBatch(q cluster.Request, b *replica.Batch, done func(repli
 		r.sessions.findAndKeepAlive(b.Session, p.Credit.After, q.Deadline)
 	} else {
 		p.Credit = r.store.Throttle.GrantSenderCredit(job, len(q.Body), run.Since(began))
+		// The pause that this node asks for does not mean that the sender has run out of hints.
+		r.lastHint.Store(began.Add(p.Credit.After).UnixNano())
 	}
 	reply()
 	return true

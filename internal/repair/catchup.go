@@ -25,7 +25,7 @@ const (
 	catchUpInterval = 5 * time.Second
 	// hintQuietPeriod is how long no hint must arrive before hinted handoff is considered finished.
 	hintQuietPeriod = time.Second
-	// maxPostponements limits how often in a row periodic anti-entropy with one peer is postponed to let hinted
+	// maxPostponements limits how often in a row anti-entropy with one peer is postponed to let hinted
 	// handoff finish first.
 	maxPostponements = 12
 )
@@ -41,7 +41,8 @@ type peerRepairState struct {
 	// equal. As long as the two checksums differ by the same amount, the partition need not be compared again.
 	harmlessDifferences checksumDifferences
 	lastRoutineAt       time.Time
-	postponements       int
+	// postponements and requestPostponements count how often the routine and the requested pass have waited for hints.
+	postponements, requestPostponements int
 }
 
 // catchUpLoop runs anti-entropy on recent records, those newer than the tombstone GC horizon. Each iteration first
@@ -104,6 +105,15 @@ func (r *Repair) repairMissedWrites(peer *peerRepairState, purpose ExchangePurpo
 		due := r.filterPendingRepairs(func(_ int, n repairRequest) bool { return n.needsExchangeWith(peer.uid, cutoff) })
 		*x = antiEntropyPass{remaining: ExchangeChunk{Purpose: purpose, Partitions: due, AboveHorizon: true, forRepairRequests: true}, cutoff: cutoff}
 	}
+	if x.isDone() {
+		peer.requestPostponements = 0
+		return
+	}
+	// Hints deliver the same records at a fraction of the cost, and would have to share their rate with this pass.
+	if r.isReceivingHints() && r.store.Throttle.IsBusy() && peer.requestPostponements < maxPostponements {
+		peer.requestPostponements++
+		return
+	}
 	for x.canContinueNow() {
 		r.requests.markRepairedFromPeer(r.exchangeNextChunk(x, peer.uid), peer.uid, x.cutoff)
 		r.removeFinishedRepairRequests()
@@ -158,7 +168,11 @@ func (r *Repair) repairMismatchedPartitions(v *cluster.View, peer *peerRepairSta
 // hasHintsInTransit reports whether this node has hints for the member uid, or is receiving hints from any node.
 // Running anti-entropy at that time would transfer the same records twice.
 func (r *Repair) hasHintsInTransit(uid uint64) bool {
-	return r.hints.Backlogs()[uid].Hints > 0 || run.Since(time.Unix(0, r.lastHint.Load())) < hintQuietPeriod
+	return r.hints.Backlogs()[uid].Hints > 0 || r.isReceivingHints()
+}
+
+func (r *Repair) isReceivingHints() bool {
+	return run.Since(time.Unix(0, r.lastHint.Load())) < hintQuietPeriod
 }
 
 const (

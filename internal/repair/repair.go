@@ -52,7 +52,7 @@ type Repair struct {
 	recentHorizons recentGCHorizons
 	roundSizes     gcRoundSizeLimits
 	idCounter      atomic.Uint64
-	lastHint       atomic.Int64 // when hints last arrived, in Unix nanoseconds
+	lastHint       atomic.Int64 // when hints last arrived, plus the pause granted to their sender, in Unix nanoseconds
 
 	timeouts exchangeTimeouts
 	// failedRecoveries holds the interrupted recoveries that can be resumed. Only recoveryLoop uses it.

@@ -11,6 +11,7 @@ import (
 
 	"example.com/kvstore"
 	"example.com/kvstore/internal/test/effort"
+	"example.com/kvstore/internal/test/nodetest/probe"
 	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
 )
@@ -62,6 +63,35 @@ func TestSimCatchesUpUnderLoad(t *testing.T) {
 			})
 		})
 	}
+}
+
+// TestSimMissedWritesArriveOnce lets a node miss slightly more writes than fit into the hints. Anti-entropy must
+// fetch only the rest.
+func TestSimMissedWritesArriveOnce(t *testing.T) {
+	const missed, valueBytes = 600, 5000
+	o := &kvtest.Options{Configure: func(_ int, o *kvstore.Options) {
+		o.MemoryBytes = 64 << 20
+		o.HintBytes = missed / 2 * valueBytes * 9 / 10
+		o.Partitions = 16
+	}}
+	sim.Run(t, 1, o, func(c *kvtest.Cluster) {
+		c.Ready()
+		c.Stop(2)
+		for i := range missed {
+			_, err := c.Node(i%2).DB().Put(ctx, fmt.Sprint("key", i), make([]byte, valueBytes))
+			require.NoError(c.T, err)
+		}
+		time.Sleep(time.Second)
+		c.Restart(2)
+		for back := c.Now(); sumOf(c, lag) > 0; time.Sleep(50 * time.Millisecond) {
+			for _, n := range c.Nodes() {
+				probe.ReportWriteLatency(n.DB(), 100*time.Millisecond)
+			}
+			require.Less(c.T, c.Now()-back, 2*time.Minute)
+		}
+		require.Len(c.T, sim.LocalRecords(c, 2), missed)
+		require.Less(c.T, c.Node(2).DB().Metrics().ExchangedReceived, uint64(missed/8))
+	})
 }
 
 // lag is above 0 while a node keeps something for another, or lacks something itself.

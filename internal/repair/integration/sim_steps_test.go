@@ -1,6 +1,7 @@
 package integration_test
 
 import (
+	"fmt"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -128,5 +129,28 @@ func TestSimExchangeAcrossHorizon(t *testing.T) {
 		require.NoError(c.T, step(0, replica.RoundRecord))
 		require.ErrorIs(c.T, <-exchanged, errs.Behind)
 		require.Equal(c.T, 1, sim.CountNodesWithValue(c, "key", late.Value))
+	})
+}
+
+// TestSimRebuildPagesKeepTheirSize checks that a busy source sends a rebuilding node pages of the requested size.
+func TestSimRebuildPagesKeepTheirSize(t *testing.T) {
+	o := &kvtest.Options{Configure: func(_ int, o *kvstore.Options) {
+		o.MemoryBytes = 64 << 20
+		o.Partitions = 16
+	}}
+	sim.Run(t, 1, o, func(c *kvtest.Cluster) {
+		c.Ready()
+		source := c.Node(0).DB()
+		for i := range 70 {
+			_, err := source.Put(ctx, kvstore.Group("group").Key(fmt.Sprint(i)), make([]byte, 10<<10), kvstore.All)
+			require.NoError(c.T, err)
+		}
+		asker := probe.Cluster(c.Node(1).DB())
+		v := asker.View()
+		q := replica.Pull{To: probe.UID(source), Epoch: v.Number, Bytes: 600 << 10}
+		q.Lo, q.Hi = v.Tokens(v.Partition([]byte(kvstore.Group("group").Key("0"))))
+		a := asker.AskBulk(nil, q.To, q.Epoch, replica.OpPull, q.Append(nil), time.Now().Add(time.Second))
+		require.NoError(c.T, a.Err)
+		require.InEpsilon(c.T, q.Bytes, len(a.Body), 0.05)
 	})
 }

@@ -318,9 +318,10 @@ func (m *Mover) isMoveUrgent() bool {
 	return fleet.StoppingOwner(v.Epoch, func(i int) bool { return v.Nodes[i].Up() }) != ""
 }
 
-// pageSize returns the largest page that this node currently wants to send or receive.
+// pageSize returns the largest page that this node currently wants to send or receive. The pages of a rebuild do not
+// shrink under load, because a page of any size costs each source a read in every sorted run.
 func (m *Mover) pageSize(job pace.JobKind) uint64 {
-	if m.isMoveUrgent() {
+	if job == pace.Heal || m.isMoveUrgent() {
 		return pageBytes
 	}
 	return uint64(m.store.Throttle.AllowedPace(job).ScaleMessageSize(pageBytes))
