@@ -331,6 +331,7 @@ func (c *readCall) readLocally(i int) {
 		return
 	}
 	started := c.coord.store.StartRead(func() {
+		run.GrowStack()
 		err := c.coord.store.VisitWithDeadline(c.key, c.until, func(own store.LocalRecord) {
 			c.noteAnswer(i, own, c.coord.store.Place().Number, nil)
 		})
