@@ -20,8 +20,6 @@ const (
 	// maxEraseAttempts limits how often Erase compacts a chunk that still has a record to purge. A false positive
 	// in the Bloom filter of a newly flushed table can keep a record, so each attempt leaves about one in a hundred.
 	maxEraseAttempts = 8
-	// maxPacedErasePressure is the compaction pressure above which Erase stops pausing. A large tree often has a little.
-	maxPacedErasePressure = 0.25
 )
 
 // EraseOptions are the callbacks of Erase, which calls them on its own goroutine. Each may be nil.
@@ -47,7 +45,7 @@ func (t *Tree) Erase(ctx context.Context, o EraseOptions) error {
 	defer t.unblockClose()
 	e := &erasure{t: t, ctx: ctx, o: o}
 	e.pacer = work.NewPacer(func(worked time.Duration) time.Duration {
-		if t.compactionPressure() > maxPacedErasePressure {
+		if t.compactionPressure() > mildPressure {
 			return 0 // Writers may be waiting for the runs that this job holds.
 		}
 		return t.backgroundPause(worked)
