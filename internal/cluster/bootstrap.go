@@ -64,12 +64,12 @@ func (m *membership) prepareBootstrap(self topology.Member) ([]*topology.Epoch, 
 
 // bootstrapCluster creates the cluster that Options.Bootstrap asks for, unless a seed already belongs to a cluster.
 // In that case this node joins instead, because it may be the original first node restarted with an empty disk.
-func (m *membership) bootstrapCluster(t time.Time) error {
+func (m *membership) bootstrapCluster(now time.Time) error {
 	if m.firstEpoch == nil || m.inquiries.anyPending() {
 		return nil
 	}
 	if m.bootstrapAt.IsZero() {
-		m.bootstrapAt = t.Add(bootstrapSeedTimeout)
+		m.bootstrapAt = now.Add(bootstrapSeedTimeout)
 	}
 	silent := m.seeds.hasUnresolvedName()
 	for _, addr := range m.seeds.addrs() {
@@ -88,7 +88,7 @@ func (m *membership) bootstrapCluster(t time.Time) error {
 		case id.Node != "" && id.Addr == "":
 			// The seed is still starting. Reconnect, because only a new handshake will reveal its cluster.
 			p.Close()
-			m.bootstrapAt = t.Add(bootstrapSeedTimeout)
+			m.bootstrapAt = now.Add(bootstrapSeedTimeout)
 			return nil
 		case id.Boot == m.cluster.store.Self.Actor:
 			// This node has dialed itself. The seed's DNS name may also lead to other nodes, so treat the seed as
@@ -99,13 +99,13 @@ func (m *membership) bootstrapCluster(t time.Time) error {
 		}
 	}
 	origin, _, unknown := m.cluster.cfg.Origin.Choose(false)
-	if (silent && t.Before(m.bootstrapAt)) || unknown != nil {
+	if (silent && now.Before(m.bootstrapAt)) || unknown != nil {
 		return nil
 	}
 	first := m.firstEpoch
 	m.firstEpoch = nil
 	first.Origin = origin
-	return m.applyTopologyEffects(m.agent.Found(m.topologyAgentTime(t), first))
+	return m.applyTopologyEffects(m.agent.Found(m.topologyAgentTime(now), first))
 }
 
 // A node that appears to be the cluster's only voter may have been started from a backup that predates the other

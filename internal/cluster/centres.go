@@ -108,16 +108,16 @@ func (c *clockMonitor) hasDataCentreQuorum(v *View) bool {
 	defer c.mu.Unlock()
 	c.expireReadingsLocked()
 	others := 0
-	kept := false
+	anySynchronized := false
 	agree := true
 	for i := range v.Nodes {
 		if r, read := c.mu.readings[v.Nodes[i].ID]; read && v.Nodes[i].Near {
 			others++
-			kept = kept || r.synchronized
+			anySynchronized = anySynchronized || r.synchronized
 			agree = agree && r.minSkew <= c.cluster.life.MaxClockOffset
 		}
 	}
-	return (kept || agree) && isDataCentreQuorum(others, int(boolToUint64(v.isVoter(c.cluster.store.Self.ID))), v.countVotersInOwnCentre())
+	return (anySynchronized || agree) && isDataCentreQuorum(others, int(boolToUint64(v.isVoter(c.cluster.store.Self.ID))), v.countVotersInOwnCentre())
 }
 
 // isDataCentreQuorum reports whether the votes of other nodes, plus this node's own vote (0 or 1), are a majority of a

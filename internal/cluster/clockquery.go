@@ -35,7 +35,7 @@ const (
 
 // A memberIncarnation is one run of a member's process, from start to exit. actor is the run's ID, and reached is
 // the highest timestamp that the run has reported as saved on disk.
-type memberIncarnation struct{ actor, reached uint64 }
+type memberIncarnation struct{ runID, savedStamp uint64 }
 
 // maxRunsPerMember limits how many incarnations (process starts) of each member this node remembers. It keeps those
 // that reported the highest timestamps.
@@ -76,12 +76,12 @@ func (c *clockMonitor) requestTime(n *Node, longForm bool) {
 	}), 0)
 }
 
-func (c *clockMonitor) handleTimeReply(id string, body []byte, took time.Duration) {
+func (c *clockMonitor) handleTimeReply(id string, body []byte, roundTrip time.Duration) {
 	theirs := time.Unix(0, int64(uint64At(body, 0)))
 	r := clockReading{
 		at:          run.Now(),
-		wall:        theirs.Add(took / 2),
-		uncertainty: took / 2,
+		wall:        theirs.Add(roundTrip / 2),
+		uncertainty: roundTrip / 2,
 		epoch:       uint64At(body, 4),
 		starting:    len(body)%8 == 1,
 	}
@@ -89,13 +89,13 @@ func (c *clockMonitor) handleTimeReply(id string, body []byte, took time.Duratio
 	// Estimate the reply's travel time, which is added to the member's timestamp, as half the round trip. Cap the
 	// estimate, because a process pause can inflate the round trip, and adding too much would push timestamps into
 	// the future.
-	wayBack := min(took, c.cluster.life.MaxClockOffset) / 2
+	replyTravelTime := min(roundTrip, c.cluster.life.MaxClockOffset) / 2
 	if len(body) >= 32 {
-		r.hlcTime = extrapolateTimestamp(uint64At(body, 2), wayBack)
+		r.hlcTime = extrapolateTimestamp(uint64At(body, 2), replyTravelTime)
 		r.synchronized = uint64At(body, 3) != 0
 	} else {
 		// The member runs an older version, whose timestamps follow its wall clock.
-		r.hlcTime = clock.SharedTime{Time: theirs.Add(wayBack), At: r.at}
+		r.hlcTime = clock.SharedTime{Time: theirs.Add(replyTravelTime), At: r.at}
 		r.synchronized = true
 	}
 	r.horizons, r.fromBackup = decodeGCHorizons(body[min(len(body), 40):])
@@ -143,19 +143,19 @@ func (c *clockMonitor) recordMemberIncarnation(uid uint64, current memberIncarna
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	starts := c.mu.runs[uid]
-	i := slices.IndexFunc(starts, func(l memberIncarnation) bool { return l.actor == current.actor })
+	i := slices.IndexFunc(starts, func(l memberIncarnation) bool { return l.runID == current.runID })
 	if i < 0 {
 		i = len(starts)
 		starts = append(starts, current)
 	}
-	starts[i].reached = max(starts[i].reached, current.reached)
+	starts[i].savedStamp = max(starts[i].savedStamp, current.savedStamp)
 	for _, l := range starts {
-		if l.actor != current.actor {
-			highestEarlierTimestamp = max(highestEarlierTimestamp, l.reached)
+		if l.runID != current.runID {
+			highestEarlierTimestamp = max(highestEarlierTimestamp, l.savedStamp)
 		}
 	}
 	if len(starts) > maxRunsPerMember {
-		slices.SortFunc(starts, func(a, b memberIncarnation) int { return cmp.Compare(b.reached, a.reached) })
+		slices.SortFunc(starts, func(a, b memberIncarnation) int { return cmp.Compare(b.savedStamp, a.savedStamp) })
 		starts = starts[:maxRunsPerMember]
 	}
 	c.mu.runs[uid] = starts

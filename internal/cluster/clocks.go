@@ -102,8 +102,8 @@ func (e clockOffsetEstimate) mostPreciseOverlapping(others []clockOffsetEstimate
 
 // clampToErrorInterval adjusts the previously agreed clock offset just enough to lie within e's margin of error. An
 // imprecise estimate, such as one taken across a process pause, therefore leaves a precise offset unchanged.
-func (e clockOffsetEstimate) clampToErrorInterval(agreed time.Duration) time.Duration {
-	return min(max(agreed, e.offset-e.uncertainty), e.offset+e.uncertainty)
+func (e clockOffsetEstimate) clampToErrorInterval(agreedOffset time.Duration) time.Duration {
+	return min(max(agreedOffset, e.offset-e.uncertainty), e.offset+e.uncertainty)
 }
 
 // HasComparedClock reports whether the local clock has been checked against other members since startup
@@ -264,8 +264,8 @@ func (c *clockMonitor) forgetMember(n *Node) {
 	}
 }
 
-func (c *clockMonitor) isReadingExpired(at time.Time) bool {
-	return run.Since(at) > readingLifetimeIntervals*c.cluster.cfg.GossipInterval
+func (c *clockMonitor) isReadingExpired(takenAt time.Time) bool {
+	return run.Since(takenAt) > readingLifetimeIntervals*c.cluster.cfg.GossipInterval
 }
 
 func (c *clockMonitor) expireReadingsLocked() {
@@ -338,8 +338,8 @@ func (c *clockMonitor) evaluateClockLocked() (confirmed bool) {
 // updateSharedTimeLocked recomputes the cluster-wide time from which this node derives its timestamps. It uses the
 // median of the members' hybrid logical clocks. If confirmed is set, a majority agrees with the local wall clock,
 // and the later of the median and wall is used.
-func (c *clockMonitor) updateSharedTimeLocked(wall time.Time, confirmed bool) {
-	if len(c.mu.readings) == 0 || c.countClocksLocked() < c.quorumSizeLocked() {
+func (c *clockMonitor) updateSharedTimeLocked(wall time.Time, isWallConfirmed bool) {
+	if len(c.mu.readings) == 0 || c.countVotersWithReadingsLocked() < c.quorumSizeLocked() {
 		// Too few voters have reported their clocks. Timestamps keep advancing from the last cluster-wide time that
 		// was set.
 		return
@@ -365,7 +365,7 @@ func (c *clockMonitor) updateSharedTimeLocked(wall time.Time, confirmed bool) {
 	}
 	slices.SortFunc(times, time.Time.Compare)
 	t := times[(len(times)-1)/2]
-	if confirmed && t.Before(wall) {
+	if isWallConfirmed && t.Before(wall) {
 		t = wall
 	}
 	c.cluster.store.Clock.SetSharedTime(t)
@@ -412,7 +412,7 @@ func (c *clockMonitor) countRespondingVoters() int {
 	if stamp, _ := c.cluster.store.Clock.StampForClockSync(c.cluster.Ready()); stamp == 0 && slices.ContainsFunc(c.cluster.View().Nodes, unheard) {
 		return 0
 	}
-	return c.countClocksLocked()
+	return c.countVotersWithReadingsLocked()
 }
 
 // isUnknownToGossip reports whether this node has run for a whole failure detection timeout without hearing any
@@ -422,7 +422,7 @@ func (c *clockMonitor) isUnknownToGossip(id string) bool {
 	return !heard && c.cluster.started.Load() && run.Since(c.cluster.startedAt) > c.cluster.cfg.failureDetectionTime()
 }
 
-func (c *clockMonitor) countClocksLocked() int {
+func (c *clockMonitor) countVotersWithReadingsLocked() int {
 	if c.cluster.View().isVoter(c.cluster.store.Self.ID) {
 		return len(c.mu.readings) + 1
 	}

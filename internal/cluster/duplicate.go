@@ -17,7 +17,7 @@ import (
 
 // findDuplicateOfSender returns the address of another live process that has the same node ID as the sender of r,
 // or "" if there is none.
-func (c *Cluster) findDuplicateOfSender(r *transport.Request) string {
+func (c *Cluster) findDuplicateOfSender(r *transport.Request) (duplicateAddr string) {
 	v := c.View()
 	if v == nil || r.From.Cluster == [16]byte{} {
 		// This node or the sender is not a member yet. The join protocol has its own check for duplicate node IDs.

@@ -212,7 +212,7 @@ func (n *Node) SharesLink(other *Node) (canShareRelay bool) {
 	return !n.Near && n.Centre == other.Centre && !other.Near && n.SparesLinks() && other.SparesLinks()
 }
 
-func (n *Node) mayRelay() bool { return run.Now().UnixNano() >= n.Health.far.relaysFrom.Load() }
+func (n *Node) isUsableAsRelay() bool { return run.Now().UnixNano() >= n.Health.far.relaysFrom.Load() }
 
 // A multicast is one write in flight to several members of the same remote data centre.
 type multicast struct {
@@ -260,7 +260,7 @@ func (c *Cluster) Multicast(to []*Node, op replica.Op, request []byte, deadline 
 // sendToRelay tries to send the write to one of the targets, which forwards it within its data centre. It returns
 // the other targets, or all of them if none could serve as the relay.
 func (m *multicast) sendToRelay(targets []int) (remaining []int) {
-	at := slices.IndexFunc(targets, func(i int) bool { return m.to[i].mayRelay() })
+	at := slices.IndexFunc(targets, func(i int) bool { return m.to[i].isUsableAsRelay() })
 	if at < 0 || len(targets) == 1 {
 		return targets
 	}
@@ -275,7 +275,7 @@ func (m *multicast) sendToRelay(targets []int) (remaining []int) {
 	head = append(head, encodeUint64s(relay.UID)...)
 	err := relay.Peer.Call(opRelay, m.deadline, head, m.request[8:], completionFunc(func(reply []byte, err error) {
 		m.answered.Store(true)
-		m.finish(targets[at], reply, err)
+		m.completeTarget(targets[at], reply, err)
 	}), 0)
 	if err != nil {
 		return targets
@@ -292,11 +292,11 @@ func (m *multicast) requestRelayedWriteResult(i int) {
 	sent := run.Now()
 	pending := !m.answered.Load()
 	relay := &m.relay.Health.far
-	m.call(i, opAskResult, encodeUint64s(m.id), nil, func(reply []byte, err error) {
+	m.callTarget(i, opAskResult, encodeUint64s(m.id), nil, func(reply []byte, err error) {
 		switch refusal, _ := errors.AsType[*transport.RemoteError](err); {
 		case refusal == nil || refusal.Code != codeNotForwarded:
-			m.finish(i, reply, err)
-		case pending && m.relay.mayRelay() && (run.Now().Before(m.due) || relay.answeredAt.Load() > sent.UnixNano()):
+			m.completeTarget(i, reply, err)
+		case pending && m.relay.isUsableAsRelay() && (run.Now().Before(m.due) || relay.answeredAt.Load() > sent.UnixNano()):
 			m.requestRelayedWriteResult(i)
 		default:
 			relay.relaysFrom.Store(run.Now().Add(relayPause).UnixNano())
@@ -306,11 +306,11 @@ func (m *multicast) requestRelayedWriteResult(i int) {
 }
 
 func (m *multicast) sendDirectly(i int) {
-	m.call(i, m.op, encodeUint64s(m.to[i].UID), m.request[8:], func(reply []byte, err error) { m.finish(i, reply, err) })
+	m.callTarget(i, m.op, encodeUint64s(m.to[i].UID), m.request[8:], func(reply []byte, err error) { m.completeTarget(i, reply, err) })
 }
 
-func (m *multicast) call(i int, op replica.Op, head, body []byte, answered completionFunc) {
-	err := m.to[i].Peer.Call(op, m.deadline, head, body, answered, 0)
+func (m *multicast) callTarget(i int, op replica.Op, head, body []byte, onReply completionFunc) {
+	err := m.to[i].Peer.Call(op, m.deadline, head, body, onReply, 0)
 	if err != nil {
 		m.failUnsent(i, err)
 	}
@@ -319,13 +319,13 @@ func (m *multicast) call(i int, op replica.Op, head, body []byte, answered compl
 // failUnsent completes the write to target i with an error that guarantees that the write had no effect there.
 func (m *multicast) failUnsent(i int, why error) {
 	if errors.Is(why, transport.ErrBusy) {
-		m.finish(i, nil, &transport.RemoteError{Code: uint8(replica.Overloaded)})
+		m.completeTarget(i, nil, &transport.RemoteError{Code: uint8(replica.Overloaded)})
 	} else {
-		m.finish(i, nil, transport.ErrDown)
+		m.completeTarget(i, nil, transport.ErrDown)
 	}
 }
 
-func (m *multicast) finish(i int, reply []byte, err error) {
+func (m *multicast) completeTarget(i int, reply []byte, err error) {
 	far := &m.to[i].Health.far
 	far.unanswered.Add(-int64(len(m.request)))
 	if err == nil {

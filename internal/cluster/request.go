@@ -130,7 +130,7 @@ func (r Request) ServeOnReadWorker(serve func(Request)) {
 	r.runOnWorker(serve, r.cluster.store.StartPeerRead)
 }
 
-func (r Request) runOnWorker(serve func(Request), start func(func()) bool) {
+func (r Request) runOnWorker(serve func(Request), trySubmit func(func()) bool) {
 	if r.onWorker {
 		serve(r)
 		return
@@ -138,7 +138,7 @@ func (r Request) runOnWorker(serve func(Request), start func(func()) bool) {
 	kept := r
 	kept.Body = bytes.Clone(r.Body)
 	kept.onWorker = true
-	if !start(func() { serve(kept) }) {
+	if !trySubmit(func() { serve(kept) }) {
 		r.ReplyWithStatus(replica.Overloaded)
 	}
 }
@@ -146,10 +146,10 @@ func (r Request) runOnWorker(serve func(Request), start func(func()) bool) {
 // IsOnWorker reports whether the request was handed to a worker, so that time may have passed since it arrived.
 func (r Request) IsOnWorker() bool { return r.onWorker }
 
-// RetryAfter calls wait on a worker and then handles the request again. If wait fails, it answers NotReady.
-func (r Request) RetryAfter(wait func(context.Context, time.Time) error) {
+// RetryAfter calls waitUntilReady on a worker and then handles the request again. If the wait fails, it answers NotReady.
+func (r Request) RetryAfter(waitUntilReady func(context.Context, time.Time) error) {
 	r.runOnWorker(func(r Request) {
-		if wait(r.cluster.life.Context(), r.Deadline) != nil {
+		if waitUntilReady(r.cluster.life.Context(), r.Deadline) != nil {
 			r.ReplyWithStatus(replica.NotReady)
 			return
 		}
@@ -160,7 +160,7 @@ func (r Request) RetryAfter(wait func(context.Context, time.Time) error) {
 // Admit performs the checks common to all requests, given the decoding error and the request's target UID, epoch
 // and timestamp. It returns the view in which to serve the request. It returns nil if it has rejected the request,
 // or has scheduled a retry for when this node knows the sender's epoch.
-func (r Request) Admit(decodeErr error, targetUID, epoch, stamp uint64) *View {
+func (r Request) Admit(decodeErr error, targetUID, epoch, stamp uint64) (viewIfAdmitted *View) {
 	c := r.cluster
 	switch v := c.View(); {
 	case decodeErr != nil:
@@ -190,7 +190,7 @@ func (r Request) Admit(decodeErr error, targetUID, epoch, stamp uint64) *View {
 }
 
 // AdmitKey is like Admit but also checks that this node owns the request's key.
-func (r Request) AdmitKey(decodeErr error, q *replica.Request) *View {
+func (r Request) AdmitKey(decodeErr error, q *replica.Request) (viewIfAdmitted *View) {
 	v := r.Admit(decodeErr, q.To, q.Epoch, q.Stamp)
 	if v == nil {
 		return nil

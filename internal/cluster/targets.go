@@ -112,7 +112,7 @@ func (t *Target) AnswersSoon() (isWorthWaitingFor bool) {
 
 // Rank returns the target's sort key. The order is: this node, members in the same data centre, remote members,
 // slow members, and members that are down.
-func (t *Target) Rank() int {
+func (t *Target) Rank() (sortKey int) {
 	switch {
 	case t.Down:
 		return 4

@@ -18,7 +18,7 @@ const (
 
 // RaiseExpiryWatermark records that a TTL deadline, in Unix milliseconds, has passed on some member's clock. It returns
 // false if the deadline is so far ahead that the member's clock must be wrong.
-func (c *Cluster) RaiseExpiryWatermark(deadline int64) bool {
+func (c *Cluster) RaiseExpiryWatermark(deadline int64) (accepted bool) {
 	return deadline <= c.store.Watermark.Load() || c.store.Watermark.Raise(deadline, c.agreedWallTime())
 }
 
@@ -32,7 +32,7 @@ func (c *Cluster) clampToExpiryWatermark(t time.Time) time.Time {
 
 // ConsumeExpiryWatermark strips the optional prefix in which a replica reports the latest TTL deadline known to
 // have passed. It records that deadline and returns the rest of the reply.
-func (c *Cluster) ConsumeExpiryWatermark(reply []byte) []byte {
+func (c *Cluster) ConsumeExpiryWatermark(reply []byte) (replyWithoutPrefix []byte) {
 	if len(reply) < watermarkBytes || reply[0] != watermarkTag {
 		return reply
 	}

@@ -324,8 +324,8 @@ type DirSummary struct {
 }
 
 // NewestByEpoch returns the directory with the highest membership epoch.
-func NewestByEpoch(copies []*DirSummary) *DirSummary {
-	return slices.MaxFunc(copies, func(a, b *DirSummary) int { return cmp.Compare(a.Place.Number, b.Place.Number) })
+func NewestByEpoch(dirs []*DirSummary) *DirSummary {
+	return slices.MaxFunc(dirs, func(a, b *DirSummary) int { return cmp.Compare(a.Place.Number, b.Place.Number) })
 }
 
 // OwnedPartitions returns the partitions for which backup c counts as a replica in a restore whose most recent

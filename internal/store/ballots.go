@@ -30,9 +30,9 @@ type Ballots struct {
 	paxos.Acceptor
 
 	store *Store
-	// previousRunBound is an upper bound on the unfinished Paxos ballots that this node promised before it
+	// maxPromiseBeforeRestart is an upper bound on the unfinished Paxos ballots that this node promised before it
 	// restarted.
-	previousRunBound uint64
+	maxPromiseBeforeRestart uint64
 	// hasSavedMarker is set once this process has recorded on disk that it may hold Paxos promises in memory. After
 	// a crash, that marker tells the next process that promises were lost.
 	hasSavedMarker atomic.Bool
@@ -56,9 +56,9 @@ func (b *Ballots) load() error {
 	keys := &b.store.Keys
 	former, err := keys.GetUint64(keyBallots)
 	promised, bad := keys.GetUint64(keyPromised)
-	b.previousRunBound = former
+	b.maxPromiseBeforeRestart = former
 	if former == unsavedPromisesMarker || b.store.Damage.HasLostSystemKeys() {
-		b.previousRunBound = b.store.Clock.PreviousRunCeiling()
+		b.maxPromiseBeforeRestart = b.store.Clock.PreviousRunCeiling()
 	}
 	// Versions up to 0.5.0 do not record whether they ever promised a ballot, so assume that they did.
 	unrecorded := keys.Get(keyBallots) != nil && keys.Get(keyPromised) == nil
@@ -69,9 +69,9 @@ func (b *Ballots) load() error {
 func (b *Ballots) restorePromisesAfterRestart() {
 	if defences.StartBlanket && b.store.Place().Strong() {
 		if b.everPromised.Load() {
-			b.NoteLostPromisesUpTo(b.previousRunBound)
+			b.NoteLostPromisesUpTo(b.maxPromiseBeforeRestart)
 		}
-		b.RaiseRangePromise(0, LastToken, b.previousRunBound)
+		b.RaiseRangePromise(0, LastToken, b.maxPromiseBeforeRestart)
 		b.NoteRestart(b.store.Clock.PreviousRunEnd())
 		b.restarted.Store(true)
 	}
@@ -139,18 +139,18 @@ func (b *Ballots) makePromiseDurableLocked(ctx context.Context, ballot uint64, i
 // promiseBallotForPartitionsLocked promises a Paxos ballot for every key in the partitions. This stands in for
 // promises that were lost, or that the partitions' former owners made. Store.changing must be held.
 //
-// maySkipOwner is set if the data may have been copied from only some of the owners. A value accepted under an
+// mayHaveSkippedOwner is set if the data may have been copied from only some of the owners. A value accepted under an
 // earlier ballot may then be missing here, so the node takes the same precautions as if it had lost its own
 // promises in a crash.
-func (b *Ballots) promiseBallotForPartitionsLocked(partitions ring.Set, ballot uint64, maySkipOwner bool) error {
+func (b *Ballots) promiseBallotForPartitionsLocked(partitions ring.Set, ballot uint64, mayHaveSkippedOwner bool) error {
 	place := b.store.Place()
 	if !place.Strong() || partitions.Len() == 0 {
 		return nil
 	}
-	if err := b.makePromiseDurableLocked(b.store.life.Context(), ballot, maySkipOwner, run.Forever); err != nil {
+	if err := b.makePromiseDurableLocked(b.store.life.Context(), ballot, mayHaveSkippedOwner, run.Forever); err != nil {
 		return err
 	}
-	if maySkipOwner {
+	if mayHaveSkippedOwner {
 		b.NoteLostPromisesUpTo(ballot)
 	}
 	for lo, hi := range place.tokenRanges(partitions) {
@@ -214,7 +214,7 @@ func (b *Ballots) MustWaitForClock(token, stamp uint64) bool {
 //
 // A causal write made without Paxos is always accepted. If it conflicts with a Paxos round, later reads detect
 // that.
-func (b *Ballots) acceptOrRejectWrite(rec *lsm.Record) vclock.Dot {
+func (b *Ballots) acceptOrRejectWrite(rec *lsm.Record) (rejectedBy vclock.Dot) {
 	if rec.Kind == lsm.Causal && !rec.Max.Strong() {
 		return vclock.Dot{}
 	}
@@ -228,12 +228,12 @@ func (b *Ballots) acceptOrRejectWrite(rec *lsm.Record) vclock.Dot {
 // a higher timestamp, and readers could see d's value, then the newer value, and then d's value again
 // (rule: read-once).
 func (b *Ballots) newerWriteToReportToReader(token uint64, d, newer vclock.Dot) vclock.Dot {
-	finality := paxos.RetryClassOf(d)
-	mayBeStampedAgain := !d.Strong() && finality != paxos.LowLevel
+	retryClass := paxos.RetryClassOf(d)
+	mayBeStampedAgain := !d.Strong() && retryClass != paxos.LowLevel
 	if newer.IsZero() || !mayBeStampedAgain || !defences.ReadOnce {
 		return vclock.Dot{}
 	}
-	if b.store.isPastClientTimeout(d) || !b.MayRejectWrite(token, d, finality == paxos.Final) {
+	if b.store.isPastClientTimeout(d) || !b.MayRejectWrite(token, d, retryClass == paxos.Final) {
 		return vclock.Dot{}
 	}
 	return newer

@@ -46,16 +46,16 @@ type (
 // highestStoredDot returns the ID of the newest write that the simulation has seen this node store for token, and
 // the map key under which it is recorded. The ID is zero if there was no write since the last epoch change or data
 // loss.
-func (s *Store) highestStoredDot(token uint64) (name newestWriteMapKey, dot vclock.Dot) {
+func (s *Store) highestStoredDot(token uint64) (mapKey newestWriteMapKey, dot vclock.Dot) {
 	ghost := invariants.CurrentGhostState()
 	place := s.Place()
 	if ghost == nil || place == nil {
-		return name, dot
+		return mapKey, dot
 	}
-	name = newestWriteMapKey{s, s.Generation(place.Number), token}
-	kept, _ := ghost.Load(name)
+	mapKey = newestWriteMapKey{s, s.Generation(place.Number), token}
+	kept, _ := ghost.Load(mapKey)
 	dot, _ = kept.(vclock.Dot)
-	return name, dot
+	return mapKey, dot
 }
 
 // assertDotIsUnique asserts that no replica has received a different value under rec's write ID, or dot (invariant
@@ -80,13 +80,13 @@ func (s *Store) assertDotIsUnique(w *Write, rec *lsm.Record) {
 
 // assertReplyMatchesHistory asserts that this replica's reply to a write agrees with the history of writes that the
 // simulation has recorded. It runs after rec was stored, when the memory of rec.Key may have been reused.
-func (s *Store) assertReplyMatchesHistory(w *Write, rec *lsm.Record, n acceptedRecord, answer vclock.Dot) {
+func (s *Store) assertReplyMatchesHistory(w *Write, rec *lsm.Record, accepted acceptedRecord, answer vclock.Dot) {
 	ghost := invariants.CurrentGhostState()
 	if ghost == nil {
 		return
 	}
 	here := writeWasNewest{s, writeID{rec.Token, rec.Max}}
-	if n.needsRetryTracking && rec.Kind != lsm.Causal && !s.Damage.NeedsRecovery() {
+	if accepted.needsRetryTracking && rec.Kind != lsm.Causal && !s.Damage.NeedsRecovery() {
 		s.assertSupersedingVersionIsCorrect(ghost, rec)
 	}
 	if w.Source == replica.Fresh && answer.Strong() {
@@ -98,7 +98,7 @@ func (s *Store) assertReplyMatchesHistory(w *Write, rec *lsm.Record, n acceptedR
 	}
 	if rec.Newer.IsZero() {
 		ghost.Note(here)
-		ghost.Note(writeWasPaxosInput{s, writeID{rec.Token, n.parent}})
+		ghost.Note(writeWasPaxosInput{s, writeID{rec.Token, accepted.parent}})
 	}
 	name, highest := s.highestStoredDot(rec.Token)
 	if rec.Kind != lsm.Causal && name.generation == w.checksums.generation && highest.Less(rec.Max) {

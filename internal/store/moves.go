@@ -271,8 +271,8 @@ func (m *PartitionMoves) MarkPartitionsReceived(place *Place, horizons map[int]r
 	return err
 }
 
-func (m *PartitionMoves) saveLocked(next *moveState, more []SystemKeyUpdate) error {
-	if err := m.store.Keys.Set(append(next.encodeAsKeyUpdates(), more...)...); err != nil {
+func (m *PartitionMoves) saveLocked(next *moveState, otherUpdates []SystemKeyUpdate) error {
+	if err := m.store.Keys.Set(append(next.encodeAsKeyUpdates(), otherUpdates...)...); err != nil {
 		return errs.FromEngine(err)
 	}
 	m.state.Store(next)

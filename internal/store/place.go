@@ -191,7 +191,7 @@ func (s *Store) ReplyHeaderAt(now time.Time, status replica.Status) replica.Repl
 }
 
 // LoadEpochs reads the known membership epochs, oldest first, and the saved state of the membership protocol.
-func (s *Store) LoadEpochs() (epochs []*topology.Epoch, state []byte, err error) {
+func (s *Store) LoadEpochs() (epochs []*topology.Epoch, protocolState []byte, err error) {
 	epochs, err = s.storedEpochs()
 	if err != nil {
 		return nil, nil, errs.FromOpenError(s.cfg.Dir, err)
@@ -247,11 +247,11 @@ func (s *Store) RaiseFormatVersion(format int) error {
 
 // SaveEpochs durably stores membership epochs. It also stores the state of the membership protocol, unless that is
 // nil.
-func (s *Store) SaveEpochs(state []byte, epochs []*topology.Epoch) error {
-	if state == nil && epochs == nil {
+func (s *Store) SaveEpochs(protocolState []byte, epochs []*topology.Epoch) error {
+	if protocolState == nil && epochs == nil {
 		return nil
 	}
-	return errs.FromEngine(s.Keys.Set(keyUpdatesForEpochs(state, epochs)...))
+	return errs.FromEngine(s.Keys.Set(keyUpdatesForEpochs(protocolState, epochs)...))
 }
 
 // SaveFirstEpoch durably stores the epoch with which this node bootstraps a cluster. It is called before ResumeFromEpochs.
@@ -259,9 +259,9 @@ func (s *Store) SaveFirstEpoch(epochs []*topology.Epoch) error {
 	return errs.FromEngine(s.Keys.Set(append(keyUpdatesForEpochs(nil, epochs), s.Loading.beginLoading(newPlace(epochs, s.Self.UID))...)...))
 }
 
-func keyUpdatesForEpochs(state []byte, epochs []*topology.Epoch) (updates []SystemKeyUpdate) {
-	if state != nil {
-		updates = append(updates, SystemKeyUpdate{keyTopology, state})
+func keyUpdatesForEpochs(protocolState []byte, epochs []*topology.Epoch) (updates []SystemKeyUpdate) {
+	if protocolState != nil {
+		updates = append(updates, SystemKeyUpdate{keyTopology, protocolState})
 	}
 	for _, e := range epochs {
 		b, _ := e.AppendBinary(nil) // An epoch always encodes.
@@ -276,7 +276,7 @@ func keyUpdatesForEpochs(state []byte, epochs []*topology.Epoch) (updates []Syst
 
 // ResumeFromEpochs makes the newest of the stored membership epochs current while the node is opening. If metadata
 // was lost to corruption, it saves the epochs and the state of the membership protocol again.
-func (s *Store) ResumeFromEpochs(epochs []*topology.Epoch, state []byte) error {
+func (s *Store) ResumeFromEpochs(epochs []*topology.Epoch, protocolState []byte) error {
 	s.SaveIdentity(epochs)
 	s.place.Store(newPlace(epochs, s.Self.UID))
 	if invariants.Enabled {
@@ -288,7 +288,7 @@ func (s *Store) ResumeFromEpochs(epochs []*topology.Epoch, state []byte) error {
 		err = s.Damage.BlockWritesIfReplacingNode()
 	}
 	if err == nil && s.Damage.HasLostSystemKeys() {
-		err = s.Keys.setOrDeferIfDiskFull(append(keyUpdatesForEpochs(state, epochs), s.Moves.state.Load().encodeAsKeyUpdates()...)...)
+		err = s.Keys.setOrDeferIfDiskFull(append(keyUpdatesForEpochs(protocolState, epochs), s.Moves.state.Load().encodeAsKeyUpdates()...)...)
 	}
 	if err != nil {
 		return errs.FromOpenError(s.cfg.Dir, err)
@@ -306,7 +306,7 @@ func (s *Store) ResumeFromEpochs(epochs []*topology.Epoch, state []byte) error {
 //
 // Invariant: every write accepted in an earlier epoch is visible to snapshots before this node answers any request
 // in the new epoch.
-func (s *Store) InstallEpochs(epochs []*topology.Epoch, state []byte, publish func()) (err error) {
+func (s *Store) InstallEpochs(epochs []*topology.Epoch, protocolState []byte, publish func()) (err error) {
 	old := s.Place()
 	place := newPlace(epochs, s.Self.UID)
 	learned := epochs
@@ -355,7 +355,7 @@ func (s *Store) InstallEpochs(epochs []*topology.Epoch, state []byte, publish fu
 	s.installingEpoch.Store(true)
 	defer s.installingEpoch.Store(false)
 	s.barrier.Drain()
-	if err := s.Keys.Set(append(keyUpdatesForEpochs(state, learned), more...)...); err != nil {
+	if err := s.Keys.Set(append(keyUpdatesForEpochs(protocolState, learned), more...)...); err != nil {
 		return errs.FromEngine(err)
 	}
 	t.resetHorizons(reset)

@@ -67,7 +67,7 @@ func (s *OfflineStore) Describe(fsys vfs.FS) (*DirSummary, error) {
 }
 
 // Format returns the directory's format version, which is at least the format of its epochs.
-func (s *OfflineStore) Format() int { return s.Store.tree.Format() }
+func (s *OfflineStore) Format() (formatVersion int) { return s.Store.tree.Format() }
 
 // ClockUpperBound returns an upper bound on all timestamps that the node has used, whether for writes, Paxos
 // ballots or tombstone GC.
@@ -88,7 +88,7 @@ func (s *OfflineStore) Ingest(records iter.Seq[lsm.Record]) error {
 
 // BootstrapWithSettingsOf makes the store the only member of a new cluster with the same settings as old. If bootstrapping
 // were left to Open, a node with Seeds would try to join the old cluster.
-func (s *OfflineStore) BootstrapWithSettingsOf(old *topology.Epoch, format int, ceiling uint64) error {
+func (s *OfflineStore) BootstrapWithSettingsOf(old *topology.Epoch, format int, clockUpperBound uint64) error {
 	if err := s.Store.loadOrCreateIdentity(); err != nil {
 		return err
 	}
@@ -105,7 +105,7 @@ func (s *OfflineStore) BootstrapWithSettingsOf(old *topology.Epoch, format int, 
 	}
 	chain := []*topology.Epoch{first}
 	s.Store.place.Store(newPlace(chain, self.UID))
-	return errs.FromEngine(s.Store.Keys.Set(append(keyUpdatesForEpochs(nil, chain), Uint64KeyUpdate(keyCeiling, ceiling))...))
+	return errs.FromEngine(s.Store.Keys.Set(append(keyUpdatesForEpochs(nil, chain), Uint64KeyUpdate(keyCeiling, clockUpperBound))...))
 }
 
 // RemoveAll removes a file or a directory with its contents, or as much of them as it can.

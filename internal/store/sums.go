@@ -75,15 +75,15 @@ func (s *PartitionChecksums) BucketWidth() uint64 {
 
 // add applies the checksums of a completed write. It ignores a write that began before the last epoch change or
 // data loss, because its records may be gone.
-func (s *PartitionChecksums) add(t *checksumDelta) {
-	if len(t.terms) == 0 {
+func (s *PartitionChecksums) add(delta *checksumDelta) {
+	if len(delta.terms) == 0 {
 		return
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.resetIfGenerationChangedLocked()
-	if t.generation == s.mu.moment {
-		s.mu.table.Add(t.terms)
+	if delta.generation == s.mu.moment {
+		s.mu.table.Add(delta.terms)
 	}
 }
 

@@ -39,7 +39,7 @@ type deadlinesNearRestart struct {
 
 // Load returns the latest TTL deadline known to have passed on any member, in Unix milliseconds, or 0 if none is
 // remembered.
-func (w *ExpiryWatermark) Load() int64 {
+func (w *ExpiryWatermark) Load() (deadlineMillis int64) {
 	if w.current.Load() == nil {
 		return 0
 	}
@@ -48,7 +48,7 @@ func (w *ExpiryWatermark) Load() int64 {
 
 // loadUnlessObsolete returns the latest TTL deadline known to have passed on any member. Once every clock has
 // passed that deadline, it forgets the deadline and returns 0.
-func (w *ExpiryWatermark) loadUnlessObsolete() int64 {
+func (w *ExpiryWatermark) loadUnlessObsolete() (deadlineMillis int64) {
 	for current := w.current.Load(); current != nil; current = w.current.Load() {
 		if run.Since(current.keepUntil) <= 0 {
 			return current.millis
@@ -60,7 +60,7 @@ func (w *ExpiryWatermark) loadUnlessObsolete() int64 {
 
 // Raise records that a TTL deadline, in Unix milliseconds, has passed on some member's clock. It returns false and
 // does nothing if the deadline is so far ahead of the local time that the member's clock must be wrong.
-func (w *ExpiryWatermark) Raise(deadline int64, now time.Time) bool {
+func (w *ExpiryWatermark) Raise(deadline int64, now time.Time) (accepted bool) {
 	spread := 2 * w.life.MaxClockOffset // One clock may be fast and another slow by the maximum offset.
 	if deadline > now.Add(spread).UnixMilli() {
 		return false

@@ -42,7 +42,7 @@ func findOwnerWithHigherOrdinal(e *topology.Epoch, i int, owners []int) (owner i
 
 // preferLowOrdinals replaces owners with candidates that have lower StatefulSet ordinals, and returns the resulting
 // owners.
-func preferLowOrdinals(e *topology.Epoch, owners, candidates []int) []int {
+func preferLowOrdinals(e *topology.Epoch, owners, candidates []int) (newOwners []int) {
 	slices.SortFunc(candidates, func(a, b int) int { return compareOrdinals(e, a, b) })
 	for _, i := range candidates {
 		owner, ok := findOwnerWithHigherOrdinal(e, i, owners)

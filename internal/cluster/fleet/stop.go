@@ -57,7 +57,7 @@ func WithPermissionToStop(e *topology.Epoch, self int) (*topology.Epoch, error) 
 
 // StoppingOwner returns the ID of an owner whose shutdown is waiting for a data transfer or for permission to stop,
 // or "" if there is none. The include function selects the members to consider.
-func StoppingOwner(e *topology.Epoch, include func(i int) bool) string {
+func StoppingOwner(e *topology.Epoch, include func(i int) bool) (nodeID string) {
 	for i, m := range e.Members {
 		if isHandingOver(e, i) && include(i) {
 			return m.ID

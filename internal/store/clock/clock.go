@@ -109,7 +109,7 @@ func (c *Clock) Open(life *run.Lifecycle, saved Ceiling, syncTime *pace.SyncLate
 func (c *Clock) IsOpen() bool { return c.stamps != nil }
 
 // PreviousRunCeiling returns the upper bound loaded at startup. No earlier run of the node issued a higher timestamp.
-func (c *Clock) PreviousRunCeiling() uint64 { return c.oldCeiling }
+func (c *Clock) PreviousRunCeiling() (maxTimestamp uint64) { return c.oldCeiling }
 
 // ResumeAbove advances the clock past a timestamp that an earlier run saved. It may only be called while the node
 // is opening.
@@ -132,7 +132,7 @@ func (c *Clock) StampAtStartup() uint64 { return c.resumed }
 func (c *Clock) ForceAdvance(stamp uint64) { c.stamps.Adopt(stamp) }
 
 // Current returns this node's current timestamp, even if it is too far ahead for other nodes to accept.
-func (c *Clock) Current() uint64 { return c.stamps.Now() }
+func (c *Clock) Current() (timestamp uint64) { return c.stamps.Now() }
 
 // TryAdvancePast advances the clock past lowerBound without blocking. It returns false if that would need a disk
 // write, or if lowerBound is too far in the future.
@@ -143,7 +143,7 @@ func (c *Clock) TryAdvancePast(lowerBound uint64) bool {
 }
 
 // Last returns the highest timestamp issued or observed so far.
-func (c *Clock) Last() uint64 { return c.stamps.Last() }
+func (c *Clock) Last() (highestTimestamp uint64) { return c.stamps.Last() }
 
 // StampFromNow returns the timestamp for the time d from now. d may be negative.
 func (c *Clock) StampFromNow(d time.Duration) uint64 { return vclock.NewStamp(c.Time().Add(d)) }
@@ -172,7 +172,7 @@ func (c *Clock) SkewAfterCrash() time.Duration {
 
 // PreviousRunEnd returns a timestamp by which the previous process had ended. That is the upper bound on timestamps
 // that it saved, or the current time if a crash left that bound in the future.
-func (c *Clock) PreviousRunEnd() uint64 {
+func (c *Clock) PreviousRunEnd() (timestamp uint64) {
 	if lead := c.SkewAfterCrash(); lead > 0 {
 		return stampAfter(c.oldCeiling, -lead)
 	}
@@ -210,11 +210,11 @@ func (c *Clock) StartupDelay() time.Duration {
 
 // Now returns the timestamp to put in outgoing messages. It returns 0 while this node's timestamps are too far
 // ahead, so that peers neither adopt them nor reject the message.
-func (c *Clock) Now() uint64 { return c.stampAt(run.Now()) }
+func (c *Clock) Now() uint64 { return c.outgoingStampAt(run.Now()) }
 
 // NowFromCachedTime is like Now, but takes a recent result of run.Now from the caller to save a clock read.
 func (c *Clock) NowFromCachedTime(now time.Time) uint64 {
-	if stamp := c.stampAt(now); stamp != 0 {
+	if stamp := c.outgoingStampAt(now); stamp != 0 {
 		return stamp
 	}
 	// This node's timestamps seem too far ahead, but perhaps only because the caller's time is out of date. Read
@@ -222,7 +222,7 @@ func (c *Clock) NowFromCachedTime(now time.Time) uint64 {
 	return c.Now()
 }
 
-func (c *Clock) stampAt(now time.Time) uint64 {
+func (c *Clock) outgoingStampAt(now time.Time) uint64 {
 	wall := c.life.WallTimeAt(now)
 	t := c.timeKnownToPeers(now, wall)
 	last := c.Last()

@@ -37,10 +37,10 @@ const (
 // time is ahead of the wall clock, it runs an eighth slower, so that the wall clock catches up.
 func (s SharedTime) Now(wall time.Time) time.Time { return s.advancedBy(run.Since(s.At), wall) }
 
-func (s SharedTime) advancedBy(passed time.Duration, wall time.Time) time.Time {
-	t := s.Time.Add(passed)
+func (s SharedTime) advancedBy(elapsed time.Duration, wall time.Time) time.Time {
+	t := s.Time.Add(elapsed)
 	if t.After(wall) {
-		t = laterOf(wall, t.Add(-passed/slewDivisor))
+		t = laterOf(wall, t.Add(-elapsed/slewDivisor))
 	}
 	return t
 }
@@ -79,7 +79,7 @@ func (c *Clock) Time() time.Time {
 	return c.timeAt(now, c.life.WallTimeAt(now))
 }
 
-func (c *Clock) timeAt(now, wall time.Time) time.Time {
+func (c *Clock) timeAt(monotonicNow, wall time.Time) time.Time {
 	shared := c.shared.Load()
 	switch {
 	case !defences.SharedTime:
@@ -90,7 +90,7 @@ func (c *Clock) timeAt(now, wall time.Time) time.Time {
 	if ahead := wall.Sub(shared.Time); ahead >= 0 && ahead <= c.life.MaxClockOffset {
 		return wall // the common case: the wall clock agrees with the other members
 	}
-	if t := shared.advancedBy(now.Sub(shared.At), wall); wall.Sub(t).Abs() > c.life.MaxClockOffset {
+	if t := shared.advancedBy(monotonicNow.Sub(shared.At), wall); wall.Sub(t).Abs() > c.life.MaxClockOffset {
 		return t
 	}
 	return wall
@@ -98,11 +98,11 @@ func (c *Clock) timeAt(now, wall time.Time) time.Time {
 
 // timeKnownToPeers returns the cluster's time, or the wall clock's time until the node has learned it. Unlike Time,
 // it never falls back to this node's last timestamp, which may be ahead of every other node's clock.
-func (c *Clock) timeKnownToPeers(now, wall time.Time) time.Time {
+func (c *Clock) timeKnownToPeers(monotonicNow, wall time.Time) time.Time {
 	if c.shared.Load() == nil {
 		return wall
 	}
-	return c.timeAt(now, wall)
+	return c.timeAt(monotonicNow, wall)
 }
 
 // StampForMessage returns a current timestamp that other nodes will accept. Unlike Now it never returns 0, so the
@@ -132,9 +132,9 @@ func (c *Clock) SkewBeyondLimit(stamp uint64) time.Duration {
 	return c.excessSkewAt(stamp, wall, c.timeAt(now, wall))
 }
 
-func (c *Clock) excessSkewAt(stamp uint64, wall, t time.Time) time.Duration {
-	d := vclock.StampTime(stamp).Sub(laterOf(t, wall)) - c.life.MaxClockOffset
-	if t.Sub(wall) > c.life.MaxClockOffset {
+func (c *Clock) excessSkewAt(stamp uint64, wall, clusterTime time.Time) time.Duration {
+	d := vclock.StampTime(stamp).Sub(laterOf(clusterTime, wall)) - c.life.MaxClockOffset
+	if clusterTime.Sub(wall) > c.life.MaxClockOffset {
 		d -= restartSlack
 	}
 	return d

@@ -189,8 +189,8 @@ func NewTable(partitions int, width uint64, horizon func(partition int) replica.
 }
 
 // Add adds record checksums to the table. Their timestamps must not be 0.
-func (t *Table) Add(terms []RecordSum) {
-	t.buffer = append(t.buffer, terms...)
+func (t *Table) Add(records []RecordSum) {
+	t.buffer = append(t.buffer, records...)
 	if len(t.buffer) >= maxBufferedSums {
 		t.flushBuffer()
 	}
