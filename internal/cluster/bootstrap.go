@@ -108,17 +108,16 @@ func (m *membership) bootstrapCluster(now time.Time) error {
 	return m.applyTopologyEffects(m.agent.Found(m.topologyAgentTime(now), first))
 }
 
-// A node that appears to be the cluster's only voter may have been started from a backup that predates the other
-// members. It therefore waits at startup to hear from them, normally for unknownMembersWait. A node that is known
-// to come from a backup waits for redialWait, which gives running members time to reconnect.
+// These constants set how long a node that seems to be the cluster's only voter waits at startup to hear from other
+// members. Its directory may be a backup from before they joined. If the directory is known to be a backup, the
+// node uses the longer wait, which gives running members time to reconnect.
 const (
 	unknownMembersWait = bootstrapWait * 3 / 4
 	redialWait         = 3 * time.Second
 )
 
-// startCheckForUnknownMembers sets how long this node looks for other members before it serves. The node looks only
-// if the stored membership e lists it as the sole voter. That membership may come from a backup that predates the
-// other members.
+// startCheckForUnknownMembers makes a node that is the only voter in e wait for other members before it serves. The
+// node may have been started from an old backup, and other members may have joined since.
 func (m *membership) startCheckForUnknownMembers(e *topology.Epoch) {
 	switch {
 	case e.Voters() > 1 || m.cluster.mux == nil:
@@ -129,12 +128,12 @@ func (m *membership) startCheckForUnknownMembers(e *topology.Epoch) {
 	}
 }
 
-// AwaitBootstrap waits briefly for the startup checks of a node that creates a cluster or is its only voter.
-// Without the wait, the node's first calls would fail.
+// AwaitBootstrap waits briefly for a node that creates a cluster, or is its only voter, to become ready. Without
+// the wait, the node's first calls would fail.
 //
-// It also waits to detect these cases:
+// It returns an error only if the node must be reopened with an empty directory:
 //   - ErrReopen: Options.Rejoin is set, and the node was removed from its cluster.
-//   - ErrAbandoned: the node is a standby, and the members that stored the data have shut down and are gone.
+//   - ErrAbandoned: the node stores no data, and all members that did have shut down.
 func (c *Cluster) AwaitBootstrap() error {
 	if c.awaitsBootstrap {
 		_, _ = run.Wait(c.life.Context(), run.Now().Add(bootstrapWait), c.members.startupDone)
@@ -201,7 +200,8 @@ func (m *membership) bootstrapSettings() topology.Terms {
 	}
 }
 
-// describeSeeds summarizes the seeds' DNS results and handshakes for the topology agent.
+// describeSeeds summarizes the seeds' DNS results and handshakes. The membership protocol uses the summary to
+// decide whether to form a new cluster.
 func (m *membership) describeSeeds() topology.Survey {
 	var s topology.Survey
 	s.Origin, s.Source, s.Wait = m.cluster.cfg.Origin.Choose(false)

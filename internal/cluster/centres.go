@@ -15,8 +15,8 @@ import (
 // It can therefore serve the local consistency levels as if it had never stopped, and no cluster-wide decision
 // depends on it.
 
-// IsConfinedToCentre reports whether this node is restricted to its own data centre, because since starting it has reached a
-// majority of the voters there but not of the whole cluster.
+// IsConfinedToCentre reports whether this node works only with the members in its own data centre. That happens if
+// it starts during a network partition, and can reach a majority of its centre but not of the cluster.
 func (c *Cluster) IsConfinedToCentre() bool { return c.confined.Load() }
 
 // CanServeDefaultLevels reports whether this node can serve its default consistency levels. A node that has reached
@@ -85,9 +85,8 @@ func (m *membership) updateDataCentreConfinement() {
 		m.publishView()
 	case confined && !m.cluster.Ready() &&
 		run.Since(m.confinedAt) > 2*m.cluster.cfg.GossipInterval && m.cluster.store.Clock.StartupDelay() == 0:
-		// The other data centres are unreachable, so start serving within this one. The delay of two gossip
-		// intervals has let the local members synchronize their clocks, and switch to local-only service too if
-		// they are also starting.
+		// The other data centres are unreachable, so start serving within this one. By now the local members have
+		// had two gossip intervals to synchronize their clocks, and to notice the outage if they are starting too.
 		m.cluster.life.Logger.Warn("kvstore: no majority of the members is within reach; " +
 			"until it is, this node serves only the levels that its data centre can meet")
 		m.cluster.ready.Store(true)
@@ -100,9 +99,9 @@ func (m *membership) updateDataCentreConfinement() {
 	}
 }
 
-// hasDataCentreQuorum reports whether a majority of this data centre's voters, including at least one other node,
-// have recently reported a trustworthy time. The time is trustworthy if one of those voters is still synchronized
-// with the cluster, or if all their wall clocks agree with this node's.
+// hasDataCentreQuorum reports whether this node can take the time from its own data centre alone. A majority of the
+// centre's voters, including at least one other node, must have reported their time recently. In addition, either
+// one of them must be synchronized with the cluster, or all their wall clocks must agree with this node's.
 func (c *clockMonitor) hasDataCentreQuorum(v *View) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -117,7 +116,8 @@ func (c *clockMonitor) hasDataCentreQuorum(v *View) bool {
 			agree = agree && r.minSkew <= c.cluster.life.MaxClockOffset
 		}
 	}
-	return (anySynchronized || agree) && isDataCentreQuorum(others, int(boolToUint64(v.isVoter(c.cluster.store.Self.ID))), v.countVotersInOwnCentre())
+	return (anySynchronized || agree) &&
+		isDataCentreQuorum(others, int(boolToUint64(v.isVoter(c.cluster.store.Self.ID))), v.countVotersInOwnCentre())
 }
 
 // isDataCentreQuorum reports whether the votes of other nodes, plus this node's own vote (0 or 1), are a majority of a
@@ -126,8 +126,8 @@ func isDataCentreQuorum(otherVotes, ownVote, voters int) bool {
 	return otherVotes > 0 && otherVotes+ownVote >= replica.Majority(voters)
 }
 
-// isDataCentreAwaitingData reports whether calls at the default consistency levels cannot be served yet, because
-// they use only this node's data centre and that centre is still receiving its first copy of the data.
+// isDataCentreAwaitingData reports whether this node must wait for its newly added data centre to receive the data.
+// It must wait only if its default consistency levels are local to the centre.
 func (c *Cluster) isDataCentreAwaitingData(v *View) bool {
 	near := func(i int32) bool { return v.Nodes[i].Near }
 	return c.cfg.LocalLevels && !v.Settled() && c.cfg.Weight > 0 && !slices.ContainsFunc(v.Ring.Owners(0), near)

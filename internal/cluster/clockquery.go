@@ -33,8 +33,8 @@ const (
 	formWithHorizons = 2
 )
 
-// A memberIncarnation is one run of a member's process, from start to exit. actor is the run's ID, and reached is
-// the highest timestamp that the run has reported as saved on disk.
+// A memberIncarnation is one run of a member's process, from start to exit. savedStamp is the highest timestamp
+// that the run has reported as saved on disk.
 type memberIncarnation struct{ runID, savedStamp uint64 }
 
 // maxRunsPerMember limits how many incarnations (process starts) of each member this node remembers. It keeps those
@@ -86,9 +86,8 @@ func (c *clockMonitor) handleTimeReply(id string, body []byte, roundTrip time.Du
 		starting:    len(body)%8 == 1,
 	}
 	r.minSkew = max(r.wall.Sub(c.cluster.life.Clock()).Abs()-r.uncertainty, 0)
-	// Estimate the reply's travel time, which is added to the member's timestamp, as half the round trip. Cap the
-	// estimate, because a process pause can inflate the round trip, and adding too much would push timestamps into
-	// the future.
+	// The member's clock has advanced while its reply travelled, by about half the round trip. Cap that estimate,
+	// or a process pause during the request would push timestamps into the future.
 	replyTravelTime := min(roundTrip, c.cluster.life.MaxClockOffset) / 2
 	if len(body) >= 32 {
 		r.hlcTime = extrapolateTimestamp(uint64At(body, 2), replyTravelTime)
@@ -136,9 +135,9 @@ func (c *clockMonitor) buildTimeReply(request []byte) []byte {
 	return reply
 }
 
-// recordMemberIncarnation remembers the timestamp that a member says it has saved on disk in its current run. It
-// returns the highest such timestamp from the member's other runs. If the member started with a lower one, its data
-// directory was rolled back.
+// recordMemberIncarnation helps a member to detect that its disk was rolled back. It remembers the timestamp that
+// the member's current process has saved, and returns the highest one that its earlier processes reported. The
+// member's disk should hold at least that timestamp.
 func (c *clockMonitor) recordMemberIncarnation(uid uint64, current memberIncarnation) (highestEarlierTimestamp uint64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

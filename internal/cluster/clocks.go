@@ -87,8 +87,8 @@ func (e clockOffsetEstimate) compare(other clockOffsetEstimate) int {
 	return cmp.Or(cmp.Compare(e.offset, other.offset), cmp.Compare(e.uncertainty, other.uncertainty))
 }
 
-// mostPreciseOverlapping returns the estimate with the smallest uncertainty among e and those in others that are
-// consistent with e. This helps if e comes from a distant member, because the uncertainty is half a round trip.
+// mostPreciseOverlapping returns the most precise estimate whose error interval overlaps e's, which may be e
+// itself. It lets a nearby member's clock reading replace the less precise reading of a distant member.
 func (e clockOffsetEstimate) mostPreciseOverlapping(others []clockOffsetEstimate) clockOffsetEstimate {
 	best := e
 	for _, other := range others {
@@ -100,8 +100,8 @@ func (e clockOffsetEstimate) mostPreciseOverlapping(others []clockOffsetEstimate
 	return best
 }
 
-// clampToErrorInterval adjusts the previously agreed clock offset just enough to lie within e's margin of error. An
-// imprecise estimate, such as one taken across a process pause, therefore leaves a precise offset unchanged.
+// clampToErrorInterval clamps a previously agreed clock offset to e.offset ± e.uncertainty. A new but imprecise
+// measurement, such as one taken across a process pause, thus leaves a good offset unchanged.
 func (e clockOffsetEstimate) clampToErrorInterval(agreedOffset time.Duration) time.Duration {
 	return min(max(agreedOffset, e.offset-e.uncertainty), e.offset+e.uncertainty)
 }
@@ -335,9 +335,9 @@ func (c *clockMonitor) evaluateClockLocked() (confirmed bool) {
 	return min(closeThen, closeNow, len(agree)) >= max(majority, c.quorumSizeLocked())
 }
 
-// updateSharedTimeLocked recomputes the cluster-wide time from which this node derives its timestamps. It uses the
-// median of the members' hybrid logical clocks. If confirmed is set, a majority agrees with the local wall clock,
-// and the later of the median and wall is used.
+// updateSharedTimeLocked recomputes the cluster-wide time on which this node bases its timestamps. That time is the
+// median of the members' hybrid logical clocks. It skips ahead to the local wall time if a majority has confirmed
+// the local clock.
 func (c *clockMonitor) updateSharedTimeLocked(wall time.Time, isWallConfirmed bool) {
 	if len(c.mu.readings) == 0 || c.countVotersWithReadingsLocked() < c.quorumSizeLocked() {
 		// Too few voters have reported their clocks. Timestamps keep advancing from the last cluster-wide time that
@@ -394,10 +394,10 @@ func extrapolateTimestamp(stamp uint64, ago time.Duration) clock.SharedTime {
 }
 
 // countRespondingVoters returns how many voters have recently reported their time, including this node if it votes.
-// A large cluster polls only a sample, so there the count includes all voters that have not rejected this node.
+// In a large cluster, where only a sample is polled, every voter counts unless it has rejected this node.
 //
-// On a node that has no timestamp yet, the count is 0 until all live voters have replied. The node's clock must
-// follow any existing timestamps, and the last voter to reply may be the only one that has any.
+// On a new node, the count stays 0 until all live voters have replied. Otherwise the node could start its clock
+// behind timestamps that only the slowest voter to reply knows of.
 func (c *clockMonitor) countRespondingVoters() int {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -181,8 +181,8 @@ func isLoopbackAddr(addr string) bool {
 	return host == "localhost" || ip.IsLoopback()
 }
 
-// These are the feature bits of the handshake. Some bits carry the node's data centre and zone, because a peer
-// needs them to choose compression and may not have the member list yet.
+// These are the feature bits of the handshake. They also carry a hash of the node's data centre and zone, so that a
+// peer can decide whether to compress the connection before it has the member list.
 const (
 	// featureWatermarks means that the node understands replies that begin with an expiry watermark: a time up to
 	// which all TTLs are known to have run out (see watermark.go).

@@ -113,9 +113,10 @@ func (r *duplicateNodeError) Error() string {
 		"stop this node, or stop that one and start this one again", r.addr)
 }
 
-// stopServingIfDuplicate permanently takes an unready node out of service if members keep reporting another process
-// with the same node ID. Otherwise this process would take over whenever the other one restarts. The reports must
-// last for twice the failure detection timeout, which shows that the other process is really alive.
+// stopServingIfDuplicate permanently takes this process out of service if it cannot become ready because another
+// process uses its node ID. Otherwise it would take over whenever the other process restarts. To be sure that the
+// other process is alive, it acts only after members have reported the conflict for twice the failure detection
+// timeout.
 func (m *membership) stopServingIfDuplicate() error {
 	r := m.recentDuplicateNodeError()
 	if r == nil || r.last.Sub(r.since) < 2*m.cluster.cfg.failureDetectionTime() || m.cluster.Ready() {

@@ -51,8 +51,8 @@ type Health struct {
 	connectedAt atomic.Int64
 	// silent is set when a health probe times out, and cleared when the member next answers a read quickly.
 	silent atomic.Bool
-	// stalled is set when a read from the member is so slow that it is hedged. Together with a slow WAL, it
-	// indicates a slow disk. It is cleared once the member's WAL is found to be fast.
+	// stalled is set when a read from the member is very slow, and cleared once the member reports a fast WAL. The
+	// member's disk counts as slow only if both its reads and its WAL are slow.
 	stalled atomic.Bool
 	// stalledAt is the time of the last stalled read. It is reset to 0 after stallPenaltyDuration.
 	stalledAt atomic.Int64
@@ -108,9 +108,9 @@ func (h *Health) noteStall(now time.Time) {
 	h.stalledAt.Store(now.UnixNano())
 }
 
-// clearOldReadStall forgets the member's last very slow read after stallPenaltyDuration, so that reads stop
-// avoiding the member. If the member reports a slow disk, the read is forgotten at once. Reads then avoid the
-// member only until its disk recovers.
+// clearOldReadStall lets reads use a member again once stallPenaltyDuration has passed since its last very slow
+// read. The penalty ends early for a member that reports a slow disk, because that report already keeps reads away
+// until the disk recovers.
 func (n *Node) clearOldReadStall(now time.Time) {
 	h := n.Health
 	if at := h.stalledAt.Load(); time.Duration(now.UnixNano()-at).Abs() > stallPenaltyDuration || n.Degraded {

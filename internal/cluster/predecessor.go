@@ -20,7 +20,8 @@ import (
 // A cluster restored from an archive replaces the cluster that wrote the archive. This file checks whether the old
 // cluster is still running.
 
-// A LiveMember is a node that responds at the address of another cluster's member.
+// A LiveMember is evidence that the cluster being restored is still running: a node that answers at the address of
+// one of its members.
 type LiveMember struct {
 	Addr string
 	// Refusal is set if the node rejected the handshake, which leaves its cluster unknown. It is nil if the node
@@ -50,8 +51,8 @@ func (c *Cluster) FindRunningMember(ctx context.Context, epoch *topology.Epoch, 
 			continue
 		}
 		if c.mux != nil {
-			// Report the address to the membership loop, which closes the connection once it is idle. The peer's
-			// epoch is unknown, so pass 0.
+			// Register the address so that the membership loop closes the connection once it is idle. The 0 stands
+			// for an unknown epoch.
 			c.members.notePeerEpoch(m.Addr, 0)
 		}
 		calls = append(calls, startPing(mux.Peer(m.Addr), deadline))
@@ -61,8 +62,8 @@ func (c *Cluster) FindRunningMember(ctx context.Context, epoch *topology.Epoch, 
 		addr := call.peer.Addr()
 		switch err := call.wait(ctx); {
 		case err == nil && call.peer.Remote().Cluster == epoch.Cluster && !c.isSeed(addr):
-			// The old cluster is still running. A member that is also a seed need not be reported, because this
-			// node will then join the old cluster instead of restoring a second copy.
+			// The old cluster is still running, so a restore would create a second copy. Seeds are exempt from this
+			// check: if a seed answers, this node joins its cluster and restores nothing.
 			return &LiveMember{Addr: addr}, nil
 		case isHandshakeRejection(err):
 			return &LiveMember{addr, err}, nil

@@ -70,8 +70,8 @@ func (m *membership) failIfAllOwnersGone(now time.Time) error {
 	return nil
 }
 
-// areAllOwnersGone reports whether this node is waiting for a cluster in which all nodes that stored data have
-// stopped. It judges by the state of its seeds.
+// areAllOwnersGone reports whether this node is waiting in vain, because every member that stored data has stopped.
+// It finds out by dialing its seeds.
 func (m *membership) areAllOwnersGone() bool {
 	v := m.cluster.View()
 	switch {
@@ -91,8 +91,9 @@ func (m *membership) areAllOwnersGone() bool {
 			// may own data.
 			return id.Cluster == v.Cluster
 		}
-		// A peer with a member's name but no cluster ID is ambiguous. It may be that member, connected since before
-		// it joined, or an empty node that reuses a dead member's name. Gossip shows whether the member is alive.
+		// A handshake without a cluster ID comes from a node that had not joined when it connected. The node may
+		// have joined since, or may merely reuse a dead member's name. Treat it as the member only if gossip says
+		// that the member is alive.
 		g, known := heardOf[id.Node]
 		joinedSince := id.Cluster == [16]byte{} && known && g.State != gossip.Dead
 		return v.Members[i].Weight > 0 && (id.Cluster == v.Cluster || joinedSince)
@@ -100,9 +101,9 @@ func (m *membership) areAllOwnersGone() bool {
 	return m.canRuleOutAllSeeds(mayOwn) && !slices.ContainsFunc(v.Nodes, func(n Node) bool { return !n.Local() && mayOwn(n.Peer.Remote()) })
 }
 
-// canRuleOutAllSeeds reports whether every seed is either stopped or has an identity for which matches returns
-// false. A seed counts as stopped only if it refuses connections. An unresponsive seed may be running behind a
-// network partition.
+// canRuleOutAllSeeds reports whether it is certain that no running seed satisfies matches. A seed that refuses
+// connections is not running. A seed that does not answer makes the result false, because it may be running behind
+// a network partition.
 func (m *membership) canRuleOutAllSeeds(matches func(transport.Identity) bool) bool {
 	none := !m.seeds.hasUnresolvedName()
 	for _, addr := range m.seeds.configuredAddrs() {

@@ -181,8 +181,8 @@ func (rs *relayMatcher) removeLocked(id uint64) {
 
 func (h *unmatchedRelayMessage) size() int { return messageOverheadBytes + len(h.request) }
 
-// replyWriteNotRelayed tells the coordinator that the relayed write did not arrive. It does nothing if h holds a
-// write, because there is no request to reply to.
+// replyWriteNotRelayed answers the coordinator's waiting request, if h holds one, with an error that says that the
+// relayed write did not arrive.
 func (h *unmatchedRelayMessage) replyWriteNotRelayed() { h.resultRequest.Fail(codeNotForwarded, "") }
 
 // The rest of this file implements the coordinator's side of relaying.
@@ -194,8 +194,7 @@ const (
 	// relay.
 	slowLinkBytesPerSecond = 256 << 10
 	// maxUnansweredBytes limits the total size of the writes that await a reply from one member in another data
-	// centre. The limit on that member's send queue is not enough, because the writes are forwarded through another
-	// node.
+	// centre. Relayed writes bypass that member's send queue, so the queue's own limit does not cover them.
 	maxUnansweredBytes = 32 << 20
 )
 

@@ -157,9 +157,9 @@ func (r Request) RetryAfter(waitUntilReady func(context.Context, time.Time) erro
 	}, func(fn func()) bool { return r.cluster.life.Workers.RunBlockingRequest(len(r.Body), fn) })
 }
 
-// Admit performs the checks common to all requests, given the decoding error and the request's target UID, epoch
-// and timestamp. It returns the view in which to serve the request. It returns nil if it has rejected the request,
-// or has scheduled a retry for when this node knows the sender's epoch.
+// Admit validates an incoming request and returns the cluster view in which to serve it. If the result is nil, the
+// handler must just return. Admit has then either replied with an error, or queued the request until this node
+// learns the sender's newer epoch.
 func (r Request) Admit(decodeErr error, targetUID, epoch, stamp uint64) (viewIfAdmitted *View) {
 	c := r.cluster
 	switch v := c.View(); {

@@ -13,10 +13,10 @@ import (
 // recorded, this node's disk must have been rolled back. After each start, a node requests every voter's horizons
 // along with its time, and does not trust its directory until it has compared them.
 
-// Tombstone GC horizons cannot reveal a very recent backup, because they have not advanced since it was taken. So
-// nodes also tell each other whether they were started from a backup. Such a node is stale if another owner still
-// has its original directory. If all owners were started from backups, the whole cluster has been restored, and
-// none is stale.
+// Comparing tombstone GC horizons does not detect a very recent backup, whose horizons are still current. Nodes
+// therefore also tell each other whether they were started from a backup. A node started that way is stale if
+// another owner still has its original directory. If all owners were started from backups, the whole cluster has
+// been restored, and none is stale.
 
 // appendGCHorizons adds the fields to an OpClock reply that let the member uid detect whether its data directory is
 // stale. The first says whether this node was started from a backup. The rest are the tombstone GC horizons of the
@@ -26,8 +26,8 @@ func (c *clockMonitor) appendGCHorizons(reply []byte, uid uint64) []byte {
 	if v.Node(uid) == nil {
 		return reply
 	}
-	// Send the last valid tombstone GC horizons. The current ones may have been reset because this node's own
-	// directory is stale, and would then not reveal that the peer's directory is even older.
+	// If this node's own directory is stale, recovery has reset its tombstone GC horizons to 0. Send the values
+	// from before the reset, so that a peer with an even older directory still finds out that it is stale.
 	proven := c.cluster.store.Horizons.LastValidGCHorizons()
 	horizons := make([]vclock.Dot, v.Ring.Partitions())
 	for p := range v.Shared(uid).All() {
@@ -76,8 +76,8 @@ func (c *clockMonitor) uncheckedGCHorizonReports() (byNodeID map[string]clockRea
 }
 
 // detectStaleDirectory marks the local data directory as stale if a peer's tombstone GC horizons show it to be an
-// old copy. The comparison is valid only for partitions that this node still owns, so it is postponed while the
-// peer knows a newer membership epoch.
+// old copy. It skips a peer that knows a newer membership epoch until this node has caught up, because the
+// partitions to compare may have moved away.
 func (c *clockMonitor) detectStaleDirectory() {
 	for id, r := range c.uncheckedGCHorizonReports() {
 		v := c.cluster.View()

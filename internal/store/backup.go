@@ -45,8 +45,8 @@ type BackupMetadata struct {
 	// Starts is how many times the node had started when the backup was made. A higher count in the backup's engine
 	// shows that the backup has since been opened as a node.
 	Starts uint64 `json:"starts"`
-	// Ready is set if the node had confirmed with a majority that its data directory was not stale. If its
-	// default levels are local, confirming that within its own data centre is enough.
+	// Ready is set if the node had confirmed with a majority that its data directory was not stale. A majority of
+	// its own data centre is enough if its default consistency levels use only that centre.
 	Ready      bool `json:"ready"`
 	Partitions int  `json:"partitions"`
 	Lacking    int  `json:"lacking"`
@@ -328,11 +328,11 @@ func NewestByEpoch(dirs []*DirSummary) *DirSummary {
 	return slices.MaxFunc(dirs, func(a, b *DirSummary) int { return cmp.Compare(a.Place.Number, b.Place.Number) })
 }
 
-// OwnedPartitions returns the partitions for which backup c counts as a replica in a restore whose most recent
-// backup is newest.
+// OwnedPartitions returns the partitions that backup c can supply to a restore. newest is the most recent backup in
+// that restore.
 //
-// A node that joins an empty cluster takes over partitions without copying data. A backup from before such a join
-// does not count for those partitions.
+// If c was made while the cluster was empty, other nodes may since have joined and taken over partitions without
+// copying from c's node. Those partitions are left out.
 func (c *DirSummary) OwnedPartitions(newest *DirSummary) ring.Set {
 	return c.Place.Owned.Without(newest.Place.partitionsReassignedWithoutCopy(c.Place.Epoch, newest.Chain))
 }

@@ -36,11 +36,11 @@ type Ballots struct {
 	// hasSavedMarker is set once this process has recorded on disk that it may hold Paxos promises in memory. After
 	// a crash, that marker tells the next process that promises were lost.
 	hasSavedMarker atomic.Bool
-	// everPromised is set if this node may ever have promised a Paxos ballot. A crash loses the promises, so such a
-	// node must then assume that an unfinished ballot can still undo its recent last-writer-wins writes.
+	// everPromised is set if this node may ever have promised a Paxos ballot. If so, it must assume after a crash
+	// that a proposal it has forgotten is still running, and may overwrite recent non-Paxos writes.
 	everPromised atomic.Bool
-	// restarted is set if the node started as a member of an existing multi-node cluster with Paxos. It may then
-	// have forgotten how its previous process replied to other nodes' writes.
+	// restarted is set if the node was already a member of a multi-node cluster with Paxos when this process
+	// started. The node has then forgotten which writes it accepted or rejected before the restart.
 	restarted atomic.Bool
 	sweeps    atomic.Uint64
 }
@@ -77,12 +77,11 @@ func (b *Ballots) restorePromisesAfterRestart() {
 	}
 }
 
-// NoteProcessStart tells the Paxos acceptor how long ago this process started. Call it once the local clock has
-// been checked against the clocks of other members.
+// NoteProcessStart tells the Paxos acceptor how long ago this process started, and thus up to what time it has
+// forgotten the writes that it saw. Call it once the local clock has been checked against other members.
 //
-// Until then, the acceptor estimates the start time from the upper bound on timestamps that the previous process
-// saved. That estimate may be far too late. It may also be too early, if an idle node accepted a write just before
-// it crashed.
+// Until then, the acceptor takes the clock's saved upper bound as the start time. That estimate may be far too
+// late, or too early if an idle node accepted a write just before it crashed.
 func (b *Ballots) NoteProcessStart(ago time.Duration) {
 	if !b.restarted.Load() {
 		return
@@ -139,9 +138,9 @@ func (b *Ballots) makePromiseDurableLocked(ctx context.Context, ballot uint64, i
 // promiseBallotForPartitionsLocked promises a Paxos ballot for every key in the partitions. This stands in for
 // promises that were lost, or that the partitions' former owners made. Store.changing must be held.
 //
-// mayHaveSkippedOwner is set if the data may have been copied from only some of the owners. A value accepted under an
-// earlier ballot may then be missing here, so the node takes the same precautions as if it had lost its own
-// promises in a crash.
+// mayHaveSkippedOwner is set if the data may have been copied from only some of the owners. A skipped owner may
+// hold an accepted value that is missing here. The node then assumes, as after a crash, that unknown proposals up
+// to ballot may still take effect.
 func (b *Ballots) promiseBallotForPartitionsLocked(partitions ring.Set, ballot uint64, mayHaveSkippedOwner bool) error {
 	place := b.store.Place()
 	if !place.Strong() || partitions.Len() == 0 {
@@ -180,8 +179,8 @@ func (b *Ballots) AdmitPrepare(epoch, token, ballot uint64) (status replica.Stat
 	case ballot <= s.Horizons.ForPartition(p).Promised:
 		return replica.Superseded, s.Horizons.ForPartition(p).Promised
 	case ballot <= s.Clock.PreviousRunCeiling() && place.Alone():
-		// Reject ballots from before the restart. Tombstone GC normally makes partitions reject such old
-		// timestamps, but it does not run on a single node without data.
+		// Reject a ballot from before the restart. The previous case normally catches such old ballots, but it
+		// relies on tombstone GC, which does not run on an empty single node.
 		return replica.Superseded, s.Clock.PreviousRunCeiling()
 	}
 	return replica.OK, 0
@@ -209,11 +208,12 @@ func (b *Ballots) MustWaitForClock(token, stamp uint64) bool {
 	return !b.AllPromisesBelow(stamp) && stamp <= b.RangePromise(token) && b.store.Clock.StampFromNow(time.Millisecond) < b.RangePromise(token)
 }
 
-// acceptOrRejectWrite decides how this replica answers a client write that it has just stored. It returns zero to
-// accept the write. To reject it, it returns the ID of a newer write or of a higher Paxos promise.
+// acceptOrRejectWrite decides how this replica answers a client write that it has just stored. A zero result means
+// accept. Any other result means reject, and identifies the newer write or the higher Paxos promise that is the
+// reason.
 //
-// A causal write made without Paxos is always accepted. If it conflicts with a Paxos round, later reads detect
-// that.
+// A causal write made without Paxos is always accepted. Later reads detect any conflict between it and a Paxos
+// round.
 func (b *Ballots) acceptOrRejectWrite(rec *lsm.Record) (rejectedBy vclock.Dot) {
 	if rec.Kind == lsm.Causal && !rec.Max.Strong() {
 		return vclock.Dot{}
@@ -221,12 +221,12 @@ func (b *Ballots) acceptOrRejectWrite(rec *lsm.Record) (rejectedBy vclock.Dot) {
 	return b.VoteOrReject(rec.Token, rec.Max, rec.Newer, run.Now)
 }
 
-// newerWriteToReportToReader decides whether a read repair of the write d must tell the reader that this node holds a newer
-// write. It returns that write's dot if so, and otherwise zero.
-//
-// The reader must be told if this node may reject the original request to write d. The writer would then retry with
-// a higher timestamp, and readers could see d's value, then the newer value, and then d's value again
-// (rule: read-once).
+// newerWriteToReportToReader is called when a read repair brings the write d, but this node already holds a newer
+// write. It returns newer if the reader must be warned, and otherwise zero. The warning prevents this sequence
+// (rule: read-once):
+//   - One read returns d's value, and a second read returns the newer value.
+//   - This node rejects the original request to write d, and the writer retries with a higher timestamp.
+//   - A third read returns d's value again.
 func (b *Ballots) newerWriteToReportToReader(token uint64, d, newer vclock.Dot) vclock.Dot {
 	retryClass := paxos.RetryClassOf(d)
 	mayBeStampedAgain := !d.Strong() && retryClass != paxos.LowLevel
@@ -239,9 +239,9 @@ func (b *Ballots) newerWriteToReportToReader(token uint64, d, newer vclock.Dot) 
 	return newer
 }
 
-// Checking whether a Paxos promise is obsolete may take a disk read. A promise that outlives youngPromiseAge
-// usually stays needed until tombstone GC passes its ballot, so only one in fullSweepEvery sweeps reads the disk
-// for it. The limit is lifted while the promise table is over half full.
+// These constants limit the disk reads spent on finding obsolete Paxos promises. A promise older than
+// youngPromiseAge rarely becomes obsolete before the next tombstone GC. Its key is therefore read from disk only
+// once every fullSweepEvery sweeps, unless the promise table is over half full.
 const (
 	youngPromiseAge = time.Second
 	fullSweepEvery  = 32
@@ -325,10 +325,11 @@ func (b *Ballots) localRecordSatisfies(key []byte, mayReadDisk bool, condition f
 // blocksTombstoneGC reports whether an unfinished Paxos ballot prevents advancing the partitions' tombstone GC
 // horizon (rule: missed-record). It may block on the disk.
 //
-// Reads treat every record below the horizon as final. A record is not final yet if a proposer with a higher ballot
-// has not seen it, because that proposer may replace it with an older value. Only the promise in memory warns reads
-// of this, and a crash would lose it. The delay is temporary: a later horizon will be above the ballot, which can
-// then no longer write.
+// Suppose that a proposer read a key just before a record arrived. Its proposal may still overwrite that record.
+// Reads learn of this risk from the promise, but a crash loses the promise. If the horizon had passed the record,
+// reads would then wrongly treat the record as final.
+//
+// GC is only delayed. Once the proposed horizon is above the ballot, the proposer can no longer write.
 func (b *Ballots) blocksTombstoneGC(partitions ring.Set, horizon uint64) bool {
 	s := b.store
 	rising := s.Place().Ring.Select(func(p int) bool { return partitions.Has(p) && s.Horizons.ForPartition(p).Recorded < horizon })

@@ -29,13 +29,13 @@ type (
 		store *Store
 		writeID
 	}
-	// writeWasPaxosInput records that a Paxos write was computed from this last-writer-wins write, and that the
-	// result became a replica's newest version of the key.
+	// writeWasPaxosInput records that a replica's newest version of a key was once a Paxos read-modify-write that
+	// had read this write.
 	writeWasPaxosInput writeWasNewest
 	// writeArrivedSuperseded records that a replica already had a newer version of the key when the write arrived.
 	writeArrivedSuperseded writeWasNewest
-	// newestWriteMapKey is the map key for the ID of a replica's newest write to a user key, ignoring causal writes. It
-	// includes the Generation, because a data loss or a new epoch may remove records.
+	// newestWriteMapKey is the map key under which the simulation records a replica's newest non-causal write to a
+	// token. A data loss or a new epoch may remove records, so each Generation gets its own entry.
 	newestWriteMapKey struct {
 		store      *Store
 		generation Generation

@@ -95,8 +95,8 @@ func (h *Horizons) AllHorizonsAsDots() []vclock.Dot {
 // AdvanceClosedTimestamp makes the partitions reject new writes at or below stamp. When it returns, all previously
 // accepted writes are durable, visible to snapshots and included in the checksums.
 //
-// actor is the writer ID that this node currently uses in version vectors. Reporting it tells the caller that the
-// node's earlier IDs wrote nothing above stamp. If that is not certain, actor is 0.
+// actor is this node's current writer ID in version vectors. The caller uses it to prune the node's former IDs. It
+// is 0 if pruning is unsafe, because a former ID may have written above stamp.
 func (h *Horizons) AdvanceClosedTimestamp(partitions ring.Set, stamp uint64) (actor uint64, err error) {
 	s := h.store
 	// Writes up to stamp are about to be rejected, so move the clock past it. Otherwise this node would reject its
@@ -123,8 +123,8 @@ func (h *Horizons) Sync(partitions ring.Set) error {
 // or data was lost since began was obtained, or if an unfinished Paxos round may still overwrite a record below
 // stamp.
 //
-// writerIDs lists the ID that each owner currently uses in version vectors, so that older IDs can be pruned. It is
-// nil if AdvanceClosedTimestamp returned no ID on some owner.
+// writerIDs lists the ID that each owner currently uses in version vectors. All other IDs can then be pruned. If
+// writerIDs is nil, no further IDs become prunable.
 //
 // Compactions use the new horizon only after all writes that were validated against the old one have reached a
 // memtable.
@@ -172,8 +172,8 @@ func (h *Horizons) ResetHorizons(partitions ring.Set) error {
 // RetiredWriterIDs identifies the writer IDs that will never write to partition p again, and so can be pruned from
 // version vectors.
 //
-// The IDs are determined by each tombstone GC round, and are valid until the next round begins. The result is nil
-// after that, or if the last round had a different epoch or horizon than those given.
+// The IDs come from the last tombstone GC round. The result is nil if that round does not match the given epoch and
+// horizon, or if the next round has already begun.
 func (h *Horizons) RetiredWriterIDs(p int, epoch, horizon uint64) *replica.Ended {
 	e := h.currentTable().ended[p].Load()
 	ofThatRound := e != nil && e.epoch == epoch && e.Horizon == horizon
@@ -195,8 +195,8 @@ func (h *Horizons) saveLocked(partitions ring.Set) error {
 }
 
 // checkRecordAge decides whether to store, ignore or reject a record of partition p, based on its age. Storing a
-// very old record could resurrect a key whose tombstone has been purged. The caller must have entered
-// Store.barrier.
+// very old record could resurrect a key whose tombstone has been purged. The caller must have registered its write
+// as in flight with Store.barrier.
 func (h *Horizons) checkRecordAge(p int, rec *lsm.Record, from replica.Source) replica.Judgement {
 	if rec.Min.Stamp > h.currentTable().maxClosed.Load() || !defences.ClosedStamp {
 		return replica.Take
@@ -232,9 +232,9 @@ func (h *Horizons) purgeableUpTo(token uint64) vclock.Dot {
 	if held := h.store.Hold.PinnedPosition(); held != nil && len(held.Horizons) == len(t.purgeable) {
 		stamp = min(stamp, held.Horizons[token>>t.shift])
 	}
-	// In a single-node cluster the GC horizon advances only with writes. An idle node therefore purges up to the
-	// wall clock time instead, so that expired values are still removed. A busy node must not, because a running
-	// call may depend on a recent record that it has read.
+	// In a single-node cluster only writes advance the GC horizon, so an idle node would never purge expired
+	// values. Follow the wall clock instead while the node is idle. On a busy node, that could purge a recent
+	// record that a running call has read and still depends on.
 	if idle := h.alone.idle.Load(); idle > stamp && h.store.Clock.Last() <= stamp {
 		stamp = idle
 	}
@@ -262,8 +262,7 @@ type horizonTable struct {
 
 type partitionStamps []atomic.Uint64
 
-// retiredWriterIDs records which causal writer IDs are known to have stopped writing, and in which epoch that was
-// established.
+// retiredWriterIDs records which IDs in version vectors will never write again, as of the given membership epoch.
 type retiredWriterIDs struct {
 	epoch uint64
 	replica.Ended

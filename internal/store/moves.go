@@ -100,8 +100,8 @@ func (m *PartitionMoves) stateForEpoch(old, place *Place) (st *moveState, gains 
 		if !defences.DropFirst {
 			st.leftover = nil
 		}
-		// Detect a data directory that was rolled back to an older copy. Such a node owns a partition that it has
-		// no record of receiving, or has missed other nodes joining its single-node cluster.
+		// Check whether the data directory was rolled back to an older copy. There are two signs: the node owns a
+		// partition that it never received, or it believed itself alone although other nodes had joined.
 		ownsUnreceived := place.Owned.Without(old.Owned).Without(before.received).Len() > 0 && defences.AwaitPulls
 		missedGrowth := old.hasMissedNodeJoins(place) && len(place.Ring.Owners(0)) > 1
 		if ownsUnreceived || missedGrowth {
@@ -184,8 +184,8 @@ func (m *PartitionMoves) DropLeftoverPartitions() error {
 	s.changing.Lock()
 	defer s.changing.Unlock()
 	if st.leftover.Overlaps(s.Place().Owned) {
-		// This node became an owner of some of these partitions again while they were being deleted. The deletion
-		// also erased the engine's "data is missing" marker, so set it again.
+		// Some of the partitions were reassigned to this node during the deletion. Mark the node's data as
+		// incomplete, so that it is recovered from the other owners. The deletion has erased any earlier such mark.
 		if err := s.tree.Doubt(0, LastToken, false); err != nil {
 			return errs.FromEngine(err)
 		}
@@ -215,12 +215,13 @@ func (pl *Place) tokenRanges(partitions ring.Set) iter.Seq2[uint64, uint64] {
 	}
 }
 
-// MarkPartitionsReceived records that the node has streamed all data of some partitions from their old owners, which also
-// repairs any earlier loss in the gained partitions. It fails if more data was lost since streaming began.
+// MarkPartitionsReceived records that the node has copied all data of some partitions from their old owners. The
+// copy also repairs any earlier data loss in the gained partitions. The call fails if data was lost during the
+// copy.
 //
-// The node adopts the old owners' tombstone GC horizons, the timestamps up to which all replicas have the same
-// writes. It caps them at the start of the move, because since then it may have accepted writes that the old owners
-// lack.
+// horizons maps each copied partition to its old owners' tombstone GC horizon, which this node adopts. A horizon
+// asserts that all replicas hold the same writes up to it. It is capped at the start of the move, because a later
+// write may have reached only this node.
 func (m *PartitionMoves) MarkPartitionsReceived(place *Place, horizons map[int]replica.Horizon, loss DataLoss, began Generation) error {
 	s := m.store
 	t := m.store.Horizons.currentTable()
@@ -245,12 +246,12 @@ func (m *PartitionMoves) MarkPartitionsReceived(place *Place, horizons map[int]r
 		m.assertStreamedAllWrites(place, done)
 	}
 	gains := done.Without(place.Owned)
-	// A new owner must honour the old owners' Paxos promises, but does not receive them. It therefore rejects all
-	// ballots below its current timestamp. That covers those promises, because the old owners' replies have
-	// advanced its clock.
+	// Paxos promises are not copied with the data, yet a new owner must honour them. It does so by rejecting all
+	// ballots below its current timestamp. Ballots are timestamps, and the old owners' replies have advanced this
+	// node's clock past every ballot that they promised.
 	//
-	// A continuing owner does the same. After the replica count shrinks, a majority might otherwise include no
-	// owner that made the promise.
+	// A node that already owned the partition does the same. If the move lowers the replica count, the new, smaller
+	// majority might otherwise include no node that knows of a promise.
 	if defences.MoveBlanket {
 		stamp := max(s.Clock.Last(), s.Clock.StampFromNow(0))
 		if err := s.Ballots.promiseBallotForPartitionsLocked(done, stamp, s.Place().mayNewOwnersDiverge(done)); err != nil {

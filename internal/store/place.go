@@ -67,9 +67,9 @@ func newPlace(epochs []*topology.Epoch, uid uint64) *Place {
 // Gains returns the partitions that this node is gaining in the current move.
 func (pl *Place) Gains() (incomingPartitions ring.Set) { return pl.Held.Without(pl.Owned) }
 
-// canRecoverWithoutAllOwners reports whether, for any of the partitions, recovery from a data loss can finish
-// without reading from every other owner. Recovery reads from N−W+1 of the N−1 other owners, where W is a majority.
-// That leaves some out if N is above 3.
+// canRecoverWithoutAllOwners reports whether any of the partitions has more than 3 replicas. A node that has lost
+// data recovers by reading enough peers to overlap every write majority. With up to 3 replicas that takes all
+// peers, but with more it may skip some.
 func (pl *Place) canRecoverWithoutAllOwners(partitions ring.Set) bool {
 	return slices.ContainsFunc(partitions.List(), func(p uint32) bool { return len(pl.Ring.Owners(int(p))) > 3 })
 }
@@ -300,9 +300,9 @@ func (s *Store) ResumeFromEpochs(epochs []*topology.Epoch, protocolState []byte)
 // protocol, and makes the last epoch current. It calls publish before any write is accepted or any tombstone GC
 // horizon advances in that epoch.
 //
-// A GC horizon is valid only if all owners have promised to reject older writes, which a new owner has not. The
-// horizon is therefore reset for a partition that starts moving to this node, or that gains an owner because a node
-// joins an empty cluster.
+// It resets the GC horizon of a partition that starts moving to this node, or that a node takes over by joining an
+// empty cluster. A horizon relies on every owner's promise to reject older writes, and the new owner has made no
+// such promise.
 //
 // Invariant: every write accepted in an earlier epoch is visible to snapshots before this node answers any request
 // in the new epoch.
@@ -320,8 +320,8 @@ func (s *Store) InstallEpochs(epochs []*topology.Epoch, protocolState []byte, pu
 	} else if !place.Movable() {
 		learned = epochs[old.Number:]
 	}
-	// A Paxos prepare waits while another proposer has reserved its key. End the reservations from the old epoch,
-	// but only after the new epoch is installed. A prepare that woke during the installation would be rejected.
+	// Wake the Paxos prepares that are queued behind a proposer from the old epoch. Defer this until the new epoch
+	// is installed, because prepares are rejected during the installation.
 	defer s.Ballots.endStaleLeases(old)
 	s.changing.Lock()
 	defer s.changing.Unlock()
@@ -361,8 +361,8 @@ func (s *Store) InstallEpochs(epochs []*topology.Epoch, protocolState []byte, pu
 	t.resetHorizons(reset)
 	s.Moves.state.Store(moves)
 	if s.cfg.Listen != "" && place.Ring.Replicated() {
-		// Other nodes now have replicas, so the engine may quarantine a corrupt file and keep running. That may
-		// have been disabled at startup, if this node had the only copy.
+		// The data is replicated now, so let the engine quarantine corrupt files and keep running. That may have been
+		// disabled while this node had the only copy.
 		s.tree.Isolate()
 	}
 	if invariants.Enabled {

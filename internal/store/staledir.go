@@ -48,8 +48,8 @@ func (f staleDirState) encodeAsKeyUpdate() SystemKeyUpdate {
 	return SystemKeyUpdate{keyStaleDir, b}
 }
 
-// filterLostRanges returns the damaged ranges in which data was really lost. It omits those that were marked only
-// because the directory is an outdated copy.
+// filterLostRanges returns the damaged ranges in which data was really lost. An outdated directory is also marked
+// as damaged, to trigger recovery, and those marks are left out.
 func (f staleDirState) filterLostRanges(damaged []lsm.Range) []lsm.Range {
 	return slices.DeleteFunc(slices.Clone(damaged), func(r lsm.Range) bool { return slices.Contains(f.staleMarkers, r.File) })
 }
@@ -75,11 +75,12 @@ func (s *Store) lastValidGCHorizons(damaged []lsm.Range) []uint64 {
 	return former.horizons
 }
 
-// LastValidGCHorizons returns the tombstone GC horizons from which peers can tell whether their data directory is
-// outdated.
+// LastValidGCHorizons returns the tombstone GC horizons that peers compare with their own to detect that their data
+// directory is outdated.
 //
-// Recovering an outdated directory resets its horizons, so in that case the earlier values are returned. A peer
-// that is even more outdated then finds out before this node copies from it.
+// If this node's directory is itself outdated, recovery has reset the horizons, and the result holds the values
+// from before the reset. Otherwise an even more outdated peer would go undetected, and this node might recover from
+// it.
 func (h *Horizons) LastValidGCHorizons() []vclock.Dot {
 	var horizons []vclock.Dot
 	for _, stamp := range h.store.lastValidGCHorizons(h.store.tree.Damaged()) {
@@ -116,8 +117,9 @@ func (s *Store) markDirectoryStale() error {
 		}
 	}
 	if len(added) != 1 {
-		// Marking the directory as outdated adds exactly one damaged range. Any other comes from a file that was
-		// lost at the same time. The two cannot be told apart, so let both count as real data loss.
+		// Exactly one new damaged range was expected: the mark for the outdated directory. A file may have been
+		// lost at the same moment, and its range would look the same. To be safe, treat all new ranges as real data
+		// loss.
 		return nil
 	}
 	next.staleMarkers = append(s.loadStaleDirState().staleMarkers, added...)

@@ -20,10 +20,9 @@ const bucketsPerWriteTimeout = 3
 // PartitionChecksums maintains a checksum per partition of the records written since the GC horizon. Replicas with
 // equal checksums have the same records, so anti-entropy need not read them (rule: equal-sums).
 //
-// The checksums are kept in memory, and start again from zero after a restart, a data loss or a new epoch. They are
-// unusable then, because they omit the earlier records. They become usable when the GC horizon next advances,
-// because anti-entropy must first have copied those records to every replica. This does not depend on accurate
-// clocks.
+// The checksums are kept in memory, and are reset by a restart, a data loss or a new epoch. After a reset they omit
+// the earlier records, and cannot be used until the GC horizon next advances. By then anti-entropy has copied the
+// omitted records to every replica, even if the clocks are inaccurate.
 type PartitionChecksums struct {
 	store *Store
 	mu    struct {
@@ -113,8 +112,8 @@ func (s *PartitionChecksums) ChecksumsUpTo(partitions ring.Set, stamp uint64) []
 		all = append(all, PartitionChecksum{Partition: p, Known: known, Sum: s.mu.table.Buckets(p).SumBetween(horizon, stamp, width)})
 		horizons = append(horizons, horizon)
 	}
-	// Matching checksums let replicas skip anti-entropy, so a checksum that omits records must match no peer's.
-	// This node-specific nonce stands in for the omitted records up to stamp.
+	// An incomplete checksum must never match a peer's, or the replicas would wrongly skip anti-entropy. Derive a
+	// nonzero, node-specific nonce to mix into such checksums.
 	unknown := run.MixBits(s.store.Self.Actor+min(stamp, s.mu.uncountedUpTo)) | 1
 	s.mu.Unlock()
 
@@ -129,9 +128,9 @@ func (s *PartitionChecksums) ChecksumsUpTo(partitions ring.Set, stamp uint64) []
 	return all
 }
 
-// noteHorizonAdvanced marks the partitions' checksums as complete, and drops their time buckets below the new
-// tombstone GC horizon. The horizon advances only after anti-entropy, so all replicas now have any records that the
-// checksums omitted. It does nothing after an epoch change or a data loss since began.
+// noteHorizonAdvanced drops the checksums below the partitions' new tombstone GC horizon, and marks the rest as
+// usable. Records that were never counted no longer matter, because anti-entropy has just copied them to all
+// replicas. The call does nothing if the epoch changed or data was lost during that anti-entropy.
 func (s *PartitionChecksums) noteHorizonAdvanced(partitions ring.Set, horizon uint64, began Generation) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -28,9 +28,8 @@ type passedDeadline struct {
 	keepUntil time.Time // when every clock will have passed the deadline, in monotonic time
 }
 
-// A node treats a value as expired early if it learns that the TTL has run out on a member with a faster clock. A
-// restart erases that knowledge. deadlinesNearRestart is the range of TTL deadlines that may be affected: those
-// within MaxClockOffset of the restart.
+// deadlinesNearRestart is the range of TTL deadlines within MaxClockOffset of this node's restart. The previous
+// process may already have reported such values as expired, after hearing from a member with a faster clock.
 type deadlinesNearRestart struct {
 	minDeadline, maxDeadline int64     // in Unix milliseconds
 	maxStamp                 uint64    // Values with a higher timestamp were written after the restart.
@@ -100,9 +99,9 @@ func (w *ExpiryWatermark) MayHaveBeenLostInRestart() bool {
 	return lost != nil && run.Since(lost.keepUntil) <= 0
 }
 
-// MayHaveForgottenExpiry reports whether this node may have treated a value in r as expired before it restarted,
-// because the TTL had run out on another member's clock. The restart has erased that knowledge. The result can be
-// true only for MaxClockOffset after a restart.
+// MayHaveForgottenExpiry reports whether a restart may have made an expired value in r look live again. A node
+// expires a value early if a member with a faster clock has done so, but remembers that only in memory. The risk
+// ends MaxClockOffset after the restart.
 func (w *ExpiryWatermark) MayHaveForgottenExpiry(r *replica.Record) bool {
 	return w.lost.Load() != nil && w.mayHaveExpiredBeforeRestart(r)
 }

@@ -47,11 +47,11 @@ const briefAbsence = 10 * time.Second
 // Advance returns how long each member has been unreachable after one more tick. isUnreachable is called with each
 // member's index in e.
 //
-// Voters that come and go suggest a network fault rather than dead machines. So whenever a voter disappears or
-// returns, the durations of the other unreachable voters are reset to zero.
+// Voters that come and go suggest a network fault rather than dead machines. Whenever a voter disappears or
+// returns, the timers of the other unreachable voters therefore restart.
 //
-// A duration above briefAbsence is reset only when another voter returns from such a long absence. Otherwise one
-// machine that stalls now and then could keep a dead owner from ever being replaced.
+// A timer that has passed briefAbsence restarts only if the returning voter was also gone for that long. Otherwise
+// one machine that stalls now and then could keep a dead owner from ever being replaced.
 func (a UnreachableDurations) Advance(tick time.Duration, e *topology.Epoch, isUnreachable func(i int) bool) UnreachableDurations {
 	next := UnreachableDurations{}
 	changed := false

@@ -12,9 +12,9 @@ import (
 // Owners with persistent volumes therefore belong on the lowest ordinals, and ownership moves back there after a
 // replacement.
 
-// minStandbyUptime is how long a standby must have been running before it takes over from an owner with a higher
-// StatefulSet ordinal. The delay lets pods that return together share one rebalancing, and keeps a crash-looping
-// pod from causing any.
+// minStandbyUptime is how long a spare pod must have been running before it takes over the data of a pod with a
+// higher StatefulSet ordinal. The delay keeps data from moving to a crash-looping pod, and lets pods that start
+// together share one rebalancing.
 const minStandbyUptime = 30 * time.Second
 
 // compareOrdinals orders the members a and b by the numbers at the end of their names.

@@ -34,14 +34,12 @@ func (q *HandoverQueue) ObserveEpoch(now time.Time, e *topology.Epoch) {
 	q.stops = stops
 }
 
-// ShouldRestartMove reports whether to restart the current partition move so that it also drains the owners that
-// began to shut down after it started.
+// ShouldRestartMove reports whether to restart the current partition move to include owners that have begun to shut
+// down since it started. Without a restart, those owners must wait for the next move.
 //
-// It chooses whichever gives the shorter worst-case wait:
-//   - With a restart, the first owner that began to stop waits as long as it already has, plus a whole move.
-//   - Without one, the last owner waits for the rest of this move, plus a whole move.
-//
-// A move is assumed to take half the shutdown grace period. A faster move finishes in time either way.
+// A restart makes the owners in the current move lose the time that they have already waited. It pays off if that
+// time is shorter than the rest of the move. A move is assumed to take half the shutdown grace period, since a
+// faster move finishes in time either way.
 func (q *HandoverQueue) ShouldRestartMove(now time.Time, e *topology.Epoch, grace time.Duration) bool {
 	if e.Move == nil {
 		return false

@@ -11,7 +11,7 @@ type ShutdownStep int
 
 // These are the steps of a shutdown.
 const (
-	Announce  ShutdownStep = iota // get the shutdown recorded in an epoch
+	Announce  ShutdownStep = iota // record in the cluster's membership that this member is stopping
 	HandOver                      // wait until another member has taken over the data
 	AwaitTurn                     // members stop one at a time; wait until the previous one has restarted
 	TakeTurn                      // ask to be the one member that may stop now, if stopping is safe
@@ -90,11 +90,12 @@ func AreMostEphemeralOwnersStopping(e *topology.Epoch) bool {
 	return e.Policy.Owners > 0 && !e.Policy.Persistent && stopping > all/2
 }
 
-// ShouldAbandonPartitionMove reports whether the current partition move should be abandoned. That is so if all owners are
-// shutting down and will lose their disks, and their successors are too few to form a majority.
+// ShouldAbandonPartitionMove reports whether the cluster is about to be lost even if the current partition move
+// finishes. That is the case if all owners are stopping and will lose their disks, and too few nodes are taking
+// over to form a majority.
 //
-// Such a cluster must be restored from its archive. Finishing the move would leave survivors that cannot serve, but
-// that keep new nodes from starting the restore.
+// The cluster must then be restored from its archive. If the move finished, the few new owners could not serve, and
+// their presence would keep new nodes from starting the restore.
 func ShouldAbandonPartitionMove(e *topology.Epoch) bool {
 	stopping, all := countStopping(e, func(i int) bool { return e.Members[i].Weight > 0 })
 	stoppingAfter, allAfter := countStopping(e, func(i int) bool { return e.Target().Nodes()[i].Weight > 0 })

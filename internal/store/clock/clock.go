@@ -21,9 +21,9 @@ import (
 // a new bound about this often. After a crash, the node waits at most this long for the time to pass the bound.
 const ceilingAhead = 2 * time.Second
 
-// Writes stall if the clock reaches its saved upper bound on timestamps before a higher bound is on disk. On a slow
-// disk, the bound is therefore set ahead by the duration of ceilingAheadSyncs syncs, up to maxCeilingAhead. Saving
-// the next bound starts when half of that time is left, so a sync may take twice as long as usual.
+// These constants keep a slow disk from stalling writes, which must wait if the clock reaches its saved upper
+// bound. The bound is set far enough ahead to last for ceilingAheadSyncs disk syncs, but at most maxCeilingAhead.
+// It is renewed at half time, which allows for a sync that takes twice as long as usual.
 const (
 	ceilingAheadSyncs = 4
 	maxCeilingAhead   = 30 * time.Second
@@ -148,11 +148,11 @@ func (c *Clock) Last() (highestTimestamp uint64) { return c.stamps.Last() }
 // StampFromNow returns the timestamp for the time d from now. d may be negative.
 func (c *Clock) StampFromNow(d time.Duration) uint64 { return vclock.NewStamp(c.Time().Add(d)) }
 
-// StampAheadOfWallClock returns a timestamp that is the given duration ahead of the wall clock. If the wall clock
-// seems wrong, it falls back to StampFromNow.
+// StampAheadOfWallClock returns the timestamp for the wall time plus lead. If the wall clock seems wrong, it falls
+// back to StampFromNow.
 //
-// Prefer it to StampFromNow if the clock will then be advanced to the result. Until the node has heard from other
-// members, StampFromNow counts from the last timestamp, so each such call would push the clock further ahead.
+// Use it to compute a timestamp to advance the clock to. Just after startup, StampFromNow counts from the last
+// timestamp, so repeated advances would add up.
 func (c *Clock) StampAheadOfWallClock(lead time.Duration) uint64 {
 	if wall := c.life.Clock(); c.Time().Sub(wall).Abs() <= c.life.MaxClockOffset {
 		return vclock.NewStamp(wall.Add(lead))
@@ -170,8 +170,9 @@ func (c *Clock) SkewAfterCrash() time.Duration {
 	return 0
 }
 
-// PreviousRunEnd returns a timestamp by which the previous process had ended. That is the upper bound on timestamps
-// that it saved, or the current time if a crash left that bound in the future.
+// PreviousRunEnd returns an upper bound on the time at which this node's previous process exited. It is normally
+// the clock's saved upper bound. Just after a crash, that bound is still in the future, and the current time is
+// returned instead.
 func (c *Clock) PreviousRunEnd() (timestamp uint64) {
 	if lead := c.SkewAfterCrash(); lead > 0 {
 		return stampAfter(c.oldCeiling, -lead)
@@ -376,11 +377,11 @@ func (c *Clock) RaiseCeilingAboveLastStamp() error {
 	return c.saveCeilingLocked(Ceiling{stampAfter(last, minCeilingRaise), c.remainingSlowDiskMargin()})
 }
 
-// nextCeiling returns the upper bound to save for the given timestamp, normally ceilingMargin ahead of it.
+// nextCeiling returns the upper bound on timestamps to save next, normally stamp plus ceilingMargin.
 //
-// After a crash the clock resumes from its saved bound, and so runs ahead of real time. That skew is subtracted
-// from the margin. Otherwise each crash in a loop would add to the skew, and after a restart of all members the
-// whole cluster would adopt it.
+// After a crash the clock resumes from its saved bound, which is ahead of real time. The margin is reduced by that
+// lead. Otherwise a crash loop would push the clock further ahead with each restart, and the cluster would adopt
+// that time when all members restart.
 func (c *Clock) nextCeiling(stamp uint64) Ceiling {
 	lead := c.ceilingMargin()
 	return Ceiling{stampAfter(stamp, max(lead-c.SkewAfterCrash(), minCeilingRaise)), max(lead-ceilingAhead, c.remainingSlowDiskMargin())}
@@ -392,8 +393,8 @@ func (c *Clock) ceilingMargin() time.Duration {
 	return min(max(c.syncTime.EstimateDuration(ceilingAheadSyncs), ceilingAhead), maxCeilingAhead)
 }
 
-// remainingSlowDiskMargin returns how much further ahead than usual the previous process set the clock's upper
-// bound because of a slow disk. It returns 0 once the time has passed that bound.
+// remainingSlowDiskMargin returns the extra time that the previous process added to the clock's upper bound to
+// allow for a slow disk. It returns 0 once that bound is in the past.
 func (c *Clock) remainingSlowDiskMargin() time.Duration {
 	if c.StartupDelay() > 0 {
 		return c.oldSlowDiskMargin
@@ -416,8 +417,8 @@ func (c *Clock) Close() error {
 
 // saveCeilingLocked makes ceiling durable and then allows timestamps up to it. c.saving must be held.
 func (c *Clock) saveCeilingLocked(ceiling Ceiling) error {
-	// durableStamp is a promise to peers that the clock will never restart below it. Promise only a timestamp that
-	// the clock has really reached, because Close lowers the saved upper bound to the last timestamp in use.
+	// Peers are told that this clock will never restart below durableStamp. The ceiling is unsuitable for that
+	// promise, because Close lowers it again. Use the last timestamp that the clock has really reached.
 	reached := min(c.Last(), ceiling.Stamp)
 	if err := c.save(ceiling); err != nil {
 		return errs.FromEngine(err)

@@ -56,11 +56,11 @@ func laterOf(a, b time.Time) time.Time {
 // the local wall clock is far from it.
 func (c *Clock) SetSharedTime(t time.Time) { c.shared.Store(&SharedTime{t.Round(0), run.Now()}) }
 
-// StampForClockSync returns the timestamp that this node reports when members compare their clocks, and whether the
-// node has synchronized with them yet.
-//
-// Before it has, stamp is an estimate of when the previous run ended. A new node reports 0, or, in a restored
-// cluster, the upper bound on the original cluster's timestamps.
+// StampForClockSync returns the timestamp that this node reports when members compare their clocks. Until the node
+// has synchronized with them, it reports:
+//   - after a restart, the estimated time at which its previous process ended;
+//   - in a newly restored cluster, the upper bound on the original cluster's timestamps;
+//   - otherwise 0.
 func (c *Clock) StampForClockSync(isNodeReady bool) (stamp uint64, isSynchronized bool) {
 	switch {
 	case isNodeReady:
@@ -96,8 +96,8 @@ func (c *Clock) timeAt(monotonicNow, wall time.Time) time.Time {
 	return wall
 }
 
-// timeKnownToPeers returns the cluster's time, or the wall clock's time until the node has learned it. Unlike Time,
-// it never falls back to this node's last timestamp, which may be ahead of every other node's clock.
+// timeKnownToPeers returns the cluster-wide time if this node has learned it, and otherwise the wall time. Unlike
+// Time, it never falls back to this node's last timestamp, which may be ahead of every other node's clock.
 func (c *Clock) timeKnownToPeers(monotonicNow, wall time.Time) time.Time {
 	if c.shared.Load() == nil {
 		return wall
@@ -124,8 +124,8 @@ func (c *Clock) Age(stamp uint64) time.Duration {
 // SkewBeyondLimit returns how far stamp is beyond the latest timestamp that a healthy member could issue now. The result
 // is zero or negative for an acceptable timestamp.
 //
-// The limit counts from the wall clock or the cluster's time, whichever is later. After the clocks were set
-// forward, other members may adopt the new time before this node does.
+// The limit is based on the later of the wall time and the cluster-wide time. If all wall clocks are set forward,
+// other members may issue timestamps from the new time while this node's cluster-wide time still lags.
 func (c *Clock) SkewBeyondLimit(stamp uint64) time.Duration {
 	now := run.Now()
 	wall := c.life.WallTimeAt(now)

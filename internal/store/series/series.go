@@ -49,8 +49,8 @@ type Metadata struct {
 	Numbering string   `json:"numbering,omitempty"`
 	ClusterID string   `json:"cluster_id"`
 	Members   []string `json:"members"`
-	// Ready is set if the node had confirmed with a majority that its data directory was not stale. If its
-	// default levels are local, confirming that within its own data centre is enough.
+	// Ready is set if the node had confirmed with a majority that its data directory was not stale. A majority of
+	// its own data centre is enough if its default consistency levels use only that centre.
 	Ready   bool `json:"ready"`
 	Lacking int  `json:"lacking"`
 }

@@ -129,12 +129,12 @@ func (a timeBucket) mergedWith(b timeBucket) timeBucket {
 	return timeBucket{min(a.low, b.low), max(a.high, b.high), a.sum.Plus(b.sum)}
 }
 
-// mergeOldest frees a slot by merging the two oldest adjacent buckets. Replicas compare their checksums up to the
-// timestamp compareUpTo, so it skips a pair that would mix records from before and after that time.
+// mergeOldest frees a slot by merging the two oldest adjacent buckets. It never merges across the timestamp
+// compareUpTo, because replicas are going to compare their checksums up to that time.
 func (s *TimeBuckets) mergeOldest(width, compareUpTo uint64) {
 	i := 0
 	for (*s)[i].low/width <= compareUpTo/width && compareUpTo/width <= (*s)[i+1].high/width {
-		i++ // at most two pairs are skipped, because buckets do not overlap
+		i++ // at most two adjacent pairs can include compareUpTo, so i stays in range
 	}
 	*s = slices.Replace(*s, i, i+2, (*s)[i].mergedWith((*s)[i+1]))
 }
