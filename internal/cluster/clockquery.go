@@ -33,9 +33,9 @@ const (
 	formWithHorizons = 2
 )
 
-// A memberIncarnation is one run of a member's process, from start to exit. savedStamp is the highest timestamp
+// A memberIncarnation is one run of a member's process, from start to exit. reached is the highest timestamp
 // that the run has reported as saved on disk.
-type memberIncarnation struct{ runID, savedStamp uint64 }
+type memberIncarnation struct{ runID, reached uint64 }
 
 // maxRunsPerMember limits how many incarnations (process starts) of each member this node remembers. It keeps those
 // that reported the highest timestamps.
@@ -147,14 +147,14 @@ func (c *clockMonitor) recordMemberIncarnation(uid uint64, current memberIncarna
 		i = len(starts)
 		starts = append(starts, current)
 	}
-	starts[i].savedStamp = max(starts[i].savedStamp, current.savedStamp)
+	starts[i].reached = max(starts[i].reached, current.reached)
 	for _, l := range starts {
 		if l.runID != current.runID {
-			highestEarlierTimestamp = max(highestEarlierTimestamp, l.savedStamp)
+			highestEarlierTimestamp = max(highestEarlierTimestamp, l.reached)
 		}
 	}
 	if len(starts) > maxRunsPerMember {
-		slices.SortFunc(starts, func(a, b memberIncarnation) int { return cmp.Compare(b.savedStamp, a.savedStamp) })
+		slices.SortFunc(starts, func(a, b memberIncarnation) int { return cmp.Compare(b.reached, a.reached) })
 		starts = starts[:maxRunsPerMember]
 	}
 	c.mu.runs[uid] = starts
