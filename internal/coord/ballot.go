@@ -96,7 +96,7 @@ func (c *Coordinator) runPaxosPrepare(ctx context.Context, b *ballot, f *Failure
 		// refuses all ballots up to a timestamp slightly in the future. A retry can succeed once the clock has
 		// passed that timestamp.
 	case err == nil && out.promised == 0 && !out.ownerReconnected:
-		err = c.awaitNewerEpochOrFail(ctx, b, f, deadline, out.epoch, out.Verdict)
+		err = c.awaitRetryAfterPaxosFailure(ctx, b, f, deadline, out.epoch, out.Verdict)
 	}
 	return paxos.PrepareResult{}, c.finalOrRetryableError(ctx, f, deadline, err)
 }
@@ -150,10 +150,10 @@ func (c *Coordinator) chooseAcceptors(ctx context.Context, b *ballot, f *Failure
 	return err
 }
 
-// awaitNewerEpochOrFail decides whether a failed prepare or accept is worth retrying. If the membership has
+// awaitRetryAfterPaxosFailure decides whether a failed prepare or accept is worth retrying. If the membership has
 // changed, it waits until this node knows the new epoch. It returns nil to ask for a retry, and otherwise the cause
 // of the failure.
-func (c *Coordinator) awaitNewerEpochOrFail(
+func (c *Coordinator) awaitRetryAfterPaxosFailure(
 	ctx context.Context, b *ballot, f *Failure, deadline time.Time, epoch uint64, v replica.Verdict,
 ) error {
 	if newest := max(epoch, c.store.Place().Number); newest > b.view.Number {
@@ -220,7 +220,7 @@ func (c *Coordinator) runPaxosAccept(ctx context.Context, b *ballot, set vclock.
 	if out.preempted || out.ownerReconnected {
 		return errPreempted
 	}
-	return cmp.Or(c.awaitNewerEpochOrFail(ctx, b, f, deadline, out.epoch, out.Verdict), errPreempted)
+	return cmp.Or(c.awaitRetryAfterPaxosFailure(ctx, b, f, deadline, out.epoch, out.Verdict), errPreempted)
 }
 
 // replicateBeyondMajority copies the result of a Paxos write to more owners. Paxos guarantees only a majority,

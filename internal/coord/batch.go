@@ -23,7 +23,7 @@ const (
 	maxBatchBytes = 4 << 20
 )
 
-// A batch is a group of calls on one key that share a Paxos ballot. strongCall.advanceQueue drives it through three
+// A batch is a group of calls on one key that share a Paxos ballot. strongCall.runNextPaxosStep drives it through three
 // steps:
 //
 //  1. beginBatch collects the waiting calls and gets a majority to promise a ballot.
@@ -70,9 +70,9 @@ type batch struct {
 	cancelled, sent bool
 }
 
-// advanceQueue performs one step for the calls queued on c's key: it runs the Paxos prepare, lets one call choose
+// runNextPaxosStep performs one step for the calls queued on c's key: it runs the Paxos prepare, lets one call choose
 // its write, or runs the accept. The calls take turns at this work, and it must be c's turn.
-func (c *strongCall) advanceQueue() error {
+func (c *strongCall) runNextPaxosStep() error {
 	if err := c.phaseErr; err != nil {
 		c.phaseErr = nil
 		return c.errorFromBatchFailure(err)
@@ -97,15 +97,15 @@ func (c *strongCall) advanceQueue() error {
 	case next == c:
 		return c.addDecisionToBatch(b)
 	case !next.runsFunction:
-		next.decideOnBehalfOfWaiter(b)
+		next.computeWriteOfBlockedCall(b)
 	}
 	return nil
 }
 
-// decideOnBehalfOfWaiter computes the write of c, a call whose goroutine is blocked in the queue, and adds it to b.
+// computeWriteOfBlockedCall computes the write of c, a call whose goroutine is blocked in the queue, and adds it to b.
 // It runs on another call's goroutine. Waking c's goroutine would take longer than the work itself, and would delay
 // all other Paxos ballots for the key.
-func (c *strongCall) decideOnBehalfOfWaiter(b *batch) {
+func (c *strongCall) computeWriteOfBlockedCall(b *batch) {
 	c.leaveMu.Lock()
 	defer c.leaveMu.Unlock()
 	if c.queue == nil {
@@ -121,7 +121,7 @@ func (c *strongCall) decideOnBehalfOfWaiter(b *batch) {
 }
 
 // beginBatch collects the calls of the next batch and runs the Paxos prepare for them.
-func (p *ballotPhase) beginBatch(b *batch) error {
+func (p *paxosPhaseRunner) beginBatch(b *batch) error {
 	q := p.queue
 	if err := p.backOff(); err != nil {
 		return err
@@ -180,7 +180,7 @@ func (p *ballotPhase) beginBatch(b *batch) error {
 //  1. Owners A and B promise the ballot, and show the old value.
 //  2. While their answers are on their way, a put is acknowledged.
 //  3. The caller of that put begins an Update. In this batch it would be shown the old value.
-func (p *ballotPhase) appendBatchCalls(calls []*strongCall) []*strongCall {
+func (p *paxosPhaseRunner) appendBatchCalls(calls []*strongCall) []*strongCall {
 	p.coord.queues.Lock()
 	defer p.coord.queues.Unlock()
 	p.queue.prioritizeSlowUpdatesLocked()
@@ -229,7 +229,7 @@ func (b *batch) nextCallLocked() *strongCall {
 func (c *strongCall) addDecisionToBatch(b *batch) error {
 	b.next++
 	b.pending.BeginCall(len(b.calls) - b.next)
-	d, err := c.decideUnlessAlreadyApplied(b)
+	d, err := c.chooseWriteUnlessAlreadyApplied(b)
 	addsValue := d.write != nil && !d.write.Tombstone
 	if err == nil && b.view.AnyFull && addsValue && !c.proposal.HasSentWrite() {
 		err = c.coord.checkFreeSpace(b.targets, b.need, &c.failure)

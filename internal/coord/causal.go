@@ -70,7 +70,7 @@ func (c *Coordinator) routeCausalWrite(ctx context.Context, w *Write) (versioned
 			sortInRingOrder(v, p, targets)
 		}
 		sortHealthyFirst(targets)
-		out, epoch, failed := c.offerCallToCoordinators(ctx, v, targets, w, &f, deadline)
+		out, epoch, failed := c.tryCoordinatorsInTurn(ctx, v, targets, w, &f, deadline)
 		if failed != errAllRefused {
 			return out, failed
 		}
@@ -340,14 +340,14 @@ func (c *Coordinator) applyCausalWriteLocally(
 
 // isAttemptStillValid reports whether the tombstone GC horizon, this node's actor ID and the epoch are unchanged
 // since the attempt read the key. If GC has advanced, the values that it read may have been deleted and purged.
-func (c *Coordinator) isAttemptStillValid(v *cluster.View, p int, step *causalAttempt) bool {
-	h := c.store.Horizons.ForPartition(p)
-	late := (step.dot.Stamp <= h.Promised || h.Recorded != step.horizon) && defences.Late
-	takeOverLapsed := step.absorbedRetiredActors && h.Promised != step.horizon
+func (c *Coordinator) isAttemptStillValid(v *cluster.View, partition int, attempt *causalAttempt) bool {
+	h := c.store.Horizons.ForPartition(partition)
+	late := (attempt.dot.Stamp <= h.Promised || h.Recorded != attempt.horizon) && defences.Late
+	takeOverLapsed := attempt.absorbedRetiredActors && h.Promised != attempt.horizon
 	if late || takeOverLapsed {
 		return false
 	}
-	sameActor := step.dot.Actor == c.store.Self.CausalActor()
+	sameActor := attempt.dot.Actor == c.store.Self.CausalActor()
 	return sameActor && v.Number == c.store.Place().Number
 }
 
@@ -454,17 +454,17 @@ func (c *Coordinator) readLocalCopy(ctx context.Context, key string, deadline ti
 // acknowledged it. There are two such cases:
 //   - Another owner's record includes a Paxos ballot that this node has missed.
 //   - The write has been superseded, and a Paxos write may have read it before that.
-func (c *Coordinator) causalWriteNeedsPaxos(key string, step *causalAttempt, ownersHold replica.Record) bool {
-	if !ownersHold.Found() {
+func (c *Coordinator) causalWriteNeedsPaxos(key string, attempt *causalAttempt, ownersRecord replica.Record) bool {
+	if !ownersRecord.Found() {
 		return false
 	}
-	theirs, _ := ownersHold.Set() // Both records were decoded successfully before.
-	own, _ := step.record.Set()
+	theirs, _ := ownersRecord.Set() // Both records were decoded successfully before.
+	own, _ := attempt.record.Set()
 	if paxos.HasMissedBallot(own, theirs) {
 		return true
 	}
-	hidden := step.dot.Less(theirs.Floor)
-	return hidden && c.store.Ballots.MayRejectWrite(ring.Token(key), step.dot, true)
+	hidden := attempt.dot.Less(theirs.Floor)
+	return hidden && c.store.Ballots.MayRejectWrite(ring.Token(key), attempt.dot, true)
 }
 
 // commitCausalWriteWithPaxos commits a causal write that has raced with a Paxos proposal, by proposing the write

@@ -12,7 +12,7 @@ import (
 
 // proposeOrAbandonBatch finishes the Paxos round for a batch of calls on one key. It either asks the owners to
 // accept the resulting record, or withdraws the ballot if there is nothing to send.
-func (p *ballotPhase) proposeOrAbandonBatch(b *batch) error {
+func (p *paxosPhaseRunner) proposeOrAbandonBatch(b *batch) error {
 	q := p.queue
 	record, step := p.chooseBatchStep(b)
 	failure := *p.failure
@@ -49,7 +49,7 @@ func (p *ballotPhase) proposeOrAbandonBatch(b *batch) error {
 
 // sendRecord asks the owners to accept the batch's record. It returns errPreempted if a higher ballot may succeed.
 // After an error, f.Unknown says whether an owner may have stored the record.
-func (p *ballotPhase) sendRecord(b *batch, record vclock.Set, f *Failure) error {
+func (p *paxosPhaseRunner) sendRecord(b *batch, record vclock.Set, f *Failure) error {
 	sent := run.Now()
 	err := p.coord.runPaxosAccept(p.ctx, &b.ballot, b.recordToSend(record), f, p.deadline)
 	switch err {
@@ -68,7 +68,7 @@ func (p *ballotPhase) sendRecord(b *batch, record vclock.Set, f *Failure) error 
 // chooseBatchStep returns the batch's next step, and the record that the key holds if the step succeeds. It marks
 // the writes as sent while holding the queue lock. A call that gives up concurrently therefore either cancels the
 // batch in time, or learns that its write was sent.
-func (p *ballotPhase) chooseBatchStep(b *batch) (record vclock.Set, step paxos.BatchStep) {
+func (p *paxosPhaseRunner) chooseBatchStep(b *batch) (record vclock.Set, step paxos.BatchStep) {
 	if b.replace != nil {
 		b.found.SetValuesToPropose(*b.replace)
 	}
@@ -79,7 +79,7 @@ func (p *ballotPhase) chooseBatchStep(b *batch) (record vclock.Set, step paxos.B
 	found := b.found
 	p.coord.queues.Lock()
 	defer p.coord.queues.Unlock()
-	step = b.collectBatchFactsLocked(q).NextStep()
+	step = b.summarizeLocked(q).NextStep()
 	q.adjustAfterBatch(b, step)
 	switch step {
 	case paxos.BatchAnswer:
@@ -99,8 +99,8 @@ func (p *ballotPhase) chooseBatchStep(b *batch) (record vclock.Set, step paxos.B
 	return record, step
 }
 
-// collectBatchFactsLocked collects what package paxos needs to decide whether the batch is sent, retried or abandoned.
-func (b *batch) collectBatchFactsLocked(q *keyQueue) paxos.BatchFacts {
+// summarizeLocked collects what package paxos needs to decide whether the batch is sent, retried or abandoned.
+func (b *batch) summarizeLocked(q *keyQueue) paxos.BatchFacts {
 	facts := paxos.BatchFacts{
 		HasWrites:            b.pending.HasWrite(),
 		IsLowBallot:          b.usesLowestBallot,
@@ -166,7 +166,7 @@ func (b *batch) recordToSend(record vclock.Set) vclock.Set {
 // removeReplacedSiblings deletes the siblings that a chosen Paxos value replaces, by sending the record again
 // without them. They were kept until now in case the ballot failed. Errors are ignored: the siblings then remain,
 // as if they were concurrent writes.
-func (p *ballotPhase) removeReplacedSiblings(b *batch, record vclock.Set) {
+func (p *paxosPhaseRunner) removeReplacedSiblings(b *batch, record vclock.Set) {
 	if len(b.recordToSend(record).Siblings) > len(record.Siblings) {
 		_ = p.coord.replicatePaxosResult(p.ctx, &Failure{Op: OpUpdate, Key: b.Key, Level: Quorum, Unknown: true}, record, p.deadline)
 	}

@@ -92,7 +92,7 @@ func TestCallIsWokenOnlyForItsFunction(t *testing.T) {
 	q := openBatch(agrees, agrees, agrees)
 	q.calls[2].runsFunction = true
 	for range q.calls {
-		require.NoError(t, q.calls[0].advanceQueue())
+		require.NoError(t, q.calls[0].runNextPaxosStep())
 	}
 	require.Same(t, q.batch, q.calls[1].decidedIn)
 	require.Empty(t, q.calls[1].turn)
@@ -103,11 +103,11 @@ func TestCallIsWokenOnlyForItsFunction(t *testing.T) {
 func TestRefusalEndsOnlyItsOwnCall(t *testing.T) {
 	q := openBatch(agrees, func() error { return errOutcomeUnknown }, agrees)
 	first, refused, last := q.calls[0], q.calls[1], q.calls[2]
-	require.NoError(t, first.advanceQueue())
-	require.NoError(t, first.advanceQueue())
+	require.NoError(t, first.runNextPaxosStep())
+	require.NoError(t, first.runNextPaxosStep())
 	require.Equal(t, errOutcomeUnknown, refused.runInQueue())
 	require.Same(t, first, q.active)
-	require.NoError(t, first.advanceQueue())
+	require.NoError(t, first.runNextPaxosStep())
 	require.Same(t, q.batch, last.decidedIn)
 }
 
@@ -122,11 +122,11 @@ func TestCallStaysWhileAnotherDecidesForIt(t *testing.T) {
 		t.Error("a call that has left has decided")
 		return nil
 	})
-	q.calls[1].decideOnBehalfOfWaiter(q.batch)
+	q.calls[1].computeWriteOfBlockedCall(q.batch)
 
 	gone := q.calls[2]
 	gone.leaveQueue()
-	gone.decideOnBehalfOfWaiter(q.batch)
+	gone.computeWriteOfBlockedCall(q.batch)
 }
 
 // TestNextBatchAwaitsEndedCalls: a call that has missed a batch gets the turn when the last call of that batch has left,
@@ -143,7 +143,7 @@ func TestNextBatchAwaitsEndedCalls(t *testing.T) {
 			c.decidedIn = b
 		}
 		b.deliverResultsLocked(q, vclock.Set{})
-		(&ballotPhase{coord: coordinator, queue: q}).wakeNextCall(b, nil)
+		(&paxosPhaseRunner{coord: coordinator, queue: q}).wakeNextCall(b, nil)
 		for _, i := range order {
 			require.True(t, q.active.ended)
 			b.calls[i].leaveQueue()

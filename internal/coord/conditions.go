@@ -174,7 +174,7 @@ func isCurrentVersion(v vclock.Version, set vclock.Set, alive []vclock.Sibling) 
 func decidePut(w *Write, set vclock.Set, now time.Time) callDecision {
 	alive := siblings.LiveValues(set, now)
 	if err := checkCondition(w, set, alive); err != nil {
-		return decideWithoutWrite(set, now, err)
+		return answerWithoutWriting(set, now, err)
 	}
 	value := paxos.Value{Sibling: vclock.Sibling{Tombstone: w.Op == OpDelete, Value: w.Value, Deadline: w.ExpiryMillis(now)}}
 	switch {
@@ -197,9 +197,9 @@ func decidePut(w *Write, set vclock.Set, now time.Time) callDecision {
 	return callDecision{write: &value}
 }
 
-// decideWithoutWrite returns a decision in which the call writes no value and returns callerErr to its caller. If the
+// answerWithoutWriting returns a decision in which the call writes no value and returns callerErr to its caller. If the
 // key's value has expired, the decision also deletes it. Otherwise a node with a slower clock could still read it.
-func decideWithoutWrite(set vclock.Set, now time.Time, callerErr error) callDecision {
+func answerWithoutWriting(set vclock.Set, now time.Time, callerErr error) callDecision {
 	return callDecision{answer: callerErr, expire: siblings.AllExpired(set, now)}
 }
 
@@ -211,6 +211,6 @@ func isMergeable(alive []vclock.Sibling) bool {
 
 // needsCausalMerge reports whether the current or next value is a counter, set or map. Such a value must be written
 // as causal, so that concurrent changes at low consistency levels merge with it instead of being overwritten.
-func needsCausalMerge(set vclock.Set, alive []vclock.Sibling, next []byte) bool {
-	return crdt.Encoded(next) || (!set.IsPlain() && isMergeable(alive))
+func needsCausalMerge(set vclock.Set, alive []vclock.Sibling, newValue []byte) bool {
+	return crdt.Encoded(newValue) || (!set.IsPlain() && isMergeable(alive))
 }

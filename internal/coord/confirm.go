@@ -52,18 +52,18 @@ func (c *Coordinator) CanConfirmExpiries() bool { return !c.cluster.View().AnyBe
 // again (rule: read-expiry). expired lists the indexes of those values in keys and got. The result lists the
 // indexes that no majority has confirmed. attempt counts from 0, and each attempt waits twice as long for owners
 // that do not answer.
-func (c *Coordinator) ConfirmExpiries(ctx context.Context, keys []string, got []Found, expired []int, attempt int) (unconfirmed []int) {
+func (c *Coordinator) ConfirmExpiries(ctx context.Context, keys []string, got []Found, expiredIndexes []int, attempt int) (unconfirmed []int) {
 	deadline, ended := c.life.Deadline(ctx)
 	v, err := c.ViewForRead(ctx, Quorum, deadline)
 	if ended != nil || err != nil {
-		return expired
+		return expiredIndexes
 	}
 	// Check expiry against the time on which the cluster's clocks agree, not this node's clock. Otherwise one fast
 	// clock could make the owners expire values early (rule: agreed-expiry).
 	now := c.cluster.AgreedTime().UnixMilli()
-	confirmations := make([]expiryConfirmation, 0, len(expired))
+	confirmations := make([]expiryConfirmation, 0, len(expiredIndexes))
 	var all ownerBatches
-	for _, i := range expired {
+	for _, i := range expiredIndexes {
 		record := replica.Record{Dot: paxos.Fingerprint(&got[i].Record), Deadline: siblings.RecordExpiryTime(&got[i].Record)}
 		targets, need, err := chooseTargets(v, v.Partition(bytesOf(keys[i])), &Failure{Op: OpGet, Level: Quorum}, nil)
 		if err != nil || record.Deadline == 0 || record.Deadline > now {

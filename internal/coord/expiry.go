@@ -128,9 +128,9 @@ func (c *Coordinator) DeleteExpired(ctx context.Context, key string, read Found)
 // survive. But a counter, set or map may still be stored next to the older siblings that it replaced. The delete
 // then overwrites the whole record, because readers could otherwise see those siblings again
 // (rule: replace-when-chosen).
-func deleteIfExpired(f *paxos.PrepareResult, now time.Time) callDecision {
-	d := decideWithoutWrite(f.Set, now, nil)
-	if d.expire && !f.IsPlain() && !siblings.HasMergedSiblings(f.Set) {
+func deleteIfExpired(prepared *paxos.PrepareResult, now time.Time) callDecision {
+	d := answerWithoutWriting(prepared.Set, now, nil)
+	if d.expire && !prepared.IsPlain() && !siblings.HasMergedSiblings(prepared.Set) {
 		return callDecision{write: &paxos.Value{Sibling: deletion.Sibling, Causal: true, Expiry: true}}
 	}
 	return d

@@ -58,19 +58,19 @@ func (c *Coordinator) forwardOnClockSkew(ctx context.Context, w Write) (versione
 	}
 	slices.SortStableFunc(up, func(a, b cluster.Target) int { return cmp.Compare(a.Rank(), b.Rank()) })
 	sortHealthyFirst(up)
-	out, _, err := c.offerCallToCoordinators(ctx, v, up[:min(len(up), maxSkewForwardTargets)], &w, &f, deadline)
+	out, _, err := c.tryCoordinatorsInTurn(ctx, v, up[:min(len(up), maxSkewForwardTargets)], &w, &f, deadline)
 	if err == errAllRefused {
 		err = f.ErrorWithCause(cmp.Or(c.cluster.CheckCanIssueTimestamps(), errs.ClockSkew))
 	}
 	return out, err
 }
 
-// offerCallToCoordinators offers a call to the candidates in turn until one takes it. If none does it returns
+// tryCoordinatorsInTurn offers a call to the candidates in turn until one takes it. If none does it returns
 // errAllRefused, with their reasons in f, and the newest epoch that they named.
 //
 // A write cannot move to another coordinator while its outcome is unknown, or it could be applied twice. Candidates
 // that seem to hang are therefore tried last (rule: one-coordinator).
-func (c *Coordinator) offerCallToCoordinators(
+func (c *Coordinator) tryCoordinatorsInTurn(
 	ctx context.Context, v *cluster.View, candidates []cluster.Target, w *Write, f *Failure, deadline time.Time,
 ) (out versionedResult, epoch uint64, err error) {
 	f.Replicas = nil

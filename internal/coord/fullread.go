@@ -27,10 +27,10 @@ type refusedReadRepair struct {
 
 // trySkipOwnersWithRecord is called when read repair has failed to copy a record. It makes the next read attempt skip the
 // owners that hold the record, so that nothing needs repair. It reports whether such an attempt is possible.
-func (l *refusedReadRepair) trySkipOwnersWithRecord(targets []cluster.Target, need replica.Need, holders uint64) bool {
+func (l *refusedReadRepair) trySkipOwnersWithRecord(targets []cluster.Target, need replica.Need, holderMask uint64) bool {
 	known := maskOfUIDs(targets, l.holders)
-	l.holders = uidsOf(targets, known|holders)
-	someAreNew := holders&^known != 0
+	l.holders = uidsOf(targets, known|holderMask)
+	someAreNew := holderMask&^known != 0
 	if someAreNew && !l.exclusionFailed && l.holders.ownersToSkipOnRetry(targets, need) != nil {
 		return true
 	}
@@ -47,9 +47,9 @@ type fullDiskBypass struct {
 
 // tryExcludeFullOwners makes the read's next attempt skip the owners with full disks, and reports whether it did.
 // It does so only if a full owner is stale and the remaining owners can form a quorum.
-func (d *fullDiskBypass) tryExcludeFullOwners(targets []cluster.Target, need replica.Need, holders uint64) bool {
+func (d *fullDiskBypass) tryExcludeFullOwners(targets []cluster.Target, need replica.Need, holderMask uint64) bool {
 	full := maskWhere(targets, func(t cluster.Target) bool { return t.Full })
-	if d.taken || full&^holders == 0 || !need.Possible(full|unresponsiveTargetMask(targets, need), len(targets)) {
+	if d.taken || full&^holderMask == 0 || !need.Possible(full|unresponsiveTargetMask(targets, need), len(targets)) {
 		return false
 	}
 	d.full = uidsOf(targets, full)

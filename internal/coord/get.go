@@ -34,12 +34,12 @@ type Found struct {
 }
 
 // copyAsReadResult returns rec as a read result with its own copy of the value, so that rec's buffer can be reused.
-func copyAsReadResult(rec replica.Record, horizon uint64) Found {
+func copyAsReadResult(rec replica.Record, gcHorizon uint64) Found {
 	if !rec.Found() {
-		return Found{horizon: horizon}
+		return Found{horizon: gcHorizon}
 	}
 	rec.Value = store.CloneValue(rec.Value)
-	return Found{Record: rec, horizon: horizon}
+	return Found{Record: rec, horizon: gcHorizon}
 }
 
 // readResultFromSiblings returns a copy of set as a read result. horizon is used only if set is empty.
@@ -70,7 +70,7 @@ func (c *Coordinator) Get(ctx context.Context, key string, level Level, beforeWa
 			return got, nil
 		}
 		beforeWait()
-		got, err = c.coordinateWaitingRead(ctx, key, level)
+		got, err = c.readFromDiskOrOwners(ctx, key, level)
 	}
 	if err != nil {
 		c.Counts.FailedGets.Add(1)
@@ -136,11 +136,11 @@ func (c *Coordinator) coordinateRead(ctx context.Context, key string, level Leve
 	if got, ok := c.getFromMemory(ctx, key, level); ok && ctx.Err() == nil {
 		return got, nil
 	}
-	return c.coordinateWaitingRead(ctx, key, level)
+	return c.readFromDiskOrOwners(ctx, key, level)
 }
 
-// coordinateWaitingRead coordinates a read that needs the disk or other owners.
-func (c *Coordinator) coordinateWaitingRead(ctx context.Context, key string, level Level) (Found, error) {
+// readFromDiskOrOwners coordinates a read that needs the disk or other owners.
+func (c *Coordinator) readFromDiskOrOwners(ctx context.Context, key string, level Level) (Found, error) {
 	r := readProgress{failure: Failure{Op: OpGet, Key: key, Level: level}}
 	got, err := c.getFromOwners(ctx, &r)
 	got.deadline = r.deadline
@@ -232,7 +232,7 @@ func (r *readProgress) askOwners(
 		// This attempt is only an optimization: it looks for a quorum among other owners, which would save a Paxos
 		// round or a read repair. Use a short timeout, in case those owners hang.
 		call.optional = true
-		until = run.Earlier(until, run.Now().Add(extraReadAttemptTimeout(targets, need, r.deadline)))
+		until = run.Earlier(until, run.Now().Add(alternateQuorumTimeout(targets, need, r.deadline)))
 	}
 	digests := !r.noDigests && len(targets) <= replica.MaxDigests
 	return call.read(ctx, v, targets, need, digests, &r.failure, start, until)
@@ -304,7 +304,7 @@ func (c *Coordinator) handleReadResult(
 		r.noDigests = true
 	case stepPoll:
 		began := run.Now()
-		err = r.pauseBeforePoll(ctx, facts.agreed || !facts.levelMet)
+		err = r.pauseBeforeReread(ctx, facts.agreed || !facts.levelMet)
 		c.owner.Waits.Note(f.Key, activity.OtherCalls, began)
 	case stepBallot:
 		err = nil
@@ -348,10 +348,10 @@ func (r *readProgress) retryAfterNewerWrite(ctx context.Context, targets []clust
 	return QuorumFailureCause(ctx, replica.Pending)
 }
 
-// pauseBeforePoll waits before rereading a key on which a Paxos ballot is in progress. The first two rereads do not
+// pauseBeforeReread waits before rereading a key on which a Paxos ballot is in progress. The first two rereads do not
 // wait, because an accept finishes quickly. stopTryingOtherOwners tells the next attempt that asking a different
 // quorum would not help.
-func (r *readProgress) pauseBeforePoll(ctx context.Context, stopTryingOtherOwners bool) error {
+func (r *readProgress) pauseBeforeReread(ctx context.Context, stopTryingOtherOwners bool) error {
 	r.polls++
 	r.search = notSearched
 	r.contestedOwners = nil

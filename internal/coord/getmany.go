@@ -147,18 +147,18 @@ func (g *multiKeyRead) free() {
 
 // addToNextOwnerBatch adds the key of g.reads[n] to the request for the next owner that has not been asked for it,
 // unless that request is full. A new request is preallocated for capacity keys.
-func (g *multiKeyRead) addToNextOwnerBatch(n int, all *ownerBatches, capacity int) {
-	k := &g.reads[n]
-	if s, key := all.findOrAdd(k.targets[k.asked].Node, 0), g.keys[k.index]; s.keyBytes+len(key) <= replica.ManyBytes {
+func (g *multiKeyRead) addToNextOwnerBatch(readIndex int, batches *ownerBatches, capacity int) {
+	k := &g.reads[readIndex]
+	if s, key := batches.findOrAdd(k.targets[k.asked].Node, 0), g.keys[k.index]; s.keyBytes+len(key) <= replica.ManyBytes {
 		s.reserveKeys(capacity)
-		s.add(keyAndOwnerIndex{n, k.asked}, key, replica.Record{})
+		s.add(keyAndOwnerIndex{readIndex, k.asked}, key, replica.Record{})
 	}
 	k.asked++
 }
 
 // getBatched reads keys with one message per owner. It returns the indexes of the keys that must be read
 // individually, to repair a difference or to get an exact error.
-func (c *Coordinator) getBatched(ctx context.Context, keys []string, level Level, packing ResultAllocationMode, keyIndexes []int, got []Found) (left []int) {
+func (c *Coordinator) getBatched(ctx context.Context, keys []string, level Level, packing ResultAllocationMode, keyIndexes []int, got []Found) (retryIndividually []int) {
 	deadline, ended := c.life.Deadline(ctx)
 	v, err := c.ViewForRead(ctx, level, deadline)
 	if ended != nil || err != nil {
@@ -175,7 +175,7 @@ func (c *Coordinator) getBatched(ctx context.Context, keys []string, level Level
 			plan = planRead(v, p, level, start)
 		}
 		if plan == nil {
-			left = append(left, i)
+			retryIndividually = append(retryIndividually, i)
 			continue
 		}
 		g.reads = append(g.reads, keyRead{readPlan: plan, index: i})
@@ -194,10 +194,10 @@ func (c *Coordinator) getBatched(ctx context.Context, keys []string, level Level
 		if k := &g.reads[n]; k.needsNoRepair() {
 			k.copyTo(&got[k.index], &copies)
 		} else {
-			left = append(left, k.index)
+			retryIndividually = append(retryIndividually, k.index)
 		}
 	}
-	return left
+	return retryIndividually
 }
 
 // isPending reports whether any read waits for an answer.
@@ -217,16 +217,16 @@ func isValueOmitted(a replica.ManyAnswer) bool { return a.Status == replica.Over
 // collectAnswers sends the batches and counts the replies. After each hedge delay it asks one more owner for every
 // undecided key, and records the latency of silent owners. If a reply exceeds the caller's memory budget, it stops
 // and returns that reply's size.
-func (g *multiKeyRead) collectAnswers(ctx context.Context, first ownerBatches, deadline time.Time) (neededMemory int) {
+func (g *multiKeyRead) collectAnswers(ctx context.Context, initialBatches ownerBatches, deadline time.Time) (neededMemory int) {
 	answered := make(chan *ownerBatch, (1+replica.MaxOwners)*len(g.view.Nodes)) // large enough for every possible batch
-	g.coord.sendOwnerBatches(g.view, replica.OpReadMany, first, answered, deadline)
-	hedgeAt := run.Now().Add(first.hedgeDelay())
-	silent := slices.Clone(first)
-	for outstanding := len(first); outstanding > 0 && g.isPending(); {
+	g.coord.sendOwnerBatches(g.view, replica.OpReadMany, initialBatches, answered, deadline)
+	hedgeAt := run.Now().Add(initialBatches.hedgeDelay())
+	silent := slices.Clone(initialBatches)
+	for outstanding := len(initialBatches); outstanding > 0 && g.isPending(); {
 		s, err := run.Wait(ctx, run.Earlier(hedgeAt, deadline), answered)
 		if err == nil {
 			outstanding--
-			g.noteWaitFor(s)
+			g.recordWaitForOwner(s)
 			g.answered = append(g.answered, s)
 			silent = slices.DeleteFunc(silent, func(other *ownerBatch) bool { return other == s })
 			neededMemory = g.recordBatchReply(ctx, s)
@@ -236,7 +236,7 @@ func (g *multiKeyRead) collectAnswers(ctx context.Context, first ownerBatches, d
 			continue
 		}
 		for _, s := range silent {
-			g.noteWaitFor(s)
+			g.recordWaitForOwner(s)
 		}
 		if ctx.Err() != nil || !hedgeAt.Before(deadline) {
 			return 0

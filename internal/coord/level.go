@@ -84,15 +84,15 @@ func (c Level) requiredAnswers(targets []cluster.Target) (need replica.Need, err
 // quorumGroups returns the sets of targets from which the level needs answers, each with the required count.
 // LocalOne, LocalQuorum and EachQuorum have one set per data centre involved, and other levels have a single set.
 // The parameter owners is a bit mask of the targets to consider.
-func (c Level) quorumGroups(targets []cluster.Target, owners uint64) (groups []replica.Group, err error) {
+func (c Level) quorumGroups(targets []cluster.Target, ownerMask uint64) (groups []replica.Group, err error) {
 	if !c.countsPerDataCentre() {
-		n, err := c.RequiredCount(bits.OnesCount64(owners))
-		return []replica.Group{{Of: owners, Count: n}}, err
+		n, err := c.RequiredCount(bits.OnesCount64(ownerMask))
+		return []replica.Group{{Of: ownerMask, Count: n}}, err
 	}
 	var centres []string
 	for i, t := range targets {
 		tooFar := c.isLocal() && !t.Near
-		if owners>>i&1 == 0 || tooFar {
+		if ownerMask>>i&1 == 0 || tooFar {
 			continue
 		}
 		if !slices.Contains(centres, t.Centre) {

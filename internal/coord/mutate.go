@@ -88,7 +88,7 @@ func (c *Coordinator) mutateStrong(ctx context.Context, w *Write, deadline time.
 		}
 		own := Write{Key: call.failure.Key, Mutation: change.Mutation, StrictType: strictType}
 		memory := change.value.bufferForSize(totalValueBytes(f.Siblings))
-		next, err := c.mutatedValue((*memory)[:0], &own, f.Set, now, func(above uint64) (vclock.Dot, func(vclock.Dot) bool, error) {
+		next, err := c.buildMutatedSibling((*memory)[:0], &own, f.Set, now, func(above uint64) (vclock.Dot, func(vclock.Dot) bool, error) {
 			if above > lastUsableStamp {
 				return vclock.Dot{}, nil, errs.FromCRDT(own.Key, crdt.ErrMalformed)
 			}
@@ -186,7 +186,7 @@ func (c *Coordinator) buildMutationRecord(
 	case step.renewsDot:
 		next, err = renewMutationDot(w, set, now, issue)
 	default:
-		next, err = c.mutatedValue(nil, w, set, now, issue)
+		next, err = c.buildMutatedSibling(nil, w, set, now, issue)
 	}
 	if err != nil {
 		return step, err
@@ -223,13 +223,13 @@ type dotIssuer func(above uint64) (vclock.Dot, func(vclock.Dot) bool, error)
 //  2. A later mutation builds on its result, so applying it again would count it twice.
 //  3. That result may exist only on this node. Merging it with a state that has seen the put would remove all items
 //     with older dots, so the mutation needs a dot above the put.
-func renewMutationDot(w *Write, set vclock.Set, now time.Time, issue dotIssuer) (vclock.Sibling, error) {
+func renewMutationDot(w *Write, set vclock.Set, now time.Time, newDot dotIssuer) (vclock.Sibling, error) {
 	alive := siblings.LiveValues(set, now)
 	state, err := siblings.MergeCRDTs(alive)
 	if err != nil {
 		return vclock.Sibling{}, errOutcomeUnknown
 	}
-	dot, _, err := issue(max(set.Max().Stamp, state.Context().Max().Stamp))
+	dot, _, err := newDot(max(set.Max().Stamp, state.Context().Max().Stamp))
 	if err != nil {
 		return vclock.Sibling{}, err
 	}
@@ -251,16 +251,16 @@ func renewMutationDot(w *Write, set vclock.Set, now time.Time, issue dotIssuer) 
 	return vclock.Sibling{Dot: dot, Value: state.Append(nil), Deadline: siblings.LatestExpiry(alive)}, nil
 }
 
-// mutatedValue applies w's mutation to set and returns the new sibling, with its value appended to dst. Removing an
+// buildMutatedSibling applies w's mutation to set and returns the new sibling, with its value appended to dst. Removing an
 // item from an absent key yields an ordinary tombstone. Removing a collection's last item yields a tombstone that
 // remembers which items were removed.
-func (c *Coordinator) mutatedValue(dst []byte, w *Write, set vclock.Set, now time.Time, issue dotIssuer) (vclock.Sibling, error) {
+func (c *Coordinator) buildMutatedSibling(dst []byte, w *Write, set vclock.Set, now time.Time, newDot dotIssuer) (vclock.Sibling, error) {
 	if w.StrictType && holdsEmptyPlainValue(set, now) {
 		return vclock.Sibling{}, errs.FromCRDT(w.Key, crdt.ErrMalformed)
 	}
 	m := w.Mutation
 	alive := siblings.LiveValues(set, now)
-	next, err := applyMutation(dst, w, alive, set.History, issue)
+	next, err := applyMutation(dst, w, alive, set.History, newDot)
 	if err != nil {
 		return next, err
 	}
@@ -306,7 +306,7 @@ func applyMutation(dst []byte, w *Write, alive []vclock.Sibling, seen vclock.His
 			return applyToEncodedCounter(dst, w, before, seen, issue)
 		}
 		if n, ok := crdt.ParseCount(alive[0].Value); ok {
-			return applyToPlainNumber(dst, w, n, seen, issue)
+			return convertNumberToCounterAndApply(dst, w, n, seen, issue)
 		}
 	}
 	before, err := siblings.MergeCRDTs(alive)
@@ -354,10 +354,10 @@ func applyToEncodedCounter(dst []byte, w *Write, before crdt.EncodedCounter, see
 	return vclock.Sibling{Dot: dot, Value: value}, nil
 }
 
-// applyToPlainNumber turns a plain value that holds the number n into a counter, and applies w's mutation to it. It
+// convertNumberToCounterAndApply turns a plain value that holds the number n into a counter, and applies w's mutation to it. It
 // does so only under a Paxos ballot. Otherwise two owners could each convert the value, and their counters would
 // merge to twice the number.
-func applyToPlainNumber(dst []byte, w *Write, n int64, seen vclock.History, issue dotIssuer) (vclock.Sibling, error) {
+func convertNumberToCounterAndApply(dst []byte, w *Write, number int64, seen vclock.History, issue dotIssuer) (vclock.Sibling, error) {
 	dot, _, err := issue(seen.Max().Stamp)
 	if err != nil {
 		return vclock.Sibling{}, err
@@ -368,7 +368,7 @@ func applyToPlainNumber(dst []byte, w *Write, n int64, seen vclock.History, issu
 	}
 	// The request ID is the one with which the Redis server converts a number at a low level. The start needs a
 	// dot of its own, because the mutation may have a request ID too.
-	start := crdt.Mutation{Kind: crdt.CounterKind, Delta: n, Request: "\x00" + strconv.FormatInt(n, 10)}
+	start := crdt.Mutation{Kind: crdt.CounterKind, Delta: number, Request: "\x00" + strconv.FormatInt(number, 10)}
 	counter, err := crdt.State{}.Apply(start, paxos.Dot(dot.Stamp-1))
 	if err == nil {
 		counter, err = counter.See(seen).Apply(*w.Mutation, dot)
@@ -387,8 +387,8 @@ func mergedValueSize(values []vclock.Sibling) int {
 
 // isEmptySet reports, without decoding, whether value encodes an empty set. dot identifies the mutation that
 // produced value, and context is the set's previous context.
-func isEmptySet(value []byte, context vclock.History, dot vclock.Dot) bool {
-	empty, err := crdt.State{}.See(context).Apply(crdt.Mutation{Kind: crdt.SetKind}, dot)
+func isEmptySet(value []byte, previousContext vclock.History, mutationID vclock.Dot) bool {
+	empty, err := crdt.State{}.See(previousContext).Apply(crdt.Mutation{Kind: crdt.SetKind}, mutationID)
 	return err == nil && len(value) <= len(empty.Append(nil))
 }
 
@@ -398,23 +398,23 @@ func isEmptySet(value []byte, context vclock.History, dot vclock.Dot) bool {
 //
 // If two owners folded the same total, it would count twice. Each round of tombstone GC therefore selects one of
 // the owners to which mutations are routed. At all other owners the result is nil.
-func (c *Coordinator) retiredActorFilter(v *cluster.View, p int, step *causalAttempt) func(vclock.Dot) bool {
-	if v.Moving(p) {
+func (c *Coordinator) retiredActorFilter(v *cluster.View, partition int, attempt *causalAttempt) func(vclock.Dot) bool {
+	if v.Moving(partition) {
 		return nil
 	}
-	if len(v.Ring.Owners(p)) == 1 {
-		return (&replica.Ended{Horizon: step.horizon, Current: []uint64{step.dot.Actor}}).Has
+	if len(v.Ring.Owners(partition)) == 1 {
+		return (&replica.Ended{Horizon: attempt.horizon, Current: []uint64{attempt.dot.Actor}}).Has
 	}
 	var firsts []int32
-	for _, i := range v.Ring.Owners(p) {
+	for _, i := range v.Ring.Owners(partition) {
 		if !slices.ContainsFunc(firsts, func(j int32) bool { return v.Nodes[i].Centre == v.Nodes[j].Centre }) {
 			firsts = append(firsts, i)
 		}
 	}
-	ended := c.store.Horizons.RetiredWriterIDs(p, v.Number, step.horizon)
-	if ended == nil || firsts[run.MixBits(step.horizon)%uint64(len(firsts))] != v.Self {
+	ended := c.store.Horizons.RetiredWriterIDs(partition, v.Number, attempt.horizon)
+	if ended == nil || firsts[run.MixBits(attempt.horizon)%uint64(len(firsts))] != v.Self {
 		return nil
 	}
-	step.absorbedRetiredActors = true
+	attempt.absorbedRetiredActors = true
 	return ended.Has
 }

@@ -102,16 +102,16 @@ func (s *ownerBatch) replyValueBytes() (n int) {
 
 // sendOwnerBatches sends each batch as OpReadMany, OpWriteMany or OpConfirmExpiry. Each batch is later delivered on
 // answered, unless the local disk hangs. The channel must have capacity for all of them.
-func (c *Coordinator) sendOwnerBatches(v *cluster.View, op replica.Op, all ownerBatches, answered chan<- *ownerBatch, deadline time.Time) {
+func (c *Coordinator) sendOwnerBatches(v *cluster.View, op replica.Op, batches ownerBatches, answered chan<- *ownerBatch, deadline time.Time) {
 	now := run.Now()
-	for _, s := range all {
+	for _, s := range batches {
 		s.sent = now
 		s.request.Records = s.memory.Records
 		s.request.To = s.to.UID
 		s.request.Epoch = v.Number
 		s.request.Stamp = c.store.Clock.Now()
 	}
-	for left := slices.Clone(all); len(left) > 0; {
+	for left := slices.Clone(batches); len(left) > 0; {
 		s := left[0]
 		q := &left[0].request
 		left = left[1:]

@@ -9,7 +9,7 @@ import (
 	"example.com/kvstore/internal/base/errs"
 )
 
-// A ballotPhase holds the context and deadline for running one Paxos prepare or accept on behalf of queued calls.
+// A paxosPhaseRunner holds the context and deadline for running one Paxos prepare or accept on behalf of queued calls.
 //
 // If several calls share the phase, it uses their latest deadline (rule: shared-batch).
 // TestSimBusyKeyRecoversFromAPause shows what would happen with the oldest call's deadline:
@@ -17,7 +17,7 @@ import (
 //  1. Owners B and C are frozen for a while, and the calls at A queue up.
 //  2. When they resume, the oldest call has less than a round trip left, so its prepare times out.
 //  3. By then the next call is just as old. Every prepare times out, and the queue never gets shorter.
-type ballotPhase struct {
+type paxosPhaseRunner struct {
 	coord    *Coordinator
 	queue    *keyQueue
 	ctx      context.Context
@@ -33,11 +33,11 @@ func (c *strongCall) runPrepareOrAccept(b *batch) error {
 	c.coord.queues.Lock()
 	if len(q.calls) == 1 || !defences.SharedPhases {
 		c.coord.queues.Unlock()
-		alone := ballotPhase{c.coord, q, c.ctx, c.deadline, &c.failure}
+		alone := paxosPhaseRunner{c.coord, q, c.ctx, c.deadline, &c.failure}
 		return alone.run(b)
 	}
 	ctx, cancel := context.WithCancel(c.coord.life.Context())
-	p := &ballotPhase{c.coord, q, ctx, c.deadline, &Failure{Op: c.failure.Op, Key: q.key, Level: Quorum}}
+	p := &paxosPhaseRunner{c.coord, q, ctx, c.deadline, &Failure{Op: c.failure.Op, Key: q.key, Level: Quorum}}
 	for _, call := range q.calls {
 		p.failure.Unknown = p.failure.Unknown || call.failure.Unknown
 		if call.deadline.After(p.deadline) {
@@ -56,7 +56,7 @@ func (c *strongCall) runPrepareOrAccept(b *batch) error {
 }
 
 // run performs the accept if b is already prepared, and otherwise the prepare.
-func (p *ballotPhase) run(b *batch) error {
+func (p *paxosPhaseRunner) run(b *batch) error {
 	if p.queue.batch == b {
 		return p.proposeOrAbandonBatch(b)
 	}
@@ -66,7 +66,7 @@ func (p *ballotPhase) run(b *batch) error {
 // wakeNextCall wakes the next queued call after a prepare or accept has finished on a background goroutine. If
 // the phase failed, that call gets the error and the others retry. Timeouts are not passed on, because each call
 // has its own deadline.
-func (p *ballotPhase) wakeNextCall(b *batch, err error) {
+func (p *paxosPhaseRunner) wakeNextCall(b *batch, err error) {
 	q := p.queue
 	p.coord.queues.Lock()
 	q.cancel = nil

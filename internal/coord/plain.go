@@ -100,7 +100,7 @@ func (c *Coordinator) sendPlainWrite(
 	if w.respondersEpoch == v.Number {
 		heard = maskOfUIDs(targets, w.responders)
 	}
-	if err := c.assignTimestampOnce(ctx, w, chooseRetryClass(mustOrderWithPaxosWrites(f, targets), need.Met(heard)), deadline); err != nil {
+	if err := c.assignTimestampOnce(ctx, w, chooseRetryClass(writeNeedsMajority(f, targets), need.Met(heard)), deadline); err != nil {
 		return out, f.ErrorWithCause(err)
 	}
 	call := c.writes.Get()
@@ -127,7 +127,7 @@ func (c *Coordinator) sendPlainWrite(
 // may already have read w, in which case a retry would apply w twice. Only writes that need a majority are
 // protected from this, and the result is false for all others.
 func (c *Coordinator) hasPromisedHigherBallot(w *Write, f *Failure, targets []cluster.Target) bool {
-	return mustOrderWithPaxosWrites(f, targets) && c.store.Ballots.HasPromiseAbove(ring.Token(w.Key), w.sent.Dot)
+	return writeNeedsMajority(f, targets) && c.store.Ballots.HasPromiseAbove(ring.Token(w.Key), w.sent.Dot)
 }
 
 // chooseNextWriteStep chooses the next step of a last-writer-wins write from the owners' answers, and updates w for that

@@ -170,7 +170,7 @@ func (c *strongCall) runInQueue() error {
 	for {
 		ended, err := c.awaitTurn()
 		if err == nil && !ended {
-			err = c.advanceQueue()
+			err = c.runNextPaxosStep()
 		}
 		if err == errPossiblyPurged {
 			err = c.rereadPossiblyPurgedKey()
@@ -181,9 +181,9 @@ func (c *strongCall) runInQueue() error {
 	}
 }
 
-// decideUnlessAlreadyApplied returns what the call wants to write in batch b. If the value's header shows that an earlier
+// chooseWriteUnlessAlreadyApplied returns what the call wants to write in batch b. If the value's header shows that an earlier
 // attempt of the call took effect, it records that write in c.out instead of repeating it (rule: receipts).
-func (c *strongCall) decideUnlessAlreadyApplied(b *batch) (callDecision, error) {
+func (c *strongCall) chooseWriteUnlessAlreadyApplied(b *batch) (callDecision, error) {
 	c.out = callOutcome{}
 	// Postpone a causal write that would change the record, unless it is first in the batch. Earlier calls have
 	// already based their results on the unchanged record.

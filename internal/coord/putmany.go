@@ -138,7 +138,7 @@ func (c *Coordinator) putBatched(ctx context.Context, writes []Write, writeIndex
 			fail(i, err)
 			continue
 		}
-		atMajority := mustOrderWithPaxosWrites(&k.failure, k.targets)
+		atMajority := writeNeedsMajority(&k.failure, k.targets)
 		if err := c.assignTimestampOnce(ctx, w, chooseRetryClass(atMajority, false), deadline); err != nil {
 			fail(i, k.failure.ErrorWithCause(err))
 			continue

@@ -36,7 +36,7 @@ func (c *Coordinator) finishReadWithPaxos(
 		call.decide = func(f *paxos.PrepareResult, now time.Time) (callDecision, error) {
 			switch {
 			case level == Strong:
-				return decideWithoutWrite(f.Set, now, nil), nil
+				return answerWithoutWriting(f.Set, now, nil), nil
 			case call.waitsForAll && !includesRecord(f.Set, record):
 				// The Paxos prepare did not find the record that the read saw, so the owner that holds it must have
 				// gone down.

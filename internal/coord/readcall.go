@@ -163,7 +163,7 @@ func (c *readCall) read(
 		return readResult{neededMemory: n}
 	}
 	s := &c.state
-	if mayHaveWaitedLong(s.Verdict(), c.answers) {
+	if failedOrWasSlow(s.Verdict(), c.answers) {
 		c.noteLateOwnersLocked(f.Key)
 	}
 	// Mark the owners that have not answered the Paxos prepare as slow. A competing ballot cannot explain their
@@ -217,15 +217,15 @@ func (c *readCall) read(
 // would come back as a sibling (rule: missed-seal).
 //
 // If a value is removed, out.holders is cleared, because no owner holds the resulting record.
-func (c *readCall) dropResurrectedValuesLocked(joined replica.Record, out *readResult) replica.Record {
+func (c *readCall) dropResurrectedValuesLocked(merged replica.Record, out *readResult) replica.Record {
 	for _, own := range c.records {
-		left, dropped := paxos.MergeDroppingReplacedValues(joined, own)
+		left, dropped := paxos.MergeDroppingReplacedValues(merged, own)
 		if dropped {
-			joined = left
+			merged = left
 			out.holders = 0
 		}
 	}
-	return joined
+	return merged
 }
 
 // encodeRequests writes one equally sized request per target into c.head. If digests is set, only the first request
@@ -316,9 +316,9 @@ func (c *readCall) prepareLocally(i int) {
 }
 
 // noteLocalPromise handles this node's answer to the prepare.
-func (c *readCall) noteLocalPromise(status replica.Status, held store.LocalRecord, higher uint64) {
+func (c *readCall) noteLocalPromise(status replica.Status, held store.LocalRecord, higherBallot uint64) {
 	if status != replica.OK {
-		held.Horizon = paxos.Dot(higher)
+		held.Horizon = paxos.Dot(higherBallot)
 	}
 	c.noteAnswer(c.self, held, c.coord.store.Place().Number, errs.FromStatus(status))
 }

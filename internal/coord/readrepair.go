@@ -99,7 +99,7 @@ type ownerUIDs []uint64
 //
 // mustReread asks the read to look for the value at the remaining owners. An error means that this search has
 // failed.
-func (d *ownerUIDs) addHoldersAndCheckQuorum(targets []cluster.Target, holders uint64, enough replica.Need, f *Failure) (mustReread bool, err error) {
+func (d *ownerUIDs) addHoldersAndCheckQuorum(targets []cluster.Target, holders uint64, quorum replica.Need, f *Failure) (mustReread bool, err error) {
 	before := len(*d)
 	for i, t := range targets {
 		if holders>>i&1 == 1 && !slices.Contains(*d, t.UID) {
@@ -107,7 +107,7 @@ func (d *ownerUIDs) addHoldersAndCheckQuorum(targets []cluster.Target, holders u
 		}
 	}
 	switch {
-	case enough.Met(maskOfUIDs(targets, *d)):
+	case quorum.Met(maskOfUIDs(targets, *d)):
 		return false, nil
 	case len(*d) > before || before == 0:
 		return true, nil

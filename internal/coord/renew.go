@@ -36,8 +36,8 @@ const lastUsableStamp = math.MaxUint64 - 1<<32
 
 // issueWriteID returns and remembers the dot (write ID) for this attempt of the mutation. Its timestamp is the Paxos
 // ballot number, or above+1 if that is higher.
-func (c *strongMutation) issueWriteID(f *paxos.PrepareResult, above uint64) vclock.Dot {
-	d := paxos.Dot(max(f.Ballot, above+1))
+func (c *strongMutation) issueWriteID(prepared *paxos.PrepareResult, above uint64) vclock.Dot {
+	d := paxos.Dot(max(prepared.Ballot, above+1))
 	c.dots = append(c.dots, d)
 	return d
 }
@@ -48,7 +48,7 @@ func (c *strongMutation) issueWriteID(f *paxos.PrepareResult, above uint64) vclo
 // The script does not know the ballot, and gives its items temporary, lower dots. With those dots the items could
 // be lost. All ballots share one version vector entry, so a concurrent write that has seen any higher ballot would
 // appear to have seen and removed the items.
-func (c *strongMutation) assignWriteIDToScriptItems(f *paxos.PrepareResult, alive []vclock.Sibling, value []byte) []byte {
+func (c *strongMutation) assignWriteIDToScriptItems(prepared *paxos.PrepareResult, alive []vclock.Sibling, value []byte) []byte {
 	state, err := crdt.Decode(value)
 	newest := state.Context().Max()
 	if err != nil || !newest.Strong() {
@@ -59,8 +59,8 @@ func (c *strongMutation) assignWriteIDToScriptItems(f *paxos.PrepareResult, aliv
 		return value
 	}
 	m, madeUp := state.AddedByBallots(known)
-	state = state.See(f.History)
-	dot := c.issueWriteID(f, newest.Stamp-1)
+	state = state.See(prepared.History)
+	dot := c.issueWriteID(prepared, newest.Stamp-1)
 	if len(madeUp) == 0 {
 		return state.See(vclock.History{}.Add(dot)).Append(nil)
 	}
@@ -81,8 +81,8 @@ func mergedCausalContext(alive []vclock.Sibling) (seen vclock.History) {
 
 // reassignWriteIDOrFail gives the mutation a new dot (write ID) when a retry finds that an earlier attempt took effect. If
 // that is impossible, it fails the call with an unknown outcome.
-func (c *strongMutation) reassignWriteIDOrFail(call *strongCall, f *paxos.PrepareResult, now time.Time) (callDecision, error) {
-	d, err := c.reassignWriteID(f, now, call.out.wrote.Max())
+func (c *strongMutation) reassignWriteIDOrFail(call *strongCall, prepared *paxos.PrepareResult, now time.Time) (callDecision, error) {
+	d, err := c.reassignWriteID(prepared, now, call.out.wrote.Max())
 	if err != nil {
 		call.failure.Unknown = true
 		return d, call.failure.ErrorWithCause(err)

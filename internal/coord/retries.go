@@ -73,7 +73,7 @@ type retryState struct {
 }
 
 // backOff pauses a queue whose ballots keep failing. It returns an error if no time is left for another ballot.
-func (p *ballotPhase) backOff() error {
+func (p *paxosPhaseRunner) backOff() error {
 	if p.queue.failed > 0 || p.queue.pauseForRival > 0 {
 		defer p.coord.owner.Waits.Note(p.queue.key, activity.OtherCalls, run.Now())
 	}
@@ -104,7 +104,7 @@ func (p *ballotPhase) backOff() error {
 //  1. Owners A and B hold a value with the timestamp 10, which a read must re-propose.
 //  2. A put at level One with the timestamp 50 is acknowledged, and only C has it.
 //  3. Re-proposing the old value under ballot 60 would overwrite that put. Under ballot 20 it does not.
-func (p *ballotPhase) chooseBallot(b *batch) {
+func (p *paxosPhaseRunner) chooseBallot(b *batch) {
 	q := p.queue
 	key := p.failure.Key
 	reads := true
@@ -147,7 +147,7 @@ func (c *Coordinator) randomUint64() uint64 {
 }
 
 // runPaxosPrepare runs the Paxos prepare for b, and updates the queue's retry state with the result.
-func (p *ballotPhase) runPaxosPrepare(b *batch) (err error) {
+func (p *paxosPhaseRunner) runPaxosPrepare(b *batch) (err error) {
 	q := p.queue
 	p.coord.Counts.Ballots.Add(1)
 	asked := run.Now()
@@ -191,17 +191,17 @@ func (b *batch) foundRecentNonPaxosWrite(roundTrip time.Duration) bool {
 
 // noteRefusedPrepare makes the next ballot exceed refusedBy, the timestamp of the promise or record for which an
 // owner refused the prepare. refusedBy is 0 if no owner refused.
-func (r *retryState) noteRefusedPrepare(refusedBy uint64) {
-	r.above = max(r.above, refusedBy)
+func (r *retryState) noteRefusedPrepare(higherBallot uint64) {
+	r.above = max(r.above, higherBallot)
 	// Ignore a refusal that was caused by this proposer's own withdrawn ballot. The owner will drop that promise as
 	// soon as the withdrawal arrives.
-	if refusedBy != r.released {
-		r.lowAbove = max(r.lowAbove, refusedBy)
+	if higherBallot != r.released {
+		r.lowAbove = max(r.lowAbove, higherBallot)
 	}
 	// The proposer had nothing to write and tried the lowest possible Paxos ballot, but another node has used the
 	// key since. Use the current time as the next ballot. The new value may give the queued calls something to
 	// write, and a minimal ballot would keep losing to proposers that are closer to the owners.
-	if r.onlyNoOp && refusedBy > r.released && !r.returnedToCurrentTime {
+	if r.onlyNoOp && higherBallot > r.released && !r.returnedToCurrentTime {
 		r.onlyNoOp = false
 		r.returnedToCurrentTime = true
 	}
@@ -247,7 +247,7 @@ func (r *retryState) notePreemptedAccept(took time.Duration) {
 
 // notePreempted records that b's Paxos ballot lost to a higher ballot, and increases the backoff. A ballot that was
 // deliberately chosen as low as possible is expected to lose often, and leaves the backoff unchanged.
-func (p *ballotPhase) notePreempted(b *batch) {
+func (p *paxosPhaseRunner) notePreempted(b *batch) {
 	p.coord.Counts.Outbid.Add(1)
 	if !b.usesLowestBallot {
 		p.queue.failed++

@@ -201,12 +201,12 @@ func (s *Scan) readPage(ctx context.Context, f Failure, deadline time.Time) (rec
 }
 
 // advance moves the scan past the key last or, if last is nil, past the token hi.
-func (s *Scan) advance(hi uint64, last []byte) {
-	if last == nil {
-		s.lo = hi + 1
+func (s *Scan) advance(lastToken uint64, lastKey []byte) {
+	if lastKey == nil {
+		s.lo = lastToken + 1
 	} else {
-		s.after = string(last)
-		s.lo = ring.Token(string(last))
+		s.after = string(lastKey)
+		s.lo = ring.Token(string(lastKey))
 	}
 }
 
@@ -298,8 +298,8 @@ func ownerRankForScan(t *cluster.Target) int {
 
 // longestRangeServedByOwners returns the longest token range from lo that the chosen owners can serve. The range stops before
 // endPartition.
-func (s *Scan) longestRangeServedByOwners(v *cluster.View, lo uint64, endPartition int, chosen []cluster.Target, failed map[uint64]error) *tokenRange {
-	first := v.Ring.Partition(lo)
+func (s *Scan) longestRangeServedByOwners(v *cluster.View, firstToken uint64, endPartition int, chosen []cluster.Target, failed map[uint64]error) *tokenRange {
+	first := v.Ring.Partition(firstToken)
 	hasSameChoice := func(p int) bool {
 		f := Failure{Op: OpScan, Level: s.level}
 		other, _, err := s.chooseOwners(v, p, failed, &f)
@@ -313,7 +313,7 @@ func (s *Scan) longestRangeServedByOwners(v *cluster.View, lo uint64, endPartiti
 		next++
 	}
 	_, hi := v.Ring.Range(next - 1)
-	return &tokenRange{lo: lo, hi: min(hi, s.end), owners: chosen}
+	return &tokenRange{lo: firstToken, hi: min(hi, s.end), owners: chosen}
 }
 
 // Position returns where the next page begins: after the given key, and at or after the given token.
@@ -344,15 +344,15 @@ const (
 // readAhead fills up a partly filled page by appending records from the following token ranges. The page starts at
 // the token first, and filled is the fraction of it that is already used. readAhead stops at the first error or
 // slow owner, and leaves that range to the next page.
-func (s *Scan) readAhead(ctx context.Context, records []ScannedRecord, first uint64, filled float64, began, deadline time.Time) []ScannedRecord {
+func (s *Scan) readAhead(ctx context.Context, records []ScannedRecord, firstToken uint64, filledFraction float64, began, deadline time.Time) []ScannedRecord {
 	// Wait longer for the owners if the page's first token range was slow. Stop reading ahead after half of the
 	// call's timeout, so that the page reaches the caller well before its deadline.
 	wait := max(s.wait, pageWaitFactor*run.Since(began))
 	end := began.Add(deadline.Sub(began) / 2)
-	for s.lo <= s.end && filled < readAheadFill && run.Now().Before(end) {
+	for s.lo <= s.end && filledFraction < readAheadFill && run.Now().Before(end) {
 		v := s.coord.cluster.View()
-		reach := float64(s.lo-first) * min(readAheadGrowth, (readAheadFill-filled)/filled)
-		wave := s.planReadAhead(v, v.Ring.Partition(first)+s.span, reach)
+		reach := float64(s.lo-firstToken) * min(readAheadGrowth, (readAheadFill-filledFraction)/filledFraction)
+		wave := s.planReadAhead(v, v.Ring.Partition(firstToken)+s.span, reach)
 		if len(wave) == 0 {
 			break
 		}
@@ -364,10 +364,10 @@ func (s *Scan) readAhead(ctx context.Context, records []ScannedRecord, first uin
 		for _, tr := range wave {
 			pages, answers := tr.awaitPages(ctx, until)
 			s.coord.noteLateOwners(ScanWaitKey, s.level, tr.owners, answers, tr.asked)
-			if len(pages) < len(tr.owners) || filled >= 1 || !run.Now().Before(end) {
+			if len(pages) < len(tr.owners) || filledFraction >= 1 || !run.Now().Before(end) {
 				return records
 			}
-			filled += s.fractionOfPageFilled(pages)
+			filledFraction += s.fractionOfPageFilled(pages)
 			got, last, err := s.mergeAndRepair(ctx, tr, pages)
 			if err != nil {
 				return records

@@ -22,7 +22,7 @@ func FreePage(records []ScannedRecord) { scannedSlices.Put(records) }
 
 // mergePages merges the owners' records key by key, up to the key last, or to the end if last is nil. mismatches
 // lists the indexes of the records on which the owners disagree.
-func (s *Scan) mergePages(pages []scanPage, last []byte) (records []ScannedRecord, mismatches []int) {
+func (s *Scan) mergePages(pages []scanPage, lastKey []byte) (records []ScannedRecord, mismatches []int) {
 	// A new owner that is still receiving a partition may lack old records, and needs no read repair for them. Old
 	// means at or below the existing owners' tombstone GC horizon, which is computed here.
 	var horizon uint64
@@ -50,7 +50,7 @@ func (s *Scan) mergePages(pages []scanPage, last []byte) (records []ScannedRecor
 			}
 		} else {
 			key = firstKey(pages)
-			if key == nil || (last != nil && store.CompareKeys(key, last) > 0) {
+			if key == nil || (lastKey != nil && store.CompareKeys(key, lastKey) > 0) {
 				return records, mismatches
 			}
 			agreed = s.popAndMergeKey(&r, key, pages, horizon)

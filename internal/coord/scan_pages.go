@@ -56,8 +56,8 @@ type pageReply struct {
 
 // requestPages asks the owners of each range for its page. If budget is not nil, answers are dropped once they
 // have used up its bytes.
-func (s *Scan) requestPages(v *cluster.View, ranges []*tokenRange, budget *atomic.Int64, deadline time.Time) {
-	spent := func() bool { return budget != nil && budget.Load() <= 0 }
+func (s *Scan) requestPages(v *cluster.View, ranges []*tokenRange, bytesLeft *atomic.Int64, deadline time.Time) {
+	spent := func() bool { return bytesLeft != nil && bytesLeft.Load() <= 0 }
 	var local []func(refused bool)
 	for _, tr := range ranges {
 		tr.asked = run.Now()
@@ -89,7 +89,7 @@ func (s *Scan) requestPages(v *cluster.View, ranges []*tokenRange, budget *atomi
 					// forever.
 					err = replica.ErrMalformed
 				}
-				if budget != nil && budget.Add(-int64(p.bytes)) < 0 {
+				if bytesLeft != nil && bytesLeft.Add(-int64(p.bytes)) < 0 {
 					p = scanPage{}
 					err = errs.Overloaded
 				}
@@ -239,21 +239,21 @@ func (tr *tokenRange) recordFullPageLatency() {
 }
 
 // pageMakesProgress reports whether a page's last key lies after the start of q and within its token range.
-func pageMakesProgress(q *replica.ScanRequest, last []byte) bool {
-	token := lsm.Token(last)
-	return token >= q.Lo && token <= q.Hi && (len(q.After) == 0 || store.CompareKeys(last, q.After) > 0)
+func pageMakesProgress(q *replica.ScanRequest, lastKey []byte) bool {
+	token := lsm.Token(lastKey)
+	return token >= q.Lo && token <= q.Hi && (len(q.After) == 0 || store.CompareKeys(lastKey, q.After) > 0)
 }
 
 // mergeAndRepair merges the owners' pages up to last, the key at which the shortest page ends. last is nil if all
 // pages cover the whole range. Pages may hold truncated values, so a key on which the owners differ is repaired by
 // a normal read. If that read times out, the result ends before the key.
-func (s *Scan) mergeAndRepair(ctx context.Context, tr *tokenRange, pages []scanPage) (records []ScannedRecord, last []byte, err error) {
+func (s *Scan) mergeAndRepair(ctx context.Context, tr *tokenRange, pages []scanPage) (records []ScannedRecord, lastKey []byte, err error) {
 	for _, p := range pages {
-		if p.More && (last == nil || store.CompareKeys(p.Last, last) < 0) {
-			last = bytes.Clone(p.Last)
+		if p.More && (lastKey == nil || store.CompareKeys(p.Last, lastKey) < 0) {
+			lastKey = bytes.Clone(p.Last)
 		}
 	}
-	records, differ := s.mergePages(pages, last)
+	records, differ := s.mergePages(pages, lastKey)
 	for _, p := range pages {
 		p.memory.Free()
 	}
@@ -265,13 +265,13 @@ func (s *Scan) mergeAndRepair(ctx context.Context, tr *tokenRange, pages []scanP
 			clear(records[good:]) // FreePage will not see these records, so drop their references now.
 			return records[:good], []byte(records[good-1].Key), nil
 		}
-	case err == nil && last != nil && !s.short:
+	case err == nil && lastKey != nil && !s.short:
 		tr.recordFullPageLatency()
 	}
 	if err != nil {
 		return nil, nil, err
 	}
-	return records, last, nil
+	return records, lastKey, nil
 }
 
 // rereadRecords rereads the records at the given indexes, in parallel so that their repairs share syncs. It returns the

@@ -36,12 +36,12 @@ func ReplicaErrors(targets []cluster.Target, answers []Answer, start time.Time) 
 
 // A writeReply is one owner's answer to a write.
 type writeReply struct {
-	err          error                 // nil if the owner has the write
-	unsure       bool                  // the owner may have the write despite err
-	newer        vclock.Dot            // the newer write or Paxos ballot that the owner has, if err is Superseded
-	parentStatus paxos.WriteVisibility // if err is Superseded, whether the write was ever the owner's newest record
-	epoch        uint64                // the owner's epoch
-	contested    bool                  // the owner stored a causal write while a ballot was in progress
+	err        error                 // nil if the owner has the write
+	unsure     bool                  // the owner may have the write despite err
+	newer      vclock.Dot            // the newer write or Paxos ballot that the owner has, if err is Superseded
+	visibility paxos.WriteVisibility // if err is Superseded, whether the write was ever the owner's newest record
+	epoch      uint64                // the owner's epoch
+	contested  bool                  // the owner stored a causal write while a ballot was in progress
 	// overwritten is set in the reply to a read repair if the owner already had a newer write. The read must then
 	// discard the older value. That value's writer may still retry with a higher timestamp, and readers would see
 	// the value appear twice.
@@ -62,11 +62,11 @@ func (c *Coordinator) newWriteReply(status replica.Status, newer vclock.Dot, epo
 		return writeReply{err: errs.ClockSkew, unsure: true}
 	}
 	return writeReply{
-		err:          errs.FromStatus(status),
-		unsure:       status == replica.Uncertain,
-		newer:        newer,
-		parentStatus: paxos.VisibilityFromRejection(newer),
-		epoch:        epoch,
+		err:        errs.FromStatus(status),
+		unsure:     status == replica.Uncertain,
+		newer:      newer,
+		visibility: paxos.VisibilityFromRejection(newer),
+		epoch:      epoch,
 	}
 }
 
@@ -116,9 +116,9 @@ type tally struct {
 	epoch                     uint64 // the newest cluster epoch reported by an owner that refused the write
 }
 
-// mustOrderWithPaxosWrites reports whether the write that f describes needs a majority of its owners. Only such
+// writeNeedsMajority reports whether the write that f describes needs a majority of its owners. Only such
 // writes are guaranteed a consistent order with Paxos writes to the same key.
-func mustOrderWithPaxosWrites(f *Failure, targets []cluster.Target) bool {
+func writeNeedsMajority(f *Failure, targets []cluster.Target) bool {
 	before, _ := oldAndNewOwners(targets)
 	return !f.sloppy && f.Level.NeedsMajority(bits.OnesCount64(before)) && defences.PlainOnce
 }
@@ -181,7 +181,7 @@ func (t *tally) reinterpretReply(a writeReply) writeReply {
 		// before the write arrived, so count the answer as a conflict with Paxos.
 		a.err = errs.Superseded
 		a.newer = paxos.Dot(0)
-		a.parentStatus = paxos.NeverVisible
+		a.visibility = paxos.NeverVisible
 	}
 	if a.overwritten && t.isReadRepair {
 		a.err = errs.Superseded
@@ -199,11 +199,11 @@ func (t *tally) noteWriteVisibility(i int, a writeReply) {
 		t.stored |= 1 << i
 	}
 	switch {
-	case a.parentStatus == paxos.SupersededUnseen:
+	case a.visibility == paxos.SupersededUnseen:
 		t.supersededUnseen |= 1 << i
-	case a.parentStatus == paxos.WasVisible, votes:
+	case a.visibility == paxos.WasVisible, votes:
 		t.wasVisible |= 1 << i
-	case a.parentStatus == paxos.NeverVisible && rejects:
+	case a.visibility == paxos.NeverVisible && rejects:
 		t.neverVisible |= 1 << i
 	}
 }
@@ -261,13 +261,13 @@ func (t *tally) shouldAwaitMoreAnswers(targets []cluster.Target) bool {
 }
 
 // ackMask returns a mask with a bit for each target that has acknowledged the write.
-func (t *tally) ackMask() (set uint64) {
+func (t *tally) ackMask() (targetMask uint64) {
 	for i, a := range t.answers {
 		if a.Done && a.Err == nil {
-			set |= 1 << i
+			targetMask |= 1 << i
 		}
 	}
-	return set
+	return targetMask
 }
 
 // canKeepTimestamp reports whether a write may keep its timestamp although some owner holds a newer write
@@ -358,13 +358,13 @@ func (t *tally) ownersThatStored(targets []cluster.Target) (uids []uint64) {
 }
 
 // maskOfUIDs returns a bit mask of the targets whose UID is in uids.
-func maskOfUIDs(targets []cluster.Target, uids []uint64) (set uint64) {
+func maskOfUIDs(targets []cluster.Target, uids []uint64) (targetMask uint64) {
 	for i := 0; len(uids) > 0 && i < len(targets); i++ {
 		if slices.Contains(uids, targets[i].UID) {
-			set |= 1 << i
+			targetMask |= 1 << i
 		}
 	}
-	return set
+	return targetMask
 }
 
 // ownersNeedingHint returns the UIDs of the owners that may have neither the write nor a newer one.

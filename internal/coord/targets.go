@@ -58,10 +58,10 @@ func chooseTargets(v *cluster.View, p int, f *Failure, dst []cluster.Target) ([]
 
 // sameOwners reports whether two partitions have the same owners and neither is moving. They can then share a
 // result of chooseTargets.
-func sameOwners(v *cluster.View, p, q int) bool {
-	these := v.Holders(p)
-	those := v.Holders(q)
-	if len(these) != len(those) || v.Moving(p) || v.Moving(q) {
+func sameOwners(v *cluster.View, partition, otherPartition int) bool {
+	these := v.Holders(partition)
+	those := v.Holders(otherPartition)
+	if len(these) != len(those) || v.Moving(partition) || v.Moving(otherPartition) {
 		return false
 	}
 	for _, i := range these {
@@ -104,12 +104,12 @@ func isInOtherDataCentre(t cluster.Target) bool { return !t.Near }
 // tries the partition's fallback nodes, and then this node. If the level counts per data centre, the stand-in must
 // be in the owner's data centre. A node stands in for only one owner, so that each acknowledgement is a separate
 // copy.
-func assignHintHolders(v *cluster.View, p int, level Level, targets []cluster.Target) {
+func assignHintHolders(v *cluster.View, partition int, level Level, targets []cluster.Target) {
 	if !slices.ContainsFunc(targets, func(t cluster.Target) bool { return t.Down }) {
 		return
 	}
-	free := v.Fallbacks(p)
-	if v.Staying(v.Self) && !v.Held.Has(p) && !slices.Contains(free, v.Self) {
+	free := v.Fallbacks(partition)
+	if v.Staying(v.Self) && !v.Held.Has(partition) && !slices.Contains(free, v.Self) {
 		free = append(free, v.Self)
 	}
 	for i, t := range targets {
@@ -146,9 +146,9 @@ func sortHealthyFirst(targets []cluster.Target) {
 }
 
 // uidsOf returns the UIDs of the targets in the bit mask set.
-func uidsOf(targets []cluster.Target, set uint64) (uids []uint64) {
+func uidsOf(targets []cluster.Target, targetMask uint64) (uids []uint64) {
 	for i, t := range targets {
-		if set>>i&1 == 1 {
+		if targetMask>>i&1 == 1 {
 			uids = append(uids, t.UID)
 		}
 	}
@@ -156,13 +156,13 @@ func uidsOf(targets []cluster.Target, set uint64) (uids []uint64) {
 }
 
 // maskWhere returns a mask with a bit for each target that meets a condition.
-func maskWhere(targets []cluster.Target, meets func(cluster.Target) bool) (set uint64) {
+func maskWhere(targets []cluster.Target, meets func(cluster.Target) bool) (targetMask uint64) {
 	for i, t := range targets {
 		if meets(t) {
-			set |= 1 << i
+			targetMask |= 1 << i
 		}
 	}
-	return set
+	return targetMask
 }
 
 // unresponsiveTargetMask returns a bit mask of the owners that a read should avoid when it looks for another
@@ -176,10 +176,10 @@ func unresponsiveTargetMask(targets []cluster.Target, need replica.Need) uint64 
 	return maskWhere(targets, func(t cluster.Target) bool { return t.Down || t.Health.Silent() })
 }
 
-// extraReadAttemptTimeout returns how long a read may spend asking other owners before it resorts to read repair or
+// alternateQuorumTimeout returns how long a read may spend asking other owners before it resorts to read repair or
 // Paxos. The timeout is normally short. If every quorum includes a slow owner, it is half of the remaining time,
 // because a repair or Paxos would be slower still and add load.
-func extraReadAttemptTimeout(targets []cluster.Target, need replica.Need, deadline time.Time) time.Duration {
+func alternateQuorumTimeout(targets []cluster.Target, need replica.Need, deadline time.Time) time.Duration {
 	slow := maskWhere(targets, func(t cluster.Target) bool { return t.Down || t.WasSlow() })
 	if need.Possible(slow, len(targets)) {
 		return hedgeDelay(targets)
@@ -192,16 +192,16 @@ func extraReadAttemptTimeout(targets []cluster.Target, need replica.Need, deadli
 // The new owner's answer only has to prove that the move has not ended.
 
 // oldAndNewOwners returns bit masks of the targets that own the partition before and after its move.
-func oldAndNewOwners(targets []cluster.Target) (before, after uint64) {
+func oldAndNewOwners(targets []cluster.Target) (oldOwnerMask, newOwnerMask uint64) {
 	for i := range targets {
 		if !targets[i].Incoming {
-			before |= 1 << i
+			oldOwnerMask |= 1 << i
 		}
 		if !targets[i].Outgoing {
-			after |= 1 << i
+			newOwnerMask |= 1 << i
 		}
 	}
-	return before, after
+	return oldOwnerMask, newOwnerMask
 }
 
 func isNewOwner(t cluster.Target) bool { return t.Incoming }

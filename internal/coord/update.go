@@ -146,8 +146,8 @@ func (c *Coordinator) updateStrong(ctx context.Context, w *Write, change UpdateF
 // that the function read, so it is returned only after Paxos has confirmed the value.
 var errAborted = errors.New("the function has ended the update")
 
-func (u *strongUpdate) decide(f *paxos.PrepareResult, now time.Time) (callDecision, error) {
-	alive := siblings.LiveValues(f.Set, now)
+func (u *strongUpdate) decide(prepared *paxos.PrepareResult, now time.Time) (callDecision, error) {
+	alive := siblings.LiveValues(prepared.Set, now)
 	// Equal write IDs do not prove that a value is unchanged, so also compare its expiry time and bytes. A value
 	// keeps its ID when its TTL or its internal CRDT metadata changes.
 	same := func(a, b vclock.Sibling) bool {
@@ -175,7 +175,7 @@ func (u *strongUpdate) decide(f *paxos.PrepareResult, now time.Time) (callDecisi
 		}
 		u.runs++
 		u.shown = alive
-		own := cloneValues(f.Set) // The function may modify the values.
+		own := cloneValues(prepared.Set) // The function may modify the values.
 		u.runUserFunction(func() { u.write, u.abort = u.change(own, now) })
 	}
 	u.added.Mutation = nil
@@ -183,9 +183,9 @@ func (u *strongUpdate) decide(f *paxos.PrepareResult, now time.Time) (callDecisi
 	case u.closed:
 		return callDecision{}, u.failure.ErrorWithCause(errs.Closed)
 	case u.abort != nil:
-		return decideWithoutWrite(f.Set, now, errAborted), nil
+		return answerWithoutWriting(prepared.Set, now, errAborted), nil
 	case deletes && len(alive) == 0 && u.write.Step == nil:
-		return decideWithoutWrite(f.Set, now, nil), nil
+		return answerWithoutWriting(prepared.Set, now, nil), nil
 	case deletes && u.write.Step != nil && u.write.Step.SparesUnseen:
 		return callDecision{write: &paxos.Value{Sibling: deletion.Sibling, Causal: true}}, nil
 	case deletes:
@@ -193,9 +193,9 @@ func (u *strongUpdate) decide(f *paxos.PrepareResult, now time.Time) (callDecisi
 	}
 	value := vclock.Sibling{Value: u.write.Value, Deadline: u.coord.expiryUnixMillis(&u.write.Options)}
 	if u.write.Step != nil {
-		value.Value = u.added.assignWriteIDToScriptItems(f, alive, value.Value)
+		value.Value = u.added.assignWriteIDToScriptItems(prepared, alive, value.Value)
 	}
-	causal := needsCausalMerge(f.Set, alive, value.Value)
+	causal := needsCausalMerge(prepared.Set, alive, value.Value)
 	return callDecision{write: &paxos.Value{Sibling: value, Causal: causal}}, nil
 }
 

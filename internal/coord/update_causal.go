@@ -124,7 +124,7 @@ func (u *causalUpdate) unlockKey() {
 
 // runUpdateFunc runs the caller's function. Since the function may hang, the key's lock is released after lockLease or
 // at the call's deadline.
-func (u *causalUpdate) runUpdateFunc(ctx context.Context, change UpdateFunc, shown vclock.Set) (Write, error) {
+func (u *causalUpdate) runUpdateFunc(ctx context.Context, change UpdateFunc, current vclock.Set) (Write, error) {
 	began := run.Now()
 	deadline, _ := ctx.Deadline()
 	timer := time.AfterFunc(min(u.lockLease, deadline.Sub(began)), u.unlock)
@@ -135,7 +135,7 @@ func (u *causalUpdate) runUpdateFunc(ctx context.Context, change UpdateFunc, sho
 		}
 		u.lockLease = max(u.lockLease, 2*run.Since(began))
 	}()
-	return change(shown, u.coord.cluster.AgreedTime())
+	return change(current, u.coord.cluster.AgreedTime())
 }
 
 // probeFirstOwner starts a liveness probe of the owner that will coordinate a causal write. The probe overlaps with
@@ -218,14 +218,14 @@ func (u *causalUpdate) isOwnAttempt(s vclock.Sibling) bool { return s.Dot == u.s
 
 // write stores the function's result as a causal write. It returns nil, nil if a conflict requires the function to
 // run again.
-func (u *causalUpdate) write(ctx context.Context, shown vclock.Set, w *Write) (*UpdateResult, error) {
+func (u *causalUpdate) write(ctx context.Context, seenByUpdate vclock.Set, w *Write) (*UpdateResult, error) {
 	if !u.coord.life.Calls.Enter() {
 		return nil, errs.Closed
 	}
 	defer u.coord.life.Calls.Leave()
 	w.Causal = true
 	w.failOnUnseen = true
-	w.Seen = vclock.Version{Past: shown.History}
+	w.Seen = vclock.Version{Past: seenByUpdate.History}
 	w.Level = u.coord.levelForSession(session.FromContext(ctx), u.key, w.Level)
 	out, err := u.coord.routeCausalWrite(ctx, w)
 	if conflict, ok := err.(*Conflict); ok && !conflict.Unknown {
@@ -239,7 +239,7 @@ func (u *causalUpdate) write(ctx context.Context, shown vclock.Set, w *Write) (*
 	}
 	u.held = out.Record
 	u.stored = out.version.Max()
-	u.replaced = shown.Siblings
+	u.replaced = seenByUpdate.Siblings
 	wrote := &UpdateResult{vclock.Sibling{Dot: u.stored, Tombstone: w.Op == OpDelete, Value: w.Value}, out.version}
 	others := slices.DeleteFunc(siblings.LiveValues(set, u.coord.cluster.AgreedTime()), u.isOwnAttempt)
 	switch i := slices.IndexFunc(set.Siblings, u.isOwnAttempt); {

@@ -14,8 +14,8 @@ import (
 // ScanWaitKey is the key under which the waits of scans are recorded. No stored key is empty.
 const ScanWaitKey = ""
 
-// mayHaveWaitedLong reports whether a request failed or got a late answer. It reads no clock.
-func mayHaveWaitedLong(verdict replica.Verdict, answers []Answer) bool {
+// failedOrWasSlow reports whether a request failed or got a late answer. It reads no clock.
+func failedOrWasSlow(verdict replica.Verdict, answers []Answer) bool {
 	for i := range answers {
 		if answers[i].Took >= activity.MinWait {
 			return true
@@ -94,7 +94,7 @@ func (b *multiKeyWrite) noteLateOwners() {
 	}
 }
 
-// noteWaitFor records the wait for an owner's part of a batched read, under the read's first key.
-func (g *multiKeyRead) noteWaitFor(s *ownerBatch) {
+// recordWaitForOwner records the wait for an owner's part of a batched read, under the read's first key.
+func (g *multiKeyRead) recordWaitForOwner(s *ownerBatch) {
 	g.coord.owner.Waits.NoteIfLong(g.keys[0], causeOfWaitFor(s.to), s.sent)
 }

@@ -106,7 +106,7 @@ func (c *writeCall) send(
 	c.self = -1
 	c.mu.Lock()
 	c.tally.reset(need, len(targets), run.Now())
-	c.tally.orderedWithPaxos = mustOrderWithPaxosWrites(f, targets)
+	c.tally.orderedWithPaxos = writeNeedsMajority(f, targets)
 	c.tally.isAccept = q.Record.Dot.Strong()
 	c.tally.isReadRepair = q.Repair
 	c.tally.ignoresForgottenPromises = f.Level.ignoresForgottenPromises()
@@ -140,7 +140,7 @@ func (c *writeCall) send(
 	out := c.tally.result(targets)
 	out.ownersHold = c.ownersHold
 	out.ownerReconnected = c.ownerReconnected
-	if mayHaveWaitedLong(out.Verdict, c.tally.answers) {
+	if failedOrWasSlow(out.Verdict, c.tally.answers) {
 		c.coord.noteLateOwners(f.Key, f.Level, targets, c.tally.answers, c.tally.start)
 	}
 	if out.Verdict != replica.Done {
@@ -210,21 +210,21 @@ func (c *writeCall) fanOut(v *cluster.View, q *replica.Request, need replica.Nee
 
 // multicastToDataCentre sends the write in one message to target i and to all later targets with the same route to a
 // remote data centre, except those in skip. It returns a bit mask of the targets that it asked.
-func (c *writeCall) multicastToDataCentre(i int, skip uint64, op replica.Op, value []byte, deadline time.Time) (asked uint64) {
+func (c *writeCall) multicastToDataCentre(i int, skipMask uint64, op replica.Op, value []byte, deadline time.Time) (askedMask uint64) {
 	var to []*cluster.Node
 	var tags []uint64
 	for j, t := range c.targets {
-		unasked := j > i && skip>>j&1 == 0 && t.StandIn == nil
+		unasked := j > i && skipMask>>j&1 == 0 && t.StandIn == nil
 		if j == i || (unasked && t.SharesLink(c.targets[i].Node)) {
 			to = append(to, t.Node)
 			tags = append(tags, uint64(j))
-			asked |= 1 << j
+			askedMask |= 1 << j
 		}
 	}
 	c.coord.cluster.Multicast(to, op, slices.Concat(c.head, value), deadline, func(n int, reply []byte, err error) {
 		c.Complete(tags[n], reply, err)
 	})
-	return asked
+	return askedMask
 }
 
 // sendToHintHolder sends the write to the node that keeps sloppy-quorum hints for target i, which is down.
@@ -299,15 +299,15 @@ func (c *writeCall) noteAnswer(i int, a writeReply) {
 	if c.inBacklog {
 		c.updateReplicationBacklogLocked(a)
 	} else if c.waiting {
-		c.wakeOrShortenDeadlineLocked()
+		c.wakeIfEnoughAnswersLocked()
 	}
 	c.mu.Unlock()
 	c.release()
 }
 
-// wakeOrShortenDeadlineLocked wakes the coordinator if it has all the answers that it needs. If further answers are useful
+// wakeIfEnoughAnswersLocked wakes the coordinator if it has all the answers that it needs. If further answers are useful
 // but not required, it shortens the deadline, since their owners may hang.
-func (c *writeCall) wakeOrShortenDeadlineLocked() {
+func (c *writeCall) wakeIfEnoughAnswersLocked() {
 	t := &c.tally
 	decided := t.isDecided(c.targets)
 	if !decided && !t.preempted {

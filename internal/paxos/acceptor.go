@@ -243,7 +243,7 @@ func (a *Acceptor) NoteRecordSentToProposer(p *Prepare, r *replica.Record, horiz
 		e.sentAsExpired = p.FindsExpired && (earlierObsolete || e.sentAsExpired)
 		e.readPending = false
 		if invariants.Enabled {
-			a.checkPromiseLocked(p)
+			a.assertFirstPromiseLocked(p)
 		}
 	}
 	if !defences.Lapsed {
@@ -254,8 +254,8 @@ func (a *Acceptor) NoteRecordSentToProposer(p *Prepare, r *replica.Record, horiz
 
 // allProposersHaveSeen reports whether every proposer with an unfinished ballot received r with its promise. e may
 // be nil.
-func (e *promiseEntry) allProposersHaveSeen(r *replica.Record, horizon uint64) bool {
-	return e != nil && e.sameSentToAll && e.sentFingerprint == readResultFingerprint(r, horizon)
+func (e *promiseEntry) allProposersHaveSeen(r *replica.Record, gcHorizon uint64) bool {
+	return e != nil && e.sameSentToAll && e.sentFingerprint == readResultFingerprint(r, gcHorizon)
 }
 
 // readResultFingerprint returns a value by which to tell whether two reads of a key found the same record. Usually that
@@ -281,9 +281,9 @@ func readResultFingerprint(r *replica.Record, horizon uint64) vclock.Dot {
 // A newer causal record counts as safe if it has no Paxos history and no tombstone. Otherwise all causal writes in
 // the range would need Paxos. Tombstones are excluded because a forgotten ballot could bring the deleted value
 // back.
-func isRangePromiseObsolete(rangePromise uint64, r *replica.Record, horizon uint64) bool {
-	if !r.Causal || r.Dot.Stamp <= rangePromise || rangePromise <= horizon {
-		return isPromiseObsolete(rangePromise, r, horizon)
+func isRangePromiseObsolete(rangePromise uint64, r *replica.Record, gcHorizon uint64) bool {
+	if !r.Causal || r.Dot.Stamp <= rangePromise || rangePromise <= gcHorizon {
+		return isPromiseObsolete(rangePromise, r, gcHorizon)
 	}
 	set, err := r.Set()
 	metBallot := highestBallot(set.History) != 0
@@ -295,9 +295,9 @@ func isRangePromiseObsolete(rangePromise uint64, r *replica.Record, horizon uint
 // isPromiseObsolete reports whether a write under the given ballot can no longer change the key. That is the case
 // once the tombstone GC horizon has passed the ballot, or the history of the record r covers the ballot. A newer
 // causal write alone is not enough, because the ballot's value could become its sibling.
-func isPromiseObsolete(ballot uint64, r *replica.Record, horizon uint64) bool {
+func isPromiseObsolete(ballot uint64, r *replica.Record, gcHorizon uint64) bool {
 	switch {
-	case ballot <= horizon:
+	case ballot <= gcHorizon:
 		return true
 	case !r.Causal, r.Dot.Strong():
 		// Comparing timestamps suffices here. A last-writer-wins record supersedes all lower ballots, and so does a
@@ -336,10 +336,10 @@ func (a *Acceptor) RangePromise(token uint64) uint64 {
 
 // RaiseRangePromise treats the ballot stamp as promised for every key with a token from lo to hi. Such promises are
 // kept per fixed-size token range, so neighbouring tokens may be covered too.
-func (a *Acceptor) RaiseRangePromise(lo, hi, stamp uint64) {
-	storeMax(&a.maxRangePromise, stamp)
-	for i := rangeIndex(lo); i <= rangeIndex(hi); i++ {
-		storeMax(&a.ranges[i].promise, stamp)
+func (a *Acceptor) RaiseRangePromise(firstToken, lastToken, ballot uint64) {
+	storeMax(&a.maxRangePromise, ballot)
+	for i := rangeIndex(firstToken); i <= rangeIndex(lastToken); i++ {
+		storeMax(&a.ranges[i].promise, ballot)
 	}
 }
 
@@ -348,7 +348,7 @@ func (a *Acceptor) RaiseRangePromise(lo, hi, stamp uint64) {
 //
 // It is not called for promises that are taken over from a partition's previous owners. Those need less caution,
 // because the values written under them are copied along with the partition.
-func (a *Acceptor) NoteLostPromisesUpTo(stamp uint64) { storeMax(&a.maxLostPromise, stamp) }
+func (a *Acceptor) NoteLostPromisesUpTo(ballot uint64) { storeMax(&a.maxLostPromise, ballot) }
 
 // MaxLostPromise returns an upper bound on the ballots that this owner promised and no longer remembers.
 func (a *Acceptor) MaxLostPromise() uint64 { return a.maxLostPromise.Load() }
@@ -360,22 +360,22 @@ func (a *Acceptor) MaxLostPromise() uint64 { return a.maxLostPromise.Load() }
 //  2. B and C promise a higher ballot, and return the previous value. The ballot's record reaches only B.
 //  3. C gets A's record by repair. It crashes before or after that, and forgets its promise.
 //  4. A and C now agree, but a read must not return their record, because B's record wins the merge.
-func (a *Acceptor) ForgottenBallotMayUndo(token uint64, r *replica.Record, horizon uint64) bool {
+func (a *Acceptor) ForgottenBallotMayUndo(token uint64, r *replica.Record, gcHorizon uint64) bool {
 	rangePromise := a.RangePromise(token)
 	switch {
-	case rangePromise <= horizon, r.Dot.Stamp <= horizon, !defences.ReadBlankets:
+	case rangePromise <= gcHorizon, r.Dot.Stamp <= gcHorizon, !defences.ReadBlankets:
 		// No forgotten ballot is a threat. Ballots below the tombstone GC horizon have ended. Records below it are
 		// on all owners, where every unfinished ballot has read them (rule: missed-record).
 		return false
 	case HasProposedValue(r):
-		return !isRangePromiseObsolete(rangePromise, r, horizon)
+		return !isRangePromiseObsolete(rangePromise, r, gcHorizon)
 	case !r.Causal && RetryClassOf(r.Dot) == LowLevel:
 		// r was written at a level such as One, which gives no protection against concurrent Paxos ballots.
 		// Returning true would make the reader commit r through Paxos, and that could overwrite newer writes at the
 		// same level.
 		return false
 	}
-	return !isRangePromiseObsolete(min(rangePromise, a.MaxLostPromise()), r, horizon)
+	return !isRangePromiseObsolete(min(rangePromise, a.MaxLostPromise()), r, gcHorizon)
 }
 
 func storeMax(n *atomic.Uint64, to uint64) {
@@ -638,7 +638,7 @@ func (a *Acceptor) removeEntryLocked(first *promiseEntry, token uint64, e *promi
 }
 
 // HighestPromise returns the highest promised ballot that the acceptor still remembers, including finished ballots.
-func (a *Acceptor) HighestPromise() (stamp uint64) {
-	a.forEachEntry(func(_ uint64, e *promiseEntry) { stamp = max(stamp, e.ballot) })
-	return max(stamp, a.maxRangePromise.Load())
+func (a *Acceptor) HighestPromise() (ballot uint64) {
+	a.forEachEntry(func(_ uint64, e *promiseEntry) { ballot = max(ballot, e.ballot) })
+	return max(ballot, a.maxRangePromise.Load())
 }

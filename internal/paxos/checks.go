@@ -19,15 +19,15 @@ type auditedWriteKey struct {
 	dot       vclock.Dot
 }
 
-func recordWriteForAssertions(container any, token uint64, d vclock.Dot) {
+func recordWriteForAssertions(container any, token uint64, writeID vclock.Dot) {
 	if ghost := invariants.CurrentGhostState(); ghost != nil {
-		ghost.Note(auditedWriteKey{container, token, d})
+		ghost.Note(auditedWriteKey{container, token, writeID})
 	}
 }
 
-// checkLookup asserts that h, which is lossy, gave a correct status for the write d. It works only in simulation
+// assertLookupIsCorrect asserts that h, which is lossy, gave a correct status for the write d. It works only in simulation
 // tests, which record every write added to h. VisibilityUnknown is always allowed.
-func (h *writeHistory) checkLookup(token uint64, d vclock.Dot, status WriteVisibility) {
+func (h *writeHistory) assertLookupIsCorrect(token uint64, d vclock.Dot, status WriteVisibility) {
 	if ghost := invariants.CurrentGhostState(); ghost != nil && status != VisibilityUnknown {
 		noted := ghost.Has(auditedWriteKey{h, token, d})
 		invariants.Check(noted == (status == WasVisible), "plain-once", "the traces tell the use %d of %v, but noted is %t", status, d, noted)
@@ -35,9 +35,9 @@ func (h *writeHistory) checkLookup(token uint64, d vclock.Dot, status WriteVisib
 }
 
 // checkVoteWasCast asserts that the owner really cast a vote that it remembers.
-func (v *recentVotes) checkVoteWasCast(token uint64, d vclock.Dot) {
+func (v *recentVotes) checkVoteWasCast(token uint64, writeID vclock.Dot) {
 	if ghost := invariants.CurrentGhostState(); ghost != nil {
-		invariants.Check(ghost.Has(auditedWriteKey{v, token, d}), "plain-once", "remembers a vote for %v that it has not given", d)
+		invariants.Check(ghost.Has(auditedWriteKey{v, token, writeID}), "plain-once", "remembers a vote for %v that it has not given", writeID)
 	}
 }
 
@@ -69,9 +69,9 @@ func (a *Acceptor) promisesForAssertions(token uint64) map[auditedPromise]uint64
 	return promises
 }
 
-// checkPromiseLocked asserts that p's ballot was not already promised to another proposer. The shard must be
+// assertFirstPromiseLocked asserts that p's ballot was not already promised to another proposer. The shard must be
 // locked.
-func (a *Acceptor) checkPromiseLocked(p *Prepare) {
+func (a *Acceptor) assertFirstPromiseLocked(p *Prepare) {
 	promises := a.promisesForAssertions(p.Token)
 	if promises == nil {
 		return

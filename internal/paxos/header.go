@@ -31,8 +31,8 @@ const deleteDeadline = 1
 // DeleteWithPayload returns a delete marker that carries data, such as the CRDT state of a set that became empty.
 // Readers see a tombstone with the payload as its value. The payload lasts until the delete is purged, even if
 // Paxos proposes the key's siblings again.
-func DeleteWithPayload(d vclock.Dot, payload []byte) vclock.Sibling {
-	return vclock.Sibling{Dot: d, Deadline: deleteDeadline, Value: payload}
+func DeleteWithPayload(writeID vclock.Dot, payload []byte) vclock.Sibling {
+	return vclock.Sibling{Dot: writeID, Deadline: deleteDeadline, Value: payload}
 }
 
 // maxReceipts is the maximum number of earlier writes that one Header lists.

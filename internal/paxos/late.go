@@ -18,27 +18,27 @@ import (
 // If readers saw the put between steps 3 and 4, it would take effect twice. See the test case "a put is too late
 // for a counter".
 
-// isLateWrite reports whether s is a last-writer-wins quorum write that arrived too late for a higher Paxos ballot
+// isWriteMissedByBallot reports whether s is a last-writer-wins quorum write that arrived too late for a higher Paxos ballot
 // to read it. h is the history of the record that contains s.
 //
 // A last-writer-wins write clears all older entries from the version vector, so any ballot listed there is higher
 // than s. Had that ballot read s, it would have replaced s or given it a new dot.
-func isLateWrite(h vclock.History, s vclock.Sibling) bool {
+func isWriteMissedByBallot(h vclock.History, s vclock.Sibling) bool {
 	plainAtMajority := s.Dot == h.Floor && !s.Dot.Strong() && RetryClassOf(s.Dot) != LowLevel
 	return plainAtMajority && slices.ContainsFunc(h.V, vclock.Dot.Strong) && defences.LatePlain
 }
 
-// lateWriteIndex returns the index of the last-writer-wins write that arrived too late for a higher Paxos ballot to
+// indexOfWriteMissedByBallot returns the index of the last-writer-wins write that arrived too late for a higher Paxos ballot to
 // read it, or -1. A set has at most one such sibling.
-func lateWriteIndex(set vclock.Set) int {
-	return slices.IndexFunc(set.Siblings, func(s vclock.Sibling) bool { return isLateWrite(set.History, s) })
+func indexOfWriteMissedByBallot(set vclock.Set) int {
+	return slices.IndexFunc(set.Siblings, func(s vclock.Sibling) bool { return isWriteMissedByBallot(set.History, s) })
 }
 
 // WithoutLateWrite removes from set a last-writer-wins write that arrived after a higher Paxos ballot had read the
 // key. Its coordinator will retry that write, so showing it now would apply it twice. The write stays in the set's
 // history, so other owners drop it too when they merge the result.
 func WithoutLateWrite(set vclock.Set) vclock.Set {
-	if i := lateWriteIndex(set); i >= 0 {
+	if i := indexOfWriteMissedByBallot(set); i >= 0 {
 		set.Siblings = slices.Concat(set.Siblings[:i], set.Siblings[i+1:])
 	}
 	return set

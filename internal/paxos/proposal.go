@@ -97,7 +97,7 @@ func (f *PrepareResult) inheritedHeaderInto(buf []Receipt) Header {
 	// hidden from readers if it arrived too late for a higher ballot to read it.
 	isVisibleWithoutBallot := func(s vclock.Sibling) bool {
 		lateDelete := s.Tombstone && s.Dot == f.Floor && s.Dot.Less(h.Version)
-		return !s.Dot.Strong() && !lateDelete && !isLateWrite(f.History, s)
+		return !s.Dot.Strong() && !lateDelete && !isWriteMissedByBallot(f.History, s)
 	}
 	if slices.ContainsFunc(f.Siblings, isVisibleWithoutBallot) {
 		// A sibling written outside Paxos may be based on Paxos writes that the header does not list. Mark the list
@@ -117,7 +117,7 @@ func (f *PrepareResult) NoOpRecord() vclock.Set {
 	// If the key is absent, propose a tombstone with the zero version. Readers treat that as an absent key too.
 	shown := vclock.Sibling{Tombstone: true}
 	if len(f.Siblings) > 0 && !f.IsPlain() {
-		return f.causalNoOpRecord(h)
+		return f.reproposeSiblings(h)
 	}
 	if len(f.Siblings) > 0 {
 		shown = VisibleSibling(f.Siblings[0])
@@ -129,13 +129,13 @@ func (f *PrepareResult) NoOpRecord() vclock.Set {
 	return vclock.Plain(f.encodeSibling(&h, shown))
 }
 
-// causalNoOpRecord returns a record that re-proposes all siblings in f unchanged. Each sibling gets a new dot,
+// reproposeSiblings returns a record that re-proposes all siblings in f unchanged. Each sibling gets a new dot,
 // taken from the timestamps reserved for f's ballot.
 //
 // Keeping the old dots could lose data. Suppose that a lower, failed ballot replaced the siblings with a value X at
 // one owner. In a merge, X would supersede the old dots and this ballot would supersede X, which leaves no value at
 // all.
-func (f *PrepareResult) causalNoOpRecord(h Header) vclock.Set {
+func (f *PrepareResult) reproposeSiblings(h Header) vclock.Set {
 	switch i := slices.IndexFunc(f.V, vclock.Dot.Strong); {
 	case hasHeader(f.Set):
 		// h was copied from an existing header, so it already lists the earlier Paxos writes.
@@ -273,7 +273,7 @@ func (f *PrepareResult) OutcomeOfPlainWrite(d vclock.Dot) Outcome {
 	// f.Floor is the newest write that replaced all older values.
 	atFloor := f.Floor == d
 	stillHeld := atFloor && highestBallot(f.History) == 0
-	isLateSibling := atFloor && lateWriteIndex(f.Set) >= 0
+	isLateSibling := atFloor && indexOfWriteMissedByBallot(f.Set) >= 0
 	// Determine whether another last-writer-wins write replaced d. If the key has been through Paxos, trust only
 	// the header. The history may also list writes that lost to a ballot and never took effect.
 	replacedByPlain := h.SincePlain || (!atFloor && highestBallot(f.History) == 0)
@@ -495,13 +495,15 @@ func (f *PrepareResult) BatchCapacity() int { return int(min(f.Ballot-f.Max().St
 
 // NewPendingRecord returns a PendingRecord that starts with the values in f. node is the proposer's ID. Ballots
 // older than receiptsFrom are dropped from the header's list of applied writes.
-func NewPendingRecord(f PrepareResult, node, receiptsFrom uint64) PendingRecord {
-	return PendingRecord{PrepareResult: f, ballot: f.Ballot, writer: Proposal{Node: node, ReceiptsFrom: receiptsFrom}}
+func NewPendingRecord(f PrepareResult, node, oldestBallotToKeep uint64) PendingRecord {
+	return PendingRecord{PrepareResult: f, ballot: f.Ballot, writer: Proposal{Node: node, ReceiptsFrom: oldestBallotToKeep}}
 }
 
 // BeginCall assigns a timestamp to the next call in the batch. callsAfter is the number of calls that follow it,
 // each of which needs a higher timestamp that does not exceed the ballot.
-func (r *PendingRecord) BeginCall(callsAfter int) { r.Ballot = r.ballot - uint64(callsAfter) }
+func (r *PendingRecord) BeginCall(laterCallsInBatch int) {
+	r.Ballot = r.ballot - uint64(laterCallsInBatch)
+}
 
 // Write makes v the value that the following calls see, and returns the resulting record.
 func (r *PendingRecord) Write(v Value) vclock.Set {

@@ -66,10 +66,10 @@ type writeHistorySlot struct{ hash, stamp atomic.Uint64 }
 
 const historySlotBits = 13
 
-func hashWrite(token uint64, d vclock.Dot) uint64 {
+func hashWrite(token uint64, writeID vclock.Dot) uint64 {
 	var write [16]byte
-	binary.LittleEndian.PutUint64(write[:], token^d.Actor)
-	binary.LittleEndian.PutUint64(write[8:], d.Stamp)
+	binary.LittleEndian.PutUint64(write[:], token^writeID.Actor)
+	binary.LittleEndian.PutUint64(write[8:], writeID.Stamp)
 	return xxhash.Sum64(write[:])
 }
 
@@ -80,29 +80,29 @@ func (h *writeHistory) slots(hash uint64) (first, second *writeHistorySlot) {
 	return &h[hash>>(64-historySlotBits)], &h[hash%(1<<historySlotBits)]
 }
 
-func (h *writeHistory) add(token uint64, d vclock.Dot) {
-	hash := hashWrite(token, d)
+func (h *writeHistory) add(token uint64, writeID vclock.Dot) {
+	hash := hashWrite(token, writeID)
 	first, second := h.slots(hash)
 	for _, slot := range [...]*writeHistorySlot{first, second} {
-		storeMax(&slot.stamp, d.Stamp)
+		storeMax(&slot.stamp, writeID.Stamp)
 		slot.hash.Store(hash)
 	}
 	if invariants.Enabled {
-		recordWriteForAssertions(h, token, d)
+		recordWriteForAssertions(h, token, writeID)
 	}
 }
 
-func (h *writeHistory) lookup(token uint64, d vclock.Dot) WriteVisibility {
-	hash := hashWrite(token, d)
+func (h *writeHistory) lookup(token uint64, writeID vclock.Dot) WriteVisibility {
+	hash := hashWrite(token, writeID)
 	status := NeverVisible
 	switch first, second := h.slots(hash); {
 	case first.hash.Load() == hash, second.hash.Load() == hash:
 		status = WasVisible
-	case min(first.stamp.Load(), second.stamp.Load()) >= d.Stamp:
+	case min(first.stamp.Load(), second.stamp.Load()) >= writeID.Stamp:
 		status = VisibilityUnknown
 	}
 	if invariants.Enabled {
-		h.checkLookup(token, d, status)
+		h.assertLookupIsCorrect(token, writeID, status)
 	}
 	return status
 }
@@ -118,19 +118,19 @@ func (v *recentVotes) slot(hash uint64) *atomic.Uint64 {
 	return &v[hash%uint64(len(v))]
 }
 
-func (v *recentVotes) add(token uint64, d vclock.Dot) {
+func (v *recentVotes) add(token uint64, writeID vclock.Dot) {
 	if invariants.Enabled {
-		recordWriteForAssertions(v, token, d)
+		recordWriteForAssertions(v, token, writeID)
 	}
-	hash := hashWrite(token, d)
+	hash := hashWrite(token, writeID)
 	v.slot(hash).Store(hash)
 }
 
-func (v *recentVotes) has(token uint64, d vclock.Dot) bool {
-	hash := hashWrite(token, d)
+func (v *recentVotes) has(token uint64, writeID vclock.Dot) bool {
+	hash := hashWrite(token, writeID)
 	has := v.slot(hash).Load() == hash
 	if invariants.Enabled && has {
-		v.checkVoteWasCast(token, d)
+		v.checkVoteWasCast(token, writeID)
 	}
 	return has
 }

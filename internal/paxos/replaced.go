@@ -64,11 +64,11 @@ func isReproposedValue(s vclock.Sibling) bool {
 // C can detect this: the value is in its history, but a newer write has taken its place. However, a failed ballot
 // can also remove a value, and the re-proposed copy is then the only copy left. The result is false whenever that
 // is possible. TestWithoutReplaced lists those cases.
-func wasReplacedDuringReproposal(own vclock.Set, noOp vclock.Sibling, incoming vclock.Set) bool {
-	if !isReproposedValue(noOp) || own.Contains(noOp.Dot) {
+func wasReplacedDuringReproposal(own vclock.Set, reproposed vclock.Sibling, incoming vclock.Set) bool {
+	if !isReproposedValue(reproposed) || own.Contains(reproposed.Dot) {
 		return false
 	}
-	h := decodeHeader(&noOp)
+	h := decodeHeader(&reproposed)
 	// Check that the owner once held this value: its highest ballot must be exactly the ballot that wrote the
 	// value. A higher ballot proves nothing, because an owner can receive ballot 15 without ever seeing ballot 12.
 	var written uint64
@@ -92,7 +92,7 @@ func wasReplacedDuringReproposal(own vclock.Set, noOp vclock.Sibling, incoming v
 		case d == h.Version, d.Strong():
 			return false
 		case hasProposedVersion(incoming, d):
-		case d.Less(noOp.Dot):
+		case d.Less(reproposed.Dot):
 			return false
 		default:
 			replaced = true
@@ -109,14 +109,14 @@ func hasProposedVersion(set vclock.Set, d vclock.Dot) bool {
 // HasMissedBallot reports whether a causal write was made without seeing a Paxos ballot that an owner has stored.
 // own is the write's record, and theirs is the owner's. A ballot counts even if its value is gone at that owner,
 // because the value may survive at others (rule: missed-ballot).
-func HasMissedBallot(own, theirs vclock.Set) bool {
-	ballot := highestBallot(theirs.History)
-	if i := paxosSiblingIndex(theirs); i >= 0 {
+func HasMissedBallot(writeRecord, ownerRecord vclock.Set) bool {
+	ballot := highestBallot(ownerRecord.History)
+	if i := paxosSiblingIndex(ownerRecord); i >= 0 {
 		// Also check the ballot that wrote this sibling, because the version vector may have been pruned of that
 		// ballot.
-		ballot = max(ballot, theirs.Siblings[i].Dot.Stamp)
+		ballot = max(ballot, ownerRecord.Siblings[i].Dot.Stamp)
 	}
-	return ballot != 0 && !own.Contains(Dot(ballot))
+	return ballot != 0 && !writeRecord.Contains(Dot(ballot))
 }
 
 // highestBallot returns the highest Paxos ballot in h, or 0 if there is none.

@@ -31,9 +31,9 @@ func (o *Owner) ScanPageForWatch(q *replica.ScanRequest, deadline time.Time) (Li
 	return o.scanPageForWatchInto(new(Arena), q, deadline)
 }
 
-func (o *Owner) scanPageForWatchInto(m *Arena, q *replica.ScanRequest, deadline time.Time) (ListReply, error) {
+func (o *Owner) scanPageForWatchInto(arena *Arena, q *replica.ScanRequest, deadline time.Time) (ListReply, error) {
 	sweepCount := o.store.Ballots.PromiseSweepCount()
-	p, err := o.ScanPage(m, q, PageOptions{}, deadline)
+	p, err := o.ScanPage(arena, q, PageOptions{}, deadline)
 	var c store.LocalRecord
 	mayBeContested := func(r replica.KeyRecord) bool {
 		c.Record = r.Record

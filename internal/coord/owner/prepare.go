@@ -250,10 +250,10 @@ func (o *Owner) awaitLeaseEnd(ctx context.Context, leaseEnded <-chan struct{}, m
 	_, _ = run.Wait(ctx, run.Earlier(deadline, run.Now().Add(maxWait)), leaseEnded)
 }
 
-// voteOnLateProposal returns nil if this node may acknowledge a Paxos proposal that verifyLateWrite has handled in
+// checkOldProposalIsCurrent returns nil if this node may acknowledge a Paxos proposal that verifyOldWriteWithOwners has handled in
 // place of the normal write path. It returns errs.Superseded if the node now holds a different record, or if
 // another ballot may still undo the proposal.
-func (o *Owner) voteOnLateProposal(sent replica.KeyRecord) error {
+func (o *Owner) checkOldProposalIsCurrent(sent replica.KeyRecord) error {
 	c, err := o.store.Read(sent.Key)
 	if err == nil && (c.Any() || c.Dot != sent.Dot) {
 		return errs.Superseded

@@ -116,14 +116,14 @@ func (o *Owner) newReadReply(r cluster.Request, c store.LocalRecord, q *replica.
 	p.Open = c.IsUncertainForRead(q)
 	large := len(c.Value) > digestThresholdBytes || (worst.Digests && len(c.Value) > 0)
 	if q.Digest && large {
-		p.Record = digestFor(r, c.Record)
+		p.Record = digestForRequester(r, c.Record)
 		o.Counts.Digests.Add(1)
 	}
 	return p
 }
 
-// digestFor returns the cheapest digest of rec that the sender of r can compare.
-func digestFor(r cluster.Request, rec replica.Record) replica.Record {
+// digestForRequester returns the cheapest digest of rec that the sender of r can compare.
+func digestForRequester(r cluster.Request, rec replica.Record) replica.Record {
 	if r.TakesSkeletons {
 		return rec.AsSkeletonDigest()
 	}

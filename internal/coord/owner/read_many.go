@@ -54,7 +54,7 @@ func (o *Owner) ReadMany(m *Arena, q *replica.ManyRequest, deadline time.Time) r
 func (o *Owner) readMany(claim *room.Claim, q *replica.ManyRequest, deadline time.Time, answer func(replica.ManyAnswer)) {
 	place := o.store.Place()
 	limits := replySizeLimiter{claim: claim}
-	use := func(c store.LocalRecord) { answer(limits.admitRecord(&c)) }
+	use := func(c store.LocalRecord) { answer(limits.answerWithinLimits(&c)) }
 	late := run.Now().After(deadline)
 	for chunk := range slices.Chunk(q.Records, lsm.PrefetchTokens) {
 		tokens := make([]uint64, 0, lsm.PrefetchTokens)
@@ -96,8 +96,8 @@ func (l *replySizeLimiter) isFull() bool {
 	return l.full || l.largeBytes >= maxLargeValueBytes || l.totalBytes > replica.ManyBytes
 }
 
-// admitRecord returns the answer for the local record c, and counts its value towards the limits.
-func (l *replySizeLimiter) admitRecord(c *store.LocalRecord) replica.ManyAnswer {
+// answerWithinLimits returns the answer for the local record c, and counts its value towards the limits.
+func (l *replySizeLimiter) answerWithinLimits(c *store.LocalRecord) replica.ManyAnswer {
 	l.full = !l.claim.Take(len(c.Value))
 	if l.full {
 		return replica.ManyAnswer{Status: replica.Overloaded}

@@ -12,12 +12,12 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// verifyLateWrite handles a write whose timestamp is so old that tombstone GC may already have passed it. The value
+// verifyOldWriteWithOwners handles a write whose timestamp is so old that tombstone GC may already have passed it. The value
 // may since have been deleted and its tombstone purged, so storing it unchecked could resurrect it.
 //
-// verifyLateWrite therefore consults the other owners' current records. It succeeds if the local record then
+// verifyOldWriteWithOwners therefore consults the other owners' current records. It succeeds if the local record then
 // reflects every write in the incoming record.
-func (o *Owner) verifyLateWrite(w *store.Write, deadline time.Time) error {
+func (o *Owner) verifyOldWriteWithOwners(w *store.Write, deadline time.Time) error {
 	o.Counts.Rereads.Add(1)
 	v := o.cluster.View()
 	late := w.Records[0]

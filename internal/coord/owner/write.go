@@ -79,9 +79,9 @@ func (o *Owner) writeSlowPath(w *store.Write, verdict store.WriteResult, deadlin
 		}
 	}
 	if verdict == store.Reread {
-		err := o.verifyLateWrite(w, deadline)
+		err := o.verifyOldWriteWithOwners(w, deadline)
 		if err == nil && w.Source == replica.Fresh && w.Records[0].Dot.Strong() {
-			err = o.voteOnLateProposal(w.Records[0])
+			err = o.checkOldProposalIsCurrent(w.Records[0])
 		}
 		w.FinishWithStatus(errs.ToStatus(err))
 	}
