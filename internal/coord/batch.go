@@ -38,8 +38,8 @@ type batch struct {
 	// A Paxos ballot number is a timestamp, normally the current time. usesLowestBallot is set if the batch writes
 	// no new value and uses the lowest possible number instead, so as not to supersede concurrent writes.
 	usesLowestBallot bool
-	// aheadOfClock is set if the Paxos ballot, a timestamp, was deliberately placed in the near future to outrank
-	// concurrent writes. A first retry counts only if the node has measured how far ahead the ballot must be.
+	// aheadOfClock is set if the Paxos ballot, a timestamp, is thought to be far enough in the future to outrank
+	// the writes in flight.
 	aheadOfClock bool
 	readOnly     bool                // no call in the batch can write
 	found        paxos.PrepareResult // the records that came with the promises
@@ -187,8 +187,8 @@ func (p *paxosPhaseRunner) appendBatchCalls(calls []*strongCall) []*strongCall {
 	for _, c := range p.queue.calls {
 		first := p.queue.calls[0]
 		if (c.causalRecord == nil) != (first.causalRecord == nil) {
-			// Do not mix causal writes with other calls. A causal write is merged into the existing record and
-			// re-proposed, which is impossible if the batch also writes a new value.
+			// Batch causal writes only with each other. They propose the existing siblings again, whereas other
+			// writes replace those siblings, and one proposal cannot do both.
 			continue
 		}
 		if c.waitsForAll != first.waitsForAll {
@@ -196,9 +196,8 @@ func (p *paxosPhaseRunner) appendBatchCalls(calls []*strongCall) []*strongCall {
 			// would delay both kinds.
 			continue
 		}
-		// The calls of a batch run one after another, so a slow Update function would delay them all. Leave such an
-		// Update for the next batch. It can be recognized by its time limit, which earlier slow runs have raised
-		// above the default.
+		// Leave a slow Update for the next batch, because it would delay every call in this batch. An Update counts
+		// as slow if earlier runs have raised its time limit above the default.
 		slow := c.lease != initialLease || (c.maxTimeBlockingQueue(p.queue) != initialLease && !anyHasSentWrite(p.queue.calls))
 		if (slow && c != first) || len(calls) == paxos.MaxBatch {
 			break
@@ -211,8 +210,8 @@ func (p *paxosPhaseRunner) appendBatchCalls(calls []*strongCall) []*strongCall {
 
 // nextCallLocked returns the next call that should choose its write, or nil if the batch should end.
 //
-// A call that is retrying a write is returned even if the batch is full. That call must check in the stored value's
-// header whether its earlier attempt took effect, before this batch overwrites the header.
+// A full batch still takes calls that are retrying a write. This is their last chance to learn whether the earlier
+// attempt took effect, because the batch will overwrite the evidence in the stored value's header.
 func (b *batch) nextCallLocked() *strongCall {
 	for ; b.next < len(b.calls) && !b.cancelled; b.next++ {
 		c := b.calls[b.next]
@@ -248,8 +247,8 @@ func (c *strongCall) addDecisionToBatch(b *batch) error {
 	c.out.horizon = b.found.Horizon
 	c.out.at = b.now
 	c.out.answer = d.answer
-	// Postpone this write to the next batch if an earlier call in this batch is deleting the expired value
-	// (rule: seal). Otherwise two states would share a version, as in the case "a refusal beside a write" of TestSimTraps:
+	// If the batch already deletes an expired value, leave this write for the next batch (rule: seal). Otherwise
+	// the delete and the write would share a version (see "a refusal beside a write" in TestSimTraps):
 	//
 	//	 1. Call X's condition fails because the value has expired. X returns the version of the delete, 20.
 	//	 2. Call Y writes. Its value is sent instead of the delete, and also gets version 20.

@@ -103,9 +103,8 @@ func (c *Coordinator) coordinateCausalWrite(ctx context.Context, v *cluster.View
 	}
 	who := w.from
 	if w.Mutation != nil {
-		// An Update that conflicts reserves the key for its retry, under its node's name. Any write that finishes
-		// under that name ends the reservation. Use a different name for CRDT mutations, to leave the reservation
-		// intact.
+		// Queue CRDT mutations under a different name than Updates from the same node. Otherwise a finished
+		// mutation would give up the place in the queue that an Update has reserved for its retry.
 		who += " mutation"
 	}
 	began := run.Now()
@@ -272,9 +271,9 @@ type causalAttempt struct {
 	dot                vclock.Dot
 	version            vclock.Version
 	record             replica.Record
-	// absorbedRetiredActors is set if the attempt may have compacted a CRDT counter, by taking over the totals of
-	// writers that no longer exist. Only one owner may do that per round of tombstone GC. The attempt must
-	// therefore be stored before the next round begins.
+	// absorbedRetiredActors is set if the attempt may have shrunk a CRDT counter by adding the totals of former
+	// writers to its own. Such an attempt must be stored within the current tombstone GC round. In the next round
+	// another owner may add the same totals, which would count them twice.
 	absorbedRetiredActors bool
 	// renewsDot is set if the attempt only assigns a new dot to a mutation that has already taken effect.
 	renewsDot bool
@@ -303,9 +302,8 @@ func (c *Coordinator) applyCausalWriteLocally(
 		return step, err
 	}
 	synced := make(chan error, 1)
-	// Mark the write as anti-entropy data. This skips the store's check for old siblings that have since been
-	// deleted and purged, which is unnecessary for siblings that were just read from the same store. The age of the
-	// new value is checked separately below.
+	// Label the write as anti-entropy data, so that the store accepts its old siblings. They were just read from
+	// this store, and cannot resurrect a deleted value. The precondition below checks the age of the new value.
 	local := &store.Write{
 		Records: []replica.KeyRecord{{Key: bytesOf(w.Key), Record: step.record}},
 		Epoch:   v.Number,
@@ -371,8 +369,8 @@ func (c *Coordinator) buildCausalRecord(
 		return step, err
 	}
 	if set.Floor.Stamp <= step.horizon {
-		// Drop any last-writer-wins value that a newer Paxos write has overwritten but that is still stored as a
-		// sibling. Detecting such a value needs the version vector entries that are pruned below.
+		// Drop any sibling left by a put that lost to a Paxos write. This must happen before the version vector is
+		// pruned below, which erases the evidence that the put lost.
 		set = paxos.WithoutLateWrite(set)
 	}
 	set.History = set.History.Retire(store.HorizonDot(step.horizon))
@@ -417,9 +415,8 @@ func (c *Coordinator) awaitPendingPaxosRound(ctx context.Context, v *cluster.Vie
 
 // newCausalDot returns the dot (timestamp and actor ID) for a causal write.
 //
-// Call it only after reading the local copy. A dot implies that the record includes all earlier writes by the same
-// actor. A node that loses data therefore switches to a new actor ID, and that switch may happen just before the
-// read.
+// Call it only after reading the local copy. A node that loses data takes a new actor ID. A dot issued before the
+// read could have the old ID, and would falsely claim that the record includes the lost writes.
 func (c *Coordinator) newCausalDot(ctx context.Context, above uint64, deadline time.Time) (vclock.Dot, error) {
 	stamp, err := c.newTimestamp(ctx, above, deadline)
 	if err != nil {

@@ -16,8 +16,7 @@ func (p *paxosPhaseRunner) proposeOrAbandonBatch(b *batch) error {
 	q := p.queue
 	record, step := p.chooseBatchStep(b)
 	failure := *p.failure
-	// Reset the "outcome unknown" flag in this copy. Afterwards the flag says whether the accept below may have
-	// been stored, regardless of earlier attempts.
+	// Clear Unknown, so that afterwards it says only whether an owner may have stored this attempt's record.
 	failure.Unknown = false
 	var err error
 	if step.SendsRecord() {
@@ -41,8 +40,8 @@ func (p *paxosPhaseRunner) proposeOrAbandonBatch(b *batch) error {
 	if err == errPreempted {
 		return nil
 	}
-	// The call that receives this error may have had no write in the batch. Restore that call's own "outcome
-	// unknown" flag.
+	// The error goes to one call, which may have written nothing in this batch. Report an unknown outcome only if
+	// that call's own write may have been stored.
 	failure.Unknown = p.failure.Unknown
 	return failure.ErrorWithCause(err)
 }
@@ -130,12 +129,11 @@ func (b *batch) summarizeLocked(q *keyQueue) paxos.BatchFacts {
 	return facts
 }
 
-// markWritesSentLocked tells every queued call that the batch is being sent, including the calls outside the batch.
+// markWritesSentLocked tells every queued call that the batch is being sent.
 //
-// A retrying call learns whether its write took effect from the value's header, which lists only the last write of
-// each node (rule: receipts). This batch replaces this node's entry. A call in the batch has already checked the
-// old entry. A call outside the batch has lost that chance. If it later finds the new entry, it must report an
-// unknown outcome instead of repeating its write (TestCallThatSitsOutABatchLosesItsReceipt).
+// Calls outside the batch need to know too. A value's header lists only the last applied write of each node
+// (rule: receipts), so this batch may erase the proof that their earlier writes took effect. They must then report an
+// unknown outcome instead of writing twice (TestCallThatSitsOutABatchLosesItsReceipt).
 func (b *batch) markWritesSentLocked(q *keyQueue) {
 	b.sent = true
 	for _, call := range q.calls {
@@ -172,15 +170,15 @@ func (p *paxosPhaseRunner) removeReplacedSiblings(b *batch, record vclock.Set) {
 	}
 }
 
-// noteFailedAcceptLocked tells each call that wrote in the batch what is known about its write after the Paxos
-// accept has failed. mayBeStored means that an owner may have stored the write, where a later ballot could find it.
+// noteFailedAcceptLocked records a failed Paxos accept in each call that wrote in the batch. mayBeStored means that
+// an owner may have stored the batch's record anyway.
 //
-// A call normally learns its outcome from the value's header in the next ballot, but a concurrent put erases that
-// header. If a majority reports that the put arrived first, nobody has read the call's write, and the call can
-// safely run again (TestSimOvertakenUpdateRunsAgain). Without such a majority, its outcome is unknown.
+// If a newer put reached a majority first, the calls are also told that nobody read their writes, and may safely
+// run again (TestSimOvertakenUpdateRunsAgain). They could not find that out later, because the put erases the
+// value's list of applied Paxos writes.
 func (b *batch) noteFailedAcceptLocked(q *keyQueue, mayBeStored bool) {
-	// Decide whether the rejected proposal was hidden from all readers. That is certain only on a last-writer-wins
-	// key, and only if a newer write arrived first. On a causal key the proposal may still be readable as a sibling
+	// Nobody can have read the rejected proposal if a newer put reached a majority first. This holds only for a
+	// last-writer-wins key. A causal key may keep the proposal as a readable sibling
 	// (TestOvertakenWriteIsLostOnlyOnAPlainValue).
 	neverSeen := b.supersededUnseen && (len(b.found.Siblings) == 0 || b.found.IsPlain())
 	for _, call := range b.calls {

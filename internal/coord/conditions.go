@@ -144,12 +144,12 @@ func checkCondition(w *Write, set vclock.Set, alive []vclock.Sibling) error {
 	return nil
 }
 
-// isCurrentVersion reports whether the key is unchanged since the caller obtained version v. That requires that v
-// includes the key's newest write and all live values, and that v's newest write is in the key's history. Expiry
-// counts as a change.
+// isCurrentVersion reports whether the key is unchanged since the caller obtained version v. Expiry counts as a
+// change.
 //
-// A test for equality would be too strict, because a causal write and the next read return different versions for
-// the same value.
+// Comparing versions for equality would be too strict, because a causal write and the next read return different
+// versions for the same value. Instead, v must cover the key's newest write and live values, and the key's history
+// must contain v's newest write.
 func isCurrentVersion(v vclock.Version, set vclock.Set, alive []vclock.Sibling) bool {
 	if len(set.Siblings) == 0 {
 		return v.Max().IsZero()

@@ -49,9 +49,8 @@ func (k expiryConfirmation) isPending() bool {
 func (c *Coordinator) CanConfirmExpiries() bool { return !c.cluster.View().AnyBeforeWatermarks }
 
 // ConfirmExpiries asks the owners, in one round trip, to confirm that recently expired values can never be read
-// again (rule: read-expiry). expired lists the indexes of those values in keys and got. The result lists the
-// indexes that no majority has confirmed. attempt counts from 0, and each attempt waits twice as long for owners
-// that do not answer.
+// again (rule: read-expiry). expiredIndexes selects those values in keys and got. The result lists the indexes that
+// no majority has confirmed. attempt counts from 0, and each attempt waits twice as long for silent owners.
 func (c *Coordinator) ConfirmExpiries(ctx context.Context, keys []string, got []Found, expiredIndexes []int, attempt int) (unconfirmed []int) {
 	deadline, ended := c.life.Deadline(ctx)
 	v, err := c.ViewForRead(ctx, Quorum, deadline)

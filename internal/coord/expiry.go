@@ -104,9 +104,8 @@ func (c *Coordinator) DeleteExpired(ctx context.Context, key string, read Found)
 	got, err := runPaxosRead(func() *strongCall {
 		call := c.newStrongCall(ctx, OpGet, key, Quorum, deadline)
 		call.above = read.Dot.Stamp
-		// Delete a last-writer-wins value with a timestamp just above its own, so that newer writes survive.
-		// Read-only calls get exactly such a timestamp as their Paxos ballot. A causal value is deleted by a normal
-		// write.
+		// For a last-writer-wins value, mark the call as read-only to give it the lowest possible Paxos ballot. The
+		// ballot is also the delete's timestamp, and a low one lets newer writes survive.
 		call.readOnly = !read.Causal
 		// If a later write replaces the key, it does not matter whether this delete took effect first. Report
 		// success in that case, instead of an unknown outcome.
@@ -124,10 +123,9 @@ func (c *Coordinator) DeleteExpired(ctx context.Context, key string, read Found)
 
 // deleteIfExpired returns a decision that deletes the key's value if it has expired.
 //
-// For a causal value, the delete normally removes only the siblings that were read, which lets concurrent writes
-// survive. But a counter, set or map may still be stored next to the older siblings that it replaced. The delete
-// then overwrites the whole record, because readers could otherwise see those siblings again
-// (rule: replace-when-chosen).
+// For a causal value, the delete normally removes only the siblings that were read, so that concurrent writes
+// survive. If the record still holds the inputs of a merged CRDT, the delete overwrites everything instead.
+// Otherwise those inputs could become visible again (rule: replace-when-chosen).
 func deleteIfExpired(prepared *paxos.PrepareResult, now time.Time) callDecision {
 	d := answerWithoutWriting(prepared.Set, now, nil)
 	if d.expire && !prepared.IsPlain() && !siblings.HasMergedSiblings(prepared.Set) {

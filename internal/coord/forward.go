@@ -83,9 +83,9 @@ func (c *Coordinator) tryCoordinatorsInTurn(
 			continue
 		}
 		began := run.Now()
-		// Candidates from index n on seemed to hang earlier, and are getting a second chance. A read or
-		// last-writer-wins write skips a candidate that still hangs. Failing quickly is better for such a call,
-		// because the client can retry it at any node with a good clock.
+		// Candidates from index n on seemed to hang, and were moved to the end. If one still hangs, only a causal
+		// write waits for it. Other calls fail fast, because the client can retry them at any node with a good
+		// clock.
 		skip := i >= n && !w.Causal && c.cluster.ProbeTimesOut(ctx, t.Node)
 		switch {
 		case t.Down:

@@ -25,8 +25,8 @@ import (
 // Found is the result of a read: the merged record, if any. The caller owns the value's memory.
 type Found struct {
 	replica.Record
-	// horizon is the timestamp up to which the owners may have purged tombstones. An older write that is missing
-	// from the record has been deleted. If a record was found, the owners' real horizon may be higher.
+	// horizon is a lower bound on the owners' tombstone GC horizon. If a write older than this timestamp is missing
+	// from the record, it has been deleted.
 	horizon uint64
 	// deadline is the read's deadline. It also limits work that follows the read, such as confirming that a value
 	// has expired. It is zero for in-memory and multi-key reads.
@@ -330,9 +330,8 @@ func (c *Coordinator) handleReadResult(
 // retryAfterNewerWrite prepares to read again after read repair found that an owner has a newer write. It fails if
 // the read's deadline has passed.
 //
-// A read asks only some owners, and could keep missing the newer write. If the same outdated record is read twice
-// in a row, the next attempt therefore turns to the owners that answered the repair, besides those that returned
-// the record.
+// A read asks only some owners, and could keep missing the newer write. After reading the same outdated record
+// twice, it therefore asks only the owners that took part in the last read or its repair.
 func (r *readProgress) retryAfterNewerWrite(ctx context.Context, targets []cluster.Target, out *readResult) error {
 	if out.Dot == r.lastOverwritten {
 		r.search = askedOthers
@@ -434,8 +433,8 @@ func (c *Coordinator) getFromMemory(ctx context.Context, key string, level Level
 	return c.getLocal(ctx, key, nil)
 }
 
-// ViewForRead returns the cluster view for a read. A cluster without data briefly blocks all requests while a node
-// joins it, and ViewForRead waits for that to end.
+// ViewForRead returns the cluster view for a read. It may wait briefly, because an empty cluster pauses all
+// requests while a node joins.
 func (c *Coordinator) ViewForRead(ctx context.Context, level Level, deadline time.Time) (*cluster.View, error) {
 	if c.CanReadWithoutMajority(level) {
 		return c.cluster.View(), nil

@@ -145,8 +145,8 @@ func (g *multiKeyRead) free() {
 	}
 }
 
-// addToNextOwnerBatch adds the key of g.reads[n] to the request for the next owner that has not been asked for it,
-// unless that request is full. A new request is preallocated for capacity keys.
+// addToNextOwnerBatch adds the key of g.reads[readIndex] to the request for the key's next unasked owner, unless
+// that request is full. A new request is preallocated for capacity keys.
 func (g *multiKeyRead) addToNextOwnerBatch(readIndex int, batches *ownerBatches, capacity int) {
 	k := &g.reads[readIndex]
 	if s, key := batches.findOrAdd(k.targets[k.asked].Node, 0), g.keys[k.index]; s.keyBytes+len(key) <= replica.ManyBytes {

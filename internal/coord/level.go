@@ -83,7 +83,7 @@ func (c Level) requiredAnswers(targets []cluster.Target) (need replica.Need, err
 
 // quorumGroups returns the sets of targets from which the level needs answers, each with the required count.
 // LocalOne, LocalQuorum and EachQuorum have one set per data centre involved, and other levels have a single set.
-// The parameter owners is a bit mask of the targets to consider.
+// Only the targets in ownerMask are considered.
 func (c Level) quorumGroups(targets []cluster.Target, ownerMask uint64) (groups []replica.Group, err error) {
 	if !c.countsPerDataCentre() {
 		n, err := c.RequiredCount(bits.OnesCount64(ownerMask))

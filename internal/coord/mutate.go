@@ -201,7 +201,7 @@ func (c *Coordinator) buildMutationRecord(
 // errOutcomeUnknown if the attempt is too old for the value's causal context to tell.
 func valuesIncludeMutation(alive []vclock.Sibling, attempt vclock.Dot) (included bool, err error) {
 	for _, s := range alive {
-		state, _ := crdt.Decode(s.Value) // A value that is no CRDT has an empty context.
+		state, _ := crdt.Decode(s.Value) // A value that is not a CRDT has an empty context.
 		switch seen := state.Context(); {
 		case !seen.Contains(attempt):
 		case seen.Floor.Less(attempt):
@@ -217,12 +217,12 @@ func valuesIncludeMutation(alive []vclock.Sibling, attempt vclock.Dot) (included
 // result, if not nil, identifies writers that will never write again, whose entries in a counter can be combined.
 type dotIssuer func(above uint64) (vclock.Dot, func(vclock.Dot) bool, error)
 
-// renewMutationDot gives a mutation a new dot (write ID) without applying it again. It handles this sequence:
+// renewMutationDot gives an already applied CRDT mutation a newer dot (write ID), so that merges do not drop it. It
+// handles this sequence:
 //
-//  1. The mutation is stored locally, but a newer put at another owner supersedes it.
-//  2. A later mutation builds on its result, so applying it again would count it twice.
-//  3. That result may exist only on this node. Merging it with a state that has seen the put would remove all items
-//     with older dots, so the mutation needs a dot above the put.
+//  1. The mutation is stored locally, but another owner rejects it because it holds a newer put.
+//  2. A second mutation builds on the local result. Retrying the first would now apply it twice.
+//  3. A merge with a state that has seen the put would remove all items with dots older than the put.
 func renewMutationDot(w *Write, set vclock.Set, now time.Time, newDot dotIssuer) (vclock.Sibling, error) {
 	alive := siblings.LiveValues(set, now)
 	state, err := siblings.MergeCRDTs(alive)
@@ -238,11 +238,11 @@ func renewMutationDot(w *Write, set vclock.Set, now time.Time, newDot dotIssuer)
 		// attempt, so its old total is unreliable. Give up.
 		return vclock.Sibling{}, errOutcomeUnknown
 	}
-	// The put that overwrote this mutation may also have overwritten other mutations from this node. They must not
-	// be mistaken for applied just because the version vector gets a newer dot from this node.
+	// Adding the new dot to the CRDT's version vector claims that the CRDT includes all earlier mutations from this
+	// node. A concurrent put may have erased some of them, and their callers must not report success.
 	//
-	// If the CRDT has a write that this node made after the put, it includes them all. Otherwise add the key's
-	// history to the CRDT's context, which makes their callers report an unknown outcome.
+	// The claim is true if the CRDT already has a write that this node made after the put. Otherwise record the put
+	// in the CRDT's context, which makes those callers report an unknown outcome.
 	hasAll := state.Context().Contains(vclock.Dot{Stamp: set.Floor.Stamp + 1, Actor: dot.Actor})
 	if !hasAll {
 		state = state.See(set.History)
@@ -265,8 +265,8 @@ func (c *Coordinator) buildMutatedSibling(dst []byte, w *Write, set vclock.Set, 
 		return next, err
 	}
 	if next.Tombstone {
-		// If the key has the tombstone of an emptied set or map, carry over its record of the removed items into
-		// the new tombstone. A removal through Paxos can skip this, because it leaves the old tombstone in place.
+		// The tombstone of an emptied set or map records which items were removed, and a new tombstone must keep
+		// that information. A removal through Paxos is exempt, because it leaves the old tombstone in place.
 		keepsEarlier := !next.Dot.Strong() && slices.ContainsFunc(set.Siblings, siblings.IsEmptyCollectionDelete)
 		switch {
 		case len(alive) == 0 && !keepsEarlier:
@@ -354,9 +354,9 @@ func applyToEncodedCounter(dst []byte, w *Write, before crdt.EncodedCounter, see
 	return vclock.Sibling{Dot: dot, Value: value}, nil
 }
 
-// convertNumberToCounterAndApply turns a plain value that holds the number n into a counter, and applies w's mutation to it. It
-// does so only under a Paxos ballot. Otherwise two owners could each convert the value, and their counters would
-// merge to twice the number.
+// convertNumberToCounterAndApply turns a number stored by a put into a CRDT counter, and applies w's mutation to
+// it. It fails unless the write goes through Paxos. Otherwise two owners could each convert the value, and their
+// counters would merge to twice the number.
 func convertNumberToCounterAndApply(dst []byte, w *Write, number int64, seen vclock.History, issue dotIssuer) (vclock.Sibling, error) {
 	dot, _, err := issue(seen.Max().Stamp)
 	if err != nil {
@@ -366,8 +366,9 @@ func convertNumberToCounterAndApply(dst []byte, w *Write, number int64, seen vcl
 		return vclock.Sibling{}, fmt.Errorf("%w: key %s has a plain number; to make it a counter, add to it once at the level quorum",
 			errs.WrongType, group.Quote(w.Key))
 	}
-	// The request ID is the one with which the Redis server converts a number at a low level. The start needs a
-	// dot of its own, because the mutation may have a request ID too.
+	// Add the initial number with the same request ID (idempotency key) that the Redis server uses, so that a
+	// concurrent conversion does not count it twice. It needs its own dot, because w.Mutation may have a request ID
+	// too.
 	start := crdt.Mutation{Kind: crdt.CounterKind, Delta: number, Request: "\x00" + strconv.FormatInt(number, 10)}
 	counter, err := crdt.State{}.Apply(start, paxos.Dot(dot.Stamp-1))
 	if err == nil {
@@ -385,8 +386,8 @@ func mergedValueSize(values []vclock.Sibling) int {
 	return len(state.Append(nil))
 }
 
-// isEmptySet reports, without decoding, whether value encodes an empty set. dot identifies the mutation that
-// produced value, and context is the set's previous context.
+// isEmptySet reports whether value encodes an empty CRDT set. To avoid decoding, it compares the length with that
+// of an empty set with the same history: previousContext plus mutationID.
 func isEmptySet(value []byte, previousContext vclock.History, mutationID vclock.Dot) bool {
 	empty, err := crdt.State{}.See(previousContext).Apply(crdt.Mutation{Kind: crdt.SetKind}, mutationID)
 	return err == nil && len(value) <= len(empty.Append(nil))

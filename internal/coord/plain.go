@@ -33,8 +33,8 @@ type plainWrite struct {
 	// held is the key's record according to the last read that checked whether this write took effect.
 	held vclock.Set
 
-	// responders lists the UIDs of the owners that answered an earlier attempt in respondersEpoch. Any newer write
-	// that they report later must have arrived during this call. Such a concurrent write needs no further retry
+	// responders lists the UIDs of the owners that answered an earlier attempt in respondersEpoch. They cannot
+	// force another retry, because any newer write that they report now is concurrent with this call
 	// (rule: superseded).
 	responders      []uint64
 	respondersEpoch uint64
@@ -109,9 +109,8 @@ func (c *Coordinator) sendPlainWrite(
 	}
 	switch {
 	case w.state == paxos.Tracing:
-		// This attempt only asks the owners whether readers could have seen the write, and their rejections carry
-		// the answer. Treat all owners as asked for the first time, because a repeated rejection would count as an
-		// acknowledgement.
+		// This attempt asks the owners whether readers could have seen the write, which they report in their
+		// rejections. Clear the mask of earlier responders, whose rejections would be counted as acknowledgements.
 		heard = 0
 	case paxos.RetryClassOf(w.sent.Dot) == paxos.Final:
 		heard = math.MaxUint64
@@ -234,11 +233,11 @@ func (c *Coordinator) retryWriteWithPaxos(ctx context.Context, w *Write, f *Fail
 // PlainVersion returns the version of the last-writer-wins write d, which covers all older writes.
 func PlainVersion(d vclock.Dot) vclock.Version { return vclock.Version{Past: vclock.History{Floor: d}} }
 
-// chooseRetryClass returns the tag in a last-writer-wins write's ID that says whether the write needs a majority,
-// and whether its timestamp may still be raised.
+// chooseRetryClass classifies a last-writer-wins write by whether it needs a majority, and whether a retry may
+// still raise its timestamp.
 //
-// Once a quorum has answered earlier attempts, the next timestamp exceeds that of every write that completed before
-// the call. It never has to be raised again.
+// The timestamp is final once a quorum has answered earlier attempts, because their answers revealed every write
+// that completed before the call.
 func chooseRetryClass(needsMajority, quorumHasAnswered bool) paxos.RetryClass {
 	switch {
 	case !needsMajority:

@@ -21,9 +21,9 @@ var errOutcomeUnknown = errors.New("another kind of write has replaced it on its
 type callDecision struct {
 	// write, if not nil, is the new value to propose. It replaces all values that the Paxos prepare found.
 	write *paxos.Value
-	// renew, if not nil, is the key's counter, set or map with the same content but new write IDs for the items
-	// that this call added. It is needed when a failed ballot took effect anyway, because a later merge could
-	// mistake items with that ballot's ID for removed items.
+	// renew, if not nil, is the key's CRDT value with new write IDs for the items that this call added. It is set
+	// if the call's write took effect although its ballot failed. With the old IDs, a merge could mistake the items
+	// for removed ones. See strongMutation for an example.
 	renew *paxos.Value
 	// replace, if not nil, is the key's current record merged with a causal write. It is proposed as is, without a
 	// new version, so repeating it is safe.
@@ -64,8 +64,8 @@ type strongCall struct {
 	// calls are batched only with each other, because one proposal cannot both merge existing writes and write a
 	// new value.
 	causalRecord *vclock.Set
-	// A failed write may survive on a minority of the owners. absenceIsFinal means that if this call does not see
-	// such a write, no later read may see it either. A Strong get guarantees this.
+	// absenceIsFinal makes a "not found" result binding, as a Strong get requires: an earlier failed write that
+	// survives on a minority of the owners must never surface afterwards.
 	absenceIsFinal bool
 	// waitsForAll requires a promise from every live owner, because the call must find a record that only a
 	// minority may hold.

@@ -87,8 +87,8 @@ type readResult struct {
 	// needsBallot is set if the record is not known to be committed, so that the read must finish with a round of
 	// Paxos.
 	needsBallot bool
-	// repairRefused is set if a read above Quorum falls back to Paxos because a full disk refused its read repair.
-	// The record may still be on only one owner, so the prepare must ask all live owners.
+	// repairRefused is set if a full disk refused the read repair of a read at a level above Quorum. The read falls
+	// back to Paxos, and must then ask all live owners, because only one may have the record.
 	repairRefused bool
 	// repairResponders lists the UIDs of the owners that answered the read repair. It is set only if the repair
 	// failed because an owner had a newer write.
@@ -166,8 +166,8 @@ func (c *readCall) read(
 	if failedOrWasSlow(s.Verdict(), c.answers) {
 		c.noteLateOwnersLocked(f.Key)
 	}
-	// Mark the owners that have not answered the Paxos prepare as slow. A competing ballot cannot explain their
-	// delay, because the owners that were asked in their place have promised.
+	// The Paxos prepare succeeded only after extra owners were asked. Those promised, which rules out contention as
+	// the cause of the delay. Mark the silent owners as slow.
 	if c.prepare != nil && c.asked > first && s.Verdict() == replica.Done {
 		c.markSilentOwnersSlowLocked(run.Now())
 	}
@@ -212,9 +212,9 @@ func (c *readCall) read(
 	return out
 }
 
-// dropResurrectedValuesLocked removes overwritten values from joined, the merge of the owners' records. Paxos gives
-// a value a new write ID when it re-proposes it. A concurrent causal write replaces only the old ID, so the value
-// would come back as a sibling (rule: missed-seal).
+// dropResurrectedValuesLocked removes overwritten values from merged, the merge of the owners' records. Paxos
+// copies a value under a new write ID when it re-proposes it. A concurrent causal write replaces only the original,
+// so the copy would come back as a sibling (rule: missed-seal).
 //
 // If a value is removed, out.holders is cleared, because no owner holds the resulting record.
 func (c *readCall) dropResurrectedValuesLocked(merged replica.Record, out *readResult) replica.Record {
@@ -368,9 +368,8 @@ func (c *readCall) noteAnswer(i int, held store.LocalRecord, epoch uint64, err e
 		err = cmp.Or(c.coord.store.Clock.Observe(held.Horizon.Stamp), err)
 	}
 	c.mu.Lock()
-	// Mark the answer as contested if an unfinished Paxos ballot may still change the key. A remote owner has
-	// already checked whether the ballot matters at this consistency level. For the local answer, that check
-	// happens here.
+	// Mark the answer as contested if an unfinished Paxos ballot may still change the key. Remote owners report
+	// only the ballots that matter at the read's consistency level, so filter the local answer in the same way.
 	if (held.Any() || held.MayHaveExpired) && (!c.targets[i].Local() || held.IsUncertainForRead(&c.requestFlags)) {
 		c.contested |= 1 << i
 	}

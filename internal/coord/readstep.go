@@ -1,8 +1,8 @@
 package coord
 
 // maxReadPolls is how many times a read asks disagreeing owners again before it runs Paxos to settle the value.
-// Owners disagree briefly during every Paxos accept. If reads ran Paxos at once, each read's accept would make the
-// next read run Paxos too.
+// Owners disagree briefly during every Paxos accept. If reads ran Paxos at once, each would cause the disagreement
+// that makes the next read run Paxos.
 const maxReadPolls = 5
 
 // A readSummary holds the facts about a read's attempts so far that determine its next step.

@@ -42,12 +42,11 @@ func (c *strongMutation) issueWriteID(prepared *paxos.PrepareResult, above uint6
 	return d
 }
 
-// assignWriteIDToScriptItems tags the items that a Redis script added to a CRDT with the dot (write ID) of the current
-// Paxos ballot. It records the items in c.Mutation, and returns the value to write.
+// assignWriteIDToScriptItems tags the items that a Redis script added to a CRDT with the dot (write ID) of the
+// current Paxos ballot. It records the items in c.Mutation, and returns the value to write.
 //
-// The script does not know the ballot, and gives its items temporary, lower dots. With those dots the items could
-// be lost. All ballots share one version vector entry, so a concurrent write that has seen any higher ballot would
-// appear to have seen and removed the items.
+// The script does not know the ballot, and uses lower placeholder dots. Another replica's version vector may
+// already cover those dots, because all ballots share one entry. A merge would then treat the items as removed.
 func (c *strongMutation) assignWriteIDToScriptItems(prepared *paxos.PrepareResult, alive []vclock.Sibling, value []byte) []byte {
 	state, err := crdt.Decode(value)
 	newest := state.Context().Max()

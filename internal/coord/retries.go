@@ -25,9 +25,9 @@ const (
 	maxBallotAhead = 50 * time.Millisecond
 	// maxBackoff limits the pause between the Paxos ballots of a queue that keeps failing.
 	maxBackoff = 50 * time.Millisecond
-	// maxLowBallots is how many times a proposer with nothing to write tries a Paxos ballot just above the record's
-	// timestamp, before it uses the current time. Several tries may be needed, because each refusal reveals only one
-	// timestamp to exceed.
+	// maxLowBallots limits how often a proposer with nothing to write tries the lowest possible Paxos ballot,
+	// before it uses the current time as its ballot. It may need several tries, because it learns of higher
+	// promises one refusal at a time.
 	maxLowBallots = 6
 	// slowAccept is the duration above which a Paxos accept counts as slow. Owners hold off competing ballots only
 	// for a limited time, so a slow accept risks being preempted.
@@ -64,8 +64,8 @@ type retryState struct {
 	// lowAbove is the highest timestamp known to be stored or promised for the key. A proposer that only confirms
 	// the current value picks its ballot just above this timestamp, to avoid overwriting newer writes.
 	lowAbove uint64
-	// released is the last Paxos ballot that the proposer withdrew because it had nothing new to write. It then
-	// retries with a lower ballot, to avoid overwriting concurrent writes.
+	// released is the last Paxos ballot that the proposer withdrew in order to retry with a lower one. A proposer
+	// with nothing to write does that to avoid overwriting concurrent writes.
 	released uint64
 	// returnedToCurrentTime is set once contention has made the proposer switch from the lowest possible Paxos
 	// ballot back to a ballot at the current time. This switch happens at most once.
@@ -166,9 +166,9 @@ func (p *paxosPhaseRunner) runPaxosPrepare(b *batch) (err error) {
 		err = errPreempted
 		q.oneWayLatency = furthest / 2
 	case b.refusedBy != 0:
-		// The ballot, a timestamp, was already outdated when it reached the owners. Estimate the one-way network
-		// delay, so that the next ballot can be that far ahead. The round trip to the furthest owner may overstate
-		// the delay if a majority is nearby, so cap it at the duration of this prepare.
+		// The ballot, a timestamp, was outdated by the time it reached the owners. Estimate the one-way delay, so
+		// that the next ballot can be that far in the future. Use half of this prepare's duration or of the longest
+		// round trip, whichever is less.
 		q.oneWayLatency = max(q.oneWayLatency, min(took, furthest)/2)
 	}
 	q.hasPrepared = true
@@ -189,8 +189,8 @@ func (b *batch) foundRecentNonPaxosWrite(roundTrip time.Duration) bool {
 	return b.found.IsPlain() && !last.Strong() && vclock.StampTime(b.Ballot).Sub(vclock.StampTime(last.Stamp)) < 2*roundTrip
 }
 
-// noteRefusedPrepare makes the next ballot exceed refusedBy, the timestamp of the promise or record for which an
-// owner refused the prepare. refusedBy is 0 if no owner refused.
+// noteRefusedPrepare makes the next Paxos ballot exceed higherBallot, the promise or record timestamp that an owner
+// cited when it refused the prepare. higherBallot is 0 if no owner refused.
 func (r *retryState) noteRefusedPrepare(higherBallot uint64) {
 	r.above = max(r.above, higherBallot)
 	// Ignore a refusal that was caused by this proposer's own withdrawn ballot. The owner will drop that promise as
@@ -198,9 +198,9 @@ func (r *retryState) noteRefusedPrepare(higherBallot uint64) {
 	if higherBallot != r.released {
 		r.lowAbove = max(r.lowAbove, higherBallot)
 	}
-	// The proposer had nothing to write and tried the lowest possible Paxos ballot, but another node has used the
-	// key since. Use the current time as the next ballot. The new value may give the queued calls something to
-	// write, and a minimal ballot would keep losing to proposers that are closer to the owners.
+	// Another node is competing for the key, so stop using the lowest possible Paxos ballot and use the current
+	// time. A low ballot would keep losing, and the queued calls may have something to write once the value has
+	// changed.
 	if r.onlyNoOp && higherBallot > r.released && !r.returnedToCurrentTime {
 		r.onlyNoOp = false
 		r.returnedToCurrentTime = true

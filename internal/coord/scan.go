@@ -200,7 +200,7 @@ func (s *Scan) readPage(ctx context.Context, f Failure, deadline time.Time) (rec
 	return nil, false, f.ErrorWithCause(fmt.Errorf("%w: owners failed again and again", errs.Timeout))
 }
 
-// advance moves the scan past the key last or, if last is nil, past the token hi.
+// advance moves the scan past lastKey or, if lastKey is nil, past lastToken.
 func (s *Scan) advance(lastToken uint64, lastKey []byte) {
 	if lastKey == nil {
 		s.lo = lastToken + 1
@@ -296,8 +296,8 @@ func ownerRankForScan(t *cluster.Target) int {
 	return 2 * t.Rank()
 }
 
-// longestRangeServedByOwners returns the longest token range from lo that the chosen owners can serve. The range stops before
-// endPartition.
+// longestRangeServedByOwners returns the longest token range from firstToken that the chosen owners can serve. The
+// range stops before endPartition.
 func (s *Scan) longestRangeServedByOwners(v *cluster.View, firstToken uint64, endPartition int, chosen []cluster.Target, failed map[uint64]error) *tokenRange {
 	first := v.Ring.Partition(firstToken)
 	hasSameChoice := func(p int) bool {
@@ -341,9 +341,8 @@ const (
 	minPrefixedFraction = 1.0 / 64
 )
 
-// readAhead fills up a partly filled page by appending records from the following token ranges. The page starts at
-// the token first, and filled is the fraction of it that is already used. readAhead stops at the first error or
-// slow owner, and leaves that range to the next page.
+// readAhead fills up a page, which starts at firstToken, by appending records from the following token ranges. It
+// stops at the first error or slow owner, and leaves that range to the next page.
 func (s *Scan) readAhead(ctx context.Context, records []ScannedRecord, firstToken uint64, filledFraction float64, began, deadline time.Time) []ScannedRecord {
 	// Wait longer for the owners if the page's first token range was slow. Stop reading ahead after half of the
 	// call's timeout, so that the page reaches the caller well before its deadline.

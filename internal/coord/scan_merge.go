@@ -20,7 +20,7 @@ var scannedSlices run.SlicePool[ScannedRecord]
 // FreePage recycles a slice returned by Scan.NextPage. The keys and values remain valid.
 func FreePage(records []ScannedRecord) { scannedSlices.Put(records) }
 
-// mergePages merges the owners' records key by key, up to the key last, or to the end if last is nil. mismatches
+// mergePages merges the owners' records key by key, up to lastKey, or to the end if lastKey is nil. mismatches
 // lists the indexes of the records on which the owners disagree.
 func (s *Scan) mergePages(pages []scanPage, lastKey []byte) (records []ScannedRecord, mismatches []int) {
 	// A new owner that is still receiving a partition may lack old records, and needs no read repair for them. Old

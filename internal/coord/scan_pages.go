@@ -54,8 +54,8 @@ type pageReply struct {
 	err  error
 }
 
-// requestPages asks the owners of each range for its page. If budget is not nil, answers are dropped once they
-// have used up its bytes.
+// requestPages asks the owners of each range for its page. If bytesLeft is not nil, it limits the total size of the
+// answers, and further answers are dropped.
 func (s *Scan) requestPages(v *cluster.View, ranges []*tokenRange, bytesLeft *atomic.Int64, deadline time.Time) {
 	spent := func() bool { return bytesLeft != nil && bytesLeft.Load() <= 0 }
 	var local []func(refused bool)
@@ -183,9 +183,9 @@ func (s *Scan) sendPageRequest(
 	}
 }
 
-// encodeRequest returns the message that asks a node for a scan page. It omits the page options if the receiver
-// runs an older release, or if this node has not reached a majority since it started. The reply is then a full-size
-// page with complete values.
+// encodeRequest returns the message that asks a node for a scan page. Two message types cannot carry the options,
+// and always get a full page: the one for older releases, and the one that a node uses before it has reached a
+// majority.
 func (s *Scan) encodeRequest(to *cluster.Node, q *replica.ScanRequest, options owner.PageOptions) (replica.Op, []byte) {
 	switch {
 	case s.coord.CanReadWithoutMajority(s.level):
@@ -230,8 +230,8 @@ func (tr *tokenRange) shrinkPages(answers []Answer) {
 // recordFullPageLatency records how long the owners took to send a full page. If slow replies have reduced the page
 // size earlier, fast replies let it grow again.
 func (tr *tokenRange) recordFullPageLatency() {
-	// The page size controller doubles the given timeout for each time that the page size was halved. A scan wants
-	// the same timeout for all page sizes, so divide by that factor in advance.
+	// Answered multiplies the timeout by 2^step. Cancel that out, because a scan uses the same timeout for all page
+	// sizes.
 	usual := 2 * firstPageWait >> tr.step
 	for _, t := range tr.owners {
 		t.Health.Allowances.Pages.Answered(tr.step, run.Since(tr.asked)-t.RoundTrip(), usual)
@@ -244,9 +244,11 @@ func pageMakesProgress(q *replica.ScanRequest, lastKey []byte) bool {
 	return token >= q.Lo && token <= q.Hi && (len(q.After) == 0 || store.CompareKeys(lastKey, q.After) > 0)
 }
 
-// mergeAndRepair merges the owners' pages up to last, the key at which the shortest page ends. last is nil if all
-// pages cover the whole range. Pages may hold truncated values, so a key on which the owners differ is repaired by
-// a normal read. If that read times out, the result ends before the key.
+// mergeAndRepair merges the owners' pages up to lastKey, the key at which the shortest page ends. lastKey is nil if
+// all pages cover the whole range.
+//
+// If the owners differ on a key, it is repaired by a normal read, because pages may hold truncated values. If that
+// read times out, the result ends before the key.
 func (s *Scan) mergeAndRepair(ctx context.Context, tr *tokenRange, pages []scanPage) (records []ScannedRecord, lastKey []byte, err error) {
 	for _, p := range pages {
 		if p.More && (lastKey == nil || store.CompareKeys(p.Last, lastKey) < 0) {

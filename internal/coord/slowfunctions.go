@@ -12,8 +12,8 @@ import (
 // reorderAbove is the run time of Update functions above which a queue stops serving calls in arrival order.
 const reorderAbove = maxBatchTime / 5
 
-// maxSharedLease caps the time for which an Update function may block its key merely because earlier functions on
-// that key were slow.
+// maxSharedLease caps the time limit that an Update function is given based on the run times of earlier functions
+// on its key.
 const maxSharedLease = 4 * time.Second
 
 // A runTimeEstimate estimates how long a key's Update functions take. It rises at once and decays gradually.
@@ -39,8 +39,8 @@ func (q *keyQueue) prioritizeSlowUpdatesLocked() {
 	if len(q.calls) < 2 || (took < reorderAbove && !q.hasRejoined) {
 		return
 	}
-	// Keep the order if any call is retrying a write. That call must be in the next batch, which overwrites the
-	// header that tells whether its earlier attempt took effect.
+	// Do not reorder if a call is retrying a write. If other calls wrote first, they would erase the evidence of
+	// whether its earlier attempt took effect.
 	if anyHasSentWrite(q.calls) {
 		return
 	}
@@ -50,8 +50,7 @@ func (q *keyQueue) prioritizeSlowUpdatesLocked() {
 	rank := func(c *strongCall) int {
 		switch {
 		case c.lease > initialLease:
-			// This call's Update function has already produced a result, because only a finished run raises the
-			// call's time limit.
+			// A raised time limit shows that the call's Update function has already run to completion.
 			return hasResult
 		case c.runsFunction && c.deadline.Before(needed):
 			return lacksTime

@@ -42,9 +42,8 @@ type writeReply struct {
 	visibility paxos.WriteVisibility // if err is Superseded, whether the write was ever the owner's newest record
 	epoch      uint64                // the owner's epoch
 	contested  bool                  // the owner stored a causal write while a ballot was in progress
-	// overwritten is set in the reply to a read repair if the owner already had a newer write. The read must then
-	// discard the older value. That value's writer may still retry with a higher timestamp, and readers would see
-	// the value appear twice.
+	// overwritten is set if a read repair found a newer write at the owner. The read must not return the older
+	// value: its writer may retry it with a higher timestamp, and readers would then see old, new, old.
 	overwritten bool
 }
 
@@ -89,9 +88,9 @@ type tally struct {
 	// An owner that has crashed may have forgotten Paxos promises, and rejects some read repairs as a precaution.
 	// ignoresForgottenPromises counts those rejections as acknowledgements. It is set at LocalOne and LocalQuorum.
 	ignoresForgottenPromises bool
-	// earlierResponders is a bit mask of the owners that answered an earlier attempt. If such an owner now reports
-	// a newer write, the two writes are concurrent, and the reply counts as an acknowledgement. All bits are set if
-	// the write will keep its timestamp regardless.
+	// earlierResponders is a bit mask of the owners that answered an earlier attempt. Any newer write that they
+	// report now arrived during this call and may be ordered after it, so their rejections count as
+	// acknowledgements. All bits are set once the write's timestamp is final.
 	earlierResponders uint64
 	// earlierReports says at which owners readers could see the write, according to earlier attempts with the same
 	// timestamp. It is nil in the first attempt.
@@ -230,9 +229,9 @@ func (t *tally) isDecided(targets []cluster.Target) bool {
 	return t.attemptVerdict(targets) != replica.Pending || t.stale
 }
 
-// mayStillReachQuorum reports whether the outstanding answers of responsive owners could still give a rejected
-// write a majority, or satisfy its consistency level. A short wait is then safer than a retry, which could apply
-// the write twice.
+// mayStillReachQuorum reports whether a write that some owner has rejected could still reach a majority or its
+// consistency level, once all responsive owners have answered. Waiting for them is safer than a retry, which could
+// apply the write twice.
 func (t *tally) mayStillReachQuorum(targets []cluster.Target) bool {
 	if t.Verdict() == replica.Done || !t.wasRejected() || t.stale {
 		return false
@@ -273,9 +272,9 @@ func (t *tally) ackMask() (targetMask uint64) {
 // canKeepTimestamp reports whether a write may keep its timestamp although some owner holds a newer write
 // (rule: superseded).
 //
-// It may if a majority has acknowledged it and the newer write needs a majority too. The acknowledging owners
-// lacked the newer write, which proves that the two writes are concurrent. Either order is then valid, whereas a
-// new timestamp could make readers see this write twice.
+// It may if both writes need a majority, and a majority has acknowledged this write. Had the newer write completed
+// before this call, one of those owners would have held it. The writes are thus concurrent, and either order is
+// valid. A new timestamp could make readers see this write twice.
 func (t *tally) canKeepTimestamp(targets []cluster.Target) bool {
 	return t.Verdict() == replica.Restamp && t.orderedWithPaxos && !t.supersededByMinorityWrite && isMajority(targets, t.ackMask())
 }
@@ -433,9 +432,8 @@ func (t *tally) collectVisibilityReports(targets []cluster.Target) *writeVisibil
 // shouldAwaitVisibilityReports reports whether a last-writer-wins write that conflicted with Paxos should wait for
 // more answers.
 //
-// The write may be retried only if a majority of the owners confirms that no reader saw it. An owner counts only if
-// it answered every attempt, so the write waits for all responsive owners. It stops early if a majority reports
-// that it was visible.
+// A retry is safe only if a majority of the owners reports, in every attempt, that no reader saw the write. Each
+// answer from a responsive owner is therefore worth waiting for, until a majority has reported the opposite.
 func (t *tally) shouldAwaitVisibilityReports(targets []cluster.Target) bool {
 	metBallot := t.preempted || (t.earlierReports != nil && t.wasRejected())
 	if !metBallot || t.isAccept || t.stale || t.visibilityReportedByMajority(targets) == paxos.WasVisible {

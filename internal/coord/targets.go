@@ -145,7 +145,7 @@ func sortHealthyFirst(targets []cluster.Target) {
 	slices.SortStableFunc(targets, func(a, b cluster.Target) int { return cmp.Compare(class(&a), class(&b)) })
 }
 
-// uidsOf returns the UIDs of the targets in the bit mask set.
+// uidsOf returns the UIDs of the targets in targetMask.
 func uidsOf(targets []cluster.Target, targetMask uint64) (uids []uint64) {
 	for i, t := range targets {
 		if targetMask>>i&1 == 1 {
@@ -165,9 +165,9 @@ func maskWhere(targets []cluster.Target, meets func(cluster.Target) bool) (targe
 	return targetMask
 }
 
-// unresponsiveTargetMask returns a bit mask of the owners that a read should avoid when it looks for another
-// quorum, because running Paxos is faster than waiting for them. The mask has the owners that are down or silent.
-// It also has those that stall now and then, if a quorum remains without them.
+// unresponsiveTargetMask returns a bit mask of the owners that are not worth waiting for when a read tries a second
+// quorum. These are the owners that are down or silent. Owners that often stall are included too, if a quorum
+// remains without them.
 func unresponsiveTargetMask(targets []cluster.Target, need replica.Need) uint64 {
 	unresponsive := maskWhere(targets, func(t cluster.Target) bool { return t.Down || t.Health.Stalls() })
 	if need.Possible(unresponsive, len(targets)) {
@@ -187,9 +187,9 @@ func alternateQuorumTimeout(targets []cluster.Target, need replica.Need, deadlin
 	return max(hedgeDelay(targets), deadline.Sub(run.Now())/2)
 }
 
-// While a partition moves, a call must meet its level among both the old and the new owners (rule: joint-quorum). A
-// new owner answers reads from the data that it has so far. That is safe because the old owners supply the value.
-// The new owner's answer only has to prove that the move has not ended.
+// While a partition moves, a call needs a quorum of both the old and the new owners (rule: joint-quorum). A new
+// owner may answer reads before it has all the data, because the old owners supply the value. Its answer confirms
+// that the move is still in progress, and thus that the old owners are still up to date.
 
 // oldAndNewOwners returns bit masks of the targets that own the partition before and after its move.
 func oldAndNewOwners(targets []cluster.Target) (oldOwnerMask, newOwnerMask uint64) {

@@ -200,9 +200,9 @@ func (c *Coordinator) preliminaryReadTimeout(ctx context.Context, key string) ti
 	return min(4*hedgeDelay(targets), deadline.Sub(run.Now())/2)
 }
 
-// visibleSiblings returns the siblings to pass to the Update function. On a retry it hides the value that the
-// previous attempt stored, and restores the values that this value replaced. Otherwise the change would be applied
-// twice. The values are restored even if another writer has replaced them too, which cannot be detected.
+// visibleSiblings returns the siblings to pass to the Update function. On a retry it undoes the previous attempt's
+// write, so that the change is not applied twice: it hides the written value and restores the replaced values. It
+// cannot tell whether another writer has also replaced those values.
 func (u *causalUpdate) visibleSiblings() (vclock.Set, error) {
 	set, err := u.held.Set()
 	if !u.stored.IsZero() {

@@ -11,7 +11,8 @@ import (
 
 // This file records which owners a call has waited for, so that the report of slow calls can name them.
 
-// ScanWaitKey is the key under which the waits of scans are recorded. No stored key is empty.
+// ScanWaitKey stands in for the key when a scan's delays are recorded for the report of slow calls. Real keys are
+// never empty.
 const ScanWaitKey = ""
 
 // failedOrWasSlow reports whether a request failed or got a late answer. It reads no clock.
@@ -24,7 +25,8 @@ func failedOrWasSlow(verdict replica.Verdict, answers []Answer) bool {
 	return verdict != replica.Done
 }
 
-// isLate reports whether the answer was outstanding for most of a long wait.
+// isLate reports whether this answer held up a slow call, by being outstanding for most of the time that the call
+// waited.
 func (a *Answer) isLate(waited time.Duration) bool {
 	return waited >= activity.MinWait && (!a.Done || a.Took > waited/2)
 }
@@ -50,7 +52,8 @@ func (c *Coordinator) noteLateOwners(key string, level Level, targets []cluster.
 func (c *readCall) noteLateOwnersLocked(key string) {
 	waits := &c.coord.owner.Waits
 	waited := run.Since(c.start)
-	// If this node delays its own promise although its disk is fine, another call holds the key at the owners.
+	// If even the local Paxos promise was late although the disk is healthy, blame contention for the key instead
+	// of a slow owner.
 	for i := range c.asked {
 		isOwnPromise := c.prepare != nil && c.targets[i].Local()
 		if isOwnPromise && c.answers[i].isLate(waited) && c.coord.store.IsDiskResponsive(run.Now()) {
@@ -94,7 +97,8 @@ func (b *multiKeyWrite) noteLateOwners() {
 	}
 }
 
-// recordWaitForOwner records the wait for an owner's part of a batched read, under the read's first key.
+// recordWaitForOwner records a long wait for one owner's reply, for the report of slow calls. The report lists a
+// multi-key read under its first key.
 func (g *multiKeyRead) recordWaitForOwner(s *ownerBatch) {
 	g.coord.owner.Waits.NoteIfLong(g.keys[0], causeOfWaitFor(s.to), s.sent)
 }

@@ -26,8 +26,8 @@ type Write struct {
 	// StrictType makes Mutation fail with a type error if a last-writer-wins put has stored an empty value at the
 	// key. By default such a key is treated as absent.
 	StrictType bool
-	// SkipOtherValues makes a Mutation through Paxos do nothing if the key has a value, even an empty one, that is no
-	// counter, set or map.
+	// SkipOtherValues makes Mutation do nothing if the key holds a non-CRDT value, even an empty one. It applies
+	// only to writes through Paxos.
 	SkipOtherValues bool
 	// ReturnsValue means that the caller wants the value that results from Mutation.
 	ReturnsValue bool

@@ -208,8 +208,8 @@ func (c *writeCall) fanOut(v *cluster.View, q *replica.Request, need replica.Nee
 	}
 }
 
-// multicastToDataCentre sends the write in one message to target i and to all later targets with the same route to a
-// remote data centre, except those in skip. It returns a bit mask of the targets that it asked.
+// multicastToDataCentre sends the write in one message to target i and to all later targets with the same route to
+// a remote data centre, except those in skipMask.
 func (c *writeCall) multicastToDataCentre(i int, skipMask uint64, op replica.Op, value []byte, deadline time.Time) (askedMask uint64) {
 	var to []*cluster.Node
 	var tags []uint64

@@ -74,7 +74,7 @@ type promiseEntry struct {
 	ballot, prevBallot uint64
 	prepareID          uint64
 	// sentFingerprint identifies the record that the owner sent with its latest promise. It is valid only if
-	// sameSentToAll is set, meaning that no unfinished proposer was sent an older record.
+	// sameSentToAll is set, meaning that all unfinished proposers received that same record.
 	sentFingerprint vclock.Dot
 	sameSentToAll   bool
 	// sentAsExpired is set if every proposer that was sent the key's record knows that its TTL has passed, so none
@@ -278,9 +278,8 @@ func readResultFingerprint(r *replica.Record, horizon uint64) vclock.Dot {
 // isRangePromiseObsolete reports whether the record r is safe from all ballots up to rangePromise. After a crash or
 // partition move, an owner must assume that it has promised that ballot for every key in a token range.
 //
-// A newer causal record counts as safe if it has no Paxos history and no tombstone. Otherwise all causal writes in
-// the range would need Paxos. Tombstones are excluded because a forgotten ballot could bring the deleted value
-// back.
+// To spare causal writes a Paxos round, a newer causal record counts as safe if Paxos has never written it. It must
+// also be free of tombstones, because a forgotten ballot could bring a deleted value back.
 func isRangePromiseObsolete(rangePromise uint64, r *replica.Record, gcHorizon uint64) bool {
 	if !r.Causal || r.Dot.Stamp <= rangePromise || rangePromise <= gcHorizon {
 		return isPromiseObsolete(rangePromise, r, gcHorizon)
@@ -334,8 +333,8 @@ func (a *Acceptor) RangePromise(token uint64) uint64 {
 	return a.ranges[rangeIndex(token)].promise.Load()
 }
 
-// RaiseRangePromise treats the ballot stamp as promised for every key with a token from lo to hi. Such promises are
-// kept per fixed-size token range, so neighbouring tokens may be covered too.
+// RaiseRangePromise treats ballot as promised for every key from firstToken to lastToken. Such promises are kept
+// per fixed-size token range, so neighbouring tokens may be covered too.
 func (a *Acceptor) RaiseRangePromise(firstToken, lastToken, ballot uint64) {
 	storeMax(&a.maxRangePromise, ballot)
 	for i := rangeIndex(firstToken); i <= rangeIndex(lastToken); i++ {
@@ -343,11 +342,11 @@ func (a *Acceptor) RaiseRangePromise(firstToken, lastToken, ballot uint64) {
 	}
 }
 
-// NoteLostPromisesUpTo records that this owner may have promised ballots up to stamp and forgotten them, for
-// example in a restart.
+// NoteLostPromisesUpTo records that this owner may have forgotten promises up to the given ballot, for example in a
+// restart.
 //
-// It is not called for promises that are taken over from a partition's previous owners. Those need less caution,
-// because the values written under them are copied along with the partition.
+// A partition move needs no such call, because the values written under the previous owners' promises are copied
+// with the partition.
 func (a *Acceptor) NoteLostPromisesUpTo(ballot uint64) { storeMax(&a.maxLostPromise, ballot) }
 
 // MaxLostPromise returns an upper bound on the ballots that this owner promised and no longer remembers.
@@ -364,8 +363,9 @@ func (a *Acceptor) ForgottenBallotMayUndo(token uint64, r *replica.Record, gcHor
 	rangePromise := a.RangePromise(token)
 	switch {
 	case rangePromise <= gcHorizon, r.Dot.Stamp <= gcHorizon, !defences.ReadBlankets:
-		// No forgotten ballot is a threat. Ballots below the tombstone GC horizon have ended. Records below it are
-		// on all owners, where every unfinished ballot has read them (rule: missed-record).
+		// r is safe if the forgotten ballots are older than the tombstone GC horizon, because they have ended. It
+		// is also safe if r itself is that old, because all owners have it and no ballot can have missed it
+		// (rule: missed-record).
 		return false
 	case HasProposedValue(r):
 		return !isRangePromiseObsolete(rangePromise, r, gcHorizon)
@@ -479,9 +479,8 @@ func (a *Acceptor) DoubtsAboutRecord(sweepCount, token uint64, key []byte, r *re
 		first, mu := a.lockShard(token)
 		if e := first.find(string(key)); e != nil && !isPromiseObsolete(e.ballot, r, horizon) {
 			d.Contested = !e.allProposersHaveSeen(r, horizon)
-			// Assume that the proposer is still at work if its reservation of the key (its lease) has time left.
-			// Also require that the previous ballot can no longer change the key, because that ballot becomes
-			// current again if the proposer withdraws.
+			// A proposer counts as still running until its lease on the key ends. The previous proposer has no
+			// lease, so its ballot must be obsolete: that promise applies again if the current one is withdrawn.
 			held := now().Before(e.leasedUntil) && isPromiseObsolete(e.prevBallot, r, horizon)
 			d.LeaseExpired = !d.Contested && !held && defences.Lapsed
 		}

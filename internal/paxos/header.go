@@ -51,9 +51,8 @@ type Header struct {
 	// Receipts lists the Paxos writes newer than Since that led to this value, oldest first. Only each node's last
 	// write is kept.
 	Receipts []Receipt
-	// Since is the point after which the header's list of Paxos writes is complete. It starts as the dot of the
-	// value that the first Paxos write replaced, or as the tombstone GC horizon if the key was absent. It advances
-	// when old entries are dropped from the list.
+	// Since says how far back Receipts is complete. Initially it is the dot of the value that the first Paxos write
+	// replaced, or the tombstone GC horizon if the key was absent. It advances when old receipts are dropped.
 	Since vclock.Dot
 	// SincePlain is set if the field Since identifies a last-writer-wins ("plain") write, which the key's first
 	// Paxos write read and replaced.
@@ -65,7 +64,8 @@ type Header struct {
 
 // A Receipt is an entry in a value's Header. It tells the proposer Node that its write under Ballot took effect.
 //
-// An entry with Node 0 is a placeholder, which only preserves the ballot that is part of the key's version.
+// If Node is 0, the entry belongs to no proposer. It only records Ballot, which VersionOf needs to compute the
+// key's version.
 type Receipt struct{ Node, Ballot uint64 }
 
 const (

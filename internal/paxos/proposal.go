@@ -65,9 +65,8 @@ type PrepareResult struct {
 // SetValuesToPropose replaces the values that the prepare found with the given set, which will be proposed in their
 // place.
 func (f *PrepareResult) SetValuesToPropose(set vclock.Set) {
-	// Keep the header's list of applied writes, which tells their proposers that they succeeded. Drop the list if
-	// set has a newer Paxos or last-writer-wins write, because the listed writes may then have been overwritten
-	// before anyone saw them.
+	// Carry over the list of applied writes, from which their proposers learn that they succeeded. Skip this if set
+	// adds a newer Paxos or last-writer-wins write, which may have overwritten them before they took effect.
 	if set.Floor == f.Floor && highestBallot(set.History) == highestBallot(f.History) {
 		f.replacedReceipts = f.inheritedHeader().Receipts
 	}
@@ -100,9 +99,9 @@ func (f *PrepareResult) inheritedHeaderInto(buf []Receipt) Header {
 		return !s.Dot.Strong() && !lateDelete && !isWriteMissedByBallot(f.History, s)
 	}
 	if slices.ContainsFunc(f.Siblings, isVisibleWithoutBallot) {
-		// A sibling written outside Paxos may be based on Paxos writes that the header does not list. Mark the list
-		// as complete only from this point on. Otherwise the proposers of those writes would conclude that they had
-		// failed.
+		// A sibling written outside Paxos may build on Paxos writes that the header does not list. Their proposers
+		// must not take the missing entries as proof of failure. Advance Since, the point after which the list is
+		// complete.
 		h.Since = f.Max()
 		h.SincePlain = false
 		h.Expiry = false
@@ -142,8 +141,8 @@ func (f *PrepareResult) reproposeSiblings(h Header) vclock.Set {
 	case len(f.replacedReceipts) > 0:
 		h.Receipts = f.replacedReceipts
 	case i >= 0:
-		// The version that clients see includes the last ballot listed in the header, and must stay the same.
-		// Causal writes have erased the header, so restore that ballot from the version vector.
+		// Causal writes have erased the header. Restore its last ballot from the version vector, because that
+		// ballot is part of the version that clients see, which must not change.
 		h.Receipts = []Receipt{{Ballot: f.V[i].Stamp}}
 	}
 	noOp := vclock.Set{History: f.Add(Dot(f.Ballot)), Siblings: distinctVersions(WithoutLateWrite(f.Set).Siblings)}
@@ -216,11 +215,11 @@ func (f *PrepareResult) encodeSibling(h *Header, v vclock.Sibling) vclock.Siblin
 // newest value, or an unbroken series of Paxos writes began by reading d.
 func (f *PrepareResult) OriginatesFromWrite(d vclock.Dot) bool { return f.inheritedHeader().Since == d }
 
-// MayHaveReadCausalWrite reports whether a Paxos write may have read the causal write d along with a newer sibling.
-// d must have been overwritten since. OriginatesFromWrite covers the case in which d itself was the newest sibling.
+// MayHaveReadCausalWrite reports whether a Paxos write may have read d, an overwritten causal write, together with
+// a newer sibling. If d was the newest sibling, use OriginatesFromWrite instead.
 //
-// The result errs towards true, because a header names only the newest sibling that was read, and any write outside
-// Paxos erases the header.
+// It may return false positives, because a header records only the newest sibling that was read, and any write
+// outside Paxos erases the header.
 func (f *PrepareResult) MayHaveReadCausalWrite(d vclock.Dot) bool {
 	return !hasHeader(f.Set) || d.Less(f.inheritedHeader().Since)
 }
@@ -306,8 +305,9 @@ type Proposal struct {
 
 	// sentBallots lists the ballots under which the write was sent, in ascending order.
 	sentBallots []uint64
-	// interruptedAfter is the ballot after which other calls on this node may have written the key, or 0. A header
-	// lists only each node's last write, so their writes may hide whether this proposal succeeded.
+	// interruptedAfter is this proposal's first ballot if another call on this node may have written the key since,
+	// and otherwise 0. Such a write erases the proof that this proposal succeeded, because a header lists only each
+	// node's last write.
 	interruptedAfter uint64
 	// firstMaybeSeen is the ballot of the earliest attempt whose value a reader or another proposer may have seen.
 	// It is 0 if no attempt can have been seen.
@@ -441,8 +441,8 @@ func (p *Proposal) Outcome(f *PrepareResult) (outcome Outcome, ballot uint64) {
 	// first is the earliest attempt that may have had an effect.
 	first := Dot(p.sentBallots[0])
 	if h.SincePlain {
-		// A last-writer-wins write has erased the list of earlier Paxos writes. Consider only the attempts that
-		// somebody may have read before that.
+		// A last-writer-wins write overwrote the key. An attempt that nobody read before then had no effect, so
+		// start at the first attempt that may have been read.
 		first = Dot(p.firstMaybeSeen)
 	}
 	for _, r := range h.Receipts {
@@ -493,14 +493,14 @@ const MaxBatch = stampsPerBallot
 // f.
 func (f *PrepareResult) BatchCapacity() int { return int(min(f.Ballot-f.Max().Stamp, MaxBatch)) }
 
-// NewPendingRecord returns a PendingRecord that starts with the values in f. node is the proposer's ID. Ballots
-// older than receiptsFrom are dropped from the header's list of applied writes.
+// NewPendingRecord returns a PendingRecord that starts with the values in f. node is the proposer's ID. Entries
+// before oldestBallotToKeep are dropped from the header's list of applied writes.
 func NewPendingRecord(f PrepareResult, node, oldestBallotToKeep uint64) PendingRecord {
 	return PendingRecord{PrepareResult: f, ballot: f.Ballot, writer: Proposal{Node: node, ReceiptsFrom: oldestBallotToKeep}}
 }
 
-// BeginCall assigns a timestamp to the next call in the batch. callsAfter is the number of calls that follow it,
-// each of which needs a higher timestamp that does not exceed the ballot.
+// BeginCall assigns a timestamp to the next call in the batch. It counts back from the ballot, to leave one higher
+// timestamp for each later call.
 func (r *PendingRecord) BeginCall(laterCallsInBatch int) {
 	r.Ballot = r.ballot - uint64(laterCallsInBatch)
 }

@@ -195,9 +195,8 @@ func (a *Acceptor) NoteRepairedWrite(token uint64, d vclock.Dot) {
 // VoteOrReject decides whether the owner acknowledges (votes for) the client write d, which it has just stored.
 // newer is the dot of a newer write that the owner holds, or zero.
 //
-// It returns zero to acknowledge. To reject, it returns a dot at or above every conflicting write and promise. That
-// dot is a Paxos ballot if Paxos may be involved in the conflict, even through a value that has since been
-// overwritten. This warns the coordinator that a Paxos write may have read d.
+// It returns zero to acknowledge. To reject, it returns the dot that a retry must exceed. If Paxos may have been
+// involved in the conflict, that dot is a ballot, which warns the coordinator that a Paxos write may have read d.
 func (a *Acceptor) VoteOrReject(token uint64, d, newer vclock.Dot, now func() time.Time) vclock.Dot {
 	var promisesBeforeVote map[auditedPromise]uint64
 	if invariants.Enabled {
@@ -283,8 +282,8 @@ const (
 // B and C therefore answer WasVisible. TestObjectionDecision covers each case below.
 func (f writeConflict) chooseResponse() (conflictResponse, WriteVisibility) {
 	if f.isPaxosWrite {
-		// If it is certain that no reader saw the rejected proposal at this owner, say so. The proposer needs this
-		// when a newer put has erased the header from which it normally learns its outcome.
+		// If no reader can have seen the rejected proposal here, tell the proposer, so that it can retry safely. It
+		// cannot learn this from the stored value once a newer put has erased the Paxos header.
 		neverSeen := !f.hasHigherBallot && !f.newerMayBeCausal && !f.mayHaveForgotten && f.seenThroughRepair == NeverVisible
 		if neverSeen {
 			return rejectWithBallot, SupersededUnseen
@@ -294,8 +293,8 @@ func (f writeConflict) chooseResponse() (conflictResponse, WriteVisibility) {
 	builtOn := f.superseded && f.voted && f.seenByPaxos != NeverVisible
 	switch {
 	case builtOn:
-		// The coordinator has resent a write that this owner already acknowledged. Acknowledging it again would
-		// hide that a Paxos update may have read it since, so answer WasVisible.
+		// This owner acknowledged the write earlier, and a Paxos write may have read and replaced it since. Answer
+		// WasVisible, because a second acknowledgement would hide that from the coordinator.
 		return rejectWithBallot, WasVisible
 	case f.voted, f.seenThroughRepair == WasVisible:
 		// The write had no conflict when it first arrived, so the owner's vote still stands.
@@ -319,8 +318,8 @@ func (f writeConflict) chooseResponse() (conflictResponse, WriteVisibility) {
 		// write.
 		return rejectWithBallot, VisibilityUnknown
 	}
-	// The last question is whether a Paxos write has read this write. The answer is NeverVisible, or
-	// VisibilityUnknown if the owner's fixed-size table of such writes may have evicted the entry.
+	// The write can only have been visible through a Paxos write that read it. The owner remembers no such read, so
+	// this is NeverVisible, or VisibilityUnknown if it may have forgotten one.
 	return rejectWithBallot, f.seenByPaxos
 }
 

@@ -53,8 +53,8 @@ func isReproposedValue(s vclock.Sibling) bool {
 	return end == headerBytes || binary.LittleEndian.Uint64(s.Value[end-8:]) != s.Dot.Stamp
 }
 
-// wasReplacedDuringReproposal reports whether a causal write in own has certainly replaced the value that Paxos
-// re-proposed as noOp, a sibling of incoming. The race is as follows (see TestSimTraps):
+// wasReplacedDuringReproposal reports whether a causal write in own has certainly replaced the original of
+// reproposed, a sibling of incoming. The race is as follows (see TestSimTraps):
 //
 //  1. All owners hold a value with the dot 10. C is cut off.
 //  2. A and B re-propose the value under ballot 20.
@@ -77,14 +77,14 @@ func wasReplacedDuringReproposal(own vclock.Set, reproposed vclock.Sibling, inco
 	}
 	highest := highestBallot(own.History)
 	sameBallots := highest == written || (written == 0 && highest < h.Version.Stamp)
-	// Keep the value if it is older than the last write that overwrote the owner's whole record. That write may
-	// have been a failed Paxos proposal, in which case the value is still valid.
+	// own.Floor is the last write that overwrote the owner's whole record. Keep a value that is older, because that
+	// write may have been a failed Paxos proposal.
 	belowFloor := h.Version.Less(own.Floor)
 	if !sameBallots || belowFloor || !own.Contains(h.Version) {
 		return false
 	}
-	// Drop the value only if a causal write newer than the re-proposal has replaced it. Other replacements may not
-	// last: a Paxos write may have failed, and a failed ballot may still overwrite an older causal write.
+	// Drop the value only if it was replaced by a causal write that is newer than the re-proposal. A Paxos write or
+	// an older causal write may itself be undone, and the value would then be needed again.
 	replaced := false
 	for _, s := range own.Siblings {
 		switch d := VisibleSibling(s).Dot; {
@@ -106,14 +106,12 @@ func hasProposedVersion(set vclock.Set, d vclock.Dot) bool {
 	return slices.ContainsFunc(set.Siblings, func(s vclock.Sibling) bool { return s.Dot.Strong() && VisibleSibling(s).Dot == d })
 }
 
-// HasMissedBallot reports whether a causal write was made without seeing a Paxos ballot that an owner has stored.
-// own is the write's record, and theirs is the owner's. A ballot counts even if its value is gone at that owner,
-// because the value may survive at others (rule: missed-ballot).
+// HasMissedBallot reports whether an owner has stored a Paxos ballot that a causal write has not seen
+// (rule: missed-ballot). A ballot counts even if this owner no longer holds its value, because other owners may.
 func HasMissedBallot(writeRecord, ownerRecord vclock.Set) bool {
 	ballot := highestBallot(ownerRecord.History)
 	if i := paxosSiblingIndex(ownerRecord); i >= 0 {
-		// Also check the ballot that wrote this sibling, because the version vector may have been pruned of that
-		// ballot.
+		// The version vector may have been pruned, so also consider the ballot that wrote this sibling.
 		ballot = max(ballot, ownerRecord.Siblings[i].Dot.Stamp)
 	}
 	return ballot != 0 && !writeRecord.Contains(Dot(ballot))

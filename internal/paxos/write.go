@@ -139,8 +139,8 @@ func (f WriteFacts) stepAfterOutcomeRead() WriteStep {
 	case f.Outcome == Overwritten && f.Visibility == WasVisible:
 		return WriteReplicate
 	case f.Outcome == Overwritten:
-		// Ask the owners whether anyone saw the write before it was overwritten. Their answers are now reliable,
-		// because any Paxos write that was based on this write has reached a majority.
+		// Ask the owners whether anyone saw the write before it was overwritten. Asking before the quorum read
+		// could have missed a Paxos write that had read it, but had not yet reached a majority.
 		return WriteTrace
 	case f.Outcome == Unknown:
 		return WriteGiveUp

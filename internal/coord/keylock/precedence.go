@@ -13,11 +13,11 @@ import (
 // rerun the Update's callback and make a round trip, yet barely delays the other nodes if the retry never comes.
 const turnDuration = 100 * time.Millisecond
 
-// A UpdateRetryQueues keeps optimistic read-modify-write calls (Updates) from starving. It runs on the first of a key's
-// owners. When a node's Update loses a race, the node joins a queue, and other nodes wait up to turnDuration for
-// its retry. Otherwise distant nodes and slow callbacks would always lose.
+// UpdateRetryQueues keeps optimistic read-modify-write calls (Updates) from starving. It runs on the first of a
+// key's owners. When a node's Update loses a race, the node joins a queue, and other nodes wait up to turnDuration
+// for its retry. Otherwise distant nodes and slow callbacks would always lose.
 //
-// A Precedence is not a lock: no queue exists until an Update loses, and only Updates and mutations wait.
+// It is not a lock: no queue exists until an Update loses, and only Updates and CRDT mutations wait.
 type UpdateRetryQueues struct {
 	mu struct {
 		sync.Mutex

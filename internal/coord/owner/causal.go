@@ -33,9 +33,9 @@ func (o *Owner) replyToCausalWrite(r cluster.Request, sent replica.KeyRecord) {
 	}
 }
 
-// isCausalReadRepair reports whether w is a read repair of a causal (version vector) record, and so must be checked
-// for a race with Paxos. It returns false if Paxos wrote one of the record's values, because the read's coordinator
-// then checks for that race itself.
+// isCausalReadRepair reports whether w is a read repair of a causal record whose values were all written outside
+// Paxos. The owner must check such a repair for a race with Paxos. For records with Paxos values, the read's
+// coordinator does that check.
 func (o *Owner) isCausalReadRepair(w *store.Write) bool {
 	if w.Source != replica.WrittenBack || len(w.Records) != 1 || !o.store.Place().Strong() {
 		return false

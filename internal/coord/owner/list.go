@@ -39,8 +39,8 @@ func (o *Owner) scanPageForWatchInto(arena *Arena, q *replica.ScanRequest, deadl
 		c.Record = r.Record
 		c.Doubts = o.store.Ballots.DoubtsAboutRecord(sweepCount, lsm.Token(r.Key), r.Key, &c.Record, p.Dot.Stamp, run.Now)
 		c.MayHaveExpired = o.store.Watermark.MayHaveForgottenExpiry(&c.Record)
-		// A concurrent Paxos write is detected by its promise. If promises were discarded during the scan, such a
-		// write may have replaced the record unnoticed.
+		// Also distrust the record if the acceptor discarded Paxos promises during the scan. One of them may have
+		// been the only sign of a concurrent write to this key.
 		return c.MayBeChangedByPaxos() || c.PromiseDropped
 	}
 	return ListReply{p, err == nil && !slices.ContainsFunc(p.Records, mayBeContested)}, err

@@ -129,9 +129,10 @@ func (o *Owner) Prepare(epoch uint64, prepare paxos.Prepare, deadline time.Time,
 	p.validateAndSubmit()
 }
 
-// validateAndSubmit validates the prepare and submits it to the Paxos acceptor. Promises are kept only in memory, so after a
-// restart the node refuses all ballots up to a bound stored on disk. If this ballot exceeds that bound, begin
-// raises the bound first.
+// validateAndSubmit validates the prepare and submits it to the Paxos acceptor.
+//
+// Promises are kept only in memory. The disk holds just an upper bound on them, below which a restarted node
+// refuses all ballots. If this ballot exceeds the bound, the bound is raised first.
 func (p *pendingPrepare) validateAndSubmit() {
 	o := p.owner
 	ballots := &p.owner.store.Ballots
@@ -250,9 +251,9 @@ func (o *Owner) awaitLeaseEnd(ctx context.Context, leaseEnded <-chan struct{}, m
 	_, _ = run.Wait(ctx, run.Earlier(deadline, run.Now().Add(maxWait)), leaseEnded)
 }
 
-// checkOldProposalIsCurrent returns nil if this node may acknowledge a Paxos proposal that verifyOldWriteWithOwners has handled in
-// place of the normal write path. It returns errs.Superseded if the node now holds a different record, or if
-// another ballot may still undo the proposal.
+// checkOldProposalIsCurrent returns nil if this node may acknowledge a Paxos proposal whose timestamp was too old
+// for the normal write path. It returns errs.Superseded if the node holds a different record, or if another ballot
+// may still undo the proposal.
 func (o *Owner) checkOldProposalIsCurrent(sent replica.KeyRecord) error {
 	c, err := o.store.Read(sent.Key)
 	if err == nil && (c.Any() || c.Dot != sent.Dot) {

@@ -40,10 +40,10 @@ func Replace(set vclock.Set, seen vclock.Version, value vclock.Sibling, now, slo
 	return next, version, checkSiblingLimits(next)
 }
 
-// withoutExpired returns a copy of set without its expired siblings.
-//
-// There is one exception. A CRDT that Paxos has proposed hides the siblings that it was merged from. While any of
-// them is unexpired, the CRDT is kept, because removing it would make them reappear.
+// withoutExpired returns a copy of set without its expired siblings. It keeps two kinds, because dropping them
+// would bring old data back:
+//   - A merged CRDT value whose inputs are still live siblings. It hides those inputs from readers.
+//   - The tombstone of an emptied set or map, which records the removed items.
 func withoutExpired(set vclock.Set, now time.Time) vclock.Set {
 	merged := findProposedCRDT(set)
 	hidesSome := slices.ContainsFunc(set.Siblings, func(s vclock.Sibling) bool { return merged.includes(s) && !Expired(s, now) })
@@ -99,14 +99,13 @@ func HasMergedSiblings(set vclock.Set) bool {
 	return slices.ContainsFunc(set.Siblings, findProposedCRDT(set).includes)
 }
 
-// A proposedCRDT describes a counter, set or map that a Paxos ballot built by merging siblings. Those siblings stay
-// in the record until the proposal is chosen. Meanwhile reads must ignore them, or they would affect when the value
-// expires (rule: replace-when-chosen). The zero value includes no siblings.
+// A proposedCRDT is a counter, set or map that a Paxos write computed by merging a key's siblings. Reads use it to
+// recognize and skip those inputs, which stay stored until the write commits (rule: replace-when-chosen). Otherwise
+// the inputs' old TTLs would affect when the key expires. The zero value matches no sibling.
 type proposedCRDT struct {
 	dot     vclock.Dot
 	context vclock.History
-	// isNoOp is set if Paxos proposed an existing value unchanged. context then includes that value's original
-	// write ID.
+	// isNoOp is set if the value was written outside Paxos, and Paxos only proposed it again unchanged.
 	isNoOp bool
 }
 
@@ -114,8 +113,8 @@ func findProposedCRDT(set vclock.Set) proposedCRDT {
 	if len(set.Siblings) < 2 {
 		return proposedCRDT{}
 	}
-	// Paxos can propose a new value, or repeat an existing one. Prefer a new value. Both kinds are stored under a
-	// Paxos write ID, so tell them apart by the original ID that VisibleSibling restores.
+	// Look first for a sibling whose value Paxos computed. Failing that, take one that Paxos only proposed again
+	// unchanged.
 	strong := slices.IndexFunc(set.Siblings, func(s vclock.Sibling) bool { return paxos.VisibleSibling(s).Dot.Strong() })
 	if strong < 0 {
 		strong = slices.IndexFunc(set.Siblings, func(s vclock.Sibling) bool { return s.Dot.Strong() })
@@ -136,8 +135,7 @@ func (m proposedCRDT) includes(s vclock.Sibling) bool {
 		return m.context.Contains(s.Dot)
 	}
 	shown := paxos.VisibleSibling(s)
-	// If Paxos only re-proposed several concurrent CRDT values, it did not merge them. Each must stay visible, so
-	// none counts as included in m.
+	// Proposing values again unchanged does not merge them, so each CRDT among them must stay visible.
 	reproposedChanges := m.isNoOp && crdt.Encoded(shown.Value)
 	return !shown.Dot.Strong() && m.context.Contains(shown.Dot) && !reproposedChanges
 }
