@@ -158,7 +158,9 @@ func (g *multiKeyRead) addToNextOwnerBatch(readIndex int, batches *ownerBatches,
 
 // getBatched reads keys with one message per owner. It returns the indexes of the keys that must be read
 // individually, to repair a difference or to get an exact error.
-func (c *Coordinator) getBatched(ctx context.Context, keys []string, level Level, packing ResultAllocationMode, keyIndexes []int, got []Found) (retryIndividually []int) {
+func (c *Coordinator) getBatched(
+	ctx context.Context, keys []string, level Level, packing ResultAllocationMode, keyIndexes []int, got []Found,
+) (retryIndividually []int) {
 	deadline, ended := c.life.Deadline(ctx)
 	v, err := c.ViewForRead(ctx, level, deadline)
 	if ended != nil || err != nil {

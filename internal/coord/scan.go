@@ -298,7 +298,9 @@ func ownerRankForScan(t *cluster.Target) int {
 
 // longestRangeServedByOwners returns the longest token range from firstToken that the chosen owners can serve. The
 // range stops before endPartition.
-func (s *Scan) longestRangeServedByOwners(v *cluster.View, firstToken uint64, endPartition int, chosen []cluster.Target, failed map[uint64]error) *tokenRange {
+func (s *Scan) longestRangeServedByOwners(
+	v *cluster.View, firstToken uint64, endPartition int, chosen []cluster.Target, failed map[uint64]error,
+) *tokenRange {
 	first := v.Ring.Partition(firstToken)
 	hasSameChoice := func(p int) bool {
 		f := Failure{Op: OpScan, Level: s.level}
@@ -343,7 +345,9 @@ const (
 
 // readAhead fills up a page, which starts at firstToken, by appending records from the following token ranges. It
 // stops at the first error or slow owner, and leaves that range to the next page.
-func (s *Scan) readAhead(ctx context.Context, records []ScannedRecord, firstToken uint64, filledFraction float64, began, deadline time.Time) []ScannedRecord {
+func (s *Scan) readAhead(
+	ctx context.Context, records []ScannedRecord, firstToken uint64, filledFraction float64, began, deadline time.Time,
+) []ScannedRecord {
 	// Wait longer for the owners if the page's first token range was slow. Stop reading ahead after half of the
 	// call's timeout, so that the page reaches the caller well before its deadline.
 	wait := max(s.wait, pageWaitFactor*run.Since(began))
