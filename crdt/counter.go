@@ -63,7 +63,7 @@ func (r countedRequest) compare(s countedRequest) int {
 // IDs are all kept.
 func mergeCounters(a counter, seenA mergeContext, b counter, seenB mergeContext) counter {
 	totals := mergeItems(a.totals, seenA, b.totals, seenB)
-	requests, lostA, lostB := mergeByDots(a.requests, seenA, b.requests, seenB)
+	requests, droppedA, droppedB := mergeByDots(a.requests, seenA, b.requests, seenB)
 	prevails := func(one, other counter) bool {
 		return slices.ContainsFunc(totals, func(t actorTotal) bool {
 			return t.dot.Strong() && slices.Contains(one.totals, t) && !slices.Contains(other.totals, t)
@@ -72,9 +72,9 @@ func mergeCounters(a counter, seenA mergeContext, b counter, seenB mergeContext)
 	switch {
 	case !seenA.mayHaveLosingBallots:
 	case prevails(a, b):
-		requests = insertAllByDot(requests, lostA)
+		requests = insertAllByDot(requests, droppedA)
 	case prevails(b, a):
-		requests = insertAllByDot(requests, lostB)
+		requests = insertAllByDot(requests, droppedB)
 	}
 	return counter{totals, requests}
 }
@@ -89,13 +89,13 @@ func (c *counter) valueWithoutDuplicates(duplicates []duplicateRequest) int128 {
 		sum.add(t.n)
 	}
 	for _, r := range duplicates {
-		sum.sub(c.requests[r.again].delta)
+		sum.sub(c.requests[r.repeatIndex].delta)
 	}
 	return sum
 }
 
 // A duplicateRequest holds the indexes of two requests with the same ID: the first such request and a later one.
-type duplicateRequest struct{ first, again int }
+type duplicateRequest struct{ firstIndex, repeatIndex int }
 
 // duplicateRequests returns the requests that were counted more than once, in order. Only concurrent mutations create
 // duplicates.
@@ -139,7 +139,7 @@ func (c *counter) findDuplicates() (found []duplicateRequest) {
 //
 // actorEnded, if not nil, identifies the actors that will never write again. Their totals are folded into the total
 // of d's actor, unless that would overflow.
-func (c counter) add(d vclock.Dot, delta int64, id string, actorEnded func(vclock.Dot) bool) (counter, error) {
+func (c counter) add(d vclock.Dot, delta int64, requestID string, actorEnded func(vclock.Dot) bool) (counter, error) {
 	var own int128
 	var totals []actorTotal
 	for _, t := range c.totals {
@@ -149,36 +149,36 @@ func (c counter) add(d vclock.Dot, delta int64, id string, actorEnded func(vcloc
 			totals = append(totals, t)
 		}
 	}
-	known := id != "" && slices.ContainsFunc(c.requests, func(r countedRequest) bool { return r.id == id })
+	known := requestID != "" && slices.ContainsFunc(c.requests, func(r countedRequest) bool { return r.id == requestID })
 	requests := c.requests
 	duplicates := c.duplicateRequests()
-	if id != "" || len(duplicates) > 0 {
+	if requestID != "" || len(duplicates) > 0 {
 		requests = append(make([]countedRequest, 0, len(requests)+1), requests...)
 	}
 	for _, at := range slices.Backward(duplicates) {
-		r := requests[at.again]
+		r := requests[at.repeatIndex]
 		if r.dot.Actor == d.Actor || (actorEnded != nil && actorEnded(r.dot) && !hasTotalForActor(totals, r.dot.Actor)) {
 			// This request was counted twice, so subtract the duplicate. Only the actor whose total includes the
 			// duplicate may do so.
 			own.sub(r.delta)
-			requests = slices.Delete(requests, at.again, at.again+1)
+			requests = slices.Delete(requests, at.repeatIndex, at.repeatIndex+1)
 		}
 	}
 	if !known {
 		own.add(delta)
-		if id != "" {
-			requests = slices.Insert(requests, insertionIndex(requests, d), countedRequest{d, id, delta})
+		if requestID != "" {
+			requests = slices.Insert(requests, insertionIndex(requests, d), countedRequest{d, requestID, delta})
 		}
 	}
 	n, err := own.int64()
 	next := counter{insertByDot(totals, actorTotal{d, n}), requests}
 	switch {
 	case err != nil && actorEnded != nil:
-		return c.add(d, delta, id, nil)
+		return c.add(d, delta, requestID, nil)
 	case err != nil && known:
 		next = c.addInSeparateTotal(d, 0, "")
 	case err != nil:
-		next = c.addInSeparateTotal(d, delta, id)
+		next = c.addInSeparateTotal(d, delta, requestID)
 	}
 	if len(duplicates) > 0 {
 		// Recompute the list of requests that were counted twice, because some may have been corrected above. An
@@ -196,7 +196,7 @@ func (c counter) add(d vclock.Dot, delta int64, id string, actorEnded func(vcloc
 // int64. The counter's value may still be in range, because other actors' totals may have the opposite sign.
 //
 // Increments that were counted twice stay recorded, so that reads continue to subtract them.
-func (c counter) addInSeparateTotal(d vclock.Dot, delta int64, id string) counter {
+func (c counter) addInSeparateTotal(d vclock.Dot, delta int64, requestID string) counter {
 	next := counter{requests: c.requests}
 	n := delta
 	for _, t := range c.totals {
@@ -208,8 +208,8 @@ func (c counter) addInSeparateTotal(d vclock.Dot, delta int64, id string) counte
 		}
 	}
 	next.totals = insertByDot(next.totals, actorTotal{d, n})
-	if id != "" {
-		next.requests = insertByDot(next.requests, countedRequest{d, id, delta})
+	if requestID != "" {
+		next.requests = insertByDot(next.requests, countedRequest{d, requestID, delta})
 	}
 	return next
 }
@@ -232,8 +232,8 @@ func (c counter) dropOldestRequestIDs(duplicates []duplicateRequest) counter {
 	}
 	countedTwice := make([]bool, len(c.requests))
 	for _, r := range duplicates {
-		countedTwice[r.first] = true
-		countedTwice[r.again] = true
+		countedTwice[r.firstIndex] = true
+		countedTwice[r.repeatIndex] = true
 	}
 	kept := make([]countedRequest, 0, len(c.requests))
 	for i, r := range c.requests {

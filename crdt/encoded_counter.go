@@ -53,8 +53,8 @@ func ParseCounter(b []byte) (c EncodedCounter, ok bool) {
 func (c EncodedCounter) Context() vclock.History { return c.context }
 
 // See returns a copy of c whose causal context also includes the given history, like State.See.
-func (c EncodedCounter) See(seen vclock.History) EncodedCounter {
-	c.context = c.context.Join(seen)
+func (c EncodedCounter) See(historyToAdd vclock.History) EncodedCounter {
+	c.context = c.context.Join(historyToAdd)
 	return c
 }
 
@@ -68,20 +68,20 @@ func (c EncodedCounter) AppendApplied(dst []byte, m Mutation, d vclock.Dot, acto
 	if b, ok := c.applyWithoutDecoding(dst, m.Delta, m.Request, d); ok {
 		return b, nil
 	}
-	return decodeApplyAndAppend(dst, c.b, c.context, m, d, actorEnded)
+	return applyByDecoding(dst, c.b, c.context, m, d, actorEnded)
 }
 
 // applyWithoutDecoding increments the counter by copying its encoding, replacing the total and appending the
 // request ID. It returns false if the slow path is needed: d is from a new actor, some request was counted twice,
 // or the total overflows.
-func (c EncodedCounter) applyWithoutDecoding(dst []byte, delta int64, id string, d vclock.Dot) (_ []byte, ok bool) {
+func (c EncodedCounter) applyWithoutDecoding(dst []byte, delta int64, requestID string, d vclock.Dot) (_ []byte, ok bool) {
 	if d.Actor != c.actor || c.requests > MaxRequests {
 		return nil, false
 	}
 	var known, duplicates bool
 	if c.requests > 0 {
 		// Call findRequestID only if necessary, because its large frame would grow the stack.
-		known, duplicates = c.findRequestID(id)
+		known, duplicates = c.findRequestID(requestID)
 	}
 	var sum int128
 	sum.add(c.total)
@@ -93,7 +93,7 @@ func (c EncodedCounter) applyWithoutDecoding(dst []byte, delta int64, id string,
 		return nil, false
 	}
 
-	remembers := id != "" && !known
+	remembers := requestID != "" && !known
 	kept := c.b[c.start:]
 	requests := c.requests
 	if remembers && requests == MaxRequests {
@@ -106,7 +106,7 @@ func (c EncodedCounter) applyWithoutDecoding(dst []byte, delta int64, id string,
 	const totalBytes = 2*countBytes + minDotBytes + binary.MaxVarintLen64
 	w := writer{b: dst, actors: []uint64{c.actor}, size: totalBytes + len(kept)}
 	if remembers {
-		w.size += minDotBytes + binary.MaxVarintLen64 + 1 + len(id)
+		w.size += minDotBytes + binary.MaxVarintLen64 + 1 + len(requestID)
 	}
 	w.writeHeader(CounterKind, c.context.Add(d))
 	w.writeCount(1)
@@ -115,7 +115,7 @@ func (c EncodedCounter) applyWithoutDecoding(dst []byte, delta int64, id string,
 	w.writeCount(requests)
 	w.b = append(w.b, kept...)
 	if remembers {
-		w.writeRequest(countedRequest{d, id, delta})
+		w.writeRequest(countedRequest{d, requestID, delta})
 	}
 	return w.b, true
 }
@@ -134,7 +134,7 @@ func requestIDRange(requests []byte, offset int) (from, to int) {
 
 // findRequestID reports whether the counter contains id, and whether it contains any ID twice. There must be at
 // most MaxRequests IDs. It uses a hash table on the stack, like counter.findDuplicates.
-func (c EncodedCounter) findRequestID(id string) (known, duplicates bool) {
+func (c EncodedCounter) findRequestID(id string) (found, hasDuplicates bool) {
 	// A span is the byte range of one request ID. A counter has at most MaxRequests encoded requests of under 100
 	// bytes each, so the offsets fit in 16 bits.
 	type span struct{ from, to uint16 }
@@ -143,12 +143,12 @@ func (c EncodedCounter) findRequestID(id string) (known, duplicates bool) {
 	for from, to := 0, 0; to < len(requests); {
 		from, to = requestIDRange(requests, to)
 		other := requests[from:to]
-		known = known || string(other) == id
+		found = found || string(other) == id
 		slot := maphash.Bytes(idSeed, other) % uint64(len(table))
 		for ; table[slot].to != 0; slot = (slot + 1) % uint64(len(table)) {
-			duplicates = duplicates || bytes.Equal(requests[table[slot].from:table[slot].to], other)
+			hasDuplicates = hasDuplicates || bytes.Equal(requests[table[slot].from:table[slot].to], other)
 		}
 		table[slot] = span{uint16(from), uint16(to)}
 	}
-	return known, duplicates
+	return found, hasDuplicates
 }

@@ -62,12 +62,12 @@ func (s EncodedSet) AppendApplied(dst []byte, m Mutation, d vclock.Dot) ([]byte,
 	if b, ok := s.applyWithoutDecoding(dst, sortedSetChanges(d, m.Add, m.Drop), d); ok {
 		return b, nil
 	}
-	return decodeApplyAndAppend(dst, s.b, s.context, m, d, nil)
+	return applyByDecoding(dst, s.b, s.context, m, d, nil)
 }
 
-// decodeApplyAndAppend is the slow path of AppendApplied. It decodes the state, merges context into it, applies m, and
+// applyByDecoding is the slow path of AppendApplied. It decodes the state, merges context into it, applies m, and
 // encodes the result.
-func decodeApplyAndAppend(
+func applyByDecoding(
 	dst, encoded []byte, context vclock.History, m Mutation, d vclock.Dot, actorEnded func(vclock.Dot) bool,
 ) ([]byte, error) {
 	state, err := Decode(encoded)

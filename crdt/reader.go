@@ -336,10 +336,10 @@ func (r *reader) byte() byte {
 }
 
 // readCount reads the length of a list, and checks that the input can hold that many items of at least size bytes.
-func (r *reader) readCount(size int) int {
+func (r *reader) readCount(minItemBytes int) int {
 	n := r.uvarint()
 	left := uint64(len(r.b) - r.off)
-	if n > left || n*uint64(size) > left { // The first test keeps the product from overflowing.
+	if n > left || n*uint64(minItemBytes) > left { // The first test keeps the product from overflowing.
 		r.fail("truncated")
 	}
 	if r.err != nil {

@@ -87,7 +87,7 @@ func (s State) Merge(t State) (State, error) { return s.merge(t, false) }
 // ballot.
 func (s State) MergeSibling(t State) (State, error) { return s.merge(t, true) }
 
-func (s State) merge(t State, siblings bool) (State, error) {
+func (s State) merge(t State, areSiblings bool) (State, error) {
 	switch {
 	case s.kind == 0:
 		return t, nil
@@ -97,14 +97,14 @@ func (s State) merge(t State, siblings bool) (State, error) {
 		return State{}, fmt.Errorf("%w: a %v and a %v", ErrKind, s.kind, t.kind)
 	}
 	context := s.context.Join(t.context)
-	merged := mergeStores(s.store, mergeContext{s.context, siblings}, t.store, mergeContext{t.context, siblings})
+	merged := mergeStores(s.store, mergeContext{s.context, areSiblings}, t.store, mergeContext{t.context, areSiblings})
 	return State{s.kind, context, merged}, nil
 }
 
 // See returns a copy of s whose causal context also includes the given history. If s lacks an item that was written
 // within that history, later merges treat the item as removed.
-func (s State) See(seen vclock.History) State {
-	s.context = s.context.Join(seen)
+func (s State) See(historyToAdd vclock.History) State {
+	s.context = s.context.Join(historyToAdd)
 	return s
 }
 
@@ -141,41 +141,41 @@ type dottedItem[T any] interface {
 
 // mergeItems merges two item lists that are sorted by dot, dropping the items that either side has removed.
 func mergeItems[T dottedItem[T]](a []T, seenA mergeContext, b []T, seenB mergeContext) []T {
-	j, lostA, lostB := mergeByDots(a, seenA, b, seenB)
-	return insertAllByDot(j, itemsOfLaterBallot(lostA, seenA, lostB, seenB))
+	merged, droppedA, droppedB := mergeByDots(a, seenA, b, seenB)
+	return insertAllByDot(merged, itemsOfLaterBallot(droppedA, seenA, droppedB, seenB))
 }
 
 // mergeByDots merges two item lists. An item is dropped if the other side has seen it and no longer has it. Dropped
 // items that were written through Paxos are returned in lostA and lostB. The caller may have to restore them,
 // because a failed Paxos proposal can make an item look removed.
-func mergeByDots[T dottedItem[T]](a []T, seenA mergeContext, b []T, seenB mergeContext) (j, lostA, lostB []T) {
+func mergeByDots[T dottedItem[T]](a []T, seenA mergeContext, b []T, seenB mergeContext) (merged, droppedA, droppedB []T) {
 	for len(a) > 0 || len(b) > 0 {
 		switch {
 		case len(b) == 0 || (len(a) > 0 && a[0].itemDot().Less(b[0].itemDot())):
 			if !seenB.Contains(a[0].itemDot()) {
-				j = append(j, a[0])
+				merged = append(merged, a[0])
 			} else if a[0].itemDot().Strong() {
-				lostA = append(lostA, a[0])
+				droppedA = append(droppedA, a[0])
 			}
 			a = a[1:]
 		case len(a) == 0 || b[0].itemDot().Less(a[0].itemDot()):
 			if !seenA.Contains(b[0].itemDot()) {
-				j = append(j, b[0])
+				merged = append(merged, b[0])
 			} else if b[0].itemDot().Strong() {
-				lostB = append(lostB, b[0])
+				droppedB = append(droppedB, b[0])
 			}
 			b = b[1:]
 		default:
 			if a[0].compare(b[0]) < 0 {
-				j = append(j, b[0])
+				merged = append(merged, b[0])
 			} else {
-				j = append(j, a[0])
+				merged = append(merged, a[0])
 			}
 			a = a[1:]
 			b = b[1:]
 		}
 	}
-	return j, lostA, lostB
+	return merged, droppedA, droppedB
 }
 
 // itemsOfLaterBallot breaks the tie when each side of a merge appears to have removed the other's Paxos-written

@@ -16,7 +16,7 @@ type runningClock struct {
 
 // advance adds the time since the previous call to the elapsed time, and caps the total at limit. It reports
 // whether the cap discarded any time.
-func (c *runningClock) advance(now time.Time, limit time.Duration) (lost bool) {
+func (c *runningClock) advance(now time.Time, maxElapsed time.Duration) (wasCapped bool) {
 	if !c.started {
 		c.last = now
 		c.started = true
@@ -28,16 +28,16 @@ func (c *runningClock) advance(now time.Time, limit time.Duration) (lost bool) {
 		return false
 	}
 	c.elapsed += step
-	if c.elapsed > limit {
-		c.elapsed = limit
+	if c.elapsed > maxElapsed {
+		c.elapsed = maxElapsed
 		return true
 	}
 	return false
 }
 
-// maxHealth is the worst score that a node can give its own health; 0 is healthy. Failure detection timeouts are
+// worstHealthScore is the worst score that a node can give its own health; 0 is healthy. Failure detection timeouts are
 // multiplied by 1 plus the score.
-const maxHealth = 3
+const worstHealthScore = 3
 
 // localHealth is Lifeguard's local health multiplier (Dadgar et al. 2017, section IV.A): a node that may itself be
 // unhealthy waits longer before it suspects its peers. The score rises when the process stalls, when a probe gets
@@ -50,7 +50,7 @@ type localHealth struct {
 	disabled bool
 }
 
-func (h *localHealth) worsen()  { h.score = min(h.score+1, maxHealth) }
+func (h *localHealth) worsen()  { h.score = min(h.score+1, worstHealthScore) }
 func (h *localHealth) improve() { h.score = max(h.score-1, 0) }
 
 // scaleTimeout lengthens the timeout d according to the health score.

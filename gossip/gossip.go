@@ -99,12 +99,12 @@ type Gossip struct {
 
 	// updates lists the recently changed members, which are gossiped first.
 	updates []*member
-	// digestAt is the index of the first member to list in the next ping. Successive pings cycle through the member
+	// nextDigestIndex is the index of the first member to list in the next ping. Successive pings cycle through the member
 	// table.
-	digestAt int
-	// foundAt is the index in the member table at which the last lookup succeeded. The next lookup starts there.
-	foundAt int
-	changed []*member
+	nextDigestIndex int
+	// lastLookupIndex is the index in the member table at which the last lookup succeeded. The next lookup starts there.
+	lastLookupIndex int
+	changed         []*member
 	// suspectedByPeer is set if a peer has reported this node as suspect or dead since the last round.
 	suspectedByPeer bool
 
@@ -359,9 +359,9 @@ func (g *Gossip) searchMembers(id []byte) (at int, found bool) {
 // findMember returns the member with the given ID, or nil. Digests list members in sorted order, so it first tries
 // the entries that follow the previous result.
 func (g *Gossip) findMember(id []byte) *member {
-	for i := g.foundAt; i < min(g.foundAt+4, len(g.members)); i++ {
+	for i := g.lastLookupIndex; i < min(g.lastLookupIndex+4, len(g.members)); i++ {
 		if m := g.members[i]; m.id == string(id) {
-			g.foundAt = i
+			g.lastLookupIndex = i
 			return m
 		}
 	}
@@ -369,7 +369,7 @@ func (g *Gossip) findMember(id []byte) *member {
 	if !found {
 		return nil
 	}
-	g.foundAt = i
+	g.lastLookupIndex = i
 	return g.members[i]
 }
 
@@ -394,10 +394,10 @@ func (g *Gossip) removeMember(m *member) {
 }
 
 // newMessage returns a buffer that contains a message header.
-func (g *Gossip) newMessage(k messageKind, nonce uint64, about string) []byte {
+func (g *Gossip) newMessage(k messageKind, nonce uint64, probeTargetID string) []byte {
 	s := g.self
 	return appendHeader(make([]byte, 0, 256), &header{
-		kind: k, nonce: nonce, members: uint64(len(g.members)), about: []byte(about),
+		kind: k, nonce: nonce, members: uint64(len(g.members)), about: []byte(probeTargetID),
 		from: entry{id: []byte(s.id), addr: []byte(s.addr), version: s.version, bodyAt: s.bodyAt},
 	})
 }

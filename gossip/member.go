@@ -102,8 +102,8 @@ type member struct {
 
 // hasNewerAddrAndMeta reports whether m's address and metadata are newer than a copy that was set in the given
 // incarnation, at heartbeat bodyAt.
-func (m *member) hasNewerAddrAndMeta(incarnation, bodyAt uint64) bool {
-	return incarnation < m.incarnation || (incarnation == m.incarnation && bodyAt < m.bodyAt)
+func (m *member) hasNewerAddrAndMeta(incarnation, heartbeat uint64) bool {
+	return incarnation < m.incarnation || (incarnation == m.incarnation && heartbeat < m.bodyAt)
 }
 
 func (m *member) snapshot() Member {

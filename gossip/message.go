@@ -194,9 +194,9 @@ func (r *reader) uvarint() uint64 {
 }
 
 // string reads a string with a one-byte length prefix. A length outside [low, high] marks the message as malformed.
-func (r *reader) string(low, high int) []byte {
+func (r *reader) string(minLen, maxLen int) []byte {
 	s := r.bytes(uint64(r.byte()))
-	if len(s) < low || len(s) > high {
+	if len(s) < minLen || len(s) > maxLen {
 		r.bad = true
 	}
 	return s

@@ -60,11 +60,11 @@ func (g *Gossip) markProbed(m *member) {
 
 // ping sends m a probe, filled with a gossip digest up to limit bytes. The probe includes this node's view of m, so
 // that m can refute a suspicion.
-func (g *Gossip) ping(m *member, limit int) {
+func (g *Gossip) ping(m *member, maxBytes int) {
 	g.markProbed(m)
 	b := appendEntry(g.newMessage(kindPing, m.nonce, ""), m, false)
-	if limit > 0 {
-		b = g.appendDigest(b, limit, m)
+	if maxBytes > 0 {
+		b = g.appendDigest(b, maxBytes, m)
 	}
 	g.send(m.addr, b)
 }

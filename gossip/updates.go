@@ -5,20 +5,20 @@ import (
 	"slices"
 )
 
-// sendsPerDoubling controls how often an update is retransmitted: each node sends it with priority sendsPerDoubling
+// retransmitMultiplier controls how often an update is retransmitted: each node sends it with priority retransmitMultiplier
 // * log2(members) times (Das et al. 2002, section 4.1). After that, the update spreads only as pings cycle through
 // the member table.
 //
 // An update is a new member, or a change of incarnation, state, address or metadata. Updates are sent before other
 // entries, newest first and then round-robin.
-const sendsPerDoubling = 3
+const retransmitMultiplier = 3
 
 func (g *Gossip) queueUpdate(m *member) {
 	if m == g.self {
 		// Every message header already carries this node's version.
 		return
 	}
-	m.sendsLeft = sendsPerDoubling * bits.Len(uint(len(g.members)))
+	m.sendsLeft = retransmitMultiplier * bits.Len(uint(len(g.members)))
 	if !m.queued {
 		m.queued = true
 		g.updates = slices.Insert(g.updates, 0, m)
@@ -53,17 +53,17 @@ func (g *Gossip) appendUpdates(b []byte, limit int, skip *member) []byte {
 func (g *Gossip) appendDigest(b []byte, limit int, skip *member) []byte {
 	b = g.appendUpdates(b, (len(b)+limit)/2, skip)
 	for range len(g.members) {
-		if g.digestAt >= len(g.members) {
-			g.digestAt = 0
+		if g.nextDigestIndex >= len(g.members) {
+			g.nextDigestIndex = 0
 		}
 		mark := len(b)
-		if m := g.members[g.digestAt]; m != g.self && m != skip && !m.queued {
+		if m := g.members[g.nextDigestIndex]; m != g.self && m != skip && !m.queued {
 			b = appendEntry(b, m, false)
 			if len(b) > limit {
 				return b[:mark]
 			}
 		}
-		g.digestAt++
+		g.nextDigestIndex++
 	}
 	return b
 }

@@ -219,7 +219,7 @@ func (d *Diff) compareLeafContents(leaf uint32, s *leafSelection, theirs []liste
 	if theirParts != nil {
 		differ, err = d.compareLeafParts(leaf, s, theirParts)
 	} else {
-		differ, err = d.compareEntries(s, theirs, found)
+		differ, err = d.compareRecords(s, theirs, found)
 	}
 	if err == nil && !differ {
 		d.contradicted = append(d.contradicted, s.leaf)
@@ -248,9 +248,9 @@ func (d *Diff) compareLeafParts(leaf uint32, s *leafSelection, theirs []uint64) 
 	return true, nil
 }
 
-// compareEntries reports each record that only one side has. It sorts the peer's records in place and streams the
+// compareRecords reports each record that only one side has. It sorts the peer's records in place and streams the
 // local records, so its memory use depends only on len(theirs).
-func (d *Diff) compareEntries(s *leafSelection, theirs []listedRecord, found func(Difference)) (differ bool, err error) {
+func (d *Diff) compareRecords(s *leafSelection, theirs []listedRecord, found func(Difference)) (differ bool, err error) {
 	slices.SortFunc(theirs, listedRecord.compare)
 	matched := make([]bool, len(theirs))
 	err = s.scanRecords(d.read, func(e listedRecord, _ Digest) {
@@ -259,7 +259,7 @@ func (d *Diff) compareEntries(s *leafSelection, theirs []listedRecord, found fun
 			return
 		}
 		differ = true
-		found(Difference{e.token, e.short, true})
+		found(Difference{e.token, e.saltedDigest, true})
 	})
 	if err != nil {
 		return false, err
@@ -267,14 +267,14 @@ func (d *Diff) compareEntries(s *leafSelection, theirs []listedRecord, found fun
 	for i, e := range theirs {
 		if !matched[i] {
 			differ = true
-			found(Difference{e.token, e.short, false})
+			found(Difference{e.token, e.saltedDigest, false})
 		}
 	}
 	return differ, nil
 }
 
 func (e listedRecord) compare(f listedRecord) int {
-	return cmp.Or(cmp.Compare(e.token, f.token), cmp.Compare(e.short, f.short))
+	return cmp.Or(cmp.Compare(e.token, f.token), cmp.Compare(e.saltedDigest, f.saltedDigest))
 }
 
 var (

@@ -202,7 +202,7 @@ func appendLeafContents(dst []byte, s *leafSelection, entries []listedRecord, pa
 	for _, e := range entries {
 		binary.BigEndian.PutUint64(b[:], e.token-s.leaf.Lo)
 		dst = append(dst, b[8-width:]...)
-		dst = binary.BigEndian.AppendUint64(dst, e.short)
+		dst = binary.BigEndian.AppendUint64(dst, e.saltedDigest)
 	}
 	return dst
 }
@@ -243,9 +243,9 @@ func decodeLeafContents(data []byte, s *leafSelection) (entries []listedRecord, 
 		copy(b[8-width:], body[i*each:i*each+width])
 		offset := binary.BigEndian.Uint64(b[:])
 		e := listedRecord{s.leaf.Lo + offset, binary.BigEndian.Uint64(body[i*each+width:])}
-		if offset > s.leaf.Hi-s.leaf.Lo || !s.contains(e.short) {
+		if offset > s.leaf.Hi-s.leaf.Lo || !s.contains(e.saltedDigest) {
 			return nil, nil, nil, fmt.Errorf("%w: listing of tokens %x to %x has %x, short %x",
-				ErrMalformed, s.leaf.Lo, s.leaf.Hi, e.token, e.short)
+				ErrMalformed, s.leaf.Lo, s.leaf.Hi, e.token, e.saltedDigest)
 		}
 		entries[i] = e
 	}

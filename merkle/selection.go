@@ -48,7 +48,7 @@ func (s *leafSelection) contains(shortDigest uint64) bool {
 func leafPartCount(span Range) uint64 { return span.partIndex(Slices, span.Hi) + 1 }
 
 // A listedRecord identifies a record in a reply by its token and its 8-byte salted digest.
-type listedRecord struct{ token, short uint64 }
+type listedRecord struct{ token, saltedDigest uint64 }
 
 // scanRecords reads the leaf and calls visit for each record that s selects. visit may narrow s, which takes effect
 // from the next record.
@@ -99,7 +99,7 @@ func (s *leafSelection) listRecords(read Reader) (entries []listedRecord, parts 
 			s.halveSelection()
 			kept := 0
 			for i, e := range entries {
-				if s.contains(e.short) {
+				if s.contains(e.saltedDigest) {
 					entries[kept] = e
 					digests[kept] = digests[i]
 					kept++
@@ -139,7 +139,7 @@ func newLeafPartDigests(span Range) *leafPartDigests {
 }
 
 func (p *leafPartDigests) add(e listedRecord, d Digest) {
-	chain := &p.chains[p.span.partIndex(Slices, e.short)]
+	chain := &p.chains[p.span.partIndex(Slices, e.saltedDigest)]
 	var b [DigestBytes + entryBytes]byte
 	copy(b[:], chain[:])
 	binary.BigEndian.PutUint64(b[DigestBytes:], e.token)

@@ -28,19 +28,19 @@ type Range struct{ Lo, Hi uint64 }
 
 // maxPartOffset divides r into n parts and returns the largest offset within a part, which is the part's size minus
 // one. The size itself would overflow for a part that spans all tokens.
-func (r Range) maxPartOffset(n uint64) uint64 { return (r.Hi - r.Lo) / n }
+func (r Range) maxPartOffset(partCount uint64) uint64 { return (r.Hi - r.Lo) / partCount }
 
 // partIndex returns the index of the part that contains x when r is divided into n parts.
-func (r Range) partIndex(n, x uint64) uint64 {
-	if n == 1 {
+func (r Range) partIndex(partCount, x uint64) uint64 {
+	if partCount == 1 {
 		return 0
 	}
-	return (x - r.Lo) / (r.maxPartOffset(n) + 1)
+	return (x - r.Lo) / (r.maxPartOffset(partCount) + 1)
 }
 
 // part divides r into n parts and returns part i.
-func (r Range) part(n, i uint64) Range {
-	size := r.maxPartOffset(n)
+func (r Range) part(partCount, i uint64) Range {
+	size := r.maxPartOffset(partCount)
 	offset := i * (size + 1)
 	return Range{r.Lo + offset, r.Lo + min(offset+size, r.Hi-r.Lo)}
 }

@@ -148,9 +148,9 @@ func decodeGCHorizons(b []byte) ([]FloorRun, []byte, error) {
 }
 
 // FloorRuns run-length encodes a list that has one tombstone GC horizon per partition.
-func FloorRuns(floors []vclock.Dot) []FloorRun {
+func FloorRuns(gcHorizons []vclock.Dot) []FloorRun {
 	var runs []FloorRun
-	for _, f := range floors {
+	for _, f := range gcHorizons {
 		if n := len(runs); n > 0 && runs[n-1].Floor == f {
 			runs[n-1].Count++
 		} else {
@@ -162,7 +162,7 @@ func FloorRuns(floors []vclock.Dot) []FloorRun {
 
 // Floors expands a run-length encoded list into one tombstone GC horizon per partition. Partitions beyond the last
 // run get the zero Dot.
-func Floors(runs []FloorRun, partitionCount int) []vclock.Dot {
+func Floors(runs []FloorRun, partitionCount int) (gcHorizons []vclock.Dot) {
 	floors := make([]vclock.Dot, 0, partitionCount)
 	for _, r := range runs {
 		for range min(int(r.Count), partitionCount-len(floors)) {
@@ -174,17 +174,17 @@ func Floors(runs []FloorRun, partitionCount int) []vclock.Dot {
 
 // LowerFloors sets each partition's tombstone GC horizon in floors to the minimum of its current value and the
 // peer's value. Partitions that peerFloors does not cover are set to zero.
-func LowerFloors(floors []vclock.Dot, peerFloors []FloorRun) {
+func LowerFloors(gcHorizons []vclock.Dot, peerGCHorizons []FloorRun) {
 	p := 0
-	for _, r := range peerFloors {
-		for range min(int(r.Count), len(floors)-p) {
-			if r.Floor.Less(floors[p]) {
-				floors[p] = r.Floor
+	for _, r := range peerGCHorizons {
+		for range min(int(r.Count), len(gcHorizons)-p) {
+			if r.Floor.Less(gcHorizons[p]) {
+				gcHorizons[p] = r.Floor
 			}
 			p++
 		}
 	}
-	clear(floors[p:])
+	clear(gcHorizons[p:])
 }
 
 // An ExchangeOpened answers an OpenExchange. The encoding is, with sizes in bytes:
@@ -242,8 +242,8 @@ func CutReply(b []byte) (Reply, []byte, error) {
 
 // AppendAsk encodes the header of a request within an anti-entropy session: the message kind, such as ExchangeAsk,
 // and the session ID.
-func AppendAsk(dst []byte, kind byte, session uint64) []byte {
-	return binary.LittleEndian.AppendUint64(append(dst, kind), session)
+func AppendAsk(dst []byte, requestKind byte, sessionID uint64) []byte {
+	return binary.LittleEndian.AppendUint64(append(dst, requestKind), sessionID)
 }
 
 // DecodeAsk decodes the header written by AppendAsk and returns the remaining bytes.

@@ -37,10 +37,10 @@ type handoffTarget struct {
 	busy         bool
 	credit       int
 	due          time.Time
-	// marksDue is the earliest time to send the target another request to repair the partitions whose hints were
+	// nextRepairRequestAt is the earliest time to send the target another request to repair the partitions whose hints were
 	// dropped.
-	marksDue time.Time
-	failures int
+	nextRepairRequestAt time.Time
+	failures            int
 }
 
 // NewHandoff returns an empty Handoff that allows at most maxBytesPerTarget bytes of hints for each node.
@@ -73,8 +73,8 @@ func (h *Handoff) Kept(target uint64, hintsAdded int, bytesAdded int64) {
 
 // Marked adds dirtyMarksAdded to the number of dirty marks stored for target. A dirty mark names a partition that
 // target must repair because its hints were dropped. A negative number records deleted marks.
-func (h *Handoff) Marked(target uint64, dirtyMarksAdded int) {
-	h.getOrAddTarget(target).marks += dirtyMarksAdded
+func (h *Handoff) Marked(target uint64, dirtyPartitionsAdded int) {
+	h.getOrAddTarget(target).marks += dirtyPartitionsAdded
 }
 
 // Pending returns the backlog for target: the number of hints, the number of partitions marked for repair, and the
@@ -101,7 +101,7 @@ func (h *Handoff) Targets() []uint64 {
 // nextSendTime returns when the target's next batch is due, and reports whether there is anything to send.
 func (t *handoffTarget) nextSendTime() (at time.Time, ok bool) {
 	if t.hints == 0 {
-		return laterTime(t.due, t.marksDue), t.marks > 0
+		return laterTime(t.due, t.nextRepairRequestAt), t.marks > 0
 	}
 	return t.due, true
 }
@@ -128,8 +128,8 @@ func (h *Handoff) Due(now time.Time, isAlive func(target uint64) bool) (target u
 		return 0, 0, false
 	}
 	best.busy = true
-	if best.marks > 0 && !now.Before(best.marksDue) {
-		best.marksDue = now.Add(dirtyMarkInterval)
+	if best.marks > 0 && !now.Before(best.nextRepairRequestAt) {
+		best.nextRepairRequestAt = now.Add(dirtyMarkInterval)
 		return target, 0, true
 	}
 	return target, max(best.credit, 1), true
@@ -140,12 +140,12 @@ func (h *Handoff) Sent(target uint64) { h.getOrAddTarget(target).busy = false }
 
 // Answered records a successful reply from target. The credit c sets the size of the next batch of hints and the
 // delay before it. If c.Bytes is zero, the size stays unchanged.
-func (h *Handoff) Answered(now time.Time, target uint64, c Credit) {
+func (h *Handoff) Answered(now time.Time, target uint64, nextBatch Credit) {
 	t := h.getOrAddTarget(target)
 	t.busy = false
 	t.failures = 0
-	t.credit = cmp.Or(int(min(c.Bytes, BatchBytes)), t.credit)
-	t.due = now.Add(c.After)
+	t.credit = cmp.Or(int(min(nextBatch.Bytes, BatchBytes)), t.credit)
+	t.due = now.Add(nextBatch.After)
 }
 
 // Failed records that a batch was refused or may not have arrived, and schedules a retry with backoff.
@@ -154,7 +154,7 @@ func (h *Handoff) Failed(now time.Time, target uint64) {
 	t.busy = false
 	t.credit = initialCredit
 	t.due = now.Add(min(handoffRetryDelay<<min(t.failures, 10), maxHandoffRetryDelay))
-	t.marksDue = now
+	t.nextRepairRequestAt = now
 	t.failures++
 }
 

@@ -22,7 +22,7 @@ type Horizon struct{ Promised, Recorded uint64 }
 //
 // Every owner has received all writes up to the tombstone GC horizon. If remote lacks a value that old, the value
 // was therefore deleted. This holds only if remote comes from an owner that has lost no data.
-func Forgotten(local, remote Record, horizon vclock.Dot) (removal Record, needsRemoval bool, err error) {
+func Forgotten(local, remote Record, gcHorizon vclock.Dot) (removal Record, needsRemoval bool, err error) {
 	merged, err := Join(local, remote)
 	if err != nil {
 		return Record{}, false, err
@@ -36,18 +36,18 @@ func Forgotten(local, remote Record, horizon vclock.Dot) (removal Record, needsR
 		return Record{}, false, err
 	}
 	lose := slices.ContainsFunc(all.Siblings, func(s vclock.Sibling) bool {
-		return !horizon.Less(s.Dot) && !slices.ContainsFunc(theirs.Siblings, func(t vclock.Sibling) bool { return t.Dot == s.Dot })
+		return !gcHorizon.Less(s.Dot) && !slices.ContainsFunc(theirs.Siblings, func(t vclock.Sibling) bool { return t.Dot == s.Dot })
 	})
 	if !lose {
 		return Record{}, false, nil
 	}
 	if len(theirs.Siblings) == 0 {
-		return Record{Dot: horizon, Tombstone: true}, true, nil
+		return Record{Dot: gcHorizon, Tombstone: true}, true, nil
 	}
 	// Make the remote version vector cover all writes up to the GC horizon. A merge then treats the old values that
 	// remote lacks as overwritten, and drops them. This cannot hide a future write, because owners accept no new
 	// write that old.
-	theirs.History = theirs.History.Join(vclock.History{Floor: horizon})
+	theirs.History = theirs.History.Join(vclock.History{Floor: gcHorizon})
 	return FromSet(theirs), true, nil
 }
 
@@ -93,17 +93,17 @@ const (
 // Judge decides what an owner does with an incoming record, given how far tombstone GC has advanced. minDot and
 // maxDot identify the record's oldest and newest writes. purgeable says whether GC may already remove the record
 // (see [Record.Gone]).
-func (h Horizon) Judge(from Source, minDot, maxDot vclock.Dot, purgeable bool) Judgement {
+func (h Horizon) Judge(from Source, oldestWrite, newestWrite vclock.Dot, purgeable bool) Judgement {
 	switch {
-	case from == Fresh && maxDot.Stamp <= h.Promised:
+	case from == Fresh && newestWrite.Stamp <= h.Promised:
 		// The write arrived too late to be stored. Refuse it even if it is a tombstone that GC would purge anyway.
 		// Otherwise the owner would acknowledge a delete that it never applied.
 		return Refuse
-	case purgeable && maxDot.Stamp <= h.Recorded:
+	case purgeable && newestWrite.Stamp <= h.Recorded:
 		return Ignore
-	case from == Counted && minDot.Stamp > h.Recorded:
+	case from == Counted && oldestWrite.Stamp > h.Recorded:
 		return Take
-	case from == Exchanged || minDot.Stamp > h.Promised:
+	case from == Exchanged || oldestWrite.Stamp > h.Promised:
 		return Take
 	}
 	return Reread

@@ -67,16 +67,16 @@ func (q *ManyRequest) AppendWrite(dst []byte) []byte {
 	return dst
 }
 
-func decodeManyRequestHeader(b []byte) (q ManyRequest, n int, rest []byte, err error) {
+func decodeManyRequestHeader(b []byte) (q ManyRequest, keyCount int, rest []byte, err error) {
 	if len(b) < manyHeaderSize {
 		return q, 0, nil, ErrMalformed
 	}
 	q = ManyRequest{To: binary.LittleEndian.Uint64(b), Epoch: binary.LittleEndian.Uint64(b[8:]), Stamp: binary.LittleEndian.Uint64(b[16:])}
-	n = int(binary.LittleEndian.Uint16(b[24:]))
-	if n == 0 || n > ManyKeys {
+	keyCount = int(binary.LittleEndian.Uint16(b[24:]))
+	if keyCount == 0 || keyCount > ManyKeys {
 		return q, 0, nil, ErrMalformed
 	}
-	return q, n, b[manyHeaderSize:], nil
+	return q, keyCount, b[manyHeaderSize:], nil
 }
 
 // DecodeReadMany decodes a request to read. Keys alias b.

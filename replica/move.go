@@ -86,8 +86,8 @@ func DecodePull(b []byte) (Pull, error) {
 
 // AppendHave appends the token and fingerprint of r to a Pull.Have list, which tells the owner not to send that
 // record.
-func AppendHave(dst []byte, token uint64, r *KeyRecord) []byte {
-	return appendUint64s(dst, token, r.fingerprint())
+func AppendHave(skipList []byte, token uint64, alreadyStored *KeyRecord) []byte {
+	return appendUint64s(skipList, token, alreadyStored.fingerprint())
 }
 
 // Has reports whether the requester already has r. Successive calls must have ascending tokens, because Has drops
@@ -138,7 +138,7 @@ func (p *Pulled) AppendHead(dst []byte, count int) []byte {
 }
 
 // AppendPulled appends one record to a page whose header was written by Pulled.AppendHead.
-func AppendPulled(dst []byte, r *KeyRecord) []byte { return appendKeyRecord(dst, r) }
+func AppendPulled(page []byte, r *KeyRecord) []byte { return appendKeyRecord(page, r) }
 
 // AppendBlocksHead encodes the length prefix of Blocks, which follows the records. Blocks must not be empty.
 func (p *Pulled) AppendBlocksHead(dst []byte) []byte {

@@ -39,7 +39,7 @@ func (n Need) Prefix(ownerCount int) (ownersToAsk int) {
 
 // Rest returns the quorum that the owners in remainingMask must still meet, given that the owners in answeredMask
 // have answered. In the result, the remaining owners are renumbered from 0.
-func (n Need) Rest(answeredMask, remainingMask uint64) Need {
+func (n Need) Rest(answeredMask, remainingMask uint64) (remainingQuorum Need) {
 	rest := Need{Count: max(n.Count-countOwners(answeredMask), 0)}
 	for _, g := range n.Groups {
 		left := Group{Count: g.Count - countOwners(answeredMask&g.Of)}

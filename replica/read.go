@@ -112,11 +112,11 @@ func (r *Read) mergeAnswer(rec Record) (Record, error) {
 // Absent records that an owner has no record of the key. gcHorizon is the timestamp up to which that owner may have
 // purged tombstones and expired values. If the other owners hold only such purgeable data, the owner counts as up
 // to date.
-func (r *Read) Absent(owner int, gcHorizon uint64) {
-	r.Answer(owner, Record{})
-	if r.answered>>owner&1 == 1 {
-		r.absent |= 1 << owner
-		r.horizons[owner] = gcHorizon
+func (r *Read) Absent(ownerWithoutRecord int, gcHorizon uint64) {
+	r.Answer(ownerWithoutRecord, Record{})
+	if r.answered>>ownerWithoutRecord&1 == 1 {
+		r.absent |= 1 << ownerWithoutRecord
+		r.horizons[ownerWithoutRecord] = gcHorizon
 	}
 }
 
@@ -157,7 +157,7 @@ func (r *Read) SpansRound() (gcAdvancedDuringRead bool) {
 }
 
 // upToDateOwners returns the set of owners that hold the merged record or have already purged it.
-func (r *Read) upToDateOwners() uint64 {
+func (r *Read) upToDateOwners() (mask uint64) {
 	all := r.holders
 	if r.absent&^all == 0 || !r.merged.Found() {
 		return all
@@ -179,9 +179,9 @@ func (r *Read) Fail(owner int) {
 
 // Damaged records that an owner found its copy corrupt. Such a reply does not count towards the quorum, because
 // corruption must not look like a value or a missing key (invariant I8).
-func (r *Read) Damaged(owner int) {
-	r.Fail(owner)
-	r.corrupt |= 1 << owner & r.failed
+func (r *Read) Damaged(ownerWithCorruptCopy int) {
+	r.Fail(ownerWithCorruptCopy)
+	r.corrupt |= 1 << ownerWithCorruptCopy & r.failed
 }
 
 // Possible reports whether the owners that have not failed can still meet the quorum.
@@ -230,8 +230,8 @@ func (r *Read) Settle() (digestsAddNothing bool) {
 
 // isLegacyDigestOf reports whether r is a digest of s in the form that releases up to 0.5.0 send. Those releases
 // hash the sibling values as well as their metadata.
-func (r Record) isLegacyDigestOf(s Record) bool {
-	return s.Causal && r.Dot == s.Dot && r.Same(s.AsDigest())
+func (r Record) isLegacyDigestOf(full Record) bool {
+	return full.Causal && r.Dot == full.Dot && r.Same(full.AsDigest())
 }
 
 // Joined returns the merge of all answers that were not digests.

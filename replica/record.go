@@ -45,7 +45,7 @@ func (r Record) AsDigest() Record {
 // AsSkeletonDigest is like AsDigest but hashes only the record's skeleton: its version metadata, without the bytes
 // of the values. That is cheaper for large values. A Read accepts both kinds of digest, but releases up to 0.5.0
 // treat a skeleton digest as a mismatch.
-func (r Record) AsSkeletonDigest() Record {
+func (r Record) AsSkeletonDigest() (metadataDigest Record) {
 	d := Record{Dot: r.Dot, Causal: r.Causal, Tombstone: r.Tombstone, Deadline: r.Deadline, Digest: true}
 	if r.Causal {
 		// The hash input starts with a zero byte. The input of AsDigest never does, so the two kinds of digest
@@ -121,8 +121,8 @@ func (r Record) Same(s Record) bool {
 
 // isCopyWithoutExpiredValue reports whether r and s are the same last-writer-wins write, except that r's value was
 // discarded after it expired.
-func (r Record) isCopyWithoutExpiredValue(s Record) bool {
-	return r.Deadline < 0 && s.Deadline > 0 && r.Dot == s.Dot
+func (r Record) isCopyWithoutExpiredValue(original Record) bool {
+	return r.Deadline < 0 && original.Deadline > 0 && r.Dot == original.Dot
 }
 
 // Join merges two records of one key. The order of merging does not matter (invariant I2). The result may alias
@@ -151,7 +151,7 @@ func Join(a, b Record) (Record, error) {
 }
 
 // Set returns the record as a set of siblings. The zero Record yields the zero Set.
-func (r Record) Set() (vclock.Set, error) {
+func (r Record) Set() (siblings vclock.Set, err error) {
 	if r.Causal {
 		s, err := vclock.DecodeSet(r.Value)
 		if err != nil {

@@ -56,10 +56,10 @@ type Rota struct {
 	rng                *rand.Rand
 	nextExchangeAt     time.Time
 	consecutiveRepairs int
-	// urgentWalks is how many more passes over the partitions that need repair will run without rate limiting.
+	// urgentPassesLeft is how many more passes over the partitions that need repair will run without rate limiting.
 	// Hurry sets it.
-	urgentWalks int
-	peers       map[uint64]*peerSchedule
+	urgentPassesLeft int
+	peers            map[uint64]*peerSchedule
 }
 
 type peerSchedule struct {
@@ -76,13 +76,13 @@ type peerSchedule struct {
 	repairRetryAt time.Time
 	// deferrals counts how many times in a row the periodic exchange with the peer was postponed.
 	deferrals int
-	// nextWalk holds the partitions for the next repair pass, mapped to true if they need a full comparison.
-	nextWalk map[uint32]bool
-	// walk holds the remaining partitions of the current repair pass, in ascending order.
-	walk                 []uint32
+	// nextPass holds the partitions for the next repair pass, mapped to true if they need a full comparison.
+	nextPass map[uint32]bool
+	// currentPass holds the remaining partitions of the current repair pass, in ascending order.
+	currentPass          []uint32
 	walkIsFullComparison bool
-	// walkToken is the ring position at which the repair of the partitions in walk continues.
-	walkToken uint64
+	// passResumeToken is the ring position at which the repair of the partitions in walk continues.
+	passResumeToken uint64
 }
 
 // NewRota returns the schedule for a node that starts now. The generator rng must be seeded differently at each
@@ -96,7 +96,7 @@ func NewRota(now time.Time, rng *rand.Rand) *Rota {
 func (r *Rota) getOrAddPeer(uid uint64) *peerSchedule {
 	p := r.peers[uid]
 	if p == nil {
-		p = &peerSchedule{uid: uid, nextWalk: map[uint32]bool{}}
+		p = &peerSchedule{uid: uid, nextPass: map[uint32]bool{}}
 		r.peers[uid] = p
 	}
 	return p
@@ -105,8 +105,8 @@ func (r *Rota) getOrAddPeer(uid uint64) *peerSchedule {
 // Need schedules a repair of the partition with each of the given peers, which are its other owners.
 func (r *Rota) Need(partition uint32, peersToRepairWith []uint64) {
 	for _, uid := range peersToRepairWith {
-		if p := r.getOrAddPeer(uid); !p.nextWalk[partition] {
-			p.nextWalk[partition] = false
+		if p := r.getOrAddPeer(uid); !p.nextPass[partition] {
+			p.nextPass[partition] = false
 		}
 	}
 }
@@ -116,7 +116,7 @@ func (r *Rota) Need(partition uint32, peersToRepairWith []uint64) {
 func (r *Rota) Keep(sharesPartition func(peer uint64) bool) (droppedPartitions []uint32) {
 	for uid, p := range r.peers {
 		if !sharesPartition(uid) {
-			droppedPartitions = slices.AppendSeq(append(droppedPartitions, p.walk...), maps.Keys(p.nextWalk))
+			droppedPartitions = slices.AppendSeq(append(droppedPartitions, p.currentPass...), maps.Keys(p.nextPass))
 			delete(r.peers, uid)
 		}
 	}
@@ -136,8 +136,8 @@ func (r *Rota) KeepShared(shared func(peer uint64) []uint32) (droppedPartitions 
 			droppedPartitions = append(droppedPartitions, partition)
 			return true
 		}
-		p.walk = slices.DeleteFunc(p.walk, apart)
-		maps.DeleteFunc(p.nextWalk, func(partition uint32, _ bool) bool { return apart(partition) })
+		p.currentPass = slices.DeleteFunc(p.currentPass, apart)
+		maps.DeleteFunc(p.nextPass, func(partition uint32, _ bool) bool { return apart(partition) })
 		if len(both) == 0 {
 			delete(r.peers, uid)
 		}
@@ -150,7 +150,7 @@ func (r *Rota) KeepShared(shared func(peer uint64) []uint32) (droppedPartitions 
 // cannot serve until the repairs finish.
 func (r *Rota) Hurry(now time.Time, peerCount int) {
 	r.nextExchangeAt = now
-	r.urgentWalks = peerCount
+	r.urgentPassesLeft = peerCount
 	for _, p := range r.peers {
 		p.retryAt = time.Time{}
 		p.repairRetryAt = time.Time{}
@@ -158,7 +158,7 @@ func (r *Rota) Hurry(now time.Time, peerCount int) {
 }
 
 // Hurries reports whether the urgent repairs that Hurry started are still running.
-func (r *Rota) Hurries() (hasUrgentRepairs bool) { return r.urgentWalks > 0 }
+func (r *Rota) Hurries() (hasUrgentRepairs bool) { return r.urgentPassesLeft > 0 }
 
 // Turn returns the earliest time at which the next anti-entropy exchange may start.
 func (r *Rota) Turn() (nextExchangeAt time.Time) { return r.nextExchangeAt }
@@ -183,27 +183,27 @@ func (r *Rota) Next(now time.Time, livePeers []uint64, shared func(peer uint64) 
 		if !now.Before(p.nextVerifyAt) {
 			p.nextVerifyAt = now.Add(verifyInterval)
 			for _, partition := range shared(uid) {
-				p.nextWalk[partition] = true
+				p.nextPass[partition] = true
 			}
 		}
 		if best == nil || p.lastRoutineAt.Before(best.lastRoutineAt) {
 			best = p
 			w = ExchangeWork{Peer: uid, Routine: true, From: p.resumeToken}
 		}
-		if len(p.walk)+len(p.nextWalk) > 0 && !now.Before(p.repairRetryAt) && (inNeed == nil || p.lastAttemptAt.Before(inNeed.lastAttemptAt)) {
+		if len(p.currentPass)+len(p.nextPass) > 0 && !now.Before(p.repairRetryAt) && (inNeed == nil || p.lastAttemptAt.Before(inNeed.lastAttemptAt)) {
 			inNeed = p
 		}
 	}
 	switch {
 	case best == nil:
 		return w, false
-	case inNeed != nil && (r.consecutiveRepairs < maxConsecutiveRepairs || r.urgentWalks > 0):
+	case inNeed != nil && (r.consecutiveRepairs < maxConsecutiveRepairs || r.urgentPassesLeft > 0):
 		best = inNeed
 		w = inNeed.nextRepairWork()
 		r.consecutiveRepairs++
 	default:
 		r.consecutiveRepairs = 0
-		r.urgentWalks = 0
+		r.urgentPassesLeft = 0
 	}
 	best.lastAttemptAt = now
 	return w, true
@@ -211,27 +211,27 @@ func (r *Rota) Next(now time.Time, livePeers []uint64, shared func(peer uint64) 
 
 // nextRepairWork returns the next step of the current repair pass, and starts a new pass if necessary.
 func (p *peerSchedule) nextRepairWork() ExchangeWork {
-	if len(p.walk) == 0 {
-		p.walk = slices.Sorted(maps.Keys(p.nextWalk))
-		p.walkToken = 0
+	if len(p.currentPass) == 0 {
+		p.currentPass = slices.Sorted(maps.Keys(p.nextPass))
+		p.passResumeToken = 0
 		p.walkIsFullComparison = false
-		for _, whole := range p.nextWalk {
+		for _, whole := range p.nextPass {
 			p.walkIsFullComparison = p.walkIsFullComparison || whole
 		}
-		clear(p.nextWalk)
+		clear(p.nextPass)
 	}
-	return ExchangeWork{Peer: p.uid, From: p.walkToken, Partitions: slices.Clone(p.walk), Whole: p.walkIsFullComparison}
+	return ExchangeWork{Peer: p.uid, From: p.passResumeToken, Partitions: slices.Clone(p.currentPass), Whole: p.walkIsFullComparison}
 }
 
 // deferOmittedPartitions postpones the repair of the partitions that the caller has removed from w.Partitions. They
 // move from the current repair pass to the next.
 func (p *peerSchedule) deferOmittedPartitions(w ExchangeWork) {
-	for _, partition := range p.walk {
+	for _, partition := range p.currentPass {
 		if !containsPartition(w.Partitions, partition) {
-			p.nextWalk[partition] = p.nextWalk[partition] || w.Whole
+			p.nextPass[partition] = p.nextPass[partition] || w.Whole
 		}
 	}
-	p.walk = slices.Clone(w.Partitions)
+	p.currentPass = slices.Clone(w.Partitions)
 }
 
 // Done records that the exchange w has finished, and returns the partitions that need no further repair with any
@@ -240,16 +240,16 @@ func (p *peerSchedule) deferOmittedPartitions(w ExchangeWork) {
 // The exchange read the given number of records and stopped at endToken. isLast says whether that is the end of the
 // ring. The argument compared lists the partitions that were fully covered, in ascending order. Partitions that the
 // caller has removed from w are repaired later.
-func (r *Rota) Done(now time.Time, w ExchangeWork, compared []uint32, isLast bool, endToken uint64, records int) (repaired []uint32) {
+func (r *Rota) Done(now time.Time, w ExchangeWork, compared []uint32, reachedRingEnd bool, endToken uint64, recordsRead int) (repaired []uint32) {
 	p := r.peers[w.Peer]
-	reading := time.Duration(records) * time.Second / recordsPerSecond
-	if r.urgentWalks > 0 && !w.Whole {
+	reading := time.Duration(recordsRead) * time.Second / recordsPerSecond
+	if r.urgentPassesLeft > 0 && !w.Whole {
 		reading = 0
 	}
 	p.retryAt = time.Time{}
 	r.nextExchangeAt = laterTime(r.nextExchangeAt, now.Add(reading))
 	if w.Routine {
-		if !isLast {
+		if !reachedRingEnd {
 			p.resumeToken = endToken + 1
 			r.nextExchangeAt = now.Add(reading)
 			return nil
@@ -260,14 +260,14 @@ func (r *Rota) Done(now time.Time, w ExchangeWork, compared []uint32, isLast boo
 		return nil
 	}
 	p.deferOmittedPartitions(w)
-	p.walk = slices.DeleteFunc(p.walk, func(partition uint32) bool { return containsPartition(compared, partition) })
-	p.walkToken = endToken + 1
-	if len(p.walk) > 0 {
+	p.currentPass = slices.DeleteFunc(p.currentPass, func(partition uint32) bool { return containsPartition(compared, partition) })
+	p.passResumeToken = endToken + 1
+	if len(p.currentPass) > 0 {
 		// The repair pass is unfinished, so continue as soon as the read rate limit allows.
 		r.nextExchangeAt = now.Add(reading)
-	} else if r.urgentWalks > 0 {
+	} else if r.urgentPassesLeft > 0 {
 		r.nextExchangeAt = now.Add(reading)
-		r.urgentWalks = r.urgentWalks - 1
+		r.urgentPassesLeft = r.urgentPassesLeft - 1
 	}
 	for _, partition := range compared {
 		if !r.needsRepair(partition) {
@@ -280,7 +280,7 @@ func (r *Rota) Done(now time.Time, w ExchangeWork, compared []uint32, isLast boo
 // needsRepair reports whether the partition still has to be compared with some peer.
 func (r *Rota) needsRepair(partition uint32) bool {
 	for _, p := range r.peers {
-		if _, next := p.nextWalk[partition]; next || containsPartition(p.walk, partition) {
+		if _, next := p.nextPass[partition]; next || containsPartition(p.currentPass, partition) {
 			return true
 		}
 	}

@@ -11,19 +11,19 @@ const (
 	// work returns to its full rate.
 	throttleIdleWindows = 20
 	// The rate of background work is halved whenever the mean latency of client requests exceeds
-	// throttleFactor*baseline + throttleSlack. The baseline is their latency without background work.
-	throttleFactor = 2
-	throttleSlack  = time.Millisecond
-	// throttleStep limits how fast background work speeds up once client latency is normal. Its rate doubles at
-	// each adjustment, but gains at most 1/throttleStep of the full rate.
-	throttleStep = 16
+	// highLatencyFactor*baseline + highLatencyMargin. The baseline is their latency without background work.
+	highLatencyFactor = 2
+	highLatencyMargin = time.Millisecond
+	// rateIncreaseDivisor limits how fast background work speeds up once client latency is normal. Its rate doubles at
+	// each adjustment, but gains at most 1/rateIncreaseDivisor of the full rate.
+	rateIncreaseDivisor = 16
 	// Background work never slows to less than 1/throttleMaxSlowdown of its full rate.
 	throttleMaxSlowdown = 256
-	// Background work never slows to less than 1/throttleShare of the rate at which clients have recently written.
-	throttleShare = 8
-	// throttleDrift sets how fast the baseline (normal) latency follows a lasting slowdown. The baseline rises by
-	// at most 1/throttleDrift per window, so a permanently slower disk counts as normal within a minute.
-	throttleDrift = 256
+	// Background work never slows to less than 1/clientRateDivisor of the rate at which clients have recently written.
+	clientRateDivisor = 8
+	// baselineRiseDivisor sets how fast the baseline (normal) latency follows a lasting slowdown. The baseline rises by
+	// at most 1/baselineRiseDivisor per window, so a permanently slower disk counts as normal within a minute.
+	baselineRiseDivisor = 256
 	// initialBaselineLatency is the baseline latency until one has been measured.
 	initialBaselineLatency = 2 * time.Millisecond
 )
@@ -97,7 +97,7 @@ func (t *Throttle) Take(now time.Time, n int64) (wait time.Duration) {
 }
 
 // Rate returns the current limit for background work, in bytes per second.
-func (t *Throttle) Rate(now time.Time) int64 {
+func (t *Throttle) Rate(now time.Time) (bytesPerSecond int64) {
 	t.adjustRate(now)
 	return t.bucket.rate
 }
@@ -139,13 +139,13 @@ func (t *Throttle) adjustRate(now time.Time) {
 	case slow:
 		rate /= 2
 	case w.n > 0:
-		rate += min(rate, t.maxRate/throttleStep)
+		rate += min(rate, t.maxRate/rateIncreaseDivisor)
 	}
 	if w.idle >= throttleIdleWindows {
 		rate = t.maxRate
 		t.latency = 0
 	}
-	share := w.bytes * int64(time.Second/throttleWindow) / windows / throttleShare
+	share := w.bytes * int64(time.Second/throttleWindow) / windows / clientRateDivisor
 	t.bucket.setRate(now, min(max(rate, share, t.maxRate/throttleMaxSlowdown), t.maxRate))
 	w.index = index
 	w.sum = 0
@@ -155,21 +155,21 @@ func (t *Throttle) adjustRate(now time.Time) {
 
 // evaluateWindowLatency reports whether the window's mean request latency was high, and updates the baseline
 // latency. The window must contain a request.
-func (t *Throttle) evaluateWindowLatency() bool {
+func (t *Throttle) evaluateWindowLatency() (isHigh bool) {
 	mean := t.window.sum / time.Duration(t.window.n)
 	t.latency = mean
 	slow := t.isHighLatency(mean)
 	if mean < t.baseline {
 		t.baseline = mean
 	} else {
-		t.baseline = min(mean, t.baseline+max(t.baseline/throttleDrift, 1))
+		t.baseline = min(mean, t.baseline+max(t.baseline/baselineRiseDivisor, 1))
 	}
 	return slow
 }
 
 // isHighLatency reports whether a latency is far enough above the baseline to throttle.
 func (t *Throttle) isHighLatency(latency time.Duration) bool {
-	return latency > throttleFactor*t.baseline+throttleSlack
+	return latency > highLatencyFactor*t.baseline+highLatencyMargin
 }
 
 // A Bucket is a token bucket that limits background work to rate bytes per second, with bursts of up to burst

@@ -62,7 +62,7 @@ func (l *layout) staggerTransfersToNewNodes() (joiners []int32) {
 	for x, n := range l.nodes {
 		switch {
 		case n.Weight == 0:
-		case l.newReplicaCost[x] == moveCostOld:
+		case l.newReplicaCost[x] == moveCostToExistingNode:
 			old = append(old, l.held[x])
 		default:
 			joiners = append(joiners, int32(x))
@@ -103,10 +103,10 @@ type minCostFlow struct {
 
 // moveReplicas moves replicas from overloaded to underloaded nodes, as selected by the two predicates. It stops
 // when the cheapest move costs more than limit.
-func (f *minCostFlow) moveReplicas(limit int64, gives, takes func(x int32) bool) {
-	f.canGive = gives
-	f.canTake = takes
-	for f.findShortestPaths() && f.takerDist/hopsPerUnit <= limit {
+func (f *minCostFlow) moveReplicas(maxCost int64, canGive, canTake func(x int32) bool) {
+	f.canGive = canGive
+	f.canTake = canTake
+	for f.findShortestPaths() && f.takerDist/pathCostScale <= maxCost {
 		moved := false
 		for x := range int32(len(f.nodes)) {
 			for f.dist[x] == 0 && f.canGive(x) && f.moveReplicaAlongShortestPath(x) {
@@ -121,7 +121,7 @@ func (f *minCostFlow) moveReplicas(limit int64, gives, takes func(x int32) bool)
 
 // findShortestPaths computes each node's distance from the nodes that have a replica to spare, using the
 // queue-based Bellman-Ford algorithm. It reports whether a node with room for a replica is reachable.
-func (f *minCostFlow) findShortestPaths() bool {
+func (f *minCostFlow) findShortestPaths() (foundRecipient bool) {
 	var queue []int32
 	queued := make([]bool, len(f.nodes))
 	for i := range f.dist {
@@ -166,7 +166,7 @@ func (f *minCostFlow) findShortestPaths() bool {
 }
 
 // edgeLength converts a cost to an edge length, such that paths compare by cost first and by number of hops second.
-func edgeLength(cost int64) int64 { return cost*hopsPerUnit + costPerHop }
+func edgeLength(cost int64) int64 { return cost*pathCostScale + costPerHop }
 
 // relaxEdges examines the edges that leave node x, and calls update for each node to which it finds a shorter path.
 func (f *minCostFlow) relaxEdges(x int32, update func(y int32, dist int64)) {
@@ -224,9 +224,9 @@ func (f *minCostFlow) relaxEdges(x int32, update func(y int32, dist int64)) {
 }
 
 // canTransfer reports whether node y may replace node x as an owner of partition p.
-func (f *minCostFlow) canTransfer(p int, x, y int32) bool {
+func (f *minCostFlow) canTransfer(p int, from, to int32) bool {
 	row := f.ownersOf(p)
-	return !slices.Contains(row, y) && f.domains.canReplaceOwner(row, x, f.domains.zone[y])
+	return !slices.Contains(row, to) && f.domains.canReplaceOwner(row, from, f.domains.zone[to])
 }
 
 // moveReplicaAlongShortestPath moves one replica along a shortest path from x to a node that can take it, and reports whether it
@@ -266,22 +266,22 @@ const ringSections = 256
 // When several nodes join, it varies the choice along the ring, so that x gives data to many of them. Otherwise a
 // cluster that keeps doubling would split into small sets of nodes that replicate only among themselves, and one
 // such set would bear the whole load of a failure.
-func (f *minCostFlow) firstRecipientIndex(p int, x int32) int {
+func (f *minCostFlow) firstRecipientIndex(p int, donor int32) int {
 	if f.joiners == nil {
 		return 0
 	}
-	draw := hashPair(uint64(p)*ringSections/uint64(f.partitions), uint64(x))
+	draw := hashPair(uint64(p)*ringSections/uint64(f.partitions), uint64(donor))
 	place, _ := slices.BinarySearch(f.reachable, f.joiners[draw%uint64(len(f.joiners))])
 	return place
 }
 
 // transferReplica replaces node x with node y as an owner of partition p. The cursor f.next[x] must point at p in
 // x's list of partitions.
-func (f *minCostFlow) transferReplica(p int, x, y int32) {
+func (f *minCostFlow) transferReplica(p int, from, to int32) {
 	row := f.ownersOf(p)
-	row[slices.Index(row, x)] = y
-	h := f.held[x]
-	h[f.next[x]] = h[len(h)-1]
-	f.held[x] = h[:len(h)-1]
-	f.held[y] = append(f.held[y], int32(p))
+	row[slices.Index(row, from)] = to
+	h := f.held[from]
+	h[f.next[from]] = h[len(h)-1]
+	f.held[from] = h[:len(h)-1]
+	f.held[to] = append(f.held[to], int32(p))
 }

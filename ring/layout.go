@@ -36,14 +36,14 @@ type layout struct {
 // These constants define the cost that rebalancing minimizes. Moving a replica to an existing node costs slightly
 // more than moving it to a joining node, so ties favour the joining node.
 const (
-	moveCost    = 1 << 22
-	moveCostOld = moveCost + 1
-	costPerHop  = 1
-	// hopsPerUnit is the factor by which a path's cost is multiplied before its hop count is added. No path has
+	moveCost               = 1 << 22
+	moveCostToExistingNode = moveCost + 1
+	costPerHop             = 1
+	// pathCostScale is the factor by which a path's cost is multiplied before its hop count is added. No path has
 	// this many hops, so the hop count only breaks ties between paths of equal cost.
-	hopsPerUnit = 1 << 13
-	unreached   = math.MaxInt64
-	epsilon     = 1e-6
+	pathCostScale = 1 << 13
+	unreached     = math.MaxInt64
+	epsilon       = 1e-6
 )
 
 // newLayout returns a layout for r that starts with the owners of old, or with no owners if old is nil.
@@ -78,7 +78,7 @@ func (l *layout) keepOldOwners(r, old *Ring) {
 		index[i] = int32(r.Index(n.ID))
 		if x := index[i]; x >= 0 {
 			if n.Weight > 0 {
-				l.newReplicaCost[x] = moveCostOld
+				l.newReplicaCost[x] = moveCostToExistingNode
 			}
 			if r.nodes[x].Weight == 0 {
 				index[i] = -1
@@ -164,20 +164,20 @@ func (l *layout) assignmentCost(p int, x int32) int64 {
 // evenly around the circle with a jitter derived from its ID. A partition goes to the first nodes in clockwise
 // order that the failure domains allow.
 func (l *layout) assignClockwise() {
-	type virtual struct {
+	type virtualNode struct {
 		at   float64
 		node int32
 	}
-	var circle []virtual
+	var circle []virtualNode
 	for x, n := range l.nodes {
 		count := int(l.share[x]/float64(l.ownersPerPartition) + 0.5)
 		seed := xxhash.Sum64String(n.ID)
 		for k := range count {
 			jitter := float64(hashPair(seed, uint64(k))>>11) / (1 << 53)
-			circle = append(circle, virtual{(float64(k) + jitter) / float64(count), int32(x)})
+			circle = append(circle, virtualNode{(float64(k) + jitter) / float64(count), int32(x)})
 		}
 	}
-	slices.SortFunc(circle, func(a, b virtual) int {
+	slices.SortFunc(circle, func(a, b virtualNode) int {
 		return cmp.Or(cmp.Compare(a.at, b.at), cmp.Compare(a.node, b.node))
 	})
 	if len(circle) == 0 {
@@ -195,7 +195,7 @@ func (l *layout) assignClockwise() {
 }
 
 // scaleIndex returns i * to / from. It uses int64 because the product of two partition counts can overflow 32 bits.
-func scaleIndex(i, to, from int) int { return int(int64(i) * int64(to) / int64(from)) }
+func scaleIndex(i, newLen, oldLen int) int { return int(int64(i) * int64(newLen) / int64(oldLen)) }
 
 // fillEmptySlots adds owners to every partition that has too few, within the zone and data centre limits. It
 // prefers joining nodes, and then the node furthest below its target replica count. This gives each partition its

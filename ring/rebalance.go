@@ -155,15 +155,15 @@ func partitionMoves(old, r *Ring, p int) []Move {
 }
 
 // unmetConstraints describes the placement goals that the nodes cannot meet.
-func (l *layout) unmetConstraints(n int) []string {
+func (l *layout) unmetConstraints(replicas int) []string {
 	var s []string
 	d := l.domains
 	names := make([]string, len(d.replicas))
 	weights := make([]float64, len(d.replicas)) // total weight of each data centre
-	for i, n := range l.nodes {
+	for i, replicas := range l.nodes {
 		c := d.dc[d.zone[i]]
-		names[c] = n.DataCenter
-		weights[c] += n.Weight
+		names[c] = replicas.DataCenter
+		weights[c] += replicas.Weight
 	}
 	for c, r := range d.replicas {
 		if r == 0 {
@@ -173,8 +173,8 @@ func (l *layout) unmetConstraints(n int) []string {
 		if r < l.ownersPerPartition {
 			where = fmt.Sprintf(" in data centre %q", names[c])
 		}
-		if r < n {
-			s = append(s, fmt.Sprintf("%d replicas are wanted%s, only %d nodes hold data", n, where, r))
+		if r < replicas {
+			s = append(s, fmt.Sprintf("%d replicas are wanted%s, only %d nodes hold data", replicas, where, r))
 		}
 		zones, maxPerZone := 0, 0
 		for z, dc := range d.dc {
@@ -187,10 +187,10 @@ func (l *layout) unmetConstraints(n int) []string {
 			s = append(s, fmt.Sprintf("%d replicas do not fit into distinct zones%s: some hold %d", r, where, maxPerZone))
 		}
 	}
-	for i, n := range l.nodes {
+	for i, replicas := range l.nodes {
 		c := d.dc[d.zone[i]]
-		if asked := float64(n.Weight / weights[c] * float64(l.partitions*d.replicas[c])); math.Abs(asked-l.share[i]) > 1 {
-			s = append(s, fmt.Sprintf("node %s: its weight asks for %.0f replicas, the spread allows %.0f", n.ID, asked, l.share[i]))
+		if asked := float64(replicas.Weight / weights[c] * float64(l.partitions*d.replicas[c])); math.Abs(asked-l.share[i]) > 1 {
+			s = append(s, fmt.Sprintf("node %s: its weight asks for %.0f replicas, the spread allows %.0f", replicas.ID, asked, l.share[i]))
 		}
 	}
 	return s

@@ -57,41 +57,41 @@ func New(partitions, replicas int, nodes []Node) (*Ring, error) {
 	return r, nil
 }
 
-func checkPartitionsAndReplicas(q, n int) error {
-	if q < 1 || q > MaxPartitions || bits.OnesCount(uint(q)) != 1 {
-		return fmt.Errorf("ring: %d partitions, use a power of two up to %d", q, MaxPartitions)
+func checkPartitionsAndReplicas(partitions, replicas int) error {
+	if partitions < 1 || partitions > MaxPartitions || bits.OnesCount(uint(partitions)) != 1 {
+		return fmt.Errorf("ring: %d partitions, use a power of two up to %d", partitions, MaxPartitions)
 	}
-	if n < 1 || n > MaxReplicas {
-		return fmt.Errorf("ring: %d replicas, use 1 to %d", n, MaxReplicas)
+	if replicas < 1 || replicas > MaxReplicas {
+		return fmt.Errorf("ring: %d replicas, use 1 to %d", replicas, MaxReplicas)
 	}
 	return nil
 }
 
 // newRing returns a ring without owners. The nodes must already be sorted and validated.
-func newRing(epoch uint64, q, n int, nodes []Node) (*Ring, error) {
-	owners := countOwners(nodes, n)
+func newRing(epoch uint64, partitions, replicas int, nodes []Node) (*Ring, error) {
+	owners := countOwners(nodes, replicas)
 	if owners > MaxOwners {
 		return nil, fmt.Errorf("ring: with %d replicas in each data centre a partition has %d owners, at most %d are supported",
-			n, owners, MaxOwners)
+			replicas, owners, MaxOwners)
 	}
 	return &Ring{
 		epoch:   epoch,
-		n:       n,
+		n:       replicas,
 		r:       owners,
-		shift:   uint(64 - bits.TrailingZeros(uint(q))),
+		shift:   uint(64 - bits.TrailingZeros(uint(partitions))),
 		nodes:   nodes,
 		zone:    numberZones(nodes),
-		changed: make([]uint64, q),
+		changed: make([]uint64, partitions),
 	}, nil
 }
 
 // numberZones numbers the zones and returns the zone number of each node.
 func numberZones(nodes []Node) []int32 {
-	type name struct{ dc, zone string }
-	number := make(map[name]int32)
+	type zoneKey struct{ dc, zone string }
+	number := make(map[zoneKey]int32)
 	zone := make([]int32, len(nodes))
 	for i, n := range nodes {
-		k := name{n.DataCenter, n.Zone}
+		k := zoneKey{n.DataCenter, n.Zone}
 		if _, ok := number[k]; !ok {
 			number[k] = int32(len(number))
 		}

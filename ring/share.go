@@ -17,16 +17,16 @@ type failureDomains struct {
 	extra []int
 }
 
-func newFailureDomains(nodes []Node, zone []int32, n int) *failureDomains {
+func newFailureDomains(nodes []Node, zone []int32, replicas int) *failureDomains {
 	d := &failureDomains{zone: zone}
 	number := make(map[string]int32)
 	var zones [][]int32 // zone numbers, by data centre
-	for i, n := range nodes {
+	for i, replicas := range nodes {
 		if int(zone[i]) == len(d.dc) {
-			c, ok := number[n.DataCenter]
+			c, ok := number[replicas.DataCenter]
 			if !ok {
 				c = int32(len(number))
-				number[n.DataCenter] = c
+				number[replicas.DataCenter] = c
 				zones = append(zones, nil)
 			}
 			d.dc = append(d.dc, c)
@@ -34,15 +34,15 @@ func newFailureDomains(nodes []Node, zone []int32, n int) *failureDomains {
 		}
 	}
 	size := make([]int, len(d.dc))
-	for i, n := range nodes {
-		if n.Weight > 0 {
+	for i, replicas := range nodes {
+		if replicas.Weight > 0 {
 			size[zone[i]]++
 		}
 	}
 	d.zoneLo = make([]int, len(size))
 	d.zoneHi = make([]int, len(size))
 	for _, dcZones := range zones {
-		d.spreadOverZones(dcZones, size, n)
+		d.spreadOverZones(dcZones, size, replicas)
 	}
 	return d
 }
@@ -50,10 +50,10 @@ func newFailureDomains(nodes []Node, zone []int32, n int) *failureDomains {
 // spreadOverZones distributes n replicas over the zones of one data centre, and records the resulting limits in d.
 // size[z] is the number of nodes in zone z. Each round adds one replica to every zone that has an unused node,
 // until too few replicas remain for a full round.
-func (d *failureDomains) spreadOverZones(zones []int32, size []int, n int) {
-	left := n
+func (d *failureDomains) spreadOverZones(zones []int32, nodesInZone []int, replicas int) {
+	left := replicas
 	for {
-		zones = slices.DeleteFunc(zones, func(z int32) bool { return d.zoneLo[z] == size[z] })
+		zones = slices.DeleteFunc(zones, func(z int32) bool { return d.zoneLo[z] == nodesInZone[z] })
 		if len(zones) == 0 || len(zones) > left {
 			break
 		}
@@ -65,7 +65,7 @@ func (d *failureDomains) spreadOverZones(zones []int32, size []int, n int) {
 	}
 	if len(zones) == 0 {
 		// The data centre has run out of nodes, so lower its replica count to one per node.
-		n -= left
+		replicas -= left
 		left = 0
 	}
 	if left > 0 {
@@ -73,7 +73,7 @@ func (d *failureDomains) spreadOverZones(zones []int32, size []int, n int) {
 			d.zoneHi[z]++
 		}
 	}
-	d.replicas = append(d.replicas, n)
+	d.replicas = append(d.replicas, replicas)
 	d.extra = append(d.extra, left)
 }
 
@@ -106,10 +106,10 @@ func (d *failureDomains) canAddOwnerFromZone(owners []int32, z int32) bool {
 }
 
 // canReplaceOwner reports whether a node from zone z may replace x in owners.
-func (d *failureDomains) canReplaceOwner(owners []int32, x, z int32) bool {
-	from := d.zone[x]
-	return from == z ||
-		(d.dc[from] == d.dc[z] && d.countInZone(owners, from) > d.zoneLo[from] && d.countInZone(owners, z) < d.zoneHi[z])
+func (d *failureDomains) canReplaceOwner(owners []int32, oldOwner, newZone int32) bool {
+	from := d.zone[oldOwner]
+	return from == newZone ||
+		(d.dc[from] == d.dc[newZone] && d.countInZone(owners, from) > d.zoneLo[from] && d.countInZone(owners, newZone) < d.zoneHi[newZone])
 }
 
 // A shareGroup is a data centre, zone or node in the tree that computes each node's target replica count. It takes
@@ -161,22 +161,22 @@ func (g *shareGroup) distributeReplicas(total float64, out []float64) {
 // replicaShares returns the number of replicas that each node should hold in a ring of q partitions. A data
 // centre's replicas are divided in proportion to node weight, within the zone limits. No node gets more than one
 // replica per partition.
-func (d *failureDomains) replicaShares(nodes []Node, q int) []float64 {
+func (d *failureDomains) replicaShares(nodes []Node, partitions int) []float64 {
 	centres := make([]shareGroup, len(d.replicas))
 	zones := make([]*shareGroup, len(d.dc))
 	for z, c := range d.dc {
-		zones[z] = &shareGroup{lo: float64(q * d.zoneLo[z]), hi: float64(q * d.zoneHi[z])}
+		zones[z] = &shareGroup{lo: float64(partitions * d.zoneLo[z]), hi: float64(partitions * d.zoneHi[z])}
 		centres[c].children = append(centres[c].children, zones[z])
 	}
 	for i, n := range nodes {
 		g := zones[d.zone[i]]
 		if n.Weight > 0 {
-			g.children = append(g.children, &shareGroup{hi: float64(q), weight: n.Weight, node: i})
+			g.children = append(g.children, &shareGroup{hi: float64(partitions), weight: n.Weight, node: i})
 		}
 	}
 	out := make([]float64, len(nodes))
 	for c := range centres {
-		centres[c].distributeReplicas(float64(q*d.replicas[c]), out)
+		centres[c].distributeReplicas(float64(partitions*d.replicas[c]), out)
 	}
 	return out
 }

@@ -58,9 +58,9 @@ func (e *Epoch) Advance(reports []Report, closedTimestamp uint64) (next *Epoch, 
 
 // Replan returns a successor epoch that cancels the running partition move, if the members' target weights or zones
 // have changed and a new move could begin immediately. Otherwise it returns nil.
-func (e *Epoch) Replan(reports []Report) *Epoch {
+func (e *Epoch) Replan(reports []Report) (moveCancelled *Epoch) {
 	s := &rebalancePlanner{Epoch: e, reports: reports}
-	if e.Move == nil || s.onlyNewOwnersHaveData() {
+	if e.Move == nil || s.cancellingMoveWouldLoseData() {
 		return nil
 	}
 	cancelled, err := e.withMoveCancelled()
@@ -201,10 +201,10 @@ func (e *Epoch) targetNodes(isJoinerReady func(i int) bool) (nodes []ring.Node) 
 }
 
 // ringMatchesTarget reports whether the ring r has the given nodes and the target replica count.
-func (e *Epoch) ringMatchesTarget(r *ring.Ring, goals []ring.Node) bool {
+func (e *Epoch) ringMatchesTarget(r *ring.Ring, targetNodes []ring.Node) bool {
 	for _, n := range r.Nodes() {
-		i, named := slices.BinarySearchFunc(goals, n.ID, func(g ring.Node, id string) int { return cmp.Compare(g.ID, id) })
-		if (named && goals[i] != n) || (!named && n.Weight > 0) {
+		i, named := slices.BinarySearchFunc(targetNodes, n.ID, func(g ring.Node, id string) int { return cmp.Compare(g.ID, id) })
+		if (named && targetNodes[i] != n) || (!named && n.Weight > 0) {
 			return false
 		}
 	}
@@ -212,13 +212,13 @@ func (e *Epoch) ringMatchesTarget(r *ring.Ring, goals []ring.Node) bool {
 }
 
 // beginMove returns a successor epoch that starts rebalancing the data onto the given target nodes.
-func (e *Epoch) beginMove(goals []ring.Node, stamp uint64) (*Epoch, ring.Report, error) {
+func (e *Epoch) beginMove(targetNodes []ring.Node, closedTimestamp uint64) (*Epoch, ring.Report, error) {
 	d := e.newBuilder()
-	to, report, err := ring.Resize(e.Ring, goals, d.GoalN)
+	to, report, err := ring.Resize(e.Ring, targetNodes, d.GoalN)
 	if err != nil {
 		return nil, report, err
 	}
-	d.Move = &Move{To: to, Since: d.Number, Stamp: stamp}
+	d.Move = &Move{To: to, Since: d.Number, Stamp: closedTimestamp}
 	d.changedPartitions = to.Select(func(p int) bool { return to.Changed(p) == d.Number })
 	next, err := d.finish()
 	return next, report, err
@@ -226,7 +226,7 @@ func (e *Epoch) beginMove(goals []ring.Node, stamp uint64) (*Epoch, ring.Report,
 
 // tryBeginMove returns an epoch that starts rebalancing. It returns nil if nothing has to move, or if a required
 // member is unavailable.
-func (s *rebalancePlanner) tryBeginMove(stamp uint64) (*Epoch, error) {
+func (s *rebalancePlanner) tryBeginMove(closedTimestamp uint64) (*Epoch, error) {
 	absent := false
 	goals := s.targetNodes(func(i int) bool {
 		absent = absent || !s.reports[i].Fit()
@@ -239,7 +239,7 @@ func (s *rebalancePlanner) tryBeginMove(stamp uint64) (*Epoch, error) {
 		s.addWaitReason("no standby can take the place of an owner that goes: start another instance")
 		return nil, nil
 	}
-	next, _, err := s.beginMove(goals, stamp)
+	next, _, err := s.beginMove(goals, closedTimestamp)
 	if absent && (err != nil || s.hasTooFewReplicas(next.Move.To)) {
 		// Wait for the unavailable joining node instead of continuing with fewer replicas than planned.
 		return nil, nil
@@ -291,7 +291,7 @@ func (e *Epoch) membersInMove(membersOf func(p int) []int32) (members bitSet) {
 //   - data is moving away from an owner that is now meant to keep it
 //   - a joining node has been dead for too long, or is unavailable and holds up other changes
 func (s *rebalancePlanner) mustCancelMove() bool {
-	if s.onlyNewOwnersHaveData() {
+	if s.cancellingMoveWouldLoseData() {
 		return false
 	}
 	gainers := s.membersInMove(s.addedOwners)
@@ -325,10 +325,10 @@ func (s *rebalancePlanner) mustCancelMove() bool {
 	}).Len() > 0
 }
 
-// onlyNewOwnersHaveData reports whether completing the partition move would save data that cancelling it would
+// cancellingMoveWouldLoseData reports whether completing the partition move would save data that cancelling it would
 // lose. That is so if some partition has lost all its old owners but still has a new owner, and the reverse is true
 // of no partition.
-func (s *rebalancePlanner) onlyNewOwnersHaveData() bool {
+func (s *rebalancePlanner) cancellingMoveWouldLoseData() bool {
 	orphans := func(r *ring.Ring) ring.Set {
 		return r.Select(func(p int) bool { return countMembers(r.Owners(p), s.isLost) == len(r.Owners(p)) })
 	}

@@ -112,7 +112,7 @@ type Agent struct {
 	hash [32]byte
 	// selfIndex is this node's index among the newest epoch's members, or -1 if it is not a member.
 	selfIndex int
-	encoded   encodedEpoch
+	encoded   epochEncodingCache
 
 	// The following fields hold the Paxos state for deciding the next epoch.
 	acceptor acceptor
@@ -125,8 +125,8 @@ type Agent struct {
 	// fenceDeadline limits how long a pending join may block this node's reads and writes. At the deadline, this
 	// node proposes the next epoch itself, because any new epoch ends the block.
 	fenceDeadline time.Time
-	// fenceAwaited is set once a read or write has had to wait for the pending join.
-	fenceAwaited bool
+	// joinDelayedCall is set once a read or write has had to wait for the pending join.
+	joinDelayedCall bool
 	// attempt is this node's running proposal, or nil.
 	attempt *epochAttempt
 	// maxBallotRound is the highest round number seen in any Paxos ballot.
@@ -411,7 +411,7 @@ func (a *Agent) learnEpoch(e *Epoch) {
 	a.maxBallotRound = 0
 	a.failures = 0
 	a.proposal = nil
-	a.fenceAwaited = false
+	a.joinDelayedCall = false
 	if a.fenced {
 		a.fenced = false
 		if a.cfg.Unfence != nil {
@@ -445,7 +445,7 @@ func (a *Agent) learnEpoch(e *Epoch) {
 }
 
 func (a *Agent) appendEpoch(e *Epoch) {
-	a.encoded = encodedEpoch{prev: a.Current()}
+	a.encoded = epochEncodingCache{prev: a.Current()}
 	if e.Movable() {
 		a.chain = nil
 		a.hasData = true
@@ -473,10 +473,10 @@ func (a *Agent) send(addr string, m *message) {
 }
 
 // reply sends m to the sender of request q, with the request's Paxos slot and ballot.
-func (a *Agent) reply(q, m *message) {
-	m.slot = q.slot
-	m.ballot = q.ballot
-	a.send(q.from.Addr, m)
+func (a *Agent) reply(request, m *message) {
+	m.slot = request.slot
+	m.ballot = request.ballot
+	a.send(request.from.Addr, m)
 }
 
 // address returns the best known address of member m.
@@ -557,9 +557,9 @@ const (
 	// to maxFenceTimeout.
 	fenceTimeout    = 2 * time.Second
 	maxFenceTimeout = 16 * time.Second
-	// maxAwaitedFenceTimeout caps the timeout of a pending join once the join is holding up a client's read or
+	// maxClientWaitForJoin caps the timeout of a pending join once the join is holding up a client's read or
 	// write.
-	maxAwaitedFenceTimeout = 5 * time.Second
+	maxClientWaitForJoin = 5 * time.Second
 	// joinerTimeout is how long a joiner is remembered after its last request.
 	joinerTimeout = 15 * time.Second
 	// maxFetchTries is how many times a missing epoch is requested before the agent gives up. It starts again when
@@ -583,8 +583,8 @@ func (a *Agent) jitter(d time.Duration) time.Duration {
 }
 
 // backoff returns the randomized delay before retry n.
-func (a *Agent) backoff(n int) time.Duration {
-	return a.jitter(min(initialRetryDelay<<min(n, 10), maxRetryDelay))
+func (a *Agent) backoff(retry int) time.Duration {
+	return a.jitter(min(initialRetryDelay<<min(retry, 10), maxRetryDelay))
 }
 
 // joinBatchDelay returns how long to collect joining nodes for one epoch. The delay grows with the number of
@@ -600,9 +600,9 @@ func (a *Agent) joinBatchDelay() time.Duration {
 func (a *Agent) joinFenceTimeout() time.Duration {
 	wait := fenceTimeout * time.Duration(max(a.memberCount()/8, 1))
 	limit := maxFenceTimeout
-	if a.fenceAwaited {
+	if a.joinDelayedCall {
 		wait = fenceTimeout
-		limit = maxAwaitedFenceTimeout
+		limit = maxClientWaitForJoin
 	}
 	for i := max(len(a.chain)-failedJoinWindow, 1); i < len(a.chain); i++ {
 		// A join that times out ends with an epoch that adds no member. Allow more time for each such failure.
@@ -613,13 +613,13 @@ func (a *Agent) joinFenceTimeout() time.Duration {
 	return a.jitter(min(min(wait, limit)<<min(a.failures, 3), maxFenceTimeout))
 }
 
-// shortenJoinTimeoutIfCallsBlocked shortens the timeout of a node's pending join if the join is blocking a read or write.
+// shortenBlockingJoinTimeout shortens the timeout of a node's pending join if the join is blocking a read or write.
 // Client calls have priority over joining nodes.
-func (a *Agent) shortenJoinTimeoutIfCallsBlocked() {
-	if !a.fenced || a.fenceAwaited || a.cfg.Awaited == nil || !a.cfg.Awaited() {
+func (a *Agent) shortenBlockingJoinTimeout() {
+	if !a.fenced || a.joinDelayedCall || a.cfg.Awaited == nil || !a.cfg.Awaited() {
 		return
 	}
-	a.fenceAwaited = true
+	a.joinDelayedCall = true
 	if soon := a.now.Add(a.joinFenceTimeout()); soon.Before(a.fenceDeadline) {
 		a.fenceDeadline = soon
 	}

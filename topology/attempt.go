@@ -40,7 +40,7 @@ func (a *Agent) tickPaxosAttempt() {
 	if a.now.Sub(a.proposedAt) > proposalTimeout {
 		a.proposal = nil
 	}
-	a.shortenJoinTimeoutIfCallsBlocked()
+	a.shortenBlockingJoinTimeout()
 	wanted := a.proposal != nil || len(reachableJoiners(a.replacements)) > 0 || (a.hasData && len(reachableJoiners(a.joiners)) > 0)
 	t := a.attempt
 	switch {
@@ -208,13 +208,13 @@ func (a *Agent) buildProposal(forJoin bool) []byte {
 }
 
 // reachableJoiners returns the joiners that have answered at their advertised address.
-func reachableJoiners(joiners []joiner) (all []Member) {
+func reachableJoiners(joiners []joiner) (reachable []Member) {
 	for _, j := range joiners {
 		if j.reachable {
-			all = append(all, j.Member)
+			reachable = append(reachable, j.Member)
 		}
 	}
-	return all
+	return reachable
 }
 
 // announceChosenEpoch adopts the epoch that a majority has accepted, and sends it to the members.

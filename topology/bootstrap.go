@@ -163,15 +163,15 @@ func (a *Agent) handleBootstrapMessage(m *message) {
 	}
 	if m.kind == kindPrepare || m.kind == kindAccept || m.kind == kindReject {
 		// Another node is proposing. Delay this node's next attempt, to avoid preempting it.
-		a.nextAttemptAt = laterTime(a.nextAttemptAt, a.now.Add(a.scaleBootstrapWait(a.backoff(2))))
+		a.nextAttemptAt = laterTime(a.nextAttemptAt, a.now.Add(a.withBootstrapBackoff(a.backoff(2))))
 	}
 }
 
-// scaleBootstrapWait applies exponential backoff to wait, doubling it for every two Paxos rounds tried so far.
+// withBootstrapBackoff applies exponential backoff to wait, doubling it for every two Paxos rounds tried so far.
 //
 // Forming a cluster may need the vote of a node with a slow disk, which is silent while it syncs. With fixed
 // delays, the other nodes might always start a new ballot, or give up on that node, before its vote arrives.
-func (a *Agent) scaleBootstrapWait(wait time.Duration) time.Duration {
+func (a *Agent) withBootstrapBackoff(wait time.Duration) time.Duration {
 	return wait << min(a.maxBallotRound/2, maxBootstrapDoublings)
 }
 

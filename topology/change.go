@@ -119,10 +119,10 @@ func (e *Epoch) PlanMove() (*Epoch, ring.Report, error) {
 
 // WithHolds returns a successor epoch that postpones moving data to the given joining nodes (see [Hold]). holderUID
 // identifies the member that requests this. Its earlier holds are released.
-func (e *Epoch) WithHolds(holderUID uint64, joinerIDs []string) (*Epoch, error) {
+func (e *Epoch) WithHolds(holderUID uint64, postponedJoinerIDs []string) (*Epoch, error) {
 	d := e.newBuilder()
-	d.Holds = slices.DeleteFunc(d.Holds, func(h Hold) bool { return h.By == holderUID || slices.Contains(joinerIDs, h.ID) })
-	for _, id := range joinerIDs {
+	d.Holds = slices.DeleteFunc(d.Holds, func(h Hold) bool { return h.By == holderUID || slices.Contains(postponedJoinerIDs, h.ID) })
+	for _, id := range postponedJoinerIDs {
 		if err := checkMember(Member{Node: ring.Node{ID: id}, UID: holderUID}); err != nil {
 			return nil, err
 		}
@@ -141,7 +141,7 @@ func (e *Epoch) WithIntent(intent []byte) (*Epoch, error) {
 
 // WithBallots returns a successor epoch that enables per-key Paxos (epoch format 3). Owners then refuse all
 // requests from nodes that still use an earlier epoch.
-func (e *Epoch) WithBallots() (*Epoch, error) {
+func (e *Epoch) WithBallots() (paxosEnabled *Epoch, err error) {
 	d := e.newBuilder()
 	d.Ballots = true
 	d.changedPartitions = e.Ring.Select(func(int) bool { return true })
@@ -222,9 +222,9 @@ func (e *Epoch) Expel(ids ...string) (next *Epoch, mustForce bool, err error) {
 	return next, mustForce, err
 }
 
-// withReplacedMembersKeepingRebalance returns a successor epoch in which the given nodes replace the members with
+// withReplacementsInheritingState returns a successor epoch in which the given nodes replace the members with
 // the same IDs. Any rebalancing continues: each node inherits the old member's current and target zone and weight.
-func (e *Epoch) withReplacedMembersKeepingRebalance(replacements []Member) (*Epoch, error) {
+func (e *Epoch) withReplacementsInheritingState(replacements []Member) (*Epoch, error) {
 	d := e.newBuilder()
 	for _, m := range replacements {
 		s := d.findEntry(m.ID)

@@ -71,9 +71,9 @@ func applyDelta(base *Epoch, delta []byte) []byte {
 	}
 	hash := r.bytes(sha256.Size)
 	copy(e.Prev[:], r.bytes(sha256.Size))
-	e.Ring = r.ringDelta(base)
+	e.Ring = r.readRingDelta(base)
 	if r.flag() {
-		e.Move = &Move{Since: r.uint64(), Stamp: r.uint64(), To: r.ringDelta(base)}
+		e.Move = &Move{Since: r.uint64(), Stamp: r.uint64(), To: r.readRingDelta(base)}
 	}
 	e.GoalN = int(r.byte())
 	if r.flag() {
@@ -91,7 +91,7 @@ func applyDelta(base *Epoch, delta []byte) []byte {
 		var listed bool
 		r.rest, listed = bytes.CutPrefix(r.rest, appendString(nil, n.ID))
 		if listed {
-			s = r.memberEntry(e.Roles)
+			s = r.readMemberEntry(e.Roles)
 		} else if old := base.Ring.Index(n.ID); old >= 0 {
 			s = memberEntry{base.Members[old], base.Standings[old]}
 		}
@@ -114,7 +114,7 @@ func appendRingDelta(b []byte, r *ring.Ring, base *Epoch) []byte {
 	return appendBlob(appendFlag(b, false), fromRing)
 }
 
-func (r *reader) ringDelta(base *Epoch) *ring.Ring {
+func (r *reader) readRingDelta(base *Epoch) *ring.Ring {
 	from := base.Ring
 	if r.flag() {
 		from = base.Target()
@@ -130,9 +130,9 @@ func (e *Epoch) encodeMemberEntry(i int) []byte {
 	return e.appendMemberState(binary.LittleEndian.AppendUint64(appendString(nil, m.Addr), m.UID), e.Standings[i])
 }
 
-func (r *reader) memberEntry(roles bool) (s memberEntry) {
+func (r *reader) readMemberEntry(hasStandbyFields bool) (s memberEntry) {
 	s.Addr = r.string()
 	s.UID = r.uint64()
-	s.Standing = r.readMemberState("", roles)
+	s.Standing = r.readMemberState("", hasStandbyFields)
 	return s
 }

@@ -114,13 +114,13 @@ func (e *Epoch) appendMemberState(b []byte, s Standing) []byte {
 	return b
 }
 
-func (r *reader) readMemberState(id string, roles bool) Standing {
+func (r *reader) readMemberState(id string, hasStandbyFields bool) Standing {
 	s := Standing{Goal: ring.Node{ID: id, Zone: r.string(), DataCenter: r.string(), Weight: math.Float64frombits(r.uint64())},
 		Joining: r.flag(), Leaving: r.flag(), Lost: r.flag(), Expelled: r.flag()}
 	for n := r.byte(); n > 0 && !r.bad; n-- {
 		s.Former = append(s.Former, r.uint64())
 	}
-	if roles {
+	if hasStandbyFields {
 		s.Standby = r.flag()
 		s.Stop = r.uint64()
 		s.Turn = r.flag()

@@ -141,7 +141,7 @@ func (e *Epoch) withNewOwners(added []Member) (*Epoch, error) {
 // same IDs. Only the addresses and UIDs change.
 func (e *Epoch) withReplacedMembers(replacements []Member) (*Epoch, error) {
 	if e.Movable() {
-		return e.withReplacedMembersKeepingRebalance(replacements)
+		return e.withReplacementsInheritingState(replacements)
 	}
 	members := slices.Clone(e.Members)
 	var ids []string
@@ -200,20 +200,20 @@ func (e *Epoch) Hash() [32]byte {
 
 // isDirectSuccessorOf reports whether e immediately follows prev, which has the given hash. If prev is nil, e must
 // be the first epoch.
-func (e *Epoch) isDirectSuccessorOf(prev *Epoch, hash [32]byte) bool {
+func (e *Epoch) isDirectSuccessorOf(prev *Epoch, prevHash [32]byte) bool {
 	if prev == nil {
 		return e.Number == 1
 	}
-	return e.Number == prev.Number+1 && e.Cluster == prev.Cluster && e.Name == prev.Name && bytes.Equal(e.Prev[:], hash[:]) &&
+	return e.Number == prev.Number+1 && e.Cluster == prev.Cluster && e.Name == prev.Name && bytes.Equal(e.Prev[:], prevHash[:]) &&
 		e.Format() >= prev.Format() && (e.Movable() || !prev.Movable()) && e.Ring.Partitions() == prev.Ring.Partitions()
 }
 
 // supersedes reports whether a node whose newest epoch is prev may adopt e. A new cluster's epochs must be adopted
 // one by one. An epoch with rebalancing state (see [Epoch.Movable]) does not depend on its predecessors, so a node
 // may skip ahead to it.
-func (e *Epoch) supersedes(prev *Epoch, hash [32]byte) bool {
+func (e *Epoch) supersedes(prev *Epoch, prevHash [32]byte) bool {
 	if !e.Movable() || (prev != nil && e.Number <= prev.Number+1) {
-		return e.isDirectSuccessorOf(prev, hash)
+		return e.isDirectSuccessorOf(prev, prevHash)
 	}
 	return prev == nil || (e.Cluster == prev.Cluster && e.Name == prev.Name && e.Ring.Partitions() == prev.Ring.Partitions())
 }
@@ -267,10 +267,10 @@ func (d *epochBuilder) retainMembers(entries []memberEntry) {
 
 // endMove ends the partition move and installs r as the ring. Pass the old ring to cancel the move, or the new ring
 // to commit it.
-func (d *epochBuilder) endMove(r *ring.Ring) {
-	d.Ring = r
+func (d *epochBuilder) endMove(finalRing *ring.Ring) {
+	d.Ring = finalRing
 	d.Move = nil
-	d.changedPartitions = r.Select(d.prev.Moving)
+	d.changedPartitions = finalRing.Select(d.prev.Moving)
 }
 
 func (d *epochBuilder) finish() (_ *Epoch, err error) {

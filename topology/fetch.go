@@ -83,8 +83,8 @@ func (a *Agent) learnReceivedEpochs(m *message) {
 	a.notePeerEpoch(m.from.Addr, m.epoch)
 }
 
-// An encodedEpoch caches the full and delta encodings of the newest epoch. They are computed on first use.
-type encodedEpoch struct {
+// An epochEncodingCache caches the full and delta encodings of the newest epoch. They are computed on first use.
+type epochEncodingCache struct {
 	// prev is the epoch against which the delta is computed: the one that this node held before the newest. It may
 	// be nil.
 	prev        *Epoch
@@ -93,7 +93,7 @@ type encodedEpoch struct {
 
 // buildMessage returns a message that carries the newest epoch e to a node that is at peerEpoch. It uses the delta
 // if possible.
-func (n *encodedEpoch) buildMessage(e *Epoch, peerEpoch uint64) *message {
+func (n *epochEncodingCache) buildMessage(e *Epoch, peerEpoch uint64) *message {
 	if n.full == nil {
 		n.full, _ = e.AppendBinary(nil)
 		if n.prev != nil {

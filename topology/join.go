@@ -124,7 +124,7 @@ func (a *Agent) handleMessageAsJoiner(m *message) {
 func (a *Agent) Denied() (joinRefusal error) { return a.join.denied }
 
 // noteNameTaken records an ErrNameTaken refusal and returns how long such refusals have continued.
-func (a *Agent) noteNameTaken() time.Duration {
+func (a *Agent) noteNameTaken() (refusedFor time.Duration) {
 	t := &a.join.nameTaken
 	if a.now.Sub(t.lastRefusedAt) > 2*maxRetryDelay {
 		t.since = a.now
@@ -245,7 +245,7 @@ func (a *Agent) noteClusterHasData() {
 	a.joiners = slices.DeleteFunc(a.joiners, a.refuseJoinIfCannotRebalance)
 }
 
-func (a *Agent) refuseJoinIfCannotRebalance(j joiner) bool {
+func (a *Agent) refuseJoinIfCannotRebalance(j joiner) (refused bool) {
 	older := a.membersLackingFormat(a.Current(), 2)
 	if j.format < 2 {
 		older = append(older, j.ID)
@@ -263,14 +263,14 @@ func (a *Agent) refuseJoinIfCannotRebalance(j joiner) bool {
 //
 // It also tests whether the sender is reachable, unless that is already known. It sends an epoch to the advertised
 // address and pretends that a newer epoch exists. If the sender then asks for the newer epoch, the address works.
-func (a *Agent) recordJoinRequest(j joiner, request *message) joiner {
+func (a *Agent) recordJoinRequest(entry joiner, request *message) joiner {
 	m := request.from
-	j = joiner{m, a.now, j.reachable && j.Is(m) && j.Addr == m.Addr, request.maxEpochFormat()}
-	if !j.reachable {
+	entry = joiner{m, a.now, entry.reachable && entry.Is(m) && entry.Addr == m.Addr, request.maxEpochFormat()}
+	if !entry.reachable {
 		first, _ := a.chain[0].AppendBinary(nil)
 		a.send(m.Addr, &message{kind: kindChain, epoch: a.Current().Number + 1, epochs: [][]byte{first}})
 	}
-	return j
+	return entry
 }
 
 // markJoinerReachable records that the joiner m has answered at its advertised address.
@@ -329,7 +329,7 @@ func (a *Agent) isDeclaredLost(m Member) bool {
 }
 
 // isMemberDown reports whether member m is down and may be replaced, and whether that answer is certain.
-func (a *Agent) isMemberDown(m Member) (gone, sure bool) {
+func (a *Agent) isMemberDown(m Member) (isDown, isCertain bool) {
 	if a.cfg.Gone == nil {
 		return false, true
 	}

@@ -78,7 +78,7 @@ func (p *proposer) recordPromise(from int, accepted ballot, value []byte) {
 // If needsAllPromises is set, a new value needs a promise from every voter. A majority is still enough to propose a
 // previously accepted value again. Its first proposer has collected all the promises it needed, and those hold
 // until the epoch is decided.
-func (p *proposer) readyToPropose() (required []byte, ok bool) {
+func (p *proposer) readyToPropose() (requiredValue []byte, ok bool) {
 	switch {
 	case p.value != nil || p.promised.len() <= p.voterCount/2:
 		return nil, false
@@ -90,7 +90,7 @@ func (p *proposer) readyToPropose() (required []byte, ok bool) {
 }
 
 // recordAccepted counts a member's acceptance and reports whether the value is now chosen.
-func (p *proposer) recordAccepted(from int) bool {
+func (p *proposer) recordAccepted(from int) (isChosen bool) {
 	if p.value == nil {
 		return false
 	}

@@ -47,7 +47,7 @@ func (a *Agent) Force(now time.Time, next *Epoch) (Effects, error) {
 // Format returns the highest encoding version among the epochs that the agent has learned or accepted. Older
 // releases cannot decode versions above 1. Before persisting such an epoch, the caller must make those releases
 // refuse to open the data directory.
-func (a *Agent) Format() int {
+func (a *Agent) Format() (maxEncodingVersion int) {
 	if cur := a.Current(); cur != nil {
 		return max(cur.Format(), encodedEpochFormat(a.acceptor.value))
 	}
@@ -83,7 +83,7 @@ func (a *Agent) checkMembersSupportFormat(e *Epoch, ignoredIDs ...string) error 
 }
 
 // membersLackingFormat returns the IDs of the members of e that block an upgrade to the given format.
-func (a *Agent) membersLackingFormat(e *Epoch, format int, ignoredIDs ...string) (older []string) {
+func (a *Agent) membersLackingFormat(e *Epoch, format int, ignoredIDs ...string) (outdatedIDs []string) {
 	if a.Current().Format() >= format {
 		return nil
 	}
@@ -91,10 +91,10 @@ func (a *Agent) membersLackingFormat(e *Epoch, format int, ignoredIDs ...string)
 	for i, m := range e.Members {
 		counts := !e.Standing(i).Lost && !slices.Contains(ignoredIDs, m.ID) && !m.Is(a.cfg.Self)
 		if counts && (reads == nil || !reads(m)) {
-			older = append(older, m.ID)
+			outdatedIDs = append(outdatedIDs, m.ID)
 		}
 	}
-	return older
+	return outdatedIDs
 }
 
 // withFormerUIDs returns e with a record of the UIDs that each member had before its data directory was replaced.

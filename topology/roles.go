@@ -25,7 +25,7 @@ type Policy struct {
 
 // WithRoles returns a successor epoch in which members without data are non-voting standbys (epoch format 4).
 // Owners then refuse all requests from nodes that still use an earlier epoch.
-func (e *Epoch) WithRoles() (*Epoch, error) {
+func (e *Epoch) WithRoles() (standbysEnabled *Epoch, err error) {
 	d := e.newBuilder()
 	d.Ballots = true
 	d.Roles = true
@@ -42,13 +42,13 @@ func (e *Epoch) WithRoles() (*Epoch, error) {
 //
 // If a Lost member has come back, any rebalancing in progress is cancelled. The new owners may have skipped that
 // member while streaming, and would lack its writes.
-func (e *Epoch) WithStandings(policy Policy, standings []Standing) (*Epoch, error) {
-	if !e.Roles || len(standings) != len(e.Members) {
+func (e *Epoch) WithStandings(policy Policy, memberStates []Standing) (*Epoch, error) {
+	if !e.Roles || len(memberStates) != len(e.Members) {
 		return nil, errors.New("topology: new standings need format 4, and one for each member")
 	}
 	var entries []memberEntry
 	d := e.newBuilder()
-	for i, s := range standings {
+	for i, s := range memberStates {
 		if e.Standing(i).Lost && !s.Lost {
 			d.endMove(e.Ring)
 		}
@@ -79,12 +79,12 @@ func (e *Epoch) joinsAsStandby(m Member) bool {
 
 // wouldLeaveTooFewOwners reports whether the policy forbids rebalancing onto the given nodes, because a data centre
 // would be left with too few owners (rule: successor).
-func (e *Epoch) wouldLeaveTooFewOwners(goals []ring.Node) bool {
+func (e *Epoch) wouldLeaveTooFewOwners(targetNodes []ring.Node) bool {
 	if e.Policy.Owners == 0 || slices.ContainsFunc(e.Standings, func(s Standing) bool { return s.Expelled }) {
 		return false
 	}
 	before := countOwnersByDataCenter(e.Ring.Nodes())
-	for centre, after := range countOwnersByDataCenter(goals) {
+	for centre, after := range countOwnersByDataCenter(targetNodes) {
 		if after < min(before[centre], e.GoalN) {
 			return true
 		}

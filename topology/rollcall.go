@@ -51,7 +51,7 @@ func (a *Agent) tickRollCall() {
 	r.nextCallAt = a.now.Add(rollCallInterval)
 	r.survey = a.cfg.Survey()
 	a.cfg.Terms.Source = r.survey.Source
-	countsFor := min(a.scaleBootstrapWait(rollCallAnswerTTL), maxRollCallAnswerTTL)
+	countsFor := min(a.withBootstrapBackoff(rollCallAnswerTTL), maxRollCallAnswerTTL)
 	maps.DeleteFunc(r.advertised, func(_ string, at time.Time) bool { return a.now.Sub(at) > countsFor })
 	maps.DeleteFunc(r.answers, func(_ string, p rollCallAnswer) bool { return a.now.Sub(p.at) > countsFor })
 	r.answers[a.cfg.Self.Addr] = rollCallAnswer{Member: a.cfg.Self, terms: a.cfg.Terms, at: a.now, format: a.maxReadableFormat()}

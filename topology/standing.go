@@ -65,7 +65,7 @@ type Hold struct {
 //   - 2 adds rebalancing, and needs release 0.2.0.
 //   - 3 adds per-key Paxos (Ballots).
 //   - 4 adds standbys (Roles).
-func (e *Epoch) Format() int {
+func (e *Epoch) Format() (encodingVersion int) {
 	switch {
 	case e.Roles:
 		return 4
@@ -85,7 +85,7 @@ func (e *Epoch) Movable() (hasRebalanceState bool) { return e.Standings != nil }
 
 // Standing returns the lifecycle state of the member with the given index. If the epoch records no such state, the
 // result describes an ordinary member with no pending change.
-func (e *Epoch) Standing(member int) Standing {
+func (e *Epoch) Standing(member int) (lifecycleState Standing) {
 	if e.Standings == nil {
 		return Standing{Goal: e.Members[member].Node}
 	}
@@ -109,7 +109,7 @@ func (e *Epoch) OnHold(joinerID string) bool {
 
 // AtGoal reports whether the member with the given index has its target zone and weight, and is neither joining nor
 // leaving.
-func (e *Epoch) AtGoal(member int) bool {
+func (e *Epoch) AtGoal(member int) (noChangePending bool) {
 	s := e.Standing(member)
 	return !s.Joining && !s.Leaving && s.Goal == e.Members[member].Node && s.Goal == e.Target().Nodes()[member]
 }
@@ -185,10 +185,10 @@ func (e *Epoch) Unsure() (partitionsWithLostMajority ring.Set) {
 	return e.Ring.Select(func(p int) bool { return countMembers(e.Ring.Owners(p), e.isLost) > len(e.Ring.Owners(p))/2 })
 }
 
-func (e *Epoch) isLost(i int32) bool { return e.Standing(int(i)).Lost }
+func (e *Epoch) isLost(member int32) bool { return e.Standing(int(member)).Lost }
 
-func subtractMembers(all, some []int32) []int32 {
-	return slices.DeleteFunc(slices.Clone(all), func(i int32) bool { return slices.Contains(some, i) })
+func subtractMembers(all, excluded []int32) []int32 {
+	return slices.DeleteFunc(slices.Clone(all), func(i int32) bool { return slices.Contains(excluded, i) })
 }
 
 func countMembers(members []int32, matches func(int32) bool) (n int) {

@@ -115,7 +115,7 @@ func (c *Clock) SetCeiling(maxStamp uint64) { c.ceiling.Store(maxStamp) }
 func (c *Clock) Now() uint64 { return max(NewStamp(c.now()), c.last.Load()) }
 
 // Last returns the highest timestamp issued or observed.
-func (c *Clock) Last() uint64 { return c.last.Load() }
+func (c *Clock) Last() (highestStamp uint64) { return c.last.Load() }
 
 // checkSkew returns a FutureError if the millisecond of stamp is later than now + maxOffset.
 func (c *Clock) checkSkew(stamp uint64, now time.Time) error {

@@ -174,31 +174,31 @@ func JoinEncoded(a, b []byte) ([]byte, error) {
 // EncodedDots returns, for an encoded Set, the dot of its oldest sibling and the newest dot in its history, like
 // Set.Min and Set.Max. It does not allocate. Unlike DecodeSet, it does not check that the history contains the
 // siblings.
-func EncodedDots(b []byte) (lo, hi Dot, err error) {
-	if one := new(singleWriteSet); one.decode(b) {
+func EncodedDots(encodedSet []byte) (oldest, newest Dot, err error) {
+	if one := new(singleWriteSet); one.decode(encodedSet) {
 		return one.entry[0], one.entry[0], nil
 	}
-	r := reader{b: b}
+	r := reader{b: encodedSet}
 	n, floor := r.readHeader()
-	hi = floor
+	newest = floor
 	d := Dot{}
 	for i := range n {
 		d = r.readEntry(floor, d, i == 0)
-		if hi.Less(d) {
-			hi = d
+		if newest.Less(d) {
+			newest = d
 		}
 	}
-	lo = hi
+	oldest = newest
 	d = Dot{}
 	for range r.readCount(MaxSiblings, minSiblingBytes) {
 		d = r.readSibling(d).Dot
-		lo = d
+		oldest = d
 	}
 	r.expectEnd()
 	if r.err != nil {
 		return Dot{}, Dot{}, r.err
 	}
-	return lo, hi, nil
+	return oldest, newest, nil
 }
 
 // decodeLastWriterWinsSet decodes a set that holds a single last-writer-wins write, without allocating. It returns false if b

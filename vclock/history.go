@@ -100,7 +100,7 @@ func (h History) Add(d Dot) History {
 // The caller must ensure that all replicas already have every write up to gcHorizon. A write that arrived later
 // could fall below the raised Floor and be dropped as already seen. Known writes are safe: each is either
 // superseded or stored with h as a live sibling.
-func (h History) Retire(gcHorizon Dot) History {
+func (h History) Retire(gcHorizon Dot) (pruned History) {
 	floor := h.Floor
 	left := 0
 	for _, d := range h.V {

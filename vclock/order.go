@@ -17,13 +17,13 @@ func (o Order) String() string {
 
 // causalOrder returns the causal order of one version relative to another. covers means that the first has seen all
 // writes of the second, and covered means the reverse.
-func causalOrder(covers, covered bool) Order {
+func causalOrder(firstCoversSecond, secondCoversFirst bool) Order {
 	switch {
-	case covers && covered:
+	case firstCoversSecond && secondCoversFirst:
 		return Equal
-	case covered:
+	case secondCoversFirst:
 		return Before
-	case covers:
+	case firstCoversSecond:
 		return After
 	}
 	return Concurrent

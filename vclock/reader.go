@@ -58,7 +58,7 @@ func (r *reader) readEntry(floor, prev Dot, first bool) Dot {
 
 // readSibling reads one sibling. Siblings are stored newest first, so its dot must be below the previous sibling's
 // dot, which is passed as newer. A zero dot skips that check.
-func (r *reader) readSibling(newer Dot) Sibling {
+func (r *reader) readSibling(previous Dot) Sibling {
 	s := Sibling{Dot: r.readDot()}
 	var flags byte
 	if f := r.take(1); f != nil {
@@ -76,7 +76,7 @@ func (r *reader) readSibling(newer Dot) Sibling {
 		return Sibling{}
 	case s.Dot.IsZero():
 		r.fail("a sibling without a dot")
-	case !newer.IsZero() && !s.Dot.Less(newer):
+	case !previous.IsZero() && !s.Dot.Less(previous):
 		r.fail("siblings out of order")
 	case flags > flagTombstone|flagDeadline:
 		r.fail("unknown flags")

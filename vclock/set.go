@@ -21,7 +21,7 @@ type Sibling struct {
 //
 // A replica negates the deadline when it discards the bytes of an expired value. The value then looks expired even
 // to a node with a slow clock. In a merge, a copy that still has the bytes wins.
-func Expiry(deadline int64) int64 { return max(deadline, -deadline) }
+func Expiry(deadline int64) (unixMillis int64) { return max(deadline, -deadline) }
 
 // A Set is a replica's state for one key: the live siblings, and a history that contains them and every write they
 // replaced. The zero Set represents a key that was never written; merging it changes nothing.
@@ -38,12 +38,12 @@ type Set struct {
 
 // Plain returns the set for a last-writer-wins write. Its history contains every smaller dot, so it supersedes all
 // older writes in a merge.
-func Plain(s Sibling) Set {
-	return Set{History{Floor: s.Dot}, []Sibling{s}}
+func Plain(lastWriterWins Sibling) Set {
+	return Set{History{Floor: lastWriterWins.Dot}, []Sibling{lastWriterWins}}
 }
 
 // IsPlain reports whether s consists of a single last-writer-wins write, as returned by Plain.
-func (s Set) IsPlain() bool {
+func (s Set) IsPlain() (isLastWriterWins bool) {
 	return len(s.Siblings) == 1 && len(s.V) == 0 && s.Floor == s.Siblings[0].Dot
 }
 
@@ -107,7 +107,7 @@ func (s Set) Write(seen History, w Sibling) Set {
 }
 
 // Min returns the dot of the oldest sibling. If there are no siblings, it returns the greatest dot in the history.
-func (s Set) Min() Dot {
+func (s Set) Min() (oldestSibling Dot) {
 	if n := len(s.Siblings); n > 0 {
 		return s.Siblings[n-1].Dot
 	}

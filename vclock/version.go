@@ -51,30 +51,30 @@ func (v Version) String() string {
 //
 // If the client's previous write (v.Own) has not reached this replica, it remains as a sibling of w until a later
 // write replaces both. No write is lost.
-func (s Set) Replace(v Version, w Sibling) (Set, Version) {
-	past := v.Past
-	if s.Contains(v.Own) {
-		s = s.withoutSibling(v.Own)
-		past = past.Add(v.Own)
+func (s Set) Replace(seen Version, w Sibling) (Set, Version) {
+	past := seen.Past
+	if s.Contains(seen.Own) {
+		s = s.withoutSibling(seen.Own)
+		past = past.Add(seen.Own)
 	}
-	s = s.Write(v.Past, w)
+	s = s.Write(seen.Past, w)
 	// Tentatively add the new write to the client's version vector. The entry also covers the actor's earlier
 	// writes, so the checks below discard this vector if it covers a sibling that the client has not seen.
 	past = past.Add(w.Dot)
 	// If the version vector of s has been pruned (see History.Retire), prune the client's version likewise to keep
 	// it short.
-	if short := past.Join(History{Floor: s.Floor}); len(short.V) < len(past.V) && s.areOlderSiblingsAbsentFrom(short) {
+	if short := past.Join(History{Floor: s.Floor}); len(short.V) < len(past.V) && s.areOlderSiblingsUnseen(short) {
 		return s, Version{Past: short}
 	}
-	if !s.areOlderSiblingsAbsentFrom(past) {
-		return s, Version{v.Past, w.Dot}
+	if !s.areOlderSiblingsUnseen(past) {
+		return s, Version{seen.Past, w.Dot}
 	}
 	return s, Version{Past: past}
 }
 
-// areOlderSiblingsAbsentFrom reports whether all siblings of s that are older than the newest one are absent from
+// areOlderSiblingsUnseen reports whether all siblings of s that are older than the newest one are absent from
 // the history past.
-func (s Set) areOlderSiblingsAbsentFrom(past History) bool {
+func (s Set) areOlderSiblingsUnseen(past History) bool {
 	for _, other := range s.Siblings[1:] {
 		if past.Contains(other.Dot) {
 			return false
