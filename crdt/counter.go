@@ -57,10 +57,9 @@ func (r countedRequest) compare(s countedRequest) int {
 
 // mergeCounters merges two counters.
 //
-// Normally, a request ID is dropped if one side's causal context covers it but that side no longer holds it. After
-// a failed Paxos proposal, a context can cover an ID that its side never received. Dropping that ID would let a
-// retry count twice. Therefore, if one side's Paxos-written total wins the merge, that side's Paxos-written request
-// IDs are all kept.
+// A surviving total must keep its request IDs, or a retried increment would count twice. After a failed Paxos
+// proposal, the other side can wrongly appear to have removed those IDs. The merge therefore restores the
+// Paxos-written IDs of the side whose Paxos-written total survives.
 func mergeCounters(a counter, seenA mergeContext, b counter, seenB mergeContext) counter {
 	totals := mergeItems(a.totals, seenA, b.totals, seenB)
 	requests, droppedA, droppedB := mergeByDots(a.requests, seenA, b.requests, seenB)
@@ -133,11 +132,11 @@ func (c *counter) findDuplicates() (found []duplicateRequest) {
 	return found
 }
 
-// add returns the counter with delta added, using d as the ID of the mutation. id is an optional request ID; a
-// request that was already counted adds nothing. If the counter is outside the int64 range, add accepts a delta
-// that moves it back towards that range.
+// add returns the counter with delta added, using d as the ID of the mutation. It adds nothing if the optional
+// requestID has already been counted. A counter outside the int64 range accepts a delta that moves it back towards
+// that range.
 //
-// actorEnded, if not nil, identifies the actors that will never write again. Their totals are folded into the total
+// actorEnded, if not nil, identifies the actors that will never write again. Their totals are moved into the total
 // of d's actor, unless that would overflow.
 func (c counter) add(d vclock.Dot, delta int64, requestID string, actorEnded func(vclock.Dot) bool) (counter, error) {
 	var own int128
@@ -158,8 +157,7 @@ func (c counter) add(d vclock.Dot, delta int64, requestID string, actorEnded fun
 	for _, at := range slices.Backward(duplicates) {
 		r := requests[at.repeatIndex]
 		if r.dot.Actor == d.Actor || (actorEnded != nil && actorEnded(r.dot) && !hasTotalForActor(totals, r.dot.Actor)) {
-			// This request was counted twice, so subtract the duplicate. Only the actor whose total includes the
-			// duplicate may do so.
+			// Two actors counted this request, and the extra increment is part of this actor's total. Take it out.
 			own.sub(r.delta)
 			requests = slices.Delete(requests, at.repeatIndex, at.repeatIndex+1)
 		}
@@ -181,8 +179,7 @@ func (c counter) add(d vclock.Dot, delta int64, requestID string, actorEnded fun
 		next = c.addInSeparateTotal(d, delta, requestID)
 	}
 	if len(duplicates) > 0 {
-		// Recompute the list of requests that were counted twice, because some may have been corrected above. An
-		// empty list stays empty, because an increment never creates a duplicate.
+		// Refresh the list of requests that were counted twice, because the loop above may have corrected some.
 		duplicates = next.duplicateRequests()
 	}
 	sum := next.valueWithoutDuplicates(duplicates)
@@ -192,10 +189,10 @@ func (c counter) add(d vclock.Dot, delta int64, requestID string, actorEnded fun
 	return next.dropOldestRequestIDs(duplicates), nil
 }
 
-// addInSeparateTotal records delta in an additional total for d's actor, whose existing total would overflow an
-// int64. The counter's value may still be in range, because other actors' totals may have the opposite sign.
+// addInSeparateTotal starts another running total for d's actor, because adding delta to the existing total would
+// overflow. The counter as a whole may still fit in an int64, if other totals have the opposite sign.
 //
-// Increments that were counted twice stay recorded, so that reads continue to subtract them.
+// Unlike add, it leaves double-counted increments for reads to subtract.
 func (c counter) addInSeparateTotal(d vclock.Dot, delta int64, requestID string) counter {
 	next := counter{requests: c.requests}
 	n := delta

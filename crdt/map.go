@@ -95,9 +95,11 @@ func (s State) Field(f Field) (State, bool) {
 	return State{kind: f.Kind, context: s.context, store: s.store.fields[i].store}, true
 }
 
-// ApplyToFields applies mutations of a map in order, as one change with the unique ID d. Unlike repeated calls of
-// [State.Apply], it copies the map only once. Its requirements and errors are those of Apply. It also returns ErrKind
-// for a mutation that is not for a map, and ErrLimit if a field is changed twice without being removed in between.
+// ApplyToFields applies several mutations to a map, as one change with the unique ID d. It is like calling
+// [State.Apply] for each in order, but copies the map only once.
+//
+// Besides the errors of Apply, it returns ErrKind if a mutation is not for a map. It returns ErrLimit if a field is
+// changed twice, unless the field is removed in between.
 func (s State) ApplyToFields(mutations []Mutation, d vclock.Dot) (State, error) {
 	if len(mutations) == 0 {
 		return s, nil
@@ -117,7 +119,7 @@ func (s State) ApplyToFields(mutations []Mutation, d vclock.Dot) (State, error) 
 		}
 		content, again := changed[m.Field]
 		if !content.isEmpty() {
-			// A counter cannot hold two totals or two request IDs with the same dot.
+			// All these mutations share the ID d, but each change within one counter needs its own ID.
 			return State{}, fmt.Errorf("%w: more than one change of the field %q", ErrLimit, m.Field.Name)
 		}
 		if !again {

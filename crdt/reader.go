@@ -60,9 +60,8 @@ func (r *reader) readHeader() (kind Kind, context vclock.History) {
 	return kind, context
 }
 
-// checkActors validates the header's list of actors after the state's content has been read. Each actor must have
-// at least one dot in the content, and the causal context must contain all those dots. Checking an actor's newest
-// dot is enough.
+// checkActors validates the header's list of actors (writers) against the decoded content. Each actor must have
+// written some item, and the causal context must include the actor's newest write.
 func (r *reader) checkActors(context vclock.History) {
 	for _, a := range r.actors {
 		switch {
@@ -187,9 +186,9 @@ func (r *reader) validateElementRun(n int, previous []byte) (last []byte) {
 	}
 }
 
-// validateElementsFast validates up to n set elements of the common form: correctly ordered, with one dot and only
-// one-byte varints. It stops at any other element, and returns how many of the n are left and the last valid name.
-// Parsing a large set spends most of its time here.
+// validateElementsFast is the fast path for validating up to n set elements, which is the main cost of parsing a
+// large set. It handles correctly ordered elements with one dot and one-byte varints, and stops at any other. It
+// returns the number of elements left and the last valid name.
 func (r *reader) validateElementsFast(n int, previous []byte) (left int, last []byte) {
 	b := r.b[r.off:]
 	actors := r.actors[:min(len(r.actors), 0x80)]
@@ -335,7 +334,7 @@ func (r *reader) byte() byte {
 	return 0
 }
 
-// readCount reads the length of a list, and checks that the input can hold that many items of at least size bytes.
+// readCount reads the length of a list, and checks that the input can hold that many items of minItemBytes each.
 func (r *reader) readCount(minItemBytes int) int {
 	n := r.uvarint()
 	left := uint64(len(r.b) - r.off)

@@ -6,14 +6,13 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// Renew retags the items that the mutation m created with a new ID, newDot, and leaves the value unchanged. oldDots
-// lists the IDs under which m may have been applied, and found reports whether s held any of them.
+// Renew gives an already applied mutation m the new ID newDot, without changing the value. oldDots lists the IDs
+// under which m may have been applied, and found reports whether s held any of them.
 //
-// A merge removes an item if the other state has seen the item's ID but lacks the item. Retagging keeps m's items
-// alive in a merge with a state that has seen only the old IDs.
+// Renew protects m in a merge with a state that claims to have seen the old IDs but lacks m. Without a new ID, the
+// merge would treat m's data as removed.
 //
-// If the same actor has since incremented the same counter or added the same set element, that newer item includes
-// m and is retagged instead.
+// If a later increment or addition by the same actor has absorbed m, that later change gets the new ID.
 func (s State) Renew(m Mutation, oldDots []vclock.Dot, newDot vclock.Dot) (next State, found bool) {
 	r := dotReplacer{m: m, old: slices.SortedFunc(slices.Values(oldDots), vclock.Dot.Compare)}
 	r.added = slices.Sorted(slices.Values(m.Add))
@@ -21,12 +20,11 @@ func (s State) Renew(m Mutation, oldDots []vclock.Dot, newDot vclock.Dot) (next 
 	return next, r.found
 }
 
-// AddedByBallots finds the counter increments and set additions that were written through Paxos and are missing
-// from the given history. It returns one combined mutation and their IDs (dots), which the caller can pass to Renew
-// to give them a new ID.
+// AddedByBallots returns the changes in s that were written through Paxos and are missing from the history seen.
+// The results are meant as arguments for [State.Renew]: m combines the changes, and dots lists their IDs.
 //
-// In a map it finds the changed counters and registers. The mutation then has no Field, lists the names of the
-// counters in Add, and is valid only for Renew.
+// It finds counter increments, set additions, and changes to a map's counters and registers. For a map, m cannot be
+// applied. It merely lists the changed counters in m.Add.
 func (s State) AddedByBallots(seen vclock.History) (m Mutation, dots []vclock.Dot) {
 	isNew := func(d vclock.Dot) bool { return d.Strong() && !seen.Contains(d) }
 	m.Kind = s.kind
@@ -77,15 +75,16 @@ type dotReplacer struct {
 // addsTo reports whether the mutation adds to the given map field, or to the top-level value if target is zero.
 func (r *dotReplacer) addsTo(target Field) bool {
 	if r.m.Field == (Field{}) && target.Kind == CounterKind {
-		// The mutation comes from AddedByBallots, and may stand for changes of several fields.
+		// A map mutation without a Field lists the names of all changed counters instead (see
+		// State.AddedByBallots).
 		_, listed := slices.BinarySearch(r.added, target.Name)
 		return listed
 	}
 	return target == r.m.Field && !r.m.Remove
 }
 
-// replaceDots returns a copy of s in which the items of the renewed mutation carry the new ID d. target names the
-// map field that s belongs to, and is zero if s is the top-level value.
+// replaceDots returns a copy of s in which the data written by r.m carries the new ID d. target is the map field
+// that holds s, or zero if s is not part of a map.
 func (r *dotReplacer) replaceDots(s store, target Field, d vclock.Dot) store {
 	changed := r.addsTo(target)
 	s.counter.totals = replaceItemDot(r, s.counter.totals, changed, func(t actorTotal) actorTotal { return actorTotal{d, t.n} })
@@ -107,9 +106,9 @@ func (r *dotReplacer) replaceDots(s store, target Field, d vclock.Dot) store {
 	return s
 }
 
-// replaceItemDot finds the item that carries one of the mutation's old IDs (dots), and replaces it with the result
-// of withNewDot. A later write by the same actor may have overwritten that item. In that case the later item is
-// replaced, if fallBackToLaterItem is set.
+// replaceItemDot applies withNewDot to the item whose ID (dot) is in r.old, and returns the updated list. If there
+// is no such item and fallBackToLaterItem is set, it uses a later item by the same actor, which may have
+// overwritten the original.
 func replaceItemDot[T dottedItem[T]](r *dotReplacer, items []T, fallBackToLaterItem bool, withNewDot func(T) T) []T {
 	i := slices.IndexFunc(items, func(it T) bool {
 		_, isOld := slices.BinarySearchFunc(r.old, it.itemDot(), vclock.Dot.Compare)

@@ -79,12 +79,13 @@ func (s State) Context() vclock.History { return s.context }
 // takes time proportional to their combined size.
 func (s State) Merge(t State) (State, error) { return s.merge(t, false) }
 
-// MergeSibling is like Merge, but is meant for concurrent versions (siblings) of one key. With more than two
-// siblings the result may depend on the merge order.
+// MergeSibling is like Merge, but for concurrent versions (siblings) of a key that may have been written through
+// Paxos.
 //
-// It differs from Merge if a sibling is based on a Paxos proposal that was never chosen. Each state can then appear
-// to have replaced the other's data. Merge would drop both, whereas MergeSibling keeps the data of the later Paxos
-// ballot.
+// If one sibling builds on a failed Paxos proposal, each sibling can appear to have overwritten the other. Merge
+// would drop the data of both. MergeSibling keeps the data with the later ballot.
+//
+// With more than two siblings, the result may depend on the merge order.
 func (s State) MergeSibling(t State) (State, error) { return s.merge(t, true) }
 
 func (s State) merge(t State, areSiblings bool) (State, error) {
@@ -111,8 +112,8 @@ func (s State) See(historyToAdd vclock.History) State {
 // A mergeContext is the causal context of one side of a merge.
 type mergeContext struct {
 	vclock.History
-	// mayHaveLosingBallots is set if the context may include Paxos proposals that were never chosen. The merge then
-	// cannot assume that a write with a higher ballot has seen all writes with lower ballots.
+	// mayHaveLosingBallots is set if the state may include failed Paxos proposals. A later Paxos write that lacks
+	// such a proposal's data may simply have missed it, rather than removed it.
 	mayHaveLosingBallots bool
 }
 
@@ -145,9 +146,10 @@ func mergeItems[T dottedItem[T]](a []T, seenA mergeContext, b []T, seenB mergeCo
 	return insertAllByDot(merged, itemsOfLaterBallot(droppedA, seenA, droppedB, seenB))
 }
 
-// mergeByDots merges two item lists. An item is dropped if the other side has seen it and no longer has it. Dropped
-// items that were written through Paxos are returned in lostA and lostB. The caller may have to restore them,
-// because a failed Paxos proposal can make an item look removed.
+// mergeByDots merges two item lists. It drops an item if the other side has seen it and no longer has it.
+//
+// droppedA and droppedB hold the dropped items that were written through Paxos. The caller may have to restore
+// some; see itemsOfLaterBallot.
 func mergeByDots[T dottedItem[T]](a []T, seenA mergeContext, b []T, seenB mergeContext) (merged, droppedA, droppedB []T) {
 	for len(a) > 0 || len(b) > 0 {
 		switch {
@@ -178,12 +180,11 @@ func mergeByDots[T dottedItem[T]](a []T, seenA mergeContext, b []T, seenB mergeC
 	return merged, droppedA, droppedB
 }
 
-// itemsOfLaterBallot breaks the tie when each side of a merge appears to have removed the other's Paxos-written
-// items. It returns the items of the side with the later ballot, which has seen every chosen write.
+// itemsOfLaterBallot picks the survivors when each side of a merge appears to have removed the other's
+// Paxos-written items. The side with the later ballot wins, because it has seen every chosen write.
 //
-// A tie arises because all Paxos writes share one version vector entry, which makes a write appear to have seen
-// every lower ballot. In fact the write may have missed a proposal that was never chosen. A non-Paxos write that
-// built on that proposal keeps the proposal's items alive. Sequential mutations never cause a tie.
+// The conflict arises when a non-Paxos write builds on a failed proposal. Later Paxos writes lack that proposal's
+// items, yet appear to have seen them, because all Paxos writes share one version vector entry.
 func itemsOfLaterBallot[T dottedItem[T]](a []T, seenA mergeContext, b []T, seenB mergeContext) []T {
 	if !seenA.mayHaveLosingBallots || len(a) == 0 || len(b) == 0 {
 		return nil

@@ -3,9 +3,8 @@ package gossip
 import "time"
 
 // A runningClock measures how long this node has been running, from the wall times that the caller passes in. It
-// ignores backward jumps. It also skips the time by which a tick is badly overdue, which means that the process
-// stalled or the wall clock jumped. Replies may be waiting unread after a stall, so that time must not count
-// towards timeouts.
+// ignores backward clock jumps. It also leaves out forward jumps and process stalls, which show as badly overdue
+// ticks. Otherwise a node that wakes from a stall would suspect peers whose replies it has not read yet.
 type runningClock struct {
 	// last is the wall time that the caller passed in most recently.
 	last time.Time
@@ -14,8 +13,7 @@ type runningClock struct {
 	started bool
 }
 
-// advance adds the time since the previous call to the elapsed time, and caps the total at limit. It reports
-// whether the cap discarded any time.
+// advance adds the time since the previous call to the elapsed time, and caps the total at maxElapsed.
 func (c *runningClock) advance(now time.Time, maxElapsed time.Duration) (wasCapped bool) {
 	if !c.started {
 		c.last = now

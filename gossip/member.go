@@ -100,8 +100,7 @@ type member struct {
 	removed bool
 }
 
-// hasNewerAddrAndMeta reports whether m's address and metadata are newer than a copy that was set in the given
-// incarnation, at heartbeat bodyAt.
+// hasNewerAddrAndMeta reports whether m's address and metadata were set after the given incarnation and heartbeat.
 func (m *member) hasNewerAddrAndMeta(incarnation, heartbeat uint64) bool {
 	return incarnation < m.incarnation || (incarnation == m.incarnation && heartbeat < m.bodyAt)
 }

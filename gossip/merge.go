@@ -84,11 +84,11 @@ func (g *Gossip) Step(now time.Time, msg []byte) []Message {
 	return g.takeOutgoing()
 }
 
-// adoptVersionFromDirectAck accepts the incarnation and heartbeat that a member reports in reply to this node's own
-// probe. It does so even if they are implausibly high, or lower than the recorded values.
+// adoptVersionFromDirectAck corrects this node's record of a member from the member's own reply to a probe. The
+// reply overrides gossip, even if its incarnation and heartbeat are implausibly high or have gone down.
 //
-// A lower value is trusted because the probe told the member what this node had recorded. The member would normally
-// have raised its incarnation above that record. If it did not, the record is forged, and too high to refute.
+// Accepting lower values undoes forged gossip. The probe showed the member this node's record, and the member would
+// have overtaken that record unless it was absurdly high.
 func (g *Gossip) adoptVersionFromDirectAck(h *header) {
 	m := g.findMember(h.from.id)
 	v := h.from.version
@@ -215,8 +215,8 @@ func (g *Gossip) hasPlausibleVersion(m *member, e *entry) bool {
 	}
 	ahead := maxIncarnationJump
 	if m == g.self {
-		// Accept a larger incarnation jump in gossip about this node itself. Peers whose clocks or counters are
-		// ahead may believe such gossip, and this node can refute only the entries that it accepts.
+		// Be more lenient with gossip about this node itself. A peer whose clock is ahead may believe a false entry
+		// that looks implausible here. If this node discarded the entry, it would never refute it.
 		ahead *= 2
 	}
 	return e.incarnation <= known+ahead && e.heartbeat <= heartbeat

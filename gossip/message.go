@@ -15,8 +15,8 @@ const (
 	// Each gossip round pings two members with a digest of the member table. maxDigestBytes limits the first ping,
 	// so that it fits in one packet.
 	maxDigestBytes = 1000
-	// maxShortDigestBytes limits the smaller of a gossip round's two pings. It is enough for the recent updates, or
-	// the whole member table of a small cluster.
+	// maxShortDigestBytes limits the size of the second ping in each gossip round. It is enough for the recent
+	// updates, or for the whole member table of a small cluster.
 	maxShortDigestBytes = 400
 	// maxReplyBytes limits a reply that carries addresses and metadata.
 	maxReplyBytes = 32 << 10
@@ -193,7 +193,8 @@ func (r *reader) uvarint() uint64 {
 	return v
 }
 
-// string reads a string with a one-byte length prefix. A length outside [low, high] marks the message as malformed.
+// string reads a string with a one-byte length prefix. A length outside [minLen, maxLen] marks the message as
+// malformed.
 func (r *reader) string(minLen, maxLen int) []byte {
 	s := r.bytes(uint64(r.byte()))
 	if len(s) < minLen || len(s) > maxLen {

@@ -17,8 +17,7 @@ type probe struct {
 	nonce uint64
 	// sentAt is when the probe was last sent.
 	sentAt time.Duration
-	// nextVerifyAt rate-limits the probes that check implausible gossip about the member. It is the earliest time
-	// for the next such probe.
+	// nextVerifyAt is the earliest time to ping the member again to check implausible gossip about it.
 	nextVerifyAt time.Duration
 	// silentSince is when the timeout for suspecting the member started: at the first unanswered probe, or at the
 	// latest gossip that the member is alive.
@@ -58,7 +57,7 @@ func (g *Gossip) markProbed(m *member) {
 	m.sentAt = g.clock.elapsed
 }
 
-// ping sends m a probe, filled with a gossip digest up to limit bytes. The probe includes this node's view of m, so
+// ping sends m a probe, filled with a gossip digest up to maxBytes. The probe includes this node's view of m, so
 // that m can refute a suspicion.
 func (g *Gossip) ping(m *member, maxBytes int) {
 	g.markProbed(m)
@@ -116,8 +115,8 @@ func (g *Gossip) sendIndirectProbes() {
 			skip = append(skip, h)
 			g.send(h.addr, appendEntry(g.newMessage(kindPingRequest, m.nonce, m.id), m, false))
 		}
-		// Silence from the members asked to probe indirectly suggests that this node's own network is broken. If
-		// there was nobody to ask, avoid that conclusion by acting as if one had answered.
+		// If there was no member to ask for an indirect probe, act as if one had answered. Otherwise this node
+		// would take the silence as a sign that its own network is broken.
 		m.helperAnswered = m.helperAnswered || len(skip) == 1
 	}
 }

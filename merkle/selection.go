@@ -16,9 +16,11 @@ type Reader func(lo, hi uint64, each func(token uint64, d Digest)) error
 // Slices is the number of parts into which a leaf is split if it has too many records to list in one reply.
 const Slices = 4096
 
-// A leafSelection is a subset of a Merkle leaf's records, for comparing a leaf that is too large to list at once.
-// It divides a range of salted record digests into equal parts and selects some of them. Writers cannot predict
-// salted digests, so records spread evenly over the parts even if their tokens collide.
+// A leafSelection is a subset of a Merkle leaf's records. It lets a leaf that is too large for one reply be
+// compared piece by piece.
+//
+// Records are assigned to parts by their salted digests. Writers cannot predict those, so the parts are of similar
+// size even if all tokens collide.
 type leafSelection struct {
 	leaf Range
 	salt Salt
@@ -43,8 +45,8 @@ func (s *leafSelection) contains(shortDigest uint64) bool {
 	return ok
 }
 
-// leafPartCount returns the number of parts into which a range of salted digests is split. It is less than Slices only
-// for a very small range.
+// leafPartCount returns the number of parts into which an oversized leaf's range of digests is split. That is the
+// constant Slices, unless the range is very small.
 func leafPartCount(span Range) uint64 { return span.partIndex(Slices, span.Hi) + 1 }
 
 // A listedRecord identifies a record in a reply by its token and its 8-byte salted digest.
@@ -83,9 +85,9 @@ func (s *leafSelection) digestRange() Range {
 
 var maxEntries = MaxEntries // Tests lower this limit.
 
-// listRecords returns the leaf's records that s selects. If they exceed MaxEntries, it narrows s to fewer parts of
-// the leaf. If even a single part has too many records, it splits that part again and returns one digest per piece
-// instead of the records.
+// listRecords returns the leaf's records that s selects. If they do not fit in one reply (MaxEntries), it shrinks
+// the selection. If even one part of the leaf is too large, it subdivides that part and returns the subdivisions'
+// digests instead of records.
 func (s *leafSelection) listRecords(read Reader) (entries []listedRecord, parts *leafPartDigests, err error) {
 	var digests []Digest // full digest of each entry
 	err = s.scanRecords(read, func(e listedRecord, d Digest) {

@@ -23,14 +23,14 @@ const (
 // A Range is an inclusive range of tokens.
 type Range struct{ Lo, Hi uint64 }
 
-// The following methods divide a Range into n parts, where n is a power of two. All parts except the last have the
-// same size.
+// The following methods divide a Range into a number of parts that is a power of two. All parts except the last
+// have the same size.
 
-// maxPartOffset divides r into n parts and returns the largest offset within a part, which is the part's size minus
-// one. The size itself would overflow for a part that spans all tokens.
+// maxPartOffset returns the size of one part, minus one, when r is divided into partCount parts. The size itself
+// could be 2^64, which overflows.
 func (r Range) maxPartOffset(partCount uint64) uint64 { return (r.Hi - r.Lo) / partCount }
 
-// partIndex returns the index of the part that contains x when r is divided into n parts.
+// partIndex returns the index of the part that contains x when r is divided into partCount parts.
 func (r Range) partIndex(partCount, x uint64) uint64 {
 	if partCount == 1 {
 		return 0
@@ -38,7 +38,7 @@ func (r Range) partIndex(partCount, x uint64) uint64 {
 	return (x - r.Lo) / (r.maxPartOffset(partCount) + 1)
 }
 
-// part divides r into n parts and returns part i.
+// part divides r into partCount parts and returns part i.
 func (r Range) part(partCount, i uint64) Range {
 	size := r.maxPartOffset(partCount)
 	offset := i * (size + 1)

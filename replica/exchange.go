@@ -61,8 +61,8 @@ type OpenExchange struct {
 	From uint64
 	// Above restricts the comparison to records that are newer than their partition's tombstone GC horizon.
 	Above bool
-	// Rest asks the responder to send the records that remain in partitions where it has lost data. Normally it
-	// leaves such partitions out of the exchange.
+	// Rest asks the responder to include the partitions in which it has lost data, and to send whatever is left of
+	// them. Normally it skips those partitions.
 	Rest bool
 	// Patient marks background work that no caller waits for. Both sides give client requests priority over it.
 	Patient bool
@@ -172,8 +172,8 @@ func Floors(runs []FloorRun, partitionCount int) (gcHorizons []vclock.Dot) {
 	return floors[:partitionCount]
 }
 
-// LowerFloors sets each partition's tombstone GC horizon in floors to the minimum of its current value and the
-// peer's value. Partitions that peerFloors does not cover are set to zero.
+// LowerFloors sets each entry of gcHorizons to the minimum of the local and the peer's tombstone GC horizon for
+// that partition. Partitions that the peer does not list are set to zero.
 func LowerFloors(gcHorizons []vclock.Dot, peerGCHorizons []FloorRun) {
 	p := 0
 	for _, r := range peerGCHorizons {
@@ -192,8 +192,8 @@ func LowerFloors(gcHorizons []vclock.Dot, peerGCHorizons []FloorRun) {
 //	reply head | session 8 | root 16 | shape 17 | runs 4 | (count 4 | floor 8+8)* | partitions, a bit each, or nothing
 type ExchangeOpened struct {
 	Reply
-	// Session identifies the exchange, or is 0 if no exchange was opened. That happens if the responder's tombstone
-	// GC horizons are lower than the initiator's. The initiator must then retry with the lower horizons.
+	// Session identifies the anti-entropy session. It is 0 if the responder declined because it lags behind in
+	// tombstone GC. The initiator must then ask again, with its GC horizons lowered to those in Floors.
 	Session uint64
 	Root    merkle.Digest
 	// Shape describes the responder's Merkle tree, which may cover only the first part of the requested token
@@ -272,9 +272,10 @@ func (r *KeyRecord) Version() Version {
 	return v
 }
 
-// Digest returns a hash of the record's logical content, which is the same on all replicas. The value of a
-// last-writer-wins record is not hashed, because the dot already identifies the write. Discarding the bytes of such
-// a value after it expires therefore leaves the digest unchanged. These fields are hashed, with sizes in bytes:
+// Digest returns a hash of the record that is the same on all replicas.
+//
+// For a last-writer-wins record, it hashes the write's unique ID instead of the value. Replicas thus agree even if
+// one has already discarded an expired value. These fields are hashed, with sizes in bytes:
 //
 //	key length 2 | key | flags 1 | stamp 8 | actor 8 | deadline 8 | causal: the set's encoding
 func (r *KeyRecord) Digest() merkle.Digest {

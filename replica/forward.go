@@ -93,7 +93,7 @@ type ForwardRequest struct {
 	// Mutation, if not nil, is an encoded CRDT mutation that is sent instead of Value.
 	Mutation []byte
 	// Base is the record that the sender read before it requested the CRDT mutation. The coordinator merges Base
-	// into its own record of the key, and applies Mutation to the merged value. The result supersedes both records.
+	// into its own copy first, so that the mutation applies to everything that the sender has seen.
 	Base Record
 }
 

@@ -37,7 +37,7 @@ type handoffTarget struct {
 	busy         bool
 	credit       int
 	due          time.Time
-	// nextRepairRequestAt is the earliest time to send the target another request to repair the partitions whose hints were
+	// nextRepairRequestAt is the earliest time to ask the target again to repair the partitions whose hints were
 	// dropped.
 	nextRepairRequestAt time.Time
 	failures            int
@@ -71,8 +71,8 @@ func (h *Handoff) Kept(target uint64, hintsAdded int, bytesAdded int64) {
 	t.bytes += bytesAdded
 }
 
-// Marked adds dirtyMarksAdded to the number of dirty marks stored for target. A dirty mark names a partition that
-// target must repair because its hints were dropped. A negative number records deleted marks.
+// Marked adjusts the number of partitions that target must repair because their hints were dropped.
+// dirtyPartitionsAdded may be negative.
 func (h *Handoff) Marked(target uint64, dirtyPartitionsAdded int) {
 	h.getOrAddTarget(target).marks += dirtyPartitionsAdded
 }
@@ -138,8 +138,8 @@ func (h *Handoff) Due(now time.Time, isAlive func(target uint64) bool) (target u
 // Sent records that a batch is in flight, and lets the next batch start without waiting for the reply.
 func (h *Handoff) Sent(target uint64) { h.getOrAddTarget(target).busy = false }
 
-// Answered records a successful reply from target. The credit c sets the size of the next batch of hints and the
-// delay before it. If c.Bytes is zero, the size stays unchanged.
+// Answered records a successful reply from target. nextBatch sets the size of the next batch of hints and the delay
+// before it. A size of zero keeps the previous size.
 func (h *Handoff) Answered(now time.Time, target uint64, nextBatch Credit) {
 	t := h.getOrAddTarget(target)
 	t.busy = false

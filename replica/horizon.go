@@ -69,8 +69,8 @@ const (
 	// Exchanged means that the record was fetched from another owner, as in anti-entropy, and was current there at
 	// the time of the request.
 	Exchanged
-	// Counted means that the record is a hint that counted towards a sloppy quorum. Unlike other writes, it is
-	// never refused for arriving too late. That is safe because tombstone GC waits until such hints are delivered.
+	// Counted means that the record is a hint that counted towards a sloppy quorum. The client's acknowledged write
+	// depends on it, so it is never refused for arriving late. Tombstone GC waits for such hints.
 	Counted
 )
 
@@ -85,14 +85,14 @@ const (
 	// Reread means that storing the record could resurrect a deleted value whose tombstone has been purged. The
 	// owner must instead read the key's current state from owners that have lost no data.
 	Reread
-	// Ignore means that the owner need not store the record, which is a tombstone or an expired value that is old
-	// enough to be purged. A new write (source Fresh) that old is refused instead.
+	// Ignore means that the owner skips the record, because it is a tombstone or an expired value that is already
+	// old enough to be purged.
 	Ignore
 )
 
-// Judge decides what an owner does with an incoming record, given how far tombstone GC has advanced. minDot and
-// maxDot identify the record's oldest and newest writes. purgeable says whether GC may already remove the record
-// (see [Record.Gone]).
+// Judge decides what an owner does with an incoming record, given how far tombstone GC has advanced. oldestWrite
+// and newestWrite identify writes within the record. purgeable says whether GC may already remove the record (see
+// [Record.Gone]).
 func (h Horizon) Judge(from Source, oldestWrite, newestWrite vclock.Dot, purgeable bool) Judgement {
 	switch {
 	case from == Fresh && newestWrite.Stamp <= h.Promised:
@@ -109,11 +109,11 @@ func (h Horizon) Judge(from Source, oldestWrite, newestWrite vclock.Dot, purgeab
 	return Reread
 }
 
-// An Ended identifies the actors (writer IDs in version vectors) that will never write again.
+// An Ended identifies the actors (writer IDs in version vectors) that will never write again. It is the result of
+// one round of tombstone GC.
 //
-// Current lists the actors that the owners were using when they agreed on Horizon as the tombstone GC horizon. Any
-// other actor has ended if its last write is at or below Horizon. An owner that has recorded that horizon has all
-// of the ended actors' writes.
+// Horizon is the timestamp up to which that round gave every owner all writes. Current lists the actors that were
+// then in use. An actor has ended if it is missing from Current and has written nothing after Horizon.
 type Ended struct {
 	Horizon uint64
 	Current []uint64
@@ -128,11 +128,11 @@ func (e *Ended) Has(actorsLastDot vclock.Dot) (actorHasEnded bool) {
 	return actorsLastDot.Stamp <= e.Horizon && !slices.Contains(e.Current, actorsLastDot.Actor)
 }
 
-// Open reports whether e is still current, meaning that no later round of tombstone GC has begun. Only then may an
-// owner compact a CRDT counter, by moving the counts of writers that have ended into its own count.
+// Open reports whether an owner may use e to compact CRDT counters, by adding the counts of ended writers to its
+// own count. That is allowed only until the next round of tombstone GC begins.
 //
-// The restriction keeps a count from being moved twice. The owners merge their data in every round, so an owner
-// that compacts after a round sees all compactions from before it.
+// Each round synchronizes the owners. A compaction made after the round has begun could be missed by another owner,
+// which would then add the same counts again.
 func (e *Ended) Open(h Horizon) (mayCompactCounters bool) {
 	return h.Recorded == e.Horizon && h.Promised == e.Horizon
 }

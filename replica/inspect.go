@@ -139,8 +139,8 @@ type Missed struct {
 	Owner uint64
 	// Hint is set if the replying member stores a hint for this owner and key.
 	//
-	// Mark is set if the owner's partition needs anti-entropy. Either the replying member has dropped hints for the
-	// owner, or it is the owner itself and has a repair pending.
+	// Mark is set if the owner needs anti-entropy for the key's partition. A member reports this about an owner
+	// whose hints it has dropped, or about itself while its own repair is pending.
 	Hint, Mark bool
 }
 
@@ -219,8 +219,8 @@ type Usage struct {
 	Uptime       time.Duration
 	Calls, Bytes int64
 	// CPU is the processor time that the process has used, and may wrap around. Cores is the number of cores
-	// available, or 0 if unknown. A container may have a fraction of a core, so both fields may be scaled by the
-	// same factor to make Cores an integer.
+	// available, or 0 if unknown. Only their ratio is meaningful: both may be scaled up to express a container's
+	// fraction of a core.
 	CPU   time.Duration
 	Cores int64
 	// Delay is the recent latency of writes to the member's write-ahead log.

@@ -25,15 +25,15 @@ type Pull struct {
 	Lo, Hi           uint64
 	// Above restricts the reply to records with a timestamp above this value.
 	Above uint64
-	// Promise, if not 0, asks the owner to reject future writes with timestamps up to this value. A node sets it
-	// while recovering lost data. Otherwise a write that the node acknowledged and then lost could reach the owner
-	// just after the page was read, and the recovery would miss it.
+	// Promise, if not 0, asks the owner to reject future writes with timestamps up to this value.
+	//
+	// A node sets it while recovering lost data. One of its lost writes may still be on its way to the owner. If
+	// the owner accepted that write after sending the page, the node would not get it back.
 	Promise uint64
 	// Bytes is the requested page size.
 	Bytes uint64
 	// Largest is the size of the largest record that the requester accepts, or 0 for no limit. It may exceed the
-	// page size, because a large record gets a page of its own. If the page would start with a record above the
-	// limit, the reply has the status Overloaded.
+	// page size. If the next record is too large, the owner replies with the status Overloaded.
 	Largest uint64
 	// Have lists the records that the requester already has, in token order. See AppendHave.
 	Have []byte
@@ -84,14 +84,14 @@ func DecodePull(b []byte) (Pull, error) {
 	return q, nil
 }
 
-// AppendHave appends the token and fingerprint of r to a Pull.Have list, which tells the owner not to send that
-// record.
+// AppendHave adds a record to the list of records that the requester already has (Pull.Have), so that the owner
+// does not send it.
 func AppendHave(skipList []byte, token uint64, alreadyStored *KeyRecord) []byte {
 	return appendUint64s(skipList, token, alreadyStored.fingerprint())
 }
 
-// Has reports whether the requester already has r. Successive calls must have ascending tokens, because Has drops
-// the earlier entries of Have.
+// Has reports whether the requester already has r. Call it in ascending token order, because it consumes the list
+// q.Have as it goes.
 func (q *Pull) Has(token uint64, r *KeyRecord) (requesterHasRecord bool) {
 	for len(q.Have) > 0 && uint64At(q.Have, 0) < token {
 		q.Have = q.Have[haveEntrySize:]

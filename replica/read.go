@@ -19,8 +19,8 @@ type readProgress struct {
 	// absent is the set of owners that answered that they have no record.
 	absent uint64
 	merged Record
-	// digests is the set of owners that answered with a digest instead of a full record. They count as stale until
-	// Settle has compared their digests.
+	// digests is the set of owners that answered with a digest instead of a full record. They count as out of date
+	// until their digests are found to match the merged record.
 	digests uint64
 }
 
@@ -110,8 +110,7 @@ func (r *Read) mergeAnswer(rec Record) (Record, error) {
 }
 
 // Absent records that an owner has no record of the key. gcHorizon is the timestamp up to which that owner may have
-// purged tombstones and expired values. If the other owners hold only such purgeable data, the owner counts as up
-// to date.
+// purged tombstones and expired values. An owner that lacks only such purged data needs no read repair.
 func (r *Read) Absent(ownerWithoutRecord int, gcHorizon uint64) {
 	r.Answer(ownerWithoutRecord, Record{})
 	if r.answered>>ownerWithoutRecord&1 == 1 {
@@ -132,17 +131,18 @@ func (r *Read) Horizon() (maxGCHorizon uint64) {
 }
 
 // Disputed reports whether one owner returned a value that another owner appears to have deleted and purged.
+// Returning that value could resurrect a deleted key.
 //
-// An owner has received every write up to its tombstone GC horizon. If it has no record of a value that old, it has
-// either purged the key after a delete or lost data. After a delete, the value can come only from an earlier reply
-// or from a stale data directory.
+// An owner has received every write up to its tombstone GC horizon. If it lacks a value that old, it has either
+// deleted the value or lost data. The owner that still had the value may have replied before the delete, or may run
+// on an old copy of its data directory.
 func (r *Read) Disputed() (valueMayBeDeleted bool) {
 	return r.absent != 0 && r.merged.Found() && r.merged.hasLiveValueAtGCHorizon(r.Horizon())
 }
 
-// SpansRound reports whether the read found nothing while a round of tombstone GC was completing, which shows as
-// different GC horizons in the replies. Such a "not found" is unreliable: the key may have been written, deleted
-// and purged between two replies.
+// SpansRound reports whether a "not found" result is unreliable because tombstone GC advanced during the read. The
+// key may then have been written, deleted and purged between two replies. The sign of this is that the replies
+// carry different GC horizons.
 func (r *Read) SpansRound() (gcAdvancedDuringRead bool) {
 	if r.merged.Found() {
 		return false
@@ -187,9 +187,10 @@ func (r *Read) Damaged(ownerWithCorruptCopy int) {
 // Possible reports whether the owners that have not failed can still meet the quorum.
 func (r *Read) Possible() (canReachQuorum bool) { return r.need.Possible(r.failed, r.owners) }
 
-// Verdict returns the outcome so far: Pending, Done or Impossible. If all replies so far report corruption, it
-// stays Pending even when a quorum is out of reach. The remaining replies tell the caller whether an intact copy
-// exists.
+// Verdict returns the outcome so far: Pending, Done or Impossible.
+//
+// While every reply has reported corruption, the read stays Pending even if a quorum is out of reach. Waiting lets
+// the caller learn whether any owner has an intact copy.
 func (r *Read) Verdict() Verdict {
 	switch {
 	case r.need.Met(r.answered):
@@ -228,8 +229,8 @@ func (r *Read) Settle() (digestsAddNothing bool) {
 	return true
 }
 
-// isLegacyDigestOf reports whether r is a digest of s in the form that releases up to 0.5.0 send. Those releases
-// hash the sibling values as well as their metadata.
+// isLegacyDigestOf reports whether r is a digest of the full record in the form that releases up to 0.5.0 send.
+// Those releases hash the sibling values as well as their metadata.
 func (r Record) isLegacyDigestOf(full Record) bool {
 	return full.Causal && r.Dot == full.Dot && r.Same(full.AsDigest())
 }

@@ -48,8 +48,8 @@ func (r Record) AsDigest() Record {
 func (r Record) AsSkeletonDigest() (metadataDigest Record) {
 	d := Record{Dot: r.Dot, Causal: r.Causal, Tombstone: r.Tombstone, Deadline: r.Deadline, Digest: true}
 	if r.Causal {
-		// The hash input starts with a zero byte. The input of AsDigest never does, so the two kinds of digest
-		// cannot collide.
+		// Prefix the hash input with a zero byte. An encoded value never starts with zero, so this hash of the
+		// metadata cannot be mistaken for a hash of a whole value.
 		var buf [128]byte
 		sum := sha256.Sum256(vclock.AppendSkeleton(buf[:1], r.Value))
 		d.Value = bytes.Clone(sum[:DigestBytes])
@@ -92,9 +92,10 @@ func expiredBeforeGCHorizon(deadline int64, horizon uint64) bool {
 	return at > 0 && at < vclock.StampTime(horizon).UnixMilli()
 }
 
-// hasLiveValueAtGCHorizon reports whether the record has a value that was already written, and not yet expired, at
-// the time of the tombstone GC horizon. Every owner has received all writes that old, so an owner that lacks such a
-// value must have deleted it.
+// hasLiveValueAtGCHorizon reports whether the record has a value that was written at or before the tombstone GC
+// horizon, and had not expired by then.
+//
+// Every owner has received all writes that old. An owner that lacks such a value must have deleted it.
 func (r Record) hasLiveValueAtGCHorizon(horizon uint64) bool {
 	if !r.Causal {
 		return r.Found() && r.Dot.Stamp <= horizon && !r.Gone(horizon)
@@ -119,8 +120,8 @@ func (r Record) Same(s Record) bool {
 	return r.Dot == s.Dot
 }
 
-// isCopyWithoutExpiredValue reports whether r and s are the same last-writer-wins write, except that r's value was
-// discarded after it expired.
+// isCopyWithoutExpiredValue reports whether r is the same last-writer-wins write as original, but with its expired
+// value discarded.
 func (r Record) isCopyWithoutExpiredValue(original Record) bool {
 	return r.Deadline < 0 && original.Deadline > 0 && r.Dot == original.Dot
 }

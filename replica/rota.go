@@ -48,16 +48,15 @@ type ExchangeWork struct {
 // are known to have missed writes. The other turns go to the least recently visited peer, and compare the data
 // newer than the tombstone GC horizon. A Rota reads no clock and holds no data.
 //
-// Partitions that need repair are compared in ascending passes, called walks. A repair request that arrives during
-// a walk waits for the next walk, so every walk finishes.
+// Partitions that need repair are compared in passes, in ascending order. A repair request that arrives during a
+// pass waits for the next pass, so that every pass finishes.
 //
 // Deprecated: Nodes do not use it. It stays for programs that were written against earlier versions.
 type Rota struct {
 	rng                *rand.Rand
 	nextExchangeAt     time.Time
 	consecutiveRepairs int
-	// urgentPassesLeft is how many more passes over the partitions that need repair will run without rate limiting.
-	// Hurry sets it.
+	// urgentPassesLeft is the number of repair passes that may still run without rate limiting.
 	urgentPassesLeft int
 	peers            map[uint64]*peerSchedule
 }
@@ -81,7 +80,7 @@ type peerSchedule struct {
 	// currentPass holds the remaining partitions of the current repair pass, in ascending order.
 	currentPass          []uint32
 	walkIsFullComparison bool
-	// passResumeToken is the ring position at which the repair of the partitions in walk continues.
+	// passResumeToken is the ring position at which the current repair pass continues.
 	passResumeToken uint64
 }
 
@@ -234,12 +233,11 @@ func (p *peerSchedule) deferOmittedPartitions(w ExchangeWork) {
 	p.currentPass = slices.Clone(w.Partitions)
 }
 
-// Done records that the exchange w has finished, and returns the partitions that need no further repair with any
-// peer.
+// Done records that the anti-entropy exchange w has finished, and returns the partitions that need no further
+// repair with any peer.
 //
-// The exchange read the given number of records and stopped at endToken. isLast says whether that is the end of the
-// ring. The argument compared lists the partitions that were fully covered, in ascending order. Partitions that the
-// caller has removed from w are repaired later.
+// The exchange stopped at endToken. The slice compared lists the partitions that it fully covered, in ascending
+// order. If the caller has removed partitions from w, they are repaired later.
 func (r *Rota) Done(now time.Time, w ExchangeWork, compared []uint32, reachedRingEnd bool, endToken uint64, recordsRead int) (repaired []uint32) {
 	p := r.peers[w.Peer]
 	reading := time.Duration(recordsRead) * time.Second / recordsPerSecond

@@ -5,24 +5,22 @@ import (
 	"slices"
 )
 
-// These are the steps by which the owners of some partitions agree on a new tombstone GC horizon. One run of the
-// steps is called a round, and one owner drives it. To promise a timestamp means to accept no new write at or below
-// it.
+// These are the steps of a tombstone GC round. In a round, the owners of some partitions agree on a timestamp, the
+// horizon, up to which tombstones may be purged. One owner sends these steps to the others:
 //
-//	RoundPromise to all   each promises the horizon
-//	RoundMerge to each    each merges a snapshot of every other, taken after that one's promise
-//	RoundRecord to all    each records it
+//   - RoundPromise: stop accepting new writes at or below the horizon.
+//   - RoundMerge: fetch the missing writes from every other owner, as of a time after that owner's promise.
+//   - RoundRecord: persist the horizon.
 //
 // A step starts once all owners have answered the previous step with OK.
 //
-// RoundHeal is not part of a round. Before an owner that has lost data recovers from the others, it asks them to
-// promise a timestamp that covers all writes it may have acknowledged. Each owner does so, and replies Damaged if
-// it also lacks data in these partitions.
+// RoundHeal is sent outside a round, by an owner that is about to recover lost data. It makes the other owners
+// reject late copies of the writes that the sender may have acknowledged, so that the recovery misses none. An
+// owner replies Damaged if it has lost data too.
 //
-// With sloppy quorums, RoundFloor goes to every member before a round, so that tombstone GC cannot overtake an
-// undelivered hint. The member replies with a timestamp in Dot: the proposed horizon, lowered if needed to lie
-// below all its undelivered sloppy-quorum hints. From then on it accepts no such hint at or below that timestamp.
-// The lowest reply becomes the round's horizon.
+// RoundFloor keeps tombstone GC from overtaking an undelivered sloppy-quorum hint. It goes to every member before a
+// round. Each member lowers the proposed horizon to below its oldest such hint, returns the result in Dot, and
+// refuses hints that old from then on. The round uses the lowest reply.
 const (
 	RoundPromise = 1
 	RoundMerge   = 2
@@ -47,8 +45,8 @@ type RoundStep struct {
 	Horizon uint64
 	// Owners holds the owners' UIDs in ascending order.
 	Owners []uint64
-	// Partitions is a bitmap of the partitions to which the step applies. SetActors may append the owners' version
-	// vector IDs to it.
+	// Partitions is a bitmap of the partitions to which the step applies. The bitmap may be followed by the owners'
+	// writer IDs; see SetActors.
 	Partitions []byte
 }
 

@@ -10,29 +10,32 @@ const (
 	// throttleIdleWindows is the number of throttleWindow intervals without client requests after which background
 	// work returns to its full rate.
 	throttleIdleWindows = 20
-	// The rate of background work is halved whenever the mean latency of client requests exceeds
-	// highLatencyFactor*baseline + highLatencyMargin. The baseline is their latency without background work.
+	// Background work slows to half its rate whenever the mean client latency exceeds highLatencyFactor times the
+	// normal latency, plus highLatencyMargin.
 	highLatencyFactor = 2
 	highLatencyMargin = time.Millisecond
-	// rateIncreaseDivisor limits how fast background work speeds up once client latency is normal. Its rate doubles at
-	// each adjustment, but gains at most 1/rateIncreaseDivisor of the full rate.
+	// rateIncreaseDivisor limits how fast background work speeds up once client latency is normal. One adjustment
+	// adds at most 1/rateIncreaseDivisor of the full rate.
 	rateIncreaseDivisor = 16
 	// Background work never slows to less than 1/throttleMaxSlowdown of its full rate.
 	throttleMaxSlowdown = 256
-	// Background work never slows to less than 1/clientRateDivisor of the rate at which clients have recently written.
+	// clientRateDivisor keeps clients from starving background work, which may always write at the clients' recent
+	// rate divided by this number.
 	clientRateDivisor = 8
-	// baselineRiseDivisor sets how fast the baseline (normal) latency follows a lasting slowdown. The baseline rises by
-	// at most 1/baselineRiseDivisor per window, so a permanently slower disk counts as normal within a minute.
+	// baselineRiseDivisor limits how fast the throttle accepts a higher latency as normal. The baseline latency
+	// grows by at most 1/baselineRiseDivisor per adjustment, and catches up with a permanently slower disk within a
+	// minute.
 	baselineRiseDivisor = 256
 	// initialBaselineLatency is the baseline latency until one has been measured.
 	initialBaselineLatency = 2 * time.Millisecond
 )
 
-// A Throttle is a Bucket for background work whose rate adapts to the latency of client
-// requests. The rate falls multiplicatively while latency is above its baseline, or
-// while requests are pending and none completes. Otherwise it recovers, first by
-// doubling and then additively. It reads no clock, and events of the same instant may
-// arrive in any order. It is not safe for concurrent use.
+// A Throttle is a token bucket that slows background work down when client requests suffer. It halves its rate
+// while requests are slow or stalled. Afterwards the rate recovers as in TCP, first by doubling and then in fixed
+// steps.
+//
+// A Throttle reads no clock, and events with the same time may arrive in any order. It is not safe for concurrent
+// use.
 type Throttle struct {
 	bucket  Bucket
 	maxRate int64
@@ -80,8 +83,8 @@ func (t *Throttle) Served(now time.Time, latency time.Duration) {
 	t.window.n++
 }
 
-// Wrote records the number of bytes that client requests have written. Background work may write an eighth as much
-// however high the latency is, so that it finishes even under sustained load.
+// Wrote records the number of bytes that clients have written. Background work is always allowed an eighth of the
+// clients' write rate, so that sustained load cannot starve it.
 func (t *Throttle) Wrote(clientBytes int64) { t.window.bytes += clientBytes }
 
 // Failed records that a client request has failed. Its latency is left out of the mean.
@@ -123,7 +126,8 @@ func (t *Throttle) adjustRate(now time.Time) {
 		return
 	}
 	rate := t.bucket.rate
-	// If the clock was set back, count that as one window and continue from the new time.
+	// Count the measurement windows since the last adjustment. If the clock was set back, assume that one has
+	// passed.
 	windows := max(index-w.index, 1)
 	slow := w.n > 0 && t.evaluateWindowLatency()
 	if w.n > 0 {

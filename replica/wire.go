@@ -92,9 +92,9 @@ func (s Status) String() string {
 // name. The error text is that process's address.
 const Duplicate Status = 41
 
-// OpReadStranded and OpScanStranded are like OpRead and OpScan, but work without a majority of the cluster. A
-// member is stranded if it has not reached a majority since it started. It then uses these ops for reads at
-// consistency level One.
+// OpReadStranded and OpScanStranded are variants of OpRead and OpScan that work without a majority of the cluster.
+// A member uses them for reads at consistency level One if it has been cut off (stranded) from the majority ever
+// since it started.
 const OpReadStranded, OpScanStranded Op = 25, 26
 
 var (
@@ -135,17 +135,17 @@ type Request struct {
 	Epoch uint64
 	// Stamp is the sender's hybrid clock.
 	Stamp uint64
-	// Repair marks a write as read repair. The record is a copy of an earlier write, so the request can succeed
-	// even if the replica has a newer record.
+	// Repair has separate meanings in writes and reads.
 	//
-	// In a read, the flag instead means that only one data centre is being asked. When the replica checks for
-	// pending Paxos writes, it then considers only promises made for this key, and ignores those that cover a whole
-	// key range.
+	// In a write, it marks read repair. The request can then succeed even if the replica has a newer record.
+	//
+	// In a read, it means that only one data centre is being asked. The replica then reports only the pending Paxos
+	// writes that it knows of, and not those that it may have forgotten.
 	Repair bool
 	// Digest lets the replica reply with a digest instead of the full record if the value is large.
 	Digest bool
-	// Firm marks a strongly consistent read. The replica must then say in Reply.Open whether a Paxos write to the
-	// key is pending. For other reads, it checks that only if the stored record was written through Paxos.
+	// Firm marks a strongly consistent read. The replica must then report in Reply.Open whether a Paxos write to
+	// the key may still be in progress. Other reads get a less strict check.
 	Firm bool
 	Key  []byte
 	// Record is the record to write. Reads do not use it.
@@ -283,8 +283,10 @@ type Reply struct {
 	Dot vclock.Dot
 	// Record is set for an OK read.
 	Record Record
-	// Open is set if the replica has promised a ballot to a Paxos write that is still pending. That write may
-	// replace Record without having read it.
+	// Open is set if a Paxos write to the key may still be in progress. Record is then not final, because that
+	// write could overwrite it without having seen it.
+	//
+	// It is also set if the replica may already have reported the value as expired before a restart.
 	Open bool
 }
 

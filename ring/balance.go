@@ -96,13 +96,13 @@ type minCostFlow struct {
 	// next holds, for each node, a cursor into its list of partitions. The cursor is at the first partition that
 	// the node has not yet tried to give away.
 	next []int
-	// candidates is scratch space for the shortest-path search. It lists, by zone, the nodes to which the current
-	// node may offer a shorter path.
+	// candidates is scratch space for relaxEdges. It lists, by zone, the nodes whose distance might still be
+	// lowered.
 	candidates [][]int32
 }
 
-// moveReplicas moves replicas from overloaded to underloaded nodes, as selected by the two predicates. It stops
-// when the cheapest move costs more than limit.
+// moveReplicas moves replicas from the nodes that satisfy canGive to those that satisfy canTake. It stops when the
+// cheapest move costs more than maxCost.
 func (f *minCostFlow) moveReplicas(maxCost int64, canGive, canTake func(x int32) bool) {
 	f.canGive = canGive
 	f.canTake = canTake
@@ -223,17 +223,17 @@ func (f *minCostFlow) relaxEdges(x int32, update func(y int32, dist int64)) {
 	}
 }
 
-// canTransfer reports whether node y may replace node x as an owner of partition p.
+// canTransfer reports whether a replica of partition p may move between the two nodes.
 func (f *minCostFlow) canTransfer(p int, from, to int32) bool {
 	row := f.ownersOf(p)
 	return !slices.Contains(row, to) && f.domains.canReplaceOwner(row, from, f.domains.zone[to])
 }
 
-// moveReplicaAlongShortestPath moves one replica along a shortest path from x to a node that can take it, and reports whether it
-// succeeded. A partition that leads to a dead end is not tried again until the next search.
+// moveReplicaAlongShortestPath relieves node x of one replica, and reports whether it succeeded. Each node on a
+// shortest path passes a replica to the next, up to a node with room. Dead ends are skipped until the next search.
 //
-// The transfers along one path cannot conflict. If two transfers of the same partition conflicted, a single
-// transfer could replace them, and the path would not be the shortest.
+// The transfers cannot conflict. Two conflicting transfers of one partition could be combined into one, which would
+// give an even shorter path.
 func (f *minCostFlow) moveReplicaAlongShortestPath(x int32) bool {
 	if f.dist[x] == f.takerDist && f.canTake(x) {
 		return true
@@ -261,11 +261,11 @@ func (f *minCostFlow) moveReplicaAlongShortestPath(x int32) bool {
 // existing node prefers one joining node per arc, which spreads its partitions over the joining nodes.
 const ringSections = 256
 
-// firstRecipientIndex returns the index in f.reachable of the node to which node x first offers partition p.
+// firstRecipientIndex picks the node to which donor first offers partition p, as an index into f.reachable.
 //
-// When several nodes join, it varies the choice along the ring, so that x gives data to many of them. Otherwise a
-// cluster that keeps doubling would split into small sets of nodes that replicate only among themselves, and one
-// such set would bear the whole load of a failure.
+// When several nodes join, the choice is pseudo-random, so that each donor gives data to many of them. Otherwise
+// repeated growth would form small groups of nodes that share data only with each other. One small group would then
+// bear the whole load of a failed node.
 func (f *minCostFlow) firstRecipientIndex(p int, donor int32) int {
 	if f.joiners == nil {
 		return 0
@@ -275,8 +275,8 @@ func (f *minCostFlow) firstRecipientIndex(p int, donor int32) int {
 	return place
 }
 
-// transferReplica replaces node x with node y as an owner of partition p. The cursor f.next[x] must point at p in
-// x's list of partitions.
+// transferReplica moves a replica of partition p between two nodes. The cursor f.next[from] must point at p in the
+// giving node's list of partitions.
 func (f *minCostFlow) transferReplica(p int, from, to int32) {
 	row := f.ownersOf(p)
 	row[slices.Index(row, from)] = to

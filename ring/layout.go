@@ -39,8 +39,8 @@ const (
 	moveCost               = 1 << 22
 	moveCostToExistingNode = moveCost + 1
 	costPerHop             = 1
-	// pathCostScale is the factor by which a path's cost is multiplied before its hop count is added. No path has
-	// this many hops, so the hop count only breaks ties between paths of equal cost.
+	// pathCostScale makes paths compare by cost first and by hop count second: a path's length is
+	// cost*pathCostScale + hops. No path has this many hops.
 	pathCostScale = 1 << 13
 	unreached     = math.MaxInt64
 	epsilon       = 1e-6
@@ -99,9 +99,9 @@ func (l *layout) keepOldOwners(r, old *Ring) {
 	}
 }
 
-// roundReplicaTargets rounds the nodes' fractional replica targets to whole numbers, in the zones that are at their
-// minimum or maximum number of replicas. The targets in such a zone must add up to exactly that limit. Otherwise
-// rounding would shift replicas between zones, and the next join would have to move them back.
+// roundReplicaTargets rounds the nodes' fractional replica targets so that their zone's total is preserved. It does
+// this only for zones that are at their minimum or maximum size. Rounding each node separately would shift replicas
+// between zones, and the next join would have to move them back.
 //
 // Nodes that already hold more replicas are rounded up first. On a tie, joining nodes go first.
 func (l *layout) roundReplicaTargets() {
@@ -194,13 +194,14 @@ func (l *layout) assignClockwise() {
 	}
 }
 
-// scaleIndex returns i * to / from. It uses int64 because the product of two partition counts can overflow 32 bits.
+// scaleIndex returns i * newLen / oldLen. It uses int64 because the product can overflow 32 bits.
 func scaleIndex(i, newLen, oldLen int) int { return int(int64(i) * int64(newLen) / int64(oldLen)) }
 
 // fillEmptySlots adds owners to every partition that has too few, within the zone and data centre limits. It
-// prefers joining nodes, and then the node furthest below its target replica count. This gives each partition its
-// cheapest owners, but may leave the load unbalanced. (The greedy choice is optimal because the nested limits form
-// a matroid.)
+// prefers joining nodes, and then the node furthest below its target replica count.
+//
+// Because zones nest within data centres, this greedy choice minimizes the cost of the moves. It may leave the load
+// unbalanced.
 func (l *layout) fillEmptySlots() {
 	fits := make([]bool, len(l.domains.dc))
 	for p := range l.partitions {

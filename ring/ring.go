@@ -141,9 +141,9 @@ func (r *Ring) Index(id string) int {
 	return i
 }
 
-// AppendPreference appends the preference list of partition p to dst. The list starts with p's owners. The fallback
-// nodes follow in the order in which they own the next partitions clockwise, except that nodes from zones not yet
-// listed come first. Every node of positive weight appears once. It does not allocate if dst has enough capacity.
+// AppendPreference appends the preference list of partition p to dst: first the owners, then all other nodes of
+// positive weight as fallbacks. Fallbacks are found by walking the ring clockwise, with priority for zones that are
+// not yet in the list. It does not allocate if dst has enough capacity.
 func (r *Ring) AppendPreference(dst []int32, p int) []int32 {
 	// These sets hold the nodes and zones that are still missing from the preference list.
 	var nodes, zones indexSet

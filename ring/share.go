@@ -47,9 +47,8 @@ func newFailureDomains(nodes []Node, zone []int32, replicas int) *failureDomains
 	return d
 }
 
-// spreadOverZones distributes n replicas over the zones of one data centre, and records the resulting limits in d.
-// size[z] is the number of nodes in zone z. Each round adds one replica to every zone that has an unused node,
-// until too few replicas remain for a full round.
+// spreadOverZones distributes a partition's replicas evenly over the zones of one data centre, with at most one per
+// node. It records each zone's minimum and maximum in d.
 func (d *failureDomains) spreadOverZones(zones []int32, nodesInZone []int, replicas int) {
 	left := replicas
 	for {
@@ -105,7 +104,7 @@ func (d *failureDomains) canAddOwnerFromZone(owners []int32, z int32) bool {
 	return extra < d.extra[d.dc[z]]
 }
 
-// canReplaceOwner reports whether a node from zone z may replace x in owners.
+// canReplaceOwner reports whether a node from newZone may replace oldOwner in owners.
 func (d *failureDomains) canReplaceOwner(owners []int32, oldOwner, newZone int32) bool {
 	from := d.zone[oldOwner]
 	return from == newZone ||
@@ -158,9 +157,8 @@ func (g *shareGroup) distributeReplicas(total float64, out []float64) {
 	}
 }
 
-// replicaShares returns the number of replicas that each node should hold in a ring of q partitions. A data
-// centre's replicas are divided in proportion to node weight, within the zone limits. No node gets more than one
-// replica per partition.
+// replicaShares returns the number of replicas that each node should hold. A data centre's replicas are divided in
+// proportion to node weight, within the zone limits. No node gets more than one replica per partition.
 func (d *failureDomains) replicaShares(nodes []Node, partitions int) []float64 {
 	centres := make([]shareGroup, len(d.replicas))
 	zones := make([]*shareGroup, len(d.dc))

@@ -56,8 +56,8 @@ func (e *Epoch) Advance(reports []Report, closedTimestamp uint64) (next *Epoch, 
 	return nil, strings.Join(s.waitReasons[:min(len(s.waitReasons), maxWaitReasons)], "; ")
 }
 
-// Replan returns a successor epoch that cancels the running partition move, if the members' target weights or zones
-// have changed and a new move could begin immediately. Otherwise it returns nil.
+// Replan returns a successor epoch that cancels the running rebalancing because the members' target weights or
+// zones have changed. It returns nil if they are unchanged, or if a new rebalancing could not start yet.
 func (e *Epoch) Replan(reports []Report) (moveCancelled *Epoch) {
 	s := &rebalancePlanner{Epoch: e, reports: reports}
 	if e.Move == nil || s.cancellingMoveWouldLoseData() {
@@ -160,7 +160,8 @@ func (s *rebalancePlanner) tryChangeWithoutMovingData() (*Epoch, error) {
 	case answering <= voters/2:
 		s.addWaitReason(reasonNoRemainingMajority)
 	case len(entries) == 1 && holdsHints:
-		// A single-node cluster does not run hinted handoff, so wait until the last member has delivered its hints.
+		// Only one member would remain, and it still has hints. Let it deliver them first, because a single-node
+		// cluster does not run hinted handoff.
 		s.addWaitReason("%s has hints to deliver", entries[0].ID)
 	default:
 		d := s.newBuilder()
@@ -170,9 +171,9 @@ func (s *rebalancePlanner) tryChangeWithoutMovingData() (*Epoch, error) {
 	return nil, nil
 }
 
-// canRemoveLeavingMember reports whether member i can be removed now. Normally it must first deliver its
-// sloppy-quorum hints and finish its client calls. There is nothing to wait for if it is permanently gone, or if it
-// died while joining, since joining nodes store no such hints.
+// canRemoveLeavingMember reports whether member i has delivered its sloppy-quorum hints and finished its client
+// calls. A member that is permanently gone can be removed at once. So can a node that died while joining, because
+// it stores no such hints.
 func (s *rebalancePlanner) canRemoveLeavingMember(i int) bool {
 	switch st, r := s.Standings[i], s.reports[i]; {
 	case st.Lost, st.Joining && r.Dead:
@@ -188,9 +189,9 @@ func (s *rebalancePlanner) canRemoveLeavingMember(i int) bool {
 	return false
 }
 
-// targetNodes returns the members onto which data should be rebalanced, with their target zones and weights. These
-// are the established members that are staying, and the joining members that are ready and not on hold (see
-// [Hold]).
+// targetNodes returns the nodes that should hold data after the next rebalancing, with their target zones and
+// weights. Leaving members are omitted. A joining member is included once it is ready, unless its join has been
+// postponed (see [Hold]).
 func (e *Epoch) targetNodes(isJoinerReady func(i int) bool) (nodes []ring.Node) {
 	for i, m := range e.Members {
 		if s := e.Standing(i); !s.Leaving && (!s.Joining || (!e.OnHold(m.ID) && isJoinerReady(i))) {
@@ -262,8 +263,8 @@ func (s *rebalancePlanner) tryBeginMove(closedTimestamp uint64) (*Epoch, error) 
 	return next, nil
 }
 
-// hasTooFewReplicas reports whether r has fewer replicas per partition than the cluster has now, and also fewer
-// than it will have after all pending membership changes.
+// hasTooFewReplicas reports whether moving to r would lower the replica count unintentionally, to below both the
+// current count and the planned final count.
 func (e *Epoch) hasTooFewReplicas(r *ring.Ring) bool {
 	if len(r.Owners(0)) >= len(e.Ring.Owners(0)) {
 		return false
@@ -325,9 +326,9 @@ func (s *rebalancePlanner) mustCancelMove() bool {
 	}).Len() > 0
 }
 
-// cancellingMoveWouldLoseData reports whether completing the partition move would save data that cancelling it would
-// lose. That is so if some partition has lost all its old owners but still has a new owner, and the reverse is true
-// of no partition.
+// cancellingMoveWouldLoseData reports whether the running rebalancing must continue because some partition survives
+// only on its new owners. It returns false if another partition survives only on its old owners, because data is
+// then lost either way.
 func (s *rebalancePlanner) cancellingMoveWouldLoseData() bool {
 	orphans := func(r *ring.Ring) ring.Set {
 		return r.Select(func(p int) bool { return countMembers(r.Owners(p), s.isLost) == len(r.Owners(p)) })
@@ -371,8 +372,8 @@ func (s *rebalancePlanner) tryCommitMove() (*Epoch, error) {
 		}
 	}
 	if s.Roles && answering <= voters/2 {
-		// Do not complete the move yet. Members that give up all their data also stop voting on epochs, and too few
-		// of the remaining voters are reachable to form a majority.
+		// Wait, because completing the move would leave the cluster unable to agree on further epochs. Members lose
+		// their votes along with their data, and no majority of the remaining voters is reachable.
 		s.addWaitReason(reasonNoRemainingMajority)
 		return nil, nil
 	}

@@ -32,12 +32,12 @@ type Config struct {
 	// Seed seeds the random jitter of timeouts.
 	Seed uint64
 
-	// Fence starts blocking reads and writes, to keep the cluster empty while a join is being agreed. Reads are
-	// included because other nodes may already be writing in the next epoch. Unfence lets calls resume once the
-	// newly agreed epochs are published.
+	// Fence blocks this node's reads and writes, and Unfence lets them resume once the new epochs are published.
+	// The agent uses them to keep an empty cluster empty while a node joins. Reads are blocked too, because they
+	// could miss writes that other nodes have already made in the next epoch.
 	//
-	// Fence returns without waiting, and reports whether this node has ever accepted a write. A concurrent write
-	// must either count in that result or be blocked.
+	// Fence returns immediately, and reports whether this node has ever accepted a write. A concurrent write must
+	// either count in that result or be blocked.
 	//
 	// Both functions may be nil for a node that never holds data. NewAgent calls Fence if the node was fenced
 	// before a restart.
@@ -59,11 +59,11 @@ type Config struct {
 	// Upgraded reports whether a member has announced that it supports rebalancing (epoch format 2). If Upgraded is
 	// nil, this node cannot move data, and nodes can join only while the cluster is empty.
 	Upgraded func(Member) bool
-	// ReadsBallots reports whether a member has announced that it can decode epoch format 3, which enables per-key
-	// Paxos. This node announces format 3 only if both ReadsBallots and Upgraded are set.
+	// ReadsBallots reports whether a member has announced that it supports per-key Paxos (version 3 of the epoch
+	// encoding). If ReadsBallots or Upgraded is nil, this node does not announce such support.
 	ReadsBallots func(Member) bool
-	// ReadsRoles reports whether a member has announced that it can decode epoch format 4, which enables standbys.
-	// This node announces format 4 only if ReadsRoles is set.
+	// ReadsRoles reports whether a member has announced that it supports standbys (version 4 of the epoch
+	// encoding). If ReadsRoles is nil, this node does not announce such support.
 	ReadsRoles func(Member) bool
 	// TakenFor is how long a joining node keeps retrying after the cluster replies that a member already has its
 	// ID. If that member is declared dead in the meantime, the node can replace it.
@@ -141,9 +141,8 @@ type Agent struct {
 	joiners []joiner
 	// replacements are the nodes that have asked to replace members that are gone.
 	replacements []joiner
-	// hasData is set once some member is known to have data. From then on, new nodes join without partitions and
-	// receive them by rebalancing. A join request from a standby also sets the flag, because a standby must join
-	// without partitions too.
+	// hasData is set if new nodes must join without partitions and receive them later by rebalancing. That is the
+	// case once some member is known to have data, or a node has asked to join as a standby.
 	hasData bool
 	// proposal is the pending epoch that was passed to Propose, or nil.
 	proposal   *Epoch
@@ -196,8 +195,8 @@ func (a *Agent) Current() *Epoch {
 	return a.chain[len(a.chain)-1]
 }
 
-// Chain returns the stored epochs with numbers above afterEpoch. Once the cluster has rebalancing state (see
-// [Epoch.Movable]), the agent stores only the newest epoch.
+// Chain returns the stored epochs with numbers above afterEpoch. Older epochs may be missing: after the first
+// membership change that moves data, the agent keeps only the newest (see [Epoch.Movable]).
 func (a *Agent) Chain(afterEpoch uint64) []*Epoch {
 	return slices.DeleteFunc(slices.Clone(a.chain), func(e *Epoch) bool { return e.Number <= afterEpoch })
 }
@@ -336,8 +335,8 @@ func (a *Agent) handlePrepare(m *message) {
 	// Postpone this node's own proposals, so that they do not preempt the sender's ballot.
 	a.nextAttemptAt = laterTime(a.nextAttemptAt, a.now.Add(a.backoff(2)))
 	if a.fenced && a.acceptor.promised.less(m.ballot) {
-		// A new ballot gets more time to finish before this node gives up on the pending join. A repeated request
-		// does not. Otherwise a proposer that never receives replies could keep reads and writes blocked forever.
+		// Give the pending join more time, but only for a new ballot. If resent requests extended the deadline too,
+		// a proposer that never receives replies could keep reads and writes blocked forever.
 		a.fenceDeadline = laterTime(a.fenceDeadline, a.now.Add(a.joinFenceTimeout()))
 	}
 	// Persist the promise only if it is new. Otherwise repeated requests would pile up syncs on a slow disk.
@@ -472,7 +471,7 @@ func (a *Agent) send(addr string, m *message) {
 	a.fx.Send = append(a.fx.Send, Message{Addr: addr, Body: m.encode()})
 }
 
-// reply sends m to the sender of request q, with the request's Paxos slot and ballot.
+// reply sends m to the sender of request, with the request's Paxos slot and ballot.
 func (a *Agent) reply(request, m *message) {
 	m.slot = request.slot
 	m.ballot = request.ballot
@@ -557,7 +556,7 @@ const (
 	// to maxFenceTimeout.
 	fenceTimeout    = 2 * time.Second
 	maxFenceTimeout = 16 * time.Second
-	// maxClientWaitForJoin caps the timeout of a pending join once the join is holding up a client's read or
+	// maxClientWaitForJoin is the longest timeout for a node's join while that join is blocking a client's read or
 	// write.
 	maxClientWaitForJoin = 5 * time.Second
 	// joinerTimeout is how long a joiner is remembered after its last request.
@@ -582,7 +581,7 @@ func (a *Agent) jitter(d time.Duration) time.Duration {
 	return d/2 + time.Duration(a.rng.Int64N(int64(d)))
 }
 
-// backoff returns the randomized delay before retry n.
+// backoff returns the randomized delay before the retry with the given number.
 func (a *Agent) backoff(retry int) time.Duration {
 	return a.jitter(min(initialRetryDelay<<min(retry, 10), maxRetryDelay))
 }
@@ -605,7 +604,7 @@ func (a *Agent) joinFenceTimeout() time.Duration {
 		limit = maxClientWaitForJoin
 	}
 	for i := max(len(a.chain)-failedJoinWindow, 1); i < len(a.chain); i++ {
-		// A join that times out ends with an epoch that adds no member. Allow more time for each such failure.
+		// An epoch with unchanged members is the trace of a join that timed out. Double the timeout for each.
 		if slices.Equal(a.chain[i].Members, a.chain[i-1].Members) {
 			wait *= 2
 		}
@@ -613,8 +612,7 @@ func (a *Agent) joinFenceTimeout() time.Duration {
 	return a.jitter(min(min(wait, limit)<<min(a.failures, 3), maxFenceTimeout))
 }
 
-// shortenBlockingJoinTimeout shortens the timeout of a node's pending join if the join is blocking a read or write.
-// Client calls have priority over joining nodes.
+// shortenBlockingJoinTimeout makes a pending join time out sooner if a client's read or write is waiting for it.
 func (a *Agent) shortenBlockingJoinTimeout() {
 	if !a.fenced || a.joinDelayedCall || a.cfg.Awaited == nil || !a.cfg.Awaited() {
 		return

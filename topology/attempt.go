@@ -120,9 +120,9 @@ func (a *Agent) handleAttemptReply(from int, m *message) {
 		}
 	case m.kind == kindReject && m.flag:
 		a.noteClusterHasData()
-		// A member has data, which rules out adding the new nodes as owners immediately. Other members may already
-		// be blocking reads and writes for the join. Start a new ballot, because only a decided epoch unblocks
-		// them.
+		// The join assumed an empty cluster, but a member has data. Start a new ballot without that assumption.
+		// Simply giving up would leave other members blocking reads and writes, which they do until an epoch is
+		// decided.
 		a.startPrepare(false)
 	case m.kind == kindReject:
 		a.abandonPaxosAttempt()

@@ -167,19 +167,18 @@ func (a *Agent) handleBootstrapMessage(m *message) {
 	}
 }
 
-// withBootstrapBackoff applies exponential backoff to wait, doubling it for every two Paxos rounds tried so far.
+// withBootstrapBackoff doubles wait for every two Paxos rounds tried so far.
 //
-// Forming a cluster may need the vote of a node with a slow disk, which is silent while it syncs. With fixed
-// delays, the other nodes might always start a new ballot, or give up on that node, before its vote arrives.
+// Forming a cluster may need the vote of a node with a slow disk. With fixed delays, the other nodes might time out
+// in every round before that node has synced its vote.
 func (a *Agent) withBootstrapBackoff(wait time.Duration) time.Duration {
 	return wait << min(a.maxBallotRound/2, maxBootstrapDoublings)
 }
 
 // proposeFirstEpoch starts Paxos phase 1 for the first epoch.
 //
-// The quorum is a given number of seeds, q. The proposer type only counts majorities, so its voter count is set to
-// 2q−1, of which q is a majority. Any two quorums overlap, because bootstrapping is refused with more than 2q−1
-// seeds.
+// Forming a cluster takes a configured number of votes, q. To make q a majority, the proposer is told that there
+// are 2q−1 voters. That is safe because a node refuses to bootstrap with more seeds than that.
 func (a *Agent) proposeFirstEpoch() {
 	a.maxBallotRound = max(a.maxBallotRound, a.acceptor.promised.round) + 1
 	quorum := a.cfg.Terms.Expect
@@ -226,8 +225,8 @@ func (a *Agent) encodeFirstEpoch() (_ []byte, err error) {
 	terms := a.cfg.Terms
 	e := &Epoch{Name: a.cfg.Name, Number: 1, Sloppy: terms.Sloppy, Members: f.answeringNodes(f.voters)}
 	if terms.Policy.Owners > 0 || terms.Source != 0 {
-		// Start the cluster with only the voting seeds. Only they have been checked to have the same owner policy
-		// and the same backup to restore.
+		// Start the cluster with only the seeds that voted. The other nodes' settings have not been checked, and
+		// might name a different ownership policy or a different backup to restore.
 		e.Members = f.voters
 	}
 	e.Ballots = f.allSupportEpochFormat(e.Members, 3)

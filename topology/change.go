@@ -176,10 +176,11 @@ const forcedEpochGap = 1_000_000
 
 // Expel returns an epoch that forcibly removes the given members, even if data is lost with them.
 //
-// If the remaining members are not a majority of the voters, the epoch cannot be agreed. Then mustForce is true,
-// and the epoch must be passed to Agent.Force. Its number is far ahead, so that it supersedes every epoch that the
-// expelled members have agreed or will agree. The result depends only on e and ids, so two members that force it do
-// not diverge.
+// mustForce is true if too few voters remain to agree on the epoch. The caller must then install it with
+// Agent.Force. Such an epoch gets a much higher number, so that it overrides whatever the expelled members agree
+// among themselves.
+//
+// Expel is deterministic: two members that force the same removal get the same epoch.
 func (e *Epoch) Expel(ids ...string) (next *Epoch, mustForce bool, err error) {
 	d := e.newBuilder()
 	votes := 0
@@ -204,8 +205,8 @@ func (e *Epoch) Expel(ids ...string) (next *Epoch, mustForce bool, err error) {
 		s.Joining = s.Joining && !mustForce
 		s.Leaving = false
 		if s.Goal.Weight > 0 {
-			// A forced removal may leave only standbys, which cannot vote on epochs. Give this future owner its
-			// vote now, before it has received its data.
+			// A forced removal could leave the cluster without voters, because standbys do not vote. Promote this
+			// member now, without waiting until it has received its data.
 			s.Standby = s.Standby && !mustForce
 			holders++
 		}
@@ -222,8 +223,8 @@ func (e *Epoch) Expel(ids ...string) (next *Epoch, mustForce bool, err error) {
 	return next, mustForce, err
 }
 
-// withReplacementsInheritingState returns a successor epoch in which the given nodes replace the members with
-// the same IDs. Any rebalancing continues: each node inherits the old member's current and target zone and weight.
+// withReplacementsInheritingState returns a successor epoch in which the given nodes replace the members with the
+// same IDs. Each node inherits the old member's current and target placement, so that any rebalancing can continue.
 func (e *Epoch) withReplacementsInheritingState(replacements []Member) (*Epoch, error) {
 	d := e.newBuilder()
 	for _, m := range replacements {

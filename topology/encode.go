@@ -201,8 +201,8 @@ func (e *Epoch) decodeRebalanceState(r *reader) (err error) {
 	return e.validate()
 }
 
-// validate returns an error if the epoch exceeds a limit or is inconsistent. It is meant for epochs with
-// rebalancing state.
+// validate returns an error if the epoch exceeds a limit or is inconsistent. The per-member states (e.Standings)
+// must be set.
 func (e *Epoch) validate() error {
 	switch sameID := func(a, b ring.Node) bool { return a.ID == b.ID }; {
 	case e.Voters() == 0:

@@ -106,8 +106,8 @@ func checkMember(m Member) error {
 	return nil
 }
 
-// withNewOwners returns a successor epoch in which the added members, if any, own partitions immediately. The
-// cluster must have no data, and e must have no rebalancing state (Standings).
+// withNewOwners returns a successor epoch in which the added members, if any, own partitions immediately. It is
+// only for a new cluster that has no data and has never been rebalanced.
 func (e *Epoch) withNewOwners(added []Member) (*Epoch, error) {
 	members := append(slices.Clone(e.Members), added...)
 	slices.SortFunc(members, func(a, b Member) int { return cmp.Compare(a.ID, b.ID) })
@@ -208,9 +208,8 @@ func (e *Epoch) isDirectSuccessorOf(prev *Epoch, prevHash [32]byte) bool {
 		e.Format() >= prev.Format() && (e.Movable() || !prev.Movable()) && e.Ring.Partitions() == prev.Ring.Partitions()
 }
 
-// supersedes reports whether a node whose newest epoch is prev may adopt e. A new cluster's epochs must be adopted
-// one by one. An epoch with rebalancing state (see [Epoch.Movable]) does not depend on its predecessors, so a node
-// may skip ahead to it.
+// supersedes reports whether a node whose newest epoch is prev may adopt e. Either e must directly follow prev, or
+// it must be a later, self-contained epoch of the same cluster (see [Epoch.Movable]).
 func (e *Epoch) supersedes(prev *Epoch, prevHash [32]byte) bool {
 	if !e.Movable() || (prev != nil && e.Number <= prev.Number+1) {
 		return e.isDirectSuccessorOf(prev, prevHash)
@@ -256,8 +255,8 @@ func (d *epochBuilder) findEntry(id string) *memberEntry {
 	return nil
 }
 
-// retainMembers keeps only the given members. It also releases the joins that the removed members had put on hold
-// (see [Hold]).
+// retainMembers keeps only the given members. If a removed member had postponed another node's join (see [Hold]),
+// that join may now proceed.
 func (d *epochBuilder) retainMembers(entries []memberEntry) {
 	d.entries = entries
 	d.Holds = slices.DeleteFunc(d.Holds, func(h Hold) bool {
@@ -265,8 +264,8 @@ func (d *epochBuilder) retainMembers(entries []memberEntry) {
 	})
 }
 
-// endMove ends the partition move and installs r as the ring. Pass the old ring to cancel the move, or the new ring
-// to commit it.
+// endMove ends the partition move and installs finalRing. Pass the old ring to cancel the move, or the new ring to
+// commit it.
 func (d *epochBuilder) endMove(finalRing *ring.Ring) {
 	d.Ring = finalRing
 	d.Move = nil

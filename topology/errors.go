@@ -15,9 +15,9 @@ var (
 	// ErrNameTaken means that the joining node's ID belongs to an existing member, which is alive or cannot be
 	// replaced. Choose another ID, or stop that member first.
 	ErrNameTaken = errors.New("topology: the node id is that of another data directory")
-	// ErrTooManyLost means that this node cannot rejoin with an empty data directory yet, because a majority of
-	// some partition's owners would then be without their data. It is admitted once one of the other owners has its
-	// data back.
+	// ErrTooManyLost means that this node cannot rejoin with an empty data directory yet. Other owners of its
+	// partitions have lost their data too, and together they would form a majority. The node is admitted once one
+	// of them has recovered.
 	ErrTooManyLost = errors.New("topology: too many owners of one partition have lost their directories; " +
 		"if one of the old directories is still there, start its node with it")
 	// ErrWrongCluster means that the seed belongs to a cluster with another name. Correct the seeds or the name.

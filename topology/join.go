@@ -228,9 +228,8 @@ func (a *Agent) checkJoiner(m Member) error {
 		return err
 	}
 	e, err := a.Current().Admit(m)
-	// Skip the trial rebalancing below if the node gets no data yet, as a standby or because its join is on hold.
-	// The trial could fail for unrelated reasons, for example because all owners are shutting down and waiting for
-	// this node to take over.
+	// A node that gets no data yet needs no dry run of the rebalancing. The dry run could even reject it wrongly,
+	// for example when all owners are shutting down and waiting for this node to take over.
 	if err != nil || e.OnHold(m.ID) || e.joinsAsStandby(m) {
 		return err
 	}
@@ -259,10 +258,10 @@ func (a *Agent) refuseJoinIfCannotRebalance(j joiner) (refused bool) {
 	return older != nil
 }
 
-// recordJoinRequest returns the updated entry for the sender of a join request, given its previous entry j, if any.
+// recordJoinRequest returns the joining node's entry, updated from its latest request.
 //
-// It also tests whether the sender is reachable, unless that is already known. It sends an epoch to the advertised
-// address and pretends that a newer epoch exists. If the sender then asks for the newer epoch, the address works.
+// It also probes the node's advertised address until the node has answered there. The probe claims that a newer
+// epoch exists, which prompts the node to reply with a request for that epoch.
 func (a *Agent) recordJoinRequest(entry joiner, request *message) joiner {
 	m := request.from
 	entry = joiner{m, a.now, entry.reachable && entry.Is(m) && entry.Addr == m.Addr, request.maxEpochFormat()}
@@ -297,7 +296,8 @@ func (a *Agent) handleReplaceRequest(request *message) {
 	}
 	switch cur := a.Current(); {
 	case old.UID != 0 && a.isDeclaredLost(old):
-		// The old member is about to be removed. The node can then join as a new member.
+		// Send no reply. The old member is about to be removed, and a later retry will admit the sender as a new
+		// member.
 	case sure && !gone:
 		a.refuseJoin(m.Addr, ErrNameTaken, "")
 	case !gone:
@@ -346,12 +346,12 @@ func (a *Agent) mayReplaceMember(m Member) bool {
 	return gone && !a.wouldLoseMajority(m)
 }
 
-// wouldLoseMajority reports whether, with these replacements, most owners of some partition would be without their
+// wouldLoseMajority reports whether these replacements would leave most owners of some partition without their
 // data. That is unsafe: the replaced nodes may still be running behind a network partition, and form a quorum of
 // their own.
 //
-// The check also applies within each data centre that has several of the owners. A data centre's only owner
-// recovers from the other data centres.
+// Each data centre is also checked separately, unless it has just one of the owners. Such an owner can recover from
+// the other data centres.
 func (a *Agent) wouldLoseMajority(replacements ...Member) bool {
 	cur := a.Current()
 	empty := make([]bool, len(cur.Members))

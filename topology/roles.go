@@ -37,11 +37,11 @@ func (e *Epoch) WithRoles() (standbysEnabled *Epoch, err error) {
 	return d.finish()
 }
 
-// WithStandings returns a successor epoch with the given policy and a new lifecycle state for each member. Members
-// marked as permanently gone (Lost) are removed if they neither hold data nor vote.
+// WithStandings returns a successor epoch with the given policy and a new lifecycle state for each member. It
+// removes the members that are marked as permanently gone (Lost), unless they still hold data or vote.
 //
-// If a Lost member has come back, any rebalancing in progress is cancelled. The new owners may have skipped that
-// member while streaming, and would lack its writes.
+// Clearing a member's Lost mark cancels any rebalancing in progress. The new owners did not wait for that member's
+// data, and could lack some of its writes.
 func (e *Epoch) WithStandings(policy Policy, memberStates []Standing) (*Epoch, error) {
 	if !e.Roles || len(memberStates) != len(e.Members) {
 		return nil, errors.New("topology: new standings need format 4, and one for each member")

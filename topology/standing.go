@@ -77,10 +77,10 @@ func (e *Epoch) Format() (encodingVersion int) {
 	return 1
 }
 
-// Movable reports whether the epoch carries the state needed to move data between members (Standings).
+// Movable reports whether the epoch has the per-member state (Standings) that is needed to move data.
 //
-// A new cluster's epochs lack that state, because joining an empty cluster moves no data. Once an epoch has it, so
-// do all later epochs, and nodes keep only the newest. Every epoch of format 2 is Movable.
+// A new cluster starts without that state, and gains it for good with the first membership change that may move
+// data. A Movable epoch is self-contained, so nodes discard its predecessors.
 func (e *Epoch) Movable() (hasRebalanceState bool) { return e.Standings != nil }
 
 // Standing returns the lifecycle state of the member with the given index. If the epoch records no such state, the
@@ -155,9 +155,11 @@ func (e *Epoch) addedOwners(p int) []int32 {
 	return subtractMembers(e.Target().Owners(p), e.Ring.Owners(p))
 }
 
-// Pullers returns the members that must copy a moving partition from all its old owners. Normally only the added
-// owners must. If a data centre ends up with fewer owners, the owners that stay must copy it too. Otherwise a write
-// held mostly by the departing owners could be left on only a minority.
+// Pullers returns the members that must copy a moving partition from all its old owners. Normally these are the
+// added owners.
+//
+// If a data centre's replica count shrinks, its remaining owners must copy the partition too. For example, in going
+// from three owners to one, a write may exist only on the two that leave.
 func (e *Epoch) Pullers(partition int) (streamingMembers []int32) {
 	if !e.Moving(partition) {
 		return nil

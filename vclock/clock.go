@@ -45,9 +45,11 @@ type Clock struct {
 	last      atomic.Uint64 // Invariant: never decreases.
 }
 
-// NewClock returns a clock that reads the time by calling now, and rejects timestamps more than maxOffset ahead of
-// that time. It issues only timestamps above startAbove, which after a restart should be the last persisted upper
-// bound. The clock has no upper bound until SetCeiling is called.
+// NewClock returns a clock that reads the wall time by calling now. It rejects timestamps more than maxOffset ahead
+// of that time.
+//
+// The clock issues only timestamps above startAbove. After a restart, pass the last bound that was given to
+// SetCeiling. The new clock has no upper bound until SetCeiling is called again.
 func NewClock(now func() time.Time, maxOffset time.Duration, startAbove uint64) *Clock {
 	c := &Clock{now: now, maxOffset: maxOffset}
 	c.ceiling.Store(math.MaxUint64)

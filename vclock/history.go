@@ -94,12 +94,12 @@ func (h History) Add(d Dot) History {
 	return h.Join(History{V: []Dot{d}})
 }
 
-// Retire returns h with a pruned version vector. It removes the entries at or below gcHorizon. To keep those writes
-// in the history, it raises Floor, below which every write counts as seen, to the highest removed entry.
+// Retire shortens the version vector by removing the entries at or below gcHorizon. Their writes still count as
+// seen, because the result's Floor is raised to cover them.
 //
-// The caller must ensure that all replicas already have every write up to gcHorizon. A write that arrived later
-// could fall below the raised Floor and be dropped as already seen. Known writes are safe: each is either
-// superseded or stored with h as a live sibling.
+// All replicas must already have every write up to gcHorizon. Otherwise a late write could fall below the new
+// Floor, and a merge would drop it as already seen. Writes that have arrived are safe: each is either superseded or
+// stored as a sibling.
 func (h History) Retire(gcHorizon Dot) (pruned History) {
 	floor := h.Floor
 	left := 0

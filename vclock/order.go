@@ -15,8 +15,8 @@ func (o Order) String() string {
 	return [...]string{"equal", "before", "after", "concurrent"}[o]
 }
 
-// causalOrder returns the causal order of one version relative to another. covers means that the first has seen all
-// writes of the second, and covered means the reverse.
+// causalOrder returns the causal order of a first version relative to a second. One version covers another if it
+// has seen all of the other's writes.
 func causalOrder(firstCoversSecond, secondCoversFirst bool) Order {
 	switch {
 	case firstCoversSecond && secondCoversFirst:

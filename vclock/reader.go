@@ -56,8 +56,8 @@ func (r *reader) readEntry(floor, prev Dot, first bool) Dot {
 	return d
 }
 
-// readSibling reads one sibling. Siblings are stored newest first, so its dot must be below the previous sibling's
-// dot, which is passed as newer. A zero dot skips that check.
+// readSibling reads one sibling. It checks that the sibling is older than the previous one, unless previous is
+// zero.
 func (r *reader) readSibling(previous Dot) Sibling {
 	s := Sibling{Dot: r.readDot()}
 	var flags byte

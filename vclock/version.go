@@ -45,12 +45,11 @@ func (v Version) String() string {
 	return v.Past.String() + " + " + v.Own.String()
 }
 
-// Replace applies a client's write w, which supersedes the values that the client has seen according to v. It
-// returns the new set and the client's new version. That version includes w, but none of the siblings that are
-// concurrent with w.
+// Replace applies a client's write w, which supersedes the values in the version seen. It returns the new set and
+// the client's new version. That version includes w, but none of the siblings that are concurrent with w.
 //
-// If the client's previous write (v.Own) has not reached this replica, it remains as a sibling of w until a later
-// write replaces both. No write is lost.
+// If the client's previous write (seen.Own) has not reached this replica, it remains as a sibling of w until a
+// later write replaces both. No write is lost.
 func (s Set) Replace(seen Version, w Sibling) (Set, Version) {
 	past := seen.Past
 	if s.Contains(seen.Own) {
@@ -58,8 +57,9 @@ func (s Set) Replace(seen Version, w Sibling) (Set, Version) {
 		past = past.Add(seen.Own)
 	}
 	s = s.Write(seen.Past, w)
-	// Tentatively add the new write to the client's version vector. The entry also covers the actor's earlier
-	// writes, so the checks below discard this vector if it covers a sibling that the client has not seen.
+	// Try to record the new write in the client's version vector. That also marks all earlier writes through the
+	// same node as seen. The checks below reject the vector if one of those is a sibling that the client never
+	// read.
 	past = past.Add(w.Dot)
 	// If the version vector of s has been pruned (see History.Retire), prune the client's version likewise to keep
 	// it short.
@@ -72,8 +72,8 @@ func (s Set) Replace(seen Version, w Sibling) (Set, Version) {
 	return s, Version{Past: past}
 }
 
-// areOlderSiblingsUnseen reports whether all siblings of s that are older than the newest one are absent from
-// the history past.
+// areOlderSiblingsUnseen reports whether the history past contains none of the siblings of s, ignoring the newest
+// sibling.
 func (s Set) areOlderSiblingsUnseen(past History) bool {
 	for _, other := range s.Siblings[1:] {
 		if past.Contains(other.Dot) {
