@@ -189,7 +189,8 @@ func (r *Rota) Next(now time.Time, livePeers []uint64, shared func(peer uint64) 
 			best = p
 			w = ExchangeWork{Peer: uid, Routine: true, From: p.resumeToken}
 		}
-		if len(p.currentPass)+len(p.nextPass) > 0 && !now.Before(p.repairRetryAt) && (inNeed == nil || p.lastAttemptAt.Before(inNeed.lastAttemptAt)) {
+		if len(p.currentPass)+len(p.nextPass) > 0 && !now.Before(p.repairRetryAt) &&
+			(inNeed == nil || p.lastAttemptAt.Before(inNeed.lastAttemptAt)) {
 			inNeed = p
 		}
 	}
@@ -238,7 +239,9 @@ func (p *peerSchedule) deferOmittedPartitions(w ExchangeWork) {
 //
 // The exchange stopped at endToken. The slice compared lists the partitions that it fully covered, in ascending
 // order. If the caller has removed partitions from w, they are repaired later.
-func (r *Rota) Done(now time.Time, w ExchangeWork, compared []uint32, reachedRingEnd bool, endToken uint64, recordsRead int) (repaired []uint32) {
+func (r *Rota) Done(
+	now time.Time, w ExchangeWork, compared []uint32, reachedRingEnd bool, endToken uint64, recordsRead int,
+) (repaired []uint32) {
 	p := r.peers[w.Peer]
 	reading := time.Duration(recordsRead) * time.Second / recordsPerSecond
 	if r.urgentPassesLeft > 0 && !w.Whole {
