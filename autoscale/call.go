@@ -78,7 +78,7 @@ func (s *scaler) claimStep(ctx context.Context) (claimed agreedScalingState, ok 
 	claimed = s.intent
 	claimed.Actor = s.self
 	claimed.Tries = claimed.Tries + 1
-	ok, err = s.swapIntent(ctx, claimed)
+	ok, err = s.compareAndSwapState(ctx, claimed)
 	return claimed, ok, err
 }
 
@@ -86,10 +86,10 @@ func (s *scaler) claimStep(ctx context.Context) (claimed agreedScalingState, ok 
 // scaling state from claimed to next. It does nothing if another member has taken over the step.
 func (s *scaler) releaseClaim(ctx context.Context, claimed, next agreedScalingState) error {
 	for {
-		if err := s.refreshIntent(ctx); err != nil || s.intent != claimed {
+		if err := s.reloadScalingState(ctx); err != nil || s.intent != claimed {
 			return err
 		}
-		if _, err := s.swapIntent(ctx, next); err != nil {
+		if _, err := s.compareAndSwapState(ctx, next); err != nil {
 			return err
 		}
 	}

@@ -100,6 +100,6 @@ func (s *scaler) proposeOrder(ctx context.Context, nodes []nodeLoad, t *loadTren
 	if s.usesStandbys() {
 		return s.promoteOrDemoteMember(ctx, status, nodes, o, t.want)
 	}
-	_, err = s.swapIntent(ctx, agreedScalingState{Order: o, Step: t.want})
+	_, err = s.compareAndSwapState(ctx, agreedScalingState{Order: o, Step: t.want})
 	return err
 }

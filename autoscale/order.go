@@ -105,12 +105,12 @@ func (s *scaler) leaveCluster(ctx context.Context, status kvstore.Status) error 
 }
 
 func (s *scaler) advanceToStep(ctx context.Context, next scalingStep) error {
-	_, err := s.swapIntent(ctx, s.intent.withStep(next))
+	_, err := s.compareAndSwapState(ctx, s.intent.withStep(next))
 	return err
 }
 
 func (s *scaler) abandonStep(ctx context.Context, next scalingStep, why string) error {
-	swapped, err := s.swapIntent(ctx, s.intent.withStep(next))
+	swapped, err := s.compareAndSwapState(ctx, s.intent.withStep(next))
 	if swapped {
 		s.Logger.Error("autoscale: given up", "step", s.intent.Step, "order", s.intent.ID, "node", s.intent.NodeID, "why", why)
 	}

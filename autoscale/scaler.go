@@ -89,7 +89,7 @@ func Run(ctx context.Context, db *kvstore.DB, policy Policy, provisioner Provisi
 
 // runOnce runs one iteration of the scaling loop. An error is the reason why scaling has to wait.
 func (s *scaler) runOnce(ctx context.Context) error {
-	switch err := s.refreshIntent(ctx); {
+	switch err := s.reloadScalingState(ctx); {
 	case err != nil || !s.shouldDriveScaling():
 		s.trends = nil
 		s.lastProgress = run.Now()
@@ -119,9 +119,9 @@ func (s *scaler) shouldDriveScaling() bool {
 	return s.intent.Actor == s.self || slices.ContainsFunc(nodes[:min(maxActiveScalers, len(nodes))], isSelf)
 }
 
-// refreshIntent reloads the agreed scaling state (s.intent) and its epoch from the local node, without contacting
+// reloadScalingState reloads the agreed scaling state (s.intent) and its epoch from the local node, without contacting
 // other members.
-func (s *scaler) refreshIntent(ctx context.Context) error {
+func (s *scaler) reloadScalingState(ctx context.Context) error {
 	b, epoch, err := bridge.MemberOf(s.db).Intent(ctx)
 	if err != nil {
 		return err
@@ -142,9 +142,9 @@ func (s *scaler) refreshIntent(ctx context.Context) error {
 	return err
 }
 
-// swapIntent replaces the cluster's agreed scaling state with next, in a compare-and-swap. The swap fails if the
+// compareAndSwapState replaces the cluster's agreed scaling state with next, in a compare-and-swap. The swap fails if the
 // cluster's configuration has changed since this member last read it, so an outdated decision has no effect.
-func (s *scaler) swapIntent(ctx context.Context, next agreedScalingState) (swapped bool, err error) {
+func (s *scaler) compareAndSwapState(ctx context.Context, next agreedScalingState) (swapped bool, err error) {
 	swapped, err = bridge.MemberOf(s.db).SwapIntent(ctx, s.epoch, next.encode())
 	if swapped && next.Step != s.intent.Step {
 		s.Logger.Info("autoscale: next step", "step", next.Step, "order", next.ID, "node", next.NodeID, "reason", next.Reason)

@@ -37,7 +37,7 @@ func (s *scaler) promoteOrDemoteMember(ctx context.Context, status kvstore.Statu
 		o.Zone = best.Zone
 		weight = owners[0].Weight
 	}
-	swapped, err := s.swapIntent(ctx, agreedScalingState{Order: o, Step: stepIdle})
+	swapped, err := s.compareAndSwapState(ctx, agreedScalingState{Order: o, Step: stepIdle})
 	if !swapped {
 		return err
 	}

@@ -38,10 +38,10 @@ func nodeRank(node string, seed uint64) uint64 {
 	return run.MixBits(cmp.Or(seed, processSeed) ^ ring.Token(node))
 }
 
-// bundlingState tracks whether the client may bundle writes, that is, send them through one node instead of each
+// writeBundlingState tracks whether the client may bundle writes, that is, send them through one node instead of each
 // key's first owner. Calls below quorum turn bundling off. At such consistency levels, a read is likely to see an
 // earlier write only if both go to the same owner.
-type bundlingState struct {
+type writeBundlingState struct {
 	// writes counts the client's in-flight writes that may be sent to any replica of their key.
 	writes atomic.Int32
 	// weakReads is set permanently once the client has read below quorum.
@@ -61,7 +61,7 @@ func mayBeBelowQuorum(l coord.Level) bool {
 
 // noteRequest is called for every request. If q's consistency level may be below quorum, the client stops
 // concentrating its writes on one node: briefly after a write, and permanently after a read.
-func (b *bundlingState) noteRequest(q *wire.Request) {
+func (b *writeBundlingState) noteRequest(q *wire.Request) {
 	isWeak := mayBeBelowQuorum(q.Level)
 	for i := range q.Entries {
 		isWeak = isWeak || mayBeBelowQuorum(q.Entries[i].Level)
@@ -75,7 +75,7 @@ func (b *bundlingState) noteRequest(q *wire.Request) {
 	}
 }
 
-func (b *bundlingState) isAllowed() bool {
+func (b *writeBundlingState) isAllowed() bool {
 	resumes := monotonicTime(b.resumeAt.Load())
 	return !b.weakReads.Load() && (resumes == 0 || monotonicNow() > resumes)
 }
@@ -90,15 +90,15 @@ func canAnyOwnerCoordinate(e *wire.Entry) bool {
 	return e.Level == coord.Default || e.Level == coord.Quorum
 }
 
-// canBundleNow reports whether the client may send a call to any owner of its key. A client that uses levels below
+// mayChooseAnyReplica reports whether the client may send a call to any owner of its key. A client that uses levels below
 // quorum must keep to the key's first owner, where it is most likely to see its own writes.
-func (c *Client) canBundleNow() bool {
+func (c *Client) mayChooseAnyReplica() bool {
 	return !mayBeBelowQuorum(coord.Level(c.opts.Read)) && c.bundling.isAllowed()
 }
 
-// canBundleBatch reports whether each entry of a batch may be sent to any of its owners.
-func (c *Client) canBundleBatch(ctx context.Context, entries []wire.Entry) bool {
-	if len(entries) > maxBundledBatchKeys || session.InContext(ctx) || !c.canBundleNow() {
+// mayChooseAnyReplicaForBatch reports whether each entry of a batch may be sent to any of its owners.
+func (c *Client) mayChooseAnyReplicaForBatch(ctx context.Context, entries []wire.Entry) bool {
+	if len(entries) > maxBundledBatchKeys || session.InContext(ctx) || !c.mayChooseAnyReplica() {
 		return false
 	}
 	for i := range entries {
@@ -109,28 +109,28 @@ func (c *Client) canBundleBatch(ctx context.Context, entries []wire.Entry) bool 
 	return true
 }
 
-// A bundledSubBatch identifies the part of a batch that goes to one node. Any key that the node owns may be added
+// A nodeSubBatch identifies the part of a batch that goes to one node. Any key that the node owns may be added
 // to it, even if the node is not the key's first owner.
-type bundledSubBatch struct {
+type nodeSubBatch struct {
 	index  int
 	member int32 // the node's index in the ring
 }
 
 // findSubBatchAtOwner returns the index of the first sub-batch that goes to a replica of the key whose hash is
 // token.
-func (t *routingTable) findSubBatchAtOwner(bundles []bundledSubBatch, token uint64) (index int, ok bool) {
-	for _, b := range bundles {
-		if slices.Contains(t.ring.Owners(t.ring.Partition(token)), b.member) {
+func (t *routingTable) findSubBatchAtOwner(subBatches []nodeSubBatch, keyHash uint64) (index int, ok bool) {
+	for _, b := range subBatches {
+		if slices.Contains(t.ring.Owners(t.ring.Partition(keyHash)), b.member) {
 			return b.index, true
 		}
 	}
 	return 0, false
 }
 
-// chooseBundleRoute picks the replica on which to concentrate writes. It returns the first eligible one, in the
+// choosePreferredReplica picks the replica on which to concentrate writes. It returns the first eligible one, in the
 // client's order of preference, that has fewer than maxBundleWrites writes in flight. It returns nil if there is
 // none.
-func chooseBundleRoute(routes []*route, owners []int32, isEligible func(owner int32) bool) (best *route) {
+func choosePreferredReplica(routes []*route, owners []int32, isEligible func(owner int32) bool) (best *route) {
 	for _, i := range owners {
 		r := routes[i]
 		if r == nil || !r.Bundles || r.health.writes.Load() >= maxBundleWrites {
@@ -143,12 +143,12 @@ func chooseBundleRoute(routes []*route, owners []int32, isEligible func(owner in
 	return best
 }
 
-// sendBundledWrite sends a write that any owner may coordinate. If many writes are in flight, it prefers to send
+// sendWriteToAnyReplica sends a write that any owner may coordinate. If many writes are in flight, it prefers to send
 // them all to the same node.
-func (t *task) sendBundledWrite(q *wire.Request, p *wire.Reply) error {
+func (t *task) sendWriteToAnyReplica(q *wire.Request, p *wire.Reply) error {
 	underWay := t.client.bundling.writes.Add(1)
 	defer t.client.bundling.writes.Add(-1)
-	t.bundled = underWay >= minWritesToBundle && t.client.canBundleNow()
+	t.bundled = underWay >= minWritesToBundle && t.client.mayChooseAnyReplica()
 	return t.runWithRetries(func(r *route) error {
 		r.health.writes.Add(1)
 		defer r.health.writes.Add(-1)

@@ -49,7 +49,7 @@ type Client struct {
 	recording     recordingTransport // nil except in tests
 
 	retries, hedges retryBudget
-	bundling        bundlingState
+	bundling        writeBundlingState
 	// lastOperationID generates the IDs of watches and of operations that take several requests, such as Update.
 	lastOperationID atomic.Uint64
 	random          atomic.Uint64

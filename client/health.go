@@ -97,27 +97,27 @@ func (h *nodeHealth) noteLatency(now monotonicTime, took time.Duration) {
 // A retryBudget allows retries or hedged reads in proportion to the number of calls, so that they cannot multiply
 // the load on a struggling cluster.
 type retryBudget struct {
-	// callsPerRequest is the number of calls that earn one retry or hedged read.
-	callsPerRequest int64
-	// credit is a token bucket. Each call adds one token, and each retry or hedged read costs callsPerRequest
+	// callsPerExtraRequest is the number of calls that earn one retry or hedged read.
+	callsPerExtraRequest int64
+	// credit is a token bucket. Each call adds one token, and each retry or hedged read costs callsPerExtraRequest
 	// tokens.
 	credit atomic.Int64
 }
 
-func (b *retryBudget) init(callsPerRequest, initialRequests int64) {
-	b.callsPerRequest = callsPerRequest
-	b.credit.Store(callsPerRequest * initialRequests)
+func (b *retryBudget) init(callsPerExtraRequest, initialRequests int64) {
+	b.callsPerExtraRequest = callsPerExtraRequest
+	b.credit.Store(callsPerExtraRequest * initialRequests)
 }
 
 func (b *retryBudget) addCreditForCall() {
-	if b.credit.Load() < maxSavedRequests*b.callsPerRequest {
+	if b.credit.Load() < maxSavedRequests*b.callsPerExtraRequest {
 		b.credit.Add(1)
 	}
 }
 
 func (b *retryBudget) trySpend() bool {
-	for n := b.credit.Load(); n >= b.callsPerRequest; n = b.credit.Load() {
-		if b.credit.CompareAndSwap(n, n-b.callsPerRequest) {
+	for n := b.credit.Load(); n >= b.callsPerExtraRequest; n = b.credit.Load() {
+		if b.credit.CompareAndSwap(n, n-b.callsPerExtraRequest) {
 			return true
 		}
 	}

@@ -21,7 +21,7 @@ const maxParallelSubBatches = 32
 
 // GetMany reads several keys, with at most one request to each of their owners. See [kvstore.DB.GetMany].
 func (c *Client) GetMany(ctx context.Context, keys []string, opts ...kvstore.GetOption) ([]kvstore.Item, error) {
-	if r, _ := c.recorders(ctx); r != nil {
+	if r, _ := c.testRecorders(ctx); r != nil {
 		return r.GetMany(ctx, slices.Clone(keys), slices.Clone(opts)...)
 	}
 	if len(keys) > kvstore.MaxBatch {
@@ -44,7 +44,7 @@ func (c *Client) GetMany(ctx context.Context, keys []string, opts ...kvstore.Get
 // Apply carries out a batch, with at most one request to each owner of its keys. It
 // is not atomic. See [kvstore.DB.Apply].
 func (c *Client) Apply(ctx context.Context, writes *kvstore.Batch, opts ...kvstore.BatchOption) error {
-	if r, _ := c.recorders(ctx); r != nil {
+	if r, _ := c.testRecorders(ctx); r != nil {
 		return r.Apply(ctx, writes, slices.Clone(opts)...)
 	}
 	if writes == nil {
@@ -98,15 +98,15 @@ func (b *batch) add(e wire.Entry, err error) {
 
 // run sends the batch and stores per-key errors in b.failed. It returns an error only for a nil context or a closed
 // client.
-func (b *batch) run(ctx context.Context, c *Client, name string, level kvstore.Consistency) error {
-	whole, ended := c.beginTask(ctx, name, "", coord.Level(level))
+func (b *batch) run(ctx context.Context, c *Client, opName string, level kvstore.Consistency) error {
+	whole, ended := c.beginTask(ctx, opName, "", coord.Level(level))
 	if ctx == nil {
 		return ended
 	} else if c.life.Stopped() {
 		return errs.Closed
 	}
 	whole.local = slices.ContainsFunc(b.entries, func(e wire.Entry) bool { return isLocalLevel(e.Level) })
-	subBatches := b.splitByNode(c.members.table.Load(), whole.local, c.canBundleBatch(ctx, b.entries))
+	subBatches := b.splitByNode(c.members.table.Load(), whole.local, c.mayChooseAnyReplicaForBatch(ctx, b.entries))
 	run.ForEachParallel(maxParallelSubBatches, subBatches, func(subBatch []int) {
 		t := whole
 		err := ended
@@ -131,7 +131,7 @@ func (b *batch) run(ctx context.Context, c *Client, name string, level kvstore.C
 // splitByNode divides the batch into one sub-batch per node, keeping all entries for a key together. If bundled is
 // set, it saves requests by preferring a replica that already has a sub-batch.
 func (b *batch) splitByNode(t *routingTable, local, bundled bool) (subBatches [][]int) {
-	var bundles []bundledSubBatch
+	var bundles []nodeSubBatch
 	byKey := map[string]int{}
 	byNode := map[string]int{}
 	now := monotonicNow()
@@ -157,7 +157,7 @@ func (b *batch) splitByNode(t *routingTable, local, bundled bool) (subBatches []
 				subBatches = append(subBatches, nil)
 			}
 			if !known && bundled && cost == 0 && r.Bundles {
-				bundles = append(bundles, bundledSubBatch{index: n, member: int32(t.ring.Index(node))})
+				bundles = append(bundles, nodeSubBatch{index: n, member: int32(t.ring.Index(node))})
 			}
 			byKey[key] = n
 			byNode[node] = n

@@ -173,7 +173,7 @@ func (t *routingTable) chooseRoute(criteria *routeCriteria, now monotonicTime) (
 				r := routes[i]
 				return !r.Degraded && !r.health.isMuchSlowerThan(quickest) && !distant(i) && r.cost(criteria, now) == 0
 			}
-			if r := chooseBundleRoute(routes, owners, isEligible); r != nil {
+			if r := choosePreferredReplica(routes, owners, isEligible); r != nil {
 				return r, 0
 			}
 		}

@@ -46,13 +46,13 @@ type task struct {
 
 // beginTask creates the state for one API call. A call without a key is routed by a random hash, which spreads such
 // calls over the nodes.
-func (c *Client) beginTask(ctx context.Context, name, key string, level coord.Level) (t task, err error) {
+func (c *Client) beginTask(ctx context.Context, opName, key string, level coord.Level) (t task, err error) {
 	if ctx == nil {
 		return t, errNoContext
 	}
-	t = task{client: c, ctx: ctx, opName: name, key: key, level: level}
+	t = task{client: c, ctx: ctx, opName: opName, key: key, level: level}
 	t.local = isLocalLevel(level)
-	t.hasKey = key != "" && name != coord.OpScan
+	t.hasKey = key != "" && opName != coord.OpScan
 	if t.hasKey {
 		t.token = ring.Token(key)
 	} else {
@@ -67,17 +67,17 @@ func (c *Client) beginTask(ctx context.Context, name, key string, level coord.Le
 func isLocalLevel(l coord.Level) bool { return l == coord.LocalOne || l == coord.LocalQuorum }
 
 // do performs a call that consists of a single request, with retries.
-func (c *Client) do(ctx context.Context, name string, q *wire.Request, p *wire.Reply) error {
-	t, err := c.beginTask(ctx, name, q.Key, q.Level)
+func (c *Client) do(ctx context.Context, opName string, q *wire.Request, p *wire.Reply) error {
+	t, err := c.beginTask(ctx, opName, q.Key, q.Level)
 	if err != nil {
 		return err
 	}
 	t.measuresLatency = q.Op == wire.Get
-	if t.hasKey && name != "" {
+	if t.hasKey && opName != "" {
 		t.addSession(q)
 	}
 	if q.Op == wire.Write && q.Session == nil && canAnyOwnerCoordinate(&q.Entry) {
-		return t.sendBundledWrite(q, p)
+		return t.sendWriteToAnyReplica(q, p)
 	}
 	return t.runWithRetries(func(r *route) error { return t.sendAndReceive(r, q, p) })
 }

@@ -20,7 +20,7 @@ import (
 func (c *Client) Update(
 	ctx context.Context, key string, fn func(kvstore.Item) ([]byte, error), opts ...kvstore.PutOption,
 ) (kvstore.Item, error) {
-	if r, _ := c.recorders(ctx); r != nil {
+	if r, _ := c.testRecorders(ctx); r != nil {
 		return r.Update(ctx, key, fn, slices.Clone(opts)...)
 	}
 	u := updateTask{fn: fn, stopwatch: coord.StartStopwatch()}

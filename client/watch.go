@@ -177,7 +177,7 @@ func (w *watcher) watchAtNode(r *route) error {
 			// Request the next part now, so that the node prepares it while the caller processes this one.
 			s.queueWatchCommand(wire.WatchCommand{Watch: w.startRequest.Watch})
 		}
-		states = appendStates(states, n.States)
+		states = appendKeyStates(states, n.States)
 		n.Whole = n.Whole && !streamsSnapshot
 		streamsSnapshot = streamsSnapshot && !n.CaughtUp
 		if !n.Whole || !n.More {
@@ -201,8 +201,8 @@ func (w *watcher) watchAtNode(r *route) error {
 	}
 }
 
-// appendStates converts received key states to the form that watch.Differ takes. The results point into received.
-func appendStates(all []*watch.State[*wire.Item], received []wire.WatchedKeyState) []*watch.State[*wire.Item] {
+// appendKeyStates converts received key states to the form that watch.Differ takes. The results point into received.
+func appendKeyStates(all []*watch.State[*wire.Item], received []wire.WatchedKeyState) []*watch.State[*wire.Item] {
 	all = slices.Grow(all, len(received))
 	made := make([]watch.State[*wire.Item], len(received))
 	for i := range received {
@@ -228,21 +228,21 @@ func (w *watcher) markUnconfirmed(since time.Time) {
 
 // applyUpdate records a node's update and returns what to report to the caller. A caller that already knows that
 // the watch is up to date gets another CaughtUp event only if it asked for heartbeats.
-func (w *watcher) applyUpdate(n *watchUpdate, states []*watch.State[*wire.Item], began time.Time) watch.Update[*wire.Item] {
-	report := watch.Update[*wire.Item]{States: slices.Values(states), Whole: n.Whole}
-	if n.CaughtUp {
+func (w *watcher) applyUpdate(update *watchUpdate, states []*watch.State[*wire.Item], began time.Time) watch.Update[*wire.Item] {
+	report := watch.Update[*wire.Item]{States: slices.Values(states), Whole: update.Whole}
+	if update.CaughtUp {
 		// Advance asOf, the time up to which the watch has seen all changes. n.AsOf is relative to when the node
 		// received the poll. Adding it to the earlier time at which the client sent the poll errs on the safe side.
 		// A watch that has caught up has also seen everything from before it began.
-		w.asOf = laterTime(w.asOf, laterTime(n.requestedAt.Add(n.AsOf), began))
+		w.asOf = laterTime(w.asOf, laterTime(update.requestedAt.Add(update.AsOf), began))
 		report.CaughtUp = !w.reportedCaughtUp || w.startRequest.Heartbeat
 		w.reportedCaughtUp = true
 		w.reportedStale = false
 		w.unconfirmedSince = time.Time{}
 		w.avoid = nil
 	}
-	if n.Stale && !w.reportedStale {
-		report.Stale = errorFromWire(w.startRequest.Key, n.Err)
+	if update.Stale && !w.reportedStale {
+		report.Stale = errorFromWire(w.startRequest.Key, update.Err)
 		w.reportedCaughtUp = false
 		w.reportedStale = true
 		w.staleNeedsOperator = false

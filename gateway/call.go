@@ -174,9 +174,9 @@ func (c *call) send(status int, mediaType string, body []byte) error {
 }
 
 // sendHeader writes the header for a body of n bytes. It reports whether to send the body, which is false for HEAD.
-func (c *call) sendHeader(status int, mediaType string, n int) bool {
-	if n > httpBufferBytes || c.r.Method == http.MethodHead {
-		c.w.Header().Set("Content-Length", strconv.Itoa(n))
+func (c *call) sendHeader(status int, mediaType string, contentLength int) (shouldSendBody bool) {
+	if contentLength > httpBufferBytes || c.r.Method == http.MethodHead {
+		c.w.Header().Set("Content-Length", strconv.Itoa(contentLength))
 		c.extendWriteDeadline()
 	}
 	web.SetContentType(c.w, mediaType)

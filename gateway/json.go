@@ -107,7 +107,7 @@ func strictDecoder(b []byte) *json.Decoder {
 const decodingCopies = 4
 
 // readJSON decodes the request body as JSON. It ignores Content-Type, because curl -d labels every body as a form.
-func (c *call) readJSON(into any, example string) error {
+func (c *call) readJSON(into any, exampleBody string) error {
 	body, err := c.readBodyAndReauthorize()
 	if err == nil {
 		err = c.reserveMemory(decodingCopies * len(body))
@@ -126,7 +126,7 @@ func (c *call) readJSON(into any, example string) error {
 		// Replace package json's error message, whose Go type names mean nothing to an HTTP client.
 		err = fmt.Errorf("unexpected %s before byte %d", e.Value, e.Offset)
 	}
-	return invalidf("the body must be JSON like %s: %.200v", example, err)
+	return invalidf("the body must be JSON like %s: %.200v", exampleBody, err)
 }
 
 // checkDuplicateFields rejects JSON in which an object has the same field twice, because package json would

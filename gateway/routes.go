@@ -28,35 +28,35 @@ type methodHandler struct {
 	params []string // the allowed query parameters
 }
 
-// storeMethodHandler returns a methodHandler that accepts the given query parameters, plus "level" and "timeout"
+// newMethodHandler returns a methodHandler that accepts the given query parameters, plus "level" and "timeout"
 // for its call to the store.
-func storeMethodHandler(class access.Class, serve func(*call) error, params ...string) methodHandler {
+func newMethodHandler(class access.Class, serve func(*call) error, params ...string) methodHandler {
 	return methodHandler{class, serve, append(params, "level", "timeout")}
 }
 
 var routes = []route{
 	{"/kv/", map[string]methodHandler{
-		"GET":    storeMethodHandler(access.Read, (*call).handleGet, "key", "group", "format"),
-		"HEAD":   storeMethodHandler(access.Read, (*call).handleGet, "key", "group", "format"),
-		"PUT":    storeMethodHandler(access.Write, (*call).handlePut, "key", "group", "ttl", "keep_ttl", "replaces", "sloppy"),
-		"DELETE": storeMethodHandler(access.Write, (*call).handleDelete, "key", "group", "replaces", "sloppy"),
+		"GET":    newMethodHandler(access.Read, (*call).handleGet, "key", "group", "format"),
+		"HEAD":   newMethodHandler(access.Read, (*call).handleGet, "key", "group", "format"),
+		"PUT":    newMethodHandler(access.Write, (*call).handlePut, "key", "group", "ttl", "keep_ttl", "replaces", "sloppy"),
+		"DELETE": newMethodHandler(access.Write, (*call).handleDelete, "key", "group", "replaces", "sloppy"),
 	}},
 	{"/touch/", map[string]methodHandler{"POST": {access.ReadWrite, (*call).handleTouch, []string{"key", "group", "ttl", "timeout"}}}},
 	{"/counters/", map[string]methodHandler{
-		"GET":  storeMethodHandler(access.Read, requireMergeable((*call).handleCounterGet), "key", "group"),
-		"POST": storeMethodHandler(access.Write, requireMergeable((*call).handleCounterAdd), "key", "group", "ttl", "ttl_if_none", "get"),
+		"GET":  newMethodHandler(access.Read, requireMergeable((*call).handleCounterGet), "key", "group"),
+		"POST": newMethodHandler(access.Write, requireMergeable((*call).handleCounterAdd), "key", "group", "ttl", "ttl_if_none", "get"),
 	}},
 	{"/sets/", map[string]methodHandler{
-		"GET":  storeMethodHandler(access.Read, requireMergeable((*call).handleSetGet), "key", "group"),
-		"POST": storeMethodHandler(access.Write, requireMergeable((*call).handleSetUpdate), "key", "group", "ttl", "ttl_if_none"),
+		"GET":  newMethodHandler(access.Read, requireMergeable((*call).handleSetGet), "key", "group"),
+		"POST": newMethodHandler(access.Write, requireMergeable((*call).handleSetUpdate), "key", "group", "ttl", "ttl_if_none"),
 	}},
-	{"/batch", map[string]methodHandler{"POST": storeMethodHandler(access.Write, (*call).handleBatchWrite, "group", "sloppy")}},
-	{"/batch/get", map[string]methodHandler{"POST": storeMethodHandler(access.Read, (*call).handleBatchGet, "group")}},
+	{"/batch", map[string]methodHandler{"POST": newMethodHandler(access.Write, (*call).handleBatchWrite, "group", "sloppy")}},
+	{"/batch/get", map[string]methodHandler{"POST": newMethodHandler(access.Read, (*call).handleBatchGet, "group")}},
 	{"/scan", map[string]methodHandler{
-		"GET": storeMethodHandler(access.List, (*call).handleScan, "group", "prefix", "cursor", "cursor_group", "limit"),
+		"GET": newMethodHandler(access.List, (*call).handleScan, "group", "prefix", "cursor", "cursor_group", "limit"),
 	}},
 	{"/watch", map[string]methodHandler{
-		"GET": storeMethodHandler(access.Follow, (*call).handleWatch, "key", "group", "prefix", "cursor", "heartbeat"),
+		"GET": newMethodHandler(access.Follow, (*call).handleWatch, "key", "group", "prefix", "cursor", "heartbeat"),
 	}},
 	{"/openapi.json", map[string]methodHandler{"GET": {class: access.Status, serve: (*call).handleOpenAPI}}},
 }

@@ -169,7 +169,7 @@ type nodeBucket struct {
 }
 
 func (b nodeBucket) runIfAlive(fn func() error) error {
-	b.process.countCrashPoint()
+	b.process.advanceCrashCountdown()
 	time.Sleep(b.node.remainingFreeze())
 	if b.process.dead.Load() {
 		return errPowerOff

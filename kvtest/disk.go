@@ -21,7 +21,7 @@ func (c *Cluster) SlowDisk(i int, d time.Duration) { c.nodes[i].extraSyncDelay.S
 // simulateDiskOp traces and delays a disk operation. It fails the operation if the node has crashed.
 func (n *Node) simulateDiskOp(op vfs.Op, b *nodeProcess) error {
 	if op.Kind.Changes() {
-		b.countCrashPoint()
+		b.advanceCrashCountdown()
 	}
 	if op.Kind.Changes() && !b.dead.Load() {
 		n.c.trace.add(n.c.Now(), "disk %s %v %s %s %d %d", n.name, op.Kind, op.Name, op.To, op.Off, op.Len)

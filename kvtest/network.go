@@ -35,7 +35,7 @@ func (c *Cluster) decideMessageFate(l transport.Link, n uint64) transport.Fate {
 	from, to, isClientLink := c.linkEndpoints(l)
 	b := from.lastProcess.Load()
 	if l.From == from.name {
-		b.countCrashPoint()
+		b.advanceCrashCountdown()
 	}
 	if b.dead.Load() {
 		// A crashed node's goroutines may still be running, but their messages must not arrive.

@@ -66,9 +66,9 @@ type nodeProcess struct {
 	powerCut chan struct{}
 }
 
-// countCrashPoint advances the countdown that Cluster.CrashAt started, and simulates a power failure when it
+// advanceCrashCountdown advances the countdown that Cluster.CrashAt started, and simulates a power failure when it
 // reaches zero. It is called before the node sends a message or changes its storage.
-func (b *nodeProcess) countCrashPoint() {
+func (b *nodeProcess) advanceCrashCountdown() {
 	if b.stepsUntilCrash.Load() > 0 && b.stepsUntilCrash.Add(-1) == 0 {
 		b.dead.Store(true)
 		close(b.powerCut)

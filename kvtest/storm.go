@@ -61,7 +61,7 @@ func (c *Cluster) Storm(d time.Duration) {
 }
 
 // Faults returns how many faults of each kind Storm has injected so far.
-func (c *Cluster) Faults() map[string]uint64 { return maps.Clone(c.faults) }
+func (c *Cluster) Faults() (countByKind map[string]uint64) { return maps.Clone(c.faults) }
 
 // injectRandomFault injects or heals one random fault. It returns the name of the injected fault, or "" if there is
 // none.
@@ -182,7 +182,7 @@ func (s *faultInjector) powerCycleAllNodes() {
 }
 
 // partitionMinority isolates a random minority of the nodes if mayDisrupt allows it, and reports whether it did.
-func (s *faultInjector) partitionMinority() bool {
+func (s *faultInjector) partitionMinority() (injected bool) {
 	if len(s.c.nodes) < 3 {
 		return false // With so few nodes, even one node is not a minority.
 	}

@@ -11,7 +11,7 @@ import (
 // startWatchdog starts a goroutine that exits the process if the simulation stalls before stop is called. It runs
 // outside the synctest bubble, in real time. A simulation stalls if a goroutine loops forever, or blocks in a way
 // that keeps virtual time from advancing.
-func (c *Cluster) startWatchdog(name string) (stop func()) {
+func (c *Cluster) startWatchdog(testName string) (stop func()) {
 	done := make(chan struct{})
 	gone := make(chan struct{})
 	go func() {
@@ -45,7 +45,7 @@ func (c *Cluster) startWatchdog(name string) (stop func()) {
 		stacks := make([]byte, 16<<20)
 		stacks = stacks[:runtime.Stack(stacks, true)]
 		// Exit the process. With t.Fatal the test would hang, waiting for the stuck goroutines of the simulation.
-		reportStallAndExit(name, c.Seed, c.o.Stall, stacks)
+		reportStallAndExit(testName, c.Seed, c.o.Stall, stacks)
 	}()
 	return func() { close(done); <-gone }
 }

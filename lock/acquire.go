@@ -56,7 +56,7 @@ func AcquireWithNote(ctx context.Context, kv kvstore.KV, name string, ttl time.D
 	err = c.arrival.enterGate(ctx, kv, name)
 	defer c.arrival.leaveGate()
 	if err != nil {
-		return nil, c.giveUp(ctx, fmt.Errorf("%w while waiting behind other callers", err))
+		return nil, c.abandonAcquire(ctx, fmt.Errorf("%w while waiting behind other callers", err))
 	}
 	var lastErr error
 	for attempt := c.tryLockIfNoWaiters; ; {
@@ -66,7 +66,7 @@ func AcquireWithNote(ctx context.Context, kv kvstore.KV, name string, ttl time.D
 			l.leftQueue = c.leaveInBackground(ctx)
 			return l, nil
 		case ctx.Err() == nil && !errors.Is(err, ErrHeld) && !kvstore.Retryable(err):
-			return nil, c.giveUp(ctx, err)
+			return nil, c.abandonAcquire(ctx, err)
 		case ctx.Err() == nil:
 			lastErr = err
 		}
@@ -79,7 +79,7 @@ func AcquireWithNote(ctx context.Context, kv kvstore.KV, name string, ttl time.D
 			if lastErr != nil {
 				err = fmt.Errorf("%w while waiting: %v", err, lastErr)
 			}
-			return nil, c.giveUp(ctx, err)
+			return nil, c.abandonAcquire(ctx, err)
 		}
 	}
 }
@@ -97,10 +97,10 @@ func TryWithNote(ctx context.Context, kv kvstore.KV, name string, ttl time.Durat
 	}
 	l, err := c.tryLockIfNoWaiters(ctx)
 	if err == errHasWaiters {
-		err = c.lockHeldErrorWithItem(ctx)
+		err = c.readHolderAsError(ctx)
 	}
 	if err != nil {
-		return nil, c.giveUp(ctx, err)
+		return nil, c.abandonAcquire(ctx, err)
 	}
 	return l, nil
 }
@@ -110,20 +110,20 @@ type contender struct {
 	*lockKey
 	queuePosition
 	began   time.Time
-	arrival arrival
+	arrival gateClaim
 
 	// wasFarFromHead is set if this waiter ever stood far back in the queue. If such a waiter advances and then
 	// times out just before its turn, it marks the queue as overloaded.
 	wasFarFromHead bool
 
-	predecessor precedingQueue
-	// orderFailures counts the consecutive errors while checking whether this waiter is next in line. After two,
+	queueAhead precedingQueue
+	// queueCheckFailures counts the consecutive errors while checking whether this waiter is next in line. After two,
 	// the waiter tries for the lock regardless.
-	orderFailures int
+	queueCheckFailures int
 
-	// pauses is the exponent of the next backoff delay. It grows with each pause, and is reset when the waiter
+	// backoffExponent is the exponent of the next backoff delay. It grows with each pause, and is reset when the waiter
 	// advances.
-	pauses int
+	backoffExponent int
 	// retriedWithoutPause is set once the contender has used its only immediate retry. That retry follows the first
 	// failure to watch the lock's key; after later failures, the contender backs off.
 	retriedWithoutPause bool
@@ -172,7 +172,7 @@ var errHasWaiters error = lockHeldError{kvstore.ErrConflict}
 // tryLockIfNoWaiters tries to take the lock unless others are waiting for it. Without that check, a holder that
 // asks again right after Release would always beat the waiters.
 func (c *contender) tryLockIfNoWaiters(ctx context.Context) (*Lock, error) {
-	if err := c.checkReady(ctx); err != nil {
+	if err := c.checkCanWriteLock(ctx); err != nil {
 		return nil, err
 	}
 	c.findEndOfQueue(ctx)
@@ -182,8 +182,8 @@ func (c *contender) tryLockIfNoWaiters(ctx context.Context) (*Lock, error) {
 	return c.tryLock(ctx)
 }
 
-// lockHeldErrorWithItem reads the lock's key and returns an ErrHeld that contains the result, as Try documents.
-func (c *contender) lockHeldErrorWithItem(ctx context.Context) error {
+// readHolderAsError reads the lock's key and returns an ErrHeld that contains the result, as Try documents.
+func (c *contender) readHolderAsError(ctx context.Context) error {
 	it, err := c.kv.Get(ctx, c.name, kvstore.Strong)
 	if err != nil && !errors.Is(err, kvstore.ErrNotFound) {
 		return err
@@ -229,8 +229,8 @@ func (c *contender) tryLock(ctx context.Context) (*Lock, error) {
 	}
 }
 
-// checkReady returns an error if ctx has ended, or if it cannot confirm that the KV respects write conditions.
-func (c *contender) checkReady(ctx context.Context) error {
+// checkCanWriteLock returns an error if ctx has ended, or if it cannot confirm that the KV respects write conditions.
+func (c *contender) checkCanWriteLock(ctx context.Context) error {
 	err := run.ContextErr(ctx)
 	if err == nil && !c.conditionsChecked {
 		err = c.checkKVSupportsConditions(ctx)
@@ -241,7 +241,7 @@ func (c *contender) checkReady(ctx context.Context) error {
 
 // writeLock sends one conditional write to take the lock, and records whether its outcome is unknown.
 func (c *contender) writeLock(ctx context.Context, condition kvstore.PutOption) (kvstore.Version, error) {
-	if err := c.checkReady(ctx); err != nil {
+	if err := c.checkCanWriteLock(ctx); err != nil {
 		return kvstore.Version{}, err
 	}
 	version, err := c.putWithDelayedCancel(ctx, condition)
@@ -305,9 +305,9 @@ func (c *contender) didWriteReachNode(err error) bool {
 	return ok && failed.Required > 0
 }
 
-// giveUp undoes the contender's writes and leaves the queue. It returns err, wrapped with the outcome of the whole
+// abandonAcquire undoes the contender's writes and leaves the queue. It returns err, wrapped with the outcome of the whole
 // call.
-func (c *contender) giveUp(ctx context.Context, err error) error {
+func (c *contender) abandonAcquire(ctx context.Context, err error) error {
 	c.markOverloadIfTurnMissed(ctx)
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), cleanupTimeout-c.cleanupSpent)
 	defer cancel()

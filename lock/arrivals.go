@@ -33,15 +33,15 @@ type arrivalGate struct {
 	callers int           // guarded by arrivals.Mutex
 }
 
-// An arrival is the state of one Acquire call at the gate that limits how many callers join a lock's queue at once.
-type arrival struct {
+// An gateClaim is the state of one Acquire call at the gate that limits how many callers join a lock's queue at once.
+type gateClaim struct {
 	gate    *arrivalGate // nil once the caller has left the gate
 	hasSlot bool
 }
 
 // enterGate waits until the caller may start joining the lock's queue. Callers are admitted in order of arrival, a
 // limited number at a time. The caller must call leaveGate, even after an error.
-func (a *arrival) enterGate(ctx context.Context, kv kvstore.KV, name string) error {
+func (a *gateClaim) enterGate(ctx context.Context, kv kvstore.KV, name string) error {
 	key := gateKey{bridge.Observed(kv), name}
 	if !reflect.ValueOf(key.kv).Comparable() {
 		// Skip the limit on concurrent callers. It is tracked in a map keyed by KV, and this KV cannot be a map
@@ -71,7 +71,7 @@ func (a *arrival) enterGate(ctx context.Context, kv kvstore.KV, name string) err
 
 // leaveGate frees the slot taken by enterGate, so that another caller can start joining the lock's queue. It may be
 // called more than once.
-func (a *arrival) leaveGate() {
+func (a *gateClaim) leaveGate() {
 	g := a.gate
 	if g == nil {
 		return

@@ -91,7 +91,7 @@ func (l *Lock) Context() context.Context {
 
 // checkHeldLocked marks the lock as lost if its deadline has passed, and reports whether it is still held. l.mu
 // must be held.
-func (l *Lock) checkHeldLocked() bool {
+func (l *Lock) checkHeldLocked() (stillHeld bool) {
 	if l.ctx.Err() == nil && l.timeUntilDeadline() <= 0 {
 		why := fmt.Sprintf("it was not renewed for %v", l.lastWriteSentAt.age().Round(time.Millisecond))
 		if l.renewalErr != nil {

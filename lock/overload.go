@@ -12,11 +12,11 @@ import (
 )
 
 const (
-	// maxEarlyWithdrawal limits how long before its deadline a waiter may leave an overloaded queue.
-	maxEarlyWithdrawal = 2 * time.Second
-	// maxOverloadMark is the longest time for which a queue stays marked as overloaded after a waiter has timed
+	// maxLeaveBeforeDeadline limits how long before its deadline a waiter may leave an overloaded queue.
+	maxLeaveBeforeDeadline = 2 * time.Second
+	// maxOverloadDuration is the longest time for which a queue stays marked as overloaded after a waiter has timed
 	// out.
-	maxOverloadMark = 4 * time.Second
+	maxOverloadDuration = 4 * time.Second
 	// protectedWaiters is the number of waiters at the head of a queue that keep their places under overload.
 	// Waiters behind them leave early to shorten the queue.
 	protectedWaiters = 4
@@ -30,7 +30,7 @@ func (f queueFlags) isOverloaded() bool { return run.Now().UnixMilli() < f.overl
 // caller or a slow holder. The mark is saved when the waiter leaves the queue.
 func (c *contender) markOverloadIfTurnMissed(ctx context.Context) {
 	if ctx.Err() == context.DeadlineExceeded && c.wasFarFromHead && c.queue.waitersAhead < protectedWaiters {
-		lifetime := min(run.Since(c.began), maxOverloadMark)
+		lifetime := min(run.Since(c.began), maxOverloadDuration)
 		c.queue.overloadedUntil = run.Now().Add(lifetime).UnixMilli()
 	}
 }
@@ -40,12 +40,12 @@ func (c *contender) markOverloadIfTurnMissed(ctx context.Context) {
 //
 // Each waiter gets a different time. The queue thus shrinks gradually, and the remaining waiters reach its head
 // with time to spare.
-func (c *contender) timeToLeaveOverloadedQueue(ctx context.Context) (time.Time, bool) {
+func (c *contender) timeToLeaveOverloadedQueue(ctx context.Context) (leaveAt time.Time, hasDeadline bool) {
 	deadline, ok := ctx.Deadline()
 	if !ok {
 		return time.Time{}, false
 	}
-	longest := min(deadline.Sub(c.began)/2, maxEarlyWithdrawal)
+	longest := min(deadline.Sub(c.began)/2, maxLeaveBeforeDeadline)
 	share := 0.25 + 0.75*float64(crc32.ChecksumIEEE([]byte(c.contenderID())))/math.MaxUint32
 	return deadline.Add(-time.Duration(share * float64(longest))), true
 }
@@ -67,7 +67,7 @@ func (c *contender) leaveQueueAndWaitUntilEmpty(ctx context.Context) error {
 	defer cancel()
 	c.leave(cleanup)
 	c.queuePosition = newQueuePosition(c.lockKey)
-	c.predecessor = precedingQueue{}
+	c.queueAhead = precedingQueue{}
 	c.wasFarFromHead = false
 	for {
 		// Poll the queue's key. A watch would have to be notified every time the lock changes hands.
@@ -84,5 +84,5 @@ func (c *contender) leaveQueueAndWaitUntilEmpty(ctx context.Context) error {
 // shouldInheritOverloadFlag reports whether the queue ahead of this waiter's queue is marked as overloaded while
 // its own is not yet. The waiter then copies the mark, which spreads it along the lock's chain of queues.
 func (c *contender) shouldInheritOverloadFlag() bool {
-	return c.predecessor.isOverloaded() && !c.queue.isOverloaded()
+	return c.queueAhead.isOverloaded() && !c.queue.isOverloaded()
 }

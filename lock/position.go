@@ -91,9 +91,9 @@ func (p *queuePosition) moveToOverflow(ctx context.Context) {
 	}
 }
 
-// enterOrRenew adds the waiter to its queue if necessary. If the waiter is first in line, it also keeps the queue's
+// joinOrRenewQueue adds the waiter to its queue if necessary. If the waiter is first in line, it also keeps the queue's
 // keys from expiring.
-func (p *queuePosition) enterOrRenew(ctx context.Context) {
+func (p *queuePosition) joinOrRenewQueue(ctx context.Context) {
 	renewal := p.queue.listed
 	congested := p.queue.addOrRenewEntry(ctx)
 	if congested && !p.joined {

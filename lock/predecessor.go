@@ -27,23 +27,23 @@ type precedingQueue struct {
 // would have renewed the TTL long before.
 func (p precedingQueue) hasProbablyExpired() bool { return p.expires.Sub(run.Now()) < minQueueTTL/3 }
 
-// awaitPredecessor waits for the queues ahead of this contender's overflow segment to empty, and reports whether to
+// awaitQueuesAhead waits for the queues ahead of this contender's overflow segment to empty, and reports whether to
 // try for the lock. It returns early if the contender must renew or update its own segment. Only a segment's first
 // waiter calls it.
-func (c *contender) awaitPredecessor(ctx context.Context) bool {
+func (c *contender) awaitQueuesAhead(ctx context.Context) (shouldTryLock bool) {
 	q := c.queue
-	last := c.predecessor
-	exists, err := c.findPredecessor(ctx, frontIndex)
+	last := c.queueAhead
+	exists, err := c.findQueueAhead(ctx, frontIndex)
 	if errors.Is(err, kvstore.ErrClosed) {
 		return true // Stop waiting. The next attempt to take the lock fails with ErrClosed too.
 	}
 	if err != nil || (!exists && !q.listed) {
 		return c.pauseAfterQueueError(ctx)
 	}
-	interrupted := c.orderFailures > 0
-	c.orderFailures = 0
+	interrupted := c.queueCheckFailures > 0
+	c.queueCheckFailures = 0
 	if !exists {
-		c.predecessor = precedingQueue{}
+		c.queueAhead = precedingQueue{}
 		if last.waiters > 1 || interrupted {
 			if last.serving && !q.rebuilt && last.hasProbablyExpired() {
 				// The queue ahead has probably expired because a process crashed. That process may have waiters in
@@ -66,31 +66,31 @@ func (c *contender) awaitPredecessor(ctx context.Context) bool {
 		return false
 	}
 	if c.shouldInheritOverloadFlag() {
-		q.overloadedUntil = c.predecessor.overloadedUntil
-		c.enterOrRenew(ctx)
+		q.overloadedUntil = c.queueAhead.overloadedUntil
+		c.joinOrRenewQueue(ctx)
 		return false
 	}
-	drained := c.watchPredecessor(ctx)
+	drained := c.watchQueueAhead(ctx)
 	if drained {
 		// The queue at the head of the line has just emptied. Check whether any queue between that one and this
 		// contender's own still has waiters.
-		exists, err = c.findPredecessor(ctx, c.predecessor.index+1)
+		exists, err = c.findQueueAhead(ctx, c.queueAhead.index+1)
 		q.serving = !exists && err == nil
 	}
 	return q.serving
 }
 
-// A lock's waiters are spread over numbered queues. findPredecessor reports whether any queue numbered low or
+// A lock's waiters are spread over numbered queues. findQueueAhead reports whether any queue numbered low or
 // higher has waiters ahead of this contender.
-func (c *contender) findPredecessor(ctx context.Context, low int64) (bool, error) {
+func (c *contender) findQueueAhead(ctx context.Context, minQueueIndex int64) (found bool, err error) {
 	ctx, cancel := context.WithTimeout(ctx, maxQueueTTL/2)
 	defer cancel()
-	index, it, err := c.overflow.findLastQueueSegment(ctx, low, c.overflow.segmentIndex()-1)
+	index, it, err := c.overflow.findLastQueueSegment(ctx, minQueueIndex, c.overflow.segmentIndex()-1)
 	return c.recordQueueAhead(index, it), err
 }
 
 // recordQueueAhead reports whether a queue has waiters ahead of this contender, and if so records its state.
-func (c *contender) recordQueueAhead(index int64, it kvstore.Item) bool {
+func (c *contender) recordQueueAhead(index int64, it kvstore.Item) (hasEarlierWaiters bool) {
 	p := precedingQueue{queueFlags: decodeFlags(it), index: index, expires: it.Expires}
 	entries, _ := decodeQueue(it) // An invalid queue is treated as empty.
 	p.waiters = len(entries)
@@ -103,30 +103,30 @@ func (c *contender) recordQueueAhead(index int64, it kvstore.Item) bool {
 	if p.waiters == 0 {
 		return false
 	}
-	c.predecessor = p
+	c.queueAhead = p
 	return true
 }
 
-// watchPredecessor watches the queue ahead of this contender's queue until it is empty. It returns early if the
+// watchQueueAhead watches the queue ahead of this contender's queue until it is empty. It returns early if the
 // contender must renew or update its own queue. If watches are unavailable, it just pauses once.
 //
 // drained is true if the last waiter of the watched queue has had its turn.
-func (c *contender) watchPredecessor(ctx context.Context) (drained bool) {
+func (c *contender) watchQueueAhead(ctx context.Context) (drained bool) {
 	ctx, cancel := context.WithTimeout(ctx, c.queue.timeUntilRenewal())
 	defer cancel()
-	index := c.predecessor.index
+	index := c.queueAhead.index
 	exists := true
 	seen := c.watchWhile(ctx, c.overflow.queueName(index), func(it kvstore.Item) bool {
 		exists = c.recordQueueAhead(index, it)
 		return exists && !c.suspectsDeadWaiters() && !c.shouldInheritOverloadFlag()
 	})
 	if seen == conditionUnknown {
-		if c.predecessor.serving && c.predecessor.waiters > 1 {
-			c.pauses = c.predecessor.waiters // Poll more often as the waiter's turn approaches.
+		if c.queueAhead.serving && c.queueAhead.waiters > 1 {
+			c.backoffExponent = c.queueAhead.waiters // Poll more often as the waiter's turn approaches.
 		}
 		_ = c.backOff(ctx) // The caller checks ctx.
 	}
-	return seen == conditionEnded && !exists && c.predecessor.serving && c.predecessor.waiters == 1
+	return seen == conditionEnded && !exists && c.queueAhead.serving && c.queueAhead.waiters == 1
 }
 
 // suspectsDeadWaiters reports whether this contender's queue probably contains crashed waiters, because the queue
@@ -136,13 +136,13 @@ func (c *contender) watchPredecessor(ctx context.Context) (drained bool) {
 // lock from sitting idle until each queue expires.
 func (c *contender) suspectsDeadWaiters() bool {
 	waitedLong := run.Since(c.began) > minQueueTTL
-	return c.predecessor.serving && c.predecessor.rebuilt && !c.queue.rebuilt && waitedLong
+	return c.queueAhead.serving && c.queueAhead.rebuilt && !c.queue.rebuilt && waitedLong
 }
 
 // pauseAfterQueueError pauses a waiter that cannot find out whether it is next, and reports whether it should try
 // for the lock regardless. The lock must stay usable if only the keys of its queues are unavailable.
-func (c *contender) pauseAfterQueueError(ctx context.Context) bool {
-	c.orderFailures++
+func (c *contender) pauseAfterQueueError(ctx context.Context) (shouldTryLock bool) {
+	c.queueCheckFailures++
 	_ = run.Pause(ctx, max(c.queue.timeUntilRenewal(), time.Millisecond)) // The caller checks ctx.
-	return c.orderFailures > 1
+	return c.queueCheckFailures > 1
 }

@@ -124,8 +124,8 @@ func (q *queue) assignTicket(blocker kvstore.Item) {
 	}
 }
 
-// needsWrite reports whether the waiter has to enter the queue, or to renew it.
-func (q *queue) needsWrite() bool {
+// needsJoinOrRenewal reports whether the waiter has to enter the queue, or to renew it.
+func (q *queue) needsJoinOrRenewal() bool {
 	if q.waitersAhead == 0 {
 		return q.timeUntilRenewal() <= 0
 	}
@@ -286,9 +286,9 @@ func (q *queue) leave(ctx context.Context) (emptied bool) {
 
 // update replaces the queue's entries with the result of change, and keeps the expiry time unless renew is set. It
 // retries a write of unknown outcome, so change must be idempotent.
-func (q *queue) update(ctx context.Context, renew bool, change func(kvstore.Item) ([]queueEntry, error)) error {
+func (q *queue) update(ctx context.Context, renewTTL bool, change func(kvstore.Item) ([]queueEntry, error)) error {
 	opts := []kvstore.PutOption{kvstore.Strong, kvstore.TTL(q.ttl)}
-	if !renew {
+	if !renewTTL {
 		opts = append(opts, kvstore.KeepTTL)
 	}
 	next := func(it kvstore.Item) ([]byte, error) {
@@ -349,7 +349,7 @@ func decodeFlags(it kvstore.Item) queueFlags {
 		until, err := strconv.ParseInt(string(number), 10, 64)
 		// Ignore a time too far in the future. A writer with a fast clock could otherwise keep the queue marked as
 		// overloaded for too long.
-		if err == nil && until <= run.Now().Add(2*maxOverloadMark).UnixMilli() {
+		if err == nil && until <= run.Now().Add(2*maxOverloadDuration).UnixMilli() {
 			flags.overloadedUntil = until
 		}
 	}

@@ -22,7 +22,7 @@ func (c *contender) awaitNextAttempt(ctx context.Context, attemptErr error) erro
 	}
 	for ctx.Err() == nil {
 		q := c.queue
-		if c.isInOverflowSegment() || (!q.full && !q.needsWrite()) {
+		if c.isInOverflowSegment() || (!q.full && !q.needsJoinOrRenewal()) {
 			// A process limits how many of its callers join the queue at once. This waiter has its position, so let
 			// the next caller proceed.
 			c.arrival.leaveGate()
@@ -30,8 +30,8 @@ func (c *contender) awaitNextAttempt(ctx context.Context, attemptErr error) erro
 		switch {
 		case q.full:
 			c.moveToOverflow(ctx)
-		case q.needsWrite():
-			c.enterOrRenew(ctx)
+		case q.needsJoinOrRenewal():
+			c.joinOrRenewQueue(ctx)
 		case c.shouldLeaveOverloadedQueue(ctx):
 			return c.leaveQueueAndWaitUntilEmpty(ctx)
 		case q.waitersAhead > 0:
@@ -42,7 +42,7 @@ func (c *contender) awaitNextAttempt(ctx context.Context, attemptErr error) erro
 				return nil
 			}
 		case !q.serving:
-			mayTry := c.awaitPredecessor(ctx)
+			mayTry := c.awaitQueuesAhead(ctx)
 			if q.serving {
 				// The lock's front queue is empty now. Keep its key from expiring, because new callers look for
 				// waiters in the overflow segments only while that key exists.
@@ -71,8 +71,8 @@ func (c *contender) awaitNextAttempt(ctx context.Context, attemptErr error) erro
 
 // backOff pauses, a little longer with each call.
 func (c *contender) backOff(ctx context.Context) error {
-	c.pauses++
-	return run.Pause(ctx, c.retryDelay(c.pauses-1))
+	c.backoffExponent++
+	return run.Pause(ctx, c.retryDelay(c.backoffExponent-1))
 }
 
 // awaitHeadOfQueue waits until the waiter is first in its queue. It returns early if the waiter must rejoin the
@@ -81,7 +81,9 @@ func (c *contender) awaitHeadOfQueue(ctx context.Context) {
 	q := c.queue
 	before := c.queue.waitersAhead
 	c.wasFarFromHead = c.wasFarFromHead || before >= protectedWaiters
-	stays := func() bool { return q.waitersAhead > 0 && !q.needsWrite() && !c.shouldLeaveOverloadedQueue(ctx) }
+	stays := func() bool {
+		return q.waitersAhead > 0 && !q.needsJoinOrRenewal() && !c.shouldLeaveOverloadedQueue(ctx)
+	}
 	watching := ctx
 	if at, ok := c.timeToLeaveOverloadedQueue(ctx); ok && q.waitersAhead >= protectedWaiters && run.Now().Before(at) {
 		var cancel context.CancelFunc
@@ -99,14 +101,14 @@ func (c *contender) awaitHeadOfQueue(ctx context.Context) {
 	}
 	if q.waitersAhead < before {
 		// Shorten the backoff as the waiter nears the head. A free lock stays idle until the first waiter polls.
-		c.pauses = q.waitersAhead
+		c.backoffExponent = q.waitersAhead
 	}
 }
 
 // watchHolder watches the lock while somebody else holds it, for at most limit. The result is only a hint, since
 // only a conditional write decides who gets the lock.
-func (c *contender) watchHolder(ctx context.Context, limit time.Duration) watchResult {
-	ctx, cancel := context.WithTimeout(ctx, limit)
+func (c *contender) watchHolder(ctx context.Context, timeout time.Duration) watchResult {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	return c.watchWhile(ctx, c.name, func(it kvstore.Item) bool {
 		return it.Found() && !it.Expires.IsZero() && !c.isOwnWrite(it)

@@ -131,7 +131,7 @@ func (c *Clients) matchToken(hasCertificate bool, peerKnows func(token string) b
 		if t.token == "" {
 			continue
 		}
-		if variant, found := findSecretVariant(t.token, peerKnows); found {
+		if variant, found := findWhitespaceVariant(t.token, peerKnows); found {
 			return variant, t.role, nil
 		}
 		closed = false
@@ -168,7 +168,7 @@ func authenticateAsClient(nc net.Conn, mine, theirs hello, transcript handshakeT
 	if theirs.flags&flagClient == 0 {
 		refusal = errNodeTooOld
 	}
-	if err := sendProof(nc, refusal, transcript.proof(clientRole)); err != nil {
+	if err := sendProofOrRefusal(nc, refusal, transcript.proof(clientRole)); err != nil {
 		return err
 	}
 	err := readProof(nc, transcript.proof(serverRole))
@@ -195,7 +195,7 @@ func (c *Clients) authenticateClient(nc net.Conn, mine, theirs hello, transcript
 		refusal = err
 	}
 	id := Identity{Role: v.Role, Pass: pass, Features: theirs.identity.Features}
-	return id, sendProof(nc, refusal, transcript.withKey(v.Token).proof(serverRole))
+	return id, sendProofOrRefusal(nc, refusal, transcript.withKey(v.Token).proof(serverRole))
 }
 
 // tlsState returns the TLS state of nc, or the zero value if nc does not use TLS.
@@ -209,17 +209,17 @@ func tlsState(nc net.Conn) (state tls.ConnectionState) {
 // alsoAcceptClients extends a server TLS configuration for nodes so that it also accepts clients, which are
 // recognized by their ALPN protocol. Clients are shown the same certificate as nodes, but need not present a
 // certificate themselves.
-func (s *tlsSettings) alsoAcceptClients(nodes *tls.Config) *tls.Config {
-	both := nodes.Clone()
+func (s *tlsSettings) alsoAcceptClients(nodeConfig *tls.Config) *tls.Config {
+	both := nodeConfig.Clone()
 	both.GetConfigForClient = func(hello *tls.ClientHelloInfo) (c *tls.Config, err error) {
-		if renew := nodes.GetConfigForClient; renew != nil {
+		if renew := nodeConfig.GetConfigForClient; renew != nil {
 			c, err = renew(hello)
 		}
 		if err != nil || !slices.Contains(hello.SupportedProtos, clientALPN) {
 			return c, err
 		}
 		if c == nil {
-			c = nodes
+			c = nodeConfig
 		}
 		c.NextProtos = []string{clientALPN}
 		c.VerifyPeerCertificate = nil
@@ -250,7 +250,7 @@ func (r Responder) Conn() Conn { return r.c }
 
 // Offer is like Reply, for callers that can retry later. If the connection's queue is full, it sends nothing,
 // leaves the connection open and returns false.
-func (r Responder) Offer(body []byte) bool { return r.TryReply(nil, body) }
+func (r Responder) Offer(body []byte) (replyQueued bool) { return r.TryReply(nil, body) }
 
 // TryReply answers the call with head followed by body, or returns false if the connection's queue is too full.
 // Like Offer, it leaves part of the queue free for Reply, whose callers cannot retry.

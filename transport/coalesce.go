@@ -12,10 +12,10 @@ import (
 //
 // Yielding the processor is not enough for this, because an idle processor resumes the writer immediately.
 type writeCoalescer struct {
-	// holdCredit is positive if the application has recently called Mux.Hold to batch messages. Each Hold resets it
-	// to maxHoldCredit, and socket reads and writes decrement it. At zero, connections batch messages by yielding
+	// batchingCredit is positive if the application has recently called Mux.Hold to batch messages. Each Hold resets it
+	// to maxBatchingCredit, and socket reads and writes decrement it. At zero, connections batch messages by yielding
 	// the processor instead.
-	holdCredit atomic.Int32
+	batchingCredit atomic.Int32
 	// holds is the number of Mux.Hold calls that have not been released.
 	holds atomic.Int32
 	mu    struct {
@@ -37,17 +37,17 @@ const (
 	maxCoalesceBytes    = 32 << 10
 )
 
-// After maxHoldCredit socket reads and writes without a call of Mux.Hold, connections assume that the application
+// After maxBatchingCredit socket reads and writes without a call of Mux.Hold, connections assume that the application
 // has stopped using Hold to batch messages. They then yield the processor before writing instead.
-const maxHoldCredit = 16
+const maxBatchingCredit = 16
 
 // Hold delays outgoing messages until the matching Release. Call it just before waking a goroutine that is likely
 // to send, such as a caller whose reply has arrived, so that its next message shares a system call with the delayed
 // messages. The woken goroutine must call Release as soon as it runs. Hold and Release may be called on a nil Mux.
 func (m *Mux) Hold() {
 	if m != nil && m.coalescer != nil {
-		if m.coalescer.holdCredit.Load() < maxHoldCredit {
-			m.coalescer.holdCredit.Store(maxHoldCredit)
+		if m.coalescer.batchingCredit.Load() < maxBatchingCredit {
+			m.coalescer.batchingCredit.Store(maxBatchingCredit)
 		}
 		m.coalescer.holds.Add(1)
 	}
@@ -60,16 +60,16 @@ func (m *Mux) Release() {
 	}
 }
 
-// useHoldCredit reports whether the application has recently called Mux.Hold to batch messages. It also decrements
-// holdCredit, so that the result turns false once the application stops calling Hold.
-func (wc *writeCoalescer) useHoldCredit() bool {
-	return wc.holdCredit.Load() > 0 && wc.holdCredit.Add(-1) >= 0
+// consumeBatchingCredit reports whether the application has recently called Mux.Hold to batch messages. It also decrements
+// batchingCredit, so that the result turns false once the application stops calling Hold.
+func (wc *writeCoalescer) consumeBatchingCredit() (hadCredit bool) {
+	return wc.batchingCredit.Load() > 0 && wc.batchingCredit.Add(-1) >= 0
 }
 
 // yieldToSenders yields the processor, so that other goroutines can add their messages to the next write. It does
 // nothing if Mux.Hold, which batches messages without yielding, was called recently.
 func (wc *writeCoalescer) yieldToSenders() {
-	if !wc.useHoldCredit() {
+	if !wc.consumeBatchingCredit() {
 		wc.yielder.Yield()
 	}
 }
@@ -92,7 +92,7 @@ func (wc *writeCoalescer) releaseHold() {
 
 // delayWriteIfHeld reports whether Mux.Hold is currently delaying writes. If so, it adds o to the writers that are
 // resumed when the delay ends.
-func (wc *writeCoalescer) delayWriteIfHeld(o *frameWriter) bool {
+func (wc *writeCoalescer) delayWriteIfHeld(o *frameWriter) (delayed bool) {
 	wc.mu.Lock()
 	defer wc.mu.Unlock()
 	if wc.holds.Load() == 0 {

@@ -115,7 +115,7 @@ func (c *streamConn) setNetConn(nc net.Conn) error {
 // token. If such a peer refuses the secret, connect redials with each common kind of trailing whitespace.
 func (c *streamConn) connect(addr string) (net.Conn, error) {
 	var refusal error
-	for _, variant := range secretVariants(c.e.cfg.credential()) {
+	for _, variant := range whitespaceVariants(c.e.cfg.credential()) {
 		nc, err := c.dial(addr)
 		if err != nil {
 			return nil, err
@@ -125,7 +125,7 @@ func (c *streamConn) connect(addr string) (net.Conn, error) {
 		}
 		c.credential = variant
 		sc, err := c.runHandshake(nc, addr)
-		wrong, again := errors.AsType[secretVariantError](err)
+		wrong, again := errors.AsType[secretWhitespaceError](err)
 		if !again {
 			return sc, err
 		}
@@ -436,7 +436,7 @@ var compressionBufferPool = sync.Pool{New: func() any { return new(compressionBu
 
 // compress returns head+body as one kindCompressed message. If that saves less than a sixteenth, it returns head
 // and body unchanged. The result is valid until p is reused.
-func (p *compressionBuffers) compress(head, body []byte) (_, _ []byte) {
+func (p *compressionBuffers) compress(head, body []byte) (newHead, newBody []byte) {
 	p.plain = append(append(p.plain[:0], head...), body...)
 	p.compressed = slices.Grow(p.compressed[:0], 1+s2.MaxEncodedLen(len(p.plain)))
 	block := s2.Encode(p.compressed[1:cap(p.compressed)], p.plain)

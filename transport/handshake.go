@@ -161,15 +161,15 @@ func handshakeAsDialer(nc net.Conn, cfg *Config) (Identity, error) {
 
 	transcript := handshakeTranscript{key: []byte(secretForPeer(cfg, theirs)), dialer: sent, acceptor: received, binding: binding}
 	if cfg.AsClient {
-		return theirs.identity, wrapIfSecretVariantMayMatch(authenticateAsClient(nc, mine, theirs, transcript), theirs)
+		return theirs.identity, markRetryableIfPeerKeepsWhitespace(authenticateAsClient(nc, mine, theirs, transcript), theirs)
 	}
 	if err := rejectClientALPN(nc); err != nil {
 		return Identity{}, err
 	}
-	if err := sendProof(nc, checkHellosCompatible(mine, theirs), transcript.proof(dialerRole)); err != nil {
+	if err := sendProofOrRefusal(nc, checkHellosCompatible(mine, theirs), transcript.proof(dialerRole)); err != nil {
 		return theirs.identity, err
 	}
-	return theirs.identity, wrapIfSecretVariantMayMatch(readProof(nc, transcript.proof(acceptorRole)), theirs)
+	return theirs.identity, markRetryableIfPeerKeepsWhitespace(readProof(nc, transcript.proof(acceptorRole)), theirs)
 }
 
 // handshakeAsAcceptor runs the acceptor's side of the handshake. It reads before it writes, so a peer that speaks
@@ -248,7 +248,7 @@ func verifyAndAnswerProof(nc net.Conn, cfg *Config, refusal error, transcript ha
 	if err == nil {
 		// The dialer's copy of the key may have different surrounding whitespace. If so, reply using the dialer's
 		// variant.
-		variant, _ := findSecretVariant(string(cfg.ClusterKey), transcript.keyMatcher(got[1:], dialerRole))
+		variant, _ := findWhitespaceVariant(string(cfg.ClusterKey), transcript.keyMatcher(got[1:], dialerRole))
 		if variant != "" {
 			transcript = transcript.withKey(variant)
 		}
@@ -263,7 +263,7 @@ func verifyAndAnswerProof(nc net.Conn, cfg *Config, refusal error, transcript ha
 	if !dialerListens {
 		return refusal
 	}
-	return sendProof(nc, refusal, transcript.proof(acceptorRole))
+	return sendProofOrRefusal(nc, refusal, transcript.proof(acceptorRole))
 }
 
 var errHungUp = wording.Errorf("the peer hung up instead of answering: "+
@@ -315,9 +315,9 @@ func (t handshakeTranscript) keyMatcher(peerProof []byte, role string) func(key 
 	return func(key string) bool { return hmac.Equal(peerProof, t.withKey(key).proof(role)) }
 }
 
-// sendProof sends proof, the HMAC which shows that this side knows the secret. If err is not nil, sendProof refuses
+// sendProofOrRefusal sends proof, the HMAC which shows that this side knows the secret. If err is not nil, sendProofOrRefusal refuses
 // the peer instead: it sends the status code for err, if there is one, and returns err.
-func sendProof(w io.Writer, err error, proof []byte) error {
+func sendProofOrRefusal(w io.Writer, err error, proof []byte) error {
 	msg := make([]byte, 1, proofBytes)
 	switch verdict := slices.IndexFunc(verdictErrors, func(r error) bool { return errors.Is(err, r) }); {
 	case err == nil:

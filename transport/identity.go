@@ -62,7 +62,7 @@ func (c *Config) identityFor(other Identity) Identity {
 
 // Version returns the highest protocol version that both sides support. If the two must not connect, it returns
 // ErrWrongCluster or ErrVersion. Both sides get the same result.
-func (id Identity) Version(other Identity) (uint16, error) {
+func (id Identity) Version(other Identity) (highestCommon uint16, _ error) {
 	id = id.withDefaultVersions()
 	other = other.withDefaultVersions()
 	var none [16]byte

@@ -36,7 +36,7 @@ type silenceState struct {
 
 // closeIfUnresponsive closes a connection that has died without an error. A silent connection counts as dead if a
 // new connection to the peer succeeds, or if calls expire and nothing has arrived for StallTimeout.
-func (pc *peerConn) closeIfUnresponsive(expired int, callsRemain bool) {
+func (pc *peerConn) closeIfUnresponsive(expiredCalls int, callsRemain bool) {
 	heard := pc.receivedSinceSweep.Swap(false)
 	if !callsRemain {
 		pc.longestBulkTimeout.Store(0)
@@ -45,7 +45,7 @@ func (pc *peerConn) closeIfUnresponsive(expired int, callsRemain bool) {
 	case heard:
 		pc.silence = silenceState{}
 		return
-	case expired == 0 && !callsRemain, !pc.open.Load():
+	case expiredCalls == 0 && !callsRemain, !pc.open.Load():
 		return
 	}
 	s := &pc.silence
@@ -53,7 +53,7 @@ func (pc *peerConn) closeIfUnresponsive(expired int, callsRemain bool) {
 	s.length += sweepInterval
 	trips := probeRoundTrips * pc.p.RoundTrip()
 	switch {
-	case expired > 0 && s.length >= pc.stallTimeout():
+	case expiredCalls > 0 && s.length >= pc.stallTimeout():
 		pc.c.Close()
 	case cfg.Pings && !pc.p.isBulk && s.length >= pingAfterSilence+trips+time.Duration(s.pings)*(probeInterval+trips):
 		pc.probeSilentConn()
@@ -75,10 +75,10 @@ func (pc *peerConn) stallTimeout() time.Duration {
 
 // noteBulkCall records the timeout of a call with a large message. On a slow link the transfer may take that long,
 // and the connection must not be closed as stalled in the meantime.
-func (pc *peerConn) noteBulkCall(remaining time.Duration) {
+func (pc *peerConn) noteBulkCall(callTimeout time.Duration) {
 	for {
 		longest := pc.longestBulkTimeout.Load()
-		noted := pc.longestBulkTimeout.CompareAndSwap(longest, max(longest, int64(remaining)))
+		noted := pc.longestBulkTimeout.CompareAndSwap(longest, max(longest, int64(callTimeout)))
 		if noted {
 			return
 		}

@@ -87,11 +87,11 @@ func (n *Network) Transport(name string) Transport { return memTransport{n, name
 
 // Outside is like Transport, but the endpoint is not affected by Network.Partition. Use it for a client that can
 // reach both sides of a network partition.
-func (n *Network) Outside(name string) Transport {
+func (n *Network) Outside(clientName string) (unaffectedByPartitions Transport) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	n.mu.outside[name] = true
-	return n.Transport(name)
+	n.mu.outside[clientName] = true
+	return n.Transport(clientName)
 }
 
 // Cut drops all messages in one direction between two nodes, including messages in flight, until Heal is called.

@@ -84,7 +84,7 @@ func (r *callRing) slot(id uint64) *callSlot {
 
 // ensureSlot returns an ID and a slot for a call whose id maps to an unallocated block of slots. It either
 // allocates that block or, to save memory, skips ahead to an ID in the first block.
-func (r *callRing) ensureSlot(id uint64, firstProbe bool) (uint64, *callSlot) {
+func (r *callRing) ensureSlot(id uint64, firstProbe bool) (callID uint64, slot *callSlot) {
 	// If the first block of slots is idle, skip ahead to it instead of allocating another block. Try this only once
 	// per call, because even a full block appears idle while failExpiredCalls scans it.
 	if firstProbe && !r.used[0].Load() {
@@ -97,7 +97,7 @@ func (r *callRing) ensureSlot(id uint64, firstProbe bool) (uint64, *callSlot) {
 }
 
 // addCall stores a call and returns its ID. It returns false if the ring is full.
-func (r *callRing) addCall(c Completion, tag uint64, deadline int64) (uint64, bool) {
+func (r *callRing) addCall(c Completion, tag uint64, deadline int64) (callID uint64, added bool) {
 	if r.full.Load() {
 		return 0, false
 	}
@@ -113,7 +113,7 @@ func (r *callRing) addCall(c Completion, tag uint64, deadline int64) (uint64, bo
 }
 
 // storeInFreeSlot stores a call in the first free slot that it finds within maxProbes attempts.
-func (r *callRing) storeInFreeSlot(c Completion, tag uint64, deadline int64) (uint64, bool) {
+func (r *callRing) storeInFreeSlot(c Completion, tag uint64, deadline int64) (callID uint64, stored bool) {
 	mask := r.size - 1
 	leap := max(1, r.size/maxProbes)
 	for i := range min(maxProbes, r.size) {
@@ -229,13 +229,13 @@ type pendingCalls struct {
 	rings [1 << ringBits]atomic.Pointer[callRing]
 }
 
-func newPendingCalls(calls int) *pendingCalls {
+func newPendingCalls(capacity int) *pendingCalls {
 	f := new(pendingCalls)
-	f.rings[0].Store(newCallRing(calls))
+	f.rings[0].Store(newCallRing(capacity))
 	return f
 }
 
-func (p *pendingCalls) addCall(c Completion, tag uint64, deadline int64, roundTrip time.Duration) (uint64, bool) {
+func (p *pendingCalls) addCall(c Completion, tag uint64, deadline int64, roundTrip time.Duration) (callID uint64, added bool) {
 	for i := range min(1+int(roundTrip/roundTripPerRing), len(p.rings)) {
 		if p.rings[i].Load() == nil {
 			p.rings[i].CompareAndSwap(nil, newCallRing(int(p.rings[0].Load().size)))

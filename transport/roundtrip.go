@@ -42,17 +42,17 @@ func (p *Peer) UsualRoundTrip() time.Duration { return time.Duration(p.trips.med
 // NoteAnswer records the round-trip time of a call that was sent at the given time and has just been answered. Use
 // it only for calls that the peer answers immediately. A call that overlaps the previous sample is ignored.
 // Otherwise one pause on either node could inflate all samples at once.
-func (p *Peer) NoteAnswer(sent time.Time) {
+func (p *Peer) NoteAnswer(requestSentAt time.Time) {
 	t := &p.trips
 	answered := now()
 	t.mu.Lock()
-	overlaps := sent.Before(t.mu.answered)
+	overlaps := requestSentAt.Before(t.mu.answered)
 	if !overlaps {
 		t.mu.answered = answered
 	}
 	t.mu.Unlock()
 	if !overlaps {
-		p.NoteRoundTrip(answered.Sub(sent))
+		p.NoteRoundTrip(answered.Sub(requestSentAt))
 	}
 }
 

@@ -11,9 +11,9 @@ import (
 // trimmed secret. A peer of version 0.2 does not trim its secret, so this side tries each common kind of trailing
 // whitespace. An acceptor checks all variants in one handshake, whereas a dialer needs a new connection for each.
 
-// secretVariants returns the secret s with each common kind of trailing whitespace, most likely first. Peers of
+// whitespaceVariants returns the secret s with each common kind of trailing whitespace, most likely first. Peers of
 // version 0.2 do not trim their secret, so theirs may end in a newline, for example.
-func secretVariants(s string) []string {
+func whitespaceVariants(s string) []string {
 	all := []string{s}
 	if s == "" {
 		return all
@@ -26,10 +26,10 @@ func secretVariants(s string) []string {
 	return all
 }
 
-// findSecretVariant tries the secret s with each common kind of trailing whitespace, and returns the first variant
+// findWhitespaceVariant tries the secret s with each common kind of trailing whitespace, and returns the first variant
 // that peerKnows accepts.
-func findSecretVariant(s string, peerKnows func(string) bool) (variant string, found bool) {
-	all := secretVariants(s)
+func findWhitespaceVariant(secret string, peerKnows func(string) bool) (variant string, found bool) {
+	all := whitespaceVariants(secret)
 	if i := slices.IndexFunc(all, peerKnows); i >= 0 {
 		return all[i], true
 	}
@@ -54,17 +54,17 @@ func (c Config) withCredential(s string) Config {
 	return c
 }
 
-// A secretVariantError means that the acceptor refused the secret, but may accept it with different surrounding
+// A secretWhitespaceError means that the acceptor refused the secret, but may accept it with different surrounding
 // whitespace.
-type secretVariantError struct{ error }
+type secretWhitespaceError struct{ error }
 
-func (e secretVariantError) Unwrap() error { return e.error }
+func (e secretWhitespaceError) Unwrap() error { return e.error }
 
-// wrapIfSecretVariantMayMatch wraps a handshake error in a secretVariantError if the secret was refused by an old
+// markRetryableIfPeerKeepsWhitespace wraps a handshake error in a secretWhitespaceError if the secret was refused by an old
 // peer that does not trim whitespace. The dialer then retries with different trailing whitespace.
-func wrapIfSecretVariantMayMatch(err error, theirs hello) error {
+func markRetryableIfPeerKeepsWhitespace(err error, theirs hello) error {
 	if theirs.flags&flagTrimsSecrets == 0 && (errors.Is(err, ErrBadKey) || errors.Is(err, ErrBadToken)) {
-		return secretVariantError{err}
+		return secretWhitespaceError{err}
 	}
 	return err
 }

@@ -80,11 +80,11 @@ func newFrameWriter(l *Limits, count *trafficCounters, g *writeCoalescer, onErro
 
 // applyClientLimits switches to the queue limits for clients. It must be called before start, and may run
 // concurrently with close.
-func (w *frameWriter) applyClientLimits(l *Limits, shared *atomic.Int64) {
+func (w *frameWriter) applyClientLimits(l *Limits, allClientsQueued *atomic.Int64) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.limits = l
-	w.allClientsQueued = shared
+	w.allClientsQueued = allClientsQueued
 }
 
 // start attaches the open connection and schedules the frames that were queued before it opened. The caller must
@@ -151,9 +151,9 @@ func (w *frameWriter) exceedsAllClientsLimit(size int) bool {
 	return queued > 0 && queued+int64(size) > buffers.Bound(allClientsQueueBytes)
 }
 
-// updateSharedUsageLocked charges this connection's queued bytes to the memory limit that all clients share. It
+// updateClientMemoryUsageLocked charges this connection's queued bytes to the memory limit that all clients share. It
 // must be called whenever the number of queued bytes changes.
-func (w *frameWriter) updateSharedUsageLocked() {
+func (w *frameWriter) updateClientMemoryUsageLocked() {
 	beyond := max(len(w.mu.buf)+w.mu.inFlightBytes-perClientReservedBytes, 0)
 	if w.mu.closed {
 		beyond = 0
@@ -196,7 +196,7 @@ func (w *frameWriter) enqueueFrame(head, body []byte, queueOnly, canRetry bool) 
 	w.mu.buf = appendFrame(w.mu.buf, sum, head, body)
 	prefetch.ForAppend(w.mu.buf, size)
 	w.mu.frames++
-	w.updateSharedUsageLocked()
+	w.updateClientMemoryUsageLocked()
 	if queueOnly || w.mu.writing || w.mu.nc == nil || w.readerWillFlush.Load() {
 		return false, nil
 	}
@@ -206,7 +206,7 @@ func (w *frameWriter) enqueueFrame(head, body []byte, queueOnly, canRetry bool) 
 	}
 	// Let the caller write the frame itself. The writer goroutine would have to wait for a processor, which takes
 	// milliseconds in a busy program.
-	if w.coalescer.useHoldCredit() && len(w.mu.buf) < maxCoalesceBytes {
+	if w.coalescer.consumeBatchingCredit() && len(w.mu.buf) < maxCoalesceBytes {
 		return true, nil
 	}
 	w.wakeLocked()
@@ -284,7 +284,7 @@ func (w *frameWriter) run() {
 
 // takeNextBuffer moves the queued frames to w.cur for writing, or marks the writer idle if there are none. first is
 // true if the writer has just been woken. Otherwise the writer may also go idle to let more frames accumulate.
-func (w *frameWriter) takeNextBuffer(first bool) (more, closed bool) {
+func (w *frameWriter) takeNextBuffer(justWoken bool) (more, closed bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.recycleBufferLocked()
@@ -293,7 +293,7 @@ func (w *frameWriter) takeNextBuffer(first bool) (more, closed bool) {
 		w.mu.buf = nil
 		w.mu.spare = nil
 		return false, true
-	case w.mu.frames == 0, !first && w.tryDelayWriteLocked():
+	case w.mu.frames == 0, !justWoken && w.tryDelayWriteLocked():
 		w.mu.writing = false
 		return false, false
 	}
@@ -322,7 +322,7 @@ func (w *frameWriter) recycleBufferLocked() {
 	w.cur = nil
 	w.off = 0
 	w.mu.inFlightBytes = 0
-	w.updateSharedUsageLocked()
+	w.updateClientMemoryUsageLocked()
 }
 
 // writeNonBlocking writes as much of w.cur as possible without blocking.
@@ -368,7 +368,7 @@ func (w *frameWriter) close() {
 		return
 	}
 	w.mu.closed = true
-	w.updateSharedUsageLocked()
+	w.updateClientMemoryUsageLocked()
 	if !w.mu.writing {
 		w.wakeLocked()
 	}

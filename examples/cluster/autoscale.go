@@ -19,7 +19,7 @@ const scalingTimeout = 5 * time.Minute
 
 // autoscaleScript returns the steps of the -autoscale demo. They only set the load, and the nodes scale themselves.
 // See service_autoscale.go.
-func (t *tour) autoscaleScript() []scriptStep {
+func (t *demoRun) autoscaleScript() []scriptStep {
 	few := t.settings.nodes
 	many := t.settings.nodes + extraNodes
 	return []scriptStep{
@@ -32,7 +32,7 @@ func (t *tour) autoscaleScript() []scriptStep {
 }
 
 // runLoadUntilScaled sends rate requests per second until the cluster has the given number of nodes.
-func (t *tour) runLoadUntilScaled(ctx context.Context, rate, nodes int) (string, error) {
+func (t *demoRun) runLoadUntilScaled(ctx context.Context, rate, nodes int) (string, error) {
 	t.load = t.startLoad(ctx, rate)
 	defer t.load.stop()
 	t.showMessage("the load is now %s requests/s; a node should have %v to %v calls/s", formatCount(rate), targetCallRate.Low, targetCallRate.High)

@@ -18,7 +18,7 @@ const smallValueBytes = 1 << 10
 
 // generateSmallKeys returns a dataset of n generated keys with short values.
 func generateSmallKeys(n int) *dataset {
-	c := &dataset{entries: make([]ledgerEntry, n)}
+	c := &dataset{entries: make([]trackedKey, n)}
 	for i := range c.entries {
 		c.entries[i].key = fmt.Sprintf("key-%07d", i)
 	}
@@ -26,9 +26,9 @@ func generateSmallKeys(n int) *dataset {
 }
 
 // storeKeys writes the first value of every generated key, in batches.
-func (t *tour) storeKeys(ctx context.Context) (string, error) {
+func (t *demoRun) storeKeys(ctx context.Context) (string, error) {
 	began := time.Now()
-	err := t.forEachBatch(ctx, func(entries []ledgerEntry) error {
+	err := t.forEachBatch(ctx, func(entries []trackedKey) error {
 		var b kvstore.Batch
 		for i := range entries {
 			// A generated key has no file to read, so this cannot fail.
@@ -50,12 +50,12 @@ func (t *tour) storeKeys(ctx context.Context) (string, error) {
 }
 
 // verifyKeys stops the background load, and checks every key against its last acknowledged write.
-func (t *tour) verifyKeys(ctx context.Context) (string, error) {
+func (t *demoRun) verifyKeys(ctx context.Context) (string, error) {
 	if t.load != nil {
 		t.load.stop()
 	}
 	before := t.score.read.Load()
-	err := t.forEachBatch(ctx, func(entries []ledgerEntry) error {
+	err := t.forEachBatch(ctx, func(entries []trackedKey) error {
 		keys := make([]string, len(entries))
 		for i := range entries {
 			keys[i] = entries[i].key
@@ -77,7 +77,7 @@ func (t *tour) verifyKeys(ctx context.Context) (string, error) {
 }
 
 // forEachBatch calls do concurrently for batches of all entries. It stops at the first error.
-func (t *tour) forEachBatch(ctx context.Context, do func([]ledgerEntry) error) error {
+func (t *demoRun) forEachBatch(ctx context.Context, do func([]trackedKey) error) error {
 	ctx, fail := context.WithCancelCause(ctx)
 	defer fail(nil)
 	t.progress.setTotal(len(t.files.entries))

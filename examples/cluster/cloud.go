@@ -13,7 +13,7 @@ import (
 
 // A fakeCloud stands in for a cloud provider. It starts and stops processes when the autoscaler orders it to.
 type fakeCloud struct {
-	tour   *tour
+	tour   *demoRun
 	server *localServer
 	mu     struct {
 		// The mutex is held while a node is being started or stopped.
@@ -24,7 +24,7 @@ type fakeCloud struct {
 	}
 }
 
-func startFakeCloud(t *tour) (c *fakeCloud, err error) {
+func startFakeCloud(t *demoRun) (c *fakeCloud, err error) {
 	c = &fakeCloud{tour: t}
 	c.mu.seen = map[string]bool{}
 	mux := http.NewServeMux()

@@ -29,10 +29,10 @@ func (h headlessDisplay) stepDone(s stepResult)   { fmt.Fprintln(h.out, s) }
 // noteInterval is the minimum time between two progress messages.
 const noteInterval = 3 * time.Second
 
-func (t *tour) showMessage(format string, a ...any) { t.show.showMessage(fmt.Sprintf(format, a...)) }
+func (t *demoRun) showMessage(format string, a ...any) { t.show.showMessage(fmt.Sprintf(format, a...)) }
 
 // showMessageRateLimited shows a progress message, unless it has shown one within the last noteInterval.
-func (t *tour) showMessageRateLimited(format string, a ...any) {
+func (t *demoRun) showMessageRateLimited(format string, a ...any) {
 	if time.Since(t.lastNoteAt) >= noteInterval {
 		t.lastNoteAt = time.Now()
 		t.showMessage(format, a...)
@@ -48,7 +48,7 @@ func (s stepResult) linePrefix() string {
 }
 
 // printSummary prints the latencies and totals of the whole demo, in lines narrower than width.
-func (t *tour) printSummary(w io.Writer, width int) {
+func (t *demoRun) printSummary(w io.Writer, width int) {
 	s := &t.score
 	fmt.Fprintf(w, "\n%-21s %11s %10s %10s %10s\n", "latency at the client", "calls", "p50", "p99", "max")
 	for _, d := range t.latencies.summaries() {

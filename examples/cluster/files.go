@@ -9,13 +9,13 @@ import (
 
 // A dataset is the data that the demo stores: the files below a directory, or generated keys.
 type dataset struct {
-	entries []ledgerEntry
+	entries []trackedKey
 	// skipped counts the files that exceed the size limit.
 	skipped int
 }
 
 // totalBytes adds up the sizes of the entries' files.
-func totalBytes(entries []ledgerEntry) (sum int64) {
+func totalBytes(entries []trackedKey) (sum int64) {
 	for i := range entries {
 		sum += entries[i].bytes
 	}
@@ -48,7 +48,7 @@ func collectFiles(root string, maxFile int64, limit int) (*dataset, error) {
 		if err != nil {
 			return err
 		}
-		c.entries = append(c.entries, ledgerEntry{key: filepath.ToSlash(key), path: path, bytes: info.Size()})
+		c.entries = append(c.entries, trackedKey{key: filepath.ToSlash(key), path: path, bytes: info.Size()})
 		if limit > 0 && len(c.entries) == limit {
 			return fs.SkipAll
 		}

@@ -22,7 +22,7 @@ const (
 
 // An interactiveDemo runs the -play mode, in which the user kills, freezes and adds nodes under a background load.
 type interactiveDemo struct {
-	*tour
+	*demoRun
 	// activeLoad is the running load while user actions are accepted, and nil otherwise.
 	activeLoad atomic.Pointer[loadGenerator]
 	// lastEvent is the latest message for the user.

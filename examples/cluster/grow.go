@@ -19,7 +19,7 @@ const (
 	changeTimeout = 20 * time.Minute
 )
 
-func (t *tour) growScript() []scriptStep {
+func (t *demoRun) growScript() []scriptStep {
 	return []scriptStep{
 		{"start", t.start},
 		{"store", t.storeKeys},
@@ -31,7 +31,7 @@ func (t *tour) growScript() []scriptStep {
 }
 
 // addNodes starts the background load, and adds extraNodes nodes in one membership change.
-func (t *tour) addNodes(ctx context.Context) (string, error) {
+func (t *demoRun) addNodes(ctx context.Context) (string, error) {
 	t.load = t.startLoad(ctx, growRate)
 	var c kvstore.Change
 	added := t.nodes[t.settings.nodes:]
@@ -43,7 +43,7 @@ func (t *tour) addNodes(ctx context.Context) (string, error) {
 }
 
 // loseDisk kills a node, restarts it with an empty directory, and waits until it has recovered its data.
-func (t *tour) loseDisk(ctx context.Context) (string, error) {
+func (t *demoRun) loseDisk(ctx context.Context) (string, error) {
 	ctx, cancel := context.WithTimeout(ctx, changeTimeout)
 	defer cancel()
 	n := t.nodes[victim]
@@ -81,7 +81,7 @@ func (t *tour) loseDisk(ctx context.Context) (string, error) {
 }
 
 // removeNodes removes the oldest nodes. If the demo started with three nodes, none of the original nodes remains.
-func (t *tour) removeNodes(ctx context.Context) (string, error) {
+func (t *demoRun) removeNodes(ctx context.Context) (string, error) {
 	var c kvstore.Change
 	removed := t.nodes[:extraNodes]
 	for _, n := range removed {
@@ -96,7 +96,7 @@ func (t *tour) removeNodes(ctx context.Context) (string, error) {
 }
 
 // startAndAwaitReady starts a node with an empty directory, and waits until it serves.
-func (t *tour) startAndAwaitReady(ctx context.Context, n *node) error {
+func (t *demoRun) startAndAwaitReady(ctx context.Context, n *node) error {
 	if err := n.start(ctx); err != nil {
 		return err
 	}
@@ -105,7 +105,7 @@ func (t *tour) startAndAwaitReady(ctx context.Context, n *node) error {
 
 // changeMembers shows the plan for a membership change, and asks the coordinator node to run it. It starts the
 // added nodes once the change has begun.
-func (t *tour) changeMembers(ctx context.Context, coordinator *node, c kvstore.Change, added []*node) (last kvstore.Progress, err error) {
+func (t *demoRun) changeMembers(ctx context.Context, coordinator *node, c kvstore.Change, added []*node) (last kvstore.Progress, err error) {
 	ctx, cancel := context.WithTimeout(ctx, changeTimeout)
 	defer cancel()
 	plan, err := t.client.Plan(ctx, c)

@@ -14,9 +14,9 @@ const tagBytes = 32
 
 type checksum = [sha256.Size]byte
 
-// A ledgerEntry tracks the expected value of one key. Only one goroutine reads or writes the key at a time, so it
+// A trackedKey tracks the expected value of one key. Only one goroutine reads or writes the key at a time, so it
 // knows what each read must return.
-type ledgerEntry struct {
+type trackedKey struct {
 	// key is the file's path relative to the source directory, or a generated name.
 	key string
 	// path is the file to store, or "" for a generated key.
@@ -36,7 +36,7 @@ type ledgerEntry struct {
 
 // nextVersion returns the key's next value. The first version is the file's content, and later versions prepend a
 // line with the version number.
-func (e *ledgerEntry) nextVersion() ([]byte, error) {
+func (e *trackedKey) nextVersion() ([]byte, error) {
 	content, err := e.content()
 	if err != nil {
 		return nil, err
@@ -49,7 +49,7 @@ func (e *ledgerEntry) nextVersion() ([]byte, error) {
 	return append(fmt.Appendf(make([]byte, 0, tagBytes+len(content)), "version %d\n", e.puts), content...), nil
 }
 
-func (e *ledgerEntry) content() ([]byte, error) {
+func (e *trackedKey) content() ([]byte, error) {
 	if e.path == "" {
 		return []byte("the value of " + e.key), nil
 	}
@@ -57,16 +57,16 @@ func (e *ledgerEntry) content() ([]byte, error) {
 }
 
 // markAcknowledged records that the write of the latest version succeeded.
-func (e *ledgerEntry) markAcknowledged() {
+func (e *trackedKey) markAcknowledged() {
 	e.acked = e.puts
 	e.unknownOutcome = nil
 }
 
 // markOutcomeUnknown records that the latest version may or may not have been stored.
-func (e *ledgerEntry) markOutcomeUnknown() { e.unknownOutcome = append(e.unknownOutcome, e.puts) }
+func (e *trackedKey) markOutcomeUnknown() { e.unknownOutcome = append(e.unknownOutcome, e.puts) }
 
 // parseVersion returns the version number of value, or 0 if value was never generated for this key.
-func (e *ledgerEntry) parseVersion(value []byte) int {
+func (e *trackedKey) parseVersion(value []byte) int {
 	if sha256.Sum256(value) == e.firstChecksum {
 		return 1
 	}
@@ -91,7 +91,7 @@ const (
 
 // checkRead classifies the result of a read. The correct result is the last acknowledged version, or a later
 // version whose outcome is unknown.
-func (e *ledgerEntry) checkRead(value []byte, found bool) readVerdict {
+func (e *trackedKey) checkRead(value []byte, found bool) readVerdict {
 	if !found {
 		if e.acked > 0 {
 			return readStale

@@ -11,7 +11,7 @@ import (
 func TestJudge(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "file")
 	require.NoError(t, os.WriteFile(file, []byte("content"), 0o644))
-	e := ledgerEntry{path: file}
+	e := trackedKey{path: file}
 	version := func() []byte {
 		v, err := e.nextVersion()
 		require.NoError(t, err)

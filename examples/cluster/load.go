@@ -13,7 +13,7 @@ import (
 type loadGenerator struct {
 	stopping   context.Context
 	end        context.CancelFunc
-	entries    []ledgerEntry
+	entries    []trackedKey
 	numCallers int
 	// rate is the target number of requests per second. Zero means unlimited.
 	rate    atomic.Int64
@@ -21,7 +21,7 @@ type loadGenerator struct {
 }
 
 // startLoad starts sending up to rate requests per second for the keys that have been stored.
-func (t *tour) startLoad(ctx context.Context, rate int) *loadGenerator {
+func (t *demoRun) startLoad(ctx context.Context, rate int) *loadGenerator {
 	l := &loadGenerator{entries: t.stored, numCallers: min(t.callers, len(t.stored))}
 	l.stopping, l.end = context.WithCancel(ctx)
 	l.rate.Store(int64(rate))
@@ -42,7 +42,7 @@ func (l *loadGenerator) requestInterval() time.Duration {
 
 // runCaller runs goroutine number c of the load. It reads and writes random keys from its own share until the load
 // stops.
-func (l *loadGenerator) runCaller(ctx context.Context, t *tour, c int) {
+func (l *loadGenerator) runCaller(ctx context.Context, t *demoRun, c int) {
 	rng := rand.New(rand.NewPCG(1, uint64(c)))
 	own := (len(l.entries) - c + l.numCallers - 1) / l.numCallers
 	next := time.Now().Add(l.requestInterval() * time.Duration(c) / time.Duration(l.numCallers))

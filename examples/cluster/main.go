@@ -93,7 +93,7 @@ func run(args []string, out, errs *os.File) int {
 	defer restore()
 	// Let a second Ctrl-C kill the parent immediately, which also ends its children.
 	context.AfterFunc(ctx, restore)
-	t := newTour(s)
+	t := newDemoRun(s)
 	t.front, err = startFrontProxy(t)
 	if err != nil {
 		fmt.Fprintln(errs, "cluster:", err)
@@ -198,7 +198,7 @@ func parseFlags(args []string, errs io.Writer) (settings, error) {
 
 // newTerminalDisplay returns a display that repaints the terminal f, or that prints plain lines if f does not
 // support escape sequences.
-func newTerminalDisplay(f *os.File, t *tour) display {
+func newTerminalDisplay(f *os.File, t *demoRun) display {
 	enabled := enableANSIEscapes(f)
 	if !enabled {
 		return headlessDisplay{f}

@@ -169,5 +169,5 @@ func TestFlags(t *testing.T) {
 
 	dir := t.TempDir()
 	require.NoError(t, os.WriteFile(dir+"/file", []byte("data"), 0o644))
-	require.ErrorContains(t, newTour(settings{source: dir, maxFile: 100, dir: dir}).prepare(), "not empty")
+	require.ErrorContains(t, newDemoRun(settings{source: dir, maxFile: 100, dir: dir}).prepare(), "not empty")
 }

@@ -71,7 +71,7 @@ func (p *progress) nodes() []*node {
 }
 
 // steps returns the finished steps and the running step. If no step is running, its name is "".
-func (p *progress) steps() (over []stepResult, running stepResult) {
+func (p *progress) steps() (finished []stepResult, running stepResult) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.mu.finished[:len(p.mu.finished):len(p.mu.finished)], stepResult{name: p.mu.name, took: time.Since(p.mu.began)}

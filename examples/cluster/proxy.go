@@ -38,7 +38,7 @@ type cachedFile struct {
 	body   []byte
 }
 
-func startFrontProxy(t *tour) (f *frontProxy, err error) {
+func startFrontProxy(t *demoRun) (f *frontProxy, err error) {
 	f = &frontProxy{nodes: t.progress.nodes}
 	proxy := &httputil.ReverseProxy{
 		Rewrite:   func(r *httputil.ProxyRequest) { r.Out.URL.Scheme = "http" },

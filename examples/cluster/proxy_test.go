@@ -23,8 +23,8 @@ func service(t *testing.T, h http.HandlerFunc) *node {
 }
 
 // frontOf is a tour of which only the front is open.
-func frontOf(t *testing.T, s settings, nodes ...*node) *tour {
-	tr := newTour(s)
+func frontOf(t *testing.T, s settings, nodes ...*node) *demoRun {
+	tr := newDemoRun(s)
 	tr.progress.setNodes(nodes)
 	var err error
 	tr.front, err = startFrontProxy(tr)

@@ -31,7 +31,7 @@ func (c *nodeConfig) placeInRegion(i int) {
 }
 
 // dialRegions creates one client per region.
-func (t *tour) dialRegions(ctx context.Context) error {
+func (t *demoRun) dialRegions(ctx context.Context) error {
 	for _, name := range regionNames {
 		c, err := client.Dial(ctx, t.nodes[0].config.Seeds, &client.Options{DataCenter: name, Timeout: playCallTimeout})
 		if err != nil {
@@ -43,7 +43,7 @@ func (t *tour) dialRegions(ctx context.Context) error {
 }
 
 // clientFor returns the client and consistency level that the load uses for e.
-func (t *tour) clientFor(e *ledgerEntry) (kvstore.KV, kvstore.Consistency) {
+func (t *demoRun) clientFor(e *trackedKey) (kvstore.KV, kvstore.Consistency) {
 	if !t.regions {
 		return t.kv, kvstore.Quorum
 	}
@@ -51,19 +51,19 @@ func (t *tour) clientFor(e *ledgerEntry) (kvstore.KV, kvstore.Consistency) {
 }
 
 // globalConsistency returns a consistency level at which a read sees the acknowledged writes from every region.
-func (t *tour) globalConsistency() kvstore.Consistency {
+func (t *demoRun) globalConsistency() kvstore.Consistency {
 	if t.regions {
 		return kvstore.All
 	}
 	return kvstore.Quorum
 }
 
-// cutFile returns the path of a file whose existence tells the nodes that the link between the regions is cut. A
+// linkCutMarkerPath returns the path of a file whose existence tells the nodes that the link between the regions is cut. A
 // file is used because a message would miss nodes that are frozen or start later.
-func (t *tour) cutFile() string { return filepath.Join(t.dir, "link-is-cut") }
+func (t *demoRun) linkCutMarkerPath() string { return filepath.Join(t.dir, "link-is-cut") }
 
 func (g *interactiveDemo) restoreLink() error {
-	err := os.Remove(g.cutFile())
+	err := os.Remove(g.linkCutMarkerPath())
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}
@@ -75,7 +75,7 @@ func (g *interactiveDemo) linkState() string {
 	switch {
 	case !g.regions:
 		return ""
-	case exists(g.cutFile()):
+	case exists(g.linkCutMarkerPath()):
 		return "cut"
 	}
 	return "up"
@@ -84,7 +84,7 @@ func (g *interactiveDemo) linkState() string {
 func (g *interactiveDemo) serveCutLink(w http.ResponseWriter, _ *http.Request) {
 	g.writePanelState(w, g.runExclusive(func(context.Context) error {
 		g.announce("The link is cut. Each region goes on alone, and keeps what the other misses.")
-		return os.WriteFile(g.cutFile(), nil, 0o644)
+		return os.WriteFile(g.linkCutMarkerPath(), nil, 0o644)
 	}))
 }
 

@@ -21,7 +21,7 @@ const (
 )
 
 // put writes the next version of e and records the outcome.
-func (t *tour) put(ctx context.Context, e *ledgerEntry) {
+func (t *demoRun) put(ctx context.Context, e *trackedKey) {
 	value, err := e.nextVersion()
 	if err != nil {
 		t.recordError("read a file: %v", err)
@@ -49,7 +49,7 @@ func (t *tour) put(ctx context.Context, e *ledgerEntry) {
 
 // get reads e's key and verifies the result. If mustBeFresh is set, a version older than the last acknowledged
 // version counts as a lost write.
-func (t *tour) get(ctx context.Context, from kvstore.KV, e *ledgerEntry, level kvstore.Consistency, mustBeFresh bool) {
+func (t *demoRun) get(ctx context.Context, from kvstore.KV, e *trackedKey, level kvstore.Consistency, mustBeFresh bool) {
 	began := time.Now()
 	var item kvstore.Item
 	err := t.callWithRetries(ctx, func() (err error) {
@@ -67,7 +67,7 @@ func (t *tour) get(ctx context.Context, from kvstore.KV, e *ledgerEntry, level k
 // callWithRetries makes a call and retries it after retryable errors, as long as mayRetry allows. Unlike package
 // client, it even retries a write that may have been applied. That is safe because the demo resends the same value
 // and is the key's only writer.
-func (t *tour) callWithRetries(ctx context.Context, call func() error) error {
+func (t *demoRun) callWithRetries(ctx context.Context, call func() error) error {
 	began := time.Now()
 	for attempt := 1; ; attempt++ {
 		err := call()
@@ -79,7 +79,7 @@ func (t *tour) callWithRetries(ctx context.Context, call func() error) error {
 }
 
 // mayRetry reports whether a call gets another try after the given number of failed attempts.
-func (t *tour) mayRetry(began time.Time, attempts int) bool {
+func (t *demoRun) mayRetry(began time.Time, attempts int) bool {
 	switch {
 	case t.play:
 		return attempts < maxPlayAttempts
@@ -93,7 +93,7 @@ func (t *tour) mayRetry(began time.Time, attempts int) bool {
 }
 
 // recordFailedCall counts a call that did not succeed.
-func (t *tour) recordFailedCall(ctx context.Context, call string, err error) {
+func (t *demoRun) recordFailedCall(ctx context.Context, call string, err error) {
 	switch {
 	case ctx.Err() != nil:
 	case t.play && kvstore.Retryable(err):
@@ -105,7 +105,7 @@ func (t *tour) recordFailedCall(ctx context.Context, call string, err error) {
 }
 
 // verifyRead checks the result of a read against the key's expected value, and counts stale or wrong results.
-func (t *tour) verifyRead(e *ledgerEntry, value []byte, found bool, level kvstore.Consistency, mustBeFresh bool) {
+func (t *demoRun) verifyRead(e *trackedKey, value []byte, found bool, level kvstore.Consistency, mustBeFresh bool) {
 	t.score.read.Add(1)
 	switch e.checkRead(value, found) {
 	case readWrong:
@@ -126,14 +126,14 @@ func (t *tour) verifyRead(e *ledgerEntry, value []byte, found bool, level kvstor
 }
 
 // recordError counts an unexpected failure and keeps its message.
-func (t *tour) recordError(format string, a ...any) {
+func (t *demoRun) recordError(format string, a ...any) {
 	t.score.errors.Add(1)
 	t.score.addProblem(fmt.Sprintf(format, a...))
 }
 
 // forEachEntry calls do for the entries in order, from several goroutines, until ctx is done or too many requests
 // have failed. It returns the number of entries processed.
-func (t *tour) forEachEntry(ctx context.Context, entries []ledgerEntry, do func(*ledgerEntry)) int {
+func (t *demoRun) forEachEntry(ctx context.Context, entries []trackedKey, do func(*trackedKey)) int {
 	var next atomic.Int64
 	var wg sync.WaitGroup
 	t.progress.setTotal(len(entries))

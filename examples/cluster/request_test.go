@@ -29,11 +29,11 @@ func (f *faulty) Put(ctx context.Context, key string, value []byte, opts ...kvst
 var errCutShort = kvstore.NewQuorumError(kvstore.QuorumError{Op: "put", Key: "cut short"}, kvstore.ErrTimeout, nil, kvstore.Unknown)
 
 // tourOf is a tour over a store in memory, in which four small keys are stored.
-func tourOf(t *testing.T, s settings) (*tour, *faulty) {
+func tourOf(t *testing.T, s settings) (*demoRun, *faulty) {
 	db, err := kvstore.Open("", nil)
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, db.Close()) })
-	store, tr := &faulty{DB: db}, newTour(s)
+	store, tr := &faulty{DB: db}, newDemoRun(s)
 	tr.kv, tr.files = store, generateSmallKeys(4)
 	_, err = tr.storeKeys(t.Context())
 	require.NoError(t, err)

@@ -37,7 +37,7 @@ const (
 type screen struct {
 	out  io.Writer
 	size func() (width, height int)
-	tour *tour
+	tour *demoRun
 	stop chan struct{} // closed to stop the painting goroutine
 	loop sync.WaitGroup
 	mu   struct {
@@ -63,7 +63,7 @@ type nodeRow struct {
 	seen kvstore.MemberStatus
 }
 
-func newScreen(out io.Writer, t *tour, size func() (width, height int)) *screen {
+func newScreen(out io.Writer, t *demoRun, size func() (width, height int)) *screen {
 	return &screen{out: out, size: size, tour: t, stop: make(chan struct{}), rows: map[string]nodeRow{}}
 }
 
@@ -119,7 +119,7 @@ func (s *screen) paint(last bool) {
 		lines = append(lines, wrapText(step.linePrefix(), step.result, width)...)
 	}
 	if !last {
-		live = s.liveLines(running, width, height)
+		live = s.linesToRepaint(running, width, height)
 	}
 	for _, l := range append(lines, live...) {
 		b.WriteString(clearLine + l + "\n")
@@ -131,9 +131,9 @@ func (s *screen) paint(last bool) {
 	_, _ = io.WriteString(s.out, b.String())
 }
 
-// liveLines returns the lines that are redrawn on every repaint. They must fit in the terminal, because the cursor
+// linesToRepaint returns the lines that are redrawn on every repaint. They must fit in the terminal, because the cursor
 // cannot return to lines that have scrolled away. Messages are dropped first, and then table rows.
-func (s *screen) liveLines(running stepResult, width, height int) []string {
+func (s *screen) linesToRepaint(running stepResult, width, height int) []string {
 	var top, notes, table []string
 	if running.name != "" {
 		top = wrapText(running.linePrefix(), s.tour.progress.bar(), width)

@@ -34,13 +34,13 @@ const (
 	killDetectionTime = 2 * time.Second
 )
 
-// A tour is one run of the demo. It executes a script of steps and records the results.
-type tour struct {
+// A demoRun is one run of the demo. It executes a script of steps and records the results.
+type demoRun struct {
 	settings
 	dir   string
 	files *dataset
 	// stored is the prefix of files.entries that has been written so far.
-	stored []ledgerEntry
+	stored []trackedKey
 	nodes  []*node
 	client *client.Client
 	// kv is the client. Tests replace it with a store that misbehaves.
@@ -63,16 +63,16 @@ type tour struct {
 	latencies  *latencies
 }
 
-func newTour(s settings) *tour {
-	t := &tour{settings: s, dir: s.dir, latencies: newLatencies()}
+func newDemoRun(s settings) *demoRun {
+	t := &demoRun{settings: s, dir: s.dir, latencies: newLatencies()}
 	if s.play {
-		t.game = &interactiveDemo{tour: t}
+		t.game = &interactiveDemo{demoRun: t}
 	}
 	return t
 }
 
 // prepare builds the dataset and creates the directory for the nodes.
-func (t *tour) prepare() (err error) {
+func (t *demoRun) prepare() (err error) {
 	if t.changesMembers() {
 		t.files = generateSmallKeys(t.keys)
 	} else {
@@ -100,7 +100,7 @@ type scriptStep struct {
 	do   func(context.Context) (result string, err error)
 }
 
-func (t *tour) script() []scriptStep {
+func (t *demoRun) script() []scriptStep {
 	switch {
 	case t.grow:
 		return t.growScript()
@@ -128,7 +128,7 @@ func (t *tour) script() []scriptStep {
 }
 
 // run executes the script. It always stops all child processes before it returns.
-func (t *tour) run(ctx context.Context, show display) (err error) {
+func (t *demoRun) run(ctx context.Context, show display) (err error) {
 	t.show = show
 	show.open()
 	defer func() {
@@ -150,7 +150,7 @@ func (t *tour) run(ctx context.Context, show display) (err error) {
 }
 
 // close stops the load and the nodes, and deletes their directory unless -dir was given.
-func (t *tour) close() error {
+func (t *demoRun) close() error {
 	if t.load != nil {
 		t.load.stop()
 	}
@@ -172,7 +172,7 @@ func (t *tour) close() error {
 }
 
 // start brings the cluster up.
-func (t *tour) start(ctx context.Context) (_ string, err error) {
+func (t *demoRun) start(ctx context.Context) (_ string, err error) {
 	common := nodeConfig{MaxValueBytes: t.maxFile + tagBytes, Play: t.play}
 	if t.changesMembers() {
 		common.MaxValueBytes = smallValueBytes
@@ -190,7 +190,7 @@ func (t *tour) start(ctx context.Context) (_ string, err error) {
 		common.Partitions = 256
 	}
 	if t.regions {
-		common.CutFile = t.cutFile()
+		common.CutFile = t.linkCutMarkerPath()
 	}
 	nodes, err := startNodes(ctx, t.dir, t.settings.nodes, common)
 	if err != nil {
@@ -239,7 +239,7 @@ func (t *tour) start(ctx context.Context) (_ string, err error) {
 }
 
 // storeFiles writes files at Quorum: the number given by -files, or else as many as it can within initialStoreTime.
-func (t *tour) storeFiles(ctx context.Context) (string, error) {
+func (t *demoRun) storeFiles(ctx context.Context) (string, error) {
 	budgetCtx := ctx
 	if t.settings.files == 0 {
 		var cancel context.CancelFunc
@@ -252,26 +252,26 @@ func (t *tour) storeFiles(ctx context.Context) (string, error) {
 }
 
 // storeRemainingFiles writes the files that were left when the demo's first, time-limited round of writes ended.
-func (t *tour) storeRemainingFiles(ctx context.Context) (string, error) {
+func (t *demoRun) storeRemainingFiles(ctx context.Context) (string, error) {
 	result := t.storeFilesUntilDone(ctx, ctx)
 	return result, ctx.Err()
 }
 
 // storeFilesUntilDone writes the files that are not stored yet. It starts no new write once budgetCtx is done.
-func (t *tour) storeFilesUntilDone(ctx, budgetCtx context.Context) string {
+func (t *demoRun) storeFilesUntilDone(ctx, budgetCtx context.Context) string {
 	began := time.Now()
 	rest := t.files.entries[len(t.stored):]
-	n := t.forEachEntry(budgetCtx, rest, func(e *ledgerEntry) { t.put(ctx, e) })
+	n := t.forEachEntry(budgetCtx, rest, func(e *trackedKey) { t.put(ctx, e) })
 	t.stored = t.files.entries[:len(t.stored)+n]
 	rate := int(float64(n) / time.Since(began).Seconds())
 	return fmt.Sprintf("%s files, %s, put at quorum: %s/s", formatCount(n), formatSize(totalBytes(rest[:n])), formatCount(rate))
 }
 
 // readStoredFiles reads every file that is stored.
-func (t *tour) readStoredFiles(ctx context.Context, level kvstore.Consistency) (string, error) {
+func (t *demoRun) readStoredFiles(ctx context.Context, level kvstore.Consistency) (string, error) {
 	began := time.Now()
 	before := t.score.read.Load()
-	t.forEachEntry(ctx, t.stored, func(e *ledgerEntry) { t.get(ctx, t.kv, e, level, level != kvstore.One) })
+	t.forEachEntry(ctx, t.stored, func(e *trackedKey) { t.get(ctx, t.kv, e, level, level != kvstore.One) })
 	read := t.score.read.Load() - before
 	rate := float64(read) / time.Since(began).Seconds()
 	result := fmt.Sprintf("%s checksums compared: %s/s", formatCount(int(read)), formatCount(int(rate)))
@@ -282,7 +282,7 @@ func (t *tour) readStoredFiles(ctx context.Context, level kvstore.Consistency) (
 }
 
 // killNodeUnderLoad sends SIGKILL to one node while the load continues on the other nodes.
-func (t *tour) killNodeUnderLoad(ctx context.Context) (string, error) {
+func (t *demoRun) killNodeUnderLoad(ctx context.Context) (string, error) {
 	t.load = t.startLoad(ctx, 0)
 	warmUp := min(t.outage/4, maxWarmUp)
 	if err := sleep(ctx, warmUp); err != nil {
@@ -307,7 +307,7 @@ func (t *tour) killNodeUnderLoad(ctx context.Context) (string, error) {
 }
 
 // restartKilledNode starts the node again in its directory, still under load.
-func (t *tour) restartKilledNode(ctx context.Context) (string, error) {
+func (t *demoRun) restartKilledNode(ctx context.Context) (string, error) {
 	n := t.nodes[victim]
 	began := time.Now()
 	if err := n.start(ctx); err != nil {
@@ -333,7 +333,7 @@ func (t *tour) restartKilledNode(ctx context.Context) (string, error) {
 
 // awaitFullConnectivity waits until every node can reach every other node. A restarted node is ready before its
 // peers have learned of it by gossip and reconnected.
-func (t *tour) awaitFullConnectivity(ctx context.Context) error {
+func (t *demoRun) awaitFullConnectivity(ctx context.Context) error {
 	return forEachNodeInParallel(t.nodes, func(n *node) error {
 		via, err := n.dial(ctx)
 		if err != nil {
@@ -354,14 +354,14 @@ func (t *tour) awaitFullConnectivity(ctx context.Context) error {
 }
 
 // readUntilConverged reads all keys at level All, repeating until a pass triggers no read repair.
-func (t *tour) readUntilConverged(ctx context.Context) (string, error) {
+func (t *demoRun) readUntilConverged(ctx context.Context) (string, error) {
 	repaired := uint64(0)
 	for range maxPasses {
 		before, err := t.countReadRepairs(ctx)
 		if err != nil {
 			return "", err
 		}
-		t.forEachEntry(ctx, t.stored, func(e *ledgerEntry) { t.get(ctx, t.kv, e, kvstore.All, true) })
+		t.forEachEntry(ctx, t.stored, func(e *trackedKey) { t.get(ctx, t.kv, e, kvstore.All, true) })
 		after, err := t.countReadRepairs(ctx)
 		if err != nil {
 			return "", err
@@ -377,7 +377,7 @@ func (t *tour) readUntilConverged(ctx context.Context) (string, error) {
 }
 
 // countReadRepairs returns the total number of read repairs on all nodes.
-func (t *tour) countReadRepairs(ctx context.Context) (uint64, error) {
+func (t *demoRun) countReadRepairs(ctx context.Context) (uint64, error) {
 	var sum uint64
 	for _, n := range t.nodes {
 		r, err := n.fetchStatus(ctx)
@@ -391,7 +391,7 @@ func (t *tour) countReadRepairs(ctx context.Context) (uint64, error) {
 
 // readFromRestartedNode reads all keys from the restarted node alone. At level One a node reads its own replica
 // first, so it contacts no peer if every node holds every key.
-func (t *tour) readFromRestartedNode(ctx context.Context) (string, error) {
+func (t *demoRun) readFromRestartedNode(ctx context.Context) (string, error) {
 	n := t.nodes[victim]
 	alone, err := n.dial(ctx)
 	if err != nil {
@@ -399,7 +399,7 @@ func (t *tour) readFromRestartedNode(ctx context.Context) (string, error) {
 	}
 	defer alone.Close()
 	before := t.score.read.Load()
-	t.forEachEntry(ctx, t.stored, func(e *ledgerEntry) { t.get(ctx, alone, e, kvstore.One, true) })
+	t.forEachEntry(ctx, t.stored, func(e *trackedKey) { t.get(ctx, alone, e, kvstore.One, true) })
 	return fmt.Sprintf("%s keys read at one through %s alone", formatCount(int(t.score.read.Load()-before)), n.config.ID), ctx.Err()
 }
 
