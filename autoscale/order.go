@@ -79,8 +79,8 @@ func (s *scaler) awaitLeave(ctx context.Context, status kvstore.Status, m *kvsto
 	return nil
 }
 
-// leaveCluster removes this node from the cluster. The departing node runs its own removal. If another member ran
-// it and briefly saw this node as down, the removal would skip data that only this node holds.
+// leaveCluster removes this node from the cluster. A node removes itself because another member might briefly see
+// it as down, and remove it without copying the data that only it holds.
 func (s *scaler) leaveCluster(ctx context.Context, status kvstore.Status) error {
 	stay := 0
 	for _, m := range status.Members {

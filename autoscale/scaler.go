@@ -32,8 +32,8 @@ type scaler struct {
 	// epochSeen is when this member last saw the cluster's configuration change. The cool-down between scaling
 	// decisions counts from then. intentSeen is when it last saw the agreed scaling state change.
 	epochSeen, intentSeen time.Time
-	// owners lists the members that owned data when the cluster's configuration was last read. It is used to
-	// recognize changes that affect only members without data, which do not restart the cool-down.
+	// owners lists the members that owned data when the cluster's configuration was last read. Comparing against it
+	// keeps the arrival or departure of a member without data from restarting the cool-down.
 	owners []ring.Node
 
 	// lastProgress is when the addition or removal of a node was last seen to make progress.
@@ -100,8 +100,10 @@ func (s *scaler) runOnce(ctx context.Context) error {
 	return s.continueScalingOperation(ctx)
 }
 
-// shouldDriveScaling reports whether this member should drive scaling. That is true of the first maxActiveScalers members by
-// ID, of the member executing the current step, and of a node that has been ordered to leave.
+// shouldDriveScaling reports whether this member takes an active part in scaling. These members do:
+//   - the first maxActiveScalers members by ID
+//   - the member that is executing the current step
+//   - a node that has been ordered to leave
 func (s *scaler) shouldDriveScaling() bool {
 	nodes := s.db.Ring().Nodes()
 	if s.usesStandbys() {

@@ -38,29 +38,29 @@ func nodeRank(node string, seed uint64) uint64 {
 	return run.MixBits(cmp.Or(seed, processSeed) ^ ring.Token(node))
 }
 
-// writeBundlingState tracks whether the client may bundle writes, that is, send them through one node instead of each
-// key's first owner. Calls below quorum turn bundling off. At such consistency levels, a read is likely to see an
-// earlier write only if both go to the same owner.
+// writeBundlingState tracks whether the client may bundle writes, that is, send writes of different keys through
+// the same node. Calls below quorum turn bundling off. They rely on each key always going to the same replica,
+// where a read is likely to see earlier writes.
 type writeBundlingState struct {
 	// writes counts the client's in-flight writes that may be sent to any replica of their key.
 	writes atomic.Int32
 	// weakReads is set permanently once the client has read below quorum.
 	weakReads atomic.Bool
-	// resumeAt is when the client may again concentrate its writes on one node. Each write below quorum suspends
-	// that optimization briefly. resumeAt is 0 until the first such write.
+	// resumeAt is the time until which every write must go to its key's first replica, because a recent write below
+	// quorum may not have reached the other replicas yet. It is 0 if there was no such write.
 	resumeAt atomic.Int64
 }
 
 // mayBeBelowQuorum reports whether consistency level l may need fewer replicas than a majority.
 //
-// Default is treated as Quorum. That is safe because a node with a different default level tells clients not to
-// concentrate their writes on it (wire.Layout.Bundles).
+// It assumes that Default means Quorum. A node with another default opts out of write bundling itself, through
+// wire.Layout.Bundles.
 func mayBeBelowQuorum(l coord.Level) bool {
 	return l != coord.Default && l != coord.Quorum && l != coord.All && l != coord.Strong
 }
 
-// noteRequest is called for every request. If q's consistency level may be below quorum, the client stops
-// concentrating its writes on one node: briefly after a write, and permanently after a read.
+// noteRequest turns write bundling off if q may run below quorum, because such requests rely on each key always
+// going to the same replica. A write turns it off briefly, and a read permanently.
 func (b *writeBundlingState) noteRequest(q *wire.Request) {
 	isWeak := mayBeBelowQuorum(q.Level)
 	for i := range q.Entries {
@@ -80,9 +80,9 @@ func (b *writeBundlingState) isAllowed() bool {
 	return !b.weakReads.Load() && (resumes == 0 || monotonicNow() > resumes)
 }
 
-// canAnyOwnerCoordinate reports whether e may be sent to any replica of its key, as an ordinary quorum write
-// outside a session may. Conditional writes should instead queue at the key's first replica. Writes below quorum go
-// there too, because they stay in order only if they share a coordinator.
+// canAnyOwnerCoordinate reports whether e may be sent to any replica of its key. That is true of an ordinary quorum
+// write outside a session. Other writes go to the key's first replica, where conditional writes can queue instead
+// of competing, and writes below quorum stay in order.
 func canAnyOwnerCoordinate(e *wire.Entry) bool {
 	if e.NeedsExtendedEncoding() || e.Replaces || e.Sloppy {
 		return false
@@ -109,8 +109,8 @@ func (c *Client) mayChooseAnyReplicaForBatch(ctx context.Context, entries []wire
 	return true
 }
 
-// A nodeSubBatch identifies the part of a batch that goes to one node. Any key that the node owns may be added
-// to it, even if the node is not the key's first owner.
+// A nodeSubBatch is the part of a batch that goes to one node. To save requests, it takes any key of which that
+// node has a replica.
 type nodeSubBatch struct {
 	index  int
 	member int32 // the node's index in the ring

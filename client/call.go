@@ -299,7 +299,7 @@ func (c *Client) sweepSlowCalls() {
 		}
 		c.sweeper.asleep.Store(true)
 		if c.life.Calls.ActiveCalls() > 0 {
-			// Keep sweeping while calls are in flight. A call that started before asleep was set sends no wake-up.
+			// A call that started just before asleep was set has not woken the sweeper. Do that on its behalf.
 			c.sweeper.wake()
 		}
 		_, _ = run.Wait(c.life.Context(), run.Forever, c.sweeper.alarm)

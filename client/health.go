@@ -50,7 +50,8 @@ type nodeHealth struct {
 	// rank is a random number that orders the nodes. A busy client concentrates its writes on the lowest-ranked
 	// nodes, so that the writes share disk syncs.
 	rank uint64
-	// writes counts the in-flight writes for which the client was free to choose a replica, and chose this node.
+	// writes counts this node's in-flight writes, of the kind that any replica could have coordinated. At
+	// maxBundleWrites, the client prefers another replica.
 	writes atomic.Int32
 }
 
@@ -97,7 +98,7 @@ func (h *nodeHealth) noteLatency(now monotonicTime, took time.Duration) {
 // A retryBudget allows retries or hedged reads in proportion to the number of calls, so that they cannot multiply
 // the load on a struggling cluster.
 type retryBudget struct {
-	// callsPerExtraRequest is the number of calls that earn one retry or hedged read.
+	// callsPerExtraRequest is how many ordinary calls the client must make for each retry or hedged read.
 	callsPerExtraRequest int64
 	// credit is a token bucket. Each call adds one token, and each retry or hedged read costs callsPerExtraRequest
 	// tokens.

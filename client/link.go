@@ -25,8 +25,10 @@ const (
 )
 
 // A link maintains one connection to one address. It keeps a long poll (wire.AwaitLayout) pending, through which
-// the node reports cluster changes. Calls use the link only after the node has answered the first poll. Until then,
-// the node could shut down without waiting for this client's calls.
+// the node reports cluster changes.
+//
+// Calls use the link only after the first poll is answered. Before that, the node might shut down without waiting
+// for this client's calls.
 type link struct {
 	*memberTracker
 	addr string

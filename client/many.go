@@ -246,8 +246,8 @@ func (b *batch) failSubBatch(subBatch []int, err error) {
 // restarts. See [kvstore.DB.Scan].
 func (c *Client) Scan(ctx context.Context, opts ...kvstore.ScanOption) iter.Seq2[kvstore.Item, error] {
 	call, bad := kvstore.CallOf(opts)
-	// A scan of a key group (keys stored in one partition) may filter by NamePrefix, which call.Prefix then ends
-	// with. Send that filter separately, because the node recognizes a group only by its exact prefix.
+	// When a kvstore.Group is scanned, call.Prefix is the group's prefix followed by the optional NamePrefix. Send
+	// the two separately, because the node recognizes a group only by its exact prefix.
 	prefix := strings.TrimSuffix(call.Prefix, call.NamePrefix)
 	start := wire.Entry{
 		Key:     string(call.Cursor),

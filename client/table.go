@@ -24,8 +24,8 @@ type routingTable struct {
 	ring   *ring.Ring // nil until a node has reported the ring
 	zone   string     // the client's zone, from Options.Zone
 	routes []*route
-	// byMember[c][i] is the route that connection number c uses for the i-th member of ring. It is nil if that
-	// member is unreachable.
+	// byMember holds the routes, indexed first by connection (see Options.Connections) and then by the member's
+	// index in ring. An unreachable member's route is nil.
 	byMember [][]*route
 	// defaultNode is the ID of the seed used for status requests.
 	defaultNode string

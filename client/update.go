@@ -139,8 +139,8 @@ func (u *updateTask) attempt(r *route) error {
 // input was not current, the reply in p asks the client to run the function again.
 func (u *updateTask) reportFuncError(r *route, reason error, sentValue bool, p *wire.Reply) error {
 	q := wire.Request{Op: wire.Stop, Number: u.firstRequest.Number}
-	// Ask the node to verify that the value passed to the Update function was current. Only nodes that are new
-	// enough to support watches (after version 0.2.0) accept this flag.
+	// Ask the node to verify that the Update function saw the current value. Nodes up to version 0.2.0 reject this
+	// flag. They also lack watches, so r.Watches serves as the version check.
 	q.IfUnchanged = r.Watches
 	err := u.sendAndReceive(r, &q, p)
 	switch last, isAbort := err.(coord.UpdateFuncError); {

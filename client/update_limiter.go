@@ -9,9 +9,11 @@ import (
 	"example.com/kvstore/internal/wire"
 )
 
-// An updateLimiter limits how many of the client's Updates may be queued on the nodes behind other Updates of the
-// same key. Queued Updates could otherwise use all of a connection's request slots, leaving none for the running
-// Update to send its value. One key gets at most half of the limit, so that its backlog does not delay other keys.
+// An updateLimiter limits the client's concurrent Updates. An Update occupies a request slot of its connection
+// while it waits on the node for earlier Updates of its key. If waiting Updates took all slots, the running Update
+// could not send its new value.
+//
+// One key gets at most half of the limit, so that its backlog does not delay other keys.
 type updateLimiter struct {
 	total deadlineSemaphore
 	// unused holds *perKeySemaphore values for reuse, because a semaphore is expensive to create.
@@ -83,8 +85,8 @@ func (l *updateLimiter) unrefKeySemaphore(k *perKeySemaphore) {
 	}
 }
 
-// A deadlineSemaphore is a semaphore whose waiters yield to newer waiters after half of their timeout. In strict
-// FIFO order, every call of an overloaded client would reach its node too late to finish.
+// A deadlineSemaphore is a semaphore that gives low priority to waiters that have used half of their timeout. In
+// strict FIFO order, every call of an overloaded client would reach its node too late to finish.
 type deadlineSemaphore struct {
 	slots run.Semaphore
 	// lateWaiterGate holds back the waiters that have used half of their timeout. Only one of them at a time

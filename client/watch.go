@@ -226,14 +226,15 @@ func (w *watcher) markUnconfirmed(since time.Time) {
 	}
 }
 
-// applyUpdate records a node's update and returns what to report to the caller. A caller that already knows that
-// the watch is up to date gets another CaughtUp event only if it asked for heartbeats.
+// applyUpdate records an update from the node, and returns what to report to the caller of Watch. Repeated CaughtUp
+// events are dropped unless the caller asked for heartbeats.
 func (w *watcher) applyUpdate(update *watchUpdate, states []*watch.State[*wire.Item], began time.Time) watch.Update[*wire.Item] {
 	report := watch.Update[*wire.Item]{States: slices.Values(states), Whole: update.Whole}
 	if update.CaughtUp {
-		// Advance asOf, the time up to which the watch has seen all changes. n.AsOf is relative to when the node
-		// received the poll. Adding it to the earlier time at which the client sent the poll errs on the safe side.
-		// A watch that has caught up has also seen everything from before it began.
+		// Advance asOf, the time up to which the watch has seen all changes. It is at least the start of the watch.
+		//
+		// The node reports this time as an offset from when it received the poll. The client knows only when it
+		// sent the poll, which gives a slightly early and therefore safe result.
 		w.asOf = laterTime(w.asOf, laterTime(update.requestedAt.Add(update.AsOf), began))
 		report.CaughtUp = !w.reportedCaughtUp || w.startRequest.Heartbeat
 		w.reportedCaughtUp = true
@@ -278,8 +279,8 @@ func (w *watcher) yieldEvents(n watch.Update[*wire.Item]) error {
 
 // awaitUpdate returns the next update from inbox. It returns ok = false if subscriptionDone or pause fires first.
 //
-// While waiting, it yields a Stale event once watch.StaleAfter passes without a node confirming that the watch is
-// up to date. It yields a second Stale event if an error then occurs that only an operator can fix.
+// If no node confirms the watch for watch.StaleAfter, it yields a Stale event and keeps waiting. A later error that
+// needs an operator causes one more Stale event.
 func (w *watcher) awaitUpdate(
 	inbox <-chan watchUpdate, subscriptionDone <-chan struct{}, pause <-chan time.Time,
 ) (n watchUpdate, ok bool, err error) {

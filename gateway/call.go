@@ -248,8 +248,8 @@ func (c *call) authorize() error {
 	case class == access.Follow || class == access.List:
 		target = c.prefix
 	case class == access.Read || class == access.Write:
-		// A batch names its keys in the body, and they are authorized once that has been read. For now, require
-		// only the access class that every authenticated caller has.
+		// The keys of a batch are in the request body, and are authorized after it has been read. For now, require
+		// only access.Status, which every authenticated caller has.
 		class = access.Status
 	}
 	return c.checkPermission(class, target)

@@ -168,8 +168,8 @@ func (c *call) writeConditionally(value []byte) (version kvstore.Version, err er
 	case certain:
 		return version, c.preconditionFailed(it)
 	}
-	// The precondition is false now, but it held on an earlier attempt of the Update. That attempt may have taken
-	// effect before another write replaced it, so status 412 would wrongly promise that nothing was written.
+	// Report an unknown outcome, because status 412 would promise that nothing was written. The precondition is
+	// false now, but an earlier attempt of this Update passed it and may have taken effect.
 	return version, kvstore.NewConflictError(it, kvstore.Unknown)
 }
 

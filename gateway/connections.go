@@ -63,8 +63,8 @@ func (l *connLimiter) markInUse(c net.Conn) bool {
 	return true
 }
 
-// markIdle makes c evictable again after a request. If the request was unauthenticated, c has been evictable all
-// along, and keeps its place in the eviction order.
+// markIdle allows c to be evicted again after a request. A connection that was never marked in use keeps its place
+// in the eviction order.
 func (l *connLimiter) markIdle(c net.Conn) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

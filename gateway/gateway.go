@@ -122,8 +122,9 @@ func (h *handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		conn, _ = r.Context().Value(connKey{}).(net.Conn)
 	}
 	if pause.Late(conn) {
-		// The process was paused, and stale requests may be queued on this connection. They look like fresh
-		// requests, so the gateway rejects every write that arrives on the connection. Make the client reconnect.
+		// Make the client reconnect. This process was paused, as by SIGSTOP, and requests that timed out long ago
+		// may still be queued on the connection. The gateway cannot tell them from new requests, and rejects all
+		// writes on this connection.
 		w.Header().Set("Connection", "close")
 	}
 	route, key := findRoute(r.URL.Path)

@@ -136,8 +136,8 @@ type eventStream struct {
 	}
 }
 
-// updateWriteDeadline sets the write deadline. After a call with final set, further calls do nothing. Otherwise a
-// client that has stopped reading could get a later deadline and delay the shutdown.
+// updateWriteDeadline sets the write deadline. A final deadline cannot be changed again, so that a client that has
+// stopped reading cannot delay a shutdown.
 func (s *eventStream) updateWriteDeadline(t time.Time, final bool) {
 	s.deadline.Lock()
 	defer s.deadline.Unlock()

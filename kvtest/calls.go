@@ -40,7 +40,7 @@ func (n *Node) Touch(ctx context.Context, key string, ttl time.Duration) error {
 }
 
 // Update replaces the key's value with the result of fn, which may be called several times. The history records
-// each result as a write. Those of the earlier attempts get an unknown outcome.
+// each result as a write. All but the last are recorded with an unknown outcome.
 func (n *Node) Update(
 	ctx context.Context, key string, fn func(kvstore.Item) ([]byte, error), opts ...kvstore.PutOption,
 ) (kvstore.Item, error) {
@@ -68,8 +68,8 @@ func (n *Node) Scan(ctx context.Context, opts ...kvstore.ScanOption) iter.Seq2[k
 
 func (n *Node) recorder() recorder { return recorder{c: n.c, node: n} }
 
-// writesAreCausal reports whether a write through the node replaces only the versions that its author has seen.
-// That is the case when the conflict resolver is anything other than LastWriterWins.
+// writesAreCausal reports whether the node keeps concurrent versions of a key, instead of letting the last writer
+// win.
 func (n *Node) writesAreCausal() bool {
 	r := n.conflicts.Load()
 	return r != nil && r.String() != kvstore.LastWriterWins.String()

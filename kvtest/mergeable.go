@@ -83,7 +83,7 @@ func (c *Cluster) recordedMutations() (all []check.CRDTChange, keys map[string]b
 }
 
 // mayDiscardMutations reports whether the call o may have deleted, overwritten or expired the counter, set or map
-// at its key. A Put that merely writes back a state read earlier counts only once its TTL may have expired.
+// at its key. A Put that writes back a state read earlier loses nothing, unless its TTL runs out.
 func mayDiscardMutations(o *Op, now time.Duration) bool {
 	if o.Kind == check.Get || o.Outcome == check.NotApplied {
 		return false

@@ -61,9 +61,8 @@ func (c *Cluster) decideMessageFate(l transport.Link, n uint64) transport.Fate {
 	return f
 }
 
-// tieBreakingDelay returns a few nanoseconds of extra delay for a message, such that its arrival time modulo the
-// number of links equals its link's index. Messages on different links then never arrive at the same instant, which
-// would make their order unpredictable.
+// tieBreakingDelay returns a few nanoseconds of extra delay that keep messages on different links from arriving at
+// the same instant, in unpredictable order. With n links, link i delivers only at times equal to i modulo n.
 func (c *Cluster) tieBreakingDelay(link int, delay time.Duration) time.Duration {
 	links := time.Duration(len(c.nodes) * len(c.nodes))
 	at := c.Now() + delay
@@ -141,7 +140,7 @@ func (c *Cluster) queueingDelay(l transport.Link, bytes int) time.Duration {
 	defer c.queues.Unlock()
 	free := max(c.queues.busyUntil[link.Name], c.Now()) + time.Duration(bytes)*time.Second/time.Duration(link.BytesPerSecond)
 	c.queues.busyUntil[link.Name] = free
-	// The arrival time modulo the number of links identifies a message's link, so that two links never deliver at
-	// the same instant. Preserve that by rounding the delay down to a multiple of the number of links.
+	// Round the delay down to a multiple of the number of links. Any other delay would undo tieBreakingDelay, which
+	// keeps two links from delivering at the same instant.
 	return (free - c.Now()).Truncate(time.Duration(len(c.nodes) * len(c.nodes)))
 }

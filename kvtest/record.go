@@ -75,8 +75,8 @@ func (r recorder) Put(ctx context.Context, key string, value []byte, opts ...kvs
 func (r recorder) Delete(ctx context.Context, key string, opts ...kvstore.DeleteOption) error {
 	op := r.newOp(ctx, check.Delete, key, parseCallOptions(opts))
 	if op.Replaces == nil && !op.Strong && r.writesAreCausal() {
-		// This delete removes only the versions that it has seen, and does not tell the caller which those were.
-		// Exempt it from the history's ordering checks.
+		// This delete may leave concurrent versions of the key in place, and the caller is not told which. A later
+		// read may thus still find a value, so exempt the delete from the ordering checks.
 		op.Strict = false
 		op.Session = false
 	}

@@ -18,9 +18,9 @@ var (
 		"how many seeds kvtest.Seeds runs, instead of its default; also -seeds, unless the program has such a flag")
 )
 
-// shortNamesFlag names a flag that this package inserts into os.Args as a hook into flag parsing. Its handler
-// defines the aliases -seed and -seeds if those names are still free. Defining them in init would clash with a
-// program that defines the same names later.
+// shortNamesFlag is an internal flag that defines -seed and -seeds as aliases, unless the program uses those names
+// itself. That is not yet known during init, so this package adds the flag to os.Args to have it run during flag
+// parsing.
 const shortNamesFlag = "kvtest.short-names"
 
 // shortName matches -seed or -seeds followed by a number, in arguments that are joined by newlines.

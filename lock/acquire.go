@@ -70,8 +70,8 @@ func AcquireWithNote(ctx context.Context, kv kvstore.KV, name string, ttl time.D
 		case ctx.Err() == nil:
 			lastErr = err
 		}
-		// From now on, skip the check for earlier waiters. Either this caller is about to join the queue, which
-		// enforces the order, or one of its writes may already have taken the lock.
+		// The first attempt gives way to callers that are already waiting. Later attempts skip that check: a queued
+		// caller tries only on its turn, and a caller whose write may have taken the lock must find out if it did.
 		if errors.Is(err, ErrHeld) || c.mayHoldLock {
 			attempt = c.tryLock
 		}
@@ -124,8 +124,8 @@ type contender struct {
 	// backoffExponent is the exponent of the next backoff delay. It grows with each pause, and is reset when the waiter
 	// advances.
 	backoffExponent int
-	// retriedWithoutPause is set once the contender has used its only immediate retry. That retry follows the first
-	// failure to watch the lock's key; after later failures, the contender backs off.
+	// retriedWithoutPause is set once the contender has skipped the backoff after a failed watch of the lock. It
+	// may do so only once.
 	retriedWithoutPause bool
 	// conditionsChecked is set once the KV is known to respect write conditions.
 	conditionsChecked bool
@@ -134,8 +134,8 @@ type contender struct {
 	// writeInFlight is set if a write was cancelled on its way to a node. The node may still apply the write until
 	// the write's deadline.
 	writeInFlight bool
-	// cleanupSpent is how long the contender waited for a pending write after the caller cancelled. It is deducted
-	// from the timeout for the remaining cleanup.
+	// cleanupSpent is the part of cleanupTimeout that a cancelled call has already spent waiting for its write to
+	// finish.
 	cleanupSpent time.Duration
 }
 

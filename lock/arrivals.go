@@ -33,7 +33,8 @@ type arrivalGate struct {
 	callers int           // guarded by arrivals.Mutex
 }
 
-// An gateClaim is the state of one Acquire call at the gate that limits how many callers join a lock's queue at once.
+// A gateClaim is one Acquire call's place at an arrivalGate, which limits how many callers join a lock's queue at
+// once.
 type gateClaim struct {
 	gate    *arrivalGate // nil once the caller has left the gate
 	hasSlot bool

@@ -93,8 +93,8 @@ func (k *lockKey) isOwnRenewal(it kvstore.Item, token uint64) bool {
 	return bytes.HasPrefix(it.Value, fmt.Appendf(nil, "%s%d ", k.valuePrefix, token))
 }
 
-// deleteIfOwned deletes the lock's key if this contender wrote its value. The first attempt uses the given write
-// condition. alreadyLost is true if the key was certainly absent or held by somebody else before the delete.
+// deleteIfOwned deletes the lock's key if this contender wrote its value. It first tries a delete with the given
+// condition. alreadyLost reports that the lock had certainly expired or changed hands before this call.
 func (k *lockKey) deleteIfOwned(ctx context.Context, condition kvstore.DeleteOption) (alreadyLost bool, err error) {
 	unanswered := 0
 	for attempt := 0; ; attempt++ {
@@ -149,7 +149,8 @@ func (k *lockKey) checkKVSupportsConditions(ctx context.Context) error {
 	return deleted
 }
 
-// nameWithSuffix returns the key for the lock's name plus a suffix. If the lock is in a group, so is that key.
+// nameWithSuffix returns the lock's key with suffix added. If the lock is in a kvstore.Group, the result is in the
+// same group.
 func (k *lockKey) nameWithSuffix(suffix string) string {
 	if group, name, ok := kvstore.SplitKey(k.name); ok {
 		return group.Key(name + suffix)

@@ -110,8 +110,8 @@ func (o *overflowQueue) updateCounter(ctx context.Context, change func(next int6
 	return counter, err
 }
 
-// deleteCounterIfIdle deletes the counter that numbers the overflow queue's waiters, if no such waiters remain.
-// Without the counter, new callers join the front queue again. idle is false if waiters were found.
+// deleteCounterIfIdle deletes the overflow queue's sequence counter if that queue has no waiters left. New callers
+// then join the front queue again. It returns false if it finds waiters.
 func (o *overflowQueue) deleteCounterIfIdle(ctx context.Context, counter kvstore.Item) (idle bool) {
 	next, _ := decodeCounter(counter) // An invalid counter is treated as absent.
 	if next == 0 {

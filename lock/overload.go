@@ -25,9 +25,9 @@ const (
 // isOverloaded reports whether the queue has an overload mark that has not yet expired.
 func (f queueFlags) isOverloaded() bool { return run.Now().UnixMilli() < f.overloadedUntil }
 
-// markOverloadIfTurnMissed marks the queue as overloaded if the waiter timed out just before its turn, after
-// starting far back. That shows that the queue moves but is too long. Other timeouts may just mean an impatient
-// caller or a slow holder. The mark is saved when the waiter leaves the queue.
+// markOverloadIfTurnMissed marks the queue as overloaded if this waiter advanced from far back, but timed out just
+// before its turn. Such a queue is moving but too long. Other timeouts prove nothing, since a short deadline or a
+// slow holder can cause them. The mark is written when the waiter leaves the queue.
 func (c *contender) markOverloadIfTurnMissed(ctx context.Context) {
 	if ctx.Err() == context.DeadlineExceeded && c.wasFarFromHead && c.queue.waitersAhead < protectedWaiters {
 		lifetime := min(run.Since(c.began), maxOverloadDuration)

@@ -16,7 +16,7 @@ type queuePosition struct {
 	overflow overflowQueue
 	// queue is where the contender waits now: the front queue or an overflow segment.
 	queue *queue
-	// joined is set once the waiter has been listed in a queue or sent to the overflow.
+	// joined is set once the caller has entered the lock's front queue or has tried to enter its overflow queue.
 	joined bool
 }
 
@@ -49,8 +49,8 @@ func (p *queuePosition) findEndOfQueue(ctx context.Context) {
 	// Treat the front queue as full while the overflow queue has waiters, so that new callers do not overtake them.
 	p.front.full = true
 	if !p.front.mayHaveOverflow {
-		// The counter suggests that waiters have overflowed the front queue, yet the front queue is short. Check
-		// whether those waiters still exist, since they may have died and left the counter behind.
+		// A short front queue suggests that nobody waits in the overflow queue. Its waiters may have died and left
+		// their counter behind, so check before lining up behind them.
 		idle := p.overflow.deleteCounterIfIdle(ctx, counter)
 		p.front.full = !idle
 	}
@@ -69,13 +69,14 @@ func (p *queuePosition) moveToOverflow(ctx context.Context) {
 		p.front.mayHaveOverflow = true
 		// The waiter renews its overflow segment and the lock's front queue together, so give both the same TTL.
 		p.front.ttl = segment.ttl
-		// This waiter may later join the lock's front queue, which is sorted by timestamp. Give it the timestamp of
-		// the counter update above, which places it behind all waiters that are there now.
+		// Give the waiter a sort key for the lock's front queue, which it may join later. That queue is sorted by
+		// timestamp. The timestamp of the write just made places the waiter behind everyone who is already there.
 		p.front.self.ticket = fencingToken(counter.Version)
 		return
 	}
 	if errors.Is(err, kvstore.ErrClosed) {
-		// The store is closed. Let the caller try the lock again, which returns the same error.
+		// The store is closed, so stop trying to join the overflow queue. The next attempt to take the lock reports
+		// the error.
 		p.front.full = false
 		return
 	}

@@ -27,9 +27,9 @@ type precedingQueue struct {
 // would have renewed the TTL long before.
 func (p precedingQueue) hasProbablyExpired() bool { return p.expires.Sub(run.Now()) < minQueueTTL/3 }
 
-// awaitQueuesAhead waits for the queues ahead of this contender's overflow segment to empty, and reports whether to
-// try for the lock. It returns early if the contender must renew or update its own segment. Only a segment's first
-// waiter calls it.
+// awaitQueuesAhead waits until all earlier waiters for the lock are gone, and reports whether to try the lock now.
+// The first waiter of each overflow segment calls it. It returns early if that waiter has to write its own segment,
+// for example to renew the TTL.
 func (c *contender) awaitQueuesAhead(ctx context.Context) (shouldTryLock bool) {
 	q := c.queue
 	last := c.queueAhead
@@ -46,11 +46,10 @@ func (c *contender) awaitQueuesAhead(ctx context.Context) (shouldTryLock bool) {
 		c.queueAhead = precedingQueue{}
 		if last.waiters > 1 || interrupted {
 			if last.serving && !q.rebuilt && last.hasProbablyExpired() {
-				// The queue ahead has probably expired because a process crashed. That process may have waiters in
-				// this queue too, so evict all other waiters; the live ones will rejoin.
+				// The queue ahead has probably expired because a process crashed. That process may have left dead
+				// waiters in this queue too. Evict all other waiters, and let the live ones rejoin.
 				//
-				// Do this before the pause below. By its end, the queue ahead may have been rebuilt and emptied,
-				// leaving no sign of the crash.
+				// This cannot wait until after the pause below, when the signs of the crash may be gone.
 				q.evictOtherWaiters(ctx)
 			}
 			// The queue ahead vanished before its waiters were seen to leave, so its TTL has probably run out. Give
@@ -80,8 +79,8 @@ func (c *contender) awaitQueuesAhead(ctx context.Context) (shouldTryLock bool) {
 	return q.serving
 }
 
-// A lock's waiters are spread over numbered queues. findQueueAhead reports whether any queue numbered low or
-// higher has waiters ahead of this contender.
+// findQueueAhead looks for the nearest queue of waiters ahead of this contender's queue, and stores its state in
+// c.queueAhead. The search goes back as far as the queue at minQueueIndex.
 func (c *contender) findQueueAhead(ctx context.Context, minQueueIndex int64) (found bool, err error) {
 	ctx, cancel := context.WithTimeout(ctx, maxQueueTTL/2)
 	defer cancel()
@@ -89,7 +88,8 @@ func (c *contender) findQueueAhead(ctx context.Context, minQueueIndex int64) (fo
 	return c.recordQueueAhead(index, it), err
 }
 
-// recordQueueAhead reports whether a queue has waiters ahead of this contender, and if so records its state.
+// recordQueueAhead reports whether a stored queue lists waiters whose turn comes before this contender's. If so, it
+// saves the queue's state in c.queueAhead.
 func (c *contender) recordQueueAhead(index int64, it kvstore.Item) (hasEarlierWaiters bool) {
 	p := precedingQueue{queueFlags: decodeFlags(it), index: index, expires: it.Expires}
 	entries, _ := decodeQueue(it) // An invalid queue is treated as empty.
@@ -129,11 +129,9 @@ func (c *contender) watchQueueAhead(ctx context.Context) (drained bool) {
 	return seen == conditionEnded && !exists && c.queueAhead.serving && c.queueAhead.waiters == 1
 }
 
-// suspectsDeadWaiters reports whether this contender's queue probably contains crashed waiters, because the queue
-// just ahead did.
-//
-// A crashed process may have left entries in each of a lock's queues. Evicting them before their turn saves the
-// lock from sitting idle until each queue expires.
+// suspectsDeadWaiters reports whether this contender's queue probably lists waiters of a crashed process. It
+// assumes so if the queue just ahead had to be purged of dead waiters. Evicting them early keeps the lock from
+// sitting idle when their turn comes.
 func (c *contender) suspectsDeadWaiters() bool {
 	waitedLong := run.Since(c.began) > minQueueTTL
 	return c.queueAhead.serving && c.queueAhead.rebuilt && !c.queue.rebuilt && waitedLong

@@ -18,9 +18,9 @@ import (
 const (
 	// maxQueued limits the number of entries in a queue. Further waiters join the overflow queue.
 	maxQueued = 128
-	// nearlyFullLength is the length of the front queue at which its waiters assume that it has overflowed. The
-	// threshold is below the capacity, because a waiter may miss the moment when the queue is full. It must exceed
-	// segmentSize, or a full overflow segment would seem to have overflowed too.
+	// nearlyFullLength is the queue length at which a waiter assumes that later callers have been sent to the
+	// overflow queue. It is below maxQueued because a waiter does not see every change of the length. It is above
+	// segmentSize so that only the front queue can reach it.
 	nearlyFullLength = maxQueued * 3 / 4
 	// minQueueTTL and maxQueueTTL limit the TTL of a queue, which is how long dead waiters delay the others.
 	minQueueTTL = time.Second
@@ -74,13 +74,13 @@ type queue struct {
 	// it on leaving.
 	renewedAt time.Time
 
-	// mayHaveOverflow is set if more waiters may be in overflow segments behind this queue. This queue's key is
-	// then kept even when empty, which tells new callers to look for those waiters.
+	// mayHaveOverflow is set if this queue may have filled up, sending later waiters to the overflow queue. This
+	// queue's key is then kept even when empty, because new callers take a missing key to mean that nobody waits.
 	mayHaveOverflow bool
 }
 
-// queueFlags is the state that a lock's waiters share through the first line of their queue's value. The first
-// waiter of the next queue also reads these flags. Once set, serving and rebuilt stay set.
+// queueFlags holds the flags in the header line of a stored queue. They inform the queue's own waiters, and the
+// first waiter of the queue behind it. The flags serving and rebuilt are never cleared.
 type queueFlags struct {
 	// A lock with many waiters has a chain of queues. serving means that all queues ahead of this one are empty, so
 	// its first waiter may take the lock.
@@ -95,9 +95,8 @@ type queueFlags struct {
 
 // A queueEntry represents one waiter. Waiters are served in ascending order of ticket.
 //
-// In the front queue, a ticket approximates the waiter's arrival time: it is the timestamp of the lock's or queue's
-// value that the waiter first saw. Later callers therefore cannot starve the waiter. In an overflow segment, a
-// ticket is a sequence number from a shared counter.
+// In the front queue, the ticket approximates the arrival time, so that later callers cannot starve the waiter (see
+// assignTicket). In an overflow segment, the ticket is a sequence number from a shared counter.
 type queueEntry struct {
 	ticket    uint64
 	contender string
@@ -116,8 +115,8 @@ func newFrontQueue(k *lockKey) *queue {
 // timeUntilRenewal returns the time until the first waiter must renew the queue's TTL.
 func (q *queue) timeUntilRenewal() time.Duration { return q.ttl/3 - run.Since(q.renewedAt) }
 
-// assignTicket gives the waiter a ticket, its sort key in the queue, if it has none yet. The ticket is the
-// timestamp of blocker, the value of the lock or queue that made the caller wait.
+// assignTicket gives the waiter its sort key in the queue, unless it already has one. blocker is the held lock or
+// non-empty queue that the caller found on arrival. Its write timestamp stands in for the arrival time.
 func (q *queue) assignTicket(blocker kvstore.Item) {
 	if q.self.ticket == 0 {
 		q.self.ticket = blocker.Version.Clock().Max().Stamp
@@ -208,8 +207,8 @@ func (q *queue) addOrRenewEntry(ctx context.Context) (congested bool) {
 		case err != nil:
 			return nil, err
 		case q.full, q.waitersAhead > 0 && (q.listed || first):
-			// Skip the write if the queue is full or already lists this waiter. Also skip it if the waiter wrongly
-			// believed that it was first: the write would renew the TTL, which only the first waiter may do.
+			// Skip the write if the queue is full or already lists this waiter. Also skip a TTL renewal by a waiter
+			// that turns out not to be first, because it could keep a dead first waiter from expiring.
 			return nil, errUnchanged
 		}
 		if !q.listed {

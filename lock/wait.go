@@ -11,8 +11,8 @@ import (
 
 // awaitNextAttempt waits until it is worth trying for the lock again. It returns an error only if ctx ends.
 //
-// If the last attempt failed with anything but ErrHeld, it only backs off and does not renew the waiter's queue
-// entry. A waiter that cannot write should not delay those that can.
+// After ErrHeld, it waits in the lock's queue. After any other error it just backs off and lets its queue entry
+// expire, so that a waiter whose writes fail does not block the others.
 func (c *contender) awaitNextAttempt(ctx context.Context, attemptErr error) error {
 	if !errors.Is(attemptErr, ErrHeld) {
 		return c.backOff(ctx)
@@ -44,8 +44,8 @@ func (c *contender) awaitNextAttempt(ctx context.Context, attemptErr error) erro
 		case !q.serving:
 			mayTry := c.awaitQueuesAhead(ctx)
 			if q.serving {
-				// The lock's front queue is empty now. Keep its key from expiring, because new callers look for
-				// waiters in the overflow segments only while that key exists.
+				// This waiter has reached the head of the line from the overflow queue. Keep the empty front queue
+				// from expiring, or new callers would conclude that nobody waits and jump the line.
 				c.front.renewOverflowMarkerIfDue(ctx)
 			}
 			if mayTry {
@@ -57,8 +57,8 @@ func (c *contender) awaitNextAttempt(ctx context.Context, attemptErr error) erro
 				return nil
 			case conditionUnknown:
 				if !c.retriedWithoutPause {
-					// The watch did not find the lock held, which often means that it has just been released. Retry
-					// at once, but only the first time.
+					// The watch may have ended because the lock has just been released, so retry at once. Do this
+					// only once, to avoid spinning if watches keep failing.
 					c.retriedWithoutPause = true
 					return nil
 				}

@@ -50,9 +50,8 @@ type Clients struct {
 // A Keeper supplies client credentials that can change while an endpoint is open. It must be safe for concurrent
 // use.
 type Keeper interface {
-	// Tokens returns additional tokens with which clients may authenticate, in the role RoleGrantee. A non-nil
-	// result, even an empty one, enables client access: a wrong token then fails with ErrBadToken instead of
-	// ErrNoClients.
+	// Tokens returns additional tokens that clients may present. Such clients get RoleGrantee. An empty, non-nil
+	// result still means that the node accepts clients, so a refusal is ErrBadToken rather than ErrNoClients.
 	Tokens() []string
 	// Admit decides whether to accept an authenticated client. It returns nil to refuse the client. Any other
 	// result is stored in the connection's Identity.Pass.
@@ -116,8 +115,8 @@ func (c *Clients) admit(v *Visitor, peerKnows func(token string) bool) (pass any
 	return pass, err
 }
 
-// matchToken returns the configured token that the client knows, and the role that it grants. The token is empty
-// for a client that needs none.
+// matchToken finds the configured token that the client has proved it knows, and returns it with the role that it
+// grants. The token is empty if the client is admitted without one.
 func (c *Clients) matchToken(hasCertificate bool, peerKnows func(token string) bool) (token string, role Role, err error) {
 	role = RoleClient
 	if c.AllAdmins {

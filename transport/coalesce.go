@@ -12,9 +12,9 @@ import (
 //
 // Yielding the processor is not enough for this, because an idle processor resumes the writer immediately.
 type writeCoalescer struct {
-	// batchingCredit is positive if the application has recently called Mux.Hold to batch messages. Each Hold resets it
-	// to maxBatchingCredit, and socket reads and writes decrement it. At zero, connections batch messages by yielding
-	// the processor instead.
+	// batchingCredit is a countdown that shows whether the application still batches its messages with Mux.Hold.
+	// Each Hold resets it, and socket reads and writes decrement it. At zero, connections fall back to yielding the
+	// processor so that messages can accumulate.
 	batchingCredit atomic.Int32
 	// holds is the number of Mux.Hold calls that have not been released.
 	holds atomic.Int32
@@ -23,22 +23,23 @@ type writeCoalescer struct {
 		// writers lists the connections whose writes are being delayed.
 		writers []*frameWriter
 	}
-	// releases counts the calls of Mux.Release since delayed writes last went out. It is used to bound their delay.
+	// releases counts the calls of Mux.Release since the last flush of delayed writes. Reaching maxCoalesceReleases
+	// forces a flush.
 	releases atomic.Uint32
 	// yielder yields the processor to other goroutines. All connections of the endpoint share it.
 	yielder run.AdaptiveYielder
 }
 
-// A write that Mux.Hold has delayed for batching goes out at the latest after maxCoalesceReleases calls of
-// Mux.Release, or once maxCoalesceBytes are queued. Otherwise it could wait forever on a machine with many cores,
-// where Holds overlap continuously.
+// These limits force out a write that is being delayed for batching: a number of Mux.Release calls, and a number of
+// queued bytes. Without them the write could wait forever on a machine with many cores, where some Mux.Hold is
+// always outstanding.
 const (
 	maxCoalesceReleases = 64
 	maxCoalesceBytes    = 32 << 10
 )
 
-// After maxBatchingCredit socket reads and writes without a call of Mux.Hold, connections assume that the application
-// has stopped using Hold to batch messages. They then yield the processor before writing instead.
+// maxBatchingCredit is the number of socket reads and writes for which a call of Mux.Hold counts as recent. Without
+// a recent Hold, connections batch messages by yielding the processor before they write.
 const maxBatchingCredit = 16
 
 // Hold delays outgoing messages until the matching Release. Call it just before waking a goroutine that is likely
@@ -60,8 +61,8 @@ func (m *Mux) Release() {
 	}
 }
 
-// consumeBatchingCredit reports whether the application has recently called Mux.Hold to batch messages. It also decrements
-// batchingCredit, so that the result turns false once the application stops calling Hold.
+// consumeBatchingCredit reports whether Mux.Hold was called recently, which shows that the application batches its
+// own messages. One Hold makes the next maxBatchingCredit calls return true.
 func (wc *writeCoalescer) consumeBatchingCredit() (hadCredit bool) {
 	return wc.batchingCredit.Load() > 0 && wc.batchingCredit.Add(-1) >= 0
 }

@@ -29,8 +29,8 @@ type streamConn struct {
 	readingLargeFrame atomic.Bool
 	ctx               context.Context // done when the connection is closed
 	cancel            context.CancelFunc
-	// credential is the cluster key or token for the current dial attempt. Its trailing whitespace varies between
-	// attempts, to match old peers that do not trim their secret. Only connect and runHandshake use this field.
+	// credential is the cluster key or token for the current dial attempt. Old peers do not trim their secret, so
+	// connect tries it with different trailing whitespace. Only connect and runHandshake use this field.
 	credential string
 
 	mu struct {
@@ -290,9 +290,8 @@ func (r *frameReader) endBatch(frames int) {
 	r.c.h.BatchEnd(r.c)
 }
 
-// updateReadDeadline sets the read deadline so that a partly received frame must be complete within FrameTimeout.
-// The deadline is extended only once half of it has elapsed. Under continuous traffic, a frame may therefore get as
-// little as half of FrameTimeout.
+// updateReadDeadline limits how long the rest of a partly received frame may take to arrive. Consecutive frames
+// share a deadline until half of it has elapsed, so each frame gets between half and all of FrameTimeout.
 func (r *frameReader) updateReadDeadline(newFrame bool) error {
 	if r.n == 0 {
 		if r.deadlineSetAt.IsZero() {

@@ -257,8 +257,8 @@ func verifyAndAnswerProof(nc net.Conn, cfg *Config, refusal error, transcript ha
 	if refusal == nil {
 		refusal = err
 	}
-	// A dialer that sent an HMAC, even a wrong one, is waiting for an answer. Any other error means that the dialer
-	// has refused the connection or disconnected.
+	// Reply only if the dialer sent an HMAC, right or wrong. Otherwise it has refused the connection or
+	// disconnected.
 	dialerListens := err == nil || errors.Is(err, errProofMismatch)
 	if !dialerListens {
 		return refusal

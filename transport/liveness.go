@@ -60,11 +60,11 @@ func (pc *peerConn) closeIfUnresponsive(expiredCalls int, callsRemain bool) {
 	}
 }
 
-// stallTimeout returns how long the connection may receive nothing before a timed-out call closes it. That is
-// normally Limits.StallTimeout. A call made through Peer.Bulk can extend it to just under the call's own timeout.
+// stallTimeout returns how long the connection may stay silent before it counts as dead. That is
+// Limits.StallTimeout or, if longer, just under the timeout of a pending large transfer (Peer.Bulk).
 //
-// The extension applies to the peer's main connection too. A large transfer may starve the main connection, and
-// closing the main connection would abort the transfer.
+// The longer timeout also covers the peer's main connection. The transfer may starve that connection, and closing
+// it would abort the transfer.
 func (pc *peerConn) stallTimeout() time.Duration {
 	longest := pc.longestBulkTimeout.Load()
 	if second := pc.bulk.currentConn(); second != nil {

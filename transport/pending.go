@@ -34,9 +34,9 @@ type Completion interface {
 type callRing struct {
 	size   uint64 // number of slots; a power of two
 	blocks []atomic.Pointer[slotBlock]
-	// used marks the blocks that may hold calls, so that the check for timeouts can skip the other blocks. No call
-	// is missed, because addCall sets the flag after filling a slot, and failExpiredCalls clears it before scanning
-	// the block.
+	// used has a flag for each block of slots that may hold calls. The scan for timeouts skips the other blocks. To
+	// avoid missing a concurrent call, the scan clears the flag before reading a block, and addCall sets it after
+	// filling a slot.
 	used []atomic.Bool
 	next atomic.Uint64
 	// full is set while the ring has no free slot, so that calls to an unresponsive peer fail without a search.
@@ -82,11 +82,11 @@ func (r *callRing) slot(id uint64) *callSlot {
 	return nil
 }
 
-// ensureSlot returns an ID and a slot for a call whose id maps to an unallocated block of slots. It either
-// allocates that block or, to save memory, skips ahead to an ID in the first block.
+// ensureSlot finds a slot for a call whose ID falls into a block that is not allocated yet. To save memory, it
+// prefers to give the call a new ID in the first block. Otherwise it allocates the missing block.
 func (r *callRing) ensureSlot(id uint64, firstProbe bool) (callID uint64, slot *callSlot) {
-	// If the first block of slots is idle, skip ahead to it instead of allocating another block. Try this only once
-	// per call, because even a full block appears idle while failExpiredCalls scans it.
+	// Save memory by reusing the first block of slots if it looks empty. Try that only once per call: the block may
+	// really be full, because the scan for timeouts briefly clears its used flag.
 	if firstProbe && !r.used[0].Load() {
 		id = r.next.Add(r.size - id%r.size)
 	}
@@ -214,9 +214,9 @@ func (r *callRing) isIdle() bool {
 }
 
 const (
-	// The limit on a peer's pending calls grows by one callRing for each roundTripPerRing of round-trip time,
-	// because a distant peer needs more calls in flight for the same throughput. A nearby peer keeps a low limit,
-	// so that few calls get stuck if it hangs.
+	// Each roundTripPerRing of round-trip time allows a peer one more ring of pending calls. A distant peer needs
+	// more calls in flight for the same throughput. A nearby peer keeps a low limit, so that few calls get stuck if
+	// it hangs.
 	roundTripPerRing = 20 * time.Millisecond
 	ringBits         = 2
 	// The top ringBits bits of a call ID say which callRing holds the call. Shifting by ringShift extracts them.

@@ -204,11 +204,11 @@ func (in *inboundHandler) previewCalls(b []byte) {
 // the default limit on pending calls.
 const dedupWindowSize = 1 << 16
 
-// A dedupWindow detects duplicate calls on a connection by their IDs. Without it, the duplicate of a refused call
-// could run after the caller was told that nothing happened.
+// A dedupWindow detects calls that the network has duplicated, by remembering recent call IDs. Without it, a call
+// could be refused and its duplicate executed, after the caller was told that nothing happened.
 //
-// Byte streams never duplicate messages, and do not use a dedupWindow. It could drop valid calls there, because an
-// overloaded sender skips so many IDs that a recent call can fall out of the window.
+// Byte streams never duplicate messages, and must not use a dedupWindow. An overloaded sender skips many IDs, which
+// could make a valid call look too old.
 type dedupWindow struct {
 	// seen has one bit for each ID in (top-dedupWindowSize, top], at index ID mod dedupWindowSize.
 	seen [dedupWindowSize / 64]uint64

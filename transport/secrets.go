@@ -26,8 +26,8 @@ func whitespaceVariants(s string) []string {
 	return all
 }
 
-// findWhitespaceVariant tries the secret s with each common kind of trailing whitespace, and returns the first variant
-// that peerKnows accepts.
+// findWhitespaceVariant tries the secret with each common kind of trailing whitespace, and returns the first
+// variant that peerKnows accepts.
 func findWhitespaceVariant(secret string, peerKnows func(string) bool) (variant string, found bool) {
 	all := whitespaceVariants(secret)
 	if i := slices.IndexFunc(all, peerKnows); i >= 0 {

@@ -74,8 +74,8 @@ type streamEndpoint struct {
 	mu struct {
 		sync.Mutex
 		closed bool
-		// open holds the dialed connections (with the value false) and the accepted connections that have finished
-		// their handshake (true).
+		// open holds all dialed connections, and the accepted connections that have finished their handshake. The
+		// value is true for an accepted connection.
 		open     map[*streamConn]bool
 		accepted int
 		clients  int            // number of accepted connections from clients

@@ -17,8 +17,9 @@ import (
 
 const alpn = "kvstore"
 
-// tlsSettings derives the TLS configuration of each connection from the user's tls.Config. It fills in unset fields
-// so that only nodes of the cluster can connect, and so that a setting for one direction applies to both.
+// tlsSettings derives each connection's TLS configuration from the user's tls.Config. Its defaults admit only nodes
+// of the cluster. Certificates and CAs that the user set only for dialing, or only for accepting, are used for
+// both.
 type tlsSettings struct {
 	userConfig *tls.Config // a copy of Config.TLS
 	// hasClusterKey is set if a cluster key authenticates peers, regardless of their certificates.

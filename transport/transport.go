@@ -33,9 +33,10 @@ type Config struct {
 	TLS *tls.Config
 	// NameOf, if not nil, returns an alternative host name to accept in the certificate of the node at addr, or "".
 	NameOf func(addr string) string
-	// Incognito, if not nil, reports whether to omit Identity.Cluster from the handshake with a node, which lets
-	// nodes of different clusters connect. For an outbound connection, only other.Addr is set. For an inbound
-	// connection, other is not authenticated yet. Incognito must not block.
+	// Incognito, if not nil, reports whether to hide this node's cluster ID in the handshake with another node.
+	// Hiding it lets nodes of different clusters connect. Incognito must not block.
+	//
+	// When dialing, only other.Addr is set. When accepting, other is not authenticated yet.
 	Incognito func(other Identity) bool
 	// Refused, if not nil, is called for each inbound connection that is rejected during the handshake. It must not
 	// block. An ErrTLS error has a NoNode method if the dialer appears to be a client or a health check instead of

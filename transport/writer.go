@@ -35,8 +35,8 @@ type frameWriter struct {
 	readerWillFlush atomic.Bool
 	// compresses is set by the handshake if compression is enabled. It applies to both directions.
 	compresses atomic.Bool
-	// allClientsQueued counts the queued bytes of all client connections, beyond the first perClientReservedBytes
-	// of each. It is nil if the peer is a node.
+	// allClientsQueued points to the endpoint's total of bytes queued for clients, which excludes a small allowance
+	// per client (perClientReservedBytes). It is nil if the peer is a node.
 	allClientsQueued *atomic.Int64
 
 	mu struct {
@@ -104,8 +104,8 @@ func (w *frameWriter) start(nc net.Conn) bool {
 	return true
 }
 
-// wakeLocked wakes the writer goroutine to write the queued frames. mu.writing must be false, or must have been set
-// by the caller. This guarantees that the wake channel is empty and that sending on it cannot block.
+// wakeLocked hands the queued frames to the writer goroutine. No other goroutine may be writing (see mu.writing),
+// or the send on the wake channel could block.
 func (w *frameWriter) wakeLocked() {
 	w.mu.writing = true
 	w.wake <- struct{}{}
@@ -180,8 +180,8 @@ func (w *frameWriter) sendFrame(head, body []byte, queueOnly, canRetry bool) err
 	return err
 }
 
-// enqueueFrame adds a frame to the queue. If mustFlush is true, no other sender is about to add a frame, and the
-// caller must call flush.
+// enqueueFrame adds a frame to the queue. It returns mustFlush = true if the caller has to start the socket write
+// itself, by calling flush.
 func (w *frameWriter) enqueueFrame(head, body []byte, queueOnly, canRetry bool) (mustFlush bool, err error) {
 	sum := checksum(head, body)
 	size := frameHeader + len(head) + len(body)
@@ -282,8 +282,8 @@ func (w *frameWriter) run() {
 	}
 }
 
-// takeNextBuffer moves the queued frames to w.cur for writing, or marks the writer idle if there are none. first is
-// true if the writer has just been woken. Otherwise the writer may also go idle to let more frames accumulate.
+// takeNextBuffer moves the queued frames to w.cur for writing. It marks the writer idle instead if the queue is
+// empty, or if the write should wait for more frames. The first write after a wake-up never waits.
 func (w *frameWriter) takeNextBuffer(justWoken bool) (more, closed bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()

@@ -78,8 +78,8 @@ func (m *Mirror[T]) isLive(e *entry[T]) bool {
 
 // hasExpired reports whether a value's expiry time has passed.
 //
-// If the watch is up to date well beyond that time and has sent no Expired event, the local clock must be ahead of
-// the cluster's. The value then counts as live until the event arrives.
+// It guards against a fast local clock. If the watch shows that the value still existed maxClockSkew after that
+// time, the value counts as live until the watch reports its expiry.
 func (m *Mirror[T]) hasExpired(expires time.Duration) bool {
 	asOf := m.asOf.Load()
 	return m.clock.now() >= expires && (asOf == nil || *asOf-maxClockSkew < expires)
@@ -220,8 +220,8 @@ func (m *Mirror[T]) watchLoop(ctx context.Context, values *Values[T], group kvst
 
 // applyEvents applies the events of one watch to the mirror, and returns the error that ended the watch.
 func (m *Mirror[T]) applyEvents(events iter.Seq2[Event[T], error]) error {
-	// Keys may have been deleted while no watch was running. So a known name is removed unless the new watch
-	// reports it again before its first CaughtUp event.
+	// A new watch does not report keys that were deleted before it began. To find those, track which of the
+	// mirror's names are missing from the watch's initial snapshot.
 	unconfirmed := m.knownNames()
 	for e, err := range events {
 		switch {

@@ -20,7 +20,7 @@ const (
 	// The nodes count as idle if together they use less than maxIdleCores of CPU over one idlePollInterval.
 	maxIdleCores     = 0.1
 	idlePollInterval = time.Second
-	// horizonProbes is the number of keys that are sampled to estimate the oldest horizon of all partitions.
+	// horizonProbes is the number of keys that are sampled to estimate how far the tombstone GC horizon lags.
 	horizonProbes = 64
 )
 
@@ -118,7 +118,8 @@ func (r *outcome) addDeferredWorkFigures(before resourceUsage, samples []resourc
 	}
 	r.addFigure("p99 ms", r.P99/1e3)
 	r.addFigure("oldest horizon, s", highest(samples, func(l resourceUsage) float64 {
-		// Cap the age at the duration of the load, because the horizon already covered all earlier writes.
+		// The horizon is the time up to which all owners have every write. Count its lag from the start of the load
+		// at the earliest, because all earlier writes were already replicated.
 		return min(l.At.Sub(l.Horizon), l.At.Sub(before.At)).Seconds()
 	}))
 	r.addFigure("tables, last third / middle", growth(func(l resourceUsage) float64 { return float64(l.Tables) }))
@@ -130,7 +131,7 @@ func (r *outcome) addDeferredWorkFigures(before resourceUsage, samples []resourc
 	r.addFigure("written, B/put", float64(after.Written-before.Written)/puts)
 }
 
-// awaitIdle waits until the horizon has passed all writes so far, no background work is pending, and the nodes use
+// awaitIdle waits until all owners are known to have every write, no background work is pending, and the nodes use
 // almost no CPU.
 func (c *cluster) awaitIdle(ctx context.Context) (resourceUsage, error) {
 	began := time.Now()

@@ -99,7 +99,7 @@ type counters struct {
 	SocketWrites uint64
 	LogWrites    uint64
 	LogSyncs     uint64
-	// Hints counts the hints that were stored or replaced by dirty marks.
+	// Hints counts the writes that a replica missed, whether they were stored as hints or left to anti-entropy.
 	Hints uint64
 }
 

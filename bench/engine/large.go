@@ -40,9 +40,12 @@ type treeShape struct {
 	Compacted uint64 `json:"compacted_bytes"`
 }
 
-// largeWorkloads returns workloads of uniform gets: with ample memory, with a sixteenth of that memory, with file
-// descriptors for a tenth of the tables, and with both limits. A fifth workload uses little memory and a cold page
-// cache.
+// largeWorkloads returns five workloads of uniform gets, which run with:
+//   - ample memory
+//   - a sixteenth of that memory
+//   - file descriptors for only a tenth of the tables
+//   - both limits
+//   - little memory and a cold page cache
 func largeWorkloads(o options) []workload {
 	ample := 16 * o.largeMemory
 	little := o.largeMemory

@@ -118,8 +118,8 @@ func run(args []string, out, errs *os.File) int {
 	status := 0
 	switch {
 	case ctx.Err() != nil && (err != nil || !s.play):
-		// Treat Ctrl-C as an interruption. In -play mode, where Ctrl-C is the normal way to finish, do so only if a
-		// step failed.
+		// Ctrl-C has cut the demo short. With -play, Ctrl-C is the normal way to finish, and counts as an
+		// interruption only if a step failed.
 		err = errInterrupted
 		status = exitInterrupted
 		fmt.Fprintln(errs, "cluster:", err)
