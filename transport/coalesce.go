@@ -12,10 +12,10 @@ import (
 //
 // Yielding the processor is not enough for this, because an idle processor resumes the writer immediately.
 type writeCoalescer struct {
-	// batchingCredit is a countdown that shows whether the application still batches its messages with Mux.Hold.
+	// holdCredit is a countdown that shows whether the application still batches its messages with Mux.Hold.
 	// Each Hold resets it, and socket reads and writes decrement it. At zero, connections fall back to yielding the
 	// processor so that messages can accumulate.
-	batchingCredit atomic.Int32
+	holdCredit atomic.Int32
 	// holds is the number of Mux.Hold calls that have not been released.
 	holds atomic.Int32
 	mu    struct {
@@ -38,17 +38,17 @@ const (
 	maxCoalesceBytes    = 32 << 10
 )
 
-// maxBatchingCredit is the number of socket reads and writes for which a call of Mux.Hold counts as recent. Without
+// maxHoldCredit is the number of socket reads and writes for which a call of Mux.Hold counts as recent. Without
 // a recent Hold, connections batch messages by yielding the processor before they write.
-const maxBatchingCredit = 16
+const maxHoldCredit = 16
 
 // Hold delays outgoing messages until the matching Release. Call it just before waking a goroutine that is likely
 // to send, such as a caller whose reply has arrived, so that its next message shares a system call with the delayed
 // messages. The woken goroutine must call Release as soon as it runs. Hold and Release may be called on a nil Mux.
 func (m *Mux) Hold() {
 	if m != nil && m.coalescer != nil {
-		if m.coalescer.batchingCredit.Load() < maxBatchingCredit {
-			m.coalescer.batchingCredit.Store(maxBatchingCredit)
+		if m.coalescer.holdCredit.Load() < maxHoldCredit {
+			m.coalescer.holdCredit.Store(maxHoldCredit)
 		}
 		m.coalescer.holds.Add(1)
 	}
@@ -61,16 +61,16 @@ func (m *Mux) Release() {
 	}
 }
 
-// consumeBatchingCredit reports whether Mux.Hold was called recently, which shows that the application batches its
-// own messages. One Hold makes the next maxBatchingCredit calls return true.
-func (wc *writeCoalescer) consumeBatchingCredit() (hadCredit bool) {
-	return wc.batchingCredit.Load() > 0 && wc.batchingCredit.Add(-1) >= 0
+// useHoldCredit reports whether Mux.Hold was called recently, which shows that the application batches its
+// own messages. One Hold makes the next maxHoldCredit calls return true.
+func (wc *writeCoalescer) useHoldCredit() (holdWasRecent bool) {
+	return wc.holdCredit.Load() > 0 && wc.holdCredit.Add(-1) >= 0
 }
 
 // yieldToSenders yields the processor, so that other goroutines can add their messages to the next write. It does
 // nothing if Mux.Hold, which batches messages without yielding, was called recently.
 func (wc *writeCoalescer) yieldToSenders() {
-	if !wc.consumeBatchingCredit() {
+	if !wc.useHoldCredit() {
 		wc.yielder.Yield()
 	}
 }

@@ -274,7 +274,7 @@ func (pc *peerConn) Opened(Conn) {
 }
 
 func (pc *peerConn) Receive(c Conn, msg []byte) {
-	if g := pc.p.m.coalescer; !pc.holdingWrites && g != nil && g.batchingCredit.Load() > 0 {
+	if g := pc.p.m.coalescer; !pc.holdingWrites && g != nil && g.holdCredit.Load() > 0 {
 		pc.holdingWrites = true
 		g.holds.Add(1)
 	}

@@ -206,7 +206,7 @@ func (w *frameWriter) enqueueFrame(head, body []byte, queueOnly, canRetry bool) 
 	}
 	// Let the caller write the frame itself. The writer goroutine would have to wait for a processor, which takes
 	// milliseconds in a busy program.
-	if w.coalescer.consumeBatchingCredit() && len(w.mu.buf) < maxCoalesceBytes {
+	if w.coalescer.useHoldCredit() && len(w.mu.buf) < maxCoalesceBytes {
 		return true, nil
 	}
 	w.wakeLocked()

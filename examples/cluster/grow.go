@@ -105,7 +105,9 @@ func (t *demoRun) startAndAwaitReady(ctx context.Context, n *node) error {
 
 // changeMembers shows the plan for a membership change, and asks the coordinator node to run it. It starts the
 // added nodes once the change has begun.
-func (t *demoRun) changeMembers(ctx context.Context, coordinator *node, c kvstore.Change, added []*node) (last kvstore.Progress, err error) {
+func (t *demoRun) changeMembers(
+	ctx context.Context, coordinator *node, c kvstore.Change, added []*node,
+) (last kvstore.Progress, err error) {
 	ctx, cancel := context.WithTimeout(ctx, changeTimeout)
 	defer cancel()
 	plan, err := t.client.Plan(ctx, c)
