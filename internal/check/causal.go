@@ -66,6 +66,6 @@ func (y *Op) mayOverwrite(x *Op) bool {
 // data loss.
 func (o *Op) mayHaveLostSiblingsToTouch(ops []Op) bool {
 	return len(o.Seen.Past.V) == 0 && slices.ContainsFunc(ops, func(p Op) bool {
-		return p.renewed != nil && p.Replaces != nil && p.Outcome != NotApplied && (p.Version == o.Version || p.Outcome == Unknown)
+		return p.renewedExpiry != nil && p.Replaces != nil && p.Outcome != NotApplied && (p.Version == o.Version || p.Outcome == Unknown)
 	})
 }

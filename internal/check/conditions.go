@@ -22,7 +22,7 @@ func ConditionalWrites(history []Op) []Violation {
 			}
 		}
 		for _, o := range ops {
-			mayBeFound := func(p Op) bool { return p.mayHaveWrittenTouchedValue(writes, &o) }
+			mayBeFound := func(p Op) bool { return p.mayHaveWrittenRenewedValue(writes, &o) }
 			if o.Kind == Touch && o.Outcome == Applied && !slices.ContainsFunc(writes, mayBeFound) {
 				violations = append(violations, Violation{"K10", o, "there was no value to renew"})
 			}
@@ -79,8 +79,8 @@ func (o *Op) mayBeDeletedOrExpiredBefore(writes []Op, nextWrite *Op) bool {
 	return false
 }
 
-// mayHaveWrittenTouchedValue reports whether o may have written the value whose TTL the call touch renewed.
-func (o *Op) mayHaveWrittenTouchedValue(writes []Op, touch *Op) bool {
+// mayHaveWrittenRenewedValue reports whether o may have written the value whose TTL the call touch renewed.
+func (o *Op) mayHaveWrittenRenewedValue(writes []Op, touch *Op) bool {
 	return o.Kind == Put && !touch.ackedBefore(o) &&
 		!slices.ContainsFunc(writes, func(w Op) bool { return w.ackedBefore(touch) && w.definitelyReplaces(o) })
 }

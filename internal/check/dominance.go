@@ -50,27 +50,27 @@ func Sessions(history []Op) []Violation {
 // observedVersions is the union of the versions that completed calls have returned.
 type observedVersions struct {
 	past vclock.History
-	// own holds the IDs of writes that were observed individually. They cannot go into the version vector, where an
+	// individualDots holds the IDs of writes that were observed individually. They cannot go into the version vector, where an
 	// entry would imply that all earlier writes of the same writer were observed too.
-	own []vclock.Dot
+	individualDots []vclock.Dot
 }
 
 func (e observedVersions) add(v vclock.Version) observedVersions {
 	e.past = e.past.Join(v.Past)
 	if !v.Own.IsZero() {
-		e.own = append(slices.Clone(e.own), v.Own)
+		e.individualDots = append(slices.Clone(e.individualDots), v.Own)
 	}
 	return e
 }
 
 // areIncludedIn reports whether v includes all the observed versions.
 func (e *observedVersions) areIncludedIn(v vclock.Version) bool {
-	return v.Past.Covers(e.past) && !slices.ContainsFunc(e.own, func(d vclock.Dot) bool { return !v.Contains(d) })
+	return v.Past.Covers(e.past) && !slices.ContainsFunc(e.individualDots, func(d vclock.Dot) bool { return !v.Contains(d) })
 }
 
 func (e *observedVersions) maxDot() vclock.Dot {
 	top := e.past.Max()
-	for _, d := range e.own {
+	for _, d := range e.individualDots {
 		top = maxDot(top, d)
 	}
 	return top
@@ -140,8 +140,8 @@ func checkMonotonic(rule string, allOps, ops []Op, isChecked func(*Op) bool) []V
 }
 
 // describeContradictedOp describes the last call that ended before o began and that o contradicts.
-func describeContradictedOp(ops []Op, ended []int, o *Op) string {
-	for _, i := range slices.Backward(ended) {
+func describeContradictedOp(ops []Op, endedIndexes []int, o *Op) string {
+	for _, i := range slices.Backward(endedIndexes) {
 		p := &ops[i]
 		one := observedVersions{}.add(p.returnedVersion())
 		if p.End >= o.Start {

@@ -15,8 +15,8 @@ func (o *Op) MayBeExpired(by time.Duration) bool {
 
 // earliestExpiry returns the earliest time at which a node may consider the Put's value expired.
 func (o *Op) earliestExpiry() time.Duration {
-	if o.renewed != nil {
-		return o.renewed.first
+	if o.renewedExpiry != nil {
+		return o.renewedExpiry.first
 	}
 	if o.TTL == 0 {
 		return never
@@ -27,8 +27,8 @@ func (o *Op) earliestExpiry() time.Duration {
 // latestExpiry returns the time by which every node must consider the Put's value expired. An unacknowledged Put
 // has no such limit, because it may get its timestamp at any later time.
 func (o *Op) latestExpiry() time.Duration {
-	if o.renewed != nil {
-		return o.renewed.last
+	if o.renewedExpiry != nil {
+		return o.renewedExpiry.last
 	}
 	if o.TTL == 0 || o.Outcome != Applied {
 		return never
@@ -47,7 +47,7 @@ func applyTTLRenewals(history []Op) (renewed []Op) {
 		moves := slices.ContainsFunc(ops, func(o Op) bool { return o.Kind == Touch || o.KeepTTL })
 		for i, o := range ops {
 			if moves && o.Kind == Put {
-				o.renewed = possibleExpiryWindow(ops, &ops[i])
+				o.renewedExpiry = possibleExpiryWindow(ops, &ops[i])
 			}
 			if o.Kind != Touch {
 				renewed = append(renewed, o)

@@ -79,9 +79,9 @@ type Op struct {
 	IfAbsent    bool
 	IfUnchanged *vclock.Version
 
-	// renewed is the time range in which a Put's value may expire, if its TTL may have been renewed or inherited.
+	// renewedExpiry is the time range in which a Put's value may expire, if its TTL may have been renewed or inherited.
 	// Otherwise it is nil.
-	renewed *expiryWindow
+	renewedExpiry *expiryWindow
 }
 
 // A Sibling is one of several concurrently written values of a key.

@@ -43,7 +43,8 @@ func hasSingleWriter(ops []Op) bool {
 			if last != nil && o.Client == last.Client && o.Strict && o.Outcome == Applied && o.Start >= last.End {
 				outcomeUnknown = false
 			}
-		case o.Replaces != nil, o.renewed != nil, !o.Strict, outcomeUnknown, last != nil && (o.Client != last.Client || o.Start < last.End):
+		case o.Replaces != nil, o.renewedExpiry != nil, !o.Strict, outcomeUnknown,
+			last != nil && (o.Client != last.Client || o.Start < last.End):
 			return false
 		default:
 			last = o

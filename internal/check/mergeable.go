@@ -133,9 +133,9 @@ func checkSet(changes []CRDTChange, s crdt.State) string {
 		adds := func(c *CRDTChange) bool { return slices.Contains(c.Mutation.Add, e) }
 		drops := func(c *CRDTChange) bool { return !adds(c) && slices.Contains(c.Mutation.Drop, e) }
 		switch {
-		case !s.Contains(e) && anyChangeFollowsAllCompetitors(changes, adds, drops):
+		case !s.Contains(e) && hasDefiniteLastChange(changes, adds, drops):
 			return fmt.Sprintf("element %q was added, and nobody removed it later", e)
-		case s.Contains(e) && anyChangeFollowsAllCompetitors(changes, drops, adds):
+		case s.Contains(e) && hasDefiniteLastChange(changes, drops, adds):
 			return fmt.Sprintf("element %q was removed, and nobody added it later", e)
 		case s.Contains(e) && !slices.ContainsFunc(changes, func(c CRDTChange) bool { return c.Outcome != NotApplied && adds(&c) }):
 			return fmt.Sprintf("element %q was never added", e)
@@ -144,9 +144,9 @@ func checkSet(changes []CRDTChange, s crdt.State) string {
 	return ""
 }
 
-// anyChangeFollowsAllCompetitors reports whether some acknowledged change that matches isCandidate began after all changes that
+// hasDefiniteLastChange reports whether some acknowledged change that matches isCandidate began after all changes that
 // match isCompeting had ended. It ignores changes that were not applied.
-func anyChangeFollowsAllCompetitors(changes []CRDTChange, isCandidate, isCompeting func(*CRDTChange) bool) bool {
+func hasDefiniteLastChange(changes []CRDTChange, isCandidate, isCompeting func(*CRDTChange) bool) bool {
 	began := time.Duration(-1)
 	ended := time.Duration(-1)
 	for i := range changes {
@@ -173,7 +173,7 @@ func checkRegister(changes []CRDTChange, s crdt.State) string {
 	}
 	for i := range changes {
 		c := &changes[i]
-		if anyChangeFollowsAllCompetitors(changes, func(x *CRDTChange) bool { return x == c }, func(x *CRDTChange) bool { return x != c }) &&
+		if hasDefiniteLastChange(changes, func(x *CRDTChange) bool { return x == c }, func(x *CRDTChange) bool { return x != c }) &&
 			!slices.ContainsFunc(s.Values(), func(v []byte) bool { return bytes.Equal(v, c.Mutation.Value) }) {
 			return fmt.Sprintf("%s was put last, and is not there", abbreviateValue(c.Mutation.Value))
 		}

@@ -43,17 +43,17 @@ type Result struct {
 	SetAside    map[string]string
 }
 
-// A call is the coordinator's state of one Compact.
-type call struct {
+// A compactCoordinator is the coordinator's state of one Compact.
+type compactCoordinator struct {
 	eraser   *Eraser
 	view     *cluster.View // the members when the call began
-	request  request
+	request  stageRequest
 	progress func(Progress)
 }
 
 // A memberState is what the coordinator knows of one member during a stage.
 type memberState struct {
-	report      report
+	report      stageReport
 	changedAt   time.Time // when the report last changed
 	silentSince time.Time // zero if the last request was answered
 }
@@ -62,12 +62,12 @@ type memberState struct {
 // that function.
 func (e *Eraser) Run(ctx context.Context, progress func(Progress)) (Result, error) {
 	result := Result{Began: e.life.Clock()}
-	c := &call{eraser: e, progress: progress}
+	c := &compactCoordinator{eraser: e, progress: progress}
 	if err := e.life.RunUntilStop(ctx, c.awaitStableMembership); err != nil {
 		return Result{}, err
 	}
 	c.request.Job = run.MixBits(e.store.Self.Actor + e.calls.Add(1))
-	defer c.end(ctx)
+	defer c.releaseJobs(ctx)
 	members, err := c.runStage(ctx)
 	if err != nil {
 		return Result{}, err
@@ -92,7 +92,7 @@ func (e *Eraser) Run(ctx context.Context, progress func(Progress)) (Result, erro
 }
 
 // awaitStableMembership sets c.view to a view in which no data moves.
-func (c *call) awaitStableMembership(ctx context.Context) (err error) {
+func (c *compactCoordinator) awaitStableMembership(ctx context.Context) (err error) {
 	for began := run.Now(); run.Since(began) < maxMoveWait; {
 		c.view, err = c.eraser.cluster.ServingView()
 		if err != nil || c.view.InMove.Len() == 0 {
@@ -106,14 +106,14 @@ func (c *call) awaitStableMembership(ctx context.Context) (err error) {
 }
 
 // runStage polls the members until all have finished the current stage.
-func (c *call) runStage(ctx context.Context) ([]memberState, error) {
+func (c *compactCoordinator) runStage(ctx context.Context) ([]memberState, error) {
 	members := make([]memberState, len(c.view.Nodes))
 	for interval := minPollInterval; ; interval = min(2*interval, maxPollInterval) {
 		err := c.eraser.life.RunUntilStop(ctx, func(ctx context.Context) error {
 			if err := run.Pause(ctx, interval+c.eraser.store.Self.Jitter()); err != nil {
 				return err
 			}
-			return c.poll(ctx, members)
+			return c.pollMembers(ctx, members)
 		})
 		if err != nil {
 			return nil, err
@@ -134,18 +134,18 @@ func (c *call) runStage(ctx context.Context) ([]memberState, error) {
 	}
 }
 
-// poll asks each member for its report once.
-func (c *call) poll(ctx context.Context, members []memberState) error {
+// pollMembers asks each member for its report once.
+func (c *compactCoordinator) pollMembers(ctx context.Context, members []memberState) error {
 	v := c.eraser.cluster.View()
 	if !hasSamePlacement(c.view, v) {
 		return fmt.Errorf("%w: the members have changed meanwhile; compact again", errs.NotReady)
 	}
-	answers := c.send(v)(ctx)
+	answers := c.broadcastRequest(v)(ctx)
 	if err := run.ContextErr(ctx); err != nil {
 		return err
 	}
 	for i, a := range answers {
-		if err := c.noteAnswer(&members[i], v.Nodes[i].ID, a); err != nil {
+		if err := c.recordMemberReply(&members[i], v.Nodes[i].ID, a); err != nil {
 			return err
 		}
 	}
@@ -163,8 +163,8 @@ func hasSamePlacement(before, now *cluster.View) bool {
 	return sameMembers && changed.Len() == 0 && now.InMove.Len() == 0
 }
 
-// send sends the current request to all members. The returned function waits for the answers.
-func (c *call) send(v *cluster.View) func(context.Context) []cluster.Answer {
+// broadcastRequest sends the current request to all members. The returned function waits for the answers.
+func (c *compactCoordinator) broadcastRequest(v *cluster.View) func(context.Context) []cluster.Answer {
 	e := c.eraser
 	payload, _ := json.Marshal(c.request) // A request always encodes.
 	own := make(chan cluster.Answer, 1)
@@ -172,16 +172,16 @@ func (c *call) send(v *cluster.View) func(context.Context) []cluster.Answer {
 	return e.cluster.AskAll(v, Op, payload, own, run.Now().Add(e.life.MaxRequest))
 }
 
-// end tells the members to stop and forget the job. A member that misses the request does so after abandonAfter.
-func (c *call) end(ctx context.Context) {
+// releaseJobs tells the members to stop and forget the job. A member that misses the request does so after abandonAfter.
+func (c *compactCoordinator) releaseJobs(ctx context.Context) {
 	c.request.End = true
 	_ = c.eraser.life.RunUntilStop(ctx, func(context.Context) error {
-		c.send(c.eraser.cluster.View())
+		c.broadcastRequest(c.eraser.cluster.View())
 		return nil
 	})
 }
 
-func decodeReport(body []byte) (r report, err error) {
+func decodeReport(body []byte) (r stageReport, err error) {
 	_, payload, err := replica.CutReply(body)
 	if err == nil {
 		err = json.Unmarshal(payload, &r)
@@ -189,12 +189,12 @@ func decodeReport(body []byte) (r report, err error) {
 	return r, err
 }
 
-// noteAnswer updates the state of the member id, and returns an error if the call must fail.
-func (c *call) noteAnswer(m *memberState, id string, a cluster.Answer) error {
+// recordMemberReply updates the state of the member id, and returns an error if the call must fail.
+func (c *compactCoordinator) recordMemberReply(m *memberState, memberID string, a cluster.Answer) error {
 	r, err := cluster.Decode(a, decodeReport)
 	switch {
 	case err == errs.Older:
-		return fmt.Errorf("%w: member %s runs an older release, which cannot compact; upgrade it first", errs.NotReady, id)
+		return fmt.Errorf("%w: member %s runs an older release, which cannot compact; upgrade it first", errs.NotReady, memberID)
 	case err != nil:
 		if m.silentSince.IsZero() {
 			m.silentSince = run.Now()
@@ -203,13 +203,13 @@ func (c *call) noteAnswer(m *memberState, id string, a cluster.Answer) error {
 			return nil
 		}
 		return fmt.Errorf("%w: member %s is unreachable (%v), and may still hold deleted data; "+
-			"start it or remove it, and compact again", errs.Unavailable, id, err)
+			"start it or remove it, and compact again", errs.Unavailable, memberID, err)
 	case r.Failure != "":
 		class := errs.FromStatus(r.Status)
 		if !errs.IsAny(class, errs.NoSpace, errs.ReadOnly, errs.ClockSkew, errs.Overloaded) {
 			class = errs.NotReady
 		}
-		return fmt.Errorf("%w: member %s has not finished %s: %s", class, id, stages[c.request.Stage].name, r.Failure)
+		return fmt.Errorf("%w: member %s has not finished %s: %s", class, memberID, stages[c.request.Stage].name, r.Failure)
 	}
 	m.silentSince = time.Time{}
 	if r != m.report || m.changedAt.IsZero() {
@@ -218,7 +218,7 @@ func (c *call) noteAnswer(m *memberState, id string, a cluster.Answer) error {
 	}
 	if stalled := run.Since(m.changedAt); !r.Finished && stalled > maxStall+2*c.eraser.life.MaxRequest {
 		return wording.Errorf("%w: member %s has waited %v for %s; check {Status|'kvctl status'}, and compact again",
-			errs.NotReady, id, stalled.Round(time.Second), cmp.Or(r.WaitingFor, "its disk"))
+			errs.NotReady, memberID, stalled.Round(time.Second), cmp.Or(r.WaitingFor, "its disk"))
 	}
 	return nil
 }

@@ -16,15 +16,15 @@ import (
 
 func TestOnlyAMemberThatDoesNoWorkIsStalled(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := &call{eraser: &Eraser{life: &run.Lifecycle{}}}
-		j := &job{eraser: c.eraser, expires: run.Now().Add(24 * time.Hour)}
+		c := &compactCoordinator{eraser: &Eraser{life: &run.Lifecycle{}}}
+		j := &memberJob{eraser: c.eraser, expires: run.Now().Add(24 * time.Hour)}
 		var member memberState
 		pollForAnHour := func(step func()) (err error) {
 			for i := 0; i < 60 && err == nil; i++ {
 				time.Sleep(time.Minute)
 				step()
 				body, _ := json.Marshal(j.report)
-				err = c.noteAnswer(&member, "a", cluster.Answer{Body: append(new(replica.Reply).AppendHead(nil), body...)})
+				err = c.recordMemberReply(&member, "a", cluster.Answer{Body: append(new(replica.Reply).AppendHead(nil), body...)})
 			}
 			return err
 		}

@@ -28,16 +28,16 @@ const (
 	abandonAfter = 30 * time.Second
 )
 
-// A request tells a member which stage of a job to run. It may be repeated.
-type request struct {
+// A stageRequest tells a member which stage of a job to run. It may be repeated.
+type stageRequest struct {
 	Job    uint64
 	Stage  int    // an index in stages
 	Cutoff uint64 // 0 in the first stage
 	End    bool   // cancels and forgets the job
 }
 
-// A report is the state of a job's current stage at one member.
-type report struct {
+// A stageReport is the state of a job's current stage at one member.
+type stageReport struct {
 	Finished   bool
 	Done       float64
 	WaitingFor string
@@ -65,7 +65,7 @@ type Eraser struct {
 
 	mu struct {
 		sync.Mutex
-		jobs map[uint64]*job
+		jobs map[uint64]*memberJob
 	}
 }
 
@@ -74,47 +74,47 @@ func New(
 	life *run.Lifecycle, st *store.Store, cl *cluster.Cluster, re *repair.Repair, co *coord.Coordinator, archiveKeep time.Duration,
 ) *Eraser {
 	e := &Eraser{life: life, store: st, cluster: cl, repair: re, coord: co, archiveKeep: archiveKeep}
-	e.mu.jobs = map[uint64]*job{}
+	e.mu.jobs = map[uint64]*memberJob{}
 	if cl.SupportsEpochFormat(4) { // A node that imitates an older release does not know the request.
 		cl.HandleBroadcast(Op, e.serve)
 	}
 	return e
 }
 
-// A job is one member's part in a call of Compact.
-type job struct {
+// A memberJob is one member's part in a call of Compact.
+type memberJob struct {
 	eraser *Eraser
 	ctx    context.Context
 	cancel context.CancelFunc
 
 	// Eraser.mu guards the fields below.
 	stage   int
-	report  report
+	report  stageReport
 	expires time.Time
-	// intact is the store's generation at the time when its replicas were synchronized, or nil before that.
-	intact *store.Generation
+	// syncedGeneration is the store's generation at the time when its replicas were synchronized, or nil before that.
+	syncedGeneration *store.Generation
 }
 
-func decodeRequest(payload []byte) (q request, ok bool) {
+func decodeRequest(payload []byte) (q stageRequest, ok bool) {
 	err := json.Unmarshal(payload, &q)
 	return q, err == nil && q.Stage >= 0 && q.Stage < len(stages)
 }
 
 func (e *Eraser) serve(_ *cluster.View, payload []byte) []byte {
-	r := report{Status: replica.Invalid, Failure: "it does not understand the request"}
+	r := stageReport{Status: replica.Invalid, Failure: "it does not understand the request"}
 	if q, ok := decodeRequest(payload); ok {
-		r = e.handle(q)
+		r = e.handleStageRequest(q)
 	}
 	head := e.store.ReplyHeader(replica.OK)
 	body, _ := json.Marshal(r) // A report always encodes.
 	return append(head.AppendHead(nil), body...)
 }
 
-// handle starts the requested stage unless it has begun, and returns its state.
-func (e *Eraser) handle(q request) report {
+// handleStageRequest starts the requested stage unless it has begun, and returns its state.
+func (e *Eraser) handleStageRequest(q stageRequest) stageReport {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	maps.DeleteFunc(e.mu.jobs, func(id uint64, j *job) bool {
+	maps.DeleteFunc(e.mu.jobs, func(id uint64, j *memberJob) bool {
 		ended := (q.End && id == q.Job) || run.Now().After(j.expires)
 		if ended {
 			j.cancel()
@@ -124,34 +124,34 @@ func (e *Eraser) handle(q request) report {
 	j := e.mu.jobs[q.Job]
 	switch {
 	case q.End:
-		return report{}
+		return stageReport{}
 	case j == nil && q.Stage > 0:
-		return report{Status: replica.NotReady, Failure: "it has restarted or lost contact meanwhile; compact again"}
+		return stageReport{Status: replica.NotReady, Failure: "it has restarted or lost contact meanwhile; compact again"}
 	case j == nil && len(e.mu.jobs) >= maxJobs:
-		return report{Status: replica.Overloaded, Failure: "too many compactions are running; wait for them to end"}
+		return stageReport{Status: replica.Overloaded, Failure: "too many compactions are running; wait for them to end"}
 	case j == nil:
-		j = &job{eraser: e, stage: -1, report: report{Finished: true}}
+		j = &memberJob{eraser: e, stage: -1, report: stageReport{Finished: true}}
 		j.ctx, j.cancel = context.WithCancel(e.life.Context())
 		e.mu.jobs[q.Job] = j
-	case j.intact != nil && *j.intact != e.store.Generation(0):
+	case j.syncedGeneration != nil && *j.syncedGeneration != e.store.Generation(0):
 		// Recovery copies whole blocks from other owners, and those may still hold old values.
-		return report{Status: replica.NotReady, Failure: "it has found a damaged file; compact again when it has recovered"}
+		return stageReport{Status: replica.NotReady, Failure: "it has found a damaged file; compact again when it has recovered"}
 	}
 	j.expires = run.Now().Add(abandonAfter + 2*e.life.MaxRequest)
 	if q.Stage == j.stage+1 && j.report.Finished {
 		started := e.life.Workers.Run(func() { j.runStage(q) })
 		if started {
 			j.stage = q.Stage
-			j.report = report{}
+			j.report = stageReport{}
 		}
 	}
 	if q.Stage != j.stage {
-		return report{WaitingFor: "a free worker"}
+		return stageReport{WaitingFor: "a free worker"}
 	}
 	return j.report
 }
 
-func (j *job) runStage(q request) {
+func (j *memberJob) runStage(q stageRequest) {
 	e := j.eraser
 	err := e.life.RunUntilStop(j.ctx, func(context.Context) error { return stages[q.Stage].run(j, q.Cutoff) })
 	e.mu.Lock()
@@ -162,17 +162,17 @@ func (j *job) runStage(q request) {
 		j.report.Done = 1
 		j.report.WaitingFor = ""
 	case errs.IsAny(err, errs.Closed) || e.life.Stopped():
-		j.report = report{Status: replica.NotReady, Failure: "it is stopping; compact again when all members are up"}
+		j.report = stageReport{Status: replica.NotReady, Failure: "it is stopping; compact again when all members are up"}
 	default:
-		j.report = report{Status: errs.ToStatus(err), Failure: strings.TrimPrefix(err.Error(), "kvstore: ")}
+		j.report = stageReport{Status: errs.ToStatus(err), Failure: strings.TrimPrefix(err.Error(), "kvstore: ")}
 	}
 }
 
 // setProgress updates the job's report. It cancels the job if the coordinator has stopped asking for reports.
-func (j *job) setProgress(done float64, waitingFor string) {
+func (j *memberJob) setProgress(fractionDone float64, waitingFor string) {
 	j.eraser.mu.Lock()
 	defer j.eraser.mu.Unlock()
-	j.report.Done = done
+	j.report.Done = fractionDone
 	j.report.WaitingFor = waitingFor
 	if waitingFor == "" {
 		j.report.Steps++

@@ -28,15 +28,15 @@ const (
 	scanStepBytes = 16 << 10
 )
 
-// cleanSiblings finds the local records that hold dead data beside live data, and replaces them at all owners.
-func (j *job) cleanSiblings(cutoff uint64) error {
+// removeDeadSiblings finds the local records that hold dead data beside live data, and replaces them at all owners.
+func (j *memberJob) removeDeadSiblings(cutoff uint64) error {
 	s := j.eraser.store
 	// Values written from now on build on synchronized replicas, so they contain nothing that must be erased.
-	writtenBy, err := j.issueStamp(0)
+	writtenBy, err := j.issueTimestamp(0)
 	if err != nil {
 		return err
 	}
-	finder := deadSiblingFinder{cutoff: cutoff, writtenBy: writtenBy, expiredAt: j.expiryCutoff(cutoff)}
+	finder := deadSiblingFinder{cutoff: cutoff, maxWriteTimestamp: writtenBy, expiredAt: j.expiryCutoff(cutoff)}
 	pacer := run.NewPacer(func(worked time.Duration) time.Duration { return s.Throttle.PauseAfter(pace.Routine, worked) })
 	place := s.Place()
 	unpacedBytes := 0
@@ -46,9 +46,9 @@ func (j *job) cleanSiblings(cutoff uint64) error {
 			if err != nil {
 				return errs.FromEngine(err)
 			}
-			needsCleaning := r.Kind == lsm.Causal && finder.cleaningWrite(store.ToReplicaRecord(r)) != nil
+			needsCleaning := r.Kind == lsm.Causal && finder.buildCleanupWrite(store.ToReplicaRecord(r)) != nil
 			if needsCleaning {
-				if err := j.cleanKey(string(r.Key), finder); err != nil {
+				if err := j.removeDeadSiblingsOfKey(string(r.Key), finder); err != nil {
 					return err
 				}
 			}
@@ -67,13 +67,13 @@ func (j *job) cleanSiblings(cutoff uint64) error {
 	return nil
 }
 
-// cleanKey writes a key until its local record holds no dead data.
-func (j *job) cleanKey(key string, finder deadSiblingFinder) error {
+// removeDeadSiblingsOfKey writes a key until its local record holds no dead data.
+func (j *memberJob) removeDeadSiblingsOfKey(key string, finder deadSiblingFinder) error {
 	e := j.eraser
 	var writeErr error
 	for attempt := 0; ; attempt++ {
 		if attempt > 1 {
-			if err := j.pause(); err != nil {
+			if err := j.sleepBeforeRecheck(); err != nil {
 				return err
 			}
 		}
@@ -81,12 +81,12 @@ func (j *job) cleanKey(key string, finder deadSiblingFinder) error {
 		if err != nil {
 			return err
 		}
-		w := finder.cleaningWrite(local.Record)
+		w := finder.buildCleanupWrite(local.Record)
 		if w == nil {
 			return nil
 		}
 		if attempt == maxCleanAttempts {
-			return cleaningError(e.store.Place().Partition([]byte(key)), writeErr)
+			return cleanupFailedError(e.store.Place().Partition([]byte(key)), writeErr)
 		}
 		w.Key = key
 		w.Level = coord.All
@@ -104,8 +104,8 @@ func (j *job) cleanKey(key string, finder deadSiblingFinder) error {
 	}
 }
 
-// cleaningError says why a key could not be cleaned. It includes only the class of writeErr, whose text names the key.
-func cleaningError(partition int, writeErr error) error {
+// cleanupFailedError says why a key could not be cleaned. It includes only the class of writeErr, whose text names the key.
+func cleanupFailedError(partition int, writeErr error) error {
 	causes := []error{writeErr}
 	if failure, ok := writeErr.(*coord.Failure); ok {
 		for _, r := range failure.Replicas {
@@ -123,14 +123,14 @@ func cleaningError(partition int, writeErr error) error {
 
 // A deadSiblingFinder recognizes records that hold data which no read returns and no compaction drops.
 type deadSiblingFinder struct {
-	cutoff    uint64    // compactions purge records that are wholly dead at this timestamp
-	writtenBy uint64    // later siblings are ignored
-	expiredAt time.Time // the time at which expiry is evaluated
+	cutoff            uint64    // compactions purge records that are wholly dead at this timestamp
+	maxWriteTimestamp uint64    // later siblings are ignored
+	expiredAt         time.Time // the time at which expiry is evaluated
 }
 
-// cleaningWrite returns a write that removes the dead data from r and leaves the key's value as it is, even if the
+// buildCleanupWrite returns a write that removes the dead data from r and leaves the key's value as it is, even if the
 // value changes in the meantime. It returns nil if r needs none.
-func (f deadSiblingFinder) cleaningWrite(r replica.Record) *coord.Write {
+func (f deadSiblingFinder) buildCleanupWrite(r replica.Record) *coord.Write {
 	set, err := r.Set()
 	if err != nil || len(set.Siblings) < 2 || r.Gone(f.cutoff) {
 		return nil
@@ -155,7 +155,7 @@ func (f deadSiblingFinder) cleaningWrite(r replica.Record) *coord.Write {
 // alive lists the record's live values, and merged is their merged state.
 func (f deadSiblingFinder) holdsDeadData(s vclock.Sibling, alive []vclock.Sibling, merged crdt.State) bool {
 	s = paxos.VisibleSibling(s)
-	if s.Tombstone || len(s.Value) == 0 || s.Dot.Stamp > f.writtenBy {
+	if s.Tombstone || len(s.Value) == 0 || s.Dot.Stamp > f.maxWriteTimestamp {
 		return false
 	}
 	if siblings.Expired(s, f.expiredAt) {
@@ -176,10 +176,10 @@ func (f deadSiblingFinder) holdsDeadData(s vclock.Sibling, alive []vclock.Siblin
 }
 
 // hasExpiredValue reports whether r holds a value that was written by the cutoff and had expired at the given time.
-func hasExpiredValue(r replica.Record, cutoff uint64, at time.Time) bool {
+func hasExpiredValue(r replica.Record, maxWriteTimestamp uint64, at time.Time) bool {
 	set, _ := r.Set() // The engine has validated the record.
 	return slices.ContainsFunc(set.Siblings, func(s vclock.Sibling) bool {
 		s = paxos.VisibleSibling(s)
-		return !s.Tombstone && len(s.Value) > 0 && s.Dot.Stamp <= cutoff && siblings.Expired(s, at)
+		return !s.Tombstone && len(s.Value) > 0 && s.Dot.Stamp <= maxWriteTimestamp && siblings.Expired(s, at)
 	})
 }

@@ -14,26 +14,28 @@ import (
 // stages lists the stages in order. Their indexes are part of the wire format.
 var stages = [...]struct {
 	name string
-	run  func(j *job, cutoff uint64) error
+	run  func(j *memberJob, cutoff uint64) error
 }{
-	{"contacting members", (*job).begin},
-	{"synchronizing replicas", (*job).synchronize},
-	{"cleaning siblings", (*job).cleanSiblings},
-	{"delivering hints", (*job).awaitHints},
-	{"rewriting files", (*job).rewriteFiles},
+	{"contacting members", (*memberJob).reportStartTimestamp},
+	{"synchronizing replicas", (*memberJob).awaitPurgeable},
+	{"cleaning siblings", (*memberJob).removeDeadSiblings},
+	{"delivering hints", (*memberJob).awaitHintDelivery},
+	{"rewriting files", (*memberJob).rewriteFiles},
 }
 
 // recheckInterval is how often a stage checks the condition that it waits for.
 const recheckInterval = 500 * time.Millisecond
 
-func (j *job) pause() error { return run.Pause(j.ctx, recheckInterval+j.eraser.store.Self.Jitter()) }
+func (j *memberJob) sleepBeforeRecheck() error {
+	return run.Pause(j.ctx, recheckInterval+j.eraser.store.Self.Jitter())
+}
 
-// issueStamp returns a timestamp above lowerBound and above all writes that this node has seen.
-func (j *job) issueStamp(lowerBound uint64) (uint64, error) {
+// issueTimestamp returns a timestamp above lowerBound and above all writes that this node has seen.
+func (j *memberJob) issueTimestamp(lowerBound uint64) (uint64, error) {
 	e := j.eraser
 	for !e.cluster.Ready() {
 		j.setProgress(0, "the node to become ready")
-		if err := j.pause(); err != nil {
+		if err := j.sleepBeforeRecheck(); err != nil {
 			return 0, err
 		}
 	}
@@ -43,25 +45,25 @@ func (j *job) issueStamp(lowerBound uint64) (uint64, error) {
 	return e.store.Clock.Next(j.ctx, lowerBound, run.Now().Add(e.life.MaxRequest))
 }
 
-func (j *job) begin(uint64) error {
+func (j *memberJob) reportStartTimestamp(uint64) error {
 	e := j.eraser
-	stamp, err := j.issueStamp(0)
+	stamp, err := j.issueTimestamp(0)
 	setAside := e.store.SetAsideDir()
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	j.report = report{Stamp: stamp, ArchiveKeep: e.archiveKeep, SetAside: setAside}
+	j.report = stageReport{Stamp: stamp, ArchiveKeep: e.archiveKeep, SetAside: setAside}
 	return err
 }
 
-// synchronize waits until this node may purge everything up to the cutoff, and has dropped the partitions that it no
+// awaitPurgeable waits until this node may purge everything up to the cutoff, and has dropped the partitions that it no
 // longer owns.
-func (j *job) synchronize(cutoff uint64) error {
+func (j *memberJob) awaitPurgeable(cutoffTimestamp uint64) error {
 	e := j.eraser
 	s := e.store
 	// An expired value is purged only when the horizon is in a later millisecond than its deadline.
-	horizon := vclock.NewStamp(vclock.StampTime(cutoff).Add(time.Millisecond))
+	horizon := vclock.NewStamp(vclock.StampTime(cutoffTimestamp).Add(time.Millisecond))
 	// The horizons of an idle cluster stand still. Issuing a timestamp makes them advance, as a write would.
-	if _, err := j.issueStamp(horizon); err != nil {
+	if _, err := j.issueTimestamp(horizon); err != nil {
 		return err
 	}
 	for {
@@ -84,20 +86,20 @@ func (j *job) synchronize(cutoff uint64) error {
 			j.setProgress(done, "moved partitions to be dropped")
 		default:
 			e.mu.Lock()
-			j.intact = &generation
+			j.syncedGeneration = &generation
 			e.mu.Unlock()
 			return nil
 		}
-		if err := j.pause(); err != nil {
+		if err := j.sleepBeforeRecheck(); err != nil {
 			return err
 		}
 	}
 }
 
-// awaitHints waits until the hints of all earlier writes are delivered. That includes writes after the cutoff, because
+// awaitHintDelivery waits until the hints of all earlier writes are delivered. That includes writes after the cutoff, because
 // an owner that had missed a delete may have copied the deleted value into a new record.
-func (j *job) awaitHints(uint64) error {
-	upTo, err := j.issueStamp(0)
+func (j *memberJob) awaitHintDelivery(uint64) error {
+	upTo, err := j.issueTimestamp(0)
 	if err != nil {
 		return err
 	}
@@ -115,13 +117,13 @@ func (j *job) awaitHints(uint64) error {
 			return nil
 		}
 		j.setProgress(0, fmt.Sprintf("%d hints to be delivered", left))
-		if err := j.pause(); err != nil {
+		if err := j.sleepBeforeRecheck(); err != nil {
 			return err
 		}
 	}
 }
 
-func (j *job) rewriteFiles(cutoff uint64) error {
+func (j *memberJob) rewriteFiles(cutoff uint64) error {
 	expiredAt := j.expiryCutoff(cutoff)
 	return j.eraser.store.Erase(j.ctx, lsm.EraseOptions{
 		MustPurge: func(r *lsm.Record) bool {
@@ -140,7 +142,7 @@ func (j *job) rewriteFiles(cutoff uint64) error {
 
 // expiryCutoff returns the time by which a value must have expired to be erased. Timestamps can be far ahead of the
 // wall clock if that was set back.
-func (j *job) expiryCutoff(cutoff uint64) time.Time {
+func (j *memberJob) expiryCutoff(cutoff uint64) time.Time {
 	e := j.eraser
 	return run.Earlier(vclock.StampTime(cutoff), e.cluster.AgreedTime().Add(-e.life.MaxClockOffset))
 }

@@ -85,25 +85,25 @@ func (t *multiStepCall) enqueueStep(step *call) bool {
 }
 
 // end finishes the multi-step call and sends the final reply to every unanswered request.
-func (t *multiStepCall) end(last wire.Reply) {
+func (t *multiStepCall) end(finalReply wire.Reply) {
 	// Only the final reply carries the call's ID. That tells the client that the whole call has ended, and not just
 	// that one of its requests was refused.
-	last.Number = t.q.Number
+	finalReply.Number = t.q.Number
 	t.cancel()
 	t.conn.multiStepCalls.Delete(t.q.Number)
 	t.mu.Lock()
 	t.mu.ended = true
 	t.mu.Unlock()
 	if t.unanswered != nil {
-		t.unanswered.reply(last)
+		t.unanswered.reply(finalReply)
 	}
 	if len(t.steps) > 0 {
-		(<-t.steps).reply(last)
+		(<-t.steps).reply(finalReply)
 	}
 }
 
-// replyAndAwaitStep sends p as an intermediate reply and waits for the client's next request.
-func (t *multiStepCall) replyAndAwaitStep(ctx context.Context, p wire.Reply) (err error) {
+// replyAndAwaitNextRequest sends p as an intermediate reply and waits for the client's next request.
+func (t *multiStepCall) replyAndAwaitNextRequest(ctx context.Context, p wire.Reply) (err error) {
 	if t.unanswered == nil {
 		// An earlier wait for the client has failed, so there is no request to reply to. This is reachable because
 		// Update may run its callback again after an error, if the key has changed.
@@ -162,7 +162,7 @@ func (t *multiStepCall) runSteps(ctx context.Context) wire.Reply {
 				// admitted.
 				return nil, errBusy
 			}
-			if err := t.replyAndAwaitStep(ctx, wire.Reply{Result: wire.Result{Item: it}}); err != nil {
+			if err := t.replyAndAwaitNextRequest(ctx, wire.Reply{Result: wire.Result{Item: it}}); err != nil {
 				return nil, err
 			}
 			t.setMemoryUsage(size + t.unanswered.size)
@@ -210,7 +210,7 @@ func (t *multiStepCall) runAdminOperation(ctx context.Context) wire.Reply {
 			}
 			return errorReply(fmt.Errorf("%w: the node that did the work; a change that has begun goes on without it", errs.Closed))
 		}
-		if err := t.replyAndAwaitStep(ctx, p); err != nil {
+		if err := t.replyAndAwaitNextRequest(ctx, p); err != nil {
 			return errorReply(err)
 		}
 	}

@@ -210,10 +210,10 @@ func (c *call) runOnWorker() {
 }
 
 // adjustRunningTotals adds the call to (n = 1) or removes it from (n = -1) the totals of running calls and bytes.
-func (c *call) adjustRunningTotals(n int64) {
-	c.conn.running.Add(n)
-	c.server.running.Add(n)
-	c.server.bytes.Add(n * c.size)
+func (c *call) adjustRunningTotals(delta int64) {
+	c.conn.running.Add(delta)
+	c.server.running.Add(delta)
+	c.server.bytes.Add(delta * c.size)
 }
 
 // setMemoryUsage changes how many bytes a running call counts towards maxRequestBytes.

@@ -134,11 +134,11 @@ func (wc *watchCache) closeLocked(err error) {
 
 // chargeMemoryLocked adds n bytes to the watch cache's memory usage. If the node's caches then exceed their limit,
 // it drops deleted keys. If that is not enough, it closes this cache or a much larger one.
-func (wc *watchCache) chargeMemoryLocked(n int64) {
+func (wc *watchCache) chargeMemoryLocked(bytes int64) {
 	h := wc.hub
-	wc.bytes += n
-	h.mu.bytes += n
-	if n <= 0 || h.mu.bytes <= h.maxBytes {
+	wc.bytes += bytes
+	h.mu.bytes += bytes
+	if bytes <= 0 || h.mu.bytes <= h.maxBytes {
 		return
 	}
 	for _, other := range h.mu.all {
@@ -185,7 +185,7 @@ func (h *Hub) tooLargeError(bytes int64) error {
 
 // evictDeletedKeysLocked removes deleted and expired keys from the cache, unless an owner has reported a change to
 // them after the given time.
-func (wc *watchCache) evictDeletedKeysLocked(before monotonicTime) {
+func (wc *watchCache) evictDeletedKeysLocked(unchangedSince monotonicTime) {
 	if wc.dead == 0 {
 		return
 	}
@@ -194,7 +194,7 @@ func (wc *watchCache) evictDeletedKeysLocked(before monotonicTime) {
 		switch {
 		case e.hasValue():
 			return false
-		case wc.dirty[e] != nil || e.queued || e.reportedAt > before:
+		case wc.dirty[e] != nil || e.queued || e.reportedAt > unchangedSince:
 			wc.dead++
 			return false
 		}

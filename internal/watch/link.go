@@ -157,7 +157,7 @@ func (l *longPollLink) pauseAfterReply(p *wire.LinkReply, lastPause time.Duratio
 	switch {
 	case len(p.Reports) == 0 || p.More:
 		return 0
-	case l.isRedundantWithLocalStore():
+	case l.pollsOnlyLocallyStoredKeys():
 		return maxLinkPause
 	case p.Skipped:
 		// The owner merged several changes of one key into one report, so the key changes faster than this node
@@ -167,10 +167,10 @@ func (l *longPollLink) pauseAfterReply(p *wire.LinkReply, lastPause time.Duratio
 	return 0
 }
 
-// isRedundantWithLocalStore reports whether the link polls another node only for keys that are also stored locally.
+// pollsOnlyLocallyStoredKeys reports whether the link polls another node only for keys that are also stored locally.
 // The local store then reports most changes first, so the link can poll less often. It must still poll, to find out
 // whether this node has missed writes.
-func (l *longPollLink) isRedundantWithLocalStore() bool {
+func (l *longPollLink) pollsOnlyLocallyStoredKeys() bool {
 	l.hub.mu.Lock()
 	defer l.hub.mu.Unlock()
 	return l.uid != l.hub.store.Self.UID && l.remoteCaches == 0

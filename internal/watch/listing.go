@@ -392,9 +392,9 @@ func (s *watchedOwner) rereadMissingKeysLocked(v *cluster.View, scanned []*entry
 // rereadMissingKeysLocked schedules reads of the live or queued keys that the scan with the given serial number did not
 // return. Such a key may have been deleted and its tombstone purged (rule: watch-missing). Keys for which
 // ownersStoreKey returns false were outside the scan, and are skipped.
-func (wc *watchCache) rereadMissingKeysLocked(serial uint64, since, now monotonicTime, ownersStoreKey func(key string) bool) {
+func (wc *watchCache) rereadMissingKeysLocked(scanSerial uint64, since, now monotonicTime, isInScannedRange func(key string) bool) {
 	for _, e := range wc.entries.all() {
-		if e.lastScanSerial != serial && (e.hasValue() || e.queued) && defences.WatchMissing && ownersStoreKey(e.key) {
+		if e.lastScanSerial != scanSerial && (e.hasValue() || e.queued) && defences.WatchMissing && isInScannedRange(e.key) {
 			wc.markDirtyLocked(e, nil, since, now)
 		}
 	}

@@ -289,7 +289,7 @@ func (l *initialLoad) applyPages(owners []*watchedOwner, pages []owner.ListReply
 		e := f.entries.find(key)
 		adopts := agreed && e == nil && f.lastForgetAt < requestedAt.instant && h.store.Clock.ObserveRecord(&first.Record) == nil
 		if adopts {
-			e = f.addQuorumRecordLocked(key, first.Record, requestedAt.time)
+			e = f.addAgreedRecordLocked(key, first.Record, requestedAt.time)
 			e.reportedAt = now
 		}
 		having := 0
@@ -339,9 +339,9 @@ func peekNextRecord(pages []owner.ListReply) (first *replica.KeyRecord, agreed b
 	return first, agreed
 }
 
-// addQuorumRecordLocked adds a new key to the watch cache without reading it, using a record on which a read quorum
+// addAgreedRecordLocked adds a new key to the watch cache without reading it, using a record on which a read quorum
 // agrees.
-func (wc *watchCache) addQuorumRecordLocked(key string, r replica.Record, at time.Time) *entry {
+func (wc *watchCache) addAgreedRecordLocked(key string, r replica.Record, at time.Time) *entry {
 	e := wc.addEntryLocked(key, true)
 	if wc.ended == nil {
 		// Clone the value so that the entry does not keep the whole page in memory.

@@ -144,7 +144,7 @@ func (wc *watchCache) advanceCaughtUpTimeLocked() {
 		if proven <= wc.asOf || !defences.WatchOpen {
 			break
 		}
-		proven = min(proven, g.since)
+		proven = min(proven, g.earliestAckAt)
 	}
 	wc.asOf = max(wc.asOf, proven)
 }

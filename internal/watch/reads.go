@@ -37,8 +37,8 @@ type ReadResult struct {
 
 // writesMissingFromCache describes the writes that the cached state of a dirty entry may be missing.
 type writesMissingFromCache struct {
-	// since is a lower bound on the time at which any of the missing writes was acknowledged.
-	since monotonicTime
+	// earliestAckAt is a lower bound on the time at which any of the missing writes was acknowledged.
+	earliestAckAt monotonicTime
 	// reported is the union of the versions that owners have reported. The entry stays dirty until a read includes
 	// them all.
 	reported vclock.History
@@ -50,14 +50,14 @@ type writesMissingFromCache struct {
 // noteKeyChangedLocked records that an owner has stored the writes in history, and schedules a read of key if the
 // watch cache lacks them. If history is nil, the key is always read. The since argument is a lower bound on when
 // the writes were stored.
-func (wc *watchCache) noteKeyChangedLocked(key string, history *vclock.History, since, now monotonicTime) {
+func (wc *watchCache) noteKeyChangedLocked(key string, history *vclock.History, earliestWriteTime, now monotonicTime) {
 	e := wc.entries.find(key)
 	if e == nil {
 		e = wc.addEntryLocked(key, false)
 	}
 	if wc.ended == nil {
 		e.readCostBytes = maxReadCostBytes
-		wc.markDirtyLocked(e, history, since, now)
+		wc.markDirtyLocked(e, history, earliestWriteTime, now)
 	}
 }
 
@@ -76,7 +76,7 @@ func (wc *watchCache) addEntryLocked(key string, fromScan bool) *entry {
 
 // markDirtyLocked marks the cached key e as outdated and schedules a read, unless the cache already has all writes
 // in history. A nil history forces the read. The writes were stored no earlier than the time since.
-func (wc *watchCache) markDirtyLocked(e *entry, history *vclock.History, since, now monotonicTime) {
+func (wc *watchCache) markDirtyLocked(e *entry, history *vclock.History, earliestWriteTime, now monotonicTime) {
 	e.reportedAt = now
 	if history != nil && e.history().Covers(*history) {
 		return
@@ -86,10 +86,10 @@ func (wc *watchCache) markDirtyLocked(e *entry, history *vclock.History, since, 
 	}
 	g := wc.dirty[e]
 	if g == nil {
-		g = &writesMissingFromCache{since: since}
+		g = &writesMissingFromCache{earliestAckAt: earliestWriteTime}
 		wc.dirty[e] = g
 	}
-	g.since = max(min(since, g.since), e.readAt)
+	g.earliestAckAt = max(min(earliestWriteTime, g.earliestAckAt), e.readAt)
 	e.dirtyCount++
 	wc.quietUntil = 0
 	if history == nil {
@@ -286,7 +286,7 @@ func expiredAt(old *State[ReadResult], r ReadResult) int64 {
 // A quorum read can miss a write that only one owner has stored so far. The cache cannot simply wait for a second
 // owner to report that write: the second owner could store it, complete the write's quorum, and become unreachable
 // before reporting.
-func (wc *watchCache) finishReadLocked(e *entry, readStart monotonicTime, reportedMeanwhile bool) {
+func (wc *watchCache) finishReadLocked(e *entry, readStart monotonicTime, changedDuringRead bool) {
 	e.queued = false
 	e.readAt = readStart
 	if wc.ended != nil {
@@ -294,15 +294,15 @@ func (wc *watchCache) finishReadLocked(e *entry, readStart monotonicTime, report
 	}
 	// g is not nil: only dirty entries are read, and only this function marks them clean.
 	g := wc.dirty[e]
-	g.since = max(g.since, readStart)
-	g.mustRead = g.mustRead && reportedMeanwhile
+	g.earliestAckAt = max(g.earliestAckAt, readStart)
+	g.mustRead = g.mustRead && changedDuringRead
 	switch {
-	case !g.mustRead && (e.history().Covers(g.reported) || (!defences.WatchCover && !reportedMeanwhile)):
+	case !g.mustRead && (e.history().Covers(g.reported) || (!defences.WatchCover && !changedDuringRead)):
 		delete(wc.dirty, e)
 		if len(wc.dirty) == 0 {
 			wc.dirty = nil // Go maps do not shrink, so release the memory.
 		}
-	case reportedMeanwhile:
+	case changedDuringRead:
 		wc.queueReadLocked(e)
 	}
 }

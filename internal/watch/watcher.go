@@ -147,7 +147,7 @@ func (w *Watcher) takeUpdate(n *Update[ReadResult]) (entries []*entry, ok bool, 
 	if w.begun {
 		n.AsOf = h.origin.Add(f.asOf)
 	}
-	loads := w.isLoadingNoticeDueLocked(now)
+	loads := w.shouldReportStillLoadingLocked(now)
 	if loads {
 		w.notifiedAt = now
 	}
@@ -180,8 +180,8 @@ func (w *Watcher) isStaleLocked(now monotonicTime) bool {
 	return now-max(w.cache.asOf, w.start) > StaleAfter && (w.begun || !w.cache.isLoadingLocked(now))
 }
 
-// isLoadingNoticeDueLocked reports whether it is time to tell the consumer that the initial load is still running.
-func (w *Watcher) isLoadingNoticeDueLocked(now monotonicTime) bool {
+// shouldReportStillLoadingLocked reports whether it is time to tell the consumer that the initial load is still running.
+func (w *Watcher) shouldReportStillLoadingLocked(now monotonicTime) bool {
 	return !w.begun && now-w.notifiedAt >= minHeartbeatInterval && w.cache.isLoadingLocked(now)
 }
 
@@ -196,7 +196,7 @@ func (w *Watcher) isCaughtUpEventDueLocked(now monotonicTime) bool {
 }
 
 func (w *Watcher) hasUpdateLocked(now monotonicTime) bool {
-	return w.isCaughtUpEventDueLocked(now) || w.isLoadingNoticeDueLocked(now) || (!w.stale && w.isStaleLocked(now))
+	return w.isCaughtUpEventDueLocked(now) || w.shouldReportStillLoadingLocked(now) || (!w.stale && w.isStaleLocked(now))
 }
 
 // FilterOf returns the filter for a watch's options. An empty argument means that the option was not set.
@@ -215,19 +215,19 @@ func FilterOf(key, prefix, scanCursor string) (wire.Filter, error) {
 // LevelOf returns the consistency level for a watch's reads, given the number of owners per key. A requested level
 // must be a majority or more. The default is readLevel, raised to a quorum if necessary so that reads overlap with
 // writes.
-func LevelOf(requested, readLevel coord.Level, owners int) (coord.Level, error) {
+func LevelOf(requested, defaultReadLevel coord.Level, replicasPerKey int) (coord.Level, error) {
 	fits := func(l coord.Level) bool {
 		return l == coord.Quorum || l == coord.All || l == coord.LocalQuorum || l == coord.EachQuorum ||
-			(l > coord.AtLeast && int(l-coord.AtLeast) > owners/2)
+			(l > coord.AtLeast && int(l-coord.AtLeast) > replicasPerKey/2)
 	}
 	switch {
 	case fits(requested):
 		return requested, nil
 	case requested != coord.Default:
 		return requested, errs.Invalidf("a watch cannot read at the level %q; use quorum, local quorum, each quorum or all", requested)
-	case fits(readLevel):
-		return readLevel, nil
-	case readLevel == coord.LocalOne:
+	case fits(defaultReadLevel):
+		return defaultReadLevel, nil
+	case defaultReadLevel == coord.LocalOne:
 		return coord.LocalQuorum, nil
 	}
 	return coord.Quorum, nil

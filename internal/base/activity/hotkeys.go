@@ -37,22 +37,22 @@ type HotKeys struct {
 	calls     atomic.Uint64
 	endPeriod *time.Timer
 	started   time.Time
-	shards    [shards]hotShard
+	shards    [shards]hotKeyShard
 }
 
-// A hotShard tracks the names whose hashes select it. Its lock guards all fields.
-type hotShard struct {
+// A hotKeyShard tracks the names whose hashes select it. Its lock guards all fields.
+type hotKeyShard struct {
 	sync.Mutex
 	interval int64 // the number of the latest interval
 	hashes   [shardEntries]uint64
 	// The entry with the lowest priority is replaced. Its successor inherits the priority but not the counts, so
 	// that it has time to prove itself and its rates are not overstated.
 	priorities [shardEntries]uint64
-	entries    [shardEntries]hotEntry
+	entries    [shardEntries]hotKeyEntry
 }
 
-// A hotEntry holds a name and its calls. The name is stored inline to avoid an allocation.
-type hotEntry struct {
+// A hotKeyEntry holds a name and its calls. The name is stored inline to avoid an allocation.
+type hotKeyEntry struct {
 	counts           [intervals]callCounts
 	kind             string
 	groupEnd, keyEnd int
@@ -106,8 +106,8 @@ func (h *HotKeys) addToGroup(uptime time.Duration, group report.Text, calls call
 func (h *HotKeys) add(uptime time.Duration, hash uint64, name *report.Name, calls callCounts) {
 	s := &h.shards[hash%shards]
 	s.Lock()
-	s.advanceLocked(uptime)
-	i := s.findOrLowestLocked(hash)
+	s.expireOldCountsLocked(uptime)
+	i := s.findEntryOrVictimLocked(hash)
 	e := &s.entries[i]
 	if s.hashes[i] != hash {
 		s.hashes[i] = hash
@@ -120,8 +120,8 @@ func (h *HotKeys) add(uptime time.Duration, hash uint64, name *report.Name, call
 	s.Unlock()
 }
 
-// findOrLowestLocked returns the index of the entry with the given hash, or else of the entry to replace.
-func (s *hotShard) findOrLowestLocked(hash uint64) (lowest int) {
+// findEntryOrVictimLocked returns the index of the entry with the given hash, or else of the entry to replace.
+func (s *hotKeyShard) findEntryOrVictimLocked(hash uint64) (lowest int) {
 	for i := range s.hashes {
 		if s.hashes[i] == hash {
 			return i
@@ -133,9 +133,9 @@ func (s *hotShard) findOrLowestLocked(hash uint64) (lowest int) {
 	return lowest
 }
 
-// advanceLocked forgets the calls of expired intervals. It resets each priority to the calls that remain, so that
+// expireOldCountsLocked forgets the calls of expired intervals. It resets each priority to the calls that remain, so that
 // keys which are no longer busy make way.
-func (s *hotShard) advanceLocked(uptime time.Duration) {
+func (s *hotKeyShard) expireOldCountsLocked(uptime time.Duration) {
 	now := int64(uptime / intervalLength)
 	if now <= s.interval {
 		return
@@ -151,7 +151,7 @@ func (s *hotShard) advanceLocked(uptime time.Duration) {
 	s.interval = now
 }
 
-func (e *hotEntry) reset(name *report.Name) {
+func (e *hotKeyEntry) reset(name *report.Name) {
 	clear(e.counts[:])
 	e.kind = name.Kind
 	e.groupEnd = copy(e.text[:], name.Group)
@@ -159,7 +159,7 @@ func (e *hotEntry) reset(name *report.Name) {
 	e.truncated = e.keyEnd < len(name.Group)+len(name.Key)
 }
 
-func (e *hotEntry) totals() (reads, writes uint64) {
+func (e *hotKeyEntry) totals() (reads, writes uint64) {
 	for _, c := range e.counts {
 		reads += uint64(c.reads)
 		writes += uint64(c.writes)
@@ -168,7 +168,7 @@ func (e *hotEntry) totals() (reads, writes uint64) {
 }
 
 // Rates returns the tracked keys and groups that the reader may see, by hash. The hash tells truncated names apart.
-func (h *HotKeys) Rates(reader Readable) map[uint64]report.HotKey {
+func (h *HotKeys) Rates(readablePrefixes Readable) map[uint64]report.HotKey {
 	uptime := run.Since(h.started)
 	window := min(uptime, (intervals-1)*intervalLength+uptime%intervalLength)
 	seconds := max(window.Seconds(), 1)
@@ -176,13 +176,13 @@ func (h *HotKeys) Rates(reader Readable) map[uint64]report.HotKey {
 	for n := range h.shards {
 		s := &h.shards[n]
 		s.Lock()
-		s.advanceLocked(uptime)
+		s.expireOldCountsLocked(uptime)
 		for i := range s.entries {
 			e := &s.entries[i]
 			reads, writes := e.totals()
 			text := report.Text(e.text[:e.keyEnd])
 			name := report.Name{Kind: e.kind, Group: text[:e.groupEnd], Key: text[e.groupEnd:], Truncated: e.truncated}
-			if reads+writes > 0 && reader.Allows(name) {
+			if reads+writes > 0 && readablePrefixes.Allows(name) {
 				rates[s.hashes[i]] = report.HotKey{
 					Name:            name,
 					ReadsPerSecond:  float64(reads) / seconds,

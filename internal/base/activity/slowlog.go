@@ -22,10 +22,10 @@ const (
 // The zero value is ready to use.
 type SlowLog struct {
 	// Calls that fail at once have their own ring, because they would displace the slow calls within milliseconds.
-	slow, failed callRing
+	slow, failed callRingBuffer
 }
 
-type callRing struct {
+type callRingBuffer struct {
 	added atomic.Uint64
 	calls [maxLoggedCalls]atomic.Pointer[report.SlowCall]
 }
@@ -41,15 +41,15 @@ func (l *SlowLog) Add(call report.SlowCall) {
 }
 
 // Recent returns the recent calls, without the names that the reader may not see.
-func (l *SlowLog) Recent(now time.Time, reader Readable) (calls []report.SlowCall) {
-	for _, r := range []*callRing{&l.slow, &l.failed} {
+func (l *SlowLog) Recent(now time.Time, readablePrefixes Readable) (calls []report.SlowCall) {
+	for _, r := range []*callRingBuffer{&l.slow, &l.failed} {
 		for i := range r.calls {
 			stored := r.calls[i].Load()
 			if stored == nil || now.Sub(stored.Time) > maxCallAge {
 				continue
 			}
 			call := *stored
-			if call.Kind != "" && !reader.Allows(call.Name) {
+			if call.Kind != "" && !readablePrefixes.Allows(call.Name) {
 				call.Name = report.Name{Kind: report.Hidden}
 			}
 			calls = append(calls, call)

@@ -30,11 +30,13 @@ var (
 )
 
 // Member returns the cause of a wait for another member's answer.
-func Member(id string) Cause { return Cause{stage: "member ", member: id} }
+func Member(awaitedMemberID string) Cause { return Cause{stage: "member ", member: awaitedMemberID} }
 
 // Promise returns the cause of a wait for a member's Paxos promise. The reply does not say whether the member was
 // slow or had promised the key to another call.
-func Promise(id string) Cause { return Cause{stage: "other calls on the key, or member ", member: id} }
+func Promise(awaitedAcceptorID string) Cause {
+	return Cause{stage: "other calls on the key, or member ", member: awaitedAcceptorID}
+}
 
 func (c Cause) String() string { return c.stage + c.member }
 
@@ -44,25 +46,25 @@ func (c Cause) String() string { return c.stage + c.member }
 type Waits struct {
 	shards [shards]struct {
 		sync.Mutex
-		waits [2 * shardEntries]wait
+		waits [2 * shardEntries]recordedWait
 	}
 }
 
-type wait struct {
+type recordedWait struct {
 	token    uint64
 	cause    Cause
 	from, to time.Time
 }
 
 // NoteIfLong records that a call on key has waited since the given time, if that is at least MinWait ago.
-func (w *Waits) NoteIfLong(key string, cause Cause, since time.Time) {
-	if run.Since(since) >= MinWait {
-		w.Note(key, cause, since)
+func (w *Waits) NoteIfLong(key string, cause Cause, waitStart time.Time) {
+	if run.Since(waitStart) >= MinWait {
+		w.Note(key, cause, waitStart)
 	}
 }
 
 // Note records a wait of any length. It is for retries, whose short waits add up.
-func (w *Waits) Note(key string, cause Cause, since time.Time) {
+func (w *Waits) Note(key string, cause Cause, waitStart time.Time) {
 	token := ring.Token(key)
 	s := &w.shards[token%shards]
 	s.Lock()
@@ -70,8 +72,8 @@ func (w *Waits) Note(key string, cause Cause, since time.Time) {
 	oldest := &s.waits[0]
 	for i := range s.waits {
 		old := &s.waits[i]
-		if old.token == token && old.cause == cause && since.Sub(old.to) < MinWait {
-			old.from = run.Earlier(old.from, since)
+		if old.token == token && old.cause == cause && waitStart.Sub(old.to) < MinWait {
+			old.from = run.Earlier(old.from, waitStart)
 			old.to = run.Now()
 			return
 		}
@@ -79,7 +81,7 @@ func (w *Waits) Note(key string, cause Cause, since time.Time) {
 			oldest = old
 		}
 	}
-	*oldest = wait{token, cause, since, run.Now()}
+	*oldest = recordedWait{token, cause, waitStart, run.Now()}
 }
 
 // A Delay is the time that a call has spent on one cause.
@@ -89,25 +91,25 @@ type Delay struct {
 }
 
 // Since returns the parts of the waits on key that lie after the given time.
-func (w *Waits) Since(key string, began time.Time) (delays []Delay) {
+func (w *Waits) Since(key string, callStart time.Time) (delays []Delay) {
 	token := ring.Token(key)
 	s := &w.shards[token%shards]
 	s.Lock()
 	defer s.Unlock()
 	for i := range s.waits {
-		if old := &s.waits[i]; old.token == token && old.to.After(began) {
-			delays = append(delays, Delay{old.cause, min(old.to.Sub(old.from), old.to.Sub(began))})
+		if old := &s.waits[i]; old.token == token && old.to.After(callStart) {
+			delays = append(delays, Delay{old.cause, min(old.to.Sub(old.from), old.to.Sub(callStart))})
 		}
 	}
 	return delays
 }
 
 // MainCauses names the causes that explain a considerable part of a call's duration, longest first.
-func MainCauses(took time.Duration, delays []Delay) (names []string) {
+func MainCauses(callDuration time.Duration, delays []Delay) (names []string) {
 	var sums []Delay
 	for _, d := range delays {
 		// The caller's function and leases make others wait too, so further delays on the key are their effects.
-		if (d.Cause == Function || d.Cause == Lease) && d.Took > took*2/3 {
+		if (d.Cause == Function || d.Cause == Lease) && d.Took > callDuration*2/3 {
 			return []string{d.Cause.String()}
 		}
 		d.Cause.isLease = false
@@ -119,7 +121,7 @@ func MainCauses(took time.Duration, delays []Delay) (names []string) {
 	}
 	slices.SortStableFunc(sums, func(a, b Delay) int { return cmp.Compare(b.Took, a.Took) })
 	for _, sum := range sums {
-		if sum.Took > took/5 {
+		if sum.Took > callDuration/5 {
 			names = append(names, sum.Cause.String())
 		}
 	}

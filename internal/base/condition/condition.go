@@ -32,8 +32,8 @@ const (
 )
 
 // Warning returns a condition of level Warn.
-func Warning(name, begin, end string, advice error) Condition {
-	return Condition{Name: name, Begin: begin, End: end, Advice: advice, Level: slog.LevelWarn}
+func Warning(name, beginMessage, endMessage string, advice error) Condition {
+	return Condition{Name: name, Begin: beginMessage, End: endMessage, Advice: advice, Level: slog.LevelWarn}
 }
 
 // At returns c with another level.
@@ -43,16 +43,16 @@ func (c Condition) At(level slog.Level) Condition {
 }
 
 // After returns c with a grace period.
-func (c Condition) After(grace time.Duration) Condition {
-	c.Grace = grace
+func (c Condition) After(gracePeriod time.Duration) Condition {
+	c.Grace = gracePeriod
 	return c
 }
 
 // Of returns c as a condition of the given member, whose name then starts both messages.
-func (c Condition) Of(member string) Condition {
-	c.Member = member
-	c.Begin = member + " " + c.Begin
-	c.End = member + " " + c.End
+func (c Condition) Of(memberID string) Condition {
+	c.Member = memberID
+	c.Begin = memberID + " " + c.Begin
+	c.End = memberID + " " + c.End
 	return c
 }
 

@@ -6,9 +6,9 @@ import "sync"
 type Workers struct {
 	// slots holds one element per running goroutine, so its capacity limits their number.
 	slots chan struct{}
-	// idleSlots is a separate semaphore for goroutines that spend most of their time blocked, so that they do not
+	// blockedSlots is a separate semaphore for goroutines that spend most of their time blocked, so that they do not
 	// use up the regular slots.
-	idleSlots chan struct{}
+	blockedSlots chan struct{}
 
 	// mu ensures that no function starts after Wait has begun.
 	mu    sync.Mutex
@@ -17,18 +17,18 @@ type Workers struct {
 }
 
 const (
-	// maxIdleRequests is the number of extra goroutines for requests that spend most of their time blocked. It is
+	// maxBlockedRequests is the number of extra goroutines for requests that spend most of their time blocked. It is
 	// large because, during a membership change, all requests in flight may have to wait for the new configuration
 	// at once.
-	maxIdleRequests = 4096
-	// maxIdleRequestBytes is the largest request to which RunBlockingRequest applies its higher concurrency limit. It
+	maxBlockedRequests = 4096
+	// maxBlockedRequestBytes is the largest request to which RunBlockingRequest applies its higher concurrency limit. It
 	// bounds the memory that blocked requests hold.
-	maxIdleRequestBytes = 4 << 10
+	maxBlockedRequestBytes = 4 << 10
 )
 
 // NewWorkers returns a Workers that runs up to limit functions concurrently.
 func NewWorkers(limit int) *Workers {
-	return &Workers{slots: make(chan struct{}, limit), idleSlots: make(chan struct{}, maxIdleRequests)}
+	return &Workers{slots: make(chan struct{}, limit), blockedSlots: make(chan struct{}, maxBlockedRequests)}
 }
 
 // Run starts fn in a new goroutine. It returns false if the limit is reached or Wait has been called. It never
@@ -36,9 +36,9 @@ func NewWorkers(limit int) *Workers {
 func (w *Workers) Run(fn func()) bool { return w.tryStart(w.slots, fn) }
 
 // RunBlockingRequest is like Run, for a request that will spend most of its time blocked. Such a request costs little if
-// it is small, so up to maxIdleRequests of them may run in addition to the normal limit.
+// it is small, so up to maxBlockedRequests of them may run in addition to the normal limit.
 func (w *Workers) RunBlockingRequest(requestBytes int, fn func()) bool {
-	return (requestBytes <= maxIdleRequestBytes && w.tryStart(w.idleSlots, fn)) || w.Run(fn)
+	return (requestBytes <= maxBlockedRequestBytes && w.tryStart(w.blockedSlots, fn)) || w.Run(fn)
 }
 
 func (w *Workers) tryStart(slots chan struct{}, fn func()) bool {

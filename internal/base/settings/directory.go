@@ -29,15 +29,15 @@ func ResolveDir(log *slog.Logger, fsys vfs.FS, given string) string {
 // findMisplacedNetworkDir works around a Windows bug of versions up to 0.5.0, which stored the files for
 // //nas/share/app in \nas\share\app on the current drive. It returns that local directory if it has files and the
 // network share has none, and "" otherwise.
-func findMisplacedNetworkDir(system filename.Syntax, fsys vfs.FS, given, full string) string {
-	wasMisread := strings.HasPrefix(system.Volume(full), `\\`) && !strings.HasPrefix(given, `\\`)
+func findMisplacedNetworkDir(system filename.Syntax, fsys vfs.FS, givenPath, absPath string) string {
+	wasMisread := strings.HasPrefix(system.Volume(absPath), `\\`) && !strings.HasPrefix(givenPath, `\\`)
 	if !wasMisread {
 		return ""
 	}
-	former := path.Clean(strings.ReplaceAll(full, `\`, "/"))
+	former := path.Clean(strings.ReplaceAll(absPath, `\`, "/"))
 	// Treat a directory that cannot be listed as empty.
 	there, _ := fsys.List(former)
-	here, _ := fsys.List(full)
+	here, _ := fsys.List(absPath)
 	if len(there) == 0 || len(here) > 0 {
 		return ""
 	}

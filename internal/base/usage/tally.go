@@ -28,7 +28,7 @@ const (
 
 // A Tally accumulates sizes. Each of its tables grows to twice its limit, and then drops its smallest entries.
 type Tally struct {
-	under       string
+	keyPrefix   string
 	total       report.Size
 	prefixes    map[report.Text]*report.Size // a text longer than report.MaxNameBytes is truncated
 	prefixBytes int
@@ -48,8 +48,8 @@ type Group struct {
 }
 
 // NewTally returns a Tally of the keys and groups whose names begin with under.
-func NewTally(under string) *Tally {
-	return &Tally{under: under, prefixes: map[report.Text]*report.Size{}}
+func NewTally(keyPrefix string) *Tally {
+	return &Tally{keyPrefix: keyPrefix, prefixes: map[report.Text]*report.Size{}}
 }
 
 func addSize(sum *report.Size, s report.Size) {
@@ -64,13 +64,13 @@ func scaleSize(s report.Size, factor float64) report.Size {
 // Add counts a live key. It does not retain the name's memory.
 func (t *Tally) Add(token uint64, name report.Name, bytes int64) {
 	text := activity.MatchedText(name)
-	rest, ok := strings.CutPrefix(string(text), t.under)
+	rest, ok := strings.CutPrefix(string(text), t.keyPrefix)
 	if !ok {
 		return
 	}
 	size := report.Size{Keys: 1, Bytes: bytes}
 	addSize(&t.total, size)
-	end := len(t.under) + strings.IndexAny(rest, "/:") + 1
+	end := len(t.keyPrefix) + strings.IndexAny(rest, "/:") + 1
 	t.addPrefix(text[:min(end, report.MaxNameBytes+1)], size)
 	t.addKey(report.NamedSize{Name: name, Size: size})
 	if name.Kind == report.GroupKey {
@@ -153,7 +153,7 @@ func (t *Tally) addGroup(g Group) {
 }
 
 // trimGroups merges the entries of each group, and keeps the first group, the last group and the n largest.
-func (t *Tally) trimGroups(n int) {
+func (t *Tally) trimGroups(limit int) {
 	type identity struct {
 		text  report.Text
 		token uint32
@@ -169,23 +169,23 @@ func (t *Tally) trimGroups(n int) {
 			merged = append(merged, g)
 		}
 	}
-	if last := len(merged) - 1; last > n+1 {
+	if last := len(merged) - 1; last > limit+1 {
 		slices.SortFunc(merged[1:last], func(a, b Group) int { return largestFirst(a.NamedSize, b.NamedSize) })
-		merged = slices.Delete(merged, n+1, last)
+		merged = slices.Delete(merged, limit+1, last)
 	}
 	t.groups = merged
 }
 
 // ScaleGroups extrapolates each group from the sampled share of its token range, which coverage returns. Scaling a
 // group like the sample as a whole would inflate every small group that happened to be read.
-func (t *Tally) ScaleGroups(coverage func(lo, hi uint64) float64) {
+func (t *Tally) ScaleGroups(sampledFraction func(lo, hi uint64) float64) {
 	t.trimGroups(maxSampledGroups)
 	for i := range t.groups {
 		g := &t.groups[i]
 		lo := uint64(g.Range) << 32
 		// A few keys say little about the rest of their group, so they count only for themselves.
 		if g.Keys >= minKeysToScale {
-			g.Size = scaleSize(g.Size, 1/coverage(lo, lo|math.MaxUint32))
+			g.Size = scaleSize(g.Size, 1/sampledFraction(lo, lo|math.MaxUint32))
 		}
 	}
 }

@@ -181,10 +181,10 @@ func (m *Mover) adviseRestore(ctx context.Context, s *pollResult) error {
 
 // requestDataLossReports asks all members in which partitions they have lost data, and returns a function that
 // waits for the replies. key is "*" for all losses, or syncedLossesKey for losses of synced data only.
-func (m *Mover) requestDataLossReports(v *cluster.View, key string) func(context.Context) []replica.Report {
+func (m *Mover) requestDataLossReports(v *cluster.View, lossFilter string) func(context.Context) []replica.Report {
 	own := make(chan cluster.Answer, 1)
-	wait := m.cluster.AskAll(v, replica.OpReport, []byte(key), own, run.Now().Add(lossReportTimeout))
-	own <- cluster.Answer{Body: m.encodeLocalReport(v, []byte(key))}
+	wait := m.cluster.AskAll(v, replica.OpReport, []byte(lossFilter), own, run.Now().Add(lossReportTimeout))
+	own <- cluster.Answer{Body: m.encodeLocalReport(v, []byte(lossFilter))}
 	return func(ctx context.Context) (reports []replica.Report) {
 		for _, a := range wait(ctx) {
 			// A member that does not answer is assumed to have lost nothing.

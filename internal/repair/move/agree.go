@@ -40,8 +40,8 @@ func (m *Mover) clusterViewIfMember() (*cluster.View, error) {
 
 // pollForMajority polls the members, and retries a few times if a majority of voters or any member in ids does not
 // answer. It returns the last poll and the members in ids that never answered. It fails if no majority answers.
-func (m *Mover) pollForMajority(ctx context.Context, ids []string) (s *pollResult, unresponsive []string, err error) {
-	unresponsive = ids
+func (m *Mover) pollForMajority(ctx context.Context, awaitedIDs []string) (s *pollResult, unresponsive []string, err error) {
+	unresponsive = awaitedIDs
 	for n := 1; ; n++ {
 		v, err := m.clusterViewIfMember()
 		err = cmp.Or(run.ContextErr(ctx), err)

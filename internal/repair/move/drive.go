@@ -61,12 +61,12 @@ func (m *Mover) driveLoop() {
 
 // nextEpochToPropose returns the epoch that this node should propose now, or nil. age is how long it has known the
 // current epoch.
-func (m *Mover) nextEpochToPropose(v *cluster.View, age time.Duration) *topology.Epoch {
+func (m *Mover) nextEpochToPropose(v *cluster.View, epochAge time.Duration) *topology.Epoch {
 	if next := m.epochToResumeDeferredJoins(v); next != nil {
 		return next
 	}
 	rank := rankAmongProposers(v)
-	hasTurn := rank >= 0 && age >= time.Duration(rank)*m.store.Keys.SyncTime.ScaleTimeout(proposerStagger)
+	hasTurn := rank >= 0 && epochAge >= time.Duration(rank)*m.store.Keys.SyncTime.ScaleTimeout(proposerStagger)
 	if !hasTurn || !m.cluster.IsDirectoryTrusted() || m.cluster.IsClockWrong() {
 		return nil
 	}
@@ -74,7 +74,7 @@ func (m *Mover) nextEpochToPropose(v *cluster.View, age time.Duration) *topology
 		return nil
 	}
 	s := m.pollMembers(m.life.Context(), v)
-	switch next, _, err := s.planRoles(); {
+	switch next, _, err := s.planOwnersAndStandbys(); {
 	case next != nil && !v.Roles:
 		// Choosing owners automatically needs a newer cluster format, so this proposal includes the upgrade. If a
 		// member's software is too old for it, carry on with ordinary rebalancing.
@@ -85,14 +85,14 @@ func (m *Mover) nextEpochToPropose(v *cluster.View, age time.Duration) *topology
 	case next != nil || err != nil:
 		return next
 	}
-	if v.Move == nil && v.Policy.Owners > 0 && age < minJoinBatchDelay {
+	if v.Move == nil && v.Policy.Owners > 0 && epochAge < minJoinBatchDelay {
 		// Wait a moment, so that a single rebalancing replaces all the owners that shut down together.
 		return nil
 	}
 	for i, r := range s.reports {
 		joins := v.Standing(i).Joining && !v.Standing(i).Leaving
-		mayBecomeFit := age < maxJoinBatchDelay && !r.Dead && !r.Fit()
-		if v.Move == nil && joins && (age < minJoinBatchDelay || mayBecomeFit) {
+		mayBecomeFit := epochAge < maxJoinBatchDelay && !r.Dead && !r.Fit()
+		if v.Move == nil && joins && (epochAge < minJoinBatchDelay || mayBecomeFit) {
 			return nil
 		}
 	}

@@ -94,8 +94,8 @@ func ownersToStreamFrom(v *cluster.View, p int) []cluster.Target {
 // findRelayInDataCentre returns the node that relays partition p within this data centre. The relay is a new owner that
 // fetches p from the remote data centre and serves it to the other new owners, so that the data crosses the WAN
 // once. ok is false if an old owner is nearby, or if this node is the relay.
-func (x *partitionStreamer) findRelayInDataCentre(p int, old []cluster.Target) (relay cluster.Target, ok bool) {
-	if x.damaged.Has(p) || slices.ContainsFunc(old, func(t cluster.Target) bool { return t.Near }) {
+func (x *partitionStreamer) findRelayInDataCentre(p int, oldOwners []cluster.Target) (relay cluster.Target, ok bool) {
+	if x.damaged.Has(p) || slices.ContainsFunc(oldOwners, func(t cluster.Target) bool { return t.Near }) {
 		return relay, false
 	}
 	near := slices.DeleteFunc(x.view.Targets(nil, p), func(t cluster.Target) bool { return !t.Near || !t.Incoming })

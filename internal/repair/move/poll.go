@@ -50,10 +50,10 @@ type pollResult struct {
 
 // encodeLocalReport encodes this node's status for a member that polls it, including its streaming progress and any
 // lost data.
-func (m *Mover) encodeLocalReport(v *cluster.View, key []byte) []byte {
+func (m *Mover) encodeLocalReport(v *cluster.View, lossFilter []byte) []byte {
 	r := replica.Report{Reply: m.store.ReplyHeader(replica.OK), Incomplete: m.store.Damage.IncompletePartitions()}
 	r.Epoch = v.Number
-	if string(key) == syncedLossesKey {
+	if string(lossFilter) == syncedLossesKey {
 		r.Incomplete = m.store.Damage.PartitionsMissingSyncedData()
 	}
 	pending := m.store.Moves.PartitionsToStream(v.Place)

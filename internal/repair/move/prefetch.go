@@ -254,16 +254,16 @@ type tokenDensityEstimator struct {
 // addPageSample updates the estimate with one page. If the page filled up before the end of its token range (endedEarly), the
 // estimate was wrong, and the earlier samples are discarded. bytes is capped at the requested size, because an
 // oversized record still takes only one page.
-func (d *tokenDensityEstimator) addPageSample(tokens, bytes, asked uint64, endedEarly bool) {
+func (d *tokenDensityEstimator) addPageSample(tokenSpan, bytes, requestedBytes uint64, endedEarly bool) {
 	const (
 		kept     = 0.75
 		recovery = 1.02
 	)
-	bytes = min(bytes, asked)
+	bytes = min(bytes, requestedBytes)
 	if endedEarly {
 		*d = tokenDensityEstimator{fullPageBytes: float64(max(bytes, minSplitPageBytes))}
 	}
-	d.tokens = kept*d.tokens + float64(tokens)
+	d.tokens = kept*d.tokens + float64(tokenSpan)
 	d.bytes = kept*d.bytes + float64(bytes)
 	d.fullPageBytes = min(recovery*d.fullPageBytes, pageBytes)
 }

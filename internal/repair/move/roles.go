@@ -130,10 +130,10 @@ func (s *pollResult) fleetMembers() ([]fleet.Member, error) {
 	return members, nil
 }
 
-// planRoles decides from the members' status reports which of them should store data and which should stand by. It
+// planOwnersAndStandbys decides from the members' status reports which of them should store data and which should stand by. It
 // returns the epoch to propose, if any. The result named waiting explains why a necessary change cannot be made
 // yet.
-func (s *pollResult) planRoles() (next *topology.Epoch, waiting, err error) {
+func (s *pollResult) planOwnersAndStandbys() (next *topology.Epoch, waitReason, err error) {
 	members, err := s.fleetMembers()
 	if err != nil {
 		return nil, nil, err
@@ -156,7 +156,7 @@ func (m *Mover) explainWhyOwnerNotReplaced(ctx context.Context, v *cluster.View)
 	}
 	ctx, cancel := context.WithTimeout(ctx, progressTimeout+m.cluster.ExtraNetworkDelay(v))
 	defer cancel()
-	_, waiting, err := m.pollMembers(ctx, v).planRoles()
+	_, waiting, err := m.pollMembers(ctx, v).planOwnersAndStandbys()
 	return cmp.Or(err, waiting, m.warnOfPolicyMismatch(v))
 }
 
@@ -280,14 +280,14 @@ func (m *Mover) advanceShutdown(ctx context.Context, v *cluster.View, checkSafe 
 	}
 	switch fleet.NextShutdownStep(v.Epoch, self, m.stopID.Load(), func(i int) bool { return v.Nodes[i].Up() }) {
 	case fleet.Announce:
-		if next, _, _ := m.pollMembers(ctx, v).planRoles(); next != nil && m.cluster.IsDirectoryTrusted() {
+		if next, _, _ := m.pollMembers(ctx, v).planOwnersAndStandbys(); next != nil && m.cluster.IsDirectoryTrusted() {
 			// Ignore the error. If the proposal fails, the shutdown loop repeats this step.
 			_ = m.cluster.ProposeEpoch(ctx, v, next)
 		}
 		return errors.New("most owners have yet to agree that it stops")
 	case fleet.HandOver:
 		s := m.pollMembers(ctx, v)
-		_, waiting, _ := s.planRoles()
+		_, waiting, _ := s.planOwnersAndStandbys()
 		p := s.progress(wording.For(ctx))
 		return fmt.Errorf("it has not handed its data over: %w",
 			cmp.Or(waiting, errors.New(cmp.Or(p.Waiting, fmt.Sprintf("%d of %d replicas are copied", p.Partitions, p.Total)))))

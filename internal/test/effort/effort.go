@@ -38,7 +38,9 @@ func Long(t testing.TB) {
 
 // Given reports whether any of the named flags was set on the command line. Name kvtest's flags without their
 // "kvtest." prefix.
-func Given(names ...string) (given bool) {
-	flag.Visit(func(f *flag.Flag) { given = given || slices.Contains(names, strings.TrimPrefix(f.Name, "kvtest.")) })
-	return given
+func Given(flagNames ...string) (anySet bool) {
+	flag.Visit(func(f *flag.Flag) {
+		anySet = anySet || slices.Contains(flagNames, strings.TrimPrefix(f.Name, "kvtest."))
+	})
+	return anySet
 }

@@ -111,12 +111,12 @@ func Scrub(db *kvstore.DB) error {
 
 // MarkPartitionLost marks the key's partition as lost on the node, without deleting any data. It returns how many
 // of the other keys are in that partition.
-func MarkPartitionLost(db *kvstore.DB, key string, others ...string) (with int, err error) {
+func MarkPartitionLost(db *kvstore.DB, key string, others ...string) (othersInPartition int, err error) {
 	r := Cluster(db).View().Ring
 	p := r.Partition(ring.Token(key))
 	for _, other := range others {
 		if other != key && r.Partition(ring.Token(other)) == p {
-			with++
+			othersInPartition++
 		}
 	}
 	lo, hi := r.Range(p)
@@ -124,7 +124,7 @@ func MarkPartitionLost(db *kvstore.DB, key string, others ...string) (with int, 
 		return 0, err
 	}
 	Store(db).Damage.NoteCorruption(lsm.Range{})
-	return with, nil
+	return othersInPartition, nil
 }
 
 // DeleteAndPurge deletes key on a single-node cluster as if another owner had sent the delete, and then purges the

@@ -25,7 +25,7 @@ import (
 
 // BlockWritesAsDuringJoin makes the node hold back writes, as it does while a new member joins an empty cluster. The
 // returned function lets them proceed.
-func BlockWritesAsDuringJoin(db *kvstore.DB) (lower func()) {
+func BlockWritesAsDuringJoin(db *kvstore.DB) (unblock func()) {
 	Store(db).JoinFence.Raise()
 	return Store(db).JoinFence.Lower
 }
@@ -125,7 +125,7 @@ func RunAntiEntropyWith(db *kvstore.DB, uid uint64, key string) (err, peerErr er
 
 // PrepareEpochRollback saves the node's current cluster configuration (epoch). Calling lag later puts the node back
 // into that epoch, as if it had missed the changes since, until catchUp is called.
-func PrepareEpochRollback(db *kvstore.DB) (lag func() (catchUp func())) {
+func PrepareEpochRollback(db *kvstore.DB) (rollBack func() (catchUp func())) {
 	view := field[atomic.Pointer[cluster.View]](Cluster(db), "view")
 	place := field[atomic.Pointer[store.Place]](Store(db), "place")
 	remembered := *view.Load()
@@ -143,7 +143,7 @@ func PrepareEpochRollback(db *kvstore.DB) (lag func() (catchUp func())) {
 
 // StallEpochInstall simulates a slow change of the cluster configuration (epoch). It makes the node install its
 // current epoch again, and blocks that installation until end is called.
-func StallEpochInstall(db *kvstore.DB) (end func()) {
+func StallEpochInstall(db *kvstore.DB) (resume func()) {
 	chain := slices.Repeat([]*topology.Epoch{Store(db).Place().Epoch}, int(Store(db).Place().Number))
 	step := make(chan struct{})
 	go func() {

@@ -89,16 +89,16 @@ func ClockUpperBound(db *kvstore.DB) uint64 {
 }
 
 // HighestStampSeen returns the highest timestamp that observer has recorded for peer.
-func HighestStampSeen(observer, peer *kvstore.DB) (reached uint64) {
+func HighestStampSeen(observer, peer *kvstore.DB) (timestamp uint64) {
 	mu := field[sync.Mutex](Cluster(observer), "clocks", "mu", "Mutex")
 	mu.Lock()
 	defer mu.Unlock()
 	runs := reflect.ValueOf(Cluster(observer)).Elem().FieldByName("clocks").FieldByName("mu").FieldByName("runs").
 		MapIndex(reflect.ValueOf(UID(peer)))
 	for i := 0; runs.IsValid() && i < runs.Len(); i++ {
-		reached = max(reached, runs.Index(i).FieldByName("reached").Uint())
+		timestamp = max(timestamp, runs.Index(i).FieldByName("reached").Uint())
 	}
-	return reached
+	return timestamp
 }
 
 // StampedAt returns the wall-clock time of a version's newest timestamp.
