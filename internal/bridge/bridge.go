@@ -39,16 +39,18 @@ type Node[Item, Level any] interface {
 	// transport.Mux.Hold.
 	Hold()
 	Release()
-	// ShareCall returns a context for calls that execute several commands at once.
+	// ShareCall returns a context for executing a batch of Redis commands, so that metrics count each command
+	// separately.
 	ShareCall(ctx context.Context) SharedCall
 }
 
-// A SharedCall is a context whose calls do not appear in the node's metrics and reports. The commands that they
-// execute appear instead. Its calls must run one at a time.
+// A SharedCall is a context for store calls that execute a batch of Redis commands. The node's metrics and reports
+// skip those calls, and count the commands passed to RecordCommand instead. Calls with this context must run one at
+// a time.
 type SharedCall interface {
 	context.Context
-	// RecordCommand records one command after the calls have returned. queued is how long the command waited for
-	// other commands on its key before ShareCall.
+	// RecordCommand adds one command of the finished batch to the metrics and reports. queued is how long the
+	// command waited behind others on the same key before the batch began.
 	RecordCommand(key string, isWrite bool, queued time.Duration, err error)
 }
 

@@ -79,7 +79,8 @@ func (o *Op) mayBeDeletedOrExpiredBefore(writes []Op, nextWrite *Op) bool {
 	return false
 }
 
-// mayHaveWrittenRenewedValue reports whether o may have written the value whose TTL the call touch renewed.
+// mayHaveWrittenRenewedValue reports whether o may have written the value that the given Touch (a TTL renewal)
+// found.
 func (o *Op) mayHaveWrittenRenewedValue(writes []Op, touch *Op) bool {
 	return o.Kind == Put && !touch.ackedBefore(o) &&
 		!slices.ContainsFunc(writes, func(w Op) bool { return w.ackedBefore(touch) && w.definitelyReplaces(o) })

@@ -139,7 +139,8 @@ func checkMonotonic(rule string, allOps, ops []Op, isChecked func(*Op) bool) []V
 	return violations
 }
 
-// describeContradictedOp describes the last call that ended before o began and that o contradicts.
+// describeContradictedOp describes, for an error message, the most recent earlier call whose result conflicts with
+// o's.
 func describeContradictedOp(ops []Op, endedIndexes []int, o *Op) string {
 	for _, i := range slices.Backward(endedIndexes) {
 		p := &ops[i]

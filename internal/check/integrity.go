@@ -56,8 +56,8 @@ type versionedValue struct {
 	op    Op
 }
 
-// versionedValues returns the values that o wrote or read, each with its dot (write ID). It omits a causally
-// written value that was read without siblings, because such a read does not report the value's dot.
+// versionedValues returns the values that o wrote or read, each with its dot (write ID). It skips values whose dot
+// is unknown, which happens when a read returns a single causally written value.
 func versionedValues(o Op) []versionedValue {
 	var all []versionedValue
 	for _, s := range o.Siblings {

@@ -144,8 +144,8 @@ func checkSet(changes []CRDTChange, s crdt.State) string {
 	return ""
 }
 
-// hasDefiniteLastChange reports whether some acknowledged change that matches isCandidate began after all changes that
-// match isCompeting had ended. It ignores changes that were not applied.
+// hasDefiniteLastChange reports whether some acknowledged candidate change began after all competing changes had
+// ended. It ignores changes that were not applied.
 func hasDefiniteLastChange(changes []CRDTChange, isCandidate, isCompeting func(*CRDTChange) bool) bool {
 	began := time.Duration(-1)
 	ended := time.Duration(-1)

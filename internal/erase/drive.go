@@ -19,15 +19,16 @@ const (
 	// The interval between polls doubles from minPollInterval to maxPollInterval, so that short stages end quickly.
 	minPollInterval = 20 * time.Millisecond
 	maxPollInterval = 500 * time.Millisecond
-	// maxSilence is how long a member may fail to answer. It covers a lost message or a reconnection.
+	// maxSilence is how long a member may be unreachable before Compact fails. It allows for a lost message or a
+	// reconnection.
 	maxSilence = 3 * time.Second
-	// maxStall is how long a member may make no progress, in addition to two request timeouts.
+	// Compact fails if a member makes no progress for maxStall plus two request timeouts.
 	maxStall = 5 * time.Minute
-	// maxMoveWait is how long a call waits for rebalancing to end before it begins.
+	// maxMoveWait is how long Compact waits for a running rebalancing to end before it gives up.
 	maxMoveWait = 10 * time.Second
 )
 
-// Progress has the fields of kvstore.CompactProgress.
+// Progress describes how far a DB.Compact call has come. See kvstore.CompactProgress for its fields.
 type Progress struct {
 	Stage      string
 	Done       float64
@@ -35,7 +36,7 @@ type Progress struct {
 	WaitingFor string
 }
 
-// Result has the fields of kvstore.CompactResult.
+// Result describes a finished DB.Compact call. See kvstore.CompactResult for its fields.
 type Result struct {
 	Began       time.Time
 	Members     []string
@@ -43,7 +44,7 @@ type Result struct {
 	SetAside    map[string]string
 }
 
-// A compactCoordinator is the coordinator's state of one Compact.
+// A compactCoordinator leads all members through the stages of one DB.Compact call.
 type compactCoordinator struct {
 	eraser   *Eraser
 	view     *cluster.View // the members when the call began
@@ -58,8 +59,8 @@ type memberState struct {
 	silentSince time.Time // zero if the last request was answered
 }
 
-// Run takes all members through all stages. It calls progress on the caller's goroutine, and Close does not wait for
-// that function.
+// Run implements DB.Compact: it erases deleted data on all members, one stage at a time. The progress callback runs
+// on the caller's goroutine, and cannot delay the node's shutdown.
 func (e *Eraser) Run(ctx context.Context, progress func(Progress)) (Result, error) {
 	result := Result{Began: e.life.Clock()}
 	c := &compactCoordinator{eraser: e, progress: progress}
@@ -91,7 +92,7 @@ func (e *Eraser) Run(ctx context.Context, progress func(Progress)) (Result, erro
 	return result, nil
 }
 
-// awaitStableMembership sets c.view to a view in which no data moves.
+// awaitStableMembership waits until no partition is being rebalanced, and saves that membership in c.view.
 func (c *compactCoordinator) awaitStableMembership(ctx context.Context) (err error) {
 	for began := run.Now(); run.Since(began) < maxMoveWait; {
 		c.view, err = c.eraser.cluster.ServingView()
@@ -152,8 +153,9 @@ func (c *compactCoordinator) pollMembers(ctx context.Context, members []memberSt
 	return nil
 }
 
-// hasSamePlacement reports whether no member has come or gone, and no partition has moved, between two views. A moving
-// partition could carry old values to a member that has already rewritten its files.
+// hasSamePlacement reports whether the members and the owners of all partitions stayed the same between two views.
+// Compact requires that, because rebalancing could copy deleted values to a member that has already rewritten its
+// files.
 func hasSamePlacement(before, now *cluster.View) bool {
 	if before.Number == now.Number {
 		return true
@@ -172,7 +174,8 @@ func (c *compactCoordinator) broadcastRequest(v *cluster.View) func(context.Cont
 	return e.cluster.AskAll(v, Op, payload, own, run.Now().Add(e.life.MaxRequest))
 }
 
-// releaseJobs tells the members to stop and forget the job. A member that misses the request does so after abandonAfter.
+// releaseJobs tells all members to cancel their work for this Compact call and discard its state. If the message is
+// lost, the member's job times out instead.
 func (c *compactCoordinator) releaseJobs(ctx context.Context) {
 	c.request.End = true
 	_ = c.eraser.life.RunUntilStop(ctx, func(context.Context) error {
@@ -189,7 +192,8 @@ func decodeReport(body []byte) (r stageReport, err error) {
 	return r, err
 }
 
-// recordMemberReply updates the state of the member id, and returns an error if the call must fail.
+// recordMemberReply stores a member's reply in m. It returns an error if the member has failed, has stalled, or has
+// been unreachable for too long.
 func (c *compactCoordinator) recordMemberReply(m *memberState, memberID string, a cluster.Answer) error {
 	r, err := cluster.Decode(a, decodeReport)
 	switch {

@@ -18,42 +18,46 @@ import (
 	"example.com/kvstore/replica"
 )
 
-// Op starts a stage at a member, or asks for its progress. Its payload is a request, and its reply a report.
+// Op is the RPC that starts a stage of DB.Compact on a member, or polls its progress. It takes a stageRequest and
+// returns a stageReport.
 const Op replica.Op = 58
 
 const (
-	// maxJobs limits the calls that a member takes part in at a time.
+	// maxJobs limits the concurrent DB.Compact calls that one member works on.
 	maxJobs = 8
-	// abandonAfter is how long a member keeps a job whose coordinator is silent, in addition to two request timeouts.
+	// A member cancels its job if the coordinator has not polled it for abandonAfter plus two request timeouts.
 	abandonAfter = 30 * time.Second
 )
 
-// A stageRequest tells a member which stage of a job to run. It may be repeated.
+// A stageRequest tells a member which stage of DB.Compact to run. It is idempotent.
 type stageRequest struct {
-	Job    uint64
-	Stage  int    // an index in stages
-	Cutoff uint64 // 0 in the first stage
-	End    bool   // cancels and forgets the job
+	Job   uint64
+	Stage int // an index in stages
+	// Cutoff is the timestamp up to which deleted data is erased. It is 0 in the first stage, which determines it.
+	Cutoff uint64
+	End    bool // cancels and forgets the job
 }
 
-// A stageReport is the state of a job's current stage at one member.
+// A stageReport is one member's progress in the current stage of DB.Compact.
 type stageReport struct {
 	Finished   bool
 	Done       float64
 	WaitingFor string
-	// Steps grows while the member works. Done alone would look like a stall while tables are rewritten a second time.
+	// Steps is a counter that shows the coordinator that the member is still working. The fraction Done is not
+	// enough, because it stops growing when tables must be rewritten a second time.
 	Steps uint64
-	// Failure is the text of the error that ended the stage, and Status its class.
+	// Failure is the error message if the stage has failed. Status is then the error code.
 	Failure string
 	Status  replica.Status
 
-	// The first stage sets the remaining fields.
+	// The fields below are set only in the report of the first stage.
 	Stamp       uint64
 	ArchiveKeep time.Duration
 	SetAside    string
 }
 
-// An Eraser coordinates this node's calls of Compact, and does its part in those of all members.
+// An Eraser implements DB.Compact on one node. It coordinates the calls made on this node, and erases local data
+// when any coordinator asks it to.
 type Eraser struct {
 	life        *run.Lifecycle
 	store       *store.Store
@@ -69,19 +73,21 @@ type Eraser struct {
 	}
 }
 
-// New returns an Eraser and registers its request handler. archiveKeep is 0 if the node has no archive.
+// New returns an Eraser and registers its request handler. archiveKeep is the retention period of the node's backup
+// archive, or 0 if it has none.
 func New(
 	life *run.Lifecycle, st *store.Store, cl *cluster.Cluster, re *repair.Repair, co *coord.Coordinator, archiveKeep time.Duration,
 ) *Eraser {
 	e := &Eraser{life: life, store: st, cluster: cl, repair: re, coord: co, archiveKeep: archiveKeep}
 	e.mu.jobs = map[uint64]*memberJob{}
-	if cl.SupportsEpochFormat(4) { // A node that imitates an older release does not know the request.
+	// Omit the handler if an upgrade test makes this node imitate an older release.
+	if cl.SupportsEpochFormat(4) {
 		cl.HandleBroadcast(Op, e.serve)
 	}
 	return e
 }
 
-// A memberJob is one member's part in a call of Compact.
+// A memberJob is the work that one member does for one DB.Compact call.
 type memberJob struct {
 	eraser *Eraser
 	ctx    context.Context
@@ -91,7 +97,8 @@ type memberJob struct {
 	stage   int
 	report  stageReport
 	expires time.Time
-	// syncedGeneration is the store's generation at the time when its replicas were synchronized, or nil before that.
+	// syncedGeneration is used to detect that the node has lost data since it synchronized with the other replicas.
+	// It is nil until that stage has finished.
 	syncedGeneration *store.Generation
 }
 
@@ -110,7 +117,7 @@ func (e *Eraser) serve(_ *cluster.View, payload []byte) []byte {
 	return append(head.AppendHead(nil), body...)
 }
 
-// handleStageRequest starts the requested stage unless it has begun, and returns its state.
+// handleStageRequest starts the requested stage if it has not started yet, and returns the stage's progress.
 func (e *Eraser) handleStageRequest(q stageRequest) stageReport {
 	e.mu.Lock()
 	defer e.mu.Unlock()
@@ -134,7 +141,8 @@ func (e *Eraser) handleStageRequest(q stageRequest) stageReport {
 		j.ctx, j.cancel = context.WithCancel(e.life.Context())
 		e.mu.jobs[q.Job] = j
 	case j.syncedGeneration != nil && *j.syncedGeneration != e.store.Generation(0):
-		// Recovery copies whole blocks from other owners, and those may still hold old values.
+		// This node has lost data during the job. It will recover by copying SSTable blocks from other replicas,
+		// which could bring back the values being erased.
 		return stageReport{Status: replica.NotReady, Failure: "it has found a damaged file; compact again when it has recovered"}
 	}
 	j.expires = run.Now().Add(abandonAfter + 2*e.life.MaxRequest)

@@ -22,16 +22,18 @@ import (
 )
 
 const (
-	// maxCleanAttempts limits the writes with which one key is cleaned.
+	// maxCleanAttempts is how often a key is rewritten to remove its dead siblings before Compact fails.
 	maxCleanAttempts = 8
-	// scanStepBytes is how much the scan reads between chances to pause.
+	// scanStepBytes is how many bytes the scan for dead siblings reads before it checks whether to pause.
 	scanStepBytes = 16 << 10
 )
 
-// removeDeadSiblings finds the local records that hold dead data beside live data, and replaces them at all owners.
+// removeDeadSiblings finds the local keys that are live but still hold deleted or expired data in a sibling. It
+// rewrites those keys on all replicas without that data.
 func (j *memberJob) removeDeadSiblings(cutoff uint64) error {
 	s := j.eraser.store
-	// Values written from now on build on synchronized replicas, so they contain nothing that must be erased.
+	// Only siblings written before now need checking. All replicas now have the deletes, so later writes cannot
+	// contain the deleted data.
 	writtenBy, err := j.issueTimestamp(0)
 	if err != nil {
 		return err
@@ -67,7 +69,7 @@ func (j *memberJob) removeDeadSiblings(cutoff uint64) error {
 	return nil
 }
 
-// removeDeadSiblingsOfKey writes a key until its local record holds no dead data.
+// removeDeadSiblingsOfKey rewrites key until the siblings in its local record hold no deleted or expired data.
 func (j *memberJob) removeDeadSiblingsOfKey(key string, finder deadSiblingFinder) error {
 	e := j.eraser
 	var writeErr error
@@ -90,7 +92,8 @@ func (j *memberJob) removeDeadSiblingsOfKey(key string, finder deadSiblingFinder
 		}
 		w.Key = key
 		w.Level = coord.All
-		// The next read shows whether the write has worked here, and the other owners check their own records.
+		// A write error does not end the loop, because the next iteration rereads the local record to see whether
+		// it is clean. The other replicas check their own copies.
 		switch {
 		case w.Mutation == nil:
 			_, writeErr = e.coord.Put(j.ctx, w)
@@ -104,7 +107,8 @@ func (j *memberJob) removeDeadSiblingsOfKey(key string, finder deadSiblingFinder
 	}
 }
 
-// cleanupFailedError says why a key could not be cleaned. It includes only the class of writeErr, whose text names the key.
+// cleanupFailedError returns the error for a key whose dead siblings could not be removed. It keeps writeErr's
+// sentinel error but omits its message, which would reveal the key.
 func cleanupFailedError(partition int, writeErr error) error {
 	causes := []error{writeErr}
 	if failure, ok := writeErr.(*coord.Failure); ok {
@@ -121,38 +125,44 @@ func cleanupFailedError(partition int, writeErr error) error {
 	return errors.New(text)
 }
 
-// A deadSiblingFinder recognizes records that hold data which no read returns and no compaction drops.
+// A deadSiblingFinder finds deleted or expired data in the siblings of a live key. Reads hide such data, but
+// compactions keep it on disk.
 type deadSiblingFinder struct {
-	cutoff            uint64    // compactions purge records that are wholly dead at this timestamp
-	maxWriteTimestamp uint64    // later siblings are ignored
+	// Keys that were fully deleted or expired by the cutoff timestamp are skipped, because compactions purge them.
+	cutoff uint64
+	// Siblings written after maxWriteTimestamp are ignored.
+	maxWriteTimestamp uint64
 	expiredAt         time.Time // the time at which expiry is evaluated
 }
 
-// buildCleanupWrite returns a write that removes the dead data from r and leaves the key's value as it is, even if the
-// value changes in the meantime. It returns nil if r needs none.
+// buildCleanupWrite returns a write that removes the deleted and expired data from r's siblings, or nil if there is
+// none. The write never changes the key's visible value, even if it races with other writes.
 func (f deadSiblingFinder) buildCleanupWrite(r replica.Record) *coord.Write {
 	set, err := r.Set()
 	if err != nil || len(set.Siblings) < 2 || r.Gone(f.cutoff) {
 		return nil
 	}
 	alive := siblings.LiveValues(set, f.expiredAt)
-	merged, _ := siblings.MergeCRDTs(alive) // The state has no kind if the values are no CRDTs.
+	merged, _ := siblings.MergeCRDTs(alive) // merged is the zero state for values that are not CRDTs.
 	if !slices.ContainsFunc(set.Siblings, func(s vclock.Sibling) bool { return f.holdsDeadData(s, alive, merged) }) {
 		return nil
 	}
 	switch {
 	case merged.Kind() == crdt.MapKind:
-		// Adding no element to a field stores the merged map, and does not create the field.
+		// Use a no-op mutation, which adds zero elements to a field. Its only effect is to replace the siblings
+		// with their merged map.
 		return &coord.Write{Op: coord.OpUpdate, Mutation: &crdt.Mutation{Kind: crdt.MapKind, Field: crdt.Field{Kind: crdt.SetKind}}}
 	case merged.Kind() == crdt.SetKind, len(alive) == 0 && siblings.HasMergedSiblings(set):
 		return &coord.Write{Op: coord.OpUpdate, Mutation: &crdt.Mutation{Kind: crdt.SetKind}}
 	}
-	// A causal delete that has seen no version deletes nothing. Like every causal write, it drops expired siblings.
+	// Use a causal delete with an empty version vector. It deletes no live value, but drops the expired siblings,
+	// as every causal write does.
 	return &coord.Write{Op: coord.OpDelete, Causal: true, Options: coord.Options{Replaces: true}}
 }
 
-// holdsDeadData reports whether s is hidden from readers, or has elements or fields that another sibling has removed.
-// alive lists the record's live values, and merged is their merged state.
+// holdsDeadData reports whether the sibling s holds data that reads no longer return: either its whole value, or
+// CRDT elements that another sibling has removed. alive lists the key's live siblings, and merged is their merged
+// CRDT state.
 func (f deadSiblingFinder) holdsDeadData(s vclock.Sibling, alive []vclock.Sibling, merged crdt.State) bool {
 	s = paxos.VisibleSibling(s)
 	if s.Tombstone || len(s.Value) == 0 || s.Dot.Stamp > f.maxWriteTimestamp {
@@ -169,13 +179,15 @@ func (f deadSiblingFinder) holdsDeadData(s vclock.Sibling, alive []vclock.Siblin
 	if state.Kind() == crdt.CounterKind {
 		return false // A counter has nothing that can be removed.
 	}
-	// Merging two states with the same context keeps only the items that both have.
+	// Check whether the sibling has elements that the merged state lacks. Once both states have the same causal
+	// context, merging them yields their intersection.
 	state = state.See(merged.Context())
 	common, err := state.Merge(merged.See(state.Context()))
 	return err == nil && !bytes.Equal(common.Append(nil), state.Append(nil))
 }
 
-// hasExpiredValue reports whether r holds a value that was written by the cutoff and had expired at the given time.
+// hasExpiredValue reports whether r holds a value that had expired at the given time. It ignores values written
+// after maxWriteTimestamp.
 func hasExpiredValue(r replica.Record, maxWriteTimestamp uint64, at time.Time) bool {
 	set, _ := r.Set() // The engine has validated the record.
 	return slices.ContainsFunc(set.Siblings, func(s vclock.Sibling) bool {

@@ -55,14 +55,15 @@ func (j *memberJob) reportStartTimestamp(uint64) error {
 	return err
 }
 
-// awaitPurgeable waits until this node may purge everything up to the cutoff, and has dropped the partitions that it no
-// longer owns.
+// awaitPurgeable waits until tombstone GC allows this node to purge all deletes up to cutoffTimestamp. It also
+// waits until the node has dropped the partitions that it no longer owns.
 func (j *memberJob) awaitPurgeable(cutoffTimestamp uint64) error {
 	e := j.eraser
 	s := e.store
-	// An expired value is purged only when the horizon is in a later millisecond than its deadline.
+	// Expiry times are in whole milliseconds. To purge a value that expired at the cutoff, tombstone GC must reach
+	// the next millisecond.
 	horizon := vclock.NewStamp(vclock.StampTime(cutoffTimestamp).Add(time.Millisecond))
-	// The horizons of an idle cluster stand still. Issuing a timestamp makes them advance, as a write would.
+	// Tombstone GC does not advance in an idle cluster. Issue a timestamp, as a write would, to make it advance.
 	if _, err := j.issueTimestamp(horizon); err != nil {
 		return err
 	}
@@ -96,8 +97,8 @@ func (j *memberJob) awaitPurgeable(cutoffTimestamp uint64) error {
 	}
 }
 
-// awaitHintDelivery waits until the hints of all earlier writes are delivered. That includes writes after the cutoff, because
-// an owner that had missed a delete may have copied the deleted value into a new record.
+// awaitHintDelivery waits until this node has delivered the hints for all writes made so far. Even a write made
+// after Compact began can contain a deleted value, if the replica that built it had missed the delete.
 func (j *memberJob) awaitHintDelivery(uint64) error {
 	upTo, err := j.issueTimestamp(0)
 	if err != nil {
@@ -140,8 +141,9 @@ func (j *memberJob) rewriteFiles(cutoff uint64) error {
 	})
 }
 
-// expiryCutoff returns the time by which a value must have expired to be erased. Timestamps can be far ahead of the
-// wall clock if that was set back.
+// expiryCutoff returns the time by which a value must have expired to be erased. That is the time of the cutoff
+// timestamp, but no later than the slowest clock may show now. The cap protects unexpired values after the wall
+// clock was set back.
 func (j *memberJob) expiryCutoff(cutoff uint64) time.Time {
 	e := j.eraser
 	return run.Earlier(vclock.StampTime(cutoff), e.cluster.AgreedTime().Add(-e.life.MaxClockOffset))

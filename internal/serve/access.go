@@ -13,8 +13,9 @@ import (
 
 // This file authenticates clients and authorizes their calls, using package access.
 
-// revokedGrace is how long the connection of a revoked client stays open. During that time all its calls are
-// refused, and its watches receive the reason why they end, so that they do not simply reconnect.
+// revokedGrace is how long a client's connection stays open after its access is revoked. The delay lets its watches
+// receive the reason, instead of seeing a broken connection and reconnecting. All calls are refused in the
+// meantime.
 const revokedGrace = 500 * time.Millisecond
 
 // Authenticator returns the transport's hook for authenticating clients. The hook stores an *access.Caller in each

@@ -181,9 +181,9 @@ var (
 	errOtherClock = fmt.Errorf("%w: the write was meant for another node, or an earlier start of this one", errs.NotReady)
 )
 
-// An uptimeClock measures monotonic time since the node started. Clients express write deadlines on this clock. The
-// transport's deadline is not enough, because it counts from when the request is read, and a node that was frozen
-// may read it long after the client has given up (rule: not-late).
+// An uptimeClock measures monotonic time since the node started. Clients express write deadlines on this clock. A
+// relative timeout would start only when the node reads the request, so a node that was frozen could apply a write
+// long after the client gave up (rule: not-late).
 type uptimeClock struct {
 	// id is different for each node and for each start of a node.
 	id     uint64
@@ -207,9 +207,9 @@ func (c *call) timeLeft(now time.Time) time.Duration {
 	return left
 }
 
-// refuseIfLate returns an error reply for a write that has missed its deadline. Deadlines are expressed as this
-// process's uptime, so one that was computed for another process is refused too. The reply to a late write includes
-// the current uptime, so that a client that misjudged it can correct its estimate.
+// refuseIfLate returns an error reply for a write that has missed its deadline, which is expressed as this
+// process's uptime. The reply includes the current uptime, so that the client can correct its estimate. A deadline
+// that refers to another process's uptime is refused too.
 func (c *call) refuseIfLate(now time.Time) (p wire.Reply, late bool) {
 	switch k, d := &c.server.clock, c.q.Deadline; {
 	case d.Clock == 0:

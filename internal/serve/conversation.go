@@ -105,8 +105,8 @@ func (t *multiStepCall) end(finalReply wire.Reply) {
 // replyAndAwaitNextRequest sends p as an intermediate reply and waits for the client's next request.
 func (t *multiStepCall) replyAndAwaitNextRequest(ctx context.Context, p wire.Reply) (err error) {
 	if t.unanswered == nil {
-		// An earlier wait for the client has failed, so there is no request to reply to. This is reachable because
-		// Update may run its callback again after an error, if the key has changed.
+		// The client has already abandoned the call, so there is no request to reply to. This happens when Update
+		// retries its failed callback because the key has changed.
 		return errCallAbandoned
 	}
 	p.More = true

@@ -107,8 +107,8 @@ func (c *conn) noteValueSize(size int) {
 	}
 }
 
-// getMany returns results for as many leading keys of q as fit into one reply and into the memory budget. It reads
-// the keys in batches, and waits for memory only while it holds no values.
+// getMany reads the keys of q in order and in batches, until the reply or the memory budget is full. To avoid
+// deadlock, it waits for memory only while it holds no values.
 func (c *call) getMany(ctx context.Context, q *wire.Request) wire.Reply {
 	var page wire.Page
 	// part is the request for one batch of keys. It does not copy q.Key, which would be read as an additional key.

@@ -30,8 +30,8 @@ const (
 	maxRunningPerConn = 5 * wire.MaxCalls
 	// maxRequestBytes limits the total size of running requests, including the values that Updates hold.
 	maxRequestBytes = 128 << 20
-	// Requests up to smallMessageBytes are accepted even when running requests have reached their memory limit.
-	// Updates are not, because they go on to hold the key's value.
+	// Requests up to smallMessageBytes are exempt from the memory limit for running requests. An Update is never
+	// exempt, because it also holds the key's current value, which may be large.
 	smallMessageBytes = 1 << 10
 	// entryBytes is the memory used by a decoded wire.Entry, excluding its key and value.
 	entryBytes = 128

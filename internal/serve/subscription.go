@@ -167,7 +167,7 @@ func (s *subscription) handleCall(c *call) bool {
 	for _, step := range steps {
 		switch w := s.watches[step.Watch]; {
 		case w == nil && step.Begin && len(s.watches) > 2*maxWatches:
-			// The client keeps starting watches without ending those that were refused.
+			// Refused watches use memory until the client ends them, and this client has let too many pile up.
 			c.reply(errorReply(errTooManyWatches))
 			return false
 		case w == nil && step.Begin:

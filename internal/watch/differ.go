@@ -78,7 +78,7 @@ type Differ[T any] struct {
 	// sum is a checksum of what the consumer has received, and is handed out as the watch's cursor. It equals
 	// emptySum plus the hash of each key's last delivered state.
 	sum uint64
-	// emptySum is the value of sum when no key has been delivered. It is a hash of the filter.
+	// emptySum is the initial value of the checksum sum. It is a hash of the watch's filter.
 	emptySum uint64
 	// resumeCursor is the cursor that the consumer started from. The first full snapshot clears it.
 	resumeCursor string
@@ -89,8 +89,8 @@ type deliveredKey struct {
 	key      string
 	hash     uint64
 	deadline int64
-	// snapshot is the number of the latest full snapshot at the time the key was last seen. A key with an outdated
-	// number was missing from a later snapshot, and so no longer has a value.
+	// snapshot is the value of Differ.snapshots when the key was last seen. It is used to find the keys that are
+	// missing from a new snapshot.
 	snapshot uint32
 }
 
@@ -105,9 +105,9 @@ func NewDiffer[T any](filter wire.Filter, cursor string) (*Differ[T], error) {
 	return &Differ[T]{others: map[string]*deliveredKey{}, sum: empty, emptySum: empty, resumeCursor: cursor}, nil
 }
 
-// KnowsNoKeys reports whether the consumer has no live keys and is not resuming from a cursor. A snapshot must
-// normally be passed whole, because a known key that it lacks counts as deleted. If no keys are known, the caller
-// may pass it in pieces.
+// KnowsNoKeys reports whether the consumer has no live keys and is not resuming from a cursor. Only then may a
+// snapshot be passed to the Differ in pieces. Otherwise, known keys that are missing from one piece would be
+// reported as deleted.
 func (t *Differ[T]) KnowsNoKeys() bool {
 	return t.resumeCursor == "" && len(t.inOrder.items) == t.deadKeys && len(t.others) == 0
 }

@@ -78,8 +78,8 @@ func (es *entrySet) find(key string) *entry {
 	return es.byKey[key]
 }
 
-// add inserts the entry of a new key. Keys from a scan arrive in token order, and are appended to the sorted list.
-// Other keys go into the map, because one high token in the list would block further appends.
+// add inserts the entry of a new key. Only keys from a scan, which arrive in token order, go into the sorted list.
+// Appending any other key could put a high token at the end, and the scan's later keys would then be out of order.
 func (es *entrySet) add(e *entry, fromScan bool) {
 	if fromScan && es.inOrder.add(e) {
 		return
@@ -187,13 +187,12 @@ func (h *Hub) rereadExpiredLocked(now monotonicTime) time.Duration {
 		if !defences.WatchRenewal && f.applyReadResultLocked(e, ReadResult{e.state.Load().Value.Record, at}) {
 			f.announceChangesLocked(now)
 		}
-		// A node with a faster clock sees the value expire earlier, and a watcher that started after that must not
-		// receive it. So treat the key as having changed up to the maximum clock skew before its expiry time.
+		// Backdate the expiry by the maximum clock skew. A client may already have seen the value expire on a node
+		// with a faster clock, and a watch that it starts afterwards must not show the value.
 		lead := h.life.MaxClockOffset
 		if f.asOf >= f.newestWatcherStart {
-			// Allowing for the full clock skew matters only to a watcher that awaits its first snapshot, and there
-			// is none. Allow less, because each expiry makes the cache seem that far behind, which could cause
-			// Stale events.
+			// No new watcher is waiting, so backdate the expiry by at most one tick. Backdating makes the cache
+			// appear to lag, which could cause needless Stale events.
 			lead = min(lead, tick)
 		}
 		since := now + left - lead

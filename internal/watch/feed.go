@@ -9,11 +9,11 @@ import (
 )
 
 const (
-	// minLogLength is how many changes a watcher may fall behind before it needs a full snapshot. A cache with few
-	// keys allows only twice as many changes as it has keys.
+	// minLogLength is the usual length of a cache's change log. A watcher that falls further behind gets a full
+	// snapshot instead. In a small cache, the length is capped at twice the number of keys.
 	minLogLength = 4096
-	// logLengthDivisor sizes the change log of a large watch cache: its length is the number of keys divided by
-	// this value. A large snapshot takes long to deliver, and more changes accumulate in the meantime.
+	// A large cache keeps one change log entry for every logLengthDivisor keys. It needs a longer log because its
+	// snapshot takes longer to deliver, and changes accumulate in the meantime.
 	logLengthDivisor = 4
 	// deadKeyRetention is how long a deleted or expired key stays cached after an owner last reported a change to
 	// it. When the other owners report the same delete, the cache then need not read the key again.
@@ -22,12 +22,11 @@ const (
 	emptyCacheBytes = 600
 	// entryBytes is the approximate memory used by an entry, excluding its key and value.
 	entryBytes = 350
-	// evictionFactor decides which watch cache ends when a growing cache exceeds the memory limit. Another cache is
-	// evicted only if it is more than evictionFactor times as large.
+	// When memory runs out, a growing cache may evict another cache that is more than evictionFactor times its
+	// size. If there is none, the growing cache is closed.
 	evictionFactor = 2
-	// notifyPausePerWatcher, times the number of watchers, is the pause between two notifications from a cache,
-	// capped at one tick. It is about the CPU time needed to notify one remote watcher, so a busy cache uses at
-	// most about one core.
+	// notifyPausePerWatcher is roughly the CPU time needed to notify one remote watcher. After each notification, a
+	// cache pauses this long per watcher, but at most one tick. That limits a busy cache to about one core.
 	notifyPausePerWatcher = 25 * time.Microsecond
 	// minNotifyPause is the shortest pause between notifications that is worth taking. Shorter pauses are skipped.
 	minNotifyPause = 5 * time.Millisecond
@@ -53,9 +52,8 @@ type watchCache struct {
 	log []*entry
 	// logStart is the sequence number of the change in log[0].
 	logStart uint64
-	// announced is the position in the change log up to which watchers have been notified. Notifications are
-	// rate-limited, so later changes normally wait. They are delivered early if a status event (CaughtUp or Stale)
-	// is due.
+	// announced is the position in the change log up to which watchers have been notified. Later changes wait for
+	// the next rate-limited notification, or go out with the next CaughtUp or Stale event.
 	announced uint64
 	// pausedUntil rate-limits notifications: watchers are not woken for further changes before this time.
 	pausedUntil monotonicTime
@@ -67,8 +65,8 @@ type watchCache struct {
 	// asOf is the time up to which the watch cache is known to reflect all acknowledged writes. It is 0 until the
 	// cache has first caught up.
 	asOf monotonicTime
-	// newestWatcherStart is when the newest watcher started. It is reset to 0 once the cache has caught up to that
-	// time, so that no watcher is waiting for its first snapshot.
+	// newestWatcherStart is the start time of the newest watcher that is waiting for its first snapshot, or 0 if
+	// none is waiting.
 	newestWatcherStart monotonicTime
 
 	// awaitingLoad is set until a read quorum of owners has started to report the watch cache's changes. The
@@ -78,8 +76,7 @@ type watchCache struct {
 	// before then may still contain the key's old value.
 	lastForgetAt monotonicTime
 
-	// dirty holds the keys that must be read again. Either an owner has reported a write that the watch cache has
-	// not yet seen in a read, or an owner lacks what the cache holds.
+	// dirty holds the keys that must be read again, because an owner's version of them differs from the cached one.
 	dirty     map[*entry]*writesMissingFromCache
 	readQueue []*entry
 	// readQueueAdvanced is closed when a batch is taken from readQueue. It is nil unless a scan is waiting for the
@@ -150,9 +147,9 @@ func (wc *watchCache) chargeMemoryLocked(bytes int64) {
 	}
 }
 
-// cacheToEvictLocked chooses the watch cache to end when wc's growth exceeds the memory limit. It returns the
-// largest cache if that uses more than evictionFactor times what wc needs, and otherwise wc. Without the factor,
-// caches of similar size would keep evicting each other as their watchers retried.
+// cacheToEvictLocked chooses the cache to close when wc's growth exceeds the memory limit. That is the largest
+// cache if it is much larger than wc, and otherwise wc itself. This keeps caches of similar size from evicting each
+// other in turn as their watchers retry.
 func (wc *watchCache) cacheToEvictLocked() *watchCache {
 	victim := wc
 	threshold := evictionFactor * wc.expectedBytesLocked()

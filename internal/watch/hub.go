@@ -25,8 +25,8 @@ const (
 	maxReadingCaches = 128
 )
 
-// An monotonicTime is a time on this node's monotonic clock. It counts from one hour before the hub was created, so that
-// the zero instant is long in the past.
+// A monotonicTime is a time on this node's monotonic clock. It counts from one hour before the hub was created, so
+// that the zero value is long in the past.
 type monotonicTime = time.Duration
 
 // A Hub runs the watches of one node, and reports this node's writes to all watching nodes.

@@ -167,9 +167,9 @@ func (l *longPollLink) pauseAfterReply(p *wire.LinkReply, lastPause time.Duratio
 	return 0
 }
 
-// pollsOnlyLocallyStoredKeys reports whether the link polls another node only for keys that are also stored locally.
-// The local store then reports most changes first, so the link can poll less often. It must still poll, to find out
-// whether this node has missed writes.
+// pollsOnlyLocallyStoredKeys reports whether the link leads to another node, but this node also stores all the
+// watched keys. Such a link can poll less often, because it is needed only to find writes that this node has
+// missed.
 func (l *longPollLink) pollsOnlyLocallyStoredKeys() bool {
 	l.hub.mu.Lock()
 	defer l.hub.mu.Unlock()

@@ -49,8 +49,8 @@ type watchedOwner struct {
 	fullyScanned bool
 	// scanning is set while a scan of the owner is queued or running.
 	scanning bool
-	// knownUpTo is a time up to which the watch cache has learned of every write that the owner stored. It comes
-	// from finished scans and earlier polls, so it stays valid if the current long poll fails.
+	// knownUpTo is the time up to which finished scans and earlier polls have revealed all of this owner's writes.
+	// It stays valid if the current long poll fails.
 	knownUpTo  monotonicTime
 	nextScanAt monotonicTime
 	failure    error // error from the last scan
@@ -59,8 +59,8 @@ type watchedOwner struct {
 	lastProgressAt monotonicTime
 	// expectedBytes is the watch cache's final size as predicted by the running scan, or 0.
 	expectedBytes int64
-	// Only a few scans run at once, and the rest wait in queues. While this owner's scan waits, queueProgressAt
-	// points to the time at which the scans ahead of it last made progress. Otherwise it is nil.
+	// queueProgressAt is non-nil while this scan is queued behind other scans. It points to the time of their
+	// latest progress, which shows whether the queue is stuck.
 	queueProgressAt *monotonicTime
 	// interrupted is the failed scan that should be resumed, or nil.
 	interrupted *ownerScan
@@ -110,8 +110,8 @@ func (s *watchedOwner) isMakingProgress(now monotonicTime) bool {
 	return s.failure == nil && (recent(s.lastProgressAt) || waits)
 }
 
-// markScanDequeuedLocked records that the scan of this owner has finished waiting in its queue. If the scans ahead
-// of it were making progress, the wait counts as progress too, so that queueing alone causes no Stale event.
+// markScanDequeuedLocked records that the scan of this owner has left its queue. If the queue was moving, it resets
+// the scan's stall timer, so that the time spent queued does not make the watch look stale.
 func (s *watchedOwner) markScanDequeuedLocked(now monotonicTime) {
 	if s.isMakingProgress(now) {
 		s.lastProgressAt = now
@@ -349,9 +349,9 @@ func (s *watchedOwner) fetchPage(q replica.ScanRequest) (replica.ScanReply, erro
 	}
 }
 
-// requestPageWithEpochRetry requests a scan page by calling ask. An owner refuses requests from an outdated epoch
-// (membership version), and even a member's restart creates a new epoch. If the owners are still the same, they
-// have kept reporting changes, so the request is simply repeated with the new epoch.
+// requestPageWithEpochRetry calls ask to fetch a scan page. If the owner rejects the request's epoch (membership
+// version) as outdated, it retries with the new epoch, provided that no partition has changed owners. Many epochs,
+// such as those for a member's restart, change no owners and so do not affect a watch.
 func (h *Hub) requestPageWithEpochRetry(q replica.ScanRequest, ask func(replica.ScanRequest) cluster.Answer) cluster.Answer {
 	for {
 		a := ask(q)
@@ -389,9 +389,8 @@ func (s *watchedOwner) rereadMissingKeysLocked(v *cluster.View, scanned []*entry
 	s.cache.rereadMissingKeysLocked(serial, s.knownUpTo, now, held)
 }
 
-// rereadMissingKeysLocked schedules reads of the live or queued keys that the scan with the given serial number did not
-// return. Such a key may have been deleted and its tombstone purged (rule: watch-missing). Keys for which
-// ownersStoreKey returns false were outside the scan, and are skipped.
+// rereadMissingKeysLocked schedules reads of the cached keys that a scan should have returned but did not. Such a
+// key may have been deleted and its tombstone purged (rule: watch-missing).
 func (wc *watchCache) rereadMissingKeysLocked(scanSerial uint64, since, now monotonicTime, isInScannedRange func(key string) bool) {
 	for _, e := range wc.entries.all() {
 		if e.lastScanSerial != scanSerial && (e.hasValue() || e.queued) && defences.WatchMissing && isInScannedRange(e.key) {

@@ -26,9 +26,8 @@ const (
 	lateOwnerPenalty = 10 * tick
 	// maxLoads is the maximum number of concurrent initial loads. Each load holds two pages per owner.
 	maxLoads = 8
-	// A new cache is loaded from a read quorum, and scans the remaining owners afterwards. With more than
-	// largeLoadKeys keys, it delays those scans by one tick, to leave the watchers CPU time for their first
-	// snapshot.
+	// largeLoadKeys is the number of keys above which a newly loaded cache waits one tick before it scans the
+	// owners outside its read quorum. The wait leaves CPU time for sending the watchers their first snapshot.
 	largeLoadKeys = 1 << 16
 )
 
@@ -60,9 +59,9 @@ type clockReadings struct {
 
 func (h *Hub) readClocks() clockReadings { return clockReadings{h.now(), h.cluster.AgreedTime()} }
 
-// maybeStartLoadLocked starts to fill the watch cache once a read quorum of owners has subscribed it to their
-// changes. It is called when an owner answers on answeredLink. If that owner is too old to support subscriptions,
-// the cache is filled by separate scans of each owner instead.
+// maybeStartLoadLocked starts the cache's initial load once a read quorum of owners is reporting changes.
+// answeredLink leads to the owner that has just replied. If that owner's software cannot report changes, the load
+// is skipped, and each owner is scanned separately.
 func (wc *watchCache) maybeStartLoadLocked(answeredLink *longPollLink) {
 	confirmed := func(s *watchedOwner) bool { return s.subscribed }
 	if answeredLink.unsupported {
@@ -311,9 +310,9 @@ func (l *initialLoad) applyPages(owners []*watchedOwner, pages []owner.ListReply
 	return errs.Stale
 }
 
-// peekNextRecord returns the first record, in scan order, among several owners' pages. agreed reports whether the
-// record can be used without a quorum read: all pages start with it, and none is affected by an unfinished Paxos
-// write.
+// peekNextRecord returns the first record, in scan order, among several owners' pages. agreed is true if all those
+// owners have the same record and no unfinished Paxos write could change it. The record can then be cached without
+// a quorum read.
 func peekNextRecord(pages []owner.ListReply) (first *replica.KeyRecord, agreed bool) {
 	agreed = true
 	for i := range pages {
@@ -372,10 +371,11 @@ const (
 	// minSampleKeys is the number of keys that must be scanned before the cache's final size is estimated. With
 	// each key's size capped at maxSampleBytes, the estimate has a standard error of about 6%.
 	minSampleKeys = 512
-	// maxSampleBytes caps the size that one key adds to a forecast, so that a few large values do not dominate it.
+	// maxSampleBytes caps each sampled key's size when the cache's final size is estimated, so that a few large
+	// values do not skew the estimate.
 	maxSampleBytes = 1 << 10
-	// forecastMargin is the factor by which a size forecast must exceed the hub's memory limit to end a watch cache
-	// early.
+	// A cache that is still loading is closed early if its estimated final size exceeds forecastMargin times the
+	// memory limit.
 	forecastMargin = 1.5
 )
 
@@ -392,9 +392,8 @@ func newCacheSizeEstimator(prefix string, lo, hi uint64) cacheSizeEstimator {
 	return cacheSizeEstimator{lo: lo, hi: hi, ofGroup: ofGroup}
 }
 
-// addPage adds the live keys of a scan page, which ends at endToken, to the sample. The estimate assumes that keys
-// are spread evenly over the tokens. Keys in a key group are stored next to each other instead, so they are ignored
-// unless the watch covers only that group.
+// addPage adds the live keys of a scan page, which ends at endToken, to the sample. Keys in key groups would skew
+// the estimate, because their tokens are clustered. They are counted only if the watch is on a single group.
 func (c *cacheSizeEstimator) addPage(records []replica.KeyRecord, endToken uint64, now time.Time) {
 	c.reached = endToken
 	stamp := vclock.NewStamp(now)

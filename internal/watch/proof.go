@@ -189,8 +189,8 @@ func (h *Hub) wakeNewWatchersLocked() {
 	})
 }
 
-// isLoadingLocked reports whether the watch cache is behind only because it has many keys to load: enough owners
-// are current or being scanned, and no read is failing.
+// isLoadingLocked reports whether the cache is still loading keys and is making progress. That requires that no
+// read is failing, and that a quorum of owners is up to date or being scanned.
 func (wc *watchCache) isLoadingLocked(now monotonicTime) bool {
 	busy := func(s *watchedOwner) bool { return s.isMakingProgress(now) }
 	healthy := func(s *watchedOwner) bool { return busy(s) || now-s.writesKnownUpTo() <= StaleAfter }

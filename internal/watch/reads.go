@@ -37,7 +37,7 @@ type ReadResult struct {
 
 // writesMissingFromCache describes the writes that the cached state of a dirty entry may be missing.
 type writesMissingFromCache struct {
-	// earliestAckAt is a lower bound on the time at which any of the missing writes was acknowledged.
+	// earliestAckAt is the earliest time at which a write that the cache lacks may have been acknowledged.
 	earliestAckAt monotonicTime
 	// reported is the union of the versions that owners have reported. The entry stays dirty until a read includes
 	// them all.
@@ -47,9 +47,8 @@ type writesMissingFromCache struct {
 	mustRead bool
 }
 
-// noteKeyChangedLocked records that an owner has stored the writes in history, and schedules a read of key if the
-// watch cache lacks them. If history is nil, the key is always read. The since argument is a lower bound on when
-// the writes were stored.
+// noteKeyChangedLocked handles an owner's report that key has changed. It schedules a read, unless the cache
+// already has all the writes in history. A nil history forces the read.
 func (wc *watchCache) noteKeyChangedLocked(key string, history *vclock.History, earliestWriteTime, now monotonicTime) {
 	e := wc.entries.find(key)
 	if e == nil {
@@ -74,8 +73,8 @@ func (wc *watchCache) addEntryLocked(key string, fromScan bool) *entry {
 	return e
 }
 
-// markDirtyLocked marks the cached key e as outdated and schedules a read, unless the cache already has all writes
-// in history. A nil history forces the read. The writes were stored no earlier than the time since.
+// markDirtyLocked marks the cached key e as outdated and schedules a read, unless the cache already has all the
+// writes in history. A nil history forces the read.
 func (wc *watchCache) markDirtyLocked(e *entry, history *vclock.History, earliestWriteTime, now monotonicTime) {
 	e.reportedAt = now
 	if history != nil && e.history().Covers(*history) {
@@ -153,9 +152,9 @@ func (wc *watchCache) readQueuedKeys() {
 	}
 }
 
-// expiryCheckTime returns the time at which to evaluate the expiry of r, which is normally the start of the read.
-// If a slow read finds a sibling written after its start, the time of that write is used. Otherwise the watch could
-// show the sibling together with a value that had expired before the sibling existed.
+// expiryCheckTime returns the time against which to check the TTLs in r. That is the start of the read, or the time
+// of r's newest sibling if that is later. Otherwise a watch could show two siblings together although one expired
+// before the other was written.
 func (h *Hub) expiryCheckTime(r *replica.Record, began time.Time) time.Time {
 	if !r.Causal {
 		return began
@@ -249,9 +248,9 @@ func stateFromRead(key string, r ReadResult) (s *State[ReadResult], expires int6
 	return s, expires
 }
 
-// expiredAt returns the time at which a key's value expired, or 0 if the value was deleted. It needs the old state,
-// because an expiry can look like a delete: a Paxos operation deletes a value that it finds expired, and compaction
-// purges expired values.
+// expiredAt tells expiry from deletion for a key that has lost its value. It returns the expiry time, or 0 if a
+// client deleted the key. It needs the key's old state, because the expired value may already have been replaced by
+// a tombstone or purged.
 func expiredAt(old *State[ReadResult], r ReadResult) int64 {
 	set, _ := r.Record.Set()
 	gone := r.At
@@ -269,8 +268,8 @@ func expiredAt(old *State[ReadResult], r ReadResult) int64 {
 			return r.At.UnixMilli()
 		}
 		if !newest.Dot.IsZero() {
-			// Use the tombstone's timestamp as the deletion time. The timestamp is zero only if Paxos wrote the
-			// tombstone to confirm that the key was absent.
+			// Use the tombstone's timestamp as the deletion time. A tombstone without a timestamp is not a delete,
+			// but a Paxos no-op on an absent key.
 			gone = vclock.StampTime(newest.Dot.Stamp)
 		}
 	}
@@ -324,9 +323,8 @@ func (wc *watchCache) rereadDirtyLocked() {
 	}
 }
 
-// readFromAllOwners reads the keys at level All, so that read repair replicates writes that only a minority has. A
-// reported write that even this read does not find has been purged or lost, and the watch cache stops waiting for
-// it.
+// readFromAllOwners resolves keys for which an owner has reported a write that quorum reads do not find. Reading at
+// level All makes read repair spread that write. If no owner has it any more, the cache stops waiting for it.
 func (wc *watchCache) readFromAllOwners(entries []*entry) {
 	h := wc.hub
 	for batch := range slices.Chunk(entries, smallBatchKeys) {

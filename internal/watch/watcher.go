@@ -173,9 +173,9 @@ func (w *Watcher) isFirstSnapshotReadyLocked() bool {
 	return w.cache.asOf >= w.start || (!defences.WatchStart && w.cache.asOf > 0)
 }
 
-// isStaleLocked reports whether the watch cache was last known to be up to date more than StaleAfter ago. A new
-// watcher is not stale while the initial load makes progress. Otherwise a client would switch to another node and
-// start loading again.
+// isStaleLocked reports whether the cache was last known to be up to date more than StaleAfter ago. It returns
+// false while a new watcher's initial load makes progress, because a Stale event would make the client start over
+// on another node.
 func (w *Watcher) isStaleLocked(now monotonicTime) bool {
 	return now-max(w.cache.asOf, w.start) > StaleAfter && (w.begun || !w.cache.isLoadingLocked(now))
 }

@@ -72,9 +72,8 @@ func ErrorWordingFor(features uint64) wording.Reader {
 	return wording.Go
 }
 
-// appendError appends the encoding of err. A wrapped error is deliberately sent as plain text, without the fields
-// of the error inside. The wrapper may come from access.Conceal, and hide a key that the client is not allowed to
-// see.
+// appendError appends the encoding of err. It deliberately does not unwrap err to encode an inner error's fields.
+// Those fields could reveal a key that the wrapper (see access.Conceal) hides from the client.
 func appendError(b []byte, err error, audience wording.Reader) []byte {
 	switch e := err.(type) {
 	case *coord.Failure:

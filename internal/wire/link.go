@@ -37,8 +37,8 @@ type LinkRequest struct {
 	Link      LinkID
 	// Number increases with each poll that has the same LinkID.
 	Number uint64
-	// After acknowledges replies: it is the Number of the last poll whose reply the sender has processed. It is 0
-	// for a new series of polls, and only then does the owner accept a LinkID that it does not know.
+	// After is the Number of the last poll whose reply the sender has processed, and acknowledges that reply. Zero
+	// asks the owner to open a new link.
 	After   uint64
 	Wait    time.Duration
 	Changes []FilterChange

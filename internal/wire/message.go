@@ -200,8 +200,8 @@ func (e *Entry) append(b []byte) []byte {
 		b = appendVersion(b, &e.Seen)
 	}
 	if e.NeedsExtendedEncoding() {
-		// Newer options, such as write conditions, follow here. A node of version 0.2.0 rejects the flag bit that
-		// announces them, so it cannot silently ignore a condition.
+		// Options added after version 0.2.0, such as write conditions, follow here. An older node cannot silently
+		// ignore them, because it rejects the unknown flag bit that announces them.
 		b = appendBytes(b, e.AppendExtensions(nil))
 	}
 	return b

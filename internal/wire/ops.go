@@ -40,7 +40,7 @@ const (
 	Compact
 )
 
-// These operations ask for reports. Versions up to 0.6.0 do not know them.
+// These operations request diagnostic reports, such as the hot keys. They were added after version 0.6.0.
 const (
 	HotKeys Op = 160 + iota
 	SlowCalls
@@ -66,8 +66,8 @@ var operations = [256]struct {
 	traits uint8
 }{
 	AwaitLayout: {"layout", access.Status, 0},
-	// The next four operations need no permission themselves. The node authorizes the multi-step call or the watch
-	// that they refer to.
+	// The next four operations only continue a multi-step call or manage watches. They need no permission, because
+	// each such call or watch is authorized separately.
 	Next:      {"next", access.Open, 0},
 	Stop:      {"stop", access.Open, 0},
 	Subscribe: {"subscribe", access.Open, 0},
@@ -80,7 +80,8 @@ var operations = [256]struct {
 	Status:  {"status", access.Status, traitReads},
 	Plan:    {"plan", access.Status, traitReads},
 
-	// A report leaves out the keys that its caller may not read.
+	// Any authenticated client may request a diagnostic report, because it omits the keys that the client may not
+	// read.
 	HotKeys:       {"top", access.Status, traitReads},
 	SlowCalls:     {"slow", access.Status, traitReads},
 	EstimateUsage: {"usage", access.Status, traitReads},

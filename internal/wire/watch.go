@@ -12,7 +12,7 @@ import (
 // This file defines the messages for client watches. All of a client's watches on one node share a subscription
 // with a single pending Listen request, so an idle watch causes no additional calls.
 
-// MaxSteps is the maximum number of WatchSteps in one Subscribe request.
+// MaxSteps is the maximum number of WatchCommands in one Subscribe request.
 const MaxSteps = 1024
 
 // TypicalStatesPerReply is roughly how many changed keys with small values fit in one reply to a watching client.
@@ -20,7 +20,7 @@ const MaxSteps = 1024
 const TypicalStatesPerReply = 5000
 
 // A WatchCommand is a client's command for one watch: begin it, end it, or (if neither flag is set) send its next
-// update. The node sends one WatchUpdate for each step that does not end the watch. The encoding is:
+// update. The node answers every command except "end" with one WatchUpdate. The encoding is:
 //
 //	watch | flags 1 | level 1 and key, if it begins
 type WatchCommand struct {

@@ -127,9 +127,8 @@ func (c *Caller) Narrow(scanPrefix string) (longerPrefix string) {
 	return longer
 }
 
-// NarrowUngrouped makes a scan's prefix as long as possible without excluding any ordinary key that the caller may
-// read. Unlike Narrow it also extends the empty prefix, so the scan will miss keys that belong to a key group. ok
-// is false if the caller may read no key with the prefix.
+// NarrowUngrouped is like Narrow, for scans that may skip key groups: it extends even an empty prefix, as far as
+// the caller's read rights allow. ok is false if the caller may read no key with the prefix.
 func (c *Caller) NarrowUngrouped(scanPrefix string) (longerPrefix string, ok bool) {
 	r := c.rights()
 	if r == nil {
@@ -306,7 +305,8 @@ func IsMonitoringCall(ctx context.Context) bool { return ctx.Value(monitoringCon
 
 type reportReaderKey struct{}
 
-// WithReportReader returns a context in which a node's reports name only the keys that c may read.
+// WithReportReader returns a context that restricts diagnostic reports, such as the hot keys, to the keys that c
+// may read.
 func WithReportReader(ctx context.Context, c *Caller) context.Context {
 	return context.WithValue(ctx, reportReaderKey{}, c)
 }

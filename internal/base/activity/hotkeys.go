@@ -12,20 +12,21 @@ import (
 )
 
 const (
-	// The first exactCalls calls of a period are all counted. After that, the sampling rate halves whenever the
-	// number of calls doubles, down to one call in maxWeight.
+	// A busy node counts only a sample of its calls. In each sampling period, the first exactCalls calls are all
+	// counted. After that, the sampling rate halves whenever the number of calls doubles, down to 1/maxWeight.
 	exactCalls = 2048
 	maxWeight  = 32
-	// A period ends periodLength after half of exactCalls were made, so a quiet node never samples. The odd
-	// nanoseconds keep the timer from firing together with others in a simulation.
+	// periodLength is the delay before the sampling rate is reset to 100%. The timer starts after exactCalls/2
+	// calls, so on a quiet node it fires before any call is skipped. The extra 37 ns keep it from coinciding with
+	// other timers in a simulation.
 	periodLength = time.Second + 37*time.Nanosecond
 
-	// Rates cover the current interval and the previous ones, which together last 55 to 60 seconds.
+	// Call rates are measured over a sliding window of about one minute, which is divided into intervals.
 	intervals      = 12
 	intervalLength = 5 * time.Second
 
-	// A key is certain to be tracked if it has more than 1/shardEntries of its shard's calls. With evenly spread
-	// other keys, that is 0.2% of the node's calls.
+	// Each shard tracks shardEntries keys, and is sure to find any key that gets more than 1/shardEntries of the
+	// shard's calls. If the shards are evenly loaded, that is 0.2% of the node's calls.
 	shards       = 64
 	shardEntries = 8
 )
@@ -33,25 +34,26 @@ const (
 // HotKeys finds the keys and groups with the most calls. Each shard runs the Space-Saving algorithm (Metwally,
 // Agrawal and El Abbadi 2005) on a sample of the calls.
 type HotKeys struct {
-	// calls holds the number of the sampling period in its upper half, and the period's calls in its lower half.
+	// calls packs two counters. The high 32 bits number the current sampling period, and the low 32 bits count the
+	// calls in that period.
 	calls     atomic.Uint64
 	endPeriod *time.Timer
 	started   time.Time
 	shards    [shards]hotKeyShard
 }
 
-// A hotKeyShard tracks the names whose hashes select it. Its lock guards all fields.
+// A hotKeyShard tracks the busiest of the keys and groups that hash to it. Its mutex guards all fields.
 type hotKeyShard struct {
 	sync.Mutex
-	interval int64 // the number of the latest interval
+	interval int64 // the sequence number of the newest interval in the sliding window
 	hashes   [shardEntries]uint64
-	// The entry with the lowest priority is replaced. Its successor inherits the priority but not the counts, so
-	// that it has time to prove itself and its rates are not overstated.
+	// priorities decides which entry a new key evicts: the one with the lowest priority. The new key inherits that
+	// priority, so that it is not evicted again at once. Its reported call counts start at zero.
 	priorities [shardEntries]uint64
 	entries    [shardEntries]hotKeyEntry
 }
 
-// A hotKeyEntry holds a name and its calls. The name is stored inline to avoid an allocation.
+// A hotKeyEntry holds the call counts of one key or key group. The name is stored inline to avoid an allocation.
 type hotKeyEntry struct {
 	counts           [intervals]callCounts
 	kind             string
@@ -74,7 +76,8 @@ func NewHotKeys() *HotKeys {
 func (h *HotKeys) Count(key string, isWrite bool) {
 	n := h.calls.Add(1)
 	weight := min(uint32(1)<<bits.Len32(uint32(n)/exactCalls), maxWeight)
-	// Hash the call's number, because taking every nth call would miss keys that recur in a fixed pattern.
+	// Decide whether to sample this call by hashing its sequence number. Simply taking every nth call would miss
+	// keys that recur in a fixed pattern.
 	if uint32(run.MixBits(n))&(weight-1) != 0 {
 		return
 	}
@@ -120,7 +123,8 @@ func (h *HotKeys) add(uptime time.Duration, hash uint64, name *report.Name, call
 	s.Unlock()
 }
 
-// findEntryOrVictimLocked returns the index of the entry with the given hash, or else of the entry to replace.
+// findEntryOrVictimLocked returns the index of the entry with the given hash. If there is none, it returns the
+// index of the entry to evict.
 func (s *hotKeyShard) findEntryOrVictimLocked(hash uint64) (lowest int) {
 	for i := range s.hashes {
 		if s.hashes[i] == hash {
@@ -133,8 +137,8 @@ func (s *hotKeyShard) findEntryOrVictimLocked(hash uint64) (lowest int) {
 	return lowest
 }
 
-// expireOldCountsLocked forgets the calls of expired intervals. It resets each priority to the calls that remain, so that
-// keys which are no longer busy make way.
+// expireOldCountsLocked discards the call counts that have left the sliding window. It recomputes the eviction
+// priorities from the remaining counts, so that keys that are no longer busy can be evicted.
 func (s *hotKeyShard) expireOldCountsLocked(uptime time.Duration) {
 	now := int64(uptime / intervalLength)
 	if now <= s.interval {
@@ -167,7 +171,8 @@ func (e *hotKeyEntry) totals() (reads, writes uint64) {
 	return reads, writes
 }
 
-// Rates returns the tracked keys and groups that the reader may see, by hash. The hash tells truncated names apart.
+// Rates returns the call rates of the hot keys and groups that match readablePrefixes. The map is keyed by the hash
+// of the full name, because long names are truncated and may then be equal.
 func (h *HotKeys) Rates(readablePrefixes Readable) map[uint64]report.HotKey {
 	uptime := run.Since(h.started)
 	window := min(uptime, (intervals-1)*intervalLength+uptime%intervalLength)

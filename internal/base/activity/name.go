@@ -8,7 +8,8 @@ import (
 	"example.com/kvstore/report"
 )
 
-// NameOf returns the full name of a stored key. The name shares the key's memory.
+// NameOf converts a stored key to the form shown in reports, which separates a grouped key from its group. The
+// result shares memory with key.
 func NameOf(key string) report.Name {
 	if g, name, ok := group.Split(key); ok {
 		return report.Name{Kind: report.GroupKey, Group: report.Text(g), Key: report.Text(name)}
@@ -16,7 +17,7 @@ func NameOf(key string) report.Name {
 	return report.Name{Kind: report.Key, Key: report.Text(key)}
 }
 
-// TruncatedCopy returns a copy of the first report.MaxNameBytes of n.
+// TruncatedCopy returns a copy of n whose group and key together are cut to report.MaxNameBytes.
 func TruncatedCopy(n report.Name) report.Name {
 	g := n.Group[:min(len(n.Group), report.MaxNameBytes)]
 	key := n.Key[:min(len(n.Key), report.MaxNameBytes-len(g))]
@@ -28,7 +29,8 @@ func TruncatedCopy(n report.Name) report.Name {
 	}
 }
 
-// MatchedText returns the part of a name that prefixes apply to: the group's name if there is one, and else the key.
+// MatchedText returns the text to compare with a key prefix. That is the key itself for an ordinary key, and the
+// group's name for a key group or a key in one.
 func MatchedText(n report.Name) report.Text {
 	if n.Kind == report.Key {
 		return n.Key
@@ -36,11 +38,11 @@ func MatchedText(n report.Name) report.Text {
 	return n.Group
 }
 
-// Readable lists the prefixes that the reader of a report may read, in ascending order. None begins with another.
-// The zero value allows nothing.
+// Readable lists the key prefixes that a client may read, and is used to hide other keys from its reports. The list
+// is sorted, and no prefix starts with another. An empty list allows no key.
 type Readable []report.Text
 
-// NewReadable converts the prefixes of a caller's grant.
+// NewReadable returns a Readable that allows the keys with the given prefixes.
 func NewReadable(prefixes ...string) (r Readable) {
 	for _, p := range prefixes {
 		r = append(r, report.Text(p))
@@ -49,10 +51,10 @@ func NewReadable(prefixes ...string) (r Readable) {
 	return r
 }
 
-// AllowsAll reports whether the reader may read every key.
+// AllowsAll reports whether the prefixes cover every key.
 func (r Readable) AllowsAll() bool { return len(r) > 0 && r[0] == "" }
 
-// Allows reports whether the reader may see n.
+// Allows reports whether the key or group n starts with one of the readable prefixes.
 func (r Readable) Allows(n report.Name) bool {
 	text := MatchedText(n)
 	i, found := slices.BinarySearch(r, text)

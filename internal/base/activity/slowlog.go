@@ -12,16 +12,16 @@ import (
 const (
 	// SlowAfter is the duration above which a call is slow.
 	SlowAfter = 100 * time.Millisecond
-	// maxLoggedCalls is the number of slow calls that a node keeps, and also the number of calls that failed quickly.
+	// maxLoggedCalls is the capacity of each of a SlowLog's two ring buffers.
 	maxLoggedCalls = 128
-	// maxCallAge is how long a call is reported.
+	// maxCallAge is how long a slow or failed call stays in the reports.
 	maxCallAge = time.Hour
 )
 
 // A SlowLog holds the latest slow and failed calls. It takes no lock, because in an outage every call adds to it.
 // The zero value is ready to use.
 type SlowLog struct {
-	// Calls that fail at once have their own ring, because they would displace the slow calls within milliseconds.
+	// Fast failures have their own ring buffer, because a burst of them would otherwise evict all the slow calls.
 	slow, failed callRingBuffer
 }
 
@@ -30,7 +30,7 @@ type callRingBuffer struct {
 	calls [maxLoggedCalls]atomic.Pointer[report.SlowCall]
 }
 
-// Add records a call. It copies the call's name.
+// Add records a slow or failed call. It stores a copy of the call's key.
 func (l *SlowLog) Add(call report.SlowCall) {
 	call.Name = TruncatedCopy(call.Name)
 	r := &l.failed
@@ -40,7 +40,7 @@ func (l *SlowLog) Add(call report.SlowCall) {
 	r.calls[r.added.Add(1)%maxLoggedCalls].Store(&call)
 }
 
-// Recent returns the recent calls, without the names that the reader may not see.
+// Recent returns the recent slow and failed calls. It redacts the keys that do not match readablePrefixes.
 func (l *SlowLog) Recent(now time.Time, readablePrefixes Readable) (calls []report.SlowCall) {
 	for _, r := range []*callRingBuffer{&l.slow, &l.failed} {
 		for i := range r.calls {
@@ -58,8 +58,8 @@ func (l *SlowLog) Recent(now time.Time, readablePrefixes Readable) (calls []repo
 	return calls
 }
 
-// LatestCalls returns the latest n calls, slowest first. Calls that failed quickly displace at most half as many slow
-// calls. It reorders its argument.
+// LatestCalls selects the n most recent calls and sorts them slowest first. Fast failures get at most half of the n
+// places, unless there are too few slow calls to fill the rest. It reorders its argument.
 func LatestCalls(calls []report.SlowCall, n int) []report.SlowCall {
 	slices.SortStableFunc(calls, func(a, b report.SlowCall) int { return b.Time.Compare(a.Time) })
 	var latest, surplus []report.SlowCall

@@ -10,39 +10,41 @@ import (
 	"example.com/kvstore/ring"
 )
 
-// MinWait is the shortest wait that is worth recording. Waits that are closer together than this count as one.
+// MinWait is the shortest wait that is worth recording. Two waits with the same key and cause are merged if the gap
+// between them is shorter than MinWait.
 const MinWait = SlowAfter / 10
 
 // A Cause is something that a call can wait for.
 type Cause struct {
 	stage, member string
-	// isLease is set if an owner held a write back. The owners' late answers are then no fault of theirs.
+	// isLease is set if a replica delayed a write on purpose, to let another call's Paxos ballot finish. The
+	// replica is then not reported as slow.
 	isLease bool
 }
 
-// These are the causes that involve no other member.
+// These are the causes of delay that do not name a particular member.
 var (
 	LocalDisk  = Cause{stage: "the local disk"}
 	Function   = Cause{stage: "the caller's function"}
 	OtherCalls = Cause{stage: "other calls on the key"}
-	// Lease is a write's wait at an owner for another call's Paxos ballot.
+	// Lease means that a replica delayed a write to let another call's Paxos ballot finish.
 	Lease = Cause{stage: OtherCalls.stage, isLease: true}
 )
 
-// Member returns the cause of a wait for another member's answer.
+// Member returns the Cause to record when a call has waited for another member's reply.
 func Member(awaitedMemberID string) Cause { return Cause{stage: "member ", member: awaitedMemberID} }
 
-// Promise returns the cause of a wait for a member's Paxos promise. The reply does not say whether the member was
-// slow or had promised the key to another call.
+// Promise returns the Cause to record when a call has waited for a Paxos promise. Its text names two possible
+// reasons, a slow acceptor and contention on the key, because the proposer cannot tell them apart.
 func Promise(awaitedAcceptorID string) Cause {
 	return Cause{stage: "other calls on the key, or member ", member: awaitedAcceptorID}
 }
 
 func (c Cause) String() string { return c.stage + c.member }
 
-// Waits remembers the latest long waits by key, so that a call which turns out slow can look up the reason. Calls
-// therefore carry no trace, and work that another goroutine did for several calls counts for each of them. The zero
-// value is ready to use.
+// Waits records recent long waits by key, so that a slow call can look up afterwards what delayed it. This avoids
+// tracing every call, and also captures waits in goroutines that work for several calls at once. The zero value is
+// ready to use.
 type Waits struct {
 	shards [shards]struct {
 		sync.Mutex
@@ -56,14 +58,15 @@ type recordedWait struct {
 	from, to time.Time
 }
 
-// NoteIfLong records that a call on key has waited since the given time, if that is at least MinWait ago.
+// NoteIfLong records a wait on key that has just ended, if it lasted at least MinWait.
 func (w *Waits) NoteIfLong(key string, cause Cause, waitStart time.Time) {
 	if run.Since(waitStart) >= MinWait {
 		w.Note(key, cause, waitStart)
 	}
 }
 
-// Note records a wait of any length. It is for retries, whose short waits add up.
+// Note records a wait on key that has just ended, however short it was. Use it for retries, whose short waits add
+// up.
 func (w *Waits) Note(key string, cause Cause, waitStart time.Time) {
 	token := ring.Token(key)
 	s := &w.shards[token%shards]
@@ -84,13 +87,13 @@ func (w *Waits) Note(key string, cause Cause, waitStart time.Time) {
 	*oldest = recordedWait{token, cause, waitStart, run.Now()}
 }
 
-// A Delay is the time that a call has spent on one cause.
+// A Delay says what a call has waited for, and for how long.
 type Delay struct {
 	Cause Cause
 	Took  time.Duration
 }
 
-// Since returns the parts of the waits on key that lie after the given time.
+// Since returns the recorded waits on key, counting only the time after callStart.
 func (w *Waits) Since(key string, callStart time.Time) (delays []Delay) {
 	token := ring.Token(key)
 	s := &w.shards[token%shards]
@@ -104,11 +107,13 @@ func (w *Waits) Since(key string, callStart time.Time) (delays []Delay) {
 	return delays
 }
 
-// MainCauses names the causes that explain a considerable part of a call's duration, longest first.
+// MainCauses returns the names of the causes that each account for more than a fifth of a call's duration, longest
+// first.
 func MainCauses(callDuration time.Duration, delays []Delay) (names []string) {
 	var sums []Delay
 	for _, d := range delays {
-		// The caller's function and leases make others wait too, so further delays on the key are their effects.
+		// If most of the time went to an Update callback or to waiting for another Paxos ballot, report only that.
+		// Both block the key, so the other recorded waits are just side effects.
 		if (d.Cause == Function || d.Cause == Lease) && d.Took > callDuration*2/3 {
 			return []string{d.Cause.String()}
 		}

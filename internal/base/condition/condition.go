@@ -12,10 +12,12 @@ type Condition struct {
 	Name string
 	// Member is the member that the condition is about, if any.
 	Member string
-	// Begin and End are the log messages. Begin also identifies the condition, so it must not contain figures that
-	// change. It is empty for a permanent condition that is logged during startup, which a Log ignores.
+	// Begin and End are the messages logged when the condition begins and ends. Begin also identifies the
+	// condition, so it must not contain changing numbers. Leave Begin empty to skip logging, for a permanent
+	// condition that was already logged at startup.
 	Begin, End string
-	// Advice gives the details, and says what to do. It must not be nil, and must contain no keys.
+	// Advice describes the problem and tells the operator what to do. It must not be nil, and must not reveal
+	// stored keys.
 	Advice error
 	// Level is Error for lost service, Warn for lost redundancy or a wrong set-up, and Info for planned work.
 	Level slog.Level
@@ -25,9 +27,9 @@ type Condition struct {
 
 // These are the usual values of Condition.Grace.
 const (
-	// BriefGrace allows for a reconnect or a retry.
+	// BriefGrace is a grace period long enough for a reconnect or a retry.
 	BriefGrace = 5 * time.Second
-	// RestartGrace allows for the restart of one node.
+	// RestartGrace is a grace period long enough for one node to restart.
 	RestartGrace = 90 * time.Second
 )
 
@@ -36,19 +38,20 @@ func Warning(name, beginMessage, endMessage string, advice error) Condition {
 	return Condition{Name: name, Begin: beginMessage, End: endMessage, Advice: advice, Level: slog.LevelWarn}
 }
 
-// At returns c with another level.
+// At returns a copy of c with the given log level.
 func (c Condition) At(level slog.Level) Condition {
 	c.Level = level
 	return c
 }
 
-// After returns c with a grace period.
+// After returns a copy of c that is logged at its full severity only after it has lasted for gracePeriod.
 func (c Condition) After(gracePeriod time.Duration) Condition {
 	c.Grace = gracePeriod
 	return c
 }
 
-// Of returns c as a condition of the given member, whose name then starts both messages.
+// Of returns a copy of c that is about the given member. It prefixes the Begin and End messages with the member's
+// ID.
 func (c Condition) Of(memberID string) Condition {
 	c.Member = memberID
 	c.Begin = memberID + " " + c.Begin

@@ -10,13 +10,16 @@ import (
 )
 
 const (
-	// A condition that returns after its end was logged must then be absent for minEndDelay before it ends again.
-	// Each further return quadruples that time, up to maxEndDelay. This keeps flapping from flooding the log.
+	// To keep a flapping condition from flooding the log, its end is logged only after it has stayed absent for a
+	// while. That delay is minEndDelay after the first recurrence, and quadruples with each further one, up to
+	// maxEndDelay.
 	minEndDelay = 10 * time.Second
 	maxEndDelay = 10 * time.Minute
-	// forgetAfter is how long a condition must be absent before its return no longer counts as flapping.
+	// forgetAfter is how long a condition is remembered after it has ended. A recurrence within that time counts as
+	// flapping.
 	forgetAfter = 30 * time.Minute
-	// minUpdateInterval is the shortest time after which changed advice is logged.
+	// minUpdateInterval is the minimum time before an ongoing condition is logged again because its advice has
+	// changed.
 	minUpdateInterval = 30 * time.Second
 )
 
@@ -26,19 +29,20 @@ type Log struct {
 	entries []*conditionHistory
 }
 
-// An conditionHistory is the recent history of one condition.
+// A conditionHistory records when one condition was recently observed and logged.
 type conditionHistory struct {
 	latest Condition
-	// The condition is present since presentSince or absent since absentSince. The other time is zero.
+	// presentSince is when the condition appeared, and absentSince is when it disappeared. Only the more recent one
+	// is set.
 	presentSince, absentSince time.Time
-	// grace is the longest grace period observed since presentSince.
+	// grace is the largest Condition.Grace that the condition has had since it appeared.
 	grace    time.Duration
 	endDelay time.Duration
-	// open is nil unless the beginning has been logged, and the end has not.
+	// open is set when the condition's beginning is logged, and cleared when its end is logged.
 	open *loggedIncident
 }
 
-// An loggedIncident lasts from the line that reports a condition to the line that reports its end.
+// A loggedIncident tracks a condition whose beginning has been logged, until its end is logged too.
 type loggedIncident struct {
 	began       time.Time
 	occurrences int
@@ -48,7 +52,7 @@ type loggedIncident struct {
 	advice   string
 }
 
-// Observe logs how the current conditions differ from those of the earlier calls.
+// Observe takes the conditions that hold now, and logs those that have begun, changed or ended since earlier calls.
 func (l *Log) Observe(now time.Time, current []Condition) {
 	for _, c := range current {
 		isKnown := slices.ContainsFunc(l.entries, func(e *conditionHistory) bool { return e.latest.Is(c) })
@@ -102,8 +106,8 @@ func (l *Log) notePresent(now time.Time, e *conditionHistory) {
 // numberPattern matches counts, sizes and durations, but not the digits in a name such as n1.
 var numberPattern = regexp.MustCompile(`\b\d[\w.µ]*`)
 
-// shouldLogAgain reports whether the condition has become more severe, or its advice has changed in more than figures.
-// The time between lines for changed advice doubles, since advice may flap too.
+// shouldLogAgain reports whether an ongoing condition has become more severe or has new advice. Advice that differs
+// only in its numbers is not new. New advice is logged with exponential backoff, in case it keeps changing.
 func (e *loggedIncident) shouldLogAgain(now time.Time, level slog.Level, advice string) bool {
 	if level != e.level {
 		return level > e.level

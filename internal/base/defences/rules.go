@@ -111,9 +111,9 @@ const (
 	// CountedRoom makes a node refuse a sloppy-quorum hint for which it has no space. Such a hint counts towards
 	// the write's quorum, so merely scheduling a repair, as for other hints, is not enough.
 	CountedRoom = true
-	// ClosedHints keeps tombstone GC from advancing past the timestamp of an undelivered sloppy-quorum hint, and
-	// rejects new hints with timestamps that GC may have passed. Either could lose an acknowledged write (invariant
-	// I1).
+	// ClosedHints keeps tombstone GC from passing the timestamp of an undelivered sloppy-quorum hint, which could
+	// lose an acknowledged write (invariant I1). GC waits for existing hints, and new hints that are too old are
+	// rejected.
 	ClosedHints = true
 	// Exchange enables background anti-entropy between owners.
 	Exchange = true
@@ -155,9 +155,9 @@ const (
 	// ShortRounds limits a tombstone GC round to as many partitions as can be reconciled in about a minute. It also
 	// keeps the round from timing out while a slow replica is still making progress.
 	ShortRounds = true
-	// SameHorizon makes a node that recovers from a crash compare all its records with a peer, not just recent
-	// ones, if the two disagree on how far tombstone GC has advanced. Its disk may be an old snapshot that still
-	// holds deleted values.
+	// SameHorizon guards against a node that restarts from an old disk snapshot, which looks like a crash but may
+	// bring back deleted values. If its tombstone GC horizon differs from a peer's, the two compare all their
+	// records, not just recent ones.
 	SameHorizon = true
 )
 
@@ -269,9 +269,8 @@ const (
 	// MoveBlanket makes a new owner promise one Paxos ballot for all keys of a streamed partition, to replace the
 	// old owners' per-key promises.
 	MoveBlanket = true
-	// DeleteBlanket applies to a replica that has lost its per-key Paxos promises, and so cannot tell which keys
-	// have an unfinished ballot. It makes a causal delete go through Paxos, even if the key's record shows no use
-	// of Paxos.
+	// DeleteBlanket makes a causal delete go through Paxos if a replica has lost its per-key Paxos promises. Any
+	// key could then have an unfinished ballot, even one whose record shows no use of Paxos.
 	DeleteBlanket = true
 )
 
@@ -350,8 +349,8 @@ const (
 	// Renewal applies when a CRDT update retries and finds that its earlier Paxos proposal took effect after all.
 	// The update then writes its result again under its current ballot, so that a later merge cannot drop it.
 	Renewal = true
-	// SentExpiry keeps a write out of a Paxos ballot that is deleting the key's expired value. A ballot produces
-	// one version, so the delete and the write would share it, and a conditional write could not tell them apart.
+	// SentExpiry makes the deletion of an expired value and the next write use separate Paxos ballots. With one
+	// ballot they would get the same version, and a conditional write could not tell them apart.
 	SentExpiry = true
 )
 

@@ -37,8 +37,8 @@ type cpuSample struct {
 	used, idle time.Duration
 	// idleCores is the moving average of the number of idle cores.
 	idleCores float64
-	// wakeups counts a sample of the times that a goroutine became runnable. waited is how long these goroutines
-	// then waited for a core in total, and coreDelay is the moving average of one such wait.
+	// wakeups is the number of goroutine wakeups that the Go runtime has sampled. waited is their total scheduling
+	// latency, and coreDelay is the moving average of the latency per wakeup.
 	wakeups           uint64
 	waited, coreDelay time.Duration
 }
@@ -93,7 +93,8 @@ func (c *cpuSample) updateAverages(next cpuSample) *cpuSample {
 	return &next
 }
 
-// schedulerWaits sums up the runtime's histogram of the time that goroutines were runnable before they ran.
+// schedulerWaits returns the number of samples in the Go runtime's scheduling latency histogram, and their total
+// latency.
 func schedulerWaits() (count uint64, total time.Duration) {
 	sample := []metrics.Sample{{Name: "/sched/latencies:seconds"}}
 	metrics.Read(sample)

@@ -5,8 +5,8 @@ import "time"
 // maxWorkBetweenPauses is roughly how long a Pacer lets work run without a pause.
 const maxWorkBetweenPauses = 250 * time.Microsecond
 
-// A Pacer splits background work into short bursts with pauses between them. runtime.Gosched is not enough: a
-// goroutine that yields runs again before its processor polls the network, and its thread keeps the core.
+// A Pacer splits background work into short bursts, and sleeps between them. Calling runtime.Gosched instead would
+// neither let Go poll the network nor free the core for other threads.
 type Pacer struct {
 	pauseFor     func(worked time.Duration) time.Duration
 	workingSince time.Time

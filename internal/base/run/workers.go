@@ -21,8 +21,8 @@ const (
 	// large because, during a membership change, all requests in flight may have to wait for the new configuration
 	// at once.
 	maxBlockedRequests = 4096
-	// maxBlockedRequestBytes is the largest request to which RunBlockingRequest applies its higher concurrency limit. It
-	// bounds the memory that blocked requests hold.
+	// maxBlockedRequestBytes is the size of the largest request that may use the extra goroutines for blocked
+	// requests. It bounds the memory that they hold.
 	maxBlockedRequestBytes = 4 << 10
 )
 

@@ -9,7 +9,8 @@ import (
 	"example.com/kvstore/report"
 )
 
-// A Query asks for an estimate of the whole cluster, or for the part of an exact count that begins at the token From.
+// A Query asks how much data is stored under Prefix. An estimate takes a single query. An exact count is paginated,
+// and each query resumes at the token From.
 type Query struct {
 	Prefix report.Text
 	Exact  bool
@@ -24,20 +25,21 @@ func (q Query) Check() error {
 	return nil
 }
 
-// A Part is the answer to a Query.
+// A Part is the answer to one Query: either a complete estimate, or one page of an exact count.
 type Part struct {
 	Counts
 	report.Scope
 	// Sampled is set if the counts are estimates.
 	Sampled bool
-	// Uncovered is the share of the cluster's partitions that this part has skipped, because no owner answered.
+	// Uncovered is the fraction of the cluster's partitions that were skipped because none of their owners
+	// answered.
 	Uncovered float64
 	// Next is the token at which an exact count continues, or 0 at the end.
 	Next uint64
 }
 
-// Collect builds a report from the parts that fetch returns. The nodes keep no state between the parts, so any node
-// can serve the next one. o may be nil.
+// Collect builds a usage report by calling fetch for one page after another. The queries are stateless, so each may
+// go to a different node. o may be nil.
 func Collect(o *report.UsageOptions, fetch func(Query) (Part, error)) (report.Usage, error) {
 	o = cmp.Or(o, &report.UsageOptions{})
 	q := Query{Prefix: report.Text(o.Prefix), Exact: o.Exact}

@@ -13,41 +13,43 @@ import (
 )
 
 const (
-	// maxLargest is the number of keys, and of groups, that a report lists.
+	// maxLargest is the length of a report's lists of the largest keys and the largest key groups.
 	maxLargest = 100
-	// maxSampledGroups is the number of groups that a Tally retains. It exceeds maxLargest, because a sample's groups
-	// are scaled only at the end.
+	// maxSampledGroups is how many key groups a Tally keeps as candidates for the largest. It keeps more than a
+	// report lists, because their ranking can change when the sampled sizes are extrapolated.
 	maxSampledGroups = 1024
-	// minKeysToScale is how many keys of a group a sample must contain for an estimate of its size.
+	// minKeysToScale is how many keys of a group must be sampled before the group's full size is extrapolated from
+	// them.
 	minKeysToScale = 4
-	// maxPrefixBytes limits the memory of the prefixes that a Tally retains, each of which costs prefixOverhead
-	// besides its text. That allows for about 5,000 short prefixes.
+	// maxPrefixBytes limits the memory for a Tally's per-prefix totals, and allows about 5,000 short prefixes. Each
+	// prefix counts as its length plus prefixOverhead.
 	maxPrefixBytes = 384 << 10
 	prefixOverhead = 64
 )
 
-// A Tally accumulates sizes. Each of its tables grows to twice its limit, and then drops its smallest entries.
+// A Tally adds up key counts and bytes by prefix, and tracks the largest keys and key groups. To bound its memory,
+// it drops the smallest entries whenever a list reaches twice its limit.
 type Tally struct {
 	keyPrefix   string
 	total       report.Size
-	prefixes    map[report.Text]*report.Size // a text longer than report.MaxNameBytes is truncated
+	prefixes    map[report.Text]*report.Size // totals by key prefix; very long prefixes are truncated
 	prefixBytes int
-	dropped     report.Size // the sum of the prefixes that were dropped
+	dropped     report.Size // the total size of the prefixes that were evicted to save memory
 	keys        []report.NamedSize
-	minKeyBytes int64 // keys up to this size are not among the largest
-	// groups is in the order of arrival. A scan's first and last group may continue in another part, so these two
-	// are never dropped.
+	minKeyBytes int64 // a key must be larger than this to enter the list of the largest keys
+	// groups holds the sizes of key groups in scan order. The first and last are never evicted as too small,
+	// because the scan of a neighboring range may find more of their keys.
 	groups []Group
 }
 
-// A Group is the size of a key group, or of the part of it that was read.
+// A Group holds a key group's name and the total size of its scanned keys.
 type Group struct {
 	report.NamedSize
-	// Range is the upper half of the tokens of the group's keys.
+	// Range is the high 32 bits of the token (key hash), which all keys of the group share.
 	Range uint32
 }
 
-// NewTally returns a Tally of the keys and groups whose names begin with under.
+// NewTally returns a Tally that counts only the keys and groups whose names start with keyPrefix.
 func NewTally(keyPrefix string) *Tally {
 	return &Tally{keyPrefix: keyPrefix, prefixes: map[report.Text]*report.Size{}}
 }
@@ -91,7 +93,8 @@ func (t *Tally) addPrefix(prefix report.Text, size report.Size) {
 	t.prefixBytes += len(prefix) + prefixOverhead
 }
 
-// trimPrefixes keeps and returns the prefixes that have the largest share of the keys or of the bytes.
+// trimPrefixes evicts the smallest prefixes until the rest fit into maxPrefixBytes, and returns the rest. The
+// ranking gives equal weight to key counts and bytes.
 func (t *Tally) trimPrefixes() []report.PrefixSize {
 	rows := make([]report.PrefixSize, 0, len(t.prefixes))
 	for prefix, size := range t.prefixes {
@@ -137,7 +140,8 @@ func keepLargest(rows []report.NamedSize) []report.NamedSize {
 }
 
 func (t *Tally) addGroup(g Group) {
-	// A group's keys are adjacent, except that they mix with those of other groups in the same range.
+	// Look for an existing entry for the group. Keys arrive in token order, so only the last entries, which have
+	// the same token range, can match.
 	text := g.Group[:min(len(g.Group), report.MaxNameBytes)]
 	for i := len(t.groups) - 1; i >= 0 && t.groups[i].Range == g.Range; i-- {
 		if t.groups[i].Group == text {
@@ -152,7 +156,8 @@ func (t *Tally) addGroup(g Group) {
 	t.groups = append(t.groups, g)
 }
 
-// trimGroups merges the entries of each group, and keeps the first group, the last group and the n largest.
+// trimGroups merges duplicate entries, and then keeps only the largest groups, up to limit. It also keeps the first
+// and last group, which may have been counted only in part.
 func (t *Tally) trimGroups(limit int) {
 	type identity struct {
 		text  report.Text
@@ -176,21 +181,22 @@ func (t *Tally) trimGroups(limit int) {
 	t.groups = merged
 }
 
-// ScaleGroups extrapolates each group from the sampled share of its token range, which coverage returns. Scaling a
-// group like the sample as a whole would inflate every small group that happened to be read.
+// ScaleGroups estimates the full size of each key group, by dividing its sampled size by the sampled fraction of
+// its own token range. Using the overall sampling rate instead would inflate a small group that was read
+// completely.
 func (t *Tally) ScaleGroups(sampledFraction func(lo, hi uint64) float64) {
 	t.trimGroups(maxSampledGroups)
 	for i := range t.groups {
 		g := &t.groups[i]
 		lo := uint64(g.Range) << 32
-		// A few keys say little about the rest of their group, so they count only for themselves.
+		// Extrapolate only if enough keys were sampled for a reliable estimate.
 		if g.Keys >= minKeysToScale {
 			g.Size = scaleSize(g.Size, 1/sampledFraction(lo, lo|math.MaxUint32))
 		}
 	}
 }
 
-// Counts is the contents of a Tally, as they are sent.
+// Counts holds a Tally's results in the form that is sent over the network.
 type Counts struct {
 	Total, Dropped report.Size
 	Prefixes       []report.PrefixSize
@@ -205,7 +211,8 @@ func (t *Tally) Counts() Counts {
 	return Counts{t.total, t.dropped, prefixes, keepLargest(t.keys), t.groups}
 }
 
-// Merge adds c to the tally, with its total and its prefixes multiplied by scale.
+// Merge adds c to the tally. It multiplies the overall and per-prefix totals by scale, to extrapolate from a
+// sample.
 func (t *Tally) Merge(c Counts, scale float64) {
 	addSize(&t.total, scaleSize(c.Total, scale))
 	addSize(&t.dropped, scaleSize(c.Dropped, scale))

@@ -180,7 +180,7 @@ func (m *Mover) adviseRestore(ctx context.Context, s *pollResult) error {
 }
 
 // requestDataLossReports asks all members in which partitions they have lost data, and returns a function that
-// waits for the replies. key is "*" for all losses, or syncedLossesKey for losses of synced data only.
+// waits for the replies. lossFilter is "*" for all losses, or syncedLossesKey for losses of synced data only.
 func (m *Mover) requestDataLossReports(v *cluster.View, lossFilter string) func(context.Context) []replica.Report {
 	own := make(chan cluster.Answer, 1)
 	wait := m.cluster.AskAll(v, replica.OpReport, []byte(lossFilter), own, run.Now().Add(lossReportTimeout))

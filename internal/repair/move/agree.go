@@ -38,8 +38,9 @@ func (m *Mover) clusterViewIfMember() (*cluster.View, error) {
 	return nil, m.cluster.NotReadyError()
 }
 
-// pollForMajority polls the members, and retries a few times if a majority of voters or any member in ids does not
-// answer. It returns the last poll and the members in ids that never answered. It fails if no majority answers.
+// pollForMajority polls the members, and retries a few times until a majority of voters and all members in
+// awaitedIDs answer. It returns the last poll and the awaited members that never answered. It fails if no majority
+// answers.
 func (m *Mover) pollForMajority(ctx context.Context, awaitedIDs []string) (s *pollResult, unresponsive []string, err error) {
 	unresponsive = awaitedIDs
 	for n := 1; ; n++ {

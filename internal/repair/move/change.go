@@ -273,9 +273,8 @@ func (c *Change) isComplete(v *cluster.View) (done bool, err error) {
 		done = done && v.AtGoal(v.Ring.Index(g.ID))
 	}
 	for _, id := range goals.Leave {
-		// This member has yet to be removed, so normally the change is not done. But if this node has itself left
-		// the cluster, it will never hear of the removal. It is then enough that the member is in the last stage of
-		// leaving.
+		// A member that is still listed has not been removed yet. However, a node that has itself left gets no more
+		// membership updates. It counts the removal as done once the member is in the last stage of leaving.
 		done = done && v.Self < 0 && v.Departing(v.Ring.Index(id))
 	}
 	if goals.N == 0 && goals.Goals == nil && c.removed == nil {

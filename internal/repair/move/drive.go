@@ -96,9 +96,8 @@ func (m *Mover) nextEpochToPropose(v *cluster.View, epochAge time.Duration) *top
 			return nil
 		}
 	}
-	// If the next epoch starts a rebalancing, it records a cutoff timestamp, and the new owners reject older
-	// writes. The cutoff must cover all purged tombstones, but must not reject writes that are still in flight. The
-	// time one request timeout ago meets both conditions.
+	// When a rebalancing starts, the new owners get a cutoff timestamp and reject older writes. Use the time one
+	// request timeout ago: it is after all purged tombstones, and before all writes still in flight.
 	next, _ := v.Advance(s.reports, m.store.Clock.StampFromNow(-m.life.MaxRequest))
 	if next != nil && s.shouldDelayHandover(next) {
 		next = nil
@@ -127,9 +126,8 @@ func rankAmongProposers(v *cluster.View) int {
 	return -1
 }
 
-// epochToResumeDeferredJoins cleans up after an abandoned membership change. A change that adds nodes defers their
-// joins until all have started. If it is closed before that, the returned epoch lets them join one by one. The
-// result is nil if there are no such nodes.
+// epochToResumeDeferredJoins returns an epoch that unblocks the new nodes of an abandoned membership change, or nil
+// if there are none. Those nodes were being held back in order to join together, and can then join one by one.
 func (m *Mover) epochToResumeDeferredJoins(v *cluster.View) (next *topology.Epoch) {
 	own := joinsDeferredByThisNode(v)
 	m.mu.Lock()

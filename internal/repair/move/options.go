@@ -29,8 +29,8 @@ type Options struct {
 const optionsRetryDelay = 5 * time.Second
 
 // lastAppliedOptions returns the startup options that this node last put into effect. Release 0.1.0 did not store
-// them, so for its directories they are read from the cluster's membership. That release refused to start unless
-// the two matched.
+// them. For its data directories they are taken from the node's membership entry, which in that release always
+// matched the options.
 func (m *Mover) lastAppliedOptions(v *cluster.View) (o Options) {
 	switch self := v.Members[v.Self]; {
 	case json.Unmarshal(m.store.Keys.Get(store.KeyOptions), &o) == nil:

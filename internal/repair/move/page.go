@@ -26,9 +26,8 @@ type partitionCursor struct {
 	// the owner furthest along in tombstone GC, because one that is behind may still hold deleted values. Zero
 	// means the default order.
 	firstSourceUID uint64
-	// horizon accumulates the tombstone GC state that this node inherits from the old owners along with the
-	// partition. horizon.Promised is the highest timestamp up to which any of them rejects writes. horizon.Recorded
-	// is the lowest GC horizon among those that sent the bulk of a page.
+	// horizon is the partition's tombstone GC state, which this node inherits from the old owners. It combines
+	// their highest closed timestamp (Promised) with the lowest GC horizon (Recorded) of any page's main source.
 	horizon replica.Horizon
 }
 
@@ -127,9 +126,10 @@ type pageRequest struct {
 }
 
 // fetchPage fetches one token range from all source owners and merges their replies. The first source sends all its
-// records. The other sources send only recent records that the first lacks, because records up to the tombstone GC
-// horizon are equal at all owners. The GC state in the result covers only this page, so the caller must combine it
-// with that of earlier pages.
+// records. The others send only what it lacks above the tombstone GC horizon, since older records are the same on
+// all owners.
+//
+// The caller must combine the page's tombstone GC state with that of earlier pages.
 func (x *partitionStreamer) fetchPage(r pageRequest) (*page, error) {
 	p := r.partition
 	q := replica.Pull{Epoch: x.view.Number, Lo: r.lo, Hi: r.hi, Bytes: r.bytes, Largest: r.largest}
@@ -171,9 +171,8 @@ func (x *partitionStreamer) fetchPage(r pageRequest) (*page, error) {
 			return nil, a.err
 		}
 		if x.rebuild != nil && a.Horizon.Recorded > q.Above && defences.FillHighest {
-			// This owner has purged tombstones up to a later time than the owner that sent the bulk of the page.
-			// That other owner may be stale and still hold deleted values, so fetch the page again, mainly from
-			// this one.
+			// This owner's tombstone GC is ahead of the main source's, so the main source may still hold deleted
+			// values. Fetch the page again with this owner as the main source.
 			pg.free()
 			r.firstSourceUID = a.source.UID
 			return x.fetchPage(r)

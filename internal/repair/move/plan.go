@@ -69,9 +69,9 @@ const (
 // emptyPageBytes is the encoded size of a streamed page without records.
 var emptyPageBytes = len(new(replica.Pulled).AppendHead(nil, 0))
 
-// EstimateReplicaComparisons counts the replicas that a rebalancing must synchronize but not move, and the bytes
-// that they receive if they lack nothing. Such replicas exist when a partition gets fewer owners: the remaining
-// owners must fetch any writes that they missed.
+// EstimateReplicaComparisons estimates the extra work when a rebalancing reduces a partition's number of replicas.
+// Each remaining replica must then check the others for writes that it has missed. The results are the number of
+// such replicas, and the bytes that they receive if they have missed nothing.
 func EstimateReplicaComparisons(next *topology.Epoch) (replicas int, bytes int64) {
 	for p := range next.Ring.Partitions() {
 		owners := next.Ring.Owners(p)
@@ -160,7 +160,7 @@ type sizeSampler struct {
 	engine store.Reader
 	// budget is the number of bytes that may still be read.
 	budget int64
-	// liveFractionSum is the sum, over the sampled ranges, of the fraction of stored bytes that has not been overwritten.
+	// liveFractionSum adds up each sampled range's ratio of live bytes to stored bytes, to compute their mean.
 	liveFractionSum float64
 	sampled         int
 }

@@ -23,8 +23,8 @@ const (
 	// unresponsive members again.
 	pollTimeout = 2 * time.Second
 	repollDelay = 500 * time.Millisecond
-	// overdueAfter is how long rebalancing waits for a joining node that has died, provided that this holds up no
-	// other membership change.
+	// overdueAfter is the longest that rebalancing waits for a joining node that has died. It gives up sooner if
+	// another membership change is waiting.
 	overdueAfter = 10 * time.Minute
 	// diskFullCooldown is how long a node accepts no new partitions after its disk was full. Deleting the received
 	// data frees space, but an immediate retry would fill it again.
@@ -59,8 +59,8 @@ func (m *Mover) encodeLocalReport(v *cluster.View, lossFilter []byte) []byte {
 	pending := m.store.Moves.PartitionsToStream(v.Place)
 	lacking := v.Held.Intersect(v.InMove)
 	if m.cluster.IsDirectoryTrusted() {
-		// A node reports all its moving partitions as incomplete until it has verified that its data directory is
-		// not an old snapshot. This node has, so report only those that are damaged or not yet received.
+		// The data directory is known not to be an old snapshot, so its record of received partitions can be
+		// trusted. Report only the partitions that are damaged or not yet received.
 		lacking = lacking.Intersect(m.store.Damage.IncompletePartitions()).Union(pending)
 	}
 	if defences.AwaitPulls {
@@ -137,8 +137,8 @@ func (m *Mover) pollMembers(ctx context.Context, v *cluster.View) *pollResult {
 			if node.Replacement(a) {
 				s.replaced = append(s.replaced, node.ID)
 			}
-			// The member has been timing out for so long that gossip would have declared it dead if it were
-			// hanging. It is probably just on a slow link, so raise the timeout.
+			// The member's replies keep timing out, yet gossip has not declared it dead. It is probably on a slow
+			// link, so raise the timeout.
 			if err == errs.Timeout && hadItsTime && run.Since(since) > m.cluster.DeadAfter() {
 				m.pollAllowance.TimedOut(step)
 			}
@@ -184,10 +184,9 @@ func (s *pollResult) unresponsiveAmong(ids []string) []string {
 	})
 }
 
-// partitionsAtRisk returns the partitions that may lose acknowledged writes without the members in goneIDs. A
-// partition is at risk if at least one owner is gone or declared lost, and too few owners with intact data remain
-// to overlap every write quorum. This is checked for all owners together, and for each data centre with several
-// owners.
+// partitionsAtRisk returns the partitions that may lose acknowledged writes without the members in goneIDs and
+// those already declared lost. That is the case if the remaining intact owners do not overlap every write quorum.
+// Quorums within one data centre count too, if it has several owners.
 func (s *pollResult) partitionsAtRisk(r *ring.Ring, goneIDs []string) ring.Set {
 	mostGone := func(owners []int32, p int) bool {
 		away := 0

@@ -28,8 +28,8 @@ const (
 	// prefetchRecordBytes is the size up to which a single record is always prefetched, even if it exceeds the
 	// requested page size.
 	prefetchRecordBytes = 256 << 10
-	// minSplitPageBytes is the page size below which partitions are no longer split into page-sized token ranges.
-	// Message headers alone could fill such a small page, so every range would seem too large and be split again.
+	// minSplitPageBytes is the smallest page size for which partitions are split into page-sized token ranges.
+	// Message headers alone could fill a smaller page, and the splitting would never end.
 	minSplitPageBytes = 16 << 10
 )
 
@@ -251,9 +251,9 @@ type tokenDensityEstimator struct {
 	fullPageBytes float64
 }
 
-// addPageSample updates the estimate with one page. If the page filled up before the end of its token range (endedEarly), the
-// estimate was wrong, and the earlier samples are discarded. bytes is capped at the requested size, because an
-// oversized record still takes only one page.
+// addPageSample updates the density estimate with one fetched page. endedEarly means that the page filled up before
+// the end of its token range, in which case the earlier samples are discarded as wrong. A page with an oversized
+// record counts as just one full page.
 func (d *tokenDensityEstimator) addPageSample(tokenSpan, bytes, requestedBytes uint64, endedEarly bool) {
 	const (
 		kept     = 0.75
@@ -293,9 +293,8 @@ const (
 	// bytesPerScannedRecord bounds the work for one page when most scanned records need not be sent. The sender
 	// stops after scanning (page size / bytesPerScannedRecord) records.
 	bytesPerScannedRecord = 16
-	// minBytesPerSecond is the rate below which throttling never slows streaming. The throttle pauses in proportion
-	// to the time that a page took. On a busy machine that time is mostly spent waiting for a CPU, so the pauses
-	// would otherwise be far too long.
+	// minBytesPerSecond is the streaming rate that throttling always allows. It is needed on a busy machine, where
+	// waiting for a CPU makes pages look expensive and would cause very long pauses.
 	minBytesPerSecond = 4 << 20
 	// assumedBytesPerSecond is one node's assumed streaming rate under client load, for estimating how long a
 	// rebalancing takes.
@@ -318,8 +317,9 @@ func (m *Mover) isMoveUrgent() bool {
 	return fleet.StoppingOwner(v.Epoch, func(i int) bool { return v.Nodes[i].Up() }) != ""
 }
 
-// pageSize returns the largest page that this node currently wants to send or receive. The pages of a rebuild do not
-// shrink under load, because a page of any size costs each source a read in every sorted run.
+// pageSize returns the largest page that this node currently wants to send or receive. Pages normally shrink under
+// client load. They keep their full size when lost data is rebuilt, because even a small page costs the sender one
+// read per sorted run.
 func (m *Mover) pageSize(job pace.JobKind) uint64 {
 	if job == pace.Heal || m.isMoveUrgent() {
 		return pageBytes

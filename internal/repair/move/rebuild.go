@@ -31,8 +31,8 @@ type RebuildJob struct {
 	// reject new writes with timestamps up to Loss.UpTo, the newest that this node may have lost.
 	Sources map[int][]uint64
 	Loss    store.DataLoss
-	// Began is a snapshot of the membership epoch and the known data losses. The rebuild fails if either changes.
-	// The caller must take the snapshot before it asks the owners in Sources to reject writes up to Loss.UpTo.
+	// Began records the membership epoch and this node's data losses at the start. The rebuild fails if either
+	// changes. Set it before asking the source owners to reject old writes (see Sources).
 	Began store.Generation
 	// Stored is called after each page is stored. Healed is called with the number of partitions that have just
 	// been fully rebuilt.
@@ -116,8 +116,8 @@ func (x *partitionStreamer) rebuildChunk(f *pagePrefetcher) error {
 		err = x.writeThroughWAL(aside.batches[i])
 	}
 	if errs.IsAny(err, errs.Overloaded) && len(reached) > 0 {
-		// Pages were taken from the prefetcher but not stored. Return an error that ends this rebuild attempt.
-		// After errs.Overloaded the caller would continue with the next page, and leave a gap.
+		// Some fetched pages were not stored, so this rebuild attempt must end. Do not return errs.Overloaded,
+		// because the caller would then continue with the next page and leave a gap.
 		return errs.NotReady
 	} else if err != nil {
 		return err
@@ -144,9 +144,9 @@ func (x *partitionStreamer) rebuildChunk(f *pagePrefetcher) error {
 	return nil
 }
 
-// A recentRecordBuffer holds the streamed records that are newer than the tombstone GC horizon. Anti-entropy must
-// read every SSTable that contains such a record. A rebuild therefore writes them through the WAL, and keeps them
-// out of its large SSTables.
+// A recentRecordBuffer collects the streamed records that are newer than the tombstone GC horizon, to be written
+// through the WAL. If they went into a rebuild's large SSTables, anti-entropy would have to read those tables to
+// find them.
 type recentRecordBuffer struct {
 	minHorizon uint64 // the lowest tombstone GC horizon seen so far
 	batches    [][]replica.KeyRecord

@@ -49,9 +49,9 @@ func mayBeDown(n *cluster.Node, gossipByID map[string]gossip.Member) bool {
 	return !n.Local() && (!n.Up() || !known || g.State != gossip.Alive)
 }
 
-// UnavailableOwnerID returns the ID of an owner in this data centre that does not answer or was declared lost, or "" if
-// there is none. It applies only to clusters with automatically chosen owners and ephemeral disks, where such an
-// owner's data may vanish at any moment. In other clusters it returns "".
+// UnavailableOwnerID returns the ID of an owner in this data centre that does not answer or was declared lost, or
+// "". It checks only clusters that choose their owners automatically and use ephemeral disks, because there such an
+// owner's data may vanish at any moment.
 func (m *Mover) UnavailableOwnerID(v *cluster.View) string {
 	if v.Policy.Owners == 0 || v.Policy.Persistent {
 		return ""
@@ -130,9 +130,8 @@ func (s *pollResult) fleetMembers() ([]fleet.Member, error) {
 	return members, nil
 }
 
-// planOwnersAndStandbys decides from the members' status reports which of them should store data and which should stand by. It
-// returns the epoch to propose, if any. The result named waiting explains why a necessary change cannot be made
-// yet.
+// planOwnersAndStandbys decides from the members' reports which of them should store data. It returns the epoch to
+// propose, if any, or the reason why a necessary change must wait.
 func (s *pollResult) planOwnersAndStandbys() (next *topology.Epoch, waitReason, err error) {
 	members, err := s.fleetMembers()
 	if err != nil {
@@ -181,9 +180,9 @@ const (
 // IsStopping reports whether this node has begun a graceful shutdown.
 func (m *Mover) IsStopping() bool { return m.stopID.Load() != 0 }
 
-// maxHandoverDelay returns how long a stopping node may delay handing over its partitions, to see whether the whole
-// cluster is shutting down. It is a third of the shutdown grace period. The data is copied in the meantime, and the
-// other two thirds are enough to copy it again if necessary.
+// maxHandoverDelay returns how long a stopping node may wait to see whether the whole cluster is shutting down,
+// before it hands over its partitions. It is a third of the shutdown grace period, which leaves time to repeat the
+// data transfer if necessary.
 func (m *Mover) maxHandoverDelay(ctx context.Context) time.Duration {
 	within := m.cfg.StopWithin
 	if deadline, bounded := ctx.Deadline(); bounded {
@@ -245,9 +244,9 @@ func (m *Mover) PrepareStop(ctx context.Context, checkSafe func(context.Context)
 	}
 }
 
-// AddHandoverAdvice appends advice to err if a member has shut down without handing over its data. Such a member
-// never returns if the deployment gives restarted nodes new names. The advice is to set Options.Owners, which makes
-// stopping nodes hand over their data. If that option is already set, or err is nil, err is returned unchanged.
+// AddHandoverAdvice extends a non-nil err if a member has shut down without handing over its data, and
+// Options.Owners is not set. It advises setting that option, which makes stopping nodes hand over their data. That
+// matters in deployments where a stopped node never returns.
 func AddHandoverAdvice(v *cluster.View, err error) error {
 	if err == nil || v.Policy.Owners > 0 {
 		return err

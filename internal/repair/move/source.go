@@ -178,15 +178,15 @@ func (m *Mover) admitPageRequest(v *cluster.View, q *replica.Pull, p int) error 
 	case m.store.Damage.IncompletePartitions().Has(p):
 		return errs.Damaged
 	case v.Moving(p) && m.store.Watermark.MayHaveBeenLostInRestart():
-		// The new owner must learn which TTLs this node has treated as expired, but a recent restart erased that
-		// knowledge. Make it retry until those TTLs have run out on the local clock too.
+		// The reply must include the time up to which this node has declared values expired, but a recent restart
+		// has erased that time. Make the requester retry until the local clock has certainly passed it.
 		return errs.Overloaded
 	case q.Promise > m.store.Clock.StampFromNow(0):
 		return errs.ClockSkew
 	case q.Promise > min(m.closedStamp.Load(), m.store.Horizons.ForPartition(p).Promised):
-		// The requester may have acknowledged writes with timestamps up to q.Promise and then lost them. If such a
-		// write arrived here after this page was read, it could reach its quorum by counting the lost copy. So
-		// reject writes that old from now on.
+		// The requester has lost data, possibly including writes up to the timestamp q.Promise that are still on
+		// their way here. Reject those writes from now on. Otherwise one could arrive too late to be copied, and
+		// complete a quorum that counts the requester's lost copy.
 		if _, err := m.store.Horizons.AdvanceClosedTimestamp(v.Owned.Intersect(v.InMove), q.Promise); err != nil {
 			return err
 		}

@@ -216,8 +216,8 @@ func DeleteWithoutHints(key string, owners ...*kvstore.DB) error {
 	return nil
 }
 
-// AdvanceHorizonPastDelete imitates a round of tombstone GC for a key whose delete the replica stale has missed. It
-// gives stale the tombstone, and then allows all the replicas to purge it.
+// AdvanceHorizonPastDelete imitates a round of tombstone GC for a deleted key. It copies the tombstone to the stale
+// replica, which missed the delete, and then allows all replicas to purge it.
 func AdvanceHorizonPastDelete(key string, stale *kvstore.DB, others ...*kvstore.DB) error {
 	if err := DeleteWithoutHints(key, stale); err != nil {
 		return err

@@ -111,9 +111,9 @@ func RunAntiEntropy(db *kvstore.DB) (bytes int, err error) {
 	return bytes, nil
 }
 
-// RunAntiEntropyWith tries anti-entropy for the key's partition with node uid in two ways. The first result comes
-// from the normal code path, which may refuse locally if the nodes do not share the partition. The second is the
-// peer's response to a request that bypasses the local checks.
+// RunAntiEntropyWith tries anti-entropy with node uid for the key's partition, twice. The first attempt runs
+// normally, and yields err. The second skips the local check that both nodes own the partition, and yields the
+// peer's response as peerErr.
 func RunAntiEntropyWith(db *kvstore.DB, uid uint64, key string) (err, peerErr error) {
 	v := Cluster(db).View()
 	partitions := v.Ring.NewSet(uint32(v.Partition([]byte(key))))
@@ -123,8 +123,8 @@ func RunAntiEntropyWith(db *kvstore.DB, uid uint64, key string) (err, peerErr er
 	return err, (<-Cluster(db).Ask(v.Node(uid), replica.OpExchange, q.Append(nil), nil, run.Now().Add(time.Second))).Err
 }
 
-// PrepareEpochRollback saves the node's current cluster configuration (epoch). Calling lag later puts the node back
-// into that epoch, as if it had missed the changes since, until catchUp is called.
+// PrepareEpochRollback saves the node's current cluster configuration (epoch). Calling rollBack later returns the
+// node to that epoch, as if it had missed all later changes. Calling catchUp undoes the rollback.
 func PrepareEpochRollback(db *kvstore.DB) (rollBack func() (catchUp func())) {
 	view := field[atomic.Pointer[cluster.View]](Cluster(db), "view")
 	place := field[atomic.Pointer[store.Place]](Store(db), "place")
