@@ -106,14 +106,14 @@ func (t *Tree) awaitAsyncCommitGroup(linger *time.Timer) {
 // or memory run out, it waits and retries. Any other error makes the tree read-only, since the group contains
 // acknowledged writes.
 func (t *Tree) commitAsync() (committed bool) {
-	err := t.retryUntilSpace(&wal.Group{}, t.prepareAsyncCommit)
+	err := t.retryWhileDiskFull(&wal.Group{}, t.prepareAsyncCommit)
 	g := t.takeCommitGroup()
 	committed = len(g.Entries) > 0
 	attempted := err == nil
 	if attempted {
 		t.applyEntriesToMemtable(g, isFromSubmit)
 		completeMatchingEntries(g, requestsNoSync, nil)
-		err = t.retryUntilSpace(&g, func() error { return t.persistGroup(g) })
+		err = t.retryWhileDiskFull(&g, func() error { return t.persistGroup(g) })
 	}
 	if err == nil {
 		err = t.failure() // Background work may have failed meanwhile.
@@ -135,7 +135,7 @@ func isFromSubmit(e *wal.Entry) bool { return !e.Sync && !e.Applied }
 // to flush the largest memtable. That covers the records about to be logged, because asynchronous writers insert
 // them into a memtable first.
 func (t *Tree) prepareAsyncCommit() error {
-	err := t.prepareMemtable()
+	err := t.prepareMemtableForCommit()
 	if err != nil || t.closing.Load() {
 		return err
 	}
@@ -176,10 +176,10 @@ func (t *Tree) syncIfDue(g wal.Group) error {
 	return nil
 }
 
-// retryUntilSpace calls the step function until it no longer fails for lack of disk space, and refuses new writes
+// retryWhileDiskFull calls the step function until it no longer fails for lack of disk space, and refuses new writes
 // meanwhile. g is the commit group being written. Once Close has begun, only one more attempt is made. It may
 // succeed, because a closing tree allocates no new WAL segment and reserves no more space for flushes.
-func (t *Tree) retryUntilSpace(g *wal.Group, step func() error) error {
+func (t *Tree) retryWhileDiskFull(g *wal.Group, step func() error) error {
 	for {
 		lastTry := t.closing.Load()
 		err := step()

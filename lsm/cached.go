@@ -107,7 +107,7 @@ func (t *Tree) takeCacheFillTicket(token uint64) cache.FillTicket { return t.cac
 // needs to be read.
 func (l *lookup) searchCache(t *Tree, v *version, token uint64, key []byte) bool {
 	below, ok := v.maxDot(t.sliceIndex(token))
-	if !ok || l.supersedesDotsUpTo(below) {
+	if !ok || l.supersedesWritesUpTo(below) {
 		// Skip the cache. It only saves table reads, and no table can change this result.
 		return false
 	}
@@ -210,7 +210,7 @@ func (t *Tree) cacheNearbyRecords(v *version, f *tableFile, o *openTable, slot i
 		}
 		l.r = *r
 		l.found = true
-		if l.isComplete(t, v, r.Token, f) {
+		if l.isResultFinal(t, v, r.Token, f) {
 			t.cache.Fill(ticket, r)
 		}
 	}
@@ -233,9 +233,9 @@ func (m *memTable) noteRead(token uint64) {
 	m.readBits.Load().Add(m.readBitIndex(token))
 }
 
-// shouldCacheAll reports whether a flush should cache every record in view. It should if many of them were read,
+// shouldCacheWholeMemtable reports whether a flush should cache every record in view. It should if many of them were read,
 // and the cache can hold both m and all tables.
-func (t *Tree) shouldCacheAll(m *memTable, view *memtable.View, read *base.Bits) bool {
+func (t *Tree) shouldCacheWholeMemtable(m *memTable, view *memtable.View, read *base.Bits) bool {
 	n := 0
 	for i := range view.Len() {
 		if read.Has(m.readBitIndex(view.Token(i))) {
@@ -257,7 +257,7 @@ func (t *Tree) cacheFlushedRecords(m *memTable, view *memtable.View) (paused tim
 	}
 	var l lookup
 	began := t.elapsed()
-	all := t.shouldCacheAll(m, view, read)
+	all := t.shouldCacheWholeMemtable(m, view, read)
 	for i, n := 0, 0; i < view.Len(); i++ {
 		if !all && !read.Has(m.readBitIndex(view.Token(i))) {
 			continue
@@ -270,7 +270,7 @@ func (t *Tree) cacheFlushedRecords(m *memTable, view *memtable.View) (paused tim
 		ticket := t.takeCacheFillTicket(r.Token)
 		v := t.acquireVersion(0)
 		l.searchMemtables(t, v, r.Token, r.Key)
-		if l.isComplete(t, v, r.Token, nil) {
+		if l.isResultFinal(t, v, r.Token, nil) {
 			t.cache.Fill(ticket, &l.r)
 		}
 		t.releaseVersion(v, 0)

@@ -115,7 +115,7 @@ func (t *Tree) commitNext() (committed bool) {
 // commitSynced commits the next group under SyncAlways. No record is visible or acknowledged before it is durable,
 // so a group that does not fit on the volume can simply be refused.
 func (t *Tree) commitSynced() (committed bool) {
-	err := t.prepareMemtable()
+	err := t.prepareMemtableForCommit()
 	g := t.takeCommitGroup()
 	if err == nil {
 		err = t.growFlushReserveForCommit(&g)
@@ -142,9 +142,9 @@ func (t *Tree) commitSynced() (committed bool) {
 	return len(g.Entries) > 0
 }
 
-// prepareMemtable rotates the active memtable if necessary. After an error, the next commit group must not be
+// prepareMemtableForCommit rotates the active memtable if necessary. After an error, the next commit group must not be
 // written.
-func (t *Tree) prepareMemtable() error {
+func (t *Tree) prepareMemtableForCommit() error {
 	err := t.rotateIfDue()
 	if t.isFlushReserveLow(t.activeMemtableSize()) {
 		wake(t.prepareSignal)

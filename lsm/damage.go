@@ -312,7 +312,7 @@ func (t *Tree) quarantineFile(name string) {
 // result.
 func (v *version) checkForLostRecords(token uint64, l *lookup) error {
 	for i := range v.damaged {
-		if d := &v.damaged[i]; d.Lo <= token && token <= d.Hi && !l.supersedesDotsUpTo(d.MaxDot) {
+		if d := &v.damaged[i]; d.Lo <= token && token <= d.Hi && !l.supersedesWritesUpTo(d.MaxDot) {
 			return d.corruptionError()
 		}
 	}

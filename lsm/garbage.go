@@ -83,8 +83,8 @@ func lastExpiryTime(r *Record) (ms int64, ok bool) {
 	return ms, err == nil
 }
 
-// expiryStepTimes sorts the entries by time, and returns each time at which another stepSize bytes have expired.
-func expiryStepTimes(all []expiringBytes, stepSize float64) (times []int64) {
+// expiryTimesEveryNBytes sorts the entries by time, and returns each time at which another stepSize bytes have expired.
+func expiryTimesEveryNBytes(all []expiringBytes, stepSize float64) (times []int64) {
 	slices.SortFunc(all, func(a, b expiringBytes) int { return cmp.Compare(a.from, b.from) })
 	bytes := 0.0
 	for _, p := range all {
@@ -199,13 +199,13 @@ func (t *Tree) scheduleGarbageCompactions() (again bool) {
 		w.stripFrom = math.MaxInt64
 		w.expiries = nil
 	}
-	if times := expiryStepTimes(found.strippable, minGarbageBytes); times != nil {
+	if times := expiryTimesEveryNBytes(found.strippable, minGarbageBytes); times != nil {
 		w.stripFrom = min(w.stripFrom, times[0])
 	}
-	if times := expiryStepTimes(found.expiring, minGarbageBytes); times != nil {
+	if times := expiryTimesEveryNBytes(found.expiring, minGarbageBytes); times != nil {
 		w.resampleAfter = min(w.resampleAfter, times[0])
 	}
-	w.expiries = append(w.expiries, expiryStepTimes(found.expiring, max(minGarbageBytes, found.read/expirySteps))...)
+	w.expiries = append(w.expiries, expiryTimesEveryNBytes(found.expiring, max(minGarbageBytes, found.read/expirySteps))...)
 	switch {
 	case found.mayHaveWALCopies:
 		// Flush and release the WAL first. A compaction must not purge records that recovery could still replay
@@ -263,7 +263,7 @@ func (t *Tree) estimateGarbage(v *version, thorough bool) (f garbageEstimate, er
 		if !thorough {
 			minBytes, minShare = t.toleratedGarbage(runs, len(v.slices))
 		}
-		all, tables, err := t.sampleSlice(v, s, mems, thorough)
+		all, tables, err := t.sampleSliceGarbage(v, s, mems, thorough)
 		if err != nil {
 			return f, err
 		}
@@ -331,9 +331,9 @@ func (m *sampleStats) add(other *sampleStats) {
 	m.added += other.added
 }
 
-// sampleSlice samples keyspace slice s and returns statistics with and without the memtables. Memtables are
+// sampleSliceGarbage samples keyspace slice s and returns statistics with and without the memtables. Memtables are
 // included only if thorough is set, since a busy tree will soon flush them or become idle.
-func (t *Tree) sampleSlice(v *version, s int, mems []memSample, thorough bool) (all, tables sampleStats, err error) {
+func (t *Tree) sampleSliceGarbage(v *version, s int, mems []memSample, thorough bool) (all, tables sampleStats, err error) {
 	runs := v.slices[s]
 	d := tokenDistribution{span: t.sliceSpan(s), runs: runs, mems: mems}
 	t.sampler.pacer = t.newSamplingPacer(v)
@@ -341,7 +341,7 @@ func (t *Tree) sampleSlice(v *version, s int, mems []memSample, thorough bool) (
 		// While disk space is short, read all system records instead of sampling them. Most of the garbage may be
 		// system records left over from hinted handoff. Many of those share one token, so a sample of tokens would
 		// misjudge their size.
-		all, tables, err = t.sampleSpan(v, s, base.Span{Lo: FirstSystemToken, Hi: math.MaxUint64}, 1, thorough)
+		all, tables, err = t.sampleSpanGarbage(v, s, base.Span{Lo: FirstSystemToken, Hi: math.MaxUint64}, 1, thorough)
 		if err != nil {
 			return all, tables, err
 		}
@@ -349,7 +349,7 @@ func (t *Tree) sampleSlice(v *version, s int, mems []memSample, thorough bool) (
 	}
 	spans, scale := d.chooseSample(t.sampler.n, thorough)
 	for _, span := range spans {
-		spanAll, spanTables, err := t.sampleSpan(v, s, span, scale, thorough)
+		spanAll, spanTables, err := t.sampleSpanGarbage(v, s, span, scale, thorough)
 		if err != nil {
 			return all, tables, err
 		}
@@ -368,9 +368,9 @@ func (t *Tree) sampleSlice(v *version, s int, mems []memSample, thorough bool) (
 	return all, tables, nil
 }
 
-// sampleSpan simulates the compaction of one sampled token range, with and without the memtables. It multiplies the
+// sampleSpanGarbage simulates the compaction of one sampled token range, with and without the memtables. It multiplies the
 // byte counts by scale to extrapolate them.
-func (t *Tree) sampleSpan(v *version, s int, span base.Span, scale float64, thorough bool) (all, tables sampleStats, err error) {
+func (t *Tree) sampleSpanGarbage(v *version, s int, span base.Span, scale float64, thorough bool) (all, tables sampleStats, err error) {
 	runs := v.slices[s]
 	if v.isGarbageFree(runs) {
 		bytes := scale * float64(v.bytesIn(runs, span))

@@ -98,7 +98,7 @@ func (t *Tree) installIngestedTables(layers [][]*tableFile) error {
 //
 // Small ingests stay in level 0, like flushes. Other tables join a run of their level that they do not overlap. A
 // tree that is copied range by range thus gets the same runs as its source and needs no compaction.
-func (t *Tree) assignIngestedTablesToRun(tables []*tableFile, taken []*run) *run {
+func (t *Tree) assignIngestedTablesToRun(tables []*tableFile, excludedRuns []*run) *run {
 	first := tables[0]
 	last := tables[len(tables)-1]
 	if first.Level == 0 && !t.isTooLargeForLevel0(tables) {
@@ -118,7 +118,7 @@ func (t *Tree) assignIngestedTablesToRun(tables []*tableFile, taken []*run) *run
 			continue
 		}
 		peers++
-		free := !t.mu.busy[r] && !slices.Contains(taken, r) && len(r.tablesBetween(first.MinToken, last.MaxToken)) == 0
+		free := !t.mu.busy[r] && !slices.Contains(excludedRuns, r) && len(r.tablesBetween(first.MinToken, last.MaxToken)) == 0
 		if free && (into == nil || into.bytes < r.bytes) {
 			into = r
 		}

@@ -78,10 +78,10 @@ func (l *lookup) swapScratchBufferIfInUse(inScratch bool) {
 // sameMemory reports whether a and b are the same non-empty slice.
 func sameMemory(a, b []byte) bool { return len(a) > 0 && len(a) == len(b) && &a[0] == &b[0] }
 
-// supersedesDotsUpTo reports whether the result so far overrides all writes up to dot (write ID) d, so that they
+// supersedesWritesUpTo reports whether the result so far overrides all writes up to dot (write ID) d, so that they
 // need not be read. That requires a last-writer-wins record newer than d. A causal record may have concurrent
 // siblings of any age.
-func (l *lookup) supersedesDotsUpTo(d vclock.Dot) bool {
+func (l *lookup) supersedesWritesUpTo(d vclock.Dot) bool {
 	if !l.found || (l.r.Kind == Causal && defences.EndPlain) {
 		return false
 	}
@@ -117,11 +117,11 @@ func (l *lookup) searchTables(t *Tree, v *version, token uint64, key []byte) err
 	grace := &t.metadata.rcu
 	in := grace.enter(l.slot)
 	for _, u := range v.slices[t.sliceIndex(token)] {
-		if l.supersedesDotsUpTo(u.maxDot) {
+		if l.supersedesWritesUpTo(u.maxDot) {
 			break
 		}
 		f := u.findTable(token)
-		if f == nil || l.supersedesDotsUpTo(f.MaxDot) || !f.mayContainUnderRCULock(token) || v.isDropped(f, token) {
+		if f == nil || l.supersedesWritesUpTo(f.MaxDot) || !f.mayContainUnderRCULock(token) || v.isDropped(f, token) {
 			continue
 		}
 		asked := f.filter.Load() != nil
@@ -271,16 +271,16 @@ func (t *Tree) Visit(token uint64, key []byte, visit func(r Record, found bool))
 	return err
 }
 
-// isComplete reports, without I/O, whether no table or damaged range can change the lookup's result. It ignores the
+// isResultFinal reports, without I/O, whether no table or damaged range can change the lookup's result. It ignores the
 // table alreadyRead, which may be nil.
-func (l *lookup) isComplete(t *Tree, v *version, token uint64, alreadyRead *tableFile) bool {
+func (l *lookup) isResultFinal(t *Tree, v *version, token uint64, alreadyRead *tableFile) bool {
 	in := t.metadata.rcu.enter(l.slot)
 	defer leaveRCU(in)
 	for _, u := range v.slices[t.sliceIndex(token)] {
-		if l.supersedesDotsUpTo(u.maxDot) {
+		if l.supersedesWritesUpTo(u.maxDot) {
 			break
 		}
-		if f := u.findTable(token); f != nil && f != alreadyRead && !l.supersedesDotsUpTo(f.MaxDot) && f.mayContainUnderRCULock(token) {
+		if f := u.findTable(token); f != nil && f != alreadyRead && !l.supersedesWritesUpTo(f.MaxDot) && f.mayContainUnderRCULock(token) {
 			return false
 		}
 	}
@@ -332,7 +332,7 @@ func (t *Tree) VisitMemory(token uint64, key []byte, visit func(r Record, found 
 // table.
 func (l *lookup) searchMemory(t *Tree, v *version, token uint64, key []byte) bool {
 	l.beginUserRead(t, v, token, key)
-	return !worst.Caches && (l.searchCache(t, v, token, key) || l.isComplete(t, v, token, nil))
+	return !worst.Caches && (l.searchCache(t, v, token, key) || l.isResultFinal(t, v, token, nil))
 }
 
 // Overwritten reports whether the memtables show that the write with ID d has been overwritten. It finds the newest

@@ -113,7 +113,7 @@ func (t *Tree) normalizeCausal(r *Record) error {
 		return err
 	}
 	if s.IsPlain() {
-		setFromSibling(r, &s.Siblings[0])
+		setRecordFromSibling(r, &s.Siblings[0])
 		return nil
 	}
 	r.Deadline = 0
@@ -128,7 +128,7 @@ func (t *Tree) normalizeCausal(r *Record) error {
 	return nil
 }
 
-func setFromSibling(r *Record, s *vclock.Sibling) {
+func setRecordFromSibling(r *Record, s *vclock.Sibling) {
 	r.Kind = Value
 	if s.Tombstone {
 		r.Kind = Tombstone

@@ -59,7 +59,7 @@ func (t *Tree) rotateIfDue() error {
 		t.completeRotationRequests(t.newestImmutable(), nil)
 		return nil
 	}
-	err := t.waitAndRotate(full)
+	err := t.waitAndRotateMemtable(full)
 	if asked {
 		if err == nil && t.closing.Load() {
 			err = ErrClosed
@@ -91,8 +91,8 @@ func (t *Tree) isFull(m *memTable) bool {
 	return size >= t.pacing.limit || m.segments > maxSegments || noSegment
 }
 
-// waitAndRotate waits until MaxMemtables allows another memtable and then rotates, unless Close has begun.
-func (t *Tree) waitAndRotate(memtableFull bool) error {
+// waitAndRotateMemtable waits until MaxMemtables allows another memtable and then rotates, unless Close has begun.
+func (t *Tree) waitAndRotateMemtable(memtableFull bool) error {
 	err := t.waitForFlush()
 	if err != nil || t.closing.Load() {
 		return err

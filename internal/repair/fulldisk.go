@@ -57,7 +57,7 @@ func (r *Repair) fetchDeletesIfDiskFull(v *cluster.View, peer *peerRepairState) 
 
 // tokensWithLocalRecords returns those of the tokens at which this node has a record. A delete for any other token
 // would free no space. If time runs out, it ends the session's token range at the last token that it checked.
-func (x *outgoingExchange) tokensWithLocalRecords(tokens []uint64) (held []uint64, err error) {
+func (x *outgoingExchange) tokensWithLocalRecords(tokens []uint64) (present []uint64, err error) {
 	since := run.Now()
 	until := x.workDeadline()
 	for i, token := range tokens {
@@ -73,10 +73,10 @@ func (x *outgoingExchange) tokensWithLocalRecords(tokens []uint64) (held []uint6
 			return nil, err
 		}
 		if len(own) > 0 {
-			held = append(held, token)
+			present = append(present, token)
 		}
 	}
-	return held, nil
+	return present, nil
 }
 
 // ignoreNoSpace returns nil if err is errs.NoSpace, and err otherwise.

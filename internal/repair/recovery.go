@@ -191,7 +191,7 @@ func (r *Repair) recoverPartitions(v *cluster.View, g cluster.Group, loss store.
 	}
 	// Fetch from the damaged owners first. They may send values that were deleted long ago, which the later
 	// comparison with the intact owners removes again.
-	f := r.resumeMatchingRecovery(&recoveryAttempt{
+	f := r.findAttemptToResume(&recoveryAttempt{
 		generation:  began,
 		fencedUpTo:  loss.UpTo,
 		damaged:     damaged,

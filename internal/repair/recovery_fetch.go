@@ -31,10 +31,10 @@ type recoveryAttempt struct {
 	horizons []vclock.Dot
 }
 
-// resumeMatchingRecovery looks for a failed attempt to recover the same partitions from the same owners as f. It returns
+// findAttemptToResume looks for a failed attempt to recover the same partitions from the same owners as f. It returns
 // that attempt with its progress, or f if there is none. It discards the failed attempts that f makes obsolete.
-func (r *Repair) resumeMatchingRecovery(f *recoveryAttempt) *recoveryAttempt {
-	if i := slices.IndexFunc(r.failedRecoveries, f.isSameTaskAs); i >= 0 {
+func (r *Repair) findAttemptToResume(f *recoveryAttempt) *recoveryAttempt {
+	if i := slices.IndexFunc(r.failedRecoveries, f.isSameRecoveryAs); i >= 0 {
 		f = r.failedRecoveries[i]
 	}
 	r.failedRecoveries = slices.DeleteFunc(r.failedRecoveries, func(old *recoveryAttempt) bool {
@@ -43,7 +43,7 @@ func (r *Repair) resumeMatchingRecovery(f *recoveryAttempt) *recoveryAttempt {
 	return f
 }
 
-func (f *recoveryAttempt) isSameTaskAs(other *recoveryAttempt) bool {
+func (f *recoveryAttempt) isSameRecoveryAs(other *recoveryAttempt) bool {
 	sameSources := slices.Equal(f.damaged, other.damaged) && slices.Equal(f.intact, other.intact)
 	samePartitions := slices.Equal(f.partitions.List(), other.partitions.List())
 	sameLoss := f.generation == other.generation && f.fencedUpTo == other.fencedUpTo

@@ -83,9 +83,9 @@ func (c *Catalog) MaxLogUploadInterval() time.Duration {
 
 // RefreshExcludingDefect is like Refresh, but leaves out the upload that failed to read with the error f. The
 // upload is not necessarily damaged: the new listing may show that compaction or pruning has deleted it.
-func (c *Catalog) RefreshExcludingDefect(ctx context.Context, f *BadObjectError) (*Catalog, error) {
+func (c *Catalog) RefreshExcludingDefect(ctx context.Context, defect *BadObjectError) (*Catalog, error) {
 	next := *c
-	next.unreadable = map[Name]*BadObjectError{f.name.partName(0): f}
+	next.unreadable = map[Name]*BadObjectError{defect.name.partName(0): defect}
 	maps.Copy(next.unreadable, c.unreadable)
 	return next.Refresh(ctx)
 }
@@ -198,15 +198,15 @@ func (n Name) supersedes(other Name) bool {
 
 // splitRedundantUploads splits sorted upload names into two lists. The uploads in first contain all the data. Those
 // in copies duplicate some of it, and are read only as a fallback.
-func splitRedundantUploads(names []Name) (first, copies []Name) {
+func splitRedundantUploads(names []Name) (needed, copies []Name) {
 	for _, n := range names {
-		if len(first) > 0 && first[len(first)-1].supersedes(n) {
+		if len(needed) > 0 && needed[len(needed)-1].supersedes(n) {
 			copies = append(copies, n)
 		} else {
-			first = append(first, n)
+			needed = append(needed, n)
 		}
 	}
-	return first, copies
+	return needed, copies
 }
 
 // readUploadHeaders returns the named uploads that are intact, and records the damaged ones in c.Defects. known is
@@ -286,9 +286,9 @@ func (c *Catalog) buildHistories(uploads []*Upload) {
 
 // recordMissingUploads adds the errors in absent, each of which reports a missing upload, to c.Defects. An upload
 // also appears to be missing if it could not be read. In that case the read error replaces the message.
-func (c *Catalog) recordMissingUploads(absent []*BadObjectError) {
+func (c *Catalog) recordMissingUploads(missingUploads []*BadObjectError) {
 	known := c.Defects
-	for _, a := range absent {
+	for _, a := range missingUploads {
 		for _, f := range known {
 			if a.name.supersedes(f.name) || (a.name.Kind == BaseBackup && a.name.UID == f.name.UID && a.name.Through == f.name.Through) {
 				a.text = f.text
@@ -303,18 +303,18 @@ func (c *Catalog) recordMissingUploads(absent []*BadObjectError) {
 // IsHarmless reports whether f is about a missing object that no restore needs. That is true of a log segment if
 // the period that it covered can still be restored, and of a backup if all times after the backup can still be
 // restored.
-func (c *Catalog) IsHarmless(f *BadObjectError) bool {
-	h := c.History(f.name.Cluster)
-	if !f.missing || h == nil || h.Covered == nil || f.name.Kind == Placement {
+func (c *Catalog) IsHarmless(defect *BadObjectError) bool {
+	h := c.History(defect.name.Cluster)
+	if !defect.missing || h == nil || h.Covered == nil || defect.name.Kind == Placement {
 		return false
 	}
-	from := f.name.Through
+	from := defect.name.Through
 	through := h.Covered.Last()
-	if f.name.Kind == LogSegment {
+	if defect.name.Kind == LogSegment {
 		// Ignore the part of the missing segment that precedes the archive's first restorable time. Even an intact
 		// archive cannot restore the very beginning of its log.
-		from = max(f.name.From, h.Covered[0].From)
-		through = f.name.Through
+		from = max(defect.name.From, h.Covered[0].From)
+		through = defect.name.Through
 	}
 	return from < through && h.Covered.includes(spanBetween(from, through))
 }

@@ -29,9 +29,9 @@ func (c *logSegmentChain) timeNodeEnteredEpoch(epoch uint64) int64 {
 // spansBackup reports whether these log segments cover the whole time during which their node took the given
 // backup. They then contain any concurrent writes that the backup missed. The backup must also date from t, a
 // period with one set of owners.
-func (c *logSegmentChain) spansBackup(upload *Upload, t *ownershipInterval) bool {
-	duringChain := upload.Stream == c.first.Stream && c.first.From <= upload.From && upload.Through <= c.last.Through
-	return duringChain && t.first <= upload.Epoch && upload.Epoch < t.next
+func (c *logSegmentChain) spansBackup(backup *Upload, t *ownershipInterval) bool {
+	duringChain := backup.Stream == c.first.Stream && c.first.From <= backup.From && backup.Through <= c.last.Through
+	return duringChain && t.first <= backup.Epoch && backup.Epoch < t.next
 }
 
 // reachesStartOfIncrementalBackup reports whether the given incremental backup starts at a time within this chain

@@ -177,8 +177,8 @@ func (c *partitionClass) timesWithNoWriteMissing(b *baseBackup, assumed inactivi
 		held, logged := c.fullyArchivedTimesPerOwner(t, b, assumed)
 		// Check whether every write from before this change of owners is archived. That is the case if noneMissing
 		// extends to infinity (the constant never).
-		hasEarlierIntervals := noneMissing.contains(never)
-		caughtUp = c.caughtUpOwners(t, held, logged, hasEarlierIntervals)
+		earlierWritesArchived := noneMissing.contains(never)
+		caughtUp = c.caughtUpOwners(t, held, logged, earlierWritesArchived)
 		noneMissing = union(c.timesWithReadQuorum(t.epoch.Ring, held),
 			intersection(c.timesWithReadQuorum(t.epoch.Ring, logged), noneMissing))
 		if t.forced {
@@ -207,13 +207,13 @@ func (c *partitionClass) fullyArchivedTimesPerOwner(
 
 // caughtUpOwners returns the owners in t whose data is fully archived up to their newest log segment.
 // hasEarlierIntervals says whether all writes from before t began are archived.
-func (c *partitionClass) caughtUpOwners(t *ownershipInterval, held, logged map[int32]Spans, hasEarlierIntervals bool) (uids []uint64) {
+func (c *partitionClass) caughtUpOwners(t *ownershipInterval, held, logged map[int32]Spans, earlierWritesArchived bool) (uids []uint64) {
 	for _, owner := range t.epoch.Ring.Owners(c.partition) {
 		last := c.history.LastLogSegment(t.epoch.Members[owner].UID)
 		if last == nil {
 			continue
 		}
-		if held[owner].contains(last.Through) || (hasEarlierIntervals && logged[owner].contains(last.Through)) {
+		if held[owner].contains(last.Through) || (earlierWritesArchived && logged[owner].contains(last.Through)) {
 			uids = append(uids, last.UID)
 		}
 	}

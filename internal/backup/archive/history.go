@@ -179,8 +179,8 @@ func (h *History) computeRestorableTimes() {
 }
 
 // hashPartitionHistory returns a hash of everything that determines the times to which partition p can be restored.
-func (h *History) hashPartitionHistory(p int, placements []uint64) (sum uint64) {
-	for _, number := range placements {
+func (h *History) hashPartitionHistory(p int, ownerChangeEpochs []uint64) (sum uint64) {
+	for _, number := range ownerChangeEpochs {
 		e := h.placements[number]
 		sum = run.MixBits(sum ^ e.Ring.Changed(p))
 		for _, owners := range [][]int32{e.Ring.Owners(p), e.Target().Owners(p)} {
@@ -204,7 +204,7 @@ func (h *History) hashPartitionHistory(p int, placements []uint64) (sum uint64) 
 
 // findMissingUploads returns a defect for each upload that is referred to but is not in the bucket. It ignores
 // uploads that are old enough to have been pruned.
-func (h *History) findMissingUploads(now int64) (defects []*BadObjectError) {
+func (h *History) findMissingUploads(nowMillis int64) (defects []*BadObjectError) {
 	prunable := int64(never)
 	for _, c := range h.classes {
 		var highest uint64
@@ -214,7 +214,7 @@ func (h *History) findMissingUploads(now int64) (defects []*BadObjectError) {
 		prunable = min(prunable, StampMillis(highest))
 	}
 	for _, u := range h.missingPlacements {
-		if h.classes == nil || u.until >= min(prunable, now-u.keep) {
+		if h.classes == nil || u.until >= min(prunable, nowMillis-u.keep) {
 			defects = append(defects, u.BadObjectError)
 		}
 	}
@@ -228,7 +228,7 @@ func (h *History) findMissingUploads(now int64) (defects []*BadObjectError) {
 				// Ignore a gap in the log if it is old enough to result from pruning. A slow compaction can upload
 				// its output after the following segments were pruned, which leaves such a gap.
 				n.From = max(n.From, chains[i-1].last.Through)
-				prunedUntil = min(prunable, now-chains[i-1].last.Keep)
+				prunedUntil = min(prunable, nowMillis-chains[i-1].last.Keep)
 			}
 			if n.From < n.Through && n.Through >= prunedUntil {
 				defects = append(defects,

@@ -63,9 +63,9 @@ func (t *ownershipInterval) invalidatesBaseBackup(b *baseBackup) bool {
 
 // timesOwnersWereInCharge returns the times at which the i-th set of owners was certainly responsible for the
 // partition. It excludes any time at which later owners may already have acknowledged a write.
-func (c *partitionClass) timesOwnersWereInCharge(i int, assumed inactivityAssumption) Spans {
-	t := &c.intervals[i]
-	later := c.intervals[i+1:]
+func (c *partitionClass) timesOwnersWereInCharge(intervalIndex int, assumed inactivityAssumption) Spans {
+	t := &c.intervals[intervalIndex]
+	later := c.intervals[intervalIndex+1:]
 	times := spanBetween(t.began, never)
 	unknownFollows := len(later) > 0 && !later[0].followsPrevious
 	if len(later) > 0 && later[0].followsPrevious {

@@ -12,9 +12,9 @@ import (
 // computes its answer differently from the code that it checks. The checks use only the headers in memory.
 
 // checkCoverage asserts that the restorable times computed for each partitionClass satisfy their invariants.
-func (h *History) checkCoverage(placements []uint64) {
+func (h *History) checkCoverage(ownerChangeEpochs []uint64) {
 	for _, c := range h.classes {
-		c.checkSameRestorableTimes(placements)
+		c.checkSameRestorableTimes(ownerChangeEpochs)
 		c.checkCaughtUpOwners()
 		for _, span := range c.covered {
 			c.checkReadQuorum(span.From)
@@ -24,12 +24,12 @@ func (h *History) checkCoverage(placements []uint64) {
 }
 
 // checkSameRestorableTimes asserts that the first and the last partition in c can be restored to the same times.
-func (c *partitionClass) checkSameRestorableTimes(placements []uint64) {
+func (c *partitionClass) checkSameRestorableTimes(ownerChangeEpochs []uint64) {
 	p := len(c.history.classOf) - 1
 	for c.history.classOf[p] != c {
 		p--
 	}
-	own := c.history.newPartitionClass(p, placements)
+	own := c.history.newPartitionClass(p, ownerChangeEpochs)
 	invariants.Check(slices.Equal(own.covered, c.covered), "archive-covers",
 		"partition %d is covered at %v, but its class at %v", p, own.covered, c.covered)
 }

@@ -40,11 +40,11 @@ func (v *View) planRead(token uint64) readPlan {
 // It returns the newest backup that can restore a time in the range, or that was taken during the range. The latter
 // may hold writes that are missing from the log, for example because an upload buffer overflowed just before
 // shutdown.
-func (c *partitionClass) chooseBaseBackup(reached, at int64) *baseBackup {
-	incomplete := c.incompleteBaseBackups(reached, at)
+func (c *partitionClass) chooseBaseBackup(completeUntil, restoreTime int64) *baseBackup {
+	incomplete := c.incompleteBaseBackups(completeUntil, restoreTime)
 	i := len(c.bases) - 1
-	for ; c.bases[i].covered.latestUpTo(at) < reached; i-- {
-		if b := &c.bases[i]; b.upload != nil && reached < b.ended && b.ended <= at && !slices.Contains(incomplete, b.upload) {
+	for ; c.bases[i].covered.latestUpTo(restoreTime) < completeUntil; i-- {
+		if b := &c.bases[i]; b.upload != nil && completeUntil < b.ended && b.ended <= restoreTime && !slices.Contains(incomplete, b.upload) {
 			break
 		}
 	}

@@ -78,7 +78,7 @@ func (r *Reader) Read(lo, hi uint64, sink RecordSink) error {
 	return nil
 }
 
-func (r *Reader) cursorFor(u *Upload, cursorCount int) *cursor {
+func (r *Reader) cursorForUpload(u *Upload, cursorCount int) *cursor {
 	if r.cursors[u] == nil {
 		r.cursors[u] = r.openCursor(u, r.view.catalog.lostTokensOf(u).filterOutLostRanges(r.wanted), readAheadBytes/2/cursorCount)
 	}
@@ -88,7 +88,7 @@ func (r *Reader) cursorFor(u *Upload, cursorCount int) *cursor {
 func (r *Reader) executePlan(p *readPlan, lo, hi uint64) error {
 	var segments []*cursor
 	for _, s := range p.sources {
-		c := r.cursorFor(s.Upload, len(p.sources))
+		c := r.cursorForUpload(s.Upload, len(p.sources))
 		c.cutoff = s.cutoff
 		segments = append(segments, c)
 	}
@@ -99,7 +99,7 @@ func (r *Reader) executePlan(p *readPlan, lo, hi uint64) error {
 		r.blocks = lsm.Blocks{}
 		r.blockRecords = nil
 		if p.base != nil && p.base.lastToken() >= lo {
-			base := r.cursorFor(p.base, max(r.view.memberCount(), 2))
+			base := r.cursorForUpload(p.base, max(r.view.memberCount(), 2))
 			if err := r.seekBaseBackupPage(base, lo); err != nil {
 				return err
 			}
@@ -187,7 +187,7 @@ func (r *Reader) mergeRecord(c *cursor) error {
 			return c.corruptionError()
 		}
 	}
-	k := r.versionsOf(c.Key)
+	k := r.findOrAddKeyVersions(c.Key)
 	sum := &k.all.Record
 	if inBase {
 		sum = &k.base
@@ -198,9 +198,9 @@ func (r *Reader) mergeRecord(c *cursor) error {
 	return nil
 }
 
-// versionsOf returns the entry for a key of the current token, adding it if necessary. It reuses the memory of
+// findOrAddKeyVersions returns the entry for a key of the current token, adding it if necessary. It reuses the memory of
 // earlier entries.
-func (r *Reader) versionsOf(key []byte) *keyVersions {
+func (r *Reader) findOrAddKeyVersions(key []byte) *keyVersions {
 	for i := range r.keys {
 		if bytes.Equal(r.keys[i].all.Key, key) {
 			return &r.keys[i]

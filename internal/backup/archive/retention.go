@@ -83,10 +83,10 @@ type retentionPlan struct {
 }
 
 // planRetention chooses the uploads that are needed to restore the time from and all later times.
-func (h *History) planRetention(from, spacing int64) *retentionPlan {
+func (h *History) planRetention(from, backupSpacingMillis int64) *retentionPlan {
 	r := &retentionPlan{history: h, bases: map[*Upload]bool{}, keepLogFrom: from}
 	for _, c := range h.classes {
-		for _, b := range c.baseBackupsToKeep(from, spacing) {
+		for _, b := range c.baseBackupsToKeep(from, backupSpacingMillis) {
 			if b.upload == nil {
 				r.keepsInitialState = true
 			} else {

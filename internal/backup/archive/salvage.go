@@ -101,17 +101,17 @@ func (r *salvageableCluster) partitionOfToken(token uint64) (p int, hi uint64) {
 	return int(token >> shift), min(token|(1<<shift-1), store.LastToken)
 }
 
-func (r *salvageableCluster) planRead(c *Catalog, token uint64, reached, at int64) readPlan {
+func (r *salvageableCluster) planRead(c *Catalog, token uint64, completeUntil, restoreTime int64) readPlan {
 	partition, hi := r.partitionOfToken(token)
 	p := readPlan{hi: hi}
 	epoch := uint64(0)
 	var incomplete []*Upload
 	if h := c.History(r.cluster); h != nil {
-		incomplete = h.classOf[h.Epoch.Ring.Partition(token)].incompleteBaseBackups(reached, at)
+		incomplete = h.classOf[h.Epoch.Ring.Partition(token)].incompleteBaseBackups(completeUntil, restoreTime)
 	}
 	for _, u := range slices.Backward(r.bases) {
 		x := u.rangeContainingPartition(partition)
-		if x == nil || u.Through > at || slices.Contains(incomplete, u) {
+		if x == nil || u.Through > restoreTime || slices.Contains(incomplete, u) {
 			continue
 		}
 		isLost, through := c.lostTokensOf(u).lookup(token)
@@ -130,8 +130,8 @@ func (r *salvageableCluster) planRead(c *Catalog, token uint64, reached, at int6
 	}
 	for _, u := range r.replayable {
 		givenUp := cmp.Or(r.expelled[u.UID], never) < epoch
-		if u.mayHaveRecordsNewerThan(p.horizon, at) && !givenUp {
-			p.sources = append(p.sources, recordSource{u, at})
+		if u.mayHaveRecordsNewerThan(p.horizon, restoreTime) && !givenUp {
+			p.sources = append(p.sources, recordSource{u, restoreTime})
 		}
 	}
 	return p

@@ -109,7 +109,7 @@ func (w *Writer) EndPage(blocks lsm.Blocks) error {
 		return errors.New("kvstore: the records of one token are too large for a page of the archive")
 	}
 	if len(w.object) > 0 && len(w.object)+w.page.size > partBytes {
-		if err := w.endPart(); err != nil {
+		if err := w.uploadCurrentPart(); err != nil {
 			return err
 		}
 	}
@@ -124,7 +124,7 @@ func (w *Writer) EndPage(blocks lsm.Blocks) error {
 	return w.Pause()
 }
 
-func (w *Writer) endPart() error {
+func (w *Writer) uploadCurrentPart() error {
 	number := len(w.Parts)
 	w.part.Bytes = len(w.object)
 	w.part.IndexBytes = len(w.Index) + w.sealer.overhead()

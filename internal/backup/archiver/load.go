@@ -127,7 +127,7 @@ func (r *Restorer) load(ctx context.Context) error {
 		"partitions", r.Store.Loading.PendingPartitions().Len(), "of", l.place.Owned.Len())
 	for {
 		if r.Source.Remote == nil {
-			err = r.withBackups(func(c *restore.BackupSet) error { return l.loadFromBackups(ctx, c) })
+			err = r.withOpenBackups(func(c *restore.BackupSet) error { return l.loadFromBackups(ctx, c) })
 		} else {
 			err = l.loadFromArchive(ctx)
 		}
@@ -170,8 +170,8 @@ type loader struct {
 // in, and returns their total size.
 type readRangeFunc func(in *lsm.Intake, lo, hi uint64) (bytes int, err error)
 
-// splitAndLoad divides the pending partitions into ranges, and loads the ranges concurrently.
-func (l *loader) splitAndLoad(ctx context.Context, load func(context.Context, ring.Set) error) error {
+// loadPendingPartitions divides the pending partitions into ranges, and loads the ranges concurrently.
+func (l *loader) loadPendingPartitions(ctx context.Context, load func(context.Context, ring.Set) error) error {
 	pending := l.restorer.Store.Loading.PendingPartitions().List()
 	shares := slices.Collect(slices.Chunk(pending, len(pending)/l.restorer.loaders+1))
 	return loadConcurrently(ctx, shares, func(ctx context.Context, toLoad []uint32) error {
@@ -214,7 +214,7 @@ func (l *loader) loadFromBackups(ctx context.Context, copies *restore.BackupSet)
 		l.restorer.Store.Clock.ForceAdvance(highest)
 		return bytes, err
 	}
-	return l.splitAndLoad(ctx, func(ctx context.Context, toLoad ring.Set) error { return l.ingest(ctx, toLoad, read) })
+	return l.loadPendingPartitions(ctx, func(ctx context.Context, toLoad ring.Set) error { return l.ingest(ctx, toLoad, read) })
 }
 
 func (l *loader) loadFromArchive(ctx context.Context) error {
@@ -227,7 +227,7 @@ func (l *loader) loadFromArchive(ctx context.Context) error {
 			return err
 		}
 	}
-	for err := l.splitAndLoad(ctx, l.loadFromArchiveView); err != nil; err = l.splitAndLoad(ctx, l.loadFromArchiveView) {
+	for err := l.loadPendingPartitions(ctx, l.loadFromArchiveView); err != nil; err = l.loadPendingPartitions(ctx, l.loadFromArchiveView) {
 		view, err := l.view.RecoverFrom(ctx, err)
 		if err != nil {
 			return err

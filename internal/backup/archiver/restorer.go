@@ -151,7 +151,7 @@ func (r *Restorer) checkTargetArchive(ctx context.Context, origin archive.Origin
 	return nil
 }
 
-func (r *Restorer) withBackups(use func(*restore.BackupSet) error) error {
+func (r *Restorer) withOpenBackups(use func(*restore.BackupSet) error) error {
 	r.backups.Lock()
 	defer r.backups.Unlock()
 	copies, err := restore.OpenCompleteSet(r.Life, r.Source.FS, r.Source.Backups, archive.TimeFromMillis(r.Source.At),
@@ -168,7 +168,7 @@ func (r *Restorer) withBackups(use func(*restore.BackupSet) error) error {
 }
 
 func (r *Restorer) restorePointFromBackups() (o archive.Origin, err error) {
-	err = r.withBackups(func(c *restore.BackupSet) error {
+	err = r.withOpenBackups(func(c *restore.BackupSet) error {
 		o = r.restorePointOf(c)
 		return nil
 	})

@@ -143,18 +143,18 @@ func (h *Hints) redirectOrDropHints(v *cluster.View, isFormerMember func(uint64)
 			size += e.Size()
 		}
 		if size >= redirectBatchBytes {
-			failed = cmp.Or(h.redirectOrDropBatch(v, keys), failed)
+			failed = cmp.Or(h.redirectOrDropHintBatch(v, keys), failed)
 			keys = nil
 			size = 0
 		}
 	}
-	return cmp.Or(h.redirectOrDropBatch(v, keys), failed)
+	return cmp.Or(h.redirectOrDropHintBatch(v, keys), failed)
 }
 
-// redirectOrDropBatch deletes the hints that are stored under the given keys. A sloppy-quorum hint whose record has
+// redirectOrDropHintBatch deletes the hints that are stored under the given keys. A sloppy-quorum hint whose record has
 // changed owners is atomically replaced by one hint per current owner. If this node is one of those owners, it
 // first applies the record to its own replica.
-func (h *Hints) redirectOrDropBatch(v *cluster.View, keys [][]byte) (err error) {
+func (h *Hints) redirectOrDropHintBatch(v *cluster.View, keys [][]byte) (err error) {
 	g := outboxBatch{index: map[string]int{}, redirected: true}
 	own := store.Write{Epoch: v.Number, Source: replica.Counted}
 	var copies []replica.Hint

@@ -104,7 +104,7 @@ func Replay(fs vfs.FS, dir string, extent ExpectedBounds, numbers []uint64, visi
 	r.out.At = r.delivered
 	tail := UnsyncedTail{fs: fs, dir: dir, ranges: slices.Clone(r.waiting)}
 	durable := r.out.Bytes
-	if err := r.deliverUpTo(r.last.Sequence); err != nil {
+	if err := r.visitGroupsUpTo(r.last.Sequence); err != nil {
 		r.out.Damaged = r.waiting[0].segment
 		return r.out, err
 	}
@@ -373,11 +373,11 @@ func (r *replayer) addGroup(g groupHeader, segment uint64, off int64) error {
 		durable = max(durable, min(g.sequence, r.closed.Sequence))
 		r.reachedClosedEnd = r.reachedClosedEnd || g.sequence >= r.closed.Sequence
 	}
-	return r.deliverUpTo(durable)
+	return r.visitGroupsUpTo(durable)
 }
 
-// deliverUpTo passes the waiting commit groups up to the given sequence number to the visitor.
-func (r *replayer) deliverUpTo(sequence uint64) error {
+// visitGroupsUpTo passes the waiting commit groups up to the given sequence number to the visitor.
+func (r *replayer) visitGroupsUpTo(sequence uint64) error {
 	for r.delivered.Sequence < sequence {
 		s := &r.waiting[0]
 		if err := r.rereader.readNextGroup(s, r.deliver); err != nil {
