@@ -222,8 +222,8 @@ var sharedOptions = []struct {
 	{"MaxRequest", "{Options.MaxRequest|--max-request}", func(o *Options) []string { return []string{o.MaxRequest.String()} }},
 	{"MaxClockOffset", "{Options.MaxClockOffset|--max-clock-offset}",
 		func(o *Options) []string { return []string{o.MaxClockOffset.String()} }},
-	// Compare only whether members keep concurrent values as siblings. A merge function may be set on just some
-	// members: it affects only local reads, and kvctl cannot configure one.
+	// Members must agree only on whether concurrent values are kept as siblings. They need not all have a merge
+	// function: it affects only a node's own reads, and nodes run by kvctl cannot have one.
 	{"Conflicts", "{Options.Conflicts|--conflicts}",
 		func(o *Options) []string { return []string{fmt.Sprint(o.Conflicts.keepsSiblings())} }},
 	{"AdminToken", "{Options.AdminToken|the admin token}", (*Options).adminTokenDigests},

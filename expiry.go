@@ -14,8 +14,8 @@ import (
 
 // itemFromReadAtLevel converts a record that was read at the given level to an Item.
 //
-// At the level Strong, a value that has expired since the read is still returned as live. A Strong read may treat a
-// value as expired only after deleting it, or else a node with a slower clock could return the value later
+// At the level Strong, a value that expired after it was read is still returned. If this node reported it as absent
+// without first deleting it, a node with a slower clock could return it later, which would break linearizability
 // (rule: seal).
 func (db *DB) itemFromReadAtLevel(level Consistency, key string, rec replica.Record, clock func() time.Time) (Item, error) {
 	mayExpire := rec.Causal || rec.Deadline != 0

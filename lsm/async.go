@@ -127,13 +127,13 @@ func (t *Tree) commitAsync() (committed bool) {
 	return committed
 }
 
-// isFromSubmit reports whether an entry came from Submit. Such an entry is not in the memtable yet and does not wait
-// for a sync.
+// isFromSubmit reports whether a WAL entry was queued by Tree.Submit. All other entries either wait for a sync or
+// are already in the memtable.
 func isFromSubmit(e *wal.Entry) bool { return !e.Sync && !e.Applied }
 
-// prepareAsyncCommit prepares for a WAL write. It rotates the memtable if necessary, and reserves enough disk space
-// to flush the largest memtable. That covers the records about to be logged, because asynchronous writers insert
-// them into a memtable first.
+// prepareAsyncCommit runs before a WAL write under an asynchronous sync policy. It rotates the memtable if
+// necessary, and reserves disk space to flush the largest memtable. The records about to be logged need no extra
+// space, because their writers have already put them into a memtable.
 func (t *Tree) prepareAsyncCommit() error {
 	err := t.prepareMemtableForCommit()
 	if err != nil || t.closing.Load() {
@@ -142,8 +142,8 @@ func (t *Tree) prepareAsyncCommit() error {
 	// Reserve space for the largest memtable, which may be an immutable one that writers overfilled.
 	err = t.ensureFlushReserveFor(t.largestMemtableSize())
 	if err != nil && !t.space.refusingPuts.Load() {
-		// Measure the free disk space and retry. If the volume is nearly full, the check shrinks the WAL buffer.
-		// With fewer buffered writes, a smaller reservation is enough.
+		// The reservation failed. Retry after a check of the free disk space. On a nearly full volume, that check
+		// shrinks the WAL buffer, which reduces the space that must be reserved.
 		t.awaitSpaceCheck()
 		err = t.ensureFlushReserveFor(t.largestMemtableSize())
 	}
@@ -176,9 +176,11 @@ func (t *Tree) syncIfDue(g wal.Group) error {
 	return nil
 }
 
-// retryWhileDiskFull calls the step function until it no longer fails for lack of disk space, and refuses new writes
-// meanwhile. g is the commit group being written. Once Close has begun, only one more attempt is made. It may
-// succeed, because a closing tree allocates no new WAL segment and reserves no more space for flushes.
+// retryWhileDiskFull repeats step, a part of committing the group g, until there is enough disk space for it. New
+// writes are refused meanwhile.
+//
+// Once Close has begun, it makes one last attempt. That may succeed, because a closing tree needs no space for a
+// new WAL segment or for future flushes.
 func (t *Tree) retryWhileDiskFull(g *wal.Group, step func() error) error {
 	for {
 		lastTry := t.closing.Load()
@@ -237,9 +239,12 @@ func (t *Tree) syncBeforeWait() {
 // Invariant I5: a key is not purged, nor a range dropped, while the WAL may still hold copies of its flushed
 // records.
 
-// lastMemtableWithWALCopies returns the number of the memtable that must be flushed before the WAL is free of all
-// records written so far. Under an asynchronous sync policy, that is the successor of the active memtable: records
-// that are still buffered may be logged in its segments. Under SyncAlways the result is 0.
+// lastMemtableWithWALCopies returns the number of the memtable whose flush will remove all records written so far
+// from the WAL.
+//
+// Under an asynchronous sync policy, this is the memtable after the active one, because buffered records may reach
+// the WAL only after the next rotation. Under SyncAlways, records leave the WAL with their own memtable, and the
+// result is 0.
 func (t *Tree) lastMemtableWithWALCopies() uint64 {
 	if !t.o.Sync.async || !defences.PurgeStrays {
 		return 0
@@ -254,8 +259,8 @@ func (r *run) mayHaveRecordsInWAL() bool {
 	return slices.ContainsFunc(r.files, (*tableFile).mayHaveRecordsInWAL)
 }
 
-// lastMemtableWithWALCopiesOf returns the number of the memtable that must be flushed before the WAL is free of all
-// records of the given runs.
+// lastMemtableWithWALCopiesOf returns the number of the memtable whose flush will remove the last copies of these
+// runs' records from the WAL.
 func lastMemtableWithWALCopiesOf(runs []*run) (last uint64) {
 	for _, r := range runs {
 		for _, f := range r.files {

@@ -156,15 +156,15 @@ func (v *version) maxDot(slice int) (vclock.Dot, bool) {
 // it.
 
 const (
-	// Cache warming starts once a table has had minWarmingReads reads, and one read per recordsPerWarmingRead
-	// records. Until then, a read caches only the record that it asked for.
+	// A read of a frequently read table may also cache the neighbouring records. A table counts as frequently read
+	// after minWarmingReads reads, or one read per recordsPerWarmingRead records if that is more.
 	minWarmingReads       = 8
 	recordsPerWarmingRead = 256
 	// One in warmEvery reads of a frequently read table also caches the neighbouring records. This roughly doubles
 	// the average cost of a read. Doing it on every read would occupy all cores for seconds.
 	warmEvery = 16
-	// Tables with large records warm the cache more often, because each read finds fewer neighbouring records to
-	// cache. At most one in warmLargeEvery reads does so. Records count as large above smallRecordBytes.
+	// When records are larger than smallRecordBytes, a read finds fewer neighbouring records to cache. To make up
+	// for that, more reads cache their neighbours, up to one in warmLargeEvery.
 	warmLargeEvery   = 4
 	smallRecordBytes = 128
 
@@ -233,8 +233,8 @@ func (m *memTable) noteRead(token uint64) {
 	m.readBits.Load().Add(m.readBitIndex(token))
 }
 
-// shouldCacheWholeMemtable reports whether a flush should cache every record in view. It should if many of them were read,
-// and the cache can hold both m and all tables.
+// shouldCacheWholeMemtable reports whether a flush should cache every record in view. It should if many of them
+// were read, and the cache can hold both m and all tables.
 func (t *Tree) shouldCacheWholeMemtable(m *memTable, view *memtable.View, read *base.Bits) bool {
 	n := 0
 	for i := range view.Len() {

@@ -53,8 +53,8 @@ func (t *Tree) logLoop() {
 	t.closeLog()
 }
 
-// commitYielders lets logLoop yield the CPU before a commit, so that more writers can join the commit group.
-// Yielding is suspended while it takes too long.
+// commitYielders lets logLoop yield the CPU before a commit, so that more writers can join the commit group. If
+// getting the CPU back takes too long, it stops yielding for a while.
 type commitYielders struct{ goroutines, threads work.AdaptiveYielder }
 
 // awaitSyncCommitGroup blocks until there is a group to commit under SyncAlways, or logLoop is signalled.
@@ -164,8 +164,8 @@ func (t *Tree) takeCommitGroup() wal.Group {
 func (t *Tree) growFlushReserveForCommit(g *wal.Group) error {
 	err := t.ensureFlushReserveFor(t.activeMemtableSize() + int64(len(g.Bytes)))
 	if err == nil || t.space.refusingPuts.Load() {
-		// Once the volume is known to be nearly full, a failed reservation is not an error. Puts are then rejected
-		// before they get here, and deletes must continue.
+		// On a nearly full volume, commit even if no disk space could be reserved. New puts are already being
+		// rejected, and deletes must go through to free space.
 		return nil
 	}
 	wake(t.space.checkSignal)
@@ -222,8 +222,8 @@ func (t *Tree) writeGroup(g wal.Group) error {
 			err = t.appendToLog(g.Bytes)
 		}
 	}
-	// Puts may use the space reserved for flushes only if they were already acknowledged, as under an asynchronous
-	// sync policy.
+	// The disk is full, so borrow from the space reserved for flushes. Do so only for writes that must not fail:
+	// deletes, system records, and puts that an asynchronous sync policy has already acknowledged.
 	if errors.Is(err, ErrNoSpace) && (t.o.Sync.async || !storesUserValue(&g)) {
 		lent := t.shrinkFlushReserveForWAL(int64(len(g.Bytes)))
 		if lent {
@@ -243,9 +243,10 @@ func (t *Tree) writeGroup(g wal.Group) error {
 	return nil
 }
 
-// appendToLog writes an encoded commit group to the WAL. It starts a new segment for the same memtable in two
-// cases: the group does not fit, since the first segments are small; or the volume is full and only the next
-// segment has preallocated space.
+// appendToLog writes an encoded commit group to the WAL. It moves on to a new segment, without rotating the
+// memtable, in two cases:
+//   - The group does not fit into the current segment. The first segments are small.
+//   - The volume is full, but the next segment has preallocated space.
 func (t *Tree) appendToLog(group []byte) error {
 	if t.log.Segment() == 0 {
 		return t.log.Write(group)

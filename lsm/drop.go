@@ -180,8 +180,8 @@ const minTrimFraction = 0.01
 // pickTableToTrim returns a job that rewrites one table without its dropped token ranges, or nil. It picks the
 // table that frees the most bytes.
 //
-// It first considers only tables of which a full copy would fit on disk. Rewriting a larger table might run out of
-// space again and again, and hold up all others.
+// It prefers tables that are no larger than the available disk space. The rewrite of a larger table might run out
+// of space again and again, and hold up all others.
 func (t *Tree) pickTableToTrim(v *version, availableBytes int64) *compactionJob {
 	availableBytes += t.space.fileBytes.Load()
 	sure := t.bestTableToTrim(v, func(bytes, _ int64) bool { return bytes <= availableBytes })

@@ -53,8 +53,8 @@ func (t *Tree) appendBlocks(v *version, b Blocks, limit int) (_ Blocks, sent []*
 		return b, nil, nil
 	}
 	slice := t.sliceIndex(b.Lo)
-	// Limit the range to the current keyspace slice, even if that has no blocks to export. The next call can then
-	// export the following slice as blocks, which is cheaper than scanning it.
+	// Never go past the end of the current keyspace slice. The data beyond it would be sent record by record,
+	// whereas the next call can send it more cheaply as whole blocks.
 	b.Hi = min(b.Hi, t.sliceSpan(slice).Hi)
 	runs := slices.SortedStableFunc(slices.Values(v.slices[slice]), func(x, y *run) int { return cmp.Compare(y.bytes, x.bytes) })
 	var all uint64 // total size of the slice
@@ -74,8 +74,8 @@ func (t *Tree) appendBlocks(v *version, b Blocks, limit int) (_ Blocks, sent []*
 		share := int(float64(limit) * float64(r.bytes) / float64(all))
 		switch {
 		case len(sent) > 0:
-			// Allow this table 50% more bytes. Its blocks are sent only if they span the same token range as the
-			// first table's blocks. Without the margin, about half of the tables would fall short.
+			// Raise this table's byte limit by 50%. Its blocks can be sent only if they reach the same end token as
+			// the first table's. With a strictly proportional limit, about half of the tables would fall short.
 			share += share / 2
 		case len(files) > 1:
 			hi = files[1].MinToken - 1

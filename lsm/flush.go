@@ -61,8 +61,8 @@ func (t *Tree) awaitRunningFlush() error {
 	t.mu.Unlock()
 	m := t.newestImmutable()
 	if m == nil || t.flushBlocked.Load() {
-		// There is no flush to wait for, or it is stuck for lack of disk space. In that case the caller gets the
-		// error when it requests its own flush.
+		// Do not wait for a flush that is stuck for lack of disk space. The caller will get that error from its own
+		// flush.
 		return nil
 	}
 	m.flushWanted.Store(true)

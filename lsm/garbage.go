@@ -21,8 +21,9 @@ const (
 	// samplingInterval is how often garbage is estimated. The extra nanoseconds keep it from firing together with
 	// another timer, which would make simulation tests nondeterministic.
 	samplingInterval = 10*time.Second + 37*time.Nanosecond
-	// maxSamplesPerState is how many times an idle, unchanged tree is sampled, since one sample may miss a few
-	// large values. A busy tree tolerates more garbage, and is sampled only once after each change of its tables.
+	// maxSamplesPerState is how many times the garbage of an idle, unchanged tree is estimated. One sample is not
+	// enough, because it may miss a few large values. A busy tree tolerates more garbage, and takes one sample
+	// after each change of its tables.
 	maxSamplesPerState = 16
 	// minGarbageBytes is the least garbage that justifies a compaction.
 	minGarbageBytes = 64 << 10
@@ -48,7 +49,8 @@ type samplerState struct {
 	moves          uint64
 	samplesOfState int
 	// resampleAfter is the time, in Unix milliseconds, by which a significant amount of data will have expired.
-	// From then on, the tree is sampled again whenever the tombstone GC horizon advances.
+	// After that time, each advance of the tombstone GC horizon may make the data purgeable, and triggers a new
+	// estimate of the garbage.
 	resampleAfter int64
 	// stripFrom is the time, in Unix milliseconds, at which enough values will have expired to justify a compaction
 	// that drops them.
@@ -97,9 +99,9 @@ func expiryTimesEveryNBytes(all []expiringBytes, stepSize float64) (times []int6
 	return times
 }
 
-// Expired returns a past time, in Unix milliseconds, that Options.Horizon should pass so that expired records can
-// be purged. It returns 0 if there is none. The time advances only after a significant amount of further data has
-// expired. It is meant for callers that otherwise advance the horizon only after writes.
+// Expired tells the caller how far to advance Options.Horizon so that expired records can be purged. It returns a
+// past time in Unix milliseconds, or 0 if there is no need. The result grows only when a significant amount of
+// further data has expired. It is meant for callers that otherwise advance the horizon only after writes.
 func (t *Tree) Expired() (ms int64) {
 	v := t.acquireVersion(0)
 	if v == nil {
@@ -223,8 +225,9 @@ func (t *Tree) scheduleGarbageCompactions() (again bool) {
 }
 
 // garbageThreshold returns the fraction of garbage at which an idle or nearly full tree compacts a keyspace slice.
-// On a nearly full volume, it is the fraction of all data that must be freed before puts are accepted again. If
-// even the space reserved for compactions is running out, it is minGarbageShare.
+// The threshold falls as the disk fills up:
+//   - While puts are refused, it is about the fraction of all data that must be freed to accept them again.
+//   - Once the space reserved for compactions is running out too, it is minGarbageShare.
 func (t *Tree) garbageThreshold() float64 {
 	if !t.space.refusingPuts.Load() {
 		return compaction.PurgeShare
@@ -239,7 +242,7 @@ func (t *Tree) garbageThreshold() float64 {
 // A garbageEstimate is the result of sampling all keyspace slices. Sizes are in bytes.
 type garbageEstimate struct {
 	slices []sliceGarbage // indexed by slice; zero for slices not worth compacting
-	// mayHaveWALCopies is set if the WAL must be flushed before some of the garbage can be purged.
+	// mayHaveWALCopies is set if some of the garbage may still be in the WAL, and can be purged only after a flush.
 	mayHaveWALCopies bool
 	read             float64 // bytes that compacting everything would read
 	garbage          float64 // bytes that flushing and compacting everything would drop
@@ -288,9 +291,9 @@ func largestRun(runs []*run) *run {
 	return slices.MaxFunc(runs, func(a, b *run) int { return cmp.Compare(a.bytes, b.bytes) })
 }
 
-// toleratedGarbage returns how much garbage one of n keyspace slices may hold under load, in bytes and as a
-// fraction of its size. The compaction picker uses the same limits. Garbage from ordinary overwrites thus triggers
-// no extra compactions.
+// toleratedGarbage returns how much garbage one of n keyspace slices may hold under write load, in bytes and as a
+// fraction of its size. The limits match those of regular compactions, so that ordinary overwrites trigger no extra
+// ones.
 func (t *Tree) toleratedGarbage(runs []*run, n int) (bytes, share float64) {
 	var all, bottom uint64
 	for _, r := range runs {
@@ -331,8 +334,9 @@ func (m *sampleStats) add(other *sampleStats) {
 	m.added += other.added
 }
 
-// sampleSliceGarbage samples keyspace slice s and returns statistics with and without the memtables. Memtables are
-// included only if thorough is set, since a busy tree will soon flush them or become idle.
+// sampleSliceGarbage estimates the garbage in keyspace slice s, both with the memtables (all) and without them
+// (tables). It reads the memtables only if thorough is set. A busy tree can skip them, since it will soon flush
+// them or become idle.
 func (t *Tree) sampleSliceGarbage(v *version, s int, mems []memSample, thorough bool) (all, tables sampleStats, err error) {
 	runs := v.slices[s]
 	d := tokenDistribution{span: t.sliceSpan(s), runs: runs, mems: mems}
@@ -368,8 +372,8 @@ func (t *Tree) sampleSliceGarbage(v *version, s int, mems []memSample, thorough 
 	return all, tables, nil
 }
 
-// sampleSpanGarbage simulates the compaction of one sampled token range, with and without the memtables. It multiplies the
-// byte counts by scale to extrapolate them.
+// sampleSpanGarbage simulates the compaction of one sampled token range, with and without the memtables. It
+// multiplies the byte counts by scale to extrapolate them.
 func (t *Tree) sampleSpanGarbage(v *version, s int, span base.Span, scale float64, thorough bool) (all, tables sampleStats, err error) {
 	runs := v.slices[s]
 	if v.isGarbageFree(runs) {
@@ -415,9 +419,9 @@ func (v *version) memCursors(lo, hi uint64) (cursors []cursor) {
 	return cursors
 }
 
-// isGarbageFree reports whether the runs of a keyspace slice are known to contain no garbage. For last-writer-wins
-// user records, the counts in the table metadata are enough. A table with other kinds of records counts as
-// garbage-free only after many samples have found none.
+// isGarbageFree reports whether compacting these runs of a keyspace slice is known to free nothing. Table metadata
+// can prove that only for last-writer-wins user records. With other kinds of records, many samples must also have
+// found no garbage.
 func (v *version) isGarbageFree(runs []*run) bool {
 	return len(runs) == 0 || (len(runs) == 1 && !slices.ContainsFunc(runs[0].files, func(f *tableFile) bool {
 		needsSamples := !f.onlyPlainUserRecords && runs[0].cleanSamples < maxSamplesPerState

@@ -90,8 +90,8 @@ func (t *Tree) scheduleKeyGroupCompactions() {
 	}
 	t.mu.Lock()
 	t.mu.dueGroups = due
-	// Reset the garbage counts now, not after the compactions. A compaction may never start, for example on a full
-	// volume. Its key group would then cause a flush in every sampling interval, even if nobody scans it any more.
+	// Reset the garbage counts now, because the compactions may never run, for example on a full volume. Counts
+	// that stayed high would trigger a useless flush in every sampling interval.
 	for _, c := range due {
 		delete(t.mu.groupGarbage, c.span.Lo)
 	}
@@ -135,9 +135,9 @@ func (t *Tree) keyGroupsWorthCompacting() []keyGroupGarbage {
 	return due[:min(len(due), maxGroupCompactions)]
 }
 
-// takeKeyGroupCompactionLocked dequeues the first scheduled key group that can be compacted now and returns its
-// job, or nil. The job reads the group's range from every run of the keyspace slice and writes a level 0 run. The
-// caller holds t.mu.
+// takeKeyGroupCompactionLocked dequeues the first compaction of a key group (a set of adjacent keys) that can start
+// now, or returns nil. The job merges the group's token range from all runs into a level 0 run. The caller holds
+// t.mu.
 func (t *Tree) takeKeyGroupCompactionLocked(v *version, availableBytes int64) *compactionJob {
 	for i, c := range t.mu.dueGroups {
 		slice := t.sliceIndex(c.span.Lo)

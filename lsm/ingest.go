@@ -128,8 +128,8 @@ func (t *Tree) assignIngestedTablesToRun(tables []*tableFile, excludedRuns []*ru
 		case into != nil:
 			f.Run = into.files[0].Run
 		case f.Level == compaction.Bottom && peers > 1:
-			// The bottom level already has two sorted runs, so use level 1. Extra runs trigger a compaction in
-			// level 1, whereas at the bottom they would pile up.
+			// The bottom level already has two sorted runs, so put the table in level 1. Runs would pile up at the
+			// bottom, where their number triggers no compaction.
 			f.Level = 1
 		}
 	}

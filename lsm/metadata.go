@@ -554,9 +554,9 @@ func (m *metadataCache) filterPartsThatFit(r evictionRank, o *table.TopIndex) in
 	return 0
 }
 
-// divideFilterMemoryLocked decides what fraction of each Bloom filter of one level fits into availableBytes, and
-// returns the memory that the level takes. It evicts filters of which too much or far too little is loaded. The
-// next reader reloads them at the right size.
+// divideFilterMemoryLocked fits the Bloom filters of one level into availableBytes by choosing what fraction of
+// each filter to keep in memory. It returns the memory that the level takes. Filters loaded with a larger or a much
+// smaller fraction may be evicted, so that the next reader reloads them at the right size.
 func (m *metadataCache) divideFilterMemoryLocked(r evictionRank, availableBytes int64) (claimed int64) {
 	sizes := &m.mu.upper[r]
 	parts := table.FilterParts

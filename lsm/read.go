@@ -29,9 +29,8 @@ type lookup struct {
 	foundInTable bool
 }
 
-// holdLargeReadSlots controls the lookup's use of the semaphore that limits concurrent reads of large blocks. If
-// keep is true, later reads keep their slot after they return, while the block is still in use. Any slot held now
-// is released.
+// holdLargeReadSlots sets whether a large block still counts against the limit on concurrent large reads after it
+// has been read, while the lookup uses it. It first releases any semaphore slots that the lookup holds.
 func (l *lookup) holdLargeReadSlots(keep bool) {
 	l.releaseLargeReadSlots()
 	l.scratch[0].HoldLargeReadSlot, l.scratch[1].HoldLargeReadSlot = keep, keep
@@ -271,8 +270,8 @@ func (t *Tree) Visit(token uint64, key []byte, visit func(r Record, found bool))
 	return err
 }
 
-// isResultFinal reports, without I/O, whether no table or damaged range can change the lookup's result. It ignores the
-// table alreadyRead, which may be nil.
+// isResultFinal reports, without I/O, whether the lookup's result is final: neither a table nor data lost to
+// corruption could change it. It ignores the table alreadyRead, which may be nil.
 func (l *lookup) isResultFinal(t *Tree, v *version, token uint64, alreadyRead *tableFile) bool {
 	in := t.metadata.rcu.enter(l.slot)
 	defer leaveRCU(in)

@@ -66,8 +66,8 @@ func (t *Tree) rotateIfDue() error {
 		}
 		t.completeRotationRequests(t.newestImmutable(), err)
 	}
-	// A failed rotation fails the commit only if the memtable is full and the tree is staying open. Otherwise
-	// writes continue in the current WAL segment.
+	// If the rotation failed, writes can continue in the current WAL segment, provided that the memtable still has
+	// room or the tree is closing.
 	closing := errors.Is(err, ErrClosed) || (vfs.Lacking(err) && t.closing.Load())
 	if !full || closing {
 		return nil
@@ -182,8 +182,8 @@ func (t *Tree) rotate(memtableFull bool) error {
 	return nil
 }
 
-// noteMemtableFillTime records how long the active memtable took to fill, which sets the pace of its flush. For a
-// memtable that is not full, the time is only a lower bound, and is recorded only if it exceeds the previous value.
+// noteMemtableFillTime records how long the active memtable took to fill, which sets the pace of its flush. A
+// memtable that is rotated early would have needed longer, so its time can only raise the recorded value.
 func (t *Tree) noteMemtableFillTime(memtableFull bool) {
 	now := t.elapsed()
 	took := int64(now - t.pacing.rotatedAt)

@@ -96,8 +96,8 @@ type tableFile struct {
 	walCopiesUntil uint64
 	// onlyPlainUserRecords is set if the table is known to have no causal or system records.
 	onlyPlainUserRecords bool
-	// purged is set if compacting this table again would drop no more tombstones. That is assumed if the compaction
-	// that wrote it read the whole keyspace slice, and all records seemed older than the tombstone GC horizon.
+	// purged is set if compacting this table again would probably drop no more tombstones. Such a table comes from
+	// a compaction of a whole keyspace slice, in which all records seemed old enough to purge.
 	purged bool
 	// firstUnpurged is the first record that was too new to purge when the table was written. Once the tombstone GC
 	// horizon passes this record, the table may be worth compacting again.
@@ -224,8 +224,8 @@ func (t *Tree) freeVersionIfUnused(v *version) {
 	t.unrefAndQueueUnusedTables(dead)
 }
 
-// unrefAndQueueUnusedTables accounts for a freed version or table pin, and queues the now unreferenced tables for
-// compactLoop to discard.
+// unrefAndQueueUnusedTables is called when a version or a table pin is released. It decrements the count of live
+// versions, and queues the tables that are no longer referenced for compactLoop to discard.
 func (t *Tree) unrefAndQueueUnusedTables(dead []*tableFile) {
 	t.mu.Lock()
 	t.mu.unusedTables = append(t.mu.unusedTables, dead...)
@@ -241,8 +241,8 @@ func (t *Tree) unrefAndQueueUnusedTables(dead []*tableFile) {
 
 // installVersion copies the current version, lets f modify the copy, and makes it current. f must do no I/O.
 //
-// Damaged and dropped ranges are copied from the old version. The manifest may already contain a concurrent edit,
-// whose ranges must become visible only together with its tables.
+// The lists of damaged and dropped token ranges come from the old version, not from the manifest. Otherwise readers
+// could see the ranges of a concurrent manifest edit before they see its tables.
 func (t *Tree) installVersion(f func(v *version)) {
 	t.mu.Lock()
 	old := t.version.Load()
@@ -448,9 +448,9 @@ func (t *Tree) describeRuns(v *version) [][]compaction.Run {
 // horizonSamples is the number of tokens at which sliceGCHorizon queries Options.Horizon.
 const horizonSamples = 64
 
-// sliceGCHorizon estimates the lowest tombstone GC horizon in a keyspace slice by sampling tokens. It skips tokens
-// without a horizon, which belong to other nodes. If compactions should be chosen regardless of the horizon, as on
-// a nearly full volume, it returns the highest possible value.
+// sliceGCHorizon estimates the lowest tombstone GC horizon in a keyspace slice, so that compactions can keep newer
+// records apart from older ones. It samples tokens, and skips those without a horizon, which belong to other nodes.
+// To turn the separation off, as on a nearly full volume, it returns the highest possible value.
 func (t *Tree) sliceGCHorizon(slice int, runs []*run) vclock.Dot {
 	low := unknownDot
 	if t.o.Horizon == nil || len(runs) < 2 || t.space.refusingPuts.Load() {

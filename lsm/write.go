@@ -53,8 +53,8 @@ func (t *Tree) write(r Record) error {
 	for err == nil && !newer.IsZero() && defences.Restamp {
 		newer, err = t.writeWithNewTimestamp(newer.Stamp, &r, w)
 		if err != nil {
-			// The retry failed, but the first attempt was stored and may be visible. The check that found it hidden
-			// by a newer write can give false positives.
+			// The retry failed, but the first attempt was stored. That attempt only seemed to be hidden by a newer
+			// write, and may in fact be visible.
 			err = fmt.Errorf("%w: %w", ErrUncertain, err)
 		}
 	}
@@ -310,8 +310,9 @@ func (v *version) newerDotInImmutableMemtables(r *Record) (newer vclock.Dot) {
 	return newer
 }
 
-// maxNewerDotInDamagedRanges returns an upper bound on the dots (write IDs) that r's key may have had in corrupt
-// files. It returns zero if no known bound is newer than r.
+// maxNewerDotInDamagedRanges checks whether a newer write to r's key may have been lost with a corrupt file. It
+// returns the highest dot (write ID) that such a write can have, or zero. Files whose highest dot is unknown are
+// ignored.
 func (v *version) maxNewerDotInDamagedRanges(r *Record) (bound vclock.Dot) {
 	for i := range v.damaged {
 		d := &v.damaged[i]
@@ -354,9 +355,9 @@ func (v *version) newerDotInTables(t *Tree, r *Record, bound vclock.Dot) vclock.
 	l := t.lookups.Get().(*lookup)
 	defer t.lookups.Put(l)
 	defer func() { l.r = Record{} }()
-	// Try the cache first, because commits wait for this lookup and the writer has usually just read the key. The
-	// cache can only show that there is no newer version. A newer cached record is inconclusive, since it may come
-	// from a concurrent write that arrived after r.
+	// Try the cache first, because commits wait for this lookup and the writer has usually just read the key. If
+	// the cached record is no newer than r, neither are the tables. If it is newer, search the tables anyway: it
+	// may come from a concurrent write that arrived after r.
 	l.r = *r
 	l.found = true
 	if l.searchCache(t, v, r.Token, r.Key) && dotIfNewer(l.r.Max, r).IsZero() {
@@ -371,9 +372,11 @@ func (v *version) newerDotInTables(t *Tree, r *Record, bound vclock.Dot) vclock.
 	return dotIfNewer(l.r.Max, r)
 }
 
-// supersedingDot returns the dot (write ID) that overrides the multi-version (causal) record r, or zero if there is
-// none. Concurrent writes of other actors do not count. r is overridden by a later write of the same actor, or if
-// the stored record covers all writes up to a later dot. If the key cannot be read, the result is bound.
+// supersedingDot returns the dot (write ID) of a stored write that overrides the causal record r, or zero. It
+// returns bound if the key cannot be read.
+//
+// r is overridden by a later write of the same actor, or by a later write that replaces everything before it, as a
+// last-writer-wins write does. Concurrent causal writes of other actors just become siblings.
 func (v *version) supersedingDot(t *Tree, r *Record, bound vclock.Dot) vclock.Dot {
 	l := t.lookups.Get().(*lookup)
 	defer t.lookups.Put(l)

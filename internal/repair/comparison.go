@@ -31,9 +31,9 @@ const (
 	// bytesPerClockCheck is the number of bytes after which a scan checks its deadline. Counting only records would
 	// check too rarely when large records come from a slow disk.
 	bytesPerClockCheck = 32 << 10
-	// Anti-entropy ignores records newer than a cutoff timestamp. These two special cutoffs are so high that no
-	// record is ignored. They also tell the peer the purpose of the session: to recover lost data, or to prepare
-	// for tombstone GC.
+	// Anti-entropy normally ignores records newer than a cutoff timestamp. Sessions that recover lost data or
+	// prepare for tombstone GC must compare everything, so they use these maximal cutoffs. The values differ so
+	// that the peer can tell the two kinds apart.
 	recoveryCutoff = math.MaxUint64 - 1
 	beforeGCCutoff = math.MaxUint64
 	// lookupsPerPause is the number of single-token reads between two pauses.
@@ -139,9 +139,9 @@ func (c *replicaComparison) throttleCategory() pace.JobKind {
 	return pace.Verify
 }
 
-// Tombstone GC must compare the replicas before it can advance, and the longer it lags, the more data there is to
-// compare. If c is such a comparison, reportGCLagToThrottle reports the lag, so that c is throttled less and can
-// catch up.
+// reportGCLagToThrottle tells the throttle how far tombstone GC is behind, if GC is waiting for this comparison.
+// The throttle then lets the comparison run faster. Otherwise GC might never catch up, because a longer lag means
+// more data to compare.
 func (c *replicaComparison) reportGCLagToThrottle() {
 	if c.throttleCategory() == pace.Round {
 		due := vclock.StampTime(c.repair.store.Clock.StampFromNow(-c.repair.life.MaxRequest - c.repair.life.MaxClockOffset))
@@ -346,9 +346,9 @@ func (s recordDigests) buildTree(shape merkle.Shape) (*merkle.Tree, error) {
 	return b.Tree(), nil
 }
 
-// mustExistOnAllOwners reports whether r is a live record that is no newer than the tombstone GC horizon. Every owner
-// must have such a record. Tombstones and expired values do not count, because an owner may have purged them. Peers
-// that run an older release still send such expired values.
+// mustExistOnAllOwners reports whether r is so old that every owner must have it, that is, no newer than the
+// tombstone GC horizon. It returns false for tombstones and expired values, which an owner may have purged. Peers
+// that run an older release do send such expired values.
 func (c *replicaComparison) mustExistOnAllOwners(r replica.KeyRecord) bool {
 	horizon := c.horizons[c.view.Partition(r.Key)]
 	return !horizon.Less(r.Dot) && !r.Gone(horizon.Stamp)

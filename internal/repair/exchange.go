@@ -111,8 +111,9 @@ type outgoingExchange struct {
 	// bytesPerToken is the average number of bytes per token in the peer's last reply, or 0 before the first reply.
 	bytesPerToken int
 	result        ExchangeResult
-	// timeoutStep selects the timeout of messages that carry records. It must not grow during a session: the peer
-	// waits for each message only about as long as the previous message's timeout.
+	// timeoutStep is the backoff level that sets the timeout of messages with records. It must not grow during a
+	// session. The peer keeps the session open only for about the previous timeout, and would close it before a
+	// slower message arrives.
 	timeoutStep pace.Step
 	allowance   *pace.Allowance
 }

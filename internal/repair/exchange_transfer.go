@@ -264,9 +264,9 @@ func (x *outgoingExchange) deleteValuesPurgedByPeer(keys [][]byte) error {
 // need a full comparison.
 var errHorizonReset = errors.New("a horizon from before the crash was reset")
 
-// checkGCHorizonsMatchPeer verifies, during crash recovery, that this node's tombstone GC horizons equal the peer's.
-// If they differ, the data directory may be an old disk snapshot that contains deleted values. The differing
-// horizons are then reset, which forces a full comparison (rule: kept-horizon).
+// checkGCHorizonsMatchPeer checks that it is safe to compare only recent records after a crash. That requires the
+// same tombstone GC horizons as the peer's. Otherwise this node may be running on an old disk snapshot, with values
+// that were deleted since. Horizons that differ are reset, which forces a full comparison (rule: kept-horizon).
 func (x *outgoingExchange) checkGCHorizonsMatchPeer() error {
 	if !x.salvage || !x.aboveHorizon || !defences.SameHorizon {
 		return nil

@@ -61,8 +61,8 @@ func (r *Repair) recoverLostData() time.Duration {
 		}
 		return 0
 	case v == nil:
-		// The cluster's membership is not known yet. Retry soon, because a node that replaces a lost one gets here
-		// just before it learns the membership.
+		// The node does not know the cluster's membership yet. Retry soon, because a replacement for a lost node
+		// normally learns it a moment later.
 		return viewRetryDelay
 	case !r.cluster.HasComparedClock():
 		return viewRetryDelay
@@ -122,9 +122,9 @@ func (r *Repair) prepareRecovery(v *cluster.View) (err error) {
 		r.Counts.Damages.Add(1)
 		r.events.Damaged(DataLossEvent{Partitions: loss.Partitions})
 	}
-	// compensate runs if the node has lost its metadata too. The metadata said which sloppy-quorum hints to reject
-	// and which partitions to repair. To be safe, reject all such hints up to the given timestamp, and repair every
-	// owned partition.
+	// compensate runs if the node has lost its metadata too, and assumes the worst about what that contained. It
+	// rejects all sloppy-quorum hints up to the given timestamp, and schedules anti-entropy for every owned
+	// partition.
 	compensate := func(closed uint64) error {
 		if _, err := r.hints.RaiseClosedTimestamp(closed, r.requestDeadline()); err != nil {
 			return err
@@ -235,9 +235,9 @@ type recoverySources struct {
 	onlyUnsynced ring.Set
 }
 
-// prepareRecoverySources finds out which other owners of g's partitions have intact data. It also makes them reject
-// writes with timestamps up to loss.UpTo. This node may have acknowledged such a write and lost it, and would not
-// get it back if it reached the others only after the recovery.
+// prepareRecoverySources finds out which other owners of g's partitions have intact data, and makes them reject
+// writes with timestamps up to loss.UpTo. Otherwise a write that this node acknowledged and then lost could reach
+// them after the recovery, and succeed with one copy too few.
 func (r *Repair) prepareRecoverySources(v *cluster.View, g cluster.Group, loss store.DataLoss) (h recoverySources) {
 	m := replica.RoundStep{Step: replica.RoundHeal, Epoch: v.Number, Owners: g.Owners, Horizon: loss.UpTo, Partitions: g.Partitions}
 	h.onlyUnsynced = g.Partitions.Without(r.store.Damage.PartitionsMissingSyncedData())

@@ -73,8 +73,7 @@ func (r *Repair) serveGCRoundStep(q cluster.Request) {
 // continues in the background if it cannot finish before the deadline.
 func (r *Repair) performGCRoundStep(m *replica.RoundStep, deadline time.Time) (p replica.RoundReply) {
 	v := r.cluster.View()
-	// m.Partitions is a bitmap that may have other data (the owners' actor IDs) appended. Keep only the bits that
-	// stand for partitions.
+	// The sender may have appended the owners' actor IDs to the bitmap m.Partitions. Keep only the bitmap.
 	partitions := v.Ring.Select(ring.Set(m.Partitions).Has)
 	isGroup := func(g cluster.Group) bool {
 		return slices.Equal(g.Owners, m.Owners) && partitions.Without(g.Partitions).Len() == 0
@@ -85,8 +84,8 @@ func (r *Repair) performGCRoundStep(m *replica.RoundStep, deadline time.Time) (p
 	case m.Epoch != v.Number:
 		err = errs.Stale
 	case !r.cluster.IsDirectoryTrusted():
-		// Refuse until this node has verified that its data directory is not an old copy. Taking part in tombstone
-		// GC would make an old copy look current (rule: older-copy).
+		// This node has not yet ruled out that its data directory was replaced by an old copy. Refuse to take part
+		// in tombstone GC, which would update the timestamps by which an old copy is detected (rule: older-copy).
 		err = errs.NotReady
 	case m.Step == replica.RoundFloor && !v.Sloppy:
 		err = errs.Invalid
@@ -246,8 +245,8 @@ func (r *Repair) fetchMissingRecords(x *gcRoundState, owners []uint64) error {
 	others := r.otherOwners(owners)
 	upTo := x.horizon
 	if r.isGCHorizonSaved(x.partitions, x.horizon) {
-		// The round's coordinator proposes an unchanged tombstone GC horizon when it has seen no new writes. Other
-		// owners may have accepted some, so compare records of all ages.
+		// The coordinator has seen no new writes, and so has proposed the current tombstone GC horizon again. It
+		// may have missed writes that other owners have. Include the newest records in the checksums to find those.
 		upTo = math.MaxUint64
 	}
 	for i, uid := range others {

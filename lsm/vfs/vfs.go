@@ -83,9 +83,8 @@ var (
 	ErrLocked = errors.New("vfs: locked by another holder")
 )
 
-// MakeDir durably creates dir and any missing parents. It syncs the entry of dir even if dir already exists, and
-// likewise the entry of a new directory's existing parent, because an earlier process may have been killed before
-// syncing them.
+// MakeDir durably creates dir and any missing parents. It also syncs the directory entry of the deepest directory
+// that already exists, because the process that created it may have been killed before doing so.
 func MakeDir(fsys FS, dir string) error {
 	if isOS(fsys) {
 		dir = filename.ToPortable(dir)

@@ -81,7 +81,7 @@ func (c *Catalog) MaxLogUploadInterval() time.Duration {
 	return 4*time.Duration(every)*time.Millisecond + time.Second
 }
 
-// RefreshExcludingDefect is like Refresh, but leaves out the upload that failed to read with the error f. The
+// RefreshExcludingDefect is like Refresh, but leaves out the upload whose read failed with the given error. The
 // upload is not necessarily damaged: the new listing may show that compaction or pruning has deleted it.
 func (c *Catalog) RefreshExcludingDefect(ctx context.Context, defect *BadObjectError) (*Catalog, error) {
 	next := *c
@@ -179,8 +179,8 @@ func (c *Catalog) headObjectNames() []Name {
 	names := slices.DeleteFunc(slices.Collect(maps.Keys(c.listed)), func(n Name) bool { return n.Kind == part })
 	slices.SortFunc(names, func(a, b Name) int {
 		if a.Kind == Placement && b.Kind == Placement {
-			// Uploads of the same cluster topology are duplicates. Ignore their start times so that the latest
-			// copy, which uses the newest encryption key, sorts first.
+			// A node may upload the same cluster topology several times. Sort the copies by end time alone, so that
+			// the copy with the newest encryption key comes first.
 			a.From = 0
 			b.From = 0
 		}
@@ -196,8 +196,8 @@ func (n Name) supersedes(other Name) bool {
 		(n.Kind == Placement || (n.Kind == LogSegment && n.From <= other.From && other.Through <= n.Through))
 }
 
-// splitRedundantUploads splits sorted upload names into two lists. The uploads in first contain all the data. Those
-// in copies duplicate some of it, and are read only as a fallback.
+// splitRedundantUploads splits sorted upload names into two lists. The needed uploads contain all the data. The
+// copies duplicate some of it, and are read only as a fallback.
 func splitRedundantUploads(names []Name) (needed, copies []Name) {
 	for _, n := range names {
 		if len(needed) > 0 && needed[len(needed)-1].supersedes(n) {
@@ -284,8 +284,8 @@ func (c *Catalog) buildHistories(uploads []*Upload) {
 	})
 }
 
-// recordMissingUploads adds the errors in absent, each of which reports a missing upload, to c.Defects. An upload
-// also appears to be missing if it could not be read. In that case the read error replaces the message.
+// recordMissingUploads adds errors about missing uploads to c.Defects. If such an upload is in fact present but
+// unreadable, its error is changed to say why the read failed.
 func (c *Catalog) recordMissingUploads(missingUploads []*BadObjectError) {
 	known := c.Defects
 	for _, a := range missingUploads {
@@ -300,9 +300,9 @@ func (c *Catalog) recordMissingUploads(missingUploads []*BadObjectError) {
 	}
 }
 
-// IsHarmless reports whether f is about a missing object that no restore needs. That is true of a log segment if
-// the period that it covered can still be restored, and of a backup if all times after the backup can still be
-// restored.
+// IsHarmless reports whether defect concerns a missing object that no restore needs, which is either:
+//   - a log segment whose whole period can be restored from other uploads, or
+//   - a backup after which every time can be restored from other uploads.
 func (c *Catalog) IsHarmless(defect *BadObjectError) bool {
 	h := c.History(defect.name.Cluster)
 	if !defect.missing || h == nil || h.Covered == nil || defect.name.Kind == Placement {

@@ -26,9 +26,8 @@ func (c *logSegmentChain) timeNodeEnteredEpoch(epoch uint64) int64 {
 	return never
 }
 
-// spansBackup reports whether these log segments cover the whole time during which their node took the given
-// backup. They then contain any concurrent writes that the backup missed. The backup must also date from t, a
-// period with one set of owners.
+// spansBackup reports whether the node took the given backup entirely during these log segments, and within the
+// period t. The segments then contain the writes that arrived while the backup was running.
 func (c *logSegmentChain) spansBackup(backup *Upload, t *ownershipInterval) bool {
 	duringChain := backup.Stream == c.first.Stream && c.first.From <= backup.From && backup.Through <= c.last.Through
 	return duringChain && t.first <= backup.Epoch && backup.Epoch < t.next
@@ -66,19 +65,17 @@ func (h *History) logCompleteUntil(ch *logSegmentChain, assumed inactivityAssump
 	return last.Through
 }
 
-// coverageStartTimes holds the times from which one node's uploads are complete, in two senses:
-//   - held: they contain all data that the node stored.
-//   - logged: they contain at least the writes that the node received since the partition's owners changed.
-//
-// A field is infinite (the constant never) if there is no such time.
+// coverageStartTimes says since when the archive has had a complete copy of one node's data. A field is infinite
+// (the constant never) if the copy never became complete.
+//   - held refers to everything on the node's disk.
+//   - logged refers only to the writes in its log since the partition's owners last changed.
 type coverageStartTimes struct{ held, logged int64 }
 
-// fullyArchivedTimesOfOwner returns the times at which the base backup b and the uploads of the owner uid together
-// are complete, in two senses:
-//   - held: they contain all data that the owner stored.
-//   - logged: they contain at least the writes that the owner received during t, a period with one set of owners.
-//
-// Every time in held is also in logged.
+// fullyArchivedTimesOfOwner returns the times for which one owner's data can be rebuilt from the base backup b and
+// the owner's own uploads. t is a period in which the partition's owners did not change.
+//   - At the times in held, everything on the owner's disk can be rebuilt.
+//   - At the times in logged, at least the writes that it received during t can be rebuilt. This is a superset of
+//     held.
 func (c *partitionClass) fullyArchivedTimesOfOwner(
 	uid uint64, t *ownershipInterval, b *baseBackup, assumed inactivityAssumption,
 ) (held, logged Spans) {
@@ -105,8 +102,8 @@ func (c *partitionClass) fullyArchivedTimesOfOwner(
 
 		through := c.history.logCompleteUntil(ch, assumed)
 		if ch.timeNodeEnteredEpoch(t.next) < never {
-			// The node's archived log extends past the next change of owners, so it already holds every write that
-			// the node will ever accept under the old owners. Treat it as complete for all later times.
+			// The node's log is archived past the end of the period t. No more writes can be added to that period,
+			// so the archive has all of them at every later time.
 			through = never
 		}
 		held = union(held, spanBetween(from.held, through))
@@ -115,13 +112,13 @@ func (c *partitionClass) fullyArchivedTimesOfOwner(
 	return held, logged
 }
 
-// storedDataArchivedSince returns the earliest time at which the archive holds all of one node's records. It
-// considers the base backup b, the node's log segments ch, and the backups that the node took during ch. If records
-// are always missing, it returns infinity (the constant never).
+// storedDataArchivedSince returns the earliest time for which all of a node's records can be rebuilt, or infinity
+// (the constant never). The sources are the base backup b, the node's log segments ch, and the backups that it took
+// during those segments.
 func (c *partitionClass) storedDataArchivedSince(ch *logSegmentChain, t *ownershipInterval, b *baseBackup) int64 {
 	since := int64(never)
-	// The base backup contains every write up to the timestamp b.horizon. If the node was an owner and was
-	// archiving its log before then, the log contains the node's remaining writes.
+	// The base backup has every write up to the timestamp b.horizon. If the node's archived log as an owner begins
+	// before then, the backup and the log together have all of the node's writes.
 	if ch.timeNodeEnteredEpoch(t.first) < StampMillis(b.horizon) {
 		since = ch.first.From
 	}

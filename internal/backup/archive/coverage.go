@@ -146,8 +146,8 @@ func (c *partitionClass) timesWithNoWriteMissing(b *baseBackup, assumed inactivi
 		// yet, so no owner's log is needed.
 		complete = spanBetween(max(c.history.bootstrappedAt, 1), c.history.bootstrappedAt)
 	}
-	// Walk through the periods between changes of owners, oldest first. noneMissing holds the restore times for
-	// which all writes of the periods visited so far are archived.
+	// Visit each period in which the owners stayed the same, oldest first. A time is in noneMissing if a restore to
+	// that time would lose no write from the periods visited so far.
 	noneMissing := spanBetween(0, never)
 	for i := range c.intervals {
 		t := &c.intervals[i]
@@ -175,8 +175,8 @@ func (c *partitionClass) timesWithNoWriteMissing(b *baseBackup, assumed inactivi
 		//
 		// TestANewTermDoesNotMakeUpForAGapInTheOneBefore reproduces this.
 		held, logged := c.fullyArchivedTimesPerOwner(t, b, assumed)
-		// Check whether every write from before this change of owners is archived. That is the case if noneMissing
-		// extends to infinity (the constant never).
+		// All writes of the earlier periods are archived if even a restore to the infinite future (the constant
+		// never) would lose none of them.
 		earlierWritesArchived := noneMissing.contains(never)
 		caughtUp = c.caughtUpOwners(t, held, logged, earlierWritesArchived)
 		noneMissing = union(c.timesWithReadQuorum(t.epoch.Ring, held),
@@ -191,9 +191,9 @@ func (c *partitionClass) timesWithNoWriteMissing(b *baseBackup, assumed inactivi
 	return complete, caughtUp
 }
 
-// fullyArchivedTimesPerOwner returns the times at which each owner's uploads are complete, keyed by member index.
-// At the times in held, the archive has all data that the owner stored. At the times in logged, the archive has at
-// least the writes that the owner received during the period t.
+// fullyArchivedTimesPerOwner returns, by member index, the times for which each owner's data can be rebuilt from
+// the archive. held refers to everything on the owner's disk, and logged only to the writes that it received during
+// the period t.
 func (c *partitionClass) fullyArchivedTimesPerOwner(
 	t *ownershipInterval, b *baseBackup, assumed inactivityAssumption,
 ) (held, logged map[int32]Spans) {
@@ -205,8 +205,8 @@ func (c *partitionClass) fullyArchivedTimesPerOwner(
 	return held, logged
 }
 
-// caughtUpOwners returns the owners in t whose data is fully archived up to their newest log segment.
-// hasEarlierIntervals says whether all writes from before t began are archived.
+// caughtUpOwners returns the owners of the period t whose data is fully archived up to their newest log segment.
+// earlierWritesArchived says whether the archive has all writes from before that period.
 func (c *partitionClass) caughtUpOwners(t *ownershipInterval, held, logged map[int32]Spans, earlierWritesArchived bool) (uids []uint64) {
 	for _, owner := range t.epoch.Ring.Owners(c.partition) {
 		last := c.history.LastLogSegment(t.epoch.Members[owner].UID)

@@ -36,8 +36,8 @@ type History struct {
 	// backups lists the base and incremental backups.
 	backups    []*Upload
 	placements map[uint64]*topology.Epoch
-	// placementByEpoch maps each membership epoch seen in the log to its key in placements. Epochs with the same
-	// partition owners share a key: the number of the epoch that assigned those owners.
+	// placementByEpoch maps each membership epoch seen in the log to the epoch that last changed any partition's
+	// owners. Use the result as a key in placements.
 	placementByEpoch map[uint64]uint64
 	// chains holds each node's gapless runs of log segments, oldest first, by node UID.
 	chains            map[uint64][]*logSegmentChain
@@ -104,9 +104,9 @@ func newHistory(uploads []*Upload) *History {
 	return h
 }
 
-// usableEpochMarkers returns the membership epochs of log segment u that a restore can use. A restore needs each
-// epoch's partition owners. If the archive lacks them for some epoch, only the later epochs are returned, and the
-// loss is recorded in h.missingPlacements.
+// usableEpochMarkers returns the membership epochs of log segment u that a restore can use. A restore must know who
+// owned each partition. If the archive has lost that information for an epoch, the result starts after that epoch,
+// and h.missingPlacements records the loss.
 func (h *History) usableEpochMarkers(u *Upload) []EpochMarker {
 	for i, m := range slices.Backward(u.EpochMarkers) {
 		if m.Epoch == 0 || h.placements[m.Placement] != nil {
@@ -225,8 +225,8 @@ func (h *History) findMissingUploads(nowMillis int64) (defects []*BadObjectError
 			n.Through = c.first.From
 			prunedUntil := prunable
 			if i > 0 {
-				// Ignore a gap in the log if it is old enough to result from pruning. A slow compaction can upload
-				// its output after the following segments were pruned, which leaves such a gap.
+				// Do not report a gap in the log that is older than the retention period. Such a gap appears when a
+				// slow compaction uploads an old segment after pruning has deleted the segments that followed it.
 				n.From = max(n.From, chains[i-1].last.Through)
 				prunedUntil = min(prunable, nowMillis-chains[i-1].last.Keep)
 			}

@@ -35,8 +35,8 @@ func (c *partitionClass) addOwnershipInterval(e *topology.Epoch) {
 		if t.first <= last.first {
 			return
 		}
-		// The archive may have missed some epochs, and with them a change of owners. These owners are known to
-		// follow the previous ones directly only if the epoch just before t.first is archived.
+		// Check that the archive has seen the epoch just before this one. If not, the partition may have had other
+		// owners in between.
 		_, t.followsPrevious = c.history.placementByEpoch[t.first-1]
 		last.next = t.first
 	}
@@ -61,8 +61,8 @@ func (t *ownershipInterval) invalidatesBaseBackup(b *baseBackup) bool {
 	return t.forced && b.epoch < t.next
 }
 
-// timesOwnersWereInCharge returns the times at which the i-th set of owners was certainly responsible for the
-// partition. It excludes any time at which later owners may already have acknowledged a write.
+// timesOwnersWereInCharge returns the times at which the owners of the given interval were certainly responsible
+// for the partition. It excludes any time at which later owners may already have acknowledged a write.
 func (c *partitionClass) timesOwnersWereInCharge(intervalIndex int, assumed inactivityAssumption) Spans {
 	t := &c.intervals[intervalIndex]
 	later := c.intervals[intervalIndex+1:]
@@ -88,9 +88,9 @@ func (c *partitionClass) timesOwnersWereInCharge(intervalIndex int, assumed inac
 	return times
 }
 
-// timesBeforeNewOwnersTookOver returns the times at which the owners that follow the period t had certainly not
-// taken over yet. At those times, the logs of a read quorum of the new owners still show an old epoch. The rest of
-// the new owners are too few to acknowledge a write.
+// timesBeforeNewOwnersTookOver returns the times at which the partition's next owners, after the period t, cannot
+// have acknowledged any write yet. The proof is in their logs: so many of them were still in an old epoch that the
+// rest were no majority.
 func (c *partitionClass) timesBeforeNewOwnersTookOver(t *ownershipInterval, assumed inactivityAssumption) Spans {
 	in := map[int32]Spans{}
 	for _, owner := range t.epoch.Target().Owners(c.partition) {

@@ -54,9 +54,9 @@ func (c *partitionClass) checkReadQuorum(at int64) {
 		c.partition, at)
 }
 
-// checkCaughtUpOwners asserts that the archive's status never claims a time that cannot be restored. The status
-// uses a simplified rule, which this check compares with the full computation: time T is restorable once a read
-// quorum of fully archived owners has uploaded logs up to T.
+// checkCaughtUpOwners asserts that a time which the archive's status reports as restorable really is restorable.
+// The two could disagree because the status takes a shortcut: it only checks that a read quorum of owners has
+// archived all its data up to that time.
 func (c *partitionClass) checkCaughtUpOwners() {
 	if len(c.intervals) == 0 {
 		return

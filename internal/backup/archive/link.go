@@ -32,10 +32,11 @@ type bucketRequest struct {
 	// sizeIsEstimate is set if the request may transfer much less than the bytes field says. Its duration is then
 	// not used to estimate the network's speed.
 	sizeIsEstimate bool
-	// borrowsBuffer is set if the request sends its caller's buffer without copying it. Such a request is not
-	// retried after a timeout, because the abandoned try may still be reading the buffer when the retry returns.
+	// borrowsBuffer is set if the request sends the caller's buffer without copying it. Such a request is not
+	// retried after a timeout. If the retry succeeded, the caller could reuse the buffer while the first attempt is
+	// still reading it.
 	borrowsBuffer bool
-	// minStep is a lower bound on the next try's adaptive timeout. It is raised when a try times out.
+	// minStep is the lowest backoff level for the next attempt's timeout. It is raised when an attempt times out.
 	minStep pace.Step
 }
 

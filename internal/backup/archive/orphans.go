@@ -43,8 +43,8 @@ func (p *Pruner) expiredOrphans(c *Catalog, now int64) (names []string) {
 	for _, name := range slices.Sorted(maps.Keys(orphans)) {
 		seenSince[name] = cmp.Or(p.orphans[name], now)
 		timeout := orphanTimeout
-		// The timeout starts again whenever this process restarts, so a node that restarts daily would never delete
-		// an unfinished upload. Use a shorter timeout if the upload's data is far older than the retention period.
+		// Wait only an hour if the unfinished upload is far older than the retention period. The wait starts over
+		// with each restart, so a node that restarts daily would never reach the full timeout.
 		if now-orphans[name].From > (3*p.Keep + orphanTimeout).Milliseconds() {
 			timeout = time.Hour
 		}

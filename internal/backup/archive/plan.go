@@ -34,12 +34,12 @@ func (v *View) planRead(token uint64) readPlan {
 	return c.planReadFromBaseBackup(c.chooseBaseBackup(v.Reached, basedBy), token, v.At)
 }
 
-// chooseBaseBackup chooses the base backup for a restore to some time in the range [reached, at]. The start of the
-// range must be restorable.
+// chooseBaseBackup chooses the base backup for a restore to restoreTime. The archive has all acknowledged writes up
+// to completeUntil, which must be restorable.
 //
-// It returns the newest backup that can restore a time in the range, or that was taken during the range. The latter
-// may hold writes that are missing from the log, for example because an upload buffer overflowed just before
-// shutdown.
+// It returns the newest backup that can restore a time in [completeUntil, restoreTime], or that finished in that
+// range. Such a late backup is useful because it may hold writes that the log lacks, for example if an upload
+// buffer overflowed just before shutdown.
 func (c *partitionClass) chooseBaseBackup(completeUntil, restoreTime int64) *baseBackup {
 	incomplete := c.incompleteBaseBackups(completeUntil, restoreTime)
 	i := len(c.bases) - 1
@@ -88,9 +88,8 @@ func (c *partitionClass) uploadsToReplay(b *baseBackup, restoreTime int64) (foun
 			holders[t.epoch.Members[i].UID] = true
 		}
 		if t.forced && t.next <= b.epoch {
-			// An owner was removed by force before the base backup was taken, and the cluster may have lost writes
-			// as a result. Forget the owners collected so far, because replaying their logs could bring those
-			// writes back.
+			// Do not replay the logs of the owners from before this forced removal. The cluster may have lost
+			// writes in the removal, which preceded the base backup, and the old logs would bring them back.
 			clear(holders)
 		}
 	}

@@ -34,8 +34,8 @@ import (
 // invariants.go checks all four before the first delete.
 
 // A Pruner deletes the objects that are not needed to restore any time within the retention period, Keep. Several
-// pruners may run at once, for example during a network partition. That is safe if the oldest times that they
-// retain are at most one RetentionGracePeriod apart.
+// pruners may run at once, for example during a network partition. That is safe if they agree on the start of the
+// retention period to within RetentionGracePeriod.
 type Pruner struct {
 	Keep time.Duration
 	// Pause is called between pages and between deletes. If it returns an error, pruning stops.
@@ -230,9 +230,9 @@ func (p *Pruner) verifyReplacements(ctx context.Context, c *Catalog, uploads []*
 
 // verifyRemainingParts checks the integrity of an upload, resuming where an earlier call stopped.
 //
-// The result of a check expires after RetentionGracePeriod. Checking all uploads may take longer than that, so time
-// spent on successful reads postpones the expiry. Failed reads do not postpone it, or repeated failures would keep
-// old results valid forever.
+// A check stays valid for RetentionGracePeriod plus the time spent on successful reads. Without this extension, the
+// first checks of a large archive would expire before the last had finished. Failed reads extend nothing, or
+// repeated failures would keep old checks valid forever.
 func (p *Pruner) verifyRemainingParts(ctx context.Context, c *Catalog, u *Upload, now int64) error {
 	v, isBegun := p.partlyVerified[u.Name]
 	if !isBegun {

@@ -198,8 +198,8 @@ func (r *Reader) mergeRecord(c *cursor) error {
 	return nil
 }
 
-// findOrAddKeyVersions returns the entry for a key of the current token, adding it if necessary. It reuses the memory of
-// earlier entries.
+// findOrAddKeyVersions returns the entry for a key of the current token, adding it if necessary. It reuses the
+// memory of earlier entries.
 func (r *Reader) findOrAddKeyVersions(key []byte) *keyVersions {
 	for i := range r.keys {
 		if bytes.Equal(r.keys[i].all.Key, key) {

@@ -18,8 +18,8 @@ import (
 // backup every spacing milliseconds.
 func (c *Catalog) findObsoleteUploads(keepFrom, spacing int64) (names []Name, replacements []*Upload) {
 	heads := c.headObjectNames()
-	// A restored cluster may still depend on the uploads of the cluster that it was restored from. inherited maps
-	// each such source cluster to the earliest time that must therefore stay restorable.
+	// A restored cluster needs its parent cluster's uploads until it has base backups of its own. inherited maps
+	// each such parent to the earliest time that must stay restorable.
 	inherited := map[*History]int64{}
 	for i, h := range slices.Backward(c.Histories) {
 		// If a newer cluster was restored from h and still depends on it, keep h restorable from that restore
@@ -131,9 +131,9 @@ func (r *retentionPlan) isObsolete(n Name, u *Upload) bool {
 	return (isOld || isIntact) && !r.wouldBeReportedMissing(n)
 }
 
-// wouldBeReportedMissing reports whether deleting an obsolete base backup would make the archive look damaged. A
-// node's log segments refer to its latest backup, and integrity checks expect that backup to exist until the
-// restorable times have reached its end time (TestTheLastBaseOfANodeStaysUntilAllIsCovered).
+// wouldBeReportedMissing reports whether an integrity check would mistake the deletion of an obsolete base backup
+// for data loss. The check expects to find the backup that a node's last log segment names, as long as that backup
+// is newer than the latest restorable time (TestTheLastBaseOfANodeStaysUntilAllIsCovered).
 func (r *retentionPlan) wouldBeReportedMissing(base Name) bool {
 	last := r.history.LastLogSegment(base.UID)
 	isNamed := last != nil && last.Through >= r.keepLogFrom && base.Through >= last.LastBackupEnd
@@ -143,8 +143,8 @@ func (r *retentionPlan) wouldBeReportedMissing(base Name) bool {
 // baseBackupsToKeep returns the base backups needed to restore any time at or after since. To keep restores fast,
 // it adds the newest backup, and one for every spacing milliseconds.
 //
-// Two nodes may safely prune at once if their values of since differ by at most spacing. For each time that both
-// retain, there is then a backup that both keep.
+// Two nodes may prune at once with different retention cutoffs (since). If the cutoffs are at most spacing apart,
+// all times after the later cutoff stay restorable.
 func (c *partitionClass) baseBackupsToKeep(since, spacing int64) (kept []baseBackup) {
 	if len(c.bases) == 0 || c.history.endTime() < since {
 		return nil

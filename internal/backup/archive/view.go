@@ -29,8 +29,8 @@ type View struct {
 	exact bool
 	// partial is set if the caller accepts that damage to the archive may have lost writes after the time Reached.
 	partial bool
-	// usesEarliestBase makes the view start from an older base backup and replay more of the log. It skips the
-	// backups taken after the time Reached, because they may have purged tombstones that the caller needs to see.
+	// usesEarliestBase makes the view ignore base backups taken after the time Reached, and replay the log instead.
+	// It is for callers that must see every delete, because a later backup may no longer have the tombstones.
 	usesEarliestBase bool
 }
 
@@ -90,9 +90,9 @@ func missingWritesError(kind error, cause string, nearest int64) error {
 		"to keep what is left of them, restore {with AllowPartial|with --allow-partial}", cause, FormatTime(nearest))
 }
 
-// checkDefects returns an error if a missing or corrupt object may hold the only copy of some records. The view is
-// known to be complete up to v.Reached, so only objects with later data matter. If the view depends on a cluster
-// that this one was restored from, that cluster is checked too.
+// checkDefects returns an error if the view may lack records because an object is missing or corrupt. Objects that
+// end by the time v.Reached do not matter, since the view is complete up to then. If the view also reads the
+// uploads of a parent cluster, those are checked too.
 func (v *View) checkDefects(cluster string) error {
 	for _, f := range v.catalog.Defects {
 		if !v.exact && f.name.Through > v.Reached && strings.HasPrefix(f.name.Cluster, cluster) {
@@ -112,8 +112,8 @@ func (v *View) checkDefects(cluster string) error {
 	return err
 }
 
-// checkUploadLag returns an error if some nodes kept writing long after other nodes stopped uploading without a clean
-// shutdown.
+// checkUploadLag returns an error if the newest archived write is much later than the latest restorable time. That
+// happens when some owners stop uploading, without a clean shutdown, while others continue.
 func (v *View) checkUploadLag() error {
 	written := StampMillis(v.history.highestStamp)
 	enough := written - (maxCoverageLag + v.catalog.MaxLogUploadInterval()).Milliseconds()

@@ -83,8 +83,8 @@ func (v *Coverage) countIncompletePartitions(backups []*store.DirSummary, byMemb
 			var taken []time.Time
 			for _, i := range owners {
 				usable := slices.DeleteFunc(slices.Clone(byMember[i]), func(c *store.DirSummary) bool {
-					// Skip backups from when the partition had more owners. A write of that time may have reached
-					// its quorum without the owners that remain.
+					// Skip backups from before the partition's number of owners was reduced. A majority of the old
+					// owners may have acknowledged a write that the remaining owners did not have yet.
 					return !complete[c].Has(p) || len(c.Place.Ring.Owners(p)) > len(r.Owners(p))
 				})
 				if len(usable) > 0 {

@@ -24,9 +24,9 @@ type hintDelivery struct {
 	hints []store.OutboxEntry
 	// sloppy is set if the message carries sloppy-quorum hints. They are never mixed with ordinary hints.
 	sloppy bool
-	// marks holds the partitions that the message tells the owner to repair. Each value is the number of times that
-	// the partition had been marked dirty at sending. If the number has grown by the time of the reply, the owner
-	// has missed more writes, and the mark must stay.
+	// marks holds the partitions that the message tells the owner to repair, each with a snapshot of its counter in
+	// Hints.marks. If the counter grows before the reply arrives, the owner has missed more writes, and must be
+	// told again.
 	marks  map[replica.Mark]uint64
 	worked time.Duration // time spent processing the hints
 	bytes  int           // size of the message
@@ -80,10 +80,11 @@ func (h *Hints) liveNode(owner uint64) *cluster.Node {
 	return nil
 }
 
-// sendToOwner sends an owner its next message, and returns false on failure. credit is the number of bytes of hints
-// to send. If it is 0, the message lists the partitions that need anti-entropy instead.
+// sendToOwner sends an owner up to credit bytes of hints. If credit is 0, it sends the list of partitions that need
+// anti-entropy instead. It returns false on failure.
 //
-// If an earlier message must be answered first, nothing is sent, and that answer resumes the delivery.
+// If it has to wait for an earlier message's reply, it sends nothing and returns true. The reply resumes the
+// delivery.
 func (h *Hints) sendToOwner(owner uint64, credit int) bool {
 	to := h.liveNode(owner)
 	f := h.inFlightTo(owner)
@@ -276,8 +277,8 @@ func (h *Hints) handleDeliveryReply(d *hintDelivery) {
 	}
 	reply.Credit.After = max(reply.Credit.After, h.store.Throttle.PauseAfter(pace.CatchUp, d.worked))
 	if len(d.hints) > 0 {
-		// Adjust the send window only for messages with hints. An owner can acknowledge a list of dirty partitions
-		// without a WAL write, which would look misleadingly fast.
+		// Adjust the send window only after a message with hints. Other messages may need no WAL write, so their
+		// replies would make the owner look faster than it is.
 		f.window.NoteReply(d.answer.Took, d.worked+reply.Credit.After, h.store.Throttle.IsCPUSaturated())
 	}
 	h.handoff.Answered(run.Now(), d.owner, reply.Credit)
@@ -296,8 +297,8 @@ func (h *Hints) collectConfirmedHints(d *hintDelivery, statuses []replica.Status
 		case status == replica.OK:
 			h.Counts.Delivered.Add(1)
 		case status == replica.Behind, misdirected && !d.sloppy:
-			// The owner will never accept this hint, so delete it. The condition excludes misdirected sloppy-quorum
-			// hints, each of which may be the only copy of its write.
+			// The owner will never accept this hint, so delete it. A sloppy-quorum hint that went to the wrong node
+			// is retried instead, because it may be the only copy of its write.
 			h.Counts.Refused.Add(1)
 		default:
 			retry = true
@@ -401,9 +402,9 @@ func (h *Hints) isDeliveringTo(owner uint64) bool {
 	return h.cursors[owner] != nil || awaitsAnswers
 }
 
-// addHintsToRelay saves WAN traffic when several owners in a remote data centre have missed the same writes. The
-// batch q goes to just one of them, which relays its records to the rest. The result says which records each of
-// those owners needs. Their hints are added to d.relayed, in the same order.
+// addHintsToRelay lets a batch of hints cross the WAN only once when several owners in a remote data centre need
+// it. The recipient passes the records on to the other owners. The result says which records of q each of them
+// needs, and d.relayed gets a matching entry for each.
 func (h *Hints) addHintsToRelay(d *hintDelivery, to *cluster.Node, q *replica.Batch) (shares []replica.BatchShare) {
 	canPassOn := !to.Near && !to.Degraded && to.SparesLinks()
 	if !canPassOn || q.Counted {

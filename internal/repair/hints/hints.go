@@ -168,12 +168,12 @@ func (h *Hints) StoreSloppyHint(epoch uint64, rec replica.KeyRecord, owners []ui
 	case status != replica.OK:
 		done(status)
 	case h.store.Place().Number != epoch && !h.store.Place().Movable():
-		// The membership has changed since the write, so the hint may name the wrong owners. Only clusters with
-		// rebalancing enabled redirect such hints. This one does not, so reject it.
+		// Reject the hint, because the key's owners may have changed since the write. Without rebalancing enabled,
+		// the cluster would never redirect the hint to the new owners.
 		done(replica.NotReady)
 	case h.store.Damage.IsReplacingLostNode():
-		// Reject the hint. This node replaces a lost node, which may have promised to reject hints below some
-		// timestamp so that tombstones could be purged. That timestamp was lost with it.
+		// Reject the hint, because it could resurrect a deleted key. This node replaces a lost node, and does not
+		// know up to which timestamp that node had agreed to the purging of tombstones.
 		done(replica.NotReady)
 	default:
 		h.enqueue(missedWrite{KeyRecord: rec, owners: owners, epoch: epoch, sloppy: true, done: done})
@@ -226,8 +226,8 @@ func (h *Hints) serveHint(r cluster.Request) {
 	}
 }
 
-// enqueue queues a write to be stored as a hint. If the queue is full, it drops the write. Unless the hint counts
-// towards a sloppy quorum, it then marks the partition for anti-entropy.
+// enqueue queues a write to be stored as a hint. If the queue is full, an ordinary hint is dropped and its
+// partition is marked for anti-entropy, whereas a sloppy-quorum hint fails.
 func (h *Hints) enqueue(w missedWrite) {
 	both := slices.Concat(w.Key, w.Value)
 	n := len(w.Key)

@@ -16,9 +16,9 @@ import (
 	"example.com/kvstore/replica"
 )
 
-// RaiseClosedTimestamp returns a timestamp up to which this node holds no sloppy-quorum hints, and durably promises
-// to accept none. It tries to raise that timestamp to target, but an undelivered hint may keep it lower. It fails
-// with errs.Overloaded if the deadline passes first.
+// RaiseClosedTimestamp durably promises to reject sloppy-quorum hints with timestamps up to target, so that
+// tombstones can be purged safely. It returns the timestamp actually promised, which stays below that of any such
+// hint still waiting for delivery. It fails with errs.Overloaded if the deadline passes first.
 func (h *Hints) RaiseClosedTimestamp(target uint64, deadline time.Time) (uint64, error) {
 	return h.runOnHintGoroutine(deadline, func() (uint64, error) { return h.raiseClosedTimestamp(target) })
 }

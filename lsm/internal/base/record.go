@@ -39,18 +39,18 @@ type Record struct {
 	Key      []byte
 	Min, Max vclock.Dot
 	Kind     Kind
-	// Exact requests that Newer be set only if the key really has a newer version, with no false positives. It is
-	// not stored.
+	// Exact asks Apply and Submit to make sure that the key has a newer version before they set the Newer field,
+	// even if that takes a table read. It is not stored.
 	Exact bool
-	// Owed marks a record that must be stored before tombstones can be purged, because Options.Horizon waits for
-	// it. A volume that is too full for other values still accepts a limited amount of such records. The flag is
-	// not stored.
+	// Owed marks a record that tombstone GC is waiting for: Options.Horizon cannot advance until the record is
+	// written. A nearly full volume still accepts a limited amount of such records, so that GC can free space. The
+	// flag is not stored.
 	Owed bool
 	// Deadline is when the value expires, in Unix milliseconds; 0 is never.
 	Deadline int64
 	Value    []byte
-	// Newer is set by Apply and Submit if the tree may hold a higher dot for this key, and is zero otherwise. It is
-	// not stored.
+	// Newer is an output of Apply and Submit. It is the dot (write ID) of a stored write that may supersede this
+	// record, or zero. It is not stored.
 	Newer vclock.Dot
 }
 

@@ -15,9 +15,9 @@ const (
 	// generations is the number of update counters per shard. Tokens share counters, so a write to one token can
 	// needlessly drop a concurrent fill for another.
 	generations = 512
-	// For each index slot, a shard budgets this many bytes for the slot itself, the S3-FIFO ghost table, and record
-	// storage. If records average less than segmentBytesPerWord, the index fills up first and some storage stays
-	// unused.
+	// A shard divides its memory among the index, the S3-FIFO ghost table and the records in these proportions,
+	// given in bytes per index slot. If records are smaller on average, the index fills up first and some memory
+	// stays unused.
 	wordBytes           = 8
 	ghostBytes          = 2
 	segmentBytesPerWord = 80
@@ -284,8 +284,8 @@ func (s *shard) evictTokenLocked(hash, token uint64) {
 	}
 }
 
-// evictSpansLocked removes the records in spans whose tags are in [lo, hi], and possibly other records in spans.
-// It scans from lo's home slot to the first empty slot at or after hi's home slot.
+// evictSpansLocked removes the records whose tokens are in spans. It scans only the part of the index that can hold
+// the hash tags in [lo, hi]. Matching records with other tags are removed too if they lie in that part.
 func (s *shard) evictSpansLocked(spans base.Spans, lo, hi uint64) {
 	x := &s.mu.index
 	if x.used == 0 {

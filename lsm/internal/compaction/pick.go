@@ -32,8 +32,8 @@ const (
 	MaxLevel0Inputs = 48
 	// RunsForFirstBottom is the number of runs at which a keyspace slice gets its first bottom run.
 	RunsForFirstBottom = 4
-	// MaxUpperRatio is the size of a keyspace slice's upper runs, relative to its bottom run, at which they are
-	// compacted into it. It assumes evenly filled slices (see pickSliceForBottomCompaction).
+	// A keyspace slice's upper runs are compacted into its bottom run when they reach MaxUpperRatio times its size.
+	// This assumes evenly filled slices (see pickSliceForBottomCompaction).
 	MaxUpperRatio = 0.8
 	// ColdUpperRatio is the ratio of upper-level to bottom-level bytes that triggers a compaction when the bottom
 	// level is on the cold (slower) volume. It keeps about a tenth of all data on the main volume.
@@ -360,11 +360,12 @@ func pickTieredCompaction(slices [][]Run, c PickOptions, isEligible func(int) bo
 // the horizon are therefore compacted only with each other, until the horizon passes them or they grow large.
 
 const (
-	// Runs with records above the tombstone GC horizon are compacted separately until they reach AboveHorizonRatio of
-	// the bottom run's size. The value is low enough that these extra runs do not cause write throttling.
+	// Runs with records newer than the tombstone GC horizon are kept apart from older data, so that anti-entropy
+	// has less to scan. AboveHorizonRatio limits their size relative to the bottom run. It is low enough that they
+	// cause no write throttling.
 	AboveHorizonRatio = 0.25
-	// A tiered compaction avoids mixing runs that are older and newer than the tombstone GC horizon. While its
-	// keyspace slice has at most fewRuns runs, it waits until there are enough of one kind.
+	// While a keyspace slice has at most fewRuns runs, a tiered compaction can afford to wait until it has a full
+	// set of inputs of similar age.
 	fewRuns = 2 * RunsPerTier
 )
 
@@ -390,9 +391,9 @@ func newRecentRunPredicate(runs []Run, c PickOptions) func(Run) bool {
 	return func(r Run) bool { return r.Level != Bottom && r.BytesAboveHorizon > 0 }
 }
 
-// selectRunsOfSimilarAge splits the chosen runs into those with and without records newer than the tombstone GC
-// horizon, and returns the larger set. It returns nil if that set is too small for a tiered compaction and the
-// keyspace slice can afford to wait.
+// selectRunsOfSimilarAge keeps a compaction from mixing recent and old data. A run is recent if it has records
+// newer than the tombstone GC horizon. Of the chosen runs, it returns the recent or the old ones, whichever are
+// more. It returns nil if it is better to wait for more runs.
 func selectRunsOfSimilarAge(runs []Run, chosen []int, c PickOptions) []int {
 	apart := newRecentRunPredicate(runs, c)
 	class := slices.DeleteFunc(slices.Clone(chosen), func(i int) bool { return apart(runs[i]) })

@@ -273,8 +273,8 @@ func (m *Manifest) compact() {
 func (m *Manifest) rewrite() error {
 	b, at := appendSnapshot(nil, base.ManifestMagic, m.at.generation+1, m.builder.snapshot())
 	if m.builder.EndedBeforeFrom {
-		// The EndedBeforeFrom flag is not stored. Readers derive it from an edit that sets LogEnd after LogFrom, so
-		// append such an edit.
+		// Preserve the EndedBeforeFrom flag, which has no field on disk. Open sets the flag when it finds LogEnd in
+		// a later edit than LogFrom, so repeat LogEnd in an edit of its own.
 		b, at = appendFrameAndMarker(b, at, appendEdit(nil, nil, Edit{LogEnd: m.builder.LogEnd}))
 	}
 	tmp := path.Join(m.dir, base.ManifestTmpName)

@@ -57,9 +57,9 @@ type State struct {
 	LogFrom uint64
 	// LogEnd is where the WAL ended at the last Close. Recovery ignores it if its segment is older than LogFrom.
 	LogEnd base.LogEnd
-	// EndedBeforeFrom is set if Close recorded an end of the WAL that was already before its first segment,
-	// LogFrom. This indicates that the segment was always empty. The flag is not stored, but derived from the order
-	// of the edits.
+	// EndedBeforeFrom is set if, at the last Close, the WAL's last commit was in a segment older than LogFrom.
+	// Recovery takes this as evidence that segment LogFrom was always empty, and has lost no data. The flag is
+	// derived from the order of the edits.
 	EndedBeforeFrom bool
 	// Tables are ordered by slice, level, run (newest first) and first token.
 	Tables []Table

@@ -14,11 +14,11 @@ import (
 // cached. Later cursors search the cache and sort only the records written since.
 
 const (
-	// The memtable's sorted order is cached once the records that cursors sorted but never read amount to
-	// 1/sortCacheBuildDivisor of all records.
+	// A cursor that stops early has sorted some records in vain. Once that waste adds up to 1/sortCacheBuildDivisor
+	// of all records, the memtable caches its sorted order.
 	sortCacheBuildDivisor = 2
-	// The sort cache is dropped once the new writes to a shard exceed both manyItems and 1/sortCacheDropDivisor of
-	// its keys.
+	// The cached sort order is dropped as too stale once the later writes to one shard exceed
+	// 1/sortCacheDropDivisor of its keys. Up to manyItems writes are always tolerated.
 	sortCacheDropDivisor = 4
 	// skipCost is the number of items that can be skipped in the time it takes to sort one.
 	skipCost = 16

@@ -98,8 +98,9 @@ func (v *View) collectLocked(shard int, lo, hi uint64) {
 	})
 }
 
-// collectNarrowRangeLocked adds the records of a token range so narrow that each shard has them in one linked list,
-// as for a key group. It walks the lists of all shards in lockstep, so that their CPU cache misses overlap.
+// collectNarrowRangeLocked adds the records with tokens in [lo, hi] to the view. The range must lie within one of
+// the linked lists (index.chains) of each shard. The shards' lists are walked in lockstep, so that their CPU cache
+// misses overlap.
 func (v *View) collectNarrowRangeLocked(lo, hi uint64) {
 	type walk struct {
 		x     *index

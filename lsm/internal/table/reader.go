@@ -58,9 +58,9 @@ type Scratch struct {
 	stored, content []byte
 	index           Index // most recently read index pages
 
-	// HoldLargeReadSlot makes Get keep its slot in the semaphore for large reads until ReleaseLargeReadSlot is
-	// called. Set it if the value is copied after Get returns. Otherwise any number of goroutines could be
-	// preempted before the copy, each holding a large buffer.
+	// HoldLargeReadSlot makes a Get of a large block count against the limit on concurrent large reads until
+	// ReleaseLargeReadSlot is called. Set it if the value is copied after Get returns. Otherwise any number of
+	// goroutines could be waiting to copy, each holding a large buffer.
 	HoldLargeReadSlot bool
 	heldSlot          chan struct{} // semaphore in which a slot is held, or nil
 }

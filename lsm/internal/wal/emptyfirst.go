@@ -161,12 +161,12 @@ func followsReleasedSegment(fs vfs.FS, dir string, firstLiveSegment uint64, g gr
 	return false, nil
 }
 
-// containsPreviousGroup reports whether the file still contains the header of the commit group before g, left over
-// from a segment older than firstLiveSegment. It cannot verify the checksum, which depends on the number that the
-// file had before it was recycled.
+// containsPreviousGroup searches the remains of an already flushed segment in this file for the commit group that
+// directly precedes g. It compares only headers. Checksums cannot be verified, because they include the file
+// number, which recycling changes.
 //
-// The search skips the file's first group. Recovery copies groups to that offset, so g could be the successor of a
-// lost copy instead.
+// The file's first group does not count. Recovery writes its copies of groups at that same offset, so g might
+// really follow such a copy in another segment, which has been lost.
 func (s *segmentFile) containsPreviousGroup(g groupHeader, firstLiveSegment uint64) (bool, error) {
 	head, err := s.bytes(0, headBytes)
 	if err != nil {

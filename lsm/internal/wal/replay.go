@@ -42,8 +42,8 @@ type ExpectedBounds struct {
 	Closed base.LogEnd
 	// NewestTable is the highest file number of a table.
 	NewestTable uint64
-	// ClosedBeforeFrom is set if, at the last clean shutdown, the log ended before segment From. That indicates
-	// that the segment never held any commits.
+	// ClosedBeforeFrom is set if, at the last clean shutdown, the last commit was in a segment older than From.
+	// This is evidence that segment From was always empty, and has lost no data.
 	ClosedBeforeFrom bool
 	// DeclaredEmpty is set if an operator has created a marker file to confirm that the first segment never held
 	// data.
@@ -132,8 +132,8 @@ type replayer struct {
 	last, delivered Position
 	// begun is set once a valid commit group has been found.
 	begun bool
-	// waiting holds the valid commit groups that have not been passed to the visitor, because they may never have
-	// been synced. They are discarded if an earlier recovery turns out to have continued the log without them.
+	// waiting holds the valid commit groups that are held back from the visitor until they are known to have been
+	// synced. They are dropped if a later segment shows that an earlier recovery continued the log without them.
 	waiting  []groupRange
 	rereader rereader
 	// truncationErr is set if the latest segment is shorter than its header says and may have lost commits. It is
@@ -147,9 +147,9 @@ type replayer struct {
 	maxSynced uint64
 }
 
-// checkReachedShutdownPosition checks that the log is as long as it was at the last clean shutdown. It is called
-// before replay moves on to segment next. It returns a corruption error if that would skip past the recorded end
-// without having reached it.
+// checkReachedShutdownPosition returns a corruption error if the log is shorter than it was at the last clean
+// shutdown. It is called before each segment, next, is replayed, and does nothing until replay leaves the segment
+// in which the log ended then.
 func (r *replayer) checkReachedShutdownPosition(dir string, next uint64) error {
 	if next <= r.closed.Segment || r.closed.Segment == 0 || r.reachedClosedEnd || !defences.LogEnd {
 		return nil
@@ -310,9 +310,9 @@ func (r *replayer) noteTruncation(s *segmentFile, off int64) error {
 	return nil
 }
 
-// checkSegmentContinuesLog checks that g, the first commit group of a segment, directly follows an earlier group. A
-// segment written by recovery starts with a copy of the previous segment's possibly unsynced records. The originals
-// are then removed from r.waiting.
+// checkSegmentContinuesLog checks that there is no gap in the log before g, the first commit group of a segment. An
+// overlap is allowed, because recovery copies possibly unsynced records to the start of a new segment. The
+// originals are then dropped from r.waiting, so that they are not replayed twice.
 func (r *replayer) checkSegmentContinuesLog(g groupHeader, name string, off int64) error {
 	if !r.begun {
 		r.delivered = Position{Sequence: g.sequence - 1, End: int64(g.previous)}
@@ -355,9 +355,9 @@ func (r *replayer) endOfGroup(sequence uint64) (Position, error) {
 	return at, nil
 }
 
-// addGroup queues the valid commit group g. It then delivers the queued groups that were already synced when g was
-// written. The others must wait: if their sync failed, an earlier recovery may have missed them and continued the
-// log without them.
+// addGroup queues the valid commit group g, and passes to the visitor the earlier groups that g's header reports as
+// synced. Unsynced groups stay queued, because a later segment may show that an earlier recovery continued the log
+// without them.
 func (r *replayer) addGroup(g groupHeader, segment uint64, off int64) error {
 	r.last = Position{Segment: segment, Sequence: g.sequence, End: off + g.bytes()}
 	if n := len(r.waiting); n > 0 && r.waiting[n-1].segment == segment {
