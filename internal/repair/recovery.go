@@ -27,7 +27,14 @@ const (
 	// recoveryTries is the number of attempts to fetch one token range before recovery moves on to other
 	// partitions.
 	recoveryTries = 4
+	// The time between warnings about one recovery doubles from minWarningInterval to maxWarningInterval.
+	minWarningInterval = 30 * time.Second
+	maxWarningInterval = time.Hour
 )
+
+// errNoIntactOwner means that a recovery cannot succeed without the operator.
+var errNoIntactOwner = wording.Errorf("no owner has all of them; stop all members, " +
+	"and make one node of their directories with {Restore|'kvctl restore'}")
 
 // recoveryLoop restores this node's data from the other owners whenever some of it is lost.
 func (r *Repair) recoveryLoop() {
@@ -41,9 +48,34 @@ func (r *Repair) recoveryLoop() {
 		r.recovering.Set(run.Now(), r.store.Damage.NeedsRecovery())
 		if wait := r.recoverLostData(); wait > 0 {
 			next = run.Now().Add(wait + r.store.Self.Jitter())
+		} else {
+			r.recoveryWarnings = warningBackoff{}
+			r.noIntactOwnerWarnings = warningBackoff{}
 		}
 		r.recovering.Set(run.Now(), r.store.Damage.NeedsRecovery())
 	}
+}
+
+// A warningBackoff spaces out the warnings about a failure that repeats.
+type warningBackoff struct {
+	next     time.Time
+	interval time.Duration
+}
+
+// warnOfFailedRecovery logs why an attempt to recover has failed, unless it has done so recently. While an owner is
+// down, each retry fails once for every group of partitions, which would flood the log.
+func (r *Repair) warnOfFailedRecovery(message string, partitions int, err error) {
+	backoff := &r.recoveryWarnings
+	if errors.Is(err, errNoIntactOwner) {
+		// Passing failures must not hide this one.
+		backoff = &r.noIntactOwnerWarnings
+	}
+	if r.life.Stopped() || run.Now().Before(backoff.next) {
+		return
+	}
+	backoff.interval = min(max(2*backoff.interval, minWarningInterval), maxWarningInterval)
+	backoff.next = run.Now().Add(backoff.interval)
+	r.life.Logger.Warn(message, "partitions", partitions, "err", err)
 }
 
 // recoverLostData recovers as much lost data as is possible now. It returns the delay before the next try, or 0 if
@@ -51,7 +83,6 @@ func (r *Repair) recoveryLoop() {
 func (r *Repair) recoverLostData() time.Duration {
 	v := r.cluster.View()
 	damage := &r.store.Damage
-	log := r.life.Logger
 	switch {
 	case !damage.NeedsRecovery():
 		if v != nil {
@@ -72,7 +103,7 @@ func (r *Repair) recoverLostData() time.Duration {
 		return recoveryRetryDelay
 	}
 	if err := r.prepareRecovery(v); err != nil {
-		log.Warn("kvstore: the healing of lost data cannot begin yet", "err", err)
+		r.warnOfFailedRecovery("kvstore: the healing of lost data cannot begin yet", damage.IncompletePartitions().Len(), err)
 		return recoveryRetryDelay
 	}
 	loss := damage.LossUnderRecovery()
@@ -84,7 +115,7 @@ func (r *Repair) recoverLostData() time.Duration {
 		var err error
 		incomplete, err = r.rebuildByStreaming(v, incomplete, loss)
 		if err != nil {
-			log.Warn("kvstore: lost data is not back yet", "partitions", damage.IncompletePartitions().Len(), "err", err)
+			r.warnOfFailedRecovery("kvstore: lost data is not back yet", damage.IncompletePartitions().Len(), err)
 		}
 		incomplete = incomplete.Intersect(damage.IncompletePartitions())
 	}
@@ -94,7 +125,7 @@ func (r *Repair) recoverLostData() time.Duration {
 			continue
 		}
 		if err := r.recoverPartitionGroup(v, g, loss); err != nil {
-			log.Warn("kvstore: lost data is not back yet", "partitions", g.Partitions.Len(), "err", err)
+			r.warnOfFailedRecovery("kvstore: lost data is not back yet", g.Partitions.Len(), err)
 		}
 		if r.life.Stopped() || damage.HasLostDataSince(loss) {
 			break
@@ -105,7 +136,7 @@ func (r *Repair) recoverLostData() time.Duration {
 	}
 	r.requests.recovered.Set()
 	if err := damage.BlockWritesIfReplacingNode(); err != nil {
-		log.Warn("kvstore: after a restart new damage may keep this node from taking writes", "err", err)
+		r.life.Logger.Warn("kvstore: after a restart new damage may keep this node from taking writes", "err", err)
 	}
 	return 0
 }
@@ -185,8 +216,7 @@ func (r *Repair) recoverPartitions(v *cluster.View, g cluster.Group, loss store.
 	case intact == nil && !h.expelled:
 		g.Partitions = h.onlyUnsynced
 		if g.Partitions.Len() == 0 {
-			return wording.Errorf("no owner has all of them; stop all members, " +
-				"and make one node of their directories with {Restore|'kvctl restore'}")
+			return errNoIntactOwner
 		}
 	}
 	// Fetch from the damaged owners first. They may send values that were deleted long ago, which the later

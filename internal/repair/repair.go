@@ -57,6 +57,8 @@ type Repair struct {
 	timeouts exchangeTimeouts
 	// failedRecoveries holds the interrupted recoveries that can be resumed. Only recoveryLoop uses it.
 	failedRecoveries []*recoveryAttempt
+	// These fields limit the warnings about the current recovery. Only recoveryLoop uses them.
+	recoveryWarnings, noIntactOwnerWarnings warningBackoff
 }
 
 // New returns a Repair. It loads the stored repair requests and registers the message handlers.
