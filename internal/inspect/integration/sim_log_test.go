@@ -84,6 +84,39 @@ func TestSimLogOfLostDirectory(t *testing.T) {
 	})
 }
 
+func TestSimLogOfBlockedRebuildIsShort(t *testing.T) {
+	runLogged(t, nil, func(c *kvtest.Cluster, log *clusterLog) {
+		c.Crash(2)
+		c.LoseDisk(2)
+		time.Sleep(30 * time.Second)
+		c.Cut(1, 2)
+		c.Cut(2, 1)
+		c.Restart(2)
+		warnings := strings.Count(log.after(c, 5*time.Minute), "lost data is not back yet")
+		require.Positive(c.T, warnings)
+		require.LessOrEqual(c.T, warnings, 4)
+		c.Heal()
+		require.Contains(c.T, log.after(c, time.Minute), "n2 has rebuilt")
+	})
+}
+
+func TestSimLogOfSlowDeployWithArchiveHasNoWarning(t *testing.T) {
+	bucket := new(kvtest.Bucket)
+	runLogged(t, func(o *kvstore.Options) {
+		o.Archive = &kvstore.Archive{Bucket: bucket, Unencrypted: true}
+	}, func(c *kvtest.Cluster, log *clusterLog) {
+		for i := range 3 {
+			require.NoError(c.T, c.Node(i).DB().Shutdown(c.T.Context()))
+			c.Stop(i)
+			sim.Put(c, (i+1)%3, "secret-key", 2)
+			time.Sleep(time.Minute)
+			c.Restart(i)
+			c.Ready()
+		}
+		require.NotRegexp(c.T, "WARN|ERROR", log.after(c, 3*time.Minute))
+	})
+}
+
 func TestSimLogOfDeployHasNoWarning(t *testing.T) {
 	runLogged(t, nil, func(c *kvtest.Cluster, log *clusterLog) {
 		for i := range 6 {
@@ -172,10 +205,16 @@ func TestSimLogOfSlowDisk(t *testing.T) {
 
 type failingBucket struct {
 	kvstore.Bucket
-	fails atomic.Bool
+	fails, hangs atomic.Bool
 }
 
 func (b *failingBucket) Put(ctx context.Context, name string, data []byte) error {
+	for b.hangs.Load() {
+		if err := ctx.Err(); err != nil {
+			return err
+		}
+		time.Sleep(time.Second)
+	}
 	if b.fails.Load() {
 		return errors.New("access denied")
 	}
@@ -192,6 +231,20 @@ func TestSimLogOfFailingArchive(t *testing.T) {
 		require.Regexp(c.T, `WARN.*at=1 condition=archive .*access denied`, log.after(c, time.Minute))
 		bucket.fails.Store(false)
 		require.Contains(c.T, log.after(c, 2*time.Minute), "at=1 condition=archive duration=")
+	})
+}
+
+func TestSimLogOfStalledArchive(t *testing.T) {
+	bucket := &failingBucket{Bucket: new(kvtest.Bucket)}
+	runLogged(t, func(o *kvstore.Options) {
+		o.Archive = &kvstore.Archive{Bucket: bucket, Unencrypted: true}
+	}, func(c *kvtest.Cluster, log *clusterLog) {
+		bucket.hangs.Store(true)
+		sim.Put(c, 0, "secret-key", 2)
+		text := log.after(c, 3*time.Minute)
+		bucket.hangs.Store(false)
+		require.Regexp(c.T, `WARN.*condition=archive-behind advice=.*bucket`, text)
+		require.Contains(c.T, log.after(c, 2*time.Minute), "condition=archive-behind duration=")
 	})
 }
 
