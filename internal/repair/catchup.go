@@ -110,7 +110,9 @@ func (r *Repair) repairMissedWrites(peer *peerRepairState, purpose ExchangePurpo
 		return
 	}
 	// Hints deliver the same records at a fraction of the cost, and would have to share their rate with this pass.
-	if r.isReceivingHints() && r.store.Throttle.IsBusy() && peer.requestPostponements < maxPostponements {
+	// After a recovery, however, this node already has most of the hinted records.
+	hintsGoFirst := purpose != afterRecovery && r.isReceivingHints() && r.store.Throttle.IsBusy()
+	if hintsGoFirst && peer.requestPostponements < maxPostponements {
 		peer.requestPostponements++
 		return
 	}
