@@ -52,6 +52,9 @@ var jobPolicies = [numJobs]struct {
 const (
 	// minShare is the fraction of time for which every job may run, so that it finishes under any load.
 	minShare = 1.0 / 16
+	// minOutrankedShare replaces minShare for Routine while a job of higher priority is running. Several routine
+	// jobs run at once, and each has its own share.
+	minOutrankedShare = minShare / 4
 	// idleCoreReserve is the fraction of CPU cores that is kept idle for bursts of application calls.
 	idleCoreReserve = 1.0 / 16
 	// A background job may run for a fraction of the time equal to idleFactor times the number of idle cores. With
@@ -127,7 +130,11 @@ func RateLimitFor(l Load, job JobKind, backlogAge time.Duration) RateLimit {
 		// replica would need about as long to catch up as it was away.
 		logRate = max(logRate, idle*headroom(l.WriteDelay, 2*targetDelay)*idleLogRate)
 	}
-	return RateLimit{Share: max(idle, urgency, minShare), LogRate: max(l.SpareLogRate, int64(logRate))}
+	share := max(idle, urgency, minShare)
+	if job == Routine && l.HasPriorityWork {
+		share = minOutrankedShare
+	}
+	return RateLimit{Share: share, LogRate: max(l.SpareLogRate, int64(logRate))}
 }
 
 // idleShare returns the fraction of time for which a job may run on capacity that nothing of higher priority needs.

@@ -96,7 +96,7 @@ func TestHousekeepingYieldsToMissingCopies(t *testing.T) {
 	for _, job := range []JobKind{Move, Heal, CatchUp, Archive} {
 		assert.EqualValues(t, 1, RateLimitFor(l, job, 0).Share, "job %d", job)
 	}
-	assert.Equal(t, minShare, RateLimitFor(l, Routine, time.Hour).Share)
+	assert.Equal(t, minOutrankedShare, RateLimitFor(l, Routine, time.Hour).Share)
 	for _, job := range []JobKind{Verify, Round} {
 		assert.Equal(t, outrankedShare, RateLimitFor(l, job, time.Minute).Share, "job %d", job)
 		assert.Equal(t, jobPolicies[job].overdueShare, RateLimitFor(l, job, maxOutrankedAge).Share, "job %d must keep up", job)
