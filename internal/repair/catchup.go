@@ -114,6 +114,9 @@ func (r *Repair) repairMissedWrites(peer *peerRepairState, purpose ExchangePurpo
 	hintsGoFirst := purpose != afterRecovery && r.isReceivingHints() && r.store.Throttle.IsBusy()
 	if hintsGoFirst && peer.requestPostponements < maxPostponements {
 		peer.requestPostponements++
+		if x.remaining.From == 0 {
+			*x = antiEntropyPass{} // Plan the pass again, so that it covers the requests that arrive meanwhile.
+		}
 		return
 	}
 	for x.canContinueNow() {
