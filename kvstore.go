@@ -189,7 +189,9 @@ func (db *DB) openComponents(dir string, userOptions *Options) (err error) {
 		db.move.DelayStreaming = db.archiver.DelaysMove
 	}
 	db.repair = repair.New(life, db.store, db.cluster, db.hints, db.move, o.repairEvents())
-	db.coord = coord.New(life, db.store, db.cluster, ow, db.hints, o.coordConfig())
+	coordConfig := o.coordConfig()
+	coordConfig.OnForwardedCall = db.logForwardedCallIfSlow
+	db.coord = coord.New(life, db.store, db.cluster, ow, db.hints, coordConfig)
 	var archiveKeep time.Duration
 	if db.archiver != nil {
 		archiveKeep = db.archiver.Keep

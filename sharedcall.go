@@ -85,7 +85,7 @@ func (c *sharedCall) RecordCommand(key string, isWrite bool, queued time.Duratio
 	switch {
 	case s.call == callApply:
 		s.call = callPut
-	case s.call == callGetMany:
+	case !isWrite:
 		s.call = callGet
 	case s.call == callGet && isWrite:
 		// The command has found nothing to change.
@@ -93,12 +93,26 @@ func (c *sharedCall) RecordCommand(key string, isWrite bool, queued time.Duratio
 		s.level = Default
 	}
 	c.addToCounters(s.call, err)
-	s.db.hotKeys.Count(key, isWrite)
+	s.db.hotKeys.CountAt(c.watch.began+c.took, key, isWrite)
 	took := c.took + queued
 	s.db.recordLatency(s.call, s.level, took)
 	if isSlowOrFailed(took, err) {
+		c.dropKeysWithoutWaits()
 		s.logCall(took, report.SlowCall{Name: activity.NameOf(key)}, append([]string{key}, c.keys...), err)
 	}
+}
+
+// dropKeysWithoutWaits shortens c.keys, so that not every command of a slow batch searches all of its keys.
+func (c *sharedCall) dropKeysWithoutWaits() {
+	const maxKept = 4
+	db := c.watch.db
+	var kept []string
+	for _, key := range c.keys {
+		if len(kept) < maxKept && db.coord.Owner().Waits.Since(key, db.opened.Add(c.watch.began)) != nil {
+			kept = append(kept, key)
+		}
+	}
+	c.keys = kept
 }
 
 func (c *sharedCall) addToCounters(call callKind, err error) {

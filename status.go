@@ -284,13 +284,16 @@ func (db *DB) pollClusterStatus(ctx context.Context, r *statusReport, mode statu
 		ask(func() { s.Change = new(toPublicProgress(db.move.Progress(ctx, v))) })
 	}
 	ask(func() { s.Archive = db.archiveStatus(ctx, v) })
-	if mode == requestedStatus {
-		ask(func() { s.DataBytes = db.inspect.DataBytes(ctx) })
-	}
 	ask(func() { r.otherSettings = db.compareSettings(ctx, v) })
 	members, s.AtRisk, s.NoQuorum = db.inspect.PollMemberStatuses(ctx, v)
 	asking.Wait()
 	s.EstimatedKeys = db.inspect.EstimateKeyCountFromStatuses(v, members)
+	s.DataBytes = map[string]int64{}
+	for i := range members {
+		if size := members[i].DataBytes; size >= 0 {
+			s.DataBytes[v.Nodes[i].ID] = size
+		}
+	}
 	return members
 }
 

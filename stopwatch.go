@@ -63,11 +63,11 @@ func (s *stopwatch) stop(ctx context.Context, key string, err error) {
 		shared.include(s, []error{err})
 		return
 	}
-	s.db.hotKeys.Count(key, s.call.isWrite())
+	took := s.elapsed()
+	s.db.hotKeys.CountAt(s.began+took, key, s.call.isWrite())
 	if !s.running {
 		return
 	}
-	took := s.elapsed()
 	s.db.recordLatency(s.call, s.level, took)
 	if isSlowOrFailed(took, err) {
 		s.logCall(took, report.SlowCall{Name: activity.NameOf(key)}, []string{key}, err)
@@ -89,7 +89,7 @@ func (s *stopwatch) stopBatch(ctx context.Context, keys []string, failed []error
 	}
 	for i, key := range keys {
 		if failed[i] == nil || s.db.checkKey(key) == nil {
-			s.db.hotKeys.Count(key, s.call.isWrite())
+			s.db.hotKeys.CountAt(s.began+took, key, s.call.isWrite())
 		}
 	}
 	shown := max(slices.IndexFunc(failed, func(err error) bool { return failureKind(err) != nil }), 0)
@@ -112,6 +112,25 @@ func (s *stopwatch) stopScan(prefix string, isFirstPage bool, err error) {
 	if isSlowOrFailed(took, err) {
 		s.logCall(took, report.SlowCall{Name: name}, []string{coord.ScanWaitKey}, err)
 	}
+}
+
+// logForwardedCallIfSlow records a slow call that this node has coordinated for another member, which cannot know
+// what the call waited for. Only that member counts the call.
+func (db *DB) logForwardedCallIfSlow(w *coord.Write, began time.Time, err error) {
+	took := run.Since(began)
+	if took <= activity.SlowAfter {
+		return
+	}
+	s := stopwatch{db: db, began: began.Sub(db.opened), call: callPut}
+	switch {
+	case w.Mutation != nil:
+		s.call = callMutate
+	case w.Op == coord.OpGet:
+		s.call = callGet
+	case w.Op == coord.OpDelete:
+		s.call = callDelete
+	}
+	s.logCall(took, report.SlowCall{Name: activity.NameOf(w.Key)}, []string{w.Key}, db.toPublicError(err))
 }
 
 func isSlowOrFailed(took time.Duration, err error) bool {
@@ -155,10 +174,14 @@ func (s *stopwatch) logCall(took time.Duration, entry report.SlowCall, waitKeys 
 	} else if errors.Is(err, context.Canceled) {
 		entry.Error = "cancelled by the caller"
 	}
+	began := s.db.opened.Add(s.began)
 	var causes []string
 	for i := 0; i < len(waitKeys) && causes == nil && took >= activity.MinWait; i++ {
 		delays := []activity.Delay{{Cause: activity.Function, Took: s.inFunction}, {Cause: activity.OtherCalls, Took: s.queued}}
-		delays = append(delays, s.db.coord.Owner().Waits.Since(waitKeys[i], s.db.opened.Add(s.began))...)
+		delays = append(delays, s.db.coord.Owner().Waits.Since(waitKeys[i], began)...)
+		if s.call.isWrite() {
+			delays = append(delays, activity.Delay{Cause: activity.LocalDisk, Took: s.db.store.Clock.DiskWaitSince(began)})
+		}
 		causes = activity.MainCauses(took, delays)
 	}
 	causes = s.appendFailedOwners(causes, err)
@@ -187,7 +210,7 @@ func (s *stopwatch) appendFailedOwners(causes []string, err error) []string {
 		case r.Node == s.db.store.Self.ID:
 			cause = activity.LocalDisk
 		}
-		if !slices.Contains(causes, cause.String()) {
+		if !slices.ContainsFunc(causes, func(known string) bool { return strings.HasSuffix(known, cause.String()) }) {
 			causes = append(causes, cause.String())
 		}
 	}

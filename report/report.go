@@ -68,8 +68,8 @@ type Usage struct {
 	Total    Size    `json:"total"`
 	// Prefixes lists the largest prefixes. Keys without a further / or : appear under UsageOptions.Prefix itself.
 	Prefixes []PrefixSize `json:"prefixes"`
-	// Other is the part of Total that Prefixes omits because there are thousands of prefixes. If it is not zero, it
-	// may include some keys of the smaller listed prefixes.
+	// Other is the part of Total that Prefixes omits because there are more than about 5,000 prefixes, or 100,000
+	// with UsageOptions.Exact. If it is not zero, it may include some keys of the smaller listed prefixes.
 	Other Size `json:"other"`
 	// Largest lists the largest keys and groups, up to 100 of each.
 	Largest []NamedSize `json:"largest"`

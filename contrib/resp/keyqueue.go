@@ -76,7 +76,20 @@ func (q *keyQueues) runGroup(ctx context.Context, group []*keyWaiter) {
 	for _, g := range group {
 		for _, r := range g.requests {
 			r.ctx = ctx
-			shared.RecordCommand(r.key, r.cmd.hasFlag(flagWrites), began.Sub(g.arrived), r.err)
+			r.recordCommands(shared, began.Sub(g.arrived))
+		}
+	}
+}
+
+// recordCommands records the request or, for EXEC, each command of the transaction that uses the key.
+func (r *request) recordCommands(shared bridge.SharedCall, queued time.Duration) {
+	if r.cmd.name != "exec" {
+		shared.RecordCommand(r.key, r.cmd.hasFlag(flagWrites), queued, r.err)
+		return
+	}
+	for _, args := range r.tx.queued {
+		if cmd := lookUpCommand(args[0]); cmd.takesKeys() {
+			shared.RecordCommand(r.key, cmd.hasFlag(flagWrites), queued, r.err)
 		}
 	}
 }

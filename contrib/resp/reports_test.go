@@ -49,3 +49,12 @@ func TestWaitForTurnIsASlowCall(t *testing.T) {
 		require.InDelta(t, 0.3, slow.Rows[0].Seconds, 0.01)
 	})
 }
+
+func TestNodeCountsEachCommandOfATransaction(t *testing.T) {
+	inVirtualTime(t, Options{}, func(t *testing.T, s *Server, connect func() *wire) {
+		connect().pipe("MULTI", "GET k", "INCR k", "PING", "INCR k", "EXPIRE k 100", "EXEC")
+		m := s.db.Metrics()
+		require.EqualValues(t, 1, m.Gets)
+		require.EqualValues(t, 3, m.Updates)
+	})
+}

@@ -37,6 +37,8 @@ var (
 type Config struct {
 	Read, Write   Level
 	MaxValueBytes int
+	// OnForwardedCall, if not nil, is called when this node has coordinated a call for another member.
+	OnForwardedCall func(w *Write, began time.Time, err error)
 }
 
 // A Coordinator executes the reads and writes that arrive at one node, by sending them to the keys' owners and

@@ -149,7 +149,7 @@ func (c *Coordinator) forward(
 		return versionedResult{}, errs.Invalidf("a version of more than %d bytes", replica.MaxVersionBytes)
 	}
 	c.Counts.Forwards.Add(1)
-	defer c.owner.Waits.NoteIfLong(w.Key, activity.Member(to.ID), run.Now())
+	defer c.owner.Waits.NoteIfLong(w.Key, activity.Coordinator(to.ID), run.Now())
 	answer := c.cluster.Ask(to, replica.OpForward, head, q.Body(), deadline)
 	var a cluster.Answer
 	if f.isRead() {
@@ -311,6 +311,7 @@ func (c *Coordinator) coordinateForwarded(r cluster.Request, v *cluster.View, w 
 	}
 	defer c.life.Calls.Leave()
 	c.Counts.ServedForwards.Add(1)
+	began := run.Now()
 	var out versionedResult
 	var err error
 	if w.Causal {
@@ -323,6 +324,9 @@ func (c *Coordinator) coordinateForwarded(r cluster.Request, v *cluster.View, w 
 		} else {
 			out.version, err = c.putPlain(ctx, w)
 		}
+	}
+	if c.cfg.OnForwardedCall != nil {
+		c.cfg.OnForwardedCall(w, began, err)
 	}
 	c.replyToForwardedCall(r, out, err)
 }

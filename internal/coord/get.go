@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"runtime"
 	"time"
 
 	"example.com/kvstore/internal/base/activity"
@@ -70,12 +71,25 @@ func (c *Coordinator) Get(ctx context.Context, key string, level Level, beforeWa
 			return got, nil
 		}
 		beforeWait()
+		growStackForRead(false)
 		got, err = c.readFromDiskOrOwners(ctx, key, level)
 	}
 	if err != nil {
 		c.Counts.FailedGets.Add(1)
 	}
 	return got, err
+}
+
+// growStackForRead grows a new goroutine's stack to the size that a read needs, while it has few frames to copy.
+// Callers pass false, so that the frame is reserved but never cleared. Unlike run.GrowStack, it is therefore cheap
+// enough for every call.
+//
+//go:noinline
+func growStackForRead(useFrame bool) {
+	if useFrame {
+		var frame [6 << 10]byte
+		runtime.KeepAlive(&frame)
+	}
 }
 
 // Read is like Get, but is not counted in the metrics. It is for reads within other calls.

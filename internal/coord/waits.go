@@ -1,6 +1,7 @@
 package coord
 
 import (
+	"slices"
 	"time"
 
 	"example.com/kvstore/internal/base/activity"
@@ -56,7 +57,7 @@ func (c *readCall) noteLateOwnersLocked(key string) {
 	// of a slow owner.
 	for i := range c.asked {
 		isOwnPromise := c.prepare != nil && c.targets[i].Local()
-		if isOwnPromise && c.answers[i].isLate(waited) && c.coord.store.IsDiskResponsive(run.Now()) {
+		if isOwnPromise && c.answers[i].isLate(waited) && !c.hasWaitedForDisk(key) {
 			waits.Note(key, activity.OtherCalls, c.start)
 			return
 		}
@@ -77,6 +78,12 @@ func (c *readCall) noteLateOwnersLocked(key string) {
 			waits.Note(key, causeOfWaitFor(t.Node), c.start)
 		}
 	}
+}
+
+// hasWaitedForDisk reports whether this node's disk is slow to read, or was slow to make a promise durable.
+func (c *readCall) hasWaitedForDisk(key string) bool {
+	isDisk := func(d activity.Delay) bool { return d.Cause == activity.LocalDisk }
+	return !c.coord.store.IsDiskResponsive(run.Now()) || slices.ContainsFunc(c.coord.owner.Waits.Since(key, c.start), isDisk)
 }
 
 // noteLateOwners records the owners that have delayed the batch, under the key of the write that took longest.

@@ -28,6 +28,8 @@ type MemberStatus struct {
 	HasDifferentGrants bool
 	// Links holds the connections to other members that this member reported.
 	Links []Link
+	// DataBytes is the size of the member's tables and memtables, or -1 if it did not report one.
+	DataBytes int64
 
 	reply *replica.ConditionReply // nil if the member did not reply
 	// pendingHints counts the writes (hints) and whole partitions that other nodes still have to send to the
@@ -125,8 +127,10 @@ func (in *Inspector) PollMemberStatuses(ctx context.Context, v *cluster.View) (a
 	}
 	for i, a := range links(ctx) {
 		all[i].Links = decodeLinks(v, a)
+		all[i].DataBytes = decodeDataBytes(a)
 		if v.Nodes[i].Local() {
 			all[i].Links = localConnectionStates(v)
+			all[i].DataBytes = in.localDataBytes()
 		}
 		all[i].SafeToStop = true
 		all[i].pendingHints = waiting[v.Nodes[i].UID]

@@ -7,12 +7,16 @@ import (
 
 	"example.com/kvstore/internal/cluster"
 	"example.com/kvstore/replica"
+	"example.com/kvstore/vclock"
 )
 
 // opLinks asks a member for the state of its connections to the other members. The request is encoded like a read.
 // After the usual header, the reply has five 8-byte numbers per connection:
 //
 //	peer's UID | 1 if up | round-trip time | bytes sent | bytes received
+//
+// If the actor of the header's dot is 1, its timestamp field holds the size of the member's data. That saves the
+// status another request. Versions up to 0.6.0 neither set nor read the dot.
 const opLinks replica.Op = 35
 
 const (
@@ -42,6 +46,7 @@ func localConnectionStates(v *cluster.View) (links []Link) {
 
 func (in *Inspector) encodeLinks(v *cluster.View, _ []byte) []byte {
 	head := in.store.ReplyHeader(replica.OK)
+	head.Dot = vclock.Dot{Stamp: uint64(in.localDataBytes()), Actor: 1}
 	reply := head.AppendHead(nil)
 	for _, l := range localConnectionStates(v) {
 		var up uint64
@@ -55,6 +60,20 @@ func (in *Inspector) encodeLinks(v *cluster.View, _ []byte) []byte {
 		}
 	}
 	return reply
+}
+
+func (in *Inspector) localDataBytes() int64 {
+	engine := in.store.Engine().Metrics()
+	return int64(engine.TableBytes) + engine.MemtableBytes
+}
+
+// decodeDataBytes returns the size of a member's data from its reply to opLinks, or -1 if the reply has none.
+func decodeDataBytes(a cluster.Answer) int64 {
+	head, _, err := replica.CutReply(a.Body)
+	if a.Err != nil || err != nil || head.Dot.Actor != 1 {
+		return -1
+	}
+	return int64(head.Dot.Stamp)
 }
 
 // decodeLinks decodes a member's report about its connections. It omits connections to nodes that are not members

@@ -26,7 +26,6 @@ const (
 	kindHotKeys   = "top"
 	kindSlowCalls = "slow"
 	kindUsage     = "usage"
-	kindDataBytes = "size"
 )
 
 const (
@@ -52,7 +51,6 @@ type reportReply struct {
 	HotKeys   map[uint64]report.HotKey `json:",omitempty"`
 	SlowCalls []report.SlowCall        `json:",omitempty"`
 	Usage     usage.Part               `json:",omitzero"`
-	DataBytes int64                    `json:",omitempty"`
 }
 
 func decodeReportRequest(b []byte) (q reportRequest, err error) {
@@ -101,16 +99,14 @@ func (in *Inspector) answerReport(q *reportRequest, deadline time.Time) cluster.
 		p.HotKeys = in.gauges.HotKeys.Rates(q.Reader)
 	case kindSlowCalls:
 		p.SlowCalls = in.gauges.SlowLog.Recent(run.Now(), q.Reader)
-	case kindDataBytes:
-		engine := in.store.Engine().Metrics()
-		p.DataBytes = int64(engine.TableBytes) + engine.MemtableBytes
 	case kindUsage:
 		p.Usage, err = in.measureLocalUsage(q, deadline)
 	default:
 		err = errs.Invalid
 	}
 	if err != nil {
-		return cluster.Answer{Err: err}
+		// Keep only the kind of the error, as in a reply to another member. The engine's text may hold keys' hashes.
+		return cluster.Answer{Err: errs.FromStatus(errs.ToStatus(err))}
 	}
 	body, err := json.Marshal(p)
 	head := in.store.ReplyHeader(replica.OK)
@@ -198,22 +194,6 @@ func (s *survey) scope() report.Scope {
 		}
 	}
 	return scope
-}
-
-// DataBytes returns the size of each responding member's data, by ID.
-func (in *Inspector) DataBytes(ctx context.Context) map[string]int64 {
-	s, err := in.newSurvey(ctx, nil)
-	if err != nil {
-		return nil
-	}
-	sizes := map[string]int64{}
-	for i, await := range s.askAll(kindDataBytes, statusTimeout) {
-		reply := await()
-		if s.failed[i] == nil {
-			sizes[s.view.Nodes[i].ID] = reply.DataBytes
-		}
-	}
-	return sizes
 }
 
 // HotKeys returns the cluster's busiest keys and groups. Only its coordinator counts a call, so the members' rates

@@ -2,9 +2,11 @@ package inspect
 
 import (
 	"context"
+	"slices"
 	"time"
 
 	"example.com/kvstore/internal/base/activity"
+	"example.com/kvstore/internal/base/errs"
 	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/base/usage"
 	"example.com/kvstore/ring"
@@ -15,6 +17,8 @@ const (
 	usageTime = 800 * time.Millisecond
 	// usageTimeout is how long a member may take before its partitions go to other owners.
 	usageTimeout = 4 * time.Second
+	// maxUsageAttempts limits how often a survey runs while partitions keep moving.
+	maxUsageAttempts = 8
 )
 
 // A usageSurvey has one owner of each partition count it.
@@ -30,14 +34,29 @@ func (in *Inspector) Usage(ctx context.Context, reader activity.Readable, q usag
 	if err := q.Check(); err != nil {
 		return usage.Part{}, err
 	}
-	base, err := in.newSurvey(ctx, reader)
-	if err != nil {
-		return usage.Part{}, err
+	for attempt := 1; ; attempt++ {
+		base, err := in.newSurvey(ctx, reader)
+		if err != nil {
+			return usage.Part{}, err
+		}
+		s := usageSurvey{survey: base, tally: usage.NewTally(q)}
+		s.run(q)
+		if !slices.Contains(s.failed, errs.Stale) || attempt == maxUsageAttempts {
+			return s.part, run.ContextErr(ctx)
+		}
+		// Partitions have moved during the survey, so repeat it with their new owners.
+		deadline := run.Now().Add(s.limitTimeout(reportTimeout))
+		if err := in.cluster.AwaitEpoch(ctx, s.view.Number+1, deadline); err != nil {
+			return s.part, run.ContextErr(ctx)
+		}
 	}
-	s := usageSurvey{survey: base, tally: usage.NewTally(string(q.Prefix))}
+}
+
+// run fills in s.part.
+func (s *usageSurvey) run(q usage.Query) {
 	// Find the members that hang, are too old or lack data, before any work is given to them.
 	probes := s.askAll(kindUsage, statusTimeout)
-	s.members, _, _ = in.PollMemberStatuses(ctx, s.view)
+	s.members, _, _ = s.in.PollMemberStatuses(s.ctx, s.view)
 	for _, await := range probes {
 		await()
 	}
@@ -48,7 +67,6 @@ func (in *Inspector) Usage(ctx context.Context, reader activity.Readable, q usag
 	}
 	s.part.Counts = s.tally.Counts()
 	s.part.Scope = s.scope()
-	return s.part, run.ContextErr(ctx)
 }
 
 // canCount reports whether member i has answered so far, and has lost no data of partition p.
@@ -156,7 +174,7 @@ func (s *usageSurvey) countFrom(q usage.Query) {
 			q.From = part.Next
 		}
 		s.part.Next = q.From
-		if q.From == 0 || run.Since(until) > 0 {
+		if q.From == 0 || run.Since(until) > 0 || s.tally.FillsPart() {
 			return
 		}
 	}

@@ -84,18 +84,16 @@ func (r *usageReader) ranges(yield func(lo, hi uint64) bool) {
 	}
 }
 
-func (r *usageReader) newTally() *usage.Tally { return usage.NewTally(string(r.Usage.Prefix)) }
-
 func (r *usageReader) sample(ctx context.Context) (part usage.Part, err error) {
-	total := r.newTally()
-	stratum := r.newTally()
+	total := usage.NewTally(r.Usage)
+	stratum := usage.NewTally(r.Usage)
 	coverage, err := r.engine.Sample(ctx, lsm.Sample{
 		Ranges: r.ranges,
 		Time:   r.Time,
 		Visit:  func(rec *lsm.Record) { r.addIfLive(stratum, rec) },
 		EndStratum: func(scale float64) {
 			total.Merge(stratum.Counts(), scale)
-			stratum = r.newTally()
+			stratum = usage.NewTally(r.Usage)
 			part.Sampled = part.Sampled || scale > 1
 		},
 	})
@@ -107,9 +105,10 @@ func (r *usageReader) sample(ctx context.Context) (part usage.Part, err error) {
 	return part, nil
 }
 
-// count reads the request's partitions, which are adjacent, from the query's position until its time is up.
+// count reads the request's partitions, which are adjacent, from the query's position until its time is up or
+// the part is full.
 func (r *usageReader) count(ctx context.Context) (part usage.Part, err error) {
-	tally := r.newTally()
+	tally := usage.NewTally(r.Usage)
 	until := run.Now().Add(r.Time)
 	_, end := r.ring.Range(r.Partitions[len(r.Partitions)-1])
 	part.Next = end + 1 // This wraps to 0 after the last partition.
@@ -124,10 +123,11 @@ func (r *usageReader) count(ctx context.Context) (part usage.Part, err error) {
 			// The position goes to the client, which may lack the right to read these keys. To keep their hashes from
 			// it, the count stops at a round number, and inside a group only if the group takes long.
 			overdue := run.Since(until)
-			if rec.Token>>32 == previous>>32 {
+			inGroup := rec.Token>>32 == previous>>32
+			if inGroup {
 				overdue -= r.Time / 4
 			}
-			if overdue > 0 || ctx.Err() != nil {
+			if overdue > 0 || (tally.FillsPart() && !inGroup) || ctx.Err() != nil {
 				part.Next = roundestTokenAfter(previous, rec.Token)
 				break
 			}

@@ -73,7 +73,11 @@ func NewHotKeys() *HotKeys {
 }
 
 // Count records a call for key, and for its group if it has one.
-func (h *HotKeys) Count(key string, isWrite bool) {
+func (h *HotKeys) Count(key string, isWrite bool) { h.CountAt(0, key, isWrite) }
+
+// CountAt is like Count for a caller that has just read the clock. uptime is the time since NewHotKeys, or 0 if it
+// is unknown.
+func (h *HotKeys) CountAt(uptime time.Duration, key string, isWrite bool) {
 	n := h.calls.Add(1)
 	weight := min(uint32(1)<<bits.Len32(uint32(n)/exactCalls), maxWeight)
 	// Decide whether to sample this call by hashing its sequence number. Simply taking every nth call would miss
@@ -89,7 +93,9 @@ func (h *HotKeys) Count(key string, isWrite bool) {
 		calls = callCounts{writes: weight}
 	}
 	name := NameOf(key)
-	uptime := run.Since(h.started)
+	if uptime == 0 {
+		uptime = run.Since(h.started)
+	}
 	h.add(uptime, ring.Token(key), &name, calls)
 	if name.Kind == report.GroupKey {
 		h.addToGroup(uptime, name.Group, calls)

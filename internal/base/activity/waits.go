@@ -34,6 +34,10 @@ var (
 // Member returns the Cause to record when a call has waited for another member's reply.
 func Member(awaitedMemberID string) Cause { return Cause{stage: "member ", member: awaitedMemberID} }
 
+// Coordinator returns the cause of a wait for the member to which a call was forwarded. That member may be healthy,
+// and reports what it has waited for itself.
+func Coordinator(id string) Cause { return Cause{stage: "its coordinator, member ", member: id} }
+
 // Promise returns the Cause to record when a call has waited for a Paxos promise. Its text names two possible
 // reasons, a slow acceptor and contention on the key, because the proposer cannot tell them apart.
 func Promise(awaitedAcceptorID string) Cause {
@@ -125,8 +129,12 @@ func MainCauses(callDuration time.Duration, delays []Delay) (names []string) {
 		}
 	}
 	slices.SortStableFunc(sums, func(a, b Delay) int { return cmp.Compare(b.Took, a.Took) })
+	sums = slices.DeleteFunc(sums, func(sum Delay) bool { return sum.Took <= callDuration/5 })
 	for _, sum := range sums {
-		if sum.Took > callDuration/5 {
+		// A late promise does not suggest contention if the member's other replies were late too.
+		member := sum.Cause.member
+		isSlowMember := slices.ContainsFunc(sums, func(other Delay) bool { return other.Cause == Member(member) })
+		if sum.Cause != Promise(member) || !isSlowMember {
 			names = append(names, sum.Cause.String())
 		}
 	}

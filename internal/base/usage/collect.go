@@ -47,7 +47,7 @@ func Collect(o *report.UsageOptions, fetch func(Query) (Part, error)) (report.Us
 		return report.Usage{}, err
 	}
 	u := report.Usage{Coverage: 1}
-	tally := NewTally(o.Prefix)
+	tally := NewTally(q)
 	for more := true; more; {
 		part, err := fetch(q)
 		if err != nil {
@@ -69,6 +69,10 @@ func Collect(o *report.UsageOptions, fetch func(Query) (Part, error)) (report.Us
 		}
 	}
 	fillReport(&u, tally.Counts())
+	if !o.Exact && u.Other.Keys > 0 {
+		// Even if all data was read, the rows lack the keys that were counted before their prefix was dropped.
+		u.Exact = false
+	}
 	return u, nil
 }
 

@@ -25,6 +25,10 @@ const (
 	// prefix counts as its length plus prefixOverhead.
 	maxPrefixBytes = 384 << 10
 	prefixOverhead = 64
+	// maxExactPrefixBytes replaces maxPrefixBytes in an exact count, and allows for about 100,000 prefixes. Only the
+	// caller holds that many, because a part ends once it has partPrefixBytes.
+	maxExactPrefixBytes = 8 << 20
+	partPrefixBytes     = 1 << 20
 )
 
 // A Tally adds up key counts and bytes by prefix, and tracks the largest keys and key groups. To bound its memory,
@@ -34,6 +38,7 @@ type Tally struct {
 	total       report.Size
 	prefixes    map[report.Text]*report.Size // totals by key prefix; very long prefixes are truncated
 	prefixBytes int
+	prefixLimit int
 	dropped     report.Size // the total size of the prefixes that were evicted to save memory
 	keys        []report.NamedSize
 	minKeyBytes int64 // a key must be larger than this to enter the list of the largest keys
@@ -49,10 +54,18 @@ type Group struct {
 	Range uint32
 }
 
-// NewTally returns a Tally that counts only the keys and groups whose names start with keyPrefix.
-func NewTally(keyPrefix string) *Tally {
-	return &Tally{keyPrefix: keyPrefix, prefixes: map[report.Text]*report.Size{}}
+// NewTally returns a Tally of the keys and groups that q selects.
+func NewTally(q Query) *Tally {
+	t := &Tally{keyPrefix: string(q.Prefix), prefixes: map[report.Text]*report.Size{}, prefixLimit: maxPrefixBytes}
+	if q.Exact {
+		t.prefixLimit = maxExactPrefixBytes
+	}
+	return t
 }
+
+// FillsPart reports whether the tally has so many prefixes that a part of an exact count should end. Dropping
+// prefixes instead would understate those that occur again.
+func (t *Tally) FillsPart() bool { return t.prefixBytes > partPrefixBytes }
 
 func addSize(sum *report.Size, s report.Size) {
 	sum.Keys += s.Keys
@@ -86,7 +99,7 @@ func (t *Tally) addPrefix(prefix report.Text, size report.Size) {
 		addSize(sum, size)
 		return
 	}
-	if t.prefixBytes > 2*maxPrefixBytes {
+	if t.prefixBytes > 2*t.prefixLimit {
 		t.trimPrefixes()
 	}
 	t.prefixes[report.Text(strings.Clone(string(prefix)))] = new(size)
@@ -105,7 +118,7 @@ func (t *Tally) trimPrefixes() []report.PrefixSize {
 		byShare := cmp.Compare(b.Bytes+b.Keys*meanBytes, a.Bytes+a.Keys*meanBytes)
 		return cmp.Or(byShare, cmp.Compare(a.Prefix, b.Prefix))
 	})
-	for t.prefixBytes > maxPrefixBytes {
+	for t.prefixBytes > t.prefixLimit {
 		smallest := rows[len(rows)-1].Prefix
 		addSize(&t.dropped, *t.prefixes[smallest])
 		delete(t.prefixes, smallest)

@@ -13,7 +13,7 @@ import (
 func TestManyPrefixesAndGroups(t *testing.T) {
 	const keysPerPart = 20_000
 	u, err := Collect(&report.UsageOptions{Exact: true}, func(q Query) (Part, error) {
-		tally := NewTally("")
+		tally := NewTally(Query{})
 		for i := q.From; i < q.From+keysPerPart; i++ {
 			if i >= keysPerPart-1 && i <= 2*keysPerPart {
 				tally.Add((keysPerPart-1)<<32, report.Name{Kind: report.GroupKey, Group: "large/1"}, 1)

@@ -6,6 +6,7 @@ import (
 	"time"
 	"unsafe"
 
+	"example.com/kvstore/internal/base/activity"
 	"example.com/kvstore/internal/base/errs"
 	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/cluster"
@@ -146,7 +147,10 @@ func (p *pendingPrepare) validateAndSubmit() {
 		p.submitToAcceptor()
 	default:
 		started := o.life.Workers.RunBlockingRequest(len(p.Key), func() {
-			if err := ballots.MakePromiseDurable(o.life.Context(), p.Ballot, p.deadline); err != nil {
+			began := run.Now()
+			err := ballots.MakePromiseDurable(o.life.Context(), p.Ballot, p.deadline)
+			o.Waits.NoteIfLong(p.Key, activity.LocalDisk, began)
+			if err != nil {
 				p.answer(errs.ToStatus(err), store.LocalRecord{}, 0)
 				return
 			}

@@ -17,6 +17,7 @@ import (
 	"example.com/kvstore/internal/test/nodetest/probe"
 	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
+	"example.com/kvstore/lock"
 	"example.com/kvstore/report"
 )
 
@@ -151,11 +152,11 @@ func TestSimReportsWithMissingMembers(t *testing.T) {
 		require.NoError(t, db.Delete(ctx, "a/b:00"))
 		require.NoError(t, db.Delete(ctx, "a/b:01", kvstore.Strong))
 		c.Settle()
-		require.Len(t, must(db.Status(ctx)).DataBytes, 5)
 		require.Contains(t, must(db.Explain(ctx, "a/b:50")).String(), ", 4 bytes")
 
 		const opReports = 70
 		probe.RemoveHandler(c.Node(3).DB(), opReports)
+		require.Len(t, must(db.Status(ctx)).DataBytes, 5, "the status needs no request for a report")
 		c.Freeze(4, 10*time.Second)
 		scopes := []report.Scope{must(db.HotKeys(ctx)).Scope, must(db.SlowCalls(ctx)).Scope}
 		size := report.Size{Keys: 98, Bytes: 980}
@@ -224,4 +225,116 @@ func TestReportsShowOnlyReadableKeys(t *testing.T) {
 			require.Equal(t, token == "shop", strings.Contains(text, "cart/"), text)
 		}
 	}
+}
+
+func TestSimExactUsageOfManyPrefixes(t *testing.T) {
+	const prefixes = 2500
+	sim.RunWhenReady(t, &kvtest.Options{Nodes: 1}, func(t *testing.T, c *kvtest.Cluster) {
+		db := c.Node(0).DB()
+		for first := 0; first < 2*prefixes; first += 1000 {
+			var batch kvstore.Batch
+			for i := first; i < first+1000; i++ {
+				batch.Put(fmt.Sprintf("%0500d/%d", i/2, i), nil)
+			}
+			require.NoError(t, db.Apply(t.Context(), &batch))
+		}
+		parts := 0
+		u := must(c.Client(nil).Usage(t.Context(), &report.UsageOptions{Exact: true, Progress: func(float64) { parts++ }}))
+		require.Zero(t, u.Other)
+		require.Equal(t, prefixes, len(u.Prefixes))
+		require.False(t, slices.ContainsFunc(u.Prefixes, func(p report.PrefixSize) bool { return p.Keys != 2 }))
+		require.Greater(t, parts, 1)
+		require.False(t, must(db.Usage(t.Context(), nil)).Exact)
+	})
+}
+
+func TestSimUsageOmitsTheTextOfEngineErrors(t *testing.T) {
+	sim.RunWhenReady(t, &kvtest.Options{Nodes: 1}, func(t *testing.T, c *kvtest.Cluster) {
+		sim.PutIncompressible(c, 20, 4000, kvstore.All)
+		sim.Flush(c, 0)
+		sim.CorruptFile(c, 0, sim.Tables(c, 0)[0])
+		u := must(c.Node(0).DB().Usage(t.Context(), nil))
+		require.Len(t, u.Missing, 1)
+		require.NotRegexp(t, `\d`, u.Missing[0].Reason)
+	})
+}
+
+// waitsByNode returns what the slow calls on key have waited for.
+func waitsByNode(t *testing.T, db *kvstore.DB, key string) map[string]string {
+	waits := map[string]string{}
+	for _, row := range must(db.SlowCalls(t.Context())).Rows {
+		if string(row.Key) == key {
+			waits[row.Node] = row.WaitedFor
+		}
+	}
+	return waits
+}
+
+// A node syncs before its first Paxos promise, and before its first timestamp after an idle period.
+func TestSimSlowCallsNameTheDiskBehindMetadata(t *testing.T) {
+	sim.RunWhenReady(t, nil, func(t *testing.T, c *kvtest.Cluster) {
+		db := c.Node(0).DB()
+		c.SlowDisk(0, 300*time.Millisecond)
+		time.Sleep(time.Minute)
+		must(db.Put(t.Context(), "idle", nil))
+		require.Equal(t, "the local disk", waitsByNode(t, db, "idle")["n0"])
+		c.Stop(2)
+		c.SlowDisk(1, 300*time.Millisecond)
+		must(db.Update(t.Context(), "first", updateAfter(0)))
+		require.ElementsMatch(t, []string{"the local disk", "member n1"}, strings.Split(waitsByNode(t, db, "first")["n0"], "; "))
+	})
+}
+
+func TestSimReportsThroughAStandby(t *testing.T) {
+	options := &kvtest.Options{Nodes: 3, Spares: 1, Configure: func(_ int, o *kvstore.Options) {
+		o.Owners = 3
+		o.Conflicts = kvstore.KeepSiblings
+	}}
+	sim.RunWhenReady(t, options, func(t *testing.T, c *kvtest.Cluster) {
+		ctx := t.Context()
+		c.Restart(3)
+		c.Settle()
+		standby := c.Node(3).DB()
+		owners := sim.OwnersOf(c, "k")
+		c.SlowDisk(owners[2], 300*time.Millisecond)
+		must(standby.Update(ctx, "k", updateAfter(0), kvstore.All))
+		coordinator := fmt.Sprint("n", owners[0])
+		want := map[string]string{"n3": "its coordinator, member " + coordinator, coordinator: fmt.Sprint("member n", owners[2])}
+		require.Equal(t, want, waitsByNode(t, standby, "k"))
+		require.Len(t, must(c.Node(0).DB().HotKeys(ctx)).Rows, 1)
+		for _, exact := range []bool{false, true} {
+			u := must(standby.Usage(ctx, &report.UsageOptions{Exact: exact}))
+			require.Empty(t, u.Missing)
+			require.Equal(t, report.Size{Keys: 1, Bytes: 2}, u.Total)
+		}
+	})
+}
+
+func TestSimUsageWhileMembersJoin(t *testing.T) {
+	sim.RunWhenReady(t, &kvtest.Options{Nodes: 3, Spares: 2}, func(t *testing.T, c *kvtest.Cluster) {
+		sim.PutIncompressible(c, 50, 100, kvstore.All)
+		c.Restart(3)
+		c.Restart(4)
+		db := c.Node(0).DB()
+		for exact := false; len(db.Ring().Nodes()) < 5 || !sim.IsMembershipStable(c); exact = !exact {
+			u := must(db.Usage(t.Context(), &report.UsageOptions{Exact: exact}))
+			require.EqualValues(t, 50, u.Total.Keys, "%v", u.Missing)
+		}
+	})
+}
+
+func TestSimWaitingForALockIsNotSlow(t *testing.T) {
+	sim.RunWhenReady(t, nil, func(t *testing.T, c *kvtest.Cluster) {
+		var callers sync.WaitGroup
+		for _, kv := range []kvstore.KV{c.Node(0).DB(), c.Node(1).DB(), c.Client(nil)} {
+			callers.Go(func() {
+				held := must(lock.Acquire(t.Context(), kv, "job", 10*time.Second))
+				time.Sleep(time.Second)
+				must(0, held.Release(t.Context()))
+			})
+		}
+		callers.Wait()
+		require.Empty(t, must(c.Node(0).DB().SlowCalls(t.Context())).Rows)
+		require.Contains(t, fmt.Sprint(must(c.Node(0).DB().HotKeys(t.Context())).Rows), "job")
+	})
 }

@@ -49,8 +49,10 @@ type Clock struct {
 	life     *run.Lifecycle
 	save     func(Ceiling) error
 	syncTime *pace.SyncLatency // measures how long it takes to sync a Ceiling to disk
-	stamps   *vclock.Clock
-	shared   atomic.Pointer[SharedTime] // the time according to most members, or nil until it is known
+	// lastDiskWait lets the report of slow calls name the disk.
+	lastDiskWait atomic.Pointer[diskWait]
+	stamps       *vclock.Clock
+	shared       atomic.Pointer[SharedTime] // the time according to most members, or nil until it is known
 
 	// oldCeiling is the upper bound on timestamps that the previous process saved. oldSlowDiskMargin is the extra
 	// time that it added to that bound because of a slow disk.
@@ -280,7 +282,9 @@ func (c *Clock) Next(ctx context.Context, lowerBound uint64, deadline time.Time)
 		if r == nil {
 			return 0, fmt.Errorf("%w: %d requests wait for the disk", errs.Overloaded, run.MaxWorkers)
 		}
-		if _, err := run.Wait(ctx, deadline, r.done); err != nil {
+		_, err := run.Wait(ctx, deadline, r.done)
+		c.lastDiskWait.Store(&diskWait{r.began, run.Now()})
+		if err != nil {
 			return 0, err
 		}
 		if errors.Is(r.err, errs.Uncertain) {
@@ -292,6 +296,18 @@ func (c *Clock) Next(ctx context.Context, lowerBound uint64, deadline time.Time)
 			return 0, r.err
 		}
 	}
+}
+
+// A diskWait is a period in which Next was blocked by the disk.
+type diskWait struct{ from, to time.Time }
+
+// DiskWaitSince returns how much of the latest period in which Next waited for the disk lies after the given time.
+func (c *Clock) DiskWaitSince(began time.Time) time.Duration {
+	w := c.lastDiskWait.Load()
+	if w == nil || w.to.Before(began) {
+		return 0
+	}
+	return min(w.to.Sub(w.from), w.to.Sub(began))
 }
 
 // MarkInUse records that the node is issuing timestamps or accepting writes. Only then does RefreshCeiling keep
