@@ -67,6 +67,7 @@ func (c *cursor) advance(from uint64) error {
 		if err := c.decodeCurrentPage(); err != nil {
 			return err
 		}
+		c.releaseExhaustedWindow()
 		c.rest = c.records
 		c.token = 0
 	}

@@ -173,6 +173,16 @@ func (p *pageReader) decodeCurrentPage() (err error) {
 	return nil
 }
 
+// releaseExhaustedWindow frees all but the decoded records if the current page is the last of its window. That halves
+// the memory for merging thousands of log segments, whose windows have one page each.
+func (p *pageReader) releaseExhaustedWindow() {
+	if len(p.window.entries) == 0 {
+		p.window.data = nil
+		p.plain = nil
+		p.blocks = nil
+	}
+}
+
 func (p *pageReader) corruptionError() error { return newBadObjectError(p.window.name, isDamaged) }
 
 // decodePage splits a page into its table blocks and records. The parameter memory is a buffer for the decompressed
