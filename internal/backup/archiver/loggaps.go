@@ -119,7 +119,6 @@ func (m *maintenanceWorker) taskForOldestGap(s *auditSnapshot, gaps map[int]arch
 // above the pinned horizons.
 func (a *Archiver) planGapFill(s *auditSnapshot, gap archive.LogGap) *gapFill {
 	fill := &gapFill{pin: s.pin, epoch: gap.Epoch}
-	fill.Through = min(s.pin.Through, gap.Archived.Through)
 	fill.ceiling = math.MaxUint64
 	fill.generation = a.store.Generation(0)
 	a.mu.Lock()
@@ -133,7 +132,9 @@ func (a *Archiver) planGapFill(s *auditSnapshot, gap archive.LogGap) *gapFill {
 		}
 	}
 	fill.Stream = gap.Stream
-	fill.Through = max(fill.Through, gap.Archived.From)
+	// A bound may be older than the pin. The backup lacks the records below the pinned horizons, so it must not claim
+	// to replace any log segment before the pin.
+	fill.Through = max(fill.Through, gap.Archived.From, min(s.pin.Through, gap.Archived.Through))
 	// If a base backup's horizon falls into the gap, pruning deletes the log before the gap. The incremental backup
 	// then counts only if its floor is not above that horizon.
 	fill.Stamp = min(fill.Stamp, vclock.NewStamp(archive.TimeFromMillis(fill.Through)))

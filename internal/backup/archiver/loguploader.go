@@ -21,9 +21,9 @@ const (
 	// A node without writes uploads empty log segments, at doubling intervals, to show that the archive is still
 	// current. After emptySegmentsUntilIdle of them it declares itself idle, and uploads only heartbeats.
 	emptySegmentsUntilIdle = 3
-	// minPinInterval is the minimum time between two updates of the point up to which the store may purge
+	// pinInterval is the usual time between two updates of the point up to which the store may purge
 	// tombstones. Each update writes a file.
-	minPinInterval = 10 * time.Second
+	pinInterval = 10 * time.Second
 )
 
 // A flushMode says under which condition flush uploads a log segment.
@@ -112,7 +112,7 @@ func (up *logUploader) flush(ctx context.Context, when flushMode) error {
 		}
 	}
 	var pinPoint *store.ArchivePosition
-	if when == flushAtClose || run.Since(up.pinSampledAt) >= minPinInterval {
+	if when == flushAtClose || up.isPinUpdateDue() {
 		pinPoint = up.archiver.store.Hold.CapturePosition()
 		up.pinSampledAt = run.Now()
 	}
@@ -131,6 +131,14 @@ func (up *logUploader) flush(ctx context.Context, when flushMode) error {
 		up.beginLogStream(up.sending)
 	}
 	return up.uploadBatch(ctx, when == flushAtClose)
+}
+
+// isPinUpdateDue reports whether the retention pin should advance. A gap can be filled only for the partitions that
+// the node has owned since the pin, so a pin that is missing or predates a change of owners is replaced at once.
+func (up *logUploader) isPinUpdateDue() bool {
+	pin := up.archiver.store.Hold.PinnedPosition()
+	isOutdated := pin == nil || pin.Epoch < up.archiver.collector.lastOwnershipChangeEpoch()
+	return isOutdated || run.Since(up.pinSampledAt) >= pinInterval
 }
 
 func (up *logUploader) isUploadDue() bool {

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"example.com/kvstore"
+	"example.com/kvstore/backup"
 	"example.com/kvstore/kvtest"
 )
 
@@ -34,7 +35,7 @@ func (b *gatedBucket) List(ctx context.Context, after string) ([]string, error) 
 
 // overflow makes the upload buffers of all nodes drop about 500 kB of puts, and a delete of the key old0.
 func (w *world) overflow() {
-	time.Sleep(12 * time.Second) // By then each node has a retention pin.
+	time.Sleep(time.Second) // By then each node has uploaded a log segment.
 	w.bucket.SetFaults(kvtest.BucketFaults{Away: true})
 	w.put("first", 1, 10)
 	time.Sleep(2 * time.Second)
@@ -82,19 +83,27 @@ func TestACrashBesideADeadOwnerUploadsOnlyRecentWrites(t *testing.T) {
 	})
 }
 
+// putLateWrite starts three nodes, and leaves a write on node 0, which is cut off and cannot archive. That write is
+// below the log floors of the other nodes.
+func (w *world) putLateWrite() {
+	w.bar(0)
+	w.found(0, 1, 2)
+	w.Partition([]int{0})
+	_, err := w.db().Put(w.ctx, "late", []byte("x"), kvstore.One)
+	w.NoError(err)
+	time.Sleep(10 * time.Second)
+	_, err = w.Node(1).DB().Put(w.ctx, "newer", []byte("y"))
+	w.NoError(err)
+	time.Sleep(20 * time.Second)
+	w.model = map[string]string{"late": "x", "newer": "y"}
+}
+
+func streamOf(objectName string) string { return strings.Split(objectName, "-")[5] }
+
 // Node 2 receives an old write that no other node can archive, and crashes before it has uploaded that write.
 func TestALateWriteLowersTheFloorOfACrash(t *testing.T) {
 	inWorld(t, func(w *world) {
-		w.bar(0)
-		w.found(0, 1, 2)
-		w.Partition([]int{0})
-		_, err := w.db().Put(w.ctx, "late", []byte("x"), kvstore.One)
-		w.NoError(err)
-		time.Sleep(10 * time.Second)
-		_, err = w.Node(1).DB().Put(w.ctx, "newer", []byte("y"))
-		w.NoError(err)
-		time.Sleep(20 * time.Second)
-
+		w.putLateWrite()
 		w.bucket.SetFaults(kvtest.BucketFaults{Away: true})
 		w.Heal()
 		w.Settle()
@@ -104,8 +113,52 @@ func TestALateWriteLowersTheFloorOfACrash(t *testing.T) {
 		w.Restart(1)
 		w.Restart(2)
 		w.archived(30 * time.Second)
-		w.model = map[string]string{"late": "x", "newer": "y"}
 		w.covers()
+	})
+}
+
+// A late write is archived after the last saved floor, and the horizons pass it. The backups after a crash lack that
+// write, so they must not make up for the loss of its log segments.
+func TestABackupOfAGapNeedsTheLogUpToThePin(t *testing.T) {
+	inWorld(t, func(w *world) {
+		w.putLateWrite()
+		earlier := w.bucket.Clone()
+		w.Heal()
+		time.Sleep(2 * time.Minute)
+		endedStreams := map[string]bool{}
+		for _, name := range w.names("-tail-") {
+			endedStreams[streamOf(name)] = true
+		}
+		w.Crash(1)
+		w.Crash(2)
+		w.Restart(1)
+		w.Restart(2)
+		w.archived(30 * time.Second)
+		after := w.now()
+		w.archived(30 * time.Second)
+		w.covers(after)
+
+		for name, object := range w.bucket.Objects() {
+			if !endedStreams[streamOf(name)] {
+				w.NoError(earlier.Put(w.ctx, name, object))
+			}
+		}
+		damaged, err := backup.Open(w.ctx, earlier, keys)
+		w.NoError(err)
+		found, err := contents(w.ctx, damaged.At(after.at))
+		w.Error(err, "restored %v", found)
+	})
+}
+
+func TestAnOverflowJustAfterAMoveNeedsNoBase(t *testing.T) {
+	inWorld(t, func(w *world) {
+		w.found(0, 1, 2, 3)
+		w.archived(3 * time.Second)
+		w.NoError(w.Node(3).DB().Leave(w.ctx))
+		w.overflow()
+		w.archived(30 * time.Second)
+		w.keepsItsPromise()
+		w.Empty(w.names("-base-"))
 	})
 }
 
@@ -142,7 +195,7 @@ func TestABackupOfAGapNeedsTheLogAfterTheGap(t *testing.T) {
 		after := w.now()
 		w.Stop(0)
 		w.covers(after)
-		stream := strings.Split(w.names("-patch-")[0], "-")[5]
+		stream := streamOf(w.names("-patch-")[0])
 		for _, name := range w.names("-tail-") {
 			if strings.Contains(name, stream) {
 				w.NoError(w.bucket.Delete(w.ctx, name))
