@@ -100,8 +100,8 @@ func (l *layout) keepOldOwners(r, old *Ring) {
 }
 
 // roundReplicaTargets rounds the nodes' fractional replica targets so that their zone's total is preserved. It does
-// this only for zones that are at their minimum or maximum size. Rounding each node separately would shift replicas
-// between zones, and the next join would have to move them back.
+// this only for zones that are at their minimum or maximum number of replicas. Rounding each node separately would
+// shift replicas between zones, and the next join would have to move them back.
 //
 // Nodes that already hold more replicas are rounded up first. On a tie, joining nodes go first.
 func (l *layout) roundReplicaTargets() {

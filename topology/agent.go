@@ -196,7 +196,7 @@ func (a *Agent) Current() *Epoch {
 }
 
 // Chain returns the stored epochs with numbers above afterEpoch. Older epochs may be missing: after the first
-// membership change that moves data, the agent keeps only the newest (see [Epoch.Movable]).
+// membership change that may move data, the agent keeps only the newest (see [Epoch.Movable]).
 func (a *Agent) Chain(afterEpoch uint64) []*Epoch {
 	return slices.DeleteFunc(slices.Clone(a.chain), func(e *Epoch) bool { return e.Number <= afterEpoch })
 }
@@ -613,6 +613,7 @@ func (a *Agent) joinFenceTimeout() time.Duration {
 }
 
 // shortenBlockingJoinTimeout makes a pending join time out sooner if a client's read or write is waiting for it.
+// Client calls have priority over joining nodes.
 func (a *Agent) shortenBlockingJoinTimeout() {
 	if !a.fenced || a.joinDelayedCall || a.cfg.Awaited == nil || !a.cfg.Awaited() {
 		return

@@ -221,9 +221,9 @@ func (b *Ballots) acceptOrRejectWrite(rec *lsm.Record) (rejectedBy vclock.Dot) {
 	return b.VoteOrReject(rec.Token, rec.Max, rec.Newer, run.Now)
 }
 
-// newerWriteToReportToReader is called when a read repair brings the write d, but this node already holds a newer
-// write. It returns newer if the reader must be warned, and otherwise zero. The warning prevents this sequence
-// (rule: read-once):
+// newerWriteToReportToReader is called when a read repair brings the write d. newer is the dot of a newer write
+// on this node, if any. The result is newer if the reader must be warned, and otherwise zero. The warning prevents
+// this sequence (rule: read-once):
 //   - One read returns d's value, and a second read returns the newer value.
 //   - This node rejects the original request to write d, and the writer retries with a higher timestamp.
 //   - A third read returns d's value again.

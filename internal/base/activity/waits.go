@@ -17,8 +17,8 @@ const MinWait = SlowAfter / 10
 // A Cause is something that a call can wait for.
 type Cause struct {
 	stage, member string
-	// isLease is set if a replica delayed a write on purpose, to let another call's Paxos ballot finish. The
-	// replica is then not reported as slow.
+	// isLease is set if a replica delayed a write on purpose, to let another call's Paxos ballot finish. If that
+	// wait took over two thirds of the call, the replica is not reported as slow.
 	isLease bool
 }
 
