@@ -152,6 +152,23 @@ var archiveRows = []row{
 		remedy: func(w *world) { w.bucket.SetFaults(kvtest.BucketFaults{}) },
 	},
 	{
+		name: "writes outpace the link to the bucket",
+		cause: func(w *world) {
+			w.formArchived(0)
+			w.bucket.SetFaults(kvtest.BucketFaults{BytesPerSecond: 100 << 10})
+			random := rand.NewChaCha8([32]byte{})
+			noise := make([]byte, 500<<10)
+			for range 80 {
+				_, _ = random.Read(noise)
+				_, err := w.db().Put(w.ctx, "large", noise)
+				w.NoError(err)
+				time.Sleep(time.Second)
+			}
+		},
+		says:   []string{"check their link to the bucket or write less"},
+		remedy: func(w *world) { w.bucket.SetFaults(kvtest.BucketFaults{}) },
+	},
+	{
 		name: "the archive's volume is not there",
 		cause: func(w *world) {
 			w.archiveTo(kvstore.DirBucket(filepath.Join(w.T.TempDir(), "volume", "archive")))
