@@ -61,7 +61,7 @@ func (s *usageSurvey) run(q usage.Query) {
 		await()
 	}
 	if q.Exact {
-		s.countFrom(q)
+		s.countExactly(q)
 	} else {
 		s.estimate(q)
 	}
@@ -110,7 +110,9 @@ func (s *usageSurvey) askForUsage(i int, q usage.Query, partitions []int) func()
 	return s.ask(i, reportRequest{Kind: kindUsage, Usage: q, Partitions: partitions, Time: readTime}, usageTimeout)
 }
 
-func (s *usageSurvey) skipPartition() { s.part.Uncovered += 1 / float64(s.view.Ring.Partitions()) }
+func (s *usageSurvey) noteUncountedPartition() {
+	s.part.Uncovered += 1 / float64(s.view.Ring.Partitions())
+}
 
 // estimate has the members sample their partitions concurrently, and reassigns the partitions of those that fail.
 func (s *usageSurvey) estimate(q usage.Query) {
@@ -144,21 +146,21 @@ func (s *usageSurvey) estimate(q usage.Query) {
 	}
 	for _, done := range counted {
 		if !done {
-			s.skipPartition()
+			s.noteUncountedPartition()
 		}
 	}
 }
 
-// countFrom counts the keys from q.From on in token order, for about usageTime. Only one member reads at a time,
+// countExactly counts the keys from q.From on in token order, for about usageTime. Only one member reads at a time,
 // which limits the load on the cluster.
-func (s *usageSurvey) countFrom(q usage.Query) {
+func (s *usageSurvey) countExactly(q usage.Query) {
 	r := s.view.Ring
 	until := run.Now().Add(min(usageTime, s.limitTimeout(usageTimeout)/2))
 	for s.ctx.Err() == nil {
 		first := r.Partition(q.From)
 		i := s.chooseOwner(first, int(s.view.Self))
 		if i < 0 {
-			s.skipPartition()
+			s.noteUncountedPartition()
 			_, last := r.Range(first)
 			q.From = last + 1
 		} else {

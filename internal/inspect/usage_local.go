@@ -58,9 +58,9 @@ func (in *Inspector) measureLocalUsage(q *reportRequest, deadline time.Time) (pa
 		}
 	}
 	if q.Usage.Exact {
-		part, err = r.count(ctx)
+		part, err = r.countExactly(ctx)
 	} else {
-		part, err = r.sample(ctx)
+		part, err = r.estimateBySampling(ctx)
 	}
 	if err != nil && ctx.Err() != nil {
 		return part, errs.Overloaded
@@ -74,8 +74,8 @@ func (in *Inspector) measureLocalUsage(q *reportRequest, deadline time.Time) (pa
 	return part, err
 }
 
-// ranges yields the token ranges of the request's partitions, without the node's system keys.
-func (r *usageReader) ranges(yield func(lo, hi uint64) bool) {
+// tokenRanges yields the token ranges of the request's partitions, without the node's system keys.
+func (r *usageReader) tokenRanges(yield func(lo, hi uint64) bool) {
 	for _, p := range r.Partitions {
 		lo, hi := r.ring.Range(p)
 		if !yield(lo, min(hi, store.LastToken)) {
@@ -84,11 +84,11 @@ func (r *usageReader) ranges(yield func(lo, hi uint64) bool) {
 	}
 }
 
-func (r *usageReader) sample(ctx context.Context) (part usage.Part, err error) {
+func (r *usageReader) estimateBySampling(ctx context.Context) (part usage.Part, err error) {
 	total := usage.NewTally(r.Usage)
 	stratum := usage.NewTally(r.Usage)
 	coverage, err := r.engine.Sample(ctx, lsm.Sample{
-		Ranges: r.ranges,
+		Ranges: r.tokenRanges,
 		Time:   r.Time,
 		Visit:  func(rec *lsm.Record) { r.addIfLive(stratum, rec) },
 		EndStratum: func(scale float64) {
@@ -105,9 +105,9 @@ func (r *usageReader) sample(ctx context.Context) (part usage.Part, err error) {
 	return part, nil
 }
 
-// count reads the request's partitions, which are adjacent, from the query's position until its time is up or
+// countExactly reads the request's partitions, which are adjacent, from the query's position until its time is up or
 // the part is full.
-func (r *usageReader) count(ctx context.Context) (part usage.Part, err error) {
+func (r *usageReader) countExactly(ctx context.Context) (part usage.Part, err error) {
 	tally := usage.NewTally(r.Usage)
 	until := run.Now().Add(r.Time)
 	_, end := r.ring.Range(r.Partitions[len(r.Partitions)-1])

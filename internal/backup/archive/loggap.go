@@ -75,9 +75,9 @@ func (h *History) HasWholeStream(last *Upload) bool {
 // intervalsOwnedThroughout returns the intervals from the one that contains the epoch from to the one that begins
 // with the epoch lastFirst. It returns nil unless the node is known to have been an owner all that time. Otherwise
 // the node may have dropped the records that it logged, or have received records without their tombstones.
-func (c *partitionClass) intervalsOwnedThroughout(uid, from, lastFirst uint64) []ownershipInterval {
-	first := slices.IndexFunc(c.intervals, func(t ownershipInterval) bool { return t.first <= from && from < t.next })
-	last := slices.IndexFunc(c.intervals, func(t ownershipInterval) bool { return t.first == lastFirst })
+func (c *partitionClass) intervalsOwnedThroughout(uid, fromEpoch, toEpoch uint64) []ownershipInterval {
+	first := slices.IndexFunc(c.intervals, func(t ownershipInterval) bool { return t.first <= fromEpoch && fromEpoch < t.next })
+	last := slices.IndexFunc(c.intervals, func(t ownershipInterval) bool { return t.first == toEpoch })
 	if first < 0 || last < first {
 		return nil
 	}

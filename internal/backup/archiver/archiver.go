@@ -57,7 +57,7 @@ type Archiver struct {
 		newSegments []*archive.Upload
 		logRate     logRate
 		// gapBounds describes the gaps since the retention pin, oldest first.
-		gapBounds []gapBound
+		gapBounds []gapTimestampRange
 		// lastAuditResult is what the node found when it last checked which of its data the bucket contains.
 		lastAuditResult auditResult
 		stageErrors     [numStages]error
@@ -100,7 +100,7 @@ func New(life *run.Lifecycle, st *store.Store, cl *cluster.Cluster, cfg Config) 
 	a.maintenance = maintenanceWorker{archiver: a, wake: run.NewSignal(), catalog: cfg.Remote.EmptyCatalog(), pruner: archive.Pruner{Keep: cfg.Keep}}
 	cfg.Remote.RequireDirectory(cfg.LocalState.get().Directory)
 	a.collector.init(a, a.logUploader.previousRun.Through)
-	a.resumeGapBounds()
+	a.loadGapTimestampRanges()
 	st.SetArchiveObserver(a.collector.addRecord)
 	cl.HandleBroadcast(opArchive, a.handleReportRequest)
 	return a

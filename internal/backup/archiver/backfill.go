@@ -239,7 +239,7 @@ type uploadTask struct {
 	// isRenewal is set for a base backup that coverage does not need.
 	isRenewal bool
 	// gap is set only for an incremental backup that fills a gap in the archived log.
-	gap        *gapFill
+	gap        *gapBackupPlan
 	partitions ring.Set
 }
 
@@ -396,7 +396,7 @@ func (m *maintenanceWorker) planUploads(s *auditSnapshot) (_ []uploadTask, isCau
 	base := uploadTask{kind: archive.BaseBackup, partitions: s.Ring.NewSet()}
 	renewal := uploadTask{kind: archive.BaseBackup, isRenewal: true, partitions: s.Ring.NewSet()}
 	gaps := map[int]archive.LogGap{}
-	gapOf := s.logGapFunc()
+	gapOf := s.newLogGapFinder()
 	statusOf := m.catalog.BackupStatusFunc(s.history, m.archiver.collector.now(), m.archiver.Keep)
 	incomplete := m.archiver.store.Damage.IncompletePartitions()
 	c := m.backfillConditions(s)

@@ -135,8 +135,8 @@ func (c *recordCollector) now() int64 {
 	return c.nowLocked()
 }
 
-// tick returns a time that is later than the end of every batch that has ended.
-func (c *recordCollector) tick() int64 {
+// advanceTime returns a time that is later than the end of every batch that has ended.
+func (c *recordCollector) advanceTime() int64 {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.mu.time++

@@ -47,7 +47,7 @@ func (r *logRate) add(now time.Time, bytes int64) {
 	r.at = now
 }
 
-func (r *logRate) sustained(now time.Time) float64 {
+func (r *logRate) sustainedBytesPerSecond(now time.Time) float64 {
 	r.add(now, 0)
 	return min(r.short, r.long)
 }
@@ -59,13 +59,13 @@ type trafficBudget struct {
 }
 
 // charge adds traffic, and returns how long the job must pause to stay within the given bytes per second.
-func (b *trafficBudget) charge(now time.Time, bytes int64, rate float64) time.Duration {
-	b.bytes = max(b.bytes-now.Sub(b.at).Seconds()*rate, 0) + float64(bytes)
+func (b *trafficBudget) charge(now time.Time, bytes int64, bytesPerSecond float64) time.Duration {
+	b.bytes = max(b.bytes-now.Sub(b.at).Seconds()*bytesPerSecond, 0) + float64(bytes)
 	b.at = now
-	return time.Duration(max(b.bytes-housekeepingBurstBytes, 0) / rate * float64(time.Second)).Round(time.Millisecond)
+	return time.Duration(max(b.bytes-housekeepingBurstBytes, 0) / bytesPerSecond * float64(time.Second)).Round(time.Millisecond)
 }
 
-func (a *Archiver) housekeepingTraffic() int64 {
+func (a *Archiver) weightedTrafficBytes() int64 {
 	read, written := a.Remote.BulkTraffic()
 	return written + read/readsPerWrite
 }
@@ -76,16 +76,16 @@ func (m *maintenanceWorker) newHousekeepingPacer(ctx context.Context) func() err
 	a := m.archiver
 	pause := a.newPacer(ctx)
 	waiting, small := archive.CountSegmentsToCompact(m.ownSegments, a.Keep)
-	charged := a.housekeepingTraffic()
+	charged := a.weightedTrafficBytes()
 	// However little is written, the base backups must be renewed and verified within the grace period.
 	renewalRate := float64(a.store.Engine().Metrics().TableBytes) / archive.RetentionGracePeriod(a.Keep).Seconds()
 	return func() error {
 		for a.currentStreamAndPlacement() == m.audited {
-			traffic := a.housekeepingTraffic() - charged
+			traffic := a.weightedTrafficBytes() - charged
 			charged += traffic
 			a.mu.Lock()
 			isOverdue := waiting+len(a.mu.newSegments) > maxWaitingSegments || small > maxWaitingSmallSegments
-			rate := minHousekeepingRate + renewalRate + housekeepingFactor*a.mu.logRate.sustained(run.Now())
+			rate := minHousekeepingRate + renewalRate + housekeepingFactor*a.mu.logRate.sustainedBytesPerSecond(run.Now())
 			a.mu.Unlock()
 			// The job also hurries if it holds up an audit on which coverage may depend.
 			if isOverdue || m.auditWanted.Load() || !m.behindSince.IsZero() {

@@ -15,7 +15,7 @@ func TestLogRateFollowsSteadyLoadButNotBursts(t *testing.T) {
 			now = now.Add(time.Second)
 			rate.add(now, bytesPerSecond)
 		}
-		return rate.sustained(now)
+		return rate.sustainedBytesPerSecond(now)
 	}
 	require.InEpsilon(t, 1000, write(7200, 1000), 0.15)
 	require.Less(t, write(60, 100_000), 10_000.0)

@@ -37,18 +37,18 @@ const (
 	maxMoveDelay = 2 * time.Minute
 )
 
-// A gapBound bounds the timestamps of the records that the node logged between a point of an ended stream and the
+// A gapTimestampRange bounds the timestamps of the records that the node logged between a point of an ended stream and the
 // beginning of its current stream. They are above Stamp, and at most ceiling.
-type gapBound struct {
+type gapTimestampRange struct {
 	store.LogFloor
 	ceiling uint64
 	// generation invalidates the bound after a data loss, because recovery stores records without logging them.
 	generation store.Generation
 }
 
-// A gapFill describes an incremental backup that fills a gap.
-type gapFill struct {
-	gapBound
+// A gapBackupPlan describes an incremental backup that fills a gap.
+type gapBackupPlan struct {
+	gapTimestampRange
 	pin   *store.ArchivePosition
 	epoch uint64
 	// needsLogFrom is the beginning of the current stream if the backup omits that stream's records, or else 0. It
@@ -56,17 +56,17 @@ type gapFill struct {
 	needsLogFrom int64
 }
 
-// resumeGapBounds loads the bounds of the gaps that earlier runs have left. Their highest timestamps are unknown.
-func (a *Archiver) resumeGapBounds() {
+// loadGapTimestampRanges loads the bounds of the gaps that earlier runs have left. Their highest timestamps are unknown.
+func (a *Archiver) loadGapTimestampRanges() {
 	for _, floor := range a.store.Floors.Resume() {
-		a.mu.gapBounds = append(a.mu.gapBounds, gapBound{floor, math.MaxUint64, a.store.Generation(0)})
+		a.mu.gapBounds = append(a.mu.gapBounds, gapTimestampRange{floor, math.MaxUint64, a.store.Generation(0)})
 	}
 }
 
-// noteOverflow records the bounds of the gap after a stream, and extends the earlier gaps over that stream. next is
+// recordBufferOverflow records the bounds of the gap after a stream, and extends the earlier gaps over that stream. next is
 // the first batch after the gap.
-func (a *Archiver) noteOverflow(ended store.ArchivedSegment, next *logBatch) {
-	bound := gapBound{
+func (a *Archiver) recordBufferOverflow(ended store.ArchivedSegment, next *logBatch) {
+	bound := gapTimestampRange{
 		LogFloor:   store.LogFloor{Stream: ended.Stream, Through: ended.Through, Stamp: next.gap.floorOfDropped},
 		ceiling:    next.gap.ceiling,
 		generation: a.store.Generation(0),
@@ -91,8 +91,8 @@ func (a *Archiver) noteOverflow(ended store.ArchivedSegment, next *logBatch) {
 	}
 }
 
-// logGapFunc returns a function that finds the gap that this node should fill next for a partition.
-func (s *auditSnapshot) logGapFunc() func(p int, ownersSince uint64) archive.LogGap {
+// newLogGapFinder returns a function that finds the gap that this node should fill next for a partition.
+func (s *auditSnapshot) newLogGapFinder() func(p int, ownersSince uint64) archive.LogGap {
 	if s.pin == nil || s.pin.Stream == s.last.Stream {
 		return func(int, uint64) archive.LogGap { return archive.LogGap{} }
 	}
@@ -110,15 +110,15 @@ func (m *maintenanceWorker) taskForOldestGap(s *auditSnapshot, gaps map[int]arch
 	})
 	return uploadTask{
 		kind:       archive.IncrementalBackup,
-		gap:        m.archiver.planGapFill(s, oldest),
+		gap:        m.archiver.planBackupForGap(s, oldest),
 		partitions: s.Ring.Select(func(p int) bool { return gaps[p] == oldest }),
 	}
 }
 
-// planGapFill returns the smallest backup that fills the gap. Without a known bound, that backup has all records
+// planBackupForGap returns the smallest backup that fills the gap. Without a known bound, that backup has all records
 // above the pinned horizons.
-func (a *Archiver) planGapFill(s *auditSnapshot, gap archive.LogGap) *gapFill {
-	fill := &gapFill{pin: s.pin, epoch: gap.Epoch}
+func (a *Archiver) planBackupForGap(s *auditSnapshot, gap archive.LogGap) *gapBackupPlan {
+	fill := &gapBackupPlan{pin: s.pin, epoch: gap.Epoch}
 	fill.ceiling = math.MaxUint64
 	fill.generation = a.store.Generation(0)
 	a.mu.Lock()
@@ -127,7 +127,7 @@ func (a *Archiver) planGapFill(s *auditSnapshot, gap archive.LogGap) *gapFill {
 		// The bound of an earlier stream holds too, but the last one that applies is the tightest.
 		applies := bound.Through < gap.Archived.From || (bound.Stream == gap.Stream && bound.Through <= gap.Archived.Through)
 		if applies && bound.generation == fill.generation && s.history.HasWholeStream(s.last) {
-			fill.gapBound = bound
+			fill.gapTimestampRange = bound
 			fill.needsLogFrom = s.last.StreamBegan
 		}
 	}

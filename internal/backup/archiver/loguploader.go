@@ -185,7 +185,7 @@ func (up *logUploader) beginLogStream(b *logBatch) {
 	stream := up.archiver.newRandomID()
 	if up.stream.Stream != 0 {
 		up.overflowStream.Store(stream)
-		up.archiver.noteOverflow(up.stream, b)
+		up.archiver.recordBufferOverflow(up.stream, b)
 		up.archiver.life.Logger.Warn("kvstore: the bucket has not kept up with the writes; this node makes up for them from its disk",
 			"from", archive.FormatTime(up.stream.Through), "until", archive.FormatTime(b.markers[0].Time))
 	}

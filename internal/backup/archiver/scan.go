@@ -39,27 +39,27 @@ type partitionScanner struct {
 	blockBytes int
 	blocks     []byte
 	// gap is set if the backup fills a gap in the archived log.
-	gap *gapFill
+	gap *gapBackupPlan
 	// hasOmitted is set once a record was left out because it is newer than the gap.
 	hasOmitted bool
 }
 
 // runUploadTask uploads one base or incremental backup. An upload's size is limited, so it may cover only some of
 // the task's partitions. The result is the set that it covered.
-func (m *maintenanceWorker) runUploadTask(ctx context.Context, place *store.Place, c uploadTask) (ring.Set, error) {
+func (m *maintenanceWorker) runUploadTask(ctx context.Context, place *store.Place, task uploadTask) (ring.Set, error) {
 	from := m.archiver.collector.now()
-	if c.gap != nil && c.gap.needsLogFrom != 0 {
-		from = c.gap.needsLogFrom
+	if task.gap != nil && task.gap.needsLogFrom != 0 {
+		from = task.gap.needsLogFrom
 	}
 	s := partitionScanner{
-		Writer: m.archiver.Remote.NewWriter(ctx, m.archiver.newUploadName(c.kind, m.audited.stream, from)),
-		gap:    c.gap,
+		Writer: m.archiver.Remote.NewWriter(ctx, m.archiver.newUploadName(task.kind, m.audited.stream, from)),
+		gap:    task.gap,
 		store:  m.archiver.store,
 	}
 	defer s.Abandon()
 	step := m.uploadSizeLimit.Next()
 	began := run.Now()
-	done, err := m.uploadPartitions(ctx, &s, place, c, maxUploadBytes(step))
+	done, err := m.uploadPartitions(ctx, &s, place, task, maxUploadBytes(step))
 	if err != nil {
 		m.lowerUploadSizeLimit(s.Bytes)
 		return nil, err
@@ -85,39 +85,39 @@ func (m *maintenanceWorker) lowerUploadSizeLimit(failedAtBytes int64) {
 
 // uploadPartitions adds the task's partitions to s until it has limit bytes, and then finishes the upload.
 func (m *maintenanceWorker) uploadPartitions(
-	ctx context.Context, s *partitionScanner, place *store.Place, c uploadTask, limit int64,
+	ctx context.Context, s *partitionScanner, place *store.Place, task uploadTask, limit int64,
 ) (ring.Set, error) {
 	s.Epoch = place.Number
-	s.Pause = m.newBackupPacer(ctx, c)
+	s.Pause = m.newBackupPacer(ctx, task)
 	s.ReadBack = true
 	if m.archiver.store.Engine().Metrics().TableBytes >= minBytesForBlocks*uint64(place.Held.Len()) {
 		s.blockBytes = basePageBytes
 	}
 	began := m.archiver.store.Generation(0)
-	if c.gap != nil {
-		s.Epoch = c.gap.epoch
-		s.GapStream = c.gap.Stream
-		s.GapFrom = c.gap.Through
-		began = c.gap.generation
+	if task.gap != nil {
+		s.Epoch = task.gap.epoch
+		s.GapStream = task.gap.Stream
+		s.GapFrom = task.gap.Through
+		began = task.gap.generation
 	}
 	done := place.Ring.NewSet()
-	for p := range c.partitions.All() {
+	for p := range task.partitions.All() {
 		if s.Bytes >= limit {
 			break
 		}
 		horizon, err := s.scanPartition(place, p)
-		if c.gap != nil && s.store.Place().Ring.Changed(p) != place.Ring.Changed(p) && (err == nil || errs.IsAny(err, errs.Stale)) {
+		if task.gap != nil && s.store.Place().Ring.Changed(p) != place.Ring.Changed(p) && (err == nil || errs.IsAny(err, errs.Stale)) {
 			// The partition may have moved away. Keep the finished ones, and let the next audit decide on the rest.
 			break
 		}
 		if err != nil {
 			return nil, err
 		}
-		s.AddPartition(p, horizon, c.gap != nil)
+		s.AddPartition(p, horizon, task.gap != nil)
 		done.Add(p)
 	}
 	lostData := m.archiver.store.Generation(0) != began || done.Overlaps(m.archiver.store.Damage.IncompletePartitions())
-	if lostData || done.Len() == 0 || (c.gap != nil && m.archiver.store.Hold.PinnedPosition() != c.gap.pin) {
+	if lostData || done.Len() == 0 || (task.gap != nil && m.archiver.store.Hold.PinnedPosition() != task.gap.pin) {
 		return nil, errInterrupted
 	}
 	s.Through = m.archiver.collector.now()
@@ -125,27 +125,27 @@ func (m *maintenanceWorker) uploadPartitions(
 		// An omitted record may have overwritten one from the gap, so the backup must end after it is in the log.
 		// The wait fails only if the engine has stopped accepting writes.
 		_ = s.store.AwaitObservers()
-		s.Through = m.archiver.collector.tick()
+		s.Through = m.archiver.collector.advanceTime()
 	}
 	s.Clock = m.archiver.store.Clock.Last()
 	if _, err := s.Finish(); err != nil {
 		return nil, err
 	}
 	m.archiver.logUploader.lastBackupEnd.Store(s.Through)
-	m.archiver.life.Logger.Debug("kvstore: archived", "kind", c.kind, "partitions", done.Len(), "bytes", s.Bytes)
+	m.archiver.life.Logger.Debug("kvstore: archived", "kind", task.kind, "partitions", done.Len(), "bytes", s.Bytes)
 	return done, nil
 }
 
 // newBackupPacer returns a function that a backup calls between its steps to throttle itself. The function returns
 // errInterrupted once a new gap in the archived log or a change of owners has made the backup useless.
-func (m *maintenanceWorker) newBackupPacer(ctx context.Context, c uploadTask) func() error {
-	if c.isRenewal {
+func (m *maintenanceWorker) newBackupPacer(ctx context.Context, task uploadTask) func() error {
+	if task.isRenewal {
 		return m.newHousekeepingPacer(ctx)
 	}
 	pause := m.archiver.newPacer(ctx)
 	return func() error {
 		now := m.archiver.currentStreamAndPlacement()
-		if now.stream != m.audited.stream || (now.placement != m.audited.placement && c.gap == nil) {
+		if now.stream != m.audited.stream || (now.placement != m.audited.placement && task.gap == nil) {
 			return errInterrupted
 		}
 		return pause(pace.Archive)

@@ -124,11 +124,11 @@ func RateLimitFor(l Load, job JobKind, backlogAge time.Duration) RateLimit {
 	}
 	idle := l.idleShare(job)
 	urgency := l.guaranteedShare(job, backlogAge)
-	logRate := urgency * headroom(l.WriteDelay, maxWriteDelay) * catchUpFactor * float64(l.CallerWriteRate)
+	logRate := urgency * latencyHeadroom(l.WriteDelay, maxWriteDelay) * catchUpFactor * float64(l.CallerWriteRate)
 	if job == CatchUp {
 		// SpareLogRate collapses whenever latency doubles, even if it is still very low. At the remaining rate, a
 		// replica would need about as long to catch up as it was away.
-		logRate = max(logRate, idle*headroom(l.WriteDelay, 2*targetDelay)*idleLogRate)
+		logRate = max(logRate, idle*latencyHeadroom(l.WriteDelay, 2*targetDelay)*idleLogRate)
 	}
 	share := max(idle, urgency, minShare)
 	if job == Routine && l.HasPriorityWork {
@@ -143,11 +143,11 @@ func (l Load) idleShare(job JobKind) float64 {
 	delay := max(l.WriteDelay, l.ReadDelay, wakeupsPerCall*l.CoreDelay)
 	switch {
 	case !job.isHousekeeping():
-		return idle * headroom(delay, maxWriteDelay)
+		return idle * latencyHeadroom(delay, maxWriteDelay)
 	case l.HasPriorityWork:
 		return 0
 	}
-	return idle * headroom(delay, targetDelay)
+	return idle * latencyHeadroom(delay, targetDelay)
 }
 
 // guaranteedShare returns the fraction of time for which a job may run even if that slows the application down.
@@ -163,8 +163,10 @@ func (l Load) guaranteedShare(job JobKind, backlogAge time.Duration) float64 {
 	return share
 }
 
-// headroom falls from 1 to 0 as the delay grows from 0 to the limit.
-func headroom(delay, limit time.Duration) float64 { return max(1-float64(delay)/float64(limit), 0) }
+// latencyHeadroom falls from 1 to 0 as the delay grows from 0 to the limit.
+func latencyHeadroom(delay, limit time.Duration) float64 {
+	return max(1-float64(delay)/float64(limit), 0)
+}
 
 // PauseAfter returns how long a job must pause to stay within its share after working for the given time.
 func (g RateLimit) PauseAfter(worked time.Duration) time.Duration {
