@@ -193,7 +193,8 @@ func (in *Inspector) InferMemberStatuses(v *cluster.View) (all []MemberStatus, n
 	return all, v.Ring.Select(func(p int) bool { return assessPartition(v, p, all) == quorumLost }).Len()
 }
 
-// assessPartition calls assessQuorumRisk for the old and any new owners of partition p, and returns the higher risk.
+// assessPartition returns how close partition p is to losing its quorum. During a move, it returns the higher of
+// the risks for the old and the new owners.
 func assessPartition(v *cluster.View, p int, all []MemberStatus) quorumRisk {
 	risk := assessQuorumRisk(v, v.Ring.Owners(p), p, all)
 	if v.Moving(p) {

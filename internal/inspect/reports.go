@@ -17,8 +17,8 @@ import (
 	"example.com/kvstore/report"
 )
 
-// opReports asks a member for its part of a report. The request is a reportRequest in JSON, and the reply head is
-// followed by a reportReply in JSON.
+// opReports asks a member for its hot keys, slow calls or storage usage. The request is a reportRequest in JSON.
+// The reply is the usual header followed by a reportReply in JSON.
 const opReports replica.Op = 70
 
 // These are the values of reportRequest.Kind.
@@ -29,11 +29,12 @@ const (
 )
 
 const (
-	// reportTimeout is how long a member may take to report what it has in memory.
+	// reportTimeout is how long a member may take to report its hot keys or slow calls.
 	reportTimeout = time.Second
 	maxHotKeys    = 100
 	maxSlowCalls  = 512
-	// maxReportRequestBytes limits a request, which consists mostly of the prefixes of the reader's grant.
+	// maxReportRequestBytes limits the size of a request. Most of a request is the list of key prefixes that the
+	// caller may read.
 	maxReportRequestBytes = 4 << 20
 )
 
@@ -41,7 +42,8 @@ type reportRequest struct {
 	To, Epoch, Stamp uint64
 	Kind             string
 	Reader           activity.Readable `json:",omitempty"`
-	// The remaining fields ask for the usage of the given partitions, which ascend, within about Time.
+	// The remaining fields apply only to usage reports. Partitions must be in ascending order, and Time is roughly
+	// how long the member may spend reading.
 	Usage      usage.Query   `json:",omitzero"`
 	Partitions []int         `json:",omitempty"`
 	Time       time.Duration `json:",omitempty"`
@@ -105,7 +107,7 @@ func (in *Inspector) answerReport(q *reportRequest, deadline time.Time) cluster.
 		err = errs.Invalid
 	}
 	if err != nil {
-		// Keep only the kind of the error, as in a reply to another member. The engine's text may hold keys' hashes.
+		// Reduce the error to its status code, because the storage engine's message could reveal hashes of keys.
 		return cluster.Answer{Err: errs.FromStatus(errs.ToStatus(err))}
 	}
 	body, err := json.Marshal(p)
@@ -113,7 +115,8 @@ func (in *Inspector) answerReport(q *reportRequest, deadline time.Time) cluster.
 	return cluster.Answer{Body: append(head.AppendHead(nil), body...), Err: err}
 }
 
-// A survey asks members for their parts of one report, and remembers which of them failed.
+// A survey collects a cluster-wide report, such as the hot keys, from the members. It records which members failed
+// to answer.
 type survey struct {
 	in     *Inspector
 	ctx    context.Context
@@ -178,7 +181,8 @@ func (s *survey) ask(i int, q reportRequest, timeout time.Duration) func() repor
 	}
 }
 
-// askAll is like ask for all members.
+// askAll requests a report of the given kind from every member. Each returned function waits for one member's
+// reply.
 func (s *survey) askAll(kind string, timeout time.Duration) (replies []func() reportReply) {
 	for i := range s.view.Nodes {
 		replies = append(replies, s.ask(i, reportRequest{Kind: kind}, timeout))
@@ -196,8 +200,8 @@ func (s *survey) scope() report.Scope {
 	return scope
 }
 
-// HotKeys returns the cluster's busiest keys and groups. Only its coordinator counts a call, so the members' rates
-// add up.
+// HotKeys returns the cluster's busiest keys and key groups. It sums the members' rates, because each call is
+// counted only by the node that coordinates it.
 func (in *Inspector) HotKeys(ctx context.Context, reader activity.Readable) (list report.List[report.HotKey], err error) {
 	s, err := in.newSurvey(ctx, reader)
 	if err != nil {

@@ -13,15 +13,15 @@ import (
 )
 
 const (
-	// usageTime is how long members read for an estimate, or for one part of an exact count.
+	// usageTime is how long a member scans its data for one usage request.
 	usageTime = 800 * time.Millisecond
-	// usageTimeout is how long a member may take before its partitions go to other owners.
+	// usageTimeout is how long to wait for a member's key counts before asking other owners of its partitions.
 	usageTimeout = 4 * time.Second
-	// maxUsageAttempts limits how often a survey runs while partitions keep moving.
+	// maxUsageAttempts limits how often a usage query is tried if partition moves keep interrupting it.
 	maxUsageAttempts = 8
 )
 
-// A usageSurvey has one owner of each partition count it.
+// A usageSurvey counts the cluster's keys and bytes by asking one owner of each partition.
 type usageSurvey struct {
 	*survey
 	members []MemberStatus
@@ -29,7 +29,8 @@ type usageSurvey struct {
 	part    usage.Part
 }
 
-// Usage answers a query about the keys that reader may read.
+// Usage counts or estimates the cluster's keys and their sizes, as q specifies. It includes only the keys that
+// reader may read.
 func (in *Inspector) Usage(ctx context.Context, reader activity.Readable, q usage.Query) (usage.Part, error) {
 	if err := q.Check(); err != nil {
 		return usage.Part{}, err
@@ -52,9 +53,9 @@ func (in *Inspector) Usage(ctx context.Context, reader activity.Readable, q usag
 	}
 }
 
-// run fills in s.part.
+// run collects the members' counts for q, and stores the result in s.part.
 func (s *usageSurvey) run(q usage.Query) {
-	// Find the members that hang, are too old or lack data, before any work is given to them.
+	// Probe all members first, to avoid assigning work to those that hang, run an older version or lack data.
 	probes := s.askAll(kindUsage, statusTimeout)
 	s.members, _, _ = s.in.PollMemberStatuses(s.ctx, s.view)
 	for _, await := range probes {
@@ -69,7 +70,8 @@ func (s *usageSurvey) run(q usage.Query) {
 	s.part.Scope = s.scope()
 }
 
-// canCount reports whether member i has answered so far, and has lost no data of partition p.
+// canCount reports whether member i can count the keys of partition p: no request to the member has failed, and it
+// has lost none of p's data.
 func (s *usageSurvey) canCount(i int32, p int) bool {
 	return s.failed[i] == nil && !s.members[i].IncompletePartitions().Has(p)
 }

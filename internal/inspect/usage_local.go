@@ -19,9 +19,10 @@ import (
 )
 
 const (
-	// maxUsageReaders limits the requests for which a node reads at once. Each takes a core and some megabytes.
+	// maxUsageReaders limits the number of concurrent usage scans on a node. Each scan takes a CPU core and a few
+	// megabytes of memory.
 	maxUsageReaders = 2
-	// An exact count checks its time after each clockCheckBytes of records.
+	// clockCheckBytes is how many bytes of records a scan reads between two checks of its deadline.
 	clockCheckBytes = 16 << 10
 )
 
@@ -105,8 +106,8 @@ func (r *usageReader) estimateBySampling(ctx context.Context) (part usage.Part, 
 	return part, nil
 }
 
-// countExactly reads the request's partitions, which are adjacent, from the query's position until its time is up or
-// the part is full.
+// countExactly counts the live keys from the token r.Usage.From on, until time runs out or the reply is full. The
+// request's partitions must be adjacent.
 func (r *usageReader) countExactly(ctx context.Context) (part usage.Part, err error) {
 	tally := usage.NewTally(r.Usage)
 	until := run.Now().Add(r.Time)
@@ -120,8 +121,9 @@ func (r *usageReader) countExactly(ctx context.Context) (part usage.Part, err er
 		}
 		if unchecked >= clockCheckBytes && rec.Token != previous {
 			unchecked = 0
-			// The position goes to the client, which may lack the right to read these keys. To keep their hashes from
-			// it, the count stops at a round number, and inside a group only if the group takes long.
+			// The client sees the token at which the scan stops, and must not learn the hashes of keys that it may
+			// not read. So stop at a round number between two tokens. Keys of one group share their upper token
+			// bits, so allow extra time to get past the current group.
 			overdue := run.Since(until)
 			inGroup := rec.Token>>32 == previous>>32
 			if inGroup {
@@ -143,7 +145,8 @@ func (r *usageReader) countExactly(ctx context.Context) (part usage.Part, err er
 // roundestTokenAfter returns the token in (lo, hi] that has the most trailing zero bits.
 func roundestTokenAfter(lo, hi uint64) uint64 { return hi &^ (1<<(bits.Len64(lo^hi)-1) - 1) }
 
-// addIfLive adds a record to tally if it has a value that the reader may read. All live siblings count.
+// addIfLive adds a record to tally if the caller may read it and it is neither deleted nor expired. The record's
+// size includes all its live siblings.
 func (r *usageReader) addIfLive(tally *usage.Tally, stored *lsm.Record) {
 	name := activity.NameOf(unsafe.String(unsafe.SliceData(stored.Key), len(stored.Key)))
 	if !r.Reader.Allows(name) {
@@ -158,7 +161,7 @@ func (r *usageReader) addIfLive(tally *usage.Tally, stored *lsm.Record) {
 	}
 	set, err := rec.Set()
 	if err != nil {
-		// No read can return a value from this record.
+		// Skip a record that cannot be decoded, because reads cannot return it either.
 		return
 	}
 	bytes := len(stored.Key)

@@ -90,7 +90,8 @@ func (r *Repair) storeBatch(q cluster.Request, b *replica.Batch, done func(repli
 		r.sessions.findAndKeepAlive(b.Session, p.Credit.After, q.Deadline)
 	} else {
 		p.Credit = r.store.Throttle.GrantSenderCredit(job, len(q.Body), run.Since(began))
-		// The pause that this node asks for does not mean that the sender has run out of hints.
+		// This node has just told the sender to pause. Count hints as arriving until the pause ends, so that the
+		// silence is not mistaken for the end of hinted handoff.
 		r.lastHint.Store(began.Add(p.Credit.After).UnixNano())
 	}
 	reply()

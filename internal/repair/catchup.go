@@ -41,7 +41,8 @@ type peerRepairState struct {
 	// equal. As long as the two checksums differ by the same amount, the partition need not be compared again.
 	harmlessDifferences checksumDifferences
 	lastRoutineAt       time.Time
-	// postponements and requestPostponements count how often the routine and the requested pass have waited for hints.
+	// These fields count how often in a row anti-entropy was postponed to let hinted handoff finish. postponements
+	// is for routine passes, and requestPostponements for requested repairs.
 	postponements, requestPostponements int
 }
 
@@ -109,8 +110,9 @@ func (r *Repair) repairMissedWrites(peer *peerRepairState, purpose ExchangePurpo
 		peer.requestPostponements = 0
 		return
 	}
-	// Hints deliver the same records at a fraction of the cost, and would have to share their rate with this pass.
-	// After a recovery, however, this node already has most of the hinted records.
+	// On a busy node, let hinted handoff finish first. It delivers the same records more cheaply, and anti-entropy
+	// would take bandwidth from it. Do not wait after a recovery, which has already fetched most of the hinted
+	// records.
 	hintsGoFirst := purpose != afterRecovery && r.isReceivingHints() && r.store.Throttle.IsBusy()
 	if hintsGoFirst && peer.requestPostponements < maxPostponements {
 		peer.requestPostponements++

@@ -52,7 +52,9 @@ type Repair struct {
 	recentHorizons recentGCHorizons
 	roundSizes     gcRoundSizeLimits
 	idCounter      atomic.Uint64
-	lastHint       atomic.Int64 // when hints last arrived, plus the pause granted to their sender, in Unix nanoseconds
+	// lastHint is the time at which hints last arrived, in Unix nanoseconds. If their sender was told to pause, it
+	// is the end of that pause.
+	lastHint atomic.Int64
 
 	timeouts exchangeTimeouts
 	// failedRecoveries holds the interrupted recoveries that can be resumed. Only recoveryLoop uses it.

@@ -69,7 +69,7 @@ func (r *Repair) roundLoop() {
 	}
 }
 
-// StartGCRoundsNow ends the pause before this node's next tombstone GC rounds. It does not wait for them.
+// StartGCRoundsNow wakes this node's tombstone GC loop, and returns without waiting for it.
 func (r *Repair) StartGCRoundsNow() { r.roundsWanted.Set() }
 
 // awaitNextGCRounds waits until the pause ends or StartGCRoundsNow is called. It returns false if the node stops.

@@ -38,7 +38,7 @@ type BackupStatus struct {
 	// The cause is a partial restore, or uploads by version 0.4.0, which could omit writes.
 	Suspect bool
 	// OwnersWithCompleteLog lists the UIDs of the owners that have archived all their writes since the owners last
-	// changed. They count as soon as the writes from before that change are archived.
+	// changed. A restore can rely on these owners once the writes from before that change are archived too.
 	OwnersWithCompleteLog []uint64
 }
 

@@ -79,7 +79,7 @@ func NewRemote(b Bucket, keys Keys) *Remote {
 	}
 }
 
-// BulkTraffic returns the bytes read and written so far. New log segments are not counted.
+// BulkTraffic returns the bytes read from and written to the bucket so far, excluding uploads of new log segments.
 func (r *Remote) BulkTraffic() (read, written int64) {
 	return r.bytesRead.Load(), r.bulkBytesWritten.Load()
 }

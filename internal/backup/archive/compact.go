@@ -14,8 +14,8 @@ const (
 	// SegmentsPerCompaction is the number of log segments of one level that are compacted into one segment of the next
 	// level.
 	SegmentsPerCompaction = 16
-	// If those segments have largeCompactionBytes or more, segmentsPerLargeCompaction are compacted at once instead,
-	// so that their records need no second pass.
+	// A compaction whose input reaches largeCompactionBytes takes up to segmentsPerLargeCompaction log segments.
+	// Its output is then usually large enough never to be compacted again.
 	largeCompactionBytes       = 32 << 20
 	segmentsPerLargeCompaction = 64
 	// finalSegmentBytes is the size from which a log segment is not compacted again.
@@ -43,8 +43,8 @@ func NextSegmentsToCompact(segments []*Upload, ended bool, retention time.Durati
 	return due[max(firstSmall, 0)]
 }
 
-// CountSegmentsToCompact returns how many of a running stream's segments are due for compaction, and how many of
-// those belong to small compactions.
+// CountSegmentsToCompact returns how many segments of a log that is still growing are due for compaction. small
+// counts only those in compactions of less than largeCompactionBytes.
 func CountSegmentsToCompact(segments []*Upload, retention time.Duration) (all, small int) {
 	for _, inputs := range dueCompactions(segments, false, retention) {
 		all += len(inputs)
@@ -55,7 +55,8 @@ func CountSegmentsToCompact(segments []*Upload, retention time.Duration) (all, s
 	return all, small
 }
 
-// IsLargeCompaction reports whether compacting the segments is worth postponing in favour of other work.
+// IsLargeCompaction reports whether the inputs total at least largeCompactionBytes. Such a compaction yields to
+// other work.
 func IsLargeCompaction(inputs []*Upload) bool {
 	var bytes int64
 	for _, u := range inputs {
@@ -64,9 +65,10 @@ func IsLargeCompaction(inputs []*Upload) bool {
 	return bytes >= largeCompactionBytes
 }
 
-// dueCompactions returns the inputs of the compactions that are due, oldest first. It normally combines only segments
-// of the same level. Levels are mixed where no more segments can follow: at the end of an ended stream, and before a
-// segment of the final size.
+// dueCompactions returns the groups of log segments that should each be compacted into one, oldest first.
+//
+// A group normally has segments of one level. Levels may be mixed if the group cannot grow any more, because the
+// log has ended or the next segment is too large to compact.
 func dueCompactions(segments []*Upload, ended bool, retention time.Duration) (due [][]*Upload) {
 	for len(segments) > 0 {
 		end := slices.IndexFunc(segments, func(u *Upload) bool { return u.Bytes >= finalSegmentBytes })

@@ -2,16 +2,18 @@ package archive
 
 import "slices"
 
-// This file tells a node which incremental backups would fill the gaps in its archived log. It only gives advice:
-// chain.go decides what an uploaded backup is worth.
+// This file finds the gaps in a node's archived log that incremental backups could fill. The result only guides
+// uploads. The code in chain.go decides independently which times are restorable.
 
-// A LogGap describes the next incremental backup that a node should upload for a partition.
+// A LogGap describes a break in a node's archived log, which the node should fill with an incremental backup.
 type LogGap struct {
-	// Stream is the interrupted log stream. The backup may continue it at any time in Archived.
-	Stream   uint64
+	// Stream identifies the sequence of log segments that broke off.
+	Stream uint64
+	// Archived is the time span of the log segments before the gap. The backup may take over at any time in this
+	// span.
 	Archived Span
-	// Epoch is the epoch that the backup must name. It lies in the ownership interval whose writes are missing,
-	// which may have ended since.
+	// Epoch is the membership epoch to put in the backup's header. In that epoch the partition had the same owners
+	// as when the missing writes were made.
 	Epoch uint64
 }
 
@@ -22,9 +24,11 @@ type LogPosition struct {
 	Epoch   uint64
 }
 
-// LogGapFunc returns a memoizing function that finds the oldest gap in a node's log that the node can fill for
-// partition p. The node has retained its tombstones since pin, and last is its newest log segment. ownersSince is
-// the epoch in which p got its owners, as far as the node knows. The zero LogGap means that there is no such gap.
+// LogGapFunc returns a memoizing function that finds the oldest fillable gap in a node's archived log for partition
+// p. The function returns the zero LogGap if there is none.
+//
+// pin is the position since which the node has retained tombstones, and last is its newest log segment. ownersSince
+// is the epoch in which the node last saw p's owners change.
 func (h *History) LogGapFunc(pin LogPosition, last *Upload) func(p int, ownersSince uint64) LogGap {
 	chains := h.chainsBetween(pin, last)
 	type question struct {
@@ -49,7 +53,8 @@ func (h *History) LogGapFunc(pin LogPosition, last *Upload) func(p int, ownersSi
 	}
 }
 
-// chainsBetween returns a node's chains from the one that reaches pin to the one that reaches last, or nil.
+// chainsBetween returns a node's gapless runs of log segments, from the run that contains pin to the run that
+// contains last. It returns nil if either is missing.
 func (h *History) chainsBetween(pin LogPosition, last *Upload) []*logSegmentChain {
 	first := h.indexOfChain(last.UID, pin.Stream, pin.Through)
 	end := h.indexOfChain(last.UID, last.Stream, last.Through)
@@ -65,16 +70,15 @@ func (h *History) indexOfChain(uid, stream uint64, through int64) int {
 	})
 }
 
-// HasWholeStream reports whether the archive has the stream of the given log segment from its beginning to that
-// segment.
+// HasWholeStream reports whether the archive has every log segment from the start of last's stream up to last.
 func (h *History) HasWholeStream(last *Upload) bool {
 	i := h.indexOfChain(last.UID, last.Stream, last.Through)
 	return i >= 0 && h.chains[last.UID][i].first.From <= last.StreamBegan
 }
 
-// intervalsOwnedThroughout returns the intervals from the one that contains the epoch from to the one that begins
-// with the epoch lastFirst. It returns nil unless the node is known to have been an owner all that time. Otherwise
-// the node may have dropped the records that it logged, or have received records without their tombstones.
+// intervalsOwnedThroughout returns the ownership intervals from fromEpoch through the interval that begins at
+// toEpoch. It returns nil unless the node uid is known to have been an owner in all of them. A node that lost or
+// gained the partition may have dropped records, or have received data without its tombstones.
 func (c *partitionClass) intervalsOwnedThroughout(uid, fromEpoch, toEpoch uint64) []ownershipInterval {
 	first := slices.IndexFunc(c.intervals, func(t ownershipInterval) bool { return t.first <= fromEpoch && fromEpoch < t.next })
 	last := slices.IndexFunc(c.intervals, func(t ownershipInterval) bool { return t.first == toEpoch })
@@ -91,11 +95,11 @@ func (c *partitionClass) intervalsOwnedThroughout(uid, fromEpoch, toEpoch uint64
 	return intervals
 }
 
-// findLogGap returns the gap that hides some of a node's writes of the interval t, or the zero LogGap. It assumes
-// that nothing is missing before the first of the node's chains.
+// findLogGap returns the first unfilled gap in a node's archived log during the ownership interval t, or the zero
+// LogGap. It assumes that all writes before chains[0] are archived.
 func (c *partitionClass) findLogGap(chains []*logSegmentChain, t *ownershipInterval) LogGap {
 	current := chains[len(chains)-1]
-	// complete holds the chains before which none of the node's writes of t are missing.
+	// complete collects the runs of log segments that have no unfilled gap before them within the interval t.
 	var complete []*logSegmentChain
 	for i, ch := range chains {
 		continuesCompleteChain := func(u *Upload) bool {

@@ -60,9 +60,10 @@ type Header struct {
 	// Level counts how often the log segment's records have been compacted.
 	Level int `json:"level,omitempty"`
 
-	// Epoch is the membership epoch in which a base or incremental backup was taken. A backup that fills a gap names
-	// an epoch of that gap instead. Extents lists the partitions in the backup.
-	Epoch   uint64           `json:"epoch,omitempty"`
+	// Epoch is the membership epoch in which a base or incremental backup was taken. If the backup fills a gap in
+	// the archived log, Epoch dates from the time of that gap instead.
+	Epoch uint64 `json:"epoch,omitempty"`
+	// Extents lists the partitions in the backup.
 	Extents []PartitionRange `json:"extents,omitempty"`
 	// If a node fails to archive part of its log, it fills the gap with an incremental backup. In such a backup,
 	// GapStream identifies the interrupted sequence of log segments, and GapFrom is the time from which the backup

@@ -45,7 +45,7 @@ type Archiver struct {
 	idCounter   atomic.Uint64
 	opened      time.Time
 	noRetries   atomic.Bool // set by StopRetrying
-	// delayedMove is the move that DelaysMove last saw, and delayMoveUntil is when that move stops waiting.
+	// delayedMove is the ID of the latest partition move. Archiving may delay that move until delayMoveUntil.
 	delayedMove    uint64
 	delayMoveUntil time.Time
 
@@ -56,7 +56,8 @@ type Archiver struct {
 		// newSegments lists the uploaded log segments that the maintenance loop has not seen yet.
 		newSegments []*archive.Upload
 		logRate     logRate
-		// gapBounds describes the gaps since the retention pin, oldest first.
+		// gapBounds holds the timestamp ranges of the writes that may be missing from the archived log, oldest gap
+		// first.
 		gapBounds []gapTimestampRange
 		// lastAuditResult is what the node found when it last checked which of its data the bucket contains.
 		lastAuditResult auditResult
@@ -220,7 +221,7 @@ func (a *Archiver) stageError(s workStage) error {
 	return a.mu.stageErrors[s]
 }
 
-// recordStageResult stores the result of a stage for the status.
+// recordStageResult saves the latest error of one stage of archiving, or nil, for Status to report.
 func (a *Archiver) recordStageResult(s workStage, err error) {
 	if a.life.Stopped() || errs.IsAny(err, errInterrupted, errs.Stale) {
 		return
@@ -230,7 +231,7 @@ func (a *Archiver) recordStageResult(s workStage, err error) {
 	a.mu.stageErrors[s] = err
 }
 
-// LocalFault is like Status.Fault, but covers only this node, and sends no request.
+// LocalFault describes this node's current archiving error, or returns "". It does not contact other members.
 func (a *Archiver) LocalFault() string {
 	if fault := a.localReport().Fault; fault != "" {
 		return a.store.Self.ID + ": " + fault

@@ -236,7 +236,7 @@ func (s *auditSnapshot) shouldUploadBaseBackup(p int, excludedUIDs []uint64) boo
 // An uploadTask is a set of partitions for which this node must upload a base or incremental backup.
 type uploadTask struct {
 	kind archive.Kind
-	// isRenewal is set for a base backup that coverage does not need.
+	// isRenewal is set if the task only replaces an old base backup that is still usable.
 	isRenewal bool
 	// gap is set only for an incremental backup that fills a gap in the archived log.
 	gap        *gapBackupPlan
@@ -336,7 +336,8 @@ type partitionState struct {
 	// missedOwnerChange is set if the archive shows a change of the partition's owners that this node has not
 	// learned of yet. This node's uploads then do not help to restore times after the change.
 	missedOwnerChange bool
-	// gap is the oldest gap in this node's archived log that it can fill, or zero.
+	// gap is the oldest gap in this node's archived log that an incremental backup can fill. It is zero if there is
+	// none.
 	gap archive.LogGap
 }
 
@@ -460,7 +461,8 @@ func (m *maintenanceWorker) planUploads(s *auditSnapshot) (_ []uploadTask, isCau
 	if len(gaps) == 0 && !s.Owned.Overlaps(incomplete) {
 		m.archiver.logUploader.gapsFilledBeforeStream.Store(m.audited.stream)
 	}
-	// Renew in turn. Under heavy writes the first partitions are due again before the last ones have been reached.
+	// Renew base backups round-robin. Always starting at partition 0 would starve the last partitions, because
+	// under heavy writes the first ones soon become due again.
 	if rest := s.Ring.Select(func(p int) bool { return p >= m.nextRenewal && renewal.partitions.Has(p) }); rest.Len() > 0 {
 		renewal.partitions = rest
 	}

@@ -34,7 +34,7 @@ type logBatch struct {
 	through int64
 	// follows is set if no record was missed between the previous batch and this one.
 	follows bool
-	// gap describes the records before this batch if the previous batch overflowed.
+	// gap holds the timestamp bounds of the records that were dropped just before this batch, if any.
 	gap stampBounds
 	// full is set if the batch filled up before it was swapped out, so that later records were dropped.
 	full bool
@@ -43,7 +43,8 @@ type logBatch struct {
 	pinPoint *store.ArchivePosition
 }
 
-// stampBounds bounds the timestamps of the records that the node has logged since a stream began. Floors are exclusive.
+// stampBounds holds bounds for the timestamps of logged records. floorOfStream is below all records of the current
+// log stream, and floorOfDropped is below those that a full buffer dropped. No record is above ceiling.
 type stampBounds struct{ floorOfStream, floorOfDropped, ceiling uint64 }
 
 func (s *stampBounds) resetFloors() {
@@ -135,7 +136,8 @@ func (c *recordCollector) now() int64 {
 	return c.nowLocked()
 }
 
-// advanceTime returns a time that is later than the end of every batch that has ended.
+// advanceTime moves the collector's clock forward by at least a millisecond, and returns the new time. The result
+// is later than the end of every closed batch.
 func (c *recordCollector) advanceTime() int64 {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -143,7 +145,7 @@ func (c *recordCollector) advanceTime() int64 {
 	return c.nowLocked()
 }
 
-// lastClockReading returns a time by which all records so far were logged.
+// lastClockReading returns the collector's cached time. No record so far was logged later than that.
 func (c *recordCollector) lastClockReading() int64 {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -232,7 +234,8 @@ func (c *recordCollector) swapBatch(next *logBatch) *logBatch {
 	next.markers = []archive.EpochMarker{{Time: c.mu.time, Epoch: c.mu.place.Number, Placement: c.mu.lastOwnershipChangeEpoch}}
 	if b.full {
 		next.gap = c.mu.stamps
-		// The clock also covers the records that were stored without being logged.
+		// Some records are stored without passing through the log. Raise the upper bound to the clock's latest
+		// timestamp to include them.
 		next.gap.ceiling = max(next.gap.ceiling, c.a.store.Clock.Last())
 		c.mu.stamps.resetFloors()
 	}

@@ -10,21 +10,21 @@ import (
 	"example.com/kvstore/internal/base/run"
 )
 
-// Housekeeping is the work that adds no restorable time: compacting log segments, renewing base backups and pruning.
-// While the application is active, its traffic is limited to a multiple of the log's. So it keeps up with a steady
-// load, and the backlog of a bulk load is spread over a long time.
+// This file throttles housekeeping: compacting log segments, renewing base backups and pruning. None of these
+// protects new writes. While the application is active, housekeeping may use a fixed multiple of the bandwidth of
+// log uploads. That is enough for a steady load, and spreads the work after a bulk load over a long time.
 
 const (
-	// housekeepingFactor is the ratio of housekeeping's traffic to the log's. minHousekeepingRate is added, in bytes
-	// per second.
+	// Archive housekeeping may transfer housekeepingFactor bytes for each byte of uploaded log, plus
+	// minHousekeepingRate bytes per second.
 	housekeepingFactor  = 4
 	minHousekeepingRate = 1 << 20
-	// housekeepingBurstBytes is the traffic that needs no pause.
+	// housekeepingBurstBytes is how much archive housekeeping may transfer in a burst before it is throttled.
 	housekeepingBurstBytes = 16 << 20
-	// A byte written counts as much as readsPerWrite bytes read.
+	// For throttling, one byte written to the bucket counts as much as readsPerWrite bytes read from it.
 	readsPerWrite = 4
-	// The log's rate is averaged over both of these periods, and the lower result applies. Housekeeping thus competes
-	// neither with a burst of writes nor with the calls that follow it.
+	// The log upload rate, which sets the bandwidth for housekeeping, is the lower of the averages over these two
+	// periods. It therefore rises slowly during a burst of writes, and falls quickly afterwards.
 	shortRatePeriod = 5 * time.Second
 	longRatePeriod  = 20 * time.Minute
 
@@ -52,7 +52,7 @@ func (r *logRate) sustainedBytesPerSecond(now time.Time) float64 {
 	return min(r.short, r.long)
 }
 
-// A trafficBudget is a leaky bucket for housekeeping's traffic.
+// A trafficBudget is a leaky-bucket rate limiter for the bytes that archive housekeeping transfers.
 type trafficBudget struct {
 	bytes float64
 	at    time.Time
@@ -65,6 +65,8 @@ func (b *trafficBudget) charge(now time.Time, bytes int64, bytesPerSecond float6
 	return time.Duration(max(b.bytes-housekeepingBurstBytes, 0) / bytesPerSecond * float64(time.Second)).Round(time.Millisecond)
 }
 
+// weightedTrafficBytes returns the bytes transferred to and from the bucket so far, with reads discounted. Uploads
+// of new log segments are not counted.
 func (a *Archiver) weightedTrafficBytes() int64 {
 	read, written := a.Remote.BulkTraffic()
 	return written + read/readsPerWrite
@@ -77,7 +79,8 @@ func (m *maintenanceWorker) newHousekeepingPacer(ctx context.Context) func() err
 	pause := a.newPacer(ctx)
 	waiting, small := archive.CountSegmentsToCompact(m.ownSegments, a.Keep)
 	charged := a.weightedTrafficBytes()
-	// However little is written, the base backups must be renewed and verified within the grace period.
+	// Allow enough extra bandwidth to back up the whole store once per retention grace period. Base backups must be
+	// renewed and verified that often, even if there are few writes.
 	renewalRate := float64(a.store.Engine().Metrics().TableBytes) / archive.RetentionGracePeriod(a.Keep).Seconds()
 	return func() error {
 		for a.currentStreamAndPlacement() == m.audited {
@@ -87,7 +90,8 @@ func (m *maintenanceWorker) newHousekeepingPacer(ctx context.Context) func() err
 			isOverdue := waiting+len(a.mu.newSegments) > maxWaitingSegments || small > maxWaitingSmallSegments
 			rate := minHousekeepingRate + renewalRate + housekeepingFactor*a.mu.logRate.sustainedBytesPerSecond(run.Now())
 			a.mu.Unlock()
-			// The job also hurries if it holds up an audit on which coverage may depend.
+			// Skip the bandwidth limit if compaction is overdue, or if the archive may lack data. This goroutine
+			// cannot upload the missing data until the job is done.
 			if isOverdue || m.auditWanted.Load() || !m.behindSince.IsZero() {
 				return pause(pace.Verify)
 			}
@@ -99,13 +103,14 @@ func (m *maintenanceWorker) newHousekeepingPacer(ctx context.Context) func() err
 				return nil
 			}
 			_ = run.Pause(ctx, min(wait, minRecheckDelay))
-			pause = a.newPacer(ctx) // The wait must not count as work.
+			// Start a new pacer, because the old one would count the sleep as working time.
+			pause = a.newPacer(ctx)
 		}
 		return errInterrupted
 	}
 }
 
-// mayCompactNow reports whether no other work of this node goes before compacting the given segments of its log.
+// mayCompactNow reports whether the given log segments should be compacted now. Pending backups usually go first.
 func (m *maintenanceWorker) mayCompactNow(inputs []*archive.Upload) bool {
 	waiting, _ := archive.CountSegmentsToCompact(m.ownSegments, m.archiver.Keep)
 	switch {
@@ -116,11 +121,13 @@ func (m *maintenanceWorker) mayCompactNow(inputs []*archive.Upload) bool {
 	case !m.behindSince.IsZero():
 		return !m.unfinished && !m.archiver.hasGapToFill() && !archive.IsLargeCompaction(inputs)
 	}
-	// A new base backup goes first. It costs less, and a restore of the latest state then skips these segments.
+	// Postpone a large compaction while a base backup is pending. The backup is cheaper, and afterwards a restore
+	// of the latest state no longer reads these segments.
 	return !m.unfinished || !archive.IsLargeCompaction(inputs)
 }
 
-// compactOwnLog compacts this node's log segments until none are due, or other work is.
+// compactOwnLog compacts this node's uploaded log segments. It stops early if a backup or a check of the bucket
+// becomes due.
 func (m *maintenanceWorker) compactOwnLog(ctx context.Context) {
 	for {
 		inputs := archive.NextSegmentsToCompact(m.ownSegments, false, m.archiver.Keep)

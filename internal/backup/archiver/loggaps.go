@@ -18,53 +18,58 @@ import (
 // the gap from the node's disk. Meanwhile the store retains all tombstones from a position called the pin, so that
 // the backup includes deletes (rule: archive-hold).
 //
-// The archive itself shows which gaps are still open (archive.LogGap). This file keeps the backups small, by
-// bounding the timestamps of the records in each gap (rule: archive-gap).
+// The archive itself shows which gaps are still open (archive.LogGap). The node also tracks the range of timestamps
+// that the missing records can have, so that the backup can skip all other records (rule: archive-gap).
 
 const (
-	// floorInterval is the time between two saved log floors. floorLag is how far a floor stays behind the clock, so
-	// that ordinary writes are above it.
+	// Every floorInterval, the node saves a lower bound for the timestamps of its future writes.
 	floorInterval = 5 * time.Second
-	floorLag      = 2 * time.Second
-	// maxGapBounds limits the remembered gaps. The oldest and the newest ones are kept.
+	// floorLag is how far the saved lower bound for write timestamps stays behind the clock. Writes that are still
+	// in flight then normally satisfy the bound.
+	floorLag = 2 * time.Second
+	// maxGapBounds limits the number of log gaps whose timestamp ranges the node remembers. At the limit, the
+	// second oldest is forgotten.
 	maxGapBounds = 64
 
-	// After a change of owners, a node waits for the other members' logs before it resorts to base backups. It waits
-	// longer for a member that is uploading than for one that has failed or has not answered.
+	// After a change of owners, a node waits for the other members to upload their logs, which may save it a base
+	// backup. The wait is longer for a member that is uploading than for a member that has failed or is silent.
 	maxWaitForUploadingMember = 10 * time.Minute
 	maxWaitForFailingMember   = 30 * time.Second
-	// maxMoveDelay limits how long a growing cluster waits for gaps to be filled.
+	// maxMoveDelay limits how long a partition move waits for members to fill the gaps in their archived logs.
 	maxMoveDelay = 2 * time.Minute
 )
 
-// A gapTimestampRange bounds the timestamps of the records that the node logged between a point of an ended stream and the
-// beginning of its current stream. They are above Stamp, and at most ceiling.
+// A gapTimestampRange says which records may be missing from a gap in the archived log: those with timestamps in
+// (Stamp, ceiling]. The gap lasts from the time Through until the node's current log stream began.
 type gapTimestampRange struct {
 	store.LogFloor
 	ceiling uint64
-	// generation invalidates the bound after a data loss, because recovery stores records without logging them.
+	// generation detects a later data loss, which invalidates the range: recovery restores records of any age
+	// without logging them.
 	generation store.Generation
 }
 
-// A gapBackupPlan describes an incremental backup that fills a gap.
+// A gapBackupPlan describes an incremental backup that supplies the records missing from the node's archived log.
 type gapBackupPlan struct {
 	gapTimestampRange
 	pin   *store.ArchivePosition
 	epoch uint64
-	// needsLogFrom is the beginning of the current stream if the backup omits that stream's records, or else 0. It
-	// becomes the backup's start time, so that readers count the backup only if they have the log from then on.
+	// needsLogFrom is the time at which logging resumed after the gap, if the backup leaves later writes to the
+	// log. Otherwise it is 0. A restore may use the backup only if it has the log from that time on.
 	needsLogFrom int64
 }
 
-// loadGapTimestampRanges loads the bounds of the gaps that earlier runs have left. Their highest timestamps are unknown.
+// loadGapTimestampRanges loads the timestamp ranges of the writes that may have gone unarchived before the node
+// restarted. Only the lower bounds are on disk, so the ranges have no upper bound.
 func (a *Archiver) loadGapTimestampRanges() {
 	for _, floor := range a.store.Floors.Resume() {
 		a.mu.gapBounds = append(a.mu.gapBounds, gapTimestampRange{floor, math.MaxUint64, a.store.Generation(0)})
 	}
 }
 
-// recordBufferOverflow records the bounds of the gap after a stream, and extends the earlier gaps over that stream. next is
-// the first batch after the gap.
+// recordBufferOverflow remembers the timestamp range of the records that a full upload buffer has dropped. It also
+// widens the ranges of older unfilled gaps to include the writes since then. ended is the last log segment before
+// the overflow, and next is the first batch after it.
 func (a *Archiver) recordBufferOverflow(ended store.ArchivedSegment, next *logBatch) {
 	bound := gapTimestampRange{
 		LogFloor:   store.LogFloor{Stream: ended.Stream, Through: ended.Through, Stamp: next.gap.floorOfDropped},
@@ -91,7 +96,8 @@ func (a *Archiver) recordBufferOverflow(ended store.ArchivedSegment, next *logBa
 	}
 }
 
-// newLogGapFinder returns a function that finds the gap that this node should fill next for a partition.
+// newLogGapFinder returns a function that finds, for partition p, the oldest gap in this node's archived log that
+// an incremental backup can fill.
 func (s *auditSnapshot) newLogGapFinder() func(p int, ownersSince uint64) archive.LogGap {
 	if s.pin == nil || s.pin.Stream == s.last.Stream {
 		return func(int, uint64) archive.LogGap { return archive.LogGap{} }
@@ -99,8 +105,8 @@ func (s *auditSnapshot) newLogGapFinder() func(p int, ownersSince uint64) archiv
 	return s.history.LogGapFunc(archive.LogPosition{Stream: s.pin.Stream, Through: s.pin.Through, Epoch: s.pin.Epoch}, s.last)
 }
 
-// taskForOldestGap returns the backup for the partitions that are furthest behind. They go first, so that all
-// partitions make progress even if the buffer keeps overflowing.
+// taskForOldestGap plans an incremental backup of the partitions with the oldest gap in their archived log. Taking
+// the oldest first prevents starvation if the upload buffer keeps overflowing.
 func (m *maintenanceWorker) taskForOldestGap(s *auditSnapshot, gaps map[int]archive.LogGap) uploadTask {
 	if len(gaps) == 0 {
 		return uploadTask{}
@@ -115,8 +121,8 @@ func (m *maintenanceWorker) taskForOldestGap(s *auditSnapshot, gaps map[int]arch
 	}
 }
 
-// planBackupForGap returns the smallest backup that fills the gap. Without a known bound, that backup has all records
-// above the pinned horizons.
+// planBackupForGap plans the smallest incremental backup that fills a gap in the archived log. If the missing
+// records' timestamps are unknown, the backup takes everything newer than the tombstone GC horizons in s.pin.
 func (a *Archiver) planBackupForGap(s *auditSnapshot, gap archive.LogGap) *gapBackupPlan {
 	fill := &gapBackupPlan{pin: s.pin, epoch: gap.Epoch}
 	fill.ceiling = math.MaxUint64
@@ -124,7 +130,7 @@ func (a *Archiver) planBackupForGap(s *auditSnapshot, gap archive.LogGap) *gapBa
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	for _, bound := range a.mu.gapBounds {
-		// The bound of an earlier stream holds too, but the last one that applies is the tightest.
+		// Any range that was recorded before the gap began is valid. Use the last of them, which is the narrowest.
 		applies := bound.Through < gap.Archived.From || (bound.Stream == gap.Stream && bound.Through <= gap.Archived.Through)
 		if applies && bound.generation == fill.generation && s.history.HasWholeStream(s.last) {
 			fill.gapTimestampRange = bound
@@ -132,16 +138,17 @@ func (a *Archiver) planBackupForGap(s *auditSnapshot, gap archive.LogGap) *gapBa
 		}
 	}
 	fill.Stream = gap.Stream
-	// A bound may be older than the pin. The backup lacks the records below the pinned horizons, so it must not claim
-	// to replace any log segment before the pin.
+	// The backup must not claim to replace log segments from before s.pin. The store has retained tombstones only
+	// since that position, so the backup may lack older writes.
 	fill.Through = max(fill.Through, gap.Archived.From, min(s.pin.Through, gap.Archived.Through))
-	// If a base backup's horizon falls into the gap, pruning deletes the log before the gap. The incremental backup
-	// then counts only if its floor is not above that horizon.
+	// Include all records with timestamps after the start of the gap. A later base backup may be complete only up
+	// to some time inside the gap. Once the older log is pruned, this backup must cover everything after that time.
 	fill.Stamp = min(fill.Stamp, vclock.NewStamp(archive.TimeFromMillis(fill.Through)))
 	return fill
 }
 
-// saveLogFloors keeps a recent log floor on disk, which bounds the gap that a crash would leave.
+// saveLogFloors periodically saves a lower bound for the timestamps of the writes that are not archived yet. After
+// a crash, the node then has to back up only the records above that bound.
 func (a *Archiver) saveLogFloors() {
 	var saved uint64
 	for a.life.Pause(floorInterval + a.store.Self.Jitter()) {
@@ -157,7 +164,7 @@ func (a *Archiver) saveLogFloors() {
 		if last == nil {
 			return
 		}
-		// If saving fails, the previous floor stays valid.
+		// A failure is harmless, because the lower bound that was saved earlier still holds.
 		err := a.store.Floors.Save(store.LogFloor{Stream: last.Stream, Through: last.Through, Stamp: stamp}, began)
 		if err == nil {
 			saved = stamp
@@ -178,7 +185,8 @@ func (a *Archiver) awaitNextLogSegment() *archive.Upload {
 	return nil
 }
 
-// hasGapToFill reports whether the node's log has a gap for which incremental backups are still to come.
+// hasGapToFill reports whether the archived log misses writes that this node has yet to upload in an incremental
+// backup.
 func (a *Archiver) hasGapToFill() bool {
 	last := a.lastLogSegment()
 	pin := a.store.Hold.PinnedPosition()
@@ -189,12 +197,12 @@ func (a *Archiver) hasGapToFill() bool {
 	return hasEarlierGap || a.collector.hasOverflowedSince(last.Through)
 }
 
-// maxWaitForOtherLogs returns how long it is worth waiting for the other members to archive what they logged before
-// the last change of owners. It returns 0 if they all have.
+// maxWaitForOtherLogs returns how long to wait for the other members to archive their writes from before the last
+// change of owners. It returns 0 if there is no member to wait for.
 func (s *auditSnapshot) maxWaitForOtherLogs(reports []memberReport) (limit time.Duration) {
 	placement := archive.LastOwnershipChangeEpoch(s.Epoch)
 	for i, r := range reports {
-		// A member audits the bucket only after it has uploaded its log.
+		// A member that reports the current placement has uploaded its log since the owners changed.
 		isDone := !r.FillsGap && r.Placement >= placement
 		switch n := &s.Nodes[i]; {
 		case isDone || n.Local() || !n.Up() || !s.HoldsData(i):
@@ -207,9 +215,11 @@ func (s *auditSnapshot) maxWaitForOtherLogs(reports []memberReport) (limit time.
 	return limit
 }
 
-// DelaysMove reports whether this node should wait before it streams its new partitions. Only an owner can fill a gap
-// in its log, so joins that replace most owners of a partition would turn their small backups into base backups.
-// Only one goroutine may call it.
+// DelaysMove reports whether this node should wait before it fetches its new partitions, because a member is still
+// filling a gap in its archived log. That member can do so only while it owns the partitions. After the move, the
+// archive could need full base backups instead.
+//
+// Only one goroutine may call DelaysMove.
 func (a *Archiver) DelaysMove(v *cluster.View) bool {
 	if a.delayedMove != v.MoveID() {
 		a.delayedMove = v.MoveID()
@@ -226,7 +236,8 @@ func (a *Archiver) DelaysMove(v *cluster.View) bool {
 	return false
 }
 
-// isUrgentMove reports whether the current move adds replicas, or an owner is down or leaving.
+// isUrgentMove reports whether the current partition move must not be delayed, because it adds replicas or because
+// an owner is down or leaving.
 func isUrgentMove(v *cluster.View) bool {
 	keepsData := make([]bool, len(v.Nodes))
 	for p := range v.Ring.Partitions() {

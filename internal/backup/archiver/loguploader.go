@@ -133,8 +133,10 @@ func (up *logUploader) flush(ctx context.Context, when flushMode) error {
 	return up.uploadBatch(ctx, when == flushAtClose)
 }
 
-// isPinUpdateDue reports whether the retention pin should advance. A gap can be filled only for the partitions that
-// the node has owned since the pin, so a pin that is missing or predates a change of owners is replaced at once.
+// isPinUpdateDue reports whether to advance the pin, the log position from which the store retains tombstones.
+//
+// A missing pin, or one from before a change of owners, is updated at once. Until then the node could not fill a
+// log gap for its new partitions, because that requires having owned them since the pin.
 func (up *logUploader) isPinUpdateDue() bool {
 	pin := up.archiver.store.Hold.PinnedPosition()
 	isOutdated := pin == nil || pin.Epoch < up.archiver.collector.lastOwnershipChangeEpoch()

@@ -29,8 +29,8 @@ const (
 	// busyFor is how long after a write a node keeps checking the bucket frequently. By then the tombstone GC
 	// horizon has normally passed the write, so that a new base backup could replace the write's log segment.
 	busyFor = 2 * time.Minute
-	// maxPruningDelay is how long the renewal of base backups may postpone pruning. Under heavy writes some base
-	// backup is always due.
+	// maxPruningDelay is how long pruning may wait for pending base backups. Without a limit, pruning would never
+	// run under heavy writes, when some base backup is always due.
 	maxPruningDelay = 30 * time.Minute
 )
 
@@ -69,9 +69,9 @@ type maintenanceWorker struct {
 	ownSegments []*archive.Upload
 
 	budget trafficBudget
-	// nextRenewal is the partition with which the renewal of base backups continues.
+	// nextRenewal is the next partition in the round-robin replacement of old base backups.
 	nextRenewal int
-	// auditFailed is set if the last audit could not use the bucket.
+	// auditFailed is set if the last check of the bucket's contents ended in an error.
 	auditFailed bool
 	// uploadSizeLimit makes backup uploads smaller after uploads have failed.
 	uploadSizeLimit pace.Allowance
@@ -170,7 +170,8 @@ func (m *maintenanceWorker) auditAndRepair(ctx context.Context) {
 	reports := m.archiver.collectReports(ctx, v, m.archiver.collector.now())
 	s, err := m.auditBucket(ctx, v, reports)
 	if err == nil && m.auditFailed {
-		// The bucket is back. Clear the errors of the outage now, because the backups may take long.
+		// The bucket is reachable again. Clear the old errors from the status now rather than after the backups,
+		// which may take a long time.
 		m.archiver.recordStageResult(stageBackfill, nil)
 		m.archiver.recordStageResult(stageCleanup, nil)
 	}
@@ -263,7 +264,7 @@ func (m *maintenanceWorker) pruneAndCompact(ctx context.Context, v *cluster.View
 				break
 			}
 			if run.Since(began) > busyAuditInterval {
-				// Continue after the next audit, so that this node's own log is not neglected.
+				// Stop for now and resume on the next pass, so that this node also gets to compact its own log.
 				m.unfinished = true
 				return nil
 			}
@@ -293,8 +294,8 @@ func (m *maintenanceWorker) takeNewLogSegments() {
 	m.archiver.mu.newSegments = nil
 }
 
-// compactLogSegments compacts inputs, which are some of the segments of one stream, and deletes them. It returns the
-// segments that remain.
+// compactLogSegments merges inputs, a consecutive part of segments, into one log segment, and deletes the inputs
+// from the bucket. It returns segments with the merged segment in their place.
 func (m *maintenanceWorker) compactLogSegments(ctx context.Context, segments, inputs []*archive.Upload) ([]*archive.Upload, error) {
 	compacted, err := m.archiver.Remote.CompactLogSegments(ctx, inputs, m.archiver.newRandomID(), m.newHousekeepingPacer(ctx))
 	if err != nil {

@@ -40,7 +40,7 @@ type partitionScanner struct {
 	blocks     []byte
 	// gap is set if the backup fills a gap in the archived log.
 	gap *gapBackupPlan
-	// hasOmitted is set once a record was left out because it is newer than the gap.
+	// hasOmitted is set if the scan has skipped a record that was written after the gap in the archived log.
 	hasOmitted bool
 }
 
@@ -107,7 +107,8 @@ func (m *maintenanceWorker) uploadPartitions(
 		}
 		horizon, err := s.scanPartition(place, p)
 		if task.gap != nil && s.store.Place().Ring.Changed(p) != place.Ring.Changed(p) && (err == nil || errs.IsAny(err, errs.Stale)) {
-			// The partition may have moved away. Keep the finished ones, and let the next audit decide on the rest.
+			// The partition's owners changed during the scan. End the backup with the partitions that are already
+			// copied. The rest are planned again later.
 			break
 		}
 		if err != nil {
@@ -122,7 +123,9 @@ func (m *maintenanceWorker) uploadPartitions(
 	}
 	s.Through = m.archiver.collector.now()
 	if s.hasOmitted {
-		// An omitted record may have overwritten one from the gap, so the backup must end after it is in the log.
+		// The scan skipped newer records, which may have overwritten writes that the archive lacks. End the backup
+		// only after those records are logged, so that every restore that uses the backup replays them too.
+		//
 		// The wait fails only if the engine has stopped accepting writes.
 		_ = s.store.AwaitObservers()
 		s.Through = m.archiver.collector.advanceTime()
@@ -152,7 +155,8 @@ func (m *maintenanceWorker) newBackupPacer(ctx context.Context, task uploadTask)
 	}
 }
 
-// scanPartition adds the records of partition p to the backup, and returns the horizon for the backup's header.
+// scanPartition adds the records of partition p to the backup. It returns the timestamp up to which a base backup
+// is complete, or above which an incremental backup is complete.
 func (s *partitionScanner) scanPartition(place *store.Place, p int) (uint64, error) {
 	horizon := s.store.Horizons.ForPartition(p).Recorded
 	if s.gap != nil {
@@ -225,7 +229,8 @@ func (s *partitionScanner) addRecords(scan iter.Seq2[lsm.Record, error], horizon
 		if err != nil {
 			return 0, err
 		}
-		// A causal record is never omitted, because it may combine newer siblings with one from the gap.
+		// When filling a gap in the archived log, skip plain values that were written after the gap. Keep causal
+		// records, because an older sibling in them may date from the gap.
 		if s.gap != nil && rec.Kind == lsm.Value && rec.Max.Stamp > s.gap.ceiling {
 			s.hasOmitted = true
 		} else if rec.Max.Stamp > horizon {

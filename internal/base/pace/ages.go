@@ -6,15 +6,17 @@ import "time"
 // than the normal pause between two anti-entropy sessions.
 const inactivityTimeout = 10 * time.Second
 
-// A job counts as running for the time that its next step may take. A transfer waits for another node. The archive's
-// steps are short, and its regular small uploads must not hold housekeeping back all the time.
+// These constants estimate how long one step of a background job takes. Jobs of lower priority yield for that long.
+// A transfer's step includes waiting for another node. The estimate for archiving is short, because its frequent
+// small uploads would otherwise keep those jobs throttled.
 const (
 	transferStepTime = time.Second
 	archiveStepTime  = 10 * time.Millisecond
 )
 
-// maxCatchUpPriority is how long CatchUp holds housekeeping back. An overloaded replica may miss writes all the time,
-// and finding them gets more expensive while tombstone GC lags.
+// maxCatchUpPriority limits how long the delivery of missed writes takes priority over tombstone GC and other
+// housekeeping. An overloaded replica may never stop missing writes, and delaying GC makes those writes more
+// expensive to find.
 const maxCatchUpPriority = 2 * time.Minute
 
 // BacklogAges tracks how old each background job's backlog is. The age is the time for which the job has been
@@ -62,7 +64,8 @@ func (l *BacklogAges) NotePause(until time.Time, job JobKind) {
 	}
 }
 
-// HasPriorityWork reports whether a job other than housekeeping is running or pausing between two steps.
+// HasPriorityWork reports whether a high-priority job, such as a partition move or a recovery, is in progress. A
+// pause between two steps counts as in progress.
 func (l *BacklogAges) HasPriorityWork(now time.Time) bool {
 	for job := range numJobs {
 		if job.isHousekeeping() || (job == CatchUp && now.Sub(l[job].since) > maxCatchUpPriority) {

@@ -25,8 +25,8 @@ const (
 	numJobs
 )
 
-// isHousekeeping reports whether the job has the lowest priority. The other jobs create a copy of data that is
-// missing at a replica or in the archive.
+// isHousekeeping reports whether the job has low priority. High priority goes to the jobs that supply data that a
+// replica or the archive lacks.
 func (job JobKind) isHousekeeping() bool { return job == Routine || job == Verify || job == Round }
 
 // jobPolicies keeps a busy node from starving background jobs. A job whose work has waited past its deadline may
@@ -52,8 +52,8 @@ var jobPolicies = [numJobs]struct {
 const (
 	// minShare is the fraction of time for which every job may run, so that it finishes under any load.
 	minShare = 1.0 / 16
-	// minOutrankedShare replaces minShare for Routine while a job of higher priority is running. Several routine
-	// jobs run at once, and each has its own share.
+	// minOutrankedShare is the fraction of time for which a Routine job may run while a high-priority job is
+	// active. It is small because several Routine jobs run at once, and their shares add up.
 	minOutrankedShare = minShare / 4
 	// idleCoreReserve is the fraction of CPU cores that is kept idle for bursts of application calls.
 	idleCoreReserve = 1.0 / 16
@@ -65,17 +65,19 @@ const (
 	// background jobs may use only spare disk bandwidth. Otherwise application writes would time out and create
 	// more repair work.
 	maxWriteDelay = 50 * time.Millisecond
-	// targetDelay is the latency that application calls should stay below. Housekeeping gives up idle capacity as
-	// their delay approaches it.
+	// targetDelay is the latency that application calls should stay below. Low-priority jobs slow down as the
+	// measured latency approaches this target.
 	targetDelay = 10 * time.Millisecond
-	// wakeupsPerCall is roughly how often a call waits for a core on one node.
+	// wakeupsPerCall is roughly how many times an application call waits for the Go scheduler on one node.
 	wakeupsPerCall = 4
-	// outrankedShare is the most time that housekeeping may use while a job of higher priority is running. The limit
-	// ends when its own backlog is maxOutrankedAge old, so that it keeps up even during a very long rebuild.
-	outrankedShare  = 1.0 / 8
+	// outrankedShare is the largest fraction of time for which a low-priority job may run while a high-priority job
+	// is active.
+	outrankedShare = 1.0 / 8
+	// maxOutrankedAge is the backlog age at which a low-priority job regains its guaranteed share of time.
+	// Otherwise a very long rebuild of a replica would starve the job.
 	maxOutrankedAge = 10 * time.Minute
-	// idleLogRate is the number of bytes per second that CatchUp may write if a whole core is idle and application
-	// writes are not delayed. The rate falls to zero as their delay reaches twice targetDelay.
+	// idleLogRate is how many bytes per second a CatchUp job may write to the WAL on a node with an idle core. The
+	// rate falls to zero as the application's write latency approaches twice targetDelay.
 	idleLogRate = 16 << 20
 	// An overdue job may write catchUpFactor times as fast as the application, so that its backlog shrinks.
 	catchUpFactor = 2
@@ -97,7 +99,8 @@ type Load struct {
 	ReadDelay time.Duration
 	// CoreDelay is how long runnable goroutines have recently waited for a core, on average.
 	CoreDelay time.Duration
-	// HasPriorityWork is set while a job other than housekeeping is running.
+	// HasPriorityWork is set while a high-priority background job, such as a partition move or a recovery, is
+	// running.
 	HasPriorityWork bool
 	// CallerWriteRate is the application's write rate in bytes per second.
 	CallerWriteRate int64
@@ -126,8 +129,8 @@ func RateLimitFor(l Load, job JobKind, backlogAge time.Duration) RateLimit {
 	urgency := l.guaranteedShare(job, backlogAge)
 	logRate := urgency * latencyHeadroom(l.WriteDelay, maxWriteDelay) * catchUpFactor * float64(l.CallerWriteRate)
 	if job == CatchUp {
-		// SpareLogRate collapses whenever latency doubles, even if it is still very low. At the remaining rate, a
-		// replica would need about as long to catch up as it was away.
+		// Let catch-up exceed SpareLogRate while write latency is low. That estimate drops sharply whenever latency
+		// doubles, even from a tiny value, and would make a replica's catch-up last about as long as its outage.
 		logRate = max(logRate, idle*latencyHeadroom(l.WriteDelay, 2*targetDelay)*idleLogRate)
 	}
 	share := max(idle, urgency, minShare)
@@ -163,7 +166,7 @@ func (l Load) guaranteedShare(job JobKind, backlogAge time.Duration) float64 {
 	return share
 }
 
-// latencyHeadroom falls from 1 to 0 as the delay grows from 0 to the limit.
+// latencyHeadroom returns a factor that falls linearly from 1 to 0 as delay grows from 0 to limit.
 func latencyHeadroom(delay, limit time.Duration) float64 {
 	return max(1-float64(delay)/float64(limit), 0)
 }
