@@ -15,8 +15,8 @@ import (
 //
 //	peer's UID | 1 if up | round-trip time | bytes sent | bytes received
 //
-// If the actor of the header's dot is 1, its timestamp field holds the size of the member's data. That saves the
-// status another request. Versions up to 0.6.0 neither set nor read the dot.
+// The reply also carries the size of the member's data, which saves a separate request. The size is in the header's
+// Dot.Stamp, and is valid if Dot.Actor is 1. Versions up to 0.6.0 neither set nor read these fields.
 const opLinks replica.Op = 35
 
 const (

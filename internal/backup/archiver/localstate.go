@@ -45,8 +45,8 @@ type savedState struct {
 	// directory.
 	Stored    bool
 	Directory string
-	// Missed is set once the node has warned that it was started without the archive that it used before. The next
-	// upload clears it.
+	// Missed is set once the node has warned that archiving is no longer configured, so that it warns only once.
+	// The next upload clears it.
 	Missed bool `json:",omitempty"`
 	// IsBackup is set if the data directory came from a backup and has not yet been compared with the archive.
 	IsBackup bool

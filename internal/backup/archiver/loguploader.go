@@ -21,8 +21,8 @@ const (
 	// A node without writes uploads empty log segments, at doubling intervals, to show that the archive is still
 	// current. After emptySegmentsUntilIdle of them it declares itself idle, and uploads only heartbeats.
 	emptySegmentsUntilIdle = 3
-	// pinInterval is the usual time between two updates of the point up to which the store may purge
-	// tombstones. Each update writes a file.
+	// pinInterval is how often the archiver normally tells the store which tombstones are archived and may be
+	// purged. Each update costs a file write.
 	pinInterval = 10 * time.Second
 )
 

@@ -231,8 +231,8 @@ func (r *Restorer) checkSourceIsCurrent(ctx context.Context, target *archive.Cat
 	if end(target) <= end(r.catalog) {
 		return nil
 	}
-	// The source and the target may be the same bucket, listed at different times. List the source again to rule
-	// that out.
+	// The target may only seem newer because it is the same bucket as the source, and was listed later. List the
+	// source again before reporting an error.
 	source, err := r.Source.Remote.List(ctx)
 	if err != nil || end(target) <= end(source) {
 		return err

@@ -54,8 +54,8 @@ func (d *ReadLimiter) NoteRead(now time.Time, took time.Duration, concurrent int
 	}
 	limit := d.Limit(now)
 	queued := IsSlowRead(took) && took > 2*d.baseline
-	// One slow read may be an outlier, so it only starts a check for sustained congestion. If a check from before
-	// this read has found no queueing so far, it was a false alarm, and this read starts a new one.
+	// A single slow read may be an outlier, so observe more reads before lowering the limit. Restart the
+	// observation if it began before this read and has found no queueing.
 	unrelated := d.check.queuedReads == 0 && now.Add(-took).After(d.check.from)
 	if queued && (!d.IsCheckingCongestion() || unrelated) {
 		d.check = congestionCheck{from: now, minConcurrent: concurrent}

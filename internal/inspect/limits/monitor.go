@@ -23,8 +23,8 @@ type Reading struct {
 	Resource   string
 	Used, Most int64
 	Near       bool
-	// Advice tells operators what to do near the limit. Where it contains {a|b}, package wording shows a to users
-	// of the Go API and b to users of kvctl.
+	// Advice tells operators what to do near the limit. It may contain alternatives of the form {text for Go API
+	// users|text for kvctl users}.
 	Advice string
 }
 
