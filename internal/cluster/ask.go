@@ -84,9 +84,10 @@ func (c *Cluster) Ask(to *Node, op replica.Op, head, body []byte, deadline time.
 	return answer
 }
 
-// AskWithAdaptiveTimeout sends a background request, which may carry large records, and waits like AskWhileUp. step
-// is the caller's backoff level, which rises when its requests time out. A higher level gives a longer timeout.
-// Above level 0, the request uses the connection for large messages, so that it does not delay foreground requests.
+// AskWithAdaptiveTimeout is like AskWhileUp, for background requests that may carry large records. The timeout
+// grows with step, the caller's backoff level after earlier timeouts.
+//
+// After a timeout (step > 0), it uses the connection for large messages, so that client requests are not delayed.
 func (c *Cluster) AskWithAdaptiveTimeout(ctx context.Context, step pace.Step, uid, epoch uint64, op replica.Op, msg []byte) Answer {
 	began := run.Now()
 	deadline := began.Add(step.Time(c.life.MaxRequest))

@@ -86,7 +86,8 @@ func (m *membership) bootstrapCluster(now time.Time) error {
 			// Do not bootstrap yet. The seed that rejected the handshake may already belong to a cluster.
 			return nil
 		case id.Node != "" && id.Addr == "":
-			// The seed is still starting. Reconnect, because only a new handshake will reveal its cluster.
+			// The seed was still starting when it connected, so its handshake had no cluster ID. Reconnect to get a
+			// new handshake.
 			p.Close()
 			m.bootstrapAt = now.Add(bootstrapSeedTimeout)
 			return nil
@@ -108,9 +109,9 @@ func (m *membership) bootstrapCluster(now time.Time) error {
 	return m.applyTopologyEffects(m.agent.Found(m.topologyAgentTime(now), first))
 }
 
-// These constants set how long a node that seems to be the cluster's only voter waits at startup to hear from other
-// members. Its directory may be a backup from before they joined. If the directory is known to be a backup, the
-// node uses the longer wait, which gives running members time to reconnect.
+// A node whose saved membership lists no other voter may be running on an old backup. At startup, it therefore
+// waits for any newer members to contact it. These constants set that wait. The longer one applies if the directory
+// is known to be a backup.
 const (
 	unknownMembersWait = bootstrapWait * 3 / 4
 	redialWait         = 3 * time.Second
@@ -280,8 +281,8 @@ func (c *Cluster) FailRestore(err error) { c.members.setFatalError(restoreFailur
 // isLoadingRestoredData reports whether this node still has restored data to load (rule: load-first).
 func (c *Cluster) isLoadingRestoredData() bool { return c.store.Loading.PendingPartitions() != nil }
 
-// publishNewEpoch publishes a view of the epoch that was just installed. It first passes the epoch to the
-// InitialDataSource, which must see it before any request is served.
+// publishNewEpoch starts serving requests in the membership epoch that was just installed. It first notifies the
+// InitialDataSource, which loads the data of a restored cluster.
 func (m *membership) publishNewEpoch() {
 	m.beganRestore = m.beganRestore || m.cluster.isLoadingRestoredData()
 	m.cluster.cfg.Origin.Entered(m.cluster.store.Place().Epoch)

@@ -19,15 +19,15 @@ import (
 // it starts during a network partition, and can reach a majority of its centre but not of the cluster.
 func (c *Cluster) IsConfinedToCentre() bool { return c.confined.Load() }
 
-// CanServeDefaultLevels reports whether this node can serve its default consistency levels. A node that has reached
-// only its own data centre may be Ready, but cannot serve levels that need the other centres.
+// CanServeDefaultLevels reports whether this node can serve calls at its default consistency levels. This is
+// stricter than Ready: a node that is cut off from the other data centres can serve only local levels.
 func (c *Cluster) CanServeDefaultLevels() bool {
 	return c.Ready() && (!c.IsConfinedToCentre() || c.cfg.LocalLevels)
 }
 
-// ServesReadsInOwnCentre reports whether members in the same data centre may read from this node. Normally a
-// cluster-wide majority must first confirm that the node's data directory is up to date. That check is waived if
-// the node started while the other data centres were unreachable.
+// ServesReadsInOwnCentre reports whether members in the same data centre may read from this node. They may once a
+// majority of the cluster has confirmed that the node's data is up to date. They also may if the node is serving
+// its data centre alone, because the others were unreachable at startup.
 func (c *Cluster) ServesReadsInOwnCentre() bool {
 	return c.IsConfinedToCentre() || c.IsDirectoryTrusted()
 }
@@ -99,9 +99,10 @@ func (m *membership) updateDataCentreConfinement() {
 	}
 }
 
-// hasDataCentreQuorum reports whether this node can take the time from its own data centre alone. A majority of the
-// centre's voters, including at least one other node, must have reported their time recently. In addition, either
-// one of them must be synchronized with the cluster, or all their wall clocks must agree with this node's.
+// hasDataCentreQuorum reports whether the clocks in this node's data centre are enough to establish the time. It
+// requires both of the following:
+//   - A majority of the centre's voters, including at least one other node, has reported its time recently.
+//   - One of those voters is synchronized with the cluster, or all of them agree with the local wall clock.
 func (c *clockMonitor) hasDataCentreQuorum(v *View) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -67,8 +67,8 @@ func (c *clockMonitor) requestTime(n *Node, longForm bool) {
 			}
 			n.Peer.NoteAnswer(sent)
 			if n.Peer.UsualRoundTrip() == 0 {
-				// Measure the round-trip time again. There are too few samples so far to tell whether a process
-				// pause has inflated one.
+				// Measure the round-trip time again. With so few samples, one process pause could have distorted
+				// the estimate.
 				n.Peer.Ping()
 			}
 			c.handleTimeReply(n.ID, body, run.Since(sent))
@@ -238,8 +238,8 @@ func (c *clockMonitor) pickVotersToPollLocked(v *View, clockConfirmed bool) map[
 	return due
 }
 
-// isPollingSubsetLocked reports whether only a subset of the voters was polled recently, so that a missing clock reading
-// does not imply a failure.
+// isPollingSubsetLocked reports whether this node has recently asked only a sample of the voters for their time. If
+// so, a voter without a clock reading may be healthy and simply not have been asked.
 func (c *clockMonitor) isPollingSubsetLocked() bool {
 	return c.cluster.Ready() && !c.isReadingExpired(c.mu.sample.lastSampledAt)
 }

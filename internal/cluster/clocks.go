@@ -87,8 +87,8 @@ func (e clockOffsetEstimate) compare(other clockOffsetEstimate) int {
 	return cmp.Or(cmp.Compare(e.offset, other.offset), cmp.Compare(e.uncertainty, other.uncertainty))
 }
 
-// mostPreciseOverlapping returns the most precise estimate whose error interval overlaps e's, which may be e
-// itself. It lets a nearby member's clock reading replace the less precise reading of a distant member.
+// mostPreciseOverlapping returns the estimate with the smallest uncertainty among those that are consistent with e,
+// including e itself. In practice, it prefers a nearby member's clock reading to a distant member's.
 func (e clockOffsetEstimate) mostPreciseOverlapping(others []clockOffsetEstimate) clockOffsetEstimate {
 	best := e
 	for _, other := range others {
@@ -100,8 +100,8 @@ func (e clockOffsetEstimate) mostPreciseOverlapping(others []clockOffsetEstimate
 	return best
 }
 
-// clampToErrorInterval clamps a previously agreed clock offset to e.offset ± e.uncertainty. A new but imprecise
-// measurement, such as one taken across a process pause, thus leaves a good offset unchanged.
+// clampToErrorInterval returns the value within e.offset ± e.uncertainty that is closest to agreedOffset. This
+// keeps an imprecise measurement from changing a clock offset that is consistent with it.
 func (e clockOffsetEstimate) clampToErrorInterval(agreedOffset time.Duration) time.Duration {
 	return min(max(agreedOffset, e.offset-e.uncertainty), e.offset+e.uncertainty)
 }
@@ -134,9 +134,9 @@ func (c *Cluster) wallTime() time.Time {
 	return c.life.Clock()
 }
 
-// AgreedTime returns the time that watches and writes use to check and set expiry times. It equals Time, unless the
-// wall clock has jumped and a majority has not confirmed the jump yet. No single clock can therefore make a value
-// expire more than MaxClockOffset early or late (rule: agreed-expiry).
+// AgreedTime is like Time, but ignores a jump of the wall clock until a majority has confirmed it. Writes and
+// watches use it for TTLs, so that one wrong clock cannot shift an expiry by more than MaxClockOffset
+// (rule: agreed-expiry).
 func (c *Cluster) AgreedTime() time.Time { return c.clampToExpiryWatermark(c.agreedWallTime()) }
 
 // agreedWallTime returns the corrected wall time, ignoring any clock jump that a majority has not confirmed yet.
@@ -335,9 +335,8 @@ func (c *clockMonitor) evaluateClockLocked() (confirmed bool) {
 	return min(closeThen, closeNow, len(agree)) >= max(majority, c.quorumSizeLocked())
 }
 
-// updateSharedTimeLocked recomputes the cluster-wide time on which this node bases its timestamps. That time is the
-// median of the members' hybrid logical clocks. It skips ahead to the local wall time if a majority has confirmed
-// the local clock.
+// updateSharedTimeLocked sets the time on which this node bases its timestamps to the median of the members' hybrid
+// logical clocks. It uses the local wall time instead if that is later and a majority agrees with it.
 func (c *clockMonitor) updateSharedTimeLocked(wall time.Time, isWallConfirmed bool) {
 	if len(c.mu.readings) == 0 || c.countVotersWithReadingsLocked() < c.quorumSizeLocked() {
 		// Too few voters have reported their clocks. Timestamps keep advancing from the last cluster-wide time that
@@ -393,11 +392,11 @@ func extrapolateTimestamp(stamp uint64, ago time.Duration) clock.SharedTime {
 	return clock.SharedTime{Time: vclock.StampTime(stamp).Add(ago), At: run.Now()}
 }
 
-// countRespondingVoters returns how many voters have recently reported their time, including this node if it votes.
-// In a large cluster, where only a sample is polled, every voter counts unless it has rejected this node.
+// countRespondingVoters returns how many voting members, including this node, have recently reported their time. A
+// large cluster polls only a sample, and assumes that every voter responds unless it has rejected this node.
 //
-// On a new node, the count stays 0 until all live voters have replied. Otherwise the node could start its clock
-// behind timestamps that only the slowest voter to reply knows of.
+// A new node gets 0 until all live voters have replied. Any of them may hold the highest timestamp, which the
+// node's clock must start above.
 func (c *clockMonitor) countRespondingVoters() int {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -415,8 +414,9 @@ func (c *clockMonitor) countRespondingVoters() int {
 	return c.countVotersWithReadingsLocked()
 }
 
-// isUnknownToGossip reports whether this node has run for a whole failure detection timeout without hearing any
-// gossip about the member. Gossip never marks a member as dead if it died before the running nodes started.
+// isUnknownToGossip reports whether gossip has not mentioned the member at all, although this node has run for a
+// full failure detection timeout. This identifies members that died before any running node started, which gossip
+// never declares dead.
 func (c *clockMonitor) isUnknownToGossip(id string) bool {
 	_, heard := c.cluster.GossipStates()[id]
 	return !heard && c.cluster.started.Load() && run.Since(c.cluster.startedAt) > c.cluster.cfg.failureDetectionTime()

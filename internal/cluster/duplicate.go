@@ -31,8 +31,8 @@ func (c *Cluster) findDuplicateOfSender(r *transport.Request) (duplicateAddr str
 	holder := transport.Identity{}
 	switch {
 	case r.Op == replica.OpTopology && topology.OnlyLearns(r.Body) && (v.Predecessors(n.UID) != nil || v.Movable()):
-	// Accept this membership message even from a duplicate process. The sender may have been replaced or removed,
-	// and can find that out only by fetching the new epoch.
+	// Let even a duplicate process exchange membership messages. That is its only way to learn that it has been
+	// replaced or removed.
 	case n.Local() && c.Ready():
 		holder = c.identity()
 	case !n.Local() && c.isAliveButDisconnected(n):
@@ -113,10 +113,11 @@ func (r *duplicateNodeError) Error() string {
 		"stop this node, or stop that one and start this one again", r.addr)
 }
 
-// stopServingIfDuplicate permanently takes this process out of service if it cannot become ready because another
-// process uses its node ID. Otherwise it would take over whenever the other process restarts. To be sure that the
-// other process is alive, it acts only after members have reported the conflict for twice the failure detection
-// timeout.
+// stopServingIfDuplicate permanently stops this process from serving if another process has the same node ID.
+// Otherwise this process would take over whenever the other one restarts.
+//
+// The conflict must have lasted for twice the failure detection timeout, which proves that the other process is
+// alive.
 func (m *membership) stopServingIfDuplicate() error {
 	r := m.recentDuplicateNodeError()
 	if r == nil || r.last.Sub(r.since) < 2*m.cluster.cfg.failureDetectionTime() || m.cluster.Ready() {

@@ -52,9 +52,9 @@ func (m *membership) openTopologyAgent(self topology.Member, chain []*topology.E
 	return nil
 }
 
-// topologyAgentTime returns the time to pass to the topology agent, which runs consensus on membership changes. On
-// a slow disk this time advances more slowly, which lengthens the agent's timeouts. A change takes at least four
-// disk syncs, so proposals would otherwise keep timing out or preempting each other.
+// topologyAgentTime returns the clock reading for the membership consensus protocol. The clock runs slower on a
+// slow disk, which stretches the protocol's timeouts. Otherwise proposals, which need at least four disk syncs,
+// would keep timing out or preempting each other.
 func (m *membership) topologyAgentTime(now time.Time) time.Time {
 	return m.agentClock.Advance(now, &m.cluster.store.Keys.SyncTime)
 }
@@ -100,8 +100,8 @@ func (m *membership) persistAndSend(e topology.Effects) (err error) {
 		return err
 	}
 	if m.shouldLowerJoinFence {
-		// A node can join an empty cluster without copying data, provided that reads and writes are blocked during
-		// the join. The outcome of the join is now on disk, so unblock them.
+		// Unblock reads and writes. They were blocked to keep the cluster empty while a node joined, and the
+		// outcome of that join is now on disk.
 		m.shouldLowerJoinFence = false
 		m.cluster.store.JoinFence.Lower()
 	}
@@ -149,7 +149,7 @@ func (m *membership) installEpochs(epochs []*topology.Epoch, state []byte) error
 		last = old.Epoch
 	}
 	for _, e := range epochs {
-		// A joining node may also learn epochs from before its time, which are not news.
+		// A node that has just joined also receives older epochs. Log only the newest in that case.
 		if !joined || e == epochs[len(epochs)-1] {
 			m.logEpoch(last, e)
 			last = e
@@ -198,15 +198,15 @@ func (m *membership) stopServingIfRemoved() {
 	m.cluster.ready.Store(false)
 }
 
-// shouldRejoin reports whether a removed node with the Rejoin option should join again. A node that was told to
-// leave while this process was running stays out, unless membership is managed automatically (see Config.Policy).
+// shouldRejoin reports whether this node, which has the Rejoin option, should join again after being removed. It
+// stays out if an operator removed it while it was running. In a cluster that manages its membership automatically
+// (see Config.Policy), it always rejoins.
 func (m *membership) shouldRejoin() bool {
 	return m.cluster.cfg.Policy.Owners > 0 || m.wasLeaving || (m.readyAt.IsZero() && !m.cluster.IsDirectoryTrusted())
 }
 
-// askSeedForEpoch asks the next seed for the current membership if this node cannot reach a majority of the voters.
-// It applies only to clusters that replace members automatically, where all the members that this node knows may
-// have been replaced.
+// askSeedForEpoch asks the next seed for the current member list if this node cannot reach a majority. The members
+// that it knows may all have been replaced. It does nothing unless the cluster replaces members automatically.
 func (m *membership) askSeedForEpoch() {
 	v := m.cluster.View()
 	seeds := m.seeds.addrs()
@@ -317,11 +317,11 @@ func (m *membership) isKnownNotRebuilding(member topology.Member) bool {
 // allowance for clock skew. By then, any call that saw the live value has finished.
 const expiredValueRetention = 10 * time.Second
 
-// Expired values are normally removed by tombstone GC. maxTombstoneGCLag is how far GC may fall behind before
-// compactions start to discard the contents of those values instead.
+// maxTombstoneGCLag is how far tombstone GC may fall behind before compactions free the space of expired values on
+// their own.
 //
-// GC is preferred because it checks the expiry against every owner's clock, and because older releases never purge
-// a record that a compaction has emptied.
+// Leaving that to GC is safer, because GC checks the expiry against every owner's clock. Also, older releases never
+// purge the empty records that such compactions leave behind.
 const maxTombstoneGCLag = time.Minute
 
 // A monotonicTime estimates the current time without following wall clock jumps. It advances with the monotonic

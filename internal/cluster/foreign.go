@@ -41,8 +41,8 @@ type seedDiscovery struct {
 	// metMember is set once this node has encountered a member of any cluster. It will not bootstrap a cluster
 	// after that.
 	metMember bool
-	// memberBoots holds the process IDs (transport.Identity.Boot) of seeds whose messages show that they belong to
-	// a cluster. Handshakes alone would miss a seed that joined a cluster after connecting.
+	// memberBoots is the set of seeds that have sent a message as a member of some cluster, keyed by process ID
+	// (transport.Identity.Boot). It catches seeds that joined a cluster after their handshake with this node.
 	memberBoots map[uint64]bool
 }
 
@@ -244,8 +244,8 @@ func (v *View) isOtherCluster(id *transport.Identity) bool {
 	return v != nil && id.Cluster != v.Cluster && id.Cluster != [16]byte{}
 }
 
-// shouldHideClusterID reports whether to omit this node's cluster ID from a handshake with a node of another
-// cluster. That node then accepts the connection, and can be asked whether its cluster lists this node as a member.
+// shouldHideClusterID reports whether to leave the cluster ID out of a handshake, so that a node of another cluster
+// accepts the connection. A node that may have lost its disk does this to ask whether it used to be a member there.
 // It implements transport.MuxConfig.Incognito.
 func (m *membership) shouldHideClusterID(other transport.Identity) bool {
 	v := m.cluster.View()
@@ -322,11 +322,11 @@ func (m *membership) disconnectOtherClusters() {
 	})
 }
 
-// retryForeignEpochRequests resends and expires this node's requests for other clusters' member lists.
+// retryForeignEpochRequests resends and expires this node's requests for other clusters' member lists. The lists
+// show whether the node belonged to one of those clusters before it lost its disk.
 //
-// If this node has just created a cluster, it also sends requests to seeds of another cluster, which may list it as
-// a member. Waiting for those seeds to connect is not enough, because they may not know this node's current
-// address.
+// A node that has just created a cluster also asks any seed that is in another cluster. It cannot wait to be
+// dialed, because the seed may not know its current address.
 func (m *membership) retryForeignEpochRequests(now time.Time) {
 	if m.cluster.View().isNewSingleNodeCluster() {
 		for _, addr := range m.seeds.addrs() {
@@ -399,9 +399,9 @@ func (m *membership) isListedByNameAndAddr(e *topology.Epoch) bool {
 	return ok && member.Addr == m.cluster.mux.Addr()
 }
 
-// findOwnMemberID returns the ID under which another cluster's member list e includes this node. A listed node
-// should have rejoined that cluster instead of creating its own. Names and addresses get reused, so a match of only
-// the name or only the address needs further evidence.
+// findOwnMemberID looks for this node in e, the member list of another cluster, and returns its ID there. A match
+// means that the node lost its disk and should rejoin that cluster. The name or the address alone is not proof,
+// because both get reused.
 func (m *membership) findOwnMemberID(e *topology.Epoch, from string) (id string, ok bool) {
 	self := &m.cluster.store.Self
 	seeds := m.seeds.addrs()
@@ -506,9 +506,9 @@ type observedConflict struct {
 	at   time.Time
 }
 
-// An address that leads to another cluster, or to a copy of this node, causes a warning. The address is redialed
-// after conflictRecheckAfter, and the warning ends once the conflict has been absent for conflictExpiresAfter. A
-// single handshake cannot show that the conflict is over, because the peer may omit its cluster ID.
+// These constants time the warning about an address that leads to another cluster or to a copy of this node. The
+// address is redialed after conflictRecheckAfter. The warning ends when the conflict has not been seen for
+// conflictExpiresAfter. One clean handshake is not enough, because peers sometimes omit their cluster ID.
 const (
 	conflictRecheckAfter = 5 * time.Second
 	conflictExpiresAfter = 30 * time.Second
@@ -585,7 +585,7 @@ func (c *Cluster) SetupProblems() (faults []condition.Condition) {
 		if err := c.members.rejected.recentError(); err != nil {
 			advice := wording.Errorf("%w; give all nodes the same "+
 				"{ClusterKey and authorities in TLS|--cluster-key and --tls-ca}, or stop that one", err)
-			// A single rejection is only an event, which rejectionLog has logged.
+			// Warn only if connections keep being rejected. A single rejection is just logged.
 			faults = append(faults, condition.Warning("credentials", "a node connects with the wrong credentials",
 				"no node connects with the wrong credentials any more", advice).After(2*rejectionReportedFor))
 		}

@@ -202,8 +202,8 @@ const (
 	slowSamples  = 3
 )
 
-// A slowWALDetector decides whether this node's WAL is slow. The result is gossiped, so that all nodes avoid the
-// same slow owners when they choose a coordinator for a key's causal writes.
+// A slowWALDetector decides whether this node's WAL is slow. The result is gossiped, so that all nodes agree on
+// which owners to avoid as coordinators of causal writes.
 type slowWALDetector struct {
 	degraded bool
 	// contrarySamples counts the consecutive latency samples that contradict the current value of degraded.

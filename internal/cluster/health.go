@@ -51,8 +51,8 @@ type Health struct {
 	connectedAt atomic.Int64
 	// silent is set when a health probe times out, and cleared when the member next answers a read quickly.
 	silent atomic.Bool
-	// stalled is set when a read from the member is very slow, and cleared once the member reports a fast WAL. The
-	// member's disk counts as slow only if both its reads and its WAL are slow.
+	// stalled is set when a read from the member is very slow, and cleared once the member reports that its disk
+	// writes are fast. See hasSlowDisk.
 	stalled atomic.Bool
 	// stalledAt is the time of the last stalled read. It is reset to 0 after stallPenaltyDuration.
 	stalledAt atomic.Int64
@@ -108,8 +108,8 @@ func (h *Health) noteStall(now time.Time) {
 	h.stalledAt.Store(now.UnixNano())
 }
 
-// clearOldReadStall lets reads use a member again once stallPenaltyDuration has passed since its last very slow
-// read. The penalty ends early for a member that reports a slow disk, because that report already keeps reads away
+// clearOldReadStall forgets the member's last very slow read after stallPenaltyDuration, so that reads stop
+// avoiding the member. It does so earlier if the member reports a slow disk, because reads then avoid it anyway
 // until the disk recovers.
 func (n *Node) clearOldReadStall(now time.Time) {
 	h := n.Health

@@ -49,8 +49,8 @@ type membership struct {
 	agentClock pace.DiskClock
 	// pending holds the topology agent's state changes and messages that must wait until the disk is writable.
 	pending []topology.Effects
-	// The join fence blocks reads and writes while a node joins an empty cluster, so that there is no data to copy.
-	// shouldLowerJoinFence is set if they may resume once the membership state has been saved.
+	// shouldLowerJoinFence is set if reads and writes should be unblocked once the membership state is on disk.
+	// They are blocked while a node joins an empty cluster, so that there is no data to copy.
 	shouldLowerJoinFence bool
 	// epochLearnedAt is when the last epoch was learned. Initially it is the node's start time.
 	epochLearnedAt time.Time
@@ -64,8 +64,8 @@ type membership struct {
 	askedForUnknownMembers  bool
 	// wasLeaving is set if the node was already leaving the cluster when this process started.
 	wasLeaving bool
-	// leavesAsPlanned is set if this node was leaving or shutting down in the previous epoch, so that its removal
-	// is no cause for a warning.
+	// leavesAsPlanned is set if this node was leaving or shutting down in the previous epoch. It suppresses the
+	// warning about being removed from the cluster.
 	leavesAsPlanned atomic.Bool
 	trustedAt       time.Time
 	// abandonedAt is when this node first found that all data owners had stopped. It is zero while an owner may be

@@ -76,9 +76,11 @@ func (c *Cluster) FindRunningMember(ctx context.Context, epoch *topology.Epoch, 
 
 func (c *Cluster) isSeed(addr string) bool { return slices.Contains(c.members.seeds.addrs(), addr) }
 
-// findNodeWithTLSMismatch returns the first entry of hungUp that turns out to be a running node, or nil. A node closes the
-// connection if only one side uses TLS, but so does a proxy whose backend is down. To tell them apart, each address
-// is dialed again with the opposite TLS setting and without credentials.
+// findNodeWithTLSMismatch looks for a running node among the addresses that closed the connection during the
+// handshake. It returns nil if there is none.
+//
+// Such an address may be a node with a different TLS setting, or just a proxy whose backend is down. To tell them
+// apart, it is dialed again with the opposite TLS setting and no credentials.
 func (c *Cluster) findNodeWithTLSMismatch(ctx context.Context, hungUp []LiveMember, timeout time.Duration) (*LiveMember, error) {
 	if len(hungUp) == 0 {
 		return nil, nil

@@ -25,10 +25,9 @@ import (
 // Ready reports whether this node is ready to coordinate reads and writes.
 func (c *Cluster) Ready() bool { return c.ready.Load() }
 
-// IsDirectoryTrusted reports whether a majority has confirmed that this node's data directory is current, rather
-// than an old copy such as a restored snapshot. Quorum reads use this node only after that (rule: older-copy). An
-// old copy is recognized because it lags behind the peers' tombstone GC horizons, or behind timestamps that this
-// node sent them earlier.
+// IsDirectoryTrusted reports whether a majority has confirmed that this node's data directory is not an old copy,
+// such as a restored snapshot. Until then, quorum reads do not use this node (rule: older-copy). See staledir.go
+// and clockquery.go for the checks.
 func (c *Cluster) IsDirectoryTrusted() bool { return c.trusted.Load() }
 
 // IsStrandedWithoutMajority reports whether this member has been unable to reach a majority since it started, for
@@ -136,9 +135,9 @@ func (m *membership) updateReadiness() {
 	}
 	majority := replica.Majority(v.Voters())
 	if m.cluster.clocks.countRespondingVoters() < majority || m.cluster.clocks.uncheckedGCHorizonReports() != nil || !m.isCurrentMember() {
-		// A majority has not confirmed this node yet. The order of the checks above matters, because peers' replies
-		// arrive concurrently. If the replies were counted last, a new one could complete the majority without
-		// having been checked for a stale data directory or a newer epoch.
+		// A majority has not confirmed this node yet. The condition above must count the replies before it checks
+		// their contents. Otherwise a reply that arrived in between would count, even if it showed that this node's
+		// data or epoch is stale.
 		return
 	}
 	if !m.cluster.IsDirectoryTrusted() {
@@ -152,8 +151,8 @@ func (m *membership) updateReadiness() {
 		}
 	}
 	serving, starting := m.cluster.clocks.respondingVoters()
-	// If the cluster has more voting members than a key has replicas, a majority of the members can be up while
-	// some keys lack a quorum. So wait briefly for the members that are still starting.
+	// Wait briefly for members that are still starting. In a cluster with more members than replicas, some keys can
+	// lack a quorum even though most members are up.
 	if len(starting) > 0 && m.shouldWaitForStartingVoters() && m.cluster.store.Self.Starts > 1 && v.Voters() > v.Ring.N() {
 		return
 	}
@@ -288,8 +287,8 @@ func (m *membership) notMemberError() error {
 				"else choose another {Options.NodeID|--node-id} and a new directory", *p)
 		}
 		if errors.Is(*p, topology.ErrTooManyLost) {
-			// This node has lost its data, and so have too many other members for it to be readmitted. Waiting may
-			// not help, because those members may need this node's data to recover.
+			// This node has lost its data and cannot be readmitted, because too many other members have lost
+			// theirs. They may all be waiting for each other, so tell the operator.
 			return wording.Errorf("%w; if not, waiting helps only while another replacement still gets data: "+
 				"{Status|'kvctl status'} at a member tells "+
 				"whether it takes {DB.ForceRecoverWithDataLoss|'kvctl recover'}, and of which nodes", *p)

@@ -91,9 +91,8 @@ func (m *membership) areAllOwnersGone() bool {
 			// may own data.
 			return id.Cluster == v.Cluster
 		}
-		// A handshake without a cluster ID comes from a node that had not joined when it connected. The node may
-		// have joined since, or may merely reuse a dead member's name. Treat it as the member only if gossip says
-		// that the member is alive.
+		// The peer has a member's name, but sent no cluster ID in its handshake. It has either joined since then,
+		// or is a new node that reuses a dead member's name. Use gossip to tell which.
 		g, known := heardOf[id.Node]
 		joinedSince := id.Cluster == [16]byte{} && known && g.State != gossip.Dead
 		return v.Members[i].Weight > 0 && (id.Cluster == v.Cluster || joinedSince)
@@ -101,9 +100,8 @@ func (m *membership) areAllOwnersGone() bool {
 	return m.canRuleOutAllSeeds(mayOwn) && !slices.ContainsFunc(v.Nodes, func(n Node) bool { return !n.Local() && mayOwn(n.Peer.Remote()) })
 }
 
-// canRuleOutAllSeeds reports whether it is certain that no running seed satisfies matches. A seed that refuses
-// connections is not running. A seed that does not answer makes the result false, because it may be running behind
-// a network partition.
+// canRuleOutAllSeeds reports whether every seed is either known to be down or fails the predicate matches. A
+// refused connection proves that a seed is down. A timeout does not, because the network may be partitioned.
 func (m *membership) canRuleOutAllSeeds(matches func(transport.Identity) bool) bool {
 	none := !m.seeds.hasUnresolvedName()
 	for _, addr := range m.seeds.configuredAddrs() {

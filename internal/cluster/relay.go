@@ -38,9 +38,8 @@ const (
 	// relayedWriteTimeout is how long a relayed write waits for the coordinator to request its result. It allows
 	// for retries of that request.
 	relayedWriteTimeout = 8 * resultRequestTimeout
-	// An owner executes a relayed write once it has both the write and the coordinator's request for the result.
-	// maxWaitingBytes limits the memory of messages that await their counterpart. Each is charged its length plus
-	// messageOverheadBytes.
+	// maxWaitingBytes limits the memory used by relayed writes and by requests for their results, each of which is
+	// buffered until the other arrives. A message counts as its length plus messageOverheadBytes.
 	maxWaitingBytes      = 32 << 20
 	messageOverheadBytes = 512
 )
@@ -284,9 +283,9 @@ func (m *multicast) sendToRelay(targets []int) (remaining []int) {
 	return remaining
 }
 
-// requestRelayedWriteResult asks target i for the result of a write that another node forwards to it. This small
-// request may arrive before a large write does, so the request is retried while the write may be in transit.
-// Resending the write would only congest a slow network further.
+// requestRelayedWriteResult asks target i for the result of a write that was sent to it through a relay. If the
+// write has not arrived but may still be in transit, it asks again. It avoids resending the write itself, which
+// would add load to a slow network.
 func (m *multicast) requestRelayedWriteResult(i int) {
 	sent := run.Now()
 	pending := !m.answered.Load()

@@ -141,9 +141,11 @@ func (s *seedList) startResolvers(life *run.Lifecycle) {
 	}
 }
 
-// hostnameFor returns the host name of the dns:// seed that resolved to addr, or "". TLS verification needs it,
-// because the peer's certificate may be issued for the name and not the address. If expectNewInstances is set, an
-// unknown address gets the first dns:// seed's name, because the last lookup may have missed a new instance.
+// hostnameFor returns the host name to verify in the TLS certificate of the peer at addr. That is the name of the
+// dns:// seed that resolved to addr, or "" if none did.
+//
+// If expectNewInstances is set, it falls back to the first dns:// seed, because the peer may have started after the
+// last lookup.
 func (s *seedList) hostnameFor(addr string, expectNewInstances bool) (hostname string) {
 	for _, n := range s.names {
 		name, ok := strings.CutPrefix(n.seed, "dns://")

@@ -75,9 +75,9 @@ func (c *clockMonitor) uncheckedGCHorizonReports() (byNodeID map[string]clockRea
 	return byNodeID
 }
 
-// detectStaleDirectory marks the local data directory as stale if a peer's tombstone GC horizons show it to be an
-// old copy. It skips a peer that knows a newer membership epoch until this node has caught up, because the
-// partitions to compare may have moved away.
+// detectStaleDirectory checks whether the local data directory is an old copy, by comparing its tombstone GC
+// progress with the peers'. If so, it marks the directory as stale. Peers with a newer membership epoch are
+// compared later, once this node knows which partitions it still owns.
 func (c *clockMonitor) detectStaleDirectory() {
 	for id, r := range c.uncheckedGCHorizonReports() {
 		v := c.cluster.View()

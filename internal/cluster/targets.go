@@ -54,8 +54,8 @@ type Target struct {
 	// While the partition is moving, Incoming is set if the member is gaining it, and Outgoing if the member is
 	// losing it.
 	Incoming, Outgoing bool
-	// tieBreaker orders equally good targets, so that different coordinators prefer different peers. It is the
-	// member's index relative to this node's, or 0 if this node does not store the partition.
+	// tieBreaker orders equally good targets differently on each coordinator, to spread the load. It is how far the
+	// member comes after this node in the member list, or 0 if this node does not store the partition.
 	tieBreaker uint16
 	// StandIn, if not nil, is the node that stores a sloppy-quorum hint on behalf of this member.
 	StandIn *Node

@@ -56,7 +56,7 @@ type Node struct {
 
 	// trafficOffset is added to Peer's byte counters, so that the member's totals carry over when Peer is replaced.
 	trafficOffset Traffic
-	// leftEarlier carries the member's shutdown notice over when Peer is replaced.
+	// leftEarlier is set if the member announced its shutdown on an earlier connection than Peer.
 	leftEarlier bool
 }
 

@@ -19,8 +19,8 @@ import (
 const (
 	// MaxPromises limits the total number of promised keys and waiting prepares at one owner.
 	MaxPromises = 1 << 18
-	// rangeBits divides the token space into 1<<rangeBits ranges. To replace per-key promises that it has
-	// forgotten, the acceptor keeps one ballot per range, which counts as promised for all keys in that range.
+	// rangeBits divides the token space into 1<<rangeBits ranges. The acceptor can promise a ballot for a whole
+	// range at once, which covers the per-key promises that it has forgotten.
 	rangeBits = 12
 	// shardBits divides the token space into 1<<shardBits shards, each with its own lock.
 	shardBits = 6
@@ -45,9 +45,9 @@ type Acceptor struct {
 		// maxForgotten is the highest ballot among the range's per-key promises that ForgetPromises has dropped.
 		maxForgotten atomic.Uint64
 	}
-	// These histories tell whether a write had already been seen before its coordinator's message arrived.
-	// parentWrites holds the last-writer-wins writes that a Paxos write has read and replaced. repairedWrites holds
-	// the writes that arrived by repair.
+	// parentWrites and repairedWrites let the owner recognize a delayed write that has already taken effect, so
+	// that it is not applied twice. parentWrites holds the last-writer-wins writes that a Paxos write has read and
+	// replaced. repairedWrites holds the writes that arrived by repair.
 	parentWrites, repairedWrites writeHistory
 	votes                        recentVotes
 	shards                       [1 << shardBits]struct {
@@ -73,8 +73,8 @@ type promiseEntry struct {
 	// ballot, the promise reverts to prevBallot.
 	ballot, prevBallot uint64
 	prepareID          uint64
-	// sentFingerprint identifies the record that the owner sent with its latest promise. It is valid only if
-	// sameSentToAll is set, meaning that all unfinished proposers received that same record.
+	// sentFingerprint identifies the record that was sent in the latest reply to a prepare. It is valid only if
+	// sameSentToAll is set, which means that every proposer still running received that record.
 	sentFingerprint vclock.Dot
 	sameSentToAll   bool
 	// sentAsExpired is set if every proposer that was sent the key's record knows that its TTL has passed, so none
@@ -98,8 +98,8 @@ type Prepare struct {
 	// Lease is how long the owner should hold back competing prepares and writes of the key, so that this proposer
 	// can finish its accept phase.
 	Lease time.Duration
-	// FindsExpired is set if the owner's reply will make the proposer treat the key's value as expired, even if the
-	// proposer's clock is behind. The owner sets it before calling NoteRecordSentToProposer.
+	// FindsExpired is set if the reply to this prepare tells the proposer that the value's TTL has passed, whatever
+	// the proposer's own clock says. Set it before calling NoteRecordSentToProposer.
 	FindsExpired bool
 	// Decided is called once, with no lock held, when the prepare is granted or refused. It must not block. If the
 	// status is OK, the owner must read the key and call NoteRecordSentToProposer. If it is Superseded, the second
@@ -225,9 +225,8 @@ func (a *Acceptor) removeQueuedPrepareLocked(e *promiseEntry, i int) {
 	a.waiters.Add(-1)
 }
 
-// NoteRecordSentToProposer notes that the owner sends the record r with its promise for p. It reports whether r is
-// safe from replacement by earlier ballots. horizon is the tombstone GC horizon, and must have been loaded before r
-// was read.
+// NoteRecordSentToProposer remembers that the reply to prepare p carries the record r. It returns false if an
+// earlier, unfinished ballot could still replace r. horizon is the tombstone GC horizon from before r was read.
 func (a *Acceptor) NoteRecordSentToProposer(p *Prepare, r *replica.Record, horizon uint64) (uncontested bool) {
 	first, mu := a.lockShard(p.Token)
 	defer mu.Unlock()
@@ -275,11 +274,12 @@ func readResultFingerprint(r *replica.Record, horizon uint64) vclock.Dot {
 	return r.Dot
 }
 
-// isRangePromiseObsolete reports whether the record r is safe from all ballots up to rangePromise. After a crash or
-// partition move, an owner must assume that it has promised that ballot for every key in a token range.
+// isRangePromiseObsolete reports whether ballots up to rangePromise can no longer overwrite the record r.
+// rangePromise is the ballot that was promised for a whole token range after a crash or partition move.
 //
-// To spare causal writes a Paxos round, a newer causal record counts as safe if Paxos has never written it. It must
-// also be free of tombstones, because a forgotten ballot could bring a deleted value back.
+// As an optimization, the result is also true for a newer causal record that Paxos has never written. This saves
+// ordinary causal writes a Paxos round. Records with tombstones are excluded, because an old ballot could resurrect
+// the deleted value.
 func isRangePromiseObsolete(rangePromise uint64, r *replica.Record, gcHorizon uint64) bool {
 	if !r.Causal || r.Dot.Stamp <= rangePromise || rangePromise <= gcHorizon {
 		return isPromiseObsolete(rangePromise, r, gcHorizon)
@@ -363,16 +363,14 @@ func (a *Acceptor) ForgottenBallotMayUndo(token uint64, r *replica.Record, gcHor
 	rangePromise := a.RangePromise(token)
 	switch {
 	case rangePromise <= gcHorizon, r.Dot.Stamp <= gcHorizon, !defences.ReadBlankets:
-		// r is safe if the forgotten ballots are older than the tombstone GC horizon, because they have ended. It
-		// is also safe if r itself is that old, because all owners have it and no ballot can have missed it
-		// (rule: missed-record).
+		// Everything up to the tombstone GC horizon is settled. Ballots that old have ended. A record that old is
+		// on all owners, so every running proposer has seen it (rule: missed-record).
 		return false
 	case HasProposedValue(r):
 		return !isRangePromiseObsolete(rangePromise, r, gcHorizon)
 	case !r.Causal && RetryClassOf(r.Dot) == LowLevel:
-		// r was written at a level such as One, which gives no protection against concurrent Paxos ballots.
-		// Returning true would make the reader commit r through Paxos, and that could overwrite newer writes at the
-		// same level.
+		// r was written at a consistency level such as One, so a concurrent ballot is allowed to undo it.
+		// Protecting r would do harm: the reader would commit it through Paxos, which could overwrite newer writes.
 		return false
 	}
 	return !isRangePromiseObsolete(min(rangePromise, a.MaxLostPromise()), r, gcHorizon)
@@ -390,13 +388,12 @@ func (a *Acceptor) AllPromisesBelow(stamp uint64) bool {
 	return a.size.Load() == 0 && a.maxRangePromise.Load() < stamp
 }
 
-// Vote checks the client write writeID against this owner's Paxos promises. It returns 0 if the owner may acknowledge
-// (vote for) the write, and otherwise the higher ballot that it has promised. Only the token is known here, so
-// promises for all keys with that token count. If writeID was written by the promised ballot, Vote also ends that
-// ballot's lease on the key.
+// Vote checks a client write against this owner's Paxos promises. It returns 0 if the owner may acknowledge the
+// write, and otherwise the higher ballot that it has promised. The promises of all keys with this token count. If
+// the write is the proposal of the promised ballot, Vote also lets the next waiting proposer proceed.
 //
-// Vote must be called after the write has become visible to reads. Otherwise a ballot could be promised after the
-// vote and still miss the write.
+// Call Vote only after the write has become readable. Otherwise a prepare could arrive after the vote and still
+// miss the write.
 func (a *Acceptor) Vote(token uint64, writeID vclock.Dot, now func() time.Time) (conflictingPromise uint64) {
 	if a.AllPromisesBelow(writeID.Stamp) {
 		return 0
@@ -452,8 +449,8 @@ type Doubts struct {
 	// Contested is set if a proposer whose ballot is still in progress has not seen the record, and may therefore
 	// replace it with an older value.
 	Contested bool
-	// UnderRangePromise is set if a promise unknown to this owner may conflict with the record. After a crash or
-	// partition move, the owner knows only an upper bound on the ballots promised in each token range.
+	// UnderRangePromise is set if a ballot that was promised for the key's whole token range could still overwrite
+	// the record. Such a promise covers the per-key promises lost in a crash or partition move.
 	UnderRangePromise bool
 	// Missed is set if the owner may have promised a ballot before the record arrived, and then forgotten the
 	// promise. That ballot's proposer never saw the record, and could overwrite it with an older value.
@@ -479,8 +476,9 @@ func (a *Acceptor) DoubtsAboutRecord(sweepCount, token uint64, key []byte, r *re
 		first, mu := a.lockShard(token)
 		if e := first.find(string(key)); e != nil && !isPromiseObsolete(e.ballot, r, horizon) {
 			d.Contested = !e.allProposersHaveSeen(r, horizon)
-			// A proposer counts as still running until its lease on the key ends. The previous proposer has no
-			// lease, so its ballot must be obsolete: that promise applies again if the current one is withdrawn.
+			// Check that the only unfinished ballot belongs to a proposer whose lease is still running. The
+			// previous ballot must be checked too, because its promise applies again if the current ballot is
+			// withdrawn.
 			held := now().Before(e.leasedUntil) && isPromiseObsolete(e.prevBallot, r, horizon)
 			d.LeaseExpired = !d.Contested && !held && defences.Lapsed
 		}
@@ -506,8 +504,8 @@ func (a *Acceptor) HasPromiseAbove(token uint64, d vclock.Dot) bool {
 	return e != nil
 }
 
-// IsLeased reports whether a proposer holds the lease on key: its ballot was promised, and it has neither sent its
-// value nor withdrawn the ballot. A lease that has timed out counts only until the acceptor notices and ends it.
+// IsLeased reports whether key is reserved for a proposer that is between its prepare and accept phases. It may
+// still return true shortly after the reservation has timed out.
 func (a *Acceptor) IsLeased(token uint64, key string) bool {
 	if a.ranges[rangeIndex(token)].entries.Load() == 0 {
 		return false
@@ -577,8 +575,8 @@ func (a *Acceptor) Promises() []Promise {
 	return all
 }
 
-// AnsweredPromises returns the promises higher than aboveBallot whose proposers may already have received a reply.
-// It omits a promise if the owner has yet to read the record for that reply.
+// AnsweredPromises returns the promises above aboveBallot for which a reply to the prepare may already have been
+// sent. It omits those whose reply is still waiting for the key to be read.
 func (a *Acceptor) AnsweredPromises(aboveBallot uint64) (all []Promise) {
 	a.forEachEntry(func(token uint64, e *promiseEntry) {
 		if e.prevBallot > aboveBallot || (e.ballot > aboveBallot && !e.readPending) {
@@ -594,13 +592,12 @@ func (p Promise) IsObsolete(r *replica.Record, horizon uint64) bool {
 	return isPromiseObsolete(p.Ballot, r, horizon)
 }
 
-// ForgetPromises drops the given per-key promises, skipping any that have changed in the meantime. A promise may be
-// dropped if its ballot can no longer change the key, or if a ballot at least as high is promised for its whole
-// token range.
+// ForgetPromises drops the given per-key promises, unless they have changed in the meantime. Each must be obsolete,
+// or be covered by a promise for its whole token range.
 //
-// The caller must first wait for writes that are stored but have yet to call Vote. Otherwise they could be
-// acknowledged in breach of a dropped promise. Writes that arrive later are safe, because the newer stored record
-// rejects them.
+// The caller must first wait until all stored writes have been checked by Vote. Otherwise such a write could be
+// acknowledged although a dropped promise forbids it. Later writes need no promise to stop them, because they lose
+// to the newer stored record.
 func (a *Acceptor) ForgetPromises(now time.Time, promises []Promise) {
 	a.sweepCount.Add(1)
 	for _, p := range promises {

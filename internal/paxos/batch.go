@@ -24,8 +24,8 @@ type BatchFacts struct {
 
 	// CanSkipAccept is set if all calls can be answered from the result of the prepare, without an accept phase.
 	CanSkipAccept bool
-	// HasTimestampsForNoOp is set if the ballot is high enough to propose the key's current values again. Each
-	// sibling needs its own timestamp between the key's newest write and the ballot.
+	// HasTimestampsForNoOp is set if the key's current values can be proposed again under this ballot. That takes
+	// one unused timestamp per sibling, between the key's newest write and the ballot.
 	HasTimestampsForNoOp bool
 	// CanUseLowBallot is set if the batch may retry with a ballot just above the key's newest write, instead of one
 	// derived from the current time. It is false after too many such attempts have failed.
@@ -38,8 +38,8 @@ type BatchFacts struct {
 type BatchStep uint8
 
 const (
-	// BatchAbandon withdraws the ballot of a cancelled batch without proposing anything. As with the retry steps
-	// below, calls that are still waiting continue in a new batch.
+	// BatchAbandon withdraws the ballot of a cancelled batch without proposing anything. Calls that are still
+	// waiting move to a new batch.
 	BatchAbandon BatchStep = iota
 	// BatchRetryHigh prepares again, with a ballot derived from the current time.
 	BatchRetryHigh

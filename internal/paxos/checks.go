@@ -7,9 +7,8 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// To bound its memory, an owner remembers its votes and promises only approximately. The assertions in this file
-// audit that memory against an exact log, the ghost state, which only simulation tests keep. Callers must check
-// invariants.Enabled first.
+// This file checks the acceptor's fixed-size, lossy tables of votes and promises against an exact log that
+// simulation tests keep. Call its assertions only if invariants.Enabled is set.
 
 // An auditedWriteKey identifies a write that was added to one of the acceptor's lossy, fixed-size tables.
 // Simulation tests keep an exact set of these keys, and check the tables' answers against it.

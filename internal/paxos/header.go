@@ -30,7 +30,7 @@ const deleteDeadline = 1
 
 // DeleteWithPayload returns a delete marker that carries data, such as the CRDT state of a set that became empty.
 // Readers see a tombstone with the payload as its value. The payload lasts until the delete is purged, even if
-// Paxos proposes the key's siblings again.
+// Paxos proposes it again.
 func DeleteWithPayload(writeID vclock.Dot, payload []byte) vclock.Sibling {
 	return vclock.Sibling{Dot: writeID, Deadline: deleteDeadline, Value: payload}
 }
@@ -51,21 +51,22 @@ type Header struct {
 	// Receipts lists the Paxos writes newer than Since that led to this value, oldest first. Only each node's last
 	// write is kept.
 	Receipts []Receipt
-	// Since says how far back Receipts is complete. Initially it is the dot of the value that the first Paxos write
-	// replaced, or the tombstone GC horizon if the key was absent. It advances when old receipts are dropped.
+	// Since is the point after which Receipts is complete. The outcome of older writes cannot be looked up there.
+	// Since starts at the value that the first Paxos write replaced, or at the tombstone GC horizon for a new key.
+	// It advances when old entries are dropped.
 	Since vclock.Dot
-	// SincePlain is set if the field Since identifies a last-writer-wins ("plain") write, which the key's first
-	// Paxos write read and replaced.
+	// SincePlain is set if Since is the ID of a last-writer-wins write, which means that this value was derived
+	// from that write.
 	SincePlain bool
 	// Expiry is set if this is a delete that removed a value whose TTL had passed. Such a delete may be backdated
 	// to just after the value was written, so its Version does not tell when it happened.
 	Expiry bool
 }
 
-// A Receipt is an entry in a value's Header. It tells the proposer Node that its write under Ballot took effect.
+// A Receipt records, in a value's Header, that the write proposed by Node under Ballot took effect. A proposer that
+// missed the replies to its accept phase looks for its receipt before retrying.
 //
-// If Node is 0, the entry belongs to no proposer. It only records Ballot, which VersionOf needs to compute the
-// key's version.
+// An entry with Node 0 is a placeholder that preserves Ballot for VersionOf.
 type Receipt struct{ Node, Ballot uint64 }
 
 const (
@@ -199,8 +200,7 @@ func VersionOf(set vclock.Set) vclock.Version {
 		last = Dot(receipts[len(receipts)-1].Ballot)
 	}
 	if slices.Contains(set.V, last) {
-		// The newest ballot wrote a new value, so the key's whole history is its version. Only ballots that left
-		// the value unchanged have to be left out.
+		// The newest ballot wrote a new value, so there are no trailing no-op ballots to hide from the version.
 		return vclock.Version{Past: set.History}
 	}
 	past := vclock.History{Floor: set.Floor, V: slices.DeleteFunc(slices.Clone(set.V), vclock.Dot.Strong)}
@@ -243,8 +243,8 @@ func paxosSiblingOf(r *replica.Record) (s vclock.Sibling, found bool) {
 	return vclock.Sibling{}, false
 }
 
-// HasOnlyDeletesAndReproposals reports whether a proposed record contains only deletes and re-proposed values. A newly written value
-// is recognized by its header, which lists the record's own ballot among the applied writes.
+// HasOnlyDeletesAndReproposals reports whether a Paxos proposal adds no new data: each sibling is either a delete
+// or an existing value that is proposed again.
 func HasOnlyDeletesAndReproposals(set vclock.Set) bool {
 	own := func(r Receipt) bool { return r.Ballot == set.Max().Stamp }
 	return !slices.ContainsFunc(distinctVersions(set.Siblings), func(s vclock.Sibling) bool {

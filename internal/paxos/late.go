@@ -18,11 +18,11 @@ import (
 // If readers saw the put between steps 3 and 4, it would take effect twice. See the test case "a put is too late
 // for a counter".
 
-// isWriteMissedByBallot reports whether s is a last-writer-wins quorum write that arrived too late for a higher Paxos ballot
-// to read it. h is the history of the record that contains s.
+// isWriteMissedByBallot reports whether s is a last-writer-wins quorum write that arrived after a higher Paxos
+// ballot had read the key. h is the history of the record that contains s.
 //
-// A last-writer-wins write clears all older entries from the version vector, so any ballot listed there is higher
-// than s. Had that ballot read s, it would have replaced s or given it a new dot.
+// Any ballot in h's version vector proves this. The ballot must be higher than s, because s erased all older
+// entries. And it cannot have read s, or it would have replaced s.
 func isWriteMissedByBallot(h vclock.History, s vclock.Sibling) bool {
 	plainAtMajority := s.Dot == h.Floor && !s.Dot.Strong() && RetryClassOf(s.Dot) != LowLevel
 	return plainAtMajority && slices.ContainsFunc(h.V, vclock.Dot.Strong) && defences.LatePlain

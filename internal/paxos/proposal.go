@@ -56,17 +56,17 @@ type PrepareResult struct {
 	// Chosen is set if a majority holds exactly Set and no earlier ballot can undo it.
 	Chosen bool
 
-	// replacedReceipts preserves the header's list of applied Paxos writes when the values that carried it are
-	// replaced. The list is copied into the next record, where the proposers of those writes can still learn that
-	// they succeeded.
+	// replacedReceipts is the list of successful Paxos writes from the record that SetValuesToPropose replaced. It
+	// is copied into the next record, so that their proposers can still learn the outcome.
 	replacedReceipts []Receipt
 }
 
 // SetValuesToPropose replaces the values that the prepare found with the given set, which will be proposed in their
 // place.
 func (f *PrepareResult) SetValuesToPropose(set vclock.Set) {
-	// Carry over the list of applied writes, from which their proposers learn that they succeeded. Skip this if set
-	// adds a newer Paxos or last-writer-wins write, which may have overwritten them before they took effect.
+	// Keep the list of successful Paxos writes, in which proposers look up their outcome. The list is valid only if
+	// set adds no newer Paxos or last-writer-wins write. Such a write may have overwritten the listed writes before
+	// they took effect.
 	if set.Floor == f.Floor && highestBallot(set.History) == highestBallot(f.History) {
 		f.replacedReceipts = f.inheritedHeader().Receipts
 	}
@@ -84,11 +84,12 @@ func (f *PrepareResult) inheritedHeaderInto(buf []Receipt) Header {
 	i := paxosSiblingIndex(f.Set)
 	switch {
 	case len(f.Siblings) == 0:
-		// The key has no record. Start the list of applied writes at the tombstone GC horizon, because older writes
-		// may have been applied, deleted and purged without a trace.
+		// The key has no record. That rules out earlier Paxos writes only back to the tombstone GC horizon, because
+		// older ones may have been deleted and purged.
 		return Header{Receipts: buf[:0], Since: vclock.Dot{Stamp: max(f.Horizon, f.Max().Stamp)}}
 	case i < 0:
-		// None of the key's values came from Paxos. Start an empty list of applied writes at the newest value.
+		// None of the key's values came from Paxos, so there is no header to inherit. Start a new one that tracks
+		// the Paxos writes after the newest value.
 		return Header{Receipts: buf[:0], Since: f.Max(), SincePlain: f.IsPlain()}
 	}
 	h := decodeHeaderInto(buf, &f.Siblings[i])
@@ -99,9 +100,9 @@ func (f *PrepareResult) inheritedHeaderInto(buf []Receipt) Header {
 		return !s.Dot.Strong() && !lateDelete && !isWriteMissedByBallot(f.History, s)
 	}
 	if slices.ContainsFunc(f.Siblings, isVisibleWithoutBallot) {
-		// A sibling written outside Paxos may build on Paxos writes that the header does not list. Their proposers
-		// must not take the missing entries as proof of failure. Advance Since, the point after which the list is
-		// complete.
+		// A sibling written outside Paxos may derive from Paxos writes that the header does not list. Mark the list
+		// as incomplete up to the newest write. Otherwise their proposers would assume failure and apply them
+		// again.
 		h.Since = f.Max()
 		h.SincePlain = false
 		h.Expiry = false
@@ -141,8 +142,8 @@ func (f *PrepareResult) reproposeSiblings(h Header) vclock.Set {
 	case len(f.replacedReceipts) > 0:
 		h.Receipts = f.replacedReceipts
 	case i >= 0:
-		// Causal writes have erased the header. Restore its last ballot from the version vector, because that
-		// ballot is part of the version that clients see, which must not change.
+		// The version that clients see includes the ballot of the last Paxos write, and must not change. Causal
+		// writes have replaced the value whose header held that ballot, so take it from the version vector.
 		h.Receipts = []Receipt{{Ballot: f.V[i].Stamp}}
 	}
 	noOp := vclock.Set{History: f.Add(Dot(f.Ballot)), Siblings: distinctVersions(WithoutLateWrite(f.Set).Siblings)}
@@ -174,8 +175,8 @@ func (f *PrepareResult) WithCausalSiblings(record vclock.Set) vclock.Set {
 	}
 	record.Siblings = slices.Clip(record.Siblings)
 	for _, s := range f.Siblings {
-		// Keep only causal siblings newer than record.Floor, the point up to which the record covers all writes.
-		// Older siblings are either overwritten on purpose, or old enough to be on all owners already.
+		// Keep only the causal siblings above record.Floor. The record supersedes everything up to that point, and
+		// those older siblings are either meant to be overwritten or already on all owners.
 		causal := !s.Dot.Strong() && record.Floor.Less(s.Dot)
 		kept := slices.ContainsFunc(record.Siblings, func(k vclock.Sibling) bool { return k.Dot == s.Dot })
 		if causal && !s.Tombstone && !kept {
@@ -215,11 +216,11 @@ func (f *PrepareResult) encodeSibling(h *Header, v vclock.Sibling) vclock.Siblin
 // newest value, or an unbroken series of Paxos writes began by reading d.
 func (f *PrepareResult) OriginatesFromWrite(d vclock.Dot) bool { return f.inheritedHeader().Since == d }
 
-// MayHaveReadCausalWrite reports whether a Paxos write may have read d, an overwritten causal write, together with
-// a newer sibling. If d was the newest sibling, use OriginatesFromWrite instead.
+// MayHaveReadCausalWrite reports whether a Paxos write may have read the causal write d before d was overwritten.
+// It covers the case that d had a newer sibling at the time. OriginatesFromWrite covers the other case.
 //
-// It may return false positives, because a header records only the newest sibling that was read, and any write
-// outside Paxos erases the header.
+// False positives are possible, because the Paxos header names only the newest sibling that was read, and later
+// writes may erase the header.
 func (f *PrepareResult) MayHaveReadCausalWrite(d vclock.Dot) bool {
 	return !hasHeader(f.Set) || d.Less(f.inheritedHeader().Since)
 }
@@ -273,8 +274,8 @@ func (f *PrepareResult) OutcomeOfPlainWrite(d vclock.Dot) Outcome {
 	atFloor := f.Floor == d
 	stillHeld := atFloor && highestBallot(f.History) == 0
 	isLateSibling := atFloor && indexOfWriteMissedByBallot(f.Set) >= 0
-	// Determine whether another last-writer-wins write replaced d. If the key has been through Paxos, trust only
-	// the header. The history may also list writes that lost to a ballot and never took effect.
+	// Determine whether another last-writer-wins write replaced d. If the key has Paxos writes, only their header
+	// can tell. The key's history cannot, because it also includes writes that never took effect.
 	replacedByPlain := h.SincePlain || (!atFloor && highestBallot(f.History) == 0)
 	switch {
 	case stillHeld, h.Since == d:
@@ -299,15 +300,15 @@ func (f *PrepareResult) OutcomeOfPlainWrite(d vclock.Dot) Outcome {
 type Proposal struct {
 	// Node is the ID of the proposing node. A value's header lists each applied write under this ID.
 	Node uint64
-	// ReceiptsFrom is the oldest ballot to keep in a header's list of applied writes. Calls that wrote under older
-	// ballots have ended, so nobody will look up their outcome.
+	// ReceiptsFrom limits the growth of a value's Header, which lists earlier Paxos writes so that their proposers
+	// can look up the outcome. Entries below this ballot are dropped, because their calls have ended.
 	ReceiptsFrom uint64
 
 	// sentBallots lists the ballots under which the write was sent, in ascending order.
 	sentBallots []uint64
-	// interruptedAfter is this proposal's first ballot if another call on this node may have written the key since,
-	// and otherwise 0. Such a write erases the proof that this proposal succeeded, because a header lists only each
-	// node's last write.
+	// interruptedAfter is normally 0. It is set to this proposal's first ballot when another call on this node may
+	// write the same key. A Header lists only each node's last write, so that call may erase the evidence that this
+	// proposal succeeded.
 	interruptedAfter uint64
 	// firstMaybeSeen is the ballot of the earliest attempt whose value a reader or another proposer may have seen.
 	// It is 0 if no attempt can have been seen.
@@ -345,9 +346,8 @@ func (p *Proposal) buildRecord(f *PrepareResult, v Value) vclock.Set {
 	}
 	// The header lists only each node's last write, so remove this node's previous entry.
 	h.Receipts = slices.DeleteFunc(h.Receipts, func(r Receipt) bool { return r.Node == p.Node })
-	// Drop the oldest entries from the list of applied writes if the list is full or their calls have ended.
-	// Advance h.Since, the point after which the list is complete. Otherwise a proposer would take its missing
-	// entry to mean that its write had failed.
+	// Trim the header's list of earlier writes: drop the oldest while the list is full or their calls have ended.
+	// Record the cutoff in h.Since, so that no proposer mistakes a dropped entry for a failed write.
 	for len(h.Receipts) > 0 && (len(h.Receipts) >= maxReceipts || h.Receipts[0].Ballot < p.ReceiptsFrom) {
 		if dropped := Dot(h.Receipts[0].Ballot); h.Since.Less(dropped) && defences.Since {
 			h.Since = dropped
@@ -401,14 +401,14 @@ func (p *Proposal) IsResolvedBy(f *PrepareResult) bool {
 	return f.Chosen && (!p.HasSentWrite() || f.Contains(Dot(p.sentBallots[len(p.sentBallots)-1])))
 }
 
-// CanSkipAccept reports whether a read-only call may return the prepare result f directly, without an accept phase.
-// Set absenceIsFinal if reporting the key as absent must also prevent an earlier, unfinished write from surfacing
-// later.
+// CanSkipAccept reports whether a read-only call may return the prepare result f without running the accept phase.
+// Set absenceIsFinal if, after the call has reported "not found", an older unfinished write must never take effect.
 func (p *Proposal) CanSkipAccept(f *PrepareResult, absenceIsFinal bool) bool {
 	foundNothing := len(f.Siblings) == 0 && !p.HasSentWrite()
 	if foundNothing && !absenceIsFinal {
-		// A majority has no record, so the key can be reported as absent. A write that only a minority holds can be
-		// ordered after this call. An accept phase would store a tombstone and destroy that write (rule: low-seal).
+		// A majority has no record, so report the key as absent. A write that has reached only a minority counts as
+		// happening after this read. Running the accept phase would overwrite that write with a tombstone
+		// (rule: low-seal).
 		return true
 	}
 	return p.IsResolvedBy(f)
@@ -475,8 +475,8 @@ func (p *Proposal) Outcome(f *PrepareResult) (outcome Outcome, ballot uint64) {
 // Only the last value is sent, so the calls take effect together or not at all. Each call uses one of the ballot's
 // timestamps as its version, so versions increase in call order.
 type PendingRecord struct {
-	// PrepareResult holds the key's values as the next call in the batch will see them. Its Ballot field is the
-	// timestamp assigned to that call, which may be below the promised ballot.
+	// PrepareResult holds the key's values as the next call in the batch will see them. Its Ballot field is reused
+	// for that call's timestamp. The real ballot is in the field ballot.
 	PrepareResult
 
 	// ballot is the ballot that the owners promised.

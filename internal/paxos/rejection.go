@@ -36,13 +36,13 @@ const (
 	WasVisible WriteVisibility = 101
 	// VisibilityUnknown means that the owner may have forgotten whether the write was visible.
 	VisibilityUnknown WriteVisibility = 102
-	// SupersededUnseen means that a proposed record was never visible at the owner, because a newer
-	// last-writer-wins quorum write arrived first. It also means that the owner has promised no higher ballot.
+	// SupersededUnseen means that nobody can have read the rejected Paxos proposal at this owner. A newer
+	// last-writer-wins quorum write arrived first, and the owner has promised no higher ballot.
 	SupersededUnseen WriteVisibility = 103
 )
 
-// encodeRejection returns the dot that an owner sends to reject a write. The dot is a Paxos ballot at or above
-// stamp, whose low bits say whether the rejected write was ever visible.
+// encodeRejection packs an owner's rejection of a write into a dot. The dot's timestamp is a Paxos ballot at or
+// above stamp, with status in its low bits.
 func encodeRejection(stamp uint64, status WriteVisibility) vclock.Dot {
 	return Dot(BallotAbove(stamp-1, 0) + uint64(status))
 }
@@ -192,11 +192,12 @@ func (a *Acceptor) NoteRepairedWrite(token uint64, d vclock.Dot) {
 	}
 }
 
-// VoteOrReject decides whether the owner acknowledges (votes for) the client write d, which it has just stored.
-// newer is the dot of a newer write that the owner holds, or zero.
+// VoteOrReject decides whether the owner acknowledges the client write d, which it has just stored. newer
+// identifies a newer local write to the key, or is zero.
 //
-// It returns zero to acknowledge. To reject, it returns the dot that a retry must exceed. If Paxos may have been
-// involved in the conflict, that dot is a ballot, which warns the coordinator that a Paxos write may have read d.
+// A zero result acknowledges d. Any other result rejects d, and a retry must use a higher timestamp than the
+// result. If the result is a Paxos ballot, the coordinator must first check whether a Paxos write has already read
+// d.
 func (a *Acceptor) VoteOrReject(token uint64, d, newer vclock.Dot, now func() time.Time) vclock.Dot {
 	var promisesBeforeVote map[auditedPromise]uint64
 	if invariants.Enabled {
@@ -282,8 +283,8 @@ const (
 // B and C therefore answer WasVisible. TestObjectionDecision covers each case below.
 func (f writeConflict) chooseResponse() (conflictResponse, WriteVisibility) {
 	if f.isPaxosWrite {
-		// If no reader can have seen the rejected proposal here, tell the proposer, so that it can retry safely. It
-		// cannot learn this from the stored value once a newer put has erased the Paxos header.
+		// Tell the proposer if nobody can have read its rejected value here, because a retry is then safe. The
+		// proposer has no other way to find out once a newer put has overwritten the key.
 		neverSeen := !f.hasHigherBallot && !f.newerMayBeCausal && !f.mayHaveForgotten && f.seenThroughRepair == NeverVisible
 		if neverSeen {
 			return rejectWithBallot, SupersededUnseen
@@ -293,15 +294,15 @@ func (f writeConflict) chooseResponse() (conflictResponse, WriteVisibility) {
 	builtOn := f.superseded && f.voted && f.seenByPaxos != NeverVisible
 	switch {
 	case builtOn:
-		// This owner acknowledged the write earlier, and a Paxos write may have read and replaced it since. Answer
-		// WasVisible, because a second acknowledgement would hide that from the coordinator.
+		// A Paxos write may have read and replaced this write since the owner first acknowledged it. The
+		// coordinator needs to know that, and a second acknowledgement would not tell it.
 		return rejectWithBallot, WasVisible
 	case f.voted, f.seenThroughRepair == WasVisible:
 		// The write had no conflict when it first arrived, so the owner's vote still stands.
 		return repeatVote, NeverVisible
 	case !f.superseded:
-		// The write conflicts only with a promise, not with stored data. Report it as visible: it is the newest
-		// record here, and reads can return it if the promised ballot is withdrawn.
+		// Only a Paxos promise blocks the write, which is still the newest record here. Warn the coordinator that
+		// reads may return it, as they will if the promise is withdrawn.
 		return rejectWithBallot, WasVisible
 	case f.seenByPaxos == WasVisible:
 		// This owner already stores a Paxos value that was computed from the incoming write, so the write has taken
@@ -318,8 +319,8 @@ func (f writeConflict) chooseResponse() (conflictResponse, WriteVisibility) {
 		// write.
 		return rejectWithBallot, VisibilityUnknown
 	}
-	// The write can only have been visible through a Paxos write that read it. The owner remembers no such read, so
-	// this is NeverVisible, or VisibilityUnknown if it may have forgotten one.
+	// No reader saw the write directly at this owner. The answer depends only on whether a Paxos write may have
+	// read it elsewhere.
 	return rejectWithBallot, f.seenByPaxos
 }
 

@@ -24,8 +24,8 @@ func (a *Acceptor) BallotMayRenewExpired(sweepCount, token uint64, key []byte, r
 	// range's promise second, because the opposite order could miss it in both places.
 	rangePromise := a.RangePromise(token)
 	if !HasProposedValue(r) {
-		// r was written outside Paxos, so only the promises that this owner itself forgot matter. The range promise
-		// can be higher, because it also covers the partition's previous owners.
+		// For a record written outside Paxos, consider only the promises that this owner made and forgot. Leave out
+		// those inherited from the partition's previous owners.
 		rangePromise = min(rangePromise, a.MaxLostPromise())
 	}
 	return !isRangePromiseObsolete(rangePromise, r, horizon) || sweepCount != a.sweepCount.Load()

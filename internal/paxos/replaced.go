@@ -77,8 +77,8 @@ func wasReplacedDuringReproposal(own vclock.Set, reproposed vclock.Sibling, inco
 	}
 	highest := highestBallot(own.History)
 	sameBallots := highest == written || (written == 0 && highest < h.Version.Stamp)
-	// own.Floor is the last write that overwrote the owner's whole record. Keep a value that is older, because that
-	// write may have been a failed Paxos proposal.
+	// Keep the value if it predates own.Floor, the last write that overwrote all siblings at this owner. That write
+	// may be a failed Paxos proposal, which must not cause the value to be lost.
 	belowFloor := h.Version.Less(own.Floor)
 	if !sameBallots || belowFloor || !own.Contains(h.Version) {
 		return false

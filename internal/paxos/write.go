@@ -139,8 +139,9 @@ func (f WriteFacts) stepAfterOutcomeRead() WriteStep {
 	case f.Outcome == Overwritten && f.Visibility == WasVisible:
 		return WriteReplicate
 	case f.Outcome == Overwritten:
-		// Ask the owners whether anyone saw the write before it was overwritten. Asking before the quorum read
-		// could have missed a Paxos write that had read it, but had not yet reached a majority.
+		// The write was overwritten. Ask the owners whether it was readable before that, in which case a retry
+		// would apply it twice. This must follow the quorum read, or the owners might not yet know of a Paxos write
+		// that read it.
 		return WriteTrace
 	case f.Outcome == Unknown:
 		return WriteGiveUp

@@ -77,11 +77,11 @@ func (h *RetentionPin) Resume() (lastArchivedSegment ArchivedSegment) {
 // yet. It returns nil if nothing is pinned.
 func (h *RetentionPin) PinnedPosition() *ArchivePosition { return h.position.Load() }
 
-// CapturePosition notes the current tombstone GC horizons before an upload to the archive. The caller fills in the
-// result's ArchivedSegment after the upload.
+// CapturePosition records the current tombstone GC horizons. Call it before an upload to the archive, and fill in
+// the result's ArchivedSegment afterwards.
 //
-// The result is nil while the node is missing data. Keeping tombstones for the archive would be useless then: some
-// may be lost already, and recovery cannot bring them back if the other owners have purged them.
+// It returns nil while the node is missing data. Some tombstones may then be lost for good, so there is no point in
+// retaining the rest for the archive.
 func (h *RetentionPin) CapturePosition() *ArchivePosition {
 	s := h.store
 	p := &ArchivePosition{ArchivedSegment: ArchivedSegment{Epoch: s.Place().Number}, losses: s.Damage.losses.Load()}

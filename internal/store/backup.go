@@ -45,8 +45,8 @@ type BackupMetadata struct {
 	// Starts is how many times the node had started when the backup was made. A higher count in the backup's engine
 	// shows that the backup has since been opened as a node.
 	Starts uint64 `json:"starts"`
-	// Ready is set if the node had confirmed with a majority that its data directory was not stale. A majority of
-	// its own data centre is enough if its default consistency levels use only that centre.
+	// Ready is set if a majority had confirmed that the node's data was up to date. If the node defaults to local
+	// consistency levels, a majority of its own data centre suffices.
 	Ready      bool `json:"ready"`
 	Partitions int  `json:"partitions"`
 	Lacking    int  `json:"lacking"`
@@ -260,11 +260,11 @@ func findBackupSubdir(fsys vfs.FS, dir string) string {
 	return ""
 }
 
-// wasStartFromBackupInterrupted reports whether the directory is a backup whose first start as a node was interrupted.
+// wasStartFromBackupInterrupted reports whether an earlier process began to start a node from this backup, but did
+// not finish.
 //
-// The engine's files may already look like a node's, so such a backup is recognized by its metadata file. Release
-// 0.2.0 leaves that file behind after a successful start too. The node's start counter must therefore still equal
-// the count in the file.
+// The sign is that the backup's metadata file still exists, and that the node's start count still matches the file.
+// The file alone is not enough, because release 0.2.0 never deletes it.
 func (s *Store) wasStartFromBackupInterrupted() bool {
 	n, err := loadMetadata(s.cfg.FS, s.cfg.Dir)
 	starts, _ := s.Keys.GetUint64(keyStarts) // a decoding error is reported later, by loadOrCreateIdentity
@@ -328,11 +328,11 @@ func NewestByEpoch(dirs []*DirSummary) *DirSummary {
 	return slices.MaxFunc(dirs, func(a, b *DirSummary) int { return cmp.Compare(a.Place.Number, b.Place.Number) })
 }
 
-// OwnedPartitions returns the partitions that backup c can supply to a restore. newest is the most recent backup in
-// that restore.
+// OwnedPartitions returns the partitions that can be restored from backup c. newest is the most recent of the
+// backups being restored.
 //
-// If c was made while the cluster was empty, other nodes may since have joined and taken over partitions without
-// copying from c's node. Those partitions are left out.
+// It omits partitions that c's node gave up after the backup while the cluster was still empty. Their data was
+// written only to the new owners.
 func (c *DirSummary) OwnedPartitions(newest *DirSummary) ring.Set {
 	return c.Place.Owned.Without(newest.Place.partitionsReassignedWithoutCopy(c.Place.Epoch, newest.Chain))
 }
@@ -378,8 +378,8 @@ func (s *Store) loadDirSummary(fsys vfs.FS, damaged []lsm.Range) (c *DirSummary,
 	c.Lacking = max(metadata.Lacking, c.Place.Held.Intersect(missed.Union(pending).Union(c.Incomplete)).Len())
 	switch {
 	case metadata.Ready:
-		// The node had confirmed that its data directory was not stale, so treat the data as being as recent as
-		// the backup. Without that confirmation, it could be much older.
+		// Date the data by the time of the backup. That is valid only because a majority had confirmed that the
+		// node was up to date.
 		c.Taken = metadata.Taken
 		c.Estimated = false
 	case s.Clock.StampAtStartup() > 0:

@@ -181,8 +181,8 @@ func filterOwnBackups(fsys vfs.FS, found []series.Backup, own BackupMetadata, in
 				"each needs a directory of its own, so name another",
 				b.Dir, n.Node, n.Cluster, n.ClusterID, own.Node, own.Cluster, own.ClusterID)
 		default:
-			// series.List, which produced b, leaves these fields zero if it cannot read the metadata file. The read
-			// above succeeded, so use its values.
+			// Refresh b from the metadata that was just read. These fields are zero if series.List failed to read
+			// the file earlier.
 			b.Ready = n.Ready
 			b.Lacking = n.Lacking
 			earlier = append(earlier, b)

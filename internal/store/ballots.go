@@ -36,8 +36,8 @@ type Ballots struct {
 	// hasSavedMarker is set once this process has recorded on disk that it may hold Paxos promises in memory. After
 	// a crash, that marker tells the next process that promises were lost.
 	hasSavedMarker atomic.Bool
-	// everPromised is set if this node may ever have promised a Paxos ballot. If so, it must assume after a crash
-	// that a proposal it has forgotten is still running, and may overwrite recent non-Paxos writes.
+	// everPromised is set if this node may ever have promised a Paxos ballot. While it is false, a crash cannot
+	// have lost any promise, and reads need not guard against forgotten proposals.
 	everPromised atomic.Bool
 	// restarted is set if the node was already a member of a multi-node cluster with Paxos when this process
 	// started. The node has then forgotten which writes it accepted or rejected before the restart.
@@ -77,11 +77,11 @@ func (b *Ballots) restorePromisesAfterRestart() {
 	}
 }
 
-// NoteProcessStart tells the Paxos acceptor how long ago this process started, and thus up to what time it has
-// forgotten the writes that it saw. Call it once the local clock has been checked against other members.
+// NoteProcessStart tells the Paxos acceptor when this process started. The acceptor has no memory of the writes
+// that arrived before then. Call it once the local clock has been checked against other members.
 //
-// Until then, the acceptor takes the clock's saved upper bound as the start time. That estimate may be far too
-// late, or too early if an idle node accepted a write just before it crashed.
+// Until this call, the acceptor estimates the start time from the saved upper bound on timestamps, which can be
+// wrong in either direction.
 func (b *Ballots) NoteProcessStart(ago time.Duration) {
 	if !b.restarted.Load() {
 		return
@@ -135,12 +135,11 @@ func (b *Ballots) makePromiseDurableLocked(ctx context.Context, ballot uint64, i
 	return err
 }
 
-// promiseBallotForPartitionsLocked promises a Paxos ballot for every key in the partitions. This stands in for
-// promises that were lost, or that the partitions' former owners made. Store.changing must be held.
+// promiseBallotForPartitionsLocked promises a Paxos ballot for every key in the partitions. This covers promises
+// that the node has lost, or that former owners made. Store.changing must be held.
 //
-// mayHaveSkippedOwner is set if the data may have been copied from only some of the owners. A skipped owner may
-// hold an accepted value that is missing here. The node then assumes, as after a crash, that unknown proposals up
-// to ballot may still take effect.
+// Set mayHaveSkippedOwner if the data may have been copied from only some of the owners. The other owners may have
+// accepted proposals that this node has never seen, and reads must then allow for them.
 func (b *Ballots) promiseBallotForPartitionsLocked(partitions ring.Set, ballot uint64, mayHaveSkippedOwner bool) error {
 	place := b.store.Place()
 	if !place.Strong() || partitions.Len() == 0 {
@@ -179,16 +178,15 @@ func (b *Ballots) AdmitPrepare(epoch, token, ballot uint64) (status replica.Stat
 	case ballot <= s.Horizons.ForPartition(p).Promised:
 		return replica.Superseded, s.Horizons.ForPartition(p).Promised
 	case ballot <= s.Clock.PreviousRunCeiling() && place.Alone():
-		// Reject a ballot from before the restart. The previous case normally catches such old ballots, but it
-		// relies on tombstone GC, which does not run on an empty single node.
+		// Reject a ballot from before the restart, whose promise may have been lost. Tombstone GC normally makes a
+		// partition reject such old timestamps, but it does not run on an empty single node.
 		return replica.Superseded, s.Clock.PreviousRunCeiling()
 	}
 	return replica.OK, 0
 }
 
-// endStaleLeases ends the Paxos leases on keys whose owners have changed since the old epoch, which may be nil. A
-// lease makes other proposers wait for its holder. That is pointless now, because the holder's proposal would be
-// rejected for its outdated epoch.
+// endStaleLeases stops Paxos proposers from waiting for a competitor that can no longer succeed, because the key's
+// owners have changed since the old epoch. old may be nil.
 func (b *Ballots) endStaleLeases(old *Place) {
 	if old == nil {
 		return
@@ -201,9 +199,9 @@ func (b *Ballots) endStaleLeases(old *Place) {
 
 // MustWaitForClock reports whether a request with the given timestamp should be delayed instead of rejected.
 //
-// After a crash, this node replaces its lost Paxos promises with one ballot for all keys, whose timestamp is
-// slightly in the future. A rejection would tell the sender that ballot, and push the sender's clock into the
-// future too. Requests therefore wait until the time has reached the ballot.
+// After a crash, this node treats a ballot slightly in the future as promised for all keys. A rejected sender would
+// advance its clock to that ballot, and so spread the skew. Requests therefore wait until the ballot's time has
+// come.
 func (b *Ballots) MustWaitForClock(token, stamp uint64) bool {
 	return !b.AllPromisesBelow(stamp) && stamp <= b.RangePromise(token) && b.store.Clock.StampFromNow(time.Millisecond) < b.RangePromise(token)
 }
@@ -221,11 +219,12 @@ func (b *Ballots) acceptOrRejectWrite(rec *lsm.Record) (rejectedBy vclock.Dot) {
 	return b.VoteOrReject(rec.Token, rec.Max, rec.Newer, run.Now)
 }
 
-// newerWriteToReportToReader is called when a read repair brings the write d. newer is the dot of a newer write
-// on this node, if any. The result is newer if the reader must be warned, and otherwise zero. The warning prevents
-// this sequence (rule: read-once):
+// newerWriteToReportToReader is called when a read repair delivers write d, which the local write newer has already
+// overwritten. It returns newer if d's coordinator may still retry d, and otherwise zero.
+//
+// The reader needs this warning to avoid the following anomaly (rule: read-once):
 //   - One read returns d's value, and a second read returns the newer value.
-//   - This node rejects the original request to write d, and the writer retries with a higher timestamp.
+//   - This node rejects d's delayed request, and the coordinator retries d with a higher timestamp.
 //   - A third read returns d's value again.
 func (b *Ballots) newerWriteToReportToReader(token uint64, d, newer vclock.Dot) vclock.Dot {
 	retryClass := paxos.RetryClassOf(d)
@@ -239,9 +238,9 @@ func (b *Ballots) newerWriteToReportToReader(token uint64, d, newer vclock.Dot) 
 	return newer
 }
 
-// These constants limit the disk reads spent on finding obsolete Paxos promises. A promise older than
-// youngPromiseAge rarely becomes obsolete before the next tombstone GC. Its key is therefore read from disk only
-// once every fullSweepEvery sweeps, unless the promise table is over half full.
+// Checking whether a Paxos promise can be discarded may take a disk read. Promises older than youngPromiseAge
+// rarely pass the check, so their keys are read only on one in fullSweepEvery sweeps. If the promise table is over
+// half full, they are read on every sweep.
 const (
 	youngPromiseAge = time.Second
 	fullSweepEvery  = 32

@@ -29,8 +29,8 @@ type (
 		store *Store
 		writeID
 	}
-	// writeWasPaxosInput records that a replica's newest version of a key was once a Paxos read-modify-write that
-	// had read this write.
+	// writeWasPaxosInput records that a Paxos write read this write, and then became the key's newest version at a
+	// replica.
 	writeWasPaxosInput writeWasNewest
 	// writeArrivedSuperseded records that a replica already had a newer version of the key when the write arrived.
 	writeArrivedSuperseded writeWasNewest

@@ -167,8 +167,8 @@ func (d *DataLossTracker) PrepareRecovery() (DataLoss, error) {
 	}
 	err := s.Horizons.ResetHorizons(partitions)
 	if err == nil && partitions.Len() > 0 {
-		// Tombstones are normally retained until they have been archived. Give that up: some may have been lost,
-		// and the other owners may have purged their copies.
+		// Stop retaining tombstones for the backup archive. Some of them may have been lost with the data, and
+		// cannot be recovered if the other owners have purged them.
 		err = s.Hold.Release()
 	}
 	if err == nil {
@@ -192,9 +192,9 @@ func (d *DataLossTracker) LossUnderRecovery() DataLoss {
 	return *cmp.Or(d.underRecovery.Load(), &DataLoss{})
 }
 
-// RecoveryDelay returns how long to wait before recovering from the data loss l. Recovery makes the other owners
-// reject all timestamps that a lost record could have. If their clocks had not passed those timestamps yet, they
-// would reject new client writes too.
+// RecoveryDelay returns how long to wait before recovering from the data loss l, so that every clock is past the
+// lost records' timestamps. Recovery makes the other owners reject writes up to those timestamps. Starting earlier
+// would make them reject new client writes too.
 func (d *DataLossTracker) RecoveryDelay(l DataLoss) time.Duration {
 	return vclock.StampTime(l.UpTo).Add(d.MinRecoveryDelay() - d.store.life.MaxClockOffset).Sub(d.store.Clock.Time())
 }
@@ -232,9 +232,8 @@ func (d *DataLossTracker) MarkRecovered(l DataLoss, partitions ring.Set, horizon
 			return err
 		}
 	}
-	// For tombstone GC, a node promises to reject writes below some timestamp. This node may have lost such a
-	// promise, so reject everything up to the time of the loss. If the GC horizon adopted from the other owners is
-	// higher, reject up to that.
+	// The node may have forgotten up to what timestamp it agreed to reject writes for tombstone GC. To be safe,
+	// reject writes up to the time of the loss or up to the GC horizon, whichever is later.
 	for p := range partitions.All() {
 		t.advanceClosedTimestamp(p, max(l.UpTo, horizons[p].Stamp))
 		t.gcHorizons[p].Store(horizons[p].Stamp)
@@ -244,8 +243,8 @@ func (d *DataLossTracker) MarkRecovered(l DataLoss, partitions ring.Set, horizon
 		err = errs.FromEngine(s.tree.Healed(clipToPartitions(s.Place(), l.ranges, partitions)...))
 	}
 	if err != nil {
-		// Undo the adoption of the GC horizons. Otherwise the next recovery attempt would take the tombstones below
-		// them for already purged, and would not fetch them.
+		// Recovery failed, so reset the tombstone GC horizons that were just copied from the other owners.
+		// Otherwise the next attempt would assume that older tombstones are purged, and skip them.
 		t.resetHorizons(partitions)
 		return err
 	}
@@ -349,12 +348,11 @@ func (d *DataLossTracker) RestoreSystemKeys(l DataLoss, repairOtherMetadata func
 	return err
 }
 
-// detectLostUnsyncedWrites marks all partitions as missing data if the previous run acknowledged writes before
-// syncing them and then crashed (rule: unsynced-lost). It also records on disk whether this run syncs
-// asynchronously.
+// detectLostUnsyncedWrites marks all partitions as missing data if the node crashed while using an asynchronous
+// sync policy (rule: unsynced-lost). It also saves whether this run uses such a policy.
 //
-// A checkpoint looks like a crashed directory, but is handled as an outdated copy instead. That preserves its
-// tombstone GC horizons, which a restore from several checkpoints needs in order not to resurrect deleted keys.
+// Checkpoints are exempt, although they also lack a clean shutdown. They must keep their tombstone GC horizons, or
+// a restore from several checkpoints could resurrect deleted keys.
 func (d *DataLossTracker) detectLostUnsyncedWrites() (err error) {
 	s := d.store
 	isAsync := s.cfg.Sync != lsm.SyncAlways

@@ -22,13 +22,14 @@ func (s *Store) SetAsideDir() string {
 	return dir
 }
 
-// CountUnpurgeable counts the owned partitions in which compactions cannot yet purge up to stamp. A partition waits
-// first for its tombstone GC horizon, and then for the archive's retention pin.
+// CountUnpurgeable counts this node's partitions that must still keep tombstones written up to stamp. awaitHorizon
+// counts those in which tombstone GC has not reached stamp. awaitArchive counts those that wait only for an upload
+// to the backup archive.
 func (h *Horizons) CountUnpurgeable(stamp uint64) (awaitHorizon, awaitArchive int) {
 	s := h.store
 	place := s.Place()
 	if place.Alone() && !s.JoinFence.hasData.Load() {
-		return 0, 0 // The horizons of an empty single node never advance.
+		return 0, 0 // Tombstone GC does not run on an empty single node, and there is nothing to purge.
 	}
 	incomplete := s.Damage.IncompletePartitions()
 	pin := s.Hold.PinnedPosition()

@@ -70,8 +70,8 @@ func HorizonDot(stamp uint64) vclock.Dot {
 // (Promised), and tombstones may be purged up to the GC horizon (Recorded).
 func (h *Horizons) ForPartition(p int) replica.Horizon {
 	t := h.currentTable()
-	// The GC horizon must never exceed the closed timestamp, up to which new writes are rejected. Load the horizon
-	// first, so that this holds even if both advance between the two loads.
+	// Load the GC horizon first. Otherwise a concurrent update could make it appear later than the timestamp up to
+	// which writes are rejected, which must never happen.
 	recorded := t.gcHorizons[p].Load()
 	return replica.Horizon{Promised: t.closed[p].Load(), Recorded: recorded}
 }
@@ -95,8 +95,8 @@ func (h *Horizons) AllHorizonsAsDots() []vclock.Dot {
 // AdvanceClosedTimestamp makes the partitions reject new writes at or below stamp. When it returns, all previously
 // accepted writes are durable, visible to snapshots and included in the checksums.
 //
-// actor is this node's current writer ID in version vectors. The caller uses it to prune the node's former IDs. It
-// is 0 if pruning is unsafe, because a former ID may have written above stamp.
+// It returns this node's current writer ID, which tells the caller that the node's older IDs can be pruned from
+// version vectors. It returns 0 instead if an older ID may have writes above stamp.
 func (h *Horizons) AdvanceClosedTimestamp(partitions ring.Set, stamp uint64) (actor uint64, err error) {
 	s := h.store
 	// Writes up to stamp are about to be rejected, so move the clock past it. Otherwise this node would reject its
@@ -169,11 +169,11 @@ func (h *Horizons) ResetHorizons(partitions ring.Set) error {
 	return h.saveLocked(partitions)
 }
 
-// RetiredWriterIDs identifies the writer IDs that will never write to partition p again, and so can be pruned from
-// version vectors.
+// RetiredWriterIDs returns the writer IDs that can be pruned from the version vectors of partition p, because they
+// will never write again.
 //
-// The IDs come from the last tombstone GC round. The result is nil if that round does not match the given epoch and
-// horizon, or if the next round has already begun.
+// Each round of tombstone GC determines these IDs anew. The result is nil unless the latest round has finished with
+// the given epoch and horizon.
 func (h *Horizons) RetiredWriterIDs(p int, epoch, horizon uint64) *replica.Ended {
 	e := h.currentTable().ended[p].Load()
 	ofThatRound := e != nil && e.epoch == epoch && e.Horizon == horizon
@@ -208,8 +208,8 @@ func (h *Horizons) checkRecordAge(p int, rec *lsm.Record, from replica.Source) r
 
 // horizonForToken returns the tombstone GC horizon of the token's partition.
 //
-// Every read calls it, and the load often misses the CPU cache. It therefore returns the raw timestamp: converting
-// it to a vclock.Dot takes a branch, which would have to wait for the load.
+// It returns a raw timestamp to keep reads fast. Converting it to a vclock.Dot would branch on a value that often
+// misses the CPU cache.
 func (h *Horizons) horizonForToken(token uint64) uint64 {
 	t := h.table.Load()
 	if t == nil {
@@ -232,9 +232,9 @@ func (h *Horizons) purgeableUpTo(token uint64) vclock.Dot {
 	if held := h.store.Hold.PinnedPosition(); held != nil && len(held.Horizons) == len(t.purgeable) {
 		stamp = min(stamp, held.Horizons[token>>t.shift])
 	}
-	// In a single-node cluster only writes advance the GC horizon, so an idle node would never purge expired
-	// values. Follow the wall clock instead while the node is idle. On a busy node, that could purge a recent
-	// record that a running call has read and still depends on.
+	// Let an idle single-node cluster purge by the wall clock. Its GC horizon advances only with writes, so expired
+	// values would otherwise stay forever. A busy node must not do this, because a running call may still depend on
+	// a recent record.
 	if idle := h.alone.idle.Load(); idle > stamp && h.store.Clock.Last() <= stamp {
 		stamp = idle
 	}

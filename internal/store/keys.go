@@ -59,11 +59,11 @@ type SystemKeys struct {
 		// rewritten.
 		records map[string]lsm.Record
 	}
-	// deferred holds the updates that could not be written at startup because the volume was full, or nil. The next
+	// deferred holds the updates that could not be written at startup because the disk was full, or nil. The next
 	// Set writes them.
 	//
-	// A node calls Set to save its clock's upper bound before it coordinates its first write, so that write cannot
-	// overtake these updates. For writes from other nodes, see Store.CheckAcceptsWrites.
+	// They reach the disk before any write that this node coordinates, because issuing the first timestamp calls
+	// Set. For writes from other nodes, see Store.CheckAcceptsWrites.
 	deferred atomic.Pointer[[]SystemKeyUpdate]
 	// flushing is held while Set writes the updates that were deferred on a full disk. Without it, a concurrent Set
 	// could write them a second time, over newer values.

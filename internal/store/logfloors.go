@@ -12,29 +12,34 @@ import (
 )
 
 const (
-	keyLogFloors = "archive/floors" // the saved floors, as JSON
-	keyLateWrite = "archive/late/"  // with a number appended: the marker of late writes of that magnitude
-	// maxLogFloors limits the saved floors. The oldest and the newest ones are kept.
+	keyLogFloors = "archive/floors" // the savedLogFloors, as JSON
+	keyLateWrite = "archive/late/"  // with n appended: a write arrived less than 2^n below LogFloors.threshold
+	// maxLogFloors limits the length of LogFloors.saved. At the limit, the second oldest entry is dropped.
 	maxLogFloors = 8
 )
 
-// A LogFloor states that every record that the node logged after a point of its archived log has a timestamp above
-// Stamp. If the log breaks off after that point, the node has to upload only such records.
+// A LogFloor is a lower bound on the timestamps of the records that may be missing from the backup archive. After a
+// crash, it lets the node upload only recent records instead of all its data.
+//
+// Stream and Through identify a position in the archived log. Every record written after that position has a
+// timestamp above Stamp.
 type LogFloor struct {
 	Stream  uint64
 	Through int64
 	Stamp   uint64
 }
 
-// LogFloors keeps a LogFloor for each recent log stream across crashes (rule: archive-gap). The GC horizons are
-// floors too, but they do not advance while an owner is down.
+// LogFloors saves lower bounds on the timestamps of unarchived records, so that a node knows what to upload after a
+// crash (rule: archive-gap). The tombstone GC horizons could serve as such bounds, but they stop advancing while an
+// owner is down.
 //
-// A floor is a recent timestamp, so a hint or a repair may bring a record below it. Such a late write carries a
-// marker in the same WAL batch. The marker's version is the current threshold, and its key holds the bit length of
-// the record's distance from that threshold. After a restart, the markers lower the floors that they contradict.
+// Hinted handoff or repair may later write a record that is older than a saved bound. The same WAL batch then also
+// writes a marker, from which Resume learns how far to lower the bound. The marker is a system key whose version is
+// the current threshold. Its name ends in the bit length of (threshold - the record's timestamp).
 type LogFloors struct {
 	store *Store
-	// threshold is the timestamp up to which writes are late. It never decreases, and no saved floor exceeds it.
+	// threshold is the timestamp up to which an incoming record counts as late. Late records are noted on disk, so
+	// that the upload after a crash includes them. threshold never decreases, and is at least every Stamp in saved.
 	threshold atomic.Uint64
 
 	saving run.Semaphore // guards saved
@@ -42,12 +47,14 @@ type LogFloors struct {
 }
 
 type savedLogFloors struct {
-	// Starts identifies the run that saved the floors. Any other run may have logged late writes without markers.
+	// Starts is the node's start count when Floors was saved. Only the very next start may use Floors, because a
+	// process in between may have written old records without tracking them.
 	Starts uint64
 	Floors []LogFloor
 }
 
-// Resume returns the floors that hold for the node's earlier runs, oldest first. Call it before the first write.
+// Resume loads the lower bounds on the timestamps of the records that were still unarchived when the node stopped.
+// It returns them oldest first, or nil if they cannot be trusted. Call it before the first write.
 func (l *LogFloors) Resume() []LogFloor {
 	s := l.store
 	l.saving.Lock()
@@ -58,7 +65,8 @@ func (l *LogFloors) Resume() []LogFloor {
 		return nil
 	}
 	l.saved = state.Floors
-	// If the floors cannot be saved for this run, the next run ignores them.
+	// Save the state again under the current start count. A failure is safe: the next start sees an outdated count
+	// and ignores the state.
 	_ = l.writeLocked()
 
 	floors := slices.Clone(l.saved)
@@ -77,15 +85,19 @@ func (l *LogFloors) Resume() []LogFloor {
 	return floors
 }
 
-// Raise makes later writes at or below stamp carry a marker, and waits until the observers have seen all earlier
-// writes. Calls must not overlap.
+// Raise prepares for saving stamp as a lower bound on the timestamps of unarchived records. From now on, any write
+// at or below stamp is noted on disk as an exception. Raise then waits until the archiver has seen all earlier
+// writes. It must not be called concurrently.
 func (l *LogFloors) Raise(stamp uint64) error {
 	l.threshold.Store(max(l.threshold.Load(), stamp))
 	return l.store.AwaitObservers()
 }
 
-// Save replaces the floor of a stream. Raise must have returned for the floor's timestamp before the floor's point in
-// the log. Save does nothing if data is missing or was lost since began, because recovery bypasses the log.
+// Save durably records a lower bound on the timestamps of unarchived records, replacing any earlier bound for
+// floor.Stream. The caller must call Raise(floor.Stamp) first, and only then choose the log position floor.Through.
+//
+// Save does nothing if the node is missing data, or has lost any since began was obtained. Recovered records bypass
+// the WAL, so they could violate the bound unnoticed.
 func (l *LogFloors) Save(floor LogFloor, began Generation) error {
 	s := l.store
 	l.saving.Lock()
@@ -103,7 +115,7 @@ func (l *LogFloors) Save(floor LogFloor, began Generation) error {
 	return l.writeLocked()
 }
 
-// forget durably removes all floors.
+// forget deletes every saved LogFloor from memory and disk.
 func (l *LogFloors) forget() error {
 	l.saving.Lock()
 	defer l.saving.Unlock()
@@ -119,7 +131,8 @@ func (l *LogFloors) writeLocked() error {
 	return l.store.Keys.Set(BytesKeyUpdate(keyLogFloors, text))
 }
 
-// appendMarkerIfLate appends a marker to a batch that has a record at or below the threshold. The caller must have
+// appendMarkerIfLate checks whether batch has a timestamp at or below threshold. If so, it appends a system record
+// that says how far below, so that the archive upload after a crash reaches back far enough. The caller must have
 // entered Store.barrier.
 func appendMarkerIfLate(batch []lsm.Record, threshold uint64) []lsm.Record {
 	lowest := threshold + 1

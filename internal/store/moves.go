@@ -100,8 +100,8 @@ func (m *PartitionMoves) stateForEpoch(old, place *Place) (st *moveState, gains 
 		if !defences.DropFirst {
 			st.leftover = nil
 		}
-		// Check whether the data directory was rolled back to an older copy. There are two signs: the node owns a
-		// partition that it never received, or it believed itself alone although other nodes had joined.
+		// Check whether the data directory was rolled back to an older copy. It was if the node owns a partition
+		// that it has no record of receiving, or has no record that other nodes joined it.
 		ownsUnreceived := place.Owned.Without(old.Owned).Without(before.received).Len() > 0 && defences.AwaitPulls
 		missedGrowth := old.hasMissedNodeJoins(place) && len(place.Ring.Owners(0)) > 1
 		if ownsUnreceived || missedGrowth {
@@ -184,8 +184,9 @@ func (m *PartitionMoves) DropLeftoverPartitions() error {
 	s.changing.Lock()
 	defer s.changing.Unlock()
 	if st.leftover.Overlaps(s.Place().Owned) {
-		// Some of the partitions were reassigned to this node during the deletion. Mark the node's data as
-		// incomplete, so that it is recovered from the other owners. The deletion has erased any earlier such mark.
+		// Some of the partitions were assigned back to this node while they were being deleted. Mark the data as
+		// missing, so that it is fetched from the other owners. This must follow the deletion, which clears such
+		// marks.
 		if err := s.tree.Doubt(0, LastToken, false); err != nil {
 			return errs.FromEngine(err)
 		}
@@ -215,13 +216,12 @@ func (pl *Place) tokenRanges(partitions ring.Set) iter.Seq2[uint64, uint64] {
 	}
 }
 
-// MarkPartitionsReceived records that the node has copied all data of some partitions from their old owners. The
-// copy also repairs any earlier data loss in the gained partitions. The call fails if data was lost during the
-// copy.
+// MarkPartitionsReceived records that some partitions have been copied completely from their old owners, and clears
+// any earlier data loss in the gained partitions. It fails if data was lost during the copy.
 //
-// horizons maps each copied partition to its old owners' tombstone GC horizon, which this node adopts. A horizon
-// asserts that all replicas hold the same writes up to it. It is capped at the start of the move, because a later
-// write may have reached only this node.
+// horizons maps each partition to its old owners' tombstone GC horizon. This node adopts the horizon, but only up
+// to the start of the move. Later writes may have reached only this node, so the replicas are not known to agree on
+// them.
 func (m *PartitionMoves) MarkPartitionsReceived(place *Place, horizons map[int]replica.Horizon, loss DataLoss, began Generation) error {
 	s := m.store
 	t := m.store.Horizons.currentTable()

@@ -8,8 +8,8 @@ import (
 	"example.com/kvstore/replica"
 )
 
-// maxSiblingCleanups limits the goroutines that clean up after Paxos no-op proposals, which can bring an
-// overwritten value back as a sibling. At the limit, further cleanups are skipped.
+// maxSiblingCleanups limits the goroutines that dropResurrectedSiblingsAsync runs at a time. At the limit, further
+// cleanups are skipped.
 const maxSiblingCleanups = 256
 
 // dropResurrectedSiblingsAsync keeps Paxos from resurrecting an overwritten value (rule: missed-seal).

@@ -64,8 +64,8 @@ func (c *LocalRecord) IsUncertainForRead(q *replica.Request) bool {
 // memory, which may be unmapped once the callback returns.
 func (s *Store) VisitInMemory(key []byte, use func(LocalRecord)) (used bool) {
 	token := lsm.Token(key)
-	// During the read, the partition may move away, Paxos promises may be discarded, and tombstones may be purged.
-	// Note the state of all three first, so that the record is interpreted against the state from before the read.
+	// Snapshot the state of partition moves, Paxos promises and tombstone GC before reading. Each may change during
+	// the read, and the record must be judged by the earlier state.
 	moves := s.Moves.state.Load()
 	drops := s.Ballots.PromiseSweepCount()
 	horizon := s.Horizons.horizonForToken(token)

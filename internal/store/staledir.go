@@ -75,12 +75,11 @@ func (s *Store) lastValidGCHorizons(damaged []lsm.Range) []uint64 {
 	return former.horizons
 }
 
-// LastValidGCHorizons returns the tombstone GC horizons that peers compare with their own to detect that their data
-// directory is outdated.
+// LastValidGCHorizons returns the tombstone GC horizons to send to peers, which use them to check whether their own
+// data is outdated.
 //
-// If this node's directory is itself outdated, recovery has reset the horizons, and the result holds the values
-// from before the reset. Otherwise an even more outdated peer would go undetected, and this node might recover from
-// it.
+// If this node's data is outdated too, its current horizons have been reset to 0. It then returns the earlier
+// values, so that a peer with even older data still notices and is not used for recovery.
 func (h *Horizons) LastValidGCHorizons() []vclock.Dot {
 	var horizons []vclock.Dot
 	for _, stamp := range h.store.lastValidGCHorizons(h.store.tree.Damaged()) {
@@ -117,9 +116,8 @@ func (s *Store) markDirectoryStale() error {
 		}
 	}
 	if len(added) != 1 {
-		// Exactly one new damaged range was expected: the mark for the outdated directory. A file may have been
-		// lost at the same moment, and its range would look the same. To be safe, treat all new ranges as real data
-		// loss.
+		// Marking the directory as outdated should have added exactly one damaged range. Any other range means that
+		// a file was lost at the same moment. The two kinds look alike, so treat them all as real data loss.
 		return nil
 	}
 	next.staleMarkers = append(s.loadStaleDirState().staleMarkers, added...)

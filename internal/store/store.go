@@ -79,7 +79,8 @@ type Store struct {
 	archiveObserver func(lsm.Record) // passes each write to the backup archive; may be nil
 
 	place atomic.Pointer[Place] // nil before the first epoch is known
-	// noSpaceAt is when the file system last reported no space although the engine saw free bytes.
+	// noSpaceAt is when a write last failed for lack of space although the disk reported free bytes, as when a
+	// quota is reached.
 	noSpaceAt atomic.Pointer[time.Time]
 	// walActiveAt is the start time, in Unix nanoseconds, of the client write that the WAL completed last. It is
 	// used to detect a hung disk under an asynchronous sync policy.

@@ -128,9 +128,9 @@ func (s *PartitionChecksums) ChecksumsUpTo(partitions ring.Set, stamp uint64) []
 	return all
 }
 
-// noteHorizonAdvanced drops the checksums below the partitions' new tombstone GC horizon, and marks the rest as
-// usable. Records that were never counted no longer matter, because anti-entropy has just copied them to all
-// replicas. The call does nothing if the epoch changed or data was lost during that anti-entropy.
+// noteHorizonAdvanced is called after anti-entropy has synchronized the partitions' replicas up to horizon. It
+// drops the checksums of older records, and marks the remaining checksums as valid for comparison. It does nothing
+// if the epoch changed or data was lost in the meantime.
 func (s *PartitionChecksums) noteHorizonAdvanced(partitions ring.Set, horizon uint64, began Generation) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

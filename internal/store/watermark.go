@@ -28,8 +28,9 @@ type passedDeadline struct {
 	keepUntil time.Time // when every clock will have passed the deadline, in monotonic time
 }
 
-// deadlinesNearRestart is the range of TTL deadlines within MaxClockOffset of this node's restart. The previous
-// process may already have reported such values as expired, after hearing from a member with a faster clock.
+// deadlinesNearRestart identifies the values whose TTL ends within MaxClockOffset of this node's restart. They may
+// look live by the local clock, although the node reported them as expired before the restart, following a peer's
+// faster clock.
 type deadlinesNearRestart struct {
 	minDeadline, maxDeadline int64     // in Unix milliseconds
 	maxStamp                 uint64    // Values with a higher timestamp were written after the restart.
@@ -92,8 +93,8 @@ func (w *ExpiryWatermark) noteRestart(ago time.Duration, maxStamp uint64) {
 	})
 }
 
-// MayHaveBeenLostInRestart reports whether the watermark may be too low because the node has just restarted. The
-// watermark is kept only in memory, and the local clock needs up to MaxClockOffset to pass the lost value.
+// MayHaveBeenLostInRestart reports whether the node restarted so recently that it may have forgotten which TTLs
+// have expired on peers with faster clocks. The local clock catches up within MaxClockOffset.
 func (w *ExpiryWatermark) MayHaveBeenLostInRestart() bool {
 	lost := w.lost.Load()
 	return lost != nil && run.Since(lost.keepUntil) <= 0

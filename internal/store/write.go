@@ -43,9 +43,8 @@ type Write struct {
 	// Precondition, if not nil, is called with each record's partition just before the write. If it returns false,
 	// the record is rejected with replica.Behind. It must not block.
 	Precondition func(p int) bool
-	// A very old record is normally rejected, because it could resurrect a deleted key. If CanReread is set,
-	// ApplyWrite returns Reread instead, so that the caller can check with the other owners. It applies only to a
-	// write of a single record.
+	// CanReread makes ApplyWrite return Reread for a record that is old enough to resurrect a deleted key, instead
+	// of rejecting it. The caller can then check with the other owners. It applies only to single-record writes.
 	CanReread bool
 	// CanWait is set if the caller can wait for a Paxos round that is in progress on the key. ApplyWrite then
 	// returns KeyLeased instead of disrupting the round.
@@ -174,12 +173,12 @@ func (s *Store) ApplyWrite(w *Write) WriteResult {
 	return Handled
 }
 
-// needsRetryTracking reports whether this node must remember if rec was ever the key's newest version. Readers may
-// have seen such a write, so a coordinator that retried it with a new timestamp would apply it twice
-// (rule: plain-once).
+// needsRetryTracking reports whether this node must remember that rec became readable here. The coordinator needs
+// that fact before it retries the write with a new timestamp: if a reader has seen the write, a retry would apply
+// it twice (rule: plain-once).
 //
-// Tracking is needed for last-writer-wins and Paxos writes, even those that arrive by repair, as long as the
-// client's call may still be running.
+// This applies to last-writer-wins and Paxos writes, including copies from repair, until the client's call has
+// timed out.
 func (s *Store) needsRetryTracking(w *Write, rec *lsm.Record) bool {
 	if rec.Kind == lsm.Causal && !rec.Max.Strong() {
 		return false
@@ -214,8 +213,8 @@ func (s *Store) CheckAcceptsWrites() replica.Status {
 	s.Clock.MarkInUse()
 	asyncNotRecorded := s.Damage.asyncSync && s.Keys.deferred.Load() != nil
 	if asyncNotRecorded && !s.Place().Alone() {
-		// A node that acknowledges writes before syncing them must first save a marker, so that after a crash it
-		// knows that it may have lost some. The disk has been too full to save that marker.
+		// Reject writes until the full disk has room for the flag that says that this node syncs asynchronously.
+		// Without that flag, the node would not know after a crash that it may have lost acknowledged writes.
 		return replica.NoSpace
 	}
 	admitted := s.JoinFence.admitWrite()
@@ -331,11 +330,11 @@ func (s *Store) readRepairAnswer(token uint64, d, newer vclock.Dot) replica.Many
 	return replica.ManyAnswer{Dot: s.Ballots.newerWriteToReportToReader(token, d, newer)}
 }
 
-// RejectionForForgottenPromises returns the reply to a read repair of write d from a node that has lost track of
-// its Paxos promises, as in a restart. The node rejects the repair because it cannot rule out a conflict.
+// RejectionForForgottenPromises returns the reply that rejects a read repair of write d because it may conflict
+// with a Paxos promise that this node has forgotten, for example in a restart.
 //
-// The reply names d itself as the conflicting write. A read limited to one data centre uses that to recognize and
-// ignore the rejection.
+// Unlike other rejections, the reply names d itself as the conflicting write. Reads limited to one data centre
+// ignore rejections of this form.
 func RejectionForForgottenPromises(d vclock.Dot) replica.ManyAnswer {
 	return replica.ManyAnswer{Status: replica.Superseded, Dot: d}
 }

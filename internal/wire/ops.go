@@ -66,8 +66,8 @@ var operations = [256]struct {
 	traits uint8
 }{
 	AwaitLayout: {"layout", access.Status, 0},
-	// The next four operations only continue a multi-step call or manage watches. They need no permission, because
-	// each such call or watch is authorized separately.
+	// The next four operations need no permission of their own. They act on multi-step calls and watches, which are
+	// authorized when they begin.
 	Next:      {"next", access.Open, 0},
 	Stop:      {"stop", access.Open, 0},
 	Subscribe: {"subscribe", access.Open, 0},
@@ -147,8 +147,11 @@ type Layout struct {
 	Ready, Degraded    bool
 	// Watches is true if the node supports Subscribe. Version 0.2.0 does not.
 	Watches bool
-	// Bundles is true if the client may combine separate calls into one request. That requires strict Quorum
-	// default levels, last-write-wins conflict resolution, and a client with access to all keys.
+	// Bundles is true if the client may combine separate calls into one request. That requires all of the
+	// following:
+	//   - The default consistency levels are Quorum, and not sloppy.
+	//   - Conflicts are resolved by last-write-wins.
+	//   - The client may access all keys.
 	Bundles bool
 	Epoch   uint64
 	// Clock identifies this run of the node's process, and is never 0. Clients send it with each write deadline,

@@ -23,8 +23,8 @@ type InstanceStatus struct {
 	// HeldBack is set if this new instance reports itself as not ready to its platform, such as Kubernetes, because
 	// a data owner is unreachable.
 	HeldBack bool `json:",omitempty"`
-	// Patient is set while a stopping instance has enough of its grace period left to postpone handing over its
-	// data. The handover is unnecessary if all the other instances turn out to be stopping too.
+	// Patient is set if this instance is shutting down, but still has time to wait before it hands over its data.
+	// Waiting avoids a needless handover when the whole cluster is shutting down.
 	Patient bool `json:",omitempty"`
 }
 

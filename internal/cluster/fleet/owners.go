@@ -32,8 +32,8 @@ func (p *rolePlanner) chooseOwners(centreMembers []int) {
 			owners++
 			ownerBytes = max(ownerBytes, p.members[i].UsedBytes)
 		}
-		// Count the members that are already meant to own data. An operator may have added more than the policy
-		// asks for, and they remain owners until the policy's owner count changes.
+		// Count the members that are already assigned data, so that extra owners added by an operator are kept.
+		// They are dropped only when the policy's number of owners changes.
 		if p.next[i].Goal.Weight > 0 && !p.next[i].Leaving && p.policy.Owners == p.Policy.Owners {
 			wanted++
 		}
@@ -41,9 +41,9 @@ func (p *rolePlanner) chooseOwners(centreMembers []int) {
 	replicas := cmp.Or(p.GoalN, p.Ring.N())
 	minOwners := max(p.policy.Owners, replicas)
 	ranks := map[int]ownerRank{}
-	// kept is the number of owners below which even stopping or unreachable owners retain their data. It is
-	// normally the replication factor. If no member is healthy, it is the configured number of owners, because
-	// moving data between stopping members gains nothing.
+	// kept is the minimum number of owners, even if stopping or unreachable members are needed to reach it. It is
+	// normally the replication factor. If no member is healthy, moving data gains nothing, so it is the full
+	// configured number.
 	kept := minOwners
 	for _, i := range centreMembers {
 		ranks[i] = p.rankMember(i, ownerBytes)
@@ -87,8 +87,8 @@ func (p *rolePlanner) chooseOwners(centreMembers []int) {
 	}
 }
 
-// pickBestRanked picks owners from the candidates, best rank first. slots gives, for each rank, the total number of
-// owners at which members of that rank are no longer picked.
+// pickBestRanked picks owners from the candidates, best rank first. A candidate of rank r is picked only while
+// there are fewer than slots[r] owners in total.
 func (p *rolePlanner) pickBestRanked(candidates []int, ranks map[int]ownerRank, slots [rankIneligible + 1]int) (chosen []int) {
 	inZone := map[string]int{}
 	rest := slices.DeleteFunc(slices.Clone(candidates), func(i int) bool { return p.next[i].Leaving })

@@ -34,12 +34,11 @@ func (q *HandoverQueue) ObserveEpoch(now time.Time, e *topology.Epoch) {
 	q.stops = stops
 }
 
-// ShouldRestartMove reports whether to restart the current partition move to include owners that have begun to shut
-// down since it started. Without a restart, those owners must wait for the next move.
+// ShouldRestartMove reports whether to restart the running data transfer so that it also covers owners that began
+// to shut down after it started. Otherwise they must wait for the next transfer.
 //
-// A restart makes the owners in the current move lose the time that they have already waited. It pays off if that
-// time is shorter than the rest of the move. A move is assumed to take half the shutdown grace period, since a
-// faster move finishes in time either way.
+// A restart is worthwhile if it wastes less time than the running transfer still needs. A transfer is assumed to
+// take half the shutdown grace period. If it is faster, both choices finish in time.
 func (q *HandoverQueue) ShouldRestartMove(now time.Time, e *topology.Epoch, grace time.Duration) bool {
 	if e.Move == nil {
 		return false

@@ -10,14 +10,14 @@ import (
 	"example.com/kvstore/topology"
 )
 
-// urgentReplaceAfter is how long an owner may be unreachable before it is replaced in an urgent case: its disk is
-// known to be gone, or another instance is waiting to stop or become ready. It is longer than a reconnect takes,
-// but leaves most of a shutdown grace period. Other cases use Policy.ReplaceAfter.
+// urgentReplaceAfter is used instead of Policy.ReplaceAfter when an unreachable owner must be replaced quickly: its
+// disk is known to be gone, or another instance is waiting to stop or become ready. It is long enough for a
+// reconnect, and much shorter than a shutdown grace period.
 const urgentReplaceAfter = 3 * time.Second
 
-// successorTimeout is how long a standby that is taking over an owner's data may be unreachable by a majority
-// before another standby is chosen. One missed poll is not enough: busy machines miss polls, and the owner's
-// shutdown grace period may be too short to start over.
+// successorTimeout is how long to wait for an unreachable standby that is taking over an owner's data, before
+// choosing another. It tolerates a missed poll, because the stopping owner may not have time to copy its data
+// again.
 const successorTimeout = time.Second
 
 // A rolePlanner holds the inputs and the partial result of one PlanRoles call.
@@ -46,8 +46,8 @@ func PlanRoles(e *topology.Epoch, members []Member, canSpare func(ids []string) 
 		}
 		return next, nil, err
 	}
-	// Turning off automatic role assignment promotes the running standbys to owners, once. An unreachable or
-	// stopping standby would miss that promotion, so keep the old policy while there is one.
+	// Postpone turning off automatic role assignment while a standby is unreachable or stopping. Standbys become
+	// owners only at the moment when it is turned off, so that standby would never get data.
 	if s.policy.Owners == 0 && s.anyMember(func(i int) bool { return !s.isOwner(i) && (!members[i].Answered || members[i].Stop != 0) }) {
 		s.policy = e.Policy
 	}
@@ -99,12 +99,11 @@ func (p *rolePlanner) recordShutdownStates() {
 	}
 }
 
-// reinstateReturnedOwners takes back owners that were automatically declared lost but are running again. Their data
-// may be needed to replace another owner. Owners that an operator removed keep a nonzero Goal.Weight, and are never
-// taken back.
+// reinstateReturnedOwners restores the role of owners that were declared lost but are running again, because their
+// data may still be needed. It skips owners that an operator removed, which have a nonzero Goal.Weight.
 //
-// Taking an owner back cancels any partition move in progress. It therefore waits for the move to end, unless
-// another unreachable owner blocks the move anyway.
+// Restoring an owner cancels any running partition move. It is therefore postponed until the move ends, unless the
+// move is already stuck on an unreachable owner.
 func (p *rolePlanner) reinstateReturnedOwners() {
 	blocked := p.anyMember(func(i int) bool {
 		return p.isOwner(i) && !p.next[i].Lost && p.isUnreachableByMajority(i, urgentReplaceAfter)
@@ -197,8 +196,8 @@ func (p *rolePlanner) checkReplaceable(i int) error {
 		}
 	}
 	owner := p.Members[i]
-	// An owner's replacement should come from the same zone, so normally wait until a member there is ready. A
-	// member that is still starting cannot take over yet, and the data would go to another zone.
+	// Prefer to wait until a member in the lost owner's zone is ready to take over. Replacing the owner sooner
+	// would move its data to another zone.
 	answersInZone := func(j int) bool {
 		return p.members[j].Ready && p.Members[j].Zone == owner.Zone && p.Members[j].DataCenter == owner.DataCenter
 	}

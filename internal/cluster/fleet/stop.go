@@ -90,12 +90,11 @@ func AreMostEphemeralOwnersStopping(e *topology.Epoch) bool {
 	return e.Policy.Owners > 0 && !e.Policy.Persistent && stopping > all/2
 }
 
-// ShouldAbandonPartitionMove reports whether the cluster is about to be lost even if the current partition move
-// finishes. That is the case if all owners are stopping and will lose their disks, and too few nodes are taking
-// over to form a majority.
+// ShouldAbandonPartitionMove reports whether the running partition move cannot save the cluster: all owners are
+// about to stop and lose their disks, and their successors are too few to form a majority.
 //
-// The cluster must then be restored from its archive. If the move finished, the few new owners could not serve, and
-// their presence would keep new nodes from starting the restore.
+// It is then better to let new nodes restore the cluster from its archive. They would not do so while those few
+// successors own data.
 func ShouldAbandonPartitionMove(e *topology.Epoch) bool {
 	stopping, all := countStopping(e, func(i int) bool { return e.Members[i].Weight > 0 })
 	stoppingAfter, allAfter := countStopping(e, func(i int) bool { return e.Target().Nodes()[i].Weight > 0 })

@@ -21,9 +21,9 @@ import (
 // a new bound about this often. After a crash, the node waits at most this long for the time to pass the bound.
 const ceilingAhead = 2 * time.Second
 
-// These constants keep a slow disk from stalling writes, which must wait if the clock reaches its saved upper
-// bound. The bound is set far enough ahead to last for ceilingAheadSyncs disk syncs, but at most maxCeilingAhead.
-// It is renewed at half time, which allows for a sync that takes twice as long as usual.
+// Writes stall if the clock reaches the upper bound on timestamps that it has saved on disk. On a slow disk, the
+// bound is therefore set further ahead: by the duration of ceilingAheadSyncs syncs, up to maxCeilingAhead. A new
+// bound is saved when half of that time is left, which is enough even if the sync takes twice as long as usual.
 const (
 	ceilingAheadSyncs = 4
 	maxCeilingAhead   = 30 * time.Second
@@ -49,7 +49,8 @@ type Clock struct {
 	life     *run.Lifecycle
 	save     func(Ceiling) error
 	syncTime *pace.SyncLatency // measures how long it takes to sync a Ceiling to disk
-	// lastDiskWait lets the report of slow calls name the disk.
+	// lastDiskWait is the latest period in which Next was blocked by a disk write. It is used to explain why a call
+	// was slow.
 	lastDiskWait atomic.Pointer[diskWait]
 	stamps       *vclock.Clock
 	shared       atomic.Pointer[SharedTime] // the time according to most members, or nil until it is known
@@ -153,8 +154,8 @@ func (c *Clock) StampFromNow(d time.Duration) uint64 { return vclock.NewStamp(c.
 // StampAheadOfWallClock returns the timestamp for the wall time plus lead. If the wall clock seems wrong, it falls
 // back to StampFromNow.
 //
-// Use it to compute a timestamp to advance the clock to. Just after startup, StampFromNow counts from the last
-// timestamp, so repeated advances would add up.
+// Prefer it to StampFromNow when advancing the clock. Just after startup, StampFromNow adds to the last timestamp,
+// so each advance would push the clock further ahead.
 func (c *Clock) StampAheadOfWallClock(lead time.Duration) uint64 {
 	if wall := c.life.Clock(); c.Time().Sub(wall).Abs() <= c.life.MaxClockOffset {
 		return vclock.NewStamp(wall.Add(lead))
@@ -172,9 +173,8 @@ func (c *Clock) SkewAfterCrash() time.Duration {
 	return 0
 }
 
-// PreviousRunEnd returns an upper bound on the time at which this node's previous process exited. It is normally
-// the clock's saved upper bound. Just after a crash, that bound is still in the future, and the current time is
-// returned instead.
+// PreviousRunEnd returns the latest time at which this node's previous process can have exited. That is the upper
+// bound on timestamps that the process saved. If a crash has left that bound in the future, it is the current time.
 func (c *Clock) PreviousRunEnd() (timestamp uint64) {
 	if lead := c.SkewAfterCrash(); lead > 0 {
 		return stampAfter(c.oldCeiling, -lead)
@@ -301,7 +301,8 @@ func (c *Clock) Next(ctx context.Context, lowerBound uint64, deadline time.Time)
 // A diskWait is a period in which Next was blocked by the disk.
 type diskWait struct{ from, to time.Time }
 
-// DiskWaitSince returns how much of the latest period in which Next waited for the disk lies after the given time.
+// DiskWaitSince returns how long Next has been blocked by the disk since the given time. Only the most recent wait
+// is counted.
 func (c *Clock) DiskWaitSince(began time.Time) time.Duration {
 	w := c.lastDiskWait.Load()
 	if w == nil || w.to.Before(began) {
@@ -433,8 +434,8 @@ func (c *Clock) Close() error {
 
 // saveCeilingLocked makes ceiling durable and then allows timestamps up to it. c.saving must be held.
 func (c *Clock) saveCeilingLocked(ceiling Ceiling) error {
-	// Peers are told that this clock will never restart below durableStamp. The ceiling is unsuitable for that
-	// promise, because Close lowers it again. Use the last timestamp that the clock has really reached.
+	// Compute the timestamp that peers use to detect a rollback of this node's disk. The clock must never restart
+	// below it. ceiling.Stamp would not do, because Close lowers the saved ceiling again.
 	reached := min(c.Last(), ceiling.Stamp)
 	if err := c.save(ceiling); err != nil {
 		return errs.FromEngine(err)

@@ -27,9 +27,9 @@ const (
 	// If the cluster's timestamps are ahead of the wall clock, they advance more slowly by the fraction
 	// 1/slewDivisor until the wall clock has caught up.
 	slewDivisor = 8
-	// restartSlack is extra clock skew, beyond MaxClockOffset, that is tolerated while the cluster's timestamps run
-	// ahead of the wall clock. It is needed after a full cluster restart, when each member can only estimate the
-	// cluster-wide time from its own last timestamp.
+	// restartSlack is the clock skew that is tolerated on top of MaxClockOffset while timestamps run ahead of the
+	// wall clock. If the whole cluster restarts in that state, each member resumes from its own last timestamp, and
+	// those may be seconds apart.
 	restartSlack = 10 * time.Second
 )
 

@@ -49,8 +49,8 @@ type Metadata struct {
 	Numbering string   `json:"numbering,omitempty"`
 	ClusterID string   `json:"cluster_id"`
 	Members   []string `json:"members"`
-	// Ready is set if the node had confirmed with a majority that its data directory was not stale. A majority of
-	// its own data centre is enough if its default consistency levels use only that centre.
+	// Ready is set if a majority had confirmed that the node's data was up to date. If the node defaults to local
+	// consistency levels, a majority of its own data centre suffices.
 	Ready   bool `json:"ready"`
 	Lacking int  `json:"lacking"`
 }

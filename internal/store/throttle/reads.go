@@ -10,14 +10,14 @@ import (
 	"example.com/kvstore/internal/base/run"
 )
 
-// rapidGrowth is the factor by which the number of reads in flight may grow during one slow read. If it grows more,
-// the ReadQueue caps it at once, without waiting for further latency measurements.
+// rapidGrowth detects a sudden pile-up of disk reads. If the number of reads in flight grows by more than this
+// factor during one slow read, the ReadQueue limits concurrency immediately.
 const rapidGrowth = 3
 
 const (
 	// averagedReads is roughly the number of reads over which their latency is averaged.
 	averagedReads = 64
-	// readDelayLifetime is how long after the last read that average stays valid.
+	// readDelayLifetime is how long the average read latency stays valid after the last read.
 	readDelayLifetime = time.Second
 )
 
@@ -111,7 +111,8 @@ func (q *ReadQueue) Leave(t ReadPermit) {
 	q.admitLocked(now)
 }
 
-// delay returns the recent latency of reads. If they are stalled, it returns the time since one last finished.
+// delay returns the recent latency of disk reads. If the disk is stalled, it returns the time since a read last
+// finished.
 func (q *ReadQueue) delay(now time.Time) time.Duration {
 	mean := time.Duration(q.meanLatency.Load())
 	sinceProgress := now.Sub(time.Unix(0, q.lastProgressAt.Load()))

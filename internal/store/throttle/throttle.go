@@ -21,8 +21,8 @@ const (
 	busyReadsPerSecond = 100
 	// rateWindow is the minimum interval over which read and write rates are measured.
 	rateWindow = 250 * time.Millisecond
-	// minDelayForTracking is the WAL latency above which the Throttle tracks the records that await a sync, so that
-	// read repair does not write them again. At lower latencies, few reads encounter such a record.
+	// minDelayForTracking is the WAL latency above which the Throttle remembers the records that await a sync. That
+	// keeps read repair from writing them a second time. With a faster WAL, such duplicates are too rare to matter.
 	minDelayForTracking = 20 * time.Millisecond
 )
 
