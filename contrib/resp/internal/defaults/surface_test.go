@@ -30,12 +30,14 @@ var outsideTable = map[string]string{
 		DB.Services DB.SetGrants DB.Settings DB.Shutdown DB.Status DB.SwapIntent DB.Time DB.Upgrade
 		Client.AbortChange Client.Change Client.Close Client.Metrics Client.Node Client.Plan Client.Ready Client.Remove Client.Ring
 		Client.Status Client.Upgrade
+		DB.HotKeys DB.SlowCalls Client.HotKeys Client.SlowCalls
 		Node.AwaitSafeToStop Node.Change Node.ForceRecoverWithDataLoss Node.ID Node.Leave Node.Status
 		Group.Key Lock.Context Lock.Lost Lock.Token Mirror.Age Mirror.Close Mirror.Err
 		GET:/openapi.json
 		ASKING AUTH CLIENT CLUSTER COMMAND CONFIG DISCARD ECHO HELLO INFO PING QUIT READONLY READWRITE SCRIPT SELECT TIME UNWATCH`,
 	"it works on the replicas, of which the manual promises no order": `
 		DB.Backup DB.BackupIncremental DB.Checkpoint DB.EstimatedKeys DB.Explain DB.PruneBackups DB.Repair Client.Explain
+		DB.Compact DB.Usage Client.Compact Client.Usage
 		Node.Backup Node.BackupIncremental Node.Checkpoint Node.PruneBackups Node.Repair RepairWith`,
 	"it gives up promises of the default levels, or only repeats them": `
 		Default One Quorum All AtLeast LocalOne LocalQuorum EachQuorum ParseConsistency Consistency Sloppy sloppy`,
