@@ -148,7 +148,7 @@ func (k *watchedKey) checkFreshness(asOf, eventTime time.Duration) string {
 			continue
 		}
 		missesValue := k.live && k.version.Less(o.Version) && (o.Kind == Put || o.Found)
-		missesDelete := k.live && o.Kind == Delete && precedes(k.put, o)
+		missesDelete := k.live && o.Kind == Delete && definitelyPrecedes(k.put, o)
 		if missesValue || missesDelete {
 			return fmt.Sprintf("has %q as of %v, in spite of %v", k.put.Value, asOf, o)
 		}
@@ -168,16 +168,18 @@ func (k *watchedKey) checkFreshness(asOf, eventTime time.Duration) string {
 // mayHaveBeenAbsent reports whether the key may have had no value at some time between put and eventTime.
 func (k *watchedKey) mayHaveBeenAbsent(put *Op, eventTime time.Duration) bool {
 	return slices.ContainsFunc(k.ops, func(o *Op) bool {
-		if o.Kind == Get || o.Start > eventTime || precedes(o, put) {
+		if o.Kind == Get || o.Start > eventTime || definitelyPrecedes(o, put) {
 			return false
 		}
 		expires := o.Start + o.TTL - o.Skew - time.Millisecond
 		renews := func(next *Op) bool {
-			return next.Kind == Put && next.Outcome == Applied && precedes(o, next) && next.End < expires
+			return next.Kind == Put && next.Outcome == Applied && definitelyPrecedes(o, next) && next.End < expires
 		}
 		return o.Kind == Delete || (o.TTL > 0 && expires <= eventTime && !slices.ContainsFunc(k.ops, renews))
 	})
 }
 
-// precedes reports whether one write is certain to be ordered before another.
-func precedes(a, b *Op) bool { return a.Outcome == Applied && a.Strict && b.Strict && a.End < b.Start }
+// definitelyPrecedes reports whether one write is certain to be ordered before another.
+func definitelyPrecedes(a, b *Op) bool {
+	return a.Outcome == Applied && a.Strict && b.Strict && a.End < b.Start
+}

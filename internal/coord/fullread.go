@@ -143,8 +143,8 @@ func requireAllLiveTargets(need replica.Need, targets []cluster.Target) replica.
 	return replica.Need{Groups: append(groups, replica.Group{Of: up, Count: bits.OnesCount64(up)})}
 }
 
-// includesRecord reports whether merging record into set would leave set unchanged.
-func includesRecord(set vclock.Set, record replica.Record) bool {
+// setSubsumesRecord reports whether merging record into set would leave set unchanged.
+func setSubsumesRecord(set vclock.Set, record replica.Record) bool {
 	other, err := record.Set()
 	return err == nil && vclock.Join(set, other).Equal(set)
 }

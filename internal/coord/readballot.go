@@ -37,7 +37,7 @@ func (c *Coordinator) finishReadWithPaxos(
 			switch {
 			case level == Strong:
 				return answerWithoutWriting(f.Set, now, nil), nil
-			case call.waitsForAll && !includesRecord(f.Set, record):
+			case call.waitsForAll && !setSubsumesRecord(f.Set, record):
 				// The Paxos prepare did not find the record that the read saw, so the owner that holds it must have
 				// gone down.
 				return callDecision{}, call.failure.ErrorWithCause(errs.Unavailable)

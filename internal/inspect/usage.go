@@ -70,9 +70,9 @@ func (s *usageSurvey) run(q usage.Query) {
 	s.part.Scope = s.scope()
 }
 
-// canCount reports whether member i can count the keys of partition p: no request to the member has failed, and it
-// has lost none of p's data.
-func (s *usageSurvey) canCount(i int32, p int) bool {
+// canMemberCountPartition reports whether member i can count the keys of partition p: no request to the member has
+// failed, and it has lost none of p's data.
+func (s *usageSurvey) canMemberCountPartition(i int32, p int) bool {
 	return s.failed[i] == nil && !s.members[i].IncompletePartitions().Has(p)
 }
 
@@ -99,7 +99,7 @@ func (s *usageSurvey) chooseOwner(p, preferred int) int {
 		if s.isUpToDate(i, p) {
 			rank += 4
 		}
-		if s.canCount(i, p) && rank > bestRank {
+		if s.canMemberCountPartition(i, p) && rank > bestRank {
 			best = int(i)
 			bestRank = rank
 		}

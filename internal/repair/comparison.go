@@ -249,7 +249,7 @@ func (c *replicaComparison) hashLocalRecords(ctx context.Context) (s recordDiges
 		}
 		last = rec.Token
 		r := replica.KeyRecord{Key: rec.Key, Record: store.ToReplicaRecord(rec)}
-		if !c.includesRecord(&rec, &r.Record) {
+		if !c.belongsInMerkleTree(&rec, &r.Record) {
 			continue
 		}
 		if r.Causal && !horizon.IsZero() {
@@ -267,9 +267,9 @@ func (c *replicaComparison) hashLocalRecords(ctx context.Context) (s recordDiges
 	return s, read, nil
 }
 
-// includesRecord reports whether a scanned record belongs in the Merkle tree. rec and r are the same record, in its
-// storage and replication forms.
-func (c *replicaComparison) includesRecord(rec *lsm.Record, r *replica.Record) bool {
+// belongsInMerkleTree reports whether a scanned record belongs in the Merkle tree. rec and r are the same record, in
+// its storage and replication forms.
+func (c *replicaComparison) belongsInMerkleTree(rec *lsm.Record, r *replica.Record) bool {
 	p := c.view.Ring.Partition(rec.Token)
 	if !c.partitions.Has(p) {
 		return false

@@ -144,16 +144,16 @@ func (l *longPollLink) run() {
 			continue
 		}
 		retry = 0
-		pause = l.pauseAfterReply(&out.LinkReply, pause)
+		pause = l.delayBeforeNextPoll(&out.LinkReply, pause)
 		if pause > 0 {
 			_, _ = run.Wait(h.life.Context(), run.Now().Add(pause), l.wakeup) // A new watcher interrupts the pause.
 		}
 	}
 }
 
-// pauseAfterReply returns how long to wait before the next request, so that one reply covers many changes.
+// delayBeforeNextPoll returns how long to wait before the next request, so that one reply covers many changes.
 // lastPause is the previous result.
-func (l *longPollLink) pauseAfterReply(p *wire.LinkReply, lastPause time.Duration) time.Duration {
+func (l *longPollLink) delayBeforeNextPoll(p *wire.LinkReply, lastPause time.Duration) time.Duration {
 	switch {
 	case len(p.Reports) == 0 || p.More:
 		return 0

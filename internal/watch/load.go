@@ -134,7 +134,7 @@ func (l *initialLoad) scanPartitions() error {
 		return err
 	}
 	defer h.loading.Unlock()
-	l.markDequeued()
+	l.markOwnerScansDequeued()
 	if l.shouldAbandon() {
 		return errs.Stale
 	}
@@ -153,7 +153,7 @@ func (l *initialLoad) scanPartitions() error {
 	return nil
 }
 
-func (l *initialLoad) markDequeued() {
+func (l *initialLoad) markOwnerScansDequeued() {
 	h := l.cache.hub
 	h.mu.Lock()
 	defer h.mu.Unlock()

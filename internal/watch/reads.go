@@ -208,7 +208,7 @@ func (wc *watchCache) applyReadResultLocked(e *entry, r ReadResult) (changed boo
 	}
 	s, expires := stateFromRead(e.key, r)
 	if s.Hash == 0 {
-		s.Deadline = expiredAt(old, r)
+		s.Deadline = expiryTimeOfRemovedValue(old, r)
 	}
 	e.state.Store(s)
 	expiresFirst := wc.hub.mu.expiring.schedule(wc, e, expires)
@@ -248,10 +248,10 @@ func stateFromRead(key string, r ReadResult) (s *State[ReadResult], expires int6
 	return s, expires
 }
 
-// expiredAt tells expiry from deletion for a key that has lost its value. It returns the expiry time, or 0 if a
-// client deleted the key. It needs the key's old state, because the expired value may already have been replaced by
-// a tombstone or purged.
-func expiredAt(old *State[ReadResult], r ReadResult) int64 {
+// expiryTimeOfRemovedValue tells expiry from deletion for a key that has lost its value. It returns the expiry time,
+// or 0 if a client deleted the key. It needs the key's old state, because the expired value may already have been
+// replaced by a tombstone or purged.
+func expiryTimeOfRemovedValue(old *State[ReadResult], r ReadResult) int64 {
 	set, _ := r.Record.Set()
 	gone := r.At
 	if len(set.Siblings) > 0 {

@@ -58,8 +58,9 @@ type trafficBudget struct {
 	at    time.Time
 }
 
-// charge adds traffic, and returns how long the job must pause to stay within the given bytes per second.
-func (b *trafficBudget) charge(now time.Time, bytes int64, bytesPerSecond float64) time.Duration {
+// chargeAndComputePause adds traffic, and returns how long the job must pause to stay within the given bytes per
+// second.
+func (b *trafficBudget) chargeAndComputePause(now time.Time, bytes int64, bytesPerSecond float64) time.Duration {
 	b.bytes = max(b.bytes-now.Sub(b.at).Seconds()*bytesPerSecond, 0) + float64(bytes)
 	b.at = now
 	return time.Duration(max(b.bytes-housekeepingBurstBytes, 0) / bytesPerSecond * float64(time.Second)).Round(time.Millisecond)
@@ -98,7 +99,7 @@ func (m *maintenanceWorker) newHousekeepingPacer(ctx context.Context) func() err
 			if err := pause(pace.Routine); err != nil || !a.store.Throttle.IsBusy() {
 				return err
 			}
-			wait := m.budget.charge(run.Now(), traffic, rate)
+			wait := m.budget.chargeAndComputePause(run.Now(), traffic, rate)
 			if wait == 0 {
 				return nil
 			}

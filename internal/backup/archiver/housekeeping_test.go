@@ -25,7 +25,7 @@ func TestLogRateFollowsSteadyLoadButNotBursts(t *testing.T) {
 func TestTrafficBudgetLimitsTheRateAfterABurst(t *testing.T) {
 	var budget trafficBudget
 	now := time.Unix(1, 0)
-	require.Zero(t, budget.charge(now, housekeepingBurstBytes, 1000))
-	require.Equal(t, 2*time.Second, budget.charge(now, 2000, 1000))
-	require.Zero(t, budget.charge(now.Add(2*time.Second), 0, 1000))
+	require.Zero(t, budget.chargeAndComputePause(now, housekeepingBurstBytes, 1000))
+	require.Equal(t, 2*time.Second, budget.chargeAndComputePause(now, 2000, 1000))
+	require.Zero(t, budget.chargeAndComputePause(now.Add(2*time.Second), 0, 1000))
 }

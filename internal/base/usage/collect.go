@@ -91,5 +91,5 @@ func fillReport(u *report.Usage, c Counts) {
 		u.Largest = append(u.Largest, g.NamedSize)
 	}
 	u.Largest = append(keepLargest(u.Largest), c.Keys...)
-	slices.SortFunc(u.Largest, largestFirst)
+	slices.SortFunc(u.Largest, compareLargestFirst)
 }

@@ -128,7 +128,7 @@ func (t *Tally) trimPrefixes() []report.PrefixSize {
 	return rows
 }
 
-func largestFirst(a, b report.NamedSize) int {
+func compareLargestFirst(a, b report.NamedSize) int {
 	if a.Bytes != b.Bytes {
 		return cmp.Compare(b.Bytes, a.Bytes)
 	}
@@ -148,7 +148,7 @@ func (t *Tally) addKey(key report.NamedSize) {
 }
 
 func keepLargest(rows []report.NamedSize) []report.NamedSize {
-	slices.SortFunc(rows, largestFirst)
+	slices.SortFunc(rows, compareLargestFirst)
 	return rows[:min(len(rows), maxLargest)]
 }
 
@@ -188,7 +188,7 @@ func (t *Tally) trimGroups(limit int) {
 		}
 	}
 	if last := len(merged) - 1; last > limit+1 {
-		slices.SortFunc(merged[1:last], func(a, b Group) int { return largestFirst(a.NamedSize, b.NamedSize) })
+		slices.SortFunc(merged[1:last], func(a, b Group) int { return compareLargestFirst(a.NamedSize, b.NamedSize) })
 		merged = slices.Delete(merged, limit+1, last)
 	}
 	t.groups = merged

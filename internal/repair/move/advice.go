@@ -53,10 +53,10 @@ func (m *Mover) OperatorAdvice(ctx context.Context, v *cluster.View, health []Me
 			advice = m.explainWhyOwnerNotReplaced(ctx, v)
 		}
 		return cmp.Or(s.withLinkOutageWarning(advice),
-			s.warnOfUnnamedDataCentre(), s.warnOfMisspeltDataCentre(), s.warnOfUndersizedDataCentres())
+			s.unnamedDataCentreWarning(), s.misspeltDataCentreWarning(), s.undersizedDataCentresWarning())
 	}
-	return cmp.Or(s.withLinkOutageWarning(s.adviseRemoval()), m.warnOfPolicyMismatch(v), s.warnOfUnnamedDataCentre(),
-		s.warnOfMisspeltDataCentre(), s.warnOfUndersizedDataCentres())
+	return cmp.Or(s.withLinkOutageWarning(s.adviseRemoval()), m.policyMismatchWarning(v), s.unnamedDataCentreWarning(),
+		s.misspeltDataCentreWarning(), s.undersizedDataCentresWarning())
 }
 
 // missingMembers returns the IDs of the members that did not answer, except those already removed by force.
@@ -211,9 +211,9 @@ func (s *pollResult) withLinkOutageWarning(advice error) error {
 	return advice
 }
 
-// warnOfUnnamedDataCentre returns advice if an owner has no data centre name although others do, so that it forms a data
-// centre of its own.
-func (s *pollResult) warnOfUnnamedDataCentre() error {
+// unnamedDataCentreWarning returns advice if an owner has no data centre name although others do, so that it forms a
+// data centre of its own.
+func (s *pollResult) unnamedDataCentreWarning() error {
 	var unnamed []string
 	for i, n := range s.Nodes {
 		if n.Centre == "" && s.HoldsData(i) && !s.Standing(i).Leaving {
@@ -227,9 +227,9 @@ func (s *pollResult) warnOfUnnamedDataCentre() error {
 		"if that was forgotten, have it leave, and start it with that setting and an empty directory", unnamed[0])
 }
 
-// warnOfMisspeltDataCentre returns advice if a data centre has too few owners and its name differs from a larger data
+// misspeltDataCentreWarning returns advice if a data centre has too few owners and its name differs from a larger data
 // centre's only in case.
-func (s *pollResult) warnOfMisspeltDataCentre() error {
+func (s *pollResult) misspeltDataCentreWarning() error {
 	owners := map[string][]string{}
 	for i, n := range s.Nodes {
 		if s.HoldsData(i) && !s.Standing(i).Leaving {
@@ -250,9 +250,9 @@ func (s *pollResult) warnOfMisspeltDataCentre() error {
 	return nil
 }
 
-// warnOfUndersizedDataCentres returns advice if there are three or more data centres and none has N owners. The
+// undersizedDataCentresWarning returns advice if there are three or more data centres and none has N owners. The
 // operator probably meant them to be zones.
-func (s *pollResult) warnOfUndersizedDataCentres() error {
+func (s *pollResult) undersizedDataCentresWarning() error {
 	owners := map[string]int{}
 	for i, n := range s.Nodes {
 		if s.Standing(i).Goal.Weight > 0 {

@@ -327,9 +327,9 @@ func (m *Mover) pageSize(job pace.JobKind) uint64 {
 	return uint64(m.store.Throttle.AllowedPace(job).ScaleMessageSize(pageBytes))
 }
 
-// pauseAfterPage returns how long to pause after a page that took storeTime to store. The pause leaves time for
+// pauseDurationAfterPage returns how long to pause after a page that took storeTime to store. The pause leaves time for
 // client requests, both on this node and on the nodes that send the pages.
-func (x *partitionStreamer) pauseAfterPage(pg *page, storeTime time.Duration) time.Duration {
+func (x *partitionStreamer) pauseDurationAfterPage(pg *page, storeTime time.Duration) time.Duration {
 	if x.mover.isMoveUrgent() {
 		return 0
 	}

@@ -108,7 +108,7 @@ func (x *partitionStreamer) rebuildChunk(f *pagePrefetcher) error {
 			}
 			x.rebuild.Stored(records, pg.bytes)
 			storeTime := run.Since(began)
-			f.finishPage(pg, storeTime, x.pauseAfterPage(pg, storeTime))
+			f.finishPage(pg, storeTime, x.pauseDurationAfterPage(pg, storeTime))
 		}
 		return nil
 	})

@@ -156,10 +156,10 @@ func (m *Mover) explainWhyOwnerNotReplaced(ctx context.Context, v *cluster.View)
 	ctx, cancel := context.WithTimeout(ctx, progressTimeout+m.cluster.ExtraNetworkDelay(v))
 	defer cancel()
 	_, waiting, err := m.pollMembers(ctx, v).planOwnersAndStandbys()
-	return cmp.Or(err, waiting, m.warnOfPolicyMismatch(v))
+	return cmp.Or(err, waiting, m.policyMismatchWarning(v))
 }
 
-func (m *Mover) warnOfPolicyMismatch(v *cluster.View) error {
+func (m *Mover) policyMismatchWarning(v *cluster.View) error {
 	if v.Policy == m.cfg.Policy {
 		return nil
 	}

@@ -155,7 +155,8 @@ func (x *partitionStreamer) streamChunk(f *pagePrefetcher) error {
 			size += pg.bytes
 			x.addPageToMetrics(pg, records)
 			storeTime := run.Since(began)
-			f.finishPage(pg, storeTime, max(x.pauseAfterPage(pg, storeTime), transferTime(int64(pg.bytes), x.mover.cfg.BytesPerSecond)))
+			f.finishPage(pg, storeTime,
+				max(x.pauseDurationAfterPage(pg, storeTime), transferTime(int64(pg.bytes), x.mover.cfg.BytesPerSecond)))
 		}
 		return nil
 	})
