@@ -177,8 +177,10 @@ func TestEraseWithDropsCheckpointsAndCrashes(t *testing.T) {
 		defer tree.Close()
 		require.NoError(t, tree.Put([]byte("dead"), []byte(erasedMarker)))
 		want := content{}
+		// Erase reports progress at least once for each chunk. Further reports depend on the automatic compactions.
+		const chunks = 16
 		for i := range 300 {
-			value := incompressible(i, 5*testPiece/300)
+			value := incompressible(i, chunks*testPiece/300)
 			want[string(key(i))] = string(value)
 			require.NoError(t, tree.Put(key(i), value))
 		}
