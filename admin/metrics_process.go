@@ -24,11 +24,11 @@ func CertificateExpiry(use string, certificates ...*x509.Certificate) []Metric {
 
 // runtimeMetricDefs lists the exported Go runtime metrics, under the names that the Prometheus Go client uses.
 var runtimeMetricDefs = []struct{ name, help, source string }{
-	{"go_goroutines", "Goroutines that exist now.", "/sched/goroutines:goroutines"},
+	{"go_goroutines", "Number of goroutines.", "/sched/goroutines:goroutines"},
 	{"go_sched_gomaxprocs_threads", "Threads that may run Go code at once.", "/sched/gomaxprocs:threads"},
 	{"go_memstats_heap_alloc_bytes", "Memory of the objects on the heap.", "/memory/classes/heap/objects:bytes"},
-	{"go_memstats_sys_bytes", "Memory that the Go runtime has from the system.", "/memory/classes/total:bytes"},
-	{"go_memstats_alloc_bytes_total", "Memory that was allocated on the heap.", "/gc/heap/allocs:bytes"},
+	{"go_memstats_sys_bytes", "Memory obtained from the operating system.", "/memory/classes/total:bytes"},
+	{"go_memstats_alloc_bytes_total", "Cumulative heap allocations.", "/gc/heap/allocs:bytes"},
 	{"go_gc_cycles_total_gc_cycles_total", "Garbage collections.", "/gc/cycles/total:gc-cycles"},
 }
 

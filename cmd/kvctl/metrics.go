@@ -19,18 +19,18 @@ func (s *server) metrics() []admin.Metric {
 	if server := s.http.Load(); server != nil {
 		m := server.Metrics()
 		add("kvstore_http_requests_total", float64(m.Requests), "HTTP requests for keys.")
-		add("kvstore_http_unauthorized_total", float64(m.Unauthorized), "Those that lacked credentials.")
-		add("kvstore_http_failures_total", float64(m.Failed), "Those that got a status of 500 or above.")
+		add("kvstore_http_unauthorized_total", float64(m.Unauthorized), "HTTP requests without valid credentials.")
+		add("kvstore_http_failures_total", float64(m.Failed), "HTTP requests with a 5xx status.")
 		add("kvstore_http_connections", float64(m.Connections), "Open HTTP connections.")
 	}
 	if server := s.redis.Load(); server != nil {
 		m := server.Metrics()
-		add("kvstore_redis_commands_total", float64(m.Commands), "Redis commands that were answered.")
-		add("kvstore_redis_errors_total", float64(m.Errors), "Those that got an error, or a redirection.")
-		add("kvstore_redis_redirects_total", float64(m.Redirects), "Those that were sent to another node.")
+		add("kvstore_redis_commands_total", float64(m.Commands), "Redis commands processed.")
+		add("kvstore_redis_errors_total", float64(m.Errors), "Redis error replies, including redirects.")
+		add("kvstore_redis_redirects_total", float64(m.Redirects), "Redis commands redirected to another node.")
 		add("kvstore_redis_connections", float64(m.Connections), "Open Redis connections.")
 		add("kvstore_redis_rejected_connections_total", float64(m.Rejected),
-			"Redis connections that were refused because the server had as many as it allows.")
+			"Redis connections rejected at the connection limit.")
 	}
 	return all
 }

@@ -146,7 +146,7 @@ func TestMetricsPage(t *testing.T) {
 	}
 	requireTable(t, "metrics.md", "| metric of a node | type | meaning |", rowsOf(nil))
 
-	// These keep the order of their declaration, since some help texts refer to the one before.
+	// These keep the order of their declaration, so that related metrics stay together.
 	process := append(s.metrics(), admin.CertificateExpiry("node", &x509.Certificate{})...)
 	all := rowsOf(func() []admin.Metric { return process })
 	var ofProcess strings.Builder

@@ -26,7 +26,7 @@ const prefix = "kvstore_"
 // These constants describe the latency histogram, which is built from kvstore.Metrics.Latencies.
 const (
 	LatencyName = prefix + "call_duration_seconds"
-	LatencyHelp = "Duration of the calls to this node, by call and level."
+	LatencyHelp = "Call latency, by call and consistency level."
 )
 
 // A Sample is the value of a counter or a gauge. Samples of one name differ in the values of their labels.
@@ -85,9 +85,9 @@ func OfNode(m *kvstore.Metrics) []Sample {
 	var near, used []Sample
 	for _, l := range m.Limits {
 		labels := map[string]string{"resource": l.Resource}
-		near = append(near, Sample{prefix + "limit_near", "Whether the node is near a limit; its status says what to change.",
+		near = append(near, Sample{prefix + "limit_near", "Whether a resource is near its limit.",
 			labels, toFloat(l.Near)})
-		used = append(used, Sample{prefix + "limit_used_ratio", "The share that is used of something that can run out.",
+		used = append(used, Sample{prefix + "limit_used_ratio", "Fraction of a resource limit in use.",
 			labels, float64(l.Used) / float64(l.Most)})
 	}
 	return slices.Concat(sampleMetrics(nodeMetrics, m), []Sample{buildInfoSample()}, near, used)
@@ -113,7 +113,7 @@ func OfCluster(s *kvstore.Status) (all []Sample) {
 		in[m.State]++
 	}
 	for _, state := range []string{"alive", "suspect", "dead", "unknown"} {
-		all = append(all, Sample{prefix + "members", "Members, by their state as this node sees it.",
+		all = append(all, Sample{prefix + "members", "Members, by gossip state.",
 			map[string]string{"state": state}, in[state]})
 	}
 	return slices.Concat(all, sampleMetrics(clusterMetrics, summarizeStatus(s)), peerConnectionSamples(s))
@@ -142,8 +142,8 @@ func peerConnectionSamples(s *kvstore.Status) (all []Sample) {
 	for to, t := range totals {
 		labels := siteLabels(to)
 		all = append(all,
-			Sample{prefix + "links_down", "Members that this node does not reach, by their zone.", labels, t.down},
-			Sample{prefix + "link_round_trip_seconds", "The longest round trip to a member, by its zone.", labels, t.trip})
+			Sample{prefix + "links_down", "Unreachable members, by zone.", labels, t.down},
+			Sample{prefix + "link_round_trip_seconds", "Longest round-trip time to a member, by zone.", labels, t.trip})
 	}
 	return sortSamples(all)
 }
@@ -162,8 +162,8 @@ func trafficSamples(sites map[cluster.Site]cluster.Traffic) (all []Sample) {
 	for to, t := range sites {
 		labels := siteLabels(to)
 		all = append(all,
-			Sample{prefix + "link_sent_bytes_total", "Requests of this node to the members of a zone.", labels, float64(t.Sent)},
-			Sample{prefix + "link_received_bytes_total", "Replies to this node from the members of a zone.", labels, float64(t.Received)})
+			Sample{prefix + "link_sent_bytes_total", "Request bytes sent, by zone.", labels, float64(t.Sent)},
+			Sample{prefix + "link_received_bytes_total", "Reply bytes received, by zone.", labels, float64(t.Received)})
 	}
 	return sortSamples(all)
 }
