@@ -216,7 +216,7 @@ func (h *handler) serveLivez(w http.ResponseWriter, r *http.Request) {
 	cancel() // so that Ready does not wait
 	if errors.Is(h.db.Ready(now), kvstore.ErrReopen) {
 		w.WriteHeader(http.StatusServiceUnavailable)
-		fmt.Fprintln(w, "this node is no member any more; restart it, and it joins again")
+		fmt.Fprintln(w, "this node is no longer a member; restart it, and it joins again")
 		return
 	}
 	fmt.Fprintln(w, "ok")

@@ -117,12 +117,12 @@ func TestVerdicts(t *testing.T) {
 		c.SlowDisk(1, 400*time.Millisecond)
 		require.Equal(c.T, severityWarning, c.awaitVerdict("n1 is slow: its writes wait for its disk").Severity)
 		c.SlowDisk(1, 4*time.Second)
-		c.awaitVerdict("n1 takes no writes")
+		c.awaitVerdict("n1 rejects writes")
 		c.SlowDisk(1, 0)
 		c.awaitVerdict("All is well")
 
 		c.Stop(2)
-		require.Contains(c.T, c.awaitVerdict("n2 does not answer; calls go on, but one more failure").Remedy, "kvctl remove")
+		require.Contains(c.T, c.awaitVerdict("n2 does not answer; the cluster is available, but one more failure").Remedy, "kvctl remove")
 		c.Stop(1)
 		require.Equal(c.T, severityError, c.awaitVerdict("Some keys have no quorum, because n1 and n2 do not answer").Severity)
 		c.Restart(1)
@@ -167,7 +167,7 @@ func TestFindingsComeWorstFirst(t *testing.T) {
 		said = append(said, f.Summary)
 	}
 	require.Equal(t, []string{"The node certificate expired on 30 April 2030 at 00:00 UTC.", "a is at 90 % of its limit of memory.",
-		"The members are changing, and data is moving to its new owners."}, said)
+		"The cluster is rebalancing: data is moving to its new owners."}, said)
 }
 
 func TestAMetricThatIsNoNumberSpoilsNothing(t *testing.T) {

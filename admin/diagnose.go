@@ -62,7 +62,7 @@ func healthyFinding(s *kvstore.Status, members []memberView) finding {
 			"Each key has one replica. With three members the cluster would survive the loss of one."}
 	}
 	f := finding{severityOK, fmt.Sprintf("All is well: all %d members answer and have their data.", len(members)),
-		"Any one member can stop, and calls go on."}
+		"Any one member can stop, and the cluster stays available."}
 	if s.AtRisk > 0 {
 		f.Remedy = "Each key has fewer than three replicas, so calls at quorum fail while one of its owners is stopped."
 	}
@@ -74,7 +74,7 @@ func diagnoseQuorums(s *kvstore.Status, members []memberView) []finding {
 	// Leave out the parts of Status.Advice that the other diagnose functions already report.
 	advice := toSentence(bridge.AdviceBeyondFields(s))
 	if !s.Ready {
-		return []finding{{severityError, s.NodeID + " is not ready, and takes no calls.",
+		return []finding{{severityError, s.NodeID + " is not ready, and rejects calls.",
 			cmp.Or(advice, "Its recent events show what it waits for.")}}
 	}
 	away := selectMembers(members, func(m *memberView) bool { return m.Silent })
@@ -84,15 +84,15 @@ func diagnoseQuorums(s *kvstore.Status, members []memberView) []finding {
 	case s.NoQuorum > 0 && len(away) > 0:
 		return []finding{{severityError, "Some keys have no quorum, because " + silence + ".", bringBack}}
 	case s.NoQuorum > 0:
-		return []finding{{severityError, "Some keys have no quorum: too many of their owners lack data or take no writes.",
+		return []finding{{severityError, "Some keys have no quorum: too many of their owners are missing data or reject writes.",
 			cmp.Or(advice, "Look for disks that are full or hang.")}}
 	case len(away) > 0 && s.AtRisk > 0:
-		return []finding{{severityWarning, silence + "; calls go on, but one more failure could stop them.",
+		return []finding{{severityWarning, silence + "; the cluster is available, but one more failure could cause an outage.",
 			bringBack + " Until then, stop only members that are safe to stop."}}
 	case len(away) > 0 && advice == "" && !slices.ContainsFunc(members, func(m memberView) bool { return m.Silent && !m.Standby }):
-		return []finding{{severityTransient, silence + "; calls go on.", "Standbys hold no data, and are dropped when they stay away."}}
+		return []finding{{severityTransient, silence + "; the cluster is available.", "Standbys hold no data, and are removed automatically if they stay down."}}
 	case len(away) > 0:
-		return []finding{{severityWarning, silence + "; calls go on.", bringBack}}
+		return []finding{{severityWarning, silence + "; the cluster is available.", bringBack}}
 	case advice != "":
 		return []finding{{severityWarning, "The cluster needs your help.", advice}}
 	}
@@ -102,7 +102,7 @@ func diagnoseQuorums(s *kvstore.Status, members []memberView) []finding {
 func diagnoseMembers(members []memberView) (all []finding) {
 	if stuck := selectMembers(members, func(m *memberView) bool { return m.RefusesWrites }); len(stuck) > 0 {
 		all = append(all, finding{severityWarning,
-			stuck.formatSentence("takes no writes: its disk is full, hangs or has failed.", "take no writes: their disks are full, hang or have failed."),
+			stuck.formatSentence("rejects writes: its disk is full, hangs or has failed.", "reject writes: their disks are full, hang or have failed."),
 			"Free up space on the volume; after a failure, check the disk and restart the node. Its own console shows which it is."})
 	}
 	if slow := selectMembers(members, func(m *memberView) bool { return m.SlowDisk && !m.RefusesWrites }); len(slow) > 0 {
@@ -130,7 +130,7 @@ func diagnoseGrants(s *kvstore.Status) (all []finding) {
 	if len(s.OtherGrants) > 0 {
 		says := fmt.Sprintf("The grants of %s differ from those of %s.", strings.Join(s.OtherGrants, ", "), s.NodeID)
 		all = append(all, finding{severityWarning, says,
-			"Give all members the same. Until then a token that one has revoked may work at another."})
+			"Give all members the same grants. Until then, a token revoked at one member may work at another."})
 	}
 	return all
 }
@@ -170,12 +170,12 @@ func diagnoseDataMovement(s *kvstore.Status, members []memberView) []finding {
 	case s.Change != nil && s.Change.Waiting != "":
 		return []finding{{severityWarning, "A membership change is blocked.", toSentence(s.Change.Waiting)}}
 	case s.Change != nil:
-		return []finding{{severityTransient, "The members are changing, and data is moving to its new owners.",
-			"There is nothing to do. Calls go on meanwhile."}}
+		return []finding{{severityTransient, "The cluster is rebalancing: data is moving to its new owners.",
+			"There is nothing to do. The cluster stays available."}}
 	case len(behind) > 0:
 		return []finding{{severityTransient,
 			behind.formatSentence("is catching up on missed writes.", "are catching up on missed writes."),
-			"That ends by itself. Until then, stop only members that are safe to stop."}}
+			"No action is needed. Until that is done, stop only members that are safe to stop."}}
 	}
 	return nil
 }

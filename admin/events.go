@@ -68,19 +68,19 @@ var remedies = []struct {
 	words  []string
 	remedy string
 }{
-	{[]string{"volume is", "full volume"}, "Enlarge the volume or delete keys. Writes are taken again when there is free space."},
+	{[]string{"volume is", "full volume"}, "Enlarge the volume or delete keys. Writes resume when there is free space."},
 	{[]string{"no more writes"}, "Check the disk, then restart the node. The other owners have its keys meanwhile."},
-	{[]string{"may be lost", "had synced are lost"}, "Compare what matters with a backup, and write again what is missing."},
-	{[]string{"is not back yet", "healing of lost data"}, "Start all other owners. The data then comes back by itself."},
+	{[]string{"may be lost", "had synced are lost"}, "Compare important keys with a backup, and rewrite any that are missing."},
+	{[]string{"is not back yet", "healing of lost data"}, "Start all other owners. The data is then rebuilt automatically."},
 	{[]string{"data of this node is gone", "older copy of itself", "does not remember a move", "as an empty one"},
 		"Keep the other members up until this one has no missing partitions."},
 	{[]string{"damage", "is lost", "cannot be read"},
-		"The other owners bring the data back by themselves. Check this disk, and replace it if that happens again."},
+		"The data is rebuilt automatically from the other replicas. Check this disk, and replace it if that happens again."},
 	{[]string{"another cluster"}, "Check the seeds, and which directory each node was started with."},
 	{[]string{"turned away a node"}, "If that is a node of yours, give it the cluster's name, key and certificates."},
 	{[]string{"does not take part"}, "Follow the advice above. Usually more members have to be started."},
 	{[]string{"add nodes"}, "Add members, or lower the number of replicas with kvctl change --replicas."},
-	{[]string{"hints could not be stored"}, "Check the free space on this disk. kvctl repair brings the owners together at once."},
+	{[]string{"hints could not be stored"}, "Check the free space on this disk. kvctl repair synchronizes the replicas immediately."},
 	{[]string{"copy may lack data"}, "Make another backup when this node has no missing partitions."},
 	{[]string{"lsm: "}, "Check this node's disk, and its limits of open files and memory."},
 }
@@ -91,5 +91,5 @@ func remedyFor(message string) string {
 			return r.remedy
 		}
 	}
-	return "If it comes again, check this node's disk and network, and look the message up in docs/troubleshooting.md."
+	return "If it happens again, check this node's disk and network, and look the message up in docs/troubleshooting.md."
 }

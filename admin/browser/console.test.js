@@ -191,7 +191,7 @@ async function tokensAndMoves(t) {
   await give("wrong");
   await sees(page, "#verdict h1", "does not accept that token");
   await give("for-status");
-  await sees(page, "#journey .summary", /belongs to n\d, n\d and n\d. Keys and values need the token for keys/);
+  await sees(page, "#journey .summary", /belongs to n\d, n\d and n\d. Enter a token that may read keys and values/);
   await sees(page, "#hot", "needs a token");
   assert.doesNotMatch(await page.content(), /secret|sessions/);
   await page.click("#usage [name=unlock]");

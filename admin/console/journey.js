@@ -112,7 +112,7 @@ async function refresh() {
     if (!(error instanceof Refusal)) throw error;
     if (question !== asked) return;
     if ((error.status === 401 || error.status === 403) && showsKeys && !refused) {
-      refused = error.status === 401 ? "Keys and values need the token for keys." : `Keys and values are refused: ${error.message}.`;
+      refused = error.status === 401 ? "Enter a token that may read keys and values." : `Keys and values are refused: ${error.message}.`;
       unlock.hidden = false;
       await refresh();
     } else {

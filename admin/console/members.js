@@ -20,8 +20,8 @@ const search = /** @type {HTMLInputElement} */ (find("#members input"));
  * @type {{ title: string, means: string, cell: (m: Member) => string, stands?: (m: Member) => boolean }[]}
  */
 const columns = [
-  { title: "Keys/s", means: "Keys that it reads or writes in a second", cell: (m) => (m.load ? figure(m.load.Calls) : none) },
-  { title: "CPU", means: "The share of its cores that its process uses", cell: (m) => (m.load && m.load.CPU >= 0 ? percent(m.load.CPU) : none) },
+  { title: "Keys/s", means: "Keys read or written per second", cell: (m) => (m.load ? figure(m.load.Calls) : none) },
+  { title: "CPU", means: "CPU use of its process, as a share of its cores", cell: (m) => (m.load && m.load.CPU >= 0 ? percent(m.load.CPU) : none) },
   { title: "Disk wait", means: "How long its latest writes waited for the disk", cell: (m) => duration((m.load?.QueueDelay ?? NaN) / 1e9), stands: (m) => m.slowDisk },
   { title: "Round trip", means: "How long it takes to answer this node", cell: (m) => duration(m.load && !m.Self ? m.load.RoundTrip / 1e9 : NaN), stands: (m) => m.slowAnswers },
   { title: "Disk free", means: "The free space on its volume", cell: (m) => (m.load && m.load.FreeBytes >= 0 ? bytes(m.load.FreeBytes) : none), stands: (m) => m.shortOfDisk },

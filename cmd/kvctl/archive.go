@@ -58,9 +58,9 @@ func (a *archiveFlags) addFlags(to *pflag.FlagSet) {
 	a.flags = f
 	f.SortFlags = false
 	addSecretFlags(f, &a.key, "archive-key", "the `secret` that the archive is encrypted with, at least 32 bytes")
-	addSecretFlags(f, &a.secondKey, "second-archive-key", "a `secret` that decrypts as well, while one key replaces the other")
-	f.BoolVar(&a.unencrypted, "archive-unencrypted", false, "the archive has no key")
-	f.StringVar(&a.clusterID, "cluster-id", "", "the `id` of the cluster to read, if two have written to the archive side by side")
+	addSecretFlags(f, &a.secondKey, "second-archive-key", "a `secret` that only decrypts, for key rotation")
+	f.BoolVar(&a.unencrypted, "archive-unencrypted", false, "use an archive without encryption")
+	f.StringVar(&a.clusterID, "cluster-id", "", "the `id` of the cluster to read, if two clusters have written to the archive")
 	to.AddFlagSet(f)
 }
 
@@ -97,15 +97,15 @@ type archiveConfig struct {
 
 func (c *archiveConfig) addFlags(f *pflag.FlagSet) {
 	f.StringVar(&c.to, "archive", "", "keep a continuous backup at this `URL`: "+urlForms)
-	addDurationFlag(f, &c.archive.Keep, "archive-keep", 0, "how far back any time can be restored (default 168h)")
+	addDurationFlag(f, &c.archive.Keep, "archive-keep", 0, "the retention period for point-in-time recovery (default 168h)")
 	addDurationFlag(f, &c.archive.Every, "archive-every", 0, "the time between uploads (default 1s)")
 	f.StringVar(&c.from, "restore-from", "",
 		"give a new cluster the data of the archive at this `URL`, or of the backups in this directory")
 	f.Var(newParsedFlag(&c.restore.At, "time", settings.ParseTime), "at",
-		"with --restore-from: the time to go back to, such as 2026-01-02T09:00:00Z (default the latest)")
-	f.BoolVar(&c.restore.IfArchived, "if-archived", false, "with --restore-from: start empty if the archive is")
+		"with --restore-from: the time to restore, such as 2026-01-02T09:00:00Z (default the latest)")
+	f.BoolVar(&c.restore.IfArchived, "if-archived", false, "with --restore-from: start empty if there is nothing to restore")
 	f.BoolVar(&c.restore.AllowPartial, "allow-partial", false,
-		"with --restore-from: take all that is left, although some writes are known to be missing")
+		"with --restore-from: restore what is left, even if some writes are known to be missing")
 	c.archiveFlags.addFlags(f)
 }
 
@@ -168,7 +168,7 @@ func withClusterOrArchive(
 	)
 	from := cmd.Flags().String("from", "", "read the archive at this `URL`, without a node: "+urlForms)
 	cmd.Flags().Var(newParsedFlag(&at, "time", parseTimeOrAge), "at",
-		"with --from: as it was at this time, or so long ago (default the latest)")
+		"with --from: as it was at this time, or this long ago (default the latest)")
 	access.addFlags(cmd.Flags())
 	return withRemote(cmd, func(ctx context.Context, r *remote, args []string) error {
 		if !cmd.Flags().Changed("from") {

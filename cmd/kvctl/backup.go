@@ -101,13 +101,13 @@ func checkpointCommand(out *output) *cobra.Command {
 	)
 	cmd := &cobra.Command{
 		Use: "checkpoint DIR", Aliases: []string{"backup"}, Args: argCountBetween(1, 1),
-		Short: "Copy a running node's data, or each member's, to a new directory on its machine",
+		Short: "Take a snapshot backup of one or all running nodes (alias: backup)",
 		Long: `Copy a running node's data to a new directory on its machine.
 
 A checkpoint shares its tables with the node by hard links. Called as 'backup'
 it shares nothing. Each member holds only its own partitions: with --all each
 writes DIR/ID on its own machine. That fails if a member is down or lacks data,
-but copies the others. 'kvctl check' judges the copies.
+but copies the others. 'kvctl check' verifies the backups.
 
 'backup --keep 7' is incremental. Give it the same DIR each time: it adds a
 subdirectory that shares unchanged tables with the one before by hard links,

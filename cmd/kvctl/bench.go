@@ -20,8 +20,8 @@ const maxCallers = 10_000
 
 func benchCommand(out *output) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "bench", Args: argCountBetween(0, 0), Short: "Measure puts, then gets",
-		Long: `Measure puts, then gets. Each caller waits for one answer before its next call.
+		Use: "bench", Args: argCountBetween(0, 0), Short: "Benchmark puts, then gets",
+		Long: `Benchmark puts, then gets. Each caller waits for one answer before its next call.
 
 The keys are new ones under kvctl-bench/. They are deleted at the end, and expire
 by themselves if that fails.`,
@@ -31,8 +31,8 @@ by themselves if that fails.`,
 	level := addLevelFlag(cmd)
 	f := cmd.Flags()
 	addDurationFlag(f, &b.duration, "duration", 5*time.Second, "the time for each kind of call")
-	f.IntVar(&b.callers, "callers", 64, "calls at a time")
-	f.Int64Var(&b.keys, "keys", 100_000, "the most keys to write")
+	f.IntVar(&b.callers, "callers", 64, "the number of concurrent calls")
+	f.Int64Var(&b.keys, "keys", 100_000, "the maximum number of keys to write")
 	f.Var(sizeFlag(&b.valueBytes), "value-bytes", "the size of a value (default 100)")
 	return withCluster(cmd, func(ctx context.Context, r *remote, _ []string) error {
 		if b.duration <= 0 || b.keys < 1 || b.callers < 1 || b.callers > maxCallers || b.valueBytes > maxValueBytes {

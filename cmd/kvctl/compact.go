@@ -15,7 +15,7 @@ func compactCommand(out *output) *cobra.Command {
 		Long: `Erase deleted data. When the command succeeds, no file in a member's live data, including logs
 and hints, holds a value that was deleted, overwritten or expired before it began.
 
-Every member rewrites all of its data, so all must be up. Other calls go on and have priority.
+Every member rewrites all of its data, so all must be up. Other calls continue and have priority.
 The command needs administrator rights, and is safe to interrupt and to repeat.
 
 It says how long the archive keeps the values. It leaves alone backups, checkpoints, exports,

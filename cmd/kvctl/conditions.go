@@ -19,7 +19,7 @@ func addIfVersionFlag(cmd *cobra.Command) *kvstore.WriteOption {
 			return nil, errors.New("use the version that 'get -o json' or 'put -o json' has printed")
 		}
 		return kvstore.IfUnchanged(v), nil
-	}), "if-version", "only if the key still has this version, from 'get -o json'; else exit with 6")
+	}), "if-version", "only if the key still has this version, from 'get -o json'; otherwise exit with 6")
 	return option
 }
 
@@ -46,7 +46,7 @@ func wrapConditionError(err error, conditional bool) error {
 
 func touchCommand(out *output) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "touch KEY --ttl DURATION", Args: argCountBetween(1, 1), Short: "Give a value a new expiry, unless it is gone",
+		Use: "touch KEY --ttl DURATION", Args: argCountBetween(1, 1), Short: "Set a new TTL on an existing key",
 		Example: "  kvctl touch session/7 --ttl 30m",
 	}
 	ttl := addTTLFlag(cmd, "let the value expire this long from now")

@@ -28,7 +28,7 @@ func exportCommand(out *output) *cobra.Command {
 		Long: `Write all keys as JSON lines or CSV, to a file or standard output, or copy them
 to a Redis server.
 
-The file appears, or replaces an older one, only when it is whole. A name that
+The file appears, or replaces an older one, only when it is complete. A name that
 ends in .gz is compressed. Writes during the export may or may not be in it.
 
 ` + redisHelp,
@@ -40,7 +40,7 @@ ends in .gz is compressed. Writes during the export may or may not be in it.
 	level := addLevelFlag(cmd)
 	selected := addSelectionFlags(cmd)
 	cmd.Flags().Var(newParsedFlag(&format, "jsonl|csv|tsv", records.ParseFormat), "format",
-		"the kind of file (default by its name, else jsonl)")
+		"the file format (default by its name, else jsonl)")
 	dryRun := cmd.Flags().Bool("dry-run", false, "write nothing to Redis, and report what would be refused")
 	redis := addRedisFlags(cmd)
 	cmd.PreRunE = func(cmd *cobra.Command, args []string) error {

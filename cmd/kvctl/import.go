@@ -25,7 +25,7 @@ const (
 
 func importCommand(out *output) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "import [FILE | URL]", Args: argCountBetween(0, 1), Short: "Store the records of JSON lines or CSV, or the keys of Redis",
+		Use: "import [FILE | URL]", Args: argCountBetween(0, 1), Short: "Import JSON lines or CSV, or migrate keys from Redis",
 		Long: `Store the records of JSON lines or CSV, from a file or standard input, or copy
 the keys of a Redis server.
 
@@ -43,15 +43,15 @@ with a warning, unless --strict refuses them.
 	level := addLevelFlag(cmd)
 	ttl := addTTLFlag(cmd, "the TTL of records that have no expiry")
 	f := cmd.Flags()
-	f.Var(newParsedFlag(&o.Format, "jsonl|csv|tsv", records.ParseFormat), "format", "the kind of file (default by its name or content)")
+	f.Var(newParsedFlag(&o.Format, "jsonl|csv|tsv", records.ParseFormat), "format", "the file format (default by its name or content)")
 	f.StringVar(&o.KeyField, "key-field", "", "the `name` of the key's field or column, or the column's number")
 	f.StringVar(&o.ValueField, "value-field", "", "the `name` or number for the value; . is the whole JSON object")
-	f.BoolVar(&o.Header, "header", false, "the CSV has a row of names")
+	f.BoolVar(&o.Header, "header", false, "the CSV has a header row")
 	f.BoolVar(&o.NoHeader, "no-header", false, "all rows of the CSV are data")
 	f.Var(newParsedFlag(&o.Delimiter, "character", parseDelimiter), "delimiter",
-		"what separates cells (default detected: comma, semicolon, tab or bar)")
+		"the field separator (default detected: comma, semicolon, tab or pipe)")
 	f.Var(newParsedFlag(&o.Charset, "name", htmlindex.Get), "charset", "such as windows-1252 (default detected: UTF-8 or UTF-16)")
-	f.BoolVar(&o.Strict, "strict", false, "refuse, and not only warn of, what would be left out or may be cut off")
+	f.BoolVar(&o.Strict, "strict", false, "reject unknown fields and possibly truncated records, instead of warning")
 	dryRun := f.Bool("dry-run", false, "store nothing; report what would be refused, and print the records of a file as JSON lines")
 	cmd.MarkFlagsMutuallyExclusive("header", "no-header")
 	source := addRedisSourceFlags(cmd)

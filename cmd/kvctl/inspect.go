@@ -60,7 +60,7 @@ func ringCommand(out *output) *cobra.Command {
 		Example: `  kvctl ring
   kvctl ring --partitions`,
 	}
-	each := cmd.Flags().Bool("partitions", false, "list each partition with its tokens and owners")
+	each := cmd.Flags().Bool("partitions", false, "list each partition with its hash range and owners")
 	return withCluster(cmd, func(_ context.Context, r *remote, _ []string) error {
 		placement := r.Ring()
 		if placement == nil {

@@ -92,8 +92,8 @@ func putCommand(out *output) *cobra.Command {
 	replaces := addReplacesFlag(cmd)
 	group := addGroupFlag(cmd)
 	file := cmd.Flags().StringP("file", "f", "", "read the value from this `file`")
-	keepTTL := cmd.Flags().Bool("keep-ttl", false, "leave the expiry as it is; --ttl then counts only if the key has no value")
-	ifAbsent := cmd.Flags().Bool("if-absent", false, "only if the key has no value; else exit with 6")
+	keepTTL := cmd.Flags().Bool("keep-ttl", false, "keep the expiry; --ttl then applies only if the key has no value")
+	ifAbsent := cmd.Flags().Bool("if-absent", false, "only if the key has no value; otherwise exit with 6")
 	ifVersion := addIfVersionFlag(cmd)
 	return withCluster(cmd, func(ctx context.Context, r *remote, args []string) error {
 		value, err := readValue(ctx, args[1:], *file)
@@ -152,8 +152,8 @@ func openInput(ctx context.Context, name string) (_ io.ReadCloser, err error) {
 
 func scanCommand(out *output) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "scan [PREFIX]", Args: argCountBetween(0, 1), Short: "List keys and values, in no useful order",
-		Long: `List keys and values, in no useful order.
+		Use: "scan [PREFIX]", Args: argCountBetween(0, 1), Short: "List keys and values, in hash order",
+		Long: `List keys and values, in hash order.
 
 With --group only that group is read, and a prefix selects names in it. Otherwise
 all keys of the cluster are read. A prefix alone leaves out the keys of groups.`,
@@ -166,9 +166,9 @@ all keys of the cluster are read. A prefix alone leaves out the keys of groups.`
 	selected := addSelectionFlags(cmd)
 	group := selected.group
 	f := cmd.Flags()
-	after := f.String("after", "", "go on behind this `key` of an earlier scan")
+	after := f.String("after", "", "resume after this `key` of an earlier scan")
 	afterGroup := addNamedGroupFlag(cmd, "after-group", "the `group` of that key, in a scan of several groups")
-	limit := f.Uint("limit", 0, "stop after so many keys")
+	limit := f.Uint("limit", 0, "stop after this many keys")
 	keysOnly := f.Bool("keys-only", false, "leave the values out")
 	return withClusterOrArchive(cmd, out, func(ctx context.Context, r *remote, kv kvstore.KV, args []string) (err error) {
 		selected.prefix = cmp.Or(append(args, selected.prefix)...)

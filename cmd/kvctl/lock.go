@@ -23,7 +23,7 @@ const tokenVariable = variablePrefix + "LOCK_TOKEN"
 
 func lockCommand(out *output) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "lock NAME -- COMMAND...", Short: "Run a command while holding a lock, so on one machine at a time",
+		Use: "lock NAME -- COMMAND...", Short: "Run a command while holding a distributed lock",
 		Long: `Wait for a lock, run a command, release the lock, and exit with the command's code.
 
 The command gets the lock's fencing token as $` + tokenVariable + `, and the signals
@@ -41,8 +41,8 @@ gets SIGTERM, and SIGKILL after a sixth of --ttl. A lost lock is exit code 12.`,
 	ttl := 30 * time.Second
 	f := cmd.Flags()
 	f.Var(newParsedFlag(&ttl, "duration", records.ParseTTL), "ttl", "how long the lock stays taken after its holder has died (default 30s)")
-	noWait := f.Bool("no-wait", false, "exit at once if another holds the lock")
-	heldCode := f.Uint8("held-exit-code", exitConflict, "the exit `code` of --no-wait then")
+	noWait := f.Bool("no-wait", false, "exit at once if the lock is held")
+	heldCode := f.Uint8("held-exit-code", exitConflict, "the exit `code` if --no-wait finds the lock held")
 	group := addGroupFlag(cmd)
 	return withCluster(cmd, func(ctx context.Context, r *remote, args []string) error {
 		if _, err := exec.LookPath(args[1]); err != nil {

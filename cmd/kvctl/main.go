@@ -67,7 +67,7 @@ func rootCommand(out *output) *cobra.Command {
 		SilenceErrors: true, SilenceUsage: true, Version: currentBuildInfo().String(),
 	}
 	root.SetFlagErrorFunc(flagError)
-	root.PersistentFlags().VarP(newParsedFlag(&out.json, "table|json", parseOutput), "output", "o", "the form of results (default table)")
+	root.PersistentFlags().VarP(newParsedFlag(&out.json, "table|json", parseOutput), "output", "o", "the output format (default table)")
 	cobra.EnableCommandSorting = false
 	group := func(title string, commands ...func(*output) *cobra.Command) {
 		root.AddGroup(&cobra.Group{ID: title, Title: title + ":"})
@@ -128,7 +128,7 @@ func argCountBetween(minArgs, maxArgs int) cobra.PositionalArgs {
 
 func versionCommand(out *output) *cobra.Command {
 	return &cobra.Command{
-		Use: "version", Args: argCountBetween(0, 0), Short: "Show the version of this program; it asks no node",
+		Use: "version", Args: argCountBetween(0, 0), Short: "Show the version of kvctl itself",
 		Example: `  kvctl version
   kvctl version -o json`,
 		RunE: func(*cobra.Command, []string) error {

@@ -12,7 +12,7 @@ import (
 
 func repairCommand(out *output) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "repair", Args: argCountBetween(0, 0), Short: "Compare a node's data with the other owners' now, and fill the gaps",
+		Use: "repair", Args: argCountBetween(0, 0), Short: "Run anti-entropy repair on a node now",
 		Example: "  kvctl repair --node n2",
 	}
 	id := addNodeFlag(cmd)
@@ -59,12 +59,12 @@ func repairCommand(out *output) *cobra.Command {
 
 func upgradeCommand(out *output) *cobra.Command {
 	return withCluster(&cobra.Command{
-		Use: "upgrade", Args: argCountBetween(0, 0), Short: "Begin the newest format, irreversibly, once all members run this version",
-		Long: `Begin the newest format that all members know. Conditions, locks and the level strong need
+		Use: "upgrade", Args: argCountBetween(0, 0), Short: "Finalize a rolling upgrade by switching to the newest format (irreversible)",
+		Long: `Switch to the newest format that all members support. Conditions, locks and the level strong need
 format 3, which also makes updates safe against concurrent deletes. In format 4 proxies have no vote.
 
-There is no way back: the older versions can then neither join nor open the members' directories
-and later backups. Upgrade all members first. No data is rewritten, and calls go on meanwhile.`,
+This cannot be undone: older versions can then neither join nor open the members' directories
+and later backups. Upgrade all members first. No data is rewritten, and calls continue meanwhile.`,
 		Example: "  kvctl upgrade",
 	}, func(ctx context.Context, r *remote, _ []string) error {
 		before, err := r.Status(ctx)

@@ -34,7 +34,7 @@ func addChangeFlags(cmd *cobra.Command) *changeFlags {
 	f.StringToStringVar(&c.weights, "weight", nil, "`id=weight` of a member or an added node; 0 makes a member a proxy")
 	f.StringToStringVar(&c.zones, "zone", nil, "`id=zone` of a member or an added node")
 	f.StringToStringVar(&c.centres, "data-center", nil, "`id=name` of an added node")
-	f.IntVar(&c.replicas, "replicas", 0, "the new number of replicas of a key")
+	f.IntVar(&c.replicas, "replicas", 0, "the new replication factor")
 	c.keep = addKeepReplicasFlag(cmd)
 	return c
 }
@@ -82,7 +82,7 @@ func (f *changeFlags) toChange(defaultWeight float64) (c kvstore.Change, err err
 
 func planCommand(out *output) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "plan", Args: argCountBetween(0, 0), Short: "Show what a change would move and endanger, without making it",
+		Use: "plan", Args: argCountBetween(0, 0), Short: "Preview the data movement and risks of a membership change",
 		Example: "  kvctl plan --add n4 --remove n1",
 	}
 	flags := addChangeFlags(cmd)
@@ -115,11 +115,11 @@ func planCommand(out *output) *cobra.Command {
 
 func changeCommand(out *output) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "change", Args: argCountBetween(0, 0), Short: "Add, remove or reweigh members, and wait until the data has moved",
-		Long: `Add, remove or reweigh members, and wait until the data has moved.
+		Use: "change", Args: argCountBetween(0, 0), Short: "Add, remove or reweight members, and wait for rebalancing",
+		Long: `Add, remove or reweight members, and wait for rebalancing.
 
 Without flags it follows the changes under way. A node needs no --add to join:
-that is for joining and removing in one move.`,
+use it to replace a member in a single change.`,
 		Example: `  kvctl change --weight n2=2 --zone n2=west
   kvctl change`,
 	}
@@ -157,7 +157,7 @@ func wrapChangeError(ctx context.Context, err error) error {
 
 func abortCommand(out *output) *cobra.Command {
 	return withCluster(&cobra.Command{
-		Use: "abort", Args: argCountBetween(0, 0), Short: "Give up the changes whose data has not moved yet",
+		Use: "abort", Args: argCountBetween(0, 0), Short: "Roll back unfinished membership changes",
 		Example: "  kvctl abort",
 	}, func(ctx context.Context, r *remote, _ []string) error {
 		before, err := r.Status(ctx)
@@ -179,7 +179,7 @@ var errEmptyID = usagef("the node's id is empty; 'kvctl status' lists the member
 
 func leaveCommand(out *output) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "leave NODE", Args: argCountBetween(1, 1), Short: "Have a running member hand its data over and leave permanently",
+		Use: "leave NODE", Args: argCountBetween(1, 1), Short: "Decommission a running member, moving its data to the others",
 		Example: "  kvctl leave n4",
 	}
 	keep := addKeepReplicasFlag(cmd)
@@ -232,8 +232,8 @@ func waitForChange(steps iter.Seq2[kvstore.Progress, error]) error {
 
 func removeCommand(out *output) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "remove NODE", Args: argCountBetween(1, 1), Short: "Remove a dead member permanently; what only it had is lost",
-		Long: `Remove a dead member permanently; what only it had is lost.
+		Use: "remove NODE", Args: argCountBetween(1, 1), Short: "Remove a dead member permanently; unreplicated writes are lost",
+		Long: `Remove a dead member permanently; unreplicated writes are lost.
 
 A member that answers is refused: use 'kvctl leave', or stop it first.`,
 		Example: "  kvctl remove n3",
@@ -310,16 +310,16 @@ func withProgress(
 func recoverCommand(out *output) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "recover GONE...", Args: argCountBetween(1, unlimitedArgs),
-		Short: "Go on without a majority that is permanently gone, losing data",
+		Short: "Force a recovery after permanently losing a majority (loses data)",
 		Long: `Make the surviving members the cluster when a majority is permanently gone.
 
 Start all survivors, which need not become ready, and name all members that are
-gone. Acknowledged writes may be lost, and deleted keys may be back. If the
+gone. Acknowledged writes may be lost, and deleted keys may reappear. If the
 cluster has an archive, 'kvctl serve --restore-from' loses less. To recover
 offline, or with backups of the lost members, use 'kvctl restore' instead.`,
 		Example: "  kvctl recover n2 --accept-data-loss",
 	}
-	accepted := cmd.Flags().Bool("accept-data-loss", false, "confirm that the members are gone, not merely cut off")
+	accepted := cmd.Flags().Bool("accept-data-loss", false, "confirm that the members are gone, not just unreachable")
 	return withCluster(cmd, func(ctx context.Context, r *remote, gone []string) error {
 		if !*accepted {
 			return usagef("what only %s had will be lost; "+

@@ -15,16 +15,16 @@ import (
 
 func waitCommand(out *output) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "wait --ready | --safe-to-stop", Args: argCountBetween(0, 0), Short: "Wait until a node is ready, or may be stopped",
-		Long: `Wait until a node is ready, or may be stopped.
+		Use: "wait --ready | --safe-to-stop", Args: argCountBetween(0, 0), Short: "Wait until a node is ready, or safe to stop",
+		Long: `Wait until a node is ready, or safe to stop.
 
 --ready waits until the node serves calls. It need not be running yet.
 
 --safe-to-stop waits until every key keeps its quorum without the member, no
-other member lacks data, and it is not in the middle of leaving. That reserves
-nothing: stop one node at a time.
+other member lacks data, and it is not in the middle of leaving. It takes no
+lock, so stop one node at a time.
 
-It exits with 0 then. With --timeout it gives up after that time, says what it
+It exits with 0 on success. With --timeout it gives up after that time, says what it
 was waiting for, and exits with 4.`,
 		Example: `  kvctl wait --ready --timeout 1m
   kvctl wait --safe-to-stop --timeout 5m
@@ -56,7 +56,7 @@ was waiting for, and exits with 4.`,
 		return err
 	})
 	timeout := cmd.Flags().Lookup("timeout")
-	timeout.Usage = "the longest time to wait (default no limit; --safe-to-stop gives up if it cannot connect in 10s)"
+	timeout.Usage = "how long to wait (default no limit; --safe-to-stop gives up if it cannot connect in 10s)"
 	timeout.DefValue = "0"
 	return cmd
 }

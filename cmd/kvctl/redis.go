@@ -46,7 +46,7 @@ func addRedisFlags(cmd *cobra.Command) *redisFlags {
 	f.StringVar(&r.user, "redis-user", "", "the `name` of the Redis user, if the URL has none (default $KVSTORE_REDIS_USER)")
 	addSecretFlags(f, &r.password, "redis-password",
 		"the `secret` of that user, if the URL has none (default $KVSTORE_REDIS_PASSWORD or $REDISCLI_AUTH)")
-	f.StringVar(&r.tls.ca, "redis-tls-ca", "", "the PEM `file` of the authorities that sign the Redis server's certificate")
+	f.StringVar(&r.tls.ca, "redis-tls-ca", "", "the PEM `file` of the CAs that sign the Redis server's certificate")
 	f.StringVar(&r.tls.cert, "redis-tls-cert", "", "the PEM `file` of a client certificate for Redis")
 	f.StringVar(&r.tls.key, "redis-tls-key", "", "the PEM `file` of its private key")
 	cmd.Flags().AddFlagSet(f)

@@ -50,7 +50,7 @@ func withRemote(cmd *cobra.Command, run func(ctx context.Context, r *remote, arg
 	f := pflag.NewFlagSet("connection", pflag.ContinueOnError)
 	f.Var(listFlag(&r.addrs), "addr",
 		"the --listen or --http address of one or more nodes (default $KVSTORE_ADDR or "+defaultListenAddr+")")
-	addDurationFlag(f, &r.options.Timeout, "timeout", 10*time.Second, "the longest time for connecting, and for one request")
+	addDurationFlag(f, &r.options.Timeout, "timeout", 10*time.Second, "the timeout for connecting, and for each request")
 	addSecretFlags(f, &r.options.Token, "token", "the `secret` of clients (default $KVSTORE_TOKEN)")
 	addSecretFlags(f, &adminToken, "admin-token",
 		"the `secret` of administrators, which this command sends in place of --token; HTTP and Redis clients need --token")

@@ -81,7 +81,7 @@ func formatName(n report.Name) string {
 
 func topCommand(out *output) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "top", Args: argCountBetween(0, 0), Short: "Show the busiest keys and groups of the last minute",
+		Use: "top", Args: argCountBetween(0, 0), Short: "Show the hot keys and groups of the last minute",
 		Example: "  kvctl top",
 	}
 	limit := addRowLimitFlag(cmd, out)

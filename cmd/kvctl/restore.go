@@ -30,7 +30,7 @@ func restoreCommand(out *output) *cobra.Command {
 	)
 	cmd := &cobra.Command{
 		Use: "restore --dir DIR SOURCE...", Args: argCountBetween(1, unlimitedArgs),
-		Short: "Make a new cluster of one node from checkpoints or stopped nodes",
+		Short: "Restore backups or stopped nodes into a new single-node cluster",
 		Example: `  kvctl restore --dir restored copy
   kvctl restore --strict --dir restored tonight`,
 		RunE: func(_ *cobra.Command, sources []string) error {
@@ -54,17 +54,17 @@ func restoreCommand(out *output) *cobra.Command {
 		},
 	}
 	f := cmd.Flags()
-	f.StringVar(&dir, "dir", "", "the new `directory`, empty or not there")
+	f.StringVar(&dir, "dir", "", "the new `directory`, which must be empty or not exist")
 	f.StringVar(&o.NodeID, "node-id", "", "the new node's `name` (default random)")
 	f.StringVar(&o.Cluster, "cluster", "", "the new cluster's `name` (default kvstore)")
 	f.StringVar(&o.ColdDir, "cold-dir", "", "the second `directory` of sources that are stopped nodes, if they have one")
 	f.Var(newParsedFlag(&o.Before, "time", parseTimeOrAge), "before", beforeHelp)
-	f.BoolVar(&o.AllowPartial, "allow-partial", false, "go on although no source has some of the partitions")
+	f.BoolVar(&o.AllowPartial, "allow-partial", false, "continue even if some partitions are in no source")
 	f.BoolVar(&o.Strict, "strict", false, "fail if acknowledged writes may be missing (default: warn)")
 	return cmd
 }
 
-const beforeHelp = "of incremental backups take the last that began before this time, or so long ago"
+const beforeHelp = "use the last incremental backup that began before this time, or this long ago"
 
 // parseTimeOrAge parses an RFC 3339 time, or a duration that is subtracted from the current time.
 func parseTimeOrAge(s string) (time.Time, error) {
@@ -122,18 +122,18 @@ func checkCommand(out *output) *cobra.Command {
 		maxAge  time.Duration
 	)
 	cmd := &cobra.Command{
-		Use: "check URL | DIR...", Short: "Verify an archive, backups or stopped nodes, and tell whether they hold a whole cluster",
-		Long: `Verify an archive, backups, checkpoints or stopped nodes, and tell whether they
+		Use: "check URL | DIR...", Short: "Verify an archive, backups or stopped nodes, and report whether they are complete",
+		Long: `Verify an archive, backups, checkpoints or stopped nodes, and report whether they
 hold a whole cluster. It starts no node and writes nothing.
 
-Of the archive at a URL it reads every object, and tells which times it covers.
-The exit code is 0 only if all are sound and it can be restored. With --compare
+Given an archive's URL, it reads every object and lists the restorable times.
+The exit code is 0 only if the archive is intact and restorable. With --compare
 it then walks the archive and the running cluster side by side, and lists each
 key on which they differ although it has not changed since the archive's time.
 
-Copies are whole if no write that a quorum acknowledged can have missed them all.
-If they are not, the exit code is 9. Of a single copy that is only a warning,
-unless --strict is given. The DIR of 'backup --all' stands for its copies, and
+Backups are complete if together they must contain every write made at quorum.
+If they are not, the exit code is 9. For a single backup that is only a warning,
+unless --strict is given. The DIR of 'backup --all' stands for its backups, and
 that of 'backup --keep' for the newest backup of each node.`,
 		Example: `  kvctl check $ARCHIVE --max-age 1h
   kvctl check $ARCHIVE --compare

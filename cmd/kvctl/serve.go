@@ -47,7 +47,7 @@ together, and each finds it again after losing its disk. A node without --seeds
 is a cluster by itself, which others can join.
 
 A flag such as --node-id may also be the variable KVSTORE_NODE_ID, or node-id in
-the --config file. Flags override variables, and those the file.`,
+the --config file. Flags override variables, and variables override the file.`,
 		Example: `  kvctl serve --dir data
   kvctl serve --dir data1 --node-id n1 --listen 127.0.0.1:7470 --seeds 127.0.0.1:7470,127.0.0.1:7471,127.0.0.1:7472
   kvctl serve --config node.yaml`,

@@ -13,8 +13,8 @@ import (
 type tlsFiles struct{ cert, key, ca string }
 
 func (t *tlsFiles) addFlags(f *pflag.FlagSet) {
-	f.StringVar(&t.ca, "tls-ca", "", "the PEM `file` of the authorities that sign the nodes' certificates")
-	f.StringVar(&t.cert, "tls-cert", "", "the PEM `file` of the own certificate")
+	f.StringVar(&t.ca, "tls-ca", "", "the PEM `file` of the CAs that sign the nodes' certificates")
+	f.StringVar(&t.cert, "tls-cert", "", "the PEM `file` of the certificate to present")
 	f.StringVar(&t.key, "tls-key", "", "the PEM `file` of its private key")
 }
 

@@ -18,8 +18,8 @@ import (
 func undoCommand(out *output) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "undo --from URL --since TIME --until TIME", Args: argCountBetween(0, 0),
-		Short: "Take back the writes to a prefix or group, with the values of an archive",
-		Long: `Take back the writes to a prefix or group, with the values of an archive.
+		Short: "Revert writes to a prefix or group, using the archive",
+		Long: `Revert writes to a prefix or group, using the archive.
 
 Keys that were written between the two times get their earlier value again, or
 are deleted, while the cluster serves. That includes counters, sets and maps.

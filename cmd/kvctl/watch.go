@@ -18,11 +18,11 @@ func watchCommand(out *output) *cobra.Command {
 		Use: "watch [KEY]", Args: argCountBetween(0, 1), Short: "Follow a key, a group or a prefix",
 		Long: `Follow a key, a group or a prefix, until interrupted.
 
-It prints the present values as "stored", then "caught_up", then "stored", "deleted" and "expired"
-as keys change. Of fast changes some may be skipped, the last never. "stale" says that too few
-nodes answer; it goes on by itself, and prints "caught_up" again.
+It prints the current values as "stored", then "caught_up", then "stored", "deleted" and "expired"
+as keys change. It may skip intermediate values, but never the last. "stale" means that too few
+nodes answer; the watch resumes automatically, and prints "caught_up" again.
 
-With --prefix all keys of the cluster are read at first, with --group only that group.`,
+With --prefix, the watch first reads all keys of the cluster. With --group, it reads only that group.`,
 		Example: `  kvctl watch greeting
   kvctl watch --group flags -o json
   kvctl watch --prefix session/ --limit 1`,
@@ -34,9 +34,9 @@ With --prefix all keys of the cluster are read at first, with --group only that 
 		"(default quorum, or the node's if that is more)"
 	key := f.String("key", "", "the same as the argument")
 	prefix := f.String("prefix", "", "follow the keys that begin with this; '' is all")
-	cursor := f.String("cursor", "", "go on behind the event that had this cursor in -o json")
+	cursor := f.String("cursor", "", "resume after the event that had this cursor in -o json")
 	heartbeat := f.Bool("heartbeat", false, "repeat caught_up every second")
-	limit := f.Uint("limit", 0, "stop after so many events about keys")
+	limit := f.Uint("limit", 0, "stop after this many events about keys")
 	return withCluster(cmd, func(ctx context.Context, r *remote, args []string) (err error) {
 		if f.Changed("key") {
 			args = append(args, *key)
