@@ -31,13 +31,13 @@ var excuses = []excuse{
 	},
 	{
 		"docs/guarantees.md",
-		"It sees all acknowledged writes, but it may also show a write that is racing with a strong call and then loses.",
+		"It sees all acknowledged writes, but it may also return a write that a concurrent strong call later discards.",
 		scanOfLoser,
 	},
 	{
 		"docs/watch.md",
-		"**It judges expiry by the clock of its node.** A node whose clock is behind may still show the value, and " +
-			"a renewal that was under way may bring it back.",
+		"**It reports expiry by its own node's clock.** A node whose clock is behind may still return the value, and " +
+			"a renewal that was in progress may bring it back.",
 		ownExpiry(watch),
 	},
 	{"docs/guarantees.md", "A scan is not a snapshot.", ownExpiry(scan)},
@@ -48,8 +48,8 @@ var excuses = []excuse{
 	},
 	{
 		"docs/guarantees.md",
-		"While a key has another value, each node judges the expiry of a sibling by its own clock. So one call may miss that " +
-			"sibling, and a later call at a node whose clock is behind may show it.",
+		"If a key has siblings, each node uses its own clock to decide whether one of them has expired. So a sibling " +
+			"may be missing from one read, and reappear in a later read at a node whose clock is behind.",
 		siblingByOwnClock,
 	},
 	{
@@ -59,20 +59,20 @@ var excuses = []excuse{
 	},
 	{
 		"docs/guarantees.md",
-		"A causal write takes effect at no single moment. While it is under way, a call may find it beside a value that it " +
-			"replaces, and a condition on that call's version still holds when the value has gone.",
+		"A causal write is not atomic. While it is in progress, a read may return both the new value and the value " +
+			"being replaced. A condition on that read's version still holds after the old value has disappeared.",
 		replacedLater,
 	},
 	{
 		"docs/guarantees.md",
-		"If an owner fails or stalls just then, or one of the writes has a low level, reads may even show the first value, " +
-			"then the second, and then the first again.",
+		"If an owner fails or stalls during the race, or one of the writes uses a low consistency level, reads may " +
+			"return the first value, then the second, and then the first again.",
 		firstValueAgain,
 	},
 	{
 		"docs/guarantees.md",
-		"A plain write that overlaps a causal write is in no order with it. A call may find it beside that write as a sibling, " +
-			"and it may replace both afterwards.",
+		"A plain write and a causal write that overlap in time have no defined order. A read may return both as " +
+			"siblings, and the plain write may later replace both.",
 		besideCausal,
 	},
 }
