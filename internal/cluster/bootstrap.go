@@ -110,8 +110,8 @@ func (m *membership) bootstrapCluster(now time.Time) error {
 }
 
 // A node whose saved membership lists no other voter may be running on an old backup. At startup, it therefore
-// waits for any newer members to contact it. These constants set that wait. The longer one applies if the directory
-// is known to be a backup.
+// waits to hear from other members, unless nothing suggests that there are any. These constants set that wait. The
+// longer one applies if the directory is known to be a backup, and gives running members time to reconnect.
 const (
 	unknownMembersWait = bootstrapWait * 3 / 4
 	redialWait         = 3 * time.Second
@@ -281,8 +281,8 @@ func (c *Cluster) FailRestore(err error) { c.members.setFatalError(restoreFailur
 // isLoadingRestoredData reports whether this node still has restored data to load (rule: load-first).
 func (c *Cluster) isLoadingRestoredData() bool { return c.store.Loading.PendingPartitions() != nil }
 
-// publishNewEpoch starts serving requests in the membership epoch that was just installed. It first notifies the
-// InitialDataSource, which loads the data of a restored cluster.
+// publishNewEpoch publishes a view of the membership epoch that was just installed. It first notifies the
+// InitialDataSource, which must see each epoch before any request is served in it.
 func (m *membership) publishNewEpoch() {
 	m.beganRestore = m.beganRestore || m.cluster.isLoadingRestoredData()
 	m.cluster.cfg.Origin.Entered(m.cluster.store.Place().Epoch)

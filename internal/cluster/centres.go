@@ -20,14 +20,15 @@ import (
 func (c *Cluster) IsConfinedToCentre() bool { return c.confined.Load() }
 
 // CanServeDefaultLevels reports whether this node can serve calls at its default consistency levels. This is
-// stricter than Ready: a node that is cut off from the other data centres can serve only local levels.
+// stricter than Ready: a node that has reached only its own data centre since it started can serve only local
+// levels.
 func (c *Cluster) CanServeDefaultLevels() bool {
 	return c.Ready() && (!c.IsConfinedToCentre() || c.cfg.LocalLevels)
 }
 
 // ServesReadsInOwnCentre reports whether members in the same data centre may read from this node. They may once a
-// majority of the cluster has confirmed that the node's data is up to date. They also may if the node is serving
-// its data centre alone, because the others were unreachable at startup.
+// majority of the cluster has confirmed that the node's data directory is not an old copy. They also may if the
+// node is serving its data centre alone, because the others were unreachable at startup.
 func (c *Cluster) ServesReadsInOwnCentre() bool {
 	return c.IsConfinedToCentre() || c.IsDirectoryTrusted()
 }

@@ -87,8 +87,8 @@ func (e clockOffsetEstimate) compare(other clockOffsetEstimate) int {
 	return cmp.Or(cmp.Compare(e.offset, other.offset), cmp.Compare(e.uncertainty, other.uncertainty))
 }
 
-// mostPreciseOverlapping returns the estimate with the smallest uncertainty among those that are consistent with e,
-// including e itself. In practice, it prefers a nearby member's clock reading to a distant member's.
+// mostPreciseOverlapping returns the estimate with the smallest uncertainty among those whose error intervals
+// overlap e's, including e itself. In practice, it prefers a nearby member's clock reading to a distant member's.
 func (e clockOffsetEstimate) mostPreciseOverlapping(others []clockOffsetEstimate) clockOffsetEstimate {
 	best := e
 	for _, other := range others {
@@ -134,9 +134,9 @@ func (c *Cluster) wallTime() time.Time {
 	return c.life.Clock()
 }
 
-// AgreedTime is like Time, but ignores a jump of the wall clock until a majority has confirmed it. Writes and
-// watches use it for TTLs, so that one wrong clock cannot shift an expiry by more than MaxClockOffset
-// (rule: agreed-expiry).
+// AgreedTime is like Time, but ignores a wall clock jump of more than MaxClockOffset until a majority has confirmed
+// it. Writes and watches use it for TTLs, so that one wrong clock cannot shift an expiry by more than
+// MaxClockOffset (rule: agreed-expiry).
 func (c *Cluster) AgreedTime() time.Time { return c.clampToExpiryWatermark(c.agreedWallTime()) }
 
 // agreedWallTime returns the corrected wall time, ignoring any clock jump that a majority has not confirmed yet.
@@ -392,8 +392,8 @@ func extrapolateTimestamp(stamp uint64, ago time.Duration) clock.SharedTime {
 	return clock.SharedTime{Time: vclock.StampTime(stamp).Add(ago), At: run.Now()}
 }
 
-// countRespondingVoters returns how many voting members, including this node, have recently reported their time. A
-// large cluster polls only a sample, and assumes that every voter responds unless it has rejected this node.
+// countRespondingVoters returns how many voters have recently reported their time, including this node if it votes.
+// A large cluster polls only a sample, and assumes that every voter responds unless it has rejected this node.
 //
 // A new node gets 0 until all live voters have replied. Any of them may hold the highest timestamp, which the
 // node's clock must start above.

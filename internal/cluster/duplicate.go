@@ -31,8 +31,8 @@ func (c *Cluster) findDuplicateOfSender(r *transport.Request) (duplicateAddr str
 	holder := transport.Identity{}
 	switch {
 	case r.Op == replica.OpTopology && topology.OnlyLearns(r.Body) && (v.Predecessors(n.UID) != nil || v.Movable()):
-	// Let even a duplicate process exchange membership messages. That is its only way to learn that it has been
-	// replaced or removed.
+	// Let even a duplicate process request or deliver epochs that are already decided. Fetching them is its only
+	// way to learn that it has been replaced or removed.
 	case n.Local() && c.Ready():
 		holder = c.identity()
 	case !n.Local() && c.isAliveButDisconnected(n):
@@ -113,8 +113,8 @@ func (r *duplicateNodeError) Error() string {
 		"stop this node, or stop that one and start this one again", r.addr)
 }
 
-// stopServingIfDuplicate permanently stops this process from serving if another process has the same node ID.
-// Otherwise this process would take over whenever the other one restarts.
+// stopServingIfDuplicate permanently stops this process from serving if it cannot become ready because another
+// process has the same node ID. Otherwise this process would take over whenever the other one restarts.
 //
 // The conflict must have lasted for twice the failure detection timeout, which proves that the other process is
 // alive.

@@ -199,14 +199,15 @@ func (m *membership) stopServingIfRemoved() {
 }
 
 // shouldRejoin reports whether this node, which has the Rejoin option, should join again after being removed. It
-// stays out if an operator removed it while it was running. In a cluster that manages its membership automatically
-// (see Config.Policy), it always rejoins.
+// stays out if it was told to leave while this process was running as a confirmed member. In a cluster that manages
+// its membership automatically (see Config.Policy), it always rejoins.
 func (m *membership) shouldRejoin() bool {
 	return m.cluster.cfg.Policy.Owners > 0 || m.wasLeaving || (m.readyAt.IsZero() && !m.cluster.IsDirectoryTrusted())
 }
 
-// askSeedForEpoch asks the next seed for the current member list if this node cannot reach a majority. The members
-// that it knows may all have been replaced. It does nothing unless the cluster replaces members automatically.
+// askSeedForEpoch asks the next seed for the current member list if this node cannot reach a majority of the
+// voters. The members that it knows may all have been replaced. It does nothing unless the cluster replaces members
+// automatically.
 func (m *membership) askSeedForEpoch() {
 	v := m.cluster.View()
 	seeds := m.seeds.addrs()

@@ -400,8 +400,8 @@ func (m *membership) isListedByNameAndAddr(e *topology.Epoch) bool {
 }
 
 // findOwnMemberID looks for this node in e, the member list of another cluster, and returns its ID there. A match
-// means that the node lost its disk and should rejoin that cluster. The name or the address alone is not proof,
-// because both get reused.
+// means that the node lost its disk and should rejoin that cluster. A match of only the name or only the address
+// needs further evidence, because both get reused.
 func (m *membership) findOwnMemberID(e *topology.Epoch, from string) (id string, ok bool) {
 	self := &m.cluster.store.Self
 	seeds := m.seeds.addrs()

@@ -64,8 +64,8 @@ type membership struct {
 	askedForUnknownMembers  bool
 	// wasLeaving is set if the node was already leaving the cluster when this process started.
 	wasLeaving bool
-	// leavesAsPlanned is set if this node was leaving or shutting down in the previous epoch. It suppresses the
-	// warning about being removed from the cluster.
+	// leavesAsPlanned is set if this node was leaving or shutting down in the previous epoch. Its removal from the
+	// cluster is then logged at the Info level.
 	leavesAsPlanned atomic.Bool
 	trustedAt       time.Time
 	// abandonedAt is when this node first found that all data owners had stopped. It is zero while an owner may be

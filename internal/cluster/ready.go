@@ -26,8 +26,8 @@ import (
 func (c *Cluster) Ready() bool { return c.ready.Load() }
 
 // IsDirectoryTrusted reports whether a majority has confirmed that this node's data directory is not an old copy,
-// such as a restored snapshot. Until then, quorum reads do not use this node (rule: older-copy). See staledir.go
-// and clockquery.go for the checks.
+// such as a restored snapshot. Until then, quorum reads do not use this node (rule: older-copy). An old copy lags
+// behind the peers' tombstone GC horizons, or behind timestamps that this node sent them earlier.
 func (c *Cluster) IsDirectoryTrusted() bool { return c.trusted.Load() }
 
 // IsStrandedWithoutMajority reports whether this member has been unable to reach a majority since it started, for
@@ -151,8 +151,8 @@ func (m *membership) updateReadiness() {
 		}
 	}
 	serving, starting := m.cluster.clocks.respondingVoters()
-	// Wait briefly for members that are still starting. In a cluster with more members than replicas, some keys can
-	// lack a quorum even though most members are up.
+	// Wait briefly for members that are still starting. In a cluster with more voters than replicas, some keys can
+	// lack a quorum even though most voters are up.
 	if len(starting) > 0 && m.shouldWaitForStartingVoters() && m.cluster.store.Self.Starts > 1 && v.Voters() > v.Ring.N() {
 		return
 	}

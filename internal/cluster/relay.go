@@ -38,8 +38,9 @@ const (
 	// relayedWriteTimeout is how long a relayed write waits for the coordinator to request its result. It allows
 	// for retries of that request.
 	relayedWriteTimeout = 8 * resultRequestTimeout
-	// maxWaitingBytes limits the memory used by relayed writes and by requests for their results, each of which is
-	// buffered until the other arrives. A message counts as its length plus messageOverheadBytes.
+	// An owner executes a relayed write only once it also has the coordinator's request for the result.
+	// maxWaitingBytes limits the memory used by the messages that await their counterpart. A message counts as its
+	// length plus messageOverheadBytes.
 	maxWaitingBytes      = 32 << 20
 	messageOverheadBytes = 512
 )

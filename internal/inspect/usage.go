@@ -13,7 +13,7 @@ import (
 )
 
 const (
-	// usageTime is how long a member scans its data for one usage request.
+	// usageTime is roughly how long members scan their data for an estimate, or for one part of an exact count.
 	usageTime = 800 * time.Millisecond
 	// usageTimeout is how long to wait for a member's key counts before asking other owners of its partitions.
 	usageTimeout = 4 * time.Second

@@ -22,7 +22,7 @@ const (
 	// maxUsageReaders limits the number of concurrent usage scans on a node. Each scan takes a CPU core and a few
 	// megabytes of memory.
 	maxUsageReaders = 2
-	// clockCheckBytes is how many bytes of records a scan reads between two checks of its deadline.
+	// clockCheckBytes is how many bytes of records an exact count reads between two checks of its deadline.
 	clockCheckBytes = 16 << 10
 )
 

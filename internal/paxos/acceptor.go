@@ -73,8 +73,8 @@ type promiseEntry struct {
 	// ballot, the promise reverts to prevBallot.
 	ballot, prevBallot uint64
 	prepareID          uint64
-	// sentFingerprint identifies the record that was sent in the latest reply to a prepare. It is valid only if
-	// sameSentToAll is set, which means that every proposer still running received that record.
+	// sentFingerprint identifies the record that was sent with the latest promise. It is valid only if
+	// sameSentToAll is set, which means that the proposers of all unfinished ballots were sent that record.
 	sentFingerprint vclock.Dot
 	sameSentToAll   bool
 	// sentAsExpired is set if every proposer that was sent the key's record knows that its TTL has passed, so none
@@ -364,13 +364,14 @@ func (a *Acceptor) ForgottenBallotMayUndo(token uint64, r *replica.Record, gcHor
 	switch {
 	case rangePromise <= gcHorizon, r.Dot.Stamp <= gcHorizon, !defences.ReadBlankets:
 		// Everything up to the tombstone GC horizon is settled. Ballots that old have ended. A record that old is
-		// on all owners, so every running proposer has seen it (rule: missed-record).
+		// on all owners, so no ballot can have missed it (rule: missed-record).
 		return false
 	case HasProposedValue(r):
 		return !isRangePromiseObsolete(rangePromise, r, gcHorizon)
 	case !r.Causal && RetryClassOf(r.Dot) == LowLevel:
 		// r was written at a consistency level such as One, so a concurrent ballot is allowed to undo it.
-		// Protecting r would do harm: the reader would commit it through Paxos, which could overwrite newer writes.
+		// Protecting r would do harm: the reader would commit it through Paxos, which could overwrite newer writes
+		// at the same level.
 		return false
 	}
 	return !isRangePromiseObsolete(min(rangePromise, a.MaxLostPromise()), r, gcHorizon)
@@ -390,7 +391,8 @@ func (a *Acceptor) AllPromisesBelow(stamp uint64) bool {
 
 // Vote checks a client write against this owner's Paxos promises. It returns 0 if the owner may acknowledge the
 // write, and otherwise the higher ballot that it has promised. The promises of all keys with this token count. If
-// the write is the proposal of the promised ballot, Vote also lets the next waiting proposer proceed.
+// the write is a proposal of the promised ballot or a higher one, Vote also ends the lease, which lets the next
+// waiting proposer proceed.
 //
 // Call Vote only after the write has become readable. Otherwise a prepare could arrive after the vote and still
 // miss the write.
@@ -504,8 +506,8 @@ func (a *Acceptor) HasPromiseAbove(token uint64, d vclock.Dot) bool {
 	return e != nil
 }
 
-// IsLeased reports whether key is reserved for a proposer that is between its prepare and accept phases. It may
-// still return true shortly after the reservation has timed out.
+// IsLeased reports whether key is reserved for a proposer that is between its prepare and accept phases. A lease
+// that has timed out counts until the acceptor notices and ends it.
 func (a *Acceptor) IsLeased(token uint64, key string) bool {
 	if a.ranges[rangeIndex(token)].entries.Load() == 0 {
 		return false
@@ -593,7 +595,7 @@ func (p Promise) IsObsolete(r *replica.Record, horizon uint64) bool {
 }
 
 // ForgetPromises drops the given per-key promises, unless they have changed in the meantime. Each must be obsolete,
-// or be covered by a promise for its whole token range.
+// or a ballot at least as high must be promised for its whole token range.
 //
 // The caller must first wait until all stored writes have been checked by Vote. Otherwise such a write could be
 // acknowledged although a dropped promise forbids it. Later writes need no promise to stop them, because they lose

@@ -38,8 +38,8 @@ type BatchFacts struct {
 type BatchStep uint8
 
 const (
-	// BatchAbandon withdraws the ballot of a cancelled batch without proposing anything. Calls that are still
-	// waiting move to a new batch.
+	// BatchAbandon withdraws the ballot of a cancelled batch without proposing anything. As with the retry steps
+	// below, calls that are still waiting move to a new batch.
 	BatchAbandon BatchStep = iota
 	// BatchRetryHigh prepares again, with a ballot derived from the current time.
 	BatchRetryHigh

@@ -51,9 +51,9 @@ type Header struct {
 	// Receipts lists the Paxos writes newer than Since that led to this value, oldest first. Only each node's last
 	// write is kept.
 	Receipts []Receipt
-	// Since is the point after which Receipts is complete. The outcome of older writes cannot be looked up there.
-	// Since starts at the value that the first Paxos write replaced, or at the tombstone GC horizon for a new key.
-	// It advances when old entries are dropped.
+	// Since is the point after which Receipts is complete. An older write may have taken effect without being
+	// listed. Since starts at the value that the first Paxos write replaced, or at the tombstone GC horizon if the
+	// key was absent. It advances when old entries are dropped.
 	Since vclock.Dot
 	// SincePlain is set if Since is the ID of a last-writer-wins write, which means that this value was derived
 	// from that write.
@@ -244,7 +244,7 @@ func paxosSiblingOf(r *replica.Record) (s vclock.Sibling, found bool) {
 }
 
 // HasOnlyDeletesAndReproposals reports whether a Paxos proposal adds no new data: each sibling is either a delete
-// or an existing value that is proposed again.
+// or an existing value that is proposed again. A new value is recognized by a receipt for the record's own ballot.
 func HasOnlyDeletesAndReproposals(set vclock.Set) bool {
 	own := func(r Receipt) bool { return r.Ballot == set.Max().Stamp }
 	return !slices.ContainsFunc(distinctVersions(set.Siblings), func(s vclock.Sibling) bool {

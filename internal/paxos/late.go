@@ -22,7 +22,7 @@ import (
 // ballot had read the key. h is the history of the record that contains s.
 //
 // Any ballot in h's version vector proves this. The ballot must be higher than s, because s erased all older
-// entries. And it cannot have read s, or it would have replaced s.
+// entries. And it cannot have read s, or it would have replaced s or given it a new dot.
 func isWriteMissedByBallot(h vclock.History, s vclock.Sibling) bool {
 	plainAtMajority := s.Dot == h.Floor && !s.Dot.Strong() && RetryClassOf(s.Dot) != LowLevel
 	return plainAtMajority && slices.ContainsFunc(h.V, vclock.Dot.Strong) && defences.LatePlain

@@ -219,8 +219,8 @@ func (f *PrepareResult) OriginatesFromWrite(d vclock.Dot) bool { return f.inheri
 // MayHaveReadCausalWrite reports whether a Paxos write may have read the causal write d before d was overwritten.
 // It covers the case that d had a newer sibling at the time. OriginatesFromWrite covers the other case.
 //
-// False positives are possible, because the Paxos header names only the newest sibling that was read, and later
-// writes may erase the header.
+// False positives are possible, because the Paxos header names only the newest sibling that was read, and a write
+// outside Paxos may erase the header.
 func (f *PrepareResult) MayHaveReadCausalWrite(d vclock.Dot) bool {
 	return !hasHeader(f.Set) || d.Less(f.inheritedHeader().Since)
 }

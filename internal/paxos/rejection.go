@@ -284,7 +284,7 @@ const (
 func (f writeConflict) chooseResponse() (conflictResponse, WriteVisibility) {
 	if f.isPaxosWrite {
 		// Tell the proposer if nobody can have read its rejected value here, because a retry is then safe. The
-		// proposer has no other way to find out once a newer put has overwritten the key.
+		// proposer cannot learn this from the stored value once a newer put has erased the Paxos header.
 		neverSeen := !f.hasHigherBallot && !f.newerMayBeCausal && !f.mayHaveForgotten && f.seenThroughRepair == NeverVisible
 		if neverSeen {
 			return rejectWithBallot, SupersededUnseen
@@ -319,8 +319,9 @@ func (f writeConflict) chooseResponse() (conflictResponse, WriteVisibility) {
 		// write.
 		return rejectWithBallot, VisibilityUnknown
 	}
-	// No reader saw the write directly at this owner. The answer depends only on whether a Paxos write may have
-	// read it elsewhere.
+	// No reader saw the write directly at this owner. The answer depends only on whether a Paxos write read it
+	// elsewhere. The owner remembers no such read, so this is NeverVisible, or VisibilityUnknown if it may have
+	// forgotten one.
 	return rejectWithBallot, f.seenByPaxos
 }
 

@@ -45,8 +45,8 @@ type BackupMetadata struct {
 	// Starts is how many times the node had started when the backup was made. A higher count in the backup's engine
 	// shows that the backup has since been opened as a node.
 	Starts uint64 `json:"starts"`
-	// Ready is set if a majority had confirmed that the node's data was up to date. If the node defaults to local
-	// consistency levels, a majority of its own data centre suffices.
+	// Ready is set if a majority had confirmed that the node's data directory was not an old copy. If the node
+	// defaults to local consistency levels, a majority of its own data centre suffices.
 	Ready      bool `json:"ready"`
 	Partitions int  `json:"partitions"`
 	Lacking    int  `json:"lacking"`
@@ -331,8 +331,8 @@ func NewestByEpoch(dirs []*DirSummary) *DirSummary {
 // OwnedPartitions returns the partitions that can be restored from backup c. newest is the most recent of the
 // backups being restored.
 //
-// It omits partitions that c's node gave up after the backup while the cluster was still empty. Their data was
-// written only to the new owners.
+// It omits partitions that gained an owner after the backup, while the cluster was still empty. Such an owner took
+// over without copying from c's node.
 func (c *DirSummary) OwnedPartitions(newest *DirSummary) ring.Set {
 	return c.Place.Owned.Without(newest.Place.partitionsReassignedWithoutCopy(c.Place.Epoch, newest.Chain))
 }
@@ -379,7 +379,7 @@ func (s *Store) loadDirSummary(fsys vfs.FS, damaged []lsm.Range) (c *DirSummary,
 	switch {
 	case metadata.Ready:
 		// Date the data by the time of the backup. That is valid only because a majority had confirmed that the
-		// node was up to date.
+		// data directory was not an old copy.
 		c.Taken = metadata.Taken
 		c.Estimated = false
 	case s.Clock.StampAtStartup() > 0:

@@ -80,8 +80,8 @@ func (b *Ballots) restorePromisesAfterRestart() {
 // NoteProcessStart tells the Paxos acceptor when this process started. The acceptor has no memory of the writes
 // that arrived before then. Call it once the local clock has been checked against other members.
 //
-// Until this call, the acceptor estimates the start time from the saved upper bound on timestamps, which can be
-// wrong in either direction.
+// Until this call, the acceptor estimates the start time from the saved upper bound on timestamps, which may be far
+// too late, or too early if an idle node accepted a write just before it crashed.
 func (b *Ballots) NoteProcessStart(ago time.Duration) {
 	if !b.restarted.Load() {
 		return
@@ -139,7 +139,8 @@ func (b *Ballots) makePromiseDurableLocked(ctx context.Context, ballot uint64, i
 // that the node has lost, or that former owners made. Store.changing must be held.
 //
 // Set mayHaveSkippedOwner if the data may have been copied from only some of the owners. The other owners may have
-// accepted proposals that this node has never seen, and reads must then allow for them.
+// accepted proposals that this node has never seen, so it assumes, as after a crash, that unknown proposals up to
+// ballot may still take effect.
 func (b *Ballots) promiseBallotForPartitionsLocked(partitions ring.Set, ballot uint64, mayHaveSkippedOwner bool) error {
 	place := b.store.Place()
 	if !place.Strong() || partitions.Len() == 0 {
@@ -185,8 +186,8 @@ func (b *Ballots) AdmitPrepare(epoch, token, ballot uint64) (status replica.Stat
 	return replica.OK, 0
 }
 
-// endStaleLeases stops Paxos proposers from waiting for a competitor that can no longer succeed, because the key's
-// owners have changed since the old epoch. old may be nil.
+// endStaleLeases ends the Paxos leases on keys whose owners have changed since the old epoch, which may be nil.
+// Waiting for such a lease is pointless, because its holder's proposal would be rejected for its outdated epoch.
 func (b *Ballots) endStaleLeases(old *Place) {
 	if old == nil {
 		return
@@ -219,8 +220,8 @@ func (b *Ballots) acceptOrRejectWrite(rec *lsm.Record) (rejectedBy vclock.Dot) {
 	return b.VoteOrReject(rec.Token, rec.Max, rec.Newer, run.Now)
 }
 
-// newerWriteToReportToReader is called when a read repair delivers write d, which the local write newer has already
-// overwritten. It returns newer if d's coordinator may still retry d, and otherwise zero.
+// newerWriteToReportToReader is called when a read repair delivers write d. newer is the dot of a newer local
+// write, or zero. It returns newer if d's coordinator may still retry d, and otherwise zero.
 //
 // The reader needs this warning to avoid the following anomaly (rule: read-once):
 //   - One read returns d's value, and a second read returns the newer value.
@@ -239,8 +240,8 @@ func (b *Ballots) newerWriteToReportToReader(token uint64, d, newer vclock.Dot) 
 }
 
 // Checking whether a Paxos promise can be discarded may take a disk read. Promises older than youngPromiseAge
-// rarely pass the check, so their keys are read only on one in fullSweepEvery sweeps. If the promise table is over
-// half full, they are read on every sweep.
+// rarely become obsolete before the next tombstone GC, so their keys are read from disk only on one in
+// fullSweepEvery sweeps. If the promise table is over half full, they are read on every sweep.
 const (
 	youngPromiseAge = time.Second
 	fullSweepEvery  = 32

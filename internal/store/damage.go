@@ -351,8 +351,8 @@ func (d *DataLossTracker) RestoreSystemKeys(l DataLoss, repairOtherMetadata func
 // detectLostUnsyncedWrites marks all partitions as missing data if the node crashed while using an asynchronous
 // sync policy (rule: unsynced-lost). It also saves whether this run uses such a policy.
 //
-// Checkpoints are exempt, although they also lack a clean shutdown. They must keep their tombstone GC horizons, or
-// a restore from several checkpoints could resurrect deleted keys.
+// Checkpoints are exempt, although they also lack a clean shutdown, and are handled as outdated copies instead.
+// They must keep their tombstone GC horizons, or a restore from several checkpoints could resurrect deleted keys.
 func (d *DataLossTracker) detectLostUnsyncedWrites() (err error) {
 	s := d.store
 	isAsync := s.cfg.Sync != lsm.SyncAlways

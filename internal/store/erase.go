@@ -23,8 +23,8 @@ func (s *Store) SetAsideDir() string {
 }
 
 // CountUnpurgeable counts this node's partitions that must still keep tombstones written up to stamp. awaitHorizon
-// counts those in which tombstone GC has not reached stamp. awaitArchive counts those that wait only for an upload
-// to the backup archive.
+// counts those in which tombstone GC has not reached stamp, or data is missing. awaitArchive counts those that wait
+// only for an upload to the backup archive.
 func (h *Horizons) CountUnpurgeable(stamp uint64) (awaitHorizon, awaitArchive int) {
 	s := h.store
 	place := s.Place()

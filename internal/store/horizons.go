@@ -173,7 +173,7 @@ func (h *Horizons) ResetHorizons(partitions ring.Set) error {
 // will never write again.
 //
 // Each round of tombstone GC determines these IDs anew. The result is nil unless the latest round has finished with
-// the given epoch and horizon.
+// the given epoch and horizon, and the next has not begun.
 func (h *Horizons) RetiredWriterIDs(p int, epoch, horizon uint64) *replica.Ended {
 	e := h.currentTable().ended[p].Load()
 	ofThatRound := e != nil && e.epoch == epoch && e.Horizon == horizon

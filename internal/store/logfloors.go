@@ -94,7 +94,8 @@ func (l *LogFloors) Raise(stamp uint64) error {
 }
 
 // Save durably records a lower bound on the timestamps of unarchived records, replacing any earlier bound for
-// floor.Stream. The caller must call Raise(floor.Stamp) first, and only then choose the log position floor.Through.
+// floor.Stream. The caller must call Raise(floor.Stamp) first, and only after it has returned choose the log
+// position floor.Through.
 //
 // Save does nothing if the node is missing data, or has lost any since began was obtained. Recovered records bypass
 // the WAL, so they could violate the bound unnoticed.

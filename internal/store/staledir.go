@@ -116,8 +116,8 @@ func (s *Store) markDirectoryStale() error {
 		}
 	}
 	if len(added) != 1 {
-		// Marking the directory as outdated should have added exactly one damaged range. Any other range means that
-		// a file was lost at the same moment. The two kinds look alike, so treat them all as real data loss.
+		// Marking the directory as outdated should have added exactly one damaged range. A second range may mean
+		// that a file was lost at the same moment. The two kinds look alike, so treat them all as real data loss.
 		return nil
 	}
 	next.staleMarkers = append(s.loadStaleDirState().staleMarkers, added...)

@@ -129,8 +129,9 @@ func (s *PartitionChecksums) ChecksumsUpTo(partitions ring.Set, stamp uint64) []
 }
 
 // noteHorizonAdvanced is called after anti-entropy has synchronized the partitions' replicas up to horizon. It
-// drops the checksums of older records, and marks the remaining checksums as valid for comparison. It does nothing
-// if the epoch changed or data was lost in the meantime.
+// drops the checksums of older records, and marks the remaining checksums as valid for comparison. Records that
+// were never counted no longer matter, because all replicas now have them. It does nothing if the epoch changed or
+// data was lost in the meantime.
 func (s *PartitionChecksums) noteHorizonAdvanced(partitions ring.Set, horizon uint64, began Generation) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -173,9 +173,9 @@ func (s *Store) ApplyWrite(w *Write) WriteResult {
 	return Handled
 }
 
-// needsRetryTracking reports whether this node must remember that rec became readable here. The coordinator needs
-// that fact before it retries the write with a new timestamp: if a reader has seen the write, a retry would apply
-// it twice (rule: plain-once).
+// needsRetryTracking reports whether this node must remember whether rec was ever the key's newest version here.
+// The coordinator needs that fact before it retries the write with a new timestamp: if a reader has seen the write,
+// a retry would apply it twice (rule: plain-once).
 //
 // This applies to last-writer-wins and Paxos writes, including copies from repair, until the client's call has
 // timed out.

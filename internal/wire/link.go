@@ -37,8 +37,8 @@ type LinkRequest struct {
 	Link      LinkID
 	// Number increases with each poll that has the same LinkID.
 	Number uint64
-	// After acknowledges a reply: it is the Number of the last poll whose reply the sender has processed. It is 0
-	// in the first poll of a series.
+	// After acknowledges a reply: it is the Number of the last poll whose reply the sender has processed. Zero asks
+	// the owner to open the link if it does not exist.
 	After   uint64
 	Wait    time.Duration
 	Changes []FilterChange

@@ -14,8 +14,8 @@ const (
 	// SegmentsPerCompaction is the number of log segments of one level that are compacted into one segment of the next
 	// level.
 	SegmentsPerCompaction = 16
-	// A compaction whose input reaches largeCompactionBytes takes up to segmentsPerLargeCompaction log segments.
-	// Its output is then usually large enough never to be compacted again.
+	// If SegmentsPerCompaction segments total largeCompactionBytes or more, a compaction takes up to
+	// segmentsPerLargeCompaction instead. Its output is then usually large enough never to be compacted again.
 	largeCompactionBytes       = 32 << 20
 	segmentsPerLargeCompaction = 64
 	// finalSegmentBytes is the size from which a log segment is not compacted again.

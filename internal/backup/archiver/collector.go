@@ -34,7 +34,8 @@ type logBatch struct {
 	through int64
 	// follows is set if no record was missed between the previous batch and this one.
 	follows bool
-	// gap holds the timestamp bounds of the records that were dropped just before this batch, if any.
+	// gap holds the timestamp bounds of the previous log stream and of its dropped records. It is set only if the
+	// previous batch overflowed.
 	gap stampBounds
 	// full is set if the batch filled up before it was swapped out, so that later records were dropped.
 	full bool

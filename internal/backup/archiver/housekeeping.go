@@ -24,7 +24,8 @@ const (
 	// For throttling, one byte written to the bucket counts as much as readsPerWrite bytes read from it.
 	readsPerWrite = 4
 	// The log upload rate, which sets the bandwidth for housekeeping, is the lower of the averages over these two
-	// periods. It therefore rises slowly during a burst of writes, and falls quickly afterwards.
+	// periods. It therefore rises slowly during a burst of writes, and falls quickly afterwards, so that
+	// housekeeping competes neither with the burst nor with the calls that follow it.
 	shortRatePeriod = 5 * time.Second
 	longRatePeriod  = 20 * time.Minute
 
@@ -111,7 +112,8 @@ func (m *maintenanceWorker) newHousekeepingPacer(ctx context.Context) func() err
 	}
 }
 
-// mayCompactNow reports whether the given log segments should be compacted now. Pending backups usually go first.
+// mayCompactNow reports whether the given log segments should be compacted now. Unless compaction is overdue, it
+// yields to backups of data that the archive lacks. A large compaction yields to any pending backup.
 func (m *maintenanceWorker) mayCompactNow(inputs []*archive.Upload) bool {
 	waiting, _ := archive.CountSegmentsToCompact(m.ownSegments, m.archiver.Keep)
 	switch {
@@ -127,8 +129,8 @@ func (m *maintenanceWorker) mayCompactNow(inputs []*archive.Upload) bool {
 	return !m.unfinished || !archive.IsLargeCompaction(inputs)
 }
 
-// compactOwnLog compacts this node's uploaded log segments. It stops early if a backup or a check of the bucket
-// becomes due.
+// compactOwnLog compacts this node's uploaded log segments. It stops early if mayCompactNow gives other work
+// priority, or if a check of the bucket becomes due.
 func (m *maintenanceWorker) compactOwnLog(ctx context.Context) {
 	for {
 		inputs := archive.NextSegmentsToCompact(m.ownSegments, false, m.archiver.Keep)

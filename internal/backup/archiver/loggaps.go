@@ -55,7 +55,8 @@ type gapBackupPlan struct {
 	pin   *store.ArchivePosition
 	epoch uint64
 	// needsLogFrom is the time at which logging resumed after the gap, if the backup leaves later writes to the
-	// log. Otherwise it is 0. A restore may use the backup only if it has the log from that time on.
+	// log. Otherwise it is 0. It becomes the backup's start time, so that a restore uses the backup only if it has
+	// the log from that time on.
 	needsLogFrom int64
 }
 
@@ -138,8 +139,8 @@ func (a *Archiver) planBackupForGap(s *auditSnapshot, gap archive.LogGap) *gapBa
 		}
 	}
 	fill.Stream = gap.Stream
-	// The backup must not claim to replace log segments from before s.pin. The store has retained tombstones only
-	// since that position, so the backup may lack older writes.
+	// The backup must not claim to replace log segments from before s.pin. The range may be older than the pin, but
+	// the backup omits the records up to the pin's tombstone GC horizons.
 	fill.Through = max(fill.Through, gap.Archived.From, min(s.pin.Through, gap.Archived.Through))
 	// Include all records with timestamps after the start of the gap. A later base backup may be complete only up
 	// to some time inside the gap. Once the older log is pruned, this backup must cover everything after that time.
@@ -202,7 +203,8 @@ func (a *Archiver) hasGapToFill() bool {
 func (s *auditSnapshot) maxWaitForOtherLogs(reports []memberReport) (limit time.Duration) {
 	placement := archive.LastOwnershipChangeEpoch(s.Epoch)
 	for i, r := range reports {
-		// A member that reports the current placement has uploaded its log since the owners changed.
+		// A member that reports the current placement has uploaded its log since the owners changed, because it
+		// audits the bucket only after that upload.
 		isDone := !r.FillsGap && r.Placement >= placement
 		switch n := &s.Nodes[i]; {
 		case isDone || n.Local() || !n.Up() || !s.HoldsData(i):

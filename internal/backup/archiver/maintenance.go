@@ -29,8 +29,8 @@ const (
 	// busyFor is how long after a write a node keeps checking the bucket frequently. By then the tombstone GC
 	// horizon has normally passed the write, so that a new base backup could replace the write's log segment.
 	busyFor = 2 * time.Minute
-	// maxPruningDelay is how long pruning may wait for pending base backups. Without a limit, pruning would never
-	// run under heavy writes, when some base backup is always due.
+	// maxPruningDelay is how long pruning may wait for the renewal of base backups. Without a limit, pruning would
+	// never run under heavy writes, when some base backup is always due.
 	maxPruningDelay = 30 * time.Minute
 )
 

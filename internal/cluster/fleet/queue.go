@@ -34,11 +34,12 @@ func (q *HandoverQueue) ObserveEpoch(now time.Time, e *topology.Epoch) {
 	q.stops = stops
 }
 
-// ShouldRestartMove reports whether to restart the running data transfer so that it also covers owners that began
-// to shut down after it started. Otherwise they must wait for the next transfer.
+// ShouldRestartMove reports whether to restart the running partition move so that it also covers owners that began
+// to shut down after it started. Otherwise they must wait for the next move.
 //
-// A restart is worthwhile if it wastes less time than the running transfer still needs. A transfer is assumed to
-// take half the shutdown grace period. If it is faster, both choices finish in time.
+// A restart wastes the time that the owners in the running move have already waited. It is worthwhile if that is
+// less than the move still needs. A move is assumed to take half the shutdown grace period. If it is faster, both
+// choices finish in time.
 func (q *HandoverQueue) ShouldRestartMove(now time.Time, e *topology.Epoch, grace time.Duration) bool {
 	if e.Move == nil {
 		return false

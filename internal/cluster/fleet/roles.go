@@ -15,9 +15,9 @@ import (
 // reconnect, and much shorter than a shutdown grace period.
 const urgentReplaceAfter = 3 * time.Second
 
-// successorTimeout is how long to wait for an unreachable standby that is taking over an owner's data, before
-// choosing another. It tolerates a missed poll, because the stopping owner may not have time to copy its data
-// again.
+// successorTimeout is how long a standby that is taking over a stopping owner's data may be unreachable by a
+// majority before another is chosen. It tolerates a missed poll, because the stopping owner may not have time to
+// copy its data again.
 const successorTimeout = time.Second
 
 // A rolePlanner holds the inputs and the partial result of one PlanRoles call.

@@ -91,10 +91,10 @@ func AreMostEphemeralOwnersStopping(e *topology.Epoch) bool {
 }
 
 // ShouldAbandonPartitionMove reports whether the running partition move cannot save the cluster: all owners are
-// about to stop and lose their disks, and their successors are too few to form a majority.
+// about to stop and lose their disks, and they would still be a majority of the owners after the move.
 //
-// It is then better to let new nodes restore the cluster from its archive. They would not do so while those few
-// successors own data.
+// It is then better to let new nodes restore the cluster from its archive. They would not do so while a few
+// successors own data, even though those are too few to serve.
 func ShouldAbandonPartitionMove(e *topology.Epoch) bool {
 	stopping, all := countStopping(e, func(i int) bool { return e.Members[i].Weight > 0 })
 	stoppingAfter, allAfter := countStopping(e, func(i int) bool { return e.Target().Nodes()[i].Weight > 0 })

@@ -301,8 +301,8 @@ func (c *Clock) Next(ctx context.Context, lowerBound uint64, deadline time.Time)
 // A diskWait is a period in which Next was blocked by the disk.
 type diskWait struct{ from, to time.Time }
 
-// DiskWaitSince returns how long Next has been blocked by the disk since the given time. Only the most recent wait
-// is counted.
+// DiskWaitSince returns how long Next has been blocked by the disk since the given time. Only the wait that ended
+// last is counted.
 func (c *Clock) DiskWaitSince(began time.Time) time.Duration {
 	w := c.lastDiskWait.Load()
 	if w == nil || w.to.Before(began) {
