@@ -23,7 +23,10 @@ import (
 	"example.com/kvstore/kvtest"
 )
 
-func TestWhoSeesKeys(t *testing.T) {
+// TestWhoSeesKeys runs in simulated time, because a report omits the keys of a member that takes over a second.
+func TestWhoSeesKeys(t *testing.T) { synctest.Test(t, testWhoSeesKeys) }
+
+func testWhoSeesKeys(t *testing.T) {
 	db := open(t, nil)
 	require.NoError(t, db.Ready(ctx))
 	_, err := db.Put(ctx, "users-key", []byte("users-value"))
