@@ -44,7 +44,7 @@ func (s *shop) enabled(name string) bool {
 	return on
 }
 
-// Sessions: each use extends a session, but never revives a session that has ended.
+// Sessions: using a session extends it, but never revives a session that has ended.
 
 func sessionsOf(user string) kvstore.Group { return kvstore.Group("sessions/" + user) }
 
@@ -55,7 +55,15 @@ func (s *shop) logIn(ctx context.Context, user string) (token string, err error)
 }
 
 func (s *shop) useSession(ctx context.Context, user, token string) error {
-	return s.db.Touch(ctx, sessionsOf(user).Key(token), sessionIdle) // ErrNotFound if there is none
+	key := sessionsOf(user).Key(token)
+	it, err := s.db.Get(ctx, key, kvstore.Strong)
+	if err != nil {
+		return err // ErrNotFound if there is none
+	}
+	if time.Until(it.Expires) > sessionIdle-sessionIdle/16 {
+		return nil // The session was renewed recently.
+	}
+	return s.db.Touch(ctx, key, sessionIdle)
 }
 
 func (s *shop) logOutEverywhere(ctx context.Context, user string) error {

@@ -70,6 +70,37 @@ func TestSessionsSlide(t *testing.T) {
 	})
 }
 
+func TestSessionIsRenewedAfterASixteenthOfItsTTL(t *testing.T) {
+	kvtest.Run(t, 1, &kvtest.Options{Nodes: 1}, func(c *kvtest.Cluster) {
+		c.Ready()
+		s := &shop{db: c.Node(0)}
+		token, err := s.logIn(ctx, "ann")
+		require.NoError(c.T, err)
+		expiryAfterUse := func() time.Time {
+			require.NoError(c.T, s.useSession(ctx, "ann", token))
+			it, err := s.db.Get(ctx, sessionsOf("ann").Key(token))
+			require.NoError(c.T, err)
+			return it.Expires
+		}
+		first := expiryAfterUse()
+		time.Sleep(sessionIdle/16 - time.Second)
+		require.Equal(c.T, first, expiryAfterUse())
+		time.Sleep(2 * time.Second)
+		require.WithinDuration(c.T, time.Now().Add(sessionIdle), expiryAfterUse(), time.Second)
+
+		time.Sleep(sessionIdle / 8)
+		s.db = deletesAfterGet{s.db}
+		require.ErrorIs(c.T, s.useSession(ctx, "ann", token), kvstore.ErrNotFound, "a logout just before the renewal")
+	})
+}
+
+type deletesAfterGet struct{ kvstore.Store }
+
+func (s deletesAfterGet) Get(ctx context.Context, key string, opts ...kvstore.GetOption) (kvstore.Item, error) {
+	it, err := s.Store.Get(ctx, key, opts...)
+	return it, errors.Join(err, s.Delete(ctx, key))
+}
+
 func TestNoRenewalOutlivesALogOut(t *testing.T) {
 	withShops(t, func(c *kvtest.Cluster, shops []*shop) {
 		var tokens []string
