@@ -10,6 +10,7 @@ import (
 	"example.com/kvstore/internal/base/errs"
 	"example.com/kvstore/internal/coord"
 	"example.com/kvstore/internal/coord/siblings"
+	"example.com/kvstore/internal/wire"
 	"example.com/kvstore/internal/wording"
 	"example.com/kvstore/replica"
 	"example.com/kvstore/vclock"
@@ -275,11 +276,15 @@ func (s Set) Elements(ctx context.Context, opts ...GetOption) ([]string, error) 
 	return state.Elements(), err
 }
 
-// Contains reports whether an element is in the set. It fetches the whole set.
+// Contains reports whether an element is in the set. A node reads the whole set. A client receives only the answer,
+// unless the set has siblings or is a field of a map.
 func (s Set) Contains(ctx context.Context, element string, opts ...GetOption) (bool, error) {
-	it, err := s.at.getItem(ctx, opts)
-	if err != nil {
+	it, membership, err := s.searchOrGet(ctx, element, opts)
+	if err != nil && !errors.Is(err, ErrNotFound) {
 		return false, err
+	}
+	if membership != wire.NotSearched {
+		return membership == wire.ElementPresent, nil
 	}
 	if it.found && it.siblings == nil && s.at.kind == crdt.SetKind {
 		if set, err := crdt.ParseSet(it.Value); err == nil {
@@ -288,6 +293,20 @@ func (s Set) Contains(ctx context.Context, element string, opts ...GetOption) (b
 	}
 	state, err := s.at.stateFromItem(it)
 	return state.Contains(element), err
+}
+
+// A setSearcher is a Mutator that can have a remote node search a set. Package client implements it.
+type setSearcher interface {
+	SearchSet(ctx context.Context, key, element string, opts []GetOption) (Item, wire.Membership, error)
+}
+
+// searchOrGet returns a remote node's answer to whether the set contains element, or else the result of Get.
+func (s Set) searchOrGet(ctx context.Context, element string, opts []GetOption) (Item, wire.Membership, error) {
+	if remote, ok := s.at.mutator.(setSearcher); ok && len(element) <= crdt.MaxNameBytes {
+		return remote.SearchSet(ctx, s.at.key, element, opts)
+	}
+	it, err := s.at.mutator.Get(ctx, s.at.key, opts...)
+	return it, wire.NotSearched, err
 }
 
 // A Map is a collection of named fields that any node can modify. Each field is a counter, set or register, and

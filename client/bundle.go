@@ -49,6 +49,8 @@ type writeBundlingState struct {
 	// resumeAt is the time until which every write must go to its key's first replica, because a recent write below
 	// quorum may not have reached the other replicas yet. It is 0 if there was no such write.
 	resumeAt atomic.Int64
+	// strongKeys tracks the keys of Touch and Mutate calls.
+	strongKeys recentKeys
 }
 
 // mayBeBelowQuorum reports whether consistency level l may need fewer replicas than a majority.
@@ -143,15 +145,27 @@ func choosePreferredReplica(routes []*route, owners []int32, isEligible func(own
 	return best
 }
 
-// sendWriteToAnyReplica sends a write that any owner may coordinate. If many writes are in flight, it prefers to send
-// them all to the same node.
-func (t *task) sendWriteToAnyReplica(q *wire.Request, p *wire.Reply) error {
+// runBundledIfPossible is like runWithRetries. If any owner may coordinate q and many such writes are in flight, it
+// prefers to send them all to the same node.
+func (t *task) runBundledIfPossible(q *wire.Request, attempt func(*route) error) error {
+	mayBundle := false
+	switch {
+	case q.Session != nil:
+	case q.Touch, q.Op == wire.Mutate && canAnyOwnerCoordinate(&q.Entry):
+		mayBeHot := t.client.bundling.strongKeys.noteUse(t.token)
+		mayBundle = !mayBeHot
+	case q.Op == wire.Write:
+		mayBundle = canAnyOwnerCoordinate(&q.Entry)
+	}
+	if !mayBundle {
+		return t.runWithRetries(attempt)
+	}
 	underWay := t.client.bundling.writes.Add(1)
 	defer t.client.bundling.writes.Add(-1)
 	t.bundled = underWay >= minWritesToBundle && t.client.mayChooseAnyReplica()
 	return t.runWithRetries(func(r *route) error {
 		r.health.writes.Add(1)
 		defer r.health.writes.Add(-1)
-		return t.sendAndReceive(r, q, p)
+		return attempt(r)
 	})
 }

@@ -167,3 +167,42 @@ func TestBundledBatchAmongManyNodes(t *testing.T) {
 		}
 	})
 }
+
+func TestStrongCallsAreBundledUnlessTheirKeysAreHot(t *testing.T) {
+	sim.RunWhenReady(t, &kvtest.Options{Nodes: 3}, func(t *testing.T, c *kvtest.Cluster) {
+		var keys []string
+		ring := c.Client(nil).Ring()
+		for i := 0; len(keys) < 96; i++ {
+			if owners(ring, key(i))[0] == 0 {
+				keys = append(keys, key(i))
+			}
+		}
+		for _, call := range []func(*client.Client, string) error{
+			func(cl *client.Client, key string) error { return cl.Counter(key).Add(ctx, 1) },
+			func(cl *client.Client, key string) error { return cl.Touch(ctx, key, time.Hour) },
+		} {
+			callsByNode := func(cl *client.Client, keys []string) []int {
+				counts := make([]int, 3)
+				count := func(sign int) {
+					for _, node := range c.Running() {
+						m := node.DB().Metrics()
+						counts[node.Index] += sign * int(m.Updates+m.Puts+m.Deletes)
+					}
+				}
+				count(-1)
+				var calls sync.WaitGroup
+				for _, key := range keys {
+					calls.Go(func() { assert.NoError(t, call(cl, key)) })
+					synctest.Wait()
+				}
+				calls.Wait()
+				count(1)
+				return counts
+			}
+			cl := c.Client(nil)
+			require.Equal(t, []int{32, 32, 32}, callsByNode(cl, keys))
+			require.Equal(t, []int{96, 0, 0}, callsByNode(cl, keys), "the same keys again")
+			require.Equal(t, []int{96, 0, 0}, callsByNode(c.Client(nil), slices.Repeat(keys[:1], 96)), "one key")
+		}
+	})
+}

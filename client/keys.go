@@ -118,7 +118,7 @@ func (c *Client) mutate(ctx context.Context, key, prefix string, m *crdt.Mutatio
 	}
 	q := wire.Request{Op: wire.Mutate, Entry: e}
 	t.addSession(&q)
-	return t.runWithRetries(func(r *route) error {
+	return t.runBundledIfPossible(&q, func(r *route) error {
 		err := t.sendAndReceive(r, &q, p)
 		if errors.Is(err, errs.Invalid) && strings.Contains(err.Error(), "unknown format") {
 			return fmt.Errorf("%w: the version of node %s cannot let a counter, set or map expire, or return the result of a change; upgrade it",
@@ -132,7 +132,29 @@ func (c *Client) mutate(ctx context.Context, key, prefix string, m *crdt.Mutatio
 func (c *Client) Counter(key string) kvstore.Counter { return kvstore.MergeableBy(c).Counter(key) }
 
 // Set returns the set at key.
-func (c *Client) Set(key string) kvstore.Set { return kvstore.MergeableBy(c).Set(key) }
+func (c *Client) Set(key string) kvstore.Set { return kvstore.MergeableBy(setSearcher{c, c}).Set(key) }
+
+// A setSearcher is the backend of the client's sets. It lets Set.Contains run on a node.
+type setSearcher struct {
+	kvstore.MutateGetter
+	client *Client
+}
+
+// SearchSet asks a node whether the set at key contains element. The node may return the item instead.
+func (s setSearcher) SearchSet(ctx context.Context, key, element string, opts []kvstore.GetOption) (kvstore.Item, wire.Membership, error) {
+	c := s.client
+	if r, _ := c.testRecorders(ctx); r != nil {
+		// A recorded history needs the whole set.
+		it, err := r.Get(ctx, key, opts...)
+		return it, wire.NotSearched, err
+	}
+	var p wire.Reply
+	q, err := newRequest(wire.Get, key, []byte(wire.Contains+element), opts, c.opts.Read)
+	if err == nil {
+		err = c.do(ctx, coord.OpGet, &q, &p)
+	}
+	return itemFromWire(key, &p.Item), wire.Membership(p.Number), err
+}
 
 // Map returns the map at key.
 func (c *Client) Map(key string) kvstore.Map { return kvstore.MergeableBy(c).Map(key) }

@@ -76,10 +76,7 @@ func (c *Client) do(ctx context.Context, opName string, q *wire.Request, p *wire
 	if t.hasKey && opName != "" {
 		t.addSession(q)
 	}
-	if q.Op == wire.Write && q.Session == nil && canAnyOwnerCoordinate(&q.Entry) {
-		return t.sendWriteToAnyReplica(q, p)
-	}
-	return t.runWithRetries(func(r *route) error { return t.sendAndReceive(r, q, p) })
+	return t.runBundledIfPossible(q, func(r *route) error { return t.sendAndReceive(r, q, p) })
 }
 
 func (t *task) addSession(q *wire.Request) {

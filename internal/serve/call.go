@@ -105,6 +105,7 @@ func (c *call) execute() wire.Reply {
 	p := c.runInSession(ctx, s.node.Answer)
 	if c.q.Op == wire.Get && p.Err == nil {
 		c.conn.noteValueSize(p.Item.Size())
+		searchSetIfAsked(&c.q, &p)
 	}
 	c.redactConflict(p.Err)
 	return p

@@ -1,8 +1,10 @@
 package serve
 
 import (
+	"bytes"
 	"context"
 
+	"example.com/kvstore/crdt"
 	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/coord"
 	"example.com/kvstore/internal/room"
@@ -145,4 +147,22 @@ func (c *call) getMany(ctx context.Context, q *wire.Request) wire.Reply {
 		alone = n == 1 && largest > room.FreeBytes
 	}
 	return page.Reply
+}
+
+// searchSetIfAsked replaces the set in p, the reply to the Get request q, by whether it contains the element that q
+// names. See wire.Contains.
+func searchSetIfAsked(q *wire.Request, p *wire.Reply) {
+	element, asked := bytes.CutPrefix(q.Value, []byte(wire.Contains))
+	if !asked || !p.Item.Found || p.Item.Siblings != nil {
+		return
+	}
+	set, err := crdt.ParseSet(p.Item.Value)
+	if err != nil {
+		return
+	}
+	p.Item = wire.Item{}
+	p.Number = uint64(wire.ElementAbsent)
+	if set.Contains(string(element)) {
+		p.Number = uint64(wire.ElementPresent)
+	}
 }

@@ -154,7 +154,9 @@ func (s *Server) Handle(r *transport.Request) {
 	if err == nil && q.Op == wire.Get && q.Session == nil && from.blockedReplies.Load() == 0 {
 		if it, ok := s.node.Peek(q.Key, q.Level); ok {
 			from.noteValueSize(it.Size())
-			if tryReply(r.Responder, &wire.Reply{Result: wire.Result{Item: it}}) {
+			p := wire.Reply{Result: wire.Result{Item: it}}
+			searchSetIfAsked(&q, &p)
+			if tryReply(r.Responder, &p) {
 				return
 			}
 		}

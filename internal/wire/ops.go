@@ -171,3 +171,17 @@ type LayoutRequest struct{ Epoch uint64 }
 // AndGet is a prefix for the mutation in a Mutate request, and asks the node to return the resulting item. It is a
 // prefix rather than an option so that a node that does not support it refuses the mutation.
 const AndGet = "\x00"
+
+// Contains is a prefix for the Value of a Get request, followed by an element. If the key holds a set without siblings,
+// the node replies with a Membership in place of the item. Nodes up to version 0.6.0 ignore the Value.
+const Contains = "?"
+
+// A Membership is the Number of the reply to a Get request.
+type Membership uint64
+
+// NotSearched means that the reply contains the item. The other values tell whether the set contains the element.
+const (
+	NotSearched Membership = iota
+	ElementAbsent
+	ElementPresent
+)

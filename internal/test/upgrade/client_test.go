@@ -28,3 +28,22 @@ func testClient(t *testing.T, before, after build) {
 	}
 	require.Equal(t, []string{nodes[1].ID}, c.Metrics().Connected)
 }
+
+// testSetSearch checks that Contains works both through a node that returns the whole set and through one that
+// searches it.
+func testSetSearch(t *testing.T, before, after build) {
+	nodes := smallCluster(t, 2)
+	startAll(t, nodes, before)
+	nodes[0].must(t, question{Do: "add", Key: "set", Value: "a"})
+	roll(t, nodes, after, nodes[1])
+	for _, n := range nodes {
+		c, err := client.Dial(t.Context(), []string{n.Listen}, &client.Options{SeedsOnly: true})
+		require.NoError(t, err)
+		defer c.Close()
+		for element, want := range map[string]bool{"a": true, "b": false} {
+			got, err := c.Set("set").Contains(t.Context(), element)
+			require.NoError(t, err)
+			require.Equal(t, want, got, "%s at %s", element, n.ID)
+		}
+	}
+}

@@ -87,6 +87,7 @@ var releases = []struct {
 	}},
 	{"0.6.0", allFiles, []scenario{
 		{"lone node", testLoneNode, false},
+		{"set search", testSetSearch, false},
 		{"cluster", testGrownCluster, false},
 		{"checkpoints", testCheckpoints, false},
 		{"archive", testArchivedCluster, false},
