@@ -77,6 +77,8 @@ func (b bridgedDB) Judge() *access.Authorizer { return b.db.access }
 
 func (b bridgedDB) View() *cluster.View { return b.db.cluster.View() }
 
+func (b bridgedDB) MaxValueBytes() int { return b.db.opts.MaxValueBytes }
+
 func (b bridgedDB) Hold() { b.db.cluster.HoldSends() }
 
 func (b bridgedDB) Release() { b.db.cluster.ReleaseSends() }

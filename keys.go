@@ -219,7 +219,7 @@ func (db *DB) update(ctx context.Context, w coord.Write, fn func(Item) ([]byte, 
 	var shown Item
 	wrote, err := db.coord.Update(ctx, &w, func(siblings vclock.Set, now time.Time) (coord.Write, error) {
 		before := watch.elapsed()
-		shown = db.opts.Conflicts.resolveSiblings(key, siblings, now, false)
+		shown = db.opts.Conflicts.resolveSiblings(key, siblings, now, w.Step != nil)
 		next, err := db.runUpdateFunc(w, shown, fn)
 		watch.inFunction += watch.elapsed() - before
 		if w.Step != nil && next.Op == coord.OpUpdate {

@@ -47,6 +47,9 @@ func (s EncodedSet) See(historyToAdd vclock.History) EncodedSet {
 	return s
 }
 
+// Len returns the number of elements in the set.
+func (s EncodedSet) Len() int { return s.count }
+
 // Contains reports whether an element is in the set.
 func (s EncodedSet) Contains(element string) bool {
 	from, to := s.find(element)

@@ -174,33 +174,53 @@ func (p *pendingValue) bytesToStore() ([]byte, error) {
 // once. If it returns an error, the key is unchanged. If the level does not use Paxos, updateAtomically returns
 // bridge.ErrNoBallot.
 func (r *request) updateAtomically(key string, level kvstore.Consistency, edit func(*pendingValue) error) error {
-	var step bridge.Step
-	var editErr error
-	change := func(it kvstore.Item) ([]byte, error) {
-		pending := pendingValue{value: valueOf(it), key: key, hasKey: true, now: r.server.db.Time()}
-		pending.seen = it.Version.Clock().Past.Join(pending.state.Context())
-		editErr = edit(&pending)
-		switch {
-		case editErr != nil || !pending.changed:
-			return nil, errUnchanged
-		case !pending.exists():
-			// Emptying a set or hash must not remove concurrent additions that this update has not seen.
-			step.SparesUnseen = !pending.deleted
-			return nil, kvstore.DeleteKey
-		}
-		step.Expires = r.server.clampExpiry(pending.Expires)
-		return pending.bytesToStore()
+	u := &atomicUpdate{request: r, key: key, edit: edit}
+	return u.run(level, u.decodeAndEdit)
+}
+
+// An atomicUpdate is the state of one Paxos read-modify-write.
+type atomicUpdate struct {
+	request *request
+	key     string
+	step    bridge.Step
+	edit    func(*pendingValue) error
+	// editErr is the result of the last edit.
+	editErr error
+}
+
+// decodeAndEdit applies u.edit to the key's current item, and returns the value to store.
+func (u *atomicUpdate) decodeAndEdit(it kvstore.Item) ([]byte, error) {
+	server := u.request.server
+	pending := pendingValue{value: valueOf(it), key: u.key, hasKey: true, now: server.db.Time()}
+	pending.seen = it.Version.Clock().Past.Join(pending.state.Context())
+	u.editErr = u.edit(&pending)
+	switch {
+	case u.editErr != nil || !pending.changed:
+		return nil, errUnchanged
+	case !pending.exists():
+		// Emptying a set or hash must not remove concurrent additions that this update has not seen.
+		u.step.SparesUnseen = !pending.deleted
+		return nil, kvstore.DeleteKey
 	}
+	u.step.Expires = server.clampExpiry(pending.Expires)
+	return pending.bytesToStore()
+}
+
+// run executes the update with change as its function, and repeats it after a conflict.
+func (u *atomicUpdate) run(level kvstore.Consistency, change func(kvstore.Item) ([]byte, error)) error {
+	r := u.request
+	// Scripts and transactions may run for a long time.
+	u.step.Simple = !r.cmd.hasFlag(flagScript) && r.cmd.name != "exec"
 	for outcomeUnknown := false; ; {
 		r.releaseValueMemory()
-		err := r.server.node.Step(r.valueMemoryClaim(), key, &step, change, level)
+		err := r.server.node.Step(r.valueMemoryClaim(), u.key, &u.step, change, level)
 		switch {
 		case err == nil:
 			return nil
 		case errors.Is(err, errUnchanged):
 			// The last attempt wrote nothing. Even if an earlier attempt took effect, a plain write has since
 			// overwritten it, so the outcome is not in doubt.
-			return editErr
+			return u.editErr
 		case errors.Is(err, kvstore.ErrConflict):
 			outcomeUnknown = outcomeUnknown || kvstore.OutcomeOf(err) == kvstore.Unknown
 		case outcomeUnknown:

@@ -8,6 +8,7 @@ import (
 
 	"example.com/kvstore"
 	"example.com/kvstore/crdt"
+	"example.com/kvstore/internal/bridge"
 )
 
 func sadd(rs []*request) error { return changeSet(rs, true) }
@@ -21,7 +22,7 @@ func changeSet(rs []*request, add bool) error {
 	if err := first.repairMinorityWrites(); err != nil {
 		return err
 	}
-	done, err := first.tryUpdateAtomically(first.key, change.applyToPending)
+	done, err := change.tryApplyAtomically()
 	// Merging concurrent additions can grow a set beyond the value size limit, and an atomic update then cannot
 	// write it. Fall back to a CRDT mutation, so that SREM can still shrink the set.
 	tooLarge := !add && errors.Is(err, kvstore.ErrValueTooLarge) && kvstore.OutcomeOf(err) == kvstore.NotApplied
@@ -57,9 +58,10 @@ type setChange struct {
 	counts []int
 }
 
-// buildMutation counts the elements that each request changes in set. It returns the combined mutation and whether it needs
-// to be written. Existing elements are added again, so that they survive a concurrent removal.
-func (c *setChange) buildMutation(set value) (m crdt.Mutation, needed bool) {
+// buildMutation counts the elements that each request changes, given the set's membership test. It returns the
+// combined mutation and whether it needs to be written. Existing elements are added again, so that they survive a
+// concurrent removal.
+func (c *setChange) buildMutation(contains func(string) bool) (m crdt.Mutation, needed bool) {
 	var named []string
 	seen := map[string]bool{}
 	c.counts = make([]int, len(c.requests))
@@ -70,7 +72,7 @@ func (c *setChange) buildMutation(set value) (m crdt.Mutation, needed bool) {
 			}
 			seen[e] = true
 			named = append(named, e)
-			if set.contains(e) != c.add {
+			if contains(e) != c.add {
 				c.counts[i]++
 			}
 		}
@@ -81,12 +83,63 @@ func (c *setChange) buildMutation(set value) (m crdt.Mutation, needed bool) {
 	return crdt.Mutation{Kind: crdt.SetKind, Drop: named}, slices.Max(c.counts) > 0
 }
 
+// tryApplyAtomically applies the change like tryUpdateAtomically, but avoids decoding the set where it can.
+func (c *setChange) tryApplyAtomically() (done bool, err error) {
+	r := c.requests[0]
+	if r.pending != nil {
+		return true, c.applyToPending(r.pending)
+	}
+	u := &atomicUpdate{request: r, key: r.key, edit: c.applyToPending}
+	err = u.run(r.server.opts.Write, func(it kvstore.Item) ([]byte, error) {
+		change, needed := c.planWithoutDecoding(it)
+		u.step.SetChange = change
+		u.editErr = nil
+		switch {
+		case change == nil:
+			return u.decodeAndEdit(it)
+		case !needed:
+			return nil, errUnchanged
+		}
+		u.step.Expires = it.Expires
+		return nil, nil
+	})
+	return err != bridge.ErrNoBallot, err
+}
+
+// planWithoutDecoding counts the changed elements, and returns the change for the node to apply to the encoded set.
+// It handles only the common case, and returns nil if the change might create the set, empty it or fail.
+func (c *setChange) planWithoutDecoding(it kvstore.Item) (change *bridge.SetChange, needed bool) {
+	set, ok := encodedSetOf(it)
+	if !ok || set.Context().Max().Stamp > lastUsableStamp {
+		return nil, false
+	}
+	m, needed := c.buildMutation(set.Contains)
+	// The set's header may gain an entry for each writer of the key, for the version's floor and for this write.
+	maxBytes := len(it.Value) + entryBytes*(len(it.Version.Clock().Past.V)+2)
+	for _, e := range m.Add {
+		maxBytes += len(e) + entryBytes
+	}
+	if len(m.Drop) >= set.Len() || maxBytes > c.requests[0].server.node.MaxValueBytes() || m.Check() != nil {
+		return nil, false
+	}
+	return &bridge.SetChange{Set: set, Mutation: m}, needed
+}
+
+// encodedSetOf returns the item's value without decoding it, if it is a set that has no siblings.
+func encodedSetOf(it kvstore.Item) (set crdt.EncodedSet, ok bool) {
+	if !crdt.Encoded(it.Value) || it.Siblings() != nil {
+		return set, false
+	}
+	set, err := crdt.ParseSet(it.Value)
+	return set, err == nil
+}
+
 // applyToPending applies the change inside an atomic update.
 func (c *setChange) applyToPending(pending *pendingValue) error {
 	if _, err := asSet(pending.value); err != nil {
 		return errWrongType
 	}
-	m, needed := c.buildMutation(pending.value)
+	m, needed := c.buildMutation(pending.contains)
 	if !needed {
 		return nil
 	}
@@ -106,7 +159,7 @@ func (c *setChange) readAndMutate() error {
 	if err = cmp.Or(err, typeErr); err != nil {
 		return err
 	}
-	m, needed := c.buildMutation(before)
+	m, needed := c.buildMutation(before.contains)
 	if !needed {
 		return nil
 	}
@@ -175,10 +228,8 @@ func (r *request) loadMembership() (contains func(string) bool, err error) {
 	if err != nil {
 		return nil, err
 	}
-	if it.Found() && it.Siblings() == nil {
-		if set, err := crdt.ParseSet(it.Value); err == nil {
-			return set.Contains, nil
-		}
+	if set, ok := encodedSetOf(it); ok {
+		return set.Contains, nil
 	}
 	return membershipOf(valueOf(it))
 }

@@ -3,6 +3,7 @@ package resp
 import (
 	"fmt"
 	"runtime"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -183,4 +184,46 @@ func TestSearchDoesNotDecodeASet(t *testing.T) {
 			require.Less(t, searching, reading+32*elements, line)
 		}
 	})
+}
+
+func TestChangeDoesNotDecodeASet(t *testing.T) {
+	inVirtualTime(t, Options{}, func(t *testing.T, s *Server, connect func() *wire) {
+		const elements = 5000
+		w := connect()
+		w.pipe("SADD s "+strings.Join(numbered("e%d", elements), " "), "EXPIRE s 9000")
+		// The minimum leaves out the runs in which the engine or a pool allocates.
+		allocatedBytes := func(run func()) uint64 {
+			var runs []uint64
+			for range 10 {
+				var before, after runtime.MemStats
+				runtime.ReadMemStats(&before)
+				run()
+				runtime.ReadMemStats(&after)
+				runs = append(runs, after.TotalAlloc-before.TotalAlloc)
+			}
+			return slices.Min(runs)
+		}
+		inGo := allocatedBytes(func() {
+			require.NoError(t, s.db.Set("s").Add(t.Context(), "new"))
+			require.NoError(t, s.db.Set("s").Remove(t.Context(), "new"))
+		})
+		inRedis := allocatedBytes(func() {
+			require.Equal(t, ":1", w.do("SADD s new e7 new"))
+			require.Equal(t, ":1", w.do("SREM s new none"))
+		})
+		require.Less(t, inRedis, inGo+100*elements)
+		require.Equal(t, []string{":0", ":5000", ":9000"}, w.pipe("SREM s none", "SCARD s", "TTL s"))
+	})
+}
+
+func TestAdditionsStopAtTheValueLimit(t *testing.T) {
+	s := listen(t, openNode(t, kvstore.Options{MaxValueBytes: 1000}), nil)
+	w := dial(t, s.Addr())
+	for _, line := range numbered("SADD s e%d", 100) {
+		w.do(line)
+	}
+	require.Contains(t, w.do("SADD s another"), "too large")
+	it, err := s.db.Get(t.Context(), "s")
+	require.NoError(t, err)
+	require.InDelta(t, 990, len(it.Value), 10)
 }

@@ -26,6 +26,8 @@ import (
 type Node[Item, Level any] interface {
 	// View returns the current members and ring, or nil before the node has joined a cluster.
 	View() *View
+	// MaxValueBytes returns Options.MaxValueBytes.
+	MaxValueBytes() int
 	// Step is a read-modify-write like DB.Update, but always uses Paxos. fn may set the new value's expiry time
 	// through the step argument.
 	Step(ctx context.Context, key string, step *Step, fn func(Item) ([]byte, error), level Level) error
@@ -61,6 +63,7 @@ func NodeOf[Item, Level any](db any) Node[Item, Level] { return UnwrapDB(db).(No
 type (
 	View         = cluster.View
 	Step         = coord.Step
+	SetChange    = coord.SetChange
 	Budget       = room.Budget
 	Claim        = room.Claim
 	PauseWatch   = pause.Watch

@@ -1,6 +1,7 @@
 package coord
 
 import (
+	"bytes"
 	"math"
 	"slices"
 	"time"
@@ -48,6 +49,9 @@ func (c *strongMutation) issueWriteID(prepared *paxos.PrepareResult, above uint6
 // The script does not know the ballot, and uses lower placeholder dots. Another replica's version vector may
 // already cover those dots, because all ballots share one entry. A merge would then treat the items as removed.
 func (c *strongMutation) assignWriteIDToScriptItems(prepared *paxos.PrepareResult, alive []vclock.Sibling, value []byte) []byte {
+	if !crdt.Encoded(value) || (len(alive) == 1 && bytes.Equal(value, alive[0].Value)) {
+		return value
+	}
 	state, err := crdt.Decode(value)
 	newest := state.Context().Max()
 	if err != nil || !newest.Strong() {
@@ -66,6 +70,17 @@ func (c *strongMutation) assignWriteIDToScriptItems(prepared *paxos.PrepareResul
 	c.Mutation = &m
 	state, _ = state.Renew(m, madeUp, dot)
 	return state.Append(nil)
+}
+
+// applySetChange returns the encoded result of change, with the dot (write ID) of the current Paxos ballot. The result
+// is valid until the next call.
+func (c *strongMutation) applySetChange(prepared *paxos.PrepareResult, change *SetChange) (value []byte, err error) {
+	c.Mutation = &change.Mutation
+	set := change.Set.See(prepared.History)
+	dot := c.issueWriteID(prepared, set.Context().Max().Stamp)
+	memory := c.value.bufferForSize(totalValueBytes(prepared.Siblings))
+	*memory, err = set.AppendApplied((*memory)[:0], change.Mutation, dot)
+	return *memory, err
 }
 
 // mergedCausalContext merges the causal contexts of all values that are counters, sets or maps, even if their kinds

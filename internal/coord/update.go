@@ -8,6 +8,7 @@ import (
 	"slices"
 	"time"
 
+	"example.com/kvstore/crdt"
 	"example.com/kvstore/internal/base/defences"
 	"example.com/kvstore/internal/base/errs"
 	"example.com/kvstore/internal/base/invariants"
@@ -45,8 +46,11 @@ func (c *Coordinator) Update(ctx context.Context, w *Write, change UpdateFunc) (
 		return wrote, ErrNoBallot
 	}
 	c.Counts.Updates.Add(1)
-	ctx, cancel := context.WithTimeout(ctx, c.life.MaxRequest)
-	defer cancel()
+	if w.Step == nil || !expiresWithin(ctx, c.life.MaxRequest) {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(ctx, c.life.MaxRequest)
+		defer cancel()
+	}
 	watch := StartStopwatch()
 	timed := func(held vclock.Set, now time.Time) (Write, error) {
 		defer watch.RecordUpdateFuncRun(run.Now())
@@ -71,10 +75,17 @@ func (c *Coordinator) Update(ctx context.Context, w *Write, change UpdateFunc) (
 	return wrote, err
 }
 
+// expiresWithin reports whether ctx has a deadline that is at most limit away.
+func expiresWithin(ctx context.Context, limit time.Duration) bool {
+	deadline, ok := ctx.Deadline()
+	return ok && -run.Since(deadline) <= limit
+}
+
 // A strongUpdate is the state that an Update keeps between Paxos attempts.
 type strongUpdate struct {
 	*strongCall
 	change UpdateFunc
+	simple bool // see Step.Simple
 
 	runs  int
 	shown []vclock.Sibling // the values that the Update function was last called with
@@ -98,6 +109,8 @@ func (c *Coordinator) updateStrong(ctx context.Context, w *Write, change UpdateF
 	u.strongCall.decide = u.decide
 	u.runsFunction = true
 	if w.Step != nil {
+		u.simple = w.Step.Simple
+		defer u.added.value.release()
 		u.onAlreadyApplied = func(f *paxos.PrepareResult, now time.Time) (callDecision, error) {
 			return u.added.reassignWriteIDOrFail(u.strongCall, f, now)
 		}
@@ -134,7 +147,12 @@ func (c *Coordinator) updateStrong(ctx context.Context, w *Write, change UpdateF
 	if invariants.Enabled {
 		u.assertWriteIsFromLastCallback(out.wrote)
 	}
-	session.NoteRecord(ctx, w.Key, replica.FromSet(*out.wrote))
+	if session.InContext(ctx) {
+		session.NoteRecord(ctx, w.Key, replica.FromSet(*out.wrote))
+	}
+	if w.Step != nil {
+		return UpdateResult{}, nil
+	}
 	wrote := paxos.VisibleSibling(out.wrote.Siblings[0])
 	// Give the caller its own copy, because other calls that shared the Paxos ballot may still be reading the
 	// value.
@@ -175,8 +193,7 @@ func (u *strongUpdate) decide(prepared *paxos.PrepareResult, now time.Time) (cal
 		}
 		u.runs++
 		u.shown = alive
-		own := cloneValues(prepared.Set) // The function may modify the values.
-		u.runUserFunction(func() { u.write, u.abort = u.change(own, now) })
+		u.runChange(prepared.Set, now)
 	}
 	u.added.Mutation = nil
 	switch deletes := u.write.Op == OpDelete; {
@@ -192,11 +209,31 @@ func (u *strongUpdate) decide(prepared *paxos.PrepareResult, now time.Time) (cal
 		return callDecision{write: &deletion}, nil
 	}
 	value := vclock.Sibling{Value: u.write.Value, Deadline: u.coord.expiryUnixMillis(&u.write.Options)}
-	if u.write.Step != nil {
+	switch step := u.write.Step; {
+	case step != nil && step.SetChange != nil:
+		var err error
+		value.Value, err = u.added.applySetChange(prepared, step.SetChange)
+		if err != nil {
+			return callDecision{}, u.failure.ErrorWithCause(errs.FromCRDT(u.write.Key, err))
+		}
+	case step != nil:
 		value.Value = u.added.assignWriteIDToScriptItems(prepared, alive, value.Value)
 	}
 	causal := needsCausalMerge(prepared.Set, alive, value.Value)
 	return callDecision{write: &paxos.Value{Sibling: value, Causal: causal}}, nil
+}
+
+// runChange calls the Update function with the key's values, and stores its results in u.
+func (u *strongUpdate) runChange(held vclock.Set, now time.Time) {
+	// Several siblings are passed to the user's conflict resolver, which may block.
+	if u.simple && len(held.Siblings) <= 1 {
+		began := run.Now()
+		u.write, u.abort = u.change(held, now)
+		u.lease = max(u.lease, 2*run.Since(began))
+		return
+	}
+	own := cloneValues(held) // The function may modify the values.
+	u.runUserFunction(func() { u.write, u.abort = u.change(own, now) })
 }
 
 func cloneValues(set vclock.Set) vclock.Set {
@@ -208,7 +245,8 @@ func cloneValues(set vclock.Set) vclock.Set {
 }
 
 // A Step holds the extra settings of an Update that runs a Redis command or script. Such an Update differs from
-// others in two ways:
+// others in three ways:
+//   - It does not return the value that it wrote.
 //   - It uses Paxos under every conflict resolver, and fails with ErrNoBallot if it cannot.
 //   - Deleting a key that was not found still writes a tombstone, because an owner that was not asked may have a
 //     value.
@@ -218,6 +256,19 @@ type Step struct {
 	// SparesUnseen is set by the Update function to make its delete causal, so that it removes only the values that
 	// the function has seen. Concurrent changes that the Paxos prepare did not find then survive.
 	SparesUnseen bool
+	// Simple promises that the function neither blocks nor modifies the value that it is given. It then needs no
+	// timer and no copy of the value.
+	Simple bool
+	// SetChange, if the function sets it, produces the new value in place of the function's result.
+	SetChange *SetChange
+}
+
+// A SetChange is a mutation of the set that a Step's function was given. It is applied without decoding the set.
+// The function must have checked that the mutation is valid, that the set's timestamps cannot overflow, and that the
+// result is neither empty nor too large.
+type SetChange struct {
+	Set      crdt.EncodedSet
+	Mutation crdt.Mutation
 }
 
 // ErrNoBallot means that an Update for a Redis command or script cannot use Paxos. Either its consistency level is
