@@ -57,10 +57,16 @@ const (
 	minOutrankedShare = minShare / 4
 	// idleCoreReserve is the fraction of CPU cores that is kept idle for bursts of application calls.
 	idleCoreReserve = 1.0 / 16
+	// Housekeeping leaves at least minHousekeepingReserve cores idle, or a quarter of all cores if that is less. On a
+	// machine with few cores, calls queue for a core long before all cores are busy.
+	minHousekeepingReserve = 0.5
 	// A background job may run for a fraction of the time equal to idleFactor times the number of idle cores. With
 	// a factor of 2, background work grows until it uses twice as much CPU as remains idle, which is two thirds of
 	// the spare CPU.
 	idleFactor = 2
+	// repairIdleFactor replaces idleFactor for the jobs that restore a replica's missing data. They also use the
+	// reserved cores.
+	repairIdleFactor = 3
 	// maxWriteDelay is the WAL latency at which the disk counts as saturated. From there on, even overdue
 	// background jobs may use only spare disk bandwidth. Otherwise application writes would time out and create
 	// more repair work.
@@ -142,15 +148,18 @@ func RateLimitFor(l Load, job JobKind, backlogAge time.Duration) RateLimit {
 
 // idleShare returns the fraction of time for which a job may run on capacity that nothing of higher priority needs.
 func (l Load) idleShare(job JobKind) float64 {
-	idle := min(idleFactor*(l.IdleCores-idleCoreReserve*l.Cores), 1)
+	reserve := idleCoreReserve * l.Cores
 	delay := max(l.WriteDelay, l.ReadDelay, wakeupsPerCall*l.CoreDelay)
 	switch {
+	case job == Heal || job == CatchUp:
+		return min(repairIdleFactor*l.IdleCores, 1) * latencyHeadroom(delay, maxWriteDelay)
 	case !job.isHousekeeping():
-		return idle * latencyHeadroom(delay, maxWriteDelay)
+		return min(idleFactor*(l.IdleCores-reserve), 1) * latencyHeadroom(delay, maxWriteDelay)
 	case l.HasPriorityWork:
 		return 0
 	}
-	return idle * latencyHeadroom(delay, targetDelay)
+	reserve = max(reserve, min(minHousekeepingReserve, l.Cores/4))
+	return min(idleFactor*(l.IdleCores-reserve), 1) * latencyHeadroom(delay, targetDelay)
 }
 
 // guaranteedShare returns the fraction of time for which a job may run even if that slows the application down.

@@ -19,8 +19,12 @@ func TestShareOfTheTime(t *testing.T) {
 	}{
 		{"a put now and then", Move, 0, 0, 0.99, 1, 1},
 		{"half of the cores are idle", Move, 0, 0, 0.5, 1, 1},
-		{"a quarter", Routine, 0, 0, 0.25, 0.75, 1},
-		{"a tenth", Routine, 0, 0, 0.1, 0.15, 1},
+		{"a quarter", Move, 0, 0, 0.25, 0.75, 1},
+		{"a tenth", Move, 0, 0, 0.1, 0.15, 1},
+		{"housekeeping leaves half a core idle", Routine, 0, 0, 0.25, minShare, 1},
+		{"housekeeping uses the rest", Routine, 0, 0, 0.4, 0.6, 1},
+		{"catching up uses the reserve", CatchUp, 0, 0, idleCoreReserve, 0.375, 1},
+		{"a rebuild uses the reserve", Heal, 0, 0, 0.125, 0.75, 1},
 		{"only the reserve", Routine, 0, 0, idleCoreReserve, minShare, minShare},
 		{"idle cores and a slow log", Move, 0, 25 * ms, 0.99, 0.5, 0.5},
 		{"idle cores and a strained log", Move, 0, s, 0.99, minShare, minShare},
@@ -76,7 +80,7 @@ func TestJobsShareIdleCores(t *testing.T) {
 			l, used := Load{HasActiveCallers: true, Cores: cores}, 0.0
 			for range 200 {
 				used = running * RateLimitFor(l, Routine, 0).Share
-				l.IdleCores += (idleCoreReserve*cores + left - used - l.IdleCores) / 8
+				l.IdleCores += (max(idleCoreReserve*cores, minHousekeepingReserve) + left - used - l.IdleCores) / 8
 			}
 			require.Greater(t, used, 0.6*left, "%v jobs, %v cores", running, cores)
 			require.Less(t, used, left, "%v jobs, %v cores", running, cores)
