@@ -349,12 +349,14 @@ const (
 	maxCatchUp = time.Millisecond
 	// maxTimeSlice is the longest that a compaction keeps the CPU to make up for time lost in its last yield.
 	maxTimeSlice = 2 * time.Millisecond
-	// A compaction keeps up with the writers if it reads keepUpFactor times as fast as they write, which is well above
-	// the write amplification of a large tree.
-	keepUpFactor = 16
-	// Writers that take slowFillTime to fill a memtable are far slower than flushes, so that mildPressure does not
-	// delay them. A large tree often has enough runs for such pressure.
-	slowFillTime = 4 * time.Second
+	// A compaction usually keeps up with the writers if it reads keepUpFactor times as fast as they write. If that is
+	// not enough, the pressure rises, and the factor with it.
+	keepUpFactor = 8
+	// Writers that take slowFillTime to fill a memtable are far slower than flushes, so that compactions can keep
+	// pausing up to highPressure. A large tree often has enough runs for such pressure, especially after a bulk load.
+	slowFillTime = 2 * time.Second
+	highPressure = 0.75
+	// mildPressure is the pressure at which Erase stops pausing.
 	mildPressure = 0.25
 )
 
@@ -443,7 +445,8 @@ func (p *compactionPacer) noteRead(bytes int) {
 func (p *compactionPacer) stepDuration(rate float64, projectedFill, worked time.Duration) time.Duration {
 	t := p.t
 	atRate := time.Duration(float64(p.bytes) / rate * float64(time.Second))
-	toKeepUp := time.Duration(float64(projectedFill) * float64(p.bytes) / float64(t.o.MemtableBytes) / keepUpFactor)
+	timeToWrite := float64(projectedFill) * float64(p.bytes) / float64(t.o.MemtableBytes)
+	toKeepUp := time.Duration(timeToWrite / keepUpFactor * (1 - max(t.compactionPressure(), 0)))
 	if t.o.Rest == nil || toKeepUp <= atRate {
 		return atRate
 	}
@@ -451,10 +454,10 @@ func (p *compactionPacer) stepDuration(rate float64, projectedFill, worked time.
 }
 
 // areCompactionsBehind reports whether compactions must stop pausing, because their backlog may delay writers. A
-// program that paces its background work through Options.Rest tolerates mild pressure while writes are slow.
+// program that paces its background work through Options.Rest tolerates more pressure while writes are slow.
 func (t *Tree) areCompactionsBehind(projectedFill time.Duration) bool {
 	if t.o.Rest != nil && projectedFill >= slowFillTime {
-		return t.compactionPressure() > mildPressure
+		return t.compactionPressure() > highPressure
 	}
 	return t.compactionPressure() > 0
 }

@@ -328,8 +328,9 @@ func TestLargeCompactionFollowsTheWriteRate(t *testing.T) {
 	}{
 		"a busy node":   {rest: time.Hour, want: time.Second / keepUpFactor},
 		"idle cores":    {want: maxPaceTime * writeRate / backlog},
-		"mild pressure": {rest: time.Hour, pressure: 0.1, want: time.Second / keepUpFactor},
-		"high pressure": {rest: time.Hour, pressure: 0.5},
+		"mild pressure": {rest: time.Hour, pressure: 0.1, want: time.Second / keepUpFactor * 9 / 10},
+		"more pressure": {rest: time.Hour, pressure: 0.5, want: time.Second / keepUpFactor / 2},
+		"high pressure": {rest: time.Hour, pressure: 0.8},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			o := small(vfs.NewMem(1))
@@ -344,8 +345,8 @@ func TestLargeCompactionFollowsTheWriteRate(t *testing.T) {
 			tree.stats.logBytes.Add(writeRate)
 			tree.pacing.tablePressure.Store(math.Float64bits(c.pressure))
 			began := time.Now()
-			p.noteRead(writeRate)
-			require.InDelta(t, c.want, time.Since(began), float64(time.Millisecond), name)
+			p.noteRead(writeRate / 2)
+			require.InDelta(t, c.want, 2*time.Since(began), float64(time.Millisecond), name)
 		})
 	}
 }
