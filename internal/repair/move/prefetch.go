@@ -288,6 +288,9 @@ func (d *tokenDensityEstimator) estimatePageEnd(lo, hi, bytes uint64) uint64 {
 const (
 	// pageBytes is the size of a streamed page when streaming is not throttled.
 	pageBytes = 768 << 10
+	// minThrottledPageBytes is the size to which pages shrink under client load. Every page costs each source one
+	// read per sorted run, so smaller pages would spend most of the job's share of time on those reads.
+	minThrottledPageBytes = pageBytes / 2
 	// A page smaller than smallPageBytes still counts as that size when pauses and memory use are computed.
 	smallPageBytes = 64 << 10
 	// bytesPerScannedRecord bounds the work for one page when most scanned records need not be sent. The sender
@@ -318,13 +321,12 @@ func (m *Mover) isMoveUrgent() bool {
 }
 
 // pageSize returns the largest page that this node currently wants to send or receive. Pages normally shrink under
-// client load. They keep their full size when lost data is rebuilt, because even a small page costs the sender one
-// read per sorted run.
+// client load, but keep their full size when lost data is rebuilt.
 func (m *Mover) pageSize(job pace.JobKind) uint64 {
 	if job == pace.Heal || m.isMoveUrgent() {
 		return pageBytes
 	}
-	return uint64(m.store.Throttle.AllowedPace(job).ScaleMessageSize(pageBytes))
+	return uint64(max(m.store.Throttle.AllowedPace(job).ScaleMessageSize(pageBytes), minThrottledPageBytes))
 }
 
 // pauseDurationAfterPage returns how long to pause after a page that took storeTime to store. The pause leaves time for
