@@ -28,6 +28,8 @@ const (
 	maxRecordsPerTree = 1 << 17
 	// recordsPerPause is the number of records that a scan reads between two pauses.
 	recordsPerPause = 256
+	// maxOversleepCredit limits the pauses that a scan skips to make up for a pause that took too long.
+	maxOversleepCredit = 5 * time.Millisecond
 	// bytesPerClockCheck is the number of bytes after which a scan checks its deadline. Counting only records would
 	// check too rarely when large records come from a slow disk.
 	bytesPerClockCheck = 32 << 10
@@ -157,12 +159,29 @@ func (c *replicaComparison) workDeadline() time.Time {
 	return run.Now().Add(c.repair.life.MaxRequest / 4)
 }
 
-// yieldToClients pauses in proportion to the work done since *since, and resets *since. The pause is capped, so that the
+// yieldToClients pauses in proportion to the work done since the last pause. The pause is capped, so that the
 // waiting peer's request does not time out after a slow read.
-func (c *replicaComparison) yieldToClients(ctx context.Context, since *time.Time) error {
-	err := run.Pause(ctx, min(c.repair.store.Throttle.PauseAfter(c.throttleCategory(), run.Since(*since)), c.repair.life.MaxRequest/8))
-	*since = run.Now()
+func (c *replicaComparison) yieldToClients(ctx context.Context, timer *workTimer) error {
+	now := run.Now()
+	pause := c.repair.store.Throttle.PauseAfter(c.throttleCategory(), now.Sub(timer.resumedAt))
+	pause = min(pause, c.repair.life.MaxRequest/8) - timer.overslept
+	err := run.Pause(ctx, pause)
+	timer.resume(run.Now(), now.Add(pause))
 	return err
+}
+
+// A workTimer tracks the pauses of one scan or series of lookups.
+type workTimer struct {
+	resumedAt time.Time
+	// overslept is the time by which earlier pauses were too long. It is deducted from the next pauses. On a busy
+	// node even the shortest sleep takes milliseconds, which would leave a scan only a fraction of its share of time.
+	overslept time.Duration
+}
+
+// resume records the end of a pause that should have ended at the time due.
+func (t *workTimer) resume(now, due time.Time) {
+	t.resumedAt = now
+	t.overslept = min(now.Sub(due), maxOversleepCredit)
 }
 
 // scan iterates over the local records in the comparison's token range. It skips tables that contain nothing newer
@@ -215,14 +234,14 @@ func (c *replicaComparison) lowestGCHorizon() vclock.Dot {
 // if there are too many records or time runs out. read is the number of records scanned.
 func (c *replicaComparison) hashLocalRecords(ctx context.Context) (s recordDigests, read int, err error) {
 	horizon := c.lowestGCHorizon()
-	since := run.Now()
+	timer := workTimer{resumedAt: run.Now()}
 	until := c.workDeadline()
 	var last uint64 // the previous record's token
 	if c.routine && c.repair.store.Throttle.IsBusy() && c.Hi-c.Lo > maxRoutineTokens {
 		c.Hi = c.Lo + maxRoutineTokens
 	}
 	c.reportGCLagToThrottle()
-	now := since
+	now := timer.resumedAt
 	unclocked := 0
 	for rec, err := range c.scan(horizon) {
 		if err != nil {
@@ -242,10 +261,10 @@ func (c *replicaComparison) hashLocalRecords(ctx context.Context) (s recordDiges
 		}
 		read++
 		if read%recordsPerPause == 0 {
-			if err := c.yieldToClients(ctx, &since); err != nil {
+			if err := c.yieldToClients(ctx, &timer); err != nil {
 				return nil, read, err
 			}
-			now = since
+			now = timer.resumedAt
 		}
 		last = rec.Token
 		r := replica.KeyRecord{Key: rec.Key, Record: store.ToReplicaRecord(rec)}

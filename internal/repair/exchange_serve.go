@@ -145,13 +145,13 @@ func (c *replicaComparison) hasLostOwnership() bool {
 // the records that the peer lacks, and the keys whose records this node needs.
 func (s *incomingSession) compareRecordVersions(theirs []replica.TokenVersions) ([]byte, error) {
 	m := replica.ExchangeMissing{Reply: s.repair.store.ReplyHeader(replica.OK)}
-	since := run.Now()
+	timer := workTimer{resumedAt: run.Now()}
 	until := s.workDeadline()
 	size := 0
 	// Always answer the first token, regardless of time and size, so that the exchange makes progress.
 	for i, t := range theirs {
 		if (i+1)%lookupsPerPause == 0 {
-			if err := s.yieldToClients(s.repair.life.Context(), &since); err != nil {
+			if err := s.yieldToClients(s.repair.life.Context(), &timer); err != nil {
 				return nil, errs.NotReady
 			}
 		}

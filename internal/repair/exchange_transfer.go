@@ -95,7 +95,7 @@ func (x *outgoingExchange) maxTokensPerRequest() int {
 // limits determine n.
 func (x *outgoingExchange) encodeLocalVersions(tokens []uint64) (msg []byte, n int, err error) {
 	msg = replica.AppendAsk(nil, replica.ExchangeVersions, x.session)
-	since := run.Now()
+	timer := workTimer{resumedAt: run.Now()}
 	until := x.workDeadline()
 	for ; n < len(tokens) && len(msg) < maxVersionBytes; n++ {
 		if n > 0 && !run.Now().Before(until) {
@@ -103,7 +103,7 @@ func (x *outgoingExchange) encodeLocalVersions(tokens []uint64) (msg []byte, n i
 		}
 		own, err := x.readRecordsAtToken(tokens[n])
 		if err == nil && (n+1)%lookupsPerPause == 0 {
-			err = x.yieldToClients(x.ctx, &since)
+			err = x.yieldToClients(x.ctx, &timer)
 		}
 		if err != nil {
 			return nil, 0, err

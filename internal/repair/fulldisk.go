@@ -58,7 +58,7 @@ func (r *Repair) fetchDeletesIfDiskFull(v *cluster.View, peer *peerRepairState) 
 // tokensWithLocalRecords returns those of the tokens at which this node has a record. A delete for any other token
 // would free no space. If time runs out, it ends the session's token range at the last token that it checked.
 func (x *outgoingExchange) tokensWithLocalRecords(tokens []uint64) (present []uint64, err error) {
-	since := run.Now()
+	timer := workTimer{resumedAt: run.Now()}
 	until := x.workDeadline()
 	for i, token := range tokens {
 		if i > 0 && !run.Now().Before(until) {
@@ -67,7 +67,7 @@ func (x *outgoingExchange) tokensWithLocalRecords(tokens []uint64) (present []ui
 		}
 		own, err := x.readRecordsAtToken(token)
 		if err == nil && (i+1)%lookupsPerPause == 0 {
-			err = x.yieldToClients(x.ctx, &since)
+			err = x.yieldToClients(x.ctx, &timer)
 		}
 		if err != nil {
 			return nil, err
