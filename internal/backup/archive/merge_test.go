@@ -42,3 +42,17 @@ func TestACursorHoldsAboutTwoPages(t *testing.T) {
 	require.Less(t, (liveHeapBytes()-before)/int64(len(cursors)), int64(5*PageBytes/2))
 	runtime.KeepAlive(cursors)
 }
+
+func TestReaderMemoryFollowsTheLogSegments(t *testing.T) {
+	r := newTrio(t)
+	for _, uid := range []uint64{ownerA, ownerB, ownerC} {
+		r.logSegment(uid, 10, 20, plain("first", 16, nil))
+		r.logSegment(uid, 20, 30, plain("second", 25, nil))
+	}
+	r.scan(ownerC, BaseBackup, 15, 11)
+	catalog, err := r.EmptyCatalog().Refresh(t.Context())
+	require.NoError(t, err)
+	view, err := catalog.View("", 30, 30)
+	require.NoError(t, err)
+	require.EqualValues(t, 6*cursorBytes, view.EstimateReaderBytes())
+}

@@ -17,6 +17,10 @@ import (
 // same size.
 const readAheadBytes = 8 << 20
 
+// cursorBytes is about how much memory a reader needs for each upload that it merges: a decoded page, a prefetched
+// page and a goroutine.
+const cursorBytes = 2*PageBytes + 10<<10
+
 // A RecordSink receives the records read from an archive, including tombstones, in scan order. It must not retain their
 // memory.
 type RecordSink struct {
@@ -56,6 +60,19 @@ type keyVersions struct {
 // NewReader returns a Reader that prefetches the pages that wanted accepts. It cannot read any other pages.
 func (v *View) NewReader(ctx context.Context, wanted TokenFilter) *Reader {
 	return &Reader{pagePrefetcher: v.catalog.remote.newPagePrefetcher(ctx), view: v, wanted: wanted, cursors: map[*Upload]*cursor{}}
+}
+
+// EstimateReaderBytes returns about how much memory one Reader needs for the log segments and incremental backups
+// that it merges. It samples the tokens, since neighbouring partitions mostly need the same uploads.
+func (v *View) EstimateReaderBytes() int64 {
+	const samples = 64
+	uploads := map[*Upload]bool{}
+	for i := range uint64(samples) {
+		for _, s := range v.planRead(store.LastToken / samples * i).sources {
+			uploads[s.Upload] = true
+		}
+	}
+	return int64(len(uploads)) * cursorBytes
 }
 
 // Read passes the keys with tokens from lo to hi to the sink.

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"runtime"
 	"slices"
 	"strings"
 	"sync/atomic"
@@ -170,10 +171,23 @@ type loader struct {
 // in, and returns their total size.
 type readRangeFunc func(in *lsm.Intake, lo, hi uint64) (bytes int, err error)
 
+// countLoaders returns how many ranges to load concurrently, if the reader of each needs readerBytes of memory.
+// Every reader merges all log segments, of which there may be thousands after a bulk load.
+func countLoaders(cores int, memoryBytes, readerBytes int64) int {
+	// Normally use at least two loaders, so that one can compute while the other waits for I/O.
+	affordable := max(memoryBytes, 2*loaderBytes) / max(readerBytes, loaderBytes)
+	return max(min(max(cores, 2), int(affordable)), 1)
+}
+
 // loadPendingPartitions divides the pending partitions into ranges, and loads the ranges concurrently.
 func (l *loader) loadPendingPartitions(ctx context.Context, load func(context.Context, ring.Set) error) error {
 	pending := l.restorer.Store.Loading.PendingPartitions().List()
-	shares := slices.Collect(slices.Chunk(pending, len(pending)/l.restorer.loaders+1))
+	var readerBytes int64
+	if l.view != nil {
+		readerBytes = l.view.EstimateReaderBytes()
+	}
+	loaders := countLoaders(runtime.GOMAXPROCS(0), l.restorer.memoryBytes, readerBytes)
+	shares := slices.Collect(slices.Chunk(pending, len(pending)/loaders+1))
 	return loadConcurrently(ctx, shares, func(ctx context.Context, toLoad []uint32) error {
 		return load(ctx, l.place.Ring.NewSet(toLoad...))
 	})

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"path"
-	"runtime"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -52,11 +51,11 @@ type Restorer struct {
 	Source   *Source   // nil if there is nothing to restore
 	Archiver *Archiver // nil if the node does not archive
 
-	// loaders is the number of partition ranges that are loaded concurrently.
-	loaders  int
-	choosing sync.Once
-	choice   atomic.Pointer[restorePointChoice]
-	catalog  *archive.Catalog // owned by the goroutine that runs chooseRestorePoint
+	// memoryBytes limits how many partition ranges are loaded concurrently.
+	memoryBytes int64
+	choosing    sync.Once
+	choice      atomic.Pointer[restorePointChoice]
+	catalog     *archive.Catalog // owned by the goroutine that runs chooseRestorePoint
 	// quietCatalog is the bucket's contents when the old cluster was last confirmed to have stopped uploading.
 	quietCatalog   *archive.Catalog
 	lastLoadError  atomic.Pointer[error]
@@ -69,9 +68,7 @@ type Restorer struct {
 
 // NewRestorer returns a Restorer without a Source.
 func NewRestorer(life *run.Lifecycle, st *store.Store, memoryBytes int64) *Restorer {
-	// Use at least two loaders, so that one can compute while the other waits for I/O.
-	loaders := max(min(runtime.GOMAXPROCS(0), int(memoryBytes/loaderBytes)), 2)
-	return &Restorer{Life: life, Store: st, loaders: loaders, backups: run.NewSemaphore(1), becameMember: run.NewSignal()}
+	return &Restorer{Life: life, Store: st, memoryBytes: memoryBytes, backups: run.NewSemaphore(1), becameMember: run.NewSignal()}
 }
 
 type restorePointChoice struct {
