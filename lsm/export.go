@@ -42,7 +42,7 @@ func (t *Tree) Export(want Blocks, limit int, use func(got Blocks, rest iter.Seq
 		return err
 	}
 	return use(got, func(yield func(Record, error) bool) {
-		t.scanVersion(v, got.Lo, got.Hi, false, func(f *tableFile) bool { return slices.Contains(sent, f) }, yield)
+		t.scanVersion(v, got.Lo, got.Hi, false, func(f *tableFile) bool { return slices.Contains(sent, f) }, yieldCopies(yield))
 	})
 }
 

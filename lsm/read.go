@@ -327,6 +327,30 @@ func (t *Tree) VisitMemory(token uint64, key []byte, visit func(r Record, found 
 	return certain
 }
 
+// VisitManyInMemory is like VisitMemory for several keys, where tokens[i] belongs to keys[i]. The record is nil for an
+// absent key. It stops at the first key that needs the disk, or for which visit returns false, and returns the number
+// of keys before that one.
+func (t *Tree) VisitManyInMemory(tokens []uint64, keys [][]byte, visit func(i int, r *Record) bool) (n int) {
+	l := t.lookups.Get().(*lookup)
+	defer t.lookups.Put(l)
+	v := t.acquireVersion(l.slot)
+	if v == nil {
+		return 0
+	}
+	defer t.releaseVersion(v, l.slot)
+	for ; n < len(keys) && l.searchMemory(t, v, tokens[n], keys[n]); n++ {
+		var r *Record
+		if l.found {
+			r = &l.r
+		}
+		if !visit(n, r) {
+			break
+		}
+	}
+	l.r = Record{}
+	return n
+}
+
 // searchMemory searches the memtables and the cache, and reports whether the result is complete without reading a
 // table.
 func (l *lookup) searchMemory(t *Tree, v *version, token uint64, key []byte) bool {
@@ -391,11 +415,31 @@ func (t *Tree) SalvageAbove(lo, hi uint64, floor vclock.Dot) iter.Seq2[Record, e
 	return t.scan(lo, hi, floor, true)
 }
 
+// ScanNoCopy is like Scan, but faster, because it yields pointers. A record must not be modified, is valid until the
+// next iteration, and is nil if there is an error.
+func (t *Tree) ScanNoCopy(lo, hi uint64) iter.Seq2[*Record, error] {
+	return t.scanNoCopy(lo, hi, vclock.Dot{}, false)
+}
+
 func (t *Tree) scan(lo, hi uint64, floor vclock.Dot, salvage bool) iter.Seq2[Record, error] {
-	return func(yield func(Record, error) bool) {
+	return func(yield func(Record, error) bool) { t.scanNoCopy(lo, hi, floor, salvage)(yieldCopies(yield)) }
+}
+
+// yieldCopies adapts yield to a scan that produces pointers.
+func yieldCopies(yield func(Record, error) bool) func(*Record, error) bool {
+	return func(r *Record, err error) bool {
+		if err != nil {
+			return yield(Record{}, err)
+		}
+		return yield(*r, nil)
+	}
+}
+
+func (t *Tree) scanNoCopy(lo, hi uint64, floor vclock.Dot, salvage bool) iter.Seq2[*Record, error] {
+	return func(yield func(*Record, error) bool) {
 		v := t.acquireVersion(0)
 		if v == nil {
-			yield(Record{}, ErrClosed)
+			yield(nil, ErrClosed)
 			return
 		}
 		defer t.releaseVersion(v, 0)
@@ -404,11 +448,11 @@ func (t *Tree) scan(lo, hi uint64, floor vclock.Dot, salvage bool) iter.Seq2[Rec
 }
 
 // scanVersion scans a version that the caller holds, omitting the tables for which skip returns true.
-func (t *Tree) scanVersion(v *version, lo, hi uint64, salvage bool, skip func(*tableFile) bool, yield func(Record, error) bool) {
+func (t *Tree) scanVersion(v *version, lo, hi uint64, salvage bool, skip func(*tableFile) bool, yield func(*Record, error) bool) {
 	lost, damaged := v.firstDamagedRange(lo, hi)
 	if damaged && !salvage {
 		if lost.Lo == lo {
-			yield(Record{}, lost.corruptionError())
+			yield(nil, lost.corruptionError())
 			return
 		}
 		hi = lost.Lo - 1
@@ -433,29 +477,34 @@ func (t *Tree) scanVersion(v *version, lo, hi uint64, salvage bool, skip func(*t
 			}
 		}
 	}
-	m := t.newMerger(cursors)
+	var m cursor
+	if len(cursors) == 1 {
+		m = cursors[0]
+	} else {
+		m = t.newMerger(cursors)
+	}
 	withinGroup := isWithinKeyGroup(lo, hi)
 	var tally keyGroupScanStats
 	defer t.noteKeyGroupGarbage(&tally)
 	for m.Next() {
 		if t.closing.Load() {
-			yield(Record{}, ErrClosed)
+			yield(nil, ErrClosed)
 			return
 		}
 		r := m.Record()
 		if withinGroup {
 			tally.add(r, t.isGarbageOlderThanGCHorizon(r))
 		}
-		if !yield(*r, nil) {
+		if !yield(r, nil) {
 			return
 		}
 	}
 	tally.reached = hi
 	switch err := m.Err(); {
 	case err != nil:
-		yield(Record{}, err)
+		yield(nil, err)
 	case damaged && !salvage:
-		yield(Record{}, lost.corruptionError())
+		yield(nil, lost.corruptionError())
 	}
 }
 

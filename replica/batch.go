@@ -133,14 +133,15 @@ func decodeKeyRecordsInto(records []KeyRecord, b []byte, n int) ([]KeyRecord, []
 		if key == 0 || int64(len(b)-keyRecordHeaderSize-key) < value {
 			return nil, nil, ErrMalformed
 		}
-		r, err := decodeRecord(b[6:keyRecordHeaderSize])
-		if err != nil || !r.Found() {
+		r := &records[i]
+		valid := r.decodeStoredHeader(b[6:keyRecordHeaderSize])
+		if !valid {
 			return nil, nil, ErrMalformed
 		}
 		b = b[keyRecordHeaderSize:]
 		end := key + int(value)
 		r.Value = b[key:end:end]
-		records[i] = KeyRecord{Key: b[:key:key], Record: r}
+		r.Key = b[:key:key]
 		b = b[end:]
 	}
 	return records, b, nil

@@ -201,9 +201,11 @@ func DecodeManyReplyInto(answers []ManyAnswer, b []byte, keyCount int) (ManyRepl
 			return ManyReply{}, ErrMalformed
 		}
 		if size > 0 {
-			if a.Record, err = decodeRecord(b[:size:size]); err != nil || !a.Record.Found() {
+			valid := a.Record.decodeStoredHeader(b[:size])
+			if !valid {
 				return ManyReply{}, ErrMalformed
 			}
+			a.Record.Value = b[recordHeaderSize:size:size]
 		}
 		b = b[size:]
 	}

@@ -250,6 +250,20 @@ func decodeRecord(b []byte) (Record, error) {
 	return r, err
 }
 
+// decodeStoredHeader sets all fields of r except Value, and reports whether b begins with the header of a record that
+// exists and is not a digest. Messages with many records use it to decode them in place.
+func (r *Record) decodeStoredHeader(b []byte) (valid bool) {
+	if len(b) < recordHeaderSize || b[0]&^(flagTombstone|flagCausal) != 0 {
+		return false
+	}
+	r.Tombstone = b[0]&flagTombstone != 0
+	r.Causal = b[0]&flagCausal != 0
+	r.Digest = false
+	r.Dot = vclock.Dot{Stamp: binary.LittleEndian.Uint64(b[1:]), Actor: binary.LittleEndian.Uint64(b[9:])}
+	r.Deadline = int64(binary.LittleEndian.Uint64(b[17:]))
+	return !r.Dot.IsZero()
+}
+
 // decodeRecordOrDigest decodes a record that may be a digest.
 func decodeRecordOrDigest(b []byte) (Record, error) {
 	if len(b) < recordHeaderSize || b[0]&^(flagTombstone|flagCausal|flagDigest|flagOpen) != 0 {

@@ -89,6 +89,40 @@ func (s *Store) VisitInMemory(key []byte, use func(LocalRecord)) (used bool) {
 	return used
 }
 
+// VisitManyInMemory is like VisitInMemory for up to lsm.PrefetchTokens keys, where tokens[i] belongs to keys[i]. It
+// stops at the first key that it cannot read, or for which use returns false, and returns the number of keys before
+// that one.
+func (s *Store) VisitManyInMemory(tokens []uint64, keys [][]byte, use func(i int, c *LocalRecord) bool) int {
+	// As in VisitInMemory, these snapshots must precede the read.
+	moves := s.Moves.state.Load()
+	drops := s.Ballots.PromiseSweepCount()
+	var horizons [lsm.PrefetchTokens]uint64
+	var checks []staleReadCheck
+	for i, token := range tokens {
+		horizons[i] = s.Horizons.horizonForToken(token)
+		if invariants.Enabled {
+			checks = append(checks, s.beginStaleReadCheck(token))
+		}
+	}
+	var c LocalRecord
+	return s.tree.VisitManyInMemory(tokens, keys, func(i int, rec *lsm.Record) bool {
+		if s.Moves.checkRangeNotMovedSince(moves, tokens[i], tokens[i]) != nil {
+			return false
+		}
+		c.Record = replica.Record{}
+		if rec != nil {
+			SetReplicaRecord(&c.Record, rec)
+		}
+		c.Horizon = HorizonDot(horizons[i])
+		c.Doubts = s.Ballots.DoubtsAboutRecord(drops, tokens[i], keys[i], &c.Record, c.Horizon.Stamp, run.Now)
+		c.MayHaveExpired = s.Watermark.MayHaveForgottenExpiry(&c.Record)
+		if invariants.Enabled {
+			checks[i].verify(&c)
+		}
+		return use(i, &c)
+	})
+}
+
 // Prefetch warms the CPU cache for keys with the given tokens. Call it microseconds before reading or writing them.
 func (s *Store) Prefetch(tokens ...uint64) { s.tree.Prefetch(tokens...) }
 
@@ -218,6 +252,7 @@ func isAllowedOnFullDisk(r *lsm.Record) bool {
 // A Reader is the read-only interface of the storage engine. See lsm.Tree for its methods.
 type Reader interface {
 	Scan(lo, hi uint64) iter.Seq2[lsm.Record, error]
+	ScanNoCopy(lo, hi uint64) iter.Seq2[*lsm.Record, error]
 	ScanAbove(lo, hi uint64, horizon vclock.Dot) iter.Seq2[lsm.Record, error]
 	Salvage(lo, hi uint64) iter.Seq2[lsm.Record, error]
 	SalvageAbove(lo, hi uint64, horizon vclock.Dot) iter.Seq2[lsm.Record, error]

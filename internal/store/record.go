@@ -36,6 +36,16 @@ func ToReplicaRecord(rec lsm.Record) replica.Record {
 	}
 }
 
+// SetReplicaRecord is like ToReplicaRecord, but fills in dst, which must be zero. That saves scans from copying both
+// structs for each key.
+func SetReplicaRecord(dst *replica.Record, rec *lsm.Record) {
+	dst.Dot = rec.Max
+	dst.Causal = rec.Kind == lsm.Causal
+	dst.Tombstone = rec.Kind == lsm.Tombstone
+	dst.Deadline = rec.Deadline
+	dst.Value = rec.Value
+}
+
 // CloneValue copies a value into memory of just its size. The copy is never nil.
 func CloneValue(value []byte) []byte {
 	// The compiler skips zeroing the new slice when make is directly followed by copy.

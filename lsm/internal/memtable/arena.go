@@ -117,18 +117,24 @@ func encodeRecord(b []byte, r *base.Record) {
 }
 
 // recordAt returns the record at p. Its key and value alias the slab.
-func (s slabs) recordAt(p recordRef) base.Record {
+func (s slabs) recordAt(p recordRef) (r base.Record) {
+	s.decodeRecord(p, &r)
+	return r
+}
+
+// decodeRecord sets the stored fields of r to those of the record at p. Copying a Record costs as much as decoding it.
+func (s slabs) decodeRecord(p recordRef, r *base.Record) {
 	b := s[p.slab()][p.off():]
 	flags := b[30]
-	r := base.Record{
-		Token: binary.LittleEndian.Uint64(b),
-		Max:   base.DecodeDot(b[8:]),
-		Kind:  base.Kind(flags & base.FlagKind),
-	}
+	dot := base.DecodeDot(b[8:])
+	r.Token = binary.LittleEndian.Uint64(b)
+	r.Max = dot
+	r.Kind = base.Kind(flags & base.FlagKind)
 	vlen := int(binary.LittleEndian.Uint32(b[24:]))
 	klen := int(binary.LittleEndian.Uint16(b[28:]))
 	b = b[headerBytes:]
-	r.Min = r.Max
+	r.Min = dot
+	r.Deadline = 0
 	if flags&base.FlagRange != 0 {
 		r.Min = base.DecodeDot(b)
 		b = b[16:]
@@ -139,7 +145,6 @@ func (s slabs) recordAt(p recordRef) base.Record {
 	}
 	r.Key = b[:klen:klen]
 	r.Value = b[klen : klen+vlen : klen+vlen]
-	return r
 }
 
 // keyAt returns the token and key of the record at p.

@@ -177,10 +177,10 @@ func (c *Cursor) Next(r *base.Record) bool {
 	}
 	switch {
 	case hasFresh:
-		*r = c.fresh.At(c.nextFresh)
+		c.fresh.decodeAt(c.nextFresh, r)
 		c.nextFresh++
 	case hasCached:
-		*r = c.cached.At(c.nextCached)
+		c.cached.decodeAt(c.nextCached, r)
 		c.nextCached++
 	}
 	return hasFresh || hasCached

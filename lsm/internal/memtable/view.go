@@ -24,7 +24,7 @@ type sortItem struct{ token, at uint64 }
 const shardShift = 58
 
 // narrowItems is the initial capacity of a view over a narrow token range.
-const narrowItems = 64
+const narrowItems = 128
 
 // wideTokens is the width of a token range from which a view preallocates memory for its estimated number of
 // records.
@@ -252,7 +252,12 @@ func (v *View) Split(token uint64) (below, rest *View) {
 func (v *View) Token(i int) uint64 { return v.items[i].token }
 
 // At returns the i-th record. Its slices point into the memtable.
-func (v *View) At(i int) base.Record {
+func (v *View) At(i int) (r base.Record) {
+	v.decodeAt(i, &r)
+	return r
+}
+
+func (v *View) decodeAt(i int, r *base.Record) {
 	if i == 0 {
 		for _, it := range v.items[:min(prefetchDistance, len(v.items))] {
 			v.prefetch(it)
@@ -262,7 +267,7 @@ func (v *View) At(i int) base.Record {
 		v.prefetch(v.items[i+prefetchDistance])
 	}
 	s, p := v.locate(v.items[i])
-	return s.recordAt(p)
+	s.decodeRecord(p, r)
 }
 
 // prefetchDistance is the number of records that At prefetches ahead. Records are scattered in memory, so this
