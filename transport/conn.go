@@ -13,6 +13,7 @@ import (
 
 	"github.com/klauspost/compress/s2"
 
+	"example.com/kvstore/internal/base/buffers"
 	"example.com/kvstore/internal/base/socket"
 )
 
@@ -311,9 +312,6 @@ func (r *frameReader) updateReadDeadline(newFrame bool) error {
 	return nil
 }
 
-// largeFramePool holds reusable buffers for large frames.
-var largeFramePool = sync.Pool{New: func() any { return new([]byte) }}
-
 // readLargeFrame reads and delivers a frame that does not fit into the read buffer.
 func (r *frameReader) readLargeFrame(size int) error {
 	c := r.c
@@ -323,16 +321,8 @@ func (r *frameReader) readLargeFrame(size int) error {
 		return c.closeReason()
 	}
 	defer c.e.budget.release(size)
-	memory := largeFramePool.Get().(*[]byte)
-	defer largeFramePool.Put(memory)
-	b := *memory
-	if cap(b) < size {
-		b = make([]byte, size)
-	}
-	b = b[:size]
-	if cap(b) <= maxReusedBufferBytes {
-		*memory = b
-	}
+	b := slices.Grow(buffers.Reuse(nil, size), size)[:size]
+	defer buffers.Recycle(b)
 	n := copy(b, r.buf[:r.n])
 	if err := r.readRestOfFrame(b[n:]); err != nil {
 		return err

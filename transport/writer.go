@@ -64,7 +64,7 @@ type frameWriter struct {
 }
 
 const (
-	// maxReusedBufferBytes is the capacity of the largest buffer that is kept for reuse.
+	// maxReusedBufferBytes is the capacity of the largest buffer that a connection keeps for itself.
 	maxReusedBufferBytes = 1 << 20
 	// clientChunkBytes is the size of one blocking write to a client, which the client must read within
 	// WriteTimeout.
@@ -125,6 +125,12 @@ func (w *frameWriter) trySend(head, body []byte) error {
 		w.mu.Unlock()
 		if busy {
 			return ErrBusy
+		}
+		if w.allClientsQueued != nil {
+			// A client's queue holds few large replies. Writing this one at once makes space for the next, and finds
+			// it still in the CPU cache.
+			defer w.flush()
+			return w.sendFrame(head, body, true, true)
 		}
 	}
 	return w.sendFrame(head, body, false, true)
@@ -193,7 +199,7 @@ func (w *frameWriter) enqueueFrame(head, body []byte, queueOnly, canRetry bool) 
 	if w.isQueueFullLocked(size, canRetry) {
 		return false, ErrBusy
 	}
-	w.mu.buf = appendFrame(w.mu.buf, sum, head, body)
+	w.mu.buf = appendFrame(buffers.Reuse(w.mu.buf, size), sum, head, body)
 	prefetch.ForAppend(w.mu.buf, size)
 	w.mu.frames++
 	w.updateClientMemoryUsageLocked()
@@ -314,10 +320,12 @@ func (w *frameWriter) swapBuffersLocked() {
 	w.volume.sent.Add(uint64(len(w.cur)))
 }
 
-// recycleBufferLocked releases the buffer that was written, and keeps it for reuse unless it is too large.
+// recycleBufferLocked releases the buffer that was written. The connection keeps it unless it is too large.
 func (w *frameWriter) recycleBufferLocked() {
 	if w.cur != nil && cap(w.cur) <= maxReusedBufferBytes && (w.allClientsQueued == nil || cap(w.cur) <= 2*perClientReservedBytes) {
 		w.mu.spare = w.cur[:0]
+	} else if w.cur != nil {
+		buffers.Recycle(w.cur)
 	}
 	w.cur = nil
 	w.off = 0

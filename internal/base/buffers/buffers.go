@@ -1,5 +1,5 @@
 // Package buffers scales the servers' client buffers to the available memory, so that a node in a small container
-// rejects requests before the kernel kills it.
+// rejects requests before the kernel kills it. It also recycles large buffers.
 package buffers
 
 import (
