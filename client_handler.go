@@ -22,7 +22,9 @@ import (
 	"example.com/kvstore/internal/coord"
 	"example.com/kvstore/internal/coord/owner"
 	"example.com/kvstore/internal/wire"
+	"example.com/kvstore/replica"
 	"example.com/kvstore/ring"
+	"example.com/kvstore/vclock"
 )
 
 // clientHandler implements serve.Node by translating remote clients' requests into calls on the DB.
@@ -106,11 +108,12 @@ func (s clientHandler) Update(ctx context.Context, q *wire.Request, fn func(wire
 }
 
 func (s clientHandler) getMany(ctx context.Context, q *wire.Request) wire.Reply {
-	items, err := s.db.getMany(ctx, q.Keys(), Consistency(q.Level), coord.Packed, itemSlices.Get)
+	results := wire.NewResults(len(q.Entries))
+	items, err := s.db.getMany(ctx, q.Keys(), Consistency(q.Level), results)
 	defer itemSlices.Put(items)
-	results := resultsFromError(len(q.Entries), err)
-	for i := range results {
-		if results[i].Err == nil {
+	setResultErrors(results, err)
+	for i := range items {
+		if results[i].Err == nil && !results[i].Item.Found {
 			items[i].fillWireItem(&results[i].Item)
 		}
 	}
@@ -133,7 +136,10 @@ func (s clientHandler) apply(ctx context.Context, q *wire.Request) wire.Reply {
 		// Avoid b.Put, which would copy the value needlessly.
 		b.add(batchOp{op: coord.OpPut, key: e.Key, value: e.Value, put: options[i : i+1]})
 	}
-	return wire.Reply{Results: resultsFromError(b.Len(), s.db.Apply(ctx, &b, Consistency(q.Level)))}
+	err := s.db.Apply(ctx, &b, Consistency(q.Level))
+	results := wire.NewResults(b.Len())
+	setResultErrors(results, err)
+	return wire.Reply{Results: results}
 }
 
 // scan returns one page and the position of the next, so that the client can continue on any node.
@@ -161,6 +167,7 @@ func (s clientHandler) scan(ctx context.Context, q *wire.Request) wire.Reply {
 	results, from, more, err := s.nextAuthorizedPage(ctx, scan, q.Caller)
 	watch.stopScan(query.Prefix, q.Number == 0, err)
 	var page wire.Page
+	page.Lender = scan
 	added := page.Add(results)
 	if added < len(results) {
 		page.More = true
@@ -195,8 +202,10 @@ func (s clientHandler) nextAuthorizedPage(
 ) (results []wire.Result, from uint64, more bool, err error) {
 	for first := true; ; first = false {
 		_, from = scan.Position()
-		results, more, err = fetchScanPage(ctx, s.db, scan, wire.NewResults, setScanResult)
-		results = slices.DeleteFunc(results, func(r wire.Result) bool { return !caller.Sees(r.Item.Key) })
+		results, more, err = fetchScanPage(ctx, s.db, scan, wire.NewResults, s.setScanResult)
+		if !caller.SeesAll() {
+			results = slices.DeleteFunc(results, func(r wire.Result) bool { return !caller.Sees(r.Item.Key) })
+		}
 		after, token := scan.Position()
 		if len(results) > 0 || !more || err != nil || caller.Sees(after) || (!first && token > from) {
 			return results, from, more, err
@@ -204,30 +213,51 @@ func (s clientHandler) nextAuthorizedPage(
 	}
 }
 
-// setScanResult stores a scanned item, including its key, in r.
-func setScanResult(r *wire.Result, it *Item) {
-	it.fillWireItem(&r.Item)
-	r.Item.Key = it.Key
+// setScanResult stores a scanned record, including its key, in dst if it has a value.
+func (s clientHandler) setScanResult(dst *wire.Result, r *coord.ScannedRecord, detail owner.ValueDetail) (found bool, err error) {
+	if isSimpleValue(&r.Record) && detail == owner.Values {
+		setSimpleWireItem(&dst.Item, &r.Record)
+		dst.Item.Key = r.Key
+		return true, nil
+	}
+	it, err := s.db.scannedItem(r, detail)
+	if it.found {
+		it.fillWireItem(&dst.Item)
+		dst.Item.Key = it.Key
+	}
+	return it.found, err
+}
+
+// isSimpleValue reports whether r is a plain write of a value without a TTL. Such a record needs no interpretation, so
+// calls for many keys send it to a client without building an Item.
+func isSimpleValue(r *replica.Record) bool {
+	return !r.Dot.IsZero() && !r.Causal && !r.Tombstone && !r.Dot.Strong() && r.Deadline == 0
+}
+
+// setSimpleWireItem stores a record for which isSimpleValue is true in w, which must be zero.
+func setSimpleWireItem(w *wire.Item, r *replica.Record) {
+	w.Value = r.Value
+	w.Found = true
+	w.Version = coord.PlainVersion(r.Dot)
+	w.Modified = vclock.StampTime(r.Dot.Stamp).UnixMilli()
 }
 
 func newReply(it Item, err error) wire.Reply {
 	return wire.Reply{Result: wire.Result{Err: toWireError(err), Item: it.toWire()}}
 }
 
-// resultsFromError returns one result for each of n keys. A BatchError sets the errors of its failed keys, and any
-// other error applies to all keys.
-func resultsFromError(n int, err error) []wire.Result {
-	results := wire.NewResults(n)
+// setResultErrors stores the error of a multi-key call in its results. A BatchError sets the errors of its failed
+// keys, and any other error applies to all keys.
+func setResultErrors(results []wire.Result, err error) {
 	if e, ok := errors.AsType[*BatchError](err); ok {
 		for _, f := range e.Failed {
 			results[f.Index].Err = toWireError(f.Err)
 		}
-		return results
+		return
 	}
-	for i := 0; i < n && err != nil; i++ {
+	for i := 0; i < len(results) && err != nil; i++ {
 		results[i].Err = toWireError(err)
 	}
-	return results
 }
 
 // toWire converts the item for sending to a client. It omits the key, which the client already knows.

@@ -8,6 +8,7 @@ import (
 	"example.com/kvstore/internal/base/errs"
 	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/coord"
+	"example.com/kvstore/internal/wire"
 	"example.com/kvstore/replica"
 )
 
@@ -25,7 +26,7 @@ const (
 //
 // If some keys cannot be read, GetMany returns a *[BatchError] that lists them. The other items are still valid.
 func (db *DB) GetMany(ctx context.Context, keys []string, opts ...GetOption) ([]Item, error) {
-	return db.getMany(ctx, keys, levelFromOptions(opts, Default), coord.Unpacked, newItems)
+	return db.getMany(ctx, keys, levelFromOptions(opts, Default), nil)
 }
 
 var (
@@ -34,10 +35,9 @@ var (
 	writeSlices run.SlicePool[coord.Write]
 )
 
-// getMany implements GetMany, using alloc to allocate the result.
-func (db *DB) getMany(
-	ctx context.Context, keys []string, level Consistency, packing coord.ResultAllocationMode, alloc func(n int) []Item,
-) ([]Item, error) {
+// getMany implements GetMany. A server passes forClient, with one result for each key. Simple values are then stored
+// there instead of in items, and the items come from itemSlices, or are nil if all values are simple.
+func (db *DB) getMany(ctx context.Context, keys []string, level Consistency, forClient []wire.Result) ([]Item, error) {
 	if len(keys) > MaxBatch {
 		return nil, errs.Invalidf("%d keys; read at most %d at a time", len(keys), MaxBatch)
 	}
@@ -52,10 +52,14 @@ func (db *DB) getMany(
 		}
 	}
 	watch := db.startStopwatch(callGetMany, level)
-	items := alloc(len(keys))
+	var items []Item
+	packing := coord.Packed
+	if forClient == nil {
+		items = newItems(len(keys))
+		packing = coord.Unpacked
+	}
 	failed := make([]error, len(keys))
 	for i, key := range keys {
-		items[i].Key = key
 		failed[i] = db.checkKey(key)
 	}
 	began := run.Now()
@@ -64,6 +68,14 @@ func (db *DB) getMany(
 	db.coord.GetMany(ctx, keys, coord.Level(level), packing, got, failed)
 	var expired []int
 	for i, key := range keys {
+		if forClient != nil && failed[i] == nil && isSimpleValue(&got[i].Record) {
+			setSimpleWireItem(&forClient[i].Item, &got[i].Record)
+			continue
+		}
+		if items == nil {
+			items = itemSlices.Get(len(keys))
+		}
+		items[i].Key = key
 		if failed[i] == nil {
 			items[i], failed[i] = db.itemFromReadAtLevel(level, key, got[i].Record, db.cluster.Time)
 		}

@@ -68,7 +68,7 @@ func (db *DB) Scan(ctx context.Context, opts ...ScanOption) iter.Seq2[Item, erro
 		scan := db.coord.NewScan(coord.Level(level), query)
 		for first := true; ; first = false {
 			watch := db.startStopwatch(callScan, level)
-			items, more, err := fetchScanPage(ctx, db, scan, itemSlices.Get, setItem)
+			items, more, err := fetchScanPage(ctx, db, scan, itemSlices.Get, db.setScannedItem)
 			watch.stopScan(query.Prefix, first, err)
 			for i := range items {
 				if !yield(items[i], nil) {
@@ -83,10 +83,12 @@ func (db *DB) Scan(ctx context.Context, opts ...ScanOption) iter.Seq2[Item, erro
 	}
 }
 
-// fetchScanPage fetches a scan's next page. It allocates the result with alloc, and calls set to store each item in
-// it. DB.Close waits for a running fetch, but not for the user's loop between fetches.
+// fetchScanPage fetches a scan's next page. It allocates the result with alloc, and calls set to convert each record.
+// If a record has no value, set must leave dst unchanged. DB.Close waits for a running fetch, but not for the user's
+// loop between fetches.
 func fetchScanPage[T any](
-	ctx context.Context, db *DB, scan *coord.Scan, alloc func(n int) []T, set func(*T, *Item),
+	ctx context.Context, db *DB, scan *coord.Scan, alloc func(n int) []T,
+	set func(dst *T, r *coord.ScannedRecord, detail owner.ValueDetail) (found bool, err error),
 ) (page []T, more bool, err error) {
 	if err := db.beginCall(ctx); err != nil {
 		return nil, false, err
@@ -95,24 +97,29 @@ func fetchScanPage[T any](
 	records, more, err := scan.NextPage(ctx)
 	defer coord.FreePage(records)
 	if len(records) > 0 {
-		page = alloc(len(records))[:0]
+		page = alloc(len(records))
 	}
-	var it Item
+	count := 0
 	for i := range records {
-		var bad error
-		it, bad = db.scannedItem(&records[i], scan.Detail())
+		found, bad := set(&page[count], &records[i], scan.Detail())
 		if bad != nil {
 			return nil, false, bad
 		}
-		if it.found {
-			page = page[:len(page)+1]
-			set(&page[len(page)-1], &it)
+		if found {
+			count++
 		}
 	}
-	return page, more, db.toPublicError(err)
+	return page[:count], more, db.toPublicError(err)
 }
 
-func setItem(dst, it *Item) { *dst = *it }
+// setScannedItem stores a scanned record in dst if it has a value.
+func (db *DB) setScannedItem(dst *Item, r *coord.ScannedRecord, detail owner.ValueDetail) (found bool, err error) {
+	it, err := db.scannedItem(r, detail)
+	if it.found {
+		*dst = it
+	}
+	return it.found, err
+}
 
 func newItems(n int) []Item { return make([]Item, n) }
 
@@ -161,7 +168,7 @@ func (db *DB) Pages(ctx context.Context, from uint64, opts ...ScanOption) iter.S
 		for first := true; ; first = false {
 			before, _ := scan.Position()
 			watch := db.startStopwatch(callScan, call.Level)
-			items, more, err := fetchScanPage(ctx, db, scan, newItems, setItem)
+			items, more, err := fetchScanPage(ctx, db, scan, newItems, db.setScannedItem)
 			watch.stopScan(query.Prefix, first, err)
 			after, next := scan.Position()
 			if !yield(Page{Items: items, Next: next, Full: after != before, Last: !more}, err) || !more {

@@ -188,7 +188,7 @@ const (
 	// which all TTLs are known to have run out (see watermark.go).
 	featureWatermarks = 1 << 4
 	// featureShortPages means that the node understands scan requests that ask for a smaller page of results than
-	// usual.
+	// usual, and scans and multi-key reads that omit values.
 	featureShortPages = 1 << 5
 	// featureMetadataDigests means that the node accepts read digests that hash only a record's version metadata and not
 	// its values (see replica.Record.AsSkeletonDigest).
@@ -216,6 +216,10 @@ func (c *Config) shouldCompress(other transport.Identity) bool {
 func (n *Node) SendsShortPages() (supportsSmallScanPages bool) {
 	return n.Local() || n.Peer.Remote().Features&featureShortPages != 0
 }
+
+// CanOmitValues reports whether a member can answer scans and multi-key reads without values. The same version added
+// this and short pages.
+func (n *Node) CanOmitValues() bool { return n.SendsShortPages() }
 
 // SparesLinks reports whether the remote member n is up and its version can relay data within its data centre,
 // which saves traffic between centres.

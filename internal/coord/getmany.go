@@ -84,6 +84,7 @@ type keyRead struct {
 	answered, failed uint64
 	record           *replica.Record // the record from one owner's answer, preferably this node's
 	own              bool            // the record field holds this node's own copy
+	hasValue         bool            // the record field is not from a reply that omits values
 	differ           bool
 }
 
@@ -92,25 +93,29 @@ var keyReadSlices run.SlicePool[keyRead]
 // noteAnswer records the answer of target i, and whether it differs from the earlier answers. It also compares
 // expiry times, because two copies of one write differ if compaction has removed the expired value from one of
 // them.
-func (k *keyRead) noteAnswer(i int, rec *replica.Record) {
+func (k *keyRead) noteAnswer(i int, rec *replica.Record, hasValue bool) {
 	k.answered |= 1 << i
 	if k.record != nil && (!rec.Same(*k.record) || rec.Deadline != k.record.Deadline) {
 		k.differ = true
 	}
-	if !k.own {
+	if k.record == nil || (hasValue && !k.own) {
+		k.hasValue = hasValue
 		k.record = rec
 		k.own = k.targets[i].Local()
 	}
 }
 
+// isAnswered reports whether a quorum has answered, and one of its answers includes the value.
+func (k *keyRead) isAnswered() bool { return k.hasValue && k.need.Met(k.answered) }
+
 func (k *keyRead) isPending() bool {
-	return !k.need.Met(k.answered) && k.need.Possible(k.failed, len(k.targets))
+	return !k.isAnswered() && k.need.Possible(k.failed, len(k.targets))
 }
 
 // needsNoRepair reports whether the key's result can be returned without read repair: enough owners have answered,
 // all answers are equal, and any record found has enough copies.
 func (k *keyRead) needsNoRepair() bool {
-	if k.differ || !k.need.Met(k.answered) {
+	if k.differ || !k.isAnswered() {
 		return false
 	}
 	return !k.record.Found() || k.holders.Met(k.answered)
@@ -172,18 +177,26 @@ func (c *Coordinator) getBatched(
 	start := run.Now()
 	expected := len(keyIndexes) * len(v.Holders(0)) / len(v.Nodes)
 	var plan *readPlan
+	ownersVary := !allNodesOwnEverything(v)
+	allKeysAreLocal := true
 	for _, i := range keyIndexes {
-		if p := v.Partition(bytesOf(keys[i])); plan == nil || !sameOwners(v, plan.partition, p) {
-			plan = planRead(v, p, level, start)
+		if plan == nil || ownersVary {
+			if p := v.Partition(bytesOf(keys[i])); plan == nil || !sameOwners(v, plan.partition, p) {
+				plan = planRead(v, p, level, start)
+			}
 		}
 		if plan == nil {
 			retryIndividually = append(retryIndividually, i)
 			continue
 		}
+		allKeysAreLocal = allKeysAreLocal && plan.targets[0].Local()
 		g.reads = append(g.reads, keyRead{readPlan: plan, index: i})
 		for range plan.first {
 			g.addToNextOwnerBatch(len(g.reads)-1, &first, expected)
 		}
+	}
+	for _, s := range first {
+		s.omitsValues = allKeysAreLocal && v.Move == nil && !s.to.Local() && s.to.CanOmitValues()
 	}
 	if neededMemory := g.collectAnswers(ctx, first, deadline); neededMemory > 0 {
 		// Wait for memory, and let the caller read the keys one by one. If the wait fails, those reads report the
@@ -200,6 +213,11 @@ func (c *Coordinator) getBatched(
 		}
 	}
 	return retryIndividually
+}
+
+// allNodesOwnEverything reports whether all partitions have the same owners because the cluster is small.
+func allNodesOwnEverything(v *cluster.View) bool {
+	return v.Move == nil && len(v.Ring.Owners(0)) == len(v.Ring.Nodes())
 }
 
 // isPending reports whether any read waits for an answer.
@@ -272,7 +290,7 @@ func (g *multiKeyRead) recordBatchReply(ctx context.Context, s *ownerBatch) (nee
 		k := &g.reads[at.key]
 		answered := s.failed.err == nil && s.reply.Answers[n].Status == replica.OK
 		if answered && g.coord.store.Clock.ObserveRecord(&s.reply.Answers[n].Record) == nil {
-			k.noteAnswer(at.target, &s.reply.Answers[n].Record)
+			k.noteAnswer(at.target, &s.reply.Answers[n].Record, !s.omitsValues)
 		} else {
 			k.failed |= 1 << at.target
 		}

@@ -25,6 +25,8 @@ type ownerBatch struct {
 	slots      []keyAndOwnerIndex // slots[i] says which of the call's keys record i of the request belongs to
 	keyBytes   int
 	sent       time.Time
+	// omitsValues is set for a read that takes the values of all these keys from this node's own copy.
+	omitsValues bool
 	// memory backs the request's records and the reply. It must not be freed before the batch is answered.
 	memory *owner.Arena
 
@@ -156,6 +158,9 @@ func (c *Coordinator) sendOwnerBatch(s *ownerBatch, op replica.Op, deadline time
 		request.Message = s.request.AppendWrite(request.Message)
 	} else {
 		request.Message = s.request.AppendRead(request.Message)
+	}
+	if s.omitsValues {
+		op = owner.OpReadManyDots
 	}
 	return c.cluster.SendInto(s.memory.Message, s.to, s.to.Peer, op, request.Message, nil, deadline, done)
 }

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"time"
 
+	"example.com/kvstore/internal/base/buffers"
 	"example.com/kvstore/internal/base/defences"
 	"example.com/kvstore/internal/base/errs"
 	"example.com/kvstore/internal/base/run"
@@ -418,10 +419,16 @@ func (c *readCall) noteAnswer(i int, held store.LocalRecord, epoch uint64, err e
 }
 
 // copyValueLocked copies target i's value out of its temporary buffer. Equal large values share one copy, which is
-// safe because large buffers are never reused.
+// safe because a readCall never reuses large buffers.
 func (c *readCall) copyValueLocked(i int, value []byte) []byte {
-	if len(value) > maxRetainedValueBytes && bytes.Equal(value, c.state.Joined().Value) {
-		return c.state.Joined().Value
+	if len(value) > maxRetainedValueBytes {
+		if bytes.Equal(value, c.state.Joined().Value) {
+			return c.state.Joined().Value
+		}
+		if room.Of(c.caller) != nil {
+			// The caller is a server, which drops the value once it is sent, so spare capacity does no harm.
+			return append(buffers.Reuse(nil, len(value)), value...)
+		}
 	}
 	return append(c.records[i].Value, value...)
 }

@@ -54,6 +54,8 @@ type Scan struct {
 	failureCounts map[uint64]int
 	// olderVersion holds the UIDs of the owners whose software is too old to send smaller pages or to omit values.
 	olderVersion map[uint64]bool
+	// lent holds the owners' replies to which the values of the latest page refer, if the scan is Packed.
+	lent []*owner.Arena
 }
 
 // A Query selects the keys that a scan returns.
@@ -67,7 +69,8 @@ type Query struct {
 	After string
 	// Detail says how much of each value is returned.
 	Detail owner.ValueDetail
-	// Packing says whether the keys and values of a page share memory.
+	// Packing says whether the keys and values of a page share memory. Packed values are valid only until the next
+	// call of NextPage or Free.
 	Packing ResultAllocationMode
 	// ShortFirstPage requests a small first page when scanning a key group, for a caller that may want only a few
 	// items.
@@ -95,11 +98,20 @@ func (c *Coordinator) NewScan(level Level, q Query) *Scan {
 // Detail returns how much of each value the scan returns.
 func (s *Scan) Detail() owner.ValueDetail { return s.detail }
 
-// NextPage returns the next records, including tombstones, and reports whether more follow. The caller owns the
-// values, and should call FreePage when done. A memory budget in ctx is charged only for the latest page.
+// Free recycles the memory of the latest page's values if the scan is Packed. Calling it is optional.
+func (s *Scan) Free() {
+	for _, m := range s.lent {
+		m.Free()
+	}
+	s.lent = nil
+}
+
+// NextPage returns the next records, including tombstones, and reports whether more follow. The caller
+// should call FreePage when done. A memory budget in ctx is charged only for the latest page.
 //
 // If a partition is lost, NextPage returns errs.DataLoss. Calling it again continues with the next partition.
 func (s *Scan) NextPage(ctx context.Context) (records []ScannedRecord, more bool, err error) {
+	s.Free()
 	f := Failure{Op: OpScan, Key: s.after, Level: s.level}
 	claim := room.Of(ctx)
 	deadline, err := s.coord.life.Deadline(ctx)
@@ -311,6 +323,9 @@ func (s *Scan) longestRangeServedByOwners(
 	}
 	endPartition = min(endPartition, v.Ring.Partition(s.end)+1)
 	next := first + 1
+	if allNodesOwnEverything(v) {
+		next = max(next, endPartition)
+	}
 	for next < endPartition && (sameOwners(v, first, next) || hasSameChoice(next)) {
 		next++
 	}

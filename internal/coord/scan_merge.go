@@ -2,6 +2,7 @@ package coord
 
 import (
 	"bytes"
+	"slices"
 
 	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/coord/owner"
@@ -9,7 +10,7 @@ import (
 	"example.com/kvstore/replica"
 )
 
-// A ScannedRecord is a key and record that a scan has found. It does not alias the buffers of the owners' replies.
+// A ScannedRecord is a key and record that a scan has found.
 type ScannedRecord struct {
 	Key string
 	replica.Record
@@ -17,7 +18,7 @@ type ScannedRecord struct {
 
 var scannedSlices run.SlicePool[ScannedRecord]
 
-// FreePage recycles a slice returned by Scan.NextPage. The keys and values remain valid.
+// FreePage recycles a slice returned by Scan.NextPage. It does not affect the keys and values.
 func FreePage(records []ScannedRecord) { scannedSlices.Put(records) }
 
 // mergePages merges the owners' records key by key, up to lastKey, or to the end if lastKey is nil. mismatches
@@ -31,6 +32,10 @@ func (s *Scan) mergePages(pages []scanPage, lastKey []byte) (records []ScannedRe
 			horizon = max(horizon, p.Dot.Stamp)
 		}
 	}
+	// Of equal records, the merge keeps the first. So the first page must be one with values.
+	withValues := slices.IndexFunc(pages, func(p scanPage) bool { return !p.omitsValues })
+	pages[0], pages[withValues] = pages[withValues], pages[0]
+	someOmitValues := slices.ContainsFunc(pages, func(p scanPage) bool { return p.omitsValues })
 	var r replica.Read
 	var joined replica.Record
 	records = scannedSlices.Get(len(pages[0].Records))[:0]
@@ -56,15 +61,27 @@ func (s *Scan) mergePages(pages []scanPage, lastKey []byte) (records []ScannedRe
 			agreed = s.popAndMergeKey(&r, key, pages, horizon)
 			joined = r.Joined()
 			rec = &joined
+			if someOmitValues && mayLackValue(rec) {
+				agreed = false
+			}
 		}
 		if !agreed || s.coord.store.Clock.ObserveRecord(rec) != nil {
 			mismatches = append(mismatches, len(records))
 		}
-		records = append(records, ScannedRecord{Record: *rec})
+		records = append(records, ScannedRecord{})
 		added := &records[len(records)-1]
 		added.Key = copies.copyKey(key)
-		added.Value = copies.copyValue(rec.Value)
+		added.Record = *rec
+		if s.packing == Unpacked {
+			added.Value = store.CloneValue(rec.Value)
+		}
 	}
+}
+
+// mayLackValue reports whether a merged record may have come from a page without values. Owners can agree on such a
+// record if the one that sends the values has already discarded this one as expired.
+func mayLackValue(rec *replica.Record) bool {
+	return len(rec.Value) == 0 && !rec.Tombstone && rec.Deadline >= 0
 }
 
 // popCommonRecord is the fast path of mergePages. If all pages begin with the same non-causal record, it removes

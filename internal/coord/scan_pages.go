@@ -24,11 +24,12 @@ const smallPageBytes = 64 << 10
 // A scanPage is one owner's answer to a scan.
 type scanPage struct {
 	replica.ScanReply
-	memory   *owner.Arena // backs the records; mergeAndRepair frees it
-	incoming bool         // the owner is still receiving the partition in a move
-	maxBytes int          // the size limit in the request for this page
-	keyBytes int
-	bytes    int // total size of the keys and values
+	memory      *owner.Arena // backs the records
+	incoming    bool         // the owner is still receiving the partition in a move
+	maxBytes    int          // the size limit in the request for this page
+	omitsValues bool         // another owner's page has the values; see owner.PageOptions.OmitValues
+	keyBytes    int
+	bytes       int // total size of the keys and values
 }
 
 // computeSizes sets p.keyBytes and p.bytes from the page's records.
@@ -66,8 +67,8 @@ func (s *Scan) requestPages(v *cluster.View, ranges []*tokenRange, bytesLeft *at
 		// Request short pages only if all owners support them. The merge stops at the end of the shortest page, so
 		// the rest of a longer page would be wasted.
 		s.short = s.short && s.allSupportShortPages(tr.owners)
-		form := owner.PageOptions{Detail: s.detail, Step: tr.step, Short: s.short}
 		for i, t := range tr.owners {
+			form := owner.PageOptions{Detail: s.detail, Step: tr.step, Short: s.short, OmitValues: s.mayOmitValues(tr.owners, i)}
 			q := replica.ScanRequest{
 				To:     t.UID,
 				Epoch:  v.Number,
@@ -80,8 +81,11 @@ func (s *Scan) requestPages(v *cluster.View, ranges []*tokenRange, bytesLeft *at
 			memory := newPageArena(len(ranges))
 			done := func(got replica.ScanReply, err error) {
 				p := scanPage{ScanReply: got, memory: memory, incoming: t.Incoming, maxBytes: form.MaxBytes()}
+				p.omitsValues = form.OmitValues
 				p.computeSizes()
-				if err == nil && p.bytes <= smallPageBytes {
+				// A full page takes long to read even if it is sent without its values.
+				isFullWithoutValues := form.OmitValues && got.More && !form.Short
+				if err == nil && p.bytes <= smallPageBytes && !isFullWithoutValues {
 					t.NoteListing(run.Now(), run.Since(tr.asked))
 				}
 				if err == nil && got.More && !pageMakesProgress(&q, got.Last) {
@@ -123,6 +127,12 @@ func (s *Scan) requestPages(v *cluster.View, ranges []*tokenRange, bytesLeft *at
 	if !started {
 		readAll(true)
 	}
+}
+
+// mayOmitValues reports whether owners[i] may leave it to the first owner, which is the nearest, to send the values.
+// An owner that is still receiving the partition cannot be relied on for that.
+func (s *Scan) mayOmitValues(owners []cluster.Target, i int) bool {
+	return i > 0 && s.detail == owner.Values && !owners[0].Incoming && !owners[i].Incoming && owners[i].CanOmitValues()
 }
 
 // newPageArena returns the memory for one owner's page, when rangeCount token ranges are requested at once. It uses
@@ -257,7 +267,11 @@ func (s *Scan) mergeAndRepair(ctx context.Context, tr *tokenRange, pages []scanP
 	}
 	records, differ := s.mergePages(pages, lastKey)
 	for _, p := range pages {
-		p.memory.Free()
+		if s.packing == Packed {
+			s.lent = append(s.lent, p.memory)
+		} else {
+			p.memory.Free()
+		}
 	}
 	good, err := s.rereadRecords(ctx, records, differ)
 	switch {

@@ -6,6 +6,7 @@ import (
 	"sync"
 	"time"
 
+	"example.com/kvstore/internal/base/buffers"
 	"example.com/kvstore/internal/base/errs"
 	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/coord/session"
@@ -22,7 +23,7 @@ const (
 	maxMargin = 50 * time.Millisecond
 	// replyRetryInterval is how often a reply is retried while the connection's send queue is full.
 	replyRetryInterval = time.Millisecond
-	// maxPooledBufferBytes is the capacity of the largest reply buffer that is reused.
+	// maxPooledBufferBytes is the capacity of the largest buffer in replyBuffers.
 	maxPooledBufferBytes = 64 << 10
 )
 
@@ -171,10 +172,13 @@ func tryReply(to transport.Responder, p *wire.Reply) bool {
 	buf := replyBuffers.Get().(*[]byte)
 	defer replyBuffers.Put(buf)
 	b := appendReply((*buf)[:0], to, p)
+	sent := to.Offer(b)
 	if cap(b) <= maxPooledBufferBytes {
 		*buf = b
+	} else {
+		buffers.Recycle(b)
 	}
-	return to.Offer(b)
+	return sent
 }
 
 var (

@@ -5,6 +5,7 @@ import (
 	"context"
 
 	"example.com/kvstore/crdt"
+	"example.com/kvstore/internal/base/buffers"
 	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/coord"
 	"example.com/kvstore/internal/room"
@@ -21,6 +22,9 @@ const (
 	maxReadBytesPerConn = 32 << 20
 	// maxBytesPerRead limits the memory reserved for one read call.
 	maxBytesPerRead = 8 << 20
+	// maxBytesPerShortRead limits the memory reserved for the first page of a group, and for a GetMany on a
+	// connection that has been reading small values. Clients send up to 16 such reads to one node.
+	maxBytesPerShortRead = maxReadBytesPerConn / 16
 	// initialSizeEstimate is the value size that is assumed for a new connection.
 	initialSizeEstimate = 1 << 20
 	// minSizeEstimate is the lower limit of a connection's value size estimate.
@@ -51,7 +55,7 @@ func (c *call) readAndTryReply() bool {
 		}
 		p = c.execute()
 	}
-	defer p.Free()
+	defer c.freeReply(&p)
 	return tryReply(c.responder, &p)
 }
 
@@ -63,6 +67,8 @@ func (c *call) readAndReplyWithRetry(ctx context.Context) {
 		p = c.execute()
 	}
 	b := appendReply(nil, c.responder, &p)
+	defer func() { buffers.Recycle(b) }()
+	c.freeReply(&p)
 	c.releaseReadMemory()
 	switch n := int64(len(b)); {
 	case c.responder.Offer(b):
@@ -75,6 +81,15 @@ func (c *call) readAndReplyWithRetry(ctx context.Context) {
 		b = appendReply(nil, c.responder, &p)
 	}
 	c.sendWithRetry(ctx, b)
+}
+
+// freeReply recycles the memory of a read's reply after it has been encoded.
+func (c *call) freeReply(p *wire.Reply) {
+	if c.q.Op == wire.Get {
+		// The caller of Get owns the value.
+		buffers.Recycle(p.Item.Value)
+	}
+	p.Free()
 }
 
 // reserveReadMemory reserves the call's estimated size from the connection's budget. It returns false if the memory
@@ -92,10 +107,26 @@ func (c *call) releaseReadMemory() {
 }
 
 func (c *call) estimatedReadBytes() int64 {
-	if c.q.Op == wire.Scan {
+	valueBytes := c.conn.sizeEstimate.Load()
+	limit := int64(maxBytesPerRead)
+	switch {
+	case c.q.IsFirstPageOfGroup():
+		return maxBytesPerShortRead
+	case c.q.Op == wire.Scan:
 		return maxBytesPerRead
+	case valueBytes == minSizeEstimate:
+		limit = maxBytesPerShortRead
 	}
-	return min(int64(max(len(c.q.Entries), 1))*c.conn.sizeEstimate.Load(), maxBytesPerRead)
+	return min(int64(max(len(c.q.Entries), 1))*valueBytes, limit)
+}
+
+// keysPerBatch returns how many keys a GetMany reads at once.
+func (c *call) keysPerBatch() int {
+	valueBytes := c.conn.sizeEstimate.Load()
+	if valueBytes == minSizeEstimate {
+		return maxBytesPerRead / minSizeEstimate
+	}
+	return int(max(c.reserved/valueBytes, 1))
 }
 
 // noteValueSize updates the connection's size estimate with the largest value that a read returned.
@@ -119,7 +150,7 @@ func (c *call) getMany(ctx context.Context, q *wire.Request) wire.Reply {
 	alone := false // whether to read the next key by itself
 	kept := 0      // total size of the results so far
 	for rest := q.Entries; len(rest) > 0; c.valueMemory.Keep(kept) {
-		n := min(len(rest), int(max(c.reserved/c.conn.sizeEstimate.Load(), 1)))
+		n := min(len(rest), c.keysPerBatch())
 		if alone {
 			n = 1
 		}

@@ -2,6 +2,7 @@
 //
 //	operations, cluster layout   ops.go
 //	requests, replies            message.go
+//	fast path for results        simple.go
 //	client watches               watch.go
 //	watch links between nodes    link.go
 //	JSON bodies                  json.go

@@ -6,6 +6,8 @@ import (
 	"time"
 
 	"example.com/kvstore/internal/base/access"
+	"example.com/kvstore/internal/base/buffers"
+	"example.com/kvstore/internal/base/group"
 	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/coord"
 	"example.com/kvstore/internal/coord/session"
@@ -92,6 +94,8 @@ type Reply struct {
 	// ClockReading is the node's uptime, from which the client computes write deadlines. It is set only in replies
 	// to AwaitLayout, and when a write is refused for missing its deadline.
 	ClockReading time.Duration
+	// Lender, if not nil, owns the memory of the values in Results. It is not sent.
+	Lender interface{ Free() }
 
 	// reader selects whether the reply's error messages name Go options or kvctl flags. It is not sent.
 	reader wording.Reader
@@ -132,8 +136,12 @@ func FreeEntries(entries []Entry) { entrySlices.Put(entries) }
 // NewResults returns n zeroed results from a pool. The caller should release them with Reply.Free.
 func NewResults(n int) []Result { return resultSlices.Get(n) }
 
-// Free returns p.Results to its pool and sets it to nil. The keys and values that it referred to remain valid.
+// Free returns p.Results to its pool and sets it to nil. The keys that it referred to remain valid, and so do the
+// values unless they belong to p.Lender.
 func (p *Reply) Free() {
+	if p.Lender != nil {
+		p.Lender.Free()
+	}
 	resultSlices.Put(p.Results)
 	p.Results = nil
 }
@@ -148,6 +156,15 @@ func (q *Request) Keys() []string {
 		keys = append(keys, q.Entries[i].Key)
 	}
 	return keys
+}
+
+// IsFirstPageOfGroup reports whether q begins the scan of a key group.
+func (q *Request) IsFirstPageOfGroup() bool {
+	if q.Op != Scan || q.Number != 0 {
+		return false
+	}
+	_, isGroup := group.ParsePrefix(string(q.Value))
+	return isGroup
 }
 
 // Append appends the encoding of q.
@@ -223,13 +240,13 @@ func (r *decoder) readEntry(e *Entry) {
 	}
 }
 
-// Append appends the encoding of p.
+// Append appends the encoding of p. If b is too small, its memory may be recycled.
 func (p *Reply) Append(b []byte) []byte {
-	size := 0
+	size := p.Item.Size()
 	for i := range p.Results {
 		size += p.Results[i].Item.Size()
 	}
-	b = slices.Grow(b, size)
+	b = slices.Grow(buffers.Reuse(b, size), size)
 	b = appendFlags(p.Result.append(b, p.reader), p.More)
 	b = appendUvarint(appendBytes(appendUvarint(b, p.Number), p.Body), len(p.Results))
 	for i := range p.Results {
@@ -255,11 +272,18 @@ func DecodeReply(b []byte) (p Reply, err error) {
 }
 
 func (s *Result) append(b []byte, audience wording.Reader) []byte {
+	if s.Err == nil && s.Item.isSimple() {
+		return appendSimpleResult(b, &s.Item)
+	}
 	return s.Item.append(appendError(b, s.Err, audience))
 }
 
 // readResult decodes into s, which must be zero.
 func (r *decoder) readResult(s *Result) {
+	isSimple := r.readSimpleResult(&s.Item)
+	if isSimple {
+		return
+	}
 	s.Err = r.readError()
 	r.readItem(&s.Item, vclock.MaxSiblings)
 }

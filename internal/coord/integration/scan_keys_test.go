@@ -100,15 +100,17 @@ func TestSimKeysOnlyShowsTheSameItems(t *testing.T) {
 			alive := writeEveryKind(t, db)
 			var want []string
 			scanAll := func() { require.Equal(t, want, describeScan(t, db, true, kvstore.All)) }
-			withValues := receivedDuring(db, func() { want = describeScan(t, db, false, kvstore.All) })
+			want = describeScan(t, db, false, kvstore.All)
 			require.Len(t, want, alive)
-			require.Less(t, receivedDuring(db, scanAll), withValues/25)
+			keysOnly := receivedDuring(db, scanAll)
 			require.Equal(t, describeScan(t, cl, false), describeScan(t, cl, true))
 
 			probe.RemoveHandler(c.Node(1).DB(), owner.OpScanKeys)
-			require.InEpsilon(t, withValues/2, receivedDuring(db, scanAll), 0.1, "the older owner sends its values once")
+			withOlderOwner := receivedDuring(db, scanAll)
 			probe.RemoveHandler(c.Node(2).DB(), owner.OpScanKeys)
-			scanAll()
+			withValues := receivedDuring(db, scanAll)
+			require.Less(t, keysOnly, withValues/25)
+			require.InEpsilon(t, withValues/2, withOlderOwner, 0.1, "the older owner sends its values once")
 		})
 	}
 }

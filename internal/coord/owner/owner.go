@@ -50,6 +50,7 @@ func New(life *run.Lifecycle, st *store.Store, cl *cluster.Cluster, replies *tra
 	cl.Handle(replica.OpRead, o.serveRead)
 	cl.Handle(paxos.OpPrepare, o.servePrepare)
 	cl.Handle(paxos.OpRelease, o.serveRelease)
+	cl.Handle(OpReadManyDots, func(r cluster.Request) { r.ServeOnReadWorker(o.serveReadMany) })
 	cl.Handle(replica.OpReadMany, func(r cluster.Request) { r.ServeOnReadWorker(o.serveReadMany) })
 	cl.Handle(OpConfirmExpiry, func(r cluster.Request) { r.ServeOnReadWorker(o.serveConfirmExpiry) })
 	cl.HandleQueued(OpList, o.serveScan)

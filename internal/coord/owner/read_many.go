@@ -13,6 +13,10 @@ import (
 	"example.com/kvstore/replica"
 )
 
+// OpReadManyDots is like replica.OpReadMany, but the reply omits the values of non-causal records, which their dots
+// identify. Versions up to 0.6.0 have no handler for it.
+const OpReadManyDots replica.Op = 38
+
 // maxLargeValueBytes limits the total size of the large values (above room.FreeBytes) in one multi-key reply. Large
 // values are read just as efficiently one at a time, and the coordinator may lack the memory for more.
 const maxLargeValueBytes = 1 << 20
@@ -28,7 +32,14 @@ func (o *Owner) serveReadMany(r cluster.Request) {
 	}
 	claim := o.replyBudget.Claim(o.life.Context())
 	defer claim.Release()
-	o.readMany(claim, &q, r.Deadline, func(a replica.ManyAnswer) { m.Message = a.Append(m.Message) })
+	limits := replySizeLimiter{claim: claim, omitValues: r.Op == OpReadManyDots}
+	o.readMany(&limits, &q, r.Deadline, func(status replica.Status, rec *replica.Record) {
+		a := replica.ManyAnswer{Status: status}
+		if status == replica.OK {
+			a.Record = *rec
+		}
+		m.Message = a.Append(m.Message)
+	})
 	o.Counts.Batches.Add(1)
 	o.Counts.Reads.Add(uint64(len(q.Records)))
 	var head [64]byte
@@ -42,44 +53,61 @@ func (o *Owner) ReadMany(m *Arena, q *replica.ManyRequest, deadline time.Time) r
 	claim := o.replyBudget.Claim(o.life.Context())
 	defer claim.Release()
 	m.Answers = slices.Grow(m.Answers, len(q.Records))
-	o.readMany(claim, q, deadline, func(a replica.ManyAnswer) {
-		a.Record.Value = m.Clone(a.Record.Value)
-		m.Answers = append(m.Answers, a)
+	o.readMany(&replySizeLimiter{claim: claim}, q, deadline, func(status replica.Status, rec *replica.Record) {
+		m.Answers = append(m.Answers, replica.ManyAnswer{})
+		a := &m.Answers[len(m.Answers)-1]
+		a.Status = status
+		if status == replica.OK {
+			a.Record = *rec
+			a.Record.Value = m.Clone(rec.Value)
+		}
 	})
 	return replica.ManyReply{Reply: o.store.ReplyHeader(replica.OK), Answers: m.Answers}
 }
 
-// readMany reads the keys of q in order, and passes each result to answer. The callback must not block, and must
-// not use the value after it returns.
-func (o *Owner) readMany(claim *room.Claim, q *replica.ManyRequest, deadline time.Time, answer func(replica.ManyAnswer)) {
+// readMany reads the keys of q in order, and passes each result to answer, which must not block. The record is valid
+// only if the status is OK, and only until answer returns.
+func (o *Owner) readMany(limits *replySizeLimiter, q *replica.ManyRequest, deadline time.Time, answer func(replica.Status, *replica.Record)) {
 	place := o.store.Place()
-	limits := replySizeLimiter{claim: claim}
-	use := func(c store.LocalRecord) { answer(limits.answerWithinLimits(&c)) }
 	late := run.Now().After(deadline)
+	admit := func(token uint64) replica.Status {
+		status := place.Admit(q.Epoch, place.Ring.Partition(token))
+		if status == replica.OK && (late || limits.isFull()) {
+			return replica.Overloaded
+		}
+		return status
+	}
 	for chunk := range slices.Chunk(q.Records, lsm.PrefetchTokens) {
 		tokens := make([]uint64, 0, lsm.PrefetchTokens)
+		keys := make([][]byte, 0, lsm.PrefetchTokens)
 		for i := range chunk {
 			tokens = append(tokens, lsm.Token(chunk[i].Key))
+			keys = append(keys, chunk[i].Key)
 		}
 		o.store.Prefetch(tokens...)
-		for i, token := range tokens {
-			status := place.Admit(q.Epoch, place.Ring.Partition(token))
-			if status == replica.OK && (late || limits.isFull()) {
-				status = replica.Overloaded
-			}
-			if status != replica.OK {
-				answer(replica.ManyAnswer{Status: status})
+		for next := 0; next < len(keys); {
+			if status := admit(tokens[next]); status != replica.OK {
+				answer(status, nil)
+				next++
 				continue
 			}
-			inMemory := o.store.VisitInMemory(chunk[i].Key, use)
-			if inMemory {
+			inMemory := o.store.VisitManyInMemory(tokens[next:], keys[next:], func(i int, c *store.LocalRecord) bool {
+				if admit(tokens[next+i]) != replica.OK {
+					return false
+				}
+				answer(limits.add(c), &c.Record)
+				return true
+			})
+			next += inMemory
+			if next == len(keys) || admit(tokens[next]) != replica.OK {
 				continue
 			}
-			err := o.store.VisitWithDeadline(chunk[i].Key, deadline, use)
+			err := o.store.VisitWithDeadline(keys[next], deadline, func(c store.LocalRecord) { answer(limits.add(&c), &c.Record) })
 			if err != nil {
-				answer(replica.ManyAnswer{Status: errs.ToStatus(err)})
+				answer(errs.ToStatus(err), nil)
 			}
 			late = run.Now().After(deadline)
+			next++
 		}
 	}
 }
@@ -90,26 +118,33 @@ type replySizeLimiter struct {
 	totalBytes, largeBytes int
 	// full is set once a value did not fit into the memory budget.
 	full bool
+	// omitValues is set for OpReadManyDots.
+	omitValues bool
 }
 
 func (l *replySizeLimiter) isFull() bool {
 	return l.full || l.largeBytes >= maxLargeValueBytes || l.totalBytes > replica.ManyBytes
 }
 
-// answerWithinLimits returns the answer for the local record c, and counts its value towards the limits.
-func (l *replySizeLimiter) answerWithinLimits(c *store.LocalRecord) replica.ManyAnswer {
-	l.full = !l.claim.Take(len(c.Value))
-	if l.full {
-		return replica.ManyAnswer{Status: replica.Overloaded}
+// add returns the status with which to answer for the local record c, and counts its value towards the limits. It
+// removes the value from c if the reply omits it.
+func (l *replySizeLimiter) add(c *store.LocalRecord) replica.Status {
+	mayBeChanged := c.MayBeChangedByPaxos()
+	if l.omitValues && !c.Causal {
+		c.Value = nil
 	}
-	if c.MayBeChangedByPaxos() {
+	l.full = len(c.Value) > 0 && !l.claim.Take(len(c.Value))
+	if l.full {
+		return replica.Overloaded
+	}
+	if mayBeChanged {
 		// A Paxos round in progress may still undo this record, and only a single-key reply can say so. This status
 		// makes the coordinator read the key again on its own.
-		return replica.ManyAnswer{Status: replica.Superseded}
+		return replica.Superseded
 	}
 	l.totalBytes += len(c.Value)
 	if len(c.Value) > room.FreeBytes {
 		l.largeBytes += len(c.Value)
 	}
-	return replica.ManyAnswer{Record: c.Record}
+	return replica.OK
 }

@@ -95,11 +95,15 @@ func (o *Owner) ScanPage(m *Arena, q *replica.ScanRequest, opts PageOptions, dea
 	// The tombstone GC horizon may be ahead of the clock. Check expiry against the current time too, so that no
 	// value is omitted before its TTL has passed.
 	now := vclock.NewStamp(o.cluster.Time())
-	for rec, err := range o.store.Engine().Scan(q.Lo, min(q.Hi, store.LastToken)) {
+	for rec, err := range o.store.Engine().ScanNoCopy(q.Lo, min(q.Hi, store.LastToken)) {
 		if err != nil && (examined == 0 || errs.ToStatus(err) != replica.Damaged) {
 			return p, errs.FromEngine(err)
 		}
-		if err == nil && !pastStartKey && store.CompareKeys(rec.Key, q.After) <= 0 {
+		if err != nil {
+			p.More = true
+			break
+		}
+		if !pastStartKey && store.CompareKeys(rec.Key, q.After) <= 0 {
 			continue
 		}
 		pastStartKey = true
@@ -110,7 +114,7 @@ func (o *Owner) ScanPage(m *Arena, q *replica.ScanRequest, opts PageOptions, dea
 			late = examined > 0 && run.Since(until) > 0
 			sinceClockCheck = 0
 		}
-		if err != nil || full || late || live == shortPageValues {
+		if full || late || live == shortPageValues {
 			p.More = true
 			break
 		}
@@ -120,17 +124,22 @@ func (o *Owner) ScanPage(m *Arena, q *replica.ScanRequest, opts PageOptions, dea
 			until = run.Earlier(until, run.Now().Add(max(pageTimeBudget, 2*run.Since(began))))
 		}
 		examined++
-		if !bytes.HasPrefix(rec.Key, q.Prefix) || o.isPurgeable(place, &rec, now) {
+		if !bytes.HasPrefix(rec.Key, q.Prefix) || o.isPurgeable(place, rec, now) {
 			skippedKey = append(skippedKey[:0], rec.Key...)
 			p.Last = skippedKey
 			continue
 		}
-		kept := m.appendRecord(&rec, opts.Detail)
+		wholeSize += len(rec.Value)
+		omitValue := opts.OmitValues && rec.Kind != lsm.Causal
+		if omitValue {
+			size += len(rec.Value)
+		}
+		kept := m.appendRecord(rec, opts.Detail, omitValue)
 		p.Last = kept.Key
-		if opts.Short && !kept.Gone(now) {
+		neverExpires := rec.Kind == lsm.Value && rec.Deadline == 0
+		if opts.Short && (neverExpires || !kept.Gone(now)) {
 			live++
 		}
-		wholeSize += len(rec.Value)
 		size += len(kept.Key) + len(kept.Value)
 	}
 	p.Records = m.Records
@@ -148,14 +157,18 @@ func (o *Owner) isPurgeable(place *store.Place, rec *lsm.Record, now uint64) boo
 }
 
 // appendRecord appends a copy of an engine record to m.Records, and returns the copy.
-func (m *Arena) appendRecord(rec *lsm.Record, detail ValueDetail) *replica.KeyRecord {
+func (m *Arena) appendRecord(rec *lsm.Record, detail ValueDetail, omitValue bool) *replica.KeyRecord {
 	m.Records = append(m.Records, replica.KeyRecord{})
 	kept := &m.Records[len(m.Records)-1]
-	kept.Record = store.ToReplicaRecord(*rec)
+	store.SetReplicaRecord(&kept.Record, rec)
 	if detail != Values {
 		kept.Record = detail.TruncateValues(kept.Record)
 	}
 	kept.Key = m.Clone(rec.Key)
-	kept.Value = m.Clone(kept.Value)
+	if omitValue {
+		kept.Value = nil
+	} else {
+		kept.Value = m.Clone(kept.Value)
+	}
 	return kept
 }

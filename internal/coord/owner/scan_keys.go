@@ -22,10 +22,18 @@ type PageOptions struct {
 	// Short requests a page of only about 100 live values (shortPageValues). Nodes up to version 0.6.0 refuse such
 	// a request.
 	Short bool
+	// OmitValues leaves out the values of non-causal records, which their dots identify, because another owner sends
+	// them. They still count towards the page's size, so that both owners' pages end at the same key. Nodes up to
+	// version 0.6.0 refuse such a request.
+	OmitValues bool
 }
 
-// shortFlag is the bit that encodes PageOptions.Short in the detail byte of an OpScanKeys request.
-const shortFlag = 1 << 7
+// These bits encode PageOptions.Short and PageOptions.OmitValues in the detail byte of an OpScanKeys request.
+const (
+	shortFlag      = 1 << 7
+	omitValuesFlag = 1 << 6
+	detailFlags    = shortFlag | omitValuesFlag
+)
 
 // MaxBytes returns the limit on the total size of the page's keys and values. The last record may exceed it.
 func (f PageOptions) MaxBytes() int { return f.scaleLimit(PageBytes) }
@@ -42,6 +50,9 @@ func (f PageOptions) Append(dst []byte) []byte {
 	detail := byte(f.Detail)
 	if f.Short {
 		detail |= shortFlag
+	}
+	if f.OmitValues {
+		detail |= omitValuesFlag
 	}
 	return append(dst, detail, byte(f.Step))
 }
@@ -102,10 +113,15 @@ func truncatedValue(s vclock.Sibling, keepCRDTs bool) []byte {
 func decodeScan(op replica.Op, b []byte) (replica.ScanRequest, PageOptions, error) {
 	var opts PageOptions
 	if op == OpScanKeys {
-		if len(b) < 2 || ValueDetail(b[0]&^shortFlag) > Keys {
+		if len(b) < 2 || ValueDetail(b[0]&^detailFlags) > Keys {
 			return replica.ScanRequest{}, opts, replica.ErrMalformed
 		}
-		opts = PageOptions{Detail: ValueDetail(b[0] &^ shortFlag), Step: pace.Step(b[1]), Short: b[0]&shortFlag != 0}
+		opts = PageOptions{
+			Detail:     ValueDetail(b[0] &^ detailFlags),
+			Step:       pace.Step(b[1]),
+			Short:      b[0]&shortFlag != 0,
+			OmitValues: b[0]&omitValuesFlag != 0,
+		}
 		b = b[2:]
 	}
 	q, err := replica.DecodeScan(b)
