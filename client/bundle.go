@@ -44,6 +44,8 @@ func nodeRank(node string, seed uint64) uint64 {
 type writeBundlingState struct {
 	// writes counts the client's in-flight writes that may be sent to any replica of their key.
 	writes atomic.Int32
+	// reads counts the calls that are in runBundledRead.
+	reads atomic.Int32
 	// weakReads is set permanently once the client has read below quorum.
 	weakReads atomic.Bool
 	// resumeAt is the time until which every write must go to its key's first replica, because a recent write below

@@ -34,14 +34,21 @@ func newEntry(key string, value []byte, call *kvstore.Call, level kvstore.Consis
 		level = downgradeStrongToQuorum(level)
 	}
 	e.Level = coord.Level(cmp.Or(call.Level, level))
-	switch {
-	case key == "":
-		return e, errs.Invalidf("empty key")
-	case len(key) > store.MaxKeyBytes:
-		return e, wording.Errorf("%w: %d bytes; {Options.MaxKeyBytes|--max-key-bytes} is at most %d",
-			errs.KeyTooLarge, len(key), store.MaxKeyBytes)
+	if err := checkKey(key); err != nil {
+		return e, err
 	}
 	return e, checkValueSize(value)
+}
+
+func checkKey(key string) error {
+	switch {
+	case key == "":
+		return errs.Invalidf("empty key")
+	case len(key) > store.MaxKeyBytes:
+		return wording.Errorf("%w: %d bytes; {Options.MaxKeyBytes|--max-key-bytes} is at most %d",
+			errs.KeyTooLarge, len(key), store.MaxKeyBytes)
+	}
+	return nil
 }
 
 // downgradeStrongToQuorum replaces a default level of Strong with Quorum, for calls that do not support Strong.
@@ -70,22 +77,38 @@ func newRequest[Option any](op wire.Op, key string, value []byte, opts []Option,
 	return q, err
 }
 
+// foundItem is an empty item for which Found returns true. Copying it is cheaper than calling kvstore.NewItem.
+var foundItem = kvstore.NewItem("", nil)
+
 func itemFromWire(key string, w *wire.Item) (it kvstore.Item) {
-	if w.Found {
-		var siblings []kvstore.Item
-		for i := range w.Siblings {
-			siblings = append(siblings, itemFromWire(key, &w.Siblings[i]))
+	setItemFromWire(&it, key, w)
+	return it
+}
+
+// setItemFromWire overwrites it with the contents of w. Calls for many keys use it to avoid copying each item.
+func setItemFromWire(it *kvstore.Item, key string, w *wire.Item) {
+	switch {
+	case !w.Found:
+		*it = kvstore.Item{}
+	case len(w.Siblings) == 0:
+		*it = foundItem
+		if w.Value != nil {
+			it.Value = w.Value
 		}
-		it = kvstore.NewItem(key, w.Value, siblings...)
-	}
-	if len(w.Siblings) > 0 && !w.Conflicted {
-		it = it.Resolved()
+	default:
+		siblings := make([]kvstore.Item, len(w.Siblings))
+		for i := range siblings {
+			setItemFromWire(&siblings[i], key, &w.Siblings[i])
+		}
+		*it = kvstore.NewItem(key, w.Value, siblings...)
+		if !w.Conflicted {
+			*it = it.Resolved()
+		}
 	}
 	it.Key = key
 	it.Version = kvstore.VersionOf(w.Version)
 	it.Modified = timeFromMillis(w.Modified)
 	it.Expires = timeFromMillis(w.Expires)
-	return it
 }
 
 // withoutValues returns the item with its value and its siblings' values set to nil.

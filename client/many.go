@@ -31,11 +31,15 @@ func (c *Client) GetMany(ctx context.Context, keys []string, opts ...kvstore.Get
 	b := newBatch(wire.GetMany, len(keys))
 	defer b.free()
 	b.items = make([]kvstore.Item, len(keys))
+	b.entries = b.entries[:len(keys)]
+	level := cmp.Or(call.Level, c.opts.Read)
 	for i, key := range keys {
 		b.items[i].Key = key
-		b.add(newEntry(key, nil, &call, c.opts.Read))
+		b.entries[i].Key = key
+		b.entries[i].Level = coord.Level(level)
+		b.failed = append(b.failed, checkKey(key))
 	}
-	if err := b.run(ctx, c, coord.OpGet, cmp.Or(call.Level, c.opts.Read)); err != nil {
+	if err := b.run(ctx, c, coord.OpGet, level); err != nil {
 		return nil, err
 	}
 	return b.items, kvstore.NewBatchError(keys, b.failed, true)
@@ -106,7 +110,10 @@ func (b *batch) run(ctx context.Context, c *Client, opName string, level kvstore
 		return errs.Closed
 	}
 	whole.local = slices.ContainsFunc(b.entries, func(e wire.Entry) bool { return isLocalLevel(e.Level) })
-	subBatches := b.splitByNode(c.members.table.Load(), whole.local, c.mayChooseAnyReplicaForBatch(ctx, b.entries))
+	table := c.members.table.Load()
+	anyReplica := c.mayChooseAnyReplicaForBatch(ctx, b.entries)
+	subBatches := b.splitByNode(table, whole.local, anyReplica)
+	isBundledRead := b.op == wire.GetMany && anyReplica && table.allNodesOwnEverything()
 	run.ForEachParallel(maxParallelSubBatches, subBatches, func(subBatch []int) {
 		t := whole
 		err := ended
@@ -115,11 +122,14 @@ func (b *batch) run(ctx context.Context, c *Client, opName string, level kvstore
 		t.hasKey = true
 		// lastErr is the error of the last attempt. sendSubBatch has already recorded it for the affected keys.
 		var lastErr error
-		if err == nil {
-			err = t.runWithRetries(func(r *route) error {
-				subBatch, lastErr = b.sendSubBatch(&t, r, subBatch)
-				return lastErr
-			})
+		attempt := func(r *route) error {
+			subBatch, lastErr = b.sendSubBatch(&t, r, subBatch)
+			return lastErr
+		}
+		if err == nil && isBundledRead {
+			err = t.runBundledRead(t.token, attempt)
+		} else if err == nil {
+			err = t.runWithRetries(attempt)
 		}
 		if err != lastErr {
 			b.failSubBatch(subBatch, err)
@@ -137,6 +147,10 @@ func (b *batch) splitByNode(t *routingTable, local, bundled bool) (subBatches []
 	now := monotonicNow()
 	for i := range b.entries {
 		if b.failed[i] != nil {
+			continue
+		}
+		if len(bundles) > 0 && len(subBatches) == 1 && t.allNodesOwnEverything() {
+			subBatches[0] = append(slices.Grow(subBatches[0], len(b.entries)-i), i)
 			continue
 		}
 		key := b.entries[i].Key
@@ -186,7 +200,7 @@ func (b *batch) sendSubBatch(t *task, r *route, subBatch []int) (retry []int, er
 			key := b.entries[i].Key
 			b.failed[i] = errorFromWire(key, p.Results[n].Err)
 			if b.op == wire.GetMany {
-				b.items[i] = itemFromWire(key, &p.Results[n].Item)
+				setItemFromWire(&b.items[i], key, &p.Results[n].Item)
 			}
 		}
 		rest = rest[len(p.Results):]
@@ -262,14 +276,15 @@ func (c *Client) Scan(ctx context.Context, opts ...kvstore.ScanOption) iter.Seq2
 		}
 		for q := (wire.Request{Op: wire.Scan, Entry: start, ScanOptions: scanOptions}); ; {
 			var p wire.Reply
-			err := c.do(ctx, coord.OpScan, &q, &p)
+			err := c.fetchScanPage(ctx, &q, &p)
+			var it kvstore.Item
 			for i := range p.Results {
 				sent := &p.Results[i].Item
 				if !group.NameHasPrefix(sent.Key, call.NamePrefix) {
 					// Older nodes ignore the NamePrefix filter, so the client applies it too.
 					continue
 				}
-				it := itemFromWire(sent.Key, sent)
+				setItemFromWire(&it, sent.Key, sent)
 				if call.KeysOnly {
 					it = withoutValues(it)
 				}

@@ -1,0 +1,47 @@
+package client
+
+import (
+	"context"
+
+	"example.com/kvstore/internal/base/group"
+	"example.com/kvstore/internal/coord"
+	"example.com/kvstore/internal/wire"
+)
+
+// bundledReadWeight is the number of writes that a read of many keys counts as. A node thus gets at most 16 bundled
+// reads, which is as many as it runs at once for one connection.
+const bundledReadWeight = maxBundleWrites / 16
+
+// runBundledRead is like runWithRetries, for a short read of many keys that any owner of token may coordinate. A busy
+// client sends such reads to the same node, as it does with writes.
+func (t *task) runBundledRead(token uint64, attempt func(*route) error) error {
+	inFlight := t.client.bundling.reads.Add(1)
+	defer t.client.bundling.reads.Add(-1)
+	if inFlight >= minWritesToBundle {
+		t.bundled = true
+		t.token = token
+	}
+	return t.runWithRetries(func(r *route) error {
+		r.health.writes.Add(bundledReadWeight)
+		defer r.health.writes.Add(-bundledReadWeight)
+		return attempt(r)
+	})
+}
+
+// fetchScanPage sends one request of a scan. It bundles only the first page of a group, which is short.
+func (c *Client) fetchScanPage(ctx context.Context, q *wire.Request, p *wire.Reply) error {
+	if !q.IsFirstPageOfGroup() || !canAnyOwnerCoordinate(&q.Entry) {
+		return c.do(ctx, coord.OpScan, q, p)
+	}
+	t, err := c.beginTask(ctx, coord.OpScan, q.Key, q.Level)
+	if err != nil {
+		return err
+	}
+	token, _ := group.TokenRange(string(q.Value))
+	return t.runBundledRead(token, func(r *route) error { return t.sendAndReceive(r, q, p) })
+}
+
+// allNodesOwnEverything reports whether the cluster is so small that each node has a replica of each key.
+func (t *routingTable) allNodesOwnEverything() bool {
+	return t.ring != nil && len(t.ring.Owners(0)) == len(t.ring.Nodes())
+}
