@@ -7,298 +7,333 @@ import (
 	"math"
 	"math/bits"
 	"slices"
-	"sort"
 	"time"
 
 	work "example.com/kvstore/internal/base/run"
 	"example.com/kvstore/lsm/internal/base"
-	"example.com/kvstore/lsm/internal/memtable"
+	"example.com/kvstore/lsm/internal/table"
 )
 
-// This file draws a stratified sample of the records. Evenly spaced token ranges would miss or overweight key
-// groups and large values, which put much data into few tokens. The token space is therefore cut into cells where
-// the tables' blocks begin. Cells of a similar size form a stratum, and cells inside key groups have strata of their
-// own. Each stratum gets a part of the budget, so a few unusual cells are all read.
+// This file draws a stratified sample of the blocks. Evenly spaced token ranges would miss or overweight key groups
+// and large values, which put much data into few tokens. The sampler first sorts the blocks into strata by what the
+// indexes say about them. Each stratum then gets a part of the budget, so a few unusual blocks are all read.
 
 const (
-	// Work is measured in records. Reading bytesPerWork bytes counts as one more, and seeking to a cell as seekWork.
-	bytesPerWork = 128
-	seekWork     = 32
-	// sampleWork limits the work of a sample.
-	sampleWork = 1_500_000
-	// A tree that costs at most fullReadWork is read completely, however long that takes.
-	fullReadWork = 300_000
-	// minCellsRead is how many cells of each stratum are read even if the budget is exhausted.
-	minCellsRead = 4
-	// targetCells limits the memory of a sample. In a tree with more blocks, a cell spans several.
-	targetCells = 1 << 18
-	// memCellBytes is the size of a memtable's cells, which matches the default size of a block.
-	memCellBytes = 4 << 10
+	// A tree is read completely, however long that takes, if it has at most fullReadRecords records. Every
+	// fullReadBytes bytes count as one more record.
+	fullReadRecords = 300_000
+	fullReadBytes   = 128
+
+	// Work is measured in visited records. Fetching a block counts as seekWork, and bytesPerWork of its bytes as one.
+	seekWork     = 8
+	bytesPerWork = 2 << 10
+	// minSampleWork pays for about 20,000 blocks. A twentieth of the data is then estimated with a standard error of
+	// 3%, even if it shares no block with the rest.
+	minSampleWork = 400_000
+	maxSampleWork = 1_200_000
+
+	// fullBlockBytes is the uncompressed size of a block, unless the block holds a single larger record.
+	fullBlockBytes = 4 << 10
+	// Indexes are listed in sections of at least sectionBlocks blocks. A large tree has about maxSections sections,
+	// of which at least minSections are listed unless the disk is too slow.
+	sectionBlocks = 256
+	minSections   = 2048
+	maxSections   = 1 << 16
+	// maxStratumBlocks limits the memory of a stratum.
+	maxStratumBlocks = 1 << 16
 )
 
 // A Sample describes what Tree.Sample reads, and receives the records.
 type Sample struct {
 	// Ranges yields the inclusive token ranges to sample.
 	Ranges iter.Seq2[uint64, uint64]
-	// Time is roughly how long sampling may take.
-	Time time.Duration
-	// Visit is called for each sampled record, including tombstones. It must not retain the record or its slices.
-	Visit func(*Record)
-	// EndStratum says that each record visited since its previous call stands for scale records.
+	// Time is roughly how long sampling should take. If a busy CPU or a slow disk leaves the sample too small to be
+	// accurate, sampling continues for up to MaxTime in all.
+	Time, MaxTime time.Duration
+	// Visit is called for each sampled record, including tombstones. The record stands for weight records. Visit
+	// must not retain the record or its slices.
+	Visit func(r *Record, weight int64)
+	// EndStratum says that the weights of the records visited since its previous call must be multiplied by scale.
 	EndStratum func(scale float64)
-}
-
-// A cell is a token range that a sample reads completely or not at all.
-type cell struct {
-	base.Span
-	bytes uint32 // the size of the blocks with which the cell begins
-	read  bool
 }
 
 // A sampler holds the state of one call of Tree.Sample.
 type sampler struct {
 	Sample
-	ctx      context.Context
-	tree     *Tree
-	version  *version
-	mems     []*memtable.View
-	cells    []cell // ascending
-	workLeft int64
-	deadline time.Time
+	ctx     context.Context
+	tree    *Tree
+	version *version
+	spans   base.Spans
+	sources []blockSource // the version's memtables, then the tables
+	strata  []*stratum
+	// skipsRecords is set if the tree has too many records to visit all those of each sampled block.
+	skipsRecords bool
+
+	began, readingBegan         time.Time
+	workDone                    int
+	blockScratch, lookupScratch table.Scratch
 }
 
-// Sample reads a representative sample of a snapshot's records, or all records of a small tree. The returned
-// function estimates which share of the data from lo to hi was read. Sample fails like Scan.
-func (t *Tree) Sample(ctx context.Context, want Sample) (coverage func(lo, hi uint64) float64, err error) {
+// Sample reads a representative sample of a snapshot's records, or all records of a small tree. It fails like Scan.
+func (t *Tree) Sample(ctx context.Context, want Sample) error {
 	v := t.acquireVersion(0)
 	if v == nil {
-		return nil, ErrClosed
+		return ErrClosed
 	}
 	defer t.releaseVersion(v, 0)
-	s := &sampler{Sample: want, ctx: ctx, tree: t, version: v, workLeft: sampleWork, deadline: work.Now().Add(want.Time)}
-	var spans base.Spans
+	s := &sampler{Sample: want, ctx: ctx, tree: t, version: v, began: work.Now()}
 	for lo, hi := range want.Ranges {
 		if lost, damaged := v.firstDamagedRange(lo, hi); damaged {
-			return nil, lost.corruptionError()
+			return lost.corruptionError()
 		}
 		if lo <= hi {
-			spans = append(spans, base.Span{Lo: lo, Hi: hi})
+			s.spans = append(s.spans, base.Span{Lo: lo, Hi: hi})
 		}
 	}
-	if len(spans) == 0 {
-		return s.coverage, nil
+	if len(s.spans) == 0 {
+		return nil
 	}
-	spans = spans.With()
-	var cost, bytes uint64
+	s.spans = s.spans.With()
+	var records, bytes uint64
 	for _, m := range v.mems {
-		// Sort each memtable once. A scan of each cell would block writers each time.
+		records += uint64(m.Count())
+		bytes += uint64(m.size())
+	}
+	var tables []blockSource
+	for _, r := range slices.Concat(v.slices[:]...) {
+		for _, f := range r.tablesBetween(s.spans[0].Lo, s.spans[len(s.spans)-1].Hi) {
+			tables = append(tables, blockSource{table: f})
+			records += f.Count
+			bytes += f.RawBytes
+		}
+	}
+	if records+bytes/fullReadBytes <= fullReadRecords {
+		return s.readAll()
+	}
+	s.skipsRecords = records > minSampleWork
+	for _, m := range v.mems {
 		view := m.View(0, math.MaxUint64)
 		defer view.Close()
-		s.mems = append(s.mems, view)
-		cost += uint64(view.Len()) + uint64(m.size())/bytesPerWork
+		s.sources = append(s.sources, newMemtableSource(view))
 	}
-	var tables []*tableFile
-	for _, r := range slices.Concat(v.slices[:]...) {
-		for _, f := range r.tablesBetween(spans[0].Lo, spans[len(spans)-1].Hi) {
-			tables = append(tables, f)
-			cost += f.Count + f.RawBytes/bytesPerWork
-			bytes += f.Bytes
-		}
+	s.sources = append(s.sources, tables...)
+	listedShare, err := s.stratify()
+	if err != nil {
+		return err
 	}
-	if cost <= fullReadWork {
-		return s.coverage, s.readAll(spans)
-	}
-	if err := s.cutIntoCells(spans, tables, bytes/targetCells); err != nil {
-		return nil, err
-	}
-	// Leave enough time for reading, even if the preparation was slow.
-	now := work.Now()
-	s.deadline = now.Add(max(s.deadline.Sub(now), s.Time*3/4))
-	return s.coverage, s.readStrata()
+	return s.readStrata(listedShare)
 }
 
-// readAll visits all records in spans. One pass over a small tree is cheaper than a seek for each of many spans.
-func (s *sampler) readAll(spans base.Spans) error {
-	visit := s.Visit
-	s.Visit = func(r *Record) {
-		if spans.Contains(r.Token) {
-			visit(r)
-		}
+// checkStopped returns an error if the caller has given up or the tree is closing.
+func (s *sampler) checkStopped() error {
+	if s.tree.closing.Load() {
+		return ErrClosed
 	}
-	err := s.read(base.Span{Lo: spans[0].Lo, Hi: spans[len(spans)-1].Hi})
+	return s.ctx.Err()
+}
+
+// readAll visits all records in s.spans. One pass over a small tree is cheaper than a seek for each of many spans.
+func (s *sampler) readAll() (err error) {
+	skipNone := func(*tableFile) bool { return false }
+	const salvage = true // Damage between the spans does not matter.
+	s.tree.scanVersion(s.version, s.spans[0].Lo, s.spans[len(s.spans)-1].Hi, salvage, skipNone, func(r *Record, scanErr error) bool {
+		err = cmp.Or(scanErr, s.checkStopped())
+		if err == nil && s.spans.Contains(r.Token) {
+			s.Visit(r, 1)
+		}
+		return err == nil
+	})
 	s.EndStratum(1)
 	return err
 }
 
-// cutIntoCells divides spans into cells, each of which begins with about minBytes or more of one table or memtable.
-func (s *sampler) cutIntoCells(spans base.Spans, tables []*tableFile, minBytes uint64) error {
-	for _, span := range spans {
-		s.cells = append(s.cells, cell{Span: span})
-	}
-	for _, f := range tables {
-		// After a restart, there may be too many unread tables to load all their indexes.
-		if f.hasMetadataToLoad() && s.deadline.Sub(work.Now()) < s.Time/2 {
-			s.addCells(spans, f.guessedBlocks, minBytes)
-			continue
-		}
-		in, err := f.open()
-		if err != nil {
-			return err
-		}
-		s.addCells(spans, in.BlockSizes, minBytes)
-		if err := in.release(); err != nil {
-			return err
-		}
-	}
-	for _, view := range s.mems {
-		s.addCells(spans, view.RecordSizes, max(minBytes, memCellBytes))
-	}
-	slices.SortFunc(s.cells, func(a, b cell) int { return cmp.Or(cmp.Compare(a.Lo, b.Lo), cmp.Compare(b.bytes, a.bytes)) })
-	s.cells = slices.CompactFunc(s.cells, func(a, b cell) bool { return a.Lo == b.Lo })
-	for i := 1; i < len(s.cells); i++ {
-		s.cells[i-1].Hi = min(s.cells[i-1].Hi, s.cells[i].Lo-1)
-	}
-	return nil
-}
-
-// guessedBlocks yields evenly spaced tokens in place of the table's index.
-func (f *tableFile) guessedBlocks(yield func(token, bytes uint64) bool) {
-	const blockBytes = 256 << 10
-	n := f.Bytes/blockBytes + 1
-	for i := range n {
-		if !yield(f.MinToken+(f.MaxToken-f.MinToken)/n*i, f.Bytes/n) {
-			return
-		}
-	}
-}
-
-// addCells starts cells at the ascending tokens of blocks. It joins blocks that are smaller than minBytes. Each
-// cell extends to the end of its span, until cutIntoCells shortens it.
-func (s *sampler) addCells(spans base.Spans, blocks iter.Seq2[uint64, uint64], minBytes uint64) {
-	filled := minBytes
-	for token, bytes := range blocks {
-		for len(spans) > 0 && spans[0].Hi < token {
-			spans = spans[1:]
-			filled = minBytes
-		}
-		if len(spans) == 0 || token < spans[0].Lo {
-			continue
-		}
-		if filled >= minBytes || bytes >= minBytes {
-			s.cells = append(s.cells, cell{Span: base.Span{Lo: token, Hi: spans[0].Hi}})
-			filled = 0
-		}
-		filled += bytes
-		s.cells[len(s.cells)-1].bytes = uint32(min(filled, math.MaxUint32))
-	}
-}
-
-// A stratum is a set of similar cells.
-type stratum struct {
-	cells []*cell
-	bytes float64
-}
-
-// readStrata samples each stratum. The smallest go first, so that the budget which they leave goes to the others.
-func (s *sampler) readStrata() error {
-	const sizeClasses = 33 // one for each bit length of cell.bytes
-	strata := make([]stratum, 2*sizeClasses)
-	for i := range s.cells {
-		c := &s.cells[i]
-		class := bits.Len32(c.bytes)
-		if isWithinKeyGroup(c.Lo, c.Hi) {
-			class += sizeClasses
-		}
-		strata[class].cells = append(strata[class].cells, c)
-		// A small block may be well compressed, so it counts as a whole one.
-		strata[class].bytes += float64(max(c.bytes, memCellBytes))
-	}
-	strata = slices.DeleteFunc(strata, func(x stratum) bool { return len(x.cells) == 0 })
-	slices.SortStableFunc(strata, func(a, b stratum) int { return cmp.Compare(a.bytes, b.bytes) })
-	for i, x := range strata {
-		// Square roots favour small strata, which would otherwise get too few cells for a good estimate.
-		remaining := 0.0
-		for _, later := range strata[i:] {
-			remaining += math.Sqrt(later.bytes)
-		}
-		if err := s.readStratum(x.cells, math.Sqrt(x.bytes)/remaining); err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
-// readStratum reads cells until it has used the given share of the remaining work or time.
-func (s *sampler) readStratum(cells []*cell, share float64) error {
-	stopAtWork := int64(float64(s.workLeft) * (1 - share))
-	now := work.Now()
-	stopAt := now.Add(time.Duration(float64(s.deadline.Sub(now)) * share))
-	// Counting with reversed bits spreads the cells evenly, wherever the loop stops.
-	width := bits.Len(uint(len(cells)))
-	read := 0
-	for n := range uint(1) << width {
-		i := bits.Reverse(n) >> (bits.UintSize - width)
-		if i >= uint(len(cells)) {
-			continue
-		}
-		if read >= minCellsRead && (s.workLeft <= stopAtWork || work.Since(stopAt) > 0) {
-			break
-		}
-		if err := s.read(cells[i].Span); err != nil {
-			return err
-		}
-		cells[i].read = true
-		read++
-	}
-	s.EndStratum(float64(len(cells)) / float64(read))
-	return nil
-}
-
-// read visits the records in span.
-func (s *sampler) read(span base.Span) error {
-	var cursors []cursor
-	for _, view := range s.mems {
-		cursors = append(cursors, &memCursor{c: view.Cursor(span.Lo, span.Hi)})
-	}
-	for _, runs := range s.version.slices[s.tree.sliceIndex(span.Lo) : s.tree.sliceIndex(span.Hi)+1] {
-		for _, r := range runs {
-			if files := r.tablesBetween(span.Lo, span.Hi); len(files) > 0 {
-				cursors = append(cursors, &runCursor{v: s.version, files: files, lo: span.Lo, hi: span.Hi})
+// spreadOrder yields the numbers below n in an order that covers them evenly, wherever the caller stops.
+func spreadOrder(n int) iter.Seq[int] {
+	return func(yield func(int) bool) {
+		width := bits.Len(uint(n))
+		for counter := range uint(1) << width {
+			i := int(bits.Reverse(counter) >> (bits.UintSize - width))
+			if i < n && !yield(i) {
+				return
 			}
 		}
 	}
-	for _, c := range cursors {
-		defer c.Close()
-	}
-	s.workLeft -= seekWork
-	m := s.tree.newMerger(cursors)
-	for s.ctx.Err() == nil && m.Next() {
-		if s.tree.closing.Load() {
-			return ErrClosed
-		}
-		r := m.Record()
-		s.workLeft -= int64(1 + (len(r.Key)+len(r.Value))/bytesPerWork)
-		s.Visit(r)
-	}
-	return cmp.Or(m.Err(), s.ctx.Err())
 }
 
-// coverage returns the share of the tokens from lo to hi that lie in cells which were read.
-func (s *sampler) coverage(lo, hi uint64) float64 {
-	var all, read float64
-	first := sort.Search(len(s.cells), func(i int) bool { return s.cells[i].Hi >= lo })
-	for _, c := range s.cells[first:] {
-		if c.Lo > hi {
+// A stratum is a set of similar blocks.
+type stratum struct {
+	count int
+	// blocks holds one in every 1<<strideShift of the blocks.
+	blocks      []blockID
+	strideShift int
+	// blockBytes is the uncompressed size of a block, as far as the indexes show it.
+	blockBytes float64
+}
+
+type blockID struct{ source, number uint32 }
+
+func (x *stratum) add(id blockID) {
+	if x.count&(1<<x.strideShift-1) == 0 {
+		x.blocks = append(x.blocks, id)
+	}
+	x.count++
+	if len(x.blocks) == maxStratumBlocks {
+		for i := range maxStratumBlocks / 2 {
+			x.blocks[i] = x.blocks[2*i]
+		}
+		x.blocks = x.blocks[:maxStratumBlocks/2]
+		x.strideShift++
+	}
+}
+
+// importance returns the stratum's claim on the budget if its blocks have the given size (Neyman allocation).
+func (x *stratum) importance(blockBytes float64) float64 {
+	return float64(x.count) * blockBytes * math.Sqrt(2*seekWork+blockBytes/bytesPerWork)
+}
+
+// stratify sorts the blocks into s.strata. In a tree that is too large to list all blocks in time, it lists evenly
+// spread sections of the indexes. It returns the share of the blocks that it has listed.
+func (s *sampler) stratify() (listedShare float64, err error) {
+	total := 0
+	for i := range s.sources {
+		total += s.sources[i].estimatedBlocks()
+	}
+	type section struct{ source, part, parts int }
+	var sections []section
+	for i := range s.sources {
+		parts := s.sources[i].estimatedBlocks()/max(sectionBlocks, total/maxSections) + 1
+		for part := range parts {
+			sections = append(sections, section{i, part, parts})
+		}
+	}
+	var byClass [blockClasses]*stratum
+	var blocks []table.BlockInfo
+	listed := 0
+	began := work.Now()
+	for i := range spreadOrder(len(sections)) {
+		took := work.Since(began)
+		if listedShare > 0 && (took > s.MaxTime/3 || (took > s.Time/3 && listed >= minSections)) {
+			return listedShare, nil
+		}
+		section := sections[i]
+		source := &s.sources[section.source]
+		blocks, err = source.appendBlocks(blocks[:0], section.part, section.parts, &s.blockScratch)
+		if err := cmp.Or(err, s.checkStopped()); err != nil {
+			return 0, err
+		}
+		for b, class := range classifyBlocks(blocks) {
+			if len(s.spans.Overlapping(b.Span)) == 0 {
+				continue
+			}
+			if byClass[class] == nil {
+				byClass[class] = &stratum{blockBytes: float64(max(b.Bytes, fullBlockBytes))}
+				s.strata = append(s.strata, byClass[class])
+			}
+			byClass[class].add(blockID{uint32(section.source), uint32(b.Number)})
+		}
+		listed++
+		listedShare += float64(source.estimatedBlocks()) / float64(section.parts) / float64(total)
+	}
+	return 1, nil
+}
+
+// A block's class combines its size on disk, the width of its token range, and whether it lies within a key group.
+const (
+	sizeClasses  = 64
+	widthClasses = 3
+	blockClasses = sizeClasses * widthClasses * 2
+)
+
+// classifyBlocks yields each of a source's adjacent blocks with its class. The size on disk alone does not reveal a
+// large value that compresses well. But such a value has a block of its own, which spans fewer tokens than a block of
+// many records.
+func classifyBlocks(blocks []table.BlockInfo) iter.Seq2[table.BlockInfo, int] {
+	groupClass := func(b table.BlockInfo) int {
+		if isWithinKeyGroup(b.Lo, b.Hi) {
+			return 1
+		}
+		return 0
+	}
+	return func(yield func(table.BlockInfo, int) bool) {
+		var widths, counts [2]float64
+		for _, b := range blocks {
+			widths[groupClass(b)] += float64(b.Hi - b.Lo)
+			counts[groupClass(b)]++
+		}
+		for _, b := range blocks {
+			group := groupClass(b)
+			meanWidth := widths[group] / counts[group]
+			width := 0
+			switch tokens := float64(b.Hi - b.Lo); {
+			case tokens < meanWidth/8:
+				width = 2
+			case tokens < meanWidth/2:
+				width = 1
+			}
+			// Squaring makes two classes for each doubling of the size.
+			size := min(bits.Len64(b.Bytes*b.Bytes), sizeClasses-1)
+			if !yield(b, (group*widthClasses+width)*sizeClasses+size) {
+				return
+			}
+		}
+	}
+}
+
+// readStrata samples each stratum. The smallest go first, so that the budget which they leave goes to the others.
+func (s *sampler) readStrata(listedShare float64) error {
+	s.readingBegan = work.Now()
+	slices.SortStableFunc(s.strata, func(a, b *stratum) int {
+		return cmp.Compare(a.importance(a.blockBytes), b.importance(b.blockBytes))
+	})
+	for i, x := range s.strata {
+		read, err := s.readStratum(x, s.strata[i+1:])
+		if err != nil {
+			return err
+		}
+		s.EndStratum(float64(x.count) / float64(read) / listedShare)
+	}
+	return nil
+}
+
+// readStratum reads blocks of x until it has used its share of the budget, and returns their number.
+func (s *sampler) readStratum(x *stratum, later []*stratum) (read int, err error) {
+	var laterImportance, squaredBytes float64
+	for _, other := range later {
+		laterImportance += other.importance(other.blockBytes)
+	}
+	workBefore := s.workDone
+	for i := range spreadOrder(len(x.blocks)) {
+		bytes, err := s.readBlock(x.blocks[i])
+		if err := cmp.Or(err, s.checkStopped()); err != nil {
+			return 0, err
+		}
+		read++
+		// The stratum's share grows if its blocks turn out to be larger than the indexes showed. A third of the
+		// budget is shared equally, so that each stratum has the chance to show that.
+		squaredBytes += float64(bytes) * float64(bytes)
+		importance := x.importance(max(x.blockBytes, math.Sqrt(squaredBytes/float64(read))))
+		share := (2*importance/(importance+laterImportance) + 1/float64(1+len(later))) / 3
+		spent := float64(s.workDone - workBefore)
+		if spent >= share*(spent+s.workLeft()) {
 			break
 		}
-		tokens := float64(min(c.Hi, hi)-max(c.Lo, lo)) + 1
-		all += tokens
-		if c.read {
-			read += tokens
-		}
 	}
-	if all == 0 {
-		return 1
+	return read, nil
+}
+
+// workLeft returns the remaining budget. It converts time to work at the average speed so far, so that a pause of the
+// process does not fall on one stratum alone.
+func (s *sampler) workLeft() float64 {
+	now := work.Now()
+	elapsed := now.Sub(s.began)
+	reading := now.Sub(s.readingBegan)
+	done := float64(s.workDone)
+	if reading <= s.Time/4 {
+		// It is too early to judge the speed.
+		return maxSampleWork - done
 	}
-	return read / all
+	speed := done / reading.Seconds()
+	wanted := min(maxSampleWork-done, speed*(s.Time-elapsed).Seconds())
+	needed := min(minSampleWork-done, speed*(s.MaxTime-elapsed).Seconds())
+	return max(wanted, needed)
 }

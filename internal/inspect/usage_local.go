@@ -3,6 +3,7 @@ package inspect
 import (
 	"cmp"
 	"context"
+	"math"
 	"math/bits"
 	"time"
 	"unsafe"
@@ -15,6 +16,7 @@ import (
 	"example.com/kvstore/internal/store"
 	"example.com/kvstore/lsm"
 	"example.com/kvstore/replica"
+	"example.com/kvstore/report"
 	"example.com/kvstore/ring"
 )
 
@@ -24,6 +26,9 @@ const (
 	maxUsageReaders = 2
 	// clockCheckBytes is how many bytes of records an exact count reads between two checks of its deadline.
 	clockCheckBytes = 16 << 10
+	// The estimate for a key group is checked by reading up to groupCheckRecords records or groupCheckBytes bytes.
+	groupCheckRecords = 512
+	groupCheckBytes   = 1 << 20
 )
 
 // A usageReader counts this node's records for one request.
@@ -61,7 +66,7 @@ func (in *Inspector) measureLocalUsage(q *reportRequest, deadline time.Time) (pa
 	if q.Usage.Exact {
 		part, err = r.countExactly(ctx)
 	} else {
-		part, err = r.estimateBySampling(ctx)
+		part, err = r.estimateBySampling(ctx, deadline)
 	}
 	if err != nil && ctx.Err() != nil {
 		return part, errs.Overloaded
@@ -85,13 +90,17 @@ func (r *usageReader) tokenRanges(yield func(lo, hi uint64) bool) {
 	}
 }
 
-func (r *usageReader) estimateBySampling(ctx context.Context) (part usage.Part, err error) {
+func (r *usageReader) estimateBySampling(ctx context.Context, deadline time.Time) (part usage.Part, err error) {
 	total := usage.NewTally(r.Usage)
 	stratum := usage.NewTally(r.Usage)
-	coverage, err := r.engine.Sample(ctx, lsm.Sample{
-		Ranges: r.tokenRanges,
-		Time:   r.Time,
-		Visit:  func(rec *lsm.Record) { r.addIfLive(stratum, rec) },
+	err = r.engine.Sample(ctx, lsm.Sample{
+		Ranges:  r.tokenRanges,
+		Time:    r.Time,
+		MaxTime: min(2*r.Time, deadline.Sub(run.Now())*3/5),
+		Visit: func(rec *lsm.Record, weight int64) {
+			r.addIfLive(stratum, rec, weight)
+			part.Sampled = part.Sampled || weight > 1
+		},
 		EndStratum: func(scale float64) {
 			total.Merge(stratum.Counts(), scale)
 			stratum = usage.NewTally(r.Usage)
@@ -101,9 +110,43 @@ func (r *usageReader) estimateBySampling(ctx context.Context) (part usage.Part, 
 	if err != nil {
 		return part, err
 	}
-	total.ScaleGroups(coverage)
+	if part.Sampled {
+		until := run.Now().Add(r.Time / 3)
+		total.CorrectGroups(func(g usage.Group) report.Size { return r.checkGroupSize(g, until) })
+	}
 	part.Counts = total.Counts()
 	return part, nil
+}
+
+// checkGroupSize reads the beginning of a key group to correct its estimated size, because a sample overstates the
+// small groups that it happens to hit. It keeps the estimate if time has run out or the read fails.
+func (r *usageReader) checkGroupSize(g usage.Group, until time.Time) report.Size {
+	if run.Since(until) > 0 {
+		return g.Size
+	}
+	tally := usage.NewTally(usage.Query{Prefix: g.Group})
+	first := uint64(g.Range) << 32
+	var records, bytes int
+	for rec, err := range r.engine.Scan(first, first|math.MaxUint32) {
+		if err != nil {
+			return g.Size
+		}
+		if records == groupCheckRecords || bytes > groupCheckBytes {
+			// The group's keys are spread evenly over its tokens. But its beginning may lack its few large values,
+			// so the sample is overruled only if it is far off.
+			read := tally.Counts().Total
+			size := usage.ScaleSize(read, (1<<32)/float64(rec.Token-first+1))
+			standardError := float64(size.Keys) / math.Sqrt(float64(read.Keys))
+			if read.Keys > 0 && float64(g.Keys-size.Keys) > 6*standardError {
+				return size
+			}
+			return g.Size
+		}
+		records++
+		bytes += len(rec.Key) + len(rec.Value)
+		r.addIfLive(tally, &rec, 1)
+	}
+	return tally.Counts().Total
 }
 
 // countExactly counts the live keys from the token r.Usage.From on, until time runs out or the reply is full. The
@@ -136,7 +179,7 @@ func (r *usageReader) countExactly(ctx context.Context) (part usage.Part, err er
 		}
 		previous = rec.Token
 		unchecked += len(rec.Key) + len(rec.Value)
-		r.addIfLive(tally, &rec)
+		r.addIfLive(tally, &rec, 1)
 	}
 	part.Counts = tally.Counts()
 	return part, nil
@@ -147,7 +190,7 @@ func roundestTokenAfter(lo, hi uint64) uint64 { return hi &^ (1<<(bits.Len64(lo^
 
 // addIfLive adds a record to tally if the caller may read it and it is neither deleted nor expired. The record's
 // size includes all its live siblings.
-func (r *usageReader) addIfLive(tally *usage.Tally, stored *lsm.Record) {
+func (r *usageReader) addIfLive(tally *usage.Tally, stored *lsm.Record, weight int64) {
 	name := activity.NameOf(unsafe.String(unsafe.SliceData(stored.Key), len(stored.Key)))
 	if !r.Reader.Allows(name) {
 		return
@@ -155,7 +198,7 @@ func (r *usageReader) addIfLive(tally *usage.Tally, stored *lsm.Record) {
 	rec := store.ToReplicaRecord(*stored)
 	if !rec.Causal && !rec.Dot.Strong() {
 		if !rec.Tombstone && !rec.Expired(r.now.UnixMilli()) {
-			tally.Add(stored.Token, name, int64(len(stored.Key)+len(rec.Value)))
+			tally.Add(stored.Token, name, int64(len(stored.Key)+len(rec.Value)), weight)
 		}
 		return
 	}
@@ -170,6 +213,6 @@ func (r *usageReader) addIfLive(tally *usage.Tally, stored *lsm.Record) {
 		bytes += len(s.Value)
 	}
 	if len(live) > 0 {
-		tally.Add(stored.Token, name, int64(bytes))
+		tally.Add(stored.Token, name, int64(bytes), weight)
 	}
 }

@@ -263,9 +263,10 @@ type Reader interface {
 	Full() error
 	Spare() bool
 	Expired() int64
+	StoredBytes() int64
 	EstimatedKeys() int64
 	EstimatedBytes(lo, hi uint64) int64
-	Sample(ctx context.Context, want lsm.Sample) (coverage func(lo, hi uint64) float64, err error)
+	Sample(ctx context.Context, want lsm.Sample) error
 	Metrics() lsm.Metrics
 }
 

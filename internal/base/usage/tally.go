@@ -18,9 +18,6 @@ const (
 	// maxSampledGroups is how many key groups a Tally keeps as candidates for the largest. It keeps more than a
 	// report lists, because their ranking can change when the sampled sizes are extrapolated.
 	maxSampledGroups = 1024
-	// minKeysToScale is how many keys of a group must be sampled before the group's full size is extrapolated from
-	// them.
-	minKeysToScale = 4
 	// maxPrefixBytes limits the memory for a Tally's per-prefix totals, and allows about 5,000 short prefixes. Each
 	// prefix counts as its length plus prefixOverhead.
 	maxPrefixBytes = 384 << 10
@@ -72,22 +69,23 @@ func addSize(sum *report.Size, s report.Size) {
 	sum.Bytes += s.Bytes
 }
 
-func scaleSize(s report.Size, factor float64) report.Size {
+// ScaleSize multiplies the keys and the bytes of s by factor.
+func ScaleSize(s report.Size, factor float64) report.Size {
 	return report.Size{Keys: int64(math.Round(float64(s.Keys) * factor)), Bytes: int64(math.Round(float64(s.Bytes) * factor))}
 }
 
-// Add counts a live key. It does not retain the name's memory.
-func (t *Tally) Add(token uint64, name report.Name, bytes int64) {
+// Add counts a live key, which stands for weight keys of its size. It does not retain the name's memory.
+func (t *Tally) Add(token uint64, name report.Name, bytes, weight int64) {
 	text := activity.MatchedText(name)
 	rest, ok := strings.CutPrefix(string(text), t.keyPrefix)
 	if !ok {
 		return
 	}
-	size := report.Size{Keys: 1, Bytes: bytes}
+	size := report.Size{Keys: weight, Bytes: weight * bytes}
 	addSize(&t.total, size)
 	end := len(t.keyPrefix) + strings.IndexAny(rest, "/:") + 1
 	t.addPrefix(text[:min(end, report.MaxNameBytes+1)], size)
-	t.addKey(report.NamedSize{Name: name, Size: size})
+	t.addKey(report.NamedSize{Name: name, Size: report.Size{Keys: 1, Bytes: bytes}})
 	if name.Kind == report.GroupKey {
 		whole := report.Name{Kind: report.Group, Group: name.Group}
 		t.addGroup(Group{report.NamedSize{Name: whole, Size: size}, uint32(token >> 32)})
@@ -194,18 +192,14 @@ func (t *Tally) trimGroups(limit int) {
 	t.groups = merged
 }
 
-// ScaleGroups estimates the full size of each key group, by dividing its sampled size by the sampled fraction of
-// its own token range. Using the overall sampling rate instead would inflate a small group that was read
-// completely.
-func (t *Tally) ScaleGroups(sampledFraction func(lo, hi uint64) float64) {
+// CorrectGroups keeps only the key groups that a report can list, and replaces their sizes with what correct
+// returns. It begins with the largest.
+func (t *Tally) CorrectGroups(correct func(Group) report.Size) {
 	t.trimGroups(maxSampledGroups)
-	for i := range t.groups {
-		g := &t.groups[i]
-		lo := uint64(g.Range) << 32
-		// Extrapolate only if enough keys were sampled for a reliable estimate.
-		if g.Keys >= minKeysToScale {
-			g.Size = scaleSize(g.Size, 1/sampledFraction(lo, lo|math.MaxUint32))
-		}
+	slices.SortFunc(t.groups, func(a, b Group) int { return compareLargestFirst(a.NamedSize, b.NamedSize) })
+	t.groups = t.groups[:min(len(t.groups), maxLargest)]
+	for i, g := range t.groups {
+		t.groups[i].Size = correct(g)
 	}
 }
 
@@ -224,18 +218,18 @@ func (t *Tally) Counts() Counts {
 	return Counts{t.total, t.dropped, prefixes, keepLargest(t.keys), t.groups}
 }
 
-// Merge adds c to the tally. It multiplies the overall and per-prefix totals by scale, to extrapolate from a
-// sample.
+// Merge adds c to the tally. It multiplies all sizes but those of single keys by scale, to extrapolate from a sample.
 func (t *Tally) Merge(c Counts, scale float64) {
-	addSize(&t.total, scaleSize(c.Total, scale))
-	addSize(&t.dropped, scaleSize(c.Dropped, scale))
+	addSize(&t.total, ScaleSize(c.Total, scale))
+	addSize(&t.dropped, ScaleSize(c.Dropped, scale))
 	for _, p := range c.Prefixes {
-		t.addPrefix(p.Prefix, scaleSize(p.Size, scale))
+		t.addPrefix(p.Prefix, ScaleSize(p.Size, scale))
 	}
 	for _, key := range c.Keys {
 		t.addKey(key)
 	}
 	for _, g := range c.Groups {
+		g.Size = ScaleSize(g.Size, scale)
 		t.addGroup(g)
 	}
 }

@@ -16,9 +16,9 @@ func TestManyPrefixesAndGroups(t *testing.T) {
 		tally := NewTally(Query{})
 		for i := q.From; i < q.From+keysPerPart; i++ {
 			if i >= keysPerPart-1 && i <= 2*keysPerPart {
-				tally.Add((keysPerPart-1)<<32, report.Name{Kind: report.GroupKey, Group: "large/1"}, 1)
+				tally.Add((keysPerPart-1)<<32, report.Name{Kind: report.GroupKey, Group: "large/1"}, 1, 1)
 			} else {
-				tally.Add(i<<32, report.Name{Kind: report.GroupKey, Group: report.Text(strconv.Itoa(int(i)) + ":")}, 10)
+				tally.Add(i<<32, report.Name{Kind: report.GroupKey, Group: report.Text(strconv.Itoa(int(i)) + ":")}, 10, 1)
 			}
 		}
 		require.Less(t, len(tally.prefixes)+len(tally.groups), 15_000)

@@ -52,9 +52,12 @@ func mixedRecord(i int) (prefix report.Text, key string, value []byte) {
 	return "user/", "user/" + name, random[:80]
 }
 
-// openFilled returns a node with the given number of mixed records, and their sizes by prefix. To save time, it
+// A dataSet returns its record i, and the prefix under which the record counts.
+type dataSet func(i int) (prefix report.Text, key string, value []byte)
+
+// openFilled returns a node with the given number of records, and their sizes by prefix. To save time, it
 // writes most of them straight into two runs of tables.
-func openFilled(t *testing.T, keys int, o *kvstore.Options) (*kvstore.DB, map[report.Text]report.Size) {
+func openFilled(t *testing.T, record dataSet, keys int, o *kvstore.Options) (*kvstore.DB, map[report.Text]report.Size) {
 	type entry struct {
 		token  uint64
 		number int
@@ -62,13 +65,13 @@ func openFilled(t *testing.T, keys int, o *kvstore.Options) (*kvstore.DB, map[re
 	entries := make([]entry, keys)
 	sizes := map[report.Text]report.Size{}
 	for i := range keys {
-		prefix, key, value := mixedRecord(i)
+		prefix, key, value := record(i)
 		entries[i] = entry{lsm.Token([]byte(key)), i}
 		size := sizes[prefix]
 		sizes[prefix] = report.Size{Keys: size.Keys + 1, Bytes: size.Bytes + int64(len(key)+len(value))}
 	}
 	keyOf := func(e entry) string {
-		_, key, _ := mixedRecord(e.number)
+		_, key, _ := record(e.number)
 		return key
 	}
 	dir := t.TempDir()
@@ -90,7 +93,7 @@ func openFilled(t *testing.T, keys int, o *kvstore.Options) (*kvstore.DB, map[re
 		})
 		require.NoError(t, tree.Ingest(func(yield func(lsm.Record) bool) {
 			for _, e := range run {
-				_, key, value := mixedRecord(e.number)
+				_, key, value := record(e.number)
 				if !yield(lsm.Record{Token: e.token, Key: []byte(key), Min: dot, Max: dot, Kind: lsm.Value, Value: value}) {
 					return
 				}
@@ -102,7 +105,7 @@ func openFilled(t *testing.T, keys int, o *kvstore.Options) (*kvstore.DB, map[re
 	for chunk := range slices.Chunk(entries[ingested:], kvstore.MaxBatch) {
 		var batch kvstore.Batch
 		for _, e := range chunk {
-			_, key, value := mixedRecord(e.number)
+			_, key, value := record(e.number)
 			batch.Put(key, value)
 		}
 		require.NoError(t, db.Apply(t.Context(), &batch))
@@ -128,7 +131,7 @@ func TestReportAccuracy(t *testing.T) {
 }
 
 func checkAccuracy(t *testing.T, keys int, o *kvstore.Options) {
-	db, sizes := openFilled(t, keys, o)
+	db, sizes := openFilled(t, mixedRecord, keys, o)
 	defer db.Close()
 	for _, exact := range []bool{false, true} {
 		began := time.Now()
@@ -151,6 +154,39 @@ func checkAccuracy(t *testing.T, keys int, o *kvstore.Options) {
 		}
 		compare("huge/group", sizes["huge/"], u.Largest[slices.IndexFunc(u.Largest, isGroup)].Size)
 	}
+}
+
+// On disk, the few large values of this test take as much space as an ordinary block.
+func TestUsageOfCompressibleValuesOnSlowMachine(t *testing.T) {
+	padded := slices.Concat(randomBytes[:3500], zeroBytes[:200<<10])
+	record := func(i int) (report.Text, string, []byte) {
+		name := strconv.Itoa(i)
+		random := randomBytes[i*251%(1<<20):][:250]
+		switch {
+		case i%15_000 == 3:
+			return "padded/", "padded/" + name, padded
+		case i%20 == 0:
+			return "groups/", kvstore.Group("groups/" + strconv.Itoa(i/2000)).Key(name), random
+		}
+		return "user/", "user/" + name, random
+	}
+	synctest.Test(t, func(t *testing.T) {
+		var readDelay atomic.Int64
+		o := &kvstore.Options{FS: vfs.OS}
+		sim.SlowReads(o, &readDelay)
+		db, sizes := openFilled(t, record, 120_000, o)
+		defer db.Close()
+		readDelay.Store(int64(time.Millisecond))
+		began := time.Now()
+		u := must(db.Usage(t.Context(), nil))
+		assert.Less(t, time.Since(began), 3*time.Second)
+		assert.False(t, u.Exact)
+		assert.Len(t, u.Prefixes, len(sizes))
+		for _, p := range u.Prefixes {
+			assert.InEpsilon(t, sizes[p.Prefix].Bytes, p.Bytes, 0.1, p.Prefix)
+		}
+		assert.InEpsilon(t, 100, u.Largest[slices.IndexFunc(u.Largest, isGroup)].Keys, 0.1)
+	})
 }
 
 func isGroup(n report.NamedSize) bool { return n.Kind == report.Group }

@@ -12,7 +12,7 @@ var nodePackages = []string{".", "internal/base/errs", "internal/base/run", "int
 	"internal/coord/owner", "internal/repair/hints", "internal/repair", "internal/coord", "internal/paxos", "internal/coord/keylock", "internal/coord/session", "internal/coord/siblings", "internal/store/clock", "internal/store/throttle", "internal/inspect", "internal/repair/move", "internal/backup/restore", "internal/backup/archive", "internal/backup/archiver", "internal/serve", "internal/watch", "internal/wire"}
 
 // engineReads are the methods of lsm.Tree that store may offer to others.
-var engineReads = []string{"Scan", "ScanNoCopy", "ScanAbove", "Export", "Salvage", "SalvageAbove", "Latest", "Overwritten", "Refuses", "Full", "Spare", "Expired", "EstimatedKeys", "EstimatedBytes", "Sample", "Metrics"}
+var engineReads = []string{"Scan", "ScanNoCopy", "ScanAbove", "Export", "Salvage", "SalvageAbove", "Latest", "Overwritten", "Refuses", "Full", "Spare", "Expired", "EstimatedKeys", "EstimatedBytes", "StoredBytes", "Sample", "Metrics"}
 
 // TestOnlyStoreWrites: no other part of a node can get hold of the engine.
 func TestOnlyStoreWrites(t *testing.T) {

@@ -1,6 +1,11 @@
 package memtable
 
-import "slices"
+import (
+	"bytes"
+	"slices"
+
+	"example.com/kvstore/lsm/internal/base"
+)
 
 // SampleTokens returns the sorted tokens of about n records, or of all records if there are fewer.
 // Slots are assigned by a hash of the token, so the first slots of each shard are a random sample.
@@ -23,17 +28,13 @@ func (t *Table) SampleTokens(n int) []uint64 {
 	return tokens
 }
 
-// RecordSizes yields the token of each record, and the size of its key and value.
-func (v *View) RecordSizes(yield func(token, bytes uint64) bool) {
-	for i, it := range v.items {
-		r := v.At(i)
-		if !yield(it.token, uint64(len(r.Key)+len(r.Value))) {
-			return
+// Find returns the view's record for a key. Its slices point into the memtable.
+func (v *View) Find(token uint64, key []byte) (base.Record, bool) {
+	for _, it := range itemsInRange(v.items, token, token) {
+		s, p := v.locate(it)
+		if r := s.recordAt(p); bytes.Equal(r.Key, key) {
+			return r, true
 		}
 	}
-}
-
-// Cursor returns a cursor over the view's records with tokens in [lo, hi]. It is valid until the view is closed.
-func (v *View) Cursor(lo, hi uint64) Cursor {
-	return Cursor{fresh: &View{t: v.t}, cached: View{t: v.t, items: itemsInRange(v.items, lo, hi)}}
+	return base.Record{}, false
 }

@@ -34,16 +34,55 @@ func (o *TopIndex) FractionUpTo(index *Index, token uint64) float64 {
 	return (float64(x.offset[i]-x.offset[0]) + bytes) / float64(x.offset[n]-x.offset[0])
 }
 
-// BlockSizes yields the first token and the size on disk of each block, without I/O. If the table's full index is
-// not in memory, it treats each index page as one block.
-func (r *Reader) BlockSizes(yield func(token, bytes uint64) bool) {
-	x := r.index
-	if x == nil {
-		x = &r.pages.Index
+// A BlockInfo is what the index says about a block.
+type BlockInfo struct {
+	Number int
+	// Span reaches from the block's first token to that of the next block, or to the table's last token.
+	base.Span
+	Bytes uint64 // the size on disk
+}
+
+// BlockCount returns the number of the table's blocks.
+func (o *TopIndex) BlockCount() int { return o.blocks }
+
+// indexOfBlocks returns an index that includes the blocks lo through hi, and the number of its first block.
+func (r *Reader) indexOfBlocks(lo, hi int, s *Scratch) (x *Index, first int, err error) {
+	if r.index != nil {
+		return r.index, 0, nil
 	}
-	for i, token := range x.first {
-		if !yield(token, x.offset[i+1]-x.offset[i]) {
-			return
+	x, err = r.readPages(lo/pageBlocks, hi/pageBlocks, r.meta.MaxToken, s)
+	return x, lo - lo%pageBlocks, err
+}
+
+// AppendBlockInfos appends the index entries of the blocks [from, to) to dst.
+func (r *Reader) AppendBlockInfos(dst []BlockInfo, from, to int, s *Scratch) ([]BlockInfo, error) {
+	if from == to {
+		return dst, nil
+	}
+	x, first, err := r.indexOfBlocks(from, min(to, r.blocks-1), s)
+	if err != nil {
+		return dst, err
+	}
+	for i := from - first; i < to-first; i++ {
+		span := base.Span{Lo: x.first[i], Hi: r.meta.MaxToken}
+		if i+1 < len(x.first) {
+			span.Hi = x.first[i+1]
 		}
+		dst = append(dst, BlockInfo{first + i, span, x.offset[i+1] - x.offset[i]})
 	}
+	return dst, nil
+}
+
+// VisitBlock calls visit for each record of a block. Unlike Get, it reads nothing ahead.
+func (r *Reader) VisitBlock(number int, s *Scratch, visit func(*base.Record)) error {
+	x, first, err := r.indexOfBlocks(number, number, s)
+	if err != nil {
+		return err
+	}
+	i := number - first
+	it := &Iter{r: *r, x: x, hi: r.meta.MaxToken, next: i, windowEnd: i, end: i + 1, scratch: s}
+	for it.Next() {
+		visit(it.Record())
+	}
+	return it.Err()
 }

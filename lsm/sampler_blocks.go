@@ -1,0 +1,173 @@
+package lsm
+
+import (
+	"bytes"
+	"cmp"
+	"errors"
+
+	"example.com/kvstore/lsm/internal/base"
+	"example.com/kvstore/lsm/internal/memtable"
+	"example.com/kvstore/lsm/internal/table"
+)
+
+// This file lists and reads single blocks for Tree.Sample. A key may have records in several blocks, and counts only
+// in the block that has its newest one.
+
+// In a large tree, a sample visits about one record for each bytesPerVisit of a block, because many blocks say more
+// than many records of one block. A visited record stands for at most maxRecordWeight records.
+const (
+	bytesPerVisit   = 512
+	maxRecordWeight = 16
+)
+
+// A blockSource is either a table, or a memtable that is divided into blocks like a table.
+type blockSource struct {
+	table *tableFile
+
+	view   *memtable.View
+	blocks []table.BlockInfo
+	starts []int // the position in view of each block's first record, then the length of view
+}
+
+func newMemtableSource(view *memtable.View) blockSource {
+	b := blockSource{view: view}
+	for i := range view.Len() {
+		r := view.At(i)
+		size := uint64(len(r.Key) + len(r.Value))
+		if i == 0 || b.blocks[len(b.blocks)-1].Bytes+size > fullBlockBytes {
+			b.blocks = append(b.blocks, table.BlockInfo{Number: len(b.blocks), Span: base.Span{Lo: r.Token}})
+			b.starts = append(b.starts, i)
+		}
+		last := &b.blocks[len(b.blocks)-1]
+		last.Hi = r.Token
+		last.Bytes += size
+	}
+	b.starts = append(b.starts, view.Len())
+	return b
+}
+
+// estimatedBlocks returns roughly how many blocks the source has, without I/O.
+func (b *blockSource) estimatedBlocks() int {
+	if b.table == nil {
+		return len(b.blocks)
+	}
+	return int(min(b.table.Count, b.table.RawBytes/fullBlockBytes+1))
+}
+
+// appendBlocks divides the source's blocks into equal parts, and appends those of one part to dst.
+func (b *blockSource) appendBlocks(dst []table.BlockInfo, part, parts int, scratch *table.Scratch) ([]table.BlockInfo, error) {
+	if b.table == nil {
+		n := len(b.blocks)
+		return append(dst, b.blocks[n*part/parts:n*(part+1)/parts]...), nil
+	}
+	err := b.table.withReader(func(r table.Reader) (err error) {
+		n := r.BlockCount()
+		dst, err = r.AppendBlockInfos(dst, n*part/parts, n*(part+1)/parts, scratch)
+		return err
+	})
+	return dst, err
+}
+
+// visitBlock calls visit for each record of a block.
+func (b *blockSource) visitBlock(number int, scratch *table.Scratch, visit func(*Record)) error {
+	if b.table != nil {
+		return b.table.withReader(func(r table.Reader) error { return r.VisitBlock(number, scratch, visit) })
+	}
+	var r Record
+	for i := b.starts[number]; i < b.starts[number+1]; i++ {
+		r = b.view.At(i)
+		visit(&r)
+	}
+	return nil
+}
+
+// withReader calls read while the table is open. An error from read is taken to be about this table.
+func (f *tableFile) withReader(read func(table.Reader) error) error {
+	in, err := f.open()
+	if err != nil {
+		return err
+	}
+	return errors.Join(f.noteReadError(read(in.Reader)), in.release())
+}
+
+// readBlock visits a sample of the keys that count in a block, and returns the size of all of the block's records.
+func (s *sampler) readBlock(id blockID) (blockBytes int, err error) {
+	source := &s.sources[id.source]
+	readErr := source.visitBlock(int(id.number), &s.blockScratch, func(r *Record) {
+		size := len(r.Key) + len(r.Value)
+		blockBytes += size
+		weight := 1
+		if s.skipsRecords {
+			weight = min(bytesPerVisit/(size+1)+1, maxRecordWeight)
+		}
+		if err != nil || base.MixToken(r.Token)%uint64(weight) != 0 || !s.spans.Contains(r.Token) {
+			return
+		}
+		if source.table != nil && s.version.isDropped(source.table, r.Token) {
+			return
+		}
+		s.workDone++
+		var isNewest bool
+		isNewest, err = s.mergeIfNewest(r, source)
+		if isNewest {
+			s.Visit(r, int64(weight))
+		}
+	})
+	s.workDone += seekWork + blockBytes/bytesPerWork
+	return blockBytes, cmp.Or(readErr, err)
+}
+
+// mergeIfNewest reports whether r, which comes from source, is the newest record of its key. If so, it merges the
+// key's other records into r. Of equally new records, the first in the order of lookups counts as the newest.
+func (s *sampler) mergeIfNewest(r *Record, source *blockSource) (bool, error) {
+	own := *r
+	passedSource := false
+	isPreferred := func(other Record) bool { return own.Max.Less(other.Max) || (own.Max == other.Max && !passedSource) }
+	merge := func(other Record) {
+		if r.Kind == Causal {
+			// The result may alias other, whose buffer the next lookup reuses.
+			other.Key = own.Key
+			other.Value = bytes.Clone(other.Value)
+			*r = s.tree.mergeRecords(*r, other)
+		}
+	}
+	for i := range s.version.mems {
+		view := s.sources[i].view
+		if view == source.view {
+			passedSource = true
+		} else if other, found := view.Find(own.Token, own.Key); found {
+			if isPreferred(other) {
+				return false, nil
+			}
+			merge(other)
+		}
+	}
+	for _, u := range s.version.slices[s.tree.sliceIndex(own.Token)] {
+		f := u.findTable(own.Token)
+		switch {
+		case f == nil:
+		case f == source.table:
+			passedSource = true
+		case own.Kind != Causal && f.MaxDot.Less(own.Max):
+		case f.mayContain(0, own.Token) && !s.version.isDropped(f, own.Token):
+			other, found, err := s.findInTable(f, own.Token, own.Key)
+			if err != nil || (found && isPreferred(other)) {
+				return false, err
+			}
+			if found {
+				merge(other)
+			}
+		}
+	}
+	return true, nil
+}
+
+// findInTable returns a key's record in f, which is valid until the next call. Lookups take time but do not count as
+// work, so that overwritten data does not shrink the smallest sample.
+func (s *sampler) findInTable(f *tableFile, token uint64, key []byte) (r Record, found bool, err error) {
+	err = f.withReader(func(in table.Reader) (err error) {
+		r, found, err = in.Get(token, key, &s.lookupScratch)
+		return err
+	})
+	return r, found, err
+}
