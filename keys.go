@@ -49,7 +49,7 @@ func (db *DB) Get(ctx context.Context, key string, opts ...GetOption) (Item, err
 	}
 	var watch stopwatch
 	watch.prepareForGet(db, level)
-	got, err := db.coord.Get(ctx, key, coord.Level(level), watch.start)
+	got, err := db.coord.Get(ctx, key, coord.Level(level), watch.startAt)
 	if err != nil {
 		err = db.toPublicError(err)
 		watch.stop(ctx, key, err)

@@ -68,8 +68,6 @@ type DB struct {
 	wasHealthy atomic.Bool
 	latencies  latencyRecorderPointer
 
-	// opened is the time from which stopwatches count.
-	opened  time.Time
 	hotKeys *activity.HotKeys
 	slowLog activity.SlowLog
 	// sharesCalls is set once a Redis server has combined commands. Until then, no context holds a sharedCall.
@@ -168,7 +166,6 @@ func startNode(dir string, o *Options) (*DB, error) {
 func (db *DB) openComponents(dir string, userOptions *Options) (err error) {
 	o := &db.opts
 	life := db.life
-	db.opened = run.Now()
 	db.hotKeys = activity.NewHotKeys()
 	replies := new(transport.Flusher)
 	if db.store, err = store.Open(life, o.storeConfig(dir, replies.Flush)); err != nil {

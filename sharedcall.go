@@ -77,7 +77,7 @@ func (c *sharedCall) RecordCommand(key string, isWrite bool, queued time.Duratio
 		c.took = c.watch.elapsed()
 	}
 	s := c.watch
-	s.began -= queued
+	s.began = s.began.Add(-queued)
 	s.queued = queued
 	if s.db.checkKey(key) != nil {
 		return
@@ -93,7 +93,7 @@ func (c *sharedCall) RecordCommand(key string, isWrite bool, queued time.Duratio
 		s.level = Default
 	}
 	c.addToCounters(s.call, err)
-	s.db.hotKeys.CountAt(c.watch.began+c.took, key, isWrite)
+	s.db.hotKeys.Count(key, isWrite)
 	took := c.took + queued
 	s.db.recordLatency(s.call, s.level, took)
 	if isSlowOrFailed(took, err) {
@@ -108,7 +108,7 @@ func (c *sharedCall) dropKeysWithoutWaits() {
 	db := c.watch.db
 	var kept []string
 	for _, key := range c.keys {
-		if len(kept) < maxKept && db.coord.Owner().Waits.Since(key, db.opened.Add(c.watch.began)) != nil {
+		if len(kept) < maxKept && db.coord.Owner().Waits.Since(key, c.watch.began) != nil {
 			kept = append(kept, key)
 		}
 	}

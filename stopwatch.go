@@ -18,9 +18,8 @@ import (
 
 // A stopwatch records one call in the latency histograms, the hot keys and the log of slow calls.
 type stopwatch struct {
-	db *DB
-	// began is the call's start as an offset from db.opened. Reading an offset needs only the monotonic clock.
-	began time.Duration
+	db    *DB
+	began time.Time
 	// inFunction is the time spent in an Update's function, and queued is a Redis command's wait for its turn.
 	inFunction, queued time.Duration
 	running            bool
@@ -29,7 +28,7 @@ type stopwatch struct {
 }
 
 func (db *DB) startStopwatch(call callKind, level Consistency) stopwatch {
-	return stopwatch{db: db, began: run.Since(db.opened), running: true, call: call, level: level}
+	return stopwatch{db: db, began: run.Now(), running: true, call: call, level: level}
 }
 
 // prepareForGet initializes s, but starts it only if latencies are measured. A get from memory cannot be slow, so
@@ -43,10 +42,13 @@ func (s *stopwatch) prepareForGet(db *DB, level Consistency) {
 }
 
 // start starts the stopwatch unless it is running.
-func (s *stopwatch) start() {
+func (s *stopwatch) start() { s.startAt(run.Now()) }
+
+// startAt is like start for a caller that has just read the clock.
+func (s *stopwatch) startAt(now time.Time) {
 	if !s.running {
 		s.running = true
-		s.began = run.Since(s.db.opened)
+		s.began = now
 	}
 }
 
@@ -54,7 +56,7 @@ func (s *stopwatch) elapsed() time.Duration {
 	if !s.running {
 		return 0
 	}
-	return run.Since(s.db.opened) - s.began
+	return run.Since(s.began)
 }
 
 // stop records a call on one key. err is the public error.
@@ -63,11 +65,11 @@ func (s *stopwatch) stop(ctx context.Context, key string, err error) {
 		shared.include(s, []error{err})
 		return
 	}
-	took := s.elapsed()
-	s.db.hotKeys.CountAt(s.began+took, key, s.call.isWrite())
+	s.db.hotKeys.Count(key, s.call.isWrite())
 	if !s.running {
 		return
 	}
+	took := run.Since(s.began)
 	s.db.recordLatency(s.call, s.level, took)
 	if isSlowOrFailed(took, err) {
 		s.logCall(took, report.SlowCall{Name: activity.NameOf(key)}, []string{key}, err)
@@ -89,7 +91,7 @@ func (s *stopwatch) stopBatch(ctx context.Context, keys []string, failed []error
 	}
 	for i, key := range keys {
 		if failed[i] == nil || s.db.checkKey(key) == nil {
-			s.db.hotKeys.CountAt(s.began+took, key, s.call.isWrite())
+			s.db.hotKeys.Count(key, s.call.isWrite())
 		}
 	}
 	shown := max(slices.IndexFunc(failed, func(err error) bool { return failureKind(err) != nil }), 0)
@@ -121,7 +123,7 @@ func (db *DB) logForwardedCallIfSlow(w *coord.Write, began time.Time, err error)
 	if took <= activity.SlowAfter {
 		return
 	}
-	s := stopwatch{db: db, began: began.Sub(db.opened), call: callPut}
+	s := stopwatch{db: db, began: began, call: callPut}
 	switch {
 	case w.Mutation != nil:
 		s.call = callMutate
@@ -174,13 +176,12 @@ func (s *stopwatch) logCall(took time.Duration, entry report.SlowCall, waitKeys 
 	} else if errors.Is(err, context.Canceled) {
 		entry.Error = "cancelled by the caller"
 	}
-	began := s.db.opened.Add(s.began)
 	var causes []string
 	for i := 0; i < len(waitKeys) && causes == nil && took >= activity.MinWait; i++ {
 		delays := []activity.Delay{{Cause: activity.Function, Took: s.inFunction}, {Cause: activity.OtherCalls, Took: s.queued}}
-		delays = append(delays, s.db.coord.Owner().Waits.Since(waitKeys[i], began)...)
+		delays = append(delays, s.db.coord.Owner().Waits.Since(waitKeys[i], s.began)...)
 		if s.call.isWrite() {
-			delays = append(delays, activity.Delay{Cause: activity.LocalDisk, Took: s.db.store.Clock.DiskWaitSince(began)})
+			delays = append(delays, activity.Delay{Cause: activity.LocalDisk, Took: s.db.store.Clock.DiskWaitSince(s.began)})
 		}
 		causes = activity.MainCauses(took, delays)
 	}

@@ -60,19 +60,20 @@ func MemoryNeededToRead(rec *replica.Record) int {
 }
 
 // Get reads a key. An absent key is not an error. The value is charged to the memory budget (room.Claim) of ctx, if
-// it has one. Get calls beforeWait unless it can answer from memory at once.
-func (c *Coordinator) Get(ctx context.Context, key string, level Level, beforeWait func()) (got Found, err error) {
+// it has one. Get calls beforeWait with the current time, unless it can answer from memory at once.
+func (c *Coordinator) Get(ctx context.Context, key string, level Level, beforeWait func(time.Time)) (got Found, err error) {
 	c.Counts.Gets.Add(1)
 	if session.FromContext(ctx) != nil || c.mustForwardReads() {
-		beforeWait()
+		beforeWait(run.Now())
 		got, err = c.getInSession(ctx, key, level)
 	} else {
 		if got, ok := c.getFromMemory(ctx, key, level); ok && ctx.Err() == nil {
 			return got, nil
 		}
-		beforeWait()
+		start := run.Now()
+		beforeWait(start)
 		growStackForRead(false)
-		got, err = c.readFromDiskOrOwners(ctx, key, level)
+		got, err = c.readFromDiskOrOwners(ctx, key, level, start)
 	}
 	if err != nil {
 		c.Counts.FailedGets.Add(1)
@@ -150,23 +151,22 @@ func (c *Coordinator) coordinateRead(ctx context.Context, key string, level Leve
 	if got, ok := c.getFromMemory(ctx, key, level); ok && ctx.Err() == nil {
 		return got, nil
 	}
-	return c.readFromDiskOrOwners(ctx, key, level)
+	return c.readFromDiskOrOwners(ctx, key, level, run.Now())
 }
 
 // readFromDiskOrOwners coordinates a read that needs the disk or other owners.
-func (c *Coordinator) readFromDiskOrOwners(ctx context.Context, key string, level Level) (Found, error) {
+func (c *Coordinator) readFromDiskOrOwners(ctx context.Context, key string, level Level, start time.Time) (Found, error) {
 	r := readProgress{failure: Failure{Op: OpGet, Key: key, Level: level}}
-	got, err := c.getFromOwners(ctx, &r)
+	got, err := c.getFromOwners(ctx, &r, start)
 	got.deadline = r.deadline
 	return got, err
 }
 
 // getFromOwners reads from the owners, retrying until it has a result or fails.
-func (c *Coordinator) getFromOwners(ctx context.Context, r *readProgress) (Found, error) {
+func (c *Coordinator) getFromOwners(ctx context.Context, r *readProgress, start time.Time) (Found, error) {
 	key := r.failure.Key
 	level := r.failure.Level
 	token := ring.Token(key)
-	start := run.Now()
 	c.store.Prefetch(token)
 	f := &r.failure
 	var err error

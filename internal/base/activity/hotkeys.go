@@ -6,6 +6,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"example.com/kvstore/internal/base/group"
 	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/report"
 	"example.com/kvstore/ring"
@@ -17,13 +18,15 @@ const (
 	exactCalls = 2048
 	maxWeight  = 32
 	// periodLength is the delay before the sampling rate is reset to 100%. The timer starts after exactCalls/2
-	// calls, so on a quiet node it fires before any call is skipped. The extra 37 ns keep it from coinciding with
-	// other timers in a simulation.
-	periodLength = time.Second + 37*time.Nanosecond
+	// calls, so on a quiet node it fires before any call is skipped.
+	periodLength = time.Second + timerOffset
+	// timerOffset keeps the timers from coinciding with others in a simulation.
+	timerOffset = 37 * time.Nanosecond
 
 	// Call rates are measured over a sliding window of about one minute, which is divided into intervals.
-	intervals      = 12
-	intervalLength = 5 * time.Second
+	intervals       = 12
+	intervalLength  = 5 * time.Second
+	unknownInterval = -1
 
 	// Each shard tracks shardEntries keys, and is sure to find any key that gets more than 1/shardEntries of the
 	// shard's calls. If the shards are evenly loaded, that is 0.2% of the node's calls.
@@ -38,8 +41,12 @@ type HotKeys struct {
 	// calls in that period.
 	calls     atomic.Uint64
 	endPeriod *time.Timer
-	started   time.Time
-	shards    [shards]hotKeyShard
+	// interval caches the number of the current interval, so that calls need not read the clock. endInterval resets
+	// it to unknownInterval.
+	interval    atomic.Int64
+	endInterval *time.Timer
+	started     time.Time
+	shards      [shards]hotKeyShard
 }
 
 // A hotKeyShard tracks the busiest of the keys and groups that hash to it. Its mutex guards all fields.
@@ -56,11 +63,22 @@ type hotKeyShard struct {
 // A hotKeyEntry holds the call counts of one key or key group. The name is stored inline to avoid an allocation.
 type hotKeyEntry struct {
 	counts           [intervals]callCounts
-	kind             string
+	kind             nameKind
 	groupEnd, keyEnd int
 	truncated        bool
 	text             [report.MaxNameBytes]byte
 }
+
+// A nameKind is a compact form of report.Name.Kind.
+type nameKind uint8
+
+const (
+	plainKey nameKind = iota
+	groupKey
+	wholeGroup
+)
+
+var reportKinds = [...]string{plainKey: report.Key, groupKey: report.GroupKey, wholeGroup: report.Group}
 
 type callCounts struct{ reads, writes uint32 }
 
@@ -69,21 +87,32 @@ func NewHotKeys() *HotKeys {
 	h := &HotKeys{started: run.Now()}
 	h.endPeriod = time.AfterFunc(periodLength, func() { h.calls.Store((h.calls.Load()>>32 + 1) << 32) })
 	h.endPeriod.Stop()
+	h.interval.Store(unknownInterval)
+	h.endInterval = time.AfterFunc(intervalLength, func() { h.interval.Store(unknownInterval) })
+	h.endInterval.Stop()
 	return h
 }
 
-// Count records a call for key, and for its group if it has one.
-func (h *HotKeys) Count(key string, isWrite bool) { h.CountAt(0, key, isWrite) }
+// beginInterval reads the clock, and caches the current interval until it ends.
+func (h *HotKeys) beginInterval() int64 {
+	uptime := run.Since(h.started)
+	interval := int64(uptime / intervalLength)
+	h.interval.Store(interval)
+	h.endInterval.Reset(intervalLength - uptime%intervalLength - timerOffset)
+	return interval
+}
 
-// CountAt is like Count for a caller that has just read the clock. uptime is the time since NewHotKeys, or 0 if it
-// is unknown.
-func (h *HotKeys) CountAt(uptime time.Duration, key string, isWrite bool) {
+// Count records a call for key, and for its group if it has one.
+func (h *HotKeys) Count(key string, isWrite bool) {
 	n := h.calls.Add(1)
-	weight := min(uint32(1)<<bits.Len32(uint32(n)/exactCalls), maxWeight)
-	// Decide whether to sample this call by hashing its sequence number. Simply taking every nth call would miss
-	// keys that recur in a fixed pattern.
-	if uint32(run.MixBits(n))&(weight-1) != 0 {
-		return
+	weight := uint32(1)
+	if uint32(n) >= exactCalls {
+		weight = min(uint32(1)<<bits.Len32(uint32(n)/exactCalls), maxWeight)
+		// Decide whether to sample this call by hashing its sequence number. Simply taking every nth call would
+		// miss keys that recur in a fixed pattern.
+		if uint32(run.MixBits(n))&(weight-1) != 0 {
+			return
+		}
 	}
 	if uint32(n) == exactCalls/2 {
 		h.endPeriod.Reset(periodLength)
@@ -92,38 +121,46 @@ func (h *HotKeys) CountAt(uptime time.Duration, key string, isWrite bool) {
 	if isWrite {
 		calls = callCounts{writes: weight}
 	}
-	name := NameOf(key)
-	if uptime == 0 {
-		uptime = run.Since(h.started)
+	if group.HasMarker(key) {
+		if groupName, name, ok := group.Split(key); ok {
+			h.add(ring.Token(key), calls, groupKey, groupName, name)
+			h.addToGroup(groupName, calls)
+			return
+		}
 	}
-	h.add(uptime, ring.Token(key), &name, calls)
-	if name.Kind == report.GroupKey {
-		h.addToGroup(uptime, name.Group, calls)
-	}
+	h.add(ring.Token(key), calls, plainKey, "", key)
 }
 
 // CountScan records a scan of a group as one read.
-func (h *HotKeys) CountScan(group report.Text) {
-	h.addToGroup(run.Since(h.started), group, callCounts{reads: 1})
+func (h *HotKeys) CountScan(groupName report.Text) {
+	h.addToGroup(string(groupName), callCounts{reads: 1})
 }
 
-func (h *HotKeys) addToGroup(uptime time.Duration, group report.Text, calls callCounts) {
+func (h *HotKeys) addToGroup(groupName string, calls callCounts) {
 	// Invert the hash to tell the group from a key of the same name.
-	h.add(uptime, ^ring.Token(string(group)), &report.Name{Kind: report.Group, Group: group}, calls)
+	h.add(^ring.Token(groupName), calls, wholeGroup, groupName, "")
 }
 
-func (h *HotKeys) add(uptime time.Duration, hash uint64, name *report.Name, calls callCounts) {
+// add counts calls for a name. A quiet node runs it for every call, so it takes the name's parts instead of a
+// report.Name, which would have to be built and copied.
+func (h *HotKeys) add(hash uint64, calls callCounts, kind nameKind, groupName, key string) {
+	interval := h.interval.Load()
+	if interval == unknownInterval {
+		interval = h.beginInterval()
+	}
 	s := &h.shards[hash%shards]
 	s.Lock()
-	s.expireOldCountsLocked(uptime)
+	if interval > s.interval {
+		s.expireOldCountsLocked(interval)
+	}
 	i := s.findEntryOrVictimLocked(hash)
 	e := &s.entries[i]
 	if s.hashes[i] != hash {
 		s.hashes[i] = hash
-		e.reset(name)
+		e.reset(kind, groupName, key)
 	}
 	s.priorities[i] += uint64(calls.reads + calls.writes)
-	current := &e.counts[s.interval%intervals]
+	current := &e.counts[uint64(s.interval)%intervals]
 	current.reads += calls.reads
 	current.writes += calls.writes
 	s.Unlock()
@@ -131,22 +168,20 @@ func (h *HotKeys) add(uptime time.Duration, hash uint64, name *report.Name, call
 
 // findEntryOrVictimLocked returns the index of the entry with the given hash. If there is none, it returns the
 // index of the entry to evict.
-func (s *hotKeyShard) findEntryOrVictimLocked(hash uint64) (lowest int) {
-	for i := range s.hashes {
+func (s *hotKeyShard) findEntryOrVictimLocked(hash uint64) uint64 {
+	for i := range uint64(shardEntries) {
 		if s.hashes[i] == hash {
 			return i
 		}
-		if s.priorities[i] < s.priorities[lowest] {
-			lowest = i
-		}
 	}
-	return lowest
+	// The low bits hold the entry's index, so that the minimum needs neither a branch nor a loop.
+	p := (*[8]uint64)(&s.priorities)
+	return min(p[0]*8, p[1]*8+1, p[2]*8+2, p[3]*8+3, p[4]*8+4, p[5]*8+5, p[6]*8+6, p[7]*8+7) % 8
 }
 
 // expireOldCountsLocked discards the call counts that have left the sliding window. It recomputes the eviction
 // priorities from the remaining counts, so that keys that are no longer busy can be evicted.
-func (s *hotKeyShard) expireOldCountsLocked(uptime time.Duration) {
-	now := int64(uptime / intervalLength)
+func (s *hotKeyShard) expireOldCountsLocked(now int64) {
 	if now <= s.interval {
 		return
 	}
@@ -161,12 +196,15 @@ func (s *hotKeyShard) expireOldCountsLocked(uptime time.Duration) {
 	s.interval = now
 }
 
-func (e *hotKeyEntry) reset(name *report.Name) {
-	clear(e.counts[:])
-	e.kind = name.Kind
-	e.groupEnd = copy(e.text[:], name.Group)
-	e.keyEnd = e.groupEnd + copy(e.text[e.groupEnd:], name.Key)
-	e.truncated = e.keyEnd < len(name.Group)+len(name.Key)
+func (e *hotKeyEntry) reset(kind nameKind, groupName, key string) {
+	e.counts = [intervals]callCounts{}
+	e.kind = kind
+	e.groupEnd = 0
+	if groupName != "" {
+		e.groupEnd = copy(e.text[:], groupName)
+	}
+	e.keyEnd = e.groupEnd + copy(e.text[e.groupEnd:], key)
+	e.truncated = e.keyEnd < len(groupName)+len(key)
 }
 
 func (e *hotKeyEntry) totals() (reads, writes uint64) {
@@ -187,12 +225,12 @@ func (h *HotKeys) Rates(readablePrefixes Readable) map[uint64]report.HotKey {
 	for n := range h.shards {
 		s := &h.shards[n]
 		s.Lock()
-		s.expireOldCountsLocked(uptime)
+		s.expireOldCountsLocked(int64(uptime / intervalLength))
 		for i := range s.entries {
 			e := &s.entries[i]
 			reads, writes := e.totals()
 			text := report.Text(e.text[:e.keyEnd])
-			name := report.Name{Kind: e.kind, Group: text[:e.groupEnd], Key: text[e.groupEnd:], Truncated: e.truncated}
+			name := report.Name{Kind: reportKinds[e.kind], Group: text[:e.groupEnd], Key: text[e.groupEnd:], Truncated: e.truncated}
 			if reads+writes > 0 && readablePrefixes.Allows(name) {
 				rates[s.hashes[i]] = report.HotKey{
 					Name:            name,

@@ -87,7 +87,7 @@ func RunTombstoneGCRounds(db *kvstore.DB) (failed []error) {
 // change.
 func AddToSetDuringPurge(db *kvstore.DB, key, element string) error {
 	ctx := context.Background()
-	base, err := coordOf(db).Get(ctx, key, coord.Quorum, func() {})
+	base, err := coordOf(db).Get(ctx, key, coord.Quorum, func(time.Time) {})
 	if err = cmp.Or(err, DeleteAndPurge(db, key)); err != nil {
 		return err
 	}
