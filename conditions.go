@@ -16,6 +16,7 @@ import (
 
 // This file logs the conditions of the status. Every node checks the status that it can compute without sending a
 // request. Only one node polls the members for the rest, so the traffic is linear in the size of the cluster.
+// A lost quorum is the exception; see outageTracker.
 
 const (
 	// The extra nanoseconds keep the checks from coinciding with other timers in simulations.
@@ -36,8 +37,9 @@ func (db *DB) logConditions() {
 	// polled holds the conditions that only the last poll revealed, and confirmed those that the last two did.
 	var polled, confirmed []condition.Condition
 	polledAt := run.Now()
+	outage := outageTracker{poll: func() []condition.Condition { return db.currentConditions(backgroundStatus) }}
 	for db.life.Pause(db.conditionCheckDelay()) {
-		local := db.currentConditions(localStatus)
+		local := outage.correct(db.currentConditions(localStatus))
 		age := run.Since(polledAt)
 		if (len(polled) > 0 && age >= memberRepollInterval) || (age >= memberPollInterval && db.isFirstLiveMember()) {
 			polled, confirmed = db.pollConditions(local, polled)
@@ -51,6 +53,52 @@ func (db *DB) logConditions() {
 			log.Observe(run.Now(), append(local, confirmed...))
 		}
 	}
+}
+
+// An outageTracker polls the members while the quorum is lost, so that the log agrees with the status. A node cannot
+// tell by itself how far the archive reaches, which decides the advice, or whether a returning member has its data.
+type outageTracker struct {
+	poll           func() []condition.Condition
+	suspectedSince time.Time // when this node began to miss the quorum, or zero
+	polledAt       time.Time
+	// noQuorum is the last poll's condition of that name, if any. down holds the last known unreachable members.
+	noQuorum, down []condition.Condition
+}
+
+// correct takes the conditions that this node knows by itself, and puts better knowledge of an outage before them.
+func (o *outageTracker) correct(local []condition.Condition) []condition.Condition {
+	if conditionsNamed("not-ready", local) != nil {
+		// A node that cannot judge the others must not report that they are back.
+		return slices.Concat(o.down, o.noQuorum, local)
+	}
+	o.down = conditionsNamed("member-down", local)
+	shouldPoll := false
+	switch {
+	case conditionsNamed("no-quorum", local) == nil:
+		o.suspectedSince = time.Time{}
+		shouldPoll = o.noQuorum != nil
+	case o.suspectedSince.IsZero():
+		o.suspectedSince = run.Now()
+	case run.Since(o.suspectedSince) >= condition.BriefGrace:
+		shouldPoll = o.noQuorum == nil || run.Since(o.polledAt) >= memberRepollInterval
+	}
+	if shouldPoll {
+		polled := o.poll()
+		o.polledAt = run.Now()
+		if conditionsNamed("not-ready", polled) == nil {
+			o.noQuorum = conditionsNamed("no-quorum", polled)
+		}
+	}
+	return slices.Concat(o.noQuorum, local)
+}
+
+func conditionsNamed(name string, all []condition.Condition) (named []condition.Condition) {
+	for _, c := range all {
+		if c.Name == name {
+			named = append(named, c)
+		}
+	}
+	return named
 }
 
 func (db *DB) conditionCheckDelay() time.Duration {
@@ -112,9 +160,7 @@ func (r *statusReport) memberConditions() (all []condition.Condition) {
 			continue
 		}
 		if m.Degraded {
-			advice := errors.New("its write-ahead log takes over 100ms to sync; check whether that disk is failing or overloaded")
-			all = append(all, condition.Warning("slow-disk", "has a slow disk", "no longer reports a slow disk", advice).
-				Of(m.ID).After(condition.BriefGrace))
+			all = append(all, slowDiskCondition(m.ID))
 		}
 		isRebuilding := m.Self && r.lostPartitions > 0
 		if m.Lacking > 0 && !isRebuilding && r.status.Change == nil {
@@ -124,6 +170,14 @@ func (r *statusReport) memberConditions() (all []condition.Condition) {
 		}
 	}
 	return all
+}
+
+// slowDiskCondition returns the condition for a member that is degraded.
+func slowDiskCondition(memberID string) condition.Condition {
+	advice := fmt.Errorf("the disk of %s is slow: its write-ahead log takes over 100ms to sync; "+
+		"check whether that disk is failing or overloaded", memberID)
+	return condition.Warning("slow-disk", "has a slow disk", "no longer reports a slow disk", advice).
+		Of(memberID).After(condition.BriefGrace)
 }
 
 // downCondition returns the condition for the unresponsive member with index i.

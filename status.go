@@ -335,6 +335,12 @@ func (s Status) String() string {
 	for _, warning := range s.warnings() {
 		advice += "warning: " + warning.Advice.Error() + "\n"
 	}
+	for _, m := range s.Members {
+		// A slow disk is not part of s.Advice, because a cluster may run on slow disks by choice.
+		if m.Degraded && !m.Silent {
+			advice += "warning: " + slowDiskCondition(m.ID).Advice.Error() + "\n"
+		}
+	}
 	if s.Epoch == 0 && len(s.Members) == 0 {
 		return fmt.Sprintf("%s has not joined cluster %s\n%s", s.NodeID, s.Cluster, advice)
 	}
@@ -452,7 +458,7 @@ func (s Status) formatDataBytes() string {
 	if sizes == nil {
 		return ""
 	}
-	return "data: " + strings.Join(sizes, ", ") + "\n"
+	return "data: " + strings.Join(sizes, ", ") + " (as stored: compressed, with replicas and old versions)\n"
 }
 
 // totalReplicas returns the number of replicas of each key across all data centres, excluding joining members.

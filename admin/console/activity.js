@@ -27,13 +27,28 @@ function slowCall(call) {
   ];
 }
 
+/**
+ * Keeps only the first of the fast failures that differ in nothing but their key and time.
+ * @param {import("./api.js").SlowCall[]} calls
+ */
+function withoutRepeatedFailures(calls) {
+  const seen = new Set();
+  return calls.filter((call) => {
+    if (call.seconds > 0.1) return true;
+    const group = JSON.stringify([call.node, call.call, call.waited_for, call.error]);
+    const isFirst = !seen.has(group);
+    seen.add(group);
+    return isFirst;
+  });
+}
+
 /** @param {import("./api.js").SlowCalls} report */
 function slowCalls({ rows }) {
   if (rows.length === 0) return empty("No recent call has failed or taken more than 100 ms.");
-  const newest = rows.toSorted((a, b) => Date.parse(b.time) - Date.parse(a.time)).slice(0, maxSlowCalls);
+  const newest = withoutRepeatedFailures(rows.toSorted((a, b) => Date.parse(b.time) - Date.parse(a.time))).slice(0, maxSlowCalls);
   return h("div", null,
     table("Slow and failed calls", ["Call", "Duration"], newest.map(slowCall)),
-    rows.length > newest.length && h("p", { class: "note muted" }, `These are the newest ${newest.length} of ${rows.length} calls. See kvctl slow for more.`));
+    rows.length > newest.length && h("p", { class: "note muted" }, `These are the newest ${newest.length} of ${rows.length} calls, without repeated failures. See kvctl slow for more.`));
 }
 
 const hot = new ReportPanel("#hot", hotKeys);

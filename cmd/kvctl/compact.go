@@ -23,13 +23,13 @@ snapshots of volumes, directories set aside, and the directories of removed memb
 		Example: "  kvctl compact",
 	}, func(ctx context.Context, r *remote, _ []string) error {
 		var shown string
-		var shownAt time.Time
-		var stage string
+		shownAt := time.Now()
 		result, err := r.Compact(ctx, func(p kvstore.CompactProgress) {
-			if p.Stage == stage && (p.String() == shown || time.Since(shownAt) < time.Second) {
+			// A short stage is shown only when it has finished.
+			isFinished := p.Node == ""
+			if p.String() == shown || (!isFinished && time.Since(shownAt) < time.Second) {
 				return
 			}
-			stage = p.Stage
 			shown = p.String()
 			shownAt = time.Now()
 			out.notef("%s", shown)

@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"math"
+	"slices"
 	"strings"
 	"time"
 
@@ -106,6 +107,37 @@ type slowCallJSON struct {
 	Key report.Text `json:"key"`
 }
 
+// A failureGroup identifies the fast failures that differ only in their key and time. It is zero for a slow call.
+type failureGroup struct{ node, call, waitedFor, err string }
+
+func failureGroupOf(c report.SlowCall) failureGroup {
+	if c.Seconds > activity.SlowAfter.Seconds() {
+		return failureGroup{}
+	}
+	return failureGroup{c.Node, c.Call, c.WaitedFor, c.Error}
+}
+
+// collapseFailures keeps only the latest call of each group of fast failures, and adds the group's size to its error.
+func collapseFailures(calls []report.SlowCall) (kept []report.SlowCall) {
+	slices.SortStableFunc(calls, func(a, b report.SlowCall) int { return b.Time.Compare(a.Time) })
+	counts := map[failureGroup]int{}
+	for _, c := range calls {
+		group := failureGroupOf(c)
+		if group != (failureGroup{}) {
+			counts[group]++
+		}
+		if counts[group] <= 1 {
+			kept = append(kept, c)
+		}
+	}
+	for i, c := range kept {
+		if n := counts[failureGroupOf(c)]; n > 1 {
+			kept[i].Error += fmt.Sprintf(" (latest of %d)", n)
+		}
+	}
+	return kept
+}
+
 func slowCommand(out *output) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "slow", Args: argCountBetween(0, 0), Short: "Show recent slow and failed calls, and what they waited for",
@@ -122,6 +154,9 @@ calls on the key, or for the caller's function. Calls are kept for up to an hour
 			return err
 		}
 		defer printScope(out, list.Scope)
+		if !out.json && limit() < math.MaxInt32 {
+			list.Rows = collapseFailures(list.Rows)
+		}
 		var rows []slowCallJSON
 		for _, call := range activity.LatestCalls(list.Rows, limit()) {
 			rows = append(rows, slowCallJSON{call, call.Key})

@@ -116,7 +116,7 @@ func (c *Coordinator) putBatched(ctx context.Context, writes []Write, writeIndex
 		failed[i] = err
 		c.Counts.FailedWrites.Add(1)
 	}
-	b := &multiKeyWrite{coord: c, start: run.Now(), keys: keyWriteSlices.Get(len(writeIndexes))[:0]}
+	b := &multiKeyWrite{coord: c, keys: keyWriteSlices.Get(len(writeIndexes))[:0]}
 	var all ownerBatches
 	owners := len(v.Holders(0))
 	b.targets = targetSlices.Get(owners * len(writeIndexes))
@@ -148,9 +148,14 @@ func (c *Coordinator) putBatched(ctx context.Context, writes []Write, writeIndex
 			s.reserveKeys(expected)
 			s.add(keyAndOwnerIndex{n, j}, w.Key, w.sent)
 		}
-		k.reset(need, len(k.targets), b.start)
+		k.reset(need, len(k.targets), time.Time{})
 		k.orderedWithPaxos = atMajority
 		b.keys = b.keys[:n+1]
+	}
+	// Time the owners only from here on, because the timestamps may have waited for the local disk.
+	b.start = run.Now()
+	for n := range b.keys {
+		b.keys[n].start = b.start
 	}
 	b.answered = make(chan *ownerBatch, len(all))
 	b.outstanding = len(all)

@@ -39,9 +39,30 @@ func causeOfWaitFor(n *cluster.Node) activity.Cause {
 	return activity.Member(n.ID)
 }
 
+// haveStalledTogether reports whether three or more owners, including this node, were all late, although most have
+// answered. The cause is then something that they share, and naming each of them would mislead.
+func haveStalledTogether(targets []cluster.Target, answers []Answer, waited time.Duration) bool {
+	answered := 0
+	includesSelf := false
+	for i, t := range targets {
+		if !answers[i].isLate(waited) {
+			return false
+		}
+		if answers[i].Done && answers[i].Err == nil {
+			answered++
+		}
+		includesSelf = includesSelf || t.Local()
+	}
+	return includesSelf && len(targets) >= 3 && answered >= replica.Majority(len(targets))
+}
+
 // noteLateOwners records the targets that have delayed a request which began at start.
 func (c *Coordinator) noteLateOwners(key string, level Level, targets []cluster.Target, answers []Answer, start time.Time) {
 	waited := run.Since(start)
+	if haveStalledTogether(targets, answers, waited) {
+		c.owner.Waits.Note(key, activity.AllOwners, start)
+		return
+	}
 	for i, t := range targets {
 		if answers[i].isLate(waited) && (t.Near || !level.isLocal()) {
 			c.owner.Waits.Note(key, causeOfWaitFor(t.Node), start)

@@ -26,6 +26,10 @@ var stages = [...]struct {
 // recheckInterval is how often a stage checks the condition that it waits for.
 const recheckInterval = 500 * time.Millisecond
 
+// requestWaitShare is the part of the synchronization's progress that stands for the wait for earlier requests. In a
+// healthy cluster, that wait takes most of the time.
+const requestWaitShare = 0.8
+
 func (j *memberJob) sleepBeforeRecheck() error {
 	return run.Pause(j.ctx, recheckInterval+j.eraser.store.Self.Jitter())
 }
@@ -70,8 +74,13 @@ func (j *memberJob) awaitPurgeable(cutoffTimestamp uint64) error {
 	for {
 		generation := s.Generation(0)
 		awaitHorizon, awaitArchive := s.Horizons.CountUnpurgeable(horizon)
-		done := 1 - float64(awaitHorizon+awaitArchive)/float64(max(s.Place().Owned.Len(), 1))
-		isTooRecent := s.Clock.StampFromNow(-e.life.MaxRequest-e.life.MaxClockOffset) < horizon
+		purgeable := 1 - float64(awaitHorizon+awaitArchive)/float64(max(s.Place().Owned.Len(), 1))
+		requestLifetime := e.life.MaxRequest + e.life.MaxClockOffset
+		endedUpTo := s.Clock.StampFromNow(-requestLifetime)
+		isTooRecent := endedUpTo < horizon
+		waitLeft := vclock.StampTime(horizon).Sub(vclock.StampTime(endedUpTo))
+		waited := min(max(1-float64(waitLeft)/float64(requestLifetime), 0), 1)
+		done := requestWaitShare*waited + (1-requestWaitShare)*purgeable
 		switch {
 		case awaitHorizon > 0 && s.Place().Alone():
 			e.repair.StartGCRoundsNow()
@@ -104,6 +113,7 @@ func (j *memberJob) awaitHintDelivery(uint64) error {
 	if err != nil {
 		return err
 	}
+	total := 0
 	for {
 		left := 0
 		for entry, err := range j.eraser.store.ScanOutbox {
@@ -117,7 +127,8 @@ func (j *memberJob) awaitHintDelivery(uint64) error {
 		if left == 0 {
 			return nil
 		}
-		j.setProgress(0, fmt.Sprintf("%d hints to be delivered", left))
+		total = max(total, left)
+		j.setProgress(1-float64(left)/float64(total), fmt.Sprintf("%d hints to be delivered", left))
 		if err := j.sleepBeforeRecheck(); err != nil {
 			return err
 		}

@@ -62,10 +62,7 @@ func (in *Inspector) encodeLinks(v *cluster.View, _ []byte) []byte {
 	return reply
 }
 
-func (in *Inspector) localDataBytes() int64 {
-	engine := in.store.Engine().Metrics()
-	return int64(engine.TableBytes) + engine.MemtableBytes
-}
+func (in *Inspector) localDataBytes() int64 { return in.store.Engine().StoredBytes() }
 
 // decodeDataBytes returns the size of a member's data from its reply to opLinks, or -1 if the reply has none.
 func decodeDataBytes(a cluster.Answer) int64 {

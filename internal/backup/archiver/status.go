@@ -210,10 +210,12 @@ func (a *Archiver) Status(ctx context.Context, v *cluster.View) (s Status) {
 func (a *Archiver) explainStall(v *cluster.View, reports []memberReport, behind time.Duration) string {
 	// A node that is becoming idle uploads at up to four times its usual interval.
 	maxLag := stallThreshold/2 + 4*a.Every
-	var silent, catchingUp, slow []string
+	var failing, silent, catchingUp, slow []string
 	for i, r := range reports {
 		switch id := v.Nodes[i].ID; {
 		case !v.HoldsData(i):
+		case r.Fault != "" && !r.Able:
+			failing = append(failing, id)
 		case r.Through == 0 && !r.Able:
 			silent = append(silent, id)
 		case r.Since == 0 || r.FillsGap:
@@ -228,12 +230,15 @@ func (a *Archiver) explainStall(v *cluster.View, reports []memberReport, behind 
 			causes = append(causes, fmt.Sprintf(format, strings.Join(ids, ", ")))
 		}
 	}
+	add("%s cannot upload to the bucket", failing)
 	add("it is catching up from the disks of %s", catchingUp)
 	add("the uploads of %s are late", slow)
 	add("no uploads are reported by %s", silent)
 	switch {
 	case catchingUp == nil && behind <= maxLag:
 		return ""
+	case failing != nil && len(causes) == 1:
+		// Status.Fault has the error and its remedy.
 	case catchingUp == nil && slow == nil:
 		causes = append(causes, "most owners of every key, in each data centre, must run and reach the bucket")
 	default:

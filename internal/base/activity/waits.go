@@ -27,6 +27,7 @@ var (
 	LocalDisk  = Cause{stage: "the local disk"}
 	Function   = Cause{stage: "the caller's function"}
 	OtherCalls = Cause{stage: "other calls on the key"}
+	AllOwners  = Cause{stage: "all owners at once (shared disk or busy CPU)"}
 	// Lease means that a replica delayed a write to let another call's Paxos ballot finish.
 	Lease = Cause{stage: OtherCalls.stage, isLease: true}
 )

@@ -15,6 +15,7 @@ import (
 	"example.com/kvstore"
 	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
+	"example.com/kvstore/report"
 )
 
 // A clusterLog collects the lines of all nodes.
@@ -67,6 +68,42 @@ func TestSimLogOfLostQuorum(t *testing.T) {
 		text = log.after(c, 20*time.Second)
 		require.Regexp(c.T, `INFO.*quorum is back.*duration=2m`, text)
 		require.Contains(c.T, text, "n1 is reachable again")
+	})
+}
+
+func statusOf(c *kvtest.Cluster) kvstore.Status { return must(c.Node(0).DB().Status(c.T.Context())) }
+
+func TestSimLogOfLostQuorumAdvisesLikeTheStatus(t *testing.T) {
+	bucket := new(kvtest.Bucket)
+	runLogged(t, func(o *kvstore.Options) {
+		o.Archive = &kvstore.Archive{Bucket: bucket, Unencrypted: true}
+	}, func(c *kvtest.Cluster, log *clusterLog) {
+		c.Crash(1)
+		c.Crash(2)
+		text := log.after(c, 30*time.Second)
+		require.Contains(c.T, statusOf(c).Advice, "restore the archive")
+		require.Contains(c.T, text, statusOf(c).Advice)
+	})
+}
+
+func TestSimLogOfLostQuorumLastsWhileAMemberLacksData(t *testing.T) {
+	runLogged(t, nil, func(c *kvtest.Cluster, log *clusterLog) {
+		sim.PutIncompressible(c, 20, 4000, kvstore.All)
+		sim.Flush(c, 1)
+		c.Crash(1)
+		c.Crash(2)
+		require.Contains(c.T, log.after(c, 30*time.Second), "quorum is lost")
+		sim.CorruptFile(c, 1, sim.Tables(c, 1)[0])
+		c.Restart(1)
+		for range 20 {
+			_, _ = c.Node(1).DB().Usage(c.T.Context(), &report.UsageOptions{Exact: true}) // Reading finds the damage.
+			time.Sleep(50 * time.Millisecond)
+		}
+		text := log.after(c, 30*time.Second)
+		require.Positive(c.T, statusOf(c).NoQuorum)
+		require.NotContains(c.T, text, "quorum is back")
+		c.Restart(2)
+		require.Contains(c.T, log.after(c, time.Minute), `quorum is back" at=0`)
 	})
 }
 
@@ -197,6 +234,7 @@ func TestSimLogOfSlowDisk(t *testing.T) {
 		c.SlowDisk(2, 300*time.Millisecond)
 		write()
 		require.Regexp(c.T, `WARN.*n2 has a slow disk" at=0`, log.after(c, 0))
+		require.Contains(c.T, statusOf(c).String(), "warning: the disk of n2 is slow")
 		c.SlowDisk(2, 0)
 		write()
 		require.Regexp(c.T, `slow-disk member=n2 duration=`, log.after(c, 0))
@@ -229,6 +267,8 @@ func TestSimLogOfFailingArchive(t *testing.T) {
 		bucket.fails.Store(true)
 		sim.Put(c, 0, "secret-key", 2)
 		require.Regexp(c.T, `WARN.*at=1 condition=archive .*access denied`, log.after(c, time.Minute))
+		time.Sleep(30 * time.Second)
+		require.Equal(c.T, "n0, n1, n2 cannot upload to the bucket", statusOf(c).Archive.Stall)
 		bucket.fails.Store(false)
 		require.Contains(c.T, log.after(c, 2*time.Minute), "at=1 condition=archive duration=")
 	})

@@ -338,3 +338,44 @@ func TestSimWaitingForALockIsNotSlow(t *testing.T) {
 		require.Contains(t, fmt.Sprint(must(c.Node(0).DB().HotKeys(t.Context())).Rows), "job")
 	})
 }
+
+func TestSimSlowCallsDoNotBlameEachMember(t *testing.T) {
+	sim.RunWhenReady(t, nil, func(t *testing.T, c *kvtest.Cluster) {
+		db := c.Node(0).DB()
+		c.SlowDisk(0, 300*time.Millisecond)
+		time.Sleep(time.Minute)
+		var batch kvstore.Batch
+		batch.Put("first", nil)
+		batch.Put("second", nil)
+		require.NoError(t, db.Apply(t.Context(), &batch))
+		require.Equal(t, "the local disk", waitsByNode(t, db, "first")["n0"])
+		c.SlowDisk(1, 300*time.Millisecond)
+		c.SlowDisk(2, 300*time.Millisecond)
+		must(db.Put(t.Context(), "shared", nil))
+		require.Contains(t, waitsByNode(t, db, "shared")["n0"], "all owners at once")
+	})
+}
+
+func TestSimDataBytesOmitReservedMemory(t *testing.T) {
+	sim.RunWhenReady(t, nil, func(t *testing.T, c *kvtest.Cluster) {
+		before := statusOf(c).DataBytes["n1"]
+		sim.PutIncompressible(c, 10, 1000, kvstore.All)
+		require.InEpsilon(t, 11_000, statusOf(c).DataBytes["n1"]-before, 0.2)
+	})
+}
+
+func TestSimCompactShowsProgressWhileItWaits(t *testing.T) {
+	sim.RunWhenReady(t, nil, func(t *testing.T, c *kvtest.Cluster) {
+		sim.PutIncompressible(c, 10, 1000, kvstore.All)
+		began := time.Now()
+		previous := began
+		var atZero time.Duration
+		must(c.Node(0).DB().Compact(t.Context(), func(p kvstore.CompactProgress) {
+			if p.Done < 0.01 {
+				atZero += time.Since(previous)
+			}
+			previous = time.Now()
+		}))
+		require.Less(t, atZero, time.Since(began)/4)
+	})
+}
