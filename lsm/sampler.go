@@ -31,6 +31,8 @@ const (
 	// 3%, even if it shares no block with the rest.
 	minSampleWork = 400_000
 	maxSampleWork = 1_200_000
+	// A sample takes up to twice its Time to reach minSampleWork, and up to its MaxTime to read minSampleBlocks.
+	minSampleBlocks = 8000
 
 	// fullBlockBytes is the uncompressed size of a block, unless the block holds a single larger record.
 	fullBlockBytes = 4 << 10
@@ -66,6 +68,7 @@ type sampler struct {
 	spans   base.Spans
 	sources []blockSource // the version's memtables, then the tables
 	strata  []*stratum
+	blocks  int // in all strata
 	// skipsRecords is set if the tree has too many records to visit all those of each sampled block.
 	skipsRecords bool
 
@@ -230,6 +233,7 @@ func (s *sampler) stratify() (listedShare float64, err error) {
 				s.strata = append(s.strata, byClass[class])
 			}
 			byClass[class].add(blockID{uint32(section.source), uint32(b.Number)})
+			s.blocks++
 		}
 		listed++
 		listedShare += float64(source.estimatedBlocks()) / float64(section.parts) / float64(total)
@@ -298,9 +302,15 @@ func (s *sampler) readStrata(listedShare float64) error {
 // readStratum reads blocks of x until it has used its share of the budget, and returns their number.
 func (s *sampler) readStratum(x *stratum, later []*stratum) (read int, err error) {
 	var laterImportance, squaredBytes float64
+	blocksLeft := x.count
 	for _, other := range later {
+		blocksLeft += other.count
 		laterImportance += other.importance(other.blockBytes)
 	}
+	// The last strata have the most blocks, and must get their minimum even if the others have used up the budget.
+	minBlocks := minSampleBlocks * float64(x.count) / float64(s.blocks)
+	timeLeft := s.MaxTime - work.Since(s.began)
+	deadline := work.Now().Add(time.Duration(float64(timeLeft) * float64(x.count) / float64(blocksLeft)))
 	workBefore := s.workDone
 	for i := range spreadOrder(len(x.blocks)) {
 		bytes, err := s.readBlock(x.blocks[i])
@@ -314,7 +324,7 @@ func (s *sampler) readStratum(x *stratum, later []*stratum) (read int, err error
 		importance := x.importance(max(x.blockBytes, math.Sqrt(squaredBytes/float64(read))))
 		share := (2*importance/(importance+laterImportance) + 1/float64(1+len(later))) / 3
 		spent := float64(s.workDone - workBefore)
-		if spent >= share*(spent+s.workLeft()) {
+		if spent >= share*(spent+s.workLeft()) && (float64(read) >= minBlocks || work.Since(deadline) > 0) {
 			break
 		}
 	}
@@ -334,6 +344,6 @@ func (s *sampler) workLeft() float64 {
 	}
 	speed := done / reading.Seconds()
 	wanted := min(maxSampleWork-done, speed*(s.Time-elapsed).Seconds())
-	needed := min(minSampleWork-done, speed*(s.MaxTime-elapsed).Seconds())
+	needed := min(minSampleWork-done, speed*(min(2*s.Time, s.MaxTime*2/3)-elapsed).Seconds())
 	return max(wanted, needed)
 }

@@ -96,7 +96,7 @@ func (r *usageReader) estimateBySampling(ctx context.Context, deadline time.Time
 	err = r.engine.Sample(ctx, lsm.Sample{
 		Ranges:  r.tokenRanges,
 		Time:    r.Time,
-		MaxTime: min(2*r.Time, deadline.Sub(run.Now())*3/5),
+		MaxTime: deadline.Sub(run.Now()) * 2 / 3,
 		Visit: func(rec *lsm.Record, weight int64) {
 			r.addIfLive(stratum, rec, weight)
 			part.Sampled = part.Sampled || weight > 1
