@@ -24,7 +24,7 @@ func (d Dot) Compare(e Dot) int {
 }
 
 // Less reports whether d orders before e.
-func (d Dot) Less(e Dot) bool { return d.Compare(e) < 0 }
+func (d Dot) Less(e Dot) bool { return d.Stamp < e.Stamp || (d.Stamp == e.Stamp && d.Actor < e.Actor) }
 
 // StrongActor is the actor of every strong write (a write agreed through Paxos), regardless of which node proposed
 // it. No node uses it as its own actor.

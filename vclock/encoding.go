@@ -175,8 +175,8 @@ func JoinEncoded(a, b []byte) ([]byte, error) {
 // Set.Min and Set.Max. It does not allocate. Unlike DecodeSet, it does not check that the history contains the
 // siblings.
 func EncodedDots(encodedSet []byte) (oldest, newest Dot, err error) {
-	if one := new(singleWriteSet); one.decode(encodedSet) {
-		return one.entry[0], one.entry[0], nil
+	if dot, _, valueAt := parseSingleWrite(encodedSet); valueAt > 0 {
+		return dot, dot, nil
 	}
 	r := reader{b: encodedSet}
 	n, floor := r.readHeader()

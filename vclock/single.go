@@ -10,40 +10,52 @@ type singleWriteSet struct {
 	sibling [1]Sibling
 }
 
-// decode decodes b into s and reports whether b is a valid set that holds a single write: one sibling, whose dot is
-// the only version vector entry. On false, the caller must use the general decoder, which also reports malformed
-// input.
-func (s *singleWriteSet) decode(b []byte) bool {
-	const (
-		floorAt   = 2
-		entryAt   = floorAt + dotBytes
-		countAt   = entryAt + dotBytes
-		siblingAt = countAt + 1
-		flagsAt   = siblingAt + dotBytes
-	)
-	if len(b) < siblingAt+minSiblingBytes || b[0] != format || b[1] != 1 || b[countAt] != 1 {
-		return false
+// These are the offsets in the encoding of a set that holds a single write.
+const (
+	singleFloorAt   = 2
+	singleEntryAt   = singleFloorAt + dotBytes
+	singleCountAt   = singleEntryAt + dotBytes
+	singleSiblingAt = singleCountAt + 1
+	singleFlagsAt   = singleSiblingAt + dotBytes
+)
+
+// parseSingleWrite checks whether b is a valid set that holds a single write: one sibling, whose dot is the only
+// version vector entry. If so, it returns the sibling's dot and deadline, and the offset of its value. Otherwise that
+// offset is 0, and the caller must use the general decoder, which also reports malformed input.
+func parseSingleWrite(b []byte) (dot Dot, deadline int64, valueAt int) {
+	if len(b) < singleSiblingAt+minSiblingBytes || b[0] != format || b[1] != 1 || b[singleCountAt] != 1 {
+		return Dot{}, 0, 0
 	}
-	s.floor = decodeDot(b[floorAt:])
-	s.entry[0] = decodeDot(b[entryAt:])
-	sibling := Sibling{Dot: decodeDot(b[siblingAt:])}
-	flags := b[flagsAt]
-	rest := b[flagsAt+1:]
-	if flags == flagDeadline && len(rest) > 8 {
-		sibling.Deadline = int64(binary.BigEndian.Uint64(rest))
-		rest = rest[8:]
+	dot = decodeDot(b[singleSiblingAt:singleFlagsAt])
+	if dot != decodeDot(b[singleEntryAt:singleCountAt]) || !decodeDot(b[singleFloorAt:singleEntryAt]).Less(dot) {
+		return Dot{}, 0, 0
 	}
-	if flags != 0 && sibling.Deadline == 0 {
-		return false
+	flags := b[singleFlagsAt]
+	rest := b[singleFlagsAt+1:]
+	if flags == flagDeadline && len(rest) > deadlineBytes {
+		deadline = int64(binary.BigEndian.Uint64(rest))
+		rest = rest[deadlineBytes:]
 	}
 	length, n := binary.Uvarint(rest)
 	minimal := n == 1 || (n > 1 && rest[n-1] != 0)
-	if !minimal || length != uint64(len(rest)-n) {
+	if !minimal || length != uint64(len(rest)-n) || (flags != 0 && deadline == 0) {
+		return Dot{}, 0, 0
+	}
+	return dot, deadline, len(b) - int(length)
+}
+
+// decode decodes b into s, and reports whether b is a valid set that holds a single write.
+func (s *singleWriteSet) decode(b []byte) bool {
+	dot, deadline, valueAt := parseSingleWrite(b)
+	if valueAt == 0 {
 		return false
 	}
-	sibling.Value = rest[n:len(rest):len(rest)]
-	s.sibling[0] = sibling
-	return sibling.Dot == s.entry[0] && s.floor.Less(sibling.Dot)
+	s.floor = decodeDot(b[singleFloorAt:singleEntryAt])
+	s.entry[0] = dot
+	s.sibling[0].Dot = dot
+	s.sibling[0].Deadline = deadline
+	s.sibling[0].Value = b[valueAt:len(b):len(b)]
+	return true
 }
 
 func decodeDot(b []byte) Dot { return Dot{binary.BigEndian.Uint64(b), binary.BigEndian.Uint64(b[8:])} }

@@ -26,6 +26,7 @@ func TestSingleAgreesWithReader(t *testing.T) {
 		if !new(singleWriteSet).decode(b) {
 			return
 		}
+		require.Equal(t, appendSkeletonSlow(nil, b), AppendSkeleton(nil, b))
 		want, err := decodeSetSlow(b)
 		got, _ := DecodeSet(b)
 		lo, hi, _ := EncodedDots(b)

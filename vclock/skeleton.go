@@ -7,6 +7,14 @@ package vclock
 //
 // If the encoding is corrupt, everything from that point on is appended unchanged.
 func AppendSkeleton(dst, encodedSet []byte) []byte {
+	if _, _, valueAt := parseSingleWrite(encodedSet); valueAt > 0 {
+		return append(dst, encodedSet[:valueAt]...)
+	}
+	return appendSkeletonSlow(dst, encodedSet)
+}
+
+// appendSkeletonSlow is the slow path of AppendSkeleton, which handles any input.
+func appendSkeletonSlow(dst, encodedSet []byte) []byte {
 	r := reader{b: encodedSet}
 	actors, _ := r.readHeader()
 	r.take(actors * dotBytes)
