@@ -146,7 +146,13 @@ func (c *Cluster) agreedWallTime() time.Time {
 	if agreed == nil || c.View().Alone() || !defences.AgreedTime {
 		return wall
 	}
-	if t := agreed.Time.Add(run.Since(agreed.At)); wall.Sub(t).Abs() > c.life.MaxClockOffset {
+	// Time.Sub is slow for times without a monotonic reading, and a strong call gets here several times.
+	elapsed := run.Since(agreed.At)
+	jump := wall.UnixMicro() - agreed.Time.UnixMicro() - elapsed.Microseconds()
+	if max(jump, -jump) < c.life.MaxClockOffset.Microseconds()/2 {
+		return wall
+	}
+	if t := agreed.Time.Add(elapsed); wall.Sub(t).Abs() > c.life.MaxClockOffset {
 		return t
 	}
 	return wall

@@ -229,10 +229,15 @@ func (c *Clock) outgoingStampAt(now time.Time) uint64 {
 	wall := c.life.WallTimeAt(now)
 	t := c.timeKnownToPeers(now, wall)
 	last := c.Last()
-	if vclock.StampTime(c.oldCeiling).After(t) || c.excessSkewAt(last, wall, t) > 0 {
+	stamp := vclock.NewStamp(t)
+	if c.oldCeiling > stamp && vclock.StampTime(c.oldCeiling).After(t) {
 		return 0
 	}
-	return max(vclock.NewStamp(t), last)
+	// This runs for every message, so compute the skew only if there is any.
+	if vclock.StampTime(last).After(t) && c.excessSkewAt(last, wall, t) > 0 {
+		return 0
+	}
+	return max(stamp, last)
 }
 
 // Observe advances the clock to a timestamp from another node. It returns ClockSkew if the timestamp is too far

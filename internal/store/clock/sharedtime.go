@@ -87,7 +87,8 @@ func (c *Clock) timeAt(monotonicNow, wall time.Time) time.Time {
 	case shared == nil: // this node is the only member, or has not learned the other members' time yet
 		return laterOf(wall, vclock.StampTime(c.Last()))
 	}
-	if ahead := wall.Sub(shared.Time); ahead >= 0 && ahead <= c.life.MaxClockOffset {
+	// Time.Sub is slow for times without a monotonic reading.
+	if ahead := wall.UnixMicro() - shared.Time.UnixMicro(); ahead >= 0 && ahead <= c.life.MaxClockOffset.Microseconds() {
 		return wall // the common case: the wall clock agrees with the other members
 	}
 	if t := shared.advancedBy(monotonicNow.Sub(shared.At), wall); wall.Sub(t).Abs() > c.life.MaxClockOffset {
@@ -134,7 +135,7 @@ func (c *Clock) SkewBeyondLimit(stamp uint64) time.Duration {
 
 func (c *Clock) excessSkewAt(stamp uint64, wall, clusterTime time.Time) time.Duration {
 	d := vclock.StampTime(stamp).Sub(laterOf(clusterTime, wall)) - c.life.MaxClockOffset
-	if clusterTime.Sub(wall) > c.life.MaxClockOffset {
+	if clusterTime.After(wall) && clusterTime.Sub(wall) > c.life.MaxClockOffset {
 		d -= restartSlack
 	}
 	return d
