@@ -83,6 +83,16 @@ func (t *Throttle) Served(now time.Time, latency time.Duration) {
 	t.window.n++
 }
 
+// Observe replaces Began, Served and Failed for a caller that counts requests itself. It adds the requests that were
+// served since the last call, with their total latency, to the current window. inFlight requests are still running,
+// and a stall is measured from lastProgressAt.
+func (t *Throttle) Observe(served int, totalLatency time.Duration, inFlight int, lastProgressAt time.Time) {
+	t.window.n += served
+	t.window.sum += totalLatency
+	t.inFlight = inFlight
+	t.lastProgressAt = lastProgressAt
+}
+
 // Wrote records the number of bytes that clients have written. Background work is always allowed an eighth of the
 // clients' write rate, so that sustained load cannot starve it.
 func (t *Throttle) Wrote(clientBytes int64) { t.window.bytes += clientBytes }

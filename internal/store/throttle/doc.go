@@ -2,7 +2,8 @@
 // and CPU usage, and uses package pace to decide how long each job must pause. Each node has one Throttle, which
 // package store owns.
 //
-//	throttle.go  measurement of client traffic and write latency
+//	throttle.go  measurement of client traffic
+//	writes.go    measurement of write latency, and the records that await a sync
 //	jobs.go      the methods that background jobs call
 //	reads.go     the queue of client reads for an overloaded disk
 package throttle

@@ -34,6 +34,7 @@ func (t *Throttle) currentLoad() pace.Load {
 	load.ReadDelay = t.Reads.delay(now)
 	t.mu.Lock()
 	defer t.mu.Unlock()
+	t.collectIfDueLocked(now)
 	load.WriteDelay = t.mu.state.Delay(now)
 	load.SpareLogRate = t.mu.state.Rate(now)
 	load.CallerWriteRate = t.mu.writeRate

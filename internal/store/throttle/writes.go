@@ -1,0 +1,216 @@
+package throttle
+
+import (
+	"sync"
+	"time"
+
+	"example.com/kvstore/internal/base/defences"
+	"example.com/kvstore/internal/base/run"
+	"example.com/kvstore/lsm"
+	"example.com/kvstore/vclock"
+)
+
+const (
+	writeShards = 64
+	// collectInterval is how often the shards' counts are collected. It equals the window in which replica.Throttle
+	// evaluates latency, so that each write counts in the window in which it ended.
+	collectInterval = 100 * time.Millisecond
+	// minDelayForTracking is the WAL latency above which the Throttle remembers the records that await a sync. That
+	// keeps read repair from writing them a second time. With a faster WAL, such duplicates are too rare to matter.
+	minDelayForTracking = 20 * time.Millisecond
+)
+
+// A writeShard measures the client writes of some keys, so that writes of different keys rarely take the same lock.
+// Its lock is acquired after Throttle.mu.
+type writeShard struct {
+	sync.Mutex
+	inFlight     int
+	busySince    time.Time // when inFlight last rose from zero
+	lastServedAt time.Time
+
+	// These fields add up the writes that have succeeded since the last collection.
+	served  int
+	latency time.Duration
+	bytes   int64
+
+	// awaitingSync maps the dot (write ID) of each non-causal record that is waiting for a WAL sync to the
+	// callbacks for its result. Without this map, read repair would write such records again to a WAL that is
+	// already behind.
+	awaitingSync map[vclock.Dot][]WriteCallback
+
+	_ run.CacheLinePad
+}
+
+func (t *Throttle) shardOf(rec *lsm.Record) *writeShard { return &t.shards[rec.Token%writeShards] }
+
+func (t *Throttle) shardOfBatch(batch []lsm.Record) *writeShard {
+	if len(batch) == 0 {
+		return &t.shards[0]
+	}
+	return t.shardOf(&batch[0])
+}
+
+// NoteWriteStart records that a client's batch is about to be written to the WAL.
+func (t *Throttle) NoteWriteStart(now time.Time, batch []lsm.Record) {
+	if !defences.Yield {
+		return
+	}
+	t.collectIfDue(now)
+	s := t.shardOfBatch(batch)
+	s.Lock()
+	if s.inFlight == 0 {
+		s.busySince = now
+	}
+	s.inFlight++
+	s.Unlock()
+	if time.Duration(t.writeDelay.Load()) > minDelayForTracking {
+		for i := range batch {
+			t.trackRecord(&batch[i])
+		}
+	}
+}
+
+// NoteWriteEnd records the result of a client's WAL write, and runs the callbacks that were waiting for its
+// records. The batch must begin with the same record as in NoteWriteStart.
+func (t *Throttle) NoteWriteEnd(began time.Time, batch []lsm.Record, err error) {
+	if !defences.Yield {
+		return
+	}
+	// Derive the current time from run.Since, which is cheaper than run.Now.
+	took := run.Since(began)
+	now := began.Add(took)
+	t.collectIfDue(now)
+	s := t.shardOfBatch(batch)
+	s.Lock()
+	s.inFlight--
+	if err == nil {
+		s.lastServedAt = now
+		s.served++
+		s.latency += took
+		for i := range batch {
+			s.bytes += int64(len(batch[i].Key) + len(batch[i].Value))
+		}
+	}
+	s.Unlock()
+	for i := 0; i < len(batch) && t.trackedRecords.Load() > 0; i++ {
+		for _, done := range t.untrackRecord(&batch[i]) {
+			done(batch[i].Newer, err)
+		}
+	}
+}
+
+// WriteDelay returns the recent WAL latency of client writes. If the WAL is stalled, it returns the time since a
+// write last finished.
+func (t *Throttle) WriteDelay() time.Duration {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.collectIfDueLocked(run.Now())
+	return time.Duration(t.writeDelay.Load())
+}
+
+func intervalNumber(now time.Time) int64 { return now.UnixNano() / int64(collectInterval) }
+
+// collectIfDue collects the shards' counts unless that has been done in the current interval. If t.mu is taken, it
+// leaves the work to another call. Otherwise all writers would queue for t.mu at the start of each interval.
+func (t *Throttle) collectIfDue(now time.Time) {
+	if intervalNumber(now) == t.collectedIn.Load() {
+		return
+	}
+	locked := t.mu.TryLock()
+	if locked {
+		t.collectIfDueLocked(now)
+		t.mu.Unlock()
+	}
+}
+
+// collectIfDueLocked is like collectIfDue, but t.mu must be held. It must precede each use of t.mu.state.
+func (t *Throttle) collectIfDueLocked(now time.Time) {
+	// A write that began just before the last collection still carries a time from the previous interval.
+	if behind := t.collectedIn.Load() - intervalNumber(now); behind < 0 || behind > 1 {
+		t.collectLocked(now)
+	}
+}
+
+// collectLocked moves the shards' counts into t.mu.state, and lets it adjust its rate.
+func (t *Throttle) collectLocked(now time.Time) {
+	var served, inFlight int
+	var latency time.Duration
+	var lastProgressAt time.Time
+	busySince := now
+	for i := range t.shards {
+		s := &t.shards[i]
+		s.Lock()
+		inFlight += s.inFlight
+		if s.inFlight > 0 {
+			busySince = run.Earlier(busySince, s.busySince)
+		}
+		if s.lastServedAt.After(lastProgressAt) {
+			lastProgressAt = s.lastServedAt
+		}
+		served += s.served
+		latency += s.latency
+		t.mu.state.Wrote(s.bytes)
+		t.mu.written += s.bytes
+		s.served = 0
+		s.latency = 0
+		s.bytes = 0
+		s.Unlock()
+	}
+	// The idle time before the oldest running write is not part of a stall.
+	if busySince.After(lastProgressAt) {
+		lastProgressAt = busySince
+	}
+	t.mu.state.Observe(served, latency, inFlight, lastProgressAt)
+	t.writeDelay.Store(int64(t.mu.state.Delay(now)))
+	t.collectedIn.Store(intervalNumber(now))
+}
+
+// trackRecord remembers that rec awaits its sync, unless it is causal.
+func (t *Throttle) trackRecord(rec *lsm.Record) {
+	if rec.Kind == lsm.Causal {
+		return
+	}
+	s := t.shardOf(rec)
+	s.Lock()
+	defer s.Unlock()
+	if s.awaitingSync == nil {
+		s.awaitingSync = map[vclock.Dot][]WriteCallback{}
+	}
+	if _, tracked := s.awaitingSync[rec.Max]; !tracked {
+		s.awaitingSync[rec.Max] = nil
+		t.trackedRecords.Add(1)
+	}
+}
+
+// untrackRecord forgets rec, and returns the callbacks that wait for its result.
+func (t *Throttle) untrackRecord(rec *lsm.Record) []WriteCallback {
+	s := t.shardOf(rec)
+	s.Lock()
+	defer s.Unlock()
+	waiting, tracked := s.awaitingSync[rec.Max]
+	if tracked {
+		delete(s.awaitingSync, rec.Max)
+		t.trackedRecords.Add(-1)
+	}
+	return waiting
+}
+
+// A WriteCallback receives the result of writing a record. newer is the ID of a stored write that supersedes the
+// record, or zero.
+type WriteCallback func(newer vclock.Dot, err error)
+
+// SubscribeToPendingWrite reports whether rec is known to be waiting for a WAL sync already. If so, done will be
+// called with the result of that write.
+func (t *Throttle) SubscribeToPendingWrite(rec *lsm.Record, done WriteCallback) bool {
+	s := t.shardOf(rec)
+	s.Lock()
+	defer s.Unlock()
+	waiting, ok := s.awaitingSync[rec.Max]
+	// Exclude causal records, which are not tracked, and Paxos writes. The ID of a Paxos write is its ballot, and
+	// writes to two different keys may use the same ballot.
+	ok = ok && rec.Kind != lsm.Causal && !rec.Max.Strong()
+	if ok {
+		s.awaitingSync[rec.Max] = append(waiting, done)
+	}
+	return ok
+}

@@ -1,0 +1,57 @@
+package throttle
+
+import (
+	"slices"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"example.com/kvstore/internal/base/run"
+	"example.com/kvstore/lsm"
+	"example.com/kvstore/replica"
+)
+
+// The sharded counts lead to the same delay and rate as a replica.Throttle that hears of each write at once.
+func TestShardsMatchOneThrottle(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		type write struct {
+			began time.Time
+			batch []lsm.Record
+		}
+		var th Throttle
+		th.Init(nil)
+		want := replica.NewThrottle(backgroundRate, backgroundBurst)
+		r := run.NewRand(1, "", 0)
+		var running []write
+		for range 5000 {
+			pause := time.Millisecond << r.IntN(4)
+			if r.IntN(100) == 0 {
+				pause *= 500
+			}
+			time.Sleep(pause)
+			now := time.Now()
+			switch step := r.IntN(10); {
+			case step == 0:
+				require.Equal(t, want.Delay(now), th.WriteDelay())
+				load := th.currentLoad()
+				require.Equal(t, want.Rate(now), load.SpareLogRate)
+				require.Equal(t, want.Busy(now), load.HasActiveCallers)
+			case step < 4:
+				w := write{now, []lsm.Record{{Token: r.Uint64(), Value: make([]byte, r.IntN(20_000))}}}
+				running = append(running, w)
+				th.NoteWriteStart(now, w.batch)
+				want.Began(now)
+			case len(running) > 0:
+				i := r.IntN(len(running))
+				w := running[i]
+				running = slices.Delete(running, i, i+1)
+				th.NoteWriteEnd(w.began, w.batch, nil)
+				want.Served(now, now.Sub(w.began))
+				want.Wrote(int64(len(w.batch[0].Value)))
+			}
+			require.LessOrEqual(t, int(th.trackedRecords.Load()), len(running))
+		}
+	})
+}
