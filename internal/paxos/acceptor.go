@@ -53,6 +53,8 @@ type Acceptor struct {
 	shards                       [1 << shardBits]struct {
 		sync.Mutex
 		entries map[uint64]*promiseEntry // by token
+		// awaited includes every entry for whose lease a prepare or a write is waiting.
+		awaited map[*promiseEntry]struct{}
 	}
 	size            atomic.Int64  // number of per-key promises plus queued prepares
 	waiters         atomic.Int64  // prepares and writes that wait for the end of a lease
@@ -83,6 +85,8 @@ type promiseEntry struct {
 	// readPending is set from the moment a ballot is promised until the owner has read the record to send with that
 	// promise.
 	readPending bool
+	// storedBallot is the highest ballot whose record for this key is known to be readable here. It needs no lock.
+	storedBallot atomic.Uint64
 
 	leasedUntil time.Time     // zero if the key is not leased
 	waiting     []*Prepare    // sorted by ballot; empty unless the key is leased
@@ -159,7 +163,7 @@ func (a *Acceptor) Prepare(now time.Time, p *Prepare) {
 		i, _ := slices.BinarySearchFunc(e.waiting, p, compareBallots)
 		e.waiting = slices.Insert(e.waiting, i, p)
 		a.size.Add(1)
-		a.waiters.Add(1)
+		a.addWaiterLocked(p.Token, e)
 		if !now.Before(e.leasedUntil) {
 			decisions = a.endLeaseLocked(now, e)
 		}
@@ -168,6 +172,16 @@ func (a *Acceptor) Prepare(now time.Time, p *Prepare) {
 	}
 	mu.Unlock()
 	deliverDecisions(decisions)
+}
+
+// addWaiterLocked records that a prepare or a write has begun to wait for the end of e's lease.
+func (a *Acceptor) addWaiterLocked(token uint64, e *promiseEntry) {
+	s := &a.shards[token>>(64-shardBits)]
+	if s.awaited == nil {
+		s.awaited = map[*promiseEntry]struct{}{}
+	}
+	s.awaited[e] = struct{}{}
+	a.waiters.Add(1)
 }
 
 func compareBallots(p, q *Prepare) int { return Dot(p.Ballot).Compare(Dot(q.Ballot)) }
@@ -232,7 +246,7 @@ func (a *Acceptor) NoteRecordSentToProposer(p *Prepare, r *replica.Record, horiz
 	defer mu.Unlock()
 	e := first.find(p.Key)
 	earlierObsolete := isPromiseObsolete(p.prevBallot, r, horizon)
-	earlierShown := e.allProposersHaveSeen(r, horizon)
+	earlierShown := !earlierObsolete && e.allProposersHaveSeen(r, horizon)
 	// Update the entry only if p still holds the promise. While the record was being read from disk, p may have
 	// been withdrawn and the same ballot promised to another proposer. That proposer never received this record,
 	// and must not be noted as having seen it (TestLateReadOfAReleasedPrepare).
@@ -437,7 +451,7 @@ func (a *Acceptor) LeaseEndSignal(token uint64, key []byte, now func() time.Time
 	}
 	if e.leaseEnded == nil {
 		e.leaseEnded = make(chan struct{})
-		a.waiters.Add(1)
+		a.addWaiterLocked(token, e)
 	}
 	return e.leaseEnded
 }
@@ -539,13 +553,27 @@ func (a *Acceptor) forEachEntry(visit func(token uint64, e *promiseEntry)) {
 	}
 }
 
-// EndExpiredLeases ends all expired leases, such as those of crashed proposers.
+// EndExpiredLeases ends the expired leases that somebody is waiting for, such as those of crashed proposers. The
+// others delay nobody, because a new prepare or write checks the lease's time itself.
 func (a *Acceptor) EndExpiredLeases(now time.Time) {
-	a.EndLeasesEarly(now, func(uint64) bool { return false })
+	var decisions []prepareDecision
+	for i := range a.shards {
+		s := &a.shards[i]
+		s.Lock()
+		for e := range s.awaited {
+			if len(e.waiting) == 0 && e.leaseEnded == nil {
+				delete(s.awaited, e)
+			} else if !now.Before(e.leasedUntil) {
+				decisions = append(decisions, a.endLeaseLocked(now, e)...)
+			}
+		}
+		s.Unlock()
+	}
+	deliverDecisionsInOrder(decisions)
 }
 
-// EndLeasesEarly is like EndExpiredLeases, but also ends the leases of tokens for which endsEarly returns true. The
-// promises remain.
+// EndLeasesEarly ends all expired leases, and the leases of tokens for which endsEarly returns true. The promises
+// remain.
 func (a *Acceptor) EndLeasesEarly(now time.Time, endsEarly func(token uint64) bool) {
 	var decisions []prepareDecision
 	a.forEachEntry(func(token uint64, e *promiseEntry) {
@@ -556,7 +584,11 @@ func (a *Acceptor) EndLeasesEarly(now time.Time, endsEarly func(token uint64) bo
 			decisions = append(decisions, a.endLeaseLocked(now, e)...)
 		}
 	})
-	// A deterministic order keeps simulations reproducible.
+	deliverDecisionsInOrder(decisions)
+}
+
+// deliverDecisionsInOrder sorts decisions before it delivers them, which keeps simulations reproducible.
+func deliverDecisionsInOrder(decisions []prepareDecision) {
 	slices.SortStableFunc(decisions, func(x, y prepareDecision) int {
 		return cmp.Or(cmp.Compare(x.Token, y.Token), cmp.Compare(x.Ballot, y.Ballot))
 	})
@@ -569,12 +601,44 @@ type Promise struct {
 	Token, Ballot uint64
 }
 
-// Promises returns all per-key promises, sorted by token.
-func (a *Acceptor) Promises() []Promise {
-	all := make([]Promise, 0, a.Size())
-	a.forEachEntry(func(token uint64, e *promiseEntry) { all = append(all, Promise{e.key, token, e.ballot}) })
-	slices.SortFunc(all, func(p, q Promise) int { return cmp.Compare(p.Token, q.Token) })
-	return all
+// Promises returns all per-key promises. The fulfilled promises are obsolete, because their ballots' records have
+// been stored. Only the key's record can tell that for the others, which are sorted by token.
+func (a *Acceptor) Promises() (fulfilled, others []Promise) {
+	fulfilled = make([]Promise, 0, a.Size())
+	a.forEachEntry(func(token uint64, e *promiseEntry) {
+		if p := (Promise{e.key, token, e.ballot}); e.ballot != 0 && e.ballot == e.storedBallot.Load() {
+			fulfilled = append(fulfilled, p)
+		} else {
+			others = append(others, p)
+		}
+	})
+	slices.SortFunc(others, func(p, q Promise) int { return cmp.Compare(p.Token, q.Token) })
+	return fulfilled, others
+}
+
+// A PromiseRef refers to the promise of one key, for a caller that cannot keep the key itself. A token would not do,
+// because keys can share it. The zero value refers to no promise.
+type PromiseRef struct{ entry *promiseEntry }
+
+// FindPromise returns a reference to the promise of key, if there is one.
+func (a *Acceptor) FindPromise(token uint64, key []byte) PromiseRef {
+	if a.ranges[rangeIndex(token)].entries.Load() == 0 {
+		return PromiseRef{}
+	}
+	e, mu := a.lockShard(token)
+	for e != nil && e.key != string(key) {
+		e = e.next
+	}
+	mu.Unlock()
+	return PromiseRef{e}
+}
+
+// NoteStored records that the key's record of the given ballot has become readable. It has no effect if the promise
+// has been forgotten in the meantime.
+func (r PromiseRef) NoteStored(ballot uint64) {
+	if r.entry != nil {
+		storeMax(&r.entry.storedBallot, ballot)
+	}
 }
 
 // AnsweredPromises returns the promises above aboveBallot for which a reply to the prepare may already have been
@@ -619,7 +683,8 @@ func (a *Acceptor) ForgetPromises(now time.Time, promises []Promise) {
 }
 
 func (a *Acceptor) removeEntryLocked(first *promiseEntry, token uint64, e *promiseEntry) {
-	entries := a.shards[token>>(64-shardBits)].entries
+	s := &a.shards[token>>(64-shardBits)]
+	delete(s.awaited, e)
 	switch {
 	case first != e:
 		for first.next != e {
@@ -627,9 +692,9 @@ func (a *Acceptor) removeEntryLocked(first *promiseEntry, token uint64, e *promi
 		}
 		first.next = e.next
 	case e.next != nil:
-		entries[token] = e.next
+		s.entries[token] = e.next
 	default:
-		delete(entries, token)
+		delete(s.entries, token)
 	}
 	a.ranges[rangeIndex(token)].entries.Add(-1)
 	a.size.Add(-1)

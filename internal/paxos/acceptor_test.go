@@ -51,7 +51,7 @@ func TestReleaseGoesBackToTheEarlierPromise(t *testing.T) {
 	var a Acceptor
 	var promised []uint64
 	ask(&a, &promised, key, 10)
-	a.EndExpiredLeases(now.Add(time.Second))
+	a.EndLeasesEarly(now, func(uint64) bool { return true })
 	p := ask(&a, &promised, key, 20)
 	a.ReleasePrepare(now, &Prepare{Key: key, Token: token, Ballot: 20, ID: 1}) // of another proposer, who was refused
 	require.Equal(t, uint64(20), a.Vote(token, Dot(5), clock))
@@ -66,7 +66,8 @@ func TestKeysOfOneTokenAreForgottenSingly(t *testing.T) {
 		for i, key := range []string{"a", "b", "c"} {
 			ask(&a, &promised, key, uint64(30-10*i))
 		}
-		all, mark := a.Promises(), a.PromiseSweepCount()
+		_, all := a.Promises()
+		mark := a.PromiseSweepCount()
 		a.ForgetPromises(now, all[forgotten:forgotten+1])
 		require.Equal(t, 2, a.Size())
 		for i, p := range all {
@@ -109,4 +110,45 @@ func TestLateReadOfAReleasedPrepare(t *testing.T) {
 	a.NoteRecordSentToProposer(released, &put, 0)
 	require.True(t, a.DoubtsAboutRecord(a.PromiseSweepCount(), token, []byte(key), &put, 0, clock).Contested)
 	require.False(t, a.DoubtsAboutRecord(a.PromiseSweepCount(), token, []byte(key), &old, 0, clock).Contested)
+}
+
+func TestOnlyItsOwnRecordFulfilsAPromise(t *testing.T) {
+	var a Acceptor
+	fulfilled := func() []Promise {
+		promises, _ := a.Promises()
+		return promises
+	}
+	ask(&a, new([]uint64), "a", 20)
+	ask(&a, new([]uint64), "b", 20)
+	a.FindPromise(token, []byte("same token")).NoteStored(20)
+	ref := a.FindPromise(token, []byte("a"))
+	ref.NoteStored(10)
+	require.Empty(t, fulfilled())
+
+	ref.NoteStored(20)
+	require.Zero(t, a.Vote(token, Dot(20), clock))
+	swept := fulfilled()
+	require.Equal(t, []Promise{{"a", token, 20}}, swept)
+
+	ask(&a, new([]uint64), "a", 30)
+	require.Empty(t, fulfilled())
+	a.ForgetPromises(now, swept)
+	require.Equal(t, uint64(30), a.Vote(token, Dot(25), clock), "the newer promise outlasts the sweep")
+}
+
+func TestExpiredLeaseWakesAWaitingWrite(t *testing.T) {
+	var a Acceptor
+	ask(&a, new([]uint64), key, 10)
+	ended := a.LeaseEndSignal(token, []byte(key), clock)
+	a.EndExpiredLeases(now)
+	require.True(t, a.HasWaiters())
+	a.EndExpiredLeases(now.Add(time.Second))
+	require.False(t, a.HasWaiters())
+	<-ended
+
+	_, promises := a.Promises()
+	a.ForgetPromises(now, promises)
+	for i := range a.shards {
+		require.Empty(t, a.shards[i].awaited)
+	}
 }

@@ -138,7 +138,9 @@ func (v *recentVotes) has(token uint64, writeID vclock.Dot) bool {
 // PrefetchVote loads the cache line that VoteOrReject will need for d. It helps if that call follows within
 // microseconds.
 func (a *Acceptor) PrefetchVote(token uint64, d vclock.Dot) {
-	prefetch.ForWrite(a.votes.slot(hashWrite(token, d)))
+	if !d.Strong() {
+		prefetch.ForWrite(a.votes.slot(hashWrite(token, d)))
+	}
 }
 
 // hasVoted reports whether the owner remembers voting for the last-writer-wins write d. Receiving d by repair
@@ -214,7 +216,10 @@ func (a *Acceptor) VoteOrReject(token uint64, d, newer vclock.Dot, now func() ti
 		if invariants.Enabled {
 			assertVoteBreaksNoPromise(d, promisesBeforeVote)
 		}
-		a.votes.add(token, d)
+		// A vote for a Paxos write is never repeated, so it need not be remembered.
+		if !d.Strong() {
+			a.votes.add(token, d)
+		}
 		return vclock.Dot{}
 	}
 	if forgotten := a.ranges[rangeIndex(token)].maxForgotten.Load(); forgotten > d.Stamp {

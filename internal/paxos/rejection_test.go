@@ -1,6 +1,7 @@
 package paxos
 
 import (
+	"slices"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -22,7 +23,7 @@ func TestObjection(t *testing.T) {
 		"a later plain write":              {func(*Acceptor) {}, later, later},
 		"a promise":                        {promise, vclock.Dot{}, Dot(ballotOf(2) + uint64(WasVisible))},
 		"a promise, then a plain write":    {promise, later, Dot(above)},
-		"a promise that has been swept":    {func(a *Acceptor) { promise(a); a.ForgetPromises(now, a.Promises()) }, later, Dot(above)},
+		"a promise that has been swept":    {func(a *Acceptor) { promise(a); a.ForgetPromises(now, slices.Concat(a.Promises())) }, later, Dot(above)},
 		"a strong write began with it":     {func(a *Acceptor) { a.NoteParentWrite(token, ParentWriteOf(&builtOn)) }, later, Dot(above + uint64(WasVisible))},
 		"the owner has crashed since":      {func(a *Acceptor) { a.RaiseRangePromise(token, token, ballotOf(2)+1) }, later, Dot(above + uint64(VisibilityUnknown))},
 		"the owner has restarted since":    {func(a *Acceptor) { a.NoteRestart(write.Stamp) }, later, Dot(above + uint64(VisibilityUnknown))},

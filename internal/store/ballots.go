@@ -257,11 +257,10 @@ func (b *Ballots) SweepPromises() { b.sweepPromises(b.sweeps.Add(1)%fullSweepEve
 // the key from disk to check it.
 func (b *Ballots) sweepPromises(thorough bool) {
 	s := b.store
-	promises := b.Promises()
-	crowded := len(promises) > paxos.MaxPromises/2 || worst.Blankets
+	obsolete, promises := b.Promises()
+	crowded := len(obsolete)+len(promises) > paxos.MaxPromises/2 || worst.Blankets
 	abandoned := s.Clock.StampFromNow(-s.life.MaxRequest)
 	young := s.Clock.StampFromNow(-youngPromiseAge)
-	obsolete := promises[:0]
 	var key []byte
 	for i, p := range promises {
 		if i%lsm.PrefetchTokens == 0 {

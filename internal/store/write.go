@@ -78,17 +78,20 @@ type Write struct {
 // An acceptedRecord holds the facts about a record that are needed once its WAL write completes. They are extracted
 // in advance, because the caller may have reused the record's memory by then.
 type acceptedRecord struct {
-	index              int        // index in Write.Records
-	needsRetryTracking bool       // whether to remember if this write became the key's newest version
-	parent             vclock.Dot // for a Paxos write, the ID of the last-writer-wins write that it was computed from
-	paxosSibling       vclock.Dot // if a causal record includes a version written by Paxos, that version's ID
+	index              int              // index in Write.Records
+	needsRetryTracking bool             // whether to remember if this write became the key's newest version
+	parent             vclock.Dot       // for a Paxos write, the ID of the last-writer-wins write that it was computed from
+	paxosSibling       vclock.Dot       // if a causal record includes a version written by Paxos, that version's ID
+	promise            paxos.PromiseRef // for a Paxos write, the promise of its key
 }
 
 // addToBatch adds rec, the engine form of w.Records[i], to the batch.
-func (w *Write) addToBatch(i int, rec lsm.Record, needsRetryTracking bool) {
+func (s *Store) addToBatch(w *Write, i int, rec *lsm.Record) {
+	needsRetryTracking := s.needsRetryTracking(w, rec)
 	n := acceptedRecord{index: i, needsRetryTracking: needsRetryTracking}
 	if needsRetryTracking && rec.Max.Strong() {
 		n.parent = paxos.ParentWriteOf(&w.Records[i].Record)
+		n.promise = s.Ballots.FindPromise(rec.Token, rec.Key)
 	}
 	if rec.Kind == lsm.Causal && !rec.Max.Strong() {
 		n.paxosSibling = paxos.ProposedSiblingDot(&w.Records[i].Record)
@@ -96,7 +99,7 @@ func (w *Write) addToBatch(i int, rec lsm.Record, needsRetryTracking bool) {
 	// The engine's fast check for a newer version of the key has false positives, so ask for an exact lookup. A
 	// coordinator that was wrongly told "superseded" could retry the write and apply it twice.
 	rec.Exact = needsRetryTracking && defences.ExactNewer
-	w.batch = append(w.batch, rec)
+	w.batch = append(w.batch, *rec)
 	w.accepted = append(w.accepted, n)
 }
 
@@ -161,7 +164,7 @@ func (s *Store) ApplyWrite(w *Write) WriteResult {
 			if invariants.Enabled {
 				s.assertDotIsUnique(w, &rec)
 			}
-			w.addToBatch(i, rec, s.needsRetryTracking(w, &rec))
+			s.addToBatch(w, i, &rec)
 			w.checksums.addRecord(place, &w.Records[i], &rec)
 		case j == replica.Reread && w.CanReread && len(w.Records) == 1:
 			return Reread
@@ -468,6 +471,7 @@ func (w *Write) finish(err error) {
 		isNewest := rec.Newer.IsZero()
 		if isNewest {
 			w.store.Ballots.NoteParentWrite(rec.Token, n.parent)
+			n.promise.NoteStored(rec.Max.Stamp)
 		}
 		if client && w.Source == replica.Fresh {
 			a.Dot = w.store.Ballots.acceptOrRejectWrite(rec)

@@ -107,7 +107,7 @@ func TestSimChangeOutlastsALostBallot(t *testing.T) {
 			require.NoError(t, db(c, 0).Set("set").Add(ctx, "x"))
 		}, 22*time.Millisecond, func() {
 			for _, node := range []int{1, 2} {
-				probe.Store(db(c, node)).Ballots.EndExpiredLeases(time.Now().Add(paxos.MaxLease))
+				probe.Store(db(c, node)).Ballots.EndLeasesEarly(time.Now(), func(uint64) bool { return true })
 			}
 			lost = promise(t, c, "set", 1, 2)
 		})
