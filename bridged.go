@@ -105,5 +105,5 @@ func (b bridgedDB) ReadBase(ctx context.Context, key string, level Consistency) 
 }
 
 func (b bridgedDB) Mutate(ctx context.Context, key string, m crdt.Mutation, level Consistency) (Item, error) {
-	return b.db.mutateAndGet(ctx, coord.Write{Key: key, Mutation: &m, StrictType: true}, level)
+	return b.db.mutateAndGet(ctx, &coord.Write{Key: key, Mutation: &m, StrictType: true}, level)
 }

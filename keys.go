@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"example.com/kvstore/internal/base/errs"
+	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/coord"
 	"example.com/kvstore/internal/strong"
 	"example.com/kvstore/internal/wording"
@@ -109,6 +110,7 @@ func (db *DB) write(ctx context.Context, call callKind, w *coord.Write) (Version
 	}
 	defer db.life.Calls.Leave()
 	if w.Level == coord.Strong {
+		run.GrowStack()
 		if err := db.enableStrongCalls(ctx); err != nil {
 			return Version{}, err
 		}
@@ -301,7 +303,11 @@ var _ Toucher = (*DB)(nil)
 // [Strong]. It returns ErrNotFound if the key is deleted or has expired, and ErrConflict if the key has siblings.
 // Siblings that are counters, sets or maps are merged instead, and the result has a new version.
 func (db *DB) Touch(ctx context.Context, key string, ttl time.Duration) error {
-	w := coord.Write{Op: coord.OpUpdate, Key: key, Options: coord.Options{Touch: true}}
+	run.GrowStack()
+	var w coord.Write // A composite literal would double the size of the stack frame.
+	w.Op = coord.OpUpdate
+	w.Key = key
+	w.Touch = true
 	if err := applyOptions(&w, []PutOption{TTL(ttl)}); err != nil {
 		return err
 	}

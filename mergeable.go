@@ -8,6 +8,7 @@ import (
 
 	"example.com/kvstore/crdt"
 	"example.com/kvstore/internal/base/errs"
+	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/coord"
 	"example.com/kvstore/internal/coord/siblings"
 	"example.com/kvstore/internal/wire"
@@ -73,17 +74,19 @@ var (
 // element of a set or the last field of a map deletes the key and its expiry. Removing from an absent key does not
 // create it.
 func (db *DB) Mutate(ctx context.Context, key string, m crdt.Mutation, level Consistency) error {
-	_, err := db.mutate(ctx, coord.Write{Key: key, Mutation: &m}, level)
+	run.GrowStack()
+	_, err := db.mutate(ctx, &coord.Write{Key: key, Mutation: &m}, level)
 	return err
 }
 
 // MutateAndGet is like [DB.Mutate], but also returns the value immediately after the change. If a removal leaves
 // the key without a value, it returns an empty set or map.
 func (db *DB) MutateAndGet(ctx context.Context, key string, m crdt.Mutation, level Consistency) (Item, error) {
-	return db.mutateAndGet(ctx, coord.Write{Key: key, Mutation: &m, StrictType: coord.IsForRedis(ctx)}, level)
+	run.GrowStack()
+	return db.mutateAndGet(ctx, &coord.Write{Key: key, Mutation: &m, StrictType: coord.IsForRedis(ctx)}, level)
 }
 
-func (db *DB) mutateAndGet(ctx context.Context, w coord.Write, level Consistency) (Item, error) {
+func (db *DB) mutateAndGet(ctx context.Context, w *coord.Write, level Consistency) (Item, error) {
 	w.ReturnsValue = true
 	written, err := db.mutate(ctx, w, level)
 	if err != nil {
@@ -102,7 +105,7 @@ func (db *DB) mutateAndGet(ctx context.Context, w coord.Write, level Consistency
 	return it, err
 }
 
-func (db *DB) mutate(ctx context.Context, w coord.Write, level Consistency) (written replica.Record, err error) {
+func (db *DB) mutate(ctx context.Context, w *coord.Write, level Consistency) (written replica.Record, err error) {
 	m := w.Mutation
 	if err := db.checkKey(w.Key); err != nil {
 		return written, err
@@ -172,6 +175,7 @@ func (RequestID) counterOption() {}
 // an Add, plus each remembered ID and 11 bytes for it. A node that restarts gets a new entry. A later Add absorbs the
 // old entry once all owners are known to have it, which takes about half a minute if all are up.
 func (c Counter) Add(ctx context.Context, delta int64, opts ...CounterOption) error {
+	c.at.growStackIfEmbedded()
 	return applyMutation(ctx, c.at, crdt.Mutation{Delta: delta}, opts)
 }
 
@@ -265,6 +269,7 @@ func (s Set) Remove(ctx context.Context, element string, opts ...ChangeOption) e
 // Each Update reads and rewrites the whole set, so spread a large set over several keys. Removed elements take no
 // space. Each node that recently coordinated an Update adds about 16 bytes.
 func (s Set) Update(ctx context.Context, add, remove []string, opts ...ChangeOption) error {
+	s.at.growStackIfEmbedded()
 	return applyMutation(ctx, s.at, crdt.Mutation{Add: add, Drop: remove}, opts)
 }
 
@@ -391,6 +396,14 @@ type crdtLocation struct {
 func (p crdtLocation) withField(name string, k crdt.Kind) crdtLocation {
 	p.field = crdt.Field{Name: name, Kind: k}
 	return p
+}
+
+// growStackIfEmbedded grows a new goroutine's stack for a mutation. By the time DB.Mutate does so, the stack has
+// already been copied once.
+func (p *crdtLocation) growStackIfEmbedded() {
+	if _, embedded := p.mutator.(*DB); embedded {
+		run.GrowStack()
+	}
 }
 
 // applyMutation applies m, with the given options, to the value at p.

@@ -13,6 +13,7 @@ import (
 	"example.com/kvstore/internal/coord"
 	"example.com/kvstore/internal/coord/session"
 	"example.com/kvstore/internal/wire"
+	"example.com/kvstore/ring"
 	"example.com/kvstore/transport"
 )
 
@@ -48,6 +49,7 @@ func decodeReplyOrError(reply []byte, err error) (a replyOrError) {
 // A call is the pooled state of one in-flight request. In routes and sentAt, index 0 describes the original request
 // and index 1 its hedged copy, if any.
 type call struct {
+	slot *run.PoolSlot[call]
 	wake run.Signal
 	// wakeAt is when the slowCallSweeper should wake the goroutine that waits for this call, or 0 for never.
 	wakeAt  atomic.Int64
@@ -67,7 +69,7 @@ type call struct {
 	}
 }
 
-func newCall() *call { return &call{wake: run.NewSignal()} }
+func newCall(slot *run.PoolSlot[call]) *call { return &call{slot: slot, wake: run.NewSignal()} }
 
 // Complete receives a reply from the transport. The call keeps the first successful reply, or the last failure.
 func (k *call) Complete(tag uint64, reply []byte, err error) {
@@ -129,7 +131,7 @@ func (c *Client) recycleCall(k *call) {
 	if cap(k.message) > maxPooledBufferBytes {
 		k.message = nil
 	}
-	c.calls.Put(k)
+	k.slot.Release()
 }
 
 // sendAndReceive sends q over r and stores the reply in p. It returns the error in the reply, or the reason why no reply
@@ -166,7 +168,7 @@ func (t *task) roundTrip(r *route, q *wire.Request, p *wire.Reply) error {
 		return errs.Closed
 	}
 	defer t.client.life.Calls.Leave()
-	k := t.client.calls.Get()
+	k := t.client.calls.Get(ring.Token(t.key))
 	if k == nil {
 		return errTooManyCalls
 	}
@@ -290,9 +292,11 @@ func (s *slowCallSweeper) wake() {
 }
 
 func (c *Client) sweepSlowCalls() {
+	var calls []*call
 	for c.life.Pause(sweepInterval) {
 		now := int64(monotonicNow())
-		for _, k := range c.calls.All() {
+		calls = c.calls.AppendInUse(calls[:0])
+		for _, k := range calls {
 			if late := k.wakeAt.Load(); late != 0 && late <= now {
 				k.wake.Set()
 			}

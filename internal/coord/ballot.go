@@ -14,6 +14,7 @@ import (
 	"example.com/kvstore/internal/paxos"
 	"example.com/kvstore/internal/room"
 	"example.com/kvstore/replica"
+	"example.com/kvstore/ring"
 	"example.com/kvstore/vclock"
 )
 
@@ -59,7 +60,7 @@ func (c *Coordinator) runPaxosPrepare(ctx context.Context, b *ballot, f *Failure
 	if err := c.chooseAcceptors(ctx, b, f, deadline); err != nil {
 		return paxos.PrepareResult{}, err
 	}
-	call := c.reads.Get()
+	call := c.reads.Get(b.Token)
 	if call == nil {
 		return paxos.PrepareResult{}, f.ErrorWithCause(errTooManyReads)
 	}
@@ -113,7 +114,7 @@ func (c *Coordinator) mergeMinorityWrites(ctx context.Context, b *ballot, found 
 	if gap < hedgePrepareAfter || len(live) <= replica.Majority(len(b.targets)) {
 		return
 	}
-	call := c.reads.Get()
+	call := c.reads.Get(b.Token)
 	if call == nil {
 		return
 	}
@@ -200,7 +201,7 @@ func (c *Coordinator) releaseBallot(b *ballot) {
 // runPaxosAccept sends the record of a promised Paxos ballot, and returns nil if a majority votes for it. Otherwise it
 // returns errPreempted or the cause of the failure, and f.Unknown says whether an owner may have the record.
 func (c *Coordinator) runPaxosAccept(ctx context.Context, b *ballot, set vclock.Set, f *Failure, deadline time.Time) error {
-	call := c.writes.Get()
+	call := c.writes.Get(b.Token)
 	if call == nil {
 		c.releaseBallot(b)
 		return errTooManyWrites
@@ -235,7 +236,7 @@ func (c *Coordinator) replicateBeyondMajority(ctx context.Context, f *Failure, s
 // replicatePaxosResult sends a record that Paxos has chosen to the key's owners, and waits until the consistency level
 // f.Level is met.
 func (c *Coordinator) replicatePaxosResult(ctx context.Context, f *Failure, set vclock.Set, deadline time.Time) error {
-	call := c.writes.Get()
+	call := c.writes.Get(ring.Token(f.Key))
 	if call == nil {
 		return f.ErrorWithCause(errTooManyWrites)
 	}

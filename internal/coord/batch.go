@@ -32,7 +32,7 @@ const (
 //     Otherwise they wait for the next batch, where they learn whether their writes took effect.
 //
 // No call returns a result before step 3 succeeds, because the state that it saw might never be sent. Only the
-// goroutine that runs the current step may use the batch, apart from the fields that Coordinator.queues guards.
+// goroutine that runs the current step may use the batch, apart from the fields that the queueShard guards.
 type batch struct {
 	ballot
 	// A Paxos ballot number is a timestamp, normally the current time. usesLowestBallot is set if the batch writes
@@ -66,7 +66,7 @@ type batch struct {
 	// A batch is normally cancelled if one of its writers gives up before it is sent. uncancellable prevents that.
 	// It is set after an earlier batch was cancelled, so that a busy key still makes progress.
 	uncancellable bool
-	// cancelled forbids sending the batch, and sent records that it was sent. Coordinator.queues guards both.
+	// cancelled forbids sending the batch, and sent records that it was sent. The key's queueShard guards both.
 	cancelled, sent bool
 }
 
@@ -83,14 +83,14 @@ func (c *strongCall) runNextPaxosStep() error {
 	q := c.queue
 	b := q.batch
 	if b == nil {
-		return c.runPrepareOrAccept(&batch{})
+		return c.runPrepareOrAccept(q.newBatch())
 	}
-	c.coord.queues.Lock()
+	c.shard().Lock()
 	next := b.nextCallLocked()
 	if next != nil && next != c && next.runsFunction {
 		q.setActiveCallLocked(next)
 	}
-	c.coord.queues.Unlock()
+	c.shard().Unlock()
 	switch {
 	case next == nil:
 		return c.runPrepareOrAccept(b)
@@ -114,9 +114,9 @@ func (c *strongCall) computeWriteOfBlockedCall(b *batch) {
 	}
 	c.decideErr = c.addDecisionToBatch(b)
 	if c.decideErr != nil {
-		c.coord.queues.Lock()
+		c.shard().Lock()
 		c.queue.setActiveCallLocked(c)
-		c.coord.queues.Unlock()
+		c.shard().Unlock()
 	}
 }
 
@@ -167,9 +167,9 @@ func (p *paxosPhaseRunner) beginBatch(b *batch) error {
 	// effect. Entries older than receiptsFrom can be dropped, because their calls have certainly timed out.
 	receiptsFrom := p.coord.store.Clock.StampFromNow(-p.coord.life.MaxRequest - 2*p.coord.life.MaxClockOffset)
 	b.pending = paxos.NewPendingRecord(b.found, p.coord.store.Self.Actor, receiptsFrom)
-	p.coord.queues.Lock()
+	p.shard().Lock()
 	q.batch = b
-	p.coord.queues.Unlock()
+	p.shard().Unlock()
 	return nil
 }
 
@@ -181,8 +181,8 @@ func (p *paxosPhaseRunner) beginBatch(b *batch) error {
 //  2. While their answers are on their way, a put is acknowledged.
 //  3. The caller of that put begins an Update. In this batch it would be shown the old value.
 func (p *paxosPhaseRunner) appendBatchCalls(calls []*strongCall) []*strongCall {
-	p.coord.queues.Lock()
-	defer p.coord.queues.Unlock()
+	p.shard().Lock()
+	defer p.shard().Unlock()
 	p.queue.prioritizeSlowUpdatesLocked()
 	for _, c := range p.queue.calls {
 		first := p.queue.calls[0]

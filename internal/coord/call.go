@@ -91,9 +91,12 @@ func (s *watchdog) wake() {
 }
 
 func (c *Coordinator) runWatchdog() {
+	var writes []*writeCall
+	var reads []*readCall
 	for s := &c.watchdog; c.life.Pause(watchdogInterval); {
 		now := run.Now()
-		for _, w := range c.writes.All() {
+		writes = c.writes.AppendInUse(writes[:0])
+		for _, w := range writes {
 			w.mu.Lock()
 			if now.After(w.deadline) {
 				w.wakeLocked()
@@ -103,7 +106,8 @@ func (c *Coordinator) runWatchdog() {
 			}
 			w.mu.Unlock()
 		}
-		for _, r := range c.reads.All() {
+		reads = c.reads.AppendInUse(reads[:0])
+		for _, r := range reads {
 			r.checkTimeouts(now)
 		}
 		s.asleep.Store(true)

@@ -142,13 +142,13 @@ func (c *Coordinator) storeAndReplicateCausalWrite(ctx context.Context, v *clust
 	for attempt := 0; ; attempt++ {
 		// Take a writeCall from the bounded pool before writing locally, so that an overloaded node fails without
 		// storing anything.
-		call := c.writes.Get()
+		call := c.writes.Get(ring.Token(f.Key))
 		if call == nil {
 			return versionedResult{}, f.ErrorWithCause(errTooManyWrites)
 		}
 		step, err := c.applyCausalWriteLocally(ctx, v, &w, &f, deadline)
 		if err != nil {
-			c.writes.Put(call)
+			call.slot.Release()
 			_, isRefusal := err.(refusalError)
 			switch conflict, isConflict := err.(*Conflict); {
 			case isConflict:
@@ -237,11 +237,11 @@ func (c *Coordinator) replicate(
 	ctx context.Context, v *cluster.View, call *writeCall, q *replica.Request, f *Failure, deadline time.Time,
 ) (ownersHold replica.Record, err error) {
 	var targetBuf targetBuffer
-	for localContested := call.localContested; call != nil; call = c.writes.Get() {
+	for localContested := call.localContested; call != nil; call = c.writes.Get(ring.Token(f.Key)) {
 		targets, need, err := chooseTargets(v, v.Partition(q.Key), f, targetBuf[:0])
 		if err != nil {
 			call.localContested = false
-			c.writes.Put(call)
+			call.slot.Release()
 			return ownersHold, err
 		}
 		call.localContested = localContested

@@ -25,8 +25,8 @@ func (p *paxosPhaseRunner) proposeOrAbandonBatch(b *batch) error {
 		p.coord.releaseBallot(&b.ballot)
 	}
 
-	p.coord.queues.Lock()
-	defer p.coord.queues.Unlock()
+	p.shard().Lock()
+	defer p.shard().Unlock()
 	q.batch = nil
 	switch {
 	case step.NeedsNewBallot():
@@ -76,8 +76,8 @@ func (p *paxosPhaseRunner) chooseBatchStep(b *batch) (record vclock.Set, step pa
 	}
 	q := p.queue
 	found := b.found
-	p.coord.queues.Lock()
-	defer p.coord.queues.Unlock()
+	p.shard().Lock()
+	defer p.shard().Unlock()
 	step = b.summarizeLocked(q).NextStep()
 	q.adjustAfterBatch(b, step)
 	switch step {
@@ -100,10 +100,11 @@ func (p *paxosPhaseRunner) chooseBatchStep(b *batch) (record vclock.Set, step pa
 
 // summarizeLocked collects what package paxos needs to decide whether the batch is sent, retried or abandoned.
 func (b *batch) summarizeLocked(q *keyQueue) paxos.BatchFacts {
+	now := run.Now()
 	facts := paxos.BatchFacts{
 		HasWrites:            b.pending.HasWrite(),
 		IsLowBallot:          b.usesLowestBallot,
-		LeaseExpired:         run.Since(b.began) > b.Lease,
+		LeaseExpired:         now.Sub(b.began) > b.Lease,
 		CanSkipAccept:        !b.expire && b.replace == nil,
 		HasTimestampsForNoOp: b.found.HasEnoughTimestampsToRepropose(),
 		MustDeleteExpired:    b.expire,
@@ -115,7 +116,7 @@ func (b *batch) summarizeLocked(q *keyQueue) paxos.BatchFacts {
 		}
 		facts.CanSkipAccept = facts.CanSkipAccept && call.proposal.CanSkipAccept(&b.found, call.absenceIsFinal)
 		outcomeUnknown = outcomeUnknown || call.proposal.HasSentWrite()
-		if run.Since(call.deadline) > 0 {
+		if now.After(call.deadline) {
 			someLate = true
 		} else {
 			someAwait = true

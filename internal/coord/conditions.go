@@ -19,20 +19,28 @@ import (
 // deletion is the tombstone that a delete proposes through Paxos.
 var deletion = paxos.Value{Sibling: vclock.Sibling{Tombstone: true}}
 
+// A strongPut holds the state of a put, a delete or a Touch at the level Strong in one allocation.
+type strongPut struct {
+	call  strongCall
+	write Write
+}
+
 // putStrong performs a put, a delete or a Touch at the level Strong. If a condition does not hold the
 // error is a Conflict, or errs.NotFound for a Touch.
-func (c *Coordinator) putStrong(ctx context.Context, w Write) (vclock.Version, error) {
+func (c *Coordinator) putStrong(ctx context.Context, w *Write) (vclock.Version, error) {
 	deadline, err := c.life.Deadline(ctx)
 	if err != nil {
 		return vclock.Version{}, w.newFailure().ErrorWithCause(err)
 	}
-	if refusal := c.precheckCondition(ctx, &w); refusal != nil {
+	if refusal := c.precheckCondition(ctx, w); refusal != nil {
 		return vclock.Version{}, refusal
 	}
-	call := c.newStrongCall(ctx, w.Op, w.Key, w.Level, deadline)
+	put := &strongPut{write: *w}
+	call := &put.call
+	call.init(ctx, c, w.Op, w.Key, w.Level, deadline)
 	call.blind = !w.IfAbsent && !w.IfUnchanged
 	call.decide = func(f *paxos.PrepareResult, now time.Time) (callDecision, error) {
-		return decidePut(&w, f.Set, now), nil
+		return put.decide(f.Set, now), nil
 	}
 	out, err := call.run()
 	switch {
@@ -44,7 +52,7 @@ func (c *Coordinator) putStrong(ctx context.Context, w Write) (vclock.Version, e
 		noteReadInSession(ctx, w.Key, out.held)
 		return vclock.Version{}, out.answer
 	}
-	session.NoteRecord(ctx, w.Key, replica.FromSet(*out.wrote))
+	session.FromContext(ctx).NoteVersion(w.Key, vclock.Version{Past: out.wrote.History})
 	return paxos.VersionOf(*out.wrote), nil
 }
 
@@ -58,7 +66,7 @@ func noteReadInSession(ctx context.Context, key string, held vclock.Set) replica
 
 // conditionFailsLocally reports whether the condition of a put or a delete does not hold for this node's copy.
 func (c *Coordinator) conditionFailsLocally(w *Write) (refused bool) {
-	key := []byte(w.Key)
+	key := bytesOf(w.Key)
 	v := c.cluster.View()
 	if !w.IfAbsent && !w.IfUnchanged {
 		return false
@@ -71,6 +79,12 @@ func (c *Coordinator) conditionFailsLocally(w *Write) (refused bool) {
 		if w.IfUnchanged && own.Dot.Less(w.Seen.Max()) {
 			// The caller has seen a newer version than this node has, so the local copy says nothing about the
 			// condition.
+			return
+		}
+		unchanged := w.IfUnchanged && own.Dot == w.Seen.Max()
+		deleted := w.IfAbsent && paxos.VisibleRecord(own.Record).Tombstone
+		if !own.Causal && (unchanged || deleted) {
+			// The condition probably holds. The Paxos write checks it in any case.
 			return
 		}
 		set, err := own.Set()
@@ -171,12 +185,14 @@ func isCurrentVersion(v vclock.Version, set vclock.Set, alive []vclock.Sibling) 
 	return !unseen(newest) && !slices.ContainsFunc(alive, unseen) && set.Contains(v.Max())
 }
 
-func decidePut(w *Write, set vclock.Set, now time.Time) callDecision {
+func (p *strongPut) decide(set vclock.Set, now time.Time) callDecision {
+	w := &p.write
 	alive := siblings.LiveValues(set, now)
 	if err := checkCondition(w, set, alive); err != nil {
 		return answerWithoutWriting(set, now, err)
 	}
-	value := paxos.Value{Sibling: vclock.Sibling{Tombstone: w.Op == OpDelete, Value: w.Value, Deadline: w.ExpiryMillis(now)}}
+	value := &p.call.value
+	*value = paxos.Value{Sibling: vclock.Sibling{Tombstone: w.Op == OpDelete, Value: w.Value, Deadline: w.ExpiryMillis(now)}}
 	switch {
 	case w.Touch:
 		// Touch changes only the TTL, and keeps the value's version. A causal delete of that version then still
@@ -194,7 +210,7 @@ func decidePut(w *Write, set vclock.Set, now time.Time) callDecision {
 	case w.KeepTTL && len(alive) > 0:
 		value.Deadline = siblings.LatestExpiry(alive)
 	}
-	return callDecision{write: &value}
+	return callDecision{write: value}
 }
 
 // answerWithoutWriting returns a decision in which the call writes no value and returns callerErr to its caller. If the

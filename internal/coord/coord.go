@@ -71,7 +71,7 @@ type Coordinator struct {
 	//   - updating is held by an Update from its read until its write.
 	//   - applying is held by an owner from reading its copy until the new record is synced.
 	updating, applying keylock.Locks
-	queues             keyQueues
+	queues             [queueShards]queueShard
 	randomCounter      atomic.Uint64
 	precedence         keylock.UpdateRetryQueues
 }
@@ -79,7 +79,9 @@ type Coordinator struct {
 // New returns a Coordinator and registers its handler for forwarded calls.
 func New(life *run.Lifecycle, st *store.Store, cl *cluster.Cluster, ow *owner.Owner, hi *hints.Hints, cfg Config) *Coordinator {
 	c := &Coordinator{life: life, store: st, cluster: cl, owner: ow, hints: hi, cfg: cfg, forwarded: run.NewWorkers(MaxForwarded)}
-	c.queues.byKey = map[string]*keyQueue{}
+	for i := range c.queues {
+		c.queues[i].byKey = map[string]*keyQueue{}
+	}
 	c.writes = run.NewPool(MaxInFlight, c.newWriteCall)
 	c.reads = run.NewPool(MaxInFlight, c.newReadCall)
 	c.watchdog.alarm = run.NewSignal()

@@ -82,8 +82,7 @@ func (c *Coordinator) Get(ctx context.Context, key string, level Level, beforeWa
 }
 
 // growStackForRead grows a new goroutine's stack to the size that a read needs, while it has few frames to copy.
-// Callers pass false, so that the frame is reserved but never cleared. Unlike run.GrowStack, it is therefore cheap
-// enough for every call.
+// Callers pass false, so that the frame is reserved but never cleared. A read needs less than run.GrowStack gives.
 //
 //go:noinline
 func growStackForRead(useFrame bool) {
@@ -100,7 +99,7 @@ func (c *Coordinator) Read(ctx context.Context, key string, level Level) (Found,
 
 // GetFromOwner reads the key from the owner n alone, without read repair. On failure it returns that owner's error.
 func (c *Coordinator) GetFromOwner(ctx context.Context, v *cluster.View, n *cluster.Node, key string, deadline time.Time) (Found, error) {
-	call := c.reads.Get()
+	call := c.reads.Get(ring.Token(key))
 	f := Failure{Key: key}
 	if call == nil {
 		return Found{}, errTooManyReads
@@ -202,7 +201,7 @@ func (c *Coordinator) getFromOwners(ctx context.Context, r *readProgress, start 
 				return got, nil
 			}
 		}
-		call := c.reads.Get()
+		call := c.reads.Get(ring.Token(key))
 		if call == nil {
 			return Found{}, f.ErrorWithCause(errTooManyReads)
 		}

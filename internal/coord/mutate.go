@@ -24,12 +24,12 @@ import (
 )
 
 // Mutate changes the counter, set or map at a key. If w.ReturnsValue is set, it returns the record as the change
-// left it.
-func (c *Coordinator) Mutate(ctx context.Context, w Write) (result replica.Record, err error) {
+// left it. It may modify w.
+func (c *Coordinator) Mutate(ctx context.Context, w *Write) (result replica.Record, err error) {
 	c.Counts.Updates.Add(1)
 	deadline, err := c.life.Deadline(ctx)
 	if err == nil {
-		result, err = c.mutate(ctx, &w, deadline)
+		result, err = c.mutate(ctx, w, deadline)
 	} else {
 		err = w.newFailure().ErrorWithCause(err)
 	}
@@ -62,7 +62,7 @@ func (c *Coordinator) mutate(ctx context.Context, w *Write, deadline time.Time) 
 	case err != nil:
 		return result, err
 	case !proposes:
-		return c.MutateCausal(ctx, *w, w.priorRead)
+		return c.mutateCausal(ctx, w)
 	}
 	return c.mutateStrong(ctx, w, deadline)
 }
@@ -105,7 +105,8 @@ func (c *Coordinator) mutateStrong(ctx context.Context, w *Write, deadline time.
 		}
 		*memory = next.Value
 		next.Dot = vclock.Dot{}
-		return callDecision{write: &paxos.Value{Sibling: next, Causal: true}}, nil
+		call.value = paxos.Value{Sibling: next, Causal: true}
+		return callDecision{write: &call.value}, nil
 	}
 	out, err := call.run()
 	if err == nil && out.answer != nil {
@@ -129,10 +130,17 @@ func (c *Coordinator) mutateStrong(ctx context.Context, w *Write, deadline time.
 // that the caller has just read, and applies the mutation. Each owner's changes are thus sequential, as package
 // crdt requires. Concurrent results from different owners remain siblings until the next mutation merges them.
 func (c *Coordinator) MutateCausal(ctx context.Context, w Write, priorRead replica.Record) (replica.Record, error) {
+	w.priorRead = priorRead
+	return c.mutateCausal(ctx, &w)
+}
+
+// mutateCausal implements MutateCausal. It copies the Write itself, which keeps that copy out of the stack frames
+// of a mutation through Paxos.
+func (c *Coordinator) mutateCausal(ctx context.Context, original *Write) (replica.Record, error) {
+	w := *original
 	w.Op = OpUpdate
 	w.Causal = true
-	w.priorRead = priorRead
-	if set, err := priorRead.Set(); err == nil && w.StrictType && holdsEmptyPlainValue(set, c.cluster.AgreedTime()) {
+	if set, err := w.priorRead.Set(); err == nil && w.StrictType && holdsEmptyPlainValue(set, c.cluster.AgreedTime()) {
 		// With StrictType, an empty value is a type error instead of an absent key. Check that here, because the
 		// option is not forwarded to the owner that applies the mutation.
 		return replica.Record{}, errs.FromCRDT(w.Key, crdt.ErrMalformed)

@@ -30,9 +30,9 @@ type paxosPhaseRunner struct {
 // out.
 func (c *strongCall) runPrepareOrAccept(b *batch) error {
 	q := c.queue
-	c.coord.queues.Lock()
+	c.shard().Lock()
 	if len(q.calls) == 1 || !defences.SharedPhases {
-		c.coord.queues.Unlock()
+		c.shard().Unlock()
 		alone := paxosPhaseRunner{c.coord, q, c.ctx, c.deadline, &c.failure}
 		return alone.run(b)
 	}
@@ -46,7 +46,7 @@ func (c *strongCall) runPrepareOrAccept(b *batch) error {
 	}
 	q.active = nil
 	q.cancel = cancel
-	c.coord.queues.Unlock()
+	c.shard().Unlock()
 
 	c.coord.life.Go(func() {
 		defer cancel()
@@ -68,7 +68,7 @@ func (p *paxosPhaseRunner) run(b *batch) error {
 // has its own deadline.
 func (p *paxosPhaseRunner) wakeNextCall(b *batch, err error) {
 	q := p.queue
-	p.coord.queues.Lock()
+	p.shard().Lock()
 	q.cancel = nil
 	abandoned := q.batch
 	if len(q.calls) > 0 {
@@ -79,7 +79,7 @@ func (p *paxosPhaseRunner) wakeNextCall(b *batch, err error) {
 		}
 		q.setActiveCallLocked(first)
 	}
-	p.coord.queues.Unlock()
+	p.shard().Unlock()
 	if abandoned != nil {
 		p.coord.releaseBallot(&abandoned.ballot)
 	}

@@ -103,7 +103,7 @@ func (c *Coordinator) sendPlainWrite(
 	if err := c.assignTimestampOnce(ctx, w, chooseRetryClass(writeNeedsMajority(f, targets), need.Met(heard)), deadline); err != nil {
 		return out, f.ErrorWithCause(err)
 	}
-	call := c.writes.Get()
+	call := c.writes.Get(ring.Token(w.Key))
 	if call == nil {
 		return out, f.ErrorWithCause(errTooManyWrites)
 	}

@@ -11,6 +11,7 @@ import (
 	"example.com/kvstore/internal/base/invariants"
 	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/paxos"
+	"example.com/kvstore/ring"
 	"example.com/kvstore/vclock"
 )
 
@@ -44,10 +45,12 @@ type strongCall struct {
 	coord    *Coordinator
 	ctx      context.Context
 	deadline time.Time
+	token    uint64 // the hash of the key
 
 	// decide chooses what the call writes, given the key's record and the current time. It runs again for each
 	// ballot until a write has taken effect. An error ends the call at once, with an unknown outcome if a write was
-	// already sent. decide must not return errPossiblyPurged, which is reserved for restarting the call.
+	// already sent. decide must not return errPossiblyPurged, which is reserved for restarting the call. It
+	// may keep the values in f, but not the pointer, because that memory is reused.
 	decide func(f *paxos.PrepareResult, now time.Time) (callDecision, error)
 	// onAlreadyApplied, if not nil, runs instead of decide when a retry finds that the call's earlier write took
 	// effect.
@@ -82,14 +85,14 @@ type strongCall struct {
 	closed bool
 
 	// turn wakes the waiting call when it is complete, or when it must take over running Paxos for its queue. The
-	// signal is created on the first wait, with the Coordinator.queues lock held.
+	// signal is created on the first wait, with the queueShard's lock held.
 	turn run.Signal
 	// leaveMu is held while another goroutine computes this call's write. It keeps the call from returning while
-	// its caller's buffers are in use. It is acquired before the Coordinator.queues lock.
+	// its caller's buffers are in use. It is acquired before the queueShard's lock.
 	leaveMu sync.Mutex
 
 	// While the call waits in its queue, the goroutine that runs Paxos for the queue may change the remaining
-	// fields, holding leaveMu or the Coordinator.queues lock. At all other times only the call's own goroutine uses
+	// fields, holding leaveMu or the queueShard's lock. At all other times only the call's own goroutine uses
 	// them.
 
 	failure   Failure
@@ -99,13 +102,17 @@ type strongCall struct {
 	decideErr error     // the error from computing this call's write on another goroutine
 	decidedIn *batch    // the last batch in which the call chose what to write
 	out       callOutcome
+	// reusableQueue is a queue that the call has left, and that no other call ever joined.
+	reusableQueue *keyQueue
 	// writeMayResurface means that an earlier attempt sent a write that may survive on a minority of the owners.
 	// The latest Paxos prepare did not find it, but a later one still could, and would then commit it.
 	writeMayResurface bool
 	ended             bool // the call is complete, and the out field holds its result
-	proposal          paxos.Proposal
-	written           []sentWrite
-	oneWrite          [1]sentWrite // backs the written slice, so that the first attempt needs no allocation for it
+	// value backs the write of a decision, which is used before the call decides again.
+	value    paxos.Value
+	proposal paxos.Proposal
+	written  []sentWrite
+	oneWrite [1]sentWrite // backs the written slice, so that the first attempt needs no allocation for it
 }
 
 // A sentWrite is a call's write and the Paxos ballot under which it was sent.
@@ -130,8 +137,20 @@ type callOutcome struct {
 }
 
 func (c *Coordinator) newStrongCall(ctx context.Context, op, key string, level Level, deadline time.Time) *strongCall {
-	return &strongCall{coord: c, ctx: ctx, deadline: deadline, lease: initialLease,
-		failure: Failure{Op: op, Key: key, Level: level}, proposal: paxos.Proposal{Node: c.store.Self.Actor}}
+	call := new(strongCall)
+	call.init(ctx, c, op, key, level, deadline)
+	return call
+}
+
+// init prepares a zero strongCall, which may be part of a larger allocation.
+func (c *strongCall) init(ctx context.Context, coord *Coordinator, op, key string, level Level, deadline time.Time) {
+	c.coord = coord
+	c.ctx = ctx
+	c.deadline = deadline
+	c.token = ring.Token(key)
+	c.lease = initialLease
+	c.failure = Failure{Op: op, Key: key, Level: level}
+	c.proposal.Node = coord.store.Self.Actor
 }
 
 // run executes the call through Paxos, retrying until a ballot succeeds or the call fails. If the consistency level
@@ -166,7 +185,7 @@ func (c *strongCall) checkEnoughOwnersUp() error {
 // runInQueue adds the call to its key's queue and blocks until the call is complete. Meanwhile the queued calls
 // take turns running the Paxos steps for the whole queue.
 func (c *strongCall) runInQueue() error {
-	defer c.leaveQueue() // deferred, because the user's Update function may panic
+	defer c.leaveAndRecycleQueue() // deferred, because the user's Update function may panic
 	for {
 		ended, err := c.awaitTurn()
 		if err == nil && !ended {

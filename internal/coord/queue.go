@@ -18,11 +18,19 @@ var errQueueFull = fmt.Errorf("%w: %d calls wait for the key", errs.Overloaded, 
 
 var errNoSharedBallotChosen = errors.New("no ballot that it has shared with other calls of the key was chosen")
 
-// keyQueues holds a queue for each key on which this node's calls need a Paxos ballot.
-type keyQueues struct {
+const queueShards = 64
+
+// A queueShard holds a queue for each of its keys on which this node's calls need a Paxos ballot. Keys are spread
+// over the shards by token, so that calls on different keys rarely take the same lock.
+type queueShard struct {
 	sync.Mutex
 	byKey map[string]*keyQueue
+	_     run.CacheLinePad
 }
+
+func (c *strongCall) shard() *queueShard { return &c.coord.queues[c.token%queueShards] }
+
+func (p *paxosPhaseRunner) shard() *queueShard { return &p.coord.queues[p.queue.token%queueShards] }
 
 // A keyQueue holds the calls that need Paxos for one key, usually in arrival order. Any call may leave at any time.
 //
@@ -30,9 +38,10 @@ type keyQueues struct {
 // computes the calls' writes, and runs the accept. An Update's function must run on its caller's goroutine, so an
 // Update becomes the active call when its write is needed.
 type keyQueue struct {
-	key string
+	key   string
+	token uint64
 
-	// Coordinator.queues guards the following fields.
+	// The key's queueShard guards the following fields.
 	calls []*strongCall
 	// active is the call whose goroutine runs Paxos for the queue. It is nil while a background goroutine does
 	// that.
@@ -44,6 +53,8 @@ type keyQueue struct {
 	// hasRejoined means that the queue should be sorted again. It is set when a call returns to the queue after
 	// being removed because its Update function ran too long.
 	hasRejoined bool
+	// wasShared is set once a second call has joined the queue.
+	wasShared bool
 
 	// runTime estimates how long the key's Update functions take. It is atomic, and needs no lock.
 	runTime runTimeEstimate
@@ -54,19 +65,39 @@ type keyQueue struct {
 	// hasPrepared means that the key has had a Paxos ballot since the queue began.
 	hasPrepared bool
 
-	oneCall [1]*strongCall // backs the calls slice, so that a queue of one call needs no allocation for it
+	oneCall        [1]*strongCall // backs the calls slice, so that a queue of one call needs no allocation for it
+	firstBatch     batch          // the memory of the queue's first batch
+	usedFirstBatch bool
+}
+
+// keyQueuePool holds zeroed queues. Only a queue that had a single call returns to it, when that call ends. A shared
+// queue and its batches may still be referenced by other calls and by background goroutines.
+var keyQueuePool = sync.Pool{New: func() any { return new(keyQueue) }}
+
+// newBatch returns an empty batch. No two batches of a queue have the same address.
+func (q *keyQueue) newBatch() *batch {
+	if q.usedFirstBatch {
+		return new(batch)
+	}
+	q.usedFirstBatch = true
+	return &q.firstBatch
 }
 
 // joinQueueLocked puts the call at the end of its key's queue.
 func (c *strongCall) joinQueueLocked() error {
-	q := c.coord.queues.byKey[c.failure.Key]
+	q := c.shard().byKey[c.failure.Key]
 	switch {
 	case q == nil:
-		q = &keyQueue{key: c.failure.Key, active: c}
+		q = keyQueuePool.Get().(*keyQueue)
+		q.key = c.failure.Key
+		q.token = c.token
+		q.active = c
 		q.calls = q.oneCall[:0]
-		c.coord.queues.byKey[c.failure.Key] = q
+		c.shard().byKey[c.failure.Key] = q
 	case len(q.calls) > keylock.MaxWaiters && c.overrunTime == 0:
 		return errQueueFull
+	default:
+		q.wasShared = true
 	}
 	if c.overrunTime > 0 {
 		q.runTime.observe(c.overrunTime)
@@ -81,7 +112,7 @@ func (c *strongCall) joinQueueLocked() error {
 // completed the call.
 func (c *strongCall) awaitTurn() (ended bool, err error) {
 	for err == nil {
-		c.coord.queues.Lock()
+		c.shard().Lock()
 		if c.queue == nil && !c.ended {
 			err = c.joinQueueLocked()
 		}
@@ -91,7 +122,7 @@ func (c *strongCall) awaitTurn() (ended bool, err error) {
 		if !ended && !hasTurn && c.turn == nil {
 			c.turn = run.NewSignal()
 		}
-		c.coord.queues.Unlock()
+		c.shard().Unlock()
 		if ended || hasTurn {
 			return ended, nil
 		}
@@ -132,13 +163,24 @@ func (q *keyQueue) setActiveCallLocked(to *strongCall) {
 // Paxos ballot, it tells the owners to stop waiting for that ballot.
 func (c *strongCall) leaveQueue() {
 	c.leaveMu.Lock()
-	c.coord.queues.Lock()
+	c.shard().Lock()
 	abandoned := c.leaveQueueLocked()
-	c.coord.queues.Unlock()
+	c.shard().Unlock()
 	c.leaveMu.Unlock()
 	if abandoned != nil && c.coord.life.Calls.Enter() {
 		c.coord.releaseBallot(&abandoned.ballot)
 		c.coord.life.Calls.Leave()
+	}
+}
+
+// leaveAndRecycleQueue is like leaveQueue, for a call that has ended. The call must not use its queue or batches
+// afterwards.
+func (c *strongCall) leaveAndRecycleQueue() {
+	c.leaveQueue()
+	if q := c.reusableQueue; q != nil {
+		c.reusableQueue = nil
+		*q = keyQueue{}
+		keyQueuePool.Put(q)
 	}
 }
 
@@ -175,11 +217,14 @@ func (c *strongCall) leaveQueueLocked() (abandoned *batch) {
 		}
 		return nil
 	}
-	delete(c.coord.queues.byKey, q.key)
+	delete(c.shard().byKey, q.key)
 	if q.active == nil {
 		// A background goroutine is running the prepare or accept. Cancel it, and let it release the Paxos ballot.
 		q.cancel()
 		return nil
+	}
+	if !q.wasShared {
+		c.reusableQueue = q
 	}
 	return b
 }

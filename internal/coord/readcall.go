@@ -24,8 +24,9 @@ import (
 // then another for each owner that fails or is slow.
 type readCall struct {
 	call
-	op  replica.Op
-	key []byte // aliases a string, so it never changes
+	slot *run.PoolSlot[readCall]
+	op   replica.Op
+	key  []byte // aliases a string, so it never changes
 	// requestFlags holds the flags of the request that is sent to remote owners. The read of this node's own copy
 	// uses them too, so that all owners report unfinished Paxos ballots by the same rules.
 	requestFlags replica.Request
@@ -99,8 +100,8 @@ type readResult struct {
 	neededMemory int
 }
 
-func (c *Coordinator) newReadCall() *readCall {
-	r := &readCall{call: call{coord: c, decided: make(chan struct{}, 1)}}
+func (c *Coordinator) newReadCall(slot *run.PoolSlot[readCall]) *readCall {
+	r := &readCall{call: call{coord: c, decided: make(chan struct{}, 1)}, slot: slot}
 	r.notePromise = r.noteLocalPromise
 	return r
 }
@@ -526,5 +527,5 @@ func (c *readCall) release() {
 	c.prepared.Key = ""
 	c.asksAll = false
 	c.optional = false
-	c.coord.reads.Put(c)
+	c.slot.Release()
 }

@@ -13,6 +13,7 @@ import (
 	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/cluster"
 	"example.com/kvstore/replica"
+	"example.com/kvstore/ring"
 )
 
 var errOverwritten = errors.New("newer writes have overtaken what was read")
@@ -55,7 +56,7 @@ func (c *Coordinator) readRepair(
 	if len(behind) == 0 {
 		return false, nil
 	}
-	call := c.writes.Get()
+	call := c.writes.Get(ring.Token(f.Key))
 	if call == nil && need.None() {
 		return false, nil // The repair is optional, so leave it to the next read.
 	} else if call == nil {

@@ -10,7 +10,6 @@ import (
 	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/cluster"
 	"example.com/kvstore/internal/paxos"
-	"example.com/kvstore/ring"
 	"example.com/kvstore/vclock"
 )
 
@@ -110,7 +109,7 @@ func (p *paxosPhaseRunner) chooseBallot(b *batch) {
 	reads := true
 	outcomeUnknown := false
 	var above uint64
-	p.coord.queues.Lock()
+	p.shard().Lock()
 	for _, call := range b.calls {
 		reads = reads && call.readOnly
 		outcomeUnknown = outcomeUnknown || call.proposal.HasSentWrite()
@@ -118,8 +117,8 @@ func (p *paxosPhaseRunner) chooseBallot(b *batch) {
 		b.waitsForAll = b.waitsForAll || call.waitsForAll
 	}
 	lease := min(max(q.lease, b.calls[0].maxTimeBlockingQueue(q)), paxos.MaxLease)
-	p.coord.queues.Unlock()
-	b.Prepare = paxos.Prepare{Key: key, Token: ring.Token(key), ID: p.coord.randomUint64(), Lease: lease}
+	p.shard().Unlock()
+	b.Prepare = paxos.Prepare{Key: key, Token: q.token, ID: p.coord.randomUint64(), Lease: lease}
 	b.asksAll = q.hasPrepared || p.coord.store.Ballots.IsLeased(b.Token, key)
 	b.readOnly = reads
 	writesNothing := (reads || q.onlyNoOp) && !outcomeUnknown

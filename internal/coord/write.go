@@ -74,7 +74,7 @@ func (c *Coordinator) put(ctx context.Context, w *Write) (version vclock.Version
 	}
 	switch path := c.writePathOf(w); {
 	case path == ballotPath:
-		version, err = c.putStrong(ctx, *w)
+		version, err = c.putStrong(ctx, w)
 	case path == causalPath:
 		version, err = c.putCausal(ctx, *w)
 	case !w.mayBeStored && c.mustForwardWrites():
@@ -165,8 +165,8 @@ func chooseWritePath(w *Write, supportsPaxos bool, owners int) writePath {
 // writePathOf returns the path that w takes with the cluster's current owners and data format.
 func (c *Coordinator) writePathOf(w *Write) writePath {
 	v := c.cluster.View()
-	if v == nil || w.Op != OpUpdate {
-		// A put or delete takes the same path whatever the cluster's data format and number of owners.
+	if v == nil || w.Op != OpUpdate || w.Level == Strong {
+		// Such a write takes the same path whatever the cluster's data format and number of owners.
 		return chooseWritePath(w, false, 0)
 	}
 	return chooseWritePath(w, c.store.Place().Strong(), len(v.Ring.Owners(v.Partition(bytesOf(w.Key)))))

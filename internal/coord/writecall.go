@@ -21,6 +21,7 @@ import (
 // A writeCall sends one record to a set of owners and collects their answers. Each retry uses a new writeCall.
 type writeCall struct {
 	call
+	slot  *run.PoolSlot[writeCall]
 	local store.Write // the write to this node's store
 	self  int         // this node's index among the targets, or -1
 	// earlierResponders is a bit mask of the owners that answered an earlier attempt. If such an owner now reports
@@ -76,8 +77,8 @@ type writeResult struct {
 	ownersHold replica.Record
 }
 
-func (c *Coordinator) newWriteCall() *writeCall {
-	w := &writeCall{call: call{coord: c, decided: make(chan struct{}, 1)}}
+func (c *Coordinator) newWriteCall(slot *run.PoolSlot[writeCall]) *writeCall {
+	w := &writeCall{call: call{coord: c, decided: make(chan struct{}, 1)}, slot: slot}
 	w.local = store.Write{Records: make([]replica.KeyRecord, 1), Origin: store.Local, Done: w.onLocalWriteDone}
 	return w
 }
@@ -335,7 +336,7 @@ func (c *writeCall) release() {
 	}
 	c.value.release()
 	c.localContested = false
-	c.coord.writes.Put(c)
+	c.slot.Release()
 }
 
 const (

@@ -99,7 +99,7 @@ func (j *memberJob) removeDeadSiblingsOfKey(key string, finder deadSiblingFinder
 			_, writeErr = e.coord.Put(j.ctx, w)
 		case e.store.Place().Strong():
 			w.SkipOtherValues = true // A put may have replaced the set or map since the read.
-			_, writeErr = e.coord.Mutate(j.ctx, *w)
+			_, writeErr = e.coord.Mutate(j.ctx, w)
 		default:
 			// Without Paxos, the write could undo a concurrent delete.
 			return wording.Errorf("the cluster's data format is too old; run {Upgrade|'kvctl upgrade'}, and compact again")

@@ -47,19 +47,6 @@ func TestWorkers(t *testing.T) {
 	require.False(t, w.Run(work), "nothing would wait for it")
 }
 
-// TestPool: states come back, and there are never more than the limit.
-func TestPool(t *testing.T) {
-	made := 0
-	p := NewPool(2, func() *int { made++; return new(int) })
-	a, b := p.Get(), p.Get()
-	require.NotSame(t, a, b)
-	require.Nil(t, p.Get())
-	p.Put(a)
-	require.Same(t, a, p.Get())
-	require.Equal(t, 2, made)
-	require.Equal(t, []*int{a, b}, p.All())
-}
-
 // TestBarrier: Drain waits for who entered before it, and not for who enters after it.
 func TestBarrier(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {

@@ -2,11 +2,17 @@ package run
 
 import "runtime"
 
-// GrowStack grows a new goroutine's stack, in one step, to the size needed to read from the engine and reply.
-// Otherwise the stack would double three times, and the runtime would adjust all its frames each time.
+// GrowStack grows a new goroutine's stack, in one step, to the size needed to read from the engine and reply, or to
+// run a Paxos ballot. Otherwise the stack would double three times, and the runtime would adjust all its frames each
+// time. It costs almost nothing if the stack is large enough.
+func GrowStack() { reserveFrame(false) }
+
+// reserveFrame is called with false, so that its frame is reserved but never cleared.
 //
 //go:noinline
-func GrowStack() {
-	var frame [8 << 10]byte
-	runtime.KeepAlive(&frame)
+func reserveFrame(useFrame bool) {
+	if useFrame {
+		var frame [8 << 10]byte
+		runtime.KeepAlive(&frame)
+	}
 }

@@ -73,6 +73,12 @@ func checkSiblingLimits(set vclock.Set) error {
 
 // LiveValues returns the siblings that are neither deleted nor expired, in the form in which callers see them.
 func LiveValues(set vclock.Set, now time.Time) (alive []vclock.Sibling) {
+	// LiveValues is small enough to be inlined, so a single value can stay on the caller's stack.
+	return collectLiveValues(make([]vclock.Sibling, 0, 1), set, now)
+}
+
+// collectLiveValues implements LiveValues, using the memory of the empty slice alive.
+func collectLiveValues(alive []vclock.Sibling, set vclock.Set, now time.Time) []vclock.Sibling {
 	set = paxos.WithoutLateWrite(set)
 	merged := findProposedCRDT(set)
 	for _, s := range set.Siblings {
@@ -80,7 +86,10 @@ func LiveValues(set vclock.Set, now time.Time) (alive []vclock.Sibling) {
 			alive = append(alive, paxos.VisibleSibling(s))
 		}
 	}
-	if len(alive) > 0 && len(alive) < len(set.Siblings) {
+	if len(alive) == 0 {
+		return nil
+	}
+	if len(alive) < len(set.Siblings) {
 		alive = appendEmptiedCollections(alive, set, merged)
 	}
 	if len(alive) < 2 {
