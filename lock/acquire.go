@@ -49,6 +49,7 @@ func Acquire(ctx context.Context, kv kvstore.KV, name string, ttl time.Duration)
 // AcquireWithNote is like Acquire, but also stores a note, such as the holder's address, atomically with the lock.
 // Holder returns the note to anybody who may read the lock's key. A note over 1 KiB causes kvstore.ErrInvalid.
 func AcquireWithNote(ctx context.Context, kv kvstore.KV, name string, ttl time.Duration, note []byte) (*Lock, error) {
+	run.GrowStack()
 	c, err := newContender(ctx, kv, name, ttl, note)
 	if err != nil {
 		return nil, err
@@ -91,6 +92,7 @@ func Try(ctx context.Context, kv kvstore.KV, name string, ttl time.Duration) (*L
 
 // TryWithNote is like Try, but stores a note as AcquireWithNote does.
 func TryWithNote(ctx context.Context, kv kvstore.KV, name string, ttl time.Duration, note []byte) (*Lock, error) {
+	run.GrowStack()
 	c, err := newContender(ctx, kv, name, ttl, note)
 	if err != nil {
 		return nil, err

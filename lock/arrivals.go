@@ -44,7 +44,7 @@ type gateClaim struct {
 // limited number at a time. The caller must call leaveGate, even after an error.
 func (a *gateClaim) enterGate(ctx context.Context, kv kvstore.KV, name string) error {
 	key := gateKey{bridge.Observed(kv), name}
-	if !reflect.ValueOf(key.kv).Comparable() {
+	if v := reflect.ValueOf(key.kv); v.Kind() != reflect.Pointer && !v.Comparable() {
 		// Skip the limit on concurrent callers. It is tracked in a map keyed by KV, and this KV cannot be a map
 		// key.
 		return nil

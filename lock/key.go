@@ -7,6 +7,7 @@ import (
 	"encoding/hex"
 	"errors"
 	"fmt"
+	"strconv"
 	"sync/atomic"
 	"time"
 
@@ -58,7 +59,10 @@ func (k *lockKey) contenderID() string { return k.valuePrefix[len("lock ") : len
 
 // nextUniqueHeaderLine returns the first line for a new value of a lock or queue. No two writes have the same line.
 func (k *lockKey) nextUniqueHeaderLine(token uint64) []byte {
-	return fmt.Appendf(nil, "%s%d %d", k.valuePrefix, token, k.writes.Add(1))
+	const usualNumberBytes = 24
+	line := append(make([]byte, 0, len(k.valuePrefix)+usualNumberBytes), k.valuePrefix...)
+	line = append(strconv.AppendUint(line, token, 10), ' ')
+	return strconv.AppendUint(line, k.writes.Add(1), 10)
 }
 
 func (k *lockKey) put(ctx context.Context, token uint64, condition kvstore.PutOption) (kvstore.Version, error) {

@@ -37,7 +37,8 @@ type Lock struct {
 	// renewalErr is the latest renewal error since the last successful write, or nil.
 	renewalErr error
 	renewal    *time.Timer
-	deadline   *time.Timer
+	// deadline is nil until renew first runs, which is well before the deadline. Most locks are released by then.
+	deadline *time.Timer
 
 	// releasing serializes calls of Release, and guards the fields below.
 	releasing run.Semaphore
@@ -56,7 +57,6 @@ func newHeldLock(ctx context.Context, k *lockKey, version kvstore.Version, sent 
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.renewal = time.AfterFunc(l.timeUntilRenewal(), l.renew)
-	l.deadline = time.AfterFunc(l.timeUntilDeadline(), func() { l.Context() })
 	return l
 }
 
@@ -106,7 +106,9 @@ func (l *Lock) checkHeldLocked() (stillHeld bool) {
 func (l *Lock) stopLocked(cause error) {
 	l.cancel(cause)
 	l.renewal.Stop()
-	l.deadline.Stop()
+	if l.deadline != nil {
+		l.deadline.Stop()
+	}
 }
 
 func (l *Lock) lostError(why string) error {
@@ -125,7 +127,11 @@ func (l *Lock) renew() {
 		return
 	}
 	// Timers stop while the machine is suspended, so recompute when the lock counts as lost.
-	l.deadline.Reset(max(l.timeUntilDeadline(), 1))
+	if left := max(l.timeUntilDeadline(), 1); l.deadline == nil {
+		l.deadline = time.AfterFunc(left, func() { l.Context() })
+	} else {
+		l.deadline.Reset(left)
+	}
 	if l.lastWriteSentAt.age() < l.key.ttl/4 {
 		l.renewal.Reset(l.timeUntilRenewal())
 		return
