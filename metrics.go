@@ -16,7 +16,7 @@ import (
 
 // Metrics is a snapshot of what a node did since it was opened.
 type Metrics struct {
-	// Gets, Puts, Deletes and Updates count the calls on this DB, including failed calls.
+	// Gets, Puts, Deletes and Updates count the calls on this DB, including failed calls. Touch counts as an update.
 	Gets, Puts, Deletes, Updates uint64
 	// FailedGets and FailedWrites count failed calls. ErrNotFound from a Get is not a failure.
 	FailedGets, FailedWrites uint64

@@ -185,8 +185,7 @@ func TestStrongCallsAreBundledUnlessTheirKeysAreHot(t *testing.T) {
 				counts := make([]int, 3)
 				count := func(sign int) {
 					for _, node := range c.Running() {
-						m := node.DB().Metrics()
-						counts[node.Index] += sign * int(m.Updates+m.Puts+m.Deletes)
+						counts[node.Index] += sign * int(node.DB().Metrics().Updates)
 					}
 				}
 				count(-1)
@@ -203,6 +202,48 @@ func TestStrongCallsAreBundledUnlessTheirKeysAreHot(t *testing.T) {
 			require.Equal(t, []int{32, 32, 32}, callsByNode(cl, keys))
 			require.Equal(t, []int{96, 0, 0}, callsByNode(cl, keys), "the same keys again")
 			require.Equal(t, []int{96, 0, 0}, callsByNode(c.Client(nil), slices.Repeat(keys[:1], 96)), "one key")
+		}
+	})
+}
+
+func TestBundledAdditionsApplyAtMostOnce(t *testing.T) {
+	sim.RunWhenReady(t, &kvtest.Options{Nodes: 3}, func(t *testing.T, c *kvtest.Cluster) {
+		// Each client uses each key once, so that all keys seem cold and different owners compete for them.
+		const clients, keys = 3, 96
+		var results [keys][clients]error
+		var calls sync.WaitGroup
+		var all []*client.Client
+		for i := range clients {
+			all = append(all, c.Client(&client.Options{Seed: uint64(i + 1)}))
+		}
+		var first sync.Once
+		oneReturned := make(chan struct{})
+		for i, cl := range all {
+			for k := range keys {
+				calls.Go(func() {
+					results[k][i] = cl.Counter(key(k)).Add(ctx, 1<<(8*i))
+					first.Do(func() { close(oneReturned) })
+				})
+			}
+		}
+		<-oneReturned
+		c.Crash(0)
+		calls.Wait()
+
+		for k := range keys {
+			sum, err := c.Node(1).DB().Counter(key(k)).Value(ctx, kvstore.Strong)
+			require.NoError(t, err)
+			for i, result := range results[k] {
+				applied := int(uint8(sum >> (8 * i)))
+				switch {
+				case result == nil:
+					require.Equal(t, 1, applied)
+				case kvstore.OutcomeOf(result) == kvstore.NotApplied:
+					require.Zero(t, applied, result)
+				default:
+					require.LessOrEqual(t, applied, 1, result)
+				}
+			}
 		}
 	})
 }

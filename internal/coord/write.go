@@ -59,9 +59,12 @@ func (c *Coordinator) Put(ctx context.Context, w *Write) (vclock.Version, error)
 }
 
 func (c *Coordinator) recordWriteMetrics(w *Write) {
-	if w.Op == OpPut {
+	switch {
+	case w.Touch:
+		c.Counts.Updates.Add(1)
+	case w.Op == OpPut:
 		c.Counts.Puts.Add(1)
-	} else {
+	default:
 		c.Counts.Deletes.Add(1)
 	}
 }
