@@ -267,7 +267,7 @@ type Bucket interface {
 //
 // Prefer a path such as /mnt/volume/kv/archive, two levels below the mount point. If the volume is not mounted, the
 // parent is then missing, and a new node reports an error instead of starting an empty archive.
-func DirBucket(dir string) Bucket { return &archive.Dir{FS: vfs.OS, Path: vfs.Abs(vfs.OS, dir)} }
+func DirBucket(dir string) Bucket { return &archive.DirBucket{FS: vfs.OS, Path: vfs.Abs(vfs.OS, dir)} }
 
 // An Archive configures continuous backup with point-in-time restore; see docs/backup.md. All nodes need the same
 // settings. Writes never wait for the archive.
@@ -376,7 +376,7 @@ func (s ArchiveStatus) String() (lines string) {
 func (db *DB) archiveStatus(ctx context.Context, v *cluster.View) ArchiveStatus {
 	// v.Origin describes the restore, if any, that created the cluster. If it cannot be parsed, the status shows no
 	// restore time.
-	origin, _ := archive.ParseOrigin(v.Origin)
+	origin, _ := archive.ParseRestorePoint(v.Origin)
 	s := ArchiveStatus{Enabled: db.archiver != nil, ClusterID: archive.ClusterIDOf(v.Epoch), Restored: archive.TimeFromMillis(origin.Reached)}
 	if s.Enabled {
 		found := db.archiver.Status(ctx, v)
@@ -451,9 +451,9 @@ func (o *Options) archiveBufferBytes() int {
 // openArchive configures the archiver and the restorer. The options must already be validated.
 func (db *DB) openArchive() {
 	o := &db.opts
-	remote := func(b Bucket, secrets [][]byte) *archive.Remote {
+	remote := func(b Bucket, secrets [][]byte) *archive.BucketClient {
 		keys, _ := archive.NewKeys(secrets)
-		return archive.NewRemote(b, keys)
+		return archive.NewBucketClient(b, keys)
 	}
 	config := archiver.Config{
 		LocalState:  archiver.OpenLocalState(db.store),
@@ -461,7 +461,7 @@ func (db *DB) openArchive() {
 		BufferBytes: o.archiveBufferBytes(),
 	}
 	if r := o.RestoreFrom; r != nil {
-		source := &archiver.Source{
+		source := &archiver.RestoreSource{
 			Backups:      slices.Clone(r.Backups),
 			FS:           o.FS,
 			At:           archive.TimeToMillis(r.At),
@@ -511,7 +511,7 @@ func (db *DB) checkArchiveSetup(local *archiver.LocalState) error {
 }
 
 func (db *DB) isLowOnDiskSpace() bool {
-	return db.store.Engine().Refuses() || slices.ContainsFunc(db.limits.Readings(), func(r limits.Reading) bool {
+	return db.store.Engine().Refuses() || slices.ContainsFunc(db.limits.Readings(), func(r limits.ResourceUsage) bool {
 		return r.Near && (r.Resource == "disk" || r.Resource == "cold disk")
 	})
 }

@@ -79,9 +79,9 @@ func (b bridgedDB) View() *cluster.View { return b.db.cluster.View() }
 
 func (b bridgedDB) MaxValueBytes() int { return b.db.opts.MaxValueBytes }
 
-func (b bridgedDB) Hold() { b.db.cluster.HoldSends() }
+func (b bridgedDB) Hold() { b.db.cluster.BeginSendBatch() }
 
-func (b bridgedDB) Release() { b.db.cluster.ReleaseSends() }
+func (b bridgedDB) Release() { b.db.cluster.EndSendBatch() }
 
 func (b bridgedDB) Step(ctx context.Context, key string, step *coord.Step, fn func(Item) ([]byte, error), level Consistency) error {
 	_, err := b.db.update(ctx, coord.Write{Key: key, Options: coord.Options{Level: coord.Level(level)}, Step: step}, fn)

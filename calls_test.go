@@ -22,7 +22,7 @@ func TestLevelNumbers(t *testing.T) {
 func TestExpiresAtTheUnixEpochIsNotADelete(t *testing.T) {
 	deadline := int64(ExpiresAt(time.Unix(0, 0)).(expiresOption))
 	require.NotZero(t, deadline)
-	require.False(t, paxos.VisibleSibling(vclock.Sibling{Deadline: deadline}).Tombstone)
+	require.False(t, paxos.ToClientSibling(vclock.Sibling{Deadline: deadline}).Tombstone)
 }
 
 // TestThrottleHearsAll: background work hears of every way in which clients write, and so can

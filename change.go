@@ -70,7 +70,7 @@ func (c *Change) checkNames() error {
 //   - ErrAborted if the change was cancelled or overridden.
 func (db *DB) Change(ctx context.Context, c Change) iter.Seq2[Progress, error] {
 	return func(yield func(Progress, error) bool) {
-		change := db.move.NewChange(move.ChangeRequest(c))
+		change := db.move.NewMembershipChange(move.ChangeRequest(c))
 		defer change.Close()
 		for done := false; !done; {
 			var p move.Progress
@@ -119,9 +119,9 @@ func (db *DB) Leave(ctx context.Context) error { return db.runUntilClose(ctx, db
 // name may be reused. If the member is in fact up, it hands its data over as in [DB.Leave]. Remove returns the same
 // errors as [DB.Change].
 func (db *DB) Remove(ctx context.Context, nodeID string) error {
-	change := db.move.NewChange(move.ChangeRequest{Remove: []string{nodeID}})
+	change := db.move.NewMembershipChange(move.ChangeRequest{Remove: []string{nodeID}})
 	change.Insist = true
-	return db.runUntilClose(ctx, change.Finish)
+	return db.runUntilClose(ctx, change.RunToCompletion)
 }
 
 // A Recovery describes the data that may have been lost in [DB.ForceRecoverWithDataLoss].
@@ -404,7 +404,7 @@ func (db *DB) Repair(ctx context.Context, opts ...RepairOption) iter.Seq2[Progre
 
 // repairWithNode repairs all partitions shared with node n, and reports whether to continue with the next node.
 func (db *DB) repairWithNode(ctx context.Context, v *cluster.View, n *cluster.Node, yield func(Progress, error) bool) bool {
-	piece := repair.ExchangeChunk{Partitions: v.Shared(n.UID)}
+	piece := repair.ExchangeChunk{Partitions: v.PartitionsSharedWith(n.UID)}
 	for p := (Progress{Node: n.ID, Total: piece.Partitions.Len()}); p.Partitions < p.Total; {
 		var r repair.ExchangeResult
 		err := db.runUntilClose(ctx, func(ctx context.Context) (err error) {

@@ -32,14 +32,14 @@ type clientHandler struct{ db *DB }
 
 func (s clientHandler) Peek(key string, level coord.Level) (wire.Item, bool) {
 	db := s.db
-	if db.checkKey(key) != nil || !db.life.Calls.Enter() {
+	if db.checkKey(key) != nil || !db.life.Calls.TryEnter() {
 		return wire.Item{}, false
 	}
 	defer db.life.Calls.Leave()
 	level = cmp.Or(level, coord.Level(db.opts.Read))
 	var watch stopwatch
 	watch.prepareForGet(db, Consistency(level))
-	got, ok := db.coord.Peek(key, level)
+	got, ok := db.coord.TryGetWithoutBlocking(key, level)
 	if !ok {
 		return wire.Item{}, false
 	}
@@ -148,7 +148,7 @@ func (s clientHandler) scan(ctx context.Context, q *wire.Request) wire.Reply {
 	if err != nil {
 		return newReply(Item{}, err)
 	}
-	query := coord.Query{Prefix: q.Caller.Narrow(string(q.Value)), NamePrefix: q.NamePrefix, After: q.Key, Packing: coord.Packed}
+	query := coord.ScanQuery{Prefix: q.Caller.Narrow(string(q.Value)), NamePrefix: q.NamePrefix, After: q.Key, Packing: coord.Packed}
 	if q.KeysOnly {
 		query.Detail = owner.Keys
 	}
@@ -166,7 +166,7 @@ func (s clientHandler) scan(ctx context.Context, q *wire.Request) wire.Reply {
 	watch := s.db.startStopwatch(callScan, level)
 	results, from, more, err := s.nextAuthorizedPage(ctx, scan, q.Caller)
 	watch.stopScan(query.Prefix, q.Number == 0, err)
-	var page wire.Page
+	var page wire.ReplyPage
 	page.Lender = scan
 	added := page.Add(results)
 	if added < len(results) {
@@ -214,7 +214,7 @@ func (s clientHandler) nextAuthorizedPage(
 }
 
 // setScanResult stores a scanned record, including its key, in dst if it has a value.
-func (s clientHandler) setScanResult(dst *wire.Result, r *coord.ScannedRecord, detail owner.ValueDetail) (found bool, err error) {
+func (s clientHandler) setScanResult(dst *wire.Result, r *coord.ScannedRecord, detail owner.ValueTruncation) (found bool, err error) {
 	if isSimpleValue(&r.Record) && detail == owner.Values {
 		setSimpleWireItem(&dst.Item, &r.Record)
 		dst.Item.Key = r.Key
@@ -291,7 +291,7 @@ func toWireError(err error) error {
 	case *QuorumError:
 		return e.toCoordFailure()
 	case *ConflictError:
-		return &wire.Conflict{Item: e.Item.toWire(), Unknown: e.outcome == Unknown}
+		return &wire.ConflictError{Item: e.Item.toWire(), Unknown: e.outcome == Unknown}
 	}
 	return err
 }
@@ -301,9 +301,9 @@ func toWireError(err error) error {
 // maxChangeBytes limits the size of a JSON-encoded Change.
 const maxChangeBytes = 256 << 10
 
-func (s clientHandler) Layout(v *cluster.View) wire.Layout {
+func (s clientHandler) Layout(v *cluster.View) wire.ClusterLayout {
 	db := s.db
-	l := wire.Layout{Cluster: db.opts.Cluster, Node: db.store.Self.ID, DataCenter: db.opts.DataCenter, MaxRequest: db.life.MaxRequest}
+	l := wire.ClusterLayout{Cluster: db.opts.Cluster, Node: db.store.Self.ID, DataCenter: db.opts.DataCenter, MaxRequest: db.life.MaxRequest}
 	l.Bundles = db.opts.Read == Quorum && db.opts.Write == Quorum && !db.KeepsSiblings() && !db.opts.SloppyQuorum
 	if v != nil {
 		l.ClusterID = hex.EncodeToString(v.Cluster[:])

@@ -38,7 +38,7 @@ func (db *DB) logConditions() {
 	var polled, confirmed []condition.Condition
 	polledAt := run.Now()
 	outage := outageTracker{poll: func() []condition.Condition { return db.currentConditions(backgroundStatus) }}
-	for db.life.Pause(db.conditionCheckDelay()) {
+	for db.life.SleepUnlessStopped(db.conditionCheckDelay()) {
 		local := outage.correct(db.currentConditions(localStatus))
 		age := run.Since(polledAt)
 		if (len(polled) > 0 && age >= memberRepollInterval) || (age >= memberPollInterval && db.isFirstLiveMember()) {
@@ -118,11 +118,11 @@ func (db *DB) isFirstLiveMember() bool {
 // catch a passing state, so a condition is confirmed only if the previous poll found it too.
 func (db *DB) pollConditions(local, previous []condition.Condition) (found, confirmed []condition.Condition) {
 	for _, c := range db.currentConditions(backgroundStatus) {
-		if slices.ContainsFunc(local, c.Is) {
+		if slices.ContainsFunc(local, c.IsSameAs) {
 			continue
 		}
 		found = append(found, c)
-		if slices.ContainsFunc(previous, c.Is) {
+		if slices.ContainsFunc(previous, c.IsSameAs) {
 			confirmed = append(confirmed, c)
 		}
 	}
@@ -135,13 +135,13 @@ func (db *DB) currentConditions(mode statusMode) []condition.Condition {
 	all := slices.Concat(r.otherSettings, db.setupConditions(), r.status.fieldConditions(), r.status.backlogConditions())
 	if r.lostPartitions > 0 {
 		advice := fmt.Errorf("it fetches %d partitions from their other owners; keep those running", r.lostPartitions)
-		all = append(all, condition.Warning("rebuilding", "is rebuilding lost data", "has rebuilt its data", advice).Of(r.status.NodeID))
+		all = append(all, condition.NewWarning("rebuilding", "is rebuilding lost data", "has rebuilt its data", advice).ForMember(r.status.NodeID))
 	}
 	if !r.status.Ready {
-		c := condition.Warning("not-ready", "this node is not ready", "this node is ready", r.trouble)
-		c = c.At(slog.LevelError).After(startupGrace)
+		c := condition.NewWarning("not-ready", "this node is not ready", "this node is ready", r.trouble)
+		c = c.WithLevel(slog.LevelError).WithGracePeriod(startupGrace)
 		if db.store.Loading.PendingPartitions() != nil {
-			c = c.At(slog.LevelInfo) // A restore may take hours.
+			c = c.WithLevel(slog.LevelInfo) // A restore may take hours.
 		}
 		// Even healthy members may appear unresponsive to this node, so it reports nothing about them.
 		return append(all, c)
@@ -165,8 +165,8 @@ func (r *statusReport) memberConditions() (all []condition.Condition) {
 		isRebuilding := m.Self && r.lostPartitions > 0
 		if m.Lacking > 0 && !isRebuilding && r.status.Change == nil {
 			advice := fmt.Errorf("it lacks data of up to %d partitions; keep the other members running", m.Lacking)
-			all = append(all, condition.Warning("catching-up", "is catching up", "is no longer catching up", advice).
-				Of(m.ID).After(cluster.RollingRestartPause))
+			all = append(all, condition.NewWarning("catching-up", "is catching up", "is no longer catching up", advice).
+				ForMember(m.ID).WithGracePeriod(cluster.RollingRestartPause))
 		}
 	}
 	return all
@@ -176,8 +176,8 @@ func (r *statusReport) memberConditions() (all []condition.Condition) {
 func slowDiskCondition(memberID string) condition.Condition {
 	advice := fmt.Errorf("the disk of %s is slow: its write-ahead log takes over 100ms to sync; "+
 		"check whether that disk is failing or overloaded", memberID)
-	return condition.Warning("slow-disk", "has a slow disk", "no longer reports a slow disk", advice).
-		Of(memberID).After(condition.BriefGrace)
+	return condition.NewWarning("slow-disk", "has a slow disk", "no longer reports a slow disk", advice).
+		ForMember(memberID).WithGracePeriod(condition.BriefGrace)
 }
 
 // downCondition returns the condition for the unresponsive member with index i.
@@ -186,14 +186,14 @@ func (r *statusReport) downCondition(i int) condition.Condition {
 	if advice == nil || r.status.NoQuorum > 0 {
 		advice = errors.New("check its process, and the network to it")
 	}
-	c := condition.Warning("member-down", "is unreachable", "is reachable again, or was removed", advice).Of(r.view.Nodes[i].ID)
+	c := condition.NewWarning("member-down", "is unreachable", "is reachable again, or was removed", advice).ForMember(r.view.Nodes[i].ID)
 	if !r.view.HoldsData(i) && !r.view.Standing(i).Votes() {
-		c = c.At(slog.LevelInfo)
+		c = c.WithLevel(slog.LevelInfo)
 	}
 	if r.view.HasAnnouncedStop(i) {
-		return c.After(condition.RestartGrace)
+		return c.WithGracePeriod(condition.RestartGrace)
 	}
-	return c.After(condition.BriefGrace)
+	return c.WithGracePeriod(condition.BriefGrace)
 }
 
 // clusterConditions returns the conditions that the status shows for the cluster as a whole.
@@ -213,29 +213,29 @@ func (r *statusReport) clusterConditions() (all []condition.Condition) {
 	case s.NoQuorum > 0:
 		advice := fmt.Errorf("%d partitions have no quorum; %w", s.NoQuorum, cmp.Or(r.trouble,
 			errors.New("start the members that do not answer, wait for those that lack data, or check the disks")))
-		c := condition.Warning("no-quorum", "the quorum is lost", "the quorum is back", advice).After(condition.BriefGrace)
+		c := condition.NewWarning("no-quorum", "the quorum is lost", "the quorum is back", advice).WithGracePeriod(condition.BriefGrace)
 		if stopped > 0 && stopped == silent {
-			c = c.After(fullStopGrace)
+			c = c.WithGracePeriod(fullStopGrace)
 		}
-		all = append(all, c.At(slog.LevelError))
+		all = append(all, c.WithLevel(slog.LevelError))
 	case r.trouble != nil && (silent == 0 || r.view.Policy.Owners > 0):
 		// In the remaining case, the advice is about the silent members, and their conditions carry it.
-		all = append(all, condition.Warning("membership", "the membership needs attention",
-			"the membership no longer needs attention", r.trouble).After(cluster.RollingRestartPause))
+		all = append(all, condition.NewWarning("membership", "the membership needs attention",
+			"the membership no longer needs attention", r.trouble).WithGracePeriod(cluster.RollingRestartPause))
 	}
 	if s.Change != nil {
-		all = append(all, condition.Warning("change", "the membership is changing", "the membership change has ended",
-			wording.Errorf("{Status|'kvctl status'} shows the progress")).At(slog.LevelInfo).After(condition.BriefGrace))
+		all = append(all, condition.NewWarning("change", "the membership is changing", "the membership change has ended",
+			wording.Errorf("{Status|'kvctl status'} shows the progress")).WithLevel(slog.LevelInfo).WithGracePeriod(condition.BriefGrace))
 	}
 	if s.Change != nil && s.Change.Waiting != "" {
-		all = append(all, condition.Warning("change-blocked", "the membership change is blocked",
-			"the membership change is no longer blocked", errors.New(s.Change.Waiting)).After(cluster.RollingRestartPause))
+		all = append(all, condition.NewWarning("change-blocked", "the membership change is blocked",
+			"the membership change is no longer blocked", errors.New(s.Change.Waiting)).WithGracePeriod(cluster.RollingRestartPause))
 	}
 	if s.MissingReplicas > 0 && len(s.Members) > 1 && s.Change == nil {
 		// A small cluster may be intended. A change that reduces the replicas logs its own warning.
 		advice := fmt.Errorf("each key lacks %d of its replicas; add members", s.MissingReplicas)
-		all = append(all, condition.Warning("few-replicas", "there are fewer owners than replicas",
-			"the number of owners has changed", advice).At(slog.LevelInfo).After(condition.BriefGrace))
+		all = append(all, condition.NewWarning("few-replicas", "there are fewer owners than replicas",
+			"the number of owners has changed", advice).WithLevel(slog.LevelInfo).WithGracePeriod(condition.BriefGrace))
 	}
 	return all
 }

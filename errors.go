@@ -126,7 +126,7 @@ func OutcomeOf(err error) Outcome {
 	if e, ok := errors.AsType[*ConflictError](err); ok {
 		return e.outcome
 	}
-	return failedOutcome(!errs.NotApplied(err))
+	return failedOutcome(!errs.IsDefinitelyNotApplied(err))
 }
 
 // Retryable reports whether the call that returned err may succeed if repeated with the same arguments. If the
@@ -162,8 +162,8 @@ type QuorumError struct {
 // Error returns a one-line message that ends with the outcome.
 func (e *QuorumError) Error() string { return e.toCoordFailure().Error() }
 
-func (e *QuorumError) toCoordFailure() *coord.Failure {
-	f := &coord.Failure{Op: e.Op, Key: e.Key, Level: coord.Level(e.Level), Required: e.Required, Received: e.Received, Alive: e.Alive,
+func (e *QuorumError) toCoordFailure() *coord.QuorumFailure {
+	f := &coord.QuorumFailure{Op: e.Op, Key: e.Key, Level: coord.Level(e.Level), Required: e.Required, Received: e.Received, Alive: e.Alive,
 		Kind: e.kind, Cause: e.cause, Unknown: e.outcome == Unknown}
 	for _, r := range e.Replicas {
 		f.Replicas = append(f.Replicas, coord.ReplicaError(r))
@@ -249,17 +249,17 @@ func (e *BatchError) outcome() Outcome {
 // toPublicError converts an error from the coordinator to this package's error types.
 func (db *DB) toPublicError(err error) error {
 	switch e := err.(type) {
-	case *coord.Failure:
+	case *coord.QuorumFailure:
 		q := &QuorumError{Op: e.Op, Key: e.Key, Level: Consistency(e.Level), Required: e.Required, Received: e.Received, Alive: e.Alive,
 			kind: e.Kind, cause: e.Cause, outcome: failedOutcome(e.Unknown)}
 		for _, r := range e.Replicas {
 			q.Replicas = append(q.Replicas, ReplicaError(r))
 		}
 		return q
-	case *coord.Conflict:
+	case *coord.ConflictError:
 		at := e.At
 		if at.IsZero() {
-			at = db.cluster.Time()
+			at = db.cluster.NowForExpiry()
 		}
 		it, err := db.opts.Conflicts.itemFromRecord(e.Key, e.Held, func() time.Time { return at })
 		if err != nil {

@@ -11,7 +11,7 @@ import (
 
 // fail gives the error of a call that cause has ended, with these errors of its replicas.
 func fail(op string, left Outcome, cause error, replicas ...error) error {
-	f := coord.Failure{Op: op, Key: "k", Level: coord.Quorum, Required: 2, Unknown: left == Unknown}
+	f := coord.QuorumFailure{Op: op, Key: "k", Level: coord.Quorum, Required: 2, Unknown: left == Unknown}
 	for _, err := range replicas {
 		f.Replicas = append(f.Replicas, coord.ReplicaError{Node: "n", Err: err})
 	}

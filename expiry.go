@@ -51,16 +51,16 @@ const maxConfirmations = 4
 type expiringReads struct {
 	level   Consistency
 	keys    []string
-	records []coord.Found
+	records []coord.GetResult
 	items   []Item
 	failed  []error
 }
 
 // confirmRecentExpiry asks a key's owners to confirm that its value has just expired, and returns the read's final
 // result.
-func (db *DB) confirmRecentExpiry(ctx context.Context, level Consistency, it Item, got coord.Found) (Item, error) {
-	r := expiringReads{level, []string{it.Key}, []coord.Found{got}, []Item{it}, []error{nil}}
-	db.confirmRecentExpiries(ctx, &r, []int{0}, db.coord.FollowUpDeadline(&got))
+func (db *DB) confirmRecentExpiry(ctx context.Context, level Consistency, it Item, got coord.GetResult) (Item, error) {
+	r := expiringReads{level, []string{it.Key}, []coord.GetResult{got}, []Item{it}, []error{nil}}
+	db.confirmRecentExpiries(ctx, &r, []int{0}, db.coord.DeadlineForWorkAfterRead(&got))
 	return r.items[0], r.failed[0]
 }
 
@@ -93,16 +93,16 @@ func (db *DB) confirmRecentExpiries(ctx context.Context, r *expiringReads, unres
 // rereadKeys reads the keys at the given indexes again, and returns the indexes that still need an expiry check.
 func (db *DB) rereadKeys(ctx context.Context, r *expiringReads, indexes []int) (unresolved []int) {
 	for _, i := range indexes {
-		r.records[i] = coord.Found{}
+		r.records[i] = coord.GetResult{}
 		r.items[i] = Item{Key: r.keys[i]}
 	}
-	db.coord.ReadMany(ctx, r.keys, coord.Level(r.level), coord.Unpacked, indexes, r.records, r.failed)
+	db.coord.GetManyUncounted(ctx, r.keys, coord.Level(r.level), coord.Unpacked, indexes, r.records, r.failed)
 	for _, i := range indexes {
 		if r.failed[i] != nil {
 			r.failed[i] = db.toPublicError(r.failed[i])
 			continue
 		}
-		r.items[i], r.failed[i] = db.itemFromReadAtLevel(r.level, r.keys[i], r.records[i].Record, db.cluster.Time)
+		r.items[i], r.failed[i] = db.itemFromReadAtLevel(r.level, r.keys[i], r.records[i].Record, db.cluster.NowForExpiry)
 		if r.failed[i] == nil && db.needsExpiryCheck(r.level, &r.items[i], &r.records[i].Record) {
 			unresolved = append(unresolved, i)
 		}
@@ -113,13 +113,13 @@ func (db *DB) rereadKeys(ctx context.Context, r *expiringReads, indexes []int) (
 // deleteExpiredOrReread handles a value that has expired by this node's clock, but perhaps not by the owners'
 // clocks. It deletes the value so that no later read can find it. If the key also has unexpired values, it reads
 // the key again instead.
-func (db *DB) deleteExpiredOrReread(ctx context.Context, level Consistency, it Item, got coord.Found) (_ Item, err error) {
+func (db *DB) deleteExpiredOrReread(ctx context.Context, level Consistency, it Item, got coord.GetResult) (_ Item, err error) {
 	key := it.Key
 	for attempt := 1; ; attempt++ {
-		began := db.cluster.Time()
+		began := db.cluster.NowForExpiry()
 		readAt := level
 		if it.found {
-			got, err = db.coord.ReadAgain(ctx, key, coord.Level(level))
+			got, err = db.coord.RetryGet(ctx, key, coord.Level(level))
 		} else {
 			got, err = db.coord.DeleteExpired(ctx, key, got)
 			readAt = Strong
@@ -133,7 +133,7 @@ func (db *DB) deleteExpiredOrReread(ctx context.Context, level Consistency, it I
 		}
 		// Decoding cannot fail, because itemFromReadAtLevel has already decoded the record.
 		set, _ := got.Set()
-		mustRead := it.found && attempt < maxRereads && siblings.SiblingExpiresBetween(set, began, db.cluster.Time())
+		mustRead := it.found && attempt < maxRereads && siblings.SiblingExpiresBetween(set, began, db.cluster.NowForExpiry())
 		mustDelete := !it.found && db.coord.HasJustExpired(key, coord.Level(readAt), got.Record)
 		if !mustRead && !mustDelete {
 			return it, nil

@@ -113,7 +113,7 @@ func (db *DB) Explain(ctx context.Context, key string) (Explanation, error) {
 
 // replicaState converts the record or error that one owner returned to a ReplicaState.
 func (db *DB) replicaState(node, key string, rec replica.Record, err error) ReplicaState {
-	it, undecodable := KeepSiblings.itemFromRecord(key, rec, db.cluster.Time)
+	it, undecodable := KeepSiblings.itemFromRecord(key, rec, db.cluster.NowForExpiry)
 	s := ReplicaState{Node: node, Version: it.Version, Item: it, Err: cmp.Or(err, undecodable)}
 	for _, sibling := range it.siblings {
 		s.Bytes += int64(len(sibling.Value))

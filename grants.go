@@ -69,7 +69,7 @@ func (db *DB) initAccessControl(log *slog.Logger) error {
 func (db *DB) droppedAuditLines() uint64 {
 	_, dropped := db.access.Refusals()
 	if db.audit != db.log {
-		dropped += db.audit.Dropped()
+		dropped += db.audit.DroppedCount()
 	}
 	return dropped
 }

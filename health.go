@@ -72,7 +72,7 @@ func (db *DB) Health(ctx context.Context) error {
 	if err == nil {
 		db.wasHealthy.Store(true)
 	}
-	db.move.SetReadinessWithheld(errors.Is(err, errWaitingForOwner))
+	db.move.SetDeliberatelyNotReady(errors.Is(err, errWaitingForOwner))
 	return err
 }
 
@@ -113,7 +113,7 @@ func (db *DB) checkServingState() error {
 		return notReadyf("this node is leaving the cluster")
 	case v.Standing(int(v.Self)).Joining && !db.opts.Proxy:
 		return notReadyf("this node is joining, and has not got its data yet")
-	case db.cluster.IsConfinedToCentre() && !db.opts.usesLocalLevels():
+	case db.cluster.IsConfinedToOwnDataCentre() && !db.opts.usesLocalLevels():
 		return db.cluster.NotReadyError()
 	case refuses && !db.currentHealthProbe().othersRefuseWrites():
 		return notReadyf("this node takes no writes: its volume is full or has failed")
@@ -127,7 +127,7 @@ func (db *DB) checkServingState() error {
 	lacking := db.store.Damage.IncompletePartitions()
 	if !refuses {
 		// Missed writes make the node unhealthy too, but only if it has the disk space to catch up.
-		lacking = db.repair.PendingLocalRepairs().Union(lacking)
+		lacking = db.repair.PendingRepairsWithinDataCentre().Union(lacking)
 	}
 	if n := v.Held.Intersect(lacking).Len(); n > 0 && !standby {
 		return notReadyf("this node lacks data of %d partitions, which it has to get from their other owners; if the number does not fall, the status has advice",
@@ -146,7 +146,7 @@ func (db *DB) checkSafeToStopAnotherOwner(v *cluster.View) error {
 	if err := db.checkDataCentreHasOwners(v); err != nil {
 		return notReadyf("%w", err)
 	}
-	if owner := fleet.StoppingOwner(v.Epoch, func(i int) bool { return v.Nodes[i].Near }); owner != "" {
+	if owner := fleet.FindOwnerWaitingToStop(v.Epoch, func(i int) bool { return v.Nodes[i].Near }); owner != "" {
 		return notReadyf("this node is new, and waits until %s has handed its data over", owner)
 	}
 	if owner := db.move.UnavailableOwnerID(v); owner != "" && !db.opts.Proxy {
@@ -335,7 +335,7 @@ func (l Limit) String() string {
 }
 
 func (db *DB) startLimitMonitor() {
-	g := limits.Gauges{FS: db.opts.FS, Dir: db.store.Dir(), ColdDir: db.opts.ColdDir, Engine: db.store.Engine().Metrics,
+	g := limits.UsageSources{FS: db.opts.FS, Dir: db.store.Dir(), ColdDir: db.opts.ColdDir, Engine: db.store.Engine().Metrics,
 		Watched: func() int64 { return db.watches.Metrics().Bytes }, WatchBytes: db.opts.WatchBytes, MemoryBytes: db.opts.MemoryBytes,
 		HandoverBytes: db.opts.maxHandoverBytes()}
 	if db.opts.Seed == 0 {
@@ -383,11 +383,11 @@ func (db *DB) buildAdvice(ctx context.Context, s *Status, problems ...error) str
 // setupConditions returns the problems with this node's configuration and environment.
 func (db *DB) setupConditions() (all []condition.Condition) {
 	if err := db.checkDataCentreHasOwners(db.cluster.View()); err != nil {
-		all = append(all, condition.Warning("membership", "this data centre has no owners", "this data centre has owners", err).
-			After(condition.RestartGrace))
+		all = append(all, condition.NewWarning("membership", "this data centre has no owners", "this data centre has owners", err).
+			WithGracePeriod(condition.RestartGrace))
 	}
 	if err := db.restorer.CheckLeftoverSettings(); err != nil {
-		all = append(all, condition.Warning("options", "the settings of a restore are left over",
+		all = append(all, condition.NewWarning("options", "the settings of a restore are left over",
 			"the settings of a restore no longer apply", err))
 	}
 	if db.archiveWarning != nil {
@@ -404,7 +404,7 @@ func (db *DB) compareSettings(ctx context.Context, v *cluster.View) (faults []co
 			advice := wording.Errorf(s.wording+" is not the same at %s as at %s; restart those where it is wrong, one at a time, with the right one",
 				strings.Join(ids, ", "), db.store.Self.ID)
 			name := wording.Of(s.wording)
-			faults = append(faults, condition.Warning("options", "the members differ in "+name,
+			faults = append(faults, condition.NewWarning("options", "the members differ in "+name,
 				"no difference is seen any more in "+name, advice))
 		}
 	}
@@ -429,17 +429,17 @@ func (s Status) fieldWarnings() (all []string) {
 func (s Status) fieldConditions() []condition.Condition {
 	all := s.warnings()
 	for _, l := range s.Limits {
-		all = append(all, condition.Warning("limit", "this node nears a limit: "+l.Resource,
+		all = append(all, condition.NewWarning("limit", "this node nears a limit: "+l.Resource,
 			"this node is clear of a limit again: "+l.Resource, errors.New(s.formatNearLimit(l))))
 	}
 	if s.Archive.Fault != "" {
 		advice := errors.New("the archive is in trouble: " + s.Archive.Fault)
-		all = append(all, condition.Warning("archive", "the archive needs attention",
-			"the problem with the archive is resolved", advice).After(condition.BriefGrace))
+		all = append(all, condition.NewWarning("archive", "the archive needs attention",
+			"the problem with the archive is resolved", advice).WithGracePeriod(condition.BriefGrace))
 	}
 	if s.Archive.Stall != "" {
 		advice := errors.New("the archive is falling behind: " + s.Archive.Stall)
-		all = append(all, condition.Warning("archive-behind", "the archive is behind", "the archive's lag has ended", advice))
+		all = append(all, condition.NewWarning("archive-behind", "the archive is behind", "the archive's lag has ended", advice))
 	}
 	return all
 }
@@ -458,24 +458,24 @@ func (s Status) formatNearLimit(l Limit) string {
 func (s Status) warnings() (all []condition.Condition) {
 	if s.GrantsFault != "" {
 		advice := fmt.Errorf("%s keeps its earlier grants, and has revoked nothing: %s", s.NodeID, s.GrantsFault)
-		all = append(all, condition.Warning("grants", "the new grants cannot be used", "the grants are valid again", advice))
+		all = append(all, condition.NewWarning("grants", "the new grants cannot be used", "the grants are valid again", advice))
 	}
 	if len(s.OtherGrants) > 0 {
 		advice := fmt.Errorf("the grants of %s differ from those of %s; give all members the same",
 			strings.Join(s.OtherGrants, ", "), s.NodeID)
-		all = append(all, condition.Warning("grants", "the members have different grants",
-			"the members have the same grants again", advice).After(condition.RestartGrace))
+		all = append(all, condition.NewWarning("grants", "the members have different grants",
+			"the members have the same grants again", advice).WithGracePeriod(condition.RestartGrace))
 	}
 	if trouble := s.formatBrokenLinks(); trouble != "" {
 		advice := errors.New(trouble + "; if that lasts, check the routes and firewalls between them")
-		all = append(all, condition.Warning("links", "links between members are down",
-			"the links between members are up again", advice).After(condition.RestartGrace))
+		all = append(all, condition.NewWarning("links", "links between members are down",
+			"the links between members are up again", advice).WithGracePeriod(condition.RestartGrace))
 	}
 	for _, m := range s.Members {
 		if m.RefusesWrites {
 			advice := fmt.Errorf("%s takes no writes; make space on its volume, which may also lack inodes or quota, "+
 				"or check its disk and restart it", m.ID)
-			all = append(all, condition.Warning("no-writes", "rejects writes", "no longer reports rejecting writes", advice).Of(m.ID))
+			all = append(all, condition.NewWarning("no-writes", "rejects writes", "no longer reports rejecting writes", advice).ForMember(m.ID))
 		}
 	}
 	return all

@@ -142,12 +142,12 @@ func (r Resolver) String() string {
 
 // itemFromRecord converts a stored record to an Item. The Item may alias the record's value.
 func (db *DB) itemFromRecord(key string, rec replica.Record) (Item, error) {
-	return db.opts.Conflicts.itemFromRecord(key, rec, db.cluster.Time)
+	return db.opts.Conflicts.itemFromRecord(key, rec, db.cluster.NowForExpiry)
 }
 
 func (r Resolver) itemFromRecord(key string, rec replica.Record, now func() time.Time) (Item, error) {
 	if rec.Dot.Strong() {
-		rec = paxos.VisibleRecord(rec)
+		rec = paxos.ToClientRecord(rec)
 	}
 	switch {
 	case !rec.Found():
@@ -181,7 +181,7 @@ func (r Resolver) resolveSiblings(key string, set vclock.Set, now time.Time, may
 	case len(set.Siblings) == 0:
 		return Item{Key: key, Version: Version{version}}
 	case len(alive) == 0:
-		newest := paxos.VisibleSibling(set.Siblings[0])
+		newest := paxos.ToClientSibling(set.Siblings[0])
 		if newest.Dot.IsZero() {
 			// The key was never written. Its record is only a Paxos no-op.
 			return Item{Key: key, Version: Version{version}}

@@ -56,7 +56,7 @@ func (db *DB) Get(ctx context.Context, key string, opts ...GetOption) (Item, err
 		watch.stop(ctx, key, err)
 		return Item{Key: key}, err
 	}
-	it, err := db.itemFromReadAtLevel(level, key, got.Record, db.cluster.Time)
+	it, err := db.itemFromReadAtLevel(level, key, got.Record, db.cluster.NowForExpiry)
 	if err == nil && db.needsExpiryCheck(level, &it, &got.Record) {
 		watch.start()
 		it, err = db.confirmRecentExpiry(ctx, level, it, got)

@@ -183,7 +183,7 @@ func (db *DB) openComponents(dir string, userOptions *Options) (err error) {
 	}
 	db.move = move.New(life, db.store, db.cluster, db.hints, o.moveConfig(db.store.Dir(), userOptions))
 	if db.archiver != nil {
-		db.move.DelayStreaming = db.archiver.DelaysMove
+		db.move.DelayStreaming = db.archiver.ShouldDelayPartitionMove
 	}
 	db.repair = repair.New(life, db.store, db.cluster, db.hints, db.move, o.repairEvents())
 	coordConfig := o.coordConfig()
@@ -262,7 +262,7 @@ func (db *DB) Close() error {
 // need.
 func (db *DB) drainAndClose(drainTimeout time.Duration, lastUpload func()) error {
 	db.waitAndLogIfSlow("calls of clients", db.clients.Drain)
-	if db.life.Calls.Shut() {
+	if db.life.Calls.RefuseNewCalls() {
 		if drainTimeout > 0 {
 			_, _ = run.Wait(db.life.Context(), run.Now().Add(drainTimeout), db.life.Calls.Drained)
 		}
@@ -311,7 +311,7 @@ func (db *DB) beginCall(ctx context.Context) error {
 	if ctx == nil {
 		return errNoContext
 	}
-	if !db.life.Calls.Enter() {
+	if !db.life.Calls.TryEnter() {
 		return ErrClosed
 	}
 	return nil

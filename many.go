@@ -31,7 +31,7 @@ func (db *DB) GetMany(ctx context.Context, keys []string, opts ...GetOption) ([]
 
 var (
 	itemSlices  run.SlicePool[Item]
-	foundSlices run.SlicePool[coord.Found]
+	foundSlices run.SlicePool[coord.GetResult]
 	writeSlices run.SlicePool[coord.Write]
 )
 
@@ -77,7 +77,7 @@ func (db *DB) getMany(ctx context.Context, keys []string, level Consistency, for
 		}
 		items[i].Key = key
 		if failed[i] == nil {
-			items[i], failed[i] = db.itemFromReadAtLevel(level, key, got[i].Record, db.cluster.Time)
+			items[i], failed[i] = db.itemFromReadAtLevel(level, key, got[i].Record, db.cluster.NowForExpiry)
 		}
 		if failed[i] == nil && db.needsExpiryCheck(level, &items[i], &got[i].Record) {
 			expired = append(expired, i)

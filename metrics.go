@@ -136,14 +136,14 @@ func (db *DB) Metrics() Metrics {
 		MovedInBytes: db.move.Counts.BytesIn.Load(), MovedOutBytes: db.move.Counts.BytesOut.Load(),
 		Rounds: db.store.Horizons.Raised.Load(), Incomplete: db.store.Damage.IncompletePartitions().Len(),
 		Engine: db.store.Engine().Metrics(), Expired: db.cluster.ExpiredRequests.Load(), Transport: db.cluster.Metrics(),
-		Latencies: db.latencyHistograms(), DroppedLogLines: db.log.Dropped(), DroppedEvents: db.events.Dropped(),
+		Latencies: db.latencyHistograms(), DroppedLogLines: db.log.DroppedCount(), DroppedEvents: db.events.DroppedCount(),
 	}
 	m.Denied, _ = db.access.Refusals()
 	m.DroppedAuditLines = db.droppedAuditLines()
 	m.HorizonAge = db.store.Horizons.OldestHorizonAge()
 	m.HintAge = db.hints.BacklogAge()
-	m.CatchUpAge = db.repair.CatchUpAge()
-	m.MoveAge = db.move.StreamingAge()
+	m.CatchUpAge = db.repair.TimeSinceFallingBehind()
+	m.MoveAge = db.move.TimeSinceStreamingBegan()
 	m.Limits = db.readLimits(wording.Own(), true)
 	m.Ballots = c.Ballots.Load()
 	m.Outbid = c.Outbid.Load()

@@ -35,27 +35,27 @@ func (db *DB) SlowCalls(ctx context.Context) (list report.List[report.SlowCall],
 // them from a sample, in about a second. It reads one replica of each key, and needs no quorum. A member that cannot
 // report is named in the result, and other owners take its place. o may be nil.
 func (db *DB) Usage(ctx context.Context, o *report.UsageOptions) (report.Usage, error) {
-	return usage.Collect(o, func(q usage.Query) (usage.Part, error) { return db.usagePart(ctx, q) })
+	return usage.Collect(o, func(q usage.Query) (usage.QueryResult, error) { return db.usagePart(ctx, q) })
 }
 
-func (db *DB) usagePart(ctx context.Context, q usage.Query) (part usage.Part, err error) {
+func (db *DB) usagePart(ctx context.Context, q usage.Query) (part usage.QueryResult, err error) {
 	err = db.runUntilClose(ctx, func(ctx context.Context) (err error) {
-		part, err = db.inspect.Usage(ctx, readableBy(ctx), q)
+		part, err = db.inspect.MeasureKeyUsage(ctx, readableBy(ctx), q)
 		return err
 	})
 	return part, err
 }
 
 // readableBy returns the keys that a report may name. The program that embeds the node may see all keys.
-func readableBy(ctx context.Context) activity.Readable {
-	if caller := access.ReportReader(ctx); caller != nil {
-		return activity.NewReadable(caller.Readable()...)
+func readableBy(ctx context.Context) activity.ReadablePrefixes {
+	if caller := access.ReportCallerFromContext(ctx); caller != nil {
+		return activity.NewReadablePrefixes(caller.Readable()...)
 	}
-	return activity.NewReadable("")
+	return activity.NewReadablePrefixes("")
 }
 
 func (s clientHandler) answerReportRequest(ctx context.Context, q *wire.Request) wire.Reply {
-	ctx = access.WithReportReader(ctx, q.Caller)
+	ctx = access.ContextWithReportCaller(ctx, q.Caller)
 	switch q.Op {
 	case wire.HotKeys:
 		return jsonReply(s.db.HotKeys(ctx))

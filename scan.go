@@ -30,16 +30,16 @@ const KeysOnly detailOption = detailOption(owner.Keys)
 // Package bridge exposes it to the project's other packages.
 const crdtStatesOnly = detailOption(owner.States)
 
-type detailOption owner.ValueDetail
+type detailOption owner.ValueTruncation
 
 func (detailOption) scanOption() {}
 
 // buildScanQuery converts scan options to a query. The call argument must be the result of CallOf(opts).
-func buildScanQuery(call *Call, opts []ScanOption) coord.Query {
-	q := coord.Query{Prefix: strings.TrimSuffix(call.Prefix, call.NamePrefix), NamePrefix: call.NamePrefix, After: string(call.Cursor)}
+func buildScanQuery(call *Call, opts []ScanOption) coord.ScanQuery {
+	q := coord.ScanQuery{Prefix: strings.TrimSuffix(call.Prefix, call.NamePrefix), NamePrefix: call.NamePrefix, After: string(call.Cursor)}
 	for _, o := range opts {
 		if detail, ok := o.(detailOption); ok {
-			q.Detail = owner.ValueDetail(detail)
+			q.Detail = owner.ValueTruncation(detail)
 		}
 	}
 	return q
@@ -88,7 +88,7 @@ func (db *DB) Scan(ctx context.Context, opts ...ScanOption) iter.Seq2[Item, erro
 // loop between fetches.
 func fetchScanPage[T any](
 	ctx context.Context, db *DB, scan *coord.Scan, alloc func(n int) []T,
-	set func(dst *T, r *coord.ScannedRecord, detail owner.ValueDetail) (found bool, err error),
+	set func(dst *T, r *coord.ScannedRecord, detail owner.ValueTruncation) (found bool, err error),
 ) (page []T, more bool, err error) {
 	if err := db.beginCall(ctx); err != nil {
 		return nil, false, err
@@ -101,7 +101,7 @@ func fetchScanPage[T any](
 	}
 	count := 0
 	for i := range records {
-		found, bad := set(&page[count], &records[i], scan.Detail())
+		found, bad := set(&page[count], &records[i], scan.ValueTruncation())
 		if bad != nil {
 			return nil, false, bad
 		}
@@ -113,7 +113,7 @@ func fetchScanPage[T any](
 }
 
 // setScannedItem stores a scanned record in dst if it has a value.
-func (db *DB) setScannedItem(dst *Item, r *coord.ScannedRecord, detail owner.ValueDetail) (found bool, err error) {
+func (db *DB) setScannedItem(dst *Item, r *coord.ScannedRecord, detail owner.ValueTruncation) (found bool, err error) {
 	it, err := db.scannedItem(r, detail)
 	if it.found {
 		*dst = it
@@ -124,14 +124,14 @@ func (db *DB) setScannedItem(dst *Item, r *coord.ScannedRecord, detail owner.Val
 func newItems(n int) []Item { return make([]Item, n) }
 
 // scannedItem converts a scanned record, whose values may have been omitted, to an Item.
-func (db *DB) scannedItem(r *coord.ScannedRecord, detail owner.ValueDetail) (it Item, err error) {
+func (db *DB) scannedItem(r *coord.ScannedRecord, detail owner.ValueTruncation) (it Item, err error) {
 	resolver := db.opts.Conflicts
 	if detail != owner.Values && resolver.merge != nil {
 		// This scan does not fetch whole values, so the user's merge function cannot run. Pick the newest sibling
 		// instead.
 		resolver.merge = func(newest, _ []byte) []byte { return newest }
 	}
-	it, err = resolver.itemFromRecord(r.Key, r.Record, db.cluster.Time)
+	it, err = resolver.itemFromRecord(r.Key, r.Record, db.cluster.NowForExpiry)
 	if detail == owner.Keys {
 		it.Value = nil
 		for i := range it.siblings {

@@ -93,12 +93,12 @@ func (c *sharedCall) RecordCommand(key string, isWrite bool, queued time.Duratio
 		s.level = Default
 	}
 	c.addToCounters(s.call, err)
-	s.db.hotKeys.Count(key, isWrite)
+	s.db.hotKeys.RecordAccess(key, isWrite)
 	took := c.took + queued
 	s.db.recordLatency(s.call, s.level, took)
 	if isSlowOrFailed(took, err) {
 		c.dropKeysWithoutWaits()
-		s.logCall(took, report.SlowCall{Name: activity.NameOf(key)}, append([]string{key}, c.keys...), err)
+		s.logCall(took, report.SlowCall{Name: activity.ReportNameForKey(key)}, append([]string{key}, c.keys...), err)
 	}
 }
 
@@ -108,7 +108,7 @@ func (c *sharedCall) dropKeysWithoutWaits() {
 	db := c.watch.db
 	var kept []string
 	for _, key := range c.keys {
-		if len(kept) < maxKept && db.coord.Owner().Waits.Since(key, c.watch.began) != nil {
+		if len(kept) < maxKept && db.coord.Owner().Waits.DelaysSince(key, c.watch.began) != nil {
 			kept = append(kept, key)
 		}
 	}

@@ -198,7 +198,7 @@ type statusReport struct {
 func (db *DB) collectStatus(ctx context.Context, mode statusMode) *statusReport {
 	r := new(statusReport)
 	s := &r.status
-	*s = Status{NodeID: db.store.Self.ID, Cluster: db.opts.Cluster, Ready: db.cluster.CanServeDefaultLevels(), KeepsSiblings: db.KeepsSiblings()}
+	*s = Status{NodeID: db.store.Self.ID, Cluster: db.opts.Cluster, Ready: db.cluster.CanServeDefaultConsistency(), KeepsSiblings: db.KeepsSiblings()}
 	s.Limits = db.readLimits(wording.For(ctx), false)
 	s.GrantsFault = db.access.RefusedChange()
 	if !s.Ready {
@@ -217,8 +217,8 @@ func (db *DB) collectStatus(ctx context.Context, mode statusMode) *statusReport 
 	s.Format = v.Format()
 	s.HorizonAge = db.store.Horizons.OldestHorizonAge()
 	s.HintAge = db.hints.BacklogAge()
-	s.CatchUpAge = db.repair.CatchUpAge()
-	s.MoveAge = db.move.StreamingAge()
+	s.CatchUpAge = db.repair.TimeSinceFallingBehind()
+	s.MoveAge = db.move.TimeSinceStreamingBegan()
 	s.CompactionAge = db.store.Engine().Metrics().DebtAge
 	states := db.cluster.GossipStates()
 	kept := db.hints.Backlogs()
@@ -305,7 +305,7 @@ func (db *DB) inferClusterStatus(r *statusReport) (members []inspect.MemberStatu
 	}
 	if db.archiver != nil {
 		// RestorableUntil is unknown, so any advice to restore says to check the archive first.
-		s.Archive = ArchiveStatus{Enabled: true, Fault: db.archiver.LocalFault()}
+		s.Archive = ArchiveStatus{Enabled: true, Fault: db.archiver.DescribeLocalError()}
 	}
 	members, s.NoQuorum = db.inspect.InferMemberStatuses(r.view)
 	return members
@@ -443,7 +443,7 @@ func (s Status) backlogConditions() (all []condition.Condition) {
 	} {
 		if b.age > minReportedBacklogAge {
 			advice := fmt.Errorf(b.format, s.NodeID, b.age.Round(time.Minute))
-			all = append(all, condition.Warning("backlog", b.work+" is behind", b.work+" has caught up", advice).At(b.level))
+			all = append(all, condition.NewWarning("backlog", b.work+" is behind", b.work+" has caught up", advice).WithLevel(b.level))
 		}
 	}
 	return all
@@ -650,10 +650,10 @@ func (db *DB) Loads(ctx context.Context, over time.Duration) (loads []Load, err 
 	return loads, err
 }
 
-func (db *DB) newLoadGauges() inspect.Gauges {
+func (db *DB) newLoadGauges() inspect.MetricSources {
 	c := &db.coord.Counts
 	o := &db.coord.Owner().Counts
-	return inspect.Gauges{
+	return inspect.MetricSources{
 		Calls: func() uint64 {
 			return db.coord.ReadCount() + c.Puts.Load() + c.Deletes.Load() + c.Updates.Load() + c.ServedForwards.Load() + o.Writes.Load()
 		},

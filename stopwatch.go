@@ -65,14 +65,14 @@ func (s *stopwatch) stop(ctx context.Context, key string, err error) {
 		shared.include(s, []error{err})
 		return
 	}
-	s.db.hotKeys.Count(key, s.call.isWrite())
+	s.db.hotKeys.RecordAccess(key, s.call.isWrite())
 	if !s.running {
 		return
 	}
 	took := run.Since(s.began)
 	s.db.recordLatency(s.call, s.level, took)
 	if isSlowOrFailed(took, err) {
-		s.logCall(took, report.SlowCall{Name: activity.NameOf(key)}, []string{key}, err)
+		s.logCall(took, report.SlowCall{Name: activity.ReportNameForKey(key)}, []string{key}, err)
 	}
 }
 
@@ -91,12 +91,12 @@ func (s *stopwatch) stopBatch(ctx context.Context, keys []string, failed []error
 	}
 	for i, key := range keys {
 		if failed[i] == nil || s.db.checkKey(key) == nil {
-			s.db.hotKeys.Count(key, s.call.isWrite())
+			s.db.hotKeys.RecordAccess(key, s.call.isWrite())
 		}
 	}
 	shown := max(slices.IndexFunc(failed, func(err error) bool { return failureKind(err) != nil }), 0)
 	if isSlowOrFailed(took, failed[shown]) {
-		s.logCall(took, report.SlowCall{Name: activity.NameOf(keys[shown]), Keys: len(keys)}, keys, failed[shown])
+		s.logCall(took, report.SlowCall{Name: activity.ReportNameForKey(keys[shown]), Keys: len(keys)}, keys, failed[shown])
 	}
 }
 
@@ -106,7 +106,7 @@ func (s *stopwatch) stopScan(prefix string, isFirstPage bool, err error) {
 	if g, ok := group.ParsePrefix(prefix); ok {
 		name = report.Name{Kind: report.Group, Group: report.Text(g)}
 		if isFirstPage {
-			s.db.hotKeys.CountScan(name.Group)
+			s.db.hotKeys.RecordScan(name.Group)
 		}
 	}
 	took := s.elapsed()
@@ -132,7 +132,7 @@ func (db *DB) logForwardedCallIfSlow(w *coord.Write, began time.Time, err error)
 	case w.Op == coord.OpDelete:
 		s.call = callDelete
 	}
-	s.logCall(took, report.SlowCall{Name: activity.NameOf(w.Key)}, []string{w.Key}, db.toPublicError(err))
+	s.logCall(took, report.SlowCall{Name: activity.ReportNameForKey(w.Key)}, []string{w.Key}, db.toPublicError(err))
 }
 
 func isSlowOrFailed(took time.Duration, err error) bool {
@@ -179,7 +179,7 @@ func (s *stopwatch) logCall(took time.Duration, entry report.SlowCall, waitKeys 
 	var causes []string
 	for i := 0; i < len(waitKeys) && causes == nil && took >= activity.MinWait; i++ {
 		delays := []activity.Delay{{Cause: activity.Function, Took: s.inFunction}, {Cause: activity.OtherCalls, Took: s.queued}}
-		delays = append(delays, s.db.coord.Owner().Waits.Since(waitKeys[i], s.began)...)
+		delays = append(delays, s.db.coord.Owner().Waits.DelaysSince(waitKeys[i], s.began)...)
 		if s.call.isWrite() {
 			delays = append(delays, activity.Delay{Cause: activity.LocalDisk, Took: s.db.store.Clock.DiskWaitSince(s.began)})
 		}
@@ -201,7 +201,7 @@ func (s *stopwatch) appendFailedOwners(causes []string, err error) []string {
 	}
 	hasWaits := len(causes) > 0
 	for _, r := range e.Replicas {
-		cause := activity.Member(r.Node)
+		cause := activity.WaitingForMember(r.Node)
 		switch {
 		case r.Err == nil, hasWaits && errs.IsAny(r.Err, errs.NoAnswer, errs.Timeout):
 			// An owner that was asked just before the deadline is not to blame.

@@ -144,11 +144,11 @@ func (db *DB) runWatch(ctx context.Context, call *Call, yield func(Event, error)
 	if ctx == nil {
 		return errNoContext
 	}
-	filter, err := watch.FilterOf(call.Key, call.Prefix, string(call.Cursor))
+	filter, err := watch.NewKeyFilter(call.Key, call.Prefix, string(call.Cursor))
 	if err != nil {
 		return err
 	}
-	differ, err := watch.NewDiffer[watch.ReadResult](filter, string(call.WatchCursor))
+	differ, err := watch.NewStateDiffer[watch.ReadResult](filter, string(call.WatchCursor))
 	if err != nil {
 		return err
 	}
@@ -169,7 +169,7 @@ func (db *DB) runWatch(ctx context.Context, call *Call, yield func(Event, error)
 		return yield(event, nil)
 	}
 	for {
-		update, err := w.Await(ctx, woken)
+		update, err := w.AwaitUpdate(ctx, woken)
 		if err != nil || !differ.EmitEvents(update, yieldEvent) {
 			return err
 		}
@@ -177,13 +177,13 @@ func (db *DB) runWatch(ctx context.Context, call *Call, yield func(Event, error)
 }
 
 // startWatcher starts a watch for a local caller or a remote client.
-func (db *DB) startWatcher(filter wire.Filter, level Consistency, heartbeat bool, wake func()) (*watch.Watcher, error) {
+func (db *DB) startWatcher(filter wire.KeyFilter, level Consistency, heartbeat bool, wake func()) (*watch.Watcher, error) {
 	if !filter.Prefix {
 		if err := db.checkKey(filter.Key); err != nil {
 			return nil, err
 		}
 	}
-	reads, err := watch.LevelOf(coord.Level(level), coord.Level(db.opts.Read), db.opts.N)
+	reads, err := watch.ResolveConsistencyLevel(coord.Level(level), coord.Level(db.opts.Read), db.opts.N)
 	if err != nil {
 		return nil, err
 	}
@@ -202,10 +202,10 @@ func (db *DB) watchedItem(key string, r watch.ReadResult) Item {
 }
 
 func (s clientHandler) Watch(begin wire.WatchCommand, wake func()) (*watch.Watcher, error) {
-	return s.db.startWatcher(begin.Filter, Consistency(begin.Level), begin.Heartbeat, wake)
+	return s.db.startWatcher(begin.KeyFilter, Consistency(begin.Level), begin.Heartbeat, wake)
 }
 
-func (s clientHandler) Watched(state *watch.State[watch.ReadResult]) wire.Item {
+func (s clientHandler) Watched(state *watch.KeyState[watch.ReadResult]) wire.Item {
 	it := s.db.watchedItem(state.Key, state.Value)
 	sent := it.toWire()
 	sent.Key = state.Key

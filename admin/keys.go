@@ -49,7 +49,7 @@ type clockEntry struct {
 
 // An itemPreview is a kvstore.Item whose value may be truncated for display.
 type itemPreview struct {
-	itemjson.Item[itemjson.Text]
+	itemjson.Item[itemjson.TextOrBase64]
 	Size      int           `json:"size"`
 	Truncated bool          `json:"cut,omitempty"`
 	Query     string        `json:"query,omitempty"` // the URL query that selects this key
@@ -66,13 +66,13 @@ const (
 // newItemPreview returns a preview with at most limit bytes of the value. A counter, set or map is decoded and
 // shown as JSON.
 func newItemPreview(it kvstore.Item, limit int) itemPreview {
-	out := itemPreview{Item: itemjson.FromItem[itemjson.Text](it), Size: len(it.Value)}
+	out := itemPreview{Item: itemjson.FromItem[itemjson.TextOrBase64](it), Size: len(it.Value)}
 	if !it.Found() {
 		return out
 	}
 	value := it.Value
 	if s, ok := itemjson.DecodeCRDT(value); ok {
-		value, _ = json.Marshal(itemjson.CRDTContents[itemjson.Text](s)) // cannot fail for numbers and strings
+		value, _ = json.Marshal(itemjson.CRDTContents[itemjson.TextOrBase64](s)) // cannot fail for numbers and strings
 	}
 	if len(value) > limit {
 		end := limit
@@ -82,7 +82,7 @@ func newItemPreview(it kvstore.Item, limit int) itemPreview {
 		value = value[:end]
 		out.Truncated = true
 	}
-	out.Value = new(itemjson.Text(value))
+	out.Value = new(itemjson.TextOrBase64(value))
 	for _, sibling := range it.Siblings() {
 		sibling.Key = ""
 		out.Siblings = append(out.Siblings, newItemPreview(sibling, maxListedValueBytes))

@@ -41,7 +41,7 @@ func (h *handler) serveHotKeys(w http.ResponseWriter, r *http.Request) {
 		writeJSON(w, nil, err)
 		return
 	}
-	list, err := h.db.HotKeys(access.WithReportReader(r.Context(), requestCaller(r)))
+	list, err := h.db.HotKeys(access.ContextWithReportCaller(r.Context(), requestCaller(r)))
 	linked := report.List[row]{Rows: []row{}, Scope: list.Scope}
 	for _, hot := range list.Rows {
 		linked.Rows = append(linked.Rows, row{hot, linkTo(hot.Name)})
@@ -64,7 +64,7 @@ func (h *handler) serveSlowCalls(w http.ResponseWriter, r *http.Request) {
 		h.guard.Reject(w, r, refusal)
 		return
 	}
-	list, err := h.db.SlowCalls(access.WithReportReader(r.Context(), &reader))
+	list, err := h.db.SlowCalls(access.ContextWithReportCaller(r.Context(), &reader))
 	linked := report.List[row]{Rows: []row{}, Scope: list.Scope}
 	for _, call := range list.Rows {
 		linked.Rows = append(linked.Rows, row{call, linkTo(call.Name)})
@@ -102,7 +102,7 @@ func (h *handler) readUsage(r *http.Request) (linkedUsage, error) {
 		return linkedUsage{}, err
 	}
 	under := q.Get("prefix")
-	u, err := h.db.Usage(access.WithReportReader(r.Context(), requestCaller(r)), &report.UsageOptions{Prefix: under})
+	u, err := h.db.Usage(access.ContextWithReportCaller(r.Context(), requestCaller(r)), &report.UsageOptions{Prefix: under})
 	linked := linkedUsage{u, []linkedPrefix{}, []linkedSize{}}
 	for i, p := range u.Prefixes {
 		if i >= maxListedSizes {

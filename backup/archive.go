@@ -19,7 +19,7 @@ import (
 // Its methods return the same errors as kvstore.RestoreFrom, and kvstore.ErrUnavailable if the bucket cannot be
 // read. Failed requests are retried for a minute, except for the first request, which is retried for 5 s.
 type Archive struct {
-	remote  *archive.Remote
+	remote  *archive.BucketClient
 	cluster string
 	catalog atomic.Pointer[archive.Catalog]
 }
@@ -34,11 +34,11 @@ func Open(ctx context.Context, b kvstore.Bucket, keys [][]byte) (*Archive, error
 	if err != nil {
 		return nil, err
 	}
-	a := &Archive{remote: archive.NewRemote(b, checked)}
+	a := &Archive{remote: archive.NewBucketClient(b, checked)}
 	a.remote.RetryReadsLonger = true
 	c, err := a.remote.EmptyCatalog().Refresh(ctx)
 	if err == nil && len(c.Histories) == 0 {
-		_, err = c.View("", 0, 0)
+		_, err = c.ViewAt("", 0, 0)
 	}
 	if err != nil {
 		return nil, err
@@ -56,13 +56,13 @@ func (a *Archive) Of(clusterID string) *Archive {
 
 // viewAt returns the archive's state at time t. It uses the cached listing of the bucket if that is enough to
 // restore t, and otherwise lists the bucket again.
-func (a *Archive) viewAt(ctx context.Context, t time.Time) (*archive.View, error) {
+func (a *Archive) viewAt(ctx context.Context, t time.Time) (*archive.PointInTimeView, error) {
 	if ctx == nil {
 		return nil, errs.Invalidf("the context is nil")
 	}
 	c := a.catalog.Load()
 	at := archive.TimeToMillis(t)
-	if v, err := c.View(a.cluster, at, 0); err == nil && v.Reached == at {
+	if v, err := c.ViewAt(a.cluster, at, 0); err == nil && v.Reached == at {
 		return v, nil
 	}
 	c, err := c.RefreshUntilRestorable(ctx, at, run.Now)
@@ -70,7 +70,7 @@ func (a *Archive) viewAt(ctx context.Context, t time.Time) (*archive.View, error
 		return nil, err
 	}
 	a.catalog.Store(c)
-	return c.View(a.cluster, at, run.Now().UnixMilli())
+	return c.ViewAt(a.cluster, at, run.Now().UnixMilli())
 }
 
 // Contents describes an archive's size and the times that it can restore. Archive.Check returns it.
@@ -88,12 +88,12 @@ type Contents struct {
 // Check reads and authenticates every object. The error is nil only if all objects are intact and the latest state
 // can be restored. The returned Contents is valid even if there is an error.
 func (a *Archive) Check(ctx context.Context) (Contents, error) {
-	c, objects, bytes, err := a.remote.Check(ctx, a.cluster)
+	c, objects, bytes, err := a.remote.VerifyAllObjects(ctx, a.cluster)
 	found := Contents{Objects: objects, Bytes: bytes}
 	covered := c.RestorableTimes(a.cluster)
 	if covered != nil {
 		found.RestorableFrom = archive.TimeFromMillis(covered[0].From)
-		found.RestorableUntil = archive.TimeFromMillis(covered.Last())
+		found.RestorableUntil = archive.TimeFromMillis(covered.LatestTime())
 	}
 	for _, g := range covered.Gaps() {
 		found.Gaps = append(found.Gaps, kvstore.Gap{After: archive.TimeFromMillis(g.From), Before: archive.TimeFromMillis(g.Through)})

@@ -113,7 +113,7 @@ func (c *archiveComparer) dropKeysChangedInCluster(ctx context.Context, suspects
 
 // waitForArchive waits until the archive contains all current writes or is known to be stalled, and returns its
 // latest state.
-func (c *archiveComparer) waitForArchive(ctx context.Context) (*archive.View, error) {
+func (c *archiveComparer) waitForArchive(ctx context.Context) (*archive.PointInTimeView, error) {
 	const poll = 200 * time.Millisecond
 	s, known := c.archiveStatus(ctx)
 	now := run.Now()

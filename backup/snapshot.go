@@ -25,7 +25,7 @@ import (
 type Snapshot struct {
 	archive *Archive
 	at      time.Time
-	view    atomic.Pointer[archive.View] // loaded on first use
+	view    atomic.Pointer[archive.PointInTimeView] // loaded on first use
 }
 
 var _ kvstore.KV = (*Snapshot)(nil)
@@ -34,7 +34,7 @@ var _ kvstore.KV = (*Snapshot)(nil)
 // does not cover t, the snapshot's methods fail. If t is very recent, they first wait a few seconds for uploads.
 func (a *Archive) At(t time.Time) *Snapshot { return &Snapshot{archive: a, at: t} }
 
-func (s *Snapshot) loadView(ctx context.Context) (*archive.View, error) {
+func (s *Snapshot) loadView(ctx context.Context) (*archive.PointInTimeView, error) {
 	if s.view.Load() == nil || ctx == nil {
 		v, err := s.archive.viewAt(ctx, s.at)
 		if err != nil {

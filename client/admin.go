@@ -93,7 +93,7 @@ func (n Node) checkSupportsKeepReplicas(ctx context.Context) error {
 	var p wire.Reply
 	t, r, err := n.beginTask(ctx)
 	if err == nil {
-		err = t.sendAndReceive(r, &wire.Request{Op: wire.Plan, Entry: wire.Entry{Value: []byte("{}")}}, &p)
+		err = t.sendAndReceive(r, &wire.Request{Op: wire.Plan, RequestEntry: wire.RequestEntry{Value: []byte("{}")}}, &p)
 	}
 	plan, err := decodeJSONReply[kvstore.Plan](&p, err)
 	if err == nil && plan.Replicas == 0 {
@@ -145,7 +145,7 @@ func changeRequest(op wire.Op, change kvstore.Change) (wire.Request, error) {
 	if err != nil {
 		err = errs.Invalidf("the change: %v", err)
 	}
-	return wire.Request{Op: op, Entry: wire.Entry{Value: body}}, err
+	return wire.Request{Op: op, RequestEntry: wire.RequestEntry{Value: body}}, err
 }
 
 // decodeJSONReply decodes the body of p. It does so even if err is not nil, because a reply may contain both a

@@ -58,7 +58,7 @@ type writeBundlingState struct {
 // mayBeBelowQuorum reports whether consistency level l may need fewer replicas than a majority.
 //
 // It assumes that Default means Quorum. A node with another default opts out of write bundling itself, through
-// wire.Layout.Bundles.
+// wire.ClusterLayout.Bundles.
 func mayBeBelowQuorum(l coord.Level) bool {
 	return l != coord.Default && l != coord.Quorum && l != coord.All && l != coord.Strong
 }
@@ -87,7 +87,7 @@ func (b *writeBundlingState) isAllowed() bool {
 // canAnyOwnerCoordinate reports whether e may be sent to any replica of its key. That is true of an ordinary quorum
 // write outside a session. Other writes go to the key's first replica, where conditional writes can queue instead
 // of competing, and writes below quorum stay in order.
-func canAnyOwnerCoordinate(e *wire.Entry) bool {
+func canAnyOwnerCoordinate(e *wire.RequestEntry) bool {
 	if e.NeedsExtendedEncoding() || e.Replaces || e.Sloppy {
 		return false
 	}
@@ -101,8 +101,8 @@ func (c *Client) mayChooseAnyReplica() bool {
 }
 
 // mayChooseAnyReplicaForBatch reports whether each entry of a batch may be sent to any of its owners.
-func (c *Client) mayChooseAnyReplicaForBatch(ctx context.Context, entries []wire.Entry) bool {
-	if len(entries) > maxBundledBatchKeys || session.InContext(ctx) || !c.mayChooseAnyReplica() {
+func (c *Client) mayChooseAnyReplicaForBatch(ctx context.Context, entries []wire.RequestEntry) bool {
+	if len(entries) > maxBundledBatchKeys || session.ExistsInContext(ctx) || !c.mayChooseAnyReplica() {
 		return false
 	}
 	for i := range entries {
@@ -153,11 +153,11 @@ func (t *task) runBundledIfPossible(q *wire.Request, attempt func(*route) error)
 	mayBundle := false
 	switch {
 	case q.Session != nil:
-	case q.Touch, q.Op == wire.Mutate && canAnyOwnerCoordinate(&q.Entry):
+	case q.Touch, q.Op == wire.Mutate && canAnyOwnerCoordinate(&q.RequestEntry):
 		mayBeHot := t.client.bundling.strongKeys.noteUse(t.token)
 		mayBundle = !mayBeHot
 	case q.Op == wire.Write:
-		mayBundle = canAnyOwnerCoordinate(&q.Entry)
+		mayBundle = canAnyOwnerCoordinate(&q.RequestEntry)
 	}
 	if !mayBundle {
 		return t.runWithRetries(attempt)

@@ -164,7 +164,7 @@ func (t *task) sendAndReceive(r *route, q *wire.Request, p *wire.Reply) error {
 
 func (t *task) roundTrip(r *route, q *wire.Request, p *wire.Reply) error {
 	*p = wire.Reply{}
-	if !t.client.life.Calls.Enter() {
+	if !t.client.life.Calls.TryEnter() {
 		return errs.Closed
 	}
 	defer t.client.life.Calls.Leave()
@@ -194,8 +194,8 @@ func (t *task) roundTrip(r *route, q *wire.Request, p *wire.Reply) error {
 		k.routes[i].health.noteLatency(now, now-k.sentAt[i])
 	}
 	*p = a.Reply
-	if p.Session != nil && session.InContext(t.ctx) {
-		p.Session.AddTo(t.ctx)
+	if p.Session != nil && session.ExistsInContext(t.ctx) {
+		p.Session.MergeIntoSession(t.ctx)
 	}
 	return errorFromWire(t.key, p.Err)
 }
@@ -293,7 +293,7 @@ func (s *slowCallSweeper) wake() {
 
 func (c *Client) sweepSlowCalls() {
 	var calls []*call
-	for c.life.Pause(sweepInterval) {
+	for c.life.SleepUnlessStopped(sweepInterval) {
 		now := int64(monotonicNow())
 		calls = c.calls.AppendInUse(calls[:0])
 		for _, k := range calls {

@@ -114,7 +114,7 @@ func (c *Client) connect(ctx context.Context) error {
 	m := c.members
 	for range c.opts.Connections {
 		mux, err := transport.NewMux(c.opts.Transport, transport.MuxConfig{
-			Identity: func() transport.Identity { return transport.Identity{Features: wire.Features()} },
+			Identity: func() transport.Identity { return transport.Identity{Features: wire.HandshakeFeatureBits()} },
 			AsClient: true, Pings: true, Token: c.opts.Token, TLS: c.opts.TLS, NameOf: m.dnsNameOf, Seed: c.nextRandom(),
 			Limits: transport.Limits{
 				FrameBytes:   cluster.FrameBytes,
@@ -166,7 +166,7 @@ func (c *Client) Ready(ctx context.Context) error {
 func (c *Client) Close() error { return c.close() }
 
 func (c *Client) shutDown() (err error) {
-	c.life.Calls.Shut()
+	c.life.Calls.RefuseNewCalls()
 	<-c.life.Calls.Drained
 	c.life.Stop()
 	c.members.stop()

@@ -16,8 +16,8 @@ import (
 
 // newEntry builds the wire entry for one key, using level unless call specifies its own. It checks only the
 // absolute size limits, because each node enforces its configured limits.
-func newEntry(key string, value []byte, call *kvstore.Call, level kvstore.Consistency) (wire.Entry, error) {
-	e := wire.Entry{
+func newEntry(key string, value []byte, call *kvstore.Call, level kvstore.Consistency) (wire.RequestEntry, error) {
+	e := wire.RequestEntry{
 		Key:     key,
 		Value:   value,
 		Options: coord.Options{TTL: call.TTL, Sloppy: call.Sloppy, IfAbsent: call.IfAbsent, KeepTTL: call.KeepTTL},
@@ -72,7 +72,7 @@ func newRequest[Option any](op wire.Op, key string, value []byte, opts []Option,
 	call, err := kvstore.CallOf(opts)
 	q.Op = op
 	if err == nil {
-		q.Entry, err = newEntry(key, value, &call, level)
+		q.RequestEntry, err = newEntry(key, value, &call, level)
 	}
 	return q, err
 }
@@ -129,7 +129,7 @@ func timeFromMillis(millis int64) time.Time {
 
 func errorFromWire(key string, err error) error {
 	switch e := err.(type) {
-	case *coord.Failure:
+	case *coord.QuorumFailure:
 		q := kvstore.QuorumError{
 			Op:       e.Op,
 			Key:      e.Key,
@@ -142,7 +142,7 @@ func errorFromWire(key string, err error) error {
 			q.Replicas = append(q.Replicas, kvstore.ReplicaError(r))
 		}
 		return kvstore.NewQuorumError(q, e.Kind, e.Cause, failedOutcome(e.Unknown))
-	case *wire.Conflict:
+	case *wire.ConflictError:
 		return kvstore.NewConflictError(itemFromWire(key, &e.Item), failedOutcome(e.Unknown))
 	}
 	return err

@@ -116,7 +116,7 @@ func (c *Client) mutate(ctx context.Context, key, prefix string, m *crdt.Mutatio
 	if err != nil {
 		return err
 	}
-	q := wire.Request{Op: wire.Mutate, Entry: e}
+	q := wire.Request{Op: wire.Mutate, RequestEntry: e}
 	t.addSession(&q)
 	return t.runBundledIfPossible(&q, func(r *route) error {
 		err := t.sendAndReceive(r, &q, p)

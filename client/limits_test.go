@@ -48,7 +48,7 @@ func callRaw(p *transport.Peer, op uint8, body []byte) error {
 func TestRolesHaveTheirOwnOperations(t *testing.T) {
 	db := open(t, kvstore.Options{})
 	asClient, asNode := rawPeer(t, db, transport.MuxConfig{AsClient: true}), rawPeer(t, db, transport.MuxConfig{})
-	body := (&wire.Request{Entry: wire.Entry{Key: "k"}}).Append(nil)
+	body := (&wire.Request{RequestEntry: wire.RequestEntry{Key: "k"}}).Append(nil)
 	for op := range uint8(wire.AwaitLayout) {
 		require.ErrorContains(t, callRaw(asClient, op, body), "is none for clients")
 	}
@@ -60,7 +60,7 @@ func TestRolesHaveTheirOwnOperations(t *testing.T) {
 // TestDeadlineByAnotherClock: it means nothing to this node, however far away it is.
 func TestDeadlineByAnotherClock(t *testing.T) {
 	db := open(t, kvstore.Options{})
-	q := wire.Request{Entry: wire.Entry{Key: "k"}, Deadline: wire.Deadline{Clock: 2, At: time.Hour}} // a node's is odd
+	q := wire.Request{RequestEntry: wire.RequestEntry{Key: "k"}, Deadline: wire.Deadline{Clock: 2, At: time.Hour}} // a node's is odd
 	requireFailure(t, callRaw(rawPeer(t, db, transport.MuxConfig{AsClient: true}), uint8(wire.Write), q.Append(nil)), kvstore.ErrNotReady, kvstore.NotApplied)
 	require.ErrorIs(t, errOf(db.Get(ctx, "k")), kvstore.ErrNotFound)
 }
@@ -71,8 +71,8 @@ func TestOddRequestsAreAnswered(t *testing.T) {
 	db.MeasureLatencies()
 	peer, random := rawPeer(t, db, transport.MuxConfig{AsClient: true}), rand.New(rand.NewPCG(1, 2))
 	pick := func(from ...string) string { return from[random.IntN(len(from))] }
-	entry := func() wire.Entry {
-		e := wire.Entry{Key: pick("", "a", "b"), Value: []byte(pick("", "v", "{}")), Delete: random.IntN(2) == 0}
+	entry := func() wire.RequestEntry {
+		e := wire.RequestEntry{Key: pick("", "a", "b"), Value: []byte(pick("", "v", "{}")), Delete: random.IntN(2) == 0}
 		e.Sloppy = random.IntN(4) == 0
 		e.IfAbsent, e.IfUnchanged, e.KeepTTL, e.Touch = random.IntN(8) == 0, random.IntN(8) == 0, random.IntN(8) == 0, random.IntN(8) == 0
 		if random.IntN(4) == 0 {
@@ -87,12 +87,12 @@ func TestOddRequestsAreAnswered(t *testing.T) {
 		return e
 	}
 	for range 3000 {
-		q := wire.Request{Op: wire.Next + wire.Op(random.IntN(int(wire.Update-wire.Next))), Entry: entry(), Number: random.Uint64() >> random.IntN(65)}
+		q := wire.Request{Op: wire.Next + wire.Op(random.IntN(int(wire.Update-wire.Next))), RequestEntry: entry(), Number: random.Uint64() >> random.IntN(65)}
 		for range random.IntN(3) {
 			q.Entries = append(q.Entries, entry())
 		}
 		if random.IntN(4) == 0 {
-			q.Session = &session.Excerpt{Keys: []session.KeyHistory{{Key: pick("", "a", "c")}}}
+			q.Session = &session.KeyHistories{Keys: []session.KeyHistory{{Key: pick("", "a", "c")}}}
 		}
 		require.NotErrorIs(t, callRaw(peer, uint8(q.Op), q.Append(nil)), transport.ErrDown, "%+v", q)
 	}
@@ -135,7 +135,7 @@ func TestSlowReader(t *testing.T) {
 	put(t, db, "large", strings.Repeat("v", 1<<20))
 	peer, stuck := rawPeer(t, db, transport.MuxConfig{AsClient: true}), make(result)
 	for range requests {
-		require.NoError(t, peer.Call(uint8(wire.Get), time.Time{}, nil, (&wire.Request{Entry: wire.Entry{Key: "large"}}).Append(nil), stuck, 0))
+		require.NoError(t, peer.Call(uint8(wire.Get), time.Time{}, nil, (&wire.Request{RequestEntry: wire.RequestEntry{Key: "large"}}).Append(nil), stuck, 0))
 	}
 	assert.Eventually(t, func() bool { return db.Metrics().Transport.FramesIn >= requests }, time.Minute, time.Millisecond)
 	assert.NoError(t, errOf(dial(t, db.Addr(), nil).Get(ctx, "large")))
@@ -152,7 +152,7 @@ func TestSlowReaderOfBatches(t *testing.T) {
 	db := open(t, kvstore.Options{MaxRequest: time.Minute})
 	put(t, db, "large", strings.Repeat("v", 1<<20))
 	peer, stuck := rawPeer(t, db, transport.MuxConfig{AsClient: true}), make(result)
-	q := wire.Request{Op: wire.GetMany, Entries: slices.Repeat([]wire.Entry{{Key: "large"}}, 256)}
+	q := wire.Request{Op: wire.GetMany, Entries: slices.Repeat([]wire.RequestEntry{{Key: "large"}}, 256)}
 	for range requests {
 		require.NoError(t, peer.Call(uint8(q.Op), time.Time{}, nil, q.Append(nil), stuck, 0))
 	}

@@ -65,7 +65,7 @@ func (l *link) reconnectLoop() {
 				l.mu.links = slices.DeleteFunc(l.mu.links, func(other *link) bool { return other == l })
 			}
 		})
-		if !l.life.Pause(l.jitter(pause)) {
+		if !l.life.SleepUnlessStopped(l.jitter(pause)) {
 			return
 		}
 	}
@@ -77,7 +77,7 @@ func (l *link) pollLayout(peer *transport.Peer) error {
 		q.Value, _ = json.Marshal(wire.LayoutRequest{Epoch: l.table.Load().epoch}) // Encoding this struct cannot fail.
 		var a replyOrError
 		answers, err := sendAsync(peer, &q, run.Now().Add(heartbeatTimeout))
-		if errors.Is(err, transport.ErrBusy) && l.life.Pause(minRedialBackoff) {
+		if errors.Is(err, transport.ErrBusy) && l.life.SleepUnlessStopped(minRedialBackoff) {
 			continue
 		} else if err == nil {
 			a, err = run.Wait(l.life.Context(), run.Forever, answers)
@@ -87,7 +87,7 @@ func (l *link) pollLayout(peer *transport.Peer) error {
 		}
 		q.Number = a.Number
 		if a.Body != nil || l.route == nil {
-			var layout wire.Layout
+			var layout wire.ClusterLayout
 			if err = json.Unmarshal(a.Body, &layout); err == nil {
 				l.update(func() { err = l.applyLayoutLocked(l, peer, layout, a.ClockReading) })
 			}

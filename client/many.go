@@ -83,7 +83,7 @@ func (c *Client) Apply(ctx context.Context, writes *kvstore.Batch, opts ...kvsto
 // indexes into entries.
 type batch struct {
 	op      wire.Op
-	entries []wire.Entry
+	entries []wire.RequestEntry
 	failed  []error
 	items   []kvstore.Item // only for GetMany
 }
@@ -95,7 +95,7 @@ func newBatch(op wire.Op, n int) *batch {
 
 func (b *batch) free() { wire.FreeEntries(b.entries) }
 
-func (b *batch) add(e wire.Entry, err error) {
+func (b *batch) add(e wire.RequestEntry, err error) {
 	b.entries = append(b.entries, e)
 	b.failed = append(b.failed, err)
 }
@@ -109,7 +109,7 @@ func (b *batch) run(ctx context.Context, c *Client, opName string, level kvstore
 	} else if c.life.Stopped() {
 		return errs.Closed
 	}
-	whole.local = slices.ContainsFunc(b.entries, func(e wire.Entry) bool { return isLocalLevel(e.Level) })
+	whole.local = slices.ContainsFunc(b.entries, func(e wire.RequestEntry) bool { return isLocalLevel(e.Level) })
 	table := c.members.table.Load()
 	anyReplica := c.mayChooseAnyReplicaForBatch(ctx, b.entries)
 	subBatches := b.splitByNode(table, whole.local, anyReplica)
@@ -185,7 +185,7 @@ func (b *batch) splitByNode(t *routingTable, local, bundled bool) (subBatches []
 // retry, and the error of one such entry.
 func (b *batch) sendSubBatch(t *task, r *route, subBatch []int) (retry []int, err error) {
 	for rest, maxEntries := subBatch, len(subBatch); len(rest) > 0; {
-		q := wire.Request{Op: b.op, Entry: wire.Entry{Options: coord.Options{Level: t.level}}}
+		q := wire.Request{Op: b.op, RequestEntry: wire.RequestEntry{Options: coord.Options{Level: t.level}}}
 		q.Entries = b.entriesForRequest(rest[:min(maxEntries, len(rest))])
 		t.addSession(&q)
 		var p wire.Reply
@@ -226,7 +226,7 @@ func (b *batch) sendSubBatch(t *task, r *route, subBatch []int) (retry []int, er
 }
 
 // entriesForRequest returns as many leading entries of the sub-batch as fit in one request.
-func (b *batch) entriesForRequest(subBatch []int) []wire.Entry {
+func (b *batch) entriesForRequest(subBatch []int) []wire.RequestEntry {
 	n, size := 0, 0
 	for ; n < len(subBatch); n++ {
 		size += len(b.entries[subBatch[n]].Key)
@@ -237,7 +237,7 @@ func (b *batch) entriesForRequest(subBatch []int) []wire.Entry {
 	if first, last := subBatch[0], subBatch[n-1]; last-first == n-1 {
 		return b.entries[first : last+1]
 	}
-	entries := make([]wire.Entry, n)
+	entries := make([]wire.RequestEntry, n)
 	for at, i := range subBatch[:n] {
 		entries[at] = b.entries[i]
 	}
@@ -263,7 +263,7 @@ func (c *Client) Scan(ctx context.Context, opts ...kvstore.ScanOption) iter.Seq2
 	// When a kvstore.Group is scanned, call.Prefix is the group's prefix followed by the optional NamePrefix. Send
 	// the two separately, because the node recognizes a group only by its exact prefix.
 	prefix := strings.TrimSuffix(call.Prefix, call.NamePrefix)
-	start := wire.Entry{
+	start := wire.RequestEntry{
 		Key:     string(call.Cursor),
 		Value:   []byte(prefix),
 		Options: coord.Options{Level: coord.Level(cmp.Or(call.Level, downgradeStrongToQuorum(c.opts.Read)))},
@@ -274,7 +274,7 @@ func (c *Client) Scan(ctx context.Context, opts ...kvstore.ScanOption) iter.Seq2
 			yield(kvstore.Item{}, bad)
 			return
 		}
-		for q := (wire.Request{Op: wire.Scan, Entry: start, ScanOptions: scanOptions}); ; {
+		for q := (wire.Request{Op: wire.Scan, RequestEntry: start, ScanOptions: scanOptions}); ; {
 			var p wire.Reply
 			err := c.fetchScanPage(ctx, &q, &p)
 			var it kvstore.Item

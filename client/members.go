@@ -45,7 +45,7 @@ type memberTracker struct {
 		memberAddrs []string
 		links       []*link
 		// first is the cluster layout reported by the first seed to respond.
-		first *wire.Layout
+		first *wire.ClusterLayout
 		// defaultNode is the ID of the seed that Dial chose for status requests.
 		defaultNode string
 		clusterID   string
@@ -92,7 +92,7 @@ func (m *memberTracker) stop() {
 // resolveSeedLoop periodically resolves the DNS name of the i-th seed.
 func (m *memberTracker) resolveSeedLoop(i int, name string) {
 	var last time.Time
-	for pause := time.Duration(0); m.life.Pause(pause); pause = lookupRetryInterval {
+	for pause := time.Duration(0); m.life.SleepUnlessStopped(pause); pause = lookupRetryInterval {
 		if t := m.table.Load(); t.ready && len(t.addrErrors) == 0 && run.Since(last) < lookupInterval {
 			continue
 		}
@@ -160,7 +160,7 @@ func (m *memberTracker) wantedAddrsLocked() (addrs []string) {
 
 // applyLayoutLocked records the cluster layout that a node has reported and creates the link's route. It returns an
 // error if the node belongs to another cluster.
-func (m *memberTracker) applyLayoutLocked(l *link, peer *transport.Peer, layout wire.Layout, reading time.Duration) error {
+func (m *memberTracker) applyLayoutLocked(l *link, peer *transport.Peer, layout wire.ClusterLayout, reading time.Duration) error {
 	switch {
 	case m.opts.Cluster != "" && layout.Cluster != m.opts.Cluster:
 		return fmt.Errorf("%w: its name is %q, and Options.Cluster is %q", transport.ErrWrongCluster, layout.Cluster, m.opts.Cluster)
@@ -182,11 +182,11 @@ func (m *memberTracker) applyLayoutLocked(l *link, peer *transport.Peer, layout 
 		m.mu.first = &layout
 	}
 	r := &route{
-		Layout: layout,
-		peer:   peer,
-		mux:    m.lanes[l.lane],
-		lane:   l.lane,
-		health: &nodeHealth{rank: nodeRank(layout.Node, m.opts.Seed)},
+		ClusterLayout: layout,
+		peer:          peer,
+		mux:           m.lanes[l.lane],
+		lane:          l.lane,
+		health:        &nodeHealth{rank: nodeRank(layout.Node, m.opts.Seed)},
 	}
 	r.clock = &nodeClock{id: layout.Clock}
 	if l.route != nil && l.route.Clock == layout.Clock {

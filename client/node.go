@@ -70,7 +70,7 @@ func (n Node) PruneBackups(ctx context.Context, backup string, keep int) (kvstor
 
 func (n Node) requestIncrementalBackup(ctx context.Context, dir, keep string) (kvstore.BackupInfo, error) {
 	var p wire.Reply
-	q := wire.Request{Op: wire.BackupIncremental, Entry: wire.Entry{Key: dir, Value: []byte(keep)}}
+	q := wire.Request{Op: wire.BackupIncremental, RequestEntry: wire.RequestEntry{Key: dir, Value: []byte(keep)}}
 	return decodeJSONReply[kvstore.BackupInfo](&p, n.runLongOperation(ctx, q, &p, nil))
 }
 
@@ -92,7 +92,7 @@ func (n Node) ForceRecoverWithDataLoss(ctx context.Context, gone ...string) (kvs
 func requestWithNodeIDs(op wire.Op, nodes []string) wire.Request {
 	q := wire.Request{Op: op}
 	for _, id := range nodes {
-		q.Entries = append(q.Entries, wire.Entry{Key: id})
+		q.Entries = append(q.Entries, wire.RequestEntry{Key: id})
 	}
 	return q
 }
@@ -119,7 +119,7 @@ func (n Node) beginTask(ctx context.Context) (t task, r *route, err error) {
 
 // runToCompletion runs a long operation that reports no progress.
 func (n Node) runToCompletion(ctx context.Context, op wire.Op, argument string) error {
-	return n.runLongOperation(ctx, wire.Request{Op: op, Entry: wire.Entry{Key: argument}}, &wire.Reply{}, nil)
+	return n.runLongOperation(ctx, wire.Request{Op: op, RequestEntry: wire.RequestEntry{Key: argument}}, &wire.Reply{}, nil)
 }
 
 // streamProgress runs a long operation and yields its progress, followed by its error, if any.

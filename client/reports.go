@@ -28,13 +28,13 @@ func (c *Client) SlowCalls(ctx context.Context) (report.List[report.SlowCall], e
 // Usage measures the keys that the client may read. An exact count consists of many requests, and runs for as long
 // as ctx allows. See [example.com/kvstore.DB.Usage].
 func (c *Client) Usage(ctx context.Context, o *report.UsageOptions) (report.Usage, error) {
-	return usage.Collect(o, func(query usage.Query) (usage.Part, error) {
-		q := wire.Request{Op: wire.EstimateUsage, Number: query.From, Entry: wire.Entry{Value: []byte(query.Prefix)}}
+	return usage.Collect(o, func(query usage.Query) (usage.QueryResult, error) {
+		q := wire.Request{Op: wire.EstimateUsage, Number: query.From, RequestEntry: wire.RequestEntry{Value: []byte(query.Prefix)}}
 		if query.Exact {
 			q.Op = wire.CountUsage
 		}
 		var p wire.Reply
-		return decodeJSONReply[usage.Part](&p, c.requestReport(ctx, &q, &p))
+		return decodeJSONReply[usage.QueryResult](&p, c.requestReport(ctx, &q, &p))
 	})
 }
 

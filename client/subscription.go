@@ -50,7 +50,7 @@ type watchUpdate struct {
 
 // subscribe starts a watch on the node at r. Updates are delivered to inbox.
 func (c *Client) subscribe(r *route, begin wire.WatchCommand, inbox chan<- watchUpdate) (*subscription, error) {
-	if !c.life.Calls.Enter() {
+	if !c.life.Calls.TryEnter() {
 		return nil, errs.Closed
 	}
 	defer c.life.Calls.Leave()
@@ -96,7 +96,7 @@ func (s *subscription) run() {
 }
 
 func (s *subscription) newSubscribeRequest(first bool, steps []wire.WatchCommand) *wire.Request {
-	return &wire.Request{Op: wire.Subscribe, Number: s.number, Entry: wire.Entry{Value: wire.AppendWatchCommands(nil, first, steps)}}
+	return &wire.Request{Op: wire.Subscribe, Number: s.number, RequestEntry: wire.RequestEntry{Value: wire.AppendWatchCommands(nil, first, steps)}}
 }
 
 // pollLoop sends queued watch commands and receives updates until a request fails or no watches remain.
@@ -141,7 +141,7 @@ func (s *subscription) pollLoop() (err error) {
 func (s *subscription) sendAsync(q *wire.Request) (<-chan replyOrError, error) {
 	for until := run.Now().Add(heartbeatTimeout); ; {
 		answers, err := sendAsync(s.route.peer, q, run.Now().Add(heartbeatTimeout))
-		if !errors.Is(err, transport.ErrBusy) || run.Now().After(until) || !s.client.life.Pause(time.Millisecond) {
+		if !errors.Is(err, transport.ErrBusy) || run.Now().After(until) || !s.client.life.SleepUnlessStopped(time.Millisecond) {
 			return answers, err
 		}
 	}

@@ -42,7 +42,7 @@ type routingTable struct {
 
 // A route is a working connection to a node, with the cluster layout that the node last reported.
 type route struct {
-	wire.Layout
+	wire.ClusterLayout
 	peer *transport.Peer
 	mux  *transport.Mux // the Mux that owns peer
 	lane int

@@ -80,8 +80,8 @@ func (c *Client) do(ctx context.Context, opName string, q *wire.Request, p *wire
 }
 
 func (t *task) addSession(q *wire.Request) {
-	if session.InContext(t.ctx) {
-		q.Session = session.ExcerptOf(t.ctx, q.Keys())
+	if session.ExistsInContext(t.ctx) {
+		q.Session = session.CopyKeyHistories(t.ctx, q.Keys())
 	}
 }
 

@@ -23,7 +23,7 @@ func (c *Client) Update(
 	if r, _ := c.testRecorders(ctx); r != nil {
 		return r.Update(ctx, key, fn, slices.Clone(opts)...)
 	}
-	u := updateTask{fn: fn, stopwatch: coord.StartStopwatch()}
+	u := updateTask{fn: fn, stopwatch: coord.StartUpdateFuncTimer()}
 	var err error
 	if u.firstRequest, err = newRequest(wire.Update, key, nil, opts, c.opts.Write); err == nil && fn == nil {
 		err = errs.Invalidf("Update's function is nil")
@@ -50,7 +50,7 @@ type updateTask struct {
 	item kvstore.Item
 	// aborted holds the error from fn. It is kept separately so that it never triggers a retry.
 	aborted   error
-	stopwatch coord.Stopwatch
+	stopwatch coord.UpdateFuncTimer
 }
 
 // annotateErrorIfFuncWasSlow adds an explanation to err if the user's Update function used up the call's time. It

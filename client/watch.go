@@ -56,7 +56,7 @@ type watcher struct {
 	ctx          context.Context
 	yield        func(kvstore.Event, error) bool
 	startRequest wire.WatchCommand
-	differ       *watch.Differ[*wire.Item]
+	differ       *watch.StateDiffer[*wire.Item]
 
 	asOf time.Time
 	// reportedCaughtUp and reportedStale record whether the last status event sent to the caller was CaughtUp or
@@ -76,13 +76,13 @@ func (w *watcher) initFromOptions(call *kvstore.Call) (err error) {
 	}
 	w.startRequest = wire.WatchCommand{Begin: true, Level: coord.Level(call.Level), Heartbeat: call.Heartbeat}
 	w.unconfirmedSince = run.Now()
-	w.startRequest.Filter, err = watch.FilterOf(call.Key, call.Prefix, string(call.Cursor))
+	w.startRequest.KeyFilter, err = watch.NewKeyFilter(call.Key, call.Prefix, string(call.Cursor))
 	if err != nil {
 		return err
 	}
 	if call.Level == kvstore.Default && w.client.opts.Read != kvstore.Default {
-		// Use the client's default read level. LevelOf never fails if its first argument is Default.
-		w.startRequest.Level, _ = watch.LevelOf(coord.Default, coord.Level(w.client.opts.Read), math.MaxInt)
+		// Use the client's default read level. ResolveConsistencyLevel never fails if its first argument is Default.
+		w.startRequest.Level, _ = watch.ResolveConsistencyLevel(coord.Default, coord.Level(w.client.opts.Read), math.MaxInt)
 	}
 	w.local = isLocalLevel(w.startRequest.Level)
 	w.hasKey = true
@@ -92,7 +92,7 @@ func (w *watcher) initFromOptions(call *kvstore.Call) (err error) {
 		// All clients that watch the same keys pick the same node, which can then share the work.
 		w.token = ring.Token(w.startRequest.Key)
 	}
-	w.differ, err = watch.NewDiffer[*wire.Item](w.startRequest.Filter, string(call.WatchCursor))
+	w.differ, err = watch.NewStateDiffer[*wire.Item](w.startRequest.KeyFilter, string(call.WatchCursor))
 	return err
 }
 
@@ -157,10 +157,10 @@ func (w *watcher) watchAtNode(r *route) error {
 	}
 	defer s.queueWatchCommand(wire.WatchCommand{Watch: w.startRequest.Watch, End: true})
 	w.lastErr = fmt.Errorf("%w: node %s has not caught up", errs.Unavailable, r.Node)
-	var states []*watch.State[*wire.Item]
+	var states []*watch.KeyState[*wire.Item]
 	// A new watch yields the initial snapshot as it arrives. A resumed watch first collects the whole snapshot, to
 	// compare it with the keys that the caller has already seen.
-	streamsSnapshot := w.differ.KnowsNoKeys()
+	streamsSnapshot := w.differ.CanAcceptSnapshotInParts()
 	for {
 		n, ok, err := w.awaitUpdate(inbox, s.done, nil)
 		switch {
@@ -201,13 +201,13 @@ func (w *watcher) watchAtNode(r *route) error {
 	}
 }
 
-// appendKeyStates converts received key states to the form that watch.Differ takes. The results point into received.
-func appendKeyStates(all []*watch.State[*wire.Item], received []wire.WatchedKeyState) []*watch.State[*wire.Item] {
+// appendKeyStates converts received key states to the form that watch.StateDiffer takes. The results point into received.
+func appendKeyStates(all []*watch.KeyState[*wire.Item], received []wire.WatchedKeyState) []*watch.KeyState[*wire.Item] {
 	all = slices.Grow(all, len(received))
-	made := make([]watch.State[*wire.Item], len(received))
+	made := make([]watch.KeyState[*wire.Item], len(received))
 	for i := range received {
 		r := &received[i]
-		made[i] = watch.State[*wire.Item]{Key: r.Item.Key, Hash: r.Hash, Deadline: r.Deadline, Value: &r.Item}
+		made[i] = watch.KeyState[*wire.Item]{Key: r.Item.Key, Hash: r.Hash, Deadline: r.Deadline, Value: &r.Item}
 		all = append(all, &made[i])
 	}
 	return all
@@ -228,7 +228,7 @@ func (w *watcher) markUnconfirmed(since time.Time) {
 
 // applyUpdate records an update from the node, and returns what to report to the caller of Watch. Repeated CaughtUp
 // events are dropped unless the caller asked for heartbeats.
-func (w *watcher) applyUpdate(update *watchUpdate, states []*watch.State[*wire.Item], began time.Time) watch.Update[*wire.Item] {
+func (w *watcher) applyUpdate(update *watchUpdate, states []*watch.KeyState[*wire.Item], began time.Time) watch.Update[*wire.Item] {
 	report := watch.Update[*wire.Item]{States: slices.Values(states), Whole: update.Whole}
 	if update.CaughtUp {
 		// Advance asOf, the time up to which the watch has seen all changes. It is at least the start of the watch.
@@ -306,7 +306,7 @@ func (w *watcher) awaitUpdate(
 			w.reportedCaughtUp = false
 			w.reportedStale = true
 			w.staleNeedsOperator = needsOperatorAction(w.lastErr)
-			err = w.yieldEvents(watch.Update[*wire.Item]{States: slices.Values([]*watch.State[*wire.Item]{}), AsOf: w.asOf, Stale: w.lastErr})
+			err = w.yieldEvents(watch.Update[*wire.Item]{States: slices.Values([]*watch.KeyState[*wire.Item]{}), AsOf: w.asOf, Stale: w.lastErr})
 		case <-w.ctx.Done():
 		case <-w.client.life.Context().Done():
 		}

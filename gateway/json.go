@@ -26,7 +26,7 @@ type base64Object struct {
 
 var errInvalidJSONBytes = errors.New(`keys, values and elements are strings of valid Unicode, or {"base64":"..."}`)
 
-func (t jsonBytes) MarshalJSON() ([]byte, error) { return itemjson.Text(t).MarshalJSON() }
+func (t jsonBytes) MarshalJSON() ([]byte, error) { return itemjson.TextOrBase64(t).MarshalJSON() }
 
 // UnmarshalJSON rejects invalid Unicode. Package json would replace it with U+FFFD, which would name a different
 // key.

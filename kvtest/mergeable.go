@@ -123,7 +123,7 @@ func (c *Cluster) checkFinalCRDTStates(nodes []*Node, changes []check.CRDTChange
 				Violation{Rule: "K9", Op: Op{Key: key}, Why: "it cannot be read after everything was healed: " + err.Error()})
 		}
 	}
-	return append(violations, check.CRDTStates(changes, final, func(key string) bool { return undone[key] || unread[key] != nil })...)
+	return append(violations, check.CRDTViolations(changes, final, func(key string) bool { return undone[key] || unread[key] != nil })...)
 }
 
 // readFinalState reads a counter, set or map from all its owners.

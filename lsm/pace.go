@@ -311,7 +311,7 @@ func (t *Tree) backgroundPause(worked time.Duration) time.Duration {
 	if t.o.Rest != nil {
 		return t.o.Rest(worked)
 	}
-	load := pace.Load{HasActiveCallers: !t.activity.idle.Load() || t.projectedMemtableFillTime() > 0}
+	load := pace.NodeLoad{HasActiveCallers: !t.activity.idle.Load() || t.projectedMemtableFillTime() > 0}
 	return pace.RateLimitFor(load, pace.Routine, 0).PauseAfter(worked)
 }
 

@@ -92,7 +92,7 @@ func Join(a, b Set) Set {
 // Write returns the set after the causal write w. The argument seen is the history that the client read before
 // writing. w supersedes the siblings in that history, and all other siblings remain.
 //
-// w.Dot must be greater than every dot in s and seen; use Clock.Next to get such a timestamp. Otherwise Write
+// w.Dot must be greater than every dot in s and seen; use Clock.IssueTimestamp to get such a timestamp. Otherwise Write
 // panics, because w could count as already seen and be lost.
 //
 // The caller must store the result durably before sending it anywhere. The actor's next write will claim to have

@@ -47,19 +47,19 @@ func (v *value) field(name string) ([]byte, error) {
 	if edit, edited := v.findFieldEdit(name); edited {
 		return edit.text, nil
 	}
-	return redishash.Value(v.state, name)
+	return redishash.FieldValue(v.state, name)
 }
 
 func (v *value) hasField(name string) bool {
 	if edit, edited := v.findFieldEdit(name); edited {
 		return edit.text != nil
 	}
-	return redishash.Contains(v.state, name)
+	return redishash.HasField(v.state, name)
 }
 
 // fieldNames returns the names of a hash's fields in ascending order.
 func (v *value) fieldNames() []string {
-	names := redishash.Names(v.state)
+	names := redishash.FieldNames(v.state)
 	if v.hashEdits == nil {
 		return names
 	}

@@ -197,8 +197,8 @@ func TestLiveness(t *testing.T) {
 					ops[i].End = ops[i].Start + second
 				}
 				e := check.LivenessRequirements{
-					Phases:         []check.Phase{{Name: "calm", To: 10 * second, MinCalls: 80, MinSuccessRate: 0.9, MaxLatency: 100 * time.Millisecond, Quantile: 0.85}},
-					Peaks:          []check.PeakLimit{{Name: "queue", Value: draw.Int64N(101), Limit: 100}},
+					Phases:         []check.LivenessPhase{{Name: "calm", To: 10 * second, MinCalls: 80, MinSuccessRate: 0.9, MaxLatency: 100 * time.Millisecond, Quantile: 0.85}},
+					Peaks:          []check.PeakAndLimit{{Name: "queue", Value: draw.Int64N(101), Limit: 100}},
 					RequiredEvents: map[string]uint64{"crash": 1 + draw.Uint64N(5)},
 				}
 				p.plant(draw, ops, &e)

@@ -7,9 +7,9 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// ConditionalWrites checks that each successful conditional write or Touch could have succeeded (K10). It looks for a
+// ConditionalWriteViolations checks that each successful conditional write or Touch could have succeeded (K10). It looks for a
 // single contradicting call, which is cheaper than searching all orders but finds fewer violations.
-func ConditionalWrites(history []Op) []Violation {
+func ConditionalWriteViolations(history []Op) []Violation {
 	var violations []Violation
 	for _, ops := range groupByKey(history) {
 		if !slices.ContainsFunc(ops, func(o Op) bool { return o.IfAbsent || o.IfUnchanged != nil || o.Kind == Touch }) {

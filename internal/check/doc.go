@@ -11,14 +11,14 @@
 //	Outcomes           K7  a write that was reported as not applied is never read
 //	Liveness           K8  calls succeed in time, limits hold, and the planned faults occurred
 //	CRDTStates         K9  counters, sets and registers reflect their mutations
-//	ConditionalWrites  K10 a conditional write succeeds only if its condition may have held, and
+//	ConditionalWriteViolations  K10 a conditional write succeeds only if its condition may have held, and
 //	                       a Touch only if there may have been a value
-//	WatchEvents        K11 a watch reports only written values, never goes back, and is up to
+//	WatchViolations        K11 a watch reports only written values, never goes back, and is up to
 //	                       date when it says so
 //
 // A write is either plain (last writer wins) or causal, in which case it names the version that it replaces. A
 // value with a TTL must be present until its earliest possible expiry, and absent after its latest.
 //
 // For a key with n operations, the checkers take O(n log n) time. In the worst case Durability, Linearizability and
-// ConditionalWrites take O(n²), and TTL renewals O(n³).
+// ConditionalWriteViolations take O(n²), and TTL renewals O(n³).
 package check

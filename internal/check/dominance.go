@@ -24,10 +24,10 @@ func QuorumMonotonicity(history []Op) []Violation {
 	return violations
 }
 
-// Sessions checks read-your-writes and monotonic reads within each session, at every consistency level (K3). It
+// SessionViolations checks read-your-writes and monotonic reads within each session, at every consistency level (K3). It
 // also checks that a session's last-writer-wins writes get higher timestamps than everything it has read or
 // written.
-func Sessions(history []Op) []Violation {
+func SessionViolations(history []Op) []Violation {
 	var violations []Violation
 	for _, ops := range groupByKey(history) {
 		clients := map[int][]Op{}
@@ -122,7 +122,7 @@ func checkMonotonic(rule string, allOps, ops []Op, isChecked func(*Op) bool) []V
 		broken := false
 		switch {
 		case o.Kind == Get:
-			broken = !required.areIncludedIn(seen) && !tombstoneGCExplainsNotFound(allOps, o) && !o.mayHaveLostSiblingsToTouch(allOps)
+			broken = !required.areIncludedIn(seen) && !tombstoneGCExplainsNotFound(allOps, o) && !o.mayHaveLostSiblingsToTTLRenewal(allOps)
 		case o.Replaces != nil && o.Kind == Delete:
 			seen = *o.Replaces
 		case o.Kind == Delete:

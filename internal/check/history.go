@@ -174,15 +174,15 @@ func (v Violation) String() string {
 // RunAll runs every checker that needs only the history of calls. final must contain reads of every key, made after
 // all faults and all calls in the history had ended.
 func RunAll(history, final []Op) []Violation {
-	v := ConditionalWrites(history)
+	v := ConditionalWriteViolations(history)
 	history = applyTTLRenewals(history)
 	all := slices.Concat(history, final)
 	v = append(v, Durability(history, final)...)
 	v = append(v, QuorumMonotonicity(all)...)
-	v = append(v, Sessions(all)...)
+	v = append(v, SessionViolations(all)...)
 	v = append(v, Linearizability(all)...)
-	v = append(v, Integrity(all)...)
-	return append(v, Outcomes(all)...)
+	v = append(v, IntegrityViolations(all)...)
+	return append(v, RejectedWriteViolations(all)...)
 }
 
 // tombstoneGCExplainsNotFound reports whether tombstone GC can explain why get found nothing, not even a tombstone. kvstore

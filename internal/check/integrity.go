@@ -6,9 +6,9 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// Integrity checks that every value read had not expired, and was written to the same key by a call that began
+// IntegrityViolations checks that every value read had not expired, and was written to the same key by a call that began
 // before the read ended (K6). It also checks that no two writes have the same ID, called a dot (I6).
-func Integrity(history []Op) []Violation {
+func IntegrityViolations(history []Op) []Violation {
 	var violations []Violation
 	for _, ops := range groupByKey(history) {
 		wrote := map[string]Op{}

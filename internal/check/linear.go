@@ -225,16 +225,16 @@ func (s *linearizationSearch) stateKey(last *Op) string {
 	return string(state)
 }
 
-func (s *linearizationSearch) apply(i int) { s.setDone(i, true) }
-func (s *linearizationSearch) undo(i int)  { s.setDone(i, false) }
+func (s *linearizationSearch) apply(opIndex int) { s.setDone(opIndex, true) }
+func (s *linearizationSearch) undo(opIndex int)  { s.setDone(opIndex, false) }
 
-func (s *linearizationSearch) setDone(i int, done bool) {
+func (s *linearizationSearch) setDone(opIndex int, done bool) {
 	by := 1
 	if done {
 		by = -1
 	}
-	s.done[i] = done
-	o := &s.ops[i]
+	s.done[opIndex] = done
+	o := &s.ops[opIndex]
 	if o.End != never {
 		s.remaining += by
 	}

@@ -6,8 +6,8 @@ import (
 	"time"
 )
 
-// A Phase is a time interval of a history, with requirements for the calls that start in it.
-type Phase struct {
+// A LivenessPhase is a time interval of a history, with requirements for the calls that start in it.
+type LivenessPhase struct {
 	Name     string
 	From, To time.Duration // the half-open interval [From, To)
 	// MinCalls is the minimum number of calls in the phase.
@@ -19,16 +19,16 @@ type Phase struct {
 	Quantile   float64
 }
 
-// A PeakLimit holds the highest observed Value of a quantity, and the Limit that it must not exceed.
-type PeakLimit struct {
+// A PeakAndLimit holds the highest observed Value of a quantity, and the Limit that it must not exceed.
+type PeakAndLimit struct {
 	Name         string
 	Value, Limit int64
 }
 
 // LivenessRequirements holds the requirements that Liveness checks.
 type LivenessRequirements struct {
-	Phases []Phase
-	Peaks  []PeakLimit
+	Phases []LivenessPhase
+	Peaks  []PeakAndLimit
 	// RequiredEvents counts events that must occur at least once for the test to be meaningful, such as an injected
 	// fault or a safety rule taking effect.
 	RequiredEvents map[string]uint64

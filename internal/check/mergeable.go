@@ -36,13 +36,13 @@ func (c CRDTChange) String() string {
 	return fmt.Sprintf("%v-%v %s %q %s: %v", c.Start, c.End, group.Quote(c.Key), c.Mutation.Field.Name, what, c.Outcome)
 }
 
-// CRDTStates checks the final states of CRDTs, read after all faults and calls have ended (K9). A counter must include
+// CRDTViolations checks the final states of CRDTs, read after all faults and calls have ended (K9). A counter must include
 // every acknowledged change and no change that was reported as not applied, and must count each request ID once. A
 // set or register must reflect its last change.
 //
 // CRDTStates skips removed map fields and the keys for which deleted(key) is true. The callback must return true
 // for keys that were deleted, overwritten or expired.
-func CRDTStates(changes []CRDTChange, final map[string]crdt.State, deleted func(key string) bool) []Violation {
+func CRDTViolations(changes []CRDTChange, final map[string]crdt.State, deleted func(key string) bool) []Violation {
 	type keyAndField struct {
 		key   string
 		field crdt.Field

@@ -73,9 +73,9 @@ func TestMerged(t *testing.T) {
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			final := map[string]crdt.State{"key": c.final}
-			found := check.CRDTStates(c.changes, final, func(string) bool { return false })
+			found := check.CRDTViolations(c.changes, final, func(string) bool { return false })
 			require.Equal(t, c.wrong, len(found) > 0, "%v", found)
-			require.Empty(t, check.CRDTStates(c.changes, final, func(string) bool { return true }))
+			require.Empty(t, check.CRDTViolations(c.changes, final, func(string) bool { return true }))
 		})
 	}
 }

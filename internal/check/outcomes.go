@@ -2,8 +2,8 @@ package check
 
 import "fmt"
 
-// Outcomes checks that a value is never read if every Put of it was reported as not applied (K7).
-func Outcomes(history []Op) []Violation {
+// RejectedWriteViolations checks that a value is never read if every Put of it was reported as not applied (K7).
+func RejectedWriteViolations(history []Op) []Violation {
 	var violations []Violation
 	for _, ops := range groupByKey(history) {
 		refused := map[string]Op{}

@@ -35,7 +35,7 @@ type WatchEvent struct {
 	Version  vclock.Dot
 }
 
-// WatchEvents checks the events that one watch consumer received against the history (checker K11):
+// WatchViolations checks the events that one watch consumer received against the history (checker K11):
 //   - Every reported value was written, and every reported removal is explained by a delete or an expiry.
 //   - Neither the watch nor a later read returns an older version of a key than the watch has reported.
 //   - A new watch reports no value that was already outdated when it began.
@@ -43,7 +43,7 @@ type WatchEvent struct {
 //
 // The history must contain all writes of the watched keys, and those must be last-writer-wins or conditional. The
 // cost is proportional to the number of events times the number of operations.
-func WatchEvents(history []Op, events []WatchEvent) (found []Violation) {
+func WatchViolations(history []Op, events []WatchEvent) (found []Violation) {
 	byKey := map[string]*watchedKey{}
 	for _, o := range history {
 		if byKey[o.Key] == nil {

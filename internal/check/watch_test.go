@@ -34,7 +34,7 @@ func TestWatched(t *testing.T) {
 	gone := func(at time.Duration) WatchEvent { return WatchEvent{Kind: Gone, At: at, Key: "k"} }
 	asOf := func(at time.Duration) WatchEvent { return WatchEvent{Kind: CaughtUp, At: at, AsOf: at} }
 
-	require.Empty(t, WatchEvents(history, []WatchEvent{asOf(10 * s), stored(11*s, "a"), asOf(21 * s), gone(31 * s), asOf(35 * s),
+	require.Empty(t, WatchViolations(history, []WatchEvent{asOf(10 * s), stored(11*s, "a"), asOf(21 * s), gone(31 * s), asOf(35 * s),
 		stored(44*s, "renewed"), {Kind: Began, At: 45 * s}, {Kind: Reset}, stored(46*s, "renewed"), asOf(53 * s), gone(53 * s), asOf(60 * s)}))
 	for why, steps := range map[string][]WatchEvent{
 		"no write has stored":  {stored(6*s, "refused")},
@@ -52,7 +52,7 @@ func TestWatched(t *testing.T) {
 		"that began at":        {{Kind: Began, At: 2 * s}, asOf(s)},
 		"does not follow":      {{Kind: Stored, Key: "other"}},
 	} {
-		found := WatchEvents(history, steps)
+		found := WatchViolations(history, steps)
 		require.Len(t, found, 1, why)
 		require.Contains(t, found[0].Why, why)
 	}

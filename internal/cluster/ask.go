@@ -26,9 +26,9 @@ type Answer struct {
 	Took time.Duration
 }
 
-// Replacement reports whether the answer came from a new node that is waiting to replace member n. Such a node has
+// IsAnswerFromReplacement reports whether the answer came from a new node that is waiting to replace member n. Such a node has
 // n's name and address, but was started with an empty directory and so knows no epoch.
-func (n *Node) Replacement(a Answer) (isFromReplacementNode bool) {
+func (n *Node) IsAnswerFromReplacement(a Answer) (isFromReplacementNode bool) {
 	return !n.Local() && a.Body != nil && a.Epoch == 0 && n.Peer.Remote().Node == n.ID
 }
 
@@ -41,16 +41,16 @@ func (f completionFunc) Complete(_ uint64, body []byte, err error) { f(body, err
 // Send sends a request consisting of head and body to another node. If Send returns an error, nothing was sent.
 // Otherwise done is called exactly once, at the latest shortly after the deadline. done must not block.
 func (c *Cluster) Send(to *Node, op replica.Op, head, body []byte, deadline time.Time, done func(Answer)) error {
-	return c.SendInto(nil, to, to.Peer, op, head, body, deadline, done)
+	return c.SendWithReplyBuffer(nil, to, to.Peer, op, head, body, deadline, done)
 }
 
 // SendBulk is like Send but uses the connection for large messages, so that other requests do not queue behind msg.
 func (c *Cluster) SendBulk(to *Node, op replica.Op, msg []byte, deadline time.Time, done func(Answer)) error {
-	return c.SendInto(nil, to, to.Peer.Bulk(), op, msg, nil, deadline, done)
+	return c.SendWithReplyBuffer(nil, to, to.Peer.Bulk(), op, msg, nil, deadline, done)
 }
 
-// SendInto is like Send but appends the reply's body to buf. via must be to.Peer or to.Peer.Bulk().
-func (c *Cluster) SendInto(
+// SendWithReplyBuffer is like Send but appends the reply's body to buf. via must be to.Peer or to.Peer.Bulk().
+func (c *Cluster) SendWithReplyBuffer(
 	buf []byte, to *Node, via *transport.Peer, op replica.Op, head, body []byte, deadline time.Time, done func(Answer),
 ) error {
 	err := via.Call(op, deadline, head, body, completionFunc(func(body []byte, err error) { done(c.ParseAnswer(buf, to, body, err)) }), 0)
@@ -84,13 +84,13 @@ func (c *Cluster) Ask(to *Node, op replica.Op, head, body []byte, deadline time.
 	return answer
 }
 
-// AskWithAdaptiveTimeout is like AskWhileUp, for background requests that may carry large records. The timeout
+// AskWithAdaptiveTimeout is like AskWhileMemberIsUp, for background requests that may carry large records. The timeout
 // grows with step, the caller's backoff level after earlier timeouts.
 //
 // After a timeout (step > 0), it uses the connection for large messages, so that client requests are not delayed.
-func (c *Cluster) AskWithAdaptiveTimeout(ctx context.Context, step pace.Step, uid, epoch uint64, op replica.Op, msg []byte) Answer {
+func (c *Cluster) AskWithAdaptiveTimeout(ctx context.Context, step pace.BackoffLevel, uid, epoch uint64, op replica.Op, msg []byte) Answer {
 	began := run.Now()
-	deadline := began.Add(step.Time(c.life.MaxRequest))
+	deadline := began.Add(step.ScaleTimeout(c.life.MaxRequest))
 	a := c.sendAndWaitWhileUp(ctx, uid, epoch, func(to *Node, done func(Answer)) error {
 		if step > 0 {
 			return c.SendBulk(to, op, msg, deadline, done)
@@ -106,29 +106,29 @@ func (c *Cluster) AskWithAdaptiveTimeout(ctx context.Context, step pace.Step, ui
 //
 // The transport may close a connection that is stuck on a large message before the request times out. A disconnect
 // after a long wait therefore counts as a timeout too.
-func (c *Cluster) UpdateAdaptiveTimeout(allowance *pace.Allowance, step pace.Step, a Answer) {
+func (c *Cluster) UpdateAdaptiveTimeout(allowance *pace.SlowLinkBackoff, step pace.BackoffLevel, a Answer) {
 	blocked := errs.IsAny(a.Err, errs.Disconnected, errs.Down) && a.Took > c.life.MaxRequest/4
 	switch {
 	case a.Err == nil:
-		allowance.Answered(step, a.Took, c.life.MaxRequest)
+		allowance.NoteReply(step, a.Took, c.life.MaxRequest)
 	case a.Err == errs.Timeout, blocked:
-		allowance.TimedOut(step)
+		allowance.NoteTimeout(step)
 	}
 }
 
-// AskWhileUp sends a request to the member uid and waits for the answer. It fails early if the member goes down or
+// AskWhileMemberIsUp sends a request to the member uid and waits for the answer. It fails early if the member goes down or
 // the epoch changes.
-func (c *Cluster) AskWhileUp(uid, epoch uint64, op replica.Op, msg []byte, deadline time.Time) Answer {
+func (c *Cluster) AskWhileMemberIsUp(uid, epoch uint64, op replica.Op, msg []byte, deadline time.Time) Answer {
 	return c.sendAndWaitWhileUp(c.life.Context(), uid, epoch, func(to *Node, done func(Answer)) error {
 		return c.Send(to, op, msg, nil, deadline, done)
 	})
 }
 
-// AskBulk is like AskWhileUp but uses the connection for large messages, and appends the reply's body to buf. After
+// AskBulk is like AskWhileMemberIsUp but uses the connection for large messages, and appends the reply's body to buf. After
 // an error, buf must not be reused, because the reply may still arrive.
 func (c *Cluster) AskBulk(buf []byte, uid, epoch uint64, op replica.Op, msg []byte, deadline time.Time) Answer {
 	return c.sendAndWaitWhileUp(c.life.Context(), uid, epoch, func(to *Node, done func(Answer)) error {
-		return c.SendInto(buf, to, to.Peer.Bulk(), op, msg, nil, deadline, done)
+		return c.SendWithReplyBuffer(buf, to, to.Peer.Bulk(), op, msg, nil, deadline, done)
 	})
 }
 
@@ -136,7 +136,7 @@ func (c *Cluster) sendAndWaitWhileUp(ctx context.Context, uid, epoch uint64, sen
 	var answer chan Answer
 	for {
 		v := c.View()
-		switch to := v.Reach(uid); {
+		switch to := v.LivePeer(uid); {
 		case to == nil:
 			return Answer{Err: errs.Down}
 		case v.Number != epoch:
@@ -205,8 +205,8 @@ func (c *Cluster) HandleBroadcast(op replica.Op, answer func(v *View, key []byte
 	})
 }
 
-// Decode decodes the reply in a, or returns a.Err if the request failed.
-func Decode[T any](a Answer, decode func([]byte) (T, error)) (reply T, err error) {
+// DecodeAnswer decodes the reply in a, or returns a.Err if the request failed.
+func DecodeAnswer[T any](a Answer, decode func([]byte) (T, error)) (reply T, err error) {
 	if a.Err != nil {
 		return reply, a.Err
 	}
@@ -223,9 +223,9 @@ func (c *Cluster) ObserveReply(p *replica.Reply, from *Node) {
 	}
 }
 
-// HoldSends buffers outgoing requests until ReleaseSends, so that callers that wake up together share one network write. See
+// BeginSendBatch buffers outgoing requests until EndSendBatch, so that callers that wake up together share one network write. See
 // transport.Mux.Hold.
-func (c *Cluster) HoldSends() { c.mux.Hold() }
+func (c *Cluster) BeginSendBatch() { c.mux.Hold() }
 
-// ReleaseSends ends the buffering that HoldSends started.
-func (c *Cluster) ReleaseSends() { c.mux.Release() }
+// EndSendBatch ends the buffering that BeginSendBatch started.
+func (c *Cluster) EndSendBatch() { c.mux.Release() }

@@ -51,7 +51,7 @@ func (m *membership) prepareBootstrap(self topology.Member) ([]*topology.Epoch, 
 		m.firstEpoch = first
 		return nil, nil
 	}
-	first.Origin, _, err = m.cluster.cfg.Origin.Choose(true)
+	first.Origin, _, err = m.cluster.cfg.Origin.ChooseInitialData(true)
 	if err != nil {
 		return nil, err
 	}
@@ -99,7 +99,7 @@ func (m *membership) bootstrapCluster(now time.Time) error {
 			silent = true
 		}
 	}
-	origin, _, unknown := m.cluster.cfg.Origin.Choose(false)
+	origin, _, unknown := m.cluster.cfg.Origin.ChooseInitialData(false)
 	if (silent && now.Before(m.bootstrapAt)) || unknown != nil {
 		return nil
 	}
@@ -205,7 +205,7 @@ func (m *membership) bootstrapSettings() topology.Terms {
 // decide whether to form a new cluster.
 func (m *membership) describeSeeds() topology.Survey {
 	var s topology.Survey
-	s.Origin, s.Source, s.Wait = m.cluster.cfg.Origin.Choose(false)
+	s.Origin, s.Source, s.Wait = m.cluster.cfg.Origin.ChooseInitialData(false)
 	if m.seeds.hasUnresolvedName() {
 		// Check for unresolved DNS names before collecting s.Addrs. In the opposite order, a lookup could finish
 		// between the two steps, and an incomplete list would be taken as complete.
@@ -255,14 +255,14 @@ func sortedUnique(list []string) []string { return slices.Compact(slices.Sorted(
 
 // An InitialDataSource chooses and loads the initial data of a new cluster. Package archiver has the only implementation.
 type InitialDataSource interface {
-	// Choose selects the backup to restore. origin is the encoded restore point, and source is a hash that
+	// ChooseInitialData selects the backup to restore. origin is the encoded restore point, and source is a hash that
 	// identifies the source cluster and the requested time. If mayWait is false, Choose returns NotReady instead of
 	// blocking. Errors other than NotReady and Unavailable are permanent.
-	Choose(mayWait bool) (origin string, source uint64, err error)
-	// Entered is called for each new epoch, before any request is served in that epoch.
-	Entered(*topology.Epoch)
-	// Progress returns an error that describes how much of the data has been loaded.
-	Progress() error
+	ChooseInitialData(mayWait bool) (origin string, source uint64, err error)
+	// OnEpochEntered is called for each new epoch, before any request is served in that epoch.
+	OnEpochEntered(*topology.Epoch)
+	// StillLoadingError returns an error that describes how much of the data has been loaded.
+	StillLoadingError() error
 }
 
 // restoreFailureDelay is how long a node that cannot restore its cluster looks for an existing cluster to join
@@ -285,7 +285,7 @@ func (c *Cluster) isLoadingRestoredData() bool { return c.store.Loading.PendingP
 // InitialDataSource, which must see each epoch before any request is served in it.
 func (m *membership) publishNewEpoch() {
 	m.beganRestore = m.beganRestore || m.cluster.isLoadingRestoredData()
-	m.cluster.cfg.Origin.Entered(m.cluster.store.Place().Epoch)
+	m.cluster.cfg.Origin.OnEpochEntered(m.cluster.store.Place().Epoch)
 	m.publishView()
 }
 
@@ -295,7 +295,7 @@ func (m *membership) checkInitialDataSource() error {
 	if m.cluster.View() != nil || (m.firstEpoch == nil && m.bootstrapSettings().Expect == 0) || len(m.discovery.clusters) > 0 {
 		return nil
 	}
-	_, _, err := m.cluster.cfg.Origin.Choose(false)
+	_, _, err := m.cluster.cfg.Origin.ChooseInitialData(false)
 	if err == nil {
 		return nil
 	}

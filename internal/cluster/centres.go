@@ -15,27 +15,27 @@ import (
 // It can therefore serve the local consistency levels as if it had never stopped, and no cluster-wide decision
 // depends on it.
 
-// IsConfinedToCentre reports whether this node works only with the members in its own data centre. That happens if
+// IsConfinedToOwnDataCentre reports whether this node works only with the members in its own data centre. That happens if
 // it starts during a network partition, and can reach a majority of its centre but not of the cluster.
-func (c *Cluster) IsConfinedToCentre() bool { return c.confined.Load() }
+func (c *Cluster) IsConfinedToOwnDataCentre() bool { return c.confined.Load() }
 
-// CanServeDefaultLevels reports whether this node can serve calls at its default consistency levels. This is
+// CanServeDefaultConsistency reports whether this node can serve calls at its default consistency levels. This is
 // stricter than Ready: a node that has reached only its own data centre since it started can serve only local
 // levels.
-func (c *Cluster) CanServeDefaultLevels() bool {
-	return c.Ready() && (!c.IsConfinedToCentre() || c.cfg.LocalLevels)
+func (c *Cluster) CanServeDefaultConsistency() bool {
+	return c.Ready() && (!c.IsConfinedToOwnDataCentre() || c.cfg.LocalLevels)
 }
 
 // ServesReadsInOwnCentre reports whether members in the same data centre may read from this node. They may once a
 // majority of the cluster has confirmed that the node's data directory is not an old copy. They also may if the
 // node is serving its data centre alone, because the others were unreachable at startup.
 func (c *Cluster) ServesReadsInOwnCentre() bool {
-	return c.IsConfinedToCentre() || c.IsDirectoryTrusted()
+	return c.IsConfinedToOwnDataCentre() || c.IsDataDirConfirmedCurrent()
 }
 
 // SenderMayRead reports whether the sender of the request may read from this node.
 func (r Request) SenderMayRead() bool {
-	return (r.cluster.IsConfinedToCentre() && r.FromSameCentre()) || r.cluster.IsDirectoryTrusted()
+	return (r.cluster.IsConfinedToOwnDataCentre() && r.FromSameCentre()) || r.cluster.IsDataDirConfirmedCurrent()
 }
 
 // FromSameCentre reports whether the sender is a member in this node's data centre.
@@ -67,19 +67,19 @@ func (v *View) countVotersInOwnCentre() (n int) {
 // state.
 func (m *membership) updateDataCentreConfinement() {
 	v := m.cluster.View()
-	if v == nil || (!m.cluster.IsConfinedToCentre() && m.reachedMajority) {
+	if v == nil || (!m.cluster.IsConfinedToOwnDataCentre() && m.reachedMajority) {
 		return
 	}
 	confined := !m.reachedMajority && m.isCurrentMember() &&
 		!m.cluster.isLoadingRestoredData() && m.fatal.Load() == nil && !m.cluster.isDeparting()
-	if !m.cluster.IsConfinedToCentre() {
+	if !m.cluster.IsConfinedToOwnDataCentre() {
 		confined = confined && run.Since(m.cluster.startedAt) > m.cluster.cfg.SuspectAfter &&
 			v.SpansCentres() && !m.cluster.store.Self.FromBackup &&
 			m.cluster.clocks.hasDataCentreQuorum(v) &&
 			m.cluster.clocks.uncheckedGCHorizonReports() == nil // checked last, to include replies that have just arrived
 	}
 	switch {
-	case confined != m.cluster.IsConfinedToCentre():
+	case confined != m.cluster.IsConfinedToOwnDataCentre():
 		m.cluster.ready.Store(m.cluster.Ready() && m.reachedMajority)
 		m.cluster.confined.Store(confined)
 		m.confinedAt = run.Now()
@@ -92,7 +92,7 @@ func (m *membership) updateDataCentreConfinement() {
 			"until it is, this node serves only the levels that its data centre can meet")
 		m.cluster.ready.Store(true)
 	}
-	if m.cluster.CanServeDefaultLevels() {
+	if m.cluster.CanServeDefaultConsistency() {
 		m.startupOnce.Do(func() {
 			m.readyAt = run.Now()
 			close(m.startupDone)

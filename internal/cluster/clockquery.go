@@ -15,13 +15,13 @@ import (
 )
 
 // This file implements OpClock, with which a node asks a member for its time. The request also carries a timestamp
-// that the sender has saved on disk (Clock.DurableStamp). The member returns the highest such timestamp from the
+// that the sender has saved on disk (Clock.MinStampAfterRestart). The member returns the highest such timestamp from the
 // sender's earlier runs, so the sender notices if its disk was rolled back.
 //
 // Each field is 8 bytes long. The fields in brackets make up the long form, which version 0.1.0 does not know. A
 // one-byte request is a health probe (see health.go).
 //
-//	request: UID | ID of the sender's run | its Clock.DurableStamp [| reply form]
+//	request: UID | ID of the sender's run | its Clock.MinStampAfterRestart [| reply form]
 //	reply:   wall time | highest DurableStamp of the sender's other runs [| timestamp | is synchronized | epoch]
 //
 // With formWithHorizons, the reply continues with the fields that appendGCHorizons adds, unless it comes from version
@@ -45,7 +45,7 @@ const maxRunsPerMember = 8
 // asks for the member's hybrid logical clock and epoch.
 func (c *clockMonitor) requestTime(n *Node, longForm bool) {
 	sent := run.Now()
-	request := encodeUint64s(c.cluster.store.Self.UID, c.cluster.store.Self.Actor, c.cluster.store.Clock.DurableStamp())
+	request := encodeUint64s(c.cluster.store.Self.UID, c.cluster.store.Self.Actor, c.cluster.store.Clock.MinStampAfterRestart())
 	switch {
 	case longForm && c.needsGCHorizonsFrom(n.ID):
 		request = append(request, encodeUint64s(formWithHorizons)...)
@@ -94,7 +94,7 @@ func (c *clockMonitor) handleTimeReply(id string, body []byte, roundTrip time.Du
 		r.synchronized = uint64At(body, 3) != 0
 	} else {
 		// The member runs an older version, whose timestamps follow its wall clock.
-		r.hlcTime = clock.SharedTime{Time: theirs.Add(replyTravelTime), At: r.at}
+		r.hlcTime = clock.MajorityTime{Time: theirs.Add(replyTravelTime), At: r.at}
 		r.synchronized = true
 	}
 	r.horizons, r.fromBackup = decodeGCHorizons(body[min(len(body), 40):])
@@ -105,7 +105,7 @@ func (c *clockMonitor) handleTimeReply(id string, body []byte, roundTrip time.Du
 	// The peer remembers a later timestamp from this node than the data directory holds, so the directory is an old
 	// copy. Mark it as stale before recording the reply. Otherwise the reply could complete the majority that makes
 	// this node ready, and the node would serve old data.
-	c.cluster.life.Workers.Run(func() {
+	c.cluster.life.Workers.TryGo(func() {
 		if c.cluster.store.Damage.MarkStaleDirectory("another member knows of later writes") == nil {
 			c.recordReading(id, r)
 		}
@@ -129,7 +129,7 @@ func (c *clockMonitor) buildTimeReply(request []byte) []byte {
 	if uint64At(request, 3) == formWithHorizons {
 		reply = c.appendGCHorizons(reply, uint64At(request, 0))
 	}
-	if !c.cluster.IsDirectoryTrusted() || c.cluster.store.Clock.StartupDelay() > 0 {
+	if !c.cluster.IsDataDirConfirmedCurrent() || c.cluster.store.Clock.StartupDelay() > 0 {
 		reply = append(reply, 1)
 	}
 	return reply
@@ -224,7 +224,7 @@ func (c *clockMonitor) pickVotersToPollLocked(v *View, clockConfirmed bool) map[
 	}
 	size := len(v.Nodes)
 	due := map[int]bool{}
-	if clockConfirmed && c.cluster.Ready() && !c.cluster.IsConfinedToCentre() && c.cluster.members.recentDuplicateNodeError() == nil {
+	if clockConfirmed && c.cluster.Ready() && !c.cluster.IsConfinedToOwnDataCentre() && c.cluster.members.recentDuplicateNodeError() == nil {
 		size = sampleSize
 		s.lastSampledAt = run.Now()
 	}
@@ -246,7 +246,7 @@ func (c *clockMonitor) isPollingSubsetLocked() bool {
 
 // quorumSizeLocked returns the number of clock readings that counts as a majority of the voters.
 func (c *clockMonitor) quorumSizeLocked() int {
-	if c.cluster.IsConfinedToCentre() {
+	if c.cluster.IsConfinedToOwnDataCentre() {
 		return replica.Majority(c.cluster.View().countVotersInOwnCentre())
 	}
 	if c.isPollingSubsetLocked() {

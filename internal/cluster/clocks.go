@@ -41,7 +41,7 @@ type clockMonitor struct {
 	// noMajority is set while no majority of the clocks agrees on the time.
 	noMajority atomic.Bool
 	// agreed is the last wall time on which a majority of the voters agreed, or nil if they never have.
-	agreed atomic.Pointer[clock.SharedTime]
+	agreed atomic.Pointer[clock.MajorityTime]
 	mu     struct {
 		sync.Mutex
 		readings         map[string]clockReading        // keyed by node ID
@@ -63,7 +63,7 @@ type clockReading struct {
 	minSkew time.Duration
 	// hlcTime is the time of the member's hybrid logical clock, which may differ from its wall clock. It is zero if
 	// the member has no timestamp yet.
-	hlcTime clock.SharedTime
+	hlcTime clock.MajorityTime
 	// synchronized is set if the member has aligned its hybrid logical clock with other members.
 	synchronized bool
 	// epoch is the newest epoch that the member knew. Older versions report 0.
@@ -112,19 +112,19 @@ func (e clockOffsetEstimate) clampToErrorInterval(agreedOffset time.Duration) ti
 //     until that time.
 //   - A slow clock would record a data loss as earlier than it was. Repair would then miss the writes in between.
 func (c *Cluster) HasComparedClock() bool {
-	if c.IsDirectoryTrusted() || !defences.ComparedClock {
+	if c.IsDataDirConfirmedCurrent() || !defences.ComparedClock {
 		return true
 	}
 	_, shared := c.store.Clock.StampForClockSync(false)
-	return c.IsConfinedToCentre() && shared
+	return c.IsConfinedToOwnDataCentre() && shared
 }
 
 // IsClockWrong reports whether this node's wall clock is far from most others.
 func (c *Cluster) IsClockWrong() bool { return c.clocks.wrong.Load() }
 
-// Time returns the time used to evaluate TTLs. It is normally the wall time. If a member with a faster clock has
+// NowForExpiry returns the time used to evaluate TTLs. It is normally the wall time. If a member with a faster clock has
 // reported that a deadline has passed, Time skips ahead, so that the expired value does not reappear here.
-func (c *Cluster) Time() time.Time { return c.clampToExpiryWatermark(c.wallTime()) }
+func (c *Cluster) NowForExpiry() time.Time { return c.clampToExpiryWatermark(c.wallTime()) }
 
 // wallTime reads the wall clock, and corrects it if it is known to be wrong.
 func (c *Cluster) wallTime() time.Time {
@@ -134,10 +134,10 @@ func (c *Cluster) wallTime() time.Time {
 	return c.life.Clock()
 }
 
-// AgreedTime is like Time, but ignores a wall clock jump of more than MaxClockOffset until a majority has confirmed
+// AgreedNowForExpiry is like Time, but ignores a wall clock jump of more than MaxClockOffset until a majority has confirmed
 // it. Writes and watches use it for TTLs, so that one wrong clock cannot shift an expiry by more than
 // MaxClockOffset (rule: agreed-expiry).
-func (c *Cluster) AgreedTime() time.Time { return c.clampToExpiryWatermark(c.agreedWallTime()) }
+func (c *Cluster) AgreedNowForExpiry() time.Time { return c.clampToExpiryWatermark(c.agreedWallTime()) }
 
 // agreedWallTime returns the corrected wall time, ignoring any clock jump that a majority has not confirmed yet.
 func (c *Cluster) agreedWallTime() time.Time {
@@ -158,9 +158,9 @@ func (c *Cluster) agreedWallTime() time.Time {
 	return wall
 }
 
-// CheckTime returns an error if Cluster.Time is unreliable: the local wall clock is wrong, and cannot be corrected
+// CheckExpiryClock returns an error if Cluster.NowForExpiry is unreliable: the local wall clock is wrong, and cannot be corrected
 // because no majority of the members' clocks agrees.
-func (c *Cluster) CheckTime() error {
+func (c *Cluster) CheckExpiryClock() error {
 	if !c.clocks.noMajority.Load() {
 		return nil
 	}
@@ -324,7 +324,7 @@ func (c *clockMonitor) evaluateClockLocked() (confirmed bool) {
 	c.noMajority.Store(len(agree) < majority)
 	c.offset.Store(int64(offset))
 	c.wrong.Store(closeThen < majority)
-	if c.cluster.IsConfinedToCentre() {
+	if c.cluster.IsConfinedToOwnDataCentre() {
 		// This node is cut off from the other data centres. A majority of the clocks that it can reach may be a
 		// minority of the cluster, so require all of them to agree.
 		majority = len(offsets)
@@ -333,9 +333,9 @@ func (c *clockMonitor) evaluateClockLocked() (confirmed bool) {
 	// Readings of remote clocks are less precise, because a process pause during the request distorts them.
 	switch enough := max(majority, c.quorumSizeLocked()); {
 	case closeNow >= enough:
-		c.agreed.Store(&clock.SharedTime{Time: wall.Round(0), At: now})
+		c.agreed.Store(&clock.MajorityTime{Time: wall.Round(0), At: now})
 	case len(agree) >= enough:
-		c.agreed.Store(&clock.SharedTime{Time: wall.Add(offset).Round(0), At: now})
+		c.agreed.Store(&clock.MajorityTime{Time: wall.Add(offset).Round(0), At: now})
 	}
 	c.updateSharedTimeLocked(wall, closeNow >= majority)
 	return min(closeThen, closeNow, len(agree)) >= max(majority, c.quorumSizeLocked())
@@ -351,8 +351,8 @@ func (c *clockMonitor) updateSharedTimeLocked(wall time.Time, isWallConfirmed bo
 	}
 	stamp, shared := c.cluster.store.Clock.StampForClockSync(c.cluster.Ready())
 	byShared := map[bool][]time.Time{}
-	add := func(stamps clock.SharedTime, shared bool) {
-		if stamps != (clock.SharedTime{}) {
+	add := func(stamps clock.MajorityTime, shared bool) {
+		if stamps != (clock.MajorityTime{}) {
 			byShared[shared] = append(byShared[shared], stamps.Now(wall))
 		}
 	}
@@ -373,7 +373,7 @@ func (c *clockMonitor) updateSharedTimeLocked(wall time.Time, isWallConfirmed bo
 	if isWallConfirmed && t.Before(wall) {
 		t = wall
 	}
-	c.cluster.store.Clock.SetSharedTime(t)
+	c.cluster.store.Clock.SetMajorityTime(t)
 }
 
 // initSharedTime starts a new cluster's timestamps at the median of the members' wall clocks. Otherwise the first
@@ -386,16 +386,16 @@ func (c *clockMonitor) initSharedTime() {
 	if shared || len(c.mu.readings) == 0 || !defences.ComparedClock {
 		return
 	}
-	c.cluster.store.Clock.SetSharedTime(c.cluster.life.Clock().Add(time.Duration(c.offset.Load())))
+	c.cluster.store.Clock.SetMajorityTime(c.cluster.life.Clock().Add(time.Duration(c.offset.Load())))
 }
 
 // extrapolateTimestamp estimates a clock's current time from stamp, an earlier reading of that clock. ago is the
 // age of the reading. The result is zero if stamp is 0.
-func extrapolateTimestamp(stamp uint64, ago time.Duration) clock.SharedTime {
+func extrapolateTimestamp(stamp uint64, ago time.Duration) clock.MajorityTime {
 	if stamp == 0 {
-		return clock.SharedTime{}
+		return clock.MajorityTime{}
 	}
-	return clock.SharedTime{Time: vclock.StampTime(stamp).Add(ago), At: run.Now()}
+	return clock.MajorityTime{Time: vclock.StampTime(stamp).Add(ago), At: run.Now()}
 }
 
 // countRespondingVoters returns how many voters have recently reported their time, including this node if it votes.

@@ -132,7 +132,7 @@ func (c *Cluster) Listen() error {
 			// After a crash, the hybrid logical clock restarts ahead of the wall clock. Wait for the wall clock to
 			// catch up. Otherwise a joining node would adopt the skew, and the archive would record wrong times for
 			// writes.
-			c.life.Pause(lead)
+			c.life.SleepUnlessStopped(lead)
 		}
 		if err := c.openMux(); err != nil {
 			if opErr, ok := errors.AsType[*net.OpError](err); ok {
@@ -261,8 +261,8 @@ type ClientServer interface {
 // ServeClients sets the server for client requests. It must be called before Listen.
 func (c *Cluster) ServeClients(s ClientServer) { c.clients = s }
 
-// HangUp closes the inbound connections from all peers that match the predicate.
-func (c *Cluster) HangUp(shouldDisconnect func(transport.Identity) bool) {
+// DisconnectInboundPeers closes the inbound connections from all peers that match the predicate.
+func (c *Cluster) DisconnectInboundPeers(shouldDisconnect func(transport.Identity) bool) {
 	if c.mux != nil {
 		c.mux.HangUp(shouldDisconnect)
 	}

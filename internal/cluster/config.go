@@ -211,18 +211,18 @@ func (c *Config) shouldCompress(other transport.Identity) bool {
 	return other.Role == transport.RoleNode && other.Features&featureRelaying != 0 && (other.Features^c.handshakeFeatureBits())&siteBits != 0
 }
 
-// SendsShortPages reports whether a member understands scan requests that ask for a smaller page of results than
+// SupportsShortScanPages reports whether a member understands scan requests that ask for a smaller page of results than
 // usual.
-func (n *Node) SendsShortPages() (supportsSmallScanPages bool) {
+func (n *Node) SupportsShortScanPages() (supportsSmallScanPages bool) {
 	return n.Local() || n.Peer.Remote().Features&featureShortPages != 0
 }
 
 // CanOmitValues reports whether a member can answer scans and multi-key reads without values. The same version added
 // this and short pages.
-func (n *Node) CanOmitValues() bool { return n.SendsShortPages() }
+func (n *Node) CanOmitValues() bool { return n.SupportsShortScanPages() }
 
-// SparesLinks reports whether the remote member n is up and its version can relay data within its data centre,
+// SupportsRelaying reports whether the remote member n is up and its version can relay data within its data centre,
 // which saves traffic between centres.
-func (n *Node) SparesLinks() (supportsRelaying bool) {
+func (n *Node) SupportsRelaying() (supportsRelaying bool) {
 	return n.Up() && n.Peer.Remote().Features&featureRelaying != 0
 }

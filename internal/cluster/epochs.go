@@ -23,7 +23,7 @@ func (m *membership) openTopologyAgent(self topology.Member, chain []*topology.E
 	config := topology.Config{
 		Self: self, Name: m.cluster.cfg.Cluster, State: state, Chain: chain, Seed: m.cluster.randomSeed(),
 		Seeds: m.joinableSeeds, Outside: m.isNonMember, TakenFor: 2 * m.cluster.cfg.failureDetectionTime(),
-		Fence: m.cluster.store.JoinFence.Raise, Unfence: func() { m.shouldLowerJoinFence = true }, Awaited: m.cluster.store.JoinFence.HasWaiters,
+		Fence: m.cluster.store.JoinFence.BlockRequestsIfEmpty, Unfence: func() { m.shouldLowerJoinFence = true }, Awaited: m.cluster.store.JoinFence.HasWaiters,
 		Address: m.gossipAddr, Gone: m.isMemberGone, Whole: m.isKnownNotRebuilding,
 		Terms: m.bootstrapSettings(), Survey: m.describeSeeds,
 	}
@@ -103,7 +103,7 @@ func (m *membership) persistAndSend(e topology.Effects) (err error) {
 		// Unblock reads and writes. They were blocked to keep the cluster empty while a node joined, and the
 		// outcome of that join is now on disk.
 		m.shouldLowerJoinFence = false
-		m.cluster.store.JoinFence.Lower()
+		m.cluster.store.JoinFence.UnblockRequests()
 	}
 	for _, msg := range e.Send {
 		m.send(msg.Addr, replica.OpTopology, msg.Body)
@@ -202,7 +202,7 @@ func (m *membership) stopServingIfRemoved() {
 // stays out if it was told to leave while this process was running as a confirmed member. In a cluster that manages
 // its membership automatically (see Config.Policy), it always rejoins.
 func (m *membership) shouldRejoin() bool {
-	return m.cluster.cfg.Policy.Owners > 0 || m.wasLeaving || (m.readyAt.IsZero() && !m.cluster.IsDirectoryTrusted())
+	return m.cluster.cfg.Policy.Owners > 0 || m.wasLeaving || (m.readyAt.IsZero() && !m.cluster.IsDataDirConfirmedCurrent())
 }
 
 // askSeedForEpoch asks the next seed for the current member list if this node cannot reach a majority of the
@@ -277,8 +277,8 @@ func (c *Cluster) callTopologyAgent(ctx context.Context, v *View, call func(time
 	return c.AwaitEpoch(ctx, v.Number+1, deadline)
 }
 
-// DeadAfter returns how long it takes to declare an unresponsive member dead, including a safety margin.
-func (c *Cluster) DeadAfter() time.Duration { return c.cfg.failureDetectionTime() }
+// FailureDetectionTime returns how long it takes to declare an unresponsive member dead, including a safety margin.
+func (c *Cluster) FailureDetectionTime() time.Duration { return c.cfg.failureDetectionTime() }
 
 // gossipFlagChecker returns a function that reports whether flag is set in a member's latest gossip metadata.
 func (m *membership) gossipFlagChecker(flag byte) func(topology.Member) bool {
@@ -330,12 +330,12 @@ const maxTombstoneGCLag = time.Minute
 //
 // On a new node it starts at the wall time on which a majority agrees. After a restart it starts at the GC horizon,
 // because wall clocks may be wrong after a reboot.
-type monotonicTime struct{ clock.SharedTime }
+type monotonicTime struct{ clock.MajorityTime }
 
-func (e *monotonicTime) now(agreed *clock.SharedTime, horizon time.Time, firstStart bool) time.Time {
+func (e *monotonicTime) now(agreed *clock.MajorityTime, horizon time.Time, firstStart bool) time.Time {
 	switch {
 	case e.At.IsZero() && firstStart:
-		e.SharedTime = *agreed
+		e.MajorityTime = *agreed
 	case e.At.IsZero():
 		e.Time = horizon
 		e.At = run.Now()

@@ -565,13 +565,13 @@ func (m *membership) checkPeerConflict(
 // SetupProblems returns the configuration problems that do not stop this node from serving.
 func (c *Cluster) SetupProblems() (faults []condition.Condition) {
 	if c.clocks.wrong.Load() {
-		faults = append(faults, condition.Warning("clock", "the clock of this node is wrong",
-			"the clock of this node is right again", errors.New(wrongClockMessage)).At(slog.LevelError))
+		faults = append(faults, condition.NewWarning("clock", "the clock of this node is wrong",
+			"the clock of this node is right again", errors.New(wrongClockMessage)).WithLevel(slog.LevelError))
 	}
 	if unfit := c.members.optionsErr.Load(); unfit != nil {
 		advice := fmt.Errorf("this node has joined, but will not start again with its options: %w", *unfit)
-		faults = append(faults, condition.Warning("options", "this node's options do not fit the cluster",
-			"this node's options fit the cluster", advice).At(slog.LevelError))
+		faults = append(faults, condition.NewWarning("options", "this node's options do not fit the cluster",
+			"this node's options fit the cluster", advice).WithLevel(slog.LevelError))
 	}
 	if c.Ready() {
 		// While the node is not ready, NotReadyError reports the seed and handshake problems instead.
@@ -580,14 +580,14 @@ func (c *Cluster) SetupProblems() (faults []condition.Condition) {
 			advice := wording.Errorf("no seed of this node leads to a member (%s), "+
 				"so a new node with these seeds cannot join; "+
 				"set {Options.Seeds|--seeds} to addresses of present members", strings.Join(c.members.seeds.fixed, ", "))
-			faults = append(faults, condition.Warning("seeds", "the seeds are outdated", "the seeds are valid again", advice))
+			faults = append(faults, condition.NewWarning("seeds", "the seeds are outdated", "the seeds are valid again", advice))
 		}
 		if err := c.members.rejected.recentError(); err != nil {
 			advice := wording.Errorf("%w; give all nodes the same "+
 				"{ClusterKey and authorities in TLS|--cluster-key and --tls-ca}, or stop that one", err)
 			// Warn only if connections keep being rejected. A single rejection is just logged.
-			faults = append(faults, condition.Warning("credentials", "a node connects with the wrong credentials",
-				"no node connects with the wrong credentials any more", advice).After(2*rejectionReportedFor))
+			faults = append(faults, condition.NewWarning("credentials", "a node connects with the wrong credentials",
+				"no node connects with the wrong credentials any more", advice).WithGracePeriod(2*rejectionReportedFor))
 		}
 	}
 	found := c.members.reported.conflicts.Load()
@@ -601,8 +601,8 @@ func (c *Cluster) SetupProblems() (faults []condition.Condition) {
 	}
 	for _, kind := range slices.Sorted(maps.Keys(addrs)) {
 		advice := wording.Errorf("%s: "+peerConflictAdvice[kind], strings.Join(addrs[kind], ", "))
-		faults = append(faults, condition.Warning("wrong-peer", "found "+peerConflictNames[kind],
-			"there is no longer "+peerConflictNames[kind], advice).At(slog.LevelError))
+		faults = append(faults, condition.NewWarning("wrong-peer", "found "+peerConflictNames[kind],
+			"there is no longer "+peerConflictNames[kind], advice).WithLevel(slog.LevelError))
 	}
 	return faults
 }

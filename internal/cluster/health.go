@@ -38,7 +38,7 @@ const (
 type Health struct {
 	// Allowances holds the adaptive timeouts of the background jobs that exchange records with the member. Each job
 	// has its own, so that one job's small messages do not shorten the timeout that another job needs.
-	Allowances struct{ Hints, Listings, Pages, Rounds pace.Allowance }
+	Allowances struct{ Hints, Listings, Pages, Rounds pace.SlowLinkBackoff }
 
 	// latency is the moving average of single-read latency, excluding the network round trip, in nanoseconds. Each
 	// sample is weighted by the time since the previous sample. It is 0 until the first sample.
@@ -95,9 +95,9 @@ func (n *Node) NoteRead(now time.Time, took time.Duration) {
 	h.latency.Store(mean + int64(float64(int64(took)-mean)*since/(since+float64(latencyWindow))))
 }
 
-// NoteListing records the latency of a scan request. A slow scan counts as a stalled read. Scans do not affect the
+// NoteScanLatency records the latency of a scan request. A slow scan counts as a stalled read. Scans do not affect the
 // average read latency, because their duration depends on the number of keys.
-func (n *Node) NoteListing(now time.Time, scanLatency time.Duration) {
+func (n *Node) NoteScanLatency(now time.Time, scanLatency time.Duration) {
 	if scanLatency-n.RoundTrip() >= HedgeAfter {
 		n.Health.noteStall(now)
 	}
@@ -118,9 +118,9 @@ func (n *Node) clearOldReadStall(now time.Time) {
 	}
 }
 
-// Stalls reports whether reads from the member are likely to stall: a health probe has timed out, or the average
+// IsSlowOrUnresponsive reports whether reads from the member are likely to stall: a health probe has timed out, or the average
 // read latency is more than half the delay after which reads are hedged.
-func (h *Health) Stalls() (isSlowOrUnresponsive bool) {
+func (h *Health) IsSlowOrUnresponsive() (isSlowOrUnresponsive bool) {
 	return h.silent.Load() || h.latency.Load() > int64(HedgeAfter/2)
 }
 
@@ -130,7 +130,7 @@ func (h *Health) Silent() (missedProbe bool) { return h.silent.Load() }
 
 // WasSlow reports whether the member answers reads slowly, has recently done so, or reports a slow disk.
 func (n *Node) WasSlow() bool {
-	return n.Health.Stalls() || n.Health.stalledAt.Load() != 0 || n.Degraded
+	return n.Health.IsSlowOrUnresponsive() || n.Health.stalledAt.Load() != 0 || n.Degraded
 }
 
 // hasSlowDisk reports whether the member has a slow WAL and has also answered a read very slowly. The average read
@@ -143,17 +143,17 @@ func (n *Node) hasSlowDisk() bool {
 	return stalled && n.Degraded
 }
 
-// NoteWrite marks the member as healthy because it has just coordinated a write.
-func (h *Health) NoteWrite() {
+// MarkHealthyAfterWrite marks the member as healthy because it has just coordinated a write.
+func (h *Health) MarkHealthyAfterWrite() {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.mu.healthyAt = run.Now()
 	h.mu.hangs = false
 }
 
-// RetryDue reports whether it is time to send a read to this slow member again, to see whether it has recovered. It
+// TryClaimRetry reports whether it is time to send a read to this slow member again, to see whether it has recovered. It
 // returns true at most once per latencyWindow.
-func (h *Health) RetryDue(now time.Time) (shouldRetrySlowMember bool) {
+func (h *Health) TryClaimRetry(now time.Time) (shouldRetrySlowMember bool) {
 	last := h.retriedAt.Load()
 	return now.UnixNano()-last > int64(latencyWindow) && h.retriedAt.CompareAndSwap(last, now.UnixNano())
 }

@@ -46,7 +46,7 @@ type membership struct {
 	// The following fields are owned by the membership loop.
 	gossip     *gossip.Gossip // nil without a listener
 	agent      *topology.Agent
-	agentClock pace.DiskClock
+	agentClock pace.SyncLatencyScaledClock
 	// pending holds the topology agent's state changes and messages that must wait until the disk is writable.
 	pending []topology.Effects
 	// shouldLowerJoinFence is set if reads and writes should be unblocked once the membership state is on disk.
@@ -176,8 +176,8 @@ func (m *membership) receive(op replica.Op, body []byte) {
 }
 
 // notePeerEpoch tells the membership loop that the node at addr knows epoch n.
-func (m *membership) notePeerEpoch(addr string, n uint64) {
-	m.enqueue(membershipEvent{addr: addr, epoch: n})
+func (m *membership) notePeerEpoch(addr string, epoch uint64) {
+	m.enqueue(membershipEvent{addr: addr, epoch: epoch})
 }
 
 func (m *membership) enqueue(in membershipEvent) {

@@ -25,10 +25,10 @@ import (
 // Ready reports whether this node is ready to coordinate reads and writes.
 func (c *Cluster) Ready() bool { return c.ready.Load() }
 
-// IsDirectoryTrusted reports whether a majority has confirmed that this node's data directory is not an old copy,
+// IsDataDirConfirmedCurrent reports whether a majority has confirmed that this node's data directory is not an old copy,
 // such as a restored snapshot. Until then, quorum reads do not use this node (rule: older-copy). An old copy lags
 // behind the peers' tombstone GC horizons, or behind timestamps that this node sent them earlier.
-func (c *Cluster) IsDirectoryTrusted() bool { return c.trusted.Load() }
+func (c *Cluster) IsDataDirConfirmedCurrent() bool { return c.trusted.Load() }
 
 // IsStrandedWithoutMajority reports whether this member has been unable to reach a majority since it started, for
 // longer than the failure detection timeout. To let an operator export its data, such a node still serves reads at
@@ -67,7 +67,7 @@ func (c *Cluster) ServingView() (*View, error) {
 // ViewForRunningCall is like ServingView, but also succeeds while this node is leaving the cluster. Calls in
 // progress may already have written data, so they are allowed to finish before the node is removed.
 func (c *Cluster) ViewForRunningCall() (*View, error) {
-	if c.isDeparting() && c.IsDirectoryTrusted() && c.members.fatal.Load() == nil {
+	if c.isDeparting() && c.IsDataDirConfirmedCurrent() && c.members.fatal.Load() == nil {
 		return c.View(), nil
 	}
 	return c.ServingView()
@@ -89,7 +89,7 @@ func (c *Cluster) awaitJoinBriefly(ctx context.Context) {
 // isWaitingToBecomeOwner reports whether this member is joining, or is a standby in a data centre that needs more owners.
 func (c *Cluster) isWaitingToBecomeOwner(v *View) bool {
 	s := v.Standing(int(v.Self))
-	return s.Joining || (s.Standby && c.cfg.Weight > 0 && fleet.NeedsOwners(v.Epoch, c.cfg.DataCenter))
+	return s.Joining || (s.Standby && c.cfg.Weight > 0 && fleet.HasTooFewOwners(v.Epoch, c.cfg.DataCenter))
 }
 
 // AwaitReady waits until the node is ready, or never will be, or ctx ends.
@@ -109,7 +109,7 @@ func (c *Cluster) AwaitReady(ctx context.Context) error {
 		return err
 	case c.Ready() && c.isDataCentreAwaitingData(c.View()) && err != nil:
 		return fmt.Errorf("%w: this node's data centre has not got the data yet: %w", errs.NotReady, ctx.Err())
-	case c.CanServeDefaultLevels():
+	case c.CanServeDefaultConsistency():
 		return nil
 	case err != nil:
 		return fmt.Errorf("%w: %w", c.NotReadyError(), ctx.Err())
@@ -129,7 +129,7 @@ func (m *membership) updateReadiness() {
 	// Keep checking for a stale data directory even after the node is ready, because some members reply late.
 	m.cluster.clocks.detectStaleDirectory()
 	v := m.cluster.View()
-	fullyReady := m.cluster.Ready() && !m.cluster.IsConfinedToCentre()
+	fullyReady := m.cluster.Ready() && !m.cluster.IsConfinedToOwnDataCentre()
 	if fullyReady || v == nil || v.Self < 0 || m.cluster.isLoadingRestoredData() || m.mayHaveUnknownMembers(v) {
 		return
 	}
@@ -140,7 +140,7 @@ func (m *membership) updateReadiness() {
 		// data or epoch is stale.
 		return
 	}
-	if !m.cluster.IsDirectoryTrusted() {
+	if !m.cluster.IsDataDirConfirmedCurrent() {
 		m.cluster.clocks.initSharedTime()
 		m.cluster.store.Ballots.NoteProcessStart(run.Since(m.cluster.startedAt))
 		m.cluster.trusted.Store(true)
@@ -189,7 +189,7 @@ func (m *membership) updateReadiness() {
 // shouldWaitForStartingVoters reports whether this node is still in the short period in which it waits for voters that
 // started at the same time.
 func (m *membership) shouldWaitForStartingVoters() bool {
-	return !m.cluster.Ready() && m.cluster.IsDirectoryTrusted() && run.Since(m.trustedAt) < m.cluster.cfg.SuspectAfter
+	return !m.cluster.Ready() && m.cluster.IsDataDirConfirmedCurrent() && run.Since(m.trustedAt) < m.cluster.cfg.SuspectAfter
 }
 
 // setFatalError records and logs why this node cannot take part in the cluster. Only the first error is kept.
@@ -224,9 +224,9 @@ func (c *Cluster) NotReadyError() error {
 		return fmt.Errorf("%w: not a member yet: %w", errs.NotReady, m.notMemberError())
 	}
 	if c.isLoadingRestoredData() {
-		return fmt.Errorf("%w: %w", errs.NotReady, c.cfg.Origin.Progress())
+		return fmt.Errorf("%w: %w", errs.NotReady, c.cfg.Origin.StillLoadingError())
 	}
-	if _, starting := c.clocks.respondingVoters(); v.Origin != "" && c.IsDirectoryTrusted() && len(starting) > 0 {
+	if _, starting := c.clocks.respondingVoters(); v.Origin != "" && c.IsDataDirConfirmedCurrent() && len(starting) > 0 {
 		slices.Sort(starting)
 		return fmt.Errorf("%w: waiting for members that are starting or restoring: %s", errs.NotReady, strings.Join(starting, ", "))
 	}

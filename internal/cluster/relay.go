@@ -96,7 +96,7 @@ func (rs *relayMatcher) serveRelay(r Request) {
 		return
 	}
 	for uid := range slices.Chunk(owners, 8) {
-		if n := rs.cluster.View().Reach(uint64At(uid, 0)); n != nil {
+		if n := rs.cluster.View().LivePeer(uint64At(uid, 0)); n != nil {
 			// Ignore a failure. The owner will tell the coordinator that the write did not arrive, and the
 			// coordinator then sends it directly.
 			_ = n.Peer.Send(opForward, slices.Concat(label, uid), request[8:])
@@ -205,10 +205,10 @@ type remoteWriteTracker struct {
 	relaysFrom atomic.Int64 // earliest time at which the member may be used as a relay again
 }
 
-// SharesLink reports whether both members are in the same remote data centre and support relaying, so that one copy
+// CanShareRelayWith reports whether both members are in the same remote data centre and support relaying, so that one copy
 // of a write can reach both.
-func (n *Node) SharesLink(other *Node) (canShareRelay bool) {
-	return !n.Near && n.Centre == other.Centre && !other.Near && n.SparesLinks() && other.SparesLinks()
+func (n *Node) CanShareRelayWith(other *Node) (canShareRelay bool) {
+	return !n.Near && n.Centre == other.Centre && !other.Near && n.SupportsRelaying() && other.SupportsRelaying()
 }
 
 func (n *Node) isUsableAsRelay() bool { return run.Now().UnixNano() >= n.Health.far.relaysFrom.Load() }
@@ -287,48 +287,48 @@ func (m *multicast) sendToRelay(targets []int) (remaining []int) {
 // requestRelayedWriteResult asks target i for the result of a write that was sent to it through a relay. If the
 // write has not arrived but may still be in transit, it asks again. It avoids resending the write itself, which
 // would add load to a slow network.
-func (m *multicast) requestRelayedWriteResult(i int) {
+func (m *multicast) requestRelayedWriteResult(targetIndex int) {
 	sent := run.Now()
 	pending := !m.answered.Load()
 	relay := &m.relay.Health.far
-	m.callTarget(i, opAskResult, encodeUint64s(m.id), nil, func(reply []byte, err error) {
+	m.callTarget(targetIndex, opAskResult, encodeUint64s(m.id), nil, func(reply []byte, err error) {
 		switch refusal, _ := errors.AsType[*transport.RemoteError](err); {
 		case refusal == nil || refusal.Code != codeNotForwarded:
-			m.completeTarget(i, reply, err)
+			m.completeTarget(targetIndex, reply, err)
 		case pending && m.relay.isUsableAsRelay() && (run.Now().Before(m.due) || relay.answeredAt.Load() > sent.UnixNano()):
-			m.requestRelayedWriteResult(i)
+			m.requestRelayedWriteResult(targetIndex)
 		default:
 			relay.relaysFrom.Store(run.Now().Add(relayPause).UnixNano())
-			m.sendDirectly(i)
+			m.sendDirectly(targetIndex)
 		}
 	})
 }
 
-func (m *multicast) sendDirectly(i int) {
-	m.callTarget(i, m.op, encodeUint64s(m.to[i].UID), m.request[8:], func(reply []byte, err error) { m.completeTarget(i, reply, err) })
+func (m *multicast) sendDirectly(targetIndex int) {
+	m.callTarget(targetIndex, m.op, encodeUint64s(m.to[targetIndex].UID), m.request[8:], func(reply []byte, err error) { m.completeTarget(targetIndex, reply, err) })
 }
 
-func (m *multicast) callTarget(i int, op replica.Op, head, body []byte, onReply completionFunc) {
-	err := m.to[i].Peer.Call(op, m.deadline, head, body, onReply, 0)
+func (m *multicast) callTarget(targetIndex int, op replica.Op, head, body []byte, onReply completionFunc) {
+	err := m.to[targetIndex].Peer.Call(op, m.deadline, head, body, onReply, 0)
 	if err != nil {
-		m.failUnsent(i, err)
+		m.failUnsent(targetIndex, err)
 	}
 }
 
 // failUnsent completes the write to target i with an error that guarantees that the write had no effect there.
-func (m *multicast) failUnsent(i int, why error) {
+func (m *multicast) failUnsent(targetIndex int, why error) {
 	if errors.Is(why, transport.ErrBusy) {
-		m.completeTarget(i, nil, &transport.RemoteError{Code: uint8(replica.Overloaded)})
+		m.completeTarget(targetIndex, nil, &transport.RemoteError{Code: uint8(replica.Overloaded)})
 	} else {
-		m.completeTarget(i, nil, transport.ErrDown)
+		m.completeTarget(targetIndex, nil, transport.ErrDown)
 	}
 }
 
-func (m *multicast) completeTarget(i int, reply []byte, err error) {
-	far := &m.to[i].Health.far
+func (m *multicast) completeTarget(targetIndex int, reply []byte, err error) {
+	far := &m.to[targetIndex].Health.far
 	far.unanswered.Add(-int64(len(m.request)))
 	if err == nil {
 		far.answeredAt.Store(run.Now().UnixNano())
 	}
-	m.done(i, reply, err)
+	m.done(targetIndex, reply, err)
 }

@@ -123,11 +123,13 @@ func (r Request) ReplyWithStatus(s replica.Status) {
 
 // ServeOnWorker calls serve on a worker, with a request that has its own copy of the body. If all
 // workers are busy it answers Overloaded.
-func (r Request) ServeOnWorker(serve func(Request)) { r.runOnWorker(serve, r.cluster.life.Workers.Run) }
+func (r Request) ServeOnWorker(serve func(Request)) {
+	r.runOnWorker(serve, r.cluster.life.Workers.TryGo)
+}
 
 // ServeOnReadWorker is like ServeOnWorker, for an application read that may have to queue for the disk.
 func (r Request) ServeOnReadWorker(serve func(Request)) {
-	r.runOnWorker(serve, r.cluster.store.StartPeerRead)
+	r.runOnWorker(serve, r.cluster.store.TryPeerReadAsync)
 }
 
 func (r Request) runOnWorker(serve func(Request), trySubmit func(func()) bool) {
@@ -146,8 +148,8 @@ func (r Request) runOnWorker(serve func(Request), trySubmit func(func()) bool) {
 // IsOnWorker reports whether the request was handed to a worker, so that time may have passed since it arrived.
 func (r Request) IsOnWorker() bool { return r.onWorker }
 
-// RetryAfter calls waitUntilReady on a worker and then handles the request again. If the wait fails, it answers NotReady.
-func (r Request) RetryAfter(waitUntilReady func(context.Context, time.Time) error) {
+// RetryWhenReady calls waitUntilReady on a worker and then handles the request again. If the wait fails, it answers NotReady.
+func (r Request) RetryWhenReady(waitUntilReady func(context.Context, time.Time) error) {
 	r.runOnWorker(func(r Request) {
 		if waitUntilReady(r.cluster.life.Context(), r.Deadline) != nil {
 			r.ReplyWithStatus(replica.NotReady)
@@ -182,7 +184,7 @@ func (r Request) Admit(decodeErr error, targetUID, epoch, stamp uint64) (viewIfA
 		r.ReplyWithStatus(replica.Stale)
 	case epoch > v.Number:
 		c.members.notePeerEpoch(r.From, epoch)
-		r.RetryAfter(func(ctx context.Context, deadline time.Time) error { return c.AwaitEpoch(ctx, epoch, deadline) })
+		r.RetryWhenReady(func(ctx context.Context, deadline time.Time) error { return c.AwaitEpoch(ctx, epoch, deadline) })
 	default:
 		return v
 	}

@@ -128,7 +128,7 @@ func (s *seedList) hasPendingLookup() bool {
 func (s *seedList) startResolvers(life *run.Lifecycle) {
 	for _, n := range s.names {
 		life.Go(func() {
-			for pause := time.Duration(0); life.Pause(pause); {
+			for pause := time.Duration(0); life.SleepUnlessStopped(pause); {
 				if n.resolve(life.Context()) {
 					s.changed.Store(true)
 				}
@@ -180,8 +180,8 @@ func (s *seedList) lookupProblems() (all []condition.Condition) {
 		if err != nil {
 			advice := wording.Errorf("the seed %s is not found, so no node can meet the cluster through it; "+
 				"correct {Options.Seeds|--seeds} or the DNS: %w", n.seed, err)
-			all = append(all, condition.Warning("seeds", "a seed's name is not found: "+n.seed,
-				"a seed's name is found again: "+n.seed, advice).After(condition.RestartGrace))
+			all = append(all, condition.NewWarning("seeds", "a seed's name is not found: "+n.seed,
+				"a seed's name is found again: "+n.seed, advice).WithGracePeriod(condition.RestartGrace))
 		}
 	}
 	return all

@@ -30,7 +30,7 @@ func (c *clockMonitor) appendGCHorizons(reply []byte, uid uint64) []byte {
 	// from before the reset, so that a peer with an even older directory still finds out that it is stale.
 	proven := c.cluster.store.Horizons.LastValidGCHorizons()
 	horizons := make([]vclock.Dot, v.Ring.Partitions())
-	for p := range v.Shared(uid).All() {
+	for p := range v.PartitionsSharedWith(uid).All() {
 		horizons[p] = proven[p]
 	}
 	reply = append(reply, encodeUint64s(boolToUint64(c.cluster.store.Self.FromBackup))...)
@@ -102,11 +102,11 @@ func (c *clockMonitor) detectStaleDirectory() {
 // returns "" if r proves nothing.
 func (c *clockMonitor) staleDirReason(v *View, uid uint64, r *clockReading) string {
 	unchanged := v.Ring.Select(func(p int) bool { return v.Ring.Changed(p) <= r.epoch })
-	partitions := v.Shared(uid).Intersect(unchanged).Without(c.cluster.store.Damage.IncompletePartitions())
+	partitions := v.PartitionsSharedWith(uid).Intersect(unchanged).Without(c.cluster.store.Damage.IncompletePartitions())
 	switch {
 	case c.cluster.store.Horizons.IsStaleComparedToPeer(partitions, replica.Floors(r.horizons, v.Ring.Partitions())):
 		return "another owner's horizon is above what this node has promised"
-	case c.cluster.store.Self.FromBackup && !r.fromBackup && !c.cluster.IsDirectoryTrusted() && partitions.Len() > 0 && v.Ring.Replicated():
+	case c.cluster.store.Self.FromBackup && !r.fromBackup && !c.cluster.IsDataDirConfirmedCurrent() && partitions.Len() > 0 && v.Ring.Replicated():
 		return "it is a backup, and another owner has gone on since"
 	}
 	return ""

@@ -70,19 +70,19 @@ func (n *Node) Target() Target { return Target{Node: n, Down: !n.Up() || n.OffLi
 // If this node stores p, ties go to the owner that follows this node in the member list. Each node then favours a
 // different peer, which spreads the load and lets reads be batched on one connection. Otherwise ties follow the
 // preference list.
-func (v *View) Targets(dst []Target, p int) []Target {
+func (v *View) Targets(dst []Target, partition int) []Target {
 	dst = dst[:0]
 	quickest := int64(math.MaxInt64 / (2 * slowFactor))
-	for _, i := range v.Holders(p) {
+	for _, i := range v.Holders(partition) {
 		t := v.Nodes[i].Target()
 		if v.Move != nil {
-			t.Incoming = !slices.Contains(v.Ring.Owners(p), i)
-			t.Outgoing = !slices.Contains(v.Move.To.Owners(p), i)
+			t.Incoming = !slices.Contains(v.Ring.Owners(partition), i)
+			t.Outgoing = !slices.Contains(v.Move.To.Owners(partition), i)
 		}
 		if mean := t.Health.latency.Load(); mean > 0 && !t.Down {
 			quickest = min(quickest, mean)
 		}
-		if v.Held.Has(p) {
+		if v.Held.Has(partition) {
 			t.tieBreaker = uint16(i - v.Self)
 		}
 		dst = append(dst, t)
@@ -105,8 +105,8 @@ func (v *View) Targets(dst []Target, p int) []Target {
 	return dst
 }
 
-// AnswersSoon reports whether the target is likely to answer soon, because it is up and at most slightly slow.
-func (t *Target) AnswersSoon() (isWorthWaitingFor bool) {
+// IsLikelyToAnswerSoon reports whether the target is likely to answer soon, because it is up and at most slightly slow.
+func (t *Target) IsLikelyToAnswerSoon() (isWorthWaitingFor bool) {
 	return !t.Down && (!t.Slow || t.SlightlySlow)
 }
 
@@ -126,9 +126,9 @@ func (t *Target) Rank() (sortKey int) {
 	return 2
 }
 
-// CompareStalls orders two targets by how recently a read from them stalled. The result is negative if t is the
+// CompareLastStallTime orders two targets by how recently a read from them stalled. The result is negative if t is the
 // better choice: its last stall is older than u's, or only u has stalled recently.
-func (t *Target) CompareStalls(u *Target) int {
+func (t *Target) CompareLastStallTime(u *Target) int {
 	return cmp.Compare(t.Health.stalledAt.Load(), u.Health.stalledAt.Load())
 }
 
@@ -141,7 +141,7 @@ func (t *Target) isPreferredTo(u *Target) bool {
 	if nearer := t.isNearerThan(u); nearer || u.isNearerThan(t) {
 		return nearer
 	}
-	if order := t.CompareStalls(u); order != 0 {
+	if order := t.CompareLastStallTime(u); order != 0 {
 		return order < 0
 	}
 	if t.SameZone != u.SameZone {

@@ -33,7 +33,9 @@ func (v *View) Traffic() map[Site]Traffic {
 	return all
 }
 
-func (v *View) siteOf(i int) Site { return Site{v.Members[i].DataCenter, v.Members[i].Zone} }
+func (v *View) siteOf(memberIndex int) Site {
+	return Site{v.Members[memberIndex].DataCenter, v.Members[memberIndex].Zone}
+}
 
 // inheritTrafficCounters carries the per-member byte counts over from the view old to the new view v. The
 // transport's own counters are not enough: they are reset when a member restarts, and are shared by successive

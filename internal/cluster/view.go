@@ -70,8 +70,8 @@ type Group struct {
 func (c *Cluster) View() *View { return c.view.Load() }
 
 // AwaitEpoch waits until this node knows epoch n or a later one. The node must already be a member.
-func (c *Cluster) AwaitEpoch(ctx context.Context, n uint64, deadline time.Time) error {
-	for v := c.View(); v.Number < n; v = c.View() {
+func (c *Cluster) AwaitEpoch(ctx context.Context, epoch uint64, deadline time.Time) error {
+	for v := c.View(); v.Number < epoch; v = c.View() {
 		if _, err := run.Wait(ctx, deadline, v.replaced); err != nil {
 			return err
 		}
@@ -81,12 +81,12 @@ func (c *Cluster) AwaitEpoch(ctx context.Context, n uint64, deadline time.Time) 
 
 // AwaitEpochUntilClose is like AwaitEpoch, but fails once the node has announced its shutdown. The node learns no
 // more epochs then, so a call that kept waiting would delay Close.
-func (c *Cluster) AwaitEpochUntilClose(ctx context.Context, n uint64, deadline time.Time) error {
+func (c *Cluster) AwaitEpochUntilClose(ctx context.Context, epoch uint64, deadline time.Time) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	stop := context.AfterFunc(c.closeAnnouncedCtx, cancel)
 	defer stop()
-	err := c.AwaitEpoch(ctx, n, deadline)
+	err := c.AwaitEpoch(ctx, epoch, deadline)
 	if err != nil && c.closeAnnouncedCtx.Err() != nil {
 		return errs.Closed
 	}
@@ -105,8 +105,8 @@ func (n *Node) hasSentShutdownNotice() bool {
 }
 
 // HasAnnouncedStop reports whether the member with index i is stopping or has stopped on purpose.
-func (v *View) HasAnnouncedStop(i int) bool {
-	return v.Standing(i).Stop != 0 || v.Nodes[i].hasSentShutdownNotice()
+func (v *View) HasAnnouncedStop(memberIndex int) bool {
+	return v.Standing(memberIndex).Stop != 0 || v.Nodes[memberIndex].hasSentShutdownNotice()
 }
 
 // RoundTrip returns the network round-trip time to n. It is 0 for this node, and before the first reply.
@@ -127,8 +127,8 @@ func (v *View) Node(uid uint64) *Node {
 	return nil
 }
 
-// Reach returns the member with the given UID if it is a remote node that is up, and nil otherwise.
-func (v *View) Reach(uid uint64) (livePeer *Node) {
+// LivePeer returns the member with the given UID if it is a remote node that is up, and nil otherwise.
+func (v *View) LivePeer(uid uint64) (livePeer *Node) {
 	if n := v.Node(uid); n != nil && !n.Local() && n.Up() {
 		return n
 	}
@@ -136,17 +136,17 @@ func (v *View) Reach(uid uint64) (livePeer *Node) {
 }
 
 // Owners returns the UIDs of the owners of partition p in ascending order.
-func (v *View) Owners(p int) (uids []uint64) {
-	for _, i := range v.Ring.Owners(p) {
+func (v *View) Owners(partition int) (uids []uint64) {
+	for _, i := range v.Ring.Owners(partition) {
 		uids = append(uids, v.Members[i].UID)
 	}
 	slices.Sort(uids)
 	return uids
 }
 
-// Quorums returns the groups of owners in which calls may need a majority: all the owners and, if they span several
+// QuorumGroups returns the groups of owners in which calls may need a majority: all the owners and, if they span several
 // data centres, the owners in each centre.
-func (v *View) Quorums(owners []int32) (ownerGroups [][]int32) {
+func (v *View) QuorumGroups(owners []int32) (ownerGroups [][]int32) {
 	all := [][]int32{owners}
 	for _, i := range owners {
 		far := func(j int32) bool { return v.Nodes[j].Centre != v.Nodes[i].Centre }
@@ -163,14 +163,14 @@ func (v *View) Quorums(owners []int32) (ownerGroups [][]int32) {
 
 // Fallbacks returns the members that follow the owners in the preference list of partition p. It omits members that
 // are gaining p or leaving the cluster.
-func (v *View) Fallbacks(p int) []int32 {
-	return slices.DeleteFunc(v.Ring.AppendPreference(nil, p), func(i int32) bool {
-		return !v.Staying(i) || slices.Contains(v.Ring.Owners(p), i) || slices.Contains(v.Target().Owners(p), i)
+func (v *View) Fallbacks(partition int) []int32 {
+	return slices.DeleteFunc(v.Ring.AppendPreference(nil, partition), func(i int32) bool {
+		return !v.Staying(i) || slices.Contains(v.Ring.Owners(partition), i) || slices.Contains(v.Target().Owners(partition), i)
 	})
 }
 
-// Shared returns the partitions that both this node and the member uid own. The result must not be modified.
-func (v *View) Shared(uid uint64) (commonPartitions ring.Set) { return v.shared()[uid] }
+// PartitionsSharedWith returns the partitions that both this node and the member uid own. The result must not be modified.
+func (v *View) PartitionsSharedWith(uid uint64) (commonPartitions ring.Set) { return v.shared()[uid] }
 
 func (v *View) sharedPartitionsByUID() map[uint64]ring.Set {
 	shared := map[uint64]ring.Set{}
@@ -249,7 +249,7 @@ func (m *membership) publishView() {
 			v.AnyBeforeWatermarks = v.AnyBeforeWatermarks || gossipMeta(g.Meta).lacksWatermarkSupport()
 		}
 		n.Dead = n.Dead || place.Standing(i).Expelled
-		n.OffLimits = !n.Near && m.cluster.IsConfinedToCentre()
+		n.OffLimits = !n.Near && m.cluster.IsConfinedToOwnDataCentre()
 		if int32(i) != place.Self {
 			n.Peer = m.cluster.mux.Peer(n.Addr)
 		}

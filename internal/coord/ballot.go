@@ -56,7 +56,7 @@ type ballot struct {
 //
 // The error errPreempted asks for a retry with a higher ballot. The error errPossiblyPurged asks the caller to
 // repair the key first, because an owner may have returned a deleted value. All other errors are final.
-func (c *Coordinator) runPaxosPrepare(ctx context.Context, b *ballot, f *Failure, deadline time.Time) (paxos.PrepareResult, error) {
+func (c *Coordinator) runPaxosPrepare(ctx context.Context, b *ballot, f *QuorumFailure, deadline time.Time) (paxos.PrepareResult, error) {
 	if err := c.chooseAcceptors(ctx, b, f, deadline); err != nil {
 		return paxos.PrepareResult{}, err
 	}
@@ -119,33 +119,33 @@ func (c *Coordinator) mergeMinorityWrites(ctx context.Context, b *ballot, found 
 		return
 	}
 	until := run.Earlier(deadline, run.Now().Add(hedgeDelay(live)))
-	out := call.read(ctx, b.view, live, replica.Need{Count: len(live)}, false, &Failure{Key: b.Key}, run.Now(), until)
+	out := call.read(ctx, b.view, live, replica.Need{Count: len(live)}, false, &QuorumFailure{Key: b.Key}, run.Now(), until)
 	if set, err := out.Set(); err == nil && !out.possiblyPurged && out.Dot.Stamp < b.Ballot {
 		found.Set = vclock.Join(found.Set, set)
 	}
 }
 
 // chooseAcceptors finds the owners of the key, and fails if fewer than a majority are up.
-func (c *Coordinator) chooseAcceptors(ctx context.Context, b *ballot, f *Failure, deadline time.Time) (err error) {
+func (c *Coordinator) chooseAcceptors(ctx context.Context, b *ballot, f *QuorumFailure, deadline time.Time) (err error) {
 	if f.Unknown {
 		b.view, err = c.cluster.ViewForRunningCall()
 	} else {
 		b.view, err = c.ViewForRead(ctx, Quorum, deadline)
 	}
-	if err == nil && c.cluster.IsConfinedToCentre() {
+	if err == nil && c.cluster.IsConfinedToOwnDataCentre() {
 		// Since it started, this node has reached a majority only within its own data centre. It may serve the local
 		// consistency levels, but may not run Paxos (rule: confined).
 		err = errs.Unavailable
 	}
 	if err == nil {
-		err = c.cluster.CheckTime()
+		err = c.cluster.CheckExpiryClock()
 	}
 	if err != nil {
 		return f.ErrorWithCause(err)
 	}
 	majority := f
 	if f.Level != Quorum && f.Level != Strong {
-		majority = &Failure{Op: f.Op, Key: f.Key, Level: Quorum, Unknown: f.Unknown}
+		majority = &QuorumFailure{Op: f.Op, Key: f.Key, Level: Quorum, Unknown: f.Unknown}
 	}
 	b.targets, b.need, err = chooseTargets(b.view, b.view.Ring.Partition(b.Token), majority, b.targetBuf[:0])
 	return err
@@ -155,7 +155,7 @@ func (c *Coordinator) chooseAcceptors(ctx context.Context, b *ballot, f *Failure
 // changed, it waits until this node knows the new epoch. It returns nil to ask for a retry, and otherwise the cause
 // of the failure.
 func (c *Coordinator) awaitRetryAfterPaxosFailure(
-	ctx context.Context, b *ballot, f *Failure, deadline time.Time, epoch uint64, v replica.Verdict,
+	ctx context.Context, b *ballot, f *QuorumFailure, deadline time.Time, epoch uint64, v replica.Verdict,
 ) error {
 	if newest := max(epoch, c.store.Place().Number); newest > b.view.Number {
 		return c.cluster.AwaitEpochUntilClose(ctx, newest, deadline)
@@ -172,7 +172,7 @@ func (c *Coordinator) awaitRetryAfterPaxosFailure(
 
 // finalOrRetryableError returns the call's final error if err is set or the deadline has passed. Otherwise it returns
 // errPreempted, which asks for a retry.
-func (c *Coordinator) finalOrRetryableError(ctx context.Context, f *Failure, deadline time.Time, err error) error {
+func (c *Coordinator) finalOrRetryableError(ctx context.Context, f *QuorumFailure, deadline time.Time, err error) error {
 	if err == nil && !hasTimeLeft(ctx, deadline) {
 		f.Cause = errPreempted
 		err = QuorumFailureCause(ctx, replica.Pending)
@@ -186,7 +186,7 @@ func (c *Coordinator) finalOrRetryableError(ctx context.Context, f *Failure, dea
 // releaseBallot tells the owners that no Paxos accept will follow for b, so that they can drop their promises. It
 // does not wait for their replies.
 func (c *Coordinator) releaseBallot(b *ballot) {
-	q := replica.Request{Epoch: b.view.Number, Stamp: c.store.Clock.Now(), Key: bytesOf(b.Key)}
+	q := replica.Request{Epoch: b.view.Number, Stamp: c.store.Clock.Now(), Key: unsafeKeyBytes(b.Key)}
 	for _, t := range b.targets {
 		if t.Local() {
 			c.owner.ReleasePrepare(&b.Prepare)
@@ -200,7 +200,7 @@ func (c *Coordinator) releaseBallot(b *ballot) {
 
 // runPaxosAccept sends the record of a promised Paxos ballot, and returns nil if a majority votes for it. Otherwise it
 // returns errPreempted or the cause of the failure, and f.Unknown says whether an owner may have the record.
-func (c *Coordinator) runPaxosAccept(ctx context.Context, b *ballot, set vclock.Set, f *Failure, deadline time.Time) error {
+func (c *Coordinator) runPaxosAccept(ctx context.Context, b *ballot, set vclock.Set, f *QuorumFailure, deadline time.Time) error {
 	call := c.writes.Get(b.Token)
 	if call == nil {
 		c.releaseBallot(b)
@@ -209,7 +209,7 @@ func (c *Coordinator) runPaxosAccept(ctx context.Context, b *ballot, set vclock.
 	if invariants.Enabled {
 		c.checkOneRecordPerBallot(b)
 	}
-	q := replica.Request{Key: bytesOf(b.Key), Record: call.encodeRecord(set)}
+	q := replica.Request{Key: unsafeKeyBytes(b.Key), Record: call.encodeRecord(set)}
 	out := call.send(ctx, b.view, &q, b.targets, b.need, f, deadline)
 	if out.Verdict == replica.Done {
 		if invariants.Enabled {
@@ -226,7 +226,7 @@ func (c *Coordinator) runPaxosAccept(ctx context.Context, b *ballot, set vclock.
 
 // replicateBeyondMajority copies the result of a Paxos write to more owners. Paxos guarantees only a majority,
 // which may not satisfy the call's consistency level, f.Level.
-func (c *Coordinator) replicateBeyondMajority(ctx context.Context, f *Failure, set vclock.Set, deadline time.Time) error {
+func (c *Coordinator) replicateBeyondMajority(ctx context.Context, f *QuorumFailure, set vclock.Set, deadline time.Time) error {
 	if f.Level == Quorum || f.Level == Strong || len(set.Siblings) == 0 {
 		return nil
 	}
@@ -235,12 +235,12 @@ func (c *Coordinator) replicateBeyondMajority(ctx context.Context, f *Failure, s
 
 // replicatePaxosResult sends a record that Paxos has chosen to the key's owners, and waits until the consistency level
 // f.Level is met.
-func (c *Coordinator) replicatePaxosResult(ctx context.Context, f *Failure, set vclock.Set, deadline time.Time) error {
+func (c *Coordinator) replicatePaxosResult(ctx context.Context, f *QuorumFailure, set vclock.Set, deadline time.Time) error {
 	call := c.writes.Get(ring.Token(f.Key))
 	if call == nil {
 		return f.ErrorWithCause(errTooManyWrites)
 	}
-	q := replica.Request{Key: bytesOf(f.Key), Record: replica.FromSet(set), Repair: true}
+	q := replica.Request{Key: unsafeKeyBytes(f.Key), Record: replica.FromSet(set), Repair: true}
 	_, err := c.replicate(ctx, c.cluster.View(), call, &q, f, deadline)
 	return err
 }

@@ -23,7 +23,7 @@ const (
 	maxBatchBytes = 4 << 20
 )
 
-// A batch is a group of calls on one key that share a Paxos ballot. strongCall.runNextPaxosStep drives it through three
+// A paxosBatch is a group of calls on one key that share a Paxos ballot. strongCall.runNextPaxosStep drives it through three
 // steps:
 //
 //  1. beginBatch collects the waiting calls and gets a majority to promise a ballot.
@@ -33,7 +33,7 @@ const (
 //
 // No call returns a result before step 3 succeeds, because the state that it saw might never be sent. Only the
 // goroutine that runs the current step may use the batch, apart from the fields that the queueShard guards.
-type batch struct {
+type paxosBatch struct {
 	ballot
 	// A Paxos ballot number is a timestamp, normally the current time. usesLowestBallot is set if the batch writes
 	// no new value and uses the lowest possible number instead, so as not to supersede concurrent writes.
@@ -105,7 +105,7 @@ func (c *strongCall) runNextPaxosStep() error {
 // computeWriteOfBlockedCall computes the write of c, a call whose goroutine is blocked in the queue, and adds it to b.
 // It runs on another call's goroutine. Waking c's goroutine would take longer than the work itself, and would delay
 // all other Paxos ballots for the key.
-func (c *strongCall) computeWriteOfBlockedCall(b *batch) {
+func (c *strongCall) computeWriteOfBlockedCall(b *paxosBatch) {
 	c.leaveMu.Lock()
 	defer c.leaveMu.Unlock()
 	if c.queue == nil {
@@ -121,7 +121,7 @@ func (c *strongCall) computeWriteOfBlockedCall(b *batch) {
 }
 
 // beginBatch collects the calls of the next batch and runs the Paxos prepare for them.
-func (p *paxosPhaseRunner) beginBatch(b *batch) error {
+func (p *paxosPhaseRunner) beginBatch(b *paxosBatch) error {
 	q := p.queue
 	if err := p.backOff(); err != nil {
 		return err
@@ -132,7 +132,7 @@ func (p *paxosPhaseRunner) beginBatch(b *batch) error {
 		return nil
 	}
 	p.chooseBallot(b)
-	asked := p.coord.cluster.AgreedTime()
+	asked := p.coord.cluster.AgreedNowForExpiry()
 	err := p.runPaxosPrepare(b)
 	if err == errPreempted {
 		p.notePreempted(b)
@@ -146,8 +146,8 @@ func (p *paxosPhaseRunner) beginBatch(b *batch) error {
 	}
 	b.uncancellable = q.hadCancelledBatch
 	b.began = run.Now()
-	b.now = p.coord.cluster.AgreedTime()
-	if err := p.coord.cluster.CheckTime(); err != nil {
+	b.now = p.coord.cluster.AgreedNowForExpiry()
+	if err := p.coord.cluster.CheckExpiryClock(); err != nil {
 		// The calls need the current time to check TTLs. Give up, because this node no longer has a time that it
 		// can trust.
 		p.coord.releaseBallot(&b.ballot)
@@ -212,7 +212,7 @@ func (p *paxosPhaseRunner) appendBatchCalls(calls []*strongCall) []*strongCall {
 //
 // A full batch still takes calls that are retrying a write. This is their last chance to learn whether the earlier
 // attempt took effect, because the batch will overwrite the evidence in the stored value's header.
-func (b *batch) nextCallLocked() *strongCall {
+func (b *paxosBatch) nextCallLocked() *strongCall {
 	for ; b.next < len(b.calls) && !b.cancelled; b.next++ {
 		c := b.calls[b.next]
 		full := b.next > 0 && (b.bytes > maxBatchBytes || run.Since(b.began) > maxBatchTime)
@@ -225,9 +225,9 @@ func (b *batch) nextCallLocked() *strongCall {
 
 // addDecisionToBatch lets the call choose what to write, if anything, and applies that to the record that b will
 // propose.
-func (c *strongCall) addDecisionToBatch(b *batch) error {
+func (c *strongCall) addDecisionToBatch(b *paxosBatch) error {
 	b.next++
-	b.pending.BeginCall(len(b.calls) - b.next)
+	b.pending.AssignNextCallTimestamp(len(b.calls) - b.next)
 	d, err := c.chooseWriteUnlessAlreadyApplied(b)
 	addsValue := d.write != nil && !d.write.Tombstone
 	if err == nil && b.view.AnyFull && addsValue && !c.proposal.HasSentWrite() {
@@ -258,15 +258,15 @@ func (c *strongCall) addDecisionToBatch(b *batch) error {
 	case d.postpone, displacesExpiry:
 		c.out.postponed = true
 	case d.write != nil:
-		c.out.wrote = b.write(*d.write)
+		c.out.wrote = b.addPendingWrite(*d.write)
 		b.writers++
 	case d.renew != nil:
-		b.write(*d.renew)
+		b.addPendingWrite(*d.renew)
 	case d.expire && b.pending.HasWrite():
-		c.out.held = *b.write(deletion)
+		c.out.held = *b.addPendingWrite(deletion)
 	case d.expire:
 		b.expire = true
-		c.out.held = b.found.ExpiryRecord()
+		c.out.held = b.found.TombstoneForExpiredValues()
 	case d.replace != nil:
 		b.replace = d.replace
 		b.pending.Set = *d.replace
@@ -274,8 +274,8 @@ func (c *strongCall) addDecisionToBatch(b *batch) error {
 	return nil
 }
 
-// write makes v the value that the following calls see, and returns the resulting record.
-func (b *batch) write(v paxos.Value) *vclock.Set {
+// addPendingWrite makes v the value that the following calls see, and returns the resulting record.
+func (b *paxosBatch) addPendingWrite(v paxos.ProposedValue) *vclock.Set {
 	set := b.pending.Write(v)
 	b.lastWrite = &set
 	b.bytes += len(v.Value)

@@ -11,10 +11,10 @@ import (
 	"example.com/kvstore/replica"
 )
 
-// A call is a pooled request to several owners, embedded in readCall and writeCall. The coordinator and each
+// A quorumCall is a pooled request to several owners, embedded in readCall and writeCall. The coordinator and each
 // outstanding answer hold a reference. Dropping the last reference returns the call to its pool, possibly long
 // after the coordinator has left.
-type call struct {
+type quorumCall struct {
 	coord   *Coordinator
 	refs    atomic.Int32
 	targets []cluster.Target
@@ -32,7 +32,7 @@ type call struct {
 // wakeIfOwnerReconnectedLocked ends the wait of an undecided call if an owner that it could not reach is connected
 // again. The owners that have not answered may hang, and a retry can use the reconnected owner instead. start is
 // when the call began.
-func (c *call) wakeIfOwnerReconnectedLocked(answers []Answer, start, now time.Time) {
+func (c *quorumCall) wakeIfOwnerReconnectedLocked(answers []ReplyStatus, start, now time.Time) {
 	for i, a := range answers {
 		t := &c.targets[i]
 		wasAway := (t.Down && a.Err == errs.Down) || a.Err == errs.Disconnected
@@ -45,17 +45,17 @@ func (c *call) wakeIfOwnerReconnectedLocked(answers []Answer, start, now time.Ti
 }
 
 // wakeLocked ends the coordinator's wait. It never blocks.
-func (c *call) wakeLocked() {
+func (c *quorumCall) wakeLocked() {
 	if c.waiting {
 		c.waiting = false
-		c.coord.cluster.HoldSends()
+		c.coord.cluster.BeginSendBatch()
 		c.decided <- struct{}{}
 	}
 }
 
 // awaitAndLock waits until the call is decided or done is closed, and returns with mu held.
-func (c *call) awaitAndLock(done <-chan struct{}) {
-	defer c.coord.cluster.ReleaseSends()
+func (c *quorumCall) awaitAndLock(done <-chan struct{}) {
+	defer c.coord.cluster.EndSendBatch()
 	if done == nil {
 		<-c.decided
 		c.mu.Lock()
@@ -93,7 +93,7 @@ func (s *watchdog) wake() {
 func (c *Coordinator) runWatchdog() {
 	var writes []*writeCall
 	var reads []*readCall
-	for s := &c.watchdog; c.life.Pause(watchdogInterval); {
+	for s := &c.watchdog; c.life.SleepUnlessStopped(watchdogInterval); {
 		now := run.Now()
 		writes = c.writes.AppendInUse(writes[:0])
 		for _, w := range writes {

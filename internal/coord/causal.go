@@ -27,7 +27,7 @@ type versionedResult struct {
 	version vclock.Version
 	// Found is the key's record, merged from the owners' answers. For a change to a counter, set or map, it is the
 	// record right after that change.
-	Found
+	GetResult
 }
 
 // putCausal performs a causal put or delete. A delete without a version first reads the key to get one.
@@ -55,7 +55,7 @@ func (c *Coordinator) routeCausalWrite(ctx context.Context, w *Write) (versioned
 		if err != nil {
 			return versionedResult{}, f.ErrorWithCause(err)
 		}
-		p := v.Partition(bytesOf(w.Key))
+		p := v.Partition(unsafeKeyBytes(w.Key))
 		targets, _, failed := chooseTargets(v, p, &f, nil)
 		if failed != nil {
 			return versionedResult{}, failed
@@ -88,7 +88,7 @@ func (c *Coordinator) coordinateCausalWrite(ctx context.Context, v *cluster.View
 	if c.cluster.CheckCanIssueTimestamps() != nil {
 		return versionedResult{}, refusalError{errs.ClockSkew}
 	}
-	if !v.Owned.Has(v.Partition(bytesOf(w.Key))) && defences.CausalOwners {
+	if !v.Owned.Has(v.Partition(unsafeKeyBytes(w.Key))) && defences.CausalOwners {
 		return versionedResult{}, refusalError{errs.NotOwner}
 	}
 	if w.Mutation != nil && c.writePathOf(w) == ballotPath {
@@ -96,7 +96,7 @@ func (c *Coordinator) coordinateCausalWrite(ctx context.Context, v *cluster.View
 		// mutations.
 		made, err := c.mutateStrong(ctx, w, deadline)
 		set, _ := made.Set() // A record that was just encoded always decodes.
-		return versionedResult{vclock.Version{Past: set.History}, Found{Record: made}}, err
+		return versionedResult{vclock.Version{Past: set.History}, GetResult{Record: made}}, err
 	}
 	if !w.failOnUnseen && w.Mutation == nil {
 		return c.storeAndReplicateCausalWrite(ctx, v, *w, deadline)
@@ -109,7 +109,7 @@ func (c *Coordinator) coordinateCausalWrite(ctx context.Context, v *cluster.View
 	}
 	began := run.Now()
 	err := c.precedence.AwaitTurn(ctx, w.Key, who, deadline)
-	c.owner.Waits.NoteIfLong(w.Key, activity.OtherCalls, began)
+	c.owner.Waits.RecordIfLong(w.Key, activity.OtherCalls, began)
 	if err != nil {
 		return versionedResult{}, w.newFailure().ErrorWithCause(err)
 	}
@@ -125,7 +125,7 @@ func (c *Coordinator) coordinateCausalWrite(ctx context.Context, v *cluster.View
 // storeAndReplicateCausalWrite syncs a causal write to the local WAL, and then sends it to the other owners.
 func (c *Coordinator) storeAndReplicateCausalWrite(ctx context.Context, v *cluster.View, w Write, deadline time.Time) (versionedResult, error) {
 	f := w.newFailure()
-	p := v.Partition(bytesOf(w.Key))
+	p := v.Partition(unsafeKeyBytes(w.Key))
 	targets, need, err := chooseTargets(v, p, &f, nil)
 	// Exempt mutations from the free-space check, like deletes, because a mutation may end up deleting the key.
 	addsValue := w.Op != OpDelete && w.Mutation == nil
@@ -150,7 +150,7 @@ func (c *Coordinator) storeAndReplicateCausalWrite(ctx context.Context, v *clust
 		if err != nil {
 			call.slot.Release()
 			_, isRefusal := err.(refusalError)
-			switch conflict, isConflict := err.(*Conflict); {
+			switch conflict, isConflict := err.(*ConflictError); {
 			case isConflict:
 				conflict.Unknown = f.Unknown
 			case errors.Is(err, errs.Behind) && attempt == 0:
@@ -162,9 +162,9 @@ func (c *Coordinator) storeAndReplicateCausalWrite(ctx context.Context, v *clust
 		}
 		// The write is stored locally, so any failure from here on has an unknown outcome.
 		f.Unknown = true
-		doubts := c.store.Ballots.DoubtsAboutRecord(step.promiseForgetCount, ring.Token(w.Key), bytesOf(w.Key), &step.record, step.horizon, run.Now)
+		doubts := c.store.Ballots.AssessReadUncertainty(step.promiseForgetCount, ring.Token(w.Key), unsafeKeyBytes(w.Key), &step.record, step.horizon, run.Now)
 		call.localContested = doubts.Any()
-		ownersHold, err := c.replicate(ctx, v, call, &replica.Request{Key: bytesOf(w.Key), Record: step.record}, &f, deadline)
+		ownersHold, err := c.replicate(ctx, v, call, &replica.Request{Key: unsafeKeyBytes(w.Key), Record: step.record}, &f, deadline)
 		votedBesideBallot := err == nil && w.needsMajority(v) && c.causalWriteNeedsPaxos(w.Key, &step, ownersHold)
 		if err == errPreempted || votedBesideBallot {
 			out, again, err := c.commitCausalWriteWithPaxos(ctx, &w, &step, deadline)
@@ -194,14 +194,14 @@ func (c *Coordinator) storeAndReplicateCausalWrite(ctx context.Context, v *clust
 		case visible && step.renewsDot:
 			// This attempt only gave the mutation a new timestamp, so return the value that the first attempt
 			// produced.
-			return versionedResult{step.version, Found{Record: first}}, nil
+			return versionedResult{step.version, GetResult{Record: first}}, nil
 		case visible || !defences.Restamp:
 			if w.Mutation != nil {
 				// Return the record that this mutation produced, not the merge of the replicas' replies, which may
 				// already include later changes.
 				held = step.record
 			}
-			return versionedResult{step.version, Found{Record: held}}, nil
+			return versionedResult{step.version, GetResult{Record: held}}, nil
 		case step.dot.Stamp <= c.store.Horizons.ForPartition(p).Promised:
 			// After a clock jump, tombstone GC can pass the timestamp of a write that is still in flight. The write
 			// then looks overwritten even if it was not. Its outcome cannot be determined, so fail.
@@ -210,7 +210,7 @@ func (c *Coordinator) storeAndReplicateCausalWrite(ctx context.Context, v *clust
 			// The write was already retried with a timestamp above everything that the replicas held, and has lost
 			// to a newer write again. That newer write must be concurrent, so report success: this write took
 			// effect and was then overwritten.
-			return versionedResult{step.version, Found{Record: step.record}}, nil
+			return versionedResult{step.version, GetResult{Record: step.record}}, nil
 		}
 		// Another owner holds a newer last-writer-wins write, which hides this write. Retry with a higher
 		// timestamp, and let the retry replace the first attempt (rule: not-shadowed).
@@ -227,14 +227,14 @@ func (c *Coordinator) storeAndReplicateCausalWrite(ctx context.Context, v *clust
 // needsMajority reports whether w must be acknowledged by a majority of its owners. Such a write must also be
 // ordered consistently with Paxos writes to the key.
 func (w *Write) needsMajority(v *cluster.View) bool {
-	return !w.Sloppy && w.Level.NeedsMajority(len(v.Ring.Owners(v.Partition(bytesOf(w.Key)))))
+	return !w.Sloppy && w.Level.NeedsMajority(len(v.Ring.Owners(v.Partition(unsafeKeyBytes(w.Key)))))
 }
 
 // replicate sends q, a causal write or repair, to the key's owners, and retries if the membership changes. A causal
 // write must already be synced locally. An owner that holds a different record sends that record back, and
 // replicate returns the merge of all such records. It takes ownership of call.
 func (c *Coordinator) replicate(
-	ctx context.Context, v *cluster.View, call *writeCall, q *replica.Request, f *Failure, deadline time.Time,
+	ctx context.Context, v *cluster.View, call *writeCall, q *replica.Request, f *QuorumFailure, deadline time.Time,
 ) (ownersHold replica.Record, err error) {
 	var targetBuf targetBuffer
 	for localContested := call.localContested; call != nil; call = c.writes.Get(ring.Token(f.Key)) {
@@ -282,7 +282,7 @@ type causalAttempt struct {
 // applyCausalWriteLocally assigns w a dot, merges it into the local copy, and waits for the sync. After an error nothing was
 // stored, unless f.Unknown is set.
 func (c *Coordinator) applyCausalWriteLocally(
-	ctx context.Context, v *cluster.View, w *Write, f *Failure, deadline time.Time,
+	ctx context.Context, v *cluster.View, w *Write, f *QuorumFailure, deadline time.Time,
 ) (step causalAttempt, err error) {
 	began := run.Now()
 	// Wait before taking the key lock, so that several writes wait concurrently.
@@ -290,12 +290,12 @@ func (c *Coordinator) applyCausalWriteLocally(
 	unlock := func() {}
 	if defences.KeyLocks {
 		unlock, err = c.applying.Lock(ctx, w.Key, deadline)
-		c.owner.Waits.NoteIfLong(w.Key, activity.OtherCalls, began)
+		c.owner.Waits.RecordIfLong(w.Key, activity.OtherCalls, began)
 		if err != nil {
 			return step, err
 		}
 	}
-	defer c.owner.Waits.NoteIfLong(w.Key, activity.LocalDisk, run.Now())
+	defer c.owner.Waits.RecordIfLong(w.Key, activity.LocalDisk, run.Now())
 	step, err = c.buildCausalRecord(ctx, v, w, deadline)
 	if err != nil {
 		unlock()
@@ -304,8 +304,8 @@ func (c *Coordinator) applyCausalWriteLocally(
 	synced := make(chan error, 1)
 	// Label the write as anti-entropy data, so that the store accepts its old siblings. They were just read from
 	// this store, and cannot resurrect a deleted value. The precondition below checks the age of the new value.
-	local := &store.Write{
-		Records: []replica.KeyRecord{{Key: bytesOf(w.Key), Record: step.record}},
+	local := &store.WriteBatch{
+		Records: []replica.KeyRecord{{Key: unsafeKeyBytes(w.Key), Record: step.record}},
 		Epoch:   v.Number,
 		Origin:  store.Local,
 		Source:  replica.Exchanged,
@@ -357,8 +357,8 @@ func (c *Coordinator) buildCausalRecord(
 		return step, errs.Timeout
 	}
 	step.promiseForgetCount = c.store.Ballots.PromiseSweepCount()
-	step.horizon = c.store.Horizons.ForPartition(v.Partition(bytesOf(w.Key))).Recorded
-	if err := c.store.JoinFence.AwaitLowered(ctx, deadline); err != nil {
+	step.horizon = c.store.Horizons.ForPartition(v.Partition(unsafeKeyBytes(w.Key))).Recorded
+	if err := c.store.JoinFence.AwaitUnblocked(ctx, deadline); err != nil {
 		return step, asRefusal(err)
 	}
 	if s := c.store.CheckAcceptsWrites(); s != replica.OK || v.Number != c.store.Place().Number {
@@ -371,17 +371,17 @@ func (c *Coordinator) buildCausalRecord(
 	if set.Floor.Stamp <= step.horizon {
 		// Drop any sibling left by a put that lost to a Paxos write. This must happen before the version vector is
 		// pruned below, which erases the evidence that the put lost.
-		set = paxos.WithoutLateWrite(set)
+		set = paxos.WithoutWriteMissedByBallot(set)
 	}
 	set.History = set.History.Retire(store.HorizonDot(step.horizon))
 	if w.Mutation != nil {
 		return c.buildMutationRecord(ctx, v, w, set, step, deadline)
 	}
-	now := c.cluster.AgreedTime()
+	now := c.cluster.AgreedNowForExpiry()
 	seen := w.Seen
 	unseen := func(s vclock.Sibling) bool { return !seen.Contains(s.Dot) && !siblings.Expired(s, now) }
 	if w.failOnUnseen && slices.ContainsFunc(paxos.WithoutSeenReproposals(set, seen).Siblings, unseen) {
-		return step, &Conflict{Key: w.Key, Held: replica.FromSet(set)}
+		return step, &ConflictError{Key: w.Key, Held: replica.FromSet(set)}
 	}
 	step.dot, err = c.newCausalDot(ctx, max(w.above.Stamp, seen.Max().Stamp, set.Max().Stamp), deadline)
 	if err != nil {
@@ -392,7 +392,7 @@ func (c *Coordinator) buildCausalRecord(
 	}
 	value := vclock.Sibling{Dot: step.dot, Tombstone: w.Op == OpDelete, Deadline: c.expiryUnixMillis(&w.Options), Value: w.Value}
 	slowestClock := run.Earlier(now, vclock.StampTime(step.dot.Stamp)).Add(-c.life.MaxClockOffset)
-	set, step.version, err = siblings.Replace(set, seen, value, now, slowestClock)
+	set, step.version, err = siblings.ReplaceSeen(set, seen, value, now, slowestClock)
 	if err == nil {
 		step.record = replica.FromSet(set)
 	}
@@ -408,9 +408,9 @@ func (c *Coordinator) buildCausalRecord(
 func (c *Coordinator) awaitPendingPaxosRound(ctx context.Context, v *cluster.View, w *Write, deadline time.Time) {
 	replaces := w.Mutation == nil && !w.Seen.Max().IsZero()
 	if replaces && !w.needsMajority(v) {
-		c.owner.AwaitPaxosLeaseEnd(ctx, bytesOf(w.Key), deadline)
+		c.owner.AwaitPaxosLeaseEnd(ctx, unsafeKeyBytes(w.Key), deadline)
 	}
-	c.owner.AwaitPaxosLeaseEndBriefly(ctx, bytesOf(w.Key), deadline)
+	c.owner.AwaitPaxosLeaseEndBriefly(ctx, unsafeKeyBytes(w.Key), deadline)
 }
 
 // newCausalDot returns the dot (timestamp and actor ID) for a causal write.
@@ -433,9 +433,9 @@ func (c *Coordinator) readLocalCopy(ctx context.Context, key string, deadline ti
 	}
 	var own store.LocalRecord
 	read := make(chan error, 1)
-	started := c.store.StartRead(func() {
+	started := c.store.TryReadAsync(func() {
 		var err error
-		own, err = c.store.ReadWithDeadline(bytesOf(key), deadline)
+		own, err = c.store.ReadWithDeadline(unsafeKeyBytes(key), deadline)
 		read <- err
 	})
 	if !started {

@@ -58,7 +58,7 @@ func (c *Coordinator) recordChosenForAssertions(b *ballot, set vclock.Set) {
 	}
 	key := c.scopeKeyToCluster(b.Key)
 	record := replica.FromSet(set)
-	ghost.Note(writeReadByPaxosKey{key, paxos.ParentWriteOf(&record)})
+	ghost.RecordFact(writeReadByPaxosKey{key, paxos.WriteReplacedByPaxos(&record)})
 	if last, ok := ghost.Load(lastChosenBallotKey(key)); !ok || last.(uint64) < b.Ballot {
 		ghost.Store(lastChosenBallotKey(key), b.Ballot)
 	}
@@ -75,7 +75,7 @@ func (c *Coordinator) checkPrepareFoundChosenRecord(key string, found *paxos.Pre
 	kept, _ := ghost.Load(lastChosenBallotKey(c.scopeKeyToCluster(key)))
 	chosen, _ := kept.(uint64)
 	if found.Horizon < chosen && chosen < found.Ballot {
-		invariants.Check(found.Contains(paxos.Dot(chosen)), "prepare", "the ballot %d of %q finds %v, although %d was chosen",
+		invariants.Check(found.Contains(paxos.WriteIDForBallot(chosen)), "prepare", "the ballot %d of %q finds %v, although %d was chosen",
 			found.Ballot, key, found.History, chosen)
 	}
 }
@@ -86,7 +86,7 @@ func (c *Coordinator) checkNoChosenValueDerivesFrom(w *Write, newer vclock.Dot) 
 	ghost := invariants.CurrentGhostState()
 	atMajority := w.Level == Quorum && !w.newFailure().sloppy
 	if ghost != nil && atMajority && newer.Strong() {
-		used := ghost.Has(writeReadByPaxosKey{c.scopeKeyToCluster(w.Key), w.sent.Dot})
+		used := ghost.HasFact(writeReadByPaxosKey{c.scopeKeyToCluster(w.Key), w.sent.Dot})
 		invariants.Check(!used, "plain-once", "the write %v of %q is made again, although a chosen value was built on it",
 			w.sent.Dot, w.Key)
 	}
@@ -104,7 +104,7 @@ func (c *strongCall) assertEarlierAttemptsNotApplied(found *paxos.PrepareResult)
 
 // checkNoAbandonedWritesLocked asserts that the batch contains no write whose caller was already told that it was not
 // applied.
-func (b *batch) checkNoAbandonedWritesLocked(q *keyQueue) {
+func (b *paxosBatch) checkNoAbandonedWritesLocked(q *keyQueue) {
 	waiting := 0
 	for _, call := range q.calls {
 		if call.decidedIn == b && call.out.wrote != nil {
@@ -132,7 +132,7 @@ func (u *strongUpdate) assertWriteIsFromLastCallback(wrote *vclock.Set) {
 }
 
 // assertFullRecord asserts that a read returns a full record rather than a digest.
-func assertFullRecord(key string, got *Found) {
+func assertFullRecord(key string, got *GetResult) {
 	if got.Digest {
 		invariants.Check(false, "write-back", "a read of %q answers with a digest", key)
 	}

@@ -12,7 +12,7 @@ import (
 
 // proposeOrAbandonBatch finishes the Paxos round for a batch of calls on one key. It either asks the owners to
 // accept the resulting record, or withdraws the ballot if there is nothing to send.
-func (p *paxosPhaseRunner) proposeOrAbandonBatch(b *batch) error {
+func (p *paxosPhaseRunner) proposeOrAbandonBatch(b *paxosBatch) error {
 	q := p.queue
 	record, step := p.chooseBatchStep(b)
 	failure := *p.failure
@@ -48,7 +48,7 @@ func (p *paxosPhaseRunner) proposeOrAbandonBatch(b *batch) error {
 
 // sendRecord asks the owners to accept the batch's record. It returns errPreempted if a higher ballot may succeed.
 // After an error, f.Unknown says whether an owner may have stored the record.
-func (p *paxosPhaseRunner) sendRecord(b *batch, record vclock.Set, f *Failure) error {
+func (p *paxosPhaseRunner) sendRecord(b *paxosBatch, record vclock.Set, f *QuorumFailure) error {
 	sent := run.Now()
 	err := p.coord.runPaxosAccept(p.ctx, &b.ballot, b.recordToSend(record), f, p.deadline)
 	switch err {
@@ -67,18 +67,18 @@ func (p *paxosPhaseRunner) sendRecord(b *batch, record vclock.Set, f *Failure) e
 // chooseBatchStep returns the batch's next step, and the record that the key holds if the step succeeds. It marks
 // the writes as sent while holding the queue lock. A call that gives up concurrently therefore either cancels the
 // batch in time, or learns that its write was sent.
-func (p *paxosPhaseRunner) chooseBatchStep(b *batch) (record vclock.Set, step paxos.BatchStep) {
+func (p *paxosPhaseRunner) chooseBatchStep(b *paxosBatch) (record vclock.Set, step paxos.BatchAction) {
 	if b.replace != nil {
 		b.found.SetValuesToPropose(*b.replace)
 	}
 	if b.pending.HasWrite() {
-		*b.lastWrite = b.pending.Finish()
+		*b.lastWrite = b.pending.BuildFinalRecord()
 	}
 	q := p.queue
 	found := b.found
 	p.shard().Lock()
 	defer p.shard().Unlock()
-	step = b.summarizeLocked(q).NextStep()
+	step = b.summarizeLocked(q).NextAction()
 	q.adjustAfterBatch(b, step)
 	switch step {
 	case paxos.BatchAnswer:
@@ -90,7 +90,7 @@ func (p *paxosPhaseRunner) chooseBatchStep(b *batch) (record vclock.Set, step pa
 		b.markWritesSentLocked(q)
 		record = *b.lastWrite
 	case paxos.BatchSendExpiry:
-		record = found.ExpiryRecord()
+		record = found.TombstoneForExpiredValues()
 	case paxos.BatchSendNoOp:
 		p.coord.Counts.NoOps.Add(1)
 		record = found.NoOpRecord()
@@ -99,9 +99,9 @@ func (p *paxosPhaseRunner) chooseBatchStep(b *batch) (record vclock.Set, step pa
 }
 
 // summarizeLocked collects what package paxos needs to decide whether the batch is sent, retried or abandoned.
-func (b *batch) summarizeLocked(q *keyQueue) paxos.BatchFacts {
+func (b *paxosBatch) summarizeLocked(q *keyQueue) paxos.BatchSummary {
 	now := run.Now()
-	facts := paxos.BatchFacts{
+	facts := paxos.BatchSummary{
 		HasWrites:            b.pending.HasWrite(),
 		IsLowBallot:          b.usesLowestBallot,
 		LeaseExpired:         now.Sub(b.began) > b.Lease,
@@ -135,7 +135,7 @@ func (b *batch) summarizeLocked(q *keyQueue) paxos.BatchFacts {
 // Calls outside the batch need to know too. A value's header lists only the last applied write of each node
 // (rule: receipts), so this batch may erase the proof that their earlier writes took effect. They must then report an
 // unknown outcome instead of writing twice (TestCallThatSitsOutABatchLosesItsReceipt).
-func (b *batch) markWritesSentLocked(q *keyQueue) {
+func (b *paxosBatch) markWritesSentLocked(q *keyQueue) {
 	b.sent = true
 	for _, call := range q.calls {
 		switch {
@@ -154,7 +154,7 @@ func (b *batch) markWritesSentLocked(q *keyQueue) {
 //  1. A causal write at level One is acknowledged, and only owner A has it.
 //  2. Ballot 10 reads that write and computes a new value. The accept reaches only A, and replaces the write.
 //  3. Owners B and C choose ballot 20, which has seen neither value and overwrites the value of ballot 10.
-func (b *batch) recordToSend(record vclock.Set) vclock.Set {
+func (b *paxosBatch) recordToSend(record vclock.Set) vclock.Set {
 	whole := b.found.WithCausalSiblings(record)
 	if len(whole.Siblings) > len(record.Siblings) && len(replica.FromSet(whole).Value) > store.MaxRecordBytes {
 		return record
@@ -165,9 +165,9 @@ func (b *batch) recordToSend(record vclock.Set) vclock.Set {
 // removeReplacedSiblings deletes the siblings that a chosen Paxos value replaces, by sending the record again
 // without them. They were kept until now in case the ballot failed. Errors are ignored: the siblings then remain,
 // as if they were concurrent writes.
-func (p *paxosPhaseRunner) removeReplacedSiblings(b *batch, record vclock.Set) {
+func (p *paxosPhaseRunner) removeReplacedSiblings(b *paxosBatch, record vclock.Set) {
 	if len(b.recordToSend(record).Siblings) > len(record.Siblings) {
-		_ = p.coord.replicatePaxosResult(p.ctx, &Failure{Op: OpUpdate, Key: b.Key, Level: Quorum, Unknown: true}, record, p.deadline)
+		_ = p.coord.replicatePaxosResult(p.ctx, &QuorumFailure{Op: OpUpdate, Key: b.Key, Level: Quorum, Unknown: true}, record, p.deadline)
 	}
 }
 
@@ -177,7 +177,7 @@ func (p *paxosPhaseRunner) removeReplacedSiblings(b *batch, record vclock.Set) {
 // If a newer put reached a majority first, the calls are also told that nobody read their writes, and may safely
 // run again (TestSimOvertakenUpdateRunsAgain). They could not find that out later, because the put erases the
 // value's list of applied Paxos writes.
-func (b *batch) noteFailedAcceptLocked(q *keyQueue, mayBeStored bool) {
+func (b *paxosBatch) noteFailedAcceptLocked(q *keyQueue, mayBeStored bool) {
 	// Nobody can have read the rejected proposal if a newer put reached a majority first. This holds only for a
 	// last-writer-wins key. A causal key may keep the proposal as a readable sibling
 	// (TestOvertakenWriteIsLostOnlyOnAPlainValue).
@@ -196,7 +196,7 @@ func (b *batch) noteFailedAcceptLocked(q *keyQueue, mayBeStored bool) {
 
 // deliverResultsLocked gives the calls of b their results and wakes them, after Paxos has chosen record. Each call then
 // removes itself from the queue. The next batch starts only when all have done so.
-func (b *batch) deliverResultsLocked(q *keyQueue, record vclock.Set) {
+func (b *paxosBatch) deliverResultsLocked(q *keyQueue, record vclock.Set) {
 	active := q.active
 	for _, call := range b.calls {
 		if call.queue != q || call.decidedIn != b {

@@ -17,10 +17,10 @@ import (
 const ownNode = 7
 
 // sendWrite has one of the calls of a queue write on what a ballot has found, and gives the batch when it is sent.
-func sendWrite(q *keyQueue, c *strongCall, ballot uint64, found vclock.Set) *batch {
-	b := &batch{calls: []*strongCall{c}, found: paxos.PrepareResult{Ballot: ballot, Set: found}}
+func sendWrite(q *keyQueue, c *strongCall, ballot uint64, found vclock.Set) *paxosBatch {
+	b := &paxosBatch{calls: []*strongCall{c}, found: paxos.PrepareResult{Ballot: ballot, Set: found}}
 	b.Ballot, b.pending = ballot, paxos.NewPendingRecord(b.found, ownNode, 0)
-	c.decidedIn, c.out.wrote = b, b.write(paxos.Value{})
+	c.decidedIn, c.out.wrote = b, b.addPendingWrite(paxos.ProposedValue{})
 	b.markWritesSentLocked(q)
 	return b
 }
@@ -33,7 +33,7 @@ func queueOf(calls int) *keyQueue {
 	return q
 }
 
-func fateOf(c *strongCall, found vclock.Set) paxos.Outcome {
+func fateOf(c *strongCall, found vclock.Set) paxos.WriteOutcome {
 	fate, _ := c.proposal.Outcome(&paxos.PrepareResult{Set: found})
 	return fate
 }
@@ -56,7 +56,7 @@ func TestOvertakenWriteIsLostOnlyOnAPlainValue(t *testing.T) {
 	for name, c := range map[string]struct {
 		found     vclock.Set
 		overtaken bool
-		want      paxos.Outcome
+		want      paxos.WriteOutcome
 	}{
 		"no value":       {vclock.Set{}, true, paxos.Lost},
 		"a plain value":  {vclock.Plain(old), true, paxos.Lost},
@@ -81,7 +81,7 @@ func openBatch(decisions ...func() error) *keyQueue {
 		c.decide = func(*paxos.PrepareResult, time.Time) (callDecision, error) { return callDecision{}, decisions[i]() }
 	}
 	// The batch never becomes too old for further calls.
-	q.batch = &batch{calls: slices.Clone(q.calls), began: run.Now().Add(time.Hour)}
+	q.batch = &paxosBatch{calls: slices.Clone(q.calls), began: run.Now().Add(time.Hour)}
 	q.batch.view, q.active = new(cluster.View), q.calls[0]
 	return q
 }
@@ -133,7 +133,7 @@ func TestCallStaysWhileAnotherDecidesForIt(t *testing.T) {
 // in whichever order they wake up. The first ones may have come back by then.
 func TestNextBatchAwaitsEndedCalls(t *testing.T) {
 	for _, order := range [][]int{{0, 1}, {1, 0}} {
-		coordinator, q, b := new(Coordinator), queueOf(3), new(batch)
+		coordinator, q, b := new(Coordinator), queueOf(3), new(paxosBatch)
 		for _, c := range q.calls {
 			c.coord, c.turn = coordinator, run.NewSignal()
 		}

@@ -17,7 +17,7 @@ import (
 )
 
 // deletion is the tombstone that a delete proposes through Paxos.
-var deletion = paxos.Value{Sibling: vclock.Sibling{Tombstone: true}}
+var deletion = paxos.ProposedValue{Sibling: vclock.Sibling{Tombstone: true}}
 
 // A strongPut holds the state of a put, a delete or a Touch at the level Strong in one allocation.
 type strongPut struct {
@@ -47,7 +47,7 @@ func (c *Coordinator) putStrong(ctx context.Context, w *Write) (vclock.Version, 
 	case err != nil:
 		return vclock.Version{}, err
 	case out.answer == errs.Conflict:
-		return vclock.Version{}, &Conflict{Key: w.Key, Held: noteReadInSession(ctx, w.Key, out.held), At: out.at}
+		return vclock.Version{}, &ConflictError{Key: w.Key, Held: noteReadInSession(ctx, w.Key, out.held), At: out.at}
 	case out.answer != nil:
 		noteReadInSession(ctx, w.Key, out.held)
 		return vclock.Version{}, out.answer
@@ -66,7 +66,7 @@ func noteReadInSession(ctx context.Context, key string, held vclock.Set) replica
 
 // conditionFailsLocally reports whether the condition of a put or a delete does not hold for this node's copy.
 func (c *Coordinator) conditionFailsLocally(w *Write) (refused bool) {
-	key := bytesOf(w.Key)
+	key := unsafeKeyBytes(w.Key)
 	v := c.cluster.View()
 	if !w.IfAbsent && !w.IfUnchanged {
 		return false
@@ -75,20 +75,20 @@ func (c *Coordinator) conditionFailsLocally(w *Write) (refused bool) {
 	if !hasCopy {
 		return false
 	}
-	c.store.VisitInMemory(key, func(own store.LocalRecord) {
+	c.store.VisitRecordIfInMemory(key, func(own store.LocalRecord) {
 		if w.IfUnchanged && own.Dot.Less(w.Seen.Max()) {
 			// The caller has seen a newer version than this node has, so the local copy says nothing about the
 			// condition.
 			return
 		}
 		unchanged := w.IfUnchanged && own.Dot == w.Seen.Max()
-		deleted := w.IfAbsent && paxos.VisibleRecord(own.Record).Tombstone
+		deleted := w.IfAbsent && paxos.ToClientRecord(own.Record).Tombstone
 		if !own.Causal && (unchanged || deleted) {
 			// The condition probably holds. The Paxos write checks it in any case.
 			return
 		}
 		set, err := own.Set()
-		refused = err == nil && checkCondition(w, set, siblings.LiveValues(set, c.cluster.AgreedTime())) != nil
+		refused = err == nil && checkCondition(w, set, siblings.LiveValues(set, c.cluster.AgreedNowForExpiry())) != nil
 	})
 	return refused
 }
@@ -100,13 +100,13 @@ func (c *Coordinator) precheckCondition(ctx context.Context, w *Write) error {
 	if !c.conditionFailsLocally(w) {
 		return c.replicateSessionWrites(ctx, w)
 	}
-	asked := c.cluster.AgreedTime()
-	got, err := c.Read(ctx, w.Key, Strong)
+	asked := c.cluster.AgreedNowForExpiry()
+	got, err := c.GetUncounted(ctx, w.Key, Strong)
 	set, decodeErr := got.Set()
 	if err != nil || decodeErr != nil {
 		return c.replicateSessionWrites(ctx, w)
 	}
-	now := c.cluster.AgreedTime()
+	now := c.cluster.AgreedNowForExpiry()
 	err = checkCondition(w, set, siblings.LiveValues(set, now))
 	switch {
 	case siblings.AllExpired(set, now), siblings.SiblingExpiresBetween(set, asked, now):
@@ -114,7 +114,7 @@ func (c *Coordinator) precheckCondition(ctx context.Context, w *Write) error {
 		// Paxos write, which handles expiry safely.
 		return nil
 	case err == errs.Conflict:
-		return &Conflict{Key: w.Key, Held: got.Record, At: now}
+		return &ConflictError{Key: w.Key, Held: got.Record, At: now}
 	}
 	return err
 }
@@ -128,7 +128,7 @@ func (c *Coordinator) replicateSessionWrites(ctx context.Context, w *Write) erro
 	if !session.HasSeen(ctx, w.Key) {
 		return nil
 	}
-	_, err := c.Read(ctx, w.Key, Quorum)
+	_, err := c.GetUncounted(ctx, w.Key, Quorum)
 	if err != nil && w.IsConditional() {
 		return w.newFailure().ErrorWithCause(failureKind(err))
 	}
@@ -141,7 +141,7 @@ func (c *Coordinator) readRepairIfLevelAll(ctx context.Context, w *Write) error 
 	if w.Level != All {
 		return nil
 	}
-	_, err := c.Read(ctx, w.Key, All)
+	_, err := c.GetUncounted(ctx, w.Key, All)
 	return err
 }
 
@@ -168,7 +168,7 @@ func isCurrentVersion(v vclock.Version, set vclock.Set, alive []vclock.Sibling) 
 	if len(set.Siblings) == 0 {
 		return v.Max().IsZero()
 	}
-	newest := paxos.VisibleSibling(set.Siblings[0])
+	newest := paxos.ToClientSibling(set.Siblings[0])
 	mayNameNoOp := len(v.Past.V) > 0 && v.Max().Strong()
 	endOfTime := time.UnixMilli(math.MaxInt64)
 	switch {
@@ -192,7 +192,7 @@ func (p *strongPut) decide(set vclock.Set, now time.Time) callDecision {
 		return answerWithoutWriting(set, now, err)
 	}
 	value := &p.call.value
-	*value = paxos.Value{Sibling: vclock.Sibling{Tombstone: w.Op == OpDelete, Value: w.Value, Deadline: w.ExpiryMillis(now)}}
+	*value = paxos.ProposedValue{Sibling: vclock.Sibling{Tombstone: w.Op == OpDelete, Value: w.Value, Deadline: w.ExpiryMillis(now)}}
 	switch {
 	case w.Touch:
 		// Touch changes only the TTL, and keeps the value's version. A causal delete of that version then still

@@ -26,17 +26,17 @@ type expiryConfirmation struct {
 }
 
 // noteAnswer counts the answer of target i.
-func (k *expiryConfirmation) noteAnswer(i int, status replica.Status) {
+func (k *expiryConfirmation) noteAnswer(targetIndex int, status replica.Status) {
 	answered := status == replica.OK || status == replica.Behind || status == replica.Superseded
 	if answered {
-		k.answered |= 1 << i
+		k.answered |= 1 << targetIndex
 	}
 	// An owner that is still receiving the partition counts as confirming even if its copy differs. That is safe
 	// because any extension of the TTL must also reach a majority of the old owners, which would report it.
-	if status == replica.OK || (answered && k.targets[i].Incoming) {
-		k.confirmed |= 1 << i
+	if status == replica.OK || (answered && k.targets[targetIndex].Incoming) {
+		k.confirmed |= 1 << targetIndex
 	} else {
-		k.refused |= 1 << i
+		k.refused |= 1 << targetIndex
 	}
 }
 
@@ -51,7 +51,7 @@ func (c *Coordinator) CanConfirmExpiries() bool { return !c.cluster.View().AnyBe
 // ConfirmExpiries asks the owners, in one round trip, to confirm that recently expired values can never be read
 // again (rule: read-expiry). expiredIndexes selects those values in keys and got. The result lists the indexes that
 // no majority has confirmed. attempt counts from 0, and each attempt waits twice as long for silent owners.
-func (c *Coordinator) ConfirmExpiries(ctx context.Context, keys []string, got []Found, expiredIndexes []int, attempt int) (unconfirmed []int) {
+func (c *Coordinator) ConfirmExpiries(ctx context.Context, keys []string, got []GetResult, expiredIndexes []int, attempt int) (unconfirmed []int) {
 	deadline, ended := c.life.Deadline(ctx)
 	v, err := c.ViewForRead(ctx, Quorum, deadline)
 	if ended != nil || err != nil {
@@ -59,12 +59,12 @@ func (c *Coordinator) ConfirmExpiries(ctx context.Context, keys []string, got []
 	}
 	// Check expiry against the time on which the cluster's clocks agree, not this node's clock. Otherwise one fast
 	// clock could make the owners expire values early (rule: agreed-expiry).
-	now := c.cluster.AgreedTime().UnixMilli()
+	now := c.cluster.AgreedNowForExpiry().UnixMilli()
 	confirmations := make([]expiryConfirmation, 0, len(expiredIndexes))
 	var all ownerBatches
 	for _, i := range expiredIndexes {
-		record := replica.Record{Dot: paxos.Fingerprint(&got[i].Record), Deadline: siblings.RecordExpiryTime(&got[i].Record)}
-		targets, need, err := chooseTargets(v, v.Partition(bytesOf(keys[i])), &Failure{Op: OpGet, Level: Quorum}, nil)
+		record := replica.Record{Dot: paxos.RecordFingerprint(&got[i].Record), Deadline: siblings.RecordExpiryTime(&got[i].Record)}
+		targets, need, err := chooseTargets(v, v.Partition(unsafeKeyBytes(keys[i])), &QuorumFailure{Op: OpGet, Level: Quorum}, nil)
 		if err != nil || record.Deadline == 0 || record.Deadline > now {
 			unconfirmed = append(unconfirmed, i)
 			continue

@@ -125,5 +125,5 @@ func hasTimeLeft(ctx context.Context, deadline time.Time) bool {
 	return ctx.Err() == nil && run.Now().Before(deadline)
 }
 
-// bytesOf returns the bytes of key without copying. They must not be modified.
-func bytesOf(key string) []byte { return unsafe.Slice(unsafe.StringData(key), len(key)) }
+// unsafeKeyBytes returns the bytes of key without copying. They must not be modified.
+func unsafeKeyBytes(key string) []byte { return unsafe.Slice(unsafe.StringData(key), len(key)) }

@@ -44,7 +44,7 @@ func (c *Coordinator) HasJustExpired(key string, level Level, rec replica.Record
 }
 
 // HasSiblingJustExpired reports whether one of rec's siblings may have expired during a read at the given level. If
-// so, the caller must use ReadAgain (rule: sibling-expiry). TestSimSiblingExpiresDuringACall shows why:
+// so, the caller must use RetryGet (rule: sibling-expiry). TestSimSiblingExpiresDuringACall shows why:
 //
 //  1. The owners answer with the siblings a and b, of which b is the key's value.
 //  2. While their answers are on their way, a put of c is acknowledged.
@@ -60,20 +60,20 @@ func (c *Coordinator) HasSiblingJustExpired(key string, level Level, rec *replic
 		return false
 	}
 	set, _ := rec.Set()
-	return siblings.SiblingExpiresBetween(set, c.earliestStartOfRunningCalls(), c.cluster.Time()) && c.levelNeedsMajority(key, level)
+	return siblings.SiblingExpiresBetween(set, c.earliestStartOfRunningCalls(), c.cluster.NowForExpiry()) && c.levelNeedsMajority(key, level)
 }
 
-// FollowUpDeadline returns the deadline for extra work after a single-key read, such as confirming an expiry.
-func (c *Coordinator) FollowUpDeadline(read *Found) time.Time {
+// DeadlineForWorkAfterRead returns the deadline for extra work after a single-key read, such as confirming an expiry.
+func (c *Coordinator) DeadlineForWorkAfterRead(read *GetResult) time.Time {
 	if read.deadline.IsZero() {
 		return run.Now().Add(c.life.MaxRequest)
 	}
 	return read.deadline
 }
 
-// ReadAgain repeats a Get. The metrics do not count it as another read, but do count it if it fails.
-func (c *Coordinator) ReadAgain(ctx context.Context, key string, level Level) (Found, error) {
-	got, err := c.Read(ctx, key, level)
+// RetryGet repeats a Get. The metrics do not count it as another read, but do count it if it fails.
+func (c *Coordinator) RetryGet(ctx context.Context, key string, level Level) (GetResult, error) {
+	got, err := c.GetUncounted(ctx, key, level)
 	if err != nil && !room.Of(ctx).Short() {
 		// Count the failure. A read that merely ran out of its memory budget is not counted, because it will be
 		// retried.
@@ -85,21 +85,21 @@ func (c *Coordinator) ReadAgain(ctx context.Context, key string, level Level) (F
 // earliestStartOfRunningCalls returns a lower bound on the start time of every call in flight in the cluster. It
 // allows for the request timeout and for clock skew.
 func (c *Coordinator) earliestStartOfRunningCalls() time.Time {
-	return c.cluster.Time().Add(-c.life.MaxRequest - c.life.MaxClockOffset)
+	return c.cluster.NowForExpiry().Add(-c.life.MaxRequest - c.life.MaxClockOffset)
 }
 
 func (c *Coordinator) levelNeedsMajority(key string, level Level) bool {
 	v := c.cluster.View()
-	return level.NeedsMajority(len(v.Ring.Owners(v.Partition(bytesOf(key)))))
+	return level.NeedsMajority(len(v.Ring.Owners(v.Partition(unsafeKeyBytes(key)))))
 }
 
 // DeleteExpired deletes through Paxos the expired value that a read found, and returns the key's resulting record.
 // It keeps the value if a concurrent write has replaced it or extended its TTL.
-func (c *Coordinator) DeleteExpired(ctx context.Context, key string, read Found) (Found, error) {
+func (c *Coordinator) DeleteExpired(ctx context.Context, key string, read GetResult) (GetResult, error) {
 	deadline, err := c.life.Deadline(ctx)
 	if err != nil {
-		f := Failure{Op: OpGet, Key: key, Level: Quorum}
-		return Found{}, f.ErrorWithCause(err)
+		f := QuorumFailure{Op: OpGet, Key: key, Level: Quorum}
+		return GetResult{}, f.ErrorWithCause(err)
 	}
 	got, err := runPaxosRead(func() *strongCall {
 		call := c.newStrongCall(ctx, OpGet, key, Quorum, deadline)
@@ -115,7 +115,7 @@ func (c *Coordinator) DeleteExpired(ctx context.Context, key string, read Found)
 	})
 	if err != nil {
 		c.Counts.FailedGets.Add(1)
-		return Found{}, err
+		return GetResult{}, err
 	}
 	session.NoteRecord(ctx, key, got.Record)
 	return got, nil
@@ -129,7 +129,7 @@ func (c *Coordinator) DeleteExpired(ctx context.Context, key string, read Found)
 func deleteIfExpired(prepared *paxos.PrepareResult, now time.Time) callDecision {
 	d := answerWithoutWriting(prepared.Set, now, nil)
 	if d.expire && !prepared.IsPlain() && !siblings.HasMergedSiblings(prepared.Set) {
-		return callDecision{write: &paxos.Value{Sibling: deletion.Sibling, Causal: true, Expiry: true}}
+		return callDecision{write: &paxos.ProposedValue{Sibling: deletion.Sibling, Causal: true, Expiry: true}}
 	}
 	return d
 }

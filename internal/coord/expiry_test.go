@@ -17,15 +17,15 @@ import (
 func TestDeleteOfExpiredCounterShowsNoOlderValue(t *testing.T) {
 	number := vclock.Set{}.Write(vclock.History{}, vclock.Sibling{Dot: vclock.Dot{Stamp: 1, Actor: 1}, Value: []byte("7")})
 	first := paxos.PrepareResult{Ballot: paxos.BallotAbove(1, 0), Set: number}
-	counter, err := crdt.State{}.See(number.History).Apply(crdt.Mutation{Kind: crdt.CounterKind, Delta: 8}, paxos.Dot(first.Ballot))
+	counter, err := crdt.State{}.See(number.History).Apply(crdt.Mutation{Kind: crdt.CounterKind, Delta: 8}, paxos.WriteIDForBallot(first.Ballot))
 	require.NoError(t, err)
-	value := paxos.Value{Sibling: vclock.Sibling{Value: counter.Append(nil), Deadline: 1000}, Causal: true}
+	value := paxos.ProposedValue{Sibling: vclock.Sibling{Value: counter.Append(nil), Deadline: 1000}, Causal: true}
 	untrimmed := first.WithCausalSiblings(new(paxos.Proposal).Write(&first, value))
 
 	second := paxos.PrepareResult{Ballot: paxos.BallotAbove(first.Ballot, 1), Set: untrimmed}
 	d := deleteIfExpired(&second, time.UnixMilli(2000))
 	require.True(t, d.expire || d.write != nil, "the counter is deleted")
-	record := second.ExpiryRecord()
+	record := second.TombstoneForExpiredValues()
 	if d.write != nil {
 		record = new(paxos.Proposal).Write(&second, *d.write)
 	}

@@ -24,9 +24,9 @@ const (
 	OpScan   = "scan"
 )
 
-// A Failure describes a call and, once Kind is set, why it did not reach its consistency level. The root package
+// A QuorumFailure describes a call and, once Kind is set, why it did not reach its consistency level. The root package
 // converts it to a kvstore.QuorumError, which documents the fields.
-type Failure struct {
+type QuorumFailure struct {
 	Op, Key                   string
 	Level                     Level
 	Required, Received, Alive int
@@ -51,7 +51,7 @@ type ReplicaError struct {
 }
 
 // Error returns a one-line message that ends with the call's outcome.
-func (e *Failure) Error() string {
+func (e *QuorumFailure) Error() string {
 	var b strings.Builder
 	level := e.Level.String()
 	if e.Level == Default {
@@ -99,15 +99,15 @@ func (e *Failure) Error() string {
 	return b.String()
 }
 
-func (e *Failure) isRead() bool { return e.Op == OpGet || e.Op == OpScan }
+func (e *QuorumFailure) isRead() bool { return e.Op == OpGet || e.Op == OpScan }
 
 // Unwrap returns the kind of failure.
-func (e *Failure) Unwrap() error { return e.Kind }
+func (e *QuorumFailure) Unwrap() error { return e.Kind }
 
 // ErrorWithCause returns the error for a call that failed with cause. Errors such as errs.Unavailable tell the caller that
 // nothing was written. If the write may have been stored, ErrorWithCause replaces such a cause with errs.Partial, and
 // mentions the cause only in the message.
-func (e Failure) ErrorWithCause(cause error) error {
+func (e QuorumFailure) ErrorWithCause(cause error) error {
 	e.Kind = cause
 	switch {
 	case errs.IsAny(cause, errs.Timeout, context.Canceled):
@@ -134,7 +134,7 @@ func (e Failure) ErrorWithCause(cause error) error {
 
 // commonReplicaError returns the kind of error that all failed replicas share, or nil. If all copies are corrupt it
 // returns errs.DataLoss, except at a local level, where another data centre may have a good copy.
-func (e *Failure) commonReplicaError() error {
+func (e *QuorumFailure) commonReplicaError() error {
 	undamaged := func(r ReplicaError) bool { return !errors.Is(r.Err, errs.Damaged) }
 	allDamaged := len(e.Replicas) > 0 && !slices.ContainsFunc(e.Replicas, undamaged)
 	if allDamaged && !e.Level.isLocal() {
@@ -182,15 +182,15 @@ func QuorumFailureCause(ctx context.Context, v replica.Verdict) error {
 
 // withOpName relabels the Failure of an internal read or write with the name of the enclosing call.
 func withOpName(op string, err error) error {
-	if f, ok := err.(*Failure); ok {
+	if f, ok := err.(*QuorumFailure); ok {
 		f.Op = op
 	}
 	return err
 }
 
-// A Conflict is the error of an Update that met values which it had not seen, or of a write whose condition did not
+// A ConflictError is the error of an Update that met values which it had not seen, or of a write whose condition did not
 // hold.
-type Conflict struct {
+type ConflictError struct {
 	Key     string
 	Held    replica.Record // the record that caused the conflict
 	Unknown bool           // the write may have been stored
@@ -200,10 +200,10 @@ type Conflict struct {
 }
 
 // Error returns the message of errs.Conflict.
-func (e *Conflict) Error() string { return errs.Conflict.Error() }
+func (e *ConflictError) Error() string { return errs.Conflict.Error() }
 
 // Unwrap returns errs.Conflict.
-func (e *Conflict) Unwrap() error { return errs.Conflict }
+func (e *ConflictError) Unwrap() error { return errs.Conflict }
 
 // A refusalError means that a node declined to coordinate a call and stored nothing. It is safe to try another
 // node.
@@ -222,7 +222,7 @@ func asRefusal(err error) error {
 
 // failureKind returns the Kind of err if it is a Failure, and otherwise err.
 func failureKind(err error) error {
-	if f, ok := err.(*Failure); ok {
+	if f, ok := err.(*QuorumFailure); ok {
 		return f.Kind
 	}
 	return err

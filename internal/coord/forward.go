@@ -44,7 +44,7 @@ func (c *Coordinator) forwardOnClockSkew(ctx context.Context, w Write) (versione
 	if err != nil {
 		return versionedResult{}, f.ErrorWithCause(err)
 	}
-	order := slices.Clone(v.Ring.Owners(v.Partition(bytesOf(w.Key))))
+	order := slices.Clone(v.Ring.Owners(v.Partition(unsafeKeyBytes(w.Key))))
 	for i := range int32(len(v.Nodes)) {
 		if !slices.Contains(order, i) {
 			order = append(order, i)
@@ -71,14 +71,14 @@ func (c *Coordinator) forwardOnClockSkew(ctx context.Context, w Write) (versione
 // A write cannot move to another coordinator while its outcome is unknown, or it could be applied twice. Candidates
 // that seem to hang are therefore tried last (rule: one-coordinator).
 func (c *Coordinator) tryCoordinatorsInTurn(
-	ctx context.Context, v *cluster.View, candidates []cluster.Target, w *Write, f *Failure, deadline time.Time,
+	ctx context.Context, v *cluster.View, candidates []cluster.Target, w *Write, f *QuorumFailure, deadline time.Time,
 ) (out versionedResult, epoch uint64, err error) {
 	f.Replicas = nil
 	for i, n := 0, len(candidates); i < len(candidates); i++ {
 		t := candidates[i]
 		probed := run.Now()
 		if i < n && !t.Down && c.cluster.IsHung(ctx, t.Node) {
-			c.owner.Waits.NoteIfLong(w.Key, causeOfWaitFor(t.Node), probed)
+			c.owner.Waits.RecordIfLong(w.Key, causeOfWaitFor(t.Node), probed)
 			candidates = append(candidates, t)
 			continue
 		}
@@ -120,7 +120,7 @@ func (w *Write) toForwardRequest() *replica.ForwardRequest {
 		Seen:      w.Seen,
 		Value:     w.Value,
 	}
-	q.Key = bytesOf(w.Key)
+	q.Key = unsafeKeyBytes(w.Key)
 	if q.Plain {
 		q.Seen = vclock.Version{Own: w.above}
 	}
@@ -142,14 +142,14 @@ func (c *Coordinator) forward(
 	q.Stamp = c.store.Clock.StampForMessage()
 	if w.Expires != 0 {
 		// The message carries only a TTL, so convert the absolute expiry.
-		q.TTL = max(time.UnixMilli(w.Expires).Sub(c.cluster.AgreedTime()), 1)
+		q.TTL = max(time.UnixMilli(w.Expires).Sub(c.cluster.AgreedNowForExpiry()), 1)
 	}
 	head, err := q.AppendHead(nil)
 	if err != nil {
 		return versionedResult{}, errs.Invalidf("a version of more than %d bytes", replica.MaxVersionBytes)
 	}
 	c.Counts.Forwards.Add(1)
-	defer c.owner.Waits.NoteIfLong(w.Key, activity.Coordinator(to.ID), run.Now())
+	defer c.owner.Waits.RecordIfLong(w.Key, activity.WaitingForCoordinator(to.ID), run.Now())
 	answer := c.cluster.Ask(to, replica.OpForward, head, q.Body(), deadline)
 	var a cluster.Answer
 	if f.isRead() {
@@ -184,9 +184,9 @@ func (c *Coordinator) forward(
 		return versionedResult{}, errorFromForwardReply(&p, &f, to.ID)
 	}
 	if !f.isRead() {
-		to.Health.NoteWrite()
+		to.Health.MarkHealthyAfterWrite()
 	}
-	return versionedResult{p.Version, Found{Record: p.Held, horizon: p.Dot.Stamp}}, nil
+	return versionedResult{p.Version, GetResult{Record: p.Held, horizon: p.Dot.Stamp}}, nil
 }
 
 // awaitForwardedWrite waits for the answer to a forwarded write. If the member hangs, it calls onHang, if not nil,
@@ -222,9 +222,9 @@ func (c *Coordinator) awaitForwardedRead(ctx context.Context, to *cluster.Node, 
 }
 
 // errorFromForwardReply converts a remote coordinator's failure to the caller's error.
-func errorFromForwardReply(p *replica.ForwardReply, f *Failure, node string) error {
+func errorFromForwardReply(p *replica.ForwardReply, f *QuorumFailure, node string) error {
 	if p.Fault == replica.FaultConflict {
-		return &Conflict{Key: f.Key, Held: p.Held, Unknown: f.Unknown}
+		return &ConflictError{Key: f.Key, Held: p.Held, Unknown: f.Unknown}
 	}
 	f.Required = int(p.Required)
 	f.Received = int(p.Received)
@@ -286,7 +286,7 @@ func (c *Coordinator) serveForwardedCall(r cluster.Request) {
 	case q.Stamp != 0 && c.cluster.CountIfExpired(r.Deadline):
 		r.ReplyWithStatus(replica.Overloaded)
 	default:
-		started := c.forwarded.Run(func() { c.coordinateForwarded(r, v, &w) })
+		started := c.forwarded.TryGo(func() { c.coordinateForwarded(r, v, &w) })
 		if !started {
 			r.ReplyWithStatus(replica.Overloaded)
 		}
@@ -305,7 +305,7 @@ func (c *Coordinator) subtractTransitTime(sentTimestamp uint64, deadline time.Ti
 }
 
 func (c *Coordinator) coordinateForwarded(r cluster.Request, v *cluster.View, w *Write) {
-	if !c.life.Calls.Enter() {
+	if !c.life.Calls.TryEnter() {
 		r.ReplyWithStatus(replica.NotReady)
 		return
 	}
@@ -320,7 +320,7 @@ func (c *Coordinator) coordinateForwarded(r cluster.Request, v *cluster.View, w 
 		ctx, cancel := context.WithDeadline(c.life.Context(), r.Deadline)
 		defer cancel()
 		if w.Op == OpGet {
-			out.Found, err = c.coordinateRead(ctx, w.Key, w.Level)
+			out.GetResult, err = c.coordinateRead(ctx, w.Key, w.Level)
 		} else {
 			out.version, err = c.putPlain(ctx, w)
 		}
@@ -333,7 +333,7 @@ func (c *Coordinator) coordinateForwarded(r cluster.Request, v *cluster.View, w 
 
 func (c *Coordinator) replyToForwardedCall(r cluster.Request, out versionedResult, err error) {
 	p := replica.ForwardReply{Reply: c.store.ReplyHeader(replica.OK), Version: out.version, Held: out.Record}
-	if !out.Found.Found() {
+	if !out.GetResult.Found() {
 		// Send the tombstone GC horizon only for an absent key. Nodes of older releases treat any reply with this
 		// field as "not found".
 		p.Dot.Stamp = out.horizon
@@ -344,18 +344,18 @@ func (c *Coordinator) replyToForwardedCall(r cluster.Request, out versionedResul
 	}
 	switch e := err.(type) {
 	case nil, refusalError:
-	case *Conflict:
+	case *ConflictError:
 		p.Fault = replica.FaultConflict
 		p.Text = ""
 		p.Unknown = e.Unknown
 		p.Held = e.Held
-	case *Failure:
+	case *QuorumFailure:
 		p.Unknown = e.Unknown
 		p.Required = uint8(e.Required)
 		p.Received = uint8(e.Received)
 		p.Alive = uint8(e.Alive)
 	default:
-		p.Unknown = !errs.NotApplied(err)
+		p.Unknown = !errs.IsDefinitelyNotApplied(err)
 	}
 	head, err := p.AppendHead(nil)
 	if err != nil {

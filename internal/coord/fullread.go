@@ -66,7 +66,7 @@ func (d *fullDiskBypass) stopSkippingFullOwners() bool {
 }
 
 // isReadRepairRefused reports whether a read repair failed because owners are full or read-only.
-func isReadRepairRefused(err error, f *Failure) bool {
+func isReadRepairRefused(err error, f *QuorumFailure) bool {
 	refuses := func(r ReplicaError) bool { return errs.IsAny(r.Err, errs.NoSpace, errs.ReadOnly) }
 	return err == errs.Partial && slices.ContainsFunc(f.Replicas, refuses)
 }
@@ -74,7 +74,7 @@ func isReadRepairRefused(err error, f *Failure) bool {
 // fallBackToPaxosIfDiskFull decides how a read continues after owners refused its read repair. Owners with full
 // disks still accept Paxos proposals, so the read may write the record through Paxos instead, within a byte budget.
 // If no disk is full or the budget is spent, the read fails with the given error.
-func (c *Coordinator) fallBackToPaxosIfDiskFull(f *Failure, out *readResult, refusal error) (readStep, error) {
+func (c *Coordinator) fallBackToPaxosIfDiskFull(f *QuorumFailure, out *readResult, refusal error) (readStep, error) {
 	isFull := func(r ReplicaError) bool { return errors.Is(r.Err, errs.NoSpace) }
 	if !slices.ContainsFunc(f.Replicas, isFull) || !c.store.Place().Strong() {
 		return stepFail, refusal

@@ -9,7 +9,7 @@ import (
 // checkFreeSpace fails if so many owners have full disks that a put cannot reach its consistency level. If the put
 // were sent anyway, only some owners would store it. Its outcome would be unknown, and read repair could not copy
 // it to the full owners.
-func (c *Coordinator) checkFreeSpace(targets []cluster.Target, need replica.Need, f *Failure) error {
+func (c *Coordinator) checkFreeSpace(targets []cluster.Target, need replica.Need, f *QuorumFailure) error {
 	// Skip the check if an earlier attempt may have stored the write. Owners that already have it need no more
 	// space, so the retry may still succeed.
 	if f.Unknown {

@@ -23,8 +23,8 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// Found is the result of a read: the merged record, if any. The caller owns the value's memory.
-type Found struct {
+// GetResult is the result of a read: the merged record, if any. The caller owns the value's memory.
+type GetResult struct {
 	replica.Record
 	// horizon is a lower bound on the owners' tombstone GC horizon. If a write older than this timestamp is missing
 	// from the record, it has been deleted.
@@ -35,18 +35,18 @@ type Found struct {
 }
 
 // copyAsReadResult returns rec as a read result with its own copy of the value, so that rec's buffer can be reused.
-func copyAsReadResult(rec replica.Record, gcHorizon uint64) Found {
+func copyAsReadResult(rec replica.Record, gcHorizon uint64) GetResult {
 	if !rec.Found() {
-		return Found{horizon: gcHorizon}
+		return GetResult{horizon: gcHorizon}
 	}
 	rec.Value = store.CloneValue(rec.Value)
-	return Found{Record: rec, horizon: gcHorizon}
+	return GetResult{Record: rec, horizon: gcHorizon}
 }
 
 // readResultFromSiblings returns a copy of set as a read result. horizon is used only if set is empty.
-func readResultFromSiblings(set vclock.Set, horizon uint64) Found {
+func readResultFromSiblings(set vclock.Set, horizon uint64) GetResult {
 	if len(set.Siblings) == 0 {
-		return Found{horizon: horizon}
+		return GetResult{horizon: horizon}
 	}
 	return copyAsReadResult(replica.FromSet(set), 0)
 }
@@ -61,7 +61,7 @@ func MemoryNeededToRead(rec *replica.Record) int {
 
 // Get reads a key. An absent key is not an error. The value is charged to the memory budget (room.Claim) of ctx, if
 // it has one. Get calls beforeWait with the current time, unless it can answer from memory at once.
-func (c *Coordinator) Get(ctx context.Context, key string, level Level, beforeWait func(time.Time)) (got Found, err error) {
+func (c *Coordinator) Get(ctx context.Context, key string, level Level, beforeWait func(time.Time)) (got GetResult, err error) {
 	c.Counts.Gets.Add(1)
 	if session.FromContext(ctx) != nil || c.mustForwardReads() {
 		beforeWait(run.Now())
@@ -92,44 +92,44 @@ func growStackForRead(useFrame bool) {
 	}
 }
 
-// Read is like Get, but is not counted in the metrics. It is for reads within other calls.
-func (c *Coordinator) Read(ctx context.Context, key string, level Level) (Found, error) {
+// GetUncounted is like Get, but is not counted in the metrics. It is for reads within other calls.
+func (c *Coordinator) GetUncounted(ctx context.Context, key string, level Level) (GetResult, error) {
 	return c.getInSession(ctx, key, level)
 }
 
 // GetFromOwner reads the key from the owner n alone, without read repair. On failure it returns that owner's error.
-func (c *Coordinator) GetFromOwner(ctx context.Context, v *cluster.View, n *cluster.Node, key string, deadline time.Time) (Found, error) {
+func (c *Coordinator) GetFromOwner(ctx context.Context, v *cluster.View, n *cluster.Node, key string, deadline time.Time) (GetResult, error) {
 	call := c.reads.Get(ring.Token(key))
-	f := Failure{Key: key}
+	f := QuorumFailure{Key: key}
 	if call == nil {
-		return Found{}, errTooManyReads
+		return GetResult{}, errTooManyReads
 	}
 	out := call.read(ctx, v, []cluster.Target{n.Target()}, replica.Need{Count: 1}, false, &f, run.Now(), deadline)
 	switch {
 	case out.Verdict == replica.Done:
-		return out.Found, nil
+		return out.GetResult, nil
 	case len(f.Replicas) > 0 && f.Replicas[0].Err != nil:
-		return Found{}, f.Replicas[0].Err
+		return GetResult{}, f.Replicas[0].Err
 	case out.allDamaged:
-		return Found{}, errs.Damaged
+		return GetResult{}, errs.Damaged
 	}
-	return Found{}, errs.NoAnswer
+	return GetResult{}, errs.NoAnswer
 }
 
-func (c *Coordinator) get(ctx context.Context, key string, level Level) (Found, error) {
+func (c *Coordinator) get(ctx context.Context, key string, level Level) (GetResult, error) {
 	if c.mustForwardReads() {
 		// The error is ignored because forwardOnClockSkew reports an expired context too.
 		deadline, _ := c.life.Deadline(ctx)
 		out, err := c.forwardOnClockSkew(ctx, Write{Op: OpGet, Key: key, Options: Options{Level: level}})
-		out.Found.deadline = deadline
-		return out.Found, err
+		out.GetResult.deadline = deadline
+		return out.GetResult, err
 	}
 	return c.coordinateRead(ctx, key, level)
 }
 
 // readProgress is the state that a read keeps between attempts.
 type readProgress struct {
-	failure  Failure
+	failure  QuorumFailure
 	deadline time.Time
 	// disputedHolders are the owners that returned a value which may have been deleted and purged elsewhere.
 	// contestedOwners are the owners whose answer an unfinished Paxos ballot may undo.
@@ -140,13 +140,13 @@ type readProgress struct {
 	polls           int
 	overwritten     int // number of attempts that were retried because an owner had a newer write
 	lastOverwritten vclock.Dot
-	search          alternateQuorumState
+	search          quorumSearchState
 	unrepairable    refusedReadRepair
 	bypass          fullDiskBypass
 }
 
 // coordinateRead coordinates a read on this node.
-func (c *Coordinator) coordinateRead(ctx context.Context, key string, level Level) (Found, error) {
+func (c *Coordinator) coordinateRead(ctx context.Context, key string, level Level) (GetResult, error) {
 	if got, ok := c.getFromMemory(ctx, key, level); ok && ctx.Err() == nil {
 		return got, nil
 	}
@@ -154,15 +154,15 @@ func (c *Coordinator) coordinateRead(ctx context.Context, key string, level Leve
 }
 
 // readFromDiskOrOwners coordinates a read that needs the disk or other owners.
-func (c *Coordinator) readFromDiskOrOwners(ctx context.Context, key string, level Level, start time.Time) (Found, error) {
-	r := readProgress{failure: Failure{Op: OpGet, Key: key, Level: level}}
+func (c *Coordinator) readFromDiskOrOwners(ctx context.Context, key string, level Level, start time.Time) (GetResult, error) {
+	r := readProgress{failure: QuorumFailure{Op: OpGet, Key: key, Level: level}}
 	got, err := c.getFromOwners(ctx, &r, start)
 	got.deadline = r.deadline
 	return got, err
 }
 
 // getFromOwners reads from the owners, retrying until it has a result or fails.
-func (c *Coordinator) getFromOwners(ctx context.Context, r *readProgress, start time.Time) (Found, error) {
+func (c *Coordinator) getFromOwners(ctx context.Context, r *readProgress, start time.Time) (GetResult, error) {
 	key := r.failure.Key
 	level := r.failure.Level
 	token := ring.Token(key)
@@ -173,12 +173,12 @@ func (c *Coordinator) getFromOwners(ctx context.Context, r *readProgress, start 
 	var targetBuf targetBuffer
 	for attempt := 0; attempt < MaxAttempts+r.polls+r.overwritten; attempt++ {
 		var v *cluster.View
-		waited := attempt > 0 || c.store.JoinFence.IsRaised()
+		waited := attempt > 0 || c.store.JoinFence.IsBlockingRequests()
 		if err == nil {
 			v, err = c.ViewForRead(ctx, level, r.deadline)
 		}
 		if err != nil {
-			return Found{}, f.ErrorWithCause(err)
+			return GetResult{}, f.ErrorWithCause(err)
 		}
 		if waited {
 			start = run.Now()
@@ -186,7 +186,7 @@ func (c *Coordinator) getFromOwners(ctx context.Context, r *readProgress, start 
 		f.stranded = c.CanReadWithoutMajority(level)
 		targets, need, failed := chooseTargets(v, v.Ring.Partition(token), f, targetBuf[:0])
 		if failed != nil {
-			return Found{}, failed
+			return GetResult{}, failed
 		}
 		ownCopySuffices := f.Required == 1 && targets[0].Local() && level != Strong
 		if ownCopySuffices {
@@ -197,13 +197,13 @@ func (c *Coordinator) getFromOwners(ctx context.Context, r *readProgress, start 
 				diskDeadline = &r.deadline
 			}
 			if got, ok := c.getLocal(ctx, key, diskDeadline); ok {
-				c.owner.Waits.NoteIfLong(key, activity.LocalDisk, start)
+				c.owner.Waits.RecordIfLong(key, activity.LocalDisk, start)
 				return got, nil
 			}
 		}
 		call := c.reads.Get(ring.Token(key))
 		if call == nil {
-			return Found{}, f.ErrorWithCause(errTooManyReads)
+			return GetResult{}, f.ErrorWithCause(errTooManyReads)
 		}
 		out := r.askOwners(ctx, call, v, targets, need, start)
 		var step readStep
@@ -211,9 +211,9 @@ func (c *Coordinator) getFromOwners(ctx context.Context, r *readProgress, start 
 		switch {
 		case err == nil && step == stepAnswer:
 			if invariants.Enabled {
-				assertFullRecord(key, &out.Found)
+				assertFullRecord(key, &out.GetResult)
 			}
-			return out.Found, nil
+			return out.GetResult, nil
 		case err == nil && step == stepBallot:
 			return c.finishReadWithPaxos(ctx, key, level, &out, r.deadline)
 		}
@@ -222,7 +222,7 @@ func (c *Coordinator) getFromOwners(ctx context.Context, r *readProgress, start 
 			err = c.cluster.AwaitEpochUntilClose(ctx, epoch, r.deadline)
 		}
 	}
-	return Found{}, f.ErrorWithCause(cmp.Or(err, fmt.Errorf("%w: its owners changed, or took long to repair, %d times in a row",
+	return GetResult{}, f.ErrorWithCause(cmp.Or(err, fmt.Errorf("%w: its owners changed, or took long to repair, %d times in a row",
 		errs.Timeout, MaxAttempts)))
 }
 
@@ -318,7 +318,7 @@ func (c *Coordinator) handleReadResult(
 	case stepPoll:
 		began := run.Now()
 		err = r.pauseBeforeReread(ctx, facts.agreed || !facts.levelMet)
-		c.owner.Waits.Note(f.Key, activity.OtherCalls, began)
+		c.owner.Waits.Record(f.Key, activity.OtherCalls, began)
 	case stepBallot:
 		err = nil
 		// At levels above Quorum, run read repair before Paxos. The prepare asks only a majority, and could miss
@@ -413,7 +413,7 @@ func (c *Coordinator) summarizeReadAttempt(
 	}
 	if facts.strong && (out.Causal || out.Deadline != 0) {
 		set, decodeErr := out.Set()
-		facts.expired = decodeErr != nil || siblings.AllExpired(set, c.cluster.AgreedTime())
+		facts.expired = decodeErr != nil || siblings.AllExpired(set, c.cluster.AgreedNowForExpiry())
 	}
 	return facts, err
 }
@@ -434,14 +434,14 @@ func (c *Coordinator) isRecordCommitted(targets []cluster.Target, holders replic
 
 // getFromMemory answers a read that needs only this node's memory. It never blocks, and reads
 // no clock.
-func (c *Coordinator) getFromMemory(ctx context.Context, key string, level Level) (Found, bool) {
-	if !c.cluster.Ready() || c.store.JoinFence.IsRaised() {
-		return Found{}, false
+func (c *Coordinator) getFromMemory(ctx context.Context, key string, level Level) (GetResult, bool) {
+	if !c.cluster.Ready() || c.store.JoinFence.IsBlockingRequests() {
+		return GetResult{}, false
 	}
 	v := c.cluster.View()
 	oneCopySuffices := level == One || level == LocalOne || (level == Quorum && v.Alone())
-	if !oneCopySuffices || v.Move != nil || !v.Owned.Has(v.Partition(bytesOf(key))) {
-		return Found{}, false
+	if !oneCopySuffices || v.Move != nil || !v.Owned.Has(v.Partition(unsafeKeyBytes(key))) {
+		return GetResult{}, false
 	}
 	return c.getLocal(ctx, key, nil)
 }
@@ -455,7 +455,7 @@ func (c *Coordinator) ViewForRead(ctx context.Context, level Level, deadline tim
 	if !c.cluster.Ready() {
 		return nil, c.cluster.NotReadyError()
 	}
-	if err := c.store.JoinFence.AwaitLowered(ctx, deadline); err != nil {
+	if err := c.store.JoinFence.AwaitUnblocked(ctx, deadline); err != nil {
 		return nil, err
 	}
 	return c.cluster.ServingView()
@@ -469,18 +469,18 @@ func (c *Coordinator) CanReadWithoutMajority(level Level) bool {
 
 // getLocal is the fast path for a read that needs only the local copy. It reads the disk, which may hang, only if
 // diskDeadline is not nil. If ok is false, the caller should ask the owners.
-func (c *Coordinator) getLocal(ctx context.Context, key string, diskDeadline *time.Time) (got Found, ok bool) {
+func (c *Coordinator) getLocal(ctx context.Context, key string, diskDeadline *time.Time) (got GetResult, ok bool) {
 	take := func(own store.LocalRecord) {
 		ok = !own.MayBeChangedByPaxos() && room.Take(ctx, MemoryNeededToRead(&own.Record))
 		if ok {
 			got = copyAsReadResult(own.Record, own.Horizon.Stamp)
 		}
 	}
-	inMemory := c.store.VisitInMemory(bytesOf(key), take)
+	inMemory := c.store.VisitRecordIfInMemory(unsafeKeyBytes(key), take)
 	if inMemory || diskDeadline == nil {
 		return got, ok
 	}
-	err := c.store.VisitWithDeadline(bytesOf(key), *diskDeadline, take)
+	err := c.store.VisitRecordWithDeadline(unsafeKeyBytes(key), *diskDeadline, take)
 	return got, ok && err == nil
 }
 
@@ -492,7 +492,7 @@ func (c *Coordinator) levelForSession(s *session.Session, key string, level Leve
 	if s.CanTrack(key) || v == nil {
 		return level
 	}
-	owners := len(v.Ring.Owners(v.Partition(bytesOf(key))))
+	owners := len(v.Ring.Owners(v.Partition(unsafeKeyBytes(key))))
 	if need, err := level.RequiredCount(owners); err == nil && need < replica.Majority(owners) && level != EachQuorum {
 		return Quorum
 	}
@@ -501,7 +501,7 @@ func (c *Coordinator) levelForSession(s *session.Session, key string, level Leve
 
 // getInSession reads the key at the given level. If the result is older than what the context's session has seen,
 // it retries at Quorum and then at All.
-func (c *Coordinator) getInSession(ctx context.Context, key string, level Level) (Found, error) {
+func (c *Coordinator) getInSession(ctx context.Context, key string, level Level) (GetResult, error) {
 	s := session.FromContext(ctx)
 	if s == nil {
 		return c.get(ctx, key, level)
@@ -513,7 +513,7 @@ func (c *Coordinator) getInSession(ctx context.Context, key string, level Level)
 		}
 		set, err := got.Set()
 		if err != nil {
-			return Found{}, err
+			return GetResult{}, err
 		}
 		// A write that the session saw may have been deleted and purged, and is then missing from the record's
 		// history. So treat all writes up to the tombstone GC horizon as included.
@@ -523,15 +523,15 @@ func (c *Coordinator) getInSession(ctx context.Context, key string, level Level)
 			return got, nil
 		}
 	}
-	f := Failure{Op: OpGet, Key: key, Level: level}
-	return Found{}, f.ErrorWithCause(fmt.Errorf("%w: no owner that answered has what the session has seen", errs.Unavailable))
+	f := QuorumFailure{Op: OpGet, Key: key, Level: level}
+	return GetResult{}, f.ErrorWithCause(fmt.Errorf("%w: no owner that answered has what the session has seen", errs.Unavailable))
 }
 
-// Peek is a non-blocking Get for serving remote clients. ok is true if the level needs only the local copy and that
+// TryGetWithoutBlocking is a non-blocking Get for serving remote clients. ok is true if the level needs only the local copy and that
 // copy is in memory. Records with siblings are left to Get, because merging may be slow.
-func (c *Coordinator) Peek(key string, level Level) (got Found, ok bool) {
+func (c *Coordinator) TryGetWithoutBlocking(key string, level Level) (got GetResult, ok bool) {
 	if c.mustForwardReads() {
-		return Found{}, false
+		return GetResult{}, false
 	}
 	got, ok = c.getFromMemory(context.Background(), key, level)
 	if ok && got.Causal {

@@ -15,7 +15,7 @@ import (
 
 // GetMany reads each keys[i] for which failed[i] is nil. It stores the result in got[i], which must be zero, or the
 // error in failed[i]. If the memory budget of ctx runs out (room.Claim.Short), the whole result is invalid.
-func (c *Coordinator) GetMany(ctx context.Context, keys []string, level Level, packing ResultAllocationMode, got []Found, failed []error) {
+func (c *Coordinator) GetMany(ctx context.Context, keys []string, level Level, packing ResultAllocationMode, got []GetResult, failed []error) {
 	c.Counts.Gets.Add(uint64(len(keys)))
 	todo := make([]int, 0, len(keys))
 	for i := range keys {
@@ -24,12 +24,12 @@ func (c *Coordinator) GetMany(ctx context.Context, keys []string, level Level, p
 		}
 	}
 	c.Counts.FailedGets.Add(uint64(len(keys) - len(todo)))
-	c.ReadMany(ctx, keys, level, packing, todo, got, failed)
+	c.GetManyUncounted(ctx, keys, level, packing, todo, got, failed)
 }
 
-// ReadMany is like GetMany, but reads only the keys at keyIndexes, and does not add them to the metrics'
+// GetManyUncounted is like GetMany, but reads only the keys at keyIndexes, and does not add them to the metrics'
 // count of reads.
-func (c *Coordinator) ReadMany(ctx context.Context, keys []string, level Level, packing ResultAllocationMode, keyIndexes []int, got []Found, failed []error) {
+func (c *Coordinator) GetManyUncounted(ctx context.Context, keys []string, level Level, packing ResultAllocationMode, keyIndexes []int, got []GetResult, failed []error) {
 	oneByOne := level == Strong || session.FromContext(ctx) != nil || len(keyIndexes) <= 1
 	if !oneByOne && !c.mustForwardReads() && !c.CanReadWithoutMajority(level) {
 		keyIndexes = c.getBatched(ctx, keys, level, packing, keyIndexes, got)
@@ -59,23 +59,23 @@ type readPlan struct {
 }
 
 // planRead returns the plan for a batched read of partition p, or nil if its keys must be read one by one.
-func planRead(v *cluster.View, p int, level Level, now time.Time) *readPlan {
-	plan := &readPlan{partition: p}
-	targets, need, err := chooseTargets(v, p, &Failure{Op: OpGet, Level: level}, plan.space[:0])
-	countsByCentre := len(need.Groups) > 0 && !v.Moving(p)
+func planRead(v *cluster.View, partition int, level Level, now time.Time) *readPlan {
+	plan := &readPlan{partition: partition}
+	targets, need, err := chooseTargets(v, partition, &QuorumFailure{Op: OpGet, Level: level}, plan.space[:0])
+	countsByCentre := len(need.Groups) > 0 && !v.Moving(partition)
 	if err != nil || countsByCentre {
 		return nil
 	}
-	plan.first = planInitialTargets(targets, need, v.Moving(p), now)
+	plan.first = planInitialTargets(targets, need, v.Moving(partition), now)
 	plan.targets = targets
 	plan.need = need
 	plan.holders = copiesRequiredForRead(targets, level, need, false)
 	return plan
 }
 
-// A keyRead tracks one key of a batched read. It only detects whether all answers are equal, which needs far less
+// A keyReadState tracks one key of a batched read. It only detects whether all answers are equal, which needs far less
 // memory than a replica.Read.
-type keyRead struct {
+type keyReadState struct {
 	*readPlan
 	index int // the key's index in the keys passed to GetMany
 	asked int // number of targets asked so far
@@ -88,33 +88,33 @@ type keyRead struct {
 	differ           bool
 }
 
-var keyReadSlices run.SlicePool[keyRead]
+var keyReadSlices run.SlicePool[keyReadState]
 
 // noteAnswer records the answer of target i, and whether it differs from the earlier answers. It also compares
 // expiry times, because two copies of one write differ if compaction has removed the expired value from one of
 // them.
-func (k *keyRead) noteAnswer(i int, rec *replica.Record, hasValue bool) {
-	k.answered |= 1 << i
+func (k *keyReadState) noteAnswer(targetIndex int, rec *replica.Record, hasValue bool) {
+	k.answered |= 1 << targetIndex
 	if k.record != nil && (!rec.Same(*k.record) || rec.Deadline != k.record.Deadline) {
 		k.differ = true
 	}
 	if k.record == nil || (hasValue && !k.own) {
 		k.hasValue = hasValue
 		k.record = rec
-		k.own = k.targets[i].Local()
+		k.own = k.targets[targetIndex].Local()
 	}
 }
 
 // isAnswered reports whether a quorum has answered, and one of its answers includes the value.
-func (k *keyRead) isAnswered() bool { return k.hasValue && k.need.Met(k.answered) }
+func (k *keyReadState) isAnswered() bool { return k.hasValue && k.need.Met(k.answered) }
 
-func (k *keyRead) isPending() bool {
+func (k *keyReadState) isPending() bool {
 	return !k.isAnswered() && k.need.Possible(k.failed, len(k.targets))
 }
 
 // needsNoRepair reports whether the key's result can be returned without read repair: enough owners have answered,
 // all answers are equal, and any record found has enough copies.
-func (k *keyRead) needsNoRepair() bool {
+func (k *keyReadState) needsNoRepair() bool {
 	if k.differ || !k.isAnswered() {
 		return false
 	}
@@ -122,7 +122,7 @@ func (k *keyRead) needsNoRepair() bool {
 }
 
 // copyTo stores the key's record in got. needsNoRepair must be true.
-func (k *keyRead) copyTo(got *Found, c *resultCopier) {
+func (k *keyReadState) copyTo(got *GetResult, c *resultCopier) {
 	if !k.record.Found() {
 		return
 	}
@@ -138,7 +138,7 @@ type multiKeyRead struct {
 	coord    *Coordinator
 	view     *cluster.View
 	keys     []string
-	reads    []keyRead
+	reads    []keyReadState
 	answered ownerBatches
 }
 
@@ -164,7 +164,7 @@ func (g *multiKeyRead) addToNextOwnerBatch(readIndex int, batches *ownerBatches,
 // getBatched reads keys with one message per owner. It returns the indexes of the keys that must be read
 // individually, to repair a difference or to get an exact error.
 func (c *Coordinator) getBatched(
-	ctx context.Context, keys []string, level Level, packing ResultAllocationMode, keyIndexes []int, got []Found,
+	ctx context.Context, keys []string, level Level, packing ResultAllocationMode, keyIndexes []int, got []GetResult,
 ) (retryIndividually []int) {
 	deadline, ended := c.life.Deadline(ctx)
 	v, err := c.ViewForRead(ctx, level, deadline)
@@ -181,7 +181,7 @@ func (c *Coordinator) getBatched(
 	allKeysAreLocal := true
 	for _, i := range keyIndexes {
 		if plan == nil || ownersVary {
-			if p := v.Partition(bytesOf(keys[i])); plan == nil || !sameOwners(v, plan.partition, p) {
+			if p := v.Partition(unsafeKeyBytes(keys[i])); plan == nil || !sameOwners(v, plan.partition, p) {
 				plan = planRead(v, p, level, start)
 			}
 		}
@@ -190,7 +190,7 @@ func (c *Coordinator) getBatched(
 			continue
 		}
 		allKeysAreLocal = allKeysAreLocal && plan.targets[0].Local()
-		g.reads = append(g.reads, keyRead{readPlan: plan, index: i})
+		g.reads = append(g.reads, keyReadState{readPlan: plan, index: i})
 		for range plan.first {
 			g.addToNextOwnerBatch(len(g.reads)-1, &first, expected)
 		}

@@ -105,7 +105,7 @@ func (c *Coordinator) mutateStrong(ctx context.Context, w *Write, deadline time.
 		}
 		*memory = next.Value
 		next.Dot = vclock.Dot{}
-		call.value = paxos.Value{Sibling: next, Causal: true}
+		call.value = paxos.ProposedValue{Sibling: next, Causal: true}
 		return callDecision{write: &call.value}, nil
 	}
 	out, err := call.run()
@@ -140,7 +140,7 @@ func (c *Coordinator) mutateCausal(ctx context.Context, original *Write) (replic
 	w := *original
 	w.Op = OpUpdate
 	w.Causal = true
-	if set, err := w.priorRead.Set(); err == nil && w.StrictType && holdsEmptyPlainValue(set, c.cluster.AgreedTime()) {
+	if set, err := w.priorRead.Set(); err == nil && w.StrictType && holdsEmptyPlainValue(set, c.cluster.AgreedNowForExpiry()) {
 		// With StrictType, an empty value is a type error instead of an absent key. Check that here, because the
 		// option is not forwarded to the owner that applies the mutation.
 		return replica.Record{}, errs.FromCRDT(w.Key, crdt.ErrMalformed)
@@ -182,9 +182,9 @@ func (c *Coordinator) buildMutationRecord(
 			return dot, nil, err
 		}
 		step.dot = dot
-		return dot, c.retiredActorFilter(v, v.Partition(bytesOf(w.Key)), &step), nil
+		return dot, c.retiredActorFilter(v, v.Partition(unsafeKeyBytes(w.Key)), &step), nil
 	}
-	now := c.cluster.AgreedTime()
+	now := c.cluster.AgreedNowForExpiry()
 	if !w.supersededDot.IsZero() {
 		step.renewsDot, err = valuesIncludeMutation(siblings.LiveValues(set, now), w.supersededDot)
 	}
@@ -280,7 +280,7 @@ func (c *Coordinator) buildMutatedSibling(dst []byte, w *Write, set vclock.Set, 
 		case len(alive) == 0 && !keepsEarlier:
 			return vclock.Sibling{Dot: next.Dot, Tombstone: true}, nil
 		case len(alive) == 0, !c.cluster.View().AnyBeforeWatermarks:
-			return paxos.DeleteWithPayload(next.Dot, next.Value), nil
+			return paxos.NewTombstoneWithPayload(next.Dot, next.Value), nil
 		}
 		// An emptied set or map is normally stored as a tombstone that carries its CRDT state. Some member runs an
 		// older release that would not merge that state, so store an empty live value instead.
@@ -378,7 +378,7 @@ func convertNumberToCounterAndApply(dst []byte, w *Write, number int64, seen vcl
 	// concurrent conversion does not count it twice. It needs its own dot, because w.Mutation may have a request ID
 	// too.
 	start := crdt.Mutation{Kind: crdt.CounterKind, Delta: number, Request: "\x00" + strconv.FormatInt(number, 10)}
-	counter, err := crdt.State{}.Apply(start, paxos.Dot(dot.Stamp-1))
+	counter, err := crdt.State{}.Apply(start, paxos.WriteIDForBallot(dot.Stamp-1))
 	if err == nil {
 		counter, err = counter.See(seen).Apply(*w.Mutation, dot)
 	}

@@ -89,7 +89,7 @@ func (s *ownerBatch) free() {
 }
 
 func (s *ownerBatch) add(at keyAndOwnerIndex, key string, rec replica.Record) {
-	s.memory.Records = append(s.memory.Records, replica.KeyRecord{Key: bytesOf(key), Record: rec})
+	s.memory.Records = append(s.memory.Records, replica.KeyRecord{Key: unsafeKeyBytes(key), Record: rec})
 	s.slots = append(s.slots, at)
 	s.keyBytes += len(key)
 }
@@ -131,7 +131,7 @@ func (c *Coordinator) sendOwnerBatches(v *cluster.View, op replica.Op, batches o
 		case !s.to.Local():
 			err = c.sendOwnerBatch(s, op, deadline, remote)
 		default:
-			started := c.store.StartRead(func() {
+			started := c.store.TryReadAsync(func() {
 				run.GrowStack()
 				if op == owner.OpConfirmExpiry {
 					s.reply = c.owner.ConfirmExpiry(q, deadline)
@@ -162,7 +162,7 @@ func (c *Coordinator) sendOwnerBatch(s *ownerBatch, op replica.Op, deadline time
 	if s.omitsValues {
 		op = owner.OpReadManyDots
 	}
-	return c.cluster.SendInto(s.memory.Message, s.to, s.to.Peer, op, request.Message, nil, deadline, done)
+	return c.cluster.SendWithReplyBuffer(s.memory.Message, s.to, s.to.Peer, op, request.Message, nil, deadline, done)
 }
 
 // deliver hands the answered batch to the coordinator through the given channel. For a read it also records the
@@ -186,7 +186,7 @@ func (c *Coordinator) multicastToDataCentre(
 	to := []*cluster.Node{first.to}
 	for _, s := range others {
 		sameKey := func(a, b keyAndOwnerIndex) bool { return a.key == b.key }
-		if s.ownerSetID == first.ownerSetID && s.to.SharesLink(first.to) && slices.EqualFunc(s.slots, first.slots, sameKey) {
+		if s.ownerSetID == first.ownerSetID && s.to.CanShareRelayWith(first.to) && slices.EqualFunc(s.slots, first.slots, sameKey) {
 			same = append(same, s)
 			to = append(to, s.to)
 		} else {

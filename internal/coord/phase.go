@@ -22,13 +22,13 @@ type paxosPhaseRunner struct {
 	queue    *keyQueue
 	ctx      context.Context
 	deadline time.Time
-	failure  *Failure
+	failure  *QuorumFailure
 }
 
 // runPrepareOrAccept runs the next Paxos phase for a batch of calls on one key. If c is the only call, the phase
 // runs on its goroutine. Otherwise it gets its own goroutine, so that it continues for the other calls if c times
 // out.
-func (c *strongCall) runPrepareOrAccept(b *batch) error {
+func (c *strongCall) runPrepareOrAccept(b *paxosBatch) error {
 	q := c.queue
 	c.shard().Lock()
 	if len(q.calls) == 1 || !defences.SharedPhases {
@@ -37,7 +37,7 @@ func (c *strongCall) runPrepareOrAccept(b *batch) error {
 		return alone.run(b)
 	}
 	ctx, cancel := context.WithCancel(c.coord.life.Context())
-	p := &paxosPhaseRunner{c.coord, q, ctx, c.deadline, &Failure{Op: c.failure.Op, Key: q.key, Level: Quorum}}
+	p := &paxosPhaseRunner{c.coord, q, ctx, c.deadline, &QuorumFailure{Op: c.failure.Op, Key: q.key, Level: Quorum}}
 	for _, call := range q.calls {
 		p.failure.Unknown = p.failure.Unknown || call.failure.Unknown
 		if call.deadline.After(p.deadline) {
@@ -56,7 +56,7 @@ func (c *strongCall) runPrepareOrAccept(b *batch) error {
 }
 
 // run performs the accept if b is already prepared, and otherwise the prepare.
-func (p *paxosPhaseRunner) run(b *batch) error {
+func (p *paxosPhaseRunner) run(b *paxosBatch) error {
 	if p.queue.batch == b {
 		return p.proposeOrAbandonBatch(b)
 	}
@@ -66,7 +66,7 @@ func (p *paxosPhaseRunner) run(b *batch) error {
 // wakeNextCall wakes the next queued call after a prepare or accept has finished on a background goroutine. If
 // the phase failed, that call gets the error and the others retry. Timeouts are not passed on, because each call
 // has its own deadline.
-func (p *paxosPhaseRunner) wakeNextCall(b *batch, err error) {
+func (p *paxosPhaseRunner) wakeNextCall(b *paxosBatch, err error) {
 	q := p.queue
 	p.shard().Lock()
 	q.cancel = nil
@@ -91,7 +91,7 @@ func (c *strongCall) errorFromBatchFailure(err error) error {
 	if err == errPossiblyPurged {
 		return err
 	}
-	shared, ok := err.(*Failure)
+	shared, ok := err.(*QuorumFailure)
 	if !ok {
 		return c.failure.ErrorWithCause(err)
 	}

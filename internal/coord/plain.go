@@ -16,7 +16,7 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// A plainWrite is the state that a last-writer-wins write keeps between attempts. paxos.WriteFacts.NextStep chooses
+// A plainWrite is the state that a last-writer-wins write keeps between attempts. paxos.WriteAttemptSummary.NextStep chooses
 // each step.
 type plainWrite struct {
 	state         paxos.WriteState
@@ -86,10 +86,10 @@ func (c *Coordinator) putPlain(ctx context.Context, w *Write) (none vclock.Versi
 
 // sendPlainWrite sends the write to the owners once. It returns an error only if nothing could be sent.
 func (c *Coordinator) sendPlainWrite(
-	ctx context.Context, v *cluster.View, w *Write, f *Failure, deadline time.Time,
+	ctx context.Context, v *cluster.View, w *Write, f *QuorumFailure, deadline time.Time,
 ) (out writeResult, err error) {
 	var targetBuf targetBuffer
-	targets, need, err := chooseTargets(v, v.Partition(bytesOf(w.Key)), f, targetBuf[:0])
+	targets, need, err := chooseTargets(v, v.Partition(unsafeKeyBytes(w.Key)), f, targetBuf[:0])
 	if err == nil && v.AnyFull && w.Op != OpDelete {
 		err = c.checkFreeSpace(targets, need, f)
 	}
@@ -117,7 +117,7 @@ func (c *Coordinator) sendPlainWrite(
 	}
 	call.earlierResponders = heard
 	call.earlierReports = w.visibilityReports
-	out = call.send(ctx, v, &replica.Request{Key: bytesOf(w.Key), Record: w.sent}, targets, need, f, deadline)
+	out = call.send(ctx, v, &replica.Request{Key: unsafeKeyBytes(w.Key), Record: w.sent}, targets, need, f, deadline)
 	out.higherBallotPromised = out.Verdict == replica.Restamp && c.hasPromisedHigherBallot(w, f, targets)
 	return out, nil
 }
@@ -125,7 +125,7 @@ func (c *Coordinator) sendPlainWrite(
 // hasPromisedHigherBallot reports whether this node has promised a Paxos ballot above w's timestamp. That ballot
 // may already have read w, in which case a retry would apply w twice. Only writes that need a majority are
 // protected from this, and the result is false for all others.
-func (c *Coordinator) hasPromisedHigherBallot(w *Write, f *Failure, targets []cluster.Target) bool {
+func (c *Coordinator) hasPromisedHigherBallot(w *Write, f *QuorumFailure, targets []cluster.Target) bool {
 	return writeNeedsMajority(f, targets) && c.store.Ballots.HasPromiseAbove(ring.Token(w.Key), w.sent.Dot)
 }
 
@@ -157,9 +157,9 @@ func (c *Coordinator) chooseNextWriteStep(w *Write, out *writeResult, epoch uint
 // checkOutcomeByReading reads the key to learn whether a write took effect, after it conflicted with a Paxos ballot
 // or got too few answers. Simply retrying could apply it twice. For example, repeating the delete of a lock key
 // could remove the lock of the next holder.
-func (c *Coordinator) checkOutcomeByReading(ctx context.Context, w *Write, f *Failure) (paxos.WriteStep, error) {
+func (c *Coordinator) checkOutcomeByReading(ctx context.Context, w *Write, f *QuorumFailure) (paxos.WriteStep, error) {
 	f.Unknown = true
-	got, err := c.Read(ctx, w.Key, Quorum)
+	got, err := c.GetUncounted(ctx, w.Key, Quorum)
 	if err != nil {
 		return paxos.WriteFail, f.ErrorWithCause(failureKind(err))
 	}
@@ -176,8 +176,8 @@ func (c *Coordinator) checkOutcomeByReading(ctx context.Context, w *Write, f *Fa
 }
 
 // summarizeAttempts returns the facts about earlier attempts from which the write's next step is chosen.
-func (w *plainWrite) summarizeAttempts() paxos.WriteFacts {
-	facts := paxos.WriteFacts{State: w.state, MetBallot: w.metBallot, BallotRetries: w.ballotRetries}
+func (w *plainWrite) summarizeAttempts() paxos.WriteAttemptSummary {
+	facts := paxos.WriteAttemptSummary{State: w.state, MetBallot: w.metBallot, BallotRetries: w.ballotRetries}
 	if w.visibilityReports != nil {
 		facts.Visibility = w.visibilityReports.verdict
 	}
@@ -202,7 +202,7 @@ func (c *Coordinator) applyWriteStep(w *Write, step paxos.WriteStep) {
 
 // finishPlainWrite performs the final step of a last-writer-wins write, and returns the call's result.
 func (c *Coordinator) finishPlainWrite(
-	ctx context.Context, w *Write, step paxos.WriteStep, f *Failure, deadline time.Time,
+	ctx context.Context, w *Write, step paxos.WriteStep, f *QuorumFailure, deadline time.Time,
 ) (vclock.Version, error) {
 	switch step {
 	case paxos.WriteAcknowledge:
@@ -216,8 +216,8 @@ func (c *Coordinator) finishPlainWrite(
 }
 
 // retryWriteWithPaxos repeats a superseded last-writer-wins write under a Paxos ballot of its own.
-func (c *Coordinator) retryWriteWithPaxos(ctx context.Context, w *Write, f *Failure, deadline time.Time) (vclock.Version, error) {
-	value := paxos.Value{Sibling: vclock.Sibling{Tombstone: w.sent.Tombstone, Deadline: w.sent.Deadline, Value: w.sent.Value}}
+func (c *Coordinator) retryWriteWithPaxos(ctx context.Context, w *Write, f *QuorumFailure, deadline time.Time) (vclock.Version, error) {
+	value := paxos.ProposedValue{Sibling: vclock.Sibling{Tombstone: w.sent.Tombstone, Deadline: w.sent.Deadline, Value: w.sent.Value}}
 	call := c.newStrongCall(ctx, w.Op, w.Key, w.Level, deadline)
 	call.failure.Unknown = f.Unknown
 	call.above = w.held.Max().Stamp

@@ -21,11 +21,11 @@ var errOutcomeUnknown = errors.New("another kind of write has replaced it on its
 // nothing, and only makes sure that Paxos has chosen that record.
 type callDecision struct {
 	// write, if not nil, is the new value to propose. It replaces all values that the Paxos prepare found.
-	write *paxos.Value
+	write *paxos.ProposedValue
 	// renew, if not nil, is the key's CRDT value with new write IDs for the items that this call added. It is set
 	// if the call's write took effect although its ballot failed. With the old IDs, a merge could mistake the items
 	// for removed ones. See strongMutation for an example.
-	renew *paxos.Value
+	renew *paxos.ProposedValue
 	// replace, if not nil, is the key's current record merged with a causal write. It is proposed as is, without a
 	// new version, so repeating it is safe.
 	replace *vclock.Set
@@ -95,12 +95,12 @@ type strongCall struct {
 	// fields, holding leaveMu or the queueShard's lock. At all other times only the call's own goroutine uses
 	// them.
 
-	failure   Failure
-	queue     *keyQueue // nil while the call is not queued
-	batched   bool      // the call joined a batch while other calls were queued; used only to explain a timeout
-	phaseErr  error     // the error of a prepare or accept that ran in the background for this call
-	decideErr error     // the error from computing this call's write on another goroutine
-	decidedIn *batch    // the last batch in which the call chose what to write
+	failure   QuorumFailure
+	queue     *keyQueue   // nil while the call is not queued
+	batched   bool        // the call joined a batch while other calls were queued; used only to explain a timeout
+	phaseErr  error       // the error of a prepare or accept that ran in the background for this call
+	decideErr error       // the error from computing this call's write on another goroutine
+	decidedIn *paxosBatch // the last batch in which the call chose what to write
 	out       callOutcome
 	// reusableQueue is a queue that the call has left, and that no other call ever joined.
 	reusableQueue *keyQueue
@@ -109,7 +109,7 @@ type strongCall struct {
 	writeMayResurface bool
 	ended             bool // the call is complete, and the out field holds its result
 	// value backs the write of a decision, which is used before the call decides again.
-	value    paxos.Value
+	value    paxos.ProposedValue
 	proposal paxos.Proposal
 	written  []sentWrite
 	oneWrite [1]sentWrite // backs the written slice, so that the first attempt needs no allocation for it
@@ -149,7 +149,7 @@ func (c *strongCall) init(ctx context.Context, coord *Coordinator, op, key strin
 	c.deadline = deadline
 	c.token = ring.Token(key)
 	c.lease = initialLease
-	c.failure = Failure{Op: op, Key: key, Level: level}
+	c.failure = QuorumFailure{Op: op, Key: key, Level: level}
 	c.proposal.Node = coord.store.Self.Actor
 }
 
@@ -178,7 +178,7 @@ func (c *strongCall) checkEnoughOwnersUp() error {
 		return nil
 	}
 	var targetBuf targetBuffer
-	_, _, err := chooseTargets(v, v.Partition(bytesOf(f.Key)), f, targetBuf[:0])
+	_, _, err := chooseTargets(v, v.Partition(unsafeKeyBytes(f.Key)), f, targetBuf[:0])
 	return err
 }
 
@@ -202,7 +202,7 @@ func (c *strongCall) runInQueue() error {
 
 // chooseWriteUnlessAlreadyApplied returns what the call wants to write in batch b. If the value's header shows that an earlier
 // attempt of the call took effect, it records that write in c.out instead of repeating it (rule: receipts).
-func (c *strongCall) chooseWriteUnlessAlreadyApplied(b *batch) (callDecision, error) {
+func (c *strongCall) chooseWriteUnlessAlreadyApplied(b *paxosBatch) (callDecision, error) {
 	c.out = callOutcome{}
 	// Postpone a causal write that would change the record, unless it is first in the batch. Earlier calls have
 	// already based their results on the unchanged record.

@@ -68,11 +68,11 @@ func (c *Coordinator) PutMany(ctx context.Context, writes []Write, failed []erro
 	}
 }
 
-// A keyWrite tracks one key of a batched write.
-type keyWrite struct {
-	tally
+// A keyWriteState tracks one key of a batched write.
+type keyWriteState struct {
+	writeTally
 	index   int // the write's index in the writes passed to PutMany
-	failure Failure
+	failure QuorumFailure
 	targets []cluster.Target
 	acked   replica.Record // the record, once the write is acknowledged
 }
@@ -81,18 +81,18 @@ type keyWrite struct {
 type multiKeyWrite struct {
 	coord       *Coordinator
 	start       time.Time
-	keys        []keyWrite
+	keys        []keyWriteState
 	answered    chan *ownerBatch
 	outstanding int // number of unanswered batches
-	// targets and answers are allocated once for the whole batch. Each keyWrite uses a subslice of them.
+	// targets and answers are allocated once for the whole batch. Each keyWriteState uses a subslice of them.
 	targets []cluster.Target
-	answers []Answer
+	answers []ReplyStatus
 }
 
 var (
-	keyWriteSlices run.SlicePool[keyWrite]
+	keyWriteSlices run.SlicePool[keyWriteState]
 	targetSlices   run.SlicePool[cluster.Target]
-	answerSlices   run.SlicePool[Answer]
+	answerSlices   run.SlicePool[ReplyStatus]
 )
 
 // free returns the slices of the multi-key write to their pools.
@@ -130,7 +130,7 @@ func (c *Coordinator) putBatched(ctx context.Context, writes []Write, writeIndex
 		k.failure = w.newFailure()
 		k.answers = b.answers[n*owners:][:0:owners]
 		var need replica.Need
-		k.targets, need, err = chooseTargets(v, v.Partition(bytesOf(w.Key)), &k.failure, b.targets[n*owners:][:0:owners])
+		k.targets, need, err = chooseTargets(v, v.Partition(unsafeKeyBytes(w.Key)), &k.failure, b.targets[n*owners:][:0:owners])
 		if err == nil && v.AnyFull && w.Op != OpDelete {
 			err = c.checkFreeSpace(k.targets, need, &k.failure)
 		}
@@ -239,7 +239,7 @@ func (b *multiKeyWrite) awaitNextAnswer(ctx context.Context, until time.Time) bo
 // storeHintsAndFree stores hints for the owners that missed an acknowledged write, and then frees b. If answers are
 // outstanding, it waits for them on a worker first.
 func (b *multiKeyWrite) storeHintsAndFree(deadline time.Time) {
-	if !slices.ContainsFunc(b.keys, func(k keyWrite) bool { return k.acked.Found() }) {
+	if !slices.ContainsFunc(b.keys, func(k keyWriteState) bool { return k.acked.Found() }) {
 		b.free()
 		return
 	}
@@ -247,7 +247,7 @@ func (b *multiKeyWrite) storeHintsAndFree(deadline time.Time) {
 		defer b.free()
 		for n := range b.keys {
 			if k := &b.keys[n]; k.acked.Found() {
-				b.coord.hints.StoreHint(replica.KeyRecord{Key: bytesOf(k.failure.Key), Record: k.acked}, k.ownersNeedingHint(k.targets))
+				b.coord.hints.StoreHint(replica.KeyRecord{Key: unsafeKeyBytes(k.failure.Key), Record: k.acked}, k.ownersNeedingHint(k.targets))
 			}
 		}
 	}
@@ -255,7 +255,7 @@ func (b *multiKeyWrite) storeHintsAndFree(deadline time.Time) {
 		keep()
 		return
 	}
-	started := b.coord.life.Workers.Run(func() {
+	started := b.coord.life.Workers.TryGo(func() {
 		// Limit the wait in case the local disk hangs. Remote requests already time out at the deadline.
 		for b.awaitNextAnswer(b.coord.life.Context(), deadline.Add(time.Second)) {
 		}

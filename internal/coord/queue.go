@@ -49,7 +49,7 @@ type keyQueue struct {
 	cancel context.CancelFunc // cancels a prepare or accept that runs in the background
 	// batch holds the calls whose Paxos round is in progress. It is set from a successful prepare until the accept
 	// ends. Only the goroutine that runs Paxos for the queue changes it.
-	batch *batch
+	batch *paxosBatch
 	// hasRejoined means that the queue should be sorted again. It is set when a call returns to the queue after
 	// being removed because its Update function ran too long.
 	hasRejoined bool
@@ -66,7 +66,7 @@ type keyQueue struct {
 	hasPrepared bool
 
 	oneCall        [1]*strongCall // backs the calls slice, so that a queue of one call needs no allocation for it
-	firstBatch     batch          // the memory of the queue's first batch
+	firstBatch     paxosBatch     // the memory of the queue's first batch
 	usedFirstBatch bool
 }
 
@@ -75,9 +75,9 @@ type keyQueue struct {
 var keyQueuePool = sync.Pool{New: func() any { return new(keyQueue) }}
 
 // newBatch returns an empty batch. No two batches of a queue have the same address.
-func (q *keyQueue) newBatch() *batch {
+func (q *keyQueue) newBatch() *paxosBatch {
 	if q.usedFirstBatch {
-		return new(batch)
+		return new(paxosBatch)
 	}
 	q.usedFirstBatch = true
 	return &q.firstBatch
@@ -129,7 +129,7 @@ func (c *strongCall) awaitTurn() (ended bool, err error) {
 		if err == nil {
 			began := run.Now()
 			_, err = run.Wait(c.ctx, c.deadline, c.turn)
-			c.coord.owner.Waits.NoteIfLong(key, activity.OtherCalls, began)
+			c.coord.owner.Waits.RecordIfLong(key, activity.OtherCalls, began)
 		}
 	}
 	c.leaveQueue()
@@ -167,7 +167,7 @@ func (c *strongCall) leaveQueue() {
 	abandoned := c.leaveQueueLocked()
 	c.shard().Unlock()
 	c.leaveMu.Unlock()
-	if abandoned != nil && c.coord.life.Calls.Enter() {
+	if abandoned != nil && c.coord.life.Calls.TryEnter() {
 		c.coord.releaseBallot(&abandoned.ballot)
 		c.coord.life.Calls.Leave()
 	}
@@ -193,7 +193,7 @@ func (c *strongCall) leaveAndRecycleQueue() {
 //
 // On a busy key this could cancel every batch. The batch after a cancelled batch is therefore sent anyway, and a
 // call that leaves it gets an unknown outcome (TestSimBusyKeyRecoversFromAPause).
-func (c *strongCall) leaveQueueLocked() (abandoned *batch) {
+func (c *strongCall) leaveQueueLocked() (abandoned *paxosBatch) {
 	q := c.queue
 	if q == nil {
 		return nil
@@ -251,7 +251,7 @@ func (c *strongCall) runUserFunction(function func()) {
 	c.coord.life.Calls.Leave()
 	// This cleanup is deferred so that it also runs if the Update function panics.
 	defer func() {
-		c.closed = !c.coord.life.Calls.Enter()
+		c.closed = !c.coord.life.Calls.TryEnter()
 		took := run.Since(began)
 		stopped := timer.Stop()
 		if stopped {

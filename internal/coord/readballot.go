@@ -19,7 +19,7 @@ const ballotRetryTimeout = 3 * time.Second
 // returns the committed record.
 func (c *Coordinator) finishReadWithPaxos(
 	ctx context.Context, key string, level Level, read *readResult, deadline time.Time,
-) (Found, error) {
+) (GetResult, error) {
 	if level != Strong {
 		// The read has already met its level, so the Paxos ballot needs only a majority.
 		level = Quorum
@@ -50,7 +50,7 @@ func (c *Coordinator) finishReadWithPaxos(
 
 // runPaxosRead runs the call that newCall creates and returns the chosen record. It retries transient errors, so
 // that a read which has reached a majority does not fail needlessly.
-func runPaxosRead(newCall func() *strongCall) (Found, error) {
+func runPaxosRead(newCall func() *strongCall) (GetResult, error) {
 	for began := run.Now(); ; {
 		call := newCall()
 		out, err := call.run()
@@ -69,6 +69,6 @@ func isTransientBallotError(call *strongCall, err error) bool {
 	if errors.Is(err, errQueueFull) {
 		return !call.absenceIsFinal
 	}
-	f, failed := err.(*Failure)
+	f, failed := err.(*QuorumFailure)
 	return failed && slices.ContainsFunc(f.Replicas, func(r ReplicaError) bool { return r.Err == errs.NotReady })
 }

@@ -23,7 +23,7 @@ import (
 // A readCall is one read request to a key's owners in one epoch. It asks as many owners as the level needs, and
 // then another for each owner that fails or is slow.
 type readCall struct {
-	call
+	quorumCall
 	slot *run.PoolSlot[readCall]
 	op   replica.Op
 	key  []byte // aliases a string, so it never changes
@@ -59,14 +59,14 @@ type readCall struct {
 	horizon        uint64 // the highest tombstone GC horizon reported, except by owners still receiving the partition
 	contested      uint64 // a bit for each target whose answer a Paxos ballot may undo
 	promised       uint64 // the highest competing ballot reported by an owner that refused the prepare
-	answers        []Answer
+	answers        []ReplyStatus
 	records        []replica.Record // indexed by target; the value buffers are reused
 }
 
 // A readResult is the state of a readCall when the coordinator stopped waiting.
 type readResult struct {
 	replica.Verdict
-	Found
+	GetResult
 	start     time.Time
 	holders   uint64 // a bit for each target that is known to hold the record
 	contested uint64 // a bit for each target whose answer an unfinished Paxos ballot may undo
@@ -101,14 +101,14 @@ type readResult struct {
 }
 
 func (c *Coordinator) newReadCall(slot *run.PoolSlot[readCall]) *readCall {
-	r := &readCall{call: call{coord: c, decided: make(chan struct{}, 1)}, slot: slot}
+	r := &readCall{quorumCall: quorumCall{coord: c, decided: make(chan struct{}, 1)}, slot: slot}
 	r.notePromise = r.noteLocalPromise
 	return r
 }
 
 // read asks the targets, which it may reorder, until enough have answered. On failure it fills in f. It releases c.
 func (c *readCall) read(
-	ctx context.Context, v *cluster.View, targets []cluster.Target, need replica.Need, digests bool, f *Failure, start, deadline time.Time,
+	ctx context.Context, v *cluster.View, targets []cluster.Target, need replica.Need, digests bool, f *QuorumFailure, start, deadline time.Time,
 ) readResult {
 	defer c.release()
 	c.coord.watchdog.wake()
@@ -122,7 +122,7 @@ func (c *readCall) read(
 	if f.stranded {
 		c.op = replica.OpReadStranded
 	}
-	c.key = bytesOf(f.Key)
+	c.key = unsafeKeyBytes(f.Key)
 	c.moving = v.Move != nil && v.Moving(v.Partition(c.key))
 	c.sentEpoch = v.Number
 	c.until = deadline
@@ -207,9 +207,9 @@ func (c *readCall) read(
 	c.mu.Unlock()
 	if len(joined.Value) > maxRetainedValueBytes {
 		// A pooled call never reuses a buffer this large, so the caller can keep the value without a copy.
-		out.Found = Found{Record: joined, horizon: horizon}
+		out.GetResult = GetResult{Record: joined, horizon: horizon}
 	} else {
-		out.Found = copyAsReadResult(joined, horizon)
+		out.GetResult = copyAsReadResult(joined, horizon)
 	}
 	return out
 }
@@ -290,59 +290,59 @@ func (c *readCall) askMoreTargets() {
 }
 
 // askTarget asks target i without blocking, which leads to one call of noteAnswer. It does nothing if i is -1.
-func (c *readCall) askTarget(i int) {
-	if i < 0 {
+func (c *readCall) askTarget(targetIndex int) {
+	if targetIndex < 0 {
 		return
 	}
 	c.refs.Add(1)
-	switch t := &c.targets[i]; {
+	switch t := &c.targets[targetIndex]; {
 	case slices.Contains(c.excluded, t.UID):
-		c.noteAnswer(i, store.LocalRecord{}, 0, errPossiblyPurged)
+		c.noteAnswer(targetIndex, store.LocalRecord{}, 0, errPossiblyPurged)
 	case !t.Local():
 		size := len(c.head) / len(c.targets)
-		err := t.Peer.Call(c.op, c.until, c.head[i*size:(i+1)*size], nil, c, uint64(i))
+		err := t.Peer.Call(c.op, c.until, c.head[targetIndex*size:(targetIndex+1)*size], nil, c, uint64(targetIndex))
 		if err != nil {
-			c.noteAnswer(i, store.LocalRecord{}, 0, errs.FromSendError(err))
+			c.noteAnswer(targetIndex, store.LocalRecord{}, 0, errs.FromSendError(err))
 		}
 	case c.prepare != nil:
-		c.prepareLocally(i)
+		c.prepareLocally(targetIndex)
 	default:
-		c.readLocally(i)
+		c.readLocally(targetIndex)
 	}
 }
 
 // prepareLocally asks this node, which is target i, for its promise.
-func (c *readCall) prepareLocally(i int) {
-	c.self = i
-	c.coord.owner.Prepare(c.sentEpoch, *c.prepare, c.until, c.notePromise)
+func (c *readCall) prepareLocally(targetIndex int) {
+	c.self = targetIndex
+	c.coord.owner.HandleLocalPrepare(c.sentEpoch, *c.prepare, c.until, c.notePromise)
 }
 
 // noteLocalPromise handles this node's answer to the prepare.
 func (c *readCall) noteLocalPromise(status replica.Status, held store.LocalRecord, higherBallot uint64) {
 	if status != replica.OK {
-		held.Horizon = paxos.Dot(higherBallot)
+		held.Horizon = paxos.WriteIDForBallot(higherBallot)
 	}
 	c.noteAnswer(c.self, held, c.coord.store.Place().Number, errs.FromStatus(status))
 }
 
 // readLocally reads the copy of this node, which is target i. If the record is not in memory, a worker reads the
 // disk.
-func (c *readCall) readLocally(i int) {
-	inMemory := c.coord.store.VisitInMemory(c.key, func(own store.LocalRecord) { c.noteAnswer(i, own, 0, nil) })
+func (c *readCall) readLocally(targetIndex int) {
+	inMemory := c.coord.store.VisitRecordIfInMemory(c.key, func(own store.LocalRecord) { c.noteAnswer(targetIndex, own, 0, nil) })
 	if inMemory {
 		return
 	}
-	started := c.coord.store.StartRead(func() {
+	started := c.coord.store.TryReadAsync(func() {
 		run.GrowStack()
-		err := c.coord.store.VisitWithDeadline(c.key, c.until, func(own store.LocalRecord) {
-			c.noteAnswer(i, own, c.coord.store.Place().Number, nil)
+		err := c.coord.store.VisitRecordWithDeadline(c.key, c.until, func(own store.LocalRecord) {
+			c.noteAnswer(targetIndex, own, c.coord.store.Place().Number, nil)
 		})
 		if err != nil {
-			c.noteAnswer(i, store.LocalRecord{}, c.coord.store.Place().Number, err)
+			c.noteAnswer(targetIndex, store.LocalRecord{}, c.coord.store.Place().Number, err)
 		}
 	})
 	if !started {
-		c.noteAnswer(i, store.LocalRecord{}, 0, errs.Overloaded)
+		c.noteAnswer(targetIndex, store.LocalRecord{}, 0, errs.Overloaded)
 	}
 }
 
@@ -357,13 +357,13 @@ func (c *readCall) Complete(tag uint64, body []byte, err error) {
 		c.coord.cluster.ObserveReply(&p, c.targets[tag].Node)
 		err = errs.FromStatus(p.Status)
 	}
-	c.noteAnswer(int(tag), store.LocalRecord{Record: p.Record, Horizon: p.Dot, Doubts: paxos.Doubts{Contested: p.Open}}, p.Epoch, err)
+	c.noteAnswer(int(tag), store.LocalRecord{Record: p.Record, Horizon: p.Dot, ReadUncertainty: paxos.ReadUncertainty{Contested: p.Open}}, p.Epoch, err)
 }
 
 // noteAnswer counts the answer of target i, and drops the reference that its request held. If the target failed, it
 // asks another target. For a refused Paxos prepare, err is errs.Superseded, and the field held.Horizon is reused to
 // carry the higher ballot that the owner has promised.
-func (c *readCall) noteAnswer(i int, held store.LocalRecord, epoch uint64, err error) {
+func (c *readCall) noteAnswer(targetIndex int, held store.LocalRecord, epoch uint64, err error) {
 	if err == nil {
 		err = c.coord.store.Clock.ObserveRecord(&held.Record)
 	} else if err == errs.Superseded {
@@ -372,19 +372,19 @@ func (c *readCall) noteAnswer(i int, held store.LocalRecord, epoch uint64, err e
 	c.mu.Lock()
 	// Mark the answer as contested if an unfinished Paxos ballot may still change the key. Remote owners report
 	// only the ballots that matter at the read's consistency level, so filter the local answer in the same way.
-	if (held.Any() || held.MayHaveExpired) && (!c.targets[i].Local() || held.IsUncertainForRead(&c.requestFlags)) {
-		c.contested |= 1 << i
+	if (held.Any() || held.MayHaveExpired) && (!c.targets[targetIndex].Local() || held.NeedsConfirmationForRead(&c.requestFlags)) {
+		c.contested |= 1 << targetIndex
 	}
 	if err == errs.Superseded {
 		c.promised = max(c.promised, held.Horizon.Stamp)
 	}
 	took := run.Since(c.start)
-	c.answers[i] = Answer{true, err, took}
+	c.answers[targetIndex] = ReplyStatus{true, err, took}
 	// Record the owner's latency, but skip misleading samples: hedged requests were sent late, and a slow Paxos
 	// prepare may have been waiting for a competing ballot.
-	waitedForTurn := c.prepare != nil && took >= hedgePrepareAfter+c.targets[i].RoundTrip()
-	if err == nil && i < c.first && !waitedForTurn {
-		c.targets[i].NoteRead(c.start.Add(took), took)
+	waitedForTurn := c.prepare != nil && took >= hedgePrepareAfter+c.targets[targetIndex].RoundTrip()
+	if err == nil && targetIndex < c.first && !waitedForTurn {
+		c.targets[targetIndex].NoteRead(c.start.Add(took), took)
 	}
 	switch {
 	case !c.waiting:
@@ -393,19 +393,19 @@ func (c *readCall) noteAnswer(i int, held store.LocalRecord, epoch uint64, err e
 		c.neededMemory = MemoryNeededToRead(&held.Record)
 		c.wakeLocked()
 	case err == nil && held.Found():
-		held.Value = c.copyValueLocked(i, held.Value)
-		c.records[i] = held.Record
-		c.state.Answer(i, held.Record)
-		if !c.targets[i].Incoming {
+		held.Value = c.copyValueLocked(targetIndex, held.Value)
+		c.records[targetIndex] = held.Record
+		c.state.Answer(targetIndex, held.Record)
+		if !c.targets[targetIndex].Incoming {
 			c.horizon = max(c.horizon, held.Horizon.Stamp)
 		}
 	case err == nil:
-		c.state.Absent(i, held.Horizon.Stamp)
+		c.state.Absent(targetIndex, held.Horizon.Stamp)
 	case errors.Is(err, errs.Damaged):
-		c.state.Damaged(i)
+		c.state.Damaged(targetIndex)
 	default:
 		c.epoch = max(c.epoch, epoch)
-		c.state.Fail(i)
+		c.state.Fail(targetIndex)
 	}
 	// Stop waiting once the result is known, the epoch is outdated, or an owner has promised a higher ballot. A
 	// prepare that has lost should give up at once, because the promises that it holds delay the winner.
@@ -421,7 +421,7 @@ func (c *readCall) noteAnswer(i int, held store.LocalRecord, epoch uint64, err e
 
 // copyValueLocked copies target i's value out of its temporary buffer. Equal large values share one copy, which is
 // safe because a readCall never reuses large buffers.
-func (c *readCall) copyValueLocked(i int, value []byte) []byte {
+func (c *readCall) copyValueLocked(targetIndex int, value []byte) []byte {
 	if len(value) > maxRetainedValueBytes {
 		if bytes.Equal(value, c.state.Joined().Value) {
 			return c.state.Joined().Value
@@ -431,7 +431,7 @@ func (c *readCall) copyValueLocked(i int, value []byte) []byte {
 			return append(buffers.Reuse(nil, len(value)), value...)
 		}
 	}
-	return append(c.records[i].Value, value...)
+	return append(c.records[targetIndex].Value, value...)
 }
 
 // checkTimeouts ends the wait at the deadline, and sends a hedged request when one is due.

@@ -25,7 +25,7 @@ var errOverwritten = errors.New("newer writes have overtaken what was read")
 // long that a holder may have lost the record and recovered without it. The error is errPreempted if a ballot may
 // replace the record, and errOverwritten if a newer write arrived first.
 func (c *Coordinator) readRepair(
-	ctx context.Context, v *cluster.View, targets []cluster.Target, holders replica.Need, read *readResult, f *Failure, deadline time.Time,
+	ctx context.Context, v *cluster.View, targets []cluster.Target, holders replica.Need, read *readResult, f *QuorumFailure, deadline time.Time,
 ) (mustReread bool, err error) {
 	nobodyLacksIt := read.agreed && holders.Met(read.holders)
 	if !read.Record.Found() || nobodyLacksIt || !defences.WriteBack {
@@ -68,7 +68,7 @@ func (c *Coordinator) readRepair(
 		// result from a Paxos round afterwards.
 		call.earlierResponders = math.MaxUint64
 	}
-	out := call.send(ctx, v, &replica.Request{Key: bytesOf(f.Key), Record: read.Record, Repair: true}, behind, need, f, deadline)
+	out := call.send(ctx, v, &replica.Request{Key: unsafeKeyBytes(f.Key), Record: read.Record, Repair: true}, behind, need, f, deadline)
 	f.Unknown = false // A failed read repair has no unknown outcome, because it only copies an existing write.
 	if out.Verdict == replica.Restamp && out.overwritten {
 		read.repairResponders = out.responders
@@ -100,7 +100,7 @@ type ownerUIDs []uint64
 //
 // mustReread asks the read to look for the value at the remaining owners. An error means that this search has
 // failed.
-func (d *ownerUIDs) addHoldersAndCheckQuorum(targets []cluster.Target, holders uint64, quorum replica.Need, f *Failure) (mustReread bool, err error) {
+func (d *ownerUIDs) addHoldersAndCheckQuorum(targets []cluster.Target, holders uint64, quorum replica.Need, f *QuorumFailure) (mustReread bool, err error) {
 	before := len(*d)
 	for i, t := range targets {
 		if holders>>i&1 == 1 && !slices.Contains(*d, t.UID) {

@@ -23,15 +23,15 @@ type readSummary struct {
 	canAskOthers bool // the level can be met without the owners that reported an unfinished Paxos ballot
 
 	polls  int
-	search alternateQuorumState
+	search quorumSearchState
 }
 
-// An alternateQuorumState tracks a read's search for a quorum in which no owner reports an unfinished Paxos ballot.
+// An quorumSearchState tracks a read's search for a quorum in which no owner reports an unfinished Paxos ballot.
 // Finding such a quorum saves the read from running Paxos itself.
-type alternateQuorumState uint8
+type quorumSearchState uint8
 
 const (
-	notSearched alternateQuorumState = iota
+	notSearched quorumSearchState = iota
 	// askedOthers means that the attempt excluded the owners that reported an unfinished Paxos ballot.
 	askedOthers
 	// othersNoHelp means that every available majority includes an owner that reports an unfinished Paxos ballot.

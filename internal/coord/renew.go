@@ -38,7 +38,7 @@ const lastUsableStamp = math.MaxUint64 - 1<<32
 // issueWriteID returns and remembers the dot (write ID) for this attempt of the mutation. Its timestamp is the Paxos
 // ballot number, or above+1 if that is higher.
 func (c *strongMutation) issueWriteID(prepared *paxos.PrepareResult, above uint64) vclock.Dot {
-	d := paxos.Dot(max(prepared.Ballot, above+1))
+	d := paxos.WriteIDForBallot(max(prepared.Ballot, above+1))
 	c.dots = append(c.dots, d)
 	return d
 }
@@ -135,7 +135,7 @@ func (c *strongMutation) reassignWriteID(f *paxos.PrepareResult, now time.Time, 
 	if len(alive) == 1 {
 		renewed.Dot = alive[0].Dot
 	}
-	return callDecision{renew: &paxos.Value{Sibling: renewed, Causal: true}}, nil
+	return callDecision{renew: &paxos.ProposedValue{Sibling: renewed, Causal: true}}, nil
 }
 
 // addsItem reports whether there is a mutation, and it adds a count, set element or map value.

@@ -30,7 +30,7 @@ func TestRenewedChange(t *testing.T) {
 		return vclock.Sibling{Dot: d, Value: state.Append(nil)}
 	}
 	proposed := func(set vclock.Set, m crdt.Mutation, ballot uint64) vclock.Set {
-		value := paxos.Value{Sibling: changed(set, m, paxos.Dot(ballot)), Causal: true}
+		value := paxos.ProposedValue{Sibling: changed(set, m, paxos.WriteIDForBallot(ballot)), Causal: true}
 		return new(paxos.Proposal).Write(&paxos.PrepareResult{Ballot: ballot, Set: set}, value)
 	}
 	onLost := proposed(vclock.Set{}, other, lost)
@@ -45,8 +45,8 @@ func TestRenewedChange(t *testing.T) {
 			t.Run(name+" "+how, func(t *testing.T) {
 				sealed := (&paxos.PrepareResult{Ballot: seal, Set: record}).NoOpRecord()
 				renew := func(found vclock.Set) (callDecision, error) {
-					change := strongMutation{Mutation: &m, dots: []vclock.Dot{paxos.Dot(first)}}
-					return change.reassignWriteID(&paxos.PrepareResult{Ballot: retry, Set: found}, now, paxos.Dot(first))
+					change := strongMutation{Mutation: &m, dots: []vclock.Dot{paxos.WriteIDForBallot(first)}}
+					return change.reassignWriteID(&paxos.PrepareResult{Ballot: retry, Set: found}, now, paxos.WriteIDForBallot(first))
 				}
 
 				_, err := renew(vclock.Join(sealed, onLost))
@@ -55,7 +55,7 @@ func TestRenewedChange(t *testing.T) {
 				merged := vclock.Join(sealed, onLost)
 				removal := crdt.Mutation{Kind: crdt.MapKind, Field: other.Field, Remove: true}
 				empty := changed(merged, removal, vclock.Dot{Stamp: seal + 1, Actor: 1})
-				_, err = renew(merged.Write(merged.History, paxos.DeleteWithPayload(empty.Dot, empty.Value)))
+				_, err = renew(merged.Write(merged.History, paxos.NewTombstoneWithPayload(empty.Dot, empty.Value)))
 				require.Equal(t, errOutcomeUnknown, err, "the removal of another field has emptied the map after that merge")
 
 				lateDelete := vclock.Plain(vclock.Sibling{Dot: vclock.Dot{Stamp: first - 1, Actor: 2}, Tombstone: true})
@@ -67,7 +67,7 @@ func TestRenewedChange(t *testing.T) {
 				require.NotNil(t, d.renew)
 				chosen := new(paxos.Proposal).Write(&paxos.PrepareResult{Ballot: retry, Set: sealed}, *d.renew)
 				require.Contains(t, stateOf(vclock.Join(chosen, onLost)).Fields(), m.Field)
-				require.Equal(t, paxos.VisibleSibling(record.Siblings[0]).Dot, paxos.VisibleSibling(chosen.Siblings[0]).Dot, "the version")
+				require.Equal(t, paxos.ToClientSibling(record.Siblings[0]).Dot, paxos.ToClientSibling(chosen.Siblings[0]).Dot, "the version")
 			})
 		}
 	}

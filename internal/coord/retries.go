@@ -74,7 +74,7 @@ type retryState struct {
 // backOff pauses a queue whose ballots keep failing. It returns an error if no time is left for another ballot.
 func (p *paxosPhaseRunner) backOff() error {
 	if p.queue.failed > 0 || p.queue.pauseForRival > 0 {
-		defer p.coord.owner.Waits.Note(p.queue.key, activity.OtherCalls, run.Now())
+		defer p.coord.owner.Waits.Record(p.queue.key, activity.OtherCalls, run.Now())
 	}
 	if yield := p.queue.pauseForRival; yield > 0 {
 		p.queue.pauseForRival = 0
@@ -103,7 +103,7 @@ func (p *paxosPhaseRunner) backOff() error {
 //  1. Owners A and B hold a value with the timestamp 10, which a read must re-propose.
 //  2. A put at level One with the timestamp 50 is acknowledged, and only C has it.
 //  3. Re-proposing the old value under ballot 60 would overwrite that put. Under ballot 20 it does not.
-func (p *paxosPhaseRunner) chooseBallot(b *batch) {
+func (p *paxosPhaseRunner) chooseBallot(b *paxosBatch) {
 	q := p.queue
 	key := p.failure.Key
 	reads := true
@@ -146,7 +146,7 @@ func (c *Coordinator) randomUint64() uint64 {
 }
 
 // runPaxosPrepare runs the Paxos prepare for b, and updates the queue's retry state with the result.
-func (p *paxosPhaseRunner) runPaxosPrepare(b *batch) (err error) {
+func (p *paxosPhaseRunner) runPaxosPrepare(b *paxosBatch) (err error) {
 	q := p.queue
 	p.coord.Counts.Ballots.Add(1)
 	asked := run.Now()
@@ -183,7 +183,7 @@ func (p *paxosPhaseRunner) runPaxosPrepare(b *batch) (err error) {
 //  1. Owners A and B promise ballot 10. A put with the timestamp 15 is on its way.
 //  2. A gets the ballot's record before the put, and B after it. C is silent.
 //  3. The put has erased the record, and no majority can say which came first. The calls' outcome is unknown.
-func (b *batch) foundRecentNonPaxosWrite(roundTrip time.Duration) bool {
+func (b *paxosBatch) foundRecentNonPaxosWrite(roundTrip time.Duration) bool {
 	last := b.found.Max()
 	return b.found.IsPlain() && !last.Strong() && vclock.StampTime(b.Ballot).Sub(vclock.StampTime(last.Stamp)) < 2*roundTrip
 }
@@ -208,7 +208,7 @@ func (r *retryState) noteRefusedPrepare(higherBallot uint64) {
 
 // adjustAfterBatch updates the retry state for the step that batch b takes next. If the step is a retry, this makes
 // the next Paxos ballot higher or lower, or lets it reserve the key for longer.
-func (r *retryState) adjustAfterBatch(b *batch, step paxos.BatchStep) {
+func (r *retryState) adjustAfterBatch(b *paxosBatch, step paxos.BatchAction) {
 	r.onlyNoOp = false
 	switch step {
 	case paxos.BatchAbandon:
@@ -225,7 +225,7 @@ func (r *retryState) adjustAfterBatch(b *batch, step paxos.BatchStep) {
 }
 
 // lengthenLease doubles the time for which the next Paxos ballot asks the owners to hold off competitors.
-func (r *retryState) lengthenLease(b *batch) { r.lease = min(2*b.Lease, paxos.MaxLease) }
+func (r *retryState) lengthenLease(b *paxosBatch) { r.lease = min(2*b.Lease, paxos.MaxLease) }
 
 // notePreemptedAccept records the duration of a Paxos accept that lost to a higher ballot. From the second slow
 // accept on, the proposer pauses long enough for its competitor to finish. Otherwise slow disks could make two
@@ -246,7 +246,7 @@ func (r *retryState) notePreemptedAccept(took time.Duration) {
 
 // notePreempted records that b's Paxos ballot lost to a higher ballot, and increases the backoff. A ballot that was
 // deliberately chosen as low as possible is expected to lose often, and leaves the backoff unchanged.
-func (p *paxosPhaseRunner) notePreempted(b *batch) {
+func (p *paxosPhaseRunner) notePreempted(b *paxosBatch) {
 	p.coord.Counts.Outbid.Add(1)
 	if !b.usesLowestBallot {
 		p.queue.failed++

@@ -40,7 +40,7 @@ type Scan struct {
 	coord *Coordinator
 
 	level   Level
-	detail  owner.ValueDetail
+	detail  owner.ValueTruncation
 	packing ResultAllocationMode
 	prefix  string // the key prefix that is sent to the owners
 	name    string // in a scan of one key group, the required prefix of the part of a key after the group
@@ -58,8 +58,8 @@ type Scan struct {
 	lent []*owner.Arena
 }
 
-// A Query selects the keys that a scan returns.
-type Query struct {
+// A ScanQuery selects the keys that a scan returns.
+type ScanQuery struct {
 	// Prefix restricts the scan to keys that begin with it. If it names a key group, whose keys are stored
 	// together, only that group's token range is read.
 	Prefix string
@@ -68,7 +68,7 @@ type Query struct {
 	// After, if not empty, starts the scan after this key.
 	After string
 	// Detail says how much of each value is returned.
-	Detail owner.ValueDetail
+	Detail owner.ValueTruncation
 	// Packing says whether the keys and values of a page share memory. Packed values are valid only until the next
 	// call of NextPage or Free.
 	Packing ResultAllocationMode
@@ -78,7 +78,7 @@ type Query struct {
 }
 
 // NewScan begins a scan.
-func (c *Coordinator) NewScan(level Level, q Query) *Scan {
+func (c *Coordinator) NewScan(level Level, q ScanQuery) *Scan {
 	s := &Scan{coord: c, level: level, detail: q.Detail, packing: q.Packing, after: q.After, span: maxPagePartitions, wait: firstPageWait}
 	s.prefix = q.Prefix + q.NamePrefix
 	s.name = q.NamePrefix
@@ -95,8 +95,8 @@ func (c *Coordinator) NewScan(level Level, q Query) *Scan {
 	return s
 }
 
-// Detail returns how much of each value the scan returns.
-func (s *Scan) Detail() owner.ValueDetail { return s.detail }
+// ValueTruncation returns how much of each value the scan returns.
+func (s *Scan) ValueTruncation() owner.ValueTruncation { return s.detail }
 
 // Free recycles the memory of the latest page's values if the scan is Packed. Calling it is optional.
 func (s *Scan) Free() {
@@ -112,7 +112,7 @@ func (s *Scan) Free() {
 // If a partition is lost, NextPage returns errs.DataLoss. Calling it again continues with the next partition.
 func (s *Scan) NextPage(ctx context.Context) (records []ScannedRecord, more bool, err error) {
 	s.Free()
-	f := Failure{Op: OpScan, Key: s.after, Level: s.level}
+	f := QuorumFailure{Op: OpScan, Key: s.after, Level: s.level}
 	claim := room.Of(ctx)
 	deadline, err := s.coord.life.Deadline(ctx)
 	if err == nil {
@@ -138,13 +138,13 @@ func (s *Scan) NextPage(ctx context.Context) (records []ScannedRecord, more bool
 	return records, more, err
 }
 
-func (s *Scan) readPage(ctx context.Context, f Failure, deadline time.Time) (records []ScannedRecord, more bool, err error) {
+func (s *Scan) readPage(ctx context.Context, f QuorumFailure, deadline time.Time) (records []ScannedRecord, more bool, err error) {
 	failed := map[uint64]error{} // owners, by UID, that have failed for this page
 	for range MaxAttempts + 2*replica.MaxOwners {
 		v, err := s.coord.ViewForRead(ctx, s.level, deadline)
 		// Fail if this node has no reliable time with which to check expiry. Unlike a Get, a scan is not forwarded
 		// to a node with a better clock.
-		err = cmp.Or(err, s.coord.cluster.CheckTime())
+		err = cmp.Or(err, s.coord.cluster.CheckExpiryClock())
 		if err != nil {
 			return nil, false, f.ErrorWithCause(err)
 		}
@@ -180,7 +180,7 @@ func (s *Scan) readPage(ctx context.Context, f Failure, deadline time.Time) (rec
 			if !hasTimeLeft(ctx, deadline) {
 				return nil, false, f.ErrorWithCause(QuorumFailureCause(ctx, replica.Pending))
 			}
-			if slices.ContainsFunc(answers, func(a Answer) bool { return a.Err == errs.Stale }) {
+			if slices.ContainsFunc(answers, func(a ReplyStatus) bool { return a.Err == errs.Stale }) {
 				err := s.coord.cluster.AwaitEpochUntilClose(ctx, v.Number+1, deadline)
 				if err == nil {
 					clear(failed)
@@ -224,12 +224,12 @@ func (s *Scan) advance(lastToken uint64, lastKey []byte) {
 
 // noteFailedOwners records the owners that returned no page, so that a retry avoids them. An owner that is merely
 // too old to understand the request may be asked again in the older format.
-func (s *Scan) noteFailedOwners(chosen []cluster.Target, answers []Answer, failed map[uint64]error) {
+func (s *Scan) noteFailedOwners(chosen []cluster.Target, answers []ReplyStatus, failed map[uint64]error) {
 	waited := false
 	for i, a := range answers {
 		if !a.Done {
 			waited = true
-			chosen[i].NoteListing(run.Now(), s.wait)
+			chosen[i].NoteScanLatency(run.Now(), s.wait)
 		} else if a.Err == errs.Older {
 			s.olderVersion[chosen[i].UID] = true
 			continue
@@ -251,7 +251,7 @@ func (s *Scan) noteFailedOwners(chosen []cluster.Target, answers []Answer, faile
 //
 // If too few owners remain because the rest have corrupt copies, it returns both an error and the remaining owners.
 // The caller can then check whether any copy is intact.
-func (s *Scan) chooseOwners(v *cluster.View, p int, failed map[uint64]error, f *Failure) (chosen []cluster.Target, hasSpareOwners bool, err error) {
+func (s *Scan) chooseOwners(v *cluster.View, p int, failed map[uint64]error, f *QuorumFailure) (chosen []cluster.Target, hasSpareOwners bool, err error) {
 	f.stranded = s.coord.CanReadWithoutMajority(f.Level)
 	targets, need, err := chooseTargets(v, p, f, nil)
 	if err != nil {
@@ -281,7 +281,7 @@ func (s *Scan) chooseOwners(v *cluster.View, p int, failed map[uint64]error, f *
 		a := &targets[i]
 		b := &targets[j]
 		return cmp.Or(cmp.Compare(s.failureCounts[a.UID], s.failureCounts[b.UID]), cmp.Compare(JointQuorumRank(a), JointQuorumRank(b)),
-			cmp.Compare(ownerRankForScan(a), ownerRankForScan(b)), a.CompareStalls(b), strings.Compare(a.ID, b.ID))
+			cmp.Compare(ownerRankForScan(a), ownerRankForScan(b)), a.CompareLastStallTime(b), strings.Compare(a.ID, b.ID))
 	})
 	for _, i := range slices.Backward(order) {
 		if out>>i&1 == 0 && need.Possible(out|1<<i, len(targets)) {
@@ -315,7 +315,7 @@ func (s *Scan) longestRangeServedByOwners(
 ) *tokenRange {
 	first := v.Ring.Partition(firstToken)
 	hasSameChoice := func(p int) bool {
-		f := Failure{Op: OpScan, Level: s.level}
+		f := QuorumFailure{Op: OpScan, Level: s.level}
 		other, _, err := s.chooseOwners(v, p, failed, &f)
 		return err == nil && slices.EqualFunc(chosen, other, func(a, b cluster.Target) bool {
 			return a.UID == b.UID && a.Incoming == b.Incoming
@@ -404,7 +404,7 @@ func (s *Scan) readAhead(
 // planReadAhead returns the token ranges that lie wholly within maxTokens of s.lo, and before endPartition.
 func (s *Scan) planReadAhead(v *cluster.View, endPartition int, maxTokens float64) (ranges []*tokenRange) {
 	for lo := s.lo; lo <= s.end && v.Ring.Partition(lo) < endPartition; {
-		f := Failure{Op: OpScan, Level: s.level}
+		f := QuorumFailure{Op: OpScan, Level: s.level}
 		chosen, _, err := s.chooseOwners(v, v.Ring.Partition(lo), nil, &f)
 		if err != nil {
 			break

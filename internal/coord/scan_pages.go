@@ -44,7 +44,7 @@ func (p *scanPage) computeSizes() {
 type tokenRange struct {
 	lo, hi  uint64
 	owners  []cluster.Target
-	step    pace.Step // how many times the page size is halved to suit the slowest owner
+	step    pace.BackoffLevel // how many times the page size is halved to suit the slowest owner
 	asked   time.Time
 	replies chan pageReply // buffered for all owners; never closed
 }
@@ -86,7 +86,7 @@ func (s *Scan) requestPages(v *cluster.View, ranges []*tokenRange, bytesLeft *at
 				// A full page takes long to read even if it is sent without its values.
 				isFullWithoutValues := form.OmitValues && got.More && !form.Short
 				if err == nil && p.bytes <= smallPageBytes && !isFullWithoutValues {
-					t.NoteListing(run.Now(), run.Since(tr.asked))
+					t.NoteScanLatency(run.Now(), run.Since(tr.asked))
 				}
 				if err == nil && got.More && !pageMakesProgress(&q, got.Last) {
 					// Reject a reply that does not advance the scan. Otherwise the same page would be requested
@@ -120,7 +120,7 @@ func (s *Scan) requestPages(v *cluster.View, ranges []*tokenRange, bytesLeft *at
 	if len(local) == 0 {
 		return
 	}
-	started := s.coord.store.StartRead(func() {
+	started := s.coord.store.TryReadAsync(func() {
 		run.GrowStack()
 		readAll(false)
 	})
@@ -148,19 +148,19 @@ func newPageArena(rangeCount int) *owner.Arena {
 //
 // All owners should send pages of the same size, because the merge discards whatever follows the shortest page. So
 // the result is 0 if any owner can only send full pages.
-func (s *Scan) pageSizeHalvings(owners []cluster.Target) (step pace.Step) {
+func (s *Scan) pageSizeHalvings(owners []cluster.Target) (step pace.BackoffLevel) {
 	for _, t := range owners {
 		if s.olderVersion[t.UID] || s.coord.CanReadWithoutMajority(s.level) {
 			return 0
 		}
-		step = max(step, t.Health.Allowances.Pages.Next())
+		step = max(step, t.Health.Allowances.Pages.CurrentLevel())
 	}
 	return step
 }
 
 func (s *Scan) allSupportShortPages(owners []cluster.Target) bool {
 	for _, t := range owners {
-		if !t.SendsShortPages() {
+		if !t.SupportsShortScanPages() {
 			return false
 		}
 	}
@@ -178,7 +178,7 @@ func (s *Scan) sendPageRequest(
 			// The owner runs an older version without this operation.
 			a.Err = errs.Older
 		}
-		got, err := cluster.Decode(a, func(b []byte) (replica.ScanReply, error) { return replica.DecodeScanReplyInto(m.Records, b) })
+		got, err := cluster.DecodeAnswer(a, func(b []byte) (replica.ScanReply, error) { return replica.DecodeScanReplyInto(m.Records, b) })
 		m.Message = a.Body
 		m.Records = got.Records
 		done(got, err)
@@ -187,7 +187,7 @@ func (s *Scan) sendPageRequest(
 	if s.end == store.LastToken {
 		via = via.Bulk()
 	}
-	err := s.coord.cluster.SendInto(m.Message, to, via, op, msg, nil, deadline, answered)
+	err := s.coord.cluster.SendWithReplyBuffer(m.Message, to, via, op, msg, nil, deadline, answered)
 	if err != nil {
 		done(replica.ScanReply{}, err)
 	}
@@ -203,18 +203,18 @@ func (s *Scan) encodeRequest(to *cluster.Node, q *replica.ScanRequest, options o
 	case options == owner.PageOptions{} || s.olderVersion[to.UID]:
 		return replica.OpScan, q.Append(nil)
 	}
-	return owner.OpScanKeys, q.Append(options.Append(nil))
+	return owner.OpScanKeys, q.Append(options.AppendEncoded(nil))
 }
 
 // awaitPages waits for the owners until the given time. It returns the pages that arrived, and each owner's status.
-func (tr *tokenRange) awaitPages(ctx context.Context, until time.Time) (pages []scanPage, answers []Answer) {
-	answers = make([]Answer, len(tr.owners))
+func (tr *tokenRange) awaitPages(ctx context.Context, until time.Time) (pages []scanPage, answers []ReplyStatus) {
+	answers = make([]ReplyStatus, len(tr.owners))
 	for range tr.owners {
 		r, err := run.Wait(ctx, until, tr.replies)
 		if err != nil {
 			break
 		}
-		answers[r.from] = Answer{Done: true, Err: r.err, Took: run.Since(tr.asked)}
+		answers[r.from] = ReplyStatus{Done: true, Err: r.err, Took: run.Since(tr.asked)}
 		if r.err == nil {
 			pages = append(pages, r.page)
 		}
@@ -225,14 +225,14 @@ func (tr *tokenRange) awaitPages(ctx context.Context, until time.Time) (pages []
 // shrinkPages makes this and later scans request smaller pages from the range's remote owners, if the current page
 // has taken long. A link or disk may be too slow to deliver or repair a full page in time. If answers is not nil,
 // only the owners that did not answer in time are affected.
-func (tr *tokenRange) shrinkPages(answers []Answer) {
+func (tr *tokenRange) shrinkPages(answers []ReplyStatus) {
 	if run.Since(tr.asked) < firstPageWait {
 		return
 	}
 	for i, t := range tr.owners {
 		late := answers == nil || !answers[i].Done || errs.IsAny(answers[i].Err, errs.Timeout, errs.Disconnected)
 		if late && !t.Local() {
-			t.Health.Allowances.Pages.TimedOut(tr.step)
+			t.Health.Allowances.Pages.NoteTimeout(tr.step)
 		}
 	}
 }
@@ -244,7 +244,7 @@ func (tr *tokenRange) recordFullPageLatency() {
 	// sizes.
 	usual := 2 * firstPageWait >> tr.step
 	for _, t := range tr.owners {
-		t.Health.Allowances.Pages.Answered(tr.step, run.Since(tr.asked)-t.RoundTrip(), usual)
+		t.Health.Allowances.Pages.NoteReply(tr.step, run.Since(tr.asked)-t.RoundTrip(), usual)
 	}
 }
 

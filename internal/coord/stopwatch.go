@@ -7,25 +7,25 @@ import (
 	"example.com/kvstore/internal/base/run"
 )
 
-// A Stopwatch measures an Update's function, to tell whether it or the cluster caused a timeout.
-type Stopwatch struct {
+// A UpdateFuncTimer measures an Update's function, to tell whether it or the cluster caused a timeout.
+type UpdateFuncTimer struct {
 	began time.Time
 	ran   time.Duration
 	runs  int
 }
 
-// StartStopwatch returns a Stopwatch for an Update that begins now.
-func StartStopwatch() Stopwatch { return Stopwatch{began: run.Now()} }
+// StartUpdateFuncTimer returns a Stopwatch for an Update that begins now.
+func StartUpdateFuncTimer() UpdateFuncTimer { return UpdateFuncTimer{began: run.Now()} }
 
 // RecordUpdateFuncRun records that the Update function ran from start until now.
-func (s *Stopwatch) RecordUpdateFuncRun(start time.Time) {
+func (s *UpdateFuncTimer) RecordUpdateFuncRun(start time.Time) {
 	s.ran += run.Since(start)
 	s.runs++
 }
 
 // SlowFunctionError returns an error that blames the Update function for a timeout, if the function used over 80%
 // of the time until the deadline. Otherwise it returns nil.
-func (s *Stopwatch) SlowFunctionError(deadline time.Time) error {
+func (s *UpdateFuncTimer) SlowFunctionError(deadline time.Time) error {
 	if s.runs == 0 || s.ran <= deadline.Sub(s.began)*4/5 {
 		return nil
 	}

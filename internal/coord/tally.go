@@ -14,20 +14,20 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// An Answer is the status and latency of one owner's reply.
-type Answer struct {
+// An ReplyStatus is the status and latency of one owner's reply.
+type ReplyStatus struct {
 	Done bool
 	Err  error
 	Took time.Duration
 }
 
 // ReplicaErrors returns each target's error and latency for a call that began at start.
-func ReplicaErrors(targets []cluster.Target, answers []Answer, start time.Time) []ReplicaError {
+func ReplicaErrors(targets []cluster.Target, answers []ReplyStatus, start time.Time) []ReplicaError {
 	out := make([]ReplicaError, len(targets))
 	for i, t := range targets {
 		a := answers[i]
 		if !a.Done {
-			a = Answer{Err: errs.NoAnswer, Took: run.Now().Sub(start)}
+			a = ReplyStatus{Err: errs.NoAnswer, Took: run.Now().Sub(start)}
 		}
 		out[i] = ReplicaError{Node: t.ID, Err: a.Err, Took: a.Took}
 	}
@@ -69,10 +69,10 @@ func (c *Coordinator) newWriteReply(status replica.Status, newer vclock.Dot, epo
 	}
 }
 
-// A tally counts the owners' answers to one write. Each owner votes for the write, rejects it, or fails. An owner
+// A writeTally counts the owners' answers to one write. Each owner votes for the write, rejects it, or fails. An owner
 // that rejects the write still stores it, but holds or has promised something newer. Sets of owners are bit masks
 // over the targets.
-type tally struct {
+type writeTally struct {
 	replica.Write
 	need  replica.Need
 	start time.Time
@@ -98,7 +98,7 @@ type tally struct {
 
 	// The remaining fields summarize the answers.
 
-	answers []Answer // indexed like the write's targets
+	answers []ReplyStatus // indexed like the write's targets
 	pending int
 	stored  uint64 // a bit for each owner that stored the write, even if it also has a newer one
 	// These masks have a bit for each owner:
@@ -117,13 +117,13 @@ type tally struct {
 
 // writeNeedsMajority reports whether the write that f describes needs a majority of its owners. Only such
 // writes are guaranteed a consistent order with Paxos writes to the same key.
-func writeNeedsMajority(f *Failure, targets []cluster.Target) bool {
+func writeNeedsMajority(f *QuorumFailure, targets []cluster.Target) bool {
 	before, _ := oldAndNewOwners(targets)
 	return !f.sloppy && f.Level.NeedsMajority(bits.OnesCount64(before)) && defences.PlainOnce
 }
 
-func (t *tally) reset(need replica.Need, owners int, start time.Time) {
-	*t = tally{
+func (t *writeTally) reset(need replica.Need, owners int, start time.Time) {
+	*t = writeTally{
 		Write:   replica.NewWrite(need, owners),
 		need:    need,
 		start:   start,
@@ -133,44 +133,46 @@ func (t *tally) reset(need replica.Need, owners int, start time.Time) {
 	clear(t.answers)
 }
 
-func (t *tally) noteAnswer(i int, a writeReply) { t.noteTimedAnswer(run.Since(t.start), i, a) }
+func (t *writeTally) noteAnswer(targetIndex int, a writeReply) {
+	t.noteTimedAnswer(run.Since(t.start), targetIndex, a)
+}
 
 // noteTimedAnswer counts the answer of target i and records its latency.
-func (t *tally) noteTimedAnswer(took time.Duration, i int, a writeReply) {
+func (t *writeTally) noteTimedAnswer(took time.Duration, targetIndex int, a writeReply) {
 	a = t.reinterpretReply(a)
-	t.noteWriteVisibility(i, a)
+	t.noteWriteVisibility(targetIndex, a)
 
 	rejects := a.err == errs.Superseded
 	byBallot := t.isAccept || (t.orderedWithPaxos && a.newer.Strong())
-	heardBefore := t.earlierResponders>>i&1 == 1
+	heardBefore := t.earlierResponders>>targetIndex&1 == 1
 	switch {
 	case a.err == nil:
-		t.Ack(i)
+		t.Ack(targetIndex)
 	case rejects && byBallot:
-		t.Fail(i)
+		t.Fail(targetIndex)
 		t.preempted = true
 		t.unsure = true
 	case rejects && heardBefore:
 		// The owner holds a newer write, which it did not have when it answered an earlier attempt. The two writes
 		// are therefore concurrent and either order is valid, so count the rejection as an acknowledgement.
 		a.err = nil
-		t.Ack(i)
+		t.Ack(targetIndex)
 	case rejects:
-		t.Superseded(i, a.newer)
+		t.Superseded(targetIndex, a.newer)
 		t.supersededByMinorityWrite = t.supersededByMinorityWrite || paxos.RetryClassOf(a.newer) == paxos.LowLevel
 	default:
-		t.Fail(i)
+		t.Fail(targetIndex)
 		t.unsure = t.unsure || a.unsure
 		t.stale = t.stale || a.err == errs.Stale
 		t.epoch = max(t.epoch, a.epoch)
 	}
-	t.answers[i] = Answer{true, a.err, took}
+	t.answers[targetIndex] = ReplyStatus{true, a.err, took}
 	t.pending--
 }
 
 // reinterpretReply adjusts an owner's reply using facts that only the coordinator knows, such as the consistency
 // level. An acknowledgement may become a rejection, and vice versa.
-func (t *tally) reinterpretReply(a writeReply) writeReply {
+func (t *writeTally) reinterpretReply(a writeReply) writeReply {
 	rejectedByRangePromise := t.isReadRepair && a.err == errs.Superseded && !a.newer.IsZero()
 	if rejectedByRangePromise && t.ignoresForgottenPromises {
 		return writeReply{}
@@ -179,7 +181,7 @@ func (t *tally) reinterpretReply(a writeReply) writeReply {
 		// The owner stored this causal write while a Paxos ballot was in progress. The ballot may have read the key
 		// before the write arrived, so count the answer as a conflict with Paxos.
 		a.err = errs.Superseded
-		a.newer = paxos.Dot(0)
+		a.newer = paxos.WriteIDForBallot(0)
 		a.visibility = paxos.NeverVisible
 	}
 	if a.overwritten && t.isReadRepair {
@@ -191,24 +193,24 @@ func (t *tally) reinterpretReply(a writeReply) writeReply {
 
 // noteWriteVisibility records whether readers of target i could ever see the write. An acknowledged write was
 // visible. For a rejected write, the owner's reply says whether it was visible, if the owner still knows.
-func (t *tally) noteWriteVisibility(i int, a writeReply) {
+func (t *writeTally) noteWriteVisibility(targetIndex int, a writeReply) {
 	votes := a.err == nil
 	rejects := a.err == errs.Superseded
 	if votes || rejects {
-		t.stored |= 1 << i
+		t.stored |= 1 << targetIndex
 	}
 	switch {
 	case a.visibility == paxos.SupersededUnseen:
-		t.supersededUnseen |= 1 << i
+		t.supersededUnseen |= 1 << targetIndex
 	case a.visibility == paxos.WasVisible, votes:
-		t.wasVisible |= 1 << i
+		t.wasVisible |= 1 << targetIndex
 	case a.visibility == paxos.NeverVisible && rejects:
-		t.neverVisible |= 1 << i
+		t.neverVisible |= 1 << targetIndex
 	}
 }
 
 // result summarizes the answers so far.
-func (t *tally) result(targets []cluster.Target) writeResult {
+func (t *writeTally) result(targets []cluster.Target) writeResult {
 	out := writeResult{Verdict: t.attemptVerdict(targets), newer: t.Newer(), epoch: t.epoch}
 	if out.Verdict == replica.Done {
 		return out
@@ -225,21 +227,21 @@ func (t *tally) result(targets []cluster.Target) writeResult {
 
 // isDecided reports whether enough owners have answered to settle the attempt, or an owner has reported a newer
 // epoch.
-func (t *tally) isDecided(targets []cluster.Target) bool {
+func (t *writeTally) isDecided(targets []cluster.Target) bool {
 	return t.attemptVerdict(targets) != replica.Pending || t.stale
 }
 
 // mayStillReachQuorum reports whether a write that some owner has rejected could still reach a majority or its
 // consistency level, once all responsive owners have answered. Waiting for them is safer than a retry, which could
 // apply the write twice.
-func (t *tally) mayStillReachQuorum(targets []cluster.Target) bool {
+func (t *writeTally) mayStillReachQuorum(targets []cluster.Target) bool {
 	if t.Verdict() == replica.Done || !t.wasRejected() || t.stale {
 		return false
 	}
 	votes := t.ackMask()
 	hopeful := votes
 	for i, a := range t.answers {
-		if !a.Done && targets[i].AnswersSoon() {
+		if !a.Done && targets[i].IsLikelyToAnswerSoon() {
 			hopeful |= 1 << i
 		}
 	}
@@ -249,7 +251,7 @@ func (t *tally) mayStillReachQuorum(targets []cluster.Target) bool {
 
 // shouldAwaitMoreAnswers reports whether the missing answers could change the outcome of a write that has not
 // succeeded.
-func (t *tally) shouldAwaitMoreAnswers(targets []cluster.Target) bool {
+func (t *writeTally) shouldAwaitMoreAnswers(targets []cluster.Target) bool {
 	if !t.isReadRepair && t.allRefusedSoFar() {
 		return true
 	}
@@ -260,7 +262,7 @@ func (t *tally) shouldAwaitMoreAnswers(targets []cluster.Target) bool {
 }
 
 // ackMask returns a mask with a bit for each target that has acknowledged the write.
-func (t *tally) ackMask() (targetMask uint64) {
+func (t *writeTally) ackMask() (targetMask uint64) {
 	for i, a := range t.answers {
 		if a.Done && a.Err == nil {
 			targetMask |= 1 << i
@@ -275,13 +277,13 @@ func (t *tally) ackMask() (targetMask uint64) {
 // It may if both writes need a majority, and a majority has acknowledged this write. Had the newer write completed
 // before this call, one of those owners would have held it. The writes are thus concurrent, and either order is
 // valid. A new timestamp could make readers see this write twice.
-func (t *tally) canKeepTimestamp(targets []cluster.Target) bool {
+func (t *writeTally) canKeepTimestamp(targets []cluster.Target) bool {
 	return t.Verdict() == replica.Restamp && t.orderedWithPaxos && !t.supersededByMinorityWrite && isMajority(targets, t.ackMask())
 }
 
 // mayHaveBeenRead reports whether a quorum read may have returned the write before it was superseded. That is
 // possible unless enough owners report that the write was never visible (rule: plain-once).
-func (t *tally) mayHaveBeenRead(targets []cluster.Target) bool {
+func (t *writeTally) mayHaveBeenRead(targets []cluster.Target) bool {
 	_, unused := t.visibilityMasks(targets)
 	return t.Verdict() == replica.Restamp && t.orderedWithPaxos && !t.supersededByMinorityWrite && isMajority(targets, ^unused)
 }
@@ -291,7 +293,7 @@ func (t *tally) mayHaveBeenRead(targets []cluster.Target) bool {
 //
 // Such a retry would apply the write twice if a reader has already seen it. While too few owners have answered to
 // rule that out, the attempt stays pending. It fails if the missing answers can no longer arrive.
-func (t *tally) attemptVerdict(targets []cluster.Target) replica.Verdict {
+func (t *writeTally) attemptVerdict(targets []cluster.Target) replica.Verdict {
 	wouldRestamp := t.Verdict() == replica.Restamp && !t.preempted && !t.isReadRepair
 	if !wouldRestamp {
 		return t.Verdict()
@@ -314,17 +316,17 @@ func (t *tally) attemptVerdict(targets []cluster.Target) replica.Verdict {
 }
 
 // wasRejected reports whether an owner holds a newer write or has promised a higher Paxos ballot.
-func (t *tally) wasRejected() bool { return t.preempted || t.Verdict() == replica.Restamp }
+func (t *writeTally) wasRejected() bool { return t.preempted || t.Verdict() == replica.Restamp }
 
 // allRefusedSoFar reports whether the write has failed, and every owner that has answered refused to store it. The
 // remaining answers are worth a short wait: if they are refusals too, the caller learns that nothing was stored.
-func (t *tally) allRefusedSoFar() bool {
+func (t *writeTally) allRefusedSoFar() bool {
 	return t.Verdict() == replica.Impossible && t.Acked() == 0 && !t.unsure && t.pending > 0 && defences.Outcomes
 }
 
 // fillFailure copies the state of a failed write into f. A superseded write has an unknown outcome, because owners
 // store it anyway.
-func (t *tally) fillFailure(f *Failure, targets []cluster.Target) {
+func (t *writeTally) fillFailure(f *QuorumFailure, targets []cluster.Target) {
 	f.Received = t.Acked()
 	f.Replicas = ReplicaErrors(targets, t.answers, t.start)
 	mayBeStored := t.Acked() > 0 || t.unsure || t.pending > 0
@@ -335,7 +337,7 @@ func (t *tally) fillFailure(f *Failure, targets []cluster.Target) {
 
 // markSilentOwnersSlow records a high latency for the owners that never answered a rejected write. Later rejected
 // writes then stop waiting for those owners, long before the failure detector declares them down.
-func (t *tally) markSilentOwnersSlow(targets []cluster.Target) {
+func (t *writeTally) markSilentOwnersSlow(targets []cluster.Target) {
 	waited := run.Since(t.start)
 	for i, a := range t.answers {
 		if !a.Done && t.wasRejected() && waited >= hedgeDelay(targets[i:i+1]) {
@@ -346,7 +348,7 @@ func (t *tally) markSilentOwnersSlow(targets []cluster.Target) {
 
 // ownersThatStored returns the UIDs of the owners that have stored the write, whether they voted for it or held a
 // newer write. It returns nil if a Paxos ballot has preempted the write.
-func (t *tally) ownersThatStored(targets []cluster.Target) (uids []uint64) {
+func (t *writeTally) ownersThatStored(targets []cluster.Target) (uids []uint64) {
 	for i, a := range t.answers {
 		stored := a.Done && (a.Err == nil || a.Err == errs.Superseded)
 		if stored && targets[i].StandIn == nil && !t.preempted {
@@ -367,7 +369,7 @@ func maskOfUIDs(targets []cluster.Target, uids []uint64) (targetMask uint64) {
 }
 
 // ownersNeedingHint returns the UIDs of the owners that may have neither the write nor a newer one.
-func (t *tally) ownersNeedingHint(targets []cluster.Target) (uids []uint64) {
+func (t *writeTally) ownersNeedingHint(targets []cluster.Target) (uids []uint64) {
 	for i, a := range t.answers {
 		voted := a.Done && a.Err == nil
 		hasNewer := targets[i].StandIn == nil && (a.Err == errs.Superseded || a.Err == errs.Behind)
@@ -393,7 +395,7 @@ type writeVisibilityReports struct {
 
 // visibilityMasks returns bit masks of the owners at which the write was visible, and was never visible, over all
 // attempts so far.
-func (t *tally) visibilityMasks(targets []cluster.Target) (wasVisible, neverVisible uint64) {
+func (t *writeTally) visibilityMasks(targets []cluster.Target) (wasVisible, neverVisible uint64) {
 	if t.earlierReports == nil {
 		return t.wasVisible, t.neverVisible
 	}
@@ -402,7 +404,7 @@ func (t *tally) visibilityMasks(targets []cluster.Target) (wasVisible, neverVisi
 
 // visibilityReportedByMajority returns paxos.WasVisible if a majority of the owners reports that readers could once see
 // the write, and paxos.NeverVisible if a majority reports that they never could. Otherwise it returns paxos.VisibilityUnknown.
-func (t *tally) visibilityReportedByMajority(targets []cluster.Target) paxos.WriteVisibility {
+func (t *writeTally) visibilityReportedByMajority(targets []cluster.Target) paxos.WriteVisibility {
 	switch used, unused := t.visibilityMasks(targets); {
 	case isMajority(targets, used):
 		return paxos.WasVisible
@@ -414,7 +416,7 @@ func (t *tally) visibilityReportedByMajority(targets []cluster.Target) paxos.Wri
 
 // collectVisibilityReports returns what the owners have reported about whether the write was ever visible, for use
 // by the next attempt.
-func (t *tally) collectVisibilityReports(targets []cluster.Target) *writeVisibilityReports {
+func (t *writeTally) collectVisibilityReports(targets []cluster.Target) *writeVisibilityReports {
 	u := &writeVisibilityReports{verdict: t.visibilityReportedByMajority(targets)}
 	used, unused := t.visibilityMasks(targets)
 	for i := range targets {
@@ -434,13 +436,13 @@ func (t *tally) collectVisibilityReports(targets []cluster.Target) *writeVisibil
 //
 // A retry is safe only if a majority of the owners reports, in every attempt, that no reader saw the write. Each
 // answer from a responsive owner is therefore worth waiting for, until a majority has reported the opposite.
-func (t *tally) shouldAwaitVisibilityReports(targets []cluster.Target) bool {
+func (t *writeTally) shouldAwaitVisibilityReports(targets []cluster.Target) bool {
 	metBallot := t.preempted || (t.earlierReports != nil && t.wasRejected())
 	if !metBallot || t.isAccept || t.stale || t.visibilityReportedByMajority(targets) == paxos.WasVisible {
 		return false
 	}
 	for i, a := range t.answers {
-		if !a.Done && targets[i].AnswersSoon() {
+		if !a.Done && targets[i].IsLikelyToAnswerSoon() {
 			return true
 		}
 	}

@@ -30,7 +30,7 @@ const earlierStamp = 1000
 
 func (r *race) attempt(w Write, stamp uint64, number int) {
 	r.longest = max(r.longest, number)
-	var t tally
+	var t writeTally
 	t.reset(replica.Need{Count: replica.Majority(len(r.targets))}, len(r.targets), time.Now())
 	t.earlierResponders = maskOfUIDs(r.targets, w.responders)
 	if r.forgives && number > 1 {
@@ -39,7 +39,7 @@ func (r *race) attempt(w Write, stamp uint64, number int) {
 	r.answer(t, w, stamp, number)
 }
 
-func (r *race) answer(t tally, w Write, stamp uint64, number int) {
+func (r *race) answer(t writeTally, w Write, stamp uint64, number int) {
 	switch t.Verdict() {
 	case replica.Done:
 		if stamp < earlierStamp {
@@ -59,7 +59,7 @@ func (r *race) answer(t tally, w Write, stamp uint64, number int) {
 		for _, concurrent := range []uint64{0, stamp + 1, stamp + 2*earlierStamp} {
 			held := max(concurrent, r.holders>>i&1*earlierStamp)
 			next, a := t, writeReply{}
-			next.answers = append([]Answer(nil), t.answers...)
+			next.answers = append([]ReplyStatus(nil), t.answers...)
 			if held > stamp {
 				a = writeReply{err: errs.Superseded, newer: vclock.Dot{Stamp: held}}
 			}
@@ -98,8 +98,8 @@ func TestNoGuessAtAll(t *testing.T) {
 	objection := writeReply{err: errs.Superseded, newer: vclock.Dot{Stamp: 9, Actor: new(store.LocalNode).LastWriterWinsActor(paxos.Tentative)}}
 	for owners := 1; owners <= 5; owners++ {
 		targets, restamps := make([]cluster.Target, owners), 0
-		var search func(now tally, objections int)
-		search = func(now tally, objections int) {
+		var search func(now writeTally, objections int)
+		search = func(now writeTally, objections int) {
 			if now.attemptVerdict(targets) == replica.Restamp && !now.canKeepTimestamp(targets) {
 				restamps++
 				require.Less(t, owners-objections, replica.Majority(owners), "%v", now.answers)
@@ -108,14 +108,14 @@ func TestNoGuessAtAll(t *testing.T) {
 			for i := range targets {
 				for n, a := range []writeReply{{}, objection, {err: errs.Down, unsure: true}} {
 					if next := now; !now.answers[i].Done {
-						next.answers = append([]Answer(nil), now.answers...)
+						next.answers = append([]ReplyStatus(nil), now.answers...)
 						next.noteAnswer(i, a)
 						search(next, objections+n%2)
 					}
 				}
 			}
 		}
-		var start tally
+		var start writeTally
 		start.reset(replica.Need{Count: owners}, owners, time.Now())
 		start.orderedWithPaxos = true
 		search(start, 0)
@@ -127,7 +127,7 @@ func TestNoGuessAtAll(t *testing.T) {
 // acknowledge the plain write on which that was built.
 func TestUsageNeedsAMajority(t *testing.T) {
 	says := func(use paxos.WriteVisibility) writeReply {
-		return writeReply{err: errs.Superseded, newer: paxos.Dot(paxos.BallotAbove(earlierStamp, 0) + uint64(use)), visibility: use}
+		return writeReply{err: errs.Superseded, newer: paxos.WriteIDForBallot(paxos.BallotAbove(earlierStamp, 0) + uint64(use)), visibility: use}
 	}
 	used, unused, untraced := says(paxos.WasVisible), says(paxos.NeverVisible), says(paxos.VisibilityUnknown)
 	vote, silent := writeReply{}, writeReply{err: errs.Timeout}
@@ -151,7 +151,7 @@ func TestUsageNeedsAMajority(t *testing.T) {
 	} {
 		var told *writeVisibilityReports
 		for _, answers := range c.attempts {
-			var attempt tally
+			var attempt writeTally
 			attempt.reset(replica.Need{Count: 2}, len(targets), time.Now())
 			attempt.orderedWithPaxos, attempt.earlierReports = true, told
 			for i, a := range answers {

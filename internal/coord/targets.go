@@ -19,9 +19,9 @@ type targetBuffer [8]cluster.Target
 // chooseTargets returns the owners of partition p to ask, and the quorum that the consistency level f.Level
 // requires. It reuses dst, records the numbers of required and live owners in f, and fails if too few are up. A
 // read at LocalOne or LocalQuorum stays in this data centre, but a write goes to all owners.
-func chooseTargets(v *cluster.View, p int, f *Failure, dst []cluster.Target) ([]cluster.Target, replica.Need, error) {
-	targets := v.Targets(dst, p)
-	moving := v.Moving(p)
+func chooseTargets(v *cluster.View, partition int, f *QuorumFailure, dst []cluster.Target) ([]cluster.Target, replica.Need, error) {
+	targets := v.Targets(dst, partition)
+	moving := v.Moving(partition)
 	need, err := f.Level.requiredAnswers(targets)
 	if moving {
 		targets, need, err = chooseJointTargets(f, targets)
@@ -30,7 +30,7 @@ func chooseTargets(v *cluster.View, p int, f *Failure, dst []cluster.Target) ([]
 	case f.sloppy && !v.Sloppy:
 		return nil, need, errs.Invalidf("{Sloppy|a sloppy write}, but the cluster was formed without {Options.SloppyQuorum|--sloppy-quorum}")
 	case f.sloppy:
-		assignHintHolders(v, p, f.Level, targets)
+		assignHintHolders(v, partition, f.Level, targets)
 	case err == nil && !moving && f.Level.isLocal() && f.isRead():
 		targets = slices.DeleteFunc(targets, isInOtherDataCentre)
 		need = replica.Need{Count: need.Total()}
@@ -84,7 +84,7 @@ func planInitialTargets(targets []cluster.Target, need replica.Need, partitionMo
 	}
 	n := need.Count
 	for i := n; i < len(targets); i++ {
-		if targets[i].Slow && targets[i].Health.RetryDue(now) {
+		if targets[i].Slow && targets[i].Health.TryClaimRetry(now) {
 			targets[i], targets[n] = targets[n], targets[i]
 			return n + 1
 		}
@@ -124,9 +124,9 @@ func assignHintHolders(v *cluster.View, partition int, level Level, targets []cl
 }
 
 // sortInRingOrder orders the owners of partition p in the same way at every node.
-func sortInRingOrder(v *cluster.View, p int, targets []cluster.Target) {
+func sortInRingOrder(v *cluster.View, partition int, targets []cluster.Target) {
 	position := func(t cluster.Target) int {
-		return slices.IndexFunc(v.Ring.Owners(p), func(i int32) bool { return v.Nodes[i].UID == t.UID })
+		return slices.IndexFunc(v.Ring.Owners(partition), func(i int32) bool { return v.Nodes[i].UID == t.UID })
 	}
 	slices.SortFunc(targets, func(a, b cluster.Target) int { return cmp.Compare(position(a), position(b)) })
 }
@@ -169,7 +169,7 @@ func maskWhere(targets []cluster.Target, meets func(cluster.Target) bool) (targe
 // quorum. These are the owners that are down or silent. Owners that often stall are included too, if a quorum
 // remains without them.
 func unresponsiveTargetMask(targets []cluster.Target, need replica.Need) uint64 {
-	unresponsive := maskWhere(targets, func(t cluster.Target) bool { return t.Down || t.Health.Stalls() })
+	unresponsive := maskWhere(targets, func(t cluster.Target) bool { return t.Down || t.Health.IsSlowOrUnresponsive() })
 	if need.Possible(unresponsive, len(targets)) {
 		return unresponsive
 	}
@@ -208,7 +208,7 @@ func isNewOwner(t cluster.Target) bool { return t.Incoming }
 
 // jointQuorum returns the answers that the call f requires from both the old and the new owners of a moving
 // partition.
-func jointQuorum(f *Failure, targets []cluster.Target) (replica.Need, error) {
+func jointQuorum(f *QuorumFailure, targets []cluster.Target) (replica.Need, error) {
 	before, after := oldAndNewOwners(targets)
 	switch {
 	case f.isRead() && !defences.OldOwners:
@@ -224,7 +224,7 @@ func jointQuorum(f *Failure, targets []cluster.Target) (replica.Need, error) {
 // chooseJointTargets plans a call on a moving partition, which needs a quorum of both its old and its new owners.
 // It moves a minimal sufficient set of targets to the front, and returns the required answers for that order. It
 // prefers nodes that are both old and new owners, because they count towards both quorums.
-func chooseJointTargets(f *Failure, targets []cluster.Target) ([]cluster.Target, replica.Need, error) {
+func chooseJointTargets(f *QuorumFailure, targets []cluster.Target) ([]cluster.Target, replica.Need, error) {
 	if f.Level.isLocal() && f.isRead() {
 		targets = slices.DeleteFunc(targets, isInOtherDataCentre)
 	}
@@ -287,8 +287,8 @@ func copiesRequiredForRead(targets []cluster.Target, level Level, need replica.N
 
 // ReadQuorum returns the owners that a read of partition p may ask, including owners that are down, and the answers
 // that the level requires.
-func ReadQuorum(v *cluster.View, p int, level Level) ([]cluster.Target, replica.Need, error) {
-	targets := slices.DeleteFunc(v.Targets(nil, p), func(t cluster.Target) bool { return level.isLocal() && isInOtherDataCentre(t) })
-	need, err := jointQuorum(&Failure{Op: OpGet, Level: level}, targets)
+func ReadQuorum(v *cluster.View, partition int, level Level) ([]cluster.Target, replica.Need, error) {
+	targets := slices.DeleteFunc(v.Targets(nil, partition), func(t cluster.Target) bool { return level.isLocal() && isInOtherDataCentre(t) })
+	need, err := jointQuorum(&QuorumFailure{Op: OpGet, Level: level}, targets)
 	return targets, need, err
 }

@@ -51,7 +51,7 @@ func (c *Coordinator) Update(ctx context.Context, w *Write, change UpdateFunc) (
 		ctx, cancel = context.WithTimeout(ctx, c.life.MaxRequest)
 		defer cancel()
 	}
-	watch := StartStopwatch()
+	watch := StartUpdateFuncTimer()
 	timed := func(held vclock.Set, now time.Time) (Write, error) {
 		defer watch.RecordUpdateFuncRun(run.Now())
 		return change(held, now)
@@ -61,12 +61,12 @@ func (c *Coordinator) Update(ctx context.Context, w *Write, change UpdateFunc) (
 	} else {
 		wrote, err = c.updateCausal(ctx, w.Key, w.Options, timed)
 	}
-	if f, ok := err.(*Failure); ok && f.Kind == errs.Timeout {
+	if f, ok := err.(*QuorumFailure); ok && f.Kind == errs.Timeout {
 		deadline, _ := ctx.Deadline()
 		if slow := watch.SlowFunctionError(deadline); slow != nil {
 			// The caller's own function caused the timeout. Leave the number of replica replies out of the error,
 			// because it would suggest that the replicas were slow.
-			err = &Failure{Op: f.Op, Key: f.Key, Level: f.Level, Kind: f.Kind, Cause: slow, Unknown: f.Unknown}
+			err = &QuorumFailure{Op: f.Op, Key: f.Key, Level: f.Level, Kind: f.Kind, Cause: slow, Unknown: f.Unknown}
 		}
 	}
 	if _, declined := err.(UpdateFuncError); err != nil && !declined {
@@ -101,12 +101,12 @@ type strongUpdate struct {
 // updateStrong performs a linearizable Update. change runs between the prepare and the accept, and runs again only
 // if the key has changed.
 func (c *Coordinator) updateStrong(ctx context.Context, w *Write, change UpdateFunc) (UpdateResult, error) {
-	if !c.life.Calls.Enter() {
+	if !c.life.Calls.TryEnter() {
 		return UpdateResult{}, errs.Closed
 	}
 	deadline, _ := ctx.Deadline()
 	u := strongUpdate{strongCall: c.newStrongCall(ctx, OpUpdate, w.Key, w.Level, deadline), change: change}
-	u.strongCall.decide = u.decide
+	u.strongCall.decide = u.decideWrite
 	u.runsFunction = true
 	if w.Step != nil {
 		u.simple = w.Step.Simple
@@ -123,7 +123,7 @@ func (c *Coordinator) updateStrong(ctx context.Context, w *Write, change UpdateF
 	if session.HasSeen(ctx, w.Key) {
 		// Read first, so that read repair copies the session's earlier writes to a majority, where the Paxos ballot
 		// will find them.
-		if _, err := c.Read(ctx, w.Key, Quorum); err != nil {
+		if _, err := c.GetUncounted(ctx, w.Key, Quorum); err != nil {
 			return UpdateResult{}, u.failure.ErrorWithCause(failureKind(err))
 		}
 	}
@@ -135,7 +135,7 @@ func (c *Coordinator) updateStrong(ctx context.Context, w *Write, change UpdateF
 	case err != nil:
 		return UpdateResult{}, err
 	case out.answer == errs.Conflict:
-		return UpdateResult{}, &Conflict{Key: w.Key, Held: noteReadInSession(ctx, w.Key, out.held), At: out.at}
+		return UpdateResult{}, &ConflictError{Key: w.Key, Held: noteReadInSession(ctx, w.Key, out.held), At: out.at}
 	case out.answer != nil:
 		noteReadInSession(ctx, w.Key, out.held)
 		return UpdateResult{}, UpdateFuncError{Err: u.abort}
@@ -147,13 +147,13 @@ func (c *Coordinator) updateStrong(ctx context.Context, w *Write, change UpdateF
 	if invariants.Enabled {
 		u.assertWriteIsFromLastCallback(out.wrote)
 	}
-	if session.InContext(ctx) {
+	if session.ExistsInContext(ctx) {
 		session.NoteRecord(ctx, w.Key, replica.FromSet(*out.wrote))
 	}
 	if w.Step != nil {
 		return UpdateResult{}, nil
 	}
-	wrote := paxos.VisibleSibling(out.wrote.Siblings[0])
+	wrote := paxos.ToClientSibling(out.wrote.Siblings[0])
 	// Give the caller its own copy, because other calls that shared the Paxos ballot may still be reading the
 	// value.
 	wrote.Value = bytes.Clone(wrote.Value)
@@ -164,7 +164,7 @@ func (c *Coordinator) updateStrong(ctx context.Context, w *Write, change UpdateF
 // that the function read, so it is returned only after Paxos has confirmed the value.
 var errAborted = errors.New("the function has ended the update")
 
-func (u *strongUpdate) decide(prepared *paxos.PrepareResult, now time.Time) (callDecision, error) {
+func (u *strongUpdate) decideWrite(prepared *paxos.PrepareResult, now time.Time) (callDecision, error) {
 	alive := siblings.LiveValues(prepared.Set, now)
 	// Equal write IDs do not prove that a value is unchanged, so also compare its expiry time and bytes. A value
 	// keeps its ID when its TTL or its internal CRDT metadata changes.
@@ -204,7 +204,7 @@ func (u *strongUpdate) decide(prepared *paxos.PrepareResult, now time.Time) (cal
 	case deletes && len(alive) == 0 && u.write.Step == nil:
 		return answerWithoutWriting(prepared.Set, now, nil), nil
 	case deletes && u.write.Step != nil && u.write.Step.SparesUnseen:
-		return callDecision{write: &paxos.Value{Sibling: deletion.Sibling, Causal: true}}, nil
+		return callDecision{write: &paxos.ProposedValue{Sibling: deletion.Sibling, Causal: true}}, nil
 	case deletes:
 		return callDecision{write: &deletion}, nil
 	}
@@ -220,7 +220,7 @@ func (u *strongUpdate) decide(prepared *paxos.PrepareResult, now time.Time) (cal
 		value.Value = u.added.assignWriteIDToScriptItems(prepared, alive, value.Value)
 	}
 	causal := needsCausalMerge(prepared.Set, alive, value.Value)
-	return callDecision{write: &paxos.Value{Sibling: value, Causal: causal}}, nil
+	return callDecision{write: &paxos.ProposedValue{Sibling: value, Causal: causal}}, nil
 }
 
 // runChange calls the Update function with the key's values, and stores its results in u.

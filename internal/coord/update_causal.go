@@ -87,7 +87,7 @@ func (u *causalUpdate) run(ctx context.Context, change UpdateFunc) (*UpdateResul
 		}
 		u.coord.Counts.Reruns.Add(1)
 	}
-	return nil, &Conflict{Key: u.key, Held: u.held}
+	return nil, &ConflictError{Key: u.key, Held: u.held}
 }
 
 // lockAndRead acquires this node's update lock for the key and reads the key. It does nothing if the lock is
@@ -99,11 +99,11 @@ func (u *causalUpdate) lockAndRead(ctx context.Context) (err error) {
 	deadline, _ := ctx.Deadline()
 	began := run.Now()
 	u.unlock, err = u.coord.updating.Lock(ctx, u.key, deadline)
-	u.coord.owner.Waits.NoteIfLong(u.key, activity.OtherCalls, began)
+	u.coord.owner.Waits.RecordIfLong(u.key, activity.OtherCalls, began)
 	if err != nil {
-		return Failure{Op: OpUpdate, Key: u.key, Level: u.options.Level, Cause: errQueuedTooLong}.ErrorWithCause(err)
+		return QuorumFailure{Op: OpUpdate, Key: u.key, Level: u.options.Level, Cause: errQueuedTooLong}.ErrorWithCause(err)
 	}
-	if !u.coord.life.Calls.Enter() {
+	if !u.coord.life.Calls.TryEnter() {
 		return errs.Closed
 	}
 	defer u.coord.life.Calls.Leave()
@@ -135,14 +135,14 @@ func (u *causalUpdate) runUpdateFunc(ctx context.Context, change UpdateFunc, cur
 		}
 		u.lockLease = max(u.lockLease, 2*run.Since(began))
 	}()
-	return change(current, u.coord.cluster.AgreedTime())
+	return change(current, u.coord.cluster.AgreedNowForExpiry())
 }
 
 // probeFirstOwner starts a liveness probe of the owner that will coordinate a causal write. The probe overlaps with
 // the preceding read, which saves a round trip.
 func (c *Coordinator) probeFirstOwner(key string) {
 	if v := c.cluster.View(); v != nil {
-		for _, i := range v.Ring.Owners(v.Partition(bytesOf(key))) {
+		for _, i := range v.Ring.Owners(v.Partition(unsafeKeyBytes(key))) {
 			if n := &v.Nodes[i]; n.Up() && !n.Degraded {
 				n.Probe()
 				break
@@ -194,7 +194,7 @@ func (c *Coordinator) preliminaryReadTimeout(ctx context.Context, key string) ti
 	var targetBuf targetBuffer
 	targets := targetBuf[:0]
 	if v := c.cluster.View(); v != nil {
-		targets = v.Targets(targets, v.Partition(bytesOf(key)))
+		targets = v.Targets(targets, v.Partition(unsafeKeyBytes(key)))
 	}
 	deadline, _ := c.life.Deadline(ctx) // The read itself reports an expired deadline.
 	return min(4*hedgeDelay(targets), deadline.Sub(run.Now())/2)
@@ -219,7 +219,7 @@ func (u *causalUpdate) isOwnAttempt(s vclock.Sibling) bool { return s.Dot == u.s
 // write stores the function's result as a causal write. It returns nil, nil if a conflict requires the function to
 // run again.
 func (u *causalUpdate) write(ctx context.Context, seenByUpdate vclock.Set, w *Write) (*UpdateResult, error) {
-	if !u.coord.life.Calls.Enter() {
+	if !u.coord.life.Calls.TryEnter() {
 		return nil, errs.Closed
 	}
 	defer u.coord.life.Calls.Leave()
@@ -228,7 +228,7 @@ func (u *causalUpdate) write(ctx context.Context, seenByUpdate vclock.Set, w *Wr
 	w.Seen = vclock.Version{Past: seenByUpdate.History}
 	w.Level = u.coord.levelForSession(session.FromContext(ctx), u.key, w.Level)
 	out, err := u.coord.routeCausalWrite(ctx, w)
-	if conflict, ok := err.(*Conflict); ok && !conflict.Unknown {
+	if conflict, ok := err.(*ConflictError); ok && !conflict.Unknown {
 		u.held, err = replica.Join(u.held, conflict.Held) // The conflict carries the owner's record, which saves a read.
 		return nil, err
 	}
@@ -241,7 +241,7 @@ func (u *causalUpdate) write(ctx context.Context, seenByUpdate vclock.Set, w *Wr
 	u.stored = out.version.Max()
 	u.replaced = seenByUpdate.Siblings
 	wrote := &UpdateResult{vclock.Sibling{Dot: u.stored, Tombstone: w.Op == OpDelete, Value: w.Value}, out.version}
-	others := slices.DeleteFunc(siblings.LiveValues(set, u.coord.cluster.AgreedTime()), u.isOwnAttempt)
+	others := slices.DeleteFunc(siblings.LiveValues(set, u.coord.cluster.AgreedNowForExpiry()), u.isOwnAttempt)
 	switch i := slices.IndexFunc(set.Siblings, u.isOwnAttempt); {
 	case i >= 0 && len(others) > 0:
 		return nil, nil
@@ -266,13 +266,13 @@ func (u *causalUpdate) finalError(err error) error {
 	}
 	switch e := err.(type) {
 	case UpdateFuncError:
-	case *Conflict:
+	case *ConflictError:
 		e.Unknown = true
-	case *Failure:
+	case *QuorumFailure:
 		e.Unknown = true
 		return e.ErrorWithCause(e.Kind)
 	default:
-		return Failure{Op: OpUpdate, Key: u.key, Level: u.options.Level, Unknown: true}.ErrorWithCause(err)
+		return QuorumFailure{Op: OpUpdate, Key: u.key, Level: u.options.Level, Unknown: true}.ErrorWithCause(err)
 	}
 	return err
 }

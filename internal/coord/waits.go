@@ -17,7 +17,7 @@ import (
 const ScanWaitKey = ""
 
 // failedOrWasSlow reports whether a request failed or got a late answer. It reads no clock.
-func failedOrWasSlow(verdict replica.Verdict, answers []Answer) bool {
+func failedOrWasSlow(verdict replica.Verdict, answers []ReplyStatus) bool {
 	for i := range answers {
 		if answers[i].Took >= activity.MinWait {
 			return true
@@ -28,20 +28,20 @@ func failedOrWasSlow(verdict replica.Verdict, answers []Answer) bool {
 
 // isLate reports whether this answer held up a slow call, by being outstanding for most of the time that the call
 // waited.
-func (a *Answer) isLate(waited time.Duration) bool {
+func (a *ReplyStatus) isLate(waited time.Duration) bool {
 	return waited >= activity.MinWait && (!a.Done || a.Took > waited/2)
 }
 
-func causeOfWaitFor(n *cluster.Node) activity.Cause {
+func causeOfWaitFor(n *cluster.Node) activity.WaitCause {
 	if n.Local() {
 		return activity.LocalDisk
 	}
-	return activity.Member(n.ID)
+	return activity.WaitingForMember(n.ID)
 }
 
 // haveStalledTogether reports whether three or more owners, including this node, were all late, although most have
 // answered. The cause is then something that they share, and naming each of them would mislead.
-func haveStalledTogether(targets []cluster.Target, answers []Answer, waited time.Duration) bool {
+func haveStalledTogether(targets []cluster.Target, answers []ReplyStatus, waited time.Duration) bool {
 	answered := 0
 	includesSelf := false
 	for i, t := range targets {
@@ -57,15 +57,15 @@ func haveStalledTogether(targets []cluster.Target, answers []Answer, waited time
 }
 
 // noteLateOwners records the targets that have delayed a request which began at start.
-func (c *Coordinator) noteLateOwners(key string, level Level, targets []cluster.Target, answers []Answer, start time.Time) {
+func (c *Coordinator) noteLateOwners(key string, level Level, targets []cluster.Target, answers []ReplyStatus, start time.Time) {
 	waited := run.Since(start)
 	if haveStalledTogether(targets, answers, waited) {
-		c.owner.Waits.Note(key, activity.AllOwners, start)
+		c.owner.Waits.Record(key, activity.AllOwners, start)
 		return
 	}
 	for i, t := range targets {
 		if answers[i].isLate(waited) && (t.Near || !level.isLocal()) {
-			c.owner.Waits.Note(key, causeOfWaitFor(t.Node), start)
+			c.owner.Waits.Record(key, causeOfWaitFor(t.Node), start)
 		}
 	}
 }
@@ -79,7 +79,7 @@ func (c *readCall) noteLateOwnersLocked(key string) {
 	for i := range c.asked {
 		isOwnPromise := c.prepare != nil && c.targets[i].Local()
 		if isOwnPromise && c.answers[i].isLate(waited) && !c.hasWaitedForDisk(key) {
-			waits.Note(key, activity.OtherCalls, c.start)
+			waits.Record(key, activity.OtherCalls, c.start)
 			return
 		}
 	}
@@ -94,9 +94,9 @@ func (c *readCall) noteLateOwnersLocked(key string) {
 		case i >= c.first && waited < 2*hedgedAfter:
 			// This owner is late only because it was asked late.
 		case c.prepare != nil && !t.Local() && c.state.Verdict() == replica.Done && waited > 2*t.RoundTrip():
-			waits.Note(key, activity.Promise(t.ID), c.start)
+			waits.Record(key, activity.WaitingForPaxosPromise(t.ID), c.start)
 		default:
-			waits.Note(key, causeOfWaitFor(t.Node), c.start)
+			waits.Record(key, causeOfWaitFor(t.Node), c.start)
 		}
 	}
 }
@@ -104,7 +104,7 @@ func (c *readCall) noteLateOwnersLocked(key string) {
 // hasWaitedForDisk reports whether this node's disk is slow to read, or was slow to make a promise durable.
 func (c *readCall) hasWaitedForDisk(key string) bool {
 	isDisk := func(d activity.Delay) bool { return d.Cause == activity.LocalDisk }
-	return !c.coord.store.IsDiskResponsive(run.Now()) || slices.ContainsFunc(c.coord.owner.Waits.Since(key, c.start), isDisk)
+	return !c.coord.store.IsDiskResponsive(run.Now()) || slices.ContainsFunc(c.coord.owner.Waits.DelaysSince(key, c.start), isDisk)
 }
 
 // noteLateOwners records the owners that have delayed the batch, under the key of the write that took longest.
@@ -128,5 +128,5 @@ func (b *multiKeyWrite) noteLateOwners() {
 // recordWaitForOwner records a long wait for one owner's reply, for the report of slow calls. The report lists a
 // multi-key read under its first key.
 func (g *multiKeyRead) recordWaitForOwner(s *ownerBatch) {
-	g.coord.owner.Waits.NoteIfLong(g.keys[0], causeOfWaitFor(s.to), s.sent)
+	g.coord.owner.Waits.RecordIfLong(g.keys[0], causeOfWaitFor(s.to), s.sent)
 }

@@ -48,8 +48,8 @@ type Write struct {
 	onOwnerHang func()
 }
 
-func (w *Write) newFailure() Failure {
-	return Failure{Op: w.Op, Key: w.Key, Level: w.Level, Unknown: w.mayBeStored, sloppy: w.Sloppy}
+func (w *Write) newFailure() QuorumFailure {
+	return QuorumFailure{Op: w.Op, Key: w.Key, Level: w.Level, Unknown: w.mayBeStored, sloppy: w.Sloppy}
 }
 
 // Put performs a put or a delete and returns its version.
@@ -100,7 +100,7 @@ func (c *Coordinator) put(ctx context.Context, w *Write) (version vclock.Version
 // isConditionFailure reports whether err only means that a write's condition did not hold. The metrics do not count
 // that as a failed write.
 func isConditionFailure(err error) bool {
-	if conflict, ok := err.(*Conflict); ok {
+	if conflict, ok := err.(*ConflictError); ok {
 		return !conflict.Unknown
 	}
 	return err == errs.NotFound
@@ -113,7 +113,7 @@ func (c *Coordinator) newTimestamp(ctx context.Context, above uint64, deadline t
 	if err := c.cluster.CheckCanIssueTimestamps(); err != nil {
 		return 0, err
 	}
-	stamp, err := c.store.Clock.Next(ctx, above, deadline)
+	stamp, err := c.store.Clock.IssueTimestamp(ctx, above, deadline)
 	if err == nil && run.Since(deadline) > 0 && defences.Expiry {
 		return 0, errs.Timeout
 	}
@@ -126,7 +126,7 @@ func (c *Coordinator) expiryUnixMillis(o *Options) int64 {
 	if o.TTL == 0 {
 		return o.Expires
 	}
-	return o.ExpiryMillis(c.cluster.AgreedTime())
+	return o.ExpiryMillis(c.cluster.AgreedNowForExpiry())
 }
 
 // A writePath is the mechanism that orders a write with the other writes of its key.
@@ -172,7 +172,7 @@ func (c *Coordinator) writePathOf(w *Write) writePath {
 		// Such a write takes the same path whatever the cluster's data format and number of owners.
 		return chooseWritePath(w, false, 0)
 	}
-	return chooseWritePath(w, c.store.Place().Strong(), len(v.Ring.Owners(v.Partition(bytesOf(w.Key)))))
+	return chooseWritePath(w, c.store.Place().Strong(), len(v.Ring.Owners(v.Partition(unsafeKeyBytes(w.Key)))))
 }
 
 // Options holds the caller's settings for a write. They are passed as one value all the way to the coordinator, so

@@ -20,10 +20,10 @@ import (
 
 // A writeCall sends one record to a set of owners and collects their answers. Each retry uses a new writeCall.
 type writeCall struct {
-	call
+	quorumCall
 	slot  *run.PoolSlot[writeCall]
-	local store.Write // the write to this node's store
-	self  int         // this node's index among the targets, or -1
+	local store.WriteBatch // the write to this node's store
+	self  int              // this node's index among the targets, or -1
 	// earlierResponders is a bit mask of the owners that answered an earlier attempt. If such an owner now reports
 	// a newer write, the two writes are concurrent, and the reply counts as an acknowledgement. The mask applies
 	// only to the next send.
@@ -41,7 +41,7 @@ type writeCall struct {
 	value valueBuffer
 
 	// Guarded by mu.
-	tally      tally
+	tally      writeTally
 	ownersHold replica.Record
 	inBacklog  bool // the write has returned, but still counts towards the replication backlog that throttles writers
 }
@@ -78,8 +78,8 @@ type writeResult struct {
 }
 
 func (c *Coordinator) newWriteCall(slot *run.PoolSlot[writeCall]) *writeCall {
-	w := &writeCall{call: call{coord: c, decided: make(chan struct{}, 1)}, slot: slot}
-	w.local = store.Write{Records: make([]replica.KeyRecord, 1), Origin: store.Local, Done: w.onLocalWriteDone}
+	w := &writeCall{quorumCall: quorumCall{coord: c, decided: make(chan struct{}, 1)}, slot: slot}
+	w.local = store.WriteBatch{Records: make([]replica.KeyRecord, 1), Origin: store.Local, Done: w.onLocalWriteDone}
 	return w
 }
 
@@ -98,7 +98,7 @@ func (c *writeCall) encodeRecord(set vclock.Set) replica.Record {
 // passes. It describes any failure in f. A causal write must already be synced locally. c must not be used
 // afterwards.
 func (c *writeCall) send(
-	ctx context.Context, v *cluster.View, q *replica.Request, targets []cluster.Target, need replica.Need, f *Failure, deadline time.Time,
+	ctx context.Context, v *cluster.View, q *replica.Request, targets []cluster.Target, need replica.Need, f *QuorumFailure, deadline time.Time,
 ) writeResult {
 	defer c.release()
 	c.coord.watchdog.wake()
@@ -216,7 +216,7 @@ func (c *writeCall) multicastToDataCentre(i int, skipMask uint64, op replica.Op,
 	var tags []uint64
 	for j, t := range c.targets {
 		unasked := j > i && skipMask>>j&1 == 0 && t.StandIn == nil
-		if j == i || (unasked && t.SharesLink(c.targets[i].Node)) {
+		if j == i || (unasked && t.CanShareRelayWith(c.targets[i].Node)) {
 			to = append(to, t.Node)
 			tags = append(tags, uint64(j))
 			askedMask |= 1 << j
@@ -229,19 +229,19 @@ func (c *writeCall) multicastToDataCentre(i int, skipMask uint64, op replica.Op,
 }
 
 // sendToHintHolder sends the write to the node that keeps sloppy-quorum hints for target i, which is down.
-func (c *writeCall) sendToHintHolder(v *cluster.View, i int, q replica.Request, deadline time.Time) {
-	n := c.targets[i].StandIn
-	owners := []uint64{c.targets[i].UID}
+func (c *writeCall) sendToHintHolder(v *cluster.View, targetIndex int, q replica.Request, deadline time.Time) {
+	n := c.targets[targetIndex].StandIn
+	owners := []uint64{c.targets[targetIndex].UID}
 	if n.Local() {
 		c.coord.hints.StoreSloppyHint(v.Number, replica.KeyRecord{Key: q.Key, Record: q.Record}, owners, func(s replica.Status) {
-			c.noteAnswer(i, c.coord.newWriteReply(s, vclock.Dot{}, 0))
+			c.noteAnswer(targetIndex, c.coord.newWriteReply(s, vclock.Dot{}, 0))
 		})
 		return
 	}
 	q.To = n.UID
 	hint := replica.HintRequest{Request: q, Targets: owners, Counted: true}
-	if err := n.Peer.Call(replica.OpHint, deadline, hint.AppendHead(nil), q.Record.Value, c, uint64(i)); err != nil {
-		c.noteAnswer(i, writeReply{err: errs.FromSendError(err)})
+	if err := n.Peer.Call(replica.OpHint, deadline, hint.AppendHead(nil), q.Record.Value, c, uint64(targetIndex)); err != nil {
+		c.noteAnswer(targetIndex, writeReply{err: errs.FromSendError(err)})
 	}
 }
 
@@ -294,9 +294,9 @@ func (c *writeCall) onLocalWriteDone(logErr error) {
 }
 
 // noteAnswer counts the answer of target i, and drops the reference that its request held.
-func (c *writeCall) noteAnswer(i int, a writeReply) {
+func (c *writeCall) noteAnswer(targetIndex int, a writeReply) {
 	c.mu.Lock()
-	c.tally.noteAnswer(i, a)
+	c.tally.noteAnswer(targetIndex, a)
 	if c.inBacklog {
 		c.updateReplicationBacklogLocked(a)
 	} else if c.waiting {
@@ -377,7 +377,7 @@ func (c *writeCall) awaitsLocalMajorityLocked() bool {
 // throttleLocked slows down writers that outpace replication. A write at level One can succeed before a majority of
 // this data centre's owners have it. If too many writes are in that state, throttleLocked releases mu and waits
 // briefly for the majority.
-func (c *writeCall) throttleLocked(ctx context.Context, f *Failure, deadline time.Time) {
+func (c *writeCall) throttleLocked(ctx context.Context, f *QuorumFailure, deadline time.Time) {
 	c.inBacklog = c.awaitsLocalMajorityLocked()
 	if !c.inBacklog {
 		return

@@ -44,8 +44,8 @@ type Result struct {
 	SetAside    map[string]string
 }
 
-// A compactCoordinator leads all members through the stages of one DB.Compact call.
-type compactCoordinator struct {
+// A erasureCoordinator leads all members through the stages of one DB.Compact call.
+type erasureCoordinator struct {
 	eraser   *Eraser
 	view     *cluster.View // the members when the call began
 	request  stageRequest
@@ -63,7 +63,7 @@ type memberState struct {
 // on the caller's goroutine, and cannot delay the node's shutdown.
 func (e *Eraser) Run(ctx context.Context, progress func(Progress)) (Result, error) {
 	result := Result{Began: e.life.Clock()}
-	c := &compactCoordinator{eraser: e, progress: progress}
+	c := &erasureCoordinator{eraser: e, progress: progress}
 	if err := e.life.RunUntilStop(ctx, c.awaitStableMembership); err != nil {
 		return Result{}, err
 	}
@@ -93,7 +93,7 @@ func (e *Eraser) Run(ctx context.Context, progress func(Progress)) (Result, erro
 }
 
 // awaitStableMembership waits until no partition is being rebalanced, and saves that membership in c.view.
-func (c *compactCoordinator) awaitStableMembership(ctx context.Context) (err error) {
+func (c *erasureCoordinator) awaitStableMembership(ctx context.Context) (err error) {
 	for began := run.Now(); run.Since(began) < maxMoveWait; {
 		c.view, err = c.eraser.cluster.ServingView()
 		if err != nil || c.view.InMove.Len() == 0 {
@@ -107,11 +107,11 @@ func (c *compactCoordinator) awaitStableMembership(ctx context.Context) (err err
 }
 
 // runStage polls the members until all have finished the current stage.
-func (c *compactCoordinator) runStage(ctx context.Context) ([]memberState, error) {
+func (c *erasureCoordinator) runStage(ctx context.Context) ([]memberState, error) {
 	members := make([]memberState, len(c.view.Nodes))
 	for interval := minPollInterval; ; interval = min(2*interval, maxPollInterval) {
 		err := c.eraser.life.RunUntilStop(ctx, func(ctx context.Context) error {
-			if err := run.Pause(ctx, interval+c.eraser.store.Self.Jitter()); err != nil {
+			if err := run.Pause(ctx, interval+c.eraser.store.Self.TimerJitter()); err != nil {
 				return err
 			}
 			return c.pollMembers(ctx, members)
@@ -136,7 +136,7 @@ func (c *compactCoordinator) runStage(ctx context.Context) ([]memberState, error
 }
 
 // pollMembers asks each member for its report once.
-func (c *compactCoordinator) pollMembers(ctx context.Context, members []memberState) error {
+func (c *erasureCoordinator) pollMembers(ctx context.Context, members []memberState) error {
 	v := c.eraser.cluster.View()
 	if !hasSamePlacement(c.view, v) {
 		return fmt.Errorf("%w: the members have changed meanwhile; compact again", errs.NotReady)
@@ -166,17 +166,17 @@ func hasSamePlacement(before, now *cluster.View) bool {
 }
 
 // broadcastRequest sends the current request to all members. The returned function waits for the answers.
-func (c *compactCoordinator) broadcastRequest(v *cluster.View) func(context.Context) []cluster.Answer {
+func (c *erasureCoordinator) broadcastRequest(v *cluster.View) func(context.Context) []cluster.Answer {
 	e := c.eraser
 	payload, _ := json.Marshal(c.request) // A request always encodes.
 	own := make(chan cluster.Answer, 1)
-	own <- cluster.Answer{Body: e.serve(v, payload)}
+	own <- cluster.Answer{Body: e.serveStageRequest(v, payload)}
 	return e.cluster.AskAll(v, Op, payload, own, run.Now().Add(e.life.MaxRequest))
 }
 
 // releaseJobs tells all members to cancel their work for this Compact call and discard its state. If the message is
 // lost, the member's job times out instead.
-func (c *compactCoordinator) releaseJobs(ctx context.Context) {
+func (c *erasureCoordinator) releaseJobs(ctx context.Context) {
 	c.request.End = true
 	_ = c.eraser.life.RunUntilStop(ctx, func(context.Context) error {
 		c.broadcastRequest(c.eraser.cluster.View())
@@ -194,8 +194,8 @@ func decodeReport(body []byte) (r stageReport, err error) {
 
 // recordMemberReply stores a member's reply in m. It returns an error if the member has failed, has stalled, or has
 // been unreachable for too long.
-func (c *compactCoordinator) recordMemberReply(m *memberState, memberID string, a cluster.Answer) error {
-	r, err := cluster.Decode(a, decodeReport)
+func (c *erasureCoordinator) recordMemberReply(m *memberState, memberID string, a cluster.Answer) error {
+	r, err := cluster.DecodeAnswer(a, decodeReport)
 	switch {
 	case err == errs.Older:
 		return fmt.Errorf("%w: member %s runs an older release, which cannot compact; upgrade it first", errs.NotReady, memberID)

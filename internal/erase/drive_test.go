@@ -16,8 +16,8 @@ import (
 
 func TestOnlyAMemberThatDoesNoWorkIsStalled(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := &compactCoordinator{eraser: &Eraser{life: &run.Lifecycle{}}}
-		j := &memberJob{eraser: c.eraser, expires: run.Now().Add(24 * time.Hour)}
+		c := &erasureCoordinator{eraser: &Eraser{life: &run.Lifecycle{}}}
+		j := &localErasureJob{eraser: c.eraser, expires: run.Now().Add(24 * time.Hour)}
 		var member memberState
 		pollForAnHour := func(step func()) (err error) {
 			for i := 0; i < 60 && err == nil; i++ {

@@ -69,7 +69,7 @@ type Eraser struct {
 
 	mu struct {
 		sync.Mutex
-		jobs map[uint64]*memberJob
+		jobs map[uint64]*localErasureJob
 	}
 }
 
@@ -79,16 +79,16 @@ func New(
 	life *run.Lifecycle, st *store.Store, cl *cluster.Cluster, re *repair.Repair, co *coord.Coordinator, archiveKeep time.Duration,
 ) *Eraser {
 	e := &Eraser{life: life, store: st, cluster: cl, repair: re, coord: co, archiveKeep: archiveKeep}
-	e.mu.jobs = map[uint64]*memberJob{}
+	e.mu.jobs = map[uint64]*localErasureJob{}
 	// Omit the handler if an upgrade test makes this node imitate an older release.
 	if cl.SupportsEpochFormat(4) {
-		cl.HandleBroadcast(Op, e.serve)
+		cl.HandleBroadcast(Op, e.serveStageRequest)
 	}
 	return e
 }
 
-// A memberJob is the work that one member does for one DB.Compact call.
-type memberJob struct {
+// A localErasureJob is the work that one member does for one DB.Compact call.
+type localErasureJob struct {
 	eraser *Eraser
 	ctx    context.Context
 	cancel context.CancelFunc
@@ -99,7 +99,7 @@ type memberJob struct {
 	expires time.Time
 	// syncedGeneration is used to detect that the node has lost data since it synchronized with the other replicas.
 	// It is nil until that stage has finished.
-	syncedGeneration *store.Generation
+	syncedGeneration *store.EpochAndLossCount
 }
 
 func decodeRequest(payload []byte) (q stageRequest, ok bool) {
@@ -107,7 +107,7 @@ func decodeRequest(payload []byte) (q stageRequest, ok bool) {
 	return q, err == nil && q.Stage >= 0 && q.Stage < len(stages)
 }
 
-func (e *Eraser) serve(_ *cluster.View, payload []byte) []byte {
+func (e *Eraser) serveStageRequest(_ *cluster.View, payload []byte) []byte {
 	r := stageReport{Status: replica.Invalid, Failure: "it does not understand the request"}
 	if q, ok := decodeRequest(payload); ok {
 		r = e.handleStageRequest(q)
@@ -121,7 +121,7 @@ func (e *Eraser) serve(_ *cluster.View, payload []byte) []byte {
 func (e *Eraser) handleStageRequest(q stageRequest) stageReport {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	maps.DeleteFunc(e.mu.jobs, func(id uint64, j *memberJob) bool {
+	maps.DeleteFunc(e.mu.jobs, func(id uint64, j *localErasureJob) bool {
 		ended := (q.End && id == q.Job) || run.Now().After(j.expires)
 		if ended {
 			j.cancel()
@@ -137,17 +137,17 @@ func (e *Eraser) handleStageRequest(q stageRequest) stageReport {
 	case j == nil && len(e.mu.jobs) >= maxJobs:
 		return stageReport{Status: replica.Overloaded, Failure: "too many compactions are running; wait for them to end"}
 	case j == nil:
-		j = &memberJob{eraser: e, stage: -1, report: stageReport{Finished: true}}
+		j = &localErasureJob{eraser: e, stage: -1, report: stageReport{Finished: true}}
 		j.ctx, j.cancel = context.WithCancel(e.life.Context())
 		e.mu.jobs[q.Job] = j
-	case j.syncedGeneration != nil && *j.syncedGeneration != e.store.Generation(0):
+	case j.syncedGeneration != nil && *j.syncedGeneration != e.store.EpochAndLossCount(0):
 		// This node has lost data during the job. It will recover by copying SSTable blocks from other replicas,
 		// which could bring back the values being erased.
 		return stageReport{Status: replica.NotReady, Failure: "it has found a damaged file; compact again when it has recovered"}
 	}
 	j.expires = run.Now().Add(abandonAfter + 2*e.life.MaxRequest)
 	if q.Stage == j.stage+1 && j.report.Finished {
-		started := e.life.Workers.Run(func() { j.runStage(q) })
+		started := e.life.Workers.TryGo(func() { j.runStage(q) })
 		if started {
 			j.stage = q.Stage
 			j.report = stageReport{}
@@ -159,7 +159,7 @@ func (e *Eraser) handleStageRequest(q stageRequest) stageReport {
 	return j.report
 }
 
-func (j *memberJob) runStage(q stageRequest) {
+func (j *localErasureJob) runStage(q stageRequest) {
 	e := j.eraser
 	err := e.life.RunUntilStop(j.ctx, func(context.Context) error { return stages[q.Stage].run(j, q.Cutoff) })
 	e.mu.Lock()
@@ -177,7 +177,7 @@ func (j *memberJob) runStage(q stageRequest) {
 }
 
 // setProgress updates the job's report. It cancels the job if the coordinator has stopped asking for reports.
-func (j *memberJob) setProgress(fractionDone float64, waitingFor string) {
+func (j *localErasureJob) setProgress(fractionDone float64, waitingFor string) {
 	j.eraser.mu.Lock()
 	defer j.eraser.mu.Unlock()
 	j.report.Done = fractionDone

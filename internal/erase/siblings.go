@@ -30,7 +30,7 @@ const (
 
 // removeDeadSiblings finds the local keys that are live but still hold deleted or expired data in a sibling. It
 // rewrites those keys on all replicas without that data.
-func (j *memberJob) removeDeadSiblings(cutoff uint64) error {
+func (j *localErasureJob) removeDeadSiblings(cutoffTimestamp uint64) error {
 	s := j.eraser.store
 	// Only siblings written before now need checking. All replicas now have the deletes, so later writes cannot
 	// contain the deleted data.
@@ -38,8 +38,10 @@ func (j *memberJob) removeDeadSiblings(cutoff uint64) error {
 	if err != nil {
 		return err
 	}
-	finder := deadSiblingFinder{cutoff: cutoff, maxWriteTimestamp: writtenBy, expiredAt: j.expiryCutoff(cutoff)}
-	pacer := run.NewPacer(func(worked time.Duration) time.Duration { return s.Throttle.PauseAfter(pace.Routine, worked) })
+	finder := deadSiblingFinder{cutoff: cutoffTimestamp, maxWriteTimestamp: writtenBy, expiredAt: j.expiryCutoff(cutoffTimestamp)}
+	pacer := run.NewPacer(func(worked time.Duration) time.Duration {
+		return s.Throttle.PauseDurationAfterWork(pace.Routine, worked)
+	})
 	place := s.Place()
 	unpacedBytes := 0
 	// Each partition gets its own scan, because a scan keeps obsolete tables on disk.
@@ -70,7 +72,7 @@ func (j *memberJob) removeDeadSiblings(cutoff uint64) error {
 }
 
 // removeDeadSiblingsOfKey rewrites key until the siblings in its local record hold no deleted or expired data.
-func (j *memberJob) removeDeadSiblingsOfKey(key string, finder deadSiblingFinder) error {
+func (j *localErasureJob) removeDeadSiblingsOfKey(key string, finder deadSiblingFinder) error {
 	e := j.eraser
 	var writeErr error
 	for attempt := 0; ; attempt++ {
@@ -111,7 +113,7 @@ func (j *memberJob) removeDeadSiblingsOfKey(key string, finder deadSiblingFinder
 // sentinel error but omits its message, which would reveal the key.
 func cleanupFailedError(partition int, writeErr error) error {
 	causes := []error{writeErr}
-	if failure, ok := writeErr.(*coord.Failure); ok {
+	if failure, ok := writeErr.(*coord.QuorumFailure); ok {
 		for _, r := range failure.Replicas {
 			causes = append(causes, r.Err)
 		}
@@ -144,7 +146,7 @@ func (f deadSiblingFinder) buildCleanupWrite(r replica.Record) *coord.Write {
 	}
 	alive := siblings.LiveValues(set, f.expiredAt)
 	merged, _ := siblings.MergeCRDTs(alive) // merged is the zero state for values that are not CRDTs.
-	if !slices.ContainsFunc(set.Siblings, func(s vclock.Sibling) bool { return f.holdsDeadData(s, alive, merged) }) {
+	if !slices.ContainsFunc(set.Siblings, func(s vclock.Sibling) bool { return f.holdsDeletedOrExpiredData(s, alive, merged) }) {
 		return nil
 	}
 	switch {
@@ -160,11 +162,11 @@ func (f deadSiblingFinder) buildCleanupWrite(r replica.Record) *coord.Write {
 	return &coord.Write{Op: coord.OpDelete, Causal: true, Options: coord.Options{Replaces: true}}
 }
 
-// holdsDeadData reports whether the sibling s holds data that reads no longer return: either its whole value, or
+// holdsDeletedOrExpiredData reports whether the sibling s holds data that reads no longer return: either its whole value, or
 // CRDT elements that another sibling has removed. alive lists the key's live siblings, and merged is their merged
 // CRDT state.
-func (f deadSiblingFinder) holdsDeadData(s vclock.Sibling, alive []vclock.Sibling, merged crdt.State) bool {
-	s = paxos.VisibleSibling(s)
+func (f deadSiblingFinder) holdsDeletedOrExpiredData(s vclock.Sibling, alive []vclock.Sibling, merged crdt.State) bool {
+	s = paxos.ToClientSibling(s)
 	if s.Tombstone || len(s.Value) == 0 || s.Dot.Stamp > f.maxWriteTimestamp {
 		return false
 	}
@@ -191,7 +193,7 @@ func (f deadSiblingFinder) holdsDeadData(s vclock.Sibling, alive []vclock.Siblin
 func hasExpiredValue(r replica.Record, maxWriteTimestamp uint64, at time.Time) bool {
 	set, _ := r.Set() // The engine has validated the record.
 	return slices.ContainsFunc(set.Siblings, func(s vclock.Sibling) bool {
-		s = paxos.VisibleSibling(s)
+		s = paxos.ToClientSibling(s)
 		return !s.Tombstone && len(s.Value) > 0 && s.Dot.Stamp <= maxWriteTimestamp && siblings.Expired(s, at)
 	})
 }

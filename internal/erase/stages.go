@@ -14,13 +14,13 @@ import (
 // stages lists the stages in order. Their indexes are part of the wire format.
 var stages = [...]struct {
 	name string
-	run  func(j *memberJob, cutoff uint64) error
+	run  func(j *localErasureJob, cutoff uint64) error
 }{
-	{"contacting members", (*memberJob).reportStartTimestamp},
-	{"synchronizing replicas", (*memberJob).awaitPurgeable},
-	{"cleaning siblings", (*memberJob).removeDeadSiblings},
-	{"delivering hints", (*memberJob).awaitHintDelivery},
-	{"rewriting files", (*memberJob).rewriteFiles},
+	{"contacting members", (*localErasureJob).reportStartTimestamp},
+	{"synchronizing replicas", (*localErasureJob).awaitTombstonesPurgeable},
+	{"cleaning siblings", (*localErasureJob).removeDeadSiblings},
+	{"delivering hints", (*localErasureJob).awaitHintDelivery},
+	{"rewriting files", (*localErasureJob).rewriteFiles},
 }
 
 // recheckInterval is how often a stage checks the condition that it waits for.
@@ -30,12 +30,12 @@ const recheckInterval = 500 * time.Millisecond
 // healthy cluster, that wait takes most of the time.
 const requestWaitShare = 0.8
 
-func (j *memberJob) sleepBeforeRecheck() error {
-	return run.Pause(j.ctx, recheckInterval+j.eraser.store.Self.Jitter())
+func (j *localErasureJob) sleepBeforeRecheck() error {
+	return run.Pause(j.ctx, recheckInterval+j.eraser.store.Self.TimerJitter())
 }
 
 // issueTimestamp returns a timestamp above lowerBound and above all writes that this node has seen.
-func (j *memberJob) issueTimestamp(lowerBound uint64) (uint64, error) {
+func (j *localErasureJob) issueTimestamp(lowerBound uint64) (uint64, error) {
 	e := j.eraser
 	for !e.cluster.Ready() {
 		j.setProgress(0, "the node to become ready")
@@ -46,22 +46,22 @@ func (j *memberJob) issueTimestamp(lowerBound uint64) (uint64, error) {
 	if err := e.cluster.CheckCanIssueTimestamps(); err != nil {
 		return 0, err
 	}
-	return e.store.Clock.Next(j.ctx, lowerBound, run.Now().Add(e.life.MaxRequest))
+	return e.store.Clock.IssueTimestamp(j.ctx, lowerBound, run.Now().Add(e.life.MaxRequest))
 }
 
-func (j *memberJob) reportStartTimestamp(uint64) error {
+func (j *localErasureJob) reportStartTimestamp(uint64) error {
 	e := j.eraser
 	stamp, err := j.issueTimestamp(0)
-	setAside := e.store.SetAsideDir()
+	setAside := e.store.PreRejoinDataDir()
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	j.report = stageReport{Stamp: stamp, ArchiveKeep: e.archiveKeep, SetAside: setAside}
 	return err
 }
 
-// awaitPurgeable waits until tombstone GC allows this node to purge all deletes up to cutoffTimestamp. It also
+// awaitTombstonesPurgeable waits until tombstone GC allows this node to purge all deletes up to cutoffTimestamp. It also
 // waits until the node has dropped the partitions that it no longer owns.
-func (j *memberJob) awaitPurgeable(cutoffTimestamp uint64) error {
+func (j *localErasureJob) awaitTombstonesPurgeable(cutoffTimestamp uint64) error {
 	e := j.eraser
 	s := e.store
 	// Expiry times are in whole milliseconds. To purge a value that expired at the cutoff, tombstone GC must reach
@@ -72,8 +72,8 @@ func (j *memberJob) awaitPurgeable(cutoffTimestamp uint64) error {
 		return err
 	}
 	for {
-		generation := s.Generation(0)
-		awaitHorizon, awaitArchive := s.Horizons.CountUnpurgeable(horizon)
+		generation := s.EpochAndLossCount(0)
+		awaitHorizon, awaitArchive := s.Horizons.CountPartitionsAwaitingGC(horizon)
 		purgeable := 1 - float64(awaitHorizon+awaitArchive)/float64(max(s.Place().Owned.Len(), 1))
 		requestLifetime := e.life.MaxRequest + e.life.MaxClockOffset
 		endedUpTo := s.Clock.StampFromNow(-requestLifetime)
@@ -108,7 +108,7 @@ func (j *memberJob) awaitPurgeable(cutoffTimestamp uint64) error {
 
 // awaitHintDelivery waits until this node has delivered the hints for all writes made so far. Even a write made
 // after Compact began can contain a deleted value, if the replica that built it had missed the delete.
-func (j *memberJob) awaitHintDelivery(uint64) error {
+func (j *localErasureJob) awaitHintDelivery(uint64) error {
 	upTo, err := j.issueTimestamp(0)
 	if err != nil {
 		return err
@@ -135,12 +135,12 @@ func (j *memberJob) awaitHintDelivery(uint64) error {
 	}
 }
 
-func (j *memberJob) rewriteFiles(cutoff uint64) error {
-	expiredAt := j.expiryCutoff(cutoff)
-	return j.eraser.store.Erase(j.ctx, lsm.EraseOptions{
+func (j *localErasureJob) rewriteFiles(cutoffTimestamp uint64) error {
+	expiredAt := j.expiryCutoff(cutoffTimestamp)
+	return j.eraser.store.EraseDeletedValues(j.ctx, lsm.EraseOptions{
 		MustPurge: func(r *lsm.Record) bool {
 			mayExpire := r.Kind == lsm.Causal || r.Deadline > 0
-			return mayExpire && hasExpiredValue(store.ToReplicaRecord(*r), cutoff, expiredAt)
+			return mayExpire && hasExpiredValue(store.ToReplicaRecord(*r), cutoffTimestamp, expiredAt)
 		},
 		Progress: func(done float64, awaitedFile string) {
 			if awaitedFile == "" {
@@ -155,7 +155,7 @@ func (j *memberJob) rewriteFiles(cutoff uint64) error {
 // expiryCutoff returns the time by which a value must have expired to be erased. That is the time of the cutoff
 // timestamp, but no later than the slowest clock may show now. The cap protects unexpired values after the wall
 // clock was set back.
-func (j *memberJob) expiryCutoff(cutoff uint64) time.Time {
+func (j *localErasureJob) expiryCutoff(cutoffTimestamp uint64) time.Time {
 	e := j.eraser
-	return run.Earlier(vclock.StampTime(cutoff), e.cluster.AgreedTime().Add(-e.life.MaxClockOffset))
+	return run.Earlier(vclock.StampTime(cutoffTimestamp), e.cluster.AgreedNowForExpiry().Add(-e.life.MaxClockOffset))
 }

@@ -27,7 +27,7 @@ type MemberStatus struct {
 	// HasDifferentGrants is set if the member replied and its access control grants differ from this node's.
 	HasDifferentGrants bool
 	// Links holds the connections to other members that this member reported.
-	Links []Link
+	Links []PeerConnection
 	// DataBytes is the size of the member's tables and memtables, or -1 if it did not report one.
 	DataBytes int64
 
@@ -63,8 +63,8 @@ const (
 )
 
 // countsForQuorum reports whether the member counts towards the quorums of partition p.
-func (c *MemberStatus) countsForQuorum(p int) bool {
-	return c.reply != nil && !c.reply.Refuses && !ring.Set(c.reply.Incomplete).Has(p)
+func (c *MemberStatus) countsForQuorum(partition int) bool {
+	return c.reply != nil && !c.reply.Refuses && !ring.Set(c.reply.Incomplete).Has(partition)
 }
 
 // WALStallThreshold returns the WAL latency above which a node counts as down rather than slow, because writes are about
@@ -99,7 +99,7 @@ func (in *Inspector) encodeStatusReply(v *cluster.View, key []byte) []byte {
 		}
 	}
 	if string(key) == grantsChecksumRequest {
-		return appendGrantsChecksum(p.Append(nil), in.grants())
+		return appendAccessGrantsChecksum(p.Append(nil), in.grants())
 	}
 	return p.Append(nil)
 }
@@ -115,9 +115,9 @@ func (in *Inspector) PollMemberStatuses(ctx context.Context, v *cluster.View) (a
 	links := in.cluster.AskAll(v, opLinks, []byte{'*'}, nil, deadline)
 	for i, a := range in.cluster.AskAll(v, replica.OpCondition, []byte(grantsChecksumRequest), own, deadline)(ctx) {
 		all[i].busy = a.Epoch > 0 && a.Err == errs.Overloaded
-		all[i].Replacement = v.Nodes[i].Replacement(a)
+		all[i].Replacement = v.Nodes[i].IsAnswerFromReplacement(a)
 		// A member that runs an older version counts as up, although it cannot report missing data.
-		if p, err := cluster.Decode(a, decodeStatusReply); err == nil || err == errs.Older {
+		if p, err := cluster.DecodeAnswer(a, decodeStatusReply); err == nil || err == errs.Older {
 			all[i].reply = &p.ConditionReply
 			all[i].HasDifferentGrants = p.grants != in.grants()
 			for _, k := range p.Kept {
@@ -145,7 +145,7 @@ func (in *Inspector) PollMemberStatuses(ctx context.Context, v *cluster.View) (a
 				c.Lacking++
 			}
 		}
-		risk := assessPartition(v, p, all)
+		risk := assessPartitionQuorumRisk(v, p, all)
 		if risk == quorumLost {
 			noQuorum++
 		}
@@ -190,15 +190,15 @@ func (in *Inspector) InferMemberStatuses(v *cluster.View) (all []MemberStatus, n
 	if allHealthy {
 		return all, 0
 	}
-	return all, v.Ring.Select(func(p int) bool { return assessPartition(v, p, all) == quorumLost }).Len()
+	return all, v.Ring.Select(func(p int) bool { return assessPartitionQuorumRisk(v, p, all) == quorumLost }).Len()
 }
 
-// assessPartition returns how close partition p is to losing its quorum. During a move, it returns the higher of
+// assessPartitionQuorumRisk returns how close partition p is to losing its quorum. During a move, it returns the higher of
 // the risks for the old and the new owners.
-func assessPartition(v *cluster.View, p int, all []MemberStatus) quorumRisk {
-	risk := assessQuorumRisk(v, v.Ring.Owners(p), p, all)
-	if v.Moving(p) {
-		risk = max(risk, assessQuorumRisk(v, v.Move.To.Owners(p), p, all))
+func assessPartitionQuorumRisk(v *cluster.View, partition int, all []MemberStatus) quorumRisk {
+	risk := assessQuorumRisk(v, v.Ring.Owners(partition), partition, all)
+	if v.Moving(partition) {
+		risk = max(risk, assessQuorumRisk(v, v.Move.To.Owners(partition), partition, all))
 	}
 	return risk
 }
@@ -219,13 +219,13 @@ func markVotersUnsafeToStop(v *cluster.View, all []MemberStatus) {
 
 // assessQuorumRisk returns how close partition p is to losing its quorum, and clears SafeToStop for the owners that
 // p depends on. During a move, ownerSet holds either the old or the new owners.
-func assessQuorumRisk(v *cluster.View, ownerSet []int32, p int, all []MemberStatus) (risk quorumRisk) {
-	for n, owners := range v.Quorums(ownerSet) {
+func assessQuorumRisk(v *cluster.View, ownerSet []int32, partition int, all []MemberStatus) (risk quorumRisk) {
+	for n, owners := range v.QuorumGroups(ownerSet) {
 		serving := 0
 		busy := 0
 		majority := replica.Majority(len(owners))
 		for _, i := range owners {
-			if all[i].countsForQuorum(p) {
+			if all[i].countsForQuorum(partition) {
 				serving++
 			} else if all[i].busy {
 				// An overloaded owner is not down, but cannot be relied on either.
@@ -243,13 +243,13 @@ func assessQuorumRisk(v *cluster.View, ownerSet []int32, p int, all []MemberStat
 		}
 		for j, i := range owners {
 			left := serving
-			if all[i].countsForQuorum(p) {
+			if all[i].countsForQuorum(partition) {
 				left--
 			}
 			if len(owners) == 2 && left > 0 {
 				// If the other of the two owners has missed writes, this owner has the only copy of them and must
 				// not be stopped.
-				if other := &all[owners[1-j]]; other.pendingHints > 0 || ring.Set(other.reply.Needed).Has(p) {
+				if other := &all[owners[1-j]]; other.pendingHints > 0 || ring.Set(other.reply.Needed).Has(partition) {
 					left = 0
 				}
 			}
@@ -277,7 +277,7 @@ type statusReply struct {
 	grants uint64 // checksum of the access control grants, or 0 if the member has none
 }
 
-func appendGrantsChecksum(reply []byte, sum uint64) []byte {
+func appendAccessGrantsChecksum(reply []byte, sum uint64) []byte {
 	return binary.LittleEndian.AppendUint64(reply, sum)
 }
 
@@ -323,7 +323,7 @@ func (in *Inspector) DoHalfOfPeersRefuseWrites(v *cluster.View, answers []cluste
 	others := 0
 	refusing := 0
 	for i, a := range answers {
-		reply, err := cluster.Decode(a, replica.DecodeConditionReply)
+		reply, err := cluster.DecodeAnswer(a, replica.DecodeConditionReply)
 		if err != nil || v.Nodes[i].Local() || v.Members[i].Weight == 0 {
 			continue
 		}
@@ -357,7 +357,7 @@ func (in *Inspector) FindPeerWithUndeliveredWrites(v *cluster.View, answers []cl
 			continue
 		}
 		// A member that fails to reply is assumed to hold no writes for this node.
-		reply, err := cluster.Decode(a, replica.DecodeConditionReply)
+		reply, err := cluster.DecodeAnswer(a, replica.DecodeConditionReply)
 		if err == nil && v.Members[i].Weight > 0 {
 			others = append(others, v.Nodes[i].UID)
 		}

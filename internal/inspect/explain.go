@@ -20,13 +20,13 @@ type KeyReport struct {
 // v.Nodes.
 func (in *Inspector) ExplainKey(v *cluster.View, key []byte, deadline time.Time) func(context.Context) []KeyReport {
 	own := make(chan cluster.Answer, 1)
-	if !in.store.StartRead(func() { own <- cluster.Answer{Body: in.encodeKeyReport(v, key)} }) {
+	if !in.store.TryReadAsync(func() { own <- cluster.Answer{Body: in.encodeKeyReport(v, key)} }) {
 		own <- cluster.Answer{Err: errs.Overloaded}
 	}
 	answers := in.cluster.AskAll(v, replica.OpExplain, key, own, deadline)
 	return func(ctx context.Context) (all []KeyReport) {
 		for _, a := range answers(ctx) {
-			p, err := cluster.Decode(a, replica.DecodeExplainReply)
+			p, err := cluster.DecodeAnswer(a, replica.DecodeExplainReply)
 			all = append(all, KeyReport{p, err})
 		}
 		return all

@@ -13,7 +13,7 @@ func TestAnswersWithAndWithoutGrants(t *testing.T) {
 		got, err := decodeStatusReply(p.Append(nil))
 		require.NoError(t, err)
 		require.Equal(t, statusReply{p, 0}, got, "as a released version answers")
-		b := appendGrantsChecksum(p.Append(nil), 1<<63|7)
+		b := appendAccessGrantsChecksum(p.Append(nil), 1<<63|7)
 		got, err = decodeStatusReply(b)
 		require.NoError(t, err)
 		require.Equal(t, statusReply{p, 1<<63 | 7}, got)

@@ -22,7 +22,7 @@ type Inspector struct {
 	cluster *cluster.Cluster
 	hints   *hints.Hints
 	repair  *repair.Repair
-	gauges  Gauges
+	gauges  MetricSources
 	grants  func() uint64 // returns the checksum of the access grants
 	started time.Time
 
@@ -33,14 +33,14 @@ type Inspector struct {
 
 // New returns an Inspector and registers its request handlers with cl.
 func New(
-	life *run.Lifecycle, st *store.Store, cl *cluster.Cluster, hi *hints.Hints, re *repair.Repair, g Gauges, grants func() uint64,
+	life *run.Lifecycle, st *store.Store, cl *cluster.Cluster, hi *hints.Hints, re *repair.Repair, g MetricSources, grants func() uint64,
 ) *Inspector {
 	in := &Inspector{life: life, store: st, cluster: cl, hints: hi, repair: re, gauges: g, grants: grants, started: run.Now()}
 	in.usageReaders = run.NewSemaphore(maxUsageReaders)
 	cl.HandleQueued(opReports, in.serveReport)
 	cl.HandleBroadcast(replica.OpCondition, in.encodeStatusReply)
 	cl.HandleBroadcast(replica.OpExplain, in.encodeKeyReport)
-	cl.HandleBroadcast(replica.OpLoad, in.encodeUsage)
+	cl.HandleBroadcast(replica.OpLoad, in.encodeLoadCounters)
 	cl.HandleBroadcast(replica.OpService, in.encodeServiceAddr)
 	cl.HandleBroadcast(opLinks, in.encodeLinks)
 	return in

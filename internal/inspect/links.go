@@ -26,19 +26,19 @@ const (
 	maxMembersForFullLinkReport = 16
 )
 
-// A Link describes one member's connection to another. To is the other member's index.
-type Link struct {
+// A PeerConnection describes one member's connection to another. To is the other member's index.
+type PeerConnection struct {
 	To             int
 	Up             bool
 	RoundTrip      time.Duration
 	Sent, Received uint64
 }
 
-func localConnectionStates(v *cluster.View) (links []Link) {
+func localConnectionStates(v *cluster.View) (links []PeerConnection) {
 	for i := range v.Nodes {
 		if n := &v.Nodes[i]; !n.Local() {
 			traffic := n.Traffic()
-			links = append(links, Link{i, n.Up(), n.RoundTrip(), traffic.Sent, traffic.Received})
+			links = append(links, PeerConnection{i, n.Up(), n.RoundTrip(), traffic.Sent, traffic.Received})
 		}
 	}
 	return links
@@ -75,12 +75,12 @@ func decodeDataBytes(a cluster.Answer) int64 {
 
 // decodeLinks decodes a member's report about its connections. It omits connections to nodes that are not members
 // in v.
-func decodeLinks(v *cluster.View, a cluster.Answer) (links []Link) {
+func decodeLinks(v *cluster.View, a cluster.Answer) (links []PeerConnection) {
 	_, b, err := replica.CutReply(a.Body)
 	for ; a.Err == nil && err == nil && len(b) >= linkBytes; b = b[linkBytes:] {
 		word := func(i int) uint64 { return binary.LittleEndian.Uint64(b[8*i:]) }
 		if to := slices.IndexFunc(v.Nodes, func(n cluster.Node) bool { return n.UID == word(0) }); to >= 0 {
-			links = append(links, Link{to, word(1) == 1, time.Duration(word(2)), word(3), word(4)})
+			links = append(links, PeerConnection{to, word(1) == 1, time.Duration(word(2)), word(3), word(4)})
 		}
 	}
 	return links
@@ -97,7 +97,7 @@ func markUnsafeToStopDueToBrokenLinks(v *cluster.View, all []MemberStatus) {
 			}
 		}
 		for p := 0; cut != nil && p < v.Ring.Partitions(); p++ {
-			for _, owners := range v.Quorums(v.Ring.Owners(p)) {
+			for _, owners := range v.QuorumGroups(v.Ring.Owners(p)) {
 				isUnavailable := func(i int32) bool { return !all[i].countsForQuorum(p) || slices.Contains(cut, i) }
 				reached := slices.DeleteFunc(slices.Clone(owners), isUnavailable)
 				if len(owners) <= 2 || len(reached) != replica.Majority(len(owners)) {

@@ -24,8 +24,8 @@ const millicoresPerCore = 1000
 
 var errRestarted = fmt.Errorf("%w: it has started or joined just now", errs.NotReady)
 
-// Gauges supplies the measurements that an Inspector cannot take itself.
-type Gauges struct {
+// MetricSources supplies the measurements that an Inspector cannot take itself.
+type MetricSources struct {
 	Calls     func() uint64
 	FreeBytes func() (int64, error)
 	HotKeys   *activity.HotKeys
@@ -34,8 +34,8 @@ type Gauges struct {
 	NoCPU bool
 }
 
-// A Load describes how busy a member is. The fields are documented in kvstore.Load.
-type Load struct {
+// A MemberLoad describes how busy a member is. The fields are documented in kvstore.Load.
+type MemberLoad struct {
 	ID                   string
 	Calls, Bytes, CPU    float64
 	QueueDelay           time.Duration
@@ -44,8 +44,8 @@ type Load struct {
 	RoundTrip            time.Duration
 }
 
-// encodeUsage answers a request for this node's load with its counters of calls, bytes, CPU time and disk space.
-func (in *Inspector) encodeUsage(*cluster.View, []byte) []byte {
+// encodeLoadCounters answers a request for this node's load with its counters of calls, bytes, CPU time and disk space.
+func (in *Inspector) encodeLoadCounters(*cluster.View, []byte) []byte {
 	engine := in.store.Engine().Metrics()
 	network := in.cluster.Metrics()
 	p := replica.LoadReply{Reply: in.store.ReplyHeader(replica.OK), Usage: replica.Usage{
@@ -67,18 +67,18 @@ func (in *Inspector) encodeUsage(*cluster.View, []byte) []byte {
 
 // MeasureLoads computes each member's load by sampling its counters twice, with a pause in between. Members therefore keep
 // no extra state, and concurrent callers do not interfere.
-func (in *Inspector) MeasureLoads(ctx context.Context, pause time.Duration) ([]Load, error) {
+func (in *Inspector) MeasureLoads(ctx context.Context, sampleInterval time.Duration) ([]MemberLoad, error) {
 	first := in.cluster.View()
 	if first == nil || first.Self < 0 {
 		return nil, in.cluster.NotReadyError()
 	}
-	before := in.pollUsageCounters(ctx, first)
-	if err := run.Pause(ctx, pause); err != nil {
+	before := in.pollLoadCounters(ctx, first)
+	if err := run.Pause(ctx, sampleInterval); err != nil {
 		return nil, err
 	}
 	v := in.cluster.View()
-	loads := make([]Load, len(v.Nodes))
-	for i, after := range in.pollUsageCounters(ctx, v) {
+	loads := make([]MemberLoad, len(v.Nodes))
+	for i, after := range in.pollLoadCounters(ctx, v) {
 		loads[i].Err = errRestarted
 		if j := first.Ring.Index(v.Nodes[i].ID); j >= 0 {
 			loads[i] = loadBetweenSamples(before[j], after)
@@ -91,25 +91,25 @@ func (in *Inspector) MeasureLoads(ctx context.Context, pause time.Duration) ([]L
 	return loads, nil
 }
 
-func (in *Inspector) pollUsageCounters(ctx context.Context, v *cluster.View) []cluster.Answer {
+func (in *Inspector) pollLoadCounters(ctx context.Context, v *cluster.View) []cluster.Answer {
 	own := make(chan cluster.Answer, 1)
-	if !in.life.Workers.Run(func() { own <- cluster.Answer{Body: in.encodeUsage(v, nil)} }) { // use a worker, because the disk may hang
+	if !in.life.Workers.TryGo(func() { own <- cluster.Answer{Body: in.encodeLoadCounters(v, nil)} }) { // use a worker, because the disk may hang
 		own <- cluster.Answer{Err: errs.Overloaded}
 	}
 	return in.cluster.AskAll(v, replica.OpLoad, []byte{'*'}, own, run.Now().Add(loadTimeout))(ctx)
 }
 
-func loadBetweenSamples(before, after cluster.Answer) Load {
-	a, errBefore := cluster.Decode(before, replica.DecodeLoadReply)
-	b, errAfter := cluster.Decode(after, replica.DecodeLoadReply)
+func loadBetweenSamples(before, after cluster.Answer) MemberLoad {
+	a, errBefore := cluster.DecodeAnswer(before, replica.DecodeLoadReply)
+	b, errAfter := cluster.DecodeAnswer(after, replica.DecodeLoadReply)
 	if err := cmp.Or(errAfter, errBefore); err != nil {
-		return Load{Err: err}
+		return MemberLoad{Err: err}
 	}
 	seconds := (b.Uptime - a.Uptime).Seconds()
 	if a.Start != b.Start || seconds <= 0 {
-		return Load{Err: errRestarted}
+		return MemberLoad{Err: errRestarted}
 	}
-	l := Load{Calls: float64(b.Calls-a.Calls) / seconds, Bytes: float64(b.Bytes-a.Bytes) / seconds, CPU: -1,
+	l := MemberLoad{Calls: float64(b.Calls-a.Calls) / seconds, Bytes: float64(b.Bytes-a.Bytes) / seconds, CPU: -1,
 		QueueDelay: b.Delay, UsedBytes: b.UsedBytes, FreeBytes: b.FreeBytes, RoundTrip: min(before.Took, after.Took)}
 	if a.Cores > 0 && b.Cores > 0 {
 		l.CPU = min((b.CPU-a.CPU).Seconds()/seconds/float64(b.Cores), 1)

@@ -41,7 +41,7 @@ const (
 type reportRequest struct {
 	To, Epoch, Stamp uint64
 	Kind             string
-	Reader           activity.Readable `json:",omitempty"`
+	Reader           activity.ReadablePrefixes `json:",omitempty"`
 	// The remaining fields apply only to usage reports. Partitions must be in ascending order, and Time is roughly
 	// how long the member may spend reading.
 	Usage      usage.Query   `json:",omitzero"`
@@ -52,7 +52,7 @@ type reportRequest struct {
 type reportReply struct {
 	HotKeys   map[uint64]report.HotKey `json:",omitempty"`
 	SlowCalls []report.SlowCall        `json:",omitempty"`
-	Usage     usage.Part               `json:",omitzero"`
+	Usage     usage.QueryResult        `json:",omitzero"`
 }
 
 func decodeReportRequest(b []byte) (q reportRequest, err error) {
@@ -69,7 +69,7 @@ func decodeReportRequest(b []byte) (q reportRequest, err error) {
 		}
 		previous = p
 	}
-	return q, q.Usage.Check()
+	return q, q.Usage.Validate()
 }
 
 func decodeReportReply(b []byte) (p reportReply, err error) {
@@ -115,36 +115,36 @@ func (in *Inspector) answerReport(q *reportRequest, deadline time.Time) cluster.
 	return cluster.Answer{Body: append(head.AppendHead(nil), body...), Err: err}
 }
 
-// A survey collects a cluster-wide report, such as the hot keys, from the members. It records which members failed
+// A reportCollector collects a cluster-wide report, such as the hot keys, from the members. It records which members failed
 // to answer.
-type survey struct {
+type reportCollector struct {
 	in     *Inspector
 	ctx    context.Context
 	view   *cluster.View
-	reader activity.Readable
+	reader activity.ReadablePrefixes
 	failed []error // in the order of view.Nodes
 }
 
-func (in *Inspector) newSurvey(ctx context.Context, reader activity.Readable) (*survey, error) {
+func (in *Inspector) newReportCollector(ctx context.Context, reader activity.ReadablePrefixes) (*reportCollector, error) {
 	v := in.cluster.View()
 	if v == nil || v.Self < 0 {
 		return nil, in.cluster.NotReadyError()
 	}
-	return &survey{in, ctx, v, reader, make([]error, len(v.Nodes))}, run.ContextErr(ctx)
+	return &reportCollector{in, ctx, v, reader, make([]error, len(v.Nodes))}, run.ContextErr(ctx)
 }
 
-// limitTimeout shortens a timeout to half of the caller's remaining time, so that a hung member does not fail the
+// fitTimeoutToDeadline shortens a timeout to half of the caller's remaining time, so that a hung member does not fail the
 // whole report.
-func (s *survey) limitTimeout(timeout time.Duration) time.Duration {
+func (s *reportCollector) fitTimeoutToDeadline(timeout time.Duration) time.Duration {
 	deadline, _ := s.in.life.Deadline(s.ctx)
 	return min(timeout+s.in.cluster.ExtraNetworkDelay(s.view), deadline.Sub(run.Now())/2)
 }
 
-// ask sends q to member i. The returned function waits for the reply. If there is none, it sets s.failed[i] and
+// askMember sends q to member i. The returned function waits for the reply. If there is none, it sets s.failed[i] and
 // returns the zero reply.
-func (s *survey) ask(i int, q reportRequest, timeout time.Duration) func() reportReply {
-	n := &s.view.Nodes[i]
-	deadline := run.Now().Add(s.limitTimeout(timeout))
+func (s *reportCollector) askMember(memberIndex int, q reportRequest, timeout time.Duration) func() reportReply {
+	n := &s.view.Nodes[memberIndex]
+	deadline := run.Now().Add(s.fitTimeoutToDeadline(timeout))
 	q.To = n.UID
 	q.Epoch = s.view.Number
 	q.Stamp = s.in.store.Clock.Now()
@@ -155,7 +155,7 @@ func (s *survey) ask(i int, q reportRequest, timeout time.Duration) func() repor
 	case !n.Up():
 		unsent = errs.Down
 	case n.Local():
-		started := s.in.life.Workers.Run(func() { answer <- s.in.answerReport(&q, deadline) })
+		started := s.in.life.Workers.TryGo(func() { answer <- s.in.answerReport(&q, deadline) })
 		if !started {
 			unsent = errs.Overloaded
 		}
@@ -172,25 +172,25 @@ func (s *survey) ask(i int, q reportRequest, timeout time.Duration) func() repor
 		if a.Err == errs.Invalid && a.Body == nil {
 			a.Err = errs.Older
 		}
-		p, err := cluster.Decode(a, decodeReportReply)
+		p, err := cluster.DecodeAnswer(a, decodeReportReply)
 		if err != nil {
-			s.failed[i] = err
+			s.failed[memberIndex] = err
 			return reportReply{}
 		}
 		return p
 	}
 }
 
-// askAll requests a report of the given kind from every member. Each returned function waits for one member's
+// askAllMembers requests a report of the given kind from every member. Each returned function waits for one member's
 // reply.
-func (s *survey) askAll(kind string, timeout time.Duration) (replies []func() reportReply) {
+func (s *reportCollector) askAllMembers(kind string, timeout time.Duration) (replies []func() reportReply) {
 	for i := range s.view.Nodes {
-		replies = append(replies, s.ask(i, reportRequest{Kind: kind}, timeout))
+		replies = append(replies, s.askMember(i, reportRequest{Kind: kind}, timeout))
 	}
 	return replies
 }
 
-func (s *survey) scope() report.Scope {
+func (s *reportCollector) reportCoverage() report.Scope {
 	scope := report.Scope{Restricted: !s.reader.AllowsAll()}
 	for i, err := range s.failed {
 		if err != nil {
@@ -202,13 +202,13 @@ func (s *survey) scope() report.Scope {
 
 // HotKeys returns the cluster's busiest keys and key groups. It sums the members' rates, because each call is
 // counted only by the node that coordinates it.
-func (in *Inspector) HotKeys(ctx context.Context, reader activity.Readable) (list report.List[report.HotKey], err error) {
-	s, err := in.newSurvey(ctx, reader)
+func (in *Inspector) HotKeys(ctx context.Context, reader activity.ReadablePrefixes) (list report.List[report.HotKey], err error) {
+	s, err := in.newReportCollector(ctx, reader)
 	if err != nil {
 		return list, err
 	}
 	sums := map[uint64]report.HotKey{}
-	for _, await := range s.askAll(kindHotKeys, reportTimeout) {
+	for _, await := range s.askAllMembers(kindHotKeys, reportTimeout) {
 		for hash, row := range await().HotKeys {
 			row.ReadsPerSecond += sums[hash].ReadsPerSecond
 			row.WritesPerSecond += sums[hash].WritesPerSecond
@@ -219,19 +219,19 @@ func (in *Inspector) HotKeys(ctx context.Context, reader activity.Readable) (lis
 		return cmp.Or(cmp.Compare(b.ReadsPerSecond+b.WritesPerSecond, a.ReadsPerSecond+a.WritesPerSecond), a.Compare(b.Name))
 	})
 	list.Rows = rows[:min(len(rows), maxHotKeys)]
-	list.Scope = s.scope()
+	list.Scope = s.reportCoverage()
 	return list, run.ContextErr(ctx)
 }
 
 // SlowCalls returns the cluster's latest slow and failed calls, slowest first.
-func (in *Inspector) SlowCalls(ctx context.Context, reader activity.Readable) (list report.List[report.SlowCall], err error) {
-	s, err := in.newSurvey(ctx, reader)
+func (in *Inspector) SlowCalls(ctx context.Context, reader activity.ReadablePrefixes) (list report.List[report.SlowCall], err error) {
+	s, err := in.newReportCollector(ctx, reader)
 	if err != nil {
 		return list, err
 	}
-	for _, await := range s.askAll(kindSlowCalls, reportTimeout) {
+	for _, await := range s.askAllMembers(kindSlowCalls, reportTimeout) {
 		list.Rows = activity.LatestCalls(append(list.Rows, await().SlowCalls...), maxSlowCalls)
 	}
-	list.Scope = s.scope()
+	list.Scope = s.reportCoverage()
 	return list, run.ContextErr(ctx)
 }

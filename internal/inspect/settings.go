@@ -29,7 +29,7 @@ type settingsReport struct {
 
 // AnnounceSettings makes this node's settings available to the other members.
 func (in *Inspector) AnnounceSettings(s Settings) {
-	text, _ := json.Marshal(settingsReport{in.cluster.Time(), s}) // cannot fail for this type
+	text, _ := json.Marshal(settingsReport{in.cluster.NowForExpiry(), s}) // cannot fail for this type
 	in.AnnounceService(settingsService, string(text))
 }
 
@@ -45,7 +45,7 @@ func (in *Inspector) MismatchedSettings(ctx context.Context, v *cluster.View) ma
 	profiles := map[string]settingsReport{}
 	for id, text := range reply {
 		var p settingsReport
-		if err := json.Unmarshal([]byte(text), &p); err != nil || in.cluster.Time().Sub(p.Started) < cluster.RollingRestartPause {
+		if err := json.Unmarshal([]byte(text), &p); err != nil || in.cluster.NowForExpiry().Sub(p.Started) < cluster.RollingRestartPause {
 			return nil
 		}
 		profiles[id] = p

@@ -21,32 +21,32 @@ const (
 	maxUsageAttempts = 8
 )
 
-// A usageSurvey counts the cluster's keys and bytes by asking one owner of each partition.
-type usageSurvey struct {
-	*survey
+// A usageCollector counts the cluster's keys and bytes by asking one owner of each partition.
+type usageCollector struct {
+	*reportCollector
 	members []MemberStatus
 	tally   *usage.Tally
-	part    usage.Part
+	part    usage.QueryResult
 }
 
-// Usage counts or estimates the cluster's keys and their sizes, as q specifies. It includes only the keys that
+// MeasureKeyUsage counts or estimates the cluster's keys and their sizes, as q specifies. It includes only the keys that
 // reader may read.
-func (in *Inspector) Usage(ctx context.Context, reader activity.Readable, q usage.Query) (usage.Part, error) {
-	if err := q.Check(); err != nil {
-		return usage.Part{}, err
+func (in *Inspector) MeasureKeyUsage(ctx context.Context, reader activity.ReadablePrefixes, q usage.Query) (usage.QueryResult, error) {
+	if err := q.Validate(); err != nil {
+		return usage.QueryResult{}, err
 	}
 	for attempt := 1; ; attempt++ {
-		base, err := in.newSurvey(ctx, reader)
+		base, err := in.newReportCollector(ctx, reader)
 		if err != nil {
-			return usage.Part{}, err
+			return usage.QueryResult{}, err
 		}
-		s := usageSurvey{survey: base, tally: usage.NewTally(q)}
+		s := usageCollector{reportCollector: base, tally: usage.NewTally(q)}
 		s.run(q)
 		if !slices.Contains(s.failed, errs.Stale) || attempt == maxUsageAttempts {
 			return s.part, run.ContextErr(ctx)
 		}
 		// Partitions have moved during the survey, so repeat it with their new owners.
-		deadline := run.Now().Add(s.limitTimeout(reportTimeout))
+		deadline := run.Now().Add(s.fitTimeoutToDeadline(reportTimeout))
 		if err := in.cluster.AwaitEpoch(ctx, s.view.Number+1, deadline); err != nil {
 			return s.part, run.ContextErr(ctx)
 		}
@@ -54,9 +54,9 @@ func (in *Inspector) Usage(ctx context.Context, reader activity.Readable, q usag
 }
 
 // run collects the members' counts for q, and stores the result in s.part.
-func (s *usageSurvey) run(q usage.Query) {
+func (s *usageCollector) run(q usage.Query) {
 	// Probe all members first, to avoid assigning work to those that hang, run an older version or lack data.
-	probes := s.askAll(kindUsage, statusTimeout)
+	probes := s.askAllMembers(kindUsage, statusTimeout)
 	s.members, _, _ = s.in.PollMemberStatuses(s.ctx, s.view)
 	for _, await := range probes {
 		await()
@@ -64,31 +64,31 @@ func (s *usageSurvey) run(q usage.Query) {
 	if q.Exact {
 		s.countExactly(q)
 	} else {
-		s.estimate(q)
+		s.estimateBySampling(q)
 	}
 	s.part.Counts = s.tally.Counts()
-	s.part.Scope = s.scope()
+	s.part.Scope = s.reportCoverage()
 }
 
 // canMemberCountPartition reports whether member i can count the keys of partition p: no request to the member has
 // failed, and it has lost none of p's data.
-func (s *usageSurvey) canMemberCountPartition(i int32, p int) bool {
-	return s.failed[i] == nil && !s.members[i].IncompletePartitions().Has(p)
+func (s *usageCollector) canMemberCountPartition(memberIndex int32, partition int) bool {
+	return s.failed[memberIndex] == nil && !s.members[memberIndex].IncompletePartitions().Has(partition)
 }
 
 // isUpToDate reports whether member i seems to have all acknowledged writes of partition p.
-func (s *usageSurvey) isUpToDate(i int32, p int) bool {
-	m := &s.members[i]
-	n := &s.view.Nodes[i]
-	return m.countsForQuorum(p) && m.pendingHints == 0 && !ring.Set(m.reply.Needed).Has(p) && !n.Degraded && !n.SlowSyncs
+func (s *usageCollector) isUpToDate(memberIndex int32, partition int) bool {
+	m := &s.members[memberIndex]
+	n := &s.view.Nodes[memberIndex]
+	return m.countsForQuorum(partition) && m.pendingHints == 0 && !ring.Set(m.reply.Needed).Has(partition) && !n.Degraded && !n.SlowSyncs
 }
 
 // chooseOwner returns the member that counts partition p, or -1 if none can. In order of importance, it looks for
 // an owner that is up to date, is in this data centre, and is the preferred member.
-func (s *usageSurvey) chooseOwner(p, preferred int) int {
+func (s *usageCollector) chooseOwner(partition, preferred int) int {
 	best := -1
 	bestRank := 0
-	for _, i := range s.view.Ring.Owners(p) {
+	for _, i := range s.view.Ring.Owners(partition) {
 		rank := 1
 		if int(i) == preferred {
 			rank++
@@ -96,10 +96,10 @@ func (s *usageSurvey) chooseOwner(p, preferred int) int {
 		if s.view.Nodes[i].Near {
 			rank += 2
 		}
-		if s.isUpToDate(i, p) {
+		if s.isUpToDate(i, partition) {
 			rank += 4
 		}
-		if s.canMemberCountPartition(i, p) && rank > bestRank {
+		if s.canMemberCountPartition(i, partition) && rank > bestRank {
 			best = int(i)
 			bestRank = rank
 		}
@@ -107,17 +107,17 @@ func (s *usageSurvey) chooseOwner(p, preferred int) int {
 	return best
 }
 
-func (s *usageSurvey) askForUsage(i int, q usage.Query, partitions []int) func() reportReply {
-	readTime := min(usageTime, s.limitTimeout(usageTimeout)/2)
-	return s.ask(i, reportRequest{Kind: kindUsage, Usage: q, Partitions: partitions, Time: readTime}, usageTimeout)
+func (s *usageCollector) askForUsage(memberIndex int, q usage.Query, partitions []int) func() reportReply {
+	readTime := min(usageTime, s.fitTimeoutToDeadline(usageTimeout)/2)
+	return s.askMember(memberIndex, reportRequest{Kind: kindUsage, Usage: q, Partitions: partitions, Time: readTime}, usageTimeout)
 }
 
-func (s *usageSurvey) noteUncountedPartition() {
+func (s *usageCollector) noteUncountedPartition() {
 	s.part.Uncovered += 1 / float64(s.view.Ring.Partitions())
 }
 
-// estimate has the members sample their partitions concurrently, and reassigns the partitions of those that fail.
-func (s *usageSurvey) estimate(q usage.Query) {
+// estimateBySampling has the members sample their partitions concurrently, and reassigns the partitions of those that fail.
+func (s *usageCollector) estimateBySampling(q usage.Query) {
 	counted := make([]bool, s.view.Ring.Partitions())
 	for retry := true; retry; {
 		assigned := make([][]int, len(s.members))
@@ -155,9 +155,9 @@ func (s *usageSurvey) estimate(q usage.Query) {
 
 // countExactly counts the keys from q.From on in token order, for about usageTime. Only one member reads at a time,
 // which limits the load on the cluster.
-func (s *usageSurvey) countExactly(q usage.Query) {
+func (s *usageCollector) countExactly(q usage.Query) {
 	r := s.view.Ring
-	until := run.Now().Add(min(usageTime, s.limitTimeout(usageTimeout)/2))
+	until := run.Now().Add(min(usageTime, s.fitTimeoutToDeadline(usageTimeout)/2))
 	for s.ctx.Err() == nil {
 		first := r.Partition(q.From)
 		i := s.chooseOwner(first, int(s.view.Self))
@@ -178,7 +178,7 @@ func (s *usageSurvey) countExactly(q usage.Query) {
 			q.From = part.Next
 		}
 		s.part.Next = q.From
-		if q.From == 0 || run.Since(until) > 0 || s.tally.FillsPart() {
+		if q.From == 0 || run.Since(until) > 0 || s.tally.IsPageFull() {
 			return
 		}
 	}

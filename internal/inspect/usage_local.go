@@ -40,7 +40,7 @@ type usageReader struct {
 }
 
 // measureLocalUsage counts or samples this node's copies of the partitions in q.
-func (in *Inspector) measureLocalUsage(q *reportRequest, deadline time.Time) (part usage.Part, err error) {
+func (in *Inspector) measureLocalUsage(q *reportRequest, deadline time.Time) (part usage.QueryResult, err error) {
 	if len(q.Partitions) == 0 {
 		return part, nil
 	}
@@ -52,7 +52,7 @@ func (in *Inspector) measureLocalUsage(q *reportRequest, deadline time.Time) (pa
 	defer in.usageReaders.Unlock()
 	// A request that has had to queue reads less, so that it still answers in time.
 	q.Time = min(q.Time, deadline.Sub(run.Now())/2)
-	r := usageReader{q, in.store.Engine(), in.store.Place().Ring, in.cluster.Time()}
+	r := usageReader{q, in.store.Engine(), in.store.Place().Ring, in.cluster.NowForExpiry()}
 	var moveChecks []func() error
 	for _, p := range q.Partitions {
 		if p >= r.ring.Partitions() {
@@ -90,7 +90,7 @@ func (r *usageReader) tokenRanges(yield func(lo, hi uint64) bool) {
 	}
 }
 
-func (r *usageReader) estimateBySampling(ctx context.Context, deadline time.Time) (part usage.Part, err error) {
+func (r *usageReader) estimateBySampling(ctx context.Context, deadline time.Time) (part usage.QueryResult, err error) {
 	total := usage.NewTally(r.Usage)
 	stratum := usage.NewTally(r.Usage)
 	err = r.engine.Sample(ctx, lsm.Sample{
@@ -112,7 +112,7 @@ func (r *usageReader) estimateBySampling(ctx context.Context, deadline time.Time
 	}
 	if part.Sampled {
 		until := run.Now().Add(r.Time / 3)
-		total.CorrectGroups(func(g usage.Group) report.Size { return r.checkGroupSize(g, until) })
+		total.CorrectGroups(func(g usage.KeyGroupSize) report.Size { return r.checkGroupSize(g, until) })
 	}
 	part.Counts = total.Counts()
 	return part, nil
@@ -120,7 +120,7 @@ func (r *usageReader) estimateBySampling(ctx context.Context, deadline time.Time
 
 // checkGroupSize reads the beginning of a key group to correct its estimated size, because a sample overstates the
 // small groups that it happens to hit. It keeps the estimate if time has run out or the read fails.
-func (r *usageReader) checkGroupSize(g usage.Group, until time.Time) report.Size {
+func (r *usageReader) checkGroupSize(g usage.KeyGroupSize, until time.Time) report.Size {
 	if run.Since(until) > 0 {
 		return g.Size
 	}
@@ -151,7 +151,7 @@ func (r *usageReader) checkGroupSize(g usage.Group, until time.Time) report.Size
 
 // countExactly counts the live keys from the token r.Usage.From on, until time runs out or the reply is full. The
 // request's partitions must be adjacent.
-func (r *usageReader) countExactly(ctx context.Context) (part usage.Part, err error) {
+func (r *usageReader) countExactly(ctx context.Context) (part usage.QueryResult, err error) {
 	tally := usage.NewTally(r.Usage)
 	until := run.Now().Add(r.Time)
 	_, end := r.ring.Range(r.Partitions[len(r.Partitions)-1])
@@ -172,8 +172,8 @@ func (r *usageReader) countExactly(ctx context.Context) (part usage.Part, err er
 			if inGroup {
 				overdue -= r.Time / 4
 			}
-			if overdue > 0 || (tally.FillsPart() && !inGroup) || ctx.Err() != nil {
-				part.Next = roundestTokenAfter(previous, rec.Token)
+			if overdue > 0 || (tally.IsPageFull() && !inGroup) || ctx.Err() != nil {
+				part.Next = tokenWithMostTrailingZeros(previous, rec.Token)
 				break
 			}
 		}
@@ -185,13 +185,13 @@ func (r *usageReader) countExactly(ctx context.Context) (part usage.Part, err er
 	return part, nil
 }
 
-// roundestTokenAfter returns the token in (lo, hi] that has the most trailing zero bits.
-func roundestTokenAfter(lo, hi uint64) uint64 { return hi &^ (1<<(bits.Len64(lo^hi)-1) - 1) }
+// tokenWithMostTrailingZeros returns the token in (lo, hi] that has the most trailing zero bits.
+func tokenWithMostTrailingZeros(lo, hi uint64) uint64 { return hi &^ (1<<(bits.Len64(lo^hi)-1) - 1) }
 
 // addIfLive adds a record to tally if the caller may read it and it is neither deleted nor expired. The record's
 // size includes all its live siblings.
 func (r *usageReader) addIfLive(tally *usage.Tally, stored *lsm.Record, weight int64) {
-	name := activity.NameOf(unsafe.String(unsafe.SliceData(stored.Key), len(stored.Key)))
+	name := activity.ReportNameForKey(unsafe.String(unsafe.SliceData(stored.Key), len(stored.Key)))
 	if !r.Reader.Allows(name) {
 		return
 	}

@@ -33,7 +33,7 @@ const (
 // given.
 //
 // A promise is obsolete once the key's record or the tombstone GC horizon has reached its ballot. Until then, the
-// proposer may overwrite a record that arrived after the promise. DoubtsAboutRecord tells readers of that risk.
+// proposer may overwrite a record that arrived after the promise. AssessReadUncertainty tells readers of that risk.
 //
 // To keep proposers from preempting each other forever, a ballot gets a short lease on its key. Higher ballots wait
 // in order until its record arrives. Leases matter only for progress, never for safety.
@@ -126,7 +126,7 @@ func deliverDecisions(decisions []prepareDecision) {
 	}
 }
 
-func rangeIndex(token uint64) uint64 {
+func tokenRangeIndex(token uint64) uint64 {
 	if worst.Blankets {
 		return 0
 	}
@@ -184,7 +184,9 @@ func (a *Acceptor) addWaiterLocked(token uint64, e *promiseEntry) {
 	a.waiters.Add(1)
 }
 
-func compareBallots(p, q *Prepare) int { return Dot(p.Ballot).Compare(Dot(q.Ballot)) }
+func compareBallots(p, q *Prepare) int {
+	return WriteIDForBallot(p.Ballot).Compare(WriteIDForBallot(q.Ballot))
+}
 
 func (a *Acceptor) addEntryLocked(first *promiseEntry, token uint64, key string) *promiseEntry {
 	s := &a.shards[token>>(64-shardBits)]
@@ -193,7 +195,7 @@ func (a *Acceptor) addEntryLocked(first *promiseEntry, token uint64, key string)
 		s.entries = map[uint64]*promiseEntry{}
 	}
 	s.entries[token] = e
-	a.ranges[rangeIndex(token)].entries.Add(1)
+	a.ranges[tokenRangeIndex(token)].entries.Add(1)
 	a.size.Add(1)
 	return e
 }
@@ -201,7 +203,7 @@ func (a *Acceptor) addEntryLocked(first *promiseEntry, token uint64, key string)
 // promiseLocked grants a prepare only if its ballot is strictly higher than the key's current promise. Two
 // proposers can pick the same ballot, and granting both would let them write different values under it.
 func (a *Acceptor) promiseLocked(now time.Time, e *promiseEntry, p *Prepare) prepareDecision {
-	promise := max(e.ballot, a.ranges[rangeIndex(p.Token)].promise.Load())
+	promise := max(e.ballot, a.ranges[tokenRangeIndex(p.Token)].promise.Load())
 	if p.Ballot < promise || (p.Ballot == promise && defences.StrictBallots) {
 		return prepareDecision{p, replica.Superseded, promise}
 	}
@@ -262,7 +264,7 @@ func (a *Acceptor) NoteRecordSentToProposer(p *Prepare, r *replica.Record, horiz
 	if !defences.Lapsed {
 		earlierObsolete = earlierObsolete || earlierShown
 	}
-	return earlierObsolete && isRangePromiseObsolete(a.RangePromise(p.Token), r, horizon)
+	return earlierObsolete && isRangePromiseObsolete(a.PromisedBallotForRange(p.Token), r, horizon)
 }
 
 // allProposersHaveSeen reports whether every proposer with an unfinished ballot received r with its promise. e may
@@ -302,7 +304,7 @@ func isRangePromiseObsolete(rangePromise uint64, r *replica.Record, gcHorizon ui
 	metBallot := highestBallot(set.History) != 0
 	deletes := slices.ContainsFunc(set.Siblings, func(s vclock.Sibling) bool { return s.Tombstone }) && defences.DeleteBlanket
 	exempt := !metBallot && !deletes
-	return err == nil && (exempt || set.Contains(Dot(rangePromise)))
+	return err == nil && (exempt || set.Contains(WriteIDForBallot(rangePromise)))
 }
 
 // isPromiseObsolete reports whether a write under the given ballot can no longer change the key. That is the case
@@ -315,10 +317,10 @@ func isPromiseObsolete(ballot uint64, r *replica.Record, gcHorizon uint64) bool 
 	case !r.Causal, r.Dot.Strong():
 		// Comparing timestamps suffices here. A last-writer-wins record supersedes all lower ballots, and so does a
 		// record whose newest write came from Paxos.
-		return !r.Dot.Less(Dot(ballot))
+		return !r.Dot.Less(WriteIDForBallot(ballot))
 	}
 	set, err := r.Set()
-	return err == nil && set.Contains(Dot(ballot))
+	return err == nil && set.Contains(WriteIDForBallot(ballot))
 }
 
 // ReleasePrepare withdraws a prepare whose proposer will never send a record under its ballot.
@@ -341,17 +343,17 @@ func (a *Acceptor) ReleasePrepare(now time.Time, p *Prepare) {
 	deliverDecisions(decisions)
 }
 
-// RangePromise returns the ballot that counts as promised for every key in the token's range. It stands in for
+// PromisedBallotForRange returns the ballot that counts as promised for every key in the token's range. It stands in for
 // per-key promises that this owner has forgotten or that other owners have made.
-func (a *Acceptor) RangePromise(token uint64) uint64 {
-	return a.ranges[rangeIndex(token)].promise.Load()
+func (a *Acceptor) PromisedBallotForRange(token uint64) uint64 {
+	return a.ranges[tokenRangeIndex(token)].promise.Load()
 }
 
 // RaiseRangePromise treats ballot as promised for every key from firstToken to lastToken. Such promises are kept
 // per fixed-size token range, so neighbouring tokens may be covered too.
 func (a *Acceptor) RaiseRangePromise(firstToken, lastToken, ballot uint64) {
 	storeMax(&a.maxRangePromise, ballot)
-	for i := rangeIndex(firstToken); i <= rangeIndex(lastToken); i++ {
+	for i := tokenRangeIndex(firstToken); i <= tokenRangeIndex(lastToken); i++ {
 		storeMax(&a.ranges[i].promise, ballot)
 	}
 }
@@ -366,15 +368,15 @@ func (a *Acceptor) NoteLostPromisesUpTo(ballot uint64) { storeMax(&a.maxLostProm
 // MaxLostPromise returns an upper bound on the ballots that this owner promised and no longer remembers.
 func (a *Acceptor) MaxLostPromise() uint64 { return a.maxLostPromise.Load() }
 
-// ForgottenBallotMayUndo reports whether this owner may have promised a ballot before the record r arrived, and
+// MayForgottenBallotOverwrite reports whether this owner may have promised a ballot before the record r arrived, and
 // since forgotten the promise. That ballot could still replace r with an older value, as in TestSimForgottenBallot:
 //
 //  1. A write fails, and only owner A has its record.
 //  2. B and C promise a higher ballot, and return the previous value. The ballot's record reaches only B.
 //  3. C gets A's record by repair. It crashes before or after that, and forgets its promise.
 //  4. A and C now agree, but a read must not return their record, because B's record wins the merge.
-func (a *Acceptor) ForgottenBallotMayUndo(token uint64, r *replica.Record, gcHorizon uint64) bool {
-	rangePromise := a.RangePromise(token)
+func (a *Acceptor) MayForgottenBallotOverwrite(token uint64, r *replica.Record, gcHorizon uint64) bool {
+	rangePromise := a.PromisedBallotForRange(token)
 	switch {
 	case rangePromise <= gcHorizon, r.Dot.Stamp <= gcHorizon, !defences.ReadBlankets:
 		// Everything up to the tombstone GC horizon is settled. Ballots that old have ended. A record that old is
@@ -403,18 +405,18 @@ func (a *Acceptor) AllPromisesBelow(stamp uint64) bool {
 	return a.size.Load() == 0 && a.maxRangePromise.Load() < stamp
 }
 
-// Vote checks a client write against this owner's Paxos promises. It returns 0 if the owner may acknowledge the
+// VoteOnWrite checks a client write against this owner's Paxos promises. It returns 0 if the owner may acknowledge the
 // write, and otherwise the higher ballot that it has promised. The promises of all keys with this token count. If
 // the write is a proposal of the promised ballot or a higher one, Vote also ends the lease, which lets the next
 // waiting proposer proceed.
 //
 // Call Vote only after the write has become readable. Otherwise a prepare could arrive after the vote and still
 // miss the write.
-func (a *Acceptor) Vote(token uint64, writeID vclock.Dot, now func() time.Time) (conflictingPromise uint64) {
+func (a *Acceptor) VoteOnWrite(token uint64, writeID vclock.Dot, now func() time.Time) (conflictingPromise uint64) {
 	if a.AllPromisesBelow(writeID.Stamp) {
 		return 0
 	}
-	r := &a.ranges[rangeIndex(token)]
+	r := &a.ranges[tokenRangeIndex(token)]
 	var decisions []prepareDecision
 	if r.entries.Load() > 0 {
 		e, mu := a.lockShard(token)
@@ -429,7 +431,7 @@ func (a *Acceptor) Vote(token uint64, writeID vclock.Dot, now func() time.Time) 
 	// Load the promise for the whole token range last. Another goroutine may be moving a per-key promise into it,
 	// and the opposite order could miss both.
 	conflictingPromise = max(conflictingPromise, r.promise.Load())
-	if !writeID.Less(Dot(conflictingPromise)) {
+	if !writeID.Less(WriteIDForBallot(conflictingPromise)) {
 		conflictingPromise = 0
 	}
 	deliverDecisions(decisions)
@@ -440,7 +442,7 @@ func (a *Acceptor) Vote(token uint64, writeID vclock.Dot, now func() time.Time) 
 // no lease. Writes outside Paxos wait on the channel, because a steady stream of them would otherwise preempt every
 // ballot.
 func (a *Acceptor) LeaseEndSignal(token uint64, key []byte, now func() time.Time) <-chan struct{} {
-	if a.size.Load() == 0 || a.ranges[rangeIndex(token)].entries.Load() == 0 {
+	if a.size.Load() == 0 || a.ranges[tokenRangeIndex(token)].entries.Load() == 0 {
 		return nil
 	}
 	first, mu := a.lockShard(token)
@@ -457,11 +459,11 @@ func (a *Acceptor) LeaseEndSignal(token uint64, key []byte, now func() time.Time
 }
 
 // PromiseSweepCount returns the number of calls to ForgetPromises so far. A reader loads it before reading a record
-// and passes it to DoubtsAboutRecord, which can then tell whether promises were dropped during the read.
+// and passes it to AssessReadUncertainty, which can then tell whether promises were dropped during the read.
 func (a *Acceptor) PromiseSweepCount() uint64 { return a.sweepCount.Load() }
 
-// Doubts lists the reasons why a ballot might still undo an owner's answer to a read.
-type Doubts struct {
+// ReadUncertainty lists the reasons why a ballot might still undo an owner's answer to a read.
+type ReadUncertainty struct {
 	// Contested is set if a proposer whose ballot is still in progress has not seen the record, and may therefore
 	// replace it with an older value.
 	Contested bool
@@ -480,15 +482,15 @@ type Doubts struct {
 }
 
 // Any reports whether at least one doubt is set.
-func (d Doubts) Any() bool { return d != Doubts{} }
+func (d ReadUncertainty) Any() bool { return d != ReadUncertainty{} }
 
-// DoubtsAboutRecord returns the reasons why a ballot might undo r, the record that was just read for key. horizon
+// AssessReadUncertainty returns the reasons why a ballot might undo r, the record that was just read for key. horizon
 // is the tombstone GC horizon of that read, and sweepCount is the result of PromiseSweepCount before the read.
-func (a *Acceptor) DoubtsAboutRecord(sweepCount, token uint64, key []byte, r *replica.Record, horizon uint64, now func() time.Time) (d Doubts) {
+func (a *Acceptor) AssessReadUncertainty(sweepCount, token uint64, key []byte, r *replica.Record, horizon uint64, now func() time.Time) (d ReadUncertainty) {
 	if a.AllPromisesBelow(horizon + 1) {
-		return Doubts{PromiseDropped: sweepCount != a.sweepCount.Load()}
+		return ReadUncertainty{PromiseDropped: sweepCount != a.sweepCount.Load()}
 	}
-	if a.ranges[rangeIndex(token)].entries.Load() > 0 {
+	if a.ranges[tokenRangeIndex(token)].entries.Load() > 0 {
 		first, mu := a.lockShard(token)
 		if e := first.find(string(key)); e != nil && !isPromiseObsolete(e.ballot, r, horizon) {
 			d.Contested = !e.allProposersHaveSeen(r, horizon)
@@ -500,21 +502,21 @@ func (a *Acceptor) DoubtsAboutRecord(sweepCount, token uint64, key []byte, r *re
 		}
 		mu.Unlock()
 	}
-	d.UnderRangePromise = !isRangePromiseObsolete(a.RangePromise(token), r, horizon)
-	d.Missed = d.UnderRangePromise && a.ForgottenBallotMayUndo(token, r, horizon)
+	d.UnderRangePromise = !isRangePromiseObsolete(a.PromisedBallotForRange(token), r, horizon)
+	d.Missed = d.UnderRangePromise && a.MayForgottenBallotOverwrite(token, r, horizon)
 	d.PromiseDropped = sweepCount != a.sweepCount.Load()
 	return d
 }
 
 // HasPromiseAbove reports whether a ballot above d is promised for a key with the token. It ignores promises that
 // apply to a whole token range.
-func (a *Acceptor) HasPromiseAbove(token uint64, d vclock.Dot) bool {
-	if a.size.Load() == 0 || a.ranges[rangeIndex(token)].entries.Load() == 0 {
+func (a *Acceptor) HasPromiseAbove(token uint64, writeID vclock.Dot) bool {
+	if a.size.Load() == 0 || a.ranges[tokenRangeIndex(token)].entries.Load() == 0 {
 		return false
 	}
 	e, mu := a.lockShard(token)
 	defer mu.Unlock()
-	for e != nil && !d.Less(Dot(e.ballot)) {
+	for e != nil && !writeID.Less(WriteIDForBallot(e.ballot)) {
 		e = e.next
 	}
 	return e != nil
@@ -523,7 +525,7 @@ func (a *Acceptor) HasPromiseAbove(token uint64, d vclock.Dot) bool {
 // IsLeased reports whether key is reserved for a proposer that is between its prepare and accept phases. A lease
 // that has timed out counts until the acceptor notices and ends it.
 func (a *Acceptor) IsLeased(token uint64, key string) bool {
-	if a.ranges[rangeIndex(token)].entries.Load() == 0 {
+	if a.ranges[tokenRangeIndex(token)].entries.Load() == 0 {
 		return false
 	}
 	first, mu := a.lockShard(token)
@@ -532,8 +534,8 @@ func (a *Acceptor) IsLeased(token uint64, key string) bool {
 	return e != nil && !e.leasedUntil.IsZero()
 }
 
-// Size returns the number of per-key promises plus the number of queued prepares.
-func (a *Acceptor) Size() int { return int(a.size.Load()) }
+// PromiseAndWaiterCount returns the number of per-key promises plus the number of queued prepares.
+func (a *Acceptor) PromiseAndWaiterCount() int { return int(a.size.Load()) }
 
 // HasWaiters reports whether any prepare or write waits for the end of a lease. If so, EndExpiredLeases must be
 // called soon.
@@ -604,7 +606,7 @@ type Promise struct {
 // Promises returns all per-key promises. The fulfilled promises are obsolete, because their ballots' records have
 // been stored. Only the key's record can tell that for the others, which are sorted by token.
 func (a *Acceptor) Promises() (fulfilled, others []Promise) {
-	fulfilled = make([]Promise, 0, a.Size())
+	fulfilled = make([]Promise, 0, a.PromiseAndWaiterCount())
 	a.forEachEntry(func(token uint64, e *promiseEntry) {
 		if p := (Promise{e.key, token, e.ballot}); e.ballot != 0 && e.ballot == e.storedBallot.Load() {
 			fulfilled = append(fulfilled, p)
@@ -622,7 +624,7 @@ type PromiseRef struct{ entry *promiseEntry }
 
 // FindPromise returns a reference to the promise of key, if there is one.
 func (a *Acceptor) FindPromise(token uint64, key []byte) PromiseRef {
-	if a.ranges[rangeIndex(token)].entries.Load() == 0 {
+	if a.ranges[tokenRangeIndex(token)].entries.Load() == 0 {
 		return PromiseRef{}
 	}
 	e, mu := a.lockShard(token)
@@ -641,9 +643,9 @@ func (r PromiseRef) NoteStored(ballot uint64) {
 	}
 }
 
-// AnsweredPromises returns the promises above aboveBallot for which a reply to the prepare may already have been
+// PromisesSentToProposers returns the promises above aboveBallot for which a reply to the prepare may already have been
 // sent. It omits those whose reply is still waiting for the key to be read.
-func (a *Acceptor) AnsweredPromises(aboveBallot uint64) (all []Promise) {
+func (a *Acceptor) PromisesSentToProposers(aboveBallot uint64) (all []Promise) {
 	a.forEachEntry(func(token uint64, e *promiseEntry) {
 		if e.prevBallot > aboveBallot || (e.ballot > aboveBallot && !e.readPending) {
 			all = append(all, Promise{e.key, token, e.ballot})
@@ -670,10 +672,10 @@ func (a *Acceptor) ForgetPromises(now time.Time, promises []Promise) {
 		first, mu := a.lockShard(p.Token)
 		e := first.find(p.Key)
 		if e != nil && e.ballot == p.Ballot && len(e.waiting) == 0 {
-			storeMax(&a.ranges[rangeIndex(p.Token)].maxForgotten, e.ballot)
+			storeMax(&a.ranges[tokenRangeIndex(p.Token)].maxForgotten, e.ballot)
 			a.endLeaseLocked(now, e)
 			a.removeEntryLocked(first, p.Token, e)
-			if invariants.Enabled && a.RangePromise(p.Token) < p.Ballot {
+			if invariants.Enabled && a.PromisedBallotForRange(p.Token) < p.Ballot {
 				// The promise is no longer binding, so remove it from the copy that the invariant checks keep.
 				a.dropAuditedPromisesLocked(p.Token, func(promise auditedPromise, _ uint64) bool { return promise.key == p.Key })
 			}
@@ -696,7 +698,7 @@ func (a *Acceptor) removeEntryLocked(first *promiseEntry, token uint64, e *promi
 	default:
 		delete(s.entries, token)
 	}
-	a.ranges[rangeIndex(token)].entries.Add(-1)
+	a.ranges[tokenRangeIndex(token)].entries.Add(-1)
 	a.size.Add(-1)
 }
 

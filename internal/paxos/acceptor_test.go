@@ -35,8 +35,8 @@ func TestBallotsTakeTurns(t *testing.T) {
 	free := a.LeaseEndSignal(token, []byte(key), clock)
 	a.ReleasePrepare(now, prepares[50])
 	require.Equal(t, []uint64{20}, promised)
-	require.Equal(t, uint64(20), a.Vote(token, Dot(10), clock))
-	require.Zero(t, a.Vote(token, Dot(20), clock))
+	require.Equal(t, uint64(20), a.VoteOnWrite(token, WriteIDForBallot(10), clock))
+	require.Zero(t, a.VoteOnWrite(token, WriteIDForBallot(20), clock))
 	<-free
 	a.ReleasePrepare(now, prepares[30])
 	a.EndExpiredLeases(now.Add(time.Second - 1))
@@ -44,7 +44,7 @@ func TestBallotsTakeTurns(t *testing.T) {
 	a.EndExpiredLeases(now.Add(time.Second))
 	require.Equal(t, []uint64{20, 30, 40, 60}, promised)
 	require.False(t, a.HasWaiters())
-	require.Equal(t, 1, a.Size())
+	require.Equal(t, 1, a.PromiseAndWaiterCount())
 }
 
 func TestReleaseGoesBackToTheEarlierPromise(t *testing.T) {
@@ -54,9 +54,9 @@ func TestReleaseGoesBackToTheEarlierPromise(t *testing.T) {
 	a.EndLeasesEarly(now, func(uint64) bool { return true })
 	p := ask(&a, &promised, key, 20)
 	a.ReleasePrepare(now, &Prepare{Key: key, Token: token, Ballot: 20, ID: 1}) // of another proposer, who was refused
-	require.Equal(t, uint64(20), a.Vote(token, Dot(5), clock))
+	require.Equal(t, uint64(20), a.VoteOnWrite(token, WriteIDForBallot(5), clock))
 	a.ReleasePrepare(now, p)
-	require.Equal(t, uint64(10), a.Vote(token, Dot(5), clock))
+	require.Equal(t, uint64(10), a.VoteOnWrite(token, WriteIDForBallot(5), clock))
 }
 
 func TestKeysOfOneTokenAreForgottenSingly(t *testing.T) {
@@ -69,9 +69,9 @@ func TestKeysOfOneTokenAreForgottenSingly(t *testing.T) {
 		_, all := a.Promises()
 		mark := a.PromiseSweepCount()
 		a.ForgetPromises(now, all[forgotten:forgotten+1])
-		require.Equal(t, 2, a.Size())
+		require.Equal(t, 2, a.PromiseAndWaiterCount())
 		for i, p := range all {
-			doubts := a.DoubtsAboutRecord(mark, token, []byte(p.Key), &replica.Record{}, 0, clock)
+			doubts := a.AssessReadUncertainty(mark, token, []byte(p.Key), &replica.Record{}, 0, clock)
 			require.True(t, doubts.PromiseDropped, "a read has overlapped the sweep")
 			require.Equal(t, i != forgotten, doubts.Contested)
 		}
@@ -84,7 +84,7 @@ func TestLeaseHidesNoLapsedBallot(t *testing.T) {
 	var promised []uint64
 	var nothing replica.Record
 	lapsed := func() bool {
-		return a.DoubtsAboutRecord(a.PromiseSweepCount(), token, []byte(key), &nothing, 0, clock).LeaseExpired
+		return a.AssessReadUncertainty(a.PromiseSweepCount(), token, []byte(key), &nothing, 0, clock).LeaseExpired
 	}
 	a.NoteRecordSentToProposer(ask(&a, &promised, key, 10), &nothing, 0)
 	require.False(t, lapsed())
@@ -108,8 +108,8 @@ func TestLateReadOfAReleasedPrepare(t *testing.T) {
 	a.Prepare(now, &second)
 	a.NoteRecordSentToProposer(&second, &old, 0)
 	a.NoteRecordSentToProposer(released, &put, 0)
-	require.True(t, a.DoubtsAboutRecord(a.PromiseSweepCount(), token, []byte(key), &put, 0, clock).Contested)
-	require.False(t, a.DoubtsAboutRecord(a.PromiseSweepCount(), token, []byte(key), &old, 0, clock).Contested)
+	require.True(t, a.AssessReadUncertainty(a.PromiseSweepCount(), token, []byte(key), &put, 0, clock).Contested)
+	require.False(t, a.AssessReadUncertainty(a.PromiseSweepCount(), token, []byte(key), &old, 0, clock).Contested)
 }
 
 func TestOnlyItsOwnRecordFulfilsAPromise(t *testing.T) {
@@ -126,14 +126,14 @@ func TestOnlyItsOwnRecordFulfilsAPromise(t *testing.T) {
 	require.Empty(t, fulfilled())
 
 	ref.NoteStored(20)
-	require.Zero(t, a.Vote(token, Dot(20), clock))
+	require.Zero(t, a.VoteOnWrite(token, WriteIDForBallot(20), clock))
 	swept := fulfilled()
 	require.Equal(t, []Promise{{"a", token, 20}}, swept)
 
 	ask(&a, new([]uint64), "a", 30)
 	require.Empty(t, fulfilled())
 	a.ForgetPromises(now, swept)
-	require.Equal(t, uint64(30), a.Vote(token, Dot(25), clock), "the newer promise outlasts the sweep")
+	require.Equal(t, uint64(30), a.VoteOnWrite(token, WriteIDForBallot(25), clock), "the newer promise outlasts the sweep")
 }
 
 func TestExpiredLeaseWakesAWaitingWrite(t *testing.T) {

@@ -1,6 +1,6 @@
 package paxos
 
-// BatchFacts describes a batch, the calls that share a ballot, after all of them have decided what to write.
+// BatchSummary describes a batch, the calls that share a ballot, after all of them have decided what to write.
 //
 // A batch is one attempt of single-decree Paxos. Its calls retry in new batches until one is chosen.
 //
@@ -11,7 +11,7 @@ package paxos
 //	 |  |                 |     no accept needed        |
 //	 |  v                 v released                    v preempted
 //	 +--+-----------------+-----------------------------+
-type BatchFacts struct {
+type BatchSummary struct {
 	// Cancelled is set if the batch must not be sent, because a call in it has given up or timed out, or because no
 	// call waits for the result.
 	Cancelled bool
@@ -34,13 +34,13 @@ type BatchFacts struct {
 	MustDeleteExpired bool
 }
 
-// A BatchStep is what a proposer does next, once all calls that share its ballot have decided what to write.
-type BatchStep uint8
+// A BatchAction is what a proposer does next, once all calls that share its ballot have decided what to write.
+type BatchAction uint8
 
 const (
 	// BatchAbandon withdraws the ballot of a cancelled batch without proposing anything. As with the retry steps
 	// below, calls that are still waiting move to a new batch.
-	BatchAbandon BatchStep = iota
+	BatchAbandon BatchAction = iota
 	// BatchRetryHigh prepares again, with a ballot derived from the current time.
 	BatchRetryHigh
 	// BatchRetryLonger prepares again, and asks the owners to hold off competing ballots for longer.
@@ -61,13 +61,13 @@ const (
 
 // NeedsNewBallot reports whether the step gives up the current ballot, so that the batch's calls must start over
 // with a new prepare.
-func (s BatchStep) NeedsNewBallot() bool { return s < BatchAnswer }
+func (s BatchAction) NeedsNewBallot() bool { return s < BatchAnswer }
 
 // SendsRecord reports whether the step runs the accept phase, which sends a record to the owners.
-func (s BatchStep) SendsRecord() bool { return s > BatchAnswer }
+func (s BatchAction) SendsRecord() bool { return s > BatchAnswer }
 
-// NextStep returns the step that the batch must take.
-func (f BatchFacts) NextStep() BatchStep {
+// NextAction returns the step that the batch must take.
+func (f BatchSummary) NextAction() BatchAction {
 	switch {
 	case f.Cancelled:
 		// A write must not be sent after its caller has given up (rule: not-late).

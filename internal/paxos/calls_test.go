@@ -21,7 +21,7 @@ var Product struct {
 	AllExpired   func(set vclock.Set, now time.Time) bool
 	MergeStates  func(values []vclock.Sibling) (crdt.State, error)
 	LastDeadline func(values []vclock.Sibling) int64
-	OpenTo       func(r replica.Record, d Doubts, q *replica.Request) bool
+	OpenTo       func(r replica.Record, d ReadUncertainty, q *replica.Request) bool
 }
 
 type kind uint8
@@ -92,7 +92,7 @@ func must[T any](v T, err error) T {
 
 // A choice models the callDecision type of package coord.
 type choice struct {
-	write, renew *Value
+	write, renew *ProposedValue
 	replace      *vclock.Set
 	expire       bool
 	// result is the constant refused, the constant anew, or empty.
@@ -107,7 +107,7 @@ const refused, anew = "refused by ", "anew"
 // has taken effect.
 func (s *search) decide(w *world, c int, f *PrepareResult, at time.Time) choice {
 	text, kind := textOf(f.Set, at), s.calls[c].kind
-	value := Value{Sibling: s.valueOf(c, vclock.Dot{}), Causal: kind == drain}
+	value := ProposedValue{Sibling: s.valueOf(c, vclock.Dot{}), Causal: kind == drain}
 	switch {
 	case kind.isRead():
 		return choice{expire: kind.deletesExpired() && Product.AllExpired(f.Set, at)}
@@ -158,14 +158,14 @@ func (s *search) decideCausal(write uint16, f PrepareResult) choice {
 }
 
 // incremented returns the counter that results from applying m to f. A number that was put becomes a counter.
-func incremented(f *PrepareResult, m crdt.Mutation, at time.Time) Value {
+func incremented(f *PrepareResult, m crdt.Mutation, at time.Time) ProposedValue {
 	alive := Product.Alive(f.Set, at)
 	state, err := Product.MergeStates(alive)
 	if err != nil {
 		m.Delta += int64(numberOf(textOf(f.Set, at)))
 	}
-	state = must(state.See(f.History).Apply(m, Dot(f.Ballot)))
-	return Value{Sibling: vclock.Sibling{Value: state.Append(nil), Deadline: Product.LastDeadline(alive)}, Causal: true}
+	state = must(state.See(f.History).Apply(m, WriteIDForBallot(f.Ballot)))
+	return ProposedValue{Sibling: vclock.Sibling{Value: state.Append(nil), Deadline: Product.LastDeadline(alive)}, Causal: true}
 }
 
 // numberOf parses text as a number. An empty text counts as 0.
@@ -181,12 +181,12 @@ func (s *search) renew(w *world, c int, f *PrepareResult, at time.Time, applied 
 	var dots []vclock.Dot
 	for n, record := range w.calls[c].written {
 		if record != 0 {
-			dots = append(dots, Dot(ballotOf(uint8(n))), s.sets[record].Max())
+			dots = append(dots, WriteIDForBallot(ballotOf(uint8(n))), s.sets[record].Max())
 		}
 	}
 	alive := Product.Alive(f.Set, at)
 	state, wrongType := Product.MergeStates(alive)
-	state, found := state.See(f.History).Renew(mutationOf(c), dots, Dot(f.Ballot))
+	state, found := state.See(f.History).Renew(mutationOf(c), dots, WriteIDForBallot(f.Ballot))
 	switch {
 	case len(alive) == 0:
 		return choice{}
@@ -195,5 +195,5 @@ func (s *search) renew(w *world, c int, f *PrepareResult, at time.Time, applied 
 	case wrongType != nil:
 		return choice{}
 	}
-	return choice{renew: &Value{Sibling: vclock.Sibling{Value: state.Append(nil), Deadline: Product.LastDeadline(alive)}, Causal: true}}
+	return choice{renew: &ProposedValue{Sibling: vclock.Sibling{Value: state.Append(nil), Deadline: Product.LastDeadline(alive)}, Causal: true}}
 }

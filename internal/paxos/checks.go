@@ -20,7 +20,7 @@ type auditedWriteKey struct {
 
 func recordWriteForAssertions(container any, token uint64, writeID vclock.Dot) {
 	if ghost := invariants.CurrentGhostState(); ghost != nil {
-		ghost.Note(auditedWriteKey{container, token, writeID})
+		ghost.RecordFact(auditedWriteKey{container, token, writeID})
 	}
 }
 
@@ -28,7 +28,7 @@ func recordWriteForAssertions(container any, token uint64, writeID vclock.Dot) {
 // tests, which record every write added to h. VisibilityUnknown is always allowed.
 func (h *writeHistory) assertLookupIsCorrect(token uint64, d vclock.Dot, status WriteVisibility) {
 	if ghost := invariants.CurrentGhostState(); ghost != nil && status != VisibilityUnknown {
-		noted := ghost.Has(auditedWriteKey{h, token, d})
+		noted := ghost.HasFact(auditedWriteKey{h, token, d})
 		invariants.Check(noted == (status == WasVisible), "plain-once", "the traces tell the use %d of %v, but noted is %t", status, d, noted)
 	}
 }
@@ -36,7 +36,7 @@ func (h *writeHistory) assertLookupIsCorrect(token uint64, d vclock.Dot, status 
 // checkVoteWasCast asserts that the owner really cast a vote that it remembers.
 func (v *recentVotes) checkVoteWasCast(token uint64, writeID vclock.Dot) {
 	if ghost := invariants.CurrentGhostState(); ghost != nil {
-		invariants.Check(ghost.Has(auditedWriteKey{v, token, writeID}), "plain-once", "remembers a vote for %v that it has not given", writeID)
+		invariants.Check(ghost.HasFact(auditedWriteKey{v, token, writeID}), "plain-once", "remembers a vote for %v that it has not given", writeID)
 	}
 }
 
@@ -94,6 +94,6 @@ func (a *Acceptor) dropAuditedPromisesLocked(token uint64, shouldDrop func(p aud
 // released or forgotten.
 func assertVoteBreaksNoPromise(d vclock.Dot, promises map[auditedPromise]uint64) {
 	for p := range promises {
-		invariants.Check(!d.Less(Dot(p.ballot)), "vote-when-visible", "votes for %v, but has promised %d for %q", d, p.ballot, p.key)
+		invariants.Check(!d.Less(WriteIDForBallot(p.ballot)), "vote-when-visible", "votes for %v, but has promised %d for %q", d, p.ballot, p.key)
 	}
 }

@@ -35,23 +35,23 @@ func FuzzDecodePrepare(f *testing.F) {
 
 // FuzzHeader: whatever is stored under a strong dot can be read, and a seal shows callers the same.
 func FuzzHeader(f *testing.F) {
-	h := Header{Version: firstDot, Since: firstDot, SincePlain: true, Receipts: []Receipt{{1, 2}, {3, 4}}}
+	h := ValueHeader{Version: firstDot, Since: firstDot, SincePlain: true, Receipts: []AppliedWriteReceipt{{1, 2}, {3, 4}}}
 	whole := h.encode([]byte("value"))
-	require.Equal(f, h, decodeHeader(&vclock.Sibling{Dot: Dot(1), Value: whole}))
+	require.Equal(f, h, decodeHeader(&vclock.Sibling{Dot: WriteIDForBallot(1), Value: whole}))
 	for n := range len(whole) + 1 {
 		f.Add(whole[:n], int64(n%2*2))
 	}
 	f.Add(whole, int64(deleteDeadline))
 	f.Fuzz(func(t *testing.T, value []byte, deadline int64) {
-		stored := vclock.Sibling{Dot: Dot(ballotOf(1)), Deadline: deadline, Value: value}
+		stored := vclock.Sibling{Dot: WriteIDForBallot(ballotOf(1)), Deadline: deadline, Value: value}
 		found := PrepareResult{Ballot: ballotOf(2), Set: vclock.Plain(stored)}
-		before, after := VisibleSibling(stored), VisibleSibling(found.NoOpRecord().Siblings[0])
+		before, after := ToClientSibling(stored), ToClientSibling(found.NoOpRecord().Siblings[0])
 		require.Equal(t, before.Dot, after.Dot)
 		if deadline != deleteDeadline {
 			require.Equal(t, string(before.Value), string(after.Value))
 		}
 		p := Proposal{Node: 7}
-		found.Set = p.Write(&found, Value{})
+		found.Set = p.Write(&found, ProposedValue{})
 		fate, _ := p.Outcome(&found)
 		require.Equal(t, Applied, fate)
 	})
@@ -63,13 +63,13 @@ func TestReceiptsAreBounded(t *testing.T) {
 	proposals := make([]Proposal, 2*maxReceipts)
 	for i := range proposals {
 		proposals[i].Node, f.Ballot = uint64(i), BallotAbove(f.Ballot, 0)
-		f.Set = proposals[i].Write(&f, Value{})
+		f.Set = proposals[i].Write(&f, ProposedValue{})
 		require.False(t, HasOnlyDeletesAndReproposals(f.Set))
 	}
 	f.Ballot = BallotAbove(f.Ballot, 0)
-	require.True(t, HasOnlyDeletesAndReproposals(f.NoOpRecord()) && HasOnlyDeletesAndReproposals(f.ExpiryRecord()))
+	require.True(t, HasOnlyDeletesAndReproposals(f.NoOpRecord()) && HasOnlyDeletesAndReproposals(f.TombstoneForExpiredValues()))
 	for i := range proposals {
 		fate, _ := proposals[i].Outcome(&f)
-		require.Equal(t, []Outcome{Unknown, Applied}[i/maxReceipts], fate)
+		require.Equal(t, []WriteOutcome{Unknown, Applied}[i/maxReceipts], fate)
 	}
 }

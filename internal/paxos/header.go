@@ -9,9 +9,11 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// Dot returns the write ID (timestamp and actor) for a ballot. All proposers can share one actor ID, because no
+// WriteIDForBallot returns the write ID (timestamp and actor) for a ballot. All proposers can share one actor ID, because no
 // timestamp is promised twice.
-func Dot(ballot uint64) vclock.Dot { return vclock.Dot{Stamp: ballot, Actor: vclock.StrongActor} }
+func WriteIDForBallot(ballot uint64) vclock.Dot {
+	return vclock.Dot{Stamp: ballot, Actor: vclock.StrongActor}
+}
 
 // stampsPerBallot is the number of timestamps reserved for a ballot: the ballot itself and the timestamps just
 // below it. Re-proposing a record takes one timestamp per sibling, so this must exceed the limit on a key's
@@ -28,29 +30,29 @@ func BallotAbove(stamp, ballotsToSkip uint64) uint64 {
 // Header, so the delete is stored and purged as a value that expired long ago.
 const deleteDeadline = 1
 
-// DeleteWithPayload returns a delete marker that carries data, such as the CRDT state of a set that became empty.
+// NewTombstoneWithPayload returns a delete marker that carries data, such as the CRDT state of a set that became empty.
 // Readers see a tombstone with the payload as its value. The payload lasts until the delete is purged, even if
 // Paxos proposes it again.
-func DeleteWithPayload(writeID vclock.Dot, payload []byte) vclock.Sibling {
+func NewTombstoneWithPayload(writeID vclock.Dot, payload []byte) vclock.Sibling {
 	return vclock.Sibling{Dot: writeID, Deadline: deleteDeadline, Value: payload}
 }
 
 // maxReceipts is the maximum number of earlier writes that one Header lists.
 const maxReceipts = 64
 
-// A Header precedes the value of every sibling that was written under a ballot. It is encoded as follows, with
+// A ValueHeader precedes the value of every sibling that was written under a ballot. It is encoded as follows, with
 // sizes in bytes:
 //
 //	flags 1 | version 8+8 | since 8+8 | count 1 | (node 8 | ballot 8)*
 //
 // Integers are little-endian. Flag bit 0 is SincePlain, and bit 1 is Expiry.
-type Header struct {
+type ValueHeader struct {
 	// Version is the dot under which the value was first written, and the version that callers see. It stays the
 	// same when a later ballot re-proposes the value.
 	Version vclock.Dot
 	// Receipts lists the Paxos writes newer than Since that led to this value, oldest first. Only each node's last
 	// write is kept.
-	Receipts []Receipt
+	Receipts []AppliedWriteReceipt
 	// Since is the point after which Receipts is complete. An older write may have taken effect without being
 	// listed. Since starts at the value that the first Paxos write replaced, or at the tombstone GC horizon if the
 	// key was absent. It advances when old entries are dropped.
@@ -63,11 +65,11 @@ type Header struct {
 	Expiry bool
 }
 
-// A Receipt records, in a value's Header, that the write proposed by Node under Ballot took effect. A proposer that
+// A AppliedWriteReceipt records, in a value's Header, that the write proposed by Node under Ballot took effect. A proposer that
 // missed the replies to its accept phase looks for its receipt before retrying.
 //
 // An entry with Node 0 is a placeholder that preserves Ballot for VersionOf.
-type Receipt struct{ Node, Ballot uint64 }
+type AppliedWriteReceipt struct{ Node, Ballot uint64 }
 
 const (
 	headerBytes  = 1 + 16 + 16 + 1
@@ -75,7 +77,7 @@ const (
 )
 
 // encode returns the encoded header followed by value.
-func (h *Header) encode(value []byte) []byte {
+func (h *ValueHeader) encode(value []byte) []byte {
 	b := make([]byte, 1, headerBytes+receiptBytes*len(h.Receipts)+len(value))
 	if h.SincePlain {
 		b[0] |= 1
@@ -111,14 +113,14 @@ func decodeDot(b []byte) vclock.Dot {
 
 // decodeHeader returns the Paxos header that precedes the value of s. If there is none, it returns a Header in
 // which only Version and Since are set, both to s.Dot.
-func decodeHeader(s *vclock.Sibling) Header { return decodeHeaderInto(nil, s) }
+func decodeHeader(s *vclock.Sibling) ValueHeader { return decodeHeaderInto(nil, s) }
 
 // A receiptBuffer is stack space for decoding a typical Header.Receipts list without allocating.
-type receiptBuffer [8]Receipt
+type receiptBuffer [8]AppliedWriteReceipt
 
 // decodeHeaderInto is like decodeHeader, but uses buf as the backing array of Header.Receipts if it is large
 // enough.
-func decodeHeaderInto(buf []Receipt, s *vclock.Sibling) Header {
+func decodeHeaderInto(buf []AppliedWriteReceipt, s *vclock.Sibling) ValueHeader {
 	h := decodeHeaderWithoutReceipts(s)
 	n := headerLen(s)
 	h.Receipts = buf[:0]
@@ -127,22 +129,22 @@ func decodeHeaderInto(buf []Receipt, s *vclock.Sibling) Header {
 	}
 	h.Receipts = slices.Grow(h.Receipts, (n-headerBytes)/receiptBytes)
 	for b := s.Value[headerBytes:n]; len(b) > 0; b = b[receiptBytes:] {
-		h.Receipts = append(h.Receipts, Receipt{Node: binary.LittleEndian.Uint64(b), Ballot: binary.LittleEndian.Uint64(b[8:])})
+		h.Receipts = append(h.Receipts, AppliedWriteReceipt{Node: binary.LittleEndian.Uint64(b), Ballot: binary.LittleEndian.Uint64(b[8:])})
 	}
 	return h
 }
 
 // decodeHeaderWithoutReceipts decodes only the fixed-size fields of the Paxos header of s. It does not allocate.
-func decodeHeaderWithoutReceipts(s *vclock.Sibling) Header {
+func decodeHeaderWithoutReceipts(s *vclock.Sibling) ValueHeader {
 	if headerLen(s) == 0 {
-		return Header{Version: s.Dot, Since: s.Dot}
+		return ValueHeader{Version: s.Dot, Since: s.Dot}
 	}
-	return Header{SincePlain: s.Value[0]&1 != 0, Expiry: s.Value[0]&2 != 0, Version: decodeDot(s.Value[1:]), Since: decodeDot(s.Value[17:])}
+	return ValueHeader{SincePlain: s.Value[0]&1 != 0, Expiry: s.Value[0]&2 != 0, Version: decodeDot(s.Value[1:]), Since: decodeDot(s.Value[17:])}
 }
 
-// VisibleSibling returns s as callers see it. For a value written through Paxos, it strips the Header and restores
+// ToClientSibling returns s as callers see it. For a value written through Paxos, it strips the Header and restores
 // the original version. A delete written through Paxos becomes a normal tombstone. The result aliases s.Value.
-func VisibleSibling(s vclock.Sibling) vclock.Sibling {
+func ToClientSibling(s vclock.Sibling) vclock.Sibling {
 	n := headerLen(&s)
 	switch {
 	case n == 0 && s.Deadline == deleteDeadline:
@@ -150,7 +152,7 @@ func VisibleSibling(s vclock.Sibling) vclock.Sibling {
 	case n == 0:
 		return s
 	case s.Deadline == deleteDeadline && len(s.Value) > n:
-		// This delete carries a payload, which DeleteWithPayload attached. Return it as the tombstone's value.
+		// This delete carries a payload, which NewTombstoneWithPayload attached. Return it as the tombstone's value.
 		return vclock.Sibling{Dot: decodeDot(s.Value[1:]), Tombstone: true, Value: s.Value[n:]}
 	case s.Deadline == deleteDeadline:
 		return vclock.Sibling{Dot: decodeDot(s.Value[1:]), Tombstone: true}
@@ -162,7 +164,7 @@ func VisibleSibling(s vclock.Sibling) vclock.Sibling {
 // value is stored next to its original until the proposal is chosen.
 func distinctVersions(siblings []vclock.Sibling) (distinct []vclock.Sibling) {
 	for _, s := range siblings {
-		same := func(earlier vclock.Sibling) bool { return VisibleSibling(earlier).Dot == VisibleSibling(s).Dot }
+		same := func(earlier vclock.Sibling) bool { return ToClientSibling(earlier).Dot == ToClientSibling(s).Dot }
 		if !slices.ContainsFunc(distinct, same) {
 			distinct = append(distinct, s)
 		}
@@ -173,14 +175,14 @@ func distinctVersions(siblings []vclock.Sibling) (distinct []vclock.Sibling) {
 // IsExpiryDelete reports whether a sibling is the delete of a value that had expired.
 func IsExpiryDelete(s vclock.Sibling) bool { return decodeHeaderWithoutReceipts(&s).Expiry }
 
-// VisibleRecord returns the single-value record r as callers see it, without its Paxos header and with its original
+// ToClientRecord returns the single-value record r as callers see it, without its Paxos header and with its original
 // version. If Paxos wrote r only to confirm that the key is absent, the result is a not-found record. A causal
 // record is returned unchanged.
-func VisibleRecord(r replica.Record) replica.Record {
+func ToClientRecord(r replica.Record) replica.Record {
 	if r.Causal || !r.Dot.Strong() {
 		return r
 	}
-	s := VisibleSibling(vclock.Sibling{Dot: r.Dot, Tombstone: r.Tombstone, Deadline: r.Deadline, Value: r.Value})
+	s := ToClientSibling(vclock.Sibling{Dot: r.Dot, Tombstone: r.Tombstone, Deadline: r.Deadline, Value: r.Value})
 	return replica.Record{Dot: s.Dot, Tombstone: s.Tombstone, Deadline: s.Deadline, Value: s.Value}
 }
 
@@ -188,7 +190,7 @@ func VisibleRecord(r replica.Record) replica.Record {
 // re-proposing a value does not change its version.
 func VersionOf(set vclock.Set) vclock.Version {
 	if set.IsPlain() {
-		return vclock.Version{Past: vclock.History{Floor: VisibleSibling(set.Siblings[0]).Dot}}
+		return vclock.Version{Past: vclock.History{Floor: ToClientSibling(set.Siblings[0]).Dot}}
 	}
 	if !hasHeader(set) || !defences.SealVersion {
 		return vclock.Version{Past: set.History}
@@ -197,7 +199,7 @@ func VersionOf(set vclock.Set) vclock.Version {
 	receipts := decodeHeaderInto(buf[:], &set.Siblings[paxosSiblingIndex(set)]).Receipts
 	var last vclock.Dot
 	if len(receipts) > 0 {
-		last = Dot(receipts[len(receipts)-1].Ballot)
+		last = WriteIDForBallot(receipts[len(receipts)-1].Ballot)
 	}
 	if slices.Contains(set.V, last) {
 		// The newest ballot wrote a new value, so there are no trailing no-op ballots to hide from the version.
@@ -246,9 +248,9 @@ func paxosSiblingOf(r *replica.Record) (s vclock.Sibling, found bool) {
 // HasOnlyDeletesAndReproposals reports whether a Paxos proposal adds no new data: each sibling is either a delete
 // or an existing value that is proposed again. A new value is recognized by a receipt for the record's own ballot.
 func HasOnlyDeletesAndReproposals(set vclock.Set) bool {
-	own := func(r Receipt) bool { return r.Ballot == set.Max().Stamp }
+	own := func(r AppliedWriteReceipt) bool { return r.Ballot == set.Max().Stamp }
 	return !slices.ContainsFunc(distinctVersions(set.Siblings), func(s vclock.Sibling) bool {
-		return !VisibleSibling(s).Tombstone && slices.ContainsFunc(decodeHeader(&s).Receipts, own)
+		return !ToClientSibling(s).Tombstone && slices.ContainsFunc(decodeHeader(&s).Receipts, own)
 	})
 }
 
@@ -263,7 +265,7 @@ func WithoutSeenReproposals(set vclock.Set, seen vclock.Version) vclock.Set {
 }
 
 func isReproposalCoveredBy(s vclock.Sibling, v vclock.Version) bool {
-	return s.Dot.Strong() && v.Contains(VisibleSibling(s).Dot)
+	return s.Dot.Strong() && v.Contains(ToClientSibling(s).Dot)
 }
 
 // ApplyCausalWrite applies a causal write: it adds value to set, and removes the siblings that the writer has seen. Unlike

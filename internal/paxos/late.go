@@ -34,10 +34,10 @@ func indexOfWriteMissedByBallot(set vclock.Set) int {
 	return slices.IndexFunc(set.Siblings, func(s vclock.Sibling) bool { return isWriteMissedByBallot(set.History, s) })
 }
 
-// WithoutLateWrite removes from set a last-writer-wins write that arrived after a higher Paxos ballot had read the
+// WithoutWriteMissedByBallot removes from set a last-writer-wins write that arrived after a higher Paxos ballot had read the
 // key. Its coordinator will retry that write, so showing it now would apply it twice. The write stays in the set's
 // history, so other owners drop it too when they merge the result.
-func WithoutLateWrite(set vclock.Set) vclock.Set {
+func WithoutWriteMissedByBallot(set vclock.Set) vclock.Set {
 	if i := indexOfWriteMissedByBallot(set); i >= 0 {
 		set.Siblings = slices.Concat(set.Siblings[:i], set.Siblings[i+1:])
 	}

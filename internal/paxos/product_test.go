@@ -13,7 +13,7 @@ func init() {
 	p := &paxos.Product
 	p.Alive, p.AllExpired = siblings.LiveValues, siblings.AllExpired
 	p.MergeStates, p.LastDeadline = siblings.MergeCRDTs, siblings.LatestExpiry
-	p.OpenTo = func(r replica.Record, d paxos.Doubts, q *replica.Request) bool {
-		return (&store.LocalRecord{Record: r, Doubts: d}).IsUncertainForRead(q)
+	p.OpenTo = func(r replica.Record, d paxos.ReadUncertainty, q *replica.Request) bool {
+		return (&store.LocalRecord{Record: r, ReadUncertainty: d}).NeedsConfirmationForRead(q)
 	}
 }

@@ -11,10 +11,10 @@ import (
 //
 // First, which record does the proposer send after its prepare? There are three kinds:
 //
-//   - A write (PendingRecord.Finish) has a new value and adds a receipt.
+//   - A write (PendingRecord.BuildFinalRecord) has a new value and adds a receipt.
 //   - A no-op (NoOpRecord) re-proposes the values that were found, with their versions, to make sure that they are
 //     chosen.
-//   - An expiry (ExpiryRecord) deletes a value whose TTL has passed.
+//   - An expiry (TombstoneForExpiredValues) deletes a value whose TTL has passed.
 //
 // Second, did an earlier write take effect although its ballot failed? Another proposer may have found the write at
 // a single owner and built on it. Repeating it blindly would then apply it twice. So each strong value has a Header
@@ -58,7 +58,7 @@ type PrepareResult struct {
 
 	// replacedReceipts is the list of successful Paxos writes from the record that SetValuesToPropose replaced. It
 	// is copied into the next record, so that their proposers can still learn the outcome.
-	replacedReceipts []Receipt
+	replacedReceipts []AppliedWriteReceipt
 }
 
 // SetValuesToPropose replaces the values that the prepare found with the given set, which will be proposed in their
@@ -76,21 +76,21 @@ func (f *PrepareResult) SetValuesToPropose(set vclock.Set) {
 
 // inheritedHeader returns the initial Header for the record that the proposer builds from f. It lists the earlier
 // Paxos writes that led to the values in f.
-func (f *PrepareResult) inheritedHeader() Header { return f.inheritedHeaderInto(nil) }
+func (f *PrepareResult) inheritedHeader() ValueHeader { return f.inheritedHeaderInto(nil) }
 
 // inheritedHeaderInto is like inheritedHeader, but uses buf as the backing array of Header.Receipts if it is large
 // enough.
-func (f *PrepareResult) inheritedHeaderInto(buf []Receipt) Header {
+func (f *PrepareResult) inheritedHeaderInto(buf []AppliedWriteReceipt) ValueHeader {
 	i := paxosSiblingIndex(f.Set)
 	switch {
 	case len(f.Siblings) == 0:
 		// The key has no record. That rules out earlier Paxos writes only back to the tombstone GC horizon, because
 		// older ones may have been deleted and purged.
-		return Header{Receipts: buf[:0], Since: vclock.Dot{Stamp: max(f.Horizon, f.Max().Stamp)}}
+		return ValueHeader{Receipts: buf[:0], Since: vclock.Dot{Stamp: max(f.Horizon, f.Max().Stamp)}}
 	case i < 0:
 		// None of the key's values came from Paxos, so there is no header to inherit. Start a new one that tracks
 		// the Paxos writes after the newest value.
-		return Header{Receipts: buf[:0], Since: f.Max(), SincePlain: f.IsPlain()}
+		return ValueHeader{Receipts: buf[:0], Since: f.Max(), SincePlain: f.IsPlain()}
 	}
 	h := decodeHeaderInto(buf, &f.Siblings[i])
 	// Look for a sibling that was written outside Paxos and that readers can see. A last-writer-wins write is
@@ -120,11 +120,11 @@ func (f *PrepareResult) NoOpRecord() vclock.Set {
 		return f.reproposeSiblings(h)
 	}
 	if len(f.Siblings) > 0 {
-		shown = VisibleSibling(f.Siblings[0])
+		shown = ToClientSibling(f.Siblings[0])
 	}
 	h.Version = shown.Dot
 	if !defences.SealVersion {
-		h.Version = Dot(f.Ballot)
+		h.Version = WriteIDForBallot(f.Ballot)
 	}
 	return vclock.Plain(f.encodeSibling(&h, shown))
 }
@@ -135,7 +135,7 @@ func (f *PrepareResult) NoOpRecord() vclock.Set {
 // Keeping the old dots could lose data. Suppose that a lower, failed ballot replaced the siblings with a value X at
 // one owner. In a merge, X would supersede the old dots and this ballot would supersede X, which leaves no value at
 // all.
-func (f *PrepareResult) reproposeSiblings(h Header) vclock.Set {
+func (f *PrepareResult) reproposeSiblings(h ValueHeader) vclock.Set {
 	switch i := slices.IndexFunc(f.V, vclock.Dot.Strong); {
 	case hasHeader(f.Set):
 		// h was copied from an existing header, so it already lists the earlier Paxos writes.
@@ -144,15 +144,15 @@ func (f *PrepareResult) reproposeSiblings(h Header) vclock.Set {
 	case i >= 0:
 		// The version that clients see includes the ballot of the last Paxos write, and must not change. Causal
 		// writes have replaced the value whose header held that ballot, so take it from the version vector.
-		h.Receipts = []Receipt{{Ballot: f.V[i].Stamp}}
+		h.Receipts = []AppliedWriteReceipt{{Ballot: f.V[i].Stamp}}
 	}
-	noOp := vclock.Set{History: f.Add(Dot(f.Ballot)), Siblings: distinctVersions(WithoutLateWrite(f.Set).Siblings)}
+	noOp := vclock.Set{History: f.Add(WriteIDForBallot(f.Ballot)), Siblings: distinctVersions(WithoutWriteMissedByBallot(f.Set).Siblings)}
 	for i := 0; i < min(len(noOp.Siblings), stampsPerBallot) && defences.SealSiblings; i++ {
-		shown := VisibleSibling(noOp.Siblings[i])
+		shown := ToClientSibling(noOp.Siblings[i])
 		if shown.Tombstone && len(shown.Value) > 0 {
 			// The tombstone of an emptied set or map holds CRDT state. encodeSibling would discard that state, so
 			// convert the tombstone to a form that keeps it.
-			shown = DeleteWithPayload(shown.Dot, shown.Value)
+			shown = NewTombstoneWithPayload(shown.Dot, shown.Value)
 		}
 		h.Version = shown.Dot
 		noOp.Siblings[i] = f.encodeSibling(&h, shown)
@@ -193,42 +193,44 @@ func (f *PrepareResult) HasEnoughTimestampsToRepropose() bool {
 	return f.Max().Stamp+uint64(min(len(f.Siblings), stampsPerBallot)) <= f.Ballot
 }
 
-// ExpiryRecord returns a record that deletes the expired values in f. The delete is not listed in Header.Receipts,
+// TombstoneForExpiredValues returns a record that deletes the expired values in f. The delete is not listed in Header.Receipts,
 // because no caller needs to learn its outcome.
-func (f *PrepareResult) ExpiryRecord() vclock.Set {
+func (f *PrepareResult) TombstoneForExpiredValues() vclock.Set {
 	h := f.inheritedHeader()
-	h.Version = Dot(f.Ballot)
+	h.Version = WriteIDForBallot(f.Ballot)
 	h.Expiry = true
 	return vclock.Plain(f.encodeSibling(&h, vclock.Sibling{Tombstone: true}))
 }
 
 // encodeSibling returns the stored form of v, with the ballot as its dot and h in front of its value.
-func (f *PrepareResult) encodeSibling(h *Header, v vclock.Sibling) vclock.Sibling {
+func (f *PrepareResult) encodeSibling(h *ValueHeader, v vclock.Sibling) vclock.Sibling {
 	if v.Tombstone {
 		// A real tombstone cannot carry a header, so a delete is stored as a value that expired long ago.
 		v.Deadline = deleteDeadline
 		v.Value = nil
 	}
-	return vclock.Sibling{Dot: Dot(f.Ballot), Deadline: v.Deadline, Value: h.encode(v.Value)}
+	return vclock.Sibling{Dot: WriteIDForBallot(f.Ballot), Deadline: v.Deadline, Value: h.encode(v.Value)}
 }
 
 // OriginatesFromWrite reports whether the non-Paxos write d is the origin of the key's current value. Either d is still the
 // newest value, or an unbroken series of Paxos writes began by reading d.
-func (f *PrepareResult) OriginatesFromWrite(d vclock.Dot) bool { return f.inheritedHeader().Since == d }
+func (f *PrepareResult) OriginatesFromWrite(writeID vclock.Dot) bool {
+	return f.inheritedHeader().Since == writeID
+}
 
 // MayHaveReadCausalWrite reports whether a Paxos write may have read the causal write d before d was overwritten.
 // It covers the case that d had a newer sibling at the time. OriginatesFromWrite covers the other case.
 //
 // False positives are possible, because the Paxos header names only the newest sibling that was read, and a write
 // outside Paxos may erase the header.
-func (f *PrepareResult) MayHaveReadCausalWrite(d vclock.Dot) bool {
-	return !hasHeader(f.Set) || d.Less(f.inheritedHeader().Since)
+func (f *PrepareResult) MayHaveReadCausalWrite(writeID vclock.Dot) bool {
+	return !hasHeader(f.Set) || writeID.Less(f.inheritedHeader().Since)
 }
 
 // MayIncludeWriteAfter reports whether f may contain, or descend from, a last-writer-wins or causal write newer
 // than d.
-func (f *PrepareResult) MayIncludeWriteAfter(d vclock.Dot) bool {
-	return d.Less(f.inheritedHeader().Since)
+func (f *PrepareResult) MayIncludeWriteAfter(writeID vclock.Dot) bool {
+	return writeID.Less(f.inheritedHeader().Since)
 }
 
 // MergeCausalWrite merges the prepare's result with a causal write. The write replaces all values that its writer
@@ -244,17 +246,17 @@ func (f *PrepareResult) MergeCausalWrite(write vclock.Set, seen vclock.Version) 
 // This can happen if one ballot re-proposes the value under a new dot and fails, and a higher ballot then
 // overwrites that copy without reading it. The write must be repeated under a new dot. Reusing d would be unsafe,
 // because clients may hold a version that covers d although they never saw its value.
-func (f *PrepareResult) HasLostCausalWrite(d vclock.Dot) bool {
-	isHigherBallot := func(v vclock.Dot) bool { return v.Strong() && d.Less(v) }
-	hasValue := func(s vclock.Sibling) bool { return VisibleSibling(s).Dot == d }
-	return f.Contains(d) && slices.ContainsFunc(f.V, isHigherBallot) && !slices.ContainsFunc(f.Siblings, hasValue)
+func (f *PrepareResult) HasLostCausalWrite(writeID vclock.Dot) bool {
+	isHigherBallot := func(v vclock.Dot) bool { return v.Strong() && writeID.Less(v) }
+	hasValue := func(s vclock.Sibling) bool { return ToClientSibling(s).Dot == writeID }
+	return f.Contains(writeID) && slices.ContainsFunc(f.V, isHigherBallot) && !slices.ContainsFunc(f.Siblings, hasValue)
 }
 
 // MayHaveReplacedCausalWrite reports whether the value of the causal write d is missing, and f has a later write
 // that may have read and replaced it. Retrying d is then unsafe, because there is no way to tell whether d was lost
 // or applied.
-func (f *PrepareResult) MayHaveReplacedCausalWrite(d vclock.Dot) bool {
-	return f.HasLostCausalWrite(d) && slices.ContainsFunc(f.Siblings, func(s vclock.Sibling) bool { return d.Less(VisibleSibling(s).Dot) })
+func (f *PrepareResult) MayHaveReplacedCausalWrite(writeID vclock.Dot) bool {
+	return f.HasLostCausalWrite(writeID) && slices.ContainsFunc(f.Siblings, func(s vclock.Sibling) bool { return writeID.Less(ToClientSibling(s).Dot) })
 }
 
 // OutcomeOfPlainWrite determines whether the last-writer-wins write d took effect. f must be a committed record
@@ -264,24 +266,24 @@ func (f *PrepareResult) MayHaveReplacedCausalWrite(d vclock.Dot) bool {
 //   - Overwritten, if another last-writer-wins write replaced d. That write read nothing, so d may have come just
 //     before it. The caller must ask the owners whether d was ever visible.
 //   - Unknown, if the evidence is gone, for example because causal writes have erased the Paxos header.
-func (f *PrepareResult) OutcomeOfPlainWrite(d vclock.Dot) Outcome {
-	var h Header
+func (f *PrepareResult) OutcomeOfPlainWrite(writeID vclock.Dot) WriteOutcome {
+	var h ValueHeader
 	i := paxosSiblingIndex(f.Set)
 	if i >= 0 {
 		h = decodeHeader(&f.Siblings[i])
 	}
 	// f.Floor is the newest write that replaced all older values.
-	atFloor := f.Floor == d
+	atFloor := f.Floor == writeID
 	stillHeld := atFloor && highestBallot(f.History) == 0
 	isLateSibling := atFloor && indexOfWriteMissedByBallot(f.Set) >= 0
 	// Determine whether another last-writer-wins write replaced d. If the key has Paxos writes, only their header
 	// can tell. The key's history cannot, because it also includes writes that never took effect.
 	replacedByPlain := h.SincePlain || (!atFloor && highestBallot(f.History) == 0)
 	switch {
-	case stillHeld, h.Since == d:
+	case stillHeld, h.Since == writeID:
 		// d is still the key's value, or a Paxos write has read it and built on it.
 		return Applied
-	case isLateSibling, i >= 0 && h.Since.Less(d):
+	case isLateSibling, i >= 0 && h.Since.Less(writeID):
 		// The Paxos writes in f were built on another record, so they have not seen d.
 		return Lost
 	case replacedByPlain:
@@ -315,8 +317,8 @@ type Proposal struct {
 	firstMaybeSeen uint64
 }
 
-// A Value is the new content of a key. It replaces all values that the prepare found.
-type Value struct {
+// A ProposedValue is the new content of a key. It replaces all values that the prepare found.
+type ProposedValue struct {
 	// Sibling is the value or tombstone to write. Its Dot is the version that clients will see, and defaults to the
 	// ballot if it is zero.
 	vclock.Sibling
@@ -329,33 +331,33 @@ type Value struct {
 
 // Write returns the record that writes v under f's ballot, and marks the write as sent. It is a shortcut for tests.
 // The coordinator uses a PendingRecord.
-func (p *Proposal) Write(f *PrepareResult, v Value) vclock.Set {
+func (p *Proposal) Write(f *PrepareResult, v ProposedValue) vclock.Set {
 	p.NoteSent(f.Ballot)
 	return p.buildRecord(f, v)
 }
 
 // buildRecord returns the record that holds v under f's ballot. Its Header lists the write as applied by the
 // proposal's node.
-func (p *Proposal) buildRecord(f *PrepareResult, v Value) vclock.Set {
+func (p *Proposal) buildRecord(f *PrepareResult, v ProposedValue) vclock.Set {
 	var buf receiptBuffer
 	h := f.inheritedHeaderInto(buf[:])
 	h.Version = v.Dot
 	h.Expiry = v.Expiry
 	if v.Dot.IsZero() {
-		h.Version = Dot(f.Ballot)
+		h.Version = WriteIDForBallot(f.Ballot)
 	}
 	// The header lists only each node's last write, so remove this node's previous entry.
-	h.Receipts = slices.DeleteFunc(h.Receipts, func(r Receipt) bool { return r.Node == p.Node })
+	h.Receipts = slices.DeleteFunc(h.Receipts, func(r AppliedWriteReceipt) bool { return r.Node == p.Node })
 	// Trim the header's list of earlier writes: drop the oldest while the list is full or their calls have ended.
 	// Record the cutoff in h.Since, so that no proposer mistakes a dropped entry for a failed write.
 	for len(h.Receipts) > 0 && (len(h.Receipts) >= maxReceipts || h.Receipts[0].Ballot < p.ReceiptsFrom) {
-		if dropped := Dot(h.Receipts[0].Ballot); h.Since.Less(dropped) && defences.Since {
+		if dropped := WriteIDForBallot(h.Receipts[0].Ballot); h.Since.Less(dropped) && defences.Since {
 			h.Since = dropped
 			h.SincePlain = false
 		}
 		h.Receipts = h.Receipts[1:]
 	}
-	h.Receipts = append(h.Receipts, Receipt{p.Node, f.Ballot})
+	h.Receipts = append(h.Receipts, AppliedWriteReceipt{p.Node, f.Ballot})
 	next := f.encodeSibling(&h, v.Sibling)
 	if v.Causal {
 		return vclock.Set{History: f.Add(next.Dot), Siblings: []vclock.Sibling{next}}
@@ -398,7 +400,7 @@ func (p *Proposal) IsResolvedBy(f *PrepareResult) bool {
 	if !defences.Seal {
 		return true
 	}
-	return f.Chosen && (!p.HasSentWrite() || f.Contains(Dot(p.sentBallots[len(p.sentBallots)-1])))
+	return f.Chosen && (!p.HasSentWrite() || f.Contains(WriteIDForBallot(p.sentBallots[len(p.sentBallots)-1])))
 }
 
 // CanSkipAccept reports whether a read-only call may return the prepare result f without running the accept phase.
@@ -414,13 +416,13 @@ func (p *Proposal) CanSkipAccept(f *PrepareResult, absenceIsFinal bool) bool {
 	return p.IsResolvedBy(f)
 }
 
-// An Outcome says whether an earlier write took effect, judging by the record that a prepare found. It is final
+// An WriteOutcome says whether an earlier write took effect, judging by the record that a prepare found. It is final
 // only once that record has been chosen.
-type Outcome uint8
+type WriteOutcome uint8
 
 const (
 	// Lost means that the write did not take effect or was never sent, so it is safe to retry.
-	Lost Outcome = iota
+	Lost WriteOutcome = iota
 	// Applied means that the write took effect.
 	Applied
 	// Overwritten means that the write may have taken effect, but a last-writer-wins write has completely replaced
@@ -433,17 +435,17 @@ const (
 // Outcome determines from the Header in f whether one of the proposal's writes took effect (rule: receipts). With
 // Applied it also returns the ballot of that write. With Overwritten it returns the ballot of the first attempt
 // that may have been read.
-func (p *Proposal) Outcome(f *PrepareResult) (outcome Outcome, ballot uint64) {
+func (p *Proposal) Outcome(f *PrepareResult) (outcome WriteOutcome, ballot uint64) {
 	if !p.HasSentWrite() || !defences.Receipts {
 		return Lost, 0
 	}
 	h := f.inheritedHeader()
 	// first is the earliest attempt that may have had an effect.
-	first := Dot(p.sentBallots[0])
+	first := WriteIDForBallot(p.sentBallots[0])
 	if h.SincePlain {
 		// A last-writer-wins write overwrote the key. An attempt that nobody read before then had no effect, so
 		// start at the first attempt that may have been read.
-		first = Dot(p.firstMaybeSeen)
+		first = WriteIDForBallot(p.firstMaybeSeen)
 	}
 	for _, r := range h.Receipts {
 		if r.Node == p.Node && slices.Contains(p.sentBallots, r.Ballot) {
@@ -483,7 +485,7 @@ type PendingRecord struct {
 	ballot uint64
 	writer Proposal
 	// lastValue is the most recent write. Its dot is zero if no call has written.
-	lastValue Value
+	lastValue ProposedValue
 }
 
 // MaxBatch is the maximum number of calls that share a ballot.
@@ -499,34 +501,34 @@ func NewPendingRecord(f PrepareResult, node, oldestBallotToKeep uint64) PendingR
 	return PendingRecord{PrepareResult: f, ballot: f.Ballot, writer: Proposal{Node: node, ReceiptsFrom: oldestBallotToKeep}}
 }
 
-// BeginCall assigns a timestamp to the next call in the batch. It counts back from the ballot, to leave one higher
+// AssignNextCallTimestamp assigns a timestamp to the next call in the batch. It counts back from the ballot, to leave one higher
 // timestamp for each later call.
-func (r *PendingRecord) BeginCall(laterCallsInBatch int) {
+func (r *PendingRecord) AssignNextCallTimestamp(laterCallsInBatch int) {
 	r.Ballot = r.ballot - uint64(laterCallsInBatch)
 }
 
 // Write makes v the value that the following calls see, and returns the resulting record.
-func (r *PendingRecord) Write(v Value) vclock.Set {
+func (r *PendingRecord) Write(v ProposedValue) vclock.Set {
 	if v.Dot.IsZero() {
-		v.Dot = Dot(r.Ballot)
+		v.Dot = WriteIDForBallot(r.Ballot)
 	}
 	r.Set = r.writer.buildRecord(&r.PrepareResult, v)
 	r.lastValue = v
 	// Refer to the encoded copy, because the caller may return and reuse the memory of v.
-	r.lastValue.Value = VisibleSibling(r.Siblings[0]).Value
+	r.lastValue.Value = ToClientSibling(r.Siblings[0]).Value
 	return r.Set
 }
 
 // HasWrite reports whether any call in the batch has written a value to r.
 func (r *PendingRecord) HasWrite() bool { return !r.lastValue.Dot.IsZero() }
 
-// Finish returns the record to send. HasWrite must be true. Each call whose write is included must call
+// BuildFinalRecord returns the record to send. HasWrite must be true. Each call whose write is included must call
 // Proposal.NoteSent.
-func (r *PendingRecord) Finish() vclock.Set {
+func (r *PendingRecord) BuildFinalRecord() vclock.Set {
 	if r.Max().Stamp != r.ballot {
 		// The record must carry the promised ballot as its timestamp, but the last call that wrote was assigned a
 		// lower one. Write the same value again under the ballot. The version that callers see does not change.
-		r.BeginCall(0)
+		r.AssignNextCallTimestamp(0)
 		r.Write(r.lastValue)
 	}
 	return r.Set

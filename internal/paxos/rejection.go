@@ -44,7 +44,7 @@ const (
 // encodeRejection packs an owner's rejection of a write into a dot. The dot's timestamp is a Paxos ballot at or
 // above stamp, with status in its low bits.
 func encodeRejection(stamp uint64, status WriteVisibility) vclock.Dot {
-	return Dot(BallotAbove(stamp-1, 0) + uint64(status))
+	return WriteIDForBallot(BallotAbove(stamp-1, 0) + uint64(status))
 }
 
 // VisibilityFromRejection decodes, from the dot with which an owner rejected a write, whether that write was ever
@@ -135,23 +135,23 @@ func (v *recentVotes) has(token uint64, writeID vclock.Dot) bool {
 	return has
 }
 
-// PrefetchVote loads the cache line that VoteOrReject will need for d. It helps if that call follows within
+// PrefetchVoteCacheLine loads the cache line that VoteOrReject will need for d. It helps if that call follows within
 // microseconds.
-func (a *Acceptor) PrefetchVote(token uint64, d vclock.Dot) {
-	if !d.Strong() {
-		prefetch.ForWrite(a.votes.slot(hashWrite(token, d)))
+func (a *Acceptor) PrefetchVoteCacheLine(token uint64, writeID vclock.Dot) {
+	if !writeID.Strong() {
+		prefetch.ForWrite(a.votes.slot(hashWrite(token, writeID)))
 	}
 }
 
 // hasVoted reports whether the owner remembers voting for the last-writer-wins write d. Receiving d by repair
 // counts as a vote.
-func (a *Acceptor) hasVoted(token uint64, d vclock.Dot) bool {
-	return a.votes.has(token, d) || a.repairedWrites.lookup(token, d) == WasVisible
+func (a *Acceptor) hasVoted(token uint64, writeID vclock.Dot) bool {
+	return a.votes.has(token, writeID) || a.repairedWrites.lookup(token, writeID) == WasVisible
 }
 
-// ParentWriteOf returns the ID of the last-writer-wins write from which r was derived by one or more Paxos updates.
+// WriteReplacedByPaxos returns the ID of the last-writer-wins write from which r was derived by one or more Paxos updates.
 // It returns zero if r records no such write.
-func ParentWriteOf(r *replica.Record) vclock.Dot {
+func WriteReplacedByPaxos(r *replica.Record) vclock.Dot {
 	s, found := paxosSiblingOf(r)
 	if h := decodeHeaderWithoutReceipts(&s); found && h.SincePlain {
 		return h.Since
@@ -170,10 +170,10 @@ func ProposedSiblingDot(r *replica.Record) vclock.Dot {
 // NoteRestart records that this owner has restarted, and no longer knows which writes up to stamp it has seen.
 func (a *Acceptor) NoteRestart(stamp uint64) { a.restartStamp.Store(stamp) }
 
-// NoteParentWrite records that a Paxos write has read and replaced the given last-writer-wins write. This keeps the
+// NoteWriteReplacedByPaxos records that a Paxos write has read and replaced the given last-writer-wins write. This keeps the
 // replaced write from being retried and applied twice. An owner that stores the Paxos write as its newest record
-// must call NoteParentWrite before replying.
-func (a *Acceptor) NoteParentWrite(token uint64, parent vclock.Dot) {
+// must call NoteWriteReplacedByPaxos before replying.
+func (a *Acceptor) NoteWriteReplacedByPaxos(token uint64, parent vclock.Dot) {
 	if !parent.IsZero() && defences.Bases {
 		a.parentWrites.add(token, parent)
 	}
@@ -184,13 +184,13 @@ func (a *Acceptor) NoteParentWrite(token uint64, parent vclock.Dot) {
 //
 // The coordinator's own message may arrive later. The owner then acknowledges a last-writer-wins write, unless it
 // had promised a higher ballot before the repair.
-func (a *Acceptor) NoteRepairedWrite(token uint64, d vclock.Dot) {
-	if d.Strong() || a.Vote(token, d, nil) == 0 {
-		a.repairedWrites.add(token, d)
+func (a *Acceptor) NoteRepairedWrite(token uint64, writeID vclock.Dot) {
+	if writeID.Strong() || a.VoteOnWrite(token, writeID, nil) == 0 {
+		a.repairedWrites.add(token, writeID)
 	} else {
 		// The owner has promised a higher ballot, so it cannot vote for d. It must still remember d as visible,
 		// because reads can return d if that ballot is withdrawn.
-		a.parentWrites.add(token, d)
+		a.parentWrites.add(token, writeID)
 	}
 }
 
@@ -200,45 +200,45 @@ func (a *Acceptor) NoteRepairedWrite(token uint64, d vclock.Dot) {
 // A zero result acknowledges d. Any other result rejects d, and a retry must use a higher timestamp than the
 // result. If the result is a Paxos ballot, the coordinator must first check whether a Paxos write has already read
 // d.
-func (a *Acceptor) VoteOrReject(token uint64, d, newer vclock.Dot, now func() time.Time) vclock.Dot {
+func (a *Acceptor) VoteOrReject(token uint64, writeID, newer vclock.Dot, now func() time.Time) vclock.Dot {
 	var promisesBeforeVote map[auditedPromise]uint64
 	if invariants.Enabled {
 		// Copy the promises now for the assertion below. Vote may grant a new promise to a waiting proposer, and
 		// this write is not bound by that later promise.
 		promisesBeforeVote = a.promisesForAssertions(token)
 	}
-	promise := a.Vote(token, d, now)
+	promise := a.VoteOnWrite(token, writeID, now)
 	if !defences.Votes {
 		promise = 0
 	}
 	unopposed := promise == 0 && newer.IsZero()
 	if unopposed {
 		if invariants.Enabled {
-			assertVoteBreaksNoPromise(d, promisesBeforeVote)
+			assertVoteBreaksNoPromise(writeID, promisesBeforeVote)
 		}
 		// A vote for a Paxos write is never repeated, so it need not be remembered.
-		if !d.Strong() {
-			a.votes.add(token, d)
+		if !writeID.Strong() {
+			a.votes.add(token, writeID)
 		}
 		return vclock.Dot{}
 	}
-	if forgotten := a.ranges[rangeIndex(token)].maxForgotten.Load(); forgotten > d.Stamp {
+	if forgotten := a.ranges[tokenRangeIndex(token)].maxForgotten.Load(); forgotten > writeID.Stamp {
 		promise = max(promise, forgotten)
 	}
 	facts := writeConflict{
-		isPaxosWrite:      d.Strong(),
+		isPaxosWrite:      writeID.Strong(),
 		superseded:        !newer.IsZero(),
 		newerMayBeCausal:  !newer.IsZero() && !newer.Strong() && RetryClassOf(newer) == LowLevel,
 		hasHigherBallot:   promise != 0 || newer.Strong(),
-		mayHaveForgotten:  d.Stamp <= max(a.RangePromise(token), a.restartStamp.Load()),
-		voted:             a.votes.has(token, d),
-		seenByPaxos:       a.parentWrites.lookup(token, d),
-		seenThroughRepair: a.repairedWrites.lookup(token, d),
+		mayHaveForgotten:  writeID.Stamp <= max(a.PromisedBallotForRange(token), a.restartStamp.Load()),
+		voted:             a.votes.has(token, writeID),
+		seenByPaxos:       a.parentWrites.lookup(token, writeID),
+		seenThroughRepair: a.repairedWrites.lookup(token, writeID),
 	}
 	answer, status := facts.chooseResponse()
 	switch answer {
 	case repeatVote:
-		a.votes.add(token, d)
+		a.votes.add(token, writeID)
 		return vclock.Dot{}
 	case rejectWithWrite:
 		return newer
@@ -333,7 +333,7 @@ func (f writeConflict) chooseResponse() (conflictResponse, WriteVisibility) {
 // MayRejectWrite reports whether this owner may have rejected the write d, or may yet reject it. d must already
 // have been overwritten at this owner. If paxosConflictsOnly is set, only rejections caused by a Paxos ballot
 // count.
-func (a *Acceptor) MayRejectWrite(token uint64, d vclock.Dot, paxosConflictsOnly bool) bool {
-	metBallot := a.Vote(token, d, nil) != 0 || a.ranges[rangeIndex(token)].maxForgotten.Load() > d.Stamp
-	return (metBallot || !paxosConflictsOnly) && !a.hasVoted(token, d)
+func (a *Acceptor) MayRejectWrite(token uint64, writeID vclock.Dot, paxosConflictsOnly bool) bool {
+	metBallot := a.VoteOnWrite(token, writeID, nil) != 0 || a.ranges[tokenRangeIndex(token)].maxForgotten.Load() > writeID.Stamp
+	return (metBallot || !paxosConflictsOnly) && !a.hasVoted(token, writeID)
 }

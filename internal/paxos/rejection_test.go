@@ -13,7 +13,7 @@ import (
 func TestObjection(t *testing.T) {
 	write, later := vclock.Dot{Stamp: ballotOf(1) + 5, Actor: 7}, vclock.Dot{Stamp: ballotOf(2) + 9, Actor: 8}
 	promise := func(a *Acceptor) { ask(a, new([]uint64), key, ballotOf(2)) }
-	builtOn := replica.FromSet(new(Proposal).Write(&PrepareResult{Ballot: ballotOf(2), Set: vclock.Plain(vclock.Sibling{Dot: write})}, Value{}))
+	builtOn := replica.FromSet(new(Proposal).Write(&PrepareResult{Ballot: ballotOf(2), Set: vclock.Plain(vclock.Sibling{Dot: write})}, ProposedValue{}))
 	above := BallotAbove(later.Stamp, 0)
 	for name, c := range map[string]struct {
 		before      func(*Acceptor)
@@ -21,29 +21,29 @@ func TestObjection(t *testing.T) {
 	}{
 		"a vote":                           {func(*Acceptor) {}, vclock.Dot{}, vclock.Dot{}},
 		"a later plain write":              {func(*Acceptor) {}, later, later},
-		"a promise":                        {promise, vclock.Dot{}, Dot(ballotOf(2) + uint64(WasVisible))},
-		"a promise, then a plain write":    {promise, later, Dot(above)},
-		"a promise that has been swept":    {func(a *Acceptor) { promise(a); a.ForgetPromises(now, slices.Concat(a.Promises())) }, later, Dot(above)},
-		"a strong write began with it":     {func(a *Acceptor) { a.NoteParentWrite(token, ParentWriteOf(&builtOn)) }, later, Dot(above + uint64(WasVisible))},
-		"the owner has crashed since":      {func(a *Acceptor) { a.RaiseRangePromise(token, token, ballotOf(2)+1) }, later, Dot(above + uint64(VisibilityUnknown))},
-		"the owner has restarted since":    {func(a *Acceptor) { a.NoteRestart(write.Stamp) }, later, Dot(above + uint64(VisibilityUnknown))},
+		"a promise":                        {promise, vclock.Dot{}, WriteIDForBallot(ballotOf(2) + uint64(WasVisible))},
+		"a promise, then a plain write":    {promise, later, WriteIDForBallot(above)},
+		"a promise that has been swept":    {func(a *Acceptor) { promise(a); a.ForgetPromises(now, slices.Concat(a.Promises())) }, later, WriteIDForBallot(above)},
+		"a strong write began with it":     {func(a *Acceptor) { a.NoteWriteReplacedByPaxos(token, WriteReplacedByPaxos(&builtOn)) }, later, WriteIDForBallot(above + uint64(WasVisible))},
+		"the owner has crashed since":      {func(a *Acceptor) { a.RaiseRangePromise(token, token, ballotOf(2)+1) }, later, WriteIDForBallot(above + uint64(VisibilityUnknown))},
+		"the owner has restarted since":    {func(a *Acceptor) { a.NoteRestart(write.Stamp) }, later, WriteIDForBallot(above + uint64(VisibilityUnknown))},
 		"a read has had it stored earlier": {func(a *Acceptor) { a.NoteRepairedWrite(token, write); promise(a) }, later, vclock.Dot{}},
-		"but not in time for a ballot":     {func(a *Acceptor) { promise(a); a.NoteRepairedWrite(token, write) }, later, Dot(above + uint64(WasVisible))},
+		"but not in time for a ballot":     {func(a *Acceptor) { promise(a); a.NoteRepairedWrite(token, write) }, later, WriteIDForBallot(above + uint64(WasVisible))},
 	} {
 		a := new(Acceptor)
 		c.before(a)
 		require.Equal(t, c.want, a.VoteOrReject(token, write, c.newer, clock), name)
 	}
 
-	a, accept := new(Acceptor), Dot(ballotOf(1))
+	a, accept := new(Acceptor), WriteIDForBallot(ballotOf(1))
 	require.Equal(t, SupersededUnseen, VisibilityFromRejection(a.VoteOrReject(token, accept, later, clock)))
 	causal := vclock.Dot{Stamp: later.Stamp, Actor: 9}
-	require.Equal(t, Dot(above), a.VoteOrReject(token, accept, causal, clock), "it stands beside a causal write")
+	require.Equal(t, WriteIDForBallot(above), a.VoteOrReject(token, accept, causal, clock), "it stands beside a causal write")
 	a.NoteRepairedWrite(token, accept)
-	require.Equal(t, Dot(above), a.VoteOrReject(token, accept, later, clock), "it may have been read here")
+	require.Equal(t, WriteIDForBallot(above), a.VoteOrReject(token, accept, later, clock), "it may have been read here")
 	a = new(Acceptor)
 	a.NoteRestart(accept.Stamp)
-	require.Equal(t, Dot(above), a.VoteOrReject(token, accept, later, clock), "or before the start")
+	require.Equal(t, WriteIDForBallot(above), a.VoteOrReject(token, accept, later, clock), "or before the start")
 	require.Equal(t, NeverVisible, VisibilityFromRejection(later), "version 0.3.0 does not tell of the ballots in between")
 }
 
@@ -53,7 +53,7 @@ func TestOvertakenWriteIsLost(t *testing.T) {
 	overwritten := &PrepareResult{Set: vclock.Plain(vclock.Sibling{Dot: vclock.Dot{Stamp: ballotOf(3), Actor: 7}})}
 	for i, step := range []struct {
 		overtaken bool
-		want      Outcome
+		want      WriteOutcome
 	}{{true, Lost}, {false, Overwritten}, {true, Overwritten}} {
 		p.NoteSent(ballotOf(uint8(i)))
 		if step.overtaken {
@@ -69,7 +69,7 @@ func TestAVoteIsRepeatedUntilAStrongWriteIsBuiltOnIt(t *testing.T) {
 	write, later := vclock.Dot{Stamp: ballotOf(1) + 1, Actor: 4}, vclock.Dot{Stamp: ballotOf(3) + 1, Actor: 8}
 	require.Zero(t, a.VoteOrReject(token, write, vclock.Dot{}, clock))
 	require.Zero(t, a.VoteOrReject(token, write, later, clock))
-	a.NoteParentWrite(token, write)
+	a.NoteWriteReplacedByPaxos(token, write)
 	require.Equal(t, WasVisible, VisibilityFromRejection(a.VoteOrReject(token, write, later, clock)))
 }
 

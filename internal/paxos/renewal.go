@@ -5,13 +5,13 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// Fingerprint returns a short identifier by which two owners can check that they hold the same record for a key.
-func Fingerprint(r *replica.Record) vclock.Dot { return readResultFingerprint(r, 0) }
+// RecordFingerprint returns a short identifier by which two owners can check that they hold the same record for a key.
+func RecordFingerprint(r *replica.Record) vclock.Dot { return readResultFingerprint(r, 0) }
 
-// BallotMayRenewExpired reports whether a Paxos ballot in progress may have read the record r before it expired,
+// MayOpenBallotExtendTTL reports whether a Paxos ballot in progress may have read the record r before it expired,
 // and could still extend its TTL (rule: read-expiry). sweepCount is the result of PromiseSweepCount, and horizon is
 // the tombstone GC horizon, both from before r was read.
-func (a *Acceptor) BallotMayRenewExpired(sweepCount, token uint64, key []byte, r *replica.Record, horizon uint64) bool {
+func (a *Acceptor) MayOpenBallotExtendTTL(sweepCount, token uint64, key []byte, r *replica.Record, horizon uint64) bool {
 	first, mu := a.lockShard(token)
 	e := first.find(string(key))
 	isOpen := e != nil && !isPromiseObsolete(e.ballot, r, horizon)
@@ -22,7 +22,7 @@ func (a *Acceptor) BallotMayRenewExpired(sweepCount, token uint64, key []byte, r
 	}
 	// Another goroutine may be merging the key's promise into the promise for its whole token range. Read the
 	// range's promise second, because the opposite order could miss it in both places.
-	rangePromise := a.RangePromise(token)
+	rangePromise := a.PromisedBallotForRange(token)
 	if !HasProposedValue(r) {
 		// For a record written outside Paxos, consider only the promises that this owner made and forgot. Leave out
 		// those inherited from the partition's previous owners.

@@ -87,7 +87,7 @@ func wasReplacedDuringReproposal(own vclock.Set, reproposed vclock.Sibling, inco
 	// an older causal write may itself be undone, and the value would then be needed again.
 	replaced := false
 	for _, s := range own.Siblings {
-		switch d := VisibleSibling(s).Dot; {
+		switch d := ToClientSibling(s).Dot; {
 		case d.Less(h.Version):
 		case d == h.Version, d.Strong():
 			return false
@@ -103,7 +103,7 @@ func wasReplacedDuringReproposal(own vclock.Set, reproposed vclock.Sibling, inco
 
 // hasProposedVersion reports whether set has a sibling that was sent under a ballot and has the version d.
 func hasProposedVersion(set vclock.Set, d vclock.Dot) bool {
-	return slices.ContainsFunc(set.Siblings, func(s vclock.Sibling) bool { return s.Dot.Strong() && VisibleSibling(s).Dot == d })
+	return slices.ContainsFunc(set.Siblings, func(s vclock.Sibling) bool { return s.Dot.Strong() && ToClientSibling(s).Dot == d })
 }
 
 // HasMissedBallot reports whether an owner has stored a Paxos ballot that a causal write has not seen
@@ -114,7 +114,7 @@ func HasMissedBallot(writeRecord, ownerRecord vclock.Set) bool {
 		// The version vector may have been pruned, so also consider the ballot that wrote this sibling.
 		ballot = max(ballot, ownerRecord.Siblings[i].Dot.Stamp)
 	}
-	return ballot != 0 && !writeRecord.Contains(Dot(ballot))
+	return ballot != 0 && !writeRecord.Contains(WriteIDForBallot(ballot))
 }
 
 // highestBallot returns the highest Paxos ballot in h, or 0 if there is none.

@@ -18,12 +18,14 @@ func TestWithoutReplaced(t *testing.T) {
 	sealOf := func(set vclock.Set) vclock.Set { return (&PrepareResult{Ballot: seal, Set: set}).NoOpRecord() }
 	nothing := vclock.History{}
 	old := write(vclock.Set{}, nothing, 1, "old")
-	strongWrite := func(v Value) vclock.Set { return new(Proposal).Write(&PrepareResult{Ballot: lost, Set: old}, v) }
+	strongWrite := func(v ProposedValue) vclock.Set {
+		return new(Proposal).Write(&PrepareResult{Ballot: lost, Set: old}, v)
+	}
 	both := write(old, nothing, early, "other")
 	plainOld := vclock.Plain(old.Siblings[0])
-	updated := strongWrite(Value{Sibling: vclock.Sibling{Value: []byte("updated")}})
+	updated := strongWrite(ProposedValue{Sibling: vclock.Sibling{Value: []byte("updated")}})
 	lostSeal := (&PrepareResult{Ballot: lost + stampsPerBallot, Set: old}).NoOpRecord()
-	touched := strongWrite(Value{Sibling: old.Siblings[0], Causal: true})
+	touched := strongWrite(ProposedValue{Sibling: old.Siblings[0], Causal: true})
 
 	for name, c := range map[string]struct {
 		sealed, own vclock.Set
@@ -35,8 +37,8 @@ func TestWithoutReplaced(t *testing.T) {
 		"not replaced":                 {sealOf(old), write(old, nothing, late, "new"), nil},
 		"never seen":                   {sealOf(old), write(vclock.Set{}, nothing, late, "new"), nil},
 		"replaced below the seal":      {sealOf(old), write(old, old.History, early, "new"), nil},
-		"lost to a plain ballot":       {sealOf(old), write(strongWrite(Value{}), nothing, late, "new"), nil},
-		"lost to a causal ballot":      {sealOf(old), write(strongWrite(Value{Causal: true}), nothing, late, "new"), nil},
+		"lost to a plain ballot":       {sealOf(old), write(strongWrite(ProposedValue{}), nothing, late, "new"), nil},
+		"lost to a causal ballot":      {sealOf(old), write(strongWrite(ProposedValue{Causal: true}), nothing, late, "new"), nil},
 		"a strong value is replaced":   {sealOf(updated), write(updated, updated.History, late, "new"), []string{"new"}},
 		"missed below a lost seal":     {sealOf(updated), write(lostSeal, nothing, late, "new"), nil},
 		"missed below a replaced seal": {sealOf(updated), write(lostSeal, lostSeal.History, late, "new"), nil},
@@ -50,7 +52,7 @@ func TestWithoutReplaced(t *testing.T) {
 			require.NoError(t, err)
 			var left []string
 			for _, s := range set.Siblings {
-				left = append(left, string(VisibleSibling(s).Value))
+				left = append(left, string(ToClientSibling(s).Value))
 			}
 			require.Equal(t, c.left, left)
 		})
@@ -63,8 +65,8 @@ func TestReplaceKeepsReceipts(t *testing.T) {
 	const written, lost, sealed = 2 * stampsPerBallot, 3 * stampsPerBallot, 7 * stampsPerBallot
 	old := vclock.Set{}.Write(vclock.History{}, vclock.Sibling{Dot: vclock.Dot{Stamp: 1, Actor: 1}})
 	p := Proposal{Node: 1}
-	strong := p.Write(&PrepareResult{Ballot: written, Set: old}, Value{})
-	for want, seen := range map[Outcome]vclock.Set{Applied: strong, Unknown: (&PrepareResult{Ballot: lost, Set: old}).NoOpRecord()} {
+	strong := p.Write(&PrepareResult{Ballot: written, Set: old}, ProposedValue{})
+	for want, seen := range map[WriteOutcome]vclock.Set{Applied: strong, Unknown: (&PrepareResult{Ballot: lost, Set: old}).NoOpRecord()} {
 		causal := seen.Write(seen.History, vclock.Sibling{Dot: vclock.Dot{Stamp: lost + stampsPerBallot, Actor: 2}})
 		f := PrepareResult{Ballot: sealed, Set: strong}
 		f.SetValuesToPropose(f.MergeCausalWrite(causal, VersionOf(seen)))

@@ -20,9 +20,9 @@ const (
 
 // RetryClassOf returns the class of the last-writer-wins write d. The result is arbitrary for writes by version
 // 0.3.0 or older.
-func RetryClassOf(d vclock.Dot) RetryClass {
-	if d.Actor&1 == 1 {
+func RetryClassOf(writeID vclock.Dot) RetryClass {
+	if writeID.Actor&1 == 1 {
 		return LowLevel
 	}
-	return RetryClass(d.Actor & 2)
+	return RetryClass(writeID.Actor & 2)
 }

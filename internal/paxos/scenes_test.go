@@ -64,9 +64,9 @@ var (
 
 // firstCounter returns a counter of 50,000 that was written under a ballot.
 func firstCounter() vclock.Set {
-	state := must(crdt.State{}.Apply(crdt.Mutation{Kind: crdt.CounterKind, Delta: 50_000}, Dot(ballotOf(0))))
+	state := must(crdt.State{}.Apply(crdt.Mutation{Kind: crdt.CounterKind, Delta: 50_000}, WriteIDForBallot(ballotOf(0))))
 	p := Proposal{Node: mostCalls}
-	return p.Write(&PrepareResult{Ballot: ballotOf(0)}, Value{Sibling: vclock.Sibling{Value: state.Append(nil)}, Causal: true})
+	return p.Write(&PrepareResult{Ballot: ballotOf(0)}, ProposedValue{Sibling: vclock.Sibling{Value: state.Append(nil)}, Causal: true})
 }
 
 var deadline = now.Add(time.Minute)

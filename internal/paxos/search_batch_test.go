@@ -124,7 +124,7 @@ func (s *search) propose(w *world, c int) {
 	p, calls := s.proposalOf(w, c), s.sharing(w, c)
 	r := batch{found: f.PrepareResult, now: s.timeOf(w, c), draft: NewPendingRecord(f.PrepareResult, p.Node, p.ReceiptsFrom)}
 	for i, next := range calls {
-		r.draft.BeginCall(len(calls) - 1 - i)
+		r.draft.AssignNextCallTimestamp(len(calls) - 1 - i)
 		if known := s.decideIn(w, &r, next); !known {
 			w.giveUpRound(c)
 			w.enter(next, unknown)
@@ -181,9 +181,9 @@ func (s *search) decideIn(w *world, r *batch, c int) (known bool) {
 	case d.renew != nil:
 		r.draft.Write(*d.renew)
 	case d.expire && r.draft.HasWrite():
-		out.held = r.draft.Write(Value{Sibling: vclock.Sibling{Tombstone: true}})
+		out.held = r.draft.Write(ProposedValue{Sibling: vclock.Sibling{Tombstone: true}})
 	case d.expire:
-		r.expire, out.held = true, r.found.ExpiryRecord()
+		r.expire, out.held = true, r.found.TombstoneForExpiredValues()
 	case d.replace != nil:
 		r.replace = d.replace
 	}
@@ -192,20 +192,20 @@ func (s *search) decideIn(w *world, r *batch, c int) (known bool) {
 }
 
 // conclude returns the record that the key will hold if the batch is chosen, and the batch's next step.
-func (s *search) conclude(r *batch) (record vclock.Set, step BatchStep) {
+func (s *search) conclude(r *batch) (record vclock.Set, step BatchAction) {
 	if r.replace != nil {
 		r.found.SetValuesToPropose(*r.replace)
 	}
-	facts := BatchFacts{HasWrites: r.draft.HasWrite(), CanSkipAccept: !r.expire && r.replace == nil,
+	facts := BatchSummary{HasWrites: r.draft.HasWrite(), CanSkipAccept: !r.expire && r.replace == nil,
 		HasTimestampsForNoOp: r.found.HasEnoughTimestampsToRepropose(), MustDeleteExpired: r.expire}
 	for _, out := range r.outcomes {
 		facts.CanSkipAccept = facts.CanSkipAccept && out.proposal.CanSkipAccept(&r.found, s.calls[out.call].kind == get)
 	}
-	switch step = facts.NextStep(); step {
+	switch step = facts.NextAction(); step {
 	case BatchSendWrites:
-		return r.draft.Finish(), step
+		return r.draft.BuildFinalRecord(), step
 	case BatchSendExpiry:
-		return r.found.ExpiryRecord(), step
+		return r.found.TombstoneForExpiredValues(), step
 	case BatchSendNoOp:
 		return r.found.NoOpRecord(), step
 	}

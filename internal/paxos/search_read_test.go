@@ -82,12 +82,12 @@ type ownersView struct {
 
 // doubts returns an owner's Doubts about its record. Leases never lapse in the model, which maximizes the number of
 // uncontested answers.
-func (s *search) doubts(w *world, o owner) Doubts {
+func (s *search) doubts(w *world, o owner) ReadUncertainty {
 	view := ownersView{o.record, o.promises, w.horizonIf(o.recorded)}
 	d, known := s.doubted[view]
 	if !known {
 		s.with(&o, func(a *Acceptor) {
-			d = a.DoubtsAboutRecord(a.PromiseSweepCount(), token, []byte(key), &s.records[o.record], view.horizon, clock)
+			d = a.AssessReadUncertainty(a.PromiseSweepCount(), token, []byte(key), &s.records[o.record], view.horizon, clock)
 		})
 		d.LeaseExpired = false
 		s.doubted[view] = d
@@ -162,7 +162,7 @@ func (s *search) confirms(w *world, o owner, record uint16) (ok bool) {
 	}
 	s.with(&o, func(a *Acceptor) {
 		overtaken := (newer.Strong() || a.HasPromiseAbove(token, r.Dot)) && defences.ContestedReads
-		ok = !overtaken && !a.ForgottenBallotMayUndo(token, &replica.Record{Dot: r.Dot}, w.horizonIf(o.recorded))
+		ok = !overtaken && !a.MayForgottenBallotOverwrite(token, &replica.Record{Dot: r.Dot}, w.horizonIf(o.recorded))
 	})
 	return ok
 }
@@ -192,7 +192,7 @@ func (s *search) confirmExpiry(w *world, c, i int) (ok bool) {
 	o := &w.owners[i]
 	o.watermark = true
 	s.with(o, func(a *Acceptor) {
-		mayRenew := a.BallotMayRenewExpired(a.PromiseSweepCount(), token, []byte(key), &s.records[o.record], w.horizonIf(o.recorded))
+		mayRenew := a.MayOpenBallotExtendTTL(a.PromiseSweepCount(), token, []byte(key), &s.records[o.record], w.horizonIf(o.recorded))
 		ok = o.record == w.calls[c].sending && !mayRenew
 	})
 	isIncoming := w.epoch == 1 && i > 2

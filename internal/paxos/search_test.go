@@ -105,7 +105,7 @@ type search struct {
 	sets           []vclock.Set
 	joins, trimmed map[[2]uint16]uint16
 	summaries      map[poll]summary
-	doubted        map[ownersView]Doubts
+	doubted        map[ownersView]ReadUncertainty
 	judged         map[past]bool
 
 	seed      maphash.Seed
@@ -126,7 +126,7 @@ type move struct {
 func newSearch(sc scene) *search {
 	return &search{scene: sc, promises: newTable[promises](), texts: newTable[string](), encoded: newTable[string](),
 		records: []replica.Record{{}}, sets: []vclock.Set{{}}, joins: map[[2]uint16]uint16{}, trimmed: map[[2]uint16]uint16{},
-		summaries: map[poll]summary{}, doubted: map[ownersView]Doubts{},
+		summaries: map[poll]summary{}, doubted: map[ownersView]ReadUncertainty{},
 		judged: map[past]bool{}, seed: maphash.MakeSeed(), visited: map[uint64]struct{}{}}
 }
 

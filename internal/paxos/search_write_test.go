@@ -30,7 +30,7 @@ func (s *search) vote(w *world, c, i int) (voted bool) {
 			a.votes.slot(hashWrite(token, r.Dot)).Store(0)
 			return
 		}
-		open := a.DoubtsAboutRecord(a.PromiseSweepCount(), token, []byte(key), &s.records[o.record], w.horizonIf(o.recorded), clock).Any()
+		open := a.AssessReadUncertainty(a.PromiseSweepCount(), token, []byte(key), &s.records[o.record], w.horizonIf(o.recorded), clock).Any()
 		voted = (!open || !defences.CausalVotes) && !HasMissedBallot(s.sets[k.sending], s.sets[o.record])
 	})
 	if o.answers[c].given = true; w.isMajority(w.gave(c)) {
@@ -45,7 +45,7 @@ func (s *search) traced(w *world, a *Acceptor, r *replica.Record) (calls uint16)
 	if !s.tracesUse {
 		return 0
 	}
-	a.NoteParentWrite(token, ParentWriteOf(r))
+	a.NoteWriteReplacedByPaxos(token, WriteReplacedByPaxos(r))
 	for c := range s.calls {
 		if own := s.records[w.calls[c].own].Dot; !own.IsZero() && a.parentWrites.lookup(token, own) == WasVisible {
 			calls |= 1 << c
@@ -110,7 +110,7 @@ func (s *search) stampCausal(w *world, c int, n uint8, i int) bool {
 func (s *search) stepOfPlain(w *world, c int, f *PrepareResult) WriteStep {
 	k := &w.calls[c]
 	own := s.records[k.own].Dot
-	facts := WriteFacts{State: Inquiring, InHistory: f.Contains(own), Visibility: w.use(c), MetBallot: true, BallotRetries: MaxBallotRetries}
+	facts := WriteAttemptSummary{State: Inquiring, InHistory: f.Contains(own), Visibility: w.use(c), MetBallot: true, BallotRetries: MaxBallotRetries}
 	if facts.InHistory {
 		facts.Outcome = f.OutcomeOfPlainWrite(own)
 	}

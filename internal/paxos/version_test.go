@@ -32,12 +32,12 @@ func TestSealsKeepTheVersion(t *testing.T) {
 				set = vclock.Plain(value)
 			default:
 				value.Dot = vclock.Dot{}
-				set = (&Proposal{Node: 1 + r.Uint64N(2)}).Write(f, Value{Sibling: value, Causal: kind == 7})
+				set = (&Proposal{Node: 1 + r.Uint64N(2)}).Write(f, ProposedValue{Sibling: value, Causal: kind == 7})
 			}
 			after := VersionOf(set)
 			require.Equal(t, vclock.After, after.Compare(before), "seed %d, step %d", seed, step)
 			for _, s := range set.Siblings {
-				require.True(t, after.Contains(VisibleSibling(s).Dot), "seed %d, step %d", seed, step)
+				require.True(t, after.Contains(ToClientSibling(s).Dot), "seed %d, step %d", seed, step)
 			}
 		}
 	}
@@ -47,7 +47,7 @@ func TestSealsKeepTheVersion(t *testing.T) {
 func TestMayHaveReplaced(t *testing.T) {
 	older, own, later := vclock.Dot{Stamp: 100, Actor: 1}, vclock.Dot{Stamp: 200, Actor: 3}, vclock.Dot{Stamp: 900, Actor: 5}
 	found := func(siblings ...vclock.Dot) *PrepareResult {
-		f := &PrepareResult{Set: vclock.Set{History: vclock.History{}.Add(own).Add(Dot(512))}}
+		f := &PrepareResult{Set: vclock.Set{History: vclock.History{}.Add(own).Add(WriteIDForBallot(512))}}
 		for _, d := range siblings {
 			f.History, f.Siblings = f.Add(d), append(f.Siblings, vclock.Sibling{Dot: d})
 		}

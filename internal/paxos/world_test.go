@@ -140,7 +140,7 @@ func (s *search) with(o *owner, act func(a *Acceptor)) {
 		e.sentAsExpired = p.shownExpired
 	}
 	act(a)
-	p = promises{blanket: a.RangePromise(token), ownFloor: a.MaxLostPromise()}
+	p = promises{blanket: a.PromisedBallotForRange(token), ownFloor: a.MaxLostPromise()}
 	if e := a.shards[0].entries[token]; e != nil {
 		p.has, p.ballot, p.before, p.id, p.shown, p.hasShown = true, e.ballot, e.prevBallot, e.prepareID, e.sentFingerprint, e.sameSentToAll
 		p.shownExpired = e.sentAsExpired
@@ -378,7 +378,7 @@ func (s *search) mayHaveMissed(w *world, o owner) (missed bool) {
 	r := &s.records[o.record]
 	isMissed := s.doubts(w, o).Contested && r.Found() && r.Dot.Stamp <= w.horizon()
 	s.with(&o, func(a *Acceptor) {
-		missed = (isMissed && len(a.AnsweredPromises(w.horizon())) > 0) || w.horizon() < a.MaxLostPromise()
+		missed = (isMissed && len(a.PromisesSentToProposers(w.horizon())) > 0) || w.horizon() < a.MaxLostPromise()
 	})
 	return missed
 }

@@ -41,8 +41,8 @@ const (
 // write takes a ballot of its own, so that it cannot starve.
 const MaxBallotRetries = 2
 
-// WriteFacts summarizes the attempts of a last-writer-wins write so far.
-type WriteFacts struct {
+// WriteAttemptSummary summarizes the attempts of a last-writer-wins write so far.
+type WriteAttemptSummary struct {
 	State WriteState
 
 	// Verdict summarizes the owners' replies. It and the following fields are set after an attempt that sent the
@@ -58,7 +58,7 @@ type WriteFacts struct {
 
 	// InHistory is set if a read of the key found the write's dot in its history. Only then is Outcome valid.
 	InHistory bool
-	Outcome   Outcome
+	Outcome   WriteOutcome
 
 	// Visibility says whether the write was ever visible under its current timestamp, according to a majority of
 	// the owners.
@@ -102,7 +102,7 @@ const (
 func (s WriteStep) IsFinal() bool { return s >= WriteAcknowledge }
 
 // NextStep returns the step that the last-writer-wins write must take.
-func (f WriteFacts) NextStep() WriteStep {
+func (f WriteAttemptSummary) NextStep() WriteStep {
 	if f.State == Inquiring {
 		return f.stepAfterOutcomeRead()
 	}
@@ -128,7 +128,7 @@ func (f WriteFacts) NextStep() WriteStep {
 	return WriteFail
 }
 
-func (f WriteFacts) stepAfterOutcomeRead() WriteStep {
+func (f WriteAttemptSummary) stepAfterOutcomeRead() WriteStep {
 	switch {
 	case !f.InHistory:
 		// The quorum read found neither the write nor a record that supersedes it. The owners rejected it only
@@ -149,7 +149,7 @@ func (f WriteFacts) stepAfterOutcomeRead() WriteStep {
 	return f.retryOrFallBackToPaxos()
 }
 
-func (f WriteFacts) stepAfterVisibilityQuery() WriteStep {
+func (f WriteAttemptSummary) stepAfterVisibilityQuery() WriteStep {
 	switch {
 	case f.Visibility == WasVisible:
 		return WriteReplicate
@@ -163,7 +163,7 @@ func (f WriteFacts) stepAfterVisibilityQuery() WriteStep {
 }
 
 // retryOrFallBackToPaxos returns the next step for a write that certainly did not take effect.
-func (f WriteFacts) retryOrFallBackToPaxos() WriteStep {
+func (f WriteAttemptSummary) retryOrFallBackToPaxos() WriteStep {
 	if f.BallotRetries < MaxBallotRetries {
 		return WriteRetryAboveBallot
 	}

@@ -16,8 +16,8 @@ import (
 func counterField(name string) crdt.Field  { return crdt.Field{Name: name, Kind: crdt.CounterKind} }
 func registerField(name string) crdt.Field { return crdt.Field{Name: name, Kind: crdt.RegisterKind} }
 
-// Names returns the names of the hash's fields in ascending order.
-func Names(hash crdt.State) []string {
+// FieldNames returns the names of the hash's fields in ascending order.
+func FieldNames(hash crdt.State) []string {
 	names := make([]string, 0, hash.Len())
 	for _, f := range hash.Fields() {
 		if f.Kind != crdt.SetKind {
@@ -27,16 +27,16 @@ func Names(hash crdt.State) []string {
 	return slices.Compact(names)
 }
 
-// Contains reports whether the hash has a field with the given name.
-func Contains(hash crdt.State, name string) bool {
+// HasField reports whether the hash has a field with the given name.
+func HasField(hash crdt.State, name string) bool {
 	_, isRegister := hash.Field(registerField(name))
 	_, isCounter := hash.Field(counterField(name))
 	return isRegister || isCounter
 }
 
-// Value returns a field's value, which must not be modified. It is nil only if the field does not exist. Value returns
+// FieldValue returns a field's value, which must not be modified. It is nil only if the field does not exist. Value returns
 // crdt.ErrOverflow if concurrent additions have taken a counter out of range.
-func Value(hash crdt.State, name string) ([]byte, error) {
+func FieldValue(hash crdt.State, name string) ([]byte, error) {
 	if register, ok := hash.Field(registerField(name)); ok {
 		if newest := register.Values()[0]; newest != nil {
 			return newest, nil

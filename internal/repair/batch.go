@@ -28,7 +28,7 @@ func (r *Repair) serveBatch(q cluster.Request) {
 // the request, and does not call done.
 func (r *Repair) storeBatch(q cluster.Request, b *replica.Batch, done func(replica.BatchReply)) bool {
 	began := run.Now()
-	w := &store.Write{Records: b.Records, Epoch: b.Epoch}
+	w := &store.WriteBatch{Records: b.Records, Epoch: b.Epoch}
 	job := pace.CatchUp
 	if b.Exchanged {
 		s := r.sessions.findAndKeepAlive(b.Session, 0, q.Deadline)
@@ -124,7 +124,7 @@ func (r *Repair) storeAndRelayHints(q cluster.Request) {
 	}
 	deadline := run.Now().Add(min(relayTimeout, q.Deadline.Sub(run.Now())/2))
 	for i, s := range b.Shares {
-		r.relayHintsToOwner(v.Reach(s.To), s.Of(&b.Batch), deadline, func(p replica.BatchReply) { note(1+i, p) })
+		r.relayHintsToOwner(v.LivePeer(s.To), s.Of(&b.Batch), deadline, func(p replica.BatchReply) { note(1+i, p) })
 	}
 }
 

@@ -36,7 +36,7 @@ type peerRepairState struct {
 	// requested tracks the repair of writes that this node is known to have missed. routine tracks periodic
 	// anti-entropy. They are separate because missed writes are urgent: the node is not ready until it has them.
 	requested, routine antiEntropyPass
-	deletes            missedDeletesFetch
+	deletes            deleteCatchUpState
 	// harmlessDifferences remembers checksum mismatches that turned out to be false alarms, because the records were
 	// equal. As long as the two checksums differ by the same amount, the partition need not be compared again.
 	harmlessDifferences checksumDifferences
@@ -51,7 +51,7 @@ type peerRepairState struct {
 // partitions whose checksums differ from that peer's.
 func (r *Repair) catchUpLoop() {
 	all := map[uint64]*peerRepairState{}
-	for nextRunAt := run.Now().Add(catchUpInterval + r.store.Self.Jitter()); !r.life.Stopped(); {
+	for nextRunAt := run.Now().Add(catchUpInterval + r.store.Self.TimerJitter()); !r.life.Stopped(); {
 		purpose := r.awaitNextCatchUp(nextRunAt)
 		nextRunAt = run.Now().Add(catchUpInterval)
 		v := r.cluster.View()
@@ -59,7 +59,9 @@ func (r *Repair) catchUpLoop() {
 			continue
 		}
 		// Forget former peers. After a recovery from data loss, the state of all peers is out of date.
-		maps.DeleteFunc(all, func(uid uint64, _ *peerRepairState) bool { return v.Shared(uid) == nil || purpose == afterRecovery })
+		maps.DeleteFunc(all, func(uid uint64, _ *peerRepairState) bool {
+			return v.PartitionsSharedWith(uid) == nil || purpose == afterRecovery
+		})
 		r.removeFinishedRepairRequests()
 		var next *peerRepairState
 		for _, uid := range r.antiEntropyPeers(v) {
@@ -84,7 +86,7 @@ func (r *Repair) catchUpLoop() {
 // It wakes early after a recovery from data loss, because the node stays unhealthy until it has fetched the writes
 // that it missed meanwhile.
 func (r *Repair) awaitNextCatchUp(nextRunAt time.Time) ExchangePurpose {
-	for !r.cluster.HasComparedClock() && r.life.Pause(viewRetryDelay) {
+	for !r.cluster.HasComparedClock() && r.life.SleepUnlessStopped(viewRetryDelay) {
 		// Anti-entropy selects records by timestamp, so wait until this node's clock has been checked against its
 		// peers.
 	}
@@ -93,7 +95,7 @@ func (r *Repair) awaitNextCatchUp(nextRunAt time.Time) ExchangePurpose {
 	if err != nil {
 		return OnDemand
 	}
-	r.life.Pause(min(r.requests.timeUntilAllRepairable(r.newestTimestampToCompare()), 2*r.life.MaxClockOffset+cutoffMargin) + 10*time.Millisecond)
+	r.life.SleepUnlessStopped(min(r.requests.timeUntilAllRepairable(r.newestTimestampToCompare()), 2*r.life.MaxClockOffset+cutoffMargin) + 10*time.Millisecond)
 	return afterRecovery
 }
 
@@ -147,7 +149,7 @@ func (r *Repair) repairMismatchedPartitions(v *cluster.View, peer *peerRepairSta
 	// A checksum covers whole time buckets of writes. Stop one bucket early, because the newest bucket may contain
 	// writes that have reached only one of the nodes so far.
 	first := v.Ring.Partition(x.remaining.From)
-	ahead := v.Ring.Select(func(p int) bool { return p >= first }).Intersect(v.Shared(peer.uid)).Without(r.store.Damage.IncompletePartitions())
+	ahead := v.Ring.Select(func(p int) bool { return p >= first }).Intersect(v.PartitionsSharedWith(peer.uid)).Without(r.store.Damage.IncompletePartitions())
 	unequal, found := r.findMismatchedPartitions(v, peer.uid, ahead, r.newestTimestampToCompare()-r.store.Sums.BucketWidth(), peer.harmlessDifferences)
 	x.remaining.Partitions = unequal
 	x.differed = v.Ring.NewSet()
@@ -174,8 +176,8 @@ func (r *Repair) repairMismatchedPartitions(v *cluster.View, peer *peerRepairSta
 
 // hasHintsInTransit reports whether this node has hints for the member uid, or is receiving hints from any node.
 // Running anti-entropy at that time would transfer the same records twice.
-func (r *Repair) hasHintsInTransit(uid uint64) bool {
-	return r.hints.Backlogs()[uid].Hints > 0 || r.isReceivingHints()
+func (r *Repair) hasHintsInTransit(peerUID uint64) bool {
+	return r.hints.Backlogs()[peerUID].Hints > 0 || r.isReceivingHints()
 }
 
 func (r *Repair) isReceivingHints() bool {
@@ -208,9 +210,9 @@ func (x *antiEntropyPass) canContinueNow() bool { return !x.isDone() && !run.Now
 
 // exchangeNextChunk runs anti-entropy with the member uid on the next token range of x, and returns the partitions
 // that it finished. It drops from x the partitions that have lost data, or that the two nodes no longer both own.
-func (r *Repair) exchangeNextChunk(x *antiEntropyPass, uid uint64) (finished ring.Set) {
+func (r *Repair) exchangeNextChunk(x *antiEntropyPass, peerUID uint64) (finished ring.Set) {
 	v := r.cluster.View()
-	shared := v.Shared(uid).Without(r.store.Damage.IncompletePartitions())
+	shared := v.PartitionsSharedWith(peerUID).Without(r.store.Damage.IncompletePartitions())
 	x.remaining.Partitions = x.remaining.Partitions.Intersect(shared)
 	if x.isDone() {
 		return nil
@@ -221,9 +223,9 @@ func (r *Repair) exchangeNextChunk(x *antiEntropyPass, uid uint64) (finished rin
 		// partitions, which lets the peer skip such a partition instead.
 		chunk.Partitions = nil
 	}
-	result, err := r.Exchange(r.life.Context(), uid, chunk)
+	result, err := r.RunAntiEntropyExchange(r.life.Context(), peerUID, chunk)
 	if err != nil {
-		r.life.Logger.Debug("kvstore: exchange", "peer", uid, "err", err)
+		r.life.Logger.Debug("kvstore: exchange", "peer", peerUID, "err", err)
 		x.notBefore = run.Now().Add(passRetryDelay)
 		return nil
 	}
@@ -233,7 +235,7 @@ func (r *Repair) exchangeNextChunk(x *antiEntropyPass, uid uint64) (finished rin
 	x.differed = result.differed.Union(x.differed)
 	nobodyWaits := chunk.Purpose == Routine || !chunk.AboveHorizon
 	if nobodyWaits {
-		r.life.Pause(time.Duration(result.read) * time.Second / recordsPerSecond)
+		r.life.SleepUnlessStopped(time.Duration(result.read) * time.Second / recordsPerSecond)
 	}
 	return finished
 }
@@ -253,7 +255,7 @@ func (r *Repair) antiEntropyPeers(v *cluster.View) (uids []uint64) {
 	for i := range v.Nodes {
 		n := &v.Nodes[i]
 		reachable := !n.Local() && n.Up() && !n.OffLimits
-		if reachable && v.Shared(n.UID) != nil {
+		if reachable && v.PartitionsSharedWith(n.UID) != nil {
 			uids = append(uids, n.UID)
 		}
 	}
@@ -290,11 +292,11 @@ const unknownTimestamp = math.MaxUint64
 
 // needsExchangeWith reports whether anti-entropy with the owner uid is still needed and can run now. Anti-entropy
 // ignores writes newer than cutoff, so it must wait until all the missed writes are older than that.
-func (n repairRequest) needsExchangeWith(uid, cutoff uint64) bool {
+func (n repairRequest) needsExchangeWith(peerUID, cutoff uint64) bool {
 	// Use < rather than <=. Both timestamps have only millisecond precision, so if they are equal, a missed write
 	// from later in that millisecond would not be compared.
 	covered := n.upTo < cutoff
-	return covered && !slices.Contains(n.compared, uid)
+	return covered && !slices.Contains(n.compared, peerUID)
 }
 
 func (rs *repairRequests) init() {
@@ -303,15 +305,15 @@ func (rs *repairRequests) init() {
 	rs.mu.byPartition = map[int]repairRequest{}
 }
 
-// add records in memory that partition p has missed writes with timestamps up to upTo.
-func (rs *repairRequests) add(p int, upTo uint64, behindLocalOwners bool) {
+// noteMissedWrites records in memory that partition p has missed writes with timestamps up to upTo.
+func (rs *repairRequests) noteMissedWrites(partition int, maxTimestamp uint64, behindLocalOwners bool) {
 	if !defences.NeedCut {
-		upTo = 0
+		maxTimestamp = 0
 	}
 	rs.mu.Lock()
 	defer rs.mu.Unlock()
-	rs.mu.byPartition[p] = repairRequest{upTo: upTo, behindLocalOwners: behindLocalOwners || rs.mu.byPartition[p].behindLocalOwners}
-	rs.pendingAge.Set(run.Now(), true)
+	rs.mu.byPartition[partition] = repairRequest{upTo: maxTimestamp, behindLocalOwners: behindLocalOwners || rs.mu.byPartition[partition].behindLocalOwners}
+	rs.pendingAge.Update(run.Now(), true)
 }
 
 // fillInUnknownTimestamps sets the timestamp upTo on the repair requests that have none. Requests get no timestamp
@@ -355,9 +357,9 @@ func (r *Repair) PendingRepairs() ring.Set {
 	return r.filterPendingRepairs(func(int, repairRequest) bool { return true })
 }
 
-// PendingLocalRepairs returns the partitions in which this node may lack writes that other owners in its data
+// PendingRepairsWithinDataCentre returns the partitions in which this node may lack writes that other owners in its data
 // centre have. Unlike PendingRepairs, it ignores writes that the whole data centre missed.
-func (r *Repair) PendingLocalRepairs() ring.Set {
+func (r *Repair) PendingRepairsWithinDataCentre() ring.Set {
 	return r.filterPendingRepairs(func(_ int, n repairRequest) bool { return n.behindLocalOwners })
 }
 
@@ -365,8 +367,10 @@ func (r *Repair) PendingLocalRepairs() ring.Set {
 // data centre. If so, this node declines that member's periodic anti-entropy, which would send the same records
 // across the WAN a second time.
 func (r *Repair) needsRepairFromRemotePeer(v *cluster.View, uid uint64) bool {
-	n := v.Reach(uid)
-	due := func(p int, n repairRequest) bool { return v.Shared(uid).Has(p) && !slices.Contains(n.compared, uid) }
+	n := v.LivePeer(uid)
+	due := func(p int, n repairRequest) bool {
+		return v.PartitionsSharedWith(uid).Has(p) && !slices.Contains(n.compared, uid)
+	}
 	return n != nil && !n.Near && r.filterPendingRepairs(due).Len() > 0
 }
 
@@ -398,13 +402,15 @@ func (r *Repair) filterPendingRepairs(keep func(int, repairRequest) bool) ring.S
 	})
 }
 
-func repairRequestKey(p int) string { return fmt.Sprintf("%s%05d", store.KeyExchange, p) }
+func repairRequestKey(partition int) string {
+	return fmt.Sprintf("%s%05d", store.KeyExchange, partition)
+}
 
 func (r *Repair) loadRepairRequests() {
 	r.requests.init()
 	for _, digits := range r.store.Keys.ListPrefix(store.KeyExchange) {
 		if p, err := strconv.ParseUint(digits, 10, 16); err == nil {
-			r.requests.add(int(p), unknownTimestamp, true)
+			r.requests.noteMissedWrites(int(p), unknownTimestamp, true)
 		}
 	}
 }
@@ -434,7 +440,7 @@ func (r *Repair) addRepairRequests(partitions ring.Set, behindLocalOwners bool) 
 	}
 	upTo := r.maxPossibleWriteTimestamp()
 	for p := range partitions.All() {
-		r.requests.add(p, upTo, behindLocalOwners)
+		r.requests.noteMissedWrites(p, upTo, behindLocalOwners)
 	}
 	return nil
 }
@@ -468,7 +474,7 @@ func (r *Repair) removeFinishedRepairRequests() {
 	r.requests.mu.Lock()
 	defer r.requests.mu.Unlock()
 	maps.DeleteFunc(r.requests.mu.byPartition, func(p int, _ repairRequest) bool { return partitions.Has(p) })
-	r.requests.pendingAge.Set(run.Now(), len(r.requests.mu.byPartition) > 0)
+	r.requests.pendingAge.Update(run.Now(), len(r.requests.mu.byPartition) > 0)
 }
 
 // serveRepairRequests handles a message in which another node lists the partitions whose writes this node has

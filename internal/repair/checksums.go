@@ -100,7 +100,7 @@ func (r *Repair) requestChecksums(
 	addPartitions(partitions, localSums)
 	q := replica.AskSums{To: uid, Epoch: v.Number, Stamp: r.store.Clock.Now(), UpTo: upTo, Chunk: uint32(groupSize), Partitions: partitions}
 	msg := q.Append(nil)
-	a := r.cluster.AskWhileUp(uid, v.Number, replica.OpExchange, msg, r.requestDeadline())
+	a := r.cluster.AskWhileMemberIsUp(uid, v.Number, replica.OpExchange, msg, r.requestDeadline())
 	r.Counts.Bytes.Add(uint64(len(msg) + len(a.Body)))
 	if a.Err != nil {
 		return nil, a.Err

@@ -73,11 +73,11 @@ type replicaComparison struct {
 
 // selectPartitions chooses the partitions to compare with the member uid. If none are requested, it chooses all
 // that both nodes own. It fails if a requested partition cannot be compared.
-func (c *replicaComparison) selectPartitions(uid uint64, requested ring.Set) error {
+func (c *replicaComparison) selectPartitions(peerUID uint64, requested ring.Set) error {
 	c.horizons = c.repair.store.Horizons.AllHorizonsAsDots()
 	c.ownHorizons = slices.Clone(c.horizons)
 	c.incomplete = c.repair.store.Damage.IncompletePartitions()
-	c.partitions = c.view.Shared(uid)
+	c.partitions = c.view.PartitionsSharedWith(peerUID)
 	if len(requested) > 0 {
 		c.partitions = c.partitions.Intersect(requested)
 		if c.partitions.Len() < requested.Len() {
@@ -121,8 +121,8 @@ func (c *replicaComparison) detectStaleDataDirectory(peerHorizons []vclock.Dot) 
 
 // isGCHorizonUnchanged reports whether partition p's tombstone GC horizon is the same as when the exchange began. If
 // it has advanced, a record from the peer could resurrect a key whose tombstone this node has just purged.
-func (c *replicaComparison) isGCHorizonUnchanged(p int) bool {
-	return c.repair.store.Horizons.HorizonAsDot(p) == c.ownHorizons[p] || !defences.ClosedStamp
+func (c *replicaComparison) isGCHorizonUnchanged(partition int) bool {
+	return c.repair.store.Horizons.HorizonAsDot(partition) == c.ownHorizons[partition] || !defences.ClosedStamp
 }
 
 // throttleCategory returns the kind of background work that this comparison counts as, which determines how much it
@@ -163,7 +163,7 @@ func (c *replicaComparison) workDeadline() time.Time {
 // waiting peer's request does not time out after a slow read.
 func (c *replicaComparison) yieldToClients(ctx context.Context, timer *workTimer) error {
 	now := run.Now()
-	pause := c.repair.store.Throttle.PauseAfter(c.throttleCategory(), now.Sub(timer.resumedAt))
+	pause := c.repair.store.Throttle.PauseDurationAfterWork(c.throttleCategory(), now.Sub(timer.resumedAt))
 	pause = min(pause, c.repair.life.MaxRequest/8) - timer.overslept
 	err := run.Pause(ctx, pause)
 	timer.resume(run.Now(), now.Add(pause))
@@ -184,9 +184,9 @@ func (t *workTimer) resume(now, due time.Time) {
 	t.overslept = min(now.Sub(due), maxOversleepCredit)
 }
 
-// scan iterates over the local records in the comparison's token range. It skips tables that contain nothing newer
+// scanLocalRecords iterates over the local records in the comparison's token range. It skips tables that contain nothing newer
 // than horizon, and partitions that are not being compared.
-func (c *replicaComparison) scan(horizon vclock.Dot) iter.Seq2[lsm.Record, error] {
+func (c *replicaComparison) scanLocalRecords(horizon vclock.Dot) iter.Seq2[lsm.Record, error] {
 	engine := c.repair.store.Engine()
 	hi := min(c.Hi, store.LastToken)
 	read := engine.SalvageAbove
@@ -243,7 +243,7 @@ func (c *replicaComparison) hashLocalRecords(ctx context.Context) (s recordDiges
 	c.reportGCLagToThrottle()
 	now := timer.resumedAt
 	unclocked := 0
-	for rec, err := range c.scan(horizon) {
+	for rec, err := range c.scanLocalRecords(horizon) {
 		if err != nil {
 			return nil, read, errs.FromEngine(err)
 		}

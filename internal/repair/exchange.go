@@ -114,20 +114,20 @@ type outgoingExchange struct {
 	// timeoutStep is the backoff level that sets the timeout of messages with records. It must not grow during a
 	// session. The peer keeps the session open only for about the previous timeout, and would close it before a
 	// slower message arrives.
-	timeoutStep pace.Step
-	allowance   *pace.Allowance
+	timeoutStep pace.BackoffLevel
+	allowance   *pace.SlowLinkBackoff
 }
 
-// Exchange runs one anti-entropy session. It compares a chunk with the member uid and transfers the records that
+// RunAntiEntropyExchange runs one anti-entropy session. It compares a chunk with the member uid and transfers the records that
 // differ. ctx must end when the node stops.
-func (r *Repair) Exchange(ctx context.Context, uid uint64, chunk ExchangeChunk) (ExchangeResult, error) {
+func (r *Repair) RunAntiEntropyExchange(ctx context.Context, peerUID uint64, chunk ExchangeChunk) (ExchangeResult, error) {
 	if err := r.outgoingSlots.LockWithDeadline(ctx, run.Forever); err != nil {
 		return ExchangeResult{}, err
 	}
 	defer r.outgoingSlots.Unlock()
 	v := r.cluster.View()
 	requested := chunk.Partitions
-	x := &outgoingExchange{ctx: ctx, peer: v.Reach(uid), purpose: chunk.Purpose, forRepairRequests: chunk.forRepairRequests,
+	x := &outgoingExchange{ctx: ctx, peer: v.LivePeer(peerUID), purpose: chunk.Purpose, forRepairRequests: chunk.forRepairRequests,
 		credit: replica.BatchBytes, replicaComparison: replicaComparison{
 			repair: r, view: v, Range: merkle.Range{Lo: chunk.From, Hi: store.LastToken}, cutoff: r.newestTimestampToCompare(),
 			aboveHorizon: chunk.AboveHorizon, routine: chunk.Purpose == Routine, salvage: chunk.Purpose >= recoverFromIntact}}
@@ -140,9 +140,9 @@ func (r *Repair) Exchange(ctx context.Context, uid uint64, chunk ExchangeChunk) 
 	if x.peer == nil || x.peer.OffLimits {
 		return ExchangeResult{}, errs.Down
 	}
-	x.allowance = r.timeouts.forPeerAndPurpose(v, uid, chunk.Purpose)
-	x.timeoutStep = x.allowance.Next()
-	if err := x.selectPartitions(uid, requested); err != nil {
+	x.allowance = r.timeouts.forPeerAndPurpose(v, peerUID, chunk.Purpose)
+	x.timeoutStep = x.allowance.CurrentLevel()
+	if err := x.selectPartitions(peerUID, requested); err != nil {
 		return ExchangeResult{}, err
 	}
 	if list := requested.List(); list != nil {
@@ -170,9 +170,9 @@ func (r *Repair) Exchange(ctx context.Context, uid uint64, chunk ExchangeChunk) 
 
 // ExchangeWithRetries is like Exchange, but retries if the received records were rejected because the tombstone GC
 // horizon advanced during the exchange.
-func (r *Repair) ExchangeWithRetries(ctx context.Context, uid uint64, chunk ExchangeChunk) (ExchangeResult, error) {
+func (r *Repair) ExchangeWithRetries(ctx context.Context, peerUID uint64, chunk ExchangeChunk) (ExchangeResult, error) {
 	for tries := 1; ; tries++ {
-		result, err := r.Exchange(ctx, uid, chunk)
+		result, err := r.RunAntiEntropyExchange(ctx, peerUID, chunk)
 		if !errs.IsAny(err, errs.Behind) || tries == stepTries {
 			return result, err
 		}
@@ -183,7 +183,7 @@ func (r *Repair) ExchangeWithRetries(ctx context.Context, uid uint64, chunk Exch
 // maxAttempts times. It passes every outcome to afterAttempt, and stops if that returns an error.
 func (r *Repair) exchangeAllChunks(uid uint64, chunk ExchangeChunk, maxAttempts int, afterAttempt func(ExchangeResult, error) error) error {
 	for failed := 0; ; {
-		result, err := r.Exchange(r.life.Context(), uid, chunk)
+		result, err := r.RunAntiEntropyExchange(r.life.Context(), uid, chunk)
 		if stop := afterAttempt(result, err); stop != nil {
 			return stop
 		}
@@ -196,7 +196,7 @@ func (r *Repair) exchangeAllChunks(uid uint64, chunk ExchangeChunk, maxAttempts 
 			continue
 		}
 		failed++
-		if failed == maxAttempts || !r.life.Pause(retryPause) {
+		if failed == maxAttempts || !r.life.SleepUnlessStopped(retryPause) {
 			return err
 		}
 	}
@@ -280,7 +280,7 @@ func (x *outgoingExchange) openSession(requested ring.Set) (own recordDigests, o
 		q := replica.OpenExchange{To: x.peer.UID, Epoch: x.view.Number, Stamp: x.repair.store.Clock.Now(), From: x.repair.store.Self.UID,
 			Above: x.aboveHorizon, Rest: x.purpose == recoverFromDamaged, Patient: x.routine, Range: x.Range, Cut: x.cutoff,
 			Count: uint64(len(own)), Floors: x.encodeGCHorizons(x.horizons), Partitions: requested}
-		opened, err = cluster.Decode(x.callPeer(replica.OpExchange, q.Append(nil)), replica.DecodeExchangeOpened)
+		opened, err = cluster.DecodeAnswer(x.callPeer(replica.OpExchange, q.Append(nil)), replica.DecodeExchangeOpened)
 		if err != nil {
 			return nil, opened, err
 		}
@@ -392,19 +392,19 @@ func (r *Repair) verifyLoop() {
 	}
 	all := map[uint64]*fullComparison{}
 	draw := r.store.Self.Rand(run.MixBits(r.store.Self.Actor))
-	for r.life.Pause(verifyPoll + r.store.Self.Jitter()) {
+	for r.life.SleepUnlessStopped(verifyPoll + r.store.Self.TimerJitter()) {
 		v := r.cluster.View()
 		if v == nil || r.store.Loading.PendingPartitions() != nil {
 			continue
 		}
-		maps.DeleteFunc(all, func(uid uint64, _ *fullComparison) bool { return v.Shared(uid) == nil })
+		maps.DeleteFunc(all, func(uid uint64, _ *fullComparison) bool { return v.PartitionsSharedWith(uid) == nil })
 		for _, uid := range r.antiEntropyPeers(v) {
 			if all[uid] == nil {
 				all[uid] = &fullComparison{due: run.Now().Add(time.Duration(draw.Int64N(int64(verifyEvery))))}
 			}
 			x := all[uid]
 			if x.isDone() && run.Now().After(x.due) {
-				*x = fullComparison{antiEntropyPass{remaining: ExchangeChunk{Partitions: v.Shared(uid)}}, run.Now().Add(verifyEvery)}
+				*x = fullComparison{antiEntropyPass{remaining: ExchangeChunk{Partitions: v.PartitionsSharedWith(uid)}}, run.Now().Add(verifyEvery)}
 			}
 			for x.canContinueNow() {
 				r.exchangeNextChunk(&x.antiEntropyPass, uid)

@@ -14,7 +14,7 @@ import (
 type exchangeTimeouts struct {
 	mu struct {
 		sync.Mutex
-		byJob map[exchangeTimeoutKey]*pace.Allowance
+		byJob map[exchangeTimeoutKey]*pace.SlowLinkBackoff
 	}
 }
 
@@ -25,13 +25,13 @@ type exchangeTimeoutKey struct {
 
 // forPeerAndPurpose returns the adaptive timeout for a peer and purpose. When it creates an entry, it also drops
 // the entries of former members.
-func (as *exchangeTimeouts) forPeerAndPurpose(v *cluster.View, partner uint64, purpose ExchangePurpose) *pace.Allowance {
+func (as *exchangeTimeouts) forPeerAndPurpose(v *cluster.View, partner uint64, purpose ExchangePurpose) *pace.SlowLinkBackoff {
 	as.mu.Lock()
 	defer as.mu.Unlock()
 	job := exchangeTimeoutKey{partner, purpose}
 	if as.mu.byJob[job] == nil {
-		maps.DeleteFunc(as.mu.byJob, func(old exchangeTimeoutKey, _ *pace.Allowance) bool { return v.Node(old.partner) == nil })
-		as.mu.byJob[job] = new(pace.Allowance)
+		maps.DeleteFunc(as.mu.byJob, func(old exchangeTimeoutKey, _ *pace.SlowLinkBackoff) bool { return v.Node(old.partner) == nil })
+		as.mu.byJob[job] = new(pace.SlowLinkBackoff)
 	}
 	return as.mu.byJob[job]
 }

@@ -49,7 +49,7 @@ func (x *outgoingExchange) transferBatch(tokens []uint64, deadline time.Time) (d
 	if err != nil {
 		return 0, err
 	}
-	m, err := cluster.Decode(x.callPeerWithRecords(replica.OpExchange, msg), replica.DecodeExchangeMissing)
+	m, err := cluster.DecodeAnswer(x.callPeerWithRecords(replica.OpExchange, msg), replica.DecodeExchangeMissing)
 	done = int(m.Answered)
 	if err != nil || done <= 0 || done > offered {
 		return 0, cmp.Or(err, replica.ErrMalformed)
@@ -139,7 +139,7 @@ func (x *outgoingExchange) receiveRecords(records []replica.KeyRecord, tokens in
 	case x.throttleCategory() == pace.Heal:
 		// During recovery, pause only in proportion to the time that the write took. Unlike other repairs, do not
 		// wait for spare WAL bandwidth: lost data must be restored even if that slows clients down.
-		return x.repair.store.Throttle.PauseAfter(pace.Heal, run.Since(began)), nil
+		return x.repair.store.Throttle.PauseDurationAfterWork(pace.Heal, run.Since(began)), nil
 	}
 	return x.repair.store.Throttle.ChargeWrittenBytes(x.throttleCategory(), size), nil
 }
@@ -149,7 +149,7 @@ func (x *outgoingExchange) storeRecords(records []replica.KeyRecord) (int, error
 	if len(records) == 0 {
 		return 0, nil
 	}
-	w := store.Write{
+	w := store.WriteBatch{
 		Records:      records,
 		Epoch:        x.view.Number,
 		Source:       replica.Exchanged,
@@ -231,7 +231,7 @@ func (x *outgoingExchange) deleteValuesPurgedByPeer(keys [][]byte) error {
 			continue
 		}
 		q := replica.Request{To: x.peer.UID, Epoch: x.view.Number, Stamp: x.repair.store.Clock.Now(), Key: key}
-		there, err := cluster.Decode(x.callPeerWithRecords(replica.OpRead, q.AppendRead(nil)), replica.DecodeReadReply)
+		there, err := cluster.DecodeAnswer(x.callPeerWithRecords(replica.OpRead, q.AppendRead(nil)), replica.DecodeReadReply)
 		if err != nil {
 			return err
 		}

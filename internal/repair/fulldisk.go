@@ -23,8 +23,8 @@ const (
 	deleteFetchPauseFactor = 4
 )
 
-// A missedDeletesFetch tracks the progress of a node with a full disk in fetching missed deletes from one peer.
-type missedDeletesFetch struct {
+// A deleteCatchUpState tracks the progress of a node with a full disk in fetching missed deletes from one peer.
+type deleteCatchUpState struct {
 	antiEntropyPass
 	took time.Duration // time spent on the fetch so far
 }
@@ -34,7 +34,7 @@ type missedDeletesFetch struct {
 func (r *Repair) fetchDeletesIfDiskFull(v *cluster.View, peer *peerRepairState) {
 	x := &peer.deletes
 	if !r.store.Engine().Refuses() {
-		*x = missedDeletesFetch{}
+		*x = deleteCatchUpState{}
 		return
 	}
 	began := run.Now()
@@ -42,9 +42,9 @@ func (r *Repair) fetchDeletesIfDiskFull(v *cluster.View, peer *peerRepairState) 
 		return
 	}
 	if x.isDone() {
-		shared := v.Shared(peer.uid).Without(r.store.Damage.IncompletePartitions())
+		shared := v.PartitionsSharedWith(peer.uid).Without(r.store.Damage.IncompletePartitions())
 		unequal, _ := r.findMismatchedPartitions(v, peer.uid, shared, r.newestTimestampToCompare()-r.store.Sums.BucketWidth(), peer.harmlessDifferences)
-		*x = missedDeletesFetch{antiEntropyPass: antiEntropyPass{remaining: ExchangeChunk{Purpose: fetchDeletes, Partitions: unequal, AboveHorizon: true}}}
+		*x = deleteCatchUpState{antiEntropyPass: antiEntropyPass{remaining: ExchangeChunk{Purpose: fetchDeletes, Partitions: unequal, AboveHorizon: true}}}
 	}
 	for x.canContinueNow() && run.Since(began) < catchUpInterval {
 		r.exchangeNextChunk(&x.antiEntropyPass, peer.uid)

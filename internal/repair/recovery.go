@@ -45,14 +45,14 @@ func (r *Repair) recoveryLoop() {
 			return
 		}
 		next = run.Forever
-		r.recovering.Set(run.Now(), r.store.Damage.NeedsRecovery())
+		r.recovering.Update(run.Now(), r.store.Damage.NeedsRecovery())
 		if wait := r.recoverLostData(); wait > 0 {
-			next = run.Now().Add(wait + r.store.Self.Jitter())
+			next = run.Now().Add(wait + r.store.Self.TimerJitter())
 		} else {
 			r.recoveryWarnings = warningBackoff{}
 			r.noIntactOwnerWarnings = warningBackoff{}
 		}
-		r.recovering.Set(run.Now(), r.store.Damage.NeedsRecovery())
+		r.recovering.Update(run.Now(), r.store.Damage.NeedsRecovery())
 	}
 }
 
@@ -204,7 +204,7 @@ func (r *Repair) recoverPartitionGroup(v *cluster.View, g cluster.Group, loss st
 //   - If none is intact, as after a power failure at all of them, their remaining data is merged. This is allowed
 //     only if they lost nothing but unsynced writes (rule: unsynced-lost), or if an owner was removed by force.
 func (r *Repair) recoverPartitions(v *cluster.View, g cluster.Group, loss store.DataLoss, horizonKept bool) error {
-	began := r.store.Generation(v.Number)
+	began := r.store.EpochAndLossCount(v.Number)
 	h := r.prepareRecoverySources(v, g, loss)
 	intact := h.intact
 	damaged := h.damaged
@@ -330,7 +330,7 @@ func (r *Repair) fenceOldWritesForRecovery(partitions ring.Set, upTo uint64) err
 // streamed, because too few owners have intact data or an owner runs an older version.
 func (r *Repair) rebuildByStreaming(v *cluster.View, partitions ring.Set, loss store.DataLoss) (rest ring.Set, err error) {
 	healed := 0
-	job := move.RebuildJob{Sources: map[int][]uint64{}, Loss: loss, Began: r.store.Generation(v.Number),
+	job := move.RebuildJob{Sources: map[int][]uint64{}, Loss: loss, Began: r.store.EpochAndLossCount(v.Number),
 		Stored: func(records, bytes int) {
 			r.Counts.Received.Add(uint64(records))
 			r.Counts.Bytes.Add(uint64(bytes))

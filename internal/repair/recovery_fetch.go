@@ -12,7 +12,7 @@ import (
 // A recoveryAttempt tracks the progress of fetching lost partitions from their other owners, the sources. A failed
 // attempt is kept and resumed, so that recovery finishes even if the sources have frequent outages.
 type recoveryAttempt struct {
-	generation store.Generation
+	generation store.EpochAndLossCount
 	// fencedUpTo is the timestamp up to which the sources have promised to reject new writes.
 	fencedUpTo uint64
 	// damaged lists the UIDs of the source owners that have lost data too, and intact lists the UIDs of those that

@@ -68,7 +68,7 @@ func New(life *run.Lifecycle, st *store.Store, cl *cluster.Cluster, hi *hints.Hi
 	r := &Repair{life: life, store: st, cluster: cl, hints: hi, mover: mover, events: events, outgoingSlots: run.NewSemaphore(maxSessions)}
 	r.sessions.init(life)
 	r.roundsWanted = run.NewSignal()
-	r.timeouts.mu.byJob = map[exchangeTimeoutKey]*pace.Allowance{}
+	r.timeouts.mu.byJob = map[exchangeTimeoutKey]*pace.SlowLinkBackoff{}
 	r.rounds.byID = map[uint64]*gcRoundState{}
 	r.roundSizes.byOwners = map[uint64]int{}
 	cl.Handle(replica.OpBatch, r.serveBatch)
@@ -88,9 +88,9 @@ func (r *Repair) Start() {
 	r.life.Go(r.recoveryLoop)
 }
 
-// CatchUpAge returns how long this node has been behind the other owners, because it has lost data or is known to
+// TimeSinceFallingBehind returns how long this node has been behind the other owners, because it has lost data or is known to
 // have missed writes.
-func (r *Repair) CatchUpAge() time.Duration {
+func (r *Repair) TimeSinceFallingBehind() time.Duration {
 	now := run.Now()
 	return max(r.recovering.Age(now), r.requests.pendingAge.Age(now))
 }

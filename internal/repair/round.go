@@ -56,7 +56,7 @@ func (r *Repair) roundLoop() {
 	if r.store.Place().Alone() {
 		pause = singleNodeInterval
 	}
-	pause += r.store.Self.Jitter()
+	pause += r.store.Self.TimerJitter()
 	for r.awaitNextGCRounds(pause) {
 		pause = roundInterval
 		if r.store.Place().Alone() {
@@ -118,7 +118,7 @@ func (r *Repair) awaitHintedHandoff() {
 		if !hintsBesideClients {
 			return
 		}
-		if !r.life.Pause(retryPause) {
+		if !r.life.SleepUnlessStopped(retryPause) {
 			return
 		}
 	}
@@ -184,7 +184,7 @@ func (r *Repair) tryGCRound(v *cluster.View, g cluster.Group, unchangedHorizon u
 	}
 	m := replica.RoundStep{Epoch: v.Number, Round: r.newRandomID(), Owners: g.Owners, Partitions: g.Partitions, Horizon: unchangedHorizon}
 	others := r.otherOwners(g.Owners)
-	isDown := func(uid uint64) bool { return r.cluster.View().Reach(uid) == nil }
+	isDown := func(uid uint64) bool { return r.cluster.View().LivePeer(uid) == nil }
 	if slices.ContainsFunc(others, isDown) && defences.AllOwners {
 		return nil, errs.Down
 	}
@@ -272,7 +272,7 @@ func (r *Repair) retryGCStepUntilDone(uid uint64, m replica.RoundStep, g cluster
 			// cannot report progress. Assume that it was given too many partitions, and use fewer next time.
 			r.roundSizes.adjustToFetchTime(g, roundSizeFactor*targetFetchTime, false)
 			return reply, err
-		case tries == stepTries || !r.life.Pause(retryPause):
+		case tries == stepTries || !r.life.SleepUnlessStopped(retryPause):
 			return reply, err
 		}
 	}
@@ -343,12 +343,12 @@ func (r *Repair) RequestGCRoundStep(uid uint64, m replica.RoundStep) (replica.Ro
 func (r *Repair) sendGCRoundStep(uid uint64, m *replica.RoundStep) cluster.Answer {
 	to := r.cluster.View().Node(uid)
 	if to == nil || m.Step == replica.RoundMerge {
-		return r.cluster.AskWhileUp(uid, m.Epoch, replica.OpRound, m.Append(nil), r.requestDeadline())
+		return r.cluster.AskWhileMemberIsUp(uid, m.Epoch, replica.OpRound, m.Append(nil), r.requestDeadline())
 	}
 	allowance := &to.Health.Allowances.Rounds
 	began := run.Now()
-	step := allowance.Next()
-	a := r.cluster.AskWhileUp(uid, m.Epoch, replica.OpRound, m.Append(nil), began.Add(step.Time(r.life.MaxRequest)))
+	step := allowance.CurrentLevel()
+	a := r.cluster.AskWhileMemberIsUp(uid, m.Epoch, replica.OpRound, m.Append(nil), began.Add(step.ScaleTimeout(r.life.MaxRequest)))
 	a.Took = run.Since(began)
 	r.cluster.UpdateAdaptiveTimeout(allowance, step, a)
 	return a
@@ -460,7 +460,7 @@ func (r *Repair) runPeriodicGCRound(v *cluster.View, g cluster.Group) error {
 	if !raisedOnceSinceLastWrite {
 		return nil
 	}
-	if !r.life.Pause(secondRoundDelay) {
+	if !r.life.SleepUnlessStopped(secondRoundDelay) {
 		return nil
 	}
 	return r.RunGCRound(v, g)

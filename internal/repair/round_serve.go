@@ -40,7 +40,7 @@ type activeGCRounds struct {
 type gcRoundState struct {
 	horizon    uint64
 	partitions ring.Set
-	generation store.Generation
+	generation store.EpochAndLossCount
 	began      time.Time
 	expires    atomic.Int64 // in Unix nanoseconds
 
@@ -83,7 +83,7 @@ func (r *Repair) performGCRoundStep(m *replica.RoundStep, deadline time.Time) (p
 	switch {
 	case m.Epoch != v.Number:
 		err = errs.Stale
-	case !r.cluster.IsDirectoryTrusted():
+	case !r.cluster.IsDataDirConfirmedCurrent():
 		// This node has not yet ruled out that its data directory was replaced by an old copy. Refuse to take part
 		// in tombstone GC, which would update the timestamps by which an old copy is detected (rule: older-copy).
 		err = errs.NotReady
@@ -121,7 +121,7 @@ func (r *Repair) fenceOldWritesForGCRound(m *replica.RoundStep, partitions ring.
 	x := &gcRoundState{
 		horizon:    m.Horizon,
 		partitions: partitions,
-		generation: r.store.Generation(m.Epoch),
+		generation: r.store.EpochAndLossCount(m.Epoch),
 		began:      run.Now(),
 		fetchDone:  make(chan struct{}),
 	}
@@ -171,7 +171,7 @@ func (r *Repair) continueGCRound(
 		return 0, nil, nil
 	case !sameRound || x.expired():
 		return 0, nil, errs.Stale
-	case x.generation != r.store.Generation(m.Epoch) || x.partitions.Overlaps(r.store.Damage.IncompletePartitions()):
+	case x.generation != r.store.EpochAndLossCount(m.Epoch) || x.partitions.Overlaps(r.store.Damage.IncompletePartitions()):
 		return 0, nil, errs.Damaged
 	case m.Step == replica.RoundMerge:
 		x.extendExpiry()
@@ -215,7 +215,7 @@ func (r *Repair) isGCHorizonSaved(partitions ring.Set, horizon uint64) bool {
 func (r *Repair) awaitMissingRecords(x *gcRoundState, owners []uint64, deadline time.Time) error {
 	begun := x.fetchStarted.Swap(true)
 	if !begun {
-		started := r.life.Workers.Run(func() {
+		started := r.life.Workers.TryGo(func() {
 			x.fetchErr = r.fetchMissingRecords(x, owners)
 			close(x.fetchDone)
 		})
@@ -295,5 +295,5 @@ func (r *Repair) fetchMissingRecords(x *gcRoundState, owners []uint64) error {
 		}
 	}
 	x.progress.Store(fullFetchProgress)
-	return r.store.Horizons.Sync(x.partitions)
+	return r.store.Horizons.SyncToDisk(x.partitions)
 }

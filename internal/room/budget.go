@@ -31,8 +31,8 @@ type Budget struct {
 }
 
 // NewBudget returns a Budget of limit bytes.
-func NewBudget(limit int64) *Budget {
-	return &Budget{limit: limit, queueHead: run.NewSemaphore(1), freed: run.NewSignal()}
+func NewBudget(maxBytes int64) *Budget {
+	return &Budget{limit: maxBytes, queueHead: run.NewSemaphore(1), freed: run.NewSignal()}
 }
 
 // Add counts n bytes as used, even if that exceeds the limit, or releases them if n is negative. It returns the
@@ -40,12 +40,12 @@ func NewBudget(limit int64) *Budget {
 //
 // Added bytes leave less memory for Acquire, but cannot starve it: a reservation always succeeds if it is the only
 // one.
-func (b *Budget) Add(n int64) (all int64) {
-	all = b.unclaimed.Add(n) + b.claimed.Load()
-	if n < 0 {
+func (b *Budget) Add(deltaBytes int64) (totalBytesInUse int64) {
+	totalBytesInUse = b.unclaimed.Add(deltaBytes) + b.claimed.Load()
+	if deltaBytes < 0 {
 		b.wakeWaiter()
 	}
-	return all
+	return totalBytesInUse
 }
 
 // Load returns the total number of bytes in use.
@@ -56,10 +56,10 @@ func (b *Budget) Beside() (unclaimedBytes int64) { return b.unclaimed.Load() }
 
 // Acquire waits until it can reserve need() bytes, and returns that amount. The result of need may change during
 // the wait. The caller must release the bytes with Free.
-func (b *Budget) Acquire(ctx context.Context, deadline time.Time, need func() int64) (n int64, err error) {
-	n = need()
-	if b.reserveIfNoWaiters(n, 0) {
-		return n, nil
+func (b *Budget) Acquire(ctx context.Context, deadline time.Time, bytesNeeded func() int64) (reservedBytes int64, err error) {
+	reservedBytes = bytesNeeded()
+	if b.reserveIfNoWaiters(reservedBytes, 0) {
+		return reservedBytes, nil
 	}
 	b.waiting.Add(1)
 	defer b.waiting.Add(-1)
@@ -67,37 +67,37 @@ func (b *Budget) Acquire(ctx context.Context, deadline time.Time, need func() in
 		return 0, err
 	}
 	defer b.queueHead.Unlock()
-	for n = need(); !b.reserveIfFits(n, 0); n = need() {
+	for reservedBytes = bytesNeeded(); !b.reserveIfFits(reservedBytes, 0); reservedBytes = bytesNeeded() {
 		if _, err := run.Wait(ctx, deadline, b.freed); err != nil {
 			return 0, err
 		}
 	}
-	return n, nil
+	return reservedBytes, nil
 }
 
 // TryAcquire reserves n bytes if that is possible without waiting, and reports whether it did.
-func (b *Budget) TryAcquire(n int64) bool { return b.reserveIfNoWaiters(n, 0) }
+func (b *Budget) TryAcquire(bytes int64) bool { return b.reserveIfNoWaiters(bytes, 0) }
 
 // Free releases n reserved bytes.
-func (b *Budget) Free(n int64) {
-	b.claimed.Add(-n)
+func (b *Budget) Free(bytes int64) {
+	b.claimed.Add(-bytes)
 	b.wakeWaiter()
 }
 
 // reserveIfNoWaiters reserves n more bytes if they fit and no other goroutine is already waiting for memory.
-func (b *Budget) reserveIfNoWaiters(n, alreadyHeld int64) bool {
-	return b.waiting.Load() == 0 && b.reserveIfFits(n, alreadyHeld)
+func (b *Budget) reserveIfNoWaiters(bytes, alreadyHeld int64) bool {
+	return b.waiting.Load() == 0 && b.reserveIfFits(bytes, alreadyHeld)
 }
 
 // reserveIfFits reserves n more bytes for a caller that holds alreadyHeld bytes. It succeeds if the bytes fit
 // within the budget or nobody else has reserved any memory.
-func (b *Budget) reserveIfFits(n, alreadyHeld int64) bool {
+func (b *Budget) reserveIfFits(bytes, alreadyHeld int64) bool {
 	for {
 		claimed := b.claimed.Load()
-		if claimed > alreadyHeld && claimed+b.unclaimed.Load()+n > b.limit {
+		if claimed > alreadyHeld && claimed+b.unclaimed.Load()+bytes > b.limit {
 			return false
 		}
-		if b.claimed.CompareAndSwap(claimed, claimed+n) {
+		if b.claimed.CompareAndSwap(claimed, claimed+bytes) {
 			return true
 		}
 	}

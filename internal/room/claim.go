@@ -50,7 +50,7 @@ type Claim struct {
 	}
 }
 
-type claimKey struct{}
+type claimContextKey struct{}
 
 // Claim returns an empty memory reservation in b, which is also a context that wraps ctx.
 func (b *Budget) Claim(ctx context.Context) *Claim { return &Claim{Context: ctx, budget: b} }
@@ -64,14 +64,14 @@ func (c *Claim) Begin(ctx context.Context, b *Budget) {
 
 // Of returns the memory reservation that ctx carries, or nil.
 func Of(ctx context.Context) *Claim {
-	c, _ := ctx.Value(claimKey{}).(*Claim)
+	c, _ := ctx.Value(claimContextKey{}).(*Claim)
 	return c
 }
 
-// Value implements context.Context. It returns c for claimKey, so that the Claim can be found from any derived
+// Value implements context.Context. It returns c for claimContextKey, so that the Claim can be found from any derived
 // context.
 func (c *Claim) Value(key any) any {
-	if key == (claimKey{}) {
+	if key == (claimContextKey{}) {
 		return c
 	}
 	return c.Context.Value(key)
@@ -123,7 +123,7 @@ func (c *Claim) growReservationLocked(used int64) bool {
 
 // Wait releases all memory that c holds and waits until it can reserve n bytes. Call it after a failed Take, once
 // all values read so far have been dropped. The next read then succeeds however much memory it needs.
-func (c *Claim) Wait(ctx context.Context, deadline time.Time, n int) error {
+func (c *Claim) Wait(ctx context.Context, deadline time.Time, bytesNeeded int) error {
 	c.mu.Lock()
 	noWait := c.mu.noWait
 	c.mu.wouldHaveWaited = noWait
@@ -132,7 +132,7 @@ func (c *Claim) Wait(ctx context.Context, deadline time.Time, n int) error {
 		return ErrFull
 	}
 	c.Release()
-	held, err := c.budget.Acquire(ctx, deadline, func() int64 { return int64(n) })
+	held, err := c.budget.Acquire(ctx, deadline, func() int64 { return int64(bytesNeeded) })
 	if errors.Is(err, run.ErrTimeout) {
 		return ErrFull
 	} else if err != nil {
@@ -147,11 +147,11 @@ func (c *Claim) Wait(ctx context.Context, deadline time.Time, n int) error {
 
 // Reserve waits for memory ahead of a read that needs at most n bytes, but usually far fewer. It reserves at most a
 // quarter of the budget. After the read, the caller must call Keep with the actual size.
-func (c *Claim) Reserve(ctx context.Context, deadline time.Time, n int) error {
+func (c *Claim) Reserve(ctx context.Context, deadline time.Time, maxBytes int) error {
 	if c == nil {
 		return nil
 	}
-	return c.Wait(ctx, deadline, int(min(int64(n), c.budget.limit/4)))
+	return c.Wait(ctx, deadline, int(min(int64(maxBytes), c.budget.limit/4)))
 }
 
 // Keep ends a read and resizes the memory reservation to bytesInUse.
@@ -216,11 +216,11 @@ func (c *Claim) Short() (ranOutOfMemory bool) {
 // Windows yields the keys in batches of up to maxKeys for GetMany, and releases the reserved memory after each
 // batch. If a batch runs out of memory (c.Short returns true), the caller must drop its results. The same keys are
 // then yielded again, starting with a single key whose read may wait for memory.
-func (c *Claim) Windows(keys []string, maxKeys int) iter.Seq[[]string] {
+func (c *Claim) Windows(keys []string, maxKeysPerBatch int) iter.Seq[[]string] {
 	return func(yield func([]string) bool) {
 		defer c.Hurry(false)
 		c.Release()
-		for n, rest := maxKeys, keys; len(rest) > 0; c.Release() {
+		for n, rest := maxKeysPerBatch, keys; len(rest) > 0; c.Release() {
 			n = min(n, len(rest))
 			c.Hurry(n > 1)
 			if !yield(rest[:n:n]) {
@@ -232,7 +232,7 @@ func (c *Claim) Windows(keys []string, maxKeys int) iter.Seq[[]string] {
 			}
 			fitting := int(int64(n) * windowBytes / max(c.Held(), FreeBytes))
 			rest = rest[n:]
-			n = max(min(fitting, 4*n, maxKeys), 1)
+			n = max(min(fitting, 4*n, maxKeysPerBatch), 1)
 		}
 	}
 }

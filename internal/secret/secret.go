@@ -10,11 +10,11 @@ import (
 
 // Bare returns s without surrounding white space. If s is only white space it is returned unchanged, because an
 // empty string would mean that no secret is set.
-func Bare(s string) string {
-	if bare := strings.TrimSpace(s); bare != "" {
+func Bare(untrimmedSecret string) string {
+	if bare := strings.TrimSpace(untrimmedSecret); bare != "" {
 		return bare
 	}
-	return s
+	return untrimmedSecret
 }
 
 // Matches reports whether given equals one of the secrets. Empty secrets never match. It compares hashes in

@@ -63,9 +63,9 @@ func authorize(q *wire.Request) error {
 	case name == "":
 		return errs.Invalidf("operation %d is none for clients; the node may be older than the client", q.Op)
 	case q.Op == wire.Scan:
-		return caller.Check(name, q.Op.Class(), string(q.Value))
+		return caller.Check(name, q.Op.RequiredPermission(), string(q.Value))
 	case q.Op != wire.GetMany && q.Op != wire.Apply:
-		return caller.Check(name, q.Entry.Class(q.Op), q.Key)
+		return caller.Check(name, q.RequestEntry.RequiredPermission(q.Op), q.Key)
 	case q.Key != "":
 		// Reject a multi-key request that also sets q.Key. Only q.Entries is authorized below, so that key would
 		// escape the check.
@@ -73,7 +73,7 @@ func authorize(q *wire.Request) error {
 	}
 	for i := range q.Entries {
 		e := &q.Entries[i]
-		if err := caller.Check(name, e.Class(q.Op), e.Key); err != nil {
+		if err := caller.Check(name, e.RequiredPermission(q.Op), e.Key); err != nil {
 			return err
 		}
 	}
@@ -81,7 +81,7 @@ func authorize(q *wire.Request) error {
 }
 
 // authorizeWatch returns an error unless caller may watch the keys that match filter.
-func authorizeWatch(caller *access.Caller, filter wire.Filter) error {
+func authorizeWatch(caller *access.Caller, filter wire.KeyFilter) error {
 	if filter.Prefix {
 		return caller.Check("watch", access.Follow, filter.Key)
 	}
@@ -89,8 +89,8 @@ func authorizeWatch(caller *access.Caller, filter wire.Filter) error {
 }
 
 // redactConflict removes the current item from a conflict error if the caller may not read the key.
-func (c *call) redactConflict(err error) {
-	if conflict, ok := errors.AsType[*wire.Conflict](err); ok && !c.conn.caller.Sees(c.q.Key) {
+func (c *clientCall) redactConflict(err error) {
+	if conflict, ok := errors.AsType[*wire.ConflictError](err); ok && !c.conn.caller.Sees(c.q.Key) {
 		conflict.Item = wire.Item{}
 	}
 }
@@ -110,7 +110,7 @@ func (s *Server) disconnectRevokedClients(changed <-chan struct{}) {
 			}
 		case <-due:
 			due = nil
-			s.cluster.HangUp(func(id transport.Identity) bool {
+			s.cluster.DisconnectInboundPeers(func(id transport.Identity) bool {
 				caller := callerOf(id)
 				revoked := caller != &unauthenticatedCaller && !caller.Admitted()
 				if revoked {

@@ -27,10 +27,10 @@ const (
 	maxPooledBufferBytes = 64 << 10
 )
 
-// A call is a client request that the connection's reader goroutine could not answer immediately.
-type call struct {
+// A clientCall is a client request that the connection's reader goroutine could not answer immediately.
+type clientCall struct {
 	server    *Server
-	conn      *conn
+	conn      *clientConn
 	responder transport.Responder
 	q         wire.Request
 	size      int64
@@ -40,7 +40,7 @@ type call struct {
 	valueMemory room.Claim
 	// deadline is the client's timeout, counted from when the node read the request.
 	deadline  time.Time
-	work      func(*call)
+	work      func(*clientCall)
 	timerless timerlessContext
 }
 
@@ -55,13 +55,13 @@ func (u *timerlessContext) Deadline() (time.Time, bool) { return u.deadline, tru
 
 // workDeadline returns the time by which the node must finish the call, which is slightly before the client's
 // deadline.
-func (c *call) workDeadline(now time.Time) time.Time {
+func (c *clientCall) workDeadline(now time.Time) time.Time {
 	left := c.timeLeft(now)
 	return now.Add(min(left-min(left/marginDivisor, maxMargin), c.server.life.MaxRequest))
 }
 
 // run executes the call and sends its reply.
-func (c *call) run() {
+func (c *clientCall) run() {
 	defer wire.FreeEntries(c.q.Entries)
 	if c.q.Op.IsRead() {
 		c.serveRead()
@@ -72,17 +72,17 @@ func (c *call) run() {
 	c.reply(p)
 }
 
-func (c *call) execute() wire.Reply {
+func (c *clientCall) execute() wire.Reply {
 	s := c.server
 	now := run.Now()
-	if p, late := c.refuseIfLate(now); late {
+	if p, late := c.refuseIfPastDeadline(now); late {
 		return p
 	}
 	if now.After(c.deadline) {
 		s.cluster.ExpiredRequests.Add(1)
 		return errorReply(errBusy)
 	}
-	if !s.calls.Enter() {
+	if !s.calls.TryEnter() {
 		return errorReply(errClosing)
 	}
 	defer s.calls.Leave()
@@ -114,18 +114,18 @@ func (c *call) execute() wire.Reply {
 
 // runInSession calls work in the client's session, if the request has one, and adds the updated session to the
 // reply.
-func (c *call) runInSession(ctx context.Context, work func(context.Context, *wire.Request) wire.Reply) wire.Reply {
+func (c *clientCall) runInSession(ctx context.Context, work func(context.Context, *wire.Request) wire.Reply) wire.Reply {
 	if c.q.Session == nil {
 		return work(ctx, &c.q)
 	}
-	ctx = c.q.Session.Context(ctx)
+	ctx = c.q.Session.NewSessionContext(ctx)
 	p := work(ctx, &c.q)
-	p.Session = session.ExcerptOf(ctx, c.q.Keys())
+	p.Session = session.CopyKeyHistories(ctx, c.q.Keys())
 	return p
 }
 
 // reply sends p to the client. It waits if the connection's send queue is full.
-func (c *call) reply(p wire.Reply) {
+func (c *clientCall) reply(p wire.Reply) {
 	if !tryReply(c.responder, &p) {
 		c.waitForTurnToReply(func(ctx context.Context) { c.sendWithRetry(ctx, appendReply(nil, c.responder, &p)) })
 	}
@@ -133,7 +133,7 @@ func (c *call) reply(p wire.Reply) {
 
 // waitForTurnToReply calls reply once the other replies that found the connection's send queue full have been sent.
 // It gives up when the client disconnects, at the client's deadline, or after MaxRequest.
-func (c *call) waitForTurnToReply(reply func(context.Context)) {
+func (c *clientCall) waitForTurnToReply(reply func(context.Context)) {
 	c.conn.blockedReplies.Add(1)
 	defer c.conn.blockedReplies.Add(-1)
 	ctx, cancel := context.WithTimeout(c.conn.ctx, min(c.deadline.Sub(run.Now()), c.server.life.MaxRequest))
@@ -148,7 +148,7 @@ func (c *call) waitForTurnToReply(reply func(context.Context)) {
 }
 
 // sendWithRetry retries an encoded reply until the send queue accepts it or ctx ends.
-func (c *call) sendWithRetry(ctx context.Context, reply []byte) {
+func (c *clientCall) sendWithRetry(ctx context.Context, reply []byte) {
 	for !c.responder.Offer(reply) {
 		if run.Pause(ctx, replyRetryInterval) != nil {
 			return
@@ -197,14 +197,14 @@ type uptimeClock struct {
 
 func newUptimeClock(node string) uptimeClock {
 	now := run.Now()
-	return uptimeClock{id: layoutDigest(wire.Layout{Node: node, Clock: uint64(now.UnixNano())}), origin: now}
+	return uptimeClock{id: layoutDigest(wire.ClusterLayout{Node: node, Clock: uint64(now.UnixNano())}), origin: now}
 }
 
 // uptimeAt returns the clock's reading at the time now. The result is never 0.
 func (k *uptimeClock) uptimeAt(now time.Time) time.Duration { return max(now.Sub(k.origin), 1) }
 
 // timeLeft returns the time until the transport's deadline or the request's write deadline, whichever is earlier.
-func (c *call) timeLeft(now time.Time) time.Duration {
+func (c *clientCall) timeLeft(now time.Time) time.Duration {
 	left := c.deadline.Sub(now)
 	if d := c.q.Deadline; d.Clock != 0 {
 		left = min(left, max(d.At, 0)-c.server.clock.uptimeAt(now))
@@ -212,10 +212,10 @@ func (c *call) timeLeft(now time.Time) time.Duration {
 	return left
 }
 
-// refuseIfLate returns an error reply for a write that has missed its deadline, which is expressed as this
+// refuseIfPastDeadline returns an error reply for a write that has missed its deadline, which is expressed as this
 // process's uptime. The reply includes the current uptime, so that the client can correct its estimate. A deadline
 // that refers to another process's uptime is refused too.
-func (c *call) refuseIfLate(now time.Time) (p wire.Reply, late bool) {
+func (c *clientCall) refuseIfPastDeadline(now time.Time) (p wire.Reply, late bool) {
 	switch k, d := &c.server.clock, c.q.Deadline; {
 	case d.Clock == 0:
 		return p, false
@@ -246,13 +246,13 @@ type workerPool struct {
 		sync.Mutex
 		count int
 		// idle holds one channel of capacity 1 for each idle worker. Closing the channel stops the worker.
-		idle   []chan *call
+		idle   []chan *clientCall
 		closed bool
 	}
 }
 
 // tryRun passes c to a worker without blocking. It returns false if all workers are busy.
-func (w *workerPool) tryRun(c *call) bool {
+func (w *workerPool) tryRun(c *clientCall) bool {
 	w.mu.Lock()
 	if n := len(w.mu.idle) - 1; n >= 0 {
 		next := w.mu.idle[n]
@@ -266,7 +266,7 @@ func (w *workerPool) tryRun(c *call) bool {
 		return false
 	}
 	w.mu.count++
-	next := make(chan *call, 1)
+	next := make(chan *clientCall, 1)
 	next <- c
 	w.live.Go(func() {
 		for c := range next {
@@ -280,7 +280,7 @@ func (w *workerPool) tryRun(c *call) bool {
 }
 
 // tryAddIdleWorker adds a worker to the idle list. It returns false if the worker should exit instead.
-func (w *workerPool) tryAddIdleWorker(next chan *call) bool {
+func (w *workerPool) tryAddIdleWorker(next chan *clientCall) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if w.mu.closed || len(w.mu.idle) == maxIdleWorkers {

@@ -34,9 +34,9 @@ var (
 // If an Update's callback returns an error, the client sends Stop with IfUnchanged set. The node then checks that
 // the value that the callback saw was current, and has the callback run again if it was not.
 type multiStepCall struct {
-	*call                         // the first request of the call
-	unanswered *call              // the request that awaits a reply, or nil
-	cancel     context.CancelFunc // safe to call from any goroutine
+	*clientCall                    // the first request of the call
+	unanswered  *clientCall        // the request that awaits a reply, or nil
+	cancel      context.CancelFunc // safe to call from any goroutine
 
 	mu struct {
 		sync.Mutex
@@ -44,19 +44,19 @@ type multiStepCall struct {
 		ended bool
 	}
 	// steps passes the client's Next and Stop requests to the worker. It has capacity 1, and senders hold mu.
-	steps chan *call
+	steps chan *clientCall
 }
 
 // startMultiStepCall starts a multi-step call. It runs on the connection's reader goroutine.
-func (c *call) startMultiStepCall() {
+func (c *clientCall) startMultiStepCall() {
 	ctx, cancel := context.WithCancel(c.conn.ctx)
-	t := &multiStepCall{call: c, unanswered: c, cancel: cancel, steps: make(chan *call, 1)}
+	t := &multiStepCall{clientCall: c, unanswered: c, cancel: cancel, steps: make(chan *clientCall, 1)}
 	if _, taken := c.conn.multiStepCalls.LoadOrStore(c.q.Number, t); taken {
 		cancel()
 		c.refuse(wire.ErrMalformed)
 		return
 	}
-	started := c.start(func(*call) { t.end(t.runSteps(ctx)) })
+	started := c.tryStartOnWorker(func(*clientCall) { t.end(t.runSteps(ctx)) })
 	if !started {
 		cancel()
 		c.conn.multiStepCalls.Delete(c.q.Number)
@@ -65,13 +65,13 @@ func (c *call) startMultiStepCall() {
 
 // continueMultiStepCall passes a Next or Stop request to its multi-step call. It runs on the connection's reader
 // goroutine.
-func (c *call) continueMultiStepCall() {
+func (c *clientCall) continueMultiStepCall() {
 	if t, ok := c.conn.multiStepCalls.Load(c.q.Number); !ok || !t.(*multiStepCall).enqueueStep(c) {
 		c.refuse(errCallAbandoned)
 	}
 }
 
-func (t *multiStepCall) enqueueStep(step *call) bool {
+func (t *multiStepCall) enqueueStep(step *clientCall) bool {
 	if step.q.Op == wire.Stop && !step.q.IfUnchanged {
 		defer t.cancel()
 	}
@@ -135,7 +135,7 @@ func (t *multiStepCall) replyAndAwaitNextRequest(ctx context.Context, p wire.Rep
 
 // runSteps executes the multi-step call and returns its final reply.
 func (t *multiStepCall) runSteps(ctx context.Context) wire.Reply {
-	if !t.server.calls.Enter() {
+	if !t.server.calls.TryEnter() {
 		return errorReply(errClosing)
 	}
 	defer t.server.calls.Leave()
@@ -143,7 +143,7 @@ func (t *multiStepCall) runSteps(ctx context.Context) wire.Reply {
 		return t.runAdminOperation(ctx)
 	}
 	now := run.Now()
-	if p, late := t.refuseIfLate(now); late {
+	if p, late := t.refuseIfPastDeadline(now); late {
 		return p
 	}
 	// The first request's deadline also applies to all later steps.
@@ -152,12 +152,12 @@ func (t *multiStepCall) runSteps(ctx context.Context) wire.Reply {
 	size := t.size
 	return t.runInSession(ctx, func(ctx context.Context, q *wire.Request) wire.Reply {
 		return t.server.node.Update(ctx, q, func(it wire.Item) ([]byte, error) {
-			if t.unanswered == t.call && t.server.IsDraining() {
+			if t.unanswered == t.clientCall && t.server.IsDraining() {
 				// The Update has not sent anything to the client or written anything yet, so it is safe to refuse.
 				return nil, errClosing
 			}
 			t.setMemoryUsage(size + int64(it.Size()))
-			if t.unanswered == t.call && t.size > smallMessageBytes && t.server.bytes.Load() > buffers.Bound(maxRequestBytes) {
+			if t.unanswered == t.clientCall && t.size > smallMessageBytes && t.server.bytes.Load() > buffers.Bound(maxRequestBytes) {
 				// The value pushes the node over its memory limit. Its size was not known when the Update was
 				// admitted.
 				return nil, errBusy

@@ -39,13 +39,13 @@ const (
 
 // serveRead answers a read-only request. If the send queue is full, the possibly large reply is discarded, and the
 // read is repeated after the connection's other blocked replies have been sent.
-func (c *call) serveRead() {
+func (c *clientCall) serveRead() {
 	if c.conn.blockedReplies.Load() > 0 || !c.readAndTryReply() {
 		c.waitForTurnToReply(c.readAndReplyWithRetry)
 	}
 }
 
-func (c *call) readAndTryReply() bool {
+func (c *clientCall) readAndTryReply() bool {
 	defer c.releaseReadMemory()
 	p := errorReply(errBusy)
 	if c.reserveReadMemory() {
@@ -61,7 +61,7 @@ func (c *call) readAndTryReply() bool {
 
 // readAndReplyWithRetry executes the read and waits until the reply can be sent. It releases its read budget before
 // waiting, so that a slow client does not delay other clients.
-func (c *call) readAndReplyWithRetry(ctx context.Context) {
+func (c *clientCall) readAndReplyWithRetry(ctx context.Context) {
 	p := errorReply(errBusy)
 	if c.reserveReadMemory() {
 		p = c.execute()
@@ -84,7 +84,7 @@ func (c *call) readAndReplyWithRetry(ctx context.Context) {
 }
 
 // freeReply recycles the memory of a read's reply after it has been encoded.
-func (c *call) freeReply(p *wire.Reply) {
+func (c *clientCall) freeReply(p *wire.Reply) {
 	if c.q.Op == wire.Get {
 		// The caller of Get owns the value.
 		buffers.Recycle(p.Item.Value)
@@ -94,19 +94,19 @@ func (c *call) freeReply(p *wire.Reply) {
 
 // reserveReadMemory reserves the call's estimated size from the connection's budget. It returns false if the memory
 // does not become available in time.
-func (c *call) reserveReadMemory() bool {
+func (c *clientCall) reserveReadMemory() bool {
 	var err error
 	c.reserved, err = c.conn.readBudget.Acquire(c.conn.ctx, c.workDeadline(run.Now()), c.estimatedReadBytes)
 	return err == nil
 }
 
-func (c *call) releaseReadMemory() {
+func (c *clientCall) releaseReadMemory() {
 	c.valueMemory.Release()
 	c.conn.readBudget.Free(c.reserved)
 	c.reserved = 0
 }
 
-func (c *call) estimatedReadBytes() int64 {
+func (c *clientCall) estimatedReadBytes() int64 {
 	valueBytes := c.conn.sizeEstimate.Load()
 	limit := int64(maxBytesPerRead)
 	switch {
@@ -121,7 +121,7 @@ func (c *call) estimatedReadBytes() int64 {
 }
 
 // keysPerBatch returns how many keys a GetMany reads at once.
-func (c *call) keysPerBatch() int {
+func (c *clientCall) keysPerBatch() int {
 	valueBytes := c.conn.sizeEstimate.Load()
 	if valueBytes == minSizeEstimate {
 		return maxBytesPerRead / minSizeEstimate
@@ -130,7 +130,7 @@ func (c *call) keysPerBatch() int {
 }
 
 // noteValueSize updates the connection's size estimate with the largest value that a read returned.
-func (c *conn) noteValueSize(size int) {
+func (c *clientConn) noteValueSize(size int) {
 	for {
 		old := c.sizeEstimate.Load()
 		next := max(int64(size), old-old/estimateDecayDivisor, minSizeEstimate)
@@ -142,10 +142,10 @@ func (c *conn) noteValueSize(size int) {
 
 // getMany reads the keys of q in order and in batches, until the reply or the memory budget is full. To avoid
 // deadlock, it waits for memory only while it holds no values.
-func (c *call) getMany(ctx context.Context, q *wire.Request) wire.Reply {
-	var page wire.Page
+func (c *clientCall) getMany(ctx context.Context, q *wire.Request) wire.Reply {
+	var page wire.ReplyPage
 	// part is the request for one batch of keys. It does not copy q.Key, which would be read as an additional key.
-	part := wire.Request{Op: q.Op, Entry: wire.Entry{Options: coord.Options{Level: q.Level}}}
+	part := wire.Request{Op: q.Op, RequestEntry: wire.RequestEntry{Options: coord.Options{Level: q.Level}}}
 	defer c.valueMemory.Hurry(false)
 	alone := false // whether to read the next key by itself
 	kept := 0      // total size of the results so far

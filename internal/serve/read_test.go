@@ -15,11 +15,11 @@ func TestReadsOfAConnectionTakeTurns(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := &Server{life: &run.Lifecycle{}}
 		s.life.MaxRequest = time.Second
-		admitted := make(chan *call, 1000)
-		from := &conn{ctx: t.Context(), readBudget: room.NewBudget(maxReadBytesPerConn)}
+		admitted := make(chan *clientCall, 1000)
+		from := &clientConn{ctx: t.Context(), readBudget: room.NewBudget(maxReadBytesPerConn)}
 		from.noteValueSize(1 << 20)
 		for range 100 {
-			c := &call{server: s, conn: from, deadline: run.Now().Add(time.Second)}
+			c := &clientCall{server: s, conn: from, deadline: run.Now().Add(time.Second)}
 			go func() {
 				if c.reserveReadMemory() {
 					admitted <- c

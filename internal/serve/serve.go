@@ -33,7 +33,7 @@ const (
 	// Requests up to smallMessageBytes are exempt from the memory limit for running requests. An Update is never
 	// exempt, because it also holds the key's current value, which may be large.
 	smallMessageBytes = 1 << 10
-	// entryBytes is the memory used by a decoded wire.Entry, excluding its key and value.
+	// entryBytes is the memory used by a decoded wire.RequestEntry, excluding its key and value.
 	entryBytes = 128
 )
 
@@ -45,7 +45,7 @@ var (
 // A Node executes the requests of clients.
 type Node interface {
 	// Layout describes the node and its cluster according to v, which may be nil. The result's Ring is not set.
-	Layout(v *cluster.View) wire.Layout
+	Layout(v *cluster.View) wire.ClusterLayout
 	// Peek answers a Get if it can without waiting.
 	Peek(key string, level coord.Level) (it wire.Item, ok bool)
 	// Answer executes a single-step request.
@@ -56,7 +56,7 @@ type Node interface {
 	// poll.
 	Watch(begin wire.WatchCommand, wake func()) (*watch.Watcher, error)
 	// Watched converts the state of a watched key to an item.
-	Watched(state *watch.State[watch.ReadResult]) wire.Item
+	Watched(state *watch.KeyState[watch.ReadResult]) wire.Item
 	// Administer runs a long admin operation. It reports progress by calling step, until step returns false.
 	Administer(ctx context.Context, q *wire.Request, step func(wire.Reply) bool) wire.Reply
 }
@@ -68,7 +68,7 @@ type Server struct {
 	node    Node
 	judge   *access.Authorizer
 	clock   uptimeClock
-	calls   *run.Gate
+	calls   *run.ShutdownGate
 	workers workerPool
 	closing chan struct{} // closed by Drain
 	conns   sync.Map      // *conn by transport.Conn
@@ -77,8 +77,8 @@ type Server struct {
 	readBudget, unsentBudget *room.Budget
 }
 
-// A conn is one connection of a client.
-type conn struct {
+// A clientConn is one connection of a client.
+type clientConn struct {
 	caller         *access.Caller
 	ctx            context.Context // cancelled when the connection closes
 	cancel         context.CancelFunc
@@ -95,7 +95,7 @@ type conn struct {
 
 // New creates a Server and registers it with cl.
 func New(life *run.Lifecycle, cl *cluster.Cluster, node Node, authorizer *access.Authorizer) *Server {
-	s := &Server{life: life, cluster: cl, node: node, judge: authorizer, calls: run.NewGate(), closing: make(chan struct{})}
+	s := &Server{life: life, cluster: cl, node: node, judge: authorizer, calls: run.NewShutdownGate(), closing: make(chan struct{})}
 	s.clock = newUptimeClock(node.Layout(nil).Node)
 	s.readBudget = room.NewBudget(buffers.Bound(maxReadBytes))
 	s.unsentBudget = room.NewBudget(buffers.Bound(maxUnsentBytes))
@@ -111,7 +111,7 @@ func (s *Server) Start() {
 
 // Drain refuses new calls, notifies the clients that the node is closing, and waits for running calls to finish.
 func (s *Server) Drain() {
-	if s.calls.Shut() {
+	if s.calls.RefuseNewCalls() {
 		close(s.closing)
 	}
 	<-s.calls.Drained
@@ -123,15 +123,15 @@ func (s *Server) Close() { s.workers.close() }
 // Departed cancels the work that depends on a client connection that has closed.
 func (s *Server) Departed(tc transport.Conn) {
 	if c, ok := s.conns.LoadAndDelete(tc); ok {
-		c.(*conn).cancel()
+		c.(*clientConn).cancel()
 	}
 }
 
-func (s *Server) connOf(tc transport.Conn) *conn {
+func (s *Server) connOf(tc transport.Conn) *clientConn {
 	if c, ok := s.conns.Load(tc); ok {
-		return c.(*conn)
+		return c.(*clientConn)
 	}
-	c := &conn{caller: callerOf(tc.Remote()), readBudget: room.NewBudget(maxReadBytesPerConn), replyTurn: run.NewSemaphore(1)}
+	c := &clientConn{caller: callerOf(tc.Remote()), readBudget: room.NewBudget(maxReadBytesPerConn), replyTurn: run.NewSemaphore(1)}
 	c.sizeEstimate.Store(initialSizeEstimate)
 	c.ctx, c.cancel = context.WithCancel(s.life.Context())
 	s.conns.Store(tc, c)
@@ -161,7 +161,7 @@ func (s *Server) Handle(r *transport.Request) {
 			}
 		}
 	}
-	c := &call{
+	c := &clientCall{
 		server:    s,
 		conn:      from,
 		responder: r.Responder,
@@ -175,7 +175,7 @@ func (s *Server) Handle(r *transport.Request) {
 	case q.Op == wire.AwaitLayout && c.size > smallMessageBytes:
 		c.refuse(wire.ErrMalformed)
 	case q.Op == wire.AwaitLayout:
-		c.start((*call).awaitLayout)
+		c.tryStartOnWorker((*clientCall).serveLayoutLongPoll)
 	case q.Op == wire.Subscribe, q.Op == wire.Listen:
 		c.routeToSubscription()
 	case (c.size > smallMessageBytes || q.Op == wire.Update) && s.bytes.Load()+c.size > buffers.Bound(maxRequestBytes):
@@ -187,60 +187,60 @@ func (s *Server) Handle(r *transport.Request) {
 	case q.Op.IsMultiStep():
 		c.startMultiStepCall()
 	default:
-		c.start((*call).run)
+		c.tryStartOnWorker((*clientCall).run)
 	}
 }
 
-// start runs work on a worker. If too many calls are running, it refuses the call and returns false.
-func (c *call) start(work func(*call)) bool {
+// tryStartOnWorker runs work on a worker. If too many calls are running, it refuses the call and returns false.
+func (c *clientCall) tryStartOnWorker(work func(*clientCall)) bool {
 	c.work = work
-	c.adjustRunningTotals(1)
-	c.server.cluster.HoldSends()
+	c.adjustInFlightCounters(1)
+	c.server.cluster.BeginSendBatch()
 	if c.conn.running.Load() <= maxRunningPerConn && c.server.workers.tryRun(c) {
 		return true
 	}
-	c.server.cluster.ReleaseSends()
-	c.adjustRunningTotals(-1)
+	c.server.cluster.EndSendBatch()
+	c.adjustInFlightCounters(-1)
 	c.responder.Fail(uint8(replica.Overloaded), "too many calls")
 	return false
 }
 
-func (c *call) runOnWorker() {
-	c.server.cluster.ReleaseSends()
+func (c *clientCall) runOnWorker() {
+	c.server.cluster.EndSendBatch()
 	c.work(c)
-	c.adjustRunningTotals(-1)
+	c.adjustInFlightCounters(-1)
 }
 
-// adjustRunningTotals adds the call to (n = 1) or removes it from (n = -1) the totals of running calls and bytes.
-func (c *call) adjustRunningTotals(delta int64) {
+// adjustInFlightCounters adds the call to (n = 1) or removes it from (n = -1) the totals of running calls and bytes.
+func (c *clientCall) adjustInFlightCounters(delta int64) {
 	c.conn.running.Add(delta)
 	c.server.running.Add(delta)
 	c.server.bytes.Add(delta * c.size)
 }
 
 // setMemoryUsage changes how many bytes a running call counts towards maxRequestBytes.
-func (c *call) setMemoryUsage(size int64) {
+func (c *clientCall) setMemoryUsage(size int64) {
 	c.server.bytes.Add(size - c.size)
 	c.size = size
 }
 
 // refuse answers with an error. It does not block.
-func (c *call) refuse(err error) {
+func (c *clientCall) refuse(err error) {
 	if p := errorReply(err); !tryReply(c.responder, &p) {
 		c.q = wire.Request{}
 		c.size = 0
-		c.start(func(c *call) { c.reply(p) })
+		c.tryStartOnWorker(func(c *clientCall) { c.reply(p) })
 	}
 }
 
 func errorReply(err error) wire.Reply { return wire.Reply{Result: wire.Result{Err: err}} }
 
-// readyPollInterval is how often awaitLayout checks whether the node has become ready.
+// readyPollInterval is how often serveLayoutLongPoll checks whether the node has become ready.
 const readyPollInterval = 20 * time.Millisecond
 
-// awaitLayout serves a long poll for the cluster layout. It replies with the layout as soon as its digest differs
+// serveLayoutLongPoll serves a long poll for the cluster layout. It replies with the layout as soon as its digest differs
 // from the client's, or without a layout after wire.Heartbeat. Both replies include a reading of the node's clock.
-func (c *call) awaitLayout() {
+func (c *clientCall) serveLayoutLongPoll() {
 	var known wire.LayoutRequest
 	if json.Unmarshal(c.q.Value, &known) != nil {
 		c.reply(errorReply(wire.ErrMalformed))
@@ -283,7 +283,7 @@ func (c *call) awaitLayout() {
 }
 
 // layoutDigest returns a nonzero hash of l.
-func layoutDigest(l wire.Layout) uint64 {
+func layoutDigest(l wire.ClusterLayout) uint64 {
 	h := fnv.New64a()
 	_ = json.NewEncoder(h).Encode(l) // Neither encoding nor hashing can fail.
 	return h.Sum64() | 1

@@ -33,11 +33,11 @@ type subscription struct {
 	replaced chan struct{}
 	// calls passes the client's requests to the subscription's goroutine. It has room for one request that changes
 	// watches (Subscribe) and one long poll (Listen). Senders hold mu.
-	calls chan *call
+	calls chan *clientCall
 	news  run.Signal
 
 	watches    map[uint64]*servedWatch
-	listener   *call // the pending Listen request, or nil
+	listener   *clientCall // the pending Listen request, or nil
 	listenedAt time.Time
 
 	// No other lock may be acquired while mu is held, because package watch calls wake with its own lock held.
@@ -53,7 +53,7 @@ type subscription struct {
 // A servedWatch is one watch in a subscription.
 type servedWatch struct {
 	id      uint64
-	filter  wire.Filter
+	filter  wire.KeyFilter
 	watcher *watch.Watcher // nil if the watch was refused
 	refusal error
 	// wantsUpdate is set while the client is waiting for this watch's next update.
@@ -62,12 +62,12 @@ type servedWatch struct {
 	// update is the update that is being sent, possibly over several replies.
 	update watch.Update[watch.ReadResult]
 	// changes holds the keys of the current update that have not been sent yet.
-	changes watch.Changes
+	changes watch.PendingChanges
 }
 
 // routeToSubscription passes a Subscribe or Listen request to the connection's subscription, and starts a new subscription if
 // the request asks for that. It runs on the connection's reader goroutine.
-func (c *call) routeToSubscription() {
+func (c *clientCall) routeToSubscription() {
 	first, _, err := wire.DecodeWatchCommands(c.q.Value)
 	s := c.conn.subscription.Load()
 	if c.q.Op == wire.Subscribe && err == nil && first && (s == nil || s.number < c.q.Number) {
@@ -76,12 +76,12 @@ func (c *call) routeToSubscription() {
 			caller:   c.conn.caller,
 			number:   c.q.Number,
 			replaced: make(chan struct{}),
-			calls:    make(chan *call, 2),
+			calls:    make(chan *clientCall, 2),
 			news:     run.NewSignal(),
 			watches:  map[uint64]*servedWatch{},
 		}
 		next.calls <- c
-		started := c.start(next.serve)
+		started := c.tryStartOnWorker(next.serve)
 		if !started {
 			return
 		}
@@ -94,7 +94,7 @@ func (c *call) routeToSubscription() {
 	}
 }
 
-func (s *subscription) enqueueCall(c *call) bool {
+func (s *subscription) enqueueCall(c *clientCall) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.mu.ended || len(s.calls) == cap(s.calls) {
@@ -106,7 +106,7 @@ func (s *subscription) enqueueCall(c *call) bool {
 
 // serve handles the subscription's requests until the client ends or replaces the subscription, goes idle or
 // disconnects, or the node closes.
-func (s *subscription) serve(first *call) {
+func (s *subscription) serve(first *clientCall) {
 	defer s.end()
 	timer := time.NewTimer(subscriptionIdleTimeout)
 	defer timer.Stop()
@@ -153,7 +153,7 @@ func (s *subscription) serve(first *call) {
 
 // handleCall stores a Listen request to be answered later, or executes a Subscribe request. It returns false if the
 // subscription should end.
-func (s *subscription) handleCall(c *call) bool {
+func (s *subscription) handleCall(c *clientCall) bool {
 	if c.q.Op == wire.Listen && s.listener == nil {
 		s.listener = c
 		s.listenedAt = run.Now()
@@ -177,7 +177,7 @@ func (s *subscription) handleCall(c *call) bool {
 			s.removeWatch(w)
 		default:
 			w.wantsUpdate = true
-			s.wake(w)
+			s.queueWatchForPolling(w)
 		}
 	}
 	c.reply(wire.Reply{})
@@ -185,15 +185,15 @@ func (s *subscription) handleCall(c *call) bool {
 }
 
 func (s *subscription) beginWatch(step wire.WatchCommand) {
-	w := &servedWatch{id: step.Watch, filter: step.Filter, wantsUpdate: true, refusal: authorizeWatch(s.caller, step.Filter)}
+	w := &servedWatch{id: step.Watch, filter: step.KeyFilter, wantsUpdate: true, refusal: authorizeWatch(s.caller, step.KeyFilter)}
 	if w.refusal == nil && len(s.watches) >= maxWatches {
 		w.refusal = errTooManyWatches
 	}
 	if w.refusal == nil {
-		w.watcher, w.refusal = s.server.node.Watch(step, func() { s.wake(w) })
+		w.watcher, w.refusal = s.server.node.Watch(step, func() { s.queueWatchForPolling(w) })
 	}
 	s.watches[w.id] = w
-	s.wake(w)
+	s.queueWatchForPolling(w)
 }
 
 // reauthorizeWatches ends the watches that the grants no longer allow.
@@ -207,7 +207,7 @@ func (s *subscription) reauthorizeWatches() {
 			w.watcher.Close()
 			w.watcher = nil
 			w.changes = nil
-			s.wake(w)
+			s.queueWatchForPolling(w)
 		}
 	}
 }
@@ -220,8 +220,8 @@ func (s *subscription) removeWatch(w *servedWatch) {
 	}
 }
 
-// wake queues w to be polled for updates. It may be called from any goroutine, and does not block.
-func (s *subscription) wake(w *servedWatch) {
+// queueWatchForPolling queues w to be polled for updates. It may be called from any goroutine, and does not block.
+func (s *subscription) queueWatchForPolling(w *servedWatch) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if !w.woken {

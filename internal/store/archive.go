@@ -51,9 +51,9 @@ type pinFileHeader struct {
 
 func (h *RetentionPin) filePath() string { return path.Join(h.store.cfg.Dir, "archived") }
 
-// Resume reloads the retention pin that the node's previous run saved, and returns the last log segment archived in
+// LoadFromDisk reloads the retention pin that the node's previous run saved, and returns the last log segment archived in
 // that run. Call it before LoadEpochs, or compactions could purge tombstones that are not archived yet.
-func (h *RetentionPin) Resume() (lastArchivedSegment ArchivedSegment) {
+func (h *RetentionPin) LoadFromDisk() (lastArchivedSegment ArchivedSegment) {
 	s := h.store
 	b, err := readFile(s.cfg.FS, h.filePath())
 	end := len(b) - crc32.Size
@@ -177,8 +177,8 @@ func (s *Store) SetWriteObserver(observer func(lsm.Record)) {
 // AwaitPendingWrites waits until every write accepted so far has been passed to the observers or has failed.
 func (s *Store) AwaitPendingWrites() { _ = s.tree.ApplySync(nil) }
 
-// AwaitObservers is like AwaitPendingWrites, but also waits for the calls of ApplyWrite that are in progress.
-func (s *Store) AwaitObservers() error {
+// AwaitWriteObservers is like AwaitPendingWrites, but also waits for the calls of ApplyWrite that are in progress.
+func (s *Store) AwaitWriteObservers() error {
 	s.changing.Lock()
 	s.barrier.Drain()
 	s.changing.Unlock()

@@ -20,13 +20,13 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// Ballots holds the promises that this node has made to Paxos proposers. They are kept only in memory. To honour
+// PaxosPromises holds the promises that this node has made to Paxos proposers. They are kept only in memory. To honour
 // them after a restart, the node promises a single ballot, at least as high as any of them, for all keys
 // (rule: blanket-promise).
 //
 // After a clean shutdown, that ballot is the highest outstanding promise, which Close has saved. After a crash, it
 // is the saved upper bound of the node's clock, because ballots are timestamps.
-type Ballots struct {
+type PaxosPromises struct {
 	paxos.Acceptor
 
 	store *Store
@@ -52,7 +52,7 @@ const unsavedPromisesMarker = math.MaxUint64
 // Strong reports whether the cluster's format supports strong (Paxos) writes. pl may be nil.
 func (pl *Place) Strong() (supportsPaxos bool) { return pl != nil && pl.Ballots }
 
-func (b *Ballots) load() error {
+func (b *PaxosPromises) load() error {
 	keys := &b.store.Keys
 	former, err := keys.GetUint64(keyBallots)
 	promised, bad := keys.GetUint64(keyPromised)
@@ -66,7 +66,7 @@ func (b *Ballots) load() error {
 	return cmp.Or(err, bad)
 }
 
-func (b *Ballots) restorePromisesAfterRestart() {
+func (b *PaxosPromises) restorePromisesAfterRestart() {
 	if defences.StartBlanket && b.store.Place().Strong() {
 		if b.everPromised.Load() {
 			b.NoteLostPromisesUpTo(b.maxPromiseBeforeRestart)
@@ -82,7 +82,7 @@ func (b *Ballots) restorePromisesAfterRestart() {
 //
 // Until this call, the acceptor estimates the start time from the saved upper bound on timestamps, which may be far
 // too late, or too early if an idle node accepted a write just before it crashed.
-func (b *Ballots) NoteProcessStart(ago time.Duration) {
+func (b *PaxosPromises) NoteProcessStart(ago time.Duration) {
 	if !b.restarted.Load() {
 		return
 	}
@@ -96,13 +96,13 @@ func (b *Ballots) NoteProcessStart(ago time.Duration) {
 
 // CanPromiseWithoutSync reports whether the node can promise the Paxos ballot without writing to the disk first. It
 // never blocks.
-func (b *Ballots) CanPromiseWithoutSync(ballot uint64) bool {
+func (b *PaxosPromises) CanPromiseWithoutSync(ballot uint64) bool {
 	return b.hasSavedMarker.Load() && b.everPromised.Load() && b.store.Clock.TryAdvancePast(ballot)
 }
 
 // MakePromiseDurable saves what the node needs in order to honour a Paxos promise of the given ballot after a
 // restart. Call it before making the promise.
-func (b *Ballots) MakePromiseDurable(ctx context.Context, ballot uint64, deadline time.Time) error {
+func (b *PaxosPromises) MakePromiseDurable(ctx context.Context, ballot uint64, deadline time.Time) error {
 	if err := b.store.changing.LockWithDeadline(ctx, deadline); err != nil {
 		return err
 	}
@@ -112,7 +112,7 @@ func (b *Ballots) MakePromiseDurable(ctx context.Context, ballot uint64, deadlin
 
 // makePromiseDurableLocked is like MakePromiseDurable, but Store.changing must be held. isOwnPromise is false if
 // this node only takes over a promise that a partition's former owner made.
-func (b *Ballots) makePromiseDurableLocked(ctx context.Context, ballot uint64, isOwnPromise bool, deadline time.Time) error {
+func (b *PaxosPromises) makePromiseDurableLocked(ctx context.Context, ballot uint64, isOwnPromise bool, deadline time.Time) error {
 	promised := isOwnPromise || b.everPromised.Load()
 	if !b.hasSavedMarker.Load() || promised != b.everPromised.Load() {
 		var mark uint64
@@ -131,7 +131,7 @@ func (b *Ballots) makePromiseDurableLocked(ctx context.Context, ballot uint64, i
 		b.hasSavedMarker.Store(true)
 		b.everPromised.Store(promised)
 	}
-	_, err := b.store.Clock.Next(ctx, ballot, deadline)
+	_, err := b.store.Clock.IssueTimestamp(ctx, ballot, deadline)
 	return err
 }
 
@@ -141,7 +141,7 @@ func (b *Ballots) makePromiseDurableLocked(ctx context.Context, ballot uint64, i
 // Set mayHaveSkippedOwner if the data may have been copied from only some of the owners. The other owners may have
 // accepted proposals that this node has never seen, so it assumes, as after a crash, that unknown proposals up to
 // ballot may still take effect.
-func (b *Ballots) promiseBallotForPartitionsLocked(partitions ring.Set, ballot uint64, mayHaveSkippedOwner bool) error {
+func (b *PaxosPromises) promiseBallotForPartitionsLocked(partitions ring.Set, ballot uint64, mayHaveSkippedOwner bool) error {
 	place := b.store.Place()
 	if !place.Strong() || partitions.Len() == 0 {
 		return nil
@@ -160,7 +160,7 @@ func (b *Ballots) promiseBallotForPartitionsLocked(partitions ring.Set, ballot u
 
 // AdmitPrepare checks whether this node may answer a Paxos prepare request, and returns OK if so. If the ballot is
 // too low, it returns Superseded and the timestamp that the next ballot must exceed.
-func (b *Ballots) AdmitPrepare(epoch, token, ballot uint64) (status replica.Status, higher uint64) {
+func (b *PaxosPromises) AdmitPrepare(epoch, token, ballot uint64) (status replica.Status, higher uint64) {
 	s := b.store
 	if s.installingEpoch.Load() {
 		// Reject the request while a new epoch is being installed. This check must precede s.Place below, or the
@@ -188,7 +188,7 @@ func (b *Ballots) AdmitPrepare(epoch, token, ballot uint64) (status replica.Stat
 
 // endStaleLeases ends the Paxos leases on keys whose owners have changed since the old epoch, which may be nil.
 // Waiting for such a lease is pointless, because its holder's proposal would be rejected for its outdated epoch.
-func (b *Ballots) endStaleLeases(old *Place) {
+func (b *PaxosPromises) endStaleLeases(old *Place) {
 	if old == nil {
 		return
 	}
@@ -203,8 +203,8 @@ func (b *Ballots) endStaleLeases(old *Place) {
 // After a crash, this node treats a ballot slightly in the future as promised for all keys. A rejected sender would
 // advance its clock to that ballot, and so spread the skew. Requests therefore wait until the ballot's time has
 // come.
-func (b *Ballots) MustWaitForClock(token, stamp uint64) bool {
-	return !b.AllPromisesBelow(stamp) && stamp <= b.RangePromise(token) && b.store.Clock.StampFromNow(time.Millisecond) < b.RangePromise(token)
+func (b *PaxosPromises) MustWaitForClock(token, stamp uint64) bool {
+	return !b.AllPromisesBelow(stamp) && stamp <= b.PromisedBallotForRange(token) && b.store.Clock.StampFromNow(time.Millisecond) < b.PromisedBallotForRange(token)
 }
 
 // acceptOrRejectWrite decides how this replica answers a client write that it has just stored. A zero result means
@@ -213,7 +213,7 @@ func (b *Ballots) MustWaitForClock(token, stamp uint64) bool {
 //
 // A causal write made without Paxos is always accepted. Later reads detect any conflict between it and a Paxos
 // round.
-func (b *Ballots) acceptOrRejectWrite(rec *lsm.Record) (rejectedBy vclock.Dot) {
+func (b *PaxosPromises) acceptOrRejectWrite(rec *lsm.Record) (rejectedBy vclock.Dot) {
 	if rec.Kind == lsm.Causal && !rec.Max.Strong() {
 		return vclock.Dot{}
 	}
@@ -227,7 +227,7 @@ func (b *Ballots) acceptOrRejectWrite(rec *lsm.Record) (rejectedBy vclock.Dot) {
 //   - One read returns d's value, and a second read returns the newer value.
 //   - This node rejects d's delayed request, and the coordinator retries d with a higher timestamp.
 //   - A third read returns d's value again.
-func (b *Ballots) newerWriteToReportToReader(token uint64, d, newer vclock.Dot) vclock.Dot {
+func (b *PaxosPromises) newerWriteToReportToReader(token uint64, d, newer vclock.Dot) vclock.Dot {
 	retryClass := paxos.RetryClassOf(d)
 	mayBeStampedAgain := !d.Strong() && retryClass != paxos.LowLevel
 	if newer.IsZero() || !mayBeStampedAgain || !defences.ReadOnce {
@@ -251,11 +251,11 @@ const (
 //
 // If the promise table is over half full, it also evicts the promises that are older than the request timeout. To
 // keep honouring an evicted promise, the node promises its ballot for a whole range of keys.
-func (b *Ballots) SweepPromises() { b.sweepPromises(b.sweeps.Add(1)%fullSweepEvery == 0) }
+func (b *PaxosPromises) SweepPromises() { b.sweepPromises(b.sweeps.Add(1)%fullSweepEvery == 0) }
 
 // sweepPromises discards obsolete Paxos promises. If thorough is false, it may keep an old promise rather than read
 // the key from disk to check it.
-func (b *Ballots) sweepPromises(thorough bool) {
+func (b *PaxosPromises) sweepPromises(thorough bool) {
 	s := b.store
 	obsolete, promises := b.Promises()
 	crowded := len(obsolete)+len(promises) > paxos.MaxPromises/2 || worst.Blankets
@@ -289,7 +289,7 @@ func (b *Ballots) sweepPromises(thorough bool) {
 }
 
 // prefetchPromisedKeys warms the CPU cache for looking up the keys of the first few promises.
-func (b *Ballots) prefetchPromisedKeys(promises []paxos.Promise) {
+func (b *PaxosPromises) prefetchPromisedKeys(promises []paxos.Promise) {
 	tokens := make([]uint64, 0, lsm.PrefetchTokens)
 	for _, p := range promises[:min(len(promises), lsm.PrefetchTokens)] {
 		tokens = append(tokens, p.Token)
@@ -298,7 +298,7 @@ func (b *Ballots) prefetchPromisedKeys(promises []paxos.Promise) {
 }
 
 // isPromiseObsolete reports whether the promise of a key is known to be obsolete, or concerns a partition that has moved away.
-func (b *Ballots) isPromiseObsolete(p paxos.Promise, key []byte, mayReadDisk bool) bool {
+func (b *PaxosPromises) isPromiseObsolete(p paxos.Promise, key []byte, mayReadDisk bool) bool {
 	if place := b.store.Place(); !place.Held.Has(place.Ring.Partition(p.Token)) {
 		return true
 	}
@@ -311,9 +311,9 @@ func (b *Ballots) isPromiseObsolete(p paxos.Promise, key []byte, mayReadDisk boo
 }
 
 // localRecordSatisfies reports whether the local record of key can be read and satisfies condition.
-func (b *Ballots) localRecordSatisfies(key []byte, mayReadDisk bool, condition func(LocalRecord) bool) (met bool) {
+func (b *PaxosPromises) localRecordSatisfies(key []byte, mayReadDisk bool, condition func(LocalRecord) bool) (met bool) {
 	test := func(c LocalRecord) { met = condition(c) }
-	inMemory := b.store.VisitInMemory(key, test)
+	inMemory := b.store.VisitRecordIfInMemory(key, test)
 	if inMemory || !mayReadDisk {
 		return met
 	}
@@ -329,7 +329,7 @@ func (b *Ballots) localRecordSatisfies(key []byte, mayReadDisk bool, condition f
 // reads would then wrongly treat the record as final.
 //
 // GC is only delayed. Once the proposed horizon is above the ballot, the proposer can no longer write.
-func (b *Ballots) blocksTombstoneGC(partitions ring.Set, horizon uint64) bool {
+func (b *PaxosPromises) blocksTombstoneGC(partitions ring.Set, horizon uint64) bool {
 	s := b.store
 	rising := s.Place().Ring.Select(func(p int) bool { return partitions.Has(p) && s.Horizons.ForPartition(p).Recorded < horizon })
 	if rising.Len() == 0 || !defences.MissedRecords {
@@ -341,12 +341,12 @@ func (b *Ballots) blocksTombstoneGC(partitions ring.Set, horizon uint64) bool {
 	}
 	// Check the per-key promises first. A concurrent sweep may replace one of them with a promise for a range of
 	// keys, and in the opposite order both checks could miss it.
-	return slices.ContainsFunc(b.AnsweredPromises(horizon), hasMissed) || horizon < b.MaxLostPromise()
+	return slices.ContainsFunc(b.PromisesSentToProposers(horizon), hasMissed) || horizon < b.MaxLostPromise()
 }
 
 // close saves the highest outstanding Paxos promise. The restarted node then needs to reject only ballots up to
 // that one, rather than every ballot that it might have promised.
-func (b *Ballots) close() error {
+func (b *PaxosPromises) close() error {
 	if !b.hasSavedMarker.Load() {
 		return nil
 	}

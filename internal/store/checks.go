@@ -38,7 +38,7 @@ type (
 	// token. A data loss or a new epoch may remove records, so each Generation gets its own entry.
 	newestWriteMapKey struct {
 		store      *Store
-		generation Generation
+		generation EpochAndLossCount
 		token      uint64
 	}
 )
@@ -52,7 +52,7 @@ func (s *Store) highestStoredDot(token uint64) (mapKey newestWriteMapKey, dot vc
 	if ghost == nil || place == nil {
 		return mapKey, dot
 	}
-	mapKey = newestWriteMapKey{s, s.Generation(place.Number), token}
+	mapKey = newestWriteMapKey{s, s.EpochAndLossCount(place.Number), token}
 	kept, _ := ghost.Load(mapKey)
 	dot, _ = kept.(vclock.Dot)
 	return mapKey, dot
@@ -60,13 +60,13 @@ func (s *Store) highestStoredDot(token uint64) (mapKey newestWriteMapKey, dot vc
 
 // assertDotIsUnique asserts that no replica has received a different value under rec's write ID, or dot (invariant
 // I6). It is called before rec is written to the WAL.
-func (s *Store) assertDotIsUnique(w *Write, rec *lsm.Record) {
+func (s *Store) assertDotIsUnique(w *WriteBatch, rec *lsm.Record) {
 	ghost := invariants.CurrentGhostState()
 	if ghost == nil {
 		return
 	}
 	write := writeID{rec.Token, rec.Max}
-	ghost.Note(writeWasSubmitted(write))
+	ghost.RecordFact(writeWasSubmitted(write))
 	if w.Source != replica.Fresh || rec.Kind == lsm.Causal {
 		return
 	}
@@ -74,13 +74,13 @@ func (s *Store) assertDotIsUnique(w *Write, rec *lsm.Record) {
 	first, _ := ghost.LoadOrStore(valueHashMapKey(write), content)
 	invariants.Check(first == content, "one-dot", "%q has two values under the dot %v", string(rec.Key), rec.Max)
 	if _, highest := s.highestStoredDot(rec.Token); rec.Max.Less(highest) {
-		ghost.Note(writeArrivedSuperseded{s, write})
+		ghost.RecordFact(writeArrivedSuperseded{s, write})
 	}
 }
 
 // assertReplyMatchesHistory asserts that this replica's reply to a write agrees with the history of writes that the
 // simulation has recorded. It runs after rec was stored, when the memory of rec.Key may have been reused.
-func (s *Store) assertReplyMatchesHistory(w *Write, rec *lsm.Record, accepted acceptedRecord, answer vclock.Dot) {
+func (s *Store) assertReplyMatchesHistory(w *WriteBatch, rec *lsm.Record, accepted acceptedRecord, answer vclock.Dot) {
 	ghost := invariants.CurrentGhostState()
 	if ghost == nil {
 		return
@@ -91,14 +91,14 @@ func (s *Store) assertReplyMatchesHistory(w *Write, rec *lsm.Record, accepted ac
 	}
 	if w.Source == replica.Fresh && answer.Strong() {
 		use := paxos.VisibilityFromRejection(answer)
-		deniesBase := use == paxos.NeverVisible && ghost.Has(writeWasPaxosInput(here))
+		deniesBase := use == paxos.NeverVisible && ghost.HasFact(writeWasPaxosInput(here))
 		invariants.Check(!deniesBase, "plain-once", "says that %v is unused, but has held a strong write that began with it", rec.Max)
-		deniesRecord := use == paxos.SupersededUnseen && ghost.Has(here)
+		deniesRecord := use == paxos.SupersededUnseen && ghost.HasFact(here)
 		invariants.Check(!deniesRecord, "receipts", "says that %v was overtaken, but has had it as its newest", rec.Max)
 	}
 	if rec.Newer.IsZero() {
-		ghost.Note(here)
-		ghost.Note(writeWasPaxosInput{s, writeID{rec.Token, accepted.parent}})
+		ghost.RecordFact(here)
+		ghost.RecordFact(writeWasPaxosInput{s, writeID{rec.Token, accepted.parent}})
 	}
 	name, highest := s.highestStoredDot(rec.Token)
 	if rec.Kind != lsm.Causal && name.generation == w.checksums.generation && highest.Less(rec.Max) {
@@ -111,11 +111,11 @@ func (s *Store) assertReplyMatchesHistory(w *Write, rec *lsm.Record, accepted ac
 // reported a version that does not exist, the coordinator would repeat a write that has already taken effect.
 func (s *Store) assertSupersedingVersionIsCorrect(ghost *invariants.GhostState, rec *lsm.Record) {
 	if rec.Newer.IsZero() {
-		late := ghost.Has(writeArrivedSuperseded{s, writeID{rec.Token, rec.Max}})
+		late := ghost.HasFact(writeArrivedSuperseded{s, writeID{rec.Token, rec.Max}})
 		invariants.Check(!late, "superseded", "takes %v for its newest, but has stored a higher dot", rec.Max)
 		return
 	}
-	exists := ghost.Has(writeWasSubmitted{rec.Token, rec.Newer})
+	exists := ghost.HasFact(writeWasSubmitted{rec.Token, rec.Newer})
 	invariants.Check(exists, "plain-once", "objects to %v with %v, which is no write of that key", rec.Max, rec.Newer)
 }
 

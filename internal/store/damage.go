@@ -172,7 +172,7 @@ func (d *DataLossTracker) PrepareRecovery() (DataLoss, error) {
 		err = s.Hold.Release()
 	}
 	if err == nil {
-		err = errs.FromEngine(s.Floors.forget())
+		err = errs.FromEngine(s.Floors.deleteAll())
 	}
 	s.changing.Lock()
 	defer s.changing.Unlock()
@@ -196,7 +196,7 @@ func (d *DataLossTracker) LossUnderRecovery() DataLoss {
 // lost records' timestamps. Recovery makes the other owners reject writes up to those timestamps. Starting earlier
 // would make them reject new client writes too.
 func (d *DataLossTracker) RecoveryDelay(l DataLoss) time.Duration {
-	return vclock.StampTime(l.UpTo).Add(d.MinRecoveryDelay() - d.store.life.MaxClockOffset).Sub(d.store.Clock.Time())
+	return vclock.StampTime(l.UpTo).Add(d.MinRecoveryDelay() - d.store.life.MaxClockOffset).Sub(d.store.Clock.PhysicalTime())
 }
 
 // ClearLossesOfUnownedPartitions clears the data loss markers of partitions that this node does not store.
@@ -219,12 +219,12 @@ func (d *DataLossTracker) ClearLossesOfUnownedPartitions() error {
 
 // MarkRecovered records that the partitions have all their data again, and adopts the GC horizons of the replicas
 // that supplied it. It fails if the epoch has changed or more data was lost during the recovery.
-func (d *DataLossTracker) MarkRecovered(l DataLoss, partitions ring.Set, horizons []vclock.Dot, began Generation) error {
+func (d *DataLossTracker) MarkRecovered(l DataLoss, partitions ring.Set, horizons []vclock.Dot, began EpochAndLossCount) error {
 	s := d.store
 	t := d.store.Horizons.currentTable()
 	s.changing.Lock()
 	defer s.changing.Unlock()
-	if err := s.CheckGeneration(began); err != nil {
+	if err := s.CheckNoEpochChangeOrLoss(began); err != nil {
 		return err
 	}
 	if defences.HealBlanket {
@@ -400,9 +400,9 @@ func (d *DataLossTracker) close() error {
 // replaced.
 func (d *DataLossTracker) IsReplacingLostNode() bool { return d.unwritable.Load() != nil }
 
-func (d *DataLossTracker) isUnwritable(p int) bool {
+func (d *DataLossTracker) isUnwritable(partition int) bool {
 	set := d.unwritable.Load()
-	return set != nil && set.Has(p)
+	return set != nil && set.Has(partition)
 }
 
 // updateUnwritablePartitions makes this node reject writes to exactly those partitions that are still missing data.

@@ -8,13 +8,13 @@ import (
 	"example.com/kvstore/lsm"
 )
 
-// Erase rewrites the engine's files without the values that are deleted or overwritten locally. See lsm.Tree.Erase.
-func (s *Store) Erase(ctx context.Context, o lsm.EraseOptions) error {
+// EraseDeletedValues rewrites the engine's files without the values that are deleted or overwritten locally. See lsm.Tree.Erase.
+func (s *Store) EraseDeletedValues(ctx context.Context, o lsm.EraseOptions) error {
 	return errs.FromEngine(s.tree.Erase(ctx, o))
 }
 
-// SetAsideDir returns the directory to which this node moved its old data when it rejoined, or "" if there is none.
-func (s *Store) SetAsideDir() string {
+// PreRejoinDataDir returns the directory to which this node moved its old data when it rejoined, or "" if there is none.
+func (s *Store) PreRejoinDataDir() string {
 	dir := path.Join(s.cfg.Dir, setAsideDir)
 	if _, err := s.cfg.FS.Stat(dir); err != nil {
 		return ""
@@ -22,10 +22,10 @@ func (s *Store) SetAsideDir() string {
 	return dir
 }
 
-// CountUnpurgeable counts this node's partitions that must still keep tombstones written up to stamp. awaitHorizon
+// CountPartitionsAwaitingGC counts this node's partitions that must still keep tombstones written up to stamp. awaitHorizon
 // counts those in which tombstone GC has not reached stamp, or data is missing. awaitArchive counts those that wait
 // only for an upload to the backup archive.
-func (h *Horizons) CountUnpurgeable(stamp uint64) (awaitHorizon, awaitArchive int) {
+func (h *GCHorizons) CountPartitionsAwaitingGC(stamp uint64) (awaitHorizon, awaitArchive int) {
 	s := h.store
 	place := s.Place()
 	if place.Alone() && !s.JoinFence.hasData.Load() {

@@ -18,7 +18,7 @@ import (
 // own flag before it reads the other flag.
 type JoinFence struct {
 	hasData, raised atomic.Bool
-	waiting         atomic.Int32 // number of goroutines in AwaitLowered
+	waiting         atomic.Int32 // number of goroutines in AwaitUnblocked
 	// lowered is closed when the most recently raised fence is lowered.
 	lowered atomic.Pointer[chan struct{}]
 }
@@ -40,12 +40,12 @@ func (f *JoinFence) admitWrite() bool {
 // MarkHasData records that this node holds data, so that it never agrees to a join that assumes an empty cluster.
 func (f *JoinFence) MarkHasData() { f.hasData.Store(true) }
 
-// IsRaised reports whether reads and writes are blocked for a join.
-func (f *JoinFence) IsRaised() bool { return f.raised.Load() }
+// IsBlockingRequests reports whether reads and writes are blocked for a join.
+func (f *JoinFence) IsBlockingRequests() bool { return f.raised.Load() }
 
-// Raise blocks reads and writes for a join, unless this node has ever accepted data. It reports whether the node
+// BlockRequestsIfEmpty blocks reads and writes for a join, unless this node has ever accepted data. It reports whether the node
 // has data.
-func (f *JoinFence) Raise() (hasData bool) {
+func (f *JoinFence) BlockRequestsIfEmpty() (hasData bool) {
 	if f.hasData.Load() {
 		// There is no need to raise the fence. This node has data, so it will vote against a join that requires an
 		// empty cluster.
@@ -59,16 +59,16 @@ func (f *JoinFence) Raise() (hasData bool) {
 	return f.hasData.Load()
 }
 
-// Lower unblocks reads and writes, and wakes all goroutines in AwaitLowered.
-func (f *JoinFence) Lower() {
+// UnblockRequests unblocks reads and writes, and wakes all goroutines in AwaitUnblocked.
+func (f *JoinFence) UnblockRequests() {
 	if f.raised.CompareAndSwap(true, false) {
 		close(*f.lowered.Load())
 	}
 }
 
-// AwaitLowered waits until no join blocks reads and writes.
-func (f *JoinFence) AwaitLowered(ctx context.Context, deadline time.Time) (err error) {
-	if f.IsRaised() {
+// AwaitUnblocked waits until no join blocks reads and writes.
+func (f *JoinFence) AwaitUnblocked(ctx context.Context, deadline time.Time) (err error) {
+	if f.IsBlockingRequests() {
 		f.waiting.Add(1)
 		defer f.waiting.Add(-1)
 		_, err = run.Wait(ctx, deadline, *f.lowered.Load())

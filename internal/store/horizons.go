@@ -20,12 +20,12 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// Horizons tracks when tombstones may be purged (rule: horizon). It holds two timestamps per partition:
+// GCHorizons tracks when tombstones may be purged (rule: horizon). It holds two timestamps per partition:
 //   - The closed timestamp. This node accepts no new write at or below it.
 //   - The GC horizon. All replicas are proven to hold the same writes up to it, so older tombstones may be purged.
 //
 // Package repair advances both periodically, in what it calls a horizon round.
-type Horizons struct {
+type GCHorizons struct {
 	// Raised counts the updates of the GC horizons, including updates that left them unchanged.
 	Raised atomic.Uint64
 
@@ -35,17 +35,19 @@ type Horizons struct {
 	opened time.Time
 }
 
-// A Generation combines the membership epoch with this node's count of data losses. A long operation, such as a
+// A EpochAndLossCount combines the membership epoch with this node's count of data losses. A long operation, such as a
 // repair, notes the Generation when it begins, and discards its result if the Generation has changed by the end.
-type Generation struct{ Epoch, losses uint64 }
+type EpochAndLossCount struct{ Epoch, losses uint64 }
 
-// Generation returns the given epoch and this node's current count of data losses. Pass it to CheckGeneration before
+// EpochAndLossCount returns the given epoch and this node's current count of data losses. Pass it to CheckNoEpochChangeOrLoss before
 // committing work that begins now.
-func (s *Store) Generation(epoch uint64) Generation { return Generation{epoch, s.Damage.losses.Load()} }
+func (s *Store) EpochAndLossCount(epoch uint64) EpochAndLossCount {
+	return EpochAndLossCount{epoch, s.Damage.losses.Load()}
+}
 
-// CheckGeneration returns an error if this node has lost data, or the membership epoch has changed, since began was
+// CheckNoEpochChangeOrLoss returns an error if this node has lost data, or the membership epoch has changed, since began was
 // obtained.
-func (s *Store) CheckGeneration(began Generation) error {
+func (s *Store) CheckNoEpochChangeOrLoss(began EpochAndLossCount) error {
 	switch {
 	case began.losses != s.Damage.losses.Load():
 		return errs.Damaged
@@ -68,23 +70,23 @@ func HorizonDot(stamp uint64) vclock.Dot {
 
 // ForPartition returns two timestamps of partition p. New writes are rejected up to the closed timestamp
 // (Promised), and tombstones may be purged up to the GC horizon (Recorded).
-func (h *Horizons) ForPartition(p int) replica.Horizon {
+func (h *GCHorizons) ForPartition(partition int) replica.Horizon {
 	t := h.currentTable()
 	// Load the GC horizon first. Otherwise a concurrent update could make it appear later than the timestamp up to
 	// which writes are rejected, which must never happen.
-	recorded := t.gcHorizons[p].Load()
-	return replica.Horizon{Promised: t.closed[p].Load(), Recorded: recorded}
+	recorded := t.gcHorizons[partition].Load()
+	return replica.Horizon{Promised: t.closed[partition].Load(), Recorded: recorded}
 }
 
 // HorizonAsDot returns the tombstone GC horizon of partition p in a form that can be compared with write IDs
 // (dots). Anti-entropy only needs to compare the records above it.
-func (h *Horizons) HorizonAsDot(p int) vclock.Dot {
-	return HorizonDot(h.currentTable().gcHorizons[p].Load())
+func (h *GCHorizons) HorizonAsDot(partition int) vclock.Dot {
+	return HorizonDot(h.currentTable().gcHorizons[partition].Load())
 }
 
 // AllHorizonsAsDots returns the tombstone GC horizon of every partition, in a form that can be compared with write
 // IDs (dots).
-func (h *Horizons) AllHorizonsAsDots() []vclock.Dot {
+func (h *GCHorizons) AllHorizonsAsDots() []vclock.Dot {
 	horizons := make([]vclock.Dot, len(h.currentTable().gcHorizons))
 	for p := range horizons {
 		horizons[p] = h.HorizonAsDot(p)
@@ -97,7 +99,7 @@ func (h *Horizons) AllHorizonsAsDots() []vclock.Dot {
 //
 // It returns this node's current writer ID, which tells the caller that the node's older IDs can be pruned from
 // version vectors. It returns 0 instead if an older ID may have writes above stamp.
-func (h *Horizons) AdvanceClosedTimestamp(partitions ring.Set, stamp uint64) (actor uint64, err error) {
+func (h *GCHorizons) AdvanceClosedTimestamp(partitions ring.Set, stamp uint64) (actor uint64, err error) {
 	s := h.store
 	// Writes up to stamp are about to be rejected, so move the clock past it. Otherwise this node would reject its
 	// own new writes if the wall clock were set back.
@@ -112,8 +114,8 @@ func (h *Horizons) AdvanceClosedTimestamp(partitions ring.Set, stamp uint64) (ac
 	return actor, h.saveLocked(partitions)
 }
 
-// Sync makes all writes accepted so far durable, regardless of the sync policy.
-func (h *Horizons) Sync(partitions ring.Set) error {
+// SyncToDisk makes all writes accepted so far durable, regardless of the sync policy.
+func (h *GCHorizons) SyncToDisk(partitions ring.Set) error {
 	h.store.changing.Lock()
 	defer h.store.changing.Unlock()
 	return h.saveLocked(partitions)
@@ -128,7 +130,7 @@ func (h *Horizons) Sync(partitions ring.Set) error {
 //
 // Compactions use the new horizon only after all writes that were validated against the old one have reached a
 // memtable.
-func (h *Horizons) AdvanceHorizon(partitions ring.Set, stamp uint64, began Generation, writerIDs []uint64) error {
+func (h *GCHorizons) AdvanceHorizon(partitions ring.Set, stamp uint64, began EpochAndLossCount, writerIDs []uint64) error {
 	s := h.store
 	t := h.currentTable()
 	if s.Ballots.blocksTombstoneGC(partitions, stamp) {
@@ -136,7 +138,7 @@ func (h *Horizons) AdvanceHorizon(partitions ring.Set, stamp uint64, began Gener
 	}
 	s.changing.Lock()
 	defer s.changing.Unlock()
-	if err := s.CheckGeneration(began); err != nil {
+	if err := s.CheckNoEpochChangeOrLoss(began); err != nil {
 		return err
 	}
 	if invariants.Enabled {
@@ -162,7 +164,7 @@ func (h *Horizons) AdvanceHorizon(partitions ring.Set, stamp uint64, began Gener
 
 // ResetHorizons durably sets the partitions' tombstone GC horizons to 0, which stops the purging of tombstones. The
 // partitions go on rejecting old writes.
-func (h *Horizons) ResetHorizons(partitions ring.Set) error {
+func (h *GCHorizons) ResetHorizons(partitions ring.Set) error {
 	h.store.changing.Lock()
 	defer h.store.changing.Unlock()
 	h.currentTable().resetHorizons(partitions)
@@ -174,10 +176,10 @@ func (h *Horizons) ResetHorizons(partitions ring.Set) error {
 //
 // Each round of tombstone GC determines these IDs anew. The result is nil unless the latest round has finished with
 // the given epoch and horizon, and the next has not begun.
-func (h *Horizons) RetiredWriterIDs(p int, epoch, horizon uint64) *replica.Ended {
-	e := h.currentTable().ended[p].Load()
+func (h *GCHorizons) RetiredWriterIDs(partition int, epoch, horizon uint64) *replica.Ended {
+	e := h.currentTable().ended[partition].Load()
 	ofThatRound := e != nil && e.epoch == epoch && e.Horizon == horizon
-	if !ofThatRound || !e.Open(h.ForPartition(p)) {
+	if !ofThatRound || !e.Open(h.ForPartition(partition)) {
 		return nil
 	}
 	return &e.Ended
@@ -186,7 +188,7 @@ func (h *Horizons) RetiredWriterIDs(p int, epoch, horizon uint64) *replica.Ended
 // saveLocked persists the partitions' closed timestamps and GC horizons. It first waits for the writes that were
 // validated against the old values to reach the WAL. It syncs the WAL even if no value has changed. Store.changing
 // must be held.
-func (h *Horizons) saveLocked(partitions ring.Set) error {
+func (h *GCHorizons) saveLocked(partitions ring.Set) error {
 	keys := &h.store.Keys
 	isSaved := func(x SystemKeyUpdate) bool { return bytes.Equal(x.value, keys.Get(x.key)) }
 	changed := slices.DeleteFunc(h.currentTable().encodeAsKeyUpdates(partitions, nil), isSaved)
@@ -197,11 +199,11 @@ func (h *Horizons) saveLocked(partitions ring.Set) error {
 // checkRecordAge decides whether to store, ignore or reject a record of partition p, based on its age. Storing a
 // very old record could resurrect a key whose tombstone has been purged. The caller must have registered its write
 // as in flight with Store.barrier.
-func (h *Horizons) checkRecordAge(p int, rec *lsm.Record, from replica.Source) replica.Judgement {
+func (h *GCHorizons) checkRecordAge(partition int, rec *lsm.Record, from replica.Source) replica.Judgement {
 	if rec.Min.Stamp > h.currentTable().maxClosed.Load() || !defences.ClosedStamp {
 		return replica.Take
 	}
-	at := h.ForPartition(p)
+	at := h.ForPartition(partition)
 	purgeable := rec.Max.Stamp <= at.Recorded && ToReplicaRecord(*rec).Gone(at.Recorded)
 	return at.Judge(from, rec.Min, rec.Max, purgeable)
 }
@@ -210,7 +212,7 @@ func (h *Horizons) checkRecordAge(p int, rec *lsm.Record, from replica.Source) r
 //
 // It returns a raw timestamp to keep reads fast. Converting it to a vclock.Dot would branch on a value that often
 // misses the CPU cache.
-func (h *Horizons) horizonForToken(token uint64) uint64 {
+func (h *GCHorizons) horizonForToken(token uint64) uint64 {
 	t := h.table.Load()
 	if t == nil {
 		return 0
@@ -219,7 +221,7 @@ func (h *Horizons) horizonForToken(token uint64) uint64 {
 }
 
 // purgeableUpTo returns the highest write ID (dot) whose tombstone a compaction may purge for the token.
-func (h *Horizons) purgeableUpTo(token uint64) vclock.Dot {
+func (h *GCHorizons) purgeableUpTo(token uint64) vclock.Dot {
 	if token > LastToken || !defences.Purge {
 		// Tombstones of the node's metadata can always be purged, because it is not replicated.
 		return HorizonDot(math.MaxUint64)
@@ -274,7 +276,7 @@ func newHorizonTable(n int) *horizonTable {
 }
 
 // currentTable returns the horizon table, creating it if necessary. An epoch must be installed.
-func (h *Horizons) currentTable() *horizonTable {
+func (h *GCHorizons) currentTable() *horizonTable {
 	if h.table.Load() == nil {
 		h.table.CompareAndSwap(nil, newHorizonTable(h.store.Place().Ring.Partitions()))
 	}
@@ -282,11 +284,13 @@ func (h *Horizons) currentTable() *horizonTable {
 }
 
 // horizonKey returns the system key that stores the horizon of partition p.
-func horizonKey(p int) string { return fmt.Sprintf("%s%05d", keyHorizon, p/partitionsPerHorizonKey) }
+func horizonKey(partition int) string {
+	return fmt.Sprintf("%s%05d", keyHorizon, partition/partitionsPerHorizonKey)
+}
 
 // load reads every partition's tombstone GC state from disk. It advances the clock past all timestamps at which the
 // partitions reject writes.
-func (h *Horizons) load(partitions int) error {
+func (h *GCHorizons) load(partitions int) error {
 	t := newHorizonTable(partitions)
 	for first := 0; first < partitions; first += partitionsPerHorizonKey {
 		b := h.store.Keys.Get(horizonKey(first))
@@ -299,7 +303,7 @@ func (h *Horizons) load(partitions int) error {
 			t.advanceClosedTimestamp(p, closed)
 			t.gcHorizons[p].Store(recorded)
 			t.purgeable[p].Store(recorded)
-			h.store.Clock.ResumeAbove(closed)
+			h.store.Clock.AdvancePastSavedStamp(closed)
 		}
 	}
 	h.table.Store(t)
@@ -335,9 +339,9 @@ func (t *horizonTable) encodeAsKeyUpdates(partitions, reset ring.Set) (updates [
 
 // advanceClosedTimestamp makes partition p reject new writes at or below stamp. All updates of t.closed must go
 // through it, so that t.maxClosed stays their maximum.
-func (t *horizonTable) advanceClosedTimestamp(p int, stamp uint64) {
+func (t *horizonTable) advanceClosedTimestamp(partition int, stamp uint64) {
 	t.maxClosed.Store(max(t.maxClosed.Load(), stamp))
-	t.closed[p].Store(max(t.closed[p].Load(), stamp))
+	t.closed[partition].Store(max(t.closed[partition].Load(), stamp))
 }
 
 func (t *horizonTable) advanceClosedTimestamps(partitions ring.Set, stamp uint64) {
@@ -355,9 +359,9 @@ func (t *horizonTable) resetHorizons(partitions ring.Set) {
 	}
 }
 
-func (s partitionStamps) raise(partitions ring.Set, to uint64) {
+func (s partitionStamps) raise(partitions ring.Set, minTimestamp uint64) {
 	for p := range partitions.All() {
-		s[p].Store(max(s[p].Load(), to))
+		s[p].Store(max(s[p].Load(), minTimestamp))
 	}
 }
 
@@ -366,7 +370,7 @@ func (s partitionStamps) raise(partitions ring.Set, to uint64) {
 //
 // In an idle cluster the horizons do not advance, so the age counts from when the replicas were last found equal.
 // For a partition without a horizon it counts from this node's start.
-func (h *Horizons) OldestHorizonAge() (age time.Duration) {
+func (h *GCHorizons) OldestHorizonAge() (age time.Duration) {
 	place := h.store.Place()
 	if place == nil || place.Alone() {
 		return 0
@@ -389,7 +393,7 @@ func (h *Horizons) OldestHorizonAge() (age time.Duration) {
 }
 
 // LowestHorizon returns the lowest tombstone GC horizon among this node's partitions, or 0 if it owns none.
-func (h *Horizons) LowestHorizon() uint64 {
+func (h *GCHorizons) LowestHorizon() uint64 {
 	place := h.store.Place()
 	if place == nil || place.Owned.Len() == 0 {
 		return 0
@@ -404,7 +408,7 @@ func (h *Horizons) LowestHorizon() uint64 {
 
 // noteReplicasInSync records that the partitions' replicas were found to be equal, for the metric of how far
 // tombstone GC lags. Call it before storing the new GC horizon, with Store.changing held.
-func (h *Horizons) noteReplicasInSync(partitions ring.Set, horizon uint64) {
+func (h *GCHorizons) noteReplicasInSync(partitions ring.Set, horizon uint64) {
 	t := h.currentTable()
 	now := h.store.Clock.StampFromNow(0)
 	for p := range partitions.All() {
@@ -435,7 +439,7 @@ type singleNodeGCState struct {
 //
 // The horizons need not be saved. No write stays in flight across a restart, so the next start can advance them
 // past all timestamps of this run.
-func (h *Horizons) AdvanceOnSingleNode() {
+func (h *GCHorizons) AdvanceOnSingleNode() {
 	s := h.store
 	if !s.JoinFence.hasData.Load() || s.Loading.PendingPartitions() != nil || !defences.Rounds {
 		// There is nothing to purge yet. Leave the GC horizons alone, because other nodes may still join the empty

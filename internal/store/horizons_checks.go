@@ -35,7 +35,7 @@ func (t *horizonTable) assertTimestampsOrdered(p int) {
 //  3. The put arrives. If A stored it, the key would be back.
 //
 // The test scenario lateHint in package repair reproduces it.
-func (w *Write) assertAbovePurgeHorizon(err error) {
+func (w *WriteBatch) assertAbovePurgeHorizon(err error) {
 	s := w.store
 	isNew := err == nil && w.Source == replica.Fresh
 	t := s.Horizons.currentTable()
@@ -68,7 +68,7 @@ func (w *Write) assertAbovePurgeHorizon(err error) {
 //
 // The test scenario awhileAway in package repair reproduces it. The horizon must not advance while a partition is
 // moving either, because a new owner may lack the delete just like C.
-func (h *Horizons) assertOwnersHaveSameWrites(partitions ring.Set, stamp uint64) {
+func (h *GCHorizons) assertOwnersHaveSameWrites(partitions ring.Set, stamp uint64) {
 	place := h.store.Place()
 	invariants.Check(!partitions.Overlaps(place.InMove), "joint-quorum", "a round raises the horizon of partitions that move")
 	h.store.withWriteHistory(place, func(l *clusterWriteHistory, _ *nodeWriteHistory) {
@@ -91,7 +91,7 @@ func (h *Horizons) assertOwnersHaveSameWrites(partitions ring.Set, stamp uint64)
 }
 
 // pruneWriteHistory stops tracking the writes at or below a new GC horizon, because replicas may purge them from now on.
-func (h *Horizons) pruneWriteHistory(partitions ring.Set, stamp uint64) {
+func (h *GCHorizons) pruneWriteHistory(partitions ring.Set, stamp uint64) {
 	place := h.store.Place()
 	h.store.withWriteHistory(place, func(l *clusterWriteHistory, _ *nodeWriteHistory) {
 		for _, a := range l.nodes {
@@ -126,7 +126,7 @@ type nodeWriteHistory struct {
 type loggedWrite struct {
 	token      uint64
 	dot        vclock.Dot
-	generation Generation
+	generation EpochAndLossCount
 }
 
 // A writeHistoryMapKey is the key under which a cluster's write history is stored in the simulation's global map.

@@ -88,9 +88,9 @@ func (s *Store) replaceCausalActor() (upTo uint64, err error) {
 // and the stream number.
 func (s *LocalNode) Rand(stream uint64) *rand.Rand { return run.NewRand(s.seed, s.ID+s.listen, stream) }
 
-// Jitter returns a per-node delay of less than a millisecond, so that the timers of nodes that started together do
+// TimerJitter returns a per-node delay of less than a millisecond, so that the timers of nodes that started together do
 // not fire together.
-func (s *LocalNode) Jitter() time.Duration {
+func (s *LocalNode) TimerJitter() time.Duration {
 	return time.Duration(run.MixBits(s.UID) % uint64(time.Millisecond))
 }
 

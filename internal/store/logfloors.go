@@ -12,54 +12,54 @@ import (
 )
 
 const (
-	keyLogFloors = "archive/floors" // the savedLogFloors, as JSON
-	keyLateWrite = "archive/late/"  // with n appended: a write arrived less than 2^n below LogFloors.threshold
-	// maxLogFloors limits the length of LogFloors.saved. At the limit, the second oldest entry is dropped.
+	keyLogFloors = "archive/floors" // the savedLowerBounds, as JSON
+	keyLateWrite = "archive/late/"  // with n appended: a write arrived less than 2^n below UnarchivedLowerBounds.threshold
+	// maxLogFloors limits the length of UnarchivedLowerBounds.saved. At the limit, the second oldest entry is dropped.
 	maxLogFloors = 8
 )
 
-// A LogFloor is a lower bound on the timestamps of the records that may be missing from the backup archive. After a
+// A UnarchivedLowerBound is a lower bound on the timestamps of the records that may be missing from the backup archive. After a
 // crash, it lets the node upload only recent records instead of all its data.
 //
 // Stream and Through identify a position in the archived log. Every record written after that position has a
 // timestamp above Stamp.
-type LogFloor struct {
+type UnarchivedLowerBound struct {
 	Stream  uint64
 	Through int64
 	Stamp   uint64
 }
 
-// LogFloors saves lower bounds on the timestamps of unarchived records, so that a node knows what to upload after a
+// UnarchivedLowerBounds saves lower bounds on the timestamps of unarchived records, so that a node knows what to upload after a
 // crash (rule: archive-gap). The tombstone GC horizons could serve as such bounds, but they stop advancing while an
 // owner is down.
 //
 // Hinted handoff or repair may later write a record that is older than a saved bound. The same WAL batch then also
 // writes a marker, from which Resume learns how far to lower the bound. The marker is a system key whose version is
 // the current threshold. Its name ends in the bit length of (threshold - the record's timestamp).
-type LogFloors struct {
+type UnarchivedLowerBounds struct {
 	store *Store
 	// threshold is the timestamp up to which an incoming record counts as late. Late records are noted on disk, so
 	// that the upload after a crash includes them. threshold never decreases, and is at least every Stamp in saved.
 	threshold atomic.Uint64
 
 	saving run.Semaphore // guards saved
-	saved  []LogFloor
+	saved  []UnarchivedLowerBound
 }
 
-type savedLogFloors struct {
+type savedLowerBounds struct {
 	// Starts is the node's start count when Floors was saved. Only the very next start may use Floors, because a
 	// process in between may have written old records without tracking them.
 	Starts uint64
-	Floors []LogFloor
+	Floors []UnarchivedLowerBound
 }
 
-// Resume loads the lower bounds on the timestamps of the records that were still unarchived when the node stopped.
+// LoadFromDisk loads the lower bounds on the timestamps of the records that were still unarchived when the node stopped.
 // It returns them oldest first, or nil if they cannot be trusted. Call it before the first write.
-func (l *LogFloors) Resume() []LogFloor {
+func (l *UnarchivedLowerBounds) LoadFromDisk() []UnarchivedLowerBound {
 	s := l.store
 	l.saving.Lock()
 	defer l.saving.Unlock()
-	var state savedLogFloors
+	var state savedLowerBounds
 	err := json.Unmarshal(s.Keys.Get(keyLogFloors), &state)
 	if err != nil || state.Starts+1 != s.Self.Starts || s.Damage.NeedsRecovery() {
 		return nil
@@ -73,7 +73,7 @@ func (l *LogFloors) Resume() []LogFloor {
 	for i, saved := range l.saved {
 		l.threshold.Store(max(l.threshold.Load(), saved.Stamp))
 		for magnitude := range 65 {
-			if s.Keys.version(lateWriteKey(magnitude)) < saved.Stamp {
+			if s.Keys.version(lateWriteMarkerKey(magnitude)) < saved.Stamp {
 				continue
 			}
 			floors[i].Stamp = 0
@@ -85,12 +85,12 @@ func (l *LogFloors) Resume() []LogFloor {
 	return floors
 }
 
-// Raise prepares for saving stamp as a lower bound on the timestamps of unarchived records. From now on, any write
+// RaiseLateWriteThreshold prepares for saving stamp as a lower bound on the timestamps of unarchived records. From now on, any write
 // at or below stamp is noted on disk as an exception. Raise then waits until the archiver has seen all earlier
 // writes. It must not be called concurrently.
-func (l *LogFloors) Raise(stamp uint64) error {
+func (l *UnarchivedLowerBounds) RaiseLateWriteThreshold(stamp uint64) error {
 	l.threshold.Store(max(l.threshold.Load(), stamp))
-	return l.store.AwaitObservers()
+	return l.store.AwaitWriteObservers()
 }
 
 // Save durably records a lower bound on the timestamps of unarchived records, replacing any earlier bound for
@@ -99,25 +99,25 @@ func (l *LogFloors) Raise(stamp uint64) error {
 //
 // Save does nothing if the node is missing data, or has lost any since began was obtained. Recovered records bypass
 // the WAL, so they could violate the bound unnoticed.
-func (l *LogFloors) Save(floor LogFloor, began Generation) error {
+func (l *UnarchivedLowerBounds) Save(bound UnarchivedLowerBound, began EpochAndLossCount) error {
 	s := l.store
 	l.saving.Lock()
 	defer l.saving.Unlock()
-	if s.Damage.NeedsRecovery() || s.Generation(began.Epoch) != began {
+	if s.Damage.NeedsRecovery() || s.EpochAndLossCount(began.Epoch) != began {
 		return nil
 	}
 	pin := s.Hold.PinnedPosition()
-	hasGap := pin != nil && pin.Stream != floor.Stream
-	l.saved = slices.DeleteFunc(l.saved, func(f LogFloor) bool { return !hasGap || f.Stream == floor.Stream })
+	hasGap := pin != nil && pin.Stream != bound.Stream
+	l.saved = slices.DeleteFunc(l.saved, func(f UnarchivedLowerBound) bool { return !hasGap || f.Stream == bound.Stream })
 	if len(l.saved) == maxLogFloors {
 		l.saved = slices.Delete(l.saved, 1, 2)
 	}
-	l.saved = append(l.saved, floor)
+	l.saved = append(l.saved, bound)
 	return l.writeLocked()
 }
 
-// forget deletes every saved LogFloor from memory and disk.
-func (l *LogFloors) forget() error {
+// deleteAll deletes every saved UnarchivedLowerBound from memory and disk.
+func (l *UnarchivedLowerBounds) deleteAll() error {
 	l.saving.Lock()
 	defer l.saving.Unlock()
 	l.saved = nil
@@ -127,15 +127,15 @@ func (l *LogFloors) forget() error {
 	return l.store.Keys.Remove(keyLogFloors)
 }
 
-func (l *LogFloors) writeLocked() error {
-	text, _ := json.Marshal(savedLogFloors{l.store.Self.Starts, l.saved}) // Marshaling this struct cannot fail.
+func (l *UnarchivedLowerBounds) writeLocked() error {
+	text, _ := json.Marshal(savedLowerBounds{l.store.Self.Starts, l.saved}) // Marshaling this struct cannot fail.
 	return l.store.Keys.Set(BytesKeyUpdate(keyLogFloors, text))
 }
 
-// appendMarkerIfLate checks whether batch has a timestamp at or below threshold. If so, it appends a system record
+// appendLateWriteMarker checks whether batch has a timestamp at or below threshold. If so, it appends a system record
 // that says how far below, so that the archive upload after a crash reaches back far enough. The caller must have
 // entered Store.barrier.
-func appendMarkerIfLate(batch []lsm.Record, threshold uint64) []lsm.Record {
+func appendLateWriteMarker(batch []lsm.Record, threshold uint64) []lsm.Record {
 	lowest := threshold + 1
 	for i := range batch {
 		lowest = min(lowest, batch[i].Max.Stamp)
@@ -143,8 +143,8 @@ func appendMarkerIfLate(batch []lsm.Record, threshold uint64) []lsm.Record {
 	if lowest > threshold {
 		return batch
 	}
-	marker := flagKeyUpdate(lateWriteKey(bits.Len64(threshold - lowest)))
+	marker := flagKeyUpdate(lateWriteMarkerKey(bits.Len64(threshold - lowest)))
 	return append(batch, systemKeyRecord(marker, lsm.Value, threshold))
 }
 
-func lateWriteKey(magnitude int) string { return keyLateWrite + strconv.Itoa(magnitude) }
+func lateWriteMarkerKey(magnitude int) string { return keyLateWrite + strconv.Itoa(magnitude) }

@@ -222,7 +222,7 @@ func (pl *Place) tokenRanges(partitions ring.Set) iter.Seq2[uint64, uint64] {
 // horizons maps each partition to its old owners' tombstone GC horizon. This node adopts the horizon, but only up
 // to the start of the move. Later writes may have reached only this node, so the replicas are not known to agree on
 // them.
-func (m *PartitionMoves) MarkPartitionsReceived(place *Place, horizons map[int]replica.Horizon, loss DataLoss, began Generation) error {
+func (m *PartitionMoves) MarkPartitionsReceived(place *Place, horizons map[int]replica.Horizon, loss DataLoss, began EpochAndLossCount) error {
 	s := m.store
 	t := m.store.Horizons.currentTable()
 	s.changing.Lock()
@@ -231,7 +231,7 @@ func (m *PartitionMoves) MarkPartitionsReceived(place *Place, horizons map[int]r
 	if next.place.MoveID() == place.MoveID() {
 		began.Epoch = next.place.Number // a new epoch within the same move does not invalidate the streamed data
 	}
-	if err := s.CheckGeneration(began); err != nil {
+	if err := s.CheckNoEpochChangeOrLoss(began); err != nil {
 		return err
 	}
 	done := place.Ring.NewSet()
@@ -310,7 +310,7 @@ func (m *PartitionMoves) Ingest(place *Place, fill func(*StreamIngester) error) 
 
 // Add adds one record.
 func (in *StreamIngester) Add(r *replica.KeyRecord) error {
-	rec, err := engineRecord(r)
+	rec, err := toLSMRecord(r)
 	if err != nil {
 		return err
 	}

@@ -25,7 +25,7 @@ func (s *Store) dropResurrectedSiblingsAsync(epoch uint64, r *replica.KeyRecord)
 		return
 	}
 	var own LocalRecord
-	inMemory := s.VisitInMemory(r.Key, func(c LocalRecord) {
+	inMemory := s.VisitRecordIfInMemory(r.Key, func(c LocalRecord) {
 		if c.Causal { // only a causal record knows which values it has superseded
 			own = c
 			own.Value = bytes.Clone(c.Value)
@@ -37,7 +37,7 @@ func (s *Store) dropResurrectedSiblingsAsync(epoch uint64, r *replica.KeyRecord)
 	incoming := *r
 	incoming.Key = bytes.Clone(r.Key)
 	incoming.Value = bytes.Clone(r.Value)
-	s.siblingCleanups.Run(func() {
+	s.siblingCleanups.TryGo(func() {
 		if !inMemory {
 			// Go through the same queue as client reads, so that a burst of these reads cannot saturate the disk
 			// and delay the WAL. If the read fails, own stays empty and the cleanup does nothing.
@@ -55,7 +55,7 @@ func (s *Store) dropResurrectedSiblings(epoch uint64, incoming replica.KeyRecord
 	if !dropped {
 		return
 	}
-	w := &Write{
+	w := &WriteBatch{
 		Records: []replica.KeyRecord{{Key: incoming.Key, Record: merged}},
 		Epoch:   epoch,
 		Origin:  Background,

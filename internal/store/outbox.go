@@ -43,7 +43,7 @@ func (s *Store) ScanOutbox(yield func(OutboxEntry, error) bool) {
 	const maxPaused = 100 * time.Millisecond
 	var pacer *run.Pacer
 	pacer = run.NewPacer(func(worked time.Duration) time.Duration {
-		return min(s.Throttle.PauseAfter(pace.CatchUp, worked), maxPaused-pacer.Paused)
+		return min(s.Throttle.PauseDurationAfterWork(pace.CatchUp, worked), maxPaused-pacer.Paused)
 	})
 	passed := 0
 	for rec, err := range s.tree.Scan(lsm.FirstSystemToken, lsm.SystemToken-1) {

@@ -92,8 +92,8 @@ func (pl *Place) MoveID() uint64 {
 }
 
 // Staying reports whether member i is neither joining nor leaving. i may be -1.
-func (pl *Place) Staying(i int32) (isStableMember bool) {
-	return i >= 0 && !pl.Standing(int(i)).Joining && !pl.Standing(int(i)).Leaving
+func (pl *Place) Staying(memberIndex int32) (isStableMember bool) {
+	return memberIndex >= 0 && !pl.Standing(int(memberIndex)).Joining && !pl.Standing(int(memberIndex)).Leaving
 }
 
 // Alone reports whether this node is the only member. pl may be nil.
@@ -111,12 +111,12 @@ func (pl *Place) hasMissedNodeJoins(next *Place) bool {
 // Admit returns OK if this node may serve a request for partition p that was sent in the given membership epoch.
 // The node must store the partition, and the partition's owners must not have changed since that epoch
 // (rules: fence, own-only).
-func (pl *Place) Admit(epoch uint64, p int) replica.Status {
-	ownersChangedSince := epoch < pl.Ring.Epoch() && epoch < pl.Ring.Changed(p)
+func (pl *Place) Admit(requestEpoch uint64, partition int) replica.Status {
+	ownersChangedSince := requestEpoch < pl.Ring.Epoch() && requestEpoch < pl.Ring.Changed(partition)
 	switch {
 	case ownersChangedSince && defences.MoveFence:
 		return replica.Stale
-	case !pl.Held.Has(p):
+	case !pl.Held.Has(partition):
 		return replica.NotOwner
 	}
 	return replica.OK
@@ -126,8 +126,8 @@ func (pl *Place) Admit(epoch uint64, p int) replica.Status {
 func (pl *Place) Partition(key []byte) int { return pl.Ring.Partition(lsm.Token(key)) }
 
 // Tokens returns the inclusive token range of the user keys in partition p.
-func (pl *Place) Tokens(p int) (lo, hi uint64) {
-	lo, hi = pl.Ring.Range(p)
+func (pl *Place) Tokens(partition int) (lo, hi uint64) {
+	lo, hi = pl.Ring.Range(partition)
 	return lo, min(hi, LastToken)
 }
 
@@ -138,13 +138,13 @@ func (pl *Place) Successor(uid uint64) (replacementUID uint64) {
 }
 
 // Predecessors returns the UIDs of the lost members that the member uid has replaced.
-func (pl *Place) Predecessors(uid uint64) (lost []uint64) {
+func (pl *Place) Predecessors(uid uint64) (replacedUIDs []uint64) {
 	for old, successor := range pl.successors {
 		if successor == uid {
-			lost = append(lost, old)
+			replacedUIDs = append(replacedUIDs, old)
 		}
 	}
-	return lost
+	return replacedUIDs
 }
 
 // partitionsReassignedWithoutCopy returns the partitions that have gained an owner since the old epoch without a

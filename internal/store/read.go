@@ -28,7 +28,7 @@ type LocalRecord struct {
 	// any version of the key with a timestamp up to Horizon has been deleted.
 	Horizon vclock.Dot
 	// Doubts holds the reasons why an unfinished Paxos round may still change the record.
-	paxos.Doubts
+	paxos.ReadUncertainty
 	// MayHaveExpired is set if the record's TTL ends so close to this node's restart that the previous process may
 	// already have treated the record as expired.
 	MayHaveExpired bool
@@ -37,14 +37,16 @@ type LocalRecord struct {
 // MayBeChangedByPaxos reports whether an unfinished Paxos round may still change the record, so that a quorum read must
 // resolve it first. The record may be a proposal that no majority accepted, or a write that Paxos is about to
 // replace with an older value.
-func (c *LocalRecord) MayBeChangedByPaxos() bool { return c.IsUncertainForRead(&replica.Request{}) }
+func (c *LocalRecord) MayBeChangedByPaxos() bool {
+	return c.NeedsConfirmationForRead(&replica.Request{})
+}
 
-// IsUncertainForRead reports whether the record needs further confirmation before the read q may return it. There
+// NeedsConfirmationForRead reports whether the record needs further confirmation before the read q may return it. There
 // are two possible reasons:
 //   - An unfinished Paxos round may still change the record.
 //   - The record's TTL ends close to this node's restart, so an earlier read may already have reported it as
 //     expired.
-func (c *LocalRecord) IsUncertainForRead(q *replica.Request) bool {
+func (c *LocalRecord) NeedsConfirmationForRead(q *replica.Request) bool {
 	if c.MayHaveExpired {
 		return true
 	}
@@ -59,10 +61,10 @@ func (c *LocalRecord) IsUncertainForRead(q *replica.Request) bool {
 	return (c.Contested || c.PromiseDropped) && paxos.HasProposedValue(&c.Record)
 }
 
-// VisitInMemory passes the local replica of key to the callback if that needs no disk read, and reports whether it
-// did. VisitInMemory never blocks, and the callback must not block either. The value points into the engine's
+// VisitRecordIfInMemory passes the local replica of key to the callback if that needs no disk read, and reports whether it
+// did. VisitRecordIfInMemory never blocks, and the callback must not block either. The value points into the engine's
 // memory, which may be unmapped once the callback returns.
-func (s *Store) VisitInMemory(key []byte, use func(LocalRecord)) (used bool) {
+func (s *Store) VisitRecordIfInMemory(key []byte, use func(LocalRecord)) (used bool) {
 	token := lsm.Token(key)
 	// Snapshot the state of partition moves, Paxos promises and tombstone GC before reading. Each may change during
 	// the read, and the record must be judged by the earlier state.
@@ -78,7 +80,7 @@ func (s *Store) VisitInMemory(key []byte, use func(LocalRecord)) (used bool) {
 		if found {
 			c.Record = ToReplicaRecord(rec)
 		}
-		c.Doubts = s.Ballots.DoubtsAboutRecord(drops, token, key, &c.Record, c.Horizon.Stamp, run.Now)
+		c.ReadUncertainty = s.Ballots.AssessReadUncertainty(drops, token, key, &c.Record, c.Horizon.Stamp, run.Now)
 		c.MayHaveExpired = s.Watermark.MayHaveForgottenExpiry(&c.Record)
 		if invariants.Enabled {
 			check.verify(&c)
@@ -89,11 +91,11 @@ func (s *Store) VisitInMemory(key []byte, use func(LocalRecord)) (used bool) {
 	return used
 }
 
-// VisitManyInMemory is like VisitInMemory for up to lsm.PrefetchTokens keys, where tokens[i] belongs to keys[i]. It
+// VisitManyInMemory is like VisitRecordIfInMemory for up to lsm.PrefetchTokens keys, where tokens[i] belongs to keys[i]. It
 // stops at the first key that it cannot read, or for which use returns false, and returns the number of keys before
 // that one.
 func (s *Store) VisitManyInMemory(tokens []uint64, keys [][]byte, use func(i int, c *LocalRecord) bool) int {
-	// As in VisitInMemory, these snapshots must precede the read.
+	// As in VisitRecordIfInMemory, these snapshots must precede the read.
 	moves := s.Moves.state.Load()
 	drops := s.Ballots.PromiseSweepCount()
 	var horizons [lsm.PrefetchTokens]uint64
@@ -114,7 +116,7 @@ func (s *Store) VisitManyInMemory(tokens []uint64, keys [][]byte, use func(i int
 			SetReplicaRecord(&c.Record, rec)
 		}
 		c.Horizon = HorizonDot(horizons[i])
-		c.Doubts = s.Ballots.DoubtsAboutRecord(drops, tokens[i], keys[i], &c.Record, c.Horizon.Stamp, run.Now)
+		c.ReadUncertainty = s.Ballots.AssessReadUncertainty(drops, tokens[i], keys[i], &c.Record, c.Horizon.Stamp, run.Now)
 		c.MayHaveExpired = s.Watermark.MayHaveForgottenExpiry(&c.Record)
 		if invariants.Enabled {
 			checks[i].verify(&c)
@@ -159,7 +161,7 @@ func (s *Store) visitRecord(key []byte, use func(LocalRecord)) error {
 		if found {
 			c.Record = ToReplicaRecord(rec)
 		}
-		c.Doubts = s.Ballots.DoubtsAboutRecord(drops, token, key, &c.Record, c.Horizon.Stamp, run.Now)
+		c.ReadUncertainty = s.Ballots.AssessReadUncertainty(drops, token, key, &c.Record, c.Horizon.Stamp, run.Now)
 		c.MayHaveExpired = s.Watermark.MayHaveForgottenExpiry(&c.Record)
 		if invariants.Enabled {
 			check.verify(&c)
@@ -172,21 +174,21 @@ func (s *Store) visitRecord(key []byte, use func(LocalRecord)) error {
 	return moved
 }
 
-// VisitWithDeadline passes the local replica of key to the callback, reading the disk if necessary. If the disk is
+// VisitRecordWithDeadline passes the local replica of key to the callback, reading the disk if necessary. If the disk is
 // saturated, the read is queued, and fails with Overloaded if it cannot start in time. On error the callback is not
 // called.
-func (s *Store) VisitWithDeadline(key []byte, deadline time.Time, use func(LocalRecord)) error {
-	turn, inTime := s.Throttle.Reads.Enter(run.Now(), deadline)
+func (s *Store) VisitRecordWithDeadline(key []byte, deadline time.Time, use func(LocalRecord)) error {
+	turn, inTime := s.Throttle.Reads.AcquirePermit(run.Now(), deadline)
 	if !inTime {
 		return errs.Overloaded
 	}
-	defer s.Throttle.Reads.Leave(turn)
+	defer s.Throttle.Reads.ReleasePermit(turn)
 	return s.visitRecord(key, use)
 }
 
-// ReadWithDeadline is like VisitWithDeadline but returns a LocalRecord whose value the caller owns.
+// ReadWithDeadline is like VisitRecordWithDeadline but returns a LocalRecord whose value the caller owns.
 func (s *Store) ReadWithDeadline(key []byte, deadline time.Time) (c LocalRecord, err error) {
-	err = s.VisitWithDeadline(key, deadline, c.cloneFrom)
+	err = s.VisitRecordWithDeadline(key, deadline, c.cloneFrom)
 	return c, err
 }
 
@@ -213,19 +215,19 @@ func (s *Store) DetectMovesDuringScan(lo, hi uint64) (end func() error) {
 	return func() error { return s.Moves.checkRangeNotMovedSince(moves, lo, hi) }
 }
 
-// StartRead runs read on a separate goroutine, so that the caller can time out if the disk hangs. It returns false if
+// TryReadAsync runs read on a separate goroutine, so that the caller can time out if the disk hangs. It returns false if
 // MaxReaders reads are already running.
-func (s *Store) StartRead(read func()) bool { return s.readers.Run(read) }
+func (s *Store) TryReadAsync(read func()) bool { return s.readers.TryGo(read) }
 
-// StartPeerRead is like StartRead, for reads requested by other nodes. Up to run.MaxWorkers may run at once. They have their
+// TryPeerReadAsync is like TryReadAsync, for reads requested by other nodes. Up to run.MaxWorkers may run at once. They have their
 // own pool, so that reads waiting for a saturated disk do not take the workers that writes need.
-func (s *Store) StartPeerRead(read func()) bool { return s.peerReaders.Run(read) }
+func (s *Store) TryPeerReadAsync(read func()) bool { return s.peerReaders.TryGo(read) }
 
 // hasRecordInMemory reports whether this node already has rec or a later version, without reading the disk. A
 // version that an unfinished Paxos round may undo does not count. The second result identifies the later version,
 // if any.
 func (s *Store) hasRecordInMemory(rec *lsm.Record) (held bool, newer vclock.Dot) {
-	s.VisitInMemory(rec.Key, func(c LocalRecord) { held, newer = c.containsOrSupersedes(ToReplicaRecord(*rec)) })
+	s.VisitRecordIfInMemory(rec.Key, func(c LocalRecord) { held, newer = c.containsOrSupersedes(ToReplicaRecord(*rec)) })
 	return held, newer
 }
 

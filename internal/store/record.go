@@ -10,9 +10,9 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// engineRecord converts r to an lsm.Record that shares its key and value. It returns an error if a causal value
+// toLSMRecord converts r to an lsm.Record that shares its key and value. It returns an error if a causal value
 // cannot be decoded.
-func engineRecord(r *replica.KeyRecord) (lsm.Record, error) {
+func toLSMRecord(r *replica.KeyRecord) (lsm.Record, error) {
 	rec := lsm.Record{Token: lsm.Token(r.Key), Key: r.Key, Min: r.Dot, Max: r.Dot, Kind: lsm.Value, Deadline: r.Deadline, Value: r.Value}
 	var err error
 	switch {
@@ -56,7 +56,7 @@ func CloneValue(value []byte) []byte {
 
 // LowestStamp returns the timestamp of the oldest sibling in r. It fails if r cannot be decoded.
 func LowestStamp(r *replica.KeyRecord) (uint64, error) {
-	rec, err := engineRecord(r)
+	rec, err := toLSMRecord(r)
 	return rec.Min.Stamp, err
 }
 
@@ -65,8 +65,8 @@ func CompareKeys(a, b []byte) int {
 	return cmp.Or(cmp.Compare(lsm.Token(a), lsm.Token(b)), bytes.Compare(a, b))
 }
 
-// EngineRecord converts r to an lsm.Record, for callers that fill an OfflineStore.
-func EngineRecord(r *replica.KeyRecord) (lsm.Record, error) { return engineRecord(r) }
+// ToLSMRecord converts r to an lsm.Record, for callers that fill an OfflineStore.
+func ToLSMRecord(r *replica.KeyRecord) (lsm.Record, error) { return toLSMRecord(r) }
 
 // SetExpiredValueCutoff lets the engine discard the contents of values that expired before the given Unix time in
 // milliseconds. With 0, the initial value, it discards none (rule: deadline-stays).
@@ -77,5 +77,5 @@ func (s *Store) SetExpiredValueCutoff(millis int64) { s.expiredBefore.Store(mill
 // their writes took effect.
 func paxosHeaderLen(r *lsm.Record) int {
 	s := vclock.Sibling{Dot: r.Max, Deadline: r.Deadline, Value: r.Value}
-	return len(r.Value) - len(paxos.VisibleSibling(s).Value)
+	return len(r.Value) - len(paxos.ToClientSibling(s).Value)
 }

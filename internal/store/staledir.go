@@ -80,7 +80,7 @@ func (s *Store) lastValidGCHorizons(damaged []lsm.Range) []uint64 {
 //
 // If this node's data is outdated too, its current horizons have been reset to 0. It then returns the earlier
 // values, so that a peer with even older data still notices and is not used for recovery.
-func (h *Horizons) LastValidGCHorizons() []vclock.Dot {
+func (h *GCHorizons) LastValidGCHorizons() []vclock.Dot {
 	var horizons []vclock.Dot
 	for _, stamp := range h.store.lastValidGCHorizons(h.store.tree.Damaged()) {
 		horizons = append(horizons, HorizonDot(stamp))
@@ -132,7 +132,7 @@ func (s *Store) markDirectoryStale() error {
 //
 // A partition's horizon advances to T only after every owner has durably promised to reject writes up to T. If this
 // directory lacks that promise, it was copied before the promise was made.
-func (h *Horizons) IsStaleComparedToPeer(partitions ring.Set, peerHorizons []vclock.Dot) bool {
+func (h *GCHorizons) IsStaleComparedToPeer(partitions ring.Set, peerHorizons []vclock.Dot) bool {
 	for p := range partitions.All() {
 		if peerHorizons[p].Stamp > h.ForPartition(p).Promised {
 			return defences.OldCopy

@@ -59,14 +59,14 @@ type Store struct {
 	Keys      SystemKeys
 	Clock     clock.Clock
 	JoinFence JoinFence
-	Horizons  Horizons
+	Horizons  GCHorizons
 	Sums      PartitionChecksums
 	Damage    DataLossTracker
 	Moves     PartitionMoves
-	Ballots   Ballots
+	Ballots   PaxosPromises
 	Watermark ExpiryWatermark
 	Hold      RetentionPin
-	Floors    LogFloors
+	Floors    UnarchivedLowerBounds
 	Loading   RestoreProgress
 	Throttle  throttle.Throttle
 
@@ -196,7 +196,9 @@ func (s *Store) openEngine() (err error) {
 		Isolate:             s.Damage.replicated,
 		OnDamage:            s.Damage.NoteCorruption,
 		ScrubBytesPerSecond: scrubRate,
-		Rest:                func(worked time.Duration) time.Duration { return s.Throttle.PauseAfter(pace.Routine, worked) },
+		Rest: func(worked time.Duration) time.Duration {
+			return s.Throttle.PauseDurationAfterWork(pace.Routine, worked)
+		},
 	}
 	if s.cfg.Seed != 0 { // Without a seed the engine draws its own random numbers.
 		wall := uint64(s.life.Clock().UnixNano())
@@ -259,11 +261,11 @@ func (s *Store) openClock() error {
 	if err != nil {
 		return err
 	}
-	s.Clock.Open(s.life, clock.Ceiling{Stamp: stamp, SlowDiskMargin: time.Duration(slowLead)}, &s.Keys.SyncTime, s.saveClockCeiling)
+	s.Clock.Open(s.life, clock.TimestampCeiling{Stamp: stamp, SlowDiskMargin: time.Duration(slowLead)}, &s.Keys.SyncTime, s.saveClockCeiling)
 	return nil
 }
 
-func (s *Store) saveClockCeiling(c clock.Ceiling) error {
+func (s *Store) saveClockCeiling(c clock.TimestampCeiling) error {
 	updates := []SystemKeyUpdate{Uint64KeyUpdate(keyCeiling, c.Stamp)}
 	if c.SlowDiskMargin > 0 || s.Keys.Get(keySlowDiskMargin) != nil {
 		updates = append(updates, Uint64KeyUpdate(keySlowDiskMargin, uint64(c.SlowDiskMargin)))
@@ -285,7 +287,7 @@ func (s *Store) Start() {
 		s.Horizons.AdvanceOnSingleNode()
 	}
 	s.life.Go(func() {
-		for s.Keys.deferred.Load() != nil && s.life.Pause(time.Second) {
+		for s.Keys.deferred.Load() != nil && s.life.SleepUnlessStopped(time.Second) {
 			_ = s.Keys.Set() // retry the metadata writes that a full disk has deferred
 		}
 	})

@@ -56,8 +56,8 @@ func enter(t *testing.T, s *Store, members ...string) {
 	require.NoError(t, s.InstallEpochs(chainOf(t, s, members...), nil, func() {}))
 }
 
-func writeOf(stamp uint64, keys ...string) *Write {
-	w := &Write{Epoch: 1}
+func writeOf(stamp uint64, keys ...string) *WriteBatch {
+	w := &WriteBatch{Epoch: 1}
 	for _, key := range keys {
 		w.Records = append(w.Records, replica.KeyRecord{Key: []byte(key), Record: replica.Record{Dot: vclock.Dot{Stamp: stamp, Actor: 1}, Value: []byte("v")}})
 	}
@@ -67,24 +67,24 @@ func writeOf(stamp uint64, keys ...string) *Write {
 // TestTakeRules: each rule holds for every origin, and for one record as for several.
 func TestTakeRules(t *testing.T) {
 	for name, rule := range map[string]struct {
-		prepare func(*testing.T, *Store, *Write)
+		prepare func(*testing.T, *Store, *WriteBatch)
 		want    error
 	}{
-		"none":            {func(*testing.T, *Store, *Write) {}, nil},
-		"fence":           {func(_ *testing.T, s *Store, _ *Write) { s.JoinFence.Raise() }, errs.Stale},
-		"owners changed":  {func(t *testing.T, s *Store, _ *Write) { enter(t, s, "abc", "abd") }, errs.Stale},
-		"no owner":        {func(t *testing.T, s *Store, w *Write) { enter(t, s, "abc", "bcd"); w.Epoch = 2 }, errs.NotOwner},
-		"closed":          {func(_ *testing.T, s *Store, _ *Write) { s.Horizons.AdvanceClosedTimestamp(s.Place().Owned, 10) }, errs.Behind},
-		"no longer valid": {func(_ *testing.T, _ *Store, w *Write) { w.Precondition = func(int) bool { return false } }, errs.Behind},
-		"replacing":       {func(_ *testing.T, s *Store, _ *Write) { s.Damage.unwritable.Store(&s.Place().Owned) }, errs.NotReady},
-		"opened on a full volume without syncs": {func(_ *testing.T, s *Store, _ *Write) {
+		"none":            {func(*testing.T, *Store, *WriteBatch) {}, nil},
+		"fence":           {func(_ *testing.T, s *Store, _ *WriteBatch) { s.JoinFence.BlockRequestsIfEmpty() }, errs.Stale},
+		"owners changed":  {func(t *testing.T, s *Store, _ *WriteBatch) { enter(t, s, "abc", "abd") }, errs.Stale},
+		"no owner":        {func(t *testing.T, s *Store, w *WriteBatch) { enter(t, s, "abc", "bcd"); w.Epoch = 2 }, errs.NotOwner},
+		"closed":          {func(_ *testing.T, s *Store, _ *WriteBatch) { s.Horizons.AdvanceClosedTimestamp(s.Place().Owned, 10) }, errs.Behind},
+		"no longer valid": {func(_ *testing.T, _ *Store, w *WriteBatch) { w.Precondition = func(int) bool { return false } }, errs.Behind},
+		"replacing":       {func(_ *testing.T, s *Store, _ *WriteBatch) { s.Damage.unwritable.Store(&s.Place().Owned) }, errs.NotReady},
+		"opened on a full volume without syncs": {func(_ *testing.T, s *Store, _ *WriteBatch) {
 			s.Damage.asyncSync = true
 			s.Keys.deferred.Store(&[]SystemKeyUpdate{flagKeyUpdate(keyAsyncSync)})
 		}, errs.NoSpace},
 	} {
 		t.Run(name, func(t *testing.T) {
 			for _, origin := range []WriteOrigin{Background, Local, Remote} {
-				for _, w := range []*Write{writeOf(10, "k"), writeOf(10, "j", "k")} {
+				for _, w := range []*WriteBatch{writeOf(10, "k"), writeOf(10, "j", "k")} {
 					s := open(t)
 					enter(t, s, "abc")
 					w.Origin = origin
@@ -106,7 +106,7 @@ func TestIncompleteOwnerDoesNotVote(t *testing.T) {
 	underBallot := func(s *Store, source replica.Source) error {
 		w := writeOf(0, "k")
 		w.Origin, w.Source = Remote, source
-		w.Records[0].Dot = paxos.Dot(paxos.BallotAbove(s.Clock.Now(), 0))
+		w.Records[0].Dot = paxos.WriteIDForBallot(paxos.BallotAbove(s.Clock.Now(), 0))
 		return s.ApplyWriteAndWait(w)
 	}
 	s := open(t)
@@ -149,7 +149,7 @@ func TestEpochsSkipped(t *testing.T) {
 	for between, want := range map[string]uint64{"abc": 5, "abd": 0} {
 		s := open(t)
 		enter(t, s, "abc")
-		began := s.Generation(1)
+		began := s.EpochAndLossCount(1)
 		_, err := s.Horizons.AdvanceClosedTimestamp(s.Place().Owned, 6)
 		require.NoError(t, err)
 		require.NoError(t, s.Horizons.AdvanceHorizon(s.Place().Owned, 5, began, nil))
@@ -200,7 +200,7 @@ func TestFailedHeal(t *testing.T) {
 	loss, err := s.Damage.PrepareRecovery()
 	require.NoError(t, err)
 	s.Keys.deferred.Store(&[]SystemKeyUpdate{flagKeyUpdate(strings.Repeat("k", MaxKeyBytes+1))}) // Set fails
-	require.Error(t, s.Damage.MarkRecovered(loss, s.Place().Owned, slices.Repeat([]vclock.Dot{HorizonDot(20)}, 64), s.Generation(1)))
+	require.Error(t, s.Damage.MarkRecovered(loss, s.Place().Owned, slices.Repeat([]vclock.Dot{HorizonDot(20)}, 64), s.EpochAndLossCount(1)))
 	s.Keys.deferred.Store(nil)
 	w := writeOf(20, "k")
 	w.Source, w.Records[0].Tombstone, w.Records[0].Value = replica.Exchanged, true, nil

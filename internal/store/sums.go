@@ -27,8 +27,8 @@ type PartitionChecksums struct {
 	store *Store
 	mu    struct {
 		sync.Mutex
-		moment Generation
-		table  *sums.Table
+		moment EpochAndLossCount
+		table  *sums.ChecksumTable
 		known  ring.Set
 		// uncountedUpTo is an upper bound on the timestamps of the records that the checksums omit because they
 		// were written before the last reset.
@@ -39,7 +39,7 @@ type PartitionChecksums struct {
 // A checksumDelta is what one Write adds to the checksums once it is in the WAL. It is computed in advance, because
 // keys and values are invalid after ApplyWrite returns.
 type checksumDelta struct {
-	generation Generation
+	generation EpochAndLossCount
 	terms      []sums.RecordSum
 	state      [sums.Bytes]byte
 }
@@ -80,7 +80,7 @@ func (s *PartitionChecksums) add(delta *checksumDelta) {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.resetIfGenerationChangedLocked()
+	s.resetAfterEpochChangeOrLossLocked()
 	if delta.generation == s.mu.moment {
 		s.mu.table.Add(delta.terms)
 	}
@@ -104,7 +104,7 @@ func (s *PartitionChecksums) ChecksumsUpTo(partitions ring.Set, stamp uint64) []
 	width := s.BucketWidth()
 	incomplete := s.store.Damage.IncompletePartitions()
 	s.mu.Lock()
-	s.resetIfGenerationChangedLocked()
+	s.resetAfterEpochChangeOrLossLocked()
 	for p := range partitions.All() {
 		horizon := s.store.Horizons.ForPartition(p).Recorded
 		countsAll := s.mu.known.Has(p) && !incomplete.Has(p)
@@ -132,10 +132,10 @@ func (s *PartitionChecksums) ChecksumsUpTo(partitions ring.Set, stamp uint64) []
 // drops the checksums of older records, and marks the remaining checksums as valid for comparison. Records that
 // were never counted no longer matter, because all replicas now have them. It does nothing if the epoch changed or
 // data was lost in the meantime.
-func (s *PartitionChecksums) noteHorizonAdvanced(partitions ring.Set, horizon uint64, began Generation) {
+func (s *PartitionChecksums) noteHorizonAdvanced(partitions ring.Set, horizon uint64, began EpochAndLossCount) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.resetIfGenerationChangedLocked()
+	s.resetAfterEpochChangeOrLossLocked()
 	if began != s.mu.moment {
 		return
 	}
@@ -152,19 +152,19 @@ func (s *PartitionChecksums) noteHorizonAdvanced(partitions ring.Set, horizon ui
 func (s *PartitionChecksums) noteNewEpoch() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.resetIfGenerationChangedLocked()
+	s.resetAfterEpochChangeOrLossLocked()
 	if !s.store.JoinFence.hasData.Load() && !s.store.Damage.NeedsRecovery() && defences.JoinFence {
 		s.mu.known = s.store.Place().Owned.Union(s.mu.known)
 	}
 }
 
-// resetIfGenerationChangedLocked resets the checksums if the membership epoch has changed or data was lost since
+// resetAfterEpochChangeOrLossLocked resets the checksums if the membership epoch has changed or data was lost since
 // the last reset. s.mu must be held.
-func (s *PartitionChecksums) resetIfGenerationChangedLocked() {
+func (s *PartitionChecksums) resetAfterEpochChangeOrLossLocked() {
 	place := s.store.Place()
-	if now := s.store.Generation(place.Number); now != s.mu.moment {
+	if now := s.store.EpochAndLossCount(place.Number); now != s.mu.moment {
 		s.mu.moment = now
-		s.mu.table = sums.NewTable(place.Ring.Partitions(), s.BucketWidth(), s.store.Horizons.ForPartition)
+		s.mu.table = sums.NewChecksumTable(place.Ring.Partitions(), s.BucketWidth(), s.store.Horizons.ForPartition)
 		s.mu.known = place.Ring.NewSet()
 		s.mu.uncountedUpTo = s.store.Clock.StampFromNow(s.store.life.MaxClockOffset)
 	}

@@ -18,20 +18,20 @@ import (
 // The watermark is kept only in memory, and only until every clock has passed it.
 type ExpiryWatermark struct {
 	life    *run.Lifecycle
-	current atomic.Pointer[passedDeadline]
-	lost    atomic.Pointer[deadlinesNearRestart]
+	current atomic.Pointer[expiredTTLDeadline]
+	lost    atomic.Pointer[restartExpiryWindow]
 }
 
-// A passedDeadline is a TTL deadline that has passed on some member's clock, and how long to remember it.
-type passedDeadline struct {
+// A expiredTTLDeadline is a TTL deadline that has passed on some member's clock, and how long to remember it.
+type expiredTTLDeadline struct {
 	millis    int64     // the deadline, in Unix milliseconds
 	keepUntil time.Time // when every clock will have passed the deadline, in monotonic time
 }
 
-// deadlinesNearRestart identifies the values whose TTL ends within MaxClockOffset of this node's restart. They may
+// restartExpiryWindow identifies the values whose TTL ends within MaxClockOffset of this node's restart. They may
 // look live by the local clock, although the node reported them as expired before the restart, following a peer's
 // faster clock.
-type deadlinesNearRestart struct {
+type restartExpiryWindow struct {
 	minDeadline, maxDeadline int64     // in Unix milliseconds
 	maxStamp                 uint64    // Values with a higher timestamp were written after the restart.
 	keepUntil                time.Time // when the local clock will have passed maxDeadline, in monotonic time
@@ -60,20 +60,20 @@ func (w *ExpiryWatermark) loadUnlessObsolete() (deadlineMillis int64) {
 
 // Raise records that a TTL deadline, in Unix milliseconds, has passed on some member's clock. It returns false and
 // does nothing if the deadline is so far ahead of the local time that the member's clock must be wrong.
-func (w *ExpiryWatermark) Raise(deadline int64, now time.Time) (accepted bool) {
+func (w *ExpiryWatermark) Raise(deadlineMillis int64, now time.Time) (accepted bool) {
 	spread := 2 * w.life.MaxClockOffset // One clock may be fast and another slow by the maximum offset.
-	if deadline > now.Add(spread).UnixMilli() {
+	if deadlineMillis > now.Add(spread).UnixMilli() {
 		return false
 	}
-	if deadline < now.Add(-spread).UnixMilli() {
+	if deadlineMillis < now.Add(-spread).UnixMilli() {
 		return true
 	}
 	for {
 		current := w.current.Load()
-		if current != nil && current.millis >= deadline && run.Since(current.keepUntil) <= 0 {
+		if current != nil && current.millis >= deadlineMillis && run.Since(current.keepUntil) <= 0 {
 			return true
 		}
-		raised := w.current.CompareAndSwap(current, &passedDeadline{deadline, run.Now().Add(spread)})
+		raised := w.current.CompareAndSwap(current, &expiredTTLDeadline{deadlineMillis, run.Now().Add(spread)})
 		if raised {
 			return true
 		}
@@ -85,7 +85,7 @@ func (w *ExpiryWatermark) Raise(deadline int64, now time.Time) (accepted bool) {
 func (w *ExpiryWatermark) noteRestart(ago time.Duration, maxStamp uint64) {
 	began := w.life.Clock().Add(-ago)
 	offset := w.life.MaxClockOffset
-	w.lost.Store(&deadlinesNearRestart{
+	w.lost.Store(&restartExpiryWindow{
 		minDeadline: began.Add(-offset).UnixMilli(),
 		maxDeadline: began.Add(offset).UnixMilli(),
 		maxStamp:    maxStamp,
@@ -119,6 +119,6 @@ func (w *ExpiryWatermark) mayHaveExpiredBeforeRestart(r *replica.Record) bool {
 	// A decoding error can be ignored here. It is reported when the value itself is read.
 	set, _ := r.Set()
 	return slices.ContainsFunc(set.Siblings, func(s vclock.Sibling) bool {
-		return covered < s.Deadline && s.Deadline <= lost.maxDeadline && paxos.VisibleSibling(s).Dot.Stamp <= lost.maxStamp
+		return covered < s.Deadline && s.Deadline <= lost.maxDeadline && paxos.ToClientSibling(s).Dot.Stamp <= lost.maxStamp
 	})
 }

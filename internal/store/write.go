@@ -29,9 +29,9 @@ const (
 	Remote
 )
 
-// A Write is a batch of records to be written to the WAL together. It may be reused after Done has been called,
+// A WriteBatch is a batch of records to be written to the WAL together. It may be reused after Done has been called,
 // which avoids allocations.
-type Write struct {
+type WriteBatch struct {
 	// Records holds the records to write. Their memory is not used after ApplyWrite returns.
 	Records []replica.KeyRecord
 	// Epoch is the epoch in which the records were sent.
@@ -86,11 +86,11 @@ type acceptedRecord struct {
 }
 
 // addToBatch adds rec, the engine form of w.Records[i], to the batch.
-func (s *Store) addToBatch(w *Write, i int, rec *lsm.Record) {
+func (s *Store) addToBatch(w *WriteBatch, i int, rec *lsm.Record) {
 	needsRetryTracking := s.needsRetryTracking(w, rec)
 	n := acceptedRecord{index: i, needsRetryTracking: needsRetryTracking}
 	if needsRetryTracking && rec.Max.Strong() {
-		n.parent = paxos.ParentWriteOf(&w.Records[i].Record)
+		n.parent = paxos.WriteReplacedByPaxos(&w.Records[i].Record)
 		n.promise = s.Ballots.FindPromise(rec.Token, rec.Key)
 	}
 	if rec.Kind == lsm.Causal && !rec.Max.Strong() {
@@ -122,7 +122,7 @@ const (
 )
 
 // ApplyWrite validates the records of w and submits the acceptable ones to the WAL. It never blocks.
-func (s *Store) ApplyWrite(w *Write) WriteResult {
+func (s *Store) ApplyWrite(w *WriteBatch) WriteResult {
 	switch status := s.CheckAcceptsWrites(); status {
 	case replica.OK:
 	case replica.NotReady:
@@ -138,7 +138,7 @@ func (s *Store) ApplyWrite(w *Write) WriteResult {
 		return EpochChanging
 	}
 	place := s.Place()
-	w.checksums.generation = s.Generation(place.Number)
+	w.checksums.generation = s.EpochAndLossCount(place.Number)
 	for i := range w.Records {
 		rec, status := s.validateRecord(place, w, &w.Records[i])
 		w.Answers[i].Status = status
@@ -182,7 +182,7 @@ func (s *Store) ApplyWrite(w *Write) WriteResult {
 //
 // This applies to last-writer-wins and Paxos writes, including copies from repair, until the client's call has
 // timed out.
-func (s *Store) needsRetryTracking(w *Write, rec *lsm.Record) bool {
+func (s *Store) needsRetryTracking(w *WriteBatch, rec *lsm.Record) bool {
 	if rec.Kind == lsm.Causal && !rec.Max.Strong() {
 		return false
 	}
@@ -197,7 +197,7 @@ func (s *Store) isPastClientTimeout(d vclock.Dot) bool {
 
 // ApplyWriteAndWait is a blocking ApplyWrite for background work that can tolerate failure. It returns once the records are
 // synced, and returns an error if any was rejected.
-func (s *Store) ApplyWriteAndWait(w *Write) error {
+func (s *Store) ApplyWriteAndWait(w *WriteBatch) error {
 	synced := make(chan error, 1)
 	w.Done = func(err error) { synced <- err }
 	if s.ApplyWrite(w) != Handled {
@@ -229,7 +229,7 @@ func (s *Store) CheckAcceptsWrites() replica.Status {
 
 // AwaitEpochChange waits for the end of the epoch change that made ApplyWrite return EpochChanging.
 func (s *Store) AwaitEpochChange(ctx context.Context, deadline time.Time) error {
-	if err := s.JoinFence.AwaitLowered(ctx, deadline); err != nil || !s.installingEpoch.Load() {
+	if err := s.JoinFence.AwaitUnblocked(ctx, deadline); err != nil || !s.installingEpoch.Load() {
 		return err
 	}
 	if err := s.changing.LockWithDeadline(ctx, deadline); err != nil {
@@ -241,8 +241,8 @@ func (s *Store) AwaitEpochChange(ctx context.Context, deadline time.Time) error 
 
 // validateRecord converts r to an lsm.Record and checks whether this node may store it. The caller checks
 // separately whether the record is too old.
-func (s *Store) validateRecord(place *Place, w *Write, r *replica.KeyRecord) (lsm.Record, replica.Status) {
-	rec, err := engineRecord(r)
+func (s *Store) validateRecord(place *Place, w *WriteBatch, r *replica.KeyRecord) (lsm.Record, replica.Status) {
+	rec, err := toLSMRecord(r)
 	p := place.Ring.Partition(rec.Token)
 	status := place.Admit(w.Epoch, p)
 	if err != nil || len(r.Value) > MaxRecordBytes {
@@ -280,7 +280,7 @@ func (s *Store) validateRecord(place *Place, w *Write, r *replica.KeyRecord) (ls
 
 // ackReadRepairIfStored completes a read repair without writing if its record is already stored or being written, and
 // reports whether it did. Such redundant repairs are common, because a read does not query all owners.
-func (s *Store) ackReadRepairIfStored(w *Write, rec *lsm.Record) bool {
+func (s *Store) ackReadRepairIfStored(w *WriteBatch, rec *lsm.Record) bool {
 	if s.Damage.IncompletePartitions() != nil {
 		return false
 	}
@@ -304,7 +304,7 @@ func (s *Store) ackReadRepairIfStored(w *Write, rec *lsm.Record) bool {
 
 // ConfirmReadRepairFromDisk completes a single read repair if its record is already stored, and reports whether it did.
 // Unlike ApplyWrite, it may block on the disk and works on a full volume.
-func (s *Store) ConfirmReadRepairFromDisk(w *Write) bool {
+func (s *Store) ConfirmReadRepairFromDisk(w *WriteBatch) bool {
 	c, err := s.Read(w.Records[0].Key)
 	// Validate the request after the read, so that a change of the partition's owners during the read is noticed.
 	if err != nil || s.CheckAcceptsWrites() != replica.OK || s.installingEpoch.Load() || s.Damage.IncompletePartitions() != nil {
@@ -327,7 +327,7 @@ func (s *Store) readRepairAnswer(token uint64, d, newer vclock.Dot) replica.Many
 	if s.mayPaxosUndoWrite(token, d, newer) {
 		return replica.ManyAnswer{Status: replica.Superseded}
 	}
-	if !d.Strong() && s.Ballots.ForgottenBallotMayUndo(token, &replica.Record{Dot: d}, s.Horizons.horizonForToken(token)) {
+	if !d.Strong() && s.Ballots.MayForgottenBallotOverwrite(token, &replica.Record{Dot: d}, s.Horizons.horizonForToken(token)) {
 		return RejectionForForgottenPromises(d)
 	}
 	return replica.ManyAnswer{Dot: s.Ballots.newerWriteToReportToReader(token, d, newer)}
@@ -355,7 +355,7 @@ func (s *Store) mayPaxosUndoWrite(token uint64, d, newer vclock.Dot) bool {
 
 // submitToWAL passes the accepted records to the WAL. The caller must not touch w afterwards, because it may
 // already have been completed and reused.
-func (s *Store) submitToWAL(w *Write) {
+func (s *Store) submitToWAL(w *WriteBatch) {
 	if len(w.batch) == 0 {
 		w.Done(nil)
 		return
@@ -377,7 +377,7 @@ func (s *Store) submitToWAL(w *Write) {
 		s.rejectPutsOnFullDisk(w)
 	}
 	if threshold := s.Floors.threshold.Load(); threshold != 0 {
-		w.batch = appendMarkerIfLate(w.batch, threshold)
+		w.batch = appendLateWriteMarker(w.batch, threshold)
 	}
 	if s.mayAckImmediately(w) {
 		if tried, err := s.tree.TryApply(w.batch); tried {
@@ -392,7 +392,7 @@ func (s *Store) submitToWAL(w *Write) {
 // rejectPutsOnFullDisk removes the puts from a batch and answers them with NoSpace. On a full disk, the engine
 // would otherwise reject the whole batch, including the deletes that free space. A batch without deletes is left
 // for the engine to reject, because its error is more informative.
-func (s *Store) rejectPutsOnFullDisk(w *Write) {
+func (s *Store) rejectPutsOnFullDisk(w *WriteBatch) {
 	isAllowed := func(rec lsm.Record) bool { return s.tree.AcceptsWhenFull(&rec) }
 	if !slices.ContainsFunc(w.batch, isAllowed) {
 		return
@@ -416,7 +416,7 @@ func (s *Store) rejectPutsOnFullDisk(w *Write) {
 
 // mayAckImmediately reports whether a write may be acknowledged without waiting for the WAL goroutine. That is
 // allowed only for client writes under an asynchronous SyncPolicy.
-func (s *Store) mayAckImmediately(w *Write) bool {
+func (s *Store) mayAckImmediately(w *WriteBatch) bool {
 	if !s.Damage.asyncSync {
 		return false
 	}
@@ -439,10 +439,10 @@ func (s *Store) wasWALRecentlyActive(t time.Time) bool {
 //
 // Conflicts with Paxos promises are checked only now that reads can see the records. A concurrent prepare request
 // therefore either sees a record, or has already made the promise that rejects it (rule: vote-when-visible).
-func (w *Write) finish(err error) {
+func (w *WriteBatch) finish(err error) {
 	client := w.Origin != Background
 	if client {
-		w.store.Ballots.PrefetchVote(w.batch[0].Token, w.batch[0].Max)
+		w.store.Ballots.PrefetchVoteCacheLine(w.batch[0].Token, w.batch[0].Max)
 		w.store.Throttle.NoteWriteEnd(w.Began, w.batch, err)
 	}
 	if err != nil {
@@ -470,7 +470,7 @@ func (w *Write) finish(err error) {
 		w.Stored++
 		isNewest := rec.Newer.IsZero()
 		if isNewest {
-			w.store.Ballots.NoteParentWrite(rec.Token, n.parent)
+			w.store.Ballots.NoteWriteReplacedByPaxos(rec.Token, n.parent)
 			n.promise.NoteStored(rec.Max.Stamp)
 		}
 		if client && w.Source == replica.Fresh {
@@ -518,7 +518,7 @@ func (s *Store) LacksSpace() bool {
 }
 
 // FinishWithStatus completes a write that ApplyWrite has not handled, giving all its records the same status.
-func (w *Write) FinishWithStatus(status replica.Status) {
+func (w *WriteBatch) FinishWithStatus(status replica.Status) {
 	w.reset()
 	for i := range w.Answers {
 		w.Answers[i].Status = status
@@ -528,7 +528,7 @@ func (w *Write) FinishWithStatus(status replica.Status) {
 
 // CloneRecords copies the keys and values so that w no longer references the caller's memory. It returns their total
 // size.
-func (w *Write) CloneRecords() (size int) {
+func (w *WriteBatch) CloneRecords() (size int) {
 	for i := range w.Records {
 		r := &w.Records[i]
 		r.Key = bytes.Clone(r.Key)
@@ -538,7 +538,7 @@ func (w *Write) CloneRecords() (size int) {
 	return size
 }
 
-func (w *Write) reset() {
+func (w *WriteBatch) reset() {
 	w.Answers = slices.Grow(w.Answers[:0], len(w.Records))[:len(w.Records)]
 	clear(w.Answers)
 	w.batch = slices.Grow(w.batch[:0], len(w.Records))

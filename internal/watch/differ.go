@@ -13,8 +13,8 @@ import (
 	"example.com/kvstore/ring"
 )
 
-// A State is the contents of a watched key. It is immutable.
-type State[T any] struct {
+// A KeyState is the contents of a watched key. It is immutable.
+type KeyState[T any] struct {
 	Key string
 	// Hash is computed from the key and from the write IDs (dots) and expiry times of its live values. It is the
 	// same on every node, and is 0 only if the key has no live value.
@@ -28,7 +28,7 @@ type State[T any] struct {
 // An Update contains everything that has happened to the watched keys since a consumer's last poll.
 type Update[T any] struct {
 	// States yields the states of the keys that may have changed.
-	States iter.Seq[*State[T]]
+	States iter.Seq[*KeyState[T]]
 	// Whole is true if States is a full snapshot, which means that no other key has a value.
 	Whole bool
 	// CaughtUp is true if the states reflect all writes that were acknowledged before AsOf.
@@ -39,12 +39,12 @@ type Update[T any] struct {
 	Stale error
 }
 
-// A Kind is the type of an Event. Its numeric values equal those of kvstore.EventKind.
-type Kind uint8
+// A EventKind is the type of an Event. Its numeric values equal those of kvstore.EventKind.
+type EventKind uint8
 
 // The kinds of events.
 const (
-	Stored Kind = iota + 1
+	Stored EventKind = iota + 1
 	Deleted
 	Expired
 	CaughtUp
@@ -54,23 +54,23 @@ const (
 
 // An Event is the internal form of a kvstore.Event, with a State in place of the item.
 type Event[T any] struct {
-	Kind Kind
+	Kind EventKind
 	// State is the key's new state, or nil if the event is not about a key. Its Value is zero if the key was simply
 	// missing from a snapshot.
-	State  *State[T]
+	State  *KeyState[T]
 	AsOf   time.Time
 	Cause  error
 	Cursor string
 }
 
-// A Differ turns states into events by comparing them with what one consumer has already received. It is therefore
+// A StateDiffer turns states into events by comparing them with what one consumer has already received. It is therefore
 // safe to pass it a state twice, or to pass a full snapshot when the changed keys are unknown.
-type Differ[T any] struct {
+type StateDiffer[T any] struct {
 	// The keys delivered to the consumer are stored in two places. inOrder holds those that arrived in ascending
 	// token order, as most keys of a large snapshot do.
-	inOrder tokenOrderedList[deliveredKey]
+	inOrder tokenOrderedList[deliveredKeyState]
 	// others holds the delivered keys that arrived out of token order.
-	others map[string]*deliveredKey
+	others map[string]*deliveredKeyState
 	// deadKeys counts the keys in inOrder that no longer have a value.
 	deadKeys int
 	// snapshots counts the full snapshots that were compared with the delivered keys.
@@ -84,8 +84,8 @@ type Differ[T any] struct {
 	resumeCursor string
 }
 
-// A deliveredKey records the state of a key that the consumer last received.
-type deliveredKey struct {
+// A deliveredKeyState records the state of a key that the consumer last received.
+type deliveredKeyState struct {
 	key      string
 	hash     uint64
 	deadline int64
@@ -94,25 +94,25 @@ type deliveredKey struct {
 	snapshot uint32
 }
 
-func (k deliveredKey) itemKey() string { return k.key }
+func (k deliveredKeyState) itemKey() string { return k.key }
 
-// NewDiffer creates the Differ for a watch. If cursor is not empty, the watch resumes from it.
-func NewDiffer[T any](filter wire.Filter, cursor string) (*Differ[T], error) {
+// NewStateDiffer creates the Differ for a watch. If cursor is not empty, the watch resumes from it.
+func NewStateDiffer[T any](filter wire.KeyFilter, cursor string) (*StateDiffer[T], error) {
 	if _, err := strconv.ParseUint(cursor, 16, 64); cursor != "" && err != nil {
 		return nil, errs.Invalidf("%.40q is not the cursor of a watch; pass the cursor of an event, or none", cursor)
 	}
 	empty := run.MixBits(ring.Token(filter.Key))
-	return &Differ[T]{others: map[string]*deliveredKey{}, sum: empty, emptySum: empty, resumeCursor: cursor}, nil
+	return &StateDiffer[T]{others: map[string]*deliveredKeyState{}, sum: empty, emptySum: empty, resumeCursor: cursor}, nil
 }
 
-// KnowsNoKeys reports whether the consumer has no live keys and is not resuming from a cursor. Only then may a
+// CanAcceptSnapshotInParts reports whether the consumer has no live keys and is not resuming from a cursor. Only then may a
 // snapshot be passed to the Differ in pieces. Otherwise, known keys that are missing from one piece would be
 // reported as deleted.
-func (t *Differ[T]) KnowsNoKeys() bool {
+func (t *StateDiffer[T]) CanAcceptSnapshotInParts() bool {
 	return t.resumeCursor == "" && len(t.inOrder.items) == t.deadKeys && len(t.others) == 0
 }
 
-func (t *Differ[T]) cursor() string {
+func (t *StateDiffer[T]) cursor() string {
 	if t.resumeCursor != "" {
 		return t.resumeCursor
 	}
@@ -120,7 +120,7 @@ func (t *Differ[T]) cursor() string {
 }
 
 // EmitEvents calls yield for each event that results from n. It stops and returns false if yield returns false.
-func (t *Differ[T]) EmitEvents(n Update[T], yield func(Event[T]) bool) bool {
+func (t *StateDiffer[T]) EmitEvents(n Update[T], yield func(Event[T]) bool) bool {
 	emit := func(e Event[T]) bool {
 		e.Cursor = t.cursor()
 		return yield(e)
@@ -131,7 +131,7 @@ func (t *Differ[T]) EmitEvents(n Update[T], yield func(Event[T]) bool) bool {
 			return false
 		}
 	}
-	mayLack := n.Whole && !t.KnowsNoKeys()
+	mayLack := n.Whole && !t.CanAcceptSnapshotInParts()
 	if mayLack {
 		t.snapshots++
 	}
@@ -140,12 +140,12 @@ func (t *Differ[T]) EmitEvents(n Update[T], yield func(Event[T]) bool) bool {
 			return false
 		}
 	}
-	var missing []deliveredKey
+	var missing []deliveredKeyState
 	if mayLack {
 		missing = t.keysMissingFromSnapshot()
 	}
 	for _, k := range missing {
-		s := &State[T]{Key: k.key}
+		s := &KeyState[T]{Key: k.key}
 		kind := Deleted
 		if k.deadline != 0 && k.deadline <= run.Now().UnixMilli() {
 			kind = Expired
@@ -163,7 +163,7 @@ func (t *Differ[T]) EmitEvents(n Update[T], yield func(Event[T]) bool) bool {
 
 // resumeFromCursor reports whether a full snapshot matches the consumer's cursor. If so, it marks all the states as
 // delivered.
-func (t *Differ[T]) resumeFromCursor(states iter.Seq[*State[T]]) (same bool) {
+func (t *StateDiffer[T]) resumeFromCursor(states iter.Seq[*KeyState[T]]) (same bool) {
 	for s := range states {
 		t.applyState(s)
 	}
@@ -172,8 +172,8 @@ func (t *Differ[T]) resumeFromCursor(states iter.Seq[*State[T]]) (same bool) {
 	if t.cursor() == cursor {
 		return true
 	}
-	t.inOrder = tokenOrderedList[deliveredKey]{}
-	t.others = map[string]*deliveredKey{}
+	t.inOrder = tokenOrderedList[deliveredKeyState]{}
+	t.others = map[string]*deliveredKeyState{}
 	t.deadKeys = 0
 	t.sum = t.emptySum
 	return false
@@ -181,7 +181,7 @@ func (t *Differ[T]) resumeFromCursor(states iter.Seq[*State[T]]) (same bool) {
 
 // applyState marks s as delivered. It returns the kind of event to emit, or 0 if the consumer already has this
 // state.
-func (t *Differ[T]) applyState(s *State[T]) Kind {
+func (t *StateDiffer[T]) applyState(s *KeyState[T]) EventKind {
 	k := t.inOrder.find(s.Key)
 	inOrder := k != nil
 	if !inOrder {
@@ -191,7 +191,7 @@ func (t *Differ[T]) applyState(s *State[T]) Kind {
 	case k == nil && s.Hash == 0:
 		return 0
 	case k == nil:
-		t.add(deliveredKey{s.Key, s.Hash, s.Deadline, t.snapshots})
+		t.add(deliveredKeyState{s.Key, s.Hash, s.Deadline, t.snapshots})
 		return Stored
 	}
 	before := k.hash
@@ -208,7 +208,7 @@ func (t *Differ[T]) applyState(s *State[T]) Kind {
 		}
 		return Stored
 	case inOrder:
-		t.noteDeadKey()
+		t.noteKeyDeletedOrExpired()
 	default:
 		delete(t.others, s.Key)
 	}
@@ -218,7 +218,7 @@ func (t *Differ[T]) applyState(s *State[T]) Kind {
 	return Deleted
 }
 
-func (t *Differ[T]) add(k deliveredKey) {
+func (t *StateDiffer[T]) add(k deliveredKeyState) {
 	t.sum += k.hash
 	appended := t.inOrder.add(k)
 	if !appended {
@@ -226,19 +226,19 @@ func (t *Differ[T]) add(k deliveredKey) {
 	}
 }
 
-// noteDeadKey counts a key in t.inOrder that was deleted or has expired. It compacts the list once more than half
+// noteKeyDeletedOrExpired counts a key in t.inOrder that was deleted or has expired. It compacts the list once more than half
 // of its keys are dead.
-func (t *Differ[T]) noteDeadKey() {
+func (t *StateDiffer[T]) noteKeyDeletedOrExpired() {
 	t.deadKeys++
 	if t.deadKeys > len(t.inOrder.items)/2 {
-		t.inOrder.deleteFunc(func(k deliveredKey) bool { return k.hash == 0 })
+		t.inOrder.deleteFunc(func(k deliveredKeyState) bool { return k.hash == 0 })
 		t.deadKeys = 0
 	}
 }
 
 // keysMissingFromSnapshot returns the delivered live keys that the last full snapshot did not contain, sorted by
 // key.
-func (t *Differ[T]) keysMissingFromSnapshot() (keys []deliveredKey) {
+func (t *StateDiffer[T]) keysMissingFromSnapshot() (keys []deliveredKeyState) {
 	for _, k := range t.inOrder.items {
 		if k.hash != 0 && k.snapshot != t.snapshots {
 			keys = append(keys, k)
@@ -249,6 +249,6 @@ func (t *Differ[T]) keysMissingFromSnapshot() (keys []deliveredKey) {
 			keys = append(keys, *k)
 		}
 	}
-	slices.SortFunc(keys, func(a, b deliveredKey) int { return strings.Compare(a.key, b.key) })
+	slices.SortFunc(keys, func(a, b deliveredKeyState) int { return strings.Compare(a.key, b.key) })
 	return keys
 }

@@ -19,17 +19,17 @@ import (
 func TestTellerAgainstAMap(t *testing.T) {
 	for seed := range uint64(50) {
 		random := rand.New(rand.NewPCG(seed, 0))
-		teller, err := NewDiffer[int](wire.Filter{}, "")
+		teller, err := NewStateDiffer[int](wire.KeyFilter{}, "")
 		require.NoError(t, err)
 		want, got := map[string]uint64{}, map[string]uint64{}
 		for range 40 {
-			var states []*State[int]
+			var states []*KeyState[int]
 			whole, deletes := random.IntN(4) == 0, random.IntN(10)
 			if whole {
 				clear(want)
 			}
 			for _, i := range random.Perm(60)[:random.IntN(60)] {
-				s := &State[int]{Key: fmt.Sprint(i)}
+				s := &KeyState[int]{Key: fmt.Sprint(i)}
 				delete(want, s.Key)
 				if random.IntN(10) >= deletes {
 					s.Hash = ring.Token(fmt.Sprint(i, "=", random.IntN(2)))
@@ -38,7 +38,7 @@ func TestTellerAgainstAMap(t *testing.T) {
 				states = append(states, s)
 			}
 			if random.IntN(4) > 0 {
-				slices.SortFunc(states, func(a, b *State[int]) int { return cmp.Compare(ring.Token(a.Key), ring.Token(b.Key)) })
+				slices.SortFunc(states, func(a, b *KeyState[int]) int { return cmp.Compare(ring.Token(a.Key), ring.Token(b.Key)) })
 			}
 			teller.EmitEvents(Update[int]{States: slices.Values(states), Whole: whole}, func(e Event[int]) bool {
 				require.NotEqual(t, got[e.State.Key], e.State.Hash, "seed %d", seed)
@@ -48,15 +48,15 @@ func TestTellerAgainstAMap(t *testing.T) {
 			})
 			maps.DeleteFunc(got, func(_ string, hash uint64) bool { return hash == 0 })
 			require.Equal(t, want, got, "seed %d", seed)
-			require.Equal(t, len(want) == 0, teller.KnowsNoKeys())
+			require.Equal(t, len(want) == 0, teller.CanAcceptSnapshotInParts())
 			require.LessOrEqual(t, len(teller.inOrder.items), 2*len(want), "deleted keys are kept")
 		}
-		resumed, err := NewDiffer[int](wire.Filter{}, teller.cursor())
+		resumed, err := NewStateDiffer[int](wire.KeyFilter{}, teller.cursor())
 		require.NoError(t, err)
-		require.False(t, resumed.KnowsNoKeys())
-		var last []*State[int]
+		require.False(t, resumed.CanAcceptSnapshotInParts())
+		var last []*KeyState[int]
 		for key, hash := range want {
-			last = append(last, &State[int]{Key: key, Hash: hash})
+			last = append(last, &KeyState[int]{Key: key, Hash: hash})
 		}
 		require.True(t, resumed.EmitEvents(Update[int]{States: slices.Values(last), Whole: true}, func(Event[int]) bool { return false }), "seed %d", seed)
 	}

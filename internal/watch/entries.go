@@ -12,12 +12,12 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// An entry is one cached key of a watch cache. A cache may have millions of entries, so data that only a few keys
+// An cacheEntry is one cached key of a watch cache. A cache may have millions of entries, so data that only a few keys
 // need is stored outside this struct.
-type entry struct {
+type cacheEntry struct {
 	key string
 	// state is nil until the key has been read. Watchers load it without holding Hub.mu.
-	state atomic.Pointer[State[ReadResult]]
+	state atomic.Pointer[KeyState[ReadResult]]
 	// readAt is the start time of the read that produced state, or 0 if the state came from the initial load.
 	readAt     monotonicTime
 	reportedAt monotonicTime
@@ -36,22 +36,22 @@ type entry struct {
 	queued bool
 }
 
-func (e *entry) itemKey() string { return e.key }
+func (e *cacheEntry) itemKey() string { return e.key }
 
-func (e *entry) hasValue() bool {
+func (e *cacheEntry) hasValue() bool {
 	s := e.state.Load()
 	return s != nil && s.Hash != 0
 }
 
 // history returns the version history of the cached record. It is empty if the key has not been read yet.
-func (e *entry) history() vclock.History {
+func (e *cacheEntry) history() vclock.History {
 	if s := e.state.Load(); s != nil {
 		return historyOf(s.Value.Record)
 	}
 	return vclock.History{}
 }
 
-func (e *entry) size() int64 {
+func (e *cacheEntry) size() int64 {
 	size := entryBytes + len(e.key)
 	if s := e.state.Load(); s != nil {
 		size += len(s.Value.Record.Value)
@@ -61,17 +61,17 @@ func (e *entry) size() int64 {
 
 // An entrySet holds the entries of a watch cache. The zero value is an empty set.
 type entrySet struct {
-	inOrder tokenOrderedList[*entry]
+	inOrder tokenOrderedList[*cacheEntry]
 	// others holds the entries that did not arrive in token order from a scan, oldest first.
-	others []*entry
+	others []*cacheEntry
 	// byKey indexes the entries in others.
-	byKey map[string]*entry
+	byKey map[string]*cacheEntry
 }
 
 func (es *entrySet) len() int { return len(es.inOrder.items) + len(es.others) }
 
 // find returns the entry for key, or nil.
-func (es *entrySet) find(key string) *entry {
+func (es *entrySet) find(key string) *cacheEntry {
 	if e := es.inOrder.find(key); e != nil {
 		return *e
 	}
@@ -80,24 +80,24 @@ func (es *entrySet) find(key string) *entry {
 
 // add inserts the entry of a new key. Only keys from a scan, which arrive in token order, go into the sorted list.
 // Appending any other key could put a high token at the end, and the scan's later keys would then be out of order.
-func (es *entrySet) add(e *entry, fromScan bool) {
+func (es *entrySet) add(e *cacheEntry, fromScan bool) {
 	if fromScan && es.inOrder.add(e) {
 		return
 	}
 	if es.byKey == nil {
-		es.byKey = map[string]*entry{}
+		es.byKey = map[string]*cacheEntry{}
 	}
 	es.byKey[e.key] = e
 	es.others = append(es.others, e)
 }
 
 // all returns the entries in a new slice.
-func (es *entrySet) all() []*entry { return slices.Concat(es.inOrder.items, es.others) }
+func (es *entrySet) all() []*cacheEntry { return slices.Concat(es.inOrder.items, es.others) }
 
 // deleteFunc removes the entries for which drop returns true.
-func (es *entrySet) deleteFunc(drop func(*entry) bool) {
+func (es *entrySet) deleteFunc(drop func(*cacheEntry) bool) {
 	es.inOrder.deleteFunc(drop)
-	es.others = slices.DeleteFunc(es.others, func(e *entry) bool {
+	es.others = slices.DeleteFunc(es.others, func(e *cacheEntry) bool {
 		dropped := drop(e)
 		if dropped {
 			delete(es.byKey, e.key)
@@ -162,7 +162,7 @@ func (s *tokenOrderedList[T]) deleteFunc(drop func(T) bool) {
 // An expiryItem records the earliest expiry time among an entry's values.
 type expiryItem struct {
 	cache   *watchCache
-	entry   *entry
+	entry   *cacheEntry
 	expires int64 // in Unix milliseconds
 	index   int   // position in the expiryHeap
 }
@@ -176,7 +176,7 @@ type expiryHeap []*expiryItem
 func (h *Hub) rereadExpiredLocked(now monotonicTime) time.Duration {
 	for len(h.mu.expiring) > 0 {
 		first := h.mu.expiring[0]
-		at := h.cluster.AgreedTime()
+		at := h.cluster.AgreedNowForExpiry()
 		left := time.UnixMilli(first.expires).Sub(at)
 		if left > 0 {
 			return min(left, tick)
@@ -204,7 +204,7 @@ func (h *Hub) rereadExpiredLocked(now monotonicTime) time.Duration {
 
 // schedule sets the expiry time of e, or cancels its expiry if expires is 0. It reports whether e is now the first
 // entry to expire.
-func (d *expiryHeap) schedule(f *watchCache, e *entry, expires int64) (expiresFirst bool) {
+func (d *expiryHeap) schedule(f *watchCache, e *cacheEntry, expires int64) (expiresFirst bool) {
 	if e.expiry != nil {
 		heap.Remove(d, e.expiry.index)
 		e.expiry = nil

@@ -49,7 +49,7 @@ type watchCache struct {
 	entries entrySet
 	dead    int // approximate number of entries without a value
 	// log holds the most recently changed entries, oldest first.
-	log []*entry
+	log []*cacheEntry
 	// logStart is the sequence number of the change in log[0].
 	logStart uint64
 	// announced is the position in the change log up to which watchers have been notified. Later changes wait for
@@ -61,7 +61,7 @@ type watchCache struct {
 	announceScheduled bool
 
 	plan    *quorumPlan
-	sources []watchedOwner // the state of each owner, in the order of plan.owners
+	sources []ownerSyncState // the state of each owner, in the order of plan.owners
 	// asOf is the time up to which the watch cache is known to reflect all acknowledged writes. It is 0 until the
 	// cache has first caught up.
 	asOf monotonicTime
@@ -77,8 +77,8 @@ type watchCache struct {
 	lastForgetAt monotonicTime
 
 	// dirty holds the keys that must be read again, because an owner's version of them differs from the cached one.
-	dirty     map[*entry]*writesMissingFromCache
-	readQueue []*entry
+	dirty     map[*cacheEntry]*writesMissingFromCache
+	readQueue []*cacheEntry
 	// readQueueAdvanced is closed when a batch is taken from readQueue. It is nil unless a scan is waiting for the
 	// queue to shrink.
 	readQueueAdvanced chan struct{}
@@ -93,7 +93,7 @@ func (h *Hub) findOrAddCacheLocked(s cacheKey, now monotonicTime) *watchCache {
 	if f := h.mu.caches[s]; f != nil {
 		return f
 	}
-	f := &watchCache{cacheKey: s, hub: h, id: h.nextSerialLocked(), began: now}
+	f := &watchCache{cacheKey: s, hub: h, id: h.nextSerialNumberLocked(), began: now}
 	h.mu.caches[s] = f
 	h.mu.all = append(h.mu.all, f)
 	if len(h.mu.all) == 1 {
@@ -187,7 +187,7 @@ func (wc *watchCache) evictDeletedKeysLocked(unchangedSince monotonicTime) {
 		return
 	}
 	wc.dead = 0
-	wc.entries.deleteFunc(func(e *entry) (forgotten bool) {
+	wc.entries.deleteFunc(func(e *cacheEntry) (forgotten bool) {
 		switch {
 		case e.hasValue():
 			return false
@@ -205,7 +205,7 @@ func (wc *watchCache) evictDeletedKeysLocked(unchangedSince monotonicTime) {
 
 // logChangeLocked appends e to the change log that watchers follow, and trims the log. A small watch cache keeps a
 // short log, because comparing all its keys is as cheap as replaying the log.
-func (wc *watchCache) logChangeLocked(e *entry) {
+func (wc *watchCache) logChangeLocked(e *cacheEntry) {
 	if wc.asOf == 0 {
 		// The cache is still loading, so there is no need to log the change. Every watcher will begin with a full
 		// snapshot, which includes it.
@@ -232,7 +232,7 @@ func (wc *watchCache) announceChangesLocked(now monotonicTime) {
 	case now < wc.pausedUntil:
 		wc.announceScheduled = wc.hub.startTask(func() {
 			// pausedUntil can be read without the lock, because it does not change while announceScheduled is set.
-			wc.hub.life.Pause(wc.pausedUntil - now)
+			wc.hub.life.SleepUnlessStopped(wc.pausedUntil - now)
 			wc.hub.mu.Lock()
 			defer wc.hub.mu.Unlock()
 			wc.announceScheduled = false

@@ -74,7 +74,7 @@ type Hub struct {
 
 // A cacheKey identifies a watch cache. Watchers with the same filter and consistency level share one cache.
 type cacheKey struct {
-	wire.Filter
+	wire.KeyFilter
 	level coord.Level
 }
 
@@ -179,8 +179,8 @@ func ownersUnchangedSince(place *store.Place, epoch uint64) bool {
 	return epoch <= place.Number && place.Self >= 0 && place.Move == nil && changed.Len() == 0
 }
 
-// nextSerialLocked returns a serial number that is unique even across restarts of the node.
-func (h *Hub) nextSerialLocked() uint64 {
+// nextSerialNumberLocked returns a serial number that is unique even across restarts of the node.
+func (h *Hub) nextSerialNumberLocked() uint64 {
 	h.mu.serial = max(h.mu.serial+1, h.store.Clock.Now())
 	return h.mu.serial
 }

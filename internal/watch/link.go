@@ -32,7 +32,7 @@ type longPollLink struct {
 
 	id                     wire.LinkID
 	lastSent, lastAnswered uint64 // sequence numbers of the last request sent, and of the last whose reply was processed
-	sources                map[uint64]*watchedOwner
+	sources                map[uint64]*ownerSyncState
 	// remoteCaches counts the watch caches on this link that watch keys which are not stored locally.
 	remoteCaches int
 	// changes holds the filters to subscribe to or unsubscribe from, until the owner has acknowledged them.
@@ -56,15 +56,15 @@ type longPollLink struct {
 
 // A pollResult is an owner's reply to a long poll, or the error with which the poll failed.
 type pollResult struct {
-	wire.LinkReply
+	wire.ChangePollReply
 	err error
 }
 
 func (h *Hub) findOrAddLinkLocked(uid uint64) *longPollLink {
 	l := h.mu.links[uid]
 	if l == nil {
-		l = &longPollLink{hub: h, uid: uid, wakeup: run.NewSignal(), sources: map[uint64]*watchedOwner{}}
-		l.id = wire.LinkID{Node: h.store.Self.UID, Serial: h.nextSerialLocked()}
+		l = &longPollLink{hub: h, uid: uid, wakeup: run.NewSignal(), sources: map[uint64]*ownerSyncState{}}
+		l.id = wire.LinkID{Node: h.store.Self.UID, Serial: h.nextSerialNumberLocked()}
 		h.mu.links[uid] = l
 		h.startTask(l.run)
 	}
@@ -79,12 +79,12 @@ func (l *longPollLink) closeLocked() {
 	l.wakeup.Set()
 }
 
-func (l *longPollLink) subscribeLocked(s *watchedOwner) {
+func (l *longPollLink) subscribeLocked(s *ownerSyncState) {
 	l.sources[s.cache.id] = s
 	if !s.cache.plan.local {
 		l.remoteCaches++
 	}
-	l.changes = append(l.changes, wire.FilterChange{Feed: s.cache.id, Filter: s.cache.Filter})
+	l.changes = append(l.changes, wire.FilterChange{Feed: s.cache.id, KeyFilter: s.cache.KeyFilter})
 	l.wakeup.Set()
 	s.scanIfDueLocked(l.hub.now())
 }
@@ -111,7 +111,7 @@ func (l *longPollLink) pollNowLocked() {
 // dropped the link. Each watch cache then scans the owner again, to find the writes that went unreported in between
 // (rule: watch-relist).
 func (l *longPollLink) restartLocked() {
-	l.id.Serial = l.hub.nextSerialLocked()
+	l.id.Serial = l.hub.nextSerialNumberLocked()
 	l.lastAnswered = 0
 	l.changes = nil
 	for _, id := range slices.Sorted(maps.Keys(l.sources)) {
@@ -120,7 +120,7 @@ func (l *longPollLink) restartLocked() {
 		s.subscribed = false
 		s.cache.quietUntil = 0
 		s.fullyScanned = s.fullyScanned && !defences.WatchRelist
-		l.changes = append(l.changes, wire.FilterChange{Feed: id, Filter: s.cache.Filter})
+		l.changes = append(l.changes, wire.FilterChange{Feed: id, KeyFilter: s.cache.KeyFilter})
 	}
 }
 
@@ -139,12 +139,12 @@ func (l *longPollLink) run() {
 		}
 		l.handleResult(&q, sent, &out)
 		if out.err != nil || out.Gone {
-			h.life.Pause(retry)
+			h.life.SleepUnlessStopped(retry)
 			retry = min(max(2*retry, minRetryBackoff), tick)
 			continue
 		}
 		retry = 0
-		pause = l.delayBeforeNextPoll(&out.LinkReply, pause)
+		pause = l.delayBeforeNextPoll(&out.ChangePollReply, pause)
 		if pause > 0 {
 			_, _ = run.Wait(h.life.Context(), run.Now().Add(pause), l.wakeup) // A new watcher interrupts the pause.
 		}
@@ -153,7 +153,7 @@ func (l *longPollLink) run() {
 
 // delayBeforeNextPoll returns how long to wait before the next request, so that one reply covers many changes.
 // lastPause is the previous result.
-func (l *longPollLink) delayBeforeNextPoll(p *wire.LinkReply, lastPause time.Duration) time.Duration {
+func (l *longPollLink) delayBeforeNextPoll(p *wire.ChangePollReply, lastPause time.Duration) time.Duration {
 	switch {
 	case len(p.Reports) == 0 || p.More:
 		return 0
@@ -177,7 +177,7 @@ func (l *longPollLink) pollsOnlyLocallyStoredKeys() bool {
 }
 
 // nextRequest builds the long-poll link's next request. ok is false if the link is closed or the node is stopping.
-func (l *longPollLink) nextRequest() (q wire.LinkRequest, ok bool) {
+func (l *longPollLink) nextRequest() (q wire.ChangePollRequest, ok bool) {
 	h := l.hub
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -193,7 +193,7 @@ func (l *longPollLink) nextRequest() (q wire.LinkRequest, ok bool) {
 		size += len(l.changes[n].Key)
 	}
 	l.lastSent++
-	q = wire.LinkRequest{To: l.uid, Epoch: h.mu.view.Number, Link: l.id, Number: l.lastSent, After: l.lastAnswered, Changes: l.changes[:n:n]}
+	q = wire.ChangePollRequest{To: l.uid, Epoch: h.mu.view.Number, Link: l.id, Number: l.lastSent, After: l.lastAnswered, Changes: l.changes[:n:n]}
 	if n == 0 && !l.pollNow && l.failure == nil {
 		q.Wait = tick
 	}
@@ -203,7 +203,7 @@ func (l *longPollLink) nextRequest() (q wire.LinkRequest, ok bool) {
 }
 
 // send sends q to the owner, and returns a channel that receives exactly one result.
-func (l *longPollLink) send(q *wire.LinkRequest) <-chan pollResult {
+func (l *longPollLink) send(q *wire.ChangePollRequest) <-chan pollResult {
 	h := l.hub
 	done := make(chan pollResult, 1)
 	var err error
@@ -211,14 +211,14 @@ func (l *longPollLink) send(q *wire.LinkRequest) <-chan pollResult {
 	case n == nil || !n.Up():
 		err = errs.Down
 	case n.Local():
-		h.reporter.handleRequest(q, run.Now(), func(p wire.LinkReply, err error) { done <- pollResult{p, err} })
+		h.reporter.handleRequest(q, run.Now(), func(p wire.ChangePollReply, err error) { done <- pollResult{p, err} })
 	default:
 		err = h.cluster.Send(n, wire.OpLink, q.Append(nil), nil, run.Now().Add(StaleAfter), func(a cluster.Answer) {
 			if a.Err == errs.Invalid && a.Body == nil {
 				// The owner runs an old version that does not know OpLink.
 				a.Err = errs.Older
 			}
-			p, err := cluster.Decode(a, wire.DecodeLinkReply)
+			p, err := cluster.DecodeAnswer(a, wire.DecodeChangePollReply)
 			done <- pollResult{p, err}
 		})
 	}
@@ -230,7 +230,7 @@ func (l *longPollLink) send(q *wire.LinkRequest) <-chan pollResult {
 
 // awaitResult waits for the reply to q. If a newer request becomes ready during a long poll, it stops waiting and
 // returns false. No changes are lost, because the owner repeats them in its next reply.
-func (l *longPollLink) awaitResult(q *wire.LinkRequest, done <-chan pollResult) (out pollResult, ok bool) {
+func (l *longPollLink) awaitResult(q *wire.ChangePollRequest, done <-chan pollResult) (out pollResult, ok bool) {
 	wakeup := l.wakeup
 	if q.Wait == 0 {
 		wakeup = nil
@@ -245,7 +245,7 @@ func (l *longPollLink) awaitResult(q *wire.LinkRequest, done <-chan pollResult) 
 }
 
 // handleResult processes the result of the request q, which was sent at the given time.
-func (l *longPollLink) handleResult(q *wire.LinkRequest, sent monotonicTime, out *pollResult) {
+func (l *longPollLink) handleResult(q *wire.ChangePollRequest, sent monotonicTime, out *pollResult) {
 	h := l.hub
 	h.mu.Lock()
 	defer h.mu.Unlock()

@@ -37,8 +37,8 @@ const (
 	unreadMemoryDivisor = 16
 )
 
-// A watchedOwner tracks what one watch cache has learned from one owner. It is guarded by Hub.mu.
-type watchedOwner struct {
+// A ownerSyncState tracks what one watch cache has learned from one owner. It is guarded by Hub.mu.
+type ownerSyncState struct {
 	cache *watchCache
 	link  *longPollLink
 	// subscribed is set once the owner has acknowledged the watch cache's filter, and so reports changes to the
@@ -85,17 +85,17 @@ type ownerScan struct {
 	// after is the last key scanned in the current range, or nil.
 	after []byte
 	// entries holds the entries of all keys scanned so far.
-	entries []*entry
+	entries []*cacheEntry
 }
 
 // A scanQueue holds the watch caches that are waiting for their turn to scan one owner.
 type scanQueue struct {
-	waiting []*watchedOwner
+	waiting []*ownerSyncState
 	workers int // number of goroutines serving the queue
 }
 
 // writesKnownUpTo returns the time up to which the watch cache has learned of every write that the owner stored.
-func (s *watchedOwner) writesKnownUpTo() monotonicTime {
+func (s *ownerSyncState) writesKnownUpTo() monotonicTime {
 	if s.subscribed && (s.fullyScanned || !defences.WatchListed) {
 		return max(s.knownUpTo, s.link.reportedUpTo)
 	}
@@ -104,7 +104,7 @@ func (s *watchedOwner) writesKnownUpTo() monotonicTime {
 
 // isMakingProgress reports whether the scan of the owner has advanced recently, or is queued behind scans that are
 // advancing.
-func (s *watchedOwner) isMakingProgress(now monotonicTime) bool {
+func (s *ownerSyncState) isMakingProgress(now monotonicTime) bool {
 	recent := func(at monotonicTime) bool { return now-at <= StaleAfter }
 	waits := s.queueProgressAt != nil && recent(*s.queueProgressAt) && recent(s.link.reportedUpTo)
 	return s.failure == nil && (recent(s.lastProgressAt) || waits)
@@ -112,14 +112,14 @@ func (s *watchedOwner) isMakingProgress(now monotonicTime) bool {
 
 // markScanDequeuedLocked records that the scan of this owner has left its queue. If the queue was moving, it resets
 // the scan's stall timer, so that the time spent queued does not make the watch look stale.
-func (s *watchedOwner) markScanDequeuedLocked(now monotonicTime) {
+func (s *ownerSyncState) markScanDequeuedLocked(now monotonicTime) {
 	if s.isMakingProgress(now) {
 		s.lastProgressAt = now
 	}
 	s.queueProgressAt = nil
 }
 
-func (s *watchedOwner) scanIfDueLocked(now monotonicTime) {
+func (s *ownerSyncState) scanIfDueLocked(now monotonicTime) {
 	l := s.link
 	if s.cache.awaitingLoad {
 		s.cache.maybeStartLoadLocked(l)
@@ -138,7 +138,7 @@ func (s *watchedOwner) scanIfDueLocked(now monotonicTime) {
 
 // enqueueScanLocked adds s to a scan queue, and starts another goroutine for the queue if fewer than limit are
 // running.
-func (l *longPollLink) enqueueScanLocked(q *scanQueue, s *watchedOwner, limit int) {
+func (l *longPollLink) enqueueScanLocked(q *scanQueue, s *ownerSyncState, limit int) {
 	q.waiting = append(q.waiting, s)
 	if q.workers == limit {
 		return
@@ -190,7 +190,7 @@ func (l *longPollLink) runQueuedScans(q *scanQueue) {
 
 // nextScanLocked returns the interrupted scan to resume, or a new scan. A scan cannot resume after its long-poll
 // link has restarted, because writes to the keys already scanned may have gone unreported (rule: watch-relist).
-func (s *watchedOwner) nextScanLocked(now monotonicTime) *ownerScan {
+func (s *ownerSyncState) nextScanLocked(now monotonicTime) *ownerScan {
 	old := s.interrupted
 	s.interrupted = nil
 	if old != nil && old.link == s.link.id && old.wasSubscribed == s.subscribed {
@@ -201,7 +201,7 @@ func (s *watchedOwner) nextScanLocked(now monotonicTime) *ownerScan {
 
 // finishScanLocked records a completed scan of the owner. subscribedThroughout is true if the owner was reporting
 // changes for the whole duration of the scan.
-func (s *watchedOwner) finishScanLocked(began monotonicTime, subscribedThroughout bool) {
+func (s *ownerSyncState) finishScanLocked(began monotonicTime, subscribedThroughout bool) {
 	s.cache.hub.Counts.Listings.Add(1)
 	s.knownUpTo = max(s.knownUpTo, began)
 	s.fullyScanned = subscribedThroughout
@@ -209,7 +209,7 @@ func (s *watchedOwner) finishScanLocked(began monotonicTime, subscribedThroughou
 
 // scanPartitions scans the watched partitions that the owner stores, resuming from the position saved in ls. It
 // schedules a read of each key whose version differs from the cached one.
-func (s *watchedOwner) scanPartitions(v *cluster.View, pl *quorumPlan, ls *ownerScan) error {
+func (s *ownerSyncState) scanPartitions(v *cluster.View, pl *quorumPlan, ls *ownerScan) error {
 	lo, hi := s.cache.tokenRange()
 	for p := ls.partition; p <= pl.last; p++ {
 		if !s.holdsPartition(v, p) {
@@ -229,7 +229,7 @@ func (s *watchedOwner) scanPartitions(v *cluster.View, pl *quorumPlan, ls *owner
 	return nil
 }
 
-func (s *watchedOwner) scanRange(epoch, lo, hi uint64, ls *ownerScan) error {
+func (s *ownerSyncState) scanRange(epoch, lo, hi uint64, ls *ownerScan) error {
 	f := s.cache
 	h := s.cache.hub
 	if ls.after != nil {
@@ -246,9 +246,9 @@ func (s *watchedOwner) scanRange(epoch, lo, hi uint64, ls *ownerScan) error {
 		if page.More {
 			reached = ring.Token(string(page.Last))
 		}
-		size.addPage(page.Records, reached, h.cluster.AgreedTime())
+		size.addPage(page.Records, reached, h.cluster.AgreedNowForExpiry())
 		h.mu.Lock()
-		s.applySizeForecastLocked(size.estimatedBytes())
+		s.checkPredictedCacheSizeLocked(size.estimatedBytes())
 		now := f.awaitReadQueueSpaceLocked(s)
 		for i := 0; i < len(page.Records) && f.ended == nil; i++ {
 			if r := &page.Records[i]; f.Prefix || string(r.Key) == f.Key {
@@ -277,7 +277,7 @@ func (s *watchedOwner) scanRange(epoch, lo, hi uint64, ls *ownerScan) error {
 //
 // This backpressure bounds memory: every scanned key occupies a cache entry until it has been read, even if it
 // turns out to be deleted.
-func (wc *watchCache) awaitReadQueueSpaceLocked(waiting ...*watchedOwner) (now monotonicTime) {
+func (wc *watchCache) awaitReadQueueSpaceLocked(waiting ...*ownerSyncState) (now monotonicTime) {
 	for h := wc.hub; ; {
 		now = h.now()
 		for _, s := range waiting {
@@ -308,7 +308,7 @@ func (wc *watchCache) resumeScansLocked() {
 // noteScannedRecordLocked schedules a read of a scanned key if the record's version differs from the cached one,
 // and returns the key's entry. Even an older record causes a read, because the owners may have lost the newer
 // write, and a watch must show what reads return.
-func (s *watchedOwner) noteScannedRecordLocked(r *replica.KeyRecord, now monotonicTime) *entry {
+func (s *ownerSyncState) noteScannedRecordLocked(r *replica.KeyRecord, now monotonicTime) *cacheEntry {
 	f := s.cache
 	key := string(r.Key)
 	history := historyOf(r.Record)
@@ -328,23 +328,23 @@ func (s *watchedOwner) noteScannedRecordLocked(r *replica.KeyRecord, now monoton
 }
 
 // fetchPage requests a scan page from the owner. After a timeout it retries with a longer timeout.
-func (s *watchedOwner) fetchPage(q replica.ScanRequest) (replica.ScanReply, error) {
+func (s *ownerSyncState) fetchPage(q replica.ScanRequest) (replica.ScanReply, error) {
 	h := s.cache.hub
 	if q.To == h.store.Self.UID {
 		return h.readLocalPage(q)
 	}
-	owner := h.cluster.View().Reach(q.To)
+	owner := h.cluster.View().LivePeer(q.To)
 	if owner == nil {
 		return replica.ScanReply{}, errs.Down
 	}
 	allowance := &owner.Health.Allowances.Listings
-	for step := allowance.Next(); ; step = allowance.After(step) {
+	for step := allowance.CurrentLevel(); ; step = allowance.LevelForRetry(step) {
 		a := h.requestPageWithEpochRetry(q, func(q replica.ScanRequest) cluster.Answer {
 			return h.cluster.AskWithAdaptiveTimeout(h.life.Context(), step, q.To, q.Epoch, replica.OpScan, q.Append(nil))
 		})
 		h.cluster.UpdateAdaptiveTimeout(allowance, step, a)
-		if a.Err != errs.Timeout || step.IsLast() || !s.isStillNeeded() {
-			return cluster.Decode(a, replica.DecodeScanReply)
+		if a.Err != errs.Timeout || step.IsMax() || !s.isStillNeeded() {
+			return cluster.DecodeAnswer(a, replica.DecodeScanReply)
 		}
 	}
 }
@@ -364,7 +364,7 @@ func (h *Hub) requestPageWithEpochRetry(q replica.ScanRequest, ask func(replica.
 }
 
 // isStillNeeded reports whether the watch cache and its long poll to this owner are both still open.
-func (s *watchedOwner) isStillNeeded() bool {
+func (s *ownerSyncState) isStillNeeded() bool {
 	s.cache.hub.mu.Lock()
 	defer s.cache.hub.mu.Unlock()
 	return s.cache.ended == nil && !s.link.closed
@@ -372,7 +372,7 @@ func (s *watchedOwner) isStillNeeded() bool {
 
 // readLocalPage reads a scan page from the local store.
 func (h *Hub) readLocalPage(q replica.ScanRequest) (replica.ScanReply, error) {
-	if !h.cluster.ServesReadsInOwnCentre() || h.store.JoinFence.IsRaised() {
+	if !h.cluster.ServesReadsInOwnCentre() || h.store.JoinFence.IsBlockingRequests() {
 		return replica.ScanReply{}, errs.NotReady
 	}
 	return h.owner.ScanPage(new(owner.Arena), &q, owner.PageOptions{}, run.Now().Add(h.life.MaxRequest))
@@ -380,8 +380,8 @@ func (h *Hub) readLocalPage(q replica.ScanRequest) (replica.ScanReply, error) {
 
 // rereadMissingKeysLocked schedules reads of the cached keys that this owner should store but that its scan did not
 // return.
-func (s *watchedOwner) rereadMissingKeysLocked(v *cluster.View, scanned []*entry, now monotonicTime) {
-	serial := s.cache.hub.nextSerialLocked()
+func (s *ownerSyncState) rereadMissingKeysLocked(v *cluster.View, scanned []*cacheEntry, now monotonicTime) {
+	serial := s.cache.hub.nextSerialNumberLocked()
 	for _, e := range scanned {
 		e.lastScanSerial = serial
 	}
@@ -400,6 +400,6 @@ func (wc *watchCache) rereadMissingKeysLocked(scanSerial uint64, since, now mono
 }
 
 // holdsPartition reports whether the owner stores the writes of partition p.
-func (s *watchedOwner) holdsPartition(v *cluster.View, p int) bool {
-	return slices.ContainsFunc(v.Holders(p), func(i int32) bool { return v.Nodes[i].UID == s.link.uid })
+func (s *ownerSyncState) holdsPartition(v *cluster.View, partition int) bool {
+	return slices.ContainsFunc(v.Holders(partition), func(i int32) bool { return v.Nodes[i].UID == s.link.uid })
 }

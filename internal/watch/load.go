@@ -38,15 +38,15 @@ type initialLoad struct {
 	view          *cluster.View
 	plan          *quorumPlan
 	serial        uint64
-	sources       []watchedOwner  // all owners of the watched keys
-	scannedOwners []*watchedOwner // the read quorum of owners whose pages are fetched and compared together
-	links         []wire.LinkID   // the ID of each scanned owner's long poll when the load began
+	sources       []ownerSyncState  // all owners of the watched keys
+	scannedOwners []*ownerSyncState // the read quorum of owners whose pages are fetched and compared together
+	links         []wire.LinkID     // the ID of each scanned owner's long poll when the load began
 	size          cacheSizeEstimator
 }
 
 // A pageResult is a page from one owner, or the error from requesting it.
 type pageResult struct {
-	page owner.ListReply
+	page owner.WatchScanReply
 	err  error
 }
 
@@ -57,13 +57,15 @@ type clockReadings struct {
 	time    time.Time
 }
 
-func (h *Hub) readClocks() clockReadings { return clockReadings{h.now(), h.cluster.AgreedTime()} }
+func (h *Hub) readClocks() clockReadings {
+	return clockReadings{h.now(), h.cluster.AgreedNowForExpiry()}
+}
 
 // maybeStartLoadLocked starts the cache's initial load once a read quorum of owners is reporting changes.
 // answeredLink leads to the owner that has just replied. If that owner's software cannot report changes, the load
 // is skipped, and each owner is scanned separately.
 func (wc *watchCache) maybeStartLoadLocked(answeredLink *longPollLink) {
-	confirmed := func(s *watchedOwner) bool { return s.subscribed }
+	confirmed := func(s *ownerSyncState) bool { return s.subscribed }
 	if answeredLink.unsupported {
 		wc.awaitingLoad = false
 		return
@@ -76,7 +78,7 @@ func (wc *watchCache) maybeStartLoadLocked(answeredLink *longPollLink) {
 		cache:   wc,
 		view:    wc.hub.mu.view,
 		plan:    wc.plan,
-		serial:  wc.hub.nextSerialLocked(),
+		serial:  wc.hub.nextSerialNumberLocked(),
 		sources: wc.sources,
 		size:    newCacheSizeEstimator(wc.Key, lo, hi),
 	}
@@ -168,24 +170,24 @@ func (l *initialLoad) shouldAbandon() bool {
 	h := l.cache.hub
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	late := func(s *watchedOwner) bool { return h.now() < s.link.pageTimedOutAt+lateOwnerPenalty }
+	late := func(s *ownerSyncState) bool { return h.now() < s.link.pageTimedOutAt+lateOwnerPenalty }
 	return l.cache.ended != nil || slices.ContainsFunc(l.scannedOwners, late)
 }
 
-func (l *initialLoad) noteOwnerTimedOut(s *watchedOwner) {
+func (l *initialLoad) noteOwnerTimedOut(s *ownerSyncState) {
 	h := l.cache.hub
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	s.link.pageTimedOutAt = h.now()
 }
 
-func (l *initialLoad) ownersOfPartition(p int) []*watchedOwner {
-	return slices.DeleteFunc(slices.Clone(l.scannedOwners), func(s *watchedOwner) bool { return !s.holdsPartition(l.view, p) })
+func (l *initialLoad) ownersOfPartition(partition int) []*ownerSyncState {
+	return slices.DeleteFunc(slices.Clone(l.scannedOwners), func(s *ownerSyncState) bool { return !s.holdsPartition(l.view, partition) })
 }
 
 // scanRange scans the tokens from lo to hi on all the given owners. It prefetches the next pages while it applies
 // the current ones.
-func (l *initialLoad) scanRange(owners []*watchedOwner, lo, hi uint64) error {
+func (l *initialLoad) scanRange(owners []*ownerSyncState, lo, hi uint64) error {
 	h := l.cache.hub
 	q := replica.ScanRequest{Epoch: l.view.Number, Lo: lo, Hi: hi, Prefix: []byte(l.cache.Key)}
 	at := h.readClocks()
@@ -202,7 +204,7 @@ func (l *initialLoad) scanRange(owners []*watchedOwner, lo, hi uint64) error {
 			q.Lo = reached
 			asked = l.requestPages(owners, q)
 		}
-		l.addToSizeForecast(pages, reached, at.time)
+		l.updateCacheSizeEstimate(pages, reached, at.time)
 		if err := l.applyPages(owners, pages, at); err != nil || last == nil {
 			return err
 		}
@@ -212,7 +214,7 @@ func (l *initialLoad) scanRange(owners []*watchedOwner, lo, hi uint64) error {
 
 // requestPages sends the scan request q to each owner. It returns one channel per owner, which receives one result
 // unless the node closes.
-func (l *initialLoad) requestPages(owners []*watchedOwner, q replica.ScanRequest) (results []chan pageResult) {
+func (l *initialLoad) requestPages(owners []*ownerSyncState, q replica.ScanRequest) (results []chan pageResult) {
 	for _, s := range owners {
 		q := q
 		done := make(chan pageResult, 1)
@@ -229,8 +231,8 @@ func (l *initialLoad) requestPages(owners []*watchedOwner, q replica.ScanRequest
 // awaitPages waits for every owner's page, and truncates the pages so that they all cover the same key range. It
 // also returns the last key of that range, or nil if all pages reach the end of the scan.
 func (l *initialLoad) awaitPages(
-	owners []*watchedOwner, asked []chan pageResult, after []byte,
-) (pages []owner.ListReply, last []byte, err error) {
+	owners []*ownerSyncState, asked []chan pageResult, after []byte,
+) (pages []owner.WatchScanReply, last []byte, err error) {
 	until := run.Now().Add(loadPageTimeout)
 	for i, done := range asked {
 		a, err := run.Wait(l.cache.hub.life.Context(), until, done)
@@ -255,9 +257,9 @@ func (l *initialLoad) awaitPages(
 	return pages, last, nil
 }
 
-// addToSizeForecast updates the estimate of the cache's final size. The pages cover the same key range on different
+// updateCacheSizeEstimate updates the estimate of the cache's final size. The pages cover the same key range on different
 // owners. Only the smallest is counted, because a larger page may come from an owner that missed deletes.
-func (l *initialLoad) addToSizeForecast(pages []owner.ListReply, endToken uint64, now time.Time) {
+func (l *initialLoad) updateCacheSizeEstimate(pages []owner.WatchScanReply, endToken uint64, now time.Time) {
 	before := l.size
 	for i := range pages {
 		after := before
@@ -270,13 +272,13 @@ func (l *initialLoad) addToSizeForecast(pages []owner.ListReply, endToken uint64
 
 // applyPages adds the records in the owners' scan pages to the watch cache. It fails if the cache has ended or the
 // owners have changed.
-func (l *initialLoad) applyPages(owners []*watchedOwner, pages []owner.ListReply, requestedAt clockReadings) error {
+func (l *initialLoad) applyPages(owners []*ownerSyncState, pages []owner.WatchScanReply, requestedAt clockReadings) error {
 	f := l.cache
 	h := l.cache.hub
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	for _, s := range l.scannedOwners {
-		s.applySizeForecastLocked(l.size.estimatedBytes())
+		s.checkPredictedCacheSizeLocked(l.size.estimatedBytes())
 	}
 	now := f.awaitReadQueueSpaceLocked(l.scannedOwners...)
 	for f.ended == nil && !owners[0].link.closed {
@@ -288,7 +290,7 @@ func (l *initialLoad) applyPages(owners []*watchedOwner, pages []owner.ListReply
 		e := f.entries.find(key)
 		adopts := agreed && e == nil && f.lastForgetAt < requestedAt.instant && h.store.Clock.ObserveRecord(&first.Record) == nil
 		if adopts {
-			e = f.addAgreedRecordLocked(key, first.Record, requestedAt.time)
+			e = f.addQuorumRecordLocked(key, first.Record, requestedAt.time)
 			e.reportedAt = now
 		}
 		having := 0
@@ -313,7 +315,7 @@ func (l *initialLoad) applyPages(owners []*watchedOwner, pages []owner.ListReply
 // peekNextRecord returns the first record, in scan order, among several owners' pages. agreed is true if all those
 // owners have the same record and no unfinished Paxos write could change it. The record can then be cached without
 // a quorum read.
-func peekNextRecord(pages []owner.ListReply) (first *replica.KeyRecord, agreed bool) {
+func peekNextRecord(pages []owner.WatchScanReply) (first *replica.KeyRecord, agreed bool) {
 	agreed = true
 	for i := range pages {
 		p := &pages[i]
@@ -338,9 +340,9 @@ func peekNextRecord(pages []owner.ListReply) (first *replica.KeyRecord, agreed b
 	return first, agreed
 }
 
-// addAgreedRecordLocked adds a new key to the watch cache without reading it, using a record on which a read quorum
+// addQuorumRecordLocked adds a new key to the watch cache without reading it, using a record on which a read quorum
 // agrees.
-func (wc *watchCache) addAgreedRecordLocked(key string, r replica.Record, at time.Time) *entry {
+func (wc *watchCache) addQuorumRecordLocked(key string, r replica.Record, at time.Time) *cacheEntry {
 	e := wc.addEntryLocked(key, true)
 	if wc.ended == nil {
 		// Clone the value so that the entry does not keep the whole page in memory.
@@ -353,16 +355,16 @@ func (wc *watchCache) addAgreedRecordLocked(key string, r replica.Record, at tim
 
 // fetchPageForInitialLoad requests a scan page with owner.OpList, whose reply also says whether a Paxos ballot in progress
 // could undo any record.
-func (h *Hub) fetchPageForInitialLoad(q replica.ScanRequest) (owner.ListReply, error) {
+func (h *Hub) fetchPageForInitialLoad(q replica.ScanRequest) (owner.WatchScanReply, error) {
 	deadline := run.Now().Add(h.life.MaxRequest)
 	if q.To != h.store.Self.UID {
 		a := h.requestPageWithEpochRetry(q, func(q replica.ScanRequest) cluster.Answer {
-			return h.cluster.AskWhileUp(q.To, q.Epoch, owner.OpList, q.Append(nil), deadline)
+			return h.cluster.AskWhileMemberIsUp(q.To, q.Epoch, owner.OpList, q.Append(nil), deadline)
 		})
-		return cluster.Decode(a, owner.DecodeListReply)
+		return cluster.DecodeAnswer(a, owner.DecodeWatchScanReply)
 	}
-	if !h.cluster.ServesReadsInOwnCentre() || h.store.JoinFence.IsRaised() {
-		return owner.ListReply{}, errs.NotReady
+	if !h.cluster.ServesReadsInOwnCentre() || h.store.JoinFence.IsBlockingRequests() {
+		return owner.WatchScanReply{}, errs.NotReady
 	}
 	return h.owner.ScanPageForWatch(&q, deadline)
 }
@@ -420,13 +422,13 @@ func (c *cacheSizeEstimator) estimatedBytes() int64 {
 	return int64(min(float64(c.size)*float64(c.hi-c.lo)/float64(c.reached-c.lo), 1<<60))
 }
 
-// applySizeForecastLocked records the size that a scan predicts for the watch cache, and ends the cache early if it
+// checkPredictedCacheSizeLocked records the size that a scan predicts for the watch cache, and ends the cache early if it
 // clearly will not fit in memory. The predictions of a read quorum must agree, because a minority of owners may have
 // missed deletes and overestimate the size.
-func (s *watchedOwner) applySizeForecastLocked(bytes int64) {
+func (s *ownerSyncState) checkPredictedCacheSizeLocked(bytes int64) {
 	f := s.cache
 	s.expectedBytes = bytes
-	tooMuch := func(s *watchedOwner) bool { return float64(s.expectedBytes) > forecastMargin*float64(f.hub.maxBytes) }
+	tooMuch := func(s *ownerSyncState) bool { return float64(s.expectedBytes) > forecastMargin*float64(f.hub.maxBytes) }
 	quorumAgrees := func(q readQuorum) bool { return q.isMetBy(f.sources, tooMuch) }
 	if len(f.sources) > 0 && tooMuch(s) && slices.ContainsFunc(f.plan.quorums, quorumAgrees) {
 		f.closeLocked(f.hub.tooLargeError(bytes))

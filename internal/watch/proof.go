@@ -93,16 +93,16 @@ func (wc *watchCache) connectToOwnersLocked() {
 		wc.closeLocked(wc.plan.err)
 		return
 	}
-	wc.sources = make([]watchedOwner, len(wc.plan.owners))
+	wc.sources = make([]ownerSyncState, len(wc.plan.owners))
 	wc.awaitingLoad = wc.Prefix && wc.asOf == 0 && v.Move == nil
 	for i, uid := range wc.plan.owners {
-		wc.sources[i] = watchedOwner{cache: wc, link: h.findOrAddLinkLocked(uid)}
+		wc.sources[i] = ownerSyncState{cache: wc, link: h.findOrAddLinkLocked(uid)}
 		wc.sources[i].link.subscribeLocked(&wc.sources[i])
 	}
 }
 
 // isMetBy reports whether the owners for which matches returns true form a read quorum.
-func (q *readQuorum) isMetBy(sources []watchedOwner, matches func(*watchedOwner) bool) bool {
+func (q *readQuorum) isMetBy(sources []ownerSyncState, matches func(*ownerSyncState) bool) bool {
 	var set uint64
 	for bit, i := range q.owners {
 		if matches(&sources[i]) {
@@ -114,10 +114,10 @@ func (q *readQuorum) isMetBy(sources []watchedOwner, matches func(*watchedOwner)
 
 // changesReportedUpTo returns the latest time up to which a read quorum has reported every stored write
 // (rule: watch-quorum).
-func (q *readQuorum) changesReportedUpTo(sources []watchedOwner) (latest monotonicTime) {
+func (q *readQuorum) changesReportedUpTo(sources []ownerSyncState) (latest monotonicTime) {
 	for _, candidate := range q.owners {
 		at := sources[candidate].writesKnownUpTo()
-		if q.isMetBy(sources, func(s *watchedOwner) bool { return s.writesKnownUpTo() >= at }) || !defences.WatchQuorum {
+		if q.isMetBy(sources, func(s *ownerSyncState) bool { return s.writesKnownUpTo() >= at }) || !defences.WatchQuorum {
 			latest = max(latest, at)
 		}
 	}
@@ -192,8 +192,8 @@ func (h *Hub) wakeNewWatchersLocked() {
 // isLoadingLocked reports whether the cache is still loading keys and is making progress. That requires that no
 // read is failing, and that a quorum of owners is up to date or being scanned.
 func (wc *watchCache) isLoadingLocked(now monotonicTime) bool {
-	busy := func(s *watchedOwner) bool { return s.isMakingProgress(now) }
-	healthy := func(s *watchedOwner) bool { return busy(s) || now-s.writesKnownUpTo() <= StaleAfter }
+	busy := func(s *ownerSyncState) bool { return s.isMakingProgress(now) }
+	healthy := func(s *ownerSyncState) bool { return busy(s) || now-s.writesKnownUpTo() <= StaleAfter }
 	// The initial load scans for keys and then reads their values. It is still running while many keys await that
 	// read.
 	working := wc.asOf == 0 && wc.reading && len(wc.dirty) > smallBatchKeys

@@ -62,9 +62,9 @@ func (wc *watchCache) noteKeyChangedLocked(key string, history *vclock.History, 
 
 // addEntryLocked creates the entry for a new key. fromScan is true if a scan found the key. If the entry takes the
 // node over its memory limit, the watch cache may be closed as a result.
-func (wc *watchCache) addEntryLocked(key string, fromScan bool) *entry {
+func (wc *watchCache) addEntryLocked(key string, fromScan bool) *cacheEntry {
 	// Set queued temporarily, so that chargeMemoryLocked does not drop the new entry to free memory.
-	e := &entry{key: key, queued: true}
+	e := &cacheEntry{key: key, queued: true}
 	if wc.ended == nil {
 		wc.entries.add(e, fromScan)
 		wc.chargeMemoryLocked(e.size())
@@ -75,13 +75,13 @@ func (wc *watchCache) addEntryLocked(key string, fromScan bool) *entry {
 
 // markDirtyLocked marks the cached key e as outdated and schedules a read, unless the cache already has all the
 // writes in history. A nil history forces the read.
-func (wc *watchCache) markDirtyLocked(e *entry, history *vclock.History, earliestWriteTime, now monotonicTime) {
+func (wc *watchCache) markDirtyLocked(e *cacheEntry, history *vclock.History, earliestWriteTime, now monotonicTime) {
 	e.reportedAt = now
 	if history != nil && e.history().Covers(*history) {
 		return
 	}
 	if wc.dirty == nil {
-		wc.dirty = map[*entry]*writesMissingFromCache{}
+		wc.dirty = map[*cacheEntry]*writesMissingFromCache{}
 	}
 	g := wc.dirty[e]
 	if g == nil {
@@ -99,7 +99,7 @@ func (wc *watchCache) markDirtyLocked(e *entry, history *vclock.History, earlies
 	wc.queueReadLocked(e)
 }
 
-func (wc *watchCache) queueReadLocked(e *entry) {
+func (wc *watchCache) queueReadLocked(e *cacheEntry) {
 	if !e.queued {
 		e.queued = true
 		wc.readQueue = append(wc.readQueue, e)
@@ -120,8 +120,8 @@ func (wc *watchCache) readQueuedKeys() {
 		// Evaluate expiry at the time before the read. A value whose deadline passes during the read may have been
 		// renewed without the read seeing it.
 		began := h.now()
-		at := h.cluster.AgreedTime()
-		got := make([]coord.Found, len(b.keys))
+		at := h.cluster.AgreedNowForExpiry()
+		got := make([]coord.GetResult, len(b.keys))
 		h.coord.GetMany(h.life.Context(), b.keys, wc.level, coord.Unpacked, got, b.failed)
 		h.reading.Unlock()
 
@@ -163,11 +163,11 @@ func (h *Hub) expiryCheckTime(r *replica.Record, began time.Time) time.Time {
 	if written.Before(began) {
 		return began
 	}
-	return run.Earlier(written, h.cluster.AgreedTime())
+	return run.Earlier(written, h.cluster.AgreedNowForExpiry())
 }
 
 // takeReadBatchLocked removes the next batch of entries from the read queue and returns it.
-func (wc *watchCache) takeReadBatchLocked() (batch []*entry) {
+func (wc *watchCache) takeReadBatchLocked() (batch []*cacheEntry) {
 	n := 0
 	for size := 0; n < min(len(wc.readQueue), maxReadKeys) && size < maxReadBytes; n++ {
 		size += int(wc.readQueue[n].readCostBytes)
@@ -181,13 +181,13 @@ func (wc *watchCache) takeReadBatchLocked() (batch []*entry) {
 // A readBatch holds the entries of one multi-key read. It notes how often each had been marked dirty when the read
 // began, to detect keys that change again during the read.
 type readBatch struct {
-	entries     []*entry
+	entries     []*cacheEntry
 	keys        []string
 	dirtyCounts []uint32
 	failed      []error
 }
 
-func newReadBatch(entries []*entry) readBatch {
+func newReadBatch(entries []*cacheEntry) readBatch {
 	b := readBatch{entries, make([]string, len(entries)), make([]uint32, len(entries)), make([]error, len(entries))}
 	for i, e := range entries {
 		b.keys[i] = e.key
@@ -197,7 +197,7 @@ func newReadBatch(entries []*entry) readBatch {
 }
 
 // applyReadResultLocked sets the state of e from a read, and reports whether the change is visible to watchers.
-func (wc *watchCache) applyReadResultLocked(e *entry, r ReadResult) (changed bool) {
+func (wc *watchCache) applyReadResultLocked(e *cacheEntry, r ReadResult) (changed bool) {
 	old := e.state.Load()
 	size := e.size()
 	// If the record has not changed, never evaluate its expiry at an earlier time than before. Otherwise setting
@@ -228,14 +228,14 @@ func (wc *watchCache) applyReadResultLocked(e *entry, r ReadResult) (changed boo
 
 // stateFromRead builds a key's State from the live values in r. It also returns their earliest expiry time, or 0 if none
 // expires.
-func stateFromRead(key string, r ReadResult) (s *State[ReadResult], expires int64) {
+func stateFromRead(key string, r ReadResult) (s *KeyState[ReadResult], expires int64) {
 	// Fast path: most records have a single value without expiry, and need not be decoded.
 	alive := []vclock.Sibling{{Dot: r.Record.Dot}}
 	if rec := &r.Record; !rec.Found() || rec.Causal || rec.Tombstone || rec.Deadline != 0 || rec.Dot.Strong() {
 		set, _ := rec.Set() // The read has already validated the record.
 		alive = siblings.LiveValues(set, r.At)
 	}
-	s = &State[ReadResult]{Key: key, Deadline: siblings.LatestExpiry(alive), Value: r}
+	s = &KeyState[ReadResult]{Key: key, Deadline: siblings.LatestExpiry(alive), Value: r}
 	for _, v := range alive {
 		s.Hash += run.MixBits(run.MixBits(run.MixBits(ring.Token(key)^v.Dot.Stamp)^v.Dot.Actor) ^ uint64(v.Deadline))
 		if v.Deadline != 0 && (expires == 0 || v.Deadline < expires) {
@@ -251,11 +251,11 @@ func stateFromRead(key string, r ReadResult) (s *State[ReadResult], expires int6
 // expiryTimeOfRemovedValue tells expiry from deletion for a key that has lost its value. It returns the expiry time,
 // or 0 if a client deleted the key. It needs the key's old state, because the expired value may already have been
 // replaced by a tombstone or purged.
-func expiryTimeOfRemovedValue(old *State[ReadResult], r ReadResult) int64 {
+func expiryTimeOfRemovedValue(old *KeyState[ReadResult], r ReadResult) int64 {
 	set, _ := r.Record.Set()
 	gone := r.At
 	if len(set.Siblings) > 0 {
-		newest := paxos.VisibleSibling(set.Siblings[0])
+		newest := paxos.ToClientSibling(set.Siblings[0])
 		if !newest.Tombstone {
 			return vclock.Expiry(newest.Deadline)
 		}
@@ -285,7 +285,7 @@ func expiryTimeOfRemovedValue(old *State[ReadResult], r ReadResult) int64 {
 // A quorum read can miss a write that only one owner has stored so far. The cache cannot simply wait for a second
 // owner to report that write: the second owner could store it, complete the write's quorum, and become unreachable
 // before reporting.
-func (wc *watchCache) finishReadLocked(e *entry, readStart monotonicTime, changedDuringRead bool) {
+func (wc *watchCache) finishReadLocked(e *cacheEntry, readStart monotonicTime, changedDuringRead bool) {
 	e.queued = false
 	e.readAt = readStart
 	if wc.ended != nil {
@@ -308,13 +308,13 @@ func (wc *watchCache) finishReadLocked(e *entry, readStart monotonicTime, change
 
 // rereadDirtyLocked schedules another read of each dirty entry that is not already queued.
 func (wc *watchCache) rereadDirtyLocked() {
-	var idle []*entry
+	var idle []*cacheEntry
 	for e := range wc.dirty {
 		if !e.queued {
 			idle = append(idle, e)
 		}
 	}
-	slices.SortFunc(idle, func(a, b *entry) int { return strings.Compare(a.key, b.key) })
+	slices.SortFunc(idle, func(a, b *cacheEntry) int { return strings.Compare(a.key, b.key) })
 	for _, e := range idle {
 		wc.queueReadLocked(e)
 	}
@@ -325,14 +325,14 @@ func (wc *watchCache) rereadDirtyLocked() {
 
 // readFromAllOwners resolves keys for which an owner has reported a write that quorum reads do not find. Reading at
 // level All makes read repair spread that write. If no owner has it any more, the cache stops waiting for it.
-func (wc *watchCache) readFromAllOwners(entries []*entry) {
+func (wc *watchCache) readFromAllOwners(entries []*cacheEntry) {
 	h := wc.hub
 	for batch := range slices.Chunk(entries, smallBatchKeys) {
 		h.mu.Lock()
 		b := newReadBatch(batch)
 		h.mu.Unlock()
 		ctx, cancel := context.WithTimeout(h.life.Context(), StaleAfter)
-		got := make([]coord.Found, len(b.keys))
+		got := make([]coord.GetResult, len(b.keys))
 		h.coord.GetMany(ctx, b.keys, coord.All, coord.Unpacked, got, b.failed)
 		cancel()
 		h.mu.Lock()

@@ -51,7 +51,7 @@ type changeReporter struct {
 // An inboundPollLink is the owner's end of a watching node's long poll. One goroutine per link sends the replies.
 type inboundPollLink struct {
 	id            wire.LinkID
-	generation    store.Generation
+	generation    store.EpochAndLossCount
 	wakeup        run.Signal
 	subscriptions map[uint64]*subscription // guarded by the reporter's mu
 
@@ -60,19 +60,19 @@ type inboundPollLink struct {
 		number        uint64 // number of the latest request
 		lastRequestAt time.Time
 		pending       *pendingRequest
-		waiting       []wire.Report
-		indexOf       map[reportKey]int // position of each report in waiting
-		bytes         int               // total size of the keys in waiting
+		waiting       []wire.KeyChangeReport
+		indexOf       map[changeReportKey]int // position of each report in waiting
+		bytes         int                     // total size of the keys in waiting
 		skipped       bool
 		// sent holds the reports in the reply to request number sentFor. They are resent if that reply is lost.
-		sent     []wire.Report
+		sent     []wire.KeyChangeReport
 		sentFor  uint64
 		overflow bool
 	}
 }
 
-// A reportKey identifies a changed key within a watch cache. Waiting reports with the same reportKey are merged.
-type reportKey struct {
+// A changeReportKey identifies a changed key within a watch cache. Waiting reports with the same changeReportKey are merged.
+type changeReportKey struct {
 	cacheID uint64
 	key     string
 }
@@ -80,17 +80,17 @@ type reportKey struct {
 // A pendingRequest is a long poll that is waiting for its reply. Its answer callback must not block.
 type pendingRequest struct {
 	arrived, until time.Time
-	answer         func(wire.LinkReply, error)
+	answer         func(wire.ChangePollReply, error)
 }
 
 // serve handles an OpLink request from another node. It runs on the connection's reader goroutine.
 func (o *changeReporter) serve(r cluster.Request) {
-	q, err := wire.DecodeLinkRequest(r.Body)
+	q, err := wire.DecodeChangePollRequest(r.Body)
 	if r.Admit(err, q.To, q.Epoch, 0) == nil {
 		return
 	}
 	q.Wait = min(q.Wait, r.Deadline.Sub(r.Arrived)/2)
-	o.handleRequest(&q, r.Arrived, func(p wire.LinkReply, err error) {
+	o.handleRequest(&q, r.Arrived, func(p wire.ChangePollReply, err error) {
 		head := o.store.ReplyHeader(errs.ToStatus(err))
 		if !r.TryReply(p.Append(head.AppendHead(nil)), nil) {
 			r.ReplyWithStatus(replica.Overloaded)
@@ -100,18 +100,18 @@ func (o *changeReporter) serve(r cluster.Request) {
 
 // handleRequest makes q the pending request of its long-poll link, without blocking. The answer callback is called
 // exactly once.
-func (o *changeReporter) handleRequest(q *wire.LinkRequest, arrived time.Time, answer func(wire.LinkReply, error)) {
+func (o *changeReporter) handleRequest(q *wire.ChangePollRequest, arrived time.Time, answer func(wire.ChangePollReply, error)) {
 	replaced, ok := o.registerRequest(q, &pendingRequest{arrived, arrived.Add(q.Wait), answer})
 	if !ok {
-		answer(wire.LinkReply{Gone: true}, nil)
+		answer(wire.ChangePollReply{Gone: true}, nil)
 	} else if replaced != nil {
-		replaced.answer(wire.LinkReply{}, errs.Superseded)
+		replaced.answer(wire.ChangePollReply{}, errs.Superseded)
 	}
 }
 
 // registerRequest applies the filter changes in q, makes q the long-poll link's pending request, and returns the
 // request that q replaces. ok is false if the link is unknown or has already received a later request.
-func (o *changeReporter) registerRequest(q *wire.LinkRequest, poll *pendingRequest) (replaced *pendingRequest, ok bool) {
+func (o *changeReporter) registerRequest(q *wire.ChangePollRequest, poll *pendingRequest) (replaced *pendingRequest, ok bool) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	l := o.mu.links[q.Link]
@@ -129,7 +129,7 @@ func (o *changeReporter) registerRequest(q *wire.LinkRequest, poll *pendingReque
 	for _, c := range q.Changes {
 		// A retried request may repeat filter changes that were already applied.
 		if s := l.subscriptions[c.Feed]; s == nil && !c.End {
-			l.subscriptions[c.Feed] = &subscription{c.Filter, l, c.Feed}
+			l.subscriptions[c.Feed] = &subscription{c.KeyFilter, l, c.Feed}
 			o.mu.index.add(l.subscriptions[c.Feed])
 		} else if s != nil && c.End {
 			delete(l.subscriptions, c.Feed)
@@ -151,8 +151,8 @@ func (o *changeReporter) registerRequest(q *wire.LinkRequest, poll *pendingReque
 	return replaced, true
 }
 
-func (o *changeReporter) openLinkLocked(q *wire.LinkRequest) *inboundPollLink {
-	l := &inboundPollLink{id: q.Link, generation: o.store.Generation(q.Epoch), wakeup: run.NewSignal(), subscriptions: map[uint64]*subscription{}}
+func (o *changeReporter) openLinkLocked(q *wire.ChangePollRequest) *inboundPollLink {
+	l := &inboundPollLink{id: q.Link, generation: o.store.EpochAndLossCount(q.Epoch), wakeup: run.NewSignal(), subscriptions: map[uint64]*subscription{}}
 	l.mu.lastRequestAt = run.Now()
 	started := o.startTask(func() { o.serveLink(l) })
 	if !started {
@@ -177,7 +177,7 @@ func (o *changeReporter) observeRecord(rec lsm.Record) {
 	history := historyOf(store.ToReplicaRecord(rec))
 	for _, s := range matched {
 		s.link.mu.Lock()
-		s.link.addReportLocked(wire.Report{Feed: s.cacheID, Key: key, History: history})
+		s.link.addReportLocked(wire.KeyChangeReport{Feed: s.cacheID, Key: key, History: history})
 		asked := s.link.mu.pending != nil
 		s.link.mu.Unlock()
 		if asked {
@@ -196,8 +196,8 @@ func historyOf(r replica.Record) vclock.History {
 	return set.History
 }
 
-func (l *inboundPollLink) addReportLocked(r wire.Report) {
-	switch i, waits := l.mu.indexOf[reportKey{r.Feed, r.Key}]; {
+func (l *inboundPollLink) addReportLocked(r wire.KeyChangeReport) {
+	switch i, waits := l.mu.indexOf[changeReportKey{r.Feed, r.Key}]; {
 	case waits && !l.mu.waiting[i].History.Covers(r.History):
 		l.mu.waiting[i].History = l.mu.waiting[i].History.Join(r.History)
 		l.mu.skipped = true
@@ -207,9 +207,9 @@ func (l *inboundPollLink) addReportLocked(r wire.Report) {
 		l.wakeup.Set()
 	default:
 		if l.mu.indexOf == nil {
-			l.mu.indexOf = map[reportKey]int{}
+			l.mu.indexOf = map[changeReportKey]int{}
 		}
-		l.mu.indexOf[reportKey{r.Feed, r.Key}] = len(l.mu.waiting)
+		l.mu.indexOf[changeReportKey{r.Feed, r.Key}] = len(l.mu.waiting)
 		l.mu.waiting = append(l.mu.waiting, r)
 		l.mu.bytes += len(r.Key)
 	}
@@ -226,13 +226,13 @@ func (o *changeReporter) serveLink(l *inboundPollLink) {
 		if place := o.store.Place(); place.Number != l.generation.Epoch && ownersUnchangedSince(place, l.generation.Epoch) {
 			l.generation.Epoch = place.Number
 		}
-		mustDrop := (o.store.CheckGeneration(l.generation) != nil && defences.WatchEpoch) || !next.After(now)
+		mustDrop := (o.store.CheckNoEpochChangeOrLoss(l.generation) != nil && defences.WatchEpoch) || !next.After(now)
 		switch {
 		case asked == nil:
 		case mustDrop:
-			asked.answer(wire.LinkReply{Gone: true}, nil)
-		case !o.cluster.ServesReadsInOwnCentre() || o.store.JoinFence.IsRaised():
-			asked.answer(wire.LinkReply{}, errs.NotReady)
+			asked.answer(wire.ChangePollReply{Gone: true}, nil)
+		case !o.cluster.ServesReadsInOwnCentre() || o.store.JoinFence.IsBlockingRequests():
+			asked.answer(wire.ChangePollReply{}, errs.NotReady)
 		default:
 			asked.answer(p, nil)
 		}
@@ -246,7 +246,7 @@ func (o *changeReporter) serveLink(l *inboundPollLink) {
 // takeDueReply returns the pending long poll and its reply, if there are changes to report or the poll has waited
 // long enough. nextCheck is when to call takeDueReply again. If nextCheck is not after now, the link has overflowed
 // or gone idle, and the caller must drop it.
-func (l *inboundPollLink) takeDueReply(now time.Time) (poll *pendingRequest, p wire.LinkReply, nextCheck time.Time) {
+func (l *inboundPollLink) takeDueReply(now time.Time) (poll *pendingRequest, p wire.ChangePollReply, nextCheck time.Time) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	poll = l.mu.pending
@@ -264,7 +264,7 @@ func (l *inboundPollLink) takeDueReply(now time.Time) (poll *pendingRequest, p w
 	for size := 0; n < min(len(all), wire.MaxLinkEntries) && size < maxMessageBytes; n++ {
 		size += len(all[n].Key) + 16*len(all[n].History.V)
 	}
-	p = wire.LinkReply{Held: max(now.Sub(poll.arrived), 0), Reports: slices.Clip(all[:n]), More: n < len(all), Skipped: l.mu.skipped}
+	p = wire.ChangePollReply{Held: max(now.Sub(poll.arrived), 0), Reports: slices.Clip(all[:n]), More: n < len(all), Skipped: l.mu.skipped}
 	l.mu.pending = nil
 	l.mu.sent = p.Reports
 	l.mu.sentFor = l.mu.number
@@ -300,13 +300,13 @@ func (o *changeReporter) dropLink(l *inboundPollLink) {
 	l.mu.pending = nil
 	l.mu.Unlock()
 	if asked != nil {
-		asked.answer(wire.LinkReply{Gone: true}, nil)
+		asked.answer(wire.ChangePollReply{Gone: true}, nil)
 	}
 }
 
 // A subscription routes the changes that match a filter to one watch cache on a watching node.
 type subscription struct {
-	wire.Filter
+	wire.KeyFilter
 	link    *inboundPollLink
 	cacheID uint64
 }
@@ -314,32 +314,32 @@ type subscription struct {
 // A subscriptionIndex finds the subscriptions that match a key. It needs one map lookup, plus one for each distinct
 // length of a watched prefix.
 type subscriptionIndex struct {
-	byFilter      map[wire.Filter][]*subscription
+	byFilter      map[wire.KeyFilter][]*subscription
 	lengths       []int       // distinct prefix lengths, ascending
 	countByLength map[int]int // number of subscriptions per prefix length
 }
 
 func (x *subscriptionIndex) add(s *subscription) {
 	if x.byFilter == nil {
-		x.byFilter = map[wire.Filter][]*subscription{}
+		x.byFilter = map[wire.KeyFilter][]*subscription{}
 		x.countByLength = map[int]int{}
 	}
-	x.byFilter[s.Filter] = append(x.byFilter[s.Filter], s)
-	x.adjustPrefixLengthCount(s.Filter, 1)
+	x.byFilter[s.KeyFilter] = append(x.byFilter[s.KeyFilter], s)
+	x.adjustPrefixLengthCount(s.KeyFilter, 1)
 }
 
 func (x *subscriptionIndex) remove(s *subscription) {
-	x.byFilter[s.Filter] = removeElement(x.byFilter[s.Filter], s)
-	if len(x.byFilter[s.Filter]) == 0 {
-		delete(x.byFilter, s.Filter)
+	x.byFilter[s.KeyFilter] = removeElement(x.byFilter[s.KeyFilter], s)
+	if len(x.byFilter[s.KeyFilter]) == 0 {
+		delete(x.byFilter, s.KeyFilter)
 	}
-	x.adjustPrefixLengthCount(s.Filter, -1)
+	x.adjustPrefixLengthCount(s.KeyFilter, -1)
 	if len(x.byFilter) == 0 {
 		*x = subscriptionIndex{} // Go maps do not shrink, so release the memory.
 	}
 }
 
-func (x *subscriptionIndex) adjustPrefixLengthCount(f wire.Filter, delta int) {
+func (x *subscriptionIndex) adjustPrefixLengthCount(f wire.KeyFilter, delta int) {
 	if !f.Prefix {
 		return
 	}
@@ -356,12 +356,12 @@ func (x *subscriptionIndex) adjustPrefixLengthCount(f wire.Filter, delta int) {
 
 // appendMatches appends to dst the subscriptions whose filter matches key.
 func (x *subscriptionIndex) appendMatches(dst []*subscription, key []byte) []*subscription {
-	dst = append(dst, x.byFilter[wire.Filter{Key: string(key)}]...)
+	dst = append(dst, x.byFilter[wire.KeyFilter{Key: string(key)}]...)
 	for _, n := range x.lengths {
 		if n > len(key) {
 			break
 		}
-		dst = append(dst, x.byFilter[wire.Filter{Key: string(key[:n]), Prefix: true}]...)
+		dst = append(dst, x.byFilter[wire.KeyFilter{Key: string(key[:n]), Prefix: true}]...)
 	}
 	return dst
 }

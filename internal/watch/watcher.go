@@ -42,7 +42,7 @@ type Watcher struct {
 // Watch starts watching the keys that match filter, and reads them at the given level. The caller must Close the
 // Watcher. The wake callback is called when Poll may have an update. It must not block or call the Watcher's
 // methods.
-func (h *Hub) Watch(filter wire.Filter, level coord.Level, heartbeat bool, wake func()) *Watcher {
+func (h *Hub) Watch(filter wire.KeyFilter, level coord.Level, heartbeat bool, wake func()) *Watcher {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	now := h.now()
@@ -64,19 +64,19 @@ func (w *Watcher) Close() {
 	}
 }
 
-// Changes lists the keys whose states have yet to be delivered to a consumer. Each state is loaded only at
+// PendingChanges lists the keys whose states have yet to be delivered to a consumer. Each state is loaded only at
 // delivery, so a slow consumer keeps no old values in memory.
-type Changes []*entry
+type PendingChanges []*cacheEntry
 
 // Pop removes the first key and returns its state, or nil if the key has not been read yet.
-func (c *Changes) Pop() *State[ReadResult] {
+func (c *PendingChanges) Pop() *KeyState[ReadResult] {
 	e := (*c)[0]
 	*c = (*c)[1:]
 	return e.state.Load()
 }
 
 // All yields the states of the keys that have been read, without removing them from c.
-func (c Changes) All(yield func(*State[ReadResult]) bool) {
+func (c PendingChanges) All(yield func(*KeyState[ReadResult]) bool) {
 	for rest := c; len(rest) > 0; {
 		if s := rest.Pop(); s != nil && !yield(s) {
 			return
@@ -87,18 +87,18 @@ func (c Changes) All(yield func(*State[ReadResult]) bool) {
 // Poll returns the next update without waiting, or ok == false if there is none. The changed keys are available
 // both as n.States and as changes. An empty update means that the initial load is still running. Poll returns an
 // error if the watch cache has been closed.
-func (w *Watcher) Poll() (n Update[ReadResult], changes Changes, ok bool, err error) {
+func (w *Watcher) Poll() (n Update[ReadResult], changes PendingChanges, ok bool, err error) {
 	changes, ok, err = w.takeUpdate(&n)
 	if n.Whole && len(changes) <= maxSortedKeys {
-		slices.SortFunc(changes, func(a, b *entry) int { return strings.Compare(a.key, b.key) })
+		slices.SortFunc(changes, func(a, b *cacheEntry) int { return strings.Compare(a.key, b.key) })
 	}
 	n.States = changes.All
 	return n, changes, ok, err
 }
 
-// Await blocks until Poll returns an update or an error, ctx ends, or the node stops. The wake callback that was
+// AwaitUpdate blocks until Poll returns an update or an error, ctx ends, or the node stops. The wake callback that was
 // passed to Watch must set woken.
-func (w *Watcher) Await(ctx context.Context, woken run.Signal) (Update[ReadResult], error) {
+func (w *Watcher) AwaitUpdate(ctx context.Context, woken run.Signal) (Update[ReadResult], error) {
 	for life := w.cache.hub.life; !life.Stopped(); {
 		if err := run.ContextErr(ctx); err != nil {
 			return Update[ReadResult]{}, err
@@ -117,7 +117,7 @@ func (w *Watcher) Await(ctx context.Context, woken run.Signal) (Update[ReadResul
 
 // takeUpdate fills in all fields of n except States, and returns the changed entries. It does both under one lock.
 // Otherwise the consumer could be told that it has caught up before it has received all the changes.
-func (w *Watcher) takeUpdate(n *Update[ReadResult]) (entries []*entry, ok bool, err error) {
+func (w *Watcher) takeUpdate(n *Update[ReadResult]) (entries []*cacheEntry, ok bool, err error) {
 	f := w.cache
 	h := w.cache.hub
 	h.mu.Lock()
@@ -156,7 +156,7 @@ func (w *Watcher) takeUpdate(n *Update[ReadResult]) (entries []*entry, ok bool, 
 
 // takeChangesLocked returns the entries that have changed since the previous call. It returns all entries if the
 // watcher is new or has fallen behind the change log.
-func (w *Watcher) takeChangesLocked() (entries []*entry, all bool) {
+func (w *Watcher) takeChangesLocked() (entries []*cacheEntry, all bool) {
 	f := w.cache
 	from := w.next
 	w.next = f.logStart + uint64(len(f.log))
@@ -199,23 +199,23 @@ func (w *Watcher) hasUpdateLocked(now monotonicTime) bool {
 	return w.isCaughtUpEventDueLocked(now) || w.shouldReportStillLoadingLocked(now) || (!w.stale && w.isStaleLocked(now))
 }
 
-// FilterOf returns the filter for a watch's options. An empty argument means that the option was not set.
-func FilterOf(key, prefix, scanCursor string) (wire.Filter, error) {
+// NewKeyFilter returns the filter for a watch's options. An empty argument means that the option was not set.
+func NewKeyFilter(key, prefix, scanCursor string) (wire.KeyFilter, error) {
 	switch {
 	case scanCursor != "":
-		return wire.Filter{}, errs.Invalidf("a watch cannot resume from the cursor of a scan; pass the cursor of an event")
+		return wire.KeyFilter{}, errs.Invalidf("a watch cannot resume from the cursor of a scan; pass the cursor of an event")
 	case key != "" && prefix != "":
-		return wire.Filter{}, errs.Invalidf("watch a key, a group or a prefix, not several")
+		return wire.KeyFilter{}, errs.Invalidf("watch a key, a group or a prefix, not several")
 	case key != "":
-		return wire.Filter{Key: key}, nil
+		return wire.KeyFilter{Key: key}, nil
 	}
-	return wire.Filter{Key: prefix, Prefix: true}, nil
+	return wire.KeyFilter{Key: prefix, Prefix: true}, nil
 }
 
-// LevelOf returns the consistency level for a watch's reads, given the number of owners per key. A requested level
+// ResolveConsistencyLevel returns the consistency level for a watch's reads, given the number of owners per key. A requested level
 // must be a majority or more. The default is readLevel, raised to a quorum if necessary so that reads overlap with
 // writes.
-func LevelOf(requested, defaultReadLevel coord.Level, replicasPerKey int) (coord.Level, error) {
+func ResolveConsistencyLevel(requested, defaultReadLevel coord.Level, replicasPerKey int) (coord.Level, error) {
 	fits := func(l coord.Level) bool {
 		return l == coord.Quorum || l == coord.All || l == coord.LocalQuorum || l == coord.EachQuorum ||
 			(l > coord.AtLeast && int(l-coord.AtLeast) > replicasPerKey/2)

@@ -38,21 +38,21 @@ type plainError struct {
 func (e *plainError) Error() string   { return e.text }
 func (e *plainError) Unwrap() []error { return e.kinds }
 
-// A Conflict is the wire form of a kvstore.ConflictError.
-type Conflict struct {
+// A ConflictError is the wire form of a kvstore.ConflictError.
+type ConflictError struct {
 	Item    Item
 	Unknown bool
 }
 
 // Error returns the message of errs.Conflict.
-func (*Conflict) Error() string { return errs.Conflict.Error() }
+func (*ConflictError) Error() string { return errs.Conflict.Error() }
 
 // ForKvctl is the feature bit with which a client asks for error messages that name kvctl flags instead of Go
 // options.
 const ForKvctl = 1
 
-// Features returns the feature bits that clients in this process send in their handshake.
-func Features() uint64 {
+// HandshakeFeatureBits returns the feature bits that clients in this process send in their handshake.
+func HandshakeFeatureBits() uint64 {
 	if wording.Own() == wording.Kvctl {
 		return ForKvctl
 	}
@@ -76,7 +76,7 @@ func ErrorWordingFor(features uint64) wording.Reader {
 // Those fields could reveal a key that the wrapper (see access.Conceal) hides from the client.
 func appendError(b []byte, err error, audience wording.Reader) []byte {
 	switch e := err.(type) {
-	case *coord.Failure:
+	case *coord.QuorumFailure:
 		b = append(appendFlags(append(b, formQuorum), e.Unknown), byte(e.Level))
 		b = appendPlainError(appendPlainError(appendBytes(appendBytes(b, e.Op), e.Key), e.Kind, audience), e.Cause, audience)
 		for _, n := range []int{e.Required, e.Received, e.Alive, len(e.Replicas)} {
@@ -86,7 +86,7 @@ func appendError(b []byte, err error, audience wording.Reader) []byte {
 			b = appendUvarint(appendPlainError(appendBytes(b, r.Node), r.Err, audience), r.Took)
 		}
 		return b
-	case *Conflict:
+	case *ConflictError:
 		return e.Item.append(appendFlags(append(b, formConflict), e.Unknown))
 	case coord.UpdateFuncError:
 		return appendPlainError(appendFlags(append(b, formAbort), e.Unknown), e.Err, audience)
@@ -112,7 +112,7 @@ func (r *decoder) readError() error {
 	case formQuorum:
 		return r.readQuorumFailure()
 	case formConflict:
-		e := &Conflict{}
+		e := &ConflictError{}
 		r.readFlags(&e.Unknown)
 		r.readItem(&e.Item, len(r.b))
 		return e
@@ -129,8 +129,8 @@ func (r *decoder) readError() error {
 	}
 }
 
-func (r *decoder) readQuorumFailure() *coord.Failure {
-	e := &coord.Failure{}
+func (r *decoder) readQuorumFailure() *coord.QuorumFailure {
+	e := &coord.QuorumFailure{}
 	r.readFlags(&e.Unknown)
 	e.Level = coord.Level(r.readByte())
 	e.Op = r.readString()

@@ -18,8 +18,8 @@ const OpLink replica.Op = 30
 // keys in the reply.
 const MaxLinkEntries = 4096
 
-// A Filter selects the keys to watch: exactly Key, or all keys that start with Key if Prefix is set.
-type Filter struct {
+// A KeyFilter selects the keys to watch: exactly Key, or all keys that start with Key if Prefix is set.
+type KeyFilter struct {
 	Key    string
 	Prefix bool
 }
@@ -28,11 +28,11 @@ type Filter struct {
 // nodes and restarts.
 type LinkID struct{ Node, Serial uint64 }
 
-// A LinkRequest polls an owner for changed keys. It replaces any request that is still pending on the same link.
+// A ChangePollRequest polls an owner for changed keys. It replaces any request that is still pending on the same link.
 // The encoding is:
 //
 //	to | epoch | node | serial | number | after | wait | count | (feed | flags 1 | key)*
-type LinkRequest struct {
+type ChangePollRequest struct {
 	To, Epoch uint64
 	Link      LinkID
 	// Number increases with each poll that has the same LinkID.
@@ -48,15 +48,15 @@ type LinkRequest struct {
 // Feed is the watching node's ID for the filter, which the owner repeats in each report.
 type FilterChange struct {
 	Feed uint64
-	Filter
+	KeyFilter
 	End bool
 }
 
-// A LinkReply lists the watched keys that have changed on an owner. It follows a reply header with status OK, and
+// A ChangePollReply lists the watched keys that have changed on an owner. It follows a reply header with status OK, and
 // is encoded as:
 //
 //	flags 1 | held | count | (feed | key | history)*
-type LinkReply struct {
+type ChangePollReply struct {
 	// Gone is true if the owner does not know the request's LinkID, or has stopped collecting changes for it.
 	Gone bool
 	// More is true if some reports did not fit into this reply.
@@ -65,19 +65,19 @@ type LinkReply struct {
 	Skipped bool
 	// Held is how long the long poll waited at the owner before the owner built this reply.
 	Held    time.Duration
-	Reports []Report
+	Reports []KeyChangeReport
 }
 
-// A Report tells a watching node that Key has changed on an owner. History identifies the writes that the owner has
+// A KeyChangeReport tells a watching node that Key has changed on an owner. History identifies the writes that the owner has
 // stored.
-type Report struct {
+type KeyChangeReport struct {
 	Feed    uint64
 	Key     string
 	History vclock.History
 }
 
 // Append appends the encoding of q.
-func (q *LinkRequest) Append(b []byte) []byte {
+func (q *ChangePollRequest) Append(b []byte) []byte {
 	for _, n := range [...]uint64{q.To, q.Epoch, q.Link.Node, q.Link.Serial, q.Number, q.After, uint64(q.Wait), uint64(len(q.Changes))} {
 		b = appendUvarint(b, n)
 	}
@@ -87,10 +87,10 @@ func (q *LinkRequest) Append(b []byte) []byte {
 	return b
 }
 
-// DecodeLinkRequest decodes a message encoded by LinkRequest.Append.
-func DecodeLinkRequest(b []byte) (LinkRequest, error) {
+// DecodeChangePollRequest decodes a message encoded by ChangePollRequest.Append.
+func DecodeChangePollRequest(b []byte) (ChangePollRequest, error) {
 	r := decoder{b: b}
-	q := LinkRequest{
+	q := ChangePollRequest{
 		To:     r.readUvarint(),
 		Epoch:  r.readUvarint(),
 		Link:   LinkID{r.readUvarint(), r.readUvarint()},
@@ -108,7 +108,7 @@ func DecodeLinkRequest(b []byte) (LinkRequest, error) {
 }
 
 // Append appends the encoding of p.
-func (p *LinkReply) Append(b []byte) []byte {
+func (p *ChangePollReply) Append(b []byte) []byte {
 	b = appendUvarint(appendUvarint(appendFlags(b, p.Gone, p.More, p.Skipped), p.Held), len(p.Reports))
 	for _, c := range p.Reports {
 		b = appendHistory(appendBytes(appendUvarint(b, c.Feed), c.Key), c.History)
@@ -116,14 +116,14 @@ func (p *LinkReply) Append(b []byte) []byte {
 	return b
 }
 
-// DecodeLinkReply decodes a complete reply, including its header.
-func DecodeLinkReply(b []byte) (p LinkReply, err error) {
+// DecodeChangePollReply decodes a complete reply, including its header.
+func DecodeChangePollReply(b []byte) (p ChangePollReply, err error) {
 	_, rest, err := replica.CutReply(b)
 	r := decoder{b: rest, err: err}
 	r.readFlags(&p.Gone, &p.More, &p.Skipped)
 	p.Held = r.readDuration()
 	for n := r.readCount(MaxLinkEntries); n > 0 && r.err == nil; n-- {
-		p.Reports = append(p.Reports, Report{r.readUvarint(), r.readString(), r.readHistory()})
+		p.Reports = append(p.Reports, KeyChangeReport{r.readUvarint(), r.readString(), r.readHistory()})
 	}
 	return p, r.err
 }

@@ -14,15 +14,15 @@ import (
 
 // TestMessagesOfWatches: each comes back as it was, and no part of one is taken for a whole.
 func TestMessagesOfWatches(t *testing.T) {
-	filter := Filter{Key: "k", Prefix: true}
-	request := LinkRequest{To: 1, Epoch: 2, Link: LinkID{3, 4}, Number: 6, After: 5, Wait: time.Second, Changes: []FilterChange{{7, filter, true}}}
+	filter := KeyFilter{Key: "k", Prefix: true}
+	request := ChangePollRequest{To: 1, Epoch: 2, Link: LinkID{3, 4}, Number: 6, After: 5, Wait: time.Second, Changes: []FilterChange{{7, filter, true}}}
 	require.Equal(t, "\x01\x02\x03\x04\x06\x05\x80\x94\xeb\xdc\x03\x01\x07\x03\x01k", string(request.Append(nil)))
-	comesBack(t, request, request.Append(nil), DecodeLinkRequest)
+	comesBack(t, request, request.Append(nil), DecodeChangePollRequest)
 
-	reply := LinkReply{More: true, Held: time.Millisecond, Reports: []Report{{7, "k1", vclock.History{Floor: vclock.Dot{Stamp: 8, Actor: 9}}}}}
-	comesBack(t, reply, reply.Append(new(replica.Reply).AppendHead(nil)), DecodeLinkReply)
+	reply := ChangePollReply{More: true, Held: time.Millisecond, Reports: []KeyChangeReport{{7, "k1", vclock.History{Floor: vclock.Dot{Stamp: 8, Actor: 9}}}}}
+	comesBack(t, reply, reply.Append(new(replica.Reply).AppendHead(nil)), DecodeChangePollReply)
 
-	steps := []WatchCommand{{Watch: 1, Begin: true, Filter: filter, Level: coord.All, Heartbeat: true}, {Watch: 2}, {Watch: 3, End: true}}
+	steps := []WatchCommand{{Watch: 1, Begin: true, KeyFilter: filter, Level: coord.All, Heartbeat: true}, {Watch: 2}, {Watch: 3, End: true}}
 	comesBack(t, steps, AppendWatchCommands(nil, true, steps), func(b []byte) ([]WatchCommand, error) {
 		_, steps, err := DecodeWatchCommands(b)
 		return steps, err

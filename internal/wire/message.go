@@ -35,10 +35,10 @@ const (
 type Request struct {
 	// Op is sent in the transport's frame, not in the message body.
 	Op Op
-	Entry
+	RequestEntry
 	Number   uint64
-	Entries  []Entry
-	Session  *session.Excerpt
+	Entries  []RequestEntry
+	Session  *session.KeyHistories
 	Deadline Deadline
 	ScanOptions
 	// Reader selects whether error messages name Go options or kvctl flags. The node sets it from the connection's
@@ -69,10 +69,10 @@ type Deadline struct {
 	At    time.Duration
 }
 
-// An Entry is one key of a request, with its value and options. The encoding is:
+// An RequestEntry is one key of a request, with its value and options. The encoding is:
 //
 //	flags 1 | level 1 | TTL | key | value | version, if it replaces one | more options, if it has any
-type Entry struct {
+type RequestEntry struct {
 	Key    string
 	Value  []byte
 	Delete bool
@@ -90,7 +90,7 @@ type Reply struct {
 	Number  uint64
 	Body    []byte
 	Results []Result
-	Session *session.Excerpt
+	Session *session.KeyHistories
 	// ClockReading is the node's uptime, from which the client computes write deadlines. It is set only in replies
 	// to AwaitLayout, and when a write is refused for missing its deadline.
 	ClockReading time.Duration
@@ -123,15 +123,15 @@ type Item struct {
 }
 
 var (
-	entrySlices  run.SlicePool[Entry]
+	entrySlices  run.SlicePool[RequestEntry]
 	resultSlices run.SlicePool[Result]
 )
 
 // NewEntries returns n zeroed entries from a pool. The caller should release them with FreeEntries.
-func NewEntries(n int) []Entry { return entrySlices.Get(n) }
+func NewEntries(n int) []RequestEntry { return entrySlices.Get(n) }
 
 // FreeEntries returns the slice to its pool. The keys and values that it referred to remain valid.
-func FreeEntries(entries []Entry) { entrySlices.Put(entries) }
+func FreeEntries(entries []RequestEntry) { entrySlices.Put(entries) }
 
 // NewResults returns n zeroed results from a pool. The caller should release them with Reply.Free.
 func NewResults(n int) []Result { return resultSlices.Get(n) }
@@ -174,7 +174,7 @@ func (q *Request) Append(b []byte) []byte {
 		size += 2*minEntryBytes + len(q.Entries[i].Key) + len(q.Entries[i].Value)
 	}
 	b = slices.Grow(b, size)
-	b = appendUvarint(appendUvarint(q.Entry.append(b), q.Number), len(q.Entries))
+	b = appendUvarint(appendUvarint(q.RequestEntry.append(b), q.Number), len(q.Entries))
 	for i := range q.Entries {
 		b = q.Entries[i].append(b)
 	}
@@ -192,7 +192,7 @@ func (q *Request) Append(b []byte) []byte {
 func DecodeRequest(op Op, b []byte) (Request, error) {
 	r := decoder{b: b}
 	q := Request{Op: op}
-	r.readEntry(&q.Entry)
+	r.readEntry(&q.RequestEntry)
 	q.Number = r.readUvarint()
 	q.Entries = NewEntries(r.readCount(min(replica.ManyKeys, len(b)/minEntryBytes)))
 	for i := 0; i < len(q.Entries) && r.err == nil; i++ {
@@ -210,7 +210,7 @@ func DecodeRequest(op Op, b []byte) (Request, error) {
 	return q, r.err
 }
 
-func (e *Entry) append(b []byte) []byte {
+func (e *RequestEntry) append(b []byte) []byte {
 	b = append(appendFlags(b, e.Delete, e.Sloppy, e.Replaces, e.NeedsExtendedEncoding()), byte(e.Level))
 	b = appendBytes(appendBytes(appendUvarint(b, e.TTL), e.Key), e.Value)
 	if e.Replaces {
@@ -225,7 +225,7 @@ func (e *Entry) append(b []byte) []byte {
 }
 
 // readEntry decodes into e, which must be zero.
-func (r *decoder) readEntry(e *Entry) {
+func (r *decoder) readEntry(e *RequestEntry) {
 	var more bool
 	r.readFlags(&e.Delete, &e.Sloppy, &e.Replaces, &more)
 	e.Level = coord.Level(r.readByte())
@@ -288,15 +288,15 @@ func (r *decoder) readResult(s *Result) {
 	r.readItem(&s.Item, vclock.MaxSiblings)
 }
 
-// A Page accumulates the results of one Reply, up to PageBytes.
-type Page struct {
+// A ReplyPage accumulates the results of one Reply, up to PageBytes.
+type ReplyPage struct {
 	Reply
 	bytes int
 }
 
 // Add appends as many results as fit, and returns their number. The first result of a page always fits. Add may
 // retain the slice, and zeroes the results that do not fit.
-func (p *Page) Add(results []Result) (added int) {
+func (p *ReplyPage) Add(results []Result) (added int) {
 	for ; added < len(results); added++ {
 		p.bytes += results[added].Item.Size()
 		if p.bytes > PageBytes && len(p.Results)+added > 0 {
@@ -360,7 +360,7 @@ func (r *decoder) readItem(item *Item, maxSiblings int) {
 // may be nil. The encoding is:
 //
 //	present 1 | count | (key | history | count | dots)...
-func appendSession(b []byte, e *session.Excerpt) []byte {
+func appendSession(b []byte, e *session.KeyHistories) []byte {
 	b = appendFlags(b, e != nil)
 	if e == nil {
 		return b
@@ -375,13 +375,13 @@ func appendSession(b []byte, e *session.Excerpt) []byte {
 	return b
 }
 
-func (r *decoder) readSession() *session.Excerpt {
+func (r *decoder) readSession() *session.KeyHistories {
 	var present bool
 	r.readFlags(&present)
 	if !present {
 		return nil
 	}
-	e := &session.Excerpt{}
+	e := &session.KeyHistories{}
 	dotsLeft := maxSessionDots
 	for n := r.readCount(replica.ManyKeys); n > 0 && r.err == nil; n-- {
 		k := session.KeyHistory{Key: r.readString(), Past: r.readHistory()}

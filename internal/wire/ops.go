@@ -108,16 +108,16 @@ var operations = [256]struct {
 // String returns the operation's name for the audit log, or "" if op is unknown.
 func (op Op) String() string { return operations[op].name }
 
-// Class returns the minimum permission that op needs. See also Entry.Class.
-func (op Op) Class() access.Class { return operations[op].class }
+// RequiredPermission returns the minimum permission that op needs. See also Entry.RequiredPermission.
+func (op Op) RequiredPermission() access.Class { return operations[op].class }
 
-// Class returns the permission that op needs for this entry. A write that reveals the key's contents, such as a
+// RequiredPermission returns the permission that op needs for this entry. A write that reveals the key's contents, such as a
 // conditional write, also needs read permission.
-func (e *Entry) Class(op Op) access.Class {
+func (e *RequestEntry) RequiredPermission(op Op) access.Class {
 	if op.IsWrite() && (e.NeedsExtendedEncoding() || (op == Mutate && bytes.HasPrefix(e.Value, []byte(AndGet)))) {
 		return access.ReadWrite
 	}
-	return op.Class()
+	return op.RequiredPermission()
 }
 
 // IsRead reports whether op is read-only, and therefore safe to repeat.
@@ -140,8 +140,8 @@ const (
 	PageBytes = 4 << 20
 )
 
-// A Layout describes a node and its cluster to clients.
-type Layout struct {
+// A ClusterLayout describes a node and its cluster to clients.
+type ClusterLayout struct {
 	Cluster, ClusterID string // ClusterID is empty until the node has joined.
 	Node, DataCenter   string
 	Ready, Degraded    bool

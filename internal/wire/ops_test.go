@@ -24,7 +24,7 @@ func TestEveryOperationHasAClass(t *testing.T) {
 	require.Contains(t, names, "BackupIncremental")
 	for i, name := range names {
 		op := AwaitLayout + Op(i)
-		require.NotZero(t, op.Class(), "give %s its line in operations", name)
+		require.NotZero(t, op.RequiredPermission(), "give %s its line in operations", name)
 		require.NotEmpty(t, op.String(), name)
 	}
 }

@@ -26,7 +26,7 @@ const TypicalStatesPerReply = 5000
 type WatchCommand struct {
 	Watch      uint64
 	Begin, End bool
-	Filter
+	KeyFilter
 	Level     coord.Level
 	Heartbeat bool
 }
@@ -53,7 +53,7 @@ type WatchUpdate struct {
 	States []WatchedKeyState
 }
 
-// A WatchedKeyState is the state of one watched key, and is the wire form of watch.State.
+// A WatchedKeyState is the state of one watched key, and is the wire form of watch.KeyState.
 type WatchedKeyState struct {
 	Hash     uint64
 	Deadline int64

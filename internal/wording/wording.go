@@ -33,7 +33,7 @@ var processReader atomic.Uint32
 func Own() Reader { return Reader(processReader.Load()) }
 
 // SetOwn sets the audience of this process's messages. kvctl calls it at startup.
-func SetOwn(r Reader) { processReader.Store(uint32(r)) }
+func SetOwn(processAudience Reader) { processReader.Store(uint32(processAudience)) }
 
 type contextKey struct{}
 
@@ -55,13 +55,13 @@ var choicePattern = regexp.MustCompile(`\{([^{}|]*)\|([^{}|]*)\}`)
 
 // Of replaces each "{for Go|for kvctl}" pair in text with the alternative for the audience r. text should be a
 // constant, so that braces in user data are left alone.
-func (r Reader) Of(text string) string {
-	return choicePattern.ReplaceAllString(text, [...]string{Go: "${1}", Kvctl: "${2}"}[r])
+func (r Reader) Of(textWithAlternatives string) string {
+	return choicePattern.ReplaceAllString(textWithAlternatives, [...]string{Go: "${1}", Kvctl: "${2}"}[r])
 }
 
 // Of replaces each "{for Go|for kvctl}" pair in text with the alternative for this process's audience. text should
 // be a constant, so that braces in user data are left alone.
-func Of(text string) string { return Own().Of(text) }
+func Of(textWithAlternatives string) string { return Own().Of(textWithAlternatives) }
 
 // Errorf is like fmt.Errorf, but the format may contain "{for Go|for kvctl}" pairs. The error keeps both wordings,
 // so it can be created before the process has chosen its audience, or be sent to a process with a different one.

@@ -106,7 +106,7 @@ func (c *partitionClass) backupStatus(horizon uint64, keepFrom int64, currentKey
 	// Log segments cannot be pruned until a newer base backup replaces them. Check whether any such segments should
 	// be removed, because they may hold deleted values or use an old encryption key.
 	pins := slices.ContainsFunc(c.history.LogSegments, func(u *Upload) bool {
-		return u.Through >= StampMillis(b.horizon) && (u.Bytes > 0 || u.key.id != currentKey.id)
+		return u.Through >= TimestampToMillis(b.horizon) && (u.Bytes > 0 || u.key.id != currentKey.id)
 	})
 	n.Stale = p.ended < keepFrom && (len(p.sources) > 0 || pins || rekey || (b.upload == nil && c.history.parent != nil))
 	n.Outdated = (horizon > b.horizon && (spared > cost+slackBytes || n.Stale)) || (n.Stale && rekey)
@@ -116,8 +116,8 @@ func (c *partitionClass) backupStatus(horizon uint64, keepFrom int64, currentKey
 // CaughtUpOwners returns the UIDs of those owners of partition p whose data is archived without a gap since the
 // newest base backup. The partition can be restored to a time T once a read quorum of them has uploaded logs up to
 // T.
-func (h *History) CaughtUpOwners(p int) []uint64 {
-	bases := h.classOf[p].bases
+func (h *History) CaughtUpOwners(partition int) []uint64 {
+	bases := h.classOf[partition].bases
 	if len(bases) == 0 {
 		return nil
 	}

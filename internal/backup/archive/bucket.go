@@ -49,9 +49,9 @@ const (
 	triesPerTimeout = 4
 )
 
-// A Remote is a client for a bucket, together with the archive's encryption keys. Its requests return when their
+// A BucketClient is a client for a bucket, together with the archive's encryption keys. Its requests return when their
 // context ends, even if the bucket ignores the context.
-type Remote struct {
+type BucketClient struct {
 	bucket   Bucket
 	keys     Keys
 	requests run.Semaphore
@@ -65,22 +65,22 @@ type Remote struct {
 	hasAnswered      atomic.Bool
 	// uplink and downlink adapt the timeouts of uploads and downloads to the observed network speed, which varies
 	// with other traffic.
-	uplink, downlink pace.Allowance
+	uplink, downlink pace.SlowLinkBackoff
 
 	bytesRead, bulkBytesWritten atomic.Int64
 }
 
-// NewRemote returns a Remote that encrypts with the first of the keys. Without secret keys, it reads and writes
+// NewBucketClient returns a Remote that encrypts with the first of the keys. Without secret keys, it reads and writes
 // plain text.
-func NewRemote(b Bucket, keys Keys) *Remote {
-	return &Remote{
+func NewBucketClient(b Bucket, keys Keys) *BucketClient {
+	return &BucketClient{
 		bucket: b, keys: keys, requests: run.NewSemaphore(maxRequests),
 		gets: run.NewSemaphore(maxGets), readSlots: run.NewSemaphore(maxGets), readSlotsLock: run.NewSemaphore(1),
 	}
 }
 
-// BulkTraffic returns the bytes read from and written to the bucket so far, excluding uploads of new log segments.
-func (r *Remote) BulkTraffic() (read, written int64) {
+// BulkBytesTransferred returns the bytes read from and written to the bucket so far, excluding uploads of new log segments.
+func (r *BucketClient) BulkBytesTransferred() (read, written int64) {
 	return r.bytesRead.Load(), r.bulkBytesWritten.Load()
 }
 
@@ -111,7 +111,7 @@ var (
 //
 // A request that borrows the caller's buffer ends at its first timeout, because the abandoned try may still be
 // reading the buffer.
-func requestWithRetries[T any](ctx context.Context, r *Remote, t bucketRequest, call func(context.Context) (T, error)) (T, error) {
+func requestWithRetries[T any](ctx context.Context, r *BucketClient, t bucketRequest, call func(context.Context) (T, error)) (T, error) {
 	var lastErr error
 	for pause, tries := minRetryDelay, t.tries; ; pause = min(2*pause, maxRetryDelay) {
 		value, err := callWithAdaptiveTimeout(ctx, r, &t, call)
@@ -141,7 +141,7 @@ func requestWithRetries[T any](ctx context.Context, r *Remote, t bucketRequest, 
 
 // maxReadAttempts returns how often a read is tried. RetryReadsLonger raises the number only after the bucket has
 // answered once, so that a wrong address or credential is reported quickly.
-func (r *Remote) maxReadAttempts() int {
+func (r *BucketClient) maxReadAttempts() int {
 	if r.RetryReadsLonger && r.hasAnswered.Load() {
 		return manyTries
 	}
@@ -150,7 +150,7 @@ func (r *Remote) maxReadAttempts() int {
 
 // callWithTimeout runs call once. It returns errNoAnswer if the timeout expires or ctx ends first.
 func callWithTimeout[T any](
-	ctx context.Context, r *Remote, timeout time.Duration, call func(context.Context) (T, error),
+	ctx context.Context, r *BucketClient, timeout time.Duration, call func(context.Context) (T, error),
 ) (none T, err error) {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
@@ -178,7 +178,7 @@ func callWithTimeout[T any](
 
 // put stores an object without copying data. A try that timed out may still be reading data, so put does not retry
 // after a timeout, and the caller must not reuse data after an error.
-func (r *Remote) put(ctx context.Context, name string, data []byte) error {
+func (r *BucketClient) put(ctx context.Context, name string, data []byte) error {
 	t := bucketRequest{verb: "written", link: &r.uplink, bytes: len(data), tries: fewTries, borrowsBuffer: true}
 	_, err := requestWithRetries(ctx, r, t, func(ctx context.Context) (any, error) { return nil, r.bucket.Put(ctx, name, data) })
 	return err
@@ -186,7 +186,7 @@ func (r *Remote) put(ctx context.Context, name string, data []byte) error {
 
 // putWithMoreRetries is like put, but retries for longer. It is used where a failure would abort a long job. It
 // copies data, because an attempt that timed out may still be reading the bytes after this function returns.
-func (r *Remote) putWithMoreRetries(ctx context.Context, name string, data []byte) error {
+func (r *BucketClient) putWithMoreRetries(ctx context.Context, name string, data []byte) error {
 	data = bytes.Clone(data)
 	r.bulkBytesWritten.Add(int64(len(data)))
 	t := bucketRequest{verb: "written", link: &r.uplink, bytes: len(data), tries: someTries}
@@ -194,14 +194,14 @@ func (r *Remote) putWithMoreRetries(ctx context.Context, name string, data []byt
 	return err
 }
 
-func (r *Remote) delete(ctx context.Context, name string) error {
+func (r *BucketClient) delete(ctx context.Context, name string) error {
 	t := bucketRequest{verb: "pruned", link: &r.uplink, tries: fewTries}
 	_, err := requestWithRetries(ctx, r, t, func(ctx context.Context) (any, error) { return nil, r.bucket.Delete(ctx, name) })
 	return err
 }
 
 // get returns exactly length bytes of an object. It returns a BadObjectError if the object is missing or too short.
-func (r *Remote) get(ctx context.Context, name Name, offset, length int) ([]byte, error) {
+func (r *BucketClient) get(ctx context.Context, name Name, offset, length int) ([]byte, error) {
 	if err := r.gets.LockWithDeadline(ctx, run.Forever); err != nil {
 		return nil, err
 	}
@@ -229,7 +229,7 @@ var errStillListed = errors.New("an object is listed, but not found")
 
 // confirmObjectMissing returns an error unless the bucket's listing confirms that an object is missing. A proxy may
 // briefly answer "not found" while its server is down, and the error makes the caller retry the read.
-func (r *Remote) confirmObjectMissing(ctx context.Context, name string) error {
+func (r *BucketClient) confirmObjectMissing(ctx context.Context, name string) error {
 	page, err := r.bucket.List(ctx, name[:len(name)-1])
 	switch {
 	case err != nil:
@@ -244,7 +244,7 @@ func (r *Remote) confirmObjectMissing(ctx context.Context, name string) error {
 
 // list returns the sorted names of all objects. If stopAtName is not empty, the listing stops after the page that
 // reaches that name.
-func (r *Remote) list(ctx context.Context, stopAtName string) (all []string, err error) {
+func (r *BucketClient) list(ctx context.Context, stopAtName string) (all []string, err error) {
 	began := run.Now()
 	nextProbe := 4
 	for after, pages := "", 1; stopAtName == "" || after < stopAtName; pages++ {
@@ -273,7 +273,7 @@ func (r *Remote) list(ctx context.Context, stopAtName string) (all []string, err
 //
 // Segment names sort by time, so the result is lastName with its time advanced by lookahead. If the bucket has
 // objects even beyond that name, the result is "".
-func (r *Remote) findNameToStopListingAt(ctx context.Context, lastName string, lookahead time.Duration) (string, error) {
+func (r *BucketClient) findNameToStopListingAt(ctx context.Context, lastName string, lookahead time.Duration) (string, error) {
 	n, ok := ParseName(lastName)
 	if !ok || n.Kind != LogSegment {
 		return "", nil
@@ -286,7 +286,7 @@ func (r *Remote) findNameToStopListingAt(ctx context.Context, lastName string, l
 	return n.String(), nil
 }
 
-func (r *Remote) listPage(ctx context.Context, after string) ([]string, error) {
+func (r *BucketClient) listPage(ctx context.Context, after string) ([]string, error) {
 	t := bucketRequest{verb: "listed", link: &r.downlink, bytes: listPageBytes, tries: r.maxReadAttempts(), sizeIsEstimate: true}
 	return requestWithRetries(ctx, r, t, func(ctx context.Context) ([]string, error) { return r.bucket.List(ctx, after) })
 }

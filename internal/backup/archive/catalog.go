@@ -22,7 +22,7 @@ type Catalog struct {
 	// Defects lists the objects that are known to be missing or unusable, with the newest last.
 	Defects []*BadObjectError
 
-	remote *Remote
+	remote *BucketClient
 	listed map[Name]bool
 	// unfinished holds the temporary files of incomplete Dir.Put calls, by file name.
 	unfinished map[string]Name
@@ -41,7 +41,7 @@ type Catalog struct {
 }
 
 // EmptyCatalog returns a catalog without objects. Call Refresh on it to list the bucket.
-func (r *Remote) EmptyCatalog() *Catalog { return &Catalog{remote: r} }
+func (r *BucketClient) EmptyCatalog() *Catalog { return &Catalog{remote: r} }
 
 // Refresh lists the bucket, reads the headers that c lacks, and returns a new catalog. A listing is not atomic, so
 // if Refresh finds defects, it lists again until two listings agree, up to a limit.
@@ -64,7 +64,7 @@ func (c *Catalog) RefreshUntilRestorable(ctx context.Context, at int64, now func
 	for began := run.Now(); ; {
 		age := now().Sub(TimeFromMillis(at))
 		next, err := c.Refresh(ctx)
-		if err != nil || next.RestorableTimes("").Last() >= at || age < -time.Second || max(age, run.Since(began)) > next.MaxLogUploadInterval() {
+		if err != nil || next.RestorableTimes("").LatestTime() >= at || age < -time.Second || max(age, run.Since(began)) > next.MaxLogUploadInterval() {
 			return next, err
 		}
 		c = next
@@ -91,7 +91,7 @@ func (c *Catalog) RefreshExcludingDefect(ctx context.Context, defect *BadObjectE
 }
 
 func (c *Catalog) load(ctx context.Context) (*Catalog, error) {
-	next, err := c.remote.List(ctx)
+	next, err := c.remote.ListObjectNames(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -118,16 +118,18 @@ func (c *Catalog) load(ctx context.Context) (*Catalog, error) {
 	return next, nil
 }
 
-// List returns a catalog that contains only object names. It reads no headers.
-func (r *Remote) List(ctx context.Context) (*Catalog, error) { return r.listUpToName(ctx, "") }
+// ListObjectNames returns a catalog that contains only object names. It reads no headers.
+func (r *BucketClient) ListObjectNames(ctx context.Context) (*Catalog, error) {
+	return r.listUpToName(ctx, "")
+}
 
-// ListUpTo is like List, but saves a request by stopping after the page of the listing that contains newest. It may
+// ListObjectNamesUpTo is like List, but saves a request by stopping after the page of the listing that contains newest. It may
 // miss objects whose names sort after newest.
-func (r *Remote) ListUpTo(ctx context.Context, newest Name) (*Catalog, error) {
+func (r *BucketClient) ListObjectNamesUpTo(ctx context.Context, newest Name) (*Catalog, error) {
 	return r.listUpToName(ctx, newest.String())
 }
 
-func (r *Remote) listUpToName(ctx context.Context, name string) (*Catalog, error) {
+func (r *BucketClient) listUpToName(ctx context.Context, name string) (*Catalog, error) {
 	texts, err := r.list(ctx, name)
 	if err != nil {
 		return nil, err
@@ -309,14 +311,14 @@ func (c *Catalog) IsHarmless(defect *BadObjectError) bool {
 		return false
 	}
 	from := defect.name.Through
-	through := h.Covered.Last()
+	through := h.Covered.LatestTime()
 	if defect.name.Kind == LogSegment {
 		// Ignore the part of the missing segment that precedes the archive's first restorable time. Even an intact
 		// archive cannot restore the very beginning of its log.
 		from = max(defect.name.From, h.Covered[0].From)
 		through = defect.name.Through
 	}
-	return from < through && h.Covered.includes(spanBetween(from, through))
+	return from < through && h.Covered.containsAll(spanBetween(from, through))
 }
 
 // History returns the history of the given cluster, or nil.
@@ -347,7 +349,7 @@ func (c *Catalog) CheckNotForked() error {
 
 // CheckMayWrite returns an error unless the cluster with this ID and origin may write to the bucket with the
 // catalog's keys.
-func (c *Catalog) CheckMayWrite(ctx context.Context, cluster string, origin Origin) error {
+func (c *Catalog) CheckMayWrite(ctx context.Context, cluster string, origin RestorePoint) error {
 	own := c.NewestUpload(func(n Name) bool {
 		return n.Cluster == cluster || (origin.Generation > 0 && n.Cluster == origin.Cluster)
 	})

@@ -26,9 +26,9 @@ func (c *logSegmentChain) timeNodeEnteredEpoch(epoch uint64) int64 {
 	return never
 }
 
-// spansBackup reports whether the node took the given backup entirely during these log segments, and within the
+// coversDurationOfBackup reports whether the node took the given backup entirely during these log segments, and within the
 // period t. The segments then contain the writes that arrived while the backup was running.
-func (c *logSegmentChain) spansBackup(backup *Upload, t *ownershipInterval) bool {
+func (c *logSegmentChain) coversDurationOfBackup(backup *Upload, t *ownershipInterval) bool {
 	duringChain := backup.Stream == c.first.Stream && c.first.From <= backup.From && backup.Through <= c.last.Through
 	return duringChain && t.first <= backup.Epoch && backup.Epoch < t.next
 }
@@ -39,13 +39,13 @@ func (c *logSegmentChain) reachesStartOfIncrementalBackup(incremental *Upload) b
 	return c.first.Stream == incremental.GapStream && c.first.From <= incremental.GapFrom && incremental.GapFrom <= c.last.Through
 }
 
-// An inactivityAssumption says for how long after its last uploaded log segment a node is assumed to have had no
+// An assumedIdlePeriod says for how long after its last uploaded log segment a node is assumed to have had no
 // writes.
-type inactivityAssumption int
+type assumedIdlePeriod int
 
 const (
 	// assumeNothing assumes nothing about the time after the last log segment.
-	assumeNothing inactivityAssumption = iota
+	assumeNothing assumedIdlePeriod = iota
 	// assumeStillIdle assumes that an idle node stays idle until its next heartbeat.
 	assumeStillIdle
 	// assumeStillIdleOrClosed is like assumeStillIdle, and also assumes that a closed node stays closed.
@@ -54,7 +54,7 @@ const (
 
 // logCompleteUntil returns the time up to which the log segments in ch contain all of their node's writes. This is
 // later than the last segment if the node is assumed to have stayed idle or shut down.
-func (h *History) logCompleteUntil(ch *logSegmentChain, assumed inactivityAssumption) int64 {
+func (h *History) logCompleteUntil(ch *logSegmentChain, assumed assumedIdlePeriod) int64 {
 	last := ch.last
 	switch {
 	case last.Closed && assumed == assumeStillIdleOrClosed && last == h.LastLogSegment(last.UID):
@@ -77,7 +77,7 @@ type coverageStartTimes struct{ held, logged int64 }
 //   - At the times in logged, at least the writes that it received during t can be rebuilt. This is a superset of
 //     held.
 func (c *partitionClass) fullyArchivedTimesOfOwner(
-	uid uint64, t *ownershipInterval, b *baseBackup, assumed inactivityAssumption,
+	uid uint64, t *ownershipInterval, b *baseBackup, assumed assumedIdlePeriod,
 ) (held, logged Spans) {
 	var starts []coverageStartTimes // one for each chain visited so far
 	wasInInterval := false
@@ -119,10 +119,10 @@ func (c *partitionClass) storedDataArchivedSince(ch *logSegmentChain, t *ownersh
 	since := int64(never)
 	// The base backup has every write up to the timestamp b.horizon. If the node's archived log as an owner begins
 	// before then, the backup and the log together have all of the node's writes.
-	if ch.timeNodeEnteredEpoch(t.first) < StampMillis(b.horizon) {
+	if ch.timeNodeEnteredEpoch(t.first) < TimestampToMillis(b.horizon) {
 		since = ch.first.From
 	}
-	if b.upload != nil && ch.spansBackup(b.upload, t) {
+	if b.upload != nil && ch.coversDurationOfBackup(b.upload, t) {
 		since = min(since, b.ended)
 	}
 	// Use an incremental backup only if it starts at or before b.horizon, up to which the base backup is complete.
@@ -134,7 +134,7 @@ func (c *partitionClass) storedDataArchivedSince(ch *logSegmentChain, t *ownersh
 	//
 	// TestAPatchCountsOnlyForABaseWhoseHorizonItReaches reproduces this.
 	for _, incremental := range c.incrementals {
-		if ch.spansBackup(incremental, t) && incremental.rangeContainingPartition(c.partition).Horizon <= b.horizon {
+		if ch.coversDurationOfBackup(incremental, t) && incremental.rangeContainingPartition(c.partition).Horizon <= b.horizon {
 			since = min(since, incremental.Through)
 		}
 	}
@@ -159,7 +159,7 @@ func (c *partitionClass) fillLogGapsFromBackups(
 ) coverageStartTimes {
 	chains := c.history.chains[ch.first.UID]
 	for _, incremental := range c.incrementals {
-		if !ch.spansBackup(incremental, t) || !incremental.rangeContainingPartition(c.partition).FillsLogGap {
+		if !ch.coversDurationOfBackup(incremental, t) || !incremental.rangeContainingPartition(c.partition).FillsLogGap {
 			continue
 		}
 		for i, before := range earlier {

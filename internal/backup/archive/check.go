@@ -9,7 +9,7 @@ import (
 // verifyPages checks an upload's integrity by reading its pages. An upload is stored as a sequence of objects, and
 // reading starts at the object with index firstPart. onPage is called after each page, with the index of the page's
 // object.
-func (r *Remote) verifyPages(ctx context.Context, u *Upload, firstPart int, onPage func(part int) error) error {
+func (r *BucketClient) verifyPages(ctx context.Context, u *Upload, firstPart int, onPage func(part int) error) error {
 	f := r.newPagePrefetcher(ctx)
 	defer f.Close()
 	for c := f.openCursorAtPart(u, firstPart, allTokens, partBytes); ; {
@@ -22,9 +22,9 @@ func (r *Remote) verifyPages(ctx context.Context, u *Upload, firstPart int, onPa
 	}
 }
 
-// Check reads every object, and returns the catalog and the number and total size of the objects. It returns an
+// VerifyAllObjects reads every object, and returns the catalog and the number and total size of the objects. It returns an
 // error unless all objects are intact and the latest state can be restored.
-func (r *Remote) Check(ctx context.Context, cluster string) (c *Catalog, objects int, bytes int64, err error) {
+func (r *BucketClient) VerifyAllObjects(ctx context.Context, cluster string) (c *Catalog, objects int, bytes int64, err error) {
 	c, err = r.EmptyCatalog().Refresh(ctx)
 	if err != nil {
 		return r.EmptyCatalog(), 0, 0, err
@@ -59,7 +59,7 @@ func (r *Remote) Check(ctx context.Context, cluster string) (c *Catalog, objects
 }
 
 func (c *Catalog) checkRestorable(cluster string) error {
-	v, err := c.View(cluster, 0, 0)
+	v, err := c.ViewAt(cluster, 0, 0)
 	if err != nil {
 		return err
 	}

@@ -127,7 +127,7 @@ func countCompactable(segments []*Upload, mixLevels bool, retention time.Duratio
 
 // CompactLogSegments uploads one log segment that contains all the records of the given segments, and reads it back. It
 // does not delete its inputs.
-func (r *Remote) CompactLogSegments(ctx context.Context, segments []*Upload, uploadID uint64, pause func() error) (*Upload, error) {
+func (r *BucketClient) CompactLogSegments(ctx context.Context, segments []*Upload, uploadID uint64, pause func() error) (*Upload, error) {
 	if invariants.Enabled {
 		checkSegmentsContiguous(segments)
 	}
@@ -166,7 +166,7 @@ func (r *Remote) CompactLogSegments(ctx context.Context, segments []*Upload, upl
 }
 
 // Delete removes an upload's head object and then its parts.
-func (r *Remote) Delete(ctx context.Context, u *Upload) error {
+func (r *BucketClient) Delete(ctx context.Context, u *Upload) error {
 	err := r.delete(ctx, u.String())
 	for i := 0; i < len(u.Parts) && err == nil; i++ {
 		err = r.delete(ctx, u.partName(i).String())

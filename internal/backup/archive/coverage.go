@@ -47,7 +47,7 @@ import (
 //     archiver).
 //   - All partitions of a class have the same coverage. So History.hashPartitionHistory must hash every fact about a
 //     partition that this file, interval.go or chain.go uses.
-//   - From History.LastChange on, a time is covered once a read quorum of the caught-up owners has archived it. The
+//   - From History.LastCoverageChangeTime on, a time is covered once a read quorum of the caught-up owners has archived it. The
 //     status relies on this, because it reads no objects.
 //
 // invariants.go checks the first invariant and the last two. In the examples in these files, A, B and C are a
@@ -88,8 +88,8 @@ type baseBackup struct {
 
 // newPartitionClass computes the times to which partition p can be restored. placements lists, in ascending order,
 // the archived epochs in which the owners of any partition changed.
-func (h *History) newPartitionClass(p int, placements []uint64) *partitionClass {
-	c := &partitionClass{history: h, partition: p}
+func (h *History) newPartitionClass(partition int, placements []uint64) *partitionClass {
+	c := &partitionClass{history: h, partition: partition}
 	for _, number := range placements {
 		c.addOwnershipInterval(h.placements[number])
 	}
@@ -140,7 +140,7 @@ func (b *baseBackup) dropTimesBeforeSnapshot(times Spans) Spans {
 
 // timesWithNoWriteMissing returns the times at which the base backup b and the later uploads contain every
 // acknowledged write. It also returns the UIDs of the current owners whose data is fully archived so far.
-func (c *partitionClass) timesWithNoWriteMissing(b *baseBackup, assumed inactivityAssumption) (complete Spans, caughtUp []uint64) {
+func (c *partitionClass) timesWithNoWriteMissing(b *baseBackup, assumed assumedIdlePeriod) (complete Spans, caughtUp []uint64) {
 	if b.upload == nil {
 		// The initial state is always restorable at the instant of the cluster's creation. Nothing had been written
 		// yet, so no owner's log is needed.
@@ -195,7 +195,7 @@ func (c *partitionClass) timesWithNoWriteMissing(b *baseBackup, assumed inactivi
 // the archive. held refers to everything on the owner's disk, and logged only to the writes that it received during
 // the period t.
 func (c *partitionClass) fullyArchivedTimesPerOwner(
-	t *ownershipInterval, b *baseBackup, assumed inactivityAssumption,
+	t *ownershipInterval, b *baseBackup, assumed assumedIdlePeriod,
 ) (held, logged map[int32]Spans) {
 	held = map[int32]Spans{}
 	logged = map[int32]Spans{}
@@ -236,10 +236,10 @@ func (c *partitionClass) timesWithReadQuorum(r *ring.Ring, timesByOwner map[int3
 		for _, owner := range owners {
 			each = append(each, timesByOwner[owner])
 		}
-		ofGroups = append(ofGroups, timesInAtLeastNSets(ReadQuorum(len(owners)), each...))
+		ofGroups = append(ofGroups, timesInAtLeastNSets(ReadQuorumSize(len(owners)), each...))
 	}
 	return intersection(ofGroups...)
 }
 
-// ReadQuorum returns the smallest number of owners, out of n, that overlaps every majority.
-func ReadQuorum(n int) int { return n - replica.Majority(n) + 1 }
+// ReadQuorumSize returns the smallest number of owners, out of n, that overlaps every majority.
+func ReadQuorumSize(owners int) int { return owners - replica.Majority(owners) + 1 }

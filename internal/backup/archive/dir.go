@@ -15,8 +15,8 @@ import (
 	"example.com/kvstore/lsm/vfs"
 )
 
-// A Dir is a Bucket that stores each object as a file. See kvstore.DirBucket.
-type Dir struct {
+// A DirBucket is a Bucket that stores each object as a file. See kvstore.DirBucket.
+type DirBucket struct {
 	FS   vfs.FS
 	Path string
 
@@ -27,8 +27,8 @@ type Dir struct {
 }
 
 // Directory returns the bucket's path if the bucket is a Dir, and "" otherwise.
-func (r *Remote) Directory() string {
-	if d, ok := r.bucket.(*Dir); ok {
+func (r *BucketClient) Directory() string {
+	if d, ok := r.bucket.(*DirBucket); ok {
 		return d.Path
 	}
 	return ""
@@ -37,8 +37,8 @@ func (r *Remote) Directory() string {
 // RequireDirectory makes requests fail, instead of creating the bucket's directory, if that directory is missing.
 // Use it for a path that has existed before, whose absence suggests an unmounted volume. It does nothing unless the
 // bucket is the directory at path.
-func (r *Remote) RequireDirectory(path string) {
-	if d, ok := r.bucket.(*Dir); ok && d.Path == path {
+func (r *BucketClient) RequireDirectory(path string) {
+	if d, ok := r.bucket.(*DirBucket); ok && d.Path == path {
 		d.seen.Store(true)
 	}
 }
@@ -47,7 +47,7 @@ func (r *Remote) RequireDirectory(path string) {
 type dirError struct{ error }
 
 // Put writes a temporary file and renames it, so that no reader sees a partial object.
-func (d *Dir) Put(_ context.Context, name string, data []byte) error {
+func (d *DirBucket) Put(_ context.Context, name string, data []byte) error {
 	exists, err := d.exists()
 	if err == nil && !exists {
 		err = vfs.MakeDir(d.FS, d.Path)
@@ -75,7 +75,7 @@ func (d *Dir) Put(_ context.Context, name string, data []byte) error {
 }
 
 // Get reads up to length bytes of a file, starting at offset.
-func (d *Dir) Get(_ context.Context, name string, offset int64, length int) ([]byte, error) {
+func (d *DirBucket) Get(_ context.Context, name string, offset int64, length int) ([]byte, error) {
 	f, err := d.FS.Open(path.Join(d.Path, name))
 	if err != nil {
 		return nil, err
@@ -90,7 +90,7 @@ func (d *Dir) Get(_ context.Context, name string, offset int64, length int) ([]b
 }
 
 // List returns all the names that sort after the given name, in a single page.
-func (d *Dir) List(_ context.Context, after string) ([]string, error) {
+func (d *DirBucket) List(_ context.Context, after string) ([]string, error) {
 	exists, err := d.exists()
 	if !exists {
 		return nil, err
@@ -100,7 +100,7 @@ func (d *Dir) List(_ context.Context, after string) ([]string, error) {
 }
 
 // Delete removes a file, if it is there.
-func (d *Dir) Delete(_ context.Context, name string) error {
+func (d *DirBucket) Delete(_ context.Context, name string) error {
 	err := d.FS.Remove(path.Join(d.Path, name))
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
@@ -110,7 +110,7 @@ func (d *Dir) Delete(_ context.Context, name string) error {
 
 // exists reports whether the directory exists. A missing directory is an error if it suggests an unmounted volume,
 // for example if the directory existed earlier or its parent is missing too.
-func (d *Dir) exists() (bool, error) {
+func (d *DirBucket) exists() (bool, error) {
 	info, err := d.FS.Stat(d.Path)
 	switch {
 	case err == nil && !info.Dir:

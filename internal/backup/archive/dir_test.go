@@ -10,9 +10,9 @@ import (
 
 func TestAnObjectThatWasPutSurvivesAPowerCut(t *testing.T) {
 	disk := vfs.NewMem(1)
-	require.NoError(t, (&Dir{FS: disk, Path: "/archive"}).Put(t.Context(), "object", []byte("stored")))
+	require.NoError(t, (&DirBucket{FS: disk, Path: "/archive"}).Put(t.Context(), "object", []byte("stored")))
 
-	data, err := (&Dir{FS: disk.Strict(), Path: "/archive"}).Get(t.Context(), "object", 0, 100)
+	data, err := (&DirBucket{FS: disk.Strict(), Path: "/archive"}).Get(t.Context(), "object", 0, 100)
 	require.NoError(t, err)
 	require.Equal(t, "stored", string(data))
 }

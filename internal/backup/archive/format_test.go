@@ -27,7 +27,7 @@ import (
 
 // A lone is the archive of a cluster of one node and one partition, which a test fills by hand.
 type lone struct {
-	*Remote
+	*BucketClient
 	t       testing.TB
 	epoch   *topology.Epoch
 	uploads uint64
@@ -36,7 +36,7 @@ type lone struct {
 func newLone(t testing.TB, secrets ...[]byte) *lone {
 	keys, err := NewKeys(secrets)
 	require.NoError(t, err)
-	l := &lone{Remote: NewRemote(&Dir{FS: vfs.NewMem(1), Path: "/archive"}, keys), t: t}
+	l := &lone{BucketClient: NewBucketClient(&DirBucket{FS: vfs.NewMem(1), Path: "/archive"}, keys), t: t}
 	l.epoch, err = topology.Bootstrap([16]byte{1}, "test", topology.Member{UID: 1, Node: ring.Node{ID: "n", Weight: 1}}, 1, 3, false)
 	require.NoError(t, err)
 	w := l.begin(Placement, 1, 1)
@@ -45,7 +45,7 @@ func newLone(t testing.TB, secrets ...[]byte) *lone {
 	return l
 }
 
-func (l *lone) begin(kind Kind, from, through int64) *Writer {
+func (l *lone) begin(kind ObjectKind, from, through int64) *Writer {
 	l.uploads++
 	w := l.NewWriter(l.t.Context(), Name{Cluster: ClusterIDOf(l.epoch), Kind: kind, From: from, Through: through, UID: 1, Stream: 1, Random: l.uploads})
 	if kind == LogSegment {
@@ -55,7 +55,7 @@ func (l *lone) begin(kind Kind, from, through int64) *Writer {
 }
 
 func (l *lone) finish(w *Writer, records ...lsm.Record) *Upload {
-	var b Buffer
+	var b RecordBuffer
 	for _, r := range records {
 		b.Add(&r, 0)
 	}
@@ -68,7 +68,7 @@ func (l *lone) finish(w *Writer, records ...lsm.Record) *Upload {
 func (l *lone) read(at int64) (map[string]replica.Record, error) {
 	c, err := l.EmptyCatalog().Refresh(l.t.Context())
 	require.NoError(l.t, err)
-	v, err := c.View("", at, 0)
+	v, err := c.ViewAt("", at, 0)
 	if err != nil {
 		return nil, err
 	}
@@ -86,7 +86,7 @@ func dotAt(millis int64) vclock.Dot {
 }
 
 func plain(key string, millis int64, value []byte) lsm.Record {
-	r, _ := store.EngineRecord(&replica.KeyRecord{Key: []byte(key), Record: replica.Record{Dot: dotAt(millis), Value: value}})
+	r, _ := store.ToLSMRecord(&replica.KeyRecord{Key: []byte(key), Record: replica.Record{Dot: dotAt(millis), Value: value}})
 	return r
 }
 
@@ -123,7 +123,7 @@ func TestTailsBringNothingBackThatABaseHasPurged(t *testing.T) {
 	for _, millis := range []int64{2, 7} {
 		set = vclock.Join(set, vclock.Set{History: vclock.History{V: []vclock.Dot{dotAt(millis)}}, Siblings: []vclock.Sibling{{Dot: dotAt(millis)}}})
 	}
-	causal, err := store.EngineRecord(&replica.KeyRecord{Key: []byte("causal"), Record: replica.FromSet(set)})
+	causal, err := store.ToLSMRecord(&replica.KeyRecord{Key: []byte("causal"), Record: replica.FromSet(set)})
 	require.NoError(t, err)
 	l.finish(l.begin(LogSegment, 1, 9), plain("purged", 2, nil), causal)
 	w := l.begin(BaseBackup, 6, 6)
@@ -152,7 +152,7 @@ func TestAFoldMayBeginInAPrunedPlacement(t *testing.T) {
 		w = l.begin(BaseBackup, 6, 6)
 		w.AddPartition(0, dotAt(tt.horizon).Stamp, false)
 		l.finish(w)
-		_, _, _, err := l.Check(t.Context(), "")
+		_, _, _, err := l.VerifyAllObjects(t.Context(), "")
 		if !tt.isPruned {
 			require.ErrorContains(t, err, "-placement-*-0000000000000000-* is missing")
 			continue
@@ -178,7 +178,7 @@ func TestAFoldMayArriveAfterTheNextTailsWerePruned(t *testing.T) {
 		w.Epoch = 1
 		w.AddPartition(0, dotAt(tt.horizon).Stamp, false)
 		l.finish(w)
-		_, _, _, err := l.Check(t.Context(), "")
+		_, _, _, err := l.VerifyAllObjects(t.Context(), "")
 		if tt.isPruned {
 			require.NoError(t, err)
 		} else {
@@ -233,7 +233,7 @@ func FuzzArchive(f *testing.F) {
 		decodePage(blocks, nil)
 		l := newLone(t)
 		l.finish(l.begin(LogSegment, 1, 9), plain("k", 2, nil))
-		w := l.begin([]Kind{LogSegment, BaseBackup, IncrementalBackup, Placement}[kind%4], 9, 9+int64(kind/4))
+		w := l.begin([]ObjectKind{LogSegment, BaseBackup, IncrementalBackup, Placement}[kind%4], 9, 9+int64(kind/4))
 		w.records, w.page.hi = append(w.records, records...), store.LastToken
 		require.NoError(t, w.EndPage(lsm.Blocks{Hi: store.LastToken, Encoded: blocks}))
 		_ = json.Unmarshal([]byte(header), &w.Header) // what does not decode stays as it is
@@ -241,7 +241,7 @@ func FuzzArchive(f *testing.F) {
 		if _, err := l.read(0); err != nil {
 			require.True(t, errs.IsAny(err, errs.Corrupt, errs.DataLoss), err)
 		}
-		c, _, _, _ := l.Check(t.Context(), "")
+		c, _, _, _ := l.VerifyAllObjects(t.Context(), "")
 		c.findObsoleteUploads(5, 1)
 	})
 }

@@ -19,7 +19,7 @@ const Heartbeat = 20 * time.Minute
 // A History holds the uploads of one cluster and the times that can be restored from them.
 type History struct {
 	Cluster string
-	Origin  Origin
+	Origin  RestorePoint
 	// Epoch is the newest cluster topology in the archive.
 	Epoch *topology.Epoch
 	// LogSegments lists the cluster's log segments. Like all lists of uploads, it is sorted by end time (Through).
@@ -41,7 +41,7 @@ type History struct {
 	placementByEpoch map[uint64]uint64
 	// chains holds each node's gapless runs of log segments, oldest first, by node UID.
 	chains            map[uint64][]*logSegmentChain
-	missingPlacements []missingPlacement
+	missingPlacements []missingTopologyUpload
 	classes           []*partitionClass
 	classOf           []*partitionClass // indexed by partition
 	// highestStamp is the highest record timestamp that an upload's header reports.
@@ -64,12 +64,12 @@ func appendEpochMarkers(marks, next []EpochMarker) []EpochMarker {
 	return marks
 }
 
-// A missingPlacement records that the bucket lacks the list of partition owners (a Placement upload) that a log
+// A missingTopologyUpload records that the bucket lacks the list of partition owners (a Placement upload) that a log
 // segment refers to. until is the last time for which a restore needs the list.
 //
 // The loss is harmless if that time has expired. For example, a slow upload may deliver an old segment after the
 // list has been pruned.
-type missingPlacement struct {
+type missingTopologyUpload struct {
 	*BadObjectError
 	until, keep int64
 }
@@ -89,7 +89,7 @@ func newHistory(uploads []*Upload) *History {
 		h.placements[u.Stream] = u.epoch
 		if h.Epoch == nil || u.epoch.Number > h.Epoch.Number {
 			h.Epoch = u.epoch
-			h.Origin, _ = ParseOrigin(u.epoch.Origin) // Upload.decode has validated the origin.
+			h.Origin, _ = ParseRestorePoint(u.epoch.Origin) // Upload.decode has validated the origin.
 		}
 	}
 	for _, u := range uploads {
@@ -119,7 +119,7 @@ func (h *History) usableEpochMarkers(u *Upload) []EpochMarker {
 		}
 		n := Name{Cluster: h.Cluster, Kind: Placement, Stream: m.Placement, Through: u.Through}
 		defect := &BadObjectError{n, fmt.Sprintf("the object %s-placement-*-%016x-* is missing", n.Cluster, n.Stream), errs.Corrupt, true}
-		h.missingPlacements = append(h.missingPlacements, missingPlacement{defect, until, u.Keep})
+		h.missingPlacements = append(h.missingPlacements, missingTopologyUpload{defect, until, u.Keep})
 		return rest
 	}
 	return u.EpochMarkers
@@ -179,11 +179,11 @@ func (h *History) computeRestorableTimes() {
 }
 
 // hashPartitionHistory returns a hash of everything that determines the times to which partition p can be restored.
-func (h *History) hashPartitionHistory(p int, ownerChangeEpochs []uint64) (sum uint64) {
+func (h *History) hashPartitionHistory(partition int, ownerChangeEpochs []uint64) (sum uint64) {
 	for _, number := range ownerChangeEpochs {
 		e := h.placements[number]
-		sum = run.MixBits(sum ^ e.Ring.Changed(p))
-		for _, owners := range [][]int32{e.Ring.Owners(p), e.Target().Owners(p)} {
+		sum = run.MixBits(sum ^ e.Ring.Changed(partition))
+		for _, owners := range [][]int32{e.Ring.Owners(partition), e.Target().Owners(partition)} {
 			for _, i := range owners {
 				// Addition makes the hash independent of the order of the owners.
 				sum += run.MixBits(e.Members[i].UID)
@@ -192,7 +192,7 @@ func (h *History) hashPartitionHistory(p int, ownerChangeEpochs []uint64) (sum u
 		}
 	}
 	for _, u := range h.backups {
-		if x := u.rangeContainingPartition(p); x != nil {
+		if x := u.rangeContainingPartition(partition); x != nil {
 			sum = run.MixBits(run.MixBits(sum^u.Random) ^ x.Horizon)
 			if x.FillsLogGap {
 				sum++
@@ -211,7 +211,7 @@ func (h *History) findMissingUploads(nowMillis int64) (defects []*BadObjectError
 		for _, b := range c.bases {
 			highest = max(highest, b.horizon)
 		}
-		prunable = min(prunable, StampMillis(highest))
+		prunable = min(prunable, TimestampToMillis(highest))
 	}
 	for _, u := range h.missingPlacements {
 		if h.classes == nil || u.until >= min(prunable, nowMillis-u.keep) {
@@ -238,7 +238,7 @@ func (h *History) findMissingUploads(nowMillis int64) (defects []*BadObjectError
 		}
 		scanned := chains[len(chains)-1].last.LastBackupEnd
 		isLatestUpload := func(u *Upload) bool { return u.UID == uid && u.Through == scanned }
-		if scanned > h.Covered.Last() && !slices.ContainsFunc(h.backups, isLatestUpload) {
+		if scanned > h.Covered.LatestTime() && !slices.ContainsFunc(h.backups, isLatestUpload) {
 			n := Name{Cluster: h.Cluster, Kind: BaseBackup, UID: uid, Through: scanned}
 			defects = append(defects, &BadObjectError{n, fmt.Sprintf("the object with the data that node %s had at %s is missing",
 				h.nodeID(uid), FormatTime(scanned)), errs.Corrupt, true})
@@ -280,10 +280,10 @@ func (h *History) nodeID(uid uint64) string {
 // endTime returns the latest time that any node has archived.
 func (h *History) endTime() int64 { return h.LogSegments[len(h.LogSegments)-1].Through }
 
-// LastChange returns the last time at which any node resumed its log after a gap, entered a membership epoch, or
+// LastCoverageChangeTime returns the last time at which any node resumed its log after a gap, entered a membership epoch, or
 // finished a backup. After that time, what can be restored depends only on how far the owners have uploaded their
 // logs.
-func (h *History) LastChange() (last int64) {
+func (h *History) LastCoverageChangeTime() (last int64) {
 	for _, chains := range h.chains {
 		for _, c := range chains {
 			last = max(last, c.markers[len(c.markers)-1].Time)

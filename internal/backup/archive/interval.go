@@ -63,7 +63,7 @@ func (t *ownershipInterval) invalidatesBaseBackup(b *baseBackup) bool {
 
 // timesOwnersWereInCharge returns the times at which the owners of the given interval were certainly responsible
 // for the partition. It excludes any time at which later owners may already have acknowledged a write.
-func (c *partitionClass) timesOwnersWereInCharge(intervalIndex int, assumed inactivityAssumption) Spans {
+func (c *partitionClass) timesOwnersWereInCharge(intervalIndex int, assumed assumedIdlePeriod) Spans {
 	t := &c.intervals[intervalIndex]
 	later := c.intervals[intervalIndex+1:]
 	times := spanBetween(t.began, never)
@@ -91,7 +91,7 @@ func (c *partitionClass) timesOwnersWereInCharge(intervalIndex int, assumed inac
 // timesBeforeNewOwnersTookOver returns the times at which the partition's next owners, after the period t, cannot
 // have acknowledged any write yet. The proof is in their logs: so many of them were still in an old epoch that the
 // rest were no majority.
-func (c *partitionClass) timesBeforeNewOwnersTookOver(t *ownershipInterval, assumed inactivityAssumption) Spans {
+func (c *partitionClass) timesBeforeNewOwnersTookOver(t *ownershipInterval, assumed assumedIdlePeriod) Spans {
 	in := map[int32]Spans{}
 	for _, owner := range t.epoch.Target().Owners(c.partition) {
 		var last int64

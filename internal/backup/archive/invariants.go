@@ -63,7 +63,7 @@ func (c *partitionClass) checkCaughtUpOwners() {
 	}
 	e := c.intervals[len(c.intervals)-1].epoch
 	caughtUp := c.history.CaughtUpOwners(c.partition)
-	lastChange := c.history.LastChange()
+	lastChange := c.history.LastCoverageChangeTime()
 	groups := slices.Concat(restore.QuorumGroups(e.Ring, c.partition), restore.QuorumGroups(e.Target(), c.partition))
 	for _, uid := range caughtUp {
 		at := c.history.LastLogSegment(uid).Through
@@ -122,7 +122,7 @@ func (p *Pruner) checkDeletes(c *Catalog, objects []string, keepFrom int64) {
 	for i, h := range c.Histories {
 		from := keepFrom
 		if i == len(c.Histories)-1 {
-			from = min(from, h.Covered.Last())
+			from = min(from, h.Covered.LatestTime())
 		}
 		h.checkRestorableAfterPruning(proven.History(h.Cluster), from, isDeleted)
 	}
@@ -147,7 +147,7 @@ func (h *History) checkRestorableAfterPruning(afterPruning *History, from int64,
 	if afterPruning != nil {
 		covered = afterPruning.Covered
 	}
-	invariants.Check(covered.includes(kept), "archive-keeps", "cluster %s is to keep %v, but the bases that stay and were read cover %v",
+	invariants.Check(covered.containsAll(kept), "archive-keeps", "cluster %s is to keep %v, but the bases that stay and were read cover %v",
 		h.Cluster, kept, covered)
 	if afterPruning == nil {
 		return
@@ -160,13 +160,13 @@ func (h *History) checkRestorableAfterPruning(afterPruning *History, from int64,
 		var byNewer Spans
 		for _, b := range slices.Backward(c.bases) {
 			times := intersection(b.covered, kept)
-			if byNewer.includes(times) {
+			if byNewer.containsAll(times) {
 				continue
 			}
 			byNewer = union(byNewer, times)
-			for _, s := range h.classOf[c.partition].uploadsToReplay(&b, times.Last()) {
+			for _, s := range h.classOf[c.partition].uploadsToReplay(&b, times.LatestTime()) {
 				invariants.Check(!isDeleted(s.Upload), "archive-keeps",
-					"%v is deleted, but has records above the horizon %d of a base that readers take", s.Name, StampMillis(b.horizon))
+					"%v is deleted, but has records above the horizon %d of a base that readers take", s.Name, TimestampToMillis(b.horizon))
 			}
 		}
 	}

@@ -26,7 +26,7 @@ const (
 // A bucketRequest holds the parameters that determine a request's timeout and retries.
 type bucketRequest struct {
 	verb  string // used in error messages
-	link  *pace.Allowance
+	link  *pace.SlowLinkBackoff
 	bytes int
 	tries int
 	// sizeIsEstimate is set if the request may transfer much less than the bytes field says. Its duration is then
@@ -37,7 +37,7 @@ type bucketRequest struct {
 	// still reading it.
 	borrowsBuffer bool
 	// minStep is the lowest backoff level for the next attempt's timeout. It is raised when an attempt times out.
-	minStep pace.Step
+	minStep pace.BackoffLevel
 }
 
 // callWithAdaptiveTimeout runs call once, with a timeout based on the request's size and the network's recent
@@ -46,16 +46,16 @@ type bucketRequest struct {
 // While a large request is slow, small probe requests check that the bucket is up. If a probe times out, the
 // request is abandoned. If only the large request times out, the error is errSlowLink, and the next try gets more
 // time.
-func callWithAdaptiveTimeout[T any](ctx context.Context, r *Remote, t *bucketRequest, call func(context.Context) (T, error)) (T, error) {
+func callWithAdaptiveTimeout[T any](ctx context.Context, r *BucketClient, t *bucketRequest, call func(context.Context) (T, error)) (T, error) {
 	usual := time.Duration(t.bytes) * time.Second / expectedBytesPerSecond
 	if t.bytes < largeRequestBytes {
 		return callWithTimeout(ctx, r, baseRequestTimeout+usual, call)
 	}
-	if t.link == &r.downlink && r.downlink.Next() > 0 {
+	if t.link == &r.downlink && r.downlink.CurrentLevel() > 0 {
 		release := r.acquireReadSlots(ctx)
 		defer release()
 	}
-	step := max(t.minStep, t.link.Next())
+	step := max(t.minStep, t.link.CurrentLevel())
 	began := run.Now()
 	try, endTry := context.WithCancel(ctx)
 	var probing sync.WaitGroup
@@ -64,15 +64,15 @@ func callWithAdaptiveTimeout[T any](ctx context.Context, r *Remote, t *bucketReq
 		defer endTry()
 		bucketAnswers = r.probeBucketUntilTimeout(try, usual+baseRequestTimeout-probeTimeout)
 	})
-	value, err := callWithTimeout(try, r, baseRequestTimeout+step.Time(usual), call)
+	value, err := callWithTimeout(try, r, baseRequestTimeout+step.ScaleTimeout(usual), call)
 	endTry()
 	probing.Wait()
 	switch {
 	case err == nil && !t.sizeIsEstimate:
-		t.link.Answered(step, run.Since(began), usual)
-	case err == errNoAnswer && bucketAnswers && ctx.Err() == nil && !step.IsLast():
-		t.link.TimedOut(step)
-		t.minStep = t.link.After(step)
+		t.link.NoteReply(step, run.Since(began), usual)
+	case err == errNoAnswer && bucketAnswers && ctx.Err() == nil && !step.IsMax():
+		t.link.NoteTimeout(step)
+		t.minStep = t.link.LevelForRetry(step)
 		err = errSlowLink
 	}
 	return value, err
@@ -81,7 +81,7 @@ func callWithAdaptiveTimeout[T any](ctx context.Context, r *Remote, t *bucketReq
 // probeBucketUntilTimeout reports whether the bucket still answers small requests, which distinguishes a slow
 // network from an outage. It sends a probe after each pause, until ctx ends or a probe times out. The last finished
 // probe determines the result.
-func (r *Remote) probeBucketUntilTimeout(ctx context.Context, pause time.Duration) (succeeded bool) {
+func (r *BucketClient) probeBucketUntilTimeout(ctx context.Context, pause time.Duration) (succeeded bool) {
 	for run.Pause(ctx, pause) == nil {
 		_, err := callWithTimeout(ctx, r, probeTimeout, func(ctx context.Context) ([]string, error) { return r.bucket.List(ctx, "~") })
 		switch {
@@ -96,7 +96,7 @@ func (r *Remote) probeBucketUntilTimeout(ctx context.Context, pause time.Duratio
 
 // acquireReadSlots limits the number of concurrent large reads on a slow link. It blocks until the read may start
 // or ctx ends.
-func (r *Remote) acquireReadSlots(ctx context.Context) (release func()) {
+func (r *BucketClient) acquireReadSlots(ctx context.Context) (release func()) {
 	taken := 0
 	release = func() {
 		for range taken {
@@ -107,7 +107,7 @@ func (r *Remote) acquireReadSlots(ctx context.Context) (release func()) {
 		return release
 	}
 	defer r.readSlotsLock.Unlock()
-	atOnce, _ := r.downlink.Next().Shape(maxGets, 0, 0)
+	atOnce, _ := r.downlink.CurrentLevel().ScaleWindowAndSize(maxGets, 0, 0)
 	for ; taken < maxGets/atOnce; taken++ {
 		if err := r.readSlots.LockWithDeadline(ctx, run.Forever); err != nil {
 			break

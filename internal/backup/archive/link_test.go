@@ -37,7 +37,7 @@ func (b *slowBucket) List(ctx context.Context, _ string) ([]string, error) {
 func TestFrozenBucketGetsOnlyTheUsualTime(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b, data := &slowBucket{putTakes: time.Minute}, make([]byte, 2*expectedBytesPerSecond)
-		r := NewRemote(b, nil)
+		r := NewBucketClient(b, nil)
 		require.NoError(t, r.putWithMoreRetries(t.Context(), "slow", data))
 
 		b.frozen.Store(true)
@@ -49,14 +49,14 @@ func TestFrozenBucketGetsOnlyTheUsualTime(t *testing.T) {
 
 func TestRequestThatHangsBesideQuickOnesEnds(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r := NewRemote(&slowBucket{}, nil)
+		r := NewBucketClient(&slowBucket{}, nil)
 		ctx, cancel := context.WithTimeout(t.Context(), time.Hour)
 		defer cancel()
 		large := bucketRequest{verb: "written", link: &r.uplink, bytes: expectedBytesPerSecond, tries: fewTries}
 		tries := atomic.Int32{}
 		_, err := requestWithRetries(ctx, r, large, func(ctx context.Context) (any, error) {
 			tries.Add(1)
-			r.uplink.Answered(r.uplink.Next(), 0, time.Second)
+			r.uplink.NoteReply(r.uplink.CurrentLevel(), 0, time.Second)
 			return nil, run.Pause(ctx, 24*time.Hour)
 		})
 		require.ErrorContains(t, err, "does not answer")

@@ -24,13 +24,13 @@ type LogPosition struct {
 	Epoch   uint64
 }
 
-// LogGapFunc returns a memoizing function that finds the oldest fillable gap in a node's archived log for partition
+// NewLogGapFinder returns a memoizing function that finds the oldest fillable gap in a node's archived log for partition
 // p. The function returns the zero LogGap if there is none.
 //
 // pin is the position since which the node has retained tombstones, and last is its newest log segment. ownersSince
 // is the epoch in which the node last saw p's owners change.
-func (h *History) LogGapFunc(pin LogPosition, last *Upload) func(p int, ownersSince uint64) LogGap {
-	chains := h.chainsBetween(pin, last)
+func (h *History) NewLogGapFinder(pin LogPosition, last *Upload) func(p int, ownersSince uint64) LogGap {
+	chains := h.segmentChainsBetween(pin, last)
 	type question struct {
 		class       *partitionClass
 		ownersSince uint64
@@ -53,26 +53,26 @@ func (h *History) LogGapFunc(pin LogPosition, last *Upload) func(p int, ownersSi
 	}
 }
 
-// chainsBetween returns a node's gapless runs of log segments, from the run that contains pin to the run that
+// segmentChainsBetween returns a node's gapless runs of log segments, from the run that contains pin to the run that
 // contains last. It returns nil if either is missing.
-func (h *History) chainsBetween(pin LogPosition, last *Upload) []*logSegmentChain {
-	first := h.indexOfChain(last.UID, pin.Stream, pin.Through)
-	end := h.indexOfChain(last.UID, last.Stream, last.Through)
+func (h *History) segmentChainsBetween(pin LogPosition, last *Upload) []*logSegmentChain {
+	first := h.indexOfSegmentChain(last.UID, pin.Stream, pin.Through)
+	end := h.indexOfSegmentChain(last.UID, last.Stream, last.Through)
 	if first < 0 || end < first {
 		return nil
 	}
 	return h.chains[last.UID][first : end+1]
 }
 
-func (h *History) indexOfChain(uid, stream uint64, through int64) int {
+func (h *History) indexOfSegmentChain(uid, stream uint64, through int64) int {
 	return slices.IndexFunc(h.chains[uid], func(ch *logSegmentChain) bool {
 		return ch.last.Stream == stream && ch.last.Through >= through
 	})
 }
 
-// HasWholeStream reports whether the archive has every log segment from the start of last's stream up to last.
-func (h *History) HasWholeStream(last *Upload) bool {
-	i := h.indexOfChain(last.UID, last.Stream, last.Through)
+// HasAllLogSegmentsUpTo reports whether the archive has every log segment from the start of last's stream up to last.
+func (h *History) HasAllLogSegmentsUpTo(last *Upload) bool {
+	i := h.indexOfSegmentChain(last.UID, last.Stream, last.Through)
 	return i >= 0 && h.chains[last.UID][i].first.From <= last.StreamBegan
 }
 
@@ -104,7 +104,7 @@ func (c *partitionClass) findLogGap(chains []*logSegmentChain, t *ownershipInter
 	for i, ch := range chains {
 		continuesCompleteChain := func(u *Upload) bool {
 			reaches := func(earlier *logSegmentChain) bool { return earlier.reachesStartOfIncrementalBackup(u) }
-			return ch.spansBackup(u, t) && u.rangeContainingPartition(c.partition).FillsLogGap &&
+			return ch.coversDurationOfBackup(u, t) && u.rangeContainingPartition(c.partition).FillsLogGap &&
 				slices.ContainsFunc(complete, reaches)
 		}
 		if i > 0 && ch.markers[0].Epoch >= t.first && !slices.ContainsFunc(c.incrementals, continuesCompleteChain) {

@@ -49,7 +49,7 @@ func (c *Catalog) lostTokensOf(u *Upload) lostTokenRanges {
 
 // findUnreadablePages reads each page of an upload separately, and returns the token ranges of the pages that are
 // missing or corrupt.
-func (r *Remote) findUnreadablePages(ctx context.Context, u *Upload) (lost lostTokenRanges, err error) {
+func (r *BucketClient) findUnreadablePages(ctx context.Context, u *Upload) (lost lostTokenRanges, err error) {
 	note := func(err error, tokens tokenRange) error {
 		if _, isDefect := errors.AsType[*BadObjectError](err); !isDefect {
 			return err

@@ -11,13 +11,13 @@ const endToken = math.MaxUint64
 
 // A pagePrefetcher manages the goroutines that prefetch pages for one reader.
 type pagePrefetcher struct {
-	remote  *Remote
+	remote  *BucketClient
 	ctx     context.Context
 	cancel  context.CancelFunc
 	running sync.WaitGroup
 }
 
-func (r *Remote) newPagePrefetcher(ctx context.Context) *pagePrefetcher {
+func (r *BucketClient) newPagePrefetcher(ctx context.Context) *pagePrefetcher {
 	f := &pagePrefetcher{remote: r}
 	f.ctx, f.cancel = context.WithCancel(ctx)
 	return f
@@ -62,8 +62,8 @@ type cursor struct {
 //     blocks.
 //   - Any other cursor moves to the next page and sets c.pageUnopened. Decoding the page is left to the next call,
 //     so that idle cursors use little memory.
-func (c *cursor) advance(from uint64) error {
-	if c.pageUnopened && c.hi >= from {
+func (c *cursor) advance(fromToken uint64) error {
+	if c.pageUnopened && c.hi >= fromToken {
 		if err := c.decodeCurrentPage(); err != nil {
 			return err
 		}
@@ -73,18 +73,18 @@ func (c *cursor) advance(from uint64) error {
 	}
 	c.pageUnopened = false
 	for {
-		for len(c.rest) == 0 || c.hi < from {
+		for len(c.rest) == 0 || c.hi < fromToken {
 			if c.done || c.upload.Kind == BaseBackup {
 				c.token = endToken
 				return nil
 			}
 			c.rest = nil
 			c.record = record{token: c.token}
-			if err := c.seek(from); err != nil {
+			if err := c.seek(fromToken); err != nil {
 				return err
 			}
 			if !c.done {
-				c.token = max(c.lo, from)
+				c.token = max(c.lo, fromToken)
 				c.pageUnopened = true
 				return nil
 			}
@@ -95,7 +95,7 @@ func (c *cursor) advance(from uint64) error {
 			return c.corruptionError()
 		}
 		c.rest = c.rest[len(c.encoded):]
-		if c.token >= from {
+		if c.token >= fromToken {
 			return nil
 		}
 	}

@@ -52,7 +52,7 @@ func TestReaderMemoryFollowsTheLogSegments(t *testing.T) {
 	r.scan(ownerC, BaseBackup, 15, 11)
 	catalog, err := r.EmptyCatalog().Refresh(t.Context())
 	require.NoError(t, err)
-	view, err := catalog.View("", 30, 30)
+	view, err := catalog.ViewAt("", 30, 30)
 	require.NoError(t, err)
 	require.EqualValues(t, 6*cursorBytes, view.EstimateReaderBytes())
 }

@@ -10,22 +10,22 @@ import (
 	"example.com/kvstore/internal/base/errs"
 )
 
-// A Kind is the type of an archive object.
-type Kind string
+// A ObjectKind is the type of an archive object.
+type ObjectKind string
 
 const (
 	// A LogSegment contains all the records that one node logged in a span of time.
-	LogSegment Kind = "tail"
+	LogSegment ObjectKind = "tail"
 	// A BaseBackup contains all of one owner's data for some partitions.
-	BaseBackup Kind = "base"
+	BaseBackup ObjectKind = "base"
 	// An IncrementalBackup makes up for a gap in an owner's log segments. For some partitions, it contains all of
 	// the owner's records that are newer than a given timestamp.
-	IncrementalBackup Kind = "patch"
+	IncrementalBackup ObjectKind = "patch"
 	// A Placement stores the topology of an epoch in which the owners of some partition changed.
-	Placement Kind = "placement"
+	Placement ObjectKind = "placement"
 	// A large upload is split into several objects. The head object holds its header, and each of the others is a
 	// part.
-	part Kind = "part"
+	part ObjectKind = "part"
 )
 
 const (
@@ -37,7 +37,7 @@ const (
 // headers.
 type Name struct {
 	Cluster       string // the cluster ID in hexadecimal
-	Kind          Kind
+	Kind          ObjectKind
 	From, Through int64
 	UID           uint64
 	// Stream is an ID that a node's consecutive log segments share. It changes after a gap in the log. Names of
@@ -60,7 +60,7 @@ func (n Name) String() string {
 // ParseName parses the result of Name.String.
 func ParseName(s string) (n Name, ok bool) {
 	fields := strings.SplitN(strings.TrimSuffix(s, suffix), "-", 9)
-	if len(fields) != 8 || len(fields[0]) != 32 || !slices.Contains([]Kind{LogSegment, BaseBackup, IncrementalBackup, Placement, part}, Kind(fields[1])) {
+	if len(fields) != 8 || len(fields[0]) != 32 || !slices.Contains([]ObjectKind{LogSegment, BaseBackup, IncrementalBackup, Placement, part}, ObjectKind(fields[1])) {
 		return n, false
 	}
 	number := func(i, bits int) uint64 {
@@ -70,7 +70,7 @@ func ParseName(s string) (n Name, ok bool) {
 	}
 	n = Name{
 		Cluster: fields[0],
-		Kind:    Kind(fields[1]),
+		Kind:    ObjectKind(fields[1]),
 		Through: int64(number(2, 48)),
 		UID:     number(4, 64),
 		Stream:  number(5, 64),

@@ -2,9 +2,9 @@ package archive
 
 import "encoding/json"
 
-// An Origin describes the state that a cluster was restored from. The initial members agree on it in the first
+// An RestorePoint describes the state that a cluster was restored from. The initial members agree on it in the first
 // epoch, so that they all load the same state.
-type Origin struct {
+type RestorePoint struct {
 	// Cluster is the ID of the cluster whose data was restored.
 	Cluster string `json:"cluster"`
 	// Asked is the restore time that the user requested, or 0 for the latest state.
@@ -24,13 +24,13 @@ type Origin struct {
 }
 
 // String encodes o as JSON for topology.Epoch.Origin.
-func (o Origin) String() string {
+func (o RestorePoint) String() string {
 	text, _ := json.Marshal(o) // Marshaling this struct cannot fail.
 	return string(text)
 }
 
-// ParseOrigin parses the result of Origin.String. It returns the zero Origin for an empty string.
-func ParseOrigin(text string) (o Origin, err error) {
+// ParseRestorePoint parses the result of Origin.String. It returns the zero Origin for an empty string.
+func ParseRestorePoint(text string) (o RestorePoint, err error) {
 	if text != "" {
 		err = json.Unmarshal([]byte(text), &o)
 	}

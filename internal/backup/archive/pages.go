@@ -34,7 +34,7 @@ type fetchedPages struct {
 
 // fetchPages reads the pages of u that wanted accepts, starting with the object at index firstPart. It sends them
 // to the channel windows in batches of about size bytes. It stops at an error or when ctx ends.
-func (r *Remote) fetchPages(ctx context.Context, u *Upload, firstPart int, wanted TokenFilter, size int, windows chan<- fetchedPages) {
+func (r *BucketClient) fetchPages(ctx context.Context, u *Upload, firstPart int, wanted TokenFilter, size int, windows chan<- fetchedPages) {
 	defer close(windows)
 	for i := firstPart; i <= len(u.Parts); i++ {
 		if i < len(u.Parts) && !wanted(u.Parts[i].Lo, u.Parts[i].Hi) {
@@ -83,19 +83,19 @@ func countPagesInWindow(entries []indexEntry, size int) (n, end int) {
 
 // readIndex returns the page index of an upload's i-th object, and the offset of the first page in that object. The
 // object that holds the upload's header is numbered last, after those in u.Parts.
-func (r *Remote) readIndex(ctx context.Context, u *Upload, i int) (name Name, start int, entries []indexEntry, err error) {
+func (r *BucketClient) readIndex(ctx context.Context, u *Upload, part int) (name Name, start int, entries []indexEntry, err error) {
 	name = u.Name
 	start = preambleBytes + u.N
 	index := u.Index
 	opened := true
-	if i < len(u.Parts) {
-		name = u.partName(i)
+	if part < len(u.Parts) {
+		name = u.partName(part)
 		start = 0
-		sealed, err := r.get(ctx, name, u.Parts[i].Bytes, u.Parts[i].IndexBytes)
+		sealed, err := r.get(ctx, name, u.Parts[part].Bytes, u.Parts[part].IndexBytes)
 		if err != nil {
 			return name, 0, nil, err
 		}
-		index, opened = u.sealer.open(nil, sealed, encodePosition(i, u.Parts[i].Bytes))
+		index, opened = u.sealer.open(nil, sealed, encodePosition(part, u.Parts[part].Bytes))
 	}
 	entries, decoded := decodeIndex(index)
 	if !opened || !decoded {
@@ -119,15 +119,15 @@ type pageReader struct {
 }
 
 // next reads the next page that has a token at or above from.
-func (p *pageReader) next(from uint64) error {
-	if err := p.seek(from); err != nil || p.done {
+func (p *pageReader) next(fromToken uint64) error {
+	if err := p.seek(fromToken); err != nil || p.done {
 		return err
 	}
 	return p.decodeCurrentPage()
 }
 
 // seek moves to the next page that has a token at or above from, without decoding the page.
-func (p *pageReader) seek(from uint64) error {
+func (p *pageReader) seek(fromToken uint64) error {
 	if cap(p.records) > 4*PageBytes && p.upload.Kind != BaseBackup {
 		p.plain = nil
 		p.blocks = nil
@@ -149,7 +149,7 @@ func (p *pageReader) seek(from uint64) error {
 		}
 		p.indexEntry = p.window.entries[0]
 		p.window.entries = p.window.entries[1:]
-		found = p.hi >= from
+		found = p.hi >= fromToken
 	}
 	return nil
 }

@@ -22,7 +22,7 @@ type recordSource struct {
 	cutoff int64
 }
 
-func (v *View) planRead(token uint64) readPlan {
+func (v *PointInTimeView) planRead(token uint64) readPlan {
 	if v.salvage != nil {
 		return v.salvage.planRead(v.catalog, token, v.Reached, v.At)
 	}
@@ -60,7 +60,7 @@ func (c *partitionClass) incompleteBaseBackups(completeUntil, restoreTime int64)
 		case b.upload == nil:
 		case b.covered.latestUpTo(restoreTime) >= max(completeUntil, 1):
 			return found
-		case StampMillis(b.horizon) < completeUntil && !b.complete.contains(completeUntil):
+		case TimestampToMillis(b.horizon) < completeUntil && !b.complete.contains(completeUntil):
 			found = append(found, b.upload)
 		}
 	}
@@ -70,7 +70,7 @@ func (c *partitionClass) incompleteBaseBackups(completeUntil, restoreTime int64)
 func (c *partitionClass) planReadFromBaseBackup(b *baseBackup, token uint64, restoreTime int64) readPlan {
 	p := readPlan{hi: store.LastToken, base: b.upload, horizon: b.horizon, ended: b.ended}
 	if b.upload == nil && c.history.parent != nil {
-		p = (&View{At: c.history.Origin.At, Reached: c.history.Origin.Reached, history: c.history.parent}).planRead(token)
+		p = (&PointInTimeView{At: c.history.Origin.At, Reached: c.history.Origin.Reached, history: c.history.parent}).planRead(token)
 	}
 	_, hi := c.history.Epoch.Ring.Range(c.history.Epoch.Ring.Partition(token))
 	p.hi = min(p.hi, hi)

@@ -48,7 +48,7 @@ type Pruner struct {
 	// verified records when each upload was last read to check its integrity. partlyVerified records the progress
 	// of interrupted checks.
 	verified       map[Name]int64
-	partlyVerified map[Name]verifyProgress
+	partlyVerified map[Name]verificationProgress
 	// verifyDuration is the time spent checking the integrity of uploads since Prune last ran to completion.
 	verifyDuration time.Duration
 	// orphans records when each orphaned object was first seen.
@@ -60,8 +60,8 @@ type Pruner struct {
 	deleted map[Name]bool
 }
 
-// A verifyProgress records when the verification of an upload began, and how many parts it has read.
-type verifyProgress struct {
+// A verificationProgress records when the verification of an upload began, and how many parts it has read.
+type verificationProgress struct {
 	since int64
 	parts int
 }
@@ -75,7 +75,7 @@ func (p *Pruner) Prune(ctx context.Context, c *Catalog, cluster string, now int6
 	}
 	keepFrom := p.RetentionStart(c, now)
 	obsolete, replacements := c.findObsoleteUploads(keepFrom, RetentionGracePeriod(p.Keep).Milliseconds())
-	obsolete, err := p.excludeSparePlacements(ctx, c, obsolete, replacements)
+	obsolete, err := p.excludeSpareTopologyCopies(ctx, c, obsolete, replacements)
 	if err != nil {
 		return err
 	}
@@ -158,12 +158,12 @@ func (p *Pruner) RetentionStart(c *Catalog, now int64) int64 {
 	return from
 }
 
-// excludeSparePlacements removes recent duplicates of the cluster topology (Placement uploads) from the list of
+// excludeSpareTopologyCopies removes recent duplicates of the cluster topology (Placement uploads) from the list of
 // uploads to delete. They are kept as spares, in case the copy in use gets corrupted.
 //
 // A duplicate is not kept if it is defective, or if it uses an old encryption key, which could otherwise never be
 // retired (TestNoCopyOfAPlacementKeepsAnOldKeyInUse in package archiver).
-func (p *Pruner) excludeSparePlacements(ctx context.Context, c *Catalog, obsolete []Name, replacements []*Upload) (rest []Name, err error) {
+func (p *Pruner) excludeSpareTopologyCopies(ctx context.Context, c *Catalog, obsolete []Name, replacements []*Upload) (rest []Name, err error) {
 	copies := map[Name]encryptionKey{}
 	for _, n := range obsolete {
 		i := slices.IndexFunc(replacements, func(u *Upload) bool {
@@ -208,11 +208,11 @@ func (p *Pruner) readEncryptionKeyOf(ctx context.Context, c *Catalog, n Name) (k
 func (p *Pruner) verifyReplacements(ctx context.Context, c *Catalog, uploads []*Upload, now int64) error {
 	if p.verified == nil {
 		p.verified = map[Name]int64{}
-		p.partlyVerified = map[Name]verifyProgress{}
+		p.partlyVerified = map[Name]verificationProgress{}
 	}
 	oldest := now - (RetentionGracePeriod(p.Keep) + p.verifyDuration).Milliseconds()
 	maps.DeleteFunc(p.verified, func(_ Name, at int64) bool { return at < oldest })
-	maps.DeleteFunc(p.partlyVerified, func(_ Name, v verifyProgress) bool { return v.since < oldest })
+	maps.DeleteFunc(p.partlyVerified, func(_ Name, v verificationProgress) bool { return v.since < oldest })
 	for _, u := range uploads {
 		if p.verified[u.Name] != 0 {
 			continue

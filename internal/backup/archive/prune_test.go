@@ -33,11 +33,11 @@ func (l *lone) prune(from int64) error {
 
 // restoreAt goes on with a cluster of one node that is restored from the present one, and has a tail from then on.
 func (r trio) restoreAt(at, through int64) {
-	v, err := r.catalog().View("", at, 0)
+	v, err := r.catalog().ViewAt("", at, 0)
 	require.NoError(r.t, err)
 	e, err := topology.Bootstrap([16]byte{2}, "test", topology.Member{UID: ownerD, Node: ring.Node{ID: "d", Weight: 1}}, 1, 3, false)
 	require.NoError(r.t, err)
-	e.Ballots, e.Roles, e.Origin = true, true, v.Origin(true).String()
+	e.Ballots, e.Roles, e.Origin = true, true, v.RestorePoint(true).String()
 	r.enter(e)
 	r.logSegmentOf(ownerD, ownerD, []EpochMarker{{Time: at + 1}, r.mark(at + 1)}, through, plain("child", at+2, nil))
 }

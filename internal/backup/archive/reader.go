@@ -34,7 +34,7 @@ type RecordSink struct {
 // be used after an error.
 type Reader struct {
 	*pagePrefetcher
-	view    *View
+	view    *PointInTimeView
 	wanted  TokenFilter
 	cursors map[*Upload]*cursor
 
@@ -44,7 +44,7 @@ type Reader struct {
 	blocks lsm.Blocks
 	// blockRecords holds the decoded records of blocks, by key. It is nil until a record is needed.
 	blockRecords map[string]replica.Record
-	sorter       Buffer
+	sorter       RecordBuffer
 	token        uint64
 	// keys holds the keys that hash to the current token.
 	keys []keyVersions
@@ -58,13 +58,13 @@ type keyVersions struct {
 }
 
 // NewReader returns a Reader that prefetches the pages that wanted accepts. It cannot read any other pages.
-func (v *View) NewReader(ctx context.Context, wanted TokenFilter) *Reader {
+func (v *PointInTimeView) NewReader(ctx context.Context, wanted TokenFilter) *Reader {
 	return &Reader{pagePrefetcher: v.catalog.remote.newPagePrefetcher(ctx), view: v, wanted: wanted, cursors: map[*Upload]*cursor{}}
 }
 
 // EstimateReaderBytes returns about how much memory one Reader needs for the log segments and incremental backups
 // that it merges. It samples the tokens, since neighbouring partitions mostly need the same uploads.
-func (v *View) EstimateReaderBytes() int64 {
+func (v *PointInTimeView) EstimateReaderBytes() int64 {
 	const samples = 64
 	uploads := map[*Upload]bool{}
 	for i := range uint64(samples) {
@@ -165,7 +165,7 @@ func (r *Reader) seekBaseBackupPage(c *cursor, token uint64) error {
 		r.sorter.Add(&rec, 0)
 	}
 	err := mergeCursors([]*cursor{c}, 0, store.LastToken, func(c *cursor) error {
-		rec, err := store.EngineRecord(&c.KeyRecord)
+		rec, err := store.ToLSMRecord(&c.KeyRecord)
 		if err != nil {
 			return c.corruptionError()
 		}
@@ -189,7 +189,7 @@ func (r *Reader) seekBaseBackupPage(c *cursor, token uint64) error {
 //     could resurrect a deleted key.
 func (r *Reader) mergeRecord(c *cursor) error {
 	inBase := c.upload.Kind == BaseBackup
-	if !inBase && (c.Dot.Stamp <= r.horizon || StampMillis(c.Dot.Stamp)+c.lag > c.cutoff) {
+	if !inBase && (c.Dot.Stamp <= r.horizon || TimestampToMillis(c.Dot.Stamp)+c.lag > c.cutoff) {
 		return nil
 	}
 	if c.token != r.token {

@@ -18,14 +18,14 @@ import (
 // timestamp until the node logged it.
 const recordPrefixBytes = 17
 
-// StampMillis converts a hybrid logical clock timestamp to Unix milliseconds.
-func StampMillis(stamp uint64) int64 { return vclock.StampTime(stamp).UnixMilli() }
+// TimestampToMillis converts a hybrid logical clock timestamp to Unix milliseconds.
+func TimestampToMillis(stamp uint64) int64 { return vclock.StampTime(stamp).UnixMilli() }
 
 func appendRecord(b []byte, r *lsm.Record, logged int64) []byte {
 	b = binary.LittleEndian.AppendUint64(append(b, byte(r.Kind)), r.Max.Actor)
 	// Big-endian order puts the bytes that records have in common first, which compresses better.
 	b = binary.BigEndian.AppendUint64(b, r.Max.Stamp)
-	b = binary.AppendUvarint(b, uint64(max(logged-StampMillis(r.Max.Stamp), 0)))
+	b = binary.AppendUvarint(b, uint64(max(logged-TimestampToMillis(r.Max.Stamp), 0)))
 	b = binary.AppendUvarint(b, uint64(r.Deadline))
 	b = binary.AppendUvarint(binary.AppendUvarint(b, uint64(len(r.Key))), uint64(len(r.Value)))
 	return append(append(b, r.Key...), r.Value...)
@@ -78,9 +78,9 @@ func (r *record) decode(b []byte) bool {
 	return true
 }
 
-// A Buffer collects records in any order and sorts them by token. It allocates memory in chunks, so that it grows
+// A RecordBuffer collects records in any order and sorts them by token. It allocates memory in chunks, so that it grows
 // without copying.
-type Buffer struct {
+type RecordBuffer struct {
 	// chunks holds the encoded records. Its spare capacity holds chunks from before the last Reset, for reuse.
 	chunks [][]byte
 	slots  []recordSlot
@@ -99,7 +99,7 @@ const (
 )
 
 // Add copies a record that was logged at the given time.
-func (b *Buffer) Add(r *lsm.Record, logged int64) {
+func (b *RecordBuffer) Add(r *lsm.Record, loggedAtMillis int64) {
 	maxSize := recordPrefixBytes + 4*binary.MaxVarintLen64 + len(r.Key) + len(r.Value)
 	n := len(b.chunks)
 	if n == 0 || len(b.chunks[n-1])+maxSize > chunkBytes {
@@ -109,16 +109,16 @@ func (b *Buffer) Add(r *lsm.Record, logged int64) {
 		n++
 	}
 	offset := len(b.chunks[n-1])
-	b.chunks[n-1] = appendRecord(b.chunks[n-1], r, logged)
+	b.chunks[n-1] = appendRecord(b.chunks[n-1], r, loggedAtMillis)
 	b.slots = append(b.slots, recordSlot{r.Token, uint32(len(b.chunks[n-1]) - offset), uint16(n - 1), uint16(offset)})
 	b.bytes += slotBytes
 }
 
-// Bytes returns the amount of memory in use.
-func (b *Buffer) Bytes() int { return b.bytes }
+// MemoryBytes returns the amount of memory in use.
+func (b *RecordBuffer) MemoryBytes() int { return b.bytes }
 
 // Reset empties the buffer. It keeps the chunks for reuse, except for oversized ones.
-func (b *Buffer) Reset() {
+func (b *RecordBuffer) Reset() {
 	for i, chunk := range b.chunks {
 		if cap(chunk) > chunkBytes {
 			b.chunks[i] = nil
@@ -130,7 +130,7 @@ func (b *Buffer) Reset() {
 }
 
 // yieldInTokenOrder yields the tokens and the encoded records, in the order of the tokens.
-func (b *Buffer) yieldInTokenOrder(yield func(uint64, []byte) bool) {
+func (b *RecordBuffer) yieldInTokenOrder(yield func(uint64, []byte) bool) {
 	sortSlots(b.slots, 56)
 	for _, s := range b.slots {
 		if !yield(s.token, b.chunks[s.chunk][s.offset:][:s.size]) {

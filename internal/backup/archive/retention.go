@@ -26,7 +26,7 @@ func (c *Catalog) findObsoleteUploads(keepFrom, spacing int64) (names []Name, re
 		// point. Newer clusters are visited first, so inherited[h] is already set.
 		from := min(keepFrom, cmp.Or(inherited[h], never))
 		if i == len(c.Histories)-1 {
-			from = min(from, h.Covered.Last())
+			from = min(from, h.Covered.LatestTime())
 		}
 		if from <= 0 {
 			// Delete nothing while no point in time can be restored. Any upload may then hold the last copy of its
@@ -64,7 +64,7 @@ func (c *Catalog) findObsoleteUploads(keepFrom, spacing int64) (names []Name, re
 // (TestAPrunerMayStopAfterAnyDelete). Base backups come first, then log segments and incremental backups, then the
 // partition placements that the segments refer to. Each kind is deleted oldest first, which leaves no gap in a log.
 func sortForDeleting(names []Name) {
-	rank := map[Kind]int{BaseBackup: 0, LogSegment: 1, IncrementalBackup: 1, Placement: 2}
+	rank := map[ObjectKind]int{BaseBackup: 0, LogSegment: 1, IncrementalBackup: 1, Placement: 2}
 	slices.SortStableFunc(names, func(a, b Name) int {
 		return cmp.Or(rank[a.Kind]-rank[b.Kind], cmp.Compare(a.Through, b.Through))
 	})
@@ -100,7 +100,7 @@ func (h *History) planRetention(from, backupSpacingMillis int64) *retentionPlan 
 			//   3. The write is only in log segments of B and C that ended before 40.
 			//
 			// TestTailsStayFromTheHorizonOfABase reproduces this.
-			r.keepLogFrom = min(r.keepLogFrom, StampMillis(b.horizon))
+			r.keepLogFrom = min(r.keepLogFrom, TimestampToMillis(b.horizon))
 		}
 	}
 	return r
@@ -137,7 +137,7 @@ func (r *retentionPlan) isObsolete(n Name, u *Upload) bool {
 func (r *retentionPlan) wouldBeReportedMissing(base Name) bool {
 	last := r.history.LastLogSegment(base.UID)
 	isNamed := last != nil && last.Through >= r.keepLogFrom && base.Through >= last.LastBackupEnd
-	return isNamed && base.Through > r.history.Covered.Last()
+	return isNamed && base.Through > r.history.Covered.LatestTime()
 }
 
 // baseBackupsToKeep returns the base backups needed to restore any time at or after since. To keep restores fast,
@@ -173,7 +173,7 @@ func (c *partitionClass) baseBackupsToKeep(since, spacing int64) (kept []baseBac
 		//
 		// TestABaseThatCoversNothingReplacesNoOther reproduces this.
 		isNewest := !slices.ContainsFunc(c.bases[i+1:], func(next baseBackup) bool { return next.covered != nil })
-		coversMore := !covered.includes(b.covered.Since(since))
+		coversMore := !covered.containsAll(b.covered.Since(since))
 		isSpaced := b.ended-kept[len(kept)-1].ended >= spacing
 		if isNewest || coversMore || isSpaced {
 			kept = append(kept, b)
@@ -188,7 +188,7 @@ func (c *partitionClass) baseBackupsToKeep(since, spacing int64) (kept []baseBac
 func (c *partitionClass) oldestNeededBaseBackup(since int64) int {
 	needed := c.covered.Since(since)
 	i := len(c.bases) - 1
-	for covered := c.bases[i].covered; !covered.includes(needed); covered = union(covered, c.bases[i].covered) {
+	for covered := c.bases[i].covered; !covered.containsAll(needed); covered = union(covered, c.bases[i].covered) {
 		i--
 	}
 	return i

@@ -20,7 +20,7 @@ import (
 // A salvageableCluster holds all of one cluster's uploads whose headers are readable, even if their pages are not.
 type salvageableCluster struct {
 	cluster    string
-	origin     Origin
+	origin     RestorePoint
 	parent     *salvageableCluster
 	begin, end int64
 	// hasPlacement is set if the archive still has a record of the cluster's topology. Otherwise origin, partitions
@@ -52,7 +52,7 @@ func (c *Catalog) salvageableClusters() (all []*salvageableCluster) {
 		if !r.hasPlacement && i > 0 {
 			// The record of this cluster's origin is lost. Assume that it was restored from the previous cluster,
 			// because only a restored cluster may write to an existing archive.
-			r.origin = Origin{Cluster: all[i-1].cluster, At: all[i-1].end, Generation: all[i-1].origin.Generation + 1}
+			r.origin = RestorePoint{Cluster: all[i-1].cluster, At: all[i-1].end, Generation: all[i-1].origin.Generation + 1}
 		}
 	}
 	slices.SortStableFunc(all, func(a, b *salvageableCluster) int { return a.origin.Generation - b.origin.Generation })
@@ -74,7 +74,7 @@ func (r *salvageableCluster) addUpload(u *Upload) {
 		r.hasPlacement = true
 		r.partitions = u.epoch.Ring.Partitions()
 		r.members = len(u.epoch.Members)
-		r.origin, _ = ParseOrigin(u.epoch.Origin) // Upload.decode has validated the origin.
+		r.origin, _ = ParseRestorePoint(u.epoch.Origin) // Upload.decode has validated the origin.
 		for i, m := range u.epoch.Members {
 			if u.epoch.Standing(i).Expelled {
 				r.expelled[m.UID] = min(cmp.Or(r.expelled[m.UID], never), u.Stream)
@@ -137,12 +137,12 @@ func (r *salvageableCluster) planRead(c *Catalog, token uint64, completeUntil, r
 	return p
 }
 
-// PartialView is like View, but returns whatever can be read, even if writes are known to be missing.
-func (c *Catalog) PartialView(cluster string, at, now int64) (*View, error) {
+// BestEffortViewAt is like View, but returns whatever can be read, even if writes are known to be missing.
+func (c *Catalog) BestEffortViewAt(cluster string, at, now int64) (*PointInTimeView, error) {
 	covered, err := c.restorableView(cluster, at, now)
 	if err == nil && at != 0 {
 		covered.partial = true
-		return c.ViewAtRestorePoint(covered.Origin(false))
+		return c.ViewAtRestorePoint(covered.RestorePoint(false))
 	}
 	isBeyondHelp := errors.Is(err, errs.Incompatible) || (at != 0 && !errors.Is(err, errs.Corrupt))
 	upTo := cmp.Or(at, never)
@@ -153,7 +153,7 @@ func (c *Catalog) PartialView(cluster string, at, now int64) (*View, error) {
 		return nil, err
 	}
 	r := all[len(all)-1]
-	v := &View{At: min(upTo, r.end), catalog: c, history: c.History(r.cluster), salvage: r, partial: true}
+	v := &PointInTimeView{At: min(upTo, r.end), catalog: c, history: c.History(r.cluster), salvage: r, partial: true}
 	if v.history != nil {
 		v.Reached = v.history.Covered.latestUpTo(upTo)
 	}
@@ -162,7 +162,7 @@ func (c *Catalog) PartialView(cluster string, at, now int64) (*View, error) {
 
 // catalogWithLostPagesMarked returns a copy of the catalog in which a damaged upload's unreadable pages are marked
 // as lost. It checks all of the upload's pages at once, so that a read need not fail and retry for each.
-func (v *View) catalogWithLostPagesMarked(ctx context.Context, defect *BadObjectError) (*Catalog, error) {
+func (v *PointInTimeView) catalogWithLostPagesMarked(ctx context.Context, defect *BadObjectError) (*Catalog, error) {
 	next := *v.catalog
 	upload := defect.name.partName(0)
 	next.lost = map[Name]lostTokenRanges{upload: {{0, endToken}}}
@@ -187,7 +187,7 @@ func (v *View) catalogWithLostPagesMarked(ctx context.Context, defect *BadObject
 
 // MayLackWrites reports whether damage to the archive may have lost writes to the token range [lo, hi]. It
 // considers only writes up to v.Reached, the time up to which the view is meant to be complete.
-func (v *View) MayLackWrites(lo, hi uint64) bool {
+func (v *PointInTimeView) MayLackWrites(lo, hi uint64) bool {
 	isCovered := v.history != nil
 	for token := lo; isCovered && token <= min(hi, store.LastToken); {
 		p, last := v.salvage.partitionOfToken(token)

@@ -52,7 +52,7 @@ func intersection(sets ...Spans) Spans { return timesInAtLeastNSets(len(sets), s
 
 func (s Spans) contains(t int64) bool { return t > 0 && s.latestUpTo(t) == t }
 
-func (s Spans) includes(other Spans) bool { return slices.Equal(intersection(s, other), other) }
+func (s Spans) containsAll(other Spans) bool { return slices.Equal(intersection(s, other), other) }
 
 // latestUpTo returns the latest time in s that is not after t, or 0.
 func (s Spans) latestUpTo(t int64) (latest int64) {
@@ -70,8 +70,8 @@ func (s Spans) UpTo(t int64) Spans { return intersection(s, spanBetween(0, t)) }
 // Since returns the times in s that are not before t.
 func (s Spans) Since(t int64) Spans { return intersection(s, spanBetween(t, never)) }
 
-// Last returns the latest time in s, or 0 if s is empty.
-func (s Spans) Last() int64 { return s.latestUpTo(never) }
+// LatestTime returns the latest time in s, or 0 if s is empty.
+func (s Spans) LatestTime() int64 { return s.latestUpTo(never) }
 
 // Gaps returns the gaps between the spans. Each gap runs from the last time of one span to the first time of the
 // next.

@@ -46,7 +46,7 @@ func (r trio) mark(at int64) EpochMarker {
 	return EpochMarker{at, r.epoch.Number, LastOwnershipChangeEpoch(r.epoch)}
 }
 
-func (r trio) beginAt(uid uint64, kind Kind, from, through int64) *Writer {
+func (r trio) beginAt(uid uint64, kind ObjectKind, from, through int64) *Writer {
 	r.uploads++
 	name := Name{Cluster: ClusterIDOf(r.epoch), Kind: kind, From: from, Through: through, UID: uid, Stream: uid, Random: r.uploads}
 	return r.NewWriter(r.t.Context(), name)
@@ -65,7 +65,7 @@ func (r trio) logSegmentOf(uid, stream uint64, marks []EpochMarker, through int6
 	return r.finish(w, records...)
 }
 
-func (r trio) scan(uid uint64, kind Kind, at, horizon int64, records ...lsm.Record) *Upload {
+func (r trio) scan(uid uint64, kind ObjectKind, at, horizon int64, records ...lsm.Record) *Upload {
 	w := r.beginAt(uid, kind, at, at)
 	w.Epoch = r.epoch.Number
 	w.AddPartition(0, dotAt(horizon).Stamp, false)
@@ -82,7 +82,7 @@ func (l *lone) covered() Spans { return l.catalog().RestorableTimes("") }
 
 // keysAt returns the sorted keys that the archive holds for the given time.
 func (l *lone) keysAt(at int64) (keys []string) {
-	v, err := l.catalog().View("", at, 0)
+	v, err := l.catalog().ViewAt("", at, 0)
 	require.NoError(l.t, err)
 	require.NoError(l.t, v.Scan(l.t.Context(), 0, endToken, func(r *replica.KeyRecord) error {
 		keys = append(keys, string(r.Key))

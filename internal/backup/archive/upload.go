@@ -82,8 +82,8 @@ type Header struct {
 	Bytes int64 `json:"bytes,omitempty"`
 	// A large upload is split over several objects. Parts lists the additional objects in token order. The last
 	// pages are in the same object as this header, and Index locates them.
-	Parts []Part `json:"parts,omitempty"`
-	Index []byte `json:"index,omitempty"`
+	Parts []UploadPart `json:"parts,omitempty"`
+	Index []byte       `json:"index,omitempty"`
 }
 
 // An EpochMarker records the time from which a node was in an epoch. Epoch 0 means that the node was not a member
@@ -107,9 +107,9 @@ type PartitionRange struct {
 	FillsLogGap bool `json:"bridges,omitempty"`
 }
 
-// A Part describes one of the objects into which a large upload is split. The object holds the pages for the token
+// A UploadPart describes one of the objects into which a large upload is split. The object holds the pages for the token
 // range [Lo, Hi], followed by their index. Bytes and IndexBytes are the sizes of these two sections.
-type Part struct {
+type UploadPart struct {
 	Lo         uint64 `json:"lo"`
 	Hi         uint64 `json:"hi"`
 	Bytes      int    `json:"bytes"`
@@ -133,25 +133,25 @@ func LastOwnershipChangeEpoch(e *topology.Epoch) (number uint64) {
 }
 
 // AddPartition adds partition p to h.Extents. Partitions must be added in ascending order.
-func (h *Header) AddPartition(p int, horizon uint64, fillsLogGap bool) {
-	if n := len(h.Extents) - 1; n >= 0 && h.Extents[n] == (PartitionRange{h.Extents[n].First, p - 1, horizon, fillsLogGap}) {
-		h.Extents[n].Last = p
+func (h *Header) AddPartition(partition int, horizon uint64, fillsLogGap bool) {
+	if n := len(h.Extents) - 1; n >= 0 && h.Extents[n] == (PartitionRange{h.Extents[n].First, partition - 1, horizon, fillsLogGap}) {
+		h.Extents[n].Last = partition
 		return
 	}
-	h.Extents = append(h.Extents, PartitionRange{p, p, horizon, fillsLogGap})
+	h.Extents = append(h.Extents, PartitionRange{partition, partition, horizon, fillsLogGap})
 }
 
 // rangeContainingPartition returns the range in h.Extents that contains partition p, or nil.
-func (h *Header) rangeContainingPartition(p int) *PartitionRange {
-	i := sort.Search(len(h.Extents), func(i int) bool { return h.Extents[i].Last >= p })
-	if i == len(h.Extents) || h.Extents[i].First > p {
+func (h *Header) rangeContainingPartition(partition int) *PartitionRange {
+	i := sort.Search(len(h.Extents), func(i int) bool { return h.Extents[i].Last >= partition })
+	if i == len(h.Extents) || h.Extents[i].First > partition {
 		return nil
 	}
 	return &h.Extents[i]
 }
 
 // ReadHeader fetches and decodes the header of an upload.
-func (r *Remote) ReadHeader(ctx context.Context, n Name) (*Upload, error) {
+func (r *BucketClient) ReadHeader(ctx context.Context, n Name) (*Upload, error) {
 	b, err := r.get(ctx, n, 0, preambleBytes+n.N)
 	if err != nil {
 		return nil, err
@@ -178,9 +178,9 @@ func (u *Upload) decode(text []byte) bool {
 		u.Topology = nil
 	}
 	if u.epoch != nil {
-		_, err = ParseOrigin(u.epoch.Origin)
+		_, err = ParseRestorePoint(u.epoch.Origin)
 	}
-	unreadable := func(p Part) bool {
+	unreadable := func(p UploadPart) bool {
 		return p.Bytes <= 0 || p.Bytes > maxObjectBytes || p.IndexBytes <= 0 || p.IndexBytes > maxHeaderBytes
 	}
 	return err == nil && !slices.ContainsFunc(u.Parts, unreadable) && (u.Kind != LogSegment || len(u.EpochMarkers) > 0)

@@ -14,8 +14,8 @@ import (
 	"example.com/kvstore/replica"
 )
 
-// A View is the state of a cluster at one time. It is immutable.
-type View struct {
+// A PointInTimeView is the state of a cluster at one time. It is immutable.
+type PointInTimeView struct {
 	// At is the time up to which records are read. Reached is the time up to which the view contains every write
 	// that a quorum acknowledged.
 	At, Reached int64
@@ -44,9 +44,9 @@ func errorfWithSentinel(kind error, format string, a ...any) error {
 	return errorWithSentinel{wording.Errorf("kvstore: "+format, a...), kind}
 }
 
-// View returns the state at the given time, or the latest archived state if at is 0. cluster is a prefix of a
+// ViewAt returns the state at the given time, or the latest archived state if at is 0. cluster is a prefix of a
 // cluster ID. It is needed only if two clusters have written to the archive concurrently.
-func (c *Catalog) View(cluster string, at, now int64) (*View, error) {
+func (c *Catalog) ViewAt(cluster string, at, now int64) (*PointInTimeView, error) {
 	v, err := c.restorableView(cluster, at, now)
 	if err != nil {
 		return nil, err
@@ -57,21 +57,21 @@ func (c *Catalog) View(cluster string, at, now int64) (*View, error) {
 	return v, v.checkUploadLag()
 }
 
-// restorableView returns the state at the given time, or the latest state if at is 0. Unlike Catalog.View, it
+// restorableView returns the state at the given time, or the latest state if at is 0. Unlike Catalog.ViewAt, it
 // succeeds even if the archive is known to have lost writes after the last restorable time.
-func (c *Catalog) restorableView(cluster string, at, now int64) (*View, error) {
+func (c *Catalog) restorableView(cluster string, at, now int64) (*PointInTimeView, error) {
 	histories, err := c.matchingHistories(cluster)
 	if err != nil {
 		return nil, err
 	}
 	for _, h := range slices.Backward(histories) {
 		if h.Covered.contains(at) {
-			return &View{At: at, Reached: at, catalog: c, history: h, exact: true}, nil
+			return &PointInTimeView{At: at, Reached: at, catalog: c, history: h, exact: true}, nil
 		}
 	}
 	h := histories[len(histories)-1]
 	upTo := cmp.Or(at, never)
-	v := &View{At: min(upTo, h.endTime()), Reached: h.Covered.latestUpTo(upTo), catalog: c, history: h}
+	v := &PointInTimeView{At: min(upTo, h.endTime()), Reached: h.Covered.latestUpTo(upTo), catalog: c, history: h}
 	if v.Reached == 0 || (at != 0 && (at > now || !h.coveredIfIdle.contains(at))) {
 		return nil, c.notRestorableError(histories, at)
 	}
@@ -93,7 +93,7 @@ func missingWritesError(kind error, cause string, nearest int64) error {
 // checkDefects returns an error if the view may lack records because an object is missing or corrupt. Objects that
 // end by the time v.Reached do not matter, since the view is complete up to then. If the view also reads the
 // uploads of a parent cluster, those are checked too.
-func (v *View) checkDefects(cluster string) error {
+func (v *PointInTimeView) checkDefects(cluster string) error {
 	for _, f := range v.catalog.Defects {
 		if !v.exact && f.name.Through > v.Reached && strings.HasPrefix(f.name.Cluster, cluster) {
 			return missingWritesError(f.kind, f.text, v.Reached)
@@ -114,13 +114,13 @@ func (v *View) checkDefects(cluster string) error {
 
 // checkUploadLag returns an error if the newest archived write is much later than the latest restorable time. That
 // happens when some owners stop uploading, without a clean shutdown, while others continue.
-func (v *View) checkUploadLag() error {
-	written := StampMillis(v.history.highestStamp)
+func (v *PointInTimeView) checkUploadLag() error {
+	written := TimestampToMillis(v.history.highestStamp)
 	enough := written - (maxCoverageLag + v.catalog.MaxLogUploadInterval()).Milliseconds()
 	for _, c := range v.history.classes {
 		reachesEnough := func(b baseBackup) bool {
 			complete, _ := c.timesWithNoWriteMissing(&b, assumeStillIdleOrClosed)
-			return b.dropTimesBeforeSnapshot(complete).Last() >= enough
+			return b.dropTimesBeforeSnapshot(complete).LatestTime() >= enough
 		}
 		if !slices.ContainsFunc(c.bases, reachesEnough) {
 			return errorfWithSentinel(errs.DataLoss, "in the archive, there are writes until %s, "+
@@ -208,9 +208,9 @@ func (c *Catalog) notRestorableError(histories []*History, at int64) error {
 	return errorfWithSentinel(kind, "the archive cannot give %s: %s; %s", what, cause, nearest)
 }
 
-// Origin returns the Origin for a new cluster that is restored from v.
-func (v *View) Origin(writesToSameArchive bool) Origin {
-	o := Origin{At: v.At, Reached: v.Reached, Partial: v.partial}
+// RestorePoint returns the Origin for a new cluster that is restored from v.
+func (v *PointInTimeView) RestorePoint(writesToSameArchive bool) RestorePoint {
+	o := RestorePoint{At: v.At, Reached: v.Reached, Partial: v.partial}
 	newest := 0
 	if v.salvage != nil {
 		o.Cluster = v.salvage.cluster
@@ -235,7 +235,7 @@ func (v *View) Origin(writesToSameArchive bool) Origin {
 
 // ViewAtRestorePoint returns the archived state from which a cluster with the origin o is restored. It fails if the
 // archive has lost objects that the view needs.
-func (c *Catalog) ViewAtRestorePoint(o Origin) (*View, error) {
+func (c *Catalog) ViewAtRestorePoint(o RestorePoint) (*PointInTimeView, error) {
 	if !o.Partial {
 		return c.restorableViewAt(o)
 	}
@@ -243,15 +243,15 @@ func (c *Catalog) ViewAtRestorePoint(o Origin) (*View, error) {
 	if r == nil {
 		return nil, c.notRestorableError(c.Histories, o.At)
 	}
-	return &View{At: o.At, Reached: o.Reached, catalog: c, history: c.History(o.Cluster), salvage: r, partial: true}, nil
+	return &PointInTimeView{At: o.At, Reached: o.Reached, catalog: c, history: c.History(o.Cluster), salvage: r, partial: true}, nil
 }
 
-func (c *Catalog) restorableViewAt(o Origin) (*View, error) {
+func (c *Catalog) restorableViewAt(o RestorePoint) (*PointInTimeView, error) {
 	histories, err := c.matchingHistories(o.Cluster)
 	if err != nil {
 		return nil, err
 	}
-	v := &View{At: o.At, Reached: o.Reached, catalog: c, history: histories[0], partial: o.Partial, exact: o.At == o.Reached}
+	v := &PointInTimeView{At: o.At, Reached: o.Reached, catalog: c, history: histories[0], partial: o.Partial, exact: o.At == o.Reached}
 	switch {
 	case !v.history.Covered.contains(o.Reached):
 		return nil, c.notRestorableError(c.Histories, o.At)
@@ -266,12 +266,12 @@ func (c *Catalog) restorableViewAt(o Origin) (*View, error) {
 //
 // Each restore creates a new cluster, so the records may be spread over a series of clusters, from v's to the named
 // one. ViewsSince fails if one of those clusters was restored to a time before v.
-func (c *Catalog) ViewsSince(v *View, cluster string) (views []*View, err error) {
+func (c *Catalog) ViewsSince(v *PointInTimeView, cluster string) (views []*PointInTimeView, err error) {
 	at := int64(never)
 	newest := c.History(cmp.Or(cluster, v.history.Cluster))
 	for h := newest; h != nil && at >= v.Reached && len(views) < len(c.Histories); h = c.History(h.Origin.Cluster) {
 		if since := intersection(h.Covered, spanBetween(v.Reached, at)); since != nil {
-			views = append(views, &View{At: at, Reached: since[0].From, catalog: c, history: h, partial: true, usesEarliestBase: true})
+			views = append(views, &PointInTimeView{At: at, Reached: since[0].From, catalog: c, history: h, partial: true, usesEarliestBase: true})
 		}
 		if h.Cluster == v.history.Cluster {
 			return views, nil
@@ -283,28 +283,28 @@ func (c *Catalog) ViewsSince(v *View, cluster string) (views []*View, err error)
 }
 
 // Defects returns the missing or unusable objects that the view skips.
-func (v *View) Defects() []*BadObjectError { return v.catalog.Defects }
+func (v *PointInTimeView) Defects() []*BadObjectError { return v.catalog.Defects }
 
-// RecoverFrom handles a read that failed on a missing or corrupt object. It returns a view that reads the same data
+// WithoutBadObject handles a read that failed on a missing or corrupt object. It returns a view that reads the same data
 // from other objects, and fails if there are none. When salvaging a damaged archive, it skips the lost data
 // instead.
-func (v *View) RecoverFrom(ctx context.Context, failed error) (*View, error) {
-	defect, ok := errors.AsType[*BadObjectError](failed)
+func (v *PointInTimeView) WithoutBadObject(ctx context.Context, readErr error) (*PointInTimeView, error) {
+	defect, ok := errors.AsType[*BadObjectError](readErr)
 	if !ok {
-		return nil, failed
+		return nil, readErr
 	}
 	if v.salvage != nil {
 		c, err := v.catalogWithLostPagesMarked(ctx, defect)
 		if err != nil {
 			return nil, err
 		}
-		return c.ViewAtRestorePoint(v.Origin(false))
+		return c.ViewAtRestorePoint(v.RestorePoint(false))
 	}
 	c, err := v.catalog.RefreshExcludingDefect(ctx, defect)
 	if err != nil {
 		return nil, err
 	}
-	next, err := c.restorableViewAt(v.Origin(false))
+	next, err := c.restorableViewAt(v.RestorePoint(false))
 	if err == nil {
 		next.usesEarliestBase = v.usesEarliestBase
 	}
@@ -313,13 +313,13 @@ func (v *View) RecoverFrom(ctx context.Context, failed error) (*View, error) {
 
 // Scan visits each key with a token from lo to hi once, in order, even if log segments are compacted during the
 // scan.
-func (v *View) Scan(ctx context.Context, lo, hi uint64, visit func(*replica.KeyRecord) error) error {
+func (v *PointInTimeView) Scan(ctx context.Context, lo, hi uint64, visit func(*replica.KeyRecord) error) error {
 	return v.scan(ctx, lo, hi, allTokens, visit)
 }
 
 // ScanTokens is like Scan, but visits only the keys with the given tokens, which must be sorted. It reads only the
 // pages that may contain them.
-func (v *View) ScanTokens(ctx context.Context, tokens []uint64, visit func(*replica.KeyRecord) error) error {
+func (v *PointInTimeView) ScanTokens(ctx context.Context, tokens []uint64, visit func(*replica.KeyRecord) error) error {
 	wanted := func(lo, hi uint64) bool {
 		i, _ := slices.BinarySearch(tokens, lo)
 		return i < len(tokens) && tokens[i] <= hi
@@ -334,7 +334,7 @@ func (v *View) ScanTokens(ctx context.Context, tokens []uint64, visit func(*repl
 	})
 }
 
-func (v *View) scan(ctx context.Context, lo, hi uint64, wanted TokenFilter, visit func(*replica.KeyRecord) error) error {
+func (v *PointInTimeView) scan(ctx context.Context, lo, hi uint64, wanted TokenFilter, visit func(*replica.KeyRecord) error) error {
 	for {
 		ahead := TokensBetween(lo, hi)
 		r := v.NewReader(ctx, func(first, last uint64) bool { return ahead(first, last) && wanted(first, last) })
@@ -350,14 +350,14 @@ func (v *View) scan(ctx context.Context, lo, hi uint64, wanted TokenFilter, visi
 		if err == nil {
 			return nil
 		}
-		v, err = v.RecoverFrom(ctx, err)
+		v, err = v.WithoutBadObject(ctx, err)
 		if err != nil {
 			return err
 		}
 	}
 }
 
-func (v *View) memberCount() int {
+func (v *PointInTimeView) memberCount() int {
 	if v.salvage != nil {
 		return v.salvage.members
 	}

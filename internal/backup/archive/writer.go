@@ -30,11 +30,11 @@ type Writer struct {
 
 	*writerBuffers
 	ctx    context.Context
-	remote *Remote
+	remote *BucketClient
 	// page holds the token range of the page that is being filled.
 	page indexEntry
 	// part holds the token range of the object that is being filled.
-	part Part
+	part UploadPart
 }
 
 type writerBuffers struct{ records, plain, object []byte }
@@ -42,7 +42,7 @@ type writerBuffers struct{ records, plain, object []byte }
 var writerBufferPool = sync.Pool{New: func() any { return new(writerBuffers) }}
 
 // NewWriter begins an upload.
-func (r *Remote) NewWriter(ctx context.Context, n Name) *Writer {
+func (r *BucketClient) NewWriter(ctx context.Context, n Name) *Writer {
 	return &Writer{Upload: Upload{Name: n, key: r.keys[0], sealer: r.keys[0].newSealer(n)}, Pause: func() error { return nil },
 		writerBuffers: writerBufferPool.Get().(*writerBuffers), ctx: ctx, remote: r}
 }
@@ -66,7 +66,7 @@ func (w *Writer) extendPageBounds(token, stamp uint64) {
 func (w *Writer) PendingBytes() int { return len(w.records) }
 
 // AddBuffer writes all records of a buffer.
-func (w *Writer) AddBuffer(b *Buffer) error {
+func (w *Writer) AddBuffer(b *RecordBuffer) error {
 	for token, encoded := range b.yieldInTokenOrder {
 		if err := w.addEncoded(token, encoded); err != nil {
 			return err

@@ -18,7 +18,7 @@ import (
 
 // A Config holds the settings of an Archiver. See kvstore.Archive.
 type Config struct {
-	Remote      *archive.Remote
+	Remote      *archive.BucketClient
 	Keep, Every time.Duration
 	// BufferBytes limits the buffer that collects the next log segment. A second buffer may be uploading at the
 	// same time.
@@ -29,7 +29,7 @@ type Config struct {
 	LocalState  *LocalState
 	// AutoRestoreSource is the archive that the cluster restores automatically after all nodes have stopped, or
 	// nil.
-	AutoRestoreSource *archive.Remote
+	AutoRestoreSource *archive.BucketClient
 }
 
 // An Archiver uploads one node's data to an archive.
@@ -45,7 +45,7 @@ type Archiver struct {
 	idCounter   atomic.Uint64
 	opened      time.Time
 	noRetries   atomic.Bool // set by StopRetrying
-	// delayedMove is the ID of the partition move that DelaysMove last saw. Archiving may delay that move until
+	// delayedMove is the ID of the partition move that ShouldDelayPartitionMove last saw. Archiving may delay that move until
 	// delayMoveUntil.
 	delayedMove    uint64
 	delayMoveUntil time.Time
@@ -96,7 +96,7 @@ func New(life *run.Lifecycle, st *store.Store, cl *cluster.Cluster, cfg Config) 
 		archiver:    a,
 		busy:        run.NewSemaphore(1),
 		wake:        run.NewSignal(),
-		previousRun: st.Hold.Resume(),
+		previousRun: st.Hold.LoadFromDisk(),
 		free:        new(logBatch),
 	}
 	a.maintenance = maintenanceWorker{archiver: a, wake: run.NewSignal(), catalog: cfg.Remote.EmptyCatalog(), pruner: archive.Pruner{Keep: cfg.Keep}}
@@ -160,7 +160,7 @@ func (a *Archiver) StopRetrying() { a.noRetries.Store(true) }
 func (a *Archiver) releaseTombstonesOnLowDisk() {
 	const every = 10 * time.Second
 	var before *store.ArchivePosition
-	for a.life.Pause(every + a.store.Self.Jitter()) {
+	for a.life.SleepUnlessStopped(every + a.store.Self.TimerJitter()) {
 		held := a.store.Hold.PinnedPosition()
 		stuck := held != nil && held == before && (a.stageError(stageSend) != nil || held.Stream != a.lastLogSegment().Stream)
 		if stuck && a.DiskIsShort() {
@@ -184,7 +184,7 @@ func (a *Archiver) newPacer(ctx context.Context) func(pace.JobKind) error {
 	since := run.Now()
 	return func(job pace.JobKind) error {
 		if worked := run.Since(since); worked >= shortestStep && !a.life.Stopped() {
-			_ = run.Pause(ctx, a.store.Throttle.PauseAfter(job, min(worked, longestStep)))
+			_ = run.Pause(ctx, a.store.Throttle.PauseDurationAfterWork(job, min(worked, longestStep)))
 			since = run.Now()
 		}
 		return run.ContextErr(ctx)
@@ -194,7 +194,7 @@ func (a *Archiver) newPacer(ctx context.Context) func(pace.JobKind) error {
 // newRandomID returns an ID for an object name that is very likely unique across all nodes.
 func (a *Archiver) newRandomID() uint64 { return run.MixBits(a.store.Self.Actor + a.idCounter.Add(1)) }
 
-func (a *Archiver) newUploadName(kind archive.Kind, stream uint64, from int64) archive.Name {
+func (a *Archiver) newUploadName(kind archive.ObjectKind, stream uint64, from int64) archive.Name {
 	return archive.Name{
 		Cluster: archive.ClusterIDOf(a.store.Place().Epoch),
 		Kind:    kind,
@@ -232,8 +232,8 @@ func (a *Archiver) recordStageResult(s workStage, err error) {
 	a.mu.stageErrors[s] = err
 }
 
-// LocalFault describes this node's current archiving error, or returns "". It does not contact other members.
-func (a *Archiver) LocalFault() string {
+// DescribeLocalError describes this node's current archiving error, or returns "". It does not contact other members.
+func (a *Archiver) DescribeLocalError() string {
 	if fault := a.localReport().Fault; fault != "" {
 		return a.store.Self.ID + ": " + fault
 	}

@@ -50,7 +50,7 @@ type auditSnapshot struct {
 // An auditResult records what a check of the bucket has found: which times are restorable, and which members' data
 // is fully archived. Status uses it instead of reading the bucket.
 type auditResult struct {
-	streamAndPlacement
+	logStreamAndOwnershipIDs
 	// caughtUpStreams lists the members whose data is fully archived. Each is identified by the ID of its current
 	// sequence of log segments. The list is nil while this node's own data is not fully archived.
 	caughtUpStreams []uint64
@@ -72,7 +72,7 @@ func (a *Archiver) lastAuditResult() auditResult {
 // log segment.
 func (a *Archiver) IsCaughtUp() bool {
 	known := a.lastAuditResult()
-	return known.since != 0 && known.streamAndPlacement == a.currentStreamAndPlacement()
+	return known.since != 0 && known.logStreamAndOwnershipIDs == a.currentLogStreamAndOwnershipIDs()
 }
 
 var errVanished = errors.New("kvstore: objects that this node has just written are not in the archive; see that nothing else deletes there")
@@ -82,7 +82,7 @@ var errVanished = errors.New("kvstore: objects that this node has just written a
 func (m *maintenanceWorker) auditBucket(ctx context.Context, v *cluster.View, reports []memberReport) (*auditSnapshot, error) {
 	err := m.archiver.logUploader.flush(ctx, flushAlways)
 	last := m.archiver.lastLogSegment()
-	now := streamAndPlacement{last.Stream, archive.LastOwnershipChangeEpoch(v.Epoch)}
+	now := logStreamAndOwnershipIDs{last.Stream, archive.LastOwnershipChangeEpoch(v.Epoch)}
 	if now != m.audited {
 		m.audited = now
 		m.behindSince = run.Now()
@@ -225,17 +225,17 @@ func (s *auditSnapshot) shouldThisNodePrune() bool {
 // shouldUploadBaseBackup reports whether this node should upload the base backup of partition p. The work is
 // divided among the healthy owners that are not in excludedUIDs. Each owner gets a contiguous range of partitions,
 // so that a restore can read large sequential pieces of each backup.
-func (s *auditSnapshot) shouldUploadBaseBackup(p int, excludedUIDs []uint64) bool {
-	owners := slices.DeleteFunc(s.Owners(p), func(uid uint64) bool {
+func (s *auditSnapshot) shouldUploadBaseBackup(partition int, excludedUIDs []uint64) bool {
+	owners := slices.DeleteFunc(s.Owners(partition), func(uid uint64) bool {
 		return uid != s.self && (!slices.Contains(s.healthyUploaders, uid) || slices.Contains(excludedUIDs, uid))
 	})
 	slices.Sort(owners)
-	return owners[p*len(owners)/s.Ring.Partitions()] == s.self
+	return owners[partition*len(owners)/s.Ring.Partitions()] == s.self
 }
 
 // An uploadTask is a set of partitions for which this node must upload a base or incremental backup.
 type uploadTask struct {
-	kind archive.Kind
+	kind archive.ObjectKind
 	// isRenewal is set if the task only replaces an old base backup that is still usable.
 	isRenewal bool
 	// gap is set only for an incremental backup that fills a gap in the archived log.
@@ -363,11 +363,11 @@ func (c *backfillConditions) chooseCatchUpAction(s *auditSnapshot, state *partit
 	// If the data directory was rolled back, the archive may contain writes that the cluster has lost, and a
 	// restore would revive them. A restore replays only writes newer than its base backup's tombstone GC horizon,
 	// so the risk lasts until that horizon is later than the rollback.
-	mayRevive := c.rolledBackAt != 0 && archive.StampMillis(min(state.ownHorizon, state.Horizon)) <= c.rolledBackAt
-	roundIsDue := c.awaitsGCHorizon && archive.StampMillis(state.ownHorizon) <= c.logStreamBegan
+	mayRevive := c.rolledBackAt != 0 && archive.TimestampToMillis(min(state.ownHorizon, state.Horizon)) <= c.rolledBackAt
+	roundIsDue := c.awaitsGCHorizon && archive.TimestampToMillis(state.ownHorizon) <= c.logStreamBegan
 	incrementalSuffices := state.HasBase && state.Uploaded && state.ownHorizon <= state.Horizon
 	switch {
-	case mayRevive && archive.StampMillis(state.ownHorizon) <= c.rolledBackAt:
+	case mayRevive && archive.TimestampToMillis(state.ownHorizon) <= c.rolledBackAt:
 		return raiseHorizon
 	case mayRevive:
 		// An incremental backup cannot undo the rolled-back writes, so a new base backup is needed.
@@ -473,16 +473,16 @@ func (m *maintenanceWorker) planUploads(s *auditSnapshot) (_ []uploadTask, isCau
 // write would. It also schedules an early audit of the bucket.
 func (m *maintenanceWorker) triggerGCHorizonAdvance() {
 	// If this fails, the next bucket audit tries again.
-	_, _ = m.archiver.store.Clock.Next(m.archiver.life.Context(), 0, run.Now().Add(m.archiver.life.MaxRequest))
+	_, _ = m.archiver.store.Clock.IssueTimestamp(m.archiver.life.Context(), 0, run.Now().Add(m.archiver.life.MaxRequest))
 	m.wroteAt = run.Now()
 }
 
 // publishAuditResult saves the result of a check of the bucket, for Status to report. s is nil if this node's log
 // segments were missing from the bucket.
 func (m *maintenanceWorker) publishAuditResult(s *auditSnapshot, isCaughtUp bool) {
-	next := auditResult{streamAndPlacement: m.audited, at: m.archiver.collector.now()}
+	next := auditResult{logStreamAndOwnershipIDs: m.audited, at: m.archiver.collector.now()}
 	if s != nil {
-		last := s.history.Covered.Last()
+		last := s.history.Covered.LatestTime()
 		// Do not report times before the retention period as restorable, because they may be pruned before this
 		// node next reads the bucket.
 		kept := min(m.pruner.RetentionStart(m.catalog, next.at), last)
@@ -491,7 +491,7 @@ func (m *maintenanceWorker) publishAuditResult(s *auditSnapshot, isCaughtUp bool
 	m.behindSince = cmp.Or(m.behindSince, run.Now())
 	if isCaughtUp {
 		m.behindSince = time.Time{}
-		next.since = s.history.LastChange()
+		next.since = s.history.LastCoverageChangeTime()
 		next.caughtUpStreams, _ = s.fullyArchivedLogStreams()
 		m.archiver.LocalState.update(func(r *savedState) { r.PutBack = 0 })
 	}

@@ -26,7 +26,7 @@ const clockReadInterval = 250 * time.Microsecond
 
 // A logBatch buffers the records of one log segment until they are uploaded.
 type logBatch struct {
-	archive.Buffer
+	archive.RecordBuffer
 	markers []archive.EpochMarker
 	// epochs[i] is the cluster topology of the membership epoch that markers[i] records.
 	epochs []*topology.Epoch
@@ -36,7 +36,7 @@ type logBatch struct {
 	follows bool
 	// gap holds the timestamp bounds of the previous log stream and of its dropped records. It is set only if the
 	// previous batch overflowed.
-	gap stampBounds
+	gap timestampBounds
 	// full is set if the batch filled up before it was swapped out, so that later records were dropped.
 	full bool
 	// pinPoint, if not nil, is how far archiving will have got once this batch is uploaded. The store may then
@@ -44,11 +44,11 @@ type logBatch struct {
 	pinPoint *store.ArchivePosition
 }
 
-// stampBounds holds bounds for the timestamps of logged records. floorOfStream is below all records of the current
+// timestampBounds holds bounds for the timestamps of logged records. floorOfStream is below all records of the current
 // log stream, and floorOfDropped is below those that a full buffer dropped. No record is above ceiling.
-type stampBounds struct{ floorOfStream, floorOfDropped, ceiling uint64 }
+type timestampBounds struct{ floorOfStream, floorOfDropped, ceiling uint64 }
 
-func (s *stampBounds) resetFloors() {
+func (s *timestampBounds) resetLowerBounds() {
 	s.floorOfStream = math.MaxUint64
 	s.floorOfDropped = math.MaxUint64
 }
@@ -70,7 +70,7 @@ type recordCollector struct {
 		idle bool
 		// unsent is set while a batch has been swapped out but not yet uploaded.
 		unsent bool
-		stamps stampBounds
+		stamps timestampBounds
 		// overflowedAt is the end time of the last batch that dropped records, or 0.
 		overflowedAt int64
 	}
@@ -80,7 +80,7 @@ func (c *recordCollector) init(a *Archiver, after int64) {
 	c.a = a
 	c.mu.batch = new(logBatch)
 	c.mu.time = after
-	c.mu.stamps.resetFloors()
+	c.mu.stamps.resetLowerBounds()
 }
 
 // addRecord copies a logged record into the current batch. It runs on the path of every write.
@@ -93,14 +93,14 @@ func (c *recordCollector) addRecord(r lsm.Record) {
 	defer c.mu.Unlock()
 	c.recordEpochChangeLocked()
 	b := c.mu.batch
-	if archive.StampMillis(r.Max.Stamp) > c.mu.time || run.Since(c.mu.readAt) > clockReadInterval {
+	if archive.TimestampToMillis(r.Max.Stamp) > c.mu.time || run.Since(c.mu.readAt) > clockReadInterval {
 		c.nowLocked()
 		c.mu.readAt = run.Now()
 	}
 	floor := max(r.Max.Stamp, 1) - 1
 	c.mu.stamps.floorOfStream = min(c.mu.stamps.floorOfStream, floor)
 	c.mu.stamps.ceiling = max(c.mu.stamps.ceiling, r.Max.Stamp)
-	if b.through == 0 && b.Bytes() >= c.a.BufferBytes {
+	if b.through == 0 && b.MemoryBytes() >= c.a.BufferBytes {
 		c.endBatchLocked()
 	}
 	if b.through != 0 {
@@ -109,7 +109,7 @@ func (c *recordCollector) addRecord(r lsm.Record) {
 		return
 	}
 	b.Add(&r, c.mu.time)
-	if c.mu.idle || b.Bytes() >= c.uploadTriggerBytes() {
+	if c.mu.idle || b.MemoryBytes() >= c.uploadTriggerBytes() {
 		c.mu.idle = false
 		c.a.logUploader.wake.Set()
 	}
@@ -123,7 +123,7 @@ func (c *recordCollector) addRecord(r lsm.Record) {
 func (c *recordCollector) nowLocked() int64 {
 	clock := &c.a.store.Clock
 	stamp, _ := clock.StampForClockSync(c.a.cluster.Ready())
-	c.mu.time = max(c.mu.time, archive.StampMillis(max(stamp, clock.Last())))
+	c.mu.time = max(c.mu.time, archive.TimestampToMillis(max(stamp, clock.Last())))
 	marks := c.mu.batch.markers
 	for i := len(marks) - 1; i >= 0 && marks[i].Time == 0; i-- {
 		marks[i].Time = c.mu.time
@@ -230,7 +230,7 @@ func (c *recordCollector) swapBatch(next *logBatch) *logBatch {
 	b := c.mu.batch
 	next.Reset()
 	b.full = b.through != 0
-	*next = logBatch{Buffer: next.Buffer, follows: !b.full, epochs: []*topology.Epoch{c.mu.place.Epoch}}
+	*next = logBatch{RecordBuffer: next.RecordBuffer, follows: !b.full, epochs: []*topology.Epoch{c.mu.place.Epoch}}
 	c.endBatchLocked()
 	next.markers = []archive.EpochMarker{{Time: c.mu.time, Epoch: c.mu.place.Number, Placement: c.mu.lastOwnershipChangeEpoch}}
 	if b.full {
@@ -238,7 +238,7 @@ func (c *recordCollector) swapBatch(next *logBatch) *logBatch {
 		// Some records are stored without passing through the log. Raise the upper bound to the clock's latest
 		// timestamp to include them.
 		next.gap.ceiling = max(next.gap.ceiling, c.a.store.Clock.Last())
-		c.mu.stamps.resetFloors()
+		c.mu.stamps.resetLowerBounds()
 	}
 	c.mu.batch = next
 	c.mu.unsent = true
@@ -251,8 +251,8 @@ func (c *recordCollector) markBatchSent(idle bool) {
 	defer c.mu.Unlock()
 	c.mu.unsent = false
 	c.mu.idle = idle
-	if idle && c.mu.batch.Bytes() == 0 {
-		c.mu.batch.Buffer = archive.Buffer{}
+	if idle && c.mu.batch.MemoryBytes() == 0 {
+		c.mu.batch.RecordBuffer = archive.RecordBuffer{}
 	}
 }
 
@@ -265,14 +265,14 @@ func (c *recordCollector) hasUnarchivedChanges() bool {
 }
 
 func (b *logBatch) hasUnarchivedChanges() bool {
-	return b.Bytes() > 0 || len(b.markers) > 1 || !b.follows
+	return b.MemoryBytes() > 0 || len(b.markers) > 1 || !b.follows
 }
 
 // isNearUploadSize reports whether the current batch will soon be large enough to trigger an upload.
 func (c *recordCollector) isNearUploadSize() bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.mu.batch.Bytes() >= c.uploadTriggerBytes()*3/8
+	return c.mu.batch.MemoryBytes() >= c.uploadTriggerBytes()*3/8
 }
 
 func (c *recordCollector) hasEverStoredPartitions() bool {

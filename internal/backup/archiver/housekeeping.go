@@ -70,7 +70,7 @@ func (b *trafficBudget) chargeAndComputePause(now time.Time, bytes int64, bytesP
 // weightedTrafficBytes returns the bytes transferred to and from the bucket so far, with reads discounted. Uploads
 // of new log segments are not counted.
 func (a *Archiver) weightedTrafficBytes() int64 {
-	read, written := a.Remote.BulkTraffic()
+	read, written := a.Remote.BulkBytesTransferred()
 	return written + read/readsPerWrite
 }
 
@@ -85,7 +85,7 @@ func (m *maintenanceWorker) newHousekeepingPacer(ctx context.Context) func() err
 	// renewed and verified that often, even if there are few writes.
 	renewalRate := float64(a.store.Engine().Metrics().TableBytes) / archive.RetentionGracePeriod(a.Keep).Seconds()
 	return func() error {
-		for a.currentStreamAndPlacement() == m.audited {
+		for a.currentLogStreamAndOwnershipIDs() == m.audited {
 			traffic := a.weightedTrafficBytes() - charged
 			charged += traffic
 			a.mu.Lock()

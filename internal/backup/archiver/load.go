@@ -34,10 +34,10 @@ const (
 	loaderBytes = 64 << 20
 )
 
-// Entered implements cluster.InitialDataSource. It is called when the node enters an epoch.
-func (r *Restorer) Entered(e *topology.Epoch) {
+// OnEpochEntered implements cluster.InitialDataSource. It is called when the node enters an epoch.
+func (r *Restorer) OnEpochEntered(e *topology.Epoch) {
 	if r.Store.Loading.PendingPartitions() != nil {
-		origin, _ := archive.ParseOrigin(e.Origin) // Restorer.load reports a parse error.
+		origin, _ := archive.ParseRestorePoint(e.Origin) // Restorer.load reports a parse error.
 		r.Store.Clock.AdvancePastRestoredCluster(origin.Ceiling)
 	}
 	if r.Archiver != nil {
@@ -46,8 +46,8 @@ func (r *Restorer) Entered(e *topology.Epoch) {
 	r.becameMember.Set()
 }
 
-// Progress implements cluster.InitialDataSource. It returns an error that says how many partitions are loaded.
-func (r *Restorer) Progress() error {
+// StillLoadingError implements cluster.InitialDataSource. It returns an error that says how many partitions are loaded.
+func (r *Restorer) StillLoadingError() error {
 	owned := r.Store.Place().Owned.Len()
 	err := fmt.Errorf("restoring: %d of this node's %d partitions are loaded", owned-r.Store.Loading.PendingPartitions().Len(), owned)
 	if trouble := r.lastLoadError.Load(); trouble != nil {
@@ -99,7 +99,7 @@ func (r *Restorer) CheckLeftoverSettings() error {
 		return nil
 	}
 	// A cluster that was not restored has the zero Origin.
-	origin, _ := archive.ParseOrigin(r.Store.Place().Origin)
+	origin, _ := archive.ParseRestorePoint(r.Store.Place().Origin)
 	switch {
 	case r.Source.At != 0 && r.Source.At == origin.Asked:
 		return wording.Errorf("the restore to %s is done, but {RestoreFrom.At|--at} is still set: "+danger, archive.FormatTime(r.Source.At))
@@ -114,7 +114,7 @@ func (r *Restorer) CheckLeftoverSettings() error {
 
 // load restores the node's pending partitions. It retries until it succeeds or meets a permanent error.
 func (r *Restorer) load(ctx context.Context) error {
-	origin, err := archive.ParseOrigin(r.Store.Place().Origin)
+	origin, err := archive.ParseRestorePoint(r.Store.Place().Origin)
 	if err != nil {
 		return err
 	}
@@ -123,7 +123,7 @@ func (r *Restorer) load(ctx context.Context) error {
 			"start the node with the {Options.RestoreFrom|--restore-from and --at} that the restore began with, "+
 			"also if it had no time, or else with an empty directory", archive.FormatTime(origin.Reached))
 	}
-	l := loader{restorer: r, place: r.Store.Place(), origin: origin, began: run.Now()}
+	l := partitionLoader{restorer: r, place: r.Store.Place(), origin: origin, began: run.Now()}
 	r.Life.Logger.Info("kvstore: restoring", "cluster", origin.Cluster, "time", archive.FormatTime(origin.Reached),
 		"partitions", r.Store.Loading.PendingPartitions().Len(), "of", l.place.Owned.Len())
 	for {
@@ -157,12 +157,12 @@ func (r *Restorer) load(ctx context.Context) error {
 	return nil
 }
 
-// A loader restores the partitions that this node has not loaded yet.
-type loader struct {
+// A partitionLoader restores the partitions that this node has not loaded yet.
+type partitionLoader struct {
 	restorer *Restorer
 	place    *store.Place
-	origin   archive.Origin
-	view     *archive.View
+	origin   archive.RestorePoint
+	view     *archive.PointInTimeView
 	began    time.Time
 	bytes    atomic.Int64
 }
@@ -180,7 +180,7 @@ func countLoaders(cores int, memoryBytes, readerBytes int64) int {
 }
 
 // loadPendingPartitions divides the pending partitions into ranges, and loads the ranges concurrently.
-func (l *loader) loadPendingPartitions(ctx context.Context, load func(context.Context, ring.Set) error) error {
+func (l *partitionLoader) loadPendingPartitions(ctx context.Context, load func(context.Context, ring.Set) error) error {
 	pending := l.restorer.Store.Loading.PendingPartitions().List()
 	var readerBytes int64
 	if l.view != nil {
@@ -214,7 +214,7 @@ func loadConcurrently(ctx context.Context, partitionGroups [][]uint32, load func
 	return context.Cause(ctx)
 }
 
-func (l *loader) loadFromBackups(ctx context.Context, copies *restore.BackupSet) error {
+func (l *partitionLoader) loadFromBackups(ctx context.Context, copies *restore.BackupSet) error {
 	if l.restorer.restorePointOf(copies) != l.origin {
 		return fmt.Errorf("%w: these are other backups than the restore began with; give all nodes the same", errs.Incompatible)
 	}
@@ -231,7 +231,7 @@ func (l *loader) loadFromBackups(ctx context.Context, copies *restore.BackupSet)
 	return l.loadPendingPartitions(ctx, func(ctx context.Context, toLoad ring.Set) error { return l.ingest(ctx, toLoad, read) })
 }
 
-func (l *loader) loadFromArchive(ctx context.Context) error {
+func (l *partitionLoader) loadFromArchive(ctx context.Context) error {
 	if l.view == nil {
 		catalog, err := l.restorer.Source.Remote.EmptyCatalog().Refresh(ctx)
 		if err == nil {
@@ -242,7 +242,7 @@ func (l *loader) loadFromArchive(ctx context.Context) error {
 		}
 	}
 	for err := l.loadPendingPartitions(ctx, l.loadFromArchiveView); err != nil; err = l.loadPendingPartitions(ctx, l.loadFromArchiveView) {
-		view, err := l.view.RecoverFrom(ctx, err)
+		view, err := l.view.WithoutBadObject(ctx, err)
 		if err != nil {
 			return err
 		}
@@ -260,7 +260,7 @@ func (l *loader) loadFromArchive(ctx context.Context) error {
 
 // logPartialRestore logs the objects that a partial restore skipped, and this node's partitions that may lack data
 // as a result.
-func (l *loader) logPartialRestore() {
+func (l *partitionLoader) logPartialRestore() {
 	for _, defect := range l.view.Defects() {
 		l.restorer.Life.Logger.Error("kvstore: the restore skipped an unusable object, or some of its pages", "err", defect)
 	}
@@ -301,7 +301,7 @@ func formatRanges(numbers []int) string {
 // nothing is missing up to the restored time.
 func (r *Restorer) PartialRestoreWarning() string { return *cmp.Or(r.partialWarning.Load(), new("")) }
 
-func (l *loader) loadFromArchiveView(ctx context.Context, toLoad ring.Set) error {
+func (l *partitionLoader) loadFromArchiveView(ctx context.Context, toLoad ring.Set) error {
 	partitions := l.place.Ring
 	reader := l.view.NewReader(ctx, func(lo, hi uint64) bool {
 		p := partitions.Partition(lo)
@@ -314,7 +314,7 @@ func (l *loader) loadFromArchiveView(ctx context.Context, toLoad ring.Set) error
 	return l.ingest(ctx, toLoad, func(in *lsm.Intake, lo, hi uint64) (bytes int, err error) {
 		err = reader.Read(lo, hi, archive.RecordSink{
 			Record: func(r *replica.KeyRecord) error {
-				rec, err := store.EngineRecord(r)
+				rec, err := store.ToLSMRecord(r)
 				if err != nil {
 					return err
 				}
@@ -332,7 +332,7 @@ func (l *loader) loadFromArchiveView(ctx context.Context, toLoad ring.Set) error
 }
 
 // ingest reads the given partitions with read, and commits them to the store in chunks.
-func (l *loader) ingest(ctx context.Context, toLoad ring.Set, read readRangeFunc) error {
+func (l *partitionLoader) ingest(ctx context.Context, toLoad ring.Set, read readRangeFunc) error {
 	for toLoad.Len() > 0 && ctx.Err() == nil {
 		done := l.place.Ring.NewSet()
 		bytes := 0
@@ -357,7 +357,7 @@ func (l *loader) ingest(ctx context.Context, toLoad ring.Set, read readRangeFunc
 		}
 		toLoad = toLoad.Without(done)
 		l.restorer.lastLoadError.Store(nil)
-		l.restorer.Life.Logger.Info("kvstore: "+l.restorer.Progress().Error(), "bytes", l.bytes.Add(int64(bytes)))
+		l.restorer.Life.Logger.Info("kvstore: "+l.restorer.StillLoadingError().Error(), "bytes", l.bytes.Add(int64(bytes)))
 	}
 	return run.ContextErr(ctx)
 }

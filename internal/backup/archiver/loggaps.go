@@ -42,11 +42,11 @@ const (
 // A gapTimestampRange says which records may be missing from a gap in the archived log: those with timestamps in
 // (Stamp, ceiling]. The gap lasts from the time Through until the node's current log stream began.
 type gapTimestampRange struct {
-	store.LogFloor
+	store.UnarchivedLowerBound
 	ceiling uint64
 	// generation detects a later data loss, which invalidates the range: recovery restores records of any age
 	// without logging them.
-	generation store.Generation
+	generation store.EpochAndLossCount
 }
 
 // A gapBackupPlan describes an incremental backup that supplies the records missing from the node's archived log.
@@ -63,8 +63,8 @@ type gapBackupPlan struct {
 // loadGapTimestampRanges loads the timestamp ranges of the writes that may have gone unarchived before the node
 // restarted. Only the lower bounds are on disk, so the ranges have no upper bound.
 func (a *Archiver) loadGapTimestampRanges() {
-	for _, floor := range a.store.Floors.Resume() {
-		a.mu.gapBounds = append(a.mu.gapBounds, gapTimestampRange{floor, math.MaxUint64, a.store.Generation(0)})
+	for _, floor := range a.store.Floors.LoadFromDisk() {
+		a.mu.gapBounds = append(a.mu.gapBounds, gapTimestampRange{floor, math.MaxUint64, a.store.EpochAndLossCount(0)})
 	}
 }
 
@@ -73,9 +73,9 @@ func (a *Archiver) loadGapTimestampRanges() {
 // the overflow, and next is the first batch after it.
 func (a *Archiver) recordBufferOverflow(ended store.ArchivedSegment, next *logBatch) {
 	bound := gapTimestampRange{
-		LogFloor:   store.LogFloor{Stream: ended.Stream, Through: ended.Through, Stamp: next.gap.floorOfDropped},
-		ceiling:    next.gap.ceiling,
-		generation: a.store.Generation(0),
+		UnarchivedLowerBound: store.UnarchivedLowerBound{Stream: ended.Stream, Through: ended.Through, Stamp: next.gap.floorOfDropped},
+		ceiling:              next.gap.ceiling,
+		generation:           a.store.EpochAndLossCount(0),
 	}
 	pin := a.store.Hold.PinnedPosition()
 	isRecovering := a.store.Damage.NeedsRecovery()
@@ -103,7 +103,7 @@ func (s *auditSnapshot) newLogGapFinder() func(p int, ownersSince uint64) archiv
 	if s.pin == nil || s.pin.Stream == s.last.Stream {
 		return func(int, uint64) archive.LogGap { return archive.LogGap{} }
 	}
-	return s.history.LogGapFunc(archive.LogPosition{Stream: s.pin.Stream, Through: s.pin.Through, Epoch: s.pin.Epoch}, s.last)
+	return s.history.NewLogGapFinder(archive.LogPosition{Stream: s.pin.Stream, Through: s.pin.Through, Epoch: s.pin.Epoch}, s.last)
 }
 
 // taskForOldestGap plans an incremental backup of the partitions with the oldest gap in their archived log. Taking
@@ -127,13 +127,13 @@ func (m *maintenanceWorker) taskForOldestGap(s *auditSnapshot, gaps map[int]arch
 func (a *Archiver) planBackupForGap(s *auditSnapshot, gap archive.LogGap) *gapBackupPlan {
 	fill := &gapBackupPlan{pin: s.pin, epoch: gap.Epoch}
 	fill.ceiling = math.MaxUint64
-	fill.generation = a.store.Generation(0)
+	fill.generation = a.store.EpochAndLossCount(0)
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	for _, bound := range a.mu.gapBounds {
 		// Any range that was recorded before the gap began is valid. Use the last of them, which is the narrowest.
 		applies := bound.Through < gap.Archived.From || (bound.Stream == gap.Stream && bound.Through <= gap.Archived.Through)
-		if applies && bound.generation == fill.generation && s.history.HasWholeStream(s.last) {
+		if applies && bound.generation == fill.generation && s.history.HasAllLogSegmentsUpTo(s.last) {
 			fill.gapTimestampRange = bound
 			fill.needsLogFrom = s.last.StreamBegan
 		}
@@ -152,13 +152,13 @@ func (a *Archiver) planBackupForGap(s *auditSnapshot, gap archive.LogGap) *gapBa
 // a crash, the node then has to back up only the records above that bound.
 func (a *Archiver) saveLogFloors() {
 	var saved uint64
-	for a.life.Pause(floorInterval + a.store.Self.Jitter()) {
+	for a.life.SleepUnlessStopped(floorInterval + a.store.Self.TimerJitter()) {
 		stamp := min(a.collector.highestStamp(), a.store.Clock.StampFromNow(-floorLag))
-		began := a.store.Generation(0)
+		began := a.store.EpochAndLossCount(0)
 		if stamp <= saved || a.store.Damage.NeedsRecovery() {
 			continue
 		}
-		if err := a.store.Floors.Raise(stamp); err != nil {
+		if err := a.store.Floors.RaiseLateWriteThreshold(stamp); err != nil {
 			continue
 		}
 		last := a.awaitNextLogSegment()
@@ -166,7 +166,7 @@ func (a *Archiver) saveLogFloors() {
 			return
 		}
 		// A failure is harmless, because the lower bound that was saved earlier still holds.
-		err := a.store.Floors.Save(store.LogFloor{Stream: last.Stream, Through: last.Through, Stamp: stamp}, began)
+		err := a.store.Floors.Save(store.UnarchivedLowerBound{Stream: last.Stream, Through: last.Through, Stamp: stamp}, began)
 		if err == nil {
 			saved = stamp
 		}
@@ -177,7 +177,7 @@ func (a *Archiver) saveLogFloors() {
 // stops first.
 func (a *Archiver) awaitNextLogSegment() *archive.Upload {
 	lastLogged := a.collector.lastClockReading()
-	for a.life.Pause(time.Second + a.store.Self.Jitter()) {
+	for a.life.SleepUnlessStopped(time.Second + a.store.Self.TimerJitter()) {
 		isCurrent := !a.collector.hasUnarchivedChanges()
 		if last := a.lastLogSegment(); isCurrent || last.Through > lastLogged {
 			return last
@@ -217,17 +217,17 @@ func (s *auditSnapshot) maxWaitForOtherLogs(reports []memberReport) (limit time.
 	return limit
 }
 
-// DelaysMove reports whether this node should wait before it fetches its new partitions, because a member is still
+// ShouldDelayPartitionMove reports whether this node should wait before it fetches its new partitions, because a member is still
 // filling a gap in its archived log. That member can do so only while it owns the partitions. After the move, the
 // archive could need full base backups instead.
 //
-// Only one goroutine may call DelaysMove.
-func (a *Archiver) DelaysMove(v *cluster.View) bool {
+// Only one goroutine may call ShouldDelayPartitionMove.
+func (a *Archiver) ShouldDelayPartitionMove(v *cluster.View) bool {
 	if a.delayedMove != v.MoveID() {
 		a.delayedMove = v.MoveID()
 		a.delayMoveUntil = run.Now().Add(maxMoveDelay)
 	}
-	if run.Now().After(a.delayMoveUntil) || isUrgentMove(v) {
+	if run.Now().After(a.delayMoveUntil) || isUrgentPartitionMove(v) {
 		return false
 	}
 	fillsGap := func(r memberReport) bool { return r.FillsGap && r.Able }
@@ -238,9 +238,9 @@ func (a *Archiver) DelaysMove(v *cluster.View) bool {
 	return false
 }
 
-// isUrgentMove reports whether the current partition move must not be delayed, because it adds replicas or because
+// isUrgentPartitionMove reports whether the current partition move must not be delayed, because it adds replicas or because
 // an owner is down or leaving.
-func isUrgentMove(v *cluster.View) bool {
+func isUrgentPartitionMove(v *cluster.View) bool {
 	keepsData := make([]bool, len(v.Nodes))
 	for p := range v.Ring.Partitions() {
 		for _, i := range v.Target().Owners(p) {

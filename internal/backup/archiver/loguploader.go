@@ -70,7 +70,7 @@ func (up *logUploader) loop() {
 	ctx := up.archiver.life.Context()
 	retry := minRetryDelay
 	for !up.archiver.life.Stopped() {
-		next := run.Now().Add(up.archiver.Every + up.archiver.store.Self.Jitter())
+		next := run.Now().Add(up.archiver.Every + up.archiver.store.Self.TimerJitter())
 		var err error
 		switch {
 		case !up.archiver.collector.hasEverStoredPartitions():
@@ -78,17 +78,17 @@ func (up *logUploader) loop() {
 			err = up.flush(ctx, flushIfDue)
 			up.archiver.recordStageResult(stageSend, err)
 		default:
-			next = run.Now().Add(minRetryDelay + up.archiver.store.Self.Jitter())
+			next = run.Now().Add(minRetryDelay + up.archiver.store.Self.TimerJitter())
 		}
 		switch {
 		case err == nil:
 			retry = minRetryDelay
 			_, _ = run.Wait(ctx, next, up.wake)
 		case errs.IsAny(err, errs.Incompatible):
-			up.archiver.life.Pause(refusedRetryDelay)
+			up.archiver.life.SleepUnlessStopped(refusedRetryDelay)
 		default:
 			up.archiver.maintenance.auditWanted.Store(true)
-			up.archiver.life.Pause(retry)
+			up.archiver.life.SleepUnlessStopped(retry)
 			retry = min(2*retry, maxRetryDelay)
 		}
 	}
@@ -112,7 +112,7 @@ func (up *logUploader) flush(ctx context.Context, when flushMode) error {
 		}
 	}
 	var pinPoint *store.ArchivePosition
-	if when == flushAtClose || up.isPinUpdateDue() {
+	if when == flushAtClose || up.shouldAdvanceRetentionPin() {
 		pinPoint = up.archiver.store.Hold.CapturePosition()
 		up.pinSampledAt = run.Now()
 	}
@@ -133,11 +133,11 @@ func (up *logUploader) flush(ctx context.Context, when flushMode) error {
 	return up.uploadBatch(ctx, when == flushAtClose)
 }
 
-// isPinUpdateDue reports whether to advance the pin, the log position from which the store retains tombstones.
+// shouldAdvanceRetentionPin reports whether to advance the pin, the log position from which the store retains tombstones.
 //
 // A missing pin, or one from before a change of owners, is updated at once. Until then the node could not fill a
 // log gap for its new partitions, because that requires having owned them since the pin.
-func (up *logUploader) isPinUpdateDue() bool {
+func (up *logUploader) shouldAdvanceRetentionPin() bool {
 	pin := up.archiver.store.Hold.PinnedPosition()
 	isOutdated := pin == nil || pin.Epoch < up.archiver.collector.lastOwnershipChangeEpoch()
 	return isOutdated || run.Since(up.pinSampledAt) >= pinInterval
@@ -157,11 +157,11 @@ func (up *logUploader) connect(ctx context.Context) error {
 		return nil
 	}
 	epoch := up.archiver.store.Place().Epoch
-	origin, err := archive.ParseOrigin(epoch.Origin)
+	origin, err := archive.ParseRestorePoint(epoch.Origin)
 	if err != nil {
 		return err
 	}
-	listing, err := up.archiver.Remote.List(ctx)
+	listing, err := up.archiver.Remote.ListObjectNames(ctx)
 	if err != nil {
 		return err
 	}
@@ -214,7 +214,7 @@ func (up *logUploader) uploadBatch(ctx context.Context, nodeIsClosing bool) erro
 	w.Header = archive.Header{StreamBegan: up.stream.Began, EpochMarkers: b.markers, Idle: empty == emptySegmentsUntilIdle && !nodeIsClosing, Closed: nodeIsClosing,
 		Every: up.archiver.Every.Milliseconds(), Keep: up.archiver.Keep.Milliseconds(), LastBackupEnd: up.lastBackupEnd.Load(),
 		Clock: up.archiver.store.Clock.Last(),
-		RunID: up.archiver.store.Self.Actor, DurableStamp: up.archiver.store.Clock.DurableStamp()}
+		RunID: up.archiver.store.Self.Actor, DurableStamp: up.archiver.store.Clock.MinStampAfterRestart()}
 	pause := up.archiver.newPacer(ctx)
 	w.Pause = func() error {
 		if up.archiver.collector.isNearUploadSize() {
@@ -224,7 +224,7 @@ func (up *logUploader) uploadBatch(ctx context.Context, nodeIsClosing bool) erro
 		}
 		return pause(pace.Archive)
 	}
-	if err := w.AddBuffer(&b.Buffer); err != nil {
+	if err := w.AddBuffer(&b.RecordBuffer); err != nil {
 		return err
 	}
 	u, err := w.Finish()

@@ -38,9 +38,9 @@ const (
 // owners. The node then reads the bucket and plans again.
 var errInterrupted = errors.New("kvstore: interrupted")
 
-// A streamAndPlacement identifies this node's current gapless sequence of log segments, and the current assignment
+// A logStreamAndOwnershipIDs identifies this node's current gapless sequence of log segments, and the current assignment
 // of partitions to owners. When either changes, the node must check again what the archive lacks.
-type streamAndPlacement struct{ stream, placement uint64 }
+type logStreamAndOwnershipIDs struct{ stream, placement uint64 }
 
 // maintenanceWorker audits the bucket, uploads base and incremental backups, compacts log segments and prunes. Its fields
 // are owned by loop, and by Close after loop has returned.
@@ -54,7 +54,7 @@ type maintenanceWorker struct {
 	catalog *archive.Catalog
 	pruner  archive.Pruner
 
-	audited   streamAndPlacement
+	audited   logStreamAndOwnershipIDs
 	auditedAt time.Time
 	// behindSince is the time since which some of this node's partitions are not fully archived, or zero.
 	behindSince time.Time
@@ -74,7 +74,7 @@ type maintenanceWorker struct {
 	// auditFailed is set if the last check of the bucket's contents ended in an error.
 	auditFailed bool
 	// uploadSizeLimit makes backup uploads smaller after uploads have failed.
-	uploadSizeLimit pace.Allowance
+	uploadSizeLimit pace.SlowLinkBackoff
 
 	// madeBase is set when this node starts to upload a base backup. It is cleared once the node has nothing left
 	// to upload.
@@ -91,8 +91,8 @@ type maintenanceWorker struct {
 	lastLoggedDefect string
 }
 
-func (a *Archiver) currentStreamAndPlacement() streamAndPlacement {
-	return streamAndPlacement{a.lastLogSegment().Stream, a.collector.lastOwnershipChangeEpoch()}
+func (a *Archiver) currentLogStreamAndOwnershipIDs() logStreamAndOwnershipIDs {
+	return logStreamAndOwnershipIDs{a.lastLogSegment().Stream, a.collector.lastOwnershipChangeEpoch()}
 }
 
 func (m *maintenanceWorker) loop() {
@@ -107,7 +107,7 @@ func (m *maintenanceWorker) loop() {
 			return
 		}
 		wanted := m.auditWanted.Swap(false)
-		isDue := wanted || m.archiver.currentStreamAndPlacement() != m.audited || !run.Now().Before(next)
+		isDue := wanted || m.archiver.currentLogStreamAndOwnershipIDs() != m.audited || !run.Now().Before(next)
 		if !isDue {
 			isDue = m.pollForBucketChanges(ctx)
 		}
@@ -130,7 +130,7 @@ func (m *maintenanceWorker) pollForBucketChanges(ctx context.Context) (changed b
 		return false
 	}
 	m.polledAt = run.Now()
-	listing, err := m.archiver.Remote.ListUpTo(ctx, last.Name)
+	listing, err := m.archiver.Remote.ListObjectNamesUpTo(ctx, last.Name)
 	if err != nil {
 		// Ignore the error. If the bucket keeps failing, the next heartbeat upload reports that.
 		return false
@@ -154,7 +154,7 @@ func (m *maintenanceWorker) nextAuditTime() time.Time {
 	case m.auditedAt.Sub(m.wroteAt) < busyFor:
 		pause = busyAuditInterval * owners
 	}
-	return m.auditedAt.Add(min(pause, max(archive.RetentionGracePeriod(m.archiver.Keep), time.Second)) + m.archiver.store.Self.Jitter())
+	return m.auditedAt.Add(min(pause, max(archive.RetentionGracePeriod(m.archiver.Keep), time.Second)) + m.archiver.store.Self.TimerJitter())
 }
 
 // recheckDelay returns the delay before rechecking a problem that has lasted for the given duration.
@@ -218,7 +218,7 @@ func (m *maintenanceWorker) requestUploadsFromMembers(ctx context.Context, v *cl
 	m.toNotify = unheard
 	m.remindAt = time.Time{}
 	if isOwed {
-		m.remindAt = run.Now().Add(recheckDelay(waited) + m.archiver.store.Self.Jitter())
+		m.remindAt = run.Now().Add(recheckDelay(waited) + m.archiver.store.Self.TimerJitter())
 	}
 }
 

@@ -32,9 +32,9 @@ const (
 	memberDialTimeout = time.Second
 )
 
-// A Source describes what to restore. See kvstore.RestoreFrom.
-type Source struct {
-	Remote                   *archive.Remote // nil when restoring from Backups
+// A RestoreSource describes what to restore. See kvstore.RestoreFrom.
+type RestoreSource struct {
+	Remote                   *archive.BucketClient // nil when restoring from Backups
 	Backups                  []string
 	FS                       vfs.FS
 	At                       int64
@@ -48,8 +48,8 @@ type Restorer struct {
 	Life     *run.Lifecycle
 	Store    *store.Store
 	Cluster  *cluster.Cluster
-	Source   *Source   // nil if there is nothing to restore
-	Archiver *Archiver // nil if the node does not archive
+	Source   *RestoreSource // nil if there is nothing to restore
+	Archiver *Archiver      // nil if the node does not archive
 
 	// memoryBytes limits how many partition ranges are loaded concurrently.
 	memoryBytes int64
@@ -72,7 +72,7 @@ func NewRestorer(life *run.Lifecycle, st *store.Store, memoryBytes int64) *Resto
 }
 
 type restorePointChoice struct {
-	origin archive.Origin
+	origin archive.RestorePoint
 	err    error
 }
 
@@ -81,9 +81,9 @@ type notReadyError struct{ error }
 
 func (d notReadyError) Unwrap() []error { return []error{d.error, errs.NotReady} }
 
-// Choose selects the backup from which a new cluster starts. It returns the encoded restore point and a hash of its
+// ChooseInitialData selects the backup from which a new cluster starts. It returns the encoded restore point and a hash of its
 // source, or zero values if the cluster starts empty. It implements cluster.InitialDataSource.
-func (r *Restorer) Choose(mayWait bool) (origin string, source uint64, err error) {
+func (r *Restorer) ChooseInitialData(mayWait bool) (origin string, source uint64, err error) {
 	if r.Source == nil && r.Archiver == nil {
 		return "", 0, nil
 	}
@@ -110,7 +110,7 @@ func (r *Restorer) chooseOriginLoop() {
 		if r.choice.Load().err == nil && (r.Source == nil || r.Source.Remote == nil) {
 			return
 		}
-		r.Life.Pause(chooseEvery + r.Store.Self.Jitter())
+		r.Life.SleepUnlessStopped(chooseEvery + r.Store.Self.TimerJitter())
 	}
 }
 
@@ -132,13 +132,13 @@ func (r *Restorer) chooseRestorePoint() {
 
 // checkTargetArchive returns an error if the new cluster may not write to its archive. An unreachable bucket is an error
 // only during a restore.
-func (r *Restorer) checkTargetArchive(ctx context.Context, origin archive.Origin) error {
+func (r *Restorer) checkTargetArchive(ctx context.Context, origin archive.RestorePoint) error {
 	if r.Source == nil {
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeout(ctx, targetCheckTimeout)
 		defer cancel()
 	}
-	listing, err := r.Archiver.Remote.List(ctx)
+	listing, err := r.Archiver.Remote.ListObjectNames(ctx)
 	if err == nil {
 		err = listing.CheckMayWrite(ctx, "", origin)
 	}
@@ -164,7 +164,7 @@ func (r *Restorer) withOpenBackups(use func(*restore.BackupSet) error) error {
 	return use(copies)
 }
 
-func (r *Restorer) restorePointFromBackups() (o archive.Origin, err error) {
+func (r *Restorer) restorePointFromBackups() (o archive.RestorePoint, err error) {
 	err = r.withOpenBackups(func(c *restore.BackupSet) error {
 		o = r.restorePointOf(c)
 		return nil
@@ -172,8 +172,8 @@ func (r *Restorer) restorePointFromBackups() (o archive.Origin, err error) {
 	return o, err
 }
 
-func (r *Restorer) restorePointOf(c *restore.BackupSet) archive.Origin {
-	return archive.Origin{
+func (r *Restorer) restorePointOf(c *restore.BackupSet) archive.RestorePoint {
+	return archive.RestorePoint{
 		Cluster: archive.ClusterIDOf(c.Epoch),
 		Asked:   r.Source.At,
 		Reached: max(c.AsOf.UnixMilli(), 0),
@@ -181,7 +181,7 @@ func (r *Restorer) restorePointOf(c *restore.BackupSet) archive.Origin {
 	}
 }
 
-func (r *Restorer) restorePointFromArchive(ctx context.Context) (o archive.Origin, err error) {
+func (r *Restorer) restorePointFromArchive(ctx context.Context) (o archive.RestorePoint, err error) {
 	if r.catalog == nil {
 		r.catalog = r.Source.Remote.EmptyCatalog()
 	}
@@ -190,21 +190,21 @@ func (r *Restorer) restorePointFromArchive(ctx context.Context) (o archive.Origi
 		return o, err
 	}
 	r.catalog = catalog
-	viewOf := catalog.View
+	viewOf := catalog.ViewAt
 	if r.Source.AllowPartial {
-		viewOf = catalog.PartialView
+		viewOf = catalog.BestEffortViewAt
 	}
 	view, err := viewOf(r.Source.ClusterID, r.Source.At, r.Life.Clock().UnixMilli())
 	if err != nil {
 		return o, err
 	}
-	o = view.Origin(false)
+	o = view.RestorePoint(false)
 	if r.Archiver != nil {
-		target, err := r.Archiver.Remote.List(ctx)
+		target, err := r.Archiver.Remote.ListObjectNames(ctx)
 		if err != nil {
 			return o, err
 		}
-		o = view.Origin(target.HasCluster(o.Cluster))
+		o = view.RestorePoint(target.HasCluster(o.Cluster))
 		if o.Generation > 0 {
 			err = r.checkSourceIsCurrent(ctx, target)
 		}
@@ -230,7 +230,7 @@ func (r *Restorer) checkSourceIsCurrent(ctx context.Context, target *archive.Cat
 	}
 	// The target may only seem newer because it is the same bucket as the source, and was listed later. List the
 	// source again before reporting an error.
-	source, err := r.Source.Remote.List(ctx)
+	source, err := r.Source.Remote.ListObjectNames(ctx)
 	if err != nil || end(target) <= end(source) {
 		return err
 	}
@@ -277,7 +277,7 @@ func (r *Restorer) checkOldClusterStopped(ctx context.Context) error {
 		return nil
 	}
 	_ = run.Pause(ctx, r.catalog.MaxLogUploadInterval()-run.Since(began))
-	listing, err := r.Source.Remote.List(ctx)
+	listing, err := r.Source.Remote.ListObjectNames(ctx)
 	if err != nil {
 		return err
 	}

@@ -57,7 +57,7 @@ func (m *maintenanceWorker) runUploadTask(ctx context.Context, place *store.Plac
 		store:  m.archiver.store,
 	}
 	defer s.Abandon()
-	step := m.uploadSizeLimit.Next()
+	step := m.uploadSizeLimit.CurrentLevel()
 	began := run.Now()
 	done, err := m.uploadPartitions(ctx, &s, place, task, maxUploadBytes(step))
 	if err != nil {
@@ -65,21 +65,21 @@ func (m *maintenanceWorker) runUploadTask(ctx context.Context, place *store.Plac
 		return nil, err
 	}
 	if s.Bytes >= maxUploadBytes(step) {
-		m.uploadSizeLimit.Answered(step, run.Since(began), uploadTime)
+		m.uploadSizeLimit.NoteReply(step, run.Since(began), uploadTime)
 	}
 	return done, nil
 }
 
-func maxUploadBytes(step pace.Step) int64 {
-	_, size := step.Shape(1, uploadBytes, 0)
+func maxUploadBytes(step pace.BackoffLevel) int64 {
+	_, size := step.ScaleWindowAndSize(1, uploadBytes, 0)
 	return int64(size)
 }
 
 // lowerUploadSizeLimit limits the next uploads to half the size at which an upload failed. Otherwise an upload that takes
 // longer than the time between two write bursts or outages would never finish.
 func (m *maintenanceWorker) lowerUploadSizeLimit(failedAtBytes int64) {
-	for step := m.uploadSizeLimit.Next(); failedAtBytes > 0 && maxUploadBytes(step) > failedAtBytes/2 && !step.IsLast(); step = m.uploadSizeLimit.Next() {
-		m.uploadSizeLimit.TimedOut(step)
+	for step := m.uploadSizeLimit.CurrentLevel(); failedAtBytes > 0 && maxUploadBytes(step) > failedAtBytes/2 && !step.IsMax(); step = m.uploadSizeLimit.CurrentLevel() {
+		m.uploadSizeLimit.NoteTimeout(step)
 	}
 }
 
@@ -93,7 +93,7 @@ func (m *maintenanceWorker) uploadPartitions(
 	if m.archiver.store.Engine().Metrics().TableBytes >= minBytesForBlocks*uint64(place.Held.Len()) {
 		s.blockBytes = basePageBytes
 	}
-	began := m.archiver.store.Generation(0)
+	began := m.archiver.store.EpochAndLossCount(0)
 	if task.gap != nil {
 		s.Epoch = task.gap.epoch
 		s.GapStream = task.gap.Stream
@@ -117,7 +117,7 @@ func (m *maintenanceWorker) uploadPartitions(
 		s.AddPartition(p, horizon, task.gap != nil)
 		done.Add(p)
 	}
-	lostData := m.archiver.store.Generation(0) != began || done.Overlaps(m.archiver.store.Damage.IncompletePartitions())
+	lostData := m.archiver.store.EpochAndLossCount(0) != began || done.Overlaps(m.archiver.store.Damage.IncompletePartitions())
 	if lostData || done.Len() == 0 || (task.gap != nil && m.archiver.store.Hold.PinnedPosition() != task.gap.pin) {
 		return nil, errInterrupted
 	}
@@ -127,7 +127,7 @@ func (m *maintenanceWorker) uploadPartitions(
 		// only after those records are logged, so that every restore that uses the backup replays them too.
 		//
 		// The wait fails only if the engine has stopped accepting writes.
-		_ = s.store.AwaitObservers()
+		_ = s.store.AwaitWriteObservers()
 		s.Through = m.archiver.collector.advanceTime()
 	}
 	s.Clock = m.archiver.store.Clock.Last()
@@ -147,7 +147,7 @@ func (m *maintenanceWorker) newBackupPacer(ctx context.Context, task uploadTask)
 	}
 	pause := m.archiver.newPacer(ctx)
 	return func() error {
-		now := m.archiver.currentStreamAndPlacement()
+		now := m.archiver.currentLogStreamAndOwnershipIDs()
 		if now.stream != m.audited.stream || (now.placement != m.audited.placement && task.gap == nil) {
 			return errInterrupted
 		}
@@ -157,12 +157,12 @@ func (m *maintenanceWorker) newBackupPacer(ctx context.Context, task uploadTask)
 
 // scanPartition adds the records of partition p to the backup. It returns the timestamp up to which a base backup
 // is complete, or above which an incremental backup is complete.
-func (s *partitionScanner) scanPartition(place *store.Place, p int) (uint64, error) {
-	horizon := s.store.Horizons.ForPartition(p).Recorded
+func (s *partitionScanner) scanPartition(place *store.Place, partition int) (uint64, error) {
+	horizon := s.store.Horizons.ForPartition(partition).Recorded
 	if s.gap != nil {
-		horizon = max(s.gap.pin.Horizons[p], s.gap.Stamp)
+		horizon = max(s.gap.pin.Horizons[partition], s.gap.Stamp)
 	}
-	lo, hi := place.Tokens(p)
+	lo, hi := place.Tokens(partition)
 	end := s.store.DetectMovesDuringScan(lo, hi)
 	for lo <= hi {
 		page, err := s.scanPage(lo, hi, horizon)
@@ -183,7 +183,7 @@ func (s *partitionScanner) scanPartition(place *store.Place, p int) (uint64, err
 	if s.Kind == archive.IncrementalBackup && s.gap == nil {
 		// Read the tombstone GC horizon again, because it may have advanced during the scan. Tombstones below the
 		// new horizon may have been purged before the scan reached them, so the backup is complete only above it.
-		horizon = max(horizon, s.store.Horizons.ForPartition(p).Recorded)
+		horizon = max(horizon, s.store.Horizons.ForPartition(partition).Recorded)
 	}
 	return horizon, end()
 }

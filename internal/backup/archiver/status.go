@@ -74,7 +74,7 @@ func (a *Archiver) localReport() memberReport {
 			r.Current = min(now, last.Through+archive.Heartbeat.Milliseconds())
 		}
 	}
-	if known.streamAndPlacement == (streamAndPlacement{last.Stream, a.collector.lastOwnershipChangeEpoch()}) {
+	if known.logStreamAndOwnershipIDs == (logStreamAndOwnershipIDs{last.Stream, a.collector.lastOwnershipChangeEpoch()}) {
 		r.Since = known.since
 		r.Counting = known.caughtUpStreams
 	}
@@ -169,7 +169,7 @@ func (a *Archiver) Status(ctx context.Context, v *cluster.View) (s Status) {
 	until := restorableUntil(v, reports, func(r *memberReport) int64 { return r.Current })
 	uploaded := restorableUntil(v, reports, func(r *memberReport) int64 { return r.Through })
 	a.mu.Lock()
-	if covered == nil && a.store.Clock.Time().Sub(archive.TimeFromMillis(a.mu.reportedUntil)) > a.Keep {
+	if covered == nil && a.store.Clock.PhysicalTime().Sub(archive.TimeFromMillis(a.mu.reportedUntil)) > a.Keep {
 		// No member reports any restorable time, and the cached time is older than the retention period. Forget the
 		// cached time, because a former member may have pruned the uploads that it relied on.
 		a.mu.reportedUntil = 0
@@ -185,15 +185,15 @@ func (a *Archiver) Status(ctx context.Context, v *cluster.View) (s Status) {
 	}
 	a.mu.reportedUntil = max(a.mu.reportedUntil, until)
 	a.mu.streams = streams
-	s.Until = max(a.mu.reportedUntil, covered.Last())
+	s.Until = max(a.mu.reportedUntil, covered.LatestTime())
 	s.Gaps = covered.Gaps()
 	a.mu.Unlock()
 	s.From = min(since, s.Until)
-	s.Behind = max(a.store.Clock.Time().Sub(archive.TimeFromMillis(s.Until)), 0)
+	s.Behind = max(a.store.Clock.PhysicalTime().Sub(archive.TimeFromMillis(s.Until)), 0)
 	if len(covered) > 0 {
 		s.From = covered[0].From
 	}
-	if ahead := archive.TimeFromMillis(s.Until).Sub(a.cluster.Time()); ahead > time.Minute {
+	if ahead := archive.TimeFromMillis(s.Until).Sub(a.cluster.NowForExpiry()); ahead > time.Minute {
 		s.Fault = cmp.Or(s.Fault, fmt.Sprintf("its times are %v ahead, since clocks were put back; "+
 			"until they have caught up, add that to a time that you ask for", ahead.Round(time.Second)))
 	}
@@ -220,7 +220,7 @@ func (a *Archiver) explainStall(v *cluster.View, reports []memberReport, behind 
 			silent = append(silent, id)
 		case r.Since == 0 || r.FillsGap:
 			catchingUp = append(catchingUp, id)
-		case a.store.Clock.Time().Sub(archive.TimeFromMillis(r.Current)) > maxLag:
+		case a.store.Clock.PhysicalTime().Sub(archive.TimeFromMillis(r.Current)) > maxLag:
 			slow = append(slow, id)
 		}
 	}
@@ -292,13 +292,13 @@ func timeArchivedByQuorum(v *cluster.View, reached []int64) int64 {
 			continue
 		}
 		seen[owners] = true
-		for _, owners := range append(v.Quorums(v.Ring.Owners(p)), v.Quorums(v.Target().Owners(p))...) {
+		for _, owners := range append(v.QuorumGroups(v.Ring.Owners(p)), v.QuorumGroups(v.Target().Owners(p))...) {
 			times = times[:0]
 			for _, i := range owners {
 				times = append(times, reached[i])
 			}
 			slices.Sort(times)
-			until = min(until, times[len(times)-archive.ReadQuorum(len(times))])
+			until = min(until, times[len(times)-archive.ReadQuorumSize(len(times))])
 		}
 	}
 	return until

@@ -19,9 +19,9 @@ type tableOverlayFS struct {
 	tables map[string]string
 }
 
-// add makes the file at srcPath available as dstPath. Tables are redirected, the engine's other files are copied,
+// redirectOrCopyFile makes the file at srcPath available as dstPath. Tables are redirected, the engine's other files are copied,
 // and unrelated files are ignored.
-func (b tableOverlayFS) add(srcPath, dstPath string) error {
+func (b tableOverlayFS) redirectOrCopyFile(srcPath, dstPath string) error {
 	table := path.Ext(srcPath) == ".table"
 	ofLog := strings.HasSuffix(srcPath, ".log") || strings.HasSuffix(srcPath, ".log.empty")
 	if !table && !ofLog && !slices.Contains([]string{"manifest", "checkpoint", "checkpoint.tmp"}, path.Base(srcPath)) {
@@ -54,7 +54,7 @@ func (b tableOverlayFS) addColdTables(from, to string) error {
 		names, _ := b.List(path.Join(from, engine))
 		err = cmp.Or(err, b.MkdirAll(path.Join(to, engine)))
 		for _, name := range names {
-			err = cmp.Or(err, b.add(path.Join(from, engine, name), path.Join(to, engine, name)))
+			err = cmp.Or(err, b.redirectOrCopyFile(path.Join(from, engine, name), path.Join(to, engine, name)))
 		}
 	}
 	return err

@@ -166,7 +166,7 @@ func mergeSources(all []*source, r *ring.Ring, lo, hi uint64, yield func(lsm.Rec
 
 // mergeKey merges the sources' records of a key in partition p. If an intact owner lacks a value that is older than
 // its tombstone GC horizon, the value was deleted and purged there, so mergeKey deletes it too (invariant I5).
-func mergeKey(sources []*cursor, key []byte, p int) (_ lsm.Record, err error) {
+func mergeKey(sources []*cursor, key []byte, partition int) (_ lsm.Record, err error) {
 	var all replica.Record
 	for _, src := range sources {
 		if all, err = replica.Join(all, src.record()); err != nil {
@@ -174,10 +174,10 @@ func mergeKey(sources []*cursor, key []byte, p int) (_ lsm.Record, err error) {
 		}
 	}
 	for _, src := range sources {
-		if !src.horizonValid.Has(p) || src.contents.Horizons[p] == 0 || all.Same(src.record()) {
+		if !src.horizonValid.Has(partition) || src.contents.Horizons[partition] == 0 || all.Same(src.record()) {
 			continue
 		}
-		deletes, purged, err := replica.Forgotten(all, src.record(), store.HorizonDot(src.contents.Horizons[p]))
+		deletes, purged, err := replica.Forgotten(all, src.record(), store.HorizonDot(src.contents.Horizons[partition]))
 		if purged {
 			all, err = replica.Join(all, deletes)
 		}
@@ -185,7 +185,7 @@ func mergeKey(sources []*cursor, key []byte, p int) (_ lsm.Record, err error) {
 			return lsm.Record{}, err
 		}
 	}
-	return store.EngineRecord(&replica.KeyRecord{Key: key, Record: all})
+	return store.ToLSMRecord(&replica.KeyRecord{Key: key, Record: all})
 }
 
 // checkEmpty returns an error if dir contains anything except the files of a new volume or of an unfinished

@@ -70,7 +70,7 @@ func (src *source) open(life *run.Lifecycle, fsys vfs.FS, coldDir, workDir strin
 	}
 	view := tableOverlayFS{fsys, map[string]string{}}
 	for _, name := range names {
-		if err := view.add(path.Join(data, name), path.Join(workDir, name)); err != nil {
+		if err := view.redirectOrCopyFile(path.Join(data, name), path.Join(workDir, name)); err != nil {
 			return err
 		}
 	}
@@ -141,7 +141,7 @@ func (src *source) copyHints(to *store.OfflineStore) error {
 			continue
 		}
 		hint, err := replica.DecodeHint(bytes.Clone(e.Key), bytes.Clone(e.Value))
-		rec, bad := store.EngineRecord(&hint.KeyRecord)
+		rec, bad := store.ToLSMRecord(&hint.KeyRecord)
 		if err = cmp.Or(err, bad); err != nil {
 			return fmt.Errorf("%w: %s: %w", lsm.ErrCorrupt, group.Quote(string(e.Key)), err)
 		}

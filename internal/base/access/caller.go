@@ -303,16 +303,16 @@ func MarkMonitoringCall(ctx context.Context) context.Context {
 // IsMonitoringCall reports whether ctx comes from MarkMonitoringCall.
 func IsMonitoringCall(ctx context.Context) bool { return ctx.Value(monitoringContextKey{}) != nil }
 
-type reportReaderKey struct{}
+type reportCallerContextKey struct{}
 
-// WithReportReader returns a context that restricts diagnostic reports, such as the hot keys, to the keys that c
+// ContextWithReportCaller returns a context that restricts diagnostic reports, such as the hot keys, to the keys that c
 // may read.
-func WithReportReader(ctx context.Context, c *Caller) context.Context {
-	return context.WithValue(ctx, reportReaderKey{}, c)
+func ContextWithReportCaller(ctx context.Context, c *Caller) context.Context {
+	return context.WithValue(ctx, reportCallerContextKey{}, c)
 }
 
-// ReportReader returns the caller that was passed to WithReportReader, or nil.
-func ReportReader(ctx context.Context) *Caller {
-	c, _ := ctx.Value(reportReaderKey{}).(*Caller)
+// ReportCallerFromContext returns the caller that was passed to ContextWithReportCaller, or nil.
+func ReportCallerFromContext(ctx context.Context) *Caller {
+	c, _ := ctx.Value(reportCallerContextKey{}).(*Caller)
 	return c
 }

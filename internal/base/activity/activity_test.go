@@ -19,18 +19,18 @@ func TestHotKeyAmongAMillionAndThenAtLowTraffic(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := NewHotKeys()
 		for i := range 1_000_000 {
-			h.Count(strconv.Itoa(i), false)
+			h.RecordAccess(strconv.Itoa(i), false)
 			if i%100 == 0 {
-				h.Count("hot", true)
+				h.RecordAccess("hot", true)
 				time.Sleep(time.Millisecond)
 			}
 		}
-		require.InEpsilon(t, 1000, h.Rates(Readable{""})[ring.Token("hot")].WritesPerSecond, 0.15)
+		require.InEpsilon(t, 1000, h.Rates(ReadablePrefixes{""})[ring.Token("hot")].WritesPerSecond, 0.15)
 		for range 120 {
-			h.Count("rare", false)
+			h.RecordAccess("rare", false)
 			time.Sleep(time.Second)
 		}
-		rates := h.Rates(Readable{""})
+		rates := h.Rates(ReadablePrefixes{""})
 		require.Len(t, rates, 1)
 		require.EqualValues(t, 1, rates[ring.Token("rare")].ReadsPerSecond)
 	})
@@ -39,11 +39,11 @@ func TestHotKeyAmongAMillionAndThenAtLowTraffic(t *testing.T) {
 func TestMemoryIsFixed(t *testing.T) {
 	h := NewHotKeys()
 	key := group.Key("g", strings.Repeat("k", 60_000))
-	require.Zero(t, testing.AllocsPerRun(100, func() { h.Count(key, false) }))
-	require.True(t, h.Rates(Readable{"g"})[ring.Token(key)].Truncated)
-	require.Empty(t, h.Rates(Readable{"f", "gg", "k"}))
+	require.Zero(t, testing.AllocsPerRun(100, func() { h.RecordAccess(key, false) }))
+	require.True(t, h.Rates(ReadablePrefixes{"g"})[ring.Token(key)].Truncated)
+	require.Empty(t, h.Rates(ReadablePrefixes{"f", "gg", "k"}))
 	const maxCallBytes = unsafe.Sizeof(report.SlowCall{}) + 3*report.MaxNameBytes
-	require.Less(t, int(unsafe.Sizeof(*h)+unsafe.Sizeof(Waits{})+2*maxLoggedCalls*maxCallBytes), 1_000_000)
+	require.Less(t, int(unsafe.Sizeof(*h)+unsafe.Sizeof(WaitLog{})+2*maxLoggedCalls*maxCallBytes), 1_000_000)
 }
 
 func TestQuickFailuresDoNotDisplaceSlowCalls(t *testing.T) {
@@ -62,6 +62,6 @@ func TestQuickFailuresDoNotDisplaceSlowCalls(t *testing.T) {
 func BenchmarkCount(b *testing.B) {
 	h := NewHotKeys()
 	for b.Loop() {
-		h.Count("user/123456789", false)
+		h.RecordAccess("user/123456789", false)
 	}
 }

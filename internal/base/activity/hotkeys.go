@@ -102,8 +102,8 @@ func (h *HotKeys) beginInterval() int64 {
 	return interval
 }
 
-// Count records a call for key, and for its group if it has one.
-func (h *HotKeys) Count(key string, isWrite bool) {
+// RecordAccess records a call for key, and for its group if it has one.
+func (h *HotKeys) RecordAccess(key string, isWrite bool) {
 	n := h.calls.Add(1)
 	weight := uint32(1)
 	if uint32(n) >= exactCalls {
@@ -123,27 +123,27 @@ func (h *HotKeys) Count(key string, isWrite bool) {
 	}
 	if group.HasMarker(key) {
 		if groupName, name, ok := group.Split(key); ok {
-			h.add(ring.Token(key), calls, groupKey, groupName, name)
+			h.addCallCounts(ring.Token(key), calls, groupKey, groupName, name)
 			h.addToGroup(groupName, calls)
 			return
 		}
 	}
-	h.add(ring.Token(key), calls, plainKey, "", key)
+	h.addCallCounts(ring.Token(key), calls, plainKey, "", key)
 }
 
-// CountScan records a scan of a group as one read.
-func (h *HotKeys) CountScan(groupName report.Text) {
+// RecordScan records a scan of a group as one read.
+func (h *HotKeys) RecordScan(groupName report.Text) {
 	h.addToGroup(string(groupName), callCounts{reads: 1})
 }
 
 func (h *HotKeys) addToGroup(groupName string, calls callCounts) {
 	// Invert the hash to tell the group from a key of the same name.
-	h.add(^ring.Token(groupName), calls, wholeGroup, groupName, "")
+	h.addCallCounts(^ring.Token(groupName), calls, wholeGroup, groupName, "")
 }
 
-// add counts calls for a name. A quiet node runs it for every call, so it takes the name's parts instead of a
+// addCallCounts counts calls for a name. A quiet node runs it for every call, so it takes the name's parts instead of a
 // report.Name, which would have to be built and copied.
-func (h *HotKeys) add(hash uint64, calls callCounts, kind nameKind, groupName, key string) {
+func (h *HotKeys) addCallCounts(hash uint64, calls callCounts, kind nameKind, groupName, key string) {
 	interval := h.interval.Load()
 	if interval == unknownInterval {
 		interval = h.beginInterval()
@@ -217,7 +217,7 @@ func (e *hotKeyEntry) totals() (reads, writes uint64) {
 
 // Rates returns the call rates of the hot keys and groups that match readablePrefixes. The map is keyed by the hash
 // of the full name, because long names are truncated and may then be equal.
-func (h *HotKeys) Rates(readablePrefixes Readable) map[uint64]report.HotKey {
+func (h *HotKeys) Rates(readablePrefixes ReadablePrefixes) map[uint64]report.HotKey {
 	uptime := run.Since(h.started)
 	window := min(uptime, (intervals-1)*intervalLength+uptime%intervalLength)
 	seconds := max(window.Seconds(), 1)

@@ -8,9 +8,9 @@ import (
 	"example.com/kvstore/report"
 )
 
-// NameOf converts a stored key to the form shown in reports, which separates a grouped key from its group. The
+// ReportNameForKey converts a stored key to the form shown in reports, which separates a grouped key from its group. The
 // result shares memory with key.
-func NameOf(key string) report.Name {
+func ReportNameForKey(key string) report.Name {
 	if g, name, ok := group.Split(key); ok {
 		return report.Name{Kind: report.GroupKey, Group: report.Text(g), Key: report.Text(name)}
 	}
@@ -29,21 +29,21 @@ func TruncatedCopy(n report.Name) report.Name {
 	}
 }
 
-// MatchedText returns the text to compare with a key prefix. That is the key itself for an ordinary key, and the
+// KeyOrGroupName returns the text to compare with a key prefix. That is the key itself for an ordinary key, and the
 // group's name for a key group or a key in one.
-func MatchedText(n report.Name) report.Text {
+func KeyOrGroupName(n report.Name) report.Text {
 	if n.Kind == report.Key {
 		return n.Key
 	}
 	return n.Group
 }
 
-// Readable lists the key prefixes that a client may read, and is used to hide other keys from its reports. The list
+// ReadablePrefixes lists the key prefixes that a client may read, and is used to hide other keys from its reports. The list
 // is sorted, and no prefix starts with another. An empty list allows no key.
-type Readable []report.Text
+type ReadablePrefixes []report.Text
 
-// NewReadable returns a Readable that allows the keys with the given prefixes.
-func NewReadable(prefixes ...string) (r Readable) {
+// NewReadablePrefixes returns a Readable that allows the keys with the given prefixes.
+func NewReadablePrefixes(prefixes ...string) (r ReadablePrefixes) {
 	for _, p := range prefixes {
 		r = append(r, report.Text(p))
 	}
@@ -52,11 +52,11 @@ func NewReadable(prefixes ...string) (r Readable) {
 }
 
 // AllowsAll reports whether the prefixes cover every key.
-func (r Readable) AllowsAll() bool { return len(r) > 0 && r[0] == "" }
+func (r ReadablePrefixes) AllowsAll() bool { return len(r) > 0 && r[0] == "" }
 
 // Allows reports whether the key or group n starts with one of the readable prefixes.
-func (r Readable) Allows(n report.Name) bool {
-	text := MatchedText(n)
+func (r ReadablePrefixes) Allows(n report.Name) bool {
+	text := KeyOrGroupName(n)
 	i, found := slices.BinarySearch(r, text)
 	return found || (i > 0 && strings.HasPrefix(string(text), string(r[i-1])))
 }

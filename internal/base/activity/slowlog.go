@@ -41,7 +41,7 @@ func (l *SlowLog) Add(call report.SlowCall) {
 }
 
 // Recent returns the recent slow and failed calls. It redacts the keys that do not match readablePrefixes.
-func (l *SlowLog) Recent(now time.Time, readablePrefixes Readable) (calls []report.SlowCall) {
+func (l *SlowLog) Recent(now time.Time, readablePrefixes ReadablePrefixes) (calls []report.SlowCall) {
 	for _, r := range []*callRingBuffer{&l.slow, &l.failed} {
 		for i := range r.calls {
 			stored := r.calls[i].Load()
@@ -60,7 +60,7 @@ func (l *SlowLog) Recent(now time.Time, readablePrefixes Readable) (calls []repo
 
 // LatestCalls selects the n most recent calls and sorts them slowest first. Fast failures get at most half of the n
 // places, unless there are too few slow calls to fill the rest. It reorders its argument.
-func LatestCalls(calls []report.SlowCall, n int) []report.SlowCall {
+func LatestCalls(calls []report.SlowCall, limit int) []report.SlowCall {
 	slices.SortStableFunc(calls, func(a, b report.SlowCall) int { return b.Time.Compare(a.Time) })
 	var latest, surplus []report.SlowCall
 	quick := 0
@@ -68,14 +68,14 @@ func LatestCalls(calls []report.SlowCall, n int) []report.SlowCall {
 		switch {
 		case call.Seconds > SlowAfter.Seconds():
 			latest = append(latest, call)
-		case quick < n/2:
+		case quick < limit/2:
 			quick++
 			latest = append(latest, call)
 		default:
 			surplus = append(surplus, call)
 		}
 	}
-	latest = append(latest, surplus...)[:min(len(calls), n)]
+	latest = append(latest, surplus...)[:min(len(calls), limit)]
 	slices.SortStableFunc(latest, func(a, b report.SlowCall) int { return cmp.Compare(b.Seconds, a.Seconds) })
 	return latest
 }

@@ -14,8 +14,8 @@ import (
 // between them is shorter than MinWait.
 const MinWait = SlowAfter / 10
 
-// A Cause is something that a call can wait for.
-type Cause struct {
+// A WaitCause is something that a call can wait for.
+type WaitCause struct {
 	stage, member string
 	// isLease is set if a replica delayed a write on purpose, to let another call's Paxos ballot finish. If that
 	// wait took over two thirds of the call, the replica is not reported as slow.
@@ -24,33 +24,37 @@ type Cause struct {
 
 // These are the causes of delay that do not name a particular member.
 var (
-	LocalDisk  = Cause{stage: "the local disk"}
-	Function   = Cause{stage: "the caller's function"}
-	OtherCalls = Cause{stage: "other calls on the key"}
-	AllOwners  = Cause{stage: "all owners at once (shared disk or busy CPU)"}
+	LocalDisk  = WaitCause{stage: "the local disk"}
+	Function   = WaitCause{stage: "the caller's function"}
+	OtherCalls = WaitCause{stage: "other calls on the key"}
+	AllOwners  = WaitCause{stage: "all owners at once (shared disk or busy CPU)"}
 	// Lease means that a replica delayed a write to let another call's Paxos ballot finish.
-	Lease = Cause{stage: OtherCalls.stage, isLease: true}
+	Lease = WaitCause{stage: OtherCalls.stage, isLease: true}
 )
 
-// Member returns the Cause to record when a call has waited for another member's reply.
-func Member(awaitedMemberID string) Cause { return Cause{stage: "member ", member: awaitedMemberID} }
-
-// Coordinator returns the cause of a wait for the member to which a call was forwarded. That member may be healthy,
-// and reports what it has waited for itself.
-func Coordinator(id string) Cause { return Cause{stage: "its coordinator, member ", member: id} }
-
-// Promise returns the Cause to record when a call has waited for a Paxos promise. Its text names two possible
-// reasons, a slow acceptor and contention on the key, because the proposer cannot tell them apart.
-func Promise(awaitedAcceptorID string) Cause {
-	return Cause{stage: "other calls on the key, or member ", member: awaitedAcceptorID}
+// WaitingForMember returns the Cause to record when a call has waited for another member's reply.
+func WaitingForMember(awaitedMemberID string) WaitCause {
+	return WaitCause{stage: "member ", member: awaitedMemberID}
 }
 
-func (c Cause) String() string { return c.stage + c.member }
+// WaitingForCoordinator returns the cause of a wait for the member to which a call was forwarded. That member may be healthy,
+// and reports what it has waited for itself.
+func WaitingForCoordinator(memberID string) WaitCause {
+	return WaitCause{stage: "its coordinator, member ", member: memberID}
+}
 
-// Waits records recent long waits by key, so that a slow call can look up afterwards what delayed it. This avoids
+// WaitingForPaxosPromise returns the Cause to record when a call has waited for a Paxos promise. Its text names two possible
+// reasons, a slow acceptor and contention on the key, because the proposer cannot tell them apart.
+func WaitingForPaxosPromise(awaitedAcceptorID string) WaitCause {
+	return WaitCause{stage: "other calls on the key, or member ", member: awaitedAcceptorID}
+}
+
+func (c WaitCause) String() string { return c.stage + c.member }
+
+// WaitLog records recent long waits by key, so that a slow call can look up afterwards what delayed it. This avoids
 // tracing every call, and also captures waits in goroutines that work for several calls at once. The zero value is
 // ready to use.
-type Waits struct {
+type WaitLog struct {
 	shards [shards]struct {
 		sync.Mutex
 		waits [2 * shardEntries]recordedWait
@@ -59,20 +63,20 @@ type Waits struct {
 
 type recordedWait struct {
 	token    uint64
-	cause    Cause
+	cause    WaitCause
 	from, to time.Time
 }
 
-// NoteIfLong records a wait on key that has just ended, if it lasted at least MinWait.
-func (w *Waits) NoteIfLong(key string, cause Cause, waitStart time.Time) {
+// RecordIfLong records a wait on key that has just ended, if it lasted at least MinWait.
+func (w *WaitLog) RecordIfLong(key string, cause WaitCause, waitStart time.Time) {
 	if run.Since(waitStart) >= MinWait {
-		w.Note(key, cause, waitStart)
+		w.Record(key, cause, waitStart)
 	}
 }
 
-// Note records a wait on key that has just ended, however short it was. Use it for retries, whose short waits add
+// Record records a wait on key that has just ended, however short it was. Use it for retries, whose short waits add
 // up.
-func (w *Waits) Note(key string, cause Cause, waitStart time.Time) {
+func (w *WaitLog) Record(key string, cause WaitCause, waitStart time.Time) {
 	token := ring.Token(key)
 	s := &w.shards[token%shards]
 	s.Lock()
@@ -94,12 +98,12 @@ func (w *Waits) Note(key string, cause Cause, waitStart time.Time) {
 
 // A Delay says what a call has waited for, and for how long.
 type Delay struct {
-	Cause Cause
+	Cause WaitCause
 	Took  time.Duration
 }
 
-// Since returns the recorded waits on key, counting only the time after callStart.
-func (w *Waits) Since(key string, callStart time.Time) (delays []Delay) {
+// DelaysSince returns the recorded waits on key, counting only the time after callStart.
+func (w *WaitLog) DelaysSince(key string, callStart time.Time) (delays []Delay) {
 	token := ring.Token(key)
 	s := &w.shards[token%shards]
 	s.Lock()
@@ -134,8 +138,8 @@ func MainCauses(callDuration time.Duration, delays []Delay) (names []string) {
 	for _, sum := range sums {
 		// A late promise does not suggest contention if the member's other replies were late too.
 		member := sum.Cause.member
-		isSlowMember := slices.ContainsFunc(sums, func(other Delay) bool { return other.Cause == Member(member) })
-		if sum.Cause != Promise(member) || !isSlowMember {
+		isSlowMember := slices.ContainsFunc(sums, func(other Delay) bool { return other.Cause == WaitingForMember(member) })
+		if sum.Cause != WaitingForPaxosPromise(member) || !isSlowMember {
 			names = append(names, sum.Cause.String())
 		}
 	}

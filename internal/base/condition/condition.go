@@ -33,31 +33,31 @@ const (
 	RestartGrace = 90 * time.Second
 )
 
-// Warning returns a condition of level Warn.
-func Warning(name, beginMessage, endMessage string, advice error) Condition {
+// NewWarning returns a condition of level Warn.
+func NewWarning(name, beginMessage, endMessage string, advice error) Condition {
 	return Condition{Name: name, Begin: beginMessage, End: endMessage, Advice: advice, Level: slog.LevelWarn}
 }
 
-// At returns a copy of c with the given log level.
-func (c Condition) At(level slog.Level) Condition {
+// WithLevel returns a copy of c with the given log level.
+func (c Condition) WithLevel(level slog.Level) Condition {
 	c.Level = level
 	return c
 }
 
-// After returns a copy of c that is logged at its full severity only after it has lasted for gracePeriod.
-func (c Condition) After(gracePeriod time.Duration) Condition {
+// WithGracePeriod returns a copy of c that is logged at its full severity only after it has lasted for gracePeriod.
+func (c Condition) WithGracePeriod(gracePeriod time.Duration) Condition {
 	c.Grace = gracePeriod
 	return c
 }
 
-// Of returns a copy of c that is about the given member. It prefixes the Begin and End messages with the member's
+// ForMember returns a copy of c that is about the given member. It prefixes the Begin and End messages with the member's
 // ID.
-func (c Condition) Of(memberID string) Condition {
+func (c Condition) ForMember(memberID string) Condition {
 	c.Member = memberID
 	c.Begin = memberID + " " + c.Begin
 	c.End = memberID + " " + c.End
 	return c
 }
 
-// Is reports whether c and other are the same condition, perhaps observed at different times.
-func (c Condition) Is(other Condition) bool { return c.Begin == other.Begin }
+// IsSameAs reports whether c and other are the same condition, perhaps observed at different times.
+func (c Condition) IsSameAs(other Condition) bool { return c.Begin == other.Begin }

@@ -55,13 +55,13 @@ type loggedIncident struct {
 // Observe takes the conditions that hold now, and logs those that have begun, changed or ended since earlier calls.
 func (l *Log) Observe(now time.Time, current []Condition) {
 	for _, c := range current {
-		isKnown := slices.ContainsFunc(l.entries, func(e *conditionHistory) bool { return e.latest.Is(c) })
+		isKnown := slices.ContainsFunc(l.entries, func(e *conditionHistory) bool { return e.latest.IsSameAs(c) })
 		if !isKnown && c.Begin != "" {
 			l.entries = append(l.entries, &conditionHistory{latest: c})
 		}
 	}
 	for _, e := range l.entries {
-		if i := slices.IndexFunc(current, e.latest.Is); i >= 0 {
+		if i := slices.IndexFunc(current, e.latest.IsSameAs); i >= 0 {
 			e.latest = current[i]
 			l.notePresent(now, e)
 		} else {

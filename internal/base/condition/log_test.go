@@ -11,7 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-var down = Warning("down", "is down", "is up", errors.New("start it")).Of("n1")
+var down = NewWarning("down", "is down", "is up", errors.New("start it")).ForMember("n1")
 
 // observeDay returns the log of a day, in each second of which at tells whether a condition is present.
 func observeDay(at func(second int) (Condition, bool)) []string {
@@ -29,7 +29,7 @@ func observeDay(at func(second int) (Condition, bool)) []string {
 
 func TestLevelRisesAfterGracePeriod(t *testing.T) {
 	lasting := func(seconds int) []string {
-		return observeDay(func(second int) (Condition, bool) { return down.After(time.Minute), second < seconds })
+		return observeDay(func(second int) (Condition, bool) { return down.WithGracePeriod(time.Minute), second < seconds })
 	}
 	require.Empty(t, lasting(3))
 	require.Len(t, lasting(50), 2)
@@ -51,7 +51,7 @@ func TestFlappingIsOneEpisode(t *testing.T) {
 func TestChangedAdviceIsLoggedEverMoreRarely(t *testing.T) {
 	for format, want := range map[string]int{"%ds behind": 1, "start n%d": 13} {
 		require.Len(t, observeDay(func(second int) (Condition, bool) {
-			return Warning("down", "down", "up", fmt.Errorf(format, second)), true
+			return NewWarning("down", "down", "up", fmt.Errorf(format, second)), true
 		}), want)
 	}
 }

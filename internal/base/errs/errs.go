@@ -77,8 +77,8 @@ func IsAny(err error, targets ...error) bool {
 	return slices.ContainsFunc(targets, func(t error) bool { return errors.Is(err, t) })
 }
 
-// NotApplied reports whether err guarantees that nothing was stored.
-func NotApplied(err error) bool {
+// IsDefinitelyNotApplied reports whether err guarantees that nothing was stored.
+func IsDefinitelyNotApplied(err error) bool {
 	return IsAny(err, NotFound, Invalid, KeyTooLarge, ValueTooLarge, Unavailable, Overloaded, NotReady,
 		ClockSkew, TooManySiblings, WrongType, Overflow, NoSpace, ReadOnly, DataLoss, Closed,
 		Locked, Incompatible, Corrupt, JoinRefused, Listen)
@@ -118,5 +118,5 @@ func ToPublicOrPartial(err error) error {
 }
 
 func isPublic(err error) bool {
-	return NotApplied(err) || IsAny(err, Conflict, Partial, Aborted, context.DeadlineExceeded, context.Canceled)
+	return IsDefinitelyNotApplied(err) || IsAny(err, Conflict, Partial, Aborted, context.DeadlineExceeded, context.Canceled)
 }

@@ -27,7 +27,7 @@ func TestPublic(t *testing.T) {
 	}
 	for _, err := range []error{Uncertain, FromEngine(lsm.ErrUncertain), Disconnected, NoAnswer, io.EOF} {
 		require.ErrorIs(t, ToPublicOrPartial(err), Partial)
-		require.False(t, NotApplied(ToPublicOrPartial(err)))
+		require.False(t, IsDefinitelyNotApplied(ToPublicOrPartial(err)))
 	}
 	require.Equal(t, io.EOF, ToPublic(io.EOF))
 	require.NoError(t, ToPublicOrPartial(nil))

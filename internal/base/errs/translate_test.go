@@ -37,7 +37,7 @@ func TestRoundTrip(t *testing.T) {
 func TestUnknownErrors(t *testing.T) {
 	require.Equal(t, replica.Uncertain, ToStatus(io.EOF))
 	require.Equal(t, replica.Uncertain, ToStatus(errors.Join(lsm.ErrReadOnly, lsm.ErrUncertain)))
-	require.False(t, NotApplied(FromFaultCode(ToFaultCode(io.EOF))))
+	require.False(t, IsDefinitelyNotApplied(FromFaultCode(ToFaultCode(io.EOF))))
 	require.Error(t, FromStatus(200))
 	require.Error(t, FromFaultCode(200))
 	require.Error(t, FromRPCError(&transport.RemoteError{Code: uint8(replica.OK)}))

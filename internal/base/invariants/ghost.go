@@ -24,11 +24,11 @@ func StartGhostState() (stop func()) {
 // CurrentGhostState returns the running simulation's GhostState, or nil if there is none.
 func CurrentGhostState() *GhostState { return ghostState.Load() }
 
-// Note records a fact, which may be any comparable value.
-func (s *GhostState) Note(fact any) { s.Store(fact, nil) }
+// RecordFact records a fact, which may be any comparable value.
+func (s *GhostState) RecordFact(fact any) { s.Store(fact, nil) }
 
-// Has reports whether the fact was passed to Note.
-func (s *GhostState) Has(fact any) bool {
+// HasFact reports whether the fact was passed to Note.
+func (s *GhostState) HasFact(fact any) bool {
 	_, noted := s.Load(fact)
 	return noted
 }

@@ -42,7 +42,7 @@ func (h queueingHandler) WithGroup(name string) slog.Handler {
 
 func (h queueingHandler) Handle(ctx context.Context, r slog.Record) error {
 	r = r.Clone()
-	droppedBefore := h.log.Dropped()
+	droppedBefore := h.log.DroppedCount()
 	h.log.Send(func() {
 		if droppedBefore > h.log.dropsReported && h.next.Enabled(ctx, slog.LevelWarn) {
 			gap := slog.NewRecord(r.Time, slog.LevelWarn, "kvstore: log lines were dropped, as their reader was slow or gone", 0)

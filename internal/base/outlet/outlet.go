@@ -39,8 +39,8 @@ type queuedCallback struct {
 
 // Send queues the callback deliver, or drops it if the queue is full. It waits up to sendTimeout for the callback
 // to finish.
-func (q *CallbackQueue) Send(deliver func()) {
-	it := queuedCallback{deliver, make(chan struct{})}
+func (q *CallbackQueue) Send(callback func()) {
+	it := queuedCallback{callback, make(chan struct{})}
 	q.mu.Lock()
 	before := len(q.mu.waiting)
 	behind := q.mu.behind
@@ -110,8 +110,8 @@ func (q *CallbackQueue) Flush() {
 	}
 }
 
-// Dropped returns the number of callbacks that failed, or were discarded because the queue was full.
-func (q *CallbackQueue) Dropped() uint64 { return q.dropped.Load() }
+// DroppedCount returns the number of callbacks that failed, or were discarded because the queue was full.
+func (q *CallbackQueue) DroppedCount() uint64 { return q.dropped.Load() }
 
 func waitForClose(done <-chan struct{}, timeout time.Duration) bool {
 	timer := time.NewTimer(timeout)

@@ -41,7 +41,7 @@ func TestAHealthyReaderHasEachLineAtOnce(t *testing.T) {
 			again.Info(fmt.Sprint(i))
 			require.Equal(t, fmt.Sprint(i, " a=1"), r.lines[i])
 		}
-		require.Zero(t, o.Dropped())
+		require.Zero(t, o.DroppedCount())
 	})
 }
 
@@ -55,7 +55,7 @@ func TestAStalledReaderCostsOnlyLines(t *testing.T) {
 			log.Info(fmt.Sprint(i))
 		}
 		require.Equal(t, sendTimeout, time.Since(began))
-		require.EqualValues(t, 7, o.Dropped())
+		require.EqualValues(t, 7, o.DroppedCount())
 		o.Flush()
 		require.Equal(t, sendTimeout+flushTimeout, time.Since(began))
 
@@ -75,5 +75,5 @@ func TestLinesThatCannotBeWrittenAreCounted(t *testing.T) {
 	log.Info("one")
 	log.Info("two")
 	o.Flush()
-	require.EqualValues(t, 2, o.Dropped())
+	require.EqualValues(t, 2, o.DroppedCount())
 }

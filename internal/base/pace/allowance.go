@@ -8,38 +8,40 @@ import (
 const (
 	// maxBackoffLevel is the highest backoff level, which multiplies the timeout by 64. With a base timeout of 10 s, that
 	// is enough to send the largest record at 100 kbit/s.
-	maxBackoffLevel Step = 6
+	maxBackoffLevel BackoffLevel = 6
 	// A request that finishes within 1/fastRequestDivisor of its timeout lowers the backoff level. That doubles the
 	// next request's size and halves its timeout, which still leaves a safety factor of 2.
 	fastRequestDivisor = 8
 )
 
-// An Allowance adapts the size and timeout of a transfer's requests to a slow link. After a timeout, a request is
+// An SlowLinkBackoff adapts the size and timeout of a transfer's requests to a slow link. After a timeout, a request is
 // retried with half the size and twice the timeout. Fast requests reverse these changes.
 //
 // Both changes are needed. Concurrent messages share the link, so all may time out although each would succeed
 // alone. A single large record cannot be split, and can only be given more time.
 //
 // The zero value uses the normal size and timeout. An Allowance is safe for concurrent use.
-type Allowance struct{ level atomic.Int32 }
+type SlowLinkBackoff struct{ level atomic.Int32 }
 
-// A Step is the backoff level of one request: the number of times that its size is halved and its timeout doubled.
-type Step int32
+// A BackoffLevel is the backoff level of one request: the number of times that its size is halved and its timeout doubled.
+type BackoffLevel int32
 
-// Next returns the backoff level for a new request.
-func (a *Allowance) Next() (backoffLevel Step) { return Step(a.level.Load()) }
-
-// After returns the backoff level for retrying a request that timed out at the given level. The result is at least
-// one level higher, up to maxBackoffLevel, even if other requests have lowered the shared level meanwhile.
-func (a *Allowance) After(timedOutLevel Step) (retryLevel Step) {
-	return max(min(timedOutLevel+1, maxBackoffLevel), a.Next())
+// CurrentLevel returns the backoff level for a new request.
+func (a *SlowLinkBackoff) CurrentLevel() (backoffLevel BackoffLevel) {
+	return BackoffLevel(a.level.Load())
 }
 
-// TimedOut records that a request at backoffLevel timed out. Concurrent requests at the same level raise the backoff
+// LevelForRetry returns the backoff level for retrying a request that timed out at the given level. The result is at least
+// one level higher, up to maxBackoffLevel, even if other requests have lowered the shared level meanwhile.
+func (a *SlowLinkBackoff) LevelForRetry(timedOutLevel BackoffLevel) (retryLevel BackoffLevel) {
+	return max(min(timedOutLevel+1, maxBackoffLevel), a.CurrentLevel())
+}
+
+// NoteTimeout records that a request at backoffLevel timed out. Concurrent requests at the same level raise the backoff
 // level only once.
-func (a *Allowance) TimedOut(backoffLevel Step) {
+func (a *SlowLinkBackoff) NoteTimeout(backoffLevel BackoffLevel) {
 	for {
-		present := a.Next()
+		present := a.CurrentLevel()
 		raised := a.level.CompareAndSwap(int32(present), int32(max(present, min(backoffLevel+1, maxBackoffLevel))))
 		if raised {
 			return
@@ -47,23 +49,25 @@ func (a *Allowance) TimedOut(backoffLevel Step) {
 	}
 }
 
-// Answered records that a request at level s made progress, and lowers the backoff level if the request was fast.
+// NoteReply records that a request at level s made progress, and lowers the backoff level if the request was fast.
 // baseTimeout is the timeout at level 0.
-func (a *Allowance) Answered(s Step, took, baseTimeout time.Duration) {
-	if s > 0 && took <= s.Time(baseTimeout)/fastRequestDivisor {
+func (a *SlowLinkBackoff) NoteReply(s BackoffLevel, took, baseTimeout time.Duration) {
+	if s > 0 && took <= s.ScaleTimeout(baseTimeout)/fastRequestDivisor {
 		a.level.CompareAndSwap(int32(s), int32(s-1))
 	}
 }
 
-// IsLast reports whether s is the highest backoff level.
-func (s Step) IsLast() bool { return s == maxBackoffLevel }
+// IsMax reports whether s is the highest backoff level.
+func (s BackoffLevel) IsMax() bool { return s == maxBackoffLevel }
 
-// Time returns the timeout at level s, given the timeout at level 0.
-func (s Step) Time(baseTimeout time.Duration) (scaledTimeout time.Duration) { return baseTimeout << s }
+// ScaleTimeout returns the timeout at level s, given the timeout at level 0.
+func (s BackoffLevel) ScaleTimeout(baseTimeout time.Duration) (scaledTimeout time.Duration) {
+	return baseTimeout << s
+}
 
-// Shape returns the number of messages in flight and the message size at level s. Each level halves the window
+// ScaleWindowAndSize returns the number of messages in flight and the message size at level s. Each level halves the window
 // until one message remains. Further levels halve the message size, down to minSize.
-func (s Step) Shape(window, size, minSize int) (scaledWindow, scaledSize int) {
+func (s BackoffLevel) ScaleWindowAndSize(window, size, minSize int) (scaledWindow, scaledSize int) {
 	for range s {
 		if window > 1 {
 			window /= 2

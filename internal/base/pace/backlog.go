@@ -9,8 +9,8 @@ import (
 // safe for concurrent use.
 type BacklogTimer struct{ since atomic.Pointer[time.Time] }
 
-// Set records whether the job currently has unfinished work.
-func (d *BacklogTimer) Set(now time.Time, hasWorkLeft bool) {
+// Update records whether the job currently has unfinished work.
+func (d *BacklogTimer) Update(now time.Time, hasWorkLeft bool) {
 	if !hasWorkLeft {
 		d.since.Store(nil)
 	} else if d.since.Load() == nil {

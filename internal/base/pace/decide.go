@@ -92,8 +92,8 @@ const (
 	minMessageFraction = 1.0 / 8
 )
 
-// A Load is a snapshot of a node's application traffic, CPU usage and disk latency.
-type Load struct {
+// A NodeLoad is a snapshot of a node's application traffic, CPU usage and disk latency.
+type NodeLoad struct {
 	// HasActiveCallers is set if the application has recently written, or is reading at a significant rate.
 	HasActiveCallers bool
 	// Cores is the number of CPU cores that the process may use, and IdleCores is how many of them are idle. Both
@@ -115,7 +115,7 @@ type Load struct {
 }
 
 // IsCPUSaturated reports whether almost no CPU is idle. It returns false if CPU usage is unknown.
-func (l Load) IsCPUSaturated() bool { return l.IdleCores < idleCoreReserve*l.Cores }
+func (l NodeLoad) IsCPUSaturated() bool { return l.IdleCores < idleCoreReserve*l.Cores }
 
 // A RateLimit specifies how fast a background job may run.
 type RateLimit struct {
@@ -127,7 +127,7 @@ type RateLimit struct {
 
 // RateLimitFor returns how fast a job may run. The job gets the capacity that the application leaves unused, or a minimum
 // that grows with the age of its outstanding work, whichever is more.
-func RateLimitFor(l Load, job JobKind, backlogAge time.Duration) RateLimit {
+func RateLimitFor(l NodeLoad, job JobKind, backlogAge time.Duration) RateLimit {
 	if !l.HasActiveCallers {
 		return RateLimit{Share: 1, LogRate: l.SpareLogRate}
 	}
@@ -147,7 +147,7 @@ func RateLimitFor(l Load, job JobKind, backlogAge time.Duration) RateLimit {
 }
 
 // idleShare returns the fraction of time for which a job may run on capacity that nothing of higher priority needs.
-func (l Load) idleShare(job JobKind) float64 {
+func (l NodeLoad) idleShare(job JobKind) float64 {
 	reserve := idleCoreReserve * l.Cores
 	delay := max(l.WriteDelay, l.ReadDelay, wakeupsPerCall*l.CoreDelay)
 	switch {
@@ -163,7 +163,7 @@ func (l Load) idleShare(job JobKind) float64 {
 }
 
 // guaranteedShare returns the fraction of time for which a job may run even if that slows the application down.
-func (l Load) guaranteedShare(job JobKind, backlogAge time.Duration) float64 {
+func (l NodeLoad) guaranteedShare(job JobKind, backlogAge time.Duration) float64 {
 	policy := jobPolicies[job]
 	share := policy.overdueShare
 	if backlogAge < policy.deadline {

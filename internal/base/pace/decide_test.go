@@ -42,7 +42,7 @@ func TestShareOfTheTime(t *testing.T) {
 		{"an overdue round on a strained log", Round, time.Minute, s, 0, 1, 1},
 	} {
 		for cores, want := range map[float64]float64{2: c.of2, 64: c.ofMany} {
-			l := Load{HasActiveCallers: true, Cores: cores, IdleCores: c.idle * cores, WriteDelay: c.delay}
+			l := NodeLoad{HasActiveCallers: true, Cores: cores, IdleCores: c.idle * cores, WriteDelay: c.delay}
 			assert.InDelta(t, want, RateLimitFor(l, c.job, c.age).Share, 1e-9, "%s, %v cores", c.name, cores)
 			l.HasActiveCallers = false
 			assert.EqualValues(t, 1, RateLimitFor(l, c.job, c.age).Share, "%s, without callers", c.name)
@@ -67,7 +67,7 @@ func TestShareOfTheLog(t *testing.T) {
 		{"a fixed debt takes no more than they do", Verify, time.Hour, 0, 100, written},
 		{"routine work takes only what is spare", Routine, time.Hour, 0, 100, 100},
 	} {
-		l := Load{HasActiveCallers: true, WriteDelay: c.delay, CallerWriteRate: written, SpareLogRate: c.spare}
+		l := NodeLoad{HasActiveCallers: true, WriteDelay: c.delay, CallerWriteRate: written, SpareLogRate: c.spare}
 		assert.InDelta(t, c.want, RateLimitFor(l, c.job, c.age).LogRate, 1, c.name)
 	}
 }
@@ -77,7 +77,7 @@ func TestJobsShareIdleCores(t *testing.T) {
 	for _, cores := range []float64{2, 64} {
 		for _, running := range []float64{1, 4} {
 			const left = 0.5 // cores, beyond the reserve
-			l, used := Load{HasActiveCallers: true, Cores: cores}, 0.0
+			l, used := NodeLoad{HasActiveCallers: true, Cores: cores}, 0.0
 			for range 200 {
 				used = running * RateLimitFor(l, Routine, 0).Share
 				l.IdleCores += (max(idleCoreReserve*cores, minHousekeepingReserve) + left - used - l.IdleCores) / 8
@@ -96,7 +96,7 @@ func TestGrant(t *testing.T) {
 }
 
 func TestHousekeepingYieldsToMissingCopies(t *testing.T) {
-	l := Load{HasActiveCallers: true, Cores: 2, IdleCores: 1, HasPriorityWork: true}
+	l := NodeLoad{HasActiveCallers: true, Cores: 2, IdleCores: 1, HasPriorityWork: true}
 	for _, job := range []JobKind{Move, Heal, CatchUp, Archive} {
 		assert.EqualValues(t, 1, RateLimitFor(l, job, 0).Share, "job %d", job)
 	}
@@ -108,7 +108,7 @@ func TestHousekeepingYieldsToMissingCopies(t *testing.T) {
 }
 
 func TestJobsYieldToWaitingCallers(t *testing.T) {
-	for name, l := range map[string]Load{
+	for name, l := range map[string]NodeLoad{
 		"writes": {WriteDelay: targetDelay},
 		"reads":  {ReadDelay: targetDelay},
 		"cores":  {CoreDelay: targetDelay / wakeupsPerCall},
@@ -124,7 +124,7 @@ func TestJobsYieldToWaitingCallers(t *testing.T) {
 func TestCatchUpUsesIdleCapacity(t *testing.T) {
 	const spare = 100
 	rate := func(job JobKind, idleCores float64, delay time.Duration) int64 {
-		l := Load{HasActiveCallers: true, Cores: 2, IdleCores: idleCores, WriteDelay: delay, SpareLogRate: spare}
+		l := NodeLoad{HasActiveCallers: true, Cores: 2, IdleCores: idleCores, WriteDelay: delay, SpareLogRate: spare}
 		return RateLimitFor(l, job, 0).LogRate
 	}
 	assert.Greater(t, rate(CatchUp, 1, 3*time.Millisecond), int64(10<<20))

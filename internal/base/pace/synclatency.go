@@ -61,17 +61,17 @@ func (s *SyncLatency) slowdownFactor() float64 {
 	return max(float64(s.EstimateDuration(1))/float64(maxNormalSync), 1)
 }
 
-// A DiskClock is a clock that runs slower while disk syncs are slow, which extends every timeout that is measured
+// A SyncLatencyScaledClock is a clock that runs slower while disk syncs are slow, which extends every timeout that is measured
 // with it. It equals real time until the disk is first slow.
 //
-// The zero value is ready to use. A DiskClock is not safe for concurrent use.
-type DiskClock struct {
+// The zero value is ready to use. A SyncLatencyScaledClock is not safe for concurrent use.
+type SyncLatencyScaledClock struct {
 	lastReadAt time.Time
 	behind     time.Duration
 }
 
 // Advance accounts for the real time that has passed since the previous call, and returns the clock's reading.
-func (c *DiskClock) Advance(now time.Time, syncs *SyncLatency) time.Time {
+func (c *SyncLatencyScaledClock) Advance(now time.Time, syncs *SyncLatency) time.Time {
 	if !c.lastReadAt.IsZero() {
 		c.behind += time.Duration(float64(now.Sub(c.lastReadAt)) * (1 - 1/syncs.slowdownFactor()))
 	}

@@ -13,20 +13,22 @@ const (
 	maxCPUWait = 400 * time.Millisecond
 )
 
-// A Window controls how many messages a transfer keeps in flight. It doubles in each round trip until latency no
+// A InFlightWindow controls how many messages a transfer keeps in flight. It doubles in each round trip until latency no
 // longer limits throughput, and shrinks when messages queue on a slow link.
-type Window struct {
+type InFlightWindow struct {
 	minSize float64
 	size    float64
 	// minLatency is the lowest latency of any reply, or 0 before the first reply.
 	minLatency time.Duration
 }
 
-// NewWindow returns a window whose initial and minimum size is minSize.
-func NewWindow(minSize int) Window { return Window{minSize: float64(minSize), size: float64(minSize)} }
+// NewInFlightWindow returns a window whose initial and minimum size is minSize.
+func NewInFlightWindow(minSize int) InFlightWindow {
+	return InFlightWindow{minSize: float64(minSize), size: float64(minSize)}
+}
 
 // Size returns the number of messages that may currently be in flight.
-func (w *Window) Size() int { return int(w.size) }
+func (w *InFlightWindow) Size() int { return int(w.size) }
 
 // NoteReply adjusts the window after a reply. processingTime is the time that the transfer spends on the reply,
 // including pauses. By Little's law, it is useless to have more messages in flight than can be processed in one
@@ -34,7 +36,7 @@ func (w *Window) Size() int { return int(w.size) }
 //
 // High latency normally shrinks the window. If cpuSaturated is set, more latency is tolerated: messages wait for
 // the CPU concurrently, so sending fewer would not shorten their wait.
-func (w *Window) NoteReply(latency, processingTime time.Duration, cpuSaturated bool) {
+func (w *InFlightWindow) NoteReply(latency, processingTime time.Duration, cpuSaturated bool) {
 	if w.minLatency == 0 || latency < w.minLatency {
 		w.minLatency = max(latency, 1)
 	}

@@ -20,7 +20,7 @@ func TestWindow(t *testing.T) {
 		{"a thin link", 80 * ms, 40 * ms, 0, 4, 6},
 		{"a link that one message fills", 80 * ms, 3 * time.Second, 0, 1, 2},
 	} {
-		w := NewWindow(1)
+		w := NewInFlightWindow(1)
 		for range 100 {
 			w.NoteReply(max(c.roundTrip, time.Duration(w.Size())*c.onWire), c.each, false)
 		}
@@ -33,7 +33,7 @@ func TestWindow(t *testing.T) {
 func TestWindowOfACrowdedNode(t *testing.T) {
 	const ms = time.Millisecond
 	sizeAfter := func(onWire time.Duration, crowded bool) int {
-		w := NewWindow(1)
+		w := NewInFlightWindow(1)
 		w.NoteReply(ms, ms, crowded)
 		for range 100 {
 			w.NoteReply(250*ms+time.Duration(w.Size())*onWire, ms, crowded)

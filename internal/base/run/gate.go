@@ -2,9 +2,9 @@ package run
 
 import "sync/atomic"
 
-// A Gate counts active calls so that shutdown can wait for them. Unlike with a sync.WaitGroup, a call may safely
+// A ShutdownGate counts active calls so that shutdown can wait for them. Unlike with a sync.WaitGroup, a call may safely
 // try to enter during that wait, and is refused.
-type Gate struct {
+type ShutdownGate struct {
 	// state holds the number of active calls shifted left by one. Its low bit is set once the gate is shut.
 	state     atomic.Int64
 	signalled atomic.Bool
@@ -12,12 +12,12 @@ type Gate struct {
 	Drained chan struct{}
 }
 
-// NewGate returns an open gate.
-func NewGate() *Gate { return &Gate{Drained: make(chan struct{})} }
+// NewShutdownGate returns an open gate.
+func NewShutdownGate() *ShutdownGate { return &ShutdownGate{Drained: make(chan struct{})} }
 
-// Enter registers a call, or returns false if the gate is shut. After a successful Enter, the caller must call
+// TryEnter registers a call, or returns false if the gate is shut. After a successful Enter, the caller must call
 // Leave.
-func (g *Gate) Enter() bool {
+func (g *ShutdownGate) TryEnter() bool {
 	if g.state.Add(2)&1 == 1 {
 		g.Leave()
 		return false
@@ -26,18 +26,18 @@ func (g *Gate) Enter() bool {
 }
 
 // Leave unregisters a call that Enter has admitted.
-func (g *Gate) Leave() {
+func (g *ShutdownGate) Leave() {
 	if g.state.Add(-2) == 1 {
 		g.signalDrained()
 	}
 }
 
 // ActiveCalls returns the number of active calls.
-func (g *Gate) ActiveCalls() int64 { return g.state.Load() >> 1 }
+func (g *ShutdownGate) ActiveCalls() int64 { return g.state.Load() >> 1 }
 
-// Shut makes the gate refuse new calls, and reports whether it was still open. Drained is closed when the last
+// RefuseNewCalls makes the gate refuse new calls, and reports whether it was still open. Drained is closed when the last
 // active call leaves.
-func (g *Gate) Shut() bool {
+func (g *ShutdownGate) RefuseNewCalls() bool {
 	for {
 		s := g.state.Load()
 		if s&1 == 1 {
@@ -54,7 +54,7 @@ func (g *Gate) Shut() bool {
 
 // signalDrained closes the channel Drained, unless it is closed already. It may run more than once, because each
 // Enter on a shut gate briefly raises the count of calls and drops it to zero again.
-func (g *Gate) signalDrained() {
+func (g *ShutdownGate) signalDrained() {
 	if g.signalled.CompareAndSwap(false, true) {
 		close(g.Drained)
 	}

@@ -71,9 +71,9 @@ func (m *IdleMeter) Read() (cores, idle float64) {
 	return last.cores, last.idleCores
 }
 
-// CoreDelay returns how long runnable goroutines have recently waited for a core, as of the last call of Read. Work
+// SchedulingDelay returns how long runnable goroutines have recently waited for a core, as of the last call of Read. Work
 // that comes in bursts causes such waits even if cores are idle on average.
-func (m *IdleMeter) CoreDelay() time.Duration { return m.last.Load().coreDelay }
+func (m *IdleMeter) SchedulingDelay() time.Duration { return m.last.Load().coreDelay }
 
 // updateAverages fills in the moving averages of next from the counters' change since c. A core counts as idle
 // only if it is within the process's unused quota and other processes are not using it.

@@ -58,7 +58,7 @@ func TestCoreDelay(t *testing.T) {
 			s.waited += 10 * delay
 			time.Sleep(idleSmoothingTime)
 			m.Read()
-			require.Equal(t, delay, m.CoreDelay())
+			require.Equal(t, delay, m.SchedulingDelay())
 		}
 	})
 }

@@ -37,7 +37,7 @@ func (s *Settings) WallTimeAt(now time.Time) time.Time {
 type Lifecycle struct {
 	Settings
 	// Calls counts the active calls, which Close lets finish.
-	Calls *Gate
+	Calls *ShutdownGate
 	// Closing is set once the node refuses requests from other nodes.
 	Closing atomic.Bool
 	// Workers runs work that must not block a connection's reader or the write-ahead log's goroutine.
@@ -54,7 +54,7 @@ var errStopped = errors.New("the node is closed")
 
 // NewLifecycle returns the Lifecycle of a node that is starting.
 func NewLifecycle(s Settings) *Lifecycle {
-	l := &Lifecycle{Settings: s, Calls: NewGate(), Workers: NewWorkers(MaxWorkers)}
+	l := &Lifecycle{Settings: s, Calls: NewShutdownGate(), Workers: NewWorkers(MaxWorkers)}
 	l.ctx, l.cancel = context.WithCancelCause(context.Background())
 	return l
 }
@@ -65,8 +65,8 @@ func (l *Lifecycle) Context() context.Context { return l.ctx }
 // Stopped reports whether Stop was called.
 func (l *Lifecycle) Stopped() bool { return l.ctx.Err() != nil }
 
-// Pause sleeps for d. It returns false if Stop is called first.
-func (l *Lifecycle) Pause(d time.Duration) bool { return Pause(l.ctx, d) == nil }
+// SleepUnlessStopped sleeps for d. It returns false if Stop is called first.
+func (l *Lifecycle) SleepUnlessStopped(d time.Duration) bool { return Pause(l.ctx, d) == nil }
 
 // Go runs loop in a goroutine that Stop waits for. loop must return when Context is canceled.
 func (l *Lifecycle) Go(loop func()) { l.loops.Go(loop) }
@@ -74,7 +74,7 @@ func (l *Lifecycle) Go(loop func()) { l.loops.Go(loop) }
 // RunUntilStop runs a long operation on the calling goroutine. Shutdown lets ordinary calls finish, but interrupts
 // this one: Stop cancels its context and waits for it to return.
 func (l *Lifecycle) RunUntilStop(ctx context.Context, work func(context.Context) error) error {
-	if !l.Calls.Enter() {
+	if !l.Calls.TryEnter() {
 		return ErrClosed
 	}
 	l.loops.Add(1)

@@ -44,7 +44,7 @@ func TestBackground(t *testing.T) {
 			return nil
 		})
 		synctest.Wait()
-		life.Calls.Shut()
+		life.Calls.RefuseNewCalls()
 		<-life.Calls.Drained
 		life.Stop()
 		require.Equal(t, ErrClosed, ended)

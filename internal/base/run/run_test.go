@@ -12,12 +12,12 @@ import (
 
 // TestGate: who is inside is waited for, and nobody comes in after Shut.
 func TestGate(t *testing.T) {
-	g := NewGate()
-	require.True(t, g.Enter())
+	g := NewShutdownGate()
+	require.True(t, g.TryEnter())
 	require.Equal(t, int64(1), g.ActiveCalls())
-	require.True(t, g.Shut())
-	require.False(t, g.Shut(), "it is shut")
-	require.False(t, g.Enter())
+	require.True(t, g.RefuseNewCalls())
+	require.False(t, g.RefuseNewCalls(), "it is shut")
+	require.False(t, g.TryEnter())
 	select {
 	case <-g.Drained:
 		t.Fatal("somebody is inside")
@@ -25,7 +25,7 @@ func TestGate(t *testing.T) {
 	}
 	g.Leave()
 	<-g.Drained
-	require.False(t, g.Enter())
+	require.False(t, g.TryEnter())
 	require.Zero(t, g.ActiveCalls())
 }
 
@@ -35,16 +35,16 @@ func TestWorkers(t *testing.T) {
 	end := make(chan struct{})
 	var ended atomic.Int64
 	work := func() { <-end; ended.Add(1) }
-	require.True(t, w.Run(work))
-	require.True(t, w.Run(work))
-	require.False(t, w.Run(work))
+	require.True(t, w.TryGo(work))
+	require.True(t, w.TryGo(work))
+	require.False(t, w.TryGo(work))
 	close(end)
-	for !w.Run(work) { // until a slot has come back
+	for !w.TryGo(work) { // until a slot has come back
 		runtime.Gosched()
 	}
 	w.Wait()
 	require.Equal(t, int64(3), ended.Load())
-	require.False(t, w.Run(work), "nothing would wait for it")
+	require.False(t, w.TryGo(work), "nothing would wait for it")
 }
 
 // TestBarrier: Drain waits for who entered before it, and not for who enters after it.

@@ -31,14 +31,14 @@ func NewWorkers(limit int) *Workers {
 	return &Workers{slots: make(chan struct{}, limit), blockedSlots: make(chan struct{}, maxBlockedRequests)}
 }
 
-// Run starts fn in a new goroutine. It returns false if the limit is reached or Wait has been called. It never
+// TryGo starts fn in a new goroutine. It returns false if the limit is reached or Wait has been called. It never
 // blocks.
-func (w *Workers) Run(fn func()) bool { return w.tryStart(w.slots, fn) }
+func (w *Workers) TryGo(fn func()) bool { return w.tryStart(w.slots, fn) }
 
 // RunBlockingRequest is like Run, for a request that will spend most of its time blocked. Such a request costs little if
 // it is small, so up to maxBlockedRequests of them may run in addition to the normal limit.
 func (w *Workers) RunBlockingRequest(requestBytes int, fn func()) bool {
-	return (requestBytes <= maxBlockedRequestBytes && w.tryStart(w.blockedSlots, fn)) || w.Run(fn)
+	return (requestBytes <= maxBlockedRequestBytes && w.tryStart(w.blockedSlots, fn)) || w.TryGo(fn)
 }
 
 func (w *Workers) tryStart(slots chan struct{}, fn func()) bool {

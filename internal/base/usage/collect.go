@@ -17,16 +17,16 @@ type Query struct {
 	From   uint64
 }
 
-// Check returns an error if q is invalid.
-func (q Query) Check() error {
+// Validate returns an error if q is invalid.
+func (q Query) Validate() error {
 	if len(q.Prefix) > report.MaxNameBytes {
 		return errs.Invalidf("a prefix of %d bytes; use at most %d", len(q.Prefix), report.MaxNameBytes)
 	}
 	return nil
 }
 
-// A Part is the answer to one Query: either a complete estimate, or one page of an exact count.
-type Part struct {
+// A QueryResult is the answer to one Query: either a complete estimate, or one page of an exact count.
+type QueryResult struct {
 	Counts
 	report.Scope
 	// Sampled is set if the counts are estimates.
@@ -40,10 +40,10 @@ type Part struct {
 
 // Collect builds a usage report by calling fetch for one page after another. The queries are stateless, so each may
 // go to a different node. o may be nil.
-func Collect(o *report.UsageOptions, fetch func(Query) (Part, error)) (report.Usage, error) {
+func Collect(o *report.UsageOptions, fetch func(Query) (QueryResult, error)) (report.Usage, error) {
 	o = cmp.Or(o, &report.UsageOptions{})
 	q := Query{Prefix: report.Text(o.Prefix), Exact: o.Exact}
-	if err := q.Check(); err != nil {
+	if err := q.Validate(); err != nil {
 		return report.Usage{}, err
 	}
 	u := report.Usage{Coverage: 1}

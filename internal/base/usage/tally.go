@@ -41,11 +41,11 @@ type Tally struct {
 	minKeyBytes int64 // a key must be larger than this to enter the list of the largest keys
 	// groups holds the sizes of key groups in scan order. The first and last are never evicted as too small,
 	// because the scan of a neighboring range may find more of their keys.
-	groups []Group
+	groups []KeyGroupSize
 }
 
-// A Group holds a key group's name and the total size of its scanned keys.
-type Group struct {
+// A KeyGroupSize holds a key group's name and the total size of its scanned keys.
+type KeyGroupSize struct {
 	report.NamedSize
 	// Range is the high 32 bits of the token (key hash), which all keys of the group share.
 	Range uint32
@@ -60,9 +60,9 @@ func NewTally(q Query) *Tally {
 	return t
 }
 
-// FillsPart reports whether the tally has so many prefixes that a part of an exact count should end. Dropping
+// IsPageFull reports whether the tally has so many prefixes that a part of an exact count should end. Dropping
 // prefixes instead would understate those that occur again.
-func (t *Tally) FillsPart() bool { return t.prefixBytes > partPrefixBytes }
+func (t *Tally) IsPageFull() bool { return t.prefixBytes > partPrefixBytes }
 
 func addSize(sum *report.Size, s report.Size) {
 	sum.Keys += s.Keys
@@ -76,7 +76,7 @@ func ScaleSize(s report.Size, factor float64) report.Size {
 
 // Add counts a live key, which stands for weight keys of its size. It does not retain the name's memory.
 func (t *Tally) Add(token uint64, name report.Name, bytes, weight int64) {
-	text := activity.MatchedText(name)
+	text := activity.KeyOrGroupName(name)
 	rest, ok := strings.CutPrefix(string(text), t.keyPrefix)
 	if !ok {
 		return
@@ -88,7 +88,7 @@ func (t *Tally) Add(token uint64, name report.Name, bytes, weight int64) {
 	t.addKey(report.NamedSize{Name: name, Size: report.Size{Keys: 1, Bytes: bytes}})
 	if name.Kind == report.GroupKey {
 		whole := report.Name{Kind: report.Group, Group: name.Group}
-		t.addGroup(Group{report.NamedSize{Name: whole, Size: size}, uint32(token >> 32)})
+		t.addGroup(KeyGroupSize{report.NamedSize{Name: whole, Size: size}, uint32(token >> 32)})
 	}
 }
 
@@ -150,7 +150,7 @@ func keepLargest(rows []report.NamedSize) []report.NamedSize {
 	return rows[:min(len(rows), maxLargest)]
 }
 
-func (t *Tally) addGroup(g Group) {
+func (t *Tally) addGroup(g KeyGroupSize) {
 	// Look for an existing entry for the group. Keys arrive in token order, so only the last entries, which have
 	// the same token range, can match.
 	text := g.Group[:min(len(g.Group), report.MaxNameBytes)]
@@ -186,7 +186,7 @@ func (t *Tally) trimGroups(limit int) {
 		}
 	}
 	if last := len(merged) - 1; last > limit+1 {
-		slices.SortFunc(merged[1:last], func(a, b Group) int { return compareLargestFirst(a.NamedSize, b.NamedSize) })
+		slices.SortFunc(merged[1:last], func(a, b KeyGroupSize) int { return compareLargestFirst(a.NamedSize, b.NamedSize) })
 		merged = slices.Delete(merged, limit+1, last)
 	}
 	t.groups = merged
@@ -194,9 +194,9 @@ func (t *Tally) trimGroups(limit int) {
 
 // CorrectGroups keeps only the key groups that a report can list, and replaces their sizes with what correct
 // returns. It begins with the largest.
-func (t *Tally) CorrectGroups(correct func(Group) report.Size) {
+func (t *Tally) CorrectGroups(correct func(KeyGroupSize) report.Size) {
 	t.trimGroups(maxSampledGroups)
-	slices.SortFunc(t.groups, func(a, b Group) int { return compareLargestFirst(a.NamedSize, b.NamedSize) })
+	slices.SortFunc(t.groups, func(a, b KeyGroupSize) int { return compareLargestFirst(a.NamedSize, b.NamedSize) })
 	t.groups = t.groups[:min(len(t.groups), maxLargest)]
 	for i, g := range t.groups {
 		t.groups[i].Size = correct(g)
@@ -208,7 +208,7 @@ type Counts struct {
 	Total, Dropped report.Size
 	Prefixes       []report.PrefixSize
 	Keys           []report.NamedSize
-	Groups         []Group
+	Groups         []KeyGroupSize
 }
 
 // Counts returns the tally's contents.

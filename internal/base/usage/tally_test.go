@@ -12,7 +12,7 @@ import (
 // TestManyPrefixesAndGroups counts a large group whose first and last key lie in other parts than the rest.
 func TestManyPrefixesAndGroups(t *testing.T) {
 	const keysPerPart = 20_000
-	u, err := Collect(&report.UsageOptions{Exact: true}, func(q Query) (Part, error) {
+	u, err := Collect(&report.UsageOptions{Exact: true}, func(q Query) (QueryResult, error) {
 		tally := NewTally(Query{})
 		for i := q.From; i < q.From+keysPerPart; i++ {
 			if i >= keysPerPart-1 && i <= 2*keysPerPart {
@@ -22,7 +22,7 @@ func TestManyPrefixesAndGroups(t *testing.T) {
 			}
 		}
 		require.Less(t, len(tally.prefixes)+len(tally.groups), 15_000)
-		return Part{Counts: tally.Counts(), Next: (q.From + keysPerPart) % (3 * keysPerPart)}, nil
+		return QueryResult{Counts: tally.Counts(), Next: (q.From + keysPerPart) % (3 * keysPerPart)}, nil
 	})
 	require.NoError(t, err)
 	require.EqualValues(t, keysPerPart+2, u.Largest[0].Keys)

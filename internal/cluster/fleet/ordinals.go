@@ -24,17 +24,17 @@ func compareOrdinals(e *topology.Epoch, a, b int) int {
 
 // findOwnerWithHigherOrdinal returns the owner with the highest StatefulSet ordinal above member i's, if any. To
 // keep zones balanced, it considers only owners in i's zone or in a zone with more owners.
-func findOwnerWithHigherOrdinal(e *topology.Epoch, i int, owners []int) (owner int, ok bool) {
+func findOwnerWithHigherOrdinal(e *topology.Epoch, member int, owners []int) (owner int, ok bool) {
 	zone := func(j int) string { return e.Standing(j).Goal.Zone }
 	inZone := map[string]int{}
 	for _, j := range owners {
 		inZone[zone(j)]++
 	}
 	higher := slices.DeleteFunc(slices.Clone(owners), func(j int) bool {
-		spreadsLess := zone(j) != zone(i) && inZone[zone(j)] <= inZone[zone(i)]
-		return compareOrdinals(e, j, i) < 0 || spreadsLess
+		spreadsLess := zone(j) != zone(member) && inZone[zone(j)] <= inZone[zone(member)]
+		return compareOrdinals(e, j, member) < 0 || spreadsLess
 	})
-	if len(higher) == 0 || slices.Contains(owners, i) {
+	if len(higher) == 0 || slices.Contains(owners, member) {
 		return 0, false
 	}
 	return slices.MaxFunc(higher, func(a, b int) int { return compareOrdinals(e, a, b) }), true

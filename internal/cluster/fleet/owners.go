@@ -123,24 +123,24 @@ func (p *rolePlanner) compareExpectedLifetime(a, b int) int {
 }
 
 // rankMember rates member i as a potential owner. ownerBytes is the size of an owner's data.
-func (p *rolePlanner) rankMember(i int, ownerBytes int64) ownerRank {
-	m := p.members[i]
-	st := p.next[i]
+func (p *rolePlanner) rankMember(member int, ownerBytes int64) ownerRank {
+	m := p.members[member]
+	st := p.next[member]
 	switch {
 	case st.Lost:
 		return rankIneligible
-	case p.isOwner(i):
-		return p.rankOwner(i)
+	case p.isOwner(member):
+		return p.rankOwner(member)
 	case st.Stop != 0, m.Dead, m.Unfit != "":
 		return rankIneligible
 	case !m.Answered:
 		// The standby has not answered. If it is already copying data to become an owner, keep it, so that the copy
 		// is not wasted. Give up on it only if a majority cannot reach it and an owner is waiting to shut down.
-		if st.Goal.Weight > 0 && !(p.isUnreachableByMajority(i, successorTimeout) && p.anyMember(p.isWaitingToStop)) {
+		if st.Goal.Weight > 0 && !(p.isUnreachableByMajority(member, successorTimeout) && p.anyMember(p.isWaitingToStop)) {
 			return rankStaying
 		}
 		return rankIneligible
-	case m.Weight == 0, !p.HoldsData(i) && m.FreeBytes >= 0 && m.FreeBytes < 2*ownerBytes:
+	case m.Weight == 0, !p.HoldsData(member) && m.FreeBytes >= 0 && m.FreeBytes < 2*ownerBytes:
 		return rankIneligible
 	case st.Goal.Weight > 0:
 		return rankStaying
@@ -148,10 +148,10 @@ func (p *rolePlanner) rankMember(i int, ownerBytes int64) ownerRank {
 	return rankAvailable
 }
 
-func (p *rolePlanner) rankOwner(i int) ownerRank {
-	m := p.members[i]
+func (p *rolePlanner) rankOwner(member int) ownerRank {
+	m := p.members[member]
 	if m.Silent {
-		why := p.checkReplaceable(i)
+		why := p.checkReplaceable(member)
 		if why == nil {
 			return rankGone
 		}
@@ -162,12 +162,12 @@ func (p *rolePlanner) rankOwner(i int) ownerRank {
 	// turn.
 	blocksTurn := func(j int) bool {
 		missingOwner := p.isOwner(j) && p.isUnreachableByMajority(j, urgentReplaceAfter)
-		return j != i && (p.isWaitingToStop(j) || missingOwner)
+		return j != member && (p.isWaitingToStop(j) || missingOwner)
 	}
 	switch {
-	case p.isAboutToLoseDisk(i), p.isWaitingToStop(i) && p.anyMember(blocksTurn), m.Answered && m.Weight == 0:
+	case p.isAboutToLoseDisk(member), p.isWaitingToStop(member) && p.anyMember(blocksTurn), m.Answered && m.Weight == 0:
 		return rankStopping
-	case p.next[i].Goal.Weight == 0:
+	case p.next[member].Goal.Weight == 0:
 		return rankDemoted
 	}
 	return rankStaying

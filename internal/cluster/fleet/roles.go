@@ -152,17 +152,17 @@ func (p *rolePlanner) promoteAllStandbys() {
 	}
 }
 
-func (p *rolePlanner) isOwner(i int) bool { return p.Members[i].Weight > 0 }
+func (p *rolePlanner) isOwner(member int) bool { return p.Members[member].Weight > 0 }
 
 // isAboutToLoseDisk reports whether member i has announced its shutdown and will lose its directory when it
 // exits.
-func (p *rolePlanner) isAboutToLoseDisk(i int) bool {
-	return p.next[i].Stop != 0 && !p.policy.Persistent
+func (p *rolePlanner) isAboutToLoseDisk(member int) bool {
+	return p.next[member].Stop != 0 && !p.policy.Persistent
 }
 
 // isWaitingToStop reports whether member i is an owner that is shutting down and may not close yet.
-func (p *rolePlanner) isWaitingToStop(i int) bool {
-	return p.isOwner(i) && p.members[i].Stop != 0 && !p.next[i].Turn
+func (p *rolePlanner) isWaitingToStop(member int) bool {
+	return p.isOwner(member) && p.members[member].Stop != 0 && !p.next[member].Turn
 }
 
 func (p *rolePlanner) anyMember(matches func(i int) bool) bool {
@@ -176,26 +176,26 @@ func (p *rolePlanner) anyMember(matches func(i int) bool) bool {
 
 // isUnreachableByMajority reports whether a majority of the voters have each been unable to reach member i for longer than
 // d (rule: majority-replaces).
-func (p *rolePlanner) isUnreachableByMajority(i int, d time.Duration) bool {
+func (p *rolePlanner) isUnreachableByMajority(member int, d time.Duration) bool {
 	votes := 0
 	for j, m := range p.members {
-		if p.next[j].Votes() && m.Missed[p.Members[i].UID] > d {
+		if p.next[j].Votes() && m.Missed[p.Members[member].UID] > d {
 			votes++
 		}
 	}
-	return p.members[i].Silent && votes > p.Voters()/2
+	return p.members[member].Silent && votes > p.Voters()/2
 }
 
 // checkReplaceable returns nil if the unresponsive owner i may be declared lost. Otherwise the error explains why
 // not.
-func (p *rolePlanner) checkReplaceable(i int) error {
+func (p *rolePlanner) checkReplaceable(member int) error {
 	var unavailable []string
 	for j, m := range p.members {
 		if !m.Ready {
 			unavailable = append(unavailable, p.Members[j].ID)
 		}
 	}
-	owner := p.Members[i]
+	owner := p.Members[member]
 	// Prefer to wait until a member in the lost owner's zone is ready to take over. Replacing the owner sooner
 	// would move its data to another zone.
 	answersInZone := func(j int) bool {
@@ -205,12 +205,12 @@ func (p *rolePlanner) checkReplaceable(i int) error {
 	switch {
 	case !p.canSpare(unavailable):
 		return fmt.Errorf("%s is not replaced while other owners of its keys are away or lack data; start them", owner.ID)
-	case (p.isAboutToLoseDisk(i) || p.anyMember(p.isWaitingToStop) || p.anyMember(holdsBack)) && p.isUnreachableByMajority(i, urgentReplaceAfter):
+	case (p.isAboutToLoseDisk(member) || p.anyMember(p.isWaitingToStop) || p.anyMember(holdsBack)) && p.isUnreachableByMajority(member, urgentReplaceAfter):
 		return nil
 	case !p.anyMember(answersInZone):
 		return wording.Errorf("%s is not replaced while nobody in its %s answers; "+
 			"start an instance there, or if that is permanently gone, use {DB.Remove|'kvctl remove'}", owner.ID, describeLocation(owner))
-	case !p.isUnreachableByMajority(i, p.policy.ReplaceAfter):
+	case !p.isUnreachableByMajority(member, p.policy.ReplaceAfter):
 		return fmt.Errorf("%s does not answer; a standby takes its place once most owners have missed it for %v",
 			owner.ID, p.policy.ReplaceAfter)
 	}

@@ -55,9 +55,9 @@ func WithPermissionToStop(e *topology.Epoch, self int) (*topology.Epoch, error) 
 	return e.WithStandings(e.Policy, next)
 }
 
-// StoppingOwner returns the ID of an owner whose shutdown is waiting for a data transfer or for permission to stop,
+// FindOwnerWaitingToStop returns the ID of an owner whose shutdown is waiting for a data transfer or for permission to stop,
 // or "" if there is none. The include function selects the members to consider.
-func StoppingOwner(e *topology.Epoch, include func(i int) bool) (nodeID string) {
+func FindOwnerWaitingToStop(e *topology.Epoch, include func(i int) bool) (nodeID string) {
 	for i, m := range e.Members {
 		if isHandingOver(e, i) && include(i) {
 			return m.ID
@@ -68,13 +68,13 @@ func StoppingOwner(e *topology.Epoch, include func(i int) bool) (nodeID string) 
 
 // isHandingOver reports whether member i is shutting down but must wait, because it owns data and has no permission
 // to stop yet. This happens only in clusters that choose their owners automatically.
-func isHandingOver(e *topology.Epoch, i int) bool {
-	s := e.Standing(i)
-	return e.Policy.Owners > 0 && s.Stop != 0 && !s.Turn && e.Members[i].Weight > 0
+func isHandingOver(e *topology.Epoch, member int) bool {
+	s := e.Standing(member)
+	return e.Policy.Owners > 0 && s.Stop != 0 && !s.Turn && e.Members[member].Weight > 0
 }
 
-// NeedsOwners reports whether a data centre has fewer owners than the policy asks for.
-func NeedsOwners(e *topology.Epoch, centre string) bool {
+// HasTooFewOwners reports whether a data centre has fewer owners than the policy asks for.
+func HasTooFewOwners(e *topology.Epoch, centre string) bool {
 	owners := 0
 	for _, m := range e.Members {
 		if m.Weight > 0 && m.DataCenter == centre {

@@ -72,7 +72,7 @@ func TestSimIdleClusterBeginsAtTheMedianClock(t *testing.T) {
 			}
 			c.Settle()
 			for _, n := range c.Nodes() {
-				require.WithinDuration(c.T, time.Now(), probe.Store(n.DB()).Clock.Time(), time.Second, "node %d, where %d is fast", n.Index, fast)
+				require.WithinDuration(c.T, time.Now(), probe.Store(n.DB()).Clock.PhysicalTime(), time.Second, "node %d, where %d is fast", n.Index, fast)
 			}
 		})
 	}
@@ -92,7 +92,7 @@ func TestSimTwoFoundersBeginAtTheSlowerClock(t *testing.T) {
 			c.Skew(1, 0)
 			time.Sleep(30 * time.Second)
 			for _, n := range c.Nodes() {
-				require.WithinDuration(c.T, time.Now(), probe.Store(n.DB()).Clock.Time(), time.Second, "node %d, one wrong by %v", n.Index, wrong)
+				require.WithinDuration(c.T, time.Now(), probe.Store(n.DB()).Clock.PhysicalTime(), time.Second, "node %d, one wrong by %v", n.Index, wrong)
 			}
 		})
 	}
@@ -111,7 +111,7 @@ func TestSimConfinedSavesNoFastCeiling(t *testing.T) {
 			time.Sleep(50 * time.Millisecond)
 			require.Less(c.T, probe.ClockUpperBound(c.Node(1).DB()), probe.Store(c.Node(0).DB()).Clock.StampFromNow(time.Minute))
 		}
-		require.True(c.T, probe.Cluster(c.Node(1).DB()).IsConfinedToCentre())
+		require.True(c.T, probe.Cluster(c.Node(1).DB()).IsConfinedToOwnDataCentre())
 	})
 }
 
@@ -125,7 +125,7 @@ func TestSimStartBesideOneFastClock(t *testing.T) {
 		c.Restart(0)
 		started := probe.Cluster(c.Node(0).DB())
 		sim.Until(c, time.Minute, "the clocks are compared", started.IsClockWrong)
-		require.WithinDuration(t, time.Now(), started.Time(), time.Second)
+		require.WithinDuration(t, time.Now(), started.NowForExpiry(), time.Second)
 	})
 }
 

@@ -125,7 +125,7 @@ func sampledClocks(c *kvtest.Cluster) {
 	skew(few, 0, 700*time.Millisecond, func(int) bool { return false })
 
 	skew(most, time.Minute, sim.ClockJumpDetectionTime, func(i int) bool { return i == most })
-	require.WithinDuration(c.T, time.Now().Add(time.Minute), probe.Store(c.Node(most).DB()).Clock.Time(), time.Second)
+	require.WithinDuration(c.T, time.Now().Add(time.Minute), probe.Store(c.Node(most).DB()).Clock.PhysicalTime(), time.Second)
 	skew(len(c.Nodes()), time.Minute, time.Second, func(int) bool { return false })
 }
 

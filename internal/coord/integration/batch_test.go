@@ -112,7 +112,7 @@ func TestSimChangeOutlastsALostBallot(t *testing.T) {
 			lost = promise(t, c, "set", 1, 2)
 		})
 		low := vclock.Dot{Stamp: lost + 1, Actor: 1}
-		seen := vclock.History{}.Add(paxos.Dot(lost))
+		seen := vclock.History{}.Add(paxos.WriteIDForBallot(lost))
 		state, err := crdt.State{}.See(seen).Apply(crdt.Mutation{Kind: crdt.SetKind, Add: []string{"y"}}, low)
 		require.NoError(t, err)
 		copyTo(t, c, 2, "set", replica.FromSet(vclock.Set{History: seen}.Write(seen, vclock.Sibling{Dot: low, Value: state.Append(nil)})))

@@ -358,7 +358,7 @@ func TestEmptyValueIsAbsentToMergeables(t *testing.T) {
 // TestCounterWithTheLastStamp: a Put of such bytes makes later changes fail, and not panic.
 func TestCounterWithTheLastStamp(t *testing.T) {
 	sim.RunWhenReady(t, &kvtest.Options{}, func(t *testing.T, c *kvtest.Cluster) {
-		state, err := crdt.State{}.Apply(crdt.Mutation{Kind: crdt.CounterKind, Delta: 1}, paxos.Dot(math.MaxUint64))
+		state, err := crdt.State{}.Apply(crdt.Mutation{Kind: crdt.CounterKind, Delta: 1}, paxos.WriteIDForBallot(math.MaxUint64))
 		require.NoError(t, err)
 		put(t, db(c, 0), "key", string(state.Append(nil)))
 		require.ErrorIs(t, db(c, 0).Counter("key").Add(ctx, 1), kvstore.ErrWrongType)

@@ -100,7 +100,7 @@ func frozen(t *testing.T, seed uint64, set func(*kvstore.Options)) []check.Viola
 			_, _ = c.Node(0).Get(ctx, "k")
 			time.Sleep(10 * time.Millisecond)
 		}
-		return check.Liveness(c.History(), check.LivenessRequirements{Phases: []check.Phase{
+		return check.Liveness(c.History(), check.LivenessRequirements{Phases: []check.LivenessPhase{
 			{Name: "one node frozen", From: start, To: c.Now(), MinSuccessRate: 1, MaxLatency: 300 * time.Millisecond, Quantile: 1}}})
 	})
 }
@@ -147,7 +147,7 @@ func ownersFillUp(t *testing.T, seed uint64, set func(*kvstore.Options)) (found 
 			_, _ = c.Node(1).Put(ctx, "k", check.NewTestValue("k", id, 80), kvstore.Replaces(kvstore.Version{}))
 			time.Sleep(100 * time.Millisecond)
 		}
-		found = check.Liveness(c.History(), check.LivenessRequirements{Phases: []check.Phase{{Name: "one volume full", From: start, To: c.Now(), MinSuccessRate: 1}}})
+		found = check.Liveness(c.History(), check.LivenessRequirements{Phases: []check.LivenessPhase{{Name: "one volume full", From: start, To: c.Now(), MinSuccessRate: 1}}})
 		one.Full.Store(true)
 		two.Full.Store(true)
 		var b kvstore.Batch
@@ -172,7 +172,7 @@ func blindWriters(t *testing.T, seed uint64, set func(*kvstore.Options)) []check
 		}
 		it, err := c.Node(0).Get(ctx, "k")
 		require.NoError(c.T, err)
-		return check.Liveness(nil, check.LivenessRequirements{Peaks: []check.PeakLimit{{Name: "siblings", Value: int64(len(it.Siblings())), Limit: kvstore.MaxSiblings}}})
+		return check.Liveness(nil, check.LivenessRequirements{Peaks: []check.PeakAndLimit{{Name: "siblings", Value: int64(len(it.Siblings())), Limit: kvstore.MaxSiblings}}})
 	})
 }
 
@@ -211,6 +211,6 @@ func sessions(t *testing.T, seed uint64, set func(*kvstore.Options)) []check.Vio
 			time.Sleep(100 * time.Millisecond)
 		}
 		leave()
-		return check.Sessions(c.History())
+		return check.SessionViolations(c.History())
 	})
 }

@@ -61,6 +61,6 @@ func TestSimEpochEndsLeases(t *testing.T) {
 		require.NoError(t, db(c, 0).Shutdown(ctx))
 		c.Stop(0)
 		require.False(t, held())
-		require.Equal(t, 1, s.Ballots.Size(), "the promise stays")
+		require.Equal(t, 1, s.Ballots.PromiseAndWaiterCount(), "the promise stays")
 	})
 }

@@ -205,7 +205,7 @@ func TestSimSessions(t *testing.T) {
 							}
 						}
 					}
-					for _, v := range check.Sessions(history) {
+					for _, v := range check.SessionViolations(history) {
 						broken++
 						if session {
 							c.T.Error(v)

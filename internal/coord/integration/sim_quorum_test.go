@@ -269,7 +269,7 @@ func staleOwner(t *testing.T, seed uint64, set func(*kvstore.Options)) []check.V
 			require.NoError(c.T, err)
 			require.True(c.T, it.Found())
 		}
-		reads := check.LivenessRequirements{Phases: []check.Phase{{Name: "reads", From: start, To: c.Now(), MinCalls: keys, MinSuccessRate: 1, MaxLatency: 50 * time.Millisecond, Quantile: 1}}}
+		reads := check.LivenessRequirements{Phases: []check.LivenessPhase{{Name: "reads", From: start, To: c.Now(), MinCalls: keys, MinSuccessRate: 1, MaxLatency: 50 * time.Millisecond, Quantile: 1}}}
 		c.SlowDisk(2, 0)
 		time.Sleep(5 * time.Second)
 		return append(check.Liveness(c.History(), reads), sim.ConvergenceViolations(c, check.Exchanged)...)

@@ -301,8 +301,8 @@ func TestSimCrowdAwaitsEpoch(t *testing.T) {
 		c.Ready()
 		c.Settle()
 		fence := &probe.Store(c.Node(1).DB()).JoinFence
-		require.False(c.T, fence.Raise())
-		time.AfterFunc(200*time.Millisecond, fence.Lower)
+		require.False(c.T, fence.BlockRequestsIfEmpty())
+		time.AfterFunc(200*time.Millisecond, fence.UnblockRequests)
 		var wg sync.WaitGroup
 		for i := range 4 * run.MaxWorkers {
 			wg.Go(func() {

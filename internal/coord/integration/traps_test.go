@@ -98,13 +98,13 @@ func promise(t *testing.T, c *kvtest.Cluster, key string, nodes ...int) (ballot 
 
 // proposed is the record of a write under a ballot.
 func proposed(ballot uint64, value string) replica.Record {
-	return replica.FromSet(new(paxos.Proposal).Write(&paxos.PrepareResult{Ballot: ballot}, paxos.Value{Sibling: vclock.Sibling{Value: []byte(value)}}))
+	return replica.FromSet(new(paxos.Proposal).Write(&paxos.PrepareResult{Ballot: ballot}, paxos.ProposedValue{Sibling: vclock.Sibling{Value: []byte(value)}}))
 }
 
 // copyTo brings a record to a node as repair would.
 func copyTo(t *testing.T, c *kvtest.Cluster, node int, key string, r replica.Record) {
 	s := probe.Store(db(c, node))
-	w := local.Write{Records: []replica.KeyRecord{{Key: []byte(key), Record: r}}, Epoch: s.Place().Number, Origin: local.Background, Source: replica.Exchanged}
+	w := local.WriteBatch{Records: []replica.KeyRecord{{Key: []byte(key), Record: r}}, Epoch: s.Place().Number, Origin: local.Background, Source: replica.Exchanged}
 	require.NoError(t, s.ApplyWriteAndWait(&w))
 }
 

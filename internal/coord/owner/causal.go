@@ -22,7 +22,7 @@ func (o *Owner) replyToCausalWrite(r cluster.Request, sent replica.KeyRecord) {
 			return
 		}
 		if c.Same(sent.Record) {
-			c = store.LocalRecord{Doubts: c.Doubts}
+			c = store.LocalRecord{ReadUncertainty: c.ReadUncertainty}
 		}
 		var head [128]byte
 		p := o.newReadReply(r, c, &replica.Request{Firm: true})
@@ -36,7 +36,7 @@ func (o *Owner) replyToCausalWrite(r cluster.Request, sent replica.KeyRecord) {
 // isCausalReadRepair reports whether w is a read repair of a causal record whose values were all written outside
 // Paxos. The owner must check such a repair for a race with Paxos. For records with Paxos values, the read's
 // coordinator does that check.
-func (o *Owner) isCausalReadRepair(w *store.Write) bool {
+func (o *Owner) isCausalReadRepair(w *store.WriteBatch) bool {
 	if w.Source != replica.WrittenBack || len(w.Records) != 1 || !o.store.Place().Strong() {
 		return false
 	}
@@ -47,7 +47,7 @@ func (o *Owner) isCausalReadRepair(w *store.Write) bool {
 // rejectIfRacedWithPaxos adds a check to the completion callback of w, a read repair of a causal record. The repair
 // is rejected if this node knows of a Paxos ballot that the record does not reflect. The reader then falls back to
 // reading the key through Paxos.
-func (o *Owner) rejectIfRacedWithPaxos(w *store.Write) {
+func (o *Owner) rejectIfRacedWithPaxos(w *store.WriteBatch) {
 	// Copy the record, because the check below needs it after the caller may have reused its buffer.
 	w.CloneRecords()
 	done := w.Done
@@ -86,9 +86,9 @@ func (o *Owner) rejectIfRacedWithPaxos(w *store.Write) {
 // withLocalRecord calls visit with the local record of key: immediately if the record is in memory, and otherwise
 // on a worker. It never blocks, and returns false if no worker is free.
 func (o *Owner) withLocalRecord(key []byte, visit func(store.LocalRecord, error)) bool {
-	inMemory := o.store.VisitInMemory(key, func(c store.LocalRecord) { visit(c, nil) })
+	inMemory := o.store.VisitRecordIfInMemory(key, func(c store.LocalRecord) { visit(c, nil) })
 	if inMemory {
 		return true
 	}
-	return o.life.Workers.Run(func() { visit(o.store.Read(key)) })
+	return o.life.Workers.TryGo(func() { visit(o.store.Read(key)) })
 }

@@ -14,7 +14,7 @@ import (
 )
 
 // OpConfirmExpiry asks an owner to confirm that some records have expired permanently (rule: read-expiry). The
-// request is encoded like replica.OpWriteMany, but each record carries only a paxos.Fingerprint in place of its
+// request is encoded like replica.OpWriteMany, but each record carries only a paxos.RecordFingerprint in place of its
 // dot, and its latest expiry time. Versions up to 0.6.0 have no handler for this operation.
 //
 // The answer for a key is:
@@ -59,20 +59,20 @@ func (o *Owner) confirmExpiryOf(expired *replica.KeyRecord, epoch uint64, deadli
 	sweepCount := o.store.Ballots.PromiseSweepCount()
 	check := func(c store.LocalRecord) {
 		switch {
-		case paxos.Fingerprint(&c.Record) != expired.Dot:
+		case paxos.RecordFingerprint(&c.Record) != expired.Dot:
 			status = replica.Behind
-		case o.store.Ballots.BallotMayRenewExpired(sweepCount, token, expired.Key, &c.Record, c.Horizon.Stamp):
+		case o.store.Ballots.MayOpenBallotExtendTTL(sweepCount, token, expired.Key, &c.Record, c.Horizon.Stamp):
 			status = replica.Superseded
 		}
 	}
-	inMemory := o.store.VisitInMemory(expired.Key, check)
+	inMemory := o.store.VisitRecordIfInMemory(expired.Key, check)
 	if inMemory {
 		return status
 	}
 	if run.Now().After(deadline) {
 		return replica.Overloaded
 	}
-	if err := o.store.VisitWithDeadline(expired.Key, deadline, check); err != nil {
+	if err := o.store.VisitRecordWithDeadline(expired.Key, deadline, check); err != nil {
 		return errs.ToStatus(err)
 	}
 	return status
@@ -85,7 +85,7 @@ func (o *Owner) confirmExpiryOf(expired *replica.KeyRecord, epoch uint64, deadli
 // A Paxos proposer that receives the watermark cannot extend r's TTL, so reads need not wait for that proposer.
 func (o *Owner) raiseExpiryWatermarkIfExpired(r *replica.Record) bool {
 	deadline := siblings.RecordExpiryTime(r)
-	if deadline == 0 || o.cluster.IsClockWrong() || deadline > o.cluster.AgreedTime().UnixMilli() {
+	if deadline == 0 || o.cluster.IsClockWrong() || deadline > o.cluster.AgreedNowForExpiry().UnixMilli() {
 		return false
 	}
 	return o.cluster.RaiseExpiryWatermark(deadline)

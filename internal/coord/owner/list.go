@@ -10,15 +10,15 @@ import (
 	"example.com/kvstore/replica"
 )
 
-// OpList requests a scan page for a watch. The request is a replica.ScanRequest and the reply is a ListReply. Older
+// OpList requests a scan page for a watch. The request is a replica.ScanRequest and the reply is a WatchScanReply. Older
 // nodes have no handler for this operation.
 const OpList replica.Op = 31
 
-// A ListReply is one page of the scan with which a watch loads its keys. It is encoded as the page followed by one
+// A WatchScanReply is one page of the scan with which a watch loads its keys. It is encoded as the page followed by one
 // byte for Uncontested:
 //
 //	page | uncontested 1
-type ListReply struct {
+type WatchScanReply struct {
 	replica.ScanReply
 	// Uncontested is true if no Paxos ballot in progress can undo any of the records. See
 	// store.LocalRecord.MayBeChangedByPaxos.
@@ -27,26 +27,26 @@ type ListReply struct {
 
 // ScanPageForWatch is like ScanPage, but also reports whether a Paxos ballot in progress could undo any of the
 // records.
-func (o *Owner) ScanPageForWatch(q *replica.ScanRequest, deadline time.Time) (ListReply, error) {
+func (o *Owner) ScanPageForWatch(q *replica.ScanRequest, deadline time.Time) (WatchScanReply, error) {
 	return o.scanPageForWatchInto(new(Arena), q, deadline)
 }
 
-func (o *Owner) scanPageForWatchInto(arena *Arena, q *replica.ScanRequest, deadline time.Time) (ListReply, error) {
+func (o *Owner) scanPageForWatchInto(arena *Arena, q *replica.ScanRequest, deadline time.Time) (WatchScanReply, error) {
 	sweepCount := o.store.Ballots.PromiseSweepCount()
 	p, err := o.ScanPage(arena, q, PageOptions{}, deadline)
 	var c store.LocalRecord
 	mayBeContested := func(r replica.KeyRecord) bool {
 		c.Record = r.Record
-		c.Doubts = o.store.Ballots.DoubtsAboutRecord(sweepCount, lsm.Token(r.Key), r.Key, &c.Record, p.Dot.Stamp, run.Now)
+		c.ReadUncertainty = o.store.Ballots.AssessReadUncertainty(sweepCount, lsm.Token(r.Key), r.Key, &c.Record, p.Dot.Stamp, run.Now)
 		c.MayHaveExpired = o.store.Watermark.MayHaveForgottenExpiry(&c.Record)
 		// Also distrust the record if the acceptor discarded Paxos promises during the scan. One of them may have
 		// been the only sign of a concurrent write to this key.
 		return c.MayBeChangedByPaxos() || c.PromiseDropped
 	}
-	return ListReply{p, err == nil && !slices.ContainsFunc(p.Records, mayBeContested)}, err
+	return WatchScanReply{p, err == nil && !slices.ContainsFunc(p.Records, mayBeContested)}, err
 }
 
-// encodeScanReply reads a page of records and appends it to m.Message, as a ListReply for OpList and as a
+// encodeScanReply reads a page of records and appends it to m.Message, as a WatchScanReply for OpList and as a
 // replica.ScanReply otherwise.
 func (o *Owner) encodeScanReply(m *Arena, op replica.Op, q *replica.ScanRequest, opts PageOptions, deadline time.Time) error {
 	if op == OpList {
@@ -60,7 +60,7 @@ func (o *Owner) encodeScanReply(m *Arena, op replica.Op, q *replica.ScanRequest,
 }
 
 // Append appends the encoding of p.
-func (p *ListReply) Append(b []byte) []byte {
+func (p *WatchScanReply) Append(b []byte) []byte {
 	b = p.ScanReply.Append(b)
 	if p.Uncontested {
 		return append(b, 1)
@@ -68,12 +68,12 @@ func (p *ListReply) Append(b []byte) []byte {
 	return append(b, 0)
 }
 
-// DecodeListReply decodes a reply to OpList whose status is OK.
-func DecodeListReply(b []byte) (ListReply, error) {
+// DecodeWatchScanReply decodes a reply to OpList whose status is OK.
+func DecodeWatchScanReply(b []byte) (WatchScanReply, error) {
 	last := len(b) - 1
 	if last < 0 || b[last] > 1 {
-		return ListReply{}, replica.ErrMalformed
+		return WatchScanReply{}, replica.ErrMalformed
 	}
 	p, err := replica.DecodeScanReply(b[:last])
-	return ListReply{p, b[last] == 1}, err
+	return WatchScanReply{p, b[last] == 1}, err
 }

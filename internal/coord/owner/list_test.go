@@ -10,9 +10,9 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-func listed(firm bool) owner.ListReply {
+func listed(firm bool) owner.WatchScanReply {
 	record := replica.KeyRecord{Key: []byte("k"), Record: replica.Record{Dot: vclock.Dot{Stamp: 7, Actor: 1}, Value: []byte("v")}}
-	return owner.ListReply{ScanReply: replica.ScanReply{Reply: replica.Reply{Status: replica.OK}, More: true, Last: record.Key, Records: []replica.KeyRecord{record}}, Uncontested: firm}
+	return owner.WatchScanReply{ScanReply: replica.ScanReply{Reply: replica.Reply{Status: replica.OK}, More: true, Last: record.Key, Records: []replica.KeyRecord{record}}, Uncontested: firm}
 }
 
 func TestListedIsAPageAndOneByte(t *testing.T) {
@@ -20,27 +20,27 @@ func TestListedIsAPageAndOneByte(t *testing.T) {
 		p := listed(firm)
 		page := p.ScanReply.Append(nil)
 		require.Equal(t, append(page, byte(last)), p.Append(nil))
-		got, err := owner.DecodeListReply(p.Append(nil))
+		got, err := owner.DecodeWatchScanReply(p.Append(nil))
 		require.NoError(t, err)
 		require.Equal(t, firm, got.Uncontested)
 		require.Equal(t, p.Records, got.Records)
 		for _, bad := range [][]byte{nil, page, append(page, 2)} {
-			_, err := owner.DecodeListReply(bad)
+			_, err := owner.DecodeWatchScanReply(bad)
 			require.ErrorIs(t, err, replica.ErrMalformed)
 		}
 	}
 }
 
 func FuzzDecodeListed(f *testing.F) {
-	for _, p := range []owner.ListReply{listed(false), listed(true)} {
+	for _, p := range []owner.WatchScanReply{listed(false), listed(true)} {
 		f.Add(p.Append(nil))
 	}
 	f.Fuzz(func(t *testing.T, b []byte) {
-		p, err := owner.DecodeListReply(b)
+		p, err := owner.DecodeWatchScanReply(b)
 		if err != nil || p.Status != replica.OK {
 			return
 		}
-		again, err := owner.DecodeListReply(p.Append(nil))
+		again, err := owner.DecodeWatchScanReply(p.Append(nil))
 		require.NoError(t, err)
 		require.Equal(t, p, again)
 	})

@@ -22,7 +22,7 @@ type Owner struct {
 	// Counts holds counters for kvstore.Metrics.
 	Counts struct{ Reads, Writes, Batches, Digests, Rereads atomic.Uint64 }
 	// Waits holds the recent long waits of this owner and of the node's coordinator.
-	Waits activity.Waits
+	Waits activity.WaitLog
 
 	life    *run.Lifecycle
 	store   *store.Store

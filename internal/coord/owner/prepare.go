@@ -40,7 +40,7 @@ func (o *Owner) Start() {
 		o.repeatWhileNeeded(o.leaseAwaited, leaseCheckInterval, ballots.HasWaiters, func() { ballots.EndExpiredLeases(run.Now()) })
 	})
 	o.life.Go(func() {
-		o.repeatWhileNeeded(o.promiseMade, promiseSweepInterval, func() bool { return ballots.Size() > 0 }, ballots.SweepPromises)
+		o.repeatWhileNeeded(o.promiseMade, promiseSweepInterval, func() bool { return ballots.PromiseAndWaiterCount() > 0 }, ballots.SweepPromises)
 	})
 }
 
@@ -49,7 +49,7 @@ func (o *Owner) Start() {
 func (o *Owner) repeatWhileNeeded(signal run.Signal, interval time.Duration, isNeeded func() bool, work func()) {
 	for !o.life.Stopped() {
 		_, _ = run.Wait(o.life.Context(), run.Forever, signal)
-		for isNeeded() && o.life.Pause(interval+o.store.Self.Jitter()) {
+		for isNeeded() && o.life.SleepUnlessStopped(interval+o.store.Self.TimerJitter()) {
 			work()
 		}
 	}
@@ -73,7 +73,7 @@ func (o *Owner) replyToPrepare(r cluster.Request, status replica.Status, c store
 	var head [128]byte
 	if status != replica.OK {
 		refusal := o.store.ReplyHeader(status)
-		refusal.Dot = paxos.Dot(higherBallot)
+		refusal.Dot = paxos.WriteIDForBallot(higherBallot)
 		r.Reply(refusal.AppendHead(head[:0]), nil)
 		return
 	}
@@ -122,9 +122,9 @@ func (p *pendingPrepare) answer(status replica.Status, c store.LocalRecord, high
 	pendingPreparePool.Put(p)
 }
 
-// Prepare handles a Paxos prepare from the local coordinator, without blocking. The ballot may have to wait for
+// HandleLocalPrepare handles a Paxos prepare from the local coordinator, without blocking. The ballot may have to wait for
 // another ballot's lease on the key. The node then promises the ballot, reads the key and calls answer.
-func (o *Owner) Prepare(epoch uint64, prepare paxos.Prepare, deadline time.Time, answer PrepareCallback) {
+func (o *Owner) HandleLocalPrepare(epoch uint64, prepare paxos.Prepare, deadline time.Time, answer PrepareCallback) {
 	p := o.newPendingPrepare(epoch, prepare, deadline)
 	p.local = answer
 	p.validateAndSubmit()
@@ -149,7 +149,7 @@ func (p *pendingPrepare) validateAndSubmit() {
 		started := o.life.Workers.RunBlockingRequest(len(p.Key), func() {
 			began := run.Now()
 			err := ballots.MakePromiseDurable(o.life.Context(), p.Ballot, p.deadline)
-			o.Waits.NoteIfLong(p.Key, activity.LocalDisk, began)
+			o.Waits.RecordIfLong(p.Key, activity.LocalDisk, began)
 			if err != nil {
 				p.answer(errs.ToStatus(err), store.LocalRecord{}, 0)
 				return
@@ -191,10 +191,10 @@ func (p *pendingPrepare) handleDecision(status replica.Status, higherBallot uint
 		return
 	}
 	key := unsafe.Slice(unsafe.StringData(p.Key), len(p.Key)) // Reads do not modify the key.
-	if s.VisitInMemory(key, p.answerWithRecord) {
+	if s.VisitRecordIfInMemory(key, p.answerWithRecord) {
 		return
 	}
-	started := s.StartRead(func() {
+	started := s.TryReadAsync(func() {
 		c, err := s.ReadWithDeadline(key, p.deadline)
 		if err != nil {
 			p.refuse(errs.ToStatus(err), 0)
@@ -225,7 +225,7 @@ func (p *pendingPrepare) answerWithRecord(c store.LocalRecord) {
 		return
 	}
 	c.MayHaveExpired = false
-	c.Doubts = paxos.Doubts{Contested: !p.owner.store.Ballots.NoteRecordSentToProposer(&p.Prepare, &c.Record, c.Horizon.Stamp)}
+	c.ReadUncertainty = paxos.ReadUncertainty{Contested: !p.owner.store.Ballots.NoteRecordSentToProposer(&p.Prepare, &c.Record, c.Horizon.Stamp)}
 	p.answer(replica.OK, c, 0)
 }
 

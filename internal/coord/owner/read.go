@@ -24,14 +24,14 @@ const replyRetryInterval = time.Millisecond
 func (o *Owner) admitRead(r cluster.Request) bool {
 	acceptsStranded := r.Op == replica.OpReadStranded || r.Op == replica.OpScanStranded
 	switch {
-	case r.Op == paxos.OpPrepare && !o.cluster.IsDirectoryTrusted():
+	case r.Op == paxos.OpPrepare && !o.cluster.IsDataDirConfirmedCurrent():
 		// The data directory may be an old copy, such as a restored snapshot. This node would then have forgotten
 		// some of its Paxos promises, so it must not make new ones.
 		r.ReplyWithStatus(replica.NotReady)
 	case !r.SenderMayRead() && !(acceptsStranded && o.cluster.IsStrandedWithoutMajority()):
 		r.ReplyWithStatus(replica.NotReady)
-	case o.store.JoinFence.IsRaised():
-		r.RetryAfter(o.store.JoinFence.AwaitLowered)
+	case o.store.JoinFence.IsBlockingRequests():
+		r.RetryWhenReady(o.store.JoinFence.AwaitUnblocked)
 	default:
 		return true
 	}
@@ -47,7 +47,7 @@ func (o *Owner) serveRead(r cluster.Request) {
 	}
 	o.Counts.Reads.Add(1)
 	answered := false
-	o.store.VisitInMemory(q.Key, func(c store.LocalRecord) {
+	o.store.VisitRecordIfInMemory(q.Key, func(c store.LocalRecord) {
 		var head [128]byte
 		p := o.newReadReply(r, c, &q)
 		answered = r.TryReply(p.AppendReadHead(head[:0]), p.Record.Value)
@@ -69,7 +69,7 @@ func (o *Owner) serveReadFromDisk(r cluster.Request) {
 	defer claim.Release()
 	for {
 		var p replica.Reply
-		err := o.store.VisitWithDeadline(q.Key, r.Deadline, func(c store.LocalRecord) {
+		err := o.store.VisitRecordWithDeadline(q.Key, r.Deadline, func(c store.LocalRecord) {
 			p = o.newReadReply(r, c, &q)
 			// Clone after building the reply, so that a digest read copies only the digest.
 			p.Record.Value = store.CloneValue(p.Record.Value)
@@ -95,7 +95,7 @@ func (o *Owner) serveReadFromDisk(r cluster.Request) {
 // r.Reply on a full queue would close the connection.
 func (o *Owner) replyWithRetry(r cluster.Request, head, body []byte) {
 	for !r.TryReply(head, body) {
-		if run.Now().After(r.Deadline) || !o.life.Pause(replyRetryInterval) {
+		if run.Now().After(r.Deadline) || !o.life.SleepUnlessStopped(replyRetryInterval) {
 			r.ReplyWithStatus(replica.Overloaded)
 			return
 		}
@@ -113,7 +113,7 @@ func (o *Owner) newReadReply(r cluster.Request, c store.LocalRecord, q *replica.
 	if !c.Found() || c.Causal || o.store.Place().Move != nil {
 		p.Dot = c.Horizon
 	}
-	p.Open = c.IsUncertainForRead(q)
+	p.Open = c.NeedsConfirmationForRead(q)
 	large := len(c.Value) > digestThresholdBytes || (worst.Digests && len(c.Value) > 0)
 	if q.Digest && large {
 		p.Record = digestForRequester(r, c.Record)

@@ -102,7 +102,7 @@ func (o *Owner) readMany(limits *replySizeLimiter, q *replica.ManyRequest, deadl
 			if next == len(keys) || admit(tokens[next]) != replica.OK {
 				continue
 			}
-			err := o.store.VisitWithDeadline(keys[next], deadline, func(c store.LocalRecord) { answer(limits.add(&c), &c.Record) })
+			err := o.store.VisitRecordWithDeadline(keys[next], deadline, func(c store.LocalRecord) { answer(limits.add(&c), &c.Record) })
 			if err != nil {
 				answer(errs.ToStatus(err), nil)
 			}

@@ -17,7 +17,7 @@ import (
 //
 // verifyOldWriteWithOwners therefore consults the other owners' current records. It succeeds if the local record then
 // reflects every write in the incoming record.
-func (o *Owner) verifyOldWriteWithOwners(w *store.Write, deadline time.Time) error {
+func (o *Owner) verifyOldWriteWithOwners(w *store.WriteBatch, deadline time.Time) error {
 	o.Counts.Rereads.Add(1)
 	v := o.cluster.View()
 	late := w.Records[0]
@@ -51,7 +51,7 @@ func (o *Owner) verifyOldWriteWithOwners(w *store.Write, deadline time.Time) err
 	} else if !remote.Found() || remote.Dot.Stamp <= before.Recorded {
 		return nil
 	}
-	return o.store.ApplyWriteAndWait(&store.Write{
+	return o.store.ApplyWriteAndWait(&store.WriteBatch{
 		Records: []replica.KeyRecord{{Key: late.Key, Record: toStore}}, Epoch: w.Epoch, Source: replica.Exchanged,
 		Precondition: func(p int) bool { return o.store.Horizons.ForPartition(p).Recorded == before.Recorded },
 	})
@@ -97,7 +97,7 @@ func (o *Owner) readFromOtherOwners(
 
 // mergeWithReadReply merges rec with the record in another owner's read reply.
 func (o *Owner) mergeWithReadReply(rec replica.Record, a cluster.Answer) (replica.Record, error) {
-	p, err := cluster.Decode(a, replica.DecodeReadReply)
+	p, err := cluster.DecodeAnswer(a, replica.DecodeReadReply)
 	if err != nil {
 		return rec, err
 	}

@@ -94,7 +94,7 @@ func (o *Owner) ScanPage(m *Arena, q *replica.ScanRequest, opts PageOptions, dea
 	until := began.Add(deadline.Sub(began) / 2)
 	// The tombstone GC horizon may be ahead of the clock. Check expiry against the current time too, so that no
 	// value is omitted before its TTL has passed.
-	now := vclock.NewStamp(o.cluster.Time())
+	now := vclock.NewStamp(o.cluster.NowForExpiry())
 	for rec, err := range o.store.Engine().ScanNoCopy(q.Lo, min(q.Hi, store.LastToken)) {
 		if err != nil && (examined == 0 || errs.ToStatus(err) != replica.Damaged) {
 			return p, errs.FromEngine(err)
@@ -157,7 +157,7 @@ func (o *Owner) isPurgeable(place *store.Place, rec *lsm.Record, now uint64) boo
 }
 
 // appendRecord appends a copy of an engine record to m.Records, and returns the copy.
-func (m *Arena) appendRecord(rec *lsm.Record, detail ValueDetail, omitValue bool) *replica.KeyRecord {
+func (m *Arena) appendRecord(rec *lsm.Record, detail ValueTruncation, omitValue bool) *replica.KeyRecord {
 	m.Records = append(m.Records, replica.KeyRecord{})
 	kept := &m.Records[len(m.Records)-1]
 	store.SetReplicaRecord(&kept.Record, rec)

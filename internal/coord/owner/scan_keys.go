@@ -16,9 +16,9 @@ const OpScanKeys replica.Op = 37
 
 // PageOptions control the size and contents of a scan page. The zero value requests a full page of complete values.
 type PageOptions struct {
-	Detail ValueDetail
+	Detail ValueTruncation
 	// Step is the backoff level after earlier pages have timed out. Each level halves the page size.
-	Step pace.Step
+	Step pace.BackoffLevel
 	// Short requests a page of only about 100 live values (shortPageValues). Nodes up to version 0.6.0 refuse such
 	// a request.
 	Short bool
@@ -41,12 +41,12 @@ func (f PageOptions) MaxBytes() int { return f.scaleLimit(PageBytes) }
 // scaleLimit returns fullPageLimit halved once for each backoff level in f.Step, so that pages shrink after
 // timeouts.
 func (f PageOptions) scaleLimit(fullPageLimit int) int {
-	_, size := f.Step.Shape(1, fullPageLimit, 1)
+	_, size := f.Step.ScaleWindowAndSize(1, fullPageLimit, 1)
 	return size
 }
 
-// Append appends the two option bytes with which an OpScanKeys request begins.
-func (f PageOptions) Append(dst []byte) []byte {
+// AppendEncoded appends the two option bytes with which an OpScanKeys request begins.
+func (f PageOptions) AppendEncoded(dst []byte) []byte {
 	detail := byte(f.Detail)
 	if f.Short {
 		detail |= shortFlag
@@ -57,12 +57,12 @@ func (f PageOptions) Append(dst []byte) []byte {
 	return append(dst, detail, byte(f.Step))
 }
 
-// A ValueDetail specifies how much of each value a scan needs. Its numeric values are sent in OpScanKeys requests.
-type ValueDetail uint8
+// A ValueTruncation specifies how much of each value a scan needs. Its numeric values are sent in OpScanKeys requests.
+type ValueTruncation uint8
 
 const (
 	// Values requests complete values.
-	Values ValueDetail = iota
+	Values ValueTruncation = iota
 	// States requests complete values only for counters, sets and maps.
 	States
 	// Keys requests only the keys, with their versions and expiry times.
@@ -75,7 +75,7 @@ const (
 //
 // TruncateValues is deterministic and idempotent, so owners with the same record return the same result. The result must
 // never be stored, because it has the same dot as the complete record. It may share memory with r.
-func (d ValueDetail) TruncateValues(r replica.Record) replica.Record {
+func (d ValueTruncation) TruncateValues(r replica.Record) replica.Record {
 	if d == Values {
 		return r
 	}
@@ -101,7 +101,7 @@ func (d ValueDetail) TruncateValues(r replica.Record) replica.Record {
 // contains the version, and one byte to show that the value is not empty. If keepCRDTs is set, a counter, set or
 // map is returned whole.
 func truncatedValue(s vclock.Sibling, keepCRDTs bool) []byte {
-	shown := paxos.VisibleSibling(s).Value
+	shown := paxos.ToClientSibling(s).Value
 	if len(shown) == 0 || (keepCRDTs && crdt.Encoded(shown)) {
 		return s.Value
 	}
@@ -113,12 +113,12 @@ func truncatedValue(s vclock.Sibling, keepCRDTs bool) []byte {
 func decodeScan(op replica.Op, b []byte) (replica.ScanRequest, PageOptions, error) {
 	var opts PageOptions
 	if op == OpScanKeys {
-		if len(b) < 2 || ValueDetail(b[0]&^detailFlags) > Keys {
+		if len(b) < 2 || ValueTruncation(b[0]&^detailFlags) > Keys {
 			return replica.ScanRequest{}, opts, replica.ErrMalformed
 		}
 		opts = PageOptions{
-			Detail:     ValueDetail(b[0] &^ detailFlags),
-			Step:       pace.Step(b[1]),
+			Detail:     ValueTruncation(b[0] &^ detailFlags),
+			Step:       pace.BackoffLevel(b[1]),
 			Short:      b[0]&shortFlag != 0,
 			OmitValues: b[0]&omitValuesFlag != 0,
 		}

@@ -40,7 +40,7 @@ func TestSimListingSkipsOldDeletes(t *testing.T) {
 			s := probe.Store(db)
 			_, err := s.Horizons.AdvanceClosedTimestamp(s.Place().Owned, horizon)
 			require.NoError(c.T, err)
-			require.NoError(c.T, s.Horizons.AdvanceHorizon(s.Place().Owned, horizon, s.Generation(s.Place().Number), nil))
+			require.NoError(c.T, s.Horizons.AdvanceHorizon(s.Place().Owned, horizon, s.EpochAndLossCount(s.Place().Number), nil))
 		}
 		scan := func() (names []string, reads uint64) {
 			for _, db := range dbs {

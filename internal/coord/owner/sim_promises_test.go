@@ -64,13 +64,13 @@ func TestSimSweepSparesTheDisk(t *testing.T) {
 
 		promiseAll(func(p *paxos.Prepare) { st.Ballots.ReleasePrepare(time.Now(), p) })
 		require.Zero(t, readsOfSweeps(1), "for promises that were released")
-		require.Zero(t, st.Ballots.Size())
+		require.Zero(t, st.Ballots.PromiseAndWaiterCount())
 
 		promiseAll(func(*paxos.Prepare) {})
 		require.Positive(t, readsOfSweeps(1), "for promises that may just have got their records")
 		time.Sleep(2 * time.Second)
 		require.Zero(t, readsOfSweeps(10), "for promises that have stayed open")
 		require.Positive(t, readsOfSweeps(32), "now and then")
-		require.Equal(t, keys, st.Ballots.Size())
+		require.Equal(t, keys, st.Ballots.PromiseAndWaiterCount())
 	})
 }

@@ -15,7 +15,7 @@ import (
 
 // Write stores a client's records, or refuses them, and then calls w.Done. It never blocks:
 // a write that must wait for an epoch, or for other owners, does so on a worker.
-func (o *Owner) Write(w *store.Write, deadline time.Time) {
+func (o *Owner) Write(w *store.WriteBatch, deadline time.Time) {
 	w.CanReread = true
 	w.CanWait = true
 	if o.isCausalReadRepair(w) {
@@ -31,10 +31,10 @@ func (o *Owner) Write(w *store.Write, deadline time.Time) {
 // ackIfStoredElseWrite handles a read repair while the engine refuses new values, for example because the disk is full.
 // The reader has not asked every owner, so this node may already have the record. If so, the node acknowledges
 // without writing, which may complete the reader's quorum.
-func (o *Owner) ackIfStoredElseWrite(w *store.Write, deadline time.Time) {
+func (o *Owner) ackIfStoredElseWrite(w *store.WriteBatch, deadline time.Time) {
 	w.CloneRecords()
 	w.Began = time.Time{} // Keep the time spent waiting for a worker out of the WAL latency metric.
-	started := o.store.StartRead(func() {
+	started := o.store.TryReadAsync(func() {
 		confirmed := o.store.ConfirmReadRepairFromDisk(w)
 		if !confirmed {
 			o.write(w, deadline)
@@ -45,7 +45,7 @@ func (o *Owner) ackIfStoredElseWrite(w *store.Write, deadline time.Time) {
 	}
 }
 
-func (o *Owner) write(w *store.Write, deadline time.Time) {
+func (o *Owner) write(w *store.WriteBatch, deadline time.Time) {
 	if verdict := o.store.ApplyWrite(w); verdict != store.Handled {
 		size := w.CloneRecords()
 		w.Began = time.Time{} // Keep the time spent on the slow path out of the WAL latency metric.
@@ -54,7 +54,7 @@ func (o *Owner) write(w *store.Write, deadline time.Time) {
 		if verdict != store.Reread {
 			started = o.life.Workers.RunBlockingRequest(size, slowly)
 		} else {
-			started = o.life.Workers.Run(slowly)
+			started = o.life.Workers.TryGo(slowly)
 		}
 		if !started {
 			w.FinishWithStatus(replica.Overloaded)
@@ -63,7 +63,7 @@ func (o *Owner) write(w *store.Write, deadline time.Time) {
 }
 
 // writeSlowPath finishes a write that must wait for an epoch change, a lease or other owners. It runs on a worker.
-func (o *Owner) writeSlowPath(w *store.Write, verdict store.WriteResult, deadline time.Time) {
+func (o *Owner) writeSlowPath(w *store.WriteBatch, verdict store.WriteResult, deadline time.Time) {
 	for ; verdict == store.EpochChanging || verdict == store.KeyLeased; verdict = o.store.ApplyWrite(w) {
 		if verdict == store.KeyLeased {
 			// A Paxos proposer has briefly reserved the key. Wait for it, but only once, or a steady stream of
@@ -71,7 +71,7 @@ func (o *Owner) writeSlowPath(w *store.Write, verdict store.WriteResult, deadlin
 			w.CanWait = false
 			began := run.Now()
 			o.awaitLeaseEnd(o.life.Context(), w.LeaseEnded, maxLeaseWait, deadline)
-			o.Waits.NoteIfLong(string(w.Records[0].Key), activity.Lease, began)
+			o.Waits.RecordIfLong(string(w.Records[0].Key), activity.Lease, began)
 		}
 		if o.store.AwaitEpochChange(o.life.Context(), deadline) != nil || o.cluster.CountIfExpired(deadline) {
 			w.FinishWithStatus(replica.NotReady)
@@ -89,7 +89,7 @@ func (o *Owner) writeSlowPath(w *store.Write, verdict store.WriteResult, deadlin
 
 // A remoteWrite is a write from another node's coordinator that is waiting for the WAL.
 type remoteWrite struct {
-	store.Write
+	store.WriteBatch
 	owner   *Owner
 	request cluster.Request
 	head    []byte // buffer for the reply
@@ -111,7 +111,7 @@ func (o *Owner) serveWrite(r cluster.Request) {
 		r.ReplyWithStatus(replica.ClockSkew)
 		return
 	}
-	if q.Record.Dot.Strong() && !q.Repair && !o.cluster.IsDirectoryTrusted() {
+	if q.Record.Dot.Strong() && !q.Repair && !o.cluster.IsDataDirConfirmedCurrent() {
 		// The data directory may be an old copy, such as a restored snapshot. This node would then have forgotten
 		// some of its Paxos promises, so it must not accept a proposal.
 		r.ReplyWithStatus(replica.NotReady)
@@ -140,7 +140,7 @@ func (o *Owner) serveWrite(r cluster.Request) {
 	if r.Op == replica.OpCausal {
 		w.CloneRecords() // replyToCausalWrite needs the record later.
 	}
-	o.Write(&w.Write, r.Deadline)
+	o.Write(&w.WriteBatch, r.Deadline)
 }
 
 func (w *remoteWrite) sendReply(error) {
@@ -187,12 +187,12 @@ func sendBatchReply(r cluster.Request, p *replica.ManyReply) {
 	r.Reply(m.Message, nil)
 }
 
-var batchWritePool = sync.Pool{New: func() any { return new(store.Write) }}
+var batchWritePool = sync.Pool{New: func() any { return new(store.WriteBatch) }}
 
 // WriteMany is like Write for a batch of last-writer-wins records. The caller may reuse the records once WriteMany
 // returns. The done callback must not block or retain the answers.
 func (o *Owner) WriteMany(q *replica.ManyRequest, from store.WriteOrigin, deadline time.Time, done func(replica.ManyReply)) {
-	w := batchWritePool.Get().(*store.Write)
+	w := batchWritePool.Get().(*store.WriteBatch)
 	// Copy the slice, because a write that has to wait still uses it after the caller has freed q.Records.
 	w.Records = append(w.Records[:0], q.Records...)
 	w.Epoch = q.Epoch

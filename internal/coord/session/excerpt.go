@@ -7,9 +7,9 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// An Excerpt is the part of a session that concerns the keys of one call. A key is omitted if the session is too
+// An KeyHistories is the part of a session that concerns the keys of one call. A key is omitted if the session is too
 // full to track it.
-type Excerpt struct{ Keys []KeyHistory }
+type KeyHistories struct{ Keys []KeyHistory }
 
 // A KeyHistory lists the writes of one key that a session has seen.
 type KeyHistory struct {
@@ -18,14 +18,14 @@ type KeyHistory struct {
 	Own  []vclock.Dot
 }
 
-// InContext reports whether ctx carries a session.
-func InContext(ctx context.Context) bool { return FromContext(ctx) != nil }
+// ExistsInContext reports whether ctx carries a session.
+func ExistsInContext(ctx context.Context) bool { return FromContext(ctx) != nil }
 
-// ExcerptOf returns a copy of the session's state for keys. It first adds any new keys to the session, as far as
+// CopyKeyHistories returns a copy of the session's state for keys. It first adds any new keys to the session, as far as
 // they fit. The context must carry a session.
-func ExcerptOf(ctx context.Context, keys []string) *Excerpt {
+func CopyKeyHistories(ctx context.Context, keys []string) *KeyHistories {
 	s := FromContext(ctx)
-	e := &Excerpt{}
+	e := &KeyHistories{}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, key := range keys {
@@ -36,8 +36,8 @@ func ExcerptOf(ctx context.Context, keys []string) *Excerpt {
 	return e
 }
 
-// Context returns a context whose session contains the keys of e and cannot track any other key.
-func (e *Excerpt) Context(ctx context.Context) context.Context {
+// NewSessionContext returns a context whose session contains the keys of e and cannot track any other key.
+func (e *KeyHistories) NewSessionContext(ctx context.Context) context.Context {
 	s := &Session{}
 	s.mu.seen = map[string]*seenWrites{}
 	for _, k := range e.Keys {
@@ -46,8 +46,8 @@ func (e *Excerpt) Context(ctx context.Context) context.Context {
 	return context.WithValue(ctx, contextKey{}, s)
 }
 
-// AddTo merges e into the session that ctx carries.
-func (e *Excerpt) AddTo(ctx context.Context) {
+// MergeIntoSession merges e into the session that ctx carries.
+func (e *KeyHistories) MergeIntoSession(ctx context.Context) {
 	s := FromContext(ctx)
 	for _, k := range e.Keys {
 		s.NoteVersion(k.Key, vclock.Version{Past: k.Past})

@@ -35,11 +35,11 @@ func TestAnExcerptGoesThereAndBack(t *testing.T) {
 	client := NewContext(t.Context())
 	FromContext(client).NoteVersion("k", upTo(5))
 
-	node := ExcerptOf(client, []string{"k"}).Context(t.Context())
+	node := CopyKeyHistories(client, []string{"k"}).NewSessionContext(t.Context())
 	require.False(t, FromContext(node).AreSeenWritesIncludedIn("k", upTo(4)))
 	require.False(t, FromContext(node).CanTrack("other"))
 
 	FromContext(node).NoteVersion("k", upTo(7))
-	ExcerptOf(node, []string{"k"}).AddTo(client)
+	CopyKeyHistories(node, []string{"k"}).MergeIntoSession(client)
 	require.EqualValues(t, 7, FromContext(client).MaxDot("k").Stamp)
 }

@@ -10,7 +10,7 @@ import (
 
 // Removing the last element of a set or map deletes its key. A concurrent write at a low consistency level may
 // still contain the removed elements, and merging it with a bare tombstone would bring them back. The tombstone
-// therefore carries the empty CRDT state, which records the removals (see paxos.DeleteWithPayload). Reads use that
+// therefore carries the empty CRDT state, which records the removals (see paxos.NewTombstoneWithPayload). Reads use that
 // state only if there is a live sibling to merge it with.
 
 // IsEmptyCollection reports whether s is a set without elements or a map without fields.
@@ -23,7 +23,7 @@ func IsEmptyCollectionDelete(s vclock.Sibling) bool { return emptiedCollectionKi
 
 // emptiedCollectionKind returns the CRDT kind if s is the tombstone of a set or map that became empty, and 0 otherwise.
 func emptiedCollectionKind(s vclock.Sibling) crdt.Kind {
-	shown := paxos.VisibleSibling(s)
+	shown := paxos.ToClientSibling(s)
 	if !shown.Tombstone || len(shown.Value) == 0 {
 		return 0
 	}
@@ -48,7 +48,7 @@ func appendEmptiedCollections(alive []vclock.Sibling, set vclock.Set, merged pro
 	deadline := LatestExpiry(alive)
 	for _, s := range set.Siblings {
 		if emptiedCollectionKind(s) == state.Kind() && !merged.includes(s) {
-			shown := paxos.VisibleSibling(s)
+			shown := paxos.ToClientSibling(s)
 			alive = append(alive, vclock.Sibling{Dot: shown.Dot, Deadline: deadline, Value: shown.Value})
 		}
 	}

@@ -20,12 +20,12 @@ const (
 	MaxSiblingBytes = 1 << 20
 )
 
-// Replace adds value to set and removes the siblings that the writer has seen.
+// ReplaceSeen adds value to set and removes the siblings that the writer has seen.
 //
 // It also drops siblings that have expired even by the slowest clock. They remain in the set's history, so merging
 // drops them on the other owners too, and the values that they replaced never come back. If the result would exceed
 // the sibling limits, Replace also drops every sibling that is deleted or expired at the time now.
-func Replace(set vclock.Set, seen vclock.Version, value vclock.Sibling, now, slowestClock time.Time) (vclock.Set, vclock.Version, error) {
+func ReplaceSeen(set vclock.Set, seen vclock.Version, value vclock.Sibling, now, slowestClock time.Time) (vclock.Set, vclock.Version, error) {
 	set = withoutExpired(set, slowestClock)
 	next, version := paxos.ApplyCausalWrite(set, seen, value)
 	if checkSiblingLimits(next) == nil || !defences.SiblingLimit {
@@ -79,11 +79,11 @@ func LiveValues(set vclock.Set, now time.Time) (alive []vclock.Sibling) {
 
 // collectLiveValues implements LiveValues, using the memory of the empty slice alive.
 func collectLiveValues(alive []vclock.Sibling, set vclock.Set, now time.Time) []vclock.Sibling {
-	set = paxos.WithoutLateWrite(set)
+	set = paxos.WithoutWriteMissedByBallot(set)
 	merged := findProposedCRDT(set)
 	for _, s := range set.Siblings {
 		if !s.Tombstone && !Expired(s, now) && !merged.includes(s) {
-			alive = append(alive, paxos.VisibleSibling(s))
+			alive = append(alive, paxos.ToClientSibling(s))
 		}
 	}
 	if len(alive) == 0 {
@@ -104,7 +104,7 @@ func collectLiveValues(alive []vclock.Sibling, set vclock.Set, now time.Time) []
 // HasMergedSiblings reports whether set still stores siblings that a Paxos write has already merged into its
 // counter, set or map.
 func HasMergedSiblings(set vclock.Set) bool {
-	set = paxos.WithoutLateWrite(set)
+	set = paxos.WithoutWriteMissedByBallot(set)
 	return slices.ContainsFunc(set.Siblings, findProposedCRDT(set).includes)
 }
 
@@ -124,14 +124,14 @@ func findProposedCRDT(set vclock.Set) proposedCRDT {
 	}
 	// Look first for a sibling whose value Paxos computed. Failing that, take one that Paxos only proposed again
 	// unchanged.
-	strong := slices.IndexFunc(set.Siblings, func(s vclock.Sibling) bool { return paxos.VisibleSibling(s).Dot.Strong() })
+	strong := slices.IndexFunc(set.Siblings, func(s vclock.Sibling) bool { return paxos.ToClientSibling(s).Dot.Strong() })
 	if strong < 0 {
 		strong = slices.IndexFunc(set.Siblings, func(s vclock.Sibling) bool { return s.Dot.Strong() })
 	}
 	if strong < 0 {
 		return proposedCRDT{}
 	}
-	shown := paxos.VisibleSibling(set.Siblings[strong])
+	shown := paxos.ToClientSibling(set.Siblings[strong])
 	// Ignore the error: a value that is not a counter, set or map includes no other siblings.
 	state, _ := crdt.Decode(shown.Value)
 	return proposedCRDT{dot: set.Siblings[strong].Dot, context: state.Context(), isNoOp: !shown.Dot.Strong()}
@@ -143,7 +143,7 @@ func (m proposedCRDT) includes(s vclock.Sibling) bool {
 	if !s.Dot.Strong() {
 		return m.context.Contains(s.Dot)
 	}
-	shown := paxos.VisibleSibling(s)
+	shown := paxos.ToClientSibling(s)
 	// Proposing values again unchanged does not merge them, so each CRDT among them must stay visible.
 	reproposedChanges := m.isNoOp && crdt.Encoded(shown.Value)
 	return !shown.Dot.Strong() && m.context.Contains(shown.Dot) && !reproposedChanges
@@ -181,7 +181,7 @@ func LatestExpiry(values []vclock.Sibling) (last int64) {
 // expires, or if the record has only deletes.
 func RecordExpiryTime(r *replica.Record) int64 {
 	if !r.Causal {
-		return max(paxos.VisibleRecord(*r).Deadline, 0)
+		return max(paxos.ToClientRecord(*r).Deadline, 0)
 	}
 	// Fast path for a single sibling, since this runs for every Paxos prepare of a counter, set or map. Calling
 	// DecodeSet directly keeps the sibling on the stack.
@@ -189,7 +189,7 @@ func RecordExpiryTime(r *replica.Record) int64 {
 		if set.Siblings[0].Deadline == 0 {
 			return 0
 		}
-		return paxos.VisibleSibling(set.Siblings[0]).Deadline
+		return paxos.ToClientSibling(set.Siblings[0]).Deadline
 	}
 	set, _ := r.Set() // A corrupt record has no values.
 	return LatestExpiry(LiveValues(set, time.UnixMilli(1)))
@@ -216,13 +216,13 @@ func MergeCRDTs(values []vclock.Sibling) (all crdt.State, err error) {
 
 // AllExpired reports whether set has no live value and at least one expired value.
 func AllExpired(set vclock.Set, now time.Time) (expired bool) {
-	set = paxos.WithoutLateWrite(set)
+	set = paxos.WithoutWriteMissedByBallot(set)
 	merged := findProposedCRDT(set)
 	for _, s := range set.Siblings {
 		if merged.includes(s) {
 			continue
 		}
-		s = paxos.VisibleSibling(s)
+		s = paxos.ToClientSibling(s)
 		if !s.Tombstone && !Expired(s, now) {
 			return false
 		}

@@ -32,13 +32,13 @@ func TestExpiredSiblingsMakeRoom(t *testing.T) {
 	early, late := time.UnixMilli(1), time.UnixMilli(1000)
 	for i := range uint64(MaxSiblings) {
 		var err error
-		set, _, err = Replace(set, vclock.Version{}, sibling(i+1, 1000), early, early)
+		set, _, err = ReplaceSeen(set, vclock.Version{}, sibling(i+1, 1000), early, early)
 		require.NoError(t, err)
 	}
-	_, _, err := Replace(set, vclock.Version{}, sibling(500, 0), early, early)
+	_, _, err := ReplaceSeen(set, vclock.Version{}, sibling(500, 0), early, early)
 	require.ErrorIs(t, err, errs.TooManySiblings)
 
-	set, _, err = Replace(set, vclock.Version{}, sibling(500, 0), late, early)
+	set, _, err = ReplaceSeen(set, vclock.Version{}, sibling(500, 0), late, early)
 	require.NoError(t, err)
 	require.Len(t, set.Siblings, 1)
 }
@@ -53,8 +53,8 @@ func TestAChangeThatABallotHasMergedLendsItNoExpiry(t *testing.T) {
 	state := change(crdt.State{}, low)
 	found := paxos.PrepareResult{Ballot: 128}
 	found.Set, _ = found.Set.Replace(vclock.Version{}, vclock.Sibling{Dot: low, Value: state.Append(nil)})
-	next := vclock.Sibling{Value: change(state, paxos.Dot(found.Ballot)).Append(nil), Deadline: 1000}
-	sent := found.WithCausalSiblings(new(paxos.Proposal).Write(&found, paxos.Value{Sibling: next, Causal: true}))
+	next := vclock.Sibling{Value: change(state, paxos.WriteIDForBallot(found.Ballot)).Append(nil), Deadline: 1000}
+	sent := found.WithCausalSiblings(new(paxos.Proposal).Write(&found, paxos.ProposedValue{Sibling: next, Causal: true}))
 	require.Len(t, sent.Siblings, 2)
 	require.EqualValues(t, 1000, LatestExpiry(LiveValues(sent, time.UnixMilli(1))))
 	require.Empty(t, LiveValues(sent, time.UnixMilli(1000)))
@@ -69,9 +69,9 @@ func TestAChangeThatABallotHasMergedLendsItNoExpiry(t *testing.T) {
 func TestNumberStaysTakenIn(t *testing.T) {
 	number := vclock.Set{}.Write(vclock.History{}, vclock.Sibling{Dot: vclock.Dot{Stamp: 1, Actor: 1}, Value: []byte("7")})
 	found := paxos.PrepareResult{Ballot: paxos.BallotAbove(1, 0), Set: number}
-	counter, err := crdt.State{}.See(number.History).Apply(crdt.Mutation{Kind: crdt.CounterKind, Delta: 8}, paxos.Dot(found.Ballot))
+	counter, err := crdt.State{}.See(number.History).Apply(crdt.Mutation{Kind: crdt.CounterKind, Delta: 8}, paxos.WriteIDForBallot(found.Ballot))
 	require.NoError(t, err)
-	value := paxos.Value{Sibling: vclock.Sibling{Value: counter.Append(nil), Deadline: 1000}, Causal: true}
+	value := paxos.ProposedValue{Sibling: vclock.Sibling{Value: counter.Append(nil), Deadline: 1000}, Causal: true}
 	sent := found.WithCausalSiblings(new(paxos.Proposal).Write(&found, value))
 	sealed := (&paxos.PrepareResult{Ballot: paxos.BallotAbove(found.Ballot, 1), Set: sent}).NoOpRecord()
 	for _, set := range []vclock.Set{sent, sealed} {
@@ -84,7 +84,7 @@ func TestNumberStaysTakenIn(t *testing.T) {
 		require.Empty(t, LiveValues(set, later), "the number expires with the counter")
 		require.True(t, AllExpired(set, later), "so a read has both deleted, or a slower clock would show the counter again")
 		require.False(t, AllExpired(set, time.UnixMilli(999)))
-		next, _, err := Replace(set, vclock.Version{}, vclock.Sibling{Dot: vclock.Dot{Stamp: 9000, Actor: 3}, Value: []byte("new")}, later, later)
+		next, _, err := ReplaceSeen(set, vclock.Version{}, vclock.Sibling{Dot: vclock.Dot{Stamp: 9000, Actor: 3}, Value: []byte("new")}, later, later)
 		require.NoError(t, err)
 		require.Len(t, LiveValues(next, later), 1, "the number stays hidden")
 		require.Len(t, next.Siblings, 3, "but is kept, since the counter may not be chosen")

@@ -9,8 +9,8 @@ import (
 	"example.com/kvstore/lsm/vfs"
 )
 
-// Gauges holds the sources from which resource usage is measured.
-type Gauges struct {
+// UsageSources holds the sources from which resource usage is measured.
+type UsageSources struct {
 	// FS is the file system that contains Dir and ColdDir. ColdDir may be "".
 	FS           vfs.FS
 	Dir, ColdDir string
@@ -50,10 +50,10 @@ const (
 )
 
 // read measures every resource that has a known limit.
-func (g Gauges) read() (all []Reading) {
+func (g UsageSources) read() (all []ResourceUsage) {
 	add := func(resource string, used, capacity int64, advice string) {
 		if capacity > 0 {
-			all = append(all, Reading{Resource: resource, Used: used, Most: capacity, Advice: advice})
+			all = append(all, ResourceUsage{Resource: resource, Used: used, Most: capacity, Advice: advice})
 		}
 	}
 	e := g.Engine()
@@ -85,7 +85,7 @@ func (g Gauges) read() (all []Reading) {
 
 // checkColdDir returns an error if the engine has cold tables but ColdDir is missing or empty. An empty directory
 // suggests an unmounted volume.
-func (g Gauges) checkColdDir() error {
+func (g UsageSources) checkColdDir() error {
 	if g.ColdDir == "" || g.Engine().ColdTables == 0 {
 		return nil
 	}
@@ -108,7 +108,7 @@ func spaceNeededForFlush(memoryBudget int64) int64 { return min(memoryBudget, 1<
 
 // volumeCapacity returns the space available for tables in dir, which is their current size plus the free space. It
 // returns 0 if the free space is unknown.
-func (g Gauges) volumeCapacity(dir string, tableBytes int64) int64 {
+func (g UsageSources) volumeCapacity(dir string, tableBytes int64) int64 {
 	free, err := g.FS.Free(dir)
 	if err != nil || free > math.MaxInt64/2 {
 		return 0

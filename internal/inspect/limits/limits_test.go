@@ -18,7 +18,7 @@ func TestNearHasHysteresis(t *testing.T) {
 	var m Monitor
 	var near []bool
 	for _, used := range []int64{84, 86, 120, 81, 79, 84} {
-		m.recordReadings([]Reading{{Resource: "disk", Used: used, Most: 100, Advice: "{Go|kvctl}"}})
+		m.recordReadings([]ResourceUsage{{Resource: "disk", Used: used, Most: 100, Advice: "{Go|kvctl}"}})
 		near = append(near, m.Readings()[0].Near)
 	}
 	require.Equal(t, []bool{false, true, true, true, false, false}, near)
@@ -28,9 +28,9 @@ func TestProcess(t *testing.T) {
 	if runtime.GOOS != "linux" {
 		t.Skip("needs /proc")
 	}
-	read := func(system vfs.FS) map[string]Reading {
-		all := map[string]Reading{}
-		for _, r := range (Gauges{FS: vfs.OS, Dir: t.TempDir(), Engine: func() lsm.Metrics { return lsm.Metrics{} }, Watched: func() int64 { return 0 },
+	read := func(system vfs.FS) map[string]ResourceUsage {
+		all := map[string]ResourceUsage{}
+		for _, r := range (UsageSources{FS: vfs.OS, Dir: t.TempDir(), Engine: func() lsm.Metrics { return lsm.Metrics{} }, Watched: func() int64 { return 0 },
 			System: system, MaxFiles: vfs.MaxFiles}).read() {
 			all[r.Resource] = r
 		}
@@ -53,9 +53,9 @@ func TestProcess(t *testing.T) {
 
 // A page is also read while another caller loads the index. That says nothing about memory.
 func TestIndexes(t *testing.T) {
-	read := func(m lsm.Metrics) Reading {
-		all := Gauges{FS: vfs.NewMem(1), Engine: func() lsm.Metrics { return m }, Watched: func() int64 { return 0 }}.read()
-		return all[slices.IndexFunc(all, func(r Reading) bool { return r.Resource == "indexes" })]
+	read := func(m lsm.Metrics) ResourceUsage {
+		all := UsageSources{FS: vfs.NewMem(1), Engine: func() lsm.Metrics { return m }, Watched: func() int64 { return 0 }}.read()
+		return all[slices.IndexFunc(all, func(r ResourceUsage) bool { return r.Resource == "indexes" })]
 	}
 	ample := read(lsm.Metrics{MetadataBytes: 100, CacheCapacity: 900, PageReads: 1})
 	require.Equal(t, []int64{100, 750}, []int64{ample.Used, ample.Most})
@@ -71,7 +71,7 @@ func TestBudgetBeyondTheMachine(t *testing.T) {
 		var log strings.Builder
 		life := run.NewLifecycle(run.Settings{Clock: run.Now, Logger: slog.New(slog.NewTextHandler(&log, nil))})
 		var m Monitor
-		m.Start(life, Gauges{FS: vfs.NewMem(1), Engine: func() lsm.Metrics { return lsm.Metrics{} }, Watched: func() int64 { return 0 },
+		m.Start(life, UsageSources{FS: vfs.NewMem(1), Engine: func() lsm.Metrics { return lsm.Metrics{} }, Watched: func() int64 { return 0 },
 			System: vfs.OS, MaxFiles: vfs.MaxFiles, MemoryBytes: budget})
 		life.Stop()
 		require.Equal(t, warned, len(m.SetupProblems()) > 0)
@@ -81,7 +81,7 @@ func TestBudgetBeyondTheMachine(t *testing.T) {
 
 func TestAColdVolumeThatIsGone(t *testing.T) {
 	var engine lsm.Metrics
-	g := Gauges{FS: vfs.NewMem(1), ColdDir: "/cold", Engine: func() lsm.Metrics { return engine }}
+	g := UsageSources{FS: vfs.NewMem(1), ColdDir: "/cold", Engine: func() lsm.Metrics { return engine }}
 	require.NoError(t, g.checkColdDir(), "nothing is there yet")
 	engine.ColdTables = 1
 	require.ErrorContains(t, g.checkColdDir(), "mount its volume")

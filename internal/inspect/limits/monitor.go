@@ -18,8 +18,8 @@ const (
 	clearFraction = 0.8
 )
 
-// A Reading is how much of a resource is used.
-type Reading struct {
+// A ResourceUsage is how much of a resource is used.
+type ResourceUsage struct {
 	Resource   string
 	Used, Most int64
 	Near       bool
@@ -30,18 +30,18 @@ type Reading struct {
 
 // A Monitor periodically measures resource usage and keeps the latest results. It has none until it is started.
 type Monitor struct {
-	latest     atomic.Pointer[[]Reading]
+	latest     atomic.Pointer[[]ResourceUsage]
 	overBudget bool // whether the memory budget exceeded the available memory at startup
 	coldDirErr atomic.Pointer[error]
 }
 
 // Start polls the gauges in the background until the node closes.
-func (m *Monitor) Start(life *run.Lifecycle, g Gauges) {
+func (m *Monitor) Start(life *run.Lifecycle, g UsageSources) {
 	if g.System != nil {
 		m.checkMemoryBudget(life, g.MemoryBytes, g.System.Memory())
 	}
 	life.Go(func() {
-		for wait := firstPollDelay; life.Pause(wait); wait = pollInterval {
+		for wait := firstPollDelay; life.SleepUnlessStopped(wait); wait = pollInterval {
 			m.recordReadings(g.read())
 			m.coldDirErr.Store(new(g.checkColdDir()))
 		}
@@ -66,13 +66,13 @@ func (m *Monitor) SetupProblems() (faults []condition.Condition) {
 		faults = append(faults, condition.Condition{Advice: wording.Errorf(overBudgetMessage)})
 	}
 	if gone := m.coldDirErr.Load(); gone != nil && *gone != nil {
-		faults = append(faults, condition.Warning("cold-dir", "the cold directory is missing", "the cold directory is back", *gone))
+		faults = append(faults, condition.NewWarning("cold-dir", "the cold directory is missing", "the cold directory is back", *gone))
 	}
 	return faults
 }
 
 // Readings returns the results of the last poll. The caller must not modify them.
-func (m *Monitor) Readings() []Reading {
+func (m *Monitor) Readings() []ResourceUsage {
 	if all := m.latest.Load(); all != nil {
 		return *all
 	}
@@ -80,7 +80,7 @@ func (m *Monitor) Readings() []Reading {
 }
 
 // recordReadings stores new readings, and marks the resources that are near their limit.
-func (m *Monitor) recordReadings(all []Reading) {
+func (m *Monitor) recordReadings(all []ResourceUsage) {
 	wasNear := map[string]bool{}
 	for _, r := range m.Readings() {
 		wasNear[r.Resource] = r.Near

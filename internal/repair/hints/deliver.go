@@ -31,9 +31,9 @@ type hintDelivery struct {
 	worked time.Duration // time spent processing the hints
 	bytes  int           // size of the message
 	// step is the backoff level that determined this message's timeout.
-	step pace.Step
+	step pace.BackoffLevel
 	// allowance is the adaptive timeout for hints to this owner. The reply updates it.
-	allowance *pace.Allowance
+	allowance *pace.SlowLinkBackoff
 	answer    cluster.Answer
 	// relayed has an entry for each other owner to which the recipient passes some of these hints on, within its
 	// own data centre.
@@ -51,7 +51,7 @@ type hintCursor struct {
 // deliverDueHints sends the next messages to each owner whose delivery is due.
 func (h *Hints) deliverDueHints() {
 	up := func(owner uint64) bool {
-		n := h.liveNode(owner)
+		n := h.liveOwnerOrReplacement(owner)
 		return n != nil && !h.isWANLinkBusy(owner, n)
 	}
 	for !h.life.Stopped() {
@@ -72,10 +72,10 @@ func (h *Hints) deliverDueHints() {
 	}
 }
 
-// liveNode returns the given owner, or the member that replaced it. It returns nil if that node is down.
-func (h *Hints) liveNode(owner uint64) *cluster.Node {
+// liveOwnerOrReplacement returns the given owner, or the member that replaced it. It returns nil if that node is down.
+func (h *Hints) liveOwnerOrReplacement(owner uint64) *cluster.Node {
 	if v := h.cluster.View(); v != nil {
-		return v.Reach(v.Successor(owner))
+		return v.LivePeer(v.Successor(owner))
 	}
 	return nil
 }
@@ -85,28 +85,28 @@ func (h *Hints) liveNode(owner uint64) *cluster.Node {
 //
 // If it has to wait for an earlier message's reply, it sends nothing and returns true. The reply resumes the
 // delivery.
-func (h *Hints) sendToOwner(owner uint64, credit int) bool {
-	to := h.liveNode(owner)
+func (h *Hints) sendToOwner(owner uint64, maxBytes int) bool {
+	to := h.liveOwnerOrReplacement(owner)
 	f := h.inFlightTo(owner)
 	walkAwaitsAnswers := f.messages > 0 && h.cursors[owner] == nil
 	switch {
 	case to == nil:
 		return false
-	case credit == 0 && f.hasDirtyMarks:
+	case maxBytes == 0 && f.hasDirtyMarks:
 		// The list of partitions that need anti-entropy is already in flight.
 		return true
-	case credit > 0 && (!f.canSendMore() || walkAwaitsAnswers):
+	case maxBytes > 0 && (!f.canSendMore() || walkAwaitsAnswers):
 		return true
 	}
 	began := run.Now()
 	head := h.store.ReplyHeader(replica.OK)
 	d := &hintDelivery{owner: owner, marks: map[replica.Mark]uint64{}}
 	d.allowance = &to.Health.Allowances.Hints
-	d.step = d.allowance.Next()
+	d.step = d.allowance.CurrentLevel()
 	f.step = d.step
 	op := replica.OpBatch
 	msg := []byte(nil)
-	if credit == 0 {
+	if maxBytes == 0 {
 		q := replica.Needs{To: to.UID, Epoch: head.Epoch, Stamp: head.Stamp}
 		for _, m := range sortedDirtyMarks(h.marks) {
 			if m.Target == owner {
@@ -118,7 +118,7 @@ func (h *Hints) sendToOwner(owner uint64, credit int) bool {
 		msg = q.Append(nil)
 	} else {
 		q := replica.Batch{To: to.UID, Epoch: head.Epoch, Stamp: head.Stamp}
-		_, size := d.step.Shape(f.window.Size(), credit, 1)
+		_, size := d.step.ScaleWindowAndSize(f.window.Size(), maxBytes, 1)
 		filled := h.fillBatch(d, &q, size)
 		if !filled {
 			return false
@@ -137,10 +137,10 @@ func (h *Hints) sendToOwner(owner uint64, credit int) bool {
 	}
 	d.bytes = len(msg)
 	sent := run.Now()
-	err := h.cluster.SendBulk(to, op, msg, began.Add(d.step.Time(h.life.MaxRequest)), func(a cluster.Answer) {
+	err := h.cluster.SendBulk(to, op, msg, began.Add(d.step.ScaleTimeout(h.life.MaxRequest)), func(a cluster.Answer) {
 		d.answer = a
 		d.answer.Took = run.Since(sent)
-		h.postToInbox(true, func(in *inbox) { in.answers = append(in.answers, d) })
+		h.addPendingWork(true, func(in *pendingWork) { in.answers = append(in.answers, d) })
 	})
 	if err != nil {
 		return false
@@ -275,7 +275,7 @@ func (h *Hints) handleDeliveryReply(d *hintDelivery) {
 		h.handleDeliveryFailure(d.owner)
 		return
 	}
-	reply.Credit.After = max(reply.Credit.After, h.store.Throttle.PauseAfter(pace.CatchUp, d.worked))
+	reply.Credit.After = max(reply.Credit.After, h.store.Throttle.PauseDurationAfterWork(pace.CatchUp, d.worked))
 	if len(d.hints) > 0 {
 		// Adjust the send window only after a message with hints. Other messages may need no WAL write, so their
 		// replies would make the owner look faster than it is.
@@ -329,8 +329,8 @@ const maxInFlightBytes = 4 << 20
 // inFlightMessages tracks the unanswered messages to one owner. They all come from one scan of the stored hints.
 // The next scan starts only when all are answered, so no hint is in flight twice.
 type inFlightMessages struct {
-	window   pace.Window
-	step     pace.Step // backoff level of the last message's timeout
+	window   pace.InFlightWindow
+	step     pace.BackoffLevel // backoff level of the last message's timeout
 	messages int
 	bytes    int
 	// hasDirtyMarks is set while a list of partitions that need anti-entropy is in flight.
@@ -344,7 +344,7 @@ type inFlightMessages struct {
 
 func (h *Hints) inFlightTo(owner uint64) *inFlightMessages {
 	if h.inFlight[owner] == nil {
-		h.inFlight[owner] = &inFlightMessages{window: pace.NewWindow(1)}
+		h.inFlight[owner] = &inFlightMessages{window: pace.NewInFlightWindow(1)}
 	}
 	return h.inFlight[owner]
 }
@@ -354,7 +354,7 @@ func (f *inFlightMessages) canSendMore() bool {
 	if f.messages == 0 {
 		return true
 	}
-	window, _ := f.step.Shape(f.window.Size(), maxInFlightBytes, 1)
+	window, _ := f.step.ScaleWindowAndSize(f.window.Size(), maxInFlightBytes, 1)
 	return !f.failed && f.messages < window && f.bytes < maxInFlightBytes
 }
 
@@ -386,8 +386,8 @@ func (h *Hints) isWANLinkBusy(owner uint64, n *cluster.Node) bool {
 		return false
 	}
 	for uid := range h.inFlight {
-		other := h.liveNode(uid)
-		canPassOn := other != nil && !other.Degraded && other.SharesLink(n)
+		other := h.liveOwnerOrReplacement(uid)
+		canPassOn := other != nil && !other.Degraded && other.CanShareRelayWith(n)
 		if canPassOn && h.isDeliveringTo(uid) {
 			return true
 		}
@@ -406,7 +406,7 @@ func (h *Hints) isDeliveringTo(owner uint64) bool {
 // it. The recipient passes the records on to the other owners. The result says which records of q each of them
 // needs, and d.relayed gets a matching entry for each.
 func (h *Hints) addHintsToRelay(d *hintDelivery, to *cluster.Node, q *replica.Batch) (shares []replica.BatchShare) {
-	canPassOn := !to.Near && !to.Degraded && to.SparesLinks()
+	canPassOn := !to.Near && !to.Degraded && to.SupportsRelaying()
 	if !canPassOn || q.Counted {
 		return nil
 	}

@@ -47,7 +47,7 @@ type Hints struct {
 	wake, urgent run.Signal
 	mu           struct {
 		sync.Mutex
-		inbox
+		pendingWork
 	}
 	pending atomic.Pointer[map[uint64]Backlog]
 	// backlogTimer tracks how long this node has continuously had something to deliver.
@@ -78,8 +78,8 @@ type Hints struct {
 	retryRedirectAt time.Time
 }
 
-// An inbox holds the work that is queued for the goroutine that stores and delivers hints.
-type inbox struct {
+// An pendingWork holds the work that is queued for the goroutine that stores and delivers hints.
+type pendingWork struct {
 	writes  []*missedWrite
 	bytes   int // total size of writes
 	marks   map[replica.Mark]bool
@@ -110,9 +110,9 @@ type Backlog struct {
 }
 
 // Open scans the stored hints and returns a Hints. limit is the maximum number of bytes to store for each owner.
-func Open(life *run.Lifecycle, st *store.Store, cl *cluster.Cluster, limit int64) (h *Hints, err error) {
+func Open(life *run.Lifecycle, st *store.Store, cl *cluster.Cluster, maxBytesPerOwner int64) (h *Hints, err error) {
 	h = &Hints{life: life, store: st, cluster: cl, wake: run.NewSignal(), urgent: run.NewSignal(),
-		handoff: replica.NewHandoff(limit), marks: map[replica.Mark]uint64{}, cursors: map[uint64]*hintCursor{},
+		handoff: replica.NewHandoff(maxBytesPerOwner), marks: map[replica.Mark]uint64{}, cursors: map[uint64]*hintCursor{},
 		inFlight: map[uint64]*inFlightMessages{}, minSloppyStamp: math.MaxUint64}
 	h.mu.marks = map[replica.Mark]bool{}
 	h.closedStamp, err = st.Keys.GetUint64(store.KeyHintsClosed)
@@ -236,7 +236,7 @@ func (h *Hints) enqueue(w missedWrite) {
 	w.epoch = cmp.Or(w.epoch, h.store.Place().Number)
 	size := w.Size() + int(unsafe.Sizeof(w))
 	full := false
-	h.postToInbox(w.done != nil, func(in *inbox) {
+	h.addPendingWork(w.done != nil, func(in *pendingWork) {
 		full = in.bytes+size > maxInboxBytes
 		if !full {
 			in.writes = append(in.writes, &w)
@@ -258,10 +258,10 @@ func (h *Hints) dirtyMarkFor(owner uint64, key []byte) replica.Mark {
 	return replica.Mark{Target: owner, Partition: uint32(h.store.Place().Partition(key))}
 }
 
-// postToInbox calls add with the inbox locked, and wakes the loop.
-func (h *Hints) postToInbox(urgent bool, add func(*inbox)) {
+// addPendingWork calls add with the inbox locked, and wakes the loop.
+func (h *Hints) addPendingWork(urgent bool, add func(*pendingWork)) {
 	h.mu.Lock()
-	add(&h.mu.inbox)
+	add(&h.mu.pendingWork)
 	h.mu.Unlock()
 	if urgent {
 		h.urgent.Set()
@@ -278,7 +278,7 @@ func (h *Hints) runOnHintGoroutine(deadline time.Time, f func() (uint64, error))
 		err error
 	}
 	done := make(chan callResult, 1)
-	h.postToInbox(true, func(in *inbox) {
+	h.addPendingWork(true, func(in *pendingWork) {
 		in.calls = append(in.calls, func() {
 			n, err := f()
 			done <- callResult{n, errs.FromEngine(err)}
@@ -294,10 +294,10 @@ func (h *Hints) runOnHintGoroutine(deadline time.Time, f func() (uint64, error))
 // loop stores and delivers hints until the node stops. If the node stops while loop is waiting, the queued hints are
 // still stored.
 func (h *Hints) loop() {
-	h.processInbox()
+	h.processPendingWork()
 	for !h.life.Stopped() {
 		h.awaitWork()
-		h.processInbox()
+		h.processPendingWork()
 	}
 	for owner := range h.cursors {
 		h.closeCursor(owner)
@@ -308,7 +308,7 @@ func (h *Hints) loop() {
 // with it.
 func (h *Hints) awaitWork() {
 	ctx := h.life.Context()
-	jitter := h.store.Self.Jitter()
+	jitter := h.store.Self.TimerJitter()
 	wait := time.Hour
 	if at, ok := h.handoff.Next(); ok {
 		wait = at.Sub(run.Now())
@@ -319,22 +319,22 @@ func (h *Hints) awaitWork() {
 	select {
 	case <-h.wake:
 		if _, err := run.Wait(ctx, run.Now().Add(batchDelay+jitter), h.urgent); err == nil {
-			h.life.Pause(urgentBatchDelay + jitter)
+			h.life.SleepUnlessStopped(urgentBatchDelay + jitter)
 		}
 	case <-h.urgent:
-		h.life.Pause(urgentBatchDelay + jitter)
+		h.life.SleepUnlessStopped(urgentBatchDelay + jitter)
 	case <-time.After(wait + jitter):
 	case <-ctx.Done():
 	}
 }
 
-// processInbox handles the queued replies, writes and calls, and then sends the hints that are due.
-func (h *Hints) processInbox() {
+// processPendingWork handles the queued replies, writes and calls, and then sends the hints that are due.
+func (h *Hints) processPendingWork() {
 	h.wake.Clear()
 	h.urgent.Clear()
 	h.mu.Lock()
-	in := h.mu.inbox
-	h.mu.inbox = inbox{marks: map[replica.Mark]bool{}}
+	in := h.mu.pendingWork
+	h.mu.pendingWork = pendingWork{marks: map[replica.Mark]bool{}}
 	h.mu.Unlock()
 
 	for _, d := range in.answers {
@@ -411,5 +411,5 @@ func (h *Hints) publishBacklogs() {
 		all[uid] = Backlog{Hints: s.Hints + hints, Bytes: s.Bytes + bytes, Partitions: s.Partitions + marks}
 	}
 	h.pending.Store(&all)
-	h.backlogTimer.Set(run.Now(), len(all) > 0)
+	h.backlogTimer.Update(run.Now(), len(all) > 0)
 }

@@ -156,7 +156,7 @@ func (h *Hints) redirectOrDropHints(v *cluster.View, isFormerMember func(uint64)
 // first applies the record to its own replica.
 func (h *Hints) redirectOrDropHintBatch(v *cluster.View, keys [][]byte) (err error) {
 	g := outboxBatch{index: map[string]int{}, redirected: true}
-	own := store.Write{Epoch: v.Number, Source: replica.Counted}
+	own := store.WriteBatch{Epoch: v.Number, Source: replica.Counted}
 	var copies []replica.Hint
 	for _, key := range keys {
 		e, failed := h.store.ReadOutbox(key)
@@ -198,7 +198,7 @@ func (h *Hints) redirectOrDropHintBatch(v *cluster.View, keys [][]byte) (err err
 
 // applyLocally writes hinted records to this node's replica. A record that is rejected as too old (replica.Behind)
 // is not an error, because a retry could never succeed.
-func (h *Hints) applyLocally(w *store.Write) error {
+func (h *Hints) applyLocally(w *store.WriteBatch) error {
 	err := h.store.ApplyWriteAndWait(w)
 	open := func(a replica.ManyAnswer) bool { return a.Status != replica.OK && a.Status != replica.Behind }
 	if err == errs.Behind && !slices.ContainsFunc(w.Answers, open) {

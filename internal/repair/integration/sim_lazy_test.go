@@ -290,7 +290,7 @@ func TestSimLazySnapshot(t *testing.T) {
 			snapshot := c.Node(2).Disk().CrashSynced()
 			for _, n := range c.Nodes()[:2] { // what the third one merges is not in its snapshot
 				s := probe.Store(n.DB())
-				require.NoError(c.T, s.Horizons.AdvanceHorizon(s.Place().Owned, horizon, s.Generation(s.Place().Number), nil))
+				require.NoError(c.T, s.Horizons.AdvanceHorizon(s.Place().Owned, horizon, s.EpochAndLossCount(s.Place().Number), nil))
 				require.NoError(c.T, probe.Compact(n.DB()))
 			}
 			return putBack(c, snapshot)

@@ -115,7 +115,7 @@ func TestSimExchangeAcrossHorizon(t *testing.T) {
 		asker, other := c.Node(0).DB(), c.Node(1).DB()
 		late := replica.KeyRecord{Key: []byte("key"), Record: replica.Record{Dot: sim.LocalRecords(c, 1)["key"].Dot, Value: []byte("late")}}
 		late.Dot.Stamp++
-		w := store.Write{Records: []replica.KeyRecord{late}, Epoch: probe.Store(other).Place().Number, Source: replica.Exchanged}
+		w := store.WriteBatch{Records: []replica.KeyRecord{late}, Epoch: probe.Store(other).Place().Number, Source: replica.Exchanged}
 		require.NoError(c.T, probe.Store(other).ApplyWriteAndWait(&w))
 		sim.Flush(c, 1)
 		slow.Store(int64(100 * time.Millisecond))

@@ -188,7 +188,7 @@ func (m *Mover) requestDataLossReports(v *cluster.View, lossFilter string) func(
 	return func(ctx context.Context) (reports []replica.Report) {
 		for _, a := range wait(ctx) {
 			// A member that does not answer is assumed to have lost nothing.
-			r, _ := cluster.Decode(a, replica.DecodeReport)
+			r, _ := cluster.DecodeAnswer(a, replica.DecodeReport)
 			reports = append(reports, r)
 		}
 		return reports

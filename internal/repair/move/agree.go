@@ -32,7 +32,7 @@ const (
 // clusterViewIfMember returns this node's view of the cluster. It fails unless the node is a member and has verified that
 // its data directory is not an old copy.
 func (m *Mover) clusterViewIfMember() (*cluster.View, error) {
-	if v := m.cluster.View(); v != nil && v.Self >= 0 && m.cluster.IsDirectoryTrusted() {
+	if v := m.cluster.View(); v != nil && v.Self >= 0 && m.cluster.IsDataDirConfirmedCurrent() {
 		return v, nil
 	}
 	return nil, m.cluster.NotReadyError()
@@ -179,7 +179,7 @@ func (m *Mover) AbortChanges(ctx context.Context) error {
 
 // Intent returns a copy of the opaque value that callers can store in the cluster's configuration with SwapIntent.
 // It also returns the number of the newest known epoch.
-func (m *Mover) Intent() (intent []byte, epoch uint64, err error) {
+func (m *Mover) Intent() (callerMetadata []byte, epoch uint64, err error) {
 	v, err := m.clusterViewIfMember()
 	if err != nil {
 		return nil, 0, err
@@ -189,18 +189,18 @@ func (m *Mover) Intent() (intent []byte, epoch uint64, err error) {
 
 // SwapIntent stores an opaque, caller-defined value in the cluster's configuration. It is a compare-and-swap: the
 // value is proposed only while the given epoch is the newest.
-func (m *Mover) SwapIntent(ctx context.Context, epoch uint64, intent []byte) (swapped bool, err error) {
+func (m *Mover) SwapIntent(ctx context.Context, expectedEpoch uint64, callerMetadata []byte) (swapped bool, err error) {
 	if err := run.ContextErr(ctx); err != nil {
 		return false, err
 	}
 	proposed := false
 	err = m.AgreeOnEpoch(ctx, func(v *cluster.View) (*topology.Epoch, error) {
-		if v.Number != epoch {
-			swapped = proposed && bytes.Equal(v.Intent, intent)
+		if v.Number != expectedEpoch {
+			swapped = proposed && bytes.Equal(v.Intent, callerMetadata)
 			return nil, nil
 		}
 		proposed = true
-		return wrapTopologyError(v.WithIntent(intent))
+		return wrapTopologyError(v.WithIntent(callerMetadata))
 	})
 	return swapped, err
 }
@@ -275,7 +275,7 @@ func (m *Mover) EnsurePaxosEnabled(ctx context.Context) error {
 	ctx, cancel := context.WithDeadline(ctx, deadline)
 	defer cancel()
 	err = m.life.RunUntilStop(ctx, m.awaitPaxosEnabled)
-	if err == nil || errs.NotApplied(err) {
+	if err == nil || errs.IsDefinitelyNotApplied(err) {
 		return err
 	}
 	return fmt.Errorf("%w: the call needs format 3, on which the members have not agreed so far; "+

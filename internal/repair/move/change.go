@@ -16,13 +16,13 @@ import (
 	"example.com/kvstore/topology"
 )
 
-// A Change tracks one membership change from validation to completion:
+// A MembershipChange tracks one membership change from validation to completion:
 //
 //	validate ──> hold the new nodes until all have arrived ──> agree on the goals ──> watch progress
 //
 // The goals are the target membership: each node's weight and zone, and the replica count. Once they are agreed,
 // the members complete the change even if the caller goes away.
-type Change struct {
+type MembershipChange struct {
 	mover   *Mover
 	request ChangeRequest
 	// Insist lets a removal finish even if the leaving member goes down while it hands over its data. By default
@@ -44,11 +44,13 @@ type Change struct {
 	unrecoverable error
 }
 
-// NewChange returns a Change that starts with the first call of Step. The caller must close it.
-func (m *Mover) NewChange(r ChangeRequest) *Change { return &Change{mover: m, request: r} }
+// NewMembershipChange returns a Change that starts with the first call of Step. The caller must close it.
+func (m *Mover) NewMembershipChange(r ChangeRequest) *MembershipChange {
+	return &MembershipChange{mover: m, request: r}
+}
 
 // Step waits briefly for a new epoch, advances the change, and returns its progress.
-func (c *Change) Step(ctx context.Context) (p Progress, done bool, err error) {
+func (c *MembershipChange) Step(ctx context.Context) (p Progress, done bool, err error) {
 	if c.began.IsZero() {
 		err = c.validateAndDeferJoins(ctx)
 	} else {
@@ -91,7 +93,7 @@ func (c *Change) Step(ctx context.Context) (p Progress, done bool, err error) {
 
 // markStuckLeavingMembersLost declares a leaving member lost if it has died or is stuck in an old epoch, for
 // example because its disk has failed. The removal then continues without waiting for that member's data.
-func (c *Change) markStuckLeavingMembersLost(ctx context.Context, s *pollResult) error {
+func (c *MembershipChange) markStuckLeavingMembersLost(ctx context.Context, s *pollResult) error {
 	behind := slices.DeleteFunc(c.pendingRemovals(s.View), func(id string) bool {
 		i := s.Ring.Index(id)
 		return s.epochs[i] >= s.Number || s.Standing(i).Lost
@@ -99,7 +101,7 @@ func (c *Change) markStuckLeavingMembersLost(ctx context.Context, s *pollResult)
 	switch {
 	case len(behind) == 0:
 		c.lastCaughtUpAt = run.Now()
-	case run.Since(c.lastCaughtUpAt) > c.mover.cluster.DeadAfter():
+	case run.Since(c.lastCaughtUpAt) > c.mover.cluster.FailureDetectionTime():
 		return c.proposeTargetMembership(ctx, behind...)
 	case slices.ContainsFunc(behind, func(id string) bool { return s.reports[s.Ring.Index(id)].Dead }):
 		return c.proposeTargetMembership(ctx)
@@ -107,7 +109,7 @@ func (c *Change) markStuckLeavingMembersLost(ctx context.Context, s *pollResult)
 	return nil
 }
 
-func (c *Change) formatWaitReason() string {
+func (c *MembershipChange) formatWaitReason() string {
 	if c.progress.Waiting == "" {
 		return ""
 	}
@@ -116,7 +118,7 @@ func (c *Change) formatWaitReason() string {
 
 // updateProgress sets c.progress from the members' reports. While no partitions are moving, it uses the figures of
 // the last rebalancing.
-func (c *Change) updateProgress(ctx context.Context, s *pollResult) {
+func (c *MembershipChange) updateProgress(ctx context.Context, s *pollResult) {
 	p := s.progress(wording.For(ctx))
 	if s.Move == nil {
 		p.Total = c.progress.Total
@@ -132,7 +134,7 @@ func (c *Change) updateProgress(ctx context.Context, s *pollResult) {
 
 // Close stops tracking the change. If its new nodes are still waiting for each other in order to join together,
 // they stop waiting and join one by one.
-func (c *Change) Close() {
+func (c *MembershipChange) Close() {
 	c.mover.mu.Lock()
 	defer c.mover.mu.Unlock()
 	for _, id := range c.deferredJoins {
@@ -142,7 +144,7 @@ func (c *Change) Close() {
 	c.deferredJoins = nil
 }
 
-func (c *Change) validateAndDeferJoins(ctx context.Context) error {
+func (c *MembershipChange) validateAndDeferJoins(ctx context.Context) error {
 	c.began = run.Now()
 	c.lastCaughtUpAt = run.Now()
 	v, err := c.mover.clusterViewIfMember()
@@ -186,7 +188,7 @@ func (c *Change) validateAndDeferJoins(ctx context.Context) error {
 }
 
 // proposeIfNewNodesReady proposes the target membership once all new nodes are ready to receive data.
-func (c *Change) proposeIfNewNodesReady(ctx context.Context) error {
+func (c *MembershipChange) proposeIfNewNodesReady(ctx context.Context) error {
 	v := c.mover.cluster.View()
 	gathered := true
 	var s *pollResult
@@ -208,7 +210,7 @@ func (c *Change) proposeIfNewNodesReady(ctx context.Context) error {
 
 // proposeTargetMembership makes the cluster agree on the change's target membership. Members being removed are
 // declared lost if they do not answer or are listed in laggingIDs.
-func (c *Change) proposeTargetMembership(ctx context.Context, laggingIDs ...string) error {
+func (c *MembershipChange) proposeTargetMembership(ctx context.Context, laggingIDs ...string) error {
 	s, away, err := c.mover.pollForMajority(ctx, c.pendingRemovals(c.mover.cluster.View()))
 	away = sortedUnique(append(away, laggingIDs...))
 	if err == nil && s.partitionsAtRisk(s.Ring, away).Len() > s.partitionsAtRisk(s.Ring, nil).Len() {
@@ -235,7 +237,7 @@ func (c *Change) proposeTargetMembership(ctx context.Context, laggingIDs ...stri
 
 // epochWithTargetMembership returns the next epoch, with goals as its target membership. It checks again that
 // enough replicas remain, because a concurrent change may have removed members since this one was validated.
-func (c *Change) epochWithTargetMembership(v *cluster.View, goals topology.Change) (*topology.Epoch, error) {
+func (c *MembershipChange) epochWithTargetMembership(v *cluster.View, goals topology.Change) (*topology.Epoch, error) {
 	next, err := wrapTopologyError(v.WithChange(goals))
 	if err != nil {
 		return nil, err
@@ -245,7 +247,7 @@ func (c *Change) epochWithTargetMembership(v *cluster.View, goals topology.Chang
 
 // pendingRemovals returns the IDs of the members that this change has yet to remove. It ignores a new node that has
 // since joined under the same ID.
-func (c *Change) pendingRemovals(v *cluster.View) (ids []string) {
+func (c *MembershipChange) pendingRemovals(v *cluster.View) (ids []string) {
 	for _, uid := range c.removed {
 		if n := v.Node(v.Successor(uid)); n != nil {
 			ids = append(ids, n.ID)
@@ -254,7 +256,7 @@ func (c *Change) pendingRemovals(v *cluster.View) (ids []string) {
 	return ids
 }
 
-func (c *Change) toTopologyChange(v *cluster.View) topology.Change {
+func (c *MembershipChange) toTopologyChange(v *cluster.View) topology.Change {
 	goals := c.request.toTopologyChange(v.Epoch)
 	goals.Leave = c.pendingRemovals(v)
 	return goals
@@ -262,7 +264,7 @@ func (c *Change) toTopologyChange(v *cluster.View) topology.Change {
 
 // isComplete reports whether the cluster has reached the requested membership. A request that changes nothing is
 // complete once no other change is in progress.
-func (c *Change) isComplete(v *cluster.View) (done bool, err error) {
+func (c *MembershipChange) isComplete(v *cluster.View) (done bool, err error) {
 	goals := c.toTopologyChange(v)
 	if !v.Pursues(goals) {
 		return false, errs.Aborted
@@ -286,8 +288,8 @@ func (c *Change) isComplete(v *cluster.View) (done bool, err error) {
 	return done, nil
 }
 
-// Finish runs the change to completion and closes it.
-func (c *Change) Finish(ctx context.Context) error {
+// RunToCompletion runs the change to completion and closes it.
+func (c *MembershipChange) RunToCompletion(ctx context.Context) error {
 	defer c.Close()
 	for {
 		if _, done, err := c.Step(ctx); done || err != nil {
@@ -307,7 +309,7 @@ func (m *Mover) Leave(ctx context.Context) error {
 	case v != nil && v.Self < 0:
 		return m.propagateEpoch(ctx)
 	}
-	return m.NewChange(ChangeRequest{Remove: []string{m.store.Self.ID}}).Finish(ctx)
+	return m.NewMembershipChange(ChangeRequest{Remove: []string{m.store.Self.ID}}).RunToCompletion(ctx)
 }
 
 // A ChangeRequest describes a membership change. See kvstore.Change for its fields.

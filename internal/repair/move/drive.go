@@ -51,7 +51,7 @@ func (m *Mover) driveLoop() {
 				// If the proposal fails, the next iteration computes it again.
 				_ = m.cluster.ProposeEpoch(m.life.Context(), v, next)
 			}
-			until = run.Now().Add(pollInterval(run.Since(learned)) + m.store.Self.Jitter())
+			until = run.Now().Add(pollInterval(run.Since(learned)) + m.store.Self.TimerJitter())
 		}
 		if !m.awaitNextEpoch(v, until) {
 			return
@@ -67,7 +67,7 @@ func (m *Mover) nextEpochToPropose(v *cluster.View, epochAge time.Duration) *top
 	}
 	rank := rankAmongProposers(v)
 	hasTurn := rank >= 0 && epochAge >= time.Duration(rank)*m.store.Keys.SyncTime.ScaleTimeout(proposerStagger)
-	if !hasTurn || !m.cluster.IsDirectoryTrusted() || m.cluster.IsClockWrong() {
+	if !hasTurn || !m.cluster.IsDataDirConfirmedCurrent() || m.cluster.IsClockWrong() {
 		return nil
 	}
 	if v.Settled() && !m.rolesMayChange(v) {

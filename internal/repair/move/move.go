@@ -61,7 +61,7 @@ type Mover struct {
 	// queue tracks how long stopping owners have been waiting to hand over their data. Only driveLoop uses it.
 	queue         fleet.HandoverQueue
 	streaming     pace.BacklogTimer
-	pollAllowance pace.Allowance
+	pollAllowance pace.SlowLinkBackoff
 	started       time.Time
 	// stopID is 0 until a graceful shutdown begins. It then holds an ID that tells this shutdown apart from the
 	// node's earlier ones.
@@ -83,8 +83,8 @@ type Mover struct {
 		deferredJoins []string
 		// silentSince maps the UID of each unresponsive member to the time of its first missed poll.
 		silentSince map[uint64]time.Time
-		// currentAbsences records how long members have been away. It is replaced, never modified in place.
-		currentAbsences fleet.UnreachableDurations
+		// unreachableDurations records how long members have been away. It is replaced, never modified in place.
+		unreachableDurations fleet.UnreachableDurations
 		// departingSince is when this node first noticed that it had stopped accepting client calls in order to
 		// leave the cluster.
 		departingSince time.Time
@@ -127,14 +127,14 @@ func (m *Mover) Start() {
 	m.life.Go(func() { m.applyOptions(last) })
 }
 
-// StreamingAge returns how long this node has continuously had partitions left to receive.
-func (m *Mover) StreamingAge() time.Duration { return m.streaming.Age(run.Now()) }
+// TimeSinceStreamingBegan returns how long this node has continuously had partitions left to receive.
+func (m *Mover) TimeSinceStreamingBegan() time.Duration { return m.streaming.Age(run.Now()) }
 
 // awaitNextEpoch waits for an epoch newer than v's, or until the given time. If v is nil, it only pauses briefly.
 // It returns false if the node has stopped.
 func (m *Mover) awaitNextEpoch(v *cluster.View, until time.Time) bool {
 	if v == nil {
-		return m.life.Pause(minPollInterval + m.store.Self.Jitter())
+		return m.life.SleepUnlessStopped(minPollInterval + m.store.Self.TimerJitter())
 	}
 	_ = m.cluster.AwaitEpoch(m.life.Context(), v.Number+1, until)
 	return !m.life.Stopped()

@@ -107,7 +107,7 @@ func (m *Mover) applyOptions(last Options) {
 	b, _ := json.Marshal(m.cfg.Options)
 	for !bytes.Equal(b, m.store.Keys.Get(store.KeyOptions)) {
 		err := m.store.Keys.Set(store.BytesKeyUpdate(store.KeyOptions, b))
-		if err != nil && !m.life.Pause(optionsRetryDelay) {
+		if err != nil && !m.life.SleepUnlessStopped(optionsRetryDelay) {
 			return
 		}
 	}
@@ -119,8 +119,8 @@ const notInEffect = "the new {Zone, Weight or Proxy|--zone, --weight or --proxy}
 // effect yet, or nil.
 func (m *Mover) SetupProblems() []condition.Condition {
 	if fault := m.optionsErr.Load(); fault != nil {
-		c := condition.Warning("options", "changed options are pending", "the changed options are in effect", *fault)
-		return []condition.Condition{c.After(condition.BriefGrace)}
+		c := condition.NewWarning("options", "changed options are pending", "the changed options are in effect", *fault)
+		return []condition.Condition{c.WithGracePeriod(condition.BriefGrace)}
 	}
 	return nil
 }
@@ -148,7 +148,7 @@ func (m *Mover) agreeOnOptions(last Options) bool {
 			return m.propagateEpoch(ctx) == nil
 		}
 		m.optionsErr.Store(new(wording.Errorf(notInEffect+": %w", err)))
-		m.life.Pause(optionsRetryDelay)
+		m.life.SleepUnlessStopped(optionsRetryDelay)
 	}
 	return false
 }

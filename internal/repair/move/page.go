@@ -31,9 +31,9 @@ type partitionCursor struct {
 	horizon replica.Horizon
 }
 
-// A page is the unit of streaming. It holds the merged data of all old owners for one token range, as records and
+// A streamedPage is the unit of streaming. It holds the merged data of all old owners for one token range, as records and
 // table blocks.
-type page struct {
+type streamedPage struct {
 	partition int
 	// after is the position from which streaming continues after this page.
 	after   partitionCursor
@@ -46,7 +46,7 @@ type page struct {
 	// took is how long the fetch took.
 	took time.Duration
 	// step records how far the adaptive fetch timeout had backed off when the page was requested.
-	step pace.Step
+	step pace.BackoffLevel
 	// firstReply holds the reply of the owner that was asked first, which sends the bulk of the page.
 	firstReply *replyBuffer
 }
@@ -62,7 +62,7 @@ type replyBuffer struct {
 var replyBufferPool = sync.Pool{New: func() any { return new(replyBuffer) }}
 
 // free recycles the page's buffer. The page's records must not be used afterwards.
-func (pg *page) free() {
+func (pg *streamedPage) free() {
 	if cap(pg.firstReply.body) <= 2*pageBytes {
 		replyBufferPool.Put(pg.firstReply)
 	}
@@ -71,7 +71,7 @@ func (pg *page) free() {
 // ownersToStreamFrom returns the old owners of partition p that are not lost, in the order in which to ask them. The
 // first sends most of the data. This node is preferred, then an owner in this data centre that is handing p over,
 // then other nearby owners.
-func ownersToStreamFrom(v *cluster.View, p int) []cluster.Target {
+func ownersToStreamFrom(v *cluster.View, partition int) []cluster.Target {
 	lost := func(t cluster.Target) bool { return v.Standing(v.Ring.Index(t.ID)).Lost }
 	rank := func(t cluster.Target) int {
 		switch {
@@ -82,7 +82,7 @@ func ownersToStreamFrom(v *cluster.View, p int) []cluster.Target {
 		}
 		return 1 + t.Rank()
 	}
-	all := slices.DeleteFunc(v.Targets(nil, p), func(t cluster.Target) bool { return t.Incoming || lost(t) })
+	all := slices.DeleteFunc(v.Targets(nil, partition), func(t cluster.Target) bool { return t.Incoming || lost(t) })
 	slices.SortStableFunc(all, func(a, b cluster.Target) int { return cmp.Compare(rank(a), rank(b)) })
 	if !defences.PullAll {
 		return all[:min(len(all), 1)]
@@ -93,25 +93,25 @@ func ownersToStreamFrom(v *cluster.View, p int) []cluster.Target {
 // findRelayInDataCentre returns the node that relays partition p within this data centre. The relay is a new owner that
 // fetches p from the remote data centre and serves it to the other new owners, so that the data crosses the WAN
 // once. ok is false if an old owner is nearby, or if this node is the relay.
-func (x *partitionStreamer) findRelayInDataCentre(p int, oldOwners []cluster.Target) (relay cluster.Target, ok bool) {
-	if x.damaged.Has(p) || slices.ContainsFunc(oldOwners, func(t cluster.Target) bool { return t.Near }) {
+func (x *partitionStreamer) findRelayInDataCentre(partition int, oldOwners []cluster.Target) (relay cluster.Target, ok bool) {
+	if x.damaged.Has(partition) || slices.ContainsFunc(oldOwners, func(t cluster.Target) bool { return t.Near }) {
 		return relay, false
 	}
-	near := slices.DeleteFunc(x.view.Targets(nil, p), func(t cluster.Target) bool { return !t.Near || !t.Incoming })
+	near := slices.DeleteFunc(x.view.Targets(nil, partition), func(t cluster.Target) bool { return !t.Near || !t.Incoming })
 	if len(near) < 2 {
 		return relay, false
 	}
 	slices.SortFunc(near, func(a, b cluster.Target) int { return cmp.Compare(a.UID, b.UID) })
 	// Each new owner in this data centre fetches a share of the partitions over the WAN, and relays it to the
 	// others. The shares are contiguous ranges, which results in fewer SSTables than interleaving them.
-	relay = near[p*len(near)/x.view.Ring.Partitions()]
+	relay = near[partition*len(near)/x.view.Ring.Partitions()]
 	if relay.Local() || !relay.Up() {
 		return relay, false
 	}
 	// A node announces in its handshake whether it can relay partitions. Nodes that joined together may not be
 	// connected yet, so assume that an unconnected node can.
 	connecting := relay.Peer.Remote().Node == ""
-	return relay, connecting || relay.SparesLinks()
+	return relay, connecting || relay.SupportsRelaying()
 }
 
 // A pageRequest asks for the page of a partition that begins at the token lo, and ends at hi or before.
@@ -122,7 +122,7 @@ type pageRequest struct {
 	bytes, largest uint64
 	// firstSourceUID is the owner to ask for the bulk of the data in a rebuild. Zero means the default order.
 	firstSourceUID uint64
-	step           pace.Step
+	step           pace.BackoffLevel
 }
 
 // fetchPage fetches one token range from all source owners and merges their replies. The first source sends all its
@@ -130,13 +130,13 @@ type pageRequest struct {
 // all owners.
 //
 // The caller must combine the page's tombstone GC state with that of earlier pages.
-func (x *partitionStreamer) fetchPage(r pageRequest) (*page, error) {
+func (x *partitionStreamer) fetchPage(r pageRequest) (*streamedPage, error) {
 	p := r.partition
 	q := replica.Pull{Epoch: x.view.Number, Lo: r.lo, Hi: r.hi, Bytes: r.bytes, Largest: r.largest}
 	if x.damaged.Has(p) {
 		q.Promise = x.loss.UpTo
 	}
-	pg := &page{
+	pg := &streamedPage{
 		partition:  p,
 		step:       r.step,
 		after:      partitionCursor{firstSourceUID: r.firstSourceUID},
@@ -149,7 +149,7 @@ func (x *partitionStreamer) fetchPage(r pageRequest) (*page, error) {
 		from = slices.Insert(from, 0, relay)
 	}
 	for _, source := range from {
-		if !source.Local() && x.mover.cluster.View().Reach(source.UID) == nil {
+		if !source.Local() && x.mover.cluster.View().LivePeer(source.UID) == nil {
 			// A page needs replies from all sources, and this one is down. Fail before any data is transferred in
 			// vain.
 			return nil, fmt.Errorf("cannot get partition %d from %s: %w", p, source.ID, errs.Down)
@@ -185,7 +185,7 @@ func (x *partitionStreamer) fetchPage(r pageRequest) (*page, error) {
 	pg.after.next = q.Hi + 1
 	pg.after.done = q.Hi == last
 	pg.blocks.Hi = q.Hi
-	if err := pg.merge(more, q.Hi); err != nil || !checksPurged {
+	if err := pg.mergeRecords(more, q.Hi); err != nil || !checksPurged {
 		return pg, err
 	}
 	return pg, x.addTombstonesForPurgedKeys(pg, q.Lo, store.HorizonDot(q.Above))
@@ -193,7 +193,7 @@ func (x *partitionStreamer) fetchPage(r pageRequest) (*page, error) {
 
 // fetchFromFirstSource fetches the bulk of a page from from[0]. It then narrows q, so that the remaining sources
 // send only the records that from[0] lacks.
-func (x *partitionStreamer) fetchFromFirstSource(from []cluster.Target, q *replica.Pull, pg *page) error {
+func (x *partitionStreamer) fetchFromFirstSource(from []cluster.Target, q *replica.Pull, pg *streamedPage) error {
 	a := sourceReply{source: from[0].Node}
 	x.fetchFromSource(&a, *q, pg, pg.firstReply)
 	if a.err != nil {
@@ -217,7 +217,7 @@ func (x *partitionStreamer) fetchFromFirstSource(from []cluster.Target, q *repli
 }
 
 // fetchFromOtherSources sends q concurrently to all sources except the first.
-func (x *partitionStreamer) fetchFromOtherSources(from []cluster.Target, q replica.Pull, pg *page) []sourceReply {
+func (x *partitionStreamer) fetchFromOtherSources(from []cluster.Target, q replica.Pull, pg *streamedPage) []sourceReply {
 	if len(from) < 2 {
 		return nil
 	}
@@ -240,10 +240,10 @@ type sourceReply struct {
 }
 
 // fetchFromSource sends q to a.source, and stores the reply in a.
-func (x *partitionStreamer) fetchFromSource(a *sourceReply, q replica.Pull, pg *page, into *replyBuffer) {
+func (x *partitionStreamer) fetchFromSource(a *sourceReply, q replica.Pull, pg *streamedPage, into *replyBuffer) {
 	p := pg.partition
 	var got cluster.Answer
-	deadline := run.Now().Add(pg.step.Time(x.mover.life.MaxRequest))
+	deadline := run.Now().Add(pg.step.ScaleTimeout(x.mover.life.MaxRequest))
 	q.To = a.source.UID
 	q.Stamp = x.mover.store.Clock.Now()
 	if a.source.Local() {
@@ -254,7 +254,7 @@ func (x *partitionStreamer) fetchFromSource(a *sourceReply, q replica.Pull, pg *
 		got = x.mover.cluster.AskBulk(into.body[:0], q.To, q.Epoch, replica.OpPull, q.Append(nil), deadline)
 		a.bytes = len(got.Body)
 	}
-	a.Pulled, a.err = cluster.Decode(got, func(b []byte) (replica.Pulled, error) { return replica.DecodePulledInto(into.records, b) })
+	a.Pulled, a.err = cluster.DecodeAnswer(got, func(b []byte) (replica.Pulled, error) { return replica.DecodePulledInto(into.records, b) })
 	into.body = got.Body
 	into.records = a.Records
 	outOfRange := a.End < q.Lo || a.End > q.Hi
@@ -269,14 +269,14 @@ func (x *partitionStreamer) fetchFromSource(a *sourceReply, q replica.Pull, pg *
 
 // addReplyMetadata updates the page with a reply's size, its requested pause, and the timestamp up to which its
 // sender rejects writes.
-func (pg *page) addReplyMetadata(a *sourceReply) {
+func (pg *streamedPage) addReplyMetadata(a *sourceReply) {
 	pg.bytes += a.bytes
 	pg.pause = max(pg.pause, a.Pause)
 	pg.after.horizon.Promised = max(pg.after.horizon.Promised, a.Horizon.Promised)
 }
 
-// merge merges more records into the page, and drops all records after the token end.
-func (pg *page) merge(more []replica.KeyRecord, end uint64) (err error) {
+// mergeRecords merges more records into the page, and drops all records after the token end.
+func (pg *streamedPage) mergeRecords(more []replica.KeyRecord, lastToken uint64) (err error) {
 	if len(more) > 0 {
 		order := func(a, b replica.KeyRecord) int { return store.CompareKeys(a.Key, b.Key) }
 		slices.SortStableFunc(more, order)
@@ -301,7 +301,7 @@ func (pg *page) merge(more []replica.KeyRecord, end uint64) (err error) {
 		}
 		pg.records = append(all, rest...)
 	}
-	for n := len(pg.records); n > 0 && lsm.Token(pg.records[n-1].Key) > end; n-- {
+	for n := len(pg.records); n > 0 && lsm.Token(pg.records[n-1].Key) > lastToken; n-- {
 		pg.records = pg.records[:n-1]
 	}
 	return nil
@@ -309,7 +309,7 @@ func (pg *page) merge(more []replica.KeyRecord, end uint64) (err error) {
 
 // writeToTables writes the page's blocks and records into new SSTables. If forWAL is not nil, recent records go
 // into that buffer instead, for the caller to write through the WAL. The returned count includes them.
-func (pg *page) writeToTables(in *store.StreamIngester, forWAL *recentRecordBuffer) (records int, err error) {
+func (pg *streamedPage) writeToTables(in *store.StreamIngester, forWAL *recentRecordBuffer) (records int, err error) {
 	records, err = in.AddBlocks(pg.blocks)
 	for i := 0; i < len(pg.records) && err == nil; i++ {
 		r := &pg.records[i]

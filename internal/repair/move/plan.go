@@ -97,7 +97,7 @@ func (m *Mover) EstimatePartitionSizes(ctx context.Context, v *cluster.View, par
 	var measured []replica.Size
 	for _, a := range wait(ctx) {
 		// Ignore errors. Partitions without an estimate are assigned the mean size below.
-		reply, _ := cluster.Decode(a, replica.DecodeSizesReply)
+		reply, _ := cluster.DecodeAnswer(a, replica.DecodeSizesReply)
 		measured = append(measured, reply.Sizes...)
 	}
 	if measured == nil {

@@ -58,7 +58,7 @@ func (m *Mover) encodeLocalReport(v *cluster.View, lossFilter []byte) []byte {
 	}
 	pending := m.store.Moves.PartitionsToStream(v.Place)
 	lacking := v.Held.Intersect(v.InMove)
-	if m.cluster.IsDirectoryTrusted() {
+	if m.cluster.IsDataDirConfirmedCurrent() {
 		// The data directory is known not to be an old snapshot, so its record of received partitions can be
 		// trusted. Report only the partitions that are damaged or not yet received.
 		lacking = lacking.Intersect(m.store.Damage.IncompletePartitions()).Union(pending)
@@ -108,9 +108,9 @@ func (m *Mover) pollMembers(ctx context.Context, v *cluster.View) *pollResult {
 		epochs:   make([]uint64, n),
 		archives: m.cluster.HasArchive(),
 	}
-	step := m.pollAllowance.Next()
+	step := m.pollAllowance.CurrentLevel()
 	began := run.Now()
-	within := min(step.Time(pollTimeout), max(m.life.MaxRequest, pollTimeout))
+	within := min(step.ScaleTimeout(pollTimeout), max(m.life.MaxRequest, pollTimeout))
 	wait := m.cluster.AskAll(v, replica.OpReport, []byte{'*'}, own, began.Add(within))
 	own <- cluster.Answer{Body: m.encodeLocalReport(v, nil), Epoch: v.Number}
 	answers := wait(ctx)
@@ -118,7 +118,7 @@ func (m *Mover) pollMembers(ctx context.Context, v *cluster.View) *pollResult {
 	took := run.Since(began)
 	hadItsTime := ctx.Err() == nil
 	if hadItsTime {
-		m.pollAllowance.Answered(step, took, pollTimeout)
+		m.pollAllowance.NoteReply(step, took, pollTimeout)
 	}
 
 	m.mu.Lock()
@@ -127,23 +127,23 @@ func (m *Mover) pollMembers(ctx context.Context, v *cluster.View) *pollResult {
 	for i, a := range answers {
 		node := &v.Nodes[i]
 		r := &s.reports[i]
-		switch reply, err := cluster.Decode(a, replica.DecodeReport); {
+		switch reply, err := cluster.DecodeAnswer(a, replica.DecodeReport); {
 		case err == errs.Older:
 			s.epochs[i] = v.Number
 			r.Unfit = "it runs version 0.1.0; upgrade it"
 		case a.Epoch == 0 || err == errs.NotOwner:
 			// The member did not answer, or a node with a different data directory answered in its place.
 			since := cmp.Or(m.mu.silentSince[node.UID], run.Now())
-			if node.Replacement(a) {
+			if node.IsAnswerFromReplacement(a) {
 				s.replaced = append(s.replaced, node.ID)
 			}
 			// The member's replies keep timing out, yet gossip has not declared it dead. It is probably on a slow
 			// link, so raise the timeout.
-			if err == errs.Timeout && hadItsTime && run.Since(since) > m.cluster.DeadAfter() {
-				m.pollAllowance.TimedOut(step)
+			if err == errs.Timeout && hadItsTime && run.Since(since) > m.cluster.FailureDetectionTime() {
+				m.pollAllowance.NoteTimeout(step)
 			}
 			_, known := heardOf[node.ID]
-			neverHeardOf := !known && run.Since(since) > m.cluster.DeadAfter()
+			neverHeardOf := !known && run.Since(since) > m.cluster.FailureDetectionTime()
 			r.Dead = node.Dead || neverHeardOf
 			r.Overdue = r.Dead && run.Since(since) > overdueAfter
 			silent[node.UID] = since
@@ -201,7 +201,7 @@ func (s *pollResult) partitionsAtRisk(r *ring.Ring, goneIDs []string) ring.Set {
 		return away > 0 && !replica.Heals(len(owners), len(owners)-away-incomplete)
 	}
 	return r.Select(func(p int) bool {
-		return slices.ContainsFunc(s.Quorums(r.Owners(p)), func(owners []int32) bool {
+		return slices.ContainsFunc(s.QuorumGroups(r.Owners(p)), func(owners []int32) bool {
 			return (len(owners) > 1 || len(r.Owners(p)) == 1) && mostGone(owners, p)
 		})
 	})

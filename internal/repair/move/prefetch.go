@@ -43,19 +43,19 @@ type pagePrefetcher struct {
 	fetching sync.WaitGroup
 
 	// queue holds the token ranges whose pages the caller has yet to receive, in token order.
-	queue []*pendingRange
+	queue []*pendingTokenRange
 	// returned maps a partition to the position up to which the caller has received its pages.
 	returned map[int]partitionCursor
 	// reserved is the total memory reserved for the ranges in queue.
 	reserved uint64
-	window   pace.Window
+	window   pace.InFlightWindow
 	density  tokenDensityEstimator
 	// failed is the first error that caused a partition to be skipped.
 	failed error
 }
 
-// A pendingRange is a token range, within one partition, that has yet to be streamed.
-type pendingRange struct {
+// A pendingTokenRange is a token range, within one partition, that has yet to be streamed.
+type pendingTokenRange struct {
 	partition int
 	lo, hi    uint64
 	// result receives the outcome of fetching the range. It has capacity 1, and is nil until the fetch starts.
@@ -63,14 +63,14 @@ type pendingRange struct {
 	// reserved is the number of bytes of the prefetcher's memory limit that are set aside for this range.
 	reserved uint64
 	// step is the backoff level that determined the timeout for fetching the range.
-	step pace.Step
+	step pace.BackoffLevel
 	// discarded is set if the range's data must be ignored, because fetching an earlier range of the partition has
 	// failed.
 	discarded bool
 }
 
 type fetchResult struct {
-	page     *page
+	page     *streamedPage
 	err      error
 	timedOut bool
 	// rest is the following page, if it was fetched together with this page.
@@ -79,12 +79,12 @@ type fetchResult struct {
 
 // newPrefetcher returns a prefetcher that resumes each partition at its cursor. The caller must close it.
 func (x *partitionStreamer) newPrefetcher(partitions ring.Set) *pagePrefetcher {
-	f := &pagePrefetcher{partitionStreamer: x, returned: maps.Clone(x.cursors), window: pace.NewWindow(minPagesInFlight)}
+	f := &pagePrefetcher{partitionStreamer: x, returned: maps.Clone(x.cursors), window: pace.NewInFlightWindow(minPagesInFlight)}
 	f.ctx, f.cancel = context.WithCancel(x.mover.life.Context())
 	for _, n := range partitions.List() {
 		p := int(n)
 		lo, hi := x.view.Tokens(p)
-		f.queue = append(f.queue, &pendingRange{partition: p, lo: max(lo, f.returned[p].next), hi: hi})
+		f.queue = append(f.queue, &pendingTokenRange{partition: p, lo: max(lo, f.returned[p].next), hi: hi})
 	}
 	return f
 }
@@ -97,11 +97,11 @@ func (f *pagePrefetcher) close() {
 // hasMore reports whether there are more pages to fetch. It returns false once the membership epoch changes or this
 // node loses data.
 func (f *pagePrefetcher) hasMore() bool {
-	return len(f.queue) > 0 && f.ctx.Err() == nil && f.mover.store.CheckGeneration(f.began) == nil
+	return len(f.queue) > 0 && f.ctx.Err() == nil && f.mover.store.CheckNoEpochChangeOrLoss(f.began) == nil
 }
 
 // next returns the next page. If the fetch failed, it returns nil and skips the rest of that partition.
-func (f *pagePrefetcher) next() *page {
+func (f *pagePrefetcher) next() *streamedPage {
 	f.fetchAhead()
 	head := f.queue[0]
 	got := <-head.result
@@ -112,7 +112,7 @@ func (f *pagePrefetcher) next() *page {
 	f.queue = f.queue[1:]
 	f.reserved -= head.reserved
 	if got.timedOut {
-		f.allowance.TimedOut(head.step)
+		f.allowance.NoteTimeout(head.step)
 	}
 	switch {
 	case head.discarded:
@@ -125,7 +125,7 @@ func (f *pagePrefetcher) next() *page {
 	pg := got.page
 	short := pg.after.next <= head.hi
 	if short {
-		rest := &pendingRange{partition: head.partition, lo: pg.after.next, hi: head.hi}
+		rest := &pendingTokenRange{partition: head.partition, lo: pg.after.next, hi: head.hi}
 		if got.rest != nil {
 			rest.result = make(chan fetchResult, 1)
 			rest.reserved = head.reserved
@@ -147,12 +147,12 @@ func (f *pagePrefetcher) next() *page {
 
 // finishPage is called after a page is stored. It frees the page, adjusts the size and concurrency of later
 // requests to the measured times, and sleeps for pause.
-func (f *pagePrefetcher) finishPage(pg *page, storeTime, pause time.Duration) {
+func (f *pagePrefetcher) finishPage(pg *streamedPage, storeTime, pause time.Duration) {
 	f.window.NoteReply(pg.took, storeTime+pause, f.mover.store.Throttle.IsCPUSaturated())
 	if pg.took <= f.mover.life.MaxRequest/4 {
 		// Let the page size grow only after a fast reply. On a slow link, larger pages could use all the bandwidth
 		// and starve gossip.
-		f.allowance.Answered(pg.step, pg.took, f.mover.life.MaxRequest)
+		f.allowance.NoteReply(pg.step, pg.took, f.mover.life.MaxRequest)
 	}
 	pg.free()
 	f.pause(pause)
@@ -160,9 +160,9 @@ func (f *pagePrefetcher) finishPage(pg *page, storeTime, pause time.Duration) {
 
 // skipPartition discards the queued ranges of partition p after a failure, because its cursor must not advance past
 // a gap.
-func (f *pagePrefetcher) skipPartition(p int) {
-	f.queue = slices.DeleteFunc(f.queue, func(pc *pendingRange) bool {
-		pc.discarded = pc.discarded || pc.partition == p
+func (f *pagePrefetcher) skipPartition(partition int) {
+	f.queue = slices.DeleteFunc(f.queue, func(pc *pendingTokenRange) bool {
+		pc.discarded = pc.discarded || pc.partition == partition
 		return pc.discarded && pc.result == nil
 	})
 }
@@ -183,7 +183,7 @@ func (f *pagePrefetcher) fetchAhead() {
 		}
 		r.hi = f.density.estimatePageEnd(pc.lo, pc.hi, r.bytes)
 		if r.hi < pc.hi {
-			f.queue = slices.Insert(f.queue, i+1, &pendingRange{partition: pc.partition, lo: r.hi + 1, hi: pc.hi})
+			f.queue = slices.Insert(f.queue, i+1, &pendingTokenRange{partition: pc.partition, lo: r.hi + 1, hi: pc.hi})
 		}
 		pc.hi = r.hi
 		pc.reserved = r.largest
@@ -194,7 +194,7 @@ func (f *pagePrefetcher) fetchAhead() {
 	}
 }
 
-func (f *pagePrefetcher) requestFor(pc *pendingRange) pageRequest {
+func (f *pagePrefetcher) requestFor(pc *pendingTokenRange) pageRequest {
 	_, size := f.concurrencyAndPageSize()
 	return pageRequest{
 		partition:      pc.partition,
@@ -202,7 +202,7 @@ func (f *pagePrefetcher) requestFor(pc *pendingRange) pageRequest {
 		hi:             pc.hi,
 		firstSourceUID: f.returned[pc.partition].firstSourceUID,
 		bytes:          size,
-		step:           f.allowance.Next(),
+		step:           f.allowance.CurrentLevel(),
 	}
 }
 
@@ -212,7 +212,7 @@ func (f *pagePrefetcher) concurrencyAndPageSize() (pages int, size uint64) {
 	if f.mover.cfg.BytesPerSecond > 0 && f.rebuild == nil {
 		size = min(size, uint64(f.mover.cfg.BytesPerSecond))
 	}
-	pages, bytes := f.allowance.Next().Shape(f.window.Size(), int(size), minSplitPageBytes)
+	pages, bytes := f.allowance.CurrentLevel().ScaleWindowAndSize(f.window.Size(), int(size), minSplitPageBytes)
 	return pages, uint64(bytes)
 }
 
@@ -317,7 +317,7 @@ func throttleCategory(isRebuild bool) pace.JobKind {
 // is then not throttled in favour of clients.
 func (m *Mover) isMoveUrgent() bool {
 	v := m.cluster.View()
-	return fleet.StoppingOwner(v.Epoch, func(i int) bool { return v.Nodes[i].Up() }) != ""
+	return fleet.FindOwnerWaitingToStop(v.Epoch, func(i int) bool { return v.Nodes[i].Up() }) != ""
 }
 
 // pageSize returns the largest page that this node currently wants to send or receive. Pages normally shrink under
@@ -331,11 +331,11 @@ func (m *Mover) pageSize(job pace.JobKind) uint64 {
 
 // pauseDurationAfterPage returns how long to pause after a page that took storeTime to store. The pause leaves time for
 // client requests, both on this node and on the nodes that send the pages.
-func (x *partitionStreamer) pauseDurationAfterPage(pg *page, storeTime time.Duration) time.Duration {
+func (x *partitionStreamer) pauseDurationAfterPage(pg *streamedPage, storeTime time.Duration) time.Duration {
 	if x.mover.isMoveUrgent() {
 		return 0
 	}
-	rest := max(pg.pause, x.mover.store.Throttle.PauseAfter(throttleCategory(x.rebuild != nil), storeTime))
+	rest := max(pg.pause, x.mover.store.Throttle.PauseDurationAfterWork(throttleCategory(x.rebuild != nil), storeTime))
 	return min(rest, transferTime(int64(max(pg.bytes, smallPageBytes)), minBytesPerSecond))
 }
 

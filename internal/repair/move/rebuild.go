@@ -33,7 +33,7 @@ type RebuildJob struct {
 	Loss    store.DataLoss
 	// Began records the membership epoch and this node's data losses at the start. The rebuild fails if either
 	// changes. Set it before asking the source owners to reject old writes (see Sources).
-	Began store.Generation
+	Began store.EpochAndLossCount
 	// Stored is called after each page is stored. Healed is called with the number of partitions that have just
 	// been fully rebuilt.
 	Stored func(records, bytes int)
@@ -61,12 +61,12 @@ func (m *Mover) Rebuild(v *cluster.View, job *RebuildJob) error {
 	for f.hasMore() && !IsRebuildUnsupported(f.failed) {
 		if err := x.rebuildChunk(f); errs.IsAny(err, errs.Overloaded) {
 			// Compactions are behind, so give them time.
-			m.life.Pause(streamRetryDelay)
+			m.life.SleepUnlessStopped(streamRetryDelay)
 		} else if err != nil {
 			return err
 		}
 	}
-	return cmp.Or(f.failed, m.store.CheckGeneration(job.Began))
+	return cmp.Or(f.failed, m.store.CheckNoEpochChangeOrLoss(job.Began))
 }
 
 // ResetRebuildProgress makes a later Rebuild restart the partitions from their first token. Call it before running
@@ -79,8 +79,8 @@ func (m *Mover) ResetRebuildProgress(partitions ring.Set) {
 }
 
 // sourcesForRebuild returns the owners from which to rebuild partition p, starting with firstSourceUID.
-func (x *partitionStreamer) sourcesForRebuild(p int, firstSourceUID uint64) []cluster.Target {
-	from := slices.DeleteFunc(x.view.Targets(nil, p), func(t cluster.Target) bool { return !slices.Contains(x.rebuild.Sources[p], t.UID) })
+func (x *partitionStreamer) sourcesForRebuild(partition int, firstSourceUID uint64) []cluster.Target {
+	from := slices.DeleteFunc(x.view.Targets(nil, partition), func(t cluster.Target) bool { return !slices.Contains(x.rebuild.Sources[partition], t.UID) })
 	if i := slices.IndexFunc(from, func(t cluster.Target) bool { return t.UID == firstSourceUID }); i > 0 {
 		from[0], from[i] = from[i], from[0]
 	}
@@ -195,7 +195,7 @@ func (x *partitionStreamer) hasLocalRecords(lo, hi uint64) bool {
 //
 // Such records exist if this node has lost the SSTable with their tombstones, or was started from an old copy of a
 // partly rebuilt directory.
-func (x *partitionStreamer) addTombstonesForPurgedKeys(pg *page, lo uint64, horizon vclock.Dot) error {
+func (x *partitionStreamer) addTombstonesForPurgedKeys(pg *streamedPage, lo uint64, horizon vclock.Dot) error {
 	if horizon.IsZero() || !defences.HealDrop {
 		return nil
 	}
@@ -219,11 +219,11 @@ func (x *partitionStreamer) addTombstonesForPurgedKeys(pg *page, lo uint64, hori
 			deletes = append(deletes, replica.KeyRecord{Key: bytes.Clone(rec.Key), Record: d})
 		}
 	}
-	return pg.merge(deletes, end)
+	return pg.mergeRecords(deletes, end)
 }
 
 // findRecord returns the page's record for rec's key, or the zero Record.
-func (pg *page) findRecord(rec lsm.Record) replica.Record {
+func (pg *streamedPage) findRecord(rec lsm.Record) replica.Record {
 	i, found := slices.BinarySearchFunc(pg.records, rec.Key, func(r replica.KeyRecord, key []byte) int {
 		return store.CompareKeys(r.Key, key)
 	})

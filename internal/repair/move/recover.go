@@ -49,7 +49,7 @@ func (m *Mover) ForceRecover(ctx context.Context, goneIDs []string) (loss Forced
 		// the same recovery while this call waits, and the loss could then no longer be computed.
 		loss = s.dataLossIfExpelled(goneIDs)
 		if err == nil && waiting == nil {
-			err = m.expel(ctx, s, goneIDs)
+			err = m.expelMembers(ctx, s, goneIDs)
 			if err == errs.Timeout || errors.Is(err, topology.ErrOlderMembers) {
 				waiting = fmt.Errorf("%w: %w", errs.NotReady, err)
 				err = nil
@@ -62,13 +62,13 @@ func (m *Mover) ForceRecover(ctx context.Context, goneIDs []string) (loss Forced
 			continue
 		}
 		interrupted := run.Pause(ctx, repollDelay) != nil
-		if interrupted || run.Since(began) > 4*m.cluster.DeadAfter() {
+		if interrupted || run.Since(began) > 4*m.cluster.FailureDetectionTime() {
 			return ForcedRecoveryLoss{}, errors.Join(waiting, run.ContextErr(ctx))
 		}
 	}
 	m.life.Logger.Error("kvstore: members were expelled by force; acknowledged writes may be lost",
 		"members", goneIDs, "partitions", loss.Unsure.Len(), "without any copy", loss.Gone.Len())
-	c := &Change{mover: m, began: run.Now(), agreed: true}
+	c := &MembershipChange{mover: m, began: run.Now(), agreed: true}
 	v := m.cluster.View()
 	for i, member := range v.Members {
 		if v.Standing(i).Expelled {
@@ -166,9 +166,9 @@ func (s *pollResult) dataLossIfExpelled(goneIDs []string) ForcedRecoveryLoss {
 		s.Ring.Select(func(p int) bool { return !slices.ContainsFunc(s.Ring.Owners(p), left) })}
 }
 
-// expel removes the members in goneIDs from the cluster, along with unresponsive members that were declared lost
+// expelMembers removes the members in goneIDs from the cluster, along with unresponsive members that were declared lost
 // earlier. If too few voters remain for a majority, it forces the new epoch instead of proposing it.
-func (m *Mover) expel(ctx context.Context, s *pollResult, goneIDs []string) error {
+func (m *Mover) expelMembers(ctx context.Context, s *pollResult, goneIDs []string) error {
 	v := s.View
 	goneIDs = slices.Clone(goneIDs)
 	for i, n := range v.Nodes {

@@ -33,10 +33,10 @@ func (m *Mover) absenceLoop() {
 			missed = nil
 		}
 		m.mu.Lock()
-		m.mu.currentAbsences = missed
+		m.mu.unreachableDurations = missed
 		m.mu.Unlock()
 		if missed != nil {
-			running = m.life.Pause(absenceTick + m.store.Self.Jitter())
+			running = m.life.SleepUnlessStopped(absenceTick + m.store.Self.TimerJitter())
 		} else {
 			running = m.awaitNextEpoch(v, run.Forever)
 		}
@@ -71,15 +71,15 @@ func (m *Mover) UnavailableOwnerID(v *cluster.View) string {
 	return ""
 }
 
-// SetReadinessWithheld records whether this node fails its readiness probe on purpose because another owner is
+// SetDeliberatelyNotReady records whether this node fails its readiness probe on purpose because another owner is
 // missing. That blocks a rolling deployment or scaling step, so the cluster then replaces the missing owner without
 // the usual delay.
-func (m *Mover) SetReadinessWithheld(withheld bool) { m.readinessWithheld.Store(withheld) }
+func (m *Mover) SetDeliberatelyNotReady(withheld bool) { m.readinessWithheld.Store(withheld) }
 
-func (m *Mover) currentAbsences() fleet.UnreachableDurations {
+func (m *Mover) unreachableDurations() fleet.UnreachableDurations {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	return m.mu.currentAbsences
+	return m.mu.unreachableDurations
 }
 
 // encodeInstanceStatus returns this node's uptime, disk usage, shutdown state and similar facts as JSON. The
@@ -95,7 +95,7 @@ func (m *Mover) encodeInstanceStatus(v *cluster.View) string {
 		free = -1
 	}
 	b, _ := json.Marshal(fleet.InstanceStatus{Policy: m.cfg.Policy, Weight: m.cfg.Options.Weight, Stop: m.stopID.Load(), Ready: m.cluster.Ready(),
-		Uptime: run.Since(m.started), UsedBytes: int64(engine.HotBytes) + engine.MemtableBytes, FreeBytes: free, Missed: m.currentAbsences(),
+		Uptime: run.Since(m.started), UsedBytes: int64(engine.HotBytes) + engine.MemtableBytes, FreeBytes: free, Missed: m.unreachableDurations(),
 		HeldBack: m.readinessWithheld.Load(), Patient: m.mayDelayHandover()})
 	return string(b)
 }
@@ -113,8 +113,8 @@ func anyMemberStopping(v *cluster.View) bool {
 // rolesMayChange reports whether the cluster may need to change which members store data, for example because one
 // is down or stopping. It uses only local state, so that a healthy cluster need not poll its members.
 func (m *Mover) rolesMayChange(v *cluster.View) bool {
-	downOrShortOfOwners := func(n cluster.Node) bool { return !n.Up() || fleet.NeedsOwners(v.Epoch, n.Centre) }
-	membersChange := anyMemberStopping(v) || len(m.currentAbsences()) > 0 || slices.ContainsFunc(v.Nodes, downOrShortOfOwners)
+	downOrShortOfOwners := func(n cluster.Node) bool { return !n.Up() || fleet.HasTooFewOwners(v.Epoch, n.Centre) }
+	membersChange := anyMemberStopping(v) || len(m.unreachableDurations()) > 0 || slices.ContainsFunc(v.Nodes, downOrShortOfOwners)
 	return v.Policy != m.cfg.Policy || membersChange || fleet.ShouldMoveToLowerOrdinal(v.Epoch)
 }
 
@@ -240,7 +240,7 @@ func (m *Mover) PrepareStop(ctx context.Context, checkSafe func(context.Context)
 			logAt = run.Now().Add(stopLogInterval)
 			m.life.Logger.Info("kvstore: this node waits until the cluster can do without it", "reason", waiting)
 		}
-		_ = m.cluster.AwaitEpoch(ctx, v.Number+1, run.Now().Add(min(pollInterval(run.Since(began)), repollDelay)+m.store.Self.Jitter()))
+		_ = m.cluster.AwaitEpoch(ctx, v.Number+1, run.Now().Add(min(pollInterval(run.Since(began)), repollDelay)+m.store.Self.TimerJitter()))
 	}
 }
 
@@ -279,7 +279,7 @@ func (m *Mover) advanceShutdown(ctx context.Context, v *cluster.View, checkSafe 
 	}
 	switch fleet.NextShutdownStep(v.Epoch, self, m.stopID.Load(), func(i int) bool { return v.Nodes[i].Up() }) {
 	case fleet.Announce:
-		if next, _, _ := m.pollMembers(ctx, v).planOwnersAndStandbys(); next != nil && m.cluster.IsDirectoryTrusted() {
+		if next, _, _ := m.pollMembers(ctx, v).planOwnersAndStandbys(); next != nil && m.cluster.IsDataDirConfirmedCurrent() {
 			// Ignore the error. If the proposal fails, the shutdown loop repeats this step.
 			_ = m.cluster.ProposeEpoch(ctx, v, next)
 		}
@@ -313,7 +313,7 @@ func (m *Mover) advanceShutdown(ctx context.Context, v *cluster.View, checkSafe 
 // hasHintsToDeliver reports whether this node holds hints for a member that is up.
 func (m *Mover) hasHintsToDeliver(v *cluster.View) bool {
 	for uid, kept := range m.hints.Backlogs() {
-		if kept.Hints > 0 && v.Reach(uid) != nil {
+		if kept.Hints > 0 && v.LivePeer(uid) != nil {
 			return true
 		}
 	}

@@ -99,7 +99,7 @@ func (m *Mover) readPage(v *cluster.View, q *replica.Pull, buf *pageBuffers, dea
 		// page. Make the requester retry.
 		return nil, nil, errs.Overloaded
 	}
-	page.Pause = m.store.Throttle.PauseAfter(job, run.Since(began))
+	page.Pause = m.store.Throttle.PauseDurationAfterWork(job, run.Since(began))
 	head = page.AppendHead(nil, page.count)
 	if len(page.Blocks) == 0 {
 		return head, page.records, end()
@@ -161,29 +161,29 @@ func (m *Mover) readRecords(q *replica.Pull, scan iter.Seq2[lsm.Record, error], 
 	return nil
 }
 
-func (m *Mover) admitPageRequest(v *cluster.View, q *replica.Pull, p int) error {
-	switch _, hi := v.Tokens(p); {
+func (m *Mover) admitPageRequest(v *cluster.View, q *replica.Pull, partition int) error {
+	switch _, hi := v.Tokens(partition); {
 	case q.Hi > hi:
 		return errs.Invalid
-	case q.Epoch < v.Ring.Changed(p):
+	case q.Epoch < v.Ring.Changed(partition):
 		return errs.Stale
-	case !v.Owned.Has(p) && (!v.Held.Has(p) || q.Promise > 0):
+	case !v.Owned.Has(partition) && (!v.Held.Has(partition) || q.Promise > 0):
 		return errs.NotOwner
-	case !v.Owned.Has(p) && m.store.Moves.PartitionsToStream(v.Place).Has(p):
+	case !v.Owned.Has(partition) && m.store.Moves.PartitionsToStream(v.Place).Has(partition):
 		// This node is a new owner too, and is asked to pass the partition on within its data centre. It has not
 		// received the partition yet, so make the requester retry.
 		return errs.Overloaded
-	case !m.cluster.IsDirectoryTrusted():
+	case !m.cluster.IsDataDirConfirmedCurrent():
 		return errs.NotReady
-	case m.store.Damage.IncompletePartitions().Has(p):
+	case m.store.Damage.IncompletePartitions().Has(partition):
 		return errs.Damaged
-	case v.Moving(p) && m.store.Watermark.MayHaveBeenLostInRestart():
+	case v.Moving(partition) && m.store.Watermark.MayHaveBeenLostInRestart():
 		// The reply must include the time up to which this node has declared values expired, but a recent restart
 		// has erased that time. Make the requester retry until the local clock has certainly passed it.
 		return errs.Overloaded
 	case q.Promise > m.store.Clock.StampFromNow(0):
 		return errs.ClockSkew
-	case q.Promise > min(m.closedStamp.Load(), m.store.Horizons.ForPartition(p).Promised):
+	case q.Promise > min(m.closedStamp.Load(), m.store.Horizons.ForPartition(partition).Promised):
 		// The requester has lost data, possibly including writes up to the timestamp q.Promise that are still on
 		// their way here. Reject those writes from now on. Otherwise one could arrive too late to be copied, and
 		// complete a quorum that counts the requester's lost copy.

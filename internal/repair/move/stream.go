@@ -36,9 +36,9 @@ func (m *Mover) streamLoop() {
 	for {
 		v := m.cluster.View()
 		until := run.Forever
-		m.streaming.Set(run.Now(), v != nil && v.Self >= 0 && m.store.Moves.PartitionsToStream(v.Place).Len() > 0)
+		m.streaming.Update(run.Now(), v != nil && v.Self >= 0 && m.store.Moves.PartitionsToStream(v.Place).Len() > 0)
 		if v != nil && v.Self >= 0 && v.Movable() {
-			m.life.Pause(m.store.Self.Jitter())
+			m.life.SleepUnlessStopped(m.store.Self.TimerJitter())
 			err := m.store.Moves.DropLeftoverPartitions()
 			if err == nil && v.Pulls.Len() > 0 && (m.DelayStreaming == nil || !m.DelayStreaming(v)) {
 				err = x.run(v)
@@ -74,7 +74,7 @@ func (m *Mover) recordStreamResult(v *cluster.View, err error) {
 type partitionStreamer struct {
 	mover *Mover
 	view  *cluster.View
-	began store.Generation
+	began store.EpochAndLossCount
 	loss  store.DataLoss
 	// damaged holds the incoming partitions in which this node has lost data.
 	damaged ring.Set
@@ -83,20 +83,20 @@ type partitionStreamer struct {
 	rebuild   *RebuildJob // nil unless lost data is being rebuilt
 
 	// allowance shrinks pages and extends their timeout on a slow link. It is kept across retries.
-	allowance pace.Allowance
+	allowance pace.SlowLinkBackoff
 
 	// cursors records how far each unfinished partition has been stored durably, so that a retry resumes there. It
 	// is reset when another rebalancing begins or more data is lost.
 	cursors          map[int]partitionCursor
-	cursorGeneration store.Generation
+	cursorGeneration store.EpochAndLossCount
 }
 
 func (x *partitionStreamer) run(v *cluster.View) error {
 	damage := &x.mover.store.Damage
 	x.view = v
-	x.began = x.mover.store.Generation(v.Number)
+	x.began = x.mover.store.EpochAndLossCount(v.Number)
 	x.loss = damage.LossUnderRecovery()
-	if valid := x.mover.store.Generation(v.MoveID()); valid != x.cursorGeneration {
+	if valid := x.mover.store.EpochAndLossCount(v.MoveID()); valid != x.cursorGeneration {
 		x.cursors = map[int]partitionCursor{}
 		x.cursorGeneration = valid
 	}
@@ -114,7 +114,7 @@ func (x *partitionStreamer) run(v *cluster.View) error {
 		return nil
 	}
 	todo := x.mover.store.Moves.PartitionsToStream(v.Place).Without(x.mover.store.Moves.PartitionsToDrop())
-	if todo.Len() == 0 || !x.mover.cluster.IsDirectoryTrusted() {
+	if todo.Len() == 0 || !x.mover.cluster.IsDataDirConfirmedCurrent() {
 		return nil
 	}
 	f := x.newPrefetcher(todo)
@@ -171,11 +171,11 @@ func (x *partitionStreamer) writeThroughWAL(records []replica.KeyRecord) error {
 	if len(records) == 0 {
 		return nil
 	}
-	return x.mover.store.ApplyWriteAndWait(&store.Write{Records: records, Epoch: x.view.Number, Source: replica.Exchanged})
+	return x.mover.store.ApplyWriteAndWait(&store.WriteBatch{Records: records, Epoch: x.view.Number, Source: replica.Exchanged})
 }
 
 // addPageToMetrics adds a stored page to the metrics and the move's statistics.
-func (x *partitionStreamer) addPageToMetrics(pg *page, records int) {
+func (x *partitionStreamer) addPageToMetrics(pg *streamedPage, records int) {
 	x.mover.Counts.BytesIn.Add(uint64(pg.bytes))
 	x.mover.updateStats(func(t *streamStats) {
 		t.records += int64(records)

@@ -29,8 +29,8 @@ const (
 	maxCeilingAhead   = 30 * time.Second
 )
 
-// A Ceiling is the durable upper bound on the timestamps that a Clock issues.
-type Ceiling struct {
+// A TimestampCeiling is the durable upper bound on the timestamps that a Clock issues.
+type TimestampCeiling struct {
 	Stamp uint64
 	// SlowDiskMargin is the extra time that was added to the upper bound because the disk was slow. It is saved so
 	// that the next start does not mistake the unusually high bound for a wall clock that was set back.
@@ -47,13 +47,13 @@ const minCeilingRaise = 10 * time.Millisecond
 // (rule: clock-ceiling).
 type Clock struct {
 	life     *run.Lifecycle
-	save     func(Ceiling) error
+	save     func(TimestampCeiling) error
 	syncTime *pace.SyncLatency // measures how long it takes to sync a Ceiling to disk
 	// lastDiskWait is the latest period in which Next was blocked by a disk write. It is used to explain why a call
 	// was slow.
-	lastDiskWait atomic.Pointer[diskWait]
+	lastDiskWait atomic.Pointer[diskStallInterval]
 	stamps       *vclock.Clock
-	shared       atomic.Pointer[SharedTime] // the time according to most members, or nil until it is known
+	shared       atomic.Pointer[MajorityTime] // the time according to most members, or nil until it is known
 
 	// oldCeiling is the upper bound on timestamps that the previous process saved. oldSlowDiskMargin is the extra
 	// time that it added to that bound because of a slow disk.
@@ -89,7 +89,7 @@ type ceilingUpdate struct {
 
 // Open starts the clock at saved, the upper bound on the timestamps of earlier runs. The clock calls save whenever
 // it needs a new bound written to disk.
-func (c *Clock) Open(life *run.Lifecycle, saved Ceiling, syncTime *pace.SyncLatency, save func(Ceiling) error) {
+func (c *Clock) Open(life *run.Lifecycle, saved TimestampCeiling, syncTime *pace.SyncLatency, save func(TimestampCeiling) error) {
 	old := saved.Stamp
 	if !defences.Ceiling {
 		old = 0
@@ -102,7 +102,7 @@ func (c *Clock) Open(life *run.Lifecycle, saved Ceiling, syncTime *pace.SyncLate
 	c.oldCeiling = old
 	c.resumed = old
 	c.ceiling = old
-	c.stamps = vclock.NewClock(c.Time, life.MaxClockOffset, old)
+	c.stamps = vclock.NewClock(c.PhysicalTime, life.MaxClockOffset, old)
 	c.stamps.SetCeiling(old)
 	c.durableStamp.Store(old)
 	c.lastAtSave.Store(old)
@@ -114,9 +114,9 @@ func (c *Clock) IsOpen() bool { return c.stamps != nil }
 // PreviousRunCeiling returns the upper bound loaded at startup. No earlier run of the node issued a higher timestamp.
 func (c *Clock) PreviousRunCeiling() (maxTimestamp uint64) { return c.oldCeiling }
 
-// ResumeAbove advances the clock past a timestamp that an earlier run saved. It may only be called while the node
+// AdvancePastSavedStamp advances the clock past a timestamp that an earlier run saved. It may only be called while the node
 // is opening.
-func (c *Clock) ResumeAbove(savedStamp uint64) {
+func (c *Clock) AdvancePastSavedStamp(savedStamp uint64) {
 	c.resumed = max(c.resumed, savedStamp)
 	c.stamps.Adopt(c.resumed)
 }
@@ -149,7 +149,9 @@ func (c *Clock) TryAdvancePast(lowerBound uint64) bool {
 func (c *Clock) Last() (highestTimestamp uint64) { return c.stamps.Last() }
 
 // StampFromNow returns the timestamp for the time d from now. d may be negative.
-func (c *Clock) StampFromNow(d time.Duration) uint64 { return vclock.NewStamp(c.Time().Add(d)) }
+func (c *Clock) StampFromNow(offset time.Duration) uint64 {
+	return vclock.NewStamp(c.PhysicalTime().Add(offset))
+}
 
 // StampAheadOfWallClock returns the timestamp for the wall time plus lead. If the wall clock seems wrong, it falls
 // back to StampFromNow.
@@ -157,7 +159,7 @@ func (c *Clock) StampFromNow(d time.Duration) uint64 { return vclock.NewStamp(c.
 // Prefer it to StampFromNow when advancing the clock. Just after startup, StampFromNow adds to the last timestamp,
 // so each advance would push the clock further ahead.
 func (c *Clock) StampAheadOfWallClock(lead time.Duration) uint64 {
-	if wall := c.life.Clock(); c.Time().Sub(wall).Abs() <= c.life.MaxClockOffset {
+	if wall := c.life.Clock(); c.PhysicalTime().Sub(wall).Abs() <= c.life.MaxClockOffset {
 		return vclock.NewStamp(wall.Add(lead))
 	}
 	return c.StampFromNow(lead)
@@ -182,9 +184,9 @@ func (c *Clock) PreviousRunEnd() (timestamp uint64) {
 	return c.oldCeiling
 }
 
-// DurableStamp returns a timestamp below which the clock will never resume after a restart. Other members remember
+// MinStampAfterRestart returns a timestamp below which the clock will never resume after a restart. Other members remember
 // it. If this node later starts from a lower timestamp anyway, its data directory was replaced with an older copy.
-func (c *Clock) DurableStamp() uint64 { return c.durableStamp.Load() }
+func (c *Clock) MinStampAfterRestart() uint64 { return c.durableStamp.Load() }
 
 // MaxPossibleWriteStamp returns an upper bound on the timestamps of all writes that this node has issued or accepted. It does
 // not change while the node is idle.
@@ -269,9 +271,9 @@ func (c *Clock) ObserveRecord(r *replica.Record) error {
 	return c.Observe(top)
 }
 
-// Next issues a timestamp higher than lowerBound and than all timestamps issued or observed so far. If the
+// IssueTimestamp issues a timestamp higher than lowerBound and than all timestamps issued or observed so far. If the
 // timestamp would exceed the clock's saved upper bound, Next waits until a higher bound is on disk.
-func (c *Clock) Next(ctx context.Context, lowerBound uint64, deadline time.Time) (uint64, error) {
+func (c *Clock) IssueTimestamp(ctx context.Context, lowerBound uint64, deadline time.Time) (uint64, error) {
 	for {
 		_ = c.Observe(lowerBound)
 		switch stamp, err := c.stamps.Next(lowerBound); {
@@ -288,7 +290,7 @@ func (c *Clock) Next(ctx context.Context, lowerBound uint64, deadline time.Time)
 			return 0, fmt.Errorf("%w: %d requests wait for the disk", errs.Overloaded, run.MaxWorkers)
 		}
 		_, err := run.Wait(ctx, deadline, r.done)
-		c.lastDiskWait.Store(&diskWait{r.began, run.Now()})
+		c.lastDiskWait.Store(&diskStallInterval{r.began, run.Now()})
 		if err != nil {
 			return 0, err
 		}
@@ -303,8 +305,8 @@ func (c *Clock) Next(ctx context.Context, lowerBound uint64, deadline time.Time)
 	}
 }
 
-// A diskWait is a period in which Next was blocked by the disk.
-type diskWait struct{ from, to time.Time }
+// A diskStallInterval is a period in which Next was blocked by the disk.
+type diskStallInterval struct{ from, to time.Time }
 
 // DiskWaitSince returns how long Next has been blocked by the disk since the given time. Only the wait that ended
 // last is counted.
@@ -333,7 +335,7 @@ func (c *Clock) startCeilingUpdate(raiseCeiling func() error) *ceilingUpdate {
 		return c.mu.update
 	}
 	r := &ceilingUpdate{began: run.Now(), done: make(chan struct{})}
-	started := c.life.Workers.Run(func() {
+	started := c.life.Workers.TryGo(func() {
 		r.err = raiseCeiling()
 		c.mu.Lock()
 		c.mu.update = nil
@@ -396,7 +398,7 @@ func (c *Clock) RaiseCeilingAboveLastStamp() error {
 	if last < c.ceiling {
 		return nil
 	}
-	return c.saveCeilingLocked(Ceiling{stampAfter(last, minCeilingRaise), c.remainingSlowDiskMargin()})
+	return c.saveCeilingLocked(TimestampCeiling{stampAfter(last, minCeilingRaise), c.remainingSlowDiskMargin()})
 }
 
 // nextCeiling returns the upper bound on timestamps to save next, normally stamp plus ceilingMargin.
@@ -404,9 +406,9 @@ func (c *Clock) RaiseCeilingAboveLastStamp() error {
 // After a crash the clock resumes from its saved bound, which is ahead of real time. The margin is reduced by that
 // lead. Otherwise a crash loop would push the clock further ahead with each restart, and the cluster would adopt
 // that time when all members restart.
-func (c *Clock) nextCeiling(stamp uint64) Ceiling {
+func (c *Clock) nextCeiling(stamp uint64) TimestampCeiling {
 	lead := c.ceilingMargin()
-	return Ceiling{stampAfter(stamp, max(lead-c.SkewAfterCrash(), minCeilingRaise)), max(lead-ceilingAhead, c.remainingSlowDiskMargin())}
+	return TimestampCeiling{stampAfter(stamp, max(lead-c.SkewAfterCrash(), minCeilingRaise)), max(lead-ceilingAhead, c.remainingSlowDiskMargin())}
 }
 
 // ceilingMargin returns how far in the future to set a new upper bound on timestamps. The margin is larger on a
@@ -434,11 +436,11 @@ func stampAfter(stamp uint64, d time.Duration) uint64 {
 func (c *Clock) Close() error {
 	c.saving.Lock()
 	defer c.saving.Unlock()
-	return c.saveCeilingLocked(Ceiling{c.Last(), c.remainingSlowDiskMargin()})
+	return c.saveCeilingLocked(TimestampCeiling{c.Last(), c.remainingSlowDiskMargin()})
 }
 
 // saveCeilingLocked makes ceiling durable and then allows timestamps up to it. c.saving must be held.
-func (c *Clock) saveCeilingLocked(ceiling Ceiling) error {
+func (c *Clock) saveCeilingLocked(ceiling TimestampCeiling) error {
 	// Compute the timestamp that peers use to detect a rollback of this node's disk. The clock must never restart
 	// below it. ceiling.Stamp would not do, because Close lowers the saved ceiling again.
 	reached := min(c.Last(), ceiling.Stamp)

@@ -15,11 +15,11 @@ import (
 var noon = time.Date(2030, 1, 1, 12, 0, 0, 0, time.UTC)
 
 // open starts a clock whose wall clock stands still, and whose ceiling is kept in *ceiling.
-func open(t *testing.T, wall time.Time, ceiling *Ceiling) *Clock {
+func open(t *testing.T, wall time.Time, ceiling *TimestampCeiling) *Clock {
 	life := run.NewLifecycle(run.Settings{Clock: func() time.Time { return wall }, MaxClockOffset: time.Second})
 	t.Cleanup(life.Stop)
 	c := &Clock{}
-	c.Open(life, *ceiling, new(pace.SyncLatency), func(next Ceiling) error {
+	c.Open(life, *ceiling, new(pace.SyncLatency), func(next TimestampCeiling) error {
 		*ceiling = next
 		return nil
 	})
@@ -27,10 +27,10 @@ func open(t *testing.T, wall time.Time, ceiling *Ceiling) *Clock {
 }
 
 func TestStampsRiseOverACrash(t *testing.T) {
-	var ceiling Ceiling
+	var ceiling TimestampCeiling
 	var last uint64
 	for _, wall := range []time.Time{noon, noon.Add(-time.Hour), noon} {
-		stamp, err := open(t, wall, &ceiling).Next(t.Context(), 0, run.Now().Add(time.Minute))
+		stamp, err := open(t, wall, &ceiling).IssueTimestamp(t.Context(), 0, run.Now().Add(time.Minute))
 		require.NoError(t, err)
 		require.Greater(t, stamp, last)
 		require.LessOrEqual(t, stamp, ceiling.Stamp)
@@ -39,11 +39,11 @@ func TestStampsRiseOverACrash(t *testing.T) {
 }
 
 func TestTheLeadOfASlowDiskIsWaitedOutAfterACrash(t *testing.T) {
-	var ceiling Ceiling
+	var ceiling TimestampCeiling
 	c := open(t, noon, &ceiling)
 	c.syncTime.NoteWrite(noon.Add(-2*time.Minute), noon.Add(-time.Minute))
 	c.syncTime.NoteWrite(noon.Add(-time.Minute), noon)
-	_, err := c.Next(t.Context(), 0, run.Now().Add(time.Minute))
+	_, err := c.IssueTimestamp(t.Context(), 0, run.Now().Add(time.Minute))
 	require.NoError(t, err)
 
 	for _, passed := range []time.Duration{time.Second, 2 * time.Second} {
@@ -56,14 +56,14 @@ func TestTheLeadOfASlowDiskIsWaitedOutAfterACrash(t *testing.T) {
 }
 
 func TestAClockThatWasPutBackIsNotWaitedFor(t *testing.T) {
-	var ceiling Ceiling
-	_, err := open(t, noon, &ceiling).Next(t.Context(), 0, run.Now().Add(time.Minute))
+	var ceiling TimestampCeiling
+	_, err := open(t, noon, &ceiling).IssueTimestamp(t.Context(), 0, run.Now().Add(time.Minute))
 	require.NoError(t, err)
 	require.Zero(t, open(t, noon.Add(-5*time.Second), &ceiling).StartupDelay())
 }
 
 func TestCoverLastReadsNoTime(t *testing.T) {
-	var ceiling Ceiling
+	var ceiling TimestampCeiling
 	c := open(t, noon.Add(time.Hour), &ceiling)
 	c.AdvancePastRestoredCluster(vclock.NewStamp(noon))
 	require.NoError(t, c.RaiseCeilingAboveLastStamp())
@@ -72,7 +72,7 @@ func TestCoverLastReadsNoTime(t *testing.T) {
 }
 
 func TestAStampFarAheadIsRefused(t *testing.T) {
-	c := open(t, noon, new(Ceiling))
+	c := open(t, noon, new(TimestampCeiling))
 	require.ErrorIs(t, c.Observe(vclock.NewStamp(noon.Add(time.Minute))), errs.ClockSkew)
 	near := vclock.NewStamp(noon.Add(time.Second / 2))
 	require.NoError(t, c.Observe(near))
@@ -81,7 +81,7 @@ func TestAStampFarAheadIsRefused(t *testing.T) {
 
 func TestLeadsDoNotAddUp(t *testing.T) {
 	const lead = 50 * time.Millisecond
-	c := open(t, noon, new(Ceiling))
+	c := open(t, noon, new(TimestampCeiling))
 	c.ForceAdvance(c.StampAheadOfWallClock(lead))
 	require.Equal(t, vclock.NewStamp(noon.Add(lead)), c.StampAheadOfWallClock(lead))
 
@@ -92,7 +92,7 @@ func TestLeadsDoNotAddUp(t *testing.T) {
 func TestQuickCrashesDoNotAddUpTheirLeads(t *testing.T) {
 	for name, use := range map[string]func(c *Clock) error{
 		"stamps": func(c *Clock) error {
-			_, err := c.Next(t.Context(), 0, run.Now().Add(time.Minute))
+			_, err := c.IssueTimestamp(t.Context(), 0, run.Now().Add(time.Minute))
 			return err
 		},
 		"takes writes": func(c *Clock) error {
@@ -100,7 +100,7 @@ func TestQuickCrashesDoNotAddUpTheirLeads(t *testing.T) {
 			return c.RefreshCeiling()
 		},
 	} {
-		var ceiling Ceiling
+		var ceiling TimestampCeiling
 		for i := range 5 {
 			wall := noon.Add(time.Duration(i) * 300 * time.Millisecond)
 			c := open(t, wall, &ceiling)

@@ -8,7 +8,7 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// A SharedTime is the current time according to the majority of the live members. It was sampled from their
+// A MajorityTime is the current time according to the majority of the live members. It was sampled from their
 // timestamps at the instant At, and is extrapolated from there. A node's timestamps follow its wall clock while
 // that is close to the shared time, and otherwise follow the shared time (rule: clock-bound):
 //
@@ -18,7 +18,7 @@ import (
 //     the clocks have caught up.
 //
 // TTLs always follow wall clocks.
-type SharedTime struct {
+type MajorityTime struct {
 	Time time.Time // the majority's time, without a monotonic clock reading
 	At   time.Time // when Time was sampled, on the local monotonic clock
 }
@@ -35,9 +35,9 @@ const (
 
 // Now returns the current time according to the majority of the members, extrapolated from the sample s. While that
 // time is ahead of the wall clock, it runs an eighth slower, so that the wall clock catches up.
-func (s SharedTime) Now(wall time.Time) time.Time { return s.advancedBy(run.Since(s.At), wall) }
+func (s MajorityTime) Now(wall time.Time) time.Time { return s.advancedBy(run.Since(s.At), wall) }
 
-func (s SharedTime) advancedBy(elapsed time.Duration, wall time.Time) time.Time {
+func (s MajorityTime) advancedBy(elapsed time.Duration, wall time.Time) time.Time {
 	t := s.Time.Add(elapsed)
 	if t.After(wall) {
 		t = laterOf(wall, t.Add(-elapsed/slewDivisor))
@@ -52,9 +52,9 @@ func laterOf(a, b time.Time) time.Time {
 	return a
 }
 
-// SetSharedTime records the current time according to the majority of the members. Timestamps follow that time if
+// SetMajorityTime records the current time according to the majority of the members. Timestamps follow that time if
 // the local wall clock is far from it.
-func (c *Clock) SetSharedTime(t time.Time) { c.shared.Store(&SharedTime{t.Round(0), run.Now()}) }
+func (c *Clock) SetMajorityTime(t time.Time) { c.shared.Store(&MajorityTime{t.Round(0), run.Now()}) }
 
 // StampForClockSync returns the timestamp that this node reports when members compare their clocks. Until the node
 // has synchronized with them, it reports:
@@ -73,8 +73,8 @@ func (c *Clock) StampForClockSync(isNodeReady bool) (stamp uint64, isSynchronize
 	return stampAfter(c.resumed, -ceilingAhead-c.oldSlowDiskMargin), false
 }
 
-// Time returns the physical time on which timestamps are based.
-func (c *Clock) Time() time.Time {
+// PhysicalTime returns the physical time on which timestamps are based.
+func (c *Clock) PhysicalTime() time.Time {
 	now := run.Now()
 	return c.timeAt(now, c.life.WallTimeAt(now))
 }
@@ -118,7 +118,7 @@ func (c *Clock) StampForMessage() uint64 {
 // Age returns how long ago another member issued the timestamp. It subtracts the allowed clock skew, so the result
 // is a lower bound.
 func (c *Clock) Age(stamp uint64) time.Duration {
-	t := laterOf(c.life.Clock(), c.Time().Add(-restartSlack))
+	t := laterOf(c.life.Clock(), c.PhysicalTime().Add(-restartSlack))
 	return max(t.Sub(vclock.StampTime(stamp))-c.life.MaxClockOffset, 0)
 }
 

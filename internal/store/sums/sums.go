@@ -107,19 +107,19 @@ type timeBucket struct {
 
 // add adds the checksum x, whose timestamps must lie within one bucket. If there are too many buckets, it first
 // calls mergeOldest.
-func (s *TimeBuckets) add(x timeBucket, width, compareUpTo uint64) {
-	first := x.low - x.low%width
+func (s *TimeBuckets) add(x timeBucket, bucketWidth, compareUpTo uint64) {
+	first := x.low - x.low%bucketWidth
 	i := len(*s)
 	for i > 0 && (*s)[i-1].high >= first {
 		i--
 	}
-	if i < len(*s) && (*s)[i].low/width <= x.low/width {
+	if i < len(*s) && (*s)[i].low/bucketWidth <= x.low/bucketWidth {
 		(*s)[i] = (*s)[i].mergedWith(x)
 		return
 	}
 	if len(*s) == maxBuckets {
-		s.mergeOldest(width, compareUpTo)
-		s.add(x, width, compareUpTo)
+		s.mergeOldest(bucketWidth, compareUpTo)
+		s.add(x, bucketWidth, compareUpTo)
 		return
 	}
 	*s = slices.Insert(*s, i, x)
@@ -131,9 +131,9 @@ func (a timeBucket) mergedWith(b timeBucket) timeBucket {
 
 // mergeOldest frees a slot by merging the two oldest adjacent buckets. It never merges across the timestamp
 // compareUpTo, because replicas are going to compare their checksums up to that time.
-func (s *TimeBuckets) mergeOldest(width, compareUpTo uint64) {
+func (s *TimeBuckets) mergeOldest(bucketWidth, compareUpTo uint64) {
 	i := 0
-	for (*s)[i].low/width <= compareUpTo/width && compareUpTo/width <= (*s)[i+1].high/width {
+	for (*s)[i].low/bucketWidth <= compareUpTo/bucketWidth && compareUpTo/bucketWidth <= (*s)[i+1].high/bucketWidth {
 		i++ // at most two adjacent pairs can include compareUpTo, so i stays in range
 	}
 	*s = slices.Replace(*s, i, i+2, (*s)[i].mergedWith((*s)[i+1]))
@@ -142,9 +142,9 @@ func (s *TimeBuckets) mergeOldest(width, compareUpTo uint64) {
 // SumBetween returns the checksum of the records with timestamps in (horizon, upTo], plus any records that share a
 // bucket with them. The extra records are safe: replicas that agree on the larger set also agree on the requested
 // range.
-func (s TimeBuckets) SumBetween(horizon, upTo, width uint64) (sum Sum) {
+func (s TimeBuckets) SumBetween(horizon, upTo, bucketWidth uint64) (sum Sum) {
 	for _, x := range s {
-		if x.high > horizon && x.low/width <= upTo/width {
+		if x.high > horizon && x.low/bucketWidth <= upTo/bucketWidth {
 			sum = sum.Plus(x.sum)
 		}
 	}
@@ -169,11 +169,11 @@ type RecordSum struct {
 	Sum       Sum
 }
 
-// A Table holds the checksums of all partitions. It is not safe for concurrent use.
+// A ChecksumTable holds the checksums of all partitions. It is not safe for concurrent use.
 //
 // Every write updates the table on the WAL goroutine, usually for a partition that is not in the CPU cache. Each
 // update therefore touches only one flat array, and updates are batched so that their cache misses overlap.
-type Table struct {
+type ChecksumTable struct {
 	width   uint64
 	horizon func(partition int) replica.Horizon
 	buffer  []RecordSum
@@ -183,13 +183,13 @@ type Table struct {
 	buckets []TimeBuckets
 }
 
-// NewTable returns an empty table in which each time bucket spans width timestamp units.
-func NewTable(partitions int, width uint64, horizon func(partition int) replica.Horizon) *Table {
-	return &Table{width: width, horizon: horizon, newest: make([]timeBucket, partitions), buckets: make([]TimeBuckets, partitions)}
+// NewChecksumTable returns an empty table in which each time bucket spans width timestamp units.
+func NewChecksumTable(partitions int, bucketWidth uint64, horizon func(partition int) replica.Horizon) *ChecksumTable {
+	return &ChecksumTable{width: bucketWidth, horizon: horizon, newest: make([]timeBucket, partitions), buckets: make([]TimeBuckets, partitions)}
 }
 
 // Add adds record checksums to the table. Their timestamps must not be 0.
-func (t *Table) Add(records []RecordSum) {
+func (t *ChecksumTable) Add(records []RecordSum) {
 	t.buffer = append(t.buffer, records...)
 	if len(t.buffer) >= maxBufferedSums {
 		t.flushBuffer()
@@ -197,13 +197,13 @@ func (t *Table) Add(records []RecordSum) {
 }
 
 // Buckets returns a partition's checksums, after flushing any buffered updates.
-func (t *Table) Buckets(partition int) *TimeBuckets {
+func (t *ChecksumTable) Buckets(partition int) *TimeBuckets {
 	t.flushBuffer()
 	t.flushNewestBucket(partition)
 	return &t.buckets[partition]
 }
 
-func (t *Table) flushBuffer() {
+func (t *ChecksumTable) flushBuffer() {
 	for _, x := range t.buffer {
 		prefetch.ForWrite(&t.newest[x.Partition])
 	}
@@ -222,7 +222,7 @@ func (t *Table) flushBuffer() {
 
 // flushNewestBucket moves the checksum that has accumulated in t.newest into the partition's list of time buckets.
 // It drops a checksum that is entirely below the tombstone GC horizon.
-func (t *Table) flushNewestBucket(partition int) {
+func (t *ChecksumTable) flushNewestBucket(partition int) {
 	if x, at := t.newest[partition], t.horizon(partition); x.high > at.Recorded {
 		t.buckets[partition].add(x, t.width, at.Promised)
 	}

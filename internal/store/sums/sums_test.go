@@ -18,13 +18,13 @@ func sumOf(r *replica.KeyRecord, secret [16]byte) sums.Sum {
 
 // An owner has a table of one partition.
 type owner struct {
-	*sums.Table
+	*sums.ChecksumTable
 	closed uint64
 }
 
 func newOwner(width uint64) *owner {
 	o := &owner{}
-	o.Table = sums.NewTable(1, width, func(int) replica.Horizon { return replica.Horizon{Promised: o.closed} })
+	o.ChecksumTable = sums.NewChecksumTable(1, width, func(int) replica.Horizon { return replica.Horizon{Promised: o.closed} })
 	return o
 }
 

@@ -24,14 +24,14 @@ func (t *Throttle) AllowedPace(job pace.JobKind) pace.RateLimit {
 	return pace.RateLimitFor(load, job, t.mu.debts.NoteWork(run.Now(), job))
 }
 
-func (t *Throttle) currentLoad() pace.Load {
-	load := pace.Load{HasActiveCallers: t.IsBusy()}
+func (t *Throttle) currentLoad() pace.NodeLoad {
+	load := pace.NodeLoad{HasActiveCallers: t.IsBusy()}
 	if load.HasActiveCallers && t.cores != nil {
 		load.Cores, load.IdleCores = t.cores.Read()
-		load.CoreDelay = t.cores.CoreDelay()
+		load.CoreDelay = t.cores.SchedulingDelay()
 	}
 	now := run.Now()
-	load.ReadDelay = t.Reads.delay(now)
+	load.ReadDelay = t.Reads.recentReadLatency(now)
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.collectIfDueLocked(now)
@@ -44,15 +44,15 @@ func (t *Throttle) currentLoad() pace.Load {
 
 // IsCPUSaturated reports whether almost no CPU is idle, regardless of what is using it.
 func (t *Throttle) IsCPUSaturated() bool {
-	var load pace.Load
+	var load pace.NodeLoad
 	if t.cores != nil {
 		load.Cores, load.IdleCores = t.cores.Read()
 	}
 	return load.IsCPUSaturated()
 }
 
-// PauseAfter returns how long a job must pause after working for the given time.
-func (t *Throttle) PauseAfter(job pace.JobKind, worked time.Duration) time.Duration {
+// PauseDurationAfterWork returns how long a job must pause after working for the given time.
+func (t *Throttle) PauseDurationAfterWork(job pace.JobKind, worked time.Duration) time.Duration {
 	return t.schedulePause(job, t.AllowedPace(job), worked)
 }
 

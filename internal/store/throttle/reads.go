@@ -63,9 +63,9 @@ type waitingRead struct {
 	permit chan ReadPermit
 }
 
-// Enter waits until a read may start. It returns false if the deadline passes first. Otherwise the caller must call
+// AcquirePermit waits until a read may start. It returns false if the deadline passes first. Otherwise the caller must call
 // Leave after the read.
-func (q *ReadQueue) Enter(now, deadline time.Time) (ReadPermit, bool) {
+func (q *ReadQueue) AcquirePermit(now, deadline time.Time) (ReadPermit, bool) {
 	if !q.limited.Load() {
 		return q.startRead(now), true
 	}
@@ -86,8 +86,8 @@ func (q *ReadQueue) startRead(now time.Time) ReadPermit {
 	return t
 }
 
-// Leave records that a read has finished, and admits waiting reads if the limit allows it.
-func (q *ReadQueue) Leave(t ReadPermit) {
+// ReleasePermit records that a read has finished, and admits waiting reads if the limit allows it.
+func (q *ReadQueue) ReleasePermit(t ReadPermit) {
 	others := int(q.inFlight.Add(-1))
 	took := run.Since(t.began)
 	now := t.began.Add(took)
@@ -111,9 +111,9 @@ func (q *ReadQueue) Leave(t ReadPermit) {
 	q.admitLocked(now)
 }
 
-// delay returns the recent latency of disk reads. If the disk is stalled, it returns the time since a read last
+// recentReadLatency returns the recent latency of disk reads. If the disk is stalled, it returns the time since a read last
 // finished.
-func (q *ReadQueue) delay(now time.Time) time.Duration {
+func (q *ReadQueue) recentReadLatency(now time.Time) time.Duration {
 	mean := time.Duration(q.meanLatency.Load())
 	sinceProgress := now.Sub(time.Unix(0, q.lastProgressAt.Load()))
 	switch {

@@ -22,14 +22,14 @@ func readFor(t *testing.T, q *ReadQueue, seconds int, disk func(i int) time.Dura
 	for i := range seconds * perSecond {
 		readers.Go(func() {
 			began := time.Now()
-			turn, ok := q.Enter(began, began.Add(time.Second))
+			turn, ok := q.AcquirePermit(began, began.Add(time.Second))
 			if time.Since(began) > 0 {
 				delayed.Add(1)
 			}
 			if !ok {
 				return
 			}
-			defer q.Leave(turn)
+			defer q.ReleasePermit(turn)
 			mu.Lock()
 			takes := disk(i)
 			mu.Unlock()

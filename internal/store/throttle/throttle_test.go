@@ -18,12 +18,12 @@ func TestThrottlePauses(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var th Throttle
 		th.Init(nil)
-		require.Zero(t, th.PauseAfter(pace.Routine, time.Millisecond))
+		require.Zero(t, th.PauseDurationAfterWork(pace.Routine, time.Millisecond))
 		th.NoteWriteStart(time.Now(), nil)
 		th.NoteWriteEnd(time.Now(), nil, nil)
-		require.Equal(t, 15*time.Millisecond, th.PauseAfter(pace.Routine, time.Millisecond))
+		require.Equal(t, 15*time.Millisecond, th.PauseDurationAfterWork(pace.Routine, time.Millisecond))
 		require.NoError(t, run.Pause(t.Context(), time.Minute))
-		require.Zero(t, th.PauseAfter(pace.Routine, time.Second), "the clients are gone")
+		require.Zero(t, th.PauseDurationAfterWork(pace.Routine, time.Second), "the clients are gone")
 	})
 }
 
@@ -95,14 +95,14 @@ func TestThrottleMeasuresDiskReads(t *testing.T) {
 		var th Throttle
 		th.Init(nil)
 		for range 5 * averagedReads {
-			permit, _ := th.Reads.Enter(time.Now(), run.Forever)
+			permit, _ := th.Reads.AcquirePermit(time.Now(), run.Forever)
 			time.Sleep(8 * time.Millisecond)
-			th.Reads.Leave(permit)
+			th.Reads.ReleasePermit(permit)
 		}
 		require.InEpsilon(t, 8*time.Millisecond, th.currentLoad().ReadDelay, 0.02)
 		time.Sleep(2 * readDelayLifetime)
 		require.Zero(t, th.currentLoad().ReadDelay, "the readers are gone")
-		th.Reads.Enter(time.Now(), run.Forever)
+		th.Reads.AcquirePermit(time.Now(), run.Forever)
 		time.Sleep(time.Minute)
 		require.Equal(t, time.Minute, th.currentLoad().ReadDelay, "a read hangs")
 	})
@@ -116,11 +116,11 @@ func TestHousekeepingPausesDuringOtherJobs(t *testing.T) {
 			th.NoteWriteStart(time.Now(), nil)
 			th.NoteWriteEnd(time.Now(), nil, nil)
 			th.NoteBacklogAge(pace.Round, time.Minute)
-			return th.PauseAfter(pace.Round, time.Millisecond) > 0
+			return th.PauseDurationAfterWork(pace.Round, time.Millisecond) > 0
 		}
 		require.False(t, roundPauses())
 		for job, endsWithin := range map[pace.JobKind]time.Duration{pace.Heal: time.Second, pace.Archive: time.Second / 10} {
-			time.Sleep(th.PauseAfter(job, 2*time.Second))
+			time.Sleep(th.PauseDurationAfterWork(job, 2*time.Second))
 			require.True(t, roundPauses(), "job %d is running", job)
 			time.Sleep(endsWithin)
 			require.False(t, roundPauses(), "job %d has ended", job)

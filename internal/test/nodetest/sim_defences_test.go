@@ -89,7 +89,7 @@ func clockJump(t *testing.T, seed uint64, set func(*kvstore.Options)) []check.Vi
 		for id := 2; id < 10; id++ {
 			_, _ = c.Node(id%2).Put(ctx, "k", check.NewTestValue("k", id, 80))
 		}
-		return check.Liveness(c.History(), check.LivenessRequirements{Phases: []check.Phase{{Name: "one clock ahead", From: start, To: c.Now(), MinSuccessRate: 1}}})
+		return check.Liveness(c.History(), check.LivenessRequirements{Phases: []check.LivenessPhase{{Name: "one clock ahead", From: start, To: c.Now(), MinSuccessRate: 1}}})
 	})
 }
 
@@ -104,7 +104,7 @@ func wrongClock(t *testing.T, seed uint64, set func(*kvstore.Options)) []check.V
 			_, _ = c.Node(2).Put(ctx, "k", check.NewTestValue("k", id, 80))
 			_, _ = c.Node(2).Get(ctx, "k")
 		}
-		return check.Liveness(c.History(), check.LivenessRequirements{Phases: []check.Phase{{Name: "one clock wrong", From: start, To: c.Now(), MinSuccessRate: 1}}})
+		return check.Liveness(c.History(), check.LivenessRequirements{Phases: []check.LivenessPhase{{Name: "one clock wrong", From: start, To: c.Now(), MinSuccessRate: 1}}})
 	})
 }
 
@@ -121,7 +121,7 @@ func clocksPutRight(t *testing.T, seed uint64, set func(*kvstore.Options)) []che
 			_, _ = c.Node(id%3).Put(ctx, "k", check.NewTestValue("k", 1+id, 80))
 			_, _ = c.Node(id%3).Get(ctx, "k")
 		}
-		return check.Liveness(c.History(), check.LivenessRequirements{Phases: []check.Phase{{Name: "clocks put right", From: start, To: c.Now(), MinSuccessRate: 1}}})
+		return check.Liveness(c.History(), check.LivenessRequirements{Phases: []check.LivenessPhase{{Name: "clocks put right", From: start, To: c.Now(), MinSuccessRate: 1}}})
 	})
 }
 

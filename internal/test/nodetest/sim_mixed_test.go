@@ -38,13 +38,13 @@ func TestSimMixed(t *testing.T) {
 		}
 		sim.Run(t, seed, o, func(c *kvtest.Cluster) {
 			c.Ready()
-			var phases []check.Phase
+			var phases []check.LivenessPhase
 			w := &sim.RandomClients{C: c, Keys: 3 + int(seed%20), SingleWriterKeys: true}
 			for i := range c.Nodes() {
 				w.Nodes = append(w.Nodes, i)
 			}
 			// stay has n clients call while something happens.
-			stay := func(n int, think time.Duration, p check.Phase, happens func()) {
+			stay := func(n int, think time.Duration, p check.LivenessPhase, happens func()) {
 				w.ThinkTime, p.From = think, c.Now()
 				w.Start(n)
 				defer w.Stop()
@@ -55,10 +55,10 @@ func TestSimMixed(t *testing.T) {
 			}
 			// Where one message in 20 is lost some calls take most of a second, and a
 			// quarter of them have less.
-			still := check.Phase{Name: "quiet", MinCalls: 20, MinSuccessRate: 0.75, MaxLatency: time.Second, Quantile: 0.95}
+			still := check.LivenessPhase{Name: "quiet", MinCalls: 20, MinSuccessRate: 0.75, MaxLatency: time.Second, Quantile: 0.95}
 			think := []time.Duration{5 * time.Millisecond, 50 * time.Millisecond}[seed%2]
 			for range storms {
-				stay(4+int(seed%5), think, check.Phase{Name: "storm", MinCalls: 20, MinSuccessRate: 0.02}, func() { c.Storm(storm) })
+				stay(4+int(seed%5), think, check.LivenessPhase{Name: "storm", MinCalls: 20, MinSuccessRate: 0.02}, func() { c.Storm(storm) })
 				c.Settle()
 				time.Sleep(sim.MaxRedialTime)
 				stay(2, 2*time.Second, still, func() { time.Sleep(quiet) })
@@ -94,7 +94,7 @@ type tally struct {
 	calls, ok                                  map[string]float64 // by the name of the phase
 }
 
-func (s *tally) add(c *kvtest.Cluster, phases []check.Phase) {
+func (s *tally) add(c *kvtest.Cluster, phases []check.LivenessPhase) {
 	if s.seeds++; s.seeds == 1 {
 		s.faults, s.calls, s.ok = map[string]uint64{}, map[string]float64{}, map[string]float64{}
 		for _, fault := range []string{"crash", "lost disk", "stop", "flapping", "partition", "one-way cut", "skew", "drift", "slow disk", "blackout", "freeze"} {

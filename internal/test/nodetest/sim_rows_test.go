@@ -336,7 +336,7 @@ func herd(t *testing.T, seed uint64, nodes, clients int) {
 			first-start, len(p99), p99[max(len(p99)*99/100-1, 0)], background, bound)
 		require.NotZero(c.T, background)
 		require.Less(c.T, background, bound)
-		sim.ReportViolations(c, check.Liveness(c.History(), check.LivenessRequirements{Phases: []check.Phase{
+		sim.ReportViolations(c, check.Liveness(c.History(), check.LivenessRequirements{Phases: []check.LivenessPhase{
 			{Name: "10 s after the start", From: start, To: start + 10*time.Second, MinCalls: 100, MinSuccessRate: 0.01},
 			{Name: "a minute after", From: start + time.Minute, To: start + 69*time.Second, MinCalls: 100, MinSuccessRate: 0.98, MaxLatency: 50 * time.Millisecond, Quantile: 0.99},
 		}}))
@@ -455,10 +455,10 @@ func retryStorm(c *kvtest.Cluster, logs *slowLogs) (found []check.Violation) {
 		offered, hinting, yielded, calls, attempts.Load(), own, before, during, after)
 	require.InDelta(c.T, 0.8, offered, 0.08)
 	found = check.Liveness(c.History(), check.LivenessRequirements{
-		Phases: []check.Phase{
+		Phases: []check.LivenessPhase{
 			{Name: "after", From: well + 30*time.Second, To: well + 39*time.Second, MinCalls: 1000, MinSuccessRate: 0.99, MaxLatency: 200 * time.Millisecond, Quantile: 0.99},
 		},
-		Peaks: []check.PeakLimit{
+		Peaks: []check.PeakAndLimit{
 			{Name: "attempts", Value: attempts.Load(), Limit: most()},
 			{Name: "attempts of the nodes themselves", Value: int64(own), Limit: int64(calls / 10)},
 			{Name: "spare reads", Value: int64(spare), Limit: int64(calls / 20)},
@@ -526,7 +526,7 @@ func TestSimRetryStormApart(t *testing.T) {
 			well := c.Now()
 			time.Sleep(15 * time.Second)
 			leave()
-			sim.ReportViolations(c, check.Liveness(c.History(), check.LivenessRequirements{Phases: []check.Phase{
+			sim.ReportViolations(c, check.Liveness(c.History(), check.LivenessRequirements{Phases: []check.LivenessPhase{
 				{Name: "before", From: 0, To: slow, MinCalls: 100, MinSuccessRate: 0.99, MaxLatency: 50 * time.Millisecond, Quantile: 0.99},
 				{Name: "after", From: well + 5*time.Second, To: well + 14*time.Second, MinCalls: 100, MinSuccessRate: 0.99, MaxLatency: 50 * time.Millisecond, Quantile: 0.99},
 			}}))

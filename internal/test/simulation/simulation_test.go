@@ -253,7 +253,7 @@ func (s *sim) whole() bool {
 	running := s.Running()
 	return !s.platform.busy() && !slices.ContainsFunc(running, func(n *kvtest.Node) bool {
 		place := probe.Store(n.DB()).Place()
-		return !probe.Cluster(n.DB()).Ready() || probe.Cluster(n.DB()).IsConfinedToCentre() || !place.Settled() || len(place.Members) != len(running) || n.DB().Metrics().Incomplete > 0
+		return !probe.Cluster(n.DB()).Ready() || probe.Cluster(n.DB()).IsConfinedToOwnDataCentre() || !place.Settled() || len(place.Members) != len(running) || n.DB().Metrics().Incomplete > 0
 	})
 }
 

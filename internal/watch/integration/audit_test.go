@@ -14,7 +14,7 @@ import (
 	"example.com/kvstore/kvtest"
 )
 
-// An audit runs watch consumers with heartbeats, and verifies their events with check.WatchEvents.
+// An audit runs watch consumers with heartbeats, and verifies their events with check.WatchViolations.
 type audit struct {
 	origin  time.Time // time zero of the history's clock
 	ctx     context.Context
@@ -123,7 +123,7 @@ func (a *audit) finish(history []check.Op, patience time.Duration) []check.Viola
 		own := slices.DeleteFunc(slices.Clone(history), func(o check.Op) bool {
 			return call.Key != "" && o.Key != call.Key || !strings.HasPrefix(o.Key, call.Prefix)
 		})
-		found = append(found, check.WatchEvents(own, u.steps)...)
+		found = append(found, check.WatchViolations(own, u.steps)...)
 		if u.err != nil {
 			found = append(found, check.Violation{Rule: "K8", Why: fmt.Sprint("a watch has ended: ", u.err)})
 		}

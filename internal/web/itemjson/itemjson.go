@@ -11,11 +11,11 @@ import (
 	"example.com/kvstore/crdt"
 )
 
-// A Text holds arbitrary bytes. Its JSON form is a string if it is valid UTF-8, and {"base64": "..."} otherwise.
-type Text string
+// A TextOrBase64 holds arbitrary bytes. Its JSON form is a string if it is valid UTF-8, and {"base64": "..."} otherwise.
+type TextOrBase64 string
 
 // MarshalJSON encodes t as a string, or as a base64 object if it is not valid UTF-8.
-func (t Text) MarshalJSON() ([]byte, error) {
+func (t TextOrBase64) MarshalJSON() ([]byte, error) {
 	if utf8.ValidString(string(t)) {
 		return json.Marshal(string(t))
 	}

@@ -50,13 +50,13 @@ func NewEntry(it kvstore.Item) (Entry, error) {
 			e.command = append(e.command, member)
 		}
 	case crdt.MapKind:
-		names := redishash.Names(state)
+		names := redishash.FieldNames(state)
 		if len(names) != state.Len() {
 			return Entry{}, errNotAHash
 		}
 		e.command = []any{"hset", it.Key}
 		for _, name := range names {
-			value, err := redishash.Value(state, name)
+			value, err := redishash.FieldValue(state, name)
 			if err != nil {
 				return Entry{}, errOverflow
 			}

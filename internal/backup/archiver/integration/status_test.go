@@ -54,7 +54,7 @@ func (w *world) endRoundOnlyAt(node int) {
 		_, err := probe.Store(n.DB()).Horizons.AdvanceClosedTimestamp(place.Owned, stamp)
 		w.NoError(err)
 	}
-	w.NoError(s.Horizons.AdvanceHorizon(place.Owned, stamp, s.Generation(place.Number), nil))
+	w.NoError(s.Horizons.AdvanceHorizon(place.Owned, stamp, s.EpochAndLossCount(place.Number), nil))
 }
 
 // The tails of each owner begin after both horizons, so each counts only for the base that it has made itself.

@@ -29,7 +29,7 @@ func LocalRecords(db *kvstore.DB) (map[string]check.StoredRecord, error) {
 			return nil, err
 		}
 		// A delete made through Paxos is stored as a value, so decode the record to recognize it.
-		deleted := rec.Kind != lsm.Causal && paxos.VisibleRecord(store.ToReplicaRecord(rec)).Tombstone
+		deleted := rec.Kind != lsm.Causal && paxos.ToClientRecord(store.ToReplicaRecord(rec)).Tombstone
 		all[string(rec.Key)] = check.StoredRecord{Dot: rec.Max, Tombstone: deleted,
 			Bytes: fmt.Sprintf("%v %d %d %q", rec.Max, rec.Kind, rec.Deadline, rec.Value)}
 	}
@@ -82,7 +82,7 @@ func FillEngine(db *kvstore.DB, now time.Time, n, size int, adjustStamp func(i i
 // StoreLocally stores a value with the given timestamp on one node, as if a coordinator had sent it the write.
 func StoreLocally(db *kvstore.DB, key string, value []byte, stamp uint64) error {
 	r := replica.KeyRecord{Key: []byte(key), Record: replica.Record{Dot: vclock.Dot{Stamp: stamp, Actor: 1}, Value: value}}
-	return Store(db).ApplyWriteAndWait(&store.Write{Records: []replica.KeyRecord{r}, Epoch: Store(db).Place().Number})
+	return Store(db).ApplyWriteAndWait(&store.WriteBatch{Records: []replica.KeyRecord{r}, Epoch: Store(db).Place().Number})
 }
 
 // invalidateChecksums marks the node's partition checksums as unknown, as a restart does. The checksums do not include
@@ -92,7 +92,7 @@ func invalidateChecksums(db *kvstore.DB) {
 	mu := field[sync.Mutex](sums, "mu", "Mutex")
 	mu.Lock()
 	defer mu.Unlock()
-	*field[store.Generation](sums, "mu", "moment") = store.Generation{}
+	*field[store.EpochAndLossCount](sums, "mu", "moment") = store.EpochAndLossCount{}
 }
 
 // Compact runs a full compaction on the node, which purges all eligible tombstones.
@@ -233,7 +233,7 @@ func AdvanceHorizonPastDelete(key string, stale *kvstore.DB, others ...*kvstore.
 		if _, err := s.Horizons.AdvanceClosedTimestamp(partition, rec.Max.Stamp); err != nil {
 			return err
 		}
-		if err := s.Horizons.AdvanceHorizon(partition, rec.Max.Stamp, s.Generation(v.Number), nil); err != nil {
+		if err := s.Horizons.AdvanceHorizon(partition, rec.Max.Stamp, s.EpochAndLossCount(v.Number), nil); err != nil {
 			return err
 		}
 	}

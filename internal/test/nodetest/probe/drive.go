@@ -26,8 +26,8 @@ import (
 // BlockWritesAsDuringJoin makes the node hold back writes, as it does while a new member joins an empty cluster. The
 // returned function lets them proceed.
 func BlockWritesAsDuringJoin(db *kvstore.DB) (unblock func()) {
-	Store(db).JoinFence.Raise()
-	return Store(db).JoinFence.Lower
+	Store(db).JoinFence.BlockRequestsIfEmpty()
+	return Store(db).JoinFence.UnblockRequests
 }
 
 // ObserveTimestamps passes the timestamps of r to the node's clock, as if r had come from another node.
@@ -37,7 +37,7 @@ func ObserveTimestamps(db *kvstore.DB, r replica.Record) error {
 
 // IssueTimestamp makes the node's clock issue a timestamp, and discards it.
 func IssueTimestamp(db *kvstore.DB) {
-	if _, err := Store(db).Clock.Next(context.Background(), 0, run.Now().Add(time.Second)); err != nil {
+	if _, err := Store(db).Clock.IssueTimestamp(context.Background(), 0, run.Now().Add(time.Second)); err != nil {
 		panic(err)
 	}
 }
@@ -100,8 +100,8 @@ func AddToSetDuringPurge(db *kvstore.DB, key, element string) error {
 func RunAntiEntropy(db *kvstore.DB) (bytes int, err error) {
 	v := Cluster(db).View()
 	for _, n := range v.Nodes {
-		if !n.Local() && v.Shared(n.UID).Len() > 0 {
-			r, err := repairOf(db).Exchange(lifeOf(db).Context(), n.UID, repair.ExchangeChunk{Purpose: repair.Routine, AboveHorizon: true})
+		if !n.Local() && v.PartitionsSharedWith(n.UID).Len() > 0 {
+			r, err := repairOf(db).RunAntiEntropyExchange(lifeOf(db).Context(), n.UID, repair.ExchangeChunk{Purpose: repair.Routine, AboveHorizon: true})
 			if err != nil {
 				return 0, err
 			}
@@ -117,7 +117,7 @@ func RunAntiEntropy(db *kvstore.DB) (bytes int, err error) {
 func RunAntiEntropyWith(db *kvstore.DB, uid uint64, key string) (err, peerErr error) {
 	v := Cluster(db).View()
 	partitions := v.Ring.NewSet(uint32(v.Partition([]byte(key))))
-	_, err = repairOf(db).Exchange(lifeOf(db).Context(), uid, repair.ExchangeChunk{Partitions: partitions})
+	_, err = repairOf(db).RunAntiEntropyExchange(lifeOf(db).Context(), uid, repair.ExchangeChunk{Partitions: partitions})
 	q := replica.OpenExchange{To: uid, Epoch: v.Number, From: UID(db), Range: merkle.Range{Hi: store.LastToken},
 		Floors: replica.FloorRuns(Store(db).Horizons.AllHorizonsAsDots()), Partitions: partitions}
 	return err, (<-Cluster(db).Ask(v.Node(uid), replica.OpExchange, q.Append(nil), nil, run.Now().Add(time.Second))).Err
