@@ -282,7 +282,8 @@ func (s Set) Elements(ctx context.Context, opts ...GetOption) ([]string, error) 
 }
 
 // Contains reports whether an element is in the set. A node reads the whole set. A client receives only the answer,
-// unless the set has siblings or is a field of a map.
+// unless the set has siblings or is a field of a map. A client that is wrapped by [MergeableBy] or recorded by kvtest
+// fetches the whole set.
 func (s Set) Contains(ctx context.Context, element string, opts ...GetOption) (bool, error) {
 	it, membership, err := s.searchOrGet(ctx, element, opts)
 	if err != nil && !errors.Is(err, ErrNotFound) {

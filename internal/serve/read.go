@@ -191,7 +191,7 @@ func searchSetIfAsked(q *wire.Request, p *wire.Reply) {
 	if err != nil {
 		return
 	}
-	p.Item = wire.Item{}
+	p.Item = wire.Item{Value: p.Item.Value[:0]} // The buffer stays in the reply, so that freeReply recycles it.
 	p.Number = uint64(wire.ElementAbsent)
 	if set.Contains(string(element)) {
 		p.Number = uint64(wire.ElementPresent)
