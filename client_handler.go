@@ -303,7 +303,9 @@ const maxChangeBytes = 256 << 10
 
 func (s clientHandler) Layout(v *cluster.View) wire.ClusterLayout {
 	db := s.db
-	l := wire.ClusterLayout{Cluster: db.opts.Cluster, Node: db.store.Self.ID, DataCenter: db.opts.DataCenter, MaxRequest: db.life.MaxRequest}
+	l := wire.ClusterLayout{
+		Cluster: db.opts.Cluster, Node: db.store.Self.ID, DataCenter: db.opts.DataCenter, MaxRequest: db.life.MaxRequest,
+	}
 	l.Bundles = db.opts.Read == Quorum && db.opts.Write == Quorum && !db.KeepsSiblings() && !db.opts.SloppyQuorum
 	if v != nil {
 		l.ClusterID = hex.EncodeToString(v.Cluster[:])

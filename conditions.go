@@ -135,7 +135,8 @@ func (db *DB) currentConditions(mode statusMode) []condition.Condition {
 	all := slices.Concat(r.otherSettings, db.setupConditions(), r.status.fieldConditions(), r.status.backlogConditions())
 	if r.lostPartitions > 0 {
 		advice := fmt.Errorf("it fetches %d partitions from their other owners; keep those running", r.lostPartitions)
-		all = append(all, condition.NewWarning("rebuilding", "is rebuilding lost data", "has rebuilt its data", advice).ForMember(r.status.NodeID))
+		all = append(all,
+			condition.NewWarning("rebuilding", "is rebuilding lost data", "has rebuilt its data", advice).ForMember(r.status.NodeID))
 	}
 	if !r.status.Ready {
 		c := condition.NewWarning("not-ready", "this node is not ready", "this node is ready", r.trouble)

@@ -475,7 +475,8 @@ func (s Status) warnings() (all []condition.Condition) {
 		if m.RefusesWrites {
 			advice := fmt.Errorf("%s takes no writes; make space on its volume, which may also lack inodes or quota, "+
 				"or check its disk and restart it", m.ID)
-			all = append(all, condition.NewWarning("no-writes", "rejects writes", "no longer reports rejecting writes", advice).ForMember(m.ID))
+			all = append(all,
+				condition.NewWarning("no-writes", "rejects writes", "no longer reports rejecting writes", advice).ForMember(m.ID))
 		}
 	}
 	return all

@@ -96,7 +96,9 @@ func (s *subscription) run() {
 }
 
 func (s *subscription) newSubscribeRequest(first bool, steps []wire.WatchCommand) *wire.Request {
-	return &wire.Request{Op: wire.Subscribe, Number: s.number, RequestEntry: wire.RequestEntry{Value: wire.AppendWatchCommands(nil, first, steps)}}
+	return &wire.Request{
+		Op: wire.Subscribe, Number: s.number, RequestEntry: wire.RequestEntry{Value: wire.AppendWatchCommands(nil, first, steps)},
+	}
 }
 
 // pollLoop sends queued watch commands and receives updates until a request fails or no watches remain.

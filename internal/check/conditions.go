@@ -7,8 +7,8 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// ConditionalWriteViolations checks that each successful conditional write or Touch could have succeeded (K10). It looks for a
-// single contradicting call, which is cheaper than searching all orders but finds fewer violations.
+// ConditionalWriteViolations checks that each successful conditional write or Touch could have succeeded (K10). It
+// looks for a single contradicting call, which is cheaper than searching all orders but finds fewer violations.
 func ConditionalWriteViolations(history []Op) []Violation {
 	var violations []Violation
 	for _, ops := range groupByKey(history) {

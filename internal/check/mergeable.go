@@ -40,7 +40,7 @@ func (c CRDTChange) String() string {
 // every acknowledged change and no change that was reported as not applied, and must count each request ID once. A
 // set or register must reflect its last change.
 //
-// CRDTStates skips removed map fields and the keys for which deleted(key) is true. The callback must return true
+// CRDTViolations skips removed map fields and the keys for which deleted(key) is true. The callback must return true
 // for keys that were deleted, overwritten or expired.
 func CRDTViolations(changes []CRDTChange, final map[string]crdt.State, deleted func(key string) bool) []Violation {
 	type keyAndField struct {

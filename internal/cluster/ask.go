@@ -26,8 +26,8 @@ type Answer struct {
 	Took time.Duration
 }
 
-// IsAnswerFromReplacement reports whether the answer came from a new node that is waiting to replace member n. Such a node has
-// n's name and address, but was started with an empty directory and so knows no epoch.
+// IsAnswerFromReplacement reports whether the answer came from a new node that is waiting to replace member n. Such a
+// node has n's name and address, but was started with an empty directory and so knows no epoch.
 func (n *Node) IsAnswerFromReplacement(a Answer) (isFromReplacementNode bool) {
 	return !n.Local() && a.Body != nil && a.Epoch == 0 && n.Peer.Remote().Node == n.ID
 }
@@ -223,8 +223,8 @@ func (c *Cluster) ObserveReply(p *replica.Reply, from *Node) {
 	}
 }
 
-// BeginSendBatch buffers outgoing requests until EndSendBatch, so that callers that wake up together share one network write. See
-// transport.Mux.Hold.
+// BeginSendBatch buffers outgoing requests until EndSendBatch, so that callers that wake up together share one
+// network write. See transport.Mux.Hold.
 func (c *Cluster) BeginSendBatch() { c.mux.Hold() }
 
 // EndSendBatch ends the buffering that BeginSendBatch started.

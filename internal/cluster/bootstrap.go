@@ -256,8 +256,8 @@ func sortedUnique(list []string) []string { return slices.Compact(slices.Sorted(
 // An InitialDataSource chooses and loads the initial data of a new cluster. Package archiver has the only implementation.
 type InitialDataSource interface {
 	// ChooseInitialData selects the backup to restore. origin is the encoded restore point, and source is a hash that
-	// identifies the source cluster and the requested time. If mayWait is false, Choose returns NotReady instead of
-	// blocking. Errors other than NotReady and Unavailable are permanent.
+	// identifies the source cluster and the requested time. If mayWait is false, ChooseInitialData returns NotReady
+	// instead of blocking. Errors other than NotReady and Unavailable are permanent.
 	ChooseInitialData(mayWait bool) (origin string, source uint64, err error)
 	// OnEpochEntered is called for each new epoch, before any request is served in that epoch.
 	OnEpochEntered(*topology.Epoch)

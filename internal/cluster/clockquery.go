@@ -22,7 +22,7 @@ import (
 // one-byte request is a health probe (see health.go).
 //
 //	request: UID | ID of the sender's run | its Clock.MinStampAfterRestart [| reply form]
-//	reply:   wall time | highest DurableStamp of the sender's other runs [| timestamp | is synchronized | epoch]
+//	reply:   wall time | highest MinStampAfterRestart of the sender's other runs [| timestamp | is synchronized | epoch]
 //
 // With formWithHorizons, the reply continues with the fields that appendGCHorizons adds, unless it comes from version
 // 0.2.0. A node that is still starting appends one more byte to a long reply. Versions up to 0.3.0 neither send nor
@@ -224,7 +224,8 @@ func (c *clockMonitor) pickVotersToPollLocked(v *View, clockConfirmed bool) map[
 	}
 	size := len(v.Nodes)
 	due := map[int]bool{}
-	if clockConfirmed && c.cluster.Ready() && !c.cluster.IsConfinedToOwnDataCentre() && c.cluster.members.recentDuplicateNodeError() == nil {
+	if clockConfirmed && c.cluster.Ready() && !c.cluster.IsConfinedToOwnDataCentre() &&
+		c.cluster.members.recentDuplicateNodeError() == nil {
 		size = sampleSize
 		s.lastSampledAt = run.Now()
 	}

@@ -123,7 +123,7 @@ func (c *Cluster) HasComparedClock() bool {
 func (c *Cluster) IsClockWrong() bool { return c.clocks.wrong.Load() }
 
 // NowForExpiry returns the time used to evaluate TTLs. It is normally the wall time. If a member with a faster clock has
-// reported that a deadline has passed, Time skips ahead, so that the expired value does not reappear here.
+// reported that a deadline has passed, NowForExpiry skips ahead, so that the expired value does not reappear here.
 func (c *Cluster) NowForExpiry() time.Time { return c.clampToExpiryWatermark(c.wallTime()) }
 
 // wallTime reads the wall clock, and corrects it if it is known to be wrong.
@@ -134,8 +134,8 @@ func (c *Cluster) wallTime() time.Time {
 	return c.life.Clock()
 }
 
-// AgreedNowForExpiry is like Time, but ignores a wall clock jump of more than MaxClockOffset until a majority has confirmed
-// it. Writes and watches use it for TTLs, so that one wrong clock cannot shift an expiry by more than
+// AgreedNowForExpiry is like NowForExpiry, but ignores a wall clock jump of more than MaxClockOffset until a majority
+// has confirmed it. Writes and watches use it for TTLs, so that one wrong clock cannot shift an expiry by more than
 // MaxClockOffset (rule: agreed-expiry).
 func (c *Cluster) AgreedNowForExpiry() time.Time { return c.clampToExpiryWatermark(c.agreedWallTime()) }
 
@@ -158,8 +158,8 @@ func (c *Cluster) agreedWallTime() time.Time {
 	return wall
 }
 
-// CheckExpiryClock returns an error if Cluster.NowForExpiry is unreliable: the local wall clock is wrong, and cannot be corrected
-// because no majority of the members' clocks agrees.
+// CheckExpiryClock returns an error if Cluster.NowForExpiry is unreliable: the local wall clock is wrong, and cannot
+// be corrected because no majority of the members' clocks agrees.
 func (c *Cluster) CheckExpiryClock() error {
 	if !c.clocks.noMajority.Load() {
 		return nil

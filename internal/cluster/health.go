@@ -118,8 +118,8 @@ func (n *Node) clearOldReadStall(now time.Time) {
 	}
 }
 
-// IsSlowOrUnresponsive reports whether reads from the member are likely to stall: a health probe has timed out, or the average
-// read latency is more than half the delay after which reads are hedged.
+// IsSlowOrUnresponsive reports whether reads from the member are likely to stall: a health probe has timed out, or
+// the average read latency is more than half the delay after which reads are hedged.
 func (h *Health) IsSlowOrUnresponsive() (isSlowOrUnresponsive bool) {
 	return h.silent.Load() || h.latency.Load() > int64(HedgeAfter/2)
 }

@@ -175,7 +175,7 @@ func (m *membership) receive(op replica.Op, body []byte) {
 	}
 }
 
-// notePeerEpoch tells the membership loop that the node at addr knows epoch n.
+// notePeerEpoch tells the membership loop that the node at addr knows the given epoch.
 func (m *membership) notePeerEpoch(addr string, epoch uint64) {
 	m.enqueue(membershipEvent{addr: addr, epoch: epoch})
 }

@@ -284,7 +284,7 @@ func (m *multicast) sendToRelay(targets []int) (remaining []int) {
 	return remaining
 }
 
-// requestRelayedWriteResult asks target i for the result of a write that was sent to it through a relay. If the
+// requestRelayedWriteResult asks the target for the result of a write that was sent to it through a relay. If the
 // write has not arrived but may still be in transit, it asks again. It avoids resending the write itself, which
 // would add load to a slow network.
 func (m *multicast) requestRelayedWriteResult(targetIndex int) {
@@ -305,7 +305,9 @@ func (m *multicast) requestRelayedWriteResult(targetIndex int) {
 }
 
 func (m *multicast) sendDirectly(targetIndex int) {
-	m.callTarget(targetIndex, m.op, encodeUint64s(m.to[targetIndex].UID), m.request[8:], func(reply []byte, err error) { m.completeTarget(targetIndex, reply, err) })
+	m.callTarget(targetIndex, m.op, encodeUint64s(m.to[targetIndex].UID), m.request[8:], func(reply []byte, err error) {
+		m.completeTarget(targetIndex, reply, err)
+	})
 }
 
 func (m *multicast) callTarget(targetIndex int, op replica.Op, head, body []byte, onReply completionFunc) {
@@ -315,7 +317,7 @@ func (m *multicast) callTarget(targetIndex int, op replica.Op, head, body []byte
 	}
 }
 
-// failUnsent completes the write to target i with an error that guarantees that the write had no effect there.
+// failUnsent completes the write to the target with an error that guarantees that the write had no effect there.
 func (m *multicast) failUnsent(targetIndex int, why error) {
 	if errors.Is(why, transport.ErrBusy) {
 		m.completeTarget(targetIndex, nil, &transport.RemoteError{Code: uint8(replica.Overloaded)})

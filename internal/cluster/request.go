@@ -148,7 +148,8 @@ func (r Request) runOnWorker(serve func(Request), trySubmit func(func()) bool) {
 // IsOnWorker reports whether the request was handed to a worker, so that time may have passed since it arrived.
 func (r Request) IsOnWorker() bool { return r.onWorker }
 
-// RetryWhenReady calls waitUntilReady on a worker and then handles the request again. If the wait fails, it answers NotReady.
+// RetryWhenReady calls waitUntilReady on a worker and then handles the request again. If the wait fails, it answers
+// NotReady.
 func (r Request) RetryWhenReady(waitUntilReady func(context.Context, time.Time) error) {
 	r.runOnWorker(func(r Request) {
 		if waitUntilReady(r.cluster.life.Context(), r.Deadline) != nil {

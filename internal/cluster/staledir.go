@@ -106,7 +106,8 @@ func (c *clockMonitor) staleDirReason(v *View, uid uint64, r *clockReading) stri
 	switch {
 	case c.cluster.store.Horizons.IsStaleComparedToPeer(partitions, replica.Floors(r.horizons, v.Ring.Partitions())):
 		return "another owner's horizon is above what this node has promised"
-	case c.cluster.store.Self.FromBackup && !r.fromBackup && !c.cluster.IsDataDirConfirmedCurrent() && partitions.Len() > 0 && v.Ring.Replicated():
+	case c.cluster.store.Self.FromBackup && !r.fromBackup && !c.cluster.IsDataDirConfirmedCurrent() &&
+		partitions.Len() > 0 && v.Ring.Replicated():
 		return "it is a backup, and another owner has gone on since"
 	}
 	return ""

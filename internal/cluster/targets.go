@@ -64,11 +64,11 @@ type Target struct {
 // Target returns n as a Target for a call that begins now.
 func (n *Node) Target() Target { return Target{Node: n, Down: !n.Up() || n.OffLimits} }
 
-// Targets returns the owners of partition p, including nodes that p is moving to, in the order in which a read
+// Targets returns the owners of the partition, including nodes that it is moving to, in the order in which a read
 // should try them: fast and near owners first. It reuses dst.
 //
-// If this node stores p, ties go to the owner that follows this node in the member list. Each node then favours a
-// different peer, which spreads the load and lets reads be batched on one connection. Otherwise ties follow the
+// If this node stores the partition, ties go to the owner that follows this node in the member list. Each node then
+// favours a different peer, which spreads the load and lets reads be batched on one connection. Otherwise ties follow the
 // preference list.
 func (v *View) Targets(dst []Target, partition int) []Target {
 	dst = dst[:0]

@@ -69,7 +69,7 @@ type Group struct {
 // View returns the current view, or nil if the node does not know an epoch yet.
 func (c *Cluster) View() *View { return c.view.Load() }
 
-// AwaitEpoch waits until this node knows epoch n or a later one. The node must already be a member.
+// AwaitEpoch waits until this node knows the given epoch or a later one. The node must already be a member.
 func (c *Cluster) AwaitEpoch(ctx context.Context, epoch uint64, deadline time.Time) error {
 	for v := c.View(); v.Number < epoch; v = c.View() {
 		if _, err := run.Wait(ctx, deadline, v.replaced); err != nil {
@@ -104,7 +104,7 @@ func (n *Node) hasSentShutdownNotice() bool {
 	return !n.Local() && (n.Peer.Left() || (n.leftEarlier && n.RoundTrip() == 0))
 }
 
-// HasAnnouncedStop reports whether the member with index i is stopping or has stopped on purpose.
+// HasAnnouncedStop reports whether the member is stopping or has stopped on purpose.
 func (v *View) HasAnnouncedStop(memberIndex int) bool {
 	return v.Standing(memberIndex).Stop != 0 || v.Nodes[memberIndex].hasSentShutdownNotice()
 }
@@ -135,7 +135,7 @@ func (v *View) LivePeer(uid uint64) (livePeer *Node) {
 	return nil
 }
 
-// Owners returns the UIDs of the owners of partition p in ascending order.
+// Owners returns the UIDs of the partition's owners in ascending order.
 func (v *View) Owners(partition int) (uids []uint64) {
 	for _, i := range v.Ring.Owners(partition) {
 		uids = append(uids, v.Members[i].UID)
@@ -161,8 +161,8 @@ func (v *View) QuorumGroups(owners []int32) (ownerGroups [][]int32) {
 	return all
 }
 
-// Fallbacks returns the members that follow the owners in the preference list of partition p. It omits members that
-// are gaining p or leaving the cluster.
+// Fallbacks returns the members that follow the owners in the partition's preference list. It omits members that
+// are gaining the partition or leaving the cluster.
 func (v *View) Fallbacks(partition int) []int32 {
 	return slices.DeleteFunc(v.Ring.AppendPreference(nil, partition), func(i int32) bool {
 		return !v.Staying(i) || slices.Contains(v.Ring.Owners(partition), i) || slices.Contains(v.Target().Owners(partition), i)

@@ -25,7 +25,7 @@ import (
 type versionedResult struct {
 	// version includes the write itself and all earlier writes that the writer had seen.
 	version vclock.Version
-	// Found is the key's record, merged from the owners' answers. For a change to a counter, set or map, it is the
+	// GetResult is the key's record, merged from the owners' answers. For a change to a counter, set or map, it is the
 	// record right after that change.
 	GetResult
 }

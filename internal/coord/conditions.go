@@ -26,7 +26,7 @@ type strongPut struct {
 }
 
 // putStrong performs a put, a delete or a Touch at the level Strong. If a condition does not hold the
-// error is a Conflict, or errs.NotFound for a Touch.
+// error is a ConflictError, or errs.NotFound for a Touch.
 func (c *Coordinator) putStrong(ctx context.Context, w *Write) (vclock.Version, error) {
 	deadline, err := c.life.Deadline(ctx)
 	if err != nil {

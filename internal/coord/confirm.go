@@ -25,7 +25,6 @@ type expiryConfirmation struct {
 	answered uint64
 }
 
-// noteAnswer counts the answer of target i.
 func (k *expiryConfirmation) noteAnswer(targetIndex int, status replica.Status) {
 	answered := status == replica.OK || status == replica.Behind || status == replica.Superseded
 	if answered {

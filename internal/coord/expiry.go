@@ -60,7 +60,8 @@ func (c *Coordinator) HasSiblingJustExpired(key string, level Level, rec *replic
 		return false
 	}
 	set, _ := rec.Set()
-	return siblings.SiblingExpiresBetween(set, c.earliestStartOfRunningCalls(), c.cluster.NowForExpiry()) && c.levelNeedsMajority(key, level)
+	return siblings.SiblingExpiresBetween(set, c.earliestStartOfRunningCalls(), c.cluster.NowForExpiry()) &&
+		c.levelNeedsMajority(key, level)
 }
 
 // DeadlineForWorkAfterRead returns the deadline for extra work after a single-key read, such as confirming an expiry.

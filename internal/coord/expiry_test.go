@@ -17,7 +17,8 @@ import (
 func TestDeleteOfExpiredCounterShowsNoOlderValue(t *testing.T) {
 	number := vclock.Set{}.Write(vclock.History{}, vclock.Sibling{Dot: vclock.Dot{Stamp: 1, Actor: 1}, Value: []byte("7")})
 	first := paxos.PrepareResult{Ballot: paxos.BallotAbove(1, 0), Set: number}
-	counter, err := crdt.State{}.See(number.History).Apply(crdt.Mutation{Kind: crdt.CounterKind, Delta: 8}, paxos.WriteIDForBallot(first.Ballot))
+	counter, err := crdt.State{}.See(number.History).
+		Apply(crdt.Mutation{Kind: crdt.CounterKind, Delta: 8}, paxos.WriteIDForBallot(first.Ballot))
 	require.NoError(t, err)
 	value := paxos.ProposedValue{Sibling: vclock.Sibling{Value: counter.Append(nil), Deadline: 1000}, Causal: true}
 	untrimmed := first.WithCausalSiblings(new(paxos.Proposal).Write(&first, value))

@@ -180,7 +180,7 @@ func QuorumFailureCause(ctx context.Context, v replica.Verdict) error {
 	return errs.Timeout
 }
 
-// withOpName relabels the Failure of an internal read or write with the name of the enclosing call.
+// withOpName relabels the QuorumFailure of an internal read or write with the name of the enclosing call.
 func withOpName(op string, err error) error {
 	if f, ok := err.(*QuorumFailure); ok {
 		f.Op = op
@@ -220,7 +220,7 @@ func asRefusal(err error) error {
 	return refusalError{err}
 }
 
-// failureKind returns the Kind of err if it is a Failure, and otherwise err.
+// failureKind returns the Kind of err if it is a QuorumFailure, and otherwise err.
 func failureKind(err error) error {
 	if f, ok := err.(*QuorumFailure); ok {
 		return f.Kind

@@ -98,7 +98,9 @@ func (c *Coordinator) GetUncounted(ctx context.Context, key string, level Level)
 }
 
 // GetFromOwner reads the key from the owner n alone, without read repair. On failure it returns that owner's error.
-func (c *Coordinator) GetFromOwner(ctx context.Context, v *cluster.View, n *cluster.Node, key string, deadline time.Time) (GetResult, error) {
+func (c *Coordinator) GetFromOwner(
+	ctx context.Context, v *cluster.View, n *cluster.Node, key string, deadline time.Time,
+) (GetResult, error) {
 	call := c.reads.Get(ring.Token(key))
 	f := QuorumFailure{Key: key}
 	if call == nil {
@@ -527,8 +529,8 @@ func (c *Coordinator) getInSession(ctx context.Context, key string, level Level)
 	return GetResult{}, f.ErrorWithCause(fmt.Errorf("%w: no owner that answered has what the session has seen", errs.Unavailable))
 }
 
-// TryGetWithoutBlocking is a non-blocking Get for serving remote clients. ok is true if the level needs only the local copy and that
-// copy is in memory. Records with siblings are left to Get, because merging may be slow.
+// TryGetWithoutBlocking is a non-blocking Get for serving remote clients. ok is true if the level needs only the
+// local copy and that copy is in memory. Records with siblings are left to Get, because merging may be slow.
 func (c *Coordinator) TryGetWithoutBlocking(key string, level Level) (got GetResult, ok bool) {
 	if c.mustForwardReads() {
 		return GetResult{}, false

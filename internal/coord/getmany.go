@@ -15,7 +15,9 @@ import (
 
 // GetMany reads each keys[i] for which failed[i] is nil. It stores the result in got[i], which must be zero, or the
 // error in failed[i]. If the memory budget of ctx runs out (room.Claim.Short), the whole result is invalid.
-func (c *Coordinator) GetMany(ctx context.Context, keys []string, level Level, packing ResultAllocationMode, got []GetResult, failed []error) {
+func (c *Coordinator) GetMany(
+	ctx context.Context, keys []string, level Level, packing ResultAllocationMode, got []GetResult, failed []error,
+) {
 	c.Counts.Gets.Add(uint64(len(keys)))
 	todo := make([]int, 0, len(keys))
 	for i := range keys {
@@ -58,7 +60,7 @@ type readPlan struct {
 	space         [3]cluster.Target
 }
 
-// planRead returns the plan for a batched read of partition p, or nil if its keys must be read one by one.
+// planRead returns the plan for a batched read of the partition, or nil if its keys must be read one by one.
 func planRead(v *cluster.View, partition int, level Level, now time.Time) *readPlan {
 	plan := &readPlan{partition: partition}
 	targets, need, err := chooseTargets(v, partition, &QuorumFailure{Op: OpGet, Level: level}, plan.space[:0])
@@ -90,7 +92,7 @@ type keyReadState struct {
 
 var keyReadSlices run.SlicePool[keyReadState]
 
-// noteAnswer records the answer of target i, and whether it differs from the earlier answers. It also compares
+// noteAnswer records the answer of the target, and whether it differs from the earlier answers. It also compares
 // expiry times, because two copies of one write differ if compaction has removed the expired value from one of
 // them.
 func (k *keyReadState) noteAnswer(targetIndex int, rec *replica.Record, hasValue bool) {

@@ -247,7 +247,8 @@ func (b *multiKeyWrite) storeHintsAndFree(deadline time.Time) {
 		defer b.free()
 		for n := range b.keys {
 			if k := &b.keys[n]; k.acked.Found() {
-				b.coord.hints.StoreHint(replica.KeyRecord{Key: unsafeKeyBytes(k.failure.Key), Record: k.acked}, k.ownersNeedingHint(k.targets))
+				b.coord.hints.StoreHint(replica.KeyRecord{Key: unsafeKeyBytes(k.failure.Key), Record: k.acked},
+					k.ownersNeedingHint(k.targets))
 			}
 		}
 	}

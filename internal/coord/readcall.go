@@ -108,7 +108,8 @@ func (c *Coordinator) newReadCall(slot *run.PoolSlot[readCall]) *readCall {
 
 // read asks the targets, which it may reorder, until enough have answered. On failure it fills in f. It releases c.
 func (c *readCall) read(
-	ctx context.Context, v *cluster.View, targets []cluster.Target, need replica.Need, digests bool, f *QuorumFailure, start, deadline time.Time,
+	ctx context.Context, v *cluster.View, targets []cluster.Target, need replica.Need, digests bool,
+	f *QuorumFailure, start, deadline time.Time,
 ) readResult {
 	defer c.release()
 	c.coord.watchdog.wake()
@@ -289,7 +290,7 @@ func (c *readCall) askMoreTargets() {
 	}
 }
 
-// askTarget asks target i without blocking, which leads to one call of noteAnswer. It does nothing if i is -1.
+// askTarget asks the target without blocking, which leads to one call of noteAnswer. It does nothing if targetIndex is -1.
 func (c *readCall) askTarget(targetIndex int) {
 	if targetIndex < 0 {
 		return
@@ -311,7 +312,7 @@ func (c *readCall) askTarget(targetIndex int) {
 	}
 }
 
-// prepareLocally asks this node, which is target i, for its promise.
+// prepareLocally asks this node, which is the given target, for its promise.
 func (c *readCall) prepareLocally(targetIndex int) {
 	c.self = targetIndex
 	c.coord.owner.HandleLocalPrepare(c.sentEpoch, *c.prepare, c.until, c.notePromise)
@@ -325,7 +326,7 @@ func (c *readCall) noteLocalPromise(status replica.Status, held store.LocalRecor
 	c.noteAnswer(c.self, held, c.coord.store.Place().Number, errs.FromStatus(status))
 }
 
-// readLocally reads the copy of this node, which is target i. If the record is not in memory, a worker reads the
+// readLocally reads the copy of this node, which is the given target. If the record is not in memory, a worker reads the
 // disk.
 func (c *readCall) readLocally(targetIndex int) {
 	inMemory := c.coord.store.VisitRecordIfInMemory(c.key, func(own store.LocalRecord) { c.noteAnswer(targetIndex, own, 0, nil) })
@@ -357,10 +358,11 @@ func (c *readCall) Complete(tag uint64, body []byte, err error) {
 		c.coord.cluster.ObserveReply(&p, c.targets[tag].Node)
 		err = errs.FromStatus(p.Status)
 	}
-	c.noteAnswer(int(tag), store.LocalRecord{Record: p.Record, Horizon: p.Dot, ReadUncertainty: paxos.ReadUncertainty{Contested: p.Open}}, p.Epoch, err)
+	c.noteAnswer(int(tag), store.LocalRecord{Record: p.Record, Horizon: p.Dot,
+		ReadUncertainty: paxos.ReadUncertainty{Contested: p.Open}}, p.Epoch, err)
 }
 
-// noteAnswer counts the answer of target i, and drops the reference that its request held. If the target failed, it
+// noteAnswer counts the answer of the target, and drops the reference that its request held. If the target failed, it
 // asks another target. For a refused Paxos prepare, err is errs.Superseded, and the field held.Horizon is reused to
 // carry the higher ballot that the owner has promised.
 func (c *readCall) noteAnswer(targetIndex int, held store.LocalRecord, epoch uint64, err error) {
@@ -419,7 +421,7 @@ func (c *readCall) noteAnswer(targetIndex int, held store.LocalRecord, epoch uin
 	c.release()
 }
 
-// copyValueLocked copies target i's value out of its temporary buffer. Equal large values share one copy, which is
+// copyValueLocked copies the target's value out of its temporary buffer. Equal large values share one copy, which is
 // safe because a readCall never reuses large buffers.
 func (c *readCall) copyValueLocked(targetIndex int, value []byte) []byte {
 	if len(value) > maxRetainedValueBytes {

@@ -25,7 +25,8 @@ var errOverwritten = errors.New("newer writes have overtaken what was read")
 // long that a holder may have lost the record and recovered without it. The error is errPreempted if a ballot may
 // replace the record, and errOverwritten if a newer write arrived first.
 func (c *Coordinator) readRepair(
-	ctx context.Context, v *cluster.View, targets []cluster.Target, holders replica.Need, read *readResult, f *QuorumFailure, deadline time.Time,
+	ctx context.Context, v *cluster.View, targets []cluster.Target, holders replica.Need, read *readResult,
+	f *QuorumFailure, deadline time.Time,
 ) (mustReread bool, err error) {
 	nobodyLacksIt := read.agreed && holders.Met(read.holders)
 	if !read.Record.Found() || nobodyLacksIt || !defences.WriteBack {

@@ -26,7 +26,7 @@ type readSummary struct {
 	search quorumSearchState
 }
 
-// An quorumSearchState tracks a read's search for a quorum in which no owner reports an unfinished Paxos ballot.
+// A quorumSearchState tracks a read's search for a quorum in which no owner reports an unfinished Paxos ballot.
 // Finding such a quorum saves the read from running Paxos itself.
 type quorumSearchState uint8
 

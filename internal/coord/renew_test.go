@@ -67,7 +67,8 @@ func TestRenewedChange(t *testing.T) {
 				require.NotNil(t, d.renew)
 				chosen := new(paxos.Proposal).Write(&paxos.PrepareResult{Ballot: retry, Set: sealed}, *d.renew)
 				require.Contains(t, stateOf(vclock.Join(chosen, onLost)).Fields(), m.Field)
-				require.Equal(t, paxos.ToClientSibling(record.Siblings[0]).Dot, paxos.ToClientSibling(chosen.Siblings[0]).Dot, "the version")
+				require.Equal(t, paxos.ToClientSibling(record.Siblings[0]).Dot,
+					paxos.ToClientSibling(chosen.Siblings[0]).Dot, "the version")
 			})
 		}
 	}

@@ -337,7 +337,7 @@ func (s *Scan) longestRangeServedByOwners(
 func (s *Scan) Position() (after string, token uint64) { return s.after, s.lo }
 
 // Resume continues an earlier scan from the token that its Position method returned. The key that Position returned
-// must have been passed as Query.After.
+// must have been passed as ScanQuery.After.
 func (s *Scan) Resume(token uint64) { s.lo = max(s.lo, token) }
 
 // With more nodes than replicas, the owners change every few partitions, so one token range rarely fills a page. A

@@ -7,14 +7,14 @@ import (
 	"example.com/kvstore/internal/base/run"
 )
 
-// A UpdateFuncTimer measures an Update's function, to tell whether it or the cluster caused a timeout.
+// An UpdateFuncTimer measures an Update's function, to tell whether it or the cluster caused a timeout.
 type UpdateFuncTimer struct {
 	began time.Time
 	ran   time.Duration
 	runs  int
 }
 
-// StartUpdateFuncTimer returns a Stopwatch for an Update that begins now.
+// StartUpdateFuncTimer returns a timer for an Update that begins now.
 func StartUpdateFuncTimer() UpdateFuncTimer { return UpdateFuncTimer{began: run.Now()} }
 
 // RecordUpdateFuncRun records that the Update function ran from start until now.

@@ -14,7 +14,7 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// An ReplyStatus is the status and latency of one owner's reply.
+// A ReplyStatus is the status and latency of one owner's reply.
 type ReplyStatus struct {
 	Done bool
 	Err  error
@@ -137,7 +137,7 @@ func (t *writeTally) noteAnswer(targetIndex int, a writeReply) {
 	t.noteTimedAnswer(run.Since(t.start), targetIndex, a)
 }
 
-// noteTimedAnswer counts the answer of target i and records its latency.
+// noteTimedAnswer counts the answer of the target and records its latency.
 func (t *writeTally) noteTimedAnswer(took time.Duration, targetIndex int, a writeReply) {
 	a = t.reinterpretReply(a)
 	t.noteWriteVisibility(targetIndex, a)
@@ -191,7 +191,7 @@ func (t *writeTally) reinterpretReply(a writeReply) writeReply {
 	return a
 }
 
-// noteWriteVisibility records whether readers of target i could ever see the write. An acknowledged write was
+// noteWriteVisibility records whether readers of the target could ever see the write. An acknowledged write was
 // visible. For a rejected write, the owner's reply says whether it was visible, if the owner still knows.
 func (t *writeTally) noteWriteVisibility(targetIndex int, a writeReply) {
 	votes := a.err == nil

@@ -127,7 +127,9 @@ func TestNoGuessAtAll(t *testing.T) {
 // acknowledge the plain write on which that was built.
 func TestUsageNeedsAMajority(t *testing.T) {
 	says := func(use paxos.WriteVisibility) writeReply {
-		return writeReply{err: errs.Superseded, newer: paxos.WriteIDForBallot(paxos.BallotAbove(earlierStamp, 0) + uint64(use)), visibility: use}
+		return writeReply{
+			err: errs.Superseded, newer: paxos.WriteIDForBallot(paxos.BallotAbove(earlierStamp, 0) + uint64(use)), visibility: use,
+		}
 	}
 	used, unused, untraced := says(paxos.WasVisible), says(paxos.NeverVisible), says(paxos.VisibilityUnknown)
 	vote, silent := writeReply{}, writeReply{err: errs.Timeout}

@@ -16,7 +16,7 @@ import (
 // A targetBuffer lets a call list a typical number of targets without allocating.
 type targetBuffer [8]cluster.Target
 
-// chooseTargets returns the owners of partition p to ask, and the quorum that the consistency level f.Level
+// chooseTargets returns which of the partition's owners to ask, and the quorum that the consistency level f.Level
 // requires. It reuses dst, records the numbers of required and live owners in f, and fails if too few are up. A
 // read at LocalOne or LocalQuorum stays in this data centre, but a write goes to all owners.
 func chooseTargets(v *cluster.View, partition int, f *QuorumFailure, dst []cluster.Target) ([]cluster.Target, replica.Need, error) {
@@ -123,7 +123,7 @@ func assignHintHolders(v *cluster.View, partition int, level Level, targets []cl
 	}
 }
 
-// sortInRingOrder orders the owners of partition p in the same way at every node.
+// sortInRingOrder orders the owners of the partition in the same way at every node.
 func sortInRingOrder(v *cluster.View, partition int, targets []cluster.Target) {
 	position := func(t cluster.Target) int {
 		return slices.IndexFunc(v.Ring.Owners(partition), func(i int32) bool { return v.Nodes[i].UID == t.UID })
@@ -285,10 +285,12 @@ func copiesRequiredForRead(targets []cluster.Target, level Level, need replica.N
 	return holders
 }
 
-// ReadQuorum returns the owners that a read of partition p may ask, including owners that are down, and the answers
+// ReadQuorum returns the owners that a read of the partition may ask, including owners that are down, and the answers
 // that the level requires.
 func ReadQuorum(v *cluster.View, partition int, level Level) ([]cluster.Target, replica.Need, error) {
-	targets := slices.DeleteFunc(v.Targets(nil, partition), func(t cluster.Target) bool { return level.isLocal() && isInOtherDataCentre(t) })
+	targets := slices.DeleteFunc(v.Targets(nil, partition), func(t cluster.Target) bool {
+		return level.isLocal() && isInOtherDataCentre(t)
+	})
 	need, err := jointQuorum(&QuorumFailure{Op: OpGet, Level: level}, targets)
 	return targets, need, err
 }

@@ -40,7 +40,7 @@ type Write struct {
 	plainWrite
 
 	// The remaining fields are used only by causal writes.
-	failOnUnseen  bool           // fail with a Conflict if the key has a value that the writer has not seen
+	failOnUnseen  bool           // fail with a ConflictError if the key has a value that the writer has not seen
 	priorRead     replica.Record // the record that was read before applying Mutation
 	supersededDot vclock.Dot     // ID of an earlier attempt of Mutation that lost to a newer put or delete
 	from          string         // the address of the forwarding node, or ""

@@ -98,7 +98,8 @@ func (c *writeCall) encodeRecord(set vclock.Set) replica.Record {
 // passes. It describes any failure in f. A causal write must already be synced locally. c must not be used
 // afterwards.
 func (c *writeCall) send(
-	ctx context.Context, v *cluster.View, q *replica.Request, targets []cluster.Target, need replica.Need, f *QuorumFailure, deadline time.Time,
+	ctx context.Context, v *cluster.View, q *replica.Request, targets []cluster.Target, need replica.Need,
+	f *QuorumFailure, deadline time.Time,
 ) writeResult {
 	defer c.release()
 	c.coord.watchdog.wake()
@@ -228,7 +229,7 @@ func (c *writeCall) multicastToDataCentre(i int, skipMask uint64, op replica.Op,
 	return askedMask
 }
 
-// sendToHintHolder sends the write to the node that keeps sloppy-quorum hints for target i, which is down.
+// sendToHintHolder sends the write to the node that keeps sloppy-quorum hints for the target, which is down.
 func (c *writeCall) sendToHintHolder(v *cluster.View, targetIndex int, q replica.Request, deadline time.Time) {
 	n := c.targets[targetIndex].StandIn
 	owners := []uint64{c.targets[targetIndex].UID}
@@ -293,7 +294,7 @@ func (c *writeCall) onLocalWriteDone(logErr error) {
 	c.noteAnswer(c.self, a)
 }
 
-// noteAnswer counts the answer of target i, and drops the reference that its request held.
+// noteAnswer counts the answer of the target, and drops the reference that its request held.
 func (c *writeCall) noteAnswer(targetIndex int, a writeReply) {
 	c.mu.Lock()
 	c.tally.noteAnswer(targetIndex, a)

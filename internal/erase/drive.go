@@ -44,7 +44,7 @@ type Result struct {
 	SetAside    map[string]string
 }
 
-// A erasureCoordinator leads all members through the stages of one DB.Compact call.
+// An erasureCoordinator leads all members through the stages of one DB.Compact call.
 type erasureCoordinator struct {
 	eraser   *Eraser
 	view     *cluster.View // the members when the call began

@@ -62,7 +62,7 @@ const (
 	quorumLost
 )
 
-// countsForQuorum reports whether the member counts towards the quorums of partition p.
+// countsForQuorum reports whether the member counts towards the quorums of the partition.
 func (c *MemberStatus) countsForQuorum(partition int) bool {
 	return c.reply != nil && !c.reply.Refuses && !ring.Set(c.reply.Incomplete).Has(partition)
 }
@@ -193,7 +193,7 @@ func (in *Inspector) InferMemberStatuses(v *cluster.View) (all []MemberStatus, n
 	return all, v.Ring.Select(func(p int) bool { return assessPartitionQuorumRisk(v, p, all) == quorumLost }).Len()
 }
 
-// assessPartitionQuorumRisk returns how close partition p is to losing its quorum. During a move, it returns the higher of
+// assessPartitionQuorumRisk returns how close the partition is to losing its quorum. During a move, it returns the higher of
 // the risks for the old and the new owners.
 func assessPartitionQuorumRisk(v *cluster.View, partition int, all []MemberStatus) quorumRisk {
 	risk := assessQuorumRisk(v, v.Ring.Owners(partition), partition, all)
@@ -217,8 +217,8 @@ func markVotersUnsafeToStop(v *cluster.View, all []MemberStatus) {
 	}
 }
 
-// assessQuorumRisk returns how close partition p is to losing its quorum, and clears SafeToStop for the owners that
-// p depends on. During a move, ownerSet holds either the old or the new owners.
+// assessQuorumRisk returns how close the partition is to losing its quorum, and clears SafeToStop for the owners that
+// the partition depends on. During a move, ownerSet holds either the old or the new owners.
 func assessQuorumRisk(v *cluster.View, ownerSet []int32, partition int, all []MemberStatus) (risk quorumRisk) {
 	for n, owners := range v.QuorumGroups(ownerSet) {
 		serving := 0

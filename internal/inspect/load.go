@@ -65,7 +65,7 @@ func (in *Inspector) encodeLoadCounters(*cluster.View, []byte) []byte {
 	return p.Append(nil)
 }
 
-// MeasureLoads computes each member's load by sampling its counters twice, with a pause in between. Members therefore keep
+// MeasureLoads computes each member's load by sampling its counters twice, sampleInterval apart. Members therefore keep
 // no extra state, and concurrent callers do not interfere.
 func (in *Inspector) MeasureLoads(ctx context.Context, sampleInterval time.Duration) ([]MemberLoad, error) {
 	first := in.cluster.View()
@@ -93,7 +93,8 @@ func (in *Inspector) MeasureLoads(ctx context.Context, sampleInterval time.Durat
 
 func (in *Inspector) pollLoadCounters(ctx context.Context, v *cluster.View) []cluster.Answer {
 	own := make(chan cluster.Answer, 1)
-	if !in.life.Workers.TryGo(func() { own <- cluster.Answer{Body: in.encodeLoadCounters(v, nil)} }) { // use a worker, because the disk may hang
+	// Use a worker, because the disk may hang.
+	if !in.life.Workers.TryGo(func() { own <- cluster.Answer{Body: in.encodeLoadCounters(v, nil)} }) {
 		own <- cluster.Answer{Err: errs.Overloaded}
 	}
 	return in.cluster.AskAll(v, replica.OpLoad, []byte{'*'}, own, run.Now().Add(loadTimeout))(ctx)

@@ -140,8 +140,8 @@ func (s *reportCollector) fitTimeoutToDeadline(timeout time.Duration) time.Durat
 	return min(timeout+s.in.cluster.ExtraNetworkDelay(s.view), deadline.Sub(run.Now())/2)
 }
 
-// askMember sends q to member i. The returned function waits for the reply. If there is none, it sets s.failed[i] and
-// returns the zero reply.
+// askMember sends q to the member. The returned function waits for the reply. If there is none, it sets
+// s.failed[memberIndex] and returns the zero reply.
 func (s *reportCollector) askMember(memberIndex int, q reportRequest, timeout time.Duration) func() reportReply {
 	n := &s.view.Nodes[memberIndex]
 	deadline := run.Now().Add(s.fitTimeoutToDeadline(timeout))

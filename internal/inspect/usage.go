@@ -45,7 +45,7 @@ func (in *Inspector) MeasureKeyUsage(ctx context.Context, reader activity.Readab
 		if !slices.Contains(s.failed, errs.Stale) || attempt == maxUsageAttempts {
 			return s.part, run.ContextErr(ctx)
 		}
-		// Partitions have moved during the survey, so repeat it with their new owners.
+		// Partitions have moved during the count, so repeat it with their new owners.
 		deadline := run.Now().Add(s.fitTimeoutToDeadline(reportTimeout))
 		if err := in.cluster.AwaitEpoch(ctx, s.view.Number+1, deadline); err != nil {
 			return s.part, run.ContextErr(ctx)
@@ -70,20 +70,20 @@ func (s *usageCollector) run(q usage.Query) {
 	s.part.Scope = s.reportCoverage()
 }
 
-// canMemberCountPartition reports whether member i can count the keys of partition p: no request to the member has
-// failed, and it has lost none of p's data.
+// canMemberCountPartition reports whether the member can count the keys of the partition: no request to the member has
+// failed, and it has lost none of the partition's data.
 func (s *usageCollector) canMemberCountPartition(memberIndex int32, partition int) bool {
 	return s.failed[memberIndex] == nil && !s.members[memberIndex].IncompletePartitions().Has(partition)
 }
 
-// isUpToDate reports whether member i seems to have all acknowledged writes of partition p.
+// isUpToDate reports whether the member seems to have all acknowledged writes of the partition.
 func (s *usageCollector) isUpToDate(memberIndex int32, partition int) bool {
 	m := &s.members[memberIndex]
 	n := &s.view.Nodes[memberIndex]
 	return m.countsForQuorum(partition) && m.pendingHints == 0 && !ring.Set(m.reply.Needed).Has(partition) && !n.Degraded && !n.SlowSyncs
 }
 
-// chooseOwner returns the member that counts partition p, or -1 if none can. In order of importance, it looks for
+// chooseOwner returns the member that counts the partition, or -1 if none can. In order of importance, it looks for
 // an owner that is up to date, is in this data centre, and is the preferred member.
 func (s *usageCollector) chooseOwner(partition, preferred int) int {
 	best := -1

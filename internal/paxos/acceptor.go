@@ -407,10 +407,10 @@ func (a *Acceptor) AllPromisesBelow(stamp uint64) bool {
 
 // VoteOnWrite checks a client write against this owner's Paxos promises. It returns 0 if the owner may acknowledge the
 // write, and otherwise the higher ballot that it has promised. The promises of all keys with this token count. If
-// the write is a proposal of the promised ballot or a higher one, Vote also ends the lease, which lets the next
+// the write is a proposal of the promised ballot or a higher one, VoteOnWrite also ends the lease, which lets the next
 // waiting proposer proceed.
 //
-// Call Vote only after the write has become readable. Otherwise a prepare could arrive after the vote and still
+// Call VoteOnWrite only after the write has become readable. Otherwise a prepare could arrive after the vote and still
 // miss the write.
 func (a *Acceptor) VoteOnWrite(token uint64, writeID vclock.Dot, now func() time.Time) (conflictingPromise uint64) {
 	if a.AllPromisesBelow(writeID.Stamp) {
@@ -508,7 +508,7 @@ func (a *Acceptor) AssessReadUncertainty(sweepCount, token uint64, key []byte, r
 	return d
 }
 
-// HasPromiseAbove reports whether a ballot above d is promised for a key with the token. It ignores promises that
+// HasPromiseAbove reports whether a ballot above writeID is promised for a key with the token. It ignores promises that
 // apply to a whole token range.
 func (a *Acceptor) HasPromiseAbove(token uint64, writeID vclock.Dot) bool {
 	if a.size.Load() == 0 || a.ranges[tokenRangeIndex(token)].entries.Load() == 0 {
@@ -663,7 +663,7 @@ func (p Promise) IsObsolete(r *replica.Record, horizon uint64) bool {
 // ForgetPromises drops the given per-key promises, unless they have changed in the meantime. Each must be obsolete,
 // or a ballot at least as high must be promised for its whole token range.
 //
-// The caller must first wait until all stored writes have been checked by Vote. Otherwise such a write could be
+// The caller must first wait until all stored writes have been checked by VoteOnWrite. Otherwise such a write could be
 // acknowledged although a dropped promise forbids it. Later writes need no promise to stop them, because they lose
 // to the newer stored record.
 func (a *Acceptor) ForgetPromises(now time.Time, promises []Promise) {

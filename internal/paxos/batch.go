@@ -66,7 +66,7 @@ func (s BatchAction) NeedsNewBallot() bool { return s < BatchAnswer }
 // SendsRecord reports whether the step runs the accept phase, which sends a record to the owners.
 func (s BatchAction) SendsRecord() bool { return s > BatchAnswer }
 
-// NextAction returns the step that the batch must take.
+// NextAction returns the action that the batch must take.
 func (f BatchSummary) NextAction() BatchAction {
 	switch {
 	case f.Cancelled:

@@ -195,5 +195,7 @@ func (s *search) renew(w *world, c int, f *PrepareResult, at time.Time, applied 
 	case wrongType != nil:
 		return choice{}
 	}
-	return choice{renew: &ProposedValue{Sibling: vclock.Sibling{Value: state.Append(nil), Deadline: Product.LastDeadline(alive)}, Causal: true}}
+	return choice{
+		renew: &ProposedValue{Sibling: vclock.Sibling{Value: state.Append(nil), Deadline: Product.LastDeadline(alive)}, Causal: true},
+	}
 }

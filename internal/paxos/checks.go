@@ -94,6 +94,7 @@ func (a *Acceptor) dropAuditedPromisesLocked(token uint64, shouldDrop func(p aud
 // released or forgotten.
 func assertVoteBreaksNoPromise(d vclock.Dot, promises map[auditedPromise]uint64) {
 	for p := range promises {
-		invariants.Check(!d.Less(WriteIDForBallot(p.ballot)), "vote-when-visible", "votes for %v, but has promised %d for %q", d, p.ballot, p.key)
+		invariants.Check(!d.Less(WriteIDForBallot(p.ballot)), "vote-when-visible",
+			"votes for %v, but has promised %d for %q", d, p.ballot, p.key)
 	}
 }

@@ -27,7 +27,7 @@ func BallotAbove(stamp, ballotsToSkip uint64) uint64 {
 }
 
 // deleteDeadline is the expiry time that marks a delete written through Paxos. A real tombstone cannot carry a
-// Header, so the delete is stored and purged as a value that expired long ago.
+// ValueHeader, so the delete is stored and purged as a value that expired long ago.
 const deleteDeadline = 1
 
 // NewTombstoneWithPayload returns a delete marker that carries data, such as the CRDT state of a set that became empty.
@@ -37,7 +37,7 @@ func NewTombstoneWithPayload(writeID vclock.Dot, payload []byte) vclock.Sibling 
 	return vclock.Sibling{Dot: writeID, Deadline: deleteDeadline, Value: payload}
 }
 
-// maxReceipts is the maximum number of earlier writes that one Header lists.
+// maxReceipts is the maximum number of earlier writes that one ValueHeader lists.
 const maxReceipts = 64
 
 // A ValueHeader precedes the value of every sibling that was written under a ballot. It is encoded as follows, with
@@ -65,8 +65,8 @@ type ValueHeader struct {
 	Expiry bool
 }
 
-// A AppliedWriteReceipt records, in a value's Header, that the write proposed by Node under Ballot took effect. A proposer that
-// missed the replies to its accept phase looks for its receipt before retrying.
+// An AppliedWriteReceipt records, in a ValueHeader, that the write proposed by Node under Ballot took effect. A
+// proposer that missed the replies to its accept phase looks for its receipt before retrying.
 //
 // An entry with Node 0 is a placeholder that preserves Ballot for VersionOf.
 type AppliedWriteReceipt struct{ Node, Ballot uint64 }
@@ -95,7 +95,7 @@ func (h *ValueHeader) encode(value []byte) []byte {
 	return append(b, value...)
 }
 
-// headerLen returns the size of the Paxos Header at the start of a sibling's value, or 0 if there is none. Even a
+// headerLen returns the size of the Paxos header at the start of a sibling's value, or 0 if there is none. Even a
 // sibling with a Paxos write ID may lack a header, if repair has replaced its value with a tombstone.
 func headerLen(s *vclock.Sibling) int {
 	if !s.Dot.Strong() || len(s.Value) < headerBytes {
@@ -111,14 +111,14 @@ func decodeDot(b []byte) vclock.Dot {
 	return vclock.Dot{Stamp: binary.LittleEndian.Uint64(b), Actor: binary.LittleEndian.Uint64(b[8:])}
 }
 
-// decodeHeader returns the Paxos header that precedes the value of s. If there is none, it returns a Header in
+// decodeHeader returns the Paxos header that precedes the value of s. If there is none, it returns a ValueHeader in
 // which only Version and Since are set, both to s.Dot.
 func decodeHeader(s *vclock.Sibling) ValueHeader { return decodeHeaderInto(nil, s) }
 
-// A receiptBuffer is stack space for decoding a typical Header.Receipts list without allocating.
+// A receiptBuffer is stack space for decoding a typical ValueHeader.Receipts list without allocating.
 type receiptBuffer [8]AppliedWriteReceipt
 
-// decodeHeaderInto is like decodeHeader, but uses buf as the backing array of Header.Receipts if it is large
+// decodeHeaderInto is like decodeHeader, but uses buf as the backing array of ValueHeader.Receipts if it is large
 // enough.
 func decodeHeaderInto(buf []AppliedWriteReceipt, s *vclock.Sibling) ValueHeader {
 	h := decodeHeaderWithoutReceipts(s)
@@ -139,10 +139,12 @@ func decodeHeaderWithoutReceipts(s *vclock.Sibling) ValueHeader {
 	if headerLen(s) == 0 {
 		return ValueHeader{Version: s.Dot, Since: s.Dot}
 	}
-	return ValueHeader{SincePlain: s.Value[0]&1 != 0, Expiry: s.Value[0]&2 != 0, Version: decodeDot(s.Value[1:]), Since: decodeDot(s.Value[17:])}
+	return ValueHeader{
+		SincePlain: s.Value[0]&1 != 0, Expiry: s.Value[0]&2 != 0, Version: decodeDot(s.Value[1:]), Since: decodeDot(s.Value[17:]),
+	}
 }
 
-// ToClientSibling returns s as callers see it. For a value written through Paxos, it strips the Header and restores
+// ToClientSibling returns s as callers see it. For a value written through Paxos, it strips the ValueHeader and restores
 // the original version. A delete written through Paxos becomes a normal tombstone. The result aliases s.Value.
 func ToClientSibling(s vclock.Sibling) vclock.Sibling {
 	n := headerLen(&s)
@@ -213,13 +215,13 @@ func VersionOf(set vclock.Set) vclock.Version {
 }
 
 // paxosSiblingIndex returns the index of the first sibling that was written through Paxos, or -1. All such
-// siblings come from one ballot and have the same Header.Receipts, because a ballot's record supersedes all lower
+// siblings come from one ballot and have the same ValueHeader.Receipts, because a ballot's record supersedes all lower
 // ballots.
 func paxosSiblingIndex(set vclock.Set) int {
 	return slices.IndexFunc(set.Siblings, func(s vclock.Sibling) bool { return s.Dot.Strong() })
 }
 
-// hasHeader reports whether set has a sibling that was written under a ballot and carries a Header.
+// hasHeader reports whether set has a sibling that was written under a ballot and carries a ValueHeader.
 func hasHeader(set vclock.Set) bool {
 	i := paxosSiblingIndex(set)
 	return i >= 0 && headerLen(&set.Siblings[i]) > 0

@@ -17,7 +17,7 @@ import (
 //   - An expiry (TombstoneForExpiredValues) deletes a value whose TTL has passed.
 //
 // Second, did an earlier write take effect although its ballot failed? Another proposer may have found the write at
-// a single owner and built on it. Repeating it blindly would then apply it twice. So each strong value has a Header
+// a single owner and built on it. Repeating it blindly would then apply it twice. So each strong value has a ValueHeader
 // that lists its ancestors as receipts, which are pairs of node and ballot:
 //
 //	write                    Since  Receipts
@@ -74,11 +74,11 @@ func (f *PrepareResult) SetValuesToPropose(set vclock.Set) {
 	f.Chosen = false
 }
 
-// inheritedHeader returns the initial Header for the record that the proposer builds from f. It lists the earlier
+// inheritedHeader returns the initial ValueHeader for the record that the proposer builds from f. It lists the earlier
 // Paxos writes that led to the values in f.
 func (f *PrepareResult) inheritedHeader() ValueHeader { return f.inheritedHeaderInto(nil) }
 
-// inheritedHeaderInto is like inheritedHeader, but uses buf as the backing array of Header.Receipts if it is large
+// inheritedHeaderInto is like inheritedHeader, but uses buf as the backing array of ValueHeader.Receipts if it is large
 // enough.
 func (f *PrepareResult) inheritedHeaderInto(buf []AppliedWriteReceipt) ValueHeader {
 	i := paxosSiblingIndex(f.Set)
@@ -193,8 +193,8 @@ func (f *PrepareResult) HasEnoughTimestampsToRepropose() bool {
 	return f.Max().Stamp+uint64(min(len(f.Siblings), stampsPerBallot)) <= f.Ballot
 }
 
-// TombstoneForExpiredValues returns a record that deletes the expired values in f. The delete is not listed in Header.Receipts,
-// because no caller needs to learn its outcome.
+// TombstoneForExpiredValues returns a record that deletes the expired values in f. The delete is not listed in
+// ValueHeader.Receipts, because no caller needs to learn its outcome.
 func (f *PrepareResult) TombstoneForExpiredValues() vclock.Set {
 	h := f.inheritedHeader()
 	h.Version = WriteIDForBallot(f.Ballot)
@@ -212,14 +212,14 @@ func (f *PrepareResult) encodeSibling(h *ValueHeader, v vclock.Sibling) vclock.S
 	return vclock.Sibling{Dot: WriteIDForBallot(f.Ballot), Deadline: v.Deadline, Value: h.encode(v.Value)}
 }
 
-// OriginatesFromWrite reports whether the non-Paxos write d is the origin of the key's current value. Either d is still the
-// newest value, or an unbroken series of Paxos writes began by reading d.
+// OriginatesFromWrite reports whether the given non-Paxos write is the origin of the key's current value. Either that
+// write is still the newest value, or an unbroken series of Paxos writes began by reading it.
 func (f *PrepareResult) OriginatesFromWrite(writeID vclock.Dot) bool {
 	return f.inheritedHeader().Since == writeID
 }
 
-// MayHaveReadCausalWrite reports whether a Paxos write may have read the causal write d before d was overwritten.
-// It covers the case that d had a newer sibling at the time. OriginatesFromWrite covers the other case.
+// MayHaveReadCausalWrite reports whether a Paxos write may have read the given causal write before it was overwritten.
+// It covers the case that the causal write had a newer sibling at the time. OriginatesFromWrite covers the other case.
 //
 // False positives are possible, because the Paxos header names only the newest sibling that was read, and a write
 // outside Paxos may erase the header.
@@ -228,7 +228,7 @@ func (f *PrepareResult) MayHaveReadCausalWrite(writeID vclock.Dot) bool {
 }
 
 // MayIncludeWriteAfter reports whether f may contain, or descend from, a last-writer-wins or causal write newer
-// than d.
+// than writeID.
 func (f *PrepareResult) MayIncludeWriteAfter(writeID vclock.Dot) bool {
 	return writeID.Less(f.inheritedHeader().Since)
 }
@@ -240,31 +240,33 @@ func (f *PrepareResult) MergeCausalWrite(write vclock.Set, seen vclock.Version) 
 	return WithoutSeenReproposals(vclock.Join(f.Set, write), seen)
 }
 
-// HasLostCausalWrite reports whether the value of the causal write d has vanished: f's history contains d and a
+// HasLostCausalWrite reports whether the value of the given causal write has vanished: f's history contains writeID and a
 // higher ballot, but no sibling holds the value.
 //
 // This can happen if one ballot re-proposes the value under a new dot and fails, and a higher ballot then
-// overwrites that copy without reading it. The write must be repeated under a new dot. Reusing d would be unsafe,
-// because clients may hold a version that covers d although they never saw its value.
+// overwrites that copy without reading it. The write must be repeated under a new dot. Reusing writeID would be unsafe,
+// because clients may hold a version that covers writeID although they never saw its value.
 func (f *PrepareResult) HasLostCausalWrite(writeID vclock.Dot) bool {
 	isHigherBallot := func(v vclock.Dot) bool { return v.Strong() && writeID.Less(v) }
 	hasValue := func(s vclock.Sibling) bool { return ToClientSibling(s).Dot == writeID }
 	return f.Contains(writeID) && slices.ContainsFunc(f.V, isHigherBallot) && !slices.ContainsFunc(f.Siblings, hasValue)
 }
 
-// MayHaveReplacedCausalWrite reports whether the value of the causal write d is missing, and f has a later write
-// that may have read and replaced it. Retrying d is then unsafe, because there is no way to tell whether d was lost
-// or applied.
+// MayHaveReplacedCausalWrite reports whether the value of the given causal write is missing, and f has a later write
+// that may have read and replaced it. Retrying the causal write is then unsafe, because there is no way to tell
+// whether it was lost or applied.
 func (f *PrepareResult) MayHaveReplacedCausalWrite(writeID vclock.Dot) bool {
-	return f.HasLostCausalWrite(writeID) && slices.ContainsFunc(f.Siblings, func(s vclock.Sibling) bool { return writeID.Less(ToClientSibling(s).Dot) })
+	return f.HasLostCausalWrite(writeID) && slices.ContainsFunc(f.Siblings, func(s vclock.Sibling) bool {
+		return writeID.Less(ToClientSibling(s).Dot)
+	})
 }
 
-// OutcomeOfPlainWrite determines whether the last-writer-wins write d took effect. f must be a committed record
-// with d in its history. The result is:
-//   - Applied, if d is still the key's value or a Paxos write has read d.
-//   - Lost, if a Paxos write replaced d without reading it.
-//   - Overwritten, if another last-writer-wins write replaced d. That write read nothing, so d may have come just
-//     before it. The caller must ask the owners whether d was ever visible.
+// OutcomeOfPlainWrite determines whether the given last-writer-wins write took effect. f must be a committed record
+// with writeID in its history. The result is:
+//   - Applied, if the write is still the key's value or a Paxos write has read it.
+//   - Lost, if a Paxos write replaced it without reading it.
+//   - Overwritten, if another last-writer-wins write replaced it. That write read nothing, so this one may have come just
+//     before it. The caller must ask the owners whether it was ever visible.
 //   - Unknown, if the evidence is gone, for example because causal writes have erased the Paxos header.
 func (f *PrepareResult) OutcomeOfPlainWrite(writeID vclock.Dot) WriteOutcome {
 	var h ValueHeader
@@ -276,15 +278,15 @@ func (f *PrepareResult) OutcomeOfPlainWrite(writeID vclock.Dot) WriteOutcome {
 	atFloor := f.Floor == writeID
 	stillHeld := atFloor && highestBallot(f.History) == 0
 	isLateSibling := atFloor && indexOfWriteMissedByBallot(f.Set) >= 0
-	// Determine whether another last-writer-wins write replaced d. If the key has Paxos writes, only their header
+	// Determine whether another last-writer-wins write replaced this one. If the key has Paxos writes, only their header
 	// can tell. The key's history cannot, because it also includes writes that never took effect.
 	replacedByPlain := h.SincePlain || (!atFloor && highestBallot(f.History) == 0)
 	switch {
 	case stillHeld, h.Since == writeID:
-		// d is still the key's value, or a Paxos write has read it and built on it.
+		// The write is still the key's value, or a Paxos write has read it and built on it.
 		return Applied
 	case isLateSibling, i >= 0 && h.Since.Less(writeID):
-		// The Paxos writes in f were built on another record, so they have not seen d.
+		// The Paxos writes in f were built on another record, so they have not seen this write.
 		return Lost
 	case replacedByPlain:
 		return Overwritten
@@ -297,19 +299,19 @@ func (f *PrepareResult) OutcomeOfPlainWrite(writeID vclock.Dot) WriteOutcome {
 // Once a write is sent, its outcome is open until a ballot at or above it is chosen. Until then an owner may hold
 // the write, and another proposer may find it there and build on it.
 //
-// The proposal learns its outcome from the value's Header, which lists only the last write of each node. If this
+// The proposal learns its outcome from the value's header, which lists only the last write of each node. If this
 // node sends another write for the key without including this proposal, it must call NoteCompetingLocalCall.
 type Proposal struct {
 	// Node is the ID of the proposing node. A value's header lists each applied write under this ID.
 	Node uint64
-	// ReceiptsFrom limits the growth of a value's Header, which lists earlier Paxos writes so that their proposers
+	// ReceiptsFrom limits the growth of a value's header, which lists earlier Paxos writes so that their proposers
 	// can look up the outcome. Entries below this ballot are dropped, because their calls have ended.
 	ReceiptsFrom uint64
 
 	// sentBallots lists the ballots under which the write was sent, in ascending order.
 	sentBallots []uint64
 	// interruptedAfter is normally 0. It is set to this proposal's first ballot when another call on this node may
-	// write the same key. A Header lists only each node's last write, so that call may erase the evidence that this
+	// write the same key. A ValueHeader lists only each node's last write, so that call may erase the evidence that this
 	// proposal succeeded.
 	interruptedAfter uint64
 	// firstMaybeSeen is the ballot of the earliest attempt whose value a reader or another proposer may have seen.
@@ -336,7 +338,7 @@ func (p *Proposal) Write(f *PrepareResult, v ProposedValue) vclock.Set {
 	return p.buildRecord(f, v)
 }
 
-// buildRecord returns the record that holds v under f's ballot. Its Header lists the write as applied by the
+// buildRecord returns the record that holds v under f's ballot. Its ValueHeader lists the write as applied by the
 // proposal's node.
 func (p *Proposal) buildRecord(f *PrepareResult, v ProposedValue) vclock.Set {
 	var buf receiptBuffer
@@ -416,7 +418,7 @@ func (p *Proposal) CanSkipAccept(f *PrepareResult, absenceIsFinal bool) bool {
 	return p.IsResolvedBy(f)
 }
 
-// An WriteOutcome says whether an earlier write took effect, judging by the record that a prepare found. It is final
+// A WriteOutcome says whether an earlier write took effect, judging by the record that a prepare found. It is final
 // only once that record has been chosen.
 type WriteOutcome uint8
 
@@ -432,7 +434,7 @@ const (
 	Unknown
 )
 
-// Outcome determines from the Header in f whether one of the proposal's writes took effect (rule: receipts). With
+// Outcome determines from the ValueHeader in f whether one of the proposal's writes took effect (rule: receipts). With
 // Applied it also returns the ballot of that write. With Overwritten it returns the ballot of the first attempt
 // that may have been read.
 func (p *Proposal) Outcome(f *PrepareResult) (outcome WriteOutcome, ballot uint64) {
@@ -501,8 +503,8 @@ func NewPendingRecord(f PrepareResult, node, oldestBallotToKeep uint64) PendingR
 	return PendingRecord{PrepareResult: f, ballot: f.Ballot, writer: Proposal{Node: node, ReceiptsFrom: oldestBallotToKeep}}
 }
 
-// AssignNextCallTimestamp assigns a timestamp to the next call in the batch. It counts back from the ballot, to leave one higher
-// timestamp for each later call.
+// AssignNextCallTimestamp assigns a timestamp to the next call in the batch. It counts back from the ballot, to leave
+// one higher timestamp for each later call.
 func (r *PendingRecord) AssignNextCallTimestamp(laterCallsInBatch int) {
 	r.Ballot = r.ballot - uint64(laterCallsInBatch)
 }

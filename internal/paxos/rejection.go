@@ -135,7 +135,7 @@ func (v *recentVotes) has(token uint64, writeID vclock.Dot) bool {
 	return has
 }
 
-// PrefetchVoteCacheLine loads the cache line that VoteOrReject will need for d. It helps if that call follows within
+// PrefetchVoteCacheLine loads the cache line that VoteOrReject will need for writeID. It helps if that call follows within
 // microseconds.
 func (a *Acceptor) PrefetchVoteCacheLine(token uint64, writeID vclock.Dot) {
 	if !writeID.Strong() {
@@ -143,7 +143,7 @@ func (a *Acceptor) PrefetchVoteCacheLine(token uint64, writeID vclock.Dot) {
 	}
 }
 
-// hasVoted reports whether the owner remembers voting for the last-writer-wins write d. Receiving d by repair
+// hasVoted reports whether the owner remembers voting for the given last-writer-wins write. Receiving it by repair
 // counts as a vote.
 func (a *Acceptor) hasVoted(token uint64, writeID vclock.Dot) bool {
 	return a.votes.has(token, writeID) || a.repairedWrites.lookup(token, writeID) == WasVisible
@@ -179,8 +179,8 @@ func (a *Acceptor) NoteWriteReplacedByPaxos(token uint64, parent vclock.Dot) {
 	}
 }
 
-// NoteRepairedWrite records that the write d reached this owner indirectly, through repair or as a sibling of
-// another write. It must be called when d becomes readable.
+// NoteRepairedWrite records that the given write reached this owner indirectly, through repair or as a sibling of
+// another write. It must be called when the write becomes readable.
 //
 // The coordinator's own message may arrive later. The owner then acknowledges a last-writer-wins write, unless it
 // had promised a higher ballot before the repair.
@@ -188,22 +188,22 @@ func (a *Acceptor) NoteRepairedWrite(token uint64, writeID vclock.Dot) {
 	if writeID.Strong() || a.VoteOnWrite(token, writeID, nil) == 0 {
 		a.repairedWrites.add(token, writeID)
 	} else {
-		// The owner has promised a higher ballot, so it cannot vote for d. It must still remember d as visible,
-		// because reads can return d if that ballot is withdrawn.
+		// The owner has promised a higher ballot, so it cannot vote for the write. It must still remember it as visible,
+		// because reads can return it if that ballot is withdrawn.
 		a.parentWrites.add(token, writeID)
 	}
 }
 
-// VoteOrReject decides whether the owner acknowledges the client write d, which it has just stored. newer
+// VoteOrReject decides whether the owner acknowledges the given client write, which it has just stored. newer
 // identifies a newer local write to the key, or is zero.
 //
-// A zero result acknowledges d. Any other result rejects d, and a retry must use a higher timestamp than the
+// A zero result acknowledges the write. Any other result rejects it, and a retry must use a higher timestamp than the
 // result. If the result is a Paxos ballot, the coordinator must first check whether a Paxos write has already read
-// d.
+// the rejected write.
 func (a *Acceptor) VoteOrReject(token uint64, writeID, newer vclock.Dot, now func() time.Time) vclock.Dot {
 	var promisesBeforeVote map[auditedPromise]uint64
 	if invariants.Enabled {
-		// Copy the promises now for the assertion below. Vote may grant a new promise to a waiting proposer, and
+		// Copy the promises now for the assertion below. VoteOnWrite may grant a new promise to a waiting proposer, and
 		// this write is not bound by that later promise.
 		promisesBeforeVote = a.promisesForAssertions(token)
 	}
@@ -330,7 +330,7 @@ func (f writeConflict) chooseResponse() (conflictResponse, WriteVisibility) {
 	return rejectWithBallot, f.seenByPaxos
 }
 
-// MayRejectWrite reports whether this owner may have rejected the write d, or may yet reject it. d must already
+// MayRejectWrite reports whether this owner may have rejected the given write, or may yet reject it. The write must already
 // have been overwritten at this owner. If paxosConflictsOnly is set, only rejections caused by a Paxos ballot
 // count.
 func (a *Acceptor) MayRejectWrite(token uint64, writeID vclock.Dot, paxosConflictsOnly bool) bool {

@@ -18,7 +18,7 @@ const (
 	Final RetryClass = 2
 )
 
-// RetryClassOf returns the class of the last-writer-wins write d. The result is arbitrary for writes by version
+// RetryClassOf returns the class of the given last-writer-wins write. The result is arbitrary for writes by version
 // 0.3.0 or older.
 func RetryClassOf(writeID vclock.Dot) RetryClass {
 	if writeID.Actor&1 == 1 {

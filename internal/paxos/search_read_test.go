@@ -20,7 +20,7 @@ type poll struct {
 // A summary is the merged result of a poll.
 type summary struct {
 	PrepareResult
-	record               uint16 // the record number of Found.Set
+	record               uint16 // the record number of PrepareResult.Set
 	holders              uint64
 	disputed, spansRound bool // see replica.Read
 	needsFirm            bool // even a read at Quorum may return the record only if it is chosen
@@ -74,13 +74,13 @@ func (s *search) sumUp(w *world, answers []answer) summary {
 	return sum
 }
 
-// An ownersView holds all the state that an owner's Doubts depend on. It is a cache key.
+// An ownersView holds all the state that an owner's ReadUncertainty depends on. It is a cache key.
 type ownersView struct {
 	record, promises uint16
 	horizon          uint64
 }
 
-// doubts returns an owner's Doubts about its record. Leases never lapse in the model, which maximizes the number of
+// doubts returns an owner's ReadUncertainty about its record. Leases never lapse in the model, which maximizes the number of
 // uncontested answers.
 func (s *search) doubts(w *world, o owner) ReadUncertainty {
 	view := ownersView{o.record, o.promises, w.horizonIf(o.recorded)}

@@ -30,7 +30,8 @@ func (s *search) vote(w *world, c, i int) (voted bool) {
 			a.votes.slot(hashWrite(token, r.Dot)).Store(0)
 			return
 		}
-		open := a.AssessReadUncertainty(a.PromiseSweepCount(), token, []byte(key), &s.records[o.record], w.horizonIf(o.recorded), clock).Any()
+		open := a.AssessReadUncertainty(a.PromiseSweepCount(), token, []byte(key),
+			&s.records[o.record], w.horizonIf(o.recorded), clock).Any()
 		voted = (!open || !defences.CausalVotes) && !HasMissedBallot(s.sets[k.sending], s.sets[o.record])
 	})
 	if o.answers[c].given = true; w.isMajority(w.gave(c)) {

@@ -34,8 +34,8 @@ func HasField(hash crdt.State, name string) bool {
 	return isRegister || isCounter
 }
 
-// FieldValue returns a field's value, which must not be modified. It is nil only if the field does not exist. Value returns
-// crdt.ErrOverflow if concurrent additions have taken a counter out of range.
+// FieldValue returns a field's value, which must not be modified. It is nil only if the field does not exist.
+// FieldValue returns crdt.ErrOverflow if concurrent additions have taken a counter out of range.
 func FieldValue(hash crdt.State, name string) ([]byte, error) {
 	if register, ok := hash.Field(registerField(name)); ok {
 		if newest := register.Values()[0]; newest != nil {

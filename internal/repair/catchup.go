@@ -174,7 +174,7 @@ func (r *Repair) repairMismatchedPartitions(v *cluster.View, peer *peerRepairSta
 	}
 }
 
-// hasHintsInTransit reports whether this node has hints for the member uid, or is receiving hints from any node.
+// hasHintsInTransit reports whether this node has hints for the peer, or is receiving hints from any node.
 // Running anti-entropy at that time would transfer the same records twice.
 func (r *Repair) hasHintsInTransit(peerUID uint64) bool {
 	return r.hints.Backlogs()[peerUID].Hints > 0 || r.isReceivingHints()
@@ -208,7 +208,7 @@ func (x *antiEntropyPass) isDone() bool { return x.remaining.Partitions.Len() ==
 // canContinueNow reports whether the pass has work left and is not backing off.
 func (x *antiEntropyPass) canContinueNow() bool { return !x.isDone() && !run.Now().Before(x.notBefore) }
 
-// exchangeNextChunk runs anti-entropy with the member uid on the next token range of x, and returns the partitions
+// exchangeNextChunk runs anti-entropy with the peer on the next token range of x, and returns the partitions
 // that it finished. It drops from x the partitions that have lost data, or that the two nodes no longer both own.
 func (r *Repair) exchangeNextChunk(x *antiEntropyPass, peerUID uint64) (finished ring.Set) {
 	v := r.cluster.View()
@@ -290,7 +290,7 @@ type repairRequest struct {
 // not compared the clock with its peers yet. Their repair waits until a real timestamp is filled in.
 const unknownTimestamp = math.MaxUint64
 
-// needsExchangeWith reports whether anti-entropy with the owner uid is still needed and can run now. Anti-entropy
+// needsExchangeWith reports whether anti-entropy with the peer is still needed and can run now. Anti-entropy
 // ignores writes newer than cutoff, so it must wait until all the missed writes are older than that.
 func (n repairRequest) needsExchangeWith(peerUID, cutoff uint64) bool {
 	// Use < rather than <=. Both timestamps have only millisecond precision, so if they are equal, a missed write
@@ -305,14 +305,16 @@ func (rs *repairRequests) init() {
 	rs.mu.byPartition = map[int]repairRequest{}
 }
 
-// noteMissedWrites records in memory that partition p has missed writes with timestamps up to upTo.
+// noteMissedWrites records in memory that the partition has missed writes with timestamps up to maxTimestamp.
 func (rs *repairRequests) noteMissedWrites(partition int, maxTimestamp uint64, behindLocalOwners bool) {
 	if !defences.NeedCut {
 		maxTimestamp = 0
 	}
 	rs.mu.Lock()
 	defer rs.mu.Unlock()
-	rs.mu.byPartition[partition] = repairRequest{upTo: maxTimestamp, behindLocalOwners: behindLocalOwners || rs.mu.byPartition[partition].behindLocalOwners}
+	rs.mu.byPartition[partition] = repairRequest{
+		upTo: maxTimestamp, behindLocalOwners: behindLocalOwners || rs.mu.byPartition[partition].behindLocalOwners,
+	}
 	rs.pendingAge.Update(run.Now(), true)
 }
 

@@ -71,7 +71,7 @@ type replicaComparison struct {
 	routine bool
 }
 
-// selectPartitions chooses the partitions to compare with the member uid. If none are requested, it chooses all
+// selectPartitions chooses the partitions to compare with the peer. If none are requested, it chooses all
 // that both nodes own. It fails if a requested partition cannot be compared.
 func (c *replicaComparison) selectPartitions(peerUID uint64, requested ring.Set) error {
 	c.horizons = c.repair.store.Horizons.AllHorizonsAsDots()
@@ -119,7 +119,7 @@ func (c *replicaComparison) detectStaleDataDirectory(peerHorizons []vclock.Dot) 
 	return errs.Damaged
 }
 
-// isGCHorizonUnchanged reports whether partition p's tombstone GC horizon is the same as when the exchange began. If
+// isGCHorizonUnchanged reports whether the partition's tombstone GC horizon is the same as when the exchange began. If
 // it has advanced, a record from the peer could resurrect a key whose tombstone this node has just purged.
 func (c *replicaComparison) isGCHorizonUnchanged(partition int) bool {
 	return c.repair.store.Horizons.HorizonAsDot(partition) == c.ownHorizons[partition] || !defences.ClosedStamp
@@ -184,8 +184,8 @@ func (t *workTimer) resume(now, due time.Time) {
 	t.overslept = min(now.Sub(due), maxOversleepCredit)
 }
 
-// scanLocalRecords iterates over the local records in the comparison's token range. It skips tables that contain nothing newer
-// than horizon, and partitions that are not being compared.
+// scanLocalRecords iterates over the local records in the comparison's token range. It skips tables that contain
+// nothing newer than horizon, and partitions that are not being compared.
 func (c *replicaComparison) scanLocalRecords(horizon vclock.Dot) iter.Seq2[lsm.Record, error] {
 	engine := c.repair.store.Engine()
 	hi := min(c.Hi, store.LastToken)

@@ -118,7 +118,7 @@ type outgoingExchange struct {
 	allowance   *pace.SlowLinkBackoff
 }
 
-// RunAntiEntropyExchange runs one anti-entropy session. It compares a chunk with the member uid and transfers the records that
+// RunAntiEntropyExchange runs one anti-entropy session. It compares a chunk with the peer and transfers the records that
 // differ. ctx must end when the node stops.
 func (r *Repair) RunAntiEntropyExchange(ctx context.Context, peerUID uint64, chunk ExchangeChunk) (ExchangeResult, error) {
 	if err := r.outgoingSlots.LockWithDeadline(ctx, run.Forever); err != nil {
@@ -168,8 +168,8 @@ func (r *Repair) RunAntiEntropyExchange(ctx context.Context, peerUID uint64, chu
 	return x.result, err
 }
 
-// ExchangeWithRetries is like Exchange, but retries if the received records were rejected because the tombstone GC
-// horizon advanced during the exchange.
+// ExchangeWithRetries is like RunAntiEntropyExchange, but retries if the received records were rejected because the
+// tombstone GC horizon advanced during the exchange.
 func (r *Repair) ExchangeWithRetries(ctx context.Context, peerUID uint64, chunk ExchangeChunk) (ExchangeResult, error) {
 	for tries := 1; ; tries++ {
 		result, err := r.RunAntiEntropyExchange(ctx, peerUID, chunk)
@@ -179,7 +179,7 @@ func (r *Repair) ExchangeWithRetries(ctx context.Context, peerUID uint64, chunk 
 	}
 }
 
-// exchangeAllChunks calls Exchange for successive token ranges until all are compared, trying each up to
+// exchangeAllChunks calls RunAntiEntropyExchange for successive token ranges until all are compared, trying each up to
 // maxAttempts times. It passes every outcome to afterAttempt, and stops if that returns an error.
 func (r *Repair) exchangeAllChunks(uid uint64, chunk ExchangeChunk, maxAttempts int, afterAttempt func(ExchangeResult, error) error) error {
 	for failed := 0; ; {
@@ -404,7 +404,9 @@ func (r *Repair) verifyLoop() {
 			}
 			x := all[uid]
 			if x.isDone() && run.Now().After(x.due) {
-				*x = fullComparison{antiEntropyPass{remaining: ExchangeChunk{Partitions: v.PartitionsSharedWith(uid)}}, run.Now().Add(verifyEvery)}
+				*x = fullComparison{
+					antiEntropyPass{remaining: ExchangeChunk{Partitions: v.PartitionsSharedWith(uid)}}, run.Now().Add(verifyEvery),
+				}
 			}
 			for x.canContinueNow() {
 				r.exchangeNextChunk(&x.antiEntropyPass, uid)

@@ -88,8 +88,8 @@ func (r *Repair) Start() {
 	r.life.Go(r.recoveryLoop)
 }
 
-// TimeSinceFallingBehind returns how long this node has been behind the other owners, because it has lost data or is known to
-// have missed writes.
+// TimeSinceFallingBehind returns how long this node has been behind the other owners, because it has lost data or is
+// known to have missed writes.
 func (r *Repair) TimeSinceFallingBehind() time.Duration {
 	now := run.Now()
 	return max(r.recovering.Age(now), r.requests.pendingAge.Age(now))

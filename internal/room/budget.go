@@ -30,12 +30,12 @@ type Budget struct {
 	freed run.Signal
 }
 
-// NewBudget returns a Budget of limit bytes.
+// NewBudget returns a Budget with a limit of maxBytes.
 func NewBudget(maxBytes int64) *Budget {
 	return &Budget{limit: maxBytes, queueHead: run.NewSemaphore(1), freed: run.NewSignal()}
 }
 
-// Add counts n bytes as used, even if that exceeds the limit, or releases them if n is negative. It returns the
+// Add counts deltaBytes as used, even if that exceeds the limit, or releases them if the number is negative. It returns the
 // total number of bytes in use.
 //
 // Added bytes leave less memory for Acquire, but cannot starve it: a reservation always succeeds if it is the only
@@ -54,8 +54,8 @@ func (b *Budget) Load() int64 { return b.Add(0) }
 // Beside returns the number of bytes in use outside any reservation, which are those counted with Add.
 func (b *Budget) Beside() (unclaimedBytes int64) { return b.unclaimed.Load() }
 
-// Acquire waits until it can reserve need() bytes, and returns that amount. The result of need may change during
-// the wait. The caller must release the bytes with Free.
+// Acquire waits until it can reserve bytesNeeded() bytes, and returns that amount. The result of bytesNeeded may
+// change during the wait. The caller must release the bytes with Free.
 func (b *Budget) Acquire(ctx context.Context, deadline time.Time, bytesNeeded func() int64) (reservedBytes int64, err error) {
 	reservedBytes = bytesNeeded()
 	if b.reserveIfNoWaiters(reservedBytes, 0) {
@@ -75,21 +75,21 @@ func (b *Budget) Acquire(ctx context.Context, deadline time.Time, bytesNeeded fu
 	return reservedBytes, nil
 }
 
-// TryAcquire reserves n bytes if that is possible without waiting, and reports whether it did.
+// TryAcquire reserves the given number of bytes if that is possible without waiting, and reports whether it did.
 func (b *Budget) TryAcquire(bytes int64) bool { return b.reserveIfNoWaiters(bytes, 0) }
 
-// Free releases n reserved bytes.
+// Free releases the given number of reserved bytes.
 func (b *Budget) Free(bytes int64) {
 	b.claimed.Add(-bytes)
 	b.wakeWaiter()
 }
 
-// reserveIfNoWaiters reserves n more bytes if they fit and no other goroutine is already waiting for memory.
+// reserveIfNoWaiters reserves additional bytes if they fit and no other goroutine is already waiting for memory.
 func (b *Budget) reserveIfNoWaiters(bytes, alreadyHeld int64) bool {
 	return b.waiting.Load() == 0 && b.reserveIfFits(bytes, alreadyHeld)
 }
 
-// reserveIfFits reserves n more bytes for a caller that holds alreadyHeld bytes. It succeeds if the bytes fit
+// reserveIfFits reserves additional bytes for a caller that holds alreadyHeld bytes. It succeeds if the bytes fit
 // within the budget or nobody else has reserved any memory.
 func (b *Budget) reserveIfFits(bytes, alreadyHeld int64) bool {
 	for {

@@ -121,7 +121,7 @@ func (c *Claim) growReservationLocked(used int64) bool {
 	return true
 }
 
-// Wait releases all memory that c holds and waits until it can reserve n bytes. Call it after a failed Take, once
+// Wait releases all memory that c holds and waits until it can reserve bytesNeeded. Call it after a failed Take, once
 // all values read so far have been dropped. The next read then succeeds however much memory it needs.
 func (c *Claim) Wait(ctx context.Context, deadline time.Time, bytesNeeded int) error {
 	c.mu.Lock()
@@ -145,7 +145,7 @@ func (c *Claim) Wait(ctx context.Context, deadline time.Time, bytesNeeded int) e
 	return nil
 }
 
-// Reserve waits for memory ahead of a read that needs at most n bytes, but usually far fewer. It reserves at most a
+// Reserve waits for memory ahead of a read that needs at most maxBytes, but usually far less. It reserves at most a
 // quarter of the budget. After the read, the caller must call Keep with the actual size.
 func (c *Claim) Reserve(ctx context.Context, deadline time.Time, maxBytes int) error {
 	if c == nil {
@@ -213,7 +213,7 @@ func (c *Claim) Short() (ranOutOfMemory bool) {
 	return c.mu.wouldHaveWaited
 }
 
-// Windows yields the keys in batches of up to maxKeys for GetMany, and releases the reserved memory after each
+// Windows yields the keys in batches of up to maxKeysPerBatch for GetMany, and releases the reserved memory after each
 // batch. If a batch runs out of memory (c.Short returns true), the caller must drop its results. The same keys are
 // then yielded again, starting with a single key whose read may wait for memory.
 func (c *Claim) Windows(keys []string, maxKeysPerBatch int) iter.Seq[[]string] {

@@ -8,7 +8,7 @@ import (
 	"strings"
 )
 
-// Bare returns s without surrounding white space. If s is only white space it is returned unchanged, because an
+// Bare returns the secret without surrounding white space. If it is only white space it is returned unchanged, because an
 // empty string would mean that no secret is set.
 func Bare(untrimmedSecret string) string {
 	if bare := strings.TrimSpace(untrimmedSecret); bare != "" {

@@ -34,7 +34,7 @@ type clientCall struct {
 	responder transport.Responder
 	q         wire.Request
 	size      int64
-	// reserved is the number of bytes that the call holds in conn.readBudget.
+	// reserved is the number of bytes that the call holds in clientConn.readBudget.
 	reserved int64
 	// valueMemory accounts for the values that the call has read, against the node's memory limit for reads.
 	valueMemory room.Claim

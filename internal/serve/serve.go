@@ -71,13 +71,12 @@ type Server struct {
 	calls   *run.ShutdownGate
 	workers workerPool
 	closing chan struct{} // closed by Drain
-	conns   sync.Map      // *conn by transport.Conn
+	conns   sync.Map      // *clientConn by transport.Conn
 
 	running, bytes           atomic.Int64
 	readBudget, unsentBudget *room.Budget
 }
 
-// A clientConn is one connection of a client.
 type clientConn struct {
 	caller         *access.Caller
 	ctx            context.Context // cancelled when the connection closes

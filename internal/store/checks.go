@@ -35,7 +35,7 @@ type (
 	// writeArrivedSuperseded records that a replica already had a newer version of the key when the write arrived.
 	writeArrivedSuperseded writeWasNewest
 	// newestWriteMapKey is the map key under which the simulation records a replica's newest non-causal write to a
-	// token. A data loss or a new epoch may remove records, so each Generation gets its own entry.
+	// token. A data loss or a new epoch may remove records, so each EpochAndLossCount gets its own entry.
 	newestWriteMapKey struct {
 		store      *Store
 		generation EpochAndLossCount

@@ -5,9 +5,9 @@
 //	ApplyWrite             writing records                                  write.go, noop.go
 //	Read                   reading records                                  read.go, record.go
 //	Place                  the current epoch and the owned partitions       place.go, fence.go
-//	Horizons               closed timestamps and GC watermarks              horizons.go
+//	GCHorizons             closed timestamps and GC watermarks              horizons.go
 //	PartitionChecksums     checksums of the writes above the horizons       sums.go
-//	Ballots                the Paxos acceptor's state across restarts       ballots.go
+//	PaxosPromises          the Paxos acceptor's state across restarts       ballots.go
 //	ExpiryWatermark        the latest deadline known to have passed         watermark.go
 //	DataLossTracker        data that may be missing locally                 damage.go, staledir.go
 //	PartitionMoves         gaining and dropping partitions                  moves.go
@@ -18,8 +18,8 @@
 //	Checkpoint             backups and their metadata                       backup.go, backup_series.go
 //	OfflineStore           engines that a restore reads and fills           restore.go
 //	RetentionPin           the archive's write feed and retention pin       archive.go
-//	Erase                  removing dead values from the files              erase.go
-//	UnarchivedLowerBounds              timestamp bounds of the unarchived writes        logfloors.go
+//	EraseDeletedValues     removing dead values from the files              erase.go
+//	UnarchivedLowerBounds  timestamp bounds of the unarchived writes        logfloors.go
 //	(checks)               test-only checks of replies against stored data  checks.go
 //	Clock                  timestamps that never go backwards               package clock
 //	Throttle               pacing of background work                        package throttle

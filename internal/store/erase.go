@@ -8,7 +8,8 @@ import (
 	"example.com/kvstore/lsm"
 )
 
-// EraseDeletedValues rewrites the engine's files without the values that are deleted or overwritten locally. See lsm.Tree.Erase.
+// EraseDeletedValues rewrites the engine's files without the values that are deleted or overwritten locally. See
+// lsm.Tree.Erase.
 func (s *Store) EraseDeletedValues(ctx context.Context, o lsm.EraseOptions) error {
 	return errs.FromEngine(s.tree.Erase(ctx, o))
 }

@@ -14,7 +14,7 @@ import (
 // It lowers the fence only when it learns the outcome, because other members may already be writing to the new
 // owners. Only one goroutine may raise and lower the fence.
 //
-// Invariant: if Raise races with a write, either Raise sees hasData or the write sees raised. Each side sets its
+// Invariant: if BlockRequestsIfEmpty races with a write, either it sees hasData or the write sees raised. Each side sets its
 // own flag before it reads the other flag.
 type JoinFence struct {
 	hasData, raised atomic.Bool
@@ -43,8 +43,8 @@ func (f *JoinFence) MarkHasData() { f.hasData.Store(true) }
 // IsBlockingRequests reports whether reads and writes are blocked for a join.
 func (f *JoinFence) IsBlockingRequests() bool { return f.raised.Load() }
 
-// BlockRequestsIfEmpty blocks reads and writes for a join, unless this node has ever accepted data. It reports whether the node
-// has data.
+// BlockRequestsIfEmpty blocks reads and writes for a join, unless this node has ever accepted data. It reports
+// whether the node has data.
 func (f *JoinFence) BlockRequestsIfEmpty() (hasData bool) {
 	if f.hasData.Load() {
 		// There is no need to raise the fence. This node has data, so it will vote against a join that requires an

@@ -35,12 +35,12 @@ type GCHorizons struct {
 	opened time.Time
 }
 
-// A EpochAndLossCount combines the membership epoch with this node's count of data losses. A long operation, such as a
-// repair, notes the Generation when it begins, and discards its result if the Generation has changed by the end.
+// An EpochAndLossCount combines the membership epoch with this node's count of data losses. A long operation, such as a
+// repair, notes both when it begins, and discards its result if either has changed by the end.
 type EpochAndLossCount struct{ Epoch, losses uint64 }
 
-// EpochAndLossCount returns the given epoch and this node's current count of data losses. Pass it to CheckNoEpochChangeOrLoss before
-// committing work that begins now.
+// EpochAndLossCount returns the given epoch and this node's current count of data losses. Pass it to
+// CheckNoEpochChangeOrLoss before committing work that begins now.
 func (s *Store) EpochAndLossCount(epoch uint64) EpochAndLossCount {
 	return EpochAndLossCount{epoch, s.Damage.losses.Load()}
 }
@@ -68,7 +68,7 @@ func HorizonDot(stamp uint64) vclock.Dot {
 	return vclock.Dot{Stamp: stamp, Actor: math.MaxUint64}
 }
 
-// ForPartition returns two timestamps of partition p. New writes are rejected up to the closed timestamp
+// ForPartition returns two timestamps of the partition. New writes are rejected up to the closed timestamp
 // (Promised), and tombstones may be purged up to the GC horizon (Recorded).
 func (h *GCHorizons) ForPartition(partition int) replica.Horizon {
 	t := h.currentTable()
@@ -78,7 +78,7 @@ func (h *GCHorizons) ForPartition(partition int) replica.Horizon {
 	return replica.Horizon{Promised: t.closed[partition].Load(), Recorded: recorded}
 }
 
-// HorizonAsDot returns the tombstone GC horizon of partition p in a form that can be compared with write IDs
+// HorizonAsDot returns the tombstone GC horizon of the partition in a form that can be compared with write IDs
 // (dots). Anti-entropy only needs to compare the records above it.
 func (h *GCHorizons) HorizonAsDot(partition int) vclock.Dot {
 	return HorizonDot(h.currentTable().gcHorizons[partition].Load())
@@ -171,7 +171,7 @@ func (h *GCHorizons) ResetHorizons(partitions ring.Set) error {
 	return h.saveLocked(partitions)
 }
 
-// RetiredWriterIDs returns the writer IDs that can be pruned from the version vectors of partition p, because they
+// RetiredWriterIDs returns the writer IDs that can be pruned from the version vectors of the partition, because they
 // will never write again.
 //
 // Each round of tombstone GC determines these IDs anew. The result is nil unless the latest round has finished with
@@ -196,7 +196,7 @@ func (h *GCHorizons) saveLocked(partitions ring.Set) error {
 	return errs.FromEngine(keys.Set(changed...))
 }
 
-// checkRecordAge decides whether to store, ignore or reject a record of partition p, based on its age. Storing a
+// checkRecordAge decides whether to store, ignore or reject a record of the partition, based on its age. Storing a
 // very old record could resurrect a key whose tombstone has been purged. The caller must have registered its write
 // as in flight with Store.barrier.
 func (h *GCHorizons) checkRecordAge(partition int, rec *lsm.Record, from replica.Source) replica.Judgement {
@@ -283,7 +283,7 @@ func (h *GCHorizons) currentTable() *horizonTable {
 	return h.table.Load()
 }
 
-// horizonKey returns the system key that stores the horizon of partition p.
+// horizonKey returns the system key that stores the horizon of the partition.
 func horizonKey(partition int) string {
 	return fmt.Sprintf("%s%05d", keyHorizon, partition/partitionsPerHorizonKey)
 }
@@ -337,7 +337,7 @@ func (t *horizonTable) encodeAsKeyUpdates(partitions, reset ring.Set) (updates [
 	return updates
 }
 
-// advanceClosedTimestamp makes partition p reject new writes at or below stamp. All updates of t.closed must go
+// advanceClosedTimestamp makes the partition reject new writes at or below stamp. All updates of t.closed must go
 // through it, so that t.maxClosed stays their maximum.
 func (t *horizonTable) advanceClosedTimestamp(partition int, stamp uint64) {
 	t.maxClosed.Store(max(t.maxClosed.Load(), stamp))

@@ -18,8 +18,8 @@ const (
 	maxLogFloors = 8
 )
 
-// A UnarchivedLowerBound is a lower bound on the timestamps of the records that may be missing from the backup archive. After a
-// crash, it lets the node upload only recent records instead of all its data.
+// An UnarchivedLowerBound is a lower bound on the timestamps of the records that may be missing from the backup
+// archive. After a crash, it lets the node upload only recent records instead of all its data.
 //
 // Stream and Through identify a position in the archived log. Every record written after that position has a
 // timestamp above Stamp.
@@ -29,12 +29,12 @@ type UnarchivedLowerBound struct {
 	Stamp   uint64
 }
 
-// UnarchivedLowerBounds saves lower bounds on the timestamps of unarchived records, so that a node knows what to upload after a
-// crash (rule: archive-gap). The tombstone GC horizons could serve as such bounds, but they stop advancing while an
-// owner is down.
+// UnarchivedLowerBounds saves lower bounds on the timestamps of unarchived records, so that a node knows what to
+// upload after a crash (rule: archive-gap). The tombstone GC horizons could serve as such bounds, but they stop
+// advancing while an owner is down.
 //
 // Hinted handoff or repair may later write a record that is older than a saved bound. The same WAL batch then also
-// writes a marker, from which Resume learns how far to lower the bound. The marker is a system key whose version is
+// writes a marker, from which LoadFromDisk learns how far to lower the bound. The marker is a system key whose version is
 // the current threshold. Its name ends in the bit length of (threshold - the record's timestamp).
 type UnarchivedLowerBounds struct {
 	store *Store
@@ -85,17 +85,17 @@ func (l *UnarchivedLowerBounds) LoadFromDisk() []UnarchivedLowerBound {
 	return floors
 }
 
-// RaiseLateWriteThreshold prepares for saving stamp as a lower bound on the timestamps of unarchived records. From now on, any write
-// at or below stamp is noted on disk as an exception. Raise then waits until the archiver has seen all earlier
-// writes. It must not be called concurrently.
+// RaiseLateWriteThreshold prepares for saving stamp as a lower bound on the timestamps of unarchived records. From
+// now on, any write at or below stamp is noted on disk as an exception. The call then waits until the archiver has
+// seen all earlier writes. It must not be called concurrently.
 func (l *UnarchivedLowerBounds) RaiseLateWriteThreshold(stamp uint64) error {
 	l.threshold.Store(max(l.threshold.Load(), stamp))
 	return l.store.AwaitWriteObservers()
 }
 
 // Save durably records a lower bound on the timestamps of unarchived records, replacing any earlier bound for
-// floor.Stream. The caller must call Raise(floor.Stamp) first, and only after it has returned choose the log
-// position floor.Through.
+// bound.Stream. The caller must call RaiseLateWriteThreshold(bound.Stamp) first, and only after it has returned
+// choose the log position bound.Through.
 //
 // Save does nothing if the node is missing data, or has lost any since began was obtained. Recovered records bypass
 // the WAL, so they could violate the bound unnoticed.

@@ -222,7 +222,9 @@ func (pl *Place) tokenRanges(partitions ring.Set) iter.Seq2[uint64, uint64] {
 // horizons maps each partition to its old owners' tombstone GC horizon. This node adopts the horizon, but only up
 // to the start of the move. Later writes may have reached only this node, so the replicas are not known to agree on
 // them.
-func (m *PartitionMoves) MarkPartitionsReceived(place *Place, horizons map[int]replica.Horizon, loss DataLoss, began EpochAndLossCount) error {
+func (m *PartitionMoves) MarkPartitionsReceived(
+	place *Place, horizons map[int]replica.Horizon, loss DataLoss, began EpochAndLossCount,
+) error {
 	s := m.store
 	t := m.store.Horizons.currentTable()
 	s.changing.Lock()

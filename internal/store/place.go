@@ -91,7 +91,7 @@ func (pl *Place) MoveID() uint64 {
 	return pl.Move.Since
 }
 
-// Staying reports whether member i is neither joining nor leaving. i may be -1.
+// Staying reports whether the member is neither joining nor leaving. memberIndex may be -1.
 func (pl *Place) Staying(memberIndex int32) (isStableMember bool) {
 	return memberIndex >= 0 && !pl.Standing(int(memberIndex)).Joining && !pl.Standing(int(memberIndex)).Leaving
 }
@@ -108,7 +108,7 @@ func (pl *Place) hasMissedNodeJoins(next *Place) bool {
 	return pl.Alone() && next.Number > pl.Number+1
 }
 
-// Admit returns OK if this node may serve a request for partition p that was sent in the given membership epoch.
+// Admit returns OK if this node may serve a request, sent in requestEpoch, for the partition.
 // The node must store the partition, and the partition's owners must not have changed since that epoch
 // (rules: fence, own-only).
 func (pl *Place) Admit(requestEpoch uint64, partition int) replica.Status {
@@ -125,7 +125,7 @@ func (pl *Place) Admit(requestEpoch uint64, partition int) replica.Status {
 // Partition returns the partition that contains key.
 func (pl *Place) Partition(key []byte) int { return pl.Ring.Partition(lsm.Token(key)) }
 
-// Tokens returns the inclusive token range of the user keys in partition p.
+// Tokens returns the inclusive token range of the user keys in the partition.
 func (pl *Place) Tokens(partition int) (lo, hi uint64) {
 	lo, hi = pl.Ring.Range(partition)
 	return lo, min(hi, LastToken)

@@ -219,8 +219,8 @@ func (s *Store) DetectMovesDuringScan(lo, hi uint64) (end func() error) {
 // MaxReaders reads are already running.
 func (s *Store) TryReadAsync(read func()) bool { return s.readers.TryGo(read) }
 
-// TryPeerReadAsync is like TryReadAsync, for reads requested by other nodes. Up to run.MaxWorkers may run at once. They have their
-// own pool, so that reads waiting for a saturated disk do not take the workers that writes need.
+// TryPeerReadAsync is like TryReadAsync, for reads requested by other nodes. Up to run.MaxWorkers may run at once.
+// They have their own pool, so that reads waiting for a saturated disk do not take the workers that writes need.
 func (s *Store) TryPeerReadAsync(read func()) bool { return s.peerReaders.TryGo(read) }
 
 // hasRecordInMemory reports whether this node already has rec or a later version, without reading the disk. A

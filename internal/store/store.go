@@ -261,7 +261,8 @@ func (s *Store) openClock() error {
 	if err != nil {
 		return err
 	}
-	s.Clock.Open(s.life, clock.TimestampCeiling{Stamp: stamp, SlowDiskMargin: time.Duration(slowLead)}, &s.Keys.SyncTime, s.saveClockCeiling)
+	s.Clock.Open(s.life, clock.TimestampCeiling{Stamp: stamp, SlowDiskMargin: time.Duration(slowLead)},
+		&s.Keys.SyncTime, s.saveClockCeiling)
 	return nil
 }
 

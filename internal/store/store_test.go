@@ -70,11 +70,12 @@ func TestTakeRules(t *testing.T) {
 		prepare func(*testing.T, *Store, *WriteBatch)
 		want    error
 	}{
-		"none":            {func(*testing.T, *Store, *WriteBatch) {}, nil},
-		"fence":           {func(_ *testing.T, s *Store, _ *WriteBatch) { s.JoinFence.BlockRequestsIfEmpty() }, errs.Stale},
-		"owners changed":  {func(t *testing.T, s *Store, _ *WriteBatch) { enter(t, s, "abc", "abd") }, errs.Stale},
-		"no owner":        {func(t *testing.T, s *Store, w *WriteBatch) { enter(t, s, "abc", "bcd"); w.Epoch = 2 }, errs.NotOwner},
-		"closed":          {func(_ *testing.T, s *Store, _ *WriteBatch) { s.Horizons.AdvanceClosedTimestamp(s.Place().Owned, 10) }, errs.Behind},
+		"none":           {func(*testing.T, *Store, *WriteBatch) {}, nil},
+		"fence":          {func(_ *testing.T, s *Store, _ *WriteBatch) { s.JoinFence.BlockRequestsIfEmpty() }, errs.Stale},
+		"owners changed": {func(t *testing.T, s *Store, _ *WriteBatch) { enter(t, s, "abc", "abd") }, errs.Stale},
+		"no owner":       {func(t *testing.T, s *Store, w *WriteBatch) { enter(t, s, "abc", "bcd"); w.Epoch = 2 }, errs.NotOwner},
+		"closed": {func(_ *testing.T, s *Store, _ *WriteBatch) { s.Horizons.AdvanceClosedTimestamp(s.Place().Owned, 10) },
+			errs.Behind},
 		"no longer valid": {func(_ *testing.T, _ *Store, w *WriteBatch) { w.Precondition = func(int) bool { return false } }, errs.Behind},
 		"replacing":       {func(_ *testing.T, s *Store, _ *WriteBatch) { s.Damage.unwritable.Store(&s.Place().Owned) }, errs.NotReady},
 		"opened on a full volume without syncs": {func(_ *testing.T, s *Store, _ *WriteBatch) {

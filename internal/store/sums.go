@@ -36,7 +36,7 @@ type PartitionChecksums struct {
 	}
 }
 
-// A checksumDelta is what one Write adds to the checksums once it is in the WAL. It is computed in advance, because
+// A checksumDelta is what one WriteBatch adds to the checksums once it is in the WAL. It is computed in advance, because
 // keys and values are invalid after ApplyWrite returns.
 type checksumDelta struct {
 	generation EpochAndLossCount

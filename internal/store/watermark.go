@@ -22,7 +22,7 @@ type ExpiryWatermark struct {
 	lost    atomic.Pointer[restartExpiryWindow]
 }
 
-// A expiredTTLDeadline is a TTL deadline that has passed on some member's clock, and how long to remember it.
+// An expiredTTLDeadline is a TTL deadline that has passed on some member's clock, and how long to remember it.
 type expiredTTLDeadline struct {
 	millis    int64     // the deadline, in Unix milliseconds
 	keepUntil time.Time // when every clock will have passed the deadline, in monotonic time

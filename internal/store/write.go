@@ -78,7 +78,7 @@ type WriteBatch struct {
 // An acceptedRecord holds the facts about a record that are needed once its WAL write completes. They are extracted
 // in advance, because the caller may have reused the record's memory by then.
 type acceptedRecord struct {
-	index              int              // index in Write.Records
+	index              int              // index in WriteBatch.Records
 	needsRetryTracking bool             // whether to remember if this write became the key's newest version
 	parent             vclock.Dot       // for a Paxos write, the ID of the last-writer-wins write that it was computed from
 	paxosSibling       vclock.Dot       // if a causal record includes a version written by Paxos, that version's ID
@@ -107,7 +107,7 @@ func (s *Store) addToBatch(w *WriteBatch, i int, rec *lsm.Record) {
 type WriteResult uint8
 
 const (
-	// Handled means that Write.Done was or will be called with the outcome.
+	// Handled means that WriteBatch.Done was or will be called with the outcome.
 	Handled WriteResult = iota
 	// EpochChanging means that a new epoch is being agreed on or installed. Nothing was written. Call AwaitEpochChange and
 	// retry.
@@ -117,7 +117,7 @@ const (
 	// (rule: refuse-closed).
 	Reread
 	// KeyLeased means that a Paxos round is in progress on the key, and the write would make that round fail.
-	// Nothing was written. Wait for Write.LeaseEnded and retry.
+	// Nothing was written. Wait for WriteBatch.LeaseEnded and retry.
 	KeyLeased
 )
 

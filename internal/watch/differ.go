@@ -39,7 +39,7 @@ type Update[T any] struct {
 	Stale error
 }
 
-// A EventKind is the type of an Event. Its numeric values equal those of kvstore.EventKind.
+// An EventKind is the type of an Event. Its numeric values equal those of kvstore.EventKind.
 type EventKind uint8
 
 // The kinds of events.
@@ -52,7 +52,7 @@ const (
 	Reset
 )
 
-// An Event is the internal form of a kvstore.Event, with a State in place of the item.
+// An Event is the internal form of a kvstore.Event, with a KeyState in place of the item.
 type Event[T any] struct {
 	Kind EventKind
 	// State is the key's new state, or nil if the event is not about a key. Its Value is zero if the key was simply
@@ -89,14 +89,14 @@ type deliveredKeyState struct {
 	key      string
 	hash     uint64
 	deadline int64
-	// snapshot is the value of Differ.snapshots when the key was last seen. It is used to find the keys that are
+	// snapshot is the value of StateDiffer.snapshots when the key was last seen. It is used to find the keys that are
 	// missing from a new snapshot.
 	snapshot uint32
 }
 
 func (k deliveredKeyState) itemKey() string { return k.key }
 
-// NewStateDiffer creates the Differ for a watch. If cursor is not empty, the watch resumes from it.
+// NewStateDiffer creates the StateDiffer for a watch. If cursor is not empty, the watch resumes from it.
 func NewStateDiffer[T any](filter wire.KeyFilter, cursor string) (*StateDiffer[T], error) {
 	if _, err := strconv.ParseUint(cursor, 16, 64); cursor != "" && err != nil {
 		return nil, errs.Invalidf("%.40q is not the cursor of a watch; pass the cursor of an event, or none", cursor)
@@ -106,7 +106,7 @@ func NewStateDiffer[T any](filter wire.KeyFilter, cursor string) (*StateDiffer[T
 }
 
 // CanAcceptSnapshotInParts reports whether the consumer has no live keys and is not resuming from a cursor. Only then may a
-// snapshot be passed to the Differ in pieces. Otherwise, known keys that are missing from one piece would be
+// snapshot be passed to the StateDiffer in pieces. Otherwise, known keys that are missing from one piece would be
 // reported as deleted.
 func (t *StateDiffer[T]) CanAcceptSnapshotInParts() bool {
 	return t.resumeCursor == "" && len(t.inOrder.items) == t.deadKeys && len(t.others) == 0
@@ -226,8 +226,8 @@ func (t *StateDiffer[T]) add(k deliveredKeyState) {
 	}
 }
 
-// noteKeyDeletedOrExpired counts a key in t.inOrder that was deleted or has expired. It compacts the list once more than half
-// of its keys are dead.
+// noteKeyDeletedOrExpired counts a key in t.inOrder that was deleted or has expired. It compacts the list once more
+// than half of its keys are dead.
 func (t *StateDiffer[T]) noteKeyDeletedOrExpired() {
 	t.deadKeys++
 	if t.deadKeys > len(t.inOrder.items)/2 {

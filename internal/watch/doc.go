@@ -3,7 +3,7 @@
 // The data flows as follows:
 //
 //	owner                          watching node
-//	engine ─> reporter ═ link ═> watchCache ─> Watcher ─> Differ ─> events
+//	engine ─> reporter ═ link ═> watchCache ─> Watcher ─> StateDiffer ─> events
 //	Owner.ScanPage ──── scan ───> │
 //	                              └─ quorum reads, through coord
 //

@@ -12,7 +12,7 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// An cacheEntry is one cached key of a watch cache. A cache may have millions of entries, so data that only a few keys
+// A cacheEntry is one cached key of a watch cache. A cache may have millions of entries, so data that only a few keys
 // need is stored outside this struct.
 type cacheEntry struct {
 	key string

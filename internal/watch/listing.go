@@ -37,7 +37,7 @@ const (
 	unreadMemoryDivisor = 16
 )
 
-// A ownerSyncState tracks what one watch cache has learned from one owner. It is guarded by Hub.mu.
+// An ownerSyncState tracks what one watch cache has learned from one owner. It is guarded by Hub.mu.
 type ownerSyncState struct {
 	cache *watchCache
 	link  *longPollLink
@@ -399,7 +399,7 @@ func (wc *watchCache) rereadMissingKeysLocked(scanSerial uint64, since, now mono
 	}
 }
 
-// holdsPartition reports whether the owner stores the writes of partition p.
+// holdsPartition reports whether the owner stores the writes of the partition.
 func (s *ownerSyncState) holdsPartition(v *cluster.View, partition int) bool {
 	return slices.ContainsFunc(v.Holders(partition), func(i int32) bool { return v.Nodes[i].UID == s.link.uid })
 }

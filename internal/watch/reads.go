@@ -226,7 +226,7 @@ func (wc *watchCache) applyReadResultLocked(e *cacheEntry, r ReadResult) (change
 	return changed
 }
 
-// stateFromRead builds a key's State from the live values in r. It also returns their earliest expiry time, or 0 if none
+// stateFromRead builds a KeyState from the live values in r. It also returns their earliest expiry time, or 0 if none
 // expires.
 func stateFromRead(key string, r ReadResult) (s *KeyState[ReadResult], expires int64) {
 	// Fast path: most records have a single value without expiry, and need not be decoded.

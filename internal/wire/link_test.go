@@ -22,7 +22,8 @@ func TestMessagesOfWatches(t *testing.T) {
 	reply := ChangePollReply{More: true, Held: time.Millisecond, Reports: []KeyChangeReport{{7, "k1", vclock.History{Floor: vclock.Dot{Stamp: 8, Actor: 9}}}}}
 	comesBack(t, reply, reply.Append(new(replica.Reply).AppendHead(nil)), DecodeChangePollReply)
 
-	steps := []WatchCommand{{Watch: 1, Begin: true, KeyFilter: filter, Level: coord.All, Heartbeat: true}, {Watch: 2}, {Watch: 3, End: true}}
+	steps := []WatchCommand{{Watch: 1, Begin: true, KeyFilter: filter, Level: coord.All, Heartbeat: true},
+		{Watch: 2}, {Watch: 3, End: true}}
 	comesBack(t, steps, AppendWatchCommands(nil, true, steps), func(b []byte) ([]WatchCommand, error) {
 		_, steps, err := DecodeWatchCommands(b)
 		return steps, err

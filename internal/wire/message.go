@@ -20,7 +20,7 @@ import (
 const maxSessionDots = 1 << 18
 
 const (
-	// minEntryBytes is the size of the shortest encoded Entry. It limits how many entries are allocated for a
+	// minEntryBytes is the size of the shortest encoded RequestEntry. It limits how many entries are allocated for a
 	// message, whatever count the message claims.
 	minEntryBytes = 5
 	// minResultBytes is the size of the shortest encoded Result. It limits how many results are allocated for a
@@ -69,7 +69,7 @@ type Deadline struct {
 	At    time.Duration
 }
 
-// An RequestEntry is one key of a request, with its value and options. The encoding is:
+// A RequestEntry is one key of a request, with its value and options. The encoding is:
 //
 //	flags 1 | level 1 | TTL | key | value | version, if it replaces one | more options, if it has any
 type RequestEntry struct {

@@ -108,7 +108,7 @@ var operations = [256]struct {
 // String returns the operation's name for the audit log, or "" if op is unknown.
 func (op Op) String() string { return operations[op].name }
 
-// RequiredPermission returns the minimum permission that op needs. See also Entry.RequiredPermission.
+// RequiredPermission returns the minimum permission that op needs. See also RequestEntry.RequiredPermission.
 func (op Op) RequiredPermission() access.Class { return operations[op].class }
 
 // RequiredPermission returns the permission that op needs for this entry. A write that reveals the key's contents, such as a

@@ -53,13 +53,13 @@ func For(ctx context.Context) Reader {
 
 var choicePattern = regexp.MustCompile(`\{([^{}|]*)\|([^{}|]*)\}`)
 
-// Of replaces each "{for Go|for kvctl}" pair in text with the alternative for the audience r. text should be a
+// Of replaces each "{for Go|for kvctl}" pair in the text with the alternative for the audience r. The text should be a
 // constant, so that braces in user data are left alone.
 func (r Reader) Of(textWithAlternatives string) string {
 	return choicePattern.ReplaceAllString(textWithAlternatives, [...]string{Go: "${1}", Kvctl: "${2}"}[r])
 }
 
-// Of replaces each "{for Go|for kvctl}" pair in text with the alternative for this process's audience. text should
+// Of replaces each "{for Go|for kvctl}" pair in the text with the alternative for this process's audience. The text should
 // be a constant, so that braces in user data are left alone.
 func Of(textWithAlternatives string) string { return Own().Of(textWithAlternatives) }
 

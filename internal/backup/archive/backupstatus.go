@@ -113,7 +113,7 @@ func (c *partitionClass) backupStatus(horizon uint64, keepFrom int64, currentKey
 	return n
 }
 
-// CaughtUpOwners returns the UIDs of those owners of partition p whose data is archived without a gap since the
+// CaughtUpOwners returns the UIDs of the partition's owners whose data is archived without a gap since the
 // newest base backup. The partition can be restored to a time T once a read quorum of them has uploaded logs up to
 // T.
 func (h *History) CaughtUpOwners(partition int) []uint64 {

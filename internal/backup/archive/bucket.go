@@ -49,7 +49,7 @@ const (
 	triesPerTimeout = 4
 )
 
-// A BucketClient is a client for a bucket, together with the archive's encryption keys. Its requests return when their
+// A BucketClient accesses a bucket, and holds the archive's encryption keys. Its requests return when their
 // context ends, even if the bucket ignores the context.
 type BucketClient struct {
 	bucket   Bucket
@@ -70,7 +70,7 @@ type BucketClient struct {
 	bytesRead, bulkBytesWritten atomic.Int64
 }
 
-// NewBucketClient returns a Remote that encrypts with the first of the keys. Without secret keys, it reads and writes
+// NewBucketClient returns a client that encrypts with the first of the keys. Without secret keys, it reads and writes
 // plain text.
 func NewBucketClient(b Bucket, keys Keys) *BucketClient {
 	return &BucketClient{

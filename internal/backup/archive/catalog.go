@@ -24,7 +24,7 @@ type Catalog struct {
 
 	remote *BucketClient
 	listed map[Name]bool
-	// unfinished holds the temporary files of incomplete Dir.Put calls, by file name.
+	// unfinished holds the temporary files of incomplete DirBucket.Put calls, by file name.
 	unfinished map[string]Name
 	heads      map[Name]*Upload
 	// uploads lists the intact uploads, from which Histories is built.
@@ -123,8 +123,8 @@ func (r *BucketClient) ListObjectNames(ctx context.Context) (*Catalog, error) {
 	return r.listUpToName(ctx, "")
 }
 
-// ListObjectNamesUpTo is like List, but saves a request by stopping after the page of the listing that contains newest. It may
-// miss objects whose names sort after newest.
+// ListObjectNamesUpTo is like ListObjectNames, but saves a request by stopping after the page of the listing that
+// contains newest. It may miss objects whose names sort after newest.
 func (r *BucketClient) ListObjectNamesUpTo(ctx context.Context, newest Name) (*Catalog, error) {
 	return r.listUpToName(ctx, newest.String())
 }

@@ -47,8 +47,8 @@ import (
 //     archiver).
 //   - All partitions of a class have the same coverage. So History.hashPartitionHistory must hash every fact about a
 //     partition that this file, interval.go or chain.go uses.
-//   - From History.LastCoverageChangeTime on, a time is covered once a read quorum of the caught-up owners has archived it. The
-//     status relies on this, because it reads no objects.
+//   - From History.LastCoverageChangeTime on, a time is covered once a read quorum of the caught-up owners has
+//     archived it. The status relies on this, because it reads no objects.
 //
 // invariants.go checks the first invariant and the last two. In the examples in these files, A, B and C are a
 // partition's owners.
@@ -86,7 +86,7 @@ type baseBackup struct {
 	caughtUpOwners []uint64
 }
 
-// newPartitionClass computes the times to which partition p can be restored. placements lists, in ascending order,
+// newPartitionClass computes the times to which the partition can be restored. placements lists, in ascending order,
 // the archived epochs in which the owners of any partition changed.
 func (h *History) newPartitionClass(partition int, placements []uint64) *partitionClass {
 	c := &partitionClass{history: h, partition: partition}
@@ -241,5 +241,5 @@ func (c *partitionClass) timesWithReadQuorum(r *ring.Ring, timesByOwner map[int3
 	return intersection(ofGroups...)
 }
 
-// ReadQuorumSize returns the smallest number of owners, out of n, that overlaps every majority.
+// ReadQuorumSize returns the smallest number of owners that overlaps every majority of them.
 func ReadQuorumSize(owners int) int { return owners - replica.Majority(owners) + 1 }

@@ -130,7 +130,9 @@ func TestANewerBaseThatCoversNothingHidesNoWriteOfAnOlderOne(t *testing.T) {
 
 	c, err := r.EmptyCatalog().Refresh(t.Context())
 	require.NoError(t, err)
-	for name, open := range map[string]func(cluster string, at, now int64) (*PointInTimeView, error){"whole": c.ViewAt, "partial": c.BestEffortViewAt} {
+	for name, open := range map[string]func(cluster string, at, now int64) (*PointInTimeView, error){
+		"whole": c.ViewAt, "partial": c.BestEffortViewAt,
+	} {
 		v, err := open("", 0, 0)
 		require.NoError(t, err)
 		require.EqualValues(t, 20, v.Reached)

@@ -26,7 +26,7 @@ type DirBucket struct {
 	puts atomic.Uint64
 }
 
-// Directory returns the bucket's path if the bucket is a Dir, and "" otherwise.
+// Directory returns the bucket's path if the bucket is a DirBucket, and "" otherwise.
 func (r *BucketClient) Directory() string {
 	if d, ok := r.bucket.(*DirBucket); ok {
 		return d.Path

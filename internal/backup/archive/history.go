@@ -178,7 +178,7 @@ func (h *History) computeRestorableTimes() {
 	}
 }
 
-// hashPartitionHistory returns a hash of everything that determines the times to which partition p can be restored.
+// hashPartitionHistory returns a hash of everything that determines the times to which the partition can be restored.
 func (h *History) hashPartitionHistory(partition int, ownerChangeEpochs []uint64) (sum uint64) {
 	for _, number := range ownerChangeEpochs {
 		e := h.placements[number]

@@ -46,7 +46,9 @@ type bucketRequest struct {
 // While a large request is slow, small probe requests check that the bucket is up. If a probe times out, the
 // request is abandoned. If only the large request times out, the error is errSlowLink, and the next try gets more
 // time.
-func callWithAdaptiveTimeout[T any](ctx context.Context, r *BucketClient, t *bucketRequest, call func(context.Context) (T, error)) (T, error) {
+func callWithAdaptiveTimeout[T any](
+	ctx context.Context, r *BucketClient, t *bucketRequest, call func(context.Context) (T, error),
+) (T, error) {
 	usual := time.Duration(t.bytes) * time.Second / expectedBytesPerSecond
 	if t.bytes < largeRequestBytes {
 		return callWithTimeout(ctx, r, baseRequestTimeout+usual, call)

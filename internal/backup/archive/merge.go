@@ -57,7 +57,7 @@ type cursor struct {
 	cutoff int64
 }
 
-// advance moves to the next record whose token is at least from. At the end of a page:
+// advance moves to the next record whose token is at least fromToken. At the end of a page:
 //   - A cursor on a base backup stops. The caller must move to the next page, and process that page's SSTable
 //     blocks.
 //   - Any other cursor moves to the next page and sets c.pageUnopened. Decoding the page is left to the next call,

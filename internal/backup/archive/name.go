@@ -10,7 +10,7 @@ import (
 	"example.com/kvstore/internal/base/errs"
 )
 
-// A ObjectKind is the type of an archive object.
+// An ObjectKind is the type of an archive object.
 type ObjectKind string
 
 const (
@@ -81,8 +81,8 @@ func ParseName(s string) (n Name, ok bool) {
 	return n, n.From >= 0 && n.String() == s
 }
 
-// partName returns the name of the upload's i-th part object. The name omits the upload's end time and header size,
-// which are not known yet when a part is written.
+// partName returns the name of the object that holds the given part of the upload. The name omits the upload's end
+// time and header size, which are not known yet when a part is written.
 func (n Name) partName(i int) Name {
 	n.Kind = part
 	n.Through = n.From

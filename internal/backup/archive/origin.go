@@ -2,7 +2,7 @@ package archive
 
 import "encoding/json"
 
-// An RestorePoint describes the state that a cluster was restored from. The initial members agree on it in the first
+// A RestorePoint describes the state that a cluster was restored from. The initial members agree on it in the first
 // epoch, so that they all load the same state.
 type RestorePoint struct {
 	// Cluster is the ID of the cluster whose data was restored.
@@ -29,7 +29,7 @@ func (o RestorePoint) String() string {
 	return string(text)
 }
 
-// ParseRestorePoint parses the result of Origin.String. It returns the zero Origin for an empty string.
+// ParseRestorePoint parses the result of RestorePoint.String. It returns the zero RestorePoint for an empty string.
 func ParseRestorePoint(text string) (o RestorePoint, err error) {
 	if text != "" {
 		err = json.Unmarshal([]byte(text), &o)

@@ -34,7 +34,9 @@ type fetchedPages struct {
 
 // fetchPages reads the pages of u that wanted accepts, starting with the object at index firstPart. It sends them
 // to the channel windows in batches of about size bytes. It stops at an error or when ctx ends.
-func (r *BucketClient) fetchPages(ctx context.Context, u *Upload, firstPart int, wanted TokenFilter, size int, windows chan<- fetchedPages) {
+func (r *BucketClient) fetchPages(
+	ctx context.Context, u *Upload, firstPart int, wanted TokenFilter, size int, windows chan<- fetchedPages,
+) {
 	defer close(windows)
 	for i := firstPart; i <= len(u.Parts); i++ {
 		if i < len(u.Parts) && !wanted(u.Parts[i].Lo, u.Parts[i].Hi) {
@@ -81,8 +83,8 @@ func countPagesInWindow(entries []indexEntry, size int) (n, end int) {
 	return n, end
 }
 
-// readIndex returns the page index of an upload's i-th object, and the offset of the first page in that object. The
-// object that holds the upload's header is numbered last, after those in u.Parts.
+// readIndex returns the page index of the object that holds the given part of an upload, and the offset of the first
+// page in that object. The object that holds the upload's header is numbered last, after those in u.Parts.
 func (r *BucketClient) readIndex(ctx context.Context, u *Upload, part int) (name Name, start int, entries []indexEntry, err error) {
 	name = u.Name
 	start = preambleBytes + u.N
@@ -118,7 +120,7 @@ type pageReader struct {
 	done            bool
 }
 
-// next reads the next page that has a token at or above from.
+// next reads the next page that has a token at or above fromToken.
 func (p *pageReader) next(fromToken uint64) error {
 	if err := p.seek(fromToken); err != nil || p.done {
 		return err
@@ -126,7 +128,7 @@ func (p *pageReader) next(fromToken uint64) error {
 	return p.decodeCurrentPage()
 }
 
-// seek moves to the next page that has a token at or above from, without decoding the page.
+// seek moves to the next page that has a token at or above fromToken, without decoding the page.
 func (p *pageReader) seek(fromToken uint64) error {
 	if cap(p.records) > 4*PageBytes && p.upload.Kind != BaseBackup {
 		p.plain = nil

@@ -163,7 +163,9 @@ func (p *Pruner) RetentionStart(c *Catalog, now int64) int64 {
 //
 // A duplicate is not kept if it is defective, or if it uses an old encryption key, which could otherwise never be
 // retired (TestNoCopyOfAPlacementKeepsAnOldKeyInUse in package archiver).
-func (p *Pruner) excludeSpareTopologyCopies(ctx context.Context, c *Catalog, obsolete []Name, replacements []*Upload) (rest []Name, err error) {
+func (p *Pruner) excludeSpareTopologyCopies(
+	ctx context.Context, c *Catalog, obsolete []Name, replacements []*Upload,
+) (rest []Name, err error) {
 	copies := map[Name]encryptionKey{}
 	for _, n := range obsolete {
 		i := slices.IndexFunc(replacements, func(u *Upload) bool {

@@ -107,7 +107,7 @@ type PartitionRange struct {
 	FillsLogGap bool `json:"bridges,omitempty"`
 }
 
-// A UploadPart describes one of the objects into which a large upload is split. The object holds the pages for the token
+// An UploadPart describes one of the objects into which a large upload is split. The object holds the pages for the token
 // range [Lo, Hi], followed by their index. Bytes and IndexBytes are the sizes of these two sections.
 type UploadPart struct {
 	Lo         uint64 `json:"lo"`
@@ -132,7 +132,7 @@ func LastOwnershipChangeEpoch(e *topology.Epoch) (number uint64) {
 	return number
 }
 
-// AddPartition adds partition p to h.Extents. Partitions must be added in ascending order.
+// AddPartition adds the partition to h.Extents. Partitions must be added in ascending order.
 func (h *Header) AddPartition(partition int, horizon uint64, fillsLogGap bool) {
 	if n := len(h.Extents) - 1; n >= 0 && h.Extents[n] == (PartitionRange{h.Extents[n].First, partition - 1, horizon, fillsLogGap}) {
 		h.Extents[n].Last = partition
@@ -141,7 +141,7 @@ func (h *Header) AddPartition(partition int, horizon uint64, fillsLogGap bool) {
 	h.Extents = append(h.Extents, PartitionRange{partition, partition, horizon, fillsLogGap})
 }
 
-// rangeContainingPartition returns the range in h.Extents that contains partition p, or nil.
+// rangeContainingPartition returns the range in h.Extents that contains the partition, or nil.
 func (h *Header) rangeContainingPartition(partition int) *PartitionRange {
 	i := sort.Search(len(h.Extents), func(i int) bool { return h.Extents[i].Last >= partition })
 	if i == len(h.Extents) || h.Extents[i].First > partition {

@@ -208,7 +208,7 @@ func (c *Catalog) notRestorableError(histories []*History, at int64) error {
 	return errorfWithSentinel(kind, "the archive cannot give %s: %s; %s", what, cause, nearest)
 }
 
-// RestorePoint returns the Origin for a new cluster that is restored from v.
+// RestorePoint describes the starting state of a new cluster that is restored from v.
 func (v *PointInTimeView) RestorePoint(writesToSameArchive bool) RestorePoint {
 	o := RestorePoint{At: v.At, Reached: v.Reached, Partial: v.partial}
 	newest := 0
@@ -271,7 +271,9 @@ func (c *Catalog) ViewsSince(v *PointInTimeView, cluster string) (views []*Point
 	newest := c.History(cmp.Or(cluster, v.history.Cluster))
 	for h := newest; h != nil && at >= v.Reached && len(views) < len(c.Histories); h = c.History(h.Origin.Cluster) {
 		if since := intersection(h.Covered, spanBetween(v.Reached, at)); since != nil {
-			views = append(views, &PointInTimeView{At: at, Reached: since[0].From, catalog: c, history: h, partial: true, usesEarliestBase: true})
+			views = append(views, &PointInTimeView{
+				At: at, Reached: since[0].From, catalog: c, history: h, partial: true, usesEarliestBase: true,
+			})
 		}
 		if h.Cluster == v.history.Cluster {
 			return views, nil

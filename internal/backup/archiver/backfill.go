@@ -222,7 +222,7 @@ func (s *auditSnapshot) shouldThisNodePrune() bool {
 	return s.healthyUploaders[0] == s.self && s.Owned.Len() > 0
 }
 
-// shouldUploadBaseBackup reports whether this node should upload the base backup of partition p. The work is
+// shouldUploadBaseBackup reports whether this node should upload the base backup of the partition. The work is
 // divided among the healthy owners that are not in excludedUIDs. Each owner gets a contiguous range of partitions,
 // so that a restore can read large sequential pieces of each backup.
 func (s *auditSnapshot) shouldUploadBaseBackup(partition int, excludedUIDs []uint64) bool {

@@ -217,9 +217,9 @@ func (s *auditSnapshot) maxWaitForOtherLogs(reports []memberReport) (limit time.
 	return limit
 }
 
-// ShouldDelayPartitionMove reports whether this node should wait before it fetches its new partitions, because a member is still
-// filling a gap in its archived log. That member can do so only while it owns the partitions. After the move, the
-// archive could need full base backups instead.
+// ShouldDelayPartitionMove reports whether this node should wait before it fetches its new partitions, because a
+// member is still filling a gap in its archived log. That member can do so only while it owns the partitions. After
+// the move, the archive could need full base backups instead.
 //
 // Only one goroutine may call ShouldDelayPartitionMove.
 func (a *Archiver) ShouldDelayPartitionMove(v *cluster.View) bool {

@@ -154,7 +154,8 @@ func (m *maintenanceWorker) nextAuditTime() time.Time {
 	case m.auditedAt.Sub(m.wroteAt) < busyFor:
 		pause = busyAuditInterval * owners
 	}
-	return m.auditedAt.Add(min(pause, max(archive.RetentionGracePeriod(m.archiver.Keep), time.Second)) + m.archiver.store.Self.TimerJitter())
+	return m.auditedAt.Add(min(pause, max(archive.RetentionGracePeriod(m.archiver.Keep), time.Second)) +
+		m.archiver.store.Self.TimerJitter())
 }
 
 // recheckDelay returns the delay before rechecking a problem that has lasted for the given duration.

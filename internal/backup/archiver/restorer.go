@@ -66,7 +66,7 @@ type Restorer struct {
 	becameMember run.Signal
 }
 
-// NewRestorer returns a Restorer without a Source.
+// NewRestorer returns a Restorer without a RestoreSource.
 func NewRestorer(life *run.Lifecycle, st *store.Store, memoryBytes int64) *Restorer {
 	return &Restorer{Life: life, Store: st, memoryBytes: memoryBytes, backups: run.NewSemaphore(1), becameMember: run.NewSignal()}
 }
@@ -81,8 +81,8 @@ type notReadyError struct{ error }
 
 func (d notReadyError) Unwrap() []error { return []error{d.error, errs.NotReady} }
 
-// ChooseInitialData selects the backup from which a new cluster starts. It returns the encoded restore point and a hash of its
-// source, or zero values if the cluster starts empty. It implements cluster.InitialDataSource.
+// ChooseInitialData selects the backup from which a new cluster starts. It returns the encoded restore point and a
+// hash of its source, or zero values if the cluster starts empty. It implements cluster.InitialDataSource.
 func (r *Restorer) ChooseInitialData(mayWait bool) (origin string, source uint64, err error) {
 	if r.Source == nil && r.Archiver == nil {
 		return "", 0, nil

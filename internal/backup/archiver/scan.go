@@ -155,7 +155,7 @@ func (m *maintenanceWorker) newBackupPacer(ctx context.Context, task uploadTask)
 	}
 }
 
-// scanPartition adds the records of partition p to the backup. It returns the timestamp up to which a base backup
+// scanPartition adds the records of the partition to the backup. It returns the timestamp up to which a base backup
 // is complete, or above which an incremental backup is complete.
 func (s *partitionScanner) scanPartition(place *store.Place, partition int) (uint64, error) {
 	horizon := s.store.Horizons.ForPartition(partition).Recorded

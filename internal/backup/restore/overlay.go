@@ -19,8 +19,8 @@ type tableOverlayFS struct {
 	tables map[string]string
 }
 
-// redirectOrCopyFile makes the file at srcPath available as dstPath. Tables are redirected, the engine's other files are copied,
-// and unrelated files are ignored.
+// redirectOrCopyFile makes the file at srcPath available as dstPath. Tables are redirected, the engine's other files
+// are copied, and unrelated files are ignored.
 func (b tableOverlayFS) redirectOrCopyFile(srcPath, dstPath string) error {
 	table := path.Ext(srcPath) == ".table"
 	ofLog := strings.HasSuffix(srcPath, ".log") || strings.HasSuffix(srcPath, ".log.empty")

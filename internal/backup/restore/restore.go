@@ -164,7 +164,7 @@ func mergeSources(all []*source, r *ring.Ring, lo, hi uint64, yield func(lsm.Rec
 	}
 }
 
-// mergeKey merges the sources' records of a key in partition p. If an intact owner lacks a value that is older than
+// mergeKey merges the sources' records of a key in the given partition. If an intact owner lacks a value that is older than
 // its tombstone GC horizon, the value was deleted and purged there, so mergeKey deletes it too (invariant I5).
 func mergeKey(sources []*cursor, key []byte, partition int) (_ lsm.Record, err error) {
 	var all replica.Record

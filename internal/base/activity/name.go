@@ -42,7 +42,7 @@ func KeyOrGroupName(n report.Name) report.Text {
 // is sorted, and no prefix starts with another. An empty list allows no key.
 type ReadablePrefixes []report.Text
 
-// NewReadablePrefixes returns a Readable that allows the keys with the given prefixes.
+// NewReadablePrefixes returns a list that allows the keys with the given prefixes.
 func NewReadablePrefixes(prefixes ...string) (r ReadablePrefixes) {
 	for _, p := range prefixes {
 		r = append(r, report.Text(p))

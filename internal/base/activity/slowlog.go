@@ -58,8 +58,8 @@ func (l *SlowLog) Recent(now time.Time, readablePrefixes ReadablePrefixes) (call
 	return calls
 }
 
-// LatestCalls selects the n most recent calls and sorts them slowest first. Fast failures get at most half of the n
-// places, unless there are too few slow calls to fill the rest. It reorders its argument.
+// LatestCalls selects the most recent calls, up to limit, and sorts them slowest first. Fast failures get at most
+// half of the places, unless there are too few slow calls to fill the rest. It reorders its argument.
 func LatestCalls(calls []report.SlowCall, limit int) []report.SlowCall {
 	slices.SortStableFunc(calls, func(a, b report.SlowCall) int { return b.Time.Compare(a.Time) })
 	var latest, surplus []report.SlowCall

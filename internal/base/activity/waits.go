@@ -32,19 +32,19 @@ var (
 	Lease = WaitCause{stage: OtherCalls.stage, isLease: true}
 )
 
-// WaitingForMember returns the Cause to record when a call has waited for another member's reply.
+// WaitingForMember returns the WaitCause to record when a call has waited for another member's reply.
 func WaitingForMember(awaitedMemberID string) WaitCause {
 	return WaitCause{stage: "member ", member: awaitedMemberID}
 }
 
-// WaitingForCoordinator returns the cause of a wait for the member to which a call was forwarded. That member may be healthy,
-// and reports what it has waited for itself.
+// WaitingForCoordinator returns the cause of a wait for the member to which a call was forwarded. That member may be
+// healthy, and reports what it has waited for itself.
 func WaitingForCoordinator(memberID string) WaitCause {
 	return WaitCause{stage: "its coordinator, member ", member: memberID}
 }
 
-// WaitingForPaxosPromise returns the Cause to record when a call has waited for a Paxos promise. Its text names two possible
-// reasons, a slow acceptor and contention on the key, because the proposer cannot tell them apart.
+// WaitingForPaxosPromise returns the WaitCause to record when a call has waited for a Paxos promise. Its text names
+// two possible reasons, a slow acceptor and contention on the key, because the proposer cannot tell them apart.
 func WaitingForPaxosPromise(awaitedAcceptorID string) WaitCause {
 	return WaitCause{stage: "other calls on the key, or member ", member: awaitedAcceptorID}
 }

@@ -27,7 +27,7 @@ func CurrentGhostState() *GhostState { return ghostState.Load() }
 // RecordFact records a fact, which may be any comparable value.
 func (s *GhostState) RecordFact(fact any) { s.Store(fact, nil) }
 
-// HasFact reports whether the fact was passed to Note.
+// HasFact reports whether the fact was passed to RecordFact.
 func (s *GhostState) HasFact(fact any) bool {
 	_, noted := s.Load(fact)
 	return noted

@@ -37,7 +37,7 @@ type queuedCallback struct {
 	done    chan struct{}
 }
 
-// Send queues the callback deliver, or drops it if the queue is full. It waits up to sendTimeout for the callback
+// Send queues the callback, or drops it if the queue is full. It waits up to sendTimeout for the callback
 // to finish.
 func (q *CallbackQueue) Send(callback func()) {
 	it := queuedCallback{callback, make(chan struct{})}

@@ -14,16 +14,16 @@ const (
 	fastRequestDivisor = 8
 )
 
-// An SlowLinkBackoff adapts the size and timeout of a transfer's requests to a slow link. After a timeout, a request is
+// A SlowLinkBackoff adapts the size and timeout of a transfer's requests to a slow link. After a timeout, a request is
 // retried with half the size and twice the timeout. Fast requests reverse these changes.
 //
 // Both changes are needed. Concurrent messages share the link, so all may time out although each would succeed
 // alone. A single large record cannot be split, and can only be given more time.
 //
-// The zero value uses the normal size and timeout. An Allowance is safe for concurrent use.
+// The zero value uses the normal size and timeout. A SlowLinkBackoff is safe for concurrent use.
 type SlowLinkBackoff struct{ level atomic.Int32 }
 
-// A BackoffLevel is the backoff level of one request: the number of times that its size is halved and its timeout doubled.
+// A BackoffLevel is the number of times that a request's size is halved and its timeout doubled.
 type BackoffLevel int32
 
 // CurrentLevel returns the backoff level for a new request.

@@ -1,5 +1,5 @@
 // Package pace decides how fast background work may run. It does no I/O and reads no clock. Background jobs use it
-// through package throttle, which measures the node's Load.
+// through package throttle, which measures the NodeLoad.
 //
 // A job's backlog is its outstanding work, such as undelivered hints. RateLimitFor applies these rules:
 //   - Application calls come first. A job gets the CPU and disk capacity that they leave unused.
@@ -12,8 +12,8 @@
 //     the backlog is.
 //
 // The package also has some independent helpers:
-//   - A Window limits the messages that a transfer has in flight.
-//   - An Allowance adjusts the size and timeout of requests after a timeout.
+//   - An InFlightWindow limits the messages that a transfer has in flight.
+//   - A SlowLinkBackoff adjusts the size and timeout of requests after a timeout.
 //   - A ReadLimiter limits concurrent disk reads.
 //   - A SyncLatency scales timeouts to the disk's speed.
 //   - A BacklogTimer measures how long a job has been behind.

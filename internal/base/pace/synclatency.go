@@ -61,8 +61,8 @@ func (s *SyncLatency) slowdownFactor() float64 {
 	return max(float64(s.EstimateDuration(1))/float64(maxNormalSync), 1)
 }
 
-// A SyncLatencyScaledClock is a clock that runs slower while disk syncs are slow, which extends every timeout that is measured
-// with it. It equals real time until the disk is first slow.
+// A SyncLatencyScaledClock is a clock that runs slower while disk syncs are slow, which extends every timeout that is
+// measured with it. It equals real time until the disk is first slow.
 //
 // The zero value is ready to use. A SyncLatencyScaledClock is not safe for concurrent use.
 type SyncLatencyScaledClock struct {

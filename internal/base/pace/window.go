@@ -13,7 +13,7 @@ const (
 	maxCPUWait = 400 * time.Millisecond
 )
 
-// A InFlightWindow controls how many messages a transfer keeps in flight. It doubles in each round trip until latency no
+// An InFlightWindow controls how many messages a transfer keeps in flight. It doubles in each round trip until latency no
 // longer limits throughput, and shrinks when messages queue on a slow link.
 type InFlightWindow struct {
 	minSize float64

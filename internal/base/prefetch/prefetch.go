@@ -24,7 +24,7 @@ func FirstCacheLines(b []byte) {
 // next lock or atomic operation.
 func ForWrite[T any](p *T) { lineToWrite(unsafe.Pointer(p)) }
 
-// ForAppend prefetches the first few cache lines that appending n bytes to b will write, within b's capacity.
+// ForAppend prefetches the first few cache lines that appending appendBytes bytes to b will write, within b's capacity.
 func ForAppend(b []byte, appendBytes int) {
 	spare := b[len(b):cap(b)]
 	for i := lineBytes - 1; i < min(len(spare), appendBytes+lineBytes, (headLines+1)*lineBytes); i += lineBytes {

@@ -1,7 +1,7 @@
 // Package run provides a node's concurrency tools: limits on concurrent work, cancelable waits and orderly
 // shutdown.
 //
-// A Lifecycle tracks a node from Open to Close. A Gate counts active calls, Workers limits goroutines, and a Pool
+// A Lifecycle tracks a node from Open to Close. A ShutdownGate counts active calls, Workers limits goroutines, and a Pool
 // limits per-call state objects. A Barrier lets a state change wait for operations that saw the old state.
 // SlicePool and GrowStack reduce the runtime's overhead in multi-key calls.
 //

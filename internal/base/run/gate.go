@@ -15,7 +15,7 @@ type ShutdownGate struct {
 // NewShutdownGate returns an open gate.
 func NewShutdownGate() *ShutdownGate { return &ShutdownGate{Drained: make(chan struct{})} }
 
-// TryEnter registers a call, or returns false if the gate is shut. After a successful Enter, the caller must call
+// TryEnter registers a call, or returns false if the gate is shut. After a successful TryEnter, the caller must call
 // Leave.
 func (g *ShutdownGate) TryEnter() bool {
 	if g.state.Add(2)&1 == 1 {
@@ -25,7 +25,7 @@ func (g *ShutdownGate) TryEnter() bool {
 	return true
 }
 
-// Leave unregisters a call that Enter has admitted.
+// Leave unregisters a call that TryEnter has admitted.
 func (g *ShutdownGate) Leave() {
 	if g.state.Add(-2) == 1 {
 		g.signalDrained()
@@ -53,7 +53,7 @@ func (g *ShutdownGate) RefuseNewCalls() bool {
 }
 
 // signalDrained closes the channel Drained, unless it is closed already. It may run more than once, because each
-// Enter on a shut gate briefly raises the count of calls and drops it to zero again.
+// TryEnter on a shut gate briefly raises the count of calls and drops it to zero again.
 func (g *ShutdownGate) signalDrained() {
 	if g.signalled.CompareAndSwap(false, true) {
 		close(g.Drained)

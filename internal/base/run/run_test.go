@@ -10,7 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// TestGate: who is inside is waited for, and nobody comes in after Shut.
+// TestGate: who is inside is waited for, and nobody comes in after RefuseNewCalls.
 func TestGate(t *testing.T) {
 	g := NewShutdownGate()
 	require.True(t, g.TryEnter())

@@ -35,7 +35,7 @@ func NewWorkers(limit int) *Workers {
 // blocks.
 func (w *Workers) TryGo(fn func()) bool { return w.tryStart(w.slots, fn) }
 
-// RunBlockingRequest is like Run, for a request that will spend most of its time blocked. Such a request costs little if
+// RunBlockingRequest is like TryGo, for a request that will spend most of its time blocked. Such a request costs little if
 // it is small, so up to maxBlockedRequests of them may run in addition to the normal limit.
 func (w *Workers) RunBlockingRequest(requestBytes int, fn func()) bool {
 	return (requestBytes <= maxBlockedRequestBytes && w.tryStart(w.blockedSlots, fn)) || w.TryGo(fn)
@@ -59,7 +59,7 @@ func (w *Workers) tryStart(slots chan struct{}, fn func()) bool {
 	return true
 }
 
-// Wait waits for all running functions. Calling Run during or after Wait is safe and returns false. WAL completion
+// Wait waits for all running functions. Calling TryGo during or after Wait is safe and returns false. WAL completion
 // callbacks rely on that during shutdown.
 func (w *Workers) Wait() {
 	w.mu.Lock()

@@ -1,5 +1,5 @@
 // Package usage adds up keys and bytes by prefix, and finds the largest keys and groups, in bounded memory. Members
-// count their records in a Tally and send it as a Part, and Collect merges the parts into a report.
+// count their records in a Tally and send it as a QueryResult, and Collect merges the results into a report.
 package usage
 
 import (
@@ -60,7 +60,7 @@ func NewTally(q Query) *Tally {
 	return t
 }
 
-// IsPageFull reports whether the tally has so many prefixes that a part of an exact count should end. Dropping
+// IsPageFull reports whether the tally has so many prefixes that a page of an exact count should end. Dropping
 // prefixes instead would understate those that occur again.
 func (t *Tally) IsPageFull() bool { return t.prefixBytes > partPrefixBytes }
 

@@ -22,8 +22,8 @@ func compareOrdinals(e *topology.Epoch, a, b int) int {
 	return cmp.Or(len(e.Members[a].ID)-len(e.Members[b].ID), a-b)
 }
 
-// findOwnerWithHigherOrdinal returns the owner with the highest StatefulSet ordinal above member i's, if any. To
-// keep zones balanced, it considers only owners in i's zone or in a zone with more owners.
+// findOwnerWithHigherOrdinal returns the owner with the highest StatefulSet ordinal above the member's, if any. To
+// keep zones balanced, it considers only owners in the member's zone or in a zone with more owners.
 func findOwnerWithHigherOrdinal(e *topology.Epoch, member int, owners []int) (owner int, ok bool) {
 	zone := func(j int) string { return e.Standing(j).Goal.Zone }
 	inZone := map[string]int{}

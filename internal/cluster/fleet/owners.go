@@ -122,7 +122,7 @@ func (p *rolePlanner) compareExpectedLifetime(a, b int) int {
 	return cmp.Compare(p.members[a].Uptime, p.members[b].Uptime)
 }
 
-// rankMember rates member i as a potential owner. ownerBytes is the size of an owner's data.
+// rankMember rates the member as a potential owner. ownerBytes is the size of an owner's data.
 func (p *rolePlanner) rankMember(member int, ownerBytes int64) ownerRank {
 	m := p.members[member]
 	st := p.next[member]

@@ -154,13 +154,13 @@ func (p *rolePlanner) promoteAllStandbys() {
 
 func (p *rolePlanner) isOwner(member int) bool { return p.Members[member].Weight > 0 }
 
-// isAboutToLoseDisk reports whether member i has announced its shutdown and will lose its directory when it
+// isAboutToLoseDisk reports whether the member has announced its shutdown and will lose its directory when it
 // exits.
 func (p *rolePlanner) isAboutToLoseDisk(member int) bool {
 	return p.next[member].Stop != 0 && !p.policy.Persistent
 }
 
-// isWaitingToStop reports whether member i is an owner that is shutting down and may not close yet.
+// isWaitingToStop reports whether the member is an owner that is shutting down and may not close yet.
 func (p *rolePlanner) isWaitingToStop(member int) bool {
 	return p.isOwner(member) && p.members[member].Stop != 0 && !p.next[member].Turn
 }
@@ -174,7 +174,7 @@ func (p *rolePlanner) anyMember(matches func(i int) bool) bool {
 	return false
 }
 
-// isUnreachableByMajority reports whether a majority of the voters have each been unable to reach member i for longer than
+// isUnreachableByMajority reports whether a majority of the voters have each been unable to reach the member for longer than
 // d (rule: majority-replaces).
 func (p *rolePlanner) isUnreachableByMajority(member int, d time.Duration) bool {
 	votes := 0
@@ -186,7 +186,7 @@ func (p *rolePlanner) isUnreachableByMajority(member int, d time.Duration) bool 
 	return p.members[member].Silent && votes > p.Voters()/2
 }
 
-// checkReplaceable returns nil if the unresponsive owner i may be declared lost. Otherwise the error explains why
+// checkReplaceable returns nil if the member, an unresponsive owner, may be declared lost. Otherwise the error explains why
 // not.
 func (p *rolePlanner) checkReplaceable(member int) error {
 	var unavailable []string

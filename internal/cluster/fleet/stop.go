@@ -66,7 +66,7 @@ func FindOwnerWaitingToStop(e *topology.Epoch, include func(i int) bool) (nodeID
 	return ""
 }
 
-// isHandingOver reports whether member i is shutting down but must wait, because it owns data and has no permission
+// isHandingOver reports whether the member is shutting down but must wait, because it owns data and has no permission
 // to stop yet. This happens only in clusters that choose their owners automatically.
 func isHandingOver(e *topology.Epoch, member int) bool {
 	s := e.Standing(member)

@@ -70,8 +70,8 @@ func crashBesideFirst(c *kvtest.Cluster) {
 	time.Sleep(10 * time.Second)
 }
 
-// forgottenBallot stages the race that paxos.Acceptor.MayForgottenBallotOverwrite tells. The failed write comes to node 2 in each of
-// three ways, and is read in each of two.
+// forgottenBallot stages the race that paxos.Acceptor.MayForgottenBallotOverwrite tells. The failed write comes to
+// node 2 in each of three ways, and is read in each of two.
 func forgottenBallot(fail failedWrite) func(*testing.T) error {
 	return func(t *testing.T) (err error) {
 		for _, way := range []string{"before the crash", "after the crash", "by the read"} {
@@ -158,7 +158,8 @@ func missedBehindHorizon(crashFirst bool) func(*testing.T, *kvtest.Cluster) erro
 			s := probe.Store(db(c, node))
 			_, err := s.Horizons.AdvanceClosedTimestamp(s.Place().Owned, failed.Dot.Stamp)
 			require.NoError(t, err)
-			_ = s.Horizons.AdvanceHorizon(s.Place().Owned, failed.Dot.Stamp, s.EpochAndLossCount(s.Place().Number), nil) // Node 2 may refuse.
+			// Node 2 may refuse.
+			_ = s.Horizons.AdvanceHorizon(s.Place().Owned, failed.Dot.Stamp, s.EpochAndLossCount(s.Place().Number), nil)
 		}
 		crashBesideFirst(c)
 		return readStays(t, c, false)

@@ -231,7 +231,8 @@ func timeBesideOneWrongClock(t *testing.T, c *kvtest.Cluster) error {
 	for range 100 {
 		time.Sleep(100 * time.Millisecond)
 		for _, node := range []int{0, 2} {
-			if off := time.Until(probe.Cluster(db(c, node)).NowForExpiry()); probe.Cluster(db(c, node)).IsClockWrong() && off.Abs() > time.Second {
+			if off := time.Until(probe.Cluster(db(c, node)).NowForExpiry()); probe.Cluster(db(c, node)).IsClockWrong() &&
+				off.Abs() > time.Second {
 				return fmt.Errorf("node %d judges expiry by a time that is off by %v", node, off)
 			}
 		}

@@ -40,7 +40,8 @@ func (o *Owner) Start() {
 		o.repeatWhileNeeded(o.leaseAwaited, leaseCheckInterval, ballots.HasWaiters, func() { ballots.EndExpiredLeases(run.Now()) })
 	})
 	o.life.Go(func() {
-		o.repeatWhileNeeded(o.promiseMade, promiseSweepInterval, func() bool { return ballots.PromiseAndWaiterCount() > 0 }, ballots.SweepPromises)
+		o.repeatWhileNeeded(o.promiseMade, promiseSweepInterval,
+			func() bool { return ballots.PromiseAndWaiterCount() > 0 }, ballots.SweepPromises)
 	})
 }
 
@@ -225,7 +226,9 @@ func (p *pendingPrepare) answerWithRecord(c store.LocalRecord) {
 		return
 	}
 	c.MayHaveExpired = false
-	c.ReadUncertainty = paxos.ReadUncertainty{Contested: !p.owner.store.Ballots.NoteRecordSentToProposer(&p.Prepare, &c.Record, c.Horizon.Stamp)}
+	c.ReadUncertainty = paxos.ReadUncertainty{
+		Contested: !p.owner.store.Ballots.NoteRecordSentToProposer(&p.Prepare, &c.Record, c.Horizon.Stamp),
+	}
 	p.answer(replica.OK, c, 0)
 }
 

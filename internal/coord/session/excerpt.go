@@ -7,7 +7,7 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// An KeyHistories is the part of a session that concerns the keys of one call. A key is omitted if the session is too
+// KeyHistories is the part of a session that concerns the keys of one call. A key is omitted if the session is too
 // full to track it.
 type KeyHistories struct{ Keys []KeyHistory }
 

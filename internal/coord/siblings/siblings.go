@@ -24,8 +24,10 @@ const (
 //
 // It also drops siblings that have expired even by the slowest clock. They remain in the set's history, so merging
 // drops them on the other owners too, and the values that they replaced never come back. If the result would exceed
-// the sibling limits, Replace also drops every sibling that is deleted or expired at the time now.
-func ReplaceSeen(set vclock.Set, seen vclock.Version, value vclock.Sibling, now, slowestClock time.Time) (vclock.Set, vclock.Version, error) {
+// the sibling limits, ReplaceSeen also drops every sibling that is deleted or expired at the time now.
+func ReplaceSeen(
+	set vclock.Set, seen vclock.Version, value vclock.Sibling, now, slowestClock time.Time,
+) (vclock.Set, vclock.Version, error) {
 	set = withoutExpired(set, slowestClock)
 	next, version := paxos.ApplyCausalWrite(set, seen, value)
 	if checkSiblingLimits(next) == nil || !defences.SiblingLimit {

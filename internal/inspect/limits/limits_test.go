@@ -71,8 +71,9 @@ func TestBudgetBeyondTheMachine(t *testing.T) {
 		var log strings.Builder
 		life := run.NewLifecycle(run.Settings{Clock: run.Now, Logger: slog.New(slog.NewTextHandler(&log, nil))})
 		var m Monitor
-		m.Start(life, UsageSources{FS: vfs.NewMem(1), Engine: func() lsm.Metrics { return lsm.Metrics{} }, Watched: func() int64 { return 0 },
-			System: vfs.OS, MaxFiles: vfs.MaxFiles, MemoryBytes: budget})
+		m.Start(life, UsageSources{FS: vfs.NewMem(1), Engine: func() lsm.Metrics { return lsm.Metrics{} },
+			Watched: func() int64 { return 0 },
+			System:  vfs.OS, MaxFiles: vfs.MaxFiles, MemoryBytes: budget})
 		life.Stop()
 		require.Equal(t, warned, len(m.SetupProblems()) > 0)
 		require.Equal(t, warned, strings.Contains(log.String(), "Options.MemoryBytes is more than the machine"), log.String())

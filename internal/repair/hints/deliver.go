@@ -80,7 +80,7 @@ func (h *Hints) liveOwnerOrReplacement(owner uint64) *cluster.Node {
 	return nil
 }
 
-// sendToOwner sends an owner up to credit bytes of hints. If credit is 0, it sends the list of partitions that need
+// sendToOwner sends an owner up to maxBytes of hints. If maxBytes is 0, it sends the list of partitions that need
 // anti-entropy instead. It returns false on failure.
 //
 // If it has to wait for an earlier message's reply, it sends nothing and returns true. The reply resumes the

@@ -18,7 +18,7 @@
 //     then stays below the hint. No horizon passes the closed timestamp of any member's hints, so no owner rejects
 //     the hint, or purges a newer tombstone, before the hint is delivered.
 //   - When a key's owners change, its sloppy-quorum hints are redirected to them (rule: hints-follow).
-//   - One goroutine owns the state and writes the outbox. Other goroutines post work to its inbox.
+//   - One goroutine owns the state and writes the outbox. Other goroutines add to its pendingWork.
 //
 // This package calls cluster and store. Packages coord, repair, move and inspect call it.
 package hints

@@ -78,7 +78,7 @@ type Hints struct {
 	retryRedirectAt time.Time
 }
 
-// An pendingWork holds the work that is queued for the goroutine that stores and delivers hints.
+// pendingWork holds the work that is queued for the goroutine that stores and delivers hints.
 type pendingWork struct {
 	writes  []*missedWrite
 	bytes   int // total size of writes
@@ -109,7 +109,7 @@ type Backlog struct {
 	Partitions int
 }
 
-// Open scans the stored hints and returns a Hints. limit is the maximum number of bytes to store for each owner.
+// Open scans the stored hints and returns a Hints that stores at most maxBytesPerOwner for each owner.
 func Open(life *run.Lifecycle, st *store.Store, cl *cluster.Cluster, maxBytesPerOwner int64) (h *Hints, err error) {
 	h = &Hints{life: life, store: st, cluster: cl, wake: run.NewSignal(), urgent: run.NewSignal(),
 		handoff: replica.NewHandoff(maxBytesPerOwner), marks: map[replica.Mark]uint64{}, cursors: map[uint64]*hintCursor{},
@@ -258,7 +258,7 @@ func (h *Hints) dirtyMarkFor(owner uint64, key []byte) replica.Mark {
 	return replica.Mark{Target: owner, Partition: uint32(h.store.Place().Partition(key))}
 }
 
-// addPendingWork calls add with the inbox locked, and wakes the loop.
+// addPendingWork calls add with the pending work locked, and wakes the loop.
 func (h *Hints) addPendingWork(urgent bool, add func(*pendingWork)) {
 	h.mu.Lock()
 	add(&h.mu.pendingWork)

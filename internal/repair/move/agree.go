@@ -188,7 +188,7 @@ func (m *Mover) Intent() (callerMetadata []byte, epoch uint64, err error) {
 }
 
 // SwapIntent stores an opaque, caller-defined value in the cluster's configuration. It is a compare-and-swap: the
-// value is proposed only while the given epoch is the newest.
+// value is proposed only while expectedEpoch is the newest.
 func (m *Mover) SwapIntent(ctx context.Context, expectedEpoch uint64, callerMetadata []byte) (swapped bool, err error) {
 	if err := run.ContextErr(ctx); err != nil {
 		return false, err

@@ -44,7 +44,7 @@ type MembershipChange struct {
 	unrecoverable error
 }
 
-// NewMembershipChange returns a Change that starts with the first call of Step. The caller must close it.
+// NewMembershipChange returns a change that starts with the first call of Step. The caller must close it.
 func (m *Mover) NewMembershipChange(r ChangeRequest) *MembershipChange {
 	return &MembershipChange{mover: m, request: r}
 }

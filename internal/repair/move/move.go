@@ -78,8 +78,8 @@ type Mover struct {
 	mu struct {
 		sync.Mutex
 		stats streamStats
-		// deferredJoins lists the IDs of new nodes that must not join on their own, because a pending Change will
-		// add them together with its other changes. An ID appears once for each such Change.
+		// deferredJoins lists the IDs of new nodes that must not join on their own, because a pending MembershipChange will
+		// add them together with its other changes. An ID appears once for each such change.
 		deferredJoins []string
 		// silentSince maps the UID of each unresponsive member to the time of its first missed poll.
 		silentSince map[uint64]time.Time

@@ -68,9 +68,9 @@ func (pg *streamedPage) free() {
 	}
 }
 
-// ownersToStreamFrom returns the old owners of partition p that are not lost, in the order in which to ask them. The
-// first sends most of the data. This node is preferred, then an owner in this data centre that is handing p over,
-// then other nearby owners.
+// ownersToStreamFrom returns the partition's old owners that are not lost, in the order in which to ask them. The
+// first sends most of the data. This node is preferred, then an owner in this data centre that is handing the
+// partition over, then other nearby owners.
 func ownersToStreamFrom(v *cluster.View, partition int) []cluster.Target {
 	lost := func(t cluster.Target) bool { return v.Standing(v.Ring.Index(t.ID)).Lost }
 	rank := func(t cluster.Target) int {
@@ -90,8 +90,8 @@ func ownersToStreamFrom(v *cluster.View, partition int) []cluster.Target {
 	return all
 }
 
-// findRelayInDataCentre returns the node that relays partition p within this data centre. The relay is a new owner that
-// fetches p from the remote data centre and serves it to the other new owners, so that the data crosses the WAN
+// findRelayInDataCentre returns the node that relays the partition within this data centre. The relay is a new owner that
+// fetches the partition from the remote data centre and serves it to the other new owners, so that the data crosses the WAN
 // once. ok is false if an old owner is nearby, or if this node is the relay.
 func (x *partitionStreamer) findRelayInDataCentre(partition int, oldOwners []cluster.Target) (relay cluster.Target, ok bool) {
 	if x.damaged.Has(partition) || slices.ContainsFunc(oldOwners, func(t cluster.Target) bool { return t.Near }) {
@@ -275,7 +275,7 @@ func (pg *streamedPage) addReplyMetadata(a *sourceReply) {
 	pg.after.horizon.Promised = max(pg.after.horizon.Promised, a.Horizon.Promised)
 }
 
-// mergeRecords merges more records into the page, and drops all records after the token end.
+// mergeRecords merges more records into the page, and drops all records after lastToken.
 func (pg *streamedPage) mergeRecords(more []replica.KeyRecord, lastToken uint64) (err error) {
 	if len(more) > 0 {
 		order := func(a, b replica.KeyRecord) int { return store.CompareKeys(a.Key, b.Key) }

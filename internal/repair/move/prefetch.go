@@ -158,7 +158,7 @@ func (f *pagePrefetcher) finishPage(pg *streamedPage, storeTime, pause time.Dura
 	f.pause(pause)
 }
 
-// skipPartition discards the queued ranges of partition p after a failure, because its cursor must not advance past
+// skipPartition discards the queued ranges of the partition after a failure, because its cursor must not advance past
 // a gap.
 func (f *pagePrefetcher) skipPartition(partition int) {
 	f.queue = slices.DeleteFunc(f.queue, func(pc *pendingTokenRange) bool {

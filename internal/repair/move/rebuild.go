@@ -78,9 +78,11 @@ func (m *Mover) ResetRebuildProgress(partitions ring.Set) {
 	}
 }
 
-// sourcesForRebuild returns the owners from which to rebuild partition p, starting with firstSourceUID.
+// sourcesForRebuild returns the owners from which to rebuild the partition, starting with firstSourceUID.
 func (x *partitionStreamer) sourcesForRebuild(partition int, firstSourceUID uint64) []cluster.Target {
-	from := slices.DeleteFunc(x.view.Targets(nil, partition), func(t cluster.Target) bool { return !slices.Contains(x.rebuild.Sources[partition], t.UID) })
+	from := slices.DeleteFunc(x.view.Targets(nil, partition), func(t cluster.Target) bool {
+		return !slices.Contains(x.rebuild.Sources[partition], t.UID)
+	})
 	if i := slices.IndexFunc(from, func(t cluster.Target) bool { return t.UID == firstSourceUID }); i > 0 {
 		from[0], from[i] = from[i], from[0]
 	}

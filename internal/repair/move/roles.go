@@ -240,7 +240,8 @@ func (m *Mover) PrepareStop(ctx context.Context, checkSafe func(context.Context)
 			logAt = run.Now().Add(stopLogInterval)
 			m.life.Logger.Info("kvstore: this node waits until the cluster can do without it", "reason", waiting)
 		}
-		_ = m.cluster.AwaitEpoch(ctx, v.Number+1, run.Now().Add(min(pollInterval(run.Since(began)), repollDelay)+m.store.Self.TimerJitter()))
+		_ = m.cluster.AwaitEpoch(ctx, v.Number+1,
+			run.Now().Add(min(pollInterval(run.Since(began)), repollDelay)+m.store.Self.TimerJitter()))
 	}
 }
 

@@ -48,9 +48,9 @@ const minCeilingRaise = 10 * time.Millisecond
 type Clock struct {
 	life     *run.Lifecycle
 	save     func(TimestampCeiling) error
-	syncTime *pace.SyncLatency // measures how long it takes to sync a Ceiling to disk
-	// lastDiskWait is the latest period in which Next was blocked by a disk write. It is used to explain why a call
-	// was slow.
+	syncTime *pace.SyncLatency // measures how long it takes to sync a TimestampCeiling to disk
+	// lastDiskWait is the latest period in which IssueTimestamp was blocked by a disk write. It is used to explain
+	// why a call was slow.
 	lastDiskWait atomic.Pointer[diskStallInterval]
 	stamps       *vclock.Clock
 	shared       atomic.Pointer[MajorityTime] // the time according to most members, or nil until it is known
@@ -148,7 +148,7 @@ func (c *Clock) TryAdvancePast(lowerBound uint64) bool {
 // Last returns the highest timestamp issued or observed so far.
 func (c *Clock) Last() (highestTimestamp uint64) { return c.stamps.Last() }
 
-// StampFromNow returns the timestamp for the time d from now. d may be negative.
+// StampFromNow returns the timestamp for the current time plus offset, which may be negative.
 func (c *Clock) StampFromNow(offset time.Duration) uint64 {
 	return vclock.NewStamp(c.PhysicalTime().Add(offset))
 }
@@ -272,7 +272,7 @@ func (c *Clock) ObserveRecord(r *replica.Record) error {
 }
 
 // IssueTimestamp issues a timestamp higher than lowerBound and than all timestamps issued or observed so far. If the
-// timestamp would exceed the clock's saved upper bound, Next waits until a higher bound is on disk.
+// timestamp would exceed the clock's saved upper bound, IssueTimestamp waits until a higher bound is on disk.
 func (c *Clock) IssueTimestamp(ctx context.Context, lowerBound uint64, deadline time.Time) (uint64, error) {
 	for {
 		_ = c.Observe(lowerBound)
@@ -305,10 +305,10 @@ func (c *Clock) IssueTimestamp(ctx context.Context, lowerBound uint64, deadline 
 	}
 }
 
-// A diskStallInterval is a period in which Next was blocked by the disk.
+// A diskStallInterval is a period in which IssueTimestamp was blocked by the disk.
 type diskStallInterval struct{ from, to time.Time }
 
-// DiskWaitSince returns how long Next has been blocked by the disk since the given time. Only the wait that ended
+// DiskWaitSince returns how long IssueTimestamp has been blocked by the disk since the given time. Only the wait that ended
 // last is counted.
 func (c *Clock) DiskWaitSince(began time.Time) time.Duration {
 	w := c.lastDiskWait.Load()
@@ -408,7 +408,9 @@ func (c *Clock) RaiseCeilingAboveLastStamp() error {
 // that time when all members restart.
 func (c *Clock) nextCeiling(stamp uint64) TimestampCeiling {
 	lead := c.ceilingMargin()
-	return TimestampCeiling{stampAfter(stamp, max(lead-c.SkewAfterCrash(), minCeilingRaise)), max(lead-ceilingAhead, c.remainingSlowDiskMargin())}
+	return TimestampCeiling{
+		stampAfter(stamp, max(lead-c.SkewAfterCrash(), minCeilingRaise)), max(lead-ceilingAhead, c.remainingSlowDiskMargin()),
+	}
 }
 
 // ceilingMargin returns how far in the future to set a new upper bound on timestamps. The margin is larger on a

@@ -10,11 +10,11 @@ import (
 
 // A MajorityTime is the current time according to the majority of the live members. It was sampled from their
 // timestamps at the instant At, and is extrapolated from there. A node's timestamps follow its wall clock while
-// that is close to the shared time, and otherwise follow the shared time (rule: clock-bound):
+// that is close to the majority time, and otherwise follow the majority time (rule: clock-bound):
 //
 //   - Neither one wrong clock nor correcting it affects timestamps.
-//   - When most clocks are set forward, the shared time follows them.
-//   - When most clocks are set back, timestamps stay ahead of them. The shared time then runs slightly slower until
+//   - When most clocks are set forward, the majority time follows them.
+//   - When most clocks are set back, timestamps stay ahead of them. The majority time then runs slightly slower until
 //     the clocks have caught up.
 //
 // TTLs always follow wall clocks.
@@ -98,7 +98,7 @@ func (c *Clock) timeAt(monotonicNow, wall time.Time) time.Time {
 }
 
 // timeKnownToPeers returns the cluster-wide time if this node has learned it, and otherwise the wall time. Unlike
-// Time, it never falls back to this node's last timestamp, which may be ahead of every other node's clock.
+// PhysicalTime, it never falls back to this node's last timestamp, which may be ahead of every other node's clock.
 func (c *Clock) timeKnownToPeers(monotonicNow, wall time.Time) time.Time {
 	if c.shared.Load() == nil {
 		return wall

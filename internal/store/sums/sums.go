@@ -159,7 +159,7 @@ func (s *TimeBuckets) DropUpTo(horizon uint64) {
 	}
 }
 
-// maxBufferedSums is how many record checksums a Table buffers before it adds them up.
+// maxBufferedSums is how many record checksums a ChecksumTable buffers before it adds them up.
 const maxBufferedSums = 256
 
 // A RecordSum is the checksum of one record, with the partition and timestamp to count it under.
@@ -183,9 +183,11 @@ type ChecksumTable struct {
 	buckets []TimeBuckets
 }
 
-// NewChecksumTable returns an empty table in which each time bucket spans width timestamp units.
+// NewChecksumTable returns an empty table in which each time bucket spans bucketWidth timestamp units.
 func NewChecksumTable(partitions int, bucketWidth uint64, horizon func(partition int) replica.Horizon) *ChecksumTable {
-	return &ChecksumTable{width: bucketWidth, horizon: horizon, newest: make([]timeBucket, partitions), buckets: make([]TimeBuckets, partitions)}
+	return &ChecksumTable{
+		width: bucketWidth, horizon: horizon, newest: make([]timeBucket, partitions), buckets: make([]TimeBuckets, partitions),
+	}
 }
 
 // Add adds record checksums to the table. Their timestamps must not be 0.

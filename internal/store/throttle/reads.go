@@ -25,7 +25,7 @@ const (
 // newest waiting read first, because the oldest reads are about to time out. The zero value is ready to use.
 type ReadQueue struct {
 	inFlight atomic.Int32
-	// limited is set while a concurrency limit may be in force. While it is clear, Enter takes no lock.
+	// limited is set while a concurrency limit may be in force. While it is clear, AcquirePermit takes no lock.
 	limited atomic.Bool
 	// checking is set while the limiter is finding out whether a recent slow read was caused by disk overload.
 	// During that time, every read reports its latency to the limiter.
@@ -64,7 +64,7 @@ type waitingRead struct {
 }
 
 // AcquirePermit waits until a read may start. It returns false if the deadline passes first. Otherwise the caller must call
-// Leave after the read.
+// ReleasePermit after the read.
 func (q *ReadQueue) AcquirePermit(now, deadline time.Time) (ReadPermit, bool) {
 	if !q.limited.Load() {
 		return q.startRead(now), true
@@ -135,7 +135,7 @@ func (q *ReadQueue) IsDiskResponsive(now time.Time) bool {
 func (q *ReadQueue) admitLocked(now time.Time) {
 	limit := cmp.Or(q.mu.limiter.Limit(now), q.mu.interimLimit)
 	waiting := q.mu.waiting
-	// Set limited before loading inFlight, to avoid a lost wake-up. A concurrent Leave has then either already
+	// Set limited before loading inFlight, to avoid a lost wake-up. A concurrent ReleasePermit has then either already
 	// decremented inFlight, or will see the flag and call admitLocked.
 	q.limited.Store(limit > 0)
 	for len(waiting) > 0 && now.After(waiting[0].deadline) {

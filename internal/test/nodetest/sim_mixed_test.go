@@ -58,7 +58,9 @@ func TestSimMixed(t *testing.T) {
 			still := check.LivenessPhase{Name: "quiet", MinCalls: 20, MinSuccessRate: 0.75, MaxLatency: time.Second, Quantile: 0.95}
 			think := []time.Duration{5 * time.Millisecond, 50 * time.Millisecond}[seed%2]
 			for range storms {
-				stay(4+int(seed%5), think, check.LivenessPhase{Name: "storm", MinCalls: 20, MinSuccessRate: 0.02}, func() { c.Storm(storm) })
+				stay(4+int(seed%5), think, check.LivenessPhase{Name: "storm", MinCalls: 20, MinSuccessRate: 0.02}, func() {
+					c.Storm(storm)
+				})
 				c.Settle()
 				time.Sleep(sim.MaxRedialTime)
 				stay(2, 2*time.Second, still, func() { time.Sleep(quiet) })

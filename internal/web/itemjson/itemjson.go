@@ -22,7 +22,7 @@ func (t TextOrBase64) MarshalJSON() ([]byte, error) {
 	return json.Marshal(map[string][]byte{"base64": []byte(t)})
 }
 
-// An Item is the JSON form of one value. T is Text or a similar type. Types that embed Item add their own field for
+// An Item is the JSON form of one value. T is TextOrBase64 or a similar type. Types that embed Item add their own field for
 // siblings.
 type Item[T ~string] struct {
 	// Group is set for a key in a group. Key is then the name within that group.

@@ -101,7 +101,8 @@ func RunAntiEntropy(db *kvstore.DB) (bytes int, err error) {
 	v := Cluster(db).View()
 	for _, n := range v.Nodes {
 		if !n.Local() && v.PartitionsSharedWith(n.UID).Len() > 0 {
-			r, err := repairOf(db).RunAntiEntropyExchange(lifeOf(db).Context(), n.UID, repair.ExchangeChunk{Purpose: repair.Routine, AboveHorizon: true})
+			r, err := repairOf(db).RunAntiEntropyExchange(lifeOf(db).Context(), n.UID,
+				repair.ExchangeChunk{Purpose: repair.Routine, AboveHorizon: true})
 			if err != nil {
 				return 0, err
 			}
