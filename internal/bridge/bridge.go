@@ -41,8 +41,8 @@ type Node[Item, Level any] interface {
 	// transport.Mux.Hold.
 	Hold()
 	Release()
-	// ShareCall returns a context for executing a batch of Redis commands, so that metrics count each command
-	// separately.
+	// ShareCall returns a context for store calls that execute several Redis commands together. The context lets
+	// the node's metrics count the commands instead of the calls.
 	ShareCall(ctx context.Context) SharedCall
 }
 

@@ -15,7 +15,7 @@ import (
 //
 // A value that an acknowledged causal write has superseded must be gone. The exception is the writing client's own
 // previous write, which the coordinator may not have known about.
-func checkCausalDurability(ops []Op, final Op) string {
+func checkCausalDurability(ops []Op, final Op) (violation string) {
 	shown := final.returnedValues()
 	for i := range ops {
 		x := &ops[i]

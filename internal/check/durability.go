@@ -89,7 +89,7 @@ func computeFinalState(ops []Op) expectedFinalState {
 }
 
 // checkFinalRead returns why the result of the final read r is impossible, or "" if it is possible.
-func (s *expectedFinalState) checkFinalRead(r Op) string {
+func (s *expectedFinalState) checkFinalRead(r Op) (violation string) {
 	switch {
 	case r.Version.Less(s.minVersion):
 		return fmt.Sprintf("lost: %v, or a delete after it", s.last)

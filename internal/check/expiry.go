@@ -14,7 +14,7 @@ func (o *Op) MayBeExpired(by time.Duration) bool {
 }
 
 // earliestExpiry returns the earliest time at which a node may consider the Put's value expired.
-func (o *Op) earliestExpiry() time.Duration {
+func (o *Op) earliestExpiry() (sinceHistoryStart time.Duration) {
 	if o.renewedExpiry != nil {
 		return o.renewedExpiry.first
 	}
@@ -26,7 +26,7 @@ func (o *Op) earliestExpiry() time.Duration {
 
 // latestExpiry returns the time by which every node must consider the Put's value expired. An unacknowledged Put
 // has no such limit, because it may get its timestamp at any later time.
-func (o *Op) latestExpiry() time.Duration {
+func (o *Op) latestExpiry() (sinceHistoryStart time.Duration) {
 	if o.renewedExpiry != nil {
 		return o.renewedExpiry.last
 	}

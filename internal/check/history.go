@@ -27,7 +27,7 @@ func (k Kind) String() string { return [...]string{"get", "put", "delete", "touc
 type Outcome uint8
 
 const (
-	// Applied means that the call succeeded. For a Get, this includes finding no value.
+	// Applied means that the call succeeded. A Get that finds no value has also succeeded.
 	Applied Outcome = iota
 	// NotApplied means that the call failed and had no effect.
 	NotApplied

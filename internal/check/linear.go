@@ -72,10 +72,12 @@ type linearizationSearch struct {
 	// deadEnds is the set of search states that have already been explored.
 	deadEnds map[string]bool
 
-	// These fields describe the furthest point that the search reached, for the error message: the number of
-	// remaining calls, the call that could not be placed, and the write before it.
-	minRemaining     int
-	stuck            *Op
+	// minRemaining is the smallest number of calls that the search has ever had left to place in the order. It is
+	// kept for the error message.
+	minRemaining int
+	// stuck is a call that could not be ordered at the furthest point that the search reached.
+	stuck *Op
+	// writeBeforeStuck describes the last write in the order at the furthest point that the search reached.
 	writeBeforeStuck string
 }
 

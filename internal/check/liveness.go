@@ -25,7 +25,7 @@ type PeakAndLimit struct {
 	Value, Limit int64
 }
 
-// LivenessRequirements holds the requirements that Liveness checks.
+// LivenessRequirements holds the requirements that LivenessViolations checks.
 type LivenessRequirements struct {
 	Phases []LivenessPhase
 	Peaks  []PeakAndLimit

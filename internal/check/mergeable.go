@@ -86,7 +86,7 @@ func CRDTViolations(changes []CRDTChange, final map[string]crdt.State, deleted f
 }
 
 // checkCounter returns why the changes cannot have produced the counter's value, or "" if they can.
-func checkCounter(changes []CRDTChange, s crdt.State) string {
+func checkCounter(changes []CRDTChange, s crdt.State) (violation string) {
 	type request struct {
 		delta   int64
 		applied bool
@@ -122,7 +122,7 @@ func checkCounter(changes []CRDTChange, s crdt.State) string {
 }
 
 // checkSet describes an element that is wrongly present in or missing from the set, or returns "".
-func checkSet(changes []CRDTChange, s crdt.State) string {
+func checkSet(changes []CRDTChange, s crdt.State) (violation string) {
 	elements := map[string]bool{}
 	for _, c := range changes {
 		for _, e := range append(slices.Clone(c.Mutation.Add), c.Mutation.Drop...) {
@@ -165,7 +165,7 @@ func hasDefiniteLastChange(changes []CRDTChange, isCandidate, isCompeting func(*
 }
 
 // checkRegister returns why the changes cannot have produced the register's values, or "" if they can.
-func checkRegister(changes []CRDTChange, s crdt.State) string {
+func checkRegister(changes []CRDTChange, s crdt.State) (violation string) {
 	for _, v := range s.Values() {
 		if !slices.ContainsFunc(changes, func(c CRDTChange) bool { return c.Outcome != NotApplied && bytes.Equal(c.Mutation.Value, v) }) {
 			return fmt.Sprintf("%s was never put", abbreviateValue(v))

@@ -98,7 +98,7 @@ type watchedKey struct {
 
 // checkValueEvent records that the watch reported a value for the key. It returns how that contradicts the history,
 // or "" if it does not.
-func (k *watchedKey) checkValueEvent(s *WatchEvent, began time.Duration) string {
+func (k *watchedKey) checkValueEvent(s *WatchEvent, began time.Duration) (violation string) {
 	i := slices.IndexFunc(k.ops, func(o *Op) bool { return o.Kind == Put && o.Start <= s.At && bytes.Equal(o.Value, s.Value) })
 	if i < 0 {
 		return fmt.Sprintf("tells %q, which no write has stored", s.Value)
@@ -126,7 +126,7 @@ func (k *watchedKey) checkValueEvent(s *WatchEvent, began time.Duration) string 
 
 // checkRemovalEvent records that the watch reported the key as removed. It returns how that contradicts the
 // history, or "" if it does not.
-func (k *watchedKey) checkRemovalEvent(at time.Duration) string {
+func (k *watchedKey) checkRemovalEvent(at time.Duration) (violation string) {
 	if !k.live {
 		return "tells the end of a value that it has not told"
 	}
@@ -140,7 +140,7 @@ func (k *watchedKey) checkRemovalEvent(at time.Duration) string {
 
 // checkFreshness checks that the key's state, as the watch last reported it, reflects all calls that ended before
 // asOf. eventTime is the time of the event being checked. It returns a description of the violation, or "".
-func (k *watchedKey) checkFreshness(asOf, eventTime time.Duration) string {
+func (k *watchedKey) checkFreshness(asOf, eventTime time.Duration) (violation string) {
 	// newest is the Put that started last.
 	var newest *Op
 	for _, o := range k.ops {
@@ -179,7 +179,7 @@ func (k *watchedKey) mayHaveBeenAbsent(put *Op, eventTime time.Duration) bool {
 	})
 }
 
-// definitelyPrecedes reports whether one write is certain to be ordered before another.
+// definitelyPrecedes reports whether the write a is certain to be ordered before the write b.
 func definitelyPrecedes(a, b *Op) bool {
 	return a.Outcome == Applied && a.Strict && b.Strict && a.End < b.Start
 }

@@ -16,8 +16,10 @@ import (
 )
 
 const (
-	// The interval between polls doubles from minPollInterval to maxPollInterval, so that short stages end quickly.
+	// minPollInterval is the initial interval between polls of the members' progress. It is short, so that the end
+	// of a short stage is noticed quickly.
 	minPollInterval = 20 * time.Millisecond
+	// maxPollInterval caps the interval between polls of the members' progress, which doubles after each poll.
 	maxPollInterval = 500 * time.Millisecond
 	// maxSilence is how long a member may be unreachable before Compact fails. It allows for a lost message or a
 	// reconnection.
@@ -166,9 +168,9 @@ func hasSamePlacement(before, now *cluster.View) bool {
 }
 
 // broadcastRequest sends the current request to all members. The returned function waits for the answers.
-func (c *erasureCoordinator) broadcastRequest(v *cluster.View) func(context.Context) []cluster.Answer {
+func (c *erasureCoordinator) broadcastRequest(v *cluster.View) (awaitAnswers func(context.Context) []cluster.Answer) {
 	e := c.eraser
-	payload, _ := json.Marshal(c.request) // A request always encodes.
+	payload, _ := json.Marshal(c.request) // Encoding a stageRequest cannot fail.
 	own := make(chan cluster.Answer, 1)
 	own <- cluster.Answer{Body: e.serveStageRequest(v, payload)}
 	return e.cluster.AskAll(v, Op, payload, own, run.Now().Add(e.life.MaxRequest))

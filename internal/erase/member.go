@@ -31,11 +31,13 @@ const (
 
 // A stageRequest tells a member which stage of DB.Compact to run. It is idempotent.
 type stageRequest struct {
-	Job   uint64
-	Stage int // an index in stages
+	Job uint64
+	// Stage identifies the stage to run, as an index into the array stages.
+	Stage int
 	// Cutoff is the timestamp up to which deleted data is erased. It is 0 in the first stage, which determines it.
 	Cutoff uint64
-	End    bool // cancels and forgets the job
+	// End asks the member to cancel the job and discard its state.
+	End bool
 }
 
 // A stageReport is one member's progress in the current stage of DB.Compact.
@@ -50,10 +52,13 @@ type stageReport struct {
 	Failure string
 	Status  replica.Status
 
-	// The fields below are set only in the report of the first stage.
-	Stamp       uint64
+	// Stamp is a timestamp above all writes that the member has seen. Only the first stage reports it.
+	Stamp uint64
+	// ArchiveKeep is the retention period of the member's backup archive. Only the first stage reports it.
 	ArchiveKeep time.Duration
-	SetAside    string
+	// SetAside names the directory, if any, that holds the member's data from before it rejoined the cluster. Only
+	// the first stage reports it.
+	SetAside string
 }
 
 // An Eraser implements DB.Compact on one node. It coordinates the calls made on this node, and erases local data
@@ -97,8 +102,8 @@ type localErasureJob struct {
 	stage   int
 	report  stageReport
 	expires time.Time
-	// syncedGeneration is used to detect that the node has lost data since it synchronized with the other replicas.
-	// It is nil until that stage has finished.
+	// syncedGeneration holds the node's epoch and count of data losses at the end of the stage "synchronizing
+	// replicas", and is nil until then. It is used to detect that the node has lost data since.
 	syncedGeneration *store.EpochAndLossCount
 }
 
@@ -113,7 +118,7 @@ func (e *Eraser) serveStageRequest(_ *cluster.View, payload []byte) []byte {
 		r = e.handleStageRequest(q)
 	}
 	head := e.store.ReplyHeader(replica.OK)
-	body, _ := json.Marshal(r) // A report always encodes.
+	body, _ := json.Marshal(r) // Encoding a stageReport cannot fail.
 	return append(head.AppendHead(nil), body...)
 }
 

@@ -22,7 +22,8 @@ import (
 )
 
 const (
-	// maxCleanAttempts is how often a key is rewritten to remove its dead siblings before Compact fails.
+	// maxCleanAttempts limits how many times a key is rewritten to remove deleted or expired data from its
+	// siblings. If the data is still there, Compact fails.
 	maxCleanAttempts = 8
 	// scanStepBytes is how many bytes the scan for dead siblings reads before it checks whether to pause.
 	scanStepBytes = 16 << 10

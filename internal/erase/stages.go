@@ -11,7 +11,7 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// stages lists the stages in order. Their indexes are part of the wire format.
+// stages lists the stages of DB.Compact in the order in which they run. Their indexes are part of the wire format.
 var stages = [...]struct {
 	name string
 	run  func(j *localErasureJob, cutoff uint64) error
@@ -26,8 +26,8 @@ var stages = [...]struct {
 // recheckInterval is how often a stage checks the condition that it waits for.
 const recheckInterval = 500 * time.Millisecond
 
-// requestWaitShare is the part of the synchronization's progress that stands for the wait for earlier requests. In a
-// healthy cluster, that wait takes most of the time.
+// requestWaitShare is a weight in the progress reported for the stage "synchronizing replicas". Waiting for earlier
+// requests to end counts as this fraction of the stage, because it takes most of the time in a healthy cluster.
 const requestWaitShare = 0.8
 
 func (j *localErasureJob) sleepBeforeRecheck() error {

@@ -293,8 +293,6 @@ func decodeStatusReply(b []byte) (a statusReply, err error) {
 	return a, err
 }
 
-// The following methods give a node the facts about other members that it needs to assess its own health.
-
 // AreHalfOfPeersSlow reports whether at least half of the other live members that store data have a slow WAL. It
 // waits for their replies until the timeout.
 func (in *Inspector) AreHalfOfPeersSlow(timeout time.Duration) bool {
@@ -338,16 +336,16 @@ func (in *Inspector) DoHalfOfPeersRefuseWrites(v *cluster.View, answers []cluste
 // FindPeerWithUndeliveredWrites returns the ID of a member that holds undelivered hints or repair requests for this
 // node, or "". A node that is behind in this way reports itself as unhealthy.
 //
-// Two exceptions keep all nodes from becoming unhealthy at once. The result is "" if every responding member is
-// behind too, as under overload or packet loss. Members in other data centres are ignored, because during a WAN
-// outage they hold writes for every local node.
-func (in *Inspector) FindPeerWithUndeliveredWrites(v *cluster.View, answers []cluster.Answer) string {
+// Two exceptions keep all nodes from becoming unhealthy at the same time. The result is "" if every responding
+// member is behind too, as under overload or packet loss. Members in other data centres are ignored, because during
+// a WAN outage they hold writes for every local node.
+func (in *Inspector) FindPeerWithUndeliveredWrites(v *cluster.View, answers []cluster.Answer) (memberID string) {
 	// holders maps the UID of each member that has missed writes to the ID of a member that holds them.
 	holders := map[uint64]string{}
 	for target, kept := range in.hints.Backlogs() {
 		if kept.Hints > 0 || kept.Partitions > 0 {
-			// This node has hints for the target, so mark the target as behind. The holder's ID is needed only for
-			// peers.
+			// The target has missed writes that this node holds. Record that with an empty ID, because only the IDs
+			// of other members are ever returned.
 			holders[v.Successor(target)] = ""
 		}
 	}

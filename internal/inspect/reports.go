@@ -42,11 +42,12 @@ type reportRequest struct {
 	To, Epoch, Stamp uint64
 	Kind             string
 	Reader           activity.ReadablePrefixes `json:",omitempty"`
-	// The remaining fields apply only to usage reports. Partitions must be in ascending order, and Time is roughly
-	// how long the member may spend reading.
-	Usage      usage.Query   `json:",omitzero"`
-	Partitions []int         `json:",omitempty"`
-	Time       time.Duration `json:",omitempty"`
+	// Usage says which keys to count, and how. It applies only to usage reports.
+	Usage usage.Query `json:",omitzero"`
+	// Partitions lists the partitions that a usage report should cover, in ascending order.
+	Partitions []int `json:",omitempty"`
+	// Time is roughly how long the member may spend reading records for a usage report.
+	Time time.Duration `json:",omitempty"`
 }
 
 type reportReply struct {
@@ -122,7 +123,7 @@ type reportCollector struct {
 	ctx    context.Context
 	view   *cluster.View
 	reader activity.ReadablePrefixes
-	failed []error // in the order of view.Nodes
+	failed []error // each member's error or nil, in the order of view.Nodes
 }
 
 func (in *Inspector) newReportCollector(ctx context.Context, reader activity.ReadablePrefixes) (*reportCollector, error) {
@@ -142,7 +143,7 @@ func (s *reportCollector) fitTimeoutToDeadline(timeout time.Duration) time.Durat
 
 // askMember sends q to the member. The returned function waits for the reply. If there is none, it sets
 // s.failed[memberIndex] and returns the zero reply.
-func (s *reportCollector) askMember(memberIndex int, q reportRequest, timeout time.Duration) func() reportReply {
+func (s *reportCollector) askMember(memberIndex int, q reportRequest, timeout time.Duration) (awaitReply func() reportReply) {
 	n := &s.view.Nodes[memberIndex]
 	deadline := run.Now().Add(s.fitTimeoutToDeadline(timeout))
 	q.To = n.UID
@@ -160,7 +161,7 @@ func (s *reportCollector) askMember(memberIndex int, q reportRequest, timeout ti
 			unsent = errs.Overloaded
 		}
 	default:
-		body, _ := json.Marshal(q) // Numbers and strings cannot fail.
+		body, _ := json.Marshal(q) // Encoding numbers and strings cannot fail.
 		unsent = s.in.cluster.Send(n, opReports, body, nil, deadline, func(a cluster.Answer) { answer <- a })
 	}
 	if unsent != nil {

@@ -36,7 +36,7 @@ func (in *Inspector) AnnounceSettings(s Settings) {
 // MismatchedSettings maps each setting name to the members that disagree with this node about it. It returns nil
 // while a rolling change may be in progress, that is, while a member is down or has started within
 // cluster.RollingRestartPause.
-func (in *Inspector) MismatchedSettings(ctx context.Context, v *cluster.View) map[string][]string {
+func (in *Inspector) MismatchedSettings(ctx context.Context, v *cluster.View) (membersBySetting map[string][]string) {
 	isDown := func(n cluster.Node) bool { return !n.Up() }
 	if run.Since(in.started) < cluster.RollingRestartPause || slices.ContainsFunc(v.Nodes, isDown) {
 		return nil

@@ -83,9 +83,9 @@ func (s *usageCollector) isUpToDate(memberIndex int32, partition int) bool {
 	return m.countsForQuorum(partition) && m.pendingHints == 0 && !ring.Set(m.reply.Needed).Has(partition) && !n.Degraded && !n.SlowSyncs
 }
 
-// chooseOwner returns the member that counts the partition, or -1 if none can. In order of importance, it looks for
-// an owner that is up to date, is in this data centre, and is the preferred member.
-func (s *usageCollector) chooseOwner(partition, preferred int) int {
+// chooseOwner returns the index of the member that should count the partition's keys, or -1 if none can. In order
+// of importance, it looks for an owner that is up to date, is in this data centre, and has the index preferred.
+func (s *usageCollector) chooseOwner(partition, preferred int) (memberIndex int) {
 	best := -1
 	bestRank := 0
 	for _, i := range s.view.Ring.Owners(partition) {
@@ -107,7 +107,7 @@ func (s *usageCollector) chooseOwner(partition, preferred int) int {
 	return best
 }
 
-func (s *usageCollector) askForUsage(memberIndex int, q usage.Query, partitions []int) func() reportReply {
+func (s *usageCollector) askForUsage(memberIndex int, q usage.Query, partitions []int) (awaitReply func() reportReply) {
 	readTime := min(usageTime, s.fitTimeoutToDeadline(usageTimeout)/2)
 	return s.askMember(memberIndex, reportRequest{Kind: kindUsage, Usage: q, Partitions: partitions, Time: readTime}, usageTimeout)
 }
@@ -153,8 +153,8 @@ func (s *usageCollector) estimateBySampling(q usage.Query) {
 	}
 }
 
-// countExactly counts the keys from q.From on in token order, for about usageTime. Only one member reads at a time,
-// which limits the load on the cluster.
+// countExactly counts the keys in token order, starting at the token q.From, and stops after about usageTime. Only
+// one member reads at a time, which limits the load on the cluster.
 func (s *usageCollector) countExactly(q usage.Query) {
 	r := s.view.Ring
 	until := run.Now().Add(min(usageTime, s.fitTimeoutToDeadline(usageTimeout)/2))

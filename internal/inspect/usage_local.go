@@ -26,9 +26,10 @@ const (
 	maxUsageReaders = 2
 	// clockCheckBytes is how many bytes of records an exact count reads between two checks of its deadline.
 	clockCheckBytes = 16 << 10
-	// The estimate for a key group is checked by reading up to groupCheckRecords records or groupCheckBytes bytes.
+	// groupCheckRecords limits the records that are read to verify the estimated size of one key group.
 	groupCheckRecords = 512
-	groupCheckBytes   = 1 << 20
+	// groupCheckBytes limits the bytes that are read to verify the estimated size of one key group.
+	groupCheckBytes = 1 << 20
 )
 
 // A usageReader counts this node's records for one request.
@@ -50,7 +51,7 @@ func (in *Inspector) measureLocalUsage(q *reportRequest, deadline time.Time) (pa
 		return part, errs.Overloaded
 	}
 	defer in.usageReaders.Unlock()
-	// A request that has had to queue reads less, so that it still answers in time.
+	// Shorten the scan if the request has waited long for its turn, so that the reply still meets the deadline.
 	q.Time = min(q.Time, deadline.Sub(run.Now())/2)
 	r := usageReader{q, in.store.Engine(), in.store.Place().Ring, in.cluster.NowForExpiry()}
 	var moveChecks []func() error
@@ -132,8 +133,9 @@ func (r *usageReader) checkGroupSize(g usage.KeyGroupSize, until time.Time) repo
 			return g.Size
 		}
 		if records == groupCheckRecords || bytes > groupCheckBytes {
-			// The group's keys are spread evenly over its tokens. But its beginning may lack its few large values,
-			// so the sample is overruled only if it is far off.
+			// Extrapolate the group's size from the records read so far, since its keys are spread evenly over its
+			// token range. These records may miss a few large values, so replace the sampled estimate only if its
+			// key count is far too high.
 			read := tally.Counts().Total
 			size := usage.ScaleSize(read, (1<<32)/float64(rec.Token-first+1))
 			standardError := float64(size.Keys) / math.Sqrt(float64(read.Keys))
@@ -149,8 +151,8 @@ func (r *usageReader) checkGroupSize(g usage.KeyGroupSize, until time.Time) repo
 	return tally.Counts().Total
 }
 
-// countExactly counts the live keys from the token r.Usage.From on, until time runs out or the reply is full. The
-// request's partitions must be adjacent.
+// countExactly counts the live keys, starting at the token r.Usage.From, until time runs out or the reply is full.
+// The request's partitions must be adjacent.
 func (r *usageReader) countExactly(ctx context.Context) (part usage.QueryResult, err error) {
 	tally := usage.NewTally(r.Usage)
 	until := run.Now().Add(r.Time)

@@ -49,7 +49,7 @@ func (b *Budget) Add(deltaBytes int64) (totalBytesInUse int64) {
 }
 
 // Load returns the total number of bytes in use.
-func (b *Budget) Load() int64 { return b.Add(0) }
+func (b *Budget) Load() (totalBytesInUse int64) { return b.Add(0) }
 
 // Beside returns the number of bytes in use outside any reservation, which are those counted with Add.
 func (b *Budget) Beside() (unclaimedBytes int64) { return b.unclaimed.Load() }

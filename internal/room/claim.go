@@ -19,9 +19,10 @@ const (
 	// tinyBytes is the size up to which a value is not charged to the memory budget. That saves looking up the
 	// reservation in the context.
 	tinyBytes = 1 << 10
-	// A read that must not wait for memory may use at most maxNoWaitBytes, and at most 1/noWaitBudgetDivisor of the
+	// maxNoWaitBytes limits the memory of a read that is not allowed to wait for memory.
+	maxNoWaitBytes = 8 << 20
+	// noWaitBudgetDivisor limits a read that is not allowed to wait for memory to 1/noWaitBudgetDivisor of the
 	// budget.
-	maxNoWaitBytes      = 8 << 20
 	noWaitBudgetDivisor = 8
 	// windowBytes is the total size of values that one batch of a multi-key read aims for.
 	windowBytes = 1 << 20
@@ -79,12 +80,12 @@ func (c *Claim) Value(key any) any {
 
 // Take adds one value's size to the memory reservation in ctx, and reports whether it fits. Tiny values are not
 // charged.
-func Take(ctx context.Context, valueBytes int) bool {
+func Take(ctx context.Context, valueBytes int) (fitsInBudget bool) {
 	return valueBytes <= tinyBytes || Of(ctx).Take(valueBytes)
 }
 
 // Take reserves more memory if it fits in the budget, and reports whether it did. It never blocks.
-func (c *Claim) Take(bytes int) bool {
+func (c *Claim) Take(bytes int) (fitsInBudget bool) {
 	if c == nil {
 		return true
 	}
@@ -103,7 +104,7 @@ func (c *Claim) Cover(bytesRead int) (fitsInBudget bool) {
 	return ok
 }
 
-func (c *Claim) growReservationLocked(used int64) bool {
+func (c *Claim) growReservationLocked(used int64) (fitsInBudget bool) {
 	switch more := used - c.mu.held; {
 	case used <= FreeBytes || more <= 0:
 	case c.mu.granted:

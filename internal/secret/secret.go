@@ -10,7 +10,7 @@ import (
 
 // Bare returns the secret without surrounding white space. If it is only white space it is returned unchanged, because an
 // empty string would mean that no secret is set.
-func Bare(untrimmedSecret string) string {
+func Bare(untrimmedSecret string) (trimmed string) {
 	if bare := strings.TrimSpace(untrimmedSecret); bare != "" {
 		return bare
 	}

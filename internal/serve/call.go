@@ -291,7 +291,7 @@ func (w *workerPool) tryAddIdleWorker(next chan *clientCall) bool {
 	return true
 }
 
-// close stops the workers and waits for them to exit. No call of tryRun may follow.
+// close stops the workers and waits for them to exit. tryRun must not be called afterwards.
 func (w *workerPool) close() {
 	w.mu.Lock()
 	for _, next := range w.mu.idle {

@@ -40,7 +40,7 @@ type multiStepCall struct {
 
 	mu struct {
 		sync.Mutex
-		// ended is set once the worker has stopped receiving from steps.
+		// ended is set once the call's goroutine has stopped reading the channel steps.
 		ended bool
 	}
 	// steps passes the client's Next and Stop requests to the worker. It has capacity 1, and senders hold mu.
@@ -71,7 +71,7 @@ func (c *clientCall) continueMultiStepCall() {
 	}
 }
 
-func (t *multiStepCall) enqueueStep(step *clientCall) bool {
+func (t *multiStepCall) enqueueStep(step *clientCall) (accepted bool) {
 	if step.q.Op == wire.Stop && !step.q.IfUnchanged {
 		defer t.cancel()
 	}

@@ -25,9 +25,9 @@ const (
 	// maxBytesPerShortRead limits the memory reserved for the first page of a group, and for a GetMany on a
 	// connection that has been reading small values. Clients send up to 16 such reads to one node.
 	maxBytesPerShortRead = maxReadBytesPerConn / 16
-	// initialSizeEstimate is the value size that is assumed for a new connection.
+	// initialSizeEstimate is the value size, in bytes, that is assumed for the first reads of a new connection.
 	initialSizeEstimate = 1 << 20
-	// minSizeEstimate is the lower limit of a connection's value size estimate.
+	// minSizeEstimate is the smallest value size, in bytes, that is assumed when memory is reserved for a read.
 	minSizeEstimate = 64 << 10
 	// estimateDecayDivisor sets how fast a connection's expected value size shrinks. Each read that returns only
 	// smaller values lowers it by up to 1/estimateDecayDivisor.
@@ -45,7 +45,7 @@ func (c *clientCall) serveRead() {
 	}
 }
 
-func (c *clientCall) readAndTryReply() bool {
+func (c *clientCall) readAndTryReply() (replied bool) {
 	defer c.releaseReadMemory()
 	p := errorReply(errBusy)
 	if c.reserveReadMemory() {
@@ -86,7 +86,7 @@ func (c *clientCall) readAndReplyWithRetry(ctx context.Context) {
 // freeReply recycles the memory of a read's reply after it has been encoded.
 func (c *clientCall) freeReply(p *wire.Reply) {
 	if c.q.Op == wire.Get {
-		// The caller of Get owns the value.
+		// Get returns a value that nothing else refers to, so its buffer can be reused.
 		buffers.Recycle(p.Item.Value)
 	}
 	p.Free()
@@ -120,7 +120,7 @@ func (c *clientCall) estimatedReadBytes() int64 {
 	return min(int64(max(len(c.q.Entries), 1))*valueBytes, limit)
 }
 
-// keysPerBatch returns how many keys a GetMany reads at once.
+// keysPerBatch returns how many keys a GetMany reads in one batch.
 func (c *clientCall) keysPerBatch() int {
 	valueBytes := c.conn.sizeEstimate.Load()
 	if valueBytes == minSizeEstimate {
@@ -180,8 +180,8 @@ func (c *clientCall) getMany(ctx context.Context, q *wire.Request) wire.Reply {
 	return page.Reply
 }
 
-// searchSetIfAsked replaces the set in p, the reply to the Get request q, by whether it contains the element that q
-// names. See wire.Contains.
+// searchSetIfAsked handles a Get request q that only asks whether a set contains an element (see wire.Contains). It
+// removes the set from the reply p, and stores the answer in p.Number.
 func searchSetIfAsked(q *wire.Request, p *wire.Reply) {
 	element, asked := bytes.CutPrefix(q.Value, []byte(wire.Contains))
 	if !asked || !p.Item.Found || p.Item.Siblings != nil {

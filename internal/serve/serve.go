@@ -46,14 +46,14 @@ var (
 type Node interface {
 	// Layout describes the node and its cluster according to v, which may be nil. The result's Ring is not set.
 	Layout(v *cluster.View) wire.ClusterLayout
-	// Peek answers a Get if it can without waiting.
+	// Peek returns the result of a Get if that is available without waiting. Otherwise ok is false.
 	Peek(key string, level coord.Level) (it wire.Item, ok bool)
 	// Answer executes a single-step request.
 	Answer(ctx context.Context, q *wire.Request) wire.Reply
 	// Update executes an update whose function runs in the client.
 	Update(ctx context.Context, q *wire.Request, fn func(wire.Item) ([]byte, error)) wire.Reply
-	// Watch starts watching the keys that begin selects. wake is called when the watcher may have an update to
-	// poll.
+	// Watch starts the watch that the client's command describes. The wake callback is called when the watcher may
+	// have an update to poll.
 	Watch(begin wire.WatchCommand, wake func()) (*watch.Watcher, error)
 	// Watched converts the state of a watched key to an item.
 	Watched(state *watch.KeyState[watch.ReadResult]) wire.Item
@@ -71,7 +71,7 @@ type Server struct {
 	calls   *run.ShutdownGate
 	workers workerPool
 	closing chan struct{} // closed by Drain
-	conns   sync.Map      // *clientConn by transport.Conn
+	conns   sync.Map      // maps each transport.Conn to its *clientConn
 
 	running, bytes           atomic.Int64
 	readBudget, unsentBudget *room.Budget
@@ -85,7 +85,7 @@ type clientConn struct {
 	multiStepCalls sync.Map     // maps the client's call ID to its *multiStepCall
 	subscription   atomic.Pointer[subscription]
 	readBudget     *room.Budget
-	sizeEstimate   atomic.Int64 // expected size of the next value read
+	sizeEstimate   atomic.Int64 // expected size in bytes of the next value read
 	// blockedReplies counts the replies that found the send queue full. They retry one at a time, holding
 	// replyTurn.
 	blockedReplies atomic.Int64
@@ -210,7 +210,8 @@ func (c *clientCall) runOnWorker() {
 	c.adjustInFlightCounters(-1)
 }
 
-// adjustInFlightCounters adds the call to (n = 1) or removes it from (n = -1) the totals of running calls and bytes.
+// adjustInFlightCounters updates the totals of running calls and of their bytes. delta is 1 when the call starts
+// and -1 when it ends.
 func (c *clientCall) adjustInFlightCounters(delta int64) {
 	c.conn.running.Add(delta)
 	c.server.running.Add(delta)
@@ -223,7 +224,7 @@ func (c *clientCall) setMemoryUsage(size int64) {
 	c.size = size
 }
 
-// refuse answers with an error. It does not block.
+// refuse sends err to the client as the call's reply. It does not block.
 func (c *clientCall) refuse(err error) {
 	if p := errorReply(err); !tryReply(c.responder, &p) {
 		c.q = wire.Request{}

@@ -43,7 +43,7 @@ type subscription struct {
 	// No other lock may be acquired while mu is held, because package watch calls wake with its own lock held.
 	mu struct {
 		sync.Mutex
-		// ended is set once the worker has stopped receiving from calls.
+		// ended is set once the subscription's goroutine has stopped reading the channel calls.
 		ended bool
 		// woken lists the watches that may have updates to send.
 		woken []*servedWatch
@@ -94,7 +94,7 @@ func (c *clientCall) routeToSubscription() {
 	}
 }
 
-func (s *subscription) enqueueCall(c *clientCall) bool {
+func (s *subscription) enqueueCall(c *clientCall) (accepted bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.mu.ended || len(s.calls) == cap(s.calls) {
@@ -153,7 +153,7 @@ func (s *subscription) serve(first *clientCall) {
 
 // handleCall stores a Listen request to be answered later, or executes a Subscribe request. It returns false if the
 // subscription should end.
-func (s *subscription) handleCall(c *clientCall) bool {
+func (s *subscription) handleCall(c *clientCall) (keepServing bool) {
 	if c.q.Op == wire.Listen && s.listener == nil {
 		s.listener = c
 		s.listenedAt = run.Now()

@@ -66,8 +66,8 @@ type Event[T any] struct {
 // A StateDiffer turns states into events by comparing them with what one consumer has already received. It is therefore
 // safe to pass it a state twice, or to pass a full snapshot when the changed keys are unknown.
 type StateDiffer[T any] struct {
-	// The keys delivered to the consumer are stored in two places. inOrder holds those that arrived in ascending
-	// token order, as most keys of a large snapshot do.
+	// inOrder holds the keys delivered to the consumer that arrived in ascending token order, as most keys of a
+	// large snapshot do. The remaining keys are in the map others.
 	inOrder tokenOrderedList[deliveredKeyState]
 	// others holds the delivered keys that arrived out of token order.
 	others map[string]*deliveredKeyState
@@ -78,7 +78,8 @@ type StateDiffer[T any] struct {
 	// sum is a checksum of what the consumer has received, and is handed out as the watch's cursor. It equals
 	// emptySum plus the hash of each key's last delivered state.
 	sum uint64
-	// emptySum is the initial value of the checksum sum. It is a hash of the watch's filter.
+	// emptySum is the checksum that serves as the watch's cursor while the consumer has no keys. It is a hash of
+	// the watch's filter.
 	emptySum uint64
 	// resumeCursor is the cursor that the consumer started from. The first full snapshot clears it.
 	resumeCursor string
@@ -120,7 +121,7 @@ func (t *StateDiffer[T]) cursor() string {
 }
 
 // EmitEvents calls yield for each event that results from n. It stops and returns false if yield returns false.
-func (t *StateDiffer[T]) EmitEvents(n Update[T], yield func(Event[T]) bool) bool {
+func (t *StateDiffer[T]) EmitEvents(n Update[T], yield func(Event[T]) bool) (emittedAll bool) {
 	emit := func(e Event[T]) bool {
 		e.Cursor = t.cursor()
 		return yield(e)
@@ -181,7 +182,7 @@ func (t *StateDiffer[T]) resumeFromCursor(states iter.Seq[*KeyState[T]]) (same b
 
 // applyState marks s as delivered. It returns the kind of event to emit, or 0 if the consumer already has this
 // state.
-func (t *StateDiffer[T]) applyState(s *KeyState[T]) EventKind {
+func (t *StateDiffer[T]) applyState(s *KeyState[T]) (eventToEmit EventKind) {
 	k := t.inOrder.find(s.Key)
 	inOrder := k != nil
 	if !inOrder {

@@ -64,7 +64,7 @@ type entrySet struct {
 	inOrder tokenOrderedList[*cacheEntry]
 	// others holds the entries that did not arrive in token order from a scan, oldest first.
 	others []*cacheEntry
-	// byKey indexes the entries in others.
+	// byKey maps keys to the entries in the slice others.
 	byKey map[string]*cacheEntry
 }
 
@@ -173,7 +173,7 @@ type expiryHeap []*expiryItem
 // rereadExpiredLocked schedules a read of each key whose earliest expiry time has passed. The read is needed
 // because the value may have been renewed (rule: watch-renewal). It returns the time until the next expiry, capped
 // at one tick.
-func (h *Hub) rereadExpiredLocked(now monotonicTime) time.Duration {
+func (h *Hub) rereadExpiredLocked(now monotonicTime) (untilNextCheck time.Duration) {
 	for len(h.mu.expiring) > 0 {
 		first := h.mu.expiring[0]
 		at := h.cluster.AgreedNowForExpiry()
@@ -202,8 +202,8 @@ func (h *Hub) rereadExpiredLocked(now monotonicTime) time.Duration {
 	return tick
 }
 
-// schedule sets the expiry time of e, or cancels its expiry if expires is 0. It reports whether e is now the first
-// entry to expire.
+// schedule sets the expiry time of e, in Unix milliseconds, or cancels its expiry if expires is 0. It reports
+// whether e is now the first entry to expire.
 func (d *expiryHeap) schedule(f *watchCache, e *cacheEntry, expires int64) (expiresFirst bool) {
 	if e.expiry != nil {
 		heap.Remove(d, e.expiry.index)

@@ -129,8 +129,8 @@ func (wc *watchCache) closeLocked(err error) {
 	wc.wakeWatchersLocked()
 }
 
-// chargeMemoryLocked adds n bytes to the watch cache's memory usage. If the node's caches then exceed their limit,
-// it drops deleted keys. If that is not enough, it closes this cache or a much larger one.
+// chargeMemoryLocked adds the given bytes to the watch cache's memory usage. If the node's caches then exceed their
+// limit, it drops deleted keys. If that is not enough, it closes this cache or a much larger one.
 func (wc *watchCache) chargeMemoryLocked(bytes int64) {
 	h := wc.hub
 	wc.bytes += bytes

@@ -106,7 +106,7 @@ func (h *Hub) Start() {
 
 // startTask runs task on a new goroutine, or returns false if the hub has shut down. The task must return when the
 // node stops.
-func (h *Hub) startTask(task func()) bool {
+func (h *Hub) startTask(task func()) (started bool) {
 	h.tasks.Lock()
 	defer h.tasks.Unlock()
 	if !h.tasks.closed {

@@ -244,7 +244,8 @@ func (l *longPollLink) awaitResult(q *wire.ChangePollRequest, done <-chan pollRe
 	return out, false
 }
 
-// handleResult processes the result of the request q, which was sent at the given time.
+// handleResult applies an owner's reply to the poll q, or records the poll's failure. It schedules reads of the
+// changed keys and, for each newly acknowledged filter, a scan of the owner. sent is when q was sent.
 func (l *longPollLink) handleResult(q *wire.ChangePollRequest, sent monotonicTime, out *pollResult) {
 	h := l.hub
 	h.mu.Lock()

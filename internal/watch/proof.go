@@ -17,8 +17,8 @@ import (
 	"example.com/kvstore/ring"
 )
 
-// A quorumPlanKey holds what determines the owners that a watch must hear from: its range of partitions and its
-// consistency level.
+// A quorumPlanKey is a watch's range of partitions and its consistency level. Together they determine which owners
+// must report their changes to the watch.
 type quorumPlanKey struct {
 	first, last int
 	level       coord.Level

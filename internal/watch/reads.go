@@ -18,8 +18,8 @@ import (
 )
 
 const (
-	// maxReadKeys is the maximum number of keys that a watch cache reads at a time. It equals a scan page, so that
-	// reads keep pace with scans.
+	// maxReadKeys is the maximum number of keys that a watch cache reads at a time. It equals the number of records
+	// in a scan page, so that reads keep pace with scans.
 	maxReadKeys = owner.PageRecords
 	// maxReadBytes limits the estimated size of the keys and values that a watch cache reads at a time.
 	maxReadBytes = owner.PageBytes
@@ -248,10 +248,10 @@ func stateFromRead(key string, r ReadResult) (s *KeyState[ReadResult], expires i
 	return s, expires
 }
 
-// expiryTimeOfRemovedValue tells expiry from deletion for a key that has lost its value. It returns the expiry time,
-// or 0 if a client deleted the key. It needs the key's old state, because the expired value may already have been
-// replaced by a tombstone or purged.
-func expiryTimeOfRemovedValue(old *KeyState[ReadResult], r ReadResult) int64 {
+// expiryTimeOfRemovedValue returns when a key's value expired, in Unix milliseconds, or 0 if a client deleted it
+// instead. It needs the key's old state, because the expired value may already have been replaced by a tombstone or
+// purged.
+func expiryTimeOfRemovedValue(old *KeyState[ReadResult], r ReadResult) (unixMillis int64) {
 	set, _ := r.Record.Set()
 	gone := r.At
 	if len(set.Siblings) > 0 {

@@ -57,12 +57,12 @@ type inboundPollLink struct {
 
 	mu struct {
 		sync.Mutex
-		number        uint64 // number of the latest request
+		number        uint64 // sequence number of the latest poll received
 		lastRequestAt time.Time
 		pending       *pendingRequest
 		waiting       []wire.KeyChangeReport
-		indexOf       map[changeReportKey]int // position of each report in waiting
-		bytes         int                     // total size of the keys in waiting
+		indexOf       map[changeReportKey]int // position of each report in the slice waiting
+		bytes         int                     // total size of the keys in the waiting reports
 		skipped       bool
 		// sent holds the reports in the reply to request number sentFor. They are resent if that reply is lost.
 		sent     []wire.KeyChangeReport

@@ -212,8 +212,8 @@ func NewKeyFilter(key, prefix, scanCursor string) (wire.KeyFilter, error) {
 	return wire.KeyFilter{Key: prefix, Prefix: true}, nil
 }
 
-// ResolveConsistencyLevel returns the consistency level for a watch's reads, given the number of owners per key. A
-// requested level must be a majority or more. The default is readLevel, raised to a quorum if necessary so that reads
+// ResolveConsistencyLevel returns the consistency level for a watch's reads. A requested level must be a majority
+// or more. If none is requested, the result is defaultReadLevel, raised to a quorum if necessary so that reads
 // overlap with writes.
 func ResolveConsistencyLevel(requested, defaultReadLevel coord.Level, replicasPerKey int) (coord.Level, error) {
 	fits := func(l coord.Level) bool {

@@ -63,8 +63,8 @@ func HandshakeFeatureBits() uint64 {
 // feature bits.
 func (p *Reply) SetErrorWording(features uint64) { p.reader = ErrorWordingFor(features) }
 
-// ErrorWordingFor returns whether a client with the given feature bits wants error messages to name Go options or
-// kvctl flags.
+// ErrorWordingFor returns the audience for a client's error messages, according to its feature bits. The audience
+// determines whether the messages name Go options or kvctl flags.
 func ErrorWordingFor(features uint64) wording.Reader {
 	if features&ForKvctl != 0 {
 		return wording.Kvctl

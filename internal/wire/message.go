@@ -118,7 +118,7 @@ type Item struct {
 	Value             []byte
 	Found, Conflicted bool
 	Version           vclock.Version
-	Modified, Expires int64 // in Unix milliseconds; 0 is none
+	Modified, Expires int64 // in Unix milliseconds, or 0 if not set
 	Siblings          []Item
 }
 
@@ -224,7 +224,7 @@ func (e *RequestEntry) append(b []byte) []byte {
 	return b
 }
 
-// readEntry decodes into e, which must be zero.
+// readEntry decodes one key of a request, with its value and options, into e. e must point to a zero value.
 func (r *decoder) readEntry(e *RequestEntry) {
 	var more bool
 	r.readFlags(&e.Delete, &e.Sloppy, &e.Replaces, &more)
@@ -278,7 +278,7 @@ func (s *Result) append(b []byte, audience wording.Reader) []byte {
 	return s.Item.append(appendError(b, s.Err, audience))
 }
 
-// readResult decodes into s, which must be zero.
+// readResult decodes an error and an item into s, which must point to a zero value.
 func (r *decoder) readResult(s *Result) {
 	isSimple := r.readSimpleResult(&s.Item)
 	if isSimple {
@@ -312,8 +312,8 @@ func (p *ReplyPage) Add(results []Result) (added int) {
 	return added
 }
 
-// Size returns the approximate length of the item's encoding.
-func (it *Item) Size() int {
+// Size returns the approximate length of the item's encoding in bytes.
+func (it *Item) Size() (approxEncodedBytes int) {
 	n := 64 + len(it.Key) + len(it.Value) + 16*len(it.Version.Past.V)
 	for i := range it.Siblings {
 		n += it.Siblings[i].Size()
@@ -334,7 +334,7 @@ func (it *Item) append(b []byte) []byte {
 	return appendBytes(b, it.Value)
 }
 
-// readItem decodes into item, which must be zero.
+// readItem decodes the next item and its siblings. The destination must be a zero Item.
 func (r *decoder) readItem(item *Item, maxSiblings int) {
 	var sameAsFirstSibling bool
 	r.readFlags(&item.Found, &sameAsFirstSibling, &item.Conflicted)

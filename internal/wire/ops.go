@@ -66,8 +66,8 @@ var operations = [256]struct {
 	traits uint8
 }{
 	AwaitLayout: {"layout", access.Status, 0},
-	// The next four operations need no permission of their own. They act on multi-step calls and watches, which are
-	// authorized when they begin.
+	// Next, Stop, Subscribe and Listen need no permission of their own. They act on multi-step calls and watches,
+	// which are authorized when they begin.
 	Next:      {"next", access.Open, 0},
 	Stop:      {"stop", access.Open, 0},
 	Subscribe: {"subscribe", access.Open, 0},
@@ -172,15 +172,17 @@ type LayoutRequest struct{ Epoch uint64 }
 // prefix rather than an option so that a node that does not support it refuses the mutation.
 const AndGet = "\x00"
 
-// Contains is a prefix for the Value of a Get request, followed by an element. If the key holds a set without siblings,
-// the node replies with a Membership in place of the item. Nodes up to version 0.6.0 ignore the Value.
+// Contains turns a Get into a test for an element of a set. The request's Value is this prefix followed by the
+// element. If the key holds a set without siblings, the node replies with only the test's result. Nodes up to
+// version 0.6.0 ignore the Value and return the item.
 const Contains = "?"
 
-// A Membership is the Number of the reply to a Get request.
+// A Membership tells whether a set contains the element that a Get request asked about. It is sent in Reply.Number.
 type Membership uint64
 
-// NotSearched means that the reply contains the item. The other values tell whether the set contains the element.
+// These are the results of asking a node whether a set contains an element.
 const (
+	// NotSearched means that the node has not looked for the element, and has returned the whole item.
 	NotSearched Membership = iota
 	ElementAbsent
 	ElementPresent

@@ -6,15 +6,18 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// Most results of a scan or GetMany are simple: a value from one last-writer-wins write, without an error. This file
-// encodes and decodes them in fewer steps. The bytes are those of the general encoding.
+// This file is a fast path for encoding and decoding "simple" results: a value from one last-writer-wins write,
+// without an error. Most results of a scan or GetMany are simple. The fast path produces the same bytes as the
+// general encoder.
 
 const (
 	// simpleResultHead encodes the absence of an error, and the flags of an item that was found.
 	simpleResultHead = "\x00\x01"
-	// simpleVersionHead encodes the length and format of a history, and its empty version vector. The floor follows.
+	// simpleVersionHead is how the encoded version of a last-writer-wins value begins: a length, a format byte and
+	// an empty version vector. The write's timestamp and actor follow.
 	simpleVersionHead = "\x12\x01\x00"
-	// simpleVersionTail encodes the zero dot in Version.Own.
+	// simpleVersionTail is how the encoded version of a last-writer-wins value ends. It encodes the field
+	// Version.Own, which is zero for such a value.
 	simpleVersionTail  = "\x00\x00"
 	simpleFloorAt      = len(simpleVersionHead)
 	simpleTailAt       = simpleFloorAt + 16
@@ -38,8 +41,8 @@ func appendSimpleResult(b []byte, it *Item) []byte {
 	return appendBytes(b, it.Value)
 }
 
-// readSimpleResult decodes a simple result into it, which must be zero. If the next result is not simple, it changes
-// nothing and returns false.
+// readSimpleResult is the fast path for decoding a single last-writer-wins value without an error. The destination
+// item must be zero. For any other result, readSimpleResult changes nothing and returns false.
 func (r *decoder) readSimpleResult(it *Item) bool {
 	if len(r.b) < len(simpleResultHead) || string(r.b[:len(simpleResultHead)]) != simpleResultHead {
 		return false

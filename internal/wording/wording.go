@@ -30,7 +30,7 @@ var processReader atomic.Uint32
 
 // Own returns the audience for which this process words its messages: Go programmers, unless SetOwn has selected
 // kvctl users.
-func Own() Reader { return Reader(processReader.Load()) }
+func Own() (processAudience Reader) { return Reader(processReader.Load()) }
 
 // SetOwn sets the audience of this process's messages. kvctl calls it at startup.
 func SetOwn(processAudience Reader) { processReader.Store(uint32(processAudience)) }
@@ -44,7 +44,7 @@ func (r Reader) Context(ctx context.Context) context.Context {
 
 // For returns the audience for which a call should word its results, such as status texts. That is the audience
 // stored in ctx, for example on behalf of a remote kvctl, or else this process's default.
-func For(ctx context.Context) Reader {
+func For(ctx context.Context) (callAudience Reader) {
 	if r, ok := ctx.Value(contextKey{}).(Reader); ok {
 		return r
 	}
@@ -55,13 +55,13 @@ var choicePattern = regexp.MustCompile(`\{([^{}|]*)\|([^{}|]*)\}`)
 
 // Of replaces each "{for Go|for kvctl}" pair in the text with the alternative for the audience r. The text should be a
 // constant, so that braces in user data are left alone.
-func (r Reader) Of(textWithAlternatives string) string {
+func (r Reader) Of(textWithAlternatives string) (textForAudience string) {
 	return choicePattern.ReplaceAllString(textWithAlternatives, [...]string{Go: "${1}", Kvctl: "${2}"}[r])
 }
 
 // Of replaces each "{for Go|for kvctl}" pair in the text with the alternative for this process's audience. The text should
 // be a constant, so that braces in user data are left alone.
-func Of(textWithAlternatives string) string { return Own().Of(textWithAlternatives) }
+func Of(textWithAlternatives string) (textForAudience string) { return Own().Of(textWithAlternatives) }
 
 // Errorf is like fmt.Errorf, but the format may contain "{for Go|for kvctl}" pairs. The error keeps both wordings,
 // so it can be created before the process has chosen its audience, or be sent to a process with a different one.
@@ -97,7 +97,7 @@ func (t textError) Error() string { return string(t) }
 
 // Tell returns the message of err, worded for the audience r. It also rewords the parts of the message that come
 // from wrapped errors.
-func (r Reader) Tell(err error) string {
+func (r Reader) Tell(err error) (rewordedMessage string) {
 	if e, ok := err.(*perAudienceError); ok {
 		return e.texts[r]
 	}

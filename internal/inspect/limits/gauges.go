@@ -15,9 +15,9 @@ type UsageSources struct {
 	FS           vfs.FS
 	Dir, ColdDir string
 	Engine       func() lsm.Metrics
-	// Watched returns the memory used by key watches (change subscriptions), in bytes. WatchBytes is the limit for
-	// that memory.
-	Watched    func() int64
+	// Watched returns the memory used by key watches (change subscriptions), in bytes.
+	Watched func() int64
+	// WatchBytes is the memory limit for key watches.
 	WatchBytes int64
 	// System provides access to Linux's /proc, and MaxFiles returns the limit on open file descriptors. If they are
 	// nil or /proc is missing, the process's memory and descriptors are not measured.
@@ -101,14 +101,14 @@ func (g UsageSources) checkColdDir() error {
 
 // spaceNeededForCompaction returns an upper bound on the disk space that the engine keeps free for compactions. The
 // engine rejects puts rather than use that space.
-func spaceNeededForCompaction(tableBytes int64) int64 { return min(tableBytes/5, 3<<29) }
+func spaceNeededForCompaction(tableBytes int64) (diskBytes int64) { return min(tableBytes/5, 3<<29) }
 
 // spaceNeededForFlush returns an upper bound on the free space that the engine requires for flushing all its memtables.
-func spaceNeededForFlush(memoryBudget int64) int64 { return min(memoryBudget, 1<<30) / 3 }
+func spaceNeededForFlush(memoryBudget int64) (diskBytes int64) { return min(memoryBudget, 1<<30) / 3 }
 
 // volumeCapacity returns the space available for tables in dir, which is their current size plus the free space. It
 // returns 0 if the free space is unknown.
-func (g UsageSources) volumeCapacity(dir string, tableBytes int64) int64 {
+func (g UsageSources) volumeCapacity(dir string, tableBytes int64) (capacityBytes int64) {
 	free, err := g.FS.Free(dir)
 	if err != nil || free > math.MaxInt64/2 {
 		return 0

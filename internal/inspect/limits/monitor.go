@@ -10,11 +10,16 @@ import (
 )
 
 const (
-	// The extra nanoseconds keep the polls from coinciding with other timers in simulations.
+	// firstPollDelay is the delay before the first measurement. The extra nanoseconds keep it from coinciding with
+	// other timers in simulations.
 	firstPollDelay = time.Second + 71*time.Nanosecond
-	pollInterval   = 10*time.Second + 71*time.Nanosecond
-	// A resource counts as near its limit from when usage reaches warnFraction until it falls below clearFraction.
-	warnFraction  = 0.85
+	// pollInterval is the time between measurements. The extra nanoseconds keep them from coinciding with other
+	// timers in simulations.
+	pollInterval = 10*time.Second + 71*time.Nanosecond
+	// warnFraction is the fraction of a resource's limit at which the resource starts to count as nearly exhausted.
+	warnFraction = 0.85
+	// clearFraction is the fraction of a resource's limit below which the resource stops counting as nearly
+	// exhausted.
 	clearFraction = 0.8
 )
 
@@ -35,7 +40,7 @@ type Monitor struct {
 	coldDirErr atomic.Pointer[error]
 }
 
-// Start polls the gauges in the background until the node closes.
+// Start measures the resources in g periodically in the background, until the node closes.
 func (m *Monitor) Start(life *run.Lifecycle, g UsageSources) {
 	if g.System != nil {
 		m.checkMemoryBudget(life, g.MemoryBytes, g.System.Memory())

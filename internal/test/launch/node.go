@@ -29,7 +29,7 @@ type Node struct {
 	*Process      `json:"-"`
 }
 
-// NewNodes returns n nodes that join the first one. None is started.
+// NewNodes configures n nodes without starting them. The first node is the seed through which the others join.
 func NewNodes(t testing.TB, n int) (nodes []*Node) {
 	for i := range n {
 		nodes = append(nodes, &Node{ID: fmt.Sprint("n", i), Dir: t.TempDir(), Addr: FreeAddr(t)})

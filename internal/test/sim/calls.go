@@ -31,7 +31,7 @@ func Put(c *kvtest.Cluster, node int, key string, id int) kvstore.Version {
 	return v
 }
 
-// Get reads key, by default at Quorum, and asserts that it has the value that Put wrote for id.
+// Get reads key, by default at Quorum, and asserts that it has the value that PutTestValue wrote for id.
 func Get(c *kvtest.Cluster, node int, key string, id int, opts ...kvstore.GetOption) {
 	c.T.Helper()
 	it, err := c.Node(node).Get(ctx, key, opts...)
@@ -96,7 +96,7 @@ func PutIncompressible(c *kvtest.Cluster, keys, size int, level kvstore.Consiste
 	}
 }
 
-// FillWithIncompressibleValues puts n values that do not compress.
+// FillWithIncompressibleValues puts n random values of size bytes each. Their keys consist of name and a number.
 func FillWithIncompressibleValues(t testing.TB, db *kvstore.DB, name string, n, size int, opts ...kvstore.PutOption) {
 	t.Helper()
 	value := make([]byte, size)
@@ -138,7 +138,7 @@ func Values(it kvstore.Item) []string {
 	return all
 }
 
-// ReadCounter reads a counter.
+// ReadCounter returns the counter's value, and fails the test on an error.
 func ReadCounter(t testing.TB, c kvstore.Counter, opts ...kvstore.GetOption) int64 {
 	t.Helper()
 	n, err := c.Value(ctx, opts...)
@@ -146,7 +146,7 @@ func ReadCounter(t testing.TB, c kvstore.Counter, opts ...kvstore.GetOption) int
 	return n
 }
 
-// Increment adds one to a decimal value.
+// Increment is a callback for Update that adds one to a decimal number. A missing value counts as zero.
 func Increment(it kvstore.Item) ([]byte, error) {
 	n := 0
 	if it.Found() {
@@ -188,7 +188,7 @@ func OwnersOf(c *kvtest.Cluster, key string) (owners []int) {
 }
 
 // OwnerIDs returns a function that maps a key to the node IDs of its owners in the current ring.
-func OwnerIDs(c *kvtest.Cluster) func(key string) []string {
+func OwnerIDs(c *kvtest.Cluster) (ownersOfKey func(key string) []string) {
 	r := c.Running()[0].DB().Ring()
 	return func(key string) (ids []string) {
 		for _, x := range r.Owners(r.Partition(ring.Token(key))) {

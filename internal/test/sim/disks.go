@@ -39,7 +39,7 @@ func (s *FaultyDisk) ConfigureNode(i int) func(int, *kvstore.Options) {
 	}
 }
 
-// ErrDisk is the error of a sync that fails.
+// ErrDisk is the I/O error that tests inject to make a file sync fail.
 var ErrDisk = errors.New("input/output error")
 
 // SlowReads delays every read of a table file by the current value of d, in nanoseconds.
@@ -163,7 +163,7 @@ func (d *ThrottledDisk) QueueDelay() time.Duration {
 }
 
 // enqueue queues one operation and returns the time until it completes.
-func (d *ThrottledDisk) enqueue() time.Duration {
+func (d *ThrottledDisk) enqueue() (untilComplete time.Duration) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if d.mu.iops == 0 {

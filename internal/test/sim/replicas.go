@@ -37,7 +37,7 @@ func CollectNodeContents(c *kvtest.Cluster) (all []check.NodeContents) {
 	return all
 }
 
-// ConvergenceViolations runs check.Convergence on the running nodes and returns the violations.
+// ConvergenceViolations runs the convergence checker on the running nodes and returns the violations.
 func ConvergenceViolations(c *kvtest.Cluster, after check.RepairStage) []check.Violation {
 	c.T.Helper()
 	return check.Convergence(CollectNodeContents(c), OwnerIDs(c), after)
@@ -54,7 +54,7 @@ func RequireSameRecords(c *kvtest.Cluster, a, b int) {
 }
 
 // CountStaleKeys reads each key in ids from the node at consistency level One, and counts those that lack the
-// expected value. ids maps each key to the ID of its test value, as passed to Put.
+// expected value. ids maps each key to the ID of its test value, as passed to PutTestValue.
 func CountStaleKeys(c *kvtest.Cluster, node int, ids map[string]int) (n int) {
 	for key, id := range ids {
 		it, err := c.Node(node).DB().Get(ctx, key, kvstore.One)

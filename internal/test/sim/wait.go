@@ -18,14 +18,14 @@ const ClockJumpDetectionTime = 5 * time.Second
 // for the minimum age that a tombstone must reach before GC considers it.
 const TwoRounds = 90 * time.Second
 
-// MaxRedialTime is the maximum time that a node takes to reconnect to another if no message is lost. It includes 5
-// s for an earlier attempt to time out.
+// MaxRedialTime is the maximum time that a node takes to reconnect to another if no message is lost. It includes
+// five seconds for an earlier attempt to time out.
 const MaxRedialTime = 6 * time.Second
 
 // ConvergePollInterval is the polling interval while waiting for a cluster to converge.
 const ConvergePollInterval = time.Second + 37
 
-// Until waits for a condition, in virtual time.
+// Until polls in virtual time until met returns true. It fails the test after the timeout.
 func Until(c *kvtest.Cluster, timeout time.Duration, what string, met func() bool) {
 	c.T.Helper()
 	for start := c.Now(); !met(); time.Sleep(min(10*time.Millisecond+(c.Now()-start)/10, time.Second) + 13) {
@@ -92,7 +92,7 @@ func IsMembershipStable(c *kvtest.Cluster) bool {
 }
 
 // AwaitHintsDelivered waits until no node has pending hints, and returns how long that took.
-func AwaitHintsDelivered(c *kvtest.Cluster, timeout time.Duration) time.Duration {
+func AwaitHintsDelivered(c *kvtest.Cluster, timeout time.Duration) (elapsed time.Duration) {
 	c.T.Helper()
 	start := c.Now()
 	for {
@@ -117,8 +117,8 @@ func AwaitDataRecovered(c *kvtest.Cluster, timeout time.Duration) {
 	}
 }
 
-// AwaitConvergence waits until check.Convergence finds no violation, and returns how long that took.
-func AwaitConvergence(c *kvtest.Cluster, timeout time.Duration) time.Duration {
+// AwaitConvergence waits until the convergence checker finds no violation, and returns how long that took.
+func AwaitConvergence(c *kvtest.Cluster, timeout time.Duration) (elapsed time.Duration) {
 	c.T.Helper()
 	start := c.Now()
 	for {

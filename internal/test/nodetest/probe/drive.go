@@ -143,7 +143,7 @@ func PrepareEpochRollback(db *kvstore.DB) (rollBack func() (catchUp func())) {
 }
 
 // StallEpochInstall simulates a slow change of the cluster configuration (epoch). It makes the node install its
-// current epoch again, and blocks that installation until end is called.
+// current epoch again, and blocks that installation until resume is called.
 func StallEpochInstall(db *kvstore.DB) (resume func()) {
 	chain := slices.Repeat([]*topology.Epoch{Store(db).Place().Epoch}, int(Store(db).Place().Number))
 	step := make(chan struct{})

@@ -69,7 +69,7 @@ func PaxosNoOpCount(db *kvstore.DB) uint64 { return coordOf(db).Counts.NoOps.Loa
 func UID(db *kvstore.DB) uint64 { return Store(db).Self.UID }
 
 // CausalActor returns the ID under which the node's causal writes currently appear in version vectors.
-func CausalActor(db *kvstore.DB) uint64 { return Store(db).Self.CausalActor() }
+func CausalActor(db *kvstore.DB) (actorID uint64) { return Store(db).Self.CausalActor() }
 
 // IsReplacingLostNode reports whether the node has replaced a lost node and is still missing data.
 func IsReplacingLostNode(db *kvstore.DB) bool { return Store(db).Damage.IsReplacingLostNode() }
@@ -81,7 +81,7 @@ func HorizonOf(db *kvstore.DB, key string) replica.Horizon {
 }
 
 // ClockUpperBound returns the highest timestamp that the node may issue without first syncing a new upper bound to disk.
-func ClockUpperBound(db *kvstore.DB) uint64 {
+func ClockUpperBound(db *kvstore.DB) (maxTimestamp uint64) {
 	saving := field[run.Semaphore](&Store(db).Clock, "saving")
 	saving.Lock()
 	defer saving.Unlock()
