@@ -45,13 +45,13 @@ type BackupStatus struct {
 // BackupStatusFunc returns a memoizing function that computes the BackupStatus of partition p for an owner with the
 // given tombstone GC horizon.
 func (c *Catalog) BackupStatusFunc(h *History, now int64, keep time.Duration) func(p int, horizon uint64) BackupStatus {
-	type question struct {
+	type cacheKey struct {
 		*partitionClass
 		horizon uint64
 	}
-	answers := map[question]BackupStatus{}
+	answers := map[cacheKey]BackupStatus{}
 	return func(p int, horizon uint64) BackupStatus {
-		q := question{h.classOf[p], horizon}
+		q := cacheKey{h.classOf[p], horizon}
 		if _, known := answers[q]; !known {
 			answers[q] = q.backupStatus(horizon, now-keep.Milliseconds(), c.remote.keys[0])
 		}
@@ -116,7 +116,7 @@ func (c *partitionClass) backupStatus(horizon uint64, keepFrom int64, currentKey
 // CaughtUpOwners returns the UIDs of the partition's owners whose data is archived without a gap since the
 // newest base backup. The partition can be restored to a time T once a read quorum of them has uploaded logs up to
 // T.
-func (h *History) CaughtUpOwners(partition int) []uint64 {
+func (h *History) CaughtUpOwners(partition int) (nodeUIDs []uint64) {
 	bases := h.classOf[partition].bases
 	if len(bases) == 0 {
 		return nil

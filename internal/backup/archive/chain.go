@@ -19,7 +19,7 @@ type logSegmentChain struct {
 
 // timeNodeEnteredEpoch returns when the node first reached at least the given membership epoch. If it did not do so
 // during these log segments, the result is infinity (the constant never).
-func (c *logSegmentChain) timeNodeEnteredEpoch(epoch uint64) int64 {
+func (c *logSegmentChain) timeNodeEnteredEpoch(epoch uint64) (unixMillis int64) {
 	if i := slices.IndexFunc(c.markers, func(m EpochMarker) bool { return m.Epoch >= epoch }); i >= 0 {
 		return c.markers[i].Time
 	}
@@ -54,7 +54,7 @@ const (
 
 // logCompleteUntil returns the time up to which the log segments in ch contain all of their node's writes. This is
 // later than the last segment if the node is assumed to have stayed idle or shut down.
-func (h *History) logCompleteUntil(ch *logSegmentChain, assumed assumedIdlePeriod) int64 {
+func (h *History) logCompleteUntil(ch *logSegmentChain, assumed assumedIdlePeriod) (unixMillis int64) {
 	last := ch.last
 	switch {
 	case last.Closed && assumed == assumeStillIdleOrClosed && last == h.LastLogSegment(last.UID):
@@ -115,7 +115,7 @@ func (c *partitionClass) fullyArchivedTimesOfOwner(
 // storedDataArchivedSince returns the earliest time for which all of a node's records can be rebuilt, or infinity
 // (the constant never). The sources are the base backup b, the node's log segments ch, and the backups that it took
 // during those segments.
-func (c *partitionClass) storedDataArchivedSince(ch *logSegmentChain, t *ownershipInterval, b *baseBackup) int64 {
+func (c *partitionClass) storedDataArchivedSince(ch *logSegmentChain, t *ownershipInterval, b *baseBackup) (unixMillis int64) {
 	since := int64(never)
 	// The base backup has every write up to the timestamp b.horizon. If the node's archived log as an owner begins
 	// before then, the backup and the log together have all of the node's writes.

@@ -45,7 +45,7 @@ import (
 //   - Each base backup is evaluated separately. An owner may count for one and not for another, so owners that count
 //     for different base backups do not form a quorum (TestOwnersThatCountForDifferentBasesDoNotAddUp in package
 //     archiver).
-//   - All partitions of a class have the same coverage. So History.hashPartitionHistory must hash every fact about a
+//   - A partitionClass applies to all its partitions. So History.hashPartitionHistory must hash every fact about a
 //     partition that this file, interval.go or chain.go uses.
 //   - From History.LastCoverageChangeTime on, a time is covered once a read quorum of the caught-up owners has
 //     archived it. The status relies on this, because it reads no objects.
@@ -53,11 +53,12 @@ import (
 // invariants.go checks the first invariant and the last two. In the examples in these files, A, B and C are a
 // partition's owners.
 
-// A partitionClass is a set of partitions that have had the same owners and appear in the same backups. They can
-// all be restored to the same times, so these times are computed once per class.
+// A partitionClass holds the restorable times of a set of partitions that have had the same owners and appear in
+// the same backups. Such partitions can all be restored to the same times, so these times are computed once per
+// set.
 type partitionClass struct {
 	history *History
-	// partition is the first partition of the class. It represents all the others.
+	// partition is the first of the partitions that share this backup history. It represents all the others.
 	partition int
 	// intervals, bases and incrementals are ordered from oldest to newest.
 	intervals    []ownershipInterval
@@ -75,8 +76,9 @@ type baseBackup struct {
 	upload *Upload
 	// horizon is the timestamp up to which the base backup contains every write.
 	horizon uint64
-	// epoch is the membership epoch in which the backup was taken. ended is the time at which the backup finished.
+	// epoch is the membership epoch in which the backup was taken.
 	epoch uint64
+	// ended is when the backup finished, in Unix milliseconds.
 	ended int64
 	// complete holds the times at which this base backup and the later uploads contain every acknowledged write.
 	// covered holds the times that can actually be restored, which excludes those before the snapshot was taken.

@@ -46,7 +46,7 @@ type History struct {
 	classOf           []*partitionClass // indexed by partition
 	// highestStamp is the highest record timestamp that an upload's header reports.
 	highestStamp uint64
-	// bootstrappedAt is the time at which the cluster was created, or 0 if no log segment shows it.
+	// bootstrappedAt is when the cluster was created, in Unix milliseconds, or 0 if no log segment shows it.
 	bootstrappedAt int64
 	// legacyLogEnd is the end time of the last log segment written by version 0.4.0, or 0. That version could leave
 	// writes out of the archive.

@@ -136,8 +136,8 @@ func (c *Catalog) withoutUploads(isGone func(*Upload) bool) *Catalog {
 	return left
 }
 
-// checkRestorableAfterPruning asserts that a restore to any time at or after from gives the same result before and
-// after pruning. afterPruning is what will remain of h, and may be nil.
+// checkRestorableAfterPruning asserts that a restore to any time t >= from gives the same result before and after
+// pruning. afterPruning is what will remain of h, and may be nil.
 func (h *History) checkRestorableAfterPruning(afterPruning *History, from int64, isDeleted func(*Upload) bool) {
 	kept := h.Covered.Since(from)
 	if kept == nil {

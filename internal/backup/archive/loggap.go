@@ -9,11 +9,11 @@ import "slices"
 type LogGap struct {
 	// Stream identifies the sequence of log segments that broke off.
 	Stream uint64
-	// Archived is the time span of the log segments before the gap. The backup may take over at any time in this
-	// span.
+	// Archived is the time span of the log segments before the gap. The incremental backup that fills the gap must
+	// include all changes since some time in this span.
 	Archived Span
-	// Epoch is the membership epoch to put in the backup's header. In that epoch the partition had the same owners
-	// as when the missing writes were made.
+	// Epoch is the membership epoch to put in the header of the backup that fills the gap. In that epoch the
+	// partition had the same owners as when the missing writes were made.
 	Epoch uint64
 }
 
@@ -31,13 +31,13 @@ type LogPosition struct {
 // is the epoch in which the node last saw p's owners change.
 func (h *History) NewLogGapFinder(pin LogPosition, last *Upload) func(p int, ownersSince uint64) LogGap {
 	chains := h.segmentChainsBetween(pin, last)
-	type question struct {
+	type cacheKey struct {
 		class       *partitionClass
 		ownersSince uint64
 	}
-	answers := map[question]LogGap{}
+	answers := map[cacheKey]LogGap{}
 	return func(p int, ownersSince uint64) LogGap {
-		q := question{h.classOf[p], ownersSince}
+		q := cacheKey{h.classOf[p], ownersSince}
 		gap, known := answers[q]
 		if known || len(chains) < 2 {
 			return gap
@@ -125,7 +125,7 @@ func (c *partitionClass) findLogGap(chains []*logSegmentChain, t *ownershipInter
 
 // ownersWithCompleteLog returns the owners that have archived everything that they logged since the last change of
 // owners. It returns nil if the archive may have missed that change.
-func (c *partitionClass) ownersWithCompleteLog(b *baseBackup) []uint64 {
+func (c *partitionClass) ownersWithCompleteLog(b *baseBackup) (nodeUIDs []uint64) {
 	t := &c.intervals[len(c.intervals)-1]
 	if !t.followsPrevious {
 		return nil

@@ -29,7 +29,7 @@ func (l lostTokenRanges) overlaps(lo, hi uint64) bool {
 	return slices.ContainsFunc(l, func(r tokenRange) bool { return r.lo <= hi && lo <= r.hi })
 }
 
-// filterOutLostRanges returns a filter that is like wanted, but rejects the pages and parts that are lost.
+// filterOutLostRanges wraps the given filter so that it also rejects an upload's unreadable pages and part objects.
 func (l lostTokenRanges) filterOutLostRanges(wanted TokenFilter) TokenFilter {
 	return func(lo, hi uint64) bool {
 		return wanted(lo, hi) && !slices.ContainsFunc(l, func(r tokenRange) bool { return r.lo <= lo && hi <= r.hi })

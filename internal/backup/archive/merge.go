@@ -53,7 +53,7 @@ type cursor struct {
 	// record's token.
 	pageUnopened bool
 	close        func()
-	// cutoff is the time being restored. Records that were logged later are skipped.
+	// cutoff is the time being restored, in Unix milliseconds. Records that were logged later are skipped.
 	cutoff int64
 }
 

@@ -7,11 +7,12 @@ import "encoding/json"
 type RestorePoint struct {
 	// Cluster is the ID of the cluster whose data was restored.
 	Cluster string `json:"cluster"`
-	// Asked is the restore time that the user requested, or 0 for the latest state.
+	// Asked is the restore time that the user requested, in Unix milliseconds, or 0 for the latest state.
 	Asked int64 `json:"asked,omitempty"`
-	// At is the time up to which records were restored, or 0 for a restore from backup directories. Reached is the
-	// time up to which every quorum write was restored.
-	At      int64 `json:"at,omitempty"`
+	// At is the time up to which records were restored, in Unix milliseconds, or 0 for a restore from backup
+	// directories.
+	At int64 `json:"at,omitempty"`
+	// Reached is the time up to which every quorum write was restored, in Unix milliseconds.
 	Reached int64 `json:"reached"`
 	// Ceiling is an upper bound on all timestamps in the archive, including those after At. The new cluster's
 	// clocks start above it, so that fencing tokens never decrease.

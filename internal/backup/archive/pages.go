@@ -24,7 +24,7 @@ type fetchedPages struct {
 	name    Name
 	part    int
 	entries []indexEntry
-	// offset is the position of data, relative to the object's first page.
+	// offset is the byte position of the fetched data, relative to the object's first page.
 	offset int
 	data   []byte
 	err    error
@@ -32,8 +32,8 @@ type fetchedPages struct {
 	fetchData func() ([]byte, error)
 }
 
-// fetchPages reads the pages of u that wanted accepts, starting with the object at index firstPart. It sends them
-// to the channel windows in batches of about size bytes. It stops at an error or when ctx ends.
+// fetchPages reads the pages of u that pass the token filter, starting with the object at index firstPart. It sends
+// them on the given channel in batches of about size bytes. It stops at an error or when ctx ends.
 func (r *BucketClient) fetchPages(
 	ctx context.Context, u *Upload, firstPart int, wanted TokenFilter, size int, windows chan<- fetchedPages,
 ) {
@@ -175,8 +175,9 @@ func (p *pageReader) decodeCurrentPage() (err error) {
 	return nil
 }
 
-// releaseExhaustedWindow frees all but the decoded records if the current page is the last of its window. That halves
-// the memory for merging thousands of log segments, whose windows have one page each.
+// releaseExhaustedWindow frees all buffers except the decoded records if the current page is the last of its
+// fetched batch. That halves the memory for merging thousands of log segments, which are fetched one page at a
+// time.
 func (p *pageReader) releaseExhaustedWindow() {
 	if len(p.window.entries) == 0 {
 		p.window.data = nil

@@ -15,8 +15,8 @@ type readPlan struct {
 	sources []recordSource
 }
 
-// A recordSource is a log segment or incremental backup to read. Records that were logged after the time cutoff are
-// ignored.
+// A recordSource is a log segment or incremental backup that a restore reads. The restore ignores the records that
+// were logged later than the cutoff field.
 type recordSource struct {
 	*Upload
 	cutoff int64

@@ -34,24 +34,24 @@ import (
 // invariants.go checks all four before the first delete.
 
 // A Pruner deletes the objects that are not needed to restore any time within the retention period, Keep. Several
-// pruners may run at once, for example during a network partition. That is safe if they agree on the start of the
+// pruners may run concurrently, for example during a network partition. That is safe if they agree on the start of the
 // retention period to within RetentionGracePeriod.
 type Pruner struct {
 	Keep time.Duration
 	// Pause is called between pages and between deletes. If it returns an error, pruning stops.
 	Pause func() error
 
-	// firstCallMillis is the time passed to the first call of RetentionStart. firstCallAt is the same instant on the
-	// monotonic clock.
+	// firstCallMillis is the wall-clock time passed to the first call of RetentionStart.
 	firstCallMillis int64
-	firstCallAt     time.Time
-	// verified records when each upload was last read to check its integrity. partlyVerified records the progress
-	// of interrupted checks.
-	verified       map[Name]int64
+	// firstCallAt is when RetentionStart was first called, on the monotonic clock.
+	firstCallAt time.Time
+	// verified records when each upload was last read to check its integrity, in Unix milliseconds.
+	verified map[Name]int64
+	// partlyVerified records how far each interrupted integrity check got.
 	partlyVerified map[Name]verificationProgress
 	// verifyDuration is the time spent checking the integrity of uploads since Prune last ran to completion.
 	verifyDuration time.Duration
-	// orphans records when each orphaned object was first seen.
+	// orphans records when each leftover object of an unfinished upload was first seen, in Unix milliseconds.
 	orphans map[string]int64
 	// placementCopies caches the encryption key of each spare copy of the cluster topology, so that the copy's
 	// header is read only once.
@@ -140,7 +140,7 @@ func (c *Catalog) mayBePrunedBy(cluster string) bool {
 //     period that it was written with.
 //
 // TestAShorterKeepOrALeapOfTheClockPrunesNoHistory in package archiver reproduces both.
-func (p *Pruner) RetentionStart(c *Catalog, now int64) int64 {
+func (p *Pruner) RetentionStart(c *Catalog, now int64) (unixMillis int64) {
 	if p.firstCallMillis == 0 {
 		p.firstCallMillis = now
 		p.firstCallAt = run.Now()

@@ -42,7 +42,8 @@ type Reader struct {
 	horizon uint64
 	// blocks holds the table blocks in the current page of the base backup. They were already passed to the sink.
 	blocks lsm.Blocks
-	// blockRecords holds the decoded records of blocks, by key. It is nil until a record is needed.
+	// blockRecords caches the records decoded from the current page's SSTable blocks, by key. It is nil until a
+	// record is needed.
 	blockRecords map[string]replica.Record
 	sorter       RecordBuffer
 	token        uint64
@@ -57,7 +58,8 @@ type keyVersions struct {
 	base replica.Record
 }
 
-// NewReader returns a Reader that prefetches the pages that wanted accepts. It cannot read any other pages.
+// NewReader returns a Reader that prefetches the pages accepted by the given filter. It cannot read any other
+// pages.
 func (v *PointInTimeView) NewReader(ctx context.Context, wanted TokenFilter) *Reader {
 	return &Reader{pagePrefetcher: v.catalog.remote.newPagePrefetcher(ctx), view: v, wanted: wanted, cursors: map[*Upload]*cursor{}}
 }

@@ -42,7 +42,7 @@ type record struct {
 }
 
 // decode parses the record at the start of b, and reports whether it is valid.
-func (r *record) decode(b []byte) bool {
+func (r *record) decode(b []byte) (isValid bool) {
 	if len(b) < recordPrefixBytes || b[0] < byte(lsm.Value) || b[0] > byte(lsm.Causal) {
 		return false
 	}

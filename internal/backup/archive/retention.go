@@ -78,11 +78,11 @@ type retentionPlan struct {
 	// keepsInitialState is set if a restore of some partition must start from the data that the cluster was created
 	// with, instead of from a base backup.
 	keepsInitialState bool
-	// keepLogFrom is the time from which log segments and incremental backups are retained.
+	// keepLogFrom is the time from which log segments and incremental backups are retained, in Unix milliseconds.
 	keepLogFrom int64
 }
 
-// planRetention chooses the uploads that are needed to restore the time from and all later times.
+// planRetention chooses the uploads that are needed to restore any time t >= from.
 func (h *History) planRetention(from, backupSpacingMillis int64) *retentionPlan {
 	r := &retentionPlan{history: h, bases: map[*Upload]bool{}, keepLogFrom: from}
 	for _, c := range h.classes {
@@ -143,7 +143,7 @@ func (r *retentionPlan) wouldBeReportedMissing(base Name) bool {
 // baseBackupsToKeep returns the base backups needed to restore any time at or after since. To keep restores fast,
 // it adds the newest backup, and one for every spacing milliseconds.
 //
-// Two nodes may prune at once with different retention cutoffs (since). If the cutoffs are at most spacing apart,
+// Two nodes may prune concurrently with different retention cutoffs (since). If the cutoffs are at most spacing apart,
 // all times after the later cutoff stay restorable.
 func (c *partitionClass) baseBackupsToKeep(since, spacing int64) (kept []baseBackup) {
 	if len(c.bases) == 0 || c.history.endTime() < since {
@@ -183,8 +183,8 @@ func (c *partitionClass) baseBackupsToKeep(since, spacing int64) (kept []baseBac
 	return kept
 }
 
-// oldestNeededBaseBackup returns the index of the oldest base backup that is needed to restore times at or after
-// since.
+// oldestNeededBaseBackup returns the index of the oldest base backup that is needed to restore all restorable times
+// t >= since.
 func (c *partitionClass) oldestNeededBaseBackup(since int64) int {
 	needed := c.covered.Since(since)
 	i := len(c.bases) - 1

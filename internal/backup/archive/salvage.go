@@ -161,7 +161,7 @@ func (c *Catalog) BestEffortViewAt(cluster string, at, now int64) (*PointInTimeV
 }
 
 // catalogWithLostPagesMarked returns a copy of the catalog in which a damaged upload's unreadable pages are marked
-// as lost. It checks all of the upload's pages at once, so that a read need not fail and retry for each.
+// as lost. It checks all of the upload's pages in one pass, so that a read need not fail and retry for each.
 func (v *PointInTimeView) catalogWithLostPagesMarked(ctx context.Context, defect *BadObjectError) (*Catalog, error) {
 	next := *v.catalog
 	upload := defect.name.partName(0)

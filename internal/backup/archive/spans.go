@@ -23,17 +23,17 @@ func spanBetween(from, through int64) Spans {
 
 // timesInAtLeastNSets returns the times that are in at least n of the sets. n must be positive.
 func timesInAtLeastNSets(n int, sets ...Spans) (found Spans) {
-	type edge struct {
+	type spanBoundary struct {
 		at   int64
 		step int
 	}
-	var edges []edge
+	var edges []spanBoundary
 	for _, set := range sets {
 		for _, s := range set {
-			edges = append(edges, edge{s.From, 1}, edge{s.Through + 1, -1})
+			edges = append(edges, spanBoundary{s.From, 1}, spanBoundary{s.Through + 1, -1})
 		}
 	}
-	slices.SortFunc(edges, func(a, b edge) int { return cmp.Or(cmp.Compare(a.at, b.at), b.step-a.step) })
+	slices.SortFunc(edges, func(a, b spanBoundary) int { return cmp.Or(cmp.Compare(a.at, b.at), b.step-a.step) })
 	depth := 0
 	from := int64(0)
 	for _, e := range edges {
@@ -71,7 +71,7 @@ func (s Spans) UpTo(t int64) Spans { return intersection(s, spanBetween(0, t)) }
 func (s Spans) Since(t int64) Spans { return intersection(s, spanBetween(t, never)) }
 
 // LatestTime returns the latest time in s, or 0 if s is empty.
-func (s Spans) LatestTime() int64 { return s.latestUpTo(never) }
+func (s Spans) LatestTime() (unixMillis int64) { return s.latestUpTo(never) }
 
 // Gaps returns the gaps between the spans. Each gap runs from the last time of one span to the first time of the
 // next.

@@ -36,7 +36,7 @@ type Upload struct {
 
 // A Header describes an upload. FORMAT.md says which kinds have which fields.
 type Header struct {
-	// StreamBegan is the time since which the node has uploaded log segments without a gap.
+	// StreamBegan is the time, in Unix milliseconds, since which the node has uploaded log segments without a gap.
 	StreamBegan int64 `json:"began,omitempty"`
 	// EpochMarkers lists the epochs that the node was in during the log segment.
 	EpochMarkers []EpochMarker `json:"marks,omitempty"`
@@ -49,8 +49,8 @@ type Header struct {
 	Every int64 `json:"every,omitempty"`
 	// Keep is the node's retention period in milliseconds. A pruner with a shorter setting still respects it.
 	Keep int64 `json:"keep,omitempty"`
-	// LastBackupEnd is the end time of the node's latest base or incremental backup. It lets a reader notice if
-	// that backup is missing from the bucket.
+	// LastBackupEnd is the end time of the node's latest base or incremental backup, in Unix milliseconds. It lets
+	// a reader notice if that backup is missing from the bucket.
 	LastBackupEnd int64 `json:"scanned,omitempty"`
 	// RunID is a random number that changes whenever the node starts. It is 0 in the log segments of version 0.4.0.
 	RunID uint64 `json:"start,omitempty"`
@@ -75,9 +75,10 @@ type Header struct {
 	Topology []byte `json:"topology,omitempty"`
 
 	// Highest is the highest timestamp among the upload's records, ignoring those that were copied as raw SSTable
-	// blocks. Clock is the highest timestamp that the node had seen.
+	// blocks.
 	Highest uint64 `json:"highest,omitempty"`
-	Clock   uint64 `json:"clock,omitempty"`
+	// Clock is the highest timestamp that the uploading node had seen.
+	Clock uint64 `json:"clock,omitempty"`
 	// Bytes is the size of all pages as they are stored.
 	Bytes int64 `json:"bytes,omitempty"`
 	// A large upload is split over several objects. Parts lists the additional objects in token order. The last
@@ -171,7 +172,7 @@ func (r *BucketClient) ReadHeader(ctx context.Context, n Name) (*Upload, error) 
 }
 
 // decode fills in the header, and reports whether it is valid.
-func (u *Upload) decode(text []byte) bool {
+func (u *Upload) decode(text []byte) (isValid bool) {
 	err := json.Unmarshal(text, &u.Header)
 	if err == nil && u.Kind == Placement {
 		u.epoch, err = topology.DecodeEpoch(u.Topology)

@@ -174,7 +174,7 @@ func (a *Archiver) releaseTombstonesOnLowDisk() {
 
 // newPacer returns a function that a job calls between its steps. The function pauses as long as the store's
 // throttle requires.
-func (a *Archiver) newPacer(ctx context.Context) func(pace.JobKind) error {
+func (a *Archiver) newPacer(ctx context.Context) (pauseBetweenSteps func(pace.JobKind) error) {
 	// The pause depends on how long the job has worked since its last pause. Less than shortestStep is not worth a
 	// timer. Work is capped at longestStep, because the excess was probably spent waiting for the bucket.
 	const (

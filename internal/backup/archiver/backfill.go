@@ -37,7 +37,7 @@ type auditSnapshot struct {
 	healthyUploaders []uint64
 	// last is the log segment that this node uploaded just before it listed the bucket.
 	last *archive.Upload
-	// pin is the position since which the store has retained tombstones, or nil.
+	// pin is the position in the archived log since which the store has retained tombstones, or nil.
 	pin *store.ArchivePosition
 	// waitForOtherLogs is how long this node waits for other members to complete their archived logs.
 	waitForOtherLogs time.Duration

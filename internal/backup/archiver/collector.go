@@ -30,7 +30,7 @@ type logBatch struct {
 	markers []archive.EpochMarker
 	// epochs[i] is the cluster topology of the membership epoch that markers[i] records.
 	epochs []*topology.Epoch
-	// through is the batch's end time, or 0 while the batch still accepts records.
+	// through is the batch's end time in Unix milliseconds, or 0 while the batch still accepts records.
 	through int64
 	// follows is set if no record was missed between the previous batch and this one.
 	follows bool
@@ -71,7 +71,7 @@ type recordCollector struct {
 		// unsent is set while a batch has been swapped out but not yet uploaded.
 		unsent bool
 		stamps timestampBounds
-		// overflowedAt is the end time of the last batch that dropped records, or 0.
+		// overflowedAt is the end time, in Unix milliseconds, of the last batch that dropped records, or 0.
 		overflowedAt int64
 	}
 }
@@ -120,7 +120,7 @@ func (c *recordCollector) addRecord(r lsm.Record) {
 //
 // It also assigns this time to the batch's membership changes that have none yet. Changes during startup are
 // recorded without a time, because the clock may still be wrong.
-func (c *recordCollector) nowLocked() int64 {
+func (c *recordCollector) nowLocked() (unixMillis int64) {
 	clock := &c.a.store.Clock
 	stamp, _ := clock.StampForClockSync(c.a.cluster.Ready())
 	c.mu.time = max(c.mu.time, archive.TimestampToMillis(max(stamp, clock.Last())))
@@ -131,7 +131,7 @@ func (c *recordCollector) nowLocked() int64 {
 	return c.mu.time
 }
 
-func (c *recordCollector) now() int64 {
+func (c *recordCollector) now() (unixMillis int64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.nowLocked()
@@ -139,7 +139,7 @@ func (c *recordCollector) now() int64 {
 
 // advanceTime moves the collector's clock forward by at least a millisecond, and returns the new time. The result
 // is later than the end of every closed batch.
-func (c *recordCollector) advanceTime() int64 {
+func (c *recordCollector) advanceTime() (unixMillis int64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.mu.time++
@@ -147,7 +147,7 @@ func (c *recordCollector) advanceTime() int64 {
 }
 
 // lastClockReading returns the collector's cached time. No record so far was logged later than that.
-func (c *recordCollector) lastClockReading() int64 {
+func (c *recordCollector) lastClockReading() (unixMillis int64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.mu.time

@@ -76,7 +76,7 @@ func (a *Archiver) weightedTrafficBytes() int64 {
 
 // newHousekeepingPacer returns a function that a housekeeping job calls between its steps. The function returns
 // errInterrupted once a gap in the archived log or a change of owners calls for more urgent work.
-func (m *maintenanceWorker) newHousekeepingPacer(ctx context.Context) func() error {
+func (m *maintenanceWorker) newHousekeepingPacer(ctx context.Context) (pauseBetweenSteps func() error) {
 	a := m.archiver
 	pause := a.newPacer(ctx)
 	waiting, small := archive.CountSegmentsToCompact(m.ownSegments, a.Keep)

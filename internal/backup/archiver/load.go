@@ -167,8 +167,8 @@ type partitionLoader struct {
 	bytes    atomic.Int64
 }
 
-// A readRangeFunc reads the records in the token range [lo, hi], passes them to the storage engine's bulk loader
-// in, and returns their total size.
+// A readRangeFunc passes the records in the token range [lo, hi] to the storage engine's bulk loader, and returns
+// their total size.
 type readRangeFunc func(in *lsm.Intake, lo, hi uint64) (bytes int, err error)
 
 // countLoaders returns how many ranges to load concurrently, if the reader of each needs readerBytes of memory.
@@ -331,7 +331,7 @@ func (l *partitionLoader) loadFromArchiveView(ctx context.Context, toLoad ring.S
 	})
 }
 
-// ingest reads the given partitions with read, and commits them to the store in chunks.
+// ingest loads the partitions in toLoad through the given function, and commits them to the store in chunks.
 func (l *partitionLoader) ingest(ctx context.Context, toLoad ring.Set, read readRangeFunc) error {
 	for toLoad.Len() > 0 && ctx.Err() == nil {
 		done := l.place.Ring.NewSet()

@@ -33,17 +33,17 @@ type LocalState struct {
 type savedState struct {
 	// Start is the random ID of the last process that archived from this data directory.
 	Start uint64
-	// Since is when the node's most recent run began to archive. The log segments of all earlier runs end before
-	// this time.
+	// Since is when the node's most recent run began to archive, in Unix milliseconds. The log segments of all
+	// earlier runs end before this time.
 	Since int64
 	// Ceiling is an upper bound on the timestamps that the last archiving process issued, or 0 while that process
 	// is running.
 	Ceiling uint64
 	// Closing is set once the last archiving process has begun its final upload at shutdown.
 	Closing bool
-	// Stored is set once a log segment has been uploaded. Directory is the archive's path if the bucket is a
-	// directory.
-	Stored    bool
+	// Stored is set once a log segment has been uploaded.
+	Stored bool
+	// Directory is the archive's path if the bucket is a directory.
 	Directory string
 	// Missed is set once the node has warned that archiving is no longer configured, so that it warns only once.
 	// The next upload clears it.

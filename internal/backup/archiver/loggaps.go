@@ -32,9 +32,11 @@ const (
 	maxGapBounds = 64
 
 	// After a change of owners, a node waits for the other members to upload their logs, which may save it a base
-	// backup. The wait is longer for a member that is uploading than for a member that has failed or is silent.
+	// backup. maxWaitForUploadingMember limits the wait for a member whose uploads are working.
 	maxWaitForUploadingMember = 10 * time.Minute
-	maxWaitForFailingMember   = 30 * time.Second
+	// maxWaitForFailingMember limits how long a node waits, after a change of owners, for the log of a member whose
+	// archiving has failed or that does not answer.
+	maxWaitForFailingMember = 30 * time.Second
 	// maxMoveDelay limits how long a partition move waits for members to fill the gaps in their archived logs.
 	maxMoveDelay = 2 * time.Minute
 )
@@ -44,8 +46,8 @@ const (
 type gapTimestampRange struct {
 	store.UnarchivedLowerBound
 	ceiling uint64
-	// generation detects a later data loss, which invalidates the range: recovery restores records of any age
-	// without logging them.
+	// generation is used to detect that the node has lost data since this timestamp range was recorded. The range
+	// is then invalid, because recovery restores records of any age without logging them.
 	generation store.EpochAndLossCount
 }
 
@@ -131,7 +133,8 @@ func (a *Archiver) planBackupForGap(s *auditSnapshot, gap archive.LogGap) *gapBa
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	for _, bound := range a.mu.gapBounds {
-		// Any range that was recorded before the gap began is valid. Use the last of them, which is the narrowest.
+		// Any timestamp range that was recorded before the log gap began includes all the missing records. Use the
+		// last such range, which is the narrowest.
 		applies := bound.Through < gap.Archived.From || (bound.Stream == gap.Stream && bound.Through <= gap.Archived.Through)
 		if applies && bound.generation == fill.generation && s.history.HasAllLogSegmentsUpTo(s.last) {
 			fill.gapTimestampRange = bound
@@ -139,8 +142,9 @@ func (a *Archiver) planBackupForGap(s *auditSnapshot, gap archive.LogGap) *gapBa
 		}
 	}
 	fill.Stream = gap.Stream
-	// The backup must not claim to replace log segments from before s.pin. The range may be older than the pin, but
-	// the backup omits the records up to the pin's tombstone GC horizons.
+	// The backup must not claim to replace log segments from before s.pin, the log position since which the store
+	// has retained tombstones. Even if the chosen timestamp range is older, the backup omits the records up to the
+	// tombstone GC horizons saved at that position.
 	fill.Through = max(fill.Through, gap.Archived.From, min(s.pin.Through, gap.Archived.Through))
 	// Include all records with timestamps after the start of the gap. A later base backup may be complete only up
 	// to some time inside the gap. Once the older log is pruned, this backup must cover everything after that time.

@@ -39,9 +39,10 @@ const (
 type logUploader struct {
 	archiver *Archiver
 	wake     run.Signal
-	// requestedThrough is the time up to which a member has asked this node to upload its log.
+	// requestedThrough is the time, in Unix milliseconds, up to which a member has asked this node to upload its
+	// log.
 	requestedThrough atomic.Int64
-	// lastBackupEnd is the end time of this node's latest base or incremental backup.
+	// lastBackupEnd is the end time of this node's latest base or incremental backup, in Unix milliseconds.
 	lastBackupEnd atomic.Int64
 	// gapsFilledBeforeStream records how far incremental backups have repaired the archived log. It is the ID of a
 	// stream (a gapless sequence of log segments) before which all gaps are filled.
@@ -135,7 +136,7 @@ func (up *logUploader) flush(ctx context.Context, when flushMode) error {
 
 // shouldAdvanceRetentionPin reports whether to advance the pin, the log position from which the store retains tombstones.
 //
-// A missing pin, or one from before a change of owners, is updated at once. Until then the node could not fill a
+// A missing pin, or one from before a change of owners, is updated immediately. Until then the node could not fill a
 // log gap for its new partitions, because that requires having owned them since the pin.
 func (up *logUploader) shouldAdvanceRetentionPin() bool {
 	pin := up.archiver.store.Hold.PinnedPosition()

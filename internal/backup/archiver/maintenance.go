@@ -17,10 +17,12 @@ import (
 )
 
 const (
-	// These are the intervals at which a busy and an idle node check that their data is in the bucket. Each check
-	// reads the new headers of all owners, so the intervals are multiplied by the cluster's size (its number of
+	// busyAuditInterval is how often a node with recent writes checks that its data is in the bucket. Each check
+	// reads the new headers of all owners, so the interval is multiplied by the cluster's size (its number of
 	// voters).
 	busyAuditInterval = 15 * time.Second
+	// idleAuditInterval, multiplied by the number of voters, is how often a node without recent writes checks that
+	// its data is in the bucket.
 	idleAuditInterval = 8 * time.Hour
 	// While the archive lacks data from any member, this node keeps checking whether the data has arrived. The
 	// delay between checks grows from minRecheckDelay to maxRecheckDelay.
@@ -59,7 +61,7 @@ type maintenanceWorker struct {
 	// behindSince is the time since which some of this node's partitions are not fully archived, or zero.
 	behindSince time.Time
 	wroteAt     time.Time
-	// unfinished is set if more backups may have to be uploaded, so that the bucket is checked again at once.
+	// unfinished is set if more backups may have to be uploaded, so that the bucket is checked again immediately.
 	unfinished bool
 	// withIncremental holds the partitions for which this node has uploaded an incremental backup. It is reset
 	// after a gap in the node's archived log or a change of owners.

@@ -46,7 +46,7 @@ type partitionScanner struct {
 
 // runUploadTask uploads one base or incremental backup. An upload's size is limited, so it may cover only some of
 // the task's partitions. The result is the set that it covered.
-func (m *maintenanceWorker) runUploadTask(ctx context.Context, place *store.Place, task uploadTask) (ring.Set, error) {
+func (m *maintenanceWorker) runUploadTask(ctx context.Context, place *store.Place, task uploadTask) (uploaded ring.Set, _ error) {
 	from := m.archiver.collector.now()
 	if task.gap != nil && task.gap.needsLogFrom != 0 {
 		from = task.gap.needsLogFrom
@@ -141,7 +141,7 @@ func (m *maintenanceWorker) uploadPartitions(
 
 // newBackupPacer returns a function that a backup calls between its steps to throttle itself. The function returns
 // errInterrupted once a new gap in the archived log or a change of owners has made the backup useless.
-func (m *maintenanceWorker) newBackupPacer(ctx context.Context, task uploadTask) func() error {
+func (m *maintenanceWorker) newBackupPacer(ctx context.Context, task uploadTask) (pauseBetweenSteps func() error) {
 	if task.isRenewal {
 		return m.newHousekeepingPacer(ctx)
 	}
@@ -157,7 +157,7 @@ func (m *maintenanceWorker) newBackupPacer(ctx context.Context, task uploadTask)
 
 // scanPartition adds the records of the partition to the backup. It returns the timestamp up to which a base backup
 // is complete, or above which an incremental backup is complete.
-func (s *partitionScanner) scanPartition(place *store.Place, partition int) (uint64, error) {
+func (s *partitionScanner) scanPartition(place *store.Place, partition int) (horizonTimestamp uint64, _ error) {
 	horizon := s.store.Horizons.ForPartition(partition).Recorded
 	if s.gap != nil {
 		horizon = max(s.gap.pin.Horizons[partition], s.gap.Stamp)
@@ -207,7 +207,7 @@ func (s *partitionScanner) scanPage(lo, hi, horizon uint64) (page lsm.Blocks, er
 
 // addRecords adds the scanned records whose timestamps exceed horizon to the current page, until the page is full.
 // It returns the end of the token range that it has covered.
-func (s *partitionScanner) addRecords(scan iter.Seq2[lsm.Record, error], horizon, hi uint64) (uint64, error) {
+func (s *partitionScanner) addRecords(scan iter.Seq2[lsm.Record, error], horizon, hi uint64) (endToken uint64, _ error) {
 	limit := archive.PageBytes
 	recordsLeft := maxRecordsScannedPerPage
 	last := uint64(0)

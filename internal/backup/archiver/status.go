@@ -51,13 +51,13 @@ type memberReport struct {
 	// Placement identifies the partition owners that the member knew when it last checked the bucket. It is the
 	// number of the epoch that assigned those owners.
 	Placement uint64
-	// Able is set if the member could upload a base backup.
+	// Able is set if the member is currently able to upload a base backup.
 	Able bool
 	// FillsGap is set while the member has a gap in its archived log that it will fill with incremental backups.
 	FillsGap bool `json:",omitempty"`
-	// Covered holds the times that were restorable when the member last checked the bucket. Audited is the time of
-	// that check.
+	// Covered holds the time spans that were restorable when the member last checked the bucket.
 	Covered archive.Spans
+	// Audited is when the member last checked the bucket, in Unix milliseconds.
 	Audited int64 `json:"Surveyed"`
 	Fault   string
 }
@@ -252,8 +252,8 @@ func (a *Archiver) explainStall(v *cluster.View, reports []memberReport, behind 
 // Each member reports which owners it found to be fully archived on top of a base backup. Members may have used
 // different base backups, so each report is evaluated separately, and the latest result is returned.
 func restorableUntil(v *cluster.View, reports []memberReport, archivedUntil func(*memberReport) int64) (until int64) {
-	// Reports identify the fully archived members by the IDs of their logs. Version 0.4.0 sends no such ID, so rely
-	// on such a member's own claim to be fully archived. sinceOfOlder is the time from which all those claims hold.
+	// A member running version 0.4.0 reports no log stream ID, so other members cannot list it as fully archived.
+	// Trust its own report instead. sinceOfOlder is the time from which all such reports hold.
 	var sinceOfOlder int64
 	for _, r := range reports {
 		if r.Stream == 0 {
@@ -279,7 +279,7 @@ func restorableUntil(v *cluster.View, reports []memberReport, archivedUntil func
 
 // timeArchivedByQuorum returns the latest time that a read quorum of every partition's owners has archived.
 // reached[i] is the time up to which v.Nodes[i] has archived.
-func timeArchivedByQuorum(v *cluster.View, reached []int64) int64 {
+func timeArchivedByQuorum(v *cluster.View, reached []int64) (unixMillis int64) {
 	until := int64(math.MaxInt64)
 	var times []int64
 	seen := map[uint64]bool{}

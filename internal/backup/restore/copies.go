@@ -18,10 +18,10 @@ import (
 
 // A BackupSet is a set of open node backups whose merged records can be read by token range.
 type BackupSet struct {
-	// Epoch is the newest epoch in any of the backups. AsOf is the time up to which they contain every quorum
-	// write.
+	// Epoch is the newest cluster topology in any of the backups.
 	Epoch *topology.Epoch
-	AsOf  time.Time
+	// AsOf is the time up to which the backups together contain every quorum write.
+	AsOf time.Time
 
 	sources []*source
 	cleanUp func()

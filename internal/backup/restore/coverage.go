@@ -112,7 +112,7 @@ func (v *Coverage) countIncompletePartitions(backups []*store.DirSummary, byMemb
 
 // QuorumGroups returns the groups of a partition's owners in which a majority can acknowledge a write: all owners, and
 // for LocalQuorum the owners in each data centre.
-func QuorumGroups(r *ring.Ring, partition int) [][]int32 {
+func QuorumGroups(r *ring.Ring, partition int) (ownerIndexGroups [][]int32) {
 	owners := r.Owners(partition)
 	nodes := r.Nodes()
 	all := [][]int32{owners}

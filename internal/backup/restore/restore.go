@@ -40,8 +40,8 @@ type Options struct {
 	Before               time.Time
 }
 
-// Run makes cfg.Dir the only member of a new cluster, with the data of the directories
-// in from. See kvstore.Restore.
+// Run merges the data of the source directories (from) into cfg.Dir, which becomes the only member of a new
+// cluster. See kvstore.Restore.
 func Run(life *run.Lifecycle, cfg store.Config, from []string, o Options) error {
 	fsys := cfg.FS
 	dir := cfg.Dir

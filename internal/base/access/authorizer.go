@@ -121,7 +121,7 @@ var (
 
 // Trusted returns a Caller that has presented a credential from the node's or server's options, such as
 // ClientToken. It may access all keys regardless of the grants.
-func (a *Authorizer) Trusted(from Origin, admin bool) Caller {
+func (a *Authorizer) Trusted(from Origin, admin bool) (callerForAllKeys Caller) {
 	c := Caller{authorizer: a, from: from, trusted: true, fallback: tokenRights}
 	if admin {
 		c.fallback = adminTokenRights

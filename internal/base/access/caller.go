@@ -86,7 +86,7 @@ func (c *Caller) rights() *rights {
 func (c *Caller) Admitted() bool { return c.rights() != nil }
 
 // Grant returns the name of the grant that the caller's rights come from, or "" if there is none.
-func (c *Caller) Grant() string {
+func (c *Caller) Grant() (grantName string) {
 	if r := c.rights(); r != nil && r != c.fallback {
 		return r.name
 	}

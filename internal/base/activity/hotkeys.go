@@ -55,7 +55,7 @@ type hotKeyShard struct {
 	interval int64 // the sequence number of the newest interval in the sliding window
 	hashes   [shardEntries]uint64
 	// priorities decides which entry a new key evicts: the one with the lowest priority. The new key inherits that
-	// priority, so that it is not evicted again at once. Its reported call counts start at zero.
+	// priority, so that it is not evicted again immediately. Its reported call counts start at zero.
 	priorities [shardEntries]uint64
 	entries    [shardEntries]hotKeyEntry
 }
@@ -93,8 +93,9 @@ func NewHotKeys() *HotKeys {
 	return h
 }
 
-// beginInterval reads the clock, and caches the current interval until it ends.
-func (h *HotKeys) beginInterval() int64 {
+// beginInterval reads the clock, and returns the number of the current interval of the sliding window. It caches
+// the number until that interval ends.
+func (h *HotKeys) beginInterval() (intervalNumber int64) {
 	uptime := run.Since(h.started)
 	interval := int64(uptime / intervalLength)
 	h.interval.Store(interval)
@@ -168,13 +169,14 @@ func (h *HotKeys) addCallCounts(hash uint64, calls callCounts, kind nameKind, gr
 
 // findEntryOrVictimLocked returns the index of the entry with the given hash. If there is none, it returns the
 // index of the entry to evict.
-func (s *hotKeyShard) findEntryOrVictimLocked(hash uint64) uint64 {
+func (s *hotKeyShard) findEntryOrVictimLocked(hash uint64) (entryIndex uint64) {
 	for i := range uint64(shardEntries) {
 		if s.hashes[i] == hash {
 			return i
 		}
 	}
-	// The low bits hold the entry's index, so that the minimum needs neither a branch nor a loop.
+	// Find the entry with the lowest priority without a branch or a loop: append each entry's index to its priority
+	// as three low bits, and take the minimum.
 	p := (*[8]uint64)(&s.priorities)
 	return min(p[0]*8, p[1]*8+1, p[2]*8+2, p[3]*8+3, p[4]*8+4, p[5]*8+5, p[6]*8+6, p[7]*8+7) % 8
 }

@@ -52,7 +52,7 @@ func WaitingForPaxosPromise(awaitedAcceptorID string) WaitCause {
 func (c WaitCause) String() string { return c.stage + c.member }
 
 // WaitLog records recent long waits by key, so that a slow call can look up afterwards what delayed it. This avoids
-// tracing every call, and also captures waits in goroutines that work for several calls at once. The zero value is
+// tracing every call, and also captures waits in goroutines that are shared by several calls. The zero value is
 // ready to use.
 type WaitLog struct {
 	shards [shards]struct {
@@ -136,7 +136,8 @@ func MainCauses(callDuration time.Duration, delays []Delay) (names []string) {
 	slices.SortStableFunc(sums, func(a, b Delay) int { return cmp.Compare(b.Took, a.Took) })
 	sums = slices.DeleteFunc(sums, func(sum Delay) bool { return sum.Took <= callDuration/5 })
 	for _, sum := range sums {
-		// A late promise does not suggest contention if the member's other replies were late too.
+		// A wait for a member's Paxos promise suggests contention on the key. Do not report it if that member's
+		// other replies were late too, because the member is then simply slow.
 		member := sum.Cause.member
 		isSlowMember := slices.ContainsFunc(sums, func(other Delay) bool { return other.Cause == WaitingForMember(member) })
 		if sum.Cause != WaitingForPaxosPromise(member) || !isSlowMember {

@@ -22,7 +22,7 @@ func Bound(fullSizeBytes int64) (scaledBytes int64) {
 	return scaleToMemory(fullSizeBytes, memoryLimit())
 }
 
-func scaleToMemory(full, memory int64) int64 {
+func scaleToMemory(full, memory int64) (bufferBytes int64) {
 	return max(full*min(memory, fullSizeMemory)/fullSizeMemory, full/maxShrinkFactor)
 }
 

@@ -185,7 +185,7 @@ const (
 	Replacement = true
 	// RefuseWrites makes a replacement node reject writes to a partition until it has recovered that partition.
 	RefuseWrites = true
-	// OneReplacement limits how many lost nodes are replaced at once. The new nodes start empty, so they must not
+	// OneReplacement limits how many lost nodes are replaced concurrently. The new nodes start empty, so they must not
 	// form a majority of any partition's replicas until they have recovered its data.
 	OneReplacement = true
 	// DoubtUnsynced makes a node assume that it has lost data if it crashed while it was acknowledging writes
@@ -387,4 +387,4 @@ const (
 )
 
 // Switch returns nil, because rules cannot be disabled without the build tag "invariants".
-func Switch(string) *bool { return nil }
+func Switch(string) (ruleEnabled *bool) { return nil }

@@ -285,7 +285,7 @@ var switches = map[string]*bool{
 
 // Switch returns the variable that enables the named rule, so that a test can disable the rule before it opens any
 // node or LSM tree. It panics if the name is unknown.
-func Switch(name string) *bool {
+func Switch(name string) (ruleEnabled *bool) {
 	rule := switches[name]
 	if rule == nil {
 		panic("no rule " + name)

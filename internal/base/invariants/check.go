@@ -18,8 +18,8 @@ var (
 	tolerated          atomic.Int32
 )
 
-// Check panics with a Violation if holds is false. Tests can replace the panic with IgnoreViolations,
-// ReportInsteadOfPanic or ObserveViolations.
+// Check panics with a Violation unless the given condition is true. Tests can replace the panic with
+// IgnoreViolations, ReportInsteadOfPanic or ObserveViolations.
 func Check(holds bool, rule, format string, args ...any) {
 	if holds {
 		return

@@ -113,7 +113,7 @@ func (q *CallbackQueue) Flush() {
 // DroppedCount returns the number of callbacks that failed, or were discarded because the queue was full.
 func (q *CallbackQueue) DroppedCount() uint64 { return q.dropped.Load() }
 
-func waitForClose(done <-chan struct{}, timeout time.Duration) bool {
+func waitForClose(done <-chan struct{}, timeout time.Duration) (closedInTime bool) {
 	timer := time.NewTimer(timeout)
 	defer timer.Stop()
 	select {

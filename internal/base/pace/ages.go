@@ -7,11 +7,13 @@ import "time"
 const inactivityTimeout = 10 * time.Second
 
 // These constants estimate how long one step of a background job takes. Jobs of lower priority yield for that long.
-// A transfer's step includes waiting for another node. The estimate for archiving is short, because its frequent
-// small uploads would otherwise keep those jobs throttled.
 const (
+	// transferStepTime is the estimated duration of one step of a data transfer, including the wait for the other
+	// node.
 	transferStepTime = time.Second
-	archiveStepTime  = 10 * time.Millisecond
+	// archiveStepTime is the estimated duration of one step of archiving. It is short, because the frequent small
+	// uploads would otherwise keep jobs of lower priority throttled.
+	archiveStepTime = 10 * time.Millisecond
 )
 
 // maxCatchUpPriority limits how long the delivery of missed writes takes priority over tombstone GC and other
@@ -27,7 +29,7 @@ const maxCatchUpPriority = 2 * time.Minute
 type BacklogAges [numJobs]struct{ since, until time.Time }
 
 // NoteWork records that the job is active, and returns the age of its outstanding work.
-func (l *BacklogAges) NoteWork(now time.Time, job JobKind) time.Duration {
+func (l *BacklogAges) NoteWork(now time.Time, job JobKind) (backlogAge time.Duration) {
 	if now.After(l[job].until) {
 		l[job].since = now
 	}
@@ -45,7 +47,7 @@ func (l *BacklogAges) EnsureAgeAtLeast(now time.Time, job JobKind, age time.Dura
 // The pause is proportional to the work, and so can be very long on a slow disk. It is cut short when the job's
 // backlog becomes overdue, because an overdue job may run at a higher rate. The shortened pause still respects that
 // rate.
-func (l *BacklogAges) SchedulePause(now time.Time, job JobKind, g RateLimit, worked time.Duration) time.Duration {
+func (l *BacklogAges) SchedulePause(now time.Time, job JobKind, g RateLimit, worked time.Duration) (pauseLength time.Duration) {
 	pause := g.PauseAfter(worked)
 	outranked := job.isHousekeeping() && l.HasPriorityWork(now)
 	if policy := jobPolicies[job]; policy.overdueShare > 0 && !outranked {

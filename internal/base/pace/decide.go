@@ -40,11 +40,11 @@ var jobPolicies = [numJobs]struct {
 	Routine: {0, 0},
 	Move:    {150 * time.Second, 0.5},
 	Verify:  {5 * time.Second, 0.5},
-	Heal:    {0, 0.5}, // Recovery is overdue at once, because a replica is missing.
+	Heal:    {0, 0.5}, // Recovery is overdue from the start, because a replica is missing.
 	CatchUp: {30 * time.Second, 1},
 	// Tombstone GC rounds are due every 30 s, and count as overdue 10 s later.
 	Round: {40 * time.Second, 1},
-	// Archiving is overdue at once, because writes that are not archived yet would not survive the loss of all
+	// Archiving is overdue from the start, because writes that are not archived yet would not survive the loss of all
 	// disks.
 	Archive: {0, 0.5},
 }
@@ -53,7 +53,7 @@ const (
 	// minShare is the fraction of time for which every job may run, so that it finishes under any load.
 	minShare = 1.0 / 16
 	// minOutrankedShare is the fraction of time for which a Routine job may run while a high-priority job is
-	// active. It is small because several Routine jobs run at once, and their shares add up.
+	// active. It is small because several Routine jobs run concurrently, and their shares add up.
 	minOutrankedShare = minShare / 4
 	// idleCoreReserve is the fraction of CPU cores that is kept idle for bursts of application calls.
 	idleCoreReserve = 1.0 / 16
@@ -135,8 +135,9 @@ func RateLimitFor(l NodeLoad, job JobKind, backlogAge time.Duration) RateLimit {
 	urgency := l.guaranteedShare(job, backlogAge)
 	logRate := urgency * latencyHeadroom(l.WriteDelay, maxWriteDelay) * catchUpFactor * float64(l.CallerWriteRate)
 	if job == CatchUp {
-		// Let catch-up exceed SpareLogRate while write latency is low. That estimate drops sharply whenever latency
-		// doubles, even from a tiny value, and would make a replica's catch-up last about as long as its outage.
+		// While write latency is low, let a replica's catch-up exceed the estimated spare WAL bandwidth
+		// (SpareLogRate). The estimate drops sharply whenever latency doubles, even from a tiny value. Obeying it
+		// would make the catch-up last about as long as the replica's outage.
 		logRate = max(logRate, idle*latencyHeadroom(l.WriteDelay, 2*targetDelay)*idleLogRate)
 	}
 	share := max(idle, urgency, minShare)
@@ -147,7 +148,7 @@ func RateLimitFor(l NodeLoad, job JobKind, backlogAge time.Duration) RateLimit {
 }
 
 // idleShare returns the fraction of time for which a job may run on capacity that nothing of higher priority needs.
-func (l NodeLoad) idleShare(job JobKind) float64 {
+func (l NodeLoad) idleShare(job JobKind) (fractionOfTime float64) {
 	reserve := idleCoreReserve * l.Cores
 	delay := max(l.WriteDelay, l.ReadDelay, wakeupsPerCall*l.CoreDelay)
 	switch {
@@ -163,7 +164,7 @@ func (l NodeLoad) idleShare(job JobKind) float64 {
 }
 
 // guaranteedShare returns the fraction of time for which a job may run even if that slows the application down.
-func (l NodeLoad) guaranteedShare(job JobKind, backlogAge time.Duration) float64 {
+func (l NodeLoad) guaranteedShare(job JobKind, backlogAge time.Duration) (fractionOfTime float64) {
 	policy := jobPolicies[job]
 	share := policy.overdueShare
 	if backlogAge < policy.deadline {
@@ -176,12 +177,12 @@ func (l NodeLoad) guaranteedShare(job JobKind, backlogAge time.Duration) float64
 }
 
 // latencyHeadroom returns a factor that falls linearly from 1 to 0 as delay grows from 0 to limit.
-func latencyHeadroom(delay, limit time.Duration) float64 {
+func latencyHeadroom(delay, limit time.Duration) (unusedFraction float64) {
 	return max(1-float64(delay)/float64(limit), 0)
 }
 
 // PauseAfter returns how long a job must pause to stay within its share after working for the given time.
-func (g RateLimit) PauseAfter(worked time.Duration) time.Duration {
+func (g RateLimit) PauseAfter(worked time.Duration) (requiredPause time.Duration) {
 	return time.Duration(float64(worked) * (1/g.Share - 1))
 }
 

@@ -28,7 +28,7 @@ func NewInFlightWindow(minSize int) InFlightWindow {
 }
 
 // Size returns the number of messages that may currently be in flight.
-func (w *InFlightWindow) Size() int { return int(w.size) }
+func (w *InFlightWindow) Size() (maxMessages int) { return int(w.size) }
 
 // NoteReply adjusts the window after a reply. processingTime is the time that the transfer spends on the reply,
 // including pauses. By Little's law, it is useless to have more messages in flight than can be processed in one

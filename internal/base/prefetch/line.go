@@ -5,7 +5,7 @@ package prefetch
 import "unsafe"
 
 //go:noescape
-func line(p unsafe.Pointer)
+func prefetchLineForRead(p unsafe.Pointer)
 
 //go:noescape
-func lineToWrite(p unsafe.Pointer)
+func prefetchLineForWrite(p unsafe.Pointer)

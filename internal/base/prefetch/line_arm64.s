@@ -1,11 +1,11 @@
 #include "textflag.h"
 
-TEXT ·line(SB), NOSPLIT, $0-8
+TEXT ·prefetchLineForRead(SB), NOSPLIT, $0-8
 	MOVD p+0(FP), R0
 	PRFM (R0), PLDL1KEEP
 	RET
 
-TEXT ·lineToWrite(SB), NOSPLIT, $0-8
+TEXT ·prefetchLineForWrite(SB), NOSPLIT, $0-8
 	MOVD p+0(FP), R0
 	PRFM (R0), PSTL1KEEP
 	RET

@@ -4,6 +4,6 @@ package prefetch
 
 import "unsafe"
 
-func line(unsafe.Pointer) {}
+func prefetchLineForRead(unsafe.Pointer) {}
 
-func lineToWrite(unsafe.Pointer) {}
+func prefetchLineForWrite(unsafe.Pointer) {}

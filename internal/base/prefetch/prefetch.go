@@ -11,7 +11,7 @@ const (
 )
 
 // ForRead prefetches the cache line at p for reading.
-func ForRead[T any](p *T) { line(unsafe.Pointer(p)) }
+func ForRead[T any](p *T) { prefetchLineForRead(unsafe.Pointer(p)) }
 
 // FirstCacheLines prefetches the first few cache lines of b for reading.
 func FirstCacheLines(b []byte) {
@@ -22,7 +22,7 @@ func FirstCacheLines(b []byte) {
 
 // ForWrite prefetches the cache line at p for writing. Without it, the cache miss of a write to p would stall the
 // next lock or atomic operation.
-func ForWrite[T any](p *T) { lineToWrite(unsafe.Pointer(p)) }
+func ForWrite[T any](p *T) { prefetchLineForWrite(unsafe.Pointer(p)) }
 
 // ForAppend prefetches the first few cache lines that appending appendBytes bytes to b will write, within b's capacity.
 func ForAppend(b []byte, appendBytes int) {

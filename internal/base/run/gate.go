@@ -37,7 +37,7 @@ func (g *ShutdownGate) ActiveCalls() int64 { return g.state.Load() >> 1 }
 
 // RefuseNewCalls makes the gate refuse new calls, and reports whether it was still open. Drained is closed when the last
 // active call leaves.
-func (g *ShutdownGate) RefuseNewCalls() bool {
+func (g *ShutdownGate) RefuseNewCalls() (wasOpen bool) {
 	for {
 		s := g.state.Load()
 		if s&1 == 1 {

@@ -37,9 +37,10 @@ type cpuSample struct {
 	used, idle time.Duration
 	// idleCores is the moving average of the number of idle cores.
 	idleCores float64
-	// wakeups is the number of goroutine wakeups that the Go runtime has sampled. waited is their total scheduling
-	// latency, and coreDelay is the moving average of the latency per wakeup.
-	wakeups           uint64
+	// wakeups is the number of goroutine wakeups that the Go runtime has sampled.
+	wakeups uint64
+	// waited is the total scheduling latency of the sampled goroutine wakeups. coreDelay is the moving average of
+	// the latency per wakeup.
 	waited, coreDelay time.Duration
 }
 

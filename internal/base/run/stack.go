@@ -7,7 +7,8 @@ import "runtime"
 // time. It costs almost nothing if the stack is large enough.
 func GrowStack() { reserveFrame(false) }
 
-// reserveFrame is called with false, so that its frame is reserved but never cleared.
+// reserveFrame forces the stack to grow by having an 8 KiB frame. Pass false, so that no time is spent zeroing the
+// frame.
 //
 //go:noinline
 func reserveFrame(useFrame bool) {

@@ -19,7 +19,7 @@ type Workers struct {
 const (
 	// maxBlockedRequests is the number of extra goroutines for requests that spend most of their time blocked. It is
 	// large because, during a membership change, all requests in flight may have to wait for the new configuration
-	// at once.
+	// at the same time.
 	maxBlockedRequests = 4096
 	// maxBlockedRequestBytes is the size of the largest request that may use the extra goroutines for blocked
 	// requests. It bounds the memory that they hold.
@@ -37,7 +37,7 @@ func (w *Workers) TryGo(fn func()) bool { return w.tryStart(w.slots, fn) }
 
 // RunBlockingRequest is like TryGo, for a request that will spend most of its time blocked. Such a request costs little if
 // it is small, so up to maxBlockedRequests of them may run in addition to the normal limit.
-func (w *Workers) RunBlockingRequest(requestBytes int, fn func()) bool {
+func (w *Workers) RunBlockingRequest(requestBytes int, fn func()) (started bool) {
 	return (requestBytes <= maxBlockedRequestBytes && w.tryStart(w.blockedSlots, fn)) || w.TryGo(fn)
 }
 

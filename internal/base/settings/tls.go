@@ -41,7 +41,7 @@ func parseAuthorities(pems [][]byte) (*x509.CertPool, error) {
 
 // newPEMReloader returns a function that rereads the PEM files and returns their parsed contents, or the zero value
 // if no file is named. While the files are missing, partly written or mismatched, the function returns the last
-// valid contents and warnings reports the problem.
+// valid contents, and the problem is shown as a warning.
 func newPEMReloader[T any](
 	log *slog.Logger, warnings *Warnings, setting string, parse func([][]byte) (T, error), files ...string,
 ) (func() T, error) {

@@ -70,7 +70,8 @@ func Collect(o *report.UsageOptions, fetch func(Query) (QueryResult, error)) (re
 	}
 	fillReport(&u, tally.Counts())
 	if !o.Exact && u.Other.Keys > 0 {
-		// Even if all data was read, the rows lack the keys that were counted before their prefix was dropped.
+		// Some prefixes were evicted to save memory. A prefix that was evicted and then seen again has too low a
+		// total, so the report is inexact even if all data was read.
 		u.Exact = false
 	}
 	return u, nil

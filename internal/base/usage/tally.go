@@ -22,10 +22,11 @@ const (
 	// prefix counts as its length plus prefixOverhead.
 	maxPrefixBytes = 384 << 10
 	prefixOverhead = 64
-	// maxExactPrefixBytes replaces maxPrefixBytes in an exact count, and allows for about 100,000 prefixes. Only the
-	// caller holds that many, because a part ends once it has partPrefixBytes.
+	// maxExactPrefixBytes limits the memory for per-prefix totals in an exact count, and allows about 100,000
+	// prefixes. Only the caller that merges all pages of the count holds that many.
 	maxExactPrefixBytes = 8 << 20
-	partPrefixBytes     = 1 << 20
+	// partPrefixBytes is the memory for per-prefix totals at which a member ends one page of an exact count.
+	partPrefixBytes = 1 << 20
 )
 
 // A Tally adds up key counts and bytes by prefix, and tracks the largest keys and key groups. To bound its memory,
@@ -60,8 +61,8 @@ func NewTally(q Query) *Tally {
 	return t
 }
 
-// IsPageFull reports whether the tally has so many prefixes that a page of an exact count should end. Dropping
-// prefixes instead would understate those that occur again.
+// IsPageFull reports whether the per-prefix totals use so much memory that an exact count should return its current
+// page of results. Evicting a prefix instead would make its total too low if more of its keys follow.
 func (t *Tally) IsPageFull() bool { return t.prefixBytes > partPrefixBytes }
 
 func addSize(sum *report.Size, s report.Size) {
@@ -74,7 +75,8 @@ func ScaleSize(s report.Size, factor float64) report.Size {
 	return report.Size{Keys: int64(math.Round(float64(s.Keys) * factor)), Bytes: int64(math.Round(float64(s.Bytes) * factor))}
 }
 
-// Add counts a live key, which stands for weight keys of its size. It does not retain the name's memory.
+// Add counts a live key. weight is the number of keys of the same size that this key represents in a sample. Add
+// does not retain the name's memory.
 func (t *Tally) Add(token uint64, name report.Name, bytes, weight int64) {
 	text := activity.KeyOrGroupName(name)
 	rest, ok := strings.CutPrefix(string(text), t.keyPrefix)
@@ -104,7 +106,7 @@ func (t *Tally) addPrefix(prefix report.Text, size report.Size) {
 	t.prefixBytes += len(prefix) + prefixOverhead
 }
 
-// trimPrefixes evicts the smallest prefixes until the rest fit into maxPrefixBytes, and returns the rest. The
+// trimPrefixes evicts the smallest prefixes until the rest fit into t.prefixLimit bytes, and returns the rest. The
 // ranking gives equal weight to key counts and bytes.
 func (t *Tally) trimPrefixes() []report.PrefixSize {
 	rows := make([]report.PrefixSize, 0, len(t.prefixes))
@@ -170,14 +172,14 @@ func (t *Tally) addGroup(g KeyGroupSize) {
 // trimGroups merges duplicate entries, and then keeps only the largest groups, up to limit. It also keeps the first
 // and last group, which may have been counted only in part.
 func (t *Tally) trimGroups(limit int) {
-	type identity struct {
+	type keyGroupID struct {
 		text  report.Text
 		token uint32
 	}
-	indexes := map[identity]int{}
+	indexes := map[keyGroupID]int{}
 	merged := t.groups[:0]
 	for _, g := range t.groups {
-		id := identity{g.Group, g.Range}
+		id := keyGroupID{g.Group, g.Range}
 		if i, ok := indexes[id]; ok {
 			addSize(&merged[i].Size, g.Size)
 		} else {
@@ -192,8 +194,8 @@ func (t *Tally) trimGroups(limit int) {
 	t.groups = merged
 }
 
-// CorrectGroups keeps only the key groups that a report can list, and replaces their sizes with what correct
-// returns. It begins with the largest.
+// CorrectGroups keeps only the maxLargest largest key groups. It calls the given function for each, largest first,
+// and stores the result as the group's size.
 func (t *Tally) CorrectGroups(correct func(KeyGroupSize) report.Size) {
 	t.trimGroups(maxSampledGroups)
 	slices.SortFunc(t.groups, func(a, b KeyGroupSize) int { return compareLargestFirst(a.NamedSize, b.NamedSize) })
@@ -218,7 +220,8 @@ func (t *Tally) Counts() Counts {
 	return Counts{t.total, t.dropped, prefixes, keepLargest(t.keys), t.groups}
 }
 
-// Merge adds c to the tally. It multiplies all sizes but those of single keys by scale, to extrapolate from a sample.
+// Merge adds c to the tally. To extrapolate from a sample, it multiplies all totals by scale. The sizes of
+// individual keys are not scaled.
 func (t *Tally) Merge(c Counts, scale float64) {
 	addSize(&t.total, ScaleSize(c.Total, scale))
 	addSize(&t.dropped, ScaleSize(c.Dropped, scale))

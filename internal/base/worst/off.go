@@ -10,7 +10,7 @@ const (
 	Filters = false
 	// Caches makes every lookup in the memtables and the cache miss, so that all reads take the disk path.
 	Caches = false
-	// Slots makes a Paxos acceptor forget recent writes almost at once, by shrinking its hash tables of them to two
+	// Slots makes a Paxos acceptor forget recent writes almost immediately, by shrinking its hash tables of them to two
 	// slots each.
 	Slots = false
 	// Leases removes the time for which competing writes wait for a promised Paxos ballot to finish.
