@@ -13,7 +13,8 @@ type ResultAllocationMode bool
 const (
 	// Unpacked allocates each key and value separately, so that retaining one does not keep the others alive.
 	Unpacked ResultAllocationMode = false
-	// Packed lets small keys and values share an allocation. It suits callers that drop them all at once.
+	// Packed lets small keys and values share an allocation. It suits callers that discard the whole result
+	// together.
 	Packed ResultAllocationMode = true
 )
 

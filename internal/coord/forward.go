@@ -296,7 +296,7 @@ func (c *Coordinator) serveForwardedCall(r cluster.Request) {
 // subtractTransitTime moves a forwarded request's deadline earlier by the minimum time that has passed since it was
 // sent. The receiver starts the timeout only when it reads the request. Without this correction, a node that was
 // paused could apply a write long after the sender gave up (rule: not-late).
-func (c *Coordinator) subtractTransitTime(sentTimestamp uint64, deadline time.Time) time.Time {
+func (c *Coordinator) subtractTransitTime(sentTimestamp uint64, deadline time.Time) (adjustedDeadline time.Time) {
 	if sentTimestamp == 0 {
 		// Older versions send no timestamp.
 		return deadline

@@ -27,7 +27,7 @@ type refusedReadRepair struct {
 
 // trySkipOwnersWithRecord is called when read repair has failed to copy a record. It makes the next read attempt skip the
 // owners that hold the record, so that nothing needs repair. It reports whether such an attempt is possible.
-func (l *refusedReadRepair) trySkipOwnersWithRecord(targets []cluster.Target, need replica.Need, holderMask uint64) bool {
+func (l *refusedReadRepair) trySkipOwnersWithRecord(targets []cluster.Target, need replica.Need, holderMask uint64) (canRetry bool) {
 	known := maskOfUIDs(targets, l.holders)
 	l.holders = uidsOf(targets, known|holderMask)
 	someAreNew := holderMask&^known != 0
@@ -59,7 +59,7 @@ func (d *fullDiskBypass) tryExcludeFullOwners(targets []cluster.Target, need rep
 
 // stopSkippingFullOwners makes the read ask owners with full disks again, and reports whether the attempt that just ended
 // skipped them. It must be called after each attempt.
-func (d *fullDiskBypass) stopSkippingFullOwners() bool {
+func (d *fullDiskBypass) stopSkippingFullOwners() (wereSkipped bool) {
 	was := d.full != nil
 	d.full = nil
 	return was
@@ -91,11 +91,15 @@ func (c *Coordinator) fallBackToPaxosIfDiskFull(f *QuorumFailure, out *readResul
 }
 
 const (
-	// If full disks refuse a read repair, the read writes the record through Paxos instead. That uses the space
-	// reserved for deletes, about 5% of the engine's table size. These constants limit such writes to a fixed
-	// minimum plus a capped fraction of the node's stored bytes.
-	minReproposalBytes      = 128 << 10
+	// minReproposalBytes is the fixed part of the budget for read repairs that full disks have refused, and that go
+	// through Paxos instead. Such writes need a budget because they use the space reserved for deletes, about 5% of
+	// the engine's table size.
+	minReproposalBytes = 128 << 10
+	// reproposalBudgetDivisor sets the fraction of the node's stored bytes that is added to the budget for read
+	// repairs on full disks.
 	reproposalBudgetDivisor = 256
+	// maxExtraReproposalBytes limits how far the budget for read repairs on full disks grows with the node's stored
+	// bytes.
 	maxExtraReproposalBytes = 32 << 20
 	// reproposalOverheadBytes estimates the disk space that a re-proposed record takes in addition to its key and
 	// value.

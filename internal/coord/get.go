@@ -60,7 +60,7 @@ func MemoryNeededToRead(rec *replica.Record) int {
 }
 
 // Get reads a key. An absent key is not an error. The value is charged to the memory budget (room.Claim) of ctx, if
-// it has one. Get calls beforeWait with the current time, unless it can answer from memory at once.
+// it has one. Get calls beforeWait with the current time, unless it can answer from memory immediately.
 func (c *Coordinator) Get(ctx context.Context, key string, level Level, beforeWait func(time.Time)) (got GetResult, err error) {
 	c.Counts.Gets.Add(1)
 	if session.FromContext(ctx) != nil || c.mustForwardReads() {
@@ -81,8 +81,9 @@ func (c *Coordinator) Get(ctx context.Context, key string, level Level, beforeWa
 	return got, err
 }
 
-// growStackForRead grows a new goroutine's stack to the size that a read needs, while it has few frames to copy.
-// Callers pass false, so that the frame is reserved but never cleared. A read needs less than run.GrowStack gives.
+// growStackForRead grows a new goroutine's stack to the size that a read needs, which is less than run.GrowStack
+// reserves. Growing early is cheap, because there are few frames to copy. Callers pass false for useFrame, so that
+// the large local array takes up stack space but is never zeroed.
 //
 //go:noinline
 func growStackForRead(useFrame bool) {

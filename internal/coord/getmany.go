@@ -86,7 +86,7 @@ type keyReadState struct {
 	answered, failed uint64
 	record           *replica.Record // the record from one owner's answer, preferably this node's
 	own              bool            // the record field holds this node's own copy
-	hasValue         bool            // the record field is not from a reply that omits values
+	hasValue         bool            // the record field includes its value, which some replies omit
 	differ           bool
 }
 

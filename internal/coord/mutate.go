@@ -134,8 +134,8 @@ func (c *Coordinator) MutateCausal(ctx context.Context, w Write, priorRead repli
 	return c.mutateCausal(ctx, &w)
 }
 
-// mutateCausal implements MutateCausal. It copies the Write itself, which keeps that copy out of the stack frames
-// of a mutation through Paxos.
+// mutateCausal implements MutateCausal, working on a copy of original. If the caller made that copy, it would also
+// enlarge the stack of mutations that go through Paxos.
 func (c *Coordinator) mutateCausal(ctx context.Context, original *Write) (replica.Record, error) {
 	w := *original
 	w.Op = OpUpdate
@@ -223,7 +223,7 @@ func valuesIncludeMutation(alive []vclock.Sibling, attempt vclock.Dot) (included
 
 // A dotIssuer returns a new dot (write ID) for a mutation, with a timestamp greater than its argument. Its second
 // result, if not nil, identifies writers that will never write again, whose entries in a counter can be combined.
-type dotIssuer func(above uint64) (vclock.Dot, func(vclock.Dot) bool, error)
+type dotIssuer func(above uint64) (writeID vclock.Dot, isRetired func(vclock.Dot) bool, err error)
 
 // renewMutationDot gives an already applied CRDT mutation a newer dot (write ID), so that merges do not drop it. It
 // handles this sequence:
@@ -388,7 +388,7 @@ func convertNumberToCounterAndApply(dst []byte, w *Write, number int64, seen vcl
 	return vclock.Sibling{Dot: dot, Value: counter.Append(dst)}, nil
 }
 
-// mergedValueSize returns the size of the merge of values, which must be of one kind.
+// mergedValueSize returns the encoded size in bytes of the merge of values, which must be CRDTs of one kind.
 func mergedValueSize(values []vclock.Sibling) int {
 	state, _ := siblings.MergeCRDTs(values)
 	return len(state.Append(nil))
@@ -407,7 +407,7 @@ func isEmptySet(value []byte, previousContext vclock.History, mutationID vclock.
 //
 // If two owners folded the same total, it would count twice. Each round of tombstone GC therefore selects one of
 // the owners to which mutations are routed. At all other owners the result is nil.
-func (c *Coordinator) retiredActorFilter(v *cluster.View, partition int, attempt *causalAttempt) func(vclock.Dot) bool {
+func (c *Coordinator) retiredActorFilter(v *cluster.View, partition int, attempt *causalAttempt) (isRetired func(vclock.Dot) bool) {
 	if v.Moving(partition) {
 		return nil
 	}

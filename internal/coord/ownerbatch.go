@@ -22,7 +22,7 @@ type ownerBatch struct {
 	// and in the local data centre.
 	ownerSetID uint64
 	request    replica.ManyRequest
-	slots      []keyAndOwnerIndex // slots[i] says which of the call's keys record i of the request belongs to
+	slots      []keyAndOwnerIndex // maps each record of the request to its key in the multi-key call
 	keyBytes   int
 	sent       time.Time
 	// omitsValues is set for a read that takes the values of all these keys from this node's own copy.

@@ -24,7 +24,7 @@ type plainWrite struct {
 	ballotRetries int
 
 	// sent is the record that is sent to the owners. It is zero until the write has a timestamp. A retry with a new
-	// timestamp resets it and the next three fields.
+	// timestamp resets sent, metBallot, visibilityReports and held.
 	sent      replica.Record
 	metBallot bool // a ballot has conflicted with the write
 	// visibilityReports holds the owners' reports of whether readers could ever see the write. It is nil until an

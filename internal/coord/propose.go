@@ -48,7 +48,7 @@ type strongCall struct {
 	token    uint64 // the hash of the key
 
 	// decide chooses what the call writes, given the key's record and the current time. It runs again for each
-	// ballot until a write has taken effect. An error ends the call at once, with an unknown outcome if a write was
+	// ballot until a write has taken effect. An error ends the call immediately, with an unknown outcome if a write was
 	// already sent. decide must not return errPossiblyPurged, which is reserved for restarting the call. It
 	// may keep the values in f, but not the pointer, because that memory is reused.
 	decide func(f *paxos.PrepareResult, now time.Time) (callDecision, error)
@@ -102,13 +102,15 @@ type strongCall struct {
 	decideErr error       // the error from computing this call's write on another goroutine
 	decidedIn *paxosBatch // the last batch in which the call chose what to write
 	out       callOutcome
-	// reusableQueue is a queue that the call has left, and that no other call ever joined.
+	// reusableQueue is a queue that can go back to its pool, because this call has left it and no other call ever
+	// joined it.
 	reusableQueue *keyQueue
 	// writeMayResurface means that an earlier attempt sent a write that may survive on a minority of the owners.
 	// The latest Paxos prepare did not find it, but a later one still could, and would then commit it.
 	writeMayResurface bool
 	ended             bool // the call is complete, and the out field holds its result
-	// value backs the write of a decision, which is used before the call decides again.
+	// value is the storage to which callDecision.write can point, which avoids an allocation. It can be reused,
+	// because each decision is applied before the call makes the next.
 	value    paxos.ProposedValue
 	proposal paxos.Proposal
 	written  []sentWrite

@@ -152,7 +152,8 @@ func (c *Coordinator) putBatched(ctx context.Context, writes []Write, writeIndex
 		k.orderedWithPaxos = atMajority
 		b.keys = b.keys[:n+1]
 	}
-	// Time the owners only from here on, because the timestamps may have waited for the local disk.
+	// Start measuring the owners' latency only now, because assigning the timestamps above may have waited for the
+	// local disk.
 	b.start = run.Now()
 	for n := range b.keys {
 		b.keys[n].start = b.start
@@ -215,7 +216,7 @@ func (b *multiKeyWrite) awaitWriteOutcomes(ctx context.Context, deadline time.Ti
 }
 
 // awaitNextAnswer waits for one more owner's answer and reports whether it came.
-func (b *multiKeyWrite) awaitNextAnswer(ctx context.Context, until time.Time) bool {
+func (b *multiKeyWrite) awaitNextAnswer(ctx context.Context, until time.Time) (gotAnswer bool) {
 	if b.outstanding == 0 {
 		return false
 	}

@@ -74,7 +74,8 @@ type keyQueue struct {
 // queue and its batches may still be referenced by other calls and by background goroutines.
 var keyQueuePool = sync.Pool{New: func() any { return new(keyQueue) }}
 
-// newBatch returns an empty batch. No two batches of a queue have the same address.
+// newBatch returns an empty batch. A queue never returns the same pointer twice, so its batches can be compared by
+// address.
 func (q *keyQueue) newBatch() *paxosBatch {
 	if q.usedFirstBatch {
 		return new(paxosBatch)
@@ -147,7 +148,7 @@ func (c *strongCall) awaitTurn() (ended bool, err error) {
 // nextActiveCallLocked returns the call that takes charge of the queue next: a completed call that is still queued,
 // or else the oldest call. The queue must not be empty.
 //
-// This delays the next batch until all completed calls have returned. Their callers often write again at once, and
+// This delays the next batch until all completed calls have returned. Their callers often write again immediately, and
 // would otherwise just miss that batch (TestNextBatchAwaitsEndedCalls).
 func (q *keyQueue) nextActiveCallLocked() *strongCall {
 	ended := slices.IndexFunc(q.calls, func(c *strongCall) bool { return c.ended })

@@ -64,7 +64,7 @@ func runPaxosRead(newCall func() *strongCall) (GetResult, error) {
 
 // isTransientBallotError reports whether a read should retry after its Paxos ballot failed with err. Two failures
 // pass quickly. A restarted owner refuses ballots for a short time although it already answers reads. And a key's
-// queue can overflow when many readers try to delete its expired value at once.
+// queue can overflow when many readers try to delete its expired value concurrently.
 func isTransientBallotError(call *strongCall, err error) bool {
 	if errors.Is(err, errQueueFull) {
 		return !call.absenceIsFinal

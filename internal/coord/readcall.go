@@ -37,12 +37,12 @@ type readCall struct {
 	excluded []uint64
 	// prepare, if not nil, turns the read into a Paxos prepare.
 	prepare  *paxos.Prepare
-	prepared paxos.Prepare // what the prepare field points to, kept here to avoid an allocation
+	prepared paxos.Prepare // storage for *prepare, which avoids an allocation
 	// self is this node's index among the targets of a Paxos prepare.
 	self int
 	// notePromise caches the method value noteLocalPromise, to avoid an allocation for each prepare.
 	notePromise owner.PrepareCallback
-	// asksAll makes the read ask all targets at once.
+	// asksAll makes the read ask all targets in parallel.
 	asksAll bool
 	// optional means that the caller can do without this read, so it does not wait for unresponsive owners.
 	optional bool
@@ -50,7 +50,7 @@ type readCall struct {
 	// caller is the context whose memory budget is charged for the values read. It is nil once the coordinator
 	// stops waiting. mu guards this field and all that follow.
 	caller         context.Context
-	neededMemory   int // size of a value that exceeded the caller's memory budget, or 0
+	neededMemory   int // bytes needed for a value that exceeded the caller's memory budget, or 0
 	state          replica.Read
 	start, hedgeAt time.Time
 	first          int    // targets[:first] are asked at the start
@@ -95,8 +95,8 @@ type readResult struct {
 	// repairResponders lists the UIDs of the owners that answered the read repair. It is set only if the repair
 	// failed because an owner had a newer write.
 	repairResponders []uint64
-	// neededMemory is the size of a value that exceeded the caller's memory budget. If it is set, all other fields
-	// are zero.
+	// neededMemory is the number of bytes needed for a value that exceeded the caller's memory budget. If it is
+	// set, all other fields are zero.
 	neededMemory int
 }
 
@@ -169,8 +169,8 @@ func (c *readCall) read(
 	if failedOrWasSlow(s.Verdict(), c.answers) {
 		c.noteLateOwnersLocked(f.Key)
 	}
-	// The Paxos prepare succeeded only after extra owners were asked. Those promised, which rules out contention as
-	// the cause of the delay. Mark the silent owners as slow.
+	// The Paxos prepare succeeded only after extra owners were asked. Since the extra owners granted it, competing
+	// ballots did not cause the delay. Mark the owners that have not answered as slow.
 	if c.prepare != nil && c.asked > first && s.Verdict() == replica.Done {
 		c.markSilentOwnersSlowLocked(run.Now())
 	}
@@ -247,7 +247,7 @@ func (c *readCall) encodeRequests(initialTargets int, digests, strong bool, star
 	}
 }
 
-// resetLocked forgets the answers of the call's last use, and keeps their memory.
+// resetLocked clears the answers left over from the previous use of this pooled call, but keeps their buffers.
 func (c *readCall) resetLocked(need replica.Need) {
 	n := len(c.targets)
 	c.state.Reset(need, n)
@@ -268,7 +268,7 @@ func (c *readCall) resetLocked(need replica.Need) {
 
 // claimNextTarget returns the index of the next owner to ask and marks it as asked. It returns -1 if none is left
 // or the read has ended.
-func (c *readCall) claimNextTarget() int {
+func (c *readCall) claimNextTarget() (targetIndex int) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if !c.waiting || c.asked == len(c.targets) {
@@ -290,7 +290,8 @@ func (c *readCall) askMoreTargets() {
 	}
 }
 
-// askTarget asks the target without blocking, which leads to one call of noteAnswer. It does nothing if targetIndex is -1.
+// askTarget sends the read to one target without blocking. The reply or failure is passed to noteAnswer exactly
+// once. It does nothing if targetIndex is -1.
 func (c *readCall) askTarget(targetIndex int) {
 	if targetIndex < 0 {
 		return
@@ -312,13 +313,14 @@ func (c *readCall) askTarget(targetIndex int) {
 	}
 }
 
-// prepareLocally asks this node, which is the given target, for its promise.
+// prepareLocally sends the Paxos prepare to this node's own acceptor. targetIndex is this node's index among the
+// targets.
 func (c *readCall) prepareLocally(targetIndex int) {
 	c.self = targetIndex
 	c.coord.owner.HandleLocalPrepare(c.sentEpoch, *c.prepare, c.until, c.notePromise)
 }
 
-// noteLocalPromise handles this node's answer to the prepare.
+// noteLocalPromise records this node's own reply to the Paxos prepare, which is either a promise or a refusal.
 func (c *readCall) noteLocalPromise(status replica.Status, held store.LocalRecord, higherBallot uint64) {
 	if status != replica.OK {
 		held.Horizon = paxos.WriteIDForBallot(higherBallot)
@@ -326,8 +328,8 @@ func (c *readCall) noteLocalPromise(status replica.Status, held store.LocalRecor
 	c.noteAnswer(c.self, held, c.coord.store.Place().Number, errs.FromStatus(status))
 }
 
-// readLocally reads the copy of this node, which is the given target. If the record is not in memory, a worker reads the
-// disk.
+// readLocally reads this node's copy of the key. targetIndex is this node's index among the targets. If the record
+// is not in memory, a worker reads the disk.
 func (c *readCall) readLocally(targetIndex int) {
 	inMemory := c.coord.store.VisitRecordIfInMemory(c.key, func(own store.LocalRecord) { c.noteAnswer(targetIndex, own, 0, nil) })
 	if inMemory {
@@ -410,7 +412,7 @@ func (c *readCall) noteAnswer(targetIndex int, held store.LocalRecord, epoch uin
 		c.state.Fail(targetIndex)
 	}
 	// Stop waiting once the result is known, the epoch is outdated, or an owner has promised a higher ballot. A
-	// prepare that has lost should give up at once, because the promises that it holds delay the winner.
+	// prepare that has lost should give up immediately, because the promises that it holds delay the winner.
 	if c.state.Verdict() != replica.Pending || err == errs.Stale || err == errs.Superseded {
 		c.wakeLocked()
 	}
@@ -429,7 +431,8 @@ func (c *readCall) copyValueLocked(targetIndex int, value []byte) []byte {
 			return c.state.Joined().Value
 		}
 		if room.Of(c.caller) != nil {
-			// The caller is a server, which drops the value once it is sent, so spare capacity does no harm.
+			// Prefer a recycled buffer, even though it may be larger than the value. The caller is a server, which
+			// keeps the value only until it has sent its reply.
 			return append(buffers.Reuse(nil, len(value)), value...)
 		}
 	}

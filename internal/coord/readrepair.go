@@ -125,7 +125,7 @@ func (d *ownerUIDs) addHoldersAndCheckQuorum(targets []cluster.Target, holders u
 
 // ownersToSkipOnRetry returns the owners in d if the read can reach its quorum without them. Otherwise it returns
 // nil, and the retry asks them again in the hope that they have caught up.
-func (d ownerUIDs) ownersToSkipOnRetry(targets []cluster.Target, need replica.Need) []uint64 {
+func (d ownerUIDs) ownersToSkipOnRetry(targets []cluster.Target, need replica.Need) (uids []uint64) {
 	if len(d) == 0 {
 		return nil
 	}

@@ -1,7 +1,7 @@
 package coord
 
 // maxReadPolls is how many times a read asks disagreeing owners again before it runs Paxos to settle the value.
-// Owners disagree briefly during every Paxos accept. If reads ran Paxos at once, each would cause the disagreement
+// Owners disagree briefly during every Paxos accept. If reads ran Paxos immediately, each would cause the disagreement
 // that makes the next read run Paxos.
 const maxReadPolls = 5
 
@@ -45,7 +45,7 @@ const (
 	stepAnswer      readStep = iota // repair stale owners and return
 	stepFail                        // fail the read, or retry it if the cluster has a newer epoch
 	stepAwaitMemory                 // wait for memory and retry
-	stepRetry                       // retry at once
+	stepRetry                       // retry immediately
 	stepRetryWithoutDigests
 	stepAskOthers // retry without the owners that reported an unfinished ballot
 	stepPoll      // retry after a short pause

@@ -232,7 +232,7 @@ func (r *retryState) lengthenLease(b *paxosBatch) { r.lease = min(2*b.Lease, pax
 // proposers preempt each other forever, as in TestSimReadBesideASlowTouch:
 //
 //  1. The owners take so long to sync ballot 10 that they stop holding off competitors, and promise ballot 20.
-//  2. The proposer of ballot 10 learns that it has lost, and prepares ballot 30 at once.
+//  2. The proposer of ballot 10 learns that it has lost, and prepares ballot 30 immediately.
 //  3. Ballot 30 preempts ballot 20 in the same way.
 func (r *retryState) notePreemptedAccept(took time.Duration) {
 	if took <= slowAccept {

@@ -24,14 +24,15 @@ import (
 )
 
 const (
-	// maxPagePartitions limits the partitions of one page.
+	// maxPagePartitions is the maximum number of partitions that one page of a scan covers.
 	maxPagePartitions = 512
 	// pageCopies is how many pages a scan reserves memory for: one each from two owners, and their merge.
 	pageCopies = 3
-	// firstPageWait is how long a scan waits for a page, which may be a megabyte, before it
-	// asks other owners. Each time that happens the wait grows by pageWaitFactor, so that few
-	// pages are asked for in vain if all owners are slow.
-	firstPageWait  = 5 * cluster.HedgeAfter
+	// firstPageWait is how long a scan initially waits for a page, which may be a megabyte, before it asks other
+	// owners.
+	firstPageWait = 5 * cluster.HedgeAfter
+	// pageWaitFactor multiplies a scan's wait for a page after each timeout. This limits the wasted requests if all
+	// owners are slow.
 	pageWaitFactor = 4
 )
 
@@ -43,7 +44,7 @@ type Scan struct {
 	detail  owner.ValueTruncation
 	packing ResultAllocationMode
 	prefix  string // the key prefix that is sent to the owners
-	name    string // in a scan of one key group, the required prefix of the part of a key after the group
+	name    string // in a scan of one key group, the prefix that names within the group must have
 	after   string // all keys up to this key have been returned
 	lo      uint64 // the first token of the next page
 	end     uint64 // the last token (key hash) at which a matching key can be stored
@@ -54,7 +55,8 @@ type Scan struct {
 	failureCounts map[uint64]int
 	// olderVersion holds the UIDs of the owners whose software is too old to send smaller pages or to omit values.
 	olderVersion map[uint64]bool
-	// lent holds the owners' replies to which the values of the latest page refer, if the scan is Packed.
+	// lent holds the reply buffers that the latest page's values point into. It is used only if the scan's
+	// allocation mode is Packed.
 	lent []*owner.Arena
 }
 
@@ -300,7 +302,7 @@ func (s *Scan) chooseOwners(v *cluster.View, p int, failed map[uint64]error, f *
 // ownerRankForScan returns the sort key by which a scan picks owners, lowest first. It follows Target.Rank, but puts an
 // owner with a full disk after the other nearby owners. Such an owner may lack many values, and the scan would have
 // to reread each of them.
-func ownerRankForScan(t *cluster.Target) int {
+func ownerRankForScan(t *cluster.Target) (sortKey int) {
 	const near = 1
 	if t.Full && t.Rank() <= near {
 		return 2*near + 1
@@ -341,7 +343,7 @@ func (s *Scan) Position() (after string, token uint64) { return s.after, s.lo }
 func (s *Scan) Resume(token uint64) { s.lo = max(s.lo, token) }
 
 // With more nodes than replicas, the owners change every few partitions, so one token range rarely fills a page. A
-// page therefore reads ahead, requesting many ranges at once. Tokens are hashes, so the data read so far predicts
+// page therefore reads ahead, requesting many ranges in parallel. Tokens are hashes, so the data read so far predicts
 // how many ranges will fit.
 
 const (

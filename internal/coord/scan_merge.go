@@ -32,7 +32,7 @@ func (s *Scan) mergePages(pages []scanPage, lastKey []byte) (records []ScannedRe
 			horizon = max(horizon, p.Dot.Stamp)
 		}
 	}
-	// Of equal records, the merge keeps the first. So the first page must be one with values.
+	// Move a page that includes values to the front, because the merge keeps the first of several equal records.
 	withValues := slices.IndexFunc(pages, func(p scanPage) bool { return !p.omitsValues })
 	pages[0], pages[withValues] = pages[withValues], pages[0]
 	someOmitValues := slices.ContainsFunc(pages, func(p scanPage) bool { return p.omitsValues })
@@ -78,8 +78,9 @@ func (s *Scan) mergePages(pages []scanPage, lastKey []byte) (records []ScannedRe
 	}
 }
 
-// mayLackValue reports whether a merged record may have come from a page without values. Owners can agree on such a
-// record if the one that sends the values has already discarded this one as expired.
+// mayLackValue reports whether a merged record may be missing its value, because it came from an owner that was
+// asked to omit values. That can happen even if the owners agree: the owner that sends the values may have
+// discarded the record as expired.
 func mayLackValue(rec *replica.Record) bool {
 	return len(rec.Value) == 0 && !rec.Tombstone && rec.Deadline >= 0
 }

@@ -83,7 +83,8 @@ func (s *Scan) requestPages(v *cluster.View, ranges []*tokenRange, bytesLeft *at
 				p := scanPage{ScanReply: got, memory: memory, incoming: t.Incoming, maxBytes: form.MaxBytes()}
 				p.omitsValues = form.OmitValues
 				p.computeSizes()
-				// A full page takes long to read even if it is sent without its values.
+				// Do not use a full page as a latency sample, even if omitting its values made the reply small. The
+				// owner still took long to read it.
 				isFullWithoutValues := form.OmitValues && got.More && !form.Short
 				if err == nil && p.bytes <= smallPageBytes && !isFullWithoutValues {
 					t.NoteScanLatency(run.Now(), run.Since(tr.asked))
@@ -129,13 +130,13 @@ func (s *Scan) requestPages(v *cluster.View, ranges []*tokenRange, bytesLeft *at
 	}
 }
 
-// mayOmitValues reports whether owners[i] may leave it to the first owner, which is the nearest, to send the values.
-// An owner that is still receiving the partition cannot be relied on for that.
+// mayOmitValues reports whether owners[i] may send its page without values, because owners[0], the nearest owner,
+// sends them. It is false if either owner is still receiving the partition, and so may lack records.
 func (s *Scan) mayOmitValues(owners []cluster.Target, i int) bool {
 	return i > 0 && s.detail == owner.Values && !owners[0].Incoming && !owners[i].Incoming && owners[i].CanOmitValues()
 }
 
-// newPageArena returns the memory for one owner's page, when rangeCount token ranges are requested at once. It uses
+// newPageArena returns the memory for one owner's page, when rangeCount token ranges are requested in parallel. It uses
 // the pool only for a single range. Otherwise hundreds of small pages would each hold on to a large pooled buffer.
 func newPageArena(rangeCount int) *owner.Arena {
 	if rangeCount > 1 {
@@ -193,9 +194,9 @@ func (s *Scan) sendPageRequest(
 	}
 }
 
-// encodeRequest returns the message that asks a node for a scan page. Two message types cannot carry the options,
-// and always get a full page: the one for older releases, and the one that a node uses before it has reached a
-// majority.
+// encodeRequest returns the message that asks a node for a scan page. The options are dropped, and a full page is
+// requested, if that node runs an older release or if this node has not reached a majority since it started. The
+// message types for those cases cannot carry options.
 func (s *Scan) encodeRequest(to *cluster.Node, q *replica.ScanRequest, options owner.PageOptions) (replica.Op, []byte) {
 	switch {
 	case s.coord.CanReadWithoutMajority(s.level):
@@ -240,8 +241,8 @@ func (tr *tokenRange) shrinkPages(answers []ReplyStatus) {
 // recordFullPageLatency records how long the owners took to send a full page. If slow replies have reduced the page
 // size earlier, fast replies let it grow again.
 func (tr *tokenRange) recordFullPageLatency() {
-	// Answered multiplies the timeout by 2^step. Cancel that out, because a scan uses the same timeout for all page
-	// sizes.
+	// Divide the timeout by 2^step, because NoteReply below multiplies it by that factor. A scan uses the same
+	// timeout for all page sizes.
 	usual := 2 * firstPageWait >> tr.step
 	for _, t := range tr.owners {
 		t.Health.Allowances.Pages.NoteReply(tr.step, run.Since(tr.asked)-t.RoundTrip(), usual)

@@ -12,11 +12,11 @@ import (
 // reorderAbove is the run time of Update functions above which a queue stops serving calls in arrival order.
 const reorderAbove = maxBatchTime / 5
 
-// maxSharedLease caps the time limit that an Update function is given based on the run times of earlier functions
-// on its key.
+// maxSharedLease is the upper bound on an Update function's time limit, when that limit is estimated from earlier
+// Updates of the same key.
 const maxSharedLease = 4 * time.Second
 
-// A runTimeEstimate estimates how long a key's Update functions take. It rises at once and decays gradually.
+// A runTimeEstimate estimates how long a key's Update functions take. It rises immediately and decays gradually.
 type runTimeEstimate struct{ nanos atomic.Int64 }
 
 func (r *runTimeEstimate) load() time.Duration { return time.Duration(r.nanos.Load()) }
@@ -50,7 +50,8 @@ func (q *keyQueue) prioritizeSlowUpdatesLocked() {
 	rank := func(c *strongCall) int {
 		switch {
 		case c.lease > initialLease:
-			// A raised time limit shows that the call's Update function has already run to completion.
+			// The call's Update function has already run to completion, because only a completed run raises the
+			// lease above its initial value.
 			return hasResult
 		case c.runsFunction && c.deadline.Before(needed):
 			return lacksTime

@@ -75,7 +75,7 @@ func sameOwners(v *cluster.View, partition, otherPartition int) bool {
 // planInitialTargets returns how many targets a read asks at first. Now and then it also includes an owner that is
 // marked as slow, moving it forward in targets, to find out whether it has recovered. The read does not wait for
 // that owner.
-func planInitialTargets(targets []cluster.Target, need replica.Need, partitionMoving bool, now time.Time) int {
+func planInitialTargets(targets []cluster.Target, need replica.Need, partitionMoving bool, now time.Time) (initialTargetCount int) {
 	switch {
 	case partitionMoving:
 		return need.Prefix(len(targets))
@@ -248,7 +248,7 @@ func chooseJointTargets(f *QuorumFailure, targets []cluster.Target) ([]cluster.T
 
 // JointQuorumRank ranks an owner of a moving partition; lower ranks are asked first. A call needs a quorum of both
 // the old and the new owners, so a healthy node that is in both sets has the lowest rank.
-func JointQuorumRank(t *cluster.Target) int {
+func JointQuorumRank(t *cluster.Target) (sortKey int) {
 	switch {
 	case t.Down || t.Slow:
 		return t.Rank()

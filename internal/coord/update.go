@@ -85,7 +85,7 @@ func expiresWithin(ctx context.Context, limit time.Duration) bool {
 type strongUpdate struct {
 	*strongCall
 	change UpdateFunc
-	simple bool // see Step.Simple
+	simple bool // the Update function neither blocks nor modifies its input
 
 	runs  int
 	shown []vclock.Sibling // the values that the Update function was last called with
@@ -225,7 +225,8 @@ func (u *strongUpdate) decideWrite(prepared *paxos.PrepareResult, now time.Time)
 
 // runChange calls the Update function with the key's values, and stores its results in u.
 func (u *strongUpdate) runChange(held vclock.Set, now time.Time) {
-	// Several siblings are passed to the user's conflict resolver, which may block.
+	// Call a non-blocking function directly, without a timer. That is safe only with at most one sibling, because
+	// several siblings go to the user's conflict resolver, which may block.
 	if u.simple && len(held.Siblings) <= 1 {
 		began := run.Now()
 		u.write, u.abort = u.change(held, now)
@@ -256,16 +257,17 @@ type Step struct {
 	// SparesUnseen is set by the Update function to make its delete causal, so that it removes only the values that
 	// the function has seen. Concurrent changes that the Paxos prepare did not find then survive.
 	SparesUnseen bool
-	// Simple promises that the function neither blocks nor modifies the value that it is given. It then needs no
-	// timer and no copy of the value.
+	// Simple promises that the Update function neither blocks nor modifies its input. The function can then run
+	// without a timeout, and without a private copy of the value.
 	Simple bool
-	// SetChange, if the function sets it, produces the new value in place of the function's result.
+	// SetChange may be set by the Update function. The new value is then computed by applying this change, and the
+	// value that the function returned is ignored.
 	SetChange *SetChange
 }
 
-// A SetChange is a mutation of the set that a Step's function was given. It is applied without decoding the set.
-// The function must have checked that the mutation is valid, that the set's timestamps cannot overflow, and that the
-// result is neither empty nor too large.
+// A SetChange is a Redis command's change to the CRDT set that its Update function received. It is applied without
+// decoding the set. The function must have checked that the mutation is valid, that the set's timestamps cannot
+// overflow, and that the result is neither empty nor too large.
 type SetChange struct {
 	Set      crdt.EncodedSet
 	Mutation crdt.Mutation

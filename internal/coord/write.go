@@ -169,7 +169,8 @@ func chooseWritePath(w *Write, supportsPaxos bool, owners int) writePath {
 func (c *Coordinator) writePathOf(w *Write) writePath {
 	v := c.cluster.View()
 	if v == nil || w.Op != OpUpdate || w.Level == Strong {
-		// Such a write takes the same path whatever the cluster's data format and number of owners.
+		// The data format and the number of owners matter only for an Update that is not Strong, and are unknown
+		// without a cluster view. Pass placeholders for both.
 		return chooseWritePath(w, false, 0)
 	}
 	return chooseWritePath(w, c.store.Place().Strong(), len(v.Ring.Owners(v.Partition(unsafeKeyBytes(w.Key)))))
@@ -197,7 +198,7 @@ type Options struct {
 }
 
 // ExpiryMillis returns the expiry time of a value written at now, in Unix milliseconds, or 0 if it never expires.
-func (o *Options) ExpiryMillis(now time.Time) int64 {
+func (o *Options) ExpiryMillis(now time.Time) (unixMillis int64) {
 	if o.Expires != 0 || o.TTL == 0 {
 		return o.Expires
 	}

@@ -165,7 +165,8 @@ func (c *writeCall) send(
 	return out
 }
 
-// fanOut sends the write to every target, this node last. Each target leads to one call of noteAnswer.
+// fanOut sends the write to every target, this node last. Each target's reply or failure is passed to noteAnswer
+// exactly once.
 func (c *writeCall) fanOut(v *cluster.View, q *replica.Request, need replica.Need, deadline time.Time) {
 	op := replica.OpWrite
 	if q.Record.Causal && !q.Repair && !q.Record.Dot.Strong() {

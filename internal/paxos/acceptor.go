@@ -20,7 +20,7 @@ const (
 	// MaxPromises limits the total number of promised keys and waiting prepares at one owner.
 	MaxPromises = 1 << 18
 	// rangeBits divides the token space into 1<<rangeBits ranges. The acceptor can promise a ballot for a whole
-	// range at once, which covers the per-key promises that it has forgotten.
+	// range, which covers the per-key promises that it has forgotten.
 	rangeBits = 12
 	// shardBits divides the token space into 1<<shardBits shards, each with its own lock.
 	shardBits = 6
@@ -53,7 +53,7 @@ type Acceptor struct {
 	shards                       [1 << shardBits]struct {
 		sync.Mutex
 		entries map[uint64]*promiseEntry // by token
-		// awaited includes every entry for whose lease a prepare or a write is waiting.
+		// awaited includes every entry that has a prepare or a write waiting for its lease to end.
 		awaited map[*promiseEntry]struct{}
 	}
 	size            atomic.Int64  // number of per-key promises plus queued prepares
@@ -85,7 +85,8 @@ type promiseEntry struct {
 	// readPending is set from the moment a ballot is promised until the owner has read the record to send with that
 	// promise.
 	readPending bool
-	// storedBallot is the highest ballot whose record for this key is known to be readable here. It needs no lock.
+	// storedBallot is the highest ballot for which this owner is known to have stored a readable record of the key.
+	// It needs no lock.
 	storedBallot atomic.Uint64
 
 	leasedUntil time.Time     // zero if the key is not leased
@@ -366,7 +367,7 @@ func (a *Acceptor) RaiseRangePromise(firstToken, lastToken, ballot uint64) {
 func (a *Acceptor) NoteLostPromisesUpTo(ballot uint64) { storeMax(&a.maxLostPromise, ballot) }
 
 // MaxLostPromise returns an upper bound on the ballots that this owner promised and no longer remembers.
-func (a *Acceptor) MaxLostPromise() uint64 { return a.maxLostPromise.Load() }
+func (a *Acceptor) MaxLostPromise() (ballot uint64) { return a.maxLostPromise.Load() }
 
 // MayForgottenBallotOverwrite reports whether this owner may have promised a ballot before the record r arrived, and
 // since forgotten the promise. That ballot could still replace r with an older value, as in TestSimForgottenBallot:
@@ -481,7 +482,7 @@ type ReadUncertainty struct {
 	PromiseDropped bool
 }
 
-// Any reports whether at least one doubt is set.
+// Any reports whether there is any reason why a ballot might undo the read's result.
 func (d ReadUncertainty) Any() bool { return d != ReadUncertainty{} }
 
 // AssessReadUncertainty returns the reasons why a ballot might undo r, the record that was just read for key. horizon
@@ -603,8 +604,9 @@ type Promise struct {
 	Token, Ballot uint64
 }
 
-// Promises returns all per-key promises. The fulfilled promises are obsolete, because their ballots' records have
-// been stored. Only the key's record can tell that for the others, which are sorted by token.
+// Promises returns all per-key promises, in two lists. The promises in fulfilled are obsolete, because their
+// ballots' records have been stored. The list others is sorted by token. To learn whether one of its promises is
+// obsolete, the caller must read the key.
 func (a *Acceptor) Promises() (fulfilled, others []Promise) {
 	fulfilled = make([]Promise, 0, a.PromiseAndWaiterCount())
 	a.forEachEntry(func(token uint64, e *promiseEntry) {
@@ -618,8 +620,8 @@ func (a *Acceptor) Promises() (fulfilled, others []Promise) {
 	return fulfilled, others
 }
 
-// A PromiseRef refers to the promise of one key, for a caller that cannot keep the key itself. A token would not do,
-// because keys can share it. The zero value refers to no promise.
+// A PromiseRef is a handle to one key's Paxos promise, for a caller that cannot retain the key. The key's token
+// (hash) could not serve as the handle, because several keys can share it. The zero value refers to no promise.
 type PromiseRef struct{ entry *promiseEntry }
 
 // FindPromise returns a reference to the promise of key, if there is one.
@@ -635,8 +637,8 @@ func (a *Acceptor) FindPromise(token uint64, key []byte) PromiseRef {
 	return PromiseRef{e}
 }
 
-// NoteStored records that the key's record of the given ballot has become readable. It has no effect if the promise
-// has been forgotten in the meantime.
+// NoteStored records that the value proposed under the given ballot is now readable at this owner. It has no effect
+// if the promise has been forgotten in the meantime.
 func (r PromiseRef) NoteStored(ballot uint64) {
 	if r.entry != nil {
 		storeMax(&r.entry.storedBallot, ballot)

@@ -97,7 +97,7 @@ func (h *ValueHeader) encode(value []byte) []byte {
 
 // headerLen returns the size of the Paxos header at the start of a sibling's value, or 0 if there is none. Even a
 // sibling with a Paxos write ID may lack a header, if repair has replaced its value with a tombstone.
-func headerLen(s *vclock.Sibling) int {
+func headerLen(s *vclock.Sibling) (sizeInBytes int) {
 	if !s.Dot.Strong() || len(s.Value) < headerBytes {
 		return 0
 	}

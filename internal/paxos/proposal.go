@@ -379,7 +379,8 @@ func (p *Proposal) NoteSent(ballot uint64) {
 // of the owners reports that a newer last-writer-wins write arrived first, and that they have promised no higher
 // ballot.
 func (p *Proposal) NoteLastAttemptNeverVisible() {
-	// Clear firstMaybeSeen only if it names the last attempt. An earlier attempt may still have been read.
+	// Clear firstMaybeSeen only if it is the last attempt's ballot. Otherwise it belongs to an earlier attempt,
+	// which may still have been read.
 	if p.firstMaybeSeen == p.sentBallots[len(p.sentBallots)-1] {
 		p.firstMaybeSeen = 0
 	}
@@ -479,8 +480,8 @@ func (p *Proposal) Outcome(f *PrepareResult) (outcome WriteOutcome, ballot uint6
 // Only the last value is sent, so the calls take effect together or not at all. Each call uses one of the ballot's
 // timestamps as its version, so versions increase in call order.
 type PendingRecord struct {
-	// PrepareResult holds the key's values as the next call in the batch will see them. Its Ballot field is reused
-	// for that call's timestamp. The real ballot is in the field ballot.
+	// PrepareResult holds the key's values as the next call in the batch will see them. PrepareResult.Ballot holds
+	// that call's timestamp, which may be lower than the promised ballot in PendingRecord.ballot.
 	PrepareResult
 
 	// ballot is the ballot that the owners promised.

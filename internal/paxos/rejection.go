@@ -43,7 +43,7 @@ const (
 
 // encodeRejection packs an owner's rejection of a write into a dot. The dot's timestamp is a Paxos ballot at or
 // above stamp, with status in its low bits.
-func encodeRejection(stamp uint64, status WriteVisibility) vclock.Dot {
+func encodeRejection(stamp uint64, status WriteVisibility) (rejection vclock.Dot) {
 	return WriteIDForBallot(BallotAbove(stamp-1, 0) + uint64(status))
 }
 
@@ -200,7 +200,7 @@ func (a *Acceptor) NoteRepairedWrite(token uint64, writeID vclock.Dot) {
 // A zero result acknowledges the write. Any other result rejects it, and a retry must use a higher timestamp than the
 // result. If the result is a Paxos ballot, the coordinator must first check whether a Paxos write has already read
 // the rejected write.
-func (a *Acceptor) VoteOrReject(token uint64, writeID, newer vclock.Dot, now func() time.Time) vclock.Dot {
+func (a *Acceptor) VoteOrReject(token uint64, writeID, newer vclock.Dot, now func() time.Time) (rejection vclock.Dot) {
 	var promisesBeforeVote map[auditedPromise]uint64
 	if invariants.Enabled {
 		// Copy the promises now for the assertion below. VoteOnWrite may grant a new promise to a waiting proposer, and
@@ -216,7 +216,8 @@ func (a *Acceptor) VoteOrReject(token uint64, writeID, newer vclock.Dot, now fun
 		if invariants.Enabled {
 			assertVoteBreaksNoPromise(writeID, promisesBeforeVote)
 		}
-		// A vote for a Paxos write is never repeated, so it need not be remembered.
+		// Remember the vote, so that the owner can repeat it if the write is resent. Skip Paxos writes, because a
+		// vote for them is never repeated.
 		if !writeID.Strong() {
 			a.votes.add(token, writeID)
 		}

@@ -4,7 +4,7 @@ import "example.com/kvstore/replica"
 
 // A WriteState says what a last-writer-wins write does in its next attempt.
 //
-// Nearly every write succeeds at once. A write that meets a newer write needs a retry with a higher timestamp. That
+// Nearly every write succeeds on the first try. A write that meets a newer write needs a retry with a higher timestamp. That
 // retry would apply the write twice if a read or a Paxos write has already seen it (rule: plain-once). To find out,
 // the coordinator first reads the key (inquiring). If the read is inconclusive, the coordinator asks each owner
 // whether the write was ever visible there (tracing).

@@ -117,7 +117,7 @@ func (p *UpdateRetryQueues) startTurnLocked(key string, l *nodeQueue) {
 }
 
 // findOrAppend returns the index of node in the queue, appending the node if necessary.
-func (l *nodeQueue) findOrAppend(node string) int {
+func (l *nodeQueue) findOrAppend(node string) (index int) {
 	if i := l.indexOf(node); i >= 0 {
 		return i
 	}

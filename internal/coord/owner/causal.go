@@ -85,7 +85,7 @@ func (o *Owner) rejectIfRacedWithPaxos(w *store.WriteBatch) {
 
 // withLocalRecord calls visit with the local record of key: immediately if the record is in memory, and otherwise
 // on a worker. It never blocks, and returns false if no worker is free.
-func (o *Owner) withLocalRecord(key []byte, visit func(store.LocalRecord, error)) bool {
+func (o *Owner) withLocalRecord(key []byte, visit func(store.LocalRecord, error)) (started bool) {
 	inMemory := o.store.VisitRecordIfInMemory(key, func(c store.LocalRecord) { visit(c, nil) })
 	if inMemory {
 		return true

@@ -83,7 +83,7 @@ func (o *Owner) confirmExpiryOf(expired *replica.KeyRecord, epoch uint64, deadli
 // says.
 //
 // A Paxos proposer that receives the watermark cannot extend r's TTL, so reads need not wait for that proposer.
-func (o *Owner) raiseExpiryWatermarkIfExpired(r *replica.Record) bool {
+func (o *Owner) raiseExpiryWatermarkIfExpired(r *replica.Record) (isExpiryPermanent bool) {
 	deadline := siblings.RecordExpiryTime(r)
 	if deadline == 0 || o.cluster.IsClockWrong() || deadline > o.cluster.AgreedNowForExpiry().UnixMilli() {
 		return false

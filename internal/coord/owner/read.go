@@ -21,7 +21,7 @@ const replyRetryInterval = time.Millisecond
 
 // admitRead reports whether the read request r may be served now. If it returns false, it has already refused r or
 // scheduled a retry.
-func (o *Owner) admitRead(r cluster.Request) bool {
+func (o *Owner) admitRead(r cluster.Request) (mayServeNow bool) {
 	acceptsStranded := r.Op == replica.OpReadStranded || r.Op == replica.OpScanStranded
 	switch {
 	case r.Op == paxos.OpPrepare && !o.cluster.IsDataDirConfirmedCurrent():

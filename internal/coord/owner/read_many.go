@@ -118,7 +118,7 @@ type replySizeLimiter struct {
 	totalBytes, largeBytes int
 	// full is set once a value did not fit into the memory budget.
 	full bool
-	// omitValues is set for OpReadManyDots.
+	// omitValues leaves the values of non-causal records out of the reply, as OpReadManyDots requests.
 	omitValues bool
 }
 

@@ -14,7 +14,8 @@ import (
 )
 
 const (
-	// MaxSiblings is the maximum number of siblings of one key. The root package documents both limits.
+	// MaxSiblings is the maximum number of siblings of one key. The root package documents this limit and
+	// MaxSiblingBytes.
 	MaxSiblings = 100
 	// MaxSiblingBytes is the maximum total size of one key's siblings.
 	MaxSiblingBytes = 1 << 20
@@ -167,8 +168,8 @@ func SiblingExpiresBetween(set vclock.Set, start, end time.Time) bool {
 	return before > 1 && len(LiveValues(set, end)) < before
 }
 
-// LatestExpiry returns the latest deadline among values, which is also the deadline of their merged value. It
-// returns 0 if any value never expires.
+// LatestExpiry returns the latest expiry time among values, in Unix milliseconds, which is also when their merged
+// value expires. It returns 0 if any value never expires.
 func LatestExpiry(values []vclock.Sibling) (last int64) {
 	for _, s := range values {
 		if s.Deadline == 0 {
@@ -179,8 +180,8 @@ func LatestExpiry(values []vclock.Sibling) (last int64) {
 	return last
 }
 
-// RecordExpiryTime returns the time at which the last of a record's values expires. It returns 0 if a value never
-// expires, or if the record has only deletes.
+// RecordExpiryTime returns the time at which the last of a record's values expires, in Unix milliseconds. It
+// returns 0 if a value never expires, or if the record has only deletes.
 func RecordExpiryTime(r *replica.Record) int64 {
 	if !r.Causal {
 		return max(paxos.ToClientRecord(*r).Deadline, 0)
