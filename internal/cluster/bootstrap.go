@@ -109,12 +109,14 @@ func (m *membership) bootstrapCluster(now time.Time) error {
 	return m.applyTopologyEffects(m.agent.Found(m.topologyAgentTime(now), first))
 }
 
-// A node whose saved membership lists no other voter may be running on an old backup. At startup, it therefore
-// waits to hear from other members, unless nothing suggests that there are any. These constants set that wait. The
-// longer one applies if the directory is known to be a backup, and gives running members time to reconnect.
 const (
+	// unknownMembersWait is how long a starting node waits to hear from other members if its saved membership lists
+	// no other voter. That list may come from an old backup. The wait is skipped if nothing suggests that other
+	// members exist.
 	unknownMembersWait = bootstrapWait * 3 / 4
-	redialWait         = 3 * time.Second
+	// redialWait is how long a node started from a backup waits to hear from other members if the backup lists no
+	// other voter. It gives running members time to reconnect.
+	redialWait = 3 * time.Second
 )
 
 // startCheckForUnknownMembers makes a node that is the only voter in e wait for other members before it serves. The

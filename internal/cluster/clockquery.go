@@ -209,7 +209,7 @@ type clockPollRotation struct {
 }
 
 // pickVotersToPollLocked returns the indexes of the voters to poll now. A nil result means all voters.
-func (c *clockMonitor) pickVotersToPollLocked(v *View, clockConfirmed bool) map[int]bool {
+func (c *clockMonitor) pickVotersToPollLocked(v *View, clockConfirmed bool) (memberIndexes map[int]bool) {
 	s := &c.mu.sample
 	if v.Voters() <= sampleAbove {
 		*s = clockPollRotation{}

@@ -35,7 +35,7 @@ type clockMonitor struct {
 	//   - the last time on which a majority agreed, plus the time elapsed since;
 	//   - the slowest clock.
 	//
-	// A slow clock is safer than a fast one. It expires no value early, and timestamps can catch up at once,
+	// A slow clock is safer than a fast one. It expires no value early, and timestamps can catch up immediately,
 	// whereas a lead takes hours to undo.
 	offset atomic.Int64
 	// noMajority is set while no majority of the clocks agrees on the time.
@@ -146,7 +146,8 @@ func (c *Cluster) agreedWallTime() time.Time {
 	if agreed == nil || c.View().Alone() || !defences.AgreedTime {
 		return wall
 	}
-	// Time.Sub is slow for times without a monotonic reading, and a strong call gets here several times.
+	// Compare the times as integers, because Time.Sub is slow for times without a monotonic reading. Each Paxos
+	// operation runs this code several times.
 	elapsed := run.Since(agreed.At)
 	jump := wall.UnixMicro() - agreed.Time.UnixMicro() - elapsed.Microseconds()
 	if max(jump, -jump) < c.life.MaxClockOffset.Microseconds()/2 {
@@ -193,7 +194,7 @@ func (c *Cluster) CheckCanIssueTimestamps() error {
 // pollClocks re-evaluates the local clock and requests the time from the voters, or from a rotating subset in a
 // large cluster.
 //
-// Two more cases help to detect a second process with the same node ID:
+// To help detect a second process with the same node ID, it follows two rules:
 //   - A connected voter is polled even if it seems dead. It may be ignoring this node as a duplicate, and its reply
 //     would say so.
 //   - A live voter without a connection is always polled, which opens one. This node needs the connection to tell

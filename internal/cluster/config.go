@@ -217,8 +217,8 @@ func (n *Node) SupportsShortScanPages() (supportsSmallScanPages bool) {
 	return n.Local() || n.Peer.Remote().Features&featureShortPages != 0
 }
 
-// CanOmitValues reports whether a member can answer scans and multi-key reads without values. The same version added
-// this and short pages.
+// CanOmitValues reports whether a member can answer scans and multi-key reads without values. This feature shares a
+// handshake bit with short scan pages, because the same release added both.
 func (n *Node) CanOmitValues() bool { return n.SupportsShortScanPages() }
 
 // SupportsRelaying reports whether the remote member n is up and its version can relay data within its data centre,

@@ -355,7 +355,7 @@ func (e *monotonicTime) now(agreed *clock.MajorityTime, horizon time.Time, first
 //   - No majority has agreed on the time yet.
 //   - Tombstone GC is keeping up, and will remove the values anyway.
 //   - A member runs an older release, which would hide the emptied records but never purge them.
-func (m *membership) expiredValueCutoff() int64 {
+func (m *membership) expiredValueCutoff() (unixMillis int64) {
 	v := m.cluster.View()
 	agreed := m.cluster.clocks.agreed.Load()
 	if agreed == nil {

@@ -169,10 +169,11 @@ func errorPtrOrNil(err error) *error {
 // from the handshake, so that the old member accepts the connection as it would from a new node.
 
 const (
-	// A request for another cluster's epoch is resent every inquireEvery until inquiryTimeout has passed. The same
-	// address is then not asked again for inquiryCooldown.
-	inquireEvery    = 250 * time.Millisecond
-	inquiryTimeout  = 10 * time.Second
+	// inquireEvery is the interval at which a request for another cluster's member list is resent.
+	inquireEvery = 250 * time.Millisecond
+	// inquiryTimeout is how long this node keeps asking a node of another cluster for its member list.
+	inquiryTimeout = 10 * time.Second
+	// inquiryCooldown is how long this node waits before it starts a new member list request to the same address.
 	inquiryCooldown = time.Minute
 	// maxInquiries limits the number of pending and recent requests for other clusters' member lists. At the limit,
 	// further nodes of other clusters are simply rejected.
@@ -506,11 +507,13 @@ type observedConflict struct {
 	at   time.Time
 }
 
-// These constants time the warning about an address that leads to another cluster or to a copy of this node. The
-// address is redialed after conflictRecheckAfter. The warning ends when the conflict has not been seen for
-// conflictExpiresAfter. One clean handshake is not enough, because peers sometimes omit their cluster ID.
 const (
+	// conflictRecheckAfter is the delay before redialing an address that led to another cluster or to a copy of
+	// this node.
 	conflictRecheckAfter = 5 * time.Second
+	// conflictExpiresAfter is how long this node keeps warning about an address after it last led to another
+	// cluster or to a copy of this node. One clean handshake does not end the warning, because peers sometimes omit
+	// their cluster ID.
 	conflictExpiresAfter = 30 * time.Second
 )
 

@@ -45,16 +45,18 @@ type Health struct {
 	latency atomic.Int64
 	// answeredAt is the time of the last latency sample, in Unix nanoseconds.
 	answeredAt atomic.Int64
-	// retriedAt is when a read was last sent to the member, despite its slowness, to see whether it has recovered.
+	// retriedAt is when a read was last sent to this slow member to see whether it has recovered, in Unix
+	// nanoseconds.
 	retriedAt atomic.Int64
-	// connectedAt is the last time that the member was seen to be connected.
+	// connectedAt is the last time that the member was seen to be connected, in Unix nanoseconds.
 	connectedAt atomic.Int64
 	// silent is set when a health probe times out, and cleared when the member next answers a read quickly.
 	silent atomic.Bool
 	// stalled is set when a read from the member is very slow, and cleared once the member reports that its disk
 	// writes are fast. See hasSlowDisk.
 	stalled atomic.Bool
-	// stalledAt is the time of the last stalled read. It is reset to 0 after stallPenaltyDuration.
+	// stalledAt is the time of the last very slow read, in Unix nanoseconds. It is reset to 0 after
+	// stallPenaltyDuration.
 	stalledAt atomic.Int64
 	far       remoteWriteTracker
 
@@ -159,7 +161,7 @@ func (h *Health) TryClaimRetry(now time.Time) (shouldRetrySlowMember bool) {
 }
 
 // IsHung reports whether a member's process or disk is hung. It may send a health probe and wait for the reply. If
-// the member is already known to be hung, it returns true at once.
+// the member is already known to be hung, it returns true immediately.
 func (c *Cluster) IsHung(ctx context.Context, n *Node) bool {
 	switch {
 	case !defences.Probe:
@@ -188,7 +190,7 @@ func (c *Cluster) IsHung(ctx context.Context, n *Node) bool {
 
 // ProbeTimesOut sends a health probe to a remote member, and reports whether the reply fails to arrive in time.
 // Unlike IsHung, it disregards earlier failed probes and a slow WAL.
-func (c *Cluster) ProbeTimesOut(ctx context.Context, n *Node) bool {
+func (c *Cluster) ProbeTimesOut(ctx context.Context, n *Node) (timedOut bool) {
 	p, _ := n.Health.startProbe(n.Peer)
 	if p == nil {
 		return false
@@ -247,7 +249,7 @@ func (h *Health) startProbe(peer *transport.Peer) (p *probe, wait time.Duration)
 }
 
 // endProbe records whether a health probe found the member hung. A broken connection does not count as a hang,
-// because requests over it fail at once and keep no caller waiting.
+// because requests over it fail immediately and keep no caller waiting.
 func (h *Health) endProbe(body []byte, err error) {
 	h.mu.Lock()
 	defer h.mu.Unlock()

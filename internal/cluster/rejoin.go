@@ -100,8 +100,8 @@ func (m *membership) areAllOwnersGone() bool {
 	return m.canRuleOutAllSeeds(mayOwn) && !slices.ContainsFunc(v.Nodes, func(n Node) bool { return !n.Local() && mayOwn(n.Peer.Remote()) })
 }
 
-// canRuleOutAllSeeds reports whether every seed is either known to be down or fails the predicate matches. A
-// refused connection proves that a seed is down. A timeout does not, because the network may be partitioned.
+// canRuleOutAllSeeds reports whether it is certain that no running seed satisfies the given predicate. A refused
+// connection proves that a seed is down. A timeout does not, because the network may be partitioned.
 func (m *membership) canRuleOutAllSeeds(matches func(transport.Identity) bool) bool {
 	none := !m.seeds.hasUnresolvedName()
 	for _, addr := range m.seeds.configuredAddrs() {

@@ -179,7 +179,7 @@ func (rs *relayMatcher) removeLocked(id uint64) {
 	delete(rs.mu.waiting, id)
 }
 
-func (h *unmatchedRelayMessage) size() int { return messageOverheadBytes + len(h.request) }
+func (h *unmatchedRelayMessage) size() (bytes int) { return messageOverheadBytes + len(h.request) }
 
 // replyWriteNotRelayed answers the coordinator's waiting request, if h holds one, with an error that says that the
 // relayed write did not arrive.

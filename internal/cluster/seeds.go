@@ -26,9 +26,10 @@ import (
 )
 
 const (
-	// lookupEvery is the interval between DNS lookups of a seed. A node that is not ready uses lookupEveryUnready,
-	// because it may be waiting for a new address.
-	lookupEvery        = 30 * time.Second
+	// lookupEvery is the interval between DNS lookups of a seed while the node is ready.
+	lookupEvery = 30 * time.Second
+	// lookupEveryUnready is the interval between DNS lookups of a seed while the node is not ready. It is short
+	// because the node may be waiting for a new address.
 	lookupEveryUnready = time.Second
 	// lookupSlow is how long a DNS lookup may run before it is reported as a problem.
 	lookupSlow = 2 * time.Second

@@ -163,7 +163,7 @@ func (v *View) QuorumGroups(owners []int32) (ownerGroups [][]int32) {
 
 // Fallbacks returns the members that follow the owners in the partition's preference list. It omits members that
 // are gaining the partition or leaving the cluster.
-func (v *View) Fallbacks(partition int) []int32 {
+func (v *View) Fallbacks(partition int) (memberIndexes []int32) {
 	return slices.DeleteFunc(v.Ring.AppendPreference(nil, partition), func(i int32) bool {
 		return !v.Staying(i) || slices.Contains(v.Ring.Owners(partition), i) || slices.Contains(v.Target().Owners(partition), i)
 	})

@@ -58,7 +58,7 @@ func (r *Request) PrependExpiryWatermark(scratch, head []byte) []byte {
 // TryReply is like transport.Responder.TryReply, but also sends the latest TTL deadline known to have passed. A
 // requester with a slower clock then treats the same values as expired. All replies to reads, Paxos prepares, scans
 // and watch requests use it.
-func (r *Request) TryReply(head, body []byte) bool {
+func (r *Request) TryReply(head, body []byte) (sent bool) {
 	var scratch [96]byte
 	return r.Responder.TryReply(r.PrependExpiryWatermark(scratch[:], head), body)
 }

@@ -26,7 +26,7 @@ func (r *Repair) serveBatch(q cluster.Request) {
 
 // storeBatch stores the request's batch and then calls done. If it returns false, it has rejected or rescheduled
 // the request, and does not call done.
-func (r *Repair) storeBatch(q cluster.Request, b *replica.Batch, done func(replica.BatchReply)) bool {
+func (r *Repair) storeBatch(q cluster.Request, b *replica.Batch, done func(replica.BatchReply)) (accepted bool) {
 	began := run.Now()
 	w := &store.WriteBatch{Records: b.Records, Epoch: b.Epoch}
 	job := pace.CatchUp

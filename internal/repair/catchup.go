@@ -23,7 +23,7 @@ import (
 const (
 	// catchUpInterval is the time between a node's periodic anti-entropy runs, regardless of its number of peers.
 	catchUpInterval = 5 * time.Second
-	// hintQuietPeriod is how long no hint must arrive before hinted handoff is considered finished.
+	// hintQuietPeriod is how long after the last incoming hint this node considers hinted handoff finished.
 	hintQuietPeriod = time.Second
 	// maxPostponements limits how often in a row anti-entropy with one peer is postponed to let hinted
 	// handoff finish first.
@@ -41,8 +41,8 @@ type peerRepairState struct {
 	// equal. As long as the two checksums differ by the same amount, the partition need not be compared again.
 	harmlessDifferences checksumDifferences
 	lastRoutineAt       time.Time
-	// These fields count how often in a row anti-entropy was postponed to let hinted handoff finish. postponements
-	// is for routine passes, and requestPostponements for requested repairs.
+	// postponements counts how many times in a row periodic anti-entropy was postponed to let hinted handoff
+	// finish. requestPostponements counts the same for repairs of missed writes.
 	postponements, requestPostponements int
 }
 

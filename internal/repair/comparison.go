@@ -28,7 +28,8 @@ const (
 	maxRecordsPerTree = 1 << 17
 	// recordsPerPause is the number of records that a scan reads between two pauses.
 	recordsPerPause = 256
-	// maxOversleepCredit limits the pauses that a scan skips to make up for a pause that took too long.
+	// maxOversleepCredit limits how much a scan shortens its later throttling pauses after one pause has lasted too
+	// long.
 	maxOversleepCredit = 5 * time.Millisecond
 	// bytesPerClockCheck is the number of bytes after which a scan checks its deadline. Counting only records would
 	// check too rarely when large records come from a slow disk.
@@ -40,7 +41,7 @@ const (
 	beforeGCCutoff = math.MaxUint64
 	// lookupsPerPause is the number of single-token reads between two pauses.
 	lookupsPerPause = 32
-	// maxRoutineTokens limits the token range that periodic anti-entropy scans at once while clients are active.
+	// maxRoutineTokens limits the token range that periodic anti-entropy scans per session while clients are active.
 	// Scans must be short, because a key that is overwritten between the two nodes' scans shows up as a difference.
 	maxRoutineTokens = 1 << 60
 	// While clients are active, periodic anti-entropy works on one message for at most the request timeout divided
@@ -178,7 +179,7 @@ type workTimer struct {
 	overslept time.Duration
 }
 
-// resume records the end of a pause that should have ended at the time due.
+// resume records that a throttling pause has ended, and by how much it overran its scheduled end.
 func (t *workTimer) resume(now, due time.Time) {
 	t.resumedAt = now
 	t.overslept = min(now.Sub(due), maxOversleepCredit)

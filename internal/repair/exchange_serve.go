@@ -143,7 +143,7 @@ func (c *replicaComparison) hasLostOwnership() bool {
 
 // compareRecordVersions compares the record versions that the peer sent with the local records. The reply contains
 // the records that the peer lacks, and the keys whose records this node needs.
-func (s *incomingSession) compareRecordVersions(theirs []replica.TokenVersions) ([]byte, error) {
+func (s *incomingSession) compareRecordVersions(theirs []replica.TokenVersions) (encodedReply []byte, _ error) {
 	m := replica.ExchangeMissing{Reply: s.repair.store.ReplyHeader(replica.OK)}
 	timer := workTimer{resumedAt: run.Now()}
 	until := s.workDeadline()
@@ -223,7 +223,7 @@ func (ss *sessionTable) init(life *run.Lifecycle) {
 }
 
 // reserveSlot waits for a session slot, and reports whether it got one.
-func (ss *sessionTable) reserveSlot(deadline time.Time) bool {
+func (ss *sessionTable) reserveSlot(deadline time.Time) (reserved bool) {
 	waiting := ss.waiting.Add(1)
 	defer ss.waiting.Add(-1)
 	if waiting > maxSessionQueue {
@@ -233,7 +233,7 @@ func (ss *sessionTable) reserveSlot(deadline time.Time) bool {
 }
 
 // add registers a session, for which a slot must be reserved, and returns its ID.
-func (ss *sessionTable) add(s *incomingSession) uint64 {
+func (ss *sessionTable) add(s *incomingSession) (sessionID uint64) {
 	ss.mu.Lock()
 	defer ss.mu.Unlock()
 	ss.mu.lastID++

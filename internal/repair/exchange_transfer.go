@@ -22,10 +22,11 @@ import (
 const (
 	// maxVersionBytes limits the size of the list of record versions in one anti-entropy message.
 	maxVersionBytes = 64 << 10
-	// The size of the records at one token is estimated in order to size requests. The estimate starts at
-	// initialBytesPerToken, and never falls below minBytesPerToken.
+	// initialBytesPerToken is the first estimate of the size of the records at one token (key hash). The estimate
+	// determines how many tokens go into one request.
 	initialBytesPerToken = 4 << 10
-	minBytesPerToken     = 128
+	// minBytesPerToken is the lowest allowed estimate of the size of the records at one token (key hash).
+	minBytesPerToken = 128
 )
 
 // transferRecords sends and receives the records at the tokens where the two nodes differ. It stops after about one
@@ -80,7 +81,7 @@ func (x *outgoingExchange) transferBatch(tokens []uint64, deadline time.Time) (d
 	return done, run.Pause(x.ctx, pause)
 }
 
-// maxTokensPerRequest estimates how many tokens to request at once. The records of one reply are written to the WAL
+// maxTokensPerRequest estimates how many tokens to request per message. The records of one reply are written to the WAL
 // together, so a large reply would delay client writes.
 func (x *outgoingExchange) maxTokensPerRequest() int {
 	step := x.repair.store.Throttle.MaxWALBatchSize(x.throttleCategory(), replica.BatchBytes)
@@ -145,7 +146,7 @@ func (x *outgoingExchange) receiveRecords(records []replica.KeyRecord, tokens in
 }
 
 // storeRecords merges records into the local replica, and returns how many were stored.
-func (x *outgoingExchange) storeRecords(records []replica.KeyRecord) (int, error) {
+func (x *outgoingExchange) storeRecords(records []replica.KeyRecord) (storedCount int, _ error) {
 	if len(records) == 0 {
 		return 0, nil
 	}

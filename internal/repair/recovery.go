@@ -67,7 +67,8 @@ type warningBackoff struct {
 func (r *Repair) warnOfFailedRecovery(message string, partitions int, err error) {
 	backoff := &r.recoveryWarnings
 	if errors.Is(err, errNoIntactOwner) {
-		// Passing failures must not hide this one.
+		// Rate-limit this warning separately. It needs an operator, so warnings about temporary failures must not
+		// suppress it.
 		backoff = &r.noIntactOwnerWarnings
 	}
 	if r.life.Stopped() || run.Now().Before(backoff.next) {
@@ -80,7 +81,7 @@ func (r *Repair) warnOfFailedRecovery(message string, partitions int, err error)
 
 // recoverLostData recovers as much lost data as is possible now. It returns the delay before the next try, or 0 if
 // no data is missing.
-func (r *Repair) recoverLostData() time.Duration {
+func (r *Repair) recoverLostData() (retryAfter time.Duration) {
 	v := r.cluster.View()
 	damage := &r.store.Damage
 	switch {

@@ -73,7 +73,7 @@ func (r *Repair) roundLoop() {
 func (r *Repair) StartGCRoundsNow() { r.roundsWanted.Set() }
 
 // awaitNextGCRounds waits until the pause ends or StartGCRoundsNow is called. It returns false if the node stops.
-func (r *Repair) awaitNextGCRounds(pause time.Duration) bool {
+func (r *Repair) awaitNextGCRounds(pause time.Duration) (stillRunning bool) {
 	_, _ = run.Wait(r.life.Context(), run.Now().Add(pause), r.roundsWanted)
 	return !r.life.Stopped()
 }
@@ -82,7 +82,7 @@ func (r *Repair) awaitNextGCRounds(pause time.Duration) bool {
 //   - retryPause, if some partitions were postponed for lack of time;
 //   - the rest of roundInterval, if tombstone GC has advanced for partitions with new writes;
 //   - a full roundInterval otherwise.
-func (r *Repair) runDueGCRounds(nextIdleGroup *int) time.Duration {
+func (r *Repair) runDueGCRounds(nextIdleGroup *int) (untilNextRun time.Duration) {
 	v := r.cluster.View()
 	began := run.Now()
 	var rose, leftOut atomic.Bool
@@ -436,7 +436,7 @@ func (r *Repair) replicaSetsDueForGC(v *cluster.View, nextIdleGroup *int) (due [
 
 // gcHorizonIfIdle returns the current tombstone GC horizon of g's partitions if they are idle. It returns 0 if the
 // horizon should advance because of recent writes or expired data.
-func (r *Repair) gcHorizonIfIdle(v *cluster.View, g cluster.Group) uint64 {
+func (r *Repair) gcHorizonIfIdle(v *cluster.View, g cluster.Group) (horizonOrZero uint64) {
 	last, before := r.recentHorizons.minAcrossPartitions(v, g.Partitions)
 	raisedTwiceSinceLastWrite := before > r.store.Clock.MaxPossibleWriteStamp()
 	if raisedTwiceSinceLastWrite && vclock.StampTime(last).UnixMilli() > r.store.Engine().Expired() {
@@ -546,7 +546,7 @@ func (s *gcRoundSizeLimits) adjustToFetchTime(g cluster.Group, fetchTime time.Du
 // computeFetchProgress returns how far this node is in fetching missing records from its peers, from 0 to
 // fullFetchProgress. The node visits peerCount peers in order, and has reached lastToken at the peer with
 // peerIndex.
-func computeFetchProgress(v *cluster.View, partitions ring.Set, peerIndex, peerCount int, lastToken uint64) uint64 {
+func computeFetchProgress(v *cluster.View, partitions ring.Set, peerIndex, peerCount int, lastToken uint64) (fixedPointFraction uint64) {
 	var done float64
 	for p := range partitions.All() {
 		if lo, hi := v.Tokens(p); lastToken >= lo {

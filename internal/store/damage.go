@@ -377,7 +377,7 @@ func (d *DataLossTracker) detectLostUnsyncedWrites() (err error) {
 	case !isAsync && wasAsync:
 		err = s.Keys.Remove(keyAsyncSync)
 		if errors.Is(err, lsm.ErrNoSpace) {
-			err = nil // The disk is full, so leave the removal to the next start.
+			err = nil // The disk is full, so leave it to the next start to remove the flag for asynchronous syncing.
 		}
 	}
 	d.asyncSync = isAsync && err == nil

@@ -24,7 +24,7 @@ type JoinFence struct {
 }
 
 // admitWrite reports whether a write may proceed, and records that the node has data.
-func (f *JoinFence) admitWrite() bool {
+func (f *JoinFence) admitWrite() (allowed bool) {
 	if !defences.JoinFence {
 		return true
 	}

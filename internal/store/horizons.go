@@ -212,7 +212,7 @@ func (h *GCHorizons) checkRecordAge(partition int, rec *lsm.Record, from replica
 //
 // It returns a raw timestamp to keep reads fast. Converting it to a vclock.Dot would branch on a value that often
 // misses the CPU cache.
-func (h *GCHorizons) horizonForToken(token uint64) uint64 {
+func (h *GCHorizons) horizonForToken(token uint64) (timestamp uint64) {
 	t := h.table.Load()
 	if t == nil {
 		return 0
@@ -393,7 +393,7 @@ func (h *GCHorizons) OldestHorizonAge() (age time.Duration) {
 }
 
 // LowestHorizon returns the lowest tombstone GC horizon among this node's partitions, or 0 if it owns none.
-func (h *GCHorizons) LowestHorizon() uint64 {
+func (h *GCHorizons) LowestHorizon() (timestamp uint64) {
 	place := h.store.Place()
 	if place == nil || place.Owned.Len() == 0 {
 		return 0

@@ -52,7 +52,7 @@ type LocalNode struct {
 
 // LastWriterWinsActor returns the writer ID for a last-writer-wins write. Its low two bits tell replicas whether the write
 // may be retried with a new timestamp.
-func (s *LocalNode) LastWriterWinsActor(retryClass paxos.RetryClass) uint64 {
+func (s *LocalNode) LastWriterWinsActor(retryClass paxos.RetryClass) (writerID uint64) {
 	return s.Actor&^3 | uint64(retryClass)
 }
 
@@ -62,7 +62,7 @@ func (s *LocalNode) LastWriterWinsActor(retryClass paxos.RetryClass) uint64 {
 // Last-writer-wins writes use a different ID. A version vector entry implies that all earlier writes with the same
 // ID were seen. With a shared ID, a causal write would therefore overwrite last-writer-wins writes that it never
 // saw.
-func (s *LocalNode) CausalActor() uint64 { return s.causalActor.Load() }
+func (s *LocalNode) CausalActor() (writerID uint64) { return s.causalActor.Load() }
 
 // replaceCausalActor picks a new writer ID for causal writes, and returns an upper bound on the timestamps written
 // under the old IDs. Store.changing must be held.

@@ -25,7 +25,7 @@ const LastToken = lsm.FirstSystemToken - 1
 const (
 	keyNode           = "node/id"         // the node's ID, as text
 	keyUID            = "node/uid"        // the random ID of the data directory, 8 bytes
-	keyStarts         = "node/boots"      // how often the node has started, 8 bytes
+	keyStarts         = "node/boots"      // how many times the node has started, 8 bytes
 	keyCausal         = "node/causal"     // the current writer ID for causal writes, 8 bytes
 	keyMetadataLost   = "node/salvaged"   // present if some system keys may have been lost
 	keyReplacing      = "node/heir"       // present while this node recovers the data of a lost member that it replaces

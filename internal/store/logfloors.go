@@ -13,7 +13,9 @@ import (
 
 const (
 	keyLogFloors = "archive/floors" // the savedLowerBounds, as JSON
-	keyLateWrite = "archive/late/"  // with n appended: a write arrived less than 2^n below UnarchivedLowerBounds.threshold
+	// keyLateWrite is the prefix of the keys that record writes with old timestamps. The suffix n means that a
+	// write's timestamp was less than 2^n below UnarchivedLowerBounds.threshold.
+	keyLateWrite = "archive/late/"
 	// maxLogFloors limits the length of UnarchivedLowerBounds.saved. At the limit, the second oldest entry is dropped.
 	maxLogFloors = 8
 )

@@ -120,9 +120,9 @@ func (m *PartitionMoves) stateForEpoch(old, place *Place) (st *moveState, gains 
 	return st, gains, nil
 }
 
-// checkRangeNotMovedSince returns an error unless the token range [lo, hi] has been on this node ever since the
-// snapshot before was taken. Call it after a read. If the partition moved away and was deleted during the read, a
-// result of "not found" would be wrong.
+// checkRangeNotMovedSince returns an error unless the token range [lo, hi] has stayed on this node since the given
+// snapshot was taken. Call it after a read. If the partition moved away and was deleted during the read, a result
+// of "not found" would be wrong.
 func (m *PartitionMoves) checkRangeNotMovedSince(before *moveState, lo, hi uint64) error {
 	now := m.state.Load()
 	if now == nil {

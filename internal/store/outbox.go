@@ -20,7 +20,7 @@ type OutboxEntry struct {
 }
 
 // Size returns the number of bytes that the entry counts towards Options.HintBytes.
-func (e *OutboxEntry) Size() int64 { return int64(len(e.Key) + len(e.Value)) }
+func (e *OutboxEntry) Size() (bytes int64) { return int64(len(e.Key) + len(e.Value)) }
 
 // outboxToken hashes the key of a stored hint into the token range that is reserved for hints. The engine's filters
 // and record cache work by token, so they would be useless if all hints shared one.

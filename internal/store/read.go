@@ -27,7 +27,7 @@ type LocalRecord struct {
 	// Horizon is the tombstone GC horizon of the key's partition, loaded before the read. If no record was found,
 	// any version of the key with a timestamp up to Horizon has been deleted.
 	Horizon vclock.Dot
-	// Doubts holds the reasons why an unfinished Paxos round may still change the record.
+	// ReadUncertainty holds the reasons why an unfinished Paxos round may still change the record.
 	paxos.ReadUncertainty
 	// MayHaveExpired is set if the record's TTL ends so close to this node's restart that the previous process may
 	// already have treated the record as expired.
@@ -94,8 +94,9 @@ func (s *Store) VisitRecordIfInMemory(key []byte, use func(LocalRecord)) (used b
 // VisitManyInMemory is like VisitRecordIfInMemory for up to lsm.PrefetchTokens keys, where tokens[i] belongs to keys[i]. It
 // stops at the first key that it cannot read, or for which use returns false, and returns the number of keys before
 // that one.
-func (s *Store) VisitManyInMemory(tokens []uint64, keys [][]byte, use func(i int, c *LocalRecord) bool) int {
-	// As in VisitRecordIfInMemory, these snapshots must precede the read.
+func (s *Store) VisitManyInMemory(tokens []uint64, keys [][]byte, use func(i int, c *LocalRecord) bool) (keysVisited int) {
+	// Snapshot the state of partition moves, Paxos promises and tombstone GC before reading, because each may
+	// change during the read.
 	moves := s.Moves.state.Load()
 	drops := s.Ballots.PromiseSweepCount()
 	var horizons [lsm.PrefetchTokens]uint64
@@ -217,11 +218,11 @@ func (s *Store) DetectMovesDuringScan(lo, hi uint64) (end func() error) {
 
 // TryReadAsync runs read on a separate goroutine, so that the caller can time out if the disk hangs. It returns false if
 // MaxReaders reads are already running.
-func (s *Store) TryReadAsync(read func()) bool { return s.readers.TryGo(read) }
+func (s *Store) TryReadAsync(read func()) (started bool) { return s.readers.TryGo(read) }
 
-// TryPeerReadAsync is like TryReadAsync, for reads requested by other nodes. Up to run.MaxWorkers may run at once.
+// TryPeerReadAsync is like TryReadAsync, for reads requested by other nodes. Up to run.MaxWorkers may run concurrently.
 // They have their own pool, so that reads waiting for a saturated disk do not take the workers that writes need.
-func (s *Store) TryPeerReadAsync(read func()) bool { return s.peerReaders.TryGo(read) }
+func (s *Store) TryPeerReadAsync(read func()) (started bool) { return s.peerReaders.TryGo(read) }
 
 // hasRecordInMemory reports whether this node already has rec or a later version, without reading the disk. A
 // version that an unfinished Paxos round may undo does not count. The second result identifies the later version,

@@ -71,7 +71,7 @@ func (s *OfflineStore) Format() (formatVersion int) { return s.Store.tree.Format
 
 // ClockUpperBound returns an upper bound on all timestamps that the node has used, whether for writes, Paxos
 // ballots or tombstone GC.
-func (s *OfflineStore) ClockUpperBound() uint64 { return s.Store.Clock.StampAtStartup() }
+func (s *OfflineStore) ClockUpperBound() (timestamp uint64) { return s.Store.Clock.StampAtStartup() }
 
 // Add stores records in any order, without checking their age or who owns their partitions.
 func (s *OfflineStore) Add(batch []lsm.Record) error { return s.Store.tree.Apply(batch) }

@@ -67,7 +67,7 @@ func (t *checksumDelta) addRecord(place *Place, r *replica.KeyRecord, rec *lsm.R
 }
 
 // BucketWidth returns the range of timestamps that share one checksum bucket.
-func (s *PartitionChecksums) BucketWidth() uint64 {
+func (s *PartitionChecksums) BucketWidth() (timestampSpan uint64) {
 	life := s.store.life
 	return max(vclock.NewStamp(vclock.StampTime(0).Add(life.MaxRequest+life.MaxClockOffset))/bucketsPerWriteTimeout, 1)
 }
@@ -148,7 +148,7 @@ func (s *PartitionChecksums) noteHorizonAdvanced(partitions ring.Set, horizon ui
 // noteNewEpoch resets the checksums for a new membership epoch, before any write is accepted in it.
 //
 // A reset normally makes the checksums unusable, because they omit the existing records. On a node that has never
-// had data they are usable at once, so the initial load of a cluster needs no anti-entropy session.
+// had data they are usable immediately, so the initial load of a cluster needs no anti-entropy session.
 func (s *PartitionChecksums) noteNewEpoch() {
 	s.mu.Lock()
 	defer s.mu.Unlock()

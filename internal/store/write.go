@@ -280,7 +280,7 @@ func (s *Store) validateRecord(place *Place, w *WriteBatch, r *replica.KeyRecord
 
 // ackReadRepairIfStored completes a read repair without writing if its record is already stored or being written, and
 // reports whether it did. Such redundant repairs are common, because a read does not query all owners.
-func (s *Store) ackReadRepairIfStored(w *WriteBatch, rec *lsm.Record) bool {
+func (s *Store) ackReadRepairIfStored(w *WriteBatch, rec *lsm.Record) (acked bool) {
 	if s.Damage.IncompletePartitions() != nil {
 		return false
 	}
@@ -304,7 +304,7 @@ func (s *Store) ackReadRepairIfStored(w *WriteBatch, rec *lsm.Record) bool {
 
 // ConfirmReadRepairFromDisk completes a single read repair if its record is already stored, and reports whether it did.
 // Unlike ApplyWrite, it may block on the disk and works on a full volume.
-func (s *Store) ConfirmReadRepairFromDisk(w *WriteBatch) bool {
+func (s *Store) ConfirmReadRepairFromDisk(w *WriteBatch) (acked bool) {
 	c, err := s.Read(w.Records[0].Key)
 	// Validate the request after the read, so that a change of the partition's owners during the read is noticed.
 	if err != nil || s.CheckAcceptsWrites() != replica.OK || s.installingEpoch.Load() || s.Damage.IncompletePartitions() != nil {

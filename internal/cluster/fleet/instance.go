@@ -29,7 +29,7 @@ type InstanceStatus struct {
 }
 
 // A Member is the result of asking one member for its status. If the member gave no answer for the current epoch,
-// Instance is zero.
+// InstanceStatus is zero.
 type Member struct {
 	topology.Report
 	InstanceStatus

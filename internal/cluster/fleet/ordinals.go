@@ -84,7 +84,7 @@ func (p *rolePlanner) ownersAreStable(centreMembers []int) bool {
 //
 // When several low ordinals stop together, usually the whole StatefulSet is stopping, and the higher pods have just
 // not announced it yet. If they became owners and the StatefulSet restarted with fewer pods, their data would be
-// missing. So the data is copied at once, but ownership changes only when a stopping owner's grace period is
+// missing. So the data is copied immediately, but ownership changes only when a stopping owner's grace period is
 // running out.
 func ShouldDelayHandover(e, next *topology.Epoch, members []Member) bool {
 	if !e.Policy.Persistent {

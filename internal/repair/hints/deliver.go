@@ -85,7 +85,7 @@ func (h *Hints) liveOwnerOrReplacement(owner uint64) *cluster.Node {
 //
 // If it has to wait for an earlier message's reply, it sends nothing and returns true. The reply resumes the
 // delivery.
-func (h *Hints) sendToOwner(owner uint64, maxBytes int) bool {
+func (h *Hints) sendToOwner(owner uint64, maxBytes int) (succeeded bool) {
 	to := h.liveOwnerOrReplacement(owner)
 	f := h.inFlightTo(owner)
 	walkAwaitsAnswers := f.messages > 0 && h.cursors[owner] == nil
@@ -154,7 +154,7 @@ func (h *Hints) sendToOwner(owner uint64, maxBytes int) bool {
 
 // fillBatch reads hints into q up to maxBytes. It reads at least one, unless all remaining hints are in flight.
 // It returns false after a read error, or if the owner has no hints.
-func (h *Hints) fillBatch(d *hintDelivery, q *replica.Batch, maxBytes int) bool {
+func (h *Hints) fillBatch(d *hintDelivery, q *replica.Batch, maxBytes int) (succeeded bool) {
 	c, resumed := h.cursors[d.owner]
 	if !resumed {
 		c = &hintCursor{}

@@ -182,7 +182,7 @@ func (h *Hints) StoreSloppyHint(epoch uint64, rec replica.KeyRecord, owners []ui
 
 // Backlogs returns how much this node has yet to deliver to each member, by UID. The caller must not modify the
 // map.
-func (h *Hints) Backlogs() map[uint64]Backlog { return *h.pending.Load() }
+func (h *Hints) Backlogs() (byOwnerUID map[uint64]Backlog) { return *h.pending.Load() }
 
 // BacklogAge returns how long this node has continuously had something to deliver to other members.
 func (h *Hints) BacklogAge() time.Duration { return h.backlogTimer.Age(run.Now()) }

@@ -19,7 +19,7 @@ import (
 // RaiseClosedTimestamp durably promises to reject sloppy-quorum hints with timestamps up to target, so that
 // tombstones can be purged safely. It returns the timestamp actually promised, which stays below that of any such
 // hint still waiting for delivery. It fails with errs.Overloaded if the deadline passes first.
-func (h *Hints) RaiseClosedTimestamp(target uint64, deadline time.Time) (uint64, error) {
+func (h *Hints) RaiseClosedTimestamp(target uint64, deadline time.Time) (closedUpTo uint64, _ error) {
 	return h.runOnHintGoroutine(deadline, func() (uint64, error) { return h.raiseClosedTimestamp(target) })
 }
 
@@ -54,7 +54,7 @@ func (h *Hints) oldestSloppyHintTimestamp() (uint64, error) {
 	return h.minSloppyStamp, nil
 }
 
-func (h *Hints) raiseClosedTimestamp(target uint64) (uint64, error) {
+func (h *Hints) raiseClosedTimestamp(target uint64) (closedUpTo uint64, _ error) {
 	lowest, err := h.oldestSloppyHintTimestamp()
 	if err != nil {
 		return 0, err

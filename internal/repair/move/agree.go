@@ -19,7 +19,7 @@ import (
 )
 
 const (
-	// maxPollAttempts is how often members are polled before they are considered down.
+	// maxPollAttempts is how many times a member is polled without an answer before it is considered down.
 	maxPollAttempts = 3
 	// agreeTimeout is how long a proposed change to the cluster's configuration is retried. It is extended on a
 	// slow disk.
@@ -101,7 +101,7 @@ func (m *Mover) proposeUntilAgreed(
 
 // outdatedSoftwareError returns the error for a change that was refused because some member's software may be too
 // old. A member that is down may never have announced its version, so the error also advises how to remove all such
-// members at once.
+// members in one change.
 func (m *Mover) outdatedSoftwareError(ctx context.Context, v *cluster.View, refused error) error {
 	s := m.pollMembers(ctx, v)
 	if advice := cmp.Or(s.adviseForcedRecovery(), s.adviseRemoval()); advice != nil && ctx.Err() == nil {

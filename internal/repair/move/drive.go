@@ -59,8 +59,8 @@ func (m *Mover) driveLoop() {
 	}
 }
 
-// nextEpochToPropose returns the epoch that this node should propose now, or nil. age is how long it has known the
-// current epoch.
+// nextEpochToPropose returns the epoch that this node should propose now, or nil. epochAge is how long the node has
+// known the current epoch.
 func (m *Mover) nextEpochToPropose(v *cluster.View, epochAge time.Duration) *topology.Epoch {
 	if next := m.epochToResumeDeferredJoins(v); next != nil {
 		return next

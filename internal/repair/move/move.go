@@ -132,7 +132,7 @@ func (m *Mover) TimeSinceStreamingBegan() time.Duration { return m.streaming.Age
 
 // awaitNextEpoch waits for an epoch newer than v's, or until the given time. If v is nil, it only pauses briefly.
 // It returns false if the node has stopped.
-func (m *Mover) awaitNextEpoch(v *cluster.View, until time.Time) bool {
+func (m *Mover) awaitNextEpoch(v *cluster.View, until time.Time) (stillRunning bool) {
 	if v == nil {
 		return m.life.SleepUnlessStopped(minPollInterval + m.store.Self.TimerJitter())
 	}

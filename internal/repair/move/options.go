@@ -127,7 +127,7 @@ func (m *Mover) SetupProblems() []condition.Condition {
 
 // agreeOnOptions proposes the changed options until they are agreed or the node goes out of service. It reports
 // whether it succeeded.
-func (m *Mover) agreeOnOptions(last Options) bool {
+func (m *Mover) agreeOnOptions(last Options) (succeeded bool) {
 	defer close(m.optionsAgreed)
 	defer m.optionsErr.Store(nil)
 

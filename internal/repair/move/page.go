@@ -118,7 +118,7 @@ func (x *partitionStreamer) findRelayInDataCentre(partition int, oldOwners []clu
 type pageRequest struct {
 	partition int
 	lo, hi    uint64
-	// bytes is the requested page size. largest is the maximum size of a single record, or 0 for no limit.
+	// bytes is the requested page size. largest is the maximum size of a single record in bytes, or 0 for no limit.
 	bytes, largest uint64
 	// firstSourceUID is the owner to ask for the bulk of the data in a rebuild. Zero means the default order.
 	firstSourceUID uint64

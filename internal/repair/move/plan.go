@@ -87,7 +87,7 @@ func EstimateReplicaComparisons(next *topology.Epoch) (replicas int, bytes int64
 
 // EstimatePartitionSizes estimates the bytes that moving each partition sends to one new owner. It asks the owners
 // to sample their records, because sizes on disk include overwritten values and are reduced by compression.
-func (m *Mover) EstimatePartitionSizes(ctx context.Context, v *cluster.View, partitions ring.Set) map[int]int64 {
+func (m *Mover) EstimatePartitionSizes(ctx context.Context, v *cluster.View, partitions ring.Set) (bytesByPartition map[int]int64) {
 	if partitions.Len() == 0 {
 		return nil
 	}

@@ -19,9 +19,9 @@ import (
 )
 
 const (
-	// pollTimeout is the normal timeout for the members' reports. repollDelay is the delay before a caller polls
-	// unresponsive members again.
+	// pollTimeout is the normal timeout for the members' status reports.
 	pollTimeout = 2 * time.Second
+	// repollDelay is the delay before unresponsive members are polled again.
 	repollDelay = 500 * time.Millisecond
 	// overdueAfter is the longest that rebalancing waits for a joining node that has died. It gives up sooner if
 	// another membership change is waiting.

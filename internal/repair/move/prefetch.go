@@ -216,7 +216,7 @@ func (f *pagePrefetcher) concurrencyAndPageSize() (pages int, size uint64) {
 	return pages, uint64(bytes)
 }
 
-// fetchRange fetches the first page of a token range. If the range has more data, it fetches further pages at once,
+// fetchRange fetches the first page of a token range. If the range has more data, it fetches further pages immediately,
 // as long as they fit into the memory reserved for the range. Pages are consumed in order, so fetching the
 // remainder later would hold up all following ranges.
 func (f *pagePrefetcher) fetchRange(r pageRequest) fetchResult {
@@ -271,7 +271,7 @@ func (d *tokenDensityEstimator) addPageSample(tokenSpan, bytes, requestedBytes u
 // estimatePageEnd returns the last token to request for a page of the given size that starts at lo. It divides [lo,
 // hi] into equal ranges that should each fit into a page. To limit extrapolation, no range spans more tokens than
 // were recently sampled.
-func (d *tokenDensityEstimator) estimatePageEnd(lo, hi, bytes uint64) uint64 {
+func (d *tokenDensityEstimator) estimatePageEnd(lo, hi, bytes uint64) (lastToken uint64) {
 	if d.tokens == 0 || bytes < minSplitPageBytes {
 		return hi
 	}

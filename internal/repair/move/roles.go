@@ -209,7 +209,7 @@ func (m *Mover) PrepareStop(ctx context.Context, checkSafe func(context.Context)
 		if v == nil || v.Self < 0 || v.Alone() {
 			return v, nil
 		}
-		// If the node has hit an error that only a restart clears, let it close at once. The cluster no longer
+		// If the node has hit an error that only a restart clears, let it close immediately. The cluster no longer
 		// relies on its data or answers its requests, so waiting would only delay the restart.
 		_, err := m.cluster.ServingView()
 		if errors.Is(err, cluster.ErrReopen) {

@@ -14,7 +14,7 @@ import (
 	"example.com/kvstore/replica"
 )
 
-// maxConcurrentPageReads limits how many pages this node reads at once for streaming to other nodes. Each read
+// maxConcurrentPageReads limits how many pages this node reads concurrently for streaming to other nodes. Each read
 // holds one record of every sorted run in memory.
 const maxConcurrentPageReads = 4
 
@@ -112,7 +112,7 @@ type outgoingPage struct {
 	replica.Pulled
 	records []byte // the encoded records
 	count   int
-	// limit is the maximum total size of the records and blocks.
+	// limit is the maximum total size of the page's records and blocks, in bytes.
 	limit int
 	// maxScanned is the maximum number of records that the scan examines.
 	maxScanned int

@@ -215,10 +215,10 @@ func (c *Clock) StartupDelay() time.Duration {
 
 // Now returns the timestamp to put in outgoing messages. It returns 0 while this node's timestamps are too far
 // ahead, so that peers neither adopt them nor reject the message.
-func (c *Clock) Now() uint64 { return c.outgoingStampAt(run.Now()) }
+func (c *Clock) Now() (timestampOrZero uint64) { return c.outgoingStampAt(run.Now()) }
 
 // NowFromCachedTime is like Now, but takes a recent result of run.Now from the caller to save a clock read.
-func (c *Clock) NowFromCachedTime(now time.Time) uint64 {
+func (c *Clock) NowFromCachedTime(now time.Time) (timestampOrZero uint64) {
 	if stamp := c.outgoingStampAt(now); stamp != 0 {
 		return stamp
 	}

@@ -87,7 +87,7 @@ func (c *Clock) timeAt(monotonicNow, wall time.Time) time.Time {
 	case shared == nil: // this node is the only member, or has not learned the other members' time yet
 		return laterOf(wall, vclock.StampTime(c.Last()))
 	}
-	// Time.Sub is slow for times without a monotonic reading.
+	// Compare the times as integers, because Time.Sub is slow for times without a monotonic reading.
 	if ahead := wall.UnixMicro() - shared.Time.UnixMicro(); ahead >= 0 && ahead <= c.life.MaxClockOffset.Microseconds() {
 		return wall // the common case: the wall clock agrees with the other members
 	}

@@ -56,7 +56,7 @@ func (t *Throttle) PauseDurationAfterWork(job pace.JobKind, worked time.Duration
 	return t.schedulePause(job, t.AllowedPace(job), worked)
 }
 
-func (t *Throttle) schedulePause(job pace.JobKind, grant pace.RateLimit, worked time.Duration) time.Duration {
+func (t *Throttle) schedulePause(job pace.JobKind, grant pace.RateLimit, worked time.Duration) (requiredPause time.Duration) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return t.mu.debts.SchedulePause(run.Now(), job, grant, worked)
@@ -64,7 +64,7 @@ func (t *Throttle) schedulePause(job pace.JobKind, grant pace.RateLimit, worked 
 
 // ChargeWrittenBytes records the bytes that a job has written to the WAL, and returns how long the job must wait
 // before it writes more. All jobs share one token bucket, so their rates do not add up.
-func (t *Throttle) ChargeWrittenBytes(job pace.JobKind, bytes int) time.Duration {
+func (t *Throttle) ChargeWrittenBytes(job pace.JobKind, bytes int) (requiredPause time.Duration) {
 	rate := float64(t.AllowedPace(job).LogRate)
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -78,7 +78,7 @@ func (t *Throttle) ChargeWrittenBytes(job pace.JobKind, bytes int) time.Duration
 	return wait
 }
 
-// MaxWALBatchSize returns how many bytes a background job may write to the WAL at once, up to fullSize. A throttled
+// MaxWALBatchSize returns how many bytes a background job may write to the WAL per batch, up to fullSize. A throttled
 // job gets smaller batches, because client writes queue behind each batch.
 //
 // The size is not reduced below the job's allowed rate times the WAL latency. The job writes one batch at a time,

@@ -13,7 +13,7 @@ import (
 const (
 	// backgroundRate is how many bytes per second background jobs may write while client writes are not slowed down.
 	backgroundRate = 16 << 20
-	// backgroundBurst is how many bytes background jobs may write at once without waiting.
+	// backgroundBurst is how many bytes background jobs may write in a burst without waiting.
 	backgroundBurst = 1 << 20
 	// busyReadsPerSecond is the client read rate at which the node counts as busy.
 	busyReadsPerSecond = 100
@@ -49,9 +49,11 @@ type Throttle struct {
 		bucketBytes, drainRate float64
 	}
 
-	shards         [writeShards]writeShard
-	collectedIn    atomic.Int64 // the interval in which the shards' counts were last collected
-	writeDelay     atomic.Int64 // the WAL latency at that time
+	shards [writeShards]writeShard
+	// collectedIn is the number of the time interval in which the shards' write statistics were last collected.
+	collectedIn atomic.Int64
+	// writeDelay is the WAL latency in nanoseconds, as of the last collection of write statistics.
+	writeDelay     atomic.Int64
 	trackedRecords atomic.Int64 // the number of entries in the shards' awaitingSync maps
 }
 

@@ -12,8 +12,8 @@ import (
 
 const (
 	writeShards = 64
-	// collectInterval is how often the shards' counts are collected. It equals the window in which replica.Throttle
-	// evaluates latency, so that each write counts in the window in which it ended.
+	// collectInterval is how often write statistics are collected from the shards. It equals the length of
+	// replica.Throttle's latency window, so that each write is counted in the window in which it finished.
 	collectInterval = 100 * time.Millisecond
 	// minDelayForTracking is the WAL latency above which the Throttle remembers the records that await a sync. That
 	// keeps read repair from writing them a second time. With a faster WAL, such duplicates are too rare to matter.
@@ -28,7 +28,8 @@ type writeShard struct {
 	busySince    time.Time // when inFlight last rose from zero
 	lastServedAt time.Time
 
-	// These fields add up the writes that have succeeded since the last collection.
+	// These fields hold the count, total latency and total size of the writes that have succeeded since the shard's
+	// statistics were last collected.
 	served  int
 	latency time.Duration
 	bytes   int64
@@ -110,8 +111,8 @@ func (t *Throttle) WriteDelay() time.Duration {
 
 func intervalNumber(now time.Time) int64 { return now.UnixNano() / int64(collectInterval) }
 
-// collectIfDue collects the shards' counts unless that has been done in the current interval. If t.mu is taken, it
-// leaves the work to another call. Otherwise all writers would queue for t.mu at the start of each interval.
+// collectIfDue collects the shards' write statistics, at most once per collectInterval. If t.mu is held, it leaves
+// the work to a later call. Otherwise all writers would queue for t.mu at the start of each interval.
 func (t *Throttle) collectIfDue(now time.Time) {
 	if intervalNumber(now) == t.collectedIn.Load() {
 		return
@@ -125,13 +126,15 @@ func (t *Throttle) collectIfDue(now time.Time) {
 
 // collectIfDueLocked is like collectIfDue, but t.mu must be held. It must precede each use of t.mu.state.
 func (t *Throttle) collectIfDueLocked(now time.Time) {
-	// A write that began just before the last collection still carries a time from the previous interval.
+	// Do not collect again if the caller's time is just one interval behind. That happens when a write read the
+	// clock just before the last collection.
 	if behind := t.collectedIn.Load() - intervalNumber(now); behind < 0 || behind > 1 {
 		t.collectLocked(now)
 	}
 }
 
-// collectLocked moves the shards' counts into t.mu.state, and lets it adjust its rate.
+// collectLocked moves the shards' write statistics into t.mu.state, which uses them to adjust the rate of
+// background writes.
 func (t *Throttle) collectLocked(now time.Time) {
 	var served, inFlight int
 	var latency time.Duration
@@ -156,7 +159,7 @@ func (t *Throttle) collectLocked(now time.Time) {
 		s.bytes = 0
 		s.Unlock()
 	}
-	// The idle time before the oldest running write is not part of a stall.
+	// Measure a WAL stall only from when writes became pending, so that earlier idle time does not count.
 	if busySince.After(lastProgressAt) {
 		lastProgressAt = busySince
 	}
@@ -165,7 +168,7 @@ func (t *Throttle) collectLocked(now time.Time) {
 	t.collectedIn.Store(intervalNumber(now))
 }
 
-// trackRecord remembers that rec awaits its sync, unless it is causal.
+// trackRecord remembers that rec is waiting for a WAL sync. It ignores causal records.
 func (t *Throttle) trackRecord(rec *lsm.Record) {
 	if rec.Kind == lsm.Causal {
 		return
@@ -183,7 +186,7 @@ func (t *Throttle) trackRecord(rec *lsm.Record) {
 }
 
 // untrackRecord forgets rec, and returns the callbacks that wait for its result.
-func (t *Throttle) untrackRecord(rec *lsm.Record) []WriteCallback {
+func (t *Throttle) untrackRecord(rec *lsm.Record) (waitingCallbacks []WriteCallback) {
 	s := t.shardOf(rec)
 	s.Lock()
 	defer s.Unlock()
@@ -201,7 +204,7 @@ type WriteCallback func(newer vclock.Dot, err error)
 
 // SubscribeToPendingWrite reports whether rec is known to be waiting for a WAL sync already. If so, done will be
 // called with the result of that write.
-func (t *Throttle) SubscribeToPendingWrite(rec *lsm.Record, done WriteCallback) bool {
+func (t *Throttle) SubscribeToPendingWrite(rec *lsm.Record, done WriteCallback) (subscribed bool) {
 	s := t.shardOf(rec)
 	s.Lock()
 	defer s.Unlock()
