@@ -184,11 +184,13 @@ func isLoopbackAddr(addr string) bool {
 // These are the feature bits of the handshake. They also carry a hash of the node's data centre and zone, so that a
 // peer can decide whether to compress the connection before it has the member list.
 const (
+	// featureOmittedValues means that the node understands scans and multi-key reads that omit values.
+	featureOmittedValues = 1 << 3
 	// featureWatermarks means that the node understands replies that begin with an expiry watermark: a time up to
 	// which all TTLs are known to have run out (see watermark.go).
 	featureWatermarks = 1 << 4
 	// featureShortPages means that the node understands scan requests that ask for a smaller page of results than
-	// usual, and scans and multi-key reads that omit values.
+	// usual.
 	featureShortPages = 1 << 5
 	// featureMetadataDigests means that the node accepts read digests that hash only a record's version metadata and not
 	// its values (see replica.Record.AsSkeletonDigest).
@@ -201,7 +203,7 @@ const (
 )
 
 func (c *Config) handshakeFeatureBits() uint64 {
-	const supported = featureWatermarks | featureShortPages | featureMetadataDigests | featureRelaying
+	const supported = featureOmittedValues | featureWatermarks | featureShortPages | featureMetadataDigests | featureRelaying
 	return supported | ring.Token(c.DataCenter+"\x00"+c.Zone)&siteBits
 }
 
@@ -217,9 +219,10 @@ func (n *Node) SupportsShortScanPages() (supportsSmallScanPages bool) {
 	return n.Local() || n.Peer.Remote().Features&featureShortPages != 0
 }
 
-// CanOmitValues reports whether a member can answer scans and multi-key reads without values. This feature shares a
-// handshake bit with short scan pages, because the same release added both.
-func (n *Node) CanOmitValues() bool { return n.SupportsShortScanPages() }
+// CanOmitValues reports whether a member can answer scans and multi-key reads without values.
+func (n *Node) CanOmitValues() bool {
+	return n.Local() || n.Peer.Remote().Features&featureOmittedValues != 0
+}
 
 // SupportsRelaying reports whether the remote member n is up and its version can relay data within its data centre,
 // which saves traffic between centres.

@@ -75,6 +75,10 @@ func planRead(v *cluster.View, partition int, level Level, now time.Time) *readP
 	return plan
 }
 
+// needsLocalAnswer reports whether the owners that are asked first form a quorum only together with this node. Only
+// then may the others omit their values. If the local disk hangs, the owner that is asked instead sends them.
+func (p *readPlan) needsLocalAnswer() bool { return p.targets[0].Local() && p.first == p.need.Count }
+
 // A keyReadState tracks one key of a batched read. It only detects whether all answers are equal, which needs far less
 // memory than a replica.Read.
 type keyReadState struct {
@@ -180,7 +184,7 @@ func (c *Coordinator) getBatched(
 	expected := len(keyIndexes) * len(v.Holders(0)) / len(v.Nodes)
 	var plan *readPlan
 	ownersVary := !allNodesOwnEverything(v)
-	allKeysAreLocal := true
+	useLocalValues := v.Move == nil
 	for _, i := range keyIndexes {
 		if plan == nil || ownersVary {
 			if p := v.Partition(unsafeKeyBytes(keys[i])); plan == nil || !sameOwners(v, plan.partition, p) {
@@ -191,14 +195,14 @@ func (c *Coordinator) getBatched(
 			retryIndividually = append(retryIndividually, i)
 			continue
 		}
-		allKeysAreLocal = allKeysAreLocal && plan.targets[0].Local()
+		useLocalValues = useLocalValues && plan.needsLocalAnswer()
 		g.reads = append(g.reads, keyReadState{readPlan: plan, index: i})
 		for range plan.first {
 			g.addToNextOwnerBatch(len(g.reads)-1, &first, expected)
 		}
 	}
 	for _, s := range first {
-		s.omitsValues = allKeysAreLocal && v.Move == nil && !s.to.Local() && s.to.CanOmitValues()
+		s.omitsValues = useLocalValues && !s.to.Local() && s.to.CanOmitValues()
 	}
 	if neededMemory := g.collectAnswers(ctx, first, deadline); neededMemory > 0 {
 		// Wait for memory, and let the caller read the keys one by one. If the wait fails, those reads report the

@@ -2,14 +2,18 @@ package integration_test
 
 import (
 	"fmt"
+	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore"
+	"example.com/kvstore/internal/coord/owner"
 	"example.com/kvstore/internal/test/nodetest/probe"
 	"example.com/kvstore/internal/test/sim"
 	"example.com/kvstore/kvtest"
+	"example.com/kvstore/replica"
 )
 
 // requireScanMatchesGets checks that a scan returns count items, each as Get returns it.
@@ -90,6 +94,57 @@ func TestSimGetManyTakesValuesFromOwnCopy(t *testing.T) {
 				want, _ := kv.Get(ctx, key, kvstore.All) // Some keys are not found.
 				require.Equal(t, want, items[i])
 			}
+		}
+	})
+}
+
+// A read now and then asks a slow owner too. No owner is then left to ask for the values if the local disk hangs.
+func TestSimGetManySurvivesHungDiskWhileRetryingSlowOwner(t *testing.T) {
+	var delay atomic.Int64
+	o := &kvtest.Options{Configure: func(i int, o *kvstore.Options) {
+		if i == 0 {
+			sim.SlowReads(o, &delay)
+		}
+	}}
+	sim.RunWhenReady(t, o, func(t *testing.T, c *kvtest.Cluster) {
+		c.Settle()
+		sim.FillIdenticalTables(c, 1000)
+		db := c.Node(0).DB()
+		for _, n := range probe.Cluster(db).View().Nodes {
+			latency := time.Millisecond
+			if n.ID == c.Node(2).ID() {
+				latency = time.Minute
+			}
+			n.NoteRead(time.Now(), latency)
+		}
+		delay.Store(int64(time.Minute))
+		defer delay.Store(0)
+		began := time.Now()
+		items, err := db.GetMany(ctx, []string{"key-000000000007", "key-000000000008"})
+		require.NoError(t, err)
+		require.NotEmpty(t, items[0].Value)
+		require.Less(t, time.Since(began), 200*time.Millisecond)
+	})
+}
+
+func TestSimOwnerStopsReadingLargeValuesThatItOmits(t *testing.T) {
+	sim.RunWhenReady(t, nil, func(t *testing.T, c *kvtest.Cluster) {
+		db := c.Node(0).DB()
+		view := probe.Cluster(db).View()
+		remote := &view.Nodes[(int(view.Self)+1)%len(view.Nodes)]
+		q := replica.ManyRequest{To: remote.UID, Epoch: view.Number}
+		for _, key := range []string{"a", "b", "c"} {
+			_, err := db.Put(ctx, key, make([]byte, 512<<10), kvstore.All)
+			require.NoError(t, err)
+			q.Records = append(q.Records, replica.KeyRecord{Key: []byte(key)})
+		}
+		for _, op := range []replica.Op{replica.OpReadMany, owner.OpReadManyDots} {
+			a := <-probe.Cluster(db).Ask(remote, op, q.AppendRead(nil), nil, time.Now().Add(time.Second))
+			require.NoError(t, a.Err)
+			reply, err := replica.DecodeManyReplyInto(nil, a.Body, len(q.Records))
+			require.NoError(t, err)
+			require.Equal(t, replica.OK, reply.Answers[1].Status, "op %d", op)
+			require.Equal(t, replica.Overloaded, reply.Answers[2].Status, "op %d", op)
 		}
 	})
 }

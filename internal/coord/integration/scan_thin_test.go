@@ -44,9 +44,13 @@ func TestSimScanOnThinLink(t *testing.T) {
 		rate.Store(0)
 		sim.RunWhenReady(t, o, func(t *testing.T, c *kvtest.Cluster) {
 			db := c.Node(0).DB()
-			sim.PutIncompressible(c, values, valueBytes, kvstore.All)
+			// The writes are causal, because remote owners omit other values from their pages.
+			for i := range values {
+				_, err := db.Put(ctx, fmt.Sprint(i), make([]byte, valueBytes), kvstore.Replaces(kvstore.Version{}), kvstore.All)
+				require.NoError(t, err)
+			}
 			rate.Store(thin)
-			scan(t, db)
+			require.NotZero(t, scan(t, db), "a full page times out")
 			require.Zero(t, scan(t, db), "the next scan begins with short pages")
 
 			rate.Store(0)

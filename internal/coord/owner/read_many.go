@@ -127,9 +127,11 @@ func (l *replySizeLimiter) isFull() bool {
 }
 
 // add returns the status with which to answer for the local record c, and counts its value towards the limits. It
-// removes the value from c if the reply omits it.
+// removes the value from c if the reply omits it. Such a value still counts, so that this owner does not keep reading
+// after the owner that sends the values has stopped.
 func (l *replySizeLimiter) add(c *store.LocalRecord) replica.Status {
 	mayBeChanged := c.MayBeChangedByPaxos()
+	size := len(c.Value)
 	if l.omitValues && !c.Causal {
 		c.Value = nil
 	}
@@ -142,9 +144,9 @@ func (l *replySizeLimiter) add(c *store.LocalRecord) replica.Status {
 		// makes the coordinator read the key again on its own.
 		return replica.Superseded
 	}
-	l.totalBytes += len(c.Value)
-	if len(c.Value) > room.FreeBytes {
-		l.largeBytes += len(c.Value)
+	l.totalBytes += size
+	if size > room.FreeBytes {
+		l.largeBytes += size
 	}
 	return replica.OK
 }
