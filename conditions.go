@@ -16,7 +16,7 @@ import (
 
 // This file logs the conditions of the status. Every node checks the status that it can compute without sending a
 // request. Only one node polls the members for the rest, so the traffic is linear in the size of the cluster.
-// A lost quorum is the exception; see outageTracker.
+// While the quorum is lost, all nodes poll; see outageTracker.
 
 const (
 	// The extra nanoseconds keep the checks from coinciding with other timers in simulations.
@@ -24,6 +24,9 @@ const (
 	// The members are polled every memberPollInterval, or every memberRepollInterval while polls reveal something.
 	memberPollInterval   = time.Minute
 	memberRepollInterval = 10 * time.Second
+	// Every node polls while the quorum is lost. Between polls, it waits at least outagePollDelayPerMember for each
+	// member, so that its rate of requests does not grow with the cluster.
+	outagePollDelayPerMember = 300 * time.Millisecond
 	// startupGrace is how long a starting node may wait for the others before that is an error.
 	startupGrace = time.Minute
 	// fullStopGrace is how long planned stops may break the quorum before that is an error. It lets a whole cluster
@@ -39,7 +42,7 @@ func (db *DB) logConditions() {
 	polledAt := run.Now()
 	outage := outageTracker{poll: func() []condition.Condition { return db.currentConditions(backgroundStatus) }}
 	for db.life.SleepUnlessStopped(db.conditionCheckDelay()) {
-		local := outage.correct(db.currentConditions(localStatus))
+		local := outage.correct(db.currentConditions(localStatus), db.memberCount())
 		age := run.Since(polledAt)
 		if (len(polled) > 0 && age >= memberRepollInterval) || (age >= memberPollInterval && db.isFirstLiveMember()) {
 			polled, confirmed = db.pollConditions(local, polled)
@@ -66,21 +69,24 @@ type outageTracker struct {
 }
 
 // correct takes the conditions that this node knows by itself, and puts better knowledge of an outage before them.
-func (o *outageTracker) correct(local []condition.Condition) []condition.Condition {
+func (o *outageTracker) correct(local []condition.Condition, memberCount int) []condition.Condition {
 	if conditionsNamed("not-ready", local) != nil {
 		// A node that cannot judge the others must not report that they are back.
 		return slices.Concat(o.down, o.noQuorum, local)
 	}
 	o.down = conditionsNamed("member-down", local)
+	pollAge := run.Since(o.polledAt)
+	mayRepeatPoll := pollAge >= time.Duration(memberCount)*outagePollDelayPerMember
 	shouldPoll := false
 	switch {
 	case conditionsNamed("no-quorum", local) == nil:
+		hasJustRecovered := !o.suspectedSince.IsZero()
 		o.suspectedSince = time.Time{}
-		shouldPoll = o.noQuorum != nil
+		shouldPoll = o.noQuorum != nil && (hasJustRecovered || mayRepeatPoll)
 	case o.suspectedSince.IsZero():
 		o.suspectedSince = run.Now()
 	case run.Since(o.suspectedSince) >= condition.BriefGrace:
-		shouldPoll = o.noQuorum == nil || run.Since(o.polledAt) >= memberRepollInterval
+		shouldPoll = mayRepeatPoll && (o.noQuorum == nil || pollAge >= memberRepollInterval)
 	}
 	if shouldPoll {
 		polled := o.poll()
@@ -107,6 +113,13 @@ func (db *DB) conditionCheckDelay() time.Duration {
 		return conditionCheckInterval / 6
 	}
 	return conditionCheckInterval
+}
+
+func (db *DB) memberCount() int {
+	if v := db.cluster.View(); v != nil {
+		return len(v.Nodes)
+	}
+	return 0
 }
 
 func (db *DB) isFirstLiveMember() bool {
