@@ -27,17 +27,33 @@ func TestSampleCountsEachKeyOnce(t *testing.T) {
 		slices.SortFunc(all, func(a, b lsm.Record) int { return cmp.Compare(a.Token, b.Token) })
 		return all
 	}
+	// siblings returns causal writes that have seen no other write, so the sampler must merge them with the others.
+	siblings := func(every int, age time.Duration) []lsm.Record {
+		all := records(every, lsm.Causal, age, nil)
+		dot := all[0].Max
+		dot.Actor += uint64(every)
+		set := vclock.Set{}.Write(vclock.History{}, vclock.Sibling{Dot: dot, Value: zeroBytes[:every]})
+		for i := range all {
+			all[i].Value = vclock.AppendSet(nil, set)
+			all[i].Min = dot
+			all[i].Max = dot
+		}
+		return all
+	}
 	for _, memory := range []int64{512 << 10, 64 << 20} { // The first is too small for the indexes.
 		synctest.Test(t, func(t *testing.T) {
-			tree := must(lsm.Open("d", &lsm.Options{FS: vfs.NewMem(1), MemoryBytes: memory}))
+			keepHistory := func(uint64) vclock.Dot { return vclock.Dot{} }
+			tree := must(lsm.Open("d", &lsm.Options{FS: vfs.NewMem(1), MemoryBytes: memory, Horizon: keepHistory}))
 			defer tree.Close()
 			copies := records(7, lsm.Value, time.Hour, zeroBytes[:2500])
 			for _, run := range [][]lsm.Record{
 				records(1, lsm.Value, time.Hour, zeroBytes[:2500]), copies, records(11, lsm.Value, time.Minute, zeroBytes[:9]),
+				siblings(13, 10*time.Minute), siblings(17, 30*time.Minute),
 			} {
 				require.NoError(t, tree.Ingest(slices.Values(run)))
 			}
 			require.NoError(t, tree.Apply(copies[:5]))
+			require.NoError(t, tree.Apply(siblings(100, 20*time.Minute)))
 			require.NoError(t, tree.Apply(records(300, lsm.Tombstone, time.Second, nil)))
 			const last = math.MaxUint64 / 10 * 9
 			var want, got int64
