@@ -55,6 +55,8 @@ type Acceptor struct {
 		entries map[uint64]*promiseEntry // by token
 		// awaited includes every entry that has a prepare or a write waiting for its lease to end.
 		awaited map[*promiseEntry]struct{}
+		// leasesCheckedAt is when EndExpiredLeases last ran. A lease that had expired by then counts as ended.
+		leasesCheckedAt time.Time
 	}
 	size            atomic.Int64  // number of per-key promises plus queued prepares
 	waiters         atomic.Int64  // prepares and writes that wait for the end of a lease
@@ -532,7 +534,7 @@ func (a *Acceptor) IsLeased(token uint64, key string) bool {
 	first, mu := a.lockShard(token)
 	defer mu.Unlock()
 	e := first.find(key)
-	return e != nil && !e.leasedUntil.IsZero()
+	return e != nil && e.leasedUntil.After(a.shards[token>>(64-shardBits)].leasesCheckedAt)
 }
 
 // PromiseAndWaiterCount returns the number of per-key promises plus the number of queued prepares.
@@ -563,6 +565,7 @@ func (a *Acceptor) EndExpiredLeases(now time.Time) {
 	for i := range a.shards {
 		s := &a.shards[i]
 		s.Lock()
+		s.leasesCheckedAt = now
 		for e := range s.awaited {
 			if len(e.waiting) == 0 && e.leaseEnded == nil {
 				delete(s.awaited, e)
@@ -610,7 +613,9 @@ type Promise struct {
 func (a *Acceptor) Promises() (fulfilled, others []Promise) {
 	fulfilled = make([]Promise, 0, a.PromiseAndWaiterCount())
 	a.forEachEntry(func(token uint64, e *promiseEntry) {
-		if p := (Promise{e.key, token, e.ballot}); e.ballot != 0 && e.ballot == e.storedBallot.Load() {
+		p := Promise{e.key, token, e.ballot}
+		// Forgetting a leased promise wakes its waiters, which must not happen in the random order of a map.
+		if e.ballot != 0 && e.ballot == e.storedBallot.Load() && e.leasedUntil.IsZero() {
 			fulfilled = append(fulfilled, p)
 		} else {
 			others = append(others, p)

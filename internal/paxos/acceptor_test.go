@@ -120,6 +120,7 @@ func TestOnlyItsOwnRecordFulfilsAPromise(t *testing.T) {
 	}
 	ask(&a, new([]uint64), "a", 20)
 	ask(&a, new([]uint64), "b", 20)
+	a.EndLeasesEarly(now, func(uint64) bool { return true })
 	a.FindPromise(token, []byte("same token")).NoteStored(20)
 	ref := a.FindPromise(token, []byte("a"))
 	ref.NoteStored(10)
@@ -151,4 +152,22 @@ func TestExpiredLeaseWakesAWaitingWrite(t *testing.T) {
 	for i := range a.shards {
 		require.Empty(t, a.shards[i].awaited)
 	}
+}
+
+func TestExpiredLeaseWithoutWaitersCountsAsEnded(t *testing.T) {
+	var a Acceptor
+	ask(&a, new([]uint64), key, 10)
+	a.EndExpiredLeases(now)
+	require.True(t, a.IsLeased(token, key))
+	a.EndExpiredLeases(now.Add(time.Second))
+	require.False(t, a.IsLeased(token, key))
+}
+
+// A record that arrives by repair ends no lease. The sweep then wakes the waiters, and must do so in a fixed order.
+func TestLeasedPromiseIsAmongTheSortedOnes(t *testing.T) {
+	var a Acceptor
+	ask(&a, new([]uint64), key, 10)
+	a.FindPromise(token, []byte(key)).NoteStored(10)
+	_, sorted := a.Promises()
+	require.Len(t, sorted, 1)
 }
