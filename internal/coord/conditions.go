@@ -81,16 +81,26 @@ func (c *Coordinator) conditionFailsLocally(w *Write) (refused bool) {
 			// condition.
 			return
 		}
-		unchanged := w.IfUnchanged && own.Dot == w.Seen.Max()
-		deleted := w.IfAbsent && paxos.ToClientRecord(own.Record).Tombstone
-		if !own.Causal && (unchanged || deleted) {
-			// The condition probably holds. The Paxos write checks it in any case.
+		if conditionClearlyHolds(w, &own.Record, c.cluster.AgreedNowForExpiry) {
 			return
 		}
 		set, err := own.Set()
 		refused = err == nil && checkCondition(w, set, siblings.LiveValues(set, c.cluster.AgreedNowForExpiry())) != nil
 	})
 	return refused
+}
+
+// conditionClearlyHolds is a shortcut for the usual cases of checkCondition, which needs no decoded set. A false
+// result means nothing. w must have IfAbsent or IfUnchanged set.
+func conditionClearlyHolds(w *Write, stored *replica.Record, now func() time.Time) bool {
+	r := paxos.ToClientRecord(*stored)
+	switch {
+	case r.Causal:
+		return false
+	case w.IfAbsent:
+		return r.Tombstone && !w.IfUnchanged
+	}
+	return r.Dot == w.Seen.Max() && !siblings.Expired(vclock.Sibling{Deadline: r.Deadline}, now()) && len(w.Seen.Past.V) == 0
 }
 
 // precheckCondition tries to reject a conditional write without running Paxos. It fails the write if the local copy
