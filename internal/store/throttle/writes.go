@@ -119,14 +119,15 @@ func (t *Throttle) collectIfDue(now time.Time) {
 	}
 	locked := t.mu.TryLock()
 	if locked {
-		t.collectIfDueLocked(now)
+		// A delayed write carries its arrival time, which would move t.collectedIn back.
+		t.collectIfDueLocked(run.Now())
 		t.mu.Unlock()
 	}
 }
 
 // collectIfDueLocked is like collectIfDue, but t.mu must be held. It must precede each use of t.mu.state.
 func (t *Throttle) collectIfDueLocked(now time.Time) {
-	// Do not collect again if the caller's time is just one interval behind. That happens when a write read the
+	// Do not collect again if the caller's time is just one interval behind. That happens when it read the
 	// clock just before the last collection.
 	if behind := t.collectedIn.Load() - intervalNumber(now); behind < 0 || behind > 1 {
 		t.collectLocked(now)

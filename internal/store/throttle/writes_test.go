@@ -55,3 +55,13 @@ func TestShardsMatchOneThrottle(t *testing.T) {
 		}
 	})
 }
+
+func TestDelayedWriteCausesNoExtraCollection(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var th Throttle
+		th.Init(nil)
+		th.NoteWriteStart(time.Now(), nil)
+		th.NoteWriteStart(time.Now().Add(-time.Second), nil)
+		require.Equal(t, intervalNumber(time.Now()), th.collectedIn.Load())
+	})
+}
