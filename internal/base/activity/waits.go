@@ -106,10 +106,13 @@ type Delay struct {
 func (w *WaitLog) DelaysSince(key string, callStart time.Time) (delays []Delay) {
 	token := ring.Token(key)
 	s := &w.shards[token%shards]
+	// Work on a copy, because an allocation may wait for the garbage collector. On an overloaded node, where every
+	// call is slow and gets here, the others would queue for the lock meanwhile.
 	s.Lock()
-	defer s.Unlock()
-	for i := range s.waits {
-		if old := &s.waits[i]; old.token == token && old.to.After(callStart) {
+	waits := s.waits
+	s.Unlock()
+	for i := range waits {
+		if old := &waits[i]; old.token == token && old.to.After(callStart) {
 			delays = append(delays, Delay{old.cause, min(old.to.Sub(old.from), old.to.Sub(callStart))})
 		}
 	}
