@@ -178,10 +178,22 @@ func countEntriesAhead(entries []queueEntry, ticket uint64) int {
 	return n
 }
 
+// withReadTimeout limits one Get to cleanupTimeout. An embedded node needs no timer for that.
+func (q *queue) withReadTimeout(ctx context.Context) (context.Context, context.CancelFunc) {
+	if _, embedded := q.lock.kv.(*kvstore.DB); !embedded {
+		return context.WithTimeout(ctx, cleanupTimeout)
+	}
+	until := run.Now().Add(cleanupTimeout)
+	if deadline, ok := ctx.Deadline(); ok {
+		until = run.Earlier(until, deadline)
+	}
+	return &run.TimerlessContext{Context: ctx, Until: until}, func() {}
+}
+
 // readPosition reads the queue, updates the waiter's position, and reports whether the queue exists. A queue that
 // cannot be read counts as absent.
 func (q *queue) readPosition(ctx context.Context) (exists bool) {
-	ctx, cancel := context.WithTimeout(ctx, cleanupTimeout)
+	ctx, cancel := q.withReadTimeout(ctx)
 	defer cancel()
 	it, err := q.lock.kv.Get(ctx, q.name, kvstore.Quorum)
 	if err != nil {

@@ -194,9 +194,10 @@ func (c *Coordinator) getFromOwners(ctx context.Context, r *readProgress, start 
 		ownCopySuffices := f.Required == 1 && targets[0].Local() && level != Strong
 		if ownCopySuffices {
 			// Reading the disk on the caller's goroutine is cheaper, but cannot be interrupted. Do so only if there
-			// is no other owner, the context cannot be cancelled, and the disk has been fast.
+			// is no other owner, the context never ends, and the disk has been fast.
 			var diskDeadline *time.Time
-			if len(targets) == 1 && ctx.Done() == nil && c.store.IsDiskResponsive(start) {
+			_, hasDeadline := ctx.Deadline()
+			if len(targets) == 1 && ctx.Done() == nil && !hasDeadline && c.store.IsDiskResponsive(start) {
 				diskDeadline = &r.deadline
 			}
 			if got, ok := c.getLocal(ctx, key, diskDeadline); ok {
@@ -204,7 +205,7 @@ func (c *Coordinator) getFromOwners(ctx context.Context, r *readProgress, start 
 				return got, nil
 			}
 		}
-		call := c.reads.Get(ring.Token(key))
+		call := c.reads.Get(token)
 		if call == nil {
 			return GetResult{}, f.ErrorWithCause(errTooManyReads)
 		}

@@ -41,17 +41,8 @@ type clientCall struct {
 	// deadline is the client's timeout, counted from when the node read the request.
 	deadline  time.Time
 	work      func(*clientCall)
-	timerless timerlessContext
+	timerless run.TimerlessContext
 }
-
-// A timerlessContext reports a deadline, but has no timer that cancels it. That is enough for single-key reads and
-// writes, because the coordinator enforces their deadline.
-type timerlessContext struct {
-	context.Context
-	deadline time.Time
-}
-
-func (u *timerlessContext) Deadline() (time.Time, bool) { return u.deadline, true }
 
 // workDeadline returns the time by which the node must finish the call, which is slightly before the client's
 // deadline.
@@ -86,13 +77,13 @@ func (c *clientCall) execute() wire.Reply {
 		return errorReply(errClosing)
 	}
 	defer s.calls.Leave()
-	c.timerless = timerlessContext{s.life.Context(), c.workDeadline(now)}
+	c.timerless = run.TimerlessContext{Context: s.life.Context(), Until: c.workDeadline(now)}
 	if c.q.Op.IsRead() {
 		c.timerless.Context = c.conn.ctx // Cancel reads when the client disconnects.
 	}
 	var ctx context.Context = &c.timerless
 	if c.q.Op != wire.Get && c.q.Op != wire.Write {
-		timed, cancel := context.WithDeadline(c.timerless.Context, c.timerless.deadline)
+		timed, cancel := context.WithDeadline(c.timerless.Context, c.timerless.Until)
 		defer cancel()
 		ctx = timed
 	}

@@ -133,3 +133,13 @@ func (s Semaphore) LockWithDeadline(ctx context.Context, deadline time.Time) err
 
 // Unlock releases a slot. It never blocks.
 func (s Semaphore) Unlock() { s <- struct{}{} }
+
+// A TimerlessContext reports a deadline, but has no timer that cancels it. That is enough for a node's single-key
+// reads and writes, because the coordinator enforces their deadline.
+type TimerlessContext struct {
+	context.Context
+	Until time.Time // must not be after the deadline of Context
+}
+
+// Deadline returns c.Until.
+func (c *TimerlessContext) Deadline() (time.Time, bool) { return c.Until, true }
