@@ -6,6 +6,7 @@ import (
 	"math"
 	"math/bits"
 	"slices"
+	"strings"
 
 	"github.com/cespare/xxhash/v2"
 )
@@ -134,11 +135,19 @@ func (r *Ring) Changed(partition int) (lastChangeEpoch uint64) { return r.change
 
 // Index returns the position of the node in Nodes, or -1.
 func (r *Ring) Index(id string) int {
-	i, ok := slices.BinarySearchFunc(r.nodes, id, func(n Node, id string) int { return cmp.Compare(n.ID, id) })
-	if !ok {
-		return -1
+	// This runs for every request, and slices.BinarySearchFunc would copy a Node for each comparison.
+	for lo, hi := 0, len(r.nodes); lo < hi; {
+		mid := (lo + hi) / 2
+		switch order := strings.Compare(r.nodes[mid].ID, id); {
+		case order < 0:
+			lo = mid + 1
+		case order > 0:
+			hi = mid
+		default:
+			return mid
+		}
 	}
-	return i
+	return -1
 }
 
 // AppendPreference appends the preference list of partition p to dst: first the owners, then all other nodes of

@@ -163,7 +163,7 @@ func (r Request) RetryWhenReady(waitUntilReady func(context.Context, time.Time) 
 // Admit validates an incoming request and returns the cluster view in which to serve it. If the result is nil, the
 // handler must just return. Admit has then either replied with an error, or queued the request until this node
 // learns the sender's newer epoch.
-func (r Request) Admit(decodeErr error, targetUID, epoch, stamp uint64) (viewIfAdmitted *View) {
+func (r *Request) Admit(decodeErr error, targetUID, epoch, stamp uint64) (viewIfAdmitted *View) {
 	c := r.cluster
 	switch v := c.View(); {
 	case decodeErr != nil:
@@ -193,7 +193,7 @@ func (r Request) Admit(decodeErr error, targetUID, epoch, stamp uint64) (viewIfA
 }
 
 // AdmitKey is like Admit but also checks that this node owns the request's key.
-func (r Request) AdmitKey(decodeErr error, q *replica.Request) (viewIfAdmitted *View) {
+func (r *Request) AdmitKey(decodeErr error, q *replica.Request) (viewIfAdmitted *View) {
 	v := r.Admit(decodeErr, q.To, q.Epoch, q.Stamp)
 	if v == nil {
 		return nil

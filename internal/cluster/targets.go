@@ -73,6 +73,7 @@ func (n *Node) Target() Target { return Target{Node: n, Down: !n.Up() || n.OffLi
 func (v *View) Targets(dst []Target, partition int) []Target {
 	dst = dst[:0]
 	quickest := int64(math.MaxInt64 / (2 * slowFactor))
+	isHeld := v.Held.Has(partition)
 	for _, i := range v.Holders(partition) {
 		t := v.Nodes[i].Target()
 		if v.Move != nil {
@@ -82,21 +83,22 @@ func (v *View) Targets(dst []Target, partition int) []Target {
 		if mean := t.Health.latency.Load(); mean > 0 && !t.Down {
 			quickest = min(quickest, mean)
 		}
-		if v.Held.Has(partition) {
+		if isHeld {
 			t.tieBreaker = uint16(i - v.Self)
 		}
 		dst = append(dst, t)
 	}
 	for i := range dst { // a stable insertion sort
-		h := dst[i].Health
-		dst[i].Slow = defences.SlowLast && (h.latency.Load() > slowFactor*quickest+int64(slowSlack+dst[i].RoundTrip()/4) ||
-			h.silent.Load() || dst[i].hasSlowDisk())
-		if dst[i].Slow {
-			hasStalled := h.silent.Load() || h.stalledAt.Load() != 0 || dst[i].Degraded
-			dst[i].SlightlySlow = !hasStalled && h.latency.Load() < int64(HedgeAfter/5)
+		t := &dst[i]
+		h := t.Health
+		t.Slow = defences.SlowLast && (h.latency.Load() > slowFactor*quickest+int64(slowSlack+t.RoundTrip()/4) ||
+			h.silent.Load() || t.hasSlowDisk())
+		if t.Slow {
+			hasStalled := h.silent.Load() || h.stalledAt.Load() != 0 || t.Degraded
+			t.SlightlySlow = !hasStalled && h.latency.Load() < int64(HedgeAfter/5)
 		}
 		if worst.Latency {
-			dst[i].Slow = run.MixBits(uint64(run.Now().UnixNano())+dst[i].UID)%2 == 0
+			t.Slow = run.MixBits(uint64(run.Now().UnixNano())+t.UID)%2 == 0
 		}
 		for j := i; j > 0 && dst[j].isPreferredTo(&dst[j-1]); j-- {
 			dst[j], dst[j-1] = dst[j-1], dst[j]
@@ -135,8 +137,8 @@ func (t *Target) CompareLastStallTime(u *Target) int {
 // isPreferredTo reports whether a read should try t before u. It compares Rank, network distance, the last stall,
 // and the zone, in that order.
 func (t *Target) isPreferredTo(u *Target) bool {
-	if t.Rank() != u.Rank() {
-		return t.Rank() < u.Rank()
+	if order := t.Rank() - u.Rank(); order != 0 {
+		return order < 0
 	}
 	if nearer := t.isNearerThan(u); nearer || u.isNearerThan(t) {
 		return nearer

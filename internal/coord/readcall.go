@@ -236,15 +236,16 @@ func (c *readCall) dropResurrectedValuesLocked(merged replica.Record, out *readR
 func (c *readCall) encodeRequests(initialTargets int, digests, strong bool, start time.Time) {
 	q := replica.Request{Epoch: c.sentEpoch, Stamp: c.coord.store.Clock.NowFromCachedTime(start), Key: c.key,
 		Firm: strong, Repair: c.requestFlags.Repair}
-	c.head = c.head[:0]
+	head := c.head[:0]
 	for i := range c.targets {
 		q.To = c.targets[i].UID
 		q.Digest = digests && i > 0 && i < initialTargets
-		c.head = q.AppendRead(c.head)
+		head = q.AppendRead(head)
 		if c.prepare != nil {
-			c.head = c.prepare.Append(c.head)
+			head = c.prepare.Append(head)
 		}
 	}
+	c.head = head
 }
 
 // resetLocked clears the answers left over from the previous use of this pooled call, but keeps their buffers.

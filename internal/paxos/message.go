@@ -24,10 +24,9 @@ const prepareBytes = 3 * 8
 
 // Append adds p to an encoded read request.
 func (p *Prepare) Append(request []byte) []byte {
-	for _, n := range [...]uint64{p.Ballot, p.ID, uint64(p.Lease)} {
-		request = binary.LittleEndian.AppendUint64(request, n)
-	}
-	return request
+	request = binary.LittleEndian.AppendUint64(request, p.Ballot)
+	request = binary.LittleEndian.AppendUint64(request, p.ID)
+	return binary.LittleEndian.AppendUint64(request, uint64(p.Lease))
 }
 
 // DecodePrepare decodes a message built by Prepare.Append. The request's key aliases b, and the prepare's key is a

@@ -65,7 +65,16 @@ func (c *LocalRecord) NeedsConfirmationForRead(q *replica.Request) bool {
 // did. VisitRecordIfInMemory never blocks, and the callback must not block either. The value points into the engine's
 // memory, which may be unmapped once the callback returns.
 func (s *Store) VisitRecordIfInMemory(key []byte, use func(LocalRecord)) (used bool) {
-	token := lsm.Token(key)
+	return s.visitInMemory(lsm.Token(key), key, true, use)
+}
+
+// VisitRecordForPrepare is like VisitRecordIfInMemory, but leaves ReadUncertainty zero. A Paxos prepare gets that
+// from NoteRecordSentToProposer instead.
+func (s *Store) VisitRecordForPrepare(token uint64, key []byte, use func(LocalRecord)) (used bool) {
+	return s.visitInMemory(token, key, false, use)
+}
+
+func (s *Store) visitInMemory(token uint64, key []byte, assessUncertainty bool, use func(LocalRecord)) (used bool) {
 	// Snapshot the state of partition moves, Paxos promises and tombstone GC before reading. Each may change during
 	// the read, and the record must be judged by the earlier state.
 	moves := s.Moves.state.Load()
@@ -80,7 +89,9 @@ func (s *Store) VisitRecordIfInMemory(key []byte, use func(LocalRecord)) (used b
 		if found {
 			c.Record = ToReplicaRecord(rec)
 		}
-		c.ReadUncertainty = s.Ballots.AssessReadUncertainty(drops, token, key, &c.Record, c.Horizon.Stamp, run.Now)
+		if assessUncertainty {
+			c.ReadUncertainty = s.Ballots.AssessReadUncertainty(drops, token, key, &c.Record, c.Horizon.Stamp, run.Now)
+		}
 		c.MayHaveExpired = s.Watermark.MayHaveForgottenExpiry(&c.Record)
 		if invariants.Enabled {
 			check.verify(&c)

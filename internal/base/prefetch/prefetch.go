@@ -27,7 +27,8 @@ func ForWrite[T any](p *T) { prefetchLineForWrite(unsafe.Pointer(p)) }
 // ForAppend prefetches the first few cache lines that appending appendBytes bytes to b will write, within b's capacity.
 func ForAppend(b []byte, appendBytes int) {
 	spare := b[len(b):cap(b)]
-	for i := lineBytes - 1; i < min(len(spare), appendBytes+lineBytes, (headLines+1)*lineBytes); i += lineBytes {
+	end := min(len(spare), appendBytes+lineBytes, (headLines+1)*lineBytes)
+	for i := lineBytes - 1; i < end; i += lineBytes {
 		ForWrite(&spare[i])
 	}
 }

@@ -192,7 +192,7 @@ func (p *pendingPrepare) handleDecision(status replica.Status, higherBallot uint
 		return
 	}
 	key := unsafe.Slice(unsafe.StringData(p.Key), len(p.Key)) // Reads do not modify the key.
-	if s.VisitRecordIfInMemory(key, p.answerWithRecord) {
+	if s.VisitRecordForPrepare(p.Token, key, p.answerWithRecord) {
 		return
 	}
 	started := s.TryReadAsync(func() {
