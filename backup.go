@@ -236,7 +236,7 @@ func Restore(dir string, from []string, o *RestoreOptions) error {
 	if err := opts.validate(); err != nil {
 		return err
 	}
-	opts.Logger = outlet.RecoverPanics(opts.Logger)
+	opts.Logger = outlet.WithPanicRecovery(opts.Logger)
 	life := run.NewLifecycle(run.Settings{Clock: opts.Clock, Logger: opts.Logger})
 	defer life.Stop()
 	err := restore.Run(life, opts.storeConfig(dir, nil), from,
@@ -495,7 +495,7 @@ func (db *DB) openArchive() {
 // directory. It must be called only once per start.
 func (db *DB) checkArchiveSetup(local *archiver.LocalState) error {
 	if db.archiver == nil {
-		if local.NoteStartWithoutArchive() {
+		if local.RecordStartWithoutArchive() {
 			return wording.Errorf("this node has kept an archive until this start, and now keeps none; set {Options.Archive|--archive} again, " +
 				"or if that is meant, restart the node once more")
 		}
@@ -511,7 +511,7 @@ func (db *DB) checkArchiveSetup(local *archiver.LocalState) error {
 }
 
 func (db *DB) isLowOnDiskSpace() bool {
-	return db.store.Engine().Refuses() || slices.ContainsFunc(db.limits.Readings(), func(r limits.ResourceUsage) bool {
+	return db.store.Engine().Refuses() || slices.ContainsFunc(db.limits.LatestUsage(), func(r limits.ResourceUsage) bool {
 		return r.Near && (r.Resource == "disk" || r.Resource == "cold disk")
 	})
 }

@@ -46,9 +46,9 @@ func TestThrottleHearsAll(t *testing.T) {
 			db, err := Open("", &Options{MemoryBytes: 4 << 20})
 			require.NoError(t, err)
 			defer db.Close()
-			require.False(t, db.store.Throttle.IsBusy())
+			require.False(t, db.store.Throttle.IsBusyWithClients())
 			require.NoError(t, write(db))
-			require.True(t, db.store.Throttle.IsBusy())
+			require.True(t, db.store.Throttle.IsBusyWithClients())
 		})
 	}
 }

@@ -53,7 +53,7 @@ func (db *DB) logConditions() {
 		}
 		// A node that has left or was rejected has logged why, and cannot judge the cluster.
 		if !db.cluster.IsOutOfCluster() {
-			log.Observe(run.Now(), append(local, confirmed...))
+			log.LogChanges(run.Now(), append(local, confirmed...))
 		}
 	}
 }

@@ -88,10 +88,10 @@ func (o *Options) validate() error {
 		// N counts the replicas in one data centre. With several, a consistency level may require more than N.
 		owners = replica.MaxOwners
 	}
-	if _, err := coord.Level(o.Read).RequiredCount(owners); err != nil {
+	if _, err := coord.Level(o.Read).MinRequiredAnswers(owners); err != nil {
 		return errs.Invalidf("{Options.Read|--read}: %v", trimInvalidPrefix(err))
 	}
-	if _, err := coord.Level(o.Write).RequiredCount(owners); err != nil {
+	if _, err := coord.Level(o.Write).MinRequiredAnswers(owners); err != nil {
 		return errs.Invalidf("{Options.Write|--write}: %v", trimInvalidPrefix(err))
 	}
 	config := o.clusterConfig(nil)
@@ -424,7 +424,7 @@ func openBucketURL(url, option string) (Bucket, error) {
 }
 
 func (o *Options) tlsFromEnv() (err error) {
-	log := outlet.RecoverPanics(cmp.Or(o.Logger, slog.New(slog.DiscardHandler)))
+	log := outlet.WithPanicRecovery(cmp.Or(o.Logger, slog.New(slog.DiscardHandler)))
 	if o.loaderWarnings == nil && settings.Getenv("CLIENT_CA")+settings.Getenv("TLS_CERT") != "" {
 		o.loaderWarnings = new(settings.Warnings)
 	}
@@ -459,7 +459,7 @@ func withAbsolutePaths(dir string, o *Options) (string, *Options) {
 	full := *cmp.Or(o, &Options{})
 	defaults := full.withDefaults(dir)
 	fsys := defaults.FS
-	log := outlet.RecoverPanics(defaults.Logger)
+	log := outlet.WithPanicRecovery(defaults.Logger)
 	full.ColdDir = settings.ResolveDir(log, fsys, full.ColdDir)
 	if full.RestoreFrom != nil {
 		from := *full.RestoreFrom

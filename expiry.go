@@ -24,7 +24,7 @@ func (db *DB) itemFromReadAtLevel(level Consistency, key string, rec replica.Rec
 	}
 	now := clock()
 	if set, err := rec.Set(); err == nil && siblings.AllExpired(set, now) {
-		now = time.UnixMilli(siblings.LatestExpiry(siblings.LiveValues(set, time.UnixMilli(1))) - 1)
+		now = time.UnixMilli(siblings.LatestExpiryMillis(siblings.LiveValues(set, time.UnixMilli(1))) - 1)
 	}
 	return db.opts.Conflicts.itemFromRecord(key, rec, func() time.Time { return now })
 }
@@ -96,7 +96,7 @@ func (db *DB) rereadKeys(ctx context.Context, r *expiringReads, indexes []int) (
 		r.records[i] = coord.GetResult{}
 		r.items[i] = Item{Key: r.keys[i]}
 	}
-	db.coord.GetManyUncounted(ctx, r.keys, coord.Level(r.level), coord.Unpacked, indexes, r.records, r.failed)
+	db.coord.GetManyWithoutCountingReads(ctx, r.keys, coord.Level(r.level), coord.Unpacked, indexes, r.records, r.failed)
 	for _, i := range indexes {
 		if r.failed[i] != nil {
 			r.failed[i] = db.toPublicError(r.failed[i])

@@ -349,7 +349,7 @@ func (db *DB) startLimitMonitor() {
 
 // readLimits returns the limits that are nearly reached, or every limit if all is true.
 func (db *DB) readLimits(reader wording.Reader, all bool) (found []Limit) {
-	for _, r := range db.limits.Readings() {
+	for _, r := range db.limits.LatestUsage() {
 		if all || r.Near {
 			r.Advice = reader.Of(r.Advice)
 			found = append(found, Limit(r))
@@ -386,7 +386,7 @@ func (db *DB) setupConditions() (all []condition.Condition) {
 		all = append(all, condition.NewWarning("membership", "this data centre has no owners", "this data centre has owners", err).
 			WithGracePeriod(condition.RestartGrace))
 	}
-	if err := db.restorer.CheckLeftoverSettings(); err != nil {
+	if err := db.restorer.CheckNoStaleRestoreSettings(); err != nil {
 		all = append(all, condition.NewWarning("options", "the settings of a restore are left over",
 			"the settings of a restore no longer apply", err))
 	}

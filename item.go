@@ -206,7 +206,7 @@ func (r Resolver) resolveSiblings(key string, set vclock.Set, now time.Time, may
 	isState := err == nil && state.Kind() != 0
 	if isState {
 		merged.Value = state.Append(nil)
-		merged.Deadline = siblings.LatestExpiry(alive)
+		merged.Deadline = siblings.LatestExpiryMillis(alive)
 	} else if r.merge == nil {
 		merged.Value = items[0].Value
 	} else {
@@ -214,7 +214,7 @@ func (r Resolver) resolveSiblings(key string, set vclock.Set, now time.Time, may
 		for _, s := range items[1:] {
 			merged.Value = r.merge(merged.Value, s.Value)
 		}
-		merged.Deadline = siblings.LatestExpiry(alive)
+		merged.Deadline = siblings.LatestExpiryMillis(alive)
 	}
 	it := siblingItem(key, merged, version)
 	it.siblings = items

@@ -303,11 +303,11 @@ func (s Set) Contains(ctx context.Context, element string, opts ...GetOption) (b
 
 // A setSearcher is a Mutator that can have a remote node search a set. Package client implements it.
 type setSearcher interface {
-	SearchSet(ctx context.Context, key, element string, opts []GetOption) (Item, wire.Membership, error)
+	SearchSet(ctx context.Context, key, element string, opts []GetOption) (Item, wire.SetContainsResult, error)
 }
 
 // searchOrGet returns a remote node's answer to whether the set contains element, or else the result of Get.
-func (s Set) searchOrGet(ctx context.Context, element string, opts []GetOption) (Item, wire.Membership, error) {
+func (s Set) searchOrGet(ctx context.Context, element string, opts []GetOption) (Item, wire.SetContainsResult, error) {
 	if remote, ok := s.at.mutator.(setSearcher); ok && len(element) <= crdt.MaxNameBytes {
 		return remote.SearchSet(ctx, s.at.key, element, opts)
 	}

@@ -320,7 +320,7 @@ func (db *DB) EstimatedKeys() int64 {
 	if v == nil {
 		return 0
 	}
-	return db.inspect.EstimatedKeys(v)
+	return db.inspect.EstimateClusterKeyCount(v)
 }
 
 // String formats the status as a table.

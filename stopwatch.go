@@ -183,7 +183,7 @@ func (s *stopwatch) logCall(took time.Duration, entry report.SlowCall, waitKeys 
 		if s.call.isWrite() {
 			delays = append(delays, activity.Delay{Cause: activity.LocalDisk, Took: s.db.store.Clock.DiskWaitSince(s.began)})
 		}
-		causes = activity.MainCauses(took, delays)
+		causes = activity.MainDelayCauses(took, delays)
 	}
 	causes = s.appendFailedOwners(causes, err)
 	entry.WaitedFor = strings.Join(causes[:min(len(causes), maxCauses)], "; ")

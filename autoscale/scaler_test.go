@@ -25,7 +25,7 @@ func scenario(t *testing.T, nodes int, f func(w *world)) {
 }
 
 func TestFollowsTheLoad(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	scenario(t, 3, func(w *world) {
 		w.policy.Max, w.policy.CoolDown = 5, 15*time.Second
 		w.scaleAll()
@@ -60,7 +60,7 @@ func TestFollowsTheLoad(t *testing.T) {
 }
 
 func TestAnotherMemberCarriesOn(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	for _, c := range []struct {
 		name     string
 		from, to int
@@ -102,7 +102,7 @@ func TestAnotherMemberCarriesOn(t *testing.T) {
 
 // After each of these the order is given up, and the next one succeeds.
 func TestStartComesToNothing(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	allTries := append(slices.Repeat([]scalingStep{stepStart}, maxTries), slices.Repeat([]scalingStep{stepStop}, maxTries)...)
 	wrongly := func(tune func(*kvstore.Options)) func(*world, call, func()) error {
 		return func(w *world, _ call, do func()) error { w.tune.set(tune); do(); return nil }
@@ -156,7 +156,7 @@ func TestStartComesToNothing(t *testing.T) {
 func slowMoves(o *kvstore.Options) { o.MoveBytesPerSecond = 100 }
 
 func TestSlowJoinIsNotGivenUp(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	scenario(t, 3, func(w *world) {
 		w.policy.Min, w.policy.Timeout = 4, 8*time.Second
 		w.tune.set(slowMoves)
@@ -169,7 +169,7 @@ func TestSlowJoinIsNotGivenUp(t *testing.T) {
 
 // A node is never stopped before its data is handed over, however long that takes.
 func TestLeaveIsInterrupted(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	scenario(t, 4, func(w *world) {
 		w.policy.Timeout = 8 * time.Second
 		w.tune.set(slowMoves)
@@ -209,7 +209,7 @@ func TestLeaveIsGivenUp(t *testing.T) {
 }
 
 func TestDecidesNothingInTrouble(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	for why, trouble := range map[string]func(w *world) (mend func()){
 		"n2 does not tell its load": func(w *world) func() {
 			w.Crash(2)
@@ -277,7 +277,7 @@ func TestDataCentresScaleApart(t *testing.T) {
 
 // Members crash and are cut off at random, and calls fail before and after their effect.
 func TestRandomFaults(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	kvtest.Seeds(t, 2, func(t *testing.T, seed uint64) { inWorld(t, seed, 3, randomFaults) })
 }
 

@@ -19,7 +19,7 @@ import (
 
 // Of the standbys one is dead and one is a proxy. The others become owners under load, and stand by again after it.
 func TestSimStandbys(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	if testing.Short() {
 		t.Skip("a simulation")
 	}

@@ -168,7 +168,7 @@ func (u *undoOperation) findLaterDeletes(ctx context.Context, before *Snapshot, 
 	if err != nil {
 		return err
 	}
-	views, err := catalog.ViewsSince(since, cluster)
+	views, err := catalog.ViewsOfWritesSince(since, cluster)
 	u.deleted = map[string]time.Time{}
 	for _, v := range views {
 		onwards := u.archive.At(time.Time{})

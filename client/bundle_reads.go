@@ -30,7 +30,7 @@ func (t *task) runBundledRead(token uint64, attempt func(*route) error) error {
 
 // fetchScanPage sends one request of a scan. It bundles only the first page of a group, which is short.
 func (c *Client) fetchScanPage(ctx context.Context, q *wire.Request, p *wire.Reply) error {
-	if !q.IsFirstPageOfGroup() || !canAnyOwnerCoordinate(&q.RequestEntry) {
+	if !q.IsStartOfKeyGroupScan() || !canAnyOwnerCoordinate(&q.RequestEntry) {
 		return c.do(ctx, coord.OpScan, q, p)
 	}
 	t, err := c.beginTask(ctx, coord.OpScan, q.Key, q.Level)

@@ -46,7 +46,7 @@ func underLoad(t testing.TB, cl *client.Client, callers int, happen func()) {
 }
 
 func TestRollingRestartAtNewAddresses(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	kvtest.Seeds(t, 2, func(t *testing.T, seed uint64) {
 		port := 1
 		kvtest.Run(t, seed, &kvtest.Options{Nodes: 3 + int(seed%3), MaxDelay: 10 * time.Millisecond, Configure: func(i int, o *kvstore.Options) { o.Listen = fmt.Sprintf("n%d:%d", i, port) }}, func(c *kvtest.Cluster) {

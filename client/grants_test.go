@@ -124,7 +124,7 @@ func TestGrantsNameCertificates(t *testing.T) {
 
 // The hidden values fill many pages, so most pages end at a hidden key.
 func TestScansAndTheirCursorsShowOnlyGrantedKeys(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	db := open(t, kvstore.Options{Grants: []kvstore.Grant{shop}})
 	hidden, want := map[uint64]bool{}, []string{kvstore.Group("cart/g").Key("x")}
 	for i := range 30 {

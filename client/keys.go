@@ -141,7 +141,7 @@ type setSearcher struct {
 }
 
 // SearchSet asks a node whether the set at key contains element. The node may return the item instead.
-func (s setSearcher) SearchSet(ctx context.Context, key, element string, opts []kvstore.GetOption) (kvstore.Item, wire.Membership, error) {
+func (s setSearcher) SearchSet(ctx context.Context, key, element string, opts []kvstore.GetOption) (kvstore.Item, wire.SetContainsResult, error) {
 	c := s.client
 	if r, _ := c.testRecorders(ctx); r != nil {
 		// A recorded history needs the whole set.
@@ -153,7 +153,7 @@ func (s setSearcher) SearchSet(ctx context.Context, key, element string, opts []
 	if err == nil {
 		err = c.do(ctx, coord.OpGet, &q, &p)
 	}
-	return itemFromWire(key, &p.Item), wire.Membership(p.Number), err
+	return itemFromWire(key, &p.Item), wire.SetContainsResult(p.Number), err
 }
 
 // Map returns the map at key.

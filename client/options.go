@@ -73,7 +73,7 @@ func (o *Options) validate(seeds []string) error {
 		return errs.Invalidf("Options.Connections is %d; use 1 to %d", o.Connections, maxConnections)
 	}
 	for _, level := range []kvstore.Consistency{o.Read, o.Write} {
-		if _, err := coord.Level(cmp.Or(level, kvstore.One)).RequiredCount(replica.MaxOwners); err != nil {
+		if _, err := coord.Level(cmp.Or(level, kvstore.One)).MinRequiredAnswers(replica.MaxOwners); err != nil {
 			return err
 		}
 	}

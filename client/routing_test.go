@@ -169,7 +169,7 @@ func TestRoutingScyllaDB(t *testing.T) {
 }
 
 func TestRoutingRiak(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	sim.RunWhenReady(t, &kvtest.Options{Nodes: 5}, func(t *testing.T, c *kvtest.Cluster) {
 		var clients []*client.Client
 		var gateways []http.Handler

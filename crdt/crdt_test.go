@@ -83,7 +83,7 @@ func TestRequests(t *testing.T) {
 // TestRequestsForgotten: as many requests are remembered as the documentation says, and
 // the oldest is forgotten first. To forget does not change the count.
 func TestRequestsForgotten(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	a := &author{t: t, actor: 1}
 	b := &author{t: t, actor: 2}
 	a.apply(count(1, "twice"))

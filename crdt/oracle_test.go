@@ -365,7 +365,7 @@ func (r *run) converge() error {
 // merges in any order, late messages, replicas that start anew and replicas that lost what
 // they knew.
 func TestOracle(t *testing.T) {
-	require.NoError(t, oracle(effort.Of(10, 50, 7500), nil))
+	require.NoError(t, oracle(effort.ChooseByLevel(10, 50, 7500), nil))
 }
 
 // TestOracleSees: the test above fails for a merge that does not look at what was
@@ -403,7 +403,7 @@ func pool(kind Kind, seed uint64) []State {
 // TestLaws: Merge is commutative, associative and idempotent, and never takes anything
 // back; equal states have equal bytes; the encoding is the only one.
 func TestLaws(t *testing.T) {
-	rounds := effort.Of(8, 40, 800)
+	rounds := effort.ChooseByLevel(8, 40, 800)
 	for _, k := range []Kind{CounterKind, SetKind, MapKind} {
 		for round := range rounds {
 			states := pool(k, uint64(round))

@@ -24,7 +24,7 @@ func read(t *testing.T, name string) string {
 
 // TestCurlExamples runs the commands of the page in one shell. "..." stands for anything in a line.
 func TestCurlExamples(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	for _, program := range []string{"sh", "curl"} {
 		if _, err := exec.LookPath(program); err != nil && os.Getenv("CI") == "" {
 			t.Skip(err)

@@ -27,8 +27,8 @@ func (w *world) tally() tally {
 // At 10 % loss nobody is declared dead: of 100 nodes for five minutes, under
 // KVSTORE_THOROUGH for an hour, in torture of 1,000.
 func TestNoFalseDeaths(t *testing.T) {
-	effort.Long(t)
-	count, span := effort.Of(100, 100, 1000), effort.Of(5*time.Minute, 15*time.Minute, time.Hour)
+	effort.SkipInQuickRun(t)
+	count, span := effort.ChooseByLevel(100, 100, 1000), effort.ChooseByLevel(5*time.Minute, 15*time.Minute, time.Hour)
 	w := newWorld(7)
 	w.loss = 0.1
 	w.cluster(count)
@@ -46,7 +46,7 @@ func TestNoFalseDeaths(t *testing.T) {
 
 // A crashed node is suspect, then dead everywhere, and stays so.
 func TestCrashIsFound(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	for _, c := range []struct {
 		count         int
 		loss          float64
@@ -84,7 +84,7 @@ func TestCrashIsFound(t *testing.T) {
 // A starved node, one that handles everything late, does not accuse the others.
 // Without the local health it does.
 func TestStarvedNodeDoesNotAccuse(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	starve := map[string]func(n *node){
 		// The process runs for a moment every 8 s; what came in waits.
 		"slow process": func(n *node) {
@@ -192,7 +192,7 @@ func TestPartitionHeals(t *testing.T) {
 // Reachability that is neither full nor symmetric. Where news still gets around,
 // nobody is accused; where it does not, states settle and stay.
 func TestPartialPartitions(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	type mask struct {
 		name  string
 		cut   func(from, to *node) bool

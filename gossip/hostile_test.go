@@ -33,7 +33,7 @@ func forge(k messageKind, from *member, about ...*member) []byte {
 // false addresses, replays and torn messages. No node is removed, 10 s after the
 // liar stops all live nodes are alive everywhere, and soon known as they are.
 func TestLiar(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	seeds := uint64(3)
 	if torture() {
 		seeds = 200

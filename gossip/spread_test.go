@@ -10,9 +10,9 @@ import (
 	"example.com/kvstore/internal/test/effort"
 )
 
-func torture() bool { return effort.Torture() }
+func torture() bool { return effort.IsTortureRun() }
 
-func thorough() bool { return effort.Thorough() }
+func thorough() bool { return effort.IsThoroughRun() }
 
 // rounds until news (a changed meta) of one node has reached count-1 others.
 func spreadRounds(t *testing.T, count int, loss float64) (rounds float64, bytesPerNode float64) {

@@ -79,7 +79,7 @@ func (c *Cluster) Violations() []Violation {
 	plain := func(ops []Op) []Op {
 		return slices.DeleteFunc(slices.Clone(ops), func(o Op) bool { return mergeable[o.Key] })
 	}
-	return append(check.RunAll(plain(history), plain(final)), c.checkFinalCRDTStates(runs, changes, history)...)
+	return append(check.RunHistoryCheckers(plain(history), plain(final)), c.checkFinalCRDTStates(runs, changes, history)...)
 }
 
 // readFromAllOwners reads key at level All, retrying until every owner has answered or settleTimeout has passed.

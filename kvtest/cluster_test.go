@@ -16,7 +16,7 @@ import (
 var ctx = context.Background()
 
 func TestCluster(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	kvtest.Run(t, 1, nil, func(c *kvtest.Cluster) {
 		c.Ready()
 		t.Log("ready at", c.Now())

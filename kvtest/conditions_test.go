@@ -68,7 +68,7 @@ func TestCheckKnowsConditionsAndRenewals(t *testing.T) {
 
 // TestConditionsInStorms: Check has nothing against strong calls among all others.
 func TestConditionsInStorms(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	kvtest.Seeds(t, 2, func(t *testing.T, seed uint64) {
 		conflicts := []kvstore.Resolver{kvstore.LastWriterWins, kvstore.KeepSiblings}[seed%2]
 		o := kvtest.Options{Loss: 0.01, Configure: func(_ int, o *kvstore.Options) { o.Conflicts = conflicts }}

@@ -68,7 +68,7 @@ func TestCheckKnowsThatCountersExpire(t *testing.T) {
 
 // TestExpiryInStorms: values expire and are forgotten while clocks are wrong and nodes crash.
 func TestExpiryInStorms(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	kvtest.Seeds(t, 2, func(t *testing.T, seed uint64) {
 		conflicts := []kvstore.Resolver{kvstore.LastWriterWins, kvstore.KeepSiblings}[seed%2]
 		o := kvtest.Options{Configure: func(_ int, o *kvstore.Options) { o.Conflicts = conflicts }}

@@ -59,10 +59,10 @@ func runChaos(t *testing.T, seed uint64) (hash uint64, lines []string) {
 // middle of an instant, and the Go scheduler then goes on with another goroutine; of a
 // thousand runs one or two are met by that. So -seeds does not change how many there are.
 func TestTrace(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	const runs, mayDiffer = 3, 1
 	seeds := 6
-	if effort.Thorough() {
+	if effort.IsThoroughRun() {
 		seeds = 20
 	}
 	seen := map[uint64]uint64{}

@@ -72,7 +72,7 @@ func TestTryDoesNotOvertakeTheOverflow(t *testing.T) {
 }
 
 func TestLockRecoversAfterItsBacklogEnds(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	for _, end := range []string{"gives up", "dies"} {
 		t.Run(end, func(t *testing.T) {
 			sim.RunWhenReady(t, nil, func(t *testing.T, c *kvtest.Cluster) {

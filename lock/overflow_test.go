@@ -59,7 +59,7 @@ func TestBurstDoesNotSlowHandOvers(t *testing.T) {
 	for _, way := range []string{"embedded", "client", "processes"} {
 		t.Run(way, func(t *testing.T) {
 			if way != "client" {
-				effort.Long(t)
+				effort.SkipInQuickRun(t)
 			}
 			sim.RunWhenReady(t, nil, func(t *testing.T, c *kvtest.Cluster) {
 				clients := []*client.Client{c.Client(nil), c.Client(nil), c.Client(nil)}

@@ -39,7 +39,7 @@ func TestLastingOverload(t *testing.T) {
 	for _, way := range []string{"embedded", "client"} {
 		t.Run(way, func(t *testing.T) {
 			if way == "client" {
-				effort.Long(t)
+				effort.SkipInQuickRun(t)
 			}
 			sim.RunWhenReady(t, nil, func(t *testing.T, c *kvtest.Cluster) {
 				kvs := []kvstore.KV{c.Node(0).DB(), c.Node(1).DB(), c.Node(2).DB()}

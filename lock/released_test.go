@@ -24,12 +24,12 @@ import (
 // Contenders of version 0.3.0 know nothing of the queue, and those up to 0.5.0 nothing of notes. They share a
 // lock with contenders that have both.
 func TestOneHolderBesideReleasedContenders(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	if testing.Short() {
 		t.Skip("it builds a released version")
 	}
 	for _, version := range []string{"0.3.0", "0.5.0"} {
-		t.Run(version, func(t *testing.T) { contendWith(t, launch.BuildReleased(t, "testdata/contender", version)) })
+		t.Run(version, func(t *testing.T) { contendWith(t, launch.BuildAgainstRelease(t, "testdata/contender", version)) })
 	}
 }
 

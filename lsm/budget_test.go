@@ -78,7 +78,7 @@ func TestDivide(t *testing.T) {
 // the Go heap all the while. (Of the process one cannot tell: other tests were in
 // it.)
 func TestBudgetHolds(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	const budget, keys = 8 << 20, 20_000
 	before := offheap.AllocatedBytes()
 	tree, err := Open(t.TempDir(), &Options{MemoryBytes: budget, Sync: SyncNever})

@@ -57,7 +57,7 @@ func (noLinks) Link(string, string) error { return errors.ErrUnsupported }
 // TestCheckpoint tries every fault while a checkpoint is made, of tables, memtable
 // and log. There is a whole one or none.
 func TestCheckpoint(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	sweep(t)
 	disk, c := damagedDisk(t, 60)
 	for what, options := range map[string]func(vfs.FS) *Options{
@@ -240,7 +240,7 @@ func reversed(s []string) []string {
 
 // TestRestoreCrash cuts the power at each operation of a restore.
 func TestRestoreCrash(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	sweep(t)
 	disk, c := checkpoint(t)
 	var points atomic.Int64 // operations come from several goroutines

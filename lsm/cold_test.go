@@ -375,7 +375,7 @@ func hotShare(tree *Tree) float64 {
 // TestColdBottomShare: under uniform overwrites about a tenth is hot, also where merges are done in
 // pieces. No table is written twice to get to the cold directory.
 func TestColdBottomShare(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	for piece, most := range map[uint64]float64{chunkBytes: 0.12, testPiece: 0.15} {
 		synctest.Test(t, func(t *testing.T) {
 			o := tiered(vfs.NewMem(1))
@@ -402,7 +402,7 @@ func TestColdBottomThrottles(t *testing.T) {
 
 // TestColdBottomFaults tries every fault while cold bottoms and hot runs become new cold bottoms.
 func TestColdBottomFaults(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	options := func(fs vfs.FS) *Options {
 		o := tiered(fs)
 		o.Slices, o.pick = 2, neverPick
@@ -433,7 +433,7 @@ func TestColdBottomFaults(t *testing.T) {
 // TestColdBottomOutage: while the cold volume is full, failing or gone, writes go on. Afterwards
 // nothing is lost, and the bottoms are cold again.
 func TestColdBottomOutage(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	writes := func(op vfs.Op) bool { return op.Kind == vfs.OpCreate || op.Kind == vfs.OpWrite }
 	for name, x := range map[string]struct {
 		hits func(vfs.Op) bool

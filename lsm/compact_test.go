@@ -305,7 +305,7 @@ func TestPiecesUnderWrites(t *testing.T) {
 // TestPiecesGoOn: a merge needs room for a piece only. After a power cut at any point nothing is
 // lost, no deleted key is back, and the merge does not begin anew.
 func TestPiecesGoOn(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	const keys, size = 1000, 500
 	synctest.Test(t, func(t *testing.T) {
 		var most atomic.Uint64

@@ -153,7 +153,7 @@ func (c content) endure(t testing.TB, at string, disk *vfs.Mem) (refused int) {
 // TestBitRot flips a bit of each byte of each table: row S4 of the faults.
 // Reads give what was written or ErrCorrupt, with Isolate and without.
 func TestBitRot(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	sweep(t)
 	disk, c := damagedDisk(t, 60)
 	tables := filesOf(t, disk, "db", ".table")
@@ -198,7 +198,7 @@ func TestBitRot(t *testing.T) {
 
 // TestLostTable removes and cuts tables.
 func TestLostTable(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	sweep(t)
 	disk, c := damagedDisk(t, 60)
 	for _, name := range filesOf(t, disk, "db", ".table") {
@@ -340,7 +340,7 @@ func TestDamagedLog(t *testing.T) {
 // TestAstray lets single writes be lost or go to another place: row S5. Whatever
 // file they were for, reads are right or refused.
 func TestAstray(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	sweep(t)
 	faults := map[string]error{"lost": vfs.ErrLost, "misdirected": &vfs.MisdirectedError{Off: 4096}}
 	detected, harmless := 0, 0
@@ -416,7 +416,7 @@ func wander(t testing.TB, o *Options) (content, error) {
 
 // TestSetAside tries every fault while a damaged table is set aside.
 func TestSetAside(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	disk, c := damagedDisk(t, 60)
 	bad := filesOf(t, disk, "db", ".table")[1]
 	require.NoError(t, disk.Corrupt(bad, 50, 4))
@@ -440,7 +440,7 @@ func TestSetAside(t *testing.T) {
 // TestIsolateLog cuts the power while a damaged log is set aside by Open: one with a
 // bad group, and one of which the end is gone, which only the manifest knows.
 func TestIsolateLog(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	sweep(t)
 	for what, hurt := range map[string]func(disk *vfs.Mem, log string, size int64) error{
 		"bad": func(disk *vfs.Mem, log string, _ int64) error { return disk.Corrupt(log, 900, 4) },

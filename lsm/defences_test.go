@@ -352,7 +352,7 @@ func swappedBlocks(t testing.TB) {
 // TestMisplacedWrites lets one write, of each in turn, go astray: lost, or
 // to another place of its file. It is reported, or does no harm, or was the last one and is taken for torn (S5).
 func TestMisplacedWrites(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	sweep(t)
 	misplacedWrites(t)
 }

@@ -480,7 +480,7 @@ func TestTrimKeepsStrays(t *testing.T) {
 // even if another program has used up the rest of the volume. To get the space back it needs
 // room for one table, which the reserve of such a volume may not have.
 func TestDropWhenFull(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	sweep(t)
 	for _, policy := range []SyncPolicy{SyncAlways, SyncNever} {
 		for _, brim := range []bool{false, true} {

@@ -20,7 +20,7 @@ import (
 // memory, while there is everything to do. Reads tell the truth, nothing is taken for
 // damaged, and all goes on by itself.
 func TestExhausted(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	sweep(t)
 	opens := func(op vfs.Op) bool {
 		switch op.Kind {

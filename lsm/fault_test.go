@@ -39,7 +39,7 @@ import (
 // may be lost, whatever the kernel does with the pages. Nor may it be lost by
 // a restart, its flushes and a power cut after any of them.
 func TestFailedSync(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	step := sized(1, 1, 5)
 	failedSyncs(t, vfs.PagesDropped, step, 200)
 	failedSyncs(t, vfs.PagesKept, step, 2000)

@@ -280,7 +280,7 @@ func (o *Options) withDefaults() (Options, error) {
 	if c.Logger == nil {
 		c.Logger = slog.New(slog.DiscardHandler)
 	}
-	c.Logger = outlet.RecoverPanics(c.Logger)
+	c.Logger = outlet.WithPanicRecovery(c.Logger)
 	return c, c.validate()
 }
 

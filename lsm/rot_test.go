@@ -182,7 +182,7 @@ func contentOf(t testing.TB, fs vfs.FS, name string) []byte {
 // of it (I8). After a kill the last group of the log may be taken for torn: nothing
 // is left behind it to say otherwise.
 func TestEveryBit(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	sweep(t)
 	everyBit(t, sized(1, 3, 37), newSpecimen(t, false))
 	everyBit(t, sized(1, 7, 37), newSpecimen(t, true))

@@ -227,7 +227,7 @@ func schedule(t testing.TB, seed uint64) {
 // records are spread over memtable and tables, also two of one dot that differ,
 // Read gives the join of all.
 func TestEarlyEnd(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	for range 5 {
 		earlyEnd(t)
 	}

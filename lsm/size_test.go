@@ -7,10 +7,10 @@ import (
 )
 
 // torture enables the long versions of the tests.
-var torture = effort.Torture()
+var torture = effort.IsTortureRun()
 
 // thorough enables the versions of the tests that CI runs.
-var thorough = effort.Thorough()
+var thorough = effort.IsThoroughRun()
 
 // sized selects the size of a test. It returns its first argument under KVSTORE_TORTURE, its second under
 // KVSTORE_THOROUGH, and its third otherwise.

@@ -75,7 +75,7 @@ func TestReserveGrows(t *testing.T) {
 // TestCutLog cuts the last segment of a log that was not closed: each length is either
 // found out, or nothing is missing.
 func TestCutLog(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	sweep(t)
 	disk := vfs.NewMem(1)
 	tree := open(t, small(disk))

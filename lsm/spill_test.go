@@ -38,7 +38,7 @@ func twoMemtables(fs vfs.FS) *Options {
 
 // TestOpenWithLessMemory opens a log that is many times the memtables' share. Neither they nor the heap get all of it.
 func TestOpenWithLessMemory(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	const values, size = 3200, 10_000
 	for _, shape := range []string{"synced groups", "unsynced groups", "one group"} {
 		t.Run(shape, func(t *testing.T) {
@@ -91,7 +91,7 @@ func TestOpenWithLessMemory(t *testing.T) {
 
 // TestSpillCrash cuts the power before each operation of a recovery that spills, and lets each fail.
 func TestSpillCrash(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	sweep(t)
 	for _, policy := range []SyncPolicy{SyncAlways, SyncNever} {
 		killed, c := largeLog(t, policy, 60, 5000)

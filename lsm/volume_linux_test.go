@@ -18,7 +18,7 @@ import (
 // writes are refused with ErrNoSpace, and they and flushes succeed within 5
 // seconds of there being room.
 func TestSmallVolume(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	sweep(t)
 	volume := t.TempDir()
 	if err := syscall.Mount("tmpfs", volume, "tmpfs", 0, "size=64m"); err != nil {

@@ -15,7 +15,7 @@ import (
 // TestExhaustive compares all pairs of replicas of up to three keys, each absent or
 // of one of two versions, in all shapes of a small range.
 func TestExhaustive(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	keys := []record{{token: 10}, {token: 10, key: 1}, {token: 29}}
 	var all []replica
 	for n := range 27 {

@@ -37,7 +37,7 @@ func expectedBytes(s Shape, n, k float64) float64 {
 
 // TestFigures: the bytes that comparisons of a million records move.
 func TestFigures(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	const n = 1_000_000
 	mine := random(1, n, everything)
 	s := NewShape(0, 1<<64-1, n)
@@ -45,7 +45,7 @@ func TestFigures(t *testing.T) {
 	t.Logf("%d records, depth %d, %.2f records a leaf, tree of %.1f MiB", n, s.Depth, float64(n)/float64(s.leafCount()), float64(len(tree.nodes)*DigestBytes)/(1<<20))
 	t.Logf("%10s %8s %10s %10s %8s %12s", "differing", "requests", "asked", "answered", "expected", "per record")
 	counts := []int{0, 1, 10, n / 100}
-	if effort.Torture() {
+	if effort.IsTortureRun() {
 		counts = []int{0, 1, 10, 100, 1000, n / 100, n / 10, n}
 	}
 	for _, k := range counts {
@@ -81,7 +81,7 @@ func TestFigures(t *testing.T) {
 
 // TestManyPartitions: the same records as 4096 partitions.
 func TestManyPartitions(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	const n, q = 1_000_000, 4096
 	mine := random(1, n, everything)
 	theirs := mine.changed(2, 10)
@@ -116,7 +116,7 @@ func TestManyPartitions(t *testing.T) {
 
 // TestOneToken: hostile keys that all have one token.
 func TestOneToken(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	const n = 1_000_000
 	mine := one(1<<40, n)
 	s := NewShape(0, 1<<64-1, n)
@@ -143,7 +143,7 @@ func TestOneToken(t *testing.T) {
 // TestReplyLimit: a reply ends where the next leaf would not fit, and the rest is
 // asked for again.
 func TestReplyLimit(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	s := Shape{everything, 2}
 	var mine replica
 	for i := range s.leafCount() {

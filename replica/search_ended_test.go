@@ -311,7 +311,7 @@ func (n *endedState) end() {
 // that it has heard of, though owners take over what ended actors have counted; and each
 // rule is needed for that. Two owners, under KVSTORE_TORTURE=1 three.
 func TestSearchEnded(t *testing.T) {
-	if !effort.Torture() {
+	if !effort.IsTortureRun() {
 		t.Skip("half a minute; runs with KVSTORE_TORTURE=1")
 	}
 	for _, tt := range []struct {
@@ -338,7 +338,7 @@ func TestSearchEnded(t *testing.T) {
 			rules := endedRules{true, true, true, true, true, true, true}
 			tt.change(&rules)
 			s := endedSearch{rules: rules, owners: tt.owners, adds: tt.adds, restarts: tt.restarts, rounds: tt.rounds, damages: tt.damages, away: tt.away}
-			if effort.Torture() && tt.holds && !tt.away {
+			if effort.IsTortureRun() && tt.holds && !tt.away {
 				s.owners, s.adds = 3, 3
 			}
 			states := s.run(s.follow)

@@ -341,7 +341,7 @@ func TestSearchQuorum(t *testing.T) {
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			s := quorumSearch{rules: quorumRules{true, true, true}, writes: tt.writes, reads: tt.reads, last: firstStamps + 1}
-			if effort.Torture() && tt.writes == 2 {
+			if effort.IsTortureRun() && tt.writes == 2 {
 				s.last = lastStamp
 			}
 			if tt.holds {

@@ -116,7 +116,7 @@ func (s *walk[S]) add(n S) {
 // longSearch skips a search that takes seconds, unless it was asked for.
 func longSearch(t *testing.T) {
 	t.Helper()
-	if !effort.Thorough() {
+	if !effort.IsThoroughRun() {
 		t.Skip("a long search; runs with KVSTORE_THOROUGH=1")
 	}
 }
@@ -572,7 +572,7 @@ func (s *search) round(at searchState) {
 // A put and a delete, a round, and beside damage a read that repairs. Under
 // KVSTORE_TORTURE=1 any owner may lose data, else the first.
 func TestSearchDamage(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	for _, tt := range []struct {
 		name          string
 		holds         bool
@@ -591,7 +591,7 @@ func TestSearchDamage(t *testing.T) {
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			s := search{rules: allRules, writes: 2, rounds: 1, reads: tt.reads, damage: tt.damage, hints: tt.hints}
-			s.anyHurt = effort.Torture() || !tt.holds
+			s.anyHurt = effort.IsTortureRun() || !tt.holds
 			if tt.holds {
 				longSearch(t)
 			}
@@ -625,7 +625,7 @@ func TestSearchHorizon(t *testing.T) {
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			s := search{rules: allRules, writes: tt.writes, rounds: tt.rounds, reads: tt.reads}
-			if effort.Torture() && tt.holds {
+			if effort.IsTortureRun() && tt.holds {
 				s.reads = 2
 			}
 			if tt.holds {

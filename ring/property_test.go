@@ -205,7 +205,7 @@ func TestDataCentres(t *testing.T) {
 
 // How often a join moves replicas between old nodes (go test -v -run JoinStrays).
 func TestJoinStrays(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	for zones := 1; zones <= 5; zones++ {
 		r, err := New(4096, 3, named(3, zones))
 		require.NoError(t, err)

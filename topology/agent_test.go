@@ -46,7 +46,7 @@ func seeds(t testing.TB, few, many uint64) uint64 {
 }
 
 func TestJoinConcurrently(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	count, epochs := seeds(t, 200, 20000), 0
 	for seed := range count {
 		s := storm(t, seed)
@@ -61,7 +61,7 @@ func TestJoinConcurrently(t *testing.T) {
 // their names and none take their places, whether there is data or not, while messages get
 // lost and nodes crash. The lost ones have changed all that they owned, and nothing else.
 func TestLostDirectories(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	lost := 0
 	for seed := range seeds(t, 200, 20000) {
 		s := storm(t, seed)
@@ -108,7 +108,7 @@ func TestLostDirectories(t *testing.T) {
 // Of the owners of a partition, no majority is new directories without their data: the
 // second of two waits for the first, and one that is lost again does not.
 func TestTooManyLost(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	for seed := range seeds(t, 50, 2000) {
 		s := cluster(t, seed, 5)
 		s.empty = true
@@ -153,7 +153,7 @@ func TestPlaceKept(t *testing.T) {
 // Writes that begin at any time never end up behind a join: either the join is agreed
 // before any node accepts one, or it is refused.
 func TestJoinAgainstWrites(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	refused, joined := 0, 0
 	for seed := range seeds(t, 200, 20000) {
 		s := storm(t, seed)
@@ -389,7 +389,7 @@ func TestJoinersWithOneName(t *testing.T) {
 
 // A chain that does not fit into one message arrives in pieces.
 func TestLongChain(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	s := newSim(t, 8)
 	s.loss = 0.2
 	n := s.add("n0")

@@ -58,7 +58,7 @@ func foundingStorm(t testing.TB, seed uint64, forget bool) *sim {
 }
 
 func TestFoundingStorm(t *testing.T) {
-	for seed := range effort.Of[uint64](12, 200, 600) {
+	for seed := range effort.ChooseByLevel[uint64](12, 200, 600) {
 		s := foundingStorm(t, seed, false)
 		require.True(t, s.settle(), "seed %d", seed)
 		s.check()

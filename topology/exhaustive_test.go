@@ -261,7 +261,7 @@ func (s *paxosSearch) run() {
 }
 
 func TestPaxosExhaustive(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	spaces := [][paxosProposers]uint8{{1, 1}, {2, 1}, {1, 2}}
 	if thorough {
 		spaces = append(spaces, [paxosProposers]uint8{2, 2})

@@ -5,7 +5,7 @@ import (
 )
 
 // torture runs the long versions of the tests.
-var torture = effort.Torture()
+var torture = effort.IsTortureRun()
 
 // thorough asks for the longer versions of the tests, as "make thorough" does.
-var thorough = effort.Thorough()
+var thorough = effort.IsThoroughRun()

@@ -32,7 +32,7 @@ func TestRolesAreEncoded(t *testing.T) {
 func TestFoundingUnderPolicy(t *testing.T) {
 	const silent = 1 << 4
 	step, founded := 251, 0
-	if effort.Torture() {
+	if effort.IsTortureRun() {
 		step = 1
 	}
 	for n := 0; n < 1<<16; n += step {

@@ -200,7 +200,7 @@ func TestPieces(t *testing.T) {
 // either direction: every call ends once, no reply is wrong, and the next
 // connection works.
 func TestBrokenStreams(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	const calls = 20
 	for _, fault := range []string{"cut", "corrupt"} {
 		for at := 1; at < 700; at++ {

@@ -7,7 +7,7 @@ import (
 )
 
 // torture is set for the long runs.
-var torture = effort.Torture()
+var torture = effort.IsTortureRun()
 
 // naive is the reference model for Set. It stores every seen dot and every live sibling individually.
 type naive struct {

@@ -21,7 +21,7 @@ searched='^./(crdt|gossip|merkle|replica|ring|topology|internal/(check|paxos|tes
 # tests and the rolling upgrade. CI_WHOLE adds the packages in $searched.
 step_thorough() {
 	local packages
-	packages=$(packages_with 'effort\.(Of|Long|Thorough)' ./... | longest_first)
+	packages=$(packages_with 'effort\.(ChooseByLevel|SkipInQuickRun|IsThoroughRun)' ./... | longest_first)
 	[[ $CI_WHOLE ]] || packages=$(grep -vE "$searched" <<<"$packages")
 	show env KVSTORE_THOROUGH=1 go test -vet=off -count=1 -timeout 20m -skip '^TestSim[A-Z]' $packages
 }

@@ -33,7 +33,7 @@ func TestMain(m *testing.M) {
 
 // patience bounds the life of a program, and so every wait for it.
 func patience() time.Duration {
-	if effort.Torture() { // those tours move all partitions three times
+	if effort.IsTortureRun() { // those tours move all partitions three times
 		return 8 * time.Minute
 	}
 	return 2 * time.Minute

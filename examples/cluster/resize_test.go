@@ -12,7 +12,7 @@ import (
 )
 
 func torture(t *testing.T) {
-	if !effort.Torture() {
+	if !effort.IsTortureRun() {
 		t.Skip("takes a while; set KVSTORE_TORTURE=1")
 	}
 }
@@ -41,7 +41,7 @@ func TestAutoscale(t *testing.T) {
 
 // Ctrl-C while nodes are being added leaves nothing behind.
 func TestInterruptResize(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	if runtime.GOOS == "windows" || testing.Short() {
 		t.Skip("takes seconds, and needs signals")
 	}

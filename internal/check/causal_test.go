@@ -141,7 +141,7 @@ func drop(o *check.Op, i int) {
 // TestCausalHistories: every planted violation of a history with causal writes is
 // found, and no clean one is called broken.
 func TestCausalHistories(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	plants := []struct {
 		rule, name string
 		plant      func(f *family) bool
@@ -302,7 +302,7 @@ func TestCausalHistories(t *testing.T) {
 				}
 				judged++
 				rules := map[string]bool{}
-				violations := check.RunAll(f.ops, []check.Op{f.final})
+				violations := check.RunHistoryCheckers(f.ops, []check.Op{f.final})
 				for _, v := range violations {
 					require.NotEmpty(t, v.String())
 					rules[v.Rule] = true

@@ -16,7 +16,7 @@ import (
 // histories is how many clean ones, and how many with each planted violation,
 // are judged.
 func histories() int {
-	if effort.Torture() {
+	if effort.IsTortureRun() {
 		return 1000
 	}
 	return 100
@@ -120,7 +120,7 @@ func (r *register) before(o check.Op) int {
 type plant func(r *register) bool
 
 func TestHistories(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	plants := []struct {
 		rule, name string
 		plant      plant
@@ -319,7 +319,7 @@ func TestHistories(t *testing.T) {
 				}
 				judged++
 				rules := map[string]bool{}
-				violations := check.RunAll(r.ops, r.final)
+				violations := check.RunHistoryCheckers(r.ops, r.final)
 				for _, v := range violations {
 					require.NotEmpty(t, v.String())
 					rules[v.Rule] = true
@@ -349,14 +349,14 @@ func (r *register) deleteBefore(o check.Op) int {
 func TestValue(t *testing.T) {
 	for id := range 100 {
 		v := check.NewTestValue("key", id, 50+id)
-		require.True(t, check.IsIntact("key", v))
-		require.False(t, check.IsIntact("ke", v))
+		require.True(t, check.IsIntactTestValue("key", v))
+		require.False(t, check.IsIntactTestValue("ke", v))
 		for i := range v {
 			bad := slices.Clone(v)
 			bad[i]++
-			require.False(t, check.IsIntact("key", bad))
+			require.False(t, check.IsIntactTestValue("key", bad))
 		}
-		require.False(t, check.IsIntact("key", v[:len(v)-1]))
+		require.False(t, check.IsIntactTestValue("key", v[:len(v)-1]))
 	}
-	require.False(t, check.IsIntact("", nil))
+	require.False(t, check.IsIntactTestValue("", nil))
 }

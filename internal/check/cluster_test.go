@@ -144,7 +144,7 @@ func TestConvergence(t *testing.T) {
 					continue
 				}
 				judged++
-				violations := check.Convergence(c.nodes, c.owners, p.after)
+				violations := check.ConvergenceViolations(c.nodes, c.owners, p.after)
 				require.Equal(t, p.broken, len(violations) > 0, "seed %d: %v", seed, violations)
 				for _, v := range violations {
 					require.Equal(t, "K5", v.Rule)
@@ -202,7 +202,7 @@ func TestLiveness(t *testing.T) {
 					RequiredEvents: map[string]uint64{"crash": 1 + draw.Uint64N(5)},
 				}
 				p.plant(draw, ops, &e)
-				violations := check.Liveness(ops, e)
+				violations := check.LivenessViolations(ops, e)
 				require.Equal(t, p.broken, len(violations) > 0, "seed %d: %v", seed, violations)
 				for _, v := range violations {
 					require.Equal(t, "K8", v.Rule)

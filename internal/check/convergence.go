@@ -37,10 +37,10 @@ const (
 	Purged
 )
 
-// Convergence checks that all owners of a key store the same record, that no other node stores the key, and that no
+// ConvergenceViolations checks that all owners of a key store the same record, that no other node stores the key, and that no
 // hints remain (checker K5, invariant I3). Owners purge tombstones at different times, so a tombstone counts as
 // equal to no record. If after is Purged, no tombstone may remain.
-func Convergence(nodes []NodeContents, owners func(key string) []string, after RepairStage) []Violation {
+func ConvergenceViolations(nodes []NodeContents, owners func(key string) []string, after RepairStage) []Violation {
 	var violations []Violation
 	broken := func(key, format string, args ...any) {
 		violations = append(violations, Violation{"K5", Op{Key: key}, fmt.Sprintf(format, args...)})

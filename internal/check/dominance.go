@@ -7,7 +7,7 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// QuorumMonotonicity checks the guarantee of overlapping quorums (K2, I4). A read's version must include the
+// QuorumMonotonicityViolations checks the guarantee of overlapping quorums (K2, I4). A read's version must include the
 // versions of all reads and writes of the key that ended before it began. A last-writer-wins write must get a
 // higher timestamp than all of those.
 //
@@ -16,10 +16,10 @@ import (
 //
 // The calls of each key are processed in time order, accumulating the versions of those that have ended. A call
 // that starts at the instant when another ends counts as concurrent with it.
-func QuorumMonotonicity(history []Op) []Violation {
+func QuorumMonotonicityViolations(history []Op) []Violation {
 	var violations []Violation
 	for _, ops := range groupByKey(history) {
-		violations = append(violations, checkMonotonic("K2", ops, ops, func(o *Op) bool { return o.Strict })...)
+		violations = append(violations, findVersionRegressions("K2", ops, ops, func(o *Op) bool { return o.Strict })...)
 	}
 	return violations
 }
@@ -41,7 +41,7 @@ func SessionViolations(history []Op) []Violation {
 			}
 		}
 		for _, client := range order {
-			violations = append(violations, checkMonotonic("K3", ops, clients[client], func(*Op) bool { return true })...)
+			violations = append(violations, findVersionRegressions("K3", ops, clients[client], func(*Op) bool { return true })...)
 		}
 	}
 	return violations
@@ -55,7 +55,7 @@ type observedVersions struct {
 	individualDots []vclock.Dot
 }
 
-func (e observedVersions) add(v vclock.Version) observedVersions {
+func (e observedVersions) withVersion(v vclock.Version) observedVersions {
 	e.past = e.past.Join(v.Past)
 	if !v.Own.IsZero() {
 		e.individualDots = append(slices.Clone(e.individualDots), v.Own)
@@ -76,9 +76,9 @@ func (e *observedVersions) maxDot() vclock.Dot {
 	return top
 }
 
-// checkMonotonic checks that versions never go backwards among the calls in ops for which isChecked returns true.
+// findVersionRegressions checks that versions never go backwards among the calls in ops for which isChecked returns true.
 // allOps must contain every call on the key.
-func checkMonotonic(rule string, allOps, ops []Op, isChecked func(*Op) bool) []Violation {
+func findVersionRegressions(rule string, allOps, ops []Op, isChecked func(*Op) bool) []Violation {
 	type event struct {
 		i   int
 		end bool
@@ -133,7 +133,7 @@ func checkMonotonic(rule string, allOps, ops []Op, isChecked func(*Op) bool) []V
 		if broken {
 			violations = append(violations, Violation{rule, *o, "began after this ended: " + describeContradictedOp(ops, ended, o)})
 		}
-		now = now.add(seen)
+		now = now.withVersion(seen)
 		ended = append(ended, e.i)
 	}
 	return violations
@@ -144,7 +144,7 @@ func checkMonotonic(rule string, allOps, ops []Op, isChecked func(*Op) bool) []V
 func describeContradictedOp(ops []Op, endedIndexes []int, o *Op) string {
 	for _, i := range slices.Backward(endedIndexes) {
 		p := &ops[i]
-		one := observedVersions{}.add(p.returnedVersion())
+		one := observedVersions{}.withVersion(p.returnedVersion())
 		if p.End >= o.Start {
 			continue
 		}

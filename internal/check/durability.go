@@ -7,12 +7,12 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// Durability checks that no acknowledged write is lost (K1). Under last-writer-wins, a key's final read must return
+// DurabilityViolations checks that no acknowledged write is lost (K1). Under last-writer-wins, a key's final read must return
 // the acknowledged write with the highest version, or a newer write of unknown outcome, or a newer delete. It may
 // find nothing if the value has expired. For keys with causal writes, see checkCausalDurability.
 //
 // Every key that was ever written must have a final read that succeeded.
-func Durability(history, final []Op) []Violation {
+func DurabilityViolations(history, final []Op) []Violation {
 	var violations []Violation
 	reads := map[string][]Op{}
 	for _, o := range final {
@@ -21,7 +21,7 @@ func Durability(history, final []Op) []Violation {
 	for _, ops := range groupByKey(history) {
 		contradiction := func(r Op) string { return checkCausalDurability(ops, r) }
 		if !hasCausalWrites(ops) {
-			s := computeFinalState(ops)
+			s := computeExpectedFinalState(ops)
 			contradiction = s.checkFinalRead
 		}
 		key := ops[0].Key
@@ -56,7 +56,7 @@ type expectedFinalState struct {
 	expiring []Op
 }
 
-func computeFinalState(ops []Op) expectedFinalState {
+func computeExpectedFinalState(ops []Op) expectedFinalState {
 	s := expectedFinalState{unknown: map[string]bool{}}
 	for _, o := range ops {
 		switch {

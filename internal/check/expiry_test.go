@@ -59,7 +59,7 @@ func TestExpiry(t *testing.T) {
 		"the longest TTL does not wrap":  {[]check.Op{put(1, "a", 9223372036), found(15, 1, "a")}, ""},
 	} {
 		last := len(c.ops) - 1
-		violations := check.RunAll(c.ops[:last], c.ops[last:])
+		violations := check.RunHistoryCheckers(c.ops[:last], c.ops[last:])
 		if c.rule == "" {
 			require.Empty(t, violations, name)
 		} else {

@@ -171,16 +171,16 @@ func (v Violation) String() string {
 	return fmt.Sprintf("%s: %v\n\t%s", v.Rule, v.Op, v.Why)
 }
 
-// RunAll runs every checker that needs only the history of calls. final must contain reads of every key, made after
+// RunHistoryCheckers runs every checker that needs only the history of calls. final must contain reads of every key, made after
 // all faults and all calls in the history had ended.
-func RunAll(history, final []Op) []Violation {
+func RunHistoryCheckers(history, final []Op) []Violation {
 	v := ConditionalWriteViolations(history)
 	history = applyTTLRenewals(history)
 	all := slices.Concat(history, final)
-	v = append(v, Durability(history, final)...)
-	v = append(v, QuorumMonotonicity(all)...)
+	v = append(v, DurabilityViolations(history, final)...)
+	v = append(v, QuorumMonotonicityViolations(all)...)
 	v = append(v, SessionViolations(all)...)
-	v = append(v, Linearizability(all)...)
+	v = append(v, LinearizabilityViolations(all)...)
 	v = append(v, IntegrityViolations(all)...)
 	return append(v, RejectedWriteViolations(all)...)
 }

@@ -24,7 +24,7 @@ func IntegrityViolations(history []Op) []Violation {
 				for _, value := range o.returnedValues() {
 					w, ok := wrote[string(value)]
 					switch {
-					case !ok && IsIntact(o.Key, value):
+					case !ok && IsIntactTestValue(o.Key, value):
 						violations = append(violations, Violation{"K6", o, "an intact value that nobody wrote"})
 					case !ok:
 						violations = append(violations, Violation{"K6", o, "a value that nobody wrote to this key"})

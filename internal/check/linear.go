@@ -9,14 +9,14 @@ import (
 	"time"
 )
 
-// Linearizability checks that each call on a key appears to take effect at one instant between its start and its
+// LinearizabilityViolations checks that each call on a key appears to take effect at one instant between its start and its
 // end (K4). Racing writers have no such guarantee, so only keys with a single writer are checked. That client must
 // make last-writer-wins writes with overlapping quorums, one at a time. After a write of unknown outcome, it must
 // read the key before writing again.
 //
-// Unlike QuorumMonotonicity, this check compares only values, not versions. A write of unknown outcome may take
+// Unlike QuorumMonotonicityViolations, this check compares only values, not versions. A write of unknown outcome may take
 // effect once at any time after its start, or never.
-func Linearizability(history []Op) []Violation {
+func LinearizabilityViolations(history []Op) []Violation {
 	var violations []Violation
 	for _, ops := range groupByKey(history) {
 		if !hasSingleWriter(ops) {
@@ -131,10 +131,10 @@ func (s *linearizationSearch) canLinearizeRest(lastWrite *Op) bool {
 	if s.remaining == 0 {
 		return true
 	}
-	next := s.candidates()
-	s.recordProgress(next, lastWrite)
+	next := s.opsThatMayComeNext()
+	s.recordFurthestPoint(next, lastWrite)
 	mayOverwrite := lastWrite == nil || lastWrite.Kind == Delete || s.pendingReads[string(lastWrite.Value)] == 0 || s.pendingPuts[string(lastWrite.Value)] > 0
-	if state := s.stateKey(lastWrite); !s.deadEnds[state] && mayOverwrite {
+	if state := s.memoizationKey(lastWrite); !s.deadEnds[state] && mayOverwrite {
 		s.deadEnds[state] = true
 		deleted := false
 		for _, i := range next {
@@ -162,7 +162,7 @@ func (s *linearizationSearch) canLinearizeRest(lastWrite *Op) bool {
 func (s *linearizationSearch) applyMatchingReads(lastWrite *Op) (taken []int) {
 	for {
 		before := len(taken)
-		for _, i := range s.candidates() {
+		for _, i := range s.opsThatMayComeNext() {
 			if o := &s.ops[i]; o.Kind == Get && o.matchesWrite(lastWrite) {
 				s.apply(i)
 				taken = append(taken, i)
@@ -185,8 +185,8 @@ func (o *Op) matchesWrite(lastWrite *Op) bool {
 	return bytes.Equal(o.Value, lastWrite.Value)
 }
 
-// candidates returns the indexes of the calls that may take effect next.
-func (s *linearizationSearch) candidates() (next []int) {
+// opsThatMayComeNext returns the indexes of the calls that may take effect next.
+func (s *linearizationSearch) opsThatMayComeNext() (next []int) {
 	end := never
 	for i := range s.ops {
 		if s.ops[i].Start > end {
@@ -200,8 +200,8 @@ func (s *linearizationSearch) candidates() (next []int) {
 	return slices.DeleteFunc(next, func(i int) bool { return s.ops[i].Start > end })
 }
 
-// recordProgress remembers the furthest point that the search has reached, for the error message.
-func (s *linearizationSearch) recordProgress(next []int, last *Op) {
+// recordFurthestPoint remembers the furthest point that the search has reached, for the error message.
+func (s *linearizationSearch) recordFurthestPoint(next []int, last *Op) {
 	if s.remaining >= s.minRemaining {
 		return
 	}
@@ -212,8 +212,8 @@ func (s *linearizationSearch) recordProgress(next []int, last *Op) {
 	}
 }
 
-// stateKey encodes the set of applied calls and the current value, which together determine the rest of the search.
-func (s *linearizationSearch) stateKey(last *Op) string {
+// memoizationKey encodes the set of applied calls and the current value, which together determine the rest of the search.
+func (s *linearizationSearch) memoizationKey(last *Op) string {
 	state := make([]byte, 0, len(s.done)+16)
 	for _, d := range s.done {
 		state = append(state, '0')

@@ -212,7 +212,7 @@ func TestLinearizability(t *testing.T) {
 				}
 				judged++
 				s.Shuffle(len(s.ops), func(i, j int) { s.ops[i], s.ops[j] = s.ops[j], s.ops[i] })
-				violations := check.Linearizability(s.ops)
+				violations := check.LinearizabilityViolations(s.ops)
 				require.Equal(t, p.broken, len(violations) > 0, "seed %d: %v", seed, violations)
 				for _, v := range violations {
 					require.Equal(t, "K4", v.Rule)
@@ -245,7 +245,7 @@ func TestLinearizabilityOrders(t *testing.T) {
 			}
 			get.Value, get.Found = put.Value, true
 		}
-		found := check.Linearizability(s.ops)
+		found := check.LinearizabilityViolations(s.ops)
 		if s.any(func(o *check.Op) bool { return o.Kind != check.Get }) != nil {
 			require.Equal(t, inOrder(s.ops, nil), len(found) == 0, "seed %d: %v\n%v", seed, s.ops, found)
 		}
@@ -289,7 +289,7 @@ func TestManyWriters(t *testing.T) {
 			{Key: "k", Kind: check.Get, Start: 5, End: 6, Strict: true, Value: []byte("a"), Found: true},
 		}
 	}
-	require.Len(t, check.Linearizability(stale()), 1)
+	require.Len(t, check.LinearizabilityViolations(stale()), 1)
 	for name, change := range map[string]func(ops []check.Op){
 		"another client writes":  func(ops []check.Op) { ops[1].Client = 1 },
 		"writes overlap":         func(ops []check.Op) { ops[1].Start = 1 },
@@ -299,6 +299,6 @@ func TestManyWriters(t *testing.T) {
 	} {
 		ops := stale()
 		change(ops)
-		require.Empty(t, check.Linearizability(ops), name)
+		require.Empty(t, check.LinearizabilityViolations(ops), name)
 	}
 }

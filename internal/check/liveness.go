@@ -34,9 +34,9 @@ type LivenessRequirements struct {
 	RequiredEvents map[string]uint64
 }
 
-// Liveness checks that the calls in each phase of a test met the required success rate and latency (checker K8). It
+// LivenessViolations checks that the calls in each phase of a test met the required success rate and latency (checker K8). It
 // also checks that no measured quantity exceeded its limit, and that every required event occurred.
-func Liveness(history []Op, e LivenessRequirements) []Violation {
+func LivenessViolations(history []Op, e LivenessRequirements) []Violation {
 	var violations []Violation
 	broken := func(format string, args ...any) {
 		violations = append(violations, Violation{"K8", Op{}, fmt.Sprintf(format, args...)})

@@ -22,8 +22,8 @@ func checksum(b []byte) uint64 {
 	return h.Sum64()
 }
 
-// IsIntact reports whether b is an uncorrupted result of NewTestValue for the given key.
-func IsIntact(key string, b []byte) bool {
+// IsIntactTestValue reports whether b is an uncorrupted result of NewTestValue for the given key.
+func IsIntactTestValue(key string, b []byte) bool {
 	i := len(b) - 17
 	return i >= 0 && bytes.Equal(b[i:], fmt.Appendf(nil, "=%016x", checksum(b[:i]))) && bytes.HasPrefix(b, []byte(key+" #"))
 }

@@ -219,7 +219,7 @@ func (c *Cluster) ObserveReply(p *replica.Reply, from *Node) {
 	// Observe fails only to reject a timestamp that is too far ahead. The reply itself is still usable.
 	_ = c.store.Clock.Observe(p.Stamp)
 	if p.Epoch > c.View().Number {
-		c.members.notePeerEpoch(from.Addr, p.Epoch)
+		c.members.enqueuePeerEpoch(from.Addr, p.Epoch)
 	}
 }
 

@@ -173,7 +173,7 @@ func (m *membership) mayHaveUnknownMembers(v *View) (may bool) {
 		} else if id.Cluster == v.Cluster && id.Boot != m.cluster.store.Self.Actor {
 			may = true
 			if !m.askedForUnknownMembers {
-				m.notePeerEpoch(addr, v.Number+1)
+				m.enqueuePeerEpoch(addr, v.Number+1)
 				m.askedForUnknownMembers = true
 			}
 		}
@@ -203,9 +203,9 @@ func (m *membership) bootstrapSettings() topology.Terms {
 	}
 }
 
-// describeSeeds summarizes the seeds' DNS results and handshakes. The membership protocol uses the summary to
+// surveySeeds summarizes the seeds' DNS results and handshakes. The membership protocol uses the summary to
 // decide whether to form a new cluster.
-func (m *membership) describeSeeds() topology.Survey {
+func (m *membership) surveySeeds() topology.Survey {
 	var s topology.Survey
 	s.Origin, s.Source, s.Wait = m.cluster.cfg.Origin.ChooseInitialData(false)
 	if m.seeds.hasUnresolvedName() {

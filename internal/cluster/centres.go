@@ -35,11 +35,11 @@ func (c *Cluster) ServesReadsInOwnCentre() bool {
 
 // SenderMayRead reports whether the sender of the request may read from this node.
 func (r Request) SenderMayRead() bool {
-	return (r.cluster.IsConfinedToOwnDataCentre() && r.FromSameCentre()) || r.cluster.IsDataDirConfirmedCurrent()
+	return (r.cluster.IsConfinedToOwnDataCentre() && r.IsFromSameDataCentre()) || r.cluster.IsDataDirConfirmedCurrent()
 }
 
-// FromSameCentre reports whether the sender is a member in this node's data centre.
-func (r Request) FromSameCentre() bool {
+// IsFromSameDataCentre reports whether the sender is a member in this node's data centre.
+func (r Request) IsFromSameDataCentre() bool {
 	v := r.cluster.View()
 	i := v.Ring.Index(r.sender)
 	return i >= 0 && v.Nodes[i].Near
@@ -59,13 +59,13 @@ func (v *View) countVotersInOwnCentre() (n int) {
 	return n
 }
 
-// updateDataCentreConfinement decides whether this node serves only within its own data centre. The node enters
+// updateLocalDataCentreOnlyMode decides whether this node serves only within its own data centre. The node enters
 // that mode if, since starting, it has reached a majority of the voters there but not of the whole cluster. It
 // leaves the mode once it reaches a cluster-wide majority, or may no longer be a member.
 //
 // A node started from a backup never enters the mode, because its whole centre may have been restored to an old
 // state.
-func (m *membership) updateDataCentreConfinement() {
+func (m *membership) updateLocalDataCentreOnlyMode() {
 	v := m.cluster.View()
 	if v == nil || (!m.cluster.IsConfinedToOwnDataCentre() && m.reachedMajority) {
 		return
@@ -85,7 +85,7 @@ func (m *membership) updateDataCentreConfinement() {
 		m.confinedAt = run.Now()
 		m.publishView()
 	case confined && !m.cluster.Ready() &&
-		run.Since(m.confinedAt) > 2*m.cluster.cfg.GossipInterval && m.cluster.store.Clock.StartupDelay() == 0:
+		run.Since(m.confinedAt) > 2*m.cluster.cfg.GossipInterval && m.cluster.store.Clock.RemainingStartupDelay() == 0:
 		// The other data centres are unreachable, so start serving within this one. By now the local members have
 		// had two gossip intervals to synchronize their clocks, and to notice the outage if they are starting too.
 		m.cluster.life.Logger.Warn("kvstore: no majority of the members is within reach; " +

@@ -147,9 +147,9 @@ func (m centresSearch) run() (states int, fault string) {
 
 // TestSearchConfined: no deleted key returns and no condition is decided twice, and both happen without the rule.
 func TestSearchConfined(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	layouts := []ownerSet{0b11_111}
-	if effort.Thorough() {
+	if effort.IsThoroughRun() {
 		layouts = append(layouts, 0b111_111)
 	} else if testing.Short() {
 		t.Skip("it has one goroutine")

@@ -55,7 +55,7 @@ func (c *clockMonitor) requestTime(n *Node, longForm bool) {
 	_ = n.Peer.Call(replica.OpClock, sent.Add(c.cluster.life.MaxRequest), request, nil, completionFunc(func(body []byte, err error) {
 		switch refusal, _ := errors.AsType[*transport.RemoteError](err); {
 		case refusal != nil && replica.Status(refusal.Code) == replica.Duplicate:
-			c.cluster.members.noteRejectedAsDuplicate(n, refusal.Text)
+			c.cluster.members.recordRejectionAsDuplicate(n, refusal.Text)
 		case err != nil:
 		case longForm && len(body) < 32:
 			// The member runs version 0.1.0, which does not understand the extended time request. Ask again in the
@@ -63,7 +63,7 @@ func (c *clockMonitor) requestTime(n *Node, longForm bool) {
 			c.requestTime(n, false)
 		case len(body) >= 16:
 			if epoch := uint64At(body, 4); epoch > c.cluster.View().Number {
-				c.cluster.members.notePeerEpoch(n.Addr, epoch)
+				c.cluster.members.enqueuePeerEpoch(n.Addr, epoch)
 			}
 			n.Peer.NoteAnswer(sent)
 			if n.Peer.UsualRoundTrip() == 0 {
@@ -71,12 +71,12 @@ func (c *clockMonitor) requestTime(n *Node, longForm bool) {
 				// the estimate.
 				n.Peer.Ping()
 			}
-			c.handleTimeReply(n.ID, body, run.Since(sent))
+			c.recordTimeReply(n.ID, body, run.Since(sent))
 		}
 	}), 0)
 }
 
-func (c *clockMonitor) handleTimeReply(id string, body []byte, roundTrip time.Duration) {
+func (c *clockMonitor) recordTimeReply(id string, body []byte, roundTrip time.Duration) {
 	theirs := time.Unix(0, int64(uint64At(body, 0)))
 	r := clockReading{
 		at:          run.Now(),
@@ -129,7 +129,7 @@ func (c *clockMonitor) buildTimeReply(request []byte) []byte {
 	if uint64At(request, 3) == formWithHorizons {
 		reply = c.appendGCHorizons(reply, uint64At(request, 0))
 	}
-	if !c.cluster.IsDataDirConfirmedCurrent() || c.cluster.store.Clock.StartupDelay() > 0 {
+	if !c.cluster.IsDataDirConfirmedCurrent() || c.cluster.store.Clock.RemainingStartupDelay() > 0 {
 		reply = append(reply, 1)
 	}
 	return reply

@@ -106,12 +106,12 @@ func (e clockOffsetEstimate) clampToErrorInterval(agreedOffset time.Duration) ti
 	return min(max(agreedOffset, e.offset-e.uncertainty), e.offset+e.uncertainty)
 }
 
-// HasComparedClock reports whether the local clock has been checked against other members since startup
+// HasComparedClockWithPeers reports whether the local clock has been checked against other members since startup
 // (rule: compared-first). Until then the clock may be far off, and its readings must not be saved:
 //   - A fast clock would save a timestamp bound far in the future. After a restart, the node would have to wait
 //     until that time.
 //   - A slow clock would record a data loss as earlier than it was. Repair would then miss the writes in between.
-func (c *Cluster) HasComparedClock() bool {
+func (c *Cluster) HasComparedClockWithPeers() bool {
 	if c.IsDataDirConfirmedCurrent() || !defences.ComparedClock {
 		return true
 	}
@@ -159,9 +159,9 @@ func (c *Cluster) agreedWallTime() time.Time {
 	return wall
 }
 
-// CheckExpiryClock returns an error if Cluster.NowForExpiry is unreliable: the local wall clock is wrong, and cannot
+// CheckClockReliableForTTLs returns an error if Cluster.NowForExpiry is unreliable: the local wall clock is wrong, and cannot
 // be corrected because no majority of the members' clocks agrees.
-func (c *Cluster) CheckExpiryClock() error {
+func (c *Cluster) CheckClockReliableForTTLs() error {
 	if !c.clocks.noMajority.Load() {
 		return nil
 	}
@@ -202,7 +202,7 @@ func (c *Cluster) CheckCanIssueTimestamps() error {
 func (c *clockMonitor) pollClocks() {
 	v := c.cluster.View()
 	c.mu.Lock()
-	due := c.pickVotersToPollLocked(v, c.evaluateClockLocked())
+	due := c.pickVotersToPollLocked(v, c.compareClockWithMajorityLocked())
 	c.mu.Unlock()
 	for i := range v.Nodes {
 		n := &v.Nodes[i]
@@ -248,7 +248,7 @@ func (c *clockMonitor) recordReading(id string, r clockReading) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.mu.readings[id] = r
-	c.evaluateClockLocked()
+	c.compareClockWithMajorityLocked()
 }
 
 // dropReading discards the clock reading of a member, usually because the member rejected this node.
@@ -284,10 +284,10 @@ func (c *clockMonitor) expireReadingsLocked() {
 	maps.DeleteFunc(c.mu.sample.rejectedAt, isStale)
 }
 
-// evaluateClockLocked compares the local wall clock with recent readings of the voters' clocks, and updates
+// compareClockWithMajorityLocked compares the local wall clock with recent readings of the voters' clocks, and updates
 // c.offset and c.agreed. It reports whether the local clock is close to a majority of the clocks. The local clock
 // may have jumped, so it must be close both now and when the readings were taken.
-func (c *clockMonitor) evaluateClockLocked() (confirmed bool) {
+func (c *clockMonitor) compareClockWithMajorityLocked() (confirmed bool) {
 	c.expireReadingsLocked()
 	wall := c.cluster.life.Clock()
 	now := run.Now()
@@ -338,13 +338,13 @@ func (c *clockMonitor) evaluateClockLocked() (confirmed bool) {
 	case len(agree) >= enough:
 		c.agreed.Store(&clock.MajorityTime{Time: wall.Add(offset).Round(0), At: now})
 	}
-	c.updateSharedTimeLocked(wall, closeNow >= majority)
+	c.updateMajorityTimeLocked(wall, closeNow >= majority)
 	return min(closeThen, closeNow, len(agree)) >= max(majority, c.quorumSizeLocked())
 }
 
-// updateSharedTimeLocked sets the time on which this node bases its timestamps to the median of the members' hybrid
+// updateMajorityTimeLocked sets the time on which this node bases its timestamps to the median of the members' hybrid
 // logical clocks. It uses the local wall time instead if that is later and a majority agrees with it.
-func (c *clockMonitor) updateSharedTimeLocked(wall time.Time, isWallConfirmed bool) {
+func (c *clockMonitor) updateMajorityTimeLocked(wall time.Time, isWallConfirmed bool) {
 	if len(c.mu.readings) == 0 || c.countVotersWithReadingsLocked() < c.quorumSizeLocked() {
 		// Too few voters have reported their clocks. Timestamps keep advancing from the last cluster-wide time that
 		// was set.
@@ -377,10 +377,10 @@ func (c *clockMonitor) updateSharedTimeLocked(wall time.Time, isWallConfirmed bo
 	c.cluster.store.Clock.SetMajorityTime(t)
 }
 
-// initSharedTime starts a new cluster's timestamps at the median of the members' wall clocks. Otherwise the first
+// initMajorityTime starts a new cluster's timestamps at the median of the members' wall clocks. Otherwise the first
 // member to become ready would set the time for all, however wrong its clock (rule: compared-first). It does
 // nothing if this node's timestamps are already synchronized with the cluster.
-func (c *clockMonitor) initSharedTime() {
+func (c *clockMonitor) initMajorityTime() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	_, shared := c.cluster.store.Clock.StampForClockSync(false)

@@ -110,7 +110,7 @@ type Cluster struct {
 func New(life *run.Lifecycle, st *store.Store, cfg Config) *Cluster {
 	c := &Cluster{life: life, store: st, cfg: cfg}
 	c.members = &membership{cluster: c, inbox: make(chan membershipEvent, inboxLen), lastUse: map[string]time.Time{},
-		startupDone: make(chan struct{}), epochLearnedAt: run.Now(), rejected: rejectionLog{log: life.Logger}}
+		startupDone: make(chan struct{}), epochLearnedAt: run.Now(), rejected: rejectedConnLog{log: life.Logger}}
 	c.closeAnnouncedCtx, c.markCloseAnnounced = context.WithCancel(context.Background())
 	c.clocks.cluster = c
 	c.clocks.mu.readings = map[string]clockReading{}
@@ -258,8 +258,8 @@ type ClientServer interface {
 	Authenticator() transport.Keeper
 }
 
-// ServeClients sets the server for client requests. It must be called before Listen.
-func (c *Cluster) ServeClients(s ClientServer) { c.clients = s }
+// SetClientServer sets the server for client requests. It must be called before Listen.
+func (c *Cluster) SetClientServer(s ClientServer) { c.clients = s }
 
 // DisconnectInboundPeers closes the inbound connections from all peers that match the predicate.
 func (c *Cluster) DisconnectInboundPeers(shouldDisconnect func(transport.Identity) bool) {

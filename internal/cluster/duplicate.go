@@ -80,9 +80,9 @@ type duplicateNodeError struct {
 	since, last time.Time
 }
 
-// noteRejectedAsDuplicate records that a member rejected this node as a duplicate of the process at addr. If that
+// recordRejectionAsDuplicate records that a member rejected this node as a duplicate of the process at addr. If that
 // leaves this node without a majority, it stops serving.
-func (m *membership) noteRejectedAsDuplicate(from *Node, addr string) {
+func (m *membership) recordRejectionAsDuplicate(from *Node, addr string) {
 	r := &duplicateNodeError{addr, run.Now(), run.Now()}
 	if old := m.recentDuplicateNodeError(); old != nil {
 		r.since = old.since
@@ -95,7 +95,7 @@ func (m *membership) noteRejectedAsDuplicate(from *Node, addr string) {
 	}
 	// This node may have been replaced by the other process that uses its ID. Ask for the next membership epoch to
 	// find out.
-	m.notePeerEpoch(from.Addr, m.cluster.View().Number+1)
+	m.enqueuePeerEpoch(from.Addr, m.cluster.View().Number+1)
 }
 
 // recentDuplicateNodeError returns an error if a member has rejected this node in the last 2.5 gossip intervals

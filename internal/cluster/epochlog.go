@@ -12,7 +12,7 @@ import (
 // logEpoch logs how the epoch next differs from the last one that this node knew.
 func (m *membership) logEpoch(last, next *topology.Epoch) {
 	log := m.cluster.life.Logger
-	log.Info("kvstore: new epoch", "epoch", next.Number, "members", len(next.Members), "change", describeEpoch(last, next))
+	log.Info("kvstore: new epoch", "epoch", next.Number, "members", len(next.Members), "change", describeEpochChanges(last, next))
 	if last == nil {
 		return
 	}
@@ -24,8 +24,8 @@ func (m *membership) logEpoch(last, next *topology.Epoch) {
 	}
 }
 
-// describeEpoch lists the differences between two epochs. last is nil if next is this node's first epoch.
-func describeEpoch(last, next *topology.Epoch) string {
+// describeEpochChanges lists the differences between two epochs. last is nil if next is this node's first epoch.
+func describeEpochChanges(last, next *topology.Epoch) string {
 	var changes []string
 	if last == nil {
 		for _, member := range next.Members {

@@ -25,16 +25,16 @@ func (m *membership) openTopologyAgent(self topology.Member, chain []*topology.E
 		Seeds: m.joinableSeeds, Outside: m.isNonMember, TakenFor: 2 * m.cluster.cfg.failureDetectionTime(),
 		Fence: m.cluster.store.JoinFence.BlockRequestsIfEmpty, Unfence: func() { m.shouldLowerJoinFence = true }, Awaited: m.cluster.store.JoinFence.HasWaiters,
 		Address: m.gossipAddr, Gone: m.isMemberGone, Whole: m.isKnownNotRebuilding,
-		Terms: m.bootstrapSettings(), Survey: m.describeSeeds,
+		Terms: m.bootstrapSettings(), Survey: m.surveySeeds,
 	}
 	if m.cluster.SupportsEpochFormat(2) {
-		config.Upgraded = m.gossipFlagChecker(flagFormat2)
+		config.Upgraded = m.gossipFlagPredicate(flagFormat2)
 	}
 	if m.cluster.SupportsEpochFormat(3) {
-		config.ReadsBallots = m.gossipFlagChecker(flagFormat3)
+		config.ReadsBallots = m.gossipFlagPredicate(flagFormat3)
 	}
 	if m.cluster.SupportsEpochFormat(4) {
-		config.ReadsRoles = m.gossipFlagChecker(flagFormat4)
+		config.ReadsRoles = m.gossipFlagPredicate(flagFormat4)
 	}
 	m.agent, err = topology.NewAgent(config)
 	if m.cluster.store.Damage.HasLostSystemKeys() && errors.Is(err, topology.ErrCorrupt) {
@@ -280,8 +280,8 @@ func (c *Cluster) callTopologyAgent(ctx context.Context, v *View, call func(time
 // FailureDetectionTime returns how long it takes to declare an unresponsive member dead, including a safety margin.
 func (c *Cluster) FailureDetectionTime() time.Duration { return c.cfg.failureDetectionTime() }
 
-// gossipFlagChecker returns a function that reports whether flag is set in a member's latest gossip metadata.
-func (m *membership) gossipFlagChecker(flag byte) func(topology.Member) bool {
+// gossipFlagPredicate returns a function that reports whether flag is set in a member's latest gossip metadata.
+func (m *membership) gossipFlagPredicate(flag byte) func(topology.Member) bool {
 	return func(member topology.Member) bool {
 		g, _ := m.gossipState(member)
 		return gossipMeta(g.Meta).hasFlag(flag)

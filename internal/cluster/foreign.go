@@ -276,9 +276,9 @@ func (m *membership) queueInboundConn(c transport.Conn) {
 	}
 }
 
-// handleInboundConn runs in the membership loop after a member of some cluster has dialed this node. If necessary,
+// reconcileMembershipWithDialer runs in the membership loop after a member of some cluster has dialed this node. If necessary,
 // it asks that member for its epoch.
-func (m *membership) handleInboundConn(now time.Time, id *transport.Identity) {
+func (m *membership) reconcileMembershipWithDialer(now time.Time, id *transport.Identity) {
 	m.discoverSeedClusters(now)
 	switch v := m.cluster.View(); {
 	case v == nil && len(m.discovery.clusters) == 0 && m.seeds.formerEpoch.Load() == nil, v.isNewSingleNodeCluster() && v.isOtherCluster(id):
@@ -287,7 +287,7 @@ func (m *membership) handleInboundConn(now time.Time, id *transport.Identity) {
 	case v != nil && id.Cluster == v.Cluster && v.Ring.Index(id.Node) < 0:
 		// The caller belongs to this cluster but is not in the local member list, which must be out of date. Ask it
 		// for a newer epoch.
-		m.notePeerEpoch(id.Addr, v.Number+1)
+		m.enqueuePeerEpoch(id.Addr, v.Number+1)
 	}
 	m.disconnectOtherClusters()
 }
@@ -353,9 +353,9 @@ func (m *membership) retryForeignEpochRequests(now time.Time) {
 	}
 }
 
-// handleForeignEpochReply processes msg if it answers this node's request for another cluster's epoch. If consumed is
+// consumeForeignEpochReply processes msg if it answers this node's request for another cluster's epoch. If consumed is
 // true, the message must not be passed to the topology agent. An error takes the node out of service.
-func (m *membership) handleForeignEpochReply(now time.Time, msg []byte) (consumed bool, err error) {
+func (m *membership) consumeForeignEpochReply(now time.Time, msg []byte) (consumed bool, err error) {
 	if !m.inquiries.anyPending() {
 		return false, nil
 	}
@@ -501,8 +501,8 @@ var peerConflictAdvice = map[peerConflict]string{
 		"Keep one, and start the other with an empty directory and a {NodeID|--node-id} of its own",
 }
 
-// An observedConflict records the last handshake that revealed a peerConflict.
-type observedConflict struct {
+// An observedPeerConflict records the last handshake that revealed a peerConflict.
+type observedPeerConflict struct {
 	kind peerConflict
 	at   time.Time
 }
@@ -517,18 +517,18 @@ const (
 	conflictExpiresAfter = 30 * time.Second
 )
 
-// findPeerConflicts checks the connections to seeds and members, and records the conflicts.
-func (m *membership) findPeerConflicts(v *View, now time.Time) {
-	var before map[string]observedConflict
+// recordPeerConflicts checks the connections to seeds and members, and records the conflicts.
+func (m *membership) recordPeerConflicts(v *View, now time.Time) {
+	var before map[string]observedPeerConflict
 	if p := m.reported.conflicts.Load(); p != nil {
 		before = *p
 	}
-	found := map[string]observedConflict{}
+	found := map[string]observedPeerConflict{}
 	check := func(addr string, ifForeign peerConflict) {
 		if found[addr].kind != 0 {
 			return
 		}
-		s := m.checkPeerConflict(v, addr, ifForeign, before[addr], now)
+		s := m.detectPeerConflict(v, addr, ifForeign, before[addr], now)
 		if s.kind == 0 {
 			return
 		}
@@ -545,20 +545,20 @@ func (m *membership) findPeerConflicts(v *View, now time.Time) {
 	m.reported.conflicts.Store(&found)
 }
 
-// checkPeerConflict checks whether the last handshake with addr revealed a node of another cluster, or a copy of
+// detectPeerConflict checks whether the last handshake with addr revealed a node of another cluster, or a copy of
 // this node. It returns the zero value if there is no such conflict.
-func (m *membership) checkPeerConflict(
-	v *View, addr string, ifForeign peerConflict, before observedConflict, now time.Time,
-) observedConflict {
+func (m *membership) detectPeerConflict(
+	v *View, addr string, ifForeign peerConflict, before observedPeerConflict, now time.Time,
+) observedPeerConflict {
 	p := m.cluster.mux.Peer(addr)
 	id := p.Remote()
 	switch {
 	case errors.Is(p.Err(), transport.ErrWrongCluster), v.isOtherCluster(&id):
-		return observedConflict{ifForeign, now}
+		return observedPeerConflict{ifForeign, now}
 	case id.Cluster == v.Cluster && id.Node == m.cluster.store.Self.ID && id.Boot != m.cluster.store.Self.Actor:
-		return observedConflict{duplicateSeed, now}
+		return observedPeerConflict{duplicateSeed, now}
 	case id.Cluster == v.Cluster, now.Sub(before.at) > conflictExpiresAfter:
-		return observedConflict{}
+		return observedPeerConflict{}
 	case id.Node == "" && now.Sub(before.at) > conflictRecheckAfter:
 		p.Dial()
 	}
@@ -578,7 +578,7 @@ func (c *Cluster) SetupProblems() (faults []condition.Condition) {
 	}
 	if c.Ready() {
 		// While the node is not ready, NotReadyError reports the seed and handshake problems instead.
-		faults = append(faults, c.members.seeds.lookupProblems()...)
+		faults = append(faults, c.members.seeds.dnsProblems()...)
 		if c.members.reported.seedsGone.Load() {
 			advice := wording.Errorf("no seed of this node leads to a member (%s), "+
 				"so a new node with these seeds cannot join; "+

@@ -186,12 +186,12 @@ func (m *membership) applyGossipChanges() {
 			m.announceRestart(c.Addr)
 		}
 		if n := uint64At(c.Meta, 0); known != nil && n > known.Number {
-			m.notePeerEpoch(c.Addr, n)
+			m.enqueuePeerEpoch(c.Addr, n)
 		}
 	}
 	m.publishView()
 	if known != nil {
-		m.saveAddresses()
+		m.saveChangedMemberAddrs()
 	}
 }
 
@@ -235,14 +235,14 @@ func (s *slowWALDetector) addSample(delay time.Duration) (changed bool) {
 // changed since they joined.
 const keyAddresses = "cluster/addresses"
 
-func (m *membership) savedAddresses() []string {
+func (m *membership) savedMemberAddrs() []string {
 	return strings.FieldsFunc(string(m.cluster.store.Keys.Get(keyAddresses)), func(r rune) bool { return r == '\n' })
 }
 
-// saveAddresses persists the current addresses of the members that have moved since they joined. After a restart,
+// saveChangedMemberAddrs persists the current addresses of the members that have moved since they joined. After a restart,
 // this node can then find the cluster even if no seed address is valid any more. A failed write is retried at the
 // next change.
-func (m *membership) saveAddresses() {
+func (m *membership) saveChangedMemberAddrs() {
 	v := m.cluster.View()
 	var moved []string
 	for i, n := range v.Nodes {
@@ -250,7 +250,7 @@ func (m *membership) saveAddresses() {
 			moved = append(moved, n.Addr)
 		}
 	}
-	if moved != nil && !slices.Equal(moved, m.savedAddresses()) {
+	if moved != nil && !slices.Equal(moved, m.savedMemberAddrs()) {
 		_ = m.cluster.store.Keys.Set(store.BytesKeyUpdate(keyAddresses, []byte(strings.Join(moved, "\n"))))
 	}
 }

@@ -65,11 +65,11 @@ type Health struct {
 		// healthyAt is the last time that the member was known to be responsive.
 		healthyAt time.Time
 		hangs     bool
-		probe     *probe // the probe in flight, or nil
+		probe     *healthProbe // the probe in flight, or nil
 	}
 }
 
-type probe struct {
+type healthProbe struct {
 	sent time.Time
 	done chan struct{} // closed when the probe is answered or fails
 }
@@ -82,7 +82,7 @@ func (n *Node) NoteRead(now time.Time, took time.Duration) {
 	if took < HedgeAfter && h.silent.Load() {
 		h.silent.Store(false)
 	} else if took >= HedgeAfter {
-		h.noteStall(now)
+		h.recordReadStall(now)
 	}
 	if time.Duration(now.UnixNano()-h.answeredAt.Load()).Abs() < sampleEvery {
 		return
@@ -101,11 +101,11 @@ func (n *Node) NoteRead(now time.Time, took time.Duration) {
 // average read latency, because their duration depends on the number of keys.
 func (n *Node) NoteScanLatency(now time.Time, scanLatency time.Duration) {
 	if scanLatency-n.RoundTrip() >= HedgeAfter {
-		n.Health.noteStall(now)
+		n.Health.recordReadStall(now)
 	}
 }
 
-func (h *Health) noteStall(now time.Time) {
+func (h *Health) recordReadStall(now time.Time) {
 	h.stalled.Store(true)
 	h.stalledAt.Store(now.UnixNano())
 }
@@ -223,7 +223,7 @@ func (n *Node) Probe() {
 
 // startProbe returns the probe in flight, sending one if necessary, and how long to wait for the reply. p is nil if
 // the member is known to be healthy. wait is 0 if it is known to be hung.
-func (h *Health) startProbe(peer *transport.Peer) (p *probe, wait time.Duration) {
+func (h *Health) startProbe(peer *transport.Peer) (p *healthProbe, wait time.Duration) {
 	h.mu.Lock()
 	now := run.Now()
 	if now.Sub(h.mu.healthyAt) < probeValidFor {
@@ -235,22 +235,22 @@ func (h *Health) startProbe(peer *transport.Peer) (p *probe, wait time.Duration)
 	}
 	first := h.mu.probe == nil
 	if first {
-		h.mu.probe = &probe{sent: now, done: make(chan struct{})}
+		h.mu.probe = &healthProbe{sent: now, done: make(chan struct{})}
 	}
 	p = h.mu.probe
 	h.mu.Unlock()
 	if first {
-		err := peer.Call(replica.OpClock, now.Add(maxProbeTimeout), []byte{probeRequest}, nil, completionFunc(h.endProbe), 0)
+		err := peer.Call(replica.OpClock, now.Add(maxProbeTimeout), []byte{probeRequest}, nil, completionFunc(h.recordProbeResult), 0)
 		if err != nil {
-			h.endProbe(nil, err)
+			h.recordProbeResult(nil, err)
 		}
 	}
 	return p, wait
 }
 
-// endProbe records whether a health probe found the member hung. A broken connection does not count as a hang,
+// recordProbeResult records whether a health probe found the member hung. A broken connection does not count as a hang,
 // because requests over it fail immediately and keep no caller waiting.
-func (h *Health) endProbe(body []byte, err error) {
+func (h *Health) recordProbeResult(body []byte, err error) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	p := h.mu.probe

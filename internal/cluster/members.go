@@ -82,7 +82,7 @@ type membership struct {
 	sentMeta           gossipMeta
 	slowWAL            slowWALDetector
 	diskFlags          byte
-	reported           reportedProblems
+	reported           detectedSetupProblems
 	elapsed            monotonicTime
 
 	// epochsToSave holds the epochs to write to the node's identity file next. savingIdentity serializes those
@@ -92,7 +92,7 @@ type membership struct {
 
 	// The following fields may be read by any goroutine.
 	reach          reachabilityReports
-	rejected       rejectionLog
+	rejected       rejectedConnLog
 	inquiries      foreignEpochRequests
 	gossipSnapshot atomic.Pointer[[]gossip.Member]
 	fatal          atomic.Pointer[error] // why the node will never be ready
@@ -167,16 +167,16 @@ func (m *membership) open(addr string, chain []*topology.Epoch, state []byte) (e
 	return nil
 }
 
-// receive queues a copy of a message for the membership loop. Gossip may fill only half of the inbox, so that it
+// enqueueMessage queues a copy of a message for the membership loop. Gossip may fill only half of the inbox, so that it
 // cannot crowd out other events.
-func (m *membership) receive(op replica.Op, body []byte) {
+func (m *membership) enqueueMessage(op replica.Op, body []byte) {
 	if op != replica.OpGossip || len(m.inbox) < inboxLen/2 {
 		m.enqueue(membershipEvent{op: op, body: append([]byte(nil), body...)})
 	}
 }
 
-// notePeerEpoch tells the membership loop that the node at addr knows the given epoch.
-func (m *membership) notePeerEpoch(addr string, epoch uint64) {
+// enqueuePeerEpoch tells the membership loop that the node at addr knows the given epoch.
+func (m *membership) enqueuePeerEpoch(addr string, epoch uint64) {
 	m.enqueue(membershipEvent{addr: addr, epoch: epoch})
 }
 
@@ -197,16 +197,16 @@ func (m *membership) loop() {
 		backlog--
 		if backlog < 0 && !run.Now().Before(due) {
 			err = m.tick()
-			due = m.nextTick()
+			due = m.nextTickTime()
 			backlog = len(m.inbox)
 		} else {
 			in, waitErr := run.Wait(m.cluster.life.Context(), due, m.inbox)
 			if waitErr != nil {
 				continue
 			}
-			err = m.handleEvent(in)
+			err = m.dispatchEvent(in)
 			if in.op != replica.OpGossip {
-				due = run.Earlier(due, m.nextTick())
+				due = run.Earlier(due, m.nextTickTime())
 			}
 		}
 		if err != nil {
@@ -217,12 +217,12 @@ func (m *membership) loop() {
 		}
 		m.applyGossipChanges()
 		m.updateReadiness()
-		m.updateDataCentreConfinement()
+		m.updateLocalDataCentreOnlyMode()
 	}
 }
 
-// handleEvent dispatches one event to gossip or the topology agent.
-func (m *membership) handleEvent(in membershipEvent) error {
+// dispatchEvent dispatches one event to gossip or the topology agent.
+func (m *membership) dispatchEvent(in membershipEvent) error {
 	now := run.Now()
 	switch {
 	case in.op == replica.OpGossip:
@@ -230,13 +230,13 @@ func (m *membership) handleEvent(in membershipEvent) error {
 			m.sendGossip(m.gossip.Step(now, in.body))
 		}
 	case in.dialedBy != nil:
-		m.handleInboundConn(now, in.dialedBy)
+		m.reconcileMembershipWithDialer(now, in.dialedBy)
 	case len(m.pending) > 0:
 		// Drop the event, because the topology agent's earlier state is not on disk yet. The protocol retransmits.
 	case in.call != nil:
 		return m.applyTopologyEffects(in.call(m.topologyAgentTime(now)))
 	case in.op == replica.OpTopology:
-		if taken, err := m.handleForeignEpochReply(now, in.body); taken || !m.acceptsTopologyMessage(in.body) {
+		if taken, err := m.consumeForeignEpochReply(now, in.body); taken || !m.acceptsTopologyMessage(in.body) {
 			return err
 		}
 		return m.applyTopologyEffects(m.agent.Step(m.topologyAgentTime(now), in.body))
@@ -251,7 +251,7 @@ func (m *membership) handleEvent(in membershipEvent) error {
 func (m *membership) tick() error {
 	now := run.Now()
 	m.detectSetupProblems(now)
-	m.checkReachability(now)
+	m.askPeersIfReachable(now)
 	m.discoverSeedClusters(now)
 	m.retryForeignEpochRequests(now)
 	if m.isGossiping() && !now.Before(m.gossip.Next()) {
@@ -287,18 +287,18 @@ func (m *membership) tick() error {
 	// Do not save an upper bound on timestamps until the clock has been checked against other members
 	// (rule: compared-first). After a restart, writes wait until the clock passes that bound, so a bound from a
 	// clock that is an hour fast would block writes for an hour.
-	if !m.cluster.HasComparedClock() {
+	if !m.cluster.HasComparedClockWithPeers() {
 		return nil
 	}
 	// Save a new upper bound on timestamps. If the disk hangs, this blocks the loop and stops gossip. That is
 	// intended: the other members then declare this node dead.
-	if err := m.cluster.store.Clock.RefreshCeiling(); !isDiskUnwritable(err) {
+	if err := m.cluster.store.Clock.RefreshTimestampCeiling(); !isDiskUnwritable(err) {
 		return err
 	}
 	return nil
 }
 
-func (m *membership) nextTick() time.Time {
+func (m *membership) nextTickTime() time.Time {
 	t := run.Now()
 	next := t.Add(m.cluster.cfg.GossipInterval)
 	if !m.cluster.ready.Load() || m.agent.Busy() || m.inquiries.anyPending() || len(m.pending) > 0 {
@@ -344,7 +344,7 @@ func (m *membership) contactAddrs() []string {
 			}
 		}
 	}
-	for _, addr := range m.savedAddresses() {
+	for _, addr := range m.savedMemberAddrs() {
 		if !slices.Contains(addrs, addr) {
 			addrs = append(addrs, addr)
 		}

@@ -141,8 +141,8 @@ func (m *membership) updateReadiness() {
 		return
 	}
 	if !m.cluster.IsDataDirConfirmedCurrent() {
-		m.cluster.clocks.initSharedTime()
-		m.cluster.store.Ballots.NoteProcessStart(run.Since(m.cluster.startedAt))
+		m.cluster.clocks.initMajorityTime()
+		m.cluster.store.Ballots.RecordProcessStart(run.Since(m.cluster.startedAt))
 		m.cluster.trusted.Store(true)
 		m.trustedAt = run.Now()
 		if m.cluster.store.Self.FromBackup {
@@ -162,7 +162,7 @@ func (m *membership) updateReadiness() {
 	}
 	// After a restart, this node's timestamps may be ahead of the wall clock. Wait until the wall clock has caught
 	// up. Otherwise the skew would spread to the other members, including those that are still joining.
-	if len(v.Nodes) > 1 && m.cluster.store.Clock.StartupDelay() > 0 {
+	if len(v.Nodes) > 1 && m.cluster.store.Clock.RemainingStartupDelay() > 0 {
 		return
 	}
 	alive := 0
@@ -237,7 +237,7 @@ func (c *Cluster) NotReadyError() error {
 		return fmt.Errorf("%w: the cluster is in epoch %d, which this node has yet to fetch and store; "+
 			"if that lasts, see that its volume has free space", errs.NotReady, newest)
 	}
-	if wait := c.store.Clock.StartupDelay(); wait > 0 {
+	if wait := c.store.Clock.RemainingStartupDelay(); wait > 0 {
 		return fmt.Errorf("%w: the clock must first pass stamps that this node issued before it was last stopped, in %v",
 			errs.NotReady, wait)
 	}
@@ -367,10 +367,10 @@ const (
 	rejectionReportedFor = 10 * time.Second
 )
 
-// A rejectionLog logs inbound connections that were rejected for a TLS or cluster key mismatch. The dialing node
+// A rejectedConnLog logs inbound connections that were rejected for a TLS or cluster key mismatch. The dialing node
 // may never learn the cause, so the accepting node must report it, even if that node is healthy and its own calls
 // succeed.
-type rejectionLog struct {
+type rejectedConnLog struct {
 	log *slog.Logger
 
 	mu struct {
@@ -379,21 +379,21 @@ type rejectionLog struct {
 		last error
 		at   time.Time
 		// logged holds the sources already logged in the current interval.
-		logged map[rejectedSource]bool
+		logged map[rejectedConnSource]bool
 		since  time.Time
 	}
 }
 
-// A rejectedSource identifies the origin of rejected connections. Nodes and other programs on one host are separate
+// A rejectedConnSource identifies the origin of rejected connections. Nodes and other programs on one host are separate
 // sources.
-type rejectedSource struct {
+type rejectedConnSource struct {
 	host   string
 	isNode bool
 }
 
 // record notes and logs an inbound connection that was rejected for a TLS or cluster key mismatch. Logging is
 // rate-limited.
-func (l *rejectionLog) record(remote string, err error) {
+func (l *rejectedConnLog) record(remote string, err error) {
 	if !errors.Is(err, transport.ErrTLS) && !errors.Is(err, transport.ErrBadKey) {
 		// Ignore port scans, health checks, and errors that the dialing node reports itself.
 		return
@@ -407,10 +407,10 @@ func (l *rejectionLog) record(remote string, err error) {
 		l.mu.at = t
 	}
 	if l.mu.logged == nil || t.Sub(l.mu.since) > rejectionLogInterval {
-		l.mu.logged = map[rejectedSource]bool{}
+		l.mu.logged = map[rejectedConnSource]bool{}
 		l.mu.since = t
 	}
-	who := rejectedSource{host, isNode}
+	who := rejectedConnSource{host, isNode}
 	shouldLog := !l.mu.logged[who] && len(l.mu.logged) < maxLoggedRejections
 	if shouldLog {
 		l.mu.logged[who] = true
@@ -425,7 +425,7 @@ func (l *rejectionLog) record(remote string, err error) {
 }
 
 // recentError returns the last rejection of a node, or nil if there was none within rejectionReportedFor.
-func (l *rejectionLog) recentError() error {
+func (l *rejectedConnLog) recentError() error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.mu.last == nil || run.Now().Sub(l.mu.at) > rejectionReportedFor {
@@ -439,10 +439,10 @@ const reportEvery = time.Second
 
 const wrongClockMessage = "the clock of this node is far from most others'; set it right: until then other members coordinate its calls"
 
-// reportedProblems holds what detectSetupProblems has found.
-type reportedProblems struct {
+// detectedSetupProblems holds what detectSetupProblems has found.
+type detectedSetupProblems struct {
 	next      time.Time
-	conflicts atomic.Pointer[map[string]observedConflict] // keyed by address; read by any goroutine
+	conflicts atomic.Pointer[map[string]observedPeerConflict] // keyed by address; read by any goroutine
 	// seedValidAt is the last time that a member was found at one of the seeds given as host:port.
 	seedValidAt time.Time
 	seedsGone   atomic.Bool // read by any goroutine
@@ -459,7 +459,7 @@ func (m *membership) detectSetupProblems(t time.Time) {
 	if v == nil {
 		return
 	}
-	m.findPeerConflicts(v, t)
+	m.recordPeerConflicts(v, t)
 	m.detectOutdatedSeeds(v, t)
 	for _, addr := range m.seeds.addrs() {
 		p := m.cluster.mux.Peer(addr)

@@ -79,9 +79,9 @@ func isRelayable(op replica.Op, request []byte) bool {
 	return len(request) >= 8 && (op == replica.OpWrite || op == replica.OpCausal || op == replica.OpWriteMany)
 }
 
-// decodeRelay splits a request to relay a write into the write's ID and operation code, the UIDs of the owners to
+// decodeRelayRequest splits a request to relay a write into the write's ID and operation code, the UIDs of the owners to
 // forward it to, and the write itself.
-func decodeRelay(b []byte) (idAndOp, owners, request []byte, ok bool) {
+func decodeRelayRequest(b []byte) (idAndOp, owners, request []byte, ok bool) {
 	if len(b) < 10 || len(b) < 10+8*int(b[9]) {
 		return nil, nil, nil, false
 	}
@@ -90,7 +90,7 @@ func decodeRelay(b []byte) (idAndOp, owners, request []byte, ok bool) {
 }
 
 func (rs *relayMatcher) serveRelay(r Request) {
-	label, owners, request, ok := decodeRelay(r.Body)
+	label, owners, request, ok := decodeRelayRequest(r.Body)
 	if !ok {
 		r.ReplyWithStatus(replica.Invalid)
 		return
@@ -213,8 +213,8 @@ func (n *Node) CanShareRelayWith(other *Node) (canShareRelay bool) {
 
 func (n *Node) isUsableAsRelay() bool { return run.Now().UnixNano() >= n.Health.far.relaysFrom.Load() }
 
-// A multicast is one write in flight to several members of the same remote data centre.
-type multicast struct {
+// A multicastWrite is one write in flight to several members of the same remote data centre.
+type multicastWrite struct {
 	to       []*Node
 	op       replica.Op
 	request  []byte
@@ -236,7 +236,7 @@ type multicast struct {
 // called once per member, like a transport.Completion, possibly before Multicast returns.
 func (c *Cluster) Multicast(to []*Node, op replica.Op, request []byte, deadline time.Time, done func(i int, reply []byte, err error)) {
 	id := run.MixBits(c.store.Self.Actor + c.relays.lastID.Add(1))
-	m := &multicast{to: to, op: op, request: request, deadline: deadline, done: done, id: id}
+	m := &multicastWrite{to: to, op: op, request: request, deadline: deadline, done: done, id: id}
 	var left []int
 	for i, n := range to {
 		kept := n.Health.far.unanswered.Add(int64(len(request)))
@@ -258,7 +258,7 @@ func (c *Cluster) Multicast(to []*Node, op replica.Op, request []byte, deadline 
 
 // sendToRelay tries to send the write to one of the targets, which forwards it within its data centre. It returns
 // the other targets, or all of them if none could serve as the relay.
-func (m *multicast) sendToRelay(targets []int) (remaining []int) {
+func (m *multicastWrite) sendToRelay(targets []int) (remaining []int) {
 	at := slices.IndexFunc(targets, func(i int) bool { return m.to[i].isUsableAsRelay() })
 	if at < 0 || len(targets) == 1 {
 		return targets
@@ -287,7 +287,7 @@ func (m *multicast) sendToRelay(targets []int) (remaining []int) {
 // requestRelayedWriteResult asks the target for the result of a write that was sent to it through a relay. If the
 // write has not arrived but may still be in transit, it asks again. It avoids resending the write itself, which
 // would add load to a slow network.
-func (m *multicast) requestRelayedWriteResult(targetIndex int) {
+func (m *multicastWrite) requestRelayedWriteResult(targetIndex int) {
 	sent := run.Now()
 	pending := !m.answered.Load()
 	relay := &m.relay.Health.far
@@ -304,13 +304,13 @@ func (m *multicast) requestRelayedWriteResult(targetIndex int) {
 	})
 }
 
-func (m *multicast) sendDirectly(targetIndex int) {
+func (m *multicastWrite) sendDirectly(targetIndex int) {
 	m.callTarget(targetIndex, m.op, encodeUint64s(m.to[targetIndex].UID), m.request[8:], func(reply []byte, err error) {
 		m.completeTarget(targetIndex, reply, err)
 	})
 }
 
-func (m *multicast) callTarget(targetIndex int, op replica.Op, head, body []byte, onReply completionFunc) {
+func (m *multicastWrite) callTarget(targetIndex int, op replica.Op, head, body []byte, onReply completionFunc) {
 	err := m.to[targetIndex].Peer.Call(op, m.deadline, head, body, onReply, 0)
 	if err != nil {
 		m.failUnsent(targetIndex, err)
@@ -318,7 +318,7 @@ func (m *multicast) callTarget(targetIndex int, op replica.Op, head, body []byte
 }
 
 // failUnsent completes the write to the target with an error that guarantees that the write had no effect there.
-func (m *multicast) failUnsent(targetIndex int, why error) {
+func (m *multicastWrite) failUnsent(targetIndex int, why error) {
 	if errors.Is(why, transport.ErrBusy) {
 		m.completeTarget(targetIndex, nil, &transport.RemoteError{Code: uint8(replica.Overloaded)})
 	} else {
@@ -326,7 +326,7 @@ func (m *multicast) failUnsent(targetIndex int, why error) {
 	}
 }
 
-func (m *multicast) completeTarget(targetIndex int, reply []byte, err error) {
+func (m *multicastWrite) completeTarget(targetIndex int, reply []byte, err error) {
 	far := &m.to[targetIndex].Health.far
 	far.unanswered.Add(-int64(len(m.request)))
 	if err == nil {

@@ -50,11 +50,11 @@ func (c *Cluster) HandleOnWorker(op replica.Op, serve func(Request)) {
 	c.Handle(op, func(r Request) { r.ServeOnWorker(serve) })
 }
 
-// HandleQueued is like HandleOnWorker, for requests that may block for a long time, such as scans that queue behind
+// HandleLongRunning is like HandleOnWorker, for requests that may block for a long time, such as scans that queue behind
 // each other. They do not occupy the workers that reads need.
-func (c *Cluster) HandleQueued(op replica.Op, serve func(Request)) {
+func (c *Cluster) HandleLongRunning(op replica.Op, serve func(Request)) {
 	c.Handle(op, func(r Request) {
-		r.runOnWorker(serve, func(fn func()) bool { return c.life.Workers.RunBlockingRequest(len(r.Body), fn) })
+		r.runOnWorker(serve, func(fn func()) bool { return c.life.Workers.TryGoBlockingRequest(len(r.Body), fn) })
 	})
 }
 
@@ -96,7 +96,7 @@ func (c *Cluster) dispatch(r *transport.Request) {
 	case r.Op == replica.OpReach:
 		c.members.answerReachabilityQuery(r)
 	case r.Op == replica.OpGossip, r.Op == replica.OpTopology:
-		c.members.receive(r.Op, r.Body)
+		c.members.enqueueMessage(r.Op, r.Body)
 	default:
 		r.Fail(uint8(replica.Invalid), "unknown operation; this node may be older than the sender")
 	}
@@ -157,7 +157,7 @@ func (r Request) RetryWhenReady(waitUntilReady func(context.Context, time.Time) 
 			return
 		}
 		r.cluster.handlers[r.Op](r)
-	}, func(fn func()) bool { return r.cluster.life.Workers.RunBlockingRequest(len(r.Body), fn) })
+	}, func(fn func()) bool { return r.cluster.life.Workers.TryGoBlockingRequest(len(r.Body), fn) })
 }
 
 // Admit validates an incoming request and returns the cluster view in which to serve it. If the result is nil, the
@@ -184,7 +184,7 @@ func (r *Request) Admit(decodeErr error, targetUID, epoch, stamp uint64) (viewIf
 		// removal and keeps sending.
 		r.ReplyWithStatus(replica.Stale)
 	case epoch > v.Number:
-		c.members.notePeerEpoch(r.From, epoch)
+		c.members.enqueuePeerEpoch(r.From, epoch)
 		r.RetryWhenReady(func(ctx context.Context, deadline time.Time) error { return c.AwaitEpoch(ctx, epoch, deadline) })
 	default:
 		return v

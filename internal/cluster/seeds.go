@@ -171,9 +171,9 @@ func (s *seedList) unresolvedErrors() (all errorList) {
 	return all
 }
 
-// lookupProblems returns a condition for each DNS seed whose last lookup failed, even if it has addresses from an
+// dnsProblems returns a condition for each DNS seed whose last lookup failed, even if it has addresses from an
 // earlier lookup.
-func (s *seedList) lookupProblems() (all []condition.Condition) {
+func (s *seedList) dnsProblems() (all []condition.Condition) {
 	for _, n := range s.names {
 		n.mu.Lock()
 		err := n.mu.err
@@ -196,7 +196,7 @@ const RollingRestartPause = 5 * time.Minute
 // otherwise go unnoticed, because existing members remember each other's addresses.
 //
 // The seeds are outdated if they are all fixed addresses, and none has led to a member for the duration
-// RollingRestartPause. The check must run after findPeerConflicts.
+// RollingRestartPause. The check must run after recordPeerConflicts.
 func (m *membership) detectOutdatedSeeds(v *View, now time.Time) {
 	r := &m.reported
 	exists := func(addr string) bool {
@@ -345,9 +345,9 @@ type reachabilityReports struct {
 	}
 }
 
-// checkReachability dials the seeds and members without backoff, and asks the connected ones whether they can reach
+// askPeersIfReachable dials the seeds and members without backoff, and asks the connected ones whether they can reach
 // this node.
-func (m *membership) checkReachability(t time.Time) {
+func (m *membership) askPeersIfReachable(t time.Time) {
 	if m.cluster.mux == nil || m.cluster.ready.Load() || t.Before(m.reach.next) {
 		return
 	}
@@ -368,7 +368,7 @@ func (m *membership) checkReachability(t time.Time) {
 				if v != nil && v.Self >= 0 && id.Cluster == v.Cluster && v.Ring.Index(id.Node) < 0 {
 					// The peer belongs to this cluster but is not in the local member list. Ask it for a newer
 					// epoch, because all the listed members may have been replaced.
-					m.notePeerEpoch(addr, v.Number+1)
+					m.enqueuePeerEpoch(addr, v.Number+1)
 				}
 			}
 		case v == nil || !slices.ContainsFunc(v.Nodes, func(n Node) bool { return n.Addr == addr }):
@@ -392,7 +392,7 @@ func (m *membership) answerReachabilityQuery(r *transport.Request) {
 	}
 	// Report the sender's address to the membership loop, which closes the connection opened below once it is idle.
 	// The sender's epoch is unknown, so pass 0.
-	m.notePeerEpoch(r.From.Addr, 0)
+	m.enqueuePeerEpoch(r.From.Addr, 0)
 	p := m.cluster.mux.Peer(r.From.Addr)
 	id := p.Remote()
 	err := p.Err()

@@ -171,9 +171,9 @@ func (c *Cluster) ExtraNetworkDelay(v *View) time.Duration {
 	return min(2*max(c.longestRoundTrip(v)-assumedRoundTrip, 0), maxNetworkDelay)
 }
 
-// NetworkTimeout returns twice the round-trip time to the most distant live member, up to maxNetworkDelay. Add it
+// RoundTripAllowance returns twice the round-trip time to the most distant live member, up to maxNetworkDelay. Add it
 // to a timeout that allows only for processing time.
-func (c *Cluster) NetworkTimeout(v *View) time.Duration {
+func (c *Cluster) RoundTripAllowance(v *View) time.Duration {
 	return min(2*c.longestRoundTrip(v), maxNetworkDelay)
 }
 

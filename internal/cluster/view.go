@@ -79,9 +79,9 @@ func (c *Cluster) AwaitEpoch(ctx context.Context, epoch uint64, deadline time.Ti
 	return nil
 }
 
-// AwaitEpochUntilClose is like AwaitEpoch, but fails once the node has announced its shutdown. The node learns no
+// AwaitEpochUnlessClosing is like AwaitEpoch, but fails once the node has announced its shutdown. The node learns no
 // more epochs then, so a call that kept waiting would delay Close.
-func (c *Cluster) AwaitEpochUntilClose(ctx context.Context, epoch uint64, deadline time.Time) error {
+func (c *Cluster) AwaitEpochUnlessClosing(ctx context.Context, epoch uint64, deadline time.Time) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	stop := context.AfterFunc(c.closeAnnouncedCtx, cancel)

@@ -79,7 +79,7 @@ func (c *Coordinator) runPaxosPrepare(ctx context.Context, b *ballot, f *QuorumF
 		holders := copiesRequiredForRead(b.targets, Quorum, b.need, out.olderThanGCHorizon)
 		found := paxos.PrepareResult{Ballot: b.Ballot, Set: set, Horizon: out.horizon, Chosen: c.isRecordCommitted(b.targets, holders, &out)}
 		if invariants.Enabled {
-			c.checkPrepareFoundChosenRecord(b.Key, &found)
+			c.assertPrepareFoundChosenRecord(b.Key, &found)
 		}
 		return found, nil
 	}
@@ -138,7 +138,7 @@ func (c *Coordinator) chooseAcceptors(ctx context.Context, b *ballot, f *QuorumF
 		err = errs.Unavailable
 	}
 	if err == nil {
-		err = c.cluster.CheckExpiryClock()
+		err = c.cluster.CheckClockReliableForTTLs()
 	}
 	if err != nil {
 		return f.ErrorWithCause(err)
@@ -158,7 +158,7 @@ func (c *Coordinator) awaitRetryAfterPaxosFailure(
 	ctx context.Context, b *ballot, f *QuorumFailure, deadline time.Time, epoch uint64, v replica.Verdict,
 ) error {
 	if newest := max(epoch, c.store.Place().Number); newest > b.view.Number {
-		return c.cluster.AwaitEpochUntilClose(ctx, newest, deadline)
+		return c.cluster.AwaitEpochUnlessClosing(ctx, newest, deadline)
 	}
 	for _, r := range f.Replicas {
 		if r.Err == errs.Stale || r.Err == errs.Behind {
@@ -207,7 +207,7 @@ func (c *Coordinator) runPaxosAccept(ctx context.Context, b *ballot, set vclock.
 		return errTooManyWrites
 	}
 	if invariants.Enabled {
-		c.checkOneRecordPerBallot(b)
+		c.assertOneRecordPerBallot(b)
 	}
 	q := replica.Request{Key: unsafeKeyBytes(b.Key), Record: call.encodeRecord(set)}
 	out := call.send(ctx, b.view, &q, b.targets, b.need, f, deadline)
@@ -241,6 +241,6 @@ func (c *Coordinator) replicatePaxosResult(ctx context.Context, f *QuorumFailure
 		return f.ErrorWithCause(errTooManyWrites)
 	}
 	q := replica.Request{Key: unsafeKeyBytes(f.Key), Record: replica.FromSet(set), Repair: true}
-	_, err := c.replicate(ctx, c.cluster.View(), call, &q, f, deadline)
+	_, err := c.replicateCausalRecord(ctx, c.cluster.View(), call, &q, f, deadline)
 	return err
 }

@@ -126,7 +126,7 @@ func (p *paxosPhaseRunner) beginBatch(b *paxosBatch) error {
 	if err := p.backOff(); err != nil {
 		return err
 	}
-	b.calls = p.appendBatchCalls(b.oneCall[:0])
+	b.calls = p.appendBatchableCalls(b.oneCall[:0])
 	if len(b.calls) == 0 {
 		// Every waiting call has left the queue, so there is nothing to prepare.
 		return nil
@@ -135,7 +135,7 @@ func (p *paxosPhaseRunner) beginBatch(b *paxosBatch) error {
 	asked := p.coord.cluster.AgreedNowForExpiry()
 	err := p.runPaxosPrepare(b)
 	if err == errPreempted {
-		p.notePreempted(b)
+		p.recordBallotPreempted(b)
 		return nil
 	}
 	if err != nil {
@@ -147,7 +147,7 @@ func (p *paxosPhaseRunner) beginBatch(b *paxosBatch) error {
 	b.uncancellable = q.hadCancelledBatch
 	b.began = run.Now()
 	b.now = p.coord.cluster.AgreedNowForExpiry()
-	if err := p.coord.cluster.CheckExpiryClock(); err != nil {
+	if err := p.coord.cluster.CheckClockReliableForTTLs(); err != nil {
 		// The calls need the current time to check TTLs. Give up, because this node no longer has a time that it
 		// can trust.
 		p.coord.releaseBallot(&b.ballot)
@@ -162,10 +162,10 @@ func (p *paxosPhaseRunner) beginBatch(b *paxosBatch) error {
 	}
 	// Each write in the batch needs its own timestamp as its version, between the timestamps of the current record
 	// and of the Paxos ballot. Admit only as many calls as there are such timestamps.
-	b.calls = b.calls[:min(len(b.calls), max(b.found.BatchCapacity(), 1))]
+	b.calls = b.calls[:min(len(b.calls), max(b.found.MaxCallsInBatch(), 1))]
 	// A value's header lists the recent Paxos writes, which lets a retrying call tell whether its write took
 	// effect. Entries older than receiptsFrom can be dropped, because their calls have certainly timed out.
-	receiptsFrom := p.coord.store.Clock.StampFromNow(-p.coord.life.MaxRequest - 2*p.coord.life.MaxClockOffset)
+	receiptsFrom := p.coord.store.Clock.TimestampAtNowPlus(-p.coord.life.MaxRequest - 2*p.coord.life.MaxClockOffset)
 	b.pending = paxos.NewPendingRecord(b.found, p.coord.store.Self.Actor, receiptsFrom)
 	p.shard().Lock()
 	q.batch = b
@@ -173,17 +173,17 @@ func (p *paxosPhaseRunner) beginBatch(b *paxosBatch) error {
 	return nil
 }
 
-// appendBatchCalls appends to calls the first queued call and the calls that can share a Paxos ballot with it. It
+// appendBatchableCalls appends to calls the first queued call and the calls that can share a Paxos ballot with it. It
 // must run before the prepare, because a call that joined later could read a stale value (invariant I11).
 // TestSimLateCallAwaitsTheNextBallot shows how:
 //
 //  1. Owners A and B promise the ballot, and show the old value.
 //  2. While their answers are on their way, a put is acknowledged.
 //  3. The caller of that put begins an Update. In this batch it would be shown the old value.
-func (p *paxosPhaseRunner) appendBatchCalls(calls []*strongCall) []*strongCall {
+func (p *paxosPhaseRunner) appendBatchableCalls(calls []*strongCall) []*strongCall {
 	p.shard().Lock()
 	defer p.shard().Unlock()
-	p.queue.prioritizeSlowUpdatesLocked()
+	p.queue.sortQueueIfUpdatesAreSlowLocked()
 	for _, c := range p.queue.calls {
 		first := p.queue.calls[0]
 		if (c.causalRecord == nil) != (first.causalRecord == nil) {
@@ -276,7 +276,7 @@ func (c *strongCall) addDecisionToBatch(b *paxosBatch) error {
 
 // addPendingWrite makes v the value that the following calls see, and returns the resulting record.
 func (b *paxosBatch) addPendingWrite(v paxos.ProposedValue) *vclock.Set {
-	set := b.pending.Write(v)
+	set := b.pending.ApplyWrite(v)
 	b.lastWrite = &set
 	b.bytes += len(v.Value)
 	return b.lastWrite

@@ -31,9 +31,9 @@ func (b *valueBuffer) bufferForSize(size int) *[]byte {
 	return b.borrowed
 }
 
-// copyOf copies value into the buffer, replacing its contents. It skips the copy if value already is the buffer's
+// storeCopy copies value into the buffer, replacing its contents. It skips the copy if value already is the buffer's
 // content.
-func (b *valueBuffer) copyOf(value []byte) []byte {
+func (b *valueBuffer) storeCopy(value []byte) []byte {
 	memory := b.bufferForSize(len(value))
 	if len(value) > 0 && len(value) == len(*memory) && &value[0] == &(*memory)[0] {
 		return value

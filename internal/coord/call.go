@@ -53,8 +53,8 @@ func (c *quorumCall) wakeLocked() {
 	}
 }
 
-// awaitAndLock waits until the call is decided or done is closed, and returns with mu held.
-func (c *quorumCall) awaitAndLock(done <-chan struct{}) {
+// awaitDecisionAndLock waits until the call is decided or done is closed, and returns with mu held.
+func (c *quorumCall) awaitDecisionAndLock(done <-chan struct{}) {
 	defer c.coord.cluster.EndSendBatch()
 	if done == nil {
 		<-c.decided
@@ -108,7 +108,7 @@ func (c *Coordinator) runWatchdog() {
 		}
 		reads = c.reads.AppendInUse(reads[:0])
 		for _, r := range reads {
-			r.checkTimeouts(now)
+			r.timeOutOrHedgeIfDue(now)
 		}
 		s.asleep.Store(true)
 		if c.life.Calls.ActiveCalls() > 0 {

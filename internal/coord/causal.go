@@ -49,7 +49,7 @@ func (c *Coordinator) putCausal(ctx context.Context, w Write) (vclock.Version, e
 // mutations from all nodes go to the key's first healthy owner, so that they normally run one at a time. At
 // LocalOne and LocalQuorum, only owners in this data centre are asked.
 func (c *Coordinator) routeCausalWrite(ctx context.Context, w *Write) (versionedResult, error) {
-	f := w.newFailure()
+	f := w.newQuorumFailure()
 	v, deadline, err := c.beginCall(ctx)
 	for range MaxAttempts {
 		if err != nil {
@@ -78,7 +78,7 @@ func (c *Coordinator) routeCausalWrite(ctx context.Context, w *Write) (versioned
 		if epoch <= v.Number {
 			return versionedResult{}, f.ErrorWithCause(cmp.Or(c.cluster.CheckCanIssueTimestamps(), errs.Partial))
 		}
-		v, err = c.viewAtEpoch(ctx, epoch, deadline)
+		v, err = c.awaitViewAtEpoch(ctx, epoch, deadline)
 	}
 	return versionedResult{}, f.ErrorWithCause(fmt.Errorf("%w: it met a newer epoch %d times in a row", errs.NotReady, MaxAttempts))
 }
@@ -111,7 +111,7 @@ func (c *Coordinator) coordinateCausalWrite(ctx context.Context, v *cluster.View
 	err := c.precedence.AwaitTurn(ctx, w.Key, who, deadline)
 	c.owner.Waits.RecordIfLong(w.Key, activity.OtherCalls, began)
 	if err != nil {
-		return versionedResult{}, w.newFailure().ErrorWithCause(err)
+		return versionedResult{}, w.newQuorumFailure().ErrorWithCause(err)
 	}
 	out, err := c.storeAndReplicateCausalWrite(ctx, v, *w, deadline)
 	if errors.Is(err, errs.Conflict) {
@@ -124,7 +124,7 @@ func (c *Coordinator) coordinateCausalWrite(ctx context.Context, v *cluster.View
 
 // storeAndReplicateCausalWrite syncs a causal write to the local WAL, and then sends it to the other owners.
 func (c *Coordinator) storeAndReplicateCausalWrite(ctx context.Context, v *cluster.View, w Write, deadline time.Time) (versionedResult, error) {
-	f := w.newFailure()
+	f := w.newQuorumFailure()
 	p := v.Partition(unsafeKeyBytes(w.Key))
 	targets, need, err := chooseTargets(v, p, &f, nil)
 	// Exempt mutations from the free-space check, like deletes, because a mutation may end up deleting the key.
@@ -164,7 +164,7 @@ func (c *Coordinator) storeAndReplicateCausalWrite(ctx context.Context, v *clust
 		f.Unknown = true
 		doubts := c.store.Ballots.AssessReadUncertainty(step.promiseForgetCount, ring.Token(w.Key), unsafeKeyBytes(w.Key), &step.record, step.horizon, run.Now)
 		call.localContested = doubts.Any()
-		ownersHold, err := c.replicate(ctx, v, call, &replica.Request{Key: unsafeKeyBytes(w.Key), Record: step.record}, &f, deadline)
+		ownersHold, err := c.replicateCausalRecord(ctx, v, call, &replica.Request{Key: unsafeKeyBytes(w.Key), Record: step.record}, &f, deadline)
 		votedBesideBallot := err == nil && w.needsMajority(v) && c.causalWriteNeedsPaxos(w.Key, &step, ownersHold)
 		if err == errPreempted || votedBesideBallot {
 			out, again, err := c.commitCausalWriteWithPaxos(ctx, &w, &step, deadline)
@@ -230,10 +230,10 @@ func (w *Write) needsMajority(v *cluster.View) bool {
 	return !w.Sloppy && w.Level.NeedsMajority(len(v.Ring.Owners(v.Partition(unsafeKeyBytes(w.Key)))))
 }
 
-// replicate sends q, a causal write or repair, to the key's owners, and retries if the membership changes. A causal
+// replicateCausalRecord sends q, a causal write or repair, to the key's owners, and retries if the membership changes. A causal
 // write must already be synced locally. An owner that holds a different record sends that record back, and
 // replicate returns the merge of all such records. It takes ownership of call.
-func (c *Coordinator) replicate(
+func (c *Coordinator) replicateCausalRecord(
 	ctx context.Context, v *cluster.View, call *writeCall, q *replica.Request, f *QuorumFailure, deadline time.Time,
 ) (ownersHold replica.Record, err error) {
 	var targetBuf targetBuffer
@@ -251,7 +251,7 @@ func (c *Coordinator) replicate(
 		case out.preempted:
 			return ownersHold, errPreempted
 		case out.epoch > v.Number, out.ownerReconnected:
-			v, err = c.viewAtEpoch(ctx, out.epoch, deadline)
+			v, err = c.awaitViewAtEpoch(ctx, out.epoch, deadline)
 		default:
 			err = QuorumFailureCause(ctx, out.Verdict)
 		}
@@ -379,8 +379,8 @@ func (c *Coordinator) buildCausalRecord(
 	}
 	now := c.cluster.AgreedNowForExpiry()
 	seen := w.Seen
-	unseen := func(s vclock.Sibling) bool { return !seen.Contains(s.Dot) && !siblings.Expired(s, now) }
-	if w.failOnUnseen && slices.ContainsFunc(paxos.WithoutSeenReproposals(set, seen).Siblings, unseen) {
+	unseen := func(s vclock.Sibling) bool { return !seen.Contains(s.Dot) && !siblings.IsExpired(s, now) }
+	if w.failOnUnseen && slices.ContainsFunc(paxos.WithoutReproposalsOfSeenValues(set, seen).Siblings, unseen) {
 		return step, &ConflictError{Key: w.Key, Held: replica.FromSet(set)}
 	}
 	step.dot, err = c.newCausalDot(ctx, max(w.above.Stamp, seen.Max().Stamp, set.Max().Stamp), deadline)
@@ -392,7 +392,7 @@ func (c *Coordinator) buildCausalRecord(
 	}
 	value := vclock.Sibling{Dot: step.dot, Tombstone: w.Op == OpDelete, Deadline: c.expiryUnixMillis(&w.Options), Value: w.Value}
 	slowestClock := run.Earlier(now, vclock.StampTime(step.dot.Stamp)).Add(-c.life.MaxClockOffset)
-	set, step.version, err = siblings.ReplaceSeen(set, seen, value, now, slowestClock)
+	set, step.version, err = siblings.ReplaceSeenSiblings(set, seen, value, now, slowestClock)
 	if err == nil {
 		step.record = replica.FromSet(set)
 	}
@@ -488,28 +488,28 @@ func (c *Coordinator) commitCausalWriteWithPaxos(
 	}
 	// aboveFloor is set if the causal write is newer than the last write that replaced all of the key's values.
 	var aboveFloor bool
-	call.decide = func(f *paxos.PrepareResult, _ time.Time) (callDecision, error) {
+	call.decide = func(f *paxos.PrepareResult, _ time.Time) (strongCallDecision, error) {
 		aboveFloor = f.Floor.Less(step.dot)
 		if aboveFloor && f.MayHaveReplacedCausalWrite(step.dot) {
-			return callDecision{}, call.failure.ErrorWithCause(errOutcomeUnknown)
+			return strongCallDecision{}, call.failure.ErrorWithCause(errOutcomeUnknown)
 		}
 		if aboveFloor && f.HasLostCausalWrite(step.dot) {
 			mustRetry = true
-			return callDecision{}, nil
+			return strongCallDecision{}, nil
 		}
 		if aboveFloor {
 			joined := f.MergeCausalWrite(own, w.Seen)
 			mustRetry = false
-			return callDecision{replace: &joined}, nil
+			return strongCallDecision{replace: &joined}, nil
 		}
 		// touched means that a concurrent Touch (a change of TTL) has rewritten a value that this write meant to
 		// replace.
-		touched := len(paxos.WithoutSeenReproposals(f.Set, w.Seen).Siblings) < len(f.Siblings)
+		touched := len(paxos.WithoutReproposalsOfSeenValues(f.Set, w.Seen).Siblings) < len(f.Siblings)
 		if !touched && f.MayHaveReadCausalWrite(step.dot) {
-			return callDecision{}, call.failure.ErrorWithCause(errOutcomeUnknown)
+			return strongCallDecision{}, call.failure.ErrorWithCause(errOutcomeUnknown)
 		}
 		mustRetry = !f.OriginatesFromWrite(step.dot) || touched
-		return callDecision{}, nil
+		return strongCallDecision{}, nil
 	}
 	out, err := call.run()
 	result.version = step.version

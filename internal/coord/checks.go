@@ -42,8 +42,8 @@ func (c *Coordinator) scopeKeyToCluster(key string) clusterScopedKey {
 	return clusterScopedKey{c.store.Place().Cluster, strings.Clone(key)}
 }
 
-// checkOneRecordPerBallot asserts that no node has already sent a record under the Paxos ballot (invariant I6).
-func (c *Coordinator) checkOneRecordPerBallot(b *ballot) {
+// assertOneRecordPerBallot asserts that no node has already sent a record under the Paxos ballot (invariant I6).
+func (c *Coordinator) assertOneRecordPerBallot(b *ballot) {
 	if ghost := invariants.CurrentGhostState(); ghost != nil {
 		_, again := ghost.LoadOrStore(sentAcceptKey{c.scopeKeyToCluster(b.Key), b.Ballot}, nil)
 		invariants.Check(!again, "prepare", "a second record of %q goes out under the ballot %d", b.Key, b.Ballot)
@@ -58,16 +58,16 @@ func (c *Coordinator) recordChosenForAssertions(b *ballot, set vclock.Set) {
 	}
 	key := c.scopeKeyToCluster(b.Key)
 	record := replica.FromSet(set)
-	ghost.RecordFact(writeReadByPaxosKey{key, paxos.WriteReplacedByPaxos(&record)})
+	ghost.RecordFact(writeReadByPaxosKey{key, paxos.IDOfWriteReplacedByPaxos(&record)})
 	if last, ok := ghost.Load(lastChosenBallotKey(key)); !ok || last.(uint64) < b.Ballot {
 		ghost.Store(lastChosenBallotKey(key), b.Ballot)
 	}
 }
 
-// checkPrepareFoundChosenRecord asserts the central property of Paxos: a successful prepare finds every record
+// assertPrepareFoundChosenRecord asserts the central property of Paxos: a successful prepare finds every record
 // chosen under a lower ballot, or its successor (invariant I11). It is skipped under an asynchronous sync policy,
 // where a crash may lose the record.
-func (c *Coordinator) checkPrepareFoundChosenRecord(key string, found *paxos.PrepareResult) {
+func (c *Coordinator) assertPrepareFoundChosenRecord(key string, found *paxos.PrepareResult) {
 	ghost := invariants.CurrentGhostState()
 	if ghost == nil || c.store.SyncsAsynchronously() {
 		return
@@ -80,11 +80,11 @@ func (c *Coordinator) checkPrepareFoundChosenRecord(key string, found *paxos.Pre
 	}
 }
 
-// checkNoChosenValueDerivesFrom asserts that no value chosen by Paxos was computed from w, a Quorum write that is about
+// assertNoChosenValueDerivesFrom asserts that no value chosen by Paxos was computed from w, a Quorum write that is about
 // to be retried with a new timestamp. Otherwise the retry would apply w twice.
-func (c *Coordinator) checkNoChosenValueDerivesFrom(w *Write, newer vclock.Dot) {
+func (c *Coordinator) assertNoChosenValueDerivesFrom(w *Write, newer vclock.Dot) {
 	ghost := invariants.CurrentGhostState()
-	atMajority := w.Level == Quorum && !w.newFailure().sloppy
+	atMajority := w.Level == Quorum && !w.newQuorumFailure().sloppy
 	if ghost != nil && atMajority && newer.Strong() {
 		used := ghost.HasFact(writeReadByPaxosKey{c.scopeKeyToCluster(w.Key), w.sent.Dot})
 		invariants.Check(!used, "plain-once", "the write %v of %q is made again, although a chosen value was built on it",
@@ -96,15 +96,15 @@ func (c *Coordinator) checkNoChosenValueDerivesFrom(w *Write, newer vclock.Dot) 
 // phase must contain none of the call's earlier attempts. It compares write IDs, independently of the logic that
 // decided to retry.
 func (c *strongCall) assertEarlierAttemptsNotApplied(found *paxos.PrepareResult) {
-	isOwn := func(s vclock.Sibling) bool { return s.Dot.Strong() && c.writeSentUnderBallot(s.Dot.Stamp) != nil }
+	isOwn := func(s vclock.Sibling) bool { return s.Dot.Strong() && c.findWriteSentUnderBallot(s.Dot.Stamp) != nil }
 	if slices.ContainsFunc(found.Siblings, isOwn) {
 		invariants.Check(false, "receipts", "a call decides anew on %v of %q, which has its own write", found.Max(), c.failure.Key)
 	}
 }
 
-// checkNoAbandonedWritesLocked asserts that the batch contains no write whose caller was already told that it was not
+// assertNoAbandonedWritesLocked asserts that the batch contains no write whose caller was already told that it was not
 // applied.
-func (b *paxosBatch) checkNoAbandonedWritesLocked(q *keyQueue) {
+func (b *paxosBatch) assertNoAbandonedWritesLocked(q *keyQueue) {
 	waiting := 0
 	for _, call := range q.calls {
 		if call.decidedIn == b && call.out.wrote != nil {
@@ -116,8 +116,8 @@ func (b *paxosBatch) checkNoAbandonedWritesLocked(q *keyQueue) {
 	}
 }
 
-// checkWriteWasChosen asserts that the chosen record's history contains the write that the call reports as applied.
-func (c *strongCall) checkWriteWasChosen(record vclock.Set) {
+// assertWriteWasChosen asserts that the chosen record's history contains the write that the call reports as applied.
+func (c *strongCall) assertWriteWasChosen(record vclock.Set) {
 	if wrote := c.out.wrote; wrote != nil && !record.Contains(wrote.Max()) {
 		invariants.Check(false, "receipts", "a call ends with the write %v of %q, but %v is chosen",
 			wrote.Max(), c.failure.Key, record.History)

@@ -19,8 +19,8 @@ func (p *paxosPhaseRunner) proposeOrAbandonBatch(b *paxosBatch) error {
 	// Clear Unknown, so that afterwards it says only whether an owner may have stored this attempt's record.
 	failure.Unknown = false
 	var err error
-	if step.SendsRecord() {
-		err = p.sendRecord(b, record, &failure)
+	if step.RunsAcceptPhase() {
+		err = p.sendPaxosAccept(b, record, &failure)
 	} else {
 		p.coord.releaseBallot(&b.ballot)
 	}
@@ -36,7 +36,7 @@ func (p *paxosPhaseRunner) proposeOrAbandonBatch(b *paxosBatch) error {
 		b.deliverResultsLocked(q, record)
 		return nil
 	}
-	b.noteFailedAcceptLocked(q, failure.Unknown)
+	b.recordFailedAcceptLocked(q, failure.Unknown)
 	if err == errPreempted {
 		return nil
 	}
@@ -46,20 +46,20 @@ func (p *paxosPhaseRunner) proposeOrAbandonBatch(b *paxosBatch) error {
 	return failure.ErrorWithCause(err)
 }
 
-// sendRecord asks the owners to accept the batch's record. It returns errPreempted if a higher ballot may succeed.
+// sendPaxosAccept asks the owners to accept the batch's record. It returns errPreempted if a higher ballot may succeed.
 // After an error, f.Unknown says whether an owner may have stored the record.
-func (p *paxosPhaseRunner) sendRecord(b *paxosBatch, record vclock.Set, f *QuorumFailure) error {
+func (p *paxosPhaseRunner) sendPaxosAccept(b *paxosBatch, record vclock.Set, f *QuorumFailure) error {
 	sent := run.Now()
-	err := p.coord.runPaxosAccept(p.ctx, &b.ballot, b.recordToSend(record), f, p.deadline)
+	err := p.coord.runPaxosAccept(p.ctx, &b.ballot, b.buildRecordForAccept(record), f, p.deadline)
 	switch err {
 	case nil:
 		p.removeReplacedSiblings(b, record)
 	case errPreempted:
 		// A competing proposer got in between this node's prepare and accept. Owners hold off competitors for a
 		// requested time, the lease, so ask for a longer lease in the retry.
-		p.notePreempted(b)
+		p.recordBallotPreempted(b)
 		p.queue.lengthenLease(b)
-		p.queue.notePreemptedAccept(run.Since(sent))
+		p.queue.recordPreemptedAccept(run.Since(sent))
 	}
 	return err
 }
@@ -85,7 +85,7 @@ func (p *paxosPhaseRunner) chooseBatchStep(b *paxosBatch) (record vclock.Set, st
 		record = found.Set
 	case paxos.BatchSendWrites:
 		if invariants.Enabled {
-			b.checkNoAbandonedWritesLocked(q)
+			b.assertNoAbandonedWritesLocked(q)
 		}
 		b.markWritesSentLocked(q)
 		record = *b.lastWrite
@@ -93,7 +93,7 @@ func (p *paxosPhaseRunner) chooseBatchStep(b *paxosBatch) (record vclock.Set, st
 		record = found.TombstoneForExpiredValues()
 	case paxos.BatchSendNoOp:
 		p.coord.Counts.NoOps.Add(1)
-		record = found.NoOpRecord()
+		record = found.BuildNoOpRecord()
 	}
 	return record, step
 }
@@ -140,22 +140,22 @@ func (b *paxosBatch) markWritesSentLocked(q *keyQueue) {
 	for _, call := range q.calls {
 		switch {
 		case call.decidedIn != b:
-			call.proposal.NoteCompetingLocalCall()
+			call.proposal.RecordCompetingLocalCall()
 		case call.out.wrote != nil:
-			call.noteWriteSent(b.Ballot)
+			call.recordWriteSent(b.Ballot)
 		}
 	}
 }
 
-// recordToSend returns the record for the Paxos accept: the new value together with the causal siblings that it
+// buildRecordForAccept returns the record for the Paxos accept: the new value together with the causal siblings that it
 // replaces, if they fit the size limit. The siblings must stay stored until the new value is chosen
 // (rule: replace-when-chosen). Otherwise a write could be lost (TestSimLosingBallotKeepsLowWrites):
 //
 //  1. A causal write at level One is acknowledged, and only owner A has it.
 //  2. Ballot 10 reads that write and computes a new value. The accept reaches only A, and replaces the write.
 //  3. Owners B and C choose ballot 20, which has seen neither value and overwrites the value of ballot 10.
-func (b *paxosBatch) recordToSend(record vclock.Set) vclock.Set {
-	whole := b.found.WithCausalSiblings(record)
+func (b *paxosBatch) buildRecordForAccept(record vclock.Set) vclock.Set {
+	whole := b.found.WithReplacedCausalSiblings(record)
 	if len(whole.Siblings) > len(record.Siblings) && len(replica.FromSet(whole).Value) > store.MaxRecordBytes {
 		return record
 	}
@@ -166,18 +166,18 @@ func (b *paxosBatch) recordToSend(record vclock.Set) vclock.Set {
 // without them. They were kept until now in case the ballot failed. Errors are ignored: the siblings then remain,
 // as if they were concurrent writes.
 func (p *paxosPhaseRunner) removeReplacedSiblings(b *paxosBatch, record vclock.Set) {
-	if len(b.recordToSend(record).Siblings) > len(record.Siblings) {
+	if len(b.buildRecordForAccept(record).Siblings) > len(record.Siblings) {
 		_ = p.coord.replicatePaxosResult(p.ctx, &QuorumFailure{Op: OpUpdate, Key: b.Key, Level: Quorum, Unknown: true}, record, p.deadline)
 	}
 }
 
-// noteFailedAcceptLocked records a failed Paxos accept in each call that wrote in the batch. mayBeStored means that
+// recordFailedAcceptLocked records a failed Paxos accept in each call that wrote in the batch. mayBeStored means that
 // an owner may have stored the batch's record anyway.
 //
 // If a newer put reached a majority first, the calls are also told that nobody read their writes, and may safely
 // run again (TestSimOvertakenUpdateRunsAgain). They could not find that out later, because the put erases the
 // value's list of applied Paxos writes.
-func (b *paxosBatch) noteFailedAcceptLocked(q *keyQueue, mayBeStored bool) {
+func (b *paxosBatch) recordFailedAcceptLocked(q *keyQueue, mayBeStored bool) {
 	// Nobody can have read the rejected proposal if a newer put reached a majority first. This holds only for a
 	// last-writer-wins key. A causal key may keep the proposal as a readable sibling
 	// (TestOvertakenWriteIsLostOnlyOnAPlainValue).
@@ -188,7 +188,7 @@ func (b *paxosBatch) noteFailedAcceptLocked(q *keyQueue, mayBeStored bool) {
 			continue
 		}
 		if neverSeen {
-			call.proposal.NoteLastAttemptNeverVisible()
+			call.proposal.MarkLastAttemptNeverVisible()
 		}
 		call.failure.Unknown = call.failure.Unknown || mayBeStored
 	}
@@ -211,7 +211,7 @@ func (b *paxosBatch) deliverResultsLocked(q *keyQueue, record vclock.Set) {
 			continue
 		}
 		if invariants.Enabled {
-			call.checkWriteWasChosen(record)
+			call.assertWriteWasChosen(record)
 		}
 		call.ended = true
 		call.out.chosen = record

@@ -66,7 +66,7 @@ func TestOvertakenWriteIsLostOnlyOnAPlainValue(t *testing.T) {
 		q := queueOf(1)
 		b := sendWrite(q, q.calls[0], 1000, c.found)
 		b.supersededUnseen = c.overtaken
-		b.noteFailedAcceptLocked(q, true)
+		b.recordFailedAcceptLocked(q, true)
 		require.Equal(t, c.want, fateOf(q.calls[0], put), name)
 		require.True(t, q.calls[0].failure.Unknown, name)
 	}
@@ -78,7 +78,9 @@ func openBatch(decisions ...func() error) *keyQueue {
 	for i, c := range q.calls {
 		c.coord, c.turn = coordinator, run.NewSignal()
 		c.ctx, c.deadline = context.Background(), run.Now().Add(time.Hour)
-		c.decide = func(*paxos.PrepareResult, time.Time) (callDecision, error) { return callDecision{}, decisions[i]() }
+		c.decide = func(*paxos.PrepareResult, time.Time) (strongCallDecision, error) {
+			return strongCallDecision{}, decisions[i]()
+		}
 	}
 	// The batch never becomes too old for further calls.
 	q.batch = &paxosBatch{calls: slices.Clone(q.calls), began: run.Now().Add(time.Hour)}

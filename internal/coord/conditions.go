@@ -30,7 +30,7 @@ type strongPut struct {
 func (c *Coordinator) putStrong(ctx context.Context, w *Write) (vclock.Version, error) {
 	deadline, err := c.life.Deadline(ctx)
 	if err != nil {
-		return vclock.Version{}, w.newFailure().ErrorWithCause(err)
+		return vclock.Version{}, w.newQuorumFailure().ErrorWithCause(err)
 	}
 	if refusal := c.precheckCondition(ctx, w); refusal != nil {
 		return vclock.Version{}, refusal
@@ -39,28 +39,28 @@ func (c *Coordinator) putStrong(ctx context.Context, w *Write) (vclock.Version, 
 	call := &put.call
 	call.init(ctx, c, w.Op, w.Key, w.Level, deadline)
 	call.blind = !w.IfAbsent && !w.IfUnchanged
-	call.decide = func(f *paxos.PrepareResult, now time.Time) (callDecision, error) {
-		return put.decide(f.Set, now), nil
+	call.decide = func(f *paxos.PrepareResult, now time.Time) (strongCallDecision, error) {
+		return put.decideWrite(f.Set, now), nil
 	}
 	out, err := call.run()
 	switch {
 	case err != nil:
 		return vclock.Version{}, err
 	case out.answer == errs.Conflict:
-		return vclock.Version{}, &ConflictError{Key: w.Key, Held: noteReadInSession(ctx, w.Key, out.held), At: out.at}
+		return vclock.Version{}, &ConflictError{Key: w.Key, Held: recordReadInSession(ctx, w.Key, out.held), At: out.at}
 	case out.answer != nil:
-		noteReadInSession(ctx, w.Key, out.held)
+		recordReadInSession(ctx, w.Key, out.held)
 		return vclock.Version{}, out.answer
 	}
-	session.FromContext(ctx).NoteVersion(w.Key, vclock.Version{Past: out.wrote.History})
+	session.FromContext(ctx).MarkVersionSeen(w.Key, vclock.Version{Past: out.wrote.History})
 	return paxos.VersionOf(*out.wrote), nil
 }
 
-// noteReadInSession records that the session in ctx has seen the given values of key, and returns them as a record.
+// recordReadInSession records that the session in ctx has seen the given values of key, and returns them as a record.
 // Calls that write nothing use it, because even a failed condition reveals the key's state.
-func noteReadInSession(ctx context.Context, key string, held vclock.Set) replica.Record {
+func recordReadInSession(ctx context.Context, key string, held vclock.Set) replica.Record {
 	record := readResultFromSiblings(held, 0).Record
-	session.NoteRecord(ctx, key, record)
+	session.MarkRecordSeen(ctx, key, record)
 	return record
 }
 
@@ -100,7 +100,7 @@ func conditionClearlyHolds(w *Write, stored *replica.Record, now func() time.Tim
 	case w.IfAbsent:
 		return r.Tombstone && !w.IfUnchanged
 	}
-	return r.Dot == w.Seen.Max() && !siblings.Expired(vclock.Sibling{Deadline: r.Deadline}, now()) && len(w.Seen.Past.V) == 0
+	return r.Dot == w.Seen.Max() && !siblings.IsExpired(vclock.Sibling{Deadline: r.Deadline}, now()) && len(w.Seen.Past.V) == 0
 }
 
 // precheckCondition tries to reject a conditional write without running Paxos. It fails the write if the local copy
@@ -111,7 +111,7 @@ func (c *Coordinator) precheckCondition(ctx context.Context, w *Write) error {
 		return c.replicateSessionWrites(ctx, w)
 	}
 	asked := c.cluster.AgreedNowForExpiry()
-	got, err := c.GetUncounted(ctx, w.Key, Strong)
+	got, err := c.GetWithoutCountingRead(ctx, w.Key, Strong)
 	set, decodeErr := got.Set()
 	if err != nil || decodeErr != nil {
 		return c.replicateSessionWrites(ctx, w)
@@ -138,9 +138,9 @@ func (c *Coordinator) replicateSessionWrites(ctx context.Context, w *Write) erro
 	if !session.HasSeen(ctx, w.Key) {
 		return nil
 	}
-	_, err := c.GetUncounted(ctx, w.Key, Quorum)
+	_, err := c.GetWithoutCountingRead(ctx, w.Key, Quorum)
 	if err != nil && w.IsConditional() {
-		return w.newFailure().ErrorWithCause(failureKind(err))
+		return w.newQuorumFailure().ErrorWithCause(failureKind(err))
 	}
 	return nil
 }
@@ -151,7 +151,7 @@ func (c *Coordinator) readRepairIfLevelAll(ctx context.Context, w *Write) error 
 	if w.Level != All {
 		return nil
 	}
-	_, err := c.GetUncounted(ctx, w.Key, All)
+	_, err := c.GetWithoutCountingRead(ctx, w.Key, All)
 	return err
 }
 
@@ -195,11 +195,11 @@ func isCurrentVersion(v vclock.Version, set vclock.Set, alive []vclock.Sibling) 
 	return !unseen(newest) && !slices.ContainsFunc(alive, unseen) && set.Contains(v.Max())
 }
 
-func (p *strongPut) decide(set vclock.Set, now time.Time) callDecision {
+func (p *strongPut) decideWrite(set vclock.Set, now time.Time) strongCallDecision {
 	w := &p.write
 	alive := siblings.LiveValues(set, now)
 	if err := checkCondition(w, set, alive); err != nil {
-		return answerWithoutWriting(set, now, err)
+		return decideToAnswerWithoutWriting(set, now, err)
 	}
 	value := &p.call.value
 	*value = paxos.ProposedValue{Sibling: vclock.Sibling{Tombstone: w.Op == OpDelete, Value: w.Value, Deadline: w.ExpiryMillis(now)}}
@@ -218,15 +218,15 @@ func (p *strongPut) decide(set vclock.Set, now time.Time) callDecision {
 			value.Dot = vclock.Dot{}
 		}
 	case w.KeepTTL && len(alive) > 0:
-		value.Deadline = siblings.LatestExpiry(alive)
+		value.Deadline = siblings.LatestExpiryMillis(alive)
 	}
-	return callDecision{write: value}
+	return strongCallDecision{write: value}
 }
 
-// answerWithoutWriting returns a decision in which the call writes no value and returns callerErr to its caller. If the
+// decideToAnswerWithoutWriting returns a decision in which the call writes no value and returns callerErr to its caller. If the
 // key's value has expired, the decision also deletes it. Otherwise a node with a slower clock could still read it.
-func answerWithoutWriting(set vclock.Set, now time.Time, callerErr error) callDecision {
-	return callDecision{answer: callerErr, expire: siblings.AllExpired(set, now)}
+func decideToAnswerWithoutWriting(set vclock.Set, now time.Time, callerErr error) strongCallDecision {
+	return strongCallDecision{answer: callerErr, expire: siblings.AllExpired(set, now)}
 }
 
 // isMergeable reports whether the values are counters, sets or maps of one kind.

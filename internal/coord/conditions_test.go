@@ -24,7 +24,7 @@ func TestConditionShortcutAgreesWithTheFullCheck(t *testing.T) {
 	for _, value := range []vclock.Sibling{{}, {Tombstone: true}, {Deadline: 100}, {Deadline: 101}} {
 		value.Dot = dot
 		prepared := paxos.PrepareResult{Ballot: 128, Set: vclock.Plain(value)}
-		for _, set := range []vclock.Set{prepared.Set, prepared.NoOpRecord()} {
+		for _, set := range []vclock.Set{prepared.Set, prepared.BuildNoOpRecord()} {
 			record := replica.FromSet(set)
 			for i := range writes {
 				if conditionClearlyHolds(&writes[i], &record, now) {

@@ -25,7 +25,7 @@ type expiryConfirmation struct {
 	answered uint64
 }
 
-func (k *expiryConfirmation) noteAnswer(targetIndex int, status replica.Status) {
+func (k *expiryConfirmation) recordAnswer(targetIndex int, status replica.Status) {
 	answered := status == replica.OK || status == replica.Behind || status == replica.Superseded
 	if answered {
 		k.answered |= 1 << targetIndex
@@ -62,7 +62,7 @@ func (c *Coordinator) ConfirmExpiries(ctx context.Context, keys []string, got []
 	confirmations := make([]expiryConfirmation, 0, len(expiredIndexes))
 	var all ownerBatches
 	for _, i := range expiredIndexes {
-		record := replica.Record{Dot: paxos.RecordFingerprint(&got[i].Record), Deadline: siblings.RecordExpiryTime(&got[i].Record)}
+		record := replica.Record{Dot: paxos.FingerprintOfRecord(&got[i].Record), Deadline: siblings.ExpiryMillisOfRecord(&got[i].Record)}
 		targets, need, err := chooseTargets(v, v.Partition(unsafeKeyBytes(keys[i])), &QuorumFailure{Op: OpGet, Level: Quorum}, nil)
 		if err != nil || record.Deadline == 0 || record.Deadline > now {
 			unconfirmed = append(unconfirmed, i)
@@ -71,7 +71,7 @@ func (c *Coordinator) ConfirmExpiries(ctx context.Context, keys []string, got []
 		k := expiryConfirmation{index: i, targets: targets, need: need}
 		for j, t := range targets {
 			if t.Down || all.findOrAdd(t.Node, 0).keyBytes+len(keys[i]) > replica.ManyBytes {
-				k.noteAnswer(j, replica.NotReady)
+				k.recordAnswer(j, replica.NotReady)
 				continue
 			}
 			all.findOrAdd(t.Node, 0).add(keyAndOwnerIndex{len(confirmations), j}, keys[i], record)
@@ -80,7 +80,7 @@ func (c *Coordinator) ConfirmExpiries(ctx context.Context, keys []string, got []
 	}
 	answered := make(chan *ownerBatch, len(all))
 	c.sendOwnerBatches(v, owner.OpConfirmExpiry, all, answered, deadline)
-	awaitConfirmations(ctx, confirmations, answered, run.Earlier(deadline, run.Now().Add(all.hedgeDelay()<<attempt)))
+	awaitExpiryConfirmations(ctx, confirmations, answered, run.Earlier(deadline, run.Now().Add(all.hedgeDelay()<<attempt)))
 	for _, k := range confirmations {
 		if !k.need.Met(k.confirmed) {
 			unconfirmed = append(unconfirmed, k.index)
@@ -89,8 +89,8 @@ func (c *Coordinator) ConfirmExpiries(ctx context.Context, keys []string, got []
 	return unconfirmed
 }
 
-// awaitConfirmations counts the owners' answers until all keys are decided or the deadline has passed.
-func awaitConfirmations(ctx context.Context, confirmations []expiryConfirmation, answered <-chan *ownerBatch, deadline time.Time) {
+// awaitExpiryConfirmations counts the owners' answers until all keys are decided or the deadline has passed.
+func awaitExpiryConfirmations(ctx context.Context, confirmations []expiryConfirmation, answered <-chan *ownerBatch, deadline time.Time) {
 	began := run.Now()
 	lacksAnswers := func(k expiryConfirmation) bool { return k.isPending() && !k.need.Met(k.answered) }
 	for slices.ContainsFunc(confirmations, expiryConfirmation.isPending) {
@@ -109,7 +109,7 @@ func awaitConfirmations(ctx context.Context, confirmations []expiryConfirmation,
 			if s.failed.err == nil {
 				status = s.reply.Answers[n].Status
 			}
-			confirmations[at.key].noteAnswer(at.target, status)
+			confirmations[at.key].recordAnswer(at.target, status)
 		}
 		s.free()
 	}

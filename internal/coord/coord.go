@@ -112,9 +112,9 @@ func (c *Coordinator) beginCall(ctx context.Context) (*cluster.View, time.Time, 
 	return v, deadline, err
 }
 
-// viewAtEpoch waits until this node knows the epoch, and returns the cluster view for a retry.
-func (c *Coordinator) viewAtEpoch(ctx context.Context, epoch uint64, deadline time.Time) (*cluster.View, error) {
-	if err := c.cluster.AwaitEpochUntilClose(ctx, epoch, deadline); err != nil {
+// awaitViewAtEpoch waits until this node knows the epoch, and returns the cluster view for a retry.
+func (c *Coordinator) awaitViewAtEpoch(ctx context.Context, epoch uint64, deadline time.Time) (*cluster.View, error) {
+	if err := c.cluster.AwaitEpochUnlessClosing(ctx, epoch, deadline); err != nil {
 		return nil, err
 	}
 	return c.cluster.ViewForRunningCall()

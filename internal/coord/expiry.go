@@ -74,7 +74,7 @@ func (c *Coordinator) DeadlineForWorkAfterRead(read *GetResult) time.Time {
 
 // RetryGet repeats a Get. The metrics do not count it as another read, but do count it if it fails.
 func (c *Coordinator) RetryGet(ctx context.Context, key string, level Level) (GetResult, error) {
-	got, err := c.GetUncounted(ctx, key, level)
+	got, err := c.GetWithoutCountingRead(ctx, key, level)
 	if err != nil && !room.Of(ctx).Short() {
 		// Count the failure. A read that merely ran out of its memory budget is not counted, because it will be
 		// retried.
@@ -111,26 +111,28 @@ func (c *Coordinator) DeleteExpired(ctx context.Context, key string, read GetRes
 		// If a later write replaces the key, it does not matter whether this delete took effect first. Report
 		// success in that case, instead of an unknown outcome.
 		call.blind = true
-		call.decide = func(f *paxos.PrepareResult, now time.Time) (callDecision, error) { return deleteIfExpired(f, now), nil }
+		call.decide = func(f *paxos.PrepareResult, now time.Time) (strongCallDecision, error) {
+			return decideToDeleteIfExpired(f, now), nil
+		}
 		return call
 	})
 	if err != nil {
 		c.Counts.FailedGets.Add(1)
 		return GetResult{}, err
 	}
-	session.NoteRecord(ctx, key, got.Record)
+	session.MarkRecordSeen(ctx, key, got.Record)
 	return got, nil
 }
 
-// deleteIfExpired returns a decision that deletes the key's value if it has expired.
+// decideToDeleteIfExpired returns a decision that deletes the key's value if it has expired.
 //
 // For a causal value, the delete normally removes only the siblings that were read, so that concurrent writes
 // survive. If the record still holds the inputs of a merged CRDT, the delete overwrites everything instead.
 // Otherwise those inputs could become visible again (rule: replace-when-chosen).
-func deleteIfExpired(prepared *paxos.PrepareResult, now time.Time) callDecision {
-	d := answerWithoutWriting(prepared.Set, now, nil)
+func decideToDeleteIfExpired(prepared *paxos.PrepareResult, now time.Time) strongCallDecision {
+	d := decideToAnswerWithoutWriting(prepared.Set, now, nil)
 	if d.expire && !prepared.IsPlain() && !siblings.HasMergedSiblings(prepared.Set) {
-		return callDecision{write: &paxos.ProposedValue{Sibling: deletion.Sibling, Causal: true, Expiry: true}}
+		return strongCallDecision{write: &paxos.ProposedValue{Sibling: deletion.Sibling, Causal: true, Expiry: true}}
 	}
 	return d
 }

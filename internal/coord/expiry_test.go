@@ -21,16 +21,16 @@ func TestDeleteOfExpiredCounterShowsNoOlderValue(t *testing.T) {
 		Apply(crdt.Mutation{Kind: crdt.CounterKind, Delta: 8}, paxos.WriteIDForBallot(first.Ballot))
 	require.NoError(t, err)
 	value := paxos.ProposedValue{Sibling: vclock.Sibling{Value: counter.Append(nil), Deadline: 1000}, Causal: true}
-	untrimmed := first.WithCausalSiblings(new(paxos.Proposal).Write(&first, value))
+	untrimmed := first.WithReplacedCausalSiblings(new(paxos.Proposal).BuildRecordAndMarkSent(&first, value))
 
 	second := paxos.PrepareResult{Ballot: paxos.BallotAbove(first.Ballot, 1), Set: untrimmed}
-	d := deleteIfExpired(&second, time.UnixMilli(2000))
+	d := decideToDeleteIfExpired(&second, time.UnixMilli(2000))
 	require.True(t, d.expire || d.write != nil, "the counter is deleted")
 	record := second.TombstoneForExpiredValues()
 	if d.write != nil {
-		record = new(paxos.Proposal).Write(&second, *d.write)
+		record = new(paxos.Proposal).BuildRecordAndMarkSent(&second, *d.write)
 	}
-	stored := vclock.Join(untrimmed, second.WithCausalSiblings(record))
+	stored := vclock.Join(untrimmed, second.WithReplacedCausalSiblings(record))
 	require.Empty(t, siblings.LiveValues(stored, time.UnixMilli(1)), "not even a slow clock finds the counter or the number")
 }
 

@@ -39,7 +39,7 @@ func (c *Coordinator) mustForwardWrites() bool {
 // forwardOnClockSkew asks another member to coordinate a last-writer-wins write or, with OpGet, a read. It prefers
 // members in this data centre, and among them the key's owners. At a local level it never asks another data centre.
 func (c *Coordinator) forwardOnClockSkew(ctx context.Context, w Write) (versionedResult, error) {
-	f := w.newFailure()
+	f := w.newQuorumFailure()
 	v, deadline, err := c.beginCall(ctx)
 	if err != nil {
 		return versionedResult{}, f.ErrorWithCause(err)
@@ -95,7 +95,7 @@ func (c *Coordinator) tryCoordinatorsInTurn(
 		case t.Local():
 			out, err = c.coordinateCausalWrite(ctx, v, w, deadline)
 		default:
-			out, err = c.forward(ctx, v, t.Node, w, &epoch, deadline)
+			out, err = c.forwardToMember(ctx, v, t.Node, w, &epoch, deadline)
 		}
 		no, isRefusal := err.(refusalError)
 		staysAnyway := w.Causal && !t.Down && !defences.NextOwner
@@ -131,11 +131,11 @@ func (w *Write) toForwardRequest() *replica.ForwardRequest {
 	return q
 }
 
-// forward asks another member to coordinate w, and raises *epoch to the epoch in the reply.
-func (c *Coordinator) forward(
+// forwardToMember asks another member to coordinate w, and raises *epoch to the epoch in the reply.
+func (c *Coordinator) forwardToMember(
 	ctx context.Context, v *cluster.View, to *cluster.Node, w *Write, epoch *uint64, deadline time.Time,
 ) (versionedResult, error) {
-	f := w.newFailure()
+	f := w.newQuorumFailure()
 	q := w.toForwardRequest()
 	q.To = to.UID
 	q.Epoch = v.Number
@@ -286,7 +286,7 @@ func (c *Coordinator) serveForwardedCall(r cluster.Request) {
 	case q.Stamp != 0 && c.cluster.CountIfExpired(r.Deadline):
 		r.ReplyWithStatus(replica.Overloaded)
 	default:
-		started := c.forwarded.TryGo(func() { c.coordinateForwarded(r, v, &w) })
+		started := c.forwarded.TryGo(func() { c.coordinateForwardedCall(r, v, &w) })
 		if !started {
 			r.ReplyWithStatus(replica.Overloaded)
 		}
@@ -304,7 +304,7 @@ func (c *Coordinator) subtractTransitTime(sentTimestamp uint64, deadline time.Ti
 	return deadline.Add(-c.store.Clock.Age(sentTimestamp))
 }
 
-func (c *Coordinator) coordinateForwarded(r cluster.Request, v *cluster.View, w *Write) {
+func (c *Coordinator) coordinateForwardedCall(r cluster.Request, v *cluster.View, w *Write) {
 	if !c.life.Calls.TryEnter() {
 		r.ReplyWithStatus(replica.NotReady)
 		return

@@ -38,16 +38,16 @@ func (l *refusedReadRepair) trySkipOwnersWithRecord(targets []cluster.Target, ne
 	return false
 }
 
-// A fullDiskBypass lets a read retry once without the owners whose disks are full. The remaining owners usually all
+// A fullDiskOwnerExclusion lets a read retry once without the owners whose disks are full. The remaining owners usually all
 // have the latest record. The retry thus avoids a read repair and its disk sync.
-type fullDiskBypass struct {
+type fullDiskOwnerExclusion struct {
 	full  ownerUIDs // the owners with full disks that the read's next attempt skips, or nil
 	taken bool
 }
 
 // tryExcludeFullOwners makes the read's next attempt skip the owners with full disks, and reports whether it did.
 // It does so only if a full owner is stale and the remaining owners can form a quorum.
-func (d *fullDiskBypass) tryExcludeFullOwners(targets []cluster.Target, need replica.Need, holderMask uint64) bool {
+func (d *fullDiskOwnerExclusion) tryExcludeFullOwners(targets []cluster.Target, need replica.Need, holderMask uint64) bool {
 	full := maskWhere(targets, func(t cluster.Target) bool { return t.Full })
 	if d.taken || full&^holderMask == 0 || !need.Possible(full|unresponsiveTargetMask(targets, need), len(targets)) {
 		return false
@@ -59,7 +59,7 @@ func (d *fullDiskBypass) tryExcludeFullOwners(targets []cluster.Target, need rep
 
 // stopSkippingFullOwners makes the read ask owners with full disks again, and reports whether the attempt that just ended
 // skipped them. It must be called after each attempt.
-func (d *fullDiskBypass) stopSkippingFullOwners() (wereSkipped bool) {
+func (d *fullDiskOwnerExclusion) stopSkippingFullOwners() (wereSkipped bool) {
 	was := d.full != nil
 	d.full = nil
 	return was
@@ -147,8 +147,8 @@ func requireAllLiveTargets(need replica.Need, targets []cluster.Target) replica.
 	return replica.Need{Groups: append(groups, replica.Group{Of: up, Count: bits.OnesCount64(up)})}
 }
 
-// setSubsumesRecord reports whether merging record into set would leave set unchanged.
-func setSubsumesRecord(set vclock.Set, record replica.Record) bool {
+// isRecordSubsumedBySet reports whether merging record into set would leave set unchanged.
+func isRecordSubsumedBySet(set vclock.Set, record replica.Record) bool {
 	other, err := record.Set()
 	return err == nil && vclock.Join(set, other).Equal(set)
 }

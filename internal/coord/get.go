@@ -51,8 +51,8 @@ func readResultFromSiblings(set vclock.Set, horizon uint64) GetResult {
 	return copyAsReadResult(replica.FromSet(set), 0)
 }
 
-// MemoryNeededToRead returns the bytes that a reader needs for rec, including space to merge its siblings.
-func MemoryNeededToRead(rec *replica.Record) int {
+// BytesNeededToRead returns the bytes that a reader needs for rec, including space to merge its siblings.
+func BytesNeededToRead(rec *replica.Record) int {
 	if rec.Causal {
 		return 2 * len(rec.Value)
 	}
@@ -93,8 +93,8 @@ func growStackForRead(useFrame bool) {
 	}
 }
 
-// GetUncounted is like Get, but is not counted in the metrics. It is for reads within other calls.
-func (c *Coordinator) GetUncounted(ctx context.Context, key string, level Level) (GetResult, error) {
+// GetWithoutCountingRead is like Get, but is not counted in the metrics. It is for reads within other calls.
+func (c *Coordinator) GetWithoutCountingRead(ctx context.Context, key string, level Level) (GetResult, error) {
 	return c.getInSession(ctx, key, level)
 }
 
@@ -130,8 +130,8 @@ func (c *Coordinator) get(ctx context.Context, key string, level Level) (GetResu
 	return c.coordinateRead(ctx, key, level)
 }
 
-// readProgress is the state that a read keeps between attempts.
-type readProgress struct {
+// readRetryState is the state that a read keeps between attempts.
+type readRetryState struct {
 	failure  QuorumFailure
 	deadline time.Time
 	// disputedHolders are the owners that returned a value which may have been deleted and purged elsewhere.
@@ -143,9 +143,9 @@ type readProgress struct {
 	polls           int
 	overwritten     int // number of attempts that were retried because an owner had a newer write
 	lastOverwritten vclock.Dot
-	search          quorumSearchState
+	search          uncontestedQuorumSearchState
 	unrepairable    refusedReadRepair
-	bypass          fullDiskBypass
+	bypass          fullDiskOwnerExclusion
 }
 
 // coordinateRead coordinates a read on this node.
@@ -158,14 +158,14 @@ func (c *Coordinator) coordinateRead(ctx context.Context, key string, level Leve
 
 // readFromDiskOrOwners coordinates a read that needs the disk or other owners.
 func (c *Coordinator) readFromDiskOrOwners(ctx context.Context, key string, level Level, start time.Time) (GetResult, error) {
-	r := readProgress{failure: QuorumFailure{Op: OpGet, Key: key, Level: level}}
+	r := readRetryState{failure: QuorumFailure{Op: OpGet, Key: key, Level: level}}
 	got, err := c.getFromOwners(ctx, &r, start)
 	got.deadline = r.deadline
 	return got, err
 }
 
 // getFromOwners reads from the owners, retrying until it has a result or fails.
-func (c *Coordinator) getFromOwners(ctx context.Context, r *readProgress, start time.Time) (GetResult, error) {
+func (c *Coordinator) getFromOwners(ctx context.Context, r *readRetryState, start time.Time) (GetResult, error) {
 	key := r.failure.Key
 	level := r.failure.Level
 	token := ring.Token(key)
@@ -211,7 +211,7 @@ func (c *Coordinator) getFromOwners(ctx context.Context, r *readProgress, start 
 		}
 		out := r.askOwners(ctx, call, v, targets, need, start)
 		var step readStep
-		step, err = c.handleReadResult(ctx, r, v, targets, need, &out)
+		step, err = c.chooseAndBeginNextReadStep(ctx, r, v, targets, need, &out)
 		switch {
 		case err == nil && step == stepAnswer:
 			if invariants.Enabled {
@@ -223,7 +223,7 @@ func (c *Coordinator) getFromOwners(ctx context.Context, r *readProgress, start 
 		}
 		epoch := max(out.epoch, c.store.Place().Number)
 		if err != nil && epoch > v.Number && hasTimeLeft(ctx, r.deadline) {
-			err = c.cluster.AwaitEpochUntilClose(ctx, epoch, r.deadline)
+			err = c.cluster.AwaitEpochUnlessClosing(ctx, epoch, r.deadline)
 		}
 	}
 	return GetResult{}, f.ErrorWithCause(cmp.Or(err, fmt.Errorf("%w: its owners changed, or took long to repair, %d times in a row",
@@ -231,7 +231,7 @@ func (c *Coordinator) getFromOwners(ctx context.Context, r *readProgress, start 
 }
 
 // askOwners performs one attempt of the read.
-func (r *readProgress) askOwners(
+func (r *readRetryState) askOwners(
 	ctx context.Context, call *readCall, v *cluster.View, targets []cluster.Target, need replica.Need, start time.Time,
 ) readResult {
 	call.excluded = r.disputedHolders.ownersToSkipOnRetry(targets, need)
@@ -255,9 +255,9 @@ func (r *readProgress) askOwners(
 	return call.read(ctx, v, targets, need, digests, &r.failure, start, until)
 }
 
-// handleReadResult chooses the step that follows an attempt, and performs any read repair or wait that it needs.
-func (c *Coordinator) handleReadResult(
-	ctx context.Context, r *readProgress, v *cluster.View, targets []cluster.Target, need replica.Need, out *readResult,
+// chooseAndBeginNextReadStep chooses the step that follows an attempt, and performs any read repair or wait that it needs.
+func (c *Coordinator) chooseAndBeginNextReadStep(
+	ctx context.Context, r *readRetryState, v *cluster.View, targets []cluster.Target, need replica.Need, out *readResult,
 ) (readStep, error) {
 	f := &r.failure
 	wasBypass := r.bypass.stopSkippingFullOwners()
@@ -349,7 +349,7 @@ func (c *Coordinator) handleReadResult(
 //
 // A read asks only some owners, and could keep missing the newer write. After reading the same outdated record
 // twice, it therefore asks only the owners that took part in the last read or its repair.
-func (r *readProgress) retryAfterNewerWrite(ctx context.Context, targets []cluster.Target, out *readResult) error {
+func (r *readRetryState) retryAfterNewerWrite(ctx context.Context, targets []cluster.Target, out *readResult) error {
 	if out.Dot == r.lastOverwritten {
 		r.search = askedOthers
 		r.contestedOwners = uidsOf(targets, ^(out.holders | maskOfUIDs(targets, out.repairResponders)))
@@ -367,7 +367,7 @@ func (r *readProgress) retryAfterNewerWrite(ctx context.Context, targets []clust
 // pauseBeforeReread waits before rereading a key on which a Paxos ballot is in progress. The first two rereads do not
 // wait, because an accept finishes quickly. stopTryingOtherOwners tells the next attempt that asking a different
 // quorum would not help.
-func (r *readProgress) pauseBeforeReread(ctx context.Context, stopTryingOtherOwners bool) error {
+func (r *readRetryState) pauseBeforeReread(ctx context.Context, stopTryingOtherOwners bool) error {
 	r.polls++
 	r.search = notSearched
 	r.contestedOwners = nil
@@ -383,7 +383,7 @@ func (r *readProgress) pauseBeforeReread(ctx context.Context, stopTryingOtherOwn
 // summarizeReadAttempt extracts from the owners' answers the facts that determine the read's next step. If another
 // owner may have deleted the value that was found, it also records in r which owners hold that value.
 func (c *Coordinator) summarizeReadAttempt(
-	r *readProgress, targets []cluster.Target, need, holders replica.Need, out *readResult,
+	r *readRetryState, targets []cluster.Target, need, holders replica.Need, out *readResult,
 ) (facts readSummary, err error) {
 	facts = readSummary{
 		strong:           r.failure.Level == Strong,
@@ -409,7 +409,7 @@ func (c *Coordinator) summarizeReadAttempt(
 		facts.possiblyPurged, err = r.disputedHolders.addHoldersAndCheckQuorum(targets, out.holders, holders, &r.failure)
 		r.noDigests = true
 	}
-	mayLoseToBallot := atMajority && (out.contested != 0 || paxos.HasProposedValue(&out.Record))
+	mayLoseToBallot := atMajority && (out.contested != 0 || paxos.HasValueProposedByPaxos(&out.Record))
 	facts.mustBeChosen = facts.strong || mayLoseToBallot
 	if facts.mustBeChosen {
 		facts.chosen = c.isRecordCommitted(targets, holders, out)
@@ -475,7 +475,7 @@ func (c *Coordinator) CanReadWithoutMajority(level Level) bool {
 // diskDeadline is not nil. If ok is false, the caller should ask the owners.
 func (c *Coordinator) getLocal(ctx context.Context, key string, diskDeadline *time.Time) (got GetResult, ok bool) {
 	take := func(own store.LocalRecord) {
-		ok = !own.MayBeChangedByPaxos() && room.Take(ctx, MemoryNeededToRead(&own.Record))
+		ok = !own.MayBeChangedByPaxos() && room.Take(ctx, BytesNeededToRead(&own.Record))
 		if ok {
 			got = copyAsReadResult(own.Record, own.Horizon.Stamp)
 		}
@@ -497,7 +497,7 @@ func (c *Coordinator) levelForSession(s *session.Session, key string, level Leve
 		return level
 	}
 	owners := len(v.Ring.Owners(v.Partition(unsafeKeyBytes(key))))
-	if need, err := level.RequiredCount(owners); err == nil && need < replica.Majority(owners) && level != EachQuorum {
+	if need, err := level.MinRequiredAnswers(owners); err == nil && need < replica.Majority(owners) && level != EachQuorum {
 		return Quorum
 	}
 	return level
@@ -523,7 +523,7 @@ func (c *Coordinator) getInSession(ctx context.Context, key string, level Level)
 		// history. So treat all writes up to the tombstone GC horizon as included.
 		purged := vclock.History{Floor: store.HorizonDot(got.horizon)}
 		if s.AreSeenWritesIncludedIn(key, vclock.Version{Past: set.History.Join(purged)}) {
-			session.NoteRecord(ctx, key, got.Record)
+			session.MarkRecordSeen(ctx, key, got.Record)
 			return got, nil
 		}
 	}

@@ -26,12 +26,12 @@ func (c *Coordinator) GetMany(
 		}
 	}
 	c.Counts.FailedGets.Add(uint64(len(keys) - len(todo)))
-	c.GetManyUncounted(ctx, keys, level, packing, todo, got, failed)
+	c.GetManyWithoutCountingReads(ctx, keys, level, packing, todo, got, failed)
 }
 
-// GetManyUncounted is like GetMany, but reads only the keys at keyIndexes, and does not add them to the metrics'
+// GetManyWithoutCountingReads is like GetMany, but reads only the keys at keyIndexes, and does not add them to the metrics'
 // count of reads.
-func (c *Coordinator) GetManyUncounted(ctx context.Context, keys []string, level Level, packing ResultAllocationMode, keyIndexes []int, got []GetResult, failed []error) {
+func (c *Coordinator) GetManyWithoutCountingReads(ctx context.Context, keys []string, level Level, packing ResultAllocationMode, keyIndexes []int, got []GetResult, failed []error) {
 	oneByOne := level == Strong || session.FromContext(ctx) != nil || len(keyIndexes) <= 1
 	if !oneByOne && !c.mustForwardReads() && !c.CanReadWithoutMajority(level) {
 		keyIndexes = c.getBatched(ctx, keys, level, packing, keyIndexes, got)
@@ -68,7 +68,7 @@ func planRead(v *cluster.View, partition int, level Level, now time.Time) *readP
 	if err != nil || countsByCentre {
 		return nil
 	}
-	plan.first = planInitialTargets(targets, need, v.Moving(partition), now)
+	plan.first = chooseTargetsToAskFirst(targets, need, v.Moving(partition), now)
 	plan.targets = targets
 	plan.need = need
 	plan.holders = copiesRequiredForRead(targets, level, need, false)
@@ -96,10 +96,10 @@ type keyReadState struct {
 
 var keyReadSlices run.SlicePool[keyReadState]
 
-// noteAnswer records the answer of the target, and whether it differs from the earlier answers. It also compares
+// recordAnswer records the answer of the target, and whether it differs from the earlier answers. It also compares
 // expiry times, because two copies of one write differ if compaction has removed the expired value from one of
 // them.
-func (k *keyReadState) noteAnswer(targetIndex int, rec *replica.Record, hasValue bool) {
+func (k *keyReadState) recordAnswer(targetIndex int, rec *replica.Record, hasValue bool) {
 	k.answered |= 1 << targetIndex
 	if k.record != nil && (!rec.Same(*k.record) || rec.Deadline != k.record.Deadline) {
 		k.differ = true
@@ -161,7 +161,7 @@ func (g *multiKeyRead) free() {
 func (g *multiKeyRead) addToNextOwnerBatch(readIndex int, batches *ownerBatches, capacity int) {
 	k := &g.reads[readIndex]
 	if s, key := batches.findOrAdd(k.targets[k.asked].Node, 0), g.keys[k.index]; s.keyBytes+len(key) <= replica.ManyBytes {
-		s.reserveKeys(capacity)
+		s.preallocateKeys(capacity)
 		s.add(keyAndOwnerIndex{readIndex, k.asked}, key, replica.Record{})
 	}
 	k.asked++
@@ -187,7 +187,7 @@ func (c *Coordinator) getBatched(
 	useLocalValues := v.Move == nil
 	for _, i := range keyIndexes {
 		if plan == nil || ownersVary {
-			if p := v.Partition(unsafeKeyBytes(keys[i])); plan == nil || !sameOwners(v, plan.partition, p) {
+			if p := v.Partition(unsafeKeyBytes(keys[i])); plan == nil || !haveSameOwners(v, plan.partition, p) {
 				plan = planRead(v, p, level, start)
 			}
 		}
@@ -296,7 +296,7 @@ func (g *multiKeyRead) recordBatchReply(ctx context.Context, s *ownerBatch) (nee
 		k := &g.reads[at.key]
 		answered := s.failed.err == nil && s.reply.Answers[n].Status == replica.OK
 		if answered && g.coord.store.Clock.ObserveRecord(&s.reply.Answers[n].Record) == nil {
-			k.noteAnswer(at.target, &s.reply.Answers[n].Record, !s.omitsValues)
+			k.recordAnswer(at.target, &s.reply.Answers[n].Record, !s.omitsValues)
 		} else {
 			k.failed |= 1 << at.target
 		}

@@ -34,7 +34,7 @@ func allMoves() []moved {
 		}
 	}
 	return slices.DeleteFunc(all, func(m moved) bool {
-		return m.old == 0 || m.next == 0 || bits.Len64(m.old|m.next) > 7 && m.far != 0 && !effort.Torture()
+		return m.old == 0 || m.next == 0 || bits.Len64(m.old|m.next) > 7 && m.far != 0 && !effort.IsTortureRun()
 	})
 }
 

@@ -43,9 +43,9 @@ func (c Level) String() string {
 	return fmt.Sprintf("level %d", uint8(c))
 }
 
-// RequiredCount returns the minimum number of answers for a key with the given number of owners. It fails if they can
+// MinRequiredAnswers returns the minimum number of answers for a key with the given number of owners. It fails if they can
 // never meet the level.
-func (c Level) RequiredCount(owners int) (int, error) {
+func (c Level) MinRequiredAnswers(owners int) (int, error) {
 	need := 0
 	switch {
 	case c == One:
@@ -74,7 +74,7 @@ func (c Level) RequiredCount(owners int) (int, error) {
 // requiredAnswers returns the quorum that the level requires among the targets.
 func (c Level) requiredAnswers(targets []cluster.Target) (need replica.Need, err error) {
 	if !c.countsPerDataCentre() {
-		need.Count, err = c.RequiredCount(len(targets))
+		need.Count, err = c.MinRequiredAnswers(len(targets))
 		return need, err
 	}
 	need.Groups, err = c.quorumGroups(targets, 1<<len(targets)-1)
@@ -86,7 +86,7 @@ func (c Level) requiredAnswers(targets []cluster.Target) (need replica.Need, err
 // Only the targets in ownerMask are considered.
 func (c Level) quorumGroups(targets []cluster.Target, ownerMask uint64) (groups []replica.Group, err error) {
 	if !c.countsPerDataCentre() {
-		n, err := c.RequiredCount(bits.OnesCount64(ownerMask))
+		n, err := c.MinRequiredAnswers(bits.OnesCount64(ownerMask))
 		return []replica.Group{{Of: ownerMask, Count: n}}, err
 	}
 	var centres []string

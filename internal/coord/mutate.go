@@ -31,7 +31,7 @@ func (c *Coordinator) Mutate(ctx context.Context, w *Write) (result replica.Reco
 	if err == nil {
 		result, err = c.mutate(ctx, w, deadline)
 	} else {
-		err = w.newFailure().ErrorWithCause(err)
+		err = w.newQuorumFailure().ErrorWithCause(err)
 	}
 	// Do not count a wrong type, an overflow or an oversized value as a failed write. Like "not found", they are
 	// normal results.
@@ -73,17 +73,17 @@ func (c *Coordinator) mutateStrong(ctx context.Context, w *Write, deadline time.
 	call := c.newStrongCall(ctx, OpUpdate, w.Key, w.Level, deadline)
 	call.blind = !w.ReturnsValue
 	change := strongMutation{Mutation: w.Mutation}
-	call.onAlreadyApplied = func(f *paxos.PrepareResult, now time.Time) (callDecision, error) {
+	call.onAlreadyApplied = func(f *paxos.PrepareResult, now time.Time) (strongCallDecision, error) {
 		return change.reassignWriteIDOrFail(call, f, now)
 	}
 	defer change.value.release()
 	// Copy the fields, so that the closure does not capture w and force it onto the heap.
 	strictType := w.StrictType
 	skipOtherValues := w.SkipOtherValues
-	call.decide = func(f *paxos.PrepareResult, now time.Time) (callDecision, error) {
+	call.decide = func(f *paxos.PrepareResult, now time.Time) (strongCallDecision, error) {
 		if skipOtherValues {
 			if alive := siblings.LiveValues(f.Set, now); len(alive) > 0 && !isMergeable(alive) {
-				return callDecision{}, nil
+				return strongCallDecision{}, nil
 			}
 		}
 		own := Write{Key: call.failure.Key, Mutation: change.Mutation, StrictType: strictType}
@@ -99,27 +99,27 @@ func (c *Coordinator) mutateStrong(ctx context.Context, w *Write, deadline time.
 		removesNothing := next.Tombstone && !siblings.AllExpired(f.Set, now)
 		switch {
 		case err != nil, removesNothing:
-			return callDecision{answer: err}, nil
+			return strongCallDecision{answer: err}, nil
 		case next.Tombstone && siblings.HasMergedSiblings(f.Set):
-			return deleteIfExpired(f, now), nil
+			return decideToDeleteIfExpired(f, now), nil
 		}
 		*memory = next.Value
 		next.Dot = vclock.Dot{}
 		call.value = paxos.ProposedValue{Sibling: next, Causal: true}
-		return callDecision{write: &call.value}, nil
+		return strongCallDecision{write: &call.value}, nil
 	}
 	out, err := call.run()
 	if err == nil && out.answer != nil {
-		noteReadInSession(ctx, w.Key, out.held)
+		recordReadInSession(ctx, w.Key, out.held)
 	}
 	err = cmp.Or(err, out.answer)
 	if err != nil {
 		return replica.Record{}, err
 	}
 	if out.wrote == nil {
-		return noteReadInSession(ctx, w.Key, out.held), nil
+		return recordReadInSession(ctx, w.Key, out.held), nil
 	}
-	session.FromContext(ctx).NoteVersion(w.Key, vclock.Version{Past: out.wrote.History})
+	session.FromContext(ctx).MarkVersionSeen(w.Key, vclock.Version{Past: out.wrote.History})
 	if !w.ReturnsValue {
 		return replica.Record{}, nil
 	}
@@ -147,7 +147,7 @@ func (c *Coordinator) mutateCausal(ctx context.Context, original *Write) (replic
 	}
 	out, err := c.routeCausalWrite(ctx, &w)
 	if err == nil {
-		session.FromContext(ctx).NoteVersion(w.Key, out.version)
+		session.FromContext(ctx).MarkVersionSeen(w.Key, out.version)
 	}
 	return out.Record, err
 }
@@ -192,7 +192,7 @@ func (c *Coordinator) buildMutationRecord(
 	switch {
 	case err != nil:
 	case step.renewsDot:
-		next, err = renewMutationDot(w, set, now, issue)
+		next, err = assignNewDotToMutation(w, set, now, issue)
 	default:
 		next, err = c.buildMutatedSibling(nil, w, set, now, issue)
 	}
@@ -225,13 +225,13 @@ func valuesIncludeMutation(alive []vclock.Sibling, attempt vclock.Dot) (included
 // result, if not nil, identifies writers that will never write again, whose entries in a counter can be combined.
 type dotIssuer func(above uint64) (writeID vclock.Dot, isRetired func(vclock.Dot) bool, err error)
 
-// renewMutationDot gives an already applied CRDT mutation a newer dot (write ID), so that merges do not drop it. It
+// assignNewDotToMutation gives an already applied CRDT mutation a newer dot (write ID), so that merges do not drop it. It
 // handles this sequence:
 //
 //  1. The mutation is stored locally, but another owner rejects it because it holds a newer put.
 //  2. A second mutation builds on the local result. Retrying the first would now apply it twice.
 //  3. A merge with a state that has seen the put would remove all items with dots older than the put.
-func renewMutationDot(w *Write, set vclock.Set, now time.Time, newDot dotIssuer) (vclock.Sibling, error) {
+func assignNewDotToMutation(w *Write, set vclock.Set, now time.Time, newDot dotIssuer) (vclock.Sibling, error) {
 	alive := siblings.LiveValues(set, now)
 	state, err := siblings.MergeCRDTs(alive)
 	if err != nil {
@@ -256,7 +256,7 @@ func renewMutationDot(w *Write, set vclock.Set, now time.Time, newDot dotIssuer)
 		state = state.See(set.History)
 	}
 	state, _ = state.Renew(*w.Mutation, []vclock.Dot{w.supersededDot}, dot)
-	return vclock.Sibling{Dot: dot, Value: state.Append(nil), Deadline: siblings.LatestExpiry(alive)}, nil
+	return vclock.Sibling{Dot: dot, Value: state.Append(nil), Deadline: siblings.LatestExpiryMillis(alive)}, nil
 }
 
 // buildMutatedSibling applies w's mutation to set and returns the new sibling, with its value appended to dst. Removing an
@@ -275,7 +275,7 @@ func (c *Coordinator) buildMutatedSibling(dst []byte, w *Write, set vclock.Set, 
 	if next.Tombstone {
 		// The tombstone of an emptied set or map records which items were removed, and a new tombstone must keep
 		// that information. A removal through Paxos is exempt, because it leaves the old tombstone in place.
-		keepsEarlier := !next.Dot.Strong() && slices.ContainsFunc(set.Siblings, siblings.IsEmptyCollectionDelete)
+		keepsEarlier := !next.Dot.Strong() && slices.ContainsFunc(set.Siblings, siblings.IsTombstoneOfEmptiedCollection)
 		switch {
 		case len(alive) == 0 && !keepsEarlier:
 			return vclock.Sibling{Dot: next.Dot, Tombstone: true}, nil
@@ -289,12 +289,12 @@ func (c *Coordinator) buildMutatedSibling(dst []byte, w *Write, set vclock.Set, 
 	// Merging siblings can push a value over the size limit. Allow changes to such a value as long as they do not
 	// make it larger.
 	n := len(next.Value)
-	growsBeyondLimit := n > c.cfg.MaxValueBytes && n > mergedValueSize(alive)
+	growsBeyondLimit := n > c.cfg.MaxValueBytes && n > mergedValueBytes(alive)
 	if growsBeyondLimit || n > store.MaxValueBytes {
 		return vclock.Sibling{}, wording.Errorf("%w: a %v of %d bytes; {Options.MaxValueBytes|--max-value-bytes} is %d",
 			errs.ValueTooLarge, m.Kind, n, c.cfg.MaxValueBytes)
 	}
-	next.Deadline = siblings.LatestExpiry(alive)
+	next.Deadline = siblings.LatestExpiryMillis(alive)
 	if m.TTL != 0 && (!m.IfNone || next.Deadline == 0) {
 		next.Deadline = now.Add(m.TTL).UnixMilli()
 	}
@@ -388,8 +388,8 @@ func convertNumberToCounterAndApply(dst []byte, w *Write, number int64, seen vcl
 	return vclock.Sibling{Dot: dot, Value: counter.Append(dst)}, nil
 }
 
-// mergedValueSize returns the encoded size in bytes of the merge of values, which must be CRDTs of one kind.
-func mergedValueSize(values []vclock.Sibling) int {
+// mergedValueBytes returns the encoded size in bytes of the merge of values, which must be CRDTs of one kind.
+func mergedValueBytes(values []vclock.Sibling) int {
 	state, _ := siblings.MergeCRDTs(values)
 	return len(state.Append(nil))
 }

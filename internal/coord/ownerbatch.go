@@ -74,8 +74,8 @@ func (ss ownerBatches) hedgeDelay() time.Duration {
 	return hedgeDelay(targets)
 }
 
-// reserveKeys preallocates an empty batch for n keys.
-func (s *ownerBatch) reserveKeys(n int) {
+// preallocateKeys preallocates an empty batch for n keys.
+func (s *ownerBatch) preallocateKeys(n int) {
 	if s.slots == nil && s.ownerSetID == 0 {
 		s.slots = slotSlices.Get(n)[:0]
 		s.memory.Records = slices.Grow(s.memory.Records, n)
@@ -97,7 +97,7 @@ func (s *ownerBatch) add(at keyAndOwnerIndex, key string, rec replica.Record) {
 // replyValueBytes returns the memory that the values of the reply take.
 func (s *ownerBatch) replyValueBytes() (n int) {
 	for i := range s.reply.Answers {
-		n += MemoryNeededToRead(&s.reply.Answers[i].Record)
+		n += BytesNeededToRead(&s.reply.Answers[i].Record)
 	}
 	return n
 }
@@ -117,14 +117,14 @@ func (c *Coordinator) sendOwnerBatches(v *cluster.View, op replica.Op, batches o
 		s := left[0]
 		q := &left[0].request
 		left = left[1:]
-		remote := func(a cluster.Answer) { s.setAnswer(a).deliver(op, answered) }
+		remote := func(a cluster.Answer) { s.decodeAnswer(a).deliverToCoordinator(op, answered) }
 		var err error
 		switch writes := op == replica.OpWriteMany; {
 		case writes && s.to.Local():
 			c.owner.WriteMany(q, store.Local, deadline, func(p replica.ManyReply) {
 				s.memory.Answers = append(s.memory.Answers, p.Answers...)
 				s.reply = replica.ManyReply{Reply: p.Reply, Answers: s.memory.Answers}
-				s.deliver(op, answered)
+				s.deliverToCoordinator(op, answered)
 			})
 		case writes && !s.to.Near:
 			left = c.multicastToDataCentre(s, left, answered, deadline)
@@ -138,7 +138,7 @@ func (c *Coordinator) sendOwnerBatches(v *cluster.View, op replica.Op, batches o
 				} else {
 					s.reply = c.owner.ReadMany(s.memory, q, deadline)
 				}
-				s.deliver(op, answered)
+				s.deliverToCoordinator(op, answered)
 			})
 			if !started {
 				err = errs.Overloaded
@@ -165,10 +165,10 @@ func (c *Coordinator) sendOwnerBatch(s *ownerBatch, op replica.Op, deadline time
 	return c.cluster.SendWithReplyBuffer(s.memory.Message, s.to, s.to.Peer, op, request.Message, nil, deadline, done)
 }
 
-// deliver hands the answered batch to the coordinator through the given channel. For a read it also records the
+// deliverToCoordinator hands the answered batch to the coordinator through the given channel. For a read it also records the
 // owner's latency, even if the coordinator has stopped waiting. The latency is per key, so that a large batch does
 // not make its owner look slow.
-func (s *ownerBatch) deliver(op replica.Op, answered chan<- *ownerBatch) {
+func (s *ownerBatch) deliverToCoordinator(op replica.Op, answered chan<- *ownerBatch) {
 	if op == replica.OpReadMany && s.failed.err == nil {
 		took := run.Since(s.sent)
 		atOwner := max(took-s.to.RoundTrip(), 0)
@@ -194,13 +194,13 @@ func (c *Coordinator) multicastToDataCentre(
 		}
 	}
 	c.cluster.Multicast(to, replica.OpWriteMany, first.request.AppendWrite(nil), deadline, func(i int, reply []byte, err error) {
-		answered <- same[i].setAnswer(c.cluster.ParseAnswer(nil, to[i], reply, err))
+		answered <- same[i].decodeAnswer(c.cluster.ParseAnswer(nil, to[i], reply, err))
 	})
 	return rest
 }
 
-// setAnswer decodes a remote owner's answer into the batch, and returns the batch.
-func (s *ownerBatch) setAnswer(a cluster.Answer) *ownerBatch {
+// decodeAnswer decodes a remote owner's answer into the batch, and returns the batch.
+func (s *ownerBatch) decodeAnswer(a cluster.Answer) *ownerBatch {
 	s.failed = writeReply{err: a.Err, unsure: a.Unsure || a.Err == nil, epoch: a.Epoch}
 	if a.Err == nil {
 		s.reply, s.failed.err = replica.DecodeManyReplyInto(s.memory.Answers, a.Body, len(s.slots))

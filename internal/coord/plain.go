@@ -43,7 +43,7 @@ type plainWrite struct {
 // putPlain performs a last-writer-wins write. It retries until enough owners have acknowledged the write with the
 // same timestamp.
 func (c *Coordinator) putPlain(ctx context.Context, w *Write) (none vclock.Version, err error) {
-	f := w.newFailure()
+	f := w.newQuorumFailure()
 	v, deadline, err := c.beginCall(ctx)
 	if w.mayBeStored && errs.IsAny(err, errs.NotReady) {
 		// This is the retry of a write that was first sent in a batch. Some owners may already have it, so let it
@@ -55,7 +55,7 @@ func (c *Coordinator) putPlain(ctx context.Context, w *Write) (none vclock.Versi
 			return none, f.ErrorWithCause(err)
 		}
 		if w.state == paxos.Inquiring {
-			step, failed := c.checkOutcomeByReading(ctx, w, &f)
+			step, failed := c.readKeyToLearnWriteOutcome(ctx, w, &f)
 			if failed != nil {
 				return none, failed
 			}
@@ -76,7 +76,7 @@ func (c *Coordinator) putPlain(ctx context.Context, w *Write) (none vclock.Versi
 		case step.IsFinal():
 			return c.finishPlainWrite(ctx, w, step, &f, deadline)
 		case step == paxos.WriteFollowEpoch:
-			v, err = c.viewAtEpoch(ctx, out.epoch, deadline)
+			v, err = c.awaitViewAtEpoch(ctx, out.epoch, deadline)
 		default:
 			v, err = c.cluster.ViewForRunningCall()
 		}
@@ -100,7 +100,7 @@ func (c *Coordinator) sendPlainWrite(
 	if w.respondersEpoch == v.Number {
 		heard = maskOfUIDs(targets, w.responders)
 	}
-	if err := c.assignTimestampOnce(ctx, w, chooseRetryClass(writeNeedsMajority(f, targets), need.Met(heard)), deadline); err != nil {
+	if err := c.assignTimestampOnce(ctx, w, chooseRetryClass(isMajorityWrite(f, targets), need.Met(heard)), deadline); err != nil {
 		return out, f.ErrorWithCause(err)
 	}
 	call := c.writes.Get(ring.Token(w.Key))
@@ -126,7 +126,7 @@ func (c *Coordinator) sendPlainWrite(
 // may already have read w, in which case a retry would apply w twice. Only writes that need a majority are
 // protected from this, and the result is false for all others.
 func (c *Coordinator) hasPromisedHigherBallot(w *Write, f *QuorumFailure, targets []cluster.Target) bool {
-	return writeNeedsMajority(f, targets) && c.store.Ballots.HasPromiseAbove(ring.Token(w.Key), w.sent.Dot)
+	return isMajorityWrite(f, targets) && c.store.Ballots.HasPromiseAbove(ring.Token(w.Key), w.sent.Dot)
 }
 
 // chooseNextWriteStep chooses the next step of a last-writer-wins write from the owners' answers, and updates w for that
@@ -144,9 +144,9 @@ func (c *Coordinator) chooseNextWriteStep(w *Write, out *writeResult, epoch uint
 	step := facts.NextStep()
 	switch step {
 	case paxos.WriteRestamp:
-		c.resetForNewTimestamp(w, out.newer, out.responders, epoch)
+		c.prepareRetryWithNewTimestamp(w, out.newer, out.responders, epoch)
 	case paxos.WriteResend:
-		w.noteResponders(out.responders, epoch)
+		w.addResponders(out.responders, epoch)
 	case paxos.WriteInquire:
 		w.metBallot = w.metBallot || out.preempted || out.higherBallotPromised
 	}
@@ -154,12 +154,12 @@ func (c *Coordinator) chooseNextWriteStep(w *Write, out *writeResult, epoch uint
 	return step
 }
 
-// checkOutcomeByReading reads the key to learn whether a write took effect, after it conflicted with a Paxos ballot
+// readKeyToLearnWriteOutcome reads the key to learn whether a write took effect, after it conflicted with a Paxos ballot
 // or got too few answers. Simply retrying could apply it twice. For example, repeating the delete of a lock key
 // could remove the lock of the next holder.
-func (c *Coordinator) checkOutcomeByReading(ctx context.Context, w *Write, f *QuorumFailure) (paxos.WriteStep, error) {
+func (c *Coordinator) readKeyToLearnWriteOutcome(ctx context.Context, w *Write, f *QuorumFailure) (paxos.WriteStep, error) {
 	f.Unknown = true
-	got, err := c.GetUncounted(ctx, w.Key, Quorum)
+	got, err := c.GetWithoutCountingRead(ctx, w.Key, Quorum)
 	if err != nil {
 		return paxos.WriteFail, f.ErrorWithCause(failureKind(err))
 	}
@@ -192,7 +192,7 @@ func (c *Coordinator) applyWriteStep(w *Write, step paxos.WriteStep) {
 	case paxos.WriteRetryAboveBallot:
 		w.state = paxos.Sending
 		w.ballotRetries++
-		c.resetForNewTimestamp(w, w.held.Max(), nil, w.respondersEpoch)
+		c.prepareRetryWithNewTimestamp(w, w.held.Max(), nil, w.respondersEpoch)
 	case paxos.WriteInquire:
 		w.state = paxos.Inquiring
 	case paxos.WriteTrace:
@@ -222,7 +222,9 @@ func (c *Coordinator) retryWriteWithPaxos(ctx context.Context, w *Write, f *Quor
 	call.failure.Unknown = f.Unknown
 	call.above = w.held.Max().Stamp
 	call.blind = true
-	call.decide = func(*paxos.PrepareResult, time.Time) (callDecision, error) { return callDecision{write: &value}, nil }
+	call.decide = func(*paxos.PrepareResult, time.Time) (strongCallDecision, error) {
+		return strongCallDecision{write: &value}, nil
+	}
 	out, err := call.run()
 	if err != nil {
 		return vclock.Version{}, err
@@ -261,15 +263,15 @@ func (c *Coordinator) assignTimestampOnce(ctx context.Context, w *Write, class p
 	return err
 }
 
-// resetForNewTimestamp prepares to retry w with a higher timestamp, after owners have reported a newer write.
+// prepareRetryWithNewTimestamp prepares to retry w with a higher timestamp, after owners have reported a newer write.
 // responders lists the owners that answered. Each owner can force such a retry only once per epoch, which keeps w
 // from starving (rule: superseded).
-func (c *Coordinator) resetForNewTimestamp(w *Write, newer vclock.Dot, responders []uint64, epoch uint64) {
+func (c *Coordinator) prepareRetryWithNewTimestamp(w *Write, newer vclock.Dot, responders []uint64, epoch uint64) {
 	if invariants.Enabled {
-		c.checkNoChosenValueDerivesFrom(w, newer)
+		c.assertNoChosenValueDerivesFrom(w, newer)
 	}
 	c.Counts.Restamps.Add(1)
-	w.noteResponders(responders, epoch)
+	w.addResponders(responders, epoch)
 	w.above = newer
 	w.sent = replica.Record{}
 	w.metBallot = false
@@ -277,7 +279,7 @@ func (c *Coordinator) resetForNewTimestamp(w *Write, newer vclock.Dot, responder
 	w.held = vclock.Set{}
 }
 
-func (w *plainWrite) noteResponders(uids []uint64, epoch uint64) {
+func (w *plainWrite) addResponders(uids []uint64, epoch uint64) {
 	if w.respondersEpoch != epoch {
 		w.responders = nil
 		w.respondersEpoch = epoch

@@ -17,9 +17,9 @@ import (
 
 var errOutcomeUnknown = errors.New("another kind of write has replaced it on its way")
 
-// A callDecision is what a call wants to do with the record that the Paxos prepare found. The zero value changes
+// A strongCallDecision is what a call wants to do with the record that the Paxos prepare found. The zero value changes
 // nothing, and only makes sure that Paxos has chosen that record.
-type callDecision struct {
+type strongCallDecision struct {
 	// write, if not nil, is the new value to propose. It replaces all values that the Paxos prepare found.
 	write *paxos.ProposedValue
 	// renew, if not nil, is the key's CRDT value with new write IDs for the items that this call added. It is set
@@ -51,10 +51,10 @@ type strongCall struct {
 	// ballot until a write has taken effect. An error ends the call immediately, with an unknown outcome if a write was
 	// already sent. decide must not return errPossiblyPurged, which is reserved for restarting the call. It
 	// may keep the values in f, but not the pointer, because that memory is reused.
-	decide func(f *paxos.PrepareResult, now time.Time) (callDecision, error)
+	decide func(f *paxos.PrepareResult, now time.Time) (strongCallDecision, error)
 	// onAlreadyApplied, if not nil, runs instead of decide when a retry finds that the call's earlier write took
 	// effect.
-	onAlreadyApplied func(f *paxos.PrepareResult, now time.Time) (callDecision, error)
+	onAlreadyApplied func(f *paxos.PrepareResult, now time.Time) (strongCallDecision, error)
 	// runsFunction means that the decide callback runs the user's Update function. Otherwise the callbacks must not
 	// block, and may run on the goroutine of another call.
 	runsFunction bool
@@ -109,7 +109,7 @@ type strongCall struct {
 	// The latest Paxos prepare did not find it, but a later one still could, and would then commit it.
 	writeMayResurface bool
 	ended             bool // the call is complete, and the out field holds its result
-	// value is the storage to which callDecision.write can point, which avoids an allocation. It can be reused,
+	// value is the storage to which strongCallDecision.write can point, which avoids an allocation. It can be reused,
 	// because each decision is applied before the call makes the next.
 	value    paxos.ProposedValue
 	proposal paxos.Proposal
@@ -204,12 +204,12 @@ func (c *strongCall) runInQueue() error {
 
 // chooseWriteUnlessAlreadyApplied returns what the call wants to write in batch b. If the value's header shows that an earlier
 // attempt of the call took effect, it records that write in c.out instead of repeating it (rule: receipts).
-func (c *strongCall) chooseWriteUnlessAlreadyApplied(b *paxosBatch) (callDecision, error) {
+func (c *strongCall) chooseWriteUnlessAlreadyApplied(b *paxosBatch) (strongCallDecision, error) {
 	c.out = callOutcome{}
 	// Postpone a causal write that would change the record, unless it is first in the batch. Earlier calls have
 	// already based their results on the unchanged record.
 	if c.causalRecord != nil && c != b.calls[0] && !vclock.Join(b.pending.Set, *c.causalRecord).Equal(b.pending.Set) {
-		return callDecision{postpone: true}, nil
+		return strongCallDecision{postpone: true}, nil
 	}
 	seen := &b.pending.PrepareResult
 	if c.runsFunction {
@@ -225,28 +225,28 @@ func (c *strongCall) chooseWriteUnlessAlreadyApplied(b *paxosBatch) (callDecisio
 		c.writeMayResurface = c.proposal.HasSentWrite() && !c.proposal.IsResolvedBy(&b.found)
 		return c.decide(seen, b.now)
 	case writeOutcome == paxos.Applied && c.onAlreadyApplied != nil && defences.Renewal:
-		c.out.wrote = c.writeSentUnderBallot(ballot)
+		c.out.wrote = c.findWriteSentUnderBallot(ballot)
 		return c.onAlreadyApplied(seen, b.now)
 	case writeOutcome == paxos.Applied, writeOutcome == paxos.Overwritten && c.blind:
-		c.out.wrote = c.writeSentUnderBallot(ballot)
-		return callDecision{}, nil
+		c.out.wrote = c.findWriteSentUnderBallot(ballot)
+		return strongCallDecision{}, nil
 	}
 	c.failure.Replicas = nil
 	c.failure.Unknown = true
-	return callDecision{}, c.failure.ErrorWithCause(errOutcomeUnknown)
+	return strongCallDecision{}, c.failure.ErrorWithCause(errOutcomeUnknown)
 }
 
-// noteWriteSent records that the call's write is being sent under the Paxos ballot.
-func (c *strongCall) noteWriteSent(ballot uint64) {
+// recordWriteSent records that the call's write is being sent under the Paxos ballot.
+func (c *strongCall) recordWriteSent(ballot uint64) {
 	if c.written == nil {
 		c.written = c.oneWrite[:0]
 	}
-	c.proposal.NoteSent(ballot)
+	c.proposal.MarkWriteSent(ballot)
 	c.written = append(c.written, sentWrite{ballot, c.out.wrote})
 }
 
-// writeSentUnderBallot returns the write that the call has sent under a Paxos ballot, or nil.
-func (c *strongCall) writeSentUnderBallot(ballot uint64) *vclock.Set {
+// findWriteSentUnderBallot returns the write that the call has sent under a Paxos ballot, or nil.
+func (c *strongCall) findWriteSentUnderBallot(ballot uint64) *vclock.Set {
 	for _, w := range slices.Backward(c.written) {
 		if w.ballot == ballot {
 			return w.Set

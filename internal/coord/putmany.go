@@ -127,7 +127,7 @@ func (c *Coordinator) putBatched(ctx context.Context, writes []Write, writeIndex
 		n := len(b.keys)
 		k := &b.keys[:n+1][n]
 		k.index = i
-		k.failure = w.newFailure()
+		k.failure = w.newQuorumFailure()
 		k.answers = b.answers[n*owners:][:0:owners]
 		var need replica.Need
 		k.targets, need, err = chooseTargets(v, v.Partition(unsafeKeyBytes(w.Key)), &k.failure, b.targets[n*owners:][:0:owners])
@@ -138,14 +138,14 @@ func (c *Coordinator) putBatched(ctx context.Context, writes []Write, writeIndex
 			fail(i, err)
 			continue
 		}
-		atMajority := writeNeedsMajority(&k.failure, k.targets)
+		atMajority := isMajorityWrite(&k.failure, k.targets)
 		if err := c.assignTimestampOnce(ctx, w, chooseRetryClass(atMajority, false), deadline); err != nil {
 			fail(i, k.failure.ErrorWithCause(err))
 			continue
 		}
 		for j := range k.targets {
 			s := all.findOrAdd(k.targets[j].Node, remoteOwnerSetID(k.targets[j].Node, k.targets))
-			s.reserveKeys(expected)
+			s.preallocateKeys(expected)
 			s.add(keyAndOwnerIndex{n, j}, w.Key, w.sent)
 		}
 		k.reset(need, len(k.targets), time.Time{})
@@ -162,7 +162,7 @@ func (c *Coordinator) putBatched(ctx context.Context, writes []Write, writeIndex
 	b.outstanding = len(all)
 	c.sendOwnerBatches(v, replica.OpWriteMany, all, b.answered, deadline)
 	b.awaitWriteOutcomes(ctx, deadline)
-	b.noteLateOwners()
+	b.recordLateOwners()
 	for n := range b.keys {
 		k := &b.keys[n]
 		w := &writes[b.keys[n].index]
@@ -170,7 +170,7 @@ func (c *Coordinator) putBatched(ctx context.Context, writes []Write, writeIndex
 			k.acked = w.sent
 			continue
 		}
-		k.fillFailure(&k.failure, k.targets)
+		k.copyFailureDetailsTo(&k.failure, k.targets)
 		k.markSilentOwnersSlow(k.targets)
 		w.mayBeStored = k.failure.Unknown
 		out := k.result(k.targets)
@@ -182,7 +182,7 @@ func (c *Coordinator) putBatched(ctx context.Context, writes []Write, writeIndex
 			continue
 		case paxos.WriteFollowEpoch:
 			// Wait for the newer epoch before the write is retried. If the wait fails, the retry reports the error.
-			_ = c.cluster.AwaitEpochUntilClose(ctx, k.epoch, deadline)
+			_ = c.cluster.AwaitEpochUnlessClosing(ctx, k.epoch, deadline)
 		}
 		retryIndividually = append(retryIndividually, k.index)
 	}
@@ -231,7 +231,7 @@ func (b *multiKeyWrite) awaitNextAnswer(ctx context.Context, until time.Time) (g
 		if a.err == nil && defences.BatchStatus {
 			a = b.coord.newWriteReply(s.reply.Answers[n].Status, s.reply.Answers[n].Dot, s.reply.Epoch)
 		}
-		b.keys[at.key].noteTimedAnswer(took, at.target, a)
+		b.keys[at.key].recordAnswerAndLatency(took, at.target, a)
 	}
 	s.free()
 	return true

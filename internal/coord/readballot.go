@@ -33,16 +33,16 @@ func (c *Coordinator) finishReadWithPaxos(
 		call.above = above
 		call.waitsForAll = waitsForAll
 		call.absenceIsFinal = level == Strong
-		call.decide = func(f *paxos.PrepareResult, now time.Time) (callDecision, error) {
+		call.decide = func(f *paxos.PrepareResult, now time.Time) (strongCallDecision, error) {
 			switch {
 			case level == Strong:
-				return answerWithoutWriting(f.Set, now, nil), nil
-			case call.waitsForAll && !setSubsumesRecord(f.Set, record):
+				return decideToAnswerWithoutWriting(f.Set, now, nil), nil
+			case call.waitsForAll && !isRecordSubsumedBySet(f.Set, record):
 				// The Paxos prepare did not find the record that the read saw, so the owner that holds it must have
 				// gone down.
-				return callDecision{}, call.failure.ErrorWithCause(errs.Unavailable)
+				return strongCallDecision{}, call.failure.ErrorWithCause(errs.Unavailable)
 			}
-			return callDecision{}, nil
+			return strongCallDecision{}, nil
 		}
 		return call
 	})

@@ -40,8 +40,8 @@ type readCall struct {
 	prepared paxos.Prepare // storage for *prepare, which avoids an allocation
 	// self is this node's index among the targets of a Paxos prepare.
 	self int
-	// notePromise caches the method value noteLocalPromise, to avoid an allocation for each prepare.
-	notePromise owner.PrepareCallback
+	// onLocalPrepareReply caches the method value recordLocalPrepareReply, to avoid an allocation for each prepare.
+	onLocalPrepareReply owner.PrepareCallback
 	// asksAll makes the read ask all targets in parallel.
 	asksAll bool
 	// optional means that the caller can do without this read, so it does not wait for unresponsive owners.
@@ -102,7 +102,7 @@ type readResult struct {
 
 func (c *Coordinator) newReadCall(slot *run.PoolSlot[readCall]) *readCall {
 	r := &readCall{quorumCall: quorumCall{coord: c, decided: make(chan struct{}, 1)}, slot: slot}
-	r.notePromise = r.noteLocalPromise
+	r.onLocalPrepareReply = r.recordLocalPrepareReply
 	return r
 }
 
@@ -131,7 +131,7 @@ func (c *readCall) read(
 
 	first := len(targets)
 	if !c.asksAll {
-		first = planInitialTargets(targets, need, c.moving, start)
+		first = chooseTargetsToAskFirst(targets, need, c.moving, start)
 	}
 	c.targets = append(c.targets[:0], targets...)
 	c.encodeRequests(first, digests, f.Level == Strong, start)
@@ -158,7 +158,7 @@ func (c *readCall) read(
 	}
 	c.askTarget(local)
 
-	c.awaitAndLock(ctx.Done())
+	c.awaitDecisionAndLock(ctx.Done())
 	c.caller = nil
 	defer c.dropLargeValues()
 	if n := c.neededMemory; n > 0 {
@@ -167,7 +167,7 @@ func (c *readCall) read(
 	}
 	s := &c.state
 	if failedOrWasSlow(s.Verdict(), c.answers) {
-		c.noteLateOwnersLocked(f.Key)
+		c.recordLateOwnersLocked(f.Key)
 	}
 	// The Paxos prepare succeeded only after extra owners were asked. Since the extra owners granted it, competing
 	// ballots did not cause the delay. Mark the owners that have not answered as slow.
@@ -291,7 +291,7 @@ func (c *readCall) askMoreTargets() {
 	}
 }
 
-// askTarget sends the read to one target without blocking. The reply or failure is passed to noteAnswer exactly
+// askTarget sends the read to one target without blocking. The reply or failure is passed to recordAnswer exactly
 // once. It does nothing if targetIndex is -1.
 func (c *readCall) askTarget(targetIndex int) {
 	if targetIndex < 0 {
@@ -300,60 +300,60 @@ func (c *readCall) askTarget(targetIndex int) {
 	c.refs.Add(1)
 	switch t := &c.targets[targetIndex]; {
 	case slices.Contains(c.excluded, t.UID):
-		c.noteAnswer(targetIndex, store.LocalRecord{}, 0, errPossiblyPurged)
+		c.recordAnswer(targetIndex, store.LocalRecord{}, 0, errPossiblyPurged)
 	case !t.Local():
 		size := len(c.head) / len(c.targets)
 		err := t.Peer.Call(c.op, c.until, c.head[targetIndex*size:(targetIndex+1)*size], nil, c, uint64(targetIndex))
 		if err != nil {
-			c.noteAnswer(targetIndex, store.LocalRecord{}, 0, errs.FromSendError(err))
+			c.recordAnswer(targetIndex, store.LocalRecord{}, 0, errs.FromSendError(err))
 		}
 	case c.prepare != nil:
-		c.prepareLocally(targetIndex)
+		c.sendPrepareToLocalOwner(targetIndex)
 	default:
 		c.readLocally(targetIndex)
 	}
 }
 
-// prepareLocally sends the Paxos prepare to this node's own acceptor. targetIndex is this node's index among the
+// sendPrepareToLocalOwner sends the Paxos prepare to this node's own acceptor. targetIndex is this node's index among the
 // targets.
-func (c *readCall) prepareLocally(targetIndex int) {
+func (c *readCall) sendPrepareToLocalOwner(targetIndex int) {
 	c.self = targetIndex
-	c.coord.owner.HandleLocalPrepare(c.sentEpoch, *c.prepare, c.until, c.notePromise)
+	c.coord.owner.ServeLocalPrepare(c.sentEpoch, *c.prepare, c.until, c.onLocalPrepareReply)
 }
 
-// noteLocalPromise records this node's own reply to the Paxos prepare, which is either a promise or a refusal.
-func (c *readCall) noteLocalPromise(status replica.Status, held store.LocalRecord, higherBallot uint64) {
+// recordLocalPrepareReply records this node's own reply to the Paxos prepare, which is either a promise or a refusal.
+func (c *readCall) recordLocalPrepareReply(status replica.Status, held store.LocalRecord, higherBallot uint64) {
 	if status != replica.OK {
 		held.Horizon = paxos.WriteIDForBallot(higherBallot)
 	}
-	c.noteAnswer(c.self, held, c.coord.store.Place().Number, errs.FromStatus(status))
+	c.recordAnswer(c.self, held, c.coord.store.Place().Number, errs.FromStatus(status))
 }
 
 // readLocally reads this node's copy of the key. targetIndex is this node's index among the targets. If the record
 // is not in memory, a worker reads the disk.
 func (c *readCall) readLocally(targetIndex int) {
-	inMemory := c.coord.store.VisitRecordIfInMemory(c.key, func(own store.LocalRecord) { c.noteAnswer(targetIndex, own, 0, nil) })
+	inMemory := c.coord.store.VisitRecordIfInMemory(c.key, func(own store.LocalRecord) { c.recordAnswer(targetIndex, own, 0, nil) })
 	if inMemory {
 		return
 	}
 	started := c.coord.store.TryReadAsync(func() {
 		run.GrowStack()
 		err := c.coord.store.VisitRecordWithDeadline(c.key, c.until, func(own store.LocalRecord) {
-			c.noteAnswer(targetIndex, own, c.coord.store.Place().Number, nil)
+			c.recordAnswer(targetIndex, own, c.coord.store.Place().Number, nil)
 		})
 		if err != nil {
-			c.noteAnswer(targetIndex, store.LocalRecord{}, c.coord.store.Place().Number, err)
+			c.recordAnswer(targetIndex, store.LocalRecord{}, c.coord.store.Place().Number, err)
 		}
 	})
 	if !started {
-		c.noteAnswer(targetIndex, store.LocalRecord{}, 0, errs.Overloaded)
+		c.recordAnswer(targetIndex, store.LocalRecord{}, 0, errs.Overloaded)
 	}
 }
 
 // Complete handles the answer of another node. It must not block.
 func (c *readCall) Complete(tag uint64, body []byte, err error) {
 	if err != nil {
-		c.noteAnswer(int(tag), store.LocalRecord{}, 0, errs.FromRPCError(err))
+		c.recordAnswer(int(tag), store.LocalRecord{}, 0, errs.FromRPCError(err))
 		return
 	}
 	p, err := replica.DecodeReadReply(c.coord.cluster.ConsumeExpiryWatermark(body))
@@ -361,14 +361,14 @@ func (c *readCall) Complete(tag uint64, body []byte, err error) {
 		c.coord.cluster.ObserveReply(&p, c.targets[tag].Node)
 		err = errs.FromStatus(p.Status)
 	}
-	c.noteAnswer(int(tag), store.LocalRecord{Record: p.Record, Horizon: p.Dot,
+	c.recordAnswer(int(tag), store.LocalRecord{Record: p.Record, Horizon: p.Dot,
 		ReadUncertainty: paxos.ReadUncertainty{Contested: p.Open}}, p.Epoch, err)
 }
 
-// noteAnswer counts the answer of the target, and drops the reference that its request held. If the target failed, it
+// recordAnswer counts the answer of the target, and drops the reference that its request held. If the target failed, it
 // asks another target. For a refused Paxos prepare, err is errs.Superseded, and the field held.Horizon is reused to
 // carry the higher ballot that the owner has promised.
-func (c *readCall) noteAnswer(targetIndex int, held store.LocalRecord, epoch uint64, err error) {
+func (c *readCall) recordAnswer(targetIndex int, held store.LocalRecord, epoch uint64, err error) {
 	if err == nil {
 		err = c.coord.store.Clock.ObserveRecord(&held.Record)
 	} else if err == errs.Superseded {
@@ -394,8 +394,8 @@ func (c *readCall) noteAnswer(targetIndex int, held store.LocalRecord, epoch uin
 	switch {
 	case !c.waiting:
 		// Ignore a late answer, because the coordinator may be using the merged value.
-	case err == nil && !room.Take(c.caller, MemoryNeededToRead(&held.Record)):
-		c.neededMemory = MemoryNeededToRead(&held.Record)
+	case err == nil && !room.Take(c.caller, BytesNeededToRead(&held.Record)):
+		c.neededMemory = BytesNeededToRead(&held.Record)
 		c.wakeLocked()
 	case err == nil && held.Found():
 		held.Value = c.copyValueLocked(targetIndex, held.Value)
@@ -440,8 +440,8 @@ func (c *readCall) copyValueLocked(targetIndex int, value []byte) []byte {
 	return append(c.records[targetIndex].Value, value...)
 }
 
-// checkTimeouts ends the wait at the deadline, and sends a hedged request when one is due.
-func (c *readCall) checkTimeouts(now time.Time) {
+// timeOutOrHedgeIfDue ends the wait at the deadline, and sends a hedged request when one is due.
+func (c *readCall) timeOutOrHedgeIfDue(now time.Time) {
 	c.mu.Lock()
 	if now.After(c.deadline) {
 		c.wakeLocked()

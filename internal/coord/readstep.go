@@ -23,15 +23,15 @@ type readSummary struct {
 	canAskOthers bool // the level can be met without the owners that reported an unfinished Paxos ballot
 
 	polls  int
-	search quorumSearchState
+	search uncontestedQuorumSearchState
 }
 
-// A quorumSearchState tracks a read's search for a quorum in which no owner reports an unfinished Paxos ballot.
+// A uncontestedQuorumSearchState tracks a read's search for a quorum in which no owner reports an unfinished Paxos ballot.
 // Finding such a quorum saves the read from running Paxos itself.
-type quorumSearchState uint8
+type uncontestedQuorumSearchState uint8
 
 const (
-	notSearched quorumSearchState = iota
+	notSearched uncontestedQuorumSearchState = iota
 	// askedOthers means that the attempt excluded the owners that reported an unfinished Paxos ballot.
 	askedOthers
 	// othersNoHelp means that every available majority includes an owner that reports an unfinished Paxos ballot.

@@ -43,12 +43,12 @@ func (c *strongMutation) issueWriteID(prepared *paxos.PrepareResult, above uint6
 	return d
 }
 
-// assignWriteIDToScriptItems tags the items that a Redis script added to a CRDT with the dot (write ID) of the
+// assignWriteIDToItemsAddedByScript tags the items that a Redis script added to a CRDT with the dot (write ID) of the
 // current Paxos ballot. It records the items in c.Mutation, and returns the value to write.
 //
 // The script does not know the ballot, and uses lower placeholder dots. Another replica's version vector may
 // already cover those dots, because all ballots share one entry. A merge would then treat the items as removed.
-func (c *strongMutation) assignWriteIDToScriptItems(prepared *paxos.PrepareResult, alive []vclock.Sibling, value []byte) []byte {
+func (c *strongMutation) assignWriteIDToItemsAddedByScript(prepared *paxos.PrepareResult, alive []vclock.Sibling, value []byte) []byte {
 	if !crdt.Encoded(value) || (len(alive) == 1 && bytes.Equal(value, alive[0].Value)) {
 		return value
 	}
@@ -95,7 +95,7 @@ func mergedCausalContext(alive []vclock.Sibling) (seen vclock.History) {
 
 // reassignWriteIDOrFail gives the mutation a new dot (write ID) when a retry finds that an earlier attempt took effect. If
 // that is impossible, it fails the call with an unknown outcome.
-func (c *strongMutation) reassignWriteIDOrFail(call *strongCall, prepared *paxos.PrepareResult, now time.Time) (callDecision, error) {
+func (c *strongMutation) reassignWriteIDOrFail(call *strongCall, prepared *paxos.PrepareResult, now time.Time) (strongCallDecision, error) {
 	d, err := c.reassignWriteID(prepared, now, call.out.wrote.Max())
 	if err != nil {
 		call.failure.Unknown = true
@@ -109,33 +109,33 @@ func (c *strongMutation) reassignWriteIDOrFail(call *strongCall, prepared *paxos
 // then treat them as removed. It returns errOutcomeUnknown if that may already have happened.
 //
 // f holds the key's current record, and applied is the ID of the failed attempt's write.
-func (c *strongMutation) reassignWriteID(f *paxos.PrepareResult, now time.Time, applied vclock.Dot) (callDecision, error) {
+func (c *strongMutation) reassignWriteID(f *paxos.PrepareResult, now time.Time, applied vclock.Dot) (strongCallDecision, error) {
 	if !c.addsItem() {
-		return callDecision{}, nil
+		return strongCallDecision{}, nil
 	}
 	alive := siblings.LiveValues(f.Set, now)
 	state, wrongType := siblings.MergeCRDTs(alive)
 	old := c.dots
 	state, found := state.See(f.History).Renew(*c.Mutation, old, c.issueWriteID(f, state.Context().Max().Stamp))
 	switch {
-	case len(alive) == 0 && !slices.ContainsFunc(f.Siblings, siblings.IsEmptyCollectionDelete):
+	case len(alive) == 0 && !slices.ContainsFunc(f.Siblings, siblings.IsTombstoneOfEmptiedCollection):
 		// The key was deleted or has expired since the mutation took effect, so no item is left that needs a new
 		// ID.
-		return callDecision{}, nil
+		return strongCallDecision{}, nil
 	case !found && f.MayIncludeWriteAfter(applied):
-		return callDecision{}, errOutcomeUnknown
+		return strongCallDecision{}, errOutcomeUnknown
 	case wrongType != nil, state.Kind() == 0:
 		// The CRDT has since been overwritten by a value of another type, so there is nothing left to update.
-		return callDecision{}, nil
+		return strongCallDecision{}, nil
 	}
 	// This write changes only the CRDT's internal IDs. Keep the version that clients see, so that their conditional
 	// writes still succeed. If several siblings were merged, however, the content may have changed and needs a new
 	// version.
-	renewed := vclock.Sibling{Value: state.Append(nil), Deadline: siblings.LatestExpiry(alive)}
+	renewed := vclock.Sibling{Value: state.Append(nil), Deadline: siblings.LatestExpiryMillis(alive)}
 	if len(alive) == 1 {
 		renewed.Dot = alive[0].Dot
 	}
-	return callDecision{renew: &paxos.ProposedValue{Sibling: renewed, Causal: true}}, nil
+	return strongCallDecision{renew: &paxos.ProposedValue{Sibling: renewed, Causal: true}}, nil
 }
 
 // addsItem reports whether there is a mutation, and it adds a count, set element or map value.

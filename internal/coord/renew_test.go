@@ -31,7 +31,7 @@ func TestRenewedChange(t *testing.T) {
 	}
 	proposed := func(set vclock.Set, m crdt.Mutation, ballot uint64) vclock.Set {
 		value := paxos.ProposedValue{Sibling: changed(set, m, paxos.WriteIDForBallot(ballot)), Causal: true}
-		return new(paxos.Proposal).Write(&paxos.PrepareResult{Ballot: ballot, Set: set}, value)
+		return new(paxos.Proposal).BuildRecordAndMarkSent(&paxos.PrepareResult{Ballot: ballot, Set: set}, value)
 	}
 	onLost := proposed(vclock.Set{}, other, lost)
 	onLost = onLost.Write(onLost.History, changed(onLost, other, vclock.Dot{Stamp: low, Actor: 1}))
@@ -43,8 +43,8 @@ func TestRenewedChange(t *testing.T) {
 		alone := proposed(vclock.Set{}, m, first)
 		for how, record := range map[string]vclock.Set{"alone": alone, "followed by its like": proposed(alone, m, first+1)} {
 			t.Run(name+" "+how, func(t *testing.T) {
-				sealed := (&paxos.PrepareResult{Ballot: seal, Set: record}).NoOpRecord()
-				renew := func(found vclock.Set) (callDecision, error) {
+				sealed := (&paxos.PrepareResult{Ballot: seal, Set: record}).BuildNoOpRecord()
+				renew := func(found vclock.Set) (strongCallDecision, error) {
 					change := strongMutation{Mutation: &m, dots: []vclock.Dot{paxos.WriteIDForBallot(first)}}
 					return change.reassignWriteID(&paxos.PrepareResult{Ballot: retry, Set: found}, now, paxos.WriteIDForBallot(first))
 				}
@@ -65,7 +65,7 @@ func TestRenewedChange(t *testing.T) {
 				d, err := renew(sealed)
 				require.NoError(t, err)
 				require.NotNil(t, d.renew)
-				chosen := new(paxos.Proposal).Write(&paxos.PrepareResult{Ballot: retry, Set: sealed}, *d.renew)
+				chosen := new(paxos.Proposal).BuildRecordAndMarkSent(&paxos.PrepareResult{Ballot: retry, Set: sealed}, *d.renew)
 				require.Contains(t, stateOf(vclock.Join(chosen, onLost)).Fields(), m.Field)
 				require.Equal(t, paxos.ToClientSibling(record.Siblings[0]).Dot,
 					paxos.ToClientSibling(chosen.Siblings[0]).Dot, "the version")

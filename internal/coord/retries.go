@@ -172,7 +172,7 @@ func (p *paxosPhaseRunner) runPaxosPrepare(b *paxosBatch) (err error) {
 	}
 	q.hasPrepared = true
 	q.above = max(q.above, b.Ballot)
-	q.noteRefusedPrepare(b.refusedBy)
+	q.recordRefusedPrepare(b.refusedBy)
 	return err
 }
 
@@ -188,9 +188,9 @@ func (b *paxosBatch) foundRecentNonPaxosWrite(roundTrip time.Duration) bool {
 	return b.found.IsPlain() && !last.Strong() && vclock.StampTime(b.Ballot).Sub(vclock.StampTime(last.Stamp)) < 2*roundTrip
 }
 
-// noteRefusedPrepare makes the next Paxos ballot exceed higherBallot, the promise or record timestamp that an owner
+// recordRefusedPrepare makes the next Paxos ballot exceed higherBallot, the promise or record timestamp that an owner
 // cited when it refused the prepare. higherBallot is 0 if no owner refused.
-func (r *retryState) noteRefusedPrepare(higherBallot uint64) {
+func (r *retryState) recordRefusedPrepare(higherBallot uint64) {
 	r.above = max(r.above, higherBallot)
 	// Ignore a refusal that was caused by this proposer's own withdrawn ballot. The owner will drop that promise as
 	// soon as the withdrawal arrives.
@@ -227,14 +227,14 @@ func (r *retryState) adjustAfterBatch(b *paxosBatch, step paxos.BatchAction) {
 // lengthenLease doubles the time for which the next Paxos ballot asks the owners to hold off competitors.
 func (r *retryState) lengthenLease(b *paxosBatch) { r.lease = min(2*b.Lease, paxos.MaxLease) }
 
-// notePreemptedAccept records the duration of a Paxos accept that lost to a higher ballot. From the second slow
+// recordPreemptedAccept records the duration of a Paxos accept that lost to a higher ballot. From the second slow
 // accept on, the proposer pauses long enough for its competitor to finish. Otherwise slow disks could make two
 // proposers preempt each other forever, as in TestSimReadBesideASlowTouch:
 //
 //  1. The owners take so long to sync ballot 10 that they stop holding off competitors, and promise ballot 20.
 //  2. The proposer of ballot 10 learns that it has lost, and prepares ballot 30 immediately.
 //  3. Ballot 30 preempts ballot 20 in the same way.
-func (r *retryState) notePreemptedAccept(took time.Duration) {
+func (r *retryState) recordPreemptedAccept(took time.Duration) {
 	if took <= slowAccept {
 		return
 	}
@@ -244,9 +244,9 @@ func (r *retryState) notePreemptedAccept(took time.Duration) {
 	}
 }
 
-// notePreempted records that b's Paxos ballot lost to a higher ballot, and increases the backoff. A ballot that was
+// recordBallotPreempted records that b's Paxos ballot lost to a higher ballot, and increases the backoff. A ballot that was
 // deliberately chosen as low as possible is expected to lose often, and leaves the backoff unchanged.
-func (p *paxosPhaseRunner) notePreempted(b *paxosBatch) {
+func (p *paxosPhaseRunner) recordBallotPreempted(b *paxosBatch) {
 	p.coord.Counts.Outbid.Add(1)
 	if !b.usesLowestBallot {
 		p.queue.failed++

@@ -134,7 +134,7 @@ func (s *Scan) NextPage(ctx context.Context) (records []ScannedRecord, more bool
 	}
 	size := 0
 	for i := range records {
-		size += len(records[i].Key) + MemoryNeededToRead(&records[i].Record)
+		size += len(records[i].Key) + BytesNeededToRead(&records[i].Record)
 	}
 	claim.Keep(size)
 	return records, more, err
@@ -146,7 +146,7 @@ func (s *Scan) readPage(ctx context.Context, f QuorumFailure, deadline time.Time
 		v, err := s.coord.ViewForRead(ctx, s.level, deadline)
 		// Fail if this node has no reliable time with which to check expiry. Unlike a Get, a scan is not forwarded
 		// to a node with a better clock.
-		err = cmp.Or(err, s.coord.cluster.CheckExpiryClock())
+		err = cmp.Or(err, s.coord.cluster.CheckClockReliableForTTLs())
 		if err != nil {
 			return nil, false, f.ErrorWithCause(err)
 		}
@@ -174,22 +174,22 @@ func (s *Scan) readPage(ctx context.Context, f QuorumFailure, deadline time.Time
 		}
 		s.requestPages(v, []*tokenRange{tr}, nil, deadline)
 		pages, answers := tr.awaitPages(ctx, until)
-		s.coord.noteLateOwners(ScanWaitKey, s.level, tr.owners, answers, tr.asked)
+		s.coord.recordLateOwners(ScanWaitKey, s.level, tr.owners, answers, tr.asked)
 		if len(pages) < len(chosen) {
-			tr.shrinkPages(answers)
+			tr.reducePageSizeIfSlow(answers)
 			f.Received = len(pages)
 			f.Replicas = ReplicaErrors(chosen, answers, start)
 			if !hasTimeLeft(ctx, deadline) {
 				return nil, false, f.ErrorWithCause(QuorumFailureCause(ctx, replica.Pending))
 			}
 			if slices.ContainsFunc(answers, func(a ReplyStatus) bool { return a.Err == errs.Stale }) {
-				err := s.coord.cluster.AwaitEpochUntilClose(ctx, v.Number+1, deadline)
+				err := s.coord.cluster.AwaitEpochUnlessClosing(ctx, v.Number+1, deadline)
 				if err == nil {
 					clear(failed)
 					continue
 				}
 			}
-			s.noteFailedOwners(chosen, answers, failed)
+			s.recordFailedOwners(chosen, answers, failed)
 			continue
 		}
 		if tooFew != nil {
@@ -224,9 +224,9 @@ func (s *Scan) advance(lastToken uint64, lastKey []byte) {
 	}
 }
 
-// noteFailedOwners records the owners that returned no page, so that a retry avoids them. An owner that is merely
+// recordFailedOwners records the owners that returned no page, so that a retry avoids them. An owner that is merely
 // too old to understand the request may be asked again in the older format.
-func (s *Scan) noteFailedOwners(chosen []cluster.Target, answers []ReplyStatus, failed map[uint64]error) {
+func (s *Scan) recordFailedOwners(chosen []cluster.Target, answers []ReplyStatus, failed map[uint64]error) {
 	waited := false
 	for i, a := range answers {
 		if !a.Done {
@@ -328,7 +328,7 @@ func (s *Scan) longestRangeServedByOwners(
 	if allNodesOwnEverything(v) {
 		next = max(next, endPartition)
 	}
-	for next < endPartition && (sameOwners(v, first, next) || hasSameChoice(next)) {
+	for next < endPartition && (haveSameOwners(v, first, next) || hasSameChoice(next)) {
 		next++
 	}
 	_, hi := v.Ring.Range(next - 1)
@@ -383,7 +383,7 @@ func (s *Scan) readAhead(
 		until := run.Earlier(end, run.Now().Add(wait))
 		for _, tr := range wave {
 			pages, answers := tr.awaitPages(ctx, until)
-			s.coord.noteLateOwners(ScanWaitKey, s.level, tr.owners, answers, tr.asked)
+			s.coord.recordLateOwners(ScanWaitKey, s.level, tr.owners, answers, tr.asked)
 			if len(pages) < len(tr.owners) || filledFraction >= 1 || !run.Now().Before(end) {
 				return records
 			}

@@ -66,9 +66,9 @@ func (s *Scan) requestPages(v *cluster.View, ranges []*tokenRange, bytesLeft *at
 		tr.step = s.pageSizeHalvings(tr.owners)
 		// Request short pages only if all owners support them. The merge stops at the end of the shortest page, so
 		// the rest of a longer page would be wasted.
-		s.short = s.short && s.allSupportShortPages(tr.owners)
+		s.short = s.short && s.allOwnersSupportShortPages(tr.owners)
 		for i, t := range tr.owners {
-			form := owner.PageOptions{Detail: s.detail, Step: tr.step, Short: s.short, OmitValues: s.mayOmitValues(tr.owners, i)}
+			form := owner.PageOptions{Detail: s.detail, Step: tr.step, Short: s.short, OmitValues: s.mayOwnerOmitValues(tr.owners, i)}
 			q := replica.ScanRequest{
 				To:     t.UID,
 				Epoch:  v.Number,
@@ -130,9 +130,9 @@ func (s *Scan) requestPages(v *cluster.View, ranges []*tokenRange, bytesLeft *at
 	}
 }
 
-// mayOmitValues reports whether owners[i] may send its page without values, because owners[0], the nearest owner,
+// mayOwnerOmitValues reports whether owners[i] may send its page without values, because owners[0], the nearest owner,
 // sends them. It is false if either owner is still receiving the partition, and so may lack records.
-func (s *Scan) mayOmitValues(owners []cluster.Target, i int) bool {
+func (s *Scan) mayOwnerOmitValues(owners []cluster.Target, i int) bool {
 	return i > 0 && s.detail == owner.Values && !owners[0].Incoming && !owners[i].Incoming && owners[i].CanOmitValues()
 }
 
@@ -159,7 +159,7 @@ func (s *Scan) pageSizeHalvings(owners []cluster.Target) (step pace.BackoffLevel
 	return step
 }
 
-func (s *Scan) allSupportShortPages(owners []cluster.Target) bool {
+func (s *Scan) allOwnersSupportShortPages(owners []cluster.Target) bool {
 	for _, t := range owners {
 		if !t.SupportsShortScanPages() {
 			return false
@@ -223,10 +223,10 @@ func (tr *tokenRange) awaitPages(ctx context.Context, until time.Time) (pages []
 	return pages, answers
 }
 
-// shrinkPages makes this and later scans request smaller pages from the range's remote owners, if the current page
+// reducePageSizeIfSlow makes this and later scans request smaller pages from the range's remote owners, if the current page
 // has taken long. A link or disk may be too slow to deliver or repair a full page in time. If answers is not nil,
 // only the owners that did not answer in time are affected.
-func (tr *tokenRange) shrinkPages(answers []ReplyStatus) {
+func (tr *tokenRange) reducePageSizeIfSlow(answers []ReplyStatus) {
 	if run.Since(tr.asked) < firstPageWait {
 		return
 	}
@@ -277,7 +277,7 @@ func (s *Scan) mergeAndRepair(ctx context.Context, tr *tokenRange, pages []scanP
 	good, err := s.rereadRecords(ctx, records, differ)
 	switch {
 	case errors.Is(err, errs.Timeout):
-		tr.shrinkPages(nil)
+		tr.reducePageSizeIfSlow(nil)
 		if good > 0 {
 			clear(records[good:]) // FreePage will not see these records, so drop their references now.
 			return records[:good], []byte(records[good-1].Key), nil

@@ -64,7 +64,7 @@ func (c *Coordinator) newWriteReply(status replica.Status, newer vclock.Dot, epo
 		err:        errs.FromStatus(status),
 		unsure:     status == replica.Uncertain,
 		newer:      newer,
-		visibility: paxos.VisibilityFromRejection(newer),
+		visibility: paxos.DecodeWriteVisibility(newer),
 		epoch:      epoch,
 	}
 }
@@ -115,9 +115,9 @@ type writeTally struct {
 	epoch                     uint64 // the newest cluster epoch reported by an owner that refused the write
 }
 
-// writeNeedsMajority reports whether the write that f describes needs a majority of its owners. Only such
+// isMajorityWrite reports whether the write that f describes needs a majority of its owners. Only such
 // writes are guaranteed a consistent order with Paxos writes to the same key.
-func writeNeedsMajority(f *QuorumFailure, targets []cluster.Target) bool {
+func isMajorityWrite(f *QuorumFailure, targets []cluster.Target) bool {
 	before, _ := oldAndNewOwners(targets)
 	return !f.sloppy && f.Level.NeedsMajority(bits.OnesCount64(before)) && defences.PlainOnce
 }
@@ -133,14 +133,14 @@ func (t *writeTally) reset(need replica.Need, owners int, start time.Time) {
 	clear(t.answers)
 }
 
-func (t *writeTally) noteAnswer(targetIndex int, a writeReply) {
-	t.noteTimedAnswer(run.Since(t.start), targetIndex, a)
+func (t *writeTally) recordAnswer(targetIndex int, a writeReply) {
+	t.recordAnswerAndLatency(run.Since(t.start), targetIndex, a)
 }
 
-// noteTimedAnswer counts the answer of the target and records its latency.
-func (t *writeTally) noteTimedAnswer(took time.Duration, targetIndex int, a writeReply) {
-	a = t.reinterpretReply(a)
-	t.noteWriteVisibility(targetIndex, a)
+// recordAnswerAndLatency counts the answer of the target and records its latency.
+func (t *writeTally) recordAnswerAndLatency(took time.Duration, targetIndex int, a writeReply) {
+	a = t.reclassifyAckOrRejection(a)
+	t.recordWhetherWriteWasVisible(targetIndex, a)
 
 	rejects := a.err == errs.Superseded
 	byBallot := t.isAccept || (t.orderedWithPaxos && a.newer.Strong())
@@ -170,9 +170,9 @@ func (t *writeTally) noteTimedAnswer(took time.Duration, targetIndex int, a writ
 	t.pending--
 }
 
-// reinterpretReply adjusts an owner's reply using facts that only the coordinator knows, such as the consistency
+// reclassifyAckOrRejection adjusts an owner's reply using facts that only the coordinator knows, such as the consistency
 // level. An acknowledgement may become a rejection, and vice versa.
-func (t *writeTally) reinterpretReply(a writeReply) writeReply {
+func (t *writeTally) reclassifyAckOrRejection(a writeReply) writeReply {
 	rejectedByRangePromise := t.isReadRepair && a.err == errs.Superseded && !a.newer.IsZero()
 	if rejectedByRangePromise && t.ignoresForgottenPromises {
 		return writeReply{}
@@ -191,9 +191,9 @@ func (t *writeTally) reinterpretReply(a writeReply) writeReply {
 	return a
 }
 
-// noteWriteVisibility records whether readers of the target could ever see the write. An acknowledged write was
+// recordWhetherWriteWasVisible records whether readers of the target could ever see the write. An acknowledged write was
 // visible. For a rejected write, the owner's reply says whether it was visible, if the owner still knows.
-func (t *writeTally) noteWriteVisibility(targetIndex int, a writeReply) {
+func (t *writeTally) recordWhetherWriteWasVisible(targetIndex int, a writeReply) {
 	votes := a.err == nil
 	rejects := a.err == errs.Superseded
 	if votes || rejects {
@@ -284,7 +284,7 @@ func (t *writeTally) canKeepTimestamp(targets []cluster.Target) bool {
 // mayHaveBeenRead reports whether a quorum read may have returned the write before it was superseded. That is
 // possible unless enough owners report that the write was never visible (rule: plain-once).
 func (t *writeTally) mayHaveBeenRead(targets []cluster.Target) bool {
-	_, unused := t.visibilityMasks(targets)
+	_, unused := t.ownersWhereWriteWasOrWasNotVisible(targets)
 	return t.Verdict() == replica.Restamp && t.orderedWithPaxos && !t.supersededByMinorityWrite && isMajority(targets, ^unused)
 }
 
@@ -324,9 +324,9 @@ func (t *writeTally) allRefusedSoFar() bool {
 	return t.Verdict() == replica.Impossible && t.Acked() == 0 && !t.unsure && t.pending > 0 && defences.Outcomes
 }
 
-// fillFailure copies the state of a failed write into f. A superseded write has an unknown outcome, because owners
+// copyFailureDetailsTo copies the state of a failed write into f. A superseded write has an unknown outcome, because owners
 // store it anyway.
-func (t *writeTally) fillFailure(f *QuorumFailure, targets []cluster.Target) {
+func (t *writeTally) copyFailureDetailsTo(f *QuorumFailure, targets []cluster.Target) {
 	f.Received = t.Acked()
 	f.Replicas = ReplicaErrors(targets, t.answers, t.start)
 	mayBeStored := t.Acked() > 0 || t.unsure || t.pending > 0
@@ -393,9 +393,9 @@ type writeVisibilityReports struct {
 	verdict                  paxos.WriteVisibility
 }
 
-// visibilityMasks returns bit masks of the owners at which the write was visible, and was never visible, over all
+// ownersWhereWriteWasOrWasNotVisible returns bit masks of the owners at which the write was visible, and was never visible, over all
 // attempts so far.
-func (t *writeTally) visibilityMasks(targets []cluster.Target) (wasVisible, neverVisible uint64) {
+func (t *writeTally) ownersWhereWriteWasOrWasNotVisible(targets []cluster.Target) (wasVisible, neverVisible uint64) {
 	if t.earlierReports == nil {
 		return t.wasVisible, t.neverVisible
 	}
@@ -405,7 +405,7 @@ func (t *writeTally) visibilityMasks(targets []cluster.Target) (wasVisible, neve
 // visibilityReportedByMajority returns paxos.WasVisible if a majority of the owners reports that readers could once see
 // the write, and paxos.NeverVisible if a majority reports that they never could. Otherwise it returns paxos.VisibilityUnknown.
 func (t *writeTally) visibilityReportedByMajority(targets []cluster.Target) paxos.WriteVisibility {
-	switch used, unused := t.visibilityMasks(targets); {
+	switch used, unused := t.ownersWhereWriteWasOrWasNotVisible(targets); {
 	case isMajority(targets, used):
 		return paxos.WasVisible
 	case isMajority(targets, unused):
@@ -418,7 +418,7 @@ func (t *writeTally) visibilityReportedByMajority(targets []cluster.Target) paxo
 // by the next attempt.
 func (t *writeTally) collectVisibilityReports(targets []cluster.Target) *writeVisibilityReports {
 	u := &writeVisibilityReports{verdict: t.visibilityReportedByMajority(targets)}
-	used, unused := t.visibilityMasks(targets)
+	used, unused := t.ownersWhereWriteWasOrWasNotVisible(targets)
 	for i := range targets {
 		if used>>i&1 == 1 {
 			u.wasVisible = append(u.wasVisible, targets[i].UID)

@@ -48,7 +48,7 @@ func (r *race) answer(t writeTally, w Write, stamp uint64, number int) {
 		return
 	case replica.Restamp:
 		w.responders = append([]uint64(nil), w.responders...)
-		new(Coordinator).resetForNewTimestamp(&w, t.Newer(), t.ownersThatStored(r.targets), 0)
+		new(Coordinator).prepareRetryWithNewTimestamp(&w, t.Newer(), t.ownersThatStored(r.targets), 0)
 		r.attempt(w, w.above.Stamp+1, number+1)
 		return
 	}
@@ -63,7 +63,7 @@ func (r *race) answer(t writeTally, w Write, stamp uint64, number int) {
 			if held > stamp {
 				a = writeReply{err: errs.Superseded, newer: vclock.Dot{Stamp: held}}
 			}
-			next.noteAnswer(i, a)
+			next.recordAnswer(i, a)
 			r.answer(next, w, stamp, number)
 		}
 	}
@@ -109,7 +109,7 @@ func TestNoGuessAtAll(t *testing.T) {
 				for n, a := range []writeReply{{}, objection, {err: errs.Down, unsure: true}} {
 					if next := now; !now.answers[i].Done {
 						next.answers = append([]ReplyStatus(nil), now.answers...)
-						next.noteAnswer(i, a)
+						next.recordAnswer(i, a)
 						search(next, objections+n%2)
 					}
 				}
@@ -157,7 +157,7 @@ func TestUsageNeedsAMajority(t *testing.T) {
 			attempt.reset(replica.Need{Count: 2}, len(targets), time.Now())
 			attempt.orderedWithPaxos, attempt.earlierReports = true, told
 			for i, a := range answers {
-				attempt.noteAnswer(i, a)
+				attempt.recordAnswer(i, a)
 			}
 			told = attempt.collectVisibilityReports(targets)
 		}

@@ -56,9 +56,9 @@ func chooseTargets(v *cluster.View, partition int, f *QuorumFailure, dst []clust
 	return targets, need, nil
 }
 
-// sameOwners reports whether two partitions have the same owners and neither is moving. They can then share a
+// haveSameOwners reports whether two partitions have the same owners and neither is moving. They can then share a
 // result of chooseTargets.
-func sameOwners(v *cluster.View, partition, otherPartition int) bool {
+func haveSameOwners(v *cluster.View, partition, otherPartition int) bool {
 	these := v.Holders(partition)
 	those := v.Holders(otherPartition)
 	if len(these) != len(those) || v.Moving(partition) || v.Moving(otherPartition) {
@@ -72,10 +72,10 @@ func sameOwners(v *cluster.View, partition, otherPartition int) bool {
 	return true
 }
 
-// planInitialTargets returns how many targets a read asks at first. Now and then it also includes an owner that is
+// chooseTargetsToAskFirst returns how many targets a read asks at first. Now and then it also includes an owner that is
 // marked as slow, moving it forward in targets, to find out whether it has recovered. The read does not wait for
 // that owner.
-func planInitialTargets(targets []cluster.Target, need replica.Need, partitionMoving bool, now time.Time) (initialTargetCount int) {
+func chooseTargetsToAskFirst(targets []cluster.Target, need replica.Need, partitionMoving bool, now time.Time) (initialTargetCount int) {
 	switch {
 	case partitionMoving:
 		return need.Prefix(len(targets))
@@ -285,9 +285,9 @@ func copiesRequiredForRead(targets []cluster.Target, level Level, need replica.N
 	return holders
 }
 
-// ReadQuorum returns the owners that a read of the partition may ask, including owners that are down, and the answers
+// TargetsAndQuorumForRead returns the owners that a read of the partition may ask, including owners that are down, and the answers
 // that the level requires.
-func ReadQuorum(v *cluster.View, partition int, level Level) ([]cluster.Target, replica.Need, error) {
+func TargetsAndQuorumForRead(v *cluster.View, partition int, level Level) ([]cluster.Target, replica.Need, error) {
 	targets := slices.DeleteFunc(v.Targets(nil, partition), func(t cluster.Target) bool {
 		return level.isLocal() && isInOtherDataCentre(t)
 	})

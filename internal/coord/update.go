@@ -111,7 +111,7 @@ func (c *Coordinator) updateStrong(ctx context.Context, w *Write, change UpdateF
 	if w.Step != nil {
 		u.simple = w.Step.Simple
 		defer u.added.value.release()
-		u.onAlreadyApplied = func(f *paxos.PrepareResult, now time.Time) (callDecision, error) {
+		u.onAlreadyApplied = func(f *paxos.PrepareResult, now time.Time) (strongCallDecision, error) {
 			return u.added.reassignWriteIDOrFail(u.strongCall, f, now)
 		}
 	}
@@ -123,7 +123,7 @@ func (c *Coordinator) updateStrong(ctx context.Context, w *Write, change UpdateF
 	if session.HasSeen(ctx, w.Key) {
 		// Read first, so that read repair copies the session's earlier writes to a majority, where the Paxos ballot
 		// will find them.
-		if _, err := c.GetUncounted(ctx, w.Key, Quorum); err != nil {
+		if _, err := c.GetWithoutCountingRead(ctx, w.Key, Quorum); err != nil {
 			return UpdateResult{}, u.failure.ErrorWithCause(failureKind(err))
 		}
 	}
@@ -135,20 +135,20 @@ func (c *Coordinator) updateStrong(ctx context.Context, w *Write, change UpdateF
 	case err != nil:
 		return UpdateResult{}, err
 	case out.answer == errs.Conflict:
-		return UpdateResult{}, &ConflictError{Key: w.Key, Held: noteReadInSession(ctx, w.Key, out.held), At: out.at}
+		return UpdateResult{}, &ConflictError{Key: w.Key, Held: recordReadInSession(ctx, w.Key, out.held), At: out.at}
 	case out.answer != nil:
-		noteReadInSession(ctx, w.Key, out.held)
+		recordReadInSession(ctx, w.Key, out.held)
 		return UpdateResult{}, UpdateFuncError{Err: u.abort}
 	case out.wrote == nil:
 		// The function deleted a key that was already absent.
-		noteReadInSession(ctx, w.Key, out.held)
+		recordReadInSession(ctx, w.Key, out.held)
 		return UpdateResult{Sibling: vclock.Sibling{Tombstone: true}, Version: paxos.VersionOf(out.held)}, nil
 	}
 	if invariants.Enabled {
 		u.assertWriteIsFromLastCallback(out.wrote)
 	}
 	if session.ExistsInContext(ctx) {
-		session.NoteRecord(ctx, w.Key, replica.FromSet(*out.wrote))
+		session.MarkRecordSeen(ctx, w.Key, replica.FromSet(*out.wrote))
 	}
 	if w.Step != nil {
 		return UpdateResult{}, nil
@@ -164,7 +164,7 @@ func (c *Coordinator) updateStrong(ctx context.Context, w *Write, change UpdateF
 // that the function read, so it is returned only after Paxos has confirmed the value.
 var errAborted = errors.New("the function has ended the update")
 
-func (u *strongUpdate) decideWrite(prepared *paxos.PrepareResult, now time.Time) (callDecision, error) {
+func (u *strongUpdate) decideWrite(prepared *paxos.PrepareResult, now time.Time) (strongCallDecision, error) {
 	alive := siblings.LiveValues(prepared.Set, now)
 	// Equal write IDs do not prove that a value is unchanged, so also compare its expiry time and bytes. A value
 	// keeps its ID when its TTL or its internal CRDT metadata changes.
@@ -175,13 +175,13 @@ func (u *strongUpdate) decideWrite(prepared *paxos.PrepareResult, now time.Time)
 		// Callers assume that the result of the Update function's last run is what was written. So do not run it
 		// again while Paxos could still choose the result of an earlier run (rule: last-run).
 		if u.writeMayResurface && defences.LastRun {
-			return callDecision{postpone: true}, nil
+			return strongCallDecision{postpone: true}, nil
 		}
 		if u.runs > MaxReruns {
-			return callDecision{answer: errs.Conflict}, nil
+			return strongCallDecision{answer: errs.Conflict}, nil
 		}
 		if u.coord.life.Closing.Load() {
-			return callDecision{}, u.failure.ErrorWithCause(errs.Closed)
+			return strongCallDecision{}, u.failure.ErrorWithCause(errs.Closed)
 		}
 		if u.runs > 0 {
 			u.coord.Counts.Reruns.Add(1)
@@ -193,20 +193,20 @@ func (u *strongUpdate) decideWrite(prepared *paxos.PrepareResult, now time.Time)
 		}
 		u.runs++
 		u.shown = alive
-		u.runChange(prepared.Set, now)
+		u.runUpdateFunc(prepared.Set, now)
 	}
 	u.added.Mutation = nil
 	switch deletes := u.write.Op == OpDelete; {
 	case u.closed:
-		return callDecision{}, u.failure.ErrorWithCause(errs.Closed)
+		return strongCallDecision{}, u.failure.ErrorWithCause(errs.Closed)
 	case u.abort != nil:
-		return answerWithoutWriting(prepared.Set, now, errAborted), nil
+		return decideToAnswerWithoutWriting(prepared.Set, now, errAborted), nil
 	case deletes && len(alive) == 0 && u.write.Step == nil:
-		return answerWithoutWriting(prepared.Set, now, nil), nil
+		return decideToAnswerWithoutWriting(prepared.Set, now, nil), nil
 	case deletes && u.write.Step != nil && u.write.Step.SparesUnseen:
-		return callDecision{write: &paxos.ProposedValue{Sibling: deletion.Sibling, Causal: true}}, nil
+		return strongCallDecision{write: &paxos.ProposedValue{Sibling: deletion.Sibling, Causal: true}}, nil
 	case deletes:
-		return callDecision{write: &deletion}, nil
+		return strongCallDecision{write: &deletion}, nil
 	}
 	value := vclock.Sibling{Value: u.write.Value, Deadline: u.coord.expiryUnixMillis(&u.write.Options)}
 	switch step := u.write.Step; {
@@ -214,17 +214,17 @@ func (u *strongUpdate) decideWrite(prepared *paxos.PrepareResult, now time.Time)
 		var err error
 		value.Value, err = u.added.applySetChange(prepared, step.SetChange)
 		if err != nil {
-			return callDecision{}, u.failure.ErrorWithCause(errs.FromCRDT(u.write.Key, err))
+			return strongCallDecision{}, u.failure.ErrorWithCause(errs.FromCRDT(u.write.Key, err))
 		}
 	case step != nil:
-		value.Value = u.added.assignWriteIDToScriptItems(prepared, alive, value.Value)
+		value.Value = u.added.assignWriteIDToItemsAddedByScript(prepared, alive, value.Value)
 	}
 	causal := needsCausalMerge(prepared.Set, alive, value.Value)
-	return callDecision{write: &paxos.ProposedValue{Sibling: value, Causal: causal}}, nil
+	return strongCallDecision{write: &paxos.ProposedValue{Sibling: value, Causal: causal}}, nil
 }
 
-// runChange calls the Update function with the key's values, and stores its results in u.
-func (u *strongUpdate) runChange(held vclock.Set, now time.Time) {
+// runUpdateFunc calls the Update function with the key's values, and stores its results in u.
+func (u *strongUpdate) runUpdateFunc(held vclock.Set, now time.Time) {
 	// Call a non-blocking function directly, without a timer. That is safe only with at most one sibling, because
 	// several siblings go to the user's conflict resolver, which may block.
 	if u.simple && len(held.Siblings) <= 1 {

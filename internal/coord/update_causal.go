@@ -58,9 +58,9 @@ func (c *Coordinator) updateCausal(ctx context.Context, key string, o Options, c
 	u := causalUpdate{coord: c, key: key, options: o, lockLease: initialLockLease}
 	wrote, err := u.run(ctx, change)
 	if err != nil {
-		return UpdateResult{}, u.finalError(err)
+		return UpdateResult{}, u.toUpdateError(err)
 	}
-	session.FromContext(ctx).NoteVersion(key, wrote.Version)
+	session.FromContext(ctx).MarkVersionSeen(key, wrote.Version)
 	return *wrote, nil
 }
 
@@ -73,7 +73,7 @@ func (u *causalUpdate) run(ctx context.Context, change UpdateFunc) (*UpdateResul
 		if u.coord.life.Closing.Load() {
 			return nil, errs.Closed
 		}
-		shown, err := u.visibleSiblings()
+		shown, err := u.siblingsForUpdateFunc()
 		if err != nil {
 			return nil, err
 		}
@@ -170,7 +170,7 @@ func (c *Coordinator) ReadBeforeWrite(ctx context.Context, key string, o *Option
 		fallback = One
 	}
 	if wanted != fallback {
-		brief, cancel := context.WithTimeout(ctx, c.preliminaryReadTimeout(ctx, key))
+		brief, cancel := context.WithTimeout(ctx, c.timeoutForReadBeforeWrite(ctx, key))
 		defer cancel()
 		if got, err := c.getInSession(brief, key, wanted); err == nil {
 			return got.Record, nil
@@ -187,10 +187,10 @@ func downgradeStrongToQuorum(level Level) Level {
 	return level
 }
 
-// preliminaryReadTimeout limits the first read of a read-modify-write, which uses the node's default read level.
+// timeoutForReadBeforeWrite limits the first read of a read-modify-write, which uses the node's default read level.
 // After this time the read falls back to the write's level, instead of waiting seconds for a network split to be
 // detected. The timeout allows for hedging and read repair, but is at most half of the remaining time.
-func (c *Coordinator) preliminaryReadTimeout(ctx context.Context, key string) time.Duration {
+func (c *Coordinator) timeoutForReadBeforeWrite(ctx context.Context, key string) time.Duration {
 	var targetBuf targetBuffer
 	targets := targetBuf[:0]
 	if v := c.cluster.View(); v != nil {
@@ -200,21 +200,21 @@ func (c *Coordinator) preliminaryReadTimeout(ctx context.Context, key string) ti
 	return min(4*hedgeDelay(targets), deadline.Sub(run.Now())/2)
 }
 
-// visibleSiblings returns the siblings to pass to the Update function. On a retry it undoes the previous attempt's
+// siblingsForUpdateFunc returns the siblings to pass to the Update function. On a retry it undoes the previous attempt's
 // write, so that the change is not applied twice: it hides the written value and restores the replaced values. It
 // cannot tell whether another writer has also replaced those values.
-func (u *causalUpdate) visibleSiblings() (vclock.Set, error) {
+func (u *causalUpdate) siblingsForUpdateFunc() (vclock.Set, error) {
 	set, err := u.held.Set()
 	if !u.stored.IsZero() {
 		all := slices.Concat(set.Siblings, u.replaced)
 		slices.SortFunc(all, func(a, b vclock.Sibling) int { return b.Dot.Compare(a.Dot) })
 		all = slices.CompactFunc(all, func(a, b vclock.Sibling) bool { return a.Dot == b.Dot })
-		set.Siblings = slices.DeleteFunc(all, u.isOwnAttempt)
+		set.Siblings = slices.DeleteFunc(all, u.isFromLastStoredAttempt)
 	}
 	return set, err
 }
 
-func (u *causalUpdate) isOwnAttempt(s vclock.Sibling) bool { return s.Dot == u.stored }
+func (u *causalUpdate) isFromLastStoredAttempt(s vclock.Sibling) bool { return s.Dot == u.stored }
 
 // write stores the function's result as a causal write. It returns nil, nil if a conflict requires the function to
 // run again.
@@ -241,8 +241,8 @@ func (u *causalUpdate) write(ctx context.Context, seenByUpdate vclock.Set, w *Wr
 	u.stored = out.version.Max()
 	u.replaced = seenByUpdate.Siblings
 	wrote := &UpdateResult{vclock.Sibling{Dot: u.stored, Tombstone: w.Op == OpDelete, Value: w.Value}, out.version}
-	others := slices.DeleteFunc(siblings.LiveValues(set, u.coord.cluster.AgreedNowForExpiry()), u.isOwnAttempt)
-	switch i := slices.IndexFunc(set.Siblings, u.isOwnAttempt); {
+	others := slices.DeleteFunc(siblings.LiveValues(set, u.coord.cluster.AgreedNowForExpiry()), u.isFromLastStoredAttempt)
+	switch i := slices.IndexFunc(set.Siblings, u.isFromLastStoredAttempt); {
 	case i >= 0 && len(others) > 0:
 		return nil, nil
 	case i >= 0:
@@ -257,9 +257,9 @@ func (u *causalUpdate) write(ctx context.Context, seenByUpdate vclock.Set, w *Wr
 	return wrote, nil
 }
 
-// finalError converts the error of one step to the Update's error. The outcome is unknown if an earlier attempt was
+// toUpdateError converts the error of one step to the Update's error. The outcome is unknown if an earlier attempt was
 // stored.
-func (u *causalUpdate) finalError(err error) error {
+func (u *causalUpdate) toUpdateError(err error) error {
 	err = withOpName(OpUpdate, err)
 	if u.stored.IsZero() {
 		return err

@@ -39,9 +39,9 @@ func causeOfWaitFor(n *cluster.Node) activity.WaitCause {
 	return activity.WaitingForMember(n.ID)
 }
 
-// haveStalledTogether reports whether three or more owners, including this node, were all late, although most have
+// haveOwnersStalledTogether reports whether three or more owners, including this node, were all late, although most have
 // answered. The cause is then something that they share, and naming each of them would mislead.
-func haveStalledTogether(targets []cluster.Target, answers []ReplyStatus, waited time.Duration) bool {
+func haveOwnersStalledTogether(targets []cluster.Target, answers []ReplyStatus, waited time.Duration) bool {
 	answered := 0
 	includesSelf := false
 	for i, t := range targets {
@@ -56,10 +56,10 @@ func haveStalledTogether(targets []cluster.Target, answers []ReplyStatus, waited
 	return includesSelf && len(targets) >= 3 && answered >= replica.Majority(len(targets))
 }
 
-// noteLateOwners records the targets that have delayed a request which began at start.
-func (c *Coordinator) noteLateOwners(key string, level Level, targets []cluster.Target, answers []ReplyStatus, start time.Time) {
+// recordLateOwners records the targets that have delayed a request which began at start.
+func (c *Coordinator) recordLateOwners(key string, level Level, targets []cluster.Target, answers []ReplyStatus, start time.Time) {
 	waited := run.Since(start)
-	if haveStalledTogether(targets, answers, waited) {
+	if haveOwnersStalledTogether(targets, answers, waited) {
 		c.owner.Waits.Record(key, activity.AllOwners, start)
 		return
 	}
@@ -70,8 +70,8 @@ func (c *Coordinator) noteLateOwners(key string, level Level, targets []cluster.
 	}
 }
 
-// noteLateOwnersLocked records what has delayed the read or the Paxos prepare.
-func (c *readCall) noteLateOwnersLocked(key string) {
+// recordLateOwnersLocked records what has delayed the read or the Paxos prepare.
+func (c *readCall) recordLateOwnersLocked(key string) {
 	waits := &c.coord.owner.Waits
 	waited := run.Since(c.start)
 	// If even the local Paxos promise was late although the disk is healthy, blame contention for the key instead
@@ -107,8 +107,8 @@ func (c *readCall) hasWaitedForDisk(key string) bool {
 	return !c.coord.store.IsDiskResponsive(run.Now()) || slices.ContainsFunc(c.coord.owner.Waits.DelaysSince(key, c.start), isDisk)
 }
 
-// noteLateOwners records the owners that have delayed the batch, under the key of the write that took longest.
-func (b *multiKeyWrite) noteLateOwners() {
+// recordLateOwners records the owners that have delayed the batch, under the key of the write that took longest.
+func (b *multiKeyWrite) recordLateOwners() {
 	waited := run.Since(b.start)
 	for n := 0; n < len(b.keys) && waited >= activity.MinWait; n++ {
 		k := &b.keys[n]
@@ -119,7 +119,7 @@ func (b *multiKeyWrite) noteLateOwners() {
 			}
 		}
 		if !k.need.Met(prompt) {
-			b.coord.noteLateOwners(k.failure.Key, k.failure.Level, k.targets, k.answers, b.start)
+			b.coord.recordLateOwners(k.failure.Key, k.failure.Level, k.targets, k.answers, b.start)
 			return
 		}
 	}

@@ -48,7 +48,7 @@ type Write struct {
 	onOwnerHang func()
 }
 
-func (w *Write) newFailure() QuorumFailure {
+func (w *Write) newQuorumFailure() QuorumFailure {
 	return QuorumFailure{Op: w.Op, Key: w.Key, Level: w.Level, Unknown: w.mayBeStored, sloppy: w.Sloppy}
 }
 
@@ -73,7 +73,7 @@ func (c *Coordinator) put(ctx context.Context, w *Write) (version vclock.Version
 	s := session.FromContext(ctx)
 	w.Level = c.levelForSession(s, w.Key, w.Level)
 	if s != nil && defences.SessionStamps {
-		w.above = s.MaxDot(w.Key)
+		w.above = s.HighestSeenDot(w.Key)
 	}
 	switch path := c.writePathOf(w); {
 	case path == ballotPath:
@@ -93,7 +93,7 @@ func (c *Coordinator) put(ctx context.Context, w *Write) (version vclock.Version
 		}
 		return vclock.Version{}, err
 	}
-	s.NoteVersion(w.Key, version)
+	s.MarkVersionSeen(w.Key, version)
 	return version, nil
 }
 
@@ -208,7 +208,7 @@ func (o *Options) ExpiryMillis(now time.Time) (unixMillis int64) {
 // IsConditional reports whether the write depends on what the key holds.
 func (o *Options) IsConditional() bool { return o.IfAbsent || o.IfUnchanged || o.Touch }
 
-func (o *Options) extensionFlags() [4]*bool {
+func (o *Options) extensionFlagFields() [4]*bool {
 	return [...]*bool{&o.IfAbsent, &o.IfUnchanged, &o.KeepTTL, &o.Touch}
 }
 
@@ -220,7 +220,7 @@ func (o *Options) NeedsExtendedEncoding() bool { return o.IsConditional() || o.K
 // followed by Seen as text if IfUnchanged is set.
 func (o *Options) AppendExtensions(b []byte) []byte {
 	var flags byte
-	for i, set := range o.extensionFlags() {
+	for i, set := range o.extensionFlagFields() {
 		if *set {
 			flags |= 1 << i
 		}
@@ -238,7 +238,7 @@ var errNewerOption = errs.Invalidf("the write has an option that this node does 
 // DecodeExtensions decodes the output of AppendExtensions. It rejects unknown options, because ignoring them would change the
 // write's meaning.
 func (o *Options) DecodeExtensions(b []byte) error {
-	all := o.extensionFlags()
+	all := o.extensionFlagFields()
 	if len(b) == 0 || b[0] == 0 || b[0]>>len(all) != 0 {
 		return errNewerOption
 	}

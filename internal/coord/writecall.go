@@ -108,7 +108,7 @@ func (c *writeCall) send(
 	c.self = -1
 	c.mu.Lock()
 	c.tally.reset(need, len(targets), run.Now())
-	c.tally.orderedWithPaxos = writeNeedsMajority(f, targets)
+	c.tally.orderedWithPaxos = isMajorityWrite(f, targets)
 	c.tally.isAccept = q.Record.Dot.Strong()
 	c.tally.isReadRepair = q.Repair
 	c.tally.ignoresForgottenPromises = f.Level.ignoresForgottenPromises()
@@ -138,15 +138,15 @@ func (c *writeCall) send(
 	}
 	c.fanOut(v, q, need, deadline)
 
-	c.awaitAndLock(ctx.Done())
+	c.awaitDecisionAndLock(ctx.Done())
 	out := c.tally.result(targets)
 	out.ownersHold = c.ownersHold
 	out.ownerReconnected = c.ownerReconnected
 	if failedOrWasSlow(out.Verdict, c.tally.answers) {
-		c.coord.noteLateOwners(f.Key, f.Level, targets, c.tally.answers, c.tally.start)
+		c.coord.recordLateOwners(f.Key, f.Level, targets, c.tally.answers, c.tally.start)
 	}
 	if out.Verdict != replica.Done {
-		c.tally.fillFailure(f, targets)
+		c.tally.copyFailureDetailsTo(f, targets)
 		c.tally.markSilentOwnersSlow(targets)
 	}
 	mayNeedHint := out.Verdict == replica.Done && c.tally.Acked() < len(targets) && !q.Repair
@@ -160,12 +160,12 @@ func (c *writeCall) send(
 	if mayNeedHint {
 		c.hint.Key = append(c.hint.Key[:0], q.Key...)
 		c.hint.Record = q.Record
-		c.hint.Value = c.value.copyOf(q.Record.Value)
+		c.hint.Value = c.value.storeCopy(q.Record.Value)
 	}
 	return out
 }
 
-// fanOut sends the write to every target, this node last. Each target's reply or failure is passed to noteAnswer
+// fanOut sends the write to every target, this node last. Each target's reply or failure is passed to recordAnswer
 // exactly once.
 func (c *writeCall) fanOut(v *cluster.View, q *replica.Request, need replica.Need, deadline time.Time) {
 	op := replica.OpWrite
@@ -189,17 +189,17 @@ func (c *writeCall) fanOut(v *cluster.View, q *replica.Request, need replica.Nee
 			if err := t.Peer.Call(op, deadline, c.head, q.Record.Value, c, uint64(i)); err != nil {
 				refusal = errs.FromSendError(err)
 				unsent |= 1 << i
-				c.noteAnswer(i, writeReply{err: refusal})
+				c.recordAnswer(i, writeReply{err: refusal})
 			}
 		}
 	}
 	switch {
 	case c.self < 0:
 	case op == replica.OpCausal:
-		c.noteAnswer(c.self, writeReply{contested: c.localContested})
+		c.recordAnswer(c.self, writeReply{contested: c.localContested})
 	case unsent != 0 && !need.Possible(unsent, len(c.targets)):
 		// The write cannot succeed, and storing it locally would only make its outcome unknown.
-		c.noteAnswer(c.self, writeReply{err: refusal})
+		c.recordAnswer(c.self, writeReply{err: refusal})
 	default:
 		c.local.Records[0] = replica.KeyRecord{Key: q.Key, Record: q.Record}
 		c.local.Epoch = v.Number
@@ -236,21 +236,21 @@ func (c *writeCall) sendToHintHolder(v *cluster.View, targetIndex int, q replica
 	owners := []uint64{c.targets[targetIndex].UID}
 	if n.Local() {
 		c.coord.hints.StoreSloppyHint(v.Number, replica.KeyRecord{Key: q.Key, Record: q.Record}, owners, func(s replica.Status) {
-			c.noteAnswer(targetIndex, c.coord.newWriteReply(s, vclock.Dot{}, 0))
+			c.recordAnswer(targetIndex, c.coord.newWriteReply(s, vclock.Dot{}, 0))
 		})
 		return
 	}
 	q.To = n.UID
 	hint := replica.HintRequest{Request: q, Targets: owners, Counted: true}
 	if err := n.Peer.Call(replica.OpHint, deadline, hint.AppendHead(nil), q.Record.Value, c, uint64(targetIndex)); err != nil {
-		c.noteAnswer(targetIndex, writeReply{err: errs.FromSendError(err)})
+		c.recordAnswer(targetIndex, writeReply{err: errs.FromSendError(err)})
 	}
 }
 
 // Complete handles the answer of another node. It must not block.
 func (c *writeCall) Complete(tag uint64, body []byte, err error) {
 	if err != nil {
-		c.noteAnswer(int(tag), writeReply{err: errs.FromRPCError(err), unsure: errs.PeerMayHaveExecuted(err)})
+		c.recordAnswer(int(tag), writeReply{err: errs.FromRPCError(err), unsure: errs.PeerMayHaveExecuted(err)})
 		return
 	}
 	p, err := replica.DecodeReply(body)
@@ -258,13 +258,13 @@ func (c *writeCall) Complete(tag uint64, body []byte, err error) {
 		err = c.mergeOwnerRecord(p.Record)
 	}
 	if err != nil {
-		c.noteAnswer(int(tag), writeReply{err: err, unsure: true})
+		c.recordAnswer(int(tag), writeReply{err: err, unsure: true})
 		return
 	}
 	c.coord.cluster.ObserveReply(&p, cmp.Or(c.targets[tag].StandIn, c.targets[tag].Node))
 	a := c.coord.newWriteReply(p.Status, p.Dot, p.Epoch)
 	a.contested = p.Open
-	c.noteAnswer(int(tag), a)
+	c.recordAnswer(int(tag), a)
 }
 
 // mergeOwnerRecord merges the record that an owner returned for a causal write into c.ownersHold.
@@ -292,13 +292,13 @@ func (c *writeCall) onLocalWriteDone(logErr error) {
 	if logErr != nil {
 		a.err = logErr // The WAL's error is more specific than the status.
 	}
-	c.noteAnswer(c.self, a)
+	c.recordAnswer(c.self, a)
 }
 
-// noteAnswer counts the answer of the target, and drops the reference that its request held.
-func (c *writeCall) noteAnswer(targetIndex int, a writeReply) {
+// recordAnswer counts the answer of the target, and drops the reference that its request held.
+func (c *writeCall) recordAnswer(targetIndex int, a writeReply) {
 	c.mu.Lock()
-	c.tally.noteAnswer(targetIndex, a)
+	c.tally.recordAnswer(targetIndex, a)
 	if c.inBacklog {
 		c.updateReplicationBacklogLocked(a)
 	} else if c.waiting {
@@ -358,9 +358,9 @@ type replicationBacklog struct {
 	stuck atomic.Bool
 }
 
-// awaitsLocalMajorityLocked reports whether the write lacks a majority in this data centre while answers are still
+// isAwaitingLocalMajorityLocked reports whether the write lacks a majority in this data centre while answers are still
 // pending.
-func (c *writeCall) awaitsLocalMajorityLocked() bool {
+func (c *writeCall) isAwaitingLocalMajorityLocked() bool {
 	var near, acked, pending int
 	for i, a := range c.tally.answers {
 		if !c.targets[i].Near {
@@ -380,7 +380,7 @@ func (c *writeCall) awaitsLocalMajorityLocked() bool {
 // this data centre's owners have it. If too many writes are in that state, throttleLocked releases mu and waits
 // briefly for the majority.
 func (c *writeCall) throttleLocked(ctx context.Context, f *QuorumFailure, deadline time.Time) {
-	c.inBacklog = c.awaitsLocalMajorityLocked()
+	c.inBacklog = c.isAwaitingLocalMajorityLocked()
 	if !c.inBacklog {
 		return
 	}
@@ -396,8 +396,8 @@ func (c *writeCall) throttleLocked(ctx context.Context, f *QuorumFailure, deadli
 	c.waiting = true
 	c.deadline = now.Add(maxThrottleDelay)
 	c.mu.Unlock()
-	c.awaitAndLock(ctx.Done())
-	c.coord.noteLateOwners(f.Key, LocalQuorum, c.targets, c.tally.answers, c.tally.start)
+	c.awaitDecisionAndLock(ctx.Done())
+	c.coord.recordLateOwners(f.Key, LocalQuorum, c.targets, c.tally.answers, c.tally.start)
 	if c.inBacklog && ctx.Err() == nil {
 		c.coord.backlog.stuck.Store(true)
 	}
@@ -406,7 +406,7 @@ func (c *writeCall) throttleLocked(ctx context.Context, f *QuorumFailure, deadli
 // updateReplicationBacklogLocked handles a late answer, and removes the write from the backlog once it no longer awaits a
 // local majority.
 func (c *writeCall) updateReplicationBacklogLocked(a writeReply) {
-	c.inBacklog = c.awaitsLocalMajorityLocked()
+	c.inBacklog = c.isAwaitingLocalMajorityLocked()
 	if c.inBacklog {
 		return
 	}

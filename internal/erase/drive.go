@@ -54,8 +54,8 @@ type erasureCoordinator struct {
 	progress func(Progress)
 }
 
-// A memberState is what the coordinator knows of one member during a stage.
-type memberState struct {
+// A memberProgress is what the coordinator knows of one member during a stage.
+type memberProgress struct {
 	report      stageReport
 	changedAt   time.Time // when the report last changed
 	silentSince time.Time // zero if the last request was answered
@@ -70,7 +70,7 @@ func (e *Eraser) Run(ctx context.Context, progress func(Progress)) (Result, erro
 		return Result{}, err
 	}
 	c.request.Job = run.MixBits(e.store.Self.Actor + e.calls.Add(1))
-	defer c.releaseJobs(ctx)
+	defer c.cancelMemberJobs(ctx)
 	members, err := c.runStage(ctx)
 	if err != nil {
 		return Result{}, err
@@ -109,8 +109,8 @@ func (c *erasureCoordinator) awaitStableMembership(ctx context.Context) (err err
 }
 
 // runStage polls the members until all have finished the current stage.
-func (c *erasureCoordinator) runStage(ctx context.Context) ([]memberState, error) {
-	members := make([]memberState, len(c.view.Nodes))
+func (c *erasureCoordinator) runStage(ctx context.Context) ([]memberProgress, error) {
+	members := make([]memberProgress, len(c.view.Nodes))
 	for interval := minPollInterval; ; interval = min(2*interval, maxPollInterval) {
 		err := c.eraser.life.RunUntilStop(ctx, func(ctx context.Context) error {
 			if err := run.Pause(ctx, interval+c.eraser.store.Self.TimerJitter()); err != nil {
@@ -138,12 +138,12 @@ func (c *erasureCoordinator) runStage(ctx context.Context) ([]memberState, error
 }
 
 // pollMembers asks each member for its report once.
-func (c *erasureCoordinator) pollMembers(ctx context.Context, members []memberState) error {
+func (c *erasureCoordinator) pollMembers(ctx context.Context, members []memberProgress) error {
 	v := c.eraser.cluster.View()
-	if !hasSamePlacement(c.view, v) {
+	if !haveSameMembersAndOwners(c.view, v) {
 		return fmt.Errorf("%w: the members have changed meanwhile; compact again", errs.NotReady)
 	}
-	answers := c.broadcastRequest(v)(ctx)
+	answers := c.broadcastStageRequest(v)(ctx)
 	if err := run.ContextErr(ctx); err != nil {
 		return err
 	}
@@ -155,10 +155,10 @@ func (c *erasureCoordinator) pollMembers(ctx context.Context, members []memberSt
 	return nil
 }
 
-// hasSamePlacement reports whether the members and the owners of all partitions stayed the same between two views.
+// haveSameMembersAndOwners reports whether the members and the owners of all partitions stayed the same between two views.
 // Compact requires that, because rebalancing could copy deleted values to a member that has already rewritten its
 // files.
-func hasSamePlacement(before, now *cluster.View) bool {
+func haveSameMembersAndOwners(before, now *cluster.View) bool {
 	if before.Number == now.Number {
 		return true
 	}
@@ -167,8 +167,8 @@ func hasSamePlacement(before, now *cluster.View) bool {
 	return sameMembers && changed.Len() == 0 && now.InMove.Len() == 0
 }
 
-// broadcastRequest sends the current request to all members. The returned function waits for the answers.
-func (c *erasureCoordinator) broadcastRequest(v *cluster.View) (awaitAnswers func(context.Context) []cluster.Answer) {
+// broadcastStageRequest sends the current request to all members. The returned function waits for the answers.
+func (c *erasureCoordinator) broadcastStageRequest(v *cluster.View) (awaitAnswers func(context.Context) []cluster.Answer) {
 	e := c.eraser
 	payload, _ := json.Marshal(c.request) // Encoding a stageRequest cannot fail.
 	own := make(chan cluster.Answer, 1)
@@ -176,12 +176,12 @@ func (c *erasureCoordinator) broadcastRequest(v *cluster.View) (awaitAnswers fun
 	return e.cluster.AskAll(v, Op, payload, own, run.Now().Add(e.life.MaxRequest))
 }
 
-// releaseJobs tells all members to cancel their work for this Compact call and discard its state. If the message is
+// cancelMemberJobs tells all members to cancel their work for this Compact call and discard its state. If the message is
 // lost, the member's job times out instead.
-func (c *erasureCoordinator) releaseJobs(ctx context.Context) {
+func (c *erasureCoordinator) cancelMemberJobs(ctx context.Context) {
 	c.request.End = true
 	_ = c.eraser.life.RunUntilStop(ctx, func(context.Context) error {
-		c.broadcastRequest(c.eraser.cluster.View())
+		c.broadcastStageRequest(c.eraser.cluster.View())
 		return nil
 	})
 }
@@ -196,7 +196,7 @@ func decodeReport(body []byte) (r stageReport, err error) {
 
 // recordMemberReply stores a member's reply in m. It returns an error if the member has failed, has stalled, or has
 // been unreachable for too long.
-func (c *erasureCoordinator) recordMemberReply(m *memberState, memberID string, a cluster.Answer) error {
+func (c *erasureCoordinator) recordMemberReply(m *memberProgress, memberID string, a cluster.Answer) error {
 	r, err := cluster.DecodeAnswer(a, decodeReport)
 	switch {
 	case err == errs.Older:

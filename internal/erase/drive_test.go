@@ -18,7 +18,7 @@ func TestOnlyAMemberThatDoesNoWorkIsStalled(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := &erasureCoordinator{eraser: &Eraser{life: &run.Lifecycle{}}}
 		j := &localErasureJob{eraser: c.eraser, expires: run.Now().Add(24 * time.Hour)}
-		var member memberState
+		var member memberProgress
 		pollForAnHour := func(step func()) (err error) {
 			for i := 0; i < 60 && err == nil; i++ {
 				time.Sleep(time.Minute)

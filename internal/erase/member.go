@@ -115,15 +115,15 @@ func decodeRequest(payload []byte) (q stageRequest, ok bool) {
 func (e *Eraser) serveStageRequest(_ *cluster.View, payload []byte) []byte {
 	r := stageReport{Status: replica.Invalid, Failure: "it does not understand the request"}
 	if q, ok := decodeRequest(payload); ok {
-		r = e.handleStageRequest(q)
+		r = e.startOrPollStage(q)
 	}
 	head := e.store.ReplyHeader(replica.OK)
 	body, _ := json.Marshal(r) // Encoding a stageReport cannot fail.
 	return append(head.AppendHead(nil), body...)
 }
 
-// handleStageRequest starts the requested stage if it has not started yet, and returns the stage's progress.
-func (e *Eraser) handleStageRequest(q stageRequest) stageReport {
+// startOrPollStage starts the requested stage if it has not started yet, and returns the stage's progress.
+func (e *Eraser) startOrPollStage(q stageRequest) stageReport {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	maps.DeleteFunc(e.mu.jobs, func(id uint64, j *localErasureJob) bool {

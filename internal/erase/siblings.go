@@ -171,7 +171,7 @@ func (f deadSiblingFinder) holdsDeletedOrExpiredData(s vclock.Sibling, alive []v
 	if s.Tombstone || len(s.Value) == 0 || s.Dot.Stamp > f.maxWriteTimestamp {
 		return false
 	}
-	if siblings.Expired(s, f.expiredAt) {
+	if siblings.IsExpired(s, f.expiredAt) {
 		return true
 	}
 	state, err := crdt.Decode(s.Value)
@@ -195,6 +195,6 @@ func hasExpiredValue(r replica.Record, maxWriteTimestamp uint64, at time.Time) b
 	set, _ := r.Set() // The engine has validated the record.
 	return slices.ContainsFunc(set.Siblings, func(s vclock.Sibling) bool {
 		s = paxos.ToClientSibling(s)
-		return !s.Tombstone && len(s.Value) > 0 && s.Dot.Stamp <= maxWriteTimestamp && siblings.Expired(s, at)
+		return !s.Tombstone && len(s.Value) > 0 && s.Dot.Stamp <= maxWriteTimestamp && siblings.IsExpired(s, at)
 	})
 }

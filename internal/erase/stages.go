@@ -76,7 +76,7 @@ func (j *localErasureJob) awaitTombstonesPurgeable(cutoffTimestamp uint64) error
 		awaitHorizon, awaitArchive := s.Horizons.CountPartitionsAwaitingGC(horizon)
 		purgeable := 1 - float64(awaitHorizon+awaitArchive)/float64(max(s.Place().Owned.Len(), 1))
 		requestLifetime := e.life.MaxRequest + e.life.MaxClockOffset
-		endedUpTo := s.Clock.StampFromNow(-requestLifetime)
+		endedUpTo := s.Clock.TimestampAtNowPlus(-requestLifetime)
 		isTooRecent := endedUpTo < horizon
 		waitLeft := vclock.StampTime(horizon).Sub(vclock.StampTime(endedUpTo))
 		waited := min(max(1-float64(waitLeft)/float64(requestLifetime), 0), 1)

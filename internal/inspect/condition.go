@@ -73,10 +73,10 @@ func (in *Inspector) WALStallThreshold() time.Duration { return in.life.MaxReque
 
 // ownStatus returns whether this node rejects writes, and which data it lacks.
 func (in *Inspector) ownStatus(v *cluster.View) replica.ConditionReply {
-	refuses := in.store.Engine().Refuses() || in.store.LacksSpace() || in.store.Throttle.WriteDelay() > in.WALStallThreshold()
+	refuses := in.store.Engine().Refuses() || in.store.RecentlyRanOutOfSpace() || in.store.Throttle.WriteDelay() > in.WALStallThreshold()
 	p := replica.ConditionReply{Refuses: refuses}
 	incomplete := v.Held
-	needed := v.Held.Intersect(in.repair.PendingRepairs().Union(in.store.Moves.PartitionsToStream(v.Place)))
+	needed := v.Held.Intersect(in.repair.PartitionsAwaitingRepair().Union(in.store.Moves.PartitionsToStream(v.Place)))
 	if in.cluster.ServesReadsInOwnCentre() {
 		incomplete = v.Held.Intersect(in.store.Damage.IncompletePartitions())
 	}
@@ -126,8 +126,8 @@ func (in *Inspector) PollMemberStatuses(ctx context.Context, v *cluster.View) (a
 		}
 	}
 	for i, a := range links(ctx) {
-		all[i].Links = decodeLinks(v, a)
-		all[i].DataBytes = decodeDataBytes(a)
+		all[i].Links = decodePeerConnections(v, a)
+		all[i].DataBytes = decodeStoredDataSize(a)
 		if v.Nodes[i].Local() {
 			all[i].Links = localConnectionStates(v)
 			all[i].DataBytes = in.localDataBytes()

@@ -41,7 +41,7 @@ func (in *Inspector) encodeKeyReport(v *cluster.View, key []byte) []byte {
 	}
 	for _, uid := range v.Owners(p) {
 		hint, mark := in.hints.HasHintOrDirtyMark(key, uid)
-		mark = mark || (uid == in.store.Self.UID && in.repair.PendingRepairs().Has(p))
+		mark = mark || (uid == in.store.Self.UID && in.repair.PartitionsAwaitingRepair().Has(p))
 		if hint || mark {
 			reply.Missed = append(reply.Missed, replica.Missed{Owner: uid, Hint: hint, Mark: mark})
 		}

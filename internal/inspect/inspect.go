@@ -37,12 +37,12 @@ func New(
 ) *Inspector {
 	in := &Inspector{life: life, store: st, cluster: cl, hints: hi, repair: re, gauges: g, grants: grants, started: run.Now()}
 	in.usageReaders = run.NewSemaphore(maxUsageReaders)
-	cl.HandleQueued(opReports, in.serveReport)
+	cl.HandleLongRunning(opReports, in.serveReport)
 	cl.HandleBroadcast(replica.OpCondition, in.encodeStatusReply)
 	cl.HandleBroadcast(replica.OpExplain, in.encodeKeyReport)
 	cl.HandleBroadcast(replica.OpLoad, in.encodeLoadCounters)
 	cl.HandleBroadcast(replica.OpService, in.encodeServiceAddr)
-	cl.HandleBroadcast(opLinks, in.encodeLinks)
+	cl.HandleBroadcast(opLinks, in.encodePeerConnections)
 	return in
 }
 
@@ -98,16 +98,16 @@ type keyCountEstimate struct {
 	at   time.Time
 }
 
-// EstimatedKeys polls the members and returns the estimated number of keys in the cluster. The result is cached
+// EstimateClusterKeyCount polls the members and returns the estimated number of keys in the cluster. The result is cached
 // briefly.
-func (in *Inspector) EstimatedKeys(v *cluster.View) int64 {
+func (in *Inspector) EstimateClusterKeyCount(v *cluster.View) int64 {
 	if v.Alone() || in.life.Closing.Load() {
 		return in.EstimateKeyCountFromStatuses(v, nil)
 	}
 	if c := in.lastKeyCount.Load(); c != nil && run.Since(c.at) < keyCountCacheTTL {
 		return c.keys
 	}
-	ctx, cancel := context.WithTimeout(in.life.Context(), keyCountTimeout+in.cluster.NetworkTimeout(v))
+	ctx, cancel := context.WithTimeout(in.life.Context(), keyCountTimeout+in.cluster.RoundTripAllowance(v))
 	defer cancel()
 	all, _, _ := in.PollMemberStatuses(ctx, v)
 	c := &keyCountEstimate{in.EstimateKeyCountFromStatuses(v, all), run.Now()}

@@ -44,7 +44,7 @@ func localConnectionStates(v *cluster.View) (links []PeerConnection) {
 	return links
 }
 
-func (in *Inspector) encodeLinks(v *cluster.View, _ []byte) []byte {
+func (in *Inspector) encodePeerConnections(v *cluster.View, _ []byte) []byte {
 	head := in.store.ReplyHeader(replica.OK)
 	head.Dot = vclock.Dot{Stamp: uint64(in.localDataBytes()), Actor: 1}
 	reply := head.AppendHead(nil)
@@ -64,8 +64,8 @@ func (in *Inspector) encodeLinks(v *cluster.View, _ []byte) []byte {
 
 func (in *Inspector) localDataBytes() int64 { return in.store.Engine().StoredBytes() }
 
-// decodeDataBytes returns the size of a member's data from its reply to opLinks, or -1 if the reply has none.
-func decodeDataBytes(a cluster.Answer) int64 {
+// decodeStoredDataSize returns the size of a member's data from its reply to opLinks, or -1 if the reply has none.
+func decodeStoredDataSize(a cluster.Answer) int64 {
 	head, _, err := replica.CutReply(a.Body)
 	if a.Err != nil || err != nil || head.Dot.Actor != 1 {
 		return -1
@@ -73,9 +73,9 @@ func decodeDataBytes(a cluster.Answer) int64 {
 	return int64(head.Dot.Stamp)
 }
 
-// decodeLinks decodes a member's report about its connections. It omits connections to nodes that are not members
+// decodePeerConnections decodes a member's report about its connections. It omits connections to nodes that are not members
 // in v.
-func decodeLinks(v *cluster.View, a cluster.Answer) (links []PeerConnection) {
+func decodePeerConnections(v *cluster.View, a cluster.Answer) (links []PeerConnection) {
 	_, b, err := replica.CutReply(a.Body)
 	for ; a.Err == nil && err == nil && len(b) >= linkBytes; b = b[linkBytes:] {
 		word := func(i int) uint64 { return binary.LittleEndian.Uint64(b[8*i:]) }

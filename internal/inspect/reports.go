@@ -86,15 +86,15 @@ func (in *Inspector) serveReport(r cluster.Request) {
 	if r.Admit(err, q.To, q.Epoch, q.Stamp) == nil {
 		return
 	}
-	if a := in.answerReport(&q, r.Deadline); a.Err != nil {
+	if a := in.buildLocalReport(&q, r.Deadline); a.Err != nil {
 		r.ReplyWithStatus(errs.ToStatus(a.Err))
 	} else {
 		r.Reply(a.Body, nil)
 	}
 }
 
-// answerReport returns this node's part of a report.
-func (in *Inspector) answerReport(q *reportRequest, deadline time.Time) cluster.Answer {
+// buildLocalReport returns this node's part of a report.
+func (in *Inspector) buildLocalReport(q *reportRequest, deadline time.Time) cluster.Answer {
 	var p reportReply
 	var err error
 	switch q.Kind {
@@ -156,7 +156,7 @@ func (s *reportCollector) askMember(memberIndex int, q reportRequest, timeout ti
 	case !n.Up():
 		unsent = errs.Down
 	case n.Local():
-		started := s.in.life.Workers.TryGo(func() { answer <- s.in.answerReport(&q, deadline) })
+		started := s.in.life.Workers.TryGo(func() { answer <- s.in.buildLocalReport(&q, deadline) })
 		if !started {
 			unsent = errs.Overloaded
 		}
@@ -191,7 +191,7 @@ func (s *reportCollector) askAllMembers(kind string, timeout time.Duration) (rep
 	return replies
 }
 
-func (s *reportCollector) reportCoverage() report.Scope {
+func (s *reportCollector) scopeOfReport() report.Scope {
 	scope := report.Scope{Restricted: !s.reader.AllowsAll()}
 	for i, err := range s.failed {
 		if err != nil {
@@ -220,7 +220,7 @@ func (in *Inspector) HotKeys(ctx context.Context, reader activity.ReadablePrefix
 		return cmp.Or(cmp.Compare(b.ReadsPerSecond+b.WritesPerSecond, a.ReadsPerSecond+a.WritesPerSecond), a.Compare(b.Name))
 	})
 	list.Rows = rows[:min(len(rows), maxHotKeys)]
-	list.Scope = s.reportCoverage()
+	list.Scope = s.scopeOfReport()
 	return list, run.ContextErr(ctx)
 }
 
@@ -233,6 +233,6 @@ func (in *Inspector) SlowCalls(ctx context.Context, reader activity.ReadablePref
 	for _, await := range s.askAllMembers(kindSlowCalls, reportTimeout) {
 		list.Rows = activity.LatestCalls(append(list.Rows, await().SlowCalls...), maxSlowCalls)
 	}
-	list.Scope = s.reportCoverage()
+	list.Scope = s.scopeOfReport()
 	return list, run.ContextErr(ctx)
 }

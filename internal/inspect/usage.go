@@ -41,7 +41,7 @@ func (in *Inspector) MeasureKeyUsage(ctx context.Context, reader activity.Readab
 			return usage.QueryResult{}, err
 		}
 		s := usageCollector{reportCollector: base, tally: usage.NewTally(q)}
-		s.run(q)
+		s.collectCounts(q)
 		if !slices.Contains(s.failed, errs.Stale) || attempt == maxUsageAttempts {
 			return s.part, run.ContextErr(ctx)
 		}
@@ -53,8 +53,8 @@ func (in *Inspector) MeasureKeyUsage(ctx context.Context, reader activity.Readab
 	}
 }
 
-// run collects the members' counts for q, and stores the result in s.part.
-func (s *usageCollector) run(q usage.Query) {
+// collectCounts collects the members' counts for q, and stores the result in s.part.
+func (s *usageCollector) collectCounts(q usage.Query) {
 	// Probe all members first, to avoid assigning work to those that hang, run an older version or lack data.
 	probes := s.askAllMembers(kindUsage, statusTimeout)
 	s.members, _, _ = s.in.PollMemberStatuses(s.ctx, s.view)
@@ -67,7 +67,7 @@ func (s *usageCollector) run(q usage.Query) {
 		s.estimateBySampling(q)
 	}
 	s.part.Counts = s.tally.Counts()
-	s.part.Scope = s.reportCoverage()
+	s.part.Scope = s.scopeOfReport()
 }
 
 // canMemberCountPartition reports whether the member can count the keys of the partition: no request to the member has
@@ -76,16 +76,16 @@ func (s *usageCollector) canMemberCountPartition(memberIndex int32, partition in
 	return s.failed[memberIndex] == nil && !s.members[memberIndex].IncompletePartitions().Has(partition)
 }
 
-// isUpToDate reports whether the member seems to have all acknowledged writes of the partition.
-func (s *usageCollector) isUpToDate(memberIndex int32, partition int) bool {
+// isReplicaUpToDate reports whether the member seems to have all acknowledged writes of the partition.
+func (s *usageCollector) isReplicaUpToDate(memberIndex int32, partition int) bool {
 	m := &s.members[memberIndex]
 	n := &s.view.Nodes[memberIndex]
 	return m.countsForQuorum(partition) && m.pendingHints == 0 && !ring.Set(m.reply.Needed).Has(partition) && !n.Degraded && !n.SlowSyncs
 }
 
-// chooseOwner returns the index of the member that should count the partition's keys, or -1 if none can. In order
+// chooseOwnerToCountKeys returns the index of the member that should count the partition's keys, or -1 if none can. In order
 // of importance, it looks for an owner that is up to date, is in this data centre, and has the index preferred.
-func (s *usageCollector) chooseOwner(partition, preferred int) (memberIndex int) {
+func (s *usageCollector) chooseOwnerToCountKeys(partition, preferred int) (memberIndex int) {
 	best := -1
 	bestRank := 0
 	for _, i := range s.view.Ring.Owners(partition) {
@@ -96,7 +96,7 @@ func (s *usageCollector) chooseOwner(partition, preferred int) (memberIndex int)
 		if s.view.Nodes[i].Near {
 			rank += 2
 		}
-		if s.isUpToDate(i, partition) {
+		if s.isReplicaUpToDate(i, partition) {
 			rank += 4
 		}
 		if s.canMemberCountPartition(i, partition) && rank > bestRank {
@@ -112,7 +112,7 @@ func (s *usageCollector) askForUsage(memberIndex int, q usage.Query, partitions 
 	return s.askMember(memberIndex, reportRequest{Kind: kindUsage, Usage: q, Partitions: partitions, Time: readTime}, usageTimeout)
 }
 
-func (s *usageCollector) noteUncountedPartition() {
+func (s *usageCollector) recordUncountedPartition() {
 	s.part.Uncovered += 1 / float64(s.view.Ring.Partitions())
 }
 
@@ -122,7 +122,7 @@ func (s *usageCollector) estimateBySampling(q usage.Query) {
 	for retry := true; retry; {
 		assigned := make([][]int, len(s.members))
 		for p := range counted {
-			if i := s.chooseOwner(p, -1); i >= 0 && !counted[p] {
+			if i := s.chooseOwnerToCountKeys(p, -1); i >= 0 && !counted[p] {
 				assigned[i] = append(assigned[i], p)
 			}
 		}
@@ -148,7 +148,7 @@ func (s *usageCollector) estimateBySampling(q usage.Query) {
 	}
 	for _, done := range counted {
 		if !done {
-			s.noteUncountedPartition()
+			s.recordUncountedPartition()
 		}
 	}
 }
@@ -160,14 +160,14 @@ func (s *usageCollector) countExactly(q usage.Query) {
 	until := run.Now().Add(min(usageTime, s.fitTimeoutToDeadline(usageTimeout)/2))
 	for s.ctx.Err() == nil {
 		first := r.Partition(q.From)
-		i := s.chooseOwner(first, int(s.view.Self))
+		i := s.chooseOwnerToCountKeys(first, int(s.view.Self))
 		if i < 0 {
-			s.noteUncountedPartition()
+			s.recordUncountedPartition()
 			_, last := r.Range(first)
 			q.From = last + 1
 		} else {
 			var partitions []int
-			for p := first; p < r.Partitions() && s.chooseOwner(p, i) == i; p++ {
+			for p := first; p < r.Partitions() && s.chooseOwnerToCountKeys(p, i) == i; p++ {
 				partitions = append(partitions, p)
 			}
 			part := s.askForUsage(i, q, partitions)().Usage

@@ -32,8 +32,8 @@ const (
 	groupCheckBytes = 1 << 20
 )
 
-// A usageReader counts this node's records for one request.
-type usageReader struct {
+// A localKeyCounter counts this node's records for one request.
+type localKeyCounter struct {
 	*reportRequest
 	engine store.Reader
 	ring   *ring.Ring
@@ -53,7 +53,7 @@ func (in *Inspector) measureLocalUsage(q *reportRequest, deadline time.Time) (pa
 	defer in.usageReaders.Unlock()
 	// Shorten the scan if the request has waited long for its turn, so that the reply still meets the deadline.
 	q.Time = min(q.Time, deadline.Sub(run.Now())/2)
-	r := usageReader{q, in.store.Engine(), in.store.Place().Ring, in.cluster.NowForExpiry()}
+	r := localKeyCounter{q, in.store.Engine(), in.store.Place().Ring, in.cluster.NowForExpiry()}
 	var moveChecks []func() error
 	for _, p := range q.Partitions {
 		if p >= r.ring.Partitions() {
@@ -82,7 +82,7 @@ func (in *Inspector) measureLocalUsage(q *reportRequest, deadline time.Time) (pa
 }
 
 // tokenRanges yields the token ranges of the request's partitions, without the node's system keys.
-func (r *usageReader) tokenRanges(yield func(lo, hi uint64) bool) {
+func (r *localKeyCounter) tokenRanges(yield func(lo, hi uint64) bool) {
 	for _, p := range r.Partitions {
 		lo, hi := r.ring.Range(p)
 		if !yield(lo, min(hi, store.LastToken)) {
@@ -91,7 +91,7 @@ func (r *usageReader) tokenRanges(yield func(lo, hi uint64) bool) {
 	}
 }
 
-func (r *usageReader) estimateBySampling(ctx context.Context, deadline time.Time) (part usage.QueryResult, err error) {
+func (r *localKeyCounter) estimateBySampling(ctx context.Context, deadline time.Time) (part usage.QueryResult, err error) {
 	total := usage.NewTally(r.Usage)
 	stratum := usage.NewTally(r.Usage)
 	err = r.engine.Sample(ctx, lsm.Sample{
@@ -113,15 +113,15 @@ func (r *usageReader) estimateBySampling(ctx context.Context, deadline time.Time
 	}
 	if part.Sampled {
 		until := run.Now().Add(r.Time / 3)
-		total.CorrectGroups(func(g usage.KeyGroupSize) report.Size { return r.checkGroupSize(g, until) })
+		total.CorrectLargestGroupSizes(func(g usage.KeyGroupSize) report.Size { return r.refineKeyGroupSizeEstimate(g, until) })
 	}
 	part.Counts = total.Counts()
 	return part, nil
 }
 
-// checkGroupSize reads the beginning of a key group to correct its estimated size, because a sample overstates the
+// refineKeyGroupSizeEstimate reads the beginning of a key group to correct its estimated size, because a sample overstates the
 // small groups that it happens to hit. It keeps the estimate if time has run out or the read fails.
-func (r *usageReader) checkGroupSize(g usage.KeyGroupSize, until time.Time) report.Size {
+func (r *localKeyCounter) refineKeyGroupSizeEstimate(g usage.KeyGroupSize, until time.Time) report.Size {
 	if run.Since(until) > 0 {
 		return g.Size
 	}
@@ -153,7 +153,7 @@ func (r *usageReader) checkGroupSize(g usage.KeyGroupSize, until time.Time) repo
 
 // countExactly counts the live keys, starting at the token r.Usage.From, until time runs out or the reply is full.
 // The request's partitions must be adjacent.
-func (r *usageReader) countExactly(ctx context.Context) (part usage.QueryResult, err error) {
+func (r *localKeyCounter) countExactly(ctx context.Context) (part usage.QueryResult, err error) {
 	tally := usage.NewTally(r.Usage)
 	until := run.Now().Add(r.Time)
 	_, end := r.ring.Range(r.Partitions[len(r.Partitions)-1])
@@ -192,7 +192,7 @@ func tokenWithMostTrailingZeros(lo, hi uint64) uint64 { return hi &^ (1<<(bits.L
 
 // addIfLive adds a record to tally if the caller may read it and it is neither deleted nor expired. The record's
 // size includes all its live siblings.
-func (r *usageReader) addIfLive(tally *usage.Tally, stored *lsm.Record, weight int64) {
+func (r *localKeyCounter) addIfLive(tally *usage.Tally, stored *lsm.Record, weight int64) {
 	name := activity.ReportNameForKey(unsafe.String(unsafe.SliceData(stored.Key), len(stored.Key)))
 	if !r.Reader.Allows(name) {
 		return

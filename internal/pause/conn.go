@@ -9,28 +9,30 @@ import (
 
 // Listener wraps l so that the function Late can tell whether a connection's input waited through a process pause.
 // A TLS listener must wrap the result, not l.
-func (w *Watch) Listener(l net.Listener) net.Listener { return &listener{Listener: l, watch: w} }
+func (w *Watch) Listener(l net.Listener) net.Listener {
+	return &pauseTrackingListener{Listener: l, watch: w}
+}
 
-type listener struct {
+type pauseTrackingListener struct {
 	net.Listener
 	watch *Watch
 }
 
 // Accept returns the next connection. Just after a process pause, the connection may have been waiting in the
 // kernel's accept queue, so it is treated as if it had been open during the pause.
-func (l *listener) Accept() (net.Conn, error) {
+func (l *pauseTrackingListener) Accept() (net.Conn, error) {
 	socket, err := l.Listener.Accept()
 	if err != nil {
 		return nil, err
 	}
-	c := &conn{Conn: socket, watch: l.watch}
-	if now, b := l.watch.checkHeartbeat(Longest); !b.justResumed(now) {
+	c := &pauseTrackingConn{Conn: socket, watch: l.watch}
+	if now, b := l.watch.renewHeartbeatIfDue(Longest); !b.hasJustResumed(now) {
 		c.checkedPauses.Store(b.pauses)
 	}
 	return c, nil
 }
 
-type conn struct {
+type pauseTrackingConn struct {
 	net.Conn
 	watch *Watch
 	// checkedPauses is the number of process pauses for which Read has checked whether input was waiting.
@@ -42,10 +44,10 @@ type conn struct {
 
 // Read reads from the socket. If the first input after a process pause is available within quietPeriod, it may have
 // arrived during the pause, so Read marks the connection as late.
-func (c *conn) Read(p []byte) (int, error) {
+func (c *pauseTrackingConn) Read(p []byte) (int, error) {
 	began := c.watch.now()
 	n, err := c.Conn.Read(p)
-	now, b := c.watch.checkHeartbeat(Longest)
+	now, b := c.watch.renewHeartbeatIfDue(Longest)
 	if n > 0 && c.checkedPauses.Load() != b.pauses {
 		waited := min(now.Sub(began), now.Sub(b.resumed))
 		if waited < quietPeriod {
@@ -57,7 +59,7 @@ func (c *conn) Read(p []byte) (int, error) {
 }
 
 // CloseWrite shuts down the writing side of the socket. Servers use it to end a connection without a TCP reset.
-func (c *conn) CloseWrite() error {
+func (c *pauseTrackingConn) CloseWrite() error {
 	if half, ok := c.Conn.(interface{ CloseWrite() error }); ok {
 		return half.CloseWrite()
 	}
@@ -65,7 +67,7 @@ func (c *conn) CloseWrite() error {
 }
 
 // NetConn returns the underlying connection.
-func (c *conn) NetConn() net.Conn { return c.Conn }
+func (c *pauseTrackingConn) NetConn() net.Conn { return c.Conn }
 
 // Late reports whether input from c may have waited through a process pause, in the socket or in the server's
 // buffers. A server calls it just before executing a write, and responds with ErrLate if it returns true.
@@ -79,11 +81,11 @@ func Late(c net.Conn) (waitedThroughPause bool) {
 	if secured, ok := c.(*tls.Conn); ok {
 		c = secured.NetConn()
 	}
-	watched, ok := c.(*conn)
+	watched, ok := c.(*pauseTrackingConn)
 	if !ok {
 		return false
 	}
-	_, b := watched.watch.checkHeartbeat(Longest)
+	_, b := watched.watch.renewHeartbeatIfDue(Longest)
 	// Load checkedPauses first. A concurrent Read sets late before it updates checkedPauses, so the opposite order
 	// could miss the pause.
 	return watched.checkedPauses.Load() != b.pauses || watched.late.Load()

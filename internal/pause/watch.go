@@ -50,7 +50,7 @@ type heartbeat struct {
 	resumed time.Time
 }
 
-func (b *heartbeat) justResumed(now time.Time) bool {
+func (b *heartbeat) hasJustResumed(now time.Time) bool {
 	return b.pauses > 0 && now.Sub(b.resumed) < quietPeriod
 }
 
@@ -70,7 +70,7 @@ func scheduleHeartbeat(ref weak.Pointer[Watch]) {
 	now := run.Now()
 	time.AfterFunc(now.Truncate(heartbeatInterval).Add(heartbeatInterval).Sub(now), func() {
 		if w := ref.Value(); w != nil && !w.stopped.Load() {
-			w.checkHeartbeat(0)
+			w.renewHeartbeatIfDue(0)
 			scheduleHeartbeat(ref)
 		}
 	})
@@ -79,10 +79,10 @@ func scheduleHeartbeat(ref weak.Pointer[Watch]) {
 // Stop stops the timer and the detection of pauses.
 func (w *Watch) Stop() { w.stopped.Store(true) }
 
-// checkHeartbeat returns the current time and the latest heartbeat. If that heartbeat is at least renewAfter old,
+// renewHeartbeatIfDue returns the current time and the latest heartbeat. If that heartbeat is at least renewAfter old,
 // it records a new one, and counts a long gap between the two as a process pause. Both the timer and requests call
 // it, because after a pause a request may run first.
-func (w *Watch) checkHeartbeat(renewAfter time.Duration) (time.Time, *heartbeat) {
+func (w *Watch) renewHeartbeatIfDue(renewAfter time.Duration) (time.Time, *heartbeat) {
 	for {
 		last := w.last.Load()
 		now := w.now()
@@ -105,6 +105,6 @@ func (w *Watch) checkHeartbeat(renewAfter time.Duration) (time.Time, *heartbeat)
 // Lately reports whether a process pause ended so recently that a request starting now may have waited through it.
 // It is for servers that cannot use Listener.
 func (w *Watch) Lately() (recentlyPaused bool) {
-	now, b := w.checkHeartbeat(Longest)
-	return b.justResumed(now)
+	now, b := w.renewHeartbeatIfDue(Longest)
+	return b.hasJustResumed(now)
 }

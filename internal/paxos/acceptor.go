@@ -106,10 +106,10 @@ type Prepare struct {
 	// can finish its accept phase.
 	Lease time.Duration
 	// FindsExpired is set if the reply to this prepare tells the proposer that the value's TTL has passed, whatever
-	// the proposer's own clock says. Set it before calling NoteRecordSentToProposer.
+	// the proposer's own clock says. Set it before calling MarkRecordSentToProposer.
 	FindsExpired bool
 	// Decided is called once, with no lock held, when the prepare is granted or refused. It must not block. If the
-	// status is OK, the owner must read the key and call NoteRecordSentToProposer. If it is Superseded, the second
+	// status is OK, the owner must read the key and call MarkRecordSentToProposer. If it is Superseded, the second
 	// argument is the ballot that was already promised.
 	Decided func(status replica.Status, higher uint64)
 
@@ -161,7 +161,7 @@ func (a *Acceptor) Prepare(now time.Time, p *Prepare) {
 		decisions = []prepareDecision{{Prepare: p, status: replica.Overloaded}}
 	case e == nil:
 		e = a.addEntryLocked(first, p.Token, p.Key)
-		decisions = []prepareDecision{a.promiseLocked(now, e, p)}
+		decisions = []prepareDecision{a.grantOrRefusePrepareLocked(now, e, p)}
 	case !e.leasedUntil.IsZero() && p.Ballot > e.ballot:
 		i, _ := slices.BinarySearchFunc(e.waiting, p, compareBallots)
 		e.waiting = slices.Insert(e.waiting, i, p)
@@ -171,7 +171,7 @@ func (a *Acceptor) Prepare(now time.Time, p *Prepare) {
 			decisions = a.endLeaseLocked(now, e)
 		}
 	default:
-		decisions = []prepareDecision{a.promiseLocked(now, e, p)}
+		decisions = []prepareDecision{a.grantOrRefusePrepareLocked(now, e, p)}
 	}
 	mu.Unlock()
 	deliverDecisions(decisions)
@@ -203,9 +203,9 @@ func (a *Acceptor) addEntryLocked(first *promiseEntry, token uint64, key string)
 	return e
 }
 
-// promiseLocked grants a prepare only if its ballot is strictly higher than the key's current promise. Two
+// grantOrRefusePrepareLocked grants a prepare only if its ballot is strictly higher than the key's current promise. Two
 // proposers can pick the same ballot, and granting both would let them write different values under it.
-func (a *Acceptor) promiseLocked(now time.Time, e *promiseEntry, p *Prepare) prepareDecision {
+func (a *Acceptor) grantOrRefusePrepareLocked(now time.Time, e *promiseEntry, p *Prepare) prepareDecision {
 	promise := max(e.ballot, a.ranges[tokenRangeIndex(p.Token)].promise.Load())
 	if p.Ballot < promise || (p.Ballot == promise && defences.StrictBallots) {
 		return prepareDecision{p, replica.Superseded, promise}
@@ -232,7 +232,7 @@ func (a *Acceptor) endLeaseLocked(now time.Time, e *promiseEntry) (decisions []p
 		a.waiters.Add(-1)
 	}
 	for len(e.waiting) > 0 && e.leasedUntil.IsZero() {
-		decisions = append(decisions, a.promiseLocked(now, e, e.waiting[0]))
+		decisions = append(decisions, a.grantOrRefusePrepareLocked(now, e, e.waiting[0]))
 		a.removeQueuedPrepareLocked(e, 0)
 	}
 	return decisions
@@ -244,9 +244,9 @@ func (a *Acceptor) removeQueuedPrepareLocked(e *promiseEntry, i int) {
 	a.waiters.Add(-1)
 }
 
-// NoteRecordSentToProposer remembers that the reply to prepare p carries the record r. It returns false if an
+// MarkRecordSentToProposer remembers that the reply to prepare p carries the record r. It returns false if an
 // earlier, unfinished ballot could still replace r. horizon is the tombstone GC horizon from before r was read.
-func (a *Acceptor) NoteRecordSentToProposer(p *Prepare, r *replica.Record, horizon uint64) (uncontested bool) {
+func (a *Acceptor) MarkRecordSentToProposer(p *Prepare, r *replica.Record, horizon uint64) (uncontested bool) {
 	first, mu := a.lockShard(p.Token)
 	defer mu.Unlock()
 	e := first.find(p.Key)
@@ -330,7 +330,7 @@ func isPromiseObsolete(ballot uint64, r *replica.Record, gcHorizon uint64) bool 
 func (a *Acceptor) ReleasePrepare(now time.Time, p *Prepare) {
 	first, mu := a.lockShard(p.Token)
 	if invariants.Enabled {
-		a.dropAuditedPromisesLocked(p.Token, func(promise auditedPromise, id uint64) bool { return promise.key == p.Key && id == p.ID })
+		a.dropPromisesFromAssertionsLocked(p.Token, func(promise promiseForAssertions, id uint64) bool { return promise.key == p.Key && id == p.ID })
 	}
 	var decisions []prepareDecision
 	if e := first.find(p.Key); e != nil && e.ballot == p.Ballot && e.prepareID == p.ID {
@@ -361,12 +361,12 @@ func (a *Acceptor) RaiseRangePromise(firstToken, lastToken, ballot uint64) {
 	}
 }
 
-// NoteLostPromisesUpTo records that this owner may have forgotten promises up to the given ballot, for example in a
+// MarkPromisesLostUpTo records that this owner may have forgotten promises up to the given ballot, for example in a
 // restart.
 //
 // A partition move needs no such call, because the values written under the previous owners' promises are copied
 // with the partition.
-func (a *Acceptor) NoteLostPromisesUpTo(ballot uint64) { storeMax(&a.maxLostPromise, ballot) }
+func (a *Acceptor) MarkPromisesLostUpTo(ballot uint64) { storeMax(&a.maxLostPromise, ballot) }
 
 // MaxLostPromise returns an upper bound on the ballots that this owner promised and no longer remembers.
 func (a *Acceptor) MaxLostPromise() (ballot uint64) { return a.maxLostPromise.Load() }
@@ -385,7 +385,7 @@ func (a *Acceptor) MayForgottenBallotOverwrite(token uint64, r *replica.Record, 
 		// Everything up to the tombstone GC horizon is settled. Ballots that old have ended. A record that old is
 		// on all owners, so no ballot can have missed it (rule: missed-record).
 		return false
-	case HasProposedValue(r):
+	case HasValueProposedByPaxos(r):
 		return !isRangePromiseObsolete(rangePromise, r, gcHorizon)
 	case !r.Causal && RetryClassOf(r.Dot) == LowLevel:
 		// r was written at a consistency level such as One, so a concurrent ballot is allowed to undo it.
@@ -642,9 +642,9 @@ func (a *Acceptor) FindPromise(token uint64, key []byte) PromiseRef {
 	return PromiseRef{e}
 }
 
-// NoteStored records that the value proposed under the given ballot is now readable at this owner. It has no effect
+// MarkProposalStored records that the value proposed under the given ballot is now readable at this owner. It has no effect
 // if the promise has been forgotten in the meantime.
-func (r PromiseRef) NoteStored(ballot uint64) {
+func (r PromiseRef) MarkProposalStored(ballot uint64) {
 	if r.entry != nil {
 		storeMax(&r.entry.storedBallot, ballot)
 	}
@@ -684,7 +684,7 @@ func (a *Acceptor) ForgetPromises(now time.Time, promises []Promise) {
 			a.removeEntryLocked(first, p.Token, e)
 			if invariants.Enabled && a.PromisedBallotForRange(p.Token) < p.Ballot {
 				// The promise is no longer binding, so remove it from the copy that the invariant checks keep.
-				a.dropAuditedPromisesLocked(p.Token, func(promise auditedPromise, _ uint64) bool { return promise.key == p.Key })
+				a.dropPromisesFromAssertionsLocked(p.Token, func(promise promiseForAssertions, _ uint64) bool { return promise.key == p.Key })
 			}
 		}
 		mu.Unlock()

@@ -86,14 +86,14 @@ func TestLeaseHidesNoLapsedBallot(t *testing.T) {
 	lapsed := func() bool {
 		return a.AssessReadUncertainty(a.PromiseSweepCount(), token, []byte(key), &nothing, 0, clock).LeaseExpired
 	}
-	a.NoteRecordSentToProposer(ask(&a, &promised, key, 10), &nothing, 0)
+	a.MarkRecordSentToProposer(ask(&a, &promised, key, 10), &nothing, 0)
 	require.False(t, lapsed())
 
 	second := ask(&a, &promised, key, 20)
 	later := now.Add(time.Minute)
 	a.Prepare(later, &Prepare{Key: key, Token: token, Ballot: 30, Decided: func(replica.Status, uint64) {}})
 	require.Equal(t, []uint64{10, 20}, promised)
-	a.NoteRecordSentToProposer(second, &nothing, 0)
+	a.MarkRecordSentToProposer(second, &nothing, 0)
 	require.True(t, lapsed())
 }
 
@@ -106,8 +106,8 @@ func TestLateReadOfAReleasedPrepare(t *testing.T) {
 	second := *released
 	second.ID++
 	a.Prepare(now, &second)
-	a.NoteRecordSentToProposer(&second, &old, 0)
-	a.NoteRecordSentToProposer(released, &put, 0)
+	a.MarkRecordSentToProposer(&second, &old, 0)
+	a.MarkRecordSentToProposer(released, &put, 0)
 	require.True(t, a.AssessReadUncertainty(a.PromiseSweepCount(), token, []byte(key), &put, 0, clock).Contested)
 	require.False(t, a.AssessReadUncertainty(a.PromiseSweepCount(), token, []byte(key), &old, 0, clock).Contested)
 }
@@ -121,12 +121,12 @@ func TestOnlyItsOwnRecordFulfilsAPromise(t *testing.T) {
 	ask(&a, new([]uint64), "a", 20)
 	ask(&a, new([]uint64), "b", 20)
 	a.EndLeasesEarly(now, func(uint64) bool { return true })
-	a.FindPromise(token, []byte("same token")).NoteStored(20)
+	a.FindPromise(token, []byte("same token")).MarkProposalStored(20)
 	ref := a.FindPromise(token, []byte("a"))
-	ref.NoteStored(10)
+	ref.MarkProposalStored(10)
 	require.Empty(t, fulfilled())
 
-	ref.NoteStored(20)
+	ref.MarkProposalStored(20)
 	require.Zero(t, a.VoteOnWrite(token, WriteIDForBallot(20), clock))
 	swept := fulfilled()
 	require.Equal(t, []Promise{{"a", token, 20}}, swept)
@@ -167,7 +167,7 @@ func TestExpiredLeaseWithoutWaitersCountsAsEnded(t *testing.T) {
 func TestLeasedPromiseIsAmongTheSortedOnes(t *testing.T) {
 	var a Acceptor
 	ask(&a, new([]uint64), key, 10)
-	a.FindPromise(token, []byte(key)).NoteStored(10)
+	a.FindPromise(token, []byte(key)).MarkProposalStored(10)
 	_, sorted := a.Promises()
 	require.Len(t, sorted, 1)
 }

@@ -63,8 +63,8 @@ const (
 // with a new prepare.
 func (s BatchAction) NeedsNewBallot() bool { return s < BatchAnswer }
 
-// SendsRecord reports whether the step runs the accept phase, which sends a record to the owners.
-func (s BatchAction) SendsRecord() bool { return s > BatchAnswer }
+// RunsAcceptPhase reports whether the step runs the accept phase, which sends a record to the owners.
+func (s BatchAction) RunsAcceptPhase() bool { return s > BatchAnswer }
 
 // NextAction returns the action that the batch must take.
 func (f BatchSummary) NextAction() BatchAction {

@@ -10,9 +10,9 @@ import (
 // This file checks the acceptor's fixed-size, lossy tables of votes and promises against an exact log that
 // simulation tests keep. Call its assertions only if invariants.Enabled is set.
 
-// An auditedWriteKey identifies a write that was added to one of the acceptor's lossy, fixed-size tables.
+// An writeAssertionKey identifies a write that was added to one of the acceptor's lossy, fixed-size tables.
 // Simulation tests keep an exact set of these keys, and check the tables' answers against it.
-type auditedWriteKey struct {
+type writeAssertionKey struct {
 	container any
 	token     uint64
 	dot       vclock.Dot
@@ -20,7 +20,7 @@ type auditedWriteKey struct {
 
 func recordWriteForAssertions(container any, token uint64, writeID vclock.Dot) {
 	if ghost := invariants.CurrentGhostState(); ghost != nil {
-		ghost.RecordFact(auditedWriteKey{container, token, writeID})
+		ghost.RecordFact(writeAssertionKey{container, token, writeID})
 	}
 }
 
@@ -28,42 +28,42 @@ func recordWriteForAssertions(container any, token uint64, writeID vclock.Dot) {
 // tests, which record every write added to h. VisibilityUnknown is always allowed.
 func (h *writeHistory) assertLookupIsCorrect(token uint64, d vclock.Dot, status WriteVisibility) {
 	if ghost := invariants.CurrentGhostState(); ghost != nil && status != VisibilityUnknown {
-		noted := ghost.HasFact(auditedWriteKey{h, token, d})
+		noted := ghost.HasFact(writeAssertionKey{h, token, d})
 		invariants.Check(noted == (status == WasVisible), "plain-once", "the traces tell the use %d of %v, but noted is %t", status, d, noted)
 	}
 }
 
-// checkVoteWasCast asserts that the owner really cast a vote that it remembers.
-func (v *recentVotes) checkVoteWasCast(token uint64, writeID vclock.Dot) {
+// assertVoteWasCast asserts that the owner really cast a vote that it remembers.
+func (v *recentVotes) assertVoteWasCast(token uint64, writeID vclock.Dot) {
 	if ghost := invariants.CurrentGhostState(); ghost != nil {
-		invariants.Check(ghost.HasFact(auditedWriteKey{v, token, writeID}), "plain-once", "remembers a vote for %v that it has not given", writeID)
+		invariants.Check(ghost.HasFact(writeAssertionKey{v, token, writeID}), "plain-once", "remembers a vote for %v that it has not given", writeID)
 	}
 }
 
-// An auditedPromisesKey is the map key under which simulation tests track one acceptor's outstanding promises for
+// An promiseAssertionKey is the map key under which simulation tests track one acceptor's outstanding promises for
 // one token, in order to assert that none is broken.
-type auditedPromisesKey struct {
+type promiseAssertionKey struct {
 	owner *Acceptor
 	token uint64
 }
 
-// An auditedPromise identifies a promise that was sent to a proposer. Simulation tests map it to the ID of its
+// An promiseForAssertions identifies a promise that was sent to a proposer. Simulation tests map it to the ID of its
 // prepare request, to assert that no ballot is promised twice.
-type auditedPromise struct {
+type promiseForAssertions struct {
 	key    string
 	ballot uint64
 }
 
 // promisesForAssertions returns a copy of the outstanding promises for token, which simulation tests track
 // independently of the acceptor. It returns nil outside a simulation.
-func (a *Acceptor) promisesForAssertions(token uint64) map[auditedPromise]uint64 {
+func (a *Acceptor) promisesForAssertions(token uint64) map[promiseForAssertions]uint64 {
 	ghost := invariants.CurrentGhostState()
 	if ghost == nil {
 		return nil
 	}
-	promises := map[auditedPromise]uint64{}
-	if kept, ok := ghost.Load(auditedPromisesKey{a, token}); ok {
-		maps.Copy(promises, kept.(map[auditedPromise]uint64))
+	promises := map[promiseForAssertions]uint64{}
+	if kept, ok := ghost.Load(promiseAssertionKey{a, token}); ok {
+		maps.Copy(promises, kept.(map[promiseForAssertions]uint64))
 	}
 	return promises
 }
@@ -75,24 +75,24 @@ func (a *Acceptor) assertFirstPromiseLocked(p *Prepare) {
 	if promises == nil {
 		return
 	}
-	id, taken := promises[auditedPromise{p.Key, p.Ballot}]
+	id, taken := promises[promiseForAssertions{p.Key, p.Ballot}]
 	invariants.Check(!taken || id == p.ID, "prepare", "promises the ballot %d of %q to a second proposer", p.Ballot, p.Key)
-	promises[auditedPromise{p.Key, p.Ballot}] = p.ID
-	invariants.CurrentGhostState().Store(auditedPromisesKey{a, p.Token}, promises)
+	promises[promiseForAssertions{p.Key, p.Ballot}] = p.ID
+	invariants.CurrentGhostState().Store(promiseAssertionKey{a, p.Token}, promises)
 }
 
-// dropAuditedPromisesLocked makes simulation tests stop checking the promises for which shouldDrop returns true.
+// dropPromisesFromAssertionsLocked makes simulation tests stop checking the promises for which shouldDrop returns true.
 // The token's shard must be locked.
-func (a *Acceptor) dropAuditedPromisesLocked(token uint64, shouldDrop func(p auditedPromise, id uint64) bool) {
+func (a *Acceptor) dropPromisesFromAssertionsLocked(token uint64, shouldDrop func(p promiseForAssertions, id uint64) bool) {
 	if promises := a.promisesForAssertions(token); promises != nil {
 		maps.DeleteFunc(promises, shouldDrop)
-		invariants.CurrentGhostState().Store(auditedPromisesKey{a, token}, promises)
+		invariants.CurrentGhostState().Store(promiseAssertionKey{a, token}, promises)
 	}
 }
 
 // assertVoteBreaksNoPromise asserts that a first vote for the write d breaks no promise. This catches a promise that was wrongly
 // released or forgotten.
-func assertVoteBreaksNoPromise(d vclock.Dot, promises map[auditedPromise]uint64) {
+func assertVoteBreaksNoPromise(d vclock.Dot, promises map[promiseForAssertions]uint64) {
 	for p := range promises {
 		invariants.Check(!d.Less(WriteIDForBallot(p.ballot)), "vote-when-visible",
 			"votes for %v, but has promised %d for %q", d, p.ballot, p.key)

@@ -45,13 +45,13 @@ func FuzzHeader(f *testing.F) {
 	f.Fuzz(func(t *testing.T, value []byte, deadline int64) {
 		stored := vclock.Sibling{Dot: WriteIDForBallot(ballotOf(1)), Deadline: deadline, Value: value}
 		found := PrepareResult{Ballot: ballotOf(2), Set: vclock.Plain(stored)}
-		before, after := ToClientSibling(stored), ToClientSibling(found.NoOpRecord().Siblings[0])
+		before, after := ToClientSibling(stored), ToClientSibling(found.BuildNoOpRecord().Siblings[0])
 		require.Equal(t, before.Dot, after.Dot)
 		if deadline != deleteDeadline {
 			require.Equal(t, string(before.Value), string(after.Value))
 		}
 		p := Proposal{Node: 7}
-		found.Set = p.Write(&found, ProposedValue{})
+		found.Set = p.BuildRecordAndMarkSent(&found, ProposedValue{})
 		fate, _ := p.Outcome(&found)
 		require.Equal(t, Applied, fate)
 	})
@@ -63,11 +63,11 @@ func TestReceiptsAreBounded(t *testing.T) {
 	proposals := make([]Proposal, 2*maxReceipts)
 	for i := range proposals {
 		proposals[i].Node, f.Ballot = uint64(i), BallotAbove(f.Ballot, 0)
-		f.Set = proposals[i].Write(&f, ProposedValue{})
+		f.Set = proposals[i].BuildRecordAndMarkSent(&f, ProposedValue{})
 		require.False(t, HasOnlyDeletesAndReproposals(f.Set))
 	}
 	f.Ballot = BallotAbove(f.Ballot, 0)
-	require.True(t, HasOnlyDeletesAndReproposals(f.NoOpRecord()) && HasOnlyDeletesAndReproposals(f.TombstoneForExpiredValues()))
+	require.True(t, HasOnlyDeletesAndReproposals(f.BuildNoOpRecord()) && HasOnlyDeletesAndReproposals(f.TombstoneForExpiredValues()))
 	for i := range proposals {
 		fate, _ := proposals[i].Outcome(&f)
 		require.Equal(t, []WriteOutcome{Unknown, Applied}[i/maxReceipts], fate)

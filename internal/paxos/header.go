@@ -174,8 +174,8 @@ func distinctVersions(siblings []vclock.Sibling) (distinct []vclock.Sibling) {
 	return distinct
 }
 
-// IsExpiryDelete reports whether a sibling is the delete of a value that had expired.
-func IsExpiryDelete(s vclock.Sibling) bool { return decodeHeaderWithoutReceipts(&s).Expiry }
+// IsDeleteOfExpiredValue reports whether a sibling is the delete of a value that had expired.
+func IsDeleteOfExpiredValue(s vclock.Sibling) bool { return decodeHeaderWithoutReceipts(&s).Expiry }
 
 // ToClientRecord returns the single-value record r as callers see it, without its Paxos header and with its original
 // version. If Paxos wrote r only to confirm that the key is absent, the result is a not-found record. A causal
@@ -194,7 +194,7 @@ func VersionOf(set vclock.Set) vclock.Version {
 	if set.IsPlain() {
 		return vclock.Version{Past: vclock.History{Floor: ToClientSibling(set.Siblings[0]).Dot}}
 	}
-	if !hasHeader(set) || !defences.SealVersion {
+	if !hasPaxosHeader(set) || !defences.SealVersion {
 		return vclock.Version{Past: set.History}
 	}
 	var buf receiptBuffer
@@ -221,15 +221,15 @@ func paxosSiblingIndex(set vclock.Set) int {
 	return slices.IndexFunc(set.Siblings, func(s vclock.Sibling) bool { return s.Dot.Strong() })
 }
 
-// hasHeader reports whether set has a sibling that was written under a ballot and carries a ValueHeader.
-func hasHeader(set vclock.Set) bool {
+// hasPaxosHeader reports whether set has a sibling that was written under a ballot and carries a ValueHeader.
+func hasPaxosHeader(set vclock.Set) bool {
 	i := paxosSiblingIndex(set)
 	return i >= 0 && headerLen(&set.Siblings[i]) > 0
 }
 
-// HasProposedValue reports whether r holds a value that was sent under a ballot. Such a value may not have been
+// HasValueProposedByPaxos reports whether r holds a value that was sent under a ballot. Such a value may not have been
 // chosen.
-func HasProposedValue(r *replica.Record) bool {
+func HasValueProposedByPaxos(r *replica.Record) bool {
 	_, found := paxosSiblingOf(r)
 	return found
 }
@@ -256,10 +256,10 @@ func HasOnlyDeletesAndReproposals(set vclock.Set) bool {
 	})
 }
 
-// WithoutSeenReproposals removes from set the copies that Paxos has made of values in the version seen. Paxos gives
+// WithoutReproposalsOfSeenValues removes from set the copies that Paxos has made of values in the version seen. Paxos gives
 // a value a new dot when it proposes the value again. A causal write that replaces the original would otherwise
 // leave the copy behind as a sibling.
-func WithoutSeenReproposals(set vclock.Set, seen vclock.Version) vclock.Set {
+func WithoutReproposalsOfSeenValues(set vclock.Set, seen vclock.Version) vclock.Set {
 	if paxosSiblingIndex(set) >= 0 && defences.SeenSeals {
 		set.Siblings = slices.DeleteFunc(slices.Clone(set.Siblings), func(s vclock.Sibling) bool { return isReproposalCoveredBy(s, seen) })
 	}
@@ -274,7 +274,7 @@ func isReproposalCoveredBy(s vclock.Sibling, v vclock.Version) bool {
 // vclock.Set.Replace, it recognizes siblings that Paxos has re-proposed under new dots. The returned version covers
 // such a sibling only if the writer has seen it.
 func ApplyCausalWrite(set vclock.Set, seen vclock.Version, value vclock.Sibling) (vclock.Set, vclock.Version) {
-	next, version := WithoutSeenReproposals(set, seen).Replace(seen, value)
+	next, version := WithoutReproposalsOfSeenValues(set, seen).Replace(seen, value)
 	if slices.ContainsFunc(next.Siblings, func(s vclock.Sibling) bool { return isReproposalCoveredBy(s, version) }) {
 		version = vclock.Version{Past: seen.Past, Own: value.Dot}
 	}

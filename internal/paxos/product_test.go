@@ -12,7 +12,7 @@ import (
 func init() {
 	p := &paxos.Product
 	p.Alive, p.AllExpired = siblings.LiveValues, siblings.AllExpired
-	p.MergeStates, p.LastDeadline = siblings.MergeCRDTs, siblings.LatestExpiry
+	p.MergeStates, p.LastDeadline = siblings.MergeCRDTs, siblings.LatestExpiryMillis
 	p.OpenTo = func(r replica.Record, d paxos.ReadUncertainty, q *replica.Request) bool {
 		return (&store.LocalRecord{Record: r, ReadUncertainty: d}).NeedsConfirmationForRead(q)
 	}

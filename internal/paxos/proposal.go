@@ -12,7 +12,7 @@ import (
 // First, which record does the proposer send after its prepare? There are three kinds:
 //
 //   - A write (PendingRecord.BuildFinalRecord) has a new value and adds a receipt.
-//   - A no-op (NoOpRecord) re-proposes the values that were found, with their versions, to make sure that they are
+//   - A no-op (BuildNoOpRecord) re-proposes the values that were found, with their versions, to make sure that they are
 //     chosen.
 //   - An expiry (TombstoneForExpiredValues) deletes a value whose TTL has passed.
 //
@@ -110,9 +110,9 @@ func (f *PrepareResult) inheritedHeaderInto(buf []AppliedWriteReceipt) ValueHead
 	return h
 }
 
-// NoOpRecord returns a record that proposes the values in f again under f's ballot. Callers see no change of value
+// BuildNoOpRecord returns a record that proposes the values in f again under f's ballot. Callers see no change of value
 // or version. HasEnoughTimestampsToRepropose must be true.
-func (f *PrepareResult) NoOpRecord() vclock.Set {
+func (f *PrepareResult) BuildNoOpRecord() vclock.Set {
 	h := f.inheritedHeader()
 	// If the key is absent, propose a tombstone with the zero version. Readers treat that as an absent key too.
 	shown := vclock.Sibling{Tombstone: true}
@@ -137,7 +137,7 @@ func (f *PrepareResult) NoOpRecord() vclock.Set {
 // all.
 func (f *PrepareResult) reproposeSiblings(h ValueHeader) vclock.Set {
 	switch i := slices.IndexFunc(f.V, vclock.Dot.Strong); {
-	case hasHeader(f.Set):
+	case hasPaxosHeader(f.Set):
 		// h was copied from an existing header, so it already lists the earlier Paxos writes.
 	case len(f.replacedReceipts) > 0:
 		h.Receipts = f.replacedReceipts
@@ -161,13 +161,13 @@ func (f *PrepareResult) reproposeSiblings(h ValueHeader) vclock.Set {
 	return noOp
 }
 
-// WithCausalSiblings returns the proposed record together with the causal siblings that it replaces. The proposer
+// WithReplacedCausalSiblings returns the proposed record together with the causal siblings that it replaces. The proposer
 // sends this form first, and removes the siblings only after Paxos has chosen the record
 // (rule: replace-when-chosen).
 //
 // A causal write may exist at only one owner. If a proposal replaced it there and then lost to another ballot, the
 // write would be gone everywhere.
-func (f *PrepareResult) WithCausalSiblings(record vclock.Set) vclock.Set {
+func (f *PrepareResult) WithReplacedCausalSiblings(record vclock.Set) vclock.Set {
 	if f.Chosen || !defences.Beside {
 		// The causal siblings are safe without extra copies. A majority holds them, so every higher ballot will
 		// find them.
@@ -224,7 +224,7 @@ func (f *PrepareResult) OriginatesFromWrite(writeID vclock.Dot) bool {
 // False positives are possible, because the Paxos header names only the newest sibling that was read, and a write
 // outside Paxos may erase the header.
 func (f *PrepareResult) MayHaveReadCausalWrite(writeID vclock.Dot) bool {
-	return !hasHeader(f.Set) || writeID.Less(f.inheritedHeader().Since)
+	return !hasPaxosHeader(f.Set) || writeID.Less(f.inheritedHeader().Since)
 }
 
 // MayIncludeWriteAfter reports whether f may contain, or descend from, a last-writer-wins or causal write newer
@@ -235,9 +235,9 @@ func (f *PrepareResult) MayIncludeWriteAfter(writeID vclock.Dot) bool {
 
 // MergeCausalWrite merges the prepare's result with a causal write. The write replaces all values that its writer
 // has seen, including the copies that Paxos has stored under new dots. The caller must propose the result with
-// NoOpRecord.
+// BuildNoOpRecord.
 func (f *PrepareResult) MergeCausalWrite(write vclock.Set, seen vclock.Version) vclock.Set {
-	return WithoutSeenReproposals(vclock.Join(f.Set, write), seen)
+	return WithoutReproposalsOfSeenValues(vclock.Join(f.Set, write), seen)
 }
 
 // HasLostCausalWrite reports whether the value of the given causal write has vanished: f's history contains writeID and a
@@ -300,7 +300,7 @@ func (f *PrepareResult) OutcomeOfPlainWrite(writeID vclock.Dot) WriteOutcome {
 // the write, and another proposer may find it there and build on it.
 //
 // The proposal learns its outcome from the value's header, which lists only the last write of each node. If this
-// node sends another write for the key without including this proposal, it must call NoteCompetingLocalCall.
+// node sends another write for the key without including this proposal, it must call RecordCompetingLocalCall.
 type Proposal struct {
 	// Node is the ID of the proposing node. A value's header lists each applied write under this ID.
 	Node uint64
@@ -331,10 +331,10 @@ type ProposedValue struct {
 	Expiry bool
 }
 
-// Write returns the record that writes v under f's ballot, and marks the write as sent. It is a shortcut for tests.
+// BuildRecordAndMarkSent returns the record that writes v under f's ballot, and marks the write as sent. It is a shortcut for tests.
 // The coordinator uses a PendingRecord.
-func (p *Proposal) Write(f *PrepareResult, v ProposedValue) vclock.Set {
-	p.NoteSent(f.Ballot)
+func (p *Proposal) BuildRecordAndMarkSent(f *PrepareResult, v ProposedValue) vclock.Set {
+	p.MarkWriteSent(f.Ballot)
 	return p.buildRecord(f, v)
 }
 
@@ -367,18 +367,18 @@ func (p *Proposal) buildRecord(f *PrepareResult, v ProposedValue) vclock.Set {
 	return vclock.Plain(next)
 }
 
-// NoteSent records that the call's write is being sent under the given ballot.
-func (p *Proposal) NoteSent(ballot uint64) {
+// MarkWriteSent records that the call's write is being sent under the given ballot.
+func (p *Proposal) MarkWriteSent(ballot uint64) {
 	p.sentBallots = append(p.sentBallots, ballot)
 	if p.firstMaybeSeen == 0 {
 		p.firstMaybeSeen = ballot
 	}
 }
 
-// NoteLastAttemptNeverVisible records that nobody can have read the value that was sent last. Call it if a majority
+// MarkLastAttemptNeverVisible records that nobody can have read the value that was sent last. Call it if a majority
 // of the owners reports that a newer last-writer-wins write arrived first, and that they have promised no higher
 // ballot.
-func (p *Proposal) NoteLastAttemptNeverVisible() {
+func (p *Proposal) MarkLastAttemptNeverVisible() {
 	// Clear firstMaybeSeen only if it is the last attempt's ballot. Otherwise it belongs to an earlier attempt,
 	// which may still have been read.
 	if p.firstMaybeSeen == p.sentBallots[len(p.sentBallots)-1] {
@@ -386,9 +386,9 @@ func (p *Proposal) NoteLastAttemptNeverVisible() {
 	}
 }
 
-// NoteCompetingLocalCall records that another call on this node may now write the key. A record names only each node's
+// RecordCompetingLocalCall records that another call on this node may now write the key. A record names only each node's
 // last write, so this proposal may no longer be able to learn whether it took effect.
-func (p *Proposal) NoteCompetingLocalCall() {
+func (p *Proposal) RecordCompetingLocalCall() {
 	if p.HasSentWrite() {
 		p.interruptedAfter = p.sentBallots[0]
 	}
@@ -494,9 +494,9 @@ type PendingRecord struct {
 // MaxBatch is the maximum number of calls that share a ballot.
 const MaxBatch = stampsPerBallot
 
-// BatchCapacity returns how many calls can share f's ballot. Each needs its own timestamp above the newest dot in
+// MaxCallsInBatch returns how many calls can share f's ballot. Each needs its own timestamp above the newest dot in
 // f.
-func (f *PrepareResult) BatchCapacity() int { return int(min(f.Ballot-f.Max().Stamp, MaxBatch)) }
+func (f *PrepareResult) MaxCallsInBatch() int { return int(min(f.Ballot-f.Max().Stamp, MaxBatch)) }
 
 // NewPendingRecord returns a PendingRecord that starts with the values in f. node is the proposer's ID. Entries
 // before oldestBallotToKeep are dropped from the header's list of applied writes.
@@ -510,8 +510,8 @@ func (r *PendingRecord) AssignNextCallTimestamp(laterCallsInBatch int) {
 	r.Ballot = r.ballot - uint64(laterCallsInBatch)
 }
 
-// Write makes v the value that the following calls see, and returns the resulting record.
-func (r *PendingRecord) Write(v ProposedValue) vclock.Set {
+// ApplyWrite makes v the value that the following calls see, and returns the resulting record.
+func (r *PendingRecord) ApplyWrite(v ProposedValue) vclock.Set {
 	if v.Dot.IsZero() {
 		v.Dot = WriteIDForBallot(r.Ballot)
 	}
@@ -526,13 +526,13 @@ func (r *PendingRecord) Write(v ProposedValue) vclock.Set {
 func (r *PendingRecord) HasWrite() bool { return !r.lastValue.Dot.IsZero() }
 
 // BuildFinalRecord returns the record to send. HasWrite must be true. Each call whose write is included must call
-// Proposal.NoteSent.
+// Proposal.MarkWriteSent.
 func (r *PendingRecord) BuildFinalRecord() vclock.Set {
 	if r.Max().Stamp != r.ballot {
 		// The record must carry the promised ballot as its timestamp, but the last call that wrote was assigned a
 		// lower one. Write the same value again under the ballot. The version that callers see does not change.
 		r.AssignNextCallTimestamp(0)
-		r.Write(r.lastValue)
+		r.ApplyWrite(r.lastValue)
 	}
 	return r.Set
 }

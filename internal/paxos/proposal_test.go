@@ -15,7 +15,7 @@ func TestFateOfPlain(t *testing.T) {
 	old, own := plain(1000), plain(2000)
 	ballot := func(on vclock.Set, causal bool) vclock.Set {
 		f := &PrepareResult{Ballot: BallotAbove(max(on.Max().Stamp, own.Max().Stamp), 1), Set: on}
-		return new(Proposal).Write(f, ProposedValue{Sibling: vclock.Sibling{Value: []byte("strong")}, Causal: causal})
+		return new(Proposal).BuildRecordAndMarkSent(f, ProposedValue{Sibling: vclock.Sibling{Value: []byte("strong")}, Causal: causal})
 	}
 	causal := func(on vclock.Set, seen vclock.History) vclock.Set {
 		return on.Write(seen, vclock.Sibling{Dot: vclock.Dot{Stamp: on.Max().Stamp + 1, Actor: 1}})

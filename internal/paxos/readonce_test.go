@@ -42,7 +42,7 @@ func TestSearchReadOnce(t *testing.T) {
 				}
 			case "write-back":
 				if above[m.owner].IsZero() {
-					a.NoteRepairedWrite(token, write)
+					a.MarkWriteReceivedIndirectly(token, write)
 				}
 				if above[m.owner].IsZero() || !a.MayRejectWrite(token, write, false) {
 					holders++

@@ -47,9 +47,9 @@ func encodeRejection(stamp uint64, status WriteVisibility) (rejection vclock.Dot
 	return WriteIDForBallot(BallotAbove(stamp-1, 0) + uint64(status))
 }
 
-// VisibilityFromRejection decodes, from the dot with which an owner rejected a write, whether that write was ever
+// DecodeWriteVisibility decodes, from the dot with which an owner rejected a write, whether that write was ever
 // visible at the owner.
-func VisibilityFromRejection(rejection vclock.Dot) WriteVisibility {
+func DecodeWriteVisibility(rejection vclock.Dot) WriteVisibility {
 	if status := WriteVisibility(rejection.Stamp % stampsPerBallot); rejection.Strong() && WasVisible <= status && status <= SupersededUnseen {
 		return status
 	}
@@ -130,7 +130,7 @@ func (v *recentVotes) has(token uint64, writeID vclock.Dot) bool {
 	hash := hashWrite(token, writeID)
 	has := v.slot(hash).Load() == hash
 	if invariants.Enabled && has {
-		v.checkVoteWasCast(token, writeID)
+		v.assertVoteWasCast(token, writeID)
 	}
 	return has
 }
@@ -149,9 +149,9 @@ func (a *Acceptor) hasVoted(token uint64, writeID vclock.Dot) bool {
 	return a.votes.has(token, writeID) || a.repairedWrites.lookup(token, writeID) == WasVisible
 }
 
-// WriteReplacedByPaxos returns the ID of the last-writer-wins write from which r was derived by one or more Paxos updates.
+// IDOfWriteReplacedByPaxos returns the ID of the last-writer-wins write from which r was derived by one or more Paxos updates.
 // It returns zero if r records no such write.
-func WriteReplacedByPaxos(r *replica.Record) vclock.Dot {
+func IDOfWriteReplacedByPaxos(r *replica.Record) vclock.Dot {
 	s, found := paxosSiblingOf(r)
 	if h := decodeHeaderWithoutReceipts(&s); found && h.SincePlain {
 		return h.Since
@@ -159,32 +159,32 @@ func WriteReplacedByPaxos(r *replica.Record) vclock.Dot {
 	return vclock.Dot{}
 }
 
-// ProposedSiblingDot returns the dot of the first sibling of r that was written through Paxos, or zero.
-func ProposedSiblingDot(r *replica.Record) vclock.Dot {
+// DotOfFirstPaxosSibling returns the dot of the first sibling of r that was written through Paxos, or zero.
+func DotOfFirstPaxosSibling(r *replica.Record) vclock.Dot {
 	if s, found := paxosSiblingOf(r); found {
 		return s.Dot
 	}
 	return vclock.Dot{}
 }
 
-// NoteRestart records that this owner has restarted, and no longer knows which writes up to stamp it has seen.
-func (a *Acceptor) NoteRestart(stamp uint64) { a.restartStamp.Store(stamp) }
+// SetRestartTimestamp records that this owner has restarted, and no longer knows which writes up to stamp it has seen.
+func (a *Acceptor) SetRestartTimestamp(stamp uint64) { a.restartStamp.Store(stamp) }
 
-// NoteWriteReplacedByPaxos records that a Paxos write has read and replaced the given last-writer-wins write. This keeps the
+// MarkWriteReplacedByPaxos records that a Paxos write has read and replaced the given last-writer-wins write. This keeps the
 // replaced write from being retried and applied twice. An owner that stores the Paxos write as its newest record
-// must call NoteWriteReplacedByPaxos before replying.
-func (a *Acceptor) NoteWriteReplacedByPaxos(token uint64, parent vclock.Dot) {
+// must call MarkWriteReplacedByPaxos before replying.
+func (a *Acceptor) MarkWriteReplacedByPaxos(token uint64, parent vclock.Dot) {
 	if !parent.IsZero() && defences.Bases {
 		a.parentWrites.add(token, parent)
 	}
 }
 
-// NoteRepairedWrite records that the given write reached this owner indirectly, through repair or as a sibling of
+// MarkWriteReceivedIndirectly records that the given write reached this owner indirectly, through repair or as a sibling of
 // another write. It must be called when the write becomes readable.
 //
 // The coordinator's own message may arrive later. The owner then acknowledges a last-writer-wins write, unless it
 // had promised a higher ballot before the repair.
-func (a *Acceptor) NoteRepairedWrite(token uint64, writeID vclock.Dot) {
+func (a *Acceptor) MarkWriteReceivedIndirectly(token uint64, writeID vclock.Dot) {
 	if writeID.Strong() || a.VoteOnWrite(token, writeID, nil) == 0 {
 		a.repairedWrites.add(token, writeID)
 	} else {
@@ -201,7 +201,7 @@ func (a *Acceptor) NoteRepairedWrite(token uint64, writeID vclock.Dot) {
 // result. If the result is a Paxos ballot, the coordinator must first check whether a Paxos write has already read
 // the rejected write.
 func (a *Acceptor) VoteOrReject(token uint64, writeID, newer vclock.Dot, now func() time.Time) (rejection vclock.Dot) {
-	var promisesBeforeVote map[auditedPromise]uint64
+	var promisesBeforeVote map[promiseForAssertions]uint64
 	if invariants.Enabled {
 		// Copy the promises now for the assertion below. VoteOnWrite may grant a new promise to a waiting proposer, and
 		// this write is not bound by that later promise.

@@ -13,7 +13,7 @@ import (
 func TestObjection(t *testing.T) {
 	write, later := vclock.Dot{Stamp: ballotOf(1) + 5, Actor: 7}, vclock.Dot{Stamp: ballotOf(2) + 9, Actor: 8}
 	promise := func(a *Acceptor) { ask(a, new([]uint64), key, ballotOf(2)) }
-	builtOn := replica.FromSet(new(Proposal).Write(&PrepareResult{Ballot: ballotOf(2), Set: vclock.Plain(vclock.Sibling{Dot: write})}, ProposedValue{}))
+	builtOn := replica.FromSet(new(Proposal).BuildRecordAndMarkSent(&PrepareResult{Ballot: ballotOf(2), Set: vclock.Plain(vclock.Sibling{Dot: write})}, ProposedValue{}))
 	above := BallotAbove(later.Stamp, 0)
 	for name, c := range map[string]struct {
 		before      func(*Acceptor)
@@ -24,11 +24,11 @@ func TestObjection(t *testing.T) {
 		"a promise":                        {promise, vclock.Dot{}, WriteIDForBallot(ballotOf(2) + uint64(WasVisible))},
 		"a promise, then a plain write":    {promise, later, WriteIDForBallot(above)},
 		"a promise that has been swept":    {func(a *Acceptor) { promise(a); a.ForgetPromises(now, slices.Concat(a.Promises())) }, later, WriteIDForBallot(above)},
-		"a strong write began with it":     {func(a *Acceptor) { a.NoteWriteReplacedByPaxos(token, WriteReplacedByPaxos(&builtOn)) }, later, WriteIDForBallot(above + uint64(WasVisible))},
+		"a strong write began with it":     {func(a *Acceptor) { a.MarkWriteReplacedByPaxos(token, IDOfWriteReplacedByPaxos(&builtOn)) }, later, WriteIDForBallot(above + uint64(WasVisible))},
 		"the owner has crashed since":      {func(a *Acceptor) { a.RaiseRangePromise(token, token, ballotOf(2)+1) }, later, WriteIDForBallot(above + uint64(VisibilityUnknown))},
-		"the owner has restarted since":    {func(a *Acceptor) { a.NoteRestart(write.Stamp) }, later, WriteIDForBallot(above + uint64(VisibilityUnknown))},
-		"a read has had it stored earlier": {func(a *Acceptor) { a.NoteRepairedWrite(token, write); promise(a) }, later, vclock.Dot{}},
-		"but not in time for a ballot":     {func(a *Acceptor) { promise(a); a.NoteRepairedWrite(token, write) }, later, WriteIDForBallot(above + uint64(WasVisible))},
+		"the owner has restarted since":    {func(a *Acceptor) { a.SetRestartTimestamp(write.Stamp) }, later, WriteIDForBallot(above + uint64(VisibilityUnknown))},
+		"a read has had it stored earlier": {func(a *Acceptor) { a.MarkWriteReceivedIndirectly(token, write); promise(a) }, later, vclock.Dot{}},
+		"but not in time for a ballot":     {func(a *Acceptor) { promise(a); a.MarkWriteReceivedIndirectly(token, write) }, later, WriteIDForBallot(above + uint64(WasVisible))},
 	} {
 		a := new(Acceptor)
 		c.before(a)
@@ -36,15 +36,15 @@ func TestObjection(t *testing.T) {
 	}
 
 	a, accept := new(Acceptor), WriteIDForBallot(ballotOf(1))
-	require.Equal(t, SupersededUnseen, VisibilityFromRejection(a.VoteOrReject(token, accept, later, clock)))
+	require.Equal(t, SupersededUnseen, DecodeWriteVisibility(a.VoteOrReject(token, accept, later, clock)))
 	causal := vclock.Dot{Stamp: later.Stamp, Actor: 9}
 	require.Equal(t, WriteIDForBallot(above), a.VoteOrReject(token, accept, causal, clock), "it stands beside a causal write")
-	a.NoteRepairedWrite(token, accept)
+	a.MarkWriteReceivedIndirectly(token, accept)
 	require.Equal(t, WriteIDForBallot(above), a.VoteOrReject(token, accept, later, clock), "it may have been read here")
 	a = new(Acceptor)
-	a.NoteRestart(accept.Stamp)
+	a.SetRestartTimestamp(accept.Stamp)
 	require.Equal(t, WriteIDForBallot(above), a.VoteOrReject(token, accept, later, clock), "or before the start")
-	require.Equal(t, NeverVisible, VisibilityFromRejection(later), "version 0.3.0 does not tell of the ballots in between")
+	require.Equal(t, NeverVisible, DecodeWriteVisibility(later), "version 0.3.0 does not tell of the ballots in between")
 }
 
 // TestOvertakenWriteIsLost: a plain write hides the fate of a proposal, unless that was never exposed.
@@ -55,9 +55,9 @@ func TestOvertakenWriteIsLost(t *testing.T) {
 		overtaken bool
 		want      WriteOutcome
 	}{{true, Lost}, {false, Overwritten}, {true, Overwritten}} {
-		p.NoteSent(ballotOf(uint8(i)))
+		p.MarkWriteSent(ballotOf(uint8(i)))
 		if step.overtaken {
-			p.NoteLastAttemptNeverVisible()
+			p.MarkLastAttemptNeverVisible()
 		}
 		fate, _ := p.Outcome(overwritten)
 		require.Equal(t, step.want, fate, "ballot %d", i)
@@ -69,8 +69,8 @@ func TestAVoteIsRepeatedUntilAStrongWriteIsBuiltOnIt(t *testing.T) {
 	write, later := vclock.Dot{Stamp: ballotOf(1) + 1, Actor: 4}, vclock.Dot{Stamp: ballotOf(3) + 1, Actor: 8}
 	require.Zero(t, a.VoteOrReject(token, write, vclock.Dot{}, clock))
 	require.Zero(t, a.VoteOrReject(token, write, later, clock))
-	a.NoteWriteReplacedByPaxos(token, write)
-	require.Equal(t, WasVisible, VisibilityFromRejection(a.VoteOrReject(token, write, later, clock)))
+	a.MarkWriteReplacedByPaxos(token, write)
+	require.Equal(t, WasVisible, DecodeWriteVisibility(a.VoteOrReject(token, write, later, clock)))
 }
 
 func TestTracesTellWritesOfOneStampApart(t *testing.T) {

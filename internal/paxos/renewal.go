@@ -5,8 +5,8 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// RecordFingerprint returns a short identifier by which two owners can check that they hold the same record for a key.
-func RecordFingerprint(r *replica.Record) vclock.Dot { return readResultFingerprint(r, 0) }
+// FingerprintOfRecord returns a short identifier by which two owners can check that they hold the same record for a key.
+func FingerprintOfRecord(r *replica.Record) vclock.Dot { return readResultFingerprint(r, 0) }
 
 // MayOpenBallotExtendTTL reports whether a Paxos ballot in progress may have read the record r before it expired,
 // and could still extend its TTL (rule: read-expiry). sweepCount is the result of PromiseSweepCount, and horizon is
@@ -23,7 +23,7 @@ func (a *Acceptor) MayOpenBallotExtendTTL(sweepCount, token uint64, key []byte, 
 	// Another goroutine may be merging the key's promise into the promise for its whole token range. Read the
 	// range's promise second, because the opposite order could miss it in both places.
 	rangePromise := a.PromisedBallotForRange(token)
-	if !HasProposedValue(r) {
+	if !HasValueProposedByPaxos(r) {
 		// For a record written outside Paxos, consider only the promises that this owner made and forgot. Leave out
 		// those inherited from the partition's previous owners.
 		rangePromise = min(rangePromise, a.MaxLostPromise())

@@ -91,7 +91,7 @@ func wasReplacedDuringReproposal(own vclock.Set, reproposed vclock.Sibling, inco
 		case d.Less(h.Version):
 		case d == h.Version, d.Strong():
 			return false
-		case hasProposedVersion(incoming, d):
+		case hasPaxosSiblingWithVersion(incoming, d):
 		case d.Less(reproposed.Dot):
 			return false
 		default:
@@ -101,8 +101,8 @@ func wasReplacedDuringReproposal(own vclock.Set, reproposed vclock.Sibling, inco
 	return replaced
 }
 
-// hasProposedVersion reports whether set has a sibling that was sent under a ballot and has the version d.
-func hasProposedVersion(set vclock.Set, d vclock.Dot) bool {
+// hasPaxosSiblingWithVersion reports whether set has a sibling that was sent under a ballot and has the version d.
+func hasPaxosSiblingWithVersion(set vclock.Set, d vclock.Dot) bool {
 	return slices.ContainsFunc(set.Siblings, func(s vclock.Sibling) bool { return s.Dot.Strong() && ToClientSibling(s).Dot == d })
 }
 

@@ -15,16 +15,16 @@ func TestWithoutReplaced(t *testing.T) {
 	write := func(onto vclock.Set, seen vclock.History, stamp uint64, value string) vclock.Set {
 		return onto.Write(seen, vclock.Sibling{Dot: vclock.Dot{Stamp: stamp, Actor: stamp}, Value: []byte(value)})
 	}
-	sealOf := func(set vclock.Set) vclock.Set { return (&PrepareResult{Ballot: seal, Set: set}).NoOpRecord() }
+	sealOf := func(set vclock.Set) vclock.Set { return (&PrepareResult{Ballot: seal, Set: set}).BuildNoOpRecord() }
 	nothing := vclock.History{}
 	old := write(vclock.Set{}, nothing, 1, "old")
 	strongWrite := func(v ProposedValue) vclock.Set {
-		return new(Proposal).Write(&PrepareResult{Ballot: lost, Set: old}, v)
+		return new(Proposal).BuildRecordAndMarkSent(&PrepareResult{Ballot: lost, Set: old}, v)
 	}
 	both := write(old, nothing, early, "other")
 	plainOld := vclock.Plain(old.Siblings[0])
 	updated := strongWrite(ProposedValue{Sibling: vclock.Sibling{Value: []byte("updated")}})
-	lostSeal := (&PrepareResult{Ballot: lost + stampsPerBallot, Set: old}).NoOpRecord()
+	lostSeal := (&PrepareResult{Ballot: lost + stampsPerBallot, Set: old}).BuildNoOpRecord()
 	touched := strongWrite(ProposedValue{Sibling: old.Siblings[0], Causal: true})
 
 	for name, c := range map[string]struct {
@@ -65,12 +65,12 @@ func TestReplaceKeepsReceipts(t *testing.T) {
 	const written, lost, sealed = 2 * stampsPerBallot, 3 * stampsPerBallot, 7 * stampsPerBallot
 	old := vclock.Set{}.Write(vclock.History{}, vclock.Sibling{Dot: vclock.Dot{Stamp: 1, Actor: 1}})
 	p := Proposal{Node: 1}
-	strong := p.Write(&PrepareResult{Ballot: written, Set: old}, ProposedValue{})
-	for want, seen := range map[WriteOutcome]vclock.Set{Applied: strong, Unknown: (&PrepareResult{Ballot: lost, Set: old}).NoOpRecord()} {
+	strong := p.BuildRecordAndMarkSent(&PrepareResult{Ballot: written, Set: old}, ProposedValue{})
+	for want, seen := range map[WriteOutcome]vclock.Set{Applied: strong, Unknown: (&PrepareResult{Ballot: lost, Set: old}).BuildNoOpRecord()} {
 		causal := seen.Write(seen.History, vclock.Sibling{Dot: vclock.Dot{Stamp: lost + stampsPerBallot, Actor: 2}})
 		f := PrepareResult{Ballot: sealed, Set: strong}
 		f.SetValuesToPropose(f.MergeCausalWrite(causal, VersionOf(seen)))
-		fate, _ := p.Outcome(&PrepareResult{Set: f.NoOpRecord()})
+		fate, _ := p.Outcome(&PrepareResult{Set: f.BuildNoOpRecord()})
 		require.Equal(t, want, fate)
 	}
 }

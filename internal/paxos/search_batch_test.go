@@ -58,7 +58,7 @@ func (s *search) prepare(w *world, c, i int) (promised bool) {
 	s.with(o, func(a *Acceptor) {
 		p.Decided = func(status replica.Status, _ uint64) { promised = status == replica.OK }
 		if a.Prepare(now, p); promised {
-			o.answers[c] = answer{o.record, true, !a.NoteRecordSentToProposer(p, held, w.horizonIf(o.recorded)), o.recorded && o.record == 0, o.answers[c].release}
+			o.answers[c] = answer{o.record, true, !a.MarkRecordSentToProposer(p, held, w.horizonIf(o.recorded)), o.recorded && o.record == 0, o.answers[c].release}
 		}
 	})
 	if promised && w.isMajority(w.gave(c)) {
@@ -108,7 +108,7 @@ func (s *search) proposalOf(w *world, c int) Proposal {
 	}
 	for n, record := range w.calls[c].written {
 		if record != 0 {
-			p.NoteSent(ballotOf(uint8(n)))
+			p.MarkWriteSent(ballotOf(uint8(n)))
 		}
 	}
 	return p
@@ -177,11 +177,11 @@ func (s *search) decideIn(w *world, r *batch, c int) (known bool) {
 	case d.write != nil && r.expire && defences.SentExpiry:
 		out.postponed = true
 	case d.write != nil:
-		out.wrote = s.recordOf(r.draft.Write(*d.write))
+		out.wrote = s.recordOf(r.draft.ApplyWrite(*d.write))
 	case d.renew != nil:
-		r.draft.Write(*d.renew)
+		r.draft.ApplyWrite(*d.renew)
 	case d.expire && r.draft.HasWrite():
-		out.held = r.draft.Write(ProposedValue{Sibling: vclock.Sibling{Tombstone: true}})
+		out.held = r.draft.ApplyWrite(ProposedValue{Sibling: vclock.Sibling{Tombstone: true}})
 	case d.expire:
 		r.expire, out.held = true, r.found.TombstoneForExpiredValues()
 	case d.replace != nil:
@@ -207,7 +207,7 @@ func (s *search) conclude(r *batch) (record vclock.Set, step BatchAction) {
 	case BatchSendExpiry:
 		return r.found.TombstoneForExpiredValues(), step
 	case BatchSendNoOp:
-		return r.found.NoOpRecord(), step
+		return r.found.BuildNoOpRecord(), step
 	}
 	return r.found.Set, step
 }

@@ -70,7 +70,7 @@ func (s *search) sumUp(w *world, answers []answer) summary {
 		}
 	}
 	sum.PrepareResult = PrepareResult{Set: s.sets[sum.record], Horizon: read.Horizon(), Chosen: w.isMajority(sum.holders & firm)}
-	sum.needsFirm = someOpen || HasProposedValue(&s.records[sum.record])
+	sum.needsFirm = someOpen || HasValueProposedByPaxos(&s.records[sum.record])
 	return sum
 }
 

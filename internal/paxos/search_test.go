@@ -36,12 +36,12 @@ import (
 // those of one copy of the key. It takes some walks, and all states under KVSTORE_THOROUGH or, of a large scene,
 // under KVSTORE_TORTURE.
 func TestSearch(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	total := 0
 	for _, sc := range scenes {
 		t.Run(sc.name, func(t *testing.T) {
 			s := newSearch(sc)
-			if effort.Of(false, !sc.large, true) {
+			if effort.ChooseByLevel(false, !sc.large, true) {
 				s.explore(s.start(), nil)
 			}
 			for walk := range uint64(300) {

@@ -21,7 +21,7 @@ func TestSealsKeepTheVersion(t *testing.T) {
 			value := vclock.Sibling{Dot: vclock.Dot{Stamp: f.Ballot, Actor: 1 + r.Uint64N(2)}, Value: []byte("v")}
 			switch kind := r.IntN(8); {
 			case kind < 3 && step > 0:
-				set = f.NoOpRecord()
+				set = f.BuildNoOpRecord()
 				require.Equal(t, before.String(), VersionOf(set).String(), "seed %d, step %d", seed, step)
 				continue
 			case kind < 4:
@@ -32,7 +32,7 @@ func TestSealsKeepTheVersion(t *testing.T) {
 				set = vclock.Plain(value)
 			default:
 				value.Dot = vclock.Dot{}
-				set = (&Proposal{Node: 1 + r.Uint64N(2)}).Write(f, ProposedValue{Sibling: value, Causal: kind == 7})
+				set = (&Proposal{Node: 1 + r.Uint64N(2)}).BuildRecordAndMarkSent(f, ProposedValue{Sibling: value, Causal: kind == 7})
 			}
 			after := VersionOf(set)
 			require.Equal(t, vclock.After, after.Compare(before), "seed %d, step %d", seed, step)

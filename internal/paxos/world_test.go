@@ -352,7 +352,7 @@ func (s *search) pull(w *world, o *owner, sources uint64) {
 	s.with(o, func(a *Acceptor) {
 		a.RaiseRangePromise(token, token, blanket)
 		if sources != oldOwners { // Another new owner may have a ballot's record from the one that was left out.
-			a.NoteLostPromisesUpTo(blanket)
+			a.MarkPromisesLostUpTo(blanket)
 		}
 	})
 }

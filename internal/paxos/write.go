@@ -104,14 +104,14 @@ func (s WriteStep) IsFinal() bool { return s >= WriteAcknowledge }
 // NextStep returns the step that the last-writer-wins write must take.
 func (f WriteAttemptSummary) NextStep() WriteStep {
 	if f.State == Inquiring {
-		return f.stepAfterOutcomeRead()
+		return f.stepAfterReadingKeyBack()
 	}
 	superseded := f.Verdict == replica.Restamp
 	switch {
 	case f.Verdict == replica.Done:
 		return WriteAcknowledge
 	case f.State == Tracing && (f.Preempted || superseded):
-		return f.stepAfterVisibilityQuery()
+		return f.stepAfterAskingIfWriteWasVisible()
 	case f.Preempted, f.BallotAbove:
 		return WriteInquire
 	case f.OrderedByMajority:
@@ -128,7 +128,7 @@ func (f WriteAttemptSummary) NextStep() WriteStep {
 	return WriteFail
 }
 
-func (f WriteAttemptSummary) stepAfterOutcomeRead() WriteStep {
+func (f WriteAttemptSummary) stepAfterReadingKeyBack() WriteStep {
 	switch {
 	case !f.InHistory:
 		// The quorum read found neither the write nor a record that supersedes it. The owners rejected it only
@@ -146,10 +146,10 @@ func (f WriteAttemptSummary) stepAfterOutcomeRead() WriteStep {
 	case f.Outcome == Unknown:
 		return WriteGiveUp
 	}
-	return f.retryOrFallBackToPaxos()
+	return f.chooseRetryOrPaxosFallback()
 }
 
-func (f WriteAttemptSummary) stepAfterVisibilityQuery() WriteStep {
+func (f WriteAttemptSummary) stepAfterAskingIfWriteWasVisible() WriteStep {
 	switch {
 	case f.Visibility == WasVisible:
 		return WriteReplicate
@@ -159,11 +159,11 @@ func (f WriteAttemptSummary) stepAfterVisibilityQuery() WriteStep {
 	case f.Visibility == VisibilityUnknown:
 		return WriteGiveUp
 	}
-	return f.retryOrFallBackToPaxos()
+	return f.chooseRetryOrPaxosFallback()
 }
 
-// retryOrFallBackToPaxos returns the next step for a write that certainly did not take effect.
-func (f WriteAttemptSummary) retryOrFallBackToPaxos() WriteStep {
+// chooseRetryOrPaxosFallback returns the next step for a write that certainly did not take effect.
+func (f WriteAttemptSummary) chooseRetryOrPaxosFallback() WriteStep {
 	if f.BallotRetries < MaxBallotRetries {
 		return WriteRetryAboveBallot
 	}

@@ -13,9 +13,9 @@ import (
 	"example.com/kvstore/replica"
 )
 
-// serveBatch stores a batch of hints or of records from an anti-entropy exchange. It replies once they are synced,
+// serveRecordBatch stores a batch of hints or of records from an anti-entropy exchange. It replies once they are synced,
 // and grants flow-control credit for the next batch.
-func (r *Repair) serveBatch(q cluster.Request) {
+func (r *Repair) serveRecordBatch(q cluster.Request) {
 	b, err := replica.DecodeBatch(q.Body)
 	v := q.Admit(err, b.To, b.Epoch, b.Stamp)
 	if v == nil {
@@ -40,7 +40,7 @@ func (r *Repair) storeBatch(q cluster.Request, b *replica.Batch, done func(repli
 		// them needs disk reads, so switch to a worker goroutine. The goroutine that reads the connection must not
 		// block.
 		if !q.IsOnWorker() && slices.ContainsFunc(b.Records, s.mustExistOnAllOwners) {
-			q.ServeOnWorker(r.serveBatch)
+			q.ServeOnWorker(r.serveRecordBatch)
 			return false
 		}
 		s.reportLostRecords(b.Records)

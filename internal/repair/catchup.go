@@ -36,7 +36,7 @@ type peerRepairState struct {
 	// requested tracks the repair of writes that this node is known to have missed. routine tracks periodic
 	// anti-entropy. They are separate because missed writes are urgent: the node is not ready until it has them.
 	requested, routine antiEntropyPass
-	deletes            deleteCatchUpState
+	deletes            missedDeletesProgress
 	// harmlessDifferences remembers checksum mismatches that turned out to be false alarms, because the records were
 	// equal. As long as the two checksums differ by the same amount, the partition need not be compared again.
 	harmlessDifferences checksumDifferences
@@ -86,7 +86,7 @@ func (r *Repair) catchUpLoop() {
 // It wakes early after a recovery from data loss, because the node stays unhealthy until it has fetched the writes
 // that it missed meanwhile.
 func (r *Repair) awaitNextCatchUp(nextRunAt time.Time) ExchangePurpose {
-	for !r.cluster.HasComparedClock() && r.life.SleepUnlessStopped(viewRetryDelay) {
+	for !r.cluster.HasComparedClockWithPeers() && r.life.SleepUnlessStopped(viewRetryDelay) {
 		// Anti-entropy selects records by timestamp, so wait until this node's clock has been checked against its
 		// peers.
 	}
@@ -115,7 +115,7 @@ func (r *Repair) repairMissedWrites(peer *peerRepairState, purpose ExchangePurpo
 	// On a busy node, let hinted handoff finish first. It delivers the same records more cheaply, and anti-entropy
 	// would take bandwidth from it. Do not wait after a recovery, which has already fetched most of the hinted
 	// records.
-	hintsGoFirst := purpose != afterRecovery && r.isReceivingHints() && r.store.Throttle.IsBusy()
+	hintsGoFirst := purpose != afterRecovery && r.isReceivingHints() && r.store.Throttle.IsBusyWithClients()
 	if hintsGoFirst && peer.requestPostponements < maxPostponements {
 		peer.requestPostponements++
 		if x.remaining.From == 0 {
@@ -305,8 +305,8 @@ func (rs *repairRequests) init() {
 	rs.mu.byPartition = map[int]repairRequest{}
 }
 
-// noteMissedWrites records in memory that the partition has missed writes with timestamps up to maxTimestamp.
-func (rs *repairRequests) noteMissedWrites(partition int, maxTimestamp uint64, behindLocalOwners bool) {
+// recordMissedWrites records in memory that the partition has missed writes with timestamps up to maxTimestamp.
+func (rs *repairRequests) recordMissedWrites(partition int, maxTimestamp uint64, behindLocalOwners bool) {
 	if !defences.NeedCut {
 		maxTimestamp = 0
 	}
@@ -354,13 +354,13 @@ func (rs *repairRequests) timeUntilAllRepairable(cutoff uint64) time.Duration {
 	return vclock.StampTime(last).Sub(vclock.StampTime(cutoff))
 }
 
-// PendingRepairs returns the partitions in which this node has missed writes that it has not repaired yet.
-func (r *Repair) PendingRepairs() ring.Set {
+// PartitionsAwaitingRepair returns the partitions in which this node has missed writes that it has not repaired yet.
+func (r *Repair) PartitionsAwaitingRepair() ring.Set {
 	return r.filterPendingRepairs(func(int, repairRequest) bool { return true })
 }
 
 // PendingRepairsWithinDataCentre returns the partitions in which this node may lack writes that other owners in its data
-// centre have. Unlike PendingRepairs, it ignores writes that the whole data centre missed.
+// centre have. Unlike PartitionsAwaitingRepair, it ignores writes that the whole data centre missed.
 func (r *Repair) PendingRepairsWithinDataCentre() ring.Set {
 	return r.filterPendingRepairs(func(_ int, n repairRequest) bool { return n.behindLocalOwners })
 }
@@ -412,7 +412,7 @@ func (r *Repair) loadRepairRequests() {
 	r.requests.init()
 	for _, digits := range r.store.Keys.ListPrefix(store.KeyExchange) {
 		if p, err := strconv.ParseUint(digits, 10, 16); err == nil {
-			r.requests.noteMissedWrites(int(p), unknownTimestamp, true)
+			r.requests.recordMissedWrites(int(p), unknownTimestamp, true)
 		}
 	}
 }
@@ -420,11 +420,11 @@ func (r *Repair) loadRepairRequests() {
 // maxPossibleWriteTimestamp returns an upper bound on the timestamps of all writes so far. It returns unknownTimestamp until
 // this node's clock has been checked.
 func (r *Repair) maxPossibleWriteTimestamp() uint64 {
-	if !r.cluster.HasComparedClock() {
+	if !r.cluster.HasComparedClockWithPeers() {
 		return unknownTimestamp
 	}
 	// The fastest clock in the cluster may be MaxClockOffset ahead.
-	return r.store.Clock.StampFromNow(r.life.MaxClockOffset)
+	return r.store.Clock.TimestampAtNowPlus(r.life.MaxClockOffset)
 }
 
 // addRepairRequests durably records that this node has missed writes to the partitions.
@@ -432,7 +432,7 @@ func (r *Repair) addRepairRequests(partitions ring.Set, behindLocalOwners bool) 
 	r.requests.saving.Lock()
 	defer r.requests.saving.Unlock()
 	var settings []store.SystemKeyUpdate
-	for p := range partitions.Without(r.PendingRepairs()).All() {
+	for p := range partitions.Without(r.PartitionsAwaitingRepair()).All() {
 		settings = append(settings, store.Uint64KeyUpdate(repairRequestKey(p), r.store.Place().Number))
 	}
 	if settings != nil {
@@ -442,7 +442,7 @@ func (r *Repair) addRepairRequests(partitions ring.Set, behindLocalOwners bool) 
 	}
 	upTo := r.maxPossibleWriteTimestamp()
 	for p := range partitions.All() {
-		r.requests.noteMissedWrites(p, upTo, behindLocalOwners)
+		r.requests.recordMissedWrites(p, upTo, behindLocalOwners)
 	}
 	return nil
 }
@@ -492,5 +492,5 @@ func (r *Repair) serveRepairRequests(q cluster.Request) {
 		q.ReplyWithStatus(replica.Invalid)
 		return
 	}
-	q.ReplyWithStatus(errs.ToStatus(r.addRepairRequests(v.Ring.NewSet(n.Partitions...), q.FromSameCentre())))
+	q.ReplyWithStatus(errs.ToStatus(r.addRepairRequests(v.Ring.NewSet(n.Partitions...), q.IsFromSameDataCentre())))
 }

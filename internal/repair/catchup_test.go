@@ -16,7 +16,7 @@ func TestNeedsDue(t *testing.T) {
 	all := ring.Set{0xff}
 	due := func(uid, cut uint64) bool { return n.mu.byPartition[partition].needsExchangeWith(uid, cut) }
 
-	n.noteMissedWrites(partition, 10, true)
+	n.recordMissedWrites(partition, 10, true)
 	require.False(t, due(owner, 10))
 	n.markRepairedFromPeer(all, owner, 10)
 	n.markRepairedFromPeer(ring.Set{0x7f}, owner, 11)
@@ -25,7 +25,7 @@ func TestNeedsDue(t *testing.T) {
 	require.False(t, due(owner, 12))
 	require.True(t, due(other, 12))
 
-	n.noteMissedWrites(partition, 20, true)
+	n.recordMissedWrites(partition, 20, true)
 	n.markRepairedFromPeer(all, other, 12)
 	require.True(t, due(owner, 21))
 	require.True(t, due(other, 21))

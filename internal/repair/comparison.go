@@ -147,14 +147,14 @@ func (c *replicaComparison) throttleCategory() pace.JobKind {
 // more data to compare.
 func (c *replicaComparison) reportGCLagToThrottle() {
 	if c.throttleCategory() == pace.Round {
-		due := vclock.StampTime(c.repair.store.Clock.StampFromNow(-c.repair.life.MaxRequest - c.repair.life.MaxClockOffset))
-		c.repair.store.Throttle.NoteBacklogAge(pace.Round, due.Sub(vclock.StampTime(c.lowestGCHorizon().Stamp)))
+		due := vclock.StampTime(c.repair.store.Clock.TimestampAtNowPlus(-c.repair.life.MaxRequest - c.repair.life.MaxClockOffset))
+		c.repair.store.Throttle.RecordBacklogAge(pace.Round, due.Sub(vclock.StampTime(c.lowestGCHorizon().Stamp)))
 	}
 }
 
 // workDeadline returns the time at which to stop working on one message. Remaining work goes into the next message.
 func (c *replicaComparison) workDeadline() time.Time {
-	if c.routine && c.repair.store.Throttle.IsBusy() {
+	if c.routine && c.repair.store.Throttle.IsBusyWithClients() {
 		return run.Now().Add(c.repair.life.MaxRequest / routineTimeDivisor)
 	}
 	return run.Now().Add(c.repair.life.MaxRequest / 4)
@@ -162,25 +162,25 @@ func (c *replicaComparison) workDeadline() time.Time {
 
 // yieldToClients pauses in proportion to the work done since the last pause. The pause is capped, so that the
 // waiting peer's request does not time out after a slow read.
-func (c *replicaComparison) yieldToClients(ctx context.Context, timer *workTimer) error {
+func (c *replicaComparison) yieldToClients(ctx context.Context, timer *throttlePauseTimer) error {
 	now := run.Now()
 	pause := c.repair.store.Throttle.PauseDurationAfterWork(c.throttleCategory(), now.Sub(timer.resumedAt))
 	pause = min(pause, c.repair.life.MaxRequest/8) - timer.overslept
 	err := run.Pause(ctx, pause)
-	timer.resume(run.Now(), now.Add(pause))
+	timer.recordPauseEnd(run.Now(), now.Add(pause))
 	return err
 }
 
-// A workTimer tracks the pauses of one scan or series of lookups.
-type workTimer struct {
+// A throttlePauseTimer tracks the pauses of one scan or series of lookups.
+type throttlePauseTimer struct {
 	resumedAt time.Time
 	// overslept is the time by which earlier pauses were too long. It is deducted from the next pauses. On a busy
 	// node even the shortest sleep takes milliseconds, which would leave a scan only a fraction of its share of time.
 	overslept time.Duration
 }
 
-// resume records that a throttling pause has ended, and by how much it overran its scheduled end.
-func (t *workTimer) resume(now, due time.Time) {
+// recordPauseEnd records that a throttling pause has ended, and by how much it overran its scheduled end.
+func (t *throttlePauseTimer) recordPauseEnd(now, due time.Time) {
 	t.resumedAt = now
 	t.overslept = min(now.Sub(due), maxOversleepCredit)
 }
@@ -235,10 +235,10 @@ func (c *replicaComparison) lowestGCHorizon() vclock.Dot {
 // if there are too many records or time runs out. read is the number of records scanned.
 func (c *replicaComparison) hashLocalRecords(ctx context.Context) (s recordDigests, read int, err error) {
 	horizon := c.lowestGCHorizon()
-	timer := workTimer{resumedAt: run.Now()}
+	timer := throttlePauseTimer{resumedAt: run.Now()}
 	until := c.workDeadline()
 	var last uint64 // the previous record's token
-	if c.routine && c.repair.store.Throttle.IsBusy() && c.Hi-c.Lo > maxRoutineTokens {
+	if c.routine && c.repair.store.Throttle.IsBusyWithClients() && c.Hi-c.Lo > maxRoutineTokens {
 		c.Hi = c.Lo + maxRoutineTokens
 	}
 	c.reportGCLagToThrottle()

@@ -28,8 +28,8 @@ func TestScanMakesUpForOversleeping(t *testing.T) {
 			// A recovery on a busy node pauses for as long as it works.
 			c := replicaComparison{repair: r, cutoff: recoveryCutoff}
 			began := time.Now()
-			var timer workTimer
-			timer.resume(began, began.Add(-overslept))
+			var timer throttlePauseTimer
+			timer.recordPauseEnd(began, began.Add(-overslept))
 			for range steps {
 				time.Sleep(step)
 				require.NoError(t, c.yieldToClients(t.Context(), &timer))

@@ -205,7 +205,7 @@ func (r *Repair) exchangeAllChunks(uid uint64, chunk ExchangeChunk, maxAttempts 
 // newestTimestampToCompare returns the timestamp of the newest writes that an anti-entropy exchange may compare if
 // it starts now.
 func (r *Repair) newestTimestampToCompare() uint64 {
-	return r.store.Clock.StampFromNow(-r.life.MaxClockOffset - cutoffMargin)
+	return r.store.Clock.TimestampAtNowPlus(-r.life.MaxClockOffset - cutoffMargin)
 }
 
 // run performs the anti-entropy session, and lowers x.Hi to the last token that it finished. If the transfer fails

@@ -34,7 +34,7 @@ func (r *Repair) serveExchange(q cluster.Request) {
 		}
 		reply, err = r.openSession(v, &o, q.Deadline)
 	default:
-		reply, err = r.continueSession(q.Body, q.Deadline)
+		reply, err = r.answerSessionMessage(q.Body, q.Deadline)
 	}
 	if err != nil {
 		q.ReplyWithStatus(errs.ToStatus(err))
@@ -112,8 +112,8 @@ func (r *Repair) openSession(v *cluster.View, o *replica.OpenExchange, deadline 
 	return p.Append(nil), nil
 }
 
-// continueSession answers a message in an open session. It returns errs.Invalid for a malformed message.
-func (r *Repair) continueSession(msg []byte, deadline time.Time) ([]byte, error) {
+// answerSessionMessage answers a message in an open session. It returns errs.Invalid for a malformed message.
+func (r *Repair) answerSessionMessage(msg []byte, deadline time.Time) ([]byte, error) {
 	kind, id, body, err := replica.DecodeAsk(msg)
 	head := r.store.ReplyHeader(replica.OK)
 	switch s := r.sessions.findAndKeepAlive(id, 0, deadline); {
@@ -145,7 +145,7 @@ func (c *replicaComparison) hasLostOwnership() bool {
 // the records that the peer lacks, and the keys whose records this node needs.
 func (s *incomingSession) compareRecordVersions(theirs []replica.TokenVersions) (encodedReply []byte, _ error) {
 	m := replica.ExchangeMissing{Reply: s.repair.store.ReplyHeader(replica.OK)}
-	timer := workTimer{resumedAt: run.Now()}
+	timer := throttlePauseTimer{resumedAt: run.Now()}
 	until := s.workDeadline()
 	size := 0
 	// Always answer the first token, regardless of time and size, so that the exchange makes progress.

@@ -84,7 +84,7 @@ func (x *outgoingExchange) transferBatch(tokens []uint64, deadline time.Time) (d
 // maxTokensPerRequest estimates how many tokens to request per message. The records of one reply are written to the WAL
 // together, so a large reply would delay client writes.
 func (x *outgoingExchange) maxTokensPerRequest() int {
-	step := x.repair.store.Throttle.MaxWALBatchSize(x.throttleCategory(), replica.BatchBytes)
+	step := x.repair.store.Throttle.MaxWALBatchBytes(x.throttleCategory(), replica.BatchBytes)
 	if step == replica.BatchBytes || x.throttleCategory() == pace.Heal {
 		// No limit is needed, because the peer ends its reply at BatchBytes.
 		return math.MaxInt
@@ -96,7 +96,7 @@ func (x *outgoingExchange) maxTokensPerRequest() int {
 // limits determine n.
 func (x *outgoingExchange) encodeLocalVersions(tokens []uint64) (msg []byte, n int, err error) {
 	msg = replica.AppendAsk(nil, replica.ExchangeVersions, x.session)
-	timer := workTimer{resumedAt: run.Now()}
+	timer := throttlePauseTimer{resumedAt: run.Now()}
 	until := x.workDeadline()
 	for ; n < len(tokens) && len(msg) < maxVersionBytes; n++ {
 		if n > 0 && !run.Now().Before(until) {

@@ -23,8 +23,8 @@ const (
 	deleteFetchPauseFactor = 4
 )
 
-// A deleteCatchUpState tracks the progress of a node with a full disk in fetching missed deletes from one peer.
-type deleteCatchUpState struct {
+// A missedDeletesProgress tracks the progress of a node with a full disk in fetching missed deletes from one peer.
+type missedDeletesProgress struct {
 	antiEntropyPass
 	took time.Duration // time spent on the fetch so far
 }
@@ -34,7 +34,7 @@ type deleteCatchUpState struct {
 func (r *Repair) fetchDeletesIfDiskFull(v *cluster.View, peer *peerRepairState) {
 	x := &peer.deletes
 	if !r.store.Engine().Refuses() {
-		*x = deleteCatchUpState{}
+		*x = missedDeletesProgress{}
 		return
 	}
 	began := run.Now()
@@ -44,7 +44,7 @@ func (r *Repair) fetchDeletesIfDiskFull(v *cluster.View, peer *peerRepairState) 
 	if x.isDone() {
 		shared := v.PartitionsSharedWith(peer.uid).Without(r.store.Damage.IncompletePartitions())
 		unequal, _ := r.findMismatchedPartitions(v, peer.uid, shared, r.newestTimestampToCompare()-r.store.Sums.BucketWidth(), peer.harmlessDifferences)
-		*x = deleteCatchUpState{antiEntropyPass: antiEntropyPass{remaining: ExchangeChunk{Purpose: fetchDeletes, Partitions: unequal, AboveHorizon: true}}}
+		*x = missedDeletesProgress{antiEntropyPass: antiEntropyPass{remaining: ExchangeChunk{Purpose: fetchDeletes, Partitions: unequal, AboveHorizon: true}}}
 	}
 	for x.canContinueNow() && run.Since(began) < catchUpInterval {
 		r.exchangeNextChunk(&x.antiEntropyPass, peer.uid)
@@ -58,7 +58,7 @@ func (r *Repair) fetchDeletesIfDiskFull(v *cluster.View, peer *peerRepairState) 
 // tokensWithLocalRecords returns those of the tokens at which this node has a record. A delete for any other token
 // would free no space. If time runs out, it ends the session's token range at the last token that it checked.
 func (x *outgoingExchange) tokensWithLocalRecords(tokens []uint64) (present []uint64, err error) {
-	timer := workTimer{resumedAt: run.Now()}
+	timer := throttlePauseTimer{resumedAt: run.Now()}
 	until := x.workDeadline()
 	for i, token := range tokens {
 		if i > 0 && !run.Now().Before(until) {

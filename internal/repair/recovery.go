@@ -96,7 +96,7 @@ func (r *Repair) recoverLostData() (retryAfter time.Duration) {
 		// The node does not know the cluster's membership yet. Retry soon, because a replacement for a lost node
 		// normally learns it a moment later.
 		return viewRetryDelay
-	case !r.cluster.HasComparedClock():
+	case !r.cluster.HasComparedClockWithPeers():
 		return viewRetryDelay
 	case v.Self < 0, r.cluster.IsClockWrong():
 		// Only a member with a correct clock can recover. Recovery makes the other owners reject all writes up to a
@@ -312,7 +312,7 @@ func hasRecoveryQuorum(v *cluster.View, owners, intact []uint64) bool {
 // recovers from it. That owner may have acknowledged such a write and then lost it. If the write arrived here after
 // the recovery, it could reach its quorum with one copy too few.
 func (r *Repair) fenceOldWritesForRecovery(partitions ring.Set, upTo uint64) error {
-	if upTo > r.store.Clock.StampFromNow(0) {
+	if upTo > r.store.Clock.TimestampAtNowPlus(0) {
 		return errs.ClockSkew
 	}
 	if defences.HealCloses {

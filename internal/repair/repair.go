@@ -71,7 +71,7 @@ func New(life *run.Lifecycle, st *store.Store, cl *cluster.Cluster, hi *hints.Hi
 	r.timeouts.mu.byJob = map[exchangeTimeoutKey]*pace.SlowLinkBackoff{}
 	r.rounds.byID = map[uint64]*gcRoundState{}
 	r.roundSizes.byOwners = map[uint64]int{}
-	cl.Handle(replica.OpBatch, r.serveBatch)
+	cl.Handle(replica.OpBatch, r.serveRecordBatch)
 	cl.Handle(replica.OpSharedBatch, r.storeAndRelayHints)
 	cl.HandleOnWorker(replica.OpNeeds, r.serveRepairRequests)
 	cl.HandleOnWorker(replica.OpExchange, r.serveExchange)

@@ -114,7 +114,7 @@ func (r *Repair) runDueGCRounds(nextIdleGroup *int) (untilNextRun time.Duration)
 func (r *Repair) awaitHintedHandoff() {
 	getsHints := func(n cluster.Node) bool { return !n.Local() && n.Up() && r.hasHintsInTransit(n.UID) }
 	for range roundInterval / retryPause {
-		hintsBesideClients := slices.ContainsFunc(r.cluster.View().Nodes, getsHints) && r.store.Throttle.IsBusy()
+		hintsBesideClients := slices.ContainsFunc(r.cluster.View().Nodes, getsHints) && r.store.Throttle.IsBusyWithClients()
 		if !hintsBesideClients {
 			return
 		}
@@ -301,7 +301,7 @@ func (r *Repair) keepGCRoundAlive(m replica.RoundStep, skipUID uint64) error {
 // and sloppy-quorum hints that may still be in flight.
 func (r *Repair) chooseGCHorizon(v *cluster.View, m replica.RoundStep) (uint64, error) {
 	m.Step = replica.RoundFloor
-	m.Horizon = r.store.Clock.StampFromNow(-r.life.MaxClockOffset - r.life.MaxRequest)
+	m.Horizon = r.store.Clock.TimestampAtNowPlus(-r.life.MaxClockOffset - r.life.MaxRequest)
 	if len(m.Owners) == 1 {
 		// This node is the only owner, so no peer would notice if its clock jumped ahead. A tombstone GC horizon in
 		// the future would make the node reject its own writes, so cap it at the last timestamp that the node

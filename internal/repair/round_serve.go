@@ -56,8 +56,8 @@ type gcRoundState struct {
 	unstored ring.Set
 }
 
-func (x *gcRoundState) expired() bool { return run.Now().UnixNano() > x.expires.Load() }
-func (x *gcRoundState) extendExpiry() { x.expires.Store(run.Now().Add(roundIdleTimeout).UnixNano()) }
+func (x *gcRoundState) isExpired() bool { return run.Now().UnixNano() > x.expires.Load() }
+func (x *gcRoundState) extendExpiry()   { x.expires.Store(run.Now().Add(roundIdleTimeout).UnixNano()) }
 
 func (r *Repair) serveGCRoundStep(q cluster.Request) {
 	m, err := replica.DecodeRoundStep(q.Body)
@@ -127,7 +127,7 @@ func (r *Repair) fenceOldWritesForGCRound(m *replica.RoundStep, partitions ring.
 	}
 	x.extendExpiry()
 	switch {
-	case m.Horizon > r.store.Clock.StampFromNow(-r.life.MaxRequest):
+	case m.Horizon > r.store.Clock.TimestampAtNowPlus(-r.life.MaxRequest):
 		// Refuse a tombstone GC horizon this recent, because writes with lower timestamps may still be in flight.
 		return 0, errs.ClockSkew
 	case partitions.Overlaps(r.store.Damage.IncompletePartitions()):
@@ -146,7 +146,7 @@ func (r *Repair) fenceOldWritesForGCRound(m *replica.RoundStep, partitions ring.
 			// Expiring the old round also stops its background fetch.
 			old.expires.Store(0)
 		}
-		return old.expired()
+		return old.isExpired()
 	})
 	if len(r.rounds.byID) >= maxRounds {
 		return 0, errs.Overloaded
@@ -169,7 +169,7 @@ func (r *Repair) continueGCRound(
 	case x == nil && m.Step == replica.RoundRecord && r.isGCHorizonSaved(partitions, m.Horizon):
 		// The horizon is already saved. The coordinator has repeated its request because the first reply was lost.
 		return 0, nil, nil
-	case !sameRound || x.expired():
+	case !sameRound || x.isExpired():
 		return 0, nil, errs.Stale
 	case x.generation != r.store.EpochAndLossCount(m.Epoch) || x.partitions.Overlaps(r.store.Damage.IncompletePartitions()):
 		return 0, nil, errs.Damaged
@@ -274,7 +274,7 @@ func (r *Repair) fetchMissingRecords(x *gcRoundState, owners []uint64) error {
 			// Give up after a few consecutive failures. A long-running GC round keeps trying, because it has more
 			// work to lose.
 			outOfTries := failed >= maxFetchFailures && run.Since(x.began) < longFetchTime
-			if x.expired() || outOfTries {
+			if x.isExpired() || outOfTries {
 				return errs.NotReady
 			}
 			if err != nil && !defences.AllOwners {

@@ -88,8 +88,8 @@ func authorizeWatch(caller *access.Caller, filter wire.KeyFilter) error {
 	return caller.Check("watch", access.Read, filter.Key)
 }
 
-// redactConflict removes the current item from a conflict error if the caller may not read the key.
-func (c *clientCall) redactConflict(err error) {
+// redactConflictError removes the current item from a conflict error if the caller may not read the key.
+func (c *clientCall) redactConflictError(err error) {
 	if conflict, ok := errors.AsType[*wire.ConflictError](err); ok && !c.conn.caller.Sees(c.q.Key) {
 		conflict.Item = wire.Item{}
 	}
@@ -122,9 +122,9 @@ func (s *Server) disconnectRevokedClients(changed <-chan struct{}) {
 	}
 }
 
-// auditArguments returns the arguments of an admin request for the audit log, such as member names, a directory or
+// argumentsForAuditLog returns the arguments of an admin request for the audit log, such as member names, a directory or
 // a membership change.
-func auditArguments(q *wire.Request) []string {
+func argumentsForAuditLog(q *wire.Request) []string {
 	const maxValueBytes = 4 << 10
 	if len(q.Value) == 0 {
 		return q.Keys()

@@ -51,8 +51,8 @@ func (c *clientCall) workDeadline(now time.Time) time.Time {
 	return now.Add(min(left-min(left/marginDivisor, maxMargin), c.server.life.MaxRequest))
 }
 
-// run executes the call and sends its reply.
-func (c *clientCall) run() {
+// executeAndReply executes the call and sends its reply.
+func (c *clientCall) executeAndReply() {
 	defer wire.FreeEntries(c.q.Entries)
 	if c.q.Op.IsRead() {
 		c.serveRead()
@@ -96,10 +96,10 @@ func (c *clientCall) execute() wire.Reply {
 	}
 	p := c.runInSession(ctx, s.node.Answer)
 	if c.q.Op == wire.Get && p.Err == nil {
-		c.conn.noteValueSize(p.Item.Size())
-		searchSetIfAsked(&c.q, &p)
+		c.conn.updateValueSizeEstimate(p.Item.Size())
+		answerSetContainsIfAsked(&c.q, &p)
 	}
-	c.redactConflict(p.Err)
+	c.redactConflictError(p.Err)
 	return p
 }
 

@@ -53,7 +53,7 @@ func (c *clientCall) startMultiStepCall() {
 	t := &multiStepCall{clientCall: c, unanswered: c, cancel: cancel, steps: make(chan *clientCall, 1)}
 	if _, taken := c.conn.multiStepCalls.LoadOrStore(c.q.Number, t); taken {
 		cancel()
-		c.refuse(wire.ErrMalformed)
+		c.replyWithError(wire.ErrMalformed)
 		return
 	}
 	started := c.tryStartOnWorker(func(*clientCall) { t.end(t.runSteps(ctx)) })
@@ -67,7 +67,7 @@ func (c *clientCall) startMultiStepCall() {
 // goroutine.
 func (c *clientCall) continueMultiStepCall() {
 	if t, ok := c.conn.multiStepCalls.Load(c.q.Number); !ok || !t.(*multiStepCall).enqueueStep(c) {
-		c.refuse(errCallAbandoned)
+		c.replyWithError(errCallAbandoned)
 	}
 }
 
@@ -190,7 +190,7 @@ func (t *multiStepCall) runAdminOperation(ctx context.Context) wire.Reply {
 		}
 	}
 	t.server.workers.live.Go(func() {
-		ended := t.q.Caller.Administers(t.q.Op.String(), auditArguments(&t.q)...)
+		ended := t.q.Caller.Administers(t.q.Op.String(), argumentsForAuditLog(&t.q)...)
 		p := t.server.node.Administer(ctx, &t.q, step)
 		ended(cmp.Or(p.Err, failedStep))
 		last <- p

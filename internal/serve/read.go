@@ -48,7 +48,7 @@ func (c *clientCall) serveRead() {
 func (c *clientCall) readAndTryReply() (replied bool) {
 	defer c.releaseReadMemory()
 	p := errorReply(errBusy)
-	if c.reserveReadMemory() {
+	if c.tryReserveReadMemory() {
 		if c.conn.blockedReplies.Load() > 0 {
 			// The send queue filled up while this call was waiting for memory.
 			return false
@@ -63,7 +63,7 @@ func (c *clientCall) readAndTryReply() (replied bool) {
 // waiting, so that a slow client does not delay other clients.
 func (c *clientCall) readAndReplyWithRetry(ctx context.Context) {
 	p := errorReply(errBusy)
-	if c.reserveReadMemory() {
+	if c.tryReserveReadMemory() {
 		p = c.execute()
 	}
 	b := appendReply(nil, c.responder, &p)
@@ -92,9 +92,9 @@ func (c *clientCall) freeReply(p *wire.Reply) {
 	p.Free()
 }
 
-// reserveReadMemory reserves the call's estimated size from the connection's budget. It returns false if the memory
+// tryReserveReadMemory reserves the call's estimated size from the connection's budget. It returns false if the memory
 // does not become available in time.
-func (c *clientCall) reserveReadMemory() bool {
+func (c *clientCall) tryReserveReadMemory() bool {
 	var err error
 	c.reserved, err = c.conn.readBudget.Acquire(c.conn.ctx, c.workDeadline(run.Now()), c.estimatedReadBytes)
 	return err == nil
@@ -110,7 +110,7 @@ func (c *clientCall) estimatedReadBytes() int64 {
 	valueBytes := c.conn.sizeEstimate.Load()
 	limit := int64(maxBytesPerRead)
 	switch {
-	case c.q.IsFirstPageOfGroup():
+	case c.q.IsStartOfKeyGroupScan():
 		return maxBytesPerShortRead
 	case c.q.Op == wire.Scan:
 		return maxBytesPerRead
@@ -129,8 +129,8 @@ func (c *clientCall) keysPerBatch() int {
 	return int(max(c.reserved/valueBytes, 1))
 }
 
-// noteValueSize updates the connection's size estimate with the largest value that a read returned.
-func (c *clientConn) noteValueSize(size int) {
+// updateValueSizeEstimate updates the connection's size estimate with the largest value that a read returned.
+func (c *clientConn) updateValueSizeEstimate(size int) {
 	for {
 		old := c.sizeEstimate.Load()
 		next := max(int64(size), old-old/estimateDecayDivisor, minSizeEstimate)
@@ -169,7 +169,7 @@ func (c *clientCall) getMany(ctx context.Context, q *wire.Request) wire.Reply {
 			largest = max(largest, size)
 			kept += size
 		}
-		c.conn.noteValueSize(largest)
+		c.conn.updateValueSizeEstimate(largest)
 		added := page.Add(results)
 		if added < len(results) {
 			break
@@ -180,9 +180,9 @@ func (c *clientCall) getMany(ctx context.Context, q *wire.Request) wire.Reply {
 	return page.Reply
 }
 
-// searchSetIfAsked handles a Get request q that only asks whether a set contains an element (see wire.Contains). It
+// answerSetContainsIfAsked handles a Get request q that only asks whether a set contains an element (see wire.Contains). It
 // removes the set from the reply p, and stores the answer in p.Number.
-func searchSetIfAsked(q *wire.Request, p *wire.Reply) {
+func answerSetContainsIfAsked(q *wire.Request, p *wire.Reply) {
 	element, asked := bytes.CutPrefix(q.Value, []byte(wire.Contains))
 	if !asked || !p.Item.Found || p.Item.Siblings != nil {
 		return

@@ -17,11 +17,11 @@ func TestReadsOfAConnectionTakeTurns(t *testing.T) {
 		s.life.MaxRequest = time.Second
 		admitted := make(chan *clientCall, 1000)
 		from := &clientConn{ctx: t.Context(), readBudget: room.NewBudget(maxReadBytesPerConn)}
-		from.noteValueSize(1 << 20)
+		from.updateValueSizeEstimate(1 << 20)
 		for range 100 {
 			c := &clientCall{server: s, conn: from, deadline: run.Now().Add(time.Second)}
 			go func() {
-				if c.reserveReadMemory() {
+				if c.tryReserveReadMemory() {
 					admitted <- c
 				}
 			}()

@@ -98,7 +98,7 @@ func New(life *run.Lifecycle, cl *cluster.Cluster, node Node, authorizer *access
 	s.clock = newUptimeClock(node.Layout(nil).Node)
 	s.readBudget = room.NewBudget(buffers.Bound(maxReadBytes))
 	s.unsentBudget = room.NewBudget(buffers.Bound(maxUnsentBytes))
-	cl.ServeClients(s)
+	cl.SetClientServer(s)
 	return s
 }
 
@@ -126,7 +126,7 @@ func (s *Server) Departed(tc transport.Conn) {
 	}
 }
 
-func (s *Server) connOf(tc transport.Conn) *clientConn {
+func (s *Server) findOrAddClientConn(tc transport.Conn) *clientConn {
 	if c, ok := s.conns.Load(tc); ok {
 		return c.(*clientConn)
 	}
@@ -142,7 +142,7 @@ func (s *Server) Handle(r *transport.Request) {
 	if r.Conn() == nil {
 		return // Clients send no one-way messages.
 	}
-	from := s.connOf(r.Conn())
+	from := s.findOrAddClientConn(r.Conn())
 	q, err := wire.DecodeRequest(wire.Op(r.Op), r.Body)
 	q.Reader = wire.ErrorWordingFor(r.From.Features)
 	q.Caller = from.caller
@@ -152,9 +152,9 @@ func (s *Server) Handle(r *transport.Request) {
 	// Fast path: answer a Get on this goroutine if that needs no waiting.
 	if err == nil && q.Op == wire.Get && q.Session == nil && from.blockedReplies.Load() == 0 {
 		if it, ok := s.node.Peek(q.Key, q.Level); ok {
-			from.noteValueSize(it.Size())
+			from.updateValueSizeEstimate(it.Size())
 			p := wire.Reply{Result: wire.Result{Item: it}}
-			searchSetIfAsked(&q, &p)
+			answerSetContainsIfAsked(&q, &p)
 			if tryReply(r.Responder, &p) {
 				return
 			}
@@ -170,23 +170,23 @@ func (s *Server) Handle(r *transport.Request) {
 	}
 	switch {
 	case err != nil:
-		c.refuse(err)
+		c.replyWithError(err)
 	case q.Op == wire.AwaitLayout && c.size > smallMessageBytes:
-		c.refuse(wire.ErrMalformed)
+		c.replyWithError(wire.ErrMalformed)
 	case q.Op == wire.AwaitLayout:
 		c.tryStartOnWorker((*clientCall).serveLayoutLongPoll)
 	case q.Op == wire.Subscribe, q.Op == wire.Listen:
 		c.routeToSubscription()
 	case (c.size > smallMessageBytes || q.Op == wire.Update) && s.bytes.Load()+c.size > buffers.Bound(maxRequestBytes):
-		c.refuse(errBusy)
+		c.replyWithError(errBusy)
 	case q.Op == wire.Next, q.Op == wire.Stop:
 		c.continueMultiStepCall()
 	case s.running.Load() >= maxRunning:
-		c.refuse(errBusy)
+		c.replyWithError(errBusy)
 	case q.Op.IsMultiStep():
 		c.startMultiStepCall()
 	default:
-		c.tryStartOnWorker((*clientCall).run)
+		c.tryStartOnWorker((*clientCall).executeAndReply)
 	}
 }
 
@@ -224,8 +224,8 @@ func (c *clientCall) setMemoryUsage(size int64) {
 	c.size = size
 }
 
-// refuse sends err to the client as the call's reply. It does not block.
-func (c *clientCall) refuse(err error) {
+// replyWithError sends err to the client as the call's reply. It does not block.
+func (c *clientCall) replyWithError(err error) {
 	if p := errorReply(err); !tryReply(c.responder, &p) {
 		c.q = wire.Request{}
 		c.size = 0

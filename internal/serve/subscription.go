@@ -90,7 +90,7 @@ func (c *clientCall) routeToSubscription() {
 			close(s.replaced)
 		}
 	} else if s == nil || s.number != c.q.Number || !s.enqueueCall(c) {
-		c.refuse(errCallAbandoned)
+		c.replyWithError(errCallAbandoned)
 	}
 }
 
@@ -115,7 +115,7 @@ func (s *subscription) serve(first *clientCall) {
 		select {
 		case <-changed:
 		case c := <-s.calls:
-			if !s.handleCall(c) {
+			if !s.serveListenOrSubscribe(c) {
 				return
 			}
 			if c == s.listener {
@@ -151,9 +151,9 @@ func (s *subscription) serve(first *clientCall) {
 	}
 }
 
-// handleCall stores a Listen request to be answered later, or executes a Subscribe request. It returns false if the
+// serveListenOrSubscribe stores a Listen request to be answered later, or executes a Subscribe request. It returns false if the
 // subscription should end.
-func (s *subscription) handleCall(c *clientCall) (keepServing bool) {
+func (s *subscription) serveListenOrSubscribe(c *clientCall) (keepServing bool) {
 	if c.q.Op == wire.Listen && s.listener == nil {
 		s.listener = c
 		s.listenedAt = run.Now()

@@ -42,9 +42,9 @@ type ArchivedSegment struct {
 	Closed bool
 }
 
-// A pinFileHeader is the header of the file in which a RetentionPin is saved. It is followed by each partition's
+// A retentionPinFileHeader is the header of the file in which a RetentionPin is saved. It is followed by each partition's
 // tombstone GC horizon and by a CRC-32.
-type pinFileHeader struct {
+type retentionPinFileHeader struct {
 	UID, Starts uint64
 	ArchivedSegment
 }
@@ -60,7 +60,7 @@ func (h *RetentionPin) LoadFromDisk() (lastArchivedSegment ArchivedSegment) {
 	if err != nil || end < 0 || crc32.ChecksumIEEE(b[:end]) != binary.LittleEndian.Uint32(b[end:]) {
 		return lastArchivedSegment
 	}
-	var head pinFileHeader
+	var head retentionPinFileHeader
 	n, err := binary.Decode(b[:end], binary.LittleEndian, &head)
 	if err != nil || head.UID != s.Self.UID || head.Starts+1 != s.Self.Starts {
 		return lastArchivedSegment
@@ -116,7 +116,7 @@ func (h *RetentionPin) AdvanceTo(p *ArchivePosition) {
 		h.position.Store(nil)
 		return
 	}
-	b, _ := binary.Append(nil, binary.LittleEndian, pinFileHeader{s.Self.UID, s.Self.Starts, p.ArchivedSegment}) // Fixed sizes always encode.
+	b, _ := binary.Append(nil, binary.LittleEndian, retentionPinFileHeader{s.Self.UID, s.Self.Starts, p.ArchivedSegment}) // Fixed sizes always encode.
 	b, _ = binary.Append(b, binary.LittleEndian, p.Horizons)
 	if err := replaceFile(s.cfg.FS, h.filePath(), binary.LittleEndian.AppendUint32(b, crc32.ChecksumIEEE(b))); err != nil {
 		// The new position could not be saved, so drop the pin. If that fails too, the previous position stays

@@ -77,7 +77,7 @@ func (s *Store) Checkpoint(ctx context.Context, dir string, hardLink bool, metad
 	if err == nil {
 		err = copyTo(ctx, DataDir(dir))
 	}
-	return publicBackupError(ctx, err)
+	return toPublicBackupError(ctx, err)
 }
 
 // checkOutsideEngineDir rejects a backup target inside the engine directory of a node or backup. The new files
@@ -94,8 +94,8 @@ func checkOutsideEngineDir(fsys vfs.FS, target string) error {
 	return nil
 }
 
-// publicBackupError converts an error from making a backup to the corresponding public error.
-func publicBackupError(ctx context.Context, err error) error {
+// toPublicBackupError converts an error from making a backup to the corresponding public error.
+func toPublicBackupError(ctx context.Context, err error) error {
 	switch {
 	case err == nil:
 		return nil

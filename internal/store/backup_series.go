@@ -37,7 +37,7 @@ func (s *Store) BackupIncremental(ctx context.Context, dir string, keep int, met
 		return inc, err
 	}
 	if err := vfs.MakeDir(fsys, dir); err != nil {
-		return inc, publicBackupError(ctx, err)
+		return inc, toPublicBackupError(ctx, err)
 	}
 	lock, err := lockBackupSeries(ctx, fsys, dir)
 	if err != nil {
@@ -48,7 +48,7 @@ func (s *Store) BackupIncremental(ctx context.Context, dir string, keep int, met
 	metadata = s.fillBackupMetadata(metadata)
 	found, next, err := series.List(fsys, dir, metadata.Taken)
 	if err != nil {
-		return inc, publicBackupError(ctx, err)
+		return inc, toPublicBackupError(ctx, err)
 	}
 	earlier, err := filterOwnBackups(fsys, found, metadata, &inc)
 	if err != nil {
@@ -69,7 +69,7 @@ func (s *Store) BackupIncremental(ctx context.Context, dir string, keep int, met
 	}
 	if err != nil {
 		_ = RemoveAll(fsys, work) // If this fails, the next backup removes it.
-		return IncrementalBackupResult{}, publicBackupError(ctx, err)
+		return IncrementalBackupResult{}, toPublicBackupError(ctx, err)
 	}
 	inc.Dir = next
 
@@ -97,7 +97,7 @@ func (s *Store) PruneBackups(ctx context.Context, backup string, keep int) (inc 
 	metadata := s.fillBackupMetadata(BackupMetadata{})
 	found, _, err := series.List(fsys, dir, metadata.Taken)
 	if err != nil {
-		return inc, publicBackupError(ctx, err)
+		return inc, toPublicBackupError(ctx, err)
 	}
 	// Discard the warnings about unreadable backups, which BackupIncremental has already returned.
 	own, err := filterOwnBackups(fsys, found, metadata, &IncrementalBackupResult{})
@@ -118,7 +118,7 @@ func lockBackupSeries(ctx context.Context, fsys vfs.FS, dir string) (io.Closer, 
 	if errors.Is(err, vfs.ErrLocked) {
 		return nil, fmt.Errorf("%w: another backup is being written to %s; wait for its end", errs.Locked, dir)
 	}
-	return lock, publicBackupError(ctx, err)
+	return lock, toPublicBackupError(ctx, err)
 }
 
 // pruneBackupSeries removes old backups from a list sorted newest first. keep is the number to retain. The newest

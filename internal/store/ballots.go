@@ -69,28 +69,28 @@ func (b *PaxosPromises) load() error {
 func (b *PaxosPromises) restorePromisesAfterRestart() {
 	if defences.StartBlanket && b.store.Place().Strong() {
 		if b.everPromised.Load() {
-			b.NoteLostPromisesUpTo(b.maxPromiseBeforeRestart)
+			b.MarkPromisesLostUpTo(b.maxPromiseBeforeRestart)
 		}
 		b.RaiseRangePromise(0, LastToken, b.maxPromiseBeforeRestart)
-		b.NoteRestart(b.store.Clock.PreviousRunEnd())
+		b.SetRestartTimestamp(b.store.Clock.PreviousRunEnd())
 		b.restarted.Store(true)
 	}
 }
 
-// NoteProcessStart tells the Paxos acceptor when this process started. The acceptor has no memory of the writes
+// RecordProcessStart tells the Paxos acceptor when this process started. The acceptor has no memory of the writes
 // that arrived before then. Call it once the local clock has been checked against other members.
 //
 // Until this call, the acceptor estimates the start time from the saved upper bound on timestamps, which may be far
 // too late, or too early if an idle node accepted a write just before it crashed.
-func (b *PaxosPromises) NoteProcessStart(ago time.Duration) {
+func (b *PaxosPromises) RecordProcessStart(ago time.Duration) {
 	if !b.restarted.Load() {
 		return
 	}
 	s := b.store
-	began := s.Clock.StampFromNow(-ago)
-	b.NoteRestart(began)
+	began := s.Clock.TimestampAtNowPlus(-ago)
+	b.SetRestartTimestamp(began)
 	if !s.Place().Alone() {
-		s.Watermark.noteRestart(ago, max(began, s.Clock.Last()))
+		s.Watermark.recordRestart(ago, max(began, s.Clock.Last()))
 	}
 }
 
@@ -150,7 +150,7 @@ func (b *PaxosPromises) promiseBallotForPartitionsLocked(partitions ring.Set, ba
 		return err
 	}
 	if mayHaveSkippedOwner {
-		b.NoteLostPromisesUpTo(ballot)
+		b.MarkPromisesLostUpTo(ballot)
 	}
 	for lo, hi := range place.tokenRanges(partitions) {
 		b.RaiseRangePromise(lo, hi, ballot)
@@ -204,7 +204,7 @@ func (b *PaxosPromises) endStaleLeases(old *Place) {
 // advance its clock to that ballot, and so spread the skew. Requests therefore wait until the ballot's time has
 // come.
 func (b *PaxosPromises) MustWaitForClock(token, stamp uint64) bool {
-	return !b.AllPromisesBelow(stamp) && stamp <= b.PromisedBallotForRange(token) && b.store.Clock.StampFromNow(time.Millisecond) < b.PromisedBallotForRange(token)
+	return !b.AllPromisesBelow(stamp) && stamp <= b.PromisedBallotForRange(token) && b.store.Clock.TimestampAtNowPlus(time.Millisecond) < b.PromisedBallotForRange(token)
 }
 
 // acceptOrRejectWrite decides how this replica answers a client write that it has just stored. A zero result means
@@ -247,20 +247,22 @@ const (
 	fullSweepEvery  = 32
 )
 
-// SweepPromises discards obsolete Paxos promises. It may block on the disk.
+// DiscardObsoletePromises discards obsolete Paxos promises. It may block on the disk.
 //
 // If the promise table is over half full, it also evicts the promises that are older than the request timeout. To
 // keep honouring an evicted promise, the node promises its ballot for a whole range of keys.
-func (b *PaxosPromises) SweepPromises() { b.sweepPromises(b.sweeps.Add(1)%fullSweepEvery == 0) }
+func (b *PaxosPromises) DiscardObsoletePromises() {
+	b.discardObsoletePromises(b.sweeps.Add(1)%fullSweepEvery == 0)
+}
 
-// sweepPromises discards obsolete Paxos promises. If thorough is false, it may keep an old promise rather than read
+// discardObsoletePromises discards obsolete Paxos promises. If thorough is false, it may keep an old promise rather than read
 // the key from disk to check it.
-func (b *PaxosPromises) sweepPromises(thorough bool) {
+func (b *PaxosPromises) discardObsoletePromises(thorough bool) {
 	s := b.store
 	obsolete, promises := b.Promises()
 	crowded := len(obsolete)+len(promises) > paxos.MaxPromises/2 || worst.Blankets
-	abandoned := s.Clock.StampFromNow(-s.life.MaxRequest)
-	young := s.Clock.StampFromNow(-youngPromiseAge)
+	abandoned := s.Clock.TimestampAtNowPlus(-s.life.MaxRequest)
+	young := s.Clock.TimestampAtNowPlus(-youngPromiseAge)
 	var key []byte
 	for i, p := range promises {
 		if i%lsm.PrefetchTokens == 0 {
@@ -271,7 +273,7 @@ func (b *PaxosPromises) sweepPromises(thorough bool) {
 		case b.isPromiseObsolete(p, key, thorough || crowded || p.Ballot > young):
 			obsolete = append(obsolete, p)
 		case crowded && p.Ballot < abandoned:
-			b.NoteLostPromisesUpTo(p.Ballot)
+			b.MarkPromisesLostUpTo(p.Ballot)
 			b.RaiseRangePromise(p.Token, p.Token, p.Ballot)
 			obsolete = append(obsolete, p)
 		}
@@ -350,6 +352,6 @@ func (b *PaxosPromises) close() error {
 	if !b.hasSavedMarker.Load() {
 		return nil
 	}
-	b.sweepPromises(true)
+	b.discardObsoletePromises(true)
 	return errs.FromEngine(b.store.Keys.Set(Uint64KeyUpdate(keyBallots, b.HighestPromise())))
 }

@@ -20,20 +20,20 @@ type writeID struct {
 
 // These types are the keys under which simulation tests record the history of writes (see invariants.GhostState).
 type (
-	// writeWasSubmitted records that some node has submitted the write to its WAL.
-	writeWasSubmitted writeID
+	// writeWasSubmittedKey records that some node has submitted the write to its WAL.
+	writeWasSubmittedKey writeID
 	// valueHashMapKey is the map key for the hash of a write's value, which must be the same at all replicas.
 	valueHashMapKey writeID
-	// writeWasNewest records that a write was at some point the newest version at an owner.
-	writeWasNewest struct {
+	// writeWasNewestKey records that a write was at some point the newest version at an owner.
+	writeWasNewestKey struct {
 		store *Store
 		writeID
 	}
-	// writeWasPaxosInput records that a Paxos write read this write, and then became the key's newest version at a
+	// writeWasPaxosInputKey records that a Paxos write read this write, and then became the key's newest version at a
 	// replica.
-	writeWasPaxosInput writeWasNewest
-	// writeArrivedSuperseded records that a replica already had a newer version of the key when the write arrived.
-	writeArrivedSuperseded writeWasNewest
+	writeWasPaxosInputKey writeWasNewestKey
+	// writeArrivedSupersededKey records that a replica already had a newer version of the key when the write arrived.
+	writeArrivedSupersededKey writeWasNewestKey
 	// newestWriteMapKey is the map key under which the simulation records a replica's newest non-causal write to a
 	// token. A data loss or a new epoch may remove records, so each EpochAndLossCount gets its own entry.
 	newestWriteMapKey struct {
@@ -66,7 +66,7 @@ func (s *Store) assertDotIsUnique(w *WriteBatch, rec *lsm.Record) {
 		return
 	}
 	write := writeID{rec.Token, rec.Max}
-	ghost.RecordFact(writeWasSubmitted(write))
+	ghost.RecordFact(writeWasSubmittedKey(write))
 	if w.Source != replica.Fresh || rec.Kind == lsm.Causal {
 		return
 	}
@@ -74,7 +74,7 @@ func (s *Store) assertDotIsUnique(w *WriteBatch, rec *lsm.Record) {
 	first, _ := ghost.LoadOrStore(valueHashMapKey(write), content)
 	invariants.Check(first == content, "one-dot", "%q has two values under the dot %v", string(rec.Key), rec.Max)
 	if _, highest := s.highestStoredDot(rec.Token); rec.Max.Less(highest) {
-		ghost.RecordFact(writeArrivedSuperseded{s, write})
+		ghost.RecordFact(writeArrivedSupersededKey{s, write})
 	}
 }
 
@@ -85,20 +85,20 @@ func (s *Store) assertReplyMatchesHistory(w *WriteBatch, rec *lsm.Record, accept
 	if ghost == nil {
 		return
 	}
-	here := writeWasNewest{s, writeID{rec.Token, rec.Max}}
+	here := writeWasNewestKey{s, writeID{rec.Token, rec.Max}}
 	if accepted.needsRetryTracking && rec.Kind != lsm.Causal && !s.Damage.NeedsRecovery() {
 		s.assertSupersedingVersionIsCorrect(ghost, rec)
 	}
 	if w.Source == replica.Fresh && answer.Strong() {
-		use := paxos.VisibilityFromRejection(answer)
-		deniesBase := use == paxos.NeverVisible && ghost.HasFact(writeWasPaxosInput(here))
+		use := paxos.DecodeWriteVisibility(answer)
+		deniesBase := use == paxos.NeverVisible && ghost.HasFact(writeWasPaxosInputKey(here))
 		invariants.Check(!deniesBase, "plain-once", "says that %v is unused, but has held a strong write that began with it", rec.Max)
 		deniesRecord := use == paxos.SupersededUnseen && ghost.HasFact(here)
 		invariants.Check(!deniesRecord, "receipts", "says that %v was overtaken, but has had it as its newest", rec.Max)
 	}
 	if rec.Newer.IsZero() {
 		ghost.RecordFact(here)
-		ghost.RecordFact(writeWasPaxosInput{s, writeID{rec.Token, accepted.parent}})
+		ghost.RecordFact(writeWasPaxosInputKey{s, writeID{rec.Token, accepted.parent}})
 	}
 	name, highest := s.highestStoredDot(rec.Token)
 	if rec.Kind != lsm.Causal && name.generation == w.checksums.generation && highest.Less(rec.Max) {
@@ -111,11 +111,11 @@ func (s *Store) assertReplyMatchesHistory(w *WriteBatch, rec *lsm.Record, accept
 // reported a version that does not exist, the coordinator would repeat a write that has already taken effect.
 func (s *Store) assertSupersedingVersionIsCorrect(ghost *invariants.GhostState, rec *lsm.Record) {
 	if rec.Newer.IsZero() {
-		late := ghost.HasFact(writeArrivedSuperseded{s, writeID{rec.Token, rec.Max}})
+		late := ghost.HasFact(writeArrivedSupersededKey{s, writeID{rec.Token, rec.Max}})
 		invariants.Check(!late, "superseded", "takes %v for its newest, but has stored a higher dot", rec.Max)
 		return
 	}
-	exists := ghost.HasFact(writeWasSubmitted{rec.Token, rec.Newer})
+	exists := ghost.HasFact(writeWasSubmittedKey{rec.Token, rec.Newer})
 	invariants.Check(exists, "plain-once", "objects to %v with %v, which is no write of that key", rec.Max, rec.Newer)
 }
 
@@ -133,8 +133,8 @@ func (s *Store) beginStaleReadCheck(token uint64) (check staleReadCheck) {
 	return check
 }
 
-// verify asserts that the read result c is at least as new as what was stored before the read.
-func (r *staleReadCheck) verify(c *LocalRecord) {
+// assertNotStale asserts that the read result c is at least as new as what was stored before the read.
+func (r *staleReadCheck) assertNotStale(c *LocalRecord) {
 	if !c.Dot.Less(r.stored) || c.Causal {
 		return
 	}

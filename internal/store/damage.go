@@ -21,7 +21,7 @@ import (
 // rejects reads of them. The node is an incomplete owner of the partitions that they overlap
 // (rule: incomplete-owner):
 //
-//	   NoteCorruption, MarkStaleDirectory     PrepareRecovery
+//	   SignalCorruption, MarkStaleDirectory     PrepareRecovery
 //	complete ───────────────────────> incomplete ─────────> horizons reset, new causal actor
 //	    ▲                                                          │
 //	    └──── MarkRecovered ──── package repair has fetched the data from enough owners
@@ -68,8 +68,8 @@ func (d *DataLossTracker) MinRecoveryDelay() time.Duration {
 	return max(2*d.store.life.MaxClockOffset, time.Second)
 }
 
-// NoteCorruption is called by the engine when it finds a corrupt range. It never blocks.
-func (d *DataLossTracker) NoteCorruption(lsm.Range) {
+// SignalCorruption is called by the engine when it finds a corrupt range. It never blocks.
+func (d *DataLossTracker) SignalCorruption(lsm.Range) {
 	d.signalLoss()
 	d.quarantined.Set()
 }

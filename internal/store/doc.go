@@ -19,7 +19,7 @@
 //	OfflineStore           engines that a restore reads and fills           restore.go
 //	RetentionPin           the archive's write feed and retention pin       archive.go
 //	EraseDeletedValues     removing dead values from the files              erase.go
-//	UnarchivedLowerBounds  timestamp bounds of the unarchived writes        logfloors.go
+//	UnarchivedTimestampBounds  timestamp bounds of the unarchived writes        logfloors.go
 //	(checks)               test-only checks of replies against stored data  checks.go
 //	Clock                  timestamps that never go backwards               package clock
 //	Throttle               pacing of background work                        package throttle

@@ -144,13 +144,13 @@ func (h *GCHorizons) AdvanceHorizon(partitions ring.Set, stamp uint64, began Epo
 	if invariants.Enabled {
 		h.assertOwnersHaveSameWrites(partitions, stamp)
 	}
-	h.noteReplicasInSync(partitions, stamp)
+	h.recordReplicasInSync(partitions, stamp)
 	t.gcHorizons.raise(partitions, stamp)
 	if err := h.saveLocked(partitions); err != nil {
 		return err
 	}
 	t.purgeable.raise(partitions, stamp)
-	s.Sums.noteHorizonAdvanced(partitions, stamp, began)
+	s.Sums.trimToNewGCHorizon(partitions, stamp, began)
 	if writerIDs != nil {
 		e := &retiredWriterIDs{began.Epoch, replica.Ended{Horizon: stamp, Current: writerIDs}}
 		for p := range partitions.All() {
@@ -196,10 +196,10 @@ func (h *GCHorizons) saveLocked(partitions ring.Set) error {
 	return errs.FromEngine(keys.Set(changed...))
 }
 
-// checkRecordAge decides whether to store, ignore or reject a record of the partition, based on its age. Storing a
+// classifyRecordByAge decides whether to store, ignore or reject a record of the partition, based on its age. Storing a
 // very old record could resurrect a key whose tombstone has been purged. The caller must have registered its write
 // as in flight with Store.barrier.
-func (h *GCHorizons) checkRecordAge(partition int, rec *lsm.Record, from replica.Source) replica.Judgement {
+func (h *GCHorizons) classifyRecordByAge(partition int, rec *lsm.Record, from replica.Source) replica.Judgement {
 	if rec.Min.Stamp > h.currentTable().maxClosed.Load() || !defences.ClosedStamp {
 		return replica.Take
 	}
@@ -250,19 +250,19 @@ const partitionsPerHorizonKey = 64
 // Store.changing.
 type horizonTable struct {
 	shift              int // token >> shift is the token's partition
-	closed, gcHorizons partitionStamps
+	closed, gcHorizons partitionTimestamps
 	// purgeable holds the timestamps up to which compactions may purge tombstones. A new GC horizon is copied here
 	// only after it is durable.
-	purgeable partitionStamps
+	purgeable partitionTimestamps
 	// inSyncUpTo holds the time up to which each partition's replicas were last found to be equal.
-	inSyncUpTo partitionStamps
+	inSyncUpTo partitionTimestamps
 	ended      []atomic.Pointer[retiredWriterIDs]
 	// maxClosed is the highest timestamp up to which any partition rejects writes. A newer write is accepted
 	// without looking up its own partition, which would usually miss the CPU cache.
 	maxClosed atomic.Uint64
 }
 
-type partitionStamps []atomic.Uint64
+type partitionTimestamps []atomic.Uint64
 
 // retiredWriterIDs records which IDs in version vectors will never write again, as of the given membership epoch.
 type retiredWriterIDs struct {
@@ -271,8 +271,8 @@ type retiredWriterIDs struct {
 }
 
 func newHorizonTable(n int) *horizonTable {
-	return &horizonTable{shift: 64 - bits.TrailingZeros(uint(n)), closed: make(partitionStamps, n), gcHorizons: make(partitionStamps, n),
-		purgeable: make(partitionStamps, n), inSyncUpTo: make(partitionStamps, n), ended: make([]atomic.Pointer[retiredWriterIDs], n)}
+	return &horizonTable{shift: 64 - bits.TrailingZeros(uint(n)), closed: make(partitionTimestamps, n), gcHorizons: make(partitionTimestamps, n),
+		purgeable: make(partitionTimestamps, n), inSyncUpTo: make(partitionTimestamps, n), ended: make([]atomic.Pointer[retiredWriterIDs], n)}
 }
 
 // currentTable returns the horizon table, creating it if necessary. An epoch must be installed.
@@ -359,7 +359,7 @@ func (t *horizonTable) resetHorizons(partitions ring.Set) {
 	}
 }
 
-func (s partitionStamps) raise(partitions ring.Set, minTimestamp uint64) {
+func (s partitionTimestamps) raise(partitions ring.Set, minTimestamp uint64) {
 	for p := range partitions.All() {
 		s[p].Store(max(s[p].Load(), minTimestamp))
 	}
@@ -376,7 +376,7 @@ func (h *GCHorizons) OldestHorizonAge() (age time.Duration) {
 		return 0
 	}
 	t := h.currentTable()
-	now := h.store.Clock.StampFromNow(0)
+	now := h.store.Clock.TimestampAtNowPlus(0)
 	oldest := now
 	none := false
 	for p := range place.Owned.All() {
@@ -406,11 +406,11 @@ func (h *GCHorizons) LowestHorizon() (timestamp uint64) {
 	return lowest
 }
 
-// noteReplicasInSync records that the partitions' replicas were found to be equal, for the metric of how far
+// recordReplicasInSync records that the partitions' replicas were found to be equal, for the metric of how far
 // tombstone GC lags. Call it before storing the new GC horizon, with Store.changing held.
-func (h *GCHorizons) noteReplicasInSync(partitions ring.Set, horizon uint64) {
+func (h *GCHorizons) recordReplicasInSync(partitions ring.Set, horizon uint64) {
 	t := h.currentTable()
-	now := h.store.Clock.StampFromNow(0)
+	now := h.store.Clock.TimestampAtNowPlus(0)
 	for p := range partitions.All() {
 		if t.gcHorizons[p].Load() == horizon {
 			t.inSyncUpTo[p].Store(now)

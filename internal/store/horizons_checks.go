@@ -51,7 +51,7 @@ func (w *WriteBatch) assertAbovePurgeHorizon(err error) {
 	s.withWriteHistory(s.Place(), func(_ *clusterWriteHistory, own *nodeWriteHistory) {
 		for i := range w.accepted {
 			rec := &w.batch[i]
-			own.noteStoredRecord(rec)
+			own.addStoredRecord(rec)
 			if isNew && own.store == s {
 				own.writes = append(own.writes, loggedWrite{rec.Token, rec.Max, w.checksums.generation})
 			}
@@ -156,7 +156,7 @@ func (l *clusterWriteHistory) forNode(uid uint64) *nodeWriteHistory {
 	return l.nodes[uid]
 }
 
-func (a *nodeWriteHistory) noteStoredRecord(rec *lsm.Record) {
+func (a *nodeWriteHistory) addStoredRecord(rec *lsm.Record) {
 	if a.seen[rec.Token].Less(rec.Max) {
 		a.seen[rec.Token] = rec.Max
 	}

@@ -71,7 +71,7 @@ func (s *LocalNode) CausalActor() (writerID uint64) { return s.causalActor.Load(
 // were seen. Under the old ID, the next write would therefore overwrite values that this node no longer has and
 // cannot see.
 func (s *Store) replaceCausalActor() (upTo uint64, err error) {
-	upTo = max(s.Clock.Current(), s.Clock.StampFromNow(s.life.MaxClockOffset))
+	upTo = max(s.Clock.Current(), s.Clock.TimestampAtNowPlus(s.life.MaxClockOffset))
 	if !defences.FreshActors {
 		return upTo, nil
 	}

@@ -200,7 +200,7 @@ func (k *SystemKeys) write(kind lsm.Kind, updates []SystemKeyUpdate) error {
 	if err := k.tree.ApplySync(batch); err != nil {
 		return err
 	}
-	k.SyncTime.NoteWrite(began, run.Now())
+	k.SyncTime.RecordWrite(began, run.Now())
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	for i, x := range updates {

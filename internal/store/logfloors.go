@@ -12,56 +12,56 @@ import (
 )
 
 const (
-	keyLogFloors = "archive/floors" // the savedLowerBounds, as JSON
+	keyLogFloors = "archive/floors" // the savedTimestampBounds, as JSON
 	// keyLateWrite is the prefix of the keys that record writes with old timestamps. The suffix n means that a
-	// write's timestamp was less than 2^n below UnarchivedLowerBounds.threshold.
+	// write's timestamp was less than 2^n below UnarchivedTimestampBounds.threshold.
 	keyLateWrite = "archive/late/"
-	// maxLogFloors limits the length of UnarchivedLowerBounds.saved. At the limit, the second oldest entry is dropped.
+	// maxLogFloors limits the length of UnarchivedTimestampBounds.saved. At the limit, the second oldest entry is dropped.
 	maxLogFloors = 8
 )
 
-// An UnarchivedLowerBound is a lower bound on the timestamps of the records that may be missing from the backup
+// An UnarchivedTimestampBound is a lower bound on the timestamps of the records that may be missing from the backup
 // archive. After a crash, it lets the node upload only recent records instead of all its data.
 //
 // Stream and Through identify a position in the archived log. Every record written after that position has a
 // timestamp above Stamp.
-type UnarchivedLowerBound struct {
+type UnarchivedTimestampBound struct {
 	Stream  uint64
 	Through int64
 	Stamp   uint64
 }
 
-// UnarchivedLowerBounds saves lower bounds on the timestamps of unarchived records, so that a node knows what to
+// UnarchivedTimestampBounds saves lower bounds on the timestamps of unarchived records, so that a node knows what to
 // upload after a crash (rule: archive-gap). The tombstone GC horizons could serve as such bounds, but they stop
 // advancing while an owner is down.
 //
 // Hinted handoff or repair may later write a record that is older than a saved bound. The same WAL batch then also
 // writes a marker, from which LoadFromDisk learns how far to lower the bound. The marker is a system key whose version is
 // the current threshold. Its name ends in the bit length of (threshold - the record's timestamp).
-type UnarchivedLowerBounds struct {
+type UnarchivedTimestampBounds struct {
 	store *Store
 	// threshold is the timestamp up to which an incoming record counts as late. Late records are noted on disk, so
 	// that the upload after a crash includes them. threshold never decreases, and is at least every Stamp in saved.
 	threshold atomic.Uint64
 
 	saving run.Semaphore // guards saved
-	saved  []UnarchivedLowerBound
+	saved  []UnarchivedTimestampBound
 }
 
-type savedLowerBounds struct {
+type savedTimestampBounds struct {
 	// Starts is the node's start count when Floors was saved. Only the very next start may use Floors, because a
 	// process in between may have written old records without tracking them.
 	Starts uint64
-	Floors []UnarchivedLowerBound
+	Floors []UnarchivedTimestampBound
 }
 
 // LoadFromDisk loads the lower bounds on the timestamps of the records that were still unarchived when the node stopped.
 // It returns them oldest first, or nil if they cannot be trusted. Call it before the first write.
-func (l *UnarchivedLowerBounds) LoadFromDisk() []UnarchivedLowerBound {
+func (l *UnarchivedTimestampBounds) LoadFromDisk() []UnarchivedTimestampBound {
 	s := l.store
 	l.saving.Lock()
 	defer l.saving.Unlock()
-	var state savedLowerBounds
+	var state savedTimestampBounds
 	err := json.Unmarshal(s.Keys.Get(keyLogFloors), &state)
 	if err != nil || state.Starts+1 != s.Self.Starts || s.Damage.NeedsRecovery() {
 		return nil
@@ -90,7 +90,7 @@ func (l *UnarchivedLowerBounds) LoadFromDisk() []UnarchivedLowerBound {
 // RaiseLateWriteThreshold prepares for saving stamp as a lower bound on the timestamps of unarchived records. From
 // now on, any write at or below stamp is noted on disk as an exception. The call then waits until the archiver has
 // seen all earlier writes. It must not be called concurrently.
-func (l *UnarchivedLowerBounds) RaiseLateWriteThreshold(stamp uint64) error {
+func (l *UnarchivedTimestampBounds) RaiseLateWriteThreshold(stamp uint64) error {
 	l.threshold.Store(max(l.threshold.Load(), stamp))
 	return l.store.AwaitWriteObservers()
 }
@@ -101,7 +101,7 @@ func (l *UnarchivedLowerBounds) RaiseLateWriteThreshold(stamp uint64) error {
 //
 // Save does nothing if the node is missing data, or has lost any since began was obtained. Recovered records bypass
 // the WAL, so they could violate the bound unnoticed.
-func (l *UnarchivedLowerBounds) Save(bound UnarchivedLowerBound, began EpochAndLossCount) error {
+func (l *UnarchivedTimestampBounds) Save(bound UnarchivedTimestampBound, began EpochAndLossCount) error {
 	s := l.store
 	l.saving.Lock()
 	defer l.saving.Unlock()
@@ -110,7 +110,7 @@ func (l *UnarchivedLowerBounds) Save(bound UnarchivedLowerBound, began EpochAndL
 	}
 	pin := s.Hold.PinnedPosition()
 	hasGap := pin != nil && pin.Stream != bound.Stream
-	l.saved = slices.DeleteFunc(l.saved, func(f UnarchivedLowerBound) bool { return !hasGap || f.Stream == bound.Stream })
+	l.saved = slices.DeleteFunc(l.saved, func(f UnarchivedTimestampBound) bool { return !hasGap || f.Stream == bound.Stream })
 	if len(l.saved) == maxLogFloors {
 		l.saved = slices.Delete(l.saved, 1, 2)
 	}
@@ -118,8 +118,8 @@ func (l *UnarchivedLowerBounds) Save(bound UnarchivedLowerBound, began EpochAndL
 	return l.writeLocked()
 }
 
-// deleteAll deletes every saved UnarchivedLowerBound from memory and disk.
-func (l *UnarchivedLowerBounds) deleteAll() error {
+// deleteAll deletes every saved UnarchivedTimestampBound from memory and disk.
+func (l *UnarchivedTimestampBounds) deleteAll() error {
 	l.saving.Lock()
 	defer l.saving.Unlock()
 	l.saved = nil
@@ -129,8 +129,8 @@ func (l *UnarchivedLowerBounds) deleteAll() error {
 	return l.store.Keys.Remove(keyLogFloors)
 }
 
-func (l *UnarchivedLowerBounds) writeLocked() error {
-	text, _ := json.Marshal(savedLowerBounds{l.store.Self.Starts, l.saved}) // Marshaling this struct cannot fail.
+func (l *UnarchivedTimestampBounds) writeLocked() error {
+	text, _ := json.Marshal(savedTimestampBounds{l.store.Self.Starts, l.saved}) // Marshaling this struct cannot fail.
 	return l.store.Keys.Set(BytesKeyUpdate(keyLogFloors, text))
 }
 

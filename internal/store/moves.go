@@ -255,7 +255,7 @@ func (m *PartitionMoves) MarkPartitionsReceived(
 	// A node that already owned the partition does the same. If the move lowers the replica count, the new, smaller
 	// majority might otherwise include no node that knows of a promise.
 	if defences.MoveBlanket {
-		stamp := max(s.Clock.Last(), s.Clock.StampFromNow(0))
+		stamp := max(s.Clock.Last(), s.Clock.TimestampAtNowPlus(0))
 		if err := s.Ballots.promiseBallotForPartitionsLocked(done, stamp, s.Place().mayNewOwnersDiverge(done)); err != nil {
 			return err
 		}
@@ -305,7 +305,7 @@ func (m *PartitionMoves) Ingest(place *Place, fill func(*StreamIngester) error) 
 	})
 	if rebuilding.Len() > 0 {
 		// If recovering lost data failed because the disk is full, show that in the node's status.
-		m.store.noteNoSpace(err)
+		m.store.recordIfNoSpaceError(err)
 	}
 	return errs.FromEngine(err)
 }
@@ -323,7 +323,7 @@ func (in *StreamIngester) Add(r *replica.KeyRecord) error {
 		return err
 	}
 	if invariants.Enabled {
-		in.noteStreamed(rec)
+		in.addToWriteHistory(rec)
 	}
 	return in.engine.Add(rec)
 }

@@ -35,10 +35,10 @@ func (m *PartitionMoves) assertNewPartitionsWereStreamed(old, place *Place) {
 	})
 }
 
-// noteStreamed adds a streamed record to the simulation's write history. Other records are added when they reach
+// addToWriteHistory adds a streamed record to the simulation's write history. Other records are added when they reach
 // the WAL, which streaming bypasses.
-func (in *StreamIngester) noteStreamed(rec lsm.Record) {
-	in.store.withWriteHistory(in.place, func(_ *clusterWriteHistory, own *nodeWriteHistory) { own.noteStoredRecord(&rec) })
+func (in *StreamIngester) addToWriteHistory(rec lsm.Record) {
+	in.store.withWriteHistory(in.place, func(_ *clusterWriteHistory, own *nodeWriteHistory) { own.addStoredRecord(&rec) })
 }
 
 // assertStreamedAllWrites asserts that this node has every write that the partitions' old owners had when the move began.

@@ -26,8 +26,8 @@ func TestScanOutboxPauses(t *testing.T) {
 			}
 			began, found := time.Now(), 0
 			if busy {
-				s.Throttle.NoteWriteStart(began, []lsm.Record{{}})
-				s.Throttle.NoteWriteEnd(began, []lsm.Record{{}}, nil)
+				s.Throttle.RecordWriteStart(began, []lsm.Record{{}})
+				s.Throttle.RecordWriteEnd(began, []lsm.Record{{}}, nil)
 			}
 			for _, err := range s.ScanOutbox {
 				require.NoError(t, err)

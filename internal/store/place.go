@@ -369,7 +369,7 @@ func (s *Store) InstallEpochs(epochs []*topology.Epoch, protocolState []byte, pu
 		s.Moves.assertNewPartitionsWereStreamed(old, place)
 	}
 	s.place.Store(place)
-	s.Sums.noteNewEpoch()
+	s.Sums.resetForNewEpoch()
 	publish()
 	return nil
 }

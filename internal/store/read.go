@@ -58,7 +58,7 @@ func (c *LocalRecord) NeedsConfirmationForRead(q *replica.Request) bool {
 	}
 	// A value that Paxos has proposed is final only once a majority has accepted it. That is in doubt if its round
 	// is unfinished, or if this node discarded a Paxos promise during the read.
-	return (c.Contested || c.PromiseDropped) && paxos.HasProposedValue(&c.Record)
+	return (c.Contested || c.PromiseDropped) && paxos.HasValueProposedByPaxos(&c.Record)
 }
 
 // VisitRecordIfInMemory passes the local replica of key to the callback if that needs no disk read, and reports whether it
@@ -69,7 +69,7 @@ func (s *Store) VisitRecordIfInMemory(key []byte, use func(LocalRecord)) (used b
 }
 
 // VisitRecordForPrepare is like VisitRecordIfInMemory, but leaves ReadUncertainty zero. A Paxos prepare gets that
-// from NoteRecordSentToProposer instead.
+// from MarkRecordSentToProposer instead.
 func (s *Store) VisitRecordForPrepare(token uint64, key []byte, use func(LocalRecord)) (used bool) {
 	return s.visitInMemory(token, key, false, use)
 }
@@ -94,7 +94,7 @@ func (s *Store) visitInMemory(token uint64, key []byte, assessUncertainty bool, 
 		}
 		c.MayHaveExpired = s.Watermark.MayHaveForgottenExpiry(&c.Record)
 		if invariants.Enabled {
-			check.verify(&c)
+			check.assertNotStale(&c)
 		}
 		use(c)
 		used = true
@@ -125,13 +125,13 @@ func (s *Store) VisitManyInMemory(tokens []uint64, keys [][]byte, use func(i int
 		}
 		c.Record = replica.Record{}
 		if rec != nil {
-			SetReplicaRecord(&c.Record, rec)
+			FillReplicaRecord(&c.Record, rec)
 		}
 		c.Horizon = HorizonDot(horizons[i])
 		c.ReadUncertainty = s.Ballots.AssessReadUncertainty(drops, tokens[i], keys[i], &c.Record, c.Horizon.Stamp, run.Now)
 		c.MayHaveExpired = s.Watermark.MayHaveForgottenExpiry(&c.Record)
 		if invariants.Enabled {
-			checks[i].verify(&c)
+			checks[i].assertNotStale(&c)
 		}
 		return use(i, &c)
 	})
@@ -176,7 +176,7 @@ func (s *Store) visitRecord(key []byte, use func(LocalRecord)) error {
 		c.ReadUncertainty = s.Ballots.AssessReadUncertainty(drops, token, key, &c.Record, c.Horizon.Stamp, run.Now)
 		c.MayHaveExpired = s.Watermark.MayHaveForgottenExpiry(&c.Record)
 		if invariants.Enabled {
-			check.verify(&c)
+			check.assertNotStale(&c)
 		}
 		use(c)
 	})

@@ -36,9 +36,9 @@ func ToReplicaRecord(rec lsm.Record) replica.Record {
 	}
 }
 
-// SetReplicaRecord is like ToReplicaRecord, but fills in dst, which must be zero. That saves scans from copying both
+// FillReplicaRecord is like ToReplicaRecord, but fills in dst, which must be zero. That saves scans from copying both
 // structs for each key.
-func SetReplicaRecord(dst *replica.Record, rec *lsm.Record) {
+func FillReplicaRecord(dst *replica.Record, rec *lsm.Record) {
 	dst.Dot = rec.Max
 	dst.Causal = rec.Kind == lsm.Causal
 	dst.Tombstone = rec.Kind == lsm.Tombstone
@@ -54,8 +54,8 @@ func CloneValue(value []byte) []byte {
 	return clone
 }
 
-// LowestStamp returns the timestamp of the oldest sibling in r. It fails if r cannot be decoded.
-func LowestStamp(r *replica.KeyRecord) (uint64, error) {
+// OldestSiblingTimestamp returns the timestamp of the oldest sibling in r. It fails if r cannot be decoded.
+func OldestSiblingTimestamp(r *replica.KeyRecord) (uint64, error) {
 	rec, err := toLSMRecord(r)
 	return rec.Min.Stamp, err
 }

@@ -91,9 +91,9 @@ func (s *Store) epochToRejoin() *topology.Epoch {
 	return nil
 }
 
-// setDataAside closes the store and moves its data into a subdirectory, so that the node can rejoin its cluster
+// moveDataAsideForRejoin closes the store and moves its data into a subdirectory, so that the node can rejoin its cluster
 // empty. The move is a single rename. After a crash before the rename, the next start repeats all steps.
-func (s *Store) setDataAside(epochToJoin *topology.Epoch) error {
+func (s *Store) moveDataAsideForRejoin(epochToJoin *topology.Epoch) error {
 	oldDataDir := path.Join(s.cfg.Dir, setAsideDir)
 	err := s.prepareDirForOldData(oldDataDir, epochToJoin)
 	err = cmp.Or(err, s.Close())

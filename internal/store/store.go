@@ -66,7 +66,7 @@ type Store struct {
 	Ballots   PaxosPromises
 	Watermark ExpiryWatermark
 	Hold      RetentionPin
-	Floors    UnarchivedLowerBounds
+	Floors    UnarchivedTimestampBounds
 	Loading   RestoreProgress
 	Throttle  throttle.Throttle
 
@@ -107,7 +107,7 @@ func Open(life *run.Lifecycle, cfg Config) (*Store, error) {
 	if join == nil {
 		return s, nil
 	}
-	if err := s.setDataAside(join); err != nil {
+	if err := s.moveDataAsideForRejoin(join); err != nil {
 		return nil, err
 	}
 	return openDir(life, cfg)
@@ -140,7 +140,7 @@ func openDir(life *run.Lifecycle, cfg Config) (*Store, error) {
 	if err := vfs.MakeDir(cfg.FS, cfg.Dir); errors.Is(err, lsm.ErrNoSpace) {
 		return nil, errs.FromOpenError(cfg.Dir, err)
 	} else if err != nil {
-		return nil, errs.InvalidDataDir(cfg.Dir, err)
+		return nil, errs.NewInvalidDataDirError(cfg.Dir, err)
 	}
 	if _, err := cfg.FS.Stat(path.Join(cfg.Dir, UnfinishedDir)); err == nil {
 		return nil, wording.Errorf("%w: a {Restore|restore} into %s has not finished; {call it|run 'kvctl restore'} again",
@@ -194,7 +194,7 @@ func (s *Store) openEngine() (err error) {
 		Vital:               isAllowedOnFullDisk,
 		Stagger:             s.Damage.replicated,
 		Isolate:             s.Damage.replicated,
-		OnDamage:            s.Damage.NoteCorruption,
+		OnDamage:            s.Damage.SignalCorruption,
 		ScrubBytesPerSecond: scrubRate,
 		Rest: func(worked time.Duration) time.Duration {
 			return s.Throttle.PauseDurationAfterWork(pace.Routine, worked)

@@ -94,7 +94,7 @@ func TestTakeRules(t *testing.T) {
 					got, err := s.Read([]byte("k"))
 					require.NoError(t, err)
 					require.Equal(t, rule.want == nil, got.Found())
-					require.Equal(t, rule.want == nil && origin != Background, s.Throttle.IsBusy())
+					require.Equal(t, rule.want == nil && origin != Background, s.Throttle.IsBusyWithClients())
 				}
 			}
 		})

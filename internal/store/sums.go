@@ -128,11 +128,11 @@ func (s *PartitionChecksums) ChecksumsUpTo(partitions ring.Set, stamp uint64) []
 	return all
 }
 
-// noteHorizonAdvanced is called after anti-entropy has synchronized the partitions' replicas up to horizon. It
+// trimToNewGCHorizon is called after anti-entropy has synchronized the partitions' replicas up to horizon. It
 // drops the checksums of older records, and marks the remaining checksums as valid for comparison. Records that
 // were never counted no longer matter, because all replicas now have them. It does nothing if the epoch changed or
 // data was lost in the meantime.
-func (s *PartitionChecksums) noteHorizonAdvanced(partitions ring.Set, horizon uint64, began EpochAndLossCount) {
+func (s *PartitionChecksums) trimToNewGCHorizon(partitions ring.Set, horizon uint64, began EpochAndLossCount) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.resetAfterEpochChangeOrLossLocked()
@@ -145,11 +145,11 @@ func (s *PartitionChecksums) noteHorizonAdvanced(partitions ring.Set, horizon ui
 	}
 }
 
-// noteNewEpoch resets the checksums for a new membership epoch, before any write is accepted in it.
+// resetForNewEpoch resets the checksums for a new membership epoch, before any write is accepted in it.
 //
 // A reset normally makes the checksums unusable, because they omit the existing records. On a node that has never
 // had data they are usable immediately, so the initial load of a cluster needs no anti-entropy session.
-func (s *PartitionChecksums) noteNewEpoch() {
+func (s *PartitionChecksums) resetForNewEpoch() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.resetAfterEpochChangeOrLossLocked()
@@ -166,6 +166,6 @@ func (s *PartitionChecksums) resetAfterEpochChangeOrLossLocked() {
 		s.mu.moment = now
 		s.mu.table = sums.NewChecksumTable(place.Ring.Partitions(), s.BucketWidth(), s.store.Horizons.ForPartition)
 		s.mu.known = place.Ring.NewSet()
-		s.mu.uncountedUpTo = s.store.Clock.StampFromNow(s.store.life.MaxClockOffset)
+		s.mu.uncountedUpTo = s.store.Clock.TimestampAtNowPlus(s.store.life.MaxClockOffset)
 	}
 }

@@ -80,9 +80,9 @@ func (w *ExpiryWatermark) Raise(deadlineMillis int64, now time.Time) (accepted b
 	}
 }
 
-// noteRestart records that the node restarted the given duration ago, and so forgot which TTL deadlines had passed
+// recordRestart records that the node restarted the given duration ago, and so forgot which TTL deadlines had passed
 // on other members. maxStamp is an upper bound on the timestamps that the previous process saw.
-func (w *ExpiryWatermark) noteRestart(ago time.Duration, maxStamp uint64) {
+func (w *ExpiryWatermark) recordRestart(ago time.Duration, maxStamp uint64) {
 	began := w.life.Clock().Add(-ago)
 	offset := w.life.MaxClockOffset
 	w.lost.Store(&restartExpiryWindow{

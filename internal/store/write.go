@@ -90,11 +90,11 @@ func (s *Store) addToBatch(w *WriteBatch, i int, rec *lsm.Record) {
 	needsRetryTracking := s.needsRetryTracking(w, rec)
 	n := acceptedRecord{index: i, needsRetryTracking: needsRetryTracking}
 	if needsRetryTracking && rec.Max.Strong() {
-		n.parent = paxos.WriteReplacedByPaxos(&w.Records[i].Record)
+		n.parent = paxos.IDOfWriteReplacedByPaxos(&w.Records[i].Record)
 		n.promise = s.Ballots.FindPromise(rec.Token, rec.Key)
 	}
 	if rec.Kind == lsm.Causal && !rec.Max.Strong() {
-		n.paxosSibling = paxos.ProposedSiblingDot(&w.Records[i].Record)
+		n.paxosSibling = paxos.DotOfFirstPaxosSibling(&w.Records[i].Record)
 	}
 	// The engine's fast check for a newer version of the key has false positives, so ask for an exact lookup. A
 	// coordinator that was wrongly told "superseded" could retry the write and apply it twice.
@@ -158,7 +158,7 @@ func (s *Store) ApplyWrite(w *WriteBatch) WriteResult {
 				return Handled
 			}
 		}
-		switch j := s.Horizons.checkRecordAge(place.Ring.Partition(rec.Token), &rec, w.Source); {
+		switch j := s.Horizons.classifyRecordByAge(place.Ring.Partition(rec.Token), &rec, w.Source); {
 		case j == replica.Take:
 			s.dropResurrectedSiblingsAsync(w.Epoch, &w.Records[i])
 			if invariants.Enabled {
@@ -192,7 +192,7 @@ func (s *Store) needsRetryTracking(w *WriteBatch, rec *lsm.Record) bool {
 // isPastClientTimeout reports whether the client call that made write d must have timed out by now, allowing for
 // clock skew.
 func (s *Store) isPastClientTimeout(d vclock.Dot) bool {
-	return d.Stamp < s.Clock.StampFromNow(-s.life.MaxRequest-2*s.life.MaxClockOffset)
+	return d.Stamp < s.Clock.TimestampAtNowPlus(-s.life.MaxRequest-2*s.life.MaxClockOffset)
 }
 
 // ApplyWriteAndWait is a blocking ApplyWrite for background work that can tolerate failure. It returns once the records are
@@ -302,9 +302,9 @@ func (s *Store) ackReadRepairIfStored(w *WriteBatch, rec *lsm.Record) (acked boo
 	})
 }
 
-// ConfirmReadRepairFromDisk completes a single read repair if its record is already stored, and reports whether it did.
+// AckReadRepairIfOnDisk completes a single read repair if its record is already stored, and reports whether it did.
 // Unlike ApplyWrite, it may block on the disk and works on a full volume.
-func (s *Store) ConfirmReadRepairFromDisk(w *WriteBatch) (acked bool) {
+func (s *Store) AckReadRepairIfOnDisk(w *WriteBatch) (acked bool) {
 	c, err := s.Read(w.Records[0].Key)
 	// Validate the request after the read, so that a change of the partition's owners during the read is noticed.
 	if err != nil || s.CheckAcceptsWrites() != replica.OK || s.installingEpoch.Load() || s.Damage.IncompletePartitions() != nil {
@@ -368,7 +368,7 @@ func (s *Store) submitToWAL(w *WriteBatch) {
 		if w.Began.IsZero() {
 			w.Began = run.Now()
 		}
-		s.Throttle.NoteWriteStart(w.Began, w.batch)
+		s.Throttle.RecordWriteStart(w.Began, w.batch)
 	} else if w.NeededForGC {
 		for i := range w.batch {
 			w.batch[i].Owed = true
@@ -443,13 +443,13 @@ func (w *WriteBatch) finish(err error) {
 	client := w.Origin != Background
 	if client {
 		w.store.Ballots.PrefetchVoteCacheLine(w.batch[0].Token, w.batch[0].Max)
-		w.store.Throttle.NoteWriteEnd(w.Began, w.batch, err)
+		w.store.Throttle.RecordWriteEnd(w.Began, w.batch, err)
 	}
 	if err != nil {
 		// The WAL can report a failure on any goroutine, outside a group commit. The caller must then not count on
 		// a call of Config.GroupDone.
 		w.InGroup = false
-		w.store.noteNoSpace(err)
+		w.store.recordIfNoSpaceError(err)
 	}
 	if w.InGroup && client && w.store.Damage.asyncSync {
 		w.store.walActiveAt.Store(w.Began.UnixNano())
@@ -470,8 +470,8 @@ func (w *WriteBatch) finish(err error) {
 		w.Stored++
 		isNewest := rec.Newer.IsZero()
 		if isNewest {
-			w.store.Ballots.NoteWriteReplacedByPaxos(rec.Token, n.parent)
-			n.promise.NoteStored(rec.Max.Stamp)
+			w.store.Ballots.MarkWriteReplacedByPaxos(rec.Token, n.parent)
+			n.promise.MarkProposalStored(rec.Max.Stamp)
 		}
 		if client && w.Source == replica.Fresh {
 			a.Dot = w.store.Ballots.acceptOrRejectWrite(rec)
@@ -485,10 +485,10 @@ func (w *WriteBatch) finish(err error) {
 			*a = w.store.readRepairAnswer(rec.Token, rec.Max, rec.Newer)
 		}
 		if w.Source != replica.Fresh && n.needsRetryTracking && isNewest {
-			w.store.Ballots.NoteRepairedWrite(rec.Token, rec.Max)
+			w.store.Ballots.MarkWriteReceivedIndirectly(rec.Token, rec.Max)
 		}
 		if !n.paxosSibling.IsZero() && !w.store.isPastClientTimeout(n.paxosSibling) {
-			w.store.Ballots.NoteRepairedWrite(rec.Token, n.paxosSibling)
+			w.store.Ballots.MarkWriteReceivedIndirectly(rec.Token, n.paxosSibling)
 		}
 		if invariants.Enabled {
 			w.store.assertReplyMatchesHistory(w, rec, n, a.Dot)
@@ -504,15 +504,15 @@ func (w *WriteBatch) finish(err error) {
 // space.
 const noSpaceWindow = 10 * time.Second
 
-func (s *Store) noteNoSpace(err error) {
+func (s *Store) recordIfNoSpaceError(err error) {
 	if errors.Is(err, lsm.ErrNoSpace) && !s.tree.Refuses() {
 		s.noSpaceAt.Store(new(run.Now()))
 	}
 }
 
-// LacksSpace reports whether a write recently failed for lack of disk space. The free byte count may not show this,
+// RecentlyRanOutOfSpace reports whether a write recently failed for lack of disk space. The free byte count may not show this,
 // for example if inodes or a quota ran out, or if the files that did not fit were deleted again.
-func (s *Store) LacksSpace() bool {
+func (s *Store) RecentlyRanOutOfSpace() bool {
 	at := s.noSpaceAt.Load()
 	return at != nil && run.Since(*at) < noSpaceWindow
 }

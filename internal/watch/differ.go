@@ -127,7 +127,7 @@ func (t *StateDiffer[T]) EmitEvents(n Update[T], yield func(Event[T]) bool) (emi
 		return yield(e)
 	}
 	if n.Whole && t.resumeCursor != "" {
-		resumed := t.resumeFromCursor(n.States)
+		resumed := t.tryResumeFromCursor(n.States)
 		if !resumed && !emit(Event[T]{Kind: Reset}) {
 			return false
 		}
@@ -162,9 +162,9 @@ func (t *StateDiffer[T]) EmitEvents(n Update[T], yield func(Event[T]) bool) (emi
 	return n.Stale == nil || emit(Event[T]{Kind: Stale, AsOf: n.AsOf, Cause: n.Stale})
 }
 
-// resumeFromCursor reports whether a full snapshot matches the consumer's cursor. If so, it marks all the states as
+// tryResumeFromCursor reports whether a full snapshot matches the consumer's cursor. If so, it marks all the states as
 // delivered.
-func (t *StateDiffer[T]) resumeFromCursor(states iter.Seq[*KeyState[T]]) (same bool) {
+func (t *StateDiffer[T]) tryResumeFromCursor(states iter.Seq[*KeyState[T]]) (same bool) {
 	for s := range states {
 		t.applyState(s)
 	}
@@ -209,7 +209,7 @@ func (t *StateDiffer[T]) applyState(s *KeyState[T]) (eventToEmit EventKind) {
 		}
 		return Stored
 	case inOrder:
-		t.noteKeyDeletedOrExpired()
+		t.countDeletedOrExpiredKey()
 	default:
 		delete(t.others, s.Key)
 	}
@@ -221,15 +221,15 @@ func (t *StateDiffer[T]) applyState(s *KeyState[T]) (eventToEmit EventKind) {
 
 func (t *StateDiffer[T]) add(k deliveredKeyState) {
 	t.sum += k.hash
-	appended := t.inOrder.add(k)
+	appended := t.inOrder.tryAppendInOrder(k)
 	if !appended {
 		t.others[k.key] = new(k)
 	}
 }
 
-// noteKeyDeletedOrExpired counts a key in t.inOrder that was deleted or has expired. It compacts the list once more
+// countDeletedOrExpiredKey counts a key in t.inOrder that was deleted or has expired. It compacts the list once more
 // than half of its keys are dead.
-func (t *StateDiffer[T]) noteKeyDeletedOrExpired() {
+func (t *StateDiffer[T]) countDeletedOrExpiredKey() {
 	t.deadKeys++
 	if t.deadKeys > len(t.inOrder.items)/2 {
 		t.inOrder.deleteFunc(func(k deliveredKeyState) bool { return k.hash == 0 })

@@ -51,7 +51,7 @@ func (e *cacheEntry) history() vclock.History {
 	return vclock.History{}
 }
 
-func (e *cacheEntry) size() int64 {
+func (e *cacheEntry) memoryBytes() int64 {
 	size := entryBytes + len(e.key)
 	if s := e.state.Load(); s != nil {
 		size += len(s.Value.Record.Value)
@@ -81,7 +81,7 @@ func (es *entrySet) find(key string) *cacheEntry {
 // add inserts the entry of a new key. Only keys from a scan, which arrive in token order, go into the sorted list.
 // Appending any other key could put a high token at the end, and the scan's later keys would then be out of order.
 func (es *entrySet) add(e *cacheEntry, fromScan bool) {
-	if fromScan && es.inOrder.add(e) {
+	if fromScan && es.inOrder.tryAppendInOrder(e) {
 		return
 	}
 	if es.byKey == nil {
@@ -117,8 +117,8 @@ type tokenOrderedList[T interface{ itemKey() string }] struct {
 	next int
 }
 
-// add appends an item if its token is above all others, and reports whether it did.
-func (s *tokenOrderedList[T]) add(item T) bool {
+// tryAppendInOrder appends an item if its token is above all others, and reports whether it did.
+func (s *tokenOrderedList[T]) tryAppendInOrder(item T) bool {
 	token := ring.Token(item.itemKey())
 	if token <= s.last {
 		return false
@@ -197,7 +197,7 @@ func (h *Hub) rereadExpiredLocked(now monotonicTime) (untilNextCheck time.Durati
 		}
 		since := now + left - lead
 		e.readAt = min(e.readAt, max(since, 1))
-		f.noteKeyChangedLocked(e.key, nil, since, now)
+		f.markKeyDirtyLocked(e.key, nil, since, now)
 	}
 	return tick
 }

@@ -60,7 +60,7 @@ type watchCache struct {
 	// announceScheduled is set while a timer is waiting to announce changes at pausedUntil.
 	announceScheduled bool
 
-	plan    *quorumPlan
+	plan    *requiredReadQuorums
 	sources []ownerSyncState // the state of each owner, in the order of plan.owners
 	// asOf is the time up to which the watch cache is known to reflect all acknowledged writes. It is 0 until the
 	// cache has first caught up.
@@ -143,7 +143,7 @@ func (wc *watchCache) chargeMemoryLocked(bytes int64) {
 	}
 	for h.mu.bytes > h.maxBytes && wc.ended == nil {
 		victim := wc.cacheToEvictLocked()
-		victim.closeLocked(h.tooLargeError(victim.expectedBytesLocked()))
+		victim.closeLocked(h.cacheTooLargeError(victim.expectedMemoryBytesLocked()))
 	}
 }
 
@@ -152,7 +152,7 @@ func (wc *watchCache) chargeMemoryLocked(bytes int64) {
 // other in turn as their watchers retry.
 func (wc *watchCache) cacheToEvictLocked() *watchCache {
 	victim := wc
-	threshold := evictionFactor * wc.expectedBytesLocked()
+	threshold := evictionFactor * wc.expectedMemoryBytesLocked()
 	for _, other := range wc.hub.mu.all {
 		if other.ended == nil && other.bytes > threshold {
 			victim = other
@@ -162,9 +162,9 @@ func (wc *watchCache) cacheToEvictLocked() *watchCache {
 	return victim
 }
 
-// expectedBytesLocked returns the watch cache's current memory usage, or the final size that a running scan
+// expectedMemoryBytesLocked returns the watch cache's current memory usage, or the final size that a running scan
 // predicts, whichever is larger.
-func (wc *watchCache) expectedBytesLocked() int64 {
+func (wc *watchCache) expectedMemoryBytesLocked() int64 {
 	need := wc.bytes
 	for i := range wc.sources {
 		need = max(need, wc.sources[i].expectedBytes)
@@ -172,9 +172,9 @@ func (wc *watchCache) expectedBytesLocked() int64 {
 	return need
 }
 
-// tooLargeError returns the error for a watch cache that needs the given number of bytes and does not fit into
+// cacheTooLargeError returns the error for a watch cache that needs the given number of bytes and does not fit into
 // memory.
-func (h *Hub) tooLargeError(bytes int64) error {
+func (h *Hub) cacheTooLargeError(bytes int64) error {
 	return wording.Errorf("%w: the watches of this node may hold %d bytes of keys and values together, and this one needs about %d or more; "+
 		"watch fewer keys, or raise {Options.WatchBytes|--watch-bytes}",
 		errs.Overloaded, h.maxBytes, bytes)
@@ -198,7 +198,7 @@ func (wc *watchCache) evictDeletedKeysLocked(unchangedSince monotonicTime) {
 		if e.readAt != 0 {
 			wc.lastForgetAt = wc.hub.now()
 		}
-		wc.chargeMemoryLocked(-e.size())
+		wc.chargeMemoryLocked(-e.memoryBytes())
 		return true
 	})
 }
@@ -250,7 +250,7 @@ func (wc *watchCache) announceChangesLocked(now monotonicTime) {
 // tickLocked does the watch cache's periodic work. It retries failed reads and scans, and wakes the watchers that
 // are due a CaughtUp or Stale event.
 func (wc *watchCache) tickLocked(now monotonicTime) {
-	wc.rereadDirtyLocked()
+	wc.rereadDirtyKeysLocked()
 	if now/deadKeyRetention != (now-tick)/deadKeyRetention || wc.entries.len() <= 1 {
 		wc.evictDeletedKeysLocked(now - deadKeyRetention)
 	}

@@ -61,7 +61,7 @@ type Hub struct {
 		// awaited lists the watch caches that may have watchers waiting for their first snapshot.
 		awaited  []*watchCache
 		view     *cluster.View
-		plans    map[quorumPlanKey]*quorumPlan
+		plans    map[partitionRangeAndLevel]*requiredReadQuorums
 		links    map[uint64]*longPollLink // by the owner's UID
 		expiring expiryHeap
 		// serial is the last serial number assigned to a watch cache, long-poll link or scan.
@@ -91,7 +91,7 @@ func New(life *run.Lifecycle, st *store.Store, cl *cluster.Cluster, ow *owner.Ow
 
 // RegisterHandler lets other nodes poll this node for changed keys, with wire.OpLink. Without the handler, they
 // assume that this node is too old to report changes (version 0.2.0), and scan it periodically.
-func (h *Hub) RegisterHandler() { h.cluster.Handle(wire.OpLink, h.reporter.serve) }
+func (h *Hub) RegisterHandler() { h.cluster.Handle(wire.OpLink, h.reporter.servePollRequest) }
 
 // Start starts the hub's background work, which runs until the node stops.
 func (h *Hub) Start() {
@@ -163,7 +163,7 @@ func (h *Hub) reconnectIfOwnersChangedLocked() {
 		l.closeLocked()
 	}
 	h.mu.view = v
-	h.mu.plans = map[quorumPlanKey]*quorumPlan{}
+	h.mu.plans = map[partitionRangeAndLevel]*requiredReadQuorums{}
 	for _, f := range h.mu.all {
 		if f.ended == nil {
 			f.sources = nil

@@ -137,7 +137,7 @@ func (l *longPollLink) run() {
 		if !ok {
 			continue
 		}
-		l.handleResult(&q, sent, &out)
+		l.applyPollResult(&q, sent, &out)
 		if out.err != nil || out.Gone {
 			h.life.SleepUnlessStopped(retry)
 			retry = min(max(2*retry, minRetryBackoff), tick)
@@ -211,7 +211,7 @@ func (l *longPollLink) send(q *wire.ChangePollRequest) <-chan pollResult {
 	case n == nil || !n.Up():
 		err = errs.Down
 	case n.Local():
-		h.reporter.handleRequest(q, run.Now(), func(p wire.ChangePollReply, err error) { done <- pollResult{p, err} })
+		h.reporter.acceptLongPoll(q, run.Now(), func(p wire.ChangePollReply, err error) { done <- pollResult{p, err} })
 	default:
 		err = h.cluster.Send(n, wire.OpLink, q.Append(nil), nil, run.Now().Add(StaleAfter), func(a cluster.Answer) {
 			if a.Err == errs.Invalid && a.Body == nil {
@@ -244,9 +244,9 @@ func (l *longPollLink) awaitResult(q *wire.ChangePollRequest, done <-chan pollRe
 	return out, false
 }
 
-// handleResult applies an owner's reply to the poll q, or records the poll's failure. It schedules reads of the
+// applyPollResult applies an owner's reply to the poll q, or records the poll's failure. It schedules reads of the
 // changed keys and, for each newly acknowledged filter, a scan of the owner. sent is when q was sent.
-func (l *longPollLink) handleResult(q *wire.ChangePollRequest, sent monotonicTime, out *pollResult) {
+func (l *longPollLink) applyPollResult(q *wire.ChangePollRequest, sent monotonicTime, out *pollResult) {
 	h := l.hub
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -281,7 +281,7 @@ func (l *longPollLink) handleResult(q *wire.ChangePollRequest, sent monotonicTim
 	h.Counts.Reports.Add(uint64(len(out.Reports)))
 	for i := range out.Reports {
 		if r := &out.Reports[i]; l.sources[r.Feed] != nil {
-			l.sources[r.Feed].cache.noteKeyChangedLocked(r.Key, &r.History, l.reportedUpTo, now)
+			l.sources[r.Feed].cache.markKeyDirtyLocked(r.Key, &r.History, l.reportedUpTo, now)
 		}
 	}
 	if !out.More {

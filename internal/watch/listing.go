@@ -209,7 +209,7 @@ func (s *ownerSyncState) finishScanLocked(began monotonicTime, subscribedThrough
 
 // scanPartitions scans the watched partitions that the owner stores, resuming from the position saved in ls. It
 // schedules a read of each key whose version differs from the cached one.
-func (s *ownerSyncState) scanPartitions(v *cluster.View, pl *quorumPlan, ls *ownerScan) error {
+func (s *ownerSyncState) scanPartitions(v *cluster.View, pl *requiredReadQuorums, ls *ownerScan) error {
 	lo, hi := s.cache.tokenRange()
 	for p := ls.partition; p <= pl.last; p++ {
 		if !s.holdsPartition(v, p) {
@@ -248,11 +248,11 @@ func (s *ownerSyncState) scanRange(epoch, lo, hi uint64, ls *ownerScan) error {
 		}
 		size.addPage(page.Records, reached, h.cluster.AgreedNowForExpiry())
 		h.mu.Lock()
-		s.checkPredictedCacheSizeLocked(size.estimatedBytes())
+		s.enforceLimitOnPredictedSizeLocked(size.estimatedBytes())
 		now := f.awaitReadQueueSpaceLocked(s)
 		for i := 0; i < len(page.Records) && f.ended == nil; i++ {
 			if r := &page.Records[i]; f.Prefix || string(r.Key) == f.Key {
-				ls.entries = append(ls.entries, s.noteScannedRecordLocked(r, now))
+				ls.entries = append(ls.entries, s.markDirtyIfRecordDiffersLocked(r, now))
 			}
 		}
 		over := f.ended != nil || s.link.closed
@@ -305,10 +305,10 @@ func (wc *watchCache) resumeScansLocked() {
 	}
 }
 
-// noteScannedRecordLocked schedules a read of a scanned key if the record's version differs from the cached one,
+// markDirtyIfRecordDiffersLocked schedules a read of a scanned key if the record's version differs from the cached one,
 // and returns the key's entry. Even an older record causes a read, because the owners may have lost the newer
 // write, and a watch must show what reads return.
-func (s *ownerSyncState) noteScannedRecordLocked(r *replica.KeyRecord, now monotonicTime) *cacheEntry {
+func (s *ownerSyncState) markDirtyIfRecordDiffersLocked(r *replica.KeyRecord, now monotonicTime) *cacheEntry {
 	f := s.cache
 	key := string(r.Key)
 	history := historyOf(r.Record)

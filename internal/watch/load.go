@@ -36,7 +36,7 @@ const (
 type initialLoad struct {
 	cache         *watchCache
 	view          *cluster.View
-	plan          *quorumPlan
+	plan          *requiredReadQuorums
 	serial        uint64
 	sources       []ownerSyncState  // all owners of the watched keys
 	scannedOwners []*ownerSyncState // the read quorum of owners whose pages are fetched and compared together
@@ -44,8 +44,8 @@ type initialLoad struct {
 	size          cacheSizeEstimator
 }
 
-// A pageResult is a page from one owner, or the error from requesting it.
-type pageResult struct {
+// A scanPageResult is a page from one owner, or the error from requesting it.
+type scanPageResult struct {
 	page owner.WatchScanReply
 	err  error
 }
@@ -174,7 +174,7 @@ func (l *initialLoad) shouldAbandon() bool {
 	return l.cache.ended != nil || slices.ContainsFunc(l.scannedOwners, late)
 }
 
-func (l *initialLoad) noteOwnerTimedOut(s *ownerSyncState) {
+func (l *initialLoad) recordOwnerTimeout(s *ownerSyncState) {
 	h := l.cache.hub
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -214,15 +214,15 @@ func (l *initialLoad) scanRange(owners []*ownerSyncState, lo, hi uint64) error {
 
 // requestPages sends the scan request q to each owner. It returns one channel per owner, which receives one result
 // unless the node closes.
-func (l *initialLoad) requestPages(owners []*ownerSyncState, q replica.ScanRequest) (results []chan pageResult) {
+func (l *initialLoad) requestPages(owners []*ownerSyncState, q replica.ScanRequest) (results []chan scanPageResult) {
 	for _, s := range owners {
 		q := q
-		done := make(chan pageResult, 1)
+		done := make(chan scanPageResult, 1)
 		q.To = s.link.uid
 		results = append(results, done)
 		l.cache.hub.startTask(func() {
 			page, err := l.cache.hub.fetchPageForInitialLoad(q)
-			done <- pageResult{page, err}
+			done <- scanPageResult{page, err}
 		})
 	}
 	return results
@@ -231,14 +231,14 @@ func (l *initialLoad) requestPages(owners []*ownerSyncState, q replica.ScanReque
 // awaitPages waits for every owner's page, and truncates the pages so that they all cover the same key range. It
 // also returns the last key of that range, or nil if all pages reach the end of the scan.
 func (l *initialLoad) awaitPages(
-	owners []*ownerSyncState, asked []chan pageResult, after []byte,
+	owners []*ownerSyncState, asked []chan scanPageResult, after []byte,
 ) (pages []owner.WatchScanReply, last []byte, err error) {
 	until := run.Now().Add(loadPageTimeout)
 	for i, done := range asked {
 		a, err := run.Wait(l.cache.hub.life.Context(), until, done)
 		switch {
 		case err != nil:
-			l.noteOwnerTimedOut(owners[i])
+			l.recordOwnerTimeout(owners[i])
 			return nil, nil, err
 		case a.err != nil:
 			return nil, nil, a.err
@@ -278,7 +278,7 @@ func (l *initialLoad) applyPages(owners []*ownerSyncState, pages []owner.WatchSc
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	for _, s := range l.scannedOwners {
-		s.checkPredictedCacheSizeLocked(l.size.estimatedBytes())
+		s.enforceLimitOnPredictedSizeLocked(l.size.estimatedBytes())
 	}
 	now := f.awaitReadQueueSpaceLocked(l.scannedOwners...)
 	for f.ended == nil && !owners[0].link.closed {
@@ -290,7 +290,7 @@ func (l *initialLoad) applyPages(owners []*ownerSyncState, pages []owner.WatchSc
 		e := f.entries.find(key)
 		adopts := agreed && e == nil && f.lastForgetAt < requestedAt.instant && h.store.Clock.ObserveRecord(&first.Record) == nil
 		if adopts {
-			e = f.addQuorumRecordLocked(key, first.Record, requestedAt.time)
+			e = f.addRecordAgreedByQuorumLocked(key, first.Record, requestedAt.time)
 			e.reportedAt = now
 		}
 		having := 0
@@ -300,7 +300,7 @@ func (l *initialLoad) applyPages(owners []*ownerSyncState, pages []owner.WatchSc
 				continue
 			}
 			if !adopts {
-				e = owners[i].noteScannedRecordLocked(&p.Records[0], now)
+				e = owners[i].markDirtyIfRecordDiffersLocked(&p.Records[0], now)
 			}
 			having++
 			p.Records = p.Records[1:]
@@ -340,9 +340,9 @@ func peekNextRecord(pages []owner.WatchScanReply) (first *replica.KeyRecord, agr
 	return first, agreed
 }
 
-// addQuorumRecordLocked adds a new key to the watch cache without reading it, using a record on which a read quorum
+// addRecordAgreedByQuorumLocked adds a new key to the watch cache without reading it, using a record on which a read quorum
 // agrees.
-func (wc *watchCache) addQuorumRecordLocked(key string, r replica.Record, at time.Time) *cacheEntry {
+func (wc *watchCache) addRecordAgreedByQuorumLocked(key string, r replica.Record, at time.Time) *cacheEntry {
 	e := wc.addEntryLocked(key, true)
 	if wc.ended == nil {
 		// Clone the value so that the entry does not keep the whole page in memory.
@@ -422,15 +422,15 @@ func (c *cacheSizeEstimator) estimatedBytes() int64 {
 	return int64(min(float64(c.size)*float64(c.hi-c.lo)/float64(c.reached-c.lo), 1<<60))
 }
 
-// checkPredictedCacheSizeLocked records the size that a scan predicts for the watch cache, and ends the cache early if it
+// enforceLimitOnPredictedSizeLocked records the size that a scan predicts for the watch cache, and ends the cache early if it
 // clearly will not fit in memory. The predictions of a read quorum must agree, because a minority of owners may have
 // missed deletes and overestimate the size.
-func (s *ownerSyncState) checkPredictedCacheSizeLocked(bytes int64) {
+func (s *ownerSyncState) enforceLimitOnPredictedSizeLocked(bytes int64) {
 	f := s.cache
 	s.expectedBytes = bytes
 	tooMuch := func(s *ownerSyncState) bool { return float64(s.expectedBytes) > forecastMargin*float64(f.hub.maxBytes) }
 	quorumAgrees := func(q readQuorum) bool { return q.isMetBy(f.sources, tooMuch) }
 	if len(f.sources) > 0 && tooMuch(s) && slices.ContainsFunc(f.plan.quorums, quorumAgrees) {
-		f.closeLocked(f.hub.tooLargeError(bytes))
+		f.closeLocked(f.hub.cacheTooLargeError(bytes))
 	}
 }

@@ -17,17 +17,17 @@ import (
 	"example.com/kvstore/ring"
 )
 
-// A quorumPlanKey is a watch's range of partitions and its consistency level. Together they determine which owners
+// A partitionRangeAndLevel is a watch's range of partitions and its consistency level. Together they determine which owners
 // must report their changes to the watch.
-type quorumPlanKey struct {
+type partitionRangeAndLevel struct {
 	first, last int
 	level       coord.Level
 }
 
-// A quorumPlan lists the owners that must report their changes to a watch cache in one epoch. It is immutable, and
-// caches with the same quorumPlanKey share it.
-type quorumPlan struct {
-	quorumPlanKey
+// A requiredReadQuorums lists the owners that must report their changes to a watch cache in one epoch. It is immutable, and
+// caches with the same partitionRangeAndLevel share it.
+type requiredReadQuorums struct {
+	partitionRangeAndLevel
 	owners []uint64 // the node UIDs of all owners of the partitions
 	// quorums has one element for each distinct set of owners among the partitions.
 	quorums []readQuorum
@@ -39,7 +39,7 @@ type quorumPlan struct {
 
 // A readQuorum describes which owners must answer a read, for partitions that have the same owners.
 type readQuorum struct {
-	// owners lists the partitions' owners as indexes into quorumPlan.owners. Element i corresponds to bit i in the
+	// owners lists the partitions' owners as indexes into requiredReadQuorums.owners. Element i corresponds to bit i in the
 	// bitmask that is passed to need.Met.
 	owners []int
 	need   replica.Need
@@ -54,13 +54,13 @@ func (wc *watchCache) tokenRange() (lo, hi uint64) {
 	return lo, min(hi, store.LastToken)
 }
 
-func newQuorumPlan(v *cluster.View, s quorumPlanKey) *quorumPlan {
-	pl := &quorumPlan{quorumPlanKey: s, local: true}
+func computeRequiredReadQuorums(v *cluster.View, s partitionRangeAndLevel) *requiredReadQuorums {
+	pl := &requiredReadQuorums{partitionRangeAndLevel: s, local: true}
 	known := map[string]bool{}
 	for p := s.first; p <= s.last; p++ {
-		targets, need, err := coord.ReadQuorum(v, p, s.level)
+		targets, need, err := coord.TargetsAndQuorumForRead(v, p, s.level)
 		if err != nil {
-			return &quorumPlan{quorumPlanKey: s, err: err}
+			return &requiredReadQuorums{partitionRangeAndLevel: s, err: err}
 		}
 		pl.local = pl.local && slices.ContainsFunc(targets, func(t cluster.Target) bool { return t.Local() })
 		q := readQuorum{need: need}
@@ -83,9 +83,9 @@ func (wc *watchCache) connectToOwnersLocked() {
 	h := wc.hub
 	v := wc.hub.mu.view
 	lo, hi := wc.tokenRange()
-	s := quorumPlanKey{v.Ring.Partition(lo), v.Ring.Partition(hi), wc.level}
+	s := partitionRangeAndLevel{v.Ring.Partition(lo), v.Ring.Partition(hi), wc.level}
 	if h.mu.plans[s] == nil {
-		h.mu.plans[s] = newQuorumPlan(v, s)
+		h.mu.plans[s] = computeRequiredReadQuorums(v, s)
 	}
 	wc.plan = h.mu.plans[s]
 	wc.quietUntil = 0

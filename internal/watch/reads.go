@@ -47,9 +47,9 @@ type writesMissingFromCache struct {
 	mustRead bool
 }
 
-// noteKeyChangedLocked handles an owner's report that key has changed. It schedules a read, unless the cache
+// markKeyDirtyLocked handles an owner's report that key has changed. It schedules a read, unless the cache
 // already has all the writes in history. A nil history forces the read.
-func (wc *watchCache) noteKeyChangedLocked(key string, history *vclock.History, earliestWriteTime, now monotonicTime) {
+func (wc *watchCache) markKeyDirtyLocked(key string, history *vclock.History, earliestWriteTime, now monotonicTime) {
 	e := wc.entries.find(key)
 	if e == nil {
 		e = wc.addEntryLocked(key, false)
@@ -67,7 +67,7 @@ func (wc *watchCache) addEntryLocked(key string, fromScan bool) *cacheEntry {
 	e := &cacheEntry{key: key, queued: true}
 	if wc.ended == nil {
 		wc.entries.add(e, fromScan)
-		wc.chargeMemoryLocked(e.size())
+		wc.chargeMemoryLocked(e.memoryBytes())
 	}
 	e.queued = false
 	return e
@@ -136,7 +136,7 @@ func (wc *watchCache) readQueuedKeys() {
 				e.queued = false
 				continue
 			}
-			changed = wc.applyReadResultLocked(e, ReadResult{got[i].Record, h.expiryCheckTime(&got[i].Record, at)}) || changed
+			changed = wc.applyReadResultLocked(e, ReadResult{got[i].Record, h.timeForEvaluatingTTLs(&got[i].Record, at)}) || changed
 			wc.finishReadLocked(e, began, e.dirtyCount != b.dirtyCounts[i])
 		}
 		if changed {
@@ -152,10 +152,10 @@ func (wc *watchCache) readQueuedKeys() {
 	}
 }
 
-// expiryCheckTime returns the time against which to check the TTLs in r. That is the start of the read, or the time
+// timeForEvaluatingTTLs returns the time against which to check the TTLs in r. That is the start of the read, or the time
 // of r's newest sibling if that is later. Otherwise a watch could show two siblings together although one expired
 // before the other was written.
-func (h *Hub) expiryCheckTime(r *replica.Record, began time.Time) time.Time {
+func (h *Hub) timeForEvaluatingTTLs(r *replica.Record, began time.Time) time.Time {
 	if !r.Causal {
 		return began
 	}
@@ -199,7 +199,7 @@ func newReadBatch(entries []*cacheEntry) readBatch {
 // applyReadResultLocked sets the state of e from a read, and reports whether the change is visible to watchers.
 func (wc *watchCache) applyReadResultLocked(e *cacheEntry, r ReadResult) (changed bool) {
 	old := e.state.Load()
-	size := e.size()
+	size := e.memoryBytes()
 	// If the record has not changed, never evaluate its expiry at an earlier time than before. Otherwise setting
 	// the clocks back would revive an expired value.
 	unchanged := old != nil && old.Value.Record.Same(r.Record)
@@ -222,7 +222,7 @@ func (wc *watchCache) applyReadResultLocked(e *cacheEntry, r ReadResult) (change
 	if changed {
 		wc.logChangeLocked(e)
 	}
-	wc.chargeMemoryLocked(e.size() - size)
+	wc.chargeMemoryLocked(e.memoryBytes() - size)
 	return changed
 }
 
@@ -235,7 +235,7 @@ func stateFromRead(key string, r ReadResult) (s *KeyState[ReadResult], expires i
 		set, _ := rec.Set() // The read has already validated the record.
 		alive = siblings.LiveValues(set, r.At)
 	}
-	s = &KeyState[ReadResult]{Key: key, Deadline: siblings.LatestExpiry(alive), Value: r}
+	s = &KeyState[ReadResult]{Key: key, Deadline: siblings.LatestExpiryMillis(alive), Value: r}
 	for _, v := range alive {
 		s.Hash += run.MixBits(run.MixBits(run.MixBits(ring.Token(key)^v.Dot.Stamp)^v.Dot.Actor) ^ uint64(v.Deadline))
 		if v.Deadline != 0 && (expires == 0 || v.Deadline < expires) {
@@ -259,7 +259,7 @@ func expiryTimeOfRemovedValue(old *KeyState[ReadResult], r ReadResult) (unixMill
 		if !newest.Tombstone {
 			return vclock.Expiry(newest.Deadline)
 		}
-		if paxos.IsExpiryDelete(set.Siblings[0]) {
+		if paxos.IsDeleteOfExpiredValue(set.Siblings[0]) {
 			// Another node deleted the value because it had expired. That node's clock may be ahead of ours, so
 			// report an expiry time no later than the time of this read.
 			if old != nil && old.Deadline != 0 {
@@ -306,8 +306,8 @@ func (wc *watchCache) finishReadLocked(e *cacheEntry, readStart monotonicTime, c
 	}
 }
 
-// rereadDirtyLocked schedules another read of each dirty entry that is not already queued.
-func (wc *watchCache) rereadDirtyLocked() {
+// rereadDirtyKeysLocked schedules another read of each dirty entry that is not already queued.
+func (wc *watchCache) rereadDirtyKeysLocked() {
 	var idle []*cacheEntry
 	for e := range wc.dirty {
 		if !e.queued {

@@ -59,7 +59,7 @@ type inboundPollLink struct {
 		sync.Mutex
 		number        uint64 // sequence number of the latest poll received
 		lastRequestAt time.Time
-		pending       *pendingRequest
+		pending       *pendingLongPoll
 		waiting       []wire.KeyChangeReport
 		indexOf       map[changeReportKey]int // position of each report in the slice waiting
 		bytes         int                     // total size of the keys in the waiting reports
@@ -77,20 +77,20 @@ type changeReportKey struct {
 	key     string
 }
 
-// A pendingRequest is a long poll that is waiting for its reply. Its answer callback must not block.
-type pendingRequest struct {
+// A pendingLongPoll is a long poll that is waiting for its reply. Its answer callback must not block.
+type pendingLongPoll struct {
 	arrived, until time.Time
 	answer         func(wire.ChangePollReply, error)
 }
 
-// serve handles an OpLink request from another node. It runs on the connection's reader goroutine.
-func (o *changeReporter) serve(r cluster.Request) {
+// servePollRequest handles an OpLink request from another node. It runs on the connection's reader goroutine.
+func (o *changeReporter) servePollRequest(r cluster.Request) {
 	q, err := wire.DecodeChangePollRequest(r.Body)
 	if r.Admit(err, q.To, q.Epoch, 0) == nil {
 		return
 	}
 	q.Wait = min(q.Wait, r.Deadline.Sub(r.Arrived)/2)
-	o.handleRequest(&q, r.Arrived, func(p wire.ChangePollReply, err error) {
+	o.acceptLongPoll(&q, r.Arrived, func(p wire.ChangePollReply, err error) {
 		head := o.store.ReplyHeader(errs.ToStatus(err))
 		if !r.TryReply(p.Append(head.AppendHead(nil)), nil) {
 			r.ReplyWithStatus(replica.Overloaded)
@@ -98,10 +98,10 @@ func (o *changeReporter) serve(r cluster.Request) {
 	})
 }
 
-// handleRequest makes q the pending request of its long-poll link, without blocking. The answer callback is called
+// acceptLongPoll makes q the pending request of its long-poll link, without blocking. The answer callback is called
 // exactly once.
-func (o *changeReporter) handleRequest(q *wire.ChangePollRequest, arrived time.Time, answer func(wire.ChangePollReply, error)) {
-	replaced, ok := o.registerRequest(q, &pendingRequest{arrived, arrived.Add(q.Wait), answer})
+func (o *changeReporter) acceptLongPoll(q *wire.ChangePollRequest, arrived time.Time, answer func(wire.ChangePollReply, error)) {
+	replaced, ok := o.registerRequest(q, &pendingLongPoll{arrived, arrived.Add(q.Wait), answer})
 	if !ok {
 		answer(wire.ChangePollReply{Gone: true}, nil)
 	} else if replaced != nil {
@@ -111,7 +111,7 @@ func (o *changeReporter) handleRequest(q *wire.ChangePollRequest, arrived time.T
 
 // registerRequest applies the filter changes in q, makes q the long-poll link's pending request, and returns the
 // request that q replaces. ok is false if the link is unknown or has already received a later request.
-func (o *changeReporter) registerRequest(q *wire.ChangePollRequest, poll *pendingRequest) (replaced *pendingRequest, ok bool) {
+func (o *changeReporter) registerRequest(q *wire.ChangePollRequest, poll *pendingLongPoll) (replaced *pendingLongPoll, ok bool) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	l := o.mu.links[q.Link]
@@ -159,13 +159,13 @@ func (o *changeReporter) openLinkLocked(q *wire.ChangePollRequest) *inboundPollL
 		return nil
 	}
 	o.mu.links[l.id] = l
-	o.store.SetWriteObserver(o.observeRecord)
+	o.store.SetWriteObserver(o.queueChangeReports)
 	return l
 }
 
-// observeRecord queues a report for each watch cache whose filter matches rec. The engine calls it for every record
+// queueChangeReports queues a report for each watch cache whose filter matches rec. The engine calls it for every record
 // that becomes visible.
-func (o *changeReporter) observeRecord(rec lsm.Record) {
+func (o *changeReporter) queueChangeReports(rec lsm.Record) {
 	var space [8]*subscription
 	o.mu.RLock()
 	matched := o.mu.index.appendMatches(space[:0], rec.Key)
@@ -246,7 +246,7 @@ func (o *changeReporter) serveLink(l *inboundPollLink) {
 // takeDueReply returns the pending long poll and its reply, if there are changes to report or the poll has waited
 // long enough. nextCheck is when to call takeDueReply again. If nextCheck is not after now, the link has overflowed
 // or gone idle, and the caller must drop it.
-func (l *inboundPollLink) takeDueReply(now time.Time) (poll *pendingRequest, p wire.ChangePollReply, nextCheck time.Time) {
+func (l *inboundPollLink) takeDueReply(now time.Time) (poll *pendingLongPoll, p wire.ChangePollReply, nextCheck time.Time) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	poll = l.mu.pending
@@ -284,7 +284,7 @@ func (o *changeReporter) hasNoSubscriptions(l *inboundPollLink) bool {
 	return len(l.subscriptions) == 0
 }
 
-// dropLink removes a long-poll link. After the last link is removed, the engine stops calling observeRecord.
+// dropLink removes a long-poll link. After the last link is removed, the engine stops calling queueChangeReports.
 func (o *changeReporter) dropLink(l *inboundPollLink) {
 	o.mu.Lock()
 	delete(o.mu.links, l.id)

@@ -19,10 +19,10 @@ const handshakeLogInterval = time.Minute
 // handler cannot stall the server.
 func ErrorLog(to *slog.Logger) *log.Logger {
 	to, _ = outlet.NewQueuedLogger(to)
-	return log.New(&errorLog{to: to}, "", 0)
+	return log.New(&rateLimitedErrorLog{to: to}, "", 0)
 }
 
-type errorLog struct {
+type rateLimitedErrorLog struct {
 	to *slog.Logger
 
 	mu         sync.Mutex
@@ -30,7 +30,7 @@ type errorLog struct {
 	skipped    int
 }
 
-func (l *errorLog) Write(b []byte) (int, error) {
+func (l *rateLimitedErrorLog) Write(b []byte) (int, error) {
 	line := strings.TrimSuffix(string(b), "\n")
 	switch {
 	case !strings.HasPrefix(line, "http: TLS handshake error") && !strings.HasPrefix(line, "http: Accept error"):
@@ -47,7 +47,7 @@ func (l *errorLog) Write(b []byte) (int, error) {
 
 // allowLine reports whether the rate limit allows a log line now. If so, it also returns how many lines were
 // skipped since the last one.
-func (l *errorLog) allowLine() (skipped int, ok bool) {
+func (l *rateLimitedErrorLog) allowLine() (skipped int, ok bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	now := run.Now()

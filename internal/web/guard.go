@@ -46,7 +46,7 @@ func (a Authenticator) Reject(w http.ResponseWriter, r *http.Request, p *Problem
 // Authenticate authenticates r. It returns the caller, or a Problem if the request must be rejected.
 func (a Authenticator) Authenticate(r *http.Request) (access.Caller, *Problem) {
 	if a.RequireCertificate && !hasTrustedClientCert(r) {
-		return access.Caller{}, forbidden("this path needs a client certificate")
+		return access.Caller{}, newForbiddenProblem("this path needs a client certificate")
 	}
 	scheme, token, _ := strings.Cut(r.Header.Get("Authorization"), " ")
 	bearer := strings.EqualFold(scheme, "Bearer")
@@ -57,11 +57,11 @@ func (a Authenticator) Authenticate(r *http.Request) (access.Caller, *Problem) {
 	case a.HasToken() && bearer && secret.Matches(token, a.Token, a.SecondToken):
 		return a.Authorizer.Trusted(from, false), nil
 	case !a.HasToken() && a.Authenticated:
-		return a.Authorizer.Trusted(from, false), a.checkTokenlessRequest(r)
+		return a.Authorizer.Trusted(from, false), a.refuseIfUnsafeWithoutToken(r)
 	case grants && bearer:
 		caller = a.Authorizer.WithToken(from, token)
 	case grants && hasTrustedClientCert(r), !grants && !a.HasToken():
-		if p := a.checkTokenlessRequest(r); p != nil {
+		if p := a.refuseIfUnsafeWithoutToken(r); p != nil {
 			return caller, p
 		}
 		caller = a.Authorizer.WithoutToken(from, certificateOf(r), false)
@@ -76,22 +76,22 @@ func (a Authenticator) Authenticate(r *http.Request) (access.Caller, *Problem) {
 // grants.
 func (a Authenticator) HasToken() bool { return a.Token != "" || a.SecondToken != "" }
 
-// checkTokenlessRequest returns an error response if it is unsafe to serve r without a token. It rejects
+// refuseIfUnsafeWithoutToken returns an error response if it is unsafe to serve r without a token. It rejects
 // cross-origin writes, and unauthenticated requests that are not addressed to loopback.
-func (a Authenticator) checkTokenlessRequest(r *http.Request) *Problem {
+func (a Authenticator) refuseIfUnsafeWithoutToken(r *http.Request) *Problem {
 	// Prevent cross-site request forgery: a browser attaches cookies and certificates to any page's requests, but
 	// never a token.
 	if sameOrigin.Check(r) != nil {
-		return forbidden("a page of another origin needs a token to write; give the server one")
+		return newForbiddenProblem("a page of another origin needs a token to write; give the server one")
 	}
 	local, overTCP := r.Context().Value(http.LocalAddrContextKey).(*net.TCPAddr)
 	switch {
 	case a.Authenticated, !overTCP, hasTrustedClientCert(r):
 	case !local.IP.IsLoopback():
-		return forbidden(wording.Of("without credentials only loopback is served; give the server " +
+		return newForbiddenProblem(wording.Of("without credentials only loopback is served; give the server " +
 			"{a token, have it verify client certificates against ClientCAs, or set Options.Authenticated if it checks callers itself|--token or --client-ca}"))
-	case allowsDNSRebinding(r.Host):
-		return forbidden("without credentials the Host must be localhost or an IP address; use one of these, or give the server a token")
+	case isOpenToDNSRebinding(r.Host):
+		return newForbiddenProblem("without credentials the Host must be localhost or an IP address; use one of these, or give the server a token")
 	}
 	return nil
 }
@@ -133,14 +133,16 @@ func AccessDeniedProblem(err error) *Problem {
 	if errors.Is(err, access.ErrRevoked) {
 		return NewProblem(http.StatusUnauthorized, "unauthorized", err.Error())
 	}
-	return forbidden(err.Error())
+	return newForbiddenProblem(err.Error())
 }
 
-func forbidden(why string) *Problem { return NewProblem(http.StatusForbidden, "forbidden", why) }
+func newForbiddenProblem(why string) *Problem {
+	return NewProblem(http.StatusForbidden, "forbidden", why)
+}
 
-// allowsDNSRebinding reports whether host is a name that an attacker's DNS server could point at loopback. The
+// isOpenToDNSRebinding reports whether host is a name that an attacker's DNS server could point at loopback. The
 // attacker's pages would then have the same origin as this server.
-func allowsDNSRebinding(host string) bool {
+func isOpenToDNSRebinding(host string) bool {
 	name := strings.TrimSuffix(strings.ToLower((&url.URL{Host: host}).Hostname()), ".")
 	return name != "" && name != "localhost" && !strings.HasSuffix(name, ".localhost") && net.ParseIP(name) == nil
 }

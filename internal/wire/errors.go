@@ -121,7 +121,7 @@ func (r *decoder) readError() error {
 		r.readFlags(&e.Unknown)
 		e.Err = r.readPlainError(r.readByte())
 		if e.Err == nil {
-			r.fail()
+			r.markMalformed()
 		}
 		return e
 	default:
@@ -140,7 +140,7 @@ func (r *decoder) readQuorumFailure() *coord.QuorumFailure {
 	e.Required = int(r.readUvarint())
 	e.Received = int(r.readUvarint())
 	e.Alive = int(r.readUvarint())
-	for range r.readCount(replica.ManyKeys) {
+	for range r.readListLength(replica.ManyKeys) {
 		e.Replicas = append(e.Replicas, coord.ReplicaError{
 			Node: r.readString(),
 			Err:  r.readPlainError(r.readByte()),
@@ -156,7 +156,7 @@ func (r *decoder) readPlainError(typeTag byte) error {
 	if typeTag == formNone {
 		return nil
 	} else if typeTag != formPlain {
-		r.fail()
+		r.markMalformed()
 	}
 	bits := r.readUvarint()
 	e := &plainError{text: r.readString()}

@@ -48,14 +48,14 @@ type decoder struct {
 	err error
 }
 
-func (r *decoder) fail() {
+func (r *decoder) markMalformed() {
 	r.b = nil
 	r.err = ErrMalformed
 }
 
 func (r *decoder) readByte() byte {
 	if len(r.b) == 0 {
-		r.fail()
+		r.markMalformed()
 		return 0
 	}
 	first := r.b[0]
@@ -71,7 +71,7 @@ func (r *decoder) readFlags(flags ...*bool) {
 		*f = all>>i&1 == 1
 	}
 	if all>>len(flags) != 0 {
-		r.fail()
+		r.markMalformed()
 	}
 }
 
@@ -82,19 +82,19 @@ func (r *decoder) readUvarint() uint64 {
 	}
 	n, size := binary.Uvarint(r.b)
 	if size <= 0 {
-		r.fail()
+		r.markMalformed()
 		return 0
 	}
 	r.b = r.b[size:]
 	return n
 }
 
-// readCount reads the length of a list. It fails if the length exceeds limit or the number of remaining bytes,
+// readListLength reads the length of a list. It fails if the length exceeds limit or the number of remaining bytes,
 // since each element takes at least one byte.
-func (r *decoder) readCount(limit int) int {
+func (r *decoder) readListLength(limit int) int {
 	n := r.readUvarint()
 	if n > uint64(min(limit, len(r.b))) {
-		r.fail()
+		r.markMalformed()
 		return 0
 	}
 	return int(n)
@@ -102,7 +102,7 @@ func (r *decoder) readCount(limit int) int {
 
 // readBytesNoCopy reads a length-prefixed byte string. The result shares memory with the message.
 func (r *decoder) readBytesNoCopy() []byte {
-	n := r.readCount(len(r.b))
+	n := r.readListLength(len(r.b))
 	b := r.b[:n]
 	r.b = r.b[n:]
 	return b
@@ -128,7 +128,7 @@ func (r *decoder) readDot() vclock.Dot {
 func (r *decoder) readHistory() vclock.History {
 	h, err := vclock.DecodeHistory(r.readBytesNoCopy())
 	if err != nil {
-		r.fail()
+		r.markMalformed()
 	}
 	return h
 }
@@ -137,6 +137,6 @@ func (r *decoder) readVersion(v *vclock.Version) {
 	v.Past = r.readHistory()
 	v.Own = r.readDot()
 	if !v.Own.IsZero() && v.Past.Contains(v.Own) {
-		r.fail()
+		r.markMalformed()
 	}
 }

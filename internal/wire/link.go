@@ -98,7 +98,7 @@ func DecodeChangePollRequest(b []byte) (ChangePollRequest, error) {
 		After:  r.readUvarint(),
 		Wait:   r.readDuration(),
 	}
-	for n := r.readCount(MaxLinkEntries); n > 0 && r.err == nil; n-- {
+	for n := r.readListLength(MaxLinkEntries); n > 0 && r.err == nil; n-- {
 		c := FilterChange{Feed: r.readUvarint()}
 		r.readFlags(&c.Prefix, &c.End)
 		c.Key = r.readString()
@@ -122,7 +122,7 @@ func DecodeChangePollReply(b []byte) (p ChangePollReply, err error) {
 	r := decoder{b: rest, err: err}
 	r.readFlags(&p.Gone, &p.More, &p.Skipped)
 	p.Held = r.readDuration()
-	for n := r.readCount(MaxLinkEntries); n > 0 && r.err == nil; n-- {
+	for n := r.readListLength(MaxLinkEntries); n > 0 && r.err == nil; n-- {
 		p.Reports = append(p.Reports, KeyChangeReport{r.readUvarint(), r.readString(), r.readHistory()})
 	}
 	return p, r.err

@@ -158,8 +158,8 @@ func (q *Request) Keys() []string {
 	return keys
 }
 
-// IsFirstPageOfGroup reports whether q begins the scan of a key group.
-func (q *Request) IsFirstPageOfGroup() bool {
+// IsStartOfKeyGroupScan reports whether q begins the scan of a key group.
+func (q *Request) IsStartOfKeyGroupScan() bool {
 	if q.Op != Scan || q.Number != 0 {
 		return false
 	}
@@ -194,7 +194,7 @@ func DecodeRequest(op Op, b []byte) (Request, error) {
 	q := Request{Op: op}
 	r.readEntry(&q.RequestEntry)
 	q.Number = r.readUvarint()
-	q.Entries = NewEntries(r.readCount(min(replica.ManyKeys, len(b)/minEntryBytes)))
+	q.Entries = NewEntries(r.readListLength(min(replica.ManyKeys, len(b)/minEntryBytes)))
 	for i := 0; i < len(q.Entries) && r.err == nil; i++ {
 		r.readEntry(&q.Entries[i])
 	}
@@ -236,7 +236,7 @@ func (r *decoder) readEntry(e *RequestEntry) {
 		r.readVersion(&e.Seen)
 	}
 	if more && e.DecodeExtensions(r.readBytesNoCopy()) != nil {
-		r.fail()
+		r.markMalformed()
 	}
 }
 
@@ -262,7 +262,7 @@ func DecodeReply(b []byte) (p Reply, err error) {
 	r.readFlags(&p.More)
 	p.Number = r.readUvarint()
 	p.Body = r.readBytes()
-	p.Results = NewResults(r.readCount(len(b) / minResultBytes))
+	p.Results = NewResults(r.readListLength(len(b) / minResultBytes))
 	for i := 0; i < len(p.Results) && r.err == nil; i++ {
 		r.readResult(&p.Results[i])
 	}
@@ -272,7 +272,7 @@ func DecodeReply(b []byte) (p Reply, err error) {
 }
 
 func (s *Result) append(b []byte, audience wording.Reader) []byte {
-	if s.Err == nil && s.Item.isSimple() {
+	if s.Err == nil && s.Item.isSinglePlainValue() {
 		return appendSimpleResult(b, &s.Item)
 	}
 	return s.Item.append(appendError(b, s.Err, audience))
@@ -280,7 +280,7 @@ func (s *Result) append(b []byte, audience wording.Reader) []byte {
 
 // readResult decodes an error and an item into s, which must point to a zero value.
 func (r *decoder) readResult(s *Result) {
-	isSimple := r.readSimpleResult(&s.Item)
+	isSimple := r.tryReadSimpleResult(&s.Item)
 	if isSimple {
 		return
 	}
@@ -342,7 +342,7 @@ func (r *decoder) readItem(item *Item, maxSiblings int) {
 	r.readVersion(&item.Version)
 	item.Modified = int64(r.readUvarint())
 	item.Expires = int64(r.readUvarint())
-	for n := r.readCount(maxSiblings); n > 0 && r.err == nil; n-- {
+	for n := r.readListLength(maxSiblings); n > 0 && r.err == nil; n-- {
 		item.Siblings = append(item.Siblings, Item{})
 		r.readItem(&item.Siblings[len(item.Siblings)-1], 0)
 	}
@@ -350,7 +350,7 @@ func (r *decoder) readItem(item *Item, maxSiblings int) {
 	case !sameAsFirstSibling:
 		item.Value = r.readBytes()
 	case item.Siblings == nil:
-		r.fail()
+		r.markMalformed()
 	default:
 		item.Value = bytes.Clone(item.Siblings[0].Value)
 	}
@@ -383,9 +383,9 @@ func (r *decoder) readSession() *session.KeyHistories {
 	}
 	e := &session.KeyHistories{}
 	dotsLeft := maxSessionDots
-	for n := r.readCount(replica.ManyKeys); n > 0 && r.err == nil; n-- {
+	for n := r.readListLength(replica.ManyKeys); n > 0 && r.err == nil; n-- {
 		k := session.KeyHistory{Key: r.readString(), Past: r.readHistory()}
-		for range r.readCount(dotsLeft) {
+		for range r.readListLength(dotsLeft) {
 			k.Own = append(k.Own, r.readDot())
 		}
 		e.Keys = append(e.Keys, k)

@@ -177,13 +177,13 @@ const AndGet = "\x00"
 // version 0.6.0 ignore the Value and return the item.
 const Contains = "?"
 
-// A Membership tells whether a set contains the element that a Get request asked about. It is sent in Reply.Number.
-type Membership uint64
+// A SetContainsResult tells whether a set contains the element that a Get request asked about. It is sent in Reply.Number.
+type SetContainsResult uint64
 
 // These are the results of asking a node whether a set contains an element.
 const (
 	// NotSearched means that the node has not looked for the element, and has returned the whole item.
-	NotSearched Membership = iota
+	NotSearched SetContainsResult = iota
 	ElementAbsent
 	ElementPresent
 )

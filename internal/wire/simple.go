@@ -24,7 +24,7 @@ const (
 	simpleVersionBytes = simpleTailAt + len(simpleVersionTail)
 )
 
-func (it *Item) isSimple() bool {
+func (it *Item) isSinglePlainValue() bool {
 	return it.Found && !it.Conflicted && len(it.Siblings) == 0 && len(it.Version.Past.V) == 0 && it.Version.Own == vclock.Dot{}
 }
 
@@ -41,9 +41,9 @@ func appendSimpleResult(b []byte, it *Item) []byte {
 	return appendBytes(b, it.Value)
 }
 
-// readSimpleResult is the fast path for decoding a single last-writer-wins value without an error. The destination
-// item must be zero. For any other result, readSimpleResult changes nothing and returns false.
-func (r *decoder) readSimpleResult(it *Item) bool {
+// tryReadSimpleResult is the fast path for decoding a single last-writer-wins value without an error. The destination
+// item must be zero. For any other result, tryReadSimpleResult changes nothing and returns false.
+func (r *decoder) tryReadSimpleResult(it *Item) bool {
 	if len(r.b) < len(simpleResultHead) || string(r.b[:len(simpleResultHead)]) != simpleResultHead {
 		return false
 	}

@@ -14,7 +14,7 @@ func FuzzSimpleResult(f *testing.F) {
 	encode := func(s *Result) []byte { return s.Item.append(appendError(nil, s.Err, wording.Go)) }
 	version := vclock.Version{Past: vclock.History{Floor: vclock.Dot{Stamp: 1 << 60, Actor: 7}}}
 	simple := encode(&Result{Item: Item{Key: "k", Value: []byte("v"), Found: true, Version: version, Modified: 1 << 41, Expires: 5}})
-	require.True(f, (&decoder{b: simple}).readSimpleResult(new(Item)))
+	require.True(f, (&decoder{b: simple}).tryReadSimpleResult(new(Item)))
 	f.Add(simple)
 	f.Add(encode(&Result{Item: Item{Found: true, Siblings: []Item{{Value: []byte("v")}}}}))
 	for i := range simple {

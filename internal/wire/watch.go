@@ -77,7 +77,7 @@ func AppendWatchCommands(b []byte, newSubscription bool, steps []WatchCommand) [
 func DecodeWatchCommands(b []byte) (newSubscription bool, steps []WatchCommand, err error) {
 	r := decoder{b: b}
 	r.readFlags(&newSubscription)
-	for n := r.readCount(MaxSteps); n > 0 && r.err == nil; n-- {
+	for n := r.readListLength(MaxSteps); n > 0 && r.err == nil; n-- {
 		s := WatchCommand{Watch: r.readUvarint()}
 		r.readFlags(&s.Begin, &s.End, &s.Prefix, &s.Heartbeat)
 		if s.Begin {
@@ -110,7 +110,7 @@ func DecodeWatchUpdates(b []byte) (all []WatchUpdate, err error) {
 		zigzag := r.readUvarint()
 		n.AsOf = time.Duration(zigzag>>1) ^ -time.Duration(zigzag&1)
 		n.Err = r.readError()
-		count := r.readCount(len(r.b))
+		count := r.readListLength(len(r.b))
 		n.States = slices.Grow(n.States, min(count, TypicalStatesPerReply))
 		for ; count > 0 && r.err == nil; count-- {
 			n.States = append(n.States, WatchedKeyState{r.readUvarint(), int64(r.readUvarint()), Item{}})

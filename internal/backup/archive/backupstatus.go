@@ -42,11 +42,11 @@ type BackupStatus struct {
 	OwnersWithCompleteLog []uint64
 }
 
-// BackupStatusFunc returns a memoizing function that computes the BackupStatus of partition p for an owner with the
+// NewBackupStatusLookup returns a memoizing function that computes the BackupStatus of partition p for an owner with the
 // given tombstone GC horizon.
-func (c *Catalog) BackupStatusFunc(h *History, now int64, keep time.Duration) func(p int, horizon uint64) BackupStatus {
+func (c *Catalog) NewBackupStatusLookup(h *History, now int64, keep time.Duration) func(p int, horizon uint64) BackupStatus {
 	type cacheKey struct {
-		*partitionClass
+		*partitionSetCoverage
 		horizon uint64
 	}
 	answers := map[cacheKey]BackupStatus{}
@@ -59,7 +59,7 @@ func (c *Catalog) BackupStatusFunc(h *History, now int64, keep time.Duration) fu
 	}
 }
 
-func (c *partitionClass) backupStatus(horizon uint64, keepFrom int64, currentKey encryptionKey) BackupStatus {
+func (c *partitionSetCoverage) backupStatus(horizon uint64, keepFrom int64, currentKey encryptionKey) BackupStatus {
 	if len(c.intervals) == 0 {
 		return BackupStatus{}
 	}

@@ -18,7 +18,7 @@ func TestABaseWithAFormerKeyIsRenewedAlthoughTheHorizonStandsStill(t *testing.T)
 	l.finish(w)
 	needAt := func(now int64) BackupStatus {
 		c := l.catalog()
-		return c.BackupStatusFunc(c.Histories[0], now, 50*time.Millisecond)(0, horizon)
+		return c.NewBackupStatusLookup(c.Histories[0], now, 50*time.Millisecond)(0, horizon)
 	}
 	require.True(t, needAt(100).Stale)
 	require.False(t, needAt(100).Outdated, "a base with the same horizon and key would let nothing go")

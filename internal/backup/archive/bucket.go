@@ -122,7 +122,7 @@ func requestWithRetries[T any](ctx context.Context, r *BucketClient, t bucketReq
 		default:
 			tries--
 		}
-		_, isFinal := errors.AsType[dirError](err)
+		_, isFinal := errors.AsType[notDirectoryError](err)
 		switch {
 		case err == nil:
 			r.hasAnswered.Store(true)
@@ -211,7 +211,7 @@ func (r *BucketClient) get(ctx context.Context, name Name, offset, length int) (
 	data, err := requestWithRetries(ctx, r, t, func(ctx context.Context) ([]byte, error) {
 		data, err := r.bucket.Get(ctx, name.String(), int64(offset), length)
 		if errors.Is(err, fs.ErrNotExist) {
-			return nil, cmp.Or(r.confirmObjectMissing(ctx, name.String()), err)
+			return nil, cmp.Or(r.verifyAbsentFromListing(ctx, name.String()), err)
 		}
 		return data, err
 	})
@@ -227,9 +227,9 @@ func (r *BucketClient) get(ctx context.Context, name Name, offset, length int) (
 
 var errStillListed = errors.New("an object is listed, but not found")
 
-// confirmObjectMissing returns an error unless the bucket's listing confirms that an object is missing. A proxy may
+// verifyAbsentFromListing returns an error unless the bucket's listing confirms that an object is missing. A proxy may
 // briefly answer "not found" while its server is down, and the error makes the caller retry the read.
-func (r *BucketClient) confirmObjectMissing(ctx context.Context, name string) error {
+func (r *BucketClient) verifyAbsentFromListing(ctx context.Context, name string) error {
 	page, err := r.bucket.List(ctx, name[:len(name)-1])
 	switch {
 	case err != nil:

@@ -302,10 +302,10 @@ func (c *Catalog) recordMissingUploads(missingUploads []*BadObjectError) {
 	}
 }
 
-// IsHarmless reports whether defect concerns a missing object that no restore needs, which is either:
+// IsDefectHarmless reports whether defect concerns a missing object that no restore needs, which is either:
 //   - a log segment whose whole period can be restored from other uploads, or
 //   - a backup after which every time can be restored from other uploads.
-func (c *Catalog) IsHarmless(defect *BadObjectError) bool {
+func (c *Catalog) IsDefectHarmless(defect *BadObjectError) bool {
 	h := c.History(defect.name.Cluster)
 	if !defect.missing || h == nil || h.Covered == nil || defect.name.Kind == Placement {
 		return false
@@ -337,7 +337,7 @@ func (c *Catalog) CheckNotForked() error {
 		newest := c.Histories[len(c.Histories)-1]
 		if h.Origin.Generation == newest.Origin.Generation || h.highestStamp > newest.Origin.Ceiling {
 			describe := func(h *History) string {
-				return fmt.Sprintf("%s (with node %s, until %s)", h.Cluster, h.Epoch.Members[0].ID, FormatTime(h.endTime()))
+				return fmt.Sprintf("%s (with node %s, until %s)", h.Cluster, h.Epoch.Members[0].ID, FormatTime(h.endTimeMillis()))
 			}
 			return errorfWithSentinel(errs.Incompatible, "two clusters have written to this archive side by side, %s and %s; "+
 				"give each that still runs an archive of its own, "+

@@ -39,13 +39,13 @@ func (c *logSegmentChain) reachesStartOfIncrementalBackup(incremental *Upload) b
 	return c.first.Stream == incremental.GapStream && c.first.From <= incremental.GapFrom && incremental.GapFrom <= c.last.Through
 }
 
-// An assumedIdlePeriod says for how long after its last uploaded log segment a node is assumed to have had no
+// An idleNodeAssumption says for how long after its last uploaded log segment a node is assumed to have had no
 // writes.
-type assumedIdlePeriod int
+type idleNodeAssumption int
 
 const (
 	// assumeNothing assumes nothing about the time after the last log segment.
-	assumeNothing assumedIdlePeriod = iota
+	assumeNothing idleNodeAssumption = iota
 	// assumeStillIdle assumes that an idle node stays idle until its next heartbeat.
 	assumeStillIdle
 	// assumeStillIdleOrClosed is like assumeStillIdle, and also assumes that a closed node stays closed.
@@ -54,7 +54,7 @@ const (
 
 // logCompleteUntil returns the time up to which the log segments in ch contain all of their node's writes. This is
 // later than the last segment if the node is assumed to have stayed idle or shut down.
-func (h *History) logCompleteUntil(ch *logSegmentChain, assumed assumedIdlePeriod) (unixMillis int64) {
+func (h *History) logCompleteUntil(ch *logSegmentChain, assumed idleNodeAssumption) (unixMillis int64) {
 	last := ch.last
 	switch {
 	case last.Closed && assumed == assumeStillIdleOrClosed && last == h.LastLogSegment(last.UID):
@@ -71,18 +71,18 @@ func (h *History) logCompleteUntil(ch *logSegmentChain, assumed assumedIdlePerio
 //   - logged refers only to the writes in its log since the partition's owners last changed.
 type coverageStartTimes struct{ held, logged int64 }
 
-// fullyArchivedTimesOfOwner returns the times for which one owner's data can be rebuilt from the base backup b and
+// fullyArchivedSpansOfOwner returns the times for which one owner's data can be rebuilt from the base backup b and
 // the owner's own uploads. t is a period in which the partition's owners did not change.
 //   - At the times in held, everything on the owner's disk can be rebuilt.
 //   - At the times in logged, at least the writes that it received during t can be rebuilt. This is a superset of
 //     held.
-func (c *partitionClass) fullyArchivedTimesOfOwner(
-	uid uint64, t *ownershipInterval, b *baseBackup, assumed assumedIdlePeriod,
+func (c *partitionSetCoverage) fullyArchivedSpansOfOwner(
+	uid uint64, t *ownershipInterval, b *baseBackup, assumed idleNodeAssumption,
 ) (held, logged Spans) {
 	var starts []coverageStartTimes // one for each chain visited so far
 	wasInInterval := false
 	for _, ch := range c.history.chains[uid] {
-		from := coverageStartTimes{held: c.storedDataArchivedSince(ch, t, b), logged: never}
+		from := coverageStartTimes{held: c.nodeRestorableSince(ch, t, b), logged: never}
 
 		// A gapless log that began before this change of owners contains all of the node's writes since the change.
 		// But a node that is rolled back can go through the same change twice, and only the first time counts:
@@ -97,7 +97,7 @@ func (c *partitionClass) fullyArchivedTimesOfOwner(
 		}
 		wasInInterval = wasInInterval || ch.timeNodeEnteredEpoch(t.first) < never
 
-		from = c.fillLogGapsFromBackups(from, ch, t, starts)
+		from = c.coverageStartWithGapsFilled(from, ch, t, starts)
 		starts = append(starts, from)
 
 		through := c.history.logCompleteUntil(ch, assumed)
@@ -112,10 +112,10 @@ func (c *partitionClass) fullyArchivedTimesOfOwner(
 	return held, logged
 }
 
-// storedDataArchivedSince returns the earliest time for which all of a node's records can be rebuilt, or infinity
+// nodeRestorableSince returns the earliest time for which all of a node's records can be rebuilt, or infinity
 // (the constant never). The sources are the base backup b, the node's log segments ch, and the backups that it took
 // during those segments.
-func (c *partitionClass) storedDataArchivedSince(ch *logSegmentChain, t *ownershipInterval, b *baseBackup) (unixMillis int64) {
+func (c *partitionSetCoverage) nodeRestorableSince(ch *logSegmentChain, t *ownershipInterval, b *baseBackup) (unixMillis int64) {
 	since := int64(never)
 	// The base backup has every write up to the timestamp b.horizon. If the node's archived log as an owner begins
 	// before then, the backup and the log together have all of the node's writes.
@@ -141,7 +141,7 @@ func (c *partitionClass) storedDataArchivedSince(ch *logSegmentChain, t *ownersh
 	return since
 }
 
-// fillLogGapsFromBackups returns the times from which a node's uploads are complete, taking into account
+// coverageStartWithGapsFilled returns the times from which a node's uploads are complete, taking into account
 // incremental backups that fill gaps in its log. The parameters are:
 //   - ch: the log segments that follow a gap.
 //   - from: the result if no backup fills that gap.
@@ -154,7 +154,7 @@ func (c *partitionClass) storedDataArchivedSince(ch *logSegmentChain, t *ownersh
 //  3. The backup has the second write and not the first, and does not record when either was logged.
 //
 // TestAPatchBridgesAGapFromItsEndOn reproduces this.
-func (c *partitionClass) fillLogGapsFromBackups(
+func (c *partitionSetCoverage) coverageStartWithGapsFilled(
 	from coverageStartTimes, ch *logSegmentChain, t *ownershipInterval, earlier []coverageStartTimes,
 ) coverageStartTimes {
 	chains := c.history.chains[ch.first.UID]

@@ -12,7 +12,7 @@ import (
 func (r *BucketClient) verifyPages(ctx context.Context, u *Upload, firstPart int, onPage func(part int) error) error {
 	f := r.newPagePrefetcher(ctx)
 	defer f.Close()
-	for c := f.openCursorAtPart(u, firstPart, allTokens, partBytes); ; {
+	for c := f.openCursorAtPart(u, firstPart, acceptAllTokens, partBytes); ; {
 		if err := c.next(0); err != nil || c.done {
 			return err
 		}
@@ -72,7 +72,7 @@ func (c *Catalog) checkRestorable(cluster string) error {
 		}
 	}
 	for _, f := range defects {
-		if strings.HasPrefix(f.name.Cluster, cluster) && !c.IsHarmless(f) {
+		if strings.HasPrefix(f.name.Cluster, cluster) && !c.IsDefectHarmless(f) {
 			return errorfWithSentinel(f.kind, "in the archive, %s; the latest time that works without it is %s", f.text, FormatTime(v.Reached))
 		}
 	}

@@ -76,9 +76,9 @@ func dueCompactions(segments []*Upload, ended bool, retention time.Duration) (du
 		if end < 0 {
 			end = len(segments)
 		}
-		groups := groupSegments(segments[:end], false, retention)
+		groups := groupSegmentsForCompaction(segments[:end], false, retention)
 		if groups == nil && isClosed {
-			groups = groupSegments(segments[:end], true, retention)
+			groups = groupSegmentsForCompaction(segments[:end], true, retention)
 		}
 		due = append(due, groups...)
 		segments = segments[min(end+1, len(segments)):]
@@ -86,10 +86,10 @@ func dueCompactions(segments []*Upload, ended bool, retention time.Duration) (du
 	return due
 }
 
-// groupSegments returns disjoint runs of segments that are each worth compacting into one.
-func groupSegments(segments []*Upload, mixLevels bool, retention time.Duration) (groups [][]*Upload) {
+// groupSegmentsForCompaction returns disjoint runs of segments that are each worth compacting into one.
+func groupSegmentsForCompaction(segments []*Upload, mixLevels bool, retention time.Duration) (groups [][]*Upload) {
 	for len(segments) > 0 {
-		n, full := countCompactable(segments, mixLevels, retention)
+		n, full := countSegmentsForOneCompaction(segments, mixLevels, retention)
 		switch {
 		case (n >= 3 && full) || (n >= 2 && mixLevels):
 			groups = append(groups, segments[:n])
@@ -101,9 +101,9 @@ func groupSegments(segments []*Upload, mixLevels bool, retention time.Duration) 
 	return groups
 }
 
-// countCompactable returns how many of the leading segments fit into one compaction, and whether that compaction has
+// countSegmentsForOneCompaction returns how many of the leading segments fit into one compaction, and whether that compaction has
 // reached a limit.
-func countCompactable(segments []*Upload, mixLevels bool, retention time.Duration) (n int, full bool) {
+func countSegmentsForOneCompaction(segments []*Upload, mixLevels bool, retention time.Duration) (n int, full bool) {
 	first := segments[0]
 	maxSpan := max(RetentionGracePeriod(retention), time.Minute).Milliseconds()
 	var bytes int64
@@ -129,7 +129,7 @@ func countCompactable(segments []*Upload, mixLevels bool, retention time.Duratio
 // does not delete its inputs.
 func (r *BucketClient) CompactLogSegments(ctx context.Context, segments []*Upload, uploadID uint64, pause func() error) (*Upload, error) {
 	if invariants.Enabled {
-		checkSegmentsContiguous(segments)
+		assertSegmentsContiguous(segments)
 	}
 	last := segments[len(segments)-1]
 	name := last.Name
@@ -157,7 +157,7 @@ func (r *BucketClient) CompactLogSegments(ctx context.Context, segments []*Uploa
 		w.EpochMarkers = appendEpochMarkers(w.EpochMarkers, u.EpochMarkers)
 		w.Clock = max(w.Clock, u.Clock)
 		w.Keep = max(w.Keep, u.Keep)
-		cursors = append(cursors, f.openCursor(u, allTokens, compactionReadAheadBytes/max(len(segments), SegmentsPerCompaction)))
+		cursors = append(cursors, f.openCursor(u, acceptAllTokens, compactionReadAheadBytes/max(len(segments), SegmentsPerCompaction)))
 	}
 	if err := mergeCursors(cursors, 0, store.LastToken, func(c *cursor) error { return w.addEncoded(c.token, c.encoded) }); err != nil {
 		return nil, err

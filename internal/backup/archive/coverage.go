@@ -30,12 +30,12 @@ import (
 //
 // One function decides what an owner has archived, and everything else follows from its result:
 //
-//	fullyArchivedTimesOfOwner
-//	 ├─ timesWithReadQuorum ── timesWithNoWriteMissing ── baseBackup.covered  for restores and pruning
+//	fullyArchivedSpansOfOwner
+//	 ├─ spansArchivedByReadQuorum ── spansWithNoWriteMissing ── baseBackup.covered  for restores and pruning
 //	 └─ caughtUpOwners ── baseBackup.caughtUpOwners                           for the status
 //
-// So any change to which owners count belongs in fullyArchivedTimesOfOwner. If that function uses more facts about a
-// partition, History.hashPartitionHistory must hash them, or checkSameRestorableTimes fails. checkCaughtUpOwners fails if
+// So any change to which owners count belongs in fullyArchivedSpansOfOwner. If that function uses more facts about a
+// partition, History.hashPartitionHistory must hash them, or assertSameRestorableTimes fails. assertReportedTimeIsRestorable fails if
 // the two branches disagree. No assertion can see which writes a gap has lost, so each race below names a test that
 // reproduces it, and TestSimArchive compares restores with the writes.
 //
@@ -45,7 +45,7 @@ import (
 //   - Each base backup is evaluated separately. An owner may count for one and not for another, so owners that count
 //     for different base backups do not form a quorum (TestOwnersThatCountForDifferentBasesDoNotAddUp in package
 //     archiver).
-//   - A partitionClass applies to all its partitions. So History.hashPartitionHistory must hash every fact about a
+//   - A partitionSetCoverage applies to all its partitions. So History.hashPartitionHistory must hash every fact about a
 //     partition that this file, interval.go or chain.go uses.
 //   - From History.LastCoverageChangeTime on, a time is covered once a read quorum of the caught-up owners has
 //     archived it. The status relies on this, because it reads no objects.
@@ -53,10 +53,10 @@ import (
 // invariants.go checks the first invariant and the last two. In the examples in these files, A, B and C are a
 // partition's owners.
 
-// A partitionClass holds the restorable times of a set of partitions that have had the same owners and appear in
+// A partitionSetCoverage holds the restorable times of a set of partitions that have had the same owners and appear in
 // the same backups. Such partitions can all be restored to the same times, so these times are computed once per
 // set.
-type partitionClass struct {
+type partitionSetCoverage struct {
 	history *History
 	// partition is the first of the partitions that share this backup history. It represents all the others.
 	partition int
@@ -88,28 +88,28 @@ type baseBackup struct {
 	caughtUpOwners []uint64
 }
 
-// newPartitionClass computes the times to which the partition can be restored. placements lists, in ascending order,
+// newPartitionSetCoverage computes the times to which the partition can be restored. placements lists, in ascending order,
 // the archived epochs in which the owners of any partition changed.
-func (h *History) newPartitionClass(partition int, placements []uint64) *partitionClass {
-	c := &partitionClass{history: h, partition: partition}
+func (h *History) newPartitionSetCoverage(partition int, placements []uint64) *partitionSetCoverage {
+	c := &partitionSetCoverage{history: h, partition: partition}
 	for _, number := range placements {
 		c.addOwnershipInterval(h.placements[number])
 	}
 	c.collectBackups()
 	for i := range c.bases {
 		b := &c.bases[i]
-		b.complete, b.caughtUpOwners = c.timesWithNoWriteMissing(b, assumeNothing)
-		b.covered = b.dropTimesBeforeSnapshot(b.complete)
+		b.complete, b.caughtUpOwners = c.spansWithNoWriteMissing(b, assumeNothing)
+		b.covered = b.trimSpansBeforeSnapshot(b.complete)
 		c.covered = union(c.covered, b.covered)
 
-		completeIfIdle, _ := c.timesWithNoWriteMissing(b, assumeStillIdle)
-		c.coveredIfIdle = union(c.coveredIfIdle, b.dropTimesBeforeSnapshot(completeIfIdle))
+		completeIfIdle, _ := c.spansWithNoWriteMissing(b, assumeStillIdle)
+		c.coveredIfIdle = union(c.coveredIfIdle, b.trimSpansBeforeSnapshot(completeIfIdle))
 	}
 	return c
 }
 
 // collectBackups collects the base and incremental backups that contain these partitions.
-func (c *partitionClass) collectBackups() {
+func (c *partitionSetCoverage) collectBackups() {
 	beganEmpty := c.history.Origin.Cluster == ""
 	if beganEmpty || c.history.parent != nil {
 		c.bases = append(c.bases, baseBackup{ended: c.history.LogSegments[0].StreamBegan})
@@ -125,7 +125,7 @@ func (c *partitionClass) collectBackups() {
 	}
 }
 
-// dropTimesBeforeSnapshot removes the times before the base backup was taken. They cannot be restored from it,
+// trimSpansBeforeSnapshot removes the times before the base backup was taken. They cannot be restored from it,
 // because it may contain later writes:
 //
 //  1. At time 20 a key has the value x.
@@ -133,16 +133,16 @@ func (c *partitionClass) collectBackups() {
 //  3. At 30 A takes a base backup. A restore to time 20 from that backup would wrongly return y.
 //
 // TestABaseCoversNoTimeBeforeItWasRead reproduces this.
-func (b *baseBackup) dropTimesBeforeSnapshot(times Spans) Spans {
+func (b *baseBackup) trimSpansBeforeSnapshot(times Spans) Spans {
 	if b.upload == nil {
 		return times
 	}
 	return times.Since(b.ended)
 }
 
-// timesWithNoWriteMissing returns the times at which the base backup b and the later uploads contain every
+// spansWithNoWriteMissing returns the times at which the base backup b and the later uploads contain every
 // acknowledged write. It also returns the UIDs of the current owners whose data is fully archived so far.
-func (c *partitionClass) timesWithNoWriteMissing(b *baseBackup, assumed assumedIdlePeriod) (complete Spans, caughtUp []uint64) {
+func (c *partitionSetCoverage) spansWithNoWriteMissing(b *baseBackup, assumed idleNodeAssumption) (complete Spans, caughtUp []uint64) {
 	if b.upload == nil {
 		// The initial state is always restorable at the instant of the cluster's creation. Nothing had been written
 		// yet, so no owner's log is needed.
@@ -176,40 +176,40 @@ func (c *partitionClass) timesWithNoWriteMissing(b *baseBackup, assumed assumedI
 		//   3. Their logs span the whole new interval, but only a backup can still archive the write.
 		//
 		// TestANewTermDoesNotMakeUpForAGapInTheOneBefore reproduces this.
-		held, logged := c.fullyArchivedTimesPerOwner(t, b, assumed)
+		held, logged := c.fullyArchivedSpansPerOwner(t, b, assumed)
 		// All writes of the earlier periods are archived if even a restore to the infinite future (the constant
 		// never) would lose none of them.
 		earlierWritesArchived := noneMissing.contains(never)
 		caughtUp = c.caughtUpOwners(t, held, logged, earlierWritesArchived)
-		noneMissing = union(c.timesWithReadQuorum(t.epoch.Ring, held),
-			intersection(c.timesWithReadQuorum(t.epoch.Ring, logged), noneMissing))
+		noneMissing = union(c.spansArchivedByReadQuorum(t.epoch.Ring, held),
+			intersection(c.spansArchivedByReadQuorum(t.epoch.Ring, logged), noneMissing))
 		if t.forced {
 			// An owner was removed by force, so the cluster may have lost acknowledged writes that the archive
 			// still has. Treat these times as not restorable, or a restore would bring those writes back.
 			noneMissing = nil
 		}
-		complete = union(complete, intersection(noneMissing, c.timesOwnersWereInCharge(i, assumed)))
+		complete = union(complete, intersection(noneMissing, c.spansOwnersWereInCharge(i, assumed)))
 	}
 	return complete, caughtUp
 }
 
-// fullyArchivedTimesPerOwner returns, by member index, the times for which each owner's data can be rebuilt from
+// fullyArchivedSpansPerOwner returns, by member index, the times for which each owner's data can be rebuilt from
 // the archive. held refers to everything on the owner's disk, and logged only to the writes that it received during
 // the period t.
-func (c *partitionClass) fullyArchivedTimesPerOwner(
-	t *ownershipInterval, b *baseBackup, assumed assumedIdlePeriod,
+func (c *partitionSetCoverage) fullyArchivedSpansPerOwner(
+	t *ownershipInterval, b *baseBackup, assumed idleNodeAssumption,
 ) (held, logged map[int32]Spans) {
 	held = map[int32]Spans{}
 	logged = map[int32]Spans{}
 	for _, owner := range t.epoch.Ring.Owners(c.partition) {
-		held[owner], logged[owner] = c.fullyArchivedTimesOfOwner(t.epoch.Members[owner].UID, t, b, assumed)
+		held[owner], logged[owner] = c.fullyArchivedSpansOfOwner(t.epoch.Members[owner].UID, t, b, assumed)
 	}
 	return held, logged
 }
 
 // caughtUpOwners returns the owners of the period t whose data is fully archived up to their newest log segment.
 // earlierWritesArchived says whether the archive has all writes from before that period.
-func (c *partitionClass) caughtUpOwners(t *ownershipInterval, held, logged map[int32]Spans, earlierWritesArchived bool) (uids []uint64) {
+func (c *partitionSetCoverage) caughtUpOwners(t *ownershipInterval, held, logged map[int32]Spans, earlierWritesArchived bool) (uids []uint64) {
 	for _, owner := range t.epoch.Ring.Owners(c.partition) {
 		last := c.history.LastLogSegment(t.epoch.Members[owner].UID)
 		if last == nil {
@@ -222,7 +222,7 @@ func (c *partitionClass) caughtUpOwners(t *ownershipInterval, held, logged map[i
 	return uids
 }
 
-// timesWithReadQuorum returns the times that a read quorum of owners has archived, given the times that each owner
+// spansArchivedByReadQuorum returns the times that a read quorum of owners has archived, given the times that each owner
 // has archived. It requires a quorum both overall and in each data centre, because fewer owners may all have missed
 // a write:
 //
@@ -231,14 +231,14 @@ func (c *partitionClass) caughtUpOwners(t *ownershipInterval, held, logged map[i
 //  3. A and B are lost before they upload theirs.
 //
 // TestATimeIsCoveredOnceAReadQuorumHasArchivedIt reproduces this.
-func (c *partitionClass) timesWithReadQuorum(r *ring.Ring, timesByOwner map[int32]Spans) Spans {
+func (c *partitionSetCoverage) spansArchivedByReadQuorum(r *ring.Ring, timesByOwner map[int32]Spans) Spans {
 	var ofGroups []Spans
 	for _, owners := range restore.QuorumGroups(r, c.partition) {
 		var each []Spans
 		for _, owner := range owners {
 			each = append(each, timesByOwner[owner])
 		}
-		ofGroups = append(ofGroups, timesInAtLeastNSets(ReadQuorumSize(len(owners)), each...))
+		ofGroups = append(ofGroups, spansCoveredByAtLeast(ReadQuorumSize(len(owners)), each...))
 	}
 	return intersection(ofGroups...)
 }

@@ -161,7 +161,7 @@ func TestAMoveIsCoveredOnlyWhileItsNewOwnersWereInIt(t *testing.T) {
 	moved := &topology.Epoch{Ring: moving.Target(), Members: moving.Members}
 
 	const next, oldOwnersLearn, newOwnersLearn = 100, 50, 30
-	c := partitionClass{history: &History{chains: map[uint64][]*logSegmentChain{}}, intervals: []ownershipInterval{
+	c := partitionSetCoverage{history: &History{chains: map[uint64][]*logSegmentChain{}}, intervals: []ownershipInterval{
 		{first: 1, next: next, epoch: moving, began: 10, followsPrevious: true},
 		{first: next, next: never, epoch: moved, began: oldOwnersLearn, followsPrevious: true},
 	}}
@@ -172,23 +172,23 @@ func TestAMoveIsCoveredOnlyWhileItsNewOwnersWereInIt(t *testing.T) {
 	for uid := uint64(1); uid <= 3; uid++ {
 		archives(uid, oldOwnersLearn)
 	}
-	complete, _ := c.timesWithNoWriteMissing(&baseBackup{}, assumeNothing)
+	complete, _ := c.spansWithNoWriteMissing(&baseBackup{}, assumeNothing)
 	require.False(t, complete.contains(40))
 
 	c.intervals[1].epoch = e
-	complete, _ = c.timesWithNoWriteMissing(&baseBackup{}, assumeNothing)
+	complete, _ = c.spansWithNoWriteMissing(&baseBackup{}, assumeNothing)
 	require.True(t, complete.contains(40), "the move was given up")
 	c.intervals[1].epoch = moving
-	complete, _ = c.timesWithNoWriteMissing(&baseBackup{}, assumeNothing)
+	complete, _ = c.spansWithNoWriteMissing(&baseBackup{}, assumeNothing)
 	require.False(t, complete.contains(40), "the move has gone on behind a fence")
 	c.intervals = append(c.intervals, ownershipInterval{first: next + 1, next: never, epoch: e, began: 55, followsPrevious: true})
-	complete, _ = c.timesWithNoWriteMissing(&baseBackup{}, assumeNothing)
+	complete, _ = c.spansWithNoWriteMissing(&baseBackup{}, assumeNothing)
 	require.True(t, complete.contains(40), "and was given up then")
 	c.intervals = c.intervals[:2]
 	c.intervals[1].epoch = moved
 
 	archives(4, newOwnersLearn)
-	complete, _ = c.timesWithNoWriteMissing(&baseBackup{}, assumeNothing)
+	complete, _ = c.spansWithNoWriteMissing(&baseBackup{}, assumeNothing)
 	require.True(t, complete.contains(newOwnersLearn-1))
 	require.False(t, complete.contains(40))
 }
@@ -206,13 +206,13 @@ func TestAMoveIsCoveredOnlyWhileEachCentreWasInIt(t *testing.T) {
 	require.NoError(t, err)
 
 	const next = 100
-	c := partitionClass{history: &History{chains: map[uint64][]*logSegmentChain{}}}
+	c := partitionSetCoverage{history: &History{chains: map[uint64][]*logSegmentChain{}}}
 	for _, m := range members {
 		learns := map[string]int64{"a": 50, "b": 30}[m.DataCenter]
 		tail := &Upload{Name: Name{From: 5, Through: 60, UID: m.UID}}
 		c.history.chains[m.UID] = []*logSegmentChain{{tail, tail, []EpochMarker{{Time: 5}, {Time: 10, Epoch: 1}, {Time: learns, Epoch: next}}}}
 	}
-	in := c.timesBeforeNewOwnersTookOver(&ownershipInterval{first: 1, next: next, epoch: &topology.Epoch{Ring: target, Members: members}}, assumeNothing)
+	in := c.spansBeforeNewOwnersTookOver(&ownershipInterval{first: 1, next: next, epoch: &topology.Epoch{Ring: target, Members: members}}, assumeNothing)
 	require.True(t, in.contains(29))
 	require.False(t, in.contains(40))
 }

@@ -34,17 +34,17 @@ func (r *BucketClient) Directory() string {
 	return ""
 }
 
-// RequireDirectory makes requests fail, instead of creating the bucket's directory, if that directory is missing.
+// RequireExistingDirectory makes requests fail, instead of creating the bucket's directory, if that directory is missing.
 // Use it for a path that has existed before, whose absence suggests an unmounted volume. It does nothing unless the
 // bucket is the directory at path.
-func (r *BucketClient) RequireDirectory(path string) {
+func (r *BucketClient) RequireExistingDirectory(path string) {
 	if d, ok := r.bucket.(*DirBucket); ok && d.Path == path {
 		d.seen.Store(true)
 	}
 }
 
-// A dirError reports that the bucket's path is not a directory. Requests that fail with it are not retried.
-type dirError struct{ error }
+// A notDirectoryError reports that the bucket's path is not a directory. Requests that fail with it are not retried.
+type notDirectoryError struct{ error }
 
 // Put writes a temporary file and renames it, so that no reader sees a partial object.
 func (d *DirBucket) Put(_ context.Context, name string, data []byte) error {
@@ -114,7 +114,7 @@ func (d *DirBucket) exists() (bool, error) {
 	info, err := d.FS.Stat(d.Path)
 	switch {
 	case err == nil && !info.Dir:
-		return false, dirError{fmt.Errorf("%s is no directory", d.Path)}
+		return false, notDirectoryError{fmt.Errorf("%s is no directory", d.Path)}
 	case err == nil:
 		d.seen.Store(true)
 		return true, nil
@@ -126,7 +126,7 @@ func (d *DirBucket) exists() (bool, error) {
 	isDeadLink := slices.Contains(beside, path.Base(dir))
 	isRoot := dir == "" || filename.HostSyntax().IsVolume(dir)
 	if err != nil || isDeadLink || isRoot || d.seen.Load() {
-		return false, dirError{fmt.Errorf("the directory %q is not there (is its volume mounted?); "+
+		return false, notDirectoryError{fmt.Errorf("the directory %q is not there (is its volume mounted?); "+
 			"to begin a new archive there, create it", d.Path)}
 	}
 	return false, nil

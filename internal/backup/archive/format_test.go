@@ -190,12 +190,12 @@ func TestAFoldMayArriveAfterTheNextTailsWerePruned(t *testing.T) {
 func TestSortSlots(t *testing.T) {
 	dice := rand.New(rand.NewPCG(1, 2))
 	for _, mask := range []uint64{endToken, 1<<32 - 1, 3, 0} {
-		slots := make([]recordSlot, 5000)
+		slots := make([]recordLocation, 5000)
 		for i := range slots {
 			slots[i].token = dice.Uint64() & mask
 		}
-		want := slices.SortedFunc(slices.Values(slots), func(a, b recordSlot) int { return cmp.Compare(a.token, b.token) })
-		sortSlots(slots, 56)
+		want := slices.SortedFunc(slices.Values(slots), func(a, b recordLocation) int { return cmp.Compare(a.token, b.token) })
+		radixSortByToken(slots, 56)
 		require.Equal(t, want, slots)
 	}
 }
@@ -213,7 +213,7 @@ func TestAtLeastCountsEachTime(t *testing.T) {
 			}
 		}
 		for at, n := range count {
-			require.Equal(t, n >= 2, timesInAtLeastNSets(2, sets...).contains(int64(at)))
+			require.Equal(t, n >= 2, spansCoveredByAtLeast(2, sets...).contains(int64(at)))
 		}
 	}
 }

@@ -42,8 +42,8 @@ type History struct {
 	// chains holds each node's gapless runs of log segments, oldest first, by node UID.
 	chains            map[uint64][]*logSegmentChain
 	missingPlacements []missingTopologyUpload
-	classes           []*partitionClass
-	classOf           []*partitionClass // indexed by partition
+	classes           []*partitionSetCoverage
+	classOf           []*partitionSetCoverage // indexed by partition
 	// highestStamp is the highest record timestamp that an upload's header reports.
 	highestStamp uint64
 	// bootstrappedAt is when the cluster was created, in Unix milliseconds, or 0 if no log segment shows it.
@@ -158,14 +158,14 @@ func (h *History) addLogSegment(u *Upload) {
 // history of owners and backups share one computation.
 func (h *History) computeRestorableTimes() {
 	placements := slices.Compact(slices.Sorted(maps.Values(h.placementByEpoch)))
-	bySignature := map[uint64]*partitionClass{}
+	bySignature := map[uint64]*partitionSetCoverage{}
 	h.Covered = spanBetween(1, never)
 	h.coveredIfIdle = spanBetween(1, never)
 	for p := range h.Epoch.Ring.Partitions() {
 		signature := h.hashPartitionHistory(p, placements)
 		c := bySignature[signature]
 		if c == nil {
-			c = h.newPartitionClass(p, placements)
+			c = h.newPartitionSetCoverage(p, placements)
 			bySignature[signature] = c
 			h.classes = append(h.classes, c)
 			h.Covered = intersection(h.Covered, c.covered)
@@ -174,7 +174,7 @@ func (h *History) computeRestorableTimes() {
 		h.classOf = append(h.classOf, c)
 	}
 	if invariants.Enabled {
-		h.checkCoverage(placements)
+		h.assertCoverageInvariants(placements)
 	}
 }
 
@@ -277,8 +277,8 @@ func (h *History) nodeID(uid uint64) string {
 	return fmt.Sprintf("%016x", uid)
 }
 
-// endTime returns the latest time that any node has archived.
-func (h *History) endTime() int64 { return h.LogSegments[len(h.LogSegments)-1].Through }
+// endTimeMillis returns the latest time that any node has archived.
+func (h *History) endTimeMillis() int64 { return h.LogSegments[len(h.LogSegments)-1].Through }
 
 // LastCoverageChangeTime returns the last time at which any node resumed its log after a gap, entered a membership epoch, or
 // finished a backup. After that time, what can be restored depends only on how far the owners have uploaded their

@@ -27,7 +27,7 @@ type ownershipInterval struct {
 
 // addOwnershipInterval starts a new ownership interval if the partitions' owners changed in e. It must be called in epoch
 // order.
-func (c *partitionClass) addOwnershipInterval(e *topology.Epoch) {
+func (c *partitionSetCoverage) addOwnershipInterval(e *topology.Epoch) {
 	t := ownershipInterval{first: e.Ring.Changed(c.partition), next: never, epoch: e, began: never}
 	t.followsPrevious = t.first == 1
 	if len(c.intervals) > 0 {
@@ -61,9 +61,9 @@ func (t *ownershipInterval) invalidatesBaseBackup(b *baseBackup) bool {
 	return t.forced && b.epoch < t.next
 }
 
-// timesOwnersWereInCharge returns the times at which the owners of the given interval were certainly responsible
+// spansOwnersWereInCharge returns the times at which the owners of the given interval were certainly responsible
 // for the partition. It excludes any time at which later owners may already have acknowledged a write.
-func (c *partitionClass) timesOwnersWereInCharge(intervalIndex int, assumed assumedIdlePeriod) Spans {
+func (c *partitionSetCoverage) spansOwnersWereInCharge(intervalIndex int, assumed idleNodeAssumption) Spans {
 	t := &c.intervals[intervalIndex]
 	later := c.intervals[intervalIndex+1:]
 	times := spanBetween(t.began, never)
@@ -83,15 +83,15 @@ func (c *partitionClass) timesOwnersWereInCharge(intervalIndex int, assumed assu
 	// the same for the owners of one data centre.
 	mayHaveMoved := t.epoch.Moving(c.partition) && !c.wasMoveAborted(t, later)
 	if mayHaveMoved || unknownFollows {
-		times = intersection(times, c.timesBeforeNewOwnersTookOver(t, assumed))
+		times = intersection(times, c.spansBeforeNewOwnersTookOver(t, assumed))
 	}
 	return times
 }
 
-// timesBeforeNewOwnersTookOver returns the times at which the partition's next owners, after the period t, cannot
+// spansBeforeNewOwnersTookOver returns the times at which the partition's next owners, after the period t, cannot
 // have acknowledged any write yet. The proof is in their logs: so many of them were still in an old epoch that the
 // rest were no majority.
-func (c *partitionClass) timesBeforeNewOwnersTookOver(t *ownershipInterval, assumed assumedIdlePeriod) Spans {
+func (c *partitionSetCoverage) spansBeforeNewOwnersTookOver(t *ownershipInterval, assumed idleNodeAssumption) Spans {
 	in := map[int32]Spans{}
 	for _, owner := range t.epoch.Target().Owners(c.partition) {
 		var last int64
@@ -102,13 +102,13 @@ func (c *partitionClass) timesBeforeNewOwnersTookOver(t *ownershipInterval, assu
 		}
 		in[owner] = spanBetween(0, last)
 	}
-	return c.timesWithReadQuorum(t.epoch.Target(), in)
+	return c.spansArchivedByReadQuorum(t.epoch.Target(), in)
 }
 
 // wasMoveAborted reports whether the archive shows that the partition move during t was canceled, leaving the old
 // owners in place. A move that still appears to be running does not count: the new owners may have completed it
 // without the old owners' knowledge.
-func (c *partitionClass) wasMoveAborted(t *ownershipInterval, later []ownershipInterval) bool {
+func (c *partitionSetCoverage) wasMoveAborted(t *ownershipInterval, later []ownershipInterval) bool {
 	from := c.ownerUIDs(t.epoch, t.epoch.Ring)
 	to := c.ownerUIDs(t.epoch, t.epoch.Target())
 	for _, next := range later {
@@ -123,7 +123,7 @@ func (c *partitionClass) wasMoveAborted(t *ownershipInterval, later []ownershipI
 }
 
 // ownerUIDs returns the sorted UIDs of these partitions' owners in r, which is one of e's rings.
-func (c *partitionClass) ownerUIDs(e *topology.Epoch, r *ring.Ring) (uids []uint64) {
+func (c *partitionSetCoverage) ownerUIDs(e *topology.Epoch, r *ring.Ring) (uids []uint64) {
 	for _, owner := range r.Owners(c.partition) {
 		uids = append(uids, e.Members[owner].UID)
 	}

@@ -11,32 +11,32 @@ import (
 // This file asserts the invariants of coverage.go and prune.go when the build tag "invariants" is set. Each check
 // computes its answer differently from the code that it checks. The checks use only the headers in memory.
 
-// checkCoverage asserts that the restorable times computed for each partitionClass satisfy their invariants.
-func (h *History) checkCoverage(ownerChangeEpochs []uint64) {
+// assertCoverageInvariants asserts that the restorable times computed for each partitionSetCoverage satisfy their invariants.
+func (h *History) assertCoverageInvariants(ownerChangeEpochs []uint64) {
 	for _, c := range h.classes {
-		c.checkSameRestorableTimes(ownerChangeEpochs)
-		c.checkCaughtUpOwners()
+		c.assertSameRestorableTimes(ownerChangeEpochs)
+		c.assertReportedTimeIsRestorable()
 		for _, span := range c.covered {
-			c.checkReadQuorum(span.From)
-			c.checkReadQuorum(span.Through)
+			c.assertReadQuorumArchived(span.From)
+			c.assertReadQuorumArchived(span.Through)
 		}
 	}
 }
 
-// checkSameRestorableTimes asserts that the first and the last partition in c can be restored to the same times.
-func (c *partitionClass) checkSameRestorableTimes(ownerChangeEpochs []uint64) {
+// assertSameRestorableTimes asserts that the first and the last partition in c can be restored to the same times.
+func (c *partitionSetCoverage) assertSameRestorableTimes(ownerChangeEpochs []uint64) {
 	p := len(c.history.classOf) - 1
 	for c.history.classOf[p] != c {
 		p--
 	}
-	own := c.history.newPartitionClass(p, ownerChangeEpochs)
+	own := c.history.newPartitionSetCoverage(p, ownerChangeEpochs)
 	invariants.Check(slices.Equal(own.covered, c.covered), "archive-covers",
 		"partition %d is covered at %v, but its class at %v", p, own.covered, c.covered)
 }
 
-// checkReadQuorum asserts that a read quorum of the owners has uploaded its log up to the given restorable time.
+// assertReadQuorumArchived asserts that a read quorum of the owners has uploaded its log up to the given restorable time.
 // Otherwise the remaining owners could have acknowledged a write that the archive lacks.
-func (c *partitionClass) checkReadQuorum(at int64) {
+func (c *partitionSetCoverage) assertReadQuorumArchived(at int64) {
 	hasQuorum := at == c.history.bootstrappedAt
 	for i, t := range c.intervals {
 		isOver := i+1 < len(c.intervals) && c.intervals[i+1].followsPrevious && c.intervals[i+1].began <= at
@@ -54,10 +54,10 @@ func (c *partitionClass) checkReadQuorum(at int64) {
 		c.partition, at)
 }
 
-// checkCaughtUpOwners asserts that a time which the archive's status reports as restorable really is restorable.
+// assertReportedTimeIsRestorable asserts that a time which the archive's status reports as restorable really is restorable.
 // The two could disagree because the status takes a shortcut: it only checks that a read quorum of owners has
 // archived all its data up to that time.
-func (c *partitionClass) checkCaughtUpOwners() {
+func (c *partitionSetCoverage) assertReportedTimeIsRestorable() {
 	if len(c.intervals) == 0 {
 		return
 	}
@@ -86,9 +86,9 @@ func hasMajorityInAnyGroup(groups [][]int32, matches func(owner int32) bool) boo
 	})
 }
 
-// checkDeletes asserts the pruning invariants by comparing c with the catalog that will remain after the objects
+// assertDeletesAreSafe asserts the pruning invariants by comparing c with the catalog that will remain after the objects
 // are deleted.
-func (p *Pruner) checkDeletes(c *Catalog, objects []string, keepFrom int64) {
+func (p *Pruner) assertDeletesAreSafe(c *Catalog, objects []string, keepFrom int64) {
 	if len(objects) == 0 {
 		return
 	}
@@ -114,7 +114,7 @@ func (p *Pruner) checkDeletes(c *Catalog, objects []string, keepFrom int64) {
 
 	left := c.withoutUploads(isDeleted)
 	for _, f := range left.Defects {
-		invariants.Check(len(c.Defects) > 0 || left.IsHarmless(f), "archive-keeps", "after pruning, %s", f.text)
+		invariants.Check(len(c.Defects) > 0 || left.IsDefectHarmless(f), "archive-keeps", "after pruning, %s", f.text)
 	}
 	// Check that the retention period stays restorable using only the base backups that the pruner has verified.
 	// Any other base backup may be corrupt.
@@ -124,7 +124,7 @@ func (p *Pruner) checkDeletes(c *Catalog, objects []string, keepFrom int64) {
 		if i == len(c.Histories)-1 {
 			from = min(from, h.Covered.LatestTime())
 		}
-		h.checkRestorableAfterPruning(proven.History(h.Cluster), from, isDeleted)
+		h.assertRestorableAfterPruning(proven.History(h.Cluster), from, isDeleted)
 	}
 }
 
@@ -136,9 +136,9 @@ func (c *Catalog) withoutUploads(isGone func(*Upload) bool) *Catalog {
 	return left
 }
 
-// checkRestorableAfterPruning asserts that a restore to any time t >= from gives the same result before and after
+// assertRestorableAfterPruning asserts that a restore to any time t >= from gives the same result before and after
 // pruning. afterPruning is what will remain of h, and may be nil.
-func (h *History) checkRestorableAfterPruning(afterPruning *History, from int64, isDeleted func(*Upload) bool) {
+func (h *History) assertRestorableAfterPruning(afterPruning *History, from int64, isDeleted func(*Upload) bool) {
 	kept := h.Covered.Since(from)
 	if kept == nil {
 		return
@@ -172,9 +172,9 @@ func (h *History) checkRestorableAfterPruning(afterPruning *History, from int64,
 	}
 }
 
-// checkSegmentsContiguous asserts that the log segments to compact follow each other without a gap. The output is
+// assertSegmentsContiguous asserts that the log segments to compact follow each other without a gap. The output is
 // named after their whole time span, and would hide a gap.
-func checkSegmentsContiguous(segments []*Upload) {
+func assertSegmentsContiguous(segments []*Upload) {
 	for i, next := range segments[1:] {
 		invariants.Check(next.Stream == segments[i].Stream && next.From <= segments[i].Through, "archive-covers",
 			"a compacted tail hides the gap between %v and %v", segments[i].Name, next.Name)

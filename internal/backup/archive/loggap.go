@@ -32,7 +32,7 @@ type LogPosition struct {
 func (h *History) NewLogGapFinder(pin LogPosition, last *Upload) func(p int, ownersSince uint64) LogGap {
 	chains := h.segmentChainsBetween(pin, last)
 	type cacheKey struct {
-		class       *partitionClass
+		class       *partitionSetCoverage
 		ownersSince uint64
 	}
 	answers := map[cacheKey]LogGap{}
@@ -42,7 +42,7 @@ func (h *History) NewLogGapFinder(pin LogPosition, last *Upload) func(p int, own
 		if known || len(chains) < 2 {
 			return gap
 		}
-		for _, t := range q.class.intervalsOwnedThroughout(last.UID, pin.Epoch, ownersSince) {
+		for _, t := range q.class.intervalsIfAlwaysOwner(last.UID, pin.Epoch, ownersSince) {
 			gap = q.class.findLogGap(chains, &t)
 			if gap != (LogGap{}) {
 				break
@@ -76,10 +76,10 @@ func (h *History) HasAllLogSegmentsUpTo(last *Upload) bool {
 	return i >= 0 && h.chains[last.UID][i].first.From <= last.StreamBegan
 }
 
-// intervalsOwnedThroughout returns the ownership intervals from fromEpoch through the interval that begins at
+// intervalsIfAlwaysOwner returns the ownership intervals from fromEpoch through the interval that begins at
 // toEpoch. It returns nil unless the node uid is known to have been an owner in all of them. A node that lost or
 // gained the partition may have dropped records, or have received data without its tombstones.
-func (c *partitionClass) intervalsOwnedThroughout(uid, fromEpoch, toEpoch uint64) []ownershipInterval {
+func (c *partitionSetCoverage) intervalsIfAlwaysOwner(uid, fromEpoch, toEpoch uint64) []ownershipInterval {
 	first := slices.IndexFunc(c.intervals, func(t ownershipInterval) bool { return t.first <= fromEpoch && fromEpoch < t.next })
 	last := slices.IndexFunc(c.intervals, func(t ownershipInterval) bool { return t.first == toEpoch })
 	if first < 0 || last < first {
@@ -97,7 +97,7 @@ func (c *partitionClass) intervalsOwnedThroughout(uid, fromEpoch, toEpoch uint64
 
 // findLogGap returns the first unfilled gap in a node's archived log during the ownership interval t, or the zero
 // LogGap. It assumes that all writes before chains[0] are archived.
-func (c *partitionClass) findLogGap(chains []*logSegmentChain, t *ownershipInterval) LogGap {
+func (c *partitionSetCoverage) findLogGap(chains []*logSegmentChain, t *ownershipInterval) LogGap {
 	current := chains[len(chains)-1]
 	// complete collects the runs of log segments that have no unfilled gap before them within the interval t.
 	var complete []*logSegmentChain
@@ -125,11 +125,11 @@ func (c *partitionClass) findLogGap(chains []*logSegmentChain, t *ownershipInter
 
 // ownersWithCompleteLog returns the owners that have archived everything that they logged since the last change of
 // owners. It returns nil if the archive may have missed that change.
-func (c *partitionClass) ownersWithCompleteLog(b *baseBackup) (nodeUIDs []uint64) {
+func (c *partitionSetCoverage) ownersWithCompleteLog(b *baseBackup) (nodeUIDs []uint64) {
 	t := &c.intervals[len(c.intervals)-1]
 	if !t.followsPrevious {
 		return nil
 	}
-	held, logged := c.fullyArchivedTimesPerOwner(t, b, assumeNothing)
+	held, logged := c.fullyArchivedSpansPerOwner(t, b, assumeNothing)
 	return c.caughtUpOwners(t, held, logged, true)
 }

@@ -36,8 +36,8 @@ func (l lostTokenRanges) filterOutLostRanges(wanted TokenFilter) TokenFilter {
 	}
 }
 
-// lostTokensOf returns the token ranges of an upload's pages that were found unreadable, and of its missing parts.
-func (c *Catalog) lostTokensOf(u *Upload) lostTokenRanges {
+// unreadableTokenRanges returns the token ranges of an upload's pages that were found unreadable, and of its missing parts.
+func (c *Catalog) unreadableTokenRanges(u *Upload) lostTokenRanges {
 	lost := slices.Clone(c.lost[u.partName(0)])
 	for i, p := range u.Parts {
 		if !c.listed[u.partName(i)] {

@@ -67,7 +67,7 @@ func (c *cursor) advance(fromToken uint64) error {
 		if err := c.decodeCurrentPage(); err != nil {
 			return err
 		}
-		c.releaseExhaustedWindow()
+		c.freeBuffersIfLastFetchedPage()
 		c.rest = c.records
 		c.token = 0
 	}

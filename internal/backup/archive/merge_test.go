@@ -34,7 +34,7 @@ func TestACursorHoldsAboutTwoPages(t *testing.T) {
 	before := liveHeapBytes()
 	cursors := make([]*cursor, 100)
 	for i := range cursors {
-		cursors[i] = f.openCursor(segment, allTokens, 1)
+		cursors[i] = f.openCursor(segment, acceptAllTokens, 1)
 		for cursors[i].encoded == nil {
 			require.NoError(t, cursors[i].advance(0))
 		}

@@ -27,7 +27,7 @@ func (c *Catalog) findOrphans() map[string]Name {
 	return orphans
 }
 
-// expiredOrphans returns the objects of uploads that have been unfinished for so long that they must have failed.
+// expiredOrphanObjects returns the objects of uploads that have been unfinished for so long that they must have failed.
 // An upload stores its data (the parts) first and its header (the head) last. A part's age counts from when this
 // pruner first saw it, because the time in its name can be much older:
 //
@@ -37,7 +37,7 @@ func (c *Catalog) findOrphans() map[string]Name {
 //  3. A stores the head, and deletes the log segments. If B deleted the part, their records would be gone.
 //
 // TestOnlyPartsThatStayWithoutAHeadAreDeleted reproduces this.
-func (p *Pruner) expiredOrphans(c *Catalog, now int64) (names []string) {
+func (p *Pruner) expiredOrphanObjects(c *Catalog, now int64) (names []string) {
 	orphans := c.findOrphans()
 	seenSince := map[string]int64{}
 	for _, name := range slices.Sorted(maps.Keys(orphans)) {

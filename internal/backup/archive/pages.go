@@ -12,7 +12,7 @@ const maxSkippedBytes = 256 << 10
 // A TokenFilter reports whether any token from lo to hi should be read.
 type TokenFilter func(lo, hi uint64) bool
 
-func allTokens(_, _ uint64) bool { return true }
+func acceptAllTokens(_, _ uint64) bool { return true }
 
 // TokensBetween returns a filter that accepts the tokens from first to last.
 func TokensBetween(first, last uint64) TokenFilter {
@@ -175,10 +175,10 @@ func (p *pageReader) decodeCurrentPage() (err error) {
 	return nil
 }
 
-// releaseExhaustedWindow frees all buffers except the decoded records if the current page is the last of its
+// freeBuffersIfLastFetchedPage frees all buffers except the decoded records if the current page is the last of its
 // fetched batch. That halves the memory for merging thousands of log segments, which are fetched one page at a
 // time.
-func (p *pageReader) releaseExhaustedWindow() {
+func (p *pageReader) freeBuffersIfLastFetchedPage() {
 	if len(p.window.entries) == 0 {
 		p.window.data = nil
 		p.plain = nil

@@ -12,12 +12,12 @@ type readPlan struct {
 	base    *Upload // nil if the range starts from an empty state
 	horizon uint64
 	ended   int64
-	sources []recordSource
+	sources []uploadToReplay
 }
 
-// A recordSource is a log segment or incremental backup that a restore reads. The restore ignores the records that
+// A uploadToReplay is a log segment or incremental backup that a restore reads. The restore ignores the records that
 // were logged later than the cutoff field.
-type recordSource struct {
+type uploadToReplay struct {
 	*Upload
 	cutoff int64
 }
@@ -40,7 +40,7 @@ func (v *PointInTimeView) planRead(token uint64) readPlan {
 // It returns the newest backup that can restore a time in [completeUntil, restoreTime], or that finished in that
 // range. Such a late backup is useful because it may hold writes that the log lacks, for example if an upload
 // buffer overflowed just before shutdown.
-func (c *partitionClass) chooseBaseBackup(completeUntil, restoreTime int64) *baseBackup {
+func (c *partitionSetCoverage) chooseBaseBackup(completeUntil, restoreTime int64) *baseBackup {
 	incomplete := c.incompleteBaseBackups(completeUntil, restoreTime)
 	i := len(c.bases) - 1
 	for ; c.bases[i].covered.latestUpTo(restoreTime) < completeUntil; i-- {
@@ -54,7 +54,7 @@ func (c *partitionClass) chooseBaseBackup(completeUntil, restoreTime int64) *bas
 // incompleteBaseBackups returns the base backups that a restore must skip because they may lack an acknowledged
 // write. A base backup holds the data of just one replica. That replica may have missed a write which is archived
 // only in another replica's older backup (TestANewerBaseThatCoversNothingHidesNoWriteOfAnOlderOne).
-func (c *partitionClass) incompleteBaseBackups(completeUntil, restoreTime int64) (found []*Upload) {
+func (c *partitionSetCoverage) incompleteBaseBackups(completeUntil, restoreTime int64) (found []*Upload) {
 	for _, b := range slices.Backward(c.bases) {
 		switch {
 		case b.upload == nil:
@@ -67,7 +67,7 @@ func (c *partitionClass) incompleteBaseBackups(completeUntil, restoreTime int64)
 	return nil
 }
 
-func (c *partitionClass) planReadFromBaseBackup(b *baseBackup, token uint64, restoreTime int64) readPlan {
+func (c *partitionSetCoverage) planReadFromBaseBackup(b *baseBackup, token uint64, restoreTime int64) readPlan {
 	p := readPlan{hi: store.LastToken, base: b.upload, horizon: b.horizon, ended: b.ended}
 	if b.upload == nil && c.history.parent != nil {
 		p = (&PointInTimeView{At: c.history.Origin.At, Reached: c.history.Origin.Reached, history: c.history.parent}).planRead(token)
@@ -81,7 +81,7 @@ func (c *partitionClass) planReadFromBaseBackup(b *baseBackup, token uint64, res
 // uploadsToReplay returns the log segments and incremental backups to replay on top of the base backup b, up to the
 // given time. It includes the uploads of all owners, not just a quorum, because any of them may have writes made at
 // a lower consistency level.
-func (c *partitionClass) uploadsToReplay(b *baseBackup, restoreTime int64) (found []recordSource) {
+func (c *partitionSetCoverage) uploadsToReplay(b *baseBackup, restoreTime int64) (found []uploadToReplay) {
 	holders := map[uint64]bool{}
 	for _, t := range c.intervals {
 		for _, i := range t.epoch.Holders(c.partition) {
@@ -95,7 +95,7 @@ func (c *partitionClass) uploadsToReplay(b *baseBackup, restoreTime int64) (foun
 	}
 	for _, u := range slices.Concat(c.history.LogSegments, c.incrementals) {
 		if holders[u.UID] && u.mayHaveRecordsNewerThan(b.horizon, restoreTime) {
-			found = append(found, recordSource{u, restoreTime})
+			found = append(found, uploadToReplay{u, restoreTime})
 		}
 	}
 	return found

@@ -92,17 +92,17 @@ func (p *Pruner) Prune(ctx context.Context, c *Catalog, cluster string, now int6
 	//  3. If B deleted those, the only readable copy of their records would be gone.
 	//
 	// TestNothingGoesBeforeItsReplacementWasRead reproduces this.
-	if err := p.verifyReplacements(ctx, c, slices.Concat(replacements, c.compactionOutputs()), now); err != nil {
+	if err := p.verifyReplacementUploads(ctx, c, slices.Concat(replacements, c.compactionOutputs()), now); err != nil {
 		return err
 	}
 
-	objects := p.expiredOrphans(c, now)
+	objects := p.expiredOrphanObjects(c, now)
 	for _, head := range slices.Concat(obsolete, c.compactedSegments) {
 		p.deleted[head] = true
 		objects = append(objects, c.objectNamesOfUpload(head)...)
 	}
 	if invariants.Enabled {
-		p.checkDeletes(c, objects, keepFrom)
+		p.assertDeletesAreSafe(c, objects, keepFrom)
 	}
 	for _, name := range objects {
 		if err := errors.Join(c.remote.delete(ctx, name), p.Pause()); err != nil {
@@ -205,9 +205,9 @@ func (p *Pruner) readEncryptionKeyOf(ctx context.Context, c *Catalog, n Name) (k
 	return u.key, true, nil
 }
 
-// verifyReplacements reads the header and all pages of each upload that was not verified recently. It resumes where
+// verifyReplacementUploads reads the header and all pages of each upload that was not verified recently. It resumes where
 // an interrupted call stopped, because frequent interruptions could otherwise prevent pruning forever.
-func (p *Pruner) verifyReplacements(ctx context.Context, c *Catalog, uploads []*Upload, now int64) error {
+func (p *Pruner) verifyReplacementUploads(ctx context.Context, c *Catalog, uploads []*Upload, now int64) error {
 	if p.verified == nil {
 		p.verified = map[Name]int64{}
 		p.partlyVerified = map[Name]verificationProgress{}

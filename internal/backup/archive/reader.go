@@ -83,7 +83,7 @@ func (r *Reader) Read(lo, hi uint64, sink RecordSink) error {
 	hi = min(hi, store.LastToken)
 	for lo <= hi {
 		plan := r.view.planRead(lo)
-		if err := r.executePlan(&plan, lo, min(hi, plan.hi)); err != nil {
+		if err := r.executeReadPlan(&plan, lo, min(hi, plan.hi)); err != nil {
 			return err
 		}
 		lo = min(hi, plan.hi) + 1
@@ -99,12 +99,12 @@ func (r *Reader) Read(lo, hi uint64, sink RecordSink) error {
 
 func (r *Reader) cursorForUpload(u *Upload, cursorCount int) *cursor {
 	if r.cursors[u] == nil {
-		r.cursors[u] = r.openCursor(u, r.view.catalog.lostTokensOf(u).filterOutLostRanges(r.wanted), readAheadBytes/2/cursorCount)
+		r.cursors[u] = r.openCursor(u, r.view.catalog.unreadableTokenRanges(u).filterOutLostRanges(r.wanted), readAheadBytes/2/cursorCount)
 	}
 	return r.cursors[u]
 }
 
-func (r *Reader) executePlan(p *readPlan, lo, hi uint64) error {
+func (r *Reader) executeReadPlan(p *readPlan, lo, hi uint64) error {
 	var segments []*cursor
 	for _, s := range p.sources {
 		c := r.cursorForUpload(s.Upload, len(p.sources))
@@ -202,7 +202,7 @@ func (r *Reader) mergeRecord(c *cursor) error {
 	}
 	if c.Causal {
 		// Validate the record now, while its source object is known and can be named in the error.
-		if _, err := store.LowestStamp(&c.KeyRecord); err != nil {
+		if _, err := store.OldestSiblingTimestamp(&c.KeyRecord); err != nil {
 			return c.corruptionError()
 		}
 	}
@@ -275,7 +275,7 @@ func (r *Reader) flush() error {
 // an old sibling value. If the base backup shows that the sibling was deleted and its tombstone purged, the sibling
 // is removed.
 func (r *Reader) removePurgedSiblings(k *keyVersions) error {
-	if lowest, err := store.LowestStamp(&k.all); err != nil {
+	if lowest, err := store.OldestSiblingTimestamp(&k.all); err != nil {
 		return errors.Join(errs.Corrupt, err)
 	} else if lowest > r.horizon {
 		return nil

@@ -83,11 +83,11 @@ func (r *record) decode(b []byte) (isValid bool) {
 type RecordBuffer struct {
 	// chunks holds the encoded records. Its spare capacity holds chunks from before the last Reset, for reuse.
 	chunks [][]byte
-	slots  []recordSlot
+	slots  []recordLocation
 	bytes  int
 }
 
-type recordSlot struct {
+type recordLocation struct {
 	token         uint64
 	size          uint32
 	chunk, offset uint16
@@ -110,7 +110,7 @@ func (b *RecordBuffer) Add(r *lsm.Record, loggedAtMillis int64) {
 	}
 	offset := len(b.chunks[n-1])
 	b.chunks[n-1] = appendRecord(b.chunks[n-1], r, loggedAtMillis)
-	b.slots = append(b.slots, recordSlot{r.Token, uint32(len(b.chunks[n-1]) - offset), uint16(n - 1), uint16(offset)})
+	b.slots = append(b.slots, recordLocation{r.Token, uint32(len(b.chunks[n-1]) - offset), uint16(n - 1), uint16(offset)})
 	b.bytes += slotBytes
 }
 
@@ -131,7 +131,7 @@ func (b *RecordBuffer) Reset() {
 
 // yieldInTokenOrder yields the tokens and the encoded records, in the order of the tokens.
 func (b *RecordBuffer) yieldInTokenOrder(yield func(uint64, []byte) bool) {
-	sortSlots(b.slots, 56)
+	radixSortByToken(b.slots, 56)
 	for _, s := range b.slots {
 		if !yield(s.token, b.chunks[s.chunk][s.offset:][:s.size]) {
 			return
@@ -139,11 +139,11 @@ func (b *RecordBuffer) yieldInTokenOrder(yield func(uint64, []byte) bool) {
 	}
 }
 
-// sortSlots sorts slots by token with an in-place radix sort, starting with the byte at shift. Speed matters,
+// radixSortByToken sorts slots by token with an in-place radix sort, starting with the byte at shift. Speed matters,
 // because every archived write is sorted here. Tokens are uniform hashes, so two passes are usually enough.
-func sortSlots(slots []recordSlot, shift int) {
+func radixSortByToken(slots []recordLocation, shift int) {
 	if len(slots) < 48 || shift < 0 {
-		slices.SortFunc(slots, func(a, b recordSlot) int { return cmp.Compare(a.token, b.token) })
+		slices.SortFunc(slots, func(a, b recordLocation) int { return cmp.Compare(a.token, b.token) })
 		return
 	}
 	var next, end [256]int
@@ -162,7 +162,7 @@ func sortSlots(slots []recordSlot, shift int) {
 			*home++
 		}
 		if end[digit]-start > 1 {
-			sortSlots(slots[start:end[digit]], shift-8)
+			radixSortByToken(slots[start:end[digit]], shift-8)
 		}
 		start = end[digit]
 	}

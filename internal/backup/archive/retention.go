@@ -49,7 +49,7 @@ func (c *Catalog) findObsoleteUploads(keepFrom, spacing int64) (names []Name, re
 		for _, n := range heads {
 			switch u := c.heads[n]; {
 			case n.Cluster != h.Cluster:
-			case u != nil && r.needsUpload(u):
+			case u != nil && r.mustKeepBaseOrPlacement(u):
 				replacements = append(replacements, u)
 			case r.isObsolete(n, u):
 				names = append(names, n)
@@ -106,9 +106,9 @@ func (h *History) planRetention(from, backupSpacingMillis int64) *retentionPlan 
 	return r
 }
 
-// needsUpload reports whether u is a base backup or a placement that must be kept. A placement lists the owners of
+// mustKeepBaseOrPlacement reports whether u is a base backup or a placement that must be kept. A placement lists the owners of
 // each partition, and is kept while a retained log segment may refer to it.
-func (r *retentionPlan) needsUpload(u *Upload) bool {
+func (r *retentionPlan) mustKeepBaseOrPlacement(u *Upload) bool {
 	if u.Kind != Placement {
 		return r.bases[u]
 	}
@@ -119,7 +119,7 @@ func (r *retentionPlan) needsUpload(u *Upload) bool {
 }
 
 // isObsolete reports whether the upload named n can be deleted. The caller must first have ruled out the uploads
-// that needsUpload selects. u is the upload's header, or nil if the header is unread or damaged.
+// that mustKeepBaseOrPlacement selects. u is the upload's header, or nil if the header is unread or damaged.
 //
 // A damaged base backup has unknown contents, so it is kept until it is older than the retained log.
 func (r *retentionPlan) isObsolete(n Name, u *Upload) bool {
@@ -128,13 +128,13 @@ func (r *retentionPlan) isObsolete(n Name, u *Upload) bool {
 		return isOld
 	}
 	isIntact := slices.Contains(r.history.backups, u)
-	return (isOld || isIntact) && !r.wouldBeReportedMissing(n)
+	return (isOld || isIntact) && !r.deletionWouldLookLikeLoss(n)
 }
 
-// wouldBeReportedMissing reports whether an integrity check would mistake the deletion of an obsolete base backup
+// deletionWouldLookLikeLoss reports whether an integrity check would mistake the deletion of an obsolete base backup
 // for data loss. The check expects to find the backup that a node's last log segment names, as long as that backup
 // is newer than the latest restorable time (TestTheLastBaseOfANodeStaysUntilAllIsCovered).
-func (r *retentionPlan) wouldBeReportedMissing(base Name) bool {
+func (r *retentionPlan) deletionWouldLookLikeLoss(base Name) bool {
 	last := r.history.LastLogSegment(base.UID)
 	isNamed := last != nil && last.Through >= r.keepLogFrom && base.Through >= last.LastBackupEnd
 	return isNamed && base.Through > r.history.Covered.LatestTime()
@@ -145,8 +145,8 @@ func (r *retentionPlan) wouldBeReportedMissing(base Name) bool {
 //
 // Two nodes may prune concurrently with different retention cutoffs (since). If the cutoffs are at most spacing apart,
 // all times after the later cutoff stay restorable.
-func (c *partitionClass) baseBackupsToKeep(since, spacing int64) (kept []baseBackup) {
-	if len(c.bases) == 0 || c.history.endTime() < since {
+func (c *partitionSetCoverage) baseBackupsToKeep(since, spacing int64) (kept []baseBackup) {
+	if len(c.bases) == 0 || c.history.endTimeMillis() < since {
 		return nil
 	}
 
@@ -158,8 +158,8 @@ func (c *partitionClass) baseBackupsToKeep(since, spacing int64) (kept []baseBac
 	//     90 would be left.
 	//
 	// TestTwoPrunersDoNotDeleteWhatTheOtherReliesOn reproduces this.
-	first := c.oldestNeededBaseBackup(since)
-	soonFirst := c.oldestNeededBaseBackup(since + spacing)
+	first := c.indexOfOldestNeededBaseBackup(since)
+	soonFirst := c.indexOfOldestNeededBaseBackup(since + spacing)
 	kept = slices.Clone(c.bases[first : soonFirst+1])
 	covered := c.bases[soonFirst].covered
 	for i := soonFirst + 1; i < len(c.bases); i++ {
@@ -183,9 +183,9 @@ func (c *partitionClass) baseBackupsToKeep(since, spacing int64) (kept []baseBac
 	return kept
 }
 
-// oldestNeededBaseBackup returns the index of the oldest base backup that is needed to restore all restorable times
+// indexOfOldestNeededBaseBackup returns the index of the oldest base backup that is needed to restore all restorable times
 // t >= since.
-func (c *partitionClass) oldestNeededBaseBackup(since int64) int {
+func (c *partitionSetCoverage) indexOfOldestNeededBaseBackup(since int64) int {
 	needed := c.covered.Since(since)
 	i := len(c.bases) - 1
 	for covered := c.bases[i].covered; !covered.containsAll(needed); covered = union(covered, c.bases[i].covered) {

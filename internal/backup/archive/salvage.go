@@ -114,7 +114,7 @@ func (r *salvageableCluster) planRead(c *Catalog, token uint64, completeUntil, r
 		if x == nil || u.Through > restoreTime || slices.Contains(incomplete, u) {
 			continue
 		}
-		isLost, through := c.lostTokensOf(u).lookup(token)
+		isLost, through := c.unreadableTokenRanges(u).lookup(token)
 		p.hi = min(p.hi, through)
 		if !isLost {
 			p.base = u
@@ -131,7 +131,7 @@ func (r *salvageableCluster) planRead(c *Catalog, token uint64, completeUntil, r
 	for _, u := range r.replayable {
 		givenUp := cmp.Or(r.expelled[u.UID], never) < epoch
 		if u.mayHaveRecordsNewerThan(p.horizon, restoreTime) && !givenUp {
-			p.sources = append(p.sources, recordSource{u, restoreTime})
+			p.sources = append(p.sources, uploadToReplay{u, restoreTime})
 		}
 	}
 	return p
@@ -204,7 +204,7 @@ func (v *PointInTimeView) MayLackWrites(lo, hi uint64) bool {
 	for _, f := range c.Defects {
 		if u := c.heads[f.name]; u != nil {
 			known[f.text] = true
-			isHit = isHit || c.lostTokensOf(u).overlaps(lo, hi)
+			isHit = isHit || c.unreadableTokenRanges(u).overlaps(lo, hi)
 		}
 	}
 	return isHit || len(known) == 0 || slices.ContainsFunc(c.Defects, func(f *BadObjectError) bool { return !known[f.text] })

@@ -110,7 +110,7 @@ func encodePosition(part, offset int) []byte {
 	return binary.LittleEndian.AppendUint64(nil, uint64(part)<<32|uint64(offset))
 }
 
-func (s sealer) overhead() int {
+func (s sealer) overheadBytes() int {
 	if s.aead == nil {
 		return crc32.Size
 	}

@@ -21,8 +21,8 @@ func spanBetween(from, through int64) Spans {
 	return Spans{{from, through}}
 }
 
-// timesInAtLeastNSets returns the times that are in at least n of the sets. n must be positive.
-func timesInAtLeastNSets(n int, sets ...Spans) (found Spans) {
+// spansCoveredByAtLeast returns the times that are in at least n of the sets. n must be positive.
+func spansCoveredByAtLeast(n int, sets ...Spans) (found Spans) {
 	type spanBoundary struct {
 		at   int64
 		step int
@@ -47,8 +47,8 @@ func timesInAtLeastNSets(n int, sets ...Spans) (found Spans) {
 	return found
 }
 
-func union(sets ...Spans) Spans        { return timesInAtLeastNSets(1, sets...) }
-func intersection(sets ...Spans) Spans { return timesInAtLeastNSets(len(sets), sets...) }
+func union(sets ...Spans) Spans        { return spansCoveredByAtLeast(1, sets...) }
+func intersection(sets ...Spans) Spans { return spansCoveredByAtLeast(len(sets), sets...) }
 
 func (s Spans) contains(t int64) bool { return t > 0 && s.latestUpTo(t) == t }
 

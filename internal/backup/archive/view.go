@@ -51,10 +51,10 @@ func (c *Catalog) ViewAt(cluster string, at, now int64) (*PointInTimeView, error
 	if err != nil {
 		return nil, err
 	}
-	if err := v.checkDefects(cluster); err != nil || at != 0 {
+	if err := v.checkNoNeededObjectIsBad(cluster); err != nil || at != 0 {
 		return v, err
 	}
-	return v, v.checkUploadLag()
+	return v, v.checkUploadLagWithinLimit()
 }
 
 // restorableView returns the state at the given time, or the latest state if at is 0. Unlike Catalog.ViewAt, it
@@ -71,7 +71,7 @@ func (c *Catalog) restorableView(cluster string, at, now int64) (*PointInTimeVie
 	}
 	h := histories[len(histories)-1]
 	upTo := cmp.Or(at, never)
-	v := &PointInTimeView{At: min(upTo, h.endTime()), Reached: h.Covered.latestUpTo(upTo), catalog: c, history: h}
+	v := &PointInTimeView{At: min(upTo, h.endTimeMillis()), Reached: h.Covered.latestUpTo(upTo), catalog: c, history: h}
 	if v.Reached == 0 || (at != 0 && (at > now || !h.coveredIfIdle.contains(at))) {
 		return nil, c.notRestorableError(histories, at)
 	}
@@ -90,10 +90,10 @@ func missingWritesError(kind error, cause string, nearest int64) error {
 		"to keep what is left of them, restore {with AllowPartial|with --allow-partial}", cause, FormatTime(nearest))
 }
 
-// checkDefects returns an error if the view may lack records because an object is missing or corrupt. Objects that
+// checkNoNeededObjectIsBad returns an error if the view may lack records because an object is missing or corrupt. Objects that
 // end by the time v.Reached do not matter, since the view is complete up to then. If the view also reads the
 // uploads of a parent cluster, those are checked too.
-func (v *PointInTimeView) checkDefects(cluster string) error {
+func (v *PointInTimeView) checkNoNeededObjectIsBad(cluster string) error {
 	for _, f := range v.catalog.Defects {
 		if !v.exact && f.name.Through > v.Reached && strings.HasPrefix(f.name.Cluster, cluster) {
 			return missingWritesError(f.kind, f.text, v.Reached)
@@ -101,26 +101,26 @@ func (v *PointInTimeView) checkDefects(cluster string) error {
 	}
 	h := v.history
 	o := v.history.Origin
-	inherits := slices.ContainsFunc(h.classes, func(c *partitionClass) bool { return c.chooseBaseBackup(v.Reached, v.At).upload == nil })
+	inherits := slices.ContainsFunc(h.classes, func(c *partitionSetCoverage) bool { return c.chooseBaseBackup(v.Reached, v.At).upload == nil })
 	switch {
 	case h.parent == nil || !inherits || o.Partial:
 		return nil
-	case h.parent.endTime() < o.At && len(v.catalog.Defects) == 0:
+	case h.parent.endTimeMillis() < o.At && len(v.catalog.Defects) == 0:
 		return missingWritesError(errs.Corrupt, "the last objects of cluster "+o.Cluster+" are missing", o.Reached)
 	}
 	_, err := v.catalog.ViewAtRestorePoint(o)
 	return err
 }
 
-// checkUploadLag returns an error if the newest archived write is much later than the latest restorable time. That
+// checkUploadLagWithinLimit returns an error if the newest archived write is much later than the latest restorable time. That
 // happens when some owners stop uploading, without a clean shutdown, while others continue.
-func (v *PointInTimeView) checkUploadLag() error {
+func (v *PointInTimeView) checkUploadLagWithinLimit() error {
 	written := TimestampToMillis(v.history.highestStamp)
 	enough := written - (maxCoverageLag + v.catalog.MaxLogUploadInterval()).Milliseconds()
 	for _, c := range v.history.classes {
 		reachesEnough := func(b baseBackup) bool {
-			complete, _ := c.timesWithNoWriteMissing(&b, assumeStillIdleOrClosed)
-			return b.dropTimesBeforeSnapshot(complete).LatestTime() >= enough
+			complete, _ := c.spansWithNoWriteMissing(&b, assumeStillIdleOrClosed)
+			return b.trimSpansBeforeSnapshot(complete).LatestTime() >= enough
 		}
 		if !slices.ContainsFunc(c.bases, reachesEnough) {
 			return errorfWithSentinel(errs.DataLoss, "in the archive, there are writes until %s, "+
@@ -157,10 +157,10 @@ func (c *Catalog) matchingHistories(cluster string) ([]*History, error) {
 // RestorableTimes returns the times to which the named cluster can be restored. An empty name stands for all clusters.
 func (c *Catalog) RestorableTimes(cluster string) Spans {
 	histories, _ := c.matchingHistories(cluster)
-	return restorableTimesOf(histories)
+	return unionOfRestorableSpans(histories)
 }
 
-func restorableTimesOf(histories []*History) (all Spans) {
+func unionOfRestorableSpans(histories []*History) (all Spans) {
 	for _, h := range histories {
 		all = union(all, h.Covered)
 	}
@@ -174,7 +174,7 @@ func (c *Catalog) notRestorableError(histories []*History, at int64) error {
 	if at != 0 {
 		what = FormatTime(at)
 	}
-	all := restorableTimesOf(histories)
+	all := unionOfRestorableSpans(histories)
 	at = cmp.Or(at, never)
 	before := all.latestUpTo(at)
 	after := intersection(all, spanBetween(at, never))
@@ -258,15 +258,15 @@ func (c *Catalog) restorableViewAt(o RestorePoint) (*PointInTimeView, error) {
 	case o.Partial:
 		return v, nil
 	}
-	return v, v.checkDefects(o.Cluster)
+	return v, v.checkNoNeededObjectIsBad(o.Cluster)
 }
 
-// ViewsSince returns views that together contain all records written since v's time, including tombstones that
+// ViewsOfWritesSince returns views that together contain all records written since v's time, including tombstones that
 // later backups have purged.
 //
 // Each restore creates a new cluster, so the records may be spread over a series of clusters, from v's to the named
-// one. ViewsSince fails if one of those clusters was restored to a time before v.
-func (c *Catalog) ViewsSince(v *PointInTimeView, cluster string) (views []*PointInTimeView, err error) {
+// one. ViewsOfWritesSince fails if one of those clusters was restored to a time before v.
+func (c *Catalog) ViewsOfWritesSince(v *PointInTimeView, cluster string) (views []*PointInTimeView, err error) {
 	at := int64(never)
 	newest := c.History(cmp.Or(cluster, v.history.Cluster))
 	for h := newest; h != nil && at >= v.Reached && len(views) < len(c.Histories); h = c.History(h.Origin.Cluster) {
@@ -316,7 +316,7 @@ func (v *PointInTimeView) WithoutBadObject(ctx context.Context, readErr error) (
 // Scan visits each key with a token from lo to hi once, in order, even if log segments are compacted during the
 // scan.
 func (v *PointInTimeView) Scan(ctx context.Context, lo, hi uint64, visit func(*replica.KeyRecord) error) error {
-	return v.scan(ctx, lo, hi, allTokens, visit)
+	return v.scan(ctx, lo, hi, acceptAllTokens, visit)
 }
 
 // ScanTokens is like Scan, but visits only the keys with the given tokens, which must be sorted. It reads only the

@@ -104,7 +104,7 @@ func (w *Writer) EndPage(blocks lsm.Blocks) error {
 	w.plain = slices.Grow(w.plain, s2.MaxEncodedLen(w.PendingBytes()))
 	packed := s2.Encode(w.plain[len(w.plain):cap(w.plain)], w.records)
 	w.plain = w.plain[:len(w.plain)+len(packed)]
-	w.page.size = len(w.plain) + w.sealer.overhead()
+	w.page.size = len(w.plain) + w.sealer.overheadBytes()
 	if max(w.page.size, w.PendingBytes()) > maxPageBytes {
 		return errors.New("kvstore: the records of one token are too large for a page of the archive")
 	}
@@ -127,7 +127,7 @@ func (w *Writer) EndPage(blocks lsm.Blocks) error {
 func (w *Writer) uploadCurrentPart() error {
 	number := len(w.Parts)
 	w.part.Bytes = len(w.object)
-	w.part.IndexBytes = len(w.Index) + w.sealer.overhead()
+	w.part.IndexBytes = len(w.Index) + w.sealer.overheadBytes()
 	object := w.sealer.seal(w.object, w.Index, encodePosition(number, len(w.object)))
 	w.Parts = append(w.Parts, w.part)
 	w.Index = nil
@@ -146,7 +146,7 @@ func (w *Writer) Finish() (*Upload, error) {
 		return nil, err
 	}
 	packed := s2.Encode(nil, text)
-	w.N = len(packed) + w.sealer.overhead()
+	w.N = len(packed) + w.sealer.overheadBytes()
 	w.object = slices.Insert(w.object, 0, w.sealer.seal(w.key.appendPreamble(nil), packed, []byte(w.String()))...)
 	if err := w.putObject(w.Name, w.object); err != nil {
 		return nil, err

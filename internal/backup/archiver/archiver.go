@@ -56,7 +56,7 @@ type Archiver struct {
 		last *archive.Upload
 		// newSegments lists the uploaded log segments that the maintenance loop has not seen yet.
 		newSegments []*archive.Upload
-		logRate     logRate
+		logRate     logUploadRateMeter
 		// gapBounds holds the timestamp ranges of the writes that may be missing from the archived log, oldest gap
 		// first.
 		gapBounds []gapTimestampRange
@@ -75,11 +75,11 @@ type Archiver struct {
 	}
 }
 
-// A workStage is a part of the archiver's work whose last error is tracked separately.
-type workStage int
+// A archivingStage is a part of the archiver's work whose last error is tracked separately.
+type archivingStage int
 
 const (
-	stageSend workStage = iota
+	stageSend archivingStage = iota
 	stageBackfill
 	stageAudit
 	stageFindEarlierUploads
@@ -100,7 +100,7 @@ func New(life *run.Lifecycle, st *store.Store, cl *cluster.Cluster, cfg Config) 
 		free:        new(logBatch),
 	}
 	a.maintenance = maintenanceWorker{archiver: a, wake: run.NewSignal(), catalog: cfg.Remote.EmptyCatalog(), pruner: archive.Pruner{Keep: cfg.Keep}}
-	cfg.Remote.RequireDirectory(cfg.LocalState.get().Directory)
+	cfg.Remote.RequireExistingDirectory(cfg.LocalState.get().Directory)
 	a.collector.init(a, a.logUploader.previousRun.Through)
 	a.loadGapTimestampRanges()
 	st.SetArchiveObserver(a.collector.addRecord)
@@ -113,7 +113,7 @@ func (a *Archiver) Start() {
 	a.life.Go(a.logUploader.loop)
 	a.life.Go(a.maintenance.loop)
 	a.life.Go(a.releaseTombstonesOnLowDisk)
-	a.life.Go(a.saveLogFloors)
+	a.life.Go(a.saveUnarchivedLowerBounds)
 }
 
 // Close uploads the remaining writes. The node must have stopped writing. Close retries until ctx ends, and then
@@ -216,14 +216,14 @@ func (a *Archiver) lastLogSegment() *archive.Upload {
 	return a.mu.last
 }
 
-func (a *Archiver) stageError(s workStage) error {
+func (a *Archiver) stageError(s archivingStage) error {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	return a.mu.stageErrors[s]
 }
 
 // recordStageResult saves the latest error of one stage of archiving, or nil, for Status to report.
-func (a *Archiver) recordStageResult(s workStage, err error) {
+func (a *Archiver) recordStageResult(s archivingStage, err error) {
 	if a.life.Stopped() || errs.IsAny(err, errInterrupted, errs.Stale) {
 		return
 	}

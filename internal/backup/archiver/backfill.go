@@ -79,7 +79,7 @@ var errVanished = errors.New("kvstore: objects that this node has just written a
 
 // auditBucket uploads a log segment, refreshes the catalog and checks the archive's health. reports is in the order
 // of v.Nodes, and may be nil.
-func (m *maintenanceWorker) auditBucket(ctx context.Context, v *cluster.View, reports []memberReport) (*auditSnapshot, error) {
+func (m *maintenanceWorker) auditBucket(ctx context.Context, v *cluster.View, reports []memberProgressReport) (*auditSnapshot, error) {
 	err := m.archiver.logUploader.flush(ctx, flushAlways)
 	last := m.archiver.lastLogSegment()
 	now := logStreamAndOwnershipIDs{last.Stream, archive.LastOwnershipChangeEpoch(v.Epoch)}
@@ -109,9 +109,9 @@ func (m *maintenanceWorker) auditBucket(ctx context.Context, v *cluster.View, re
 	m.ownSegments = slices.DeleteFunc(slices.Clone(s.history.LogSegments), func(t *archive.Upload) bool { return t.Stream != last.Stream })
 	s.last = last
 	s.pin = m.archiver.store.Hold.PinnedPosition()
-	s.waitForOtherLogs = s.maxWaitForOtherLogs(reports)
-	m.archiver.recordStageResult(stageAudit, cmp.Or(s.findHealthyUploaders(reports), m.checkArchiveHealth(s.history)))
-	m.checkRestoreSource(ctx, last)
+	s.waitForOtherLogs = s.maxWaitForPeerLogUploads(reports)
+	m.archiver.recordStageResult(stageAudit, cmp.Or(s.recordHealthyUploaders(reports), m.checkArchiveHealth(s.history)))
+	m.recordRestoreSourceHealth(ctx, last)
 	s.hasLegacyWriter = s.mayHaveLegacyUploader(reports, last.Through)
 	return s, nil
 }
@@ -121,9 +121,9 @@ func (s *auditSnapshot) isLogArchivedThrough(stream uint64, through int64) bool 
 	return slices.ContainsFunc(s.history.LogSegments, func(t *archive.Upload) bool { return t.Stream == stream && t.Through >= through })
 }
 
-// findHealthyUploaders sets s.healthyUploaders from the members' reports. It returns an error if a member writes to a
+// recordHealthyUploaders sets s.healthyUploaders from the members' reports. It returns an error if a member writes to a
 // different bucket.
-func (s *auditSnapshot) findHealthyUploaders(reports []memberReport) (err error) {
+func (s *auditSnapshot) recordHealthyUploaders(reports []memberProgressReport) (err error) {
 	s.healthyUploaders = []uint64{s.self}
 	for i, r := range reports {
 		switch n, last := &s.Nodes[i], s.history.LastLogSegment(s.Nodes[i].UID); {
@@ -142,7 +142,7 @@ func (s *auditSnapshot) findHealthyUploaders(reports []memberReport) (err error)
 
 // mayHaveLegacyUploader reports whether a member may still be archiving with version 0.4.0, which can omit writes.
 // New base backups repair such omissions, but are worth taking only after all members have been upgraded.
-func (s *auditSnapshot) mayHaveLegacyUploader(reports []memberReport, now int64) bool {
+func (s *auditSnapshot) mayHaveLegacyUploader(reports []memberProgressReport, now int64) bool {
 	// A node that is not idle uploads at least once a minute.
 	const lately = 2 * time.Minute
 	for i, n := range s.Nodes {
@@ -171,7 +171,7 @@ func (m *maintenanceWorker) checkArchiveHealth(h *archive.History) error {
 	}
 	for _, f := range slices.Backward(c.Defects) {
 		switch {
-		case c.IsHarmless(f):
+		case c.IsDefectHarmless(f):
 		case errors.Is(f, errs.Corrupt):
 			return wording.Errorf("%w; put back what is missing, and move away what is damaged; "+
 				"if this fault stays, wait until those times are pruned, "+
@@ -304,7 +304,7 @@ type backfillConditions struct {
 	rolledBackAt int64
 }
 
-func (m *maintenanceWorker) backfillConditions(s *auditSnapshot) backfillConditions {
+func (m *maintenanceWorker) currentBackfillConditions(s *auditSnapshot) backfillConditions {
 	waited := run.Since(cmp.Or(m.behindSince, run.Now()))
 	c := backfillConditions{closing: m.archiver.life.Stopped()}
 	engine := m.archiver.store.Engine().Metrics()
@@ -324,8 +324,8 @@ func (m *maintenanceWorker) backfillConditions(s *auditSnapshot) backfillConditi
 	return c
 }
 
-// A partitionState describes how completely one of this node's partitions is archived.
-type partitionState struct {
+// A partitionArchiveState describes how completely one of this node's partitions is archived.
+type partitionArchiveState struct {
 	archive.BackupStatus
 	partition int
 	// ownHorizon is this node's current tombstone GC horizon. BackupStatus.Horizon is the horizon of the archived
@@ -343,7 +343,7 @@ type partitionState struct {
 
 // chooseBackupRenewalAction chooses the action for a partition that this node has fully archived. Such a partition
 // needs at most a newer base backup.
-func (c *backfillConditions) chooseBackupRenewalAction(s *auditSnapshot, state *partitionState) backfillAction {
+func (c *backfillConditions) chooseBackupRenewalAction(s *auditSnapshot, state *partitionArchiveState) backfillAction {
 	makesBase := func() bool { return !c.closing && s.shouldUploadBaseBackup(state.partition, nil) }
 	switch {
 	case state.Suspect && !s.hasLegacyWriter && makesBase():
@@ -358,7 +358,7 @@ func (c *backfillConditions) chooseBackupRenewalAction(s *auditSnapshot, state *
 
 // chooseCatchUpAction chooses the action for a partition that this node has not fully archived. hasIncremental is
 // true if the node has already uploaded an incremental backup for it.
-func (c *backfillConditions) chooseCatchUpAction(s *auditSnapshot, state *partitionState, hasIncremental bool) backfillAction {
+func (c *backfillConditions) chooseCatchUpAction(s *auditSnapshot, state *partitionArchiveState, hasIncremental bool) backfillAction {
 	p := state.partition
 	// If the data directory was rolled back, the archive may contain writes that the cluster has lost, and a
 	// restore would revive them. A restore replays only writes newer than its base backup's tombstone GC horizon,
@@ -398,9 +398,9 @@ func (m *maintenanceWorker) planUploads(s *auditSnapshot) (_ []uploadTask, isCau
 	renewal := uploadTask{kind: archive.BaseBackup, isRenewal: true, partitions: s.Ring.NewSet()}
 	gaps := map[int]archive.LogGap{}
 	gapOf := s.newLogGapFinder()
-	statusOf := m.catalog.BackupStatusFunc(s.history, m.archiver.collector.now(), m.archiver.Keep)
+	statusOf := m.catalog.NewBackupStatusLookup(s.history, m.archiver.collector.now(), m.archiver.Keep)
 	incomplete := m.archiver.store.Damage.IncompletePartitions()
-	c := m.backfillConditions(s)
+	c := m.currentBackfillConditions(s)
 	isCaughtUp = true
 	// An overflowing upload buffer drops writes. droppedWritesSaved stays true if all such writes have since been
 	// archived.
@@ -409,7 +409,7 @@ func (m *maintenanceWorker) planUploads(s *auditSnapshot) (_ []uploadTask, isCau
 	for p := range s.Owned.All() {
 		horizon := m.archiver.store.Horizons.ForPartition(p).Recorded
 		status := statusOf(p, horizon)
-		state := partitionState{
+		state := partitionArchiveState{
 			BackupStatus:      status,
 			partition:         p,
 			ownHorizon:        horizon,
@@ -466,7 +466,7 @@ func (m *maintenanceWorker) planUploads(s *auditSnapshot) (_ []uploadTask, isCau
 	if rest := s.Ring.Select(func(p int) bool { return p >= m.nextRenewal && renewal.partitions.Has(p) }); rest.Len() > 0 {
 		renewal.partitions = rest
 	}
-	return []uploadTask{m.taskForOldestGap(s, gaps), incremental, base, renewal}, isCaughtUp
+	return []uploadTask{m.planUploadForOldestLogGap(s, gaps), incremental, base, renewal}, isCaughtUp
 }
 
 // triggerGCHorizonAdvance makes the tombstone GC horizons advance in an idle cluster, by issuing a timestamp as a

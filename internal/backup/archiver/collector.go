@@ -153,8 +153,8 @@ func (c *recordCollector) lastClockReading() (unixMillis int64) {
 	return c.mu.time
 }
 
-// highestStamp returns the highest timestamp that the node has logged since it started.
-func (c *recordCollector) highestStamp() uint64 {
+// highestLoggedTimestamp returns the highest timestamp that the node has logged since it started.
+func (c *recordCollector) highestLoggedTimestamp() uint64 {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.mu.stamps.ceiling
@@ -171,8 +171,8 @@ func (c *recordCollector) uploadTriggerBytes() int {
 	return min(c.a.BufferBytes/3, maxUploadTriggerBytes)
 }
 
-// NoteEpochEntered records in the current batch that the node has entered a new epoch.
-func (a *Archiver) NoteEpochEntered() {
+// RecordEpochChange records in the current batch that the node has entered a new epoch.
+func (a *Archiver) RecordEpochChange() {
 	a.collector.mu.Lock()
 	defer a.collector.mu.Unlock()
 	a.collector.recordEpochChangeLocked()
@@ -268,8 +268,8 @@ func (b *logBatch) hasUnarchivedChanges() bool {
 	return b.MemoryBytes() > 0 || len(b.markers) > 1 || !b.follows
 }
 
-// isNearUploadSize reports whether the current batch will soon be large enough to trigger an upload.
-func (c *recordCollector) isNearUploadSize() bool {
+// isBatchNearUploadSize reports whether the current batch will soon be large enough to trigger an upload.
+func (c *recordCollector) isBatchNearUploadSize() bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.mu.batch.MemoryBytes() >= c.uploadTriggerBytes()*3/8

@@ -35,20 +35,20 @@ const (
 	maxWaitingSmallSegments = 128
 )
 
-// A logRate estimates how many bytes per second the node uploads as log segments.
-type logRate struct {
+// A logUploadRateMeter estimates how many bytes per second the node uploads as log segments.
+type logUploadRateMeter struct {
 	short, long float64
 	at          time.Time
 }
 
-func (r *logRate) add(now time.Time, bytes int64) {
+func (r *logUploadRateMeter) add(now time.Time, bytes int64) {
 	passed := now.Sub(r.at).Seconds()
 	r.short = r.short*math.Exp(-passed/shortRatePeriod.Seconds()) + float64(bytes)/shortRatePeriod.Seconds()
 	r.long = r.long*math.Exp(-passed/longRatePeriod.Seconds()) + float64(bytes)/longRatePeriod.Seconds()
 	r.at = now
 }
 
-func (r *logRate) sustainedBytesPerSecond(now time.Time) float64 {
+func (r *logUploadRateMeter) sustainedBytesPerSecond(now time.Time) float64 {
 	r.add(now, 0)
 	return min(r.short, r.long)
 }
@@ -97,7 +97,7 @@ func (m *maintenanceWorker) newHousekeepingPacer(ctx context.Context) (pauseBetw
 			if isOverdue || m.auditWanted.Load() || !m.behindSince.IsZero() {
 				return pause(pace.Verify)
 			}
-			if err := pause(pace.Routine); err != nil || !a.store.Throttle.IsBusy() {
+			if err := pause(pace.Routine); err != nil || !a.store.Throttle.IsBusyWithClients() {
 				return err
 			}
 			wait := m.budget.chargeAndComputePause(run.Now(), traffic, rate)
@@ -122,7 +122,7 @@ func (m *maintenanceWorker) mayCompactNow(inputs []*archive.Upload) bool {
 	case waiting > maxWaitingSegments:
 		return true
 	case !m.behindSince.IsZero():
-		return !m.unfinished && !m.archiver.hasGapToFill() && !archive.IsLargeCompaction(inputs)
+		return !m.unfinished && !m.archiver.hasUnfilledLogGap() && !archive.IsLargeCompaction(inputs)
 	}
 	// Postpone a large compaction while a base backup is pending. The backup is cheaper, and afterwards a restore
 	// of the latest state no longer reads these segments.
@@ -139,7 +139,7 @@ func (m *maintenanceWorker) compactOwnLog(ctx context.Context) {
 		}
 		var err error
 		m.ownSegments, err = m.compactLogSegments(ctx, m.ownSegments, inputs)
-		m.handleCleanupResult(ctx, err)
+		m.recordCleanupResult(ctx, err)
 		isAuditDue := m.auditWanted.Load() || (!m.unfinished && run.Now().After(m.nextAuditTime()))
 		if err != nil || isAuditDue {
 			return

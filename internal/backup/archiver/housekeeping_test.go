@@ -8,7 +8,7 @@ import (
 )
 
 func TestLogRateFollowsSteadyLoadButNotBursts(t *testing.T) {
-	var rate logRate
+	var rate logUploadRateMeter
 	now := time.Unix(1, 0)
 	write := func(seconds int, bytesPerSecond int64) float64 {
 		for range seconds {

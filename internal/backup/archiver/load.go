@@ -41,7 +41,7 @@ func (r *Restorer) OnEpochEntered(e *topology.Epoch) {
 		r.Store.Clock.AdvancePastRestoredCluster(origin.Ceiling)
 	}
 	if r.Archiver != nil {
-		r.Archiver.NoteEpochEntered()
+		r.Archiver.RecordEpochChange()
 	}
 	r.becameMember.Set()
 }
@@ -89,10 +89,10 @@ func (r *Restorer) warnIfNotRestoring() {
 	}
 }
 
-// CheckLeftoverSettings returns an error if a running cluster is still configured to restore a fixed time or an
+// CheckNoStaleRestoreSettings returns an error if a running cluster is still configured to restore a fixed time or an
 // earlier cluster. If all nodes ever started with empty disks, they would restore that state and lose all later
 // writes.
-func (r *Restorer) CheckLeftoverSettings() error {
+func (r *Restorer) CheckNoStaleRestoreSettings() error {
 	const danger = "if all nodes ever start empty, they go back there and lose all later writes; " +
 		"remove it from the settings, and restart the nodes"
 	if r.Source == nil || !r.Cluster.Ready() {
@@ -171,9 +171,9 @@ type partitionLoader struct {
 // their total size.
 type readRangeFunc func(in *lsm.Intake, lo, hi uint64) (bytes int, err error)
 
-// countLoaders returns how many ranges to load concurrently, if the reader of each needs readerBytes of memory.
+// loaderConcurrency returns how many ranges to load concurrently, if the reader of each needs readerBytes of memory.
 // Every reader merges all log segments, of which there may be thousands after a bulk load.
-func countLoaders(cores int, memoryBytes, readerBytes int64) int {
+func loaderConcurrency(cores int, memoryBytes, readerBytes int64) int {
 	// Normally use at least two loaders, so that one can compute while the other waits for I/O.
 	affordable := max(memoryBytes, 2*loaderBytes) / max(readerBytes, loaderBytes)
 	return max(min(max(cores, 2), int(affordable)), 1)
@@ -186,7 +186,7 @@ func (l *partitionLoader) loadPendingPartitions(ctx context.Context, load func(c
 	if l.view != nil {
 		readerBytes = l.view.EstimateReaderBytes()
 	}
-	loaders := countLoaders(runtime.GOMAXPROCS(0), l.restorer.memoryBytes, readerBytes)
+	loaders := loaderConcurrency(runtime.GOMAXPROCS(0), l.restorer.memoryBytes, readerBytes)
 	shares := slices.Collect(slices.Chunk(pending, len(pending)/loaders+1))
 	return loadConcurrently(ctx, shares, func(ctx context.Context, toLoad []uint32) error {
 		return load(ctx, l.place.Ring.NewSet(toLoad...))

@@ -33,9 +33,9 @@ func TestAFailedRequestEndsOnlyItsOwnShare(t *testing.T) {
 
 func TestLoadersFitIntoMemory(t *testing.T) {
 	const mib = 1 << 20
-	require.Equal(t, 2, countLoaders(1, 4*mib, 0))
-	require.Equal(t, 8, countLoaders(8, 1024*mib, 20*mib))
-	require.Equal(t, 16, countLoaders(64, 1024*mib, 20*mib))
-	require.Equal(t, 2, countLoaders(64, 1024*mib, 500*mib))
-	require.Equal(t, 1, countLoaders(64, 256*mib, 500*mib))
+	require.Equal(t, 2, loaderConcurrency(1, 4*mib, 0))
+	require.Equal(t, 8, loaderConcurrency(8, 1024*mib, 20*mib))
+	require.Equal(t, 16, loaderConcurrency(64, 1024*mib, 20*mib))
+	require.Equal(t, 2, loaderConcurrency(64, 1024*mib, 500*mib))
+	require.Equal(t, 1, loaderConcurrency(64, 256*mib, 500*mib))
 }

@@ -73,9 +73,9 @@ func OpenLocalState(st *store.Store) *LocalState {
 	return l
 }
 
-// NoteStartWithoutArchive records that the node was started without an archive. It reports whether this is the
+// RecordStartWithoutArchive records that the node was started without an archive. It reports whether this is the
 // first such start since the node last archived.
-func (l *LocalState) NoteStartWithoutArchive() (first bool) {
+func (l *LocalState) RecordStartWithoutArchive() (first bool) {
 	l.update(func(r *savedState) {
 		first = r.Stored && !r.Missed
 		r.Missed = r.Stored
@@ -198,9 +198,9 @@ func (up *logUploader) warnIfArchiveVanished(listing *archive.Catalog, cluster s
 	}
 }
 
-// checkRestoreSource verifies that the bucket and keys configured for automatic restores can read this node's
+// recordRestoreSourceHealth verifies that the bucket and keys configured for automatic restores can read this node's
 // uploads. It records a failure in the archive's status.
-func (m *maintenanceWorker) checkRestoreSource(ctx context.Context, last *archive.Upload) {
+func (m *maintenanceWorker) recordRestoreSourceHealth(ctx context.Context, last *archive.Upload) {
 	if m.archiver.AutoRestoreSource == nil || m.sourceCompared {
 		return
 	}

@@ -44,7 +44,7 @@ const (
 // A gapTimestampRange says which records may be missing from a gap in the archived log: those with timestamps in
 // (Stamp, ceiling]. The gap lasts from the time Through until the node's current log stream began.
 type gapTimestampRange struct {
-	store.UnarchivedLowerBound
+	store.UnarchivedTimestampBound
 	ceiling uint64
 	// generation is used to detect that the node has lost data since this timestamp range was recorded. The range
 	// is then invalid, because recovery restores records of any age without logging them.
@@ -75,9 +75,9 @@ func (a *Archiver) loadGapTimestampRanges() {
 // the overflow, and next is the first batch after it.
 func (a *Archiver) recordBufferOverflow(ended store.ArchivedSegment, next *logBatch) {
 	bound := gapTimestampRange{
-		UnarchivedLowerBound: store.UnarchivedLowerBound{Stream: ended.Stream, Through: ended.Through, Stamp: next.gap.floorOfDropped},
-		ceiling:              next.gap.ceiling,
-		generation:           a.store.EpochAndLossCount(0),
+		UnarchivedTimestampBound: store.UnarchivedTimestampBound{Stream: ended.Stream, Through: ended.Through, Stamp: next.gap.floorOfDropped},
+		ceiling:                  next.gap.ceiling,
+		generation:               a.store.EpochAndLossCount(0),
 	}
 	pin := a.store.Hold.PinnedPosition()
 	isRecovering := a.store.Damage.NeedsRecovery()
@@ -108,9 +108,9 @@ func (s *auditSnapshot) newLogGapFinder() func(p int, ownersSince uint64) archiv
 	return s.history.NewLogGapFinder(archive.LogPosition{Stream: s.pin.Stream, Through: s.pin.Through, Epoch: s.pin.Epoch}, s.last)
 }
 
-// taskForOldestGap plans an incremental backup of the partitions with the oldest gap in their archived log. Taking
+// planUploadForOldestLogGap plans an incremental backup of the partitions with the oldest gap in their archived log. Taking
 // the oldest first prevents starvation if the upload buffer keeps overflowing.
-func (m *maintenanceWorker) taskForOldestGap(s *auditSnapshot, gaps map[int]archive.LogGap) uploadTask {
+func (m *maintenanceWorker) planUploadForOldestLogGap(s *auditSnapshot, gaps map[int]archive.LogGap) uploadTask {
 	if len(gaps) == 0 {
 		return uploadTask{}
 	}
@@ -152,12 +152,12 @@ func (a *Archiver) planBackupForGap(s *auditSnapshot, gap archive.LogGap) *gapBa
 	return fill
 }
 
-// saveLogFloors periodically saves a lower bound for the timestamps of the writes that are not archived yet. After
+// saveUnarchivedLowerBounds periodically saves a lower bound for the timestamps of the writes that are not archived yet. After
 // a crash, the node then has to back up only the records above that bound.
-func (a *Archiver) saveLogFloors() {
+func (a *Archiver) saveUnarchivedLowerBounds() {
 	var saved uint64
 	for a.life.SleepUnlessStopped(floorInterval + a.store.Self.TimerJitter()) {
-		stamp := min(a.collector.highestStamp(), a.store.Clock.StampFromNow(-floorLag))
+		stamp := min(a.collector.highestLoggedTimestamp(), a.store.Clock.TimestampAtNowPlus(-floorLag))
 		began := a.store.EpochAndLossCount(0)
 		if stamp <= saved || a.store.Damage.NeedsRecovery() {
 			continue
@@ -170,7 +170,7 @@ func (a *Archiver) saveLogFloors() {
 			return
 		}
 		// A failure is harmless, because the lower bound that was saved earlier still holds.
-		err := a.store.Floors.Save(store.UnarchivedLowerBound{Stream: last.Stream, Through: last.Through, Stamp: stamp}, began)
+		err := a.store.Floors.Save(store.UnarchivedTimestampBound{Stream: last.Stream, Through: last.Through, Stamp: stamp}, began)
 		if err == nil {
 			saved = stamp
 		}
@@ -190,9 +190,9 @@ func (a *Archiver) awaitNextLogSegment() *archive.Upload {
 	return nil
 }
 
-// hasGapToFill reports whether the archived log misses writes that this node has yet to upload in an incremental
+// hasUnfilledLogGap reports whether the archived log misses writes that this node has yet to upload in an incremental
 // backup.
-func (a *Archiver) hasGapToFill() bool {
+func (a *Archiver) hasUnfilledLogGap() bool {
 	last := a.lastLogSegment()
 	pin := a.store.Hold.PinnedPosition()
 	if pin == nil {
@@ -202,9 +202,9 @@ func (a *Archiver) hasGapToFill() bool {
 	return hasEarlierGap || a.collector.hasOverflowedSince(last.Through)
 }
 
-// maxWaitForOtherLogs returns how long to wait for the other members to archive their writes from before the last
+// maxWaitForPeerLogUploads returns how long to wait for the other members to archive their writes from before the last
 // change of owners. It returns 0 if there is no member to wait for.
-func (s *auditSnapshot) maxWaitForOtherLogs(reports []memberReport) (limit time.Duration) {
+func (s *auditSnapshot) maxWaitForPeerLogUploads(reports []memberProgressReport) (limit time.Duration) {
 	placement := archive.LastOwnershipChangeEpoch(s.Epoch)
 	for i, r := range reports {
 		// A member that reports the current placement has uploaded its log since the owners changed, because it
@@ -234,7 +234,7 @@ func (a *Archiver) ShouldDelayPartitionMove(v *cluster.View) bool {
 	if run.Now().After(a.delayMoveUntil) || isUrgentPartitionMove(v) {
 		return false
 	}
-	fillsGap := func(r memberReport) bool { return r.FillsGap && r.Able }
+	fillsGap := func(r memberProgressReport) bool { return r.FillsGap && r.Able }
 	if slices.ContainsFunc(a.collectReports(a.life.Context(), v, 0), fillsGap) {
 		return true
 	}

@@ -101,7 +101,7 @@ func (up *logUploader) flush(ctx context.Context, when flushMode) error {
 		return err
 	}
 	defer up.busy.Unlock()
-	if err := up.connect(ctx); err != nil {
+	if err := up.verifyBucketBeforeUploading(ctx); err != nil {
 		return err
 	}
 	if when == flushAtClose {
@@ -113,12 +113,12 @@ func (up *logUploader) flush(ctx context.Context, when flushMode) error {
 		}
 	}
 	var pinPoint *store.ArchivePosition
-	if when == flushAtClose || up.shouldAdvanceRetentionPin() {
+	if when == flushAtClose || up.shouldAdvanceTombstoneRetention() {
 		pinPoint = up.archiver.store.Hold.CapturePosition()
 		up.pinSampledAt = run.Now()
 	}
 	if when == flushIfDue && !up.isUploadDue() {
-		up.advanceRetentionPin(pinPoint)
+		up.advanceTombstoneRetention(pinPoint)
 		return nil
 	}
 	up.sending = up.archiver.collector.swapBatch(up.free)
@@ -134,11 +134,11 @@ func (up *logUploader) flush(ctx context.Context, when flushMode) error {
 	return up.uploadBatch(ctx, when == flushAtClose)
 }
 
-// shouldAdvanceRetentionPin reports whether to advance the pin, the log position from which the store retains tombstones.
+// shouldAdvanceTombstoneRetention reports whether to advance the pin, the log position from which the store retains tombstones.
 //
 // A missing pin, or one from before a change of owners, is updated immediately. Until then the node could not fill a
 // log gap for its new partitions, because that requires having owned them since the pin.
-func (up *logUploader) shouldAdvanceRetentionPin() bool {
+func (up *logUploader) shouldAdvanceTombstoneRetention() bool {
 	pin := up.archiver.store.Hold.PinnedPosition()
 	isOutdated := pin == nil || pin.Epoch < up.archiver.collector.lastOwnershipChangeEpoch()
 	return isOutdated || run.Since(up.pinSampledAt) >= pinInterval
@@ -152,8 +152,8 @@ func (up *logUploader) isUploadDue() bool {
 	return up.archiver.collector.hasUnarchivedChanges() || run.Since(up.sentAt) >= pause || up.stream.Through < up.requestedThrough.Load()
 }
 
-// connect checks that the bucket belongs to this cluster and matches the data directory.
-func (up *logUploader) connect(ctx context.Context) error {
+// verifyBucketBeforeUploading checks that the bucket belongs to this cluster and matches the data directory.
+func (up *logUploader) verifyBucketBeforeUploading(ctx context.Context) error {
 	if up.connected.Load() {
 		return nil
 	}
@@ -218,7 +218,7 @@ func (up *logUploader) uploadBatch(ctx context.Context, nodeIsClosing bool) erro
 		RunID: up.archiver.store.Self.Actor, DurableStamp: up.archiver.store.Clock.MinStampAfterRestart()}
 	pause := up.archiver.newPacer(ctx)
 	w.Pause = func() error {
-		if up.archiver.collector.isNearUploadSize() {
+		if up.archiver.collector.isBatchNearUploadSize() {
 			// New writes are filling the next buffer, so stop throttling this upload. An overflow would slow
 			// writers down more than an upload at full speed does.
 			return nil
@@ -248,7 +248,7 @@ func (up *logUploader) uploadBatch(ctx context.Context, nodeIsClosing bool) erro
 	up.archiver.mu.Unlock()
 	up.archiver.collector.markBatchSent(u.Idle)
 	up.archiver.maintenance.wake.Set()
-	up.advanceRetentionPin(b.pinPoint)
+	up.advanceTombstoneRetention(b.pinPoint)
 	up.archiver.LocalState.update(func(r *savedState) {
 		r.Stored = true
 		r.Missed = false
@@ -275,10 +275,10 @@ func (up *logUploader) uploadTopologyChanges(ctx context.Context, b *logBatch) e
 	return nil
 }
 
-// advanceRetentionPin tells the store that all writes before the given position are archived, so that compactions
+// advanceTombstoneRetention tells the store that all writes before the given position are archived, so that compactions
 // may purge their tombstones. While the archived log has an unfilled gap, it does nothing, because the
 // backup that fills the gap needs the tombstones.
-func (up *logUploader) advanceRetentionPin(to *store.ArchivePosition) {
+func (up *logUploader) advanceTombstoneRetention(to *store.ArchivePosition) {
 	old := up.archiver.store.Hold.PinnedPosition()
 	switch {
 	case to == nil:

@@ -118,7 +118,7 @@ func (m *maintenanceWorker) loop() {
 		} else if !m.remindAt.IsZero() && !run.Now().Before(m.remindAt) {
 			m.requestUploadsFromMembers(ctx, m.archiver.cluster.View(), run.Since(m.auditedAt))
 		}
-		m.takeNewLogSegments()
+		m.addNewCompactionCandidates()
 		m.compactOwnLog(ctx)
 	}
 }
@@ -197,7 +197,7 @@ func (m *maintenanceWorker) auditAndRepair(ctx context.Context) {
 	}
 	m.requestUploadsFromMembers(ctx, v, 0)
 	if s.shouldThisNodePrune() {
-		m.handleCleanupResult(ctx, m.pruneAndCompact(ctx, v, s.history))
+		m.recordCleanupResult(ctx, m.pruneAndCompact(ctx, v, s.history))
 	}
 	m.prunedAt = run.Now()
 }
@@ -225,9 +225,9 @@ func (m *maintenanceWorker) requestUploadsFromMembers(ctx context.Context, v *cl
 	}
 }
 
-// handleCleanupResult records the result of compaction or pruning. If they found a defective object, it schedules a
+// recordCleanupResult records the result of compaction or pruning. If they found a defective object, it schedules a
 // bucket audit to replace the data.
-func (m *maintenanceWorker) handleCleanupResult(ctx context.Context, err error) {
+func (m *maintenanceWorker) recordCleanupResult(ctx context.Context, err error) {
 	if defect, ok := errors.AsType[*archive.BadObjectError](err); ok {
 		var without *archive.Catalog
 		without, err = m.catalog.RefreshExcludingDefect(ctx, defect)
@@ -281,9 +281,9 @@ func (m *maintenanceWorker) pruneAndCompact(ctx context.Context, v *cluster.View
 	return nil
 }
 
-// takeNewLogSegments takes over the log segments that were uploaded since the last call, as candidates for
+// addNewCompactionCandidates takes over the log segments that were uploaded since the last call, as candidates for
 // compaction.
-func (m *maintenanceWorker) takeNewLogSegments() {
+func (m *maintenanceWorker) addNewCompactionCandidates() {
 	m.archiver.mu.Lock()
 	defer m.archiver.mu.Unlock()
 	for _, t := range m.archiver.mu.newSegments {

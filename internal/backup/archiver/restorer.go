@@ -125,14 +125,14 @@ func (r *Restorer) chooseRestorePoint() {
 		c.origin, c.err = r.restorePointFromArchive(ctx)
 	}
 	if c.err == nil && r.Archiver != nil {
-		c.err = r.checkTargetArchive(ctx, c.origin)
+		c.err = r.checkMayWriteTargetArchive(ctx, c.origin)
 	}
 	r.choice.Store(&c)
 }
 
-// checkTargetArchive returns an error if the new cluster may not write to its archive. An unreachable bucket is an error
+// checkMayWriteTargetArchive returns an error if the new cluster may not write to its archive. An unreachable bucket is an error
 // only during a restore.
-func (r *Restorer) checkTargetArchive(ctx context.Context, origin archive.RestorePoint) error {
+func (r *Restorer) checkMayWriteTargetArchive(ctx context.Context, origin archive.RestorePoint) error {
 	if r.Source == nil {
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeout(ctx, targetCheckTimeout)
@@ -151,7 +151,7 @@ func (r *Restorer) checkTargetArchive(ctx context.Context, origin archive.Restor
 func (r *Restorer) withOpenBackups(use func(*restore.BackupSet) error) error {
 	r.backups.Lock()
 	defer r.backups.Unlock()
-	copies, err := restore.OpenCompleteSet(r.Life, r.Source.FS, r.Source.Backups, archive.TimeFromMillis(r.Source.At),
+	copies, err := restore.OpenCompleteBackupSet(r.Life, r.Source.FS, r.Source.Backups, archive.TimeFromMillis(r.Source.At),
 		path.Join(r.Store.Dir(), "sources.tmp"))
 	if errors.Is(err, errs.Locked) {
 		// Another node of the new cluster may have locked the source directory to restore from it too. Try again

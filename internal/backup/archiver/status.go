@@ -23,7 +23,7 @@ import (
 //   - an 8-byte time up to which the member should upload its log, and
 //   - the UIDs of any members that should check the bucket for missing data.
 //
-// The reply is the usual header followed by a memberReport in JSON.
+// The reply is the usual header followed by a memberProgressReport in JSON.
 const opArchive replica.Op = 52
 
 const (
@@ -34,8 +34,8 @@ const (
 	stallThreshold = time.Minute
 )
 
-// A memberReport describes one member's archiving progress. Its times are Unix milliseconds.
-type memberReport struct {
+// A memberProgressReport describes one member's archiving progress. Its times are Unix milliseconds.
+type memberProgressReport struct {
 	// Through is the end time of the member's last log segment. Current is the same, or the current time if the
 	// member has been idle since.
 	Through, Current int64
@@ -62,10 +62,10 @@ type memberReport struct {
 	Fault   string
 }
 
-func (a *Archiver) localReport() memberReport {
+func (a *Archiver) localReport() memberProgressReport {
 	last := a.lastLogSegment()
 	known := a.lastAuditResult()
-	r := memberReport{Through: last.Through, Current: last.Through, Stream: last.Stream, Placement: known.placement, Audited: known.at,
+	r := memberProgressReport{Through: last.Through, Current: last.Through, Stream: last.Stream, Placement: known.placement, Audited: known.at,
 		Covered: known.covered[max(len(known.covered)-maxSpans, 0):]}
 	if last.Idle {
 		// Read the time before checking for writes, so that no earlier write is overlooked.
@@ -78,7 +78,7 @@ func (a *Archiver) localReport() memberReport {
 		r.Since = known.since
 		r.Counting = known.caughtUpStreams
 	}
-	r.FillsGap = a.hasGapToFill()
+	r.FillsGap = a.hasUnfilledLogGap()
 	failed := cmp.Or(a.stageError(stageSend), a.stageError(stageBackfill))
 	r.Able = failed == nil && !a.store.Damage.NeedsRecovery()
 	if failed == nil && a.LocalState.get().PutBack != 0 {
@@ -118,14 +118,14 @@ func (a *Archiver) requestLogUploadThrough(through int64) {
 
 // collectReports asks all members for their reports, and returns them in the order of v.Nodes. A member that does
 // not answer gets an empty report.
-func (a *Archiver) collectReports(ctx context.Context, v *cluster.View, uploadThrough int64, toAudit ...uint64) []memberReport {
+func (a *Archiver) collectReports(ctx context.Context, v *cluster.View, uploadThrough int64, toAudit ...uint64) []memberProgressReport {
 	key := binary.LittleEndian.AppendUint64(nil, uint64(uploadThrough))
 	own := make(chan cluster.Answer, 1)
 	for _, uid := range toAudit {
 		key = binary.LittleEndian.AppendUint64(key, uid)
 	}
 	own <- cluster.Answer{Body: a.handleReportRequest(v, key)}
-	reports := make([]memberReport, len(v.Nodes))
+	reports := make([]memberProgressReport, len(v.Nodes))
 	for i, answer := range a.cluster.AskAll(v, opArchive, key, own, run.Now().Add(reportTimeout+a.cluster.ExtraNetworkDelay(v)))(ctx) {
 		_, text, err := replica.CutReply(answer.Body)
 		if answer.Err == errs.Older && v.HoldsData(i) {
@@ -149,7 +149,7 @@ type Status struct {
 // Status computes the archive's status from the members' reports. It does not access the bucket.
 func (a *Archiver) Status(ctx context.Context, v *cluster.View) (s Status) {
 	reports := a.collectReports(ctx, v, 0)
-	covered := slices.MaxFunc(reports, func(x, y memberReport) int { return cmp.Compare(x.Audited, y.Audited) }).Covered
+	covered := slices.MaxFunc(reports, func(x, y memberProgressReport) int { return cmp.Compare(x.Audited, y.Audited) }).Covered
 	placement := archive.LastOwnershipChangeEpoch(v.Epoch)
 	since := int64(1)
 	var streams []uint64
@@ -166,8 +166,8 @@ func (a *Archiver) Status(ctx context.Context, v *cluster.View) (s Status) {
 			s.Fault = fmt.Sprintf("%s: %s", v.Nodes[i].ID, r.Fault)
 		}
 	}
-	until := restorableUntil(v, reports, func(r *memberReport) int64 { return r.Current })
-	uploaded := restorableUntil(v, reports, func(r *memberReport) int64 { return r.Through })
+	until := latestRestorableMillis(v, reports, func(r *memberProgressReport) int64 { return r.Current })
+	uploaded := latestRestorableMillis(v, reports, func(r *memberProgressReport) int64 { return r.Through })
 	a.mu.Lock()
 	if covered == nil && a.store.Clock.PhysicalTime().Sub(archive.TimeFromMillis(a.mu.reportedUntil)) > a.Keep {
 		// No member reports any restorable time, and the cached time is older than the retention period. Forget the
@@ -207,7 +207,7 @@ func (a *Archiver) Status(ctx context.Context, v *cluster.View) (s Status) {
 }
 
 // explainStall names the members that keep the archive from advancing, and says what to do.
-func (a *Archiver) explainStall(v *cluster.View, reports []memberReport, behind time.Duration) string {
+func (a *Archiver) explainStall(v *cluster.View, reports []memberProgressReport, behind time.Duration) string {
 	// A node that is becoming idle uploads at up to four times its usual interval.
 	maxLag := stallThreshold/2 + 4*a.Every
 	var failing, silent, catchingUp, slow []string
@@ -247,11 +247,11 @@ func (a *Archiver) explainStall(v *cluster.View, reports []memberReport, behind 
 	return strings.Join(causes, "; ")
 }
 
-// restorableUntil returns the latest time up to which a read quorum of owners has archived all its data.
+// latestRestorableMillis returns the latest time up to which a read quorum of owners has archived all its data.
 //
 // Each member reports which owners it found to be fully archived on top of a base backup. Members may have used
 // different base backups, so each report is evaluated separately, and the latest result is returned.
-func restorableUntil(v *cluster.View, reports []memberReport, archivedUntil func(*memberReport) int64) (until int64) {
+func latestRestorableMillis(v *cluster.View, reports []memberProgressReport, archivedUntil func(*memberProgressReport) int64) (until int64) {
 	// A member running version 0.4.0 reports no log stream ID, so other members cannot list it as fully archived.
 	// Trust its own report instead. sinceOfOlder is the time from which all such reports hold.
 	var sinceOfOlder int64
@@ -261,7 +261,9 @@ func restorableUntil(v *cluster.View, reports []memberReport, archivedUntil func
 		}
 	}
 	for i, audit := range reports {
-		agrees := func(r memberReport) bool { return r.Since == audit.Since && slices.Equal(r.Counting, audit.Counting) }
+		agrees := func(r memberProgressReport) bool {
+			return r.Since == audit.Since && slices.Equal(r.Counting, audit.Counting)
+		}
 		if audit.Since == 0 || slices.ContainsFunc(reports[:i], agrees) {
 			continue
 		}

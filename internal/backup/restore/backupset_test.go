@@ -71,9 +71,9 @@ func (s *shelf) putBack(node int, dir string) {
 // nothing of the kind when nothing can be missing.
 func TestCheckMinorityOfOwners(t *testing.T) {
 	withShelf(t, nil, func(c *kvtest.Cluster, s *shelf) {
-		sim.Put(c, 0, "before", 1)
+		sim.PutTestValue(c, 0, "before", 1)
 		c.Stop(2)
-		sim.Put(c, 0, "after", 1)
+		sim.PutTestValue(c, 0, "after", 1)
 		time.Sleep(time.Minute)
 		began := time.Now()
 		away, first, again, second := s.take(2), s.takeNoted(0), s.takeNoted(0), s.takeNoted(1)
@@ -136,7 +136,7 @@ func TestCheckEveryChoiceOfCopies(t *testing.T) {
 // its lost directory still does.
 func TestCheckEmptiedNode(t *testing.T) {
 	withShelf(t, nil, func(c *kvtest.Cluster, s *shelf) {
-		sim.Put(c, 0, "key", 1)
+		sim.PutTestValue(c, 0, "key", 1)
 		former := s.takeNoted(2)
 		c.Crash(2)
 		c.LoseDisk(2)
@@ -164,7 +164,7 @@ func TestCheckDuringMove(t *testing.T) {
 		s := &shelf{c: c, disk: vfs.NewMem(1)}
 		c.Settle()
 		for i := range 100 {
-			sim.Put(c, 0, fmt.Sprint("key", i), 1)
+			sim.PutTestValue(c, 0, fmt.Sprint("key", i), 1)
 		}
 		c.Restart(3)
 		for moving := false; !moving; time.Sleep(100 * time.Millisecond) {
@@ -197,7 +197,7 @@ func TestCheckSloppyNeedsAll(t *testing.T) {
 // A copy without any one of its files, or with a table of another, is refused by Check, Restore and Open.
 func TestCheckHalfCopied(t *testing.T) {
 	withShelf(t, &kvtest.Options{Nodes: 1}, func(c *kvtest.Cluster, s *shelf) {
-		sim.Put(c, 0, "key", 1)
+		sim.PutTestValue(c, 0, "key", 1)
 		dir, sound := s.takeNoted(0), s.disk
 		_, err := s.check(dir)
 		require.NoError(c.T, err)
@@ -236,7 +236,7 @@ func TestCheckHalfCopied(t *testing.T) {
 // partitions have no complete owner. The directories still restore whole: no key is lost, and
 // none returns that was deleted between two of the backups.
 func TestRestoreAfterAllWerePutBack(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	for _, policy := range []kvstore.SyncPolicy{kvstore.SyncAlways, kvstore.SyncEvery(time.Second)} {
 		testAllPutBack(t, policy)
 	}
@@ -247,8 +247,8 @@ func testAllPutBack(t *testing.T, policy kvstore.SyncPolicy) {
 		var kept []string
 		for i := range 40 {
 			kept = append(kept, fmt.Sprint("kept", i))
-			sim.Put(c, 0, kept[i], 1)
-			sim.Put(c, 0, fmt.Sprint("gone", i), 1)
+			sim.PutTestValue(c, 0, kept[i], 1)
+			sim.PutTestValue(c, 0, fmt.Sprint("gone", i), 1)
 		}
 		backups := []string{s.take(0)}
 		for i := range 40 {
@@ -256,11 +256,11 @@ func testAllPutBack(t *testing.T, policy kvstore.SyncPolicy) {
 		}
 		time.Sleep(sim.TwoRounds)
 		if policy == kvstore.SyncAlways { // a lazy log keeps them longer; there the copies must not pool
-			require.Zero(c.T, sim.CountTombstones(c))
+			require.Zero(c.T, sim.CompactAndCountTombstones(c))
 		}
 		backups = append(backups, s.take(1), s.take(2))
 		for i := range 40 {
-			sim.Put(c, 0, kept[i], 2)
+			sim.PutTestValue(c, 0, kept[i], 2)
 		}
 		time.Sleep(sim.TwoRounds)
 		backups = append(backups, s.take(3))
@@ -296,10 +296,10 @@ func testAllPutBack(t *testing.T, policy kvstore.SyncPolicy) {
 
 // Backups that were taken together are put back, and the cluster serves.
 func TestAllBackupsOfOneMomentPutBack(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	withShelf(t, &kvtest.Options{Nodes: 4}, func(c *kvtest.Cluster, s *shelf) {
 		for i := range 40 {
-			sim.Put(c, 0, fmt.Sprint("key", i), 1)
+			sim.PutTestValue(c, 0, fmt.Sprint("key", i), 1)
 		}
 		time.Sleep(sim.TwoRounds)
 		backups := []string{s.take(0), s.take(1), s.take(2), s.take(3)}

@@ -24,7 +24,7 @@ import (
 // TestCheckpoint: a copy has what was there before, opens as the node, and is refused
 // when anything of it is missing or wrong.
 func TestCheckpoint(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	dir := t.TempDir()
 	db := launch.Open(t, filepath.Join(dir, "node"), &kvstore.Options{NodeID: "n"})
 	launch.AwaitReady(t, db)
@@ -182,7 +182,7 @@ func whole(t *testing.T, db, like *kvstore.DB) {
 // TestDeletedTable: somebody deletes a table of a node that is down. It comes back, and
 // what was acknowledged by it is there.
 func TestDeletedTable(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	if testing.Short() {
 		t.Skip("waits for real time")
 	}
@@ -211,7 +211,7 @@ func TestDeletedTable(t *testing.T) {
 // TestRestoredDirectory: a node is restored from a checkpoint while the others have gone
 // on. It finds out that its data is old before it is read, and no write is lost.
 func TestRestoredDirectory(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	if testing.Short() {
 		t.Skip("waits for real time")
 	}
@@ -234,7 +234,7 @@ func TestRestoredDirectory(t *testing.T) {
 		for i := range 50 {
 			write(i, "after")
 		}
-		return probe.HighestStampSeen(dbs[0], dbs[2]) > ceiling && probe.HighestStampSeen(dbs[1], dbs[2]) > ceiling
+		return probe.HighestTimestampSeen(dbs[0], dbs[2]) > ceiling && probe.HighestTimestampSeen(dbs[1], dbs[2]) > ceiling
 	}, 30*time.Second, 50*time.Millisecond)
 	require.NoError(t, dbs[2].Close())
 
@@ -313,7 +313,7 @@ func TestIdentityWithoutData(t *testing.T) {
 // TestIdentityRefills: a member of several whose data is gone keeps its name and gets the data
 // from the others, if it is told who they are.
 func TestIdentityRefills(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	t.Parallel() // it waits
 	dirs := []string{t.TempDir(), t.TempDir(), t.TempDir()}
 	dbs := make([]*kvstore.DB, 3)

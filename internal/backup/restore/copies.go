@@ -27,9 +27,9 @@ type BackupSet struct {
 	cleanUp func()
 }
 
-// OpenCompleteSet opens a set of node backups for a running node to load. It fails if the backups together may lack
+// OpenCompleteBackupSet opens a set of node backups for a running node to load. It fails if the backups together may lack
 // acknowledged writes.
-func OpenCompleteSet(life *run.Lifecycle, fsys vfs.FS, from []string, before time.Time, scratchDir string) (*BackupSet, error) {
+func OpenCompleteBackupSet(life *run.Lifecycle, fsys vfs.FS, from []string, before time.Time, scratchDir string) (*BackupSet, error) {
 	from, err := series.ChooseBackups(fsys, from, before)
 	if err != nil {
 		return nil, err

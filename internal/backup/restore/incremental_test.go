@@ -40,7 +40,7 @@ func TestIncrementalOfFormerMember(t *testing.T) {
 	withShelf(t, &kvtest.Options{Nodes: 4}, func(c *kvtest.Cluster, s *shelf) {
 		keys := []string{"a", "b", "c", "d", "e", "f"}
 		for _, key := range append(keys, "kept") {
-			sim.Put(c, 0, key, 1)
+			sim.PutTestValue(c, 0, key, 1)
 		}
 		c.Settle()
 		var all []string
@@ -55,7 +55,7 @@ func TestIncrementalOfFormerMember(t *testing.T) {
 			require.NoError(c.T, c.Node(0).Delete(ctx, key))
 		}
 		time.Sleep(sim.TwoRounds)
-		require.Zero(c.T, sim.CountTombstones(c))
+		require.Zero(c.T, sim.CompactAndCountTombstones(c))
 		for i := range 3 {
 			s.takeIncremental(i)
 		}

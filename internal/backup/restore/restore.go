@@ -47,7 +47,7 @@ func Run(life *run.Lifecycle, cfg store.Config, from []string, o Options) error 
 	dir := cfg.Dir
 	work := path.Join(dir, store.UnfinishedDir)
 	lockName := path.Join(dir, ".restore.lock")
-	if err := checkEmpty(fsys, dir); err != nil {
+	if err := requireEmptyDir(fsys, dir); err != nil {
 		return err
 	}
 	from, err := series.ChooseBackups(fsys, from, o.Before)
@@ -154,7 +154,7 @@ func mergeSources(all []*source, r *ring.Ring, lo, hi uint64, yield func(lsm.Rec
 		for _, src := range sources {
 			src.atCurrentKey = src.hasHead && src.head.Compare(first.Token, first.Key) == 0
 		}
-		rec, err := mergeKey(sources, first.Key, r.Partition(first.Token))
+		rec, err := mergeRecordsOfKey(sources, first.Key, r.Partition(first.Token))
 		if err != nil {
 			return fmt.Errorf("%w: key %s: %w", errs.Corrupt, group.Quote(string(first.Key)), err)
 		}
@@ -164,9 +164,9 @@ func mergeSources(all []*source, r *ring.Ring, lo, hi uint64, yield func(lsm.Rec
 	}
 }
 
-// mergeKey merges the sources' records of a key in the given partition. If an intact owner lacks a value that is older than
-// its tombstone GC horizon, the value was deleted and purged there, so mergeKey deletes it too (invariant I5).
-func mergeKey(sources []*cursor, key []byte, partition int) (_ lsm.Record, err error) {
+// mergeRecordsOfKey merges the sources' records of a key in the given partition. If an intact owner lacks a value that is older than
+// its tombstone GC horizon, the value was deleted and purged there, so mergeRecordsOfKey deletes it too (invariant I5).
+func mergeRecordsOfKey(sources []*cursor, key []byte, partition int) (_ lsm.Record, err error) {
 	var all replica.Record
 	for _, src := range sources {
 		if all, err = replica.Join(all, src.record()); err != nil {
@@ -188,12 +188,12 @@ func mergeKey(sources []*cursor, key []byte, partition int) (_ lsm.Record, err e
 	return store.ToLSMRecord(&replica.KeyRecord{Key: key, Record: all})
 }
 
-// checkEmpty returns an error if dir contains anything except the files of a new volume or of an unfinished
+// requireEmptyDir returns an error if dir contains anything except the files of a new volume or of an unfinished
 // restore.
-func checkEmpty(fsys vfs.FS, dir string) error {
+func requireEmptyDir(fsys vfs.FS, dir string) error {
 	names, err := fsys.List(dir)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return errs.InvalidDataDir(dir, err)
+		return errs.NewInvalidDataDirError(dir, err)
 	}
 	for _, name := range names {
 		if name != store.UnfinishedDir && name != "lost+found" && !strings.HasPrefix(name, ".") {

@@ -116,10 +116,10 @@ func TestRestoreJoins(t *testing.T) {
 		db := s.restore(kvstore.Options{Conflicts: kvstore.KeepSiblings, Clock: behind}, s.take(0), s.take(1), s.take(2))
 		v, err := db.Put(ctx, "new", nil)
 		require.NoError(c.T, err)
-		require.False(c.T, probe.StampedAt(v).Before(probe.StampedAt(last)))
+		require.False(c.T, probe.WallTimeOfVersion(v).Before(probe.WallTimeOfVersion(last)))
 		items, err := db.GetMany(ctx, []string{"cart", "ttl"})
 		require.NoError(c.T, err)
-		require.ElementsMatch(c.T, []string{"0", "1", "2"}, sim.Values(items[0]))
+		require.ElementsMatch(c.T, []string{"0", "1", "2"}, sim.SiblingValues(items[0]))
 		require.Equal(c.T, ttl.Expires, items[1].Expires)
 		require.NoError(c.T, db.Counter("count").Add(ctx, 8))
 		require.EqualValues(c.T, 15, sim.ReadCounter(c.T, db.Counter("count")))
@@ -130,10 +130,10 @@ func TestRestoreJoins(t *testing.T) {
 // an owner that lost a table deletes nothing by lacking it.
 func TestRestorePurged(t *testing.T) {
 	withShelf(t, nil, func(c *kvtest.Cluster, s *shelf) {
-		sim.Put(c, 0, "kept", 1)
-		sim.Put(c, 0, "gone", 1)
+		sim.PutTestValue(c, 0, "kept", 1)
+		sim.PutTestValue(c, 0, "gone", 1)
 		c.Stop(2)
-		sim.Put(c, 0, "hinted", 1)
+		sim.PutTestValue(c, 0, "hinted", 1)
 		time.Sleep(15 * time.Second)
 		old := s.take(0)
 		c.Restart(2)
@@ -141,7 +141,7 @@ func TestRestorePurged(t *testing.T) {
 		require.NoError(c.T, c.Node(0).Delete(ctx, "gone"))
 		require.NoError(c.T, c.Node(0).Delete(ctx, "hinted"))
 		time.Sleep(sim.TwoRounds)
-		require.Zero(c.T, sim.CountTombstones(c))
+		require.Zero(c.T, sim.CompactAndCountTombstones(c))
 		require.Equal(c.T, []string{"kept"}, scannedKeys(c.T, s.restore(kvstore.Options{}, old, s.take(1))))
 
 		// The node ends between the loss and forgetting its horizon.
@@ -194,7 +194,7 @@ func TestRestoreRefusals(t *testing.T) {
 			require.ErrorIs(c.T, err, kind, from)
 			require.ErrorContains(c.T, err, advice)
 		}
-		sim.Put(c, 0, "key", 1)
+		sim.PutTestValue(c, 0, "key", 1)
 		good, checkpoint := s.take(0), s.take(0)
 		c.Stop(0)
 		refused(kvstore.ErrInvalid, "at least one")
@@ -204,7 +204,7 @@ func TestRestoreRefusals(t *testing.T) {
 		require.NoError(c.T, s.disk.Remove("/from/other/data/lock"))
 		refused(kvstore.ErrIncompatible, "different clusters", good, "/from/other")
 		for _, dir := range []string{checkpoint, s.take(0)} {
-			for _, table := range sim.Tables(c, 0) {
+			for _, table := range sim.TableFilePaths(c, 0) {
 				name := path.Join(dir, "data", path.Base(table))
 				require.NoError(c.T, s.disk.Corrupt(name, 40, 1))
 				refused(kvstore.ErrCorrupt, dir+" is damaged", dir)
@@ -220,9 +220,9 @@ func TestRestoreRefusals(t *testing.T) {
 // does not open with data and takes another Restore. With -seeds every step is tried.
 func TestRestoreInterrupted(t *testing.T) {
 	withShelf(t, &kvtest.Options{Nodes: 1, Stall: 5 * time.Minute}, func(c *kvtest.Cluster, s *shelf) {
-		sim.Put(c, 0, "in a table", 1)
+		sim.PutTestValue(c, 0, "in a table", 1)
 		older := s.take(0)
-		sim.Put(c, 0, "in the log", 1)
+		sim.PutTestValue(c, 0, "in the log", 1)
 		c.Crash(0)
 		from := []string{s.take(0)}
 		restore := func(fsys vfs.FS) error { return kvstore.Restore("/new", from, &kvstore.RestoreOptions{FS: fsys}) }
@@ -271,7 +271,7 @@ func TestRestoreInterrupted(t *testing.T) {
 // TestRestoreBesideCluster, on real files: a restored node with a member's name, and the
 // running cluster as its seed, stays apart. Later one survivor is enough.
 func TestRestoreBesideCluster(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	dir := t.TempDir()
 	in := func(name string) string { return filepath.Join(dir, name) }
 	dbs, _ := three(t, dir)
@@ -280,7 +280,7 @@ func TestRestoreBesideCluster(t *testing.T) {
 	require.NoError(t, dbs[1].Backup(ctx, in("backup")))
 	require.ErrorIs(t, kvstore.Restore(in("test"), []string{in("n0")}, nil), kvstore.ErrLocked)
 	require.NoError(t, kvstore.Restore(in("test"), []string{in("backup")}, &kvstore.RestoreOptions{NodeID: "n1"}))
-	db := launch.Open(t, in("test"), &kvstore.Options{NodeID: "n1", Listen: "127.0.0.1:0", Seeds: []string{launch.AddrOf(t, dbs[0])}, GossipInterval: 5 * time.Millisecond})
+	db := launch.Open(t, in("test"), &kvstore.Options{NodeID: "n1", Listen: "127.0.0.1:0", Seeds: []string{launch.FirstMemberAddr(t, dbs[0])}, GossipInterval: 5 * time.Millisecond})
 	launch.AwaitReady(t, db)
 	require.NotEqual(t, probe.Store(dbs[0]).Place().Cluster, probe.Store(db).Place().Cluster)
 	_, err = db.Put(ctx, "test", nil, kvstore.All)

@@ -122,7 +122,7 @@ func (h *HotKeys) RecordAccess(key string, isWrite bool) {
 	if isWrite {
 		calls = callCounts{writes: weight}
 	}
-	if group.HasMarker(key) {
+	if group.LooksLikeGroupKey(key) {
 		if groupName, name, ok := group.Split(key); ok {
 			h.addCallCounts(ring.Token(key), calls, groupKey, groupName, name)
 			h.addToGroup(groupName, calls)

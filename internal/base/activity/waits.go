@@ -119,9 +119,9 @@ func (w *WaitLog) DelaysSince(key string, callStart time.Time) (delays []Delay) 
 	return delays
 }
 
-// MainCauses returns the names of the causes that each account for more than a fifth of a call's duration, longest
+// MainDelayCauses returns the names of the causes that each account for more than a fifth of a call's duration, longest
 // first.
-func MainCauses(callDuration time.Duration, delays []Delay) (names []string) {
+func MainDelayCauses(callDuration time.Duration, delays []Delay) (names []string) {
 	var sums []Delay
 	for _, d := range delays {
 		// If most of the time went to an Update callback or to waiting for another Paxos ballot, report only that.

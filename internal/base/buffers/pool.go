@@ -29,10 +29,10 @@ func Reuse(b []byte, n int) []byte {
 	if len(b)+n <= cap(b) {
 		return b
 	}
-	return moveToPooled(b, len(b)+n)
+	return tryMoveToPooledBuffer(b, len(b)+n)
 }
 
-func moveToPooled(b []byte, size int) []byte {
+func tryMoveToPooledBuffer(b []byte, size int) []byte {
 	if !isPooledSize(size) {
 		return b
 	}

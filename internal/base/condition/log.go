@@ -52,8 +52,8 @@ type loggedIncident struct {
 	advice   string
 }
 
-// Observe takes the conditions that hold now, and logs those that have begun, changed or ended since earlier calls.
-func (l *Log) Observe(now time.Time, current []Condition) {
+// LogChanges takes the conditions that hold now, and logs those that have begun, changed or ended since earlier calls.
+func (l *Log) LogChanges(now time.Time, current []Condition) {
 	for _, c := range current {
 		isKnown := slices.ContainsFunc(l.entries, func(e *conditionHistory) bool { return e.latest.IsSameAs(c) })
 		if !isKnown && c.Begin != "" {
@@ -63,9 +63,9 @@ func (l *Log) Observe(now time.Time, current []Condition) {
 	for _, e := range l.entries {
 		if i := slices.IndexFunc(current, e.latest.IsSameAs); i >= 0 {
 			e.latest = current[i]
-			l.notePresent(now, e)
+			l.markConditionPresent(now, e)
 		} else {
-			l.noteAbsent(now, e)
+			l.markConditionAbsent(now, e)
 		}
 	}
 	l.entries = slices.DeleteFunc(l.entries, func(e *conditionHistory) bool {
@@ -73,7 +73,7 @@ func (l *Log) Observe(now time.Time, current []Condition) {
 	})
 }
 
-func (l *Log) notePresent(now time.Time, e *conditionHistory) {
+func (l *Log) markConditionPresent(now time.Time, e *conditionHistory) {
 	if e.presentSince.IsZero() {
 		e.presentSince = now
 		e.absentSince = time.Time{}
@@ -118,7 +118,7 @@ func (e *loggedIncident) shouldLogAgain(now time.Time, level slog.Level, advice 
 	return numberPattern.ReplaceAllString(advice, "") != numberPattern.ReplaceAllString(e.advice, "")
 }
 
-func (l *Log) noteAbsent(now time.Time, e *conditionHistory) {
+func (l *Log) markConditionAbsent(now time.Time, e *conditionHistory) {
 	if e.absentSince.IsZero() {
 		e.absentSince = now
 		e.presentSince = time.Time{}

@@ -22,7 +22,7 @@ func observeDay(at func(second int) (Condition, bool)) []string {
 		if c, present := at(second); present {
 			current = append(current, c)
 		}
-		l.Observe(time.Unix(int64(second), 0), current)
+		l.LogChanges(time.Unix(int64(second), 0), current)
 	}
 	return strings.FieldsFunc(text.String(), func(r rune) bool { return r == '\n' })
 }

@@ -152,13 +152,13 @@ func FromOpenError(dir string, err error) error {
 		}
 	}
 	if errors.Is(err, fs.ErrPermission) {
-		return InvalidDataDir(dir, fmt.Errorf("%w; the user that runs this process must be able to write there", err))
+		return NewInvalidDataDirError(dir, fmt.Errorf("%w; the user that runs this process must be able to write there", err))
 	}
 	return fmt.Errorf("kvstore: open %s: %w", dir, err)
 }
 
-// InvalidDataDir returns an Invalid error saying that dir cannot be used as the data directory.
-func InvalidDataDir(dir string, err error) error {
+// NewInvalidDataDirError returns an Invalid error saying that dir cannot be used as the data directory.
+func NewInvalidDataDirError(dir string, err error) error {
 	return Invalidf("%s cannot be the data directory: %w", dir, err)
 }
 
@@ -178,7 +178,7 @@ func FromSendError(err error) error {
 func FromRPCError(err error) error {
 	var remote *transport.RemoteError
 	switch {
-	case neverSent(err):
+	case wasNeverSent(err):
 		return Down
 	case errors.Is(err, transport.ErrDeadline):
 		return Timeout
@@ -193,15 +193,15 @@ func FromRPCError(err error) error {
 // PeerMayHaveExecuted reports whether the other node may have executed a call that completed with err. It returns false
 // only if that node refused the call or the connection never opened.
 func PeerMayHaveExecuted(err error) bool {
-	if neverSent(err) {
+	if wasNeverSent(err) {
 		return false
 	}
 	var remote *transport.RemoteError
 	return !errors.As(err, &remote) || remote.Code == transport.CodeTooLarge
 }
 
-// neverSent reports whether a call failed because its connection never opened.
-func neverSent(err error) bool {
+// wasNeverSent reports whether a call failed because its connection never opened.
+func wasNeverSent(err error) bool {
 	return errors.Is(err, transport.ErrDown) && !errors.Is(err, transport.ErrClosed)
 }
 

@@ -117,12 +117,12 @@ func appendPrefix(b []byte, group string) []byte {
 	return append(binary.AppendUvarint(b, uint64(len(group))), group...)
 }
 
-// HasMarker reports whether s begins like a group's key. It rules out most other keys faster than Split.
-func HasMarker(s string) bool { return len(s) > rangeEnd && s[0] == markerByte }
+// LooksLikeGroupKey reports whether s begins like a group's key. It rules out most other keys faster than Split.
+func LooksLikeGroupKey(s string) bool { return len(s) > rangeEnd && s[0] == markerByte }
 
 // cutPrefix decodes the group prefix at the start of s, and returns the group and the remaining bytes.
 func cutPrefix(s string) (group, rest string, ok bool) {
-	if !HasMarker(s) {
+	if !LooksLikeGroupKey(s) {
 		return "", "", false
 	}
 	rest = s[rangeEnd:]

@@ -97,11 +97,11 @@ func LocalAddress() (string, error) {
 	if err != nil {
 		return "", err
 	}
-	return onlyUnicastAddress(addrs)
+	return soleUnicastAddress(addrs)
 }
 
-// onlyUnicastAddress returns the only global unicast address in addrs. It ignores IPv6 addresses if there is an IPv4 one.
-func onlyUnicastAddress(addrs []net.Addr) (string, error) {
+// soleUnicastAddress returns the only global unicast address in addrs. It ignores IPv6 addresses if there is an IPv4 one.
+func soleUnicastAddress(addrs []net.Addr) (string, error) {
 	var ips []net.IP
 	for _, a := range addrs {
 		if n, ok := a.(*net.IPNet); ok && n.IP.IsGlobalUnicast() {

@@ -83,7 +83,7 @@ func TestSoleAddress(t *testing.T) {
 		for _, ip := range strings.Fields(list) {
 			addrs = append(addrs, &net.IPNet{IP: net.ParseIP(ip)})
 		}
-		got, err := onlyUnicastAddress(addrs)
+		got, err := soleUnicastAddress(addrs)
 		require.Equal(t, want, got, list)
 		require.Equal(t, want == "", err != nil, list)
 	}

@@ -58,8 +58,8 @@ func (h queueingHandler) Handle(ctx context.Context, r slog.Record) error {
 	return nil
 }
 
-// RecoverPanics returns a logger that recovers from a panic in l's handler and loses only the affected line.
-func RecoverPanics(l *slog.Logger) *slog.Logger {
+// WithPanicRecovery returns a logger that recovers from a panic in l's handler and loses only the affected line.
+func WithPanicRecovery(l *slog.Logger) *slog.Logger {
 	switch l.Handler().(type) {
 	case recoveringHandler, queueingHandler:
 		return l

@@ -28,18 +28,18 @@ const maxCatchUpPriority = 2 * time.Minute
 // The zero value has no backlogs. BacklogAges is not safe for concurrent use.
 type BacklogAges [numJobs]struct{ since, until time.Time }
 
-// NoteWork records that the job is active, and returns the age of its outstanding work.
-func (l *BacklogAges) NoteWork(now time.Time, job JobKind) (backlogAge time.Duration) {
+// MarkJobActive records that the job is active, and returns the age of its outstanding work.
+func (l *BacklogAges) MarkJobActive(now time.Time, job JobKind) (backlogAge time.Duration) {
 	if now.After(l[job].until) {
 		l[job].since = now
 	}
-	l.NotePause(now, job)
+	l.RecordPause(now, job)
 	return max(now.Sub(l[job].since), 0)
 }
 
 // EnsureAgeAtLeast records that the job is active, and that its outstanding work has at least the given age.
 func (l *BacklogAges) EnsureAgeAtLeast(now time.Time, job JobKind, age time.Duration) {
-	l[job].since = now.Add(-max(age, l.NoteWork(now, job)))
+	l[job].since = now.Add(-max(age, l.MarkJobActive(now, job)))
 }
 
 // SchedulePause records and returns how long the job must pause after working for the given time.
@@ -51,16 +51,16 @@ func (l *BacklogAges) SchedulePause(now time.Time, job JobKind, g RateLimit, wor
 	pause := g.PauseAfter(worked)
 	outranked := job.isHousekeeping() && l.HasPriorityWork(now)
 	if policy := jobPolicies[job]; policy.overdueShare > 0 && !outranked {
-		untilOverdue := policy.deadline - l.NoteWork(now, job)
+		untilOverdue := policy.deadline - l.MarkJobActive(now, job)
 		pause = min(pause, max(untilOverdue, RateLimit{Share: policy.overdueShare}.PauseAfter(worked)))
 	}
-	l.NotePause(now.Add(pause), job)
+	l.RecordPause(now.Add(pause), job)
 	return pause
 }
 
-// NotePause records that the job was told to pause until the given time, so that the pause does not count as
+// RecordPause records that the job was told to pause until the given time, so that the pause does not count as
 // inactivity.
-func (l *BacklogAges) NotePause(until time.Time, job JobKind) {
+func (l *BacklogAges) RecordPause(until time.Time, job JobKind) {
 	if end := until.Add(inactivityTimeout); end.After(l[job].until) {
 		l[job].until = end
 	}

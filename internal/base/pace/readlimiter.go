@@ -34,17 +34,17 @@ type ReadLimiter struct {
 	check      congestionCheck
 }
 
-// Limit returns the current maximum number of concurrent reads, or 0 if there is no limit.
-func (d *ReadLimiter) Limit(now time.Time) int {
+// MaxConcurrentReads returns the current maximum number of concurrent reads, or 0 if there is no limit.
+func (d *ReadLimiter) MaxConcurrentReads(now time.Time) int {
 	if now.Sub(d.limitSetAt) > limitLifetime {
 		return 0
 	}
 	return d.limit
 }
 
-// NoteRead records a finished read and adjusts the limit. concurrent is the number of other reads that were in
+// RecordRead records a finished read and adjusts the limit. concurrent is the number of other reads that were in
 // flight when the read started. hasWaiters is set if the limit is currently delaying reads.
-func (d *ReadLimiter) NoteRead(now time.Time, took time.Duration, concurrent int, hasWaiters bool) {
+func (d *ReadLimiter) RecordRead(now time.Time, took time.Duration, concurrent int, hasWaiters bool) {
 	if now.Sub(d.baselineAt) > baselineLifetime {
 		d.baseline = 0
 	}
@@ -52,7 +52,7 @@ func (d *ReadLimiter) NoteRead(now time.Time, took time.Duration, concurrent int
 		d.baseline = took
 		d.baselineAt = now
 	}
-	limit := d.Limit(now)
+	limit := d.MaxConcurrentReads(now)
 	queued := IsSlowRead(took) && took > 2*d.baseline
 	// A single slow read may be an outlier, so observe more reads before lowering the limit. Restart the
 	// observation if it began before this read and has found no queueing.
@@ -68,7 +68,7 @@ func (d *ReadLimiter) NoteRead(now time.Time, took time.Duration, concurrent int
 	sustained := false
 	if d.IsCheckingCongestion() {
 		d.check.addRead(now, took, concurrent, queued)
-		sustained = d.check.queuedReadsDominate()
+		sustained = d.check.isMostReadTimeQueued()
 	}
 	switch {
 	case sustained && d.check.isComplete(now):
@@ -91,7 +91,7 @@ func (d *ReadLimiter) NoteRead(now time.Time, took time.Duration, concurrent int
 func (d *ReadLimiter) IsCheckingCongestion() bool { return !d.check.from.IsZero() }
 
 // IsSlowRead reports whether a read with the given latency may have queued at the disk. Callers may skip
-// ReadLimiter.NoteRead for faster reads, unless the limiter has a limit in force or is checking for congestion.
+// ReadLimiter.RecordRead for faster reads, unless the limiter has a limit in force or is checking for congestion.
 func IsSlowRead(took time.Duration) bool { return took > slowReadThreshold }
 
 const (
@@ -131,7 +131,7 @@ func (c *congestionCheck) addRead(now time.Time, took time.Duration, concurrent 
 	}
 }
 
-func (c *congestionCheck) queuedReadsDominate() bool {
+func (c *congestionCheck) isMostReadTimeQueued() bool {
 	return float64(c.queuedTime) > queuedShare*float64(c.totalTime)
 }
 

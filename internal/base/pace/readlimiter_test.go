@@ -14,7 +14,7 @@ func depths(took func(atOnce int) time.Duration) (mean float64, most int) {
 	began, turns := time.Unix(1e9, 0), 0
 	for now := began; now.Sub(began) < 30*time.Second; {
 		atOnce := callers
-		if limit := d.Limit(now); limit > 0 {
+		if limit := d.MaxConcurrentReads(now); limit > 0 {
 			atOnce = min(limit, callers)
 		}
 		if now.Sub(began) > 5*time.Second {
@@ -23,10 +23,10 @@ func depths(took func(atOnce int) time.Duration) (mean float64, most int) {
 		now = now.Add(took(atOnce))
 		for i := range atOnce {
 			beside := atOnce - 1 // Each read takes the place of one that has ended.
-			if turns == 0 && d.Limit(now) == 0 {
+			if turns == 0 && d.MaxConcurrentReads(now) == 0 {
 				beside = max(i, MinReadLimit)
 			}
-			d.NoteRead(now, took(atOnce), beside, atOnce < callers)
+			d.RecordRead(now, took(atOnce), beside, atOnce < callers)
 		}
 	}
 	return mean / float64(turns), most
@@ -47,21 +47,21 @@ func TestReadLimitEndsWithItsCause(t *testing.T) {
 	now := time.Unix(1e9, 0)
 	for range 1 + minQueuedReads {
 		now = now.Add(slowReadThreshold)
-		d.NoteRead(now, time.Second, 100, false)
+		d.RecordRead(now, time.Second, 100, false)
 	}
-	require.Equal(t, 50, d.Limit(now))
-	require.Zero(t, d.Limit(now.Add(limitLifetime+1)))
+	require.Equal(t, 50, d.MaxConcurrentReads(now))
+	require.Zero(t, d.MaxConcurrentReads(now.Add(limitLifetime+1)))
 }
 
 func TestStallAfterAnOutlierSetsNoLimit(t *testing.T) {
 	var d ReadLimiter
 	now := time.Unix(1e9, 0)
-	d.NoteRead(now, 150*time.Millisecond, 20, false)
+	d.RecordRead(now, 150*time.Millisecond, 20, false)
 
 	// The disk stalls once, and all blocked reads finish together.
 	now = now.Add(time.Minute)
 	for range 20 {
-		d.NoteRead(now, 500*time.Millisecond, 20, false)
+		d.RecordRead(now, 500*time.Millisecond, 20, false)
 	}
-	require.Zero(t, d.Limit(now))
+	require.Zero(t, d.MaxConcurrentReads(now))
 }

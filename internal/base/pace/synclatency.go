@@ -28,9 +28,9 @@ type SyncLatency struct {
 	}
 }
 
-// NoteWrite records the latency of a write. It ignores a write that overlaps the last recorded write, because a
+// RecordWrite records the latency of a write. It ignores a write that overlaps the last recorded write, because a
 // single stall delays both.
-func (s *SyncLatency) NoteWrite(began, ended time.Time) {
+func (s *SyncLatency) RecordWrite(began, ended time.Time) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if began.Before(s.mu.ended) {

@@ -10,7 +10,7 @@ import (
 // noteWrites has writes follow each other.
 func noteWrites(s *SyncLatency, times ...time.Duration) {
 	for _, took := range times {
-		s.NoteWrite(s.mu.ended, s.mu.ended.Add(took))
+		s.RecordWrite(s.mu.ended, s.mu.ended.Add(took))
 	}
 }
 
@@ -29,7 +29,7 @@ func TestSyncTimeIgnoresOneStall(t *testing.T) {
 	noteWrites(&s, time.Millisecond)
 	began := s.mu.ended
 	for range 3 {
-		s.NoteWrite(began, began.Add(10*time.Second))
+		s.RecordWrite(began, began.Add(10*time.Second))
 	}
 	noteWrites(&s, time.Millisecond)
 	require.False(t, s.IsSlow())

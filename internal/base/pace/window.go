@@ -30,13 +30,13 @@ func NewInFlightWindow(minSize int) InFlightWindow {
 // Size returns the number of messages that may currently be in flight.
 func (w *InFlightWindow) Size() (maxMessages int) { return int(w.size) }
 
-// NoteReply adjusts the window after a reply. processingTime is the time that the transfer spends on the reply,
+// AdjustAfterReply adjusts the window after a reply. processingTime is the time that the transfer spends on the reply,
 // including pauses. By Little's law, it is useless to have more messages in flight than can be processed in one
 // round trip.
 //
 // High latency normally shrinks the window. If cpuSaturated is set, more latency is tolerated: messages wait for
 // the CPU concurrently, so sending fewer would not shorten their wait.
-func (w *InFlightWindow) NoteReply(latency, processingTime time.Duration, cpuSaturated bool) {
+func (w *InFlightWindow) AdjustAfterReply(latency, processingTime time.Duration, cpuSaturated bool) {
 	if w.minLatency == 0 || latency < w.minLatency {
 		w.minLatency = max(latency, 1)
 	}

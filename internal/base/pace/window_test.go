@@ -22,7 +22,7 @@ func TestWindow(t *testing.T) {
 	} {
 		w := NewInFlightWindow(1)
 		for range 100 {
-			w.NoteReply(max(c.roundTrip, time.Duration(w.Size())*c.onWire), c.each, false)
+			w.AdjustAfterReply(max(c.roundTrip, time.Duration(w.Size())*c.onWire), c.each, false)
 		}
 		require.GreaterOrEqual(t, w.Size(), c.least, c.name)
 		require.LessOrEqual(t, w.Size(), c.most, c.name)
@@ -34,9 +34,9 @@ func TestWindowOfACrowdedNode(t *testing.T) {
 	const ms = time.Millisecond
 	sizeAfter := func(onWire time.Duration, crowded bool) int {
 		w := NewInFlightWindow(1)
-		w.NoteReply(ms, ms, crowded)
+		w.AdjustAfterReply(ms, ms, crowded)
 		for range 100 {
-			w.NoteReply(250*ms+time.Duration(w.Size())*onWire, ms, crowded)
+			w.AdjustAfterReply(250*ms+time.Duration(w.Size())*onWire, ms, crowded)
 		}
 		return w.Size()
 	}

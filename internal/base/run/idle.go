@@ -49,7 +49,7 @@ func NewIdleMeter() *IdleMeter {
 	return newIdleMeter(func() cpuSample {
 		used, _ := CPUTime()
 		s := cpuSample{at: Now(), cores: AvailableCores(), used: used, idle: idleTime(systemFiles)}
-		s.wakeups, s.waited = schedulerWaits()
+		s.wakeups, s.waited = readSchedulerLatency()
 		return s
 	})
 }
@@ -94,9 +94,9 @@ func (c *cpuSample) updateAverages(next cpuSample) *cpuSample {
 	return &next
 }
 
-// schedulerWaits returns the number of samples in the Go runtime's scheduling latency histogram, and their total
+// readSchedulerLatency returns the number of samples in the Go runtime's scheduling latency histogram, and their total
 // latency.
-func schedulerWaits() (count uint64, total time.Duration) {
+func readSchedulerLatency() (count uint64, total time.Duration) {
 	sample := []metrics.Sample{{Name: "/sched/latencies:seconds"}}
 	metrics.Read(sample)
 	if sample[0].Value.Kind() != metrics.KindFloat64Histogram {

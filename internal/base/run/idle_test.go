@@ -43,7 +43,7 @@ func TestIdleMeter(t *testing.T) {
 
 func TestCoreDelay(t *testing.T) {
 	require.Eventually(t, func() bool {
-		count, total := schedulerWaits()
+		count, total := readSchedulerLatency()
 		return count > 0 && total > 0
 	}, time.Minute, time.Millisecond)
 

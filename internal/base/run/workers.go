@@ -35,9 +35,9 @@ func NewWorkers(limit int) *Workers {
 // blocks.
 func (w *Workers) TryGo(fn func()) bool { return w.tryStart(w.slots, fn) }
 
-// RunBlockingRequest is like TryGo, for a request that will spend most of its time blocked. Such a request costs little if
+// TryGoBlockingRequest is like TryGo, for a request that will spend most of its time blocked. Such a request costs little if
 // it is small, so up to maxBlockedRequests of them may run in addition to the normal limit.
-func (w *Workers) RunBlockingRequest(requestBytes int, fn func()) (started bool) {
+func (w *Workers) TryGoBlockingRequest(requestBytes int, fn func()) (started bool) {
 	return (requestBytes <= maxBlockedRequestBytes && w.tryStart(w.blockedSlots, fn)) || w.TryGo(fn)
 }
 

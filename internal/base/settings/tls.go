@@ -23,7 +23,7 @@ func NewCertificateReloader(log *slog.Logger, warnings *Warnings, setting, cert,
 // NewCAReloader returns a function that reloads a file of CA certificates on every call. setting is the name used
 // in errors and warnings.
 func NewCAReloader(log *slog.Logger, warnings *Warnings, setting, file string) (func() *x509.CertPool, error) {
-	return newPEMReloader(log, warnings, setting, parseAuthorities, file)
+	return newPEMReloader(log, warnings, setting, parseCACertificates, file)
 }
 
 func parseCertificate(pems [][]byte) ([]tls.Certificate, error) {
@@ -31,7 +31,7 @@ func parseCertificate(pems [][]byte) ([]tls.Certificate, error) {
 	return []tls.Certificate{cert}, err
 }
 
-func parseAuthorities(pems [][]byte) (*x509.CertPool, error) {
+func parseCACertificates(pems [][]byte) (*x509.CertPool, error) {
 	pool := x509.NewCertPool()
 	if !pool.AppendCertsFromPEM(pems[0]) {
 		return nil, errors.New("the file holds no certificate in PEM")

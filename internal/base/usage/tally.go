@@ -87,7 +87,7 @@ func (t *Tally) Add(token uint64, name report.Name, bytes, weight int64) {
 	addSize(&t.total, size)
 	end := len(t.keyPrefix) + strings.IndexAny(rest, "/:") + 1
 	t.addPrefix(text[:min(end, report.MaxNameBytes+1)], size)
-	t.addKey(report.NamedSize{Name: name, Size: report.Size{Keys: 1, Bytes: bytes}})
+	t.trackKeyIfAmongLargest(report.NamedSize{Name: name, Size: report.Size{Keys: 1, Bytes: bytes}})
 	if name.Kind == report.GroupKey {
 		whole := report.Name{Kind: report.Group, Group: name.Group}
 		t.addGroup(KeyGroupSize{report.NamedSize{Name: whole, Size: size}, uint32(token >> 32)})
@@ -100,15 +100,15 @@ func (t *Tally) addPrefix(prefix report.Text, size report.Size) {
 		return
 	}
 	if t.prefixBytes > 2*t.prefixLimit {
-		t.trimPrefixes()
+		t.evictSmallestPrefixes()
 	}
 	t.prefixes[report.Text(strings.Clone(string(prefix)))] = new(size)
 	t.prefixBytes += len(prefix) + prefixOverhead
 }
 
-// trimPrefixes evicts the smallest prefixes until the rest fit into t.prefixLimit bytes, and returns the rest. The
+// evictSmallestPrefixes evicts the smallest prefixes until the rest fit into t.prefixLimit bytes, and returns the rest. The
 // ranking gives equal weight to key counts and bytes.
-func (t *Tally) trimPrefixes() []report.PrefixSize {
+func (t *Tally) evictSmallestPrefixes() []report.PrefixSize {
 	rows := make([]report.PrefixSize, 0, len(t.prefixes))
 	for prefix, size := range t.prefixes {
 		rows = append(rows, report.PrefixSize{Prefix: prefix, Size: *size})
@@ -135,7 +135,7 @@ func compareLargestFirst(a, b report.NamedSize) int {
 	return a.Compare(b.Name)
 }
 
-func (t *Tally) addKey(key report.NamedSize) {
+func (t *Tally) trackKeyIfAmongLargest(key report.NamedSize) {
 	if key.Bytes <= t.minKeyBytes {
 		return
 	}
@@ -163,15 +163,15 @@ func (t *Tally) addGroup(g KeyGroupSize) {
 		}
 	}
 	if len(t.groups) > 2*maxSampledGroups {
-		t.trimGroups(maxSampledGroups)
+		t.mergeAndTrimGroups(maxSampledGroups)
 	}
 	g.Name = activity.TruncatedCopy(g.Name)
 	t.groups = append(t.groups, g)
 }
 
-// trimGroups merges duplicate entries, and then keeps only the largest groups, up to limit. It also keeps the first
+// mergeAndTrimGroups merges duplicate entries, and then keeps only the largest groups, up to limit. It also keeps the first
 // and last group, which may have been counted only in part.
-func (t *Tally) trimGroups(limit int) {
+func (t *Tally) mergeAndTrimGroups(limit int) {
 	type keyGroupID struct {
 		text  report.Text
 		token uint32
@@ -194,10 +194,10 @@ func (t *Tally) trimGroups(limit int) {
 	t.groups = merged
 }
 
-// CorrectGroups keeps only the maxLargest largest key groups. It calls the given function for each, largest first,
+// CorrectLargestGroupSizes keeps only the maxLargest largest key groups. It calls the given function for each, largest first,
 // and stores the result as the group's size.
-func (t *Tally) CorrectGroups(correct func(KeyGroupSize) report.Size) {
-	t.trimGroups(maxSampledGroups)
+func (t *Tally) CorrectLargestGroupSizes(correct func(KeyGroupSize) report.Size) {
+	t.mergeAndTrimGroups(maxSampledGroups)
 	slices.SortFunc(t.groups, func(a, b KeyGroupSize) int { return compareLargestFirst(a.NamedSize, b.NamedSize) })
 	t.groups = t.groups[:min(len(t.groups), maxLargest)]
 	for i, g := range t.groups {
@@ -215,8 +215,8 @@ type Counts struct {
 
 // Counts returns the tally's contents.
 func (t *Tally) Counts() Counts {
-	t.trimGroups(maxSampledGroups)
-	prefixes := t.trimPrefixes()
+	t.mergeAndTrimGroups(maxSampledGroups)
+	prefixes := t.evictSmallestPrefixes()
 	return Counts{t.total, t.dropped, prefixes, keepLargest(t.keys), t.groups}
 }
 
@@ -229,7 +229,7 @@ func (t *Tally) Merge(c Counts, scale float64) {
 		t.addPrefix(p.Prefix, ScaleSize(p.Size, scale))
 	}
 	for _, key := range c.Keys {
-		t.addKey(key)
+		t.trackKeyIfAmongLargest(key)
 	}
 	for _, g := range c.Groups {
 		g.Size = ScaleSize(g.Size, scale)

@@ -17,14 +17,14 @@ import (
 // together share one rebalancing.
 const minStandbyUptime = 30 * time.Second
 
-// compareOrdinals orders the members a and b by the numbers at the end of their names.
-func compareOrdinals(e *topology.Epoch, a, b int) int {
+// comparePodOrdinals orders the members a and b by the numbers at the end of their names.
+func comparePodOrdinals(e *topology.Epoch, a, b int) int {
 	return cmp.Or(len(e.Members[a].ID)-len(e.Members[b].ID), a-b)
 }
 
-// findOwnerWithHigherOrdinal returns the owner with the highest StatefulSet ordinal above the member's, if any. To
+// findOwnerWithHigherPodOrdinal returns the owner with the highest StatefulSet ordinal above the member's, if any. To
 // keep zones balanced, it considers only owners in the member's zone or in a zone with more owners.
-func findOwnerWithHigherOrdinal(e *topology.Epoch, member int, owners []int) (owner int, ok bool) {
+func findOwnerWithHigherPodOrdinal(e *topology.Epoch, member int, owners []int) (owner int, ok bool) {
 	zone := func(j int) string { return e.Standing(j).Goal.Zone }
 	inZone := map[string]int{}
 	for _, j := range owners {
@@ -32,20 +32,20 @@ func findOwnerWithHigherOrdinal(e *topology.Epoch, member int, owners []int) (ow
 	}
 	higher := slices.DeleteFunc(slices.Clone(owners), func(j int) bool {
 		spreadsLess := zone(j) != zone(member) && inZone[zone(j)] <= inZone[zone(member)]
-		return compareOrdinals(e, j, member) < 0 || spreadsLess
+		return comparePodOrdinals(e, j, member) < 0 || spreadsLess
 	})
 	if len(higher) == 0 || slices.Contains(owners, member) {
 		return 0, false
 	}
-	return slices.MaxFunc(higher, func(a, b int) int { return compareOrdinals(e, a, b) }), true
+	return slices.MaxFunc(higher, func(a, b int) int { return comparePodOrdinals(e, a, b) }), true
 }
 
-// preferLowOrdinals replaces owners with candidates that have lower StatefulSet ordinals, and returns the resulting
+// preferLowPodOrdinals replaces owners with candidates that have lower StatefulSet ordinals, and returns the resulting
 // owners.
-func preferLowOrdinals(e *topology.Epoch, owners, candidates []int) (newOwners []int) {
-	slices.SortFunc(candidates, func(a, b int) int { return compareOrdinals(e, a, b) })
+func preferLowPodOrdinals(e *topology.Epoch, owners, candidates []int) (newOwners []int) {
+	slices.SortFunc(candidates, func(a, b int) int { return comparePodOrdinals(e, a, b) })
 	for _, i := range candidates {
-		owner, ok := findOwnerWithHigherOrdinal(e, i, owners)
+		owner, ok := findOwnerWithHigherPodOrdinal(e, i, owners)
 		if ok {
 			owners[slices.Index(owners, owner)] = i
 		}
@@ -53,16 +53,16 @@ func preferLowOrdinals(e *topology.Epoch, owners, candidates []int) (newOwners [
 	return owners
 }
 
-// ShouldMoveToLowerOrdinal reports whether some standby, if healthy, should take over from an owner with a higher
+// ShouldMoveToLowerPodOrdinal reports whether some standby, if healthy, should take over from an owner with a higher
 // StatefulSet ordinal.
-func ShouldMoveToLowerOrdinal(e *topology.Epoch) bool {
+func ShouldMoveToLowerPodOrdinal(e *topology.Epoch) bool {
 	if !e.Policy.Persistent || e.Policy.Owners == 0 {
 		return false
 	}
-	for _, centre := range membersByCentre(e) {
+	for _, centre := range memberIndexesByDataCentre(e) {
 		owners := slices.DeleteFunc(slices.Clone(centre), func(i int) bool { return e.Members[i].Weight == 0 })
 		for _, i := range centre {
-			_, ok := findOwnerWithHigherOrdinal(e, i, owners)
+			_, ok := findOwnerWithHigherPodOrdinal(e, i, owners)
 			if ok {
 				return true
 			}
@@ -102,7 +102,7 @@ func ShouldDelayHandover(e, next *topology.Epoch, members []Member) bool {
 			successors = append(successors, i)
 		}
 	}
-	byOrdinal := func(a, b int) int { return compareOrdinals(e, a, b) }
+	byOrdinal := func(a, b int) int { return comparePodOrdinals(e, a, b) }
 	return len(relieved) > 0 && len(successors) > 0 &&
 		byOrdinal(slices.MaxFunc(successors, byOrdinal), slices.MinFunc(relieved, byOrdinal)) > 0
 }

@@ -64,7 +64,7 @@ func (p *rolePlanner) chooseOwners(centreMembers []int) {
 		chosen = nil
 	}
 	if p.policy.Persistent && p.ownersAreStable(centreMembers) {
-		chosen = preferLowOrdinals(p.Epoch, chosen, slices.DeleteFunc(slices.Clone(centreMembers), func(i int) bool {
+		chosen = preferLowPodOrdinals(p.Epoch, chosen, slices.DeleteFunc(slices.Clone(centreMembers), func(i int) bool {
 			youngStandby := !p.isOwner(i) && p.members[i].Uptime < minStandbyUptime
 			return ranks[i] > rankDemoted || p.next[i].Leaving || youngStandby
 		}))
@@ -117,7 +117,7 @@ func (p *rolePlanner) pickBestRanked(candidates []int, ranks map[int]ownerRank, 
 // the oldest instances first, and a StatefulSet scales down from its highest ordinal.
 func (p *rolePlanner) compareExpectedLifetime(a, b int) int {
 	if p.policy.Persistent {
-		return compareOrdinals(p.Epoch, a, b)
+		return comparePodOrdinals(p.Epoch, a, b)
 	}
 	return cmp.Compare(p.members[a].Uptime, p.members[b].Uptime)
 }

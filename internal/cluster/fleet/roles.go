@@ -54,7 +54,7 @@ func PlanRoles(e *topology.Epoch, members []Member, canSpare func(ids []string) 
 	s.recordShutdownStates()
 	if s.policy.Owners > 0 {
 		s.reinstateReturnedOwners()
-		for _, centre := range membersByCentre(e) {
+		for _, centre := range memberIndexesByDataCentre(e) {
 			s.chooseOwners(centre)
 		}
 		s.removeDeadStandbys()
@@ -118,8 +118,8 @@ func (p *rolePlanner) reinstateReturnedOwners() {
 	}
 }
 
-// membersByCentre returns the member indexes, grouped by data centre.
-func membersByCentre(e *topology.Epoch) (all [][]int) {
+// memberIndexesByDataCentre returns the member indexes, grouped by data centre.
+func memberIndexesByDataCentre(e *topology.Epoch) (all [][]int) {
 	for i, m := range e.Members {
 		c := slices.IndexFunc(all, func(c []int) bool { return e.Members[c[0]].DataCenter == m.DataCenter })
 		if c < 0 {

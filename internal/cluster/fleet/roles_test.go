@@ -92,7 +92,7 @@ func TestLowOrdinalsTakePlacesBack(t *testing.T) {
 		require.NoError(t, err)
 		e, err = e.Admit(all[:2]...)
 		require.NoError(t, err)
-		require.True(t, ShouldMoveToLowerOrdinal(e), c.name)
+		require.True(t, ShouldMoveToLowerPodOrdinal(e), c.name)
 		c.change(members)
 		next, _, err := PlanRoles(e, members, func([]string) bool { return true })
 		require.NoError(t, err)

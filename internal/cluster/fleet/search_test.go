@@ -146,7 +146,7 @@ func (s state) stopSteps(t *testing.T, i int) []state {
 			p.down, p.forGood, p.closed = true, !s.Policy.Persistent, step == Retire || s.Standing(i).Turn || !s.Policy.Persistent
 		})}
 	case step == TakeTurn && s.count(func(j int) bool { return s.HoldsData(j) && !s.up(j) || s.lacks(j) }) == 0:
-		next, err := WithPermissionToStop(s.Epoch, i)
+		next, err := EpochPermittingStop(s.Epoch, i)
 		require.NoError(t, err)
 		return []state{s.entering(next)}
 	}
@@ -193,9 +193,9 @@ func (s *state) broken(final bool) string {
 
 // TestSearch goes through all orders of some stops, failures and returns.
 func TestSearch(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	sizes := [][3]int{{0, 3, 0}, {1, 1, 1}, {2, 2, 0}}
-	if effort.Torture() {
+	if effort.IsTortureRun() {
 		sizes = append(sizes, [3]int{0, 3, 1}, [3]int{1, 1, 2}, [3]int{2, 2, 1}, [3]int{2, 1, 2}, [3]int{3, 3, 0})
 	}
 	for _, size := range sizes {

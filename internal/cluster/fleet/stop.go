@@ -47,9 +47,9 @@ func NextShutdownStep(e *topology.Epoch, self int, stopID uint64, isUp func(i in
 	return TakeTurn
 }
 
-// WithPermissionToStop returns the next epoch, which permits the member at index self to stop. Only one member at a time
+// EpochPermittingStop returns the next epoch, which permits the member at index self to stop. Only one member at a time
 // has that permission (rule: one-turn).
-func WithPermissionToStop(e *topology.Epoch, self int) (*topology.Epoch, error) {
+func EpochPermittingStop(e *topology.Epoch, self int) (*topology.Epoch, error) {
 	next := copyMemberStates(e)
 	next[self].Turn = true
 	return e.WithStandings(e.Policy, next)

@@ -46,8 +46,8 @@ func TestAddressTaken(t *testing.T) {
 			time.Sleep(50 * time.Millisecond)
 		}
 		c.Settle()
-		sim.Put(c, 0, "k", 10_000)
-		sim.Get(c, 2, "k", 10_000)
+		sim.PutTestValue(c, 0, "k", 10_000)
+		sim.RequireTestValue(c, 2, "k", 10_000)
 		c.Restart(1)
 		c.Settle()
 		_, err = c.Node(0).Put(ctx, "k", check.NewTestValue("k", 10_001, 80), kvstore.All)
@@ -76,10 +76,10 @@ func TestNamesakeRefused(t *testing.T) {
 		for id := range 400 {
 			_, err := c.Node(id%3).Put(ctx, "k", check.NewTestValue("k", id, 80), kvstore.All)
 			require.NoError(c.T, err, "at %v", c.Now())
-			sim.Get(c, (id+1)%3, "k", id, kvstore.All)
+			sim.RequireTestValue(c, (id+1)%3, "k", id, kvstore.All)
 			time.Sleep(50 * time.Millisecond)
 		}
-		err := sim.ReadyError(c, 3)
+		err := sim.TryAwaitReady(c, 3)
 		require.ErrorIs(c.T, err, kvstore.ErrJoinRefused)
 		require.ErrorIs(c.T, err, topology.ErrNameTaken)
 		require.Equal(c.T, before, believed(c, 3), "nobody took the one for the other")

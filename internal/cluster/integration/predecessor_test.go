@@ -53,7 +53,7 @@ func TestAnyNodeThatAnswersKeepsItsArchive(t *testing.T) {
 			first, second := archiving(bucket), archiving(bucket)
 			c.first(first)
 			c.second(second)
-			addr := launch.AddrOf(t, openArchived(t, first))
+			addr := launch.FirstMemberAddr(t, openArchived(t, first))
 
 			second.RestoreFrom = &kvstore.RestoreFrom{Bucket: bucket}
 			db, err := kvstore.Open("", second)

@@ -36,7 +36,7 @@ func waitFor(t *testing.T, db *kvstore.DB, says string) {
 // and learns why; the cluster goes on without it. Started again with an address that works it
 // joins. A member that starts again at an address that does not learns why, too.
 func TestUnreachable(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	t.Parallel() // it waits
 	first := launch.Open(t, "", &kvstore.Options{NodeID: "first", Listen: "127.0.0.1:0", GossipInterval: 100 * time.Millisecond})
 	launch.AwaitReady(t, first)

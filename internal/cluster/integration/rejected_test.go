@@ -53,7 +53,7 @@ func TestOnlyANodeThatIsTurnedAwayGivesAdvice(t *testing.T) {
 			t.Parallel()
 			db := launch.Open(t, "", &kvstore.Options{Listen: "127.0.0.1:0", TLS: c.own, Partitions: 4, MemoryBytes: 1 << 20})
 			launch.AwaitReady(t, db)
-			c.call(t, launch.AddrOf(t, db))
+			c.call(t, launch.FirstMemberAddr(t, db))
 			require.Eventually(t, func() bool {
 				return slices.ContainsFunc(bridge.MemberOf(db).RecentLog(), func(e slog.Record) bool { return strings.Contains(e.Message, "turned away") })
 			}, time.Minute, 10*time.Millisecond)

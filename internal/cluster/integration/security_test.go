@@ -37,7 +37,7 @@ func TestClusterKey(t *testing.T) {
 
 // TestJoinRefused: a node with the name of a member that runs is refused.
 func TestJoinRefused(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	t.Parallel() // it waits
 	dbs := launch.OpenThreeNodes(t, nil)
 	_, err := dbs[0].Put(ctx, "k", []byte("v"))

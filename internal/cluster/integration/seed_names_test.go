@@ -27,7 +27,7 @@ func portOf(t *testing.T, db *kvstore.DB) string {
 
 // TestSeedByName: a seed may be a name that is looked up.
 func TestSeedByName(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	t.Parallel() // it waits
 	first := launch.Open(t, "", &kvstore.Options{NodeID: "first", Listen: "127.0.0.1:0"})
 	second := launch.Open(t, "", &kvstore.Options{NodeID: "second", Listen: "127.0.0.1:0", Seeds: []string{"dns://localhost:" + portOf(t, first)}})
@@ -38,7 +38,7 @@ func TestSeedByName(t *testing.T) {
 // form the seed has, and while nobody ever answers about another name. Until then Ready says
 // what is missing.
 func TestSeedNameComesLate(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	t.Parallel() // it waits
 	dns := serveNames(t)
 	dns.ignore("silent.test")
@@ -93,7 +93,7 @@ func TestSeedNotAvailable(t *testing.T) {
 // TestSeedOfMany: a name stands for many addresses: that of the node itself, such where
 // nobody is, and one of a member.
 func TestSeedOfMany(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	t.Parallel() // it waits
 	const there = "127.0.53.2"
 	first, err := kvstore.Open("", &kvstore.Options{NodeID: "first", Listen: there + ":0"})

@@ -17,7 +17,7 @@ func TestPauseDoesNotMoveTheAgreedTime(t *testing.T) {
 	sim.RunWhenReady(t, &kvtest.Options{}, func(t *testing.T, c *kvtest.Cluster) {
 		wrong, right := probe.Cluster(c.Node(1).DB()), probe.Cluster(c.Node(2).DB())
 		c.Skew(1, time.Hour)
-		sim.Until(c, time.Minute, "the node notices", wrong.IsClockWrong)
+		sim.WaitUntil(c, time.Minute, "the node notices", wrong.IsClockWrong)
 		for range 40 {
 			c.Freeze(0, 200*time.Millisecond)
 			for range 13 {
@@ -38,7 +38,7 @@ func TestSimWrongClockGoesByTheNearest(t *testing.T) {
 		c.Skew(0, time.Hour)
 		c.Restart(0)
 		wrong, right := probe.Cluster(c.Node(0).DB()), probe.Cluster(c.Node(2).DB())
-		sim.Until(c, time.Minute, "the node is ready", wrong.Ready)
+		sim.WaitUntil(c, time.Minute, "the node is ready", wrong.Ready)
 		for range 100 {
 			require.WithinDuration(t, right.AgreedNowForExpiry(), wrong.AgreedNowForExpiry(), 5*time.Millisecond)
 			time.Sleep(21 * time.Millisecond)

@@ -31,7 +31,7 @@ func TestSimWrongClockAtBootLeavesNoTrace(t *testing.T) {
 		"it has missed more than the hints hold": {func(o *kvstore.Options) { o.HintBytes = 1 }, func(c *kvtest.Cluster) {
 			write(c, 100)
 			c.Restart(1)
-			sim.Until(c, time.Minute, "it learns what it needs", func() bool { return c.Node(1).DB().Metrics().CatchUpAge > 0 })
+			sim.WaitUntil(c, time.Minute, "it learns what it needs", func() bool { return c.Node(1).DB().Metrics().CatchUpAge > 0 })
 			c.Crash(1)
 		}},
 	} {
@@ -51,8 +51,8 @@ func TestSimWrongClockAtBootLeavesNoTrace(t *testing.T) {
 					}
 					time.Sleep(10 * time.Second)
 					c.Skew(1, 0)
-					sim.Until(c, time.Minute, "the node heals", well)
-					require.Less(t, probe.ClockUpperBound(c.Node(1).DB()), probe.Store(c.Node(0).DB()).Clock.StampFromNow(time.Minute))
+					sim.WaitUntil(c, time.Minute, "the node heals", well)
+					require.Less(t, probe.ClockUpperBound(c.Node(1).DB()), probe.Store(c.Node(0).DB()).Clock.TimestampAtNowPlus(time.Minute))
 				})
 			})
 		}
@@ -109,7 +109,7 @@ func TestSimConfinedSavesNoFastCeiling(t *testing.T) {
 		for i := range 300 {
 			_, _ = c.Node(0).DB().Put(ctx, fmt.Sprint("key", i), nil) // only the arrival at node 1 matters
 			time.Sleep(50 * time.Millisecond)
-			require.Less(c.T, probe.ClockUpperBound(c.Node(1).DB()), probe.Store(c.Node(0).DB()).Clock.StampFromNow(time.Minute))
+			require.Less(c.T, probe.ClockUpperBound(c.Node(1).DB()), probe.Store(c.Node(0).DB()).Clock.TimestampAtNowPlus(time.Minute))
 		}
 		require.True(c.T, probe.Cluster(c.Node(1).DB()).IsConfinedToOwnDataCentre())
 	})
@@ -124,7 +124,7 @@ func TestSimStartBesideOneFastClock(t *testing.T) {
 		c.Skew(2, time.Hour)
 		c.Restart(0)
 		started := probe.Cluster(c.Node(0).DB())
-		sim.Until(c, time.Minute, "the clocks are compared", started.IsClockWrong)
+		sim.WaitUntil(c, time.Minute, "the clocks are compared", started.IsClockWrong)
 		require.WithinDuration(t, time.Now(), started.NowForExpiry(), time.Second)
 	})
 }

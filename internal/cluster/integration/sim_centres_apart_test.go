@@ -43,7 +43,7 @@ func requireHealthy(c *kvtest.Cluster, nodes ...int) {
 // TestSimCentreStandsAlone: with the link down, the nodes of a centre restart in turn and all at once, and serve the local
 // levels but no condition. When it is back all stay healthy, and the deletes of both sides hold.
 func TestSimCentreStandsAlone(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	inTwoCentres(t, 0, func(o *kvstore.Options) { o.HintBytes = 1 }, func(c *kvtest.Cluster) {
 		sim.PutIncompressible(c, 5, 10, kvstore.All)
 		c.Partition(westCentre)
@@ -76,7 +76,7 @@ func TestSimCentreStandsAlone(t *testing.T) {
 		_, err = db.Put(ctx, "name", nil, kvstore.IfAbsent)
 		require.NoError(c.T, err)
 		time.Sleep(sim.TwoRounds)
-		require.Zero(c.T, sim.CountTombstones(c))
+		require.Zero(c.T, sim.CompactAndCountTombstones(c))
 		for i := range c.Nodes() {
 			require.Len(c.T, sim.LocalRecords(c, i), 3)
 		}
@@ -144,7 +144,7 @@ func forEach(do func(node int), nodes ...int) {
 
 // TestSimCutDuringStart: a centre becomes ready at whichever point of its start the link goes down.
 func TestSimCutDuringStart(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	for _, after := range []time.Duration{100, 200, 900} {
 		inTwoCentres(t, 0, nil, func(c *kvtest.Cluster) {
 			sim.PutIncompressible(c, 5, 10, kvstore.All)
@@ -184,7 +184,7 @@ func TestSimRecoveryWhileConfined(t *testing.T) {
 // TestSimWrongClocksInOneCentre: two clocks of six do not move the time of a centre that is alone, be they wrong from
 // its start or later.
 func TestSimWrongClocksInOneCentre(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	for _, after := range []time.Duration{0, 20 * time.Second} {
 		inTwoCentres(t, 0, nil, func(c *kvtest.Cluster) {
 			sim.PutIncompressible(c, 5, 10, kvstore.All)

@@ -29,7 +29,7 @@ func crossed(c *kvtest.Cluster) (bytes float64) {
 // TestSimOneCopyCrosses: of a new centre's data, of batches and of puts, although that centre has more nodes than
 // replicas. Its nodes are ready only when their local reads work.
 func TestSimOneCopyCrosses(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	const keys, size = 100, 40_000
 	inTwoCentres(t, 4, func(o *kvstore.Options) { o.MoveBytesPerSecond = 400_000 }, func(c *kvtest.Cluster) {
 		sim.PutIncompressible(c, keys, size, kvstore.All)
@@ -70,7 +70,7 @@ func TestSimRelayFails(t *testing.T) {
 
 // TestSimHintsCrossOnce: after a cut each hint crosses the link once. An owner that is down then keeps its hints.
 func TestSimHintsCrossOnce(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	const keys, size = 100, 40_000
 	inTwoCentres(t, 0, nil, func(c *kvtest.Cluster) {
 		c.Partition(westCentre)
@@ -108,7 +108,7 @@ func TestSimNewCentreWithoutLead(t *testing.T) {
 
 // TestSimSilentFarOwner: once enough writes wait for it, later ones become hints at once and leave the memory.
 func TestSimSilentFarOwner(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	inTwoCentres(t, 0, nil, func(c *kvtest.Cluster) {
 		sim.PutIncompressible(c, 1, 10, kvstore.All)
 		c.Freeze(5, 5*time.Second)

@@ -21,9 +21,9 @@ import (
 // TestSimClockSample: in a large cluster a node asks only a few others for their time. Wrong
 // clocks, older copies and duplicates are found all the same.
 func TestSimClockSample(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	nodes := 30
-	if effort.Torture() {
+	if effort.IsTortureRun() {
 		nodes = 90 // a node then has readings of no majority
 	}
 	tap := &clockTap{}
@@ -38,7 +38,7 @@ func TestSimClockSample(t *testing.T) {
 			}
 		}
 		c.Settle()
-		sim.Put(c, 0, "k", 1)
+		sim.PutTestValue(c, 0, "k", 1)
 		time.Sleep(sim.ClockJumpDetectionTime)
 		require.InEpsilon(c.T, 2*4, tap.rate(c), 0.1)
 		sampledRefusals(c, tap)
@@ -121,7 +121,7 @@ func sampledClocks(c *kvtest.Cluster) {
 	}
 	few, most := len(c.Running())/5, len(c.Running())-1
 	skew(few, time.Hour, 700*time.Millisecond, func(i int) bool { return i < few })
-	require.WithinDuration(c.T, time.Now(), probe.StampedAt(sim.Put(c, 0, "k", 2)), time.Second)
+	require.WithinDuration(c.T, time.Now(), probe.WallTimeOfVersion(sim.PutTestValue(c, 0, "k", 2)), time.Second)
 	skew(few, 0, 700*time.Millisecond, func(int) bool { return false })
 
 	skew(most, time.Minute, sim.ClockJumpDetectionTime, func(i int) bool { return i == most })
@@ -134,12 +134,12 @@ func sampledOlderCopy(c *kvtest.Cluster) {
 	old := c.Node(i).Disk().Strict()
 	for id := range 6 {
 		time.Sleep(time.Second)
-		sim.Put(c, i, "k", 3+id)
+		sim.PutTestValue(c, i, "k", 3+id)
 	}
 	c.Stop(i)
 	c.PutDisk(i, old)
 	c.Restart(i)
-	require.NoError(c.T, sim.ReadyError(c, i))
+	require.NoError(c.T, sim.TryAwaitReady(c, i))
 	require.NotZero(c.T, c.Node(i).DB().Metrics().Damages)
 }
 
@@ -153,7 +153,7 @@ func sampledTwin(c *kvtest.Cluster, original, twin int) {
 	c.Stop(twin)
 	c.Partition([]int{original})
 	c.Restart(twin)
-	require.NoError(c.T, sim.ReadyError(c, twin))
+	require.NoError(c.T, sim.TryAwaitReady(c, twin))
 	time.Sleep(3 * time.Second)
 	c.Heal()
 	for start := c.Now(); coordinates(c, original); time.Sleep(100 * time.Millisecond) {

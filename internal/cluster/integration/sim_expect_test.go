@@ -36,7 +36,7 @@ func TestSimExpect(t *testing.T) {
 				time.Sleep(time.Duration(draw.IntN(1000)) * time.Millisecond)
 				c.Restart(i)
 				all.Go(func() {
-					assert.NoError(c.T, sim.ReadyError(c, i))
+					assert.NoError(c.T, sim.TryAwaitReady(c, i))
 					_, err := c.Node(i).Put(ctx, fmt.Sprint("key", i), []byte("v"))
 					assert.NoError(c.T, err)
 					_, err = c.Node(i).Get(ctx, fmt.Sprint("key", i))
@@ -68,7 +68,7 @@ func TestSimExpectCrash(t *testing.T) {
 			c.Restart(i)
 			sim.AwaitMembers(c, 3)
 			c.Settle()
-			sim.Put(c, i, "k", 1)
+			sim.PutTestValue(c, i, "k", 1)
 		})
 	})
 }
@@ -82,7 +82,7 @@ func TestSimExpectSlowFounder(t *testing.T) {
 			for _, i := range []int{1, 0, 2} {
 				c.Restart(i)
 			}
-			sim.Until(c, 5*time.Minute, "a cluster", func() bool { return len(sim.Status(c, 0).Members) == 3 })
+			sim.WaitUntil(c, 5*time.Minute, "a cluster", func() bool { return len(sim.Status(c, 0).Members) == 3 })
 		})
 	}
 }
@@ -98,7 +98,7 @@ func TestSimExpectNoSeed(t *testing.T) {
 		require.ErrorContains(c.T, c.Node(1).DB().Ready(soon), "2 of the 3 expected")
 		require.ErrorContains(c.T, c.Node(3).DB().Ready(soon), "not among the seeds")
 		readyAfter(c)
-		sim.Put(c, 0, "k", 1)
+		sim.PutTestValue(c, 0, "k", 1)
 		sim.AwaitMembers(c, 4)
 	})
 }
@@ -110,23 +110,23 @@ func TestSimExpectLostDisks(t *testing.T) {
 			c.Restart(i)
 		}
 		c.Settle()
-		sim.Put(c, 0, "k", 1)
-		sim.LoseDisk(c, 0)
+		sim.PutTestValue(c, 0, "k", 1)
+		sim.RestartWithEmptyDisk(c, 0)
 		c.Settle()
 		sim.AwaitDataRecovered(c, time.Minute)
-		sim.Get(c, 0, "k", 1, kvstore.All)
+		sim.RequireTestValue(c, 0, "k", 1, kvstore.All)
 
-		sim.LoseDisk(c, 0)
+		sim.RestartWithEmptyDisk(c, 0)
 		time.Sleep(time.Second)
 		c.Crash(2)
-		sim.LoseDisk(c, 1)
-		require.ErrorContains(c.T, sim.ReadyError(c, 1), "has met a member")
+		sim.RestartWithEmptyDisk(c, 1)
+		require.ErrorContains(c.T, sim.TryAwaitReady(c, 1), "has met a member")
 	})
 }
 
 // TestExpect: three nodes on loopback, whose seeds are not the addresses that they advertise.
 func TestExpect(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	t.Parallel() // it waits
 	var seeds []string
 	var ports []net.Listener

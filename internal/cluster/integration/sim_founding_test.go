@@ -33,7 +33,7 @@ func readyAfter(c *kvtest.Cluster) time.Duration {
 	c.T.Helper()
 	start := c.Now()
 	c.Restart(0)
-	require.NoError(c.T, sim.ReadyError(c, 0))
+	require.NoError(c.T, sim.TryAwaitReady(c, 0))
 	return c.Now() - start
 }
 
@@ -65,7 +65,7 @@ func TestSimFound(t *testing.T) {
 					c.Restart(2)
 				}
 				sim.AwaitMembers(c, 3)
-				sim.Put(c, 1, "k", 1)
+				sim.PutTestValue(c, 1, "k", 1)
 			})
 		})
 	}
@@ -81,9 +81,9 @@ func TestSimFoundLostDisk(t *testing.T) {
 				sim.AwaitMembers(c, 3)
 				c.Settle()
 				for k := range 20 {
-					sim.Put(c, k%3, fmt.Sprint("key", k), k)
+					sim.PutTestValue(c, k%3, fmt.Sprint("key", k), k)
 				}
-				sim.LoseDisk(c, 0)
+				sim.RestartWithEmptyDisk(c, 0)
 				if away {
 					time.Sleep(time.Second)
 					c.Crash(1)
@@ -95,7 +95,7 @@ func TestSimFoundLostDisk(t *testing.T) {
 				c.Settle()
 				sim.AwaitDataRecovered(c, time.Minute)
 				for k := range 20 {
-					sim.Get(c, 0, fmt.Sprint("key", k), k, kvstore.All)
+					sim.RequireTestValue(c, 0, fmt.Sprint("key", k), k, kvstore.All)
 				}
 				c.Check()
 			})
@@ -108,7 +108,7 @@ func TestSimFoundRestart(t *testing.T) {
 	sim.Run(t, 1, founders(kvtest.Options{}), func(c *kvtest.Cluster) {
 		sim.AwaitMembers(c, 3)
 		c.Settle()
-		sim.Put(c, 1, "k", 1)
+		sim.PutTestValue(c, 1, "k", 1)
 		for i := range 3 {
 			c.Crash(i)
 		}
@@ -121,7 +121,7 @@ func TestSimFoundRestart(t *testing.T) {
 		c.Restart(1)
 		c.Restart(2)
 		c.Settle()
-		sim.Get(c, 0, "k", 1, kvstore.All)
+		sim.RequireTestValue(c, 0, "k", 1, kvstore.All)
 	})
 }
 
@@ -141,7 +141,7 @@ func TestSimFoundCrash(t *testing.T) {
 			c.Restart(0)
 			sim.AwaitMembers(c, 3)
 			c.Settle()
-			sim.Put(c, 1, "k", 1)
+			sim.PutTestValue(c, 1, "k", 1)
 		})
 	}
 }
@@ -151,7 +151,7 @@ func TestSimFoundStarting(t *testing.T) {
 	sim.Run(t, 1, founders(kvtest.Options{}), func(c *kvtest.Cluster) {
 		sim.AwaitMembers(c, 3)
 		c.Settle()
-		sim.Put(c, 1, "k", 1)
+		sim.PutTestValue(c, 1, "k", 1)
 		c.Crash(0)
 		c.Crash(1)
 		c.LoseDisk(0)
@@ -171,7 +171,7 @@ func TestSimFoundStarting(t *testing.T) {
 		c.Heal()
 		c.Settle()
 		sim.AwaitDataRecovered(c, time.Minute)
-		sim.Get(c, 0, "k", 1, kvstore.All)
+		sim.RequireTestValue(c, 0, "k", 1, kvstore.All)
 	})
 }
 
@@ -187,16 +187,16 @@ func TestSimFoundEstranged(t *testing.T) {
 	sim.Run(t, 1, o, func(c *kvtest.Cluster) {
 		sim.AwaitMembers(c, 3)
 		c.Settle()
-		sim.Put(c, 1, "k", 1)
+		sim.PutTestValue(c, 1, "k", 1)
 		key = "another key, of 32 bytes or more"
-		sim.LoseDisk(c, 0)
-		require.ErrorIs(c.T, sim.ReadyError(c, 0), transport.ErrBadKey)
+		sim.RestartWithEmptyDisk(c, 0)
+		require.ErrorIs(c.T, sim.TryAwaitReady(c, 0), transport.ErrBadKey)
 		key = ""
 		c.Crash(0)
 		c.Restart(0)
 		c.Settle()
 		sim.AwaitDataRecovered(c, time.Minute)
-		sim.Get(c, 0, "k", 1, kvstore.All)
+		sim.RequireTestValue(c, 0, "k", 1, kvstore.All)
 	})
 }
 

@@ -88,7 +88,7 @@ func TestSimAllStopped(t *testing.T) {
 				sim.AwaitMembers(c, 5)
 				c.Settle()
 				for k := range 50 {
-					sim.Put(c, k%5, fmt.Sprint("key", k), k)
+					sim.PutTestValue(c, k%5, fmt.Sprint("key", k), k)
 				}
 				s, err := c.Node(0).DB().Status(ctx)
 				require.NoError(c.T, err)
@@ -108,7 +108,7 @@ func TestSimAllStopped(t *testing.T) {
 				require.NoError(c.T, err)
 				require.Equal(c.T, s.Epoch, after.Epoch)
 				for k := range 50 {
-					sim.Get(c, (k+1)%5, fmt.Sprint("key", k), k)
+					sim.RequireTestValue(c, (k+1)%5, fmt.Sprint("key", k), k)
 				}
 				c.Check()
 			})

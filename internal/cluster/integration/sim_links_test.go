@@ -71,7 +71,7 @@ func TestSimOnlyBridge(t *testing.T) {
 
 // TestSimBurstOverLongLinks: of more puts than fit on the links, each succeeds or is refused without an effect.
 func TestSimBurstOverLongLinks(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	sim.RunAcrossSites(t, kvtest.Options{Nodes: 3, Configure: func(int, *kvstore.Options) {}}, func(node int) int { return node }, func(c *kvtest.Cluster) {
 		sim.PutIncompressible(c, 1, 10, kvstore.All)
 		var puts sync.WaitGroup

@@ -19,7 +19,7 @@ func TestSeparateStoresSaySo(t *testing.T) {
 	for advice, prepare := range map[string]func(*kvtest.Cluster) (secondID string){
 		"a seed belongs to another cluster": func(c *kvtest.Cluster) string {
 			c.Restart(1)
-			sim.Put(c, 1, "k", 2)
+			sim.PutTestValue(c, 1, "k", 2)
 			c.Stop(1)
 			return c.Node(1).ID()
 		},
@@ -38,7 +38,7 @@ func TestSeparateStoresSaySo(t *testing.T) {
 				}
 			}}
 			sim.Run(t, 1, o, func(c *kvtest.Cluster) {
-				sim.Put(c, 0, "k", 1)
+				sim.PutTestValue(c, 0, "k", 1)
 				c.Stop(0)
 				secondID = prepare(c)
 				seeds = []string{c.Node(0).Addr(), c.Node(1).Addr()}
@@ -47,14 +47,14 @@ func TestSeparateStoresSaySo(t *testing.T) {
 				advised := func() bool {
 					return strings.Contains(sim.Status(c, 0).Advice, advice) && strings.Contains(sim.Status(c, 1).Advice, advice)
 				}
-				sim.Until(c, 15*time.Second, "the advice", advised)
+				sim.WaitUntil(c, 15*time.Second, "the advice", advised)
 				for range 200 {
 					time.Sleep(time.Second)
 					require.True(t, advised())
 				}
 				c.Stop(1)
 				c.Retire(1)
-				sim.Until(c, time.Minute, "the end of the advice", func() bool { return sim.Status(c, 0).Advice == "" })
+				sim.WaitUntil(c, time.Minute, "the end of the advice", func() bool { return sim.Status(c, 0).Advice == "" })
 			})
 		})
 	}

@@ -30,13 +30,13 @@ func noFormer(c *kvtest.Cluster, node int) {
 // TestSimRejoin: a node that is no member any more joins again with its directory, and brings
 // nothing of it back. Here it is the first node, which has no seeds.
 func TestSimRejoin(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	for _, how := range []string{"left", "removed", "removed, and nobody is there", "replaced"} {
 		t.Run(how, func(t *testing.T) {
 			configured(t, kvtest.Options{Nodes: 4}, func(c *kvtest.Cluster, set map[int]func(*kvstore.Options)) {
 				sim.AwaitStableMembership(c)
 				for k := range 20 {
-					sim.Put(c, 1, fmt.Sprint("key", k), k)
+					sim.PutTestValue(c, 1, fmt.Sprint("key", k), k)
 				}
 				set[0] = rejoining
 				c.Stop(0)
@@ -58,7 +58,7 @@ func TestSimRejoin(t *testing.T) {
 					c.Crash(0)
 					old := c.Node(0).Disk().CrashSynced()
 					set[0] = seeded("n1:1")
-					sim.LoseDisk(c, 0)
+					sim.RestartWithEmptyDisk(c, 0)
 					c.Settle()
 					sim.AwaitDataRecovered(c, time.Minute)
 					c.Crash(0)
@@ -77,11 +77,11 @@ func TestSimRejoin(t *testing.T) {
 					c.Restart(0)
 					time.Sleep(5 * time.Second)
 					c.Heal()
-					require.ErrorIs(c.T, sim.ReadyError(c, 0), kvstore.ErrReopen)
+					require.ErrorIs(c.T, sim.TryAwaitReady(c, 0), kvstore.ErrReopen)
 					c.Stop(0)
 				}
 				c.Restart(0)
-				require.NoError(c.T, sim.ReadyError(c, 0))
+				require.NoError(c.T, sim.TryAwaitReady(c, 0))
 				sim.AwaitStableMembership(c)
 				sim.AwaitDataRecovered(c, time.Minute)
 				for k := range 20 {
@@ -106,9 +106,9 @@ func TestSimRejoinBounded(t *testing.T) {
 		for round := range 3 {
 			sim.AwaitStableMembership(c)
 			c.Settle()
-			sim.Put(c, 0, "k", round)
+			sim.PutTestValue(c, 0, "k", round)
 			require.NoError(c.T, probe.Compact(c.Node(1).DB()))
-			sim.Until(c, 3*time.Minute, "a cold table", func() bool { return c.Node(1).DB().Metrics().Engine.ColdTables > 0 })
+			sim.WaitUntil(c, 3*time.Minute, "a cold table", func() bool { return c.Node(1).DB().Metrics().Engine.ColdTables > 0 })
 			cold, err := c.Node(1).Disk().List("/cold")
 			require.NoError(c.T, err)
 			require.Len(c.T, cold, 2+min(round, 1))
@@ -125,7 +125,7 @@ func TestSimRejoinBounded(t *testing.T) {
 // TestSimRejoinCrash: the power fails at any step of setting a directory aside. The next start has
 // the old name and no data, and forms no cluster.
 func TestSimRejoinCrash(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	configured(t, kvtest.Options{Nodes: 2}, func(c *kvtest.Cluster, set map[int]func(*kvstore.Options)) {
 		set[1] = rejoining
 		for round := range 2 { // the second has an older one to remove
@@ -133,7 +133,7 @@ func TestSimRejoinCrash(t *testing.T) {
 				c.Restart(1)
 			}
 			sim.AwaitStableMembership(c)
-			sim.Put(c, 0, "k", round)
+			sim.PutTestValue(c, 0, "k", round)
 			require.NoError(c.T, c.Node(1).DB().Leave(ctx))
 			c.Stop(1)
 		}

@@ -21,14 +21,14 @@ func TestSimRestartsBehind(t *testing.T) {
 		sim.Run(t, seed, &kvtest.Options{MinDelay: 5 * time.Millisecond, MaxDelay: 50 * time.Millisecond}, func(c *kvtest.Cluster) {
 			sim.AwaitMembers(c, 3)
 			c.Settle()
-			sim.Put(c, 2, "k", 1)
+			sim.PutTestValue(c, 2, "k", 1)
 			c.Stop(2)
 			old := c.Node(2).Disk()
-			sim.LoseDisk(c, 2)
+			sim.RestartWithEmptyDisk(c, 2)
 			c.Settle()
 			sim.AwaitDataRecovered(c, time.Minute)
 			c.Stop(2)
-			sim.Put(c, 0, "k", 2)
+			sim.PutTestValue(c, 0, "k", 2)
 			c.PutDisk(2, old)
 			c.Restart(2)
 			var err error
@@ -93,8 +93,8 @@ func TestSimStranded(t *testing.T) {
 				c.Restart(i)
 			}
 			c.Settle()
-			sim.Put(c, 0, "k", 1)
-			sim.Get(c, 0, "k", 1, kvstore.Quorum)
+			sim.PutTestValue(c, 0, "k", 1)
+			sim.RequireTestValue(c, 0, "k", 1, kvstore.Quorum)
 		})
 	}
 }
@@ -106,10 +106,10 @@ func twins(t *testing.T, seed uint64, scenario func(c *kvtest.Cluster)) {
 	}}, func(c *kvtest.Cluster) {
 		for i := range 3 {
 			c.Restart(i)
-			require.NoError(c.T, sim.ReadyError(c, i))
+			require.NoError(c.T, sim.TryAwaitReady(c, i))
 		}
 		time.Sleep(5 * time.Second)
-		sim.Put(c, 2, "k", 1)
+		sim.PutTestValue(c, 2, "k", 1)
 		scenario(c)
 	})
 }
@@ -131,18 +131,18 @@ func TestSimCopiedDirectory(t *testing.T) {
 				_, err = c.Node(3).DB().Get(ctx, "k", kvstore.One)
 				require.ErrorIs(c.T, err, kvstore.ErrNotReady)
 			}
-			require.ErrorContains(c.T, sim.ReadyError(c, 3), c.Node(2).Addr())
+			require.ErrorContains(c.T, sim.TryAwaitReady(c, 3), c.Node(2).Addr())
 
 			c.Stop(2) // a refusal is final: the copy does not slip in during a restart
 			time.Sleep(30 * time.Second)
 			c.Restart(2)
-			require.NoError(c.T, sim.ReadyError(c, 2))
+			require.NoError(c.T, sim.TryAwaitReady(c, 2))
 
 			c.Stop(2) // the error's advice
 			c.Stop(3)
 			c.Restart(3)
-			require.NoError(c.T, sim.ReadyError(c, 3))
-			sim.Get(c, 3, "k", 1)
+			require.NoError(c.T, sim.TryAwaitReady(c, 3))
+			sim.RequireTestValue(c, 3, "k", 1)
 		})
 	})
 }
@@ -158,8 +158,8 @@ func TestSimCopyBehindBrokenLink(t *testing.T) {
 		time.Sleep(time.Minute)
 		c.PutDisk(3, c.Node(2).Disk().Strict())
 		c.Restart(3)
-		require.ErrorIs(c.T, sim.ReadyError(c, 3), kvstore.ErrJoinRefused)
-		sim.Put(c, 2, "k", 2)
+		require.ErrorIs(c.T, sim.TryAwaitReady(c, 3), kvstore.ErrJoinRefused)
+		sim.PutTestValue(c, 2, "k", 2)
 	})
 }
 
@@ -176,20 +176,20 @@ func TestSimMovedDirectory(t *testing.T) {
 			c.PutDisk(3, c.Node(2).Disk().Strict())
 			c.Restart(3)
 			start := c.Now()
-			require.NoError(c.T, sim.ReadyError(c, 3))
+			require.NoError(c.T, sim.TryAwaitReady(c, 3))
 			c.T.Logf("%s: ready after %v", how, c.Now()-start)
 			require.Less(c.T, c.Now()-start, within)
-			sim.Put(c, 3, "k", 2)
+			sim.PutTestValue(c, 3, "k", 2)
 			if how == "vanished" { // and turns up again: now it is the one too many
 				time.Sleep(5 * time.Second)
 				c.Heal()
-				for start := c.Now(); sim.ReadyError(c, 2) == nil; time.Sleep(100 * time.Millisecond) {
+				for start := c.Now(); sim.TryAwaitReady(c, 2) == nil; time.Sleep(100 * time.Millisecond) {
 					require.Less(c.T, c.Now()-start, 10*time.Second, "it still serves")
 				}
 				time.Sleep(time.Minute)
-				require.ErrorIs(c.T, sim.ReadyError(c, 2), kvstore.ErrJoinRefused)
+				require.ErrorIs(c.T, sim.TryAwaitReady(c, 2), kvstore.ErrJoinRefused)
 			}
-			sim.Get(c, 3, "k", 2)
+			sim.RequireTestValue(c, 3, "k", 2)
 		})
 	}
 }

@@ -34,13 +34,13 @@ func seeded(seeds ...string) func(*kvstore.Options) {
 // refusal waits until a node is out of service for good, and gives the reason.
 func refusal(c *kvtest.Cluster, node int) (err error) {
 	c.T.Helper()
-	sim.Until(c, 5*time.Second, "the refusal", func() bool {
+	sim.WaitUntil(c, 5*time.Second, "the refusal", func() bool {
 		err = c.Node(node).DB().Health(ctx)
 		return errors.Is(err, kvstore.ErrJoinRefused)
 	})
 	_, get := c.Node(node).DB().Get(ctx, "k", kvstore.One)
 	require.ErrorIs(c.T, get, kvstore.ErrNotReady)
-	return sim.ReadyError(c, node)
+	return sim.TryAwaitReady(c, node)
 }
 
 func memberIDs(c *kvtest.Cluster, node int) (ids []string) {
@@ -78,7 +78,7 @@ func hasItsPlace(c *kvtest.Cluster, node int) {
 // TestSimClaimed: a member that has lost its disk forms a cluster by itself. It stops when the
 // others call, be they there at once or an hour later, and takes its place at its next start.
 func TestSimClaimed(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	all := []string{"n0:1", "n1:1", "n2:1"}
 	for name, options := range map[string]func(*kvstore.Options){
 		"no seeds":        seeded(),
@@ -91,7 +91,7 @@ func TestSimClaimed(t *testing.T) {
 				firstLosesDisk(c)
 				set[0] = options
 				c.Restart(0)
-				require.NoError(c.T, sim.ReadyError(c, 0))
+				require.NoError(c.T, sim.TryAwaitReady(c, 0))
 				time.Sleep(time.Minute)
 				c.Restart(1)
 				require.ErrorIs(c.T, refusal(c, 0), kvstore.ErrReopen)
@@ -99,7 +99,7 @@ func TestSimClaimed(t *testing.T) {
 				for range 2 { // it does not forget while the others are away
 					c.Crash(0)
 					c.Restart(0)
-					require.ErrorContains(c.T, sim.ReadyError(c, 0), "belongs to a cluster and forms no other")
+					require.ErrorContains(c.T, sim.TryAwaitReady(c, 0), "belongs to a cluster and forms no other")
 				}
 				c.Restart(1)
 				c.Restart(2)
@@ -135,11 +135,11 @@ func TestSimClaimedStays(t *testing.T) {
 						require.ErrorContains(c.T, err, "delete /node/claim")
 						c.Stop(0)
 						c.Restart(0)
-						require.ErrorIs(c.T, sim.ReadyError(c, 0), kvstore.ErrJoinRefused)
+						require.ErrorIs(c.T, sim.TryAwaitReady(c, 0), kvstore.ErrJoinRefused)
 					}
 					if c.Stop(0); way == "joins" {
 						set[0] = seeded("n1:1", "n2:1")
-						sim.LoseDisk(c, 0)
+						sim.RestartWithEmptyDisk(c, 0)
 						c.Restart(2)
 						hasItsPlace(c, 0)
 						return
@@ -201,7 +201,7 @@ func TestSimCalledHome(t *testing.T) {
 		require.NoError(c.T, err)
 		set[0] = func(o *kvstore.Options) { o.Seeds, o.Expect = []string{"n0:1", "n3:1"}, 2 }
 		set[3] = set[0]
-		sim.LoseDisk(c, 0)
+		sim.RestartWithEmptyDisk(c, 0)
 		time.Sleep(3 * time.Second)
 		c.Restart(3)
 		sim.AwaitStableMembership(c)
@@ -214,7 +214,7 @@ func TestSimCalledHome(t *testing.T) {
 // TestSimSeedsOfTwo: an empty node whose seeds are of two clusters names them. No cluster lists it,
 // or only the one that it had asked before the other was there.
 func TestSimSeedsOfTwo(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	for _, how := range []string{"both there", "Expect", "Bootstrap", "one slow", "one later", "both later"} {
 		t.Run(how, func(t *testing.T) {
 			configured(t, kvtest.Options{Nodes: 4, Stopped: true}, func(c *kvtest.Cluster, set map[int]func(*kvstore.Options)) {
@@ -257,14 +257,14 @@ func TestSimSeedsOfTwo(t *testing.T) {
 				lists := fmt.Sprint(memberIDs(c, 0), memberIDs(c, 2))
 				require.LessOrEqual(c.T, strings.Count(lists, "n3"), listed, lists)
 				if !strings.Contains(lists, "n3") {
-					err := sim.ReadyError(c, 3)
+					err := sim.TryAwaitReady(c, 3)
 					require.ErrorIs(c.T, err, kvstore.ErrNotReady)
 					require.Regexp(c.T, `2 different clusters, so this node joins none: n0:1 in cluster \w+, n2:1 in cluster \w+`, err.Error())
 					set[3] = seeded("n2:1")
 					c.Stop(3)
 					c.Restart(3)
 				}
-				require.NoError(c.T, sim.ReadyError(c, 3))
+				require.NoError(c.T, sim.TryAwaitReady(c, 3))
 			})
 		})
 	}
@@ -275,7 +275,7 @@ func TestSimSeedsOfTwo(t *testing.T) {
 func TestSimBackupWaitsForMembers(t *testing.T) {
 	configured(t, kvtest.Options{Nodes: 1, Spares: 2}, func(c *kvtest.Cluster, set map[int]func(*kvstore.Options)) {
 		set[0] = seeded()
-		sim.Put(c, 0, "k", 1)
+		sim.PutTestValue(c, 0, "k", 1)
 		require.NoError(c.T, c.Node(0).DB().Backup(ctx, "/backup"))
 		disk := c.Node(0).Disk().CrashSynced()
 		require.NoError(c.T, errors.Join(disk.Rename("/node", "/old"), disk.Rename("/backup", "/node")))
@@ -284,12 +284,12 @@ func TestSimBackupWaitsForMembers(t *testing.T) {
 		sim.AwaitStableMembership(c)
 		c.Crash(0)
 		time.Sleep(time.Minute)
-		sim.Put(c, 1, "k", 2)
+		sim.PutTestValue(c, 1, "k", 2)
 		c.PutDisk(0, disk)
 		c.Restart(0)
 		require.Len(c.T, memberIDs(c, 0), 3)
 		c.Settle()
-		sim.Get(c, 0, "k", 2)
+		sim.RequireTestValue(c, 0, "k", 2)
 	})
 }
 

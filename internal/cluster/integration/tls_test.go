@@ -91,7 +91,7 @@ func TestTLSRenewed(t *testing.T) {
 	o := func(i int) *kvstore.Options {
 		o := &kvstore.Options{NodeID: fmt.Sprint("n", i), Listen: "127.0.0.1:0", TLS: nodeTLS(dirs[i]), GossipInterval: 50 * time.Millisecond}
 		if i > 0 {
-			o.Seeds = []string{launch.AddrOf(t, dbs[0])}
+			o.Seeds = []string{launch.FirstMemberAddr(t, dbs[0])}
 		}
 		return o
 	}
@@ -117,7 +117,7 @@ func TestTLSRenewed(t *testing.T) {
 		mux, err := transport.NewMux(transport.TCP(), transport.MuxConfig{Identity: func() transport.Identity { return transport.Identity{Name: "kvstore"} },
 			TLS: &tls.Config{RootCAs: after.pool, Certificates: []tls.Certificate{a.certificate("127.0.0.1")}}})
 		require.NoError(t, err)
-		if err = mux.Peer(launch.AddrOf(t, dbs[0])).Call(1, time.Time{}, nil, nil, w, 0); err == nil {
+		if err = mux.Peer(launch.FirstMemberAddr(t, dbs[0])).Call(1, time.Time{}, nil, nil, w, 0); err == nil {
 			err = <-w
 		}
 		require.ErrorIs(t, err, transport.ErrTLS, name)
@@ -139,7 +139,7 @@ func TestTLSByName(t *testing.T) {
 		o := &kvstore.Options{Listen: "localhost:0", GossipInterval: 50 * time.Millisecond, TLS: &tls.Config{RootCAs: a.pool,
 			GetCertificate: func(*tls.ClientHelloInfo) (*tls.Certificate, error) { return &cert, nil }}}
 		if i > 0 {
-			o.Seeds = []string{launch.AddrOf(t, dbs[0])}
+			o.Seeds = []string{launch.FirstMemberAddr(t, dbs[0])}
 		}
 		dbs = append(dbs, launch.Open(t, "", o))
 	}
@@ -151,13 +151,13 @@ func TestTLSByName(t *testing.T) {
 // TestTLSSeedByName: the DNS gives addresses for the name of a seed, and the certificate is
 // for the name.
 func TestTLSSeedByName(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	serveNames(t).set("localhost", "127.0.0.1")
 	a := newAuthority(t, "ours")
 	o := kvstore.Options{Listen: "localhost:0", GossipInterval: 50 * time.Millisecond,
 		TLS: &tls.Config{RootCAs: a.pool, Certificates: []tls.Certificate{a.certificate("localhost")}}}
 	first := launch.Open(t, "", &o)
-	o.Seeds = []string{"dns://" + launch.AddrOf(t, first)}
+	o.Seeds = []string{"dns://" + launch.FirstMemberAddr(t, first)}
 	launch.AwaitReady(t, first, launch.Open(t, "", &o))
 }
 
@@ -227,7 +227,7 @@ func TestTLSTrouble(t *testing.T) {
 			t.Parallel()
 			var log lines
 			first := launch.Open(t, "", &kvstore.Options{Listen: "127.0.0.1:0", TLS: c.first, Logger: slog.New(slog.NewTextHandler(&log, nil)), GossipInterval: 50 * time.Millisecond})
-			second := launch.Open(t, "", &kvstore.Options{Listen: "127.0.0.1:0", TLS: c.second, Seeds: []string{launch.AddrOf(t, first)}, GossipInterval: 50 * time.Millisecond})
+			second := launch.Open(t, "", &kvstore.Options{Listen: "127.0.0.1:0", TLS: c.second, Seeds: []string{launch.FirstMemberAddr(t, first)}, GossipInterval: 50 * time.Millisecond})
 			has := func(text string, all []string) bool {
 				for _, s := range all {
 					if !strings.Contains(text, s) {

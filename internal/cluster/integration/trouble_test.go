@@ -57,7 +57,7 @@ func TestSimStrangers(t *testing.T) {
 		time.Sleep(2 * time.Minute)
 		require.Equal(c.T, 1, logs[1].count("at a member's address answers a node of another cluster"))
 		require.Equal(c.T, 1, logs[2].count("at a member's address answers a node of another cluster"))
-		sim.Put(c, 0, "k", 1)
+		sim.PutTestValue(c, 0, "k", 1)
 		alone = false // too late: the directory is of its cluster
 		c.Crash(0)
 		c.Restart(0)
@@ -90,14 +90,14 @@ func TestSimClockReported(t *testing.T) {
 func TestMovedMember(t *testing.T) {
 	centre := "a"
 	sim.Run(t, 1, &kvtest.Options{Nodes: 1, Spares: 1, Configure: func(_ int, o *kvstore.Options) { o.DataCenter = centre }}, func(c *kvtest.Cluster) {
-		sim.Put(c, 0, "k", 1)
+		sim.PutTestValue(c, 0, "k", 1)
 		c.Stop(0)
 		centre = "b"
 		c.Restart(0)
-		sim.Until(c, time.Minute, "the new data centre", func() bool { return c.Node(0).DB().Ring().Nodes()[0].DataCenter == "b" })
+		sim.WaitUntil(c, time.Minute, "the new data centre", func() bool { return c.Node(0).DB().Ring().Nodes()[0].DataCenter == "b" })
 		c.Restart(1)
 		sim.AwaitStableMembership(c)
-		sim.Get(c, 1, "k", 1, kvstore.LocalQuorum)
+		sim.RequireTestValue(c, 1, "k", 1, kvstore.LocalQuorum)
 		c.Stop(1)
 		_, err := kvstore.Open("/node", &kvstore.Options{FS: c.Node(1).Disk(), DataCenter: "c", Listen: "x:1", Transport: transport.NewNetwork(nil).Transport("x")})
 		require.ErrorIs(c.T, err, kvstore.ErrInvalid)

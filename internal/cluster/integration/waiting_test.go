@@ -20,9 +20,9 @@ import (
 func TestSimAdviceLostDisk(t *testing.T) {
 	sim.Run(t, 1, nil, func(c *kvtest.Cluster) {
 		sim.AwaitMembers(c, 3)
-		sim.Put(c, 0, "k", 1)
+		sim.PutTestValue(c, 0, "k", 1)
 		c.Settle()
-		sim.LoseDisk(c, 1)
+		sim.RestartWithEmptyDisk(c, 1)
 		said := map[string]bool{}
 		for began := c.Now(); c.Now()-began < time.Minute; time.Sleep(100 * time.Millisecond) {
 			soon, cancel := context.WithTimeout(ctx, time.Millisecond)
@@ -38,8 +38,8 @@ func TestSimAdviceLostDisk(t *testing.T) {
 			}
 		}
 		require.True(c.T, anyContains(said, "if that directory is lost, wait") || anyContains(said, "take the old one for dead"), "%v", said)
-		require.NoError(c.T, sim.ReadyError(c, 1))
-		sim.Get(c, 1, "k", 1, kvstore.Quorum)
+		require.NoError(c.T, sim.TryAwaitReady(c, 1))
+		sim.RequireTestValue(c, 1, "k", 1, kvstore.Quorum)
 	})
 }
 
@@ -55,7 +55,7 @@ func TestSimAdviceTakenName(t *testing.T) {
 		}
 		sim.AwaitFirstNodesJoined(c, 3)
 		c.Restart(3)
-		err := sim.ReadyError(c, 3)
+		err := sim.TryAwaitReady(c, 3)
 		require.ErrorIs(c.T, err, topology.ErrNameTaken)
 		require.ErrorContains(c.T, err, "choose another Options.NodeID")
 	})

@@ -36,7 +36,7 @@ func TestReplaces(t *testing.T) {
 			it, err := db.Get(ctx, "k")
 			require.NoError(t, err)
 			require.Equal(t, "b", string(it.Value), "the newest")
-			require.Equal(t, []string{"b", "a"}, sim.Values(it))
+			require.Equal(t, []string{"b", "a"}, sim.SiblingValues(it))
 			require.True(t, it.Version.After(va) && it.Version.After(vb))
 
 			// One sibling goes, the other stays.
@@ -44,7 +44,7 @@ func TestReplaces(t *testing.T) {
 			require.NoError(t, err)
 			it, err = db.Get(ctx, "k")
 			require.NoError(t, err)
-			require.Equal(t, []string{"c", "b"}, sim.Values(it))
+			require.Equal(t, []string{"c", "b"}, sim.SiblingValues(it))
 			require.False(t, vc.After(vb))
 
 			// Its author's next write replaces its last one and nothing else.
@@ -52,12 +52,12 @@ func TestReplaces(t *testing.T) {
 			require.NoError(t, err)
 			it, err = db.Get(ctx, "k")
 			require.NoError(t, err)
-			require.Equal(t, []string{"d", "b"}, sim.Values(it))
+			require.Equal(t, []string{"d", "b"}, sim.SiblingValues(it))
 
 			require.NoError(t, db.Delete(ctx, "k", kvstore.Replaces(vb)))
 			it, err = db.Get(ctx, "k")
 			require.NoError(t, err)
-			require.Equal(t, []string{"d"}, sim.Values(it))
+			require.Equal(t, []string{"d"}, sim.SiblingValues(it))
 
 			require.NoError(t, db.Delete(ctx, "k"))
 			it, err = db.Get(ctx, "k")
@@ -70,7 +70,7 @@ func TestReplaces(t *testing.T) {
 			require.True(t, v.After(it.Version))
 			it, err = db.Get(ctx, "k")
 			require.NoError(t, err)
-			require.Equal(t, []string{"e"}, sim.Values(it))
+			require.Equal(t, []string{"e"}, sim.SiblingValues(it))
 			require.True(t, it.Version.Equal(v))
 		})
 	}
@@ -93,7 +93,7 @@ func TestMergeFunc(t *testing.T) {
 	it, err := db.Get(ctx, "k")
 	require.NoError(t, err)
 	require.Equal(t, "xxx", string(it.Value))
-	require.Equal(t, []string{"xx", "xxx", "x"}, sim.Values(it))
+	require.Equal(t, []string{"xx", "xxx", "x"}, sim.SiblingValues(it))
 	again, err := db.Get(ctx, "k")
 	require.NoError(t, err)
 	require.True(t, again.Version.Equal(it.Version), "reading stores nothing")
@@ -104,7 +104,7 @@ func TestMergeFunc(t *testing.T) {
 	require.NoError(t, err)
 	it, err = db.Get(ctx, "k")
 	require.NoError(t, err)
-	require.Equal(t, []string{"xxx"}, sim.Values(it))
+	require.Equal(t, []string{"xxx"}, sim.SiblingValues(it))
 }
 
 // TestUpdate: updates by many callers through all nodes add up. That is promised while
@@ -121,12 +121,12 @@ func updatesAddUp(c *kvtest.Cluster) {
 	for caller := range callers {
 		wg.Go(func() {
 			for range each {
-				_, err := dbs[caller%3].Update(ctx, "n", sim.Increment)
+				_, err := dbs[caller%3].Update(ctx, "n", sim.IncrementDecimal)
 				for errors.Is(err, kvstore.ErrConflict) {
 					if kvstore.OutcomeOf(err) != kvstore.NotApplied {
 						break
 					}
-					_, err = dbs[caller%3].Update(ctx, "n", sim.Increment)
+					_, err = dbs[caller%3].Update(ctx, "n", sim.IncrementDecimal)
 				}
 				if err != nil {
 					t.Error(err)
@@ -146,7 +146,7 @@ func updatesAddUp(c *kvtest.Cluster) {
 	stop := errors.New("stop")
 	_, err := dbs[0].Update(ctx, "n", func(kvstore.Item) ([]byte, error) { return nil, stop })
 	require.ErrorIs(t, err, stop)
-	_, err = dbs[0].Update(ctx, "n", sim.Increment, kvstore.Replaces(kvstore.Version{}))
+	_, err = dbs[0].Update(ctx, "n", sim.IncrementDecimal, kvstore.Replaces(kvstore.Version{}))
 	require.ErrorIs(t, err, kvstore.ErrInvalid)
 }
 
@@ -163,7 +163,7 @@ func TestUpdateTurns(t *testing.T) {
 			for range each {
 				_, err := db.Update(ctx, "n", func(it kvstore.Item) ([]byte, error) {
 					runs.Add(1)
-					return sim.Increment(it)
+					return sim.IncrementDecimal(it)
 				})
 				if err != nil {
 					t.Error(err)
@@ -199,7 +199,7 @@ func TestSimUpdateContention(t *testing.T) {
 										if n == node {
 											time.Sleep(slow)
 										}
-										return sim.Increment(it)
+										return sim.IncrementDecimal(it)
 									})
 									if err != nil {
 										c.T.Error(err)
@@ -244,16 +244,16 @@ func TestSimUpdateHangs(t *testing.T) {
 		<-hangs
 		short, cancel := context.WithTimeout(ctx, 50*time.Millisecond)
 		defer cancel()
-		_, err := db.Update(short, "n", sim.Increment)
+		_, err := db.Update(short, "n", sim.IncrementDecimal)
 		require.ErrorIs(c.T, err, kvstore.ErrTimeout)
 		require.ErrorContains(c.T, err, "earlier calls of the key")
 		require.Equal(c.T, kvstore.NotApplied, kvstore.OutcomeOf(err))
 
 		_, err = db.Put(ctx, "n", []byte("7"))
 		require.NoError(c.T, err)
-		_, err = c.Node(1).DB().Update(ctx, "n", sim.Increment)
+		_, err = c.Node(1).DB().Update(ctx, "n", sim.IncrementDecimal)
 		require.NoError(c.T, err)
-		_, err = db.Update(ctx, "n", sim.Increment)
+		_, err = db.Update(ctx, "n", sim.IncrementDecimal)
 		require.NoError(c.T, err)
 		require.Less(c.T, c.Now()-began, 250*time.Millisecond)
 		time.Sleep(10 * time.Second) // MaxRequest of the one that hangs
@@ -277,15 +277,15 @@ func TestSimUpdateGivenUp(t *testing.T) {
 			if it.Found() {
 				return nil, stop
 			}
-			_, err := c.Node(1).DB().Update(ctx, "n", sim.Increment)
+			_, err := c.Node(1).DB().Update(ctx, "n", sim.IncrementDecimal)
 			require.NoError(c.T, err)
-			return sim.Increment(it)
+			return sim.IncrementDecimal(it)
 		})
 		require.ErrorIs(c.T, err, stop)
 		require.Equal(c.T, kvstore.NotApplied, kvstore.OutcomeOf(err))
 		began := c.Now()
 		for range 10 {
-			_, err = c.Node(2).DB().Update(ctx, "n", sim.Increment)
+			_, err = c.Node(2).DB().Update(ctx, "n", sim.IncrementDecimal)
 			require.NoError(c.T, err)
 		}
 		require.Less(c.T, c.Now()-began, 200*time.Millisecond)

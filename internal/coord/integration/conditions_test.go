@@ -61,7 +61,7 @@ func TestSimConditions(t *testing.T) {
 }
 
 func TestSimDeadlines(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	everyRoute(t, func(t *testing.T, kv store, key string) {
 		require.ErrorIs(t, kv.Touch(ctx, key, time.Minute), kvstore.ErrNotFound)
 		v := put(t, kv, key, "1", kvstore.TTL(time.Second), kvstore.IfAbsent)

@@ -26,7 +26,7 @@ func abandonRenewal(t *testing.T, c *kvtest.Cluster, key string, nodes ...int) {
 		s := probe.Store(db(c, i))
 		held, err := s.Read([]byte(key))
 		require.NoError(t, err)
-		s.Ballots.NoteRecordSentToProposer(&paxos.Prepare{Key: key, Token: ring.Token(key), Ballot: ballot}, &held.Record, held.Horizon.Stamp)
+		s.Ballots.MarkRecordSentToProposer(&paxos.Prepare{Key: key, Token: ring.Token(key), Ballot: ballot}, &held.Record, held.Horizon.Stamp)
 	}
 }
 

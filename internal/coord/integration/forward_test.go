@@ -17,7 +17,7 @@ import (
 func TestWrongClockHandsNothingToAMemberThatHangs(t *testing.T) {
 	sim.RunWhenReady(t, &kvtest.Options{}, func(t *testing.T, c *kvtest.Cluster) {
 		c.Skew(0, time.Hour)
-		sim.Until(c, time.Minute, "the node notices", probe.Cluster(db(c, 0)).IsClockWrong)
+		sim.WaitUntil(c, time.Minute, "the node notices", probe.Cluster(db(c, 0)).IsClockWrong)
 		put(t, db(c, 0), "key", "handed over", kvstore.One)
 
 		c.Partition([]int{0})
@@ -46,7 +46,7 @@ func TestHandedOverReadLeavesAMemberThatFreezes(t *testing.T) {
 	sim.RunWhenReady(t, &kvtest.Options{}, func(t *testing.T, c *kvtest.Cluster) {
 		put(t, db(c, 0), "key", "value", kvstore.All)
 		c.Skew(0, time.Hour)
-		sim.Until(c, time.Minute, "the node notices", probe.Cluster(db(c, 0)).IsClockWrong)
+		sim.WaitUntil(c, time.Minute, "the node notices", probe.Cluster(db(c, 0)).IsClockWrong)
 		for _, frozen := range []int{1, 2} {
 			get(t, db(c, 0), "key", "value", kvstore.One) // Its probe spares the next read one.
 			c.Freeze(frozen, 3*time.Second)

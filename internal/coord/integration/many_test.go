@@ -54,7 +54,7 @@ func TestBatchOrder(t *testing.T) {
 			for i := range keys {
 				it, err := db.Get(ctx, fmt.Sprint("key", i))
 				require.Equal(t, tt.want == nil, errors.Is(err, kvstore.ErrNotFound))
-				require.Equal(t, tt.want, sim.Values(it))
+				require.Equal(t, tt.want, sim.SiblingValues(it))
 			}
 		})
 	}
@@ -238,18 +238,18 @@ func TestScan(t *testing.T) {
 // TestSimScan: a scan through any node gives all that was acknowledged, while one
 // owner is away, and what a quorum has when owners differ.
 func TestSimScan(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	sim.RunFewSeeds(t, 3, func(t *testing.T, seed uint64) {
 		sim.Run(t, seed, &kvtest.Options{Nodes: 4}, func(c *kvtest.Cluster) {
 			sim.AwaitMembers(c, 4)
 			c.Settle()
 			for i := range 100 {
-				sim.Put(c, i%4, fmt.Sprint("key", i), i)
+				sim.PutTestValue(c, i%4, fmt.Sprint("key", i), i)
 			}
 			c.Partition([]int{0})
 			time.Sleep(20 * time.Second)
 			for i := range 50 {
-				sim.Put(c, 1+i%3, fmt.Sprint("key", i), 1000+i)
+				sim.PutTestValue(c, 1+i%3, fmt.Sprint("key", i), 1000+i)
 			}
 			scan := func(node int) {
 				got := map[string]string{}
@@ -290,7 +290,7 @@ func TestSimScan(t *testing.T) {
 // that scans or another one crashes or is closed in the middle of a part, and starts
 // again. It gives each key once, in the order of tokens, though values change meanwhile.
 func TestSimScanRestarts(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	sim.RunFewSeeds(t, 3, func(t *testing.T, seed uint64) {
 		sim.Run(t, seed, nil, func(c *kvtest.Cluster) {
 			sim.AwaitMembers(c, 3)
@@ -299,7 +299,7 @@ func TestSimScanRestarts(t *testing.T) {
 			want := map[string]bool{}
 			for i := range keys {
 				key := fmt.Sprint("key", i)
-				sim.Put(c, i%3, key, i)
+				sim.PutTestValue(c, i%3, key, i)
 				if want[key] = true; i%5 == 0 {
 					require.NoError(c.T, c.Node(i%3).Delete(ctx, key))
 					delete(want, key)
@@ -336,8 +336,8 @@ func TestSimScanRestarts(t *testing.T) {
 					c.Restart(down)
 				}
 				c.Settle()
-				sim.Put(c, part%3, got[0], keys+part)
-				sim.Put(c, part%3, got[len(got)-1], keys+part)
+				sim.PutTestValue(c, part%3, got[0], keys+part)
+				sim.PutTestValue(c, part%3, got[len(got)-1], keys+part)
 			}
 			require.NotZero(c.T, failed)
 			require.Len(c.T, got, len(want))
@@ -399,7 +399,7 @@ func TestSimBatchOutcome(t *testing.T) {
 		require.NoError(c.T, readErr)
 		require.Equal(c.T, "batch", string(it.Value))
 		for i := range 2 {
-			require.Equal(c.T, kvstore.Unknown, kvstore.OutcomeOf(sim.BatchError(err, i)), "%v", err)
+			require.Equal(c.T, kvstore.Unknown, kvstore.OutcomeOf(sim.ErrorOfBatchOp(err, i)), "%v", err)
 		}
 	})
 }
@@ -410,9 +410,9 @@ func TestBatchMeetsEpoch(t *testing.T) {
 	sim.Run(t, 1, nil, func(c *kvtest.Cluster) {
 		sim.AwaitMembers(c, 3)
 		c.Settle()
-		sim.Put(c, 0, "k", 1)
+		sim.PutTestValue(c, 0, "k", 1)
 		lag := probe.PrepareEpochRollback(c.Node(0).DB())
-		sim.LoseDisk(c, 2)
+		sim.RestartWithEmptyDisk(c, 2)
 		c.Settle()
 		sim.AwaitDataRecovered(c, time.Minute)
 		for _, write := range []func() error{

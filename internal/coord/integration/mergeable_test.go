@@ -179,7 +179,7 @@ func TestMergeableTogether(t *testing.T) {
 // TestMergeableLaws: the merge of encoded values is fit for replicas, as a merge function
 // of an application has to be.
 func TestMergeableLaws(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	if effort.Race {
 		t.Skip("one goroutine merges")
 	}

@@ -103,7 +103,7 @@ func TestSimGetManySurvivesHungDiskWhileRetryingSlowOwner(t *testing.T) {
 	var delay atomic.Int64
 	o := &kvtest.Options{Configure: func(i int, o *kvstore.Options) {
 		if i == 0 {
-			sim.SlowReads(o, &delay)
+			sim.DelayTableReads(o, &delay)
 		}
 	}}
 	sim.RunWhenReady(t, o, func(t *testing.T, c *kvtest.Cluster) {

@@ -19,19 +19,19 @@ import (
 )
 
 func TestMain(m *testing.M) {
-	launch.ServeIfNode(nil)
+	launch.ServeIfChildProcess(nil)
 	sim.Main(m)
 }
 
 // TestProcessesLinearizable: Porcupine finds an order for the calls of every key, while three real
 // processes are killed and frozen in turn. Only this shows real threads, sockets and disks.
 func TestProcessesLinearizable(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	if testing.Short() {
 		t.Skip("runs processes")
 	}
 	faults := 4
-	if effort.Torture() {
+	if effort.IsTortureRun() {
 		faults = 300
 	}
 	nodes := launch.NewNodes(t, 3)

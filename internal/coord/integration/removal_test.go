@@ -73,7 +73,7 @@ func testRemovalFromNothing(t *testing.T, c *kvtest.Cluster, level kvstore.Consi
 	require.NoError(t, err)
 	require.Equal(t, []string{"later"}, elements)
 	time.Sleep(time.Minute)
-	require.Zero(t, sim.CountTombstones(c))
+	require.Zero(t, sim.CompactAndCountTombstones(c))
 }
 
 // A removal that finds no value takes nothing from the other side of a split, and a counter comes to be by adding 0.

@@ -125,7 +125,7 @@ func TestSimKeysOnlyRepairsWithWholeValues(t *testing.T) {
 		}
 		require.ElementsMatch(t, keys, list(t, db, kvstore.All, kvstore.KeysOnly))
 		for _, key := range keys {
-			sim.Until(c, time.Second, "the whole value at all owners", func() bool { return sim.CountNodesWithValue(c, key, bulkyValue) == 3 })
+			sim.WaitUntil(c, time.Second, "the whole value at all owners", func() bool { return sim.CountNodesWithValue(c, key, bulkyValue) == 3 })
 		}
 	})
 }

@@ -60,7 +60,7 @@ func causalStorm(t *testing.T, seed uint64, d time.Duration, set func(*kvstore.O
 //
 //	go test ./internal/coord/integration -run TestSimCausalMixed -seeds 1000
 func TestSimCausalMixed(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	sim.ManySeeds(t, 16, func(t *testing.T, seed uint64) {
 		for _, v := range causalStorm(t, seed, 8*time.Second, nil) {
 			t.Error(v)
@@ -84,7 +84,7 @@ func TestSimCausalNotShadowed(t *testing.T) {
 				c.Skew(2, 200*time.Millisecond)
 				c.Cut(1, 0)
 				c.Cut(2, 0)
-				sim.Put(c, 1, "k", 1)
+				sim.PutTestValue(c, 1, "k", 1)
 				c.Heal()
 				time.Sleep(time.Millisecond)
 				_, err := c.Node(0).Put(ctx, "k", check.NewTestValue("k", 2, 80), kvstore.Replaces(kvstore.Version{}))
@@ -100,7 +100,7 @@ func TestSimCausalNotShadowed(t *testing.T) {
 // write gave it. There are never more siblings than clients, and one write that
 // has seen both leaves one.
 func TestSimAlternateWriters(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	for _, spread := range []bool{false, true} {
 		t.Run(fmt.Sprint("through all nodes ", spread), func(t *testing.T) {
 			sim.Run(t, 1, &kvtest.Options{Nodes: 4}, func(c *kvtest.Cluster) {
@@ -204,7 +204,7 @@ func TestSimTooManySiblings(t *testing.T) {
 // its former life it does then; what the engine misses it does not take for nothing, so
 // another owner coordinates.
 func TestSimCounterReuse(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	const writes = 5
 	type loss struct {
 		name  string
@@ -384,7 +384,7 @@ func TestSimCausalTurns(t *testing.T) {
 // it has answered. What was acknowledged is there; what was not may be there, and once
 // it was read at Quorum it stays.
 func TestSimCoordinatorDies(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	for _, tt := range []struct {
 		name            string
 		causal          bool
@@ -407,7 +407,7 @@ func TestSimCoordinatorDies(t *testing.T) {
 						c.Settle()
 						key := sim.KeyOwnedBy(c.Node(0).DB(), "n0", "n1", "n2")
 						nodes := append(sim.OwnersOf(c, key), 3)
-						base := sim.Put(c, nodes[0], key, 0)
+						base := sim.PutTestValue(c, nodes[0], key, 0)
 						var opts []kvstore.PutOption
 						if tt.causal {
 							opts = append(opts, kvstore.Replaces(base))
@@ -454,7 +454,7 @@ func TestSimCoordinatorDies(t *testing.T) {
 // TestSimForwardedOutcomes: what a node says of a causal write that it forwards, or of a
 // plain one because its clock is wrong, is true, whatever is cut.
 func TestSimForwardedOutcomes(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	t.Run("causal", func(t *testing.T) { forwardedOutcomes(t, 0, kvstore.Replaces(kvstore.Version{})) })
 	t.Run("wrong clock", func(t *testing.T) { forwardedOutcomes(t, -10*time.Second) })
 }
@@ -468,7 +468,7 @@ func forwardedOutcomes(t *testing.T, wrong time.Duration, opts ...kvstore.PutOpt
 			c.Settle()
 			key := sim.KeyOwnedBy(c.Node(3).DB(), "n0", "n1", "n2")
 			first := sim.OwnersOf(c, key)[0]
-			sim.Put(c, first, key, 0)
+			sim.PutTestValue(c, first, key, 0)
 			c.Skew(3, wrong)
 			time.Sleep(sim.ClockJumpDetectionTime)
 			for bit, link := range [][2]int{{3, first}, {first, 3}, {first, (first + 1) % 3}, {(first + 2) % 3, first}} {
@@ -582,7 +582,7 @@ func TestSimUpdateTakenBack(t *testing.T) {
 // TestSimCloseTells: a node that is closed in good order answers what others had handed to it,
 // and gets nothing more, so that no Update is left with an unknown outcome.
 func TestSimCloseTells(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	sim.RunFewSeeds(t, 3, func(t *testing.T, seed uint64) {
 		sim.Run(t, seed, nil, func(c *kvtest.Cluster) {
 			sim.AwaitMembers(c, 3)

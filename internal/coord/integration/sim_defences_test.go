@@ -18,7 +18,7 @@ import (
 
 // TestSimDefences switches off one rule of reads and causal writes after the other, and expects a checker to notice.
 func TestSimDefences(t *testing.T) {
-	sim.RequireBugsDetected(t, []sim.Bug{
+	sim.RequireBugsDetected(t, []sim.InjectedBug{
 		{Name: "reads do not wait for the write-back", Find: halfWritten, Off: "WaitBack", Backups: []string{"Exchange", "Rounds"}, Rule: "K2", Seed: 1},
 		{Name: "reads repair no more than they wait for", Find: staleOwner, Off: "ReadRepair", Backups: []string{"Hints", "Exchange", "Rounds"}, Rule: "K5", Seed: 1},
 		{Name: "slow owners are waited for", Find: frozen, Off: "SpareReads", Rule: "K8", Seed: 1},
@@ -51,7 +51,7 @@ func halfWritten(t *testing.T, seed uint64, set func(*kvstore.Options)) []check.
 		for i := 0; len(keys) < 3; i++ {
 			if key := fmt.Sprint("key", i); sim.OwnersOf(c, key)[1] == 0 {
 				keys = append(keys, key)
-				sim.Put(c, 1, key, i)
+				sim.PutTestValue(c, 1, key, i)
 			}
 		}
 		c.Partition([]int{0})
@@ -70,7 +70,7 @@ func halfWritten(t *testing.T, seed uint64, set func(*kvstore.Options)) []check.
 				time.Sleep(time.Microsecond) // calls of one instant are concurrent
 			}
 		}
-		return check.QuorumMonotonicity(c.History())
+		return check.QuorumMonotonicityViolations(c.History())
 	})
 }
 
@@ -93,14 +93,14 @@ func frozen(t *testing.T, seed uint64, set func(*kvstore.Options)) []check.Viola
 	return sim.RunScenario(t, seed, kvtest.Options{}, set, func(c *kvtest.Cluster) []check.Violation {
 		sim.AwaitMembers(c, 3)
 		c.Settle()
-		sim.Put(c, 0, "k", 1)
+		sim.PutTestValue(c, 0, "k", 1)
 		start := c.Now()
 		c.Freeze(int(seed%2+1), 900*time.Millisecond)
 		for c.Now() < start+800*time.Millisecond {
 			_, _ = c.Node(0).Get(ctx, "k")
 			time.Sleep(10 * time.Millisecond)
 		}
-		return check.Liveness(c.History(), check.LivenessRequirements{Phases: []check.LivenessPhase{
+		return check.LivenessViolations(c.History(), check.LivenessRequirements{Phases: []check.LivenessPhase{
 			{Name: "one node frozen", From: start, To: c.Now(), MinSuccessRate: 1, MaxLatency: 300 * time.Millisecond, Quantile: 1}}})
 	})
 }
@@ -147,7 +147,7 @@ func ownersFillUp(t *testing.T, seed uint64, set func(*kvstore.Options)) (found 
 			_, _ = c.Node(1).Put(ctx, "k", check.NewTestValue("k", id, 80), kvstore.Replaces(kvstore.Version{}))
 			time.Sleep(100 * time.Millisecond)
 		}
-		found = check.Liveness(c.History(), check.LivenessRequirements{Phases: []check.LivenessPhase{{Name: "one volume full", From: start, To: c.Now(), MinSuccessRate: 1}}})
+		found = check.LivenessViolations(c.History(), check.LivenessRequirements{Phases: []check.LivenessPhase{{Name: "one volume full", From: start, To: c.Now(), MinSuccessRate: 1}}})
 		one.Full.Store(true)
 		two.Full.Store(true)
 		var b kvstore.Batch
@@ -172,7 +172,7 @@ func blindWriters(t *testing.T, seed uint64, set func(*kvstore.Options)) []check
 		}
 		it, err := c.Node(0).Get(ctx, "k")
 		require.NoError(c.T, err)
-		return check.Liveness(nil, check.LivenessRequirements{Peaks: []check.PeakAndLimit{{Name: "siblings", Value: int64(len(it.Siblings())), Limit: kvstore.MaxSiblings}}})
+		return check.LivenessViolations(nil, check.LivenessRequirements{Peaks: []check.PeakAndLimit{{Name: "siblings", Value: int64(len(it.Siblings())), Limit: kvstore.MaxSiblings}}})
 	})
 }
 

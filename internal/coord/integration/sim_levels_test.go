@@ -28,7 +28,7 @@ import (
 // one never goes back where R is a majority: a write that was not acknowledged counts,
 // too, once it was read. Elsewhere some are seen to.
 func TestSimClassicLevels(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	for _, tt := range []struct {
 		name        string
 		write, read kvstore.Consistency
@@ -147,7 +147,7 @@ func levelCrowd(c *kvtest.Cluster, write, read kvstore.Consistency) (leave func(
 // TestSimSessions: at level One, through any node and whatever fails, the calls of
 // a session never go back (K3). The same calls without a session do.
 func TestSimSessions(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	for _, session := range []bool{true, false} {
 		t.Run(fmt.Sprint("session ", session), func(t *testing.T) {
 			broken, reads, failed := 0, 0, 0
@@ -348,7 +348,7 @@ func TestSimTwoDataCentres(t *testing.T) {
 				for _, level := range []kvstore.Consistency{kvstore.One, kvstore.LocalQuorum, kvstore.EachQuorum, kvstore.All} {
 					it, err := c.Node(i).Get(ctx, key, level)
 					require.NoError(c.T, err)
-					require.Contains(c.T, sim.Values(it), string(check.NewTestValue(key, id, 60)))
+					require.Contains(c.T, sim.SiblingValues(it), string(check.NewTestValue(key, id, 60)))
 				}
 			}
 		}
@@ -555,7 +555,7 @@ func acknowledged(how [3]fate, place int, causal bool) (n int) {
 // was not applied, through any node, and nobody ever sees it; with enough of them it
 // is applied.
 func TestSimNotApplied(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	for away := 1; away < 8; away++ {
 		t.Run(fmt.Sprintf("away %03b", away), func(t *testing.T) {
 			outcomes := map[kvstore.Outcome]int{}

@@ -314,7 +314,7 @@ func changes(c *kvtest.Cluster, node int) (s sizes) {
 // TestSimRestartsLeaveNothing: nodes that start again and again leave nothing behind in what
 // they change, but for a few rounds; counts are exact, and all hold the same.
 func TestSimRestartsLeaveNothing(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	for _, nodes := range []int{1, 3} {
 		t.Run(fmt.Sprint(nodes, " nodes"), func(t *testing.T) {
 			sim.Run(t, 1, &kvtest.Options{Nodes: nodes}, func(c *kvtest.Cluster) {
@@ -362,7 +362,7 @@ func TestSimRestartsLeaveNothing(t *testing.T) {
 //
 //	go test ./internal/coord/integration -run TestSimCountsTakenOver -seeds 1000
 func TestSimCountsTakenOver(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	sim.ManySeeds(t, 6, func(t *testing.T, seed uint64) {
 		lose := seed%3 == 0
 		o := &kvtest.Options{Nodes: 3, Loss: 0.02, Duplicate: 0.02, LoseDisks: lose, Configure: func(i int, o *kvstore.Options) {
@@ -432,7 +432,7 @@ func TestSimCountsTakenOver(t *testing.T) {
 // gets well while the one is away that is to take over what its former life counted. That one
 // hears late of the lost count, from a hint, and does not count twice what came before it.
 func TestSimCountsTakenOverLate(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	o := &kvtest.Options{Nodes: 6, Configure: func(_ int, o *kvstore.Options) { o.N, o.MaxRequest, o.Read = 5, time.Minute, kvstore.One }}
 	sim.Run(t, 1, o, func(c *kvtest.Cluster) {
 		sim.AwaitMembers(c, 6)
@@ -450,7 +450,7 @@ func TestSimCountsTakenOverLate(t *testing.T) {
 		time.Sleep(100 * time.Second) // a horizon passes that
 		old := c.Node(loses).Disk().CrashSynced()
 		time.Sleep(10 * time.Second)
-		sim.Put(c, loses, "later", 1)
+		sim.PutTestValue(c, loses, "later", 1)
 		time.Sleep(5 * time.Second) // the others know that there was more
 		c.Partition([]int{loses, keeps}, rest, []int{away})
 		time.Sleep(20 * time.Second) // they take each other for dead

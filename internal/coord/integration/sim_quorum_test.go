@@ -22,8 +22,8 @@ import (
 // one node of three crashes and comes back. Only calls that the crashed node was
 // coordinating fail.
 func TestSimOneOfThreeDown(t *testing.T) {
-	effort.Long(t)
-	sim.RunFewerSeeds(t, 5, func(t *testing.T, seed uint64) {
+	effort.SkipInQuickRun(t)
+	sim.RunSeedsOfSlowTest(t, 5, func(t *testing.T, seed uint64) {
 		sim.Run(t, seed, nil, func(c *kvtest.Cluster) {
 			c.Ready()
 			var calls, crashed atomic.Int64
@@ -103,12 +103,12 @@ func TestSimLossAndReordering(t *testing.T) {
 // TestSimReadNeverGoesBack: a write that reached one owner only is seen by all
 // later reads once one read has seen it, through whichever node.
 func TestSimReadNeverGoesBack(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	seen := 0
 	for seed := range uint64(30) {
 		sim.Run(t, seed, nil, func(c *kvtest.Cluster) {
 			c.Ready()
-			sim.Put(c, 1, "k", 1)
+			sim.PutTestValue(c, 1, "k", 1)
 			// Node 0 writes where nobody hears it.
 			c.Partition([]int{0})
 			_, err := c.Node(0).Put(ctx, "k", check.NewTestValue("k", 2, 80))
@@ -172,7 +172,7 @@ func TestSimPartition(t *testing.T) {
 			sim.Run(t, 1, &o, func(c *kvtest.Cluster) {
 				c.Ready()
 				for k := range 20 {
-					sim.Put(c, k%o.Nodes, fmt.Sprint("key", k), k)
+					sim.PutTestValue(c, k%o.Nodes, fmt.Sprint("key", k), k)
 				}
 				minority := []int{0}
 				if o.Nodes == 5 {
@@ -197,8 +197,8 @@ func TestSimPartition(t *testing.T) {
 					outcomes[outcome]++
 					_, err = c.Node(0).Get(ctx, key)
 					require.True(c.T, errors.Is(err, kvstore.ErrUnavailable) || errors.Is(err, kvstore.ErrPartial) || errors.Is(err, kvstore.ErrTimeout), "%v", err)
-					sim.Put(c, 1, key, 100+k)
-					sim.Get(c, 2, key, 100+k)
+					sim.PutTestValue(c, 1, key, 100+k)
+					sim.RequireTestValue(c, 2, key, 100+k)
 				}
 				require.NotZero(c.T, outcomes[kvstore.NotApplied])
 				require.NotZero(c.T, outcomes[kvstore.Unknown])
@@ -206,14 +206,14 @@ func TestSimPartition(t *testing.T) {
 				c.Settle()
 				for k := range 20 {
 					key := fmt.Sprint("key", k)
-					sim.Put(c, 2, key, 200+k) // above whatever the minority kept
+					sim.PutTestValue(c, 2, key, 200+k) // above whatever the minority kept
 					for i := range c.Nodes() {
-						sim.Get(c, i, key, 200+k)
+						sim.RequireTestValue(c, i, key, 200+k)
 					}
-					sim.Get(c, k%o.Nodes, key, 200+k, kvstore.All)
+					sim.RequireTestValue(c, k%o.Nodes, key, 200+k, kvstore.All)
 					time.Sleep(50 * time.Millisecond) // repair is not waited for beyond a quorum
 					for i := range c.Nodes() {
-						sim.Get(c, i, key, 200+k, kvstore.One)
+						sim.RequireTestValue(c, i, key, 200+k, kvstore.One)
 					}
 				}
 				c.Check()
@@ -235,7 +235,7 @@ func TestSimOneWayCut(t *testing.T) {
 				sim.Run(t, 1, nil, func(c *kvtest.Cluster) {
 					c.Ready()
 					for k := range 10 {
-						sim.Put(c, 0, fmt.Sprint("key", k), k)
+						sim.PutTestValue(c, 0, fmt.Sprint("key", k), k)
 					}
 					c.Cut(from, to)
 					for i := range 60 {
@@ -245,7 +245,7 @@ func TestSimOneWayCut(t *testing.T) {
 						require.Less(c.T, c.Now()-started, 11*time.Second)
 						if node != from && node != to {
 							require.NoError(c.T, err)
-							sim.Get(c, node, key, 100+i)
+							sim.RequireTestValue(c, node, key, 100+i)
 						}
 					}
 					c.Heal()
@@ -272,7 +272,7 @@ func staleOwner(t *testing.T, seed uint64, set func(*kvstore.Options)) []check.V
 		reads := check.LivenessRequirements{Phases: []check.LivenessPhase{{Name: "reads", From: start, To: c.Now(), MinCalls: keys, MinSuccessRate: 1, MaxLatency: 50 * time.Millisecond, Quantile: 1}}}
 		c.SlowDisk(2, 0)
 		time.Sleep(5 * time.Second)
-		return append(check.Liveness(c.History(), reads), sim.ConvergenceViolations(c, check.Exchanged)...)
+		return append(check.LivenessViolations(c.History(), reads), sim.ConvergenceViolations(c, check.Exchanged)...)
 	})
 }
 
@@ -343,7 +343,7 @@ func TestSimReadRepairUnderWay(t *testing.T) {
 				sim.AwaitMembers(c, 3)
 				c.Settle()
 				c.SlowDisk(behind, 300*time.Millisecond)
-				sim.Put(c, 0, "first", 1)
+				sim.PutTestValue(c, 0, "first", 1)
 				time.Sleep(time.Second) // the node knows that its log is slow
 				node := c.Node(reader).DB()
 				repaired, logged := node.Metrics().WriteBacks, c.Node(behind).DB().Metrics().Engine.LogBytes

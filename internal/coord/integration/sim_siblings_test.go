@@ -22,7 +22,7 @@ func keepSiblings() *kvtest.Options {
 // TestSimExpiredRivals: what expired is nobody's rival. However many short-lived values
 // were put, and however large, the key takes every kind of write, and shows what lives.
 func TestSimExpiredRivals(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	for size, puts := range map[int]int{1: 3 * kvstore.MaxSiblings, 600 << 10: 20} {
 		t.Run(fmt.Sprint(size, " bytes"), func(t *testing.T) {
 			sim.Run(t, 1, keepSiblings(), func(c *kvtest.Cluster) {

@@ -38,7 +38,7 @@ func crashWithKeysOnDisk(t *testing.T, c *kvtest.Cluster, keys int, crashing ...
 func TestSimSlowOthersAreAwaited(t *testing.T) {
 	const keys = 20
 	var readTime atomic.Int64
-	slowReads := func(_ int, o *kvstore.Options) { sim.SlowReads(o, &readTime) }
+	slowReads := func(_ int, o *kvstore.Options) { sim.DelayTableReads(o, &readTime) }
 	sim.RunWhenReady(t, &kvtest.Options{Configure: slowReads}, func(t *testing.T, c *kvtest.Cluster) {
 		crashWithKeysOnDisk(t, c, keys, 0)
 		readTime.Store(int64(300 * time.Millisecond))
@@ -55,7 +55,7 @@ func TestSimSlowOthersAreAwaited(t *testing.T) {
 func TestSimFrozenOtherIsNotAwaited(t *testing.T) {
 	const keys = 8
 	var readTime atomic.Int64
-	slowReads := func(_ int, o *kvstore.Options) { sim.SlowReads(o, &readTime) }
+	slowReads := func(_ int, o *kvstore.Options) { sim.DelayTableReads(o, &readTime) }
 	sim.RunWhenReady(t, &kvtest.Options{Configure: slowReads}, func(t *testing.T, c *kvtest.Cluster) {
 		crashWithKeysOnDisk(t, c, keys, 0)
 		readTime.Store(int64(300 * time.Millisecond))
@@ -79,7 +79,7 @@ func TestSimSealsLeaveTheDiskToTheLog(t *testing.T) {
 	var disk sim.ThrottledDisk
 	throttled := func(i int, o *kvstore.Options) {
 		if i == 2 {
-			disk.Wrap(o)
+			disk.WrapFileSystem(o)
 			o.MemoryBytes = 4 << 20
 		}
 	}

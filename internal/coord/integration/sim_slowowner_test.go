@@ -29,7 +29,7 @@ func TestSimHungDisk(t *testing.T) {
 			var delay atomic.Int64
 			o := &kvtest.Options{Nodes: nodes, Configure: func(i int, o *kvstore.Options) {
 				if i == 0 {
-					sim.SlowReads(o, &delay)
+					sim.DelayTableReads(o, &delay)
 				}
 			}}
 			sim.Run(t, 1, o, func(c *kvtest.Cluster) {
@@ -66,7 +66,7 @@ func TestSimGetManyHungOwner(t *testing.T) {
 		var keys []string
 		for i := range 300 {
 			keys = append(keys, fmt.Sprint("key", i))
-			sim.Put(c, i%5, keys[i], i)
+			sim.PutTestValue(c, i%5, keys[i], i)
 		}
 		time.Sleep(time.Second)
 		c.Freeze(3, 3*time.Second)
@@ -88,7 +88,7 @@ func TestSimGetManyHungOwner(t *testing.T) {
 // take no more than twice as long as before, but for a hundredth of them; and when its disk
 // is well again it is asked again.
 func TestSimSlowOwner(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	const keys = 20_000
 	run := func(t *testing.T) (before, slow time.Duration) {
 		var delay atomic.Int64
@@ -96,7 +96,7 @@ func TestSimSlowOwner(t *testing.T) {
 			o.MemoryBytes = 64 << 20
 			if i == 2 {
 				o.MemoryBytes = 8 << 20 // or its cache would soon hold all keys
-				sim.SlowReads(o, &delay)
+				sim.DelayTableReads(o, &delay)
 			}
 		}}
 		sim.Run(t, 1, o, func(c *kvtest.Cluster) {
@@ -187,7 +187,7 @@ func degraded(c *kvtest.Cluster, n *kvtest.Node) (ids []string) {
 func TestSimScanHungOwner(t *testing.T) {
 	const keys = 5000 // several pages
 	var delays [3]atomic.Int64
-	o := &kvtest.Options{Configure: func(i int, o *kvstore.Options) { sim.SlowReads(o, &delays[i]) }}
+	o := &kvtest.Options{Configure: func(i int, o *kvstore.Options) { sim.DelayTableReads(o, &delays[i]) }}
 	sim.Run(t, 1, o, func(c *kvtest.Cluster) {
 		sim.AwaitMembers(c, 3)
 		c.Settle()
@@ -232,7 +232,7 @@ func syncLazily(_ int, o *kvstore.Options) { o.Sync = kvstore.SyncEvery(time.Sec
 
 // TestSimAhead: writes at One that outrun the other owners slow their caller, and leave no hints.
 func TestSimAhead(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	sim.Run(t, 1, &kvtest.Options{Configure: syncLazily}, func(c *kvtest.Cluster) {
 		sim.AwaitMembers(c, 3)
 		putAtOne(c, 1) // the first waits for the disk

@@ -18,7 +18,7 @@ import (
 // Strong reads delete an expired value by ballots while puts refill it. The waits of those ballots make healthy owners
 // look slow, but a put still needs their answers to learn its outcome.
 func TestSimRefillsAfterStrongReadsSucceed(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	o := &kvtest.Options{MinSync: 2 * time.Millisecond, MaxSync: 8 * time.Millisecond}
 	sim.RunWhenReady(t, o, func(t *testing.T, c *kvtest.Cluster) {
 		for round := range uint64(200) {

@@ -106,7 +106,7 @@ func forgottenBallot(fail failedWrite) func(*testing.T) error {
 
 // awaitReads waits until node 0 has a majority for reads.
 func awaitReads(c *kvtest.Cluster) {
-	sim.Until(c, time.Minute, "a majority answers", func() bool {
+	sim.WaitUntil(c, time.Minute, "a majority answers", func() bool {
 		_, err := db(c, 0).Get(ctx, "other")
 		return errors.Is(err, kvstore.ErrNotFound)
 	})
@@ -178,7 +178,7 @@ func healWithoutTheBallot(t *testing.T, c *kvtest.Cluster) error {
 	c.LoseDisk(2)
 	c.Partition([]int{4})
 	c.Restart(2)
-	sim.Until(c, 10*time.Minute, "node 2 has healed", func() bool {
+	sim.WaitUntil(c, 10*time.Minute, "node 2 has healed", func() bool {
 		return probe.Cluster(db(c, 2)).Ready() && db(c, 2).Metrics().Incomplete == 0
 	})
 	c.Partition([]int{3}, []int{4})

@@ -83,7 +83,7 @@ func putsBesideBusyCounter(t *testing.T, c *kvtest.Cluster) error {
 		for !done.Load() {
 			var seen []string
 			_, err := db(c, i).Update(ctx, "key", func(it kvstore.Item) ([]byte, error) {
-				seen = sim.Values(it)
+				seen = sim.SiblingValues(it)
 				return counter.Value, nil
 			})
 			mu.Lock()

@@ -27,7 +27,7 @@ var farApart = kvtest.Options{MinDelay: 10 * time.Millisecond, MaxDelay: 10 * ti
 // plainRecord is a write at Quorum that a node stamps so far ahead of its time.
 func plainRecord(c *kvtest.Cluster, node int, ahead time.Duration, value string) replica.Record {
 	s := probe.Store(db(c, node))
-	return replica.Record{Dot: vclock.Dot{Stamp: s.Clock.StampFromNow(ahead), Actor: s.Self.LastWriterWinsActor(paxos.Tentative)}, Value: []byte(value)}
+	return replica.Record{Dot: vclock.Dot{Stamp: s.Clock.TimestampAtNowPlus(ahead), Actor: s.Self.LastWriterWinsActor(paxos.Tentative)}, Value: []byte(value)}
 }
 
 // overwrittenBeforeWriteBack: a read finds a put at one owner, and another put reaches the other two before
@@ -209,7 +209,7 @@ func TestSimCarriedBallotIsNotOvertaken(t *testing.T) {
 		for key, want := range map[string]paxos.WriteVisibility{"carried": paxos.NeverVisible, "not carried": paxos.SupersededUnseen} {
 			time.Sleep(time.Second)
 			s := probe.Store(db(c, 0))
-			strong := proposed(paxos.BallotAbove(s.Clock.StampFromNow(0), 0), "value")
+			strong := proposed(paxos.BallotAbove(s.Clock.TimestampAtNowPlus(0), 0), "value")
 			if key == "carried" {
 				set, err := strong.Set()
 				require.NoError(t, err)
@@ -218,7 +218,7 @@ func TestSimCarriedBallotIsNotOvertaken(t *testing.T) {
 			}
 			deleted := plainRecord(c, 0, time.Millisecond, "")
 			copyTo(t, c, 0, key, deleted)
-			require.Equal(t, want, paxos.VisibilityFromRejection(s.Ballots.VoteOrReject(ring.Token(key), strong.Dot, deleted.Dot, time.Now)), key)
+			require.Equal(t, want, paxos.DecodeWriteVisibility(s.Ballots.VoteOrReject(ring.Token(key), strong.Dot, deleted.Dot, time.Now)), key)
 		}
 	})
 }

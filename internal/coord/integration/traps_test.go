@@ -75,7 +75,7 @@ func (tr trap) run(t *testing.T) (err error) {
 }
 
 func TestSimTraps(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	for name, tr := range traps {
 		t.Run(name, func(t *testing.T) { require.NoError(t, tr.run(t)) })
 	}
@@ -98,7 +98,7 @@ func promise(t *testing.T, c *kvtest.Cluster, key string, nodes ...int) (ballot 
 
 // proposed is the record of a write under a ballot.
 func proposed(ballot uint64, value string) replica.Record {
-	return replica.FromSet(new(paxos.Proposal).Write(&paxos.PrepareResult{Ballot: ballot}, paxos.ProposedValue{Sibling: vclock.Sibling{Value: []byte(value)}}))
+	return replica.FromSet(new(paxos.Proposal).BuildRecordAndMarkSent(&paxos.PrepareResult{Ballot: ballot}, paxos.ProposedValue{Sibling: vclock.Sibling{Value: []byte(value)}}))
 }
 
 // copyTo brings a record to a node as repair would.
@@ -145,7 +145,7 @@ func causalDeleteUnderSeal(t *testing.T, c *kvtest.Cluster) error {
 	found := paxos.PrepareResult{Ballot: promise(t, c, "key", 0, 1, 2), Set: vclock.Plain(vclock.Sibling{Dot: first.Clock().Max(), Value: []byte("first")})}
 	time.Sleep(time.Millisecond)
 	require.NoError(t, db(c, 0).Delete(ctx, "key", kvstore.Replaces(first)))
-	copyTo(t, c, 2, "key", replica.FromSet(found.NoOpRecord()))
+	copyTo(t, c, 2, "key", replica.FromSet(found.BuildNoOpRecord()))
 	it, err := db(c, 2).Get(ctx, "key", kvstore.All)
 	require.NoError(t, err)
 	if string(it.Value) != "second" || len(it.Siblings()) > 0 {
@@ -163,7 +163,7 @@ func causalDeleteWhereSealIsGone(t *testing.T, c *kvtest.Cluster) error {
 		Ballot: paxos.BallotAbove(probe.Store(db(c, 0)).Clock.StampAheadOfWallClock(100*time.Millisecond), 0),
 		Set:    vclock.Set{}.Write(vclock.History{}, vclock.Sibling{Dot: old.Clock().Max(), Value: []byte("old")}),
 	}
-	seal := found.NoOpRecord()
+	seal := found.BuildNoOpRecord()
 	unfinished := seal.Write(seal.History, vclock.Sibling{Dot: vclock.Dot{Stamp: found.Ballot + 1, Actor: 1}, Tombstone: true})
 	copyTo(t, c, 2, "key", replica.FromSet(seal))
 	copyTo(t, c, 1, "key", replica.FromSet(unfinished))
@@ -192,8 +192,8 @@ func deleteReadBesideASeal(t *testing.T, c *kvtest.Cluster) error {
 	sealed, err := held.Set()
 	require.NoError(t, err)
 	found := paxos.PrepareResult{Ballot: promise(t, c, "key", 1, 2), Set: sealed}
-	s.Ballots.NoteRecordSentToProposer(&paxos.Prepare{Key: "key", Token: ring.Token("key"), Ballot: found.Ballot}, &held.Record, held.Horizon.Stamp)
-	copyTo(t, c, 2, "key", replica.FromSet(found.NoOpRecord()))
+	s.Ballots.MarkRecordSentToProposer(&paxos.Prepare{Key: "key", Token: ring.Token("key"), Ballot: found.Ballot}, &held.Record, held.Horizon.Stamp)
+	copyTo(t, c, 2, "key", replica.FromSet(found.BuildNoOpRecord()))
 	deleted := replica.FromSet(sealed.Write(sealed.History, vclock.Sibling{Dot: vclock.Dot{Stamp: found.Ballot + 1, Actor: 1}, Tombstone: true}))
 	copyTo(t, c, 0, "key", deleted)
 	_, err = db(c, 0).Get(ctx, "key")

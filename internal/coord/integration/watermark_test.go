@@ -20,7 +20,7 @@ func TestSimWatermarkReachesAHandedOverRead(t *testing.T) {
 		awaitWhole(c)
 		c.Skew(0, -time.Hour)
 		c.Skew(1, 400*time.Millisecond)
-		sim.Until(c, time.Minute, "the wrong clock to be noticed", probe.Cluster(db(c, 0)).IsClockWrong)
+		sim.WaitUntil(c, time.Minute, "the wrong clock to be noticed", probe.Cluster(db(c, 0)).IsClockWrong)
 		key := sim.KeyOwnedBy(db(c, 0), "n1", "n2", "n3")
 		put(t, db(c, 2), key, "value", kvstore.TTL(time.Second))
 		time.Sleep(610 * time.Millisecond)

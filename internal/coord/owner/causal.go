@@ -16,7 +16,7 @@ import (
 // equals the record that was sent. If the key cannot be read, the status is Uncertain, because the write is already
 // stored.
 func (o *Owner) replyToCausalWrite(r cluster.Request, sent replica.KeyRecord) {
-	started := o.withLocalRecord(sent.Key, func(c store.LocalRecord, err error) {
+	started := o.tryVisitLocalRecord(sent.Key, func(c store.LocalRecord, err error) {
 		if err != nil || !c.Found() {
 			r.ReplyWithStatus(replica.Uncertain)
 			return
@@ -41,7 +41,7 @@ func (o *Owner) isCausalReadRepair(w *store.WriteBatch) bool {
 		return false
 	}
 	r := &w.Records[0].Record
-	return r.Causal && !paxos.HasProposedValue(r) && defences.MissedBallots
+	return r.Causal && !paxos.HasValueProposedByPaxos(r) && defences.MissedBallots
 }
 
 // rejectIfRacedWithPaxos adds a check to the completion callback of w, a read repair of a causal record. The repair
@@ -62,7 +62,7 @@ func (o *Owner) rejectIfRacedWithPaxos(w *store.WriteBatch) {
 		// The callback below may run on a worker instead of the WAL goroutine, so its reply cannot be batched with
 		// the other replies of the group commit.
 		w.InGroup = false
-		started := o.withLocalRecord(sent.Key, func(c store.LocalRecord, readErr error) {
+		started := o.tryVisitLocalRecord(sent.Key, func(c store.LocalRecord, readErr error) {
 			// The store has already validated both records.
 			written, _ := sent.Set()
 			held, _ := c.Set()
@@ -83,9 +83,9 @@ func (o *Owner) rejectIfRacedWithPaxos(w *store.WriteBatch) {
 	}
 }
 
-// withLocalRecord calls visit with the local record of key: immediately if the record is in memory, and otherwise
+// tryVisitLocalRecord calls visit with the local record of key: immediately if the record is in memory, and otherwise
 // on a worker. It never blocks, and returns false if no worker is free.
-func (o *Owner) withLocalRecord(key []byte, visit func(store.LocalRecord, error)) (started bool) {
+func (o *Owner) tryVisitLocalRecord(key []byte, visit func(store.LocalRecord, error)) (started bool) {
 	inMemory := o.store.VisitRecordIfInMemory(key, func(c store.LocalRecord) { visit(c, nil) })
 	if inMemory {
 		return true

@@ -14,7 +14,7 @@ import (
 )
 
 // OpConfirmExpiry asks an owner to confirm that some records have expired permanently (rule: read-expiry). The
-// request is encoded like replica.OpWriteMany, but each record carries only a paxos.RecordFingerprint in place of its
+// request is encoded like replica.OpWriteMany, but each record carries only a paxos.FingerprintOfRecord in place of its
 // dot, and its latest expiry time. Versions up to 0.6.0 have no handler for this operation.
 //
 // The answer for a key is:
@@ -38,12 +38,12 @@ func (o *Owner) serveConfirmExpiry(r cluster.Request) {
 func (o *Owner) ConfirmExpiry(q *replica.ManyRequest, deadline time.Time) replica.ManyReply {
 	answers := make([]replica.ManyAnswer, len(q.Records))
 	for i := range q.Records {
-		answers[i].Status = o.confirmExpiryOf(&q.Records[i], q.Epoch, deadline)
+		answers[i].Status = o.confirmRecordHasExpired(&q.Records[i], q.Epoch, deadline)
 	}
 	return replica.ManyReply{Reply: o.store.ReplyHeader(replica.OK), Answers: answers}
 }
 
-func (o *Owner) confirmExpiryOf(expired *replica.KeyRecord, epoch uint64, deadline time.Time) replica.Status {
+func (o *Owner) confirmRecordHasExpired(expired *replica.KeyRecord, epoch uint64, deadline time.Time) replica.Status {
 	// First raise the expiry watermark, the time up to which values count as expired whatever the local clock says.
 	// A Paxos ballot or new owner that arrives after the checks below then also treats the value as expired.
 	raised := o.cluster.RaiseExpiryWatermark(expired.Deadline)
@@ -59,7 +59,7 @@ func (o *Owner) confirmExpiryOf(expired *replica.KeyRecord, epoch uint64, deadli
 	sweepCount := o.store.Ballots.PromiseSweepCount()
 	check := func(c store.LocalRecord) {
 		switch {
-		case paxos.RecordFingerprint(&c.Record) != expired.Dot:
+		case paxos.FingerprintOfRecord(&c.Record) != expired.Dot:
 			status = replica.Behind
 		case o.store.Ballots.MayOpenBallotExtendTTL(sweepCount, token, expired.Key, &c.Record, c.Horizon.Stamp):
 			status = replica.Superseded
@@ -84,7 +84,7 @@ func (o *Owner) confirmExpiryOf(expired *replica.KeyRecord, epoch uint64, deadli
 //
 // A Paxos proposer that receives the watermark cannot extend r's TTL, so reads need not wait for that proposer.
 func (o *Owner) raiseExpiryWatermarkIfExpired(r *replica.Record) (isExpiryPermanent bool) {
-	deadline := siblings.RecordExpiryTime(r)
+	deadline := siblings.ExpiryMillisOfRecord(r)
 	if deadline == 0 || o.cluster.IsClockWrong() || deadline > o.cluster.AgreedNowForExpiry().UnixMilli() {
 		return false
 	}

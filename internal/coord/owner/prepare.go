@@ -41,7 +41,7 @@ func (o *Owner) Start() {
 	})
 	o.life.Go(func() {
 		o.repeatWhileNeeded(o.promiseMade, promiseSweepInterval,
-			func() bool { return ballots.PromiseAndWaiterCount() > 0 }, ballots.SweepPromises)
+			func() bool { return ballots.PromiseAndWaiterCount() > 0 }, ballots.DiscardObsoletePromises)
 	})
 }
 
@@ -102,7 +102,7 @@ var pendingPreparePool = sync.Pool{New: func() any { return new(pendingPrepare) 
 func (o *Owner) newPendingPrepare(epoch uint64, prepare paxos.Prepare, deadline time.Time) *pendingPrepare {
 	p := pendingPreparePool.Get().(*pendingPrepare)
 	if p.Decided == nil {
-		p.Decided = p.handleDecision
+		p.Decided = p.readKeyIfPromisedElseRefuse
 	}
 	prepare.Decided = p.Decided
 	p.Prepare = prepare
@@ -123,9 +123,9 @@ func (p *pendingPrepare) answer(status replica.Status, c store.LocalRecord, high
 	pendingPreparePool.Put(p)
 }
 
-// HandleLocalPrepare handles a Paxos prepare from the local coordinator, without blocking. The ballot may have to wait for
+// ServeLocalPrepare handles a Paxos prepare from the local coordinator, without blocking. The ballot may have to wait for
 // another ballot's lease on the key. The node then promises the ballot, reads the key and calls answer.
-func (o *Owner) HandleLocalPrepare(epoch uint64, prepare paxos.Prepare, deadline time.Time, answer PrepareCallback) {
+func (o *Owner) ServeLocalPrepare(epoch uint64, prepare paxos.Prepare, deadline time.Time, answer PrepareCallback) {
 	p := o.newPendingPrepare(epoch, prepare, deadline)
 	p.local = answer
 	p.validateAndSubmit()
@@ -147,7 +147,7 @@ func (p *pendingPrepare) validateAndSubmit() {
 	case ballots.CanPromiseWithoutSync(p.Ballot):
 		p.submitToAcceptor()
 	default:
-		started := o.life.Workers.RunBlockingRequest(len(p.Key), func() {
+		started := o.life.Workers.TryGoBlockingRequest(len(p.Key), func() {
 			began := run.Now()
 			err := ballots.MakePromiseDurable(o.life.Context(), p.Ballot, p.deadline)
 			o.Waits.RecordIfLong(p.Key, activity.LocalDisk, began)
@@ -163,7 +163,7 @@ func (p *pendingPrepare) validateAndSubmit() {
 	}
 }
 
-// submitToAcceptor passes the prepare to the Paxos acceptor, which calls handleDecision.
+// submitToAcceptor passes the prepare to the Paxos acceptor, which calls readKeyIfPromisedElseRefuse.
 func (p *pendingPrepare) submitToAcceptor() {
 	o := p.owner
 	// Copy the request, because p may be answered and reused before the acceptor returns.
@@ -178,9 +178,9 @@ func (p *pendingPrepare) submitToAcceptor() {
 	}
 }
 
-// handleDecision receives the acceptor's decision. If the ballot was promised, it reads the key and answers the
+// readKeyIfPromisedElseRefuse receives the acceptor's decision. If the ballot was promised, it reads the key and answers the
 // proposer.
-func (p *pendingPrepare) handleDecision(status replica.Status, higherBallot uint64) {
+func (p *pendingPrepare) readKeyIfPromisedElseRefuse(status replica.Status, higherBallot uint64) {
 	s := p.owner.store
 	if status == replica.OK {
 		// The key's partition may have begun to move while the prepare was waiting, so validate the prepare again.
@@ -227,7 +227,7 @@ func (p *pendingPrepare) answerWithRecord(c store.LocalRecord) {
 	}
 	c.MayHaveExpired = false
 	c.ReadUncertainty = paxos.ReadUncertainty{
-		Contested: !p.owner.store.Ballots.NoteRecordSentToProposer(&p.Prepare, &c.Record, c.Horizon.Stamp),
+		Contested: !p.owner.store.Ballots.MarkRecordSentToProposer(&p.Prepare, &c.Record, c.Horizon.Stamp),
 	}
 	p.answer(replica.OK, c, 0)
 }

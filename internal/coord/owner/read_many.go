@@ -95,14 +95,14 @@ func (o *Owner) readMany(limits *replySizeLimiter, q *replica.ManyRequest, deadl
 				if admit(tokens[next+i]) != replica.OK {
 					return false
 				}
-				answer(limits.add(c), &c.Record)
+				answer(limits.admitRecord(c), &c.Record)
 				return true
 			})
 			next += inMemory
 			if next == len(keys) || admit(tokens[next]) != replica.OK {
 				continue
 			}
-			err := o.store.VisitRecordWithDeadline(keys[next], deadline, func(c store.LocalRecord) { answer(limits.add(&c), &c.Record) })
+			err := o.store.VisitRecordWithDeadline(keys[next], deadline, func(c store.LocalRecord) { answer(limits.admitRecord(&c), &c.Record) })
 			if err != nil {
 				answer(errs.ToStatus(err), nil)
 			}
@@ -126,10 +126,10 @@ func (l *replySizeLimiter) isFull() bool {
 	return l.full || l.largeBytes >= maxLargeValueBytes || l.totalBytes > replica.ManyBytes
 }
 
-// add returns the status with which to answer for the local record c, and counts its value towards the limits. It
+// admitRecord returns the status with which to answer for the local record c, and counts its value towards the limits. It
 // removes the value from c if the reply omits it. Such a value still counts, so that this owner does not keep reading
 // after the owner that sends the values has stopped.
-func (l *replySizeLimiter) add(c *store.LocalRecord) replica.Status {
+func (l *replySizeLimiter) admitRecord(c *store.LocalRecord) replica.Status {
 	mayBeChanged := c.MayBeChangedByPaxos()
 	size := len(c.Value)
 	if l.omitValues && !c.Causal {

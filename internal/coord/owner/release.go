@@ -32,7 +32,7 @@ func (o *Owner) ReleasePrepare(p *paxos.Prepare) {
 	o.store.Ballots.ReleasePrepare(run.Now(), p)
 }
 
-func (o *Owner) serveRelease(r cluster.Request) {
+func (o *Owner) serveReleasePrepare(r cluster.Request) {
 	q, p, err := paxos.DecodePrepare(r.Body)
 	if r.Admit(err, q.To, q.Epoch, q.Stamp) != nil {
 		o.ReleasePrepare(&p)

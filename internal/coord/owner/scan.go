@@ -42,7 +42,7 @@ const pageTimeBudget = 250 * time.Millisecond
 
 func (o *Owner) serveScan(r cluster.Request) {
 	run.GrowStack()
-	q, opts, err := decodeScan(r.Op, r.Body)
+	q, opts, err := decodeScanRequest(r.Op, r.Body)
 	if r.Admit(err, q.To, q.Epoch, q.Stamp) == nil || !o.admitRead(r) {
 		return
 	}
@@ -86,7 +86,7 @@ func (o *Owner) ScanPage(m *Arena, q *replica.ScanRequest, opts PageOptions, dea
 	// skippedKey is a buffer for the last key that was filtered out.
 	var skippedKey []byte
 	maxSize := opts.MaxBytes()
-	maxWholeSize := opts.scaleLimit(maxUntruncatedBytes)
+	maxWholeSize := opts.reduceLimitForBackoff(maxUntruncatedBytes)
 	pastStartKey := len(q.After) == 0
 	began := run.Now()
 	// Spend at most half of the remaining time on reading, so that a partial page can still reach the coordinator
@@ -160,7 +160,7 @@ func (o *Owner) isPurgeable(place *store.Place, rec *lsm.Record, now uint64) boo
 func (m *Arena) appendRecord(rec *lsm.Record, detail ValueTruncation, omitValue bool) *replica.KeyRecord {
 	m.Records = append(m.Records, replica.KeyRecord{})
 	kept := &m.Records[len(m.Records)-1]
-	store.SetReplicaRecord(&kept.Record, rec)
+	store.FillReplicaRecord(&kept.Record, rec)
 	if detail != Values {
 		kept.Record = detail.TruncateValues(kept.Record)
 	}

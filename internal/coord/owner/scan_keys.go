@@ -36,11 +36,11 @@ const (
 )
 
 // MaxBytes returns the limit on the total size of the page's keys and values. The last record may exceed it.
-func (f PageOptions) MaxBytes() int { return f.scaleLimit(PageBytes) }
+func (f PageOptions) MaxBytes() int { return f.reduceLimitForBackoff(PageBytes) }
 
-// scaleLimit returns fullPageLimit halved once for each backoff level in f.Step, so that pages shrink after
+// reduceLimitForBackoff returns fullPageLimit halved once for each backoff level in f.Step, so that pages shrink after
 // timeouts.
-func (f PageOptions) scaleLimit(fullPageLimit int) int {
+func (f PageOptions) reduceLimitForBackoff(fullPageLimit int) int {
 	_, size := f.Step.ScaleWindowAndSize(1, fullPageLimit, 1)
 	return size
 }
@@ -109,8 +109,8 @@ func truncatedValue(s vclock.Sibling, keepCRDTs bool) []byte {
 	return s.Value[:header+1]
 }
 
-// decodeScan decodes the request of any operation that reads a page.
-func decodeScan(op replica.Op, b []byte) (replica.ScanRequest, PageOptions, error) {
+// decodeScanRequest decodes the request of any operation that reads a page.
+func decodeScanRequest(op replica.Op, b []byte) (replica.ScanRequest, PageOptions, error) {
 	var opts PageOptions
 	if op == OpScanKeys {
 		if len(b) < 2 || ValueTruncation(b[0]&^detailFlags) > Keys {

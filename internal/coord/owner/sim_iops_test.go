@@ -24,7 +24,7 @@ func TestSimServiceReturnsAfterDipInIOPS(t *testing.T) {
 		}
 	}
 	o := &kvtest.Options{Stall: time.Hour, Configure: func(i int, o *kvstore.Options) {
-		volumes[i].Wrap(o)
+		volumes[i].WrapFileSystem(o)
 		o.MemoryBytes = 2 << 20
 	}}
 	sim.Run(t, 1, o, func(c *kvtest.Cluster) {
@@ -81,7 +81,7 @@ func TestSimServiceReturnsAfterDipInIOPS(t *testing.T) {
 // TestSimGetOfSingleNodeEndsOnSlowDisk has no context that would end the calls.
 func TestSimGetOfSingleNodeEndsOnSlowDisk(t *testing.T) {
 	var readTime atomic.Int64
-	o := &kvtest.Options{Nodes: 1, Stall: time.Hour, Configure: func(_ int, o *kvstore.Options) { sim.SlowReads(o, &readTime) }}
+	o := &kvtest.Options{Nodes: 1, Stall: time.Hour, Configure: func(_ int, o *kvstore.Options) { sim.DelayTableReads(o, &readTime) }}
 	sim.Run(t, 1, o, func(c *kvtest.Cluster) {
 		c.Settle()
 		_, err := c.Node(0).DB().Put(c.T.Context(), "key", []byte("value"))

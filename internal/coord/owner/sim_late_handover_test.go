@@ -21,7 +21,7 @@ func TestSimLateHandOver(t *testing.T) {
 	sim.Run(t, 1, nil, func(c *kvtest.Cluster) {
 		sim.AwaitMembers(c, 3)
 		c.Settle()
-		sim.Put(c, 0, "k", 1)
+		sim.PutTestValue(c, 0, "k", 1)
 		db := c.Node(wrong).DB()
 		s := probe.Store(db)
 		_, err := s.Horizons.AdvanceClosedTimestamp(s.Place().Ring.NewSet(), vclock.NewStamp(time.Now().Add(time.Hour)))
@@ -37,6 +37,6 @@ func TestSimLateHandOver(t *testing.T) {
 		_, err = db.Put(soon, "k", []byte("late"))
 		require.Equal(c.T, kvstore.Unknown, kvstore.OutcomeOf(err), "%v", err)
 		time.Sleep(5 * timeout)
-		sim.Get(c, 0, "k", 1)
+		sim.RequireTestValue(c, 0, "k", 1)
 	})
 }

@@ -28,7 +28,7 @@ func queued(t *testing.T, seed uint64, set func(*kvstore.Options)) []check.Viola
 		sim.AwaitMembers(c, 3)
 		c.Settle()
 		key := sim.KeyOwnedBy(c.Node(0).DB(), "n0")
-		sim.Put(c, 0, key, 0)
+		sim.PutTestValue(c, 0, key, 0)
 		c.SlowDisk(0, 300*time.Millisecond)
 		var writers sync.WaitGroup
 		for id := range 30 {
@@ -47,7 +47,7 @@ func queued(t *testing.T, seed uint64, set func(*kvstore.Options)) []check.Viola
 		require.NoError(c.T, err)
 		done := int64(len(it.Siblings()) - 1)
 		require.Positive(c.T, done)
-		return check.Liveness(nil, check.LivenessRequirements{Peaks: []check.PeakAndLimit{{Name: "writes done", Value: done, Limit: 4}}})
+		return check.LivenessViolations(nil, check.LivenessRequirements{Peaks: []check.PeakAndLimit{{Name: "writes done", Value: done, Limit: 4}}})
 	})
 }
 
@@ -77,7 +77,7 @@ func flood(c *kvtest.Cluster, n int, call func(i int) error) (done int, refused 
 // TestSimFullQueues fills every bounded queue of a node. What is beyond the bound is
 // refused, at once and without a trace; the rest is done, and then there is room again.
 func TestSimFullQueues(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	const more = 50
 	key := func(i int) string { return fmt.Sprintf("key-%012d", i) }
 	// full requires that a queue had its bound, and that no refused write left anything.
@@ -202,7 +202,7 @@ func TestSimFullQueues(t *testing.T) {
 			o := &kvtest.Options{Nodes: 2, Configure: func(i int, o *kvstore.Options) {
 				o.Proxy = i == 1
 				if i == 0 {
-					sim.SlowReads(o, &delay)
+					sim.DelayTableReads(o, &delay)
 				}
 			}}
 			sim.Run(t, 1, o, func(c *kvtest.Cluster) {
@@ -234,7 +234,7 @@ func TestSimFullQueues(t *testing.T) {
 
 // TestSimDefences switches off one rule of queues after the other, and expects a checker to notice.
 func TestSimDefences(t *testing.T) {
-	sim.RequireBugsDetected(t, []sim.Bug{
+	sim.RequireBugsDetected(t, []sim.InjectedBug{
 		{Name: "what nobody waits for is done", Find: queued, Off: "Expiry", Rule: "K8", Seed: 1},
 	})
 }

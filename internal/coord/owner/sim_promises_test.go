@@ -57,7 +57,7 @@ func TestSimSweepSparesTheDisk(t *testing.T) {
 		readsOfSweeps := func(n int) uint64 {
 			before := st.Engine().Metrics().TableReads
 			for range n {
-				st.Ballots.SweepPromises()
+				st.Ballots.DiscardObsoletePromises()
 			}
 			return st.Engine().Metrics().TableReads - before
 		}

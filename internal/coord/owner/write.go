@@ -35,7 +35,7 @@ func (o *Owner) ackIfStoredElseWrite(w *store.WriteBatch, deadline time.Time) {
 	w.CloneRecords()
 	w.Began = time.Time{} // Keep the time spent waiting for a worker out of the WAL latency metric.
 	started := o.store.TryReadAsync(func() {
-		confirmed := o.store.ConfirmReadRepairFromDisk(w)
+		confirmed := o.store.AckReadRepairIfOnDisk(w)
 		if !confirmed {
 			o.write(w, deadline)
 		}
@@ -52,7 +52,7 @@ func (o *Owner) write(w *store.WriteBatch, deadline time.Time) {
 		slowly := func() { o.writeSlowPath(w, verdict, deadline) }
 		started := false
 		if verdict != store.Reread {
-			started = o.life.Workers.RunBlockingRequest(size, slowly)
+			started = o.life.Workers.TryGoBlockingRequest(size, slowly)
 		} else {
 			started = o.life.Workers.TryGo(slowly)
 		}

@@ -50,9 +50,9 @@ func (e *KeyHistories) NewSessionContext(ctx context.Context) context.Context {
 func (e *KeyHistories) MergeIntoSession(ctx context.Context) {
 	s := FromContext(ctx)
 	for _, k := range e.Keys {
-		s.NoteVersion(k.Key, vclock.Version{Past: k.Past})
+		s.MarkVersionSeen(k.Key, vclock.Version{Past: k.Past})
 		for _, dot := range k.Own {
-			s.NoteVersion(k.Key, vclock.Version{Own: dot})
+			s.MarkVersionSeen(k.Key, vclock.Version{Own: dot})
 		}
 	}
 }

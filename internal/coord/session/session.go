@@ -57,8 +57,8 @@ func (s *Session) AreSeenWritesIncludedIn(key string, v vclock.Version) bool {
 	return v.Past.Covers(k.past) && !slices.ContainsFunc(k.own, func(d vclock.Dot) bool { return !v.Contains(d) })
 }
 
-// MaxDot returns the highest dot that the session has seen for key.
-func (s *Session) MaxDot(key string) vclock.Dot {
+// HighestSeenDot returns the highest dot that the session has seen for key.
+func (s *Session) HighestSeenDot(key string) vclock.Dot {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	k := s.mu.seen[key]
@@ -77,12 +77,12 @@ func (s *Session) MaxDot(key string) vclock.Dot {
 // HasSeen reports whether ctx carries a session that has seen any write of the key.
 func HasSeen(ctx context.Context, key string) bool {
 	s := FromContext(ctx)
-	return s != nil && !s.MaxDot(key).IsZero()
+	return s != nil && !s.HighestSeenDot(key).IsZero()
 }
 
-// NoteVersion records that the session has seen version v of key. It does nothing if s is nil or too full to track
+// MarkVersionSeen records that the session has seen version v of key. It does nothing if s is nil or too full to track
 // the key.
-func (s *Session) NoteVersion(key string, v vclock.Version) {
+func (s *Session) MarkVersionSeen(key string, v vclock.Version) {
 	if s == nil {
 		return
 	}
@@ -99,11 +99,11 @@ func (s *Session) NoteVersion(key string, v vclock.Version) {
 	k.own = slices.DeleteFunc(k.own, k.past.Contains)
 }
 
-// NoteRecord records that the session in ctx, if any, has seen the record r of key.
-func NoteRecord(ctx context.Context, key string, r replica.Record) {
+// MarkRecordSeen records that the session in ctx, if any, has seen the record r of key.
+func MarkRecordSeen(ctx context.Context, key string, r replica.Record) {
 	if s := FromContext(ctx); s != nil && r.Found() {
 		set, _ := r.Set() // The caller has already decoded r.
-		s.NoteVersion(key, vclock.Version{Past: set.History})
+		s.MarkVersionSeen(key, vclock.Version{Past: set.History})
 	}
 }
 

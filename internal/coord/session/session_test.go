@@ -15,8 +15,8 @@ func upTo(stamp uint64) vclock.Version {
 
 func TestASessionDoesNotGoBack(t *testing.T) {
 	s := FromContext(NewContext(t.Context()))
-	s.NoteVersion("k", upTo(5))
-	s.NoteVersion("k", upTo(3))
+	s.MarkVersionSeen("k", upTo(5))
+	s.MarkVersionSeen("k", upTo(3))
 	require.False(t, s.AreSeenWritesIncludedIn("k", upTo(4)))
 	require.True(t, s.AreSeenWritesIncludedIn("k", upTo(5)))
 	require.True(t, s.AreSeenWritesIncludedIn("other", upTo(1)))
@@ -25,7 +25,7 @@ func TestASessionDoesNotGoBack(t *testing.T) {
 func TestAFullSessionKeepsItsKeys(t *testing.T) {
 	s := FromContext(NewContext(t.Context()))
 	for i := range maxSessionKeys {
-		s.NoteVersion(strconv.Itoa(i), upTo(5))
+		s.MarkVersionSeen(strconv.Itoa(i), upTo(5))
 	}
 	require.False(t, s.CanTrack("new"))
 	require.True(t, s.CanTrack("0"))
@@ -33,13 +33,13 @@ func TestAFullSessionKeepsItsKeys(t *testing.T) {
 
 func TestAnExcerptGoesThereAndBack(t *testing.T) {
 	client := NewContext(t.Context())
-	FromContext(client).NoteVersion("k", upTo(5))
+	FromContext(client).MarkVersionSeen("k", upTo(5))
 
 	node := CopyKeyHistories(client, []string{"k"}).NewSessionContext(t.Context())
 	require.False(t, FromContext(node).AreSeenWritesIncludedIn("k", upTo(4)))
 	require.False(t, FromContext(node).CanTrack("other"))
 
-	FromContext(node).NoteVersion("k", upTo(7))
+	FromContext(node).MarkVersionSeen("k", upTo(7))
 	CopyKeyHistories(node, []string{"k"}).MergeIntoSession(client)
-	require.EqualValues(t, 7, FromContext(client).MaxDot("k").Stamp)
+	require.EqualValues(t, 7, FromContext(client).HighestSeenDot("k").Stamp)
 }

@@ -18,8 +18,8 @@ func IsEmptyCollection(s crdt.State) bool {
 	return s.Kind() != crdt.CounterKind && len(s.Elements()) == 0 && len(s.Fields()) == 0
 }
 
-// IsEmptyCollectionDelete reports whether s is a tombstone that was written because a set or map became empty.
-func IsEmptyCollectionDelete(s vclock.Sibling) bool { return emptiedCollectionKind(s) != 0 }
+// IsTombstoneOfEmptiedCollection reports whether s is a tombstone that was written because a set or map became empty.
+func IsTombstoneOfEmptiedCollection(s vclock.Sibling) bool { return emptiedCollectionKind(s) != 0 }
 
 // emptiedCollectionKind returns the CRDT kind if s is the tombstone of a set or map that became empty, and 0 otherwise.
 func emptiedCollectionKind(s vclock.Sibling) crdt.Kind {
@@ -38,14 +38,14 @@ func emptiedCollectionKind(s vclock.Sibling) crdt.Kind {
 // empty, its tombstone records which elements were removed. Merging that state keeps a concurrent write from
 // bringing them back. The appended states expire with the last live value.
 func appendEmptiedCollections(alive []vclock.Sibling, set vclock.Set, merged proposedCRDT) []vclock.Sibling {
-	if !slices.ContainsFunc(set.Siblings, IsEmptyCollectionDelete) {
+	if !slices.ContainsFunc(set.Siblings, IsTombstoneOfEmptiedCollection) {
 		return alive
 	}
 	state, err := MergeCRDTs(alive)
 	if err != nil || state.Kind() == 0 {
 		return alive
 	}
-	deadline := LatestExpiry(alive)
+	deadline := LatestExpiryMillis(alive)
 	for _, s := range set.Siblings {
 		if emptiedCollectionKind(s) == state.Kind() && !merged.includes(s) {
 			shown := paxos.ToClientSibling(s)

@@ -21,12 +21,12 @@ const (
 	MaxSiblingBytes = 1 << 20
 )
 
-// ReplaceSeen adds value to set and removes the siblings that the writer has seen.
+// ReplaceSeenSiblings adds value to set and removes the siblings that the writer has seen.
 //
 // It also drops siblings that have expired even by the slowest clock. They remain in the set's history, so merging
 // drops them on the other owners too, and the values that they replaced never come back. If the result would exceed
-// the sibling limits, ReplaceSeen also drops every sibling that is deleted or expired at the time now.
-func ReplaceSeen(
+// the sibling limits, ReplaceSeenSiblings also drops every sibling that is deleted or expired at the time now.
+func ReplaceSeenSiblings(
 	set vclock.Set, seen vclock.Version, value vclock.Sibling, now, slowestClock time.Time,
 ) (vclock.Set, vclock.Version, error) {
 	set = withoutExpired(set, slowestClock)
@@ -49,10 +49,10 @@ func ReplaceSeen(
 //   - The tombstone of an emptied set or map, which records the removed items.
 func withoutExpired(set vclock.Set, now time.Time) vclock.Set {
 	merged := findProposedCRDT(set)
-	hidesSome := slices.ContainsFunc(set.Siblings, func(s vclock.Sibling) bool { return merged.includes(s) && !Expired(s, now) })
+	hidesSome := slices.ContainsFunc(set.Siblings, func(s vclock.Sibling) bool { return merged.includes(s) && !IsExpired(s, now) })
 	set.Siblings = slices.DeleteFunc(slices.Clone(set.Siblings), func(s vclock.Sibling) bool {
-		stays := (hidesSome && s.Dot == merged.dot) || IsEmptyCollectionDelete(s)
-		return Expired(s, now) && !stays
+		stays := (hidesSome && s.Dot == merged.dot) || IsTombstoneOfEmptiedCollection(s)
+		return IsExpired(s, now) && !stays
 	})
 	return set
 }
@@ -85,7 +85,7 @@ func collectLiveValues(alive []vclock.Sibling, set vclock.Set, now time.Time) []
 	set = paxos.WithoutWriteMissedByBallot(set)
 	merged := findProposedCRDT(set)
 	for _, s := range set.Siblings {
-		if !s.Tombstone && !Expired(s, now) && !merged.includes(s) {
+		if !s.Tombstone && !IsExpired(s, now) && !merged.includes(s) {
 			alive = append(alive, paxos.ToClientSibling(s))
 		}
 	}
@@ -152,15 +152,15 @@ func (m proposedCRDT) includes(s vclock.Sibling) bool {
 	return !shown.Dot.Strong() && m.context.Contains(shown.Dot) && !reproposedChanges
 }
 
-// Expired reports whether the deadline of a value has passed.
-func Expired(s vclock.Sibling, now time.Time) bool {
+// IsExpired reports whether the deadline of a value has passed.
+func IsExpired(s vclock.Sibling, now time.Time) bool {
 	return s.Deadline != 0 && s.Deadline <= now.UnixMilli()
 }
 
 // SiblingExpiresBetween reports whether set has several live values at start, and fewer at end because some have
 // expired.
 func SiblingExpiresBetween(set vclock.Set, start, end time.Time) bool {
-	expiresMeanwhile := func(s vclock.Sibling) bool { return !Expired(s, start) && Expired(s, end) }
+	expiresMeanwhile := func(s vclock.Sibling) bool { return !IsExpired(s, start) && IsExpired(s, end) }
 	if len(set.Siblings) < 2 || !slices.ContainsFunc(set.Siblings, expiresMeanwhile) {
 		return false
 	}
@@ -168,9 +168,9 @@ func SiblingExpiresBetween(set vclock.Set, start, end time.Time) bool {
 	return before > 1 && len(LiveValues(set, end)) < before
 }
 
-// LatestExpiry returns the latest expiry time among values, in Unix milliseconds, which is also when their merged
+// LatestExpiryMillis returns the latest expiry time among values, in Unix milliseconds, which is also when their merged
 // value expires. It returns 0 if any value never expires.
-func LatestExpiry(values []vclock.Sibling) (last int64) {
+func LatestExpiryMillis(values []vclock.Sibling) (last int64) {
 	for _, s := range values {
 		if s.Deadline == 0 {
 			return 0
@@ -180,9 +180,9 @@ func LatestExpiry(values []vclock.Sibling) (last int64) {
 	return last
 }
 
-// RecordExpiryTime returns the time at which the last of a record's values expires, in Unix milliseconds. It
+// ExpiryMillisOfRecord returns the time at which the last of a record's values expires, in Unix milliseconds. It
 // returns 0 if a value never expires, or if the record has only deletes.
-func RecordExpiryTime(r *replica.Record) int64 {
+func ExpiryMillisOfRecord(r *replica.Record) int64 {
 	if !r.Causal {
 		return max(paxos.ToClientRecord(*r).Deadline, 0)
 	}
@@ -195,7 +195,7 @@ func RecordExpiryTime(r *replica.Record) int64 {
 		return paxos.ToClientSibling(set.Siblings[0]).Deadline
 	}
 	set, _ := r.Set() // A corrupt record has no values.
-	return LatestExpiry(LiveValues(set, time.UnixMilli(1)))
+	return LatestExpiryMillis(LiveValues(set, time.UnixMilli(1)))
 }
 
 // MergeCRDTs merges values that are counters, sets or maps. It ignores empty values, which an Update stores when
@@ -226,7 +226,7 @@ func AllExpired(set vclock.Set, now time.Time) (expired bool) {
 			continue
 		}
 		s = paxos.ToClientSibling(s)
-		if !s.Tombstone && !Expired(s, now) {
+		if !s.Tombstone && !IsExpired(s, now) {
 			return false
 		}
 		expired = expired || !s.Tombstone

@@ -23,8 +23,8 @@ func TestAliveAreNewestFirst(t *testing.T) {
 }
 
 func TestLastDeadline(t *testing.T) {
-	require.EqualValues(t, 9, LatestExpiry([]vclock.Sibling{sibling(1, 9), sibling(2, 5)}))
-	require.Zero(t, LatestExpiry([]vclock.Sibling{sibling(1, 9), sibling(2, 0)}))
+	require.EqualValues(t, 9, LatestExpiryMillis([]vclock.Sibling{sibling(1, 9), sibling(2, 5)}))
+	require.Zero(t, LatestExpiryMillis([]vclock.Sibling{sibling(1, 9), sibling(2, 0)}))
 }
 
 func TestExpiredSiblingsMakeRoom(t *testing.T) {
@@ -32,13 +32,13 @@ func TestExpiredSiblingsMakeRoom(t *testing.T) {
 	early, late := time.UnixMilli(1), time.UnixMilli(1000)
 	for i := range uint64(MaxSiblings) {
 		var err error
-		set, _, err = ReplaceSeen(set, vclock.Version{}, sibling(i+1, 1000), early, early)
+		set, _, err = ReplaceSeenSiblings(set, vclock.Version{}, sibling(i+1, 1000), early, early)
 		require.NoError(t, err)
 	}
-	_, _, err := ReplaceSeen(set, vclock.Version{}, sibling(500, 0), early, early)
+	_, _, err := ReplaceSeenSiblings(set, vclock.Version{}, sibling(500, 0), early, early)
 	require.ErrorIs(t, err, errs.TooManySiblings)
 
-	set, _, err = ReplaceSeen(set, vclock.Version{}, sibling(500, 0), late, early)
+	set, _, err = ReplaceSeenSiblings(set, vclock.Version{}, sibling(500, 0), late, early)
 	require.NoError(t, err)
 	require.Len(t, set.Siblings, 1)
 }
@@ -54,11 +54,11 @@ func TestAChangeThatABallotHasMergedLendsItNoExpiry(t *testing.T) {
 	found := paxos.PrepareResult{Ballot: 128}
 	found.Set, _ = found.Set.Replace(vclock.Version{}, vclock.Sibling{Dot: low, Value: state.Append(nil)})
 	next := vclock.Sibling{Value: change(state, paxos.WriteIDForBallot(found.Ballot)).Append(nil), Deadline: 1000}
-	sent := found.WithCausalSiblings(new(paxos.Proposal).Write(&found, paxos.ProposedValue{Sibling: next, Causal: true}))
+	sent := found.WithReplacedCausalSiblings(new(paxos.Proposal).BuildRecordAndMarkSent(&found, paxos.ProposedValue{Sibling: next, Causal: true}))
 	require.Len(t, sent.Siblings, 2)
-	require.EqualValues(t, 1000, LatestExpiry(LiveValues(sent, time.UnixMilli(1))))
+	require.EqualValues(t, 1000, LatestExpiryMillis(LiveValues(sent, time.UnixMilli(1))))
 	require.Empty(t, LiveValues(sent, time.UnixMilli(1000)))
-	sealed := (&paxos.PrepareResult{Ballot: paxos.BallotAbove(found.Ballot, 1), Set: sent}).NoOpRecord()
+	sealed := (&paxos.PrepareResult{Ballot: paxos.BallotAbove(found.Ballot, 1), Set: sent}).BuildNoOpRecord()
 	require.Empty(t, LiveValues(sealed, time.UnixMilli(1000)), "a seal does not bring the change back")
 
 	unseen, _ := vclock.Set{}.Replace(vclock.Version{}, vclock.Sibling{Dot: other, Value: change(crdt.State{}, other).Append(nil)})
@@ -73,8 +73,8 @@ func TestNumberStaysTakenIn(t *testing.T) {
 		Apply(crdt.Mutation{Kind: crdt.CounterKind, Delta: 8}, paxos.WriteIDForBallot(found.Ballot))
 	require.NoError(t, err)
 	value := paxos.ProposedValue{Sibling: vclock.Sibling{Value: counter.Append(nil), Deadline: 1000}, Causal: true}
-	sent := found.WithCausalSiblings(new(paxos.Proposal).Write(&found, value))
-	sealed := (&paxos.PrepareResult{Ballot: paxos.BallotAbove(found.Ballot, 1), Set: sent}).NoOpRecord()
+	sent := found.WithReplacedCausalSiblings(new(paxos.Proposal).BuildRecordAndMarkSent(&found, value))
+	sealed := (&paxos.PrepareResult{Ballot: paxos.BallotAbove(found.Ballot, 1), Set: sent}).BuildNoOpRecord()
 	for _, set := range []vclock.Set{sent, sealed} {
 		require.Len(t, set.Siblings, 2)
 		alive := LiveValues(set, time.Time{})
@@ -85,11 +85,11 @@ func TestNumberStaysTakenIn(t *testing.T) {
 		require.Empty(t, LiveValues(set, later), "the number expires with the counter")
 		require.True(t, AllExpired(set, later), "so a read has both deleted, or a slower clock would show the counter again")
 		require.False(t, AllExpired(set, time.UnixMilli(999)))
-		next, _, err := ReplaceSeen(set, vclock.Version{}, vclock.Sibling{Dot: vclock.Dot{Stamp: 9000, Actor: 3}, Value: []byte("new")}, later, later)
+		next, _, err := ReplaceSeenSiblings(set, vclock.Version{}, vclock.Sibling{Dot: vclock.Dot{Stamp: 9000, Actor: 3}, Value: []byte("new")}, later, later)
 		require.NoError(t, err)
 		require.Len(t, LiveValues(next, later), 1, "the number stays hidden")
 		require.Len(t, next.Siblings, 3, "but is kept, since the counter may not be chosen")
-		sealedAgain := (&paxos.PrepareResult{Ballot: paxos.BallotAbove(next.Max().Stamp, 1), Set: next}).NoOpRecord()
+		sealedAgain := (&paxos.PrepareResult{Ballot: paxos.BallotAbove(next.Max().Stamp, 1), Set: next}).BuildNoOpRecord()
 		require.Len(t, LiveValues(sealedAgain, later), 1, "the seal of a newer value does not take the counter's place")
 	}
 }

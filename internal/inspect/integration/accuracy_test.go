@@ -125,7 +125,7 @@ func TestReportAccuracy(t *testing.T) {
 		var readDelay atomic.Int64
 		readDelay.Store(int64(100 * time.Microsecond))
 		o := &kvstore.Options{FS: vfs.OS}
-		sim.SlowReads(o, &readDelay)
+		sim.DelayTableReads(o, &readDelay)
 		checkAccuracy(t, 500_000, o)
 	})
 }
@@ -173,7 +173,7 @@ func TestUsageOfCompressibleValuesOnSlowMachine(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var readDelay atomic.Int64
 		o := &kvstore.Options{FS: vfs.OS}
-		sim.SlowReads(o, &readDelay)
+		sim.DelayTableReads(o, &readDelay)
 		db, sizes := openFilled(t, record, 120_000, o)
 		defer db.Close()
 		readDelay.Store(int64(time.Millisecond))

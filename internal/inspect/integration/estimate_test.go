@@ -18,7 +18,7 @@ import (
 // TestSimEstimatedKeys: each node tells about how many keys the whole cluster has, and does not count
 // its own, nor those that were overwritten or deleted.
 func TestSimEstimatedKeys(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	const keys = 4000
 	sim.Run(t, 1, &kvtest.Options{Nodes: 4, Configure: func(_ int, o *kvstore.Options) { o.MemoryBytes = 2 << 20 }}, func(c *kvtest.Cluster) {
 		about := func(want int) {

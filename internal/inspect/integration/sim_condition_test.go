@@ -32,7 +32,7 @@ func TestSimSafeToStop(t *testing.T) {
 		sim.AwaitMembers(c, 3)
 		c.Settle()
 		for k := range 50 {
-			sim.Put(c, 0, fmt.Sprint("key", k), k)
+			sim.PutTestValue(c, 0, fmt.Sprint("key", k), k)
 		}
 		well := func() {
 			c.T.Helper()
@@ -50,11 +50,11 @@ func TestSimSafeToStop(t *testing.T) {
 		require.Equal(c.T, "n0 n1", sim.IDsUnsafeToStop(s))
 		require.Equal(c.T, 64, s.AtRisk)
 		require.Equal(c.T, "n2", lacking(s)) // it may come back with nothing
-		sim.Put(c, 0, "key1", 2)
+		sim.PutTestValue(c, 0, "key1", 2)
 		c.Restart(2)
 		well()
 
-		sim.LoseDisk(c, 2)
+		sim.RestartWithEmptyDisk(c, 2)
 		require.Equal(c.T, "n0 n1", sim.IDsUnsafeToStop(sim.Status(c, 0)))
 		c.Settle()
 		s = sim.Status(c, 1) // ready, and has nothing yet

@@ -51,7 +51,7 @@ func TestSimExplain(t *testing.T) {
 		require.Equal(c.T, map[string]string{"n0": "absent", "n1": "absent", "n2": "absent"}, replicaStates(explain()))
 		c.Crash(2)
 		time.Sleep(20 * time.Second)
-		version := sim.Put(c, 0, "key", 1)
+		version := sim.PutTestValue(c, 0, "key", 1)
 		time.Sleep(30 * time.Second)
 		e := explain()
 		require.Equal(c.T, map[string]string{"n0": "value", "n1": "value", "n2": "no answer hint at n0"}, replicaStates(e))
@@ -66,7 +66,7 @@ func TestSimExplain(t *testing.T) {
 		require.NoError(c.T, c.Node(1).Delete(ctx, "key", kvstore.All))
 		require.Equal(c.T, map[string]string{"n0": "tombstone", "n1": "tombstone", "n2": "tombstone"}, replicaStates(explain()))
 		time.Sleep(sim.TwoRounds)
-		sim.CountTombstones(c) // purges
+		sim.CompactAndCountTombstones(c) // purges
 		e = explain()
 		require.Equal(c.T, map[string]string{"n0": "absent", "n1": "absent", "n2": "absent"}, replicaStates(e))
 		require.False(c.T, e.Horizon.IsZero())
@@ -113,7 +113,7 @@ func TestSimExplainElsewhere(t *testing.T) {
 
 		c.Crash(2)
 		time.Sleep(20 * time.Second)
-		sim.Put(c, 0, key, 1)
+		sim.PutTestValue(c, 0, key, 1)
 		time.Sleep(30 * time.Second)
 		e = explain()
 		require.Equal(c.T, map[string]string{"n0": "value", "n1": "value", "n2": "no answer hint at n3"}, replicaStates(e))
@@ -155,7 +155,7 @@ func TestSimExplainMark(t *testing.T) {
 		key := sim.KeyOwnedBy(c.Node(0).DB(), "n0", "n1", "n2")
 		c.Crash(2)
 		time.Sleep(20 * time.Second)
-		sim.Put(c, 0, key, 1)
+		sim.PutTestValue(c, 0, key, 1)
 		time.Sleep(30 * time.Second)
 		explain := func() map[string]string {
 			e, err := c.Node(1).DB().Explain(ctx, key)

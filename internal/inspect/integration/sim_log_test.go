@@ -49,7 +49,7 @@ func runLogged(t *testing.T, configure func(*kvstore.Options), test func(*kvtest
 		}
 	}}, func(c *kvtest.Cluster) {
 		c.Ready()
-		sim.Put(c, 0, "secret-key", 1)
+		sim.PutTestValue(c, 0, "secret-key", 1)
 		require.NotRegexp(c.T, "WARN|ERROR", log.after(c, 10*time.Second))
 		test(c, log)
 	})
@@ -93,7 +93,7 @@ func TestSimLogOfLostQuorumLastsWhileAMemberLacksData(t *testing.T) {
 		c.Crash(1)
 		c.Crash(2)
 		require.Contains(c.T, log.after(c, 30*time.Second), "quorum is lost")
-		sim.CorruptFile(c, 1, sim.Tables(c, 1)[0])
+		sim.CorruptFile(c, 1, sim.TableFilePaths(c, 1)[0])
 		c.Restart(1)
 		for range 20 {
 			_, _ = c.Node(1).DB().Usage(c.T.Context(), &report.UsageOptions{Exact: true}) // Reading finds the damage.
@@ -145,7 +145,7 @@ func TestSimLogOfSlowDeployWithArchiveHasNoWarning(t *testing.T) {
 		for i := range 3 {
 			require.NoError(c.T, c.Node(i).DB().Shutdown(c.T.Context()))
 			c.Stop(i)
-			sim.Put(c, (i+1)%3, "secret-key", 2)
+			sim.PutTestValue(c, (i+1)%3, "secret-key", 2)
 			time.Sleep(time.Minute)
 			c.Restart(i)
 			c.Ready()
@@ -161,7 +161,7 @@ func TestSimLogOfDeployHasNoWarning(t *testing.T) {
 				require.NoError(c.T, c.Node(i%3).DB().Shutdown(c.T.Context()))
 			}
 			c.Stop(i % 3)
-			sim.Put(c, (i+1)%3, "secret-key", 2)
+			sim.PutTestValue(c, (i+1)%3, "secret-key", 2)
 			time.Sleep(30 * time.Second)
 			c.Restart(i % 3)
 			c.Ready()
@@ -227,7 +227,7 @@ func TestSimLogOfSlowDisk(t *testing.T) {
 	runLogged(t, nil, func(c *kvtest.Cluster, log *clusterLog) {
 		write := func() {
 			for range 30 {
-				sim.Put(c, 0, "secret-key", 2)
+				sim.PutTestValue(c, 0, "secret-key", 2)
 				time.Sleep(time.Second)
 			}
 		}
@@ -265,7 +265,7 @@ func TestSimLogOfFailingArchive(t *testing.T) {
 		o.Archive = &kvstore.Archive{Bucket: bucket, Unencrypted: true}
 	}, func(c *kvtest.Cluster, log *clusterLog) {
 		bucket.fails.Store(true)
-		sim.Put(c, 0, "secret-key", 2)
+		sim.PutTestValue(c, 0, "secret-key", 2)
 		require.Regexp(c.T, `WARN.*at=1 condition=archive .*access denied`, log.after(c, time.Minute))
 		time.Sleep(30 * time.Second)
 		require.Equal(c.T, "n0, n1, n2 cannot upload to the bucket", statusOf(c).Archive.Stall)
@@ -280,7 +280,7 @@ func TestSimLogOfStalledArchive(t *testing.T) {
 		o.Archive = &kvstore.Archive{Bucket: bucket, Unencrypted: true}
 	}, func(c *kvtest.Cluster, log *clusterLog) {
 		bucket.hangs.Store(true)
-		sim.Put(c, 0, "secret-key", 2)
+		sim.PutTestValue(c, 0, "secret-key", 2)
 		text := log.after(c, 3*time.Minute)
 		bucket.hangs.Store(false)
 		require.Regexp(c.T, `WARN.*condition=archive-behind advice=.*bucket`, text)

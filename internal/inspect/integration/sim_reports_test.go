@@ -67,7 +67,7 @@ func TestSimHotKeysCountEachCallOnce(t *testing.T) {
 
 func TestSimSlowCallsNameTheirWaits(t *testing.T) {
 	var readDelay atomic.Int64
-	options := &kvtest.Options{Configure: func(_ int, o *kvstore.Options) { sim.SlowReads(o, &readDelay) }}
+	options := &kvtest.Options{Configure: func(_ int, o *kvstore.Options) { sim.DelayTableReads(o, &readDelay) }}
 	sim.RunWhenReady(t, options, func(t *testing.T, c *kvtest.Cluster) {
 		ctx := t.Context()
 		db := c.Node(0).DB()
@@ -182,7 +182,7 @@ func TestSimReportsWithMissingMembers(t *testing.T) {
 // TestSimExactUsageInParts slows the disk down, so that the count is interrupted inside a group.
 func TestSimExactUsageInParts(t *testing.T) {
 	var readDelay atomic.Int64
-	options := &kvtest.Options{Nodes: 1, Configure: func(_ int, o *kvstore.Options) { sim.SlowReads(o, &readDelay) }}
+	options := &kvtest.Options{Nodes: 1, Configure: func(_ int, o *kvstore.Options) { sim.DelayTableReads(o, &readDelay) }}
 	sim.RunWhenReady(t, options, func(t *testing.T, c *kvtest.Cluster) {
 		var batch kvstore.Batch
 		for i := range 4000 {
@@ -252,7 +252,7 @@ func TestSimUsageOmitsTheTextOfEngineErrors(t *testing.T) {
 	sim.RunWhenReady(t, &kvtest.Options{Nodes: 1}, func(t *testing.T, c *kvtest.Cluster) {
 		sim.PutIncompressible(c, 20, 4000, kvstore.All)
 		sim.Flush(c, 0)
-		sim.CorruptFile(c, 0, sim.Tables(c, 0)[0])
+		sim.CorruptFile(c, 0, sim.TableFilePaths(c, 0)[0])
 		u := must(c.Node(0).DB().Usage(t.Context(), nil))
 		require.Len(t, u.Missing, 1)
 		require.NotRegexp(t, `\d`, u.Missing[0].Reason)

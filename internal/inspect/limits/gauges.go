@@ -49,8 +49,8 @@ const (
 		"raise it (ulimit -n, LimitNOFILE of a systemd unit), or {close connections and files|lower --max-connections}"
 )
 
-// read measures every resource that has a known limit.
-func (g UsageSources) read() (all []ResourceUsage) {
+// measureResources measures every resource that has a known limit.
+func (g UsageSources) measureResources() (all []ResourceUsage) {
 	add := func(resource string, used, capacity int64, advice string) {
 		if capacity > 0 {
 			all = append(all, ResourceUsage{Resource: resource, Used: used, Most: capacity, Advice: advice})
@@ -83,9 +83,9 @@ func (g UsageSources) read() (all []ResourceUsage) {
 	return all
 }
 
-// checkColdDir returns an error if the engine has cold tables but ColdDir is missing or empty. An empty directory
+// verifyColdDirMounted returns an error if the engine has cold tables but ColdDir is missing or empty. An empty directory
 // suggests an unmounted volume.
-func (g UsageSources) checkColdDir() error {
+func (g UsageSources) verifyColdDirMounted() error {
 	if g.ColdDir == "" || g.Engine().ColdTables == 0 {
 		return nil
 	}

@@ -19,7 +19,7 @@ func TestNearHasHysteresis(t *testing.T) {
 	var near []bool
 	for _, used := range []int64{84, 86, 120, 81, 79, 84} {
 		m.recordReadings([]ResourceUsage{{Resource: "disk", Used: used, Most: 100, Advice: "{Go|kvctl}"}})
-		near = append(near, m.Readings()[0].Near)
+		near = append(near, m.LatestUsage()[0].Near)
 	}
 	require.Equal(t, []bool{false, true, true, true, false, false}, near)
 }
@@ -31,7 +31,7 @@ func TestProcess(t *testing.T) {
 	read := func(system vfs.FS) map[string]ResourceUsage {
 		all := map[string]ResourceUsage{}
 		for _, r := range (UsageSources{FS: vfs.OS, Dir: t.TempDir(), Engine: func() lsm.Metrics { return lsm.Metrics{} }, Watched: func() int64 { return 0 },
-			System: system, MaxFiles: vfs.MaxFiles}).read() {
+			System: system, MaxFiles: vfs.MaxFiles}).measureResources() {
 			all[r.Resource] = r
 		}
 		return all
@@ -54,7 +54,7 @@ func TestProcess(t *testing.T) {
 // A page is also read while another caller loads the index. That says nothing about memory.
 func TestIndexes(t *testing.T) {
 	read := func(m lsm.Metrics) ResourceUsage {
-		all := UsageSources{FS: vfs.NewMem(1), Engine: func() lsm.Metrics { return m }, Watched: func() int64 { return 0 }}.read()
+		all := UsageSources{FS: vfs.NewMem(1), Engine: func() lsm.Metrics { return m }, Watched: func() int64 { return 0 }}.measureResources()
 		return all[slices.IndexFunc(all, func(r ResourceUsage) bool { return r.Resource == "indexes" })]
 	}
 	ample := read(lsm.Metrics{MetadataBytes: 100, CacheCapacity: 900, PageReads: 1})
@@ -83,11 +83,11 @@ func TestBudgetBeyondTheMachine(t *testing.T) {
 func TestAColdVolumeThatIsGone(t *testing.T) {
 	var engine lsm.Metrics
 	g := UsageSources{FS: vfs.NewMem(1), ColdDir: "/cold", Engine: func() lsm.Metrics { return engine }}
-	require.NoError(t, g.checkColdDir(), "nothing is there yet")
+	require.NoError(t, g.verifyColdDirMounted(), "nothing is there yet")
 	engine.ColdTables = 1
-	require.ErrorContains(t, g.checkColdDir(), "mount its volume")
+	require.ErrorContains(t, g.verifyColdDirMounted(), "mount its volume")
 	require.NoError(t, g.FS.MkdirAll("/cold"))
-	require.ErrorContains(t, g.checkColdDir(), "it is empty")
+	require.ErrorContains(t, g.verifyColdDirMounted(), "it is empty")
 	require.NoError(t, g.FS.MkdirAll("/cold/tree"))
-	require.NoError(t, g.checkColdDir())
+	require.NoError(t, g.verifyColdDirMounted())
 }

@@ -43,12 +43,12 @@ type Monitor struct {
 // Start measures the resources in g periodically in the background, until the node closes.
 func (m *Monitor) Start(life *run.Lifecycle, g UsageSources) {
 	if g.System != nil {
-		m.checkMemoryBudget(life, g.MemoryBytes, g.System.Memory())
+		m.warnIfBudgetExceedsMemory(life, g.MemoryBytes, g.System.Memory())
 	}
 	life.Go(func() {
 		for wait := firstPollDelay; life.SleepUnlessStopped(wait); wait = pollInterval {
-			m.recordReadings(g.read())
-			m.coldDirErr.Store(new(g.checkColdDir()))
+			m.recordReadings(g.measureResources())
+			m.coldDirErr.Store(new(g.verifyColdDirMounted()))
 		}
 	})
 }
@@ -56,8 +56,8 @@ func (m *Monitor) Start(life *run.Lifecycle, g UsageSources) {
 const overBudgetMessage = "{Options.MemoryBytes|--memory-bytes} is more than the machine or container has, " +
 	"so the system may end the process; lower it"
 
-// checkMemoryBudget warns if the memory budget exceeds the available memory. available is 0 if unknown.
-func (m *Monitor) checkMemoryBudget(life *run.Lifecycle, budget, available int64) {
+// warnIfBudgetExceedsMemory warns if the memory budget exceeds the available memory. available is 0 if unknown.
+func (m *Monitor) warnIfBudgetExceedsMemory(life *run.Lifecycle, budget, available int64) {
 	m.overBudget = available > 0 && budget > available
 	if m.overBudget {
 		life.Logger.Warn("kvstore: "+wording.Of(overBudgetMessage), "budget", budget, "memory", available)
@@ -76,8 +76,8 @@ func (m *Monitor) SetupProblems() (faults []condition.Condition) {
 	return faults
 }
 
-// Readings returns the results of the last poll. The caller must not modify them.
-func (m *Monitor) Readings() []ResourceUsage {
+// LatestUsage returns the results of the last poll. The caller must not modify them.
+func (m *Monitor) LatestUsage() []ResourceUsage {
 	if all := m.latest.Load(); all != nil {
 		return *all
 	}
@@ -87,7 +87,7 @@ func (m *Monitor) Readings() []ResourceUsage {
 // recordReadings stores new readings, and marks the resources that are near their limit.
 func (m *Monitor) recordReadings(all []ResourceUsage) {
 	wasNear := map[string]bool{}
-	for _, r := range m.Readings() {
+	for _, r := range m.LatestUsage() {
 		wasNear[r.Resource] = r.Near
 	}
 	for i := range all {

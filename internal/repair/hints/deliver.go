@@ -61,7 +61,7 @@ func (h *Hints) deliverDueHints() {
 		}
 		sent := h.sendToOwner(owner, credit)
 		if !sent {
-			h.handleDeliveryFailure(owner)
+			h.backOffAfterFailedDelivery(owner)
 		}
 	}
 	// Close idle cursors, which would keep obsolete tables on disk after a compaction.
@@ -218,9 +218,9 @@ func (h *Hints) closeCursor(owner uint64) {
 	}
 }
 
-// handleDeliveryFailure restarts the delivery to an owner after a backoff. Messages that were in flight together
+// backOffAfterFailedDelivery restarts the delivery to an owner after a backoff. Messages that were in flight together
 // count as one failure.
-func (h *Hints) handleDeliveryFailure(owner uint64) {
+func (h *Hints) backOffAfterFailedDelivery(owner uint64) {
 	h.closeCursor(owner)
 	if f := h.inFlightTo(owner); f.messages > 0 {
 		f.failed = true
@@ -230,9 +230,9 @@ func (h *Hints) handleDeliveryFailure(owner uint64) {
 	delete(h.inFlight, owner)
 }
 
-// handleDeliveryReply processes an owner's reply. It deletes the hints and dirty-partition marks that the owner has
+// applyDeliveryReply processes an owner's reply. It deletes the hints and dirty-partition marks that the owner has
 // confirmed, unless they were rewritten in the meantime. It also records the owner's flow-control credit.
-func (h *Hints) handleDeliveryReply(d *hintDelivery) {
+func (h *Hints) applyDeliveryReply(d *hintDelivery) {
 	f := h.inFlightTo(d.owner)
 	f.remove(d)
 	if len(d.hints) > 0 {
@@ -244,7 +244,7 @@ func (h *Hints) handleDeliveryReply(d *hintDelivery) {
 		reply, err = replica.DecodeBatchReply(d.answer.Body, d.hintCount())
 	}
 	if err != nil && defences.HintAck {
-		h.handleDeliveryFailure(d.owner)
+		h.backOffAfterFailedDelivery(d.owner)
 		return
 	}
 	if err != nil {
@@ -263,7 +263,7 @@ func (h *Hints) handleDeliveryReply(d *hintDelivery) {
 	}
 	d.worked += run.Since(began)
 	if err := h.store.WriteOutbox(deletes); err != nil {
-		h.handleDeliveryFailure(d.owner) // The hints stay, and are delivered again.
+		h.backOffAfterFailedDelivery(d.owner) // The hints stay, and are delivered again.
 		return
 	}
 	for m := range d.marks {
@@ -272,14 +272,14 @@ func (h *Hints) handleDeliveryReply(d *hintDelivery) {
 	h.subtractFromBacklogs(counts)
 	h.handoff.Marked(d.owner, -len(d.marks))
 	if retry || f.failed {
-		h.handleDeliveryFailure(d.owner)
+		h.backOffAfterFailedDelivery(d.owner)
 		return
 	}
 	reply.Credit.After = max(reply.Credit.After, h.store.Throttle.PauseDurationAfterWork(pace.CatchUp, d.worked))
 	if len(d.hints) > 0 {
 		// Adjust the send window only after a message with hints. Other messages may need no WAL write, so their
 		// replies would make the owner look faster than it is.
-		f.window.NoteReply(d.answer.Took, d.worked+reply.Credit.After, h.store.Throttle.IsCPUSaturated())
+		f.window.AdjustAfterReply(d.answer.Took, d.worked+reply.Credit.After, h.store.Throttle.IsCPUSaturated())
 	}
 	h.handoff.Answered(run.Now(), d.owner, reply.Credit)
 }

@@ -140,7 +140,7 @@ func Open(life *run.Lifecycle, st *store.Store, cl *cluster.Cluster, maxBytesPer
 		}
 	}
 	h.publishBacklogs()
-	cl.Handle(replica.OpHint, h.serveHint)
+	cl.Handle(replica.OpHint, h.serveStoreHintRequest)
 	return h, nil
 }
 
@@ -199,8 +199,8 @@ func (h *Hints) HasHintOrDirtyMark(key []byte, owner uint64) (hint, mark bool) {
 	return hint, mark
 }
 
-// serveHint stores hints for another coordinator, and replies when they are durable.
-func (h *Hints) serveHint(r cluster.Request) {
+// serveStoreHintRequest stores hints for another coordinator, and replies when they are durable.
+func (h *Hints) serveStoreHintRequest(r cluster.Request) {
 	q, err := replica.DecodeHintRequest(r.Body)
 	v := r.Admit(err, q.To, q.Epoch, q.Stamp)
 	if v == nil {
@@ -208,7 +208,7 @@ func (h *Hints) serveHint(r cluster.Request) {
 	}
 	rec := replica.KeyRecord{Key: q.Key, Record: q.Record}
 	unknownTarget := slices.ContainsFunc(q.Targets, func(uid uint64) bool { return v.Node(uid) == nil })
-	_, err = store.LowestStamp(&rec)
+	_, err = store.OldestSiblingTimestamp(&rec)
 	badRecord := err != nil || len(rec.Value) > store.MaxRecordBytes
 	sloppyNotAllowed := q.Counted && !v.Sloppy
 	if badRecord || unknownTarget || sloppyNotAllowed {
@@ -294,10 +294,10 @@ func (h *Hints) runOnHintGoroutine(deadline time.Time, f func() (uint64, error))
 // loop stores and delivers hints until the node stops. If the node stops while loop is waiting, the queued hints are
 // still stored.
 func (h *Hints) loop() {
-	h.processPendingWork()
+	h.drainQueueAndDeliverHints()
 	for !h.life.Stopped() {
 		h.awaitWork()
-		h.processPendingWork()
+		h.drainQueueAndDeliverHints()
 	}
 	for owner := range h.cursors {
 		h.closeCursor(owner)
@@ -328,8 +328,8 @@ func (h *Hints) awaitWork() {
 	}
 }
 
-// processPendingWork handles the queued replies, writes and calls, and then sends the hints that are due.
-func (h *Hints) processPendingWork() {
+// drainQueueAndDeliverHints handles the queued replies, writes and calls, and then sends the hints that are due.
+func (h *Hints) drainQueueAndDeliverHints() {
 	h.wake.Clear()
 	h.urgent.Clear()
 	h.mu.Lock()
@@ -338,7 +338,7 @@ func (h *Hints) processPendingWork() {
 	h.mu.Unlock()
 
 	for _, d := range in.answers {
-		h.handleDeliveryReply(d)
+		h.applyDeliveryReply(d)
 	}
 	// Sort the writes, so that a simulation does not depend on the order of simultaneous arrivals.
 	slices.SortFunc(in.writes, func(a, b *missedWrite) int { return cmp.Or(bytes.Compare(a.Key, b.Key), a.Dot.Compare(b.Dot)) })

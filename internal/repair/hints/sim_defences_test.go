@@ -16,7 +16,7 @@ import (
 // TestSimDefences switches off one rule of hints after the other, and expects a checker to notice.
 func TestSimDefences(t *testing.T) {
 	hintsAlone := []string{"Exchange", "Rounds", "WriteBack"}
-	sim.RequireBugsDetected(t, []sim.Bug{
+	sim.RequireBugsDetected(t, []sim.InjectedBug{
 		{Name: "no hints", Find: missed, Off: "Hints", Backups: hintsAlone, Rule: "K5", Seed: 5},
 		{Name: "hints replace each other", Find: hintOrder, Off: "HintJoin", Backups: hintsAlone, Rule: "K5", Seed: 1},
 		{Name: "hints are forgotten over a restart", Find: missed, Off: "HintLoad", Backups: hintsAlone, Rule: "K5", Seed: 5},
@@ -128,11 +128,11 @@ func hintRace(t *testing.T, seed uint64, set func(*kvstore.Options)) []check.Vio
 		sim.AwaitMembers(c, 4)
 		c.Settle()
 		for i := range 8 {
-			sim.Put(c, 0, fmt.Sprint("key", i), i)
+			sim.PutTestValue(c, 0, fmt.Sprint("key", i), i)
 		}
 		c.Cut(0, 3)
 		for i := range 30 { // until it is noticed
-			sim.Put(c, 0, fmt.Sprint("key", i%8), 10+i)
+			sim.PutTestValue(c, 0, fmt.Sprint("key", i%8), 10+i)
 			time.Sleep(time.Second)
 		}
 		c.SlowDisk(3, 50*time.Millisecond) // it answers when there are more

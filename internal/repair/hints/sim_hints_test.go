@@ -24,7 +24,7 @@ import (
 // acknowledged. When it is back it catches up in less time than it was away, though
 // no client asks for anything.
 func TestSimHints(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	sim.Run(t, 1, nil, func(c *kvtest.Cluster) {
 		sim.AwaitMembers(c, 3)
 		c.Settle()
@@ -70,7 +70,7 @@ func TestSimHintsSurvive(t *testing.T) {
 					for i := range 300 {
 						key := fmt.Sprint("key", i)
 						ids[key] = i
-						sim.Put(c, i%target, key, i)
+						sim.PutTestValue(c, i%target, key, i)
 					}
 					time.Sleep(time.Minute) // all hints are stored
 					before, _ := sim.PendingHints(c)
@@ -123,7 +123,7 @@ func TestSimHintsAtFallback(t *testing.T) {
 			if owns {
 				kept[r.Nodes()[list[3]].ID]++
 			}
-			sim.Put(c, i%3, key, i)
+			sim.PutTestValue(c, i%3, key, i)
 		}
 		require.NotEmpty(c.T, kept)
 		time.Sleep(30 * time.Second)
@@ -145,7 +145,7 @@ func TestSimHintsBounded(t *testing.T) {
 		c.Settle()
 		c.Crash(2)
 		for i := range 500 {
-			sim.Put(c, i%2, fmt.Sprint("key", i), i)
+			sim.PutTestValue(c, i%2, fmt.Sprint("key", i), i)
 		}
 		time.Sleep(time.Minute)
 		_, partitions := sim.PendingHints(c)
@@ -222,7 +222,7 @@ func TestSimHintsYield(t *testing.T) {
 		})
 		time.Sleep(2 * time.Second)
 		for _, key := range slices.Sorted(maps.Keys(hinted)) {
-			sim.Put(c, 0, key, hinted[key])
+			sim.PutTestValue(c, 0, key, hinted[key])
 		}
 		time.Sleep(time.Second)
 		m := c.Node(3).DB().Metrics()
@@ -277,7 +277,7 @@ func TestSimHintsYieldStanding(t *testing.T) {
 		_, err := c.Node(0).Put(ctx, sim.KeyOwnedBy(c.Node(0).DB(), "n0", "n2", "n3"), []byte("v"), kvstore.All)
 		require.ErrorIs(c.T, err, kvstore.ErrPartial)
 		time.Sleep(5 * time.Second)
-		sim.Put(c, 0, sim.KeyOwnedBy(c.Node(0).DB(), "n0", "n1", "n2"), 1)
+		sim.PutTestValue(c, 0, sim.KeyOwnedBy(c.Node(0).DB(), "n0", "n1", "n2"), 1)
 		time.Sleep(100 * time.Millisecond)
 		require.EqualValues(c.T, 1, c.Node(3).DB().Metrics().HintsYielded)
 		c.SlowDisk(3, 0)
@@ -294,7 +294,7 @@ func TestSimHintsOff(t *testing.T) {
 		ids := map[string]int{}
 		for i := range 50 {
 			ids[fmt.Sprint("key", i)] = i
-			sim.Put(c, i%2, fmt.Sprint("key", i), i)
+			sim.PutTestValue(c, i%2, fmt.Sprint("key", i), i)
 		}
 		c.Restart(2)
 		c.Settle()

@@ -29,7 +29,7 @@ func asStrict(history []check.Op) []check.Violation {
 	for i := range history {
 		history[i].Strict = true
 	}
-	return check.QuorumMonotonicity(history)
+	return check.QuorumMonotonicityViolations(history)
 }
 
 // TestSimSloppy: both sides of a partition write every key, sloppily, and read at
@@ -37,9 +37,9 @@ func asStrict(history []check.Op) []check.Violation {
 // do not see sloppy writes for certain, as the same history shows when it is judged as
 // if they did.
 func TestSimSloppy(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	seeds, stale := 0, 0
-	sim.RunFewerSeeds(t, 20, func(t *testing.T, seed uint64) {
+	sim.RunSeedsOfSlowTest(t, 20, func(t *testing.T, seed uint64) {
 		o := &kvtest.Options{Nodes: 5, Configure: allowSloppy, Loss: []float64{0, 0.01}[seed%2]}
 		sim.Run(t, seed, o, func(c *kvtest.Cluster) {
 			sim.AwaitMembers(c, 5)
@@ -91,7 +91,7 @@ func TestSimSloppyHolder(t *testing.T) {
 			c.Settle()
 			draw := rand.New(rand.NewPCG(seed, 12))
 			key := sim.KeyOwnedBy(c.Node(0).DB(), "n0", "n1", "n2")
-			sim.Put(c, 0, key, 1)
+			sim.PutTestValue(c, 0, key, 1)
 			c.Crash(1)
 			c.Crash(2)
 			time.Sleep(20 * time.Second)
@@ -109,7 +109,7 @@ func TestSimSloppyHolder(t *testing.T) {
 			c.Restart(3)
 			c.Restart(4)
 			time.Sleep(10 * time.Second)
-			sim.Get(c, 1, key, 3)
+			sim.RequireTestValue(c, 1, key, 3)
 			c.Restart(0)
 			c.Settle()
 			sim.AwaitHintsDelivered(c, time.Minute)
@@ -166,21 +166,21 @@ func TestSimSloppyRefused(t *testing.T) {
 // TestSimSloppyRounds: deletes are forgotten where hints may count, but not while a
 // member is away, owner or not, or keeps such a hint.
 func TestSimSloppyRounds(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	sim.Run(t, 1, &kvtest.Options{Nodes: 4, Configure: allowSloppy}, func(c *kvtest.Cluster) {
 		sim.AwaitMembers(c, 4)
 		c.Settle()
 		key := sim.KeyOwnedBy(c.Node(0).DB(), "n0", "n1", "n2")
-		sim.Put(c, 0, key, 1)
+		sim.PutTestValue(c, 0, key, 1)
 		require.NoError(c.T, c.Node(0).Delete(ctx, key, kvstore.All))
 		time.Sleep(sim.TwoRounds + 30*time.Second)
-		require.Zero(c.T, sim.CountTombstones(c))
+		require.Zero(c.T, sim.CompactAndCountTombstones(c))
 
-		sim.Put(c, 0, key, 2)
+		sim.PutTestValue(c, 0, key, 2)
 		require.NoError(c.T, c.Node(0).Delete(ctx, key, kvstore.All))
 		c.Crash(3) // no owner
 		time.Sleep(2 * sim.TwoRounds)
-		require.Equal(c.T, 3, sim.CountTombstones(c))
+		require.Equal(c.T, 3, sim.CompactAndCountTombstones(c))
 
 		c.Restart(3)
 		c.Settle()
@@ -195,7 +195,7 @@ func TestSimSloppyRounds(t *testing.T) {
 		c.Heal()
 		c.Settle()
 		sim.AwaitHintsDelivered(c, time.Minute)
-		sim.Get(c, 1, key, 3)
+		sim.RequireTestValue(c, 1, key, 3)
 		c.Check()
 	})
 }

@@ -22,7 +22,7 @@ import (
 // clients' writes to it take a fraction of the time that they take without the throttle,
 // and the node catches up all the same.
 func TestSimYield(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	const bandwidth = 4 << 20 // of the log, bytes a second
 	for _, how := range []string{"hints", "exchange"} {
 		t.Run(how, func(t *testing.T) {
@@ -118,7 +118,7 @@ func TestSimYieldLongRests(t *testing.T) {
 					}))
 				}
 				defer strain(c, 1)()
-				probe.ChargeThrottle(c.Node(1).DB(), tt.owed)
+				probe.ChargeBackgroundThrottle(c.Node(1).DB(), tt.owed)
 				start := c.Now()
 				sum := sim.Repair(c, tt.asker)
 				require.Equal(c.T, records/2, sum.Sent)

@@ -77,7 +77,7 @@ func sloppyHintTimestamp(hint *replica.Hint) uint64 {
 	if !hint.Counted {
 		return math.MaxUint64
 	}
-	stamp, _ := store.LowestStamp(&hint.KeyRecord) // The record was validated when it arrived.
+	stamp, _ := store.OldestSiblingTimestamp(&hint.KeyRecord) // The record was validated when it arrived.
 	return stamp
 }
 

@@ -56,7 +56,7 @@ func forgottenMeanwhile(t *testing.T) []string {
 	require.False(t, armed.Load())
 	it, err := db.Get(ctx, "k")
 	require.NoError(t, err)
-	return sim.Values(it)
+	return sim.SiblingValues(it)
 }
 
 // TestForgottenBase: a change of a set, for which a set was read that was deleted and
@@ -94,9 +94,9 @@ func tableBytes(c *kvtest.Cluster) (tables uint64, segments int) {
 // triggers, and the log keeps to the segments that it may have. KVSTORE_TORTURE=1 does
 // it with a million keys.
 func TestSimPutsAndDeletes(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	keys := 50_000
-	if effort.Torture() {
+	if effort.IsTortureRun() {
 		keys = 1_000_000
 	}
 	o := &kvtest.Options{Nodes: 3, Stall: 2 * time.Minute}

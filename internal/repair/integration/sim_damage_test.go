@@ -52,7 +52,7 @@ func fillTables(c *kvtest.Cluster, keys int) {
 			if round == 1 && i%5 == 0 {
 				require.NoError(c.T, node.Delete(ctx, key))
 			} else {
-				sim.Put(c, i%3, key, keys*round+i)
+				sim.PutTestValue(c, i%3, key, keys*round+i)
 			}
 		}
 		time.Sleep(time.Second)
@@ -64,7 +64,7 @@ func fillTables(c *kvtest.Cluster, keys int) {
 // Nobody reads anything wrong or nothing from it; the node gets the data back from the
 // others, and from then on counts again.
 func TestSimDamagedTable(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	sim.RunFewSeeds(t, 3, func(t *testing.T, seed uint64) {
 		sim.Run(t, seed, nil, func(c *kvtest.Cluster) {
 			const keys = 60
@@ -74,7 +74,7 @@ func TestSimDamagedTable(t *testing.T) {
 			w := &sim.RandomClients{C: c, Keys: keys / 4, Nodes: []int{0, 1, 2}, ThinkTime: 20 * time.Millisecond}
 			w.Start(4)
 			defer w.Stop()
-			for _, name := range sim.Tables(c, 1) {
+			for _, name := range sim.TableFilePaths(c, 1) {
 				sim.CorruptFile(c, 1, name)
 			}
 			actor := probe.CausalActor(c.Node(1).DB())
@@ -102,7 +102,7 @@ func TestSimDamagedAtRest(t *testing.T) {
 	sim.Run(t, 1, nil, func(c *kvtest.Cluster) {
 		fillTables(c, 60)
 		before := sim.LocalRecords(c, 1)
-		for _, name := range sim.Tables(c, 1) {
+		for _, name := range sim.TableFilePaths(c, 1) {
 			sim.CorruptFile(c, 1, name)
 		}
 		for start := c.Now(); sim.CountIncompletePartitions(c) == 0; time.Sleep(time.Second) {
@@ -130,7 +130,7 @@ func TestSimLostTable(t *testing.T) {
 		sim.Run(t, seed, nil, func(c *kvtest.Cluster) {
 			fillTables(c, 60)
 			c.Stop(2)
-			names := sim.Tables(c, 2)
+			names := sim.TableFilePaths(c, 2)
 			draw := rand.New(rand.NewPCG(seed, 7))
 			lost := names[draw.IntN(len(names))]
 			if seed%2 == 0 {
@@ -153,7 +153,7 @@ func TestSimDamagedAndApart(t *testing.T) {
 	sim.Run(t, 1, nil, func(c *kvtest.Cluster) {
 		const keys = 30
 		fillTables(c, keys)
-		for _, name := range sim.Tables(c, 1) {
+		for _, name := range sim.TableFilePaths(c, 1) {
 			sim.CorruptFile(c, 1, name)
 		}
 		meet(c, 1, keys)
@@ -182,7 +182,7 @@ func TestSimDamagedExchange(t *testing.T) {
 	sim.Run(t, 1, nil, func(c *kvtest.Cluster) {
 		const keys = 300
 		fillTables(c, keys)
-		for _, name := range sim.Tables(c, 1) {
+		for _, name := range sim.TableFilePaths(c, 1) {
 			sim.CorruptFile(c, 1, name)
 		}
 		meet(c, 1, keys)
@@ -221,7 +221,7 @@ func TestSimTwoDamaged(t *testing.T) {
 			const keys = 60
 			fillTables(c, keys)
 			before := sim.LocalRecords(c, 0)
-			one, two := sim.Tables(c, 1), sim.Tables(c, 2)
+			one, two := sim.TableFilePaths(c, 1), sim.TableFilePaths(c, 2)
 			sim.CorruptFile(c, 1, one[0])
 			sim.CorruptFile(c, 2, two[len(two)-1])
 			meet(c, 1, keys)
@@ -243,7 +243,7 @@ func TestSimAllDamaged(t *testing.T) {
 		const keys = 10
 		fillTables(c, keys)
 		for i := range c.Nodes() {
-			for _, name := range sim.Tables(c, i) {
+			for _, name := range sim.TableFilePaths(c, i) {
 				sim.CorruptFile(c, i, name)
 			}
 		}
@@ -272,7 +272,7 @@ func TestSimDamagedBesideSilent(t *testing.T) {
 		fillTables(c, 10)
 		c.Freeze(2, time.Minute)
 		for i := range 2 {
-			for _, name := range sim.Tables(c, i) {
+			for _, name := range sim.TableFilePaths(c, i) {
 				sim.CorruptFile(c, i, name)
 			}
 		}
@@ -289,13 +289,13 @@ func TestSimDamagedBesideSlow(t *testing.T) {
 		var delay atomic.Int64
 		o := &kvtest.Options{Configure: func(i int, o *kvstore.Options) {
 			if i == slow {
-				sim.SlowReads(o, &delay)
+				sim.DelayTableReads(o, &delay)
 			}
 		}}
 		sim.Run(t, 1, o, func(c *kvtest.Cluster) {
 			fillTables(c, 10)
 			for i := range c.Nodes() {
-				for _, name := range sim.Tables(c, i) {
+				for _, name := range sim.TableFilePaths(c, i) {
 					sim.CorruptFile(c, i, name)
 				}
 			}
@@ -326,7 +326,7 @@ func TestSimLossElsewhere(t *testing.T) {
 	sim.Run(t, 1, o, func(c *kvtest.Cluster) {
 		sim.AwaitMembers(c, 4)
 		c.Settle()
-		sim.Put(c, 0, "key", 1)
+		sim.PutTestValue(c, 0, "key", 1)
 		for i := range 2 {
 			_, err := probe.MarkPartitionLost(c.Node(i).DB(), "key")
 			require.NoError(c.T, err)
@@ -355,7 +355,7 @@ func TestSimScanPastLoss(t *testing.T) {
 		var keys []string
 		for i := range 300 {
 			keys = append(keys, fmt.Sprint("key", i))
-			sim.Put(c, i%3, keys[i], i)
+			sim.PutTestValue(c, i%3, keys[i], i)
 		}
 		scan := func(from kvstore.Cursor) (got []string, losses, before int) {
 			for it, err := range c.Node(0).Scan(ctx, from) {
@@ -425,7 +425,7 @@ func TestSimDamagedLog(t *testing.T) {
 			sim.AwaitMembers(c, 3)
 			c.Settle()
 			for i := range 3 * keys {
-				sim.Put(c, i%3, fmt.Sprint("key", i%keys), i)
+				sim.PutTestValue(c, i%3, fmt.Sprint("key", i%keys), i)
 			}
 			c.Crash(2)
 			disk, dir := c.Node(2).Disk(), probe.DataDir("/node")
@@ -445,7 +445,7 @@ func TestSimDamagedLog(t *testing.T) {
 			c.Settle()
 			require.NotZero(c.T, sim.CountIncompletePartitions(c))
 			for i := range keys {
-				sim.Get(c, i%3, fmt.Sprint("key", i), 2*keys+i)
+				sim.RequireTestValue(c, i%3, fmt.Sprint("key", i), 2*keys+i)
 			}
 			sim.AwaitDataRecovered(c, 2*time.Minute)
 			sim.AwaitConvergence(c, time.Minute)
@@ -457,7 +457,7 @@ func TestSimDamagedLog(t *testing.T) {
 // TestSimDamagedStorm: tables of one node rot again and again while everything else goes
 // wrong too.
 func TestSimDamagedStorm(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	const storms = 3
 	for _, nodes := range []int{3, 5} {
 		t.Run(fmt.Sprint(nodes, " nodes"), func(t *testing.T) {
@@ -478,7 +478,7 @@ func TestSimDamagedStorm(t *testing.T) {
 						if err := probe.Flush(c.Node(victim).DB()); err != nil {
 							continue // it is closing, or without its disk
 						}
-						names := sim.Tables(c, victim) // the last ones may still be written
+						names := sim.TableFilePaths(c, victim) // the last ones may still be written
 						sim.CorruptFile(c, victim, names[draw.IntN((len(names)+1)/2)])
 					}
 					c.Storm(10 * time.Second)
@@ -503,7 +503,7 @@ func TestSimFlippedBit(t *testing.T) {
 			fillTables(c, keys)
 			before := sim.LocalRecords(c, 0)
 			draw := rand.New(rand.NewPCG(seed, 5))
-			names := sim.Tables(c, 1)
+			names := sim.TableFilePaths(c, 1)
 			name := names[draw.IntN(len(names))]
 			size := len(sim.ReadFile(c, c.Node(1).Disk(), name))
 			require.NoError(c.T, c.Node(1).Disk().Corrupt(name, int64(draw.IntN(size)), 1<<draw.IntN(8)))
@@ -534,7 +534,7 @@ func TestSimMissing(t *testing.T) {
 		sim.AwaitMembers(c, 3)
 		c.Settle()
 		for i := range 20 {
-			sim.Put(c, i%3, fmt.Sprint("key", i), i)
+			sim.PutTestValue(c, i%3, fmt.Sprint("key", i), i)
 		}
 		time.Sleep(sim.TwoRounds)
 		plant := func(n int, at time.Time) {
@@ -570,7 +570,7 @@ func TestSimScanManyOwners(t *testing.T) {
 		sim.AwaitMembers(c, 9)
 		c.Settle()
 		for i := range 50 {
-			sim.Put(c, i%3, fmt.Sprint("key", i), i)
+			sim.PutTestValue(c, i%3, fmt.Sprint("key", i), i)
 		}
 		time.Sleep(time.Second)
 		for _, n := range c.Nodes() {

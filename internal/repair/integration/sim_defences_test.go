@@ -21,7 +21,7 @@ import (
 // TestSimDefences switches off one rule of repair after the other, and expects a checker to notice.
 func TestSimDefences(t *testing.T) {
 	roundsAlone := []string{"Exchange", "Hints"}
-	sim.RequireBugsDetected(t, []sim.Bug{
+	sim.RequireBugsDetected(t, []sim.InjectedBug{
 		{Name: "no exchange", Find: behind, Off: "Exchange", Backups: []string{"Hints", "Rounds"}, Rule: "K5", Seed: 1},
 		{Name: "needs are met by comparisons of what was before", Find: missedLately, Off: "NeedCut", Rule: "K5", Seed: 1},
 		{Name: "no rounds", Find: awhileAway, Off: "Rounds", Rule: "K5", Seed: 1},
@@ -86,7 +86,7 @@ func awhileAway(t *testing.T, seed uint64, set func(*kvstore.Options)) []check.V
 		c.Restart(away)
 		c.Settle()
 		time.Sleep(sim.TwoRounds)
-		sim.CountTombstones(c)
+		sim.CompactAndCountTombstones(c)
 		return append(sim.ConvergenceViolations(c, check.Purged), c.Violations()...)
 	})
 }
@@ -101,7 +101,7 @@ func lateHint(t *testing.T, seed uint64, set func(*kvstore.Options)) []check.Vio
 		owner := 1 + int(seed%2)
 		c.Crash(owner)
 		time.Sleep(20 * time.Second)
-		sim.Put(c, 0, key, 1)
+		sim.PutTestValue(c, 0, key, 1)
 		time.Sleep(30 * time.Second)
 		require.NotZero(c.T, c.Node(3).DB().Metrics().PendingHints)
 		c.Stop(3)
@@ -109,7 +109,7 @@ func lateHint(t *testing.T, seed uint64, set func(*kvstore.Options)) []check.Vio
 		time.Sleep(time.Minute) // exchanges bring it
 		require.NoError(c.T, c.Node(0).Delete(ctx, key, kvstore.All))
 		time.Sleep(sim.TwoRounds + 30*time.Second)
-		require.Zero(c.T, sim.CountTombstones(c))
+		require.Zero(c.T, sim.CompactAndCountTombstones(c))
 		c.Restart(3)
 		c.Settle()
 		sim.AwaitHintsDelivered(c, time.Minute)
@@ -120,7 +120,7 @@ func lateHint(t *testing.T, seed uint64, set func(*kvstore.Options)) []check.Vio
 // TestSimDamageDefences: each rule of damage, switched off, is missed by a run that goes
 // well with it.
 func TestSimDamageDefences(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	var far atomic.Int64 // how long a message from node 3 to node 1 takes
 	apart := kvtest.Options{Nodes: 4, Distance: func(from, to int) time.Duration {
 		if from == 3 && to == 1 {
@@ -178,10 +178,10 @@ func missedByTwo(c *kvtest.Cluster) ([]kvtest.Violation, int) {
 	fillTables(c, keys)
 	c.Partition([]int{0, 1}, []int{2})
 	for i := range keys {
-		sim.Put(c, 0, fmt.Sprint("key", i), 100+i)
+		sim.PutTestValue(c, 0, fmt.Sprint("key", i), 100+i)
 	}
 	sim.Flush(c, 1)
-	for _, name := range sim.Tables(c, 1) {
+	for _, name := range sim.TableFilePaths(c, 1) {
 		sim.CorruptFile(c, 1, name)
 	}
 	c.Heal()
@@ -206,7 +206,7 @@ func acknowledgedTwice(far *atomic.Int64) func(c *kvtest.Cluster) ([]kvtest.Viol
 		r := c.Node(3).DB().Ring()
 		key := sim.KeyOwnedBy(c.Node(3).DB(), "n0", "n1", "n2")
 		require.Len(c.T, r.Owners(r.Partition(ring.Token(key))), 3)
-		sim.Put(c, 3, key, 1)
+		sim.PutTestValue(c, 3, key, 1)
 		far.Store(int64(6 * time.Second))
 		c.Cut(3, 2)
 		done := make(chan struct{})
@@ -216,7 +216,7 @@ func acknowledgedTwice(far *atomic.Int64) func(c *kvtest.Cluster) ([]kvtest.Viol
 		}()
 		time.Sleep(100 * time.Millisecond)
 		sim.Flush(c, 0)
-		for _, name := range sim.Tables(c, 0) {
+		for _, name := range sim.TableFilePaths(c, 0) {
 			sim.CorruptFile(c, 0, name)
 		}
 		_, _ = c.Node(0).Get(ctx, key, kvstore.One)
@@ -243,7 +243,7 @@ func lostMeanwhile(far *atomic.Int64) func(c *kvtest.Cluster) ([]kvtest.Violatio
 		for i := 0; !slices.Equal(sim.OwnersOf(c, key), []int{0, 1, 2}); i++ { // reads ask the first two
 			key = fmt.Sprint("key", i)
 		}
-		sim.Put(c, 3, key, 0)
+		sim.PutTestValue(c, 3, key, 0)
 		putAlone(c, 0, key, 1)
 		c.Cut(2, 3)
 		c.Cut(3, 2)
@@ -256,7 +256,7 @@ func lostMeanwhile(far *atomic.Int64) func(c *kvtest.Cluster) ([]kvtest.Violatio
 		far.Store(int64(2 * time.Second))
 		time.Sleep(100 * time.Millisecond)
 		sim.Flush(c, 0)
-		for _, name := range sim.Tables(c, 0) {
+		for _, name := range sim.TableFilePaths(c, 0) {
 			sim.CorruptFile(c, 0, name)
 		}
 		for range c.Node(0).DB().Scan(ctx, kvstore.One) { // a Get would find it in the cache

@@ -107,7 +107,7 @@ func runErasureTest(t *testing.T, o kvtest.Options, configure func(*kvstore.Opti
 			configure(o)
 		}
 	}
-	sim.RunFewerSeeds(t, 1, func(t *testing.T, seed uint64) {
+	sim.RunSeedsOfSlowTest(t, 1, func(t *testing.T, seed uint64) {
 		sim.Run(t, seed, &o, func(c *kvtest.Cluster) {
 			c.Settle()
 			test(&erasureTest{c: c}, c)

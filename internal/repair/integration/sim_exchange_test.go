@@ -84,7 +84,7 @@ func missWrites(c *kvtest.Cluster, nodes, keys int) {
 	sim.AwaitMembers(c, nodes)
 	c.Settle()
 	for i := range keys / 2 {
-		sim.Put(c, i%nodes, fmt.Sprint("key", i), i)
+		sim.PutTestValue(c, i%nodes, fmt.Sprint("key", i), i)
 	}
 	c.Crash(nodes - 1)
 	time.Sleep(20 * time.Second)
@@ -97,7 +97,7 @@ func missWrites(c *kvtest.Cluster, nodes, keys int) {
 			_, err := n.Put(ctx, key, check.NewTestValue(key, keys+i, 80), kvstore.TTL(time.Hour))
 			require.NoError(c.T, err)
 		default:
-			sim.Put(c, i%(nodes-1), key, keys+i)
+			sim.PutTestValue(c, i%(nodes-1), key, keys+i)
 		}
 	}
 	c.Restart(nodes - 1)
@@ -141,13 +141,13 @@ func TestSimExchangeAfterMarks(t *testing.T) {
 // TestSimExchangeIdle: while clients write, exchanges move next to nothing that was
 // not missed; when all is quiet and equal they move nothing at all.
 func TestSimExchangeIdle(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	sim.Run(t, 1, nil, func(c *kvtest.Cluster) {
 		sim.AwaitMembers(c, 3)
 		c.Settle()
 		const writes = 5_000
 		for i := range writes {
-			sim.Put(c, i%3, fmt.Sprint("key", i%500), i)
+			sim.PutTestValue(c, i%3, fmt.Sprint("key", i%500), i)
 			time.Sleep(2 * time.Millisecond)
 		}
 		busy := exchanged(c)
@@ -169,9 +169,9 @@ func TestSimExchangeIdle(t *testing.T) {
 // on. One stale key among many is found within two rounds, and next to nothing is sent that
 // was not missed. KVSTORE_TORTURE=1 does it with a million keys.
 func TestSimStaleKey(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	keys := 50_000
-	if effort.Torture() {
+	if effort.IsTortureRun() {
 		keys = 1_000_000
 	}
 	const twoPeriods = time.Minute // of rounds
@@ -209,7 +209,7 @@ func TestSimStaleKey(t *testing.T) {
 				require.NoError(c.T, probe.StoreLocally(n.DB(), "key-000000000000", make([]byte, size), stamp))
 			}
 			for stale := true; stale; time.Sleep(100 * time.Millisecond) {
-				value, err := probe.StoredBytes(c.Node(2).DB(), "key-000000000000")
+				value, err := probe.RawStoredValue(c.Node(2).DB(), "key-000000000000")
 				require.NoError(c.T, err)
 				stale = len(value) < size
 				require.Less(c.T, c.Now()-planted, twoPeriods)
@@ -268,9 +268,9 @@ func missedLately(t *testing.T, seed uint64, set func(*kvstore.Options)) (found 
 // with 1 % different, less than twice the bytes that differ. KVSTORE_TORTURE=1 does it
 // with a million keys.
 func TestSimRepairBytes(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	keys, size := 100_000, 512
-	if effort.Torture() {
+	if effort.IsTortureRun() {
 		keys = 1_000_000
 	}
 	sim.DisableRule(t, "Exchange")
@@ -331,7 +331,7 @@ func TestSimRepairTells(t *testing.T) {
 	sim.Run(t, 1, nil, func(c *kvtest.Cluster) {
 		sim.AwaitMembers(c, 3)
 		c.Settle()
-		sim.Put(c, 0, "key", 1)
+		sim.PutTestValue(c, 0, "key", 1)
 		c.Crash(1)
 		var failed, done []string
 		for p, err := range c.Node(0).DB().Repair(ctx) {
@@ -382,7 +382,7 @@ func TestSimRepairEndsWithClose(t *testing.T) {
 // TestSimReadyBesideVerification: a node that has missed a few writes is healthy as soon as it has them,
 // although it is in the middle of its daily comparison of all data, which takes far longer.
 func TestSimReadyBesideVerification(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	var delay, verifier atomic.Int64
 	o := &kvtest.Options{Stall: time.Minute, Configure: func(i int, o *kvstore.Options) {
 		o.HintBytes = 1000
@@ -392,7 +392,7 @@ func TestSimReadyBesideVerification(t *testing.T) {
 			}
 			return nil
 		})
-		sim.SlowReads(o, &delay)
+		sim.DelayTableReads(o, &delay)
 	}}
 	sim.Run(t, 18, o, func(c *kvtest.Cluster) { // with this seed a comparison begins within the first hour
 		c.Ready()
@@ -435,9 +435,9 @@ func TestSimReadyBesideVerification(t *testing.T) {
 
 // TestSimRepairOfSlowDisk: the rests that a busy owner takes after slow reads do not make its answers late.
 func TestSimRepairOfSlowDisk(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	var delay atomic.Int64
-	sim.Run(t, 1, &kvtest.Options{Configure: func(_ int, o *kvstore.Options) { sim.SlowReads(o, &delay) }}, func(c *kvtest.Cluster) {
+	sim.Run(t, 1, &kvtest.Options{Configure: func(_ int, o *kvstore.Options) { sim.DelayTableReads(o, &delay) }}, func(c *kvtest.Cluster) {
 		c.Ready()
 		now := time.Now()
 		for _, n := range c.Nodes() {
@@ -448,7 +448,7 @@ func TestSimRepairOfSlowDisk(t *testing.T) {
 		delay.Store(int64(200 * time.Millisecond))
 		defer delay.Store(0)
 		done := make(chan error, 1)
-		sim.Put(c, 0, "key", 0)
+		sim.PutTestValue(c, 0, "key", 0)
 		go func() {
 			var failed error
 			for _, err := range c.Node(0).DB().Repair(ctx) {
@@ -457,7 +457,7 @@ func TestSimRepairOfSlowDisk(t *testing.T) {
 			done <- failed
 		}()
 		for i := 1; len(done) == 0; i++ {
-			sim.Put(c, 0, "key", i)
+			sim.PutTestValue(c, 0, "key", i)
 			time.Sleep(200 * time.Millisecond)
 		}
 		require.NoError(c.T, <-done)

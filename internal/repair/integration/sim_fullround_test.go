@@ -30,12 +30,12 @@ func TestSimHorizonsRiseBesideFullNode(t *testing.T) {
 			}
 		}
 		hasPassed := func(key string, put kvstore.Version) bool {
-			return vclock.StampTime(probe.HorizonOf(full, key).Recorded).After(probe.StampedAt(put))
+			return vclock.StampTime(probe.HorizonOf(full, key).Recorded).After(probe.WallTimeOfVersion(put))
 		}
 
 		small, err := db.Put(ctx, "small", []byte("missed"))
 		require.NoError(c.T, err)
-		sim.Until(c, 3*time.Minute, "a horizon behind the small value", func() bool { return hasPassed("small", small) })
+		sim.WaitUntil(c, 3*time.Minute, "a horizon behind the small value", func() bool { return hasPassed("small", small) })
 		require.Equal(c.T, 3, sim.CountNodesWithValue(c, "small", []byte("missed")))
 		require.True(c.T, isFull())
 
@@ -46,7 +46,7 @@ func TestSimHorizonsRiseBesideFullNode(t *testing.T) {
 		c.Stop(2) // Its sums are then unknown, so all partitions are merged.
 		c.Restart(2)
 		full = c.Node(2).DB()
-		sim.Until(c, 3*time.Minute, "a horizon in another partition", func() bool { return hasPassed("small", large) })
+		sim.WaitUntil(c, 3*time.Minute, "a horizon in another partition", func() bool { return hasPassed("small", large) })
 		require.Equal(c.T, 2, sim.CountNodesWithValue(c, "large", value))
 		require.False(c.T, hasPassed("large", large))
 	})

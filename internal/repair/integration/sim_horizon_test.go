@@ -43,8 +43,8 @@ func deleteAll(c *kvtest.Cluster, keys int, away int) (deleted []string) {
 	sim.AwaitMembers(c, len(c.Nodes()))
 	c.Settle()
 	for i := range keys {
-		sim.Put(c, i%3, fmt.Sprint("key", i), i)
-		sim.Put(c, i%3, fmt.Sprint("kept", i), i)
+		sim.PutTestValue(c, i%3, fmt.Sprint("key", i), i)
+		sim.PutTestValue(c, i%3, fmt.Sprint("kept", i), i)
 	}
 	time.Sleep(time.Second)
 	if away >= 0 {
@@ -66,37 +66,37 @@ func deleteAll(c *kvtest.Cluster, keys int, away int) (deleted []string) {
 // key is away every other owner keeps it, however long; those of other keys go. Within
 // two rounds after all owners are up none is left. What was not deleted stays.
 func TestSimTombstonesGo(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	for _, nodes := range []int{1, 3, 4} {
 		t.Run(fmt.Sprint(nodes, " nodes"), func(t *testing.T) {
 			sim.Run(t, 1, &kvtest.Options{Nodes: nodes}, func(c *kvtest.Cluster) {
 				if nodes == 1 {
 					c.Settle()
 					for i := range 50 {
-						sim.Put(c, 0, fmt.Sprint("key", i), i)
+						sim.PutTestValue(c, 0, fmt.Sprint("key", i), i)
 						require.NoError(c.T, c.Node(0).Delete(ctx, fmt.Sprint("key", i)))
 					}
-					require.Equal(c.T, 50, sim.CountTombstones(c))
+					require.Equal(c.T, 50, sim.CompactAndCountTombstones(c))
 					time.Sleep(sim.TwoRounds)
-					require.Zero(c.T, sim.CountTombstones(c))
+					require.Zero(c.T, sim.CompactAndCountTombstones(c))
 					return
 				}
 				away := nodes - 1
 				deleted := deleteAll(c, 100, away)
 				time.Sleep(time.Second)
-				require.Equal(c.T, buried(c, deleted, -1), sim.CountTombstones(c), "no round has had time")
+				require.Equal(c.T, buried(c, deleted, -1), sim.CompactAndCountTombstones(c), "no round has had time")
 				for _, d := range []time.Duration{sim.TwoRounds, 10 * time.Minute} {
 					time.Sleep(d)
-					require.Equal(c.T, buried(c, deleted, away), sim.CountTombstones(c))
+					require.Equal(c.T, buried(c, deleted, away), sim.CompactAndCountTombstones(c))
 				}
 				c.Restart(away)
 				c.Settle()
 				require.Subset(c.T, slices.Collect(maps.Keys(sim.LocalRecords(c, 0))), owned(c, deleted, 0, away))
 				time.Sleep(sim.TwoRounds)
-				require.Zero(c.T, sim.CountTombstones(c))
+				require.Zero(c.T, sim.CompactAndCountTombstones(c))
 				require.Zero(c.T, zombies(c, deleted))
 				for i := range 100 {
-					sim.Get(c, i%nodes, fmt.Sprint("kept", i), i, kvstore.All)
+					sim.RequireTestValue(c, i%nodes, fmt.Sprint("kept", i), i, kvstore.All)
 				}
 				require.Empty(c.T, sim.ConvergenceViolations(c, check.Purged))
 			})
@@ -157,14 +157,14 @@ func TestSimRoundsBesideDamage(t *testing.T) {
 // through the year, write and delete: each day is 12 seconds, and then their clocks
 // are put forward to the next one.
 func TestSimAwayForAYear(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	const days, day = 365, 24 * time.Hour
 	sim.DisableRule(t, "Hints")
 	sim.Run(t, 1, nil, func(c *kvtest.Cluster) {
 		sim.AwaitMembers(c, 3)
 		c.Settle()
 		for i := range days {
-			sim.Put(c, i%3, fmt.Sprint("day", i), i)
+			sim.PutTestValue(c, i%3, fmt.Sprint("day", i), i)
 		}
 		deleted := deleteAll(c, 100, 2)
 		for i := range days {
@@ -174,13 +174,13 @@ func TestSimAwayForAYear(t *testing.T) {
 			time.Sleep(12*time.Second + 41)
 			deleted = append(deleted, fmt.Sprint("day", i))
 			require.NoError(c.T, c.Node(i%2).Delete(ctx, fmt.Sprint("day", i)))
-			sim.Put(c, i%2, fmt.Sprint("written", i), i)
+			sim.PutTestValue(c, i%2, fmt.Sprint("written", i), i)
 			if i%10 > 0 {
 				deleted = append(deleted, fmt.Sprint("written", i-1)) // which the node never saw
 				require.NoError(c.T, c.Node(i%2).Delete(ctx, fmt.Sprint("written", i-1)))
 			}
 			if i%50 == 0 {
-				require.Equal(c.T, 2*len(deleted), sim.CountTombstones(c))
+				require.Equal(c.T, 2*len(deleted), sim.CompactAndCountTombstones(c))
 			}
 		}
 		c.Skew(2, days*day)
@@ -188,10 +188,10 @@ func TestSimAwayForAYear(t *testing.T) {
 		c.Settle()
 		require.Zero(c.T, tombstonesWhile(c, deleted))
 		for i := range 100 {
-			sim.Get(c, i%3, fmt.Sprint("kept", i), i, kvstore.All)
+			sim.RequireTestValue(c, i%3, fmt.Sprint("kept", i), i, kvstore.All)
 		}
 		for i := 9; i < days; i += 10 {
-			sim.Get(c, i%3, fmt.Sprint("written", i), i, kvstore.All)
+			sim.RequireTestValue(c, i%3, fmt.Sprint("written", i), i, kvstore.All)
 		}
 		require.Empty(c.T, sim.ConvergenceViolations(c, check.Purged))
 	})
@@ -201,7 +201,7 @@ func TestSimAwayForAYear(t *testing.T) {
 // later, and gives how many are left.
 func tombstonesWhile(c *kvtest.Cluster, deleted []string) int {
 	for start := c.Now(); c.Now()-start < sim.TwoRounds; time.Sleep(3*time.Second + 41) {
-		sim.CountTombstones(c)
+		sim.CompactAndCountTombstones(c)
 		quorum := 0
 		for _, key := range deleted[:10] {
 			if _, err := c.Node(2).DB().Get(ctx, key); err == nil {
@@ -210,7 +210,7 @@ func tombstonesWhile(c *kvtest.Cluster, deleted []string) int {
 		}
 		require.Zero(c.T, quorum)
 	}
-	n := sim.CountTombstones(c)
+	n := sim.CompactAndCountTombstones(c)
 	require.Zero(c.T, zombies(c, deleted))
 	return n
 }
@@ -242,7 +242,7 @@ func TestSimLateHint(t *testing.T) {
 				}
 				c.Crash(owner)
 				time.Sleep(20 * time.Second)
-				sim.Put(c, 0, key, 1)
+				sim.PutTestValue(c, 0, key, 1)
 				time.Sleep(30 * time.Second)
 				require.NotZero(c.T, c.Node(keeper).DB().Metrics().PendingHints)
 				c.Stop(keeper)
@@ -250,7 +250,7 @@ func TestSimLateHint(t *testing.T) {
 				time.Sleep(time.Minute) // exchanges bring it
 				require.NoError(c.T, c.Node(0).Delete(ctx, key, kvstore.All))
 				time.Sleep(sim.TwoRounds + 30*time.Second)
-				require.Zero(c.T, sim.CountTombstones(c))
+				require.Zero(c.T, sim.CompactAndCountTombstones(c))
 				c.Restart(keeper)
 				c.Settle()
 				sim.AwaitHintsDelivered(c, time.Minute)
@@ -277,7 +277,7 @@ func TestSimNoMerge(t *testing.T) {
 		c.Restart(2)
 		c.Settle()
 		time.Sleep(sim.TwoRounds)
-		require.Zero(c.T, sim.CountTombstones(c))
+		require.Zero(c.T, sim.CompactAndCountTombstones(c))
 		require.NotZero(c.T, zombies(c, deleted))
 	})
 }
@@ -327,9 +327,9 @@ func TestSimExpiredSiblings(t *testing.T) {
 // TestSimRoutineBytes: a routine exchange of what is equal and behind the horizon moves
 // next to nothing and reads no table.
 func TestSimRoutineBytes(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	keys := 50_000
-	if effort.Torture() {
+	if effort.IsTortureRun() {
 		keys = 1_000_000
 	}
 	var tableReads atomic.Int64
@@ -364,8 +364,8 @@ func TestSimRoutineBytes(t *testing.T) {
 // TestSimStormHorizon: storms over few keys, with rounds, purges and a node that is
 // away now and then: what is deleted stays so, what was acknowledged is there.
 func TestSimStormHorizon(t *testing.T) {
-	effort.Long(t)
-	sim.RunFewerSeeds(t, 10, func(t *testing.T, seed uint64) {
+	effort.SkipInQuickRun(t)
+	sim.RunSeedsOfSlowTest(t, 10, func(t *testing.T, seed uint64) {
 		o := &kvtest.Options{Loss: 0.02, Configure: func(_ int, o *kvstore.Options) {
 			o.MaxRequest, o.MemoryBytes = time.Second, 1<<20
 		}}
@@ -377,12 +377,12 @@ func TestSimStormHorizon(t *testing.T) {
 			for range 6 {
 				c.Storm(20 * time.Second)
 				time.Sleep(25 * time.Second)
-				sim.CountTombstones(c)
+				sim.CompactAndCountTombstones(c)
 			}
 			w.Stop()
 			time.Sleep(2 * time.Second) // a write whose answer was lost becomes a hint only after MaxRequest
 			c.Settle()
-			for start := c.Now(); sim.CountTombstones(c) > 0; time.Sleep(7 * time.Second) { // messages are lost, rounds too
+			for start := c.Now(); sim.CompactAndCountTombstones(c) > 0; time.Sleep(7 * time.Second) { // messages are lost, rounds too
 				require.Less(c.T, c.Now()-start, 10*time.Minute)
 			}
 			sim.AwaitConvergence(c, 2*time.Minute)
@@ -406,7 +406,7 @@ func TestSimSessionAfterPurge(t *testing.T) {
 		_, err = db.Get(session, "key", kvstore.Quorum)
 		require.ErrorIs(c.T, err, kvstore.ErrNotFound)
 		time.Sleep(sim.TwoRounds)
-		require.Zero(c.T, sim.CountTombstones(c))
+		require.Zero(c.T, sim.CompactAndCountTombstones(c))
 		for _, level := range []kvstore.Consistency{kvstore.One, kvstore.Quorum, kvstore.All} {
 			for _, n := range c.Nodes() {
 				_, err = n.DB().Get(session, "key", level)
@@ -423,7 +423,7 @@ func TestSimSessionAfterPurgeAndNewCounter(t *testing.T) {
 		session := kvstore.WithSession(ctx)
 		require.NoError(t, c.Node(0).DB().Delete(session, "key"))
 		time.Sleep(sim.TwoRounds)
-		require.Zero(t, sim.CountTombstones(c))
+		require.Zero(t, sim.CompactAndCountTombstones(c))
 		require.NoError(t, c.Node(0).DB().Counter("key").Add(ctx, 1))
 		for i, n := range c.Nodes() {
 			require.NoError(t, n.DB().Counter("key").Add(session, 1))
@@ -509,12 +509,12 @@ func TestSimLateSibling(t *testing.T) {
 		time.Sleep(10 * time.Second) // the write comes to second
 		it, err := c.Node(first).DB().Get(ctx, key, kvstore.One)
 		require.NoError(c.T, err)
-		require.Equal(c.T, []string{"new"}, sim.Values(it))
+		require.Equal(c.T, []string{"new"}, sim.SiblingValues(it))
 		c.Crash(late)
 		time.Sleep(20 * time.Second)
 		it, err = c.Node(first).DB().Get(ctx, key, kvstore.Quorum)
 		require.NoError(c.T, err)
-		require.Equal(c.T, []string{"new"}, sim.Values(it))
+		require.Equal(c.T, []string{"new"}, sim.SiblingValues(it))
 	})
 }
 
@@ -549,12 +549,12 @@ func TestSimEpochWaits(t *testing.T) {
 				go func() { done <- writes[name](c.Node(from).DB(), key) }()
 				time.Sleep(100 * time.Millisecond)
 				require.Empty(c.T, done, key)
-				value, err := probe.StoredBytes(db, key)
+				value, err := probe.RawStoredValue(db, key)
 				require.NoError(c.T, err)
 				require.Empty(c.T, value, key)
 				end()
 				require.NoError(c.T, <-done, key)
-				value, err = probe.StoredBytes(db, key)
+				value, err = probe.RawStoredValue(db, key)
 				require.NoError(c.T, err)
 				require.NotEmpty(c.T, value, key)
 			}

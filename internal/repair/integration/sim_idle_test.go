@@ -39,7 +39,7 @@ func requireNoWrites(c *kvtest.Cluster) {
 // TestSimIdleWritesNothing: not when the cluster is empty, nor after puts and deletes, nor while
 // values wait for their expiry. Their space comes back all the same.
 func TestSimIdleWritesNothing(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	const data = 1 << 20
 	for name, set := range map[string]func(*kvstore.Options){
 		"plain":           func(*kvstore.Options) {},
@@ -59,7 +59,7 @@ func TestSimIdleWritesNothing(t *testing.T) {
 				require.NoError(c.T, db.Delete(ctx, "kept0"))
 				time.Sleep(sim.TwoRounds)
 				requireNoWrites(c)
-				require.Zero(c.T, sim.CountTombstones(c))
+				require.Zero(c.T, sim.CompactAndCountTombstones(c))
 				require.Greater(c.T, sumOf(c, tableBytes), uint64(3*data*9/10))
 
 				time.Sleep(20*time.Second + sim.TwoRounds)
@@ -93,7 +93,7 @@ func TestSimIdleOutdatesCopies(t *testing.T) {
 // TestSimIdleRoundsTakeTurns: an idle node with many groups drives only a few rounds at a time, and
 // all that are needed as soon as there are writes.
 func TestSimIdleRoundsTakeTurns(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	sim.Run(t, 1, &kvtest.Options{Nodes: 8, Configure: func(_ int, o *kvstore.Options) { o.Partitions = 128 }}, func(c *kvtest.Cluster) {
 		c.Settle()
 		driver := slices.MinFunc(c.Running(), func(a, b *kvtest.Node) int { // it drives all rounds that it takes part in
@@ -109,7 +109,7 @@ func TestSimIdleRoundsTakeTurns(t *testing.T) {
 			require.NoError(c.T, driver.Delete(ctx, fmt.Sprint("key", i)))
 		}
 		time.Sleep(sim.TwoRounds)
-		require.Zero(c.T, sim.CountTombstones(c))
+		require.Zero(c.T, sim.CompactAndCountTombstones(c))
 	})
 }
 
@@ -125,7 +125,7 @@ func TestSimHorizonAge(t *testing.T) {
 			require.Equal(c.T, s.HorizonAge.Round(time.Minute), c.Node(0).DB().Metrics().HorizonAge.Round(time.Minute))
 			return s
 		}
-		sim.Put(c, 0, "key", 1)
+		sim.PutTestValue(c, 0, "key", 1)
 		time.Sleep(5 * time.Minute)
 		require.Less(c.T, status().HorizonAge, time.Minute)
 		require.NotContains(c.T, status().String(), "horizon")
@@ -145,7 +145,7 @@ func TestSimHorizonAge(t *testing.T) {
 
 // TestSimMoveAge: it grows while a joiner copies its partitions, and ends with that.
 func TestSimMoveAge(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	o := &kvtest.Options{Spares: 1, Configure: func(_ int, o *kvstore.Options) {
 		o.GossipInterval, o.SuspectAfter, o.MoveBytesPerSecond = 5*time.Second, 30*time.Second, 1000
 	}}
@@ -168,7 +168,7 @@ func TestSimMoveAge(t *testing.T) {
 
 // TestSimAgesOfHintsAndCatchingUp: each age grows while its work waits for a member, and ends with that work.
 func TestSimAgesOfHintsAndCatchingUp(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	o := &kvtest.Options{Configure: func(_ int, o *kvstore.Options) {
 		o.GossipInterval, o.SuspectAfter, o.HintBytes = 5*time.Second, 30*time.Second, 1 // every hint becomes a mark
 	}}
@@ -182,7 +182,7 @@ func TestSimAgesOfHintsAndCatchingUp(t *testing.T) {
 			return s
 		}
 		c.Stop(2)
-		sim.Put(c, 0, "key", 1)
+		sim.PutTestValue(c, 0, "key", 1)
 		time.Sleep(31 * time.Minute)
 		require.Contains(c.T, status(0).String(), "n0 has kept hints for 31m0s")
 

@@ -31,7 +31,7 @@ func lapse(t *testing.T, seed uint64, set func(*kvstore.Options)) []check.Violat
 		c.Settle()
 		c.Partition([]int{2})
 		for i := range keys {
-			sim.Put(c, i%2, fmt.Sprint("key", i), i)
+			sim.PutTestValue(c, i%2, fmt.Sprint("key", i), i)
 		}
 		c.Crash(1)
 		c.Heal()
@@ -58,8 +58,8 @@ func TestSimLazyPowerCut(t *testing.T) {
 // TestSimLazyStorm: the same while clients read and write: one node after the other loses
 // power, and the next when the one before is whole again. Nothing acknowledged is lost.
 func TestSimLazyStorm(t *testing.T) {
-	effort.Long(t)
-	sim.RunFewerSeeds(t, 6, func(t *testing.T, seed uint64) {
+	effort.SkipInQuickRun(t)
+	sim.RunSeedsOfSlowTest(t, 6, func(t *testing.T, seed uint64) {
 		o := &kvtest.Options{Loss: []float64{0, 0.02}[seed%2], Configure: func(_ int, o *kvstore.Options) { lazily(o) }}
 		sim.Run(t, seed, o, func(c *kvtest.Cluster) {
 			sim.AwaitMembers(c, 3)
@@ -103,15 +103,15 @@ func TestSimLazyBlackout(t *testing.T) {
 		sim.AwaitMembers(c, 3)
 		c.Settle()
 		for i := range keys {
-			sim.Put(c, i%3, fmt.Sprint("key", i), i)
-			sim.Put(c, i%3, fmt.Sprint("gone", i), i)
+			sim.PutTestValue(c, i%3, fmt.Sprint("key", i), i)
+			sim.PutTestValue(c, i%3, fmt.Sprint("gone", i), i)
 		}
 		for i := range keys {
 			require.NoError(c.T, c.Node(i%3).Delete(ctx, fmt.Sprint("gone", i)))
 		}
 		time.Sleep(2 * time.Minute) // synced by now
 		for i := range keys {
-			sim.Put(c, i%3, fmt.Sprint("late", i), i)
+			sim.PutTestValue(c, i%3, fmt.Sprint("late", i), i)
 		}
 		for i := range c.Nodes() {
 			c.Crash(i)
@@ -130,11 +130,11 @@ func TestSimLazyBlackout(t *testing.T) {
 		c.Settle()
 		for i := range keys {
 			for n := range c.Nodes() {
-				sim.Get(c, n, fmt.Sprint("key", i), i, kvstore.Quorum)
+				sim.RequireTestValue(c, n, fmt.Sprint("key", i), i, kvstore.Quorum)
 				_, err := c.Node(n).DB().Get(ctx, fmt.Sprint("gone", i))
 				require.ErrorIs(c.T, err, kvstore.ErrNotFound)
 			}
-			sim.Put(c, i%3, fmt.Sprint("key", i), keys+i)
+			sim.PutTestValue(c, i%3, fmt.Sprint("key", i), keys+i)
 		}
 		rounds := func() (n uint64) {
 			for _, node := range c.Nodes() {
@@ -154,14 +154,14 @@ func TestSimLazyAlone(t *testing.T) {
 	o := &kvtest.Options{Nodes: 1, Configure: func(_ int, o *kvstore.Options) { lazily(o) }}
 	sim.Run(t, 1, o, func(c *kvtest.Cluster) {
 		c.Ready()
-		sim.Put(c, 0, "key", 1)
+		sim.PutTestValue(c, 0, "key", 1)
 		time.Sleep(2 * time.Minute)
-		sim.Put(c, 0, "late", 2)
+		sim.PutTestValue(c, 0, "late", 2)
 		c.Crash(0)
 		c.Restart(0)
 		c.Ready()
 		require.Zero(c.T, sim.CountIncompletePartitions(c))
-		sim.Get(c, 0, "key", 1)
+		sim.RequireTestValue(c, 0, "key", 1)
 	})
 }
 
@@ -173,7 +173,7 @@ func TestSimLazyRestart(t *testing.T) {
 		sim.AwaitMembers(c, 3)
 		c.Settle()
 		for i := range 10 {
-			sim.Put(c, i%3, fmt.Sprint("key", i), i)
+			sim.PutTestValue(c, i%3, fmt.Sprint("key", i), i)
 		}
 		for i := range c.Nodes() {
 			c.Stop(i)
@@ -197,7 +197,7 @@ func TestSimLazyRestart(t *testing.T) {
 // TestSimLazyKillCost: after a crash under a lazy policy, of one node or of all, the tables that lie
 // behind the horizon are not compared, and what was written lately comes back.
 func TestSimLazyKillCost(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	const stored, size = 2000, 2000
 	for _, victims := range [][]int{{2}, {0, 1, 2}} {
 		t.Run(fmt.Sprint(len(victims), " crash"), func(t *testing.T) {
@@ -222,7 +222,7 @@ func TestSimLazyKillCost(t *testing.T) {
 				}
 				time.Sleep(sim.TwoRounds)
 				for i := range 10 {
-					sim.Put(c, 0, fmt.Sprint("key", i), i)
+					sim.PutTestValue(c, 0, fmt.Sprint("key", i), i)
 					require.NoError(c.T, c.Node(0).Set(fmt.Sprint("set", i)).Add(ctx, "a"))
 				}
 				sim.Flush(c, 0, 1)
@@ -275,7 +275,7 @@ func TestSimLazySnapshot(t *testing.T) {
 			sim.AwaitMembers(c, 3)
 			c.Settle()
 			for i := range keys {
-				sim.Put(c, 0, fmt.Sprint("key", i), i)
+				sim.PutTestValue(c, 0, fmt.Sprint("key", i), i)
 			}
 			time.Sleep(sim.TwoRounds)
 			for i := range keys {

@@ -26,7 +26,7 @@ func makeUneven(c *kvtest.Cluster, step int) {
 // TestSimCatchesUpUnderLoad: on disks whose latency varies, the log never seems to have room. A node gets what it
 // has missed all the same, in little more than the time that it was away, while the writes go on.
 func TestSimCatchesUpUnderLoad(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	const tick, keysOfTick, outage = 50 * time.Millisecond, 4, 30 * time.Second
 	for how, hintBytes := range map[string]int64{"hints": 0, "comparisons": 1} {
 		t.Run(how, func(t *testing.T) {
@@ -100,7 +100,7 @@ func lag(m kvstore.Metrics) uint64 { return uint64(m.HintAge + m.CatchUpAge) }
 // TestSimWeek: sessions come and expire for a week, on uneven disks, and every night another node is away for two
 // hours. Each morning all debts are paid, and no day needs much more disk or memory than the first ones.
 func TestSimWeek(t *testing.T) {
-	if !effort.Torture() {
+	if !effort.IsTortureRun() {
 		t.Skip("takes minutes; set KVSTORE_TORTURE=1")
 	}
 	const days, firstDays, step = 7, 3, 30 * time.Second // in the first days each node has been away once

@@ -24,7 +24,7 @@ import (
 // again when the others have found out that it was gone. It answers for nothing until it
 // has all of it, deletes included, and no write is lost.
 func TestSimLostDisk(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	sim.RunFewSeeds(t, 3, func(t *testing.T, seed uint64) {
 		sim.Run(t, seed, nil, func(c *kvtest.Cluster) {
 			const keys = 60
@@ -37,7 +37,7 @@ func TestSimLostDisk(t *testing.T) {
 			if lost == 0 { // it has no seeds, so it would form a cluster of its own
 				lost = 1
 			}
-			sim.LoseDisk(c, lost)
+			sim.RestartWithEmptyDisk(c, lost)
 			c.Settle()
 			require.NotZero(c.T, sim.CountIncompletePartitions(c))
 			sim.AwaitDataRecovered(c, time.Minute)
@@ -53,7 +53,7 @@ func TestSimLostDisk(t *testing.T) {
 				}
 			}
 			time.Sleep(sim.TwoRounds)
-			require.Zero(c.T, sim.CountTombstones(c))
+			require.Zero(c.T, sim.CompactAndCountTombstones(c))
 			c.Check()
 		})
 	})
@@ -63,8 +63,8 @@ func TestSimLostDisk(t *testing.T) {
 // last one is whole, until nobody has the disk it began with; now and then one loses the
 // new disk too, or power, before it is whole.
 func TestSimLostDiskAgain(t *testing.T) {
-	effort.Long(t)
-	sim.RunFewerSeeds(t, 5, func(t *testing.T, seed uint64) {
+	effort.SkipInQuickRun(t)
+	sim.RunSeedsOfSlowTest(t, 5, func(t *testing.T, seed uint64) {
 		o := &kvtest.Options{Nodes: 5, Configure: func(i int, o *kvstore.Options) {
 			o.MaxRequest, o.Seeds = 2*time.Second, nil
 			for j := range 5 {
@@ -81,7 +81,7 @@ func TestSimLostDiskAgain(t *testing.T) {
 			defer w.Stop()
 			for i := 1; i < 5; i++ {
 				time.Sleep(time.Second)
-				sim.LoseDisk(c, i)
+				sim.RestartWithEmptyDisk(c, i)
 				switch (int(seed) + i) % 3 {
 				case 0:
 					time.Sleep(13 * time.Second) // it may have been taken in by now
@@ -89,7 +89,7 @@ func TestSimLostDiskAgain(t *testing.T) {
 					c.Restart(i)
 				case 1:
 					time.Sleep(12 * time.Second)
-					sim.LoseDisk(c, i)
+					sim.RestartWithEmptyDisk(c, i)
 				}
 				c.Settle()
 				sim.AwaitDataRecovered(c, 2*time.Minute)
@@ -112,14 +112,14 @@ func TestSimLostDiskCentres(t *testing.T) {
 		sim.Run(t, 1, o, func(c *kvtest.Cluster) {
 			sim.AwaitMembers(c, 3*tt.n)
 			c.Settle()
-			sim.Put(c, 0, "key", 1)
+			sim.PutTestValue(c, 0, "key", 1)
 			for _, i := range tt.lost {
-				sim.LoseDisk(c, i)
+				sim.RestartWithEmptyDisk(c, i)
 			}
 			c.Settle()
 			sim.AwaitDataRecovered(c, time.Minute)
 			for _, i := range tt.lost {
-				sim.Get(c, i, "key", 1, kvstore.LocalOne)
+				sim.RequireTestValue(c, i, "key", 1, kvstore.LocalOne)
 			}
 		})
 	}
@@ -156,7 +156,7 @@ func TestSimCentreCutOff(t *testing.T) {
 		c.Heal()
 		time.Sleep(time.Minute)
 		for k := range 10 {
-			sim.Get(c, 5, fmt.Sprint("key", k), k, kvstore.LocalQuorum)
+			sim.RequireTestValue(c, 5, fmt.Sprint("key", k), k, kvstore.LocalQuorum)
 		}
 	})
 }
@@ -168,31 +168,31 @@ func TestSimLostDiskFound(t *testing.T) {
 		sim.AwaitMembers(c, 3)
 		c.Settle()
 		for k := range 20 {
-			sim.Put(c, k%3, fmt.Sprint("key", k), k)
+			sim.PutTestValue(c, k%3, fmt.Sprint("key", k), k)
 		}
 		c.Crash(2)
 		old := c.Node(2).Disk()
-		sim.LoseDisk(c, 2)
+		sim.RestartWithEmptyDisk(c, 2)
 		c.Settle()
 		sim.AwaitDataRecovered(c, time.Minute)
 		for k := range 20 {
-			sim.Put(c, k%3, fmt.Sprint("key", k), 100+k)
+			sim.PutTestValue(c, k%3, fmt.Sprint("key", k), 100+k)
 		}
 		c.Stop(2)
 		c.PutDisk(2, old)
 		c.Restart(2)
-		require.Error(c.T, sim.ReadyError(c, 2))
+		require.Error(c.T, sim.TryAwaitReady(c, 2))
 		_, err := c.Node(2).DB().Put(ctx, "other", nil, kvstore.One)
 		require.ErrorIs(c.T, err, kvstore.ErrNotReady)
 		require.False(c.T, kvstore.Retryable(err))
-		err = sim.ReadyError(c, 2)
+		err = sim.TryAwaitReady(c, 2)
 		require.ErrorIs(c.T, err, kvstore.ErrJoinRefused)
 		require.ErrorIs(c.T, err, topology.ErrNameTaken)
 		c.Crash(2)
 		c.Restart(2) // that is known now
-		require.ErrorIs(c.T, sim.ReadyError(c, 2), topology.ErrNameTaken)
+		require.ErrorIs(c.T, sim.TryAwaitReady(c, 2), topology.ErrNameTaken)
 		for k := range 20 {
-			sim.Get(c, k%2, fmt.Sprint("key", k), 100+k)
+			sim.RequireTestValue(c, k%2, fmt.Sprint("key", k), 100+k)
 		}
 	})
 }
@@ -225,7 +225,7 @@ func TestSimLostDiskHints(t *testing.T) {
 			sim.AwaitHintsDelivered(c, time.Minute)
 			sim.AwaitConvergence(c, time.Minute)
 			for k := range 40 {
-				sim.Get(c, 1, fmt.Sprint("key", k), k, kvstore.All)
+				sim.RequireTestValue(c, 1, fmt.Sprint("key", k), k, kvstore.All)
 			}
 			c.Check()
 		})
@@ -269,13 +269,13 @@ func TestSimLostDiskTwo(t *testing.T) {
 		sim.AwaitMembers(c, 5)
 		c.Settle()
 		for k := range 40 {
-			sim.Put(c, 0, fmt.Sprint("key", k), k)
+			sim.PutTestValue(c, 0, fmt.Sprint("key", k), k)
 		}
 		c.Crash(1)
 		c.Crash(2)
 		old := map[int]*vfs.Mem{1: c.Node(1).Disk(), 2: c.Node(2).Disk()}
-		sim.LoseDisk(c, 2)
-		sim.LoseDisk(c, 1)
+		sim.RestartWithEmptyDisk(c, 2)
+		sim.RestartWithEmptyDisk(c, 1)
 		wait := func(what string, ok func() bool) {
 			for start := c.Now(); !ok(); time.Sleep(100 * time.Millisecond) {
 				require.Less(c.T, c.Now()-start, 2*time.Minute, what)
@@ -285,7 +285,7 @@ func TestSimLostDiskTwo(t *testing.T) {
 		wait("one is let in, the other one not", func() bool {
 			let = 0
 			for _, i := range []int{1, 2} {
-				if err := sim.ReadyError(c, i); err == nil {
+				if err := sim.TryAwaitReady(c, i); err == nil {
 					let++
 				} else if errors.Is(err, topology.ErrTooManyLost) {
 					denied = i
@@ -301,7 +301,7 @@ func TestSimLostDiskTwo(t *testing.T) {
 		sim.AwaitDataRecovered(c, time.Minute)
 		sim.AwaitConvergence(c, time.Minute)
 		for k := range 40 {
-			sim.Get(c, 3-denied, fmt.Sprint("key", k), k, kvstore.All)
+			sim.RequireTestValue(c, 3-denied, fmt.Sprint("key", k), k, kvstore.All)
 		}
 		c.Check()
 	})
@@ -315,21 +315,21 @@ func TestSimLostDiskMark(t *testing.T) {
 		sim.AwaitMembers(c, 5)
 		c.Settle()
 		for k := range 40 {
-			sim.Put(c, 0, fmt.Sprint("key", k), k)
+			sim.PutTestValue(c, 0, fmt.Sprint("key", k), k)
 		}
 		c.Crash(1) // a whole owner less than it takes
-		sim.LoseDisk(c, 2)
-		require.NoError(c.T, sim.ReadyError(c, 2))
+		sim.RestartWithEmptyDisk(c, 2)
+		require.NoError(c.T, sim.TryAwaitReady(c, 2))
 		time.Sleep(20 * time.Second)
 		sim.Flush(c, 2)
 		for range 2 {
 			require.True(c.T, probe.IsReplacingLostNode(c.Node(2).DB()))
 			c.Stop(2)
-			for _, name := range sim.Tables(c, 2) {
+			for _, name := range sim.TableFilePaths(c, 2) {
 				require.NoError(c.T, c.Node(2).Disk().Remove(name))
 			}
 			c.Restart(2)
-			require.NoError(c.T, sim.ReadyError(c, 2))
+			require.NoError(c.T, sim.TryAwaitReady(c, 2))
 			time.Sleep(20 * time.Second) // it writes its own state again
 		}
 		require.True(c.T, probe.IsReplacingLostNode(c.Node(2).DB()))
@@ -349,7 +349,7 @@ func putShared(c *kvtest.Cluster) (keys []string) {
 		key := fmt.Sprint("key", i)
 		if owners := sim.OwnersOf(c, key); slices.Contains(owners, 0) && slices.Contains(owners, 1) && slices.Contains(owners, 2) {
 			keys = append(keys, key)
-			sim.Put(c, 0, key, i)
+			sim.PutTestValue(c, 0, key, i)
 		}
 	}
 	return keys
@@ -374,7 +374,7 @@ func TestSimLostDiskApart(t *testing.T) {
 		c.Partition([]int{0, 1, 2})
 		time.Sleep(20 * time.Second)
 		c.Restart(7)
-		require.NoError(c.T, sim.ReadyError(c, 7))
+		require.NoError(c.T, sim.TryAwaitReady(c, 7))
 		for _, key := range keys {
 			require.NoError(c.T, c.Node(0).Delete(ctx, key))
 		}
@@ -437,7 +437,7 @@ func followed(t *testing.T, seed uint64, set func(*kvstore.Options), names ...st
 		time.Sleep(sim.MaxRedialTime)
 		for i := range names { // of two with one name one has no place any more
 			for _, node := range []int{2 - i, 5 + i} {
-				if sim.ReadyError(c, node) != nil {
+				if sim.TryAwaitReady(c, node) != nil {
 					c.Crash(node)
 				}
 			}
@@ -462,7 +462,7 @@ func TestSimLostDiskMoved(t *testing.T) {
 	sim.Run(t, 1, o, func(c *kvtest.Cluster) {
 		sim.AwaitMembers(c, 3)
 		c.Settle()
-		sim.Put(c, 0, "k", 1)
+		sim.PutTestValue(c, 0, "k", 1)
 		for i := range 3 {
 			c.Stop(i)
 		}
@@ -471,7 +471,7 @@ func TestSimLostDiskMoved(t *testing.T) {
 			c.Restart(i)
 		}
 		c.Settle()
-		sim.LoseDisk(c, 1)
+		sim.RestartWithEmptyDisk(c, 1)
 		c.Settle()
 		sim.AwaitDataRecovered(c, time.Minute)
 		_, err := c.Node(1).Get(ctx, "k", kvstore.All)
@@ -483,7 +483,7 @@ func TestSimLostDiskMoved(t *testing.T) {
 // TestSimFill: a lost disk comes back as tables, without a lookup of any record, and quickly although
 // clients keep the other owners busy.
 func TestSimFill(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	sim.Run(t, 1, nil, func(c *kvtest.Cluster) {
 		const keys = 5000
 		sim.AwaitMembers(c, 3)
@@ -496,7 +496,7 @@ func TestSimFill(t *testing.T) {
 		w := &sim.RandomClients{C: c, Keys: 10, Nodes: []int{0, 1}, ThinkTime: 100 * time.Millisecond}
 		w.Start(2)
 		defer w.Stop()
-		sim.LoseDisk(c, 2)
+		sim.RestartWithEmptyDisk(c, 2)
 		c.Settle()
 		sim.AwaitDataRecovered(c, 5*time.Second)
 		w.Stop()
@@ -528,7 +528,7 @@ func deleteAndPurge(c *kvtest.Cluster, keys int) {
 		c.Restart(i)
 		c.Settle()
 	}
-	require.Zero(c.T, sim.CountTombstones(c))
+	require.Zero(c.T, sim.CompactAndCountTombstones(c))
 }
 
 // needed runs a scene that counts deleted keys which have come back: none, but some without the rule.
@@ -551,13 +551,13 @@ func TestSimFillOlderCopy(t *testing.T) {
 	var delay atomic.Int64
 	o := &kvtest.Options{Configure: func(_ int, o *kvstore.Options) {
 		o.Partitions = 64
-		sim.SlowReads(o, &delay)
+		sim.DelayTableReads(o, &delay)
 	}}
 	needed(t, "HealDrop", o, func(c *kvtest.Cluster) int {
 		fillTables(c, keys)
 		time.Sleep(sim.TwoRounds)
 		delay.Store(int64(500 * time.Millisecond))
-		sim.LoseDisk(c, 2)
+		sim.RestartWithEmptyDisk(c, 2)
 		c.Settle()
 		for c.Node(2).DB().Metrics().Healed == 0 {
 			time.Sleep(10 * time.Millisecond)
@@ -595,7 +595,7 @@ func TestSimFillFromOlderCopy(t *testing.T) {
 		c.Stop(0)
 		c.PutDisk(0, older)
 		c.Restart(0)
-		sim.LoseDisk(c, 2)
+		sim.RestartWithEmptyDisk(c, 2)
 		c.Settle()
 		sim.AwaitDataRecovered(c, time.Minute)
 		return sim.CountLiveKeys(c, 2, keys)

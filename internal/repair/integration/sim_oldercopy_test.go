@@ -27,7 +27,7 @@ import (
 // deleted and purged, and these have restarted since. No call sees such a key, from its first
 // moment on, in whichever order the nodes start.
 func TestSimOlderCopyNeverCounts(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	const keys, old = 8, 2
 	for _, tt := range []struct{ nodes, upBefore int }{{3, 2}, {3, 0}, {5, 4}} {
 		t.Run(fmt.Sprintf("%d of %d run", tt.upBefore, tt.nodes), func(t *testing.T) {
@@ -35,7 +35,7 @@ func TestSimOlderCopyNeverCounts(t *testing.T) {
 				sim.AwaitMembers(c, tt.nodes)
 				c.Settle()
 				for i := range keys {
-					sim.Put(c, 0, fmt.Sprint("key", i), i)
+					sim.PutTestValue(c, 0, fmt.Sprint("key", i), i)
 				}
 				c.Settle()
 				c.Stop(old)
@@ -109,7 +109,7 @@ func TestSimReadSpansPurge(t *testing.T) {
 		for i := 0; !slices.Equal(sim.OwnersOf(c, key), []int{stale, purging, third}); i++ {
 			key = fmt.Sprint("key", i)
 		}
-		sim.Put(c, reader, key, 0)
+		sim.PutTestValue(c, reader, key, 0)
 		c.Settle()
 		require.NoError(c.T, probe.DeleteWithoutHints(key, c.Node(purging).DB(), c.Node(third).DB()))
 
@@ -135,7 +135,7 @@ func TestSimReadSpansPurge(t *testing.T) {
 // TestSimBackAfterMerge: while an owner is away the others merge their bottoms, and hold writes that
 // no round has passed. What they read for its return does not grow with what they store.
 func TestSimBackAfterMerge(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	const written = 200
 	cost := func(keys int) (bytes int64) {
 		var read atomic.Int64
@@ -170,7 +170,7 @@ func TestSimBackAfterMerge(t *testing.T) {
 			sim.AwaitMembers(c, 3)
 			overwrite(keys)
 			each(probe.Compact)
-			sim.Until(c, 5*time.Minute, "a round", overwrite(keys/7))
+			sim.WaitUntil(c, 5*time.Minute, "a round", overwrite(keys/7))
 			each(probe.Flush)
 			passed := overwrite(written)
 			each(probe.Flush)
@@ -181,7 +181,7 @@ func TestSimBackAfterMerge(t *testing.T) {
 
 			read.Store(0)
 			c.Restart(2)
-			sim.Until(c, 5*time.Minute, "a round after the outage", passed)
+			sim.WaitUntil(c, 5*time.Minute, "a round after the outage", passed)
 			bytes = read.Load()
 		})
 		return bytes
@@ -254,7 +254,7 @@ func goBack(c *kvtest.Cluster, meanwhile func()) {
 		case 0:
 			require.NoError(c.T, c.Node(i%3).Delete(ctx, key))
 		case 1:
-			sim.Put(c, i%3, key, 3*keys+i)
+			sim.PutTestValue(c, i%3, key, 3*keys+i)
 		}
 	}
 	time.Sleep(2 * time.Minute) // rounds

@@ -30,7 +30,7 @@ func TestSimExchangePieces(t *testing.T) {
 	var delay atomic.Int64
 	o := &kvtest.Options{Nodes: 2, Configure: func(_ int, o *kvstore.Options) {
 		o.MaxRequest, o.Partitions, o.MemoryBytes = time.Second, 1, 4<<20
-		sim.SlowReads(o, &delay)
+		sim.DelayTableReads(o, &delay)
 	}}
 	sim.Run(t, 1, o, func(c *kvtest.Cluster) {
 		sim.AwaitMembers(c, 2)
@@ -64,10 +64,10 @@ func TestSimExchangePieces(t *testing.T) {
 // TestSimLaggingRound: a replica that lacks more than one comparison holds, and merges
 // before the other one does, gets it in rounds, and they finish.
 func TestSimLaggingRound(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	sim.DisableRule(t, "Exchange")
 	keys := 150_000 // in two pieces
-	if effort.Torture() {
+	if effort.IsTortureRun() {
 		keys = 600_000
 	}
 	o := &kvtest.Options{Nodes: 2, Configure: func(_ int, o *kvstore.Options) { o.MemoryBytes = 64 << 20 }}
@@ -92,12 +92,12 @@ func TestSimLaggingRound(t *testing.T) {
 // TestSimManyRounds: with more owners than one node serves at a time every pair has
 // its turn: no round and no exchange is refused.
 func TestSimManyRounds(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	o := &kvtest.Options{Nodes: 7, MinDelay: 20 * time.Millisecond, MaxDelay: 60 * time.Millisecond}
 	sim.Run(t, 1, o, func(c *kvtest.Cluster) {
 		deleteAll(c, 200, -1)
 		time.Sleep(sim.TwoRounds)
-		require.Zero(c.T, sim.CountTombstones(c))
+		require.Zero(c.T, sim.CompactAndCountTombstones(c))
 		for _, n := range c.Nodes() {
 			m := n.DB().Metrics()
 			require.NotZero(c.T, m.Rounds)
@@ -160,7 +160,7 @@ func TestSimRoundNewer(t *testing.T) {
 		for i := 0; sim.OwnersOf(c, key)[0] != 2; i++ { // reads ask the first two
 			key = fmt.Sprint("key", i)
 		}
-		sim.Put(c, 3, key, 0)
+		sim.PutTestValue(c, 3, key, 0)
 		nextRound(c, 0, key)
 		nextRound(c, 0, key) // which has the put behind it
 		time.Sleep(time.Second)
@@ -185,7 +185,7 @@ func TestSimRoundNewer(t *testing.T) {
 		<-done
 		require.ErrorIs(c.T, read, kvstore.ErrNotFound)
 		c.Partition([]int{2, 3})
-		sim.Get(c, 0, key, 1)
+		sim.RequireTestValue(c, 0, key, 1)
 		c.Heal()
 		c.Check()
 	})
@@ -196,7 +196,7 @@ func TestSimRoundNewer(t *testing.T) {
 // disk, for every i. No owner has a horizon above another one's closed timestamp, no deleted
 // value comes back, and the deletes are forgotten by a later round.
 func TestSimRoundCrashes(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	sim.DisableRule(t, "Hints")
 	sim.DisableRule(t, "Exchange")
 	for place, name := range []string{"the driver", "who missed the deletes"} {
@@ -241,7 +241,7 @@ func crashInRound(c *kvtest.Cluster, place, i int) (over bool) {
 		over = !slices.ContainsFunc(c.Nodes(), func(n *kvtest.Node) bool { return n.DB().Metrics().Rounds == 0 })
 	}
 	c.Crash(crashes)
-	sim.CountTombstones(c) // the others forget what they may
+	sim.CompactAndCountTombstones(c) // the others forget what they may
 	c.Restart(crashes)
 	c.Settle()
 	for start := c.Now(); ; time.Sleep(time.Second) {
@@ -253,7 +253,7 @@ func crashInRound(c *kvtest.Cluster, place, i int) (over bool) {
 			}
 			require.LessOrEqual(c.T, recorded, closed)
 		}
-		if sim.CountTombstones(c) == 0 {
+		if sim.CompactAndCountTombstones(c) == 0 {
 			break
 		}
 		require.Less(c.T, c.Now()-start, sim.TwoRounds)
@@ -268,7 +268,7 @@ func largeStore(t *testing.T, partitions int, scene func(c *kvtest.Cluster, pass
 	var delay atomic.Int64
 	o := &kvtest.Options{Nodes: 2, Configure: func(_ int, o *kvstore.Options) {
 		o.Partitions = partitions
-		sim.SlowReads(o, &delay)
+		sim.DelayTableReads(o, &delay)
 	}}
 	sim.Run(t, 1, o, func(c *kvtest.Cluster) {
 		sim.AwaitMembers(c, 2)
@@ -294,7 +294,7 @@ func largeStore(t *testing.T, partitions int, scene func(c *kvtest.Cluster, pass
 // TestSimRoundsOfLargeStore: rounds end where a comparison of everything takes far longer than
 // the nodes run between two restarts.
 func TestSimRoundsOfLargeStore(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	const partitions = 16
 	restarting := func(want int) func(c *kvtest.Cluster, passed func() int) {
 		return func(c *kvtest.Cluster, passed func() int) {
@@ -309,7 +309,7 @@ func TestSimRoundsOfLargeStore(t *testing.T) {
 	}
 	largeStore(t, partitions, restarting(partitions))
 	t.Run("the rule is needed", func(t *testing.T) {
-		effort.Long(t)
+		effort.SkipInQuickRun(t)
 		sim.DisableRule(t, "ShortRounds")
 		largeStore(t, partitions, restarting(0))
 	})
@@ -319,11 +319,11 @@ func TestSimRoundsOfLargeStore(t *testing.T) {
 func TestSimRepairAcrossRound(t *testing.T) {
 	const keys, missing = 3000, 10
 	var delay atomic.Int64
-	o := &kvtest.Options{Nodes: 2, Configure: func(_ int, o *kvstore.Options) { sim.SlowReads(o, &delay) }}
+	o := &kvtest.Options{Nodes: 2, Configure: func(_ int, o *kvstore.Options) { sim.DelayTableReads(o, &delay) }}
 	sim.Run(t, 1, o, func(c *kvtest.Cluster) {
 		sim.AwaitMembers(c, 2)
 		c.Settle()
-		sim.Put(c, 0, "key", 1)
+		sim.PutTestValue(c, 0, "key", 1)
 		time.Sleep(sim.TwoRounds)
 		old := time.Now().Add(-time.Minute)
 		for i, n := range c.Nodes() {
@@ -352,7 +352,7 @@ func TestSimRepairAcrossRound(t *testing.T) {
 // TestSimRoundOfLargePartition: the merge of one partition takes as long as it needs, and goes on
 // where it was when the network has been down.
 func TestSimRoundOfLargePartition(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	largeStore(t, 1, func(c *kvtest.Cluster, passed func() int) {
 		time.Sleep(100 * time.Second)
 		c.Partition([]int{0})
@@ -391,7 +391,7 @@ func TestSimMergeEndsWithItsEpoch(t *testing.T) {
 
 // TestSimRoundsWaitForHints: beside clients a round lets hints go first, but not for ever.
 func TestSimRoundsWaitForHints(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	sim.Run(t, 1, &kvtest.Options{Nodes: 3}, func(c *kvtest.Cluster) {
 		sim.AwaitMembers(c, 3)
 		c.Settle()

@@ -30,7 +30,7 @@ func byHand(t *testing.T, set func(*kvstore.Options), scene func(c *kvtest.Clust
 	sim.Run(t, 1, o, func(c *kvtest.Cluster) {
 		sim.AwaitMembers(c, 3)
 		c.Settle()
-		sim.Put(c, 0, "key", 1)
+		sim.PutTestValue(c, 0, "key", 1)
 		time.Sleep(2 * time.Second)
 		round := probe.NewManualTombstoneGCRound(c.Node(0).DB())
 		step := func(node int, step byte) error { return round(c.Node(node).DB(), step) }
@@ -45,7 +45,7 @@ func byHand(t *testing.T, set func(*kvstore.Options), scene func(c *kvtest.Clust
 func TestSimNoHorizonAfterFailedMerge(t *testing.T) {
 	byHand(t, nil, func(c *kvtest.Cluster, step func(int, byte) error) {
 		c.Crash(2)
-		sim.Until(c, time.Minute, "the end of the merge", func() bool { return errs.IsAny(step(0, replica.RoundMerge), errs.NotReady) })
+		sim.WaitUntil(c, time.Minute, "the end of the merge", func() bool { return errs.IsAny(step(0, replica.RoundMerge), errs.NotReady) })
 		require.ErrorIs(c.T, step(0, replica.RoundRecord), errs.Invalid)
 		require.Zero(c.T, probe.HorizonOf(c.Node(0).DB(), "key").Recorded)
 	})
@@ -85,7 +85,7 @@ func TestSimHealTakesLowestHorizon(t *testing.T) {
 // purged more than the page tells.
 func TestSimPageAcrossHorizon(t *testing.T) {
 	var slow atomic.Int64
-	byHand(t, func(o *kvstore.Options) { sim.SlowReads(o, &slow) }, func(c *kvtest.Cluster, step func(int, byte) error) {
+	byHand(t, func(o *kvstore.Options) { sim.DelayTableReads(o, &slow) }, func(c *kvtest.Cluster, step func(int, byte) error) {
 		require.NoError(c.T, step(0, replica.RoundMerge))
 		sim.Flush(c, 0)
 		slow.Store(int64(100 * time.Millisecond))
@@ -110,7 +110,7 @@ func TestSimPageAcrossHorizon(t *testing.T) {
 // have purged the record's tombstone since.
 func TestSimExchangeAcrossHorizon(t *testing.T) {
 	var slow atomic.Int64
-	byHand(t, func(o *kvstore.Options) { sim.SlowReads(o, &slow) }, func(c *kvtest.Cluster, step func(int, byte) error) {
+	byHand(t, func(o *kvstore.Options) { sim.DelayTableReads(o, &slow) }, func(c *kvtest.Cluster, step func(int, byte) error) {
 		require.NoError(c.T, step(0, replica.RoundMerge))
 		asker, other := c.Node(0).DB(), c.Node(1).DB()
 		late := replica.KeyRecord{Key: []byte("key"), Record: replica.Record{Dot: sim.LocalRecords(c, 1)["key"].Dot, Value: []byte("late")}}

@@ -38,7 +38,7 @@ func countRepairReads(o *kvstore.Options, read *atomic.Int64) {
 // TestSimSumsReadNothing: replicas that agree prove it without reading what they have written, in a
 // new cluster and also after a restart. Without sums they read it many times.
 func TestSimSumsReadNothing(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	const keys, valueBytes, seconds = 20, 1000, 65
 	// reread is the ratio of the bytes that a node reads for that to those that were put.
 	reread := func(t *testing.T) (ratio float64) {
@@ -178,7 +178,7 @@ func TestSimSumsUnknown(t *testing.T) {
 				c.Heal()
 				upset(c)
 				time.Sleep(2 * sim.TwoRounds)
-				require.Zero(c.T, sim.CountTombstones(c))
+				require.Zero(c.T, sim.CompactAndCountTombstones(c))
 				n = len(sim.LocalRecords(c, 2))
 			})
 			return n
@@ -211,7 +211,7 @@ func TestSimHorizonKeepsUp(t *testing.T) {
 			}
 		})
 	}
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	keepsUp(t)
 	t.Run("without sums", func(t *testing.T) {
 		sim.DisableRule(t, "Sums")
@@ -222,7 +222,7 @@ func TestSimHorizonKeepsUp(t *testing.T) {
 // TestSimBackgroundBytes: six nodes that take ten puts a second send little to find that they agree. Nor
 // does a merge send the horizons of the partitions that it does not compare.
 func TestSimBackgroundBytes(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	const seconds = 60
 	// rate is what all exchanges, and questions for sums, send in a second.
 	rate := func(t *testing.T) (bytes uint64) {

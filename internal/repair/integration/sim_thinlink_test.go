@@ -55,8 +55,8 @@ func TestSimRecordThatOutlastsARequest(t *testing.T) {
 		sim.Run(t, 1, o, func(c *kvtest.Cluster) {
 			c.Settle()
 			sim.PutIncompressible(c, 1, size, kvstore.Quorum)
-			sim.LoseDisk(c, 2)
-			sim.Until(c, time.Minute, "the replacement", func() bool { return probe.IsReplacingLostNode(c.Node(2).DB()) })
+			sim.RestartWithEmptyDisk(c, 2)
+			sim.WaitUntil(c, time.Minute, "the replacement", func() bool { return probe.IsReplacingLostNode(c.Node(2).DB()) })
 			sim.AwaitDataRecovered(c, 3*time.Minute)
 			require.Len(c.T, sim.LocalRecords(c, 2), 1)
 		})
@@ -90,12 +90,12 @@ func TestSimHealGoesOnWhereItWas(t *testing.T) {
 		time.Sleep(sim.TwoRounds)
 		sim.Flush(c, 0, 1, 2)
 		c.Stop(2)
-		for _, name := range sim.Tables(c, 2) {
+		for _, name := range sim.TableFilePaths(c, 2) {
 			sim.CorruptFile(c, 2, name)
 		}
 		slow.Store(true)
 		c.Restart(2)
-		sim.Until(c, time.Minute, "the damage", func() bool { return sim.CountIncompletePartitions(c) > 0 })
+		sim.WaitUntil(c, time.Minute, "the damage", func() bool { return sim.CountIncompletePartitions(c) > 0 })
 		outages := 0
 		for ; sim.CountIncompletePartitions(c) > 0; outages++ {
 			require.Less(c.T, outages, 30)
@@ -134,8 +134,8 @@ func TestSimHealWithSourcesThatOutlastARequest(t *testing.T) {
 				time.Sleep(100 * time.Millisecond)
 			}
 		}
-		sim.LoseDisk(c, 2)
-		sim.Until(c, 3*time.Minute, "the replacement", func() bool { return probe.IsReplacingLostNode(c.Node(2).DB()) })
+		sim.RestartWithEmptyDisk(c, 2)
+		sim.WaitUntil(c, 3*time.Minute, "the replacement", func() bool { return probe.IsReplacingLostNode(c.Node(2).DB()) })
 		sim.AwaitDataRecovered(c, 3*time.Minute)
 		require.GreaterOrEqual(c.T, len(sim.LocalRecords(c, 2)), 10)
 	})

@@ -110,7 +110,7 @@ func TestSimLargeRecordOverThinStreams(t *testing.T) {
 				c.Stop(2)
 				sim.PutIncompressible(c, 1, size, kvstore.Quorum)
 				if loss == "a lost disk" {
-					sim.LoseDisk(c, 2)
+					sim.RestartWithEmptyDisk(c, 2)
 				} else {
 					c.Restart(2)
 				}

@@ -41,9 +41,9 @@ func (m *Mover) OperatorAdvice(ctx context.Context, v *cluster.View, health []Me
 			s.replaced = append(s.replaced, v.Nodes[i].ID)
 		}
 	}
-	advice := s.adviseForcedRecovery()
+	advice := s.forcedRecoveryAdvice()
 	if mayPoll {
-		advice = cmp.Or(m.adviseRestore(ctx, s), advice)
+		advice = cmp.Or(m.restoreAdvice(ctx, s), advice)
 	}
 	switch {
 	case advice != nil:
@@ -55,25 +55,25 @@ func (m *Mover) OperatorAdvice(ctx context.Context, v *cluster.View, health []Me
 		return cmp.Or(s.withLinkOutageWarning(advice),
 			s.unnamedDataCentreWarning(), s.misspeltDataCentreWarning(), s.undersizedDataCentresWarning())
 	}
-	return cmp.Or(s.withLinkOutageWarning(s.adviseRemoval()), m.policyMismatchWarning(v), s.unnamedDataCentreWarning(),
+	return cmp.Or(s.withLinkOutageWarning(s.memberRemovalAdvice()), m.policyMismatchWarning(v), s.unnamedDataCentreWarning(),
 		s.misspeltDataCentreWarning(), s.undersizedDataCentresWarning())
 }
 
-// missingMembers returns the IDs of the members that did not answer, except those already removed by force.
-func (s *pollResult) missingMembers() []string {
+// missingMemberIDs returns the IDs of the members that did not answer, except those already removed by force.
+func (s *pollResult) missingMemberIDs() []string {
 	return slices.DeleteFunc(s.unresponsiveAmong(s.memberIDs()), func(id string) bool { return s.Standing(s.Ring.Index(id)).Expelled })
 }
 
 // needsForcedRecovery reports whether the cluster can continue without these members only by a forced recovery,
 // which may lose writes.
 func (s *pollResult) needsForcedRecovery(goneIDs []string) bool {
-	return !s.hasMajority(1) || s.partitionsAtRisk(s.Ring, goneIDs).Len() > 0
+	return !s.hasMajorityReachedEpoch(1) || s.partitionsAtRisk(s.Ring, goneIDs).Len() > 0
 }
 
-// adviseForcedRecovery tells the operator what to do if so many members are missing that they cannot safely be
+// forcedRecoveryAdvice tells the operator what to do if so many members are missing that they cannot safely be
 // removed: restart them, restore a backup, or force a recovery. In all other cases it returns nil.
-func (s *pollResult) adviseForcedRecovery() error {
-	goneIDs := s.missingMembers()
+func (s *pollResult) forcedRecoveryAdvice() error {
+	goneIDs := s.missingMemberIDs()
 	if len(goneIDs) == 0 || !s.needsForcedRecovery(goneIDs) {
 		return nil
 	}
@@ -111,10 +111,10 @@ var errCheckArchive = wording.Errorf("the archive may lack much, so stop no memb
 	"has told how far it reaches: " +
 	"restore it only if that is the time of the loss")
 
-// adviseRemoval returns advice to restart or remove the missing members, or nil if there are none. It assumes that
+// memberRemovalAdvice returns advice to restart or remove the missing members, or nil if there are none. It assumes that
 // removing them is safe.
-func (s *pollResult) adviseRemoval() error {
-	goneIDs := slices.DeleteFunc(s.missingMembers(), func(id string) bool { return s.Standing(s.Ring.Index(id)).Lost })
+func (s *pollResult) memberRemovalAdvice() error {
+	goneIDs := slices.DeleteFunc(s.missingMemberIDs(), func(id string) bool { return s.Standing(s.Ring.Index(id)).Lost })
 	if len(goneIDs) == 0 {
 		return nil
 	}
@@ -145,10 +145,10 @@ const lossReportTimeout = 400 * time.Millisecond
 // has lost data that was already synced to disk.
 const syncedLossesKey = "s"
 
-// adviseRestore returns advice if all owners of some partitions are up but have lost data, so that none can
+// restoreAdvice returns advice if all owners of some partitions are up but have lost data, so that none can
 // recover. The owners do not merge their remaining data automatically, because keys whose tombstones were purged
 // could reappear.
-func (m *Mover) adviseRestore(ctx context.Context, s *pollResult) error {
+func (m *Mover) restoreAdvice(ctx context.Context, s *pollResult) error {
 	countUnrecoverable := func(incomplete, lostSynced []replica.Report) int {
 		return s.Ring.Select(func(p int) bool {
 			owners := s.Ring.Owners(p)
@@ -199,7 +199,7 @@ func (m *Mover) requestDataLossReports(v *cluster.View, lossFilter string) func(
 // more often a broken link than lost nodes, and a data centre that is removed while it runs keeps acknowledging
 // writes.
 func (s *pollResult) withLinkOutageWarning(advice error) error {
-	goneIDs := s.missingMembers()
+	goneIDs := s.missingMemberIDs()
 	for _, n := range s.Nodes {
 		answers := func(other cluster.Node) bool { return other.Centre == n.Centre && !slices.Contains(goneIDs, other.ID) }
 		if advice != nil && !slices.ContainsFunc(s.Nodes, answers) {

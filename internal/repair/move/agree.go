@@ -52,11 +52,11 @@ func (m *Mover) pollForMajority(ctx context.Context, awaitedIDs []string) (s *po
 		s = m.pollMembers(ctx, v)
 		unresponsive = s.unresponsiveAmong(unresponsive)
 		switch {
-		case s.hasMajority(1) && (n == maxPollAttempts || len(unresponsive) == 0):
+		case s.hasMajorityReachedEpoch(1) && (n == maxPollAttempts || len(unresponsive) == 0):
 			return s, unresponsive, run.ContextErr(ctx)
 		case n == maxPollAttempts:
 			return nil, nil, fmt.Errorf("%w: most of the %d members do not answer, so no change can be agreed; %w",
-				errs.Unavailable, v.Voters(), cmp.Or(s.adviseForcedRecovery(), errStartOrRecover))
+				errs.Unavailable, v.Voters(), cmp.Or(s.forcedRecoveryAdvice(), errStartOrRecover))
 		}
 		_ = run.Pause(ctx, repollDelay)
 	}
@@ -104,7 +104,7 @@ func (m *Mover) proposeUntilAgreed(
 // members in one change.
 func (m *Mover) outdatedSoftwareError(ctx context.Context, v *cluster.View, refused error) error {
 	s := m.pollMembers(ctx, v)
-	if advice := cmp.Or(s.adviseForcedRecovery(), s.adviseRemoval()); advice != nil && ctx.Err() == nil {
+	if advice := cmp.Or(s.forcedRecoveryAdvice(), s.memberRemovalAdvice()); advice != nil && ctx.Err() == nil {
 		return fmt.Errorf("%w: %w; %w", errs.NotReady, refused, advice)
 	}
 	return fmt.Errorf("%w: %w", errs.NotReady, refused)
@@ -141,7 +141,7 @@ func (m *Mover) propagateEpoch(ctx context.Context) error {
 	epoch := m.cluster.View().Number
 	for {
 		v := m.cluster.View()
-		if s := m.pollMembers(ctx, v); v.Self >= 0 || s.hasMajority(epoch) {
+		if s := m.pollMembers(ctx, v); v.Self >= 0 || s.hasMajorityReachedEpoch(epoch) {
 			return nil
 		}
 		if err := run.Pause(ctx, repollDelay); err != nil {

@@ -80,7 +80,7 @@ func (c *MembershipChange) Step(ctx context.Context) (p Progress, done bool, err
 	s := c.mover.pollMembers(ctx, v)
 	if ctx.Err() == nil {
 		c.updateProgress(ctx, s)
-		c.unrecoverable = c.mover.adviseRestore(ctx, s)
+		c.unrecoverable = c.mover.restoreAdvice(ctx, s)
 	}
 	if c.unrecoverable != nil {
 		c.progress.Waiting = wording.For(ctx).Tell(c.unrecoverable)
@@ -214,7 +214,7 @@ func (c *MembershipChange) proposeTargetMembership(ctx context.Context, laggingI
 	s, away, err := c.mover.pollForMajority(ctx, c.pendingRemovals(c.mover.cluster.View()))
 	away = sortedUnique(append(away, laggingIDs...))
 	if err == nil && s.partitionsAtRisk(s.Ring, away).Len() > s.partitionsAtRisk(s.Ring, nil).Len() {
-		err = majorityLostError(s.adviseForcedRecovery())
+		err = majorityLostError(s.forcedRecoveryAdvice())
 	}
 	if err != nil {
 		return err
@@ -242,7 +242,7 @@ func (c *MembershipChange) epochWithTargetMembership(v *cluster.View, goals topo
 	if err != nil {
 		return nil, err
 	}
-	return next, c.mover.checkReplicaCount(next, c.request.KeepReplicas)
+	return next, c.mover.refuseOrWarnIfTooFewReplicas(next, c.request.KeepReplicas)
 }
 
 // pendingRemovals returns the IDs of the members that this change has yet to remove. It ignores a new node that has

@@ -98,7 +98,7 @@ func (m *Mover) nextEpochToPropose(v *cluster.View, epochAge time.Duration) *top
 	}
 	// When a rebalancing starts, the new owners get a cutoff timestamp and reject older writes. Use the time one
 	// request timeout ago: it is after all purged tombstones, and before all writes still in flight.
-	next, _ := v.Advance(s.reports, m.store.Clock.StampFromNow(-m.life.MaxRequest))
+	next, _ := v.Advance(s.reports, m.store.Clock.TimestampAtNowPlus(-m.life.MaxRequest))
 	if next != nil && s.shouldDelayHandover(next) {
 		next = nil
 	}

@@ -107,9 +107,9 @@ func New(life *run.Lifecycle, st *store.Store, cl *cluster.Cluster, hi *hints.Hi
 		reading: run.NewSemaphore(maxConcurrentPageReads),
 	}
 	if cl.SupportsEpochFormat(2) {
-		cl.HandleQueued(replica.OpPull, m.servePageRequest)
+		cl.HandleLongRunning(replica.OpPull, m.servePageRequest)
 		cl.HandleBroadcast(replica.OpReport, m.encodeLocalReport)
-		cl.HandleBroadcast(replica.OpSizes, m.buildSizesReply)
+		cl.HandleBroadcast(replica.OpSizes, m.buildPartitionSizesReply)
 	}
 	return m
 }

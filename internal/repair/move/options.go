@@ -101,7 +101,7 @@ func (m *Mover) applyOptions(last Options) {
 			return
 		}
 	}
-	if m.optionsAgreed != nil && !m.agreeOnOptions(last) {
+	if m.optionsAgreed != nil && !m.proposeOptionsUntilAgreed(last) {
 		return
 	}
 	b, _ := json.Marshal(m.cfg.Options)
@@ -125,9 +125,9 @@ func (m *Mover) SetupProblems() []condition.Condition {
 	return nil
 }
 
-// agreeOnOptions proposes the changed options until they are agreed or the node goes out of service. It reports
+// proposeOptionsUntilAgreed proposes the changed options until they are agreed or the node goes out of service. It reports
 // whether it succeeded.
-func (m *Mover) agreeOnOptions(last Options) (succeeded bool) {
+func (m *Mover) proposeOptionsUntilAgreed(last Options) (succeeded bool) {
 	defer close(m.optionsAgreed)
 	defer m.optionsErr.Store(nil)
 
@@ -142,7 +142,7 @@ func (m *Mover) agreeOnOptions(last Options) (succeeded bool) {
 			if err != nil {
 				return nil, err
 			}
-			return next, m.checkReplicaCount(next, false)
+			return next, m.refuseOrWarnIfTooFewReplicas(next, false)
 		})
 		if err == nil {
 			return m.propagateEpoch(ctx) == nil

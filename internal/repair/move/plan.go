@@ -41,9 +41,9 @@ func replicaShortfallError(why string) error {
 	return errs.Invalidf("%s, which {Change.KeepReplicas|--keep-replicas} forbids; add a node first, or in the same change", why)
 }
 
-// checkReplicaCount checks whether the membership change in next would leave keys with too few replicas. If so, it
+// refuseOrWarnIfTooFewReplicas checks whether the membership change in next would leave keys with too few replicas. If so, it
 // returns an error when failIfTooFew is set, and logs a warning otherwise.
-func (m *Mover) checkReplicaCount(next *topology.Epoch, failIfTooFew bool) error {
+func (m *Mover) refuseOrWarnIfTooFewReplicas(next *topology.Epoch, failIfTooFew bool) error {
 	after, _, err := next.Plan()
 	if err != nil {
 		return err
@@ -93,7 +93,7 @@ func (m *Mover) EstimatePartitionSizes(ctx context.Context, v *cluster.View, par
 	}
 	own := make(chan cluster.Answer, 1)
 	wait := m.cluster.AskAll(v, replica.OpSizes, partitions, own, run.Now().Add(2*sampleTimeout))
-	own <- cluster.Answer{Body: m.buildSizesReply(v, partitions)}
+	own <- cluster.Answer{Body: m.buildPartitionSizesReply(v, partitions)}
 	var measured []replica.Size
 	for _, a := range wait(ctx) {
 		// Ignore errors. Partitions without an estimate are assigned the mean size below.
@@ -121,9 +121,9 @@ func (m *Mover) EstimatePartitionSizes(ctx context.Context, v *cluster.View, par
 	return sizes
 }
 
-// buildSizesReply returns an encoded reply with size estimates for the requested partitions. It covers only
+// buildPartitionSizesReply returns an encoded reply with size estimates for the requested partitions. It covers only
 // partitions whose first live owner is this node, so that each partition is sampled once.
-func (m *Mover) buildSizesReply(v *cluster.View, partitionBitmap []byte) []byte {
+func (m *Mover) buildPartitionSizesReply(v *cluster.View, partitionBitmap []byte) []byte {
 	mine := v.Ring.Select(func(p int) bool {
 		owners := v.Ring.Owners(p)
 		first := slices.IndexFunc(owners, func(i int32) bool { return v.Nodes[i].Up() })
@@ -143,7 +143,7 @@ func (m *Mover) samplePartitionSizes(v *cluster.View, partitions ring.Set) (size
 		return nil
 	}
 	defer m.reading.Unlock()
-	s := sizeSampler{engine: m.store.Engine(), budget: sampleBytes}
+	s := rangeSizeSampler{engine: m.store.Engine(), budget: sampleBytes}
 	limit := int64(max(sampleBytes/max(partitions.Len(), 1), minPartitionSample))
 	for p := range partitions.Without(m.store.Damage.IncompletePartitions()).All() {
 		lo, hi := v.Tokens(p)
@@ -155,8 +155,8 @@ func (m *Mover) samplePartitionSizes(v *cluster.View, partitions ring.Set) (size
 	return sizes
 }
 
-// A sizeSampler estimates how many bytes it takes to stream a token range, by reading a sample of its records.
-type sizeSampler struct {
+// A rangeSizeSampler estimates how many bytes it takes to stream a token range, by reading a sample of its records.
+type rangeSizeSampler struct {
 	engine store.Reader
 	// budget is the number of bytes that may still be read.
 	budget int64
@@ -168,7 +168,7 @@ type sizeSampler struct {
 // estimateBytes estimates the size of the live records in the token range [lo, hi], from a sample of about limit
 // bytes. If the sampler's read budget or time is used up, it takes no sample. It then assumes that the same
 // fraction of the stored bytes is live as in the earlier ranges.
-func (s *sizeSampler) estimateBytes(ctx context.Context, lo, hi uint64, limit int64) (int64, error) {
+func (s *rangeSizeSampler) estimateBytes(ctx context.Context, lo, hi uint64, limit int64) (int64, error) {
 	if s.budget <= 0 || ctx.Err() != nil {
 		share := 1.0
 		if s.sampled > 0 {

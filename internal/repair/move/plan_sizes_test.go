@@ -23,7 +23,7 @@ func TestSizeOfLargeGroup(t *testing.T) {
 			require.NoError(t, tree.Put([]byte(group.Key("tenant", fmt.Sprint(i))), make([]byte, valueBytes)))
 		}
 	}
-	s := sizeSampler{engine: tree, budget: limit}
+	s := rangeSizeSampler{engine: tree, budget: limit}
 	for _, when := range []string{"within the budget", "after the budget is used up"} {
 		size, err := s.estimateBytes(t.Context(), 0, math.MaxUint64, limit)
 		require.NoError(t, err)

@@ -67,7 +67,7 @@ func (m *Mover) encodeLocalReport(v *cluster.View, lossFilter []byte) []byte {
 		r.Lacking = uint64(lacking.Len())
 	}
 	r.Keeps = v.Sloppy && !v.Settled() && m.hints.MayHoldSloppyHints(run.Now().Add(pollTimeout/2))
-	r.Instance = m.encodeInstanceStatus(v)
+	r.Instance = m.instanceStatusJSON(v)
 
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -165,8 +165,8 @@ func (m *Mover) pollMembers(ctx context.Context, v *cluster.View) *pollResult {
 	return s
 }
 
-// hasMajority reports whether a majority of voters answered with the given epoch or a later one.
-func (s *pollResult) hasMajority(epoch uint64) bool {
+// hasMajorityReachedEpoch reports whether a majority of voters answered with the given epoch or a later one.
+func (s *pollResult) hasMajorityReachedEpoch(epoch uint64) bool {
 	votes := 0
 	for i := range s.Nodes {
 		if s.Standing(i).Votes() && s.epochs[i] >= epoch {
@@ -288,12 +288,12 @@ func (s *pollResult) progress(reader wording.Reader) (p Progress) {
 		// because the reason would be out of date.
 		_, p.Waiting = s.Advance(reports, 0)
 	}
-	silent := slices.ContainsFunc(s.missingMembers(), func(id string) bool {
+	silent := slices.ContainsFunc(s.missingMemberIDs(), func(id string) bool {
 		i := s.Ring.Index(id)
 		return !s.reports[i].Dead && !s.Standing(i).Lost
 	})
 	expelled := slices.ContainsFunc(s.Standings, func(s topology.Standing) bool { return s.Expelled })
-	if advice := s.adviseForcedRecovery(); advice != nil && !silent {
+	if advice := s.forcedRecoveryAdvice(); advice != nil && !silent {
 		// Too many members are missing to remove them safely. Tell the operator how to recover, instead of
 		// suggesting a removal that would be rejected.
 		p.Waiting = reader.Tell(advice)

@@ -145,10 +145,10 @@ func (f *pagePrefetcher) next() *streamedPage {
 	return pg
 }
 
-// finishPage is called after a page is stored. It frees the page, adjusts the size and concurrency of later
+// releasePageAndThrottle is called after a page is stored. It frees the page, adjusts the size and concurrency of later
 // requests to the measured times, and sleeps for pause.
-func (f *pagePrefetcher) finishPage(pg *streamedPage, storeTime, pause time.Duration) {
-	f.window.NoteReply(pg.took, storeTime+pause, f.mover.store.Throttle.IsCPUSaturated())
+func (f *pagePrefetcher) releasePageAndThrottle(pg *streamedPage, storeTime, pause time.Duration) {
+	f.window.AdjustAfterReply(pg.took, storeTime+pause, f.mover.store.Throttle.IsCPUSaturated())
 	if pg.took <= f.mover.life.MaxRequest/4 {
 		// Let the page size grow only after a fast reply. On a slow link, larger pages could use all the bandwidth
 		// and starve gossip.
@@ -208,7 +208,7 @@ func (f *pagePrefetcher) requestFor(pc *pendingTokenRange) pageRequest {
 
 // concurrencyAndPageSize returns how many pages may be in flight now, and their size.
 func (f *pagePrefetcher) concurrencyAndPageSize() (pages int, size uint64) {
-	size = min(f.mover.pageSize(throttleCategory(f.rebuild != nil)), windowBytes/uint64(f.window.Size()))
+	size = min(f.mover.maxPageBytes(throttleCategory(f.rebuild != nil)), windowBytes/uint64(f.window.Size()))
 	if f.mover.cfg.BytesPerSecond > 0 && f.rebuild == nil {
 		size = min(size, uint64(f.mover.cfg.BytesPerSecond))
 	}
@@ -320,9 +320,9 @@ func (m *Mover) isMoveUrgent() bool {
 	return fleet.FindOwnerWaitingToStop(v.Epoch, func(i int) bool { return v.Nodes[i].Up() }) != ""
 }
 
-// pageSize returns the largest page that this node currently wants to send or receive. Pages normally shrink under
+// maxPageBytes returns the largest page that this node currently wants to send or receive. Pages normally shrink under
 // client load, but keep their full size when lost data is rebuilt.
-func (m *Mover) pageSize(job pace.JobKind) uint64 {
+func (m *Mover) maxPageBytes(job pace.JobKind) uint64 {
 	if job == pace.Heal || m.isMoveUrgent() {
 		return pageBytes
 	}

@@ -110,7 +110,7 @@ func (x *partitionStreamer) rebuildChunk(f *pagePrefetcher) error {
 			}
 			x.rebuild.Stored(records, pg.bytes)
 			storeTime := run.Since(began)
-			f.finishPage(pg, storeTime, x.pauseDurationAfterPage(pg, storeTime))
+			f.releasePageAndThrottle(pg, storeTime, x.pauseDurationAfterPage(pg, storeTime))
 		}
 		return nil
 	})

@@ -30,7 +30,7 @@ func (m *Mover) ForceRecover(ctx context.Context, goneIDs []string) (loss Forced
 		if v == nil || v.Self < 0 {
 			return loss, m.cluster.NotReadyError()
 		}
-		if done, err := checkMembersToExpel(v, goneIDs, loss.Ring != nil); err != nil {
+		if done, err := validateMembersToExpel(v, goneIDs, loss.Ring != nil); err != nil {
 			return loss, err
 		} else if done {
 			if loss.Ring == nil {
@@ -101,10 +101,10 @@ func (s *pollResult) excludeReplacedMembers(goneIDs []string) []string {
 	})
 }
 
-// checkMembersToExpel validates the IDs given for a forced recovery, and reports whether all those members are
+// validateMembersToExpel validates the IDs given for a forced recovery, and reports whether all those members are
 // already expelled. It fails if an ID is unknown or names this node. If validatedEarlier is set, an unknown ID
 // instead means that the member has been removed in the meantime.
-func checkMembersToExpel(v *cluster.View, goneIDs []string, validatedEarlier bool) (alreadyExpelled bool, err error) {
+func validateMembersToExpel(v *cluster.View, goneIDs []string, validatedEarlier bool) (alreadyExpelled bool, err error) {
 	if len(goneIDs) == 0 {
 		return false, errs.Invalidf("name the members that are permanently gone; {Status|'kvctl status'} lists them")
 	}
@@ -133,11 +133,11 @@ func (s *pollResult) validateForcedRecovery(goneIDs []string) (waitErr, rejectEr
 		switch named, r := slices.Contains(goneIDs, n.ID), s.reports[i]; {
 		case named && s.epochs[i] > 0:
 			return nil, errs.Invalidf("%s is not gone: it answers; %w", n.ID,
-				cmp.Or(s.adviseForcedRecovery(), s.adviseRemoval(), errNobodyMissing))
+				cmp.Or(s.forcedRecoveryAdvice(), s.memberRemovalAdvice(), errNobodyMissing))
 		case named && !r.Dead:
 			waitErr = fmt.Errorf("%w: %s has not been silent for long, or other members hear from it", errs.NotReady, n.ID)
 		case !named && r.Dead && !s.Standing(i).Lost:
-			return nil, errs.Invalidf("%s is dead too; %w", n.ID, cmp.Or(s.adviseForcedRecovery(), s.adviseRemoval()))
+			return nil, errs.Invalidf("%s is dead too; %w", n.ID, cmp.Or(s.forcedRecoveryAdvice(), s.memberRemovalAdvice()))
 		case !named && !r.Answered && !s.Standing(i).Lost:
 			waitErr = fmt.Errorf("%w: %s does not answer; all that are left must run this version and reach each other",
 				errs.NotReady, n.ID)
@@ -145,7 +145,7 @@ func (s *pollResult) validateForcedRecovery(goneIDs []string) (waitErr, rejectEr
 	}
 	if !s.needsForcedRecovery(goneIDs) && (waitErr == nil || len(s.unresponsiveAmong(s.memberIDs())) == len(goneIDs)) {
 		return nil, errs.Invalidf("most members, and enough owners of every key, are there, "+
-			"so no write made at {Quorum|quorum} need be lost; %w", cmp.Or(s.adviseRemoval(), errNobodyMissing))
+			"so no write made at {Quorum|quorum} need be lost; %w", cmp.Or(s.memberRemovalAdvice(), errNobodyMissing))
 	}
 	return waitErr, nil
 }

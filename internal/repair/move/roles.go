@@ -82,10 +82,10 @@ func (m *Mover) unreachableDurations() fleet.UnreachableDurations {
 	return m.mu.unreachableDurations
 }
 
-// encodeInstanceStatus returns this node's uptime, disk usage, shutdown state and similar facts as JSON. The
+// instanceStatusJSON returns this node's uptime, disk usage, shutdown state and similar facts as JSON. The
 // cluster uses them to choose which members store data. It returns "" if that choice is not automatic and the node
 // is not stopping.
-func (m *Mover) encodeInstanceStatus(v *cluster.View) string {
+func (m *Mover) instanceStatusJSON(v *cluster.View) string {
 	if !m.assignsRolesAutomatically(v) && !m.IsStopping() {
 		return ""
 	}
@@ -115,7 +115,7 @@ func anyMemberStopping(v *cluster.View) bool {
 func (m *Mover) rolesMayChange(v *cluster.View) bool {
 	downOrShortOfOwners := func(n cluster.Node) bool { return !n.Up() || fleet.HasTooFewOwners(v.Epoch, n.Centre) }
 	membersChange := anyMemberStopping(v) || len(m.unreachableDurations()) > 0 || slices.ContainsFunc(v.Nodes, downOrShortOfOwners)
-	return v.Policy != m.cfg.Policy || membersChange || fleet.ShouldMoveToLowerOrdinal(v.Epoch)
+	return v.Policy != m.cfg.Policy || membersChange || fleet.ShouldMoveToLowerPodOrdinal(v.Epoch)
 }
 
 // fleetMembers converts the poll's replies for package fleet, which chooses the members that store data.
@@ -297,14 +297,14 @@ func (m *Mover) advanceShutdown(ctx context.Context, v *cluster.View, checkSafe 
 		if err := checkSafe(ctx); err != nil {
 			return err
 		}
-		next, err := fleet.WithPermissionToStop(v.Epoch, self)
+		next, err := fleet.EpochPermittingStop(v.Epoch, self)
 		if err != nil {
 			return err
 		}
 		_ = m.cluster.ProposeEpoch(ctx, v, next)
 		return errors.New("most owners have yet to agree that it is its turn")
 	case fleet.Retire:
-		if !m.pollMembers(ctx, v).hasMajority(v.Number) {
+		if !m.pollMembers(ctx, v).hasMajorityReachedEpoch(v.Number) {
 			return errors.New("most of the new owners have yet to learn that they have taken over")
 		}
 	}

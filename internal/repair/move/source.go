@@ -62,7 +62,7 @@ func (m *Mover) readPage(v *cluster.View, q *replica.Pull, buf *pageBuffers, dea
 	began := run.Now()
 	page := outgoingPage{Pulled: replica.Pulled{Reply: m.store.ReplyHeader(replica.OK), End: q.Hi, Horizon: m.store.Horizons.ForPartition(p)}}
 	job := throttleCategory(!v.Moving(p))
-	size := m.pageSize(job)
+	size := m.maxPageBytes(job)
 	page.limit = int(min(q.Bytes, size))
 	page.maxScanned = int(size / bytesPerScannedRecord)
 	page.deadline = deadline
@@ -181,7 +181,7 @@ func (m *Mover) admitPageRequest(v *cluster.View, q *replica.Pull, partition int
 		// The reply must include the time up to which this node has declared values expired, but a recent restart
 		// has erased that time. Make the requester retry until the local clock has certainly passed it.
 		return errs.Overloaded
-	case q.Promise > m.store.Clock.StampFromNow(0):
+	case q.Promise > m.store.Clock.TimestampAtNowPlus(0):
 		return errs.ClockSkew
 	case q.Promise > min(m.closedStamp.Load(), m.store.Horizons.ForPartition(partition).Promised):
 		// The requester has lost data, possibly including writes up to the timestamp q.Promise that are still on

@@ -155,7 +155,7 @@ func (x *partitionStreamer) streamChunk(f *pagePrefetcher) error {
 			size += pg.bytes
 			x.addPageToMetrics(pg, records)
 			storeTime := run.Since(began)
-			f.finishPage(pg, storeTime,
+			f.releasePageAndThrottle(pg, storeTime,
 				max(x.pauseDurationAfterPage(pg, storeTime), transferTime(int64(pg.bytes), x.mover.cfg.BytesPerSecond)))
 		}
 		return nil

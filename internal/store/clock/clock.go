@@ -148,21 +148,21 @@ func (c *Clock) TryAdvancePast(lowerBound uint64) bool {
 // Last returns the highest timestamp issued or observed so far.
 func (c *Clock) Last() (highestTimestamp uint64) { return c.stamps.Last() }
 
-// StampFromNow returns the timestamp for the current time plus offset, which may be negative.
-func (c *Clock) StampFromNow(offset time.Duration) uint64 {
+// TimestampAtNowPlus returns the timestamp for the current time plus offset, which may be negative.
+func (c *Clock) TimestampAtNowPlus(offset time.Duration) uint64 {
 	return vclock.NewStamp(c.PhysicalTime().Add(offset))
 }
 
 // StampAheadOfWallClock returns the timestamp for the wall time plus lead. If the wall clock seems wrong, it falls
-// back to StampFromNow.
+// back to TimestampAtNowPlus.
 //
-// Prefer it to StampFromNow when advancing the clock. Just after startup, StampFromNow adds to the last timestamp,
+// Prefer it to TimestampAtNowPlus when advancing the clock. Just after startup, TimestampAtNowPlus adds to the last timestamp,
 // so each advance would push the clock further ahead.
 func (c *Clock) StampAheadOfWallClock(lead time.Duration) uint64 {
 	if wall := c.life.Clock(); c.PhysicalTime().Sub(wall).Abs() <= c.life.MaxClockOffset {
 		return vclock.NewStamp(wall.Add(lead))
 	}
-	return c.StampFromNow(lead)
+	return c.TimestampAtNowPlus(lead)
 }
 
 // SkewAfterCrash returns how far timestamps are still ahead of real time because of a crash. After a crash the
@@ -179,7 +179,7 @@ func (c *Clock) SkewAfterCrash() time.Duration {
 // bound on timestamps that the process saved. If a crash has left that bound in the future, it is the current time.
 func (c *Clock) PreviousRunEnd() (timestamp uint64) {
 	if lead := c.SkewAfterCrash(); lead > 0 {
-		return stampAfter(c.oldCeiling, -lead)
+		return addDurationToTimestamp(c.oldCeiling, -lead)
 	}
 	return c.oldCeiling
 }
@@ -194,7 +194,7 @@ func (c *Clock) MaxPossibleWriteStamp() uint64 {
 	if c.used.Load() {
 		return math.MaxUint64
 	}
-	return stampAfter(c.lastAtSave.Load(), ceilingAhead)
+	return addDurationToTimestamp(c.lastAtSave.Load(), ceilingAhead)
 }
 
 // IsDirectoryRolledBack reports whether the data directory was replaced with an older copy. That is the case if its
@@ -203,10 +203,10 @@ func (c *Clock) IsDirectoryRolledBack(earlierDurableStamp uint64) bool {
 	return earlierDurableStamp > c.oldCeiling
 }
 
-// StartupDelay returns how long the node must still wait until the current time is past all timestamps that it may
+// RemainingStartupDelay returns how long the node must still wait until the current time is past all timestamps that it may
 // have issued before a crash. That normally takes at most a few seconds. A longer gap suggests that the wall clock
-// was set back. StartupDelay then returns 0, and other nodes coordinate this node's writes instead.
-func (c *Clock) StartupDelay() time.Duration {
+// was set back. RemainingStartupDelay then returns 0, and other nodes coordinate this node's writes instead.
+func (c *Clock) RemainingStartupDelay() time.Duration {
 	if d := vclock.StampTime(c.oldCeiling).Sub(c.timeKnownToPeers(run.Now(), c.life.Clock())); d <= ceilingAhead+c.oldSlowDiskMargin {
 		return max(d, 0)
 	}
@@ -318,7 +318,7 @@ func (c *Clock) DiskWaitSince(began time.Time) time.Duration {
 	return min(w.to.Sub(w.from), w.to.Sub(began))
 }
 
-// MarkInUse records that the node is issuing timestamps or accepting writes. Only then does RefreshCeiling keep
+// MarkInUse records that the node is issuing timestamps or accepting writes. Only then does RefreshTimestampCeiling keep
 // saving new upper bounds on timestamps, which spares an idle node the disk writes.
 func (c *Clock) MarkInUse() {
 	if !c.used.Load() { // load first to avoid cache line contention
@@ -359,15 +359,15 @@ func (c *Clock) raiseCeilingAbove(stamp uint64) error {
 	return c.saveCeilingLocked(c.nextCeiling(needed))
 }
 
-// RefreshCeiling saves a higher upper bound on timestamps before the clock reaches the current bound, so that
+// RefreshTimestampCeiling saves a higher upper bound on timestamps before the clock reaches the current bound, so that
 // requests rarely wait for the disk. It does nothing on an idle node. If the disk is known to be slow, it saves in
 // the background, and blocks only if the disk appears to hang.
-func (c *Clock) RefreshCeiling() error {
-	lead := c.ceilingMargin()
+func (c *Clock) RefreshTimestampCeiling() error {
+	lead := c.timestampCeilingHeadroom()
 	if lead == ceilingAhead {
-		return c.raiseCeilingIfNear()
+		return c.raiseCeilingIfAlmostReached()
 	}
-	r := c.startCeilingUpdate(c.raiseCeilingIfNear)
+	r := c.startCeilingUpdate(c.raiseCeilingIfAlmostReached)
 	if r == nil || run.Since(r.began) < lead {
 		return nil
 	}
@@ -375,9 +375,9 @@ func (c *Clock) RefreshCeiling() error {
 	return r.err
 }
 
-// raiseCeilingIfNear saves a higher upper bound on timestamps once the clock has used up half of its margin to the
+// raiseCeilingIfAlmostReached saves a higher upper bound on timestamps once the clock has used up half of its margin to the
 // current bound. It does nothing on an idle node.
-func (c *Clock) raiseCeilingIfNear() error {
+func (c *Clock) raiseCeilingIfAlmostReached() error {
 	c.saving.Lock()
 	defer c.saving.Unlock()
 	stamp := c.stamps.Now()
@@ -398,37 +398,37 @@ func (c *Clock) RaiseCeilingAboveLastStamp() error {
 	if last < c.ceiling {
 		return nil
 	}
-	return c.saveCeilingLocked(TimestampCeiling{stampAfter(last, minCeilingRaise), c.remainingSlowDiskMargin()})
+	return c.saveCeilingLocked(TimestampCeiling{addDurationToTimestamp(last, minCeilingRaise), c.remainingSlowDiskMargin()})
 }
 
-// nextCeiling returns the upper bound on timestamps to save next, normally stamp plus ceilingMargin.
+// nextCeiling returns the upper bound on timestamps to save next, normally stamp plus timestampCeilingHeadroom.
 //
 // After a crash the clock resumes from its saved bound, which is ahead of real time. The margin is reduced by that
 // lead. Otherwise a crash loop would push the clock further ahead with each restart, and the cluster would adopt
 // that time when all members restart.
 func (c *Clock) nextCeiling(stamp uint64) TimestampCeiling {
-	lead := c.ceilingMargin()
+	lead := c.timestampCeilingHeadroom()
 	return TimestampCeiling{
-		stampAfter(stamp, max(lead-c.SkewAfterCrash(), minCeilingRaise)), max(lead-ceilingAhead, c.remainingSlowDiskMargin()),
+		addDurationToTimestamp(stamp, max(lead-c.SkewAfterCrash(), minCeilingRaise)), max(lead-ceilingAhead, c.remainingSlowDiskMargin()),
 	}
 }
 
-// ceilingMargin returns how far in the future to set a new upper bound on timestamps. The margin is larger on a
+// timestampCeilingHeadroom returns how far in the future to set a new upper bound on timestamps. The margin is larger on a
 // slow disk.
-func (c *Clock) ceilingMargin() time.Duration {
+func (c *Clock) timestampCeilingHeadroom() time.Duration {
 	return min(max(c.syncTime.EstimateDuration(ceilingAheadSyncs), ceilingAhead), maxCeilingAhead)
 }
 
 // remainingSlowDiskMargin returns the extra time that the previous process added to the clock's upper bound to
 // allow for a slow disk. It returns 0 once that bound is in the past.
 func (c *Clock) remainingSlowDiskMargin() time.Duration {
-	if c.StartupDelay() > 0 {
+	if c.RemainingStartupDelay() > 0 {
 		return c.oldSlowDiskMargin
 	}
 	return 0
 }
 
-func stampAfter(stamp uint64, d time.Duration) uint64 {
+func addDurationToTimestamp(stamp uint64, d time.Duration) uint64 {
 	return vclock.NewStamp(vclock.StampTime(stamp).Add(d))
 }
 

@@ -41,14 +41,14 @@ func TestStampsRiseOverACrash(t *testing.T) {
 func TestTheLeadOfASlowDiskIsWaitedOutAfterACrash(t *testing.T) {
 	var ceiling TimestampCeiling
 	c := open(t, noon, &ceiling)
-	c.syncTime.NoteWrite(noon.Add(-2*time.Minute), noon.Add(-time.Minute))
-	c.syncTime.NoteWrite(noon.Add(-time.Minute), noon)
+	c.syncTime.RecordWrite(noon.Add(-2*time.Minute), noon.Add(-time.Minute))
+	c.syncTime.RecordWrite(noon.Add(-time.Minute), noon)
 	_, err := c.IssueTimestamp(t.Context(), 0, run.Now().Add(time.Minute))
 	require.NoError(t, err)
 
 	for _, passed := range []time.Duration{time.Second, 2 * time.Second} {
 		c = open(t, noon.Add(passed), &ceiling)
-		require.InDelta(t, maxCeilingAhead-passed, c.StartupDelay(), float64(minCeilingRaise))
+		require.InDelta(t, maxCeilingAhead-passed, c.RemainingStartupDelay(), float64(minCeilingRaise))
 		position, _ := c.StampForClockSync(false)
 		require.LessOrEqual(t, position, vclock.NewStamp(noon.Add(passed)), "the lead does not become the shared time")
 		require.NoError(t, c.RaiseCeilingAboveLastStamp())
@@ -59,7 +59,7 @@ func TestAClockThatWasPutBackIsNotWaitedFor(t *testing.T) {
 	var ceiling TimestampCeiling
 	_, err := open(t, noon, &ceiling).IssueTimestamp(t.Context(), 0, run.Now().Add(time.Minute))
 	require.NoError(t, err)
-	require.Zero(t, open(t, noon.Add(-5*time.Second), &ceiling).StartupDelay())
+	require.Zero(t, open(t, noon.Add(-5*time.Second), &ceiling).RemainingStartupDelay())
 }
 
 func TestCoverLastReadsNoTime(t *testing.T) {
@@ -97,7 +97,7 @@ func TestQuickCrashesDoNotAddUpTheirLeads(t *testing.T) {
 		},
 		"takes writes": func(c *Clock) error {
 			c.MarkInUse()
-			return c.RefreshCeiling()
+			return c.RefreshTimestampCeiling()
 		},
 	} {
 		var ceiling TimestampCeiling

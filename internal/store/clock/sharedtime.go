@@ -66,20 +66,20 @@ func (c *Clock) StampForClockSync(isNodeReady bool) (stamp uint64, isSynchronize
 	case isNodeReady:
 		return c.stamps.Now(), true
 	case c.shared.Load() != nil:
-		return c.StampFromNow(0), true
+		return c.TimestampAtNowPlus(0), true
 	case c.resumed == 0:
 		return c.inherited.Load(), false
 	}
-	return stampAfter(c.resumed, -ceilingAhead-c.oldSlowDiskMargin), false
+	return addDurationToTimestamp(c.resumed, -ceilingAhead-c.oldSlowDiskMargin), false
 }
 
 // PhysicalTime returns the physical time on which timestamps are based.
 func (c *Clock) PhysicalTime() time.Time {
 	now := run.Now()
-	return c.timeAt(now, c.life.WallTimeAt(now))
+	return c.physicalTimeAt(now, c.life.WallTimeAt(now))
 }
 
-func (c *Clock) timeAt(monotonicNow, wall time.Time) time.Time {
+func (c *Clock) physicalTimeAt(monotonicNow, wall time.Time) time.Time {
 	shared := c.shared.Load()
 	switch {
 	case !defences.SharedTime:
@@ -103,7 +103,7 @@ func (c *Clock) timeKnownToPeers(monotonicNow, wall time.Time) time.Time {
 	if c.shared.Load() == nil {
 		return wall
 	}
-	return c.timeAt(monotonicNow, wall)
+	return c.physicalTimeAt(monotonicNow, wall)
 }
 
 // StampForMessage returns a current timestamp that other nodes will accept. Unlike Now it never returns 0, so the
@@ -130,7 +130,7 @@ func (c *Clock) Age(stamp uint64) time.Duration {
 func (c *Clock) SkewBeyondLimit(stamp uint64) time.Duration {
 	now := run.Now()
 	wall := c.life.WallTimeAt(now)
-	return c.excessSkewAt(stamp, wall, c.timeAt(now, wall))
+	return c.excessSkewAt(stamp, wall, c.physicalTimeAt(now, wall))
 }
 
 func (c *Clock) excessSkewAt(stamp uint64, wall, clusterTime time.Time) time.Duration {

@@ -54,7 +54,7 @@ func TestSimAloneForgetsLate(t *testing.T) {
 		for i := range 30 { // at all times between two looks at the horizon
 			key, first := fmt.Sprint("key", i), true
 			time.Sleep(time.Second)
-			sim.Put(c, 0, key, i)
+			sim.PutTestValue(c, 0, key, i)
 			_, err := db.Update(ctx, key, func(it kvstore.Item) ([]byte, error) {
 				if first {
 					first = false

@@ -124,7 +124,7 @@ func TestLogFailsBeforeStamp(t *testing.T) {
 // TestSimOutOfDescriptors: a node that could open no file for a while, in which its log filled and an
 // epoch was proposed, takes part again by itself.
 func TestSimOutOfDescriptors(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	for _, policy := range []kvstore.SyncPolicy{kvstore.SyncAlways, kvstore.SyncEvery(time.Second)} {
 		var exhausted atomic.Bool
 		configure := func(i int, o *kvstore.Options) {
@@ -163,7 +163,7 @@ func TestSimOutOfDescriptors(t *testing.T) {
 // TestOpenFilesStay runs a node where files that are open can be neither renamed nor removed:
 // on Windows.
 func TestOpenFilesStay(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	disk := vfs.Windows(vfs.NewMem(1))
 	options := &kvstore.Options{FS: disk, MemoryBytes: 1 << 20}
 	written := 0

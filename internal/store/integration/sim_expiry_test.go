@@ -17,7 +17,7 @@ import (
 
 // TestSimSessionsWhileAway: with a node away the horizon stands still, but expired values do not pile up.
 func TestSimSessionsWhileAway(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	const ttl, seconds, perSecond, size = 20 * time.Second, 600, 10, 4000
 	few := func(_ int, o *kvstore.Options) { o.HintBytes = 1 << 20 }
 	kvtest.Run(t, 1, &kvtest.Options{Configure: few, Stall: time.Minute}, func(c *kvtest.Cluster) {
@@ -45,7 +45,7 @@ func TestSimSessionsWhileAway(t *testing.T) {
 func heldAfterCompaction(c *kvtest.Cluster, node int, key string) int {
 	db := c.Node(node).DB()
 	require.NoError(c.T, probe.Compact(db))
-	value, err := probe.StoredBytes(db, key)
+	value, err := probe.RawStoredValue(db, key)
 	require.NoError(c.T, err)
 	return len(value)
 }
@@ -74,7 +74,7 @@ func TestSimOneClockStripsNothing(t *testing.T) {
 
 // TestSimMostClocksStripNothing: nor do most clocks together, as long as the horizon does not follow them.
 func TestSimMostClocksStripNothing(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	kvtest.Run(t, 1, nil, func(c *kvtest.Cluster) {
 		c.Settle()
 		_, err := c.Node(0).DB().Put(c.T.Context(), "k", make([]byte, 1000), kvstore.TTL(time.Hour), kvstore.All)

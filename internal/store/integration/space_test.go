@@ -77,7 +77,7 @@ func TestSpaceComesBack(t *testing.T) {
 // and deleted, key by key, also after it was closed or killed there. Then there is room again.
 // Without syncs a delete may have to wait until a flush has given back a part of the log.
 func TestFullVolumeAlone(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	const volume = 8 << 20
 	for _, policy := range []kvstore.SyncPolicy{kvstore.SyncAlways, kvstore.SyncNever} {
 		for _, end := range []string{"goes on", "closed", "killed", "measured late"} {
@@ -211,7 +211,7 @@ func TestOpenWithoutRoom(t *testing.T) {
 // TestFullVolumesTakeDeletes: when the volumes of all owners are full they take deletes, through
 // any of them, and values again when what was deleted has gone.
 func TestFullVolumesTakeDeletes(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	disks := map[int]*vfs.Mem{}
 	o := &kvtest.Options{Configure: func(i int, o *kvstore.Options) {
 		if disks[i] == nil {

@@ -8,9 +8,9 @@ import (
 	"example.com/kvstore/replica"
 )
 
-// NoteBacklogAge records how long a background job's work had already been waiting when the job started. The age of
+// RecordBacklogAge records how long a background job's work had already been waiting when the job started. The age of
 // a backlog affects how fast the job may run. By default it counts from when the job became active.
-func (t *Throttle) NoteBacklogAge(job pace.JobKind, age time.Duration) {
+func (t *Throttle) RecordBacklogAge(job pace.JobKind, age time.Duration) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.mu.debts.EnsureAgeAtLeast(run.Now(), job, age)
@@ -21,11 +21,11 @@ func (t *Throttle) AllowedPace(job pace.JobKind) pace.RateLimit {
 	load := t.currentLoad()
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	return pace.RateLimitFor(load, job, t.mu.debts.NoteWork(run.Now(), job))
+	return pace.RateLimitFor(load, job, t.mu.debts.MarkJobActive(run.Now(), job))
 }
 
 func (t *Throttle) currentLoad() pace.NodeLoad {
-	load := pace.NodeLoad{HasActiveCallers: t.IsBusy()}
+	load := pace.NodeLoad{HasActiveCallers: t.IsBusyWithClients()}
 	if load.HasActiveCallers && t.cores != nil {
 		load.Cores, load.IdleCores = t.cores.Read()
 		load.CoreDelay = t.cores.SchedulingDelay()
@@ -34,7 +34,7 @@ func (t *Throttle) currentLoad() pace.NodeLoad {
 	load.ReadDelay = t.Reads.recentReadLatency(now)
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.collectIfDueLocked(now)
+	t.collectWriteStatsIfDueLocked(now)
 	load.WriteDelay = t.mu.state.Delay(now)
 	load.SpareLogRate = t.mu.state.Rate(now)
 	load.CallerWriteRate = t.mu.writeRate
@@ -74,16 +74,16 @@ func (t *Throttle) ChargeWrittenBytes(job pace.JobKind, bytes int) (requiredPaus
 	t.mu.chargedAt = now
 	t.mu.drainRate = rate
 	wait := time.Duration(max(t.mu.bucketBytes-backgroundBurst, 0) / rate * float64(time.Second)).Round(time.Millisecond)
-	t.mu.debts.NotePause(now.Add(wait), job)
+	t.mu.debts.RecordPause(now.Add(wait), job)
 	return wait
 }
 
-// MaxWALBatchSize returns how many bytes a background job may write to the WAL per batch, up to fullSize. A throttled
+// MaxWALBatchBytes returns how many bytes a background job may write to the WAL per batch, up to fullSize. A throttled
 // job gets smaller batches, because client writes queue behind each batch.
 //
 // The size is not reduced below the job's allowed rate times the WAL latency. The job writes one batch at a time,
 // so with smaller batches it could not reach that rate.
-func (t *Throttle) MaxWALBatchSize(job pace.JobKind, fullSize int) int {
+func (t *Throttle) MaxWALBatchBytes(job pace.JobKind, fullSize int) int {
 	rate := min(t.AllowedPace(job).LogRate, backgroundRate)
 	duringOneWrite := int64(float64(rate) * t.WriteDelay().Seconds())
 	return int(min(max(int64(fullSize)*rate/backgroundRate, duringOneWrite), int64(fullSize)))
@@ -94,7 +94,7 @@ func (t *Throttle) MaxWALBatchSize(job pace.JobKind, fullSize int) int {
 func (t *Throttle) GrantSenderCredit(job pace.JobKind, bytes int, worked time.Duration) replica.Credit {
 	grant := t.AllowedPace(job)
 	return replica.Credit{
-		Bytes: uint32(min(grant.ScaleMessageSize(replica.BatchBytes), t.MaxWALBatchSize(job, replica.BatchBytes))),
+		Bytes: uint32(min(grant.ScaleMessageSize(replica.BatchBytes), t.MaxWALBatchBytes(job, replica.BatchBytes))),
 		After: max(t.ChargeWrittenBytes(job, bytes), t.schedulePause(job, grant, worked).Round(time.Millisecond)),
 	}
 }

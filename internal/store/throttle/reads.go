@@ -72,7 +72,7 @@ func (q *ReadQueue) AcquirePermit(now, deadline time.Time) (ReadPermit, bool) {
 	w := waitingRead{deadline, make(chan ReadPermit, 1)}
 	q.mu.Lock()
 	q.mu.waiting = append(q.mu.waiting, w)
-	q.admitLocked(run.Now())
+	q.admitWaitingReadsLocked(run.Now())
 	q.mu.Unlock()
 	t, ok := <-w.permit
 	return t, ok
@@ -102,13 +102,13 @@ func (q *ReadQueue) ReleasePermit(t ReadPermit) {
 	}
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	q.mu.limiter.NoteRead(now, took, t.concurrent, len(q.mu.waiting) > 0)
+	q.mu.limiter.RecordRead(now, took, t.concurrent, len(q.mu.waiting) > 0)
 	q.checking.Store(q.mu.limiter.IsCheckingCongestion())
 	q.mu.interimLimit = 0
 	if hasQueued && q.mu.limiter.IsCheckingCongestion() && others > rapidGrowth*t.concurrent {
 		q.mu.interimLimit = others + 1
 	}
-	q.admitLocked(now)
+	q.admitWaitingReadsLocked(now)
 }
 
 // recentReadLatency returns the recent latency of disk reads. If the disk is stalled, it returns the time since a read last
@@ -131,12 +131,12 @@ func (q *ReadQueue) IsDiskResponsive(now time.Time) bool {
 	return !q.limited.Load() && !q.lastWasSlow.Load() && !isStalled
 }
 
-// admitLocked admits as many waiting reads as the limit allows, and rejects reads whose deadlines have passed.
-func (q *ReadQueue) admitLocked(now time.Time) {
-	limit := cmp.Or(q.mu.limiter.Limit(now), q.mu.interimLimit)
+// admitWaitingReadsLocked admits as many waiting reads as the limit allows, and rejects reads whose deadlines have passed.
+func (q *ReadQueue) admitWaitingReadsLocked(now time.Time) {
+	limit := cmp.Or(q.mu.limiter.MaxConcurrentReads(now), q.mu.interimLimit)
 	waiting := q.mu.waiting
 	// Set limited before loading inFlight, to avoid a lost wake-up. A concurrent ReleasePermit has then either already
-	// decremented inFlight, or will see the flag and call admitLocked.
+	// decremented inFlight, or will see the flag and call admitWaitingReadsLocked.
 	q.limited.Store(limit > 0)
 	for len(waiting) > 0 && now.After(waiting[0].deadline) {
 		close(waiting[0].permit)

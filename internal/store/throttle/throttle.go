@@ -49,7 +49,7 @@ type Throttle struct {
 		bucketBytes, drainRate float64
 	}
 
-	shards [writeShards]writeShard
+	shards [writeShards]writeStatsShard
 	// collectedIn is the number of the time interval in which the shards' write statistics were last collected.
 	collectedIn atomic.Int64
 	// writeDelay is the WAL latency in nanoseconds, as of the last collection of write statistics.
@@ -72,12 +72,12 @@ func (t *Throttle) SetReadCounter(count func() uint64) {
 	t.mu.countReads = count
 }
 
-// IsBusy reports whether clients have written in the last few seconds, or are reading at a significant rate.
-func (t *Throttle) IsBusy() bool {
+// IsBusyWithClients reports whether clients have written in the last few seconds, or are reading at a significant rate.
+func (t *Throttle) IsBusyWithClients() bool {
 	now := run.Now()
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.collectLocked(now)
+	t.collectWriteStatsLocked(now)
 	if passed := now.Sub(t.mu.sampledAt); passed >= rateWindow {
 		reads := t.mu.countReads()
 		t.mu.busyReading = float64(reads-t.mu.reads) >= busyReadsPerSecond*passed.Seconds()

@@ -19,8 +19,8 @@ func TestThrottlePauses(t *testing.T) {
 		var th Throttle
 		th.Init(nil)
 		require.Zero(t, th.PauseDurationAfterWork(pace.Routine, time.Millisecond))
-		th.NoteWriteStart(time.Now(), nil)
-		th.NoteWriteEnd(time.Now(), nil, nil)
+		th.RecordWriteStart(time.Now(), nil)
+		th.RecordWriteEnd(time.Now(), nil, nil)
 		require.Equal(t, 15*time.Millisecond, th.PauseDurationAfterWork(pace.Routine, time.Millisecond))
 		require.NoError(t, run.Pause(t.Context(), time.Minute))
 		require.Zero(t, th.PauseDurationAfterWork(pace.Routine, time.Second), "the clients are gone")
@@ -33,7 +33,7 @@ func TestThrottleFollow(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var th Throttle
 		th.Init(nil)
-		th.NoteWriteStart(time.Now(), nil)
+		th.RecordWriteStart(time.Now(), nil)
 		batch := []lsm.Record{{Kind: lsm.Value, Max: vclock.Dot{Stamp: 1, Actor: 1}, Newer: vclock.Dot{Stamp: 2, Actor: 1}}}
 		var told []error
 		done := func(newer vclock.Dot, err error) {
@@ -43,9 +43,9 @@ func TestThrottleFollow(t *testing.T) {
 		for _, err := range []error{nil, lsm.ErrNoSpace} {
 			require.NoError(t, run.Pause(t.Context(), time.Second))
 			began := time.Now()
-			th.NoteWriteStart(began, batch)
+			th.RecordWriteStart(began, batch)
 			require.True(t, th.SubscribeToPendingWrite(&batch[0], done))
-			th.NoteWriteEnd(began, batch, err)
+			th.RecordWriteEnd(began, batch, err)
 			require.False(t, th.SubscribeToPendingWrite(&batch[0], done))
 		}
 		require.Equal(t, []error{nil, lsm.ErrNoSpace}, told)
@@ -62,7 +62,7 @@ func TestThrottleReads(t *testing.T) {
 		for _, n := range []uint64{0, busyReadsPerSecond, busyReadsPerSecond - 1} {
 			reads += n
 			require.NoError(t, run.Pause(t.Context(), time.Second))
-			require.Equal(t, n == busyReadsPerSecond, th.IsBusy(), "%d reads in a second", n)
+			require.Equal(t, n == busyReadsPerSecond, th.IsBusyWithClients(), "%d reads in a second", n)
 		}
 	})
 }
@@ -77,16 +77,16 @@ func TestStepsReachTheirRateOnASlowLog(t *testing.T) {
 		write := func(times int, takes time.Duration) {
 			for range times {
 				began := time.Now()
-				th.NoteWriteStart(began, nil)
+				th.RecordWriteStart(began, nil)
 				require.NoError(t, run.Pause(t.Context(), takes))
-				th.NoteWriteEnd(began, nil, nil)
+				th.RecordWriteEnd(began, nil, nil)
 			}
 		}
 		write(100, time.Millisecond)
 		write(15, slowWrite)
 		rate := th.AllowedPace(pace.CatchUp).LogRate
 		require.Less(t, rate, int64(full/2), "the job has yielded")
-		require.GreaterOrEqual(t, int64(th.MaxWALBatchSize(pace.CatchUp, full)), rate)
+		require.GreaterOrEqual(t, int64(th.MaxWALBatchBytes(pace.CatchUp, full)), rate)
 	})
 }
 
@@ -113,9 +113,9 @@ func TestHousekeepingPausesDuringOtherJobs(t *testing.T) {
 		var th Throttle
 		th.Init(nil)
 		roundPauses := func() bool {
-			th.NoteWriteStart(time.Now(), nil)
-			th.NoteWriteEnd(time.Now(), nil, nil)
-			th.NoteBacklogAge(pace.Round, time.Minute)
+			th.RecordWriteStart(time.Now(), nil)
+			th.RecordWriteEnd(time.Now(), nil, nil)
+			th.RecordBacklogAge(pace.Round, time.Minute)
 			return th.PauseDurationAfterWork(pace.Round, time.Millisecond) > 0
 		}
 		require.False(t, roundPauses())

@@ -20,9 +20,9 @@ const (
 	minDelayForTracking = 20 * time.Millisecond
 )
 
-// A writeShard measures the client writes of some keys, so that writes of different keys rarely take the same lock.
+// A writeStatsShard measures the client writes of some keys, so that writes of different keys rarely take the same lock.
 // Its lock is acquired after Throttle.mu.
-type writeShard struct {
+type writeStatsShard struct {
 	sync.Mutex
 	inFlight     int
 	busySince    time.Time // when inFlight last rose from zero
@@ -42,21 +42,21 @@ type writeShard struct {
 	_ run.CacheLinePad
 }
 
-func (t *Throttle) shardOf(rec *lsm.Record) *writeShard { return &t.shards[rec.Token%writeShards] }
+func (t *Throttle) shardOf(rec *lsm.Record) *writeStatsShard { return &t.shards[rec.Token%writeShards] }
 
-func (t *Throttle) shardOfBatch(batch []lsm.Record) *writeShard {
+func (t *Throttle) shardOfBatch(batch []lsm.Record) *writeStatsShard {
 	if len(batch) == 0 {
 		return &t.shards[0]
 	}
 	return t.shardOf(&batch[0])
 }
 
-// NoteWriteStart records that a client's batch is about to be written to the WAL.
-func (t *Throttle) NoteWriteStart(now time.Time, batch []lsm.Record) {
+// RecordWriteStart records that a client's batch is about to be written to the WAL.
+func (t *Throttle) RecordWriteStart(now time.Time, batch []lsm.Record) {
 	if !defences.Yield {
 		return
 	}
-	t.collectIfDue(now)
+	t.collectWriteStatsIfDue(now)
 	s := t.shardOfBatch(batch)
 	s.Lock()
 	if s.inFlight == 0 {
@@ -66,21 +66,21 @@ func (t *Throttle) NoteWriteStart(now time.Time, batch []lsm.Record) {
 	s.Unlock()
 	if time.Duration(t.writeDelay.Load()) > minDelayForTracking {
 		for i := range batch {
-			t.trackRecord(&batch[i])
+			t.trackUnsyncedRecord(&batch[i])
 		}
 	}
 }
 
-// NoteWriteEnd records the result of a client's WAL write, and runs the callbacks that were waiting for its
-// records. The batch must begin with the same record as in NoteWriteStart.
-func (t *Throttle) NoteWriteEnd(began time.Time, batch []lsm.Record, err error) {
+// RecordWriteEnd records the result of a client's WAL write, and runs the callbacks that were waiting for its
+// records. The batch must begin with the same record as in RecordWriteStart.
+func (t *Throttle) RecordWriteEnd(began time.Time, batch []lsm.Record, err error) {
 	if !defences.Yield {
 		return
 	}
 	// Derive the current time from run.Since, which is cheaper than run.Now.
 	took := run.Since(began)
 	now := began.Add(took)
-	t.collectIfDue(now)
+	t.collectWriteStatsIfDue(now)
 	s := t.shardOfBatch(batch)
 	s.Lock()
 	s.inFlight--
@@ -94,7 +94,7 @@ func (t *Throttle) NoteWriteEnd(began time.Time, batch []lsm.Record, err error) 
 	}
 	s.Unlock()
 	for i := 0; i < len(batch) && t.trackedRecords.Load() > 0; i++ {
-		for _, done := range t.untrackRecord(&batch[i]) {
+		for _, done := range t.untrackUnsyncedRecord(&batch[i]) {
 			done(batch[i].Newer, err)
 		}
 	}
@@ -105,38 +105,38 @@ func (t *Throttle) NoteWriteEnd(began time.Time, batch []lsm.Record, err error) 
 func (t *Throttle) WriteDelay() time.Duration {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.collectIfDueLocked(run.Now())
+	t.collectWriteStatsIfDueLocked(run.Now())
 	return time.Duration(t.writeDelay.Load())
 }
 
-func intervalNumber(now time.Time) int64 { return now.UnixNano() / int64(collectInterval) }
+func statsIntervalNumber(now time.Time) int64 { return now.UnixNano() / int64(collectInterval) }
 
-// collectIfDue collects the shards' write statistics, at most once per collectInterval. If t.mu is held, it leaves
+// collectWriteStatsIfDue collects the shards' write statistics, at most once per collectInterval. If t.mu is held, it leaves
 // the work to a later call. Otherwise all writers would queue for t.mu at the start of each interval.
-func (t *Throttle) collectIfDue(now time.Time) {
-	if intervalNumber(now) == t.collectedIn.Load() {
+func (t *Throttle) collectWriteStatsIfDue(now time.Time) {
+	if statsIntervalNumber(now) == t.collectedIn.Load() {
 		return
 	}
 	locked := t.mu.TryLock()
 	if locked {
 		// A delayed write carries its arrival time, which would move t.collectedIn back.
-		t.collectIfDueLocked(run.Now())
+		t.collectWriteStatsIfDueLocked(run.Now())
 		t.mu.Unlock()
 	}
 }
 
-// collectIfDueLocked is like collectIfDue, but t.mu must be held. It must precede each use of t.mu.state.
-func (t *Throttle) collectIfDueLocked(now time.Time) {
+// collectWriteStatsIfDueLocked is like collectWriteStatsIfDue, but t.mu must be held. It must precede each use of t.mu.state.
+func (t *Throttle) collectWriteStatsIfDueLocked(now time.Time) {
 	// Do not collect again if the caller's time is just one interval behind. That happens when it read the
 	// clock just before the last collection.
-	if behind := t.collectedIn.Load() - intervalNumber(now); behind < 0 || behind > 1 {
-		t.collectLocked(now)
+	if behind := t.collectedIn.Load() - statsIntervalNumber(now); behind < 0 || behind > 1 {
+		t.collectWriteStatsLocked(now)
 	}
 }
 
-// collectLocked moves the shards' write statistics into t.mu.state, which uses them to adjust the rate of
+// collectWriteStatsLocked moves the shards' write statistics into t.mu.state, which uses them to adjust the rate of
 // background writes.
-func (t *Throttle) collectLocked(now time.Time) {
+func (t *Throttle) collectWriteStatsLocked(now time.Time) {
 	var served, inFlight int
 	var latency time.Duration
 	var lastProgressAt time.Time
@@ -166,11 +166,11 @@ func (t *Throttle) collectLocked(now time.Time) {
 	}
 	t.mu.state.Observe(served, latency, inFlight, lastProgressAt)
 	t.writeDelay.Store(int64(t.mu.state.Delay(now)))
-	t.collectedIn.Store(intervalNumber(now))
+	t.collectedIn.Store(statsIntervalNumber(now))
 }
 
-// trackRecord remembers that rec is waiting for a WAL sync. It ignores causal records.
-func (t *Throttle) trackRecord(rec *lsm.Record) {
+// trackUnsyncedRecord remembers that rec is waiting for a WAL sync. It ignores causal records.
+func (t *Throttle) trackUnsyncedRecord(rec *lsm.Record) {
 	if rec.Kind == lsm.Causal {
 		return
 	}
@@ -186,8 +186,8 @@ func (t *Throttle) trackRecord(rec *lsm.Record) {
 	}
 }
 
-// untrackRecord forgets rec, and returns the callbacks that wait for its result.
-func (t *Throttle) untrackRecord(rec *lsm.Record) (waitingCallbacks []WriteCallback) {
+// untrackUnsyncedRecord forgets rec, and returns the callbacks that wait for its result.
+func (t *Throttle) untrackUnsyncedRecord(rec *lsm.Record) (waitingCallbacks []WriteCallback) {
 	s := t.shardOf(rec)
 	s.Lock()
 	defer s.Unlock()

@@ -41,13 +41,13 @@ func TestShardsMatchOneThrottle(t *testing.T) {
 			case step < 4:
 				w := write{now, []lsm.Record{{Token: r.Uint64(), Value: make([]byte, r.IntN(20_000))}}}
 				running = append(running, w)
-				th.NoteWriteStart(now, w.batch)
+				th.RecordWriteStart(now, w.batch)
 				want.Began(now)
 			case len(running) > 0:
 				i := r.IntN(len(running))
 				w := running[i]
 				running = slices.Delete(running, i, i+1)
-				th.NoteWriteEnd(w.began, w.batch, nil)
+				th.RecordWriteEnd(w.began, w.batch, nil)
 				want.Served(now, now.Sub(w.began))
 				want.Wrote(int64(len(w.batch[0].Value)))
 			}
@@ -60,8 +60,8 @@ func TestDelayedWriteCausesNoExtraCollection(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var th Throttle
 		th.Init(nil)
-		th.NoteWriteStart(time.Now(), nil)
-		th.NoteWriteStart(time.Now().Add(-time.Second), nil)
-		require.Equal(t, intervalNumber(time.Now()), th.collectedIn.Load())
+		th.RecordWriteStart(time.Now(), nil)
+		th.RecordWriteStart(time.Now().Add(-time.Second), nil)
+		require.Equal(t, statsIntervalNumber(time.Now()), th.collectedIn.Load())
 	})
 }

@@ -354,7 +354,7 @@ var archiveRows = []row{
 			w.formArchived(0)
 			time.Sleep(5 * time.Second)
 			w.bucket.SetFaults(kvtest.BucketFaults{Full: true})
-			w.NoError(probe.StoreLocally(w.db(), "backdated", nil, probe.Store(w.db()).Clock.StampFromNow(-4*time.Second)))
+			w.NoError(probe.StoreLocally(w.db(), "backdated", nil, probe.Store(w.db()).Clock.TimestampAtNowPlus(-4*time.Second)))
 			w.fails(w.compare(w.bucket))
 			w.bucket.SetFaults(kvtest.BucketFaults{})
 		},

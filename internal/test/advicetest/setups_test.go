@@ -96,7 +96,7 @@ func (w *world) idle(d time.Duration) {
 }
 
 func TestNoAdviceForSettingsThatMayDiffer(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	inWorld(t, func(w *world) {
 		w.setAll(withSecrets)
 		w.archiveTo(w.bucket)

@@ -57,12 +57,12 @@ var sample = [][2]string{
 
 // TestAdviceLeadsToAServingCluster takes all states with KVSTORE_TORTURE=1.
 func TestAdviceLeadsToAServingCluster(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	if testing.Short() {
 		t.Skip("a simulation")
 	}
 	cases := sample
-	if effort.Torture() {
+	if effort.IsTortureRun() {
 		cases = nil
 		for _, state := range states() {
 			cases = append(cases, [2]string{state, "status"})

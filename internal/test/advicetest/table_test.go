@@ -32,7 +32,7 @@ var table = slices.Concat(
 // After each remedy, all nodes that run are the healthy members of one cluster, and have no advice. That cluster, and
 // its archive if it keeps one, have every acknowledged write that the message has not given up.
 func TestAdviceWorksWhenFollowed(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	if testing.Short() {
 		t.Skip("a simulation")
 	}

@@ -10,35 +10,35 @@ import (
 	"testing"
 )
 
-// Torture reports whether tests should run in their longest form.
-func Torture() bool { return os.Getenv("KVSTORE_TORTURE") != "" }
+// IsTortureRun reports whether tests should run in their longest form.
+func IsTortureRun() bool { return os.Getenv("KVSTORE_TORTURE") != "" }
 
-// Thorough reports whether tests should do at least as much work as in CI.
-func Thorough() bool { return Torture() || os.Getenv("KVSTORE_THOROUGH") != "" }
+// IsThoroughRun reports whether tests should do at least as much work as in CI.
+func IsThoroughRun() bool { return IsTortureRun() || os.Getenv("KVSTORE_THOROUGH") != "" }
 
-// Of returns the argument that corresponds to the selected level of test effort.
-func Of[T any](plain, thorough, torture T) T {
+// ChooseByLevel returns the argument that corresponds to the selected level of test effort.
+func ChooseByLevel[T any](plain, thorough, torture T) T {
 	switch {
-	case Torture():
+	case IsTortureRun():
 		return torture
-	case Thorough():
+	case IsThoroughRun():
 		return thorough
 	}
 	return plain
 }
 
-// Long skips the test in a plain "go test", unless -run, -seed or -seeds is given. Use it for tests that take more
+// SkipInQuickRun skips the test in a plain "go test", unless -run, -seed or -seeds is given. Use it for tests that take more
 // than half a second even in their smallest form.
-func Long(t testing.TB) {
+func SkipInQuickRun(t testing.TB) {
 	t.Helper()
-	if !Thorough() && !Given("test.run", "seeds", "seed") {
+	if !IsThoroughRun() && !IsAnyFlagSet("test.run", "seeds", "seed") {
 		t.Skip("a long test; runs with -run or KVSTORE_THOROUGH=1")
 	}
 }
 
-// Given reports whether any of the named flags was set on the command line. Name kvtest's flags without their
+// IsAnyFlagSet reports whether any of the named flags was set on the command line. Name kvtest's flags without their
 // "kvtest." prefix.
-func Given(flagNames ...string) (anySet bool) {
+func IsAnyFlagSet(flagNames ...string) (anySet bool) {
 	flag.Visit(func(f *flag.Flag) {
 		anySet = anySet || slices.Contains(flagNames, strings.TrimPrefix(f.Name, "kvtest."))
 	})

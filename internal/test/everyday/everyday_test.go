@@ -42,10 +42,10 @@ func TestEveryday(t *testing.T) {
 			t.Run(fmt.Sprint(p.name, "/", v.name), func(t *testing.T) {
 				// A plain "go test" runs each pattern once at its usual size, every other one through clients.
 				if j != i%2 {
-					effort.Long(t)
+					effort.SkipInQuickRun(t)
 				}
 				// Under KVSTORE_TORTURE the default of kvtest would be 100 seeds, which take hours.
-				if !effort.Given("seed", "seeds") {
+				if !effort.IsAnyFlagSet("seed", "seeds") {
 					runPattern(t, 1, p, v)
 					return
 				}

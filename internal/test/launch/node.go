@@ -21,7 +21,7 @@ import (
 const nodeVariable = "KVSTORE_TEST_NODE"
 
 // A Node holds a cluster member's configuration and its current process. The process runs the test binary, which
-// must call ServeIfNode.
+// must call ServeIfChildProcess.
 type Node struct {
 	ID, Dir, Addr string
 	Seeds         []string
@@ -50,9 +50,9 @@ func (n *Node) Start(t testing.TB) {
 	n.Process = Start(t, n.ID, cmd)
 }
 
-// ServeIfNode returns immediately unless this process was started by Node.Start. In that case it opens the node,
+// ServeIfChildProcess returns immediately unless this process was started by Node.Start. In that case it opens the node,
 // calls serve if it is not nil, and exits when standard input closes, which also happens if the test dies.
-func ServeIfNode(serve func(*kvstore.DB) error) {
+func ServeIfChildProcess(serve func(*kvstore.DB) error) {
 	settings := os.Getenv(nodeVariable)
 	if settings == "" {
 		return

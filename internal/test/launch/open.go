@@ -51,8 +51,8 @@ func OpenThreeNodes(t testing.TB, configure func(*kvstore.Options)) []*kvstore.D
 	return dbs
 }
 
-// AddrOf returns the address of the first member in db's status.
-func AddrOf(t *testing.T, db *kvstore.DB) string {
+// FirstMemberAddr returns the address of the first member in db's status.
+func FirstMemberAddr(t *testing.T, db *kvstore.DB) string {
 	s, err := db.Status(t.Context())
 	require.NoError(t, err)
 	return s.Members[0].Addr

@@ -16,10 +16,10 @@ import (
 // exitNoHistory is the exit status of tools/released.sh in a clone that lacks the release.
 const exitNoHistory = 3
 
-// BuildReleased is like Build, but uses a released version of kvstore. -trimpath lets all tests share that
+// BuildAgainstRelease is like Build, but uses a released version of kvstore. -trimpath lets all tests share that
 // version's build cache entries although their directories differ. Inlining is disabled, which cuts compile time by
 // a quarter, because no test depends on a release's speed.
-func BuildReleased(t testing.TB, source, version string, files ...string) (program string) {
+func BuildAgainstRelease(t testing.TB, source, version string, files ...string) (program string) {
 	t.Helper()
 	flags := []string{"-trimpath", "-gcflags=example.com/kvstore/...=-l -dwarf=false"}
 	return Build(t, source, UnpackRelease(t, version), append(flags, files...)...)

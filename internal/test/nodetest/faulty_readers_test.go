@@ -49,8 +49,8 @@ func TestNodeOutlastsFaultyReaders(t *testing.T) {
 		o := &kvtest.Options{Configure: func(_ int, o *kvstore.Options) { o.Logger, o.Events = slog.New(h), listener }}
 		sim.Run(t, 1, o, func(c *kvtest.Cluster) {
 			c.Settle()
-			sim.Put(c, 0, "k", 1)
-			sim.Get(c, 1, "k", 1)
+			sim.PutTestValue(c, 0, "k", 1)
+			sim.RequireTestValue(c, 1, "k", 1)
 			require.Greater(t, told.Load(), int32(len(c.Nodes())), "events follow a panic")
 			require.True(t, slices.ContainsFunc(bridge.MemberOf(c.Node(1).DB()).RecentLog(), func(r slog.Record) bool {
 				return r.Message == "an event listener has panicked"

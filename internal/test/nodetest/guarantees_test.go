@@ -93,7 +93,7 @@ func TestSimWriteSurvivesOnOneDisk(t *testing.T) {
 				for node := range n {
 					require.Equal(t, "new", string(readItem(c, node, "key", kvstore.Quorum).Value))
 				}
-				sim.Until(c, 5*time.Minute, "all owners have the write", func() bool {
+				sim.WaitUntil(c, 5*time.Minute, "all owners have the write", func() bool {
 					return sim.CountIncompletePartitions(c) == 0 && sim.CountNodesWithValue(c, "key", []byte("new")) == n
 				})
 			})
@@ -131,7 +131,7 @@ func TestSimUnknownOutcomeListsConfirmations(t *testing.T) {
 			return err
 		},
 		"Update": func(ctx context.Context, db *kvstore.DB) error {
-			_, err := db.Update(ctx, "key", sim.Increment, kvstore.All)
+			_, err := db.Update(ctx, "key", sim.IncrementDecimal, kvstore.All)
 			return err
 		},
 	}

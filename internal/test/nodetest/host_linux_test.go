@@ -43,7 +43,7 @@ func TestHabitsOfTheHost(t *testing.T) {
 		serveBeside(t, habit)
 		return
 	}
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	for name := range habits {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()

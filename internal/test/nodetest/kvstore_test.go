@@ -14,7 +14,7 @@ import (
 )
 
 func TestMain(m *testing.M) {
-	launch.ServeIfNode(nil)
+	launch.ServeIfChildProcess(nil)
 	sim.Main(m)
 }
 

@@ -18,7 +18,7 @@ import (
 // TestLargeValues: values at the limit cross the log, the network and a restart,
 // many at a time.
 func TestLargeValues(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	size := 8 << 20
 	if effort.Race { // which watches every byte that is copied
 		size = 1 << 20

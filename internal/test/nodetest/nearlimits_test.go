@@ -40,7 +40,7 @@ func putRandom(db *kvstore.DB, from, count, size int) error {
 }
 
 func TestDiskIsNearBeforePutsAreRefused(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	synctest.Test(t, func(t *testing.T) {
 		var log strings.Builder
 		disk := vfs.NewMem(1)
@@ -71,7 +71,7 @@ func TestDiskIsNearBeforePutsAreRefused(t *testing.T) {
 }
 
 func TestIndexesAreNearUntilMemoryIsRaised(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	synctest.Test(t, func(t *testing.T) {
 		o := &kvstore.Options{FS: vfs.NewMem(1), Seed: 1, Partitions: 8, MemoryBytes: 32 << 20}
 		db, err := kvstore.Open("node", o)

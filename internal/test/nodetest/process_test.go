@@ -28,7 +28,7 @@ import (
 // stops and continues them by signals while it writes. Simulations show more
 // faults; only this shows the kernel's part.
 
-func init() { launch.ServeIfNode(answerQuestions) }
+func init() { launch.ServeIfChildProcess(answerQuestions) }
 
 // A question goes to a node's standard input as a line, an answer with the same
 // number comes back on its standard output.
@@ -379,7 +379,7 @@ func (c *processCluster) read(p *process, l *ledger) bool {
 	c.reads.Add(1)
 	id, intact := 0, true
 	if a.Found {
-		if intact = check.IsIntact(l.key, a.Value); intact {
+		if intact = check.IsIntactTestValue(l.key, a.Value); intact {
 			_, _ = fmt.Sscanf(string(a.Value[len(l.key):]), " #%d ", &id)
 		}
 	}
@@ -451,13 +451,13 @@ func (c *processCluster) disturb(t *testing.T, r *rand.Rand) (kills, stops int) 
 // random order under load. No acknowledged write is lost, no byte is wrong, and
 // what a quorum read has seen stays (I1, I4, I8).
 func TestProcesses(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	if testing.Short() {
 		t.Skip("starts processes")
 	}
 	t.Parallel() // it waits
 	signals := 20
-	if effort.Torture() {
+	if effort.IsTortureRun() {
 		signals = 1000
 	}
 	seed := rand.Uint64()

@@ -27,7 +27,7 @@ import (
 func TestFailedLog(t *testing.T) {
 	var s sim.FaultyDisk
 	disk := vfs.NewMem(1)
-	db, err := kvstore.Open("/node", &kvstore.Options{FS: vfs.Faulty(disk, s.Hook)})
+	db, err := kvstore.Open("/node", &kvstore.Options{FS: vfs.Faulty(disk, s.InjectedError)})
 	require.NoError(t, err)
 	defer db.Close()
 	launch.AwaitReady(t, db)
@@ -65,7 +65,7 @@ func TestFailedLogIsRead(t *testing.T) {
 	var s sim.FaultyDisk
 	sim.Run(t, 1, &kvtest.Options{Configure: s.ConfigureNode(1)}, func(c *kvtest.Cluster) {
 		c.Ready()
-		sim.Put(c, 0, "k", 1)
+		sim.PutTestValue(c, 0, "k", 1)
 		s.Broken.Store(true)
 		for id := range 5 {
 			_, _ = c.Node(1).Put(ctx, "other", check.NewTestValue("other", 10+id, 80))
@@ -76,8 +76,8 @@ func TestFailedLogIsRead(t *testing.T) {
 			require.NoError(c.T, err)
 			require.Equal(c.T, "alive", st.Members[1].State)
 		}
-		sim.Get(c, 0, "k", 1, kvstore.All)
-		sim.Put(c, 2, "k", 2)
+		sim.RequireTestValue(c, 0, "k", 1, kvstore.All)
+		sim.PutTestValue(c, 2, "k", 2)
 		require.ErrorIs(c.T, putError(c, 1), kvstore.ErrReadOnly)
 	})
 }
@@ -91,7 +91,7 @@ func TestFailedLogOfOwner(t *testing.T) {
 		sim.AwaitMembers(c, 2)
 		c.Settle()
 		key := sim.KeyOwnedBy(c.Node(0).DB(), "n1")
-		sim.Put(c, 0, key, 1)
+		sim.PutTestValue(c, 0, key, 1)
 		s.Broken.Store(true)
 		_, err := c.Node(0).Put(ctx, key, check.NewTestValue(key, 2, 80))
 		require.ErrorIs(c.T, err, kvstore.ErrPartial)
@@ -99,7 +99,7 @@ func TestFailedLogOfOwner(t *testing.T) {
 		_, err = c.Node(0).Put(ctx, key, check.NewTestValue(key, 3, 80))
 		require.ErrorIs(c.T, err, kvstore.ErrReadOnly)
 		require.Equal(c.T, kvstore.NotApplied, kvstore.OutcomeOf(err))
-		sim.Get(c, 0, key, 1)
+		sim.RequireTestValue(c, 0, key, 1)
 		s.Broken.Store(false)
 		c.Crash(1)
 		c.Restart(1)
@@ -114,7 +114,7 @@ func TestFullVolume(t *testing.T) {
 	sim.Run(t, 1, &kvtest.Options{Configure: s.ConfigureNode(1)}, func(c *kvtest.Cluster) {
 		sim.AwaitMembers(c, 3)
 		c.Settle()
-		sim.Put(c, 1, "k", 0)
+		sim.PutTestValue(c, 1, "k", 0)
 		s.Full.Store(true)
 		_, err := c.Node(1).Put(ctx, "k", check.NewTestValue("k", 1, 80), kvstore.All)
 		require.ErrorIs(c.T, err, kvstore.ErrPartial, "the others have it")
@@ -130,11 +130,11 @@ func TestFullVolume(t *testing.T) {
 		require.ErrorIs(c.T, err, kvstore.ErrNoSpace, "no stamps without room")
 		require.Equal(c.T, kvstore.NotApplied, kvstore.OutcomeOf(err))
 		require.True(c.T, kvstore.Retryable(err))
-		sim.Put(c, 0, "k", id+1)
-		sim.Get(c, 1, "k", id+1)
+		sim.PutTestValue(c, 0, "k", id+1)
+		sim.RequireTestValue(c, 1, "k", id+1)
 
 		s.Full.Store(false)
-		sim.Put(c, 1, "k", id+2)
+		sim.PutTestValue(c, 1, "k", id+2)
 		_, err = c.Node(0).Put(ctx, "k", check.NewTestValue("k", id+3, 80), kvstore.All)
 		require.NoError(c.T, err)
 		c.Check()
@@ -175,7 +175,7 @@ func TestFullVolumes(t *testing.T) {
 			}
 			err := c.Node(3).Apply(ctx, &b, level)
 			for i, key := range keys {
-				refused(key, sim.BatchError(err, i))
+				refused(key, sim.ErrorOfBatchOp(err, i))
 			}
 		}
 		key := next()
@@ -192,7 +192,7 @@ func TestFullVolumes(t *testing.T) {
 func TestFullVolumeLazily(t *testing.T) {
 	var s sim.FaultyDisk
 	disk := vfs.NewMem(1)
-	o := &kvstore.Options{FS: vfs.Faulty(disk, s.Hook), Sync: kvstore.SyncNever}
+	o := &kvstore.Options{FS: vfs.Faulty(disk, s.InjectedError), Sync: kvstore.SyncNever}
 	db, err := kvstore.Open("/node", o)
 	require.NoError(t, err)
 	launch.AwaitReady(t, db)
@@ -230,7 +230,7 @@ func TestFullVolumeLazily(t *testing.T) {
 
 // TestLazyPressure: callers that write faster than the log wait for it, and are not refused.
 func TestLazyPressure(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	db, err := kvstore.Open(t.TempDir(), &kvstore.Options{Sync: kvstore.SyncNever, MemoryBytes: 16 << 20})
 	require.NoError(t, err)
 	defer db.Close()
@@ -287,8 +287,8 @@ func TestFullVolumeDuringJoin(t *testing.T) {
 		s.Full.Store(false)
 		c.Settle()
 		sim.AwaitMembers(c, 4)
-		sim.Put(c, 1, "k", 1)
-		sim.Get(c, 3, "k", 1, kvstore.All)
+		sim.PutTestValue(c, 1, "k", 1)
+		sim.RequireTestValue(c, 3, "k", 1, kvstore.All)
 	})
 }
 
@@ -298,7 +298,7 @@ func TestStuckDisk(t *testing.T) {
 	sim.Run(t, 1, nil, func(c *kvtest.Cluster) {
 		sim.AwaitMembers(c, 3)
 		c.Settle()
-		sim.Put(c, 1, "k", 0)
+		sim.PutTestValue(c, 1, "k", 0)
 		c.SlowDisk(1, time.Minute)
 		unsent := 0
 		for id := 1; id <= 10; id++ {
@@ -318,7 +318,7 @@ func TestStuckDisk(t *testing.T) {
 		require.Greater(c.T, unsent, 3)
 		c.SlowDisk(1, 0)
 		time.Sleep(3 * time.Minute)
-		sim.Put(c, 1, "k", 100)
+		sim.PutTestValue(c, 1, "k", 100)
 		c.Check()
 	})
 }

@@ -50,12 +50,12 @@ func TestRefusedJoinIsFinal(t *testing.T) {
 	sim.Run(t, 1, &kvtest.Options{Nodes: 2, Stopped: true, Configure: func(_ int, o *kvstore.Options) { o.NodeID = "twin" }}, func(c *kvtest.Cluster) {
 		c.Restart(0)
 		c.Ready()
-		sim.Put(c, 0, "k", 1)
+		sim.PutTestValue(c, 0, "k", 1)
 		c.Restart(1)
 		_, put := c.Node(1).Put(ctx, "k", check.NewTestValue("k", 2, 80))
 		require.False(c.T, errors.Is(put, kvstore.ErrJoinRefused), "not yet")
 		require.True(c.T, kvstore.Retryable(put))
-		ready := sim.ReadyError(c, 1)
+		ready := sim.TryAwaitReady(c, 1)
 		_, put = c.Node(1).Put(ctx, "k", check.NewTestValue("k", 3, 80))
 		for _, err := range []error{ready, put} {
 			require.ErrorIs(c.T, err, kvstore.ErrJoinRefused)
@@ -120,7 +120,7 @@ func TestContextEnds(t *testing.T) {
 			sim.Run(t, 1, nil, func(c *kvtest.Cluster) {
 				sim.AwaitMembers(c, 3)
 				c.Settle()
-				sim.Put(c, 0, "k", 0)
+				sim.PutTestValue(c, 0, "k", 0)
 				if !tt.over {
 					c.Partition([]int{0})
 				}

@@ -14,10 +14,10 @@ import (
 // Tests take it as proof when the helpers of package sim find nothing, so they must find a replica that is behind.
 func TestMissedWriteIsSeenUntilItArrives(t *testing.T) {
 	sim.RunWhenReady(t, nil, func(t *testing.T, c *kvtest.Cluster) {
-		sim.Put(c, 0, "key", 1)
+		sim.PutTestValue(c, 0, "key", 1)
 		sim.AwaitConvergence(c, time.Minute)
 		c.Partition([]int{0, 1}, []int{2})
-		sim.Put(c, 0, "key", 2)
+		sim.PutTestValue(c, 0, "key", 2)
 		require.NotEmpty(t, sim.ConvergenceViolations(c, check.Exchanged))
 		require.Equal(t, 1, sim.CountStaleKeys(c, 2, map[string]int{"key": 2}))
 		c.Heal()

@@ -24,20 +24,20 @@ func TestSimSkewWithinBounds(t *testing.T) {
 		for i, d := range []time.Duration{-240 * time.Millisecond, 0, 240 * time.Millisecond} {
 			c.Skew(i, d)
 		}
-		last := sim.Put(c, 2, "k", 0)
+		last := sim.PutTestValue(c, 2, "k", 0)
 		for id := 1; id < 60; id++ {
 			if id%3 == 2 { // the next writer, with the slow clock, hears nothing of this write
 				c.Cut(1, 0)
 				c.Cut(2, 0)
 			}
-			v := sim.Put(c, id%3, "k", id)
+			v := sim.PutTestValue(c, id%3, "k", id)
 			c.Heal()
 			if id%3 == 2 {
 				last = v
 				continue
 			}
 			require.True(c.T, v.After(last), "write %d at node %d", id, id%3)
-			sim.Get(c, (id+1)%3, "k", id)
+			sim.RequireTestValue(c, (id+1)%3, "k", id)
 			last = v
 		}
 		var restamps uint64
@@ -77,7 +77,7 @@ func TestSimStampsSurviveRestart(t *testing.T) {
 			sim.Run(t, 1, nil, func(c *kvtest.Cluster) {
 				c.Ready()
 				for id := range 20 {
-					sim.Put(c, 1, "k", id)
+					sim.PutTestValue(c, 1, "k", id)
 				}
 				c.Crash(1)
 				c.Skew(1, -back)
@@ -97,8 +97,8 @@ func TestSimStampsSurviveRestart(t *testing.T) {
 					time.Sleep(sim.ClockJumpDetectionTime)
 				}
 				for id := range 20 {
-					sim.Put(c, 1, "k", 100+id)
-					sim.Get(c, 0, "k", 100+id)
+					sim.PutTestValue(c, 1, "k", 100+id)
+					sim.RequireTestValue(c, 0, "k", 100+id)
 				}
 				c.Skew(1, 0)
 				c.Check()
@@ -116,7 +116,7 @@ func putError(c *kvtest.Cluster, node int) error {
 // elsewhere, neither before the node has noticed nor after, nor when its clock is put right;
 // and no stamp follows it.
 func TestSimClockFarAhead(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	for _, wrong := range wrongClocks {
 		t.Run(fmt.Sprint(wrong), func(t *testing.T) {
 			sim.Run(t, 1, nil, func(c *kvtest.Cluster) {
@@ -128,9 +128,9 @@ func TestSimClockFarAhead(t *testing.T) {
 					for range n {
 						for node := range 3 {
 							key := fmt.Sprint("key", id%10)
-							v := sim.Put(c, node, key, id)
-							require.WithinDuration(c.T, time.Now(), probe.StampedAt(v), time.Second)
-							sim.Get(c, (node+1)%3, key, id)
+							v := sim.PutTestValue(c, node, key, id)
+							require.WithinDuration(c.T, time.Now(), probe.WallTimeOfVersion(v), time.Second)
+							sim.RequireTestValue(c, (node+1)%3, key, id)
 							id++
 						}
 						time.Sleep(time.Duration(id%7) * 50 * time.Millisecond)
@@ -154,16 +154,16 @@ func TestSimClockFarAhead(t *testing.T) {
 // again at once; and what a node has told of its stamps does not make it doubt its own
 // directory after a clean restart.
 func TestSimClockLeaps(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	sim.Run(t, 1, nil, func(c *kvtest.Cluster) {
 		c.Ready()
-		sim.Put(c, 0, "k", 0)
+		sim.PutTestValue(c, 0, "k", 0)
 		id := 1
 		for i := range c.Nodes() {
 			for range 300 { // the period is in no step with that of rounds
 				c.Skew(i, time.Hour)
 				time.Sleep(200 * time.Millisecond)
-				sim.Put(c, (i+1)%3, "k", id)
+				sim.PutTestValue(c, (i+1)%3, "k", id)
 				id++
 				time.Sleep(200 * time.Millisecond)
 				c.Skew(i, 0)
@@ -194,13 +194,13 @@ func TestSimRestampFails(t *testing.T) {
 		c.Skew(1, -400*time.Millisecond)
 		c.Cut(0, 1) // node 1 hears nothing of the write, and soon enough of all else
 		c.Cut(2, 1)
-		sim.Put(c, 0, "k", 1)
+		sim.PutTestValue(c, 0, "k", 1)
 		c.Heal()
 		_, err := c.Node(1).Put(ctx, "k", check.NewTestValue("k", 2, 80))
 		require.ErrorIs(c.T, err, kvstore.ErrPartial)
 		require.ErrorContains(c.T, err, kvstore.ErrClockSkew.Error())
 		require.Equal(c.T, kvstore.Unknown, kvstore.OutcomeOf(err))
-		sim.Get(c, 1, "k", 2, kvstore.One)
+		sim.RequireTestValue(c, 1, "k", 2, kvstore.One)
 		c.Skew(0, 0)
 		c.Skew(1, 0)
 		c.Check()
@@ -215,7 +215,7 @@ func TestSimForwardedAhead(t *testing.T) {
 		sim.AwaitMembers(c, 4)
 		c.Settle()
 		key := sim.KeyOwnedBy(c.Node(3).DB(), "n0", "n1", "n2")
-		base := sim.Put(c, 0, key, 0)
+		base := sim.PutTestValue(c, 0, key, 0)
 		c.Skew(3, -300*time.Millisecond)
 		for i := range 3 {
 			c.Skew(i, 300*time.Millisecond)
@@ -224,7 +224,7 @@ func TestSimForwardedAhead(t *testing.T) {
 		v, err := c.Node(3).Put(ctx, key, check.NewTestValue(key, 1, 80), kvstore.Replaces(base))
 		require.NoError(c.T, err)
 		require.True(c.T, v.After(base))
-		sim.Get(c, 0, key, 1)
+		sim.RequireTestValue(c, 0, key, 1)
 		for i := range 4 {
 			c.Skew(i, 0)
 		}
@@ -236,7 +236,7 @@ func TestSimForwardedAhead(t *testing.T) {
 // TestSimStampsAfterPause: a node whose process stood still does not take the time that its
 // questions were under way for a difference of the clocks: its writes are taken at once.
 func TestSimStampsAfterPause(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	for pause := 500 * time.Millisecond; pause < 8*time.Second; pause += 700 * time.Millisecond {
 		sim.Run(t, 1, nil, func(c *kvtest.Cluster) {
 			sim.AwaitMembers(c, 3)

@@ -18,7 +18,7 @@ import (
 
 // TestSimDefences switches off one rule after the other, and expects a checker to notice.
 func TestSimDefences(t *testing.T) {
-	sim.RequireBugsDetected(t, []sim.Bug{
+	sim.RequireBugsDetected(t, []sim.InjectedBug{
 		{Name: "reads do not write back", Find: storm, Off: "WriteBack", Rule: "K2", Seed: 1},
 		{Name: "reads of a key with one writer do not write back", Find: oneWriter, Off: "WriteBack", Rule: "K4", Seed: 5},
 		{Name: "digests that differ do not count", Find: storm, Off: "Digests", Rule: "K2", Seed: 1},
@@ -65,7 +65,7 @@ func blackout(t *testing.T, seed uint64, set func(*kvstore.Options)) []check.Vio
 		sim.AwaitMembers(c, 3)
 		c.Settle()
 		for i := range 20 {
-			sim.Put(c, i%3, fmt.Sprint("key", i), i)
+			sim.PutTestValue(c, i%3, fmt.Sprint("key", i), i)
 		}
 		for i := range 3 {
 			c.Crash(i)
@@ -82,14 +82,14 @@ func blackout(t *testing.T, seed uint64, set func(*kvstore.Options)) []check.Vio
 func clockJump(t *testing.T, seed uint64, set func(*kvstore.Options)) []check.Violation {
 	return sim.RunScenario(t, seed, kvtest.Options{}, set, func(c *kvtest.Cluster) []check.Violation {
 		c.Ready()
-		sim.Put(c, 0, "k", 0)
+		sim.PutTestValue(c, 0, "k", 0)
 		c.Skew(2, time.Duration(1+seed)*10*time.Second)
 		_, _ = c.Node(2).Put(ctx, "k", check.NewTestValue("k", 1, 80))
 		start := c.Now()
 		for id := 2; id < 10; id++ {
 			_, _ = c.Node(id%2).Put(ctx, "k", check.NewTestValue("k", id, 80))
 		}
-		return check.Liveness(c.History(), check.LivenessRequirements{Phases: []check.LivenessPhase{{Name: "one clock ahead", From: start, To: c.Now(), MinSuccessRate: 1}}})
+		return check.LivenessViolations(c.History(), check.LivenessRequirements{Phases: []check.LivenessPhase{{Name: "one clock ahead", From: start, To: c.Now(), MinSuccessRate: 1}}})
 	})
 }
 
@@ -104,7 +104,7 @@ func wrongClock(t *testing.T, seed uint64, set func(*kvstore.Options)) []check.V
 			_, _ = c.Node(2).Put(ctx, "k", check.NewTestValue("k", id, 80))
 			_, _ = c.Node(2).Get(ctx, "k")
 		}
-		return check.Liveness(c.History(), check.LivenessRequirements{Phases: []check.LivenessPhase{{Name: "one clock wrong", From: start, To: c.Now(), MinSuccessRate: 1}}})
+		return check.LivenessViolations(c.History(), check.LivenessRequirements{Phases: []check.LivenessPhase{{Name: "one clock wrong", From: start, To: c.Now(), MinSuccessRate: 1}}})
 	})
 }
 
@@ -112,7 +112,7 @@ func wrongClock(t *testing.T, seed uint64, set func(*kvstore.Options)) []check.V
 func clocksPutRight(t *testing.T, seed uint64, set func(*kvstore.Options)) []check.Violation {
 	return sim.RunScenario(t, seed, kvtest.Options{Stopped: true}, set, func(c *kvtest.Cluster) []check.Violation {
 		begin(c, time.Duration(1+seed)*10*time.Second)
-		sim.Put(c, 0, "k", 0)
+		sim.PutTestValue(c, 0, "k", 0)
 		for i := range 3 {
 			c.Skew(i, 0)
 		}
@@ -121,7 +121,7 @@ func clocksPutRight(t *testing.T, seed uint64, set func(*kvstore.Options)) []che
 			_, _ = c.Node(id%3).Put(ctx, "k", check.NewTestValue("k", 1+id, 80))
 			_, _ = c.Node(id%3).Get(ctx, "k")
 		}
-		return check.Liveness(c.History(), check.LivenessRequirements{Phases: []check.LivenessPhase{{Name: "clocks put right", From: start, To: c.Now(), MinSuccessRate: 1}}})
+		return check.LivenessViolations(c.History(), check.LivenessRequirements{Phases: []check.LivenessPhase{{Name: "clocks put right", From: start, To: c.Now(), MinSuccessRate: 1}}})
 	})
 }
 
@@ -130,13 +130,13 @@ func clocksPutRight(t *testing.T, seed uint64, set func(*kvstore.Options)) []che
 func clockBack(t *testing.T, seed uint64, set func(*kvstore.Options)) []check.Violation {
 	return sim.RunScenario(t, seed, kvtest.Options{Nodes: 1}, set, func(c *kvtest.Cluster) []check.Violation {
 		c.Ready()
-		sim.Put(c, 0, "k", 1)
+		sim.PutTestValue(c, 0, "k", 1)
 		require.NoError(c.T, probe.Compact(c.Node(0).DB())) // no longer in memory
 		c.Crash(0)
 		c.Skew(0, -time.Duration(100+seed%400)*time.Millisecond)
 		c.Restart(0)
 		c.Ready()
-		sim.Put(c, 0, "k", 2)
+		sim.PutTestValue(c, 0, "k", 2)
 		return c.Violations()
 	})
 }
@@ -174,6 +174,6 @@ func joining(t *testing.T, seed uint64, set func(*kvstore.Options)) []check.Viol
 		for i := range 200 {
 			_, _ = c.Node(i%4).Get(ctx, fmt.Sprint("key", i))
 		}
-		return check.QuorumMonotonicity(c.History())
+		return check.QuorumMonotonicityViolations(c.History())
 	})
 }

@@ -30,7 +30,7 @@ func deployed(t *testing.T, o *kvtest.Options, scenario func(context.Context, *k
 }
 
 func TestSimDeadJoinerBlocksNoStop(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	slow := func(_ int, o *kvstore.Options) { o.MoveBytesPerSecond = 10 }
 	deployed(t, &kvtest.Options{Spares: 1, Configure: slow}, func(ctx context.Context, c *kvtest.Cluster) {
 		c.Restart(3)
@@ -41,7 +41,7 @@ func TestSimDeadJoinerBlocksNoStop(t *testing.T) {
 }
 
 func TestSimFirstCallAfterAllRestart(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	deployed(t, nil, func(ctx context.Context, c *kvtest.Cluster) {
 		for round := range 30 {
 			for i := range 3 {

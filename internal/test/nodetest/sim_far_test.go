@@ -41,7 +41,7 @@ func threeRegions(node int) int { return node % 3 }
 
 // TestSimFarScan: a scan takes some round trips for each page, not one for each change of owners.
 func TestSimFarScan(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	zones := func(i int, o *kvstore.Options) { o.Zone, o.Partitions = fmt.Sprint("zone", threeRegions(i)), 4096 }
 	sim.RunAcrossSites(t, kvtest.Options{Nodes: 6, Configure: zones}, threeRegions, func(c *kvtest.Cluster) {
 		sim.PutIncompressible(c, 100, 1000, kvstore.All)
@@ -60,7 +60,7 @@ func TestSimFarScan(t *testing.T) {
 
 // TestSimScanAheadIsBounded: pages stay small although groups of large values lie among empty partitions.
 func TestSimScanAheadIsBounded(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	const groups, each, size = 8, 12, 100 << 10
 	partitions := func(_ int, o *kvstore.Options) { o.Partitions = 256 }
 	kvtest.Run(t, 1, &kvtest.Options{Nodes: 6, Configure: partitions}, func(c *kvtest.Cluster) {
@@ -84,7 +84,7 @@ func TestSimScanAheadIsBounded(t *testing.T) {
 
 // TestSimFarHints: 10 MB of hints do not wait for a round trip after each message.
 func TestSimFarHints(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	zones := func(i int, o *kvstore.Options) { o.Zone, o.Partitions = fmt.Sprint("zone", threeRegions(i)), 64 }
 	sim.RunAcrossSites(t, kvtest.Options{Nodes: 3, Configure: zones}, threeRegions, func(c *kvtest.Cluster) {
 		sim.PutIncompressible(c, 10, 1000, kvstore.All)
@@ -99,7 +99,7 @@ func TestSimFarHints(t *testing.T) {
 
 // TestSimFarJoin: a joiner's pages do not wait one by one for the old owners in the other data centre.
 func TestSimFarJoin(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	centre := func(node int) int { return min(node/3, 1) }
 	centres := func(i int, o *kvstore.Options) {
 		o.DataCenter, o.Read, o.Write, o.Partitions = fmt.Sprint("centre", centre(i)), kvstore.LocalQuorum, kvstore.LocalQuorum, 4

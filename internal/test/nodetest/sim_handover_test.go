@@ -21,33 +21,33 @@ var wrongClocks = []time.Duration{10 * time.Second, -10 * time.Second, time.Hour
 // healthy members coordinate their calls: reads, plain and causal writes, and all that is
 // made of these. Values expire when they should, and sessions go forward.
 func TestSimHandOver(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	for _, wrong := range wrongClocks {
 		t.Run(fmt.Sprint(wrong), func(t *testing.T) {
 			sim.Run(t, 1, nil, func(c *kvtest.Cluster) {
 				sim.AwaitMembers(c, 3)
 				c.Settle()
 				for id := range 10 {
-					sim.Put(c, 0, fmt.Sprint("old", id), id)
+					sim.PutTestValue(c, 0, fmt.Sprint("old", id), id)
 				}
 				c.Skew(2, wrong)
 				time.Sleep(sim.ClockJumpDetectionTime)
 				for id := range 10 {
 					old, fresh := fmt.Sprint("old", id), fmt.Sprint("fresh", id)
-					sim.Get(c, 2, old, id)
-					sim.Put(c, 0, fresh, id)
-					sim.Get(c, 2, fresh, id)
-					v := sim.Put(c, 2, fresh, 100+id)
-					sim.Get(c, 1, fresh, 100+id)
+					sim.RequireTestValue(c, 2, old, id)
+					sim.PutTestValue(c, 0, fresh, id)
+					sim.RequireTestValue(c, 2, fresh, id)
+					v := sim.PutTestValue(c, 2, fresh, 100+id)
+					sim.RequireTestValue(c, 1, fresh, 100+id)
 					_, err := c.Node(2).Put(ctx, fresh, check.NewTestValue(fresh, 200+id, 80), kvstore.Replaces(v))
 					require.NoError(c.T, err)
-					sim.Get(c, 0, fresh, 200+id)
+					sim.RequireTestValue(c, 0, fresh, 200+id)
 					_, err = c.Node(2).Update(ctx, fresh, func(it kvstore.Item) ([]byte, error) {
 						require.Equal(c.T, string(check.NewTestValue(fresh, 200+id, 80)), string(it.Value))
 						return check.NewTestValue(fresh, 300+id, 80), nil
 					})
 					require.NoError(c.T, err)
-					sim.Get(c, 1, fresh, 300+id)
+					sim.RequireTestValue(c, 1, fresh, 300+id)
 				}
 				require.NoError(c.T, c.Node(2).Delete(ctx, "old0"))
 				_, err := c.Node(2).Get(ctx, "old0")
@@ -62,8 +62,8 @@ func TestSimHandOver(t *testing.T) {
 				c.Skew(2, 0)
 				time.Sleep(sim.ClockJumpDetectionTime)
 				forwards := c.Node(2).DB().Metrics().Forwards
-				sim.Put(c, 2, "old1", 500)
-				sim.Get(c, 2, "old1", 500)
+				sim.PutTestValue(c, 2, "old1", 500)
+				sim.RequireTestValue(c, 2, "old1", 500)
 				require.Equal(c.T, forwards, c.Node(2).DB().Metrics().Forwards, "it coordinates again")
 				c.Check()
 			})
@@ -109,7 +109,7 @@ func handedOverTTL(c *kvtest.Cluster) {
 			_, err := c.Node(nodes[0]).Put(ctx, key, check.NewTestValue(key, 1, 80), append(opts, kvstore.TTL(30*time.Second))...)
 			require.NoError(c.T, err)
 			time.Sleep(28 * time.Second)
-			sim.Get(c, nodes[1], key, 1)
+			sim.RequireTestValue(c, nodes[1], key, 1)
 			time.Sleep(4 * time.Second)
 			_, err = c.Node(nodes[1]).Get(ctx, key)
 			require.ErrorIs(c.T, err, kvstore.ErrNotFound, "%s", key)
@@ -119,7 +119,7 @@ func handedOverTTL(c *kvtest.Cluster) {
 			}, kvstore.TTL(time.Minute))
 			require.NoError(c.T, err)
 			require.WithinDuration(c.T, time.Now().Add(time.Minute), it.Expires, time.Second)
-			sim.Put(c, nodes[1], key, 3) // Check knows nothing of deadlines
+			sim.PutTestValue(c, nodes[1], key, 3) // Check knows nothing of deadlines
 		}
 	}
 }
@@ -144,7 +144,7 @@ func TestSimHandOverNobody(t *testing.T) {
 			sim.Run(t, 1, nil, func(c *kvtest.Cluster) {
 				sim.AwaitMembers(c, 3)
 				c.Settle()
-				v := sim.Put(c, 0, "k", 0)
+				v := sim.PutTestValue(c, 0, "k", 0)
 				c.Stop(1)
 				c.Skew(2, wrong)
 				time.Sleep(4 * sim.ClockJumpDetectionTime)
@@ -179,7 +179,7 @@ func TestSimHandOverNobody(t *testing.T) {
 				c.Restart(1)
 				c.Ready()
 				time.Sleep(sim.ClockJumpDetectionTime)
-				sim.Get(c, 2, "k", 0)
+				sim.RequireTestValue(c, 2, "k", 0)
 				c.Check()
 			})
 		})
@@ -195,9 +195,9 @@ func TestSimHandOverOwner(t *testing.T) {
 		c.Skew(2, 10*time.Second)
 		time.Sleep(sim.ClockJumpDetectionTime)
 		key := sim.KeyOwnedBy(c.Node(2).DB(), "n2")
-		sim.Put(c, 2, key, 1)
-		sim.Get(c, 2, key, 1)
-		sim.Get(c, 0, key, 1)
+		sim.PutTestValue(c, 2, key, 1)
+		sim.RequireTestValue(c, 2, key, 1)
+		sim.RequireTestValue(c, 0, key, 1)
 		c.Skew(2, 0)
 		time.Sleep(sim.ClockJumpDetectionTime)
 		c.Check()

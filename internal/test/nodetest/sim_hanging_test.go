@@ -26,7 +26,7 @@ var causalCalls = []struct {
 	count func(db *kvstore.DB, key string) (int, error)
 }{
 	{"Update", func(ctx context.Context, db *kvstore.DB, key string, _ int, level kvstore.Consistency) error {
-		_, err := db.Update(ctx, key, sim.Increment, level)
+		_, err := db.Update(ctx, key, sim.IncrementDecimal, level)
 		return err
 	}, func(db *kvstore.DB, key string) (n int, err error) {
 		it, err := db.Get(ctx, key)
@@ -75,7 +75,7 @@ func siblings(db *kvstore.DB, key string) (int, error) {
 // of a second, and the rest no longer than ever. When the node goes on everything was done
 // once.
 func TestSimHangingOwner(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	const hangs, calls = 8 * time.Second, 20
 	for _, fault := range []struct {
 		name  string
@@ -155,8 +155,8 @@ func TestSimHangingOwner(t *testing.T) {
 // nodes. Those calls wait that it had taken already, up to their deadlines, and no others;
 // what was acknowledged counts once, and what failed at most once.
 func TestSimHangsMidway(t *testing.T) {
-	effort.Long(t)
-	sim.RunFewerSeeds(t, 16, func(t *testing.T, seed uint64) {
+	effort.SkipInQuickRun(t)
+	sim.RunSeedsOfSlowTest(t, 16, func(t *testing.T, seed uint64) {
 		o := &kvtest.Options{Configure: func(_ int, o *kvstore.Options) { o.MaxRequest = 1500 * time.Millisecond }}
 		sim.Run(t, seed, o, func(c *kvtest.Cluster) {
 			sim.AwaitMembers(c, 3)

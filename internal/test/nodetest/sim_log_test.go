@@ -33,10 +33,10 @@ func TestHungLogsAndListenersHoldNoNodeUp(t *testing.T) {
 		defer close(pipe)
 		c.Settle()
 		c.Stop(2)
-		sim.Put(c, 0, "k", 1)
+		sim.PutTestValue(c, 0, "k", 1)
 		c.Restart(2)
 		c.Settle()
-		sim.Get(c, 2, "k", 1, kvstore.All)
+		sim.RequireTestValue(c, 2, "k", 1, kvstore.All)
 		require.Zero(t, c.Node(0).DB().Metrics().DroppedLogLines, "they wait for the reader")
 	})
 }

@@ -22,7 +22,7 @@ import (
 //
 //	go test ./internal/test/nodetest -run TestSimMixed -seeds 1000
 func TestSimMixed(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	const storms, storm, quiet = 2, 8 * time.Second, 75 * time.Second
 	var tally tally
 	sim.ManySeeds(t, 12, func(t *testing.T, seed uint64) {
@@ -65,16 +65,16 @@ func TestSimMixed(t *testing.T) {
 				time.Sleep(sim.MaxRedialTime)
 				stay(2, 2*time.Second, still, func() { time.Sleep(quiet) })
 			}
-			sim.ReportViolations(c, check.Liveness(c.History(), check.LivenessRequirements{Phases: phases}))
+			sim.ReportViolations(c, check.LivenessViolations(c.History(), check.LivenessRequirements{Phases: phases}))
 			sim.AwaitDataRecovered(c, 2*time.Minute)
 			sim.AwaitConvergence(c, 2*time.Minute) // before Check reads, which repairs
-			sim.RepairUntilTreesAgree(c)
+			sim.RepairUntilMerkleTreesAgree(c)
 			c.Check()
 			tally.add(c, phases)
 		})
 	})
 	if tally.seeds >= 40 {
-		for _, v := range check.Liveness(nil, check.LivenessRequirements{RequiredEvents: tally.sometimes()}) {
+		for _, v := range check.LivenessViolations(nil, check.LivenessRequirements{RequiredEvents: tally.sometimes()}) {
 			t.Error(v)
 		}
 		for name, least := range map[string]float64{"storm": 0.5, "quiet": 0.95} {

@@ -25,7 +25,7 @@ import (
 // every order with the purge of that delete elsewhere and with a new value. The new
 // value stays.
 func TestSimDoomstone(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	for _, order := range [][]string{
 		{"reap", "create", "handoff"}, {"reap", "handoff", "create"}, {"create", "reap", "handoff"},
 		{"create", "handoff", "reap"}, {"handoff", "reap", "create"}, {"handoff", "create", "reap"},
@@ -35,7 +35,7 @@ func TestSimDoomstone(t *testing.T) {
 				sim.AwaitMembers(c, 4)
 				c.Settle()
 				key := sim.KeyOwnedBy(c.Node(0).DB(), "n0", "n1", "n2")
-				sim.Put(c, 0, key, 1)
+				sim.PutTestValue(c, 0, key, 1)
 				c.Crash(2)
 				time.Sleep(20 * time.Second)
 				require.NoError(c.T, c.Node(0).Delete(ctx, key))
@@ -49,7 +49,7 @@ func TestSimDoomstone(t *testing.T) {
 					switch event {
 					case "reap":
 						time.Sleep(sim.TwoRounds + 30*time.Second)
-						require.Zero(c.T, sim.CountTombstones(c))
+						require.Zero(c.T, sim.CompactAndCountTombstones(c))
 					case "create":
 						_, err := c.Node(2).Put(ctx, key, check.NewTestValue(key, 2, 80), kvstore.Replaces(kvstore.Version{}))
 						require.NoError(c.T, err)
@@ -82,7 +82,7 @@ func TestSimDoomstone(t *testing.T) {
 // again. A call succeeds whenever its coordinator and a quorum hear each other, once
 // that is known, and nothing that any call promised is broken.
 func TestSimReachability(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	sim.RunFewSeeds(t, 2, func(t *testing.T, seed uint64) {
 		o := &kvtest.Options{Nodes: 5, Configure: func(_ int, o *kvstore.Options) { o.N, o.MaxRequest = 5, time.Second }}
 		sim.Run(t, seed, o, func(c *kvtest.Cluster) {
@@ -136,7 +136,7 @@ func TestSimReachability(t *testing.T) {
 // stand still for 30 s, each of these on every seed, while clients write and delete.
 // Nothing acknowledged is lost, nothing goes back, nothing deleted comes back.
 func TestSimClocks(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	sim.RunFewSeeds(t, 2, func(t *testing.T, seed uint64) {
 		o := &kvtest.Options{Configure: func(_ int, o *kvstore.Options) { o.MaxRequest = time.Second }}
 		sim.Run(t, seed, o, func(c *kvtest.Cluster) {
@@ -158,7 +158,7 @@ func TestSimClocks(t *testing.T) {
 				faults[f](i)
 				time.Sleep(40 * time.Second)
 				c.Skew(i, 0)
-				sim.CountTombstones(c)
+				sim.CompactAndCountTombstones(c)
 				time.Sleep(20 * time.Second)
 			}
 			w.Stop()
@@ -177,7 +177,7 @@ func TestSimClocks(t *testing.T) {
 // is told to be written is what it reads next, if it reads before it writes again: no
 // write is lost below an earlier one.
 func TestSimHappensBefore(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	const writes = 8000
 	sim.RunFewSeeds(t, 1, func(t *testing.T, seed uint64) {
 		o := &kvtest.Options{Configure: func(_ int, o *kvstore.Options) { o.MaxRequest = time.Second }}
@@ -276,12 +276,12 @@ func restamps(c *kvtest.Cluster) (n uint64) {
 // The first call succeeds within 10 s, and after a minute all is as before. What the
 // nodes send each other besides is no more than exchanges at their steady pace.
 func TestSimHerd(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	t.Run("15 nodes", func(t *testing.T) {
 		sim.RunFewSeeds(t, 1, func(t *testing.T, seed uint64) { herd(t, seed, 15, 1000) })
 	})
 	t.Run("50 nodes", func(t *testing.T) {
-		if !effort.Torture() {
+		if !effort.IsTortureRun() {
 			t.Skip("takes a minute; set KVSTORE_TORTURE=1")
 		}
 		herd(t, 1, 50, 10_000)
@@ -294,7 +294,7 @@ func herd(t *testing.T, seed uint64, nodes, clients int) {
 		sim.AwaitMembers(c, nodes)
 		c.Settle()
 		for i := range 200 {
-			sim.Put(c, i%nodes, fmt.Sprint("key", i), i)
+			sim.PutTestValue(c, i%nodes, fmt.Sprint("key", i), i)
 		}
 		for i := range nodes {
 			c.Stop(i)
@@ -336,7 +336,7 @@ func herd(t *testing.T, seed uint64, nodes, clients int) {
 			first-start, len(p99), p99[max(len(p99)*99/100-1, 0)], background, bound)
 		require.NotZero(c.T, background)
 		require.Less(c.T, background, bound)
-		sim.ReportViolations(c, check.Liveness(c.History(), check.LivenessRequirements{Phases: []check.LivenessPhase{
+		sim.ReportViolations(c, check.LivenessViolations(c.History(), check.LivenessRequirements{Phases: []check.LivenessPhase{
 			{Name: "10 s after the start", From: start, To: start + 10*time.Second, MinCalls: 100, MinSuccessRate: 0.01},
 			{Name: "a minute after", From: start + time.Minute, To: start + 69*time.Second, MinCalls: 100, MinSuccessRate: 0.98, MaxLatency: 50 * time.Millisecond, Quantile: 0.99},
 		}}))
@@ -454,7 +454,7 @@ func retryStorm(c *kvtest.Cluster, logs *slowLogs) (found []check.Violation) {
 	c.T.Logf("load %.2f, with hints %.2f; %d hints yielded; %d calls, %d attempts, and %d by the nodes; goodput %.2f before, %.2f while one log is slow, %.2f after",
 		offered, hinting, yielded, calls, attempts.Load(), own, before, during, after)
 	require.InDelta(c.T, 0.8, offered, 0.08)
-	found = check.Liveness(c.History(), check.LivenessRequirements{
+	found = check.LivenessViolations(c.History(), check.LivenessRequirements{
 		Phases: []check.LivenessPhase{
 			{Name: "after", From: well + 30*time.Second, To: well + 39*time.Second, MinCalls: 1000, MinSuccessRate: 0.99, MaxLatency: 200 * time.Millisecond, Quantile: 0.99},
 		},
@@ -472,7 +472,7 @@ func retryStorm(c *kvtest.Cluster, logs *slowLogs) (found []check.Violation) {
 
 // TestSimRetryStorm: see retryStorm.
 func TestSimRetryStorm(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	sim.RunFewSeeds(t, 1, func(t *testing.T, seed uint64) {
 		logs := slowLogs{bandwidth: 512 << 10}
 		sim.Run(t, seed, &kvtest.Options{Configure: logs.configure}, func(c *kvtest.Cluster) {
@@ -491,7 +491,7 @@ func stormOfRetries(t *testing.T, seed uint64, set func(*kvstore.Options)) []che
 // TestSimRetryStormApart: clients that try again until they succeed meet a node that
 // is slow for 30 s, and for 5 s no quorum. When all is well again, it is so at once.
 func TestSimRetryStormApart(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	sim.RunFewSeeds(t, 1, func(t *testing.T, seed uint64) {
 		o := &kvtest.Options{Configure: func(_ int, o *kvstore.Options) { o.MaxRequest = time.Second }}
 		sim.Run(t, seed, o, func(c *kvtest.Cluster) {
@@ -526,7 +526,7 @@ func TestSimRetryStormApart(t *testing.T) {
 			well := c.Now()
 			time.Sleep(15 * time.Second)
 			leave()
-			sim.ReportViolations(c, check.Liveness(c.History(), check.LivenessRequirements{Phases: []check.LivenessPhase{
+			sim.ReportViolations(c, check.LivenessViolations(c.History(), check.LivenessRequirements{Phases: []check.LivenessPhase{
 				{Name: "before", From: 0, To: slow, MinCalls: 100, MinSuccessRate: 0.99, MaxLatency: 50 * time.Millisecond, Quantile: 0.99},
 				{Name: "after", From: well + 5*time.Second, To: well + 14*time.Second, MinCalls: 100, MinSuccessRate: 0.99, MaxLatency: 50 * time.Millisecond, Quantile: 0.99},
 			}}))

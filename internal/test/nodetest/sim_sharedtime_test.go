@@ -36,10 +36,10 @@ func everyCall(c *kvtest.Cluster, node, id int) {
 	c.T.Helper()
 	n, key := c.Node(node), fmt.Sprint("key", id)
 	fail := func(err error) { c.T.Helper(); require.NoError(c.T, err, "node %d, turn %d", node, id) }
-	v := sim.Put(c, node, key, id)
-	sim.Get(c, node, key, id)
-	sim.Get(c, node, key, id, kvstore.All)
-	sim.Get(c, node, key, id, kvstore.One)
+	v := sim.PutTestValue(c, node, key, id)
+	sim.RequireTestValue(c, node, key, id)
+	sim.RequireTestValue(c, node, key, id, kvstore.All)
+	sim.RequireTestValue(c, node, key, id, kvstore.One)
 	_, err := n.Put(ctx, key, check.NewTestValue(key, id+1, 80), kvstore.Replaces(v))
 	fail(err)
 	_, err = n.Update(ctx, key, func(it kvstore.Item) ([]byte, error) {
@@ -96,7 +96,7 @@ func expires(c *kvtest.Cluster, node int) {
 // one after the other. No call fails, neither then nor after restarts; values expire when
 // they should, and deletes are forgotten.
 func TestSimClocksPutRight(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	for _, nodes := range []int{1, 2, 3, 5} {
 		for _, wrong := range corrected {
 			for _, pause := range []time.Duration{0, time.Second, sim.ClockJumpDetectionTime} {
@@ -199,7 +199,7 @@ func TestSimTombstonesGoAhead(t *testing.T) {
 			sim.Run(t, 1, &kvtest.Options{Nodes: nodes, Stopped: true}, func(c *kvtest.Cluster) {
 				begin(c, time.Hour)
 				for id := range 20 {
-					sim.Put(c, 0, fmt.Sprint("key", id), id)
+					sim.PutTestValue(c, 0, fmt.Sprint("key", id), id)
 				}
 				for i := range nodes {
 					c.Skew(i, 0)
@@ -207,9 +207,9 @@ func TestSimTombstonesGoAhead(t *testing.T) {
 				for id := range 20 {
 					require.NoError(c.T, c.Node(id%nodes).Delete(ctx, fmt.Sprint("key", id)))
 				}
-				require.NotZero(c.T, sim.CountTombstones(c))
+				require.NotZero(c.T, sim.CompactAndCountTombstones(c))
 				time.Sleep(2 * sim.TwoRounds)
-				require.Zero(c.T, sim.CountTombstones(c))
+				require.Zero(c.T, sim.CompactAndCountTombstones(c))
 				c.Check()
 			})
 		})

@@ -14,8 +14,8 @@ import (
 )
 
 var (
-	seed = flag.Uint64("seed", effort.Of(1, 1, rand.Uint64N(1e6)), "of the faults and the calls")
-	cuts = flag.Int("cuts", effort.Of(6, 6, 100), "power cuts on each file system; a cluster gets a quarter")
+	seed = flag.Uint64("seed", effort.ChooseByLevel(1, 1, rand.Uint64N(1e6)), "of the faults and the calls")
+	cuts = flag.Int("cuts", effort.ChooseByLevel(6, 6, 100), "power cuts on each file system; a cluster gets a quarter")
 	keep = flag.String("keep", "", "a directory for the images of the disks of a failed test")
 )
 
@@ -53,7 +53,7 @@ func TestMain(m *testing.M) {
 // file system does then differs much between kernels, which CI should not depend on.
 func TestLoneNode(t *testing.T) {
 	faults := []fault{powerCut, powerCut, powerCut, kill}
-	if effort.Torture() {
+	if effort.IsTortureRun() {
 		faults = append(faults, ioError, thinFull)
 	}
 	for _, fs := range fileSystems {
@@ -87,7 +87,7 @@ func TestLossIsNoticed(t *testing.T) {
 }
 
 func requireTorture(t *testing.T) {
-	if !effort.Torture() {
+	if !effort.IsTortureRun() {
 		t.Skip("a long test; runs with KVSTORE_POWER=1 and KVSTORE_TORTURE=1")
 	}
 }
@@ -95,7 +95,7 @@ func requireTorture(t *testing.T) {
 // torment causes faults until the power was cut so often.
 func (w *world) torment(cuts int, faults []fault) {
 	began := time.Now()
-	hurried := !effort.Torture() && !effort.Given("cuts")
+	hurried := !effort.IsTortureRun() && !effort.IsAnyFlagSet("cuts")
 	var last fault
 	for n := 0; w.counts[string(powerCut)] < cuts; n++ {
 		next := w.drawTrap(faults)

@@ -90,8 +90,8 @@ func (w *world) harm(turn int) {
 
 // Every change ends in spite of loss, crashes and partitions, and the epochs form one chain.
 func TestChanges(t *testing.T) {
-	nodes, changes := effort.Of(12, 40, 200), effort.Of(14, 21, 100)
-	w := newWorld(t, 1, nodes, effort.Of(64, 128, 256))
+	nodes, changes := effort.ChooseByLevel(12, 40, 200), effort.ChooseByLevel(14, 21, 100)
+	w := newWorld(t, 1, nodes, effort.ChooseByLevel(64, 128, 256))
 	w.loss, w.crashes = 0.02, 0.02/float64(nodes)
 	began, longest := w.now, time.Duration(0)
 	for turn := range changes {
@@ -120,7 +120,7 @@ func TestChanges(t *testing.T) {
 	for _, what := range []string{"commits", "moves given up", "crashes", "partitions", "proposals of stand-ins"} {
 		require.NotZero(t, w.counts[what], what)
 	}
-	if effort.Thorough() { // they are rare
+	if effort.IsThoroughRun() { // they are rare
 		require.NotZero(t, w.counts["skips"])
 	}
 }

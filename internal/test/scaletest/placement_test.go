@@ -101,9 +101,9 @@ func fullest(r *ring.Ring) (worst float64) {
 func TestPlacement(t *testing.T) {
 	for _, zones := range []int{1, 3, 5} {
 		var joined, left, load, strays float64
-		for _, nodes := range effort.Of([]int{10}, []int{7, 100}, []int{3, 4, 5, 7, 10, 25, 50, 100, 200, 500, 610, 1000}) {
-			e := founded(t, effort.Of(512, 4096, 4096), 3, firstMembers(max(nodes, zones), zones))
-			for turn := range effort.Of(1, 1, 3) {
+		for _, nodes := range effort.ChooseByLevel([]int{10}, []int{7, 100}, []int{3, 4, 5, 7, 10, 25, 50, 100, 200, 500, 610, 1000}) {
+			e := founded(t, effort.ChooseByLevel(512, 4096, 4096), 3, firstMembers(max(nodes, zones), zones))
+			for turn := range effort.ChooseByLevel(1, 1, 3) {
 				m := numbered(1500+turn, zones)
 				grown, pulls, all := carryOut(t, e, func(e *topology.Epoch) (*topology.Epoch, error) { return e.Admit(m) })
 				joined = max(joined, float64(all)/math.Floor(shares(grown.Ring)[m.Zone]))
@@ -123,7 +123,7 @@ func TestPlacement(t *testing.T) {
 // An epoch grows with the sum of partitions and members, not with their product.
 func TestEpochSize(t *testing.T) {
 	const q = 4096
-	for _, nodes := range effort.Of([]int{100}, []int{100}, []int{100, 500, 1000}) {
+	for _, nodes := range effort.ChooseByLevel([]int{100}, []int{100}, []int{100, 500, 1000}) {
 		e, err := founded(t, q, 3, firstMembers(nodes-1, 3)).Admit(numbered(nodes-1, 3))
 		require.NoError(t, err)
 		epochs := advance(t, e)

@@ -117,7 +117,7 @@ var scenarios = []scenario{
 func TestSearch(t *testing.T) {
 	for _, sc := range scenarios {
 		t.Run(sc.name, func(t *testing.T) {
-			if sc.effort > effort.Of(plain, thorough, torture) {
+			if sc.effort > effort.ChooseByLevel(plain, thorough, torture) {
 				t.Skip("a long search")
 			}
 			s := explore(t, sc, "")

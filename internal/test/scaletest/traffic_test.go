@@ -42,9 +42,9 @@ func sum(bytes [protocols]int) int { return bytes[ofGossip] + bytes[ofEpochs] + 
 // What a node sends stays below one bound at all sizes, and for epochs it does not grow.
 // Only the first epoch of format 2 is sent whole, once in the life of a cluster.
 func TestTraffic(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	bound := 600 // for epochs; then what the smallest cluster took
-	for i, nodes := range effort.Of([]int{25}, []int{25, 50}, []int{25, 50, 100, 200, 400}) {
+	for i, nodes := range effort.ChooseByLevel([]int{25}, []int{25, 50}, []int{25, 50, 100, 200, 400}) {
 		w := newWorld(t, 1, nodes, 4096)
 		w.run(30 * time.Second)
 		rest := w.measure(10*time.Second, func() {})

@@ -20,9 +20,9 @@ import (
 // maxSeeds is how many seeds RequireBugsDetected tries before it gives up on a bug.
 const maxSeeds = 200
 
-// A Bug is a deliberate defect that a simulation must detect: a disabled safety rule, or an option that weakens a
+// A InjectedBug is a deliberate defect that a simulation must detect: a disabled safety rule, or an option that weakens a
 // guarantee.
-type Bug struct {
+type InjectedBug struct {
 	Name string
 	Find Scenario
 	// Off names the safety rule to disable.
@@ -44,9 +44,9 @@ type Bug struct {
 //
 // It tries the bug's known seed first, and then the seeds from 1 upwards. With KVSTORE_TORTURE=1 it skips the known
 // seed, so the output shows how many seeds were needed.
-func RequireBugsDetected(t *testing.T, bugs []Bug) {
-	effort.Long(t)
-	torture := effort.Torture()
+func RequireBugsDetected(t *testing.T, bugs []InjectedBug) {
+	effort.SkipInQuickRun(t)
+	torture := effort.IsTortureRun()
 	var table []string
 	for _, b := range bugs {
 		t.Run(b.Name, func(t *testing.T) {
@@ -79,7 +79,7 @@ func RequireBugsDetected(t *testing.T, bugs []Bug) {
 }
 
 // runWithBug runs the bug's scenario with its safety rule disabled and its options applied.
-func (b *Bug) runWithBug(t *testing.T, seed uint64) (found []check.Violation, checkFailed bool) {
+func (b *InjectedBug) runWithBug(t *testing.T, seed uint64) (found []check.Violation, checkFailed bool) {
 	var failed atomic.Bool
 	if b.Check != "" {
 		defer invariants.StartGhostState()()

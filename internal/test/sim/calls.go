@@ -23,16 +23,16 @@ import (
 
 var ctx = context.Background()
 
-// Put writes a test value derived from key and id at Quorum, and fails the test on an error.
-func Put(c *kvtest.Cluster, node int, key string, id int) kvstore.Version {
+// PutTestValue writes a test value derived from key and id at Quorum, and fails the test on an error.
+func PutTestValue(c *kvtest.Cluster, node int, key string, id int) kvstore.Version {
 	c.T.Helper()
 	v, err := c.Node(node).Put(ctx, key, check.NewTestValue(key, id, 80))
 	require.NoError(c.T, err)
 	return v
 }
 
-// Get reads key, by default at Quorum, and asserts that it has the value that PutTestValue wrote for id.
-func Get(c *kvtest.Cluster, node int, key string, id int, opts ...kvstore.GetOption) {
+// RequireTestValue reads key, by default at Quorum, and asserts that it has the value that PutTestValue wrote for id.
+func RequireTestValue(c *kvtest.Cluster, node int, key string, id int, opts ...kvstore.GetOption) {
 	c.T.Helper()
 	it, err := c.Node(node).Get(ctx, key, opts...)
 	require.NoError(c.T, err)
@@ -58,8 +58,8 @@ func IDsUnsafeToStop(s kvstore.Status) string {
 	return strings.Join(names, " ")
 }
 
-// ReadyError returns the result of a node's Ready method, with a timeout of one minute.
-func ReadyError(c *kvtest.Cluster, node int) error {
+// TryAwaitReady returns the result of a node's Ready method, with a timeout of one minute.
+func TryAwaitReady(c *kvtest.Cluster, node int) error {
 	ctx, cancel := context.WithTimeout(ctx, time.Minute)
 	defer cancel()
 	return c.Node(node).DB().Ready(ctx)
@@ -123,8 +123,8 @@ func PutOrDeleteKeyRange(t testing.TB, db *kvstore.DB, from, to int, put bool) {
 	}
 }
 
-// Values returns the item's value, or all its siblings with the newest first, as strings.
-func Values(it kvstore.Item) []string {
+// SiblingValues returns the item's value, or all its siblings with the newest first, as strings.
+func SiblingValues(it kvstore.Item) []string {
 	if !it.Found() {
 		return nil
 	}
@@ -146,8 +146,8 @@ func ReadCounter(t testing.TB, c kvstore.Counter, opts ...kvstore.GetOption) int
 	return n
 }
 
-// Increment is a callback for Update that adds one to a decimal number. A missing value counts as zero.
-func Increment(it kvstore.Item) ([]byte, error) {
+// IncrementDecimal is a callback for Update that adds one to a decimal number. A missing value counts as zero.
+func IncrementDecimal(it kvstore.Item) ([]byte, error) {
 	n := 0
 	if it.Found() {
 		var err error
@@ -209,8 +209,8 @@ func ActorOf(t *testing.T, v kvstore.Version) uint64 {
 	return seen.Past.Floor.Actor
 }
 
-// BatchError returns the error of a batch's i-th operation. If err is not a *kvstore.BatchError, it returns err.
-func BatchError(err error, i int) error {
+// ErrorOfBatchOp returns the error of a batch's i-th operation. If err is not a *kvstore.BatchError, it returns err.
+func ErrorOfBatchOp(err error, i int) error {
 	var e *kvstore.BatchError
 	if !errors.As(err, &e) {
 		return err

@@ -19,8 +19,8 @@ import (
 // A FaultyDisk injects disk faults. Writes fail while Full is set, and syncs fail while Broken is set.
 type FaultyDisk struct{ Full, Broken atomic.Bool }
 
-// Hook returns the injected error for op, if any. Pass it to vfs.Faulty.
-func (s *FaultyDisk) Hook(op vfs.Op) error {
+// InjectedError returns the injected error for op, if any. Pass it to vfs.Faulty.
+func (s *FaultyDisk) InjectedError(op vfs.Op) error {
 	switch {
 	case s.Full.Load() && (op.Kind == vfs.OpWrite || op.Kind == vfs.OpAllocate || op.Kind == vfs.OpCreate):
 		return vfs.ErrNoSpace
@@ -34,7 +34,7 @@ func (s *FaultyDisk) Hook(op vfs.Op) error {
 func (s *FaultyDisk) ConfigureNode(i int) func(int, *kvstore.Options) {
 	return func(j int, o *kvstore.Options) {
 		if i == j {
-			o.FS = vfs.Faulty(o.FS, s.Hook)
+			o.FS = vfs.Faulty(o.FS, s.InjectedError)
 		}
 	}
 }
@@ -42,8 +42,8 @@ func (s *FaultyDisk) ConfigureNode(i int) func(int, *kvstore.Options) {
 // ErrDisk is the I/O error that tests inject to make a file sync fail.
 var ErrDisk = errors.New("input/output error")
 
-// SlowReads delays every read of a table file by the current value of d, in nanoseconds.
-func SlowReads(o *kvstore.Options, d *atomic.Int64) {
+// DelayTableReads delays every read of a table file by the current value of d, in nanoseconds.
+func DelayTableReads(o *kvstore.Options, d *atomic.Int64) {
 	o.FS = vfs.Faulty(o.FS, func(op vfs.Op) error {
 		if op.Kind == vfs.OpRead && strings.HasSuffix(op.Name, ".table") {
 			time.Sleep(time.Duration(d.Load()))
@@ -52,8 +52,8 @@ func SlowReads(o *kvstore.Options, d *atomic.Int64) {
 	})
 }
 
-// LoseDisk restarts node i with an empty disk.
-func LoseDisk(c *kvtest.Cluster, i int) {
+// RestartWithEmptyDisk restarts node i with an empty disk.
+func RestartWithEmptyDisk(c *kvtest.Cluster, i int) {
 	c.T.Helper()
 	if c.Node(i).Runs() {
 		c.Crash(i)
@@ -62,8 +62,8 @@ func LoseDisk(c *kvtest.Cluster, i int) {
 	c.Restart(i)
 }
 
-// Tables returns the paths of a node's table files.
-func Tables(c *kvtest.Cluster, node int) (names []string) {
+// TableFilePaths returns the paths of a node's table files.
+func TableFilePaths(c *kvtest.Cluster, node int) (names []string) {
 	c.T.Helper()
 	dir := probe.DataDir("/node")
 	all, err := c.Node(node).Disk().List(dir)
@@ -145,8 +145,8 @@ func (d *ThrottledDisk) SetIOPS(iops int) {
 	d.mu.iops = iops
 }
 
-// Wrap replaces o.FS with a file system whose reads and syncs are subject to d's IOPS limit.
-func (d *ThrottledDisk) Wrap(o *kvstore.Options) {
+// WrapFileSystem replaces o.FS with a file system whose reads and syncs are subject to d's IOPS limit.
+func (d *ThrottledDisk) WrapFileSystem(o *kvstore.Options) {
 	o.FS = vfs.Faulty(o.FS, func(op vfs.Op) error {
 		if op.Kind == vfs.OpRead || op.Kind.Syncs() {
 			time.Sleep(d.enqueue())

@@ -40,7 +40,7 @@ func CollectNodeContents(c *kvtest.Cluster) (all []check.NodeContents) {
 // ConvergenceViolations runs the convergence checker on the running nodes and returns the violations.
 func ConvergenceViolations(c *kvtest.Cluster, after check.RepairStage) []check.Violation {
 	c.T.Helper()
-	return check.Convergence(CollectNodeContents(c), OwnerIDs(c), after)
+	return check.ConvergenceViolations(CollectNodeContents(c), OwnerIDs(c), after)
 }
 
 // RequireSameRecords asserts that nodes a and b store identical records.
@@ -78,8 +78,8 @@ func CountLiveKeys(c *kvtest.Cluster, node, keys int) (n int) {
 	return n
 }
 
-// CountTombstones compacts all running nodes and returns the number of tombstones that remain.
-func CountTombstones(c *kvtest.Cluster) (n int) {
+// CompactAndCountTombstones compacts all running nodes and returns the number of tombstones that remain.
+func CompactAndCountTombstones(c *kvtest.Cluster) (n int) {
 	c.T.Helper()
 	for i, node := range c.Nodes() {
 		if node.DB() == nil {
@@ -134,7 +134,7 @@ func CountNodesWithValue(c *kvtest.Cluster, key string, value []byte) (n int) {
 	c.T.Helper()
 	for _, node := range c.Nodes() {
 		if db := node.DB(); db != nil {
-			held, err := probe.StoredBytes(db, key)
+			held, err := probe.RawStoredValue(db, key)
 			require.NoError(c.T, err)
 			if bytes.Contains(held, value) {
 				n++
@@ -156,9 +156,9 @@ func CountDivergedKeys(c *kvtest.Cluster) int {
 	return len(keys)
 }
 
-// RepairUntilTreesAgree runs a repair between each pair of nodes until their Merkle trees are equal. The first
+// RepairUntilMerkleTreesAgree runs a repair between each pair of nodes until their Merkle trees are equal. The first
 // attempt should find no difference, except for deletes that have not reached all owners.
-func RepairUntilTreesAgree(c *kvtest.Cluster) {
+func RepairUntilMerkleTreesAgree(c *kvtest.Cluster) {
 	c.T.Helper()
 	for _, n := range c.Nodes() {
 		for _, mate := range c.Nodes() {

@@ -10,13 +10,13 @@ import (
 
 // IsFullRun reports whether simulations should run all their seeds rather than a sample. The flags -seeds and -seed
 // request that, as does KVSTORE_TORTURE=1.
-func IsFullRun() bool { return effort.Given("seeds", "seed") || effort.Torture() }
+func IsFullRun() bool { return effort.IsAnyFlagSet("seeds", "seed") || effort.IsTortureRun() }
 
 // RunFewSeeds runs test once per seed. A plain "go test" uses only seed 1, a full run uses seeds 1 to n, and
 // KVSTORE_TORTURE=1 uses 20 times as many.
 func RunFewSeeds(t *testing.T, n int, test func(t *testing.T, seed uint64)) {
 	switch {
-	case effort.Torture():
+	case effort.IsTortureRun():
 		n *= 20
 	case !IsFullRun():
 		n = 1
@@ -26,10 +26,10 @@ func RunFewSeeds(t *testing.T, n int, test func(t *testing.T, seed uint64)) {
 	}
 }
 
-// RunFewerSeeds is like RunFewSeeds, for slow scenarios that take about a second per seed. It divides n by 3,
+// RunSeedsOfSlowTest is like RunFewSeeds, for slow scenarios that take about a second per seed. It divides n by 3,
 // unless KVSTORE_TORTURE=1 is set.
-func RunFewerSeeds(t *testing.T, n int, test func(t *testing.T, seed uint64)) {
-	if !effort.Torture() {
+func RunSeedsOfSlowTest(t *testing.T, n int, test func(t *testing.T, seed uint64)) {
+	if !effort.IsTortureRun() {
 		n = (n + 2) / 3
 	}
 	RunFewSeeds(t, n, test)

@@ -25,8 +25,8 @@ const MaxRedialTime = 6 * time.Second
 // ConvergePollInterval is the polling interval while waiting for a cluster to converge.
 const ConvergePollInterval = time.Second + 37
 
-// Until polls in virtual time until met returns true. It fails the test after the timeout.
-func Until(c *kvtest.Cluster, timeout time.Duration, what string, met func() bool) {
+// WaitUntil polls in virtual time until met returns true. It fails the test after the timeout.
+func WaitUntil(c *kvtest.Cluster, timeout time.Duration, what string, met func() bool) {
 	c.T.Helper()
 	for start := c.Now(); !met(); time.Sleep(min(10*time.Millisecond+(c.Now()-start)/10, time.Second) + 13) {
 		if c.Now()-start > timeout {
@@ -78,7 +78,7 @@ func AwaitFirstNodesJoined(c *kvtest.Cluster, n int) {
 // AwaitStableMembership waits until all membership changes have finished and all running nodes are ready.
 func AwaitStableMembership(c *kvtest.Cluster) {
 	c.T.Helper()
-	Until(c, 10*time.Minute, "the end of all changes", func() bool { return IsMembershipStable(c) })
+	WaitUntil(c, 10*time.Minute, "the end of all changes", func() bool { return IsMembershipStable(c) })
 }
 
 // IsMembershipStable reports whether the running nodes are exactly the members, are ready, and agree on an epoch with no

@@ -28,7 +28,7 @@ func TestSimArchive(t *testing.T) {
 		t.Skip("a simulation")
 	}
 	done := map[string]int{}
-	kvtest.Seeds(t, effort.Of(1, 10, 10), func(t *testing.T, seed uint64) {
+	kvtest.Seeds(t, effort.ChooseByLevel(1, 10, 10), func(t *testing.T, seed uint64) {
 		draw := func(d dice) world {
 			w := oneOf(d, drawWorld, drawWorld, drawPlatform)(d)
 			hard := slices.DeleteFunc(slices.Clone(faults), func(f fault) bool {
@@ -46,7 +46,7 @@ func TestSimArchive(t *testing.T) {
 		})
 	})
 	t.Log(done)
-	if !effort.Given("seed") { // a world of only locks has no state to compare
+	if !effort.IsAnyFlagSet("seed") { // a world of only locks has no state to compare
 		require.Positive(t, done["restored states"])
 	}
 }

@@ -19,11 +19,11 @@ import (
 // handovers of up to half the grace period. Half of the seeds run on overloaded machines. Every new instance must become
 // ready, and every acknowledged write must stay.
 func TestSimDeployment(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	if testing.Short() {
 		t.Skip("a simulation")
 	}
-	kvtest.Seeds(t, effort.Of(1, 3, 10), func(t *testing.T, seed uint64) {
+	kvtest.Seeds(t, effort.ChooseByLevel(1, 3, 10), func(t *testing.T, seed uint64) {
 		tune := func(_ int, o *kvstore.Options) { o.ReplaceAfter, o.MoveBytesPerSecond = 20*time.Second, ballastRate }
 		scenario{instances: 3 + int(seed%2), tune: tune, play: playDeployment}.run(t, seed)
 	})

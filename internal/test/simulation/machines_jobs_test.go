@@ -84,7 +84,7 @@ func joinSpare(d *day) func() bool {
 }
 
 func replaceDisk(d *day) func() bool {
-	simtest.LoseDisk(d.Cluster, d.victim)
+	simtest.RestartWithEmptyDisk(d.Cluster, d.victim)
 	return d.complete
 }
 

@@ -28,7 +28,7 @@ var nodeLogs = flag.Bool("logs", false, "print the logs of the nodes of TestSimM
 //
 //	tools/replayable.sh ./internal/test/simulation -run TestSimMachines -v -seeds 500
 func TestSimMachines(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	done := map[string]int{}
 	kvtest.Seeds(t, 2, func(t *testing.T, seed uint64) {
 		d := &day{dice: dice{rand.New(rand.NewPCG(seed, 0))}, done: done}
@@ -122,7 +122,7 @@ func (d *day) options() *kvtest.Options {
 	d.disks, d.bandwidth = make([]simtest.ThrottledDisk, len(d.hardware)), make([]atomic.Int64, len(d.hardware))
 	d.bucket.Bucket = new(kvtest.Bucket)
 	return &kvtest.Options{Nodes: d.nodes, Spares: 1, Link: d.link, Configure: func(i int, o *kvstore.Options) {
-		d.disks[i].Wrap(o)
+		d.disks[i].WrapFileSystem(o)
 		if *nodeLogs {
 			o.Logger = slog.New(slog.NewTextHandler(os.Stdout, nil)).With("at", i)
 		}
@@ -200,7 +200,7 @@ func (d *day) judgeConvergence() {
 
 // await breaks a promise unless a condition is met in time.
 func (d *day) await(promise, what string, within time.Duration, met func() bool) {
-	simtest.Until(d.Cluster, within, fmt.Sprintf("%s: BROKEN %s", what, promise), met)
+	simtest.WaitUntil(d.Cluster, within, fmt.Sprintf("%s: BROKEN %s", what, promise), met)
 }
 
 // broken ends the seed, and tells how the nodes are.

@@ -19,7 +19,7 @@ import (
 // machines among the other faults. Nobody plays the operator.
 func TestSimPlatform(t *testing.T) {
 	done := map[string]int{}
-	kvtest.Seeds(t, effort.Of(1, 10, 10), func(t *testing.T, seed uint64) {
+	kvtest.Seeds(t, effort.ChooseByLevel(1, 10, 10), func(t *testing.T, seed uint64) {
 		simulate(t, seed, widened(drawPlatform, seed), func(s *sim) {
 			s.count(done)
 			if found := s.judge(); len(found) > 0 {

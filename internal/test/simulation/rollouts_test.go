@@ -18,7 +18,7 @@ import (
 
 // once plays a scenario with one seed.
 func (sc scenario) once(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	if testing.Short() {
 		t.Skip("a simulation")
 	}

@@ -15,7 +15,7 @@ import (
 
 // TestSimService has the seeds take turns at the scenarios. Each ends with three owners, and with all that was written.
 func TestSimService(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	if testing.Short() {
 		t.Skip("a simulation")
 	}
@@ -255,12 +255,12 @@ func stopTwo(s *service) {
 
 // Standbys that have come and gone leave nothing behind. Under KVSTORE_TORTURE=1 they are 1,000.
 func TestSimStandbysLeaveNothing(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	if testing.Short() {
 		t.Skip("a simulation")
 	}
 	many := 30
-	if effort.Torture() {
+	if effort.IsTortureRun() {
 		many = 990
 	}
 	scenario{instances: 3, play: func(s *service) {

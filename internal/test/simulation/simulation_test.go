@@ -27,7 +27,7 @@ import (
 //	go test ./internal/test/simulation -run TestSimEverything -seeds 2000
 func TestSimEverything(t *testing.T) {
 	done := map[string]int{}
-	kvtest.Seeds(t, effort.Of(10, 20, 20), func(t *testing.T, seed uint64) {
+	kvtest.Seeds(t, effort.ChooseByLevel(10, 20, 20), func(t *testing.T, seed uint64) {
 		simulate(t, seed, everything(seed), func(s *sim) {
 			s.count(done)
 			if found := s.judge(); len(found) > 0 {
@@ -51,7 +51,7 @@ func TestSimEverything(t *testing.T) {
 // TestSimBallotsThatLose keeps to a corner that TestSimEverything seldom draws: counters and sets that are changed at One
 // beside ballots which keep outbidding each other.
 func TestSimBallotsThatLose(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	mixes := [][]string{
 		{"count"},
 		{"count", "read counter", "touch counter"},

@@ -25,13 +25,13 @@ func buildPresent(t *testing.T) build {
 
 func buildReleased(t *testing.T, version string, files ...string) build {
 	t.Helper()
-	return build{bin: launch.BuildReleased(t, "testdata/node", version, files...), version: version}
+	return build{bin: launch.BuildAgainstRelease(t, "testdata/node", version, files...), version: version}
 }
 
 // skipUnlessThorough skips a test that builds released versions, which takes minutes.
 func skipUnlessThorough(t *testing.T) {
 	t.Helper()
-	if !effort.Thorough() {
+	if !effort.IsThoroughRun() {
 		t.Skip("it builds released versions; runs with KVSTORE_THOROUGH=1")
 	}
 }

@@ -213,7 +213,7 @@ func TestUpgradeDuringMove(t *testing.T) {
 
 // Whenever a node loses power while the format begins, its directory has it before its epoch does.
 func TestUpgradeCrash(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	for _, nodes := range []int{1, 3} {
 		for step := 1; step <= 12; step++ {
 			old := allOld(nodes)
@@ -291,7 +291,7 @@ func TestRestoredStampsGrow(t *testing.T) {
 		defer db.Close()
 		next, err := db.Put(ctx, "lock", nil, kvstore.IfAbsent)
 		require.NoError(t, err)
-		require.True(t, probe.StampedAt(next).After(probe.StampedAt(token)))
+		require.True(t, probe.WallTimeOfVersion(next).After(probe.WallTimeOfVersion(token)))
 	})
 }
 

@@ -106,7 +106,7 @@ func TestUpgrade(t *testing.T) {
 			t.Parallel() // All builds end before the first scenario, whose nodes they would starve.
 			for _, s := range release.scenarios {
 				t.Run(s.name, func(t *testing.T) {
-					if s.torture && !effort.Torture() {
+					if s.torture && !effort.IsTortureRun() {
 						t.Skip("runs with KVSTORE_TORTURE=1")
 					}
 					t.Parallel()

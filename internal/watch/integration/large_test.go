@@ -43,7 +43,7 @@ func distant(t *testing.T, delay time.Duration, watchBytes int64, test func(c *k
 
 // TestLargeFirstState: it takes at most twice as long as a scan, and is not stale although that is long.
 func TestLargeFirstState(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	const keys = 40_000
 	distant(t, 45*time.Millisecond, 0, func(c *kvtest.Cluster) {
 		fill(c, flags.Key, keys, []byte("1"))
@@ -85,7 +85,7 @@ func requireCatchesUp(t assert.TestingT, kv kvstore.Watcher, what kvstore.WatchO
 
 // TestFirstStatesInTurn: a watch that waits for the loads of others is not stale.
 func TestFirstStatesInTurn(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	distant(t, 400*time.Millisecond, 0, func(c *kvtest.Cluster) {
 		fill(c, func(name string) string { return "abcdefghij" + name }, 6000, nil)
 		var all sync.WaitGroup
@@ -98,7 +98,7 @@ func TestFirstStatesInTurn(t *testing.T) {
 
 // TestFirstStateFromSlowDisks: the owners take seconds to look at as many records as a page may pass.
 func TestFirstStateFromSlowDisks(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	var slow atomic.Bool
 	o := &kvtest.Options{Configure: func(_ int, o *kvstore.Options) { o.FS = sim.ThrottleReads(o.FS, 4<<20, slow.Load) }}
 	kvtest.Run(t, 1, o, func(c *kvtest.Cluster) {

@@ -47,7 +47,7 @@ func TestLoadFromOwnersThatDiffer(t *testing.T) {
 
 // TestLoadBesideMissedDeletes: what one owner has failed to delete does not make a group too large.
 func TestLoadBesideMissedDeletes(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	const keys, proxy = 4000, 3
 	configure := func(i int, o *kvstore.Options) { o.Proxy, o.WatchBytes, o.MemoryBytes = i == proxy, 1<<20, 64<<20 }
 	for behind := range 3 {
@@ -91,7 +91,7 @@ func TestLoadReadsWhatIsNotFirm(t *testing.T) {
 				st := probe.Store(s.Node(owner).DB())
 				promised := func(status replica.Status, _ uint64) { require.Equal(s.T, replica.OK, status) }
 				if watcher == watching || owner == watcher {
-					st.Ballots.Prepare(time.Now(), &paxos.Prepare{Key: key, Token: ring.Token(key), Ballot: st.Clock.StampFromNow(0), Decided: promised})
+					st.Ballots.Prepare(time.Now(), &paxos.Prepare{Key: key, Token: ring.Token(key), Ballot: st.Clock.TimestampAtNowPlus(0), Decided: promised})
 				}
 			}
 			require.NotZero(s.T, reads())
@@ -151,7 +151,7 @@ func TestLoadWithALatePage(t *testing.T) {
 
 // TestLoadBehindSlowReads: a load whose pages wait for seconds until the keys before them are read is not stale.
 func TestLoadBehindSlowReads(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	const keys, proxy = 2500, 3
 	o := &kvtest.Options{Nodes: 4, Stall: time.Minute, MinDelay: 50 * time.Millisecond, MaxDelay: 50 * time.Millisecond,
 		Configure: func(i int, o *kvstore.Options) { o.Proxy, o.WatchBytes, o.MemoryBytes = i == proxy, 4<<20, 64<<20 }}
@@ -163,7 +163,7 @@ func TestLoadBehindSlowReads(t *testing.T) {
 			st := probe.Store(c.Node(owner).DB())
 			for i := range keys {
 				key := flags.Key(fmt.Sprint(i))
-				st.Ballots.Prepare(time.Now(), &paxos.Prepare{Key: key, Token: ring.Token(key), Ballot: st.Clock.StampFromNow(0), Decided: func(replica.Status, uint64) {}})
+				st.Ballots.Prepare(time.Now(), &paxos.Prepare{Key: key, Token: ring.Token(key), Ballot: st.Clock.TimestampAtNowPlus(0), Decided: func(replica.Status, uint64) {}})
 			}
 		}
 		began := time.Now()

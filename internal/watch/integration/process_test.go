@@ -23,7 +23,7 @@ import (
 )
 
 func TestMain(m *testing.M) {
-	launch.ServeIfNode(nil)
+	launch.ServeIfChildProcess(nil)
 	sim.Main(m)
 }
 
@@ -31,9 +31,9 @@ func TestMain(m *testing.M) {
 // at a time. Watches stay at each of them, and others turn from one to the next.
 func TestProcesses(t *testing.T) {
 	rounds := 6
-	if effort.Torture() {
+	if effort.IsTortureRun() {
 		rounds = 60
-	} else if !effort.Thorough() {
+	} else if !effort.IsThoroughRun() {
 		t.Skip("it takes half a minute; runs with KVSTORE_THOROUGH=1")
 	}
 	nodes := launch.NewNodes(t, 3)

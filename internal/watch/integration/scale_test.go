@@ -36,7 +36,7 @@ func alone(t *testing.T, test func(c *kvtest.Cluster, w kvstore.Watcher, closeIt
 
 // TestBlockedLoop: nothing piles up for it, others go on, and afterwards its map is right.
 func TestBlockedLoop(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	alone(t, func(c *kvtest.Cluster, w kvstore.Watcher, _ func() error) {
 		const keys, rounds = 2000, 50
 		db, blocked := c.Node(0).DB(), make(chan struct{})
@@ -92,7 +92,7 @@ func TestBlockedLoop(t *testing.T) {
 
 // TestMoreChangesThanAnOwnerKeeps: it drops the link, and the listing finds them.
 func TestMoreChangesThanAnOwnerKeeps(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	o := &kvtest.Options{Nodes: 2, Stall: time.Minute, Configure: func(i int, o *kvstore.Options) { o.Proxy, o.MaxKeyBytes = i == 1, 60000 }}
 	kvtest.Run(t, 1, o, func(c *kvtest.Cluster) {
 		awaitMembers(c, 2)
@@ -147,7 +147,7 @@ func TestHotKey(t *testing.T) {
 
 // TestManyWatches: there may be more than a node has workers, or a connection pending calls.
 func TestManyWatches(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	kvtest.Run(t, 1, &kvtest.Options{Stall: time.Minute}, func(c *kvtest.Cluster) {
 		const watches = 5 * wire.MaxCalls
 		c.Settle()

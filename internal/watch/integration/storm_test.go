@@ -25,7 +25,7 @@ import (
 //	go test ./internal/watch/integration -run TestStorms -seeds 300
 func TestStorms(t *testing.T) {
 	seen := map[string]int{}
-	kvtest.Seeds(t, effort.Of(2, 20, 40), func(t *testing.T, seed uint64) {
+	kvtest.Seeds(t, effort.ChooseByLevel(2, 20, 40), func(t *testing.T, seed uint64) {
 		for _, v := range storm(t, seed, seen) {
 			t.Error(v)
 		}

@@ -250,7 +250,7 @@ var traps = []struct {
 		})
 		s.running.Go(func() { _, _ = s.writer.Put(ctx, key, []byte("one vote"), kvstore.IfUnchanged(first.Version)) })
 		time.Sleep(soon)
-		held, err := probe.StoredBytes(s.Node(c).DB(), key)
+		held, err := probe.RawStoredValue(s.Node(c).DB(), key)
 		require.NoError(s.T, err)
 		require.NotEmpty(s.T, held)
 		s.sever(c, a, b)
@@ -275,7 +275,7 @@ func (s *stage) deleteAndPurge() {
 }
 
 func TestTraps(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	for _, trap := range traps {
 		t.Run(trap.name, func(t *testing.T) { require.Empty(t, trap.run(t)) })
 	}
@@ -300,7 +300,7 @@ func TestSlowReadOfSiblings(t *testing.T) {
 		var told [][]string
 		for e := range s.Node(watching).DB().Watch(watched, flags) {
 			if e.Kind == kvstore.Stored {
-				told = append(told, sim.Values(e.Item))
+				told = append(told, sim.SiblingValues(e.Item))
 			}
 		}
 		require.Equal(t, [][]string{{"later"}}, told)

@@ -81,7 +81,7 @@ func CRDTContents[T ~string](s crdt.State) any {
 		}
 		return n
 	case crdt.SetKind:
-		return toTexts[T](s.Elements())
+		return convertToStrings[T](s.Elements())
 	case crdt.MapKind:
 		fields := map[string]any{}
 		for _, f := range s.Fields() {
@@ -90,10 +90,10 @@ func CRDTContents[T ~string](s crdt.State) any {
 		}
 		return fields
 	}
-	return toTexts[T](s.Values())
+	return convertToStrings[T](s.Values())
 }
 
-func toTexts[T ~string, V string | []byte](values []V) []T {
+func convertToStrings[T ~string, V string | []byte](values []V) []T {
 	all := make([]T, len(values))
 	for i, v := range values {
 		all[i] = T(v)

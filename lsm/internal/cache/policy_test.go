@@ -46,7 +46,7 @@ func zipf(keys uint64) func() uint64 {
 // TestHitRatio compares with a plain LRU in the same bytes, on skewed reads and on
 // skewed reads among a scan.
 func TestHitRatio(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	const keys, capacity, steps = 100_000, 2 << 20, 400_000
 	for name, scan := range map[string]uint64{"zipf": 0, "zipf and scan": 2} {
 		t.Run(name, func(t *testing.T) {

@@ -280,7 +280,7 @@ func (s *simulation) reset() {
 // table bytes written for each byte flushed, runs, and table bytes for each byte
 // of live data.
 func TestSimulation(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	const (
 		perFlush = 50 // keys of a slice in a memtable
 		flushes  = 30

@@ -201,7 +201,7 @@ func TestRewrite(t *testing.T) {
 
 // Any sequence of edits, reopened at any time, is what a map of tables says.
 func TestAgainstMap(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	rapid.Check(t, func(t *rapid.T) {
 		mem := vfs.NewMem(1)
 		require.NoError(t, mem.MkdirAll(dir))

@@ -53,7 +53,7 @@ func unmix(x uint64) uint64 {
 }
 
 func TestAgainstMap(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	require.Equal(t, uint64(12345), unmix(base.MixToken(12345)))
 	for name, token := range spaces {
 		t.Run(name, func(t *testing.T) {

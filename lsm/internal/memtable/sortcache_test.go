@@ -15,7 +15,7 @@ import (
 // TestCursorAgainstView: whatever was written since the order was made, a cursor gives what a view of
 // the same instant has.
 func TestCursorAgainstView(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	for name, token := range spaces {
 		t.Run(name, func(t *testing.T) {
 			r := rand.New(rand.NewPCG(1, 2))

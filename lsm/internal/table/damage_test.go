@@ -98,7 +98,7 @@ func inspect(t testing.TB, f vfs.File, m Meta, want []base.Record) error {
 // Every bit flipped and every truncation is found (S4), and never a wrong
 // record given out.
 func TestEveryBitAndEveryLength(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	recs := everyFeature()[2:16]
 	for _, o := range []WriterOptions{{BlockBytes: 256}, {BlockBytes: 256, Compression: None}, {BlockBytes: 256, Compression: Zstd}} {
 		f, m := build(t, o, recs)

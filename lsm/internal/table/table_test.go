@@ -245,7 +245,7 @@ func halfRandom(n int, actors uint64) []base.Record {
 }
 
 func TestManyBlocks(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	recs := halfRandom(20_000, 3)
 	for _, o := range []WriterOptions{{}, {Compression: None}, {BlockBytes: 512}, {Compression: Zstd}} {
 		r := open(t, o, recs)
@@ -319,7 +319,7 @@ func TestEmptyRangeBehindLargeRecord(t *testing.T) {
 }
 
 func TestManyActors(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	var recs []base.Record
 	for i := range maxActors + 1000 {
 		recs = append(recs, base.Record{Token: uint64(i), Kind: base.Tombstone, Max: vclock.Dot{Stamp: 1, Actor: uint64(i) << 8}})

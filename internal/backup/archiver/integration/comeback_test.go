@@ -56,7 +56,7 @@ func answerWithListed(conn net.Conn) {
 // asService plays a scenario of a service without volumes, whose owners 0, 1 and 2 take 12 s to hand over.
 func asService(scenario func(w *world)) func(*testing.T) {
 	return func(t *testing.T) {
-		effort.Long(t)
+		effort.SkipInQuickRun(t)
 		for i := range listed {
 			listed[i].Store(false)
 		}

@@ -112,7 +112,7 @@ func TestRestoreWithLostProgress(t *testing.T) {
 				w.found(1, 2, 3)
 				w.delete("k1")
 				time.Sleep(sim.TwoRounds)
-				w.Zero(sim.CountTombstones(w.Cluster))
+				w.Zero(sim.CompactAndCountTombstones(w.Cluster))
 
 				own := probe.Store(w.db())
 				w.NoError(own.Keys.Remove("restore/pending"))

@@ -215,7 +215,7 @@ func TestMembersWithOtherArchivesAreNoticed(t *testing.T) {
 func TestIdleNodesAreQuietAndCurrent(t *testing.T) {
 	inWorld(t, func(w *world) {
 		// The time includes an audit and a fold, whose 16 deletes come together.
-		nodes, hours := effort.Of([]int{0}, []int{0}, []int{0, 1, 2}), 7
+		nodes, hours := effort.ChooseByLevel([]int{0}, []int{0}, []int{0, 1, 2}), 7
 		w.configure = func(_ int, o *kvstore.Options) { o.GossipInterval, o.SuspectAfter = 5*time.Second, 20*time.Second }
 		w.found(nodes...)
 		w.put("k", 10, 10)

@@ -19,7 +19,7 @@ import (
 // TestChangeOverTCP: a node joins, one leaves and one is removed, with real threads, sockets and
 // files, and with values from empty to larger than a page. The race detector sees this one.
 func TestChangeOverTCP(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	t.Parallel() // it waits
 	ctx, cancel := context.WithTimeout(ctx, 5*time.Minute)
 	defer cancel()

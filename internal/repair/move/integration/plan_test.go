@@ -20,7 +20,7 @@ func TestPlan(t *testing.T) {
 		sim.AwaitMembers(c, 4)
 		c.Settle()
 		for i := range 100 {
-			sim.Put(c, i%4, fmt.Sprint("key", i), i)
+			sim.PutTestValue(c, i%4, fmt.Sprint("key", i), i)
 		}
 		db := c.Node(0).DB()
 		before := db.Ring()
@@ -84,7 +84,7 @@ func TestPlan(t *testing.T) {
 func TestPlanOfFewerOwners(t *testing.T) {
 	sim.Run(t, 1, &kvtest.Options{}, func(c *kvtest.Cluster) {
 		sim.AwaitStableMembership(c)
-		sim.Put(c, 0, "key", 1)
+		sim.PutTestValue(c, 0, "key", 1)
 		c.Settle()
 		db := c.Node(0).DB()
 		_, err := db.Plan(ctx, kvstore.Change{Remove: []string{"n0", "n1", "n2"}})

@@ -109,6 +109,6 @@ func (a *archivist) scan(n *kvtest.Node, rule string) error {
 // violations scans all keys once more and returns every violation found. The cluster must have converged.
 func (a *archivist) violations() []check.Violation {
 	maps.Copy(a.holds, a.weak)
-	sim.Until(a.c, 10*time.Minute, "a whole scan", func() bool { return a.scan(a.c.Running()[0], "K1") == nil })
+	sim.WaitUntil(a.c, 10*time.Minute, "a whole scan", func() bool { return a.scan(a.c.Running()[0], "K1") == nil })
 	return a.broken
 }

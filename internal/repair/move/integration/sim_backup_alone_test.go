@@ -20,20 +20,20 @@ func TestSimBackupOfFirstNode(t *testing.T) {
 		c.Restart(2)
 		sim.AwaitStableMembership(c)
 		time.Sleep(10 * time.Second)
-		sim.Put(c, 0, "later", 1)
+		sim.PutTestValue(c, 0, "later", 1)
 		sim.AwaitConvergence(c, time.Minute)
 		for i := range 3 {
 			c.Stop(i)
 		}
 		c.PutDisk(0, backup)
 		c.Restart(0)
-		sim.Put(c, 0, "alone", 1)
+		sim.PutTestValue(c, 0, "alone", 1)
 		time.Sleep(time.Minute) // its horizon passes "later"
 		c.Restart(1)
 		c.Restart(2)
 		sim.AwaitStableMembership(c)
 		time.Sleep(2 * time.Minute)
-		sim.Get(c, 1, "later", 1, kvstore.All)
+		sim.RequireTestValue(c, 1, "later", 1, kvstore.All)
 		require.Contains(c.T, sim.LocalRecords(c, 0), "later")
 	})
 }

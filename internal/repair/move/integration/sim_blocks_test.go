@@ -23,7 +23,7 @@ const bulkKeys, bulkValue = 6000, 100
 func fillBulk(c *kvtest.Cluster, deleted int) {
 	c.T.Helper()
 	for i := range deleted {
-		sim.Put(c, 0, fmt.Sprint("key", i), i)
+		sim.PutTestValue(c, 0, fmt.Sprint("key", i), i)
 	}
 	time.Sleep(time.Second)
 	now := time.Now()
@@ -41,14 +41,14 @@ func fillBulk(c *kvtest.Cluster, deleted int) {
 
 // TestSimFillByBlocks: what the horizon covers comes as it is stored, and the deletes above it come too.
 func TestSimFillByBlocks(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	o := &kvtest.Options{Configure: func(_ int, o *kvstore.Options) { o.Partitions = 8 }}
 	sim.Run(t, 1, o, func(c *kvtest.Cluster) {
 		sim.AwaitMembers(c, 3)
 		c.Settle()
 		fillBulk(c, 20)
 		stored := c.Node(0).DB().Metrics().Engine.TableBytes
-		sim.LoseDisk(c, 2)
+		sim.RestartWithEmptyDisk(c, 2)
 		c.Settle()
 		sim.AwaitDataRecovered(c, time.Minute)
 		m := c.Node(2).DB().Metrics()
@@ -63,7 +63,7 @@ func TestSimFillByBlocks(t *testing.T) {
 // TestSimMoveLosesDeletes: a new owner gets values in blocks and their deletes beside them. It loses the
 // deletes, and meanwhile the old owners have purged both.
 func TestSimMoveLosesDeletes(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	const deleted, joiner = 20, 3
 	scene := func(t *testing.T) (back int) {
 		amongSeven(func(s *stage) []check.Violation {
@@ -76,7 +76,7 @@ func TestSimMoveLosesDeletes(t *testing.T) {
 				require.NotContains(s.T, sim.LocalRecords(s.Cluster, i), "key0")
 			}
 			disk := s.Node(joiner).Disk()
-			small := slices.DeleteFunc(sim.Tables(s.Cluster, joiner), func(name string) bool { return len(sim.ReadFile(s.Cluster, disk, name)) > 4<<10 })
+			small := slices.DeleteFunc(sim.TableFilePaths(s.Cluster, joiner), func(name string) bool { return len(sim.ReadFile(s.Cluster, disk, name)) > 4<<10 })
 			for _, name := range small {
 				sim.CorruptFile(s.Cluster, joiner, name)
 			}

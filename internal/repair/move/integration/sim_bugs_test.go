@@ -68,7 +68,7 @@ func writtenAfterPull(s *stage) []check.Violation {
 func readBeforePull(s *stage) []check.Violation {
 	s.hold(allTo(3, 4, 5))
 	s.look(3)
-	return check.QuorumMonotonicity(s.History())
+	return check.QuorumMonotonicityViolations(s.History())
 }
 
 // readAfterCommit reads through two old owners that have not heard of the move's end.
@@ -77,11 +77,11 @@ func readAfterCommit(s *stage) []check.Violation {
 	s.pull()
 	s.ignore(replica.OpTopology, 1, 2)
 	s.finish()
-	sim.Put(s.Cluster, 3, "new", 1) // an older value would be written back, which shows the epoch too
+	sim.PutTestValue(s.Cluster, 3, "new", 1) // an older value would be written back, which shows the epoch too
 	s.ignore(replica.OpRead, 0)
 	time.Sleep(time.Microsecond) // calls of one instant are concurrent
 	_, _ = s.Node(1).Get(ctx, "new")
-	return check.QuorumMonotonicity(s.History())
+	return check.QuorumMonotonicityViolations(s.History())
 }
 
 // seenAfterPull has a read find a failed write that came too late for the new owners' copies.
@@ -180,7 +180,7 @@ func roundAfterPull(s *stage) []check.Violation {
 func updatedAtOne(s *stage) []check.Violation {
 	owners := sim.OwnersOf(s.Cluster, "sum")
 	add := func() {
-		_, err := s.Node(owners[1]).DB().Update(ctx, "sum", sim.Increment, kvstore.One)
+		_, err := s.Node(owners[1]).DB().Update(ctx, "sum", sim.IncrementDecimal, kvstore.One)
 		require.NoError(s.T, err)
 	}
 	s.without(owners[1:], add)
@@ -214,7 +214,7 @@ func onlyHinted(s *stage) []check.Violation {
 // TestSimDefences switches off one rule of moves after the other, and expects a checker to notice.
 func TestSimDefences(t *testing.T) {
 	roundsAlone := []string{"Exchange", "Hints"}
-	sim.RequireBugsDetected(t, []sim.Bug{
+	sim.RequireBugsDetected(t, []sim.InjectedBug{
 		{Name: "writes do without the new owners", Find: amongSeven(writtenAfterPull), Off: "JointWrites", Backups: roundsAlone, Rule: "K1", Seed: 1},
 		{Name: "reads do without the new owners", Find: withVotingProxies(amongSeven(readAfterCommit)), Off: "JointReads", Rule: "K2", Seed: 1},
 		{Name: "write-backs do without the new owners", Find: amongSeven(seenAfterPull), Off: "JointWriteBack", Backups: roundsAlone, Rule: "K2", Seed: 1},

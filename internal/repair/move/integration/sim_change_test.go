@@ -88,7 +88,7 @@ func shares(c *kvtest.Cluster, node int) map[string]int {
 
 func awaitWaiting(c *kvtest.Cluster, node int, reason string) {
 	c.T.Helper()
-	sim.Until(c, 2*time.Minute, reason, func() bool {
+	sim.WaitUntil(c, 2*time.Minute, reason, func() bool {
 		p := statusAt(c, node).Change
 		return p != nil && strings.Contains(p.Waiting, reason)
 	})
@@ -96,7 +96,7 @@ func awaitWaiting(c *kvtest.Cluster, node int, reason string) {
 
 func awaitCopying(c *kvtest.Cluster, node int) {
 	c.T.Helper()
-	sim.Until(c, time.Minute, "data to move", func() bool {
+	sim.WaitUntil(c, time.Minute, "data to move", func() bool {
 		p := statusAt(c, node).Change
 		return p != nil && p.Partitions > 0
 	})
@@ -143,7 +143,7 @@ func TestSimStartSmall(t *testing.T) {
 // TestSimChangeAsPlanned: nodes that come a minute apart get their data in one move, the one that
 // Plan has told, and its progress shows in the loop, in Status and in events.
 func TestSimChangeAsPlanned(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	var events atomic.Int64
 	withData(t, &kvtest.Options{Spares: 2, Configure: func(i int, o *kvstore.Options) {
 		slowMoves(i, o)
@@ -162,7 +162,7 @@ func TestSimChangeAsPlanned(t *testing.T) {
 		time.Sleep(time.Minute)
 		awaitWaiting(c, 3, "n4 has not asked")
 		require.Zero(c.T, shares(c, 3)["n3"])
-		sim.Put(c, 3, "through a joiner", 1)
+		sim.PutTestValue(c, 3, "through a joiner", 1)
 
 		c.Restart(4)
 		began := c.Now()
@@ -184,7 +184,7 @@ func TestSimChangeAsPlanned(t *testing.T) {
 		for _, m := range plan.Members {
 			require.Equal(c.T, m.After, shares(c, 4)[m.ID], m.ID)
 		}
-		require.ErrorIs(c.T, sim.ReadyError(c, 0), kvstore.ErrJoinRefused)
+		require.ErrorIs(c.T, sim.TryAwaitReady(c, 0), kvstore.ErrJoinRefused)
 		c.Retire(0)
 	})
 }
@@ -207,21 +207,21 @@ func TestSimAbortChange(t *testing.T) {
 			if awaitWaiting(c, 1, "n3 has not asked"); starts {
 				c.Restart(3)
 				awaitCopying(c, 1)
-				sim.Put(c, 3, "meanwhile", 1)
+				sim.PutTestValue(c, 3, "meanwhile", 1)
 			}
 			require.NoError(c.T, c.Node(1).DB().AbortChange(ctx))
 			require.ErrorIs(c.T, <-ended, kvstore.ErrAborted)
 			require.Equal(c.T, before, shares(c, 2))
 		}
-		require.ErrorIs(c.T, sim.ReadyError(c, 3), kvstore.ErrJoinRefused)
+		require.ErrorIs(c.T, sim.TryAwaitReady(c, 3), kvstore.ErrJoinRefused)
 		c.Retire(3)
-		sim.Get(c, 2, "meanwhile", 1)
+		sim.RequireTestValue(c, 2, "meanwhile", 1)
 	})
 }
 
 // TestSimLeaveOverRestarts: a change goes on after a power cut everywhere, from where it was.
 func TestSimLeaveOverRestarts(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	withData(t, &kvtest.Options{Nodes: 4, Spares: 1, Configure: func(_ int, o *kvstore.Options) { o.MoveBytesPerSecond = 1 << 10 }}, func(c *kvtest.Cluster) {
 		soon, cancel := context.WithTimeout(ctx, 12*time.Second)
 		defer cancel()
@@ -271,7 +271,7 @@ func TestSimChangeByOptions(t *testing.T) {
 		mustChange(c, 3, kvstore.Change{Zones: map[string]string{"n3": ""}})
 		third.Proxy = true
 		restart(0, "")
-		sim.Until(c, time.Minute, "the drop", func() bool { return len(sim.LocalRecords(c, 3)) == 0 })
+		sim.WaitUntil(c, time.Minute, "the drop", func() bool { return len(sim.LocalRecords(c, 3)) == 0 })
 		third.Proxy, third.Weight = false, 0.5
 		restart(0.5, "")
 
@@ -286,13 +286,13 @@ func TestSimChangeByOptions(t *testing.T) {
 
 // TestSimChangeWaits: a change says whom it waits for, and goes on when its advice is followed.
 func TestSimChangeWaits(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	t.Run("a dead member", func(t *testing.T) {
 		withData(t, &kvtest.Options{Spares: 1}, func(c *kvtest.Cluster) {
 			c.Retire(0)
 			c.Restart(3)
 			c.Ready()
-			sim.Put(c, 3, "k", 1)
+			sim.PutTestValue(c, 3, "k", 1)
 			awaitWaiting(c, 3, "n0 does not answer")
 			require.NoError(c.T, c.Node(3).DB().Remove(ctx, "n0"))
 			require.Equal(c.T, map[string]int{"n1": 64, "n2": 64, "n3": 64}, shares(c, 1))
@@ -328,7 +328,7 @@ func TestSimChangeWaits(t *testing.T) {
 			c.Restart(1)
 			awaitWaiting(c, 0, "clock")
 			time.Sleep(time.Minute)
-			sim.Put(c, 0, "k", 1)
+			sim.PutTestValue(c, 0, "k", 1)
 			require.Zero(c.T, shares(c, 0)["n1"])
 			c.Skew(1, 0)
 		})
@@ -339,7 +339,7 @@ func TestSimChangeWaits(t *testing.T) {
 			awaitCopying(c, 1)
 			c.Freeze(0, time.Minute)
 			awaitWaiting(c, 1, "n0 does not answer")
-			sim.Put(c, 2, "k", 1)
+			sim.PutTestValue(c, 2, "k", 1)
 			require.NoError(c.T, <-ended)
 		})
 	})
@@ -352,7 +352,7 @@ func TestSimChangeWaits(t *testing.T) {
 
 // TestSimGrowWhenFull: members whose volumes are full get room by more members.
 func TestSimGrowWhenFull(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	withData(t, &kvtest.Options{Spares: 3}, func(c *kvtest.Cluster) {
 		value, random := make([]byte, 32<<10), rand.NewChaCha8([32]byte{})
 		fill := func(i int) error {
@@ -412,12 +412,12 @@ func TestSimBackupOfTheFirst(t *testing.T) {
 		c.Restart(1)
 		c.Restart(2)
 		sim.AwaitStableMembership(c)
-		sim.Put(c, 0, "later", 1)
+		sim.PutTestValue(c, 0, "later", 1)
 		c.Stop(0)
 		c.PutDisk(0, backup)
 		c.Restart(0)
 		c.Ready()
-		sim.Get(c, 0, "later", 1)
+		sim.RequireTestValue(c, 0, "later", 1)
 		sim.AwaitDataRecovered(c, time.Minute)
 	})
 }
@@ -427,9 +427,9 @@ func TestSimHealsOnceReplicated(t *testing.T) {
 	withData(t, &kvtest.Options{Configure: func(_ int, o *kvstore.Options) { o.N = 1 }}, func(c *kvtest.Cluster) {
 		mustChange(c, 0, kvstore.Change{N: 3})
 		sim.Flush(c, 1)
-		sim.CorruptFile(c, 1, sim.Tables(c, 1)[0])
+		sim.CorruptFile(c, 1, sim.TableFilePaths(c, 1)[0])
 		_ = probe.Scrub(c.Node(1).DB())
-		sim.Until(c, time.Minute, "the heal", func() bool { return c.Node(1).DB().Metrics().Healed > 0 })
+		sim.WaitUntil(c, time.Minute, "the heal", func() bool { return c.Node(1).DB().Metrics().Healed > 0 })
 	})
 }
 

@@ -18,8 +18,8 @@ import (
 // atEachStep runs a scene for the steps 1, 2, … until it reports that the victim had no such step.
 // But for torture it takes only every stride-th one.
 func atEachStep(t *testing.T, o kvtest.Options, stride int, scene func(s *stage, step int) (crashed bool)) {
-	effort.Long(t)
-	if effort.Torture() {
+	effort.SkipInQuickRun(t)
+	if effort.IsTortureRun() {
 		stride = 1
 	}
 	crashes := 0
@@ -42,7 +42,7 @@ func atEachStep(t *testing.T, o kvtest.Options, stride int, scene func(s *stage,
 // crashAt cuts a node's power at a step, unless it sees a change to so many members through first.
 func (s *stage) crashAt(node, step, members int) (crashed bool) {
 	off := s.CrashAt(node, step)
-	sim.Until(s.Cluster, time.Minute, "the crash", func() bool {
+	sim.WaitUntil(s.Cluster, time.Minute, "the crash", func() bool {
 		place := s.place(node)
 		return sim.IsClosed(off) || place != nil && place.Settled() && len(place.Members) == members && probe.Store(s.Node(node).DB()).Moves.PartitionsToDrop().Len() == 0
 	})
@@ -54,7 +54,7 @@ func (s *stage) crashAt(node, step, members int) (crashed bool) {
 // comeBack starts a node, which must never answer from a copy that lacks something.
 func (s *stage) comeBack(node int) {
 	s.Restart(node)
-	sim.Until(s.Cluster, time.Minute, "the node", func() bool {
+	sim.WaitUntil(s.Cluster, time.Minute, "the node", func() bool {
 		ready := probe.Cluster(s.Node(node).DB()).Ready()
 		s.neverStale(node)
 		return ready
@@ -67,7 +67,7 @@ func TestSimJoinerCrashes(t *testing.T) {
 		s.delete(0, s.keys[:5], kvstore.All)
 		s.Restart(3)
 		crashed := s.crashAt(3, step, 4)
-		sim.Put(s.Cluster, 0, "meanwhile", 1)
+		sim.PutTestValue(s.Cluster, 0, "meanwhile", 1)
 		s.comeBack(3)
 		s.finish()
 		s.neverStale(3)
@@ -88,7 +88,7 @@ func TestSimJoinerKeepsWrites(t *testing.T) {
 		crashed := s.crashAt(3, step, 3)
 		s.ignore(replica.OpPull)
 		s.Restart(3)
-		require.NoError(s.T, sim.ReadyError(s.Cluster, 3))
+		require.NoError(s.T, sim.TryAwaitReady(s.Cluster, 3))
 		require.Subset(s.T, sim.LocalRecords(s.Cluster, 3), before)
 		s.judge(3)
 		return crashed
@@ -102,7 +102,7 @@ func TestSimSourceCrashes(t *testing.T) {
 		sim.Flush(s.Cluster, 0)
 		s.delete(0, s.keys[:5], kvstore.All)
 		s.Restart(3)
-		sim.Until(s.Cluster, time.Minute, "the joiner", func() bool { return s.place(3) != nil })
+		sim.WaitUntil(s.Cluster, time.Minute, "the joiner", func() bool { return s.place(3) != nil })
 		crashed := s.crashAt(0, step, 4)
 		s.comeBack(0)
 		s.judge(4)
@@ -142,7 +142,7 @@ func TestSimJoinersVanish(t *testing.T) {
 // atEachPhase has a fault hit each victim before the copies, after them, and after the end of a move
 // in which node 3 joins three. Clients are at work.
 func atEachPhase(t *testing.T, set func(*kvstore.Options), fault func(s *stage, victim int)) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	for _, victim := range []int{1, 3} {
 		for phase, name := range []string{"held", "copied", "ended"} {
 			t.Run(fmt.Sprint("node ", victim, " ", name), func(t *testing.T) {
@@ -174,7 +174,7 @@ func atEachPhase(t *testing.T, set func(*kvstore.Options), fault func(s *stage, 
 func TestSimMoveLostDisk(t *testing.T) {
 	atEachPhase(t, nil, func(s *stage, victim int) {
 		move := s.place(0).MoveID()
-		sim.LoseDisk(s.Cluster, victim)
+		sim.RestartWithEmptyDisk(s.Cluster, victim)
 		s.Ready()
 		require.Equal(s.T, move, s.place(victim).MoveID())
 	})
@@ -197,7 +197,7 @@ func TestSimMoveDamaged(t *testing.T) {
 	atEachPhase(t, nil, func(s *stage, victim int) {
 		db := s.Node(victim).DB()
 		sim.Flush(s.Cluster, victim)
-		for _, name := range sim.Tables(s.Cluster, victim) {
+		for _, name := range sim.TableFilePaths(s.Cluster, victim) {
 			sim.CorruptFile(s.Cluster, victim, name)
 		}
 		if victim != 3 && s.pending(3) > 0 {
@@ -205,7 +205,7 @@ func TestSimMoveDamaged(t *testing.T) {
 		} else {
 			require.NoError(s.T, probe.Scrub(db))
 		}
-		sim.Until(s.Cluster, time.Minute, "the damage to show", func() bool { return db.Metrics().Damages > 0 })
+		sim.WaitUntil(s.Cluster, time.Minute, "the damage to show", func() bool { return db.Metrics().Damages > 0 })
 	})
 }
 

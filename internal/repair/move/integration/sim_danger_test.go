@@ -37,7 +37,7 @@ func TestSimFewerReplicas(t *testing.T) {
 	}}
 	sim.Run(t, 1, o, func(c *kvtest.Cluster) {
 		sim.AwaitStableMembership(c)
-		sim.Put(c, 0, "key", 1)
+		sim.PutTestValue(c, 0, "key", 1)
 		db, before := c.Node(0).DB(), sim.Status(c, 0)
 		require.Zero(c.T, before.MissingReplicas)
 		for _, change := range []kvstore.Change{{Remove: []string{"n2"}}, {Weights: map[string]float64{"n1": 0}}, {N: 5}} {
@@ -72,7 +72,7 @@ func TestSimFewerReplicas(t *testing.T) {
 func TestSimKeepReplicasAtOnce(t *testing.T) {
 	sim.Run(t, 1, &kvtest.Options{Nodes: 4}, func(c *kvtest.Cluster) {
 		sim.AwaitStableMembership(c)
-		sim.Put(c, 0, "key", 1)
+		sim.PutTestValue(c, 0, "key", 1)
 		first := carryOutAside(c.Node(0).DB(), kvstore.Change{Remove: []string{"n2"}, KeepReplicas: true})
 		second := carryOutAside(c.Node(1).DB(), kvstore.Change{Remove: []string{"n3"}, KeepReplicas: true})
 		a, b := <-first, <-second
@@ -116,8 +116,8 @@ func TestSimHealthyOnceHealed(t *testing.T) {
 			c.LoseDisk(2)
 			c.Restart(2)
 			db := c.Node(2).DB()
-			sim.Until(c, time.Minute, "the heal", func() bool { return db.Metrics().Healed > 0 && db.Metrics().Incomplete == 0 })
-			sim.Until(c, 3*time.Second, "health", func() bool { return db.Health(ctx) == nil })
+			sim.WaitUntil(c, time.Minute, "the heal", func() bool { return db.Metrics().Healed > 0 && db.Metrics().Incomplete == 0 })
+			sim.WaitUntil(c, 3*time.Second, "health", func() bool { return db.Health(ctx) == nil })
 		})
 	}
 }
@@ -183,7 +183,7 @@ func TestSimOneSlowDiskIsUnhealthy(t *testing.T) {
 
 // TestSimPlannedBytes compares a plan with the move, for data whose size on disk misleads.
 func TestSimPlannedBytes(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	random := func(n int) []byte {
 		b := make([]byte, n)
 		_, _ = rand.NewChaCha8([32]byte{}).Read(b)

@@ -23,7 +23,7 @@ import (
 // through before the move, before or after its copies, or after its end. All owners get every write,
 // no hint is left, and horizons rise again. Counted hints are the only copies of their writes.
 func TestSimHintsFollow(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	o := kvtest.Options{Nodes: 4, Spares: 1, Configure: func(i int, o *kvstore.Options) { o.Proxy, o.SloppyQuorum = i == 3, true }}
 	for _, counted := range []bool{false, true} {
 		for phase, name := range []string{"before", "held", "copied", "ended", "dead"} {
@@ -39,7 +39,7 @@ func TestSimHintsFollow(t *testing.T) {
 					} else {
 						s.write(3, s.keys)
 					}
-					sim.Until(s.Cluster, time.Minute, "the hints", func() bool { return s.Node(3).DB().Metrics().PendingHints >= len(s.keys) })
+					sim.WaitUntil(s.Cluster, time.Minute, "the hints", func() bool { return s.Node(3).DB().Metrics().PendingHints >= len(s.keys) })
 					if name != "dead" {
 						s.Restart(2)
 						s.Settle()
@@ -47,12 +47,12 @@ func TestSimHintsFollow(t *testing.T) {
 					steps := []func(){func() { s.hold(swapping([]int{4}, 2)) }, s.pull, s.finish}
 					for _, step := range slices.Insert(steps, min(phase, 3), func() {
 						s.heed(replica.OpBatch)
-						sim.Until(s.Cluster, 2*time.Minute, "the delivery", func() bool { return s.Node(3).DB().Metrics().PendingHints == 0 })
+						sim.WaitUntil(s.Cluster, 2*time.Minute, "the delivery", func() bool { return s.Node(3).DB().Metrics().PendingHints == 0 })
 					}) {
 						step()
 					}
 					for _, key := range s.keys { // no exchange or read has helped
-						held, err := probe.StoredBytes(s.Node(4).DB(), key)
+						held, err := probe.RawStoredValue(s.Node(4).DB(), key)
 						require.NoError(s.T, err)
 						require.Equal(s.T, s.want(key), string(held))
 					}
@@ -77,7 +77,7 @@ func TestSimLateHintAtNewOwner(t *testing.T) {
 		for i, step := range []func(){func() { s.hold(swapping([]int{3}, 2)) }, func() { s.Crash(3); s.comeBack(3) }, s.pull, s.finish} {
 			step()
 			probe.StoreHint(s.Node(0).DB(), old, probe.UID(s.Node(3).DB()))
-			sim.Until(s.Cluster, time.Minute, "the refusal", func() bool { return s.Node(0).DB().Metrics().HintsRefused > uint64(i) })
+			sim.WaitUntil(s.Cluster, time.Minute, "the refusal", func() bool { return s.Node(0).DB().Metrics().HintsRefused > uint64(i) })
 			require.NotContains(s.T, sim.LocalRecords(s.Cluster, 3), key)
 		}
 		s.judge(3)
@@ -121,7 +121,7 @@ func TestSimHorizonsOutlastMove(t *testing.T) {
 		require.Contains(s.T, sim.LocalRecords(s.Cluster, 1), key)
 		_, err := probe.MarkPartitionLost(db, key)
 		require.NoError(s.T, err)
-		sim.Until(s.Cluster, 10*time.Second, "the heal", func() bool { return db.Metrics().Healed > 0 })
+		sim.WaitUntil(s.Cluster, 10*time.Second, "the heal", func() bool { return db.Metrics().Healed > 0 })
 		require.Zero(s.T, s.rounds())
 		require.NotContains(s.T, sim.LocalRecords(s.Cluster, 1), key)
 		s.judge(3)
@@ -131,7 +131,7 @@ func TestSimHorizonsOutlastMove(t *testing.T) {
 // TestSimDeletesWhileMoving: keys are put, deleted and left to expire during a slow move to three
 // new owners. Each write misses some owner, and all nodes compact. No older value comes back.
 func TestSimDeletesWhileMoving(t *testing.T) {
-	sim.RunFewerSeeds(t, 3, func(t *testing.T, seed uint64) {
+	sim.RunSeedsOfSlowTest(t, 3, func(t *testing.T, seed uint64) {
 		staged(t, seed, kvtest.Options{Nodes: 3, Spares: 3}, func(o *kvstore.Options) { o.MoveBytesPerSecond, o.HintBytes = 200, 1 }, func(s *stage) {
 			draw := rand.New(rand.NewPCG(seed, 13))
 			work := func(nodes int) {
@@ -178,7 +178,7 @@ func TestSimReadsBehindDrop(t *testing.T) {
 		var slow atomic.Int64
 		o := kvtest.Options{Nodes: 3, Configure: func(i int, o *kvstore.Options) {
 			if o.N, o.Proxy, o.MaxRequest = 1, i > 0, 10*time.Second; i == 0 {
-				sim.SlowReads(o, &slow)
+				sim.DelayTableReads(o, &slow)
 			}
 		}}
 		staged(t, seed, o, nil, func(s *stage) {
@@ -228,7 +228,7 @@ func TestSimHolderBecomesOwner(t *testing.T) {
 		s.ignore(replica.OpBatch)
 		require.Equal(s.T, replica.OK, probe.StoreSloppyHint(holder, "hinted", probe.UID(s.Node(2).DB()), 30*time.Second))
 		s.hold(kvstore.Change{Weights: map[string]float64{"n2": 0, "n3": 1}})
-		sim.Until(s.Cluster, time.Minute, "the holder's own copy", func() bool { return sim.CountNodesWithValue(s.Cluster, "hinted", []byte("v")) > 0 })
+		sim.WaitUntil(s.Cluster, time.Minute, "the holder's own copy", func() bool { return sim.CountNodesWithValue(s.Cluster, "hinted", []byte("v")) > 0 })
 	})
 }
 

@@ -97,7 +97,7 @@ func TestSimJointThreeToSix(t *testing.T) {
 
 // TestSimJointTwoCentres: both data centres replace an owner, and one has an old owner down.
 func TestSimJointTwoCentres(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	o := kvtest.Options{Nodes: 6, Spares: 2, Configure: func(i int, o *kvstore.Options) { o.DataCenter = fmt.Sprint("dc", i%2) }}
 	eachLevel(t, 4, func(t *testing.T, level kvstore.Consistency) {
 		staged(t, 1, o, nil, func(s *stage) {

@@ -35,7 +35,7 @@ func twentyChanges(s *stage) {
 
 // TestSimWritesWhileMoving: clients read and write through twenty changes, and messages are lost.
 func TestSimWritesWhileMoving(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	sim.RunFewSeeds(t, 1, func(t *testing.T, seed uint64) {
 		staged(t, seed, kvtest.Options{Nodes: 3, Spares: 1, Loss: 0.02, Duplicate: 0.02}, nil, func(s *stage) {
 			w := &sim.RandomClients{C: s.Cluster, Keys: 30, Nodes: []int{0, 1, 2, 3}, ThinkTime: 50 * time.Millisecond, SingleWriterKeys: true}
@@ -52,10 +52,10 @@ func TestSimWritesWhileMoving(t *testing.T) {
 // TestSimKnownOutcomes: without a fault no change leaves the outcome of a call unknown. Calls fail
 // only at nodes that are not members yet or any more, and counts are exact.
 func TestSimKnownOutcomes(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	calls := []func(db *kvstore.DB, i int) error{
 		func(db *kvstore.DB, _ int) error { return db.Counter("counter").Add(ctx, 1) },
-		func(db *kvstore.DB, _ int) error { _, err := db.Update(ctx, "sum", sim.Increment); return err },
+		func(db *kvstore.DB, _ int) error { _, err := db.Update(ctx, "sum", sim.IncrementDecimal); return err },
 		func(db *kvstore.DB, i int) error { _, err := db.Put(ctx, fmt.Sprint("put", i%8), nil); return err },
 		func(db *kvstore.DB, _ int) error {
 			var b kvstore.Batch
@@ -121,7 +121,7 @@ func TestSimChangesAtOnce(t *testing.T) {
 				time.Sleep(time.Duration(draw.Int64N(int64(time.Second))))
 			}
 			s.Heal()
-			sim.Until(s.Cluster, 5*time.Minute, "Leave", func() bool { return len(left) > 0 })
+			sim.WaitUntil(s.Cluster, 5*time.Minute, "Leave", func() bool { return len(left) > 0 })
 			require.NoError(s.T, <-left)
 			s.judge(2 + joiners)
 		})
@@ -142,7 +142,7 @@ func TestSimCoordinatorBehind(t *testing.T) {
 			time.Sleep(20 * time.Second)
 		}
 		s.heed(replica.OpTopology)
-		sim.Until(s.Cluster, 5*time.Second, "a write", func() bool { return s.put(bystander, s.keys[0]) == nil })
+		sim.WaitUntil(s.Cluster, 5*time.Second, "a write", func() bool { return s.put(bystander, s.keys[0]) == nil })
 
 		s.hold(allTo(1, 2, 3))
 		s.pull()
@@ -183,7 +183,7 @@ func TestSimRemovedReturns(t *testing.T) {
 					s.Restart(back)
 				}
 				db := s.Node(back).DB()
-				sim.Until(s.Cluster, 5*time.Second, "the refusal", func() bool {
+				sim.WaitUntil(s.Cluster, 5*time.Second, "the refusal", func() bool {
 					level := kvstore.One
 					if how == "healed" { // it cannot know better than any owner that is cut off
 						level = kvstore.Quorum
@@ -227,7 +227,7 @@ func TestSimRestartsAfterMove(t *testing.T) {
 // TestSimFlapping: a node is cut off and back every two seconds for ten minutes. No epoch comes of
 // it, no write fails, and neither hints nor traffic pile up.
 func TestSimFlapping(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	staged(t, 1, kvtest.Options{Nodes: 3}, nil, func(s *stage) {
 		epoch := s.place(0).Number
 		perMinute := func(minutes int, flaps bool) int64 {
@@ -253,7 +253,7 @@ func TestSimFlapping(t *testing.T) {
 
 // TestSimLongMove: epochs that come during a slow move neither restart it nor have much sent twice.
 func TestSimLongMove(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	const keys, size, rate = 600, 1000, 10_000
 	o := kvtest.Options{Nodes: 3, Spares: 2, Configure: func(i int, o *kvstore.Options) { o.Proxy, o.MoveBytesPerSecond, o.Partitions = i == 4, rate, 2 }}
 	staged(t, 1, o, nil, func(s *stage) {
@@ -284,9 +284,9 @@ func TestSimLongMove(t *testing.T) {
 // concurrent values through several nodes. Reads give just the values that nobody has
 // seen, and versions name only the owners and those that left since the last round.
 func TestSimReplacedActors(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	replacements := 10
-	if effort.Torture() {
+	if effort.IsTortureRun() {
 		replacements = 200
 	}
 	staged(t, 1, kvtest.Options{Nodes: 3, Spares: 1}, func(o *kvstore.Options) { o.Conflicts = kvstore.KeepSiblings }, func(s *stage) {
@@ -298,7 +298,7 @@ func TestSimReplacedActors(t *testing.T) {
 			for _, key := range s.keys {
 				it, err := s.Node(through[0]).DB().Get(ctx, key)
 				require.NoError(s.T, err)
-				require.ElementsMatch(s.T, unseen[key], sim.Values(it))
+				require.ElementsMatch(s.T, unseen[key], sim.SiblingValues(it))
 				unseen[key] = nil
 				for _, node := range through {
 					s.values++
@@ -390,7 +390,7 @@ func TestSimRemoveReadOnly(t *testing.T) {
 
 // TestSimChangeOnSlowDisks: each sync takes longer than a proposer waits before it reminds the voters.
 func TestSimChangeOnSlowDisks(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	withData(t, &kvtest.Options{Nodes: 4}, func(c *kvtest.Cluster) {
 		for i := range 4 {
 			c.SlowDisk(i, 700*time.Millisecond)

@@ -28,7 +28,7 @@ func mustRecover(c *kvtest.Cluster, node int, gone ...string) kvstore.Recovery {
 	c.T.Helper()
 	r, err := forceRecover(c, node, gone...)
 	require.NoError(c.T, err)
-	sim.Put(c, node, "after the recovery", 1)
+	sim.PutTestValue(c, node, "after the recovery", 1)
 	return r
 }
 
@@ -79,13 +79,13 @@ func TestSimRecoverRefused(t *testing.T) {
 // own. It is refused, and brings nothing back.
 func TestSimExpelledReturn(t *testing.T) {
 	withData(t, &kvtest.Options{Spares: 1}, func(c *kvtest.Cluster) {
-		sim.Put(c, 0, "deleted", 1)
+		sim.PutTestValue(c, 0, "deleted", 1)
 		sim.AwaitConvergence(c, time.Minute)
 		c.Partition([]int{0})
 		soon, cancel := context.WithTimeout(ctx, 5*time.Second)
 		defer cancel()
 		_, _ = carryOut(soon, c.Node(1).DB(), kvstore.Change{N: 2})
-		sim.Put(c, 1, "theirs", 1)
+		sim.PutTestValue(c, 1, "theirs", 1)
 		r := mustRecover(c, 0, "n1", "n2")
 		require.Len(c.T, r.Unsure, 64)
 		require.True(c.T, r.MayHaveLost("theirs"))
@@ -96,7 +96,7 @@ func TestSimExpelledReturn(t *testing.T) {
 		c.Heal()
 		c.Restart(2)
 		for _, i := range []int{1, 2} {
-			sim.Until(c, time.Minute, "the refusal", func() bool { return errors.Is(sim.ReadyError(c, i), kvstore.ErrJoinRefused) })
+			sim.WaitUntil(c, time.Minute, "the refusal", func() bool { return errors.Is(sim.TryAwaitReady(c, i), kvstore.ErrJoinRefused) })
 		}
 		time.Sleep(time.Minute)
 		require.ErrorContains(c.T, c.Node(1).DB().Leave(ctx), "has not handed its data over")
@@ -151,7 +151,7 @@ func TestSimRecoverInMove(t *testing.T) {
 		newArchivist(c).write(c.Node(0), 400)
 		c.Restart(1)
 		c.Restart(2)
-		sim.Until(c, time.Minute, "half of the keys", func() bool { return len(sim.LocalRecords(c, 1)) > 200 })
+		sim.WaitUntil(c, time.Minute, "half of the keys", func() bool { return len(sim.LocalRecords(c, 1)) > 200 })
 		c.Retire(0)
 		mustRecover(c, 1, "n0")
 		sim.AwaitStableMembership(c)

@@ -66,7 +66,7 @@ func TestSimSlowJoinerOfOneNode(t *testing.T) {
 		c.SlowDisk(1, 4900*time.Millisecond)
 		defer c.SlowDisk(1, 0)
 		c.Restart(1)
-		sim.Until(c, 3*time.Minute, "the end of the join", func() bool {
+		sim.WaitUntil(c, 3*time.Minute, "the end of the join", func() bool {
 			s := sim.Status(c, 0)
 			return len(s.Members) == 2 && s.Change == nil && !s.Members[1].Joining
 		})

@@ -60,7 +60,7 @@ func staged(t *testing.T, seed uint64, o kvtest.Options, set func(*kvstore.Optio
 		sim.AwaitStableMembership(c)
 		for i := range 20 {
 			s.keys = append(s.keys, fmt.Sprint("k", i))
-			sim.Until(c, time.Minute, "a first write", func() bool { return s.put(0, s.keys[i], kvstore.All) == nil })
+			sim.WaitUntil(c, time.Minute, "a first write", func() bool { return s.put(0, s.keys[i], kvstore.All) == nil })
 		}
 		scene(s)
 		sim.ReportViolations(c, s.epochs.violations())
@@ -133,7 +133,7 @@ func (s *stage) informed() (nodes []int) {
 // await waits until met returns true for every node that informed returns.
 func (s *stage) await(what string, met func(node int, place *probe.Place) bool) {
 	s.T.Helper()
-	sim.Until(s.Cluster, 5*time.Minute, what, func() bool {
+	sim.WaitUntil(s.Cluster, 5*time.Minute, what, func() bool {
 		return !slices.ContainsFunc(s.informed(), func(i int) bool { return s.place(i) == nil || !met(i, s.place(i)) })
 	})
 }
@@ -226,7 +226,7 @@ func (s *stage) rounds() (tombstonesLeft int) {
 			probe.RunTombstoneGCRounds(n.DB())
 		}
 	}
-	return sim.CountTombstones(s.Cluster)
+	return sim.CompactAndCountTombstones(s.Cluster)
 }
 
 // put stores a new value.
@@ -296,7 +296,7 @@ func (s *stage) judge(members int) {
 // awaitDown waits until the node with index at considers the given nodes dead.
 func (s *stage) awaitDown(at int, nodes ...int) {
 	s.T.Helper()
-	sim.Until(s.Cluster, time.Minute, "the failure detector", func() bool {
+	sim.WaitUntil(s.Cluster, time.Minute, "the failure detector", func() bool {
 		v := probe.Cluster(s.Node(at).DB()).View()
 		return !slices.ContainsFunc(nodes, func(i int) bool { return !v.Nodes[v.Ring.Index(s.Node(i).ID())].Dead })
 	})

@@ -66,7 +66,7 @@ func testStoppingSuccessor(t *testing.T, cutFor time.Duration) {
 func TestBlockedStopSaysWhy(t *testing.T) {
 	sim.Run(t, 1, &kvtest.Options{}, func(c *kvtest.Cluster) {
 		c.Settle()
-		sim.Put(c, 0, "k", 1)
+		sim.PutTestValue(c, 0, "k", 1)
 		require.NoError(t, c.Node(0).DB().Shutdown(c.T.Context()))
 		c.Stop(0)
 		second := c.Node(1).DB()

@@ -30,7 +30,7 @@ import (
 //
 //	go test ./internal/repair/move/integration -run TestSimMoves -seeds 300
 func TestSimMoves(t *testing.T) {
-	effort.Long(t)
+	effort.SkipInQuickRun(t)
 	done := map[string]int{}
 	sim.ManySeeds(t, 8, func(t *testing.T, seed uint64) {
 		for _, v := range changingCluster(t, seed, done) {
@@ -122,7 +122,7 @@ func (op *operator) round() (name string) {
 	c.Storm(5 * time.Second)
 	giveUp()
 	op.asking.Wait()
-	sim.Until(c, 10*time.Minute, "the end of "+name, func() bool {
+	sim.WaitUntil(c, 10*time.Minute, "the end of "+name, func() bool {
 		op.tidy()
 		return sim.IsMembershipStable(c) && !slices.ContainsFunc(c.Running(), func(n *kvtest.Node) bool { return n.DB().Metrics().Incomplete > 0 })
 	})

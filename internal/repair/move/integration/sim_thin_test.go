@@ -57,7 +57,7 @@ func TestSimSurveyOfMembersBehindALongQueue(t *testing.T) {
 	sim.Run(t, 1, o, func(c *kvtest.Cluster) {
 		c.Settle()
 		queued.Store(true)
-		sim.Until(c, time.Minute, "the answers of a majority", func() bool {
+		sim.WaitUntil(c, time.Minute, "the answers of a majority", func() bool {
 			err := c.Node(0).DB().AbortChange(c.T.Context())
 			return !errors.Is(err, kvstore.ErrUnavailable)
 		})

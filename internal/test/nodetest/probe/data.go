@@ -24,7 +24,7 @@ import (
 // LocalRecords returns the node's local records by key.
 func LocalRecords(db *kvstore.DB) (map[string]check.StoredRecord, error) {
 	all := map[string]check.StoredRecord{}
-	for rec, err := range tree(db).Scan(0, store.LastToken) {
+	for rec, err := range lsmTreeOf(db).Scan(0, store.LastToken) {
 		if err != nil {
 			return nil, err
 		}
@@ -36,16 +36,16 @@ func LocalRecords(db *kvstore.DB) (map[string]check.StoredRecord, error) {
 	return all, nil
 }
 
-// StoredBytes returns the stored bytes of the node's local record of key: the value or the encoded siblings.
-func StoredBytes(db *kvstore.DB, key string) ([]byte, error) {
-	rec, _, err := tree(db).Read([]byte(key))
+// RawStoredValue returns the stored bytes of the node's local record of key: the value or the encoded siblings.
+func RawStoredValue(db *kvstore.DB, key string) ([]byte, error) {
+	rec, _, err := lsmTreeOf(db).Read([]byte(key))
 	return rec.Value, err
 }
 
 // HashLocalRecords returns a hash of all the node's local records.
 func HashLocalRecords(db *kvstore.DB) (sum [sha256.Size]byte, err error) {
 	h := sha256.New()
-	for rec, err := range tree(db).Scan(0, store.LastToken) {
+	for rec, err := range lsmTreeOf(db).Scan(0, store.LastToken) {
 		if err != nil {
 			return sum, err
 		}
@@ -70,7 +70,7 @@ func FillEngine(db *kvstore.DB, now time.Time, n, size int, adjustStamp func(i i
 				Value: bytes.Repeat([]byte{byte(i)}, size)})
 		}
 		if len(batch) == 10_000 || (i == n-1 && len(batch) > 0) {
-			if err := tree(db).Apply(batch); err != nil {
+			if err := lsmTreeOf(db).Apply(batch); err != nil {
 				return err
 			}
 			batch = nil
@@ -89,21 +89,21 @@ func StoreLocally(db *kvstore.DB, key string, value []byte, stamp uint64) error 
 // records written directly to the engine, so they could wrongly prove two replicas equal.
 func invalidateChecksums(db *kvstore.DB) {
 	sums := &Store(db).Sums
-	mu := field[sync.Mutex](sums, "mu", "Mutex")
+	mu := nestedFieldPointer[sync.Mutex](sums, "mu", "Mutex")
 	mu.Lock()
 	defer mu.Unlock()
-	*field[store.EpochAndLossCount](sums, "mu", "moment") = store.EpochAndLossCount{}
+	*nestedFieldPointer[store.EpochAndLossCount](sums, "mu", "moment") = store.EpochAndLossCount{}
 }
 
 // Compact runs a full compaction on the node, which purges all eligible tombstones.
-func Compact(db *kvstore.DB) error { return tree(db).Compact(context.Background()) }
+func Compact(db *kvstore.DB) error { return lsmTreeOf(db).Compact(context.Background()) }
 
 // Flush writes the node's memtables to tables.
-func Flush(db *kvstore.DB) error { return tree(db).Flush() }
+func Flush(db *kvstore.DB) error { return lsmTreeOf(db).Flush() }
 
 // Scrub makes the node verify all its tables. It returns only errors other than corruption.
 func Scrub(db *kvstore.DB) error {
-	if err := tree(db).Scrub(context.Background()); err != nil && !errors.Is(err, lsm.ErrCorrupt) {
+	if err := lsmTreeOf(db).Scrub(context.Background()); err != nil && !errors.Is(err, lsm.ErrCorrupt) {
 		return err
 	}
 	return nil
@@ -120,22 +120,22 @@ func MarkPartitionLost(db *kvstore.DB, key string, others ...string) (othersInPa
 		}
 	}
 	lo, hi := r.Range(p)
-	if err := tree(db).Doubt(lo, min(hi, store.LastToken), false); err != nil {
+	if err := lsmTreeOf(db).Doubt(lo, min(hi, store.LastToken), false); err != nil {
 		return 0, err
 	}
-	Store(db).Damage.NoteCorruption(lsm.Range{})
+	Store(db).Damage.SignalCorruption(lsm.Range{})
 	return othersInPartition, nil
 }
 
 // DeleteAndPurge deletes key on a single-node cluster as if another owner had sent the delete, and then purges the
 // tombstone.
 func DeleteAndPurge(db *kvstore.DB, key string) error {
-	rec, _, err := tree(db).Read([]byte(key))
+	rec, _, err := lsmTreeOf(db).Read([]byte(key))
 	if err != nil {
 		return err
 	}
 	rec.Max.Stamp++
-	if err := tree(db).ApplySync([]lsm.Record{{Token: rec.Token, Key: rec.Key, Min: rec.Max, Max: rec.Max, Kind: lsm.Tombstone}}); err != nil {
+	if err := lsmTreeOf(db).ApplySync([]lsm.Record{{Token: rec.Token, Key: rec.Key, Min: rec.Max, Max: rec.Max, Kind: lsm.Tombstone}}); err != nil {
 		return err
 	}
 	if s := RunSingleNodeTombstoneGCRound(db); s[2] != replica.OK {
@@ -164,7 +164,7 @@ func FillIncompressible(db *kvstore.DB, now time.Time, n, size int) error {
 		value := make([]byte, size)
 		_, _ = noise.Read(value)
 		dot := vclock.Dot{Stamp: vclock.NewStamp(now) - uint64(i), Actor: 1}
-		if err := tree(db).Apply([]lsm.Record{{Token: lsm.Token(key), Key: key, Min: dot, Max: dot, Kind: lsm.Value, Value: value}}); err != nil {
+		if err := lsmTreeOf(db).Apply([]lsm.Record{{Token: lsm.Token(key), Key: key, Min: dot, Max: dot, Kind: lsm.Value, Value: value}}); err != nil {
 			return err
 		}
 	}
@@ -201,7 +201,7 @@ func DiscardTTLValuesOnStoppedNode(dir string) error {
 // the other owners.
 func DeleteWithoutHints(key string, owners ...*kvstore.DB) error {
 	for _, db := range owners {
-		rec, _, err := tree(db).Read([]byte(key))
+		rec, _, err := lsmTreeOf(db).Read([]byte(key))
 		if err != nil {
 			return err
 		}
@@ -209,7 +209,7 @@ func DeleteWithoutHints(key string, owners ...*kvstore.DB) error {
 			return fmt.Errorf("%q has no value", key)
 		}
 		rec.Max.Stamp++
-		if err := tree(db).ApplySync([]lsm.Record{{Token: rec.Token, Key: rec.Key, Min: rec.Max, Max: rec.Max, Kind: lsm.Tombstone}}); err != nil {
+		if err := lsmTreeOf(db).ApplySync([]lsm.Record{{Token: rec.Token, Key: rec.Key, Min: rec.Max, Max: rec.Max, Kind: lsm.Tombstone}}); err != nil {
 			return err
 		}
 	}
@@ -222,7 +222,7 @@ func AdvanceHorizonPastDelete(key string, stale *kvstore.DB, others ...*kvstore.
 	if err := DeleteWithoutHints(key, stale); err != nil {
 		return err
 	}
-	rec, _, err := tree(stale).Read([]byte(key))
+	rec, _, err := lsmTreeOf(stale).Read([]byte(key))
 	if err != nil {
 		return err
 	}

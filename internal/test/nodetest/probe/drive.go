@@ -45,18 +45,18 @@ func IssueTimestamp(db *kvstore.DB) {
 // SimulateMissedWrite makes the node keep a hint for key, as if the given owner had missed a write.
 func SimulateMissedWrite(db *kvstore.DB, key string, owner uint64) {
 	rec := replica.Record{Dot: vclock.Dot{Stamp: Store(db).Clock.Now(), Actor: 1}, Value: []byte("v")}
-	(*field[*hints.Hints](db, "hints")).StoreHintLocally(replica.KeyRecord{Key: []byte(key), Record: rec}, []uint64{owner})
+	(*nestedFieldPointer[*hints.Hints](db, "hints")).StoreHintLocally(replica.KeyRecord{Key: []byte(key), Record: rec}, []uint64{owner})
 }
 
 // ReportWriteLatency reports a client write with the given latency to the node's throttle for background work.
 func ReportWriteLatency(db *kvstore.DB, took time.Duration) {
 	t := &Store(db).Throttle
-	t.NoteWriteStart(run.Now(), nil)
-	t.NoteWriteEnd(run.Now().Add(-took), nil, nil)
+	t.RecordWriteStart(run.Now(), nil)
+	t.RecordWriteEnd(run.Now().Add(-took), nil, nil)
 }
 
-// ChargeThrottle counts bytes of background work against the node's throttle.
-func ChargeThrottle(db *kvstore.DB, bytes int) {
+// ChargeBackgroundThrottle counts bytes of background work against the node's throttle.
+func ChargeBackgroundThrottle(db *kvstore.DB, bytes int) {
 	Store(db).Throttle.ChargeWrittenBytes(pace.Routine, bytes)
 }
 
@@ -64,7 +64,7 @@ func ChargeThrottle(db *kvstore.DB, bytes int) {
 // the last step again as a duplicate. It returns the four statuses.
 func RunSingleNodeTombstoneGCRound(db *kvstore.DB) (statuses []replica.Status) {
 	v := Cluster(db).View()
-	life := lifeOf(db)
+	life := lifecycleOf(db)
 	m := replica.RoundStep{Epoch: v.Number, Round: 1, Owners: []uint64{UID(db)}, Partitions: v.Owned,
 		Horizon: vclock.NewStamp(life.Clock().Add(-life.MaxRequest))}
 	for _, m.Step = range []byte{replica.RoundPromise, replica.RoundMerge, replica.RoundRecord, replica.RoundRecord} {
@@ -87,11 +87,11 @@ func RunTombstoneGCRounds(db *kvstore.DB) (failed []error) {
 // change.
 func AddToSetDuringPurge(db *kvstore.DB, key, element string) error {
 	ctx := context.Background()
-	base, err := coordOf(db).Get(ctx, key, coord.Quorum, func(time.Time) {})
+	base, err := coordinatorOf(db).Get(ctx, key, coord.Quorum, func(time.Time) {})
 	if err = cmp.Or(err, DeleteAndPurge(db, key)); err != nil {
 		return err
 	}
-	_, failed := coordOf(db).MutateCausal(ctx, coord.Write{Key: key, Mutation: &crdt.Mutation{Kind: crdt.SetKind, Add: []string{element}},
+	_, failed := coordinatorOf(db).MutateCausal(ctx, coord.Write{Key: key, Mutation: &crdt.Mutation{Kind: crdt.SetKind, Add: []string{element}},
 		Options: coord.Options{Level: coord.LocalQuorum}}, base.Record)
 	return failed
 }
@@ -101,7 +101,7 @@ func RunAntiEntropy(db *kvstore.DB) (bytes int, err error) {
 	v := Cluster(db).View()
 	for _, n := range v.Nodes {
 		if !n.Local() && v.PartitionsSharedWith(n.UID).Len() > 0 {
-			r, err := repairOf(db).RunAntiEntropyExchange(lifeOf(db).Context(), n.UID,
+			r, err := repairOf(db).RunAntiEntropyExchange(lifecycleOf(db).Context(), n.UID,
 				repair.ExchangeChunk{Purpose: repair.Routine, AboveHorizon: true})
 			if err != nil {
 				return 0, err
@@ -118,7 +118,7 @@ func RunAntiEntropy(db *kvstore.DB) (bytes int, err error) {
 func RunAntiEntropyWith(db *kvstore.DB, uid uint64, key string) (err, peerErr error) {
 	v := Cluster(db).View()
 	partitions := v.Ring.NewSet(uint32(v.Partition([]byte(key))))
-	_, err = repairOf(db).RunAntiEntropyExchange(lifeOf(db).Context(), uid, repair.ExchangeChunk{Partitions: partitions})
+	_, err = repairOf(db).RunAntiEntropyExchange(lifecycleOf(db).Context(), uid, repair.ExchangeChunk{Partitions: partitions})
 	q := replica.OpenExchange{To: uid, Epoch: v.Number, From: UID(db), Range: merkle.Range{Hi: store.LastToken},
 		Floors: replica.FloorRuns(Store(db).Horizons.AllHorizonsAsDots()), Partitions: partitions}
 	return err, (<-Cluster(db).Ask(v.Node(uid), replica.OpExchange, q.Append(nil), nil, run.Now().Add(time.Second))).Err
@@ -127,17 +127,17 @@ func RunAntiEntropyWith(db *kvstore.DB, uid uint64, key string) (err, peerErr er
 // PrepareEpochRollback saves the node's current cluster configuration (epoch). Calling rollBack later returns the
 // node to that epoch, as if it had missed all later changes. Calling catchUp undoes the rollback.
 func PrepareEpochRollback(db *kvstore.DB) (rollBack func() (catchUp func())) {
-	view := field[atomic.Pointer[cluster.View]](Cluster(db), "view")
-	place := field[atomic.Pointer[store.Place]](Store(db), "place")
+	view := nestedFieldPointer[atomic.Pointer[cluster.View]](Cluster(db), "view")
+	place := nestedFieldPointer[atomic.Pointer[store.Place]](Store(db), "place")
 	remembered := *view.Load()
 	return func() func() {
 		old := remembered
-		*field[chan struct{}](&old, "replaced") = make(chan struct{})
+		*nestedFieldPointer[chan struct{}](&old, "replaced") = make(chan struct{})
 		place.Store(old.Place)
 		newer := view.Swap(&old)
 		return func() {
 			place.Store(newer.Place)
-			close(*field[chan struct{}](view.Swap(newer), "replaced"))
+			close(*nestedFieldPointer[chan struct{}](view.Swap(newer), "replaced"))
 		}
 	}
 }
@@ -166,7 +166,7 @@ type Place = store.Place
 
 // EraseKeyAndMarkLost removes key from the node's storage engine, and marks its partition as having lost data.
 func EraseKeyAndMarkLost(db *kvstore.DB, key string) error {
-	if err := tree(db).DropRange(ring.Token(key), ring.Token(key)); err != nil {
+	if err := lsmTreeOf(db).DropRange(ring.Token(key), ring.Token(key)); err != nil {
 		return err
 	}
 	_, err := MarkPartitionLost(db, key)
@@ -175,15 +175,15 @@ func EraseKeyAndMarkLost(db *kvstore.DB, key string) error {
 
 // StoreHint makes the node keep r as a hint for the given owner, regardless of r's age.
 func StoreHint(db *kvstore.DB, r replica.KeyRecord, owner uint64) {
-	(*field[*hints.Hints](db, "hints")).StoreHintLocally(r, []uint64{owner})
+	(*nestedFieldPointer[*hints.Hints](db, "hints")).StoreHintLocally(r, []uint64{owner})
 }
 
 // StoreSloppyHint asks the node to store a sloppy-quorum hint for member, with a timestamp clockOffset from now. It
 // returns the node's response.
 func StoreSloppyHint(db *kvstore.DB, key string, member uint64, clockOffset time.Duration) replica.Status {
-	rec := replica.Record{Dot: vclock.Dot{Stamp: Store(db).Clock.StampFromNow(clockOffset), Actor: 1}, Value: []byte("v")}
+	rec := replica.Record{Dot: vclock.Dot{Stamp: Store(db).Clock.TimestampAtNowPlus(clockOffset), Actor: 1}, Value: []byte("v")}
 	kept := make(chan replica.Status, 1)
-	(*field[*hints.Hints](db, "hints")).StoreSloppyHint(Store(db).Place().Number, replica.KeyRecord{Key: []byte(key), Record: rec},
+	(*nestedFieldPointer[*hints.Hints](db, "hints")).StoreSloppyHint(Store(db).Place().Number, replica.KeyRecord{Key: []byte(key), Record: rec},
 		[]uint64{member}, func(s replica.Status) { kept <- s })
 	return <-kept
 }
@@ -192,10 +192,10 @@ func StoreSloppyHint(db *kvstore.DB, key string, member uint64, clockOffset time
 // owners. It returns a function that runs one step of the round at one owner.
 func NewManualTombstoneGCRound(db *kvstore.DB) (step func(owner *kvstore.DB, step byte) error) {
 	v := Cluster(db).View()
-	life := lifeOf(db)
+	life := lifecycleOf(db)
 	g := v.Groups()[0]
 	m := replica.RoundStep{Epoch: v.Number, Round: 1, Owners: g.Owners, Partitions: g.Partitions,
-		Horizon: Store(db).Clock.StampFromNow(-life.MaxRequest - life.MaxClockOffset)}
+		Horizon: Store(db).Clock.TimestampAtNowPlus(-life.MaxRequest - life.MaxClockOffset)}
 	return func(owner *kvstore.DB, step byte) error {
 		m.Step = step
 		_, err := repairOf(owner).RequestGCRoundStep(UID(owner), m)

@@ -21,9 +21,9 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// field returns the address of a nested, possibly unexported field of the struct that p points to. It panics if the
+// nestedFieldPointer returns the address of a nested, possibly unexported field of the struct that p points to. It panics if the
 // field does not exist or its type is not T.
-func field[T any](p any, names ...string) *T {
+func nestedFieldPointer[T any](p any, names ...string) *T {
 	v := reflect.ValueOf(p)
 	for _, name := range names {
 		v = reflect.Indirect(v).FieldByName(name)
@@ -32,26 +32,34 @@ func field[T any](p any, names ...string) *T {
 }
 
 // Store returns the node's local store.
-func Store(db *kvstore.DB) *store.Store { return *field[*store.Store](db, "store") }
+func Store(db *kvstore.DB) *store.Store { return *nestedFieldPointer[*store.Store](db, "store") }
 
 // Cluster returns the node's membership and messaging component.
-func Cluster(db *kvstore.DB) *cluster.Cluster { return *field[*cluster.Cluster](db, "cluster") }
+func Cluster(db *kvstore.DB) *cluster.Cluster {
+	return *nestedFieldPointer[*cluster.Cluster](db, "cluster")
+}
 
 // RemoveHandler makes the node reject an inter-node operation, like a version that is too old to know it.
 func RemoveHandler(db *kvstore.DB, op replica.Op) {
-	field[[256]func(cluster.Request)](Cluster(db), "handlers")[op] = nil
+	nestedFieldPointer[[256]func(cluster.Request)](Cluster(db), "handlers")[op] = nil
 }
 
 // Owner returns the component that serves the node's replica reads and writes.
-func Owner(db *kvstore.DB) *owner.Owner { return coordOf(db).Owner() }
+func Owner(db *kvstore.DB) *owner.Owner { return coordinatorOf(db).Owner() }
 
 // Mover returns the component that carries out membership changes.
-func Mover(db *kvstore.DB) *move.Mover { return *field[*move.Mover](db, "move") }
+func Mover(db *kvstore.DB) *move.Mover { return *nestedFieldPointer[*move.Mover](db, "move") }
 
-func lifeOf(db *kvstore.DB) *run.Lifecycle      { return *field[*run.Lifecycle](db, "life") }
-func repairOf(db *kvstore.DB) *repair.Repair    { return *field[*repair.Repair](db, "repair") }
-func coordOf(db *kvstore.DB) *coord.Coordinator { return *field[*coord.Coordinator](db, "coord") }
-func tree(db *kvstore.DB) *lsm.Tree             { return Store(db).Engine().(*lsm.Tree) }
+func lifecycleOf(db *kvstore.DB) *run.Lifecycle {
+	return *nestedFieldPointer[*run.Lifecycle](db, "life")
+}
+func repairOf(db *kvstore.DB) *repair.Repair {
+	return *nestedFieldPointer[*repair.Repair](db, "repair")
+}
+func coordinatorOf(db *kvstore.DB) *coord.Coordinator {
+	return *nestedFieldPointer[*coord.Coordinator](db, "coord")
+}
+func lsmTreeOf(db *kvstore.DB) *lsm.Tree { return Store(db).Engine().(*lsm.Tree) }
 
 // These constants expose the limits of a node's queues to tests.
 const (
@@ -63,7 +71,7 @@ const (
 )
 
 // PaxosNoOpCount returns how many Paxos proposals the node has sent that only confirm a key's current value.
-func PaxosNoOpCount(db *kvstore.DB) uint64 { return coordOf(db).Counts.NoOps.Load() }
+func PaxosNoOpCount(db *kvstore.DB) uint64 { return coordinatorOf(db).Counts.NoOps.Load() }
 
 // UID returns the unique ID of the node's data directory.
 func UID(db *kvstore.DB) uint64 { return Store(db).Self.UID }
@@ -82,15 +90,15 @@ func HorizonOf(db *kvstore.DB, key string) replica.Horizon {
 
 // ClockUpperBound returns the highest timestamp that the node may issue without first syncing a new upper bound to disk.
 func ClockUpperBound(db *kvstore.DB) (maxTimestamp uint64) {
-	saving := field[run.Semaphore](&Store(db).Clock, "saving")
+	saving := nestedFieldPointer[run.Semaphore](&Store(db).Clock, "saving")
 	saving.Lock()
 	defer saving.Unlock()
-	return *field[uint64](&Store(db).Clock, "ceiling")
+	return *nestedFieldPointer[uint64](&Store(db).Clock, "ceiling")
 }
 
-// HighestStampSeen returns the highest timestamp that observer has recorded for peer.
-func HighestStampSeen(observer, peer *kvstore.DB) (timestamp uint64) {
-	mu := field[sync.Mutex](Cluster(observer), "clocks", "mu", "Mutex")
+// HighestTimestampSeen returns the highest timestamp that observer has recorded for peer.
+func HighestTimestampSeen(observer, peer *kvstore.DB) (timestamp uint64) {
+	mu := nestedFieldPointer[sync.Mutex](Cluster(observer), "clocks", "mu", "Mutex")
 	mu.Lock()
 	defer mu.Unlock()
 	runs := reflect.ValueOf(Cluster(observer)).Elem().FieldByName("clocks").FieldByName("mu").FieldByName("runs").
@@ -101,7 +109,7 @@ func HighestStampSeen(observer, peer *kvstore.DB) (timestamp uint64) {
 	return timestamp
 }
 
-// StampedAt returns the wall-clock time of a version's newest timestamp.
-func StampedAt(v kvstore.Version) time.Time {
-	return vclock.StampTime(field[vclock.Version](&v, "seen").Max().Stamp)
+// WallTimeOfVersion returns the wall-clock time of a version's newest timestamp.
+func WallTimeOfVersion(v kvstore.Version) time.Time {
+	return vclock.StampTime(nestedFieldPointer[vclock.Version](&v, "seen").Max().Stamp)
 }
