@@ -141,7 +141,9 @@ type setSearcher struct {
 }
 
 // SearchSet asks a node whether the set at key contains element. The node may return the item instead.
-func (s setSearcher) SearchSet(ctx context.Context, key, element string, opts []kvstore.GetOption) (kvstore.Item, wire.SetContainsResult, error) {
+func (s setSearcher) SearchSet(
+	ctx context.Context, key, element string, opts []kvstore.GetOption,
+) (kvstore.Item, wire.SetContainsResult, error) {
 	c := s.client
 	if r, _ := c.testRecorders(ctx); r != nil {
 		// A recorded history needs the whole set.

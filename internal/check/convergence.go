@@ -37,8 +37,8 @@ const (
 	Purged
 )
 
-// ConvergenceViolations checks that all owners of a key store the same record, that no other node stores the key, and that no
-// hints remain (checker K5, invariant I3). Owners purge tombstones at different times, so a tombstone counts as
+// ConvergenceViolations checks that all owners of a key store the same record, that no other node stores the key,
+// and that no hints remain (checker K5, invariant I3). Owners purge tombstones at different times, so a tombstone counts as
 // equal to no record. If after is Purged, no tombstone may remain.
 func ConvergenceViolations(nodes []NodeContents, owners func(key string) []string, after RepairStage) []Violation {
 	var violations []Violation

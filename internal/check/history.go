@@ -171,8 +171,8 @@ func (v Violation) String() string {
 	return fmt.Sprintf("%s: %v\n\t%s", v.Rule, v.Op, v.Why)
 }
 
-// RunHistoryCheckers runs every checker that needs only the history of calls. final must contain reads of every key, made after
-// all faults and all calls in the history had ended.
+// RunHistoryCheckers runs every checker that needs only the history of calls. final must contain reads of every key,
+// made after all faults and all calls in the history had ended.
 func RunHistoryCheckers(history, final []Op) []Violation {
 	v := ConditionalWriteViolations(history)
 	history = applyTTLRenewals(history)

@@ -34,8 +34,8 @@ type LivenessRequirements struct {
 	RequiredEvents map[string]uint64
 }
 
-// LivenessViolations checks that the calls in each phase of a test met the required success rate and latency (checker K8). It
-// also checks that no measured quantity exceeded its limit, and that every required event occurred.
+// LivenessViolations checks that the calls in each phase of a test met the required success rate and latency
+// (checker K8). It also checks that no measured quantity exceeded its limit, and that every required event occurred.
 func LivenessViolations(history []Op, e LivenessRequirements) []Violation {
 	var violations []Violation
 	broken := func(format string, args ...any) {

@@ -159,8 +159,8 @@ func (c *Cluster) agreedWallTime() time.Time {
 	return wall
 }
 
-// CheckClockReliableForTTLs returns an error if Cluster.NowForExpiry is unreliable: the local wall clock is wrong, and cannot
-// be corrected because no majority of the members' clocks agrees.
+// CheckClockReliableForTTLs returns an error if Cluster.NowForExpiry is unreliable: the local wall clock is wrong,
+// and cannot be corrected because no majority of the members' clocks agrees.
 func (c *Cluster) CheckClockReliableForTTLs() error {
 	if !c.clocks.noMajority.Load() {
 		return nil

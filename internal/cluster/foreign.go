@@ -276,8 +276,8 @@ func (m *membership) queueInboundConn(c transport.Conn) {
 	}
 }
 
-// reconcileMembershipWithDialer runs in the membership loop after a member of some cluster has dialed this node. If necessary,
-// it asks that member for its epoch.
+// reconcileMembershipWithDialer runs in the membership loop after a member of some cluster has dialed this node. If
+// necessary, it asks that member for its epoch.
 func (m *membership) reconcileMembershipWithDialer(now time.Time, id *transport.Identity) {
 	m.discoverSeedClusters(now)
 	switch v := m.cluster.View(); {

@@ -439,7 +439,6 @@ const reportEvery = time.Second
 
 const wrongClockMessage = "the clock of this node is far from most others'; set it right: until then other members coordinate its calls"
 
-// detectedSetupProblems holds what detectSetupProblems has found.
 type detectedSetupProblems struct {
 	next      time.Time
 	conflicts atomic.Pointer[map[string]observedPeerConflict] // keyed by address; read by any goroutine

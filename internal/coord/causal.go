@@ -164,7 +164,8 @@ func (c *Coordinator) storeAndReplicateCausalWrite(ctx context.Context, v *clust
 		f.Unknown = true
 		doubts := c.store.Ballots.AssessReadUncertainty(step.promiseForgetCount, ring.Token(w.Key), unsafeKeyBytes(w.Key), &step.record, step.horizon, run.Now)
 		call.localContested = doubts.Any()
-		ownersHold, err := c.replicateCausalRecord(ctx, v, call, &replica.Request{Key: unsafeKeyBytes(w.Key), Record: step.record}, &f, deadline)
+		ownersHold, err := c.replicateCausalRecord(ctx, v, call,
+			&replica.Request{Key: unsafeKeyBytes(w.Key), Record: step.record}, &f, deadline)
 		votedBesideBallot := err == nil && w.needsMajority(v) && c.causalWriteNeedsPaxos(w.Key, &step, ownersHold)
 		if err == errPreempted || votedBesideBallot {
 			out, again, err := c.commitCausalWriteWithPaxos(ctx, &w, &step, deadline)
@@ -230,9 +231,9 @@ func (w *Write) needsMajority(v *cluster.View) bool {
 	return !w.Sloppy && w.Level.NeedsMajority(len(v.Ring.Owners(v.Partition(unsafeKeyBytes(w.Key)))))
 }
 
-// replicateCausalRecord sends q, a causal write or repair, to the key's owners, and retries if the membership changes. A causal
-// write must already be synced locally. An owner that holds a different record sends that record back, and
-// replicate returns the merge of all such records. It takes ownership of call.
+// replicateCausalRecord sends q, a causal write or repair, to the key's owners, and retries if the membership
+// changes. A causal write must already be synced locally. An owner that holds a different record sends that record back, and
+// replicateCausalRecord returns the merge of all such records. It takes ownership of call.
 func (c *Coordinator) replicateCausalRecord(
 	ctx context.Context, v *cluster.View, call *writeCall, q *replica.Request, f *QuorumFailure, deadline time.Time,
 ) (ownersHold replica.Record, err error) {

@@ -223,8 +223,9 @@ func (p *strongPut) decideWrite(set vclock.Set, now time.Time) strongCallDecisio
 	return strongCallDecision{write: value}
 }
 
-// decideToAnswerWithoutWriting returns a decision in which the call writes no value and returns callerErr to its caller. If the
-// key's value has expired, the decision also deletes it. Otherwise a node with a slower clock could still read it.
+// decideToAnswerWithoutWriting returns a decision in which the call writes no value and returns callerErr to its
+// caller. If the key's value has expired, the decision also deletes it. Otherwise a node with a slower clock could
+// still read it.
 func decideToAnswerWithoutWriting(set vclock.Set, now time.Time, callerErr error) strongCallDecision {
 	return strongCallDecision{answer: callerErr, expire: siblings.AllExpired(set, now)}
 }

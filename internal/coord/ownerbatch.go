@@ -74,7 +74,6 @@ func (ss ownerBatches) hedgeDelay() time.Duration {
 	return hedgeDelay(targets)
 }
 
-// preallocateKeys preallocates an empty batch for n keys.
 func (s *ownerBatch) preallocateKeys(n int) {
 	if s.slots == nil && s.ownerSetID == 0 {
 		s.slots = slotSlices.Get(n)[:0]

@@ -26,7 +26,7 @@ type readSummary struct {
 	search uncontestedQuorumSearchState
 }
 
-// A uncontestedQuorumSearchState tracks a read's search for a quorum in which no owner reports an unfinished Paxos ballot.
+// An uncontestedQuorumSearchState tracks a read's search for a quorum in which no owner reports an unfinished Paxos ballot.
 // Finding such a quorum saves the read from running Paxos itself.
 type uncontestedQuorumSearchState uint8
 

@@ -137,7 +137,6 @@ func (t *writeTally) recordAnswer(targetIndex int, a writeReply) {
 	t.recordAnswerAndLatency(run.Since(t.start), targetIndex, a)
 }
 
-// recordAnswerAndLatency counts the answer of the target and records its latency.
 func (t *writeTally) recordAnswerAndLatency(took time.Duration, targetIndex int, a writeReply) {
 	a = t.reclassifyAckOrRejection(a)
 	t.recordWhetherWriteWasVisible(targetIndex, a)
@@ -393,8 +392,8 @@ type writeVisibilityReports struct {
 	verdict                  paxos.WriteVisibility
 }
 
-// ownersWhereWriteWasOrWasNotVisible returns bit masks of the owners at which the write was visible, and was never visible, over all
-// attempts so far.
+// ownersWhereWriteWasOrWasNotVisible returns bit masks of the owners at which the write was visible, and was never
+// visible, over all attempts so far.
 func (t *writeTally) ownersWhereWriteWasOrWasNotVisible(targets []cluster.Target) (wasVisible, neverVisible uint64) {
 	if t.earlierReports == nil {
 		return t.wasVisible, t.neverVisible

@@ -285,8 +285,8 @@ func copiesRequiredForRead(targets []cluster.Target, level Level, need replica.N
 	return holders
 }
 
-// TargetsAndQuorumForRead returns the owners that a read of the partition may ask, including owners that are down, and the answers
-// that the level requires.
+// TargetsAndQuorumForRead returns the owners that a read of the partition may ask, including owners that are down,
+// and the answers that the level requires.
 func TargetsAndQuorumForRead(v *cluster.View, partition int, level Level) ([]cluster.Target, replica.Need, error) {
 	targets := slices.DeleteFunc(v.Targets(nil, partition), func(t cluster.Target) bool {
 		return level.isLocal() && isInOtherDataCentre(t)

@@ -119,8 +119,8 @@ func (r *localKeyCounter) estimateBySampling(ctx context.Context, deadline time.
 	return part, nil
 }
 
-// refineKeyGroupSizeEstimate reads the beginning of a key group to correct its estimated size, because a sample overstates the
-// small groups that it happens to hit. It keeps the estimate if time has run out or the read fails.
+// refineKeyGroupSizeEstimate reads the beginning of a key group to correct its estimated size, because a sample
+// overstates the small groups that it happens to hit. It keeps the estimate if time has run out or the read fails.
 func (r *localKeyCounter) refineKeyGroupSizeEstimate(g usage.KeyGroupSize, until time.Time) report.Size {
 	if run.Since(until) > 0 {
 		return g.Size

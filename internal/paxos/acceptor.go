@@ -330,7 +330,9 @@ func isPromiseObsolete(ballot uint64, r *replica.Record, gcHorizon uint64) bool 
 func (a *Acceptor) ReleasePrepare(now time.Time, p *Prepare) {
 	first, mu := a.lockShard(p.Token)
 	if invariants.Enabled {
-		a.dropPromisesFromAssertionsLocked(p.Token, func(promise promiseForAssertions, id uint64) bool { return promise.key == p.Key && id == p.ID })
+		a.dropPromisesFromAssertionsLocked(p.Token, func(promise promiseForAssertions, id uint64) bool {
+			return promise.key == p.Key && id == p.ID
+		})
 	}
 	var decisions []prepareDecision
 	if e := first.find(p.Key); e != nil && e.ballot == p.Ballot && e.prepareID == p.ID {
@@ -684,7 +686,9 @@ func (a *Acceptor) ForgetPromises(now time.Time, promises []Promise) {
 			a.removeEntryLocked(first, p.Token, e)
 			if invariants.Enabled && a.PromisedBallotForRange(p.Token) < p.Ballot {
 				// The promise is no longer binding, so remove it from the copy that the invariant checks keep.
-				a.dropPromisesFromAssertionsLocked(p.Token, func(promise promiseForAssertions, _ uint64) bool { return promise.key == p.Key })
+				a.dropPromisesFromAssertionsLocked(p.Token, func(promise promiseForAssertions, _ uint64) bool {
+					return promise.key == p.Key
+				})
 			}
 		}
 		mu.Unlock()

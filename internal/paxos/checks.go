@@ -10,7 +10,7 @@ import (
 // This file checks the acceptor's fixed-size, lossy tables of votes and promises against an exact log that
 // simulation tests keep. Call its assertions only if invariants.Enabled is set.
 
-// An writeAssertionKey identifies a write that was added to one of the acceptor's lossy, fixed-size tables.
+// A writeAssertionKey identifies a write that was added to one of the acceptor's lossy, fixed-size tables.
 // Simulation tests keep an exact set of these keys, and check the tables' answers against it.
 type writeAssertionKey struct {
 	container any
@@ -33,21 +33,20 @@ func (h *writeHistory) assertLookupIsCorrect(token uint64, d vclock.Dot, status 
 	}
 }
 
-// assertVoteWasCast asserts that the owner really cast a vote that it remembers.
 func (v *recentVotes) assertVoteWasCast(token uint64, writeID vclock.Dot) {
 	if ghost := invariants.CurrentGhostState(); ghost != nil {
 		invariants.Check(ghost.HasFact(writeAssertionKey{v, token, writeID}), "plain-once", "remembers a vote for %v that it has not given", writeID)
 	}
 }
 
-// An promiseAssertionKey is the map key under which simulation tests track one acceptor's outstanding promises for
+// A promiseAssertionKey is the map key under which simulation tests track one acceptor's outstanding promises for
 // one token, in order to assert that none is broken.
 type promiseAssertionKey struct {
 	owner *Acceptor
 	token uint64
 }
 
-// An promiseForAssertions identifies a promise that was sent to a proposer. Simulation tests map it to the ID of its
+// A promiseForAssertions identifies a promise that was sent to a proposer. Simulation tests map it to the ID of its
 // prepare request, to assert that no ballot is promised twice.
 type promiseForAssertions struct {
 	key    string

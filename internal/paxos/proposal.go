@@ -331,8 +331,8 @@ type ProposedValue struct {
 	Expiry bool
 }
 
-// BuildRecordAndMarkSent returns the record that writes v under f's ballot, and marks the write as sent. It is a shortcut for tests.
-// The coordinator uses a PendingRecord.
+// BuildRecordAndMarkSent returns the record that writes v under f's ballot, and marks the write as sent. It is a
+// shortcut for tests. The coordinator uses a PendingRecord.
 func (p *Proposal) BuildRecordAndMarkSent(f *PrepareResult, v ProposedValue) vclock.Set {
 	p.MarkWriteSent(f.Ballot)
 	return p.buildRecord(f, v)

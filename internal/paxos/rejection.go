@@ -149,8 +149,8 @@ func (a *Acceptor) hasVoted(token uint64, writeID vclock.Dot) bool {
 	return a.votes.has(token, writeID) || a.repairedWrites.lookup(token, writeID) == WasVisible
 }
 
-// IDOfWriteReplacedByPaxos returns the ID of the last-writer-wins write from which r was derived by one or more Paxos updates.
-// It returns zero if r records no such write.
+// IDOfWriteReplacedByPaxos returns the ID of the last-writer-wins write from which r was derived by one or more
+// Paxos updates. It returns zero if r records no such write.
 func IDOfWriteReplacedByPaxos(r *replica.Record) vclock.Dot {
 	s, found := paxosSiblingOf(r)
 	if h := decodeHeaderWithoutReceipts(&s); found && h.SincePlain {

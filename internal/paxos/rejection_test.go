@@ -19,16 +19,17 @@ func TestObjection(t *testing.T) {
 		before      func(*Acceptor)
 		newer, want vclock.Dot
 	}{
-		"a vote":                           {func(*Acceptor) {}, vclock.Dot{}, vclock.Dot{}},
-		"a later plain write":              {func(*Acceptor) {}, later, later},
-		"a promise":                        {promise, vclock.Dot{}, WriteIDForBallot(ballotOf(2) + uint64(WasVisible))},
-		"a promise, then a plain write":    {promise, later, WriteIDForBallot(above)},
-		"a promise that has been swept":    {func(a *Acceptor) { promise(a); a.ForgetPromises(now, slices.Concat(a.Promises())) }, later, WriteIDForBallot(above)},
-		"a strong write began with it":     {func(a *Acceptor) { a.MarkWriteReplacedByPaxos(token, IDOfWriteReplacedByPaxos(&builtOn)) }, later, WriteIDForBallot(above + uint64(WasVisible))},
-		"the owner has crashed since":      {func(a *Acceptor) { a.RaiseRangePromise(token, token, ballotOf(2)+1) }, later, WriteIDForBallot(above + uint64(VisibilityUnknown))},
-		"the owner has restarted since":    {func(a *Acceptor) { a.SetRestartTimestamp(write.Stamp) }, later, WriteIDForBallot(above + uint64(VisibilityUnknown))},
-		"a read has had it stored earlier": {func(a *Acceptor) { a.MarkWriteReceivedIndirectly(token, write); promise(a) }, later, vclock.Dot{}},
-		"but not in time for a ballot":     {func(a *Acceptor) { promise(a); a.MarkWriteReceivedIndirectly(token, write) }, later, WriteIDForBallot(above + uint64(WasVisible))},
+		"a vote":                        {func(*Acceptor) {}, vclock.Dot{}, vclock.Dot{}},
+		"a later plain write":           {func(*Acceptor) {}, later, later},
+		"a promise":                     {promise, vclock.Dot{}, WriteIDForBallot(ballotOf(2) + uint64(WasVisible))},
+		"a promise, then a plain write": {promise, later, WriteIDForBallot(above)},
+		"a promise that has been swept": {func(a *Acceptor) { promise(a); a.ForgetPromises(now, slices.Concat(a.Promises())) }, later, WriteIDForBallot(above)},
+		"a strong write began with it":  {func(a *Acceptor) { a.MarkWriteReplacedByPaxos(token, IDOfWriteReplacedByPaxos(&builtOn)) }, later, WriteIDForBallot(above + uint64(WasVisible))},
+		"the owner has crashed since":   {func(a *Acceptor) { a.RaiseRangePromise(token, token, ballotOf(2)+1) }, later, WriteIDForBallot(above + uint64(VisibilityUnknown))},
+		"the owner has restarted since": {func(a *Acceptor) { a.SetRestartTimestamp(write.Stamp) }, later, WriteIDForBallot(above + uint64(VisibilityUnknown))},
+		"a read has had it stored earlier": {func(a *Acceptor) { a.MarkWriteReceivedIndirectly(token, write); promise(a) },
+			later, vclock.Dot{}},
+		"but not in time for a ballot": {func(a *Acceptor) { promise(a); a.MarkWriteReceivedIndirectly(token, write) }, later, WriteIDForBallot(above + uint64(WasVisible))},
 	} {
 		a := new(Acceptor)
 		c.before(a)

@@ -66,7 +66,8 @@ func TestReplaceKeepsReceipts(t *testing.T) {
 	old := vclock.Set{}.Write(vclock.History{}, vclock.Sibling{Dot: vclock.Dot{Stamp: 1, Actor: 1}})
 	p := Proposal{Node: 1}
 	strong := p.BuildRecordAndMarkSent(&PrepareResult{Ballot: written, Set: old}, ProposedValue{})
-	for want, seen := range map[WriteOutcome]vclock.Set{Applied: strong, Unknown: (&PrepareResult{Ballot: lost, Set: old}).BuildNoOpRecord()} {
+	for want, seen := range map[WriteOutcome]vclock.Set{Applied: strong,
+		Unknown: (&PrepareResult{Ballot: lost, Set: old}).BuildNoOpRecord()} {
 		causal := seen.Write(seen.History, vclock.Sibling{Dot: vclock.Dot{Stamp: lost + stampsPerBallot, Actor: 2}})
 		f := PrepareResult{Ballot: sealed, Set: strong}
 		f.SetValuesToPropose(f.MergeCausalWrite(causal, VersionOf(seen)))

@@ -66,7 +66,8 @@ var (
 func firstCounter() vclock.Set {
 	state := must(crdt.State{}.Apply(crdt.Mutation{Kind: crdt.CounterKind, Delta: 50_000}, WriteIDForBallot(ballotOf(0))))
 	p := Proposal{Node: mostCalls}
-	return p.BuildRecordAndMarkSent(&PrepareResult{Ballot: ballotOf(0)}, ProposedValue{Sibling: vclock.Sibling{Value: state.Append(nil)}, Causal: true})
+	return p.BuildRecordAndMarkSent(&PrepareResult{Ballot: ballotOf(0)},
+		ProposedValue{Sibling: vclock.Sibling{Value: state.Append(nil)}, Causal: true})
 }
 
 var deadline = now.Add(time.Minute)

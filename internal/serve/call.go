@@ -51,7 +51,6 @@ func (c *clientCall) workDeadline(now time.Time) time.Time {
 	return now.Add(min(left-min(left/marginDivisor, maxMargin), c.server.life.MaxRequest))
 }
 
-// executeAndReply executes the call and sends its reply.
 func (c *clientCall) executeAndReply() {
 	defer wire.FreeEntries(c.q.Entries)
 	if c.q.Op.IsRead() {

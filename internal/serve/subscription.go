@@ -151,8 +151,8 @@ func (s *subscription) serve(first *clientCall) {
 	}
 }
 
-// serveListenOrSubscribe stores a Listen request to be answered later, or executes a Subscribe request. It returns false if the
-// subscription should end.
+// serveListenOrSubscribe stores a Listen request to be answered later, or executes a Subscribe request. It returns
+// false if the subscription should end.
 func (s *subscription) serveListenOrSubscribe(c *clientCall) (keepServing bool) {
 	if c.q.Op == wire.Listen && s.listener == nil {
 		s.listener = c

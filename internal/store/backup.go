@@ -94,7 +94,6 @@ func checkOutsideEngineDir(fsys vfs.FS, target string) error {
 	return nil
 }
 
-// toPublicBackupError converts an error from making a backup to the corresponding public error.
 func toPublicBackupError(ctx context.Context, err error) error {
 	switch {
 	case err == nil:

@@ -255,8 +255,8 @@ func (b *PaxosPromises) DiscardObsoletePromises() {
 	b.discardObsoletePromises(b.sweeps.Add(1)%fullSweepEvery == 0)
 }
 
-// discardObsoletePromises discards obsolete Paxos promises. If thorough is false, it may keep an old promise rather than read
-// the key from disk to check it.
+// discardObsoletePromises discards obsolete Paxos promises. If thorough is false, it may keep an old promise rather
+// than read the key from disk to check it.
 func (b *PaxosPromises) discardObsoletePromises(thorough bool) {
 	s := b.store
 	obsolete, promises := b.Promises()

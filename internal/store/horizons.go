@@ -271,8 +271,9 @@ type retiredWriterIDs struct {
 }
 
 func newHorizonTable(n int) *horizonTable {
-	return &horizonTable{shift: 64 - bits.TrailingZeros(uint(n)), closed: make(partitionTimestamps, n), gcHorizons: make(partitionTimestamps, n),
-		purgeable: make(partitionTimestamps, n), inSyncUpTo: make(partitionTimestamps, n), ended: make([]atomic.Pointer[retiredWriterIDs], n)}
+	return &horizonTable{shift: 64 - bits.TrailingZeros(uint(n)), closed: make(partitionTimestamps, n),
+		gcHorizons: make(partitionTimestamps, n), purgeable: make(partitionTimestamps, n), inSyncUpTo: make(partitionTimestamps, n),
+		ended: make([]atomic.Pointer[retiredWriterIDs], n)}
 }
 
 // currentTable returns the horizon table, creating it if necessary. An epoch must be installed.

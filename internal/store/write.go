@@ -510,8 +510,8 @@ func (s *Store) recordIfNoSpaceError(err error) {
 	}
 }
 
-// RecentlyRanOutOfSpace reports whether a write recently failed for lack of disk space. The free byte count may not show this,
-// for example if inodes or a quota ran out, or if the files that did not fit were deleted again.
+// RecentlyRanOutOfSpace reports whether a write recently failed for lack of disk space. The free byte count may not
+// show this, for example if inodes or a quota ran out, or if the files that did not fit were deleted again.
 func (s *Store) RecentlyRanOutOfSpace() bool {
 	at := s.noSpaceAt.Load()
 	return at != nil && run.Since(*at) < noSpaceWindow

@@ -422,9 +422,9 @@ func (c *cacheSizeEstimator) estimatedBytes() int64 {
 	return int64(min(float64(c.size)*float64(c.hi-c.lo)/float64(c.reached-c.lo), 1<<60))
 }
 
-// enforceLimitOnPredictedSizeLocked records the size that a scan predicts for the watch cache, and ends the cache early if it
-// clearly will not fit in memory. The predictions of a read quorum must agree, because a minority of owners may have
-// missed deletes and overestimate the size.
+// enforceLimitOnPredictedSizeLocked records the size that a scan predicts for the watch cache, and ends the cache
+// early if it clearly will not fit in memory. The predictions of a read quorum must agree, because a minority of
+// owners may have missed deletes and overestimate the size.
 func (s *ownerSyncState) enforceLimitOnPredictedSizeLocked(bytes int64) {
 	f := s.cache
 	s.expectedBytes = bytes

@@ -91,7 +91,8 @@ func (a Authenticator) refuseIfUnsafeWithoutToken(r *http.Request) *Problem {
 		return newForbiddenProblem(wording.Of("without credentials only loopback is served; give the server " +
 			"{a token, have it verify client certificates against ClientCAs, or set Options.Authenticated if it checks callers itself|--token or --client-ca}"))
 	case isOpenToDNSRebinding(r.Host):
-		return newForbiddenProblem("without credentials the Host must be localhost or an IP address; use one of these, or give the server a token")
+		return newForbiddenProblem(
+			"without credentials the Host must be localhost or an IP address; use one of these, or give the server a token")
 	}
 	return nil
 }

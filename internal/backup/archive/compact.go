@@ -101,8 +101,8 @@ func groupSegmentsForCompaction(segments []*Upload, mixLevels bool, retention ti
 	return groups
 }
 
-// countSegmentsForOneCompaction returns how many of the leading segments fit into one compaction, and whether that compaction has
-// reached a limit.
+// countSegmentsForOneCompaction returns how many of the leading segments fit into one compaction, and whether that
+// compaction has reached a limit.
 func countSegmentsForOneCompaction(segments []*Upload, mixLevels bool, retention time.Duration) (n int, full bool) {
 	first := segments[0]
 	maxSpan := max(RetentionGracePeriod(retention), time.Minute).Milliseconds()

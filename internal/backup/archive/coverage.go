@@ -35,9 +35,9 @@ import (
 //	 └─ caughtUpOwners ── baseBackup.caughtUpOwners                           for the status
 //
 // So any change to which owners count belongs in fullyArchivedSpansOfOwner. If that function uses more facts about a
-// partition, History.hashPartitionHistory must hash them, or assertSameRestorableTimes fails. assertReportedTimeIsRestorable fails if
-// the two branches disagree. No assertion can see which writes a gap has lost, so each race below names a test that
-// reproduces it, and TestSimArchive compares restores with the writes.
+// partition, History.hashPartitionHistory must hash them, or assertSameRestorableTimes fails.
+// assertReportedTimeIsRestorable fails if the two branches disagree. No assertion can see which writes a gap has
+// lost, so each race below names a test that reproduces it, and TestSimArchive compares restores with the writes.
 //
 // Invariants:
 //   - Coverage is conservative. Any write that may be hidden by a gap in a log, an interval without log segments or
@@ -209,7 +209,9 @@ func (c *partitionSetCoverage) fullyArchivedSpansPerOwner(
 
 // caughtUpOwners returns the owners of the period t whose data is fully archived up to their newest log segment.
 // earlierWritesArchived says whether the archive has all writes from before that period.
-func (c *partitionSetCoverage) caughtUpOwners(t *ownershipInterval, held, logged map[int32]Spans, earlierWritesArchived bool) (uids []uint64) {
+func (c *partitionSetCoverage) caughtUpOwners(
+	t *ownershipInterval, held, logged map[int32]Spans, earlierWritesArchived bool,
+) (uids []uint64) {
 	for _, owner := range t.epoch.Ring.Owners(c.partition) {
 		last := c.history.LastLogSegment(t.epoch.Members[owner].UID)
 		if last == nil {

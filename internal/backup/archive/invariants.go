@@ -11,7 +11,8 @@ import (
 // This file asserts the invariants of coverage.go and prune.go when the build tag "invariants" is set. Each check
 // computes its answer differently from the code that it checks. The checks use only the headers in memory.
 
-// assertCoverageInvariants asserts that the restorable times computed for each partitionSetCoverage satisfy their invariants.
+// assertCoverageInvariants asserts that the restorable times computed for each partitionSetCoverage satisfy their
+// invariants.
 func (h *History) assertCoverageInvariants(ownerChangeEpochs []uint64) {
 	for _, c := range h.classes {
 		c.assertSameRestorableTimes(ownerChangeEpochs)

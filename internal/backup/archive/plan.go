@@ -15,7 +15,7 @@ type readPlan struct {
 	sources []uploadToReplay
 }
 
-// A uploadToReplay is a log segment or incremental backup that a restore reads. The restore ignores the records that
+// An uploadToReplay is a log segment or incremental backup that a restore reads. The restore ignores the records that
 // were logged later than the cutoff field.
 type uploadToReplay struct {
 	*Upload

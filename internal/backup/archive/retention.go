@@ -106,8 +106,8 @@ func (h *History) planRetention(from, backupSpacingMillis int64) *retentionPlan 
 	return r
 }
 
-// mustKeepBaseOrPlacement reports whether u is a base backup or a placement that must be kept. A placement lists the owners of
-// each partition, and is kept while a retained log segment may refer to it.
+// mustKeepBaseOrPlacement reports whether u is a base backup or a placement that must be kept. A placement lists the
+// owners of each partition, and is kept while a retained log segment may refer to it.
 func (r *retentionPlan) mustKeepBaseOrPlacement(u *Upload) bool {
 	if u.Kind != Placement {
 		return r.bases[u]

@@ -90,8 +90,8 @@ func missingWritesError(kind error, cause string, nearest int64) error {
 		"to keep what is left of them, restore {with AllowPartial|with --allow-partial}", cause, FormatTime(nearest))
 }
 
-// checkNoNeededObjectIsBad returns an error if the view may lack records because an object is missing or corrupt. Objects that
-// end by the time v.Reached do not matter, since the view is complete up to then. If the view also reads the
+// checkNoNeededObjectIsBad returns an error if the view may lack records because an object is missing or corrupt.
+// Objects that end by the time v.Reached do not matter, since the view is complete up to then. If the view also reads the
 // uploads of a parent cluster, those are checked too.
 func (v *PointInTimeView) checkNoNeededObjectIsBad(cluster string) error {
 	for _, f := range v.catalog.Defects {
@@ -101,7 +101,9 @@ func (v *PointInTimeView) checkNoNeededObjectIsBad(cluster string) error {
 	}
 	h := v.history
 	o := v.history.Origin
-	inherits := slices.ContainsFunc(h.classes, func(c *partitionSetCoverage) bool { return c.chooseBaseBackup(v.Reached, v.At).upload == nil })
+	inherits := slices.ContainsFunc(h.classes, func(c *partitionSetCoverage) bool {
+		return c.chooseBaseBackup(v.Reached, v.At).upload == nil
+	})
 	switch {
 	case h.parent == nil || !inherits || o.Partial:
 		return nil
@@ -112,8 +114,8 @@ func (v *PointInTimeView) checkNoNeededObjectIsBad(cluster string) error {
 	return err
 }
 
-// checkUploadLagWithinLimit returns an error if the newest archived write is much later than the latest restorable time. That
-// happens when some owners stop uploading, without a clean shutdown, while others continue.
+// checkUploadLagWithinLimit returns an error if the newest archived write is much later than the latest restorable
+// time. That happens when some owners stop uploading, without a clean shutdown, while others continue.
 func (v *PointInTimeView) checkUploadLagWithinLimit() error {
 	written := TimestampToMillis(v.history.highestStamp)
 	enough := written - (maxCoverageLag + v.catalog.MaxLogUploadInterval()).Milliseconds()

@@ -75,7 +75,7 @@ type Archiver struct {
 	}
 }
 
-// A archivingStage is a part of the archiver's work whose last error is tracked separately.
+// An archivingStage is a part of the archiver's work whose last error is tracked separately.
 type archivingStage int
 
 const (

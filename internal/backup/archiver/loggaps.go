@@ -75,9 +75,10 @@ func (a *Archiver) loadGapTimestampRanges() {
 // the overflow, and next is the first batch after it.
 func (a *Archiver) recordBufferOverflow(ended store.ArchivedSegment, next *logBatch) {
 	bound := gapTimestampRange{
-		UnarchivedTimestampBound: store.UnarchivedTimestampBound{Stream: ended.Stream, Through: ended.Through, Stamp: next.gap.floorOfDropped},
-		ceiling:                  next.gap.ceiling,
-		generation:               a.store.EpochAndLossCount(0),
+		UnarchivedTimestampBound: store.UnarchivedTimestampBound{Stream: ended.Stream, Through: ended.Through,
+			Stamp: next.gap.floorOfDropped},
+		ceiling:    next.gap.ceiling,
+		generation: a.store.EpochAndLossCount(0),
 	}
 	pin := a.store.Hold.PinnedPosition()
 	isRecovering := a.store.Damage.NeedsRecovery()
@@ -152,8 +153,8 @@ func (a *Archiver) planBackupForGap(s *auditSnapshot, gap archive.LogGap) *gapBa
 	return fill
 }
 
-// saveUnarchivedLowerBounds periodically saves a lower bound for the timestamps of the writes that are not archived yet. After
-// a crash, the node then has to back up only the records above that bound.
+// saveUnarchivedLowerBounds periodically saves a lower bound for the timestamps of the writes that are not archived
+// yet. After a crash, the node then has to back up only the records above that bound.
 func (a *Archiver) saveUnarchivedLowerBounds() {
 	var saved uint64
 	for a.life.SleepUnlessStopped(floorInterval + a.store.Self.TimerJitter()) {

@@ -134,7 +134,8 @@ func (up *logUploader) flush(ctx context.Context, when flushMode) error {
 	return up.uploadBatch(ctx, when == flushAtClose)
 }
 
-// shouldAdvanceTombstoneRetention reports whether to advance the pin, the log position from which the store retains tombstones.
+// shouldAdvanceTombstoneRetention reports whether to advance the pin, the log position from which the store retains
+// tombstones.
 //
 // A missing pin, or one from before a change of owners, is updated immediately. Until then the node could not fill a
 // log gap for its new partitions, because that requires having owned them since the pin.

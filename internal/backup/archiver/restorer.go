@@ -130,8 +130,8 @@ func (r *Restorer) chooseRestorePoint() {
 	r.choice.Store(&c)
 }
 
-// checkMayWriteTargetArchive returns an error if the new cluster may not write to its archive. An unreachable bucket is an error
-// only during a restore.
+// checkMayWriteTargetArchive returns an error if the new cluster may not write to its archive. An unreachable bucket
+// is an error only during a restore.
 func (r *Restorer) checkMayWriteTargetArchive(ctx context.Context, origin archive.RestorePoint) error {
 	if r.Source == nil {
 		var cancel context.CancelFunc

@@ -65,8 +65,8 @@ type memberProgressReport struct {
 func (a *Archiver) localReport() memberProgressReport {
 	last := a.lastLogSegment()
 	known := a.lastAuditResult()
-	r := memberProgressReport{Through: last.Through, Current: last.Through, Stream: last.Stream, Placement: known.placement, Audited: known.at,
-		Covered: known.covered[max(len(known.covered)-maxSpans, 0):]}
+	r := memberProgressReport{Through: last.Through, Current: last.Through, Stream: last.Stream, Placement: known.placement,
+		Audited: known.at, Covered: known.covered[max(len(known.covered)-maxSpans, 0):]}
 	if last.Idle {
 		// Read the time before checking for writes, so that no earlier write is overlooked.
 		now := a.collector.now()
@@ -251,7 +251,9 @@ func (a *Archiver) explainStall(v *cluster.View, reports []memberProgressReport,
 //
 // Each member reports which owners it found to be fully archived on top of a base backup. Members may have used
 // different base backups, so each report is evaluated separately, and the latest result is returned.
-func latestRestorableMillis(v *cluster.View, reports []memberProgressReport, archivedUntil func(*memberProgressReport) int64) (until int64) {
+func latestRestorableMillis(
+	v *cluster.View, reports []memberProgressReport, archivedUntil func(*memberProgressReport) int64,
+) (until int64) {
 	// A member running version 0.4.0 reports no log stream ID, so other members cannot list it as fully archived.
 	// Trust its own report instead. sinceOfOlder is the time from which all such reports hold.
 	var sinceOfOlder int64

@@ -164,8 +164,9 @@ func mergeSources(all []*source, r *ring.Ring, lo, hi uint64, yield func(lsm.Rec
 	}
 }
 
-// mergeRecordsOfKey merges the sources' records of a key in the given partition. If an intact owner lacks a value that is older than
-// its tombstone GC horizon, the value was deleted and purged there, so mergeRecordsOfKey deletes it too (invariant I5).
+// mergeRecordsOfKey merges the sources' records of a key in the given partition. If an intact owner lacks a value
+// that is older than its tombstone GC horizon, the value was deleted and purged there, so mergeRecordsOfKey deletes
+// it too (invariant I5).
 func mergeRecordsOfKey(sources []*cursor, key []byte, partition int) (_ lsm.Record, err error) {
 	var all replica.Record
 	for _, src := range sources {

@@ -194,8 +194,8 @@ func (t *Tally) mergeAndTrimGroups(limit int) {
 	t.groups = merged
 }
 
-// CorrectLargestGroupSizes keeps only the maxLargest largest key groups. It calls the given function for each, largest first,
-// and stores the result as the group's size.
+// CorrectLargestGroupSizes keeps only the maxLargest largest key groups. It calls the given function for each,
+// largest first, and stores the result as the group's size.
 func (t *Tally) CorrectLargestGroupSizes(correct func(KeyGroupSize) report.Size) {
 	t.mergeAndTrimGroups(maxSampledGroups)
 	slices.SortFunc(t.groups, func(a, b KeyGroupSize) int { return compareLargestFirst(a.NamedSize, b.NamedSize) })

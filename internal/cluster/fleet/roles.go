@@ -118,7 +118,6 @@ func (p *rolePlanner) reinstateReturnedOwners() {
 	}
 }
 
-// memberIndexesByDataCentre returns the member indexes, grouped by data centre.
 func memberIndexesByDataCentre(e *topology.Epoch) (all [][]int) {
 	for i, m := range e.Members {
 		c := slices.IndexFunc(all, func(c []int) bool { return e.Members[c[0]].DataCenter == m.DataCenter })

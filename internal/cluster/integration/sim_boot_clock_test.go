@@ -52,7 +52,8 @@ func TestSimWrongClockAtBootLeavesNoTrace(t *testing.T) {
 					time.Sleep(10 * time.Second)
 					c.Skew(1, 0)
 					sim.WaitUntil(c, time.Minute, "the node heals", well)
-					require.Less(t, probe.ClockUpperBound(c.Node(1).DB()), probe.Store(c.Node(0).DB()).Clock.TimestampAtNowPlus(time.Minute))
+					require.Less(t, probe.ClockUpperBound(c.Node(1).DB()),
+						probe.Store(c.Node(0).DB()).Clock.TimestampAtNowPlus(time.Minute))
 				})
 			})
 		}

@@ -117,7 +117,8 @@ func overtakenAtAll(t *testing.T, c *kvtest.Cluster) error {
 	}
 	for key, write := range writes {
 		last := probe.Store(db(c, 2))
-		dot := vclock.Dot{Stamp: last.Clock.TimestampAtNowPlus(100 * time.Millisecond), Actor: last.Self.LastWriterWinsActor(paxos.Tentative)}
+		dot := vclock.Dot{Stamp: last.Clock.TimestampAtNowPlus(100 * time.Millisecond),
+			Actor: last.Self.LastWriterWinsActor(paxos.Tentative)}
 		copyTo(t, c, 2, key, replica.Record{Dot: dot, Value: []byte("concurrent")})
 		require.NoError(t, write(key))
 		if it, err := db(c, 0).Get(ctx, key, kvstore.All); string(it.Value) != "concurrent" {

@@ -102,7 +102,9 @@ func (o *Owner) readMany(limits *replySizeLimiter, q *replica.ManyRequest, deadl
 			if next == len(keys) || admit(tokens[next]) != replica.OK {
 				continue
 			}
-			err := o.store.VisitRecordWithDeadline(keys[next], deadline, func(c store.LocalRecord) { answer(limits.admitRecord(&c), &c.Record) })
+			err := o.store.VisitRecordWithDeadline(keys[next], deadline, func(c store.LocalRecord) {
+				answer(limits.admitRecord(&c), &c.Record)
+			})
 			if err != nil {
 				answer(errs.ToStatus(err), nil)
 			}

@@ -47,7 +47,9 @@ func queued(t *testing.T, seed uint64, set func(*kvstore.Options)) []check.Viola
 		require.NoError(c.T, err)
 		done := int64(len(it.Siblings()) - 1)
 		require.Positive(c.T, done)
-		return check.LivenessViolations(nil, check.LivenessRequirements{Peaks: []check.PeakAndLimit{{Name: "writes done", Value: done, Limit: 4}}})
+		return check.LivenessViolations(nil, check.LivenessRequirements{
+			Peaks: []check.PeakAndLimit{{Name: "writes done", Value: done, Limit: 4}},
+		})
 	})
 }
 

@@ -54,7 +54,8 @@ func TestAChangeThatABallotHasMergedLendsItNoExpiry(t *testing.T) {
 	found := paxos.PrepareResult{Ballot: 128}
 	found.Set, _ = found.Set.Replace(vclock.Version{}, vclock.Sibling{Dot: low, Value: state.Append(nil)})
 	next := vclock.Sibling{Value: change(state, paxos.WriteIDForBallot(found.Ballot)).Append(nil), Deadline: 1000}
-	sent := found.WithReplacedCausalSiblings(new(paxos.Proposal).BuildRecordAndMarkSent(&found, paxos.ProposedValue{Sibling: next, Causal: true}))
+	sent := found.WithReplacedCausalSiblings(
+		new(paxos.Proposal).BuildRecordAndMarkSent(&found, paxos.ProposedValue{Sibling: next, Causal: true}))
 	require.Len(t, sent.Siblings, 2)
 	require.EqualValues(t, 1000, LatestExpiryMillis(LiveValues(sent, time.UnixMilli(1))))
 	require.Empty(t, LiveValues(sent, time.UnixMilli(1000)))

@@ -54,7 +54,8 @@ func TestProcess(t *testing.T) {
 // A page is also read while another caller loads the index. That says nothing about memory.
 func TestIndexes(t *testing.T) {
 	read := func(m lsm.Metrics) ResourceUsage {
-		all := UsageSources{FS: vfs.NewMem(1), Engine: func() lsm.Metrics { return m }, Watched: func() int64 { return 0 }}.measureResources()
+		all := UsageSources{FS: vfs.NewMem(1), Engine: func() lsm.Metrics { return m },
+			Watched: func() int64 { return 0 }}.measureResources()
 		return all[slices.IndexFunc(all, func(r ResourceUsage) bool { return r.Resource == "indexes" })]
 	}
 	ample := read(lsm.Metrics{MetadataBytes: 100, CacheCapacity: 900, PageReads: 1})

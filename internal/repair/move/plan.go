@@ -41,8 +41,8 @@ func replicaShortfallError(why string) error {
 	return errs.Invalidf("%s, which {Change.KeepReplicas|--keep-replicas} forbids; add a node first, or in the same change", why)
 }
 
-// refuseOrWarnIfTooFewReplicas checks whether the membership change in next would leave keys with too few replicas. If so, it
-// returns an error when failIfTooFew is set, and logs a warning otherwise.
+// refuseOrWarnIfTooFewReplicas checks whether the membership change in next would leave keys with too few replicas.
+// If so, it returns an error when failIfTooFew is set, and logs a warning otherwise.
 func (m *Mover) refuseOrWarnIfTooFewReplicas(next *topology.Epoch, failIfTooFew bool) error {
 	after, _, err := next.Plan()
 	if err != nil {

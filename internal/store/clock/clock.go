@@ -156,8 +156,8 @@ func (c *Clock) TimestampAtNowPlus(offset time.Duration) uint64 {
 // StampAheadOfWallClock returns the timestamp for the wall time plus lead. If the wall clock seems wrong, it falls
 // back to TimestampAtNowPlus.
 //
-// Prefer it to TimestampAtNowPlus when advancing the clock. Just after startup, TimestampAtNowPlus adds to the last timestamp,
-// so each advance would push the clock further ahead.
+// Prefer it to TimestampAtNowPlus when advancing the clock. Just after startup, TimestampAtNowPlus adds to the last
+// timestamp, so each advance would push the clock further ahead.
 func (c *Clock) StampAheadOfWallClock(lead time.Duration) uint64 {
 	if wall := c.life.Clock(); c.PhysicalTime().Sub(wall).Abs() <= c.life.MaxClockOffset {
 		return vclock.NewStamp(wall.Add(lead))

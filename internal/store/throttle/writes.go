@@ -125,7 +125,8 @@ func (t *Throttle) collectWriteStatsIfDue(now time.Time) {
 	}
 }
 
-// collectWriteStatsIfDueLocked is like collectWriteStatsIfDue, but t.mu must be held. It must precede each use of t.mu.state.
+// collectWriteStatsIfDueLocked is like collectWriteStatsIfDue, but t.mu must be held. It must precede each use of
+// t.mu.state.
 func (t *Throttle) collectWriteStatsIfDueLocked(now time.Time) {
 	// Do not collect again if the caller's time is just one interval behind. That happens when it read the
 	// clock just before the last collection.

@@ -20,7 +20,7 @@ import (
 // maxSeeds is how many seeds RequireBugsDetected tries before it gives up on a bug.
 const maxSeeds = 200
 
-// A InjectedBug is a deliberate defect that a simulation must detect: a disabled safety rule, or an option that weakens a
+// An InjectedBug is a deliberate defect that a simulation must detect: a disabled safety rule, or an option that weakens a
 // guarantee.
 type InjectedBug struct {
 	Name string

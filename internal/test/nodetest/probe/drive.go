@@ -91,8 +91,9 @@ func AddToSetDuringPurge(db *kvstore.DB, key, element string) error {
 	if err = cmp.Or(err, DeleteAndPurge(db, key)); err != nil {
 		return err
 	}
-	_, failed := coordinatorOf(db).MutateCausal(ctx, coord.Write{Key: key, Mutation: &crdt.Mutation{Kind: crdt.SetKind, Add: []string{element}},
-		Options: coord.Options{Level: coord.LocalQuorum}}, base.Record)
+	_, failed := coordinatorOf(db).MutateCausal(ctx,
+		coord.Write{Key: key, Mutation: &crdt.Mutation{Kind: crdt.SetKind, Add: []string{element}},
+			Options: coord.Options{Level: coord.LocalQuorum}}, base.Record)
 	return failed
 }
 
@@ -183,7 +184,8 @@ func StoreHint(db *kvstore.DB, r replica.KeyRecord, owner uint64) {
 func StoreSloppyHint(db *kvstore.DB, key string, member uint64, clockOffset time.Duration) replica.Status {
 	rec := replica.Record{Dot: vclock.Dot{Stamp: Store(db).Clock.TimestampAtNowPlus(clockOffset), Actor: 1}, Value: []byte("v")}
 	kept := make(chan replica.Status, 1)
-	(*nestedFieldPointer[*hints.Hints](db, "hints")).StoreSloppyHint(Store(db).Place().Number, replica.KeyRecord{Key: []byte(key), Record: rec},
+	(*nestedFieldPointer[*hints.Hints](db, "hints")).StoreSloppyHint(Store(db).Place().Number,
+		replica.KeyRecord{Key: []byte(key), Record: rec},
 		[]uint64{member}, func(s replica.Status) { kept <- s })
 	return <-kept
 }

@@ -21,8 +21,8 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// nestedFieldPointer returns the address of a nested, possibly unexported field of the struct that p points to. It panics if the
-// field does not exist or its type is not T.
+// nestedFieldPointer returns the address of a nested, possibly unexported field of the struct that p points to. It
+// panics if the field does not exist or its type is not T.
 func nestedFieldPointer[T any](p any, names ...string) *T {
 	v := reflect.ValueOf(p)
 	for _, name := range names {
