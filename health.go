@@ -127,7 +127,7 @@ func (db *DB) checkServingState() error {
 	lacking := db.store.Damage.IncompletePartitions()
 	if !refuses {
 		// Missed writes make the node unhealthy too, but only if it has the disk space to catch up.
-		lacking = db.repair.PendingRepairsWithinDataCentre().Union(lacking)
+		lacking = db.repair.PartitionsBehindLocalOwners().Union(lacking)
 	}
 	if n := v.Held.Intersect(lacking).Len(); n > 0 && !standby {
 		return notReadyf("this node lacks data of %d partitions, which it has to get from their other owners; if the number does not fall, the status has advice",

@@ -301,7 +301,7 @@ func (db *DB) closeComponents(lastUpload func()) error {
 
 // waitAndLogIfSlow calls wait, and logs a warning if wait takes long.
 func (db *DB) waitAndLogIfSlow(what string, wait func()) {
-	run.WaitWithReports(wait, func() {
+	run.WaitAndReportIfSlow(wait, func() {
 		db.opts.Logger.Warn(wording.Of("kvstore: {Close|stopping} waits"), "directory", db.store.Dir(), "for", what)
 	})
 }

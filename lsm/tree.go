@@ -215,7 +215,7 @@ func (t *Tree) Close() error {
 
 // waitAndWarnIfSlow calls wait, and logs a warning if that takes long.
 func (t *Tree) waitAndWarnIfSlow(what string, wait func()) {
-	work.WaitWithReports(wait, func() { t.o.Logger.Warn("lsm: Close waits", "directory", t.dir, "for", what) })
+	work.WaitAndReportIfSlow(wait, func() { t.o.Logger.Warn("lsm: Close waits", "directory", t.dir, "for", what) })
 }
 
 // shutDown stops the remaining background work and releases all resources. logLoop must have exited.

@@ -175,7 +175,7 @@ all keys of the cluster are read. A prefix alone leaves out the keys of groups.`
 		if err := selected.validate(); err != nil {
 			return err
 		}
-		if !afterGroup.given && cursor.IsItemNameNotCursor(*after, string(group.Group)) {
+		if !afterGroup.given && cursor.IsItemName(*after, string(group.Group)) {
 			afterGroup = group
 		}
 		var opts []kvstore.ScanOption

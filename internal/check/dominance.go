@@ -122,7 +122,7 @@ func findVersionRegressions(rule string, allOps, ops []Op, isChecked func(*Op) b
 		broken := false
 		switch {
 		case o.Kind == Get:
-			broken = !required.areIncludedIn(seen) && !tombstoneGCExplainsNotFound(allOps, o) && !o.mayHaveLostSiblingsToTTLRenewal(allOps)
+			broken = !required.areIncludedIn(seen) && !tombstoneGCExplainsNotFound(allOps, o) && !o.touchExplainsMissingSiblings(allOps)
 		case o.Replaces != nil && o.Kind == Delete:
 			seen = *o.Replaces
 		case o.Kind == Delete:

@@ -110,9 +110,9 @@ func (c *Cluster) UpdateAdaptiveTimeout(allowance *pace.SlowLinkBackoff, step pa
 	blocked := errs.IsAny(a.Err, errs.Disconnected, errs.Down) && a.Took > c.life.MaxRequest/4
 	switch {
 	case a.Err == nil:
-		allowance.NoteReply(step, a.Took, c.life.MaxRequest)
+		allowance.RecordReply(step, a.Took, c.life.MaxRequest)
 	case a.Err == errs.Timeout, blocked:
-		allowance.NoteTimeout(step)
+		allowance.RecordTimeout(step)
 	}
 }
 

@@ -119,9 +119,9 @@ const (
 	redialWait = 3 * time.Second
 )
 
-// startCheckForUnknownMembers makes a node that is the only voter in e wait for other members before it serves. The
+// startWaitForUnknownMembers makes a node that is the only voter in e wait for other members before it serves. The
 // node may have been started from an old backup, and other members may have joined since.
-func (m *membership) startCheckForUnknownMembers(e *topology.Epoch) {
+func (m *membership) startWaitForUnknownMembers(e *topology.Epoch) {
 	switch {
 	case e.Voters() > 1 || m.cluster.mux == nil:
 	case m.cluster.store.Self.FromBackup:

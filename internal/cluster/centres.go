@@ -59,13 +59,13 @@ func (v *View) countVotersInOwnCentre() (n int) {
 	return n
 }
 
-// updateLocalDataCentreOnlyMode decides whether this node serves only within its own data centre. The node enters
+// updateDataCentreConfinement decides whether this node serves only within its own data centre. The node enters
 // that mode if, since starting, it has reached a majority of the voters there but not of the whole cluster. It
 // leaves the mode once it reaches a cluster-wide majority, or may no longer be a member.
 //
 // A node started from a backup never enters the mode, because its whole centre may have been restored to an old
 // state.
-func (m *membership) updateLocalDataCentreOnlyMode() {
+func (m *membership) updateDataCentreConfinement() {
 	v := m.cluster.View()
 	if v == nil || (!m.cluster.IsConfinedToOwnDataCentre() && m.reachedMajority) {
 		return

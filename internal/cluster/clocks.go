@@ -441,8 +441,8 @@ func (v *View) isVoter(id string) bool {
 	return i >= 0 && v.Standing(i).Votes()
 }
 
-// newestEpoch returns the highest epoch number in the recent clock readings.
-func (c *clockMonitor) newestEpoch() (newest uint64) {
+// newestReportedEpoch returns the highest epoch number in the recent clock readings.
+func (c *clockMonitor) newestReportedEpoch() (newest uint64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for _, r := range c.mu.readings {

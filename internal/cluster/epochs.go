@@ -24,7 +24,7 @@ func (m *membership) openTopologyAgent(self topology.Member, chain []*topology.E
 		Self: self, Name: m.cluster.cfg.Cluster, State: state, Chain: chain, Seed: m.cluster.randomSeed(),
 		Seeds: m.joinableSeeds, Outside: m.isNonMember, TakenFor: 2 * m.cluster.cfg.failureDetectionTime(),
 		Fence: m.cluster.store.JoinFence.BlockRequestsIfEmpty, Unfence: func() { m.shouldLowerJoinFence = true }, Awaited: m.cluster.store.JoinFence.HasWaiters,
-		Address: m.gossipAddr, Gone: m.isMemberGone, Whole: m.isKnownNotRebuilding,
+		Address: m.gossipAddr, Gone: m.isMemberGone, Whole: m.isKnownToHaveData,
 		Terms: m.bootstrapSettings(), Survey: m.surveySeeds,
 	}
 	if m.cluster.SupportsEpochFormat(2) {
@@ -304,9 +304,9 @@ func (m *membership) isMemberGone(member topology.Member) (gone, sure bool) {
 	return gone, gone
 }
 
-// isKnownNotRebuilding reports whether a member is known to have its data. A member that replaces a lost node lacks
+// isKnownToHaveData reports whether a member is known to have its data. A member that replaces a lost node lacks
 // that node's data until it has rebuilt it from the other owners.
-func (m *membership) isKnownNotRebuilding(member topology.Member) bool {
+func (m *membership) isKnownToHaveData(member topology.Member) bool {
 	if member.UID == m.cluster.store.Self.UID {
 		return !m.cluster.store.Damage.IsReplacingLostNode()
 	}

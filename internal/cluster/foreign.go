@@ -276,9 +276,9 @@ func (m *membership) queueInboundConn(c transport.Conn) {
 	}
 }
 
-// reconcileMembershipWithDialer runs in the membership loop after a member of some cluster has dialed this node. If
+// requestDialerEpochIfNeeded runs in the membership loop after a member of some cluster has dialed this node. If
 // necessary, it asks that member for its epoch.
-func (m *membership) reconcileMembershipWithDialer(now time.Time, id *transport.Identity) {
+func (m *membership) requestDialerEpochIfNeeded(now time.Time, id *transport.Identity) {
 	m.discoverSeedClusters(now)
 	switch v := m.cluster.View(); {
 	case v == nil && len(m.discovery.clusters) == 0 && m.seeds.formerEpoch.Load() == nil, v.isNewSingleNodeCluster() && v.isOtherCluster(id):
@@ -389,7 +389,7 @@ func (m *membership) consumeForeignEpochReply(now time.Time, msg []byte) (consum
 		return false, nil
 	}
 	if id, ok := m.findOwnMemberID(e, from); ok {
-		return true, m.retireAsMemberOfOtherCluster(store.MembershipConflict{ID: id, Epoch: e})
+		return true, m.stopServingOnMembershipConflict(store.MembershipConflict{ID: id, Epoch: e})
 	}
 	return true, nil
 }
@@ -426,9 +426,9 @@ func (m *membership) findOwnMemberID(e *topology.Epoch, from string) (id string,
 	return id, ok
 }
 
-// retireAsMemberOfOtherCluster takes the node out of service because another cluster lists it as a member. It saves
+// stopServingOnMembershipConflict takes the node out of service because another cluster lists it as a member. It saves
 // that fact for later starts, and returns the error to report.
-func (m *membership) retireAsMemberOfOtherCluster(c store.MembershipConflict) error {
+func (m *membership) stopServingOnMembershipConflict(c store.MembershipConflict) error {
 	m.cluster.ready.Store(false)
 	m.cluster.trusted.Store(false)
 	if err := m.cluster.store.SaveMembershipConflict(c); err != nil {

@@ -74,9 +74,9 @@ type healthProbe struct {
 	done chan struct{} // closed when the probe is answered or fails
 }
 
-// NoteRead records the latency of a read, or how long the read has been unanswered. Concurrent calls may lose a
+// RecordReadLatency records the latency of a read, or how long the read has been unanswered. Concurrent calls may lose a
 // sample.
-func (n *Node) NoteRead(now time.Time, took time.Duration) {
+func (n *Node) RecordReadLatency(now time.Time, took time.Duration) {
 	h := n.Health
 	took = max(took-n.RoundTrip(), 1)
 	if took < HedgeAfter && h.silent.Load() {
@@ -97,9 +97,9 @@ func (n *Node) NoteRead(now time.Time, took time.Duration) {
 	h.latency.Store(mean + int64(float64(int64(took)-mean)*since/(since+float64(latencyWindow))))
 }
 
-// NoteScanLatency records the latency of a scan request. A slow scan counts as a stalled read. Scans do not affect the
+// RecordScanLatency records the latency of a scan request. A slow scan counts as a stalled read. Scans do not affect the
 // average read latency, because their duration depends on the number of keys.
-func (n *Node) NoteScanLatency(now time.Time, scanLatency time.Duration) {
+func (n *Node) RecordScanLatency(now time.Time, scanLatency time.Duration) {
 	if scanLatency-n.RoundTrip() >= HedgeAfter {
 		n.Health.recordReadStall(now)
 	}
@@ -199,9 +199,9 @@ func (c *Cluster) ProbeTimesOut(ctx context.Context, n *Node) (timedOut bool) {
 	return err != nil && ctx.Err() == nil
 }
 
-// ProbeOverdue reports whether the member has left a health probe unanswered for too long. It does not block, so
+// IsProbeOverdue reports whether the member has left a health probe unanswered for too long. It does not block, so
 // callers poll it. The first call sends the probe.
-func (n *Node) ProbeOverdue() bool {
+func (n *Node) IsProbeOverdue() bool {
 	if n.Local() {
 		return false
 	}

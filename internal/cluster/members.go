@@ -153,7 +153,7 @@ func (m *membership) open(addr string, chain []*topology.Epoch, state []byte) (e
 		m.agent.Join(m.topologyAgentTime(run.Now()))
 		return nil
 	}
-	m.startCheckForUnknownMembers(chain[len(chain)-1])
+	m.startWaitForUnknownMembers(chain[len(chain)-1])
 	m.publishNewEpoch()
 	v := m.cluster.View()
 	m.wasLeaving = v.Self >= 0 && v.Standing(int(v.Self)).Leaving
@@ -217,7 +217,7 @@ func (m *membership) loop() {
 		}
 		m.applyGossipChanges()
 		m.updateReadiness()
-		m.updateLocalDataCentreOnlyMode()
+		m.updateDataCentreConfinement()
 	}
 }
 
@@ -230,7 +230,7 @@ func (m *membership) dispatchEvent(in membershipEvent) error {
 			m.sendGossip(m.gossip.Step(now, in.body))
 		}
 	case in.dialedBy != nil:
-		m.reconcileMembershipWithDialer(now, in.dialedBy)
+		m.requestDialerEpochIfNeeded(now, in.dialedBy)
 	case len(m.pending) > 0:
 		// Drop the event, because the topology agent's earlier state is not on disk yet. The protocol retransmits.
 	case in.call != nil:
@@ -251,7 +251,7 @@ func (m *membership) dispatchEvent(in membershipEvent) error {
 func (m *membership) tick() error {
 	now := run.Now()
 	m.detectSetupProblems(now)
-	m.askPeersIfReachable(now)
+	m.sendReachabilityQueries(now)
 	m.discoverSeedClusters(now)
 	m.retryForeignEpochRequests(now)
 	if m.isGossiping() && !now.Before(m.gossip.Next()) {

@@ -53,7 +53,7 @@ func (c *Cluster) IsOutOfCluster() bool { return c.isDeparting() || c.members.fa
 // current-epoch, one-holder).
 func (m *membership) isCurrentMember() bool {
 	v := m.cluster.View()
-	return v != nil && v.Self >= 0 && m.cluster.clocks.newestEpoch() <= v.Number && m.recentDuplicateNodeError() == nil
+	return v != nil && v.Self >= 0 && m.cluster.clocks.newestReportedEpoch() <= v.Number && m.recentDuplicateNodeError() == nil
 }
 
 // ServingView returns the view in which to coordinate a new call, or an error if the node is not ready.
@@ -233,7 +233,7 @@ func (c *Cluster) NotReadyError() error {
 	if r := m.recentDuplicateNodeError(); r != nil {
 		return fmt.Errorf("%w: %w", errs.NotReady, r)
 	}
-	if newest := c.clocks.newestEpoch(); newest > v.Number {
+	if newest := c.clocks.newestReportedEpoch(); newest > v.Number {
 		return fmt.Errorf("%w: the cluster is in epoch %d, which this node has yet to fetch and store; "+
 			"if that lasts, see that its volume has free space", errs.NotReady, newest)
 	}

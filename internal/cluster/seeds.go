@@ -345,9 +345,9 @@ type reachabilityReports struct {
 	}
 }
 
-// askPeersIfReachable dials the seeds and members without backoff, and asks the connected ones whether they can reach
+// sendReachabilityQueries dials the seeds and members without backoff, and asks the connected ones whether they can reach
 // this node.
-func (m *membership) askPeersIfReachable(t time.Time) {
+func (m *membership) sendReachabilityQueries(t time.Time) {
 	if m.cluster.mux == nil || m.cluster.ready.Load() || t.Before(m.reach.next) {
 		return
 	}

@@ -183,7 +183,7 @@ func (p *paxosPhaseRunner) beginBatch(b *paxosBatch) error {
 func (p *paxosPhaseRunner) appendBatchableCalls(calls []*strongCall) []*strongCall {
 	p.shard().Lock()
 	defer p.shard().Unlock()
-	p.queue.sortQueueIfUpdatesAreSlowLocked()
+	p.queue.reorderSlowUpdatesLocked()
 	for _, c := range p.queue.calls {
 		first := p.queue.calls[0]
 		if (c.causalRecord == nil) != (first.causalRecord == nil) {
@@ -228,7 +228,7 @@ func (b *paxosBatch) nextCallLocked() *strongCall {
 func (c *strongCall) addDecisionToBatch(b *paxosBatch) error {
 	b.next++
 	b.pending.AssignNextCallTimestamp(len(b.calls) - b.next)
-	d, err := c.chooseWriteUnlessAlreadyApplied(b)
+	d, err := c.decideUnlessAlreadyApplied(b)
 	addsValue := d.write != nil && !d.write.Tombstone
 	if err == nil && b.view.AnyFull && addsValue && !c.proposal.HasSentWrite() {
 		err = c.coord.checkFreeSpace(b.targets, b.need, &c.failure)

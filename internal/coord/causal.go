@@ -287,7 +287,7 @@ func (c *Coordinator) applyCausalWriteLocally(
 ) (step causalAttempt, err error) {
 	began := run.Now()
 	// Wait before taking the key lock, so that several writes wait concurrently.
-	c.awaitPendingPaxosRound(ctx, v, w, deadline)
+	c.awaitPendingBallot(ctx, v, w, deadline)
 	unlock := func() {}
 	if defences.KeyLocks {
 		unlock, err = c.applying.Lock(ctx, w.Key, deadline)
@@ -400,13 +400,13 @@ func (c *Coordinator) buildCausalRecord(
 	return step, err
 }
 
-// awaitPendingPaxosRound delays a causal write while this node waits for the accept of a Paxos ballot on the key.
+// awaitPendingBallot delays a causal write while this node waits for the accept of a Paxos ballot on the key.
 // That ballot may write the key's old value again, and the old value would then survive as a sibling of the new
 // value.
 //
 // A write that needs a majority waits only briefly, because it can remove the sibling afterwards. A write at a
 // lower level waits until the ballot finishes or times out.
-func (c *Coordinator) awaitPendingPaxosRound(ctx context.Context, v *cluster.View, w *Write, deadline time.Time) {
+func (c *Coordinator) awaitPendingBallot(ctx context.Context, v *cluster.View, w *Write, deadline time.Time) {
 	replaces := w.Mutation == nil && !w.Seen.Max().IsZero()
 	if replaces && !w.needsMajority(v) {
 		c.owner.AwaitPaxosLeaseEnd(ctx, unsafeKeyBytes(w.Key), deadline)
@@ -516,7 +516,7 @@ func (c *Coordinator) commitCausalWriteWithPaxos(
 	result.version = step.version
 	result.Record = step.record
 	if mustRetry || aboveFloor {
-		result.Record = readResultFromSiblings(out.chosen, 0).Record
+		result.Record = copySiblingsAsGetResult(out.chosen, 0).Record
 	}
 	return result, mustRetry, err
 }

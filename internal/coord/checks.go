@@ -58,7 +58,7 @@ func (c *Coordinator) recordChosenForAssertions(b *ballot, set vclock.Set) {
 	}
 	key := c.scopeKeyToCluster(b.Key)
 	record := replica.FromSet(set)
-	ghost.RecordFact(writeReadByPaxosKey{key, paxos.IDOfWriteReplacedByPaxos(&record)})
+	ghost.RecordFact(writeReadByPaxosKey{key, paxos.ParentWriteID(&record)})
 	if last, ok := ghost.Load(lastChosenBallotKey(key)); !ok || last.(uint64) < b.Ballot {
 		ghost.Store(lastChosenBallotKey(key), b.Ballot)
 	}

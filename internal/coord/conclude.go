@@ -79,7 +79,7 @@ func (p *paxosPhaseRunner) chooseBatchStep(b *paxosBatch) (record vclock.Set, st
 	p.shard().Lock()
 	defer p.shard().Unlock()
 	step = b.summarizeLocked(q).NextAction()
-	q.adjustAfterBatch(b, step)
+	q.adjustForBatchStep(b, step)
 	switch step {
 	case paxos.BatchAnswer:
 		record = found.Set
@@ -140,7 +140,7 @@ func (b *paxosBatch) markWritesSentLocked(q *keyQueue) {
 	for _, call := range q.calls {
 		switch {
 		case call.decidedIn != b:
-			call.proposal.RecordCompetingLocalCall()
+			call.proposal.NoteCompetingLocalCall()
 		case call.out.wrote != nil:
 			call.recordWriteSent(b.Ballot)
 		}

@@ -47,19 +47,19 @@ func (c *Coordinator) putStrong(ctx context.Context, w *Write) (vclock.Version, 
 	case err != nil:
 		return vclock.Version{}, err
 	case out.answer == errs.Conflict:
-		return vclock.Version{}, &ConflictError{Key: w.Key, Held: recordReadInSession(ctx, w.Key, out.held), At: out.at}
+		return vclock.Version{}, &ConflictError{Key: w.Key, Held: markSeenInSession(ctx, w.Key, out.held), At: out.at}
 	case out.answer != nil:
-		recordReadInSession(ctx, w.Key, out.held)
+		markSeenInSession(ctx, w.Key, out.held)
 		return vclock.Version{}, out.answer
 	}
 	session.FromContext(ctx).MarkVersionSeen(w.Key, vclock.Version{Past: out.wrote.History})
 	return paxos.VersionOf(*out.wrote), nil
 }
 
-// recordReadInSession records that the session in ctx has seen the given values of key, and returns them as a record.
+// markSeenInSession records that the session in ctx has seen the given values of key, and returns them as a record.
 // Calls that write nothing use it, because even a failed condition reveals the key's state.
-func recordReadInSession(ctx context.Context, key string, held vclock.Set) replica.Record {
-	record := readResultFromSiblings(held, 0).Record
+func markSeenInSession(ctx context.Context, key string, held vclock.Set) replica.Record {
+	record := copySiblingsAsGetResult(held, 0).Record
 	session.MarkRecordSeen(ctx, key, record)
 	return record
 }
@@ -199,7 +199,7 @@ func (p *strongPut) decideWrite(set vclock.Set, now time.Time) strongCallDecisio
 	w := &p.write
 	alive := siblings.LiveValues(set, now)
 	if err := checkCondition(w, set, alive); err != nil {
-		return decideToAnswerWithoutWriting(set, now, err)
+		return decideToWriteNoValue(set, now, err)
 	}
 	value := &p.call.value
 	*value = paxos.ProposedValue{Sibling: vclock.Sibling{Tombstone: w.Op == OpDelete, Value: w.Value, Deadline: w.ExpiryMillis(now)}}
@@ -223,10 +223,10 @@ func (p *strongPut) decideWrite(set vclock.Set, now time.Time) strongCallDecisio
 	return strongCallDecision{write: value}
 }
 
-// decideToAnswerWithoutWriting returns a decision in which the call writes no value and returns callerErr to its
+// decideToWriteNoValue returns a decision in which the call writes no value and returns callerErr to its
 // caller. If the key's value has expired, the decision also deletes it. Otherwise a node with a slower clock could
 // still read it.
-func decideToAnswerWithoutWriting(set vclock.Set, now time.Time, callerErr error) strongCallDecision {
+func decideToWriteNoValue(set vclock.Set, now time.Time, callerErr error) strongCallDecision {
 	return strongCallDecision{answer: callerErr, expire: siblings.AllExpired(set, now)}
 }
 

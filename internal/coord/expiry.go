@@ -40,7 +40,7 @@ func (c *Coordinator) HasJustExpired(key string, level Level, rec replica.Record
 		return false
 	}
 	set, _ := rec.Set() // The read has already validated the encoding.
-	return len(siblings.LiveValues(set, c.earliestStartOfRunningCalls())) > 0
+	return len(siblings.LiveValues(set, c.earliestPossibleCallStart())) > 0
 }
 
 // HasSiblingJustExpired reports whether one of rec's siblings may have expired during a read at the given level. If
@@ -60,7 +60,7 @@ func (c *Coordinator) HasSiblingJustExpired(key string, level Level, rec *replic
 		return false
 	}
 	set, _ := rec.Set()
-	return siblings.SiblingExpiresBetween(set, c.earliestStartOfRunningCalls(), c.cluster.NowForExpiry()) &&
+	return siblings.SiblingExpiresBetween(set, c.earliestPossibleCallStart(), c.cluster.NowForExpiry()) &&
 		c.levelNeedsMajority(key, level)
 }
 
@@ -83,9 +83,9 @@ func (c *Coordinator) RetryGet(ctx context.Context, key string, level Level) (Ge
 	return got, err
 }
 
-// earliestStartOfRunningCalls returns a lower bound on the start time of every call in flight in the cluster. It
+// earliestPossibleCallStart returns a lower bound on the start time of every call in flight in the cluster. It
 // allows for the request timeout and for clock skew.
-func (c *Coordinator) earliestStartOfRunningCalls() time.Time {
+func (c *Coordinator) earliestPossibleCallStart() time.Time {
 	return c.cluster.NowForExpiry().Add(-c.life.MaxRequest - c.life.MaxClockOffset)
 }
 
@@ -130,7 +130,7 @@ func (c *Coordinator) DeleteExpired(ctx context.Context, key string, read GetRes
 // survive. If the record still holds the inputs of a merged CRDT, the delete overwrites everything instead.
 // Otherwise those inputs could become visible again (rule: replace-when-chosen).
 func decideToDeleteIfExpired(prepared *paxos.PrepareResult, now time.Time) strongCallDecision {
-	d := decideToAnswerWithoutWriting(prepared.Set, now, nil)
+	d := decideToWriteNoValue(prepared.Set, now, nil)
 	if d.expire && !prepared.IsPlain() && !siblings.HasMergedSiblings(prepared.Set) {
 		return strongCallDecision{write: &paxos.ProposedValue{Sibling: deletion.Sibling, Causal: true, Expiry: true}}
 	}

@@ -25,9 +25,9 @@ type refusedReadRepair struct {
 	exclusionFailed bool      // a retry that skipped the owners with the newer record has already failed
 }
 
-// trySkipOwnersWithRecord is called when read repair has failed to copy a record. It makes the next read attempt skip the
+// trySkipHolders is called when read repair has failed to copy a record. It makes the next read attempt skip the
 // owners that hold the record, so that nothing needs repair. It reports whether such an attempt is possible.
-func (l *refusedReadRepair) trySkipOwnersWithRecord(targets []cluster.Target, need replica.Need, holderMask uint64) (canRetry bool) {
+func (l *refusedReadRepair) trySkipHolders(targets []cluster.Target, need replica.Need, holderMask uint64) (canRetry bool) {
 	known := maskOfUIDs(targets, l.holders)
 	l.holders = uidsOf(targets, known|holderMask)
 	someAreNew := holderMask&^known != 0
@@ -45,9 +45,9 @@ type fullDiskOwnerExclusion struct {
 	taken bool
 }
 
-// tryExcludeFullOwners makes the read's next attempt skip the owners with full disks, and reports whether it did.
+// trySkipFullOwners makes the read's next attempt skip the owners with full disks, and reports whether it did.
 // It does so only if a full owner is stale and the remaining owners can form a quorum.
-func (d *fullDiskOwnerExclusion) tryExcludeFullOwners(targets []cluster.Target, need replica.Need, holderMask uint64) bool {
+func (d *fullDiskOwnerExclusion) trySkipFullOwners(targets []cluster.Target, need replica.Need, holderMask uint64) bool {
 	full := maskWhere(targets, func(t cluster.Target) bool { return t.Full })
 	if d.taken || full&^holderMask == 0 || !need.Possible(full|unresponsiveTargetMask(targets, need), len(targets)) {
 		return false

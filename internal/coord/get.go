@@ -34,8 +34,8 @@ type GetResult struct {
 	deadline time.Time
 }
 
-// copyAsReadResult returns rec as a read result with its own copy of the value, so that rec's buffer can be reused.
-func copyAsReadResult(rec replica.Record, gcHorizon uint64) GetResult {
+// copyAsGetResult returns rec as a read result with its own copy of the value, so that rec's buffer can be reused.
+func copyAsGetResult(rec replica.Record, gcHorizon uint64) GetResult {
 	if !rec.Found() {
 		return GetResult{horizon: gcHorizon}
 	}
@@ -43,12 +43,12 @@ func copyAsReadResult(rec replica.Record, gcHorizon uint64) GetResult {
 	return GetResult{Record: rec, horizon: gcHorizon}
 }
 
-// readResultFromSiblings returns a copy of set as a read result. horizon is used only if set is empty.
-func readResultFromSiblings(set vclock.Set, horizon uint64) GetResult {
+// copySiblingsAsGetResult returns a copy of set as a read result. horizon is used only if set is empty.
+func copySiblingsAsGetResult(set vclock.Set, horizon uint64) GetResult {
 	if len(set.Siblings) == 0 {
 		return GetResult{horizon: horizon}
 	}
-	return copyAsReadResult(replica.FromSet(set), 0)
+	return copyAsGetResult(replica.FromSet(set), 0)
 }
 
 // BytesNeededToRead returns the bytes that a reader needs for rec, including space to merge its siblings.
@@ -211,7 +211,7 @@ func (c *Coordinator) getFromOwners(ctx context.Context, r *readRetryState, star
 		}
 		out := r.askOwners(ctx, call, v, targets, need, start)
 		var step readStep
-		step, err = c.chooseAndBeginNextReadStep(ctx, r, v, targets, need, &out)
+		step, err = c.beginNextReadStep(ctx, r, v, targets, need, &out)
 		switch {
 		case err == nil && step == stepAnswer:
 			if invariants.Enabled {
@@ -255,8 +255,8 @@ func (r *readRetryState) askOwners(
 	return call.read(ctx, v, targets, need, digests, &r.failure, start, until)
 }
 
-// chooseAndBeginNextReadStep chooses the step that follows an attempt, and performs any read repair or wait that it needs.
-func (c *Coordinator) chooseAndBeginNextReadStep(
+// beginNextReadStep chooses the step that follows an attempt, and performs any read repair or wait that it needs.
+func (c *Coordinator) beginNextReadStep(
 	ctx context.Context, r *readRetryState, v *cluster.View, targets []cluster.Target, need replica.Need, out *readResult,
 ) (readStep, error) {
 	f := &r.failure
@@ -275,7 +275,7 @@ func (c *Coordinator) chooseAndBeginNextReadStep(
 	step := facts.nextStep()
 	if step == stepAnswer {
 		needsWriteBack := !holders.Met(out.holders) && out.Record.Found()
-		asksOthers := needsWriteBack && r.unrepairable.holders == nil && r.bypass.tryExcludeFullOwners(targets, need, out.holders)
+		asksOthers := needsWriteBack && r.unrepairable.holders == nil && r.bypass.trySkipFullOwners(targets, need, out.holders)
 		if asksOthers {
 			return stepRetry, nil
 		}
@@ -286,13 +286,13 @@ func (c *Coordinator) chooseAndBeginNextReadStep(
 			// A newer write arrived during the read repair. Simply read again, because running Paxos would delay
 			// all writers of the key.
 			step = stepRetry
-			err = r.retryAfterNewerWrite(ctx, targets, out)
+			err = r.prepareRereadAfterNewerWrite(ctx, targets, out)
 		case err == errPreempted:
 			step = stepBallot
 		case again:
 			step = stepRetry
 		case err != nil && isReadRepairRefused(err, f):
-			avoided := r.unrepairable.trySkipOwnersWithRecord(targets, need, out.holders)
+			avoided := r.unrepairable.trySkipHolders(targets, need, out.holders)
 			if avoided {
 				return stepRetry, nil
 			}
@@ -344,12 +344,12 @@ func (c *Coordinator) chooseAndBeginNextReadStep(
 	return step, err
 }
 
-// retryAfterNewerWrite prepares to read again after read repair found that an owner has a newer write. It fails if
+// prepareRereadAfterNewerWrite prepares to read again after read repair found that an owner has a newer write. It fails if
 // the read's deadline has passed.
 //
 // A read asks only some owners, and could keep missing the newer write. After reading the same outdated record
 // twice, it therefore asks only the owners that took part in the last read or its repair.
-func (r *readRetryState) retryAfterNewerWrite(ctx context.Context, targets []cluster.Target, out *readResult) error {
+func (r *readRetryState) prepareRereadAfterNewerWrite(ctx context.Context, targets []cluster.Target, out *readResult) error {
 	if out.Dot == r.lastOverwritten {
 		r.search = askedOthers
 		r.contestedOwners = uidsOf(targets, ^(out.holders | maskOfUIDs(targets, out.repairResponders)))
@@ -477,7 +477,7 @@ func (c *Coordinator) getLocal(ctx context.Context, key string, diskDeadline *ti
 	take := func(own store.LocalRecord) {
 		ok = !own.MayBeChangedByPaxos() && room.Take(ctx, BytesNeededToRead(&own.Record))
 		if ok {
-			got = copyAsReadResult(own.Record, own.Horizon.Stamp)
+			got = copyAsGetResult(own.Record, own.Horizon.Stamp)
 		}
 	}
 	inMemory := c.store.VisitRecordIfInMemory(unsafeKeyBytes(key), take)
@@ -522,7 +522,7 @@ func (c *Coordinator) getInSession(ctx context.Context, key string, level Level)
 		// A write that the session saw may have been deleted and purged, and is then missing from the record's
 		// history. So treat all writes up to the tombstone GC horizon as included.
 		purged := vclock.History{Floor: store.HorizonDot(got.horizon)}
-		if s.AreSeenWritesIncludedIn(key, vclock.Version{Past: set.History.Join(purged)}) {
+		if s.IsSatisfiedBy(key, vclock.Version{Past: set.History.Join(purged)}) {
 			session.MarkRecordSeen(ctx, key, got.Record)
 			return got, nil
 		}

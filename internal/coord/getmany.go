@@ -268,7 +268,7 @@ func (g *multiKeyRead) collectAnswers(ctx context.Context, initialBatches ownerB
 			return 0
 		}
 		for _, s := range silent {
-			s.to.NoteRead(run.Now(), run.Since(s.sent))
+			s.to.RecordReadLatency(run.Now(), run.Since(s.sent))
 		}
 		var spares ownerBatches
 		for n := range g.reads {

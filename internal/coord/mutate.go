@@ -110,14 +110,14 @@ func (c *Coordinator) mutateStrong(ctx context.Context, w *Write, deadline time.
 	}
 	out, err := call.run()
 	if err == nil && out.answer != nil {
-		recordReadInSession(ctx, w.Key, out.held)
+		markSeenInSession(ctx, w.Key, out.held)
 	}
 	err = cmp.Or(err, out.answer)
 	if err != nil {
 		return replica.Record{}, err
 	}
 	if out.wrote == nil {
-		return recordReadInSession(ctx, w.Key, out.held), nil
+		return markSeenInSession(ctx, w.Key, out.held), nil
 	}
 	session.FromContext(ctx).MarkVersionSeen(w.Key, vclock.Version{Past: out.wrote.History})
 	if !w.ReturnsValue {

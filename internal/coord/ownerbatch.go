@@ -171,7 +171,7 @@ func (s *ownerBatch) deliverToCoordinator(op replica.Op, answered chan<- *ownerB
 	if op == replica.OpReadMany && s.failed.err == nil {
 		took := run.Since(s.sent)
 		atOwner := max(took-s.to.RoundTrip(), 0)
-		s.to.NoteRead(s.sent.Add(took), took-atOwner+atOwner/time.Duration(max(len(s.slots), 1)))
+		s.to.RecordReadLatency(s.sent.Add(took), took-atOwner+atOwner/time.Duration(max(len(s.slots), 1)))
 	}
 	answered <- s
 }

@@ -55,7 +55,7 @@ func (c *Coordinator) putPlain(ctx context.Context, w *Write) (none vclock.Versi
 			return none, f.ErrorWithCause(err)
 		}
 		if w.state == paxos.Inquiring {
-			step, failed := c.readKeyToLearnWriteOutcome(ctx, w, &f)
+			step, failed := c.chooseWriteStepByReading(ctx, w, &f)
 			if failed != nil {
 				return none, failed
 			}
@@ -154,10 +154,10 @@ func (c *Coordinator) chooseNextWriteStep(w *Write, out *writeResult, epoch uint
 	return step
 }
 
-// readKeyToLearnWriteOutcome reads the key to learn whether a write took effect, after it conflicted with a Paxos ballot
+// chooseWriteStepByReading reads the key to learn whether a write took effect, after it conflicted with a Paxos ballot
 // or got too few answers. Simply retrying could apply it twice. For example, repeating the delete of a lock key
 // could remove the lock of the next holder.
-func (c *Coordinator) readKeyToLearnWriteOutcome(ctx context.Context, w *Write, f *QuorumFailure) (paxos.WriteStep, error) {
+func (c *Coordinator) chooseWriteStepByReading(ctx context.Context, w *Write, f *QuorumFailure) (paxos.WriteStep, error) {
 	f.Unknown = true
 	got, err := c.GetWithoutCountingRead(ctx, w.Key, Quorum)
 	if err != nil {

@@ -202,9 +202,9 @@ func (c *strongCall) runInQueue() error {
 	}
 }
 
-// chooseWriteUnlessAlreadyApplied returns what the call wants to write in batch b. If the value's header shows that an earlier
+// decideUnlessAlreadyApplied returns what the call wants to write in batch b. If the value's header shows that an earlier
 // attempt of the call took effect, it records that write in c.out instead of repeating it (rule: receipts).
-func (c *strongCall) chooseWriteUnlessAlreadyApplied(b *paxosBatch) (strongCallDecision, error) {
+func (c *strongCall) decideUnlessAlreadyApplied(b *paxosBatch) (strongCallDecision, error) {
 	c.out = callOutcome{}
 	// Postpone a causal write that would change the record, unless it is first in the batch. Earlier calls have
 	// already based their results on the unchanged record.

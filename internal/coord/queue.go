@@ -211,7 +211,7 @@ func (c *strongCall) leaveQueueLocked() (abandoned *paxosBatch) {
 	i := slices.Index(q.calls, c)
 	q.calls = slices.Delete(q.calls, i, i+1)
 	c.queue = nil
-	c.proposal.RecordCompetingLocalCall()
+	c.proposal.NoteCompetingLocalCall()
 	if len(q.calls) > 0 {
 		if q.active == c {
 			q.setActiveCallLocked(q.nextActiveCallLocked())

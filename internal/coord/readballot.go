@@ -36,7 +36,7 @@ func (c *Coordinator) finishReadWithPaxos(
 		call.decide = func(f *paxos.PrepareResult, now time.Time) (strongCallDecision, error) {
 			switch {
 			case level == Strong:
-				return decideToAnswerWithoutWriting(f.Set, now, nil), nil
+				return decideToWriteNoValue(f.Set, now, nil), nil
 			case call.waitsForAll && !isRecordSubsumedBySet(f.Set, record):
 				// The Paxos prepare did not find the record that the read saw, so the owner that holds it must have
 				// gone down.
@@ -56,7 +56,7 @@ func runPaxosRead(newCall func() *strongCall) (GetResult, error) {
 		out, err := call.run()
 		waits := isTransientBallotError(call, err) && run.Since(began) < ballotRetryTimeout
 		if !waits || !hasTimeLeft(call.ctx, call.deadline) {
-			return readResultFromSiblings(out.chosen, out.horizon), err
+			return copySiblingsAsGetResult(out.chosen, out.horizon), err
 		}
 		_ = run.Pause(call.ctx, maxBackoff) // If the context has ended, the next attempt reports that.
 	}

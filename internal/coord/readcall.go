@@ -210,7 +210,7 @@ func (c *readCall) read(
 		// A pooled call never reuses a buffer this large, so the caller can keep the value without a copy.
 		out.GetResult = GetResult{Record: joined, horizon: horizon}
 	} else {
-		out.GetResult = copyAsReadResult(joined, horizon)
+		out.GetResult = copyAsGetResult(joined, horizon)
 	}
 	return out
 }
@@ -389,7 +389,7 @@ func (c *readCall) recordAnswer(targetIndex int, held store.LocalRecord, epoch u
 	// prepare may have been waiting for a competing ballot.
 	waitedForTurn := c.prepare != nil && took >= hedgePrepareAfter+c.targets[targetIndex].RoundTrip()
 	if err == nil && targetIndex < c.first && !waitedForTurn {
-		c.targets[targetIndex].NoteRead(c.start.Add(took), took)
+		c.targets[targetIndex].RecordReadLatency(c.start.Add(took), took)
 	}
 	switch {
 	case !c.waiting:
@@ -481,7 +481,7 @@ func (c *readCall) timeOutOrHedgeIfDue(now time.Time) {
 // only to learn whether all copies are corrupt.
 func (c *readCall) endIfOwnerUnresponsive(awaited []*cluster.Node) {
 	for _, n := range awaited {
-		overdue := n.ProbeOverdue()
+		overdue := n.IsProbeOverdue()
 		if overdue {
 			c.mu.Lock()
 			c.wakeLocked()
@@ -504,7 +504,7 @@ func (c *readCall) unansweredOwnersLocked() (owners []*cluster.Node) {
 func (c *readCall) markSilentOwnersSlowLocked(now time.Time) {
 	for i := range min(c.first, c.asked) {
 		if !c.answers[i].Done {
-			c.targets[i].NoteRead(now, now.Sub(c.start))
+			c.targets[i].RecordReadLatency(now, now.Sub(c.start))
 		}
 	}
 }

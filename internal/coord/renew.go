@@ -43,12 +43,12 @@ func (c *strongMutation) issueWriteID(prepared *paxos.PrepareResult, above uint6
 	return d
 }
 
-// assignWriteIDToItemsAddedByScript tags the items that a Redis script added to a CRDT with the dot (write ID) of the
+// replacePlaceholderDots tags the items that a Redis script added to a CRDT with the dot (write ID) of the
 // current Paxos ballot. It records the items in c.Mutation, and returns the value to write.
 //
 // The script does not know the ballot, and uses lower placeholder dots. Another replica's version vector may
 // already cover those dots, because all ballots share one entry. A merge would then treat the items as removed.
-func (c *strongMutation) assignWriteIDToItemsAddedByScript(prepared *paxos.PrepareResult, alive []vclock.Sibling, value []byte) []byte {
+func (c *strongMutation) replacePlaceholderDots(prepared *paxos.PrepareResult, alive []vclock.Sibling, value []byte) []byte {
 	if !crdt.Encoded(value) || (len(alive) == 1 && bytes.Equal(value, alive[0].Value)) {
 		return value
 	}
@@ -122,7 +122,7 @@ func (c *strongMutation) reassignWriteID(f *paxos.PrepareResult, now time.Time, 
 		// The key was deleted or has expired since the mutation took effect, so no item is left that needs a new
 		// ID.
 		return strongCallDecision{}, nil
-	case !found && f.MayIncludeWriteAfter(applied):
+	case !found && f.MayIncludeWriteNewerThan(applied):
 		return strongCallDecision{}, errOutcomeUnknown
 	case wrongType != nil, state.Kind() == 0:
 		// The CRDT has since been overwritten by a value of another type, so there is nothing left to update.

@@ -206,9 +206,9 @@ func (r *retryState) recordRefusedPrepare(higherBallot uint64) {
 	}
 }
 
-// adjustAfterBatch updates the retry state for the step that batch b takes next. If the step is a retry, this makes
+// adjustForBatchStep updates the retry state for the step that batch b takes next. If the step is a retry, this makes
 // the next Paxos ballot higher or lower, or lets it reserve the key for longer.
-func (r *retryState) adjustAfterBatch(b *paxosBatch, step paxos.BatchAction) {
+func (r *retryState) adjustForBatchStep(b *paxosBatch, step paxos.BatchAction) {
 	r.onlyNoOp = false
 	switch step {
 	case paxos.BatchAbandon:

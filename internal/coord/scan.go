@@ -161,7 +161,7 @@ func (s *Scan) readPage(ctx context.Context, f QuorumFailure, deadline time.Time
 			continue
 		case errors.Is(tooFew, errs.DataLoss):
 			_, hi := v.Tokens(p)
-			s.advance(hi, nil)
+			s.advancePast(hi, nil)
 			return nil, s.lo <= s.end, tooFew
 		case len(chosen) == 0:
 			return nil, false, tooFew
@@ -204,7 +204,7 @@ func (s *Scan) readPage(ctx context.Context, f QuorumFailure, deadline time.Time
 		} else if err != nil {
 			return nil, false, err
 		}
-		s.advance(tr.hi, last)
+		s.advancePast(tr.hi, last)
 		if last == nil {
 			records = s.readAhead(ctx, records, tr.lo, filled, start, deadline)
 		}
@@ -214,8 +214,8 @@ func (s *Scan) readPage(ctx context.Context, f QuorumFailure, deadline time.Time
 	return nil, false, f.ErrorWithCause(fmt.Errorf("%w: owners failed again and again", errs.Timeout))
 }
 
-// advance moves the scan past lastKey or, if lastKey is nil, past lastToken.
-func (s *Scan) advance(lastToken uint64, lastKey []byte) {
+// advancePast moves the scan past lastKey or, if lastKey is nil, past lastToken.
+func (s *Scan) advancePast(lastToken uint64, lastKey []byte) {
 	if lastKey == nil {
 		s.lo = lastToken + 1
 	} else {
@@ -231,7 +231,7 @@ func (s *Scan) recordFailedOwners(chosen []cluster.Target, answers []ReplyStatus
 	for i, a := range answers {
 		if !a.Done {
 			waited = true
-			chosen[i].NoteScanLatency(run.Now(), s.wait)
+			chosen[i].RecordScanLatency(run.Now(), s.wait)
 		} else if a.Err == errs.Older {
 			s.olderVersion[chosen[i].UID] = true
 			continue
@@ -394,7 +394,7 @@ func (s *Scan) readAhead(
 			}
 			records = append(records, got...)
 			FreePage(got)
-			s.advance(tr.hi, last)
+			s.advancePast(tr.hi, last)
 			if last != nil {
 				return records
 			}

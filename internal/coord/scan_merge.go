@@ -45,7 +45,7 @@ func (s *Scan) mergePages(pages []scanPage, lastKey []byte) (records []ScannedRe
 		var key []byte
 		var rec *replica.Record
 		agreed := true
-		if common := popRecordIfFirstInAllPages(pages); common != nil {
+		if common := popCommonFirstRecord(pages); common != nil {
 			// No bounds check is needed: the merge stops at the end of the shortest page, and this key is in every
 			// page.
 			key = common.Key
@@ -85,9 +85,9 @@ func mayLackValue(rec *replica.Record) bool {
 	return len(rec.Value) == 0 && !rec.Tombstone && rec.Deadline >= 0
 }
 
-// popRecordIfFirstInAllPages is the fast path of mergePages. If all pages begin with the same non-causal record, it removes
+// popCommonFirstRecord is the fast path of mergePages. If all pages begin with the same non-causal record, it removes
 // and returns that record. Otherwise it returns nil.
-func popRecordIfFirstInAllPages(pages []scanPage) *replica.KeyRecord {
+func popCommonFirstRecord(pages []scanPage) *replica.KeyRecord {
 	if len(pages[0].Records) == 0 || pages[0].Records[0].Causal {
 		return nil
 	}

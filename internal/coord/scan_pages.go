@@ -87,7 +87,7 @@ func (s *Scan) requestPages(v *cluster.View, ranges []*tokenRange, bytesLeft *at
 				// owner still took long to read it.
 				isFullWithoutValues := form.OmitValues && got.More && !form.Short
 				if err == nil && p.bytes <= smallPageBytes && !isFullWithoutValues {
-					t.NoteScanLatency(run.Now(), run.Since(tr.asked))
+					t.RecordScanLatency(run.Now(), run.Since(tr.asked))
 				}
 				if err == nil && got.More && !pageMakesProgress(&q, got.Last) {
 					// Reject a reply that does not advance the scan. Otherwise the same page would be requested
@@ -233,7 +233,7 @@ func (tr *tokenRange) reducePageSizeIfSlow(answers []ReplyStatus) {
 	for i, t := range tr.owners {
 		late := answers == nil || !answers[i].Done || errs.IsAny(answers[i].Err, errs.Timeout, errs.Disconnected)
 		if late && !t.Local() {
-			t.Health.Allowances.Pages.NoteTimeout(tr.step)
+			t.Health.Allowances.Pages.RecordTimeout(tr.step)
 		}
 	}
 }
@@ -241,11 +241,11 @@ func (tr *tokenRange) reducePageSizeIfSlow(answers []ReplyStatus) {
 // recordFullPageLatency records how long the owners took to send a full page. If slow replies have reduced the page
 // size earlier, fast replies let it grow again.
 func (tr *tokenRange) recordFullPageLatency() {
-	// Divide the timeout by 2^step, because NoteReply below multiplies it by that factor. A scan uses the same
+	// Divide the timeout by 2^step, because RecordReply below multiplies it by that factor. A scan uses the same
 	// timeout for all page sizes.
 	usual := 2 * firstPageWait >> tr.step
 	for _, t := range tr.owners {
-		t.Health.Allowances.Pages.NoteReply(tr.step, run.Since(tr.asked)-t.RoundTrip(), usual)
+		t.Health.Allowances.Pages.RecordReply(tr.step, run.Since(tr.asked)-t.RoundTrip(), usual)
 	}
 }
 
@@ -306,7 +306,7 @@ func (s *Scan) rereadRecords(ctx context.Context, records []ScannedRecord, index
 		got, err := s.coord.get(ctx, records[i].Key, s.level)
 		if s.detail != owner.Values {
 			// Copy the truncated value, so that it does not keep the whole value in memory.
-			got = copyAsReadResult(s.detail.TruncateValues(got.Record), 0)
+			got = copyAsGetResult(s.detail.TruncateValues(got.Record), 0)
 		}
 		records[i].Record = got.Record
 		replaced[i] = err == nil

@@ -30,11 +30,11 @@ func (r *runTimeEstimate) hangTimeout() time.Duration {
 	return min(max(2*r.load(), initialLease), maxSharedLease)
 }
 
-// sortQueueIfUpdatesAreSlowLocked sorts a queue of slow Updates so that the calls most likely to succeed run first.
+// reorderSlowUpdatesLocked sorts a queue of slow Updates so that the calls most likely to succeed run first.
 // Calls whose function has already produced a result go to the front, because any other write would force a rerun.
 // Calls that are close to their deadline go to the back. In arrival order, every call in an overloaded queue would start too
 // late.
-func (q *keyQueue) sortQueueIfUpdatesAreSlowLocked() {
+func (q *keyQueue) reorderSlowUpdatesLocked() {
 	took := q.runTime.load()
 	if len(q.calls) < 2 || (took < reorderAbove && !q.hasRejoined) {
 		return

@@ -139,7 +139,7 @@ func (t *writeTally) recordAnswer(targetIndex int, a writeReply) {
 
 func (t *writeTally) recordAnswerAndLatency(took time.Duration, targetIndex int, a writeReply) {
 	a = t.reclassifyAckOrRejection(a)
-	t.recordWhetherWriteWasVisible(targetIndex, a)
+	t.recordVisibility(targetIndex, a)
 
 	rejects := a.err == errs.Superseded
 	byBallot := t.isAccept || (t.orderedWithPaxos && a.newer.Strong())
@@ -190,9 +190,9 @@ func (t *writeTally) reclassifyAckOrRejection(a writeReply) writeReply {
 	return a
 }
 
-// recordWhetherWriteWasVisible records whether readers of the target could ever see the write. An acknowledged write was
+// recordVisibility records whether readers of the target could ever see the write. An acknowledged write was
 // visible. For a rejected write, the owner's reply says whether it was visible, if the owner still knows.
-func (t *writeTally) recordWhetherWriteWasVisible(targetIndex int, a writeReply) {
+func (t *writeTally) recordVisibility(targetIndex int, a writeReply) {
 	votes := a.err == nil
 	rejects := a.err == errs.Superseded
 	if votes || rejects {
@@ -234,7 +234,7 @@ func (t *writeTally) isDecided(targets []cluster.Target) bool {
 // consistency level, once all responsive owners have answered. Waiting for them is safer than a retry, which could
 // apply the write twice.
 func (t *writeTally) mayStillReachQuorum(targets []cluster.Target) bool {
-	if t.Verdict() == replica.Done || !t.wasRejected() || t.stale {
+	if t.Verdict() == replica.Done || !t.wasSupersededOrPreempted() || t.stale {
 		return false
 	}
 	votes := t.ackMask()
@@ -283,7 +283,7 @@ func (t *writeTally) canKeepTimestamp(targets []cluster.Target) bool {
 // mayHaveBeenRead reports whether a quorum read may have returned the write before it was superseded. That is
 // possible unless enough owners report that the write was never visible (rule: plain-once).
 func (t *writeTally) mayHaveBeenRead(targets []cluster.Target) bool {
-	_, unused := t.ownersWhereWriteWasOrWasNotVisible(targets)
+	_, unused := t.ownersByWriteVisibility(targets)
 	return t.Verdict() == replica.Restamp && t.orderedWithPaxos && !t.supersededByMinorityWrite && isMajority(targets, ^unused)
 }
 
@@ -314,8 +314,10 @@ func (t *writeTally) attemptVerdict(targets []cluster.Target) replica.Verdict {
 	return replica.Impossible
 }
 
-// wasRejected reports whether an owner holds a newer write or has promised a higher Paxos ballot.
-func (t *writeTally) wasRejected() bool { return t.preempted || t.Verdict() == replica.Restamp }
+// wasSupersededOrPreempted reports whether an owner holds a newer write or has promised a higher Paxos ballot.
+func (t *writeTally) wasSupersededOrPreempted() bool {
+	return t.preempted || t.Verdict() == replica.Restamp
+}
 
 // allRefusedSoFar reports whether the write has failed, and every owner that has answered refused to store it. The
 // remaining answers are worth a short wait: if they are refusals too, the caller learns that nothing was stored.
@@ -339,8 +341,8 @@ func (t *writeTally) copyFailureDetailsTo(f *QuorumFailure, targets []cluster.Ta
 func (t *writeTally) markSilentOwnersSlow(targets []cluster.Target) {
 	waited := run.Since(t.start)
 	for i, a := range t.answers {
-		if !a.Done && t.wasRejected() && waited >= hedgeDelay(targets[i:i+1]) {
-			targets[i].NoteRead(run.Now(), waited)
+		if !a.Done && t.wasSupersededOrPreempted() && waited >= hedgeDelay(targets[i:i+1]) {
+			targets[i].RecordReadLatency(run.Now(), waited)
 		}
 	}
 }
@@ -392,9 +394,9 @@ type writeVisibilityReports struct {
 	verdict                  paxos.WriteVisibility
 }
 
-// ownersWhereWriteWasOrWasNotVisible returns bit masks of the owners at which the write was visible, and was never
+// ownersByWriteVisibility returns bit masks of the owners at which the write was visible, and was never
 // visible, over all attempts so far.
-func (t *writeTally) ownersWhereWriteWasOrWasNotVisible(targets []cluster.Target) (wasVisible, neverVisible uint64) {
+func (t *writeTally) ownersByWriteVisibility(targets []cluster.Target) (wasVisible, neverVisible uint64) {
 	if t.earlierReports == nil {
 		return t.wasVisible, t.neverVisible
 	}
@@ -404,7 +406,7 @@ func (t *writeTally) ownersWhereWriteWasOrWasNotVisible(targets []cluster.Target
 // visibilityReportedByMajority returns paxos.WasVisible if a majority of the owners reports that readers could once see
 // the write, and paxos.NeverVisible if a majority reports that they never could. Otherwise it returns paxos.VisibilityUnknown.
 func (t *writeTally) visibilityReportedByMajority(targets []cluster.Target) paxos.WriteVisibility {
-	switch used, unused := t.ownersWhereWriteWasOrWasNotVisible(targets); {
+	switch used, unused := t.ownersByWriteVisibility(targets); {
 	case isMajority(targets, used):
 		return paxos.WasVisible
 	case isMajority(targets, unused):
@@ -417,7 +419,7 @@ func (t *writeTally) visibilityReportedByMajority(targets []cluster.Target) paxo
 // by the next attempt.
 func (t *writeTally) collectVisibilityReports(targets []cluster.Target) *writeVisibilityReports {
 	u := &writeVisibilityReports{verdict: t.visibilityReportedByMajority(targets)}
-	used, unused := t.ownersWhereWriteWasOrWasNotVisible(targets)
+	used, unused := t.ownersByWriteVisibility(targets)
 	for i := range targets {
 		if used>>i&1 == 1 {
 			u.wasVisible = append(u.wasVisible, targets[i].UID)
@@ -436,7 +438,7 @@ func (t *writeTally) collectVisibilityReports(targets []cluster.Target) *writeVi
 // A retry is safe only if a majority of the owners reports, in every attempt, that no reader saw the write. Each
 // answer from a responsive owner is therefore worth waiting for, until a majority has reported the opposite.
 func (t *writeTally) shouldAwaitVisibilityReports(targets []cluster.Target) bool {
-	metBallot := t.preempted || (t.earlierReports != nil && t.wasRejected())
+	metBallot := t.preempted || (t.earlierReports != nil && t.wasSupersededOrPreempted())
 	if !metBallot || t.isAccept || t.stale || t.visibilityReportedByMajority(targets) == paxos.WasVisible {
 		return false
 	}

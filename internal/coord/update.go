@@ -135,13 +135,13 @@ func (c *Coordinator) updateStrong(ctx context.Context, w *Write, change UpdateF
 	case err != nil:
 		return UpdateResult{}, err
 	case out.answer == errs.Conflict:
-		return UpdateResult{}, &ConflictError{Key: w.Key, Held: recordReadInSession(ctx, w.Key, out.held), At: out.at}
+		return UpdateResult{}, &ConflictError{Key: w.Key, Held: markSeenInSession(ctx, w.Key, out.held), At: out.at}
 	case out.answer != nil:
-		recordReadInSession(ctx, w.Key, out.held)
+		markSeenInSession(ctx, w.Key, out.held)
 		return UpdateResult{}, UpdateFuncError{Err: u.abort}
 	case out.wrote == nil:
 		// The function deleted a key that was already absent.
-		recordReadInSession(ctx, w.Key, out.held)
+		markSeenInSession(ctx, w.Key, out.held)
 		return UpdateResult{Sibling: vclock.Sibling{Tombstone: true}, Version: paxos.VersionOf(out.held)}, nil
 	}
 	if invariants.Enabled {
@@ -200,9 +200,9 @@ func (u *strongUpdate) decideWrite(prepared *paxos.PrepareResult, now time.Time)
 	case u.closed:
 		return strongCallDecision{}, u.failure.ErrorWithCause(errs.Closed)
 	case u.abort != nil:
-		return decideToAnswerWithoutWriting(prepared.Set, now, errAborted), nil
+		return decideToWriteNoValue(prepared.Set, now, errAborted), nil
 	case deletes && len(alive) == 0 && u.write.Step == nil:
-		return decideToAnswerWithoutWriting(prepared.Set, now, nil), nil
+		return decideToWriteNoValue(prepared.Set, now, nil), nil
 	case deletes && u.write.Step != nil && u.write.Step.SparesUnseen:
 		return strongCallDecision{write: &paxos.ProposedValue{Sibling: deletion.Sibling, Causal: true}}, nil
 	case deletes:
@@ -217,7 +217,7 @@ func (u *strongUpdate) decideWrite(prepared *paxos.PrepareResult, now time.Time)
 			return strongCallDecision{}, u.failure.ErrorWithCause(errs.FromCRDT(u.write.Key, err))
 		}
 	case step != nil:
-		value.Value = u.added.assignWriteIDToItemsAddedByScript(prepared, alive, value.Value)
+		value.Value = u.added.replacePlaceholderDots(prepared, alive, value.Value)
 	}
 	causal := needsCausalMerge(prepared.Set, alive, value.Value)
 	return strongCallDecision{write: &paxos.ProposedValue{Sibling: value, Causal: causal}}, nil

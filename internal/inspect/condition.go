@@ -129,7 +129,7 @@ func (in *Inspector) PollMemberStatuses(ctx context.Context, v *cluster.View) (a
 		all[i].Links = decodePeerConnections(v, a)
 		all[i].DataBytes = decodeStoredDataSize(a)
 		if v.Nodes[i].Local() {
-			all[i].Links = localConnectionStates(v)
+			all[i].Links = localPeerConnections(v)
 			all[i].DataBytes = in.localDataBytes()
 		}
 		all[i].SafeToStop = true
@@ -164,7 +164,7 @@ func (in *Inspector) PollMemberStatuses(ctx context.Context, v *cluster.View) (a
 		}
 	}
 	markVotersUnsafeToStop(v, all)
-	markUnsafeToStopDueToBrokenLinks(v, all)
+	assessBrokenLinkRisk(v, all)
 	return all, atRisk, noQuorum
 }
 

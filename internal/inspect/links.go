@@ -34,7 +34,7 @@ type PeerConnection struct {
 	Sent, Received uint64
 }
 
-func localConnectionStates(v *cluster.View) (links []PeerConnection) {
+func localPeerConnections(v *cluster.View) (links []PeerConnection) {
 	for i := range v.Nodes {
 		if n := &v.Nodes[i]; !n.Local() {
 			traffic := n.Traffic()
@@ -48,7 +48,7 @@ func (in *Inspector) encodePeerConnections(v *cluster.View, _ []byte) []byte {
 	head := in.store.ReplyHeader(replica.OK)
 	head.Dot = vclock.Dot{Stamp: uint64(in.localDataBytes()), Actor: 1}
 	reply := head.AppendHead(nil)
-	for _, l := range localConnectionStates(v) {
+	for _, l := range localPeerConnections(v) {
 		var up uint64
 		if l.Up {
 			up = 1
@@ -86,9 +86,9 @@ func decodePeerConnections(v *cluster.View, a cluster.Answer) (links []PeerConne
 	return links
 }
 
-// markUnsafeToStopDueToBrokenLinks clears SafeToStop for members that a quorum depends on because a connection is
+// assessBrokenLinkRisk clears SafeToStop for members that a quorum depends on because a connection is
 // down. For example, if A, B and C own a partition and A cannot reach C, stopping B would leave A without a quorum.
-func markUnsafeToStopDueToBrokenLinks(v *cluster.View, all []MemberStatus) {
+func assessBrokenLinkRisk(v *cluster.View, all []MemberStatus) {
 	for from := range all {
 		var cut []int32
 		for _, l := range all[from].Links {

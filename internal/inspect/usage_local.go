@@ -113,15 +113,15 @@ func (r *localKeyCounter) estimateBySampling(ctx context.Context, deadline time.
 	}
 	if part.Sampled {
 		until := run.Now().Add(r.Time / 3)
-		total.CorrectLargestGroupSizes(func(g usage.KeyGroupSize) report.Size { return r.refineKeyGroupSizeEstimate(g, until) })
+		total.CorrectLargestGroupSizes(func(g usage.KeyGroupSize) report.Size { return r.refineGroupSize(g, until) })
 	}
 	part.Counts = total.Counts()
 	return part, nil
 }
 
-// refineKeyGroupSizeEstimate reads the beginning of a key group to correct its estimated size, because a sample
+// refineGroupSize reads the beginning of a key group to correct its estimated size, because a sample
 // overstates the small groups that it happens to hit. It keeps the estimate if time has run out or the read fails.
-func (r *localKeyCounter) refineKeyGroupSizeEstimate(g usage.KeyGroupSize, until time.Time) report.Size {
+func (r *localKeyCounter) refineGroupSize(g usage.KeyGroupSize, until time.Time) report.Size {
 	if run.Since(until) > 0 {
 		return g.Size
 	}

@@ -166,7 +166,7 @@ func (a *Acceptor) Prepare(now time.Time, p *Prepare) {
 		i, _ := slices.BinarySearchFunc(e.waiting, p, compareBallots)
 		e.waiting = slices.Insert(e.waiting, i, p)
 		a.size.Add(1)
-		a.addWaiterLocked(p.Token, e)
+		a.noteLeaseWaiterLocked(p.Token, e)
 		if !now.Before(e.leasedUntil) {
 			decisions = a.endLeaseLocked(now, e)
 		}
@@ -177,8 +177,8 @@ func (a *Acceptor) Prepare(now time.Time, p *Prepare) {
 	deliverDecisions(decisions)
 }
 
-// addWaiterLocked records that a prepare or a write has begun to wait for the end of e's lease.
-func (a *Acceptor) addWaiterLocked(token uint64, e *promiseEntry) {
+// noteLeaseWaiterLocked records that a prepare or a write has begun to wait for the end of e's lease.
+func (a *Acceptor) noteLeaseWaiterLocked(token uint64, e *promiseEntry) {
 	s := &a.shards[token>>(64-shardBits)]
 	if s.awaited == nil {
 		s.awaited = map[*promiseEntry]struct{}{}
@@ -261,7 +261,7 @@ func (a *Acceptor) MarkRecordSentToProposer(p *Prepare, r *replica.Record, horiz
 		e.sentAsExpired = p.FindsExpired && (earlierObsolete || e.sentAsExpired)
 		e.readPending = false
 		if invariants.Enabled {
-			a.assertFirstPromiseLocked(p)
+			a.assertBallotPromisedOnceLocked(p)
 		}
 	}
 	if !defences.Lapsed {
@@ -326,8 +326,8 @@ func isPromiseObsolete(ballot uint64, r *replica.Record, gcHorizon uint64) bool 
 	return err == nil && set.Contains(WriteIDForBallot(ballot))
 }
 
-// ReleasePrepare withdraws a prepare whose proposer will never send a record under its ballot.
-func (a *Acceptor) ReleasePrepare(now time.Time, p *Prepare) {
+// WithdrawPrepare withdraws a prepare whose proposer will never send a record under its ballot.
+func (a *Acceptor) WithdrawPrepare(now time.Time, p *Prepare) {
 	first, mu := a.lockShard(p.Token)
 	if invariants.Enabled {
 		a.dropPromisesFromAssertionsLocked(p.Token, func(promise promiseForAssertions, id uint64) bool {
@@ -458,7 +458,7 @@ func (a *Acceptor) LeaseEndSignal(token uint64, key []byte, now func() time.Time
 	}
 	if e.leaseEnded == nil {
 		e.leaseEnded = make(chan struct{})
-		a.addWaiterLocked(token, e)
+		a.noteLeaseWaiterLocked(token, e)
 	}
 	return e.leaseEnded
 }
@@ -577,7 +577,7 @@ func (a *Acceptor) EndExpiredLeases(now time.Time) {
 		}
 		s.Unlock()
 	}
-	deliverDecisionsInOrder(decisions)
+	sortAndDeliverDecisions(decisions)
 }
 
 // EndLeasesEarly ends all expired leases, and the leases of tokens for which endsEarly returns true. The promises
@@ -592,11 +592,11 @@ func (a *Acceptor) EndLeasesEarly(now time.Time, endsEarly func(token uint64) bo
 			decisions = append(decisions, a.endLeaseLocked(now, e)...)
 		}
 	})
-	deliverDecisionsInOrder(decisions)
+	sortAndDeliverDecisions(decisions)
 }
 
-// deliverDecisionsInOrder sorts decisions before it delivers them, which keeps simulations reproducible.
-func deliverDecisionsInOrder(decisions []prepareDecision) {
+// sortAndDeliverDecisions sorts decisions before it delivers them, which keeps simulations reproducible.
+func sortAndDeliverDecisions(decisions []prepareDecision) {
 	slices.SortStableFunc(decisions, func(x, y prepareDecision) int {
 		return cmp.Or(cmp.Compare(x.Token, y.Token), cmp.Compare(x.Ballot, y.Ballot))
 	})

@@ -33,12 +33,12 @@ func TestBallotsTakeTurns(t *testing.T) {
 		prepares[ballot] = ask(&a, &promised, key, ballot)
 	}
 	free := a.LeaseEndSignal(token, []byte(key), clock)
-	a.ReleasePrepare(now, prepares[50])
+	a.WithdrawPrepare(now, prepares[50])
 	require.Equal(t, []uint64{20}, promised)
 	require.Equal(t, uint64(20), a.VoteOnWrite(token, WriteIDForBallot(10), clock))
 	require.Zero(t, a.VoteOnWrite(token, WriteIDForBallot(20), clock))
 	<-free
-	a.ReleasePrepare(now, prepares[30])
+	a.WithdrawPrepare(now, prepares[30])
 	a.EndExpiredLeases(now.Add(time.Second - 1))
 	require.Equal(t, []uint64{20, 30, 40}, promised)
 	a.EndExpiredLeases(now.Add(time.Second))
@@ -53,9 +53,9 @@ func TestReleaseGoesBackToTheEarlierPromise(t *testing.T) {
 	ask(&a, &promised, key, 10)
 	a.EndLeasesEarly(now, func(uint64) bool { return true })
 	p := ask(&a, &promised, key, 20)
-	a.ReleasePrepare(now, &Prepare{Key: key, Token: token, Ballot: 20, ID: 1}) // of another proposer, who was refused
+	a.WithdrawPrepare(now, &Prepare{Key: key, Token: token, Ballot: 20, ID: 1}) // of another proposer, who was refused
 	require.Equal(t, uint64(20), a.VoteOnWrite(token, WriteIDForBallot(5), clock))
-	a.ReleasePrepare(now, p)
+	a.WithdrawPrepare(now, p)
 	require.Equal(t, uint64(10), a.VoteOnWrite(token, WriteIDForBallot(5), clock))
 }
 
@@ -102,7 +102,7 @@ func TestLateReadOfAReleasedPrepare(t *testing.T) {
 	var a Acceptor
 	old, put := replica.Record{Dot: vclock.Dot{Stamp: 1, Actor: 4}}, replica.Record{Dot: vclock.Dot{Stamp: 15, Actor: 4}}
 	released := ask(&a, new([]uint64), key, 20)
-	a.ReleasePrepare(now, released)
+	a.WithdrawPrepare(now, released)
 	second := *released
 	second.ID++
 	a.Prepare(now, &second)

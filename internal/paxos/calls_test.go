@@ -190,7 +190,7 @@ func (s *search) renew(w *world, c int, f *PrepareResult, at time.Time, applied 
 	switch {
 	case len(alive) == 0:
 		return choice{}
-	case !found && f.MayIncludeWriteAfter(applied):
+	case !found && f.MayIncludeWriteNewerThan(applied):
 		return choice{unknown: true}
 	case wrongType != nil:
 		return choice{}

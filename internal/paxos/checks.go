@@ -67,9 +67,9 @@ func (a *Acceptor) promisesForAssertions(token uint64) map[promiseForAssertions]
 	return promises
 }
 
-// assertFirstPromiseLocked asserts that p's ballot was not already promised to another proposer. The shard must be
+// assertBallotPromisedOnceLocked asserts that p's ballot was not already promised to another proposer. The shard must be
 // locked.
-func (a *Acceptor) assertFirstPromiseLocked(p *Prepare) {
+func (a *Acceptor) assertBallotPromisedOnceLocked(p *Prepare) {
 	promises := a.promisesForAssertions(p.Token)
 	if promises == nil {
 		return

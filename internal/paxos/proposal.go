@@ -227,9 +227,9 @@ func (f *PrepareResult) MayHaveReadCausalWrite(writeID vclock.Dot) bool {
 	return !hasPaxosHeader(f.Set) || writeID.Less(f.inheritedHeader().Since)
 }
 
-// MayIncludeWriteAfter reports whether f may contain, or descend from, a last-writer-wins or causal write newer
+// MayIncludeWriteNewerThan reports whether f may contain, or descend from, a last-writer-wins or causal write newer
 // than writeID.
-func (f *PrepareResult) MayIncludeWriteAfter(writeID vclock.Dot) bool {
+func (f *PrepareResult) MayIncludeWriteNewerThan(writeID vclock.Dot) bool {
 	return writeID.Less(f.inheritedHeader().Since)
 }
 
@@ -300,7 +300,7 @@ func (f *PrepareResult) OutcomeOfPlainWrite(writeID vclock.Dot) WriteOutcome {
 // the write, and another proposer may find it there and build on it.
 //
 // The proposal learns its outcome from the value's header, which lists only the last write of each node. If this
-// node sends another write for the key without including this proposal, it must call RecordCompetingLocalCall.
+// node sends another write for the key without including this proposal, it must call NoteCompetingLocalCall.
 type Proposal struct {
 	// Node is the ID of the proposing node. A value's header lists each applied write under this ID.
 	Node uint64
@@ -386,9 +386,9 @@ func (p *Proposal) MarkLastAttemptNeverVisible() {
 	}
 }
 
-// RecordCompetingLocalCall records that another call on this node may now write the key. A record names only each node's
+// NoteCompetingLocalCall records that another call on this node may now write the key. A record names only each node's
 // last write, so this proposal may no longer be able to learn whether it took effect.
-func (p *Proposal) RecordCompetingLocalCall() {
+func (p *Proposal) NoteCompetingLocalCall() {
 	if p.HasSentWrite() {
 		p.interruptedAfter = p.sentBallots[0]
 	}

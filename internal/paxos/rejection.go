@@ -149,9 +149,9 @@ func (a *Acceptor) hasVoted(token uint64, writeID vclock.Dot) bool {
 	return a.votes.has(token, writeID) || a.repairedWrites.lookup(token, writeID) == WasVisible
 }
 
-// IDOfWriteReplacedByPaxos returns the ID of the last-writer-wins write from which r was derived by one or more
+// ParentWriteID returns the ID of the last-writer-wins write from which r was derived by one or more
 // Paxos updates. It returns zero if r records no such write.
-func IDOfWriteReplacedByPaxos(r *replica.Record) vclock.Dot {
+func ParentWriteID(r *replica.Record) vclock.Dot {
 	s, found := paxosSiblingOf(r)
 	if h := decodeHeaderWithoutReceipts(&s); found && h.SincePlain {
 		return h.Since
@@ -170,10 +170,10 @@ func DotOfFirstPaxosSibling(r *replica.Record) vclock.Dot {
 // SetRestartTimestamp records that this owner has restarted, and no longer knows which writes up to stamp it has seen.
 func (a *Acceptor) SetRestartTimestamp(stamp uint64) { a.restartStamp.Store(stamp) }
 
-// MarkWriteReplacedByPaxos records that a Paxos write has read and replaced the given last-writer-wins write. This keeps the
+// MarkParentWrite records that a Paxos write has read and replaced the given last-writer-wins write. This keeps the
 // replaced write from being retried and applied twice. An owner that stores the Paxos write as its newest record
-// must call MarkWriteReplacedByPaxos before replying.
-func (a *Acceptor) MarkWriteReplacedByPaxos(token uint64, parent vclock.Dot) {
+// must call MarkParentWrite before replying.
+func (a *Acceptor) MarkParentWrite(token uint64, parent vclock.Dot) {
 	if !parent.IsZero() && defences.Bases {
 		a.parentWrites.add(token, parent)
 	}

@@ -24,7 +24,7 @@ func TestObjection(t *testing.T) {
 		"a promise":                     {promise, vclock.Dot{}, WriteIDForBallot(ballotOf(2) + uint64(WasVisible))},
 		"a promise, then a plain write": {promise, later, WriteIDForBallot(above)},
 		"a promise that has been swept": {func(a *Acceptor) { promise(a); a.ForgetPromises(now, slices.Concat(a.Promises())) }, later, WriteIDForBallot(above)},
-		"a strong write began with it":  {func(a *Acceptor) { a.MarkWriteReplacedByPaxos(token, IDOfWriteReplacedByPaxos(&builtOn)) }, later, WriteIDForBallot(above + uint64(WasVisible))},
+		"a strong write began with it":  {func(a *Acceptor) { a.MarkParentWrite(token, ParentWriteID(&builtOn)) }, later, WriteIDForBallot(above + uint64(WasVisible))},
 		"the owner has crashed since":   {func(a *Acceptor) { a.RaiseRangePromise(token, token, ballotOf(2)+1) }, later, WriteIDForBallot(above + uint64(VisibilityUnknown))},
 		"the owner has restarted since": {func(a *Acceptor) { a.SetRestartTimestamp(write.Stamp) }, later, WriteIDForBallot(above + uint64(VisibilityUnknown))},
 		"a read has had it stored earlier": {func(a *Acceptor) { a.MarkWriteReceivedIndirectly(token, write); promise(a) },
@@ -70,7 +70,7 @@ func TestAVoteIsRepeatedUntilAStrongWriteIsBuiltOnIt(t *testing.T) {
 	write, later := vclock.Dot{Stamp: ballotOf(1) + 1, Actor: 4}, vclock.Dot{Stamp: ballotOf(3) + 1, Actor: 8}
 	require.Zero(t, a.VoteOrReject(token, write, vclock.Dot{}, clock))
 	require.Zero(t, a.VoteOrReject(token, write, later, clock))
-	a.MarkWriteReplacedByPaxos(token, write)
+	a.MarkParentWrite(token, write)
 	require.Equal(t, WasVisible, DecodeWriteVisibility(a.VoteOrReject(token, write, later, clock)))
 }
 

@@ -46,7 +46,7 @@ func (s *search) traced(w *world, a *Acceptor, r *replica.Record) (calls uint16)
 	if !s.tracesUse {
 		return 0
 	}
-	a.MarkWriteReplacedByPaxos(token, IDOfWriteReplacedByPaxos(r))
+	a.MarkParentWrite(token, ParentWriteID(r))
 	for c := range s.calls {
 		if own := s.records[w.calls[c].own].Dot; !own.IsZero() && a.parentWrites.lookup(token, own) == WasVisible {
 			calls |= 1 << c

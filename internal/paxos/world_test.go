@@ -294,7 +294,7 @@ func (s *search) stepsOfOwner(w *world, i int, yield step) {
 		if w.owners[i].answers[c].release {
 			try("owner %d gets the release of call %d", c, func(_ *world, o *owner) {
 				o.answers[c].release = false
-				s.with(o, func(a *Acceptor) { a.ReleasePrepare(now, prepareOf(c, w.calls[c].released)) })
+				s.with(o, func(a *Acceptor) { a.WithdrawPrepare(now, prepareOf(c, w.calls[c].released)) })
 			})
 		}
 	}

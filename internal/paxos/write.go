@@ -104,14 +104,14 @@ func (s WriteStep) IsFinal() bool { return s >= WriteAcknowledge }
 // NextStep returns the step that the last-writer-wins write must take.
 func (f WriteAttemptSummary) NextStep() WriteStep {
 	if f.State == Inquiring {
-		return f.stepAfterReadingKeyBack()
+		return f.stepAfterReadBack()
 	}
 	superseded := f.Verdict == replica.Restamp
 	switch {
 	case f.Verdict == replica.Done:
 		return WriteAcknowledge
 	case f.State == Tracing && (f.Preempted || superseded):
-		return f.stepAfterAskingIfWriteWasVisible()
+		return f.stepAfterVisibilityCheck()
 	case f.Preempted, f.BallotAbove:
 		return WriteInquire
 	case f.OrderedByMajority:
@@ -128,7 +128,7 @@ func (f WriteAttemptSummary) NextStep() WriteStep {
 	return WriteFail
 }
 
-func (f WriteAttemptSummary) stepAfterReadingKeyBack() WriteStep {
+func (f WriteAttemptSummary) stepAfterReadBack() WriteStep {
 	switch {
 	case !f.InHistory:
 		// The quorum read found neither the write nor a record that supersedes it. The owners rejected it only
@@ -149,7 +149,7 @@ func (f WriteAttemptSummary) stepAfterReadingKeyBack() WriteStep {
 	return f.chooseRetryOrPaxosFallback()
 }
 
-func (f WriteAttemptSummary) stepAfterAskingIfWriteWasVisible() WriteStep {
+func (f WriteAttemptSummary) stepAfterVisibilityCheck() WriteStep {
 	switch {
 	case f.Visibility == WasVisible:
 		return WriteReplicate

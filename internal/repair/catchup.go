@@ -105,7 +105,7 @@ func (r *Repair) repairMissedWrites(peer *peerRepairState, purpose ExchangePurpo
 	x := &peer.requested
 	if x.isDone() {
 		cutoff := r.newestTimestampToCompare()
-		due := r.filterPendingRepairs(func(_ int, n repairRequest) bool { return n.needsExchangeWith(peer.uid, cutoff) })
+		due := r.partitionsWithMatchingRequest(func(_ int, n repairRequest) bool { return n.needsExchangeWith(peer.uid, cutoff) })
 		*x = antiEntropyPass{remaining: ExchangeChunk{Purpose: purpose, Partitions: due, AboveHorizon: true, forRepairRequests: true}, cutoff: cutoff}
 	}
 	if x.isDone() {
@@ -356,13 +356,13 @@ func (rs *repairRequests) timeUntilAllRepairable(cutoff uint64) time.Duration {
 
 // PartitionsAwaitingRepair returns the partitions in which this node has missed writes that it has not repaired yet.
 func (r *Repair) PartitionsAwaitingRepair() ring.Set {
-	return r.filterPendingRepairs(func(int, repairRequest) bool { return true })
+	return r.partitionsWithMatchingRequest(func(int, repairRequest) bool { return true })
 }
 
-// PendingRepairsWithinDataCentre returns the partitions in which this node may lack writes that other owners in its data
+// PartitionsBehindLocalOwners returns the partitions in which this node may lack writes that other owners in its data
 // centre have. Unlike PartitionsAwaitingRepair, it ignores writes that the whole data centre missed.
-func (r *Repair) PendingRepairsWithinDataCentre() ring.Set {
-	return r.filterPendingRepairs(func(_ int, n repairRequest) bool { return n.behindLocalOwners })
+func (r *Repair) PartitionsBehindLocalOwners() ring.Set {
+	return r.partitionsWithMatchingRequest(func(_ int, n repairRequest) bool { return n.behindLocalOwners })
 }
 
 // needsRepairFromRemotePeer reports whether this node has yet to fetch missed writes from the member uid in another
@@ -373,7 +373,7 @@ func (r *Repair) needsRepairFromRemotePeer(v *cluster.View, uid uint64) bool {
 	due := func(p int, n repairRequest) bool {
 		return v.PartitionsSharedWith(uid).Has(p) && !slices.Contains(n.compared, uid)
 	}
-	return n != nil && !n.Near && r.filterPendingRepairs(due).Len() > 0
+	return n != nil && !n.Near && r.partitionsWithMatchingRequest(due).Len() > 0
 }
 
 // markRepairedWithinDataCentre records which partitions have caught up with the local data centre. A partition has
@@ -391,7 +391,7 @@ func (rs *repairRequests) markRepairedWithinDataCentre(v *cluster.View) {
 	}
 }
 
-func (r *Repair) filterPendingRepairs(keep func(int, repairRequest) bool) ring.Set {
+func (r *Repair) partitionsWithMatchingRequest(keep func(int, repairRequest) bool) ring.Set {
 	place := r.store.Place()
 	if place == nil {
 		return nil
@@ -455,7 +455,7 @@ func (r *Repair) removeFinishedRepairRequests() {
 	defer r.requests.saving.Unlock()
 	v := r.cluster.View()
 	r.requests.markRepairedWithinDataCentre(v)
-	partitions := r.filterPendingRepairs(func(p int, n repairRequest) bool {
+	partitions := r.partitionsWithMatchingRequest(func(p int, n repairRequest) bool {
 		if !v.Held.Has(p) {
 			return true
 		}

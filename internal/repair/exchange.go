@@ -256,9 +256,9 @@ func (x *outgoingExchange) callPeer(op replica.Op, msg []byte) cluster.Answer {
 	return a
 }
 
-// callPeerWithRecords is like callPeer, for requests or replies that carry records. It uses an adaptive timeout,
+// callPeerWithAdaptiveTimeout is like callPeer, for requests or replies that carry records. It uses an adaptive timeout,
 // because a single record may be too large for the normal timeout.
-func (x *outgoingExchange) callPeerWithRecords(op replica.Op, msg []byte) cluster.Answer {
+func (x *outgoingExchange) callPeerWithAdaptiveTimeout(op replica.Op, msg []byte) cluster.Answer {
 	a := x.repair.cluster.AskWithAdaptiveTimeout(x.ctx, x.timeoutStep, x.peer.UID, x.view.Number, op, msg)
 	x.repair.cluster.UpdateAdaptiveTimeout(x.allowance, x.timeoutStep, a)
 	x.result.Bytes += len(msg) + len(a.Body)

@@ -50,7 +50,7 @@ func (x *outgoingExchange) transferBatch(tokens []uint64, deadline time.Time) (d
 	if err != nil {
 		return 0, err
 	}
-	m, err := cluster.DecodeAnswer(x.callPeerWithRecords(replica.OpExchange, msg), replica.DecodeExchangeMissing)
+	m, err := cluster.DecodeAnswer(x.callPeerWithAdaptiveTimeout(replica.OpExchange, msg), replica.DecodeExchangeMissing)
 	done = int(m.Answered)
 	if err != nil || done <= 0 || done > offered {
 		return 0, cmp.Or(err, replica.ErrMalformed)
@@ -173,7 +173,7 @@ func (x *outgoingExchange) sendRecords(keys [][]byte, firstToken uint64, deadlin
 		if len(b.Records) == 0 {
 			break
 		}
-		a := x.callPeerWithRecords(replica.OpBatch, b.Append(nil))
+		a := x.callPeerWithAdaptiveTimeout(replica.OpBatch, b.Append(nil))
 		p, err := replica.DecodeBatchReply(a.Body, len(b.Records))
 		if err := cmp.Or(a.Err, err); err != nil {
 			return nil, err
@@ -232,7 +232,7 @@ func (x *outgoingExchange) deleteValuesPurgedByPeer(keys [][]byte) error {
 			continue
 		}
 		q := replica.Request{To: x.peer.UID, Epoch: x.view.Number, Stamp: x.repair.store.Clock.Now(), Key: key}
-		there, err := cluster.DecodeAnswer(x.callPeerWithRecords(replica.OpRead, q.AppendRead(nil)), replica.DecodeReadReply)
+		there, err := cluster.DecodeAnswer(x.callPeerWithAdaptiveTimeout(replica.OpRead, q.AppendRead(nil)), replica.DecodeReadReply)
 		if err != nil {
 			return err
 		}

@@ -206,7 +206,7 @@ func (r *Repair) recoverPartitionGroup(v *cluster.View, g cluster.Group, loss st
 //     only if they lost nothing but unsynced writes (rule: unsynced-lost), or if an owner was removed by force.
 func (r *Repair) recoverPartitions(v *cluster.View, g cluster.Group, loss store.DataLoss, horizonKept bool) error {
 	began := r.store.EpochAndLossCount(v.Number)
-	h := r.prepareRecoverySources(v, g, loss)
+	h := r.findAndFenceRecoverySources(v, g, loss)
 	intact := h.intact
 	damaged := h.damaged
 	switch {
@@ -266,10 +266,10 @@ type recoverySources struct {
 	onlyUnsynced ring.Set
 }
 
-// prepareRecoverySources finds out which other owners of g's partitions have intact data, and makes them reject
+// findAndFenceRecoverySources finds out which other owners of g's partitions have intact data, and makes them reject
 // writes with timestamps up to loss.UpTo. Otherwise a write that this node acknowledged and then lost could reach
 // them after the recovery, and succeed with one copy too few.
-func (r *Repair) prepareRecoverySources(v *cluster.View, g cluster.Group, loss store.DataLoss) (h recoverySources) {
+func (r *Repair) findAndFenceRecoverySources(v *cluster.View, g cluster.Group, loss store.DataLoss) (h recoverySources) {
 	m := replica.RoundStep{Step: replica.RoundHeal, Epoch: v.Number, Owners: g.Owners, Horizon: loss.UpTo, Partitions: g.Partitions}
 	h.onlyUnsynced = g.Partitions.Without(r.store.Damage.PartitionsMissingSyncedData())
 	for _, uid := range r.otherOwners(g.Owners) {
@@ -346,7 +346,7 @@ func (r *Repair) rebuildByStreaming(v *cluster.View, partitions ring.Set, loss s
 		if g.Partitions.Len() == 0 {
 			continue
 		}
-		switch h := r.prepareRecoverySources(v, g, loss); {
+		switch h := r.findAndFenceRecoverySources(v, g, loss); {
 		case h.hasQuorum:
 			for p := range g.Partitions.All() {
 				job.Sources[p] = h.intact

@@ -117,13 +117,13 @@ func (c *clientCall) runInSession(ctx context.Context, work func(context.Context
 // reply sends p to the client. It waits if the connection's send queue is full.
 func (c *clientCall) reply(p wire.Reply) {
 	if !tryReply(c.responder, &p) {
-		c.waitForTurnToReply(func(ctx context.Context) { c.sendWithRetry(ctx, appendReply(nil, c.responder, &p)) })
+		c.replyInTurn(func(ctx context.Context) { c.sendWithRetry(ctx, appendReply(nil, c.responder, &p)) })
 	}
 }
 
-// waitForTurnToReply calls reply once the other replies that found the connection's send queue full have been sent.
+// replyInTurn calls reply once the other replies that found the connection's send queue full have been sent.
 // It gives up when the client disconnects, at the client's deadline, or after MaxRequest.
-func (c *clientCall) waitForTurnToReply(reply func(context.Context)) {
+func (c *clientCall) replyInTurn(reply func(context.Context)) {
 	c.conn.blockedReplies.Add(1)
 	defer c.conn.blockedReplies.Add(-1)
 	ctx, cancel := context.WithTimeout(c.conn.ctx, min(c.deadline.Sub(run.Now()), c.server.life.MaxRequest))

@@ -135,13 +135,13 @@ func (b *PaxosPromises) makePromiseDurableLocked(ctx context.Context, ballot uin
 	return err
 }
 
-// promiseBallotForPartitionsLocked promises a Paxos ballot for every key in the partitions. This covers promises
+// raiseRangePromisesLocked promises a Paxos ballot for every key in the partitions. This covers promises
 // that the node has lost, or that former owners made. Store.changing must be held.
 //
 // Set mayHaveSkippedOwner if the data may have been copied from only some of the owners. The other owners may have
 // accepted proposals that this node has never seen, so it assumes, as after a crash, that unknown proposals up to
 // ballot may still take effect.
-func (b *PaxosPromises) promiseBallotForPartitionsLocked(partitions ring.Set, ballot uint64, mayHaveSkippedOwner bool) error {
+func (b *PaxosPromises) raiseRangePromisesLocked(partitions ring.Set, ballot uint64, mayHaveSkippedOwner bool) error {
 	place := b.store.Place()
 	if !place.Strong() || partitions.Len() == 0 {
 		return nil
@@ -220,14 +220,14 @@ func (b *PaxosPromises) acceptOrRejectWrite(rec *lsm.Record) (rejectedBy vclock.
 	return b.VoteOrReject(rec.Token, rec.Max, rec.Newer, run.Now)
 }
 
-// newerWriteToReportToReader is called when a read repair delivers write d. newer is the dot of a newer local
+// newerDotForReadRepair is called when a read repair delivers write d. newer is the dot of a newer local
 // write, or zero. It returns newer if d's coordinator may still retry d, and otherwise zero.
 //
 // The reader needs this warning to avoid the following anomaly (rule: read-once):
 //   - One read returns d's value, and a second read returns the newer value.
 //   - This node rejects d's delayed request, and the coordinator retries d with a higher timestamp.
 //   - A third read returns d's value again.
-func (b *PaxosPromises) newerWriteToReportToReader(token uint64, d, newer vclock.Dot) vclock.Dot {
+func (b *PaxosPromises) newerDotForReadRepair(token uint64, d, newer vclock.Dot) vclock.Dot {
 	retryClass := paxos.RetryClassOf(d)
 	mayBeStampedAgain := !d.Strong() && retryClass != paxos.LowLevel
 	if newer.IsZero() || !mayBeStampedAgain || !defences.ReadOnce {

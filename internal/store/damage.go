@@ -228,7 +228,7 @@ func (d *DataLossTracker) MarkRecovered(l DataLoss, partitions ring.Set, horizon
 		return err
 	}
 	if defences.HealBlanket {
-		if err := s.Ballots.promiseBallotForPartitionsLocked(partitions, l.UpTo, s.Place().canRecoverWithoutAllOwners(partitions)); err != nil {
+		if err := s.Ballots.raiseRangePromisesLocked(partitions, l.UpTo, s.Place().canRecoverWithoutAllOwners(partitions)); err != nil {
 			return err
 		}
 	}

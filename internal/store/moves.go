@@ -256,7 +256,7 @@ func (m *PartitionMoves) MarkPartitionsReceived(
 	// majority might otherwise include no node that knows of a promise.
 	if defences.MoveBlanket {
 		stamp := max(s.Clock.Last(), s.Clock.TimestampAtNowPlus(0))
-		if err := s.Ballots.promiseBallotForPartitionsLocked(done, stamp, s.Place().mayNewOwnersDiverge(done)); err != nil {
+		if err := s.Ballots.raiseRangePromisesLocked(done, stamp, s.Place().mayNewOwnersDiverge(done)); err != nil {
 			return err
 		}
 	}

@@ -80,7 +80,7 @@ func (s *PartitionChecksums) add(delta *checksumDelta) {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.resetAfterEpochChangeOrLossLocked()
+	s.resetIfOutdatedLocked()
 	if delta.generation == s.mu.moment {
 		s.mu.table.Add(delta.terms)
 	}
@@ -104,7 +104,7 @@ func (s *PartitionChecksums) ChecksumsUpTo(partitions ring.Set, stamp uint64) []
 	width := s.BucketWidth()
 	incomplete := s.store.Damage.IncompletePartitions()
 	s.mu.Lock()
-	s.resetAfterEpochChangeOrLossLocked()
+	s.resetIfOutdatedLocked()
 	for p := range partitions.All() {
 		horizon := s.store.Horizons.ForPartition(p).Recorded
 		countsAll := s.mu.known.Has(p) && !incomplete.Has(p)
@@ -135,7 +135,7 @@ func (s *PartitionChecksums) ChecksumsUpTo(partitions ring.Set, stamp uint64) []
 func (s *PartitionChecksums) trimToNewGCHorizon(partitions ring.Set, horizon uint64, began EpochAndLossCount) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.resetAfterEpochChangeOrLossLocked()
+	s.resetIfOutdatedLocked()
 	if began != s.mu.moment {
 		return
 	}
@@ -152,15 +152,15 @@ func (s *PartitionChecksums) trimToNewGCHorizon(partitions ring.Set, horizon uin
 func (s *PartitionChecksums) resetForNewEpoch() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.resetAfterEpochChangeOrLossLocked()
+	s.resetIfOutdatedLocked()
 	if !s.store.JoinFence.hasData.Load() && !s.store.Damage.NeedsRecovery() && defences.JoinFence {
 		s.mu.known = s.store.Place().Owned.Union(s.mu.known)
 	}
 }
 
-// resetAfterEpochChangeOrLossLocked resets the checksums if the membership epoch has changed or data was lost since
+// resetIfOutdatedLocked resets the checksums if the membership epoch has changed or data was lost since
 // the last reset. s.mu must be held.
-func (s *PartitionChecksums) resetAfterEpochChangeOrLossLocked() {
+func (s *PartitionChecksums) resetIfOutdatedLocked() {
 	place := s.store.Place()
 	if now := s.store.EpochAndLossCount(place.Number); now != s.mu.moment {
 		s.mu.moment = now

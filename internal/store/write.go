@@ -90,7 +90,7 @@ func (s *Store) addToBatch(w *WriteBatch, i int, rec *lsm.Record) {
 	needsRetryTracking := s.needsRetryTracking(w, rec)
 	n := acceptedRecord{index: i, needsRetryTracking: needsRetryTracking}
 	if needsRetryTracking && rec.Max.Strong() {
-		n.parent = paxos.IDOfWriteReplacedByPaxos(&w.Records[i].Record)
+		n.parent = paxos.ParentWriteID(&w.Records[i].Record)
 		n.promise = s.Ballots.FindPromise(rec.Token, rec.Key)
 	}
 	if rec.Kind == lsm.Causal && !rec.Max.Strong() {
@@ -153,7 +153,7 @@ func (s *Store) ApplyWrite(w *WriteBatch) WriteResult {
 			}
 		}
 		if w.Source == replica.WrittenBack && len(w.Records) == 1 {
-			answered := s.ackReadRepairIfStored(w, &rec)
+			answered := s.ackReadRepairFromMemory(w, &rec)
 			if answered {
 				return Handled
 			}
@@ -278,9 +278,9 @@ func (s *Store) validateRecord(place *Place, w *WriteBatch, r *replica.KeyRecord
 	return rec, replica.OK
 }
 
-// ackReadRepairIfStored completes a read repair without writing if its record is already stored or being written, and
+// ackReadRepairFromMemory completes a read repair without writing if its record is already stored or being written, and
 // reports whether it did. Such redundant repairs are common, because a read does not query all owners.
-func (s *Store) ackReadRepairIfStored(w *WriteBatch, rec *lsm.Record) (acked bool) {
+func (s *Store) ackReadRepairFromMemory(w *WriteBatch, rec *lsm.Record) (acked bool) {
 	if s.Damage.IncompletePartitions() != nil {
 		return false
 	}
@@ -288,7 +288,7 @@ func (s *Store) ackReadRepairIfStored(w *WriteBatch, rec *lsm.Record) (acked boo
 	dot := rec.Max
 	if w.Origin == Remote {
 		if held, newer := s.hasRecordInMemory(rec); held {
-			w.Answers[0].Dot = s.Ballots.newerWriteToReportToReader(token, dot, newer)
+			w.Answers[0].Dot = s.Ballots.newerDotForReadRepair(token, dot, newer)
 			w.Done(nil)
 			return true
 		}
@@ -302,9 +302,9 @@ func (s *Store) ackReadRepairIfStored(w *WriteBatch, rec *lsm.Record) (acked boo
 	})
 }
 
-// AckReadRepairIfOnDisk completes a single read repair if its record is already stored, and reports whether it did.
+// AckReadRepairFromDisk completes a single read repair if its record is already stored, and reports whether it did.
 // Unlike ApplyWrite, it may block on the disk and works on a full volume.
-func (s *Store) AckReadRepairIfOnDisk(w *WriteBatch) (acked bool) {
+func (s *Store) AckReadRepairFromDisk(w *WriteBatch) (acked bool) {
 	c, err := s.Read(w.Records[0].Key)
 	// Validate the request after the read, so that a change of the partition's owners during the read is noticed.
 	if err != nil || s.CheckAcceptsWrites() != replica.OK || s.installingEpoch.Load() || s.Damage.IncompletePartitions() != nil {
@@ -316,7 +316,7 @@ func (s *Store) AckReadRepairIfOnDisk(w *WriteBatch) (acked bool) {
 		return false
 	}
 	w.reset()
-	w.Answers[0].Dot = s.Ballots.newerWriteToReportToReader(rec.Token, rec.Max, newer)
+	w.Answers[0].Dot = s.Ballots.newerDotForReadRepair(rec.Token, rec.Max, newer)
 	w.Done(nil)
 	return true
 }
@@ -330,7 +330,7 @@ func (s *Store) readRepairAnswer(token uint64, d, newer vclock.Dot) replica.Many
 	if !d.Strong() && s.Ballots.MayForgottenBallotOverwrite(token, &replica.Record{Dot: d}, s.Horizons.horizonForToken(token)) {
 		return RejectionForForgottenPromises(d)
 	}
-	return replica.ManyAnswer{Dot: s.Ballots.newerWriteToReportToReader(token, d, newer)}
+	return replica.ManyAnswer{Dot: s.Ballots.newerDotForReadRepair(token, d, newer)}
 }
 
 // RejectionForForgottenPromises returns the reply that rejects a read repair of write d because it may conflict
@@ -470,7 +470,7 @@ func (w *WriteBatch) finish(err error) {
 		w.Stored++
 		isNewest := rec.Newer.IsZero()
 		if isNewest {
-			w.store.Ballots.MarkWriteReplacedByPaxos(rec.Token, n.parent)
+			w.store.Ballots.MarkParentWrite(rec.Token, n.parent)
 			n.promise.MarkProposalStored(rec.Max.Stamp)
 		}
 		if client && w.Source == replica.Fresh {

@@ -209,7 +209,7 @@ func (t *StateDiffer[T]) applyState(s *KeyState[T]) (eventToEmit EventKind) {
 		}
 		return Stored
 	case inOrder:
-		t.countDeletedOrExpiredKey()
+		t.recordDeadKey()
 	default:
 		delete(t.others, s.Key)
 	}
@@ -227,9 +227,9 @@ func (t *StateDiffer[T]) add(k deliveredKeyState) {
 	}
 }
 
-// countDeletedOrExpiredKey counts a key in t.inOrder that was deleted or has expired. It compacts the list once more
+// recordDeadKey counts a key in t.inOrder that was deleted or has expired. It compacts the list once more
 // than half of its keys are dead.
-func (t *StateDiffer[T]) countDeletedOrExpiredKey() {
+func (t *StateDiffer[T]) recordDeadKey() {
 	t.deadKeys++
 	if t.deadKeys > len(t.inOrder.items)/2 {
 		t.inOrder.deleteFunc(func(k deliveredKeyState) bool { return k.hash == 0 })

@@ -248,7 +248,7 @@ func (s *ownerSyncState) scanRange(epoch, lo, hi uint64, ls *ownerScan) error {
 		}
 		size.addPage(page.Records, reached, h.cluster.AgreedNowForExpiry())
 		h.mu.Lock()
-		s.enforceLimitOnPredictedSizeLocked(size.estimatedBytes())
+		s.applySizeEstimateLocked(size.estimatedBytes())
 		now := f.awaitReadQueueSpaceLocked(s)
 		for i := 0; i < len(page.Records) && f.ended == nil; i++ {
 			if r := &page.Records[i]; f.Prefix || string(r.Key) == f.Key {

@@ -278,7 +278,7 @@ func (l *initialLoad) applyPages(owners []*ownerSyncState, pages []owner.WatchSc
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	for _, s := range l.scannedOwners {
-		s.enforceLimitOnPredictedSizeLocked(l.size.estimatedBytes())
+		s.applySizeEstimateLocked(l.size.estimatedBytes())
 	}
 	now := f.awaitReadQueueSpaceLocked(l.scannedOwners...)
 	for f.ended == nil && !owners[0].link.closed {
@@ -290,7 +290,7 @@ func (l *initialLoad) applyPages(owners []*ownerSyncState, pages []owner.WatchSc
 		e := f.entries.find(key)
 		adopts := agreed && e == nil && f.lastForgetAt < requestedAt.instant && h.store.Clock.ObserveRecord(&first.Record) == nil
 		if adopts {
-			e = f.addRecordAgreedByQuorumLocked(key, first.Record, requestedAt.time)
+			e = f.addAgreedRecordLocked(key, first.Record, requestedAt.time)
 			e.reportedAt = now
 		}
 		having := 0
@@ -340,9 +340,9 @@ func peekNextRecord(pages []owner.WatchScanReply) (first *replica.KeyRecord, agr
 	return first, agreed
 }
 
-// addRecordAgreedByQuorumLocked adds a new key to the watch cache without reading it, using a record on which a read quorum
+// addAgreedRecordLocked adds a new key to the watch cache without reading it, using a record on which a read quorum
 // agrees.
-func (wc *watchCache) addRecordAgreedByQuorumLocked(key string, r replica.Record, at time.Time) *cacheEntry {
+func (wc *watchCache) addAgreedRecordLocked(key string, r replica.Record, at time.Time) *cacheEntry {
 	e := wc.addEntryLocked(key, true)
 	if wc.ended == nil {
 		// Clone the value so that the entry does not keep the whole page in memory.
@@ -422,10 +422,10 @@ func (c *cacheSizeEstimator) estimatedBytes() int64 {
 	return int64(min(float64(c.size)*float64(c.hi-c.lo)/float64(c.reached-c.lo), 1<<60))
 }
 
-// enforceLimitOnPredictedSizeLocked records the size that a scan predicts for the watch cache, and ends the cache
+// applySizeEstimateLocked records the size that a scan predicts for the watch cache, and ends the cache
 // early if it clearly will not fit in memory. The predictions of a read quorum must agree, because a minority of
 // owners may have missed deletes and overestimate the size.
-func (s *ownerSyncState) enforceLimitOnPredictedSizeLocked(bytes int64) {
+func (s *ownerSyncState) applySizeEstimateLocked(bytes int64) {
 	f := s.cache
 	s.expectedBytes = bytes
 	tooMuch := func(s *ownerSyncState) bool { return float64(s.expectedBytes) > forecastMargin*float64(f.hub.maxBytes) }

@@ -57,11 +57,11 @@ func (a Authenticator) Authenticate(r *http.Request) (access.Caller, *Problem) {
 	case a.HasToken() && bearer && secret.Matches(token, a.Token, a.SecondToken):
 		return a.Authorizer.Trusted(from, false), nil
 	case !a.HasToken() && a.Authenticated:
-		return a.Authorizer.Trusted(from, false), a.refuseIfUnsafeWithoutToken(r)
+		return a.Authorizer.Trusted(from, false), a.checkSafeWithoutToken(r)
 	case grants && bearer:
 		caller = a.Authorizer.WithToken(from, token)
 	case grants && hasTrustedClientCert(r), !grants && !a.HasToken():
-		if p := a.refuseIfUnsafeWithoutToken(r); p != nil {
+		if p := a.checkSafeWithoutToken(r); p != nil {
 			return caller, p
 		}
 		caller = a.Authorizer.WithoutToken(from, certificateOf(r), false)
@@ -76,9 +76,9 @@ func (a Authenticator) Authenticate(r *http.Request) (access.Caller, *Problem) {
 // grants.
 func (a Authenticator) HasToken() bool { return a.Token != "" || a.SecondToken != "" }
 
-// refuseIfUnsafeWithoutToken returns an error response if it is unsafe to serve r without a token. It rejects
+// checkSafeWithoutToken returns an error response if it is unsafe to serve r without a token. It rejects
 // cross-origin writes, and unauthenticated requests that are not addressed to loopback.
-func (a Authenticator) refuseIfUnsafeWithoutToken(r *http.Request) *Problem {
+func (a Authenticator) checkSafeWithoutToken(r *http.Request) *Problem {
 	// Prevent cross-site request forgery: a browser attaches cookies and certificates to any page's requests, but
 	// never a token.
 	if sameOrigin.Check(r) != nil {

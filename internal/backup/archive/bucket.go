@@ -259,7 +259,7 @@ func (r *BucketClient) list(ctx context.Context, stopAtName string) (all []strin
 		after = page[len(page)-1]
 		if pages == nextProbe && stopAtName == "" {
 			nextProbe *= 2
-			stopAtName, err = r.findNameToStopListingAt(ctx, after, run.Since(began))
+			stopAtName, err = r.findListingUpperBound(ctx, after, run.Since(began))
 		}
 		if err != nil {
 			return nil, err
@@ -268,12 +268,12 @@ func (r *BucketClient) list(ctx context.Context, stopAtName string) (all []strin
 	return all, nil
 }
 
-// findNameToStopListingAt returns an object name that sorts after everything now in the bucket. Without such a
+// findListingUpperBound returns an object name that sorts after everything now in the bucket. Without such a
 // limit, a listing would never end while log segments arrive faster than they are listed.
 //
 // Segment names sort by time, so the result is lastName with its time advanced by lookahead. If the bucket has
 // objects even beyond that name, the result is "".
-func (r *BucketClient) findNameToStopListingAt(ctx context.Context, lastName string, lookahead time.Duration) (string, error) {
+func (r *BucketClient) findListingUpperBound(ctx context.Context, lastName string, lookahead time.Duration) (string, error) {
 	n, ok := ParseName(lastName)
 	if !ok || n.Kind != LogSegment {
 		return "", nil

@@ -99,11 +99,11 @@ func (h *History) newPartitionSetCoverage(partition int, placements []uint64) *p
 	for i := range c.bases {
 		b := &c.bases[i]
 		b.complete, b.caughtUpOwners = c.spansWithNoWriteMissing(b, assumeNothing)
-		b.covered = b.trimSpansBeforeSnapshot(b.complete)
+		b.covered = b.trimSpansBeforeBackup(b.complete)
 		c.covered = union(c.covered, b.covered)
 
 		completeIfIdle, _ := c.spansWithNoWriteMissing(b, assumeStillIdle)
-		c.coveredIfIdle = union(c.coveredIfIdle, b.trimSpansBeforeSnapshot(completeIfIdle))
+		c.coveredIfIdle = union(c.coveredIfIdle, b.trimSpansBeforeBackup(completeIfIdle))
 	}
 	return c
 }
@@ -125,7 +125,7 @@ func (c *partitionSetCoverage) collectBackups() {
 	}
 }
 
-// trimSpansBeforeSnapshot removes the times before the base backup was taken. They cannot be restored from it,
+// trimSpansBeforeBackup removes the times before the base backup was taken. They cannot be restored from it,
 // because it may contain later writes:
 //
 //  1. At time 20 a key has the value x.
@@ -133,7 +133,7 @@ func (c *partitionSetCoverage) collectBackups() {
 //  3. At 30 A takes a base backup. A restore to time 20 from that backup would wrongly return y.
 //
 // TestABaseCoversNoTimeBeforeItWasRead reproduces this.
-func (b *baseBackup) trimSpansBeforeSnapshot(times Spans) Spans {
+func (b *baseBackup) trimSpansBeforeBackup(times Spans) Spans {
 	if b.upload == nil {
 		return times
 	}
@@ -188,7 +188,7 @@ func (c *partitionSetCoverage) spansWithNoWriteMissing(b *baseBackup, assumed id
 			// still has. Treat these times as not restorable, or a restore would bring those writes back.
 			noneMissing = nil
 		}
-		complete = union(complete, intersection(noneMissing, c.spansOwnersWereInCharge(i, assumed)))
+		complete = union(complete, intersection(noneMissing, c.spansOfDefiniteOwnership(i, assumed)))
 	}
 	return complete, caughtUp
 }

@@ -61,9 +61,9 @@ func (t *ownershipInterval) invalidatesBaseBackup(b *baseBackup) bool {
 	return t.forced && b.epoch < t.next
 }
 
-// spansOwnersWereInCharge returns the times at which the owners of the given interval were certainly responsible
+// spansOfDefiniteOwnership returns the times at which the owners of the given interval were certainly responsible
 // for the partition. It excludes any time at which later owners may already have acknowledged a write.
-func (c *partitionSetCoverage) spansOwnersWereInCharge(intervalIndex int, assumed idleNodeAssumption) Spans {
+func (c *partitionSetCoverage) spansOfDefiniteOwnership(intervalIndex int, assumed idleNodeAssumption) Spans {
 	t := &c.intervals[intervalIndex]
 	later := c.intervals[intervalIndex+1:]
 	times := spanBetween(t.began, never)
@@ -83,15 +83,15 @@ func (c *partitionSetCoverage) spansOwnersWereInCharge(intervalIndex int, assume
 	// the same for the owners of one data centre.
 	mayHaveMoved := t.epoch.Moving(c.partition) && !c.wasMoveAborted(t, later)
 	if mayHaveMoved || unknownFollows {
-		times = intersection(times, c.spansBeforeNewOwnersTookOver(t, assumed))
+		times = intersection(times, c.spansBeforeTakeover(t, assumed))
 	}
 	return times
 }
 
-// spansBeforeNewOwnersTookOver returns the times at which the partition's next owners, after the period t, cannot
+// spansBeforeTakeover returns the times at which the partition's next owners, after the period t, cannot
 // have acknowledged any write yet. The proof is in their logs: so many of them were still in an old epoch that the
 // rest were no majority.
-func (c *partitionSetCoverage) spansBeforeNewOwnersTookOver(t *ownershipInterval, assumed idleNodeAssumption) Spans {
+func (c *partitionSetCoverage) spansBeforeTakeover(t *ownershipInterval, assumed idleNodeAssumption) Spans {
 	in := map[int32]Spans{}
 	for _, owner := range t.epoch.Target().Owners(c.partition) {
 		var last int64

@@ -64,26 +64,26 @@ func callWithAdaptiveTimeout[T any](
 	var bucketAnswers bool
 	probing.Go(func() {
 		defer endTry()
-		bucketAnswers = r.probeBucketUntilTimeout(try, usual+baseRequestTimeout-probeTimeout)
+		bucketAnswers = r.keepsAnsweringProbes(try, usual+baseRequestTimeout-probeTimeout)
 	})
 	value, err := callWithTimeout(try, r, baseRequestTimeout+step.ScaleTimeout(usual), call)
 	endTry()
 	probing.Wait()
 	switch {
 	case err == nil && !t.sizeIsEstimate:
-		t.link.NoteReply(step, run.Since(began), usual)
+		t.link.RecordReply(step, run.Since(began), usual)
 	case err == errNoAnswer && bucketAnswers && ctx.Err() == nil && !step.IsMax():
-		t.link.NoteTimeout(step)
+		t.link.RecordTimeout(step)
 		t.minStep = t.link.LevelForRetry(step)
 		err = errSlowLink
 	}
 	return value, err
 }
 
-// probeBucketUntilTimeout reports whether the bucket still answers small requests, which distinguishes a slow
+// keepsAnsweringProbes reports whether the bucket still answers small requests, which distinguishes a slow
 // network from an outage. It sends a probe after each pause, until ctx ends or a probe times out. The last finished
 // probe determines the result.
-func (r *BucketClient) probeBucketUntilTimeout(ctx context.Context, pause time.Duration) (succeeded bool) {
+func (r *BucketClient) keepsAnsweringProbes(ctx context.Context, pause time.Duration) (succeeded bool) {
 	for run.Pause(ctx, pause) == nil {
 		_, err := callWithTimeout(ctx, r, probeTimeout, func(ctx context.Context) ([]string, error) { return r.bucket.List(ctx, "~") })
 		switch {

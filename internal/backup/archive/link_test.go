@@ -56,7 +56,7 @@ func TestRequestThatHangsBesideQuickOnesEnds(t *testing.T) {
 		tries := atomic.Int32{}
 		_, err := requestWithRetries(ctx, r, large, func(ctx context.Context) (any, error) {
 			tries.Add(1)
-			r.uplink.NoteReply(r.uplink.CurrentLevel(), 0, time.Second)
+			r.uplink.RecordReply(r.uplink.CurrentLevel(), 0, time.Second)
 			return nil, run.Pause(ctx, 24*time.Hour)
 		})
 		require.ErrorContains(t, err, "does not answer")

@@ -42,7 +42,7 @@ func (h *History) NewLogGapFinder(pin LogPosition, last *Upload) func(p int, own
 		if known || len(chains) < 2 {
 			return gap
 		}
-		for _, t := range q.class.intervalsIfAlwaysOwner(last.UID, pin.Epoch, ownersSince) {
+		for _, t := range q.class.unbrokenOwnershipIntervals(last.UID, pin.Epoch, ownersSince) {
 			gap = q.class.findLogGap(chains, &t)
 			if gap != (LogGap{}) {
 				break
@@ -76,10 +76,10 @@ func (h *History) HasAllLogSegmentsUpTo(last *Upload) bool {
 	return i >= 0 && h.chains[last.UID][i].first.From <= last.StreamBegan
 }
 
-// intervalsIfAlwaysOwner returns the ownership intervals from fromEpoch through the interval that begins at
+// unbrokenOwnershipIntervals returns the ownership intervals from fromEpoch through the interval that begins at
 // toEpoch. It returns nil unless the node uid is known to have been an owner in all of them. A node that lost or
 // gained the partition may have dropped records, or have received data without its tombstones.
-func (c *partitionSetCoverage) intervalsIfAlwaysOwner(uid, fromEpoch, toEpoch uint64) []ownershipInterval {
+func (c *partitionSetCoverage) unbrokenOwnershipIntervals(uid, fromEpoch, toEpoch uint64) []ownershipInterval {
 	first := slices.IndexFunc(c.intervals, func(t ownershipInterval) bool { return t.first <= fromEpoch && fromEpoch < t.next })
 	last := slices.IndexFunc(c.intervals, func(t ownershipInterval) bool { return t.first == toEpoch })
 	if first < 0 || last < first {

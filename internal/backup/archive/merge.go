@@ -67,7 +67,7 @@ func (c *cursor) advance(fromToken uint64) error {
 		if err := c.decodeCurrentPage(); err != nil {
 			return err
 		}
-		c.freeBuffersIfLastFetchedPage()
+		c.maybeFreeBuffers()
 		c.rest = c.records
 		c.token = 0
 	}

@@ -175,10 +175,10 @@ func (p *pageReader) decodeCurrentPage() (err error) {
 	return nil
 }
 
-// freeBuffersIfLastFetchedPage frees all buffers except the decoded records if the current page is the last of its
+// maybeFreeBuffers frees all buffers except the decoded records if the current page is the last of its
 // fetched batch. That halves the memory for merging thousands of log segments, which are fetched one page at a
 // time.
-func (p *pageReader) freeBuffersIfLastFetchedPage() {
+func (p *pageReader) maybeFreeBuffers() {
 	if len(p.window.entries) == 0 {
 		p.window.data = nil
 		p.plain = nil

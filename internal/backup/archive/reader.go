@@ -52,7 +52,7 @@ type Reader struct {
 }
 
 // keyVersions accumulates the archived records of one key. The base backup's record is kept apart from the later
-// records until Reader.flush merges them.
+// records until Reader.emitCurrentKeys merges them.
 type keyVersions struct {
 	all  replica.KeyRecord
 	base replica.Record
@@ -136,7 +136,7 @@ func (r *Reader) executeReadPlan(p *readPlan, lo, hi uint64) error {
 		if err := mergeCursors(cursors, lo, last, r.mergeRecord); err != nil {
 			return err
 		}
-		if err := r.flush(); err != nil {
+		if err := r.emitCurrentKeys(); err != nil {
 			return err
 		}
 		lo = last + 1
@@ -195,7 +195,7 @@ func (r *Reader) mergeRecord(c *cursor) error {
 		return nil
 	}
 	if c.token != r.token {
-		if err := r.flush(); err != nil {
+		if err := r.emitCurrentKeys(); err != nil {
 			return err
 		}
 		r.token = c.token
@@ -245,8 +245,8 @@ func mergeInto(dst, r *replica.Record) error {
 	return err
 }
 
-// flush passes the keys of the current token to the sink.
-func (r *Reader) flush() error {
+// emitCurrentKeys passes the keys of the current token to the sink.
+func (r *Reader) emitCurrentKeys() error {
 	if len(r.keys) > 1 {
 		slices.SortFunc(r.keys, func(a, b keyVersions) int { return bytes.Compare(a.all.Key, b.all.Key) })
 	}

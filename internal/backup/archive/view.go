@@ -51,7 +51,7 @@ func (c *Catalog) ViewAt(cluster string, at, now int64) (*PointInTimeView, error
 	if err != nil {
 		return nil, err
 	}
-	if err := v.checkNoNeededObjectIsBad(cluster); err != nil || at != 0 {
+	if err := v.checkNeededObjectsIntact(cluster); err != nil || at != 0 {
 		return v, err
 	}
 	return v, v.checkUploadLagWithinLimit()
@@ -90,10 +90,10 @@ func missingWritesError(kind error, cause string, nearest int64) error {
 		"to keep what is left of them, restore {with AllowPartial|with --allow-partial}", cause, FormatTime(nearest))
 }
 
-// checkNoNeededObjectIsBad returns an error if the view may lack records because an object is missing or corrupt.
+// checkNeededObjectsIntact returns an error if the view may lack records because an object is missing or corrupt.
 // Objects that end by the time v.Reached do not matter, since the view is complete up to then. If the view also reads the
 // uploads of a parent cluster, those are checked too.
-func (v *PointInTimeView) checkNoNeededObjectIsBad(cluster string) error {
+func (v *PointInTimeView) checkNeededObjectsIntact(cluster string) error {
 	for _, f := range v.catalog.Defects {
 		if !v.exact && f.name.Through > v.Reached && strings.HasPrefix(f.name.Cluster, cluster) {
 			return missingWritesError(f.kind, f.text, v.Reached)
@@ -122,7 +122,7 @@ func (v *PointInTimeView) checkUploadLagWithinLimit() error {
 	for _, c := range v.history.classes {
 		reachesEnough := func(b baseBackup) bool {
 			complete, _ := c.spansWithNoWriteMissing(&b, assumeStillIdleOrClosed)
-			return b.trimSpansBeforeSnapshot(complete).LatestTime() >= enough
+			return b.trimSpansBeforeBackup(complete).LatestTime() >= enough
 		}
 		if !slices.ContainsFunc(c.bases, reachesEnough) {
 			return errorfWithSentinel(errs.DataLoss, "in the archive, there are writes until %s, "+
@@ -260,7 +260,7 @@ func (c *Catalog) restorableViewAt(o RestorePoint) (*PointInTimeView, error) {
 	case o.Partial:
 		return v, nil
 	}
-	return v, v.checkNoNeededObjectIsBad(o.Cluster)
+	return v, v.checkNeededObjectsIntact(o.Cluster)
 }
 
 // ViewsOfWritesSince returns views that together contain all records written since v's time, including tombstones that

@@ -50,7 +50,7 @@ type auditSnapshot struct {
 // An auditResult records what a check of the bucket has found: which times are restorable, and which members' data
 // is fully archived. Status uses it instead of reading the bucket.
 type auditResult struct {
-	logStreamAndOwnershipIDs
+	streamAndPlacement
 	// caughtUpStreams lists the members whose data is fully archived. Each is identified by the ID of its current
 	// sequence of log segments. The list is nil while this node's own data is not fully archived.
 	caughtUpStreams []uint64
@@ -72,7 +72,7 @@ func (a *Archiver) lastAuditResult() auditResult {
 // log segment.
 func (a *Archiver) IsCaughtUp() bool {
 	known := a.lastAuditResult()
-	return known.since != 0 && known.logStreamAndOwnershipIDs == a.currentLogStreamAndOwnershipIDs()
+	return known.since != 0 && known.streamAndPlacement == a.currentStreamAndPlacement()
 }
 
 var errVanished = errors.New("kvstore: objects that this node has just written are not in the archive; see that nothing else deletes there")
@@ -82,7 +82,7 @@ var errVanished = errors.New("kvstore: objects that this node has just written a
 func (m *maintenanceWorker) auditBucket(ctx context.Context, v *cluster.View, reports []memberProgressReport) (*auditSnapshot, error) {
 	err := m.archiver.logUploader.flush(ctx, flushAlways)
 	last := m.archiver.lastLogSegment()
-	now := logStreamAndOwnershipIDs{last.Stream, archive.LastOwnershipChangeEpoch(v.Epoch)}
+	now := streamAndPlacement{last.Stream, archive.LastOwnershipChangeEpoch(v.Epoch)}
 	if now != m.audited {
 		m.audited = now
 		m.behindSince = run.Now()
@@ -111,7 +111,7 @@ func (m *maintenanceWorker) auditBucket(ctx context.Context, v *cluster.View, re
 	s.pin = m.archiver.store.Hold.PinnedPosition()
 	s.waitForOtherLogs = s.maxWaitForPeerLogUploads(reports)
 	m.archiver.recordStageResult(stageAudit, cmp.Or(s.recordHealthyUploaders(reports), m.checkArchiveHealth(s.history)))
-	m.recordRestoreSourceHealth(ctx, last)
+	m.probeAutoRestoreSource(ctx, last)
 	s.hasLegacyWriter = s.mayHaveLegacyUploader(reports, last.Through)
 	return s, nil
 }
@@ -480,7 +480,7 @@ func (m *maintenanceWorker) triggerGCHorizonAdvance() {
 // publishAuditResult saves the result of a check of the bucket, for Status to report. s is nil if this node's log
 // segments were missing from the bucket.
 func (m *maintenanceWorker) publishAuditResult(s *auditSnapshot, isCaughtUp bool) {
-	next := auditResult{logStreamAndOwnershipIDs: m.audited, at: m.archiver.collector.now()}
+	next := auditResult{streamAndPlacement: m.audited, at: m.archiver.collector.now()}
 	if s != nil {
 		last := s.history.Covered.LatestTime()
 		// Do not report times before the retention period as restorable, because they may be pruned before this

@@ -94,7 +94,7 @@ func (c *recordCollector) addRecord(r lsm.Record) {
 	c.recordEpochChangeLocked()
 	b := c.mu.batch
 	if archive.TimestampToMillis(r.Max.Stamp) > c.mu.time || run.Since(c.mu.readAt) > clockReadInterval {
-		c.nowLocked()
+		c.updateTimeLocked()
 		c.mu.readAt = run.Now()
 	}
 	floor := max(r.Max.Stamp, 1) - 1
@@ -115,12 +115,12 @@ func (c *recordCollector) addRecord(r lsm.Record) {
 	}
 }
 
-// nowLocked returns the current time. The result never decreases, and is at least the timestamp of every logged
+// updateTimeLocked returns the current time. The result never decreases, and is at least the timestamp of every logged
 // record.
 //
 // It also assigns this time to the batch's membership changes that have none yet. Changes during startup are
 // recorded without a time, because the clock may still be wrong.
-func (c *recordCollector) nowLocked() (unixMillis int64) {
+func (c *recordCollector) updateTimeLocked() (unixMillis int64) {
 	clock := &c.a.store.Clock
 	stamp, _ := clock.StampForClockSync(c.a.cluster.Ready())
 	c.mu.time = max(c.mu.time, archive.TimestampToMillis(max(stamp, clock.Last())))
@@ -134,7 +134,7 @@ func (c *recordCollector) nowLocked() (unixMillis int64) {
 func (c *recordCollector) now() (unixMillis int64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.nowLocked()
+	return c.updateTimeLocked()
 }
 
 // advanceTime moves the collector's clock forward by at least a millisecond, and returns the new time. The result
@@ -143,7 +143,7 @@ func (c *recordCollector) advanceTime() (unixMillis int64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.mu.time++
-	return c.nowLocked()
+	return c.updateTimeLocked()
 }
 
 // lastClockReading returns the collector's cached time. No record so far was logged later than that.
@@ -208,7 +208,7 @@ func (c *recordCollector) recordEpochChangeLocked() {
 		b.epochs = append(b.epochs, place.Epoch)
 	}
 	if c.a.cluster.Ready() {
-		c.nowLocked()
+		c.updateTimeLocked()
 	}
 	c.a.logUploader.wake.Set()
 }
@@ -217,7 +217,7 @@ func (c *recordCollector) recordEpochChangeLocked() {
 // of log segments are strictly ascending.
 func (c *recordCollector) endBatchLocked() {
 	b := c.mu.batch
-	now := c.nowLocked()
+	now := c.updateTimeLocked()
 	c.mu.time = max(now, b.markers[0].Time+1)
 	b.through = cmp.Or(b.through, c.mu.time)
 }

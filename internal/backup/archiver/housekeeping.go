@@ -85,7 +85,7 @@ func (m *maintenanceWorker) newHousekeepingPacer(ctx context.Context) (pauseBetw
 	// renewed and verified that often, even if there are few writes.
 	renewalRate := float64(a.store.Engine().Metrics().TableBytes) / archive.RetentionGracePeriod(a.Keep).Seconds()
 	return func() error {
-		for a.currentLogStreamAndOwnershipIDs() == m.audited {
+		for a.currentStreamAndPlacement() == m.audited {
 			traffic := a.weightedTrafficBytes() - charged
 			charged += traffic
 			a.mu.Lock()

@@ -198,9 +198,9 @@ func (up *logUploader) warnIfArchiveVanished(listing *archive.Catalog, cluster s
 	}
 }
 
-// recordRestoreSourceHealth verifies that the bucket and keys configured for automatic restores can read this node's
+// probeAutoRestoreSource verifies that the bucket and keys configured for automatic restores can read this node's
 // uploads. It records a failure in the archive's status.
-func (m *maintenanceWorker) recordRestoreSourceHealth(ctx context.Context, last *archive.Upload) {
+func (m *maintenanceWorker) probeAutoRestoreSource(ctx context.Context, last *archive.Upload) {
 	if m.archiver.AutoRestoreSource == nil || m.sourceCompared {
 		return
 	}

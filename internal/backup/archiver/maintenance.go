@@ -40,9 +40,9 @@ const (
 // owners. The node then reads the bucket and plans again.
 var errInterrupted = errors.New("kvstore: interrupted")
 
-// A logStreamAndOwnershipIDs identifies this node's current gapless sequence of log segments, and the current assignment
+// A streamAndPlacement identifies this node's current gapless sequence of log segments, and the current assignment
 // of partitions to owners. When either changes, the node must check again what the archive lacks.
-type logStreamAndOwnershipIDs struct{ stream, placement uint64 }
+type streamAndPlacement struct{ stream, placement uint64 }
 
 // maintenanceWorker audits the bucket, uploads base and incremental backups, compacts log segments and prunes. Its fields
 // are owned by loop, and by Close after loop has returned.
@@ -56,7 +56,7 @@ type maintenanceWorker struct {
 	catalog *archive.Catalog
 	pruner  archive.Pruner
 
-	audited   logStreamAndOwnershipIDs
+	audited   streamAndPlacement
 	auditedAt time.Time
 	// behindSince is the time since which some of this node's partitions are not fully archived, or zero.
 	behindSince time.Time
@@ -93,8 +93,8 @@ type maintenanceWorker struct {
 	lastLoggedDefect string
 }
 
-func (a *Archiver) currentLogStreamAndOwnershipIDs() logStreamAndOwnershipIDs {
-	return logStreamAndOwnershipIDs{a.lastLogSegment().Stream, a.collector.lastOwnershipChangeEpoch()}
+func (a *Archiver) currentStreamAndPlacement() streamAndPlacement {
+	return streamAndPlacement{a.lastLogSegment().Stream, a.collector.lastOwnershipChangeEpoch()}
 }
 
 func (m *maintenanceWorker) loop() {
@@ -109,12 +109,12 @@ func (m *maintenanceWorker) loop() {
 			return
 		}
 		wanted := m.auditWanted.Swap(false)
-		isDue := wanted || m.archiver.currentLogStreamAndOwnershipIDs() != m.audited || !run.Now().Before(next)
+		isDue := wanted || m.archiver.currentStreamAndPlacement() != m.audited || !run.Now().Before(next)
 		if !isDue {
 			isDue = m.pollForBucketChanges(ctx)
 		}
 		if isDue {
-			m.auditAndRepair(ctx)
+			m.auditAndBackfill(ctx)
 		} else if !m.remindAt.IsZero() && !run.Now().Before(m.remindAt) {
 			m.requestUploadsFromMembers(ctx, m.archiver.cluster.View(), run.Since(m.auditedAt))
 		}
@@ -165,9 +165,9 @@ func recheckDelay(problemAge time.Duration) time.Duration {
 	return min(max(problemAge/4, minRecheckDelay), maxRecheckDelay)
 }
 
-// auditAndRepair checks which of this node's data the archive lacks, and uploads at most one backup to supply it.
+// auditAndBackfill checks which of this node's data the archive lacks, and uploads at most one backup to supply it.
 // If nothing is missing, one node of the cluster also prunes the archive.
-func (m *maintenanceWorker) auditAndRepair(ctx context.Context) {
+func (m *maintenanceWorker) auditAndBackfill(ctx context.Context) {
 	defer func() { m.auditedAt = run.Now() }()
 	v := m.archiver.cluster.View()
 	reports := m.archiver.collectReports(ctx, v, m.archiver.collector.now())

@@ -65,7 +65,7 @@ func (m *maintenanceWorker) runUploadTask(ctx context.Context, place *store.Plac
 		return nil, err
 	}
 	if s.Bytes >= maxUploadBytes(step) {
-		m.uploadSizeLimit.NoteReply(step, run.Since(began), uploadTime)
+		m.uploadSizeLimit.RecordReply(step, run.Since(began), uploadTime)
 	}
 	return done, nil
 }
@@ -79,7 +79,7 @@ func maxUploadBytes(step pace.BackoffLevel) int64 {
 // longer than the time between two write bursts or outages would never finish.
 func (m *maintenanceWorker) lowerUploadSizeLimit(failedAtBytes int64) {
 	for step := m.uploadSizeLimit.CurrentLevel(); failedAtBytes > 0 && maxUploadBytes(step) > failedAtBytes/2 && !step.IsMax(); step = m.uploadSizeLimit.CurrentLevel() {
-		m.uploadSizeLimit.NoteTimeout(step)
+		m.uploadSizeLimit.RecordTimeout(step)
 	}
 }
 
@@ -147,7 +147,7 @@ func (m *maintenanceWorker) newBackupPacer(ctx context.Context, task uploadTask)
 	}
 	pause := m.archiver.newPacer(ctx)
 	return func() error {
-		now := m.archiver.currentLogStreamAndOwnershipIDs()
+		now := m.archiver.currentStreamAndPlacement()
 		if now.stream != m.audited.stream || (now.placement != m.audited.placement && task.gap == nil) {
 			return errInterrupted
 		}

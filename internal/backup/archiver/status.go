@@ -74,7 +74,7 @@ func (a *Archiver) localReport() memberProgressReport {
 			r.Current = min(now, last.Through+archive.Heartbeat.Milliseconds())
 		}
 	}
-	if known.logStreamAndOwnershipIDs == (logStreamAndOwnershipIDs{last.Stream, a.collector.lastOwnershipChangeEpoch()}) {
+	if known.streamAndPlacement == (streamAndPlacement{last.Stream, a.collector.lastOwnershipChangeEpoch()}) {
 		r.Since = known.since
 		r.Counting = known.caughtUpStreams
 	}

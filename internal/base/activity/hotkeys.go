@@ -93,9 +93,9 @@ func NewHotKeys() *HotKeys {
 	return h
 }
 
-// beginInterval reads the clock, and returns the number of the current interval of the sliding window. It caches
+// refreshCurrentInterval reads the clock, and returns the number of the current interval of the sliding window. It caches
 // the number until that interval ends.
-func (h *HotKeys) beginInterval() (intervalNumber int64) {
+func (h *HotKeys) refreshCurrentInterval() (intervalNumber int64) {
 	uptime := run.Since(h.started)
 	interval := int64(uptime / intervalLength)
 	h.interval.Store(interval)
@@ -147,7 +147,7 @@ func (h *HotKeys) addToGroup(groupName string, calls callCounts) {
 func (h *HotKeys) addCallCounts(hash uint64, calls callCounts, kind nameKind, groupName, key string) {
 	interval := h.interval.Load()
 	if interval == unknownInterval {
-		interval = h.beginInterval()
+		interval = h.refreshCurrentInterval()
 	}
 	s := &h.shards[hash%shards]
 	s.Lock()

@@ -44,12 +44,12 @@ func Encode(key string) string {
 // IsEncoded reports whether cursor starts like a result of Encode. It does not verify the checksum.
 func IsEncoded(cursor string) bool { return strings.HasPrefix(cursor, marker) }
 
-// IsItemNameNotCursor reports whether s is an item's name rather than a cursor. Users may pass either to resume the scan
+// IsItemName reports whether s is an item's name rather than a cursor. Users may pass either to resume the scan
 // of a key group.
 //
 // A corrupted cursor still counts as a cursor. A key from another group counts as a name, because a secondary index
 // may name its items after the keys that they point to.
-func IsItemNameNotCursor(s, scannedGroup string) bool {
+func IsItemName(s, scannedGroup string) bool {
 	return s != "" && !IsEncoded(s) && !isMangledGroupKey(s) && !strings.HasPrefix(s, group.Prefix(scannedGroup))
 }
 

@@ -37,9 +37,9 @@ func (a *SlowLinkBackoff) LevelForRetry(timedOutLevel BackoffLevel) (retryLevel 
 	return max(min(timedOutLevel+1, maxBackoffLevel), a.CurrentLevel())
 }
 
-// NoteTimeout records that a request at backoffLevel timed out. Concurrent requests at the same level raise the backoff
+// RecordTimeout records that a request at backoffLevel timed out. Concurrent requests at the same level raise the backoff
 // level only once.
-func (a *SlowLinkBackoff) NoteTimeout(backoffLevel BackoffLevel) {
+func (a *SlowLinkBackoff) RecordTimeout(backoffLevel BackoffLevel) {
 	for {
 		present := a.CurrentLevel()
 		raised := a.level.CompareAndSwap(int32(present), int32(max(present, min(backoffLevel+1, maxBackoffLevel))))
@@ -49,9 +49,9 @@ func (a *SlowLinkBackoff) NoteTimeout(backoffLevel BackoffLevel) {
 	}
 }
 
-// NoteReply records that a request at level s made progress, and lowers the backoff level if the request was fast.
+// RecordReply records that a request at level s made progress, and lowers the backoff level if the request was fast.
 // baseTimeout is the timeout at level 0.
-func (a *SlowLinkBackoff) NoteReply(s BackoffLevel, took, baseTimeout time.Duration) {
+func (a *SlowLinkBackoff) RecordReply(s BackoffLevel, took, baseTimeout time.Duration) {
 	if s > 0 && took <= s.ScaleTimeout(baseTimeout)/fastRequestDivisor {
 		a.level.CompareAndSwap(int32(s), int32(s-1))
 	}

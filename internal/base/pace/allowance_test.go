@@ -11,7 +11,7 @@ func TestAllowanceCountsAWindowOnce(t *testing.T) {
 	var a SlowLinkBackoff
 	together := a.CurrentLevel()
 	for range 4 {
-		a.NoteTimeout(together)
+		a.RecordTimeout(together)
 	}
 	require.Equal(t, 2*time.Second, a.CurrentLevel().ScaleTimeout(time.Second))
 }
@@ -19,7 +19,7 @@ func TestAllowanceCountsAWindowOnce(t *testing.T) {
 func TestAllowanceEnds(t *testing.T) {
 	var a SlowLinkBackoff
 	for range 10 {
-		a.NoteTimeout(a.CurrentLevel())
+		a.RecordTimeout(a.CurrentLevel())
 	}
 	require.True(t, a.CurrentLevel().IsMax())
 	require.Equal(t, 64*time.Second, a.LevelForRetry(a.CurrentLevel()).ScaleTimeout(time.Second))
@@ -27,8 +27,8 @@ func TestAllowanceEnds(t *testing.T) {
 
 func TestRepeatedStepGetsMoreTimeBesideQuickOnes(t *testing.T) {
 	var a SlowLinkBackoff
-	a.NoteTimeout(0)
-	a.NoteReply(a.CurrentLevel(), 0, time.Second)
+	a.RecordTimeout(0)
+	a.RecordReply(a.CurrentLevel(), 0, time.Second)
 	require.Equal(t, BackoffLevel(0), a.CurrentLevel())
 	require.Equal(t, BackoffLevel(1), a.LevelForRetry(0))
 }
@@ -36,15 +36,15 @@ func TestRepeatedStepGetsMoreTimeBesideQuickOnes(t *testing.T) {
 func TestOnlyQuickStepsUndoATimeout(t *testing.T) {
 	const usual = 10 * time.Second
 	var a SlowLinkBackoff
-	a.NoteTimeout(a.CurrentLevel())
-	a.NoteTimeout(a.CurrentLevel())
+	a.RecordTimeout(a.CurrentLevel())
+	a.RecordTimeout(a.CurrentLevel())
 	step := a.CurrentLevel()
-	a.NoteReply(step, 6*time.Second, usual)
-	a.NoteReply(0, 0, usual)
+	a.RecordReply(step, 6*time.Second, usual)
+	a.RecordReply(0, 0, usual)
 	require.Equal(t, step, a.CurrentLevel(), "neither a slow step counts, nor one from before")
 
-	a.NoteReply(step, time.Second, usual)
-	a.NoteReply(step, time.Second, usual)
+	a.RecordReply(step, time.Second, usual)
+	a.RecordReply(step, time.Second, usual)
 	require.Equal(t, step-1, a.CurrentLevel())
 }
 

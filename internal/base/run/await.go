@@ -5,15 +5,15 @@ import (
 	"time"
 )
 
-// WaitWithReports first reports after FirstReportDelay, and then every reportInterval.
+// WaitAndReportIfSlow first reports after FirstReportDelay, and then every reportInterval.
 const (
 	FirstReportDelay = 5 * time.Second
 	reportInterval   = time.Minute
 )
 
-// WaitWithReports calls the function wait. If that blocks for long, it calls reportStillWaiting periodically until
+// WaitAndReportIfSlow calls the function wait. If that blocks for long, it calls reportStillWaiting periodically until
 // wait returns.
-func WaitWithReports(wait, reportStillWaiting func()) {
+func WaitAndReportIfSlow(wait, reportStillWaiting func()) {
 	done := make(chan struct{})
 	var reporter sync.WaitGroup
 	reporter.Go(func() {

@@ -64,7 +64,7 @@ func newIdleMeter(sample func() cpuSample) *IdleMeter {
 func (m *IdleMeter) Read() (cores, idle float64) {
 	if m.sampling.TryLock() {
 		if last := m.last.Load(); Since(last.at) >= idleSampleInterval {
-			m.last.Store(last.updateAverages(m.sample()))
+			m.last.Store(last.nextWithAverages(m.sample()))
 		}
 		m.sampling.Unlock()
 	}
@@ -76,9 +76,9 @@ func (m *IdleMeter) Read() (cores, idle float64) {
 // that comes in bursts causes such waits even if cores are idle on average.
 func (m *IdleMeter) SchedulingDelay() time.Duration { return m.last.Load().coreDelay }
 
-// updateAverages fills in the moving averages of next from the counters' change since c. A core counts as idle
+// nextWithAverages fills in the moving averages of next from the counters' change since c. A core counts as idle
 // only if it is within the process's unused quota and other processes are not using it.
-func (c *cpuSample) updateAverages(next cpuSample) *cpuSample {
+func (c *cpuSample) nextWithAverages(next cpuSample) *cpuSample {
 	passed := float64(next.at.Sub(c.at))
 	idle := 0.0
 	if next.used > 0 {

@@ -115,7 +115,7 @@ func TestSimGetManySurvivesHungDiskWhileRetryingSlowOwner(t *testing.T) {
 			if n.ID == c.Node(2).ID() {
 				latency = time.Minute
 			}
-			n.NoteRead(time.Now(), latency)
+			n.RecordReadLatency(time.Now(), latency)
 		}
 		delay.Store(int64(time.Minute))
 		defer delay.Store(0)

@@ -102,7 +102,7 @@ var pendingPreparePool = sync.Pool{New: func() any { return new(pendingPrepare) 
 func (o *Owner) newPendingPrepare(epoch uint64, prepare paxos.Prepare, deadline time.Time) *pendingPrepare {
 	p := pendingPreparePool.Get().(*pendingPrepare)
 	if p.Decided == nil {
-		p.Decided = p.readKeyIfPromisedElseRefuse
+		p.Decided = p.onAcceptorDecision
 	}
 	prepare.Decided = p.Decided
 	p.Prepare = prepare
@@ -163,14 +163,14 @@ func (p *pendingPrepare) validateAndSubmit() {
 	}
 }
 
-// submitToAcceptor passes the prepare to the Paxos acceptor, which calls readKeyIfPromisedElseRefuse.
+// submitToAcceptor passes the prepare to the Paxos acceptor, which calls onAcceptorDecision.
 func (p *pendingPrepare) submitToAcceptor() {
 	o := p.owner
 	// Copy the request, because p may be answered and reused before the acceptor returns.
 	asked := p.Prepare
 	o.store.Ballots.Prepare(run.Now(), &p.Prepare)
 	if o.released.has(&asked) {
-		o.store.Ballots.ReleasePrepare(run.Now(), &asked)
+		o.store.Ballots.WithdrawPrepare(run.Now(), &asked)
 	}
 	o.promiseMade.Set()
 	if o.store.Ballots.HasWaiters() {
@@ -178,9 +178,9 @@ func (p *pendingPrepare) submitToAcceptor() {
 	}
 }
 
-// readKeyIfPromisedElseRefuse receives the acceptor's decision. If the ballot was promised, it reads the key and answers the
+// onAcceptorDecision receives the acceptor's decision. If the ballot was promised, it reads the key and answers the
 // proposer.
-func (p *pendingPrepare) readKeyIfPromisedElseRefuse(status replica.Status, higherBallot uint64) {
+func (p *pendingPrepare) onAcceptorDecision(status replica.Status, higherBallot uint64) {
 	s := p.owner.store
 	if status == replica.OK {
 		// The key's partition may have begun to move while the prepare was waiting, so validate the prepare again.
@@ -233,7 +233,7 @@ func (p *pendingPrepare) answerWithRecord(c store.LocalRecord) {
 }
 
 func (p *pendingPrepare) refuse(status replica.Status, higherBallot uint64) {
-	p.owner.store.Ballots.ReleasePrepare(run.Now(), &p.Prepare)
+	p.owner.store.Ballots.WithdrawPrepare(run.Now(), &p.Prepare)
 	p.answer(status, store.LocalRecord{}, higherBallot)
 }
 

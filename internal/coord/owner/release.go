@@ -29,7 +29,7 @@ func (r *releasedPrepares) has(p *paxos.Prepare) bool { return r.slot(p).Load() 
 // if the prepare has not arrived yet.
 func (o *Owner) ReleasePrepare(p *paxos.Prepare) {
 	o.released.add(p)
-	o.store.Ballots.ReleasePrepare(run.Now(), p)
+	o.store.Ballots.WithdrawPrepare(run.Now(), p)
 }
 
 func (o *Owner) serveReleasePrepare(r cluster.Request) {

@@ -62,7 +62,7 @@ func TestSimSweepSparesTheDisk(t *testing.T) {
 			return st.Engine().Metrics().TableReads - before
 		}
 
-		promiseAll(func(p *paxos.Prepare) { st.Ballots.ReleasePrepare(time.Now(), p) })
+		promiseAll(func(p *paxos.Prepare) { st.Ballots.WithdrawPrepare(time.Now(), p) })
 		require.Zero(t, readsOfSweeps(1), "for promises that were released")
 		require.Zero(t, st.Ballots.PromiseAndWaiterCount())
 

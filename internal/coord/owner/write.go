@@ -22,20 +22,20 @@ func (o *Owner) Write(w *store.WriteBatch, deadline time.Time) {
 		o.rejectIfRacedWithPaxos(w)
 	}
 	if w.Source == replica.WrittenBack && len(w.Records) == 1 && o.store.Engine().Refuses() {
-		o.ackIfStoredElseWrite(w, deadline)
+		o.writeUnlessAlreadyStored(w, deadline)
 		return
 	}
 	o.write(w, deadline)
 }
 
-// ackIfStoredElseWrite handles a read repair while the engine refuses new values, for example because the disk is full.
+// writeUnlessAlreadyStored handles a read repair while the engine refuses new values, for example because the disk is full.
 // The reader has not asked every owner, so this node may already have the record. If so, the node acknowledges
 // without writing, which may complete the reader's quorum.
-func (o *Owner) ackIfStoredElseWrite(w *store.WriteBatch, deadline time.Time) {
+func (o *Owner) writeUnlessAlreadyStored(w *store.WriteBatch, deadline time.Time) {
 	w.CloneRecords()
 	w.Began = time.Time{} // Keep the time spent waiting for a worker out of the WAL latency metric.
 	started := o.store.TryReadAsync(func() {
-		confirmed := o.store.AckReadRepairIfOnDisk(w)
+		confirmed := o.store.AckReadRepairFromDisk(w)
 		if !confirmed {
 			o.write(w, deadline)
 		}

@@ -46,8 +46,8 @@ func FromContext(ctx context.Context) *Session {
 	return s
 }
 
-// AreSeenWritesIncludedIn reports whether v includes every write of key that the session has seen.
-func (s *Session) AreSeenWritesIncludedIn(key string, v vclock.Version) bool {
+// IsSatisfiedBy reports whether v includes every write of key that the session has seen.
+func (s *Session) IsSatisfiedBy(key string, v vclock.Version) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	k := s.mu.seen[key]

@@ -126,7 +126,7 @@ func (h *Hints) sendToOwner(owner uint64, maxBytes int) (succeeded bool) {
 		if len(q.Records) == 0 {
 			return true
 		}
-		shared := replica.SharedBatch{Shares: h.addHintsToRelay(d, to, &q), Batch: q}
+		shared := replica.SharedBatch{Shares: h.planRelaying(d, to, &q), Batch: q}
 		if shared.Shares == nil {
 			msg = q.Append(nil)
 		} else {
@@ -253,8 +253,8 @@ func (h *Hints) applyDeliveryReply(d *hintDelivery) {
 		reply.Statuses = make([]replica.Status, d.hintCount())
 	}
 	began := run.Now()
-	deletes, size, retry := h.collectConfirmedHints(d, reply.Statuses)
-	shared, counts := h.collectConfirmedRelayedHints(d, reply.Statuses[len(d.hints):])
+	deletes, size, retry := h.deletesForSettledHints(d, reply.Statuses)
+	shared, counts := h.deletesForSettledRelayedHints(d, reply.Statuses[len(d.hints):])
 	counts = append(counts, backlogDelta{d.owner, len(deletes), size})
 	deletes = append(deletes, shared...)
 	maps.DeleteFunc(d.marks, func(m replica.Mark, sent uint64) bool { return h.marks[m] != sent })
@@ -284,9 +284,9 @@ func (h *Hints) applyDeliveryReply(d *hintDelivery) {
 	h.handoff.Answered(run.Now(), d.owner, reply.Credit)
 }
 
-// collectConfirmedHints finds the hints in d that the owner has stored or permanently rejected. It returns the
+// deletesForSettledHints finds the hints in d that the owner has stored or permanently rejected. It returns the
 // outbox entries that delete them, and their total size. retry is true if any other hint must be sent again.
-func (h *Hints) collectConfirmedHints(d *hintDelivery, statuses []replica.Status) (deletes []store.OutboxEntry, size int64, retry bool) {
+func (h *Hints) deletesForSettledHints(d *hintDelivery, statuses []replica.Status) (deletes []store.OutboxEntry, size int64, retry bool) {
 	for i, sent := range d.hints {
 		if i%yieldEvery == 0 {
 			h.yielder.Yield()
@@ -402,10 +402,10 @@ func (h *Hints) isDeliveringTo(owner uint64) bool {
 	return h.cursors[owner] != nil || awaitsAnswers
 }
 
-// addHintsToRelay lets a batch of hints cross the WAN only once when several owners in a remote data centre need
+// planRelaying lets a batch of hints cross the WAN only once when several owners in a remote data centre need
 // it. The recipient passes the records on to the other owners. The result says which records of q each of them
 // needs, and d.relayed gets a matching entry for each.
-func (h *Hints) addHintsToRelay(d *hintDelivery, to *cluster.Node, q *replica.Batch) (shares []replica.BatchShare) {
+func (h *Hints) planRelaying(d *hintDelivery, to *cluster.Node, q *replica.Batch) (shares []replica.BatchShare) {
 	canPassOn := !to.Near && !to.Degraded && to.SupportsRelaying()
 	if !canPassOn || q.Counted {
 		return nil
@@ -456,11 +456,11 @@ func (d *hintDelivery) hintCount() int {
 	return n
 }
 
-// collectConfirmedRelayedHints is like collectConfirmedHints, for the hints that d's recipient forwarded to other
+// deletesForSettledRelayedHints is like deletesForSettledHints, for the hints that d's recipient forwarded to other
 // owners in its data centre. It returns the deletions, and the amounts to subtract from those owners' backlogs.
-func (h *Hints) collectConfirmedRelayedHints(d *hintDelivery, statuses []replica.Status) (deletes []store.OutboxEntry, counts []backlogDelta) {
+func (h *Hints) deletesForSettledRelayedHints(d *hintDelivery, statuses []replica.Status) (deletes []store.OutboxEntry, counts []backlogDelta) {
 	for _, s := range d.relayed {
-		done, size, retry := h.collectConfirmedHints(s, statuses)
+		done, size, retry := h.deletesForSettledHints(s, statuses)
 		statuses = statuses[len(s.hints):]
 		deletes = append(deletes, done...)
 		counts = append(counts, backlogDelta{s.owner, len(done), size})

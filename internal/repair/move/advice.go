@@ -43,7 +43,7 @@ func (m *Mover) OperatorAdvice(ctx context.Context, v *cluster.View, health []Me
 	}
 	advice := s.forcedRecoveryAdvice()
 	if mayPoll {
-		advice = cmp.Or(m.restoreAdvice(ctx, s), advice)
+		advice = cmp.Or(m.dataLossAdvice(ctx, s), advice)
 	}
 	switch {
 	case advice != nil:
@@ -145,10 +145,10 @@ const lossReportTimeout = 400 * time.Millisecond
 // has lost data that was already synced to disk.
 const syncedLossesKey = "s"
 
-// restoreAdvice returns advice if all owners of some partitions are up but have lost data, so that none can
+// dataLossAdvice returns advice if all owners of some partitions are up but have lost data, so that none can
 // recover. The owners do not merge their remaining data automatically, because keys whose tombstones were purged
 // could reappear.
-func (m *Mover) restoreAdvice(ctx context.Context, s *pollResult) error {
+func (m *Mover) dataLossAdvice(ctx context.Context, s *pollResult) error {
 	countUnrecoverable := func(incomplete, lostSynced []replica.Report) int {
 		return s.Ring.Select(func(p int) bool {
 			owners := s.Ring.Owners(p)

@@ -67,9 +67,9 @@ func (c *MembershipChange) Step(ctx context.Context) (p Progress, done bool, err
 	switch {
 	case err != nil && ctx.Err() != nil && c.agreed:
 		return c.progress, false, wording.Errorf("%w; the change goes on until it ends "+
-			"or {DB.AbortChange is called|'kvctl abort' stops it}%s", err, c.formatWaitReason())
+			"or {DB.AbortChange is called|'kvctl abort' stops it}%s", err, c.waitReasonSuffix())
 	case err != nil && ctx.Err() != nil:
-		return c.progress, false, fmt.Errorf("%w%s", err, c.formatWaitReason())
+		return c.progress, false, fmt.Errorf("%w%s", err, c.waitReasonSuffix())
 	case err != nil:
 		return c.progress, false, err
 	case done:
@@ -80,20 +80,20 @@ func (c *MembershipChange) Step(ctx context.Context) (p Progress, done bool, err
 	s := c.mover.pollMembers(ctx, v)
 	if ctx.Err() == nil {
 		c.updateProgress(ctx, s)
-		c.unrecoverable = c.mover.restoreAdvice(ctx, s)
+		c.unrecoverable = c.mover.dataLossAdvice(ctx, s)
 	}
 	if c.unrecoverable != nil {
 		c.progress.Waiting = wording.For(ctx).Tell(c.unrecoverable)
 	}
 	if c.Insist {
-		err = c.markStuckLeavingMembersLost(ctx, s)
+		err = c.declareStuckLeaversLost(ctx, s)
 	}
 	return c.progress, false, err
 }
 
-// markStuckLeavingMembersLost declares a leaving member lost if it has died or is stuck in an old epoch, for
+// declareStuckLeaversLost declares a leaving member lost if it has died or is stuck in an old epoch, for
 // example because its disk has failed. The removal then continues without waiting for that member's data.
-func (c *MembershipChange) markStuckLeavingMembersLost(ctx context.Context, s *pollResult) error {
+func (c *MembershipChange) declareStuckLeaversLost(ctx context.Context, s *pollResult) error {
 	behind := slices.DeleteFunc(c.pendingRemovals(s.View), func(id string) bool {
 		i := s.Ring.Index(id)
 		return s.epochs[i] >= s.Number || s.Standing(i).Lost
@@ -109,7 +109,7 @@ func (c *MembershipChange) markStuckLeavingMembersLost(ctx context.Context, s *p
 	return nil
 }
 
-func (c *MembershipChange) formatWaitReason() string {
+func (c *MembershipChange) waitReasonSuffix() string {
 	if c.progress.Waiting == "" {
 		return ""
 	}
@@ -242,7 +242,7 @@ func (c *MembershipChange) epochWithTargetMembership(v *cluster.View, goals topo
 	if err != nil {
 		return nil, err
 	}
-	return next, c.mover.refuseOrWarnIfTooFewReplicas(next, c.request.KeepReplicas)
+	return next, c.mover.checkReplicaShortfall(next, c.request.KeepReplicas)
 }
 
 // pendingRemovals returns the IDs of the members that this change has yet to remove. It ignores a new node that has

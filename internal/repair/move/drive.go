@@ -62,7 +62,7 @@ func (m *Mover) driveLoop() {
 // nextEpochToPropose returns the epoch that this node should propose now, or nil. epochAge is how long the node has
 // known the current epoch.
 func (m *Mover) nextEpochToPropose(v *cluster.View, epochAge time.Duration) *topology.Epoch {
-	if next := m.epochToResumeDeferredJoins(v); next != nil {
+	if next := m.epochResumingDeferredJoins(v); next != nil {
 		return next
 	}
 	rank := rankAmongProposers(v)
@@ -126,9 +126,9 @@ func rankAmongProposers(v *cluster.View) int {
 	return -1
 }
 
-// epochToResumeDeferredJoins returns an epoch that unblocks the new nodes of an abandoned membership change, or nil
+// epochResumingDeferredJoins returns an epoch that unblocks the new nodes of an abandoned membership change, or nil
 // if there are none. Those nodes were being held back in order to join together, and can then join one by one.
-func (m *Mover) epochToResumeDeferredJoins(v *cluster.View) (next *topology.Epoch) {
+func (m *Mover) epochResumingDeferredJoins(v *cluster.View) (next *topology.Epoch) {
 	own := joinsDeferredByThisNode(v)
 	m.mu.Lock()
 	wanted := slices.DeleteFunc(slices.Clone(own), func(id string) bool { return !slices.Contains(m.mu.deferredJoins, id) })

@@ -142,7 +142,7 @@ func (m *Mover) proposeOptionsUntilAgreed(last Options) (succeeded bool) {
 			if err != nil {
 				return nil, err
 			}
-			return next, m.refuseOrWarnIfTooFewReplicas(next, false)
+			return next, m.checkReplicaShortfall(next, false)
 		})
 		if err == nil {
 			return m.propagateEpoch(ctx) == nil

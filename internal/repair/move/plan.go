@@ -41,9 +41,9 @@ func replicaShortfallError(why string) error {
 	return errs.Invalidf("%s, which {Change.KeepReplicas|--keep-replicas} forbids; add a node first, or in the same change", why)
 }
 
-// refuseOrWarnIfTooFewReplicas checks whether the membership change in next would leave keys with too few replicas.
+// checkReplicaShortfall checks whether the membership change in next would leave keys with too few replicas.
 // If so, it returns an error when failIfTooFew is set, and logs a warning otherwise.
-func (m *Mover) refuseOrWarnIfTooFewReplicas(next *topology.Epoch, failIfTooFew bool) error {
+func (m *Mover) checkReplicaShortfall(next *topology.Epoch, failIfTooFew bool) error {
 	after, _, err := next.Plan()
 	if err != nil {
 		return err

@@ -118,7 +118,7 @@ func (m *Mover) pollMembers(ctx context.Context, v *cluster.View) *pollResult {
 	took := run.Since(began)
 	hadItsTime := ctx.Err() == nil
 	if hadItsTime {
-		m.pollAllowance.NoteReply(step, took, pollTimeout)
+		m.pollAllowance.RecordReply(step, took, pollTimeout)
 	}
 
 	m.mu.Lock()
@@ -140,7 +140,7 @@ func (m *Mover) pollMembers(ctx context.Context, v *cluster.View) *pollResult {
 			// The member's replies keep timing out, yet gossip has not declared it dead. It is probably on a slow
 			// link, so raise the timeout.
 			if err == errs.Timeout && hadItsTime && run.Since(since) > m.cluster.FailureDetectionTime() {
-				m.pollAllowance.NoteTimeout(step)
+				m.pollAllowance.RecordTimeout(step)
 			}
 			_, known := heardOf[node.ID]
 			neverHeardOf := !known && run.Since(since) > m.cluster.FailureDetectionTime()

@@ -112,7 +112,7 @@ func (f *pagePrefetcher) next() *streamedPage {
 	f.queue = f.queue[1:]
 	f.reserved -= head.reserved
 	if got.timedOut {
-		f.allowance.NoteTimeout(head.step)
+		f.allowance.RecordTimeout(head.step)
 	}
 	switch {
 	case head.discarded:
@@ -152,7 +152,7 @@ func (f *pagePrefetcher) releasePageAndThrottle(pg *streamedPage, storeTime, pau
 	if pg.took <= f.mover.life.MaxRequest/4 {
 		// Let the page size grow only after a fast reply. On a slow link, larger pages could use all the bandwidth
 		// and starve gossip.
-		f.allowance.NoteReply(pg.step, pg.took, f.mover.life.MaxRequest)
+		f.allowance.RecordReply(pg.step, pg.took, f.mover.life.MaxRequest)
 	}
 	pg.free()
 	f.pause(pause)

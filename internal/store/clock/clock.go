@@ -169,7 +169,7 @@ func (c *Clock) StampAheadOfWallClock(lead time.Duration) uint64 {
 // clock resumes from its saved upper bound, which lies slightly in the future. The result is 0 if the skew is
 // larger than a crash can explain, which suggests that the wall clock was set back.
 func (c *Clock) SkewAfterCrash() time.Duration {
-	if d := vclock.StampTime(c.oldCeiling).Sub(c.timeKnownToPeers(run.Now(), c.life.Clock())); d <= restartSlack+c.oldSlowDiskMargin {
+	if d := vclock.StampTime(c.oldCeiling).Sub(c.clusterOrWallTime(run.Now(), c.life.Clock())); d <= restartSlack+c.oldSlowDiskMargin {
 		return max(d, 0)
 	}
 	return 0
@@ -207,7 +207,7 @@ func (c *Clock) IsDirectoryRolledBack(earlierDurableStamp uint64) bool {
 // have issued before a crash. That normally takes at most a few seconds. A longer gap suggests that the wall clock
 // was set back. RemainingStartupDelay then returns 0, and other nodes coordinate this node's writes instead.
 func (c *Clock) RemainingStartupDelay() time.Duration {
-	if d := vclock.StampTime(c.oldCeiling).Sub(c.timeKnownToPeers(run.Now(), c.life.Clock())); d <= ceilingAhead+c.oldSlowDiskMargin {
+	if d := vclock.StampTime(c.oldCeiling).Sub(c.clusterOrWallTime(run.Now(), c.life.Clock())); d <= ceilingAhead+c.oldSlowDiskMargin {
 		return max(d, 0)
 	}
 	return 0
@@ -229,7 +229,7 @@ func (c *Clock) NowFromCachedTime(now time.Time) (timestampOrZero uint64) {
 
 func (c *Clock) outgoingStampAt(now time.Time) uint64 {
 	wall := c.life.WallTimeAt(now)
-	t := c.timeKnownToPeers(now, wall)
+	t := c.clusterOrWallTime(now, wall)
 	last := c.Last()
 	stamp := vclock.NewStamp(t)
 	if c.oldCeiling > stamp && vclock.StampTime(c.oldCeiling).After(t) {

@@ -97,9 +97,9 @@ func (c *Clock) physicalTimeAt(monotonicNow, wall time.Time) time.Time {
 	return wall
 }
 
-// timeKnownToPeers returns the cluster-wide time if this node has learned it, and otherwise the wall time. Unlike
+// clusterOrWallTime returns the cluster-wide time if this node has learned it, and otherwise the wall time. Unlike
 // PhysicalTime, it never falls back to this node's last timestamp, which may be ahead of every other node's clock.
-func (c *Clock) timeKnownToPeers(monotonicNow, wall time.Time) time.Time {
+func (c *Clock) clusterOrWallTime(monotonicNow, wall time.Time) time.Time {
 	if c.shared.Load() == nil {
 		return wall
 	}
@@ -112,7 +112,7 @@ func (c *Clock) StampForMessage() uint64 {
 	if stamp := c.Now(); stamp != 0 {
 		return stamp
 	}
-	return vclock.NewStamp(c.timeKnownToPeers(run.Now(), c.life.Clock()))
+	return vclock.NewStamp(c.clusterOrWallTime(run.Now(), c.life.Clock()))
 }
 
 // Age returns how long ago another member issued the timestamp. It subtracts the allowed clock skew, so the result

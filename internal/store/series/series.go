@@ -195,7 +195,7 @@ func ChooseBackups(fsys vfs.FS, dirs []string, before time.Time) (chosen []strin
 		early := slices.DeleteFunc(slices.Clone(backups), isTooNew)
 		switch {
 		case len(early) > 0:
-			some, err := chooseNewest(early)
+			some, err := newestBackupWithFallback(early)
 			if err != nil {
 				return nil, err
 			}
@@ -213,10 +213,10 @@ func ChooseBackups(fsys vfs.FS, dirs []string, before time.Time) (chosen []strin
 	return chosen, nil
 }
 
-// chooseNewest returns the newest backup in a list sorted newest first. If its node was missing data, the newest
+// newestBackupWithFallback returns the newest backup in a list sorted newest first. If its node was missing data, the newest
 // complete backup is returned too, to fill the gaps. Backups of a single-node cluster are never combined: they
 // store no GC horizons, so the older backup would resurrect deleted keys.
-func chooseNewest(backups []Backup) (dirs []string, err error) {
+func newestBackupWithFallback(backups []Backup) (dirs []string, err error) {
 	first := backups[0]
 	later := slices.IndexFunc(backups, func(b Backup) bool { return b.Numbering == "" && b.Began.After(first.Began) })
 	if first.Numbering == "" && later >= 0 {

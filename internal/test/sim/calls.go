@@ -187,8 +187,8 @@ func OwnersOf(c *kvtest.Cluster, key string) (owners []int) {
 	return owners
 }
 
-// OwnerIDs returns a function that maps a key to the node IDs of its owners in the current ring.
-func OwnerIDs(c *kvtest.Cluster) (ownersOfKey func(key string) []string) {
+// OwnerIDsFunc returns a function that maps a key to the node IDs of its owners in the current ring.
+func OwnerIDsFunc(c *kvtest.Cluster) (ownersOfKey func(key string) []string) {
 	r := c.Running()[0].DB().Ring()
 	return func(key string) (ids []string) {
 		for _, x := range r.Owners(r.Partition(ring.Token(key))) {

@@ -40,7 +40,7 @@ func CollectNodeContents(c *kvtest.Cluster) (all []check.NodeContents) {
 // ConvergenceViolations runs the convergence checker on the running nodes and returns the violations.
 func ConvergenceViolations(c *kvtest.Cluster, after check.RepairStage) []check.Violation {
 	c.T.Helper()
-	return check.ConvergenceViolations(CollectNodeContents(c), OwnerIDs(c), after)
+	return check.ConvergenceViolations(CollectNodeContents(c), OwnerIDsFunc(c), after)
 }
 
 // RequireSameRecords asserts that nodes a and b store identical records.

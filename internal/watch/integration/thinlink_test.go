@@ -50,7 +50,7 @@ func TestSimListingGoesOnAfterAFailedPage(t *testing.T) {
 	sim.Run(t, 1, o, func(c *kvtest.Cluster) {
 		c.Settle()
 		var remote []string
-		owner, want, ownersOf := c.Node(0).DB(), map[string]string{}, sim.OwnerIDs(c)
+		owner, want, ownersOf := c.Node(0).DB(), map[string]string{}, sim.OwnerIDsFunc(c)
 		for i := 0; len(remote) < keys; i++ {
 			if key := fmt.Sprint("k", i); ownersOf(key)[0] == "n0" {
 				remote, want[key] = append(remote, key), "old"

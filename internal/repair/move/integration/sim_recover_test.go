@@ -120,7 +120,7 @@ func TestSimRecoverTells(t *testing.T) {
 			a := newArchivist(c)
 			a.write(c.Node(0), 300)
 			sim.AwaitConvergence(c, time.Minute)
-			owners, before := sim.OwnerIDs(c), c.Node(0).DB().Ring()
+			owners, before := sim.OwnerIDsFunc(c), c.Node(0).DB().Ring()
 			for i := range gone {
 				c.Retire(2 + i)
 			}
