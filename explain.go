@@ -172,7 +172,7 @@ func (e Explanation) String() string {
 			fmt.Fprintf(&b, ", a hint waits for it at %s", strings.Join(r.Hints, ", "))
 		}
 		if len(r.Marks) > 0 {
-			fmt.Fprintf(&b, ", it needs an exchange, say %s", strings.Join(r.Marks, ", "))
+			fmt.Fprintf(&b, ", it needs anti-entropy repair according to %s", strings.Join(r.Marks, ", "))
 		}
 		if r.Err != nil {
 			fmt.Fprintf(&b, ": %v", r.Err)

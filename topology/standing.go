@@ -79,7 +79,7 @@ func (e *Epoch) Format() (encodingVersion int) {
 
 // Movable reports whether the epoch has the per-member state (Standings) that is needed to move data.
 //
-// A new cluster starts without that state, and gains it for good with the first membership change that may move
+// A new cluster starts without that state, and gains it permanently with the first membership change that may move
 // data. A Movable epoch is self-contained, so nodes discard its predecessors.
 func (e *Epoch) Movable() (hasRebalanceState bool) { return e.Standings != nil }
 

@@ -80,7 +80,7 @@ func (h *RetentionPin) PinnedPosition() *ArchivePosition { return h.position.Loa
 // CapturePosition records the current tombstone GC horizons. Call it before an upload to the archive, and fill in
 // the result's ArchivedSegment afterwards.
 //
-// It returns nil while the node is missing data. Some tombstones may then be lost for good, so there is no point in
+// It returns nil while the node is missing data. Some tombstones may then be lost permanently, so there is no point in
 // retaining the rest for the archive.
 func (h *RetentionPin) CapturePosition() *ArchivePosition {
 	s := h.store

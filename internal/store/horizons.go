@@ -174,7 +174,7 @@ func (h *GCHorizons) ResetHorizons(partitions ring.Set) error {
 // RetiredWriterIDs returns the writer IDs that can be pruned from the version vectors of the partition, because they
 // will never write again.
 //
-// Each round of tombstone GC determines these IDs anew. The result is nil unless the latest round has finished with
+// Each round of tombstone GC recomputes these IDs. The result is nil unless the latest round has finished with
 // the given epoch and horizon, and the next has not begun.
 func (h *GCHorizons) RetiredWriterIDs(partition int, epoch, horizon uint64) *replica.Ended {
 	e := h.currentTable().ended[partition].Load()

@@ -101,7 +101,7 @@ func (m *maintenanceWorker) auditBucket(ctx context.Context, v *cluster.View, re
 	s := &auditSnapshot{View: v, self: m.archiver.store.Self.UID, history: catalog.History(last.Cluster), bucketIsShared: true}
 	if s.history == nil || !s.isLogArchivedThrough(last.Stream, last.Through) {
 		// The segment just uploaded is missing or unusable, so the bucket may have been emptied. Make the uploader
-		// check the bucket again and upload the cluster's topology anew.
+		// recheck the bucket and upload the cluster's topology again.
 		m.archiver.logUploader.connected.Store(false)
 		m.publishAuditResult(nil, false)
 		return nil, errVanished
