@@ -103,8 +103,9 @@ func (c *partitionSetCoverage) backupStatus(horizon uint64, keepFrom int64, curr
 			spared += s.Bytes + requestBytes
 		}
 	}
-	// Log segments cannot be pruned until a newer base backup replaces them. Check whether any such segments should
-	// be removed, because they may hold deleted values or use an old encryption key.
+	// Check whether this base backup prevents the pruning of log segments that should not be kept forever: segments
+	// with records, whose values may have been deleted since, and segments with an old encryption key. Only a newer
+	// base backup allows them to be pruned.
 	pins := slices.ContainsFunc(c.history.LogSegments, func(u *Upload) bool {
 		return u.Through >= TimestampToMillis(b.horizon) && (u.Bytes > 0 || u.key.id != currentKey.id)
 	})

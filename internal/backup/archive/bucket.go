@@ -44,8 +44,8 @@ const (
 	// manyTries is the number of attempts for a read whose failure would restart a long job, such as a restore. The
 	// attempts span about a minute, and are allowed only after the bucket has answered once.
 	manyTries = 36
-	// triesPerTimeout is the number of attempts that one timeout uses up, since a timeout takes much longer than
-	// other failures.
+	// A request has a limited number of attempts. An attempt that times out counts as triesPerTimeout attempts,
+	// because a timeout takes much longer than other failures.
 	triesPerTimeout = 4
 )
 

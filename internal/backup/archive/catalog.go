@@ -175,8 +175,9 @@ func (c *Catalog) NewestUpload(matches func(Name) bool) (newest Name) {
 	return newest
 }
 
-// headObjectNames returns the name of each upload's head object, which holds its header. An upload sorts before
-// those that it makes redundant, such as the inputs of a compaction.
+// headObjectNames returns the name of each upload's head object, which holds the upload's header. If one upload
+// contains all the data of another, the containing upload comes first. For example, a compaction's output precedes
+// its inputs.
 func (c *Catalog) headObjectNames() []Name {
 	names := slices.DeleteFunc(slices.Collect(maps.Keys(c.listed)), func(n Name) bool { return n.Kind == part })
 	slices.SortFunc(names, func(a, b Name) int {

@@ -26,8 +26,9 @@ func (c *logSegmentChain) timeNodeEnteredEpoch(epoch uint64) (unixMillis int64) 
 	return never
 }
 
-// coversDurationOfBackup reports whether the node took the given backup entirely during these log segments, and within the
-// period t. The segments then contain the writes that arrived while the backup was running.
+// coversDurationOfBackup reports whether the given backup began and ended during this chain of log segments, and
+// belongs to the ownership interval t. If so, the segments contain the writes that arrived while the backup was
+// running.
 func (c *logSegmentChain) coversDurationOfBackup(backup *Upload, t *ownershipInterval) bool {
 	duringChain := backup.Stream == c.first.Stream && c.first.From <= backup.From && backup.Through <= c.last.Through
 	return duringChain && t.first <= backup.Epoch && backup.Epoch < t.next
@@ -65,10 +66,13 @@ func (h *History) logCompleteUntil(ch *logSegmentChain, assumed idleNodeAssumpti
 	return last.Through
 }
 
-// coverageStartTimes says since when the archive has had a complete copy of one node's data. A field is infinite
-// (the constant never) if the copy never became complete.
-//   - held refers to everything on the node's disk.
-//   - logged refers only to the writes in its log since the partition's owners last changed.
+// coverageStartTimes holds two times, in Unix milliseconds, from which one node's data can be rebuilt from the
+// archive:
+//   - From the time in the field held, everything on the node's disk can be rebuilt.
+//   - From the time in the field logged, the writes that it logged since the partition's owners last changed can be
+//     rebuilt.
+//
+// If there is no such time, the field is infinite (the constant never).
 type coverageStartTimes struct{ held, logged int64 }
 
 // fullyArchivedSpansOfOwner returns the times for which one owner's data can be rebuilt from the base backup b and
@@ -102,8 +106,8 @@ func (c *partitionSetCoverage) fullyArchivedSpansOfOwner(
 
 		through := c.history.logCompleteUntil(ch, assumed)
 		if ch.timeNodeEnteredEpoch(t.next) < never {
-			// The node's log is archived past the end of the period t. No more writes can be added to that period,
-			// so the archive has all of them at every later time.
+			// The archived log extends past the end of the ownership interval t. The node cannot add writes to an
+			// interval that has ended, so its log of that interval stays complete forever.
 			through = never
 		}
 		held = union(held, spanBetween(from.held, through))
@@ -112,9 +116,13 @@ func (c *partitionSetCoverage) fullyArchivedSpansOfOwner(
 	return held, logged
 }
 
-// nodeRestorableSince returns the earliest time for which all of a node's records can be rebuilt, or infinity
-// (the constant never). The sources are the base backup b, the node's log segments ch, and the backups that it took
-// during those segments.
+// nodeRestorableSince returns the earliest time for which all of a node's records can be rebuilt from these
+// uploads:
+//   - the base backup b,
+//   - the node's log segments ch, and
+//   - the backups that the node took during those segments.
+//
+// If there is no such time, it returns infinity (the constant never).
 func (c *partitionSetCoverage) nodeRestorableSince(ch *logSegmentChain, t *ownershipInterval, b *baseBackup) (unixMillis int64) {
 	since := int64(never)
 	// The base backup has every write up to the timestamp b.horizon. If the node's archived log as an owner begins
@@ -141,11 +149,11 @@ func (c *partitionSetCoverage) nodeRestorableSince(ch *logSegmentChain, t *owner
 	return since
 }
 
-// coverageStartWithGapsFilled returns the times from which a node's uploads are complete, taking into account
-// incremental backups that fill gaps in its log. The parameters are:
-//   - ch: the log segments that follow a gap.
-//   - from: the result if no backup fills that gap.
-//   - earlier: the results for the node's earlier runs of segments.
+// coverageStartWithGapsFilled returns the times from which a node's data can be rebuilt again after a gap in its
+// archived log. An incremental backup that fills the gap can make these times earlier. The parameters are:
+//   - from: the times to return if no backup fills the gap.
+//   - ch: the log segments that follow the gap.
+//   - earlier: this function's results for the node's previous chains of log segments.
 //
 // Times within a gap still cannot be restored from this node's uploads:
 //

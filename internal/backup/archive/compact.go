@@ -14,8 +14,9 @@ const (
 	// SegmentsPerCompaction is the number of log segments of one level that are compacted into one segment of the next
 	// level.
 	SegmentsPerCompaction = 16
-	// If SegmentsPerCompaction segments total largeCompactionBytes or more, a compaction takes up to
-	// segmentsPerLargeCompaction instead. Its output is then usually large enough never to be compacted again.
+	// A compaction normally merges SegmentsPerCompaction log segments. If these total largeCompactionBytes or more,
+	// it merges up to segmentsPerLargeCompaction segments instead, so that its output usually needs no further
+	// compaction.
 	largeCompactionBytes       = 32 << 20
 	segmentsPerLargeCompaction = 64
 	// finalSegmentBytes is the size from which a log segment is not compacted again.
@@ -43,8 +44,9 @@ func NextSegmentsToCompact(segments []*Upload, ended bool, retention time.Durati
 	return due[max(firstSmall, 0)]
 }
 
-// CountSegmentsToCompact returns how many segments of a log that is still growing are due for compaction. small
-// counts only those in compactions of less than largeCompactionBytes.
+// CountSegmentsToCompact returns how many of the log segments are due for compaction, assuming that more segments
+// will follow. The second result counts only the segments whose compaction has less than largeCompactionBytes of
+// input.
 func CountSegmentsToCompact(segments []*Upload, retention time.Duration) (all, small int) {
 	for _, inputs := range dueCompactions(segments, false, retention) {
 		all += len(inputs)

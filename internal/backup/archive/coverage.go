@@ -177,8 +177,8 @@ func (c *partitionSetCoverage) spansWithNoWriteMissing(b *baseBackup, assumed id
 		//
 		// TestANewTermDoesNotMakeUpForAGapInTheOneBefore reproduces this.
 		held, logged := c.fullyArchivedSpansPerOwner(t, b, assumed)
-		// All writes of the earlier periods are archived if even a restore to the infinite future (the constant
-		// never) would lose none of them.
+		// noneMissing extends to infinity (the constant never) only if the archive has every acknowledged write of
+		// the earlier ownership intervals.
 		earlierWritesArchived := noneMissing.contains(never)
 		caughtUp = c.caughtUpOwners(t, held, logged, earlierWritesArchived)
 		noneMissing = union(c.spansArchivedByReadQuorum(t.epoch.Ring, held),
@@ -193,9 +193,10 @@ func (c *partitionSetCoverage) spansWithNoWriteMissing(b *baseBackup, assumed id
 	return complete, caughtUp
 }
 
-// fullyArchivedSpansPerOwner returns, by member index, the times for which each owner's data can be rebuilt from
-// the archive. held refers to everything on the owner's disk, and logged only to the writes that it received during
-// the period t.
+// fullyArchivedSpansPerOwner returns the times for which each owner's data can be rebuilt from the archive. Both
+// maps are keyed by the owner's member index.
+//   - At the times in held, everything on the owner's disk can be rebuilt.
+//   - At the times in logged, at least the writes that it received during the ownership interval t can be rebuilt.
 func (c *partitionSetCoverage) fullyArchivedSpansPerOwner(
 	t *ownershipInterval, b *baseBackup, assumed idleNodeAssumption,
 ) (held, logged map[int32]Spans) {

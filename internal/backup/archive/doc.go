@@ -1,19 +1,19 @@
 // Package archive defines the archive format and implements every operation on an archive that does not need a
 // node.
 //
-//	Bucket, DirBucket        object storage and retries           bucket.go, link.go, dir.go
+//	Bucket, DirBucket        bucket requests and their retries    bucket.go, link.go, dir.go
 //	Name, Upload             object names and headers             name.go, upload.go, origin.go
 //	Keys                     encryption and checksums             seal.go
 //	RecordBuffer, Writer     encoding and uploading records       record.go, writer.go
-//	Catalog                  a bucket's contents and defects      catalog.go, history.go, check.go
+//	Catalog                  listing uploads and finding damage   catalog.go, history.go, check.go
 //	                         which times can be restored          coverage.go, interval.go, chain.go, spans.go
 //	PointInTimeView, Reader  reading the keys as of one time      view.go, plan.go, reader.go, pages.go, merge.go
 //	                         reading a damaged archive            salvage.go, lost.go
 //	BackupStatus             whether a new base backup is due     backupstatus.go
-//	LogGap                   which incremental backup is due      loggap.go
+//	LogGap                   finding gaps in a node's log         loggap.go
 //	                         combining log segments into one      compact.go
 //	Pruner                   deleting expired uploads             prune.go, retention.go, orphans.go
-//	                         assertions on coverage and pruning   invariants.go
+//	                         assertions for test builds           invariants.go
 //
 // An archive consists of uploads: base backups, log segments, incremental backups and placements, which record the
 // owners of all partitions. Each upload is stored as zero or more part objects followed by one head object.

@@ -36,8 +36,9 @@ type History struct {
 	// backups lists the base and incremental backups.
 	backups    []*Upload
 	placements map[uint64]*topology.Epoch
-	// placementByEpoch maps each membership epoch seen in the log to the epoch that last changed any partition's
-	// owners. Use the result as a key in placements.
+	// placementByEpoch tells which assignment of partitions to owners was in force in each membership epoch of the
+	// archived log. Its values are keys of the map placements: the numbers of the epochs that introduced the
+	// assignments.
 	placementByEpoch map[uint64]uint64
 	// chains holds each node's gapless runs of log segments, oldest first, by node UID.
 	chains            map[uint64][]*logSegmentChain

@@ -35,8 +35,8 @@ func (c *partitionSetCoverage) addOwnershipInterval(e *topology.Epoch) {
 		if t.first <= last.first {
 			return
 		}
-		// Check that the archive has seen the epoch just before this one. If not, the partition may have had other
-		// owners in between.
+		// The owners changed in epoch t.first. If the archive has no record of the epoch before it, the archive may
+		// have missed another change of owners since the previous interval.
 		_, t.followsPrevious = c.history.placementByEpoch[t.first-1]
 		last.next = t.first
 	}
@@ -88,9 +88,9 @@ func (c *partitionSetCoverage) spansOfDefiniteOwnership(intervalIndex int, assum
 	return times
 }
 
-// spansBeforeTakeover returns the times at which the partition's next owners, after the period t, cannot
-// have acknowledged any write yet. The proof is in their logs: so many of them were still in an old epoch that the
-// rest were no majority.
+// spansBeforeTakeover returns the times at which the new owners of a moving partition cannot have acknowledged a
+// write on their own. These are the times at which, according to their archived logs, a read quorum of the new
+// owners had not yet seen the move (the interval t) end. The remaining new owners were too few to form a majority.
 func (c *partitionSetCoverage) spansBeforeTakeover(t *ownershipInterval, assumed idleNodeAssumption) Spans {
 	in := map[int32]Spans{}
 	for _, owner := range t.epoch.Target().Owners(c.partition) {

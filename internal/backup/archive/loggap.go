@@ -9,8 +9,8 @@ import "slices"
 type LogGap struct {
 	// Stream identifies the sequence of log segments that broke off.
 	Stream uint64
-	// Archived is the time span of the log segments before the gap. The incremental backup that fills the gap must
-	// include all changes since some time in this span.
+	// Archived is the time span of the log segments before the gap. To fill the gap, an incremental backup must
+	// start at a time within this span, and include all changes after that time.
 	Archived Span
 	// Epoch is the membership epoch to put in the header of the backup that fills the gap. In that epoch the
 	// partition had the same owners as when the missing writes were made.
@@ -76,9 +76,11 @@ func (h *History) HasAllLogSegmentsUpTo(last *Upload) bool {
 	return i >= 0 && h.chains[last.UID][i].first.From <= last.StreamBegan
 }
 
-// unbrokenOwnershipIntervals returns the ownership intervals from fromEpoch through the interval that begins at
-// toEpoch. It returns nil unless the node uid is known to have been an owner in all of them. A node that lost or
-// gained the partition may have dropped records, or have received data without its tombstones.
+// unbrokenOwnershipIntervals returns the ownership intervals from the one that contains fromEpoch through the one
+// that begins at toEpoch. It returns nil unless the node uid is known to have owned the partition throughout.
+//
+// Only such a node can fill a gap in its archived log from its disk. A node that lost the partition may have
+// dropped its records, and a node that gained it may have received the data without the tombstones.
 func (c *partitionSetCoverage) unbrokenOwnershipIntervals(uid, fromEpoch, toEpoch uint64) []ownershipInterval {
 	first := slices.IndexFunc(c.intervals, func(t ownershipInterval) bool { return t.first <= fromEpoch && fromEpoch < t.next })
 	last := slices.IndexFunc(c.intervals, func(t ownershipInterval) bool { return t.first == toEpoch })
@@ -99,7 +101,8 @@ func (c *partitionSetCoverage) unbrokenOwnershipIntervals(uid, fromEpoch, toEpoc
 // LogGap. It assumes that all writes before chains[0] are archived.
 func (c *partitionSetCoverage) findLogGap(chains []*logSegmentChain, t *ownershipInterval) LogGap {
 	current := chains[len(chains)-1]
-	// complete collects the runs of log segments that have no unfilled gap before them within the interval t.
+	// complete collects the chains of log segments up to which the archive has all of the node's writes of the
+	// ownership interval t. A chain that follows a gap in t qualifies only if a backup has filled the gap.
 	var complete []*logSegmentChain
 	for i, ch := range chains {
 		continuesCompleteChain := func(u *Upload) bool {

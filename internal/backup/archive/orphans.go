@@ -43,8 +43,9 @@ func (p *Pruner) expiredOrphanObjects(c *Catalog, now int64) (names []string) {
 	for _, name := range slices.Sorted(maps.Keys(orphans)) {
 		seenSince[name] = cmp.Or(p.orphans[name], now)
 		timeout := orphanTimeout
-		// Wait only an hour if the unfinished upload is far older than the retention period. The wait starts over
-		// with each restart, so a node that restarts daily would never reach the full timeout.
+		// Shorten the timeout to an hour if the unfinished upload is far older than the retention period. Each
+		// restart resets the timer, so with the usual 24 hours, a node that restarts daily would never delete the
+		// upload.
 		if now-orphans[name].From > (3*p.Keep + orphanTimeout).Milliseconds() {
 			timeout = time.Hour
 		}

@@ -83,8 +83,8 @@ func countPagesInWindow(entries []indexEntry, size int) (n, end int) {
 	return n, end
 }
 
-// readIndex returns the page index of the object that holds the given part of an upload, and the offset of the first
-// page in that object. The object that holds the upload's header is numbered last, after those in u.Parts.
+// readIndex returns the page index of one of an upload's objects, and the offset of that object's first page. The
+// parameter part is an index into u.Parts, or len(u.Parts) for the object that holds the upload's header.
 func (r *BucketClient) readIndex(ctx context.Context, u *Upload, part int) (name Name, start int, entries []indexEntry, err error) {
 	name = u.Name
 	start = preambleBytes + u.N

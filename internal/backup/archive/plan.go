@@ -88,8 +88,9 @@ func (c *partitionSetCoverage) uploadsToReplay(b *baseBackup, restoreTime int64)
 			holders[t.epoch.Members[i].UID] = true
 		}
 		if t.forced && t.next <= b.epoch {
-			// Do not replay the logs of the owners from before this forced removal. The cluster may have lost
-			// writes in the removal, which preceded the base backup, and the old logs would bring them back.
+			// An owner was removed by force before the base backup was taken, and the cluster may have lost writes
+			// as a result. Forget the owners collected so far, because replaying their logs would bring the lost
+			// writes back.
 			clear(holders)
 		}
 	}

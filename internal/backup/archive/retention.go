@@ -131,9 +131,10 @@ func (r *retentionPlan) isObsolete(n Name, u *Upload) bool {
 	return (isOld || isIntact) && !r.deletionWouldLookLikeLoss(n)
 }
 
-// deletionWouldLookLikeLoss reports whether an integrity check would mistake the deletion of an obsolete base backup
-// for data loss. The check expects to find the backup that a node's last log segment names, as long as that backup
-// is newer than the latest restorable time (TestTheLastBaseOfANodeStaysUntilAllIsCovered).
+// deletionWouldLookLikeLoss reports whether an integrity check would mistake the deletion of an obsolete base
+// backup for data loss. A node's last log segment records the node's latest backup. The check expects that backup
+// to exist until the latest restorable time has reached the backup's end
+// (TestTheLastBaseOfANodeStaysUntilAllIsCovered).
 func (r *retentionPlan) deletionWouldLookLikeLoss(base Name) bool {
 	last := r.history.LastLogSegment(base.UID)
 	isNamed := last != nil && last.Through >= r.keepLogFrom && base.Through >= last.LastBackupEnd

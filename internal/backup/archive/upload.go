@@ -54,8 +54,8 @@ type Header struct {
 	LastBackupEnd int64 `json:"scanned,omitempty"`
 	// RunID is a random number that changes whenever the node starts. It is 0 in the log segments of version 0.4.0.
 	RunID uint64 `json:"start,omitempty"`
-	// DurableStamp is a clock timestamp that the node had saved to disk. If the node later starts with a lower
-	// saved clock, its data directory was replaced by an older copy.
+	// DurableStamp is a clock timestamp that the node had saved to disk. If the node later starts and finds a saved
+	// timestamp below DurableStamp, its data directory was replaced by an older copy.
 	DurableStamp uint64 `json:"reached,omitempty"`
 	// Level counts how often the log segment's records have been compacted.
 	Level int `json:"level,omitempty"`
@@ -99,9 +99,10 @@ type EpochMarker struct {
 type PartitionRange struct {
 	First int `json:"first"`
 	Last  int `json:"last"`
-	// Horizon is the timestamp that bounds what the backup is sure to contain. A base backup contains every write
-	// up to Horizon, which is the partitions' tombstone GC horizon. An incremental backup contains all of its
-	// node's records above Horizon, except perhaps for those that the node logged during the backup's time span.
+	// Horizon is a timestamp whose meaning depends on the kind of backup:
+	//   - A base backup contains every write up to Horizon, which is the partitions' tombstone GC horizon.
+	//   - An incremental backup contains all of its node's records that are newer than Horizon. Only records that
+	//     the node logged during the backup's own time span may be missing.
 	Horizon uint64 `json:"floor"`
 	// FillsLogGap is set if this incremental backup fills the gap in its node's archived log that began at
 	// Header.GapFrom.

@@ -25,9 +25,11 @@ type PointInTimeView struct {
 	// salvage, if not nil, lists whatever uploads are readable in a damaged archive. It is then used instead of
 	// history.
 	salvage *salvageableCluster
-	// exact is set if the caller asked for the time At, and exactly that time can be restored.
+	// exact is set if the caller asked for a specific time, which is in the field At, and the archive can restore
+	// exactly that time.
 	exact bool
-	// partial is set if the caller accepts that damage to the archive may have lost writes after the time Reached.
+	// partial is set if the caller accepts an incomplete view. Writes after the time in the field Reached may then
+	// be missing because of damage to the archive.
 	partial bool
 	// usesEarliestBase makes the view ignore base backups taken after the time Reached, and replay the log instead.
 	// It is for callers that must see every delete, because a later backup may no longer have the tombstones.
@@ -78,9 +80,8 @@ func (c *Catalog) restorableView(cluster string, at, now int64) (*PointInTimeVie
 	return v, nil
 }
 
-// Owners upload at different moments, so the newest archived write is usually later than the latest restorable
-// time. maxCoverageLag is how much lag is tolerated in addition to the upload interval. With more lag, restoring
-// the latest state fails.
+// Owners upload at different moments, so the latest restorable time usually lags behind the newest archived write.
+// Restoring the latest state fails if that lag exceeds the upload interval plus maxCoverageLag.
 const maxCoverageLag = 10 * time.Second
 
 // missingWritesError returns an error which says that the archive may lack writes, and suggests nearest as the time

@@ -360,9 +360,9 @@ func (c *backfillConditions) chooseBackupRenewalAction(s *auditSnapshot, state *
 // true if the node has already uploaded an incremental backup for it.
 func (c *backfillConditions) chooseCatchUpAction(s *auditSnapshot, state *partitionArchiveState, hasIncremental bool) backfillAction {
 	p := state.partition
-	// If the data directory was rolled back, the archive may contain writes that the cluster has lost, and a
-	// restore would revive them. A restore replays only writes newer than its base backup's tombstone GC horizon,
-	// so the risk lasts until that horizon is later than the rollback.
+	// If the data directory was rolled back, the archive may contain writes that the cluster has lost. A restore
+	// replays all archived writes that are newer than its base backup's tombstone GC horizon. Until that horizon
+	// has passed the time of the rollback, a restore could therefore bring the lost writes back.
 	mayRevive := c.rolledBackAt != 0 && archive.TimestampToMillis(min(state.ownHorizon, state.Horizon)) <= c.rolledBackAt
 	roundIsDue := c.awaitsGCHorizon && archive.TimestampToMillis(state.ownHorizon) <= c.logStreamBegan
 	incrementalSuffices := state.HasBase && state.Uploaded && state.ownHorizon <= state.Horizon
@@ -421,13 +421,13 @@ func (m *maintenanceWorker) planUploads(s *auditSnapshot) (_ []uploadTask, isCau
 		if !isArchived {
 			isCaughtUp = false
 			// The partition is not fully archived, so writes dropped from the upload buffer may still be missing.
-			// Make an exception if this node has missed a change of owners and has uploaded an incremental backup,
-			// which is all that such a node can do.
+			// However, a node that has missed a change of owners can do no more than upload an incremental backup.
+			// Once it has done so, count its dropped writes as saved.
 			droppedWritesSaved = droppedWritesSaved && state.missedOwnerChange && m.withIncremental.Has(p)
 		}
 		if status.Suspect {
-			// The partition needs a new base backup soon. Setting wroteAt switches to the short interval between
-			// bucket checks that is used after writes.
+			// The partition needs a new base backup soon. Pretend that a write has just happened, because a node
+			// with recent writes checks for due backups much more often than an idle node.
 			m.wroteAt = run.Now()
 		}
 		if incomplete.Has(p) || status.Recovering {

@@ -39,13 +39,15 @@ type logBatch struct {
 	gap timestampBounds
 	// full is set if the batch filled up before it was swapped out, so that later records were dropped.
 	full bool
-	// pinPoint, if not nil, is how far archiving will have got once this batch is uploaded. The store may then
-	// purge the tombstones before that position.
+	// pinPoint, if not nil, is the log position that the archive reaches with this batch. Once the batch is
+	// uploaded, the store may purge the tombstones before that position.
 	pinPoint *store.ArchivePosition
 }
 
-// timestampBounds holds bounds for the timestamps of logged records. floorOfStream is below all records of the current
-// log stream, and floorOfDropped is below those that a full buffer dropped. No record is above ceiling.
+// timestampBounds holds bounds for the timestamps of logged records:
+//   - floorOfStream is a lower bound for the records logged since the last gap in the archived log.
+//   - floorOfDropped is a lower bound for the records that were dropped because the upload buffer was full.
+//   - ceiling is an upper bound for all records.
 type timestampBounds struct{ floorOfStream, floorOfDropped, ceiling uint64 }
 
 func (s *timestampBounds) resetLowerBounds() {

@@ -1,10 +1,10 @@
 // Package archiver uploads a node's data to an archive, and loads the data of a restored cluster.
 //
 //	Archiver    uploading the node's writes as log segments     archiver.go, collector.go, loguploader.go
-//	            audits, log compaction and pruning              maintenance.go, housekeeping.go
+//	            checking, compacting and pruning the archive    maintenance.go, housekeeping.go
 //	            choosing and uploading backups                  backfill.go, loggaps.go, scan.go
 //	LocalState  detecting a stale directory or a lost archive   localstate.go
-//	Status      how far the members have archived               status.go
+//	Status      reporting which times can be restored           status.go
 //	Restorer    choosing and loading a new cluster's data       restorer.go, load.go
 //
 // An audit lists the bucket to find out whether the node is caught up, that is, whether all its data is archived up

@@ -23,14 +23,16 @@ const (
 	housekeepingBurstBytes = 16 << 20
 	// For throttling, one byte written to the bucket counts as much as readsPerWrite bytes read from it.
 	readsPerWrite = 4
-	// The log upload rate, which sets the bandwidth for housekeeping, is the lower of the averages over these two
-	// periods. It therefore rises slowly during a burst of writes, and falls quickly afterwards, so that
-	// housekeeping competes neither with the burst nor with the calls that follow it.
+	// The bandwidth for archive housekeeping depends on the rate of log uploads. That rate is averaged over both
+	// shortRatePeriod and longRatePeriod, and the lower average is used. The bandwidth therefore rises slowly
+	// during a burst of writes and falls quickly afterwards, so housekeeping competes neither with the burst nor
+	// with the calls that follow.
 	shortRatePeriod = 5 * time.Second
 	longRatePeriod  = 20 * time.Minute
 
-	// Housekeeping is overdue if more than maxWaitingSegments log segments wait for compaction, or more than
-	// maxWaitingSmallSegments small ones. Each segment costs a restore memory and requests.
+	// Compaction is overdue if more than maxWaitingSegments log segments are waiting for it, or more than
+	// maxWaitingSmallSegments small ones. The numbers are limited because a restore needs memory and bucket
+	// requests for each segment.
 	maxWaitingSegments      = 1280
 	maxWaitingSmallSegments = 128
 )
@@ -92,8 +94,8 @@ func (m *maintenanceWorker) newHousekeepingPacer(ctx context.Context) (pauseBetw
 			isOverdue := waiting+len(a.mu.newSegments) > maxWaitingSegments || small > maxWaitingSmallSegments
 			rate := minHousekeepingRate + renewalRate + housekeepingFactor*a.mu.logRate.sustainedBytesPerSecond(run.Now())
 			a.mu.Unlock()
-			// Skip the bandwidth limit if compaction is overdue, or if the archive may lack data. This goroutine
-			// cannot upload the missing data until the job is done.
+			// Skip the bandwidth limit if compaction is overdue. Also skip it if the archive may lack data, because
+			// this same goroutine must upload that data, and can do so only after the current housekeeping job.
 			if isOverdue || m.auditWanted.Load() || !m.behindSince.IsZero() {
 				return pause(pace.Verify)
 			}
@@ -124,8 +126,8 @@ func (m *maintenanceWorker) mayCompactNow(inputs []*archive.Upload) bool {
 	case !m.behindSince.IsZero():
 		return !m.unfinished && !m.archiver.hasUnfilledLogGap() && !archive.IsLargeCompaction(inputs)
 	}
-	// Postpone a large compaction while a base backup is pending. The backup is cheaper, and afterwards a restore
-	// of the latest state no longer reads these segments.
+	// Postpone a large compaction while a base backup is pending. The backup costs less than the compaction, and
+	// once it is uploaded, a restore of the latest state no longer reads these log segments.
 	return !m.unfinished || !archive.IsLargeCompaction(inputs)
 }
 

@@ -193,9 +193,9 @@ func (l *partitionLoader) loadPendingPartitions(ctx context.Context, load func(c
 	})
 }
 
-// loadConcurrently calls load concurrently for each group of partitions. The first error cancels the other calls,
-// unless it is a failed bucket request. On a slow network, canceling for such a transient error could waste minutes
-// of work.
+// loadConcurrently calls load concurrently for each group of partitions. An error normally cancels the other calls.
+// A failed bucket request lets them finish, because that error is transient, and canceling could waste minutes of
+// work on a slow network.
 func loadConcurrently(ctx context.Context, partitionGroups [][]uint32, load func(context.Context, []uint32) error) error {
 	ctx, fail := context.WithCancelCause(ctx)
 	defer fail(nil)

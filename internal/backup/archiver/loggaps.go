@@ -56,9 +56,9 @@ type gapBackupPlan struct {
 	gapTimestampRange
 	pin   *store.ArchivePosition
 	epoch uint64
-	// needsLogFrom is the time at which logging resumed after the gap, if the backup leaves later writes to the
-	// log. Otherwise it is 0. It becomes the backup's start time, so that a restore uses the backup only if it has
-	// the log from that time on.
+	// needsLogFrom is nonzero if the backup omits the writes made after the gap, which a restore must then read
+	// from the archived log. It is the time at which that log resumed. The backup records it as its start time, so
+	// that a restore uses the backup only together with the log from that time on.
 	needsLogFrom int64
 }
 
@@ -143,9 +143,9 @@ func (a *Archiver) planBackupForGap(s *auditSnapshot, gap archive.LogGap) *gapBa
 		}
 	}
 	fill.Stream = gap.Stream
-	// The backup must not claim to replace log segments from before s.pin, the log position since which the store
-	// has retained tombstones. Even if the chosen timestamp range is older, the backup omits the records up to the
-	// tombstone GC horizons saved at that position.
+	// fill.Through is the time since which the backup claims to contain all changes. Do not let that claim reach
+	// back before s.pin, the log position since which the store has retained tombstones. The backup always omits
+	// the records up to the tombstone GC horizons that were saved in s.pin.
 	fill.Through = max(fill.Through, gap.Archived.From, min(s.pin.Through, gap.Archived.Through))
 	// Include all records with timestamps after the start of the gap. A later base backup may be complete only up
 	// to some time inside the gap. Once the older log is pruned, this backup must cover everything after that time.
@@ -208,8 +208,9 @@ func (a *Archiver) hasUnfilledLogGap() bool {
 func (s *auditSnapshot) maxWaitForPeerLogUploads(reports []memberProgressReport) (limit time.Duration) {
 	placement := archive.LastOwnershipChangeEpoch(s.Epoch)
 	for i, r := range reports {
-		// A member that reports the current placement has uploaded its log since the owners changed, because it
-		// audits the bucket only after that upload.
+		// r.Placement identifies the partition owners that the member knew when it last checked the bucket. A
+		// member uploads its log before each check. So if r.Placement is current, the member has uploaded its log
+		// since the owners changed.
 		isDone := !r.FillsGap && r.Placement >= placement
 		switch n := &s.Nodes[i]; {
 		case isDone || n.Local() || !n.Up() || !s.HoldsData(i):

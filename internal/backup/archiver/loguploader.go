@@ -44,8 +44,8 @@ type logUploader struct {
 	requestedThrough atomic.Int64
 	// lastBackupEnd is the end time of this node's latest base or incremental backup, in Unix milliseconds.
 	lastBackupEnd atomic.Int64
-	// gapsFilledBeforeStream records how far incremental backups have repaired the archived log. It is the ID of a
-	// stream (a gapless sequence of log segments) before which all gaps are filled.
+	// gapsFilledBeforeStream is the ID of a log stream (a gapless sequence of log segments). Incremental backups
+	// have filled every gap in the archived log before the start of that stream.
 	gapsFilledBeforeStream atomic.Uint64
 	// If the upload buffer overflows, records are dropped and a new sequence of log segments begins. overflowStream
 	// is the ID of that sequence. It is reset to 0 once a backup has archived the dropped records.
@@ -137,8 +137,9 @@ func (up *logUploader) flush(ctx context.Context, when flushMode) error {
 // shouldAdvanceTombstoneRetention reports whether to advance the pin, the log position from which the store retains
 // tombstones.
 //
-// A missing pin, or one from before a change of owners, is updated immediately. Until then the node could not fill a
-// log gap for its new partitions, because that requires having owned them since the pin.
+// The pin normally advances every pinInterval, but immediately if it is missing or predates a change of owners. A
+// node can fill a gap in its archived log only for partitions that it has owned since the pin, so an old pin would
+// leave out newly gained partitions.
 func (up *logUploader) shouldAdvanceTombstoneRetention() bool {
 	pin := up.archiver.store.Hold.PinnedPosition()
 	isOutdated := pin == nil || pin.Epoch < up.archiver.collector.lastOwnershipChangeEpoch()

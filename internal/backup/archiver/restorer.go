@@ -228,8 +228,8 @@ func (r *Restorer) checkSourceIsCurrent(ctx context.Context, target *archive.Cat
 	if end(target) <= end(r.catalog) {
 		return nil
 	}
-	// The target may only seem newer because it is the same bucket as the source, and was listed later. List the
-	// source again before reporting an error.
+	// The target archive has newer log segments than the restore source. But the two may be the same bucket, listed
+	// at different times. List the source again before reporting an error.
 	source, err := r.Source.Remote.ListObjectNames(ctx)
 	if err != nil || end(target) <= end(source) {
 		return err

@@ -155,8 +155,9 @@ func (m *maintenanceWorker) newBackupPacer(ctx context.Context, task uploadTask)
 	}
 }
 
-// scanPartition adds the records of the partition to the backup. It returns the timestamp up to which a base backup
-// is complete, or above which an incremental backup is complete.
+// scanPartition adds the partition's records to the backup, and returns a timestamp that says what the backup
+// contains. A base backup has every write up to that timestamp. An incremental backup has this node's records after
+// it.
 func (s *partitionScanner) scanPartition(place *store.Place, partition int) (horizonTimestamp uint64, _ error) {
 	horizon := s.store.Horizons.ForPartition(partition).Recorded
 	if s.gap != nil {

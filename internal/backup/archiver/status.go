@@ -36,8 +36,9 @@ const (
 
 // A memberProgressReport describes one member's archiving progress. Its times are Unix milliseconds.
 type memberProgressReport struct {
-	// Through is the end time of the member's last log segment. Current is the same, or the current time if the
-	// member has been idle since.
+	// Through is the end time of the member's last log segment. Current normally equals Through. If the member has
+	// been idle since that segment, Current is the time of this report, but at most one heartbeat interval after
+	// Through.
 	Through, Current int64
 	// Stream identifies the gapless sequence of log segments that the member is uploading. Version 0.4.0 sends
 	// neither Stream nor Counting.
@@ -176,9 +177,9 @@ func (a *Archiver) Status(ctx context.Context, v *cluster.View) (s Status) {
 		a.mu.uploadedUntil = 0
 	}
 	a.mu.uploadedUntil = max(a.mu.uploadedUntil, uploaded)
-	// reportedUntil relies on idle nodes' reports that they have had no writes, but a restore sees only what is in
-	// the bucket. After a node crash or a bucket failure, fall back to the time that the uploads themselves have
-	// reached.
+	// An idle node reports progress without uploading anything, so reportedUntil can be ahead of the bucket's
+	// contents. After a node crash or a bucket failure, the bucket may never catch up. Fall back to uploadedUntil,
+	// because a restore sees only the bucket.
 	hasEnded := func(stream uint64) bool { return !slices.Contains(streams, stream) }
 	if s.Fault != "" || slices.ContainsFunc(a.mu.streams, hasEnded) {
 		a.mu.reportedUntil = a.mu.uploadedUntil
@@ -254,8 +255,9 @@ func (a *Archiver) explainStall(v *cluster.View, reports []memberProgressReport,
 func latestRestorableMillis(
 	v *cluster.View, reports []memberProgressReport, archivedUntil func(*memberProgressReport) int64,
 ) (until int64) {
-	// A member running version 0.4.0 reports no log stream ID, so other members cannot list it as fully archived.
-	// Trust its own report instead. sinceOfOlder is the time from which all such reports hold.
+	// Reports identify fully archived members by log stream ID. A member running version 0.4.0 sends no such ID, so
+	// its own claim to be fully archived is trusted instead. sinceOfOlder is the time from which all these claims
+	// are valid.
 	var sinceOfOlder int64
 	for _, r := range reports {
 		if r.Stream == 0 {

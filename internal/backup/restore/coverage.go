@@ -17,13 +17,15 @@ import (
 
 // A Coverage describes how much of a cluster's data a set of node backups contains.
 //
-// A write at Quorum is stored on a majority of its owners, so at least one of any N−W+1 complete owners has it. The
-// recovery of an incomplete owner uses the same rule.
+// A write at consistency level Quorum is stored on a majority W of its N owners. Any N−W+1 owners that have lost no
+// data therefore include one that has the write. A node that recovers lost data from its peers relies on the same
+// rule.
 type Coverage struct {
 	// Missing counts the partitions whose data is in none of the backups. Short counts the other partitions for
 	// which too few owners have an intact backup.
 	Missing, Short int
-	// AsOf is the time before which no write at Quorum can be missing. It is zero if there are Gaps.
+	// AsOf is the time before which the backups contain every write that was acknowledged at consistency level
+	// Quorum. It is zero if Gaps is not empty.
 	AsOf time.Time
 	// Gaps lists the reasons why acknowledged writes may be missing. Notes lists less serious findings.
 	Gaps, Notes []string
@@ -110,8 +112,9 @@ func (v *Coverage) countIncompletePartitions(backups []*store.DirSummary, byMemb
 	}
 }
 
-// QuorumGroups returns the groups of a partition's owners in which a majority can acknowledge a write: all owners, and
-// for LocalQuorum the owners in each data centre.
+// QuorumGroups returns the sets of a partition's owners within which a majority can acknowledge a write. The first
+// set has all owners. If the owners span several data centres, there is also one set per data centre, for
+// consistency level LocalQuorum.
 func QuorumGroups(r *ring.Ring, partition int) (ownerIndexGroups [][]int32) {
 	owners := r.Owners(partition)
 	nodes := r.Nodes()

@@ -164,9 +164,11 @@ func mergeSources(all []*source, r *ring.Ring, lo, hi uint64, yield func(lsm.Rec
 	}
 }
 
-// mergeRecordsOfKey merges the sources' records of a key in the given partition. If an intact owner lacks a value
-// that is older than its tombstone GC horizon, the value was deleted and purged there, so mergeRecordsOfKey deletes
-// it too (invariant I5).
+// mergeRecordsOfKey merges the sources' records of a key in the given partition.
+//
+// It also deletes values whose tombstones have been purged (invariant I5). An owner that has lost no data has seen
+// every write up to its tombstone GC horizon. If its backup lacks a value from before that horizon, the value must
+// have been deleted.
 func mergeRecordsOfKey(sources []*cursor, key []byte, partition int) (_ lsm.Record, err error) {
 	var all replica.Record
 	for _, src := range sources {

@@ -32,8 +32,8 @@ type source struct {
 	// borrowed is set if the caller closes the store.
 	borrowed bool
 	contents *store.DirSummary
-	// horizonValid holds the partitions for which this backup has every write up to its tombstone GC horizon. If it
-	// lacks an older value of such a partition, that value was deleted.
+	// horizonValid holds the partitions for which this backup has every write up to its tombstone GC horizon. In
+	// these partitions, a value that is older than the horizon and absent from this backup must have been deleted.
 	horizonValid ring.Set
 	// handedOver holds the partitions that had moved to other nodes, but whose data this node had not yet deleted.
 	handedOver ring.Set

@@ -17,8 +17,9 @@ const (
 	// counted. After that, the sampling rate halves whenever the number of calls doubles, down to 1/maxWeight.
 	exactCalls = 2048
 	maxWeight  = 32
-	// periodLength is the delay before the sampling rate is reset to 100%. The timer starts after exactCalls/2
-	// calls, so on a quiet node it fires before any call is skipped.
+	// A busy node counts only a sample of its calls. periodLength is the delay of the timer that makes it count
+	// every call again. The timer starts after exactCalls/2 calls, and sampling only after exactCalls, so a quiet
+	// node never skips a call.
 	periodLength = time.Second + timerOffset
 	// timerOffset keeps the timers from coinciding with others in a simulation.
 	timerOffset = 37 * time.Nanosecond

@@ -37,8 +37,9 @@ func WaitingForMember(awaitedMemberID string) WaitCause {
 	return WaitCause{stage: "member ", member: awaitedMemberID}
 }
 
-// WaitingForCoordinator returns the cause of a wait for the member to which a call was forwarded. That member may be
-// healthy, and reports what it has waited for itself.
+// WaitingForCoordinator returns the WaitCause to record when a call has waited for the member to which it was
+// forwarded. That member is not necessarily slow: it may have waited for something else, which its own report
+// shows.
 func WaitingForCoordinator(memberID string) WaitCause {
 	return WaitCause{stage: "its coordinator, member ", member: memberID}
 }
@@ -106,8 +107,9 @@ type Delay struct {
 func (w *WaitLog) DelaysSince(key string, callStart time.Time) (delays []Delay) {
 	token := ring.Token(key)
 	s := &w.shards[token%shards]
-	// Work on a copy, because an allocation may wait for the garbage collector. On an overloaded node, where every
-	// call is slow and gets here, the others would queue for the lock meanwhile.
+	// Copy the waits, so that the loop below allocates without holding the lock. An allocation can block on the
+	// garbage collector. On an overloaded node every call is slow and runs this code, so many calls would queue for
+	// the lock meanwhile.
 	s.Lock()
 	waits := s.waits
 	s.Unlock()

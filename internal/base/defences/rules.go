@@ -11,8 +11,8 @@ const (
 	WaitBack = true
 	// ReadRepair extends read repair to all owners that are behind, beyond those that the quorum needs.
 	ReadRepair = true
-	// Digests makes a read fetch full values if an owner's digest may stand for a newer or concurrent value that the
-	// read lacks.
+	// Digests applies when an owner answers a read with only a digest of its record. It makes the read fetch full
+	// values if that record may be newer than, or concurrent with, the values already received.
 	Digests = true
 	// SpareReads makes a read or scan ask another owner when the first ones are slow (a hedged read).
 	SpareReads = true
@@ -21,8 +21,9 @@ const (
 	// LookAgain repeats a read whose read repair was very slow. In that time, an owner that counted towards the
 	// quorum may have lost the record.
 	LookAgain = true
-	// Disputed keeps a read from returning a value that only a minority of replicas hold, if another replica may
-	// have deleted the value and purged the tombstone. The deleted key would otherwise come back (invariant I5).
+	// Disputed keeps a read from bringing back a deleted key (invariant I5). It applies when only a minority of
+	// replicas hold a value. If another replica may have deleted the value and purged the tombstone, the read does
+	// not return the value.
 	Disputed = true
 	// SpannedRound repeats a read that found nothing if a round of tombstone GC may have run between the replicas'
 	// answers. A delete could have been written and purged in that time, so the answers only appear to agree.
@@ -87,9 +88,9 @@ const (
 	// SharedTime makes a node whose wall clock is far off derive its timestamps from the time that most members
 	// have reached.
 	SharedTime = true
-	// ComparedClock keeps a node from using its wall clock to record when it lost data or missed writes, until it
-	// has compared that clock with a majority of members. With a slow clock, the repair would otherwise skip recent
-	// writes.
+	// ComparedClock makes a node compare its wall clock with those of a majority of members before it records the
+	// time at which it lost data or missed writes. A slow clock would record too early a time, and repair would
+	// skip the writes after that time.
 	ComparedClock = true
 )
 
@@ -108,8 +109,9 @@ const (
 	HintAck = true
 	// HintYield marks partitions for repair instead of storing hints while the write-ahead log is busy.
 	HintYield = true
-	// CountedRoom makes a node refuse a sloppy-quorum hint for which it has no space. Such a hint counts towards
-	// the write's quorum, so merely scheduling a repair, as for other hints, is not enough.
+	// CountedRoom makes a node that has no space for a sloppy-quorum hint return an error. An ordinary hint can be
+	// dropped and left to anti-entropy, but a sloppy-quorum hint counts as a stored copy towards the write's
+	// quorum.
 	CountedRoom = true
 	// ClosedHints keeps tombstone GC from passing the timestamp of an undelivered sloppy-quorum hint, which could
 	// lose an acknowledged write (invariant I1). GC waits for existing hints, and new hints that are too old are
@@ -155,23 +157,23 @@ const (
 	// ShortRounds limits a tombstone GC round to as many partitions as can be reconciled in about a minute. It also
 	// keeps the round from timing out while a slow replica is still making progress.
 	ShortRounds = true
-	// SameHorizon guards against a node that restarts from an old disk snapshot, which looks like a crash but may
-	// bring back deleted values. If its tombstone GC horizon differs from a peer's, the two compare all their
-	// records, not just recent ones.
+	// SameHorizon makes a node that recovers from a crash compare all its records with a peer, not just recent
+	// ones, if their tombstone GC horizons differ. The apparent crash may really be a restart from an old disk
+	// snapshot, which holds values that have since been deleted.
 	SameHorizon = true
 )
 
 // These rules govern how a replica recovers after it has lost data (invariants I1, I4, I5 and I8).
 const (
-	// Incomplete makes a replica remember the key ranges in which it has lost data until it has recovered them, so
-	// that it does not report lost keys as missing.
+	// Incomplete makes a replica remember the key ranges in which it has lost data until it has recovered them.
+	// Otherwise it would answer "not found" for keys that exist.
 	Incomplete = true
 	// HealQuorum makes a replica that has lost data run anti-entropy with enough other replicas to overlap every
 	// write quorum, before it counts as recovered.
 	HealQuorum = true
-	// HealCloses makes the replicas from which a node recovers lost data first reject new writes with timestamps
-	// from before the loss. Otherwise a write that the node had acknowledged could reach them after it has copied
-	// their data.
+	// HealCloses applies when a node recovers lost data from its peers. It makes the peers first start rejecting
+	// writes with timestamps from before the loss. Otherwise a write that the node had acknowledged and then lost
+	// could reach the peers too late to be copied, and succeed with one copy too few.
 	HealCloses = true
 	// HealDrop makes a recovering owner drop the values that the other owners have deleted and purged.
 	HealDrop = true
@@ -196,13 +198,17 @@ const (
 // These rules govern partition moves, during which a partition has both old and new owners (invariants I1, I4 and
 // I7).
 const (
-	// JointWrites makes a write to a moving partition meet its consistency level among the new owners too.
+	// JointWrites makes a write to a moving partition wait for the new owners as well as the old ones. Each set of
+	// owners must send as many acknowledgements as the write's consistency level requires.
 	JointWrites = true
-	// JointReads makes a read of a moving partition meet its consistency level among the new owners too.
+	// JointReads makes a read of a moving partition wait for the new owners as well as the old ones. Each set of
+	// owners must send as many replies as the read's consistency level requires.
 	JointReads = true
-	// JointWriteBack makes read repair in a moving partition reach enough of the new owners too.
+	// JointWriteBack makes read repair in a moving partition store the record on a majority of the new owners, as
+	// well as on a majority of the old ones.
 	JointWriteBack = true
-	// OldOwners makes a read of a moving partition meet its consistency level among the old owners.
+	// OldOwners makes a read of a moving partition wait for as many replies from the old owners as the read's
+	// consistency level requires.
 	OldOwners = true
 	// MoveFence makes a replica reject a request whose sender does not yet know the latest change of the
 	// partition's owners.
@@ -214,8 +220,8 @@ const (
 	// PullAgain makes a partition's new owner copy the partition again if it loses the first copy before the move
 	// has ended.
 	PullAgain = true
-	// PullStayers applies when a partition's number of replicas shrinks. It makes the replicas that stay copy the
-	// partition from the others, which may hold writes that they lack.
+	// PullStayers applies when a partition's number of replicas shrinks. It makes each remaining replica copy the
+	// partition from the other replicas, because a departing replica may hold writes that a remaining one lacks.
 	PullStayers = true
 	// AwaitPulls ends a move only after all receiving owners report that streaming is complete.
 	AwaitPulls = true
@@ -281,14 +287,15 @@ const (
 	// SlowRead keeps a very slow linearizable read from trusting the replies that it has collected. A replica may
 	// have lost its data since it replied, and recovered without the record.
 	SlowRead = true
-	// ContestedReads keeps a majority read from relying on a write that a concurrent Paxos ballot has not seen, and
-	// so may undo.
+	// ContestedReads keeps a majority read from treating a write as final while a concurrent Paxos proposer may
+	// have missed that write. The proposer's value could still overwrite it.
 	ContestedReads = true
 	// ReadOnce keeps a majority read from returning a last-writer-wins write that its coordinator may still retry
 	// with a higher timestamp. The write would otherwise appear to take effect twice.
 	ReadOnce = true
-	// ReadBlankets applies to a replica that has lost its per-key Paxos promises, as in a restart. It makes the
-	// replica warn majority reads if a forgotten ballot could still undo its record.
+	// ReadBlankets applies to a replica that has forgotten its per-key Paxos promises, as after a restart. A
+	// proposal under a forgotten ballot may still overwrite the replica's record. Where that is possible, the
+	// replica says so in its reply to a majority read.
 	ReadBlankets = true
 	// ReadExpiry makes a majority read that finds a just-expired value confirm the expiry with the owners, or
 	// delete the value. Otherwise a node with a slower clock could return the value again.
@@ -314,8 +321,9 @@ const (
 	MissedSeals = true
 	// SealExpiry makes Paxos propose a delete, rather than the key's current value, if that value has expired.
 	SealExpiry = true
-	// LowSeals makes Paxos use the lowest possible ballot when it only confirms a key's current value. Ballots are
-	// timestamps, so a higher one could overwrite a newer write that the proposer has not seen.
+	// LowSeals makes Paxos use the lowest possible ballot when it only proposes a key's current value again. The
+	// ballot becomes the value's timestamp. With a needlessly high ballot, the old value could overwrite a newer
+	// write that the proposer has not seen.
 	LowSeals = true
 	// SealSiblings applies when Paxos proposes a key's concurrent values (siblings) again. It gives each of them a
 	// new timestamp above all earlier ballots.
@@ -338,8 +346,8 @@ const (
 	PlainOnce = true
 	// AgreedTime makes a strong write evaluate expiry by the time that most members' clocks show.
 	AgreedTime = true
-	// Beside makes replicas store a Paxos proposal next to the causal writes that it replaces, until the proposal
-	// is chosen. Otherwise those writes could be lost if the proposal fails.
+	// Beside makes replicas keep the causal writes that a Paxos proposal replaces until the proposal is chosen.
+	// Otherwise a proposal could erase the only copy of such a write, and then lose to another ballot.
 	Beside = true
 	// SharedPhases lets a Paxos phase for a batch of calls continue as long as any of those calls is still waiting.
 	SharedPhases = true

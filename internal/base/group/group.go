@@ -66,9 +66,9 @@ func Split(key string) (group, name string, ok bool) {
 // Prefix returns the prefix that all keys of the group share. No key of another group starts with it.
 func Prefix(group string) string { return string(appendPrefix(nil, group)) }
 
-// NameHasPrefix reports whether key belongs to a group and its name starts with prefix. The empty prefix matches
-// every key. Comparing the key's raw bytes would not work, because the padding after a shorter name could match the
-// rest of the prefix.
+// NameHasPrefix reports whether key is a group key whose name within the group starts with prefix. The empty prefix
+// matches every key. The key has to be decoded: if the name is shorter than prefix, the padding bytes after the
+// name could match the rest of prefix.
 func NameHasPrefix(key, prefix string) bool {
 	if prefix == "" {
 		return true

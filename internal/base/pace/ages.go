@@ -11,8 +11,8 @@ const (
 	// transferStepTime is the estimated duration of one step of a data transfer, including the wait for the other
 	// node.
 	transferStepTime = time.Second
-	// archiveStepTime is the estimated duration of one step of archiving. It is short, because the frequent small
-	// uploads would otherwise keep jobs of lower priority throttled.
+	// archiveStepTime is the estimated duration of one step of archiving. Low-priority jobs are throttled for this
+	// long after each step. Small uploads are frequent, so a long estimate would throttle those jobs permanently.
 	archiveStepTime = 10 * time.Millisecond
 )
 
@@ -44,9 +44,9 @@ func (l *BacklogAges) EnsureAgeAtLeast(now time.Time, job JobKind, age time.Dura
 
 // SchedulePause records and returns how long the job must pause after working for the given time.
 //
-// The pause is proportional to the work, and so can be very long on a slow disk. It is cut short when the job's
-// backlog becomes overdue, because an overdue job may run at a higher rate. The shortened pause still respects that
-// rate.
+// The pause is proportional to the time worked, and so can be very long on a slow disk. It ends early if the job's
+// backlog becomes overdue in the meantime, because an overdue job is guaranteed a share of time. It is shortened
+// only as far as that share allows.
 func (l *BacklogAges) SchedulePause(now time.Time, job JobKind, g RateLimit, worked time.Duration) (pauseLength time.Duration) {
 	pause := g.PauseAfter(worked)
 	outranked := job.isHousekeeping() && l.HasPriorityWork(now)

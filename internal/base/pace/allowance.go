@@ -9,8 +9,8 @@ const (
 	// maxBackoffLevel is the highest backoff level, which multiplies the timeout by 64. With a base timeout of 10 s, that
 	// is enough to send the largest record at 100 kbit/s.
 	maxBackoffLevel BackoffLevel = 6
-	// A request that finishes within 1/fastRequestDivisor of its timeout lowers the backoff level. That doubles the
-	// next request's size and halves its timeout, which still leaves a safety factor of 2.
+	// A request that finishes within 1/fastRequestDivisor of its timeout lowers the backoff level. The next request
+	// is then twice as large and has half the timeout, so at the same speed it needs at most half of its timeout.
 	fastRequestDivisor = 8
 )
 

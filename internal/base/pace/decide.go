@@ -32,7 +32,8 @@ func (job JobKind) isHousekeeping() bool { return job == Routine || job == Verif
 // jobPolicies keeps a busy node from starving background jobs. A job whose work has waited past its deadline may
 // run for the fraction overdueShare of the time, whatever the load.
 //
-// A share of 1 slows down application writes. That helps only the jobs whose backlog those writes create.
+// With a share of 1 the job never pauses, which slows down application writes. That share is used only where those
+// writes create the job's backlog, so that slowing them helps the job to catch up.
 var jobPolicies = [numJobs]struct {
 	deadline     time.Duration
 	overdueShare float64
@@ -44,8 +45,8 @@ var jobPolicies = [numJobs]struct {
 	CatchUp: {30 * time.Second, 1},
 	// Tombstone GC rounds are due every 30 s, and count as overdue 10 s later.
 	Round: {40 * time.Second, 1},
-	// Archiving is overdue from the start, because writes that are not archived yet would not survive the loss of all
-	// disks.
+	// Archiving has a deadline of 0, so it always counts as overdue. Until a write is archived, it would not
+	// survive the loss of all disks.
 	Archive: {0, 0.5},
 }
 
@@ -60,9 +61,9 @@ const (
 	// Housekeeping leaves at least minHousekeepingReserve cores idle, or a quarter of all cores if that is less. On a
 	// machine with few cores, calls queue for a core long before all cores are busy.
 	minHousekeepingReserve = 0.5
-	// A background job may run for a fraction of the time equal to idleFactor times the number of idle cores. With
-	// a factor of 2, background work grows until it uses twice as much CPU as remains idle, which is two thirds of
-	// the spare CPU.
+	// idleFactor converts idle CPU into running time for a background job: the job's share of time is idleFactor
+	// times the number of idle cores. With a factor of 2, background work settles at two thirds of the spare CPU,
+	// and one third stays idle.
 	idleFactor = 2
 	// repairIdleFactor replaces idleFactor for the jobs that restore a replica's missing data. They also use the
 	// reserved cores.
@@ -79,8 +80,9 @@ const (
 	// outrankedShare is the largest fraction of time for which a low-priority job may run while a high-priority job
 	// is active.
 	outrankedShare = 1.0 / 8
-	// maxOutrankedAge is the backlog age at which a low-priority job regains its guaranteed share of time.
-	// Otherwise a very long rebuild of a replica would starve the job.
+	// A low-priority job's guaranteed share of time is capped while a high-priority job is active. The cap ends when
+	// the low-priority job's backlog is maxOutrankedAge old. Otherwise a very long rebuild of a replica would
+	// starve that job.
 	maxOutrankedAge = 10 * time.Minute
 	// idleLogRate is how many bytes per second a CatchUp job may write to the WAL on a node with an idle core. The
 	// rate falls to zero as the application's write latency approaches twice targetDelay.

@@ -54,8 +54,8 @@ func (d *ReadLimiter) RecordRead(now time.Time, took time.Duration, concurrent i
 	}
 	limit := d.MaxConcurrentReads(now)
 	queued := IsSlowRead(took) && took > 2*d.baseline
-	// A single slow read may be an outlier, so observe more reads before lowering the limit. Restart the
-	// observation if it began before this read and has found no queueing.
+	// A single slow read may be an outlier, so start a congestion check, which observes more reads before the limit
+	// is lowered. A check that is already running starts over if it predates this read and has seen no queueing.
 	unrelated := d.check.queuedReads == 0 && now.Add(-took).After(d.check.from)
 	if queued && (!d.IsCheckingCongestion() || unrelated) {
 		d.check = congestionCheck{from: now, minConcurrent: concurrent}
@@ -115,7 +115,8 @@ type congestionCheck struct {
 	totalTime   time.Duration
 	queuedTime  time.Duration
 	queuedReads int
-	// minConcurrent is the lowest number of other reads in flight at which a read still had to queue at the disk.
+	// minConcurrent is the lowest concurrency at which this check saw a read queue at the disk. Concurrency is the
+	// number of other reads that were in flight when the read started.
 	minConcurrent int
 }
 

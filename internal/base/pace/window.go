@@ -5,16 +5,16 @@ import "time"
 const (
 	// MaxWindow is the maximum number of messages that one transfer has in flight.
 	MaxWindow = 32
-	// minQueuedLatency is the reply latency below which a link never counts as congested, because distance alone
-	// can explain it. A slower reply indicates congestion if it also took over 1.5 times the lowest latency seen.
+	// A reply indicates a congested link only if its latency exceeds both minQueuedLatency and 1.5 times the lowest
+	// latency seen. Distance alone can explain a latency below minQueuedLatency.
 	minQueuedLatency = 200 * time.Millisecond
 	// maxCPUWait is the additional latency that is tolerated when no CPU is idle. A reply passes through a dozen
 	// goroutines, each of which waits 10 ms for every busy goroutine scheduled before it.
 	maxCPUWait = 400 * time.Millisecond
 )
 
-// An InFlightWindow controls how many messages a transfer keeps in flight. It doubles in each round trip until latency no
-// longer limits throughput, and shrinks when messages queue on a slow link.
+// An InFlightWindow controls how many messages a transfer keeps in flight. That number doubles in each round trip,
+// until the transfer no longer has to wait for replies. It shrinks when messages queue on a slow link.
 type InFlightWindow struct {
 	minSize float64
 	size    float64

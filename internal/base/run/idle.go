@@ -76,8 +76,9 @@ func (m *IdleMeter) Read() (cores, idle float64) {
 // that comes in bursts causes such waits even if cores are idle on average.
 func (m *IdleMeter) SchedulingDelay() time.Duration { return m.last.Load().coreDelay }
 
-// nextWithAverages fills in the moving averages of next from the counters' change since c. A core counts as idle
-// only if it is within the process's unused quota and other processes are not using it.
+// nextWithAverages computes the moving averages of the sample next from the previous sample c, and returns next.
+// The number of idle cores is the lower of two measurements: the unused part of this process's CPU quota, and the
+// cores that no process was using.
 func (c *cpuSample) nextWithAverages(next cpuSample) *cpuSample {
 	passed := float64(next.at.Sub(c.at))
 	idle := 0.0

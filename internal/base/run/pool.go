@@ -12,8 +12,9 @@ type CacheLinePad [64]byte
 const (
 	poolShardsPerCore = 4
 	maxPoolShards     = 128
-	// Once a Pool has created 1/poolBorrowDivisor of its limit, a shard that runs out borrows from the others before
-	// it grows. Otherwise a series of hot keys would grow every shard to the size of the largest burst.
+	// Once a Pool has created 1/poolBorrowDivisor of its maximum number of objects, a shard without a free object
+	// tries to borrow one from another shard before creating one. Otherwise bursts of calls on different hot keys
+	// would eventually grow every shard to the size of the largest burst.
 	poolBorrowDivisor = 16
 )
 

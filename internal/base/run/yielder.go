@@ -10,8 +10,9 @@ const (
 	// maxMeanYieldTime is how long it may take, on average, to get the processor back after yielding it. Beyond
 	// that, an AdaptiveYielder stops yielding for a while.
 	maxMeanYieldTime = 1200 * time.Microsecond
-	// maxCredit limits how much time an AdaptiveYielder can save up from fast yields to excuse a slow one. It is
-	// enough to cover a garbage collection or a brief preemption by the operating system.
+	// An AdaptiveYielder earns credit with fast yields, spends it on slow ones, and stops yielding when none is
+	// left. maxCredit caps that credit. It is enough to cover a garbage collection or a brief preemption by the
+	// operating system.
 	maxCredit = 100 * time.Millisecond
 	// When yielding the processor has become too slow, it is suspended for backoffFactor times the duration of the
 	// last yield, up to maxBackoff.

@@ -25,7 +25,8 @@ const (
 	// maxExactPrefixBytes limits the memory for per-prefix totals in an exact count, and allows about 100,000
 	// prefixes. Only the caller that merges all pages of the count holds that many.
 	maxExactPrefixBytes = 8 << 20
-	// partPrefixBytes is the memory for per-prefix totals at which a member ends one page of an exact count.
+	// An exact count of keys is returned in pages. A member ends a page once its per-prefix totals use more than
+	// partPrefixBytes of memory.
 	partPrefixBytes = 1 << 20
 )
 
