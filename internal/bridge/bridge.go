@@ -41,8 +41,8 @@ type Node[Item, Level any] interface {
 	// transport.Mux.Hold.
 	Hold()
 	Release()
-	// ShareCall returns a context for store calls that execute several Redis commands together. The context lets
-	// the node's metrics count the commands instead of the calls.
+	// ShareCall returns a context for a store call that executes a batch of Redis commands. With that context, the
+	// node's metrics count each command in the batch, and do not count the store call itself.
 	ShareCall(ctx context.Context) SharedCall
 }
 

@@ -41,12 +41,14 @@ func checkCausalDurability(ops []Op, final Op) (violation string) {
 	return ""
 }
 
-// mayChangeValueOf reports whether y may have deleted the value of x or replaced it with a different one.
+// mayChangeValueOf reports whether the call y may have deleted the value that the Put x wrote, or replaced it with
+// a different value.
 func (y *Op) mayChangeValueOf(x *Op) bool {
 	return y.mayOverwrite(x) && (y.Kind != Put || !bytes.Equal(y.Value, x.Value))
 }
 
-// mayOverwrite reports whether y may have deleted or replaced the value of x, possibly with an equal value.
+// mayOverwrite reports whether the call y may have deleted or replaced the value that the Put x wrote. Writing an
+// equal value counts as replacing.
 func (y *Op) mayOverwrite(x *Op) bool {
 	switch {
 	case y.Kind == Get || y.Outcome == NotApplied:

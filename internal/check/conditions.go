@@ -7,8 +7,9 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// ConditionalWriteViolations checks that each successful conditional write or Touch could have succeeded (K10). It
-// looks for a single contradicting call, which is cheaper than searching all orders but finds fewer violations.
+// ConditionalWriteViolations finds conditional writes that succeeded although their condition was false, and Touch
+// calls that succeeded although the key had no value (checker K10). It looks only for a single call that
+// contradicts the success. Searching all orders of the calls would find more violations, but cost more.
 func ConditionalWriteViolations(history []Op) []Violation {
 	var violations []Violation
 	for _, ops := range groupByKey(history) {
@@ -79,8 +80,8 @@ func (o *Op) mayBeGoneBefore(writes []Op, nextWrite *Op) bool {
 	return false
 }
 
-// mayHaveWrittenRenewedValue reports whether o may have written the value that the given Touch (a TTL renewal)
-// found.
+// mayHaveWrittenRenewedValue reports whether o is a Put whose value may have been current when the call touch
+// renewed the key's TTL.
 func (o *Op) mayHaveWrittenRenewedValue(writes []Op, touch *Op) bool {
 	return o.Kind == Put && !touch.ackedBefore(o) &&
 		!slices.ContainsFunc(writes, func(w Op) bool { return w.ackedBefore(touch) && w.definitelyReplaces(o) })

@@ -7,9 +7,10 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// DurabilityViolations checks that no acknowledged write is lost (K1). Under last-writer-wins, a key's final read
-// must return the acknowledged write with the highest version, or a newer write of unknown outcome, or a newer
-// delete. It may find nothing if the value has expired. For keys with causal writes, see checkCausalDurability.
+// DurabilityViolations checks that no acknowledged write is lost (checker K1). Under last-writer-wins, a key's
+// final read must return the acknowledged write with the highest version, unless a delete or a write of unknown
+// outcome has replaced that write. The read may also find nothing if the value has expired. For keys with causal
+// writes, see checkCausalDurability.
 //
 // Every key that was ever written must have a final read that succeeded.
 func DurabilityViolations(history, final []Op) []Violation {

@@ -8,7 +8,8 @@ import (
 // expiryResolution is the possible rounding error of an expiry time, which is stored in whole milliseconds.
 const expiryResolution = time.Millisecond
 
-// MayBeExpired reports whether o may have put a value that had expired by the given time.
+// MayBeExpired reports whether o is a Put whose value may have expired by the given time. It returns false for a
+// Put that is known to have had no effect.
 func (o *Op) MayBeExpired(by time.Duration) bool {
 	return o.Kind == Put && o.Outcome != NotApplied && o.earliestExpiry() <= by
 }
@@ -57,8 +58,8 @@ func applyTTLRenewals(history []Op) (renewed []Op) {
 	return renewed
 }
 
-// possibleExpiryWindow returns the earliest and latest time at which the value written by put may expire. It allows
-// for TTLs that Touch may have set, or that put may have inherited through KeepTTL.
+// possibleExpiryWindow returns the earliest and latest time at which the value written by put may expire. Besides
+// put's own TTL, it considers TTLs set by Touch calls and, if put uses KeepTTL, the TTL of the replaced value.
 func possibleExpiryWindow(ops []Op, put *Op) *expiryWindow {
 	window := expiryWindow{first: never}
 	for i := range ops {

@@ -55,9 +55,11 @@ func hasSingleWriter(ops []Op) bool {
 }
 
 // A linearizationSearch looks for a valid sequential order of one key's calls, by Wing and Gong's backtracking
-// algorithm. A call can come next if it began before any other remaining call ended. Reads of the current value go
-// first, because they change nothing. A value that has yet to be read may be overwritten only if it will be written
-// again.
+// algorithm. It picks each next call by these rules:
+//   - The call must have begun before any other remaining call ended.
+//   - Reads of the current value go first, because they change nothing.
+//   - If a remaining read returned the current value, that value may be overwritten only if a remaining Put
+//     restores it.
 type linearizationSearch struct {
 	// ops holds the key's calls, sorted by start time. A call of unknown outcome has an infinite end time, because
 	// it may take effect at any later time or not at all.
@@ -105,8 +107,8 @@ func newLinearizationSearch(ops []Op) *linearizationSearch {
 				// No read saw the value, so assume that the write never took effect.
 				continue
 			}
-			// No read saw the value, so only its expiry can matter. Treat the write as a delete that may take
-			// effect at or after the expiry time, or never.
+			// No read saw this Put's value, so the Put matters only because its expiry would leave the key absent.
+			// Treat the Put as an optional delete that takes effect no earlier than the expiry time.
 			o.Start = max(o.Start, o.earliestExpiry())
 			o.End = never
 			o.Kind = Delete
@@ -140,8 +142,8 @@ func (s *linearizationSearch) canLinearizeRest(lastWrite *Op) bool {
 		for _, i := range next {
 			o := &s.ops[i]
 			if o.Kind == Get || (deleted && o.Kind == Delete && o.End == never) {
-				// Skip reads, which were handled above. Of the deletes that may or may not have taken effect, try
-				// only one, because they are interchangeable.
+				// Skip reads, which were handled above. Deletes of unknown outcome are interchangeable, so try only
+				// the first.
 				continue
 			}
 			deleted = deleted || (o.Kind == Delete && o.End == never)

@@ -5,17 +5,17 @@
 //  2. Synchronize. Each member waits until tombstone GC has passed the cutoff. All owners then have every delete,
 //     refuse late copies of the old values, and may purge what has expired.
 //  3. Clean siblings. A live record may hold dead data in a sibling, which no compaction drops. Each owner replaces
-//     such records with an ordinary write at level All that leaves the key's value unchanged.
+//     such records with an ordinary write at consistency level All that leaves the key's value unchanged.
 //  4. Deliver hints. Each member waits until its earlier hints are gone.
 //  5. Rewrite. Each member replaces its write-ahead log and its tables.
 //
 // The package adds no replication rule, and purges nothing that a normal compaction could not. It keeps its state in
 // memory, so a restart of any member fails the call.
 //
-//	drive.go      the coordinating node
-//	member.go     the messages, and a member's jobs
+//	drive.go      the node that leads all members through the stages
+//	member.go     the requests that start and poll a stage, and how a member answers them
 //	stages.go     what a member does in each stage
-//	siblings.go   dead data in live records
+//	siblings.go   removing deleted and expired data from the siblings of live keys
 //
 // This package calls coord, repair, cluster and store. The root package calls it.
 package erase

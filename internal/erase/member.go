@@ -102,8 +102,8 @@ type localErasureJob struct {
 	stage   int
 	report  stageReport
 	expires time.Time
-	// syncedGeneration holds the node's epoch and count of data losses at the end of the stage "synchronizing
-	// replicas", and is nil until then. It is used to detect that the node has lost data since.
+	// syncedGeneration is used to detect that the node has lost data after the stage "synchronizing replicas". It
+	// holds the node's epoch and count of data losses at the end of that stage, and is nil until then.
 	syncedGeneration *store.EpochAndLossCount
 }
 

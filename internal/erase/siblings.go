@@ -45,7 +45,8 @@ func (j *localErasureJob) removeDeadSiblings(cutoffTimestamp uint64) error {
 	})
 	place := s.Place()
 	unpacedBytes := 0
-	// Each partition gets its own scan, because a scan keeps obsolete tables on disk.
+	// Use one short scan per partition, because the engine cannot delete obsolete table files while a scan holds
+	// them open.
 	for p := range place.Owned.All() {
 		for r, err := range s.Engine().Scan(place.Tokens(p)) {
 			if err != nil {
@@ -95,8 +96,8 @@ func (j *localErasureJob) removeDeadSiblingsOfKey(key string, finder deadSibling
 		}
 		w.Key = key
 		w.Level = coord.All
-		// A write error does not end the loop, because the next iteration rereads the local record to see whether
-		// it is clean. The other replicas check their own copies.
+		// Do not give up on a write error: the next iteration rereads the local record to see whether the deleted
+		// or expired data is gone. The other replicas check their own copies.
 		switch {
 		case w.Mutation == nil:
 			_, writeErr = e.coord.Put(j.ctx, w)

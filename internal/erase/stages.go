@@ -26,8 +26,8 @@ var stages = [...]struct {
 // recheckInterval is how often a stage checks the condition that it waits for.
 const recheckInterval = 500 * time.Millisecond
 
-// requestWaitShare is a weight in the progress reported for the stage "synchronizing replicas". Waiting for earlier
-// requests to end counts as this fraction of the stage, because it takes most of the time in a healthy cluster.
+// requestWaitShare is the fraction of the stage "synchronizing replicas" that progress reports assign to waiting
+// for in-flight requests to end. In a healthy cluster, that wait takes most of the stage's time.
 const requestWaitShare = 0.8
 
 func (j *localErasureJob) sleepBeforeRecheck() error {
@@ -106,8 +106,9 @@ func (j *localErasureJob) awaitTombstonesPurgeable(cutoffTimestamp uint64) error
 	}
 }
 
-// awaitHintDelivery waits until this node has delivered the hints for all writes made so far. Even a write made
-// after Compact began can contain a deleted value, if the replica that built it had missed the delete.
+// awaitHintDelivery waits until this node has delivered the hints for all writes made so far. That includes writes
+// made after DB.Compact began, because a replica that had missed a delete may have copied the deleted value into
+// such a write.
 func (j *localErasureJob) awaitHintDelivery(uint64) error {
 	upTo, err := j.issueTimestamp(0)
 	if err != nil {
@@ -152,9 +153,9 @@ func (j *localErasureJob) rewriteFiles(cutoffTimestamp uint64) error {
 	})
 }
 
-// expiryCutoff returns the time by which a value must have expired to be erased. That is the time of the cutoff
-// timestamp, but no later than the slowest clock may show now. The cap protects unexpired values after the wall
-// clock was set back.
+// expiryCutoff returns the time by which a value must have expired to be erased. That is the earlier of
+// cutoffTimestamp and the current time minus the maximum clock skew. If the wall clock was set back,
+// cutoffTimestamp can lie in the future, and using it alone would erase unexpired values.
 func (j *localErasureJob) expiryCutoff(cutoffTimestamp uint64) time.Time {
 	e := j.eraser
 	return run.Earlier(vclock.StampTime(cutoffTimestamp), e.cluster.AgreedNowForExpiry().Add(-e.life.MaxClockOffset))

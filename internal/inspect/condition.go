@@ -141,7 +141,8 @@ func (in *Inspector) PollMemberStatuses(ctx context.Context, v *cluster.View) (a
 			c := &all[i]
 			c.Partitions++
 			if c.reply == nil || ring.Set(c.reply.Incomplete).Has(p) || ring.Set(c.reply.Needed).Has(p) {
-				// An unresponsive member counts as lacking the partition, because it may come back empty.
+				// An unresponsive member counts as lacking the partition, because the member may restart with an
+				// empty disk.
 				c.Lacking++
 			}
 		}
@@ -247,8 +248,8 @@ func assessQuorumRisk(v *cluster.View, ownerSet []int32, partition int, all []Me
 				left--
 			}
 			if len(owners) == 2 && left > 0 {
-				// If the other of the two owners has missed writes, this owner has the only copy of them and must
-				// not be stopped.
+				// If the other of the two owners has missed writes, owner i has the only copy of those writes and
+				// must not be stopped.
 				if other := &all[owners[1-j]]; other.pendingHints > 0 || ring.Set(other.reply.Needed).Has(partition) {
 					left = 0
 				}
@@ -281,9 +282,9 @@ func appendAccessGrantsChecksum(reply []byte, sum uint64) []byte {
 	return binary.LittleEndian.AppendUint64(reply, sum)
 }
 
-// decodeStatusReply decodes a status reply, which may end in an 8-byte checksum. It first tries to decode all of b
-// as a ConditionReply. That always fails if the checksum is present, because a ConditionReply ends in a list of
-// 16-byte entries.
+// decodeStatusReply decodes a ConditionReply that may be followed by an 8-byte checksum. It first assumes that
+// there is no checksum, and on failure retries without the last 8 bytes. The two forms cannot be confused: a
+// ConditionReply ends in a list of 16-byte entries, so 8 extra bytes make it malformed.
 func decodeStatusReply(b []byte) (a statusReply, err error) {
 	a.ConditionReply, err = replica.DecodeConditionReply(b)
 	if end := len(b) - grantsChecksumBytes; err == replica.ErrMalformed && end > 0 {
@@ -334,11 +335,11 @@ func (in *Inspector) DoHalfOfPeersRefuseWrites(v *cluster.View, answers []cluste
 }
 
 // FindPeerWithUndeliveredWrites returns the ID of a member that holds undelivered hints or repair requests for this
-// node, or "". A node that is behind in this way reports itself as unhealthy.
+// node, or "". If there is such a member, this node has missed writes and reports itself as unhealthy.
 //
-// Two exceptions keep all nodes from becoming unhealthy at the same time. The result is "" if every responding
-// member is behind too, as under overload or packet loss. Members in other data centres are ignored, because during
-// a WAN outage they hold writes for every local node.
+// Two exceptions keep all nodes from becoming unhealthy at the same time:
+//   - The result is "" if every responding member has missed writes too, as happens under overload or packet loss.
+//   - Members in other data centres are ignored, because during a WAN outage they hold writes for every local node.
 func (in *Inspector) FindPeerWithUndeliveredWrites(v *cluster.View, answers []cluster.Answer) (memberID string) {
 	// holders maps the UID of each member that has missed writes to the ID of a member that holds them.
 	holders := map[uint64]string{}

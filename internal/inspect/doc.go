@@ -1,14 +1,14 @@
 // Package inspect collects the status of all members and summarizes it for operators.
 //
-//	key counts and service addresses                     inspect.go
-//	missing data, and whether a member is safe to stop   condition.go
-//	the horizons and hints for one key                   explain.go
-//	the load on each member                              load.go
-//	hot keys, slow calls and the members' sizes          reports.go
-//	keys and bytes by prefix                             usage.go, usage_local.go
-//	connectivity between members                         links.go
-//	settings that differ between members                 settings.go
-//	the risks of a membership change                     risks.go
+//	key counts and service addresses                        inspect.go
+//	missing data, and whether a member is safe to stop      condition.go
+//	one key's tombstone GC horizons and undelivered hints   explain.go
+//	the load on each member                                 load.go
+//	hot keys, slow calls and each member's storage usage    reports.go
+//	the number and size of keys, by key prefix              usage.go, usage_local.go
+//	connectivity between members                            links.go
+//	settings that differ between members                    settings.go
+//	the risks of a membership change                        risks.go
 //
 // Rules:
 //   - The package changes and repairs nothing.

@@ -116,8 +116,8 @@ func (in *Inspector) EstimateClusterKeyCount(v *cluster.View) int64 {
 }
 
 // EstimateKeyCountFromStatuses estimates the number of keys in the cluster from the counts of the members whose
-// data is intact. If no such member has replied, it extrapolates from this node's count. That is less accurate,
-// because applications can group many keys into one partition.
+// data is intact. If no such member has replied, it extrapolates from this node's count alone. One node may be
+// unrepresentative, because applications can group many keys into one partition.
 func (in *Inspector) EstimateKeyCountFromStatuses(v *cluster.View, all []MemberStatus) int64 {
 	counts := func(i int32) bool {
 		return int(i) < len(all) && all[i].reply != nil && all[i].reply.Counted && all[i].IncompletePartitions().Len() == 0

@@ -65,8 +65,8 @@ func (in *Inspector) encodeLoadCounters(*cluster.View, []byte) []byte {
 	return p.Append(nil)
 }
 
-// MeasureLoads computes each member's load by sampling its counters twice, sampleInterval apart. Members therefore keep
-// no extra state, and concurrent callers do not interfere.
+// MeasureLoads computes each member's load from two samples of the member's counters, taken sampleInterval apart.
+// The samples are kept only by this call, so members need no extra state and concurrent calls do not interfere.
 func (in *Inspector) MeasureLoads(ctx context.Context, sampleInterval time.Duration) ([]MemberLoad, error) {
 	first := in.cluster.View()
 	if first == nil || first.Self < 0 {
@@ -93,7 +93,7 @@ func (in *Inspector) MeasureLoads(ctx context.Context, sampleInterval time.Durat
 
 func (in *Inspector) pollLoadCounters(ctx context.Context, v *cluster.View) []cluster.Answer {
 	own := make(chan cluster.Answer, 1)
-	// Use a worker, because the disk may hang.
+	// Read this node's counters on a worker goroutine, because querying the free space of a hung disk would block.
 	if !in.life.Workers.TryGo(func() { own <- cluster.Answer{Body: in.encodeLoadCounters(v, nil)} }) {
 		own <- cluster.Answer{Err: errs.Overloaded}
 	}

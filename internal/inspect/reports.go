@@ -134,15 +134,15 @@ func (in *Inspector) newReportCollector(ctx context.Context, reader activity.Rea
 	return &reportCollector{in, ctx, v, reader, make([]error, len(v.Nodes))}, run.ContextErr(ctx)
 }
 
-// fitTimeoutToDeadline shortens a timeout to half of the caller's remaining time, so that a hung member does not fail the
-// whole report.
+// fitTimeoutToDeadline adds the network delay to a timeout, and caps the sum at half of the caller's remaining
+// time. Without the cap, waiting for one hung member could use up the caller's time and fail the whole report.
 func (s *reportCollector) fitTimeoutToDeadline(timeout time.Duration) time.Duration {
 	deadline, _ := s.in.life.Deadline(s.ctx)
 	return min(timeout+s.in.cluster.ExtraNetworkDelay(s.view), deadline.Sub(run.Now())/2)
 }
 
-// askMember sends q to the member. The returned function waits for the reply. If there is none, it sets
-// s.failed[memberIndex] and returns the zero reply.
+// askMember sends q to the member, and returns a function that waits for the reply. If the request fails, that
+// function stores the error in s.failed[memberIndex] and returns the zero reply.
 func (s *reportCollector) askMember(memberIndex int, q reportRequest, timeout time.Duration) (awaitReply func() reportReply) {
 	n := &s.view.Nodes[memberIndex]
 	deadline := run.Now().Add(s.fitTimeoutToDeadline(timeout))

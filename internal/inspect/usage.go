@@ -83,8 +83,9 @@ func (s *usageCollector) isReplicaUpToDate(memberIndex int32, partition int) boo
 	return m.countsForQuorum(partition) && m.pendingHints == 0 && !ring.Set(m.reply.Needed).Has(partition) && !n.Degraded && !n.SlowSyncs
 }
 
-// chooseOwnerToCountKeys returns the index of the member that should count the partition's keys, or -1 if none can. In order
-// of importance, it looks for an owner that is up to date, is in this data centre, and has the index preferred.
+// chooseOwnerToCountKeys returns the index of the member that should count the partition's keys, or -1 if none can.
+// It favors owners that are up to date, and among those, owners in this data centre. A tie goes to the member whose
+// index is passed as preferred.
 func (s *usageCollector) chooseOwnerToCountKeys(partition, preferred int) (memberIndex int) {
 	best := -1
 	bestRank := 0

@@ -119,8 +119,9 @@ func (r *localKeyCounter) estimateBySampling(ctx context.Context, deadline time.
 	return part, nil
 }
 
-// refineGroupSize reads the beginning of a key group to correct its estimated size, because a sample
-// overstates the small groups that it happens to hit. It keeps the estimate if time has run out or the read fails.
+// refineGroupSize corrects the estimated size of a key group by reading the group's first records. Each sampled
+// record stands for many, so sampling overstates any small group that it happens to hit. If time has run out or the
+// read fails, the estimate is returned unchanged.
 func (r *localKeyCounter) refineGroupSize(g usage.KeyGroupSize, until time.Time) report.Size {
 	if run.Since(until) > 0 {
 		return g.Size
@@ -133,9 +134,9 @@ func (r *localKeyCounter) refineGroupSize(g usage.KeyGroupSize, until time.Time)
 			return g.Size
 		}
 		if records == groupCheckRecords || bytes > groupCheckBytes {
-			// Extrapolate the group's size from the records read so far, since its keys are spread evenly over its
-			// token range. These records may miss a few large values, so replace the sampled estimate only if its
-			// key count is far too high.
+			// Extrapolate the group's size from the records read so far, since a group's keys are spread evenly
+			// over its token range. The extrapolation may miss a few large values, so use it only if the sampled
+			// estimate, g, has far more keys than the extrapolation.
 			read := tally.Counts().Total
 			size := usage.ScaleSize(read, (1<<32)/float64(rec.Token-first+1))
 			standardError := float64(size.Keys) / math.Sqrt(float64(read.Keys))
@@ -166,9 +167,10 @@ func (r *localKeyCounter) countExactly(ctx context.Context) (part usage.QueryRes
 		}
 		if unchecked >= clockCheckBytes && rec.Token != previous {
 			unchecked = 0
-			// The client sees the token at which the scan stops, and must not learn the hashes of keys that it may
-			// not read. So stop at a round number between two tokens. Keys of one group share their upper token
-			// bits, so allow extra time to get past the current group.
+			// The client sees the token (key hash) at which the scan stops, and must not learn the hashes of keys
+			// that it may not read. So stop at a round number between two tokens. Stopping inside a key group would
+			// still reveal the upper token bits that the group's keys share, so allow extra time to finish the
+			// group.
 			overdue := run.Since(until)
 			inGroup := rec.Token>>32 == previous>>32
 			if inGroup {

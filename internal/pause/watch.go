@@ -79,9 +79,9 @@ func scheduleHeartbeat(ref weak.Pointer[Watch]) {
 // Stop stops the timer and the detection of pauses.
 func (w *Watch) Stop() { w.stopped.Store(true) }
 
-// renewHeartbeatIfDue returns the current time and the latest heartbeat. If that heartbeat is at least renewAfter old,
-// it records a new one, and counts a long gap between the two as a process pause. Both the timer and requests call
-// it, because after a pause a request may run first.
+// renewHeartbeatIfDue records a new heartbeat if the previous one is at least renewAfter old, and returns the
+// current time and the latest heartbeat. A long gap between two heartbeats counts as a process pause. Both the
+// timer and request handlers call this method, because after a pause a handler may run before the timer fires.
 func (w *Watch) renewHeartbeatIfDue(renewAfter time.Duration) (time.Time, *heartbeat) {
 	for {
 		last := w.last.Load()
@@ -102,8 +102,8 @@ func (w *Watch) renewHeartbeatIfDue(renewAfter time.Duration) (time.Time, *heart
 	}
 }
 
-// Lately reports whether a process pause ended so recently that a request starting now may have waited through it.
-// It is for servers that cannot use Listener.
+// Lately reports whether the process has just resumed from a pause. If so, a request that starts now may have been
+// waiting in its socket during the pause. Lately is for servers that cannot use Listener.
 func (w *Watch) Lately() (recentlyPaused bool) {
 	now, b := w.renewHeartbeatIfDue(Longest)
 	return b.hasJustResumed(now)

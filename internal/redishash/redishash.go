@@ -53,7 +53,9 @@ func FieldValue(hash crdt.State, name string) ([]byte, error) {
 
 // AppendSet appends the mutations that set a field of hash to value.
 //
-// A counter is adjusted by the difference. It thus keeps its request IDs, and concurrent additions still count once.
+// If the old and new values are both integers, the mutations add the difference to the field's counter instead of
+// replacing the counter. The counter thus keeps the request IDs that prevent a concurrent addition from being
+// counted twice.
 func AppendSet(dst []crdt.Mutation, hash crdt.State, name string, value []byte) []crdt.Mutation {
 	n, isCount := crdt.ParseCount(value)
 	if !isCount {

@@ -32,8 +32,8 @@ const (
 var ErrFull = fmt.Errorf("%w: other callers hold all the memory for values that are being sent; try again", errs.Overloaded)
 
 // A Claim is one client's memory reservation in a Budget. It implements context.Context, so that it can be passed
-// down to the code that reads values. Reads that share a Claim must run one at a time. The methods that they call
-// treat a nil Claim as unlimited.
+// down to the code that reads values. Reads that share a Claim must run one at a time. A read with a nil Claim has
+// no memory limit.
 type Claim struct {
 	context.Context
 	budget *Budget
@@ -185,8 +185,9 @@ func (c *Claim) Held() (reservedBytes int64) {
 	return c.mu.held
 }
 
-// Hurry sets whether later reads fail instead of waiting for memory. Waiting while holding memory could deadlock,
-// so noWait must be set for multi-key reads, and while earlier results are still in use.
+// Hurry sets whether later reads fail instead of waiting for memory. noWait must be set for multi-key reads, and
+// while earlier results are still in use. Such reads already hold memory, so two of them could deadlock, each
+// waiting for the other's memory.
 func (c *Claim) Hurry(noWait bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

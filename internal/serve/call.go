@@ -121,8 +121,8 @@ func (c *clientCall) reply(p wire.Reply) {
 	}
 }
 
-// replyInTurn calls reply once the other replies that found the connection's send queue full have been sent.
-// It gives up when the client disconnects, at the client's deadline, or after MaxRequest.
+// replyInTurn waits behind the other calls that are blocked on the connection's full send queue, and then runs the
+// callback reply. It gives up when the client disconnects, at the client's deadline, or after MaxRequest.
 func (c *clientCall) replyInTurn(reply func(context.Context)) {
 	c.conn.blockedReplies.Add(1)
 	defer c.conn.blockedReplies.Add(-1)
@@ -202,9 +202,9 @@ func (c *clientCall) timeLeft(now time.Time) time.Duration {
 	return left
 }
 
-// refuseIfPastDeadline returns an error reply for a write that has missed its deadline, which is expressed as this
-// process's uptime. The reply includes the current uptime, so that the client can correct its estimate. A deadline
-// that refers to another process's uptime is refused too.
+// refuseIfPastDeadline returns an error reply for a write that has missed its deadline. Clients express deadlines
+// in terms of this process's uptime, which they estimate. The reply includes the true uptime, to correct that
+// estimate. A write is also refused if its deadline refers to another process's uptime.
 func (c *clientCall) refuseIfPastDeadline(now time.Time) (p wire.Reply, late bool) {
 	switch k, d := &c.server.clock, c.q.Deadline; {
 	case d.Clock == 0:

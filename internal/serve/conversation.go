@@ -158,8 +158,8 @@ func (t *multiStepCall) runSteps(ctx context.Context) wire.Reply {
 			}
 			t.setMemoryUsage(size + int64(it.Size()))
 			if t.unanswered == t.clientCall && t.size > smallMessageBytes && t.server.bytes.Load() > buffers.Bound(maxRequestBytes) {
-				// The value pushes the node over its memory limit. Its size was not known when the Update was
-				// admitted.
+				// The key's current value pushes the node over its memory limit. The Update could not be refused on
+				// arrival, because the value's size was not known then.
 				return nil, errBusy
 			}
 			if err := t.replyAndAwaitNextRequest(ctx, wire.Reply{Result: wire.Result{Item: it}}); err != nil {

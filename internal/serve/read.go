@@ -12,9 +12,11 @@ import (
 	"example.com/kvstore/internal/wire"
 )
 
-// Two budgets limit the memory of reads. Values are charged to a node-wide budget as they are read (see package
-// room). Before that, each read reserves an estimate from its connection's budget, so that little is read in vain
-// for a slow client. The estimate per key is the size of the largest value that the connection has read recently.
+// Two budgets limit the memory of reads:
+//   - Before a read starts, it reserves its estimated size from its connection's budget. This keeps the node from
+//     reading far more than a slow client can receive. The estimate per key is the size of the largest value that
+//     the connection has read recently.
+//   - As values are read, their actual size is charged to a node-wide budget (see package room).
 const (
 	// maxReadBytes limits the total size of the values that all clients' reads hold in memory.
 	maxReadBytes = 128 << 20
@@ -22,15 +24,16 @@ const (
 	maxReadBytesPerConn = 32 << 20
 	// maxBytesPerRead limits the memory reserved for one read call.
 	maxBytesPerRead = 8 << 20
-	// maxBytesPerShortRead limits the memory reserved for the first page of a group, and for a GetMany on a
-	// connection that has been reading small values. Clients send up to 16 such reads to one node.
+	// maxBytesPerShortRead limits the memory reserved for reads that are expected to be small: the first page of a
+	// key group's scan, or a GetMany on a connection whose recent values were small. Clients send up to 16 such
+	// reads to one node.
 	maxBytesPerShortRead = maxReadBytesPerConn / 16
 	// initialSizeEstimate is the value size, in bytes, that is assumed for the first reads of a new connection.
 	initialSizeEstimate = 1 << 20
 	// minSizeEstimate is the smallest value size, in bytes, that is assumed when memory is reserved for a read.
 	minSizeEstimate = 64 << 10
-	// estimateDecayDivisor sets how fast a connection's expected value size shrinks. Each read that returns only
-	// smaller values lowers it by up to 1/estimateDecayDivisor.
+	// estimateDecayDivisor sets how fast a connection's estimate of the value size shrinks. If all of a read's
+	// values are smaller than the estimate, the estimate drops by up to 1/estimateDecayDivisor of itself.
 	estimateDecayDivisor = 16
 	// maxUnsentBytes limits the total size of the read replies that are waiting for full send queues, across all
 	// connections.
@@ -140,8 +143,8 @@ func (c *clientConn) updateValueSizeEstimate(size int) {
 	}
 }
 
-// getMany reads the keys of q in order and in batches, until the reply or the memory budget is full. To avoid
-// deadlock, it waits for memory only while it holds no values.
+// getMany reads the keys of q in order and in batches, until the reply or the memory budget is full. It waits for
+// memory only while it holds no values, so that two calls cannot deadlock waiting for each other's memory.
 func (c *clientCall) getMany(ctx context.Context, q *wire.Request) wire.Reply {
 	var page wire.ReplyPage
 	// part is the request for one batch of keys. It does not copy q.Key, which would be read as an additional key.

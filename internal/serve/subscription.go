@@ -167,7 +167,8 @@ func (s *subscription) serveListenOrSubscribe(c *clientCall) (keepServing bool) 
 	for _, step := range steps {
 		switch w := s.watches[step.Watch]; {
 		case w == nil && step.Begin && len(s.watches) > 2*maxWatches:
-			// Refused watches use memory until the client ends them, and this client has let too many pile up.
+			// A watch that the node has refused still uses memory until the client ends that watch. This client has
+			// left too many of them open, so end its whole subscription.
 			c.reply(errorReply(errTooManyWatches))
 			return false
 		case w == nil && step.Begin:

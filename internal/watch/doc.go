@@ -20,14 +20,14 @@
 //
 // DESIGN.md explains the reasons.
 //
-//	the owner's side                              reporter.go
-//	all caches of a node                          hub.go
-//	one cache and its keys                        feed.go, reads.go, entries.go
-//	proving that a cache is current               proof.go
-//	learning of changes from owners               link.go, listing.go
-//	the initial load and its size forecast        load.go
-//	one consumer's position in a cache            watcher.go
-//	turning states into events, also in clients   differ.go
+//	how an owner reports changed keys                      reporter.go
+//	managing all watch caches of a node                    hub.go
+//	one cache and its keys                                 feed.go, reads.go, entries.go
+//	proving that a cache is current                        proof.go
+//	learning of changes from owners                        link.go, listing.go
+//	filling a new cache, and predicting its size           load.go
+//	one consumer's position in a cache's change log        watcher.go
+//	turning key states into events (clients do this too)   differ.go
 //
 // The root package, serve and client may call this package.
 package watch

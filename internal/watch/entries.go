@@ -124,8 +124,8 @@ func (s *tokenOrderedList[T]) tryAppendInOrder(item T) bool {
 		return false
 	}
 	if len(s.items) == cap(s.items) {
-		// Double the capacity. With append's slower growth, a large slice would be copied about five times in
-		// total.
+		// Double the capacity. append would grow a large slice by only a quarter at a time, and so copy each item
+		// about five times.
 		s.items = slices.Grow(s.items, len(s.items))
 	}
 	s.items = append(s.items, item)
@@ -187,12 +187,13 @@ func (h *Hub) rereadExpiredLocked(now monotonicTime) (untilNextCheck time.Durati
 		if !defences.WatchRenewal && f.applyReadResultLocked(e, ReadResult{e.state.Load().Value.Record, at}) {
 			f.announceChangesLocked(now)
 		}
-		// Backdate the expiry by the maximum clock skew. A client may already have seen the value expire on a node
-		// with a faster clock, and a watch that it starts afterwards must not show the value.
+		// Treat the cached value as outdated from MaxClockOffset before its expiry time. A client may already have
+		// seen the value expire on a node whose clock is ahead of ours. If that client then starts a watch here,
+		// the watch must not show the value.
 		lead := h.life.MaxClockOffset
 		if f.asOf >= f.newestWatcherStart {
-			// No new watcher is waiting, so backdate the expiry by at most one tick. Backdating makes the cache
-			// appear to lag, which could cause needless Stale events.
+			// No new watcher is waiting for a snapshot, so limit the allowance for clock skew to one tick. The
+			// cache appears to lag by that allowance, which could cause needless Stale events.
 			lead = min(lead, tick)
 		}
 		since := now + left - lead

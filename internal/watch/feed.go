@@ -9,21 +9,22 @@ import (
 )
 
 const (
-	// minLogLength is the usual length of a cache's change log. A watcher that falls further behind gets a full
-	// snapshot instead. In a small cache, the length is capped at twice the number of keys.
+	// minLogLength is the usual number of changes that a watch cache keeps in its log. A watcher that has missed
+	// more changes than the log holds gets a full snapshot instead. In a small cache, the length is capped at twice
+	// the number of keys.
 	minLogLength = 4096
-	// A large cache keeps one change log entry for every logLengthDivisor keys. It needs a longer log because its
-	// snapshot takes longer to deliver, and changes accumulate in the meantime.
+	// A large watch cache keeps one change log entry for every logLengthDivisor keys. The log grows with the cache
+	// because it must hold the changes that occur while a watcher receives a snapshot of all keys.
 	logLengthDivisor = 4
-	// deadKeyRetention is how long a deleted or expired key stays cached after an owner last reported a change to
-	// it. When the other owners report the same delete, the cache then need not read the key again.
+	// deadKeyRetention is how long a deleted or expired key stays cached after its last reported change. Every
+	// owner reports the same delete, and keeping the key avoids a new read for each of those reports.
 	deadKeyRetention = 3 * time.Second
 	// emptyCacheBytes is the approximate memory used by an empty watch cache.
 	emptyCacheBytes = 600
 	// entryBytes is the approximate memory used by an entry, excluding its key and value.
 	entryBytes = 350
-	// When memory runs out, a growing cache may evict another cache that is more than evictionFactor times its
-	// size. If there is none, the growing cache is closed.
+	// When memory runs out, a growing watch cache may evict a cache that is more than evictionFactor times as large
+	// as the growing one. If no cache is that large, the growing cache is closed.
 	evictionFactor = 2
 	// notifyPausePerWatcher is roughly the CPU time needed to notify one remote watcher. After each notification, a
 	// cache pauses this long per watcher, but at most one tick. That limits a busy cache to about one core.
@@ -147,9 +148,10 @@ func (wc *watchCache) chargeMemoryLocked(bytes int64) {
 	}
 }
 
-// cacheToEvictLocked chooses the cache to close when wc's growth exceeds the memory limit. That is the largest
-// cache if it is much larger than wc, and otherwise wc itself. This keeps caches of similar size from evicting each
-// other in turn as their watchers retry.
+// cacheToEvictLocked chooses the cache to close when wc's growth exceeds the memory limit. It returns wc itself,
+// unless the largest cache is more than evictionFactor times wc's expected size. In that case it returns the
+// largest cache. Without the factor, two caches of similar size would keep evicting each other as their watchers
+// retry.
 func (wc *watchCache) cacheToEvictLocked() *watchCache {
 	victim := wc
 	threshold := evictionFactor * wc.expectedMemoryBytesLocked()
@@ -203,8 +205,8 @@ func (wc *watchCache) evictDeletedKeysLocked(unchangedSince monotonicTime) {
 	})
 }
 
-// logChangeLocked appends e to the change log that watchers follow, and trims the log. A small watch cache keeps a
-// short log, because comparing all its keys is as cheap as replaying the log.
+// logChangeLocked appends e to the change log that watchers follow, and trims the log. A watch cache with few keys
+// keeps a short log, because a lagging watcher can catch up from a full snapshot as cheaply as from the log.
 func (wc *watchCache) logChangeLocked(e *cacheEntry) {
 	if wc.asOf == 0 {
 		// The cache is still loading, so there is no need to log the change. Every watcher will begin with a full

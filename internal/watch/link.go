@@ -167,8 +167,8 @@ func (l *longPollLink) delayBeforeNextPoll(p *wire.ChangePollReply, lastPause ti
 	return 0
 }
 
-// pollsOnlyLocallyStoredKeys reports whether the link leads to another node, but this node also stores all the
-// watched keys. Such a link can poll less often, because it is needed only to find writes that this node has
+// pollsOnlyLocallyStoredKeys reports whether the link polls another node only about keys that this node stores too.
+// Such a link can poll less often than other links, because it is needed only to find writes that this node has
 // missed.
 func (l *longPollLink) pollsOnlyLocallyStoredKeys() bool {
 	l.hub.mu.Lock()

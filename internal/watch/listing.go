@@ -44,13 +44,14 @@ type ownerSyncState struct {
 	// subscribed is set once the owner has acknowledged the watch cache's filter, and so reports changes to the
 	// matching keys.
 	subscribed bool
-	// fullyScanned is set once the owner has been scanned completely while it was reporting changes. The scan finds
-	// the older writes and the reports cover the newer writes, so none is missed (rule: watch-listed).
+	// fullyScanned is set once a complete scan of the owner has run while the owner was reporting changes. No write
+	// is then missed: the scan finds those stored before it began, and the reports cover the rest
+	// (rule: watch-listed).
 	fullyScanned bool
 	// scanning is set while a scan of the owner is queued or running.
 	scanning bool
-	// knownUpTo is the time up to which finished scans and earlier polls have revealed all of this owner's writes.
-	// It stays valid if the current long poll fails.
+	// knownUpTo is the time up to which the cache has learned of all this owner's writes, from completed scans and
+	// previous long polls. A failure of the current long poll does not invalidate this time.
 	knownUpTo  monotonicTime
 	nextScanAt monotonicTime
 	failure    error // error from the last scan
@@ -110,8 +111,8 @@ func (s *ownerSyncState) isMakingProgress(now monotonicTime) bool {
 	return s.failure == nil && (recent(s.lastProgressAt) || waits)
 }
 
-// markScanDequeuedLocked records that the scan of this owner has left its queue. If the queue was moving, it resets
-// the scan's stall timer, so that the time spent queued does not make the watch look stale.
+// markScanDequeuedLocked records that the scan of this owner has left its queue. If the scans ahead of it were
+// making progress, the wait counts as progress too, so that a long queue alone does not make the watch look stale.
 func (s *ownerSyncState) markScanDequeuedLocked(now monotonicTime) {
 	if s.isMakingProgress(now) {
 		s.lastProgressAt = now
@@ -305,9 +306,9 @@ func (wc *watchCache) resumeScansLocked() {
 	}
 }
 
-// markDirtyIfRecordDiffersLocked schedules a read of a scanned key if the record's version differs from the cached one,
-// and returns the key's entry. Even an older record causes a read, because the owners may have lost the newer
-// write, and a watch must show what reads return.
+// markDirtyIfRecordDiffersLocked schedules a read of a scanned key if r's version differs from the cached version,
+// and returns the key's entry. The key is read even if r is older than the cached version: the owners may have lost
+// the cached write, and a watch must show what a Get would return.
 func (s *ownerSyncState) markDirtyIfRecordDiffersLocked(r *replica.KeyRecord, now monotonicTime) *cacheEntry {
 	f := s.cache
 	key := string(r.Key)

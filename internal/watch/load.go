@@ -422,9 +422,9 @@ func (c *cacheSizeEstimator) estimatedBytes() int64 {
 	return int64(min(float64(c.size)*float64(c.hi-c.lo)/float64(c.reached-c.lo), 1<<60))
 }
 
-// applySizeEstimateLocked records the size that a scan predicts for the watch cache, and ends the cache
-// early if it clearly will not fit in memory. The predictions of a read quorum must agree, because a minority of
-// owners may have missed deletes and overestimate the size.
+// applySizeEstimateLocked records the watch cache's final size as predicted by the scan of this owner. It closes
+// the cache if a read quorum of owners all predict a size well above the memory limit. A minority is not enough,
+// because owners that have missed deletes overestimate the size.
 func (s *ownerSyncState) applySizeEstimateLocked(bytes int64) {
 	f := s.cache
 	s.expectedBytes = bytes

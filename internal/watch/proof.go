@@ -33,7 +33,7 @@ type requiredReadQuorums struct {
 	quorums []readQuorum
 	// local is set if this node is an owner of all the partitions.
 	local bool
-	// err is set if the consistency level cannot be met.
+	// err is set if a partition has too few owners for the watch's consistency level.
 	err error
 }
 
@@ -112,8 +112,8 @@ func (q *readQuorum) isMetBy(sources []ownerSyncState, matches func(*ownerSyncSt
 	return q.need.Met(set)
 }
 
-// changesReportedUpTo returns the latest time up to which a read quorum has reported every stored write
-// (rule: watch-quorum).
+// changesReportedUpTo returns the latest time T for which enough owners to form a read quorum have each reported
+// all the writes that they had stored by T (rule: watch-quorum).
 func (q *readQuorum) changesReportedUpTo(sources []ownerSyncState) (latest monotonicTime) {
 	for _, candidate := range q.owners {
 		at := sources[candidate].writesKnownUpTo()
@@ -189,8 +189,9 @@ func (h *Hub) wakeNewWatchersLocked() {
 	})
 }
 
-// isLoadingLocked reports whether the cache is still loading keys and is making progress. That requires that no
-// read is failing, and that a quorum of owners is up to date or being scanned.
+// isLoadingLocked reports whether the cache is still loading keys and is making progress. It returns false if reads
+// are failing, or if too few owners for a read quorum are healthy. An owner is healthy if its change reports are
+// recent or its scan is advancing.
 func (wc *watchCache) isLoadingLocked(now monotonicTime) bool {
 	busy := func(s *ownerSyncState) bool { return s.isMakingProgress(now) }
 	healthy := func(s *ownerSyncState) bool { return busy(s) || now-s.writesKnownUpTo() <= StaleAfter }

@@ -37,13 +37,14 @@ type ReadResult struct {
 
 // writesMissingFromCache describes the writes that the cached state of a dirty entry may be missing.
 type writesMissingFromCache struct {
-	// earliestAckAt is the earliest time at which a write that the cache lacks may have been acknowledged.
+	// earliestAckAt is a lower bound on when the writes that are missing from the cache were acknowledged. The
+	// cache cannot claim to be up to date beyond this time.
 	earliestAckAt monotonicTime
 	// reported is the union of the versions that owners have reported. The entry stays dirty until a read includes
 	// them all.
 	reported vclock.History
-	// mustRead is set if the key must be read whatever its version, for example after its TTL has passed. Any read
-	// that starts later clears it.
+	// mustRead forces a read of the key even if no owner has reported a new version, for example after the key's
+	// TTL has passed. Only a read that starts after the flag was set clears the flag.
 	mustRead bool
 }
 
@@ -117,8 +118,8 @@ func (wc *watchCache) readQueuedKeys() {
 		h.mu.Lock()
 		b := newReadBatch(wc.takeReadBatchLocked())
 		h.mu.Unlock()
-		// Evaluate expiry at the time before the read. A value whose deadline passes during the read may have been
-		// renewed without the read seeing it.
+		// Check TTLs against the time at which the read starts. The read can miss a concurrent TTL renewal, so
+		// using its end time could report a renewed value as expired.
 		began := h.now()
 		at := h.cluster.AgreedNowForExpiry()
 		got := make([]coord.GetResult, len(b.keys))
@@ -323,8 +324,9 @@ func (wc *watchCache) rereadDirtyKeysLocked() {
 	}
 }
 
-// readFromAllOwners resolves keys for which an owner has reported a write that quorum reads do not find. Reading at
-// level All makes read repair spread that write. If no owner has it any more, the cache stops waiting for it.
+// readFromAllOwners reads the given keys at consistency level All. It is used when an owner has reported a write
+// that quorum reads do not find. If any owner still has that write, read repair copies the write to the others. If
+// none does, the cache stops waiting for the write.
 func (wc *watchCache) readFromAllOwners(entries []*cacheEntry) {
 	h := wc.hub
 	for batch := range slices.Chunk(entries, smallBatchKeys) {

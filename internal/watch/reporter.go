@@ -221,8 +221,9 @@ func (o *changeReporter) serveLink(l *inboundPollLink) {
 	for {
 		now := run.Now()
 		asked, p, next := l.takeDueReply(now)
-		// Check for ownership changes and data loss only after collecting the reports. Otherwise a change just
-		// after the check would go unnoticed, and the reply would wrongly claim to be complete.
+		// Check for new partition owners and data loss only after collecting the reports. In the opposite order,
+		// either event could occur between the two steps, and the reply would wrongly claim to list every changed
+		// key.
 		if place := o.store.Place(); place.Number != l.generation.Epoch && ownersUnchangedSince(place, l.generation.Epoch) {
 			l.generation.Epoch = place.Number
 		}

@@ -17,8 +17,8 @@ import (
 // half-second ticks, so this value results in one per second.
 const minHeartbeatInterval = time.Second - tick/2
 
-// maxSortedKeys is the size up to which a full snapshot is sorted by key, for human readers. Sorting a larger
-// snapshot would take longer than scanning it.
+// maxSortedKeys is the most keys that a full snapshot may have and still be sorted by key, as a convenience for
+// human readers. Above that number, sorting the keys would take longer than loading them.
 const maxSortedKeys = 1 << 14
 
 // A Watcher is one consumer's position in a watch cache's change log. It is guarded by Hub.mu.
@@ -115,8 +115,9 @@ func (w *Watcher) AwaitUpdate(ctx context.Context, woken run.Signal) (Update[Rea
 	return Update[ReadResult]{}, errs.Closed
 }
 
-// takeUpdate fills in all fields of n except States, and returns the changed entries. It does both under one lock.
-// Otherwise the consumer could be told that it has caught up before it has received all the changes.
+// takeUpdate fills in all fields of n except States, and returns the changed entries. It holds Hub.mu across both
+// steps. Otherwise a change could arrive between them, and n could claim that the consumer has caught up although
+// that change is missing from the entries.
 func (w *Watcher) takeUpdate(n *Update[ReadResult]) (entries []*cacheEntry, ok bool, err error) {
 	f := w.cache
 	h := w.cache.hub
@@ -167,8 +168,9 @@ func (w *Watcher) takeChangesLocked() (entries []*cacheEntry, all bool) {
 	return f.entries.all(), true
 }
 
-// isFirstSnapshotReadyLocked reports whether the watch cache is current as of the watcher's start. Before that, the
-// cache may be older than what the consumer has already read elsewhere (rule: watch-start).
+// isFirstSnapshotReadyLocked reports whether the watch cache reflects all writes that were acknowledged before the
+// watcher started. Until then, a snapshot could show a value older than one that the consumer has already read, for
+// example with Get (rule: watch-start).
 func (w *Watcher) isFirstSnapshotReadyLocked() bool {
 	return w.cache.asOf >= w.start || (!defences.WatchStart && w.cache.asOf > 0)
 }
@@ -212,9 +214,9 @@ func NewKeyFilter(key, prefix, scanCursor string) (wire.KeyFilter, error) {
 	return wire.KeyFilter{Key: prefix, Prefix: true}, nil
 }
 
-// ResolveConsistencyLevel returns the consistency level for a watch's reads. A requested level must be a majority
-// or more. If none is requested, the result is defaultReadLevel, raised to a quorum if necessary so that reads
-// overlap with writes.
+// ResolveConsistencyLevel returns the consistency level for a watch's reads, which must reach a majority of the
+// replicas in order to overlap with writes. Requesting a level below a majority is an error. If no level is
+// requested, the result is defaultReadLevel, raised to Quorum or LocalQuorum if necessary.
 func ResolveConsistencyLevel(requested, defaultReadLevel coord.Level, replicasPerKey int) (coord.Level, error) {
 	fits := func(l coord.Level) bool {
 		return l == coord.Quorum || l == coord.All || l == coord.LocalQuorum || l == coord.EachQuorum ||

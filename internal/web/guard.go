@@ -79,8 +79,9 @@ func (a Authenticator) HasToken() bool { return a.Token != "" || a.SecondToken !
 // checkSafeWithoutToken returns an error response if it is unsafe to serve r without a token. It rejects
 // cross-origin writes, and unauthenticated requests that are not addressed to loopback.
 func (a Authenticator) checkSafeWithoutToken(r *http.Request) *Problem {
-	// Prevent cross-site request forgery: a browser attaches cookies and certificates to any page's requests, but
-	// never a token.
+	// Prevent cross-site request forgery. A browser automatically adds the user's cookies and client certificate to
+	// requests made by another site's page. It never adds a bearer token, so only requests without one need this
+	// check.
 	if sameOrigin.Check(r) != nil {
 		return newForbiddenProblem("a page of another origin needs a token to write; give the server one")
 	}

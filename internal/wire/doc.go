@@ -1,13 +1,13 @@
 // Package wire encodes and decodes the messages between clients and nodes, as specified in client/PROTOCOL.md.
 //
-//	operations, cluster layout   ops.go
-//	requests, replies            message.go
-//	fast path for results        simple.go
-//	client watches               watch.go
-//	watch links between nodes    link.go
-//	JSON bodies                  json.go
-//	errors                       errors.go
-//	numbers and strings          fields.go
+//	operations, cluster layout              ops.go
+//	requests, replies                       message.go
+//	fast encoding of single-value results   simple.go
+//	messages for client watches             watch.go
+//	polls between nodes for changed keys    link.go
+//	JSON bodies                             json.go
+//	errors                                  errors.go
+//	numbers and strings                     fields.go
 //
 // Decoded values never share memory with the input. In the encodings shown in comments, "flags 1" is a field of one
 // byte, and "*" marks a repeated group.

@@ -8,8 +8,8 @@ import (
 )
 
 // DecodeJSON is like json.Unmarshal, but skips a number that is too large for an int field. This lets a 32-bit
-// client read a status with byte counts above 2 GiB. Unmarshal reports only its first type error, so any that
-// follow the overflow are ignored too.
+// client read a status with byte counts above 2 GiB. Type errors that follow such a number go unnoticed, because
+// json.Unmarshal reports only the first.
 func DecodeJSON(body []byte, value any) error {
 	err := json.Unmarshal(body, value)
 	if typeErr, ok := errors.AsType[*json.UnmarshalTypeError](err); ok && typeErr.Type.Kind() == reflect.Int {

@@ -71,7 +71,7 @@ type Deadline struct {
 
 // A RequestEntry is one key of a request, with its value and options. The encoding is:
 //
-//	flags 1 | level 1 | TTL | key | value | version, if it replaces one | more options, if it has any
+//	flags 1 | level 1 | TTL | key | value | replaced version (if any) | extended options (if any)
 type RequestEntry struct {
 	Key    string
 	Value  []byte
@@ -240,7 +240,8 @@ func (r *decoder) readEntry(e *RequestEntry) {
 	}
 }
 
-// Append appends the encoding of p. If b is too small, its memory may be recycled.
+// Append appends the encoding of p to b and returns the result. The caller must not use b afterwards, because a
+// buffer that is too small may be returned to a pool.
 func (p *Reply) Append(b []byte) []byte {
 	size := p.Item.Size()
 	for i := range p.Results {

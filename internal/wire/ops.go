@@ -133,8 +133,8 @@ const (
 	// Heartbeat is the longest that a node holds a long poll (for the layout, watch updates or an admin operation's
 	// progress) before it replies, even if it has nothing to report.
 	Heartbeat = time.Second
-	// MaxCalls limits the calls that a client has pending on one connection. The limit is four times as high if
-	// some nodes are distant.
+	// MaxCalls limits the calls that a client has pending on one connection. With long round-trip times, the
+	// transport raises the limit to at most 4*MaxCalls.
 	MaxCalls = 1024
 	// PageBytes limits the total size of the items in one reply. A reply with a single item may exceed it.
 	PageBytes = 4 << 20
@@ -168,8 +168,9 @@ type ClusterLayout struct {
 // A LayoutRequest is the body of an AwaitLayout request. It carries the latest epoch that the client knows.
 type LayoutRequest struct{ Epoch uint64 }
 
-// AndGet is a prefix for the mutation in a Mutate request, and asks the node to return the resulting item. It is a
-// prefix rather than an option so that a node that does not support it refuses the mutation.
+// AndGet is a prefix for the mutation in a Mutate request, and asks the node to return the resulting item. A node
+// that lacks this feature cannot decode the prefixed mutation, and so refuses the request. That is the reason for
+// using a prefix rather than an option.
 const AndGet = "\x00"
 
 // Contains turns a Get into a test for an element of a set. The request's Value is this prefix followed by the

@@ -22,7 +22,7 @@ const TypicalStatesPerReply = 5000
 // A WatchCommand is a client's command for one watch: begin it, end it, or (if neither flag is set) send its next
 // update. The node answers every command except "end" with one WatchUpdate. The encoding is:
 //
-//	watch | flags 1 | level 1 and key, if it begins
+//	watch | flags 1 | level 1 and key (only if Begin is set)
 type WatchCommand struct {
 	Watch      uint64
 	Begin, End bool

@@ -63,8 +63,8 @@ func (g UsageSources) measureResources() (all []ResourceUsage) {
 	if g.ColdDir != "" {
 		add("cold disk", cold+spaceNeededForCompaction(hot+cold), g.volumeCapacity(g.ColdDir, cold), coldAdvice)
 	}
-	// Indexes and filters share a memory budget with the cache. Once they need more than 3/4 of it, only some
-	// filters are kept in memory.
+	// Table indexes and filters share a memory budget with the cache. Report 3/4 of that budget as the limit,
+	// because above it the engine keeps only some of the filters in memory.
 	add("indexes", e.MetadataBytes+e.LeftOutBytes, (e.MetadataBytes+e.CacheCapacity)/4*3, indexAdvice)
 	add("watches", g.Watched(), g.WatchBytes, watchAdvice)
 	add("handover", hot+cold+e.MemtableBytes, g.HandoverBytes, handoverAdvice)

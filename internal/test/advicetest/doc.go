@@ -5,7 +5,7 @@
 // remedy. A message with a new remedy needs a row, or TestEveryPieceOfAdviceHasARow fails.
 //
 //	table_test.go      what a row is, and what must hold after its remedy
-//	messages_test.go   what the nodes have said, and which machines it names
+//	messages_test.go   collects the nodes' messages, and finds the machines that each names
 //	members_test.go    rows: members that are away, lost or out of place
 //	changes_test.go    rows: membership changes that are refused or stall
 //	owners_test.go     rows: clusters with Options.Owners
@@ -14,20 +14,20 @@
 //	votes_test.go      rows: nodes that vanish in the middle of the bootstrap vote
 //	network_test.go    rows: addresses and the DNS
 //	arguments_test.go  rows: settings and arguments that are refused
-//	machines_test.go   rows: links, clocks and volumes
-//	hosts_test.go      rows: limits, and archives in the host's directories
+//	machines_test.go   rows: network links, clocks and disk volumes
+//	hosts_test.go      rows: resource limits, and archives in the host's directories
 //	setups_test.go     rows: set-ups that work but are misconfigured
-//	archive_test.go    rows: the archive
-//	restore_test.go    rows: restores from it
-//	copies_test.go     rows: directories and their copies
+//	archive_test.go    rows: the backup archive
+//	restore_test.go    rows: restores from the backup archive
+//	copies_test.go     rows: data directories and their copies
 //	series_test.go     rows: incremental backups
 //	pieces_test.go     finds the pieces of advice in the source
 //	world_test.go      the machines that a row runs on
-//	ledger_test.go     the writes that go on meanwhile
+//	ledger_test.go     the background writes during a test, and which were acknowledged
 //
 // A second test tries every combination of members that are running, down, empty or started from a stale data
 // directory.
 //
-//	states_test.go     those states
-//	operator_test.go   an operator who knows nothing, and does what the nodes say
+//	states_test.go     the combinations of member states
+//	operator_test.go   a simulated operator who follows the nodes' advice
 package advicetest

@@ -10,7 +10,7 @@
 //	figures   what is measured, and its comparison with a budget
 //	recipes   the workloads of docs/recipes.md
 //	caches    workloads that read, or whose values expire
-//	groups    workloads that list and delete groups
+//	groups    workloads that list and delete key groups
 //	hotkeys   workloads that contend for one key or lock
 //	watches   workloads that wait for changes
 package everyday

@@ -65,8 +65,8 @@ func (p *Process) Kill() {
 // hosts counts the loopback addresses that FreeAddr has used.
 var hosts atomic.Uint32
 
-// FreeAddr returns an unused loopback address for a node. It prefers an IP other than 127.0.0.1, where an outgoing
-// connection could take the port as its ephemeral port while the node is down.
+// FreeAddr returns an unused loopback address for a node. It avoids 127.0.0.1 if possible. Outgoing connections get
+// their ephemeral ports on that IP, and could take the node's port while the node is down.
 func FreeAddr(t testing.TB) string {
 	t.Helper()
 	l, err := net.Listen("tcp", fmt.Sprintf("127.0.%d.%d:0", 1+os.Getpid()%250, 1+hosts.Add(1)%250))

@@ -19,9 +19,9 @@
 //	full        deletes on a volume that another program has filled
 //	world       the machines of one test, and the loop that reads their nodes' reports
 //	machine     a disk, its mount and its node
-//	history     what a read may return
+//	history     which values a read may return, given the writes so far
 //	node        the process that uses the store, and what it reports
-//	namespaces  the process that holds the namespaces, and commands in them
+//	namespaces  the process that keeps the namespaces alive, and running commands inside them
 //	disk        a disk with a write cache, which loses power or fails
 //	fuse        the protocol that exposes that disk as a file
 package power

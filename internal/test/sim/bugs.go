@@ -39,8 +39,8 @@ type InjectedBug struct {
 	Check string
 }
 
-// RequireBugsDetected asserts that each bug's scenario violates the expected guarantee with the bug, and passes
-// with the same seed without it.
+// RequireBugsDetected asserts that the simulations detect each injected bug. With the bug, some seed must violate
+// the expected guarantee. Without the bug, the same seed must pass.
 //
 // It tries the bug's known seed first, and then the seeds from 1 upwards. With KVSTORE_TORTURE=1 it skips the known
 // seed, so the output shows how many seeds were needed.
@@ -59,8 +59,8 @@ func RequireBugsDetected(t *testing.T, bugs []InjectedBug) {
 				case i == 0 && torture:
 					continue
 				case i == 0:
-					// Try the known seed first. It may no longer work, because unrelated changes alter what a seed
-					// does.
+					// First try the seed that is known to have exposed the bug. That seed may no longer do so,
+					// because unrelated code changes alter the course of a simulation.
 					seed = b.Seed
 				}
 				found, checkFailed := b.runWithBug(t, seed)

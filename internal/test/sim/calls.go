@@ -23,7 +23,8 @@ import (
 
 var ctx = context.Background()
 
-// PutTestValue writes a test value derived from key and id at Quorum, and fails the test on an error.
+// PutTestValue writes a test value derived from key and id, and fails the test on an error. It uses the node's
+// default consistency level.
 func PutTestValue(c *kvtest.Cluster, node int, key string, id int) kvstore.Version {
 	c.T.Helper()
 	v, err := c.Node(node).Put(ctx, key, check.NewTestValue(key, id, 80))
@@ -31,7 +32,8 @@ func PutTestValue(c *kvtest.Cluster, node int, key string, id int) kvstore.Versi
 	return v
 }
 
-// RequireTestValue reads key, by default at Quorum, and asserts that it has the value that PutTestValue wrote for id.
+// RequireTestValue reads key with the given options, and asserts that the key has the value that PutTestValue wrote
+// for id.
 func RequireTestValue(c *kvtest.Cluster, node int, key string, id int, opts ...kvstore.GetOption) {
 	c.T.Helper()
 	it, err := c.Node(node).Get(ctx, key, opts...)

@@ -14,8 +14,8 @@ import (
 // ClockJumpDetectionTime is the maximum time that a node takes to notice a jump of its clock.
 const ClockJumpDetectionTime = 5 * time.Second
 
-// TwoRounds is enough time for two rounds of tombstone GC, after which earlier tombstones can be purged. It allows
-// for the minimum age that a tombstone must reach before GC considers it.
+// TwoRounds is how long a test must wait after a delete until the tombstone can be purged. The wait covers two
+// rounds of tombstone GC, and the minimum age that GC requires of a tombstone.
 const TwoRounds = 90 * time.Second
 
 // MaxRedialTime is the maximum time that a node takes to reconnect to another if no message is lost. It includes

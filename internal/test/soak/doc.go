@@ -7,6 +7,6 @@
 //	soak      the test, which starts the nodes and takes the samples
 //	node      the process of one node, and what it measures of itself
 //	load      the counters, locks and watches of a node, and the checks of their answers
-//	sessions  the same for sessions, which are most of the data
+//	sessions  the session workload, which writes most of the data, and its checks
 //	levels    a run's table of samples, and the check that nothing keeps growing
 package soak

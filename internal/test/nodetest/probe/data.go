@@ -85,8 +85,8 @@ func StoreLocally(db *kvstore.DB, key string, value []byte, stamp uint64) error 
 	return Store(db).ApplyWriteAndWait(&store.WriteBatch{Records: []replica.KeyRecord{r}, Epoch: Store(db).Place().Number})
 }
 
-// invalidateChecksums marks the node's partition checksums as unknown, as a restart does. The checksums do not include
-// records written directly to the engine, so they could wrongly prove two replicas equal.
+// invalidateChecksums marks the node's partition checksums as unknown, as a restart does. Writing directly to the
+// engine does not update the checksums, so two replicas with different records could otherwise appear equal.
 func invalidateChecksums(db *kvstore.DB) {
 	sums := &Store(db).Sums
 	mu := nestedFieldPointer[sync.Mutex](sums, "mu", "Mutex")
@@ -197,8 +197,8 @@ func DiscardTTLValuesOnStoppedNode(dir string) error {
 	return errors.Join(tree.Flush(), tree.Compact(context.Background()), tree.Close())
 }
 
-// DeleteWithoutHints writes a tombstone for key to the given owners, just newer than their value. It leaves no hint for
-// the other owners.
+// DeleteWithoutHints writes a tombstone for key on each of the given owners, with a timestamp just above that of
+// the stored value. It leaves no hint for the other owners.
 func DeleteWithoutHints(key string, owners ...*kvstore.DB) error {
 	for _, db := range owners {
 		rec, _, err := lsmTreeOf(db).Read([]byte(key))
