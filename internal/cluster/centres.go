@@ -19,16 +19,17 @@ import (
 // it starts during a network partition, and can reach a majority of its centre but not of the cluster.
 func (c *Cluster) IsConfinedToOwnDataCentre() bool { return c.confined.Load() }
 
-// CanServeDefaultConsistency reports whether this node can serve calls at its default consistency levels. This is
-// stricter than Ready: a node that has reached only its own data centre since it started can serve only local
-// levels.
+// CanServeDefaultConsistency reports whether this node can serve calls at its default consistency levels. Being
+// Ready is not always enough. A node that has reached only its own data centre since it started can serve only
+// consistency levels that need no other centre, such as LocalQuorum.
 func (c *Cluster) CanServeDefaultConsistency() bool {
 	return c.Ready() && (!c.IsConfinedToOwnDataCentre() || c.cfg.LocalLevels)
 }
 
-// ServesReadsInOwnCentre reports whether members in the same data centre may read from this node. They may once a
-// majority of the cluster has confirmed that the node's data directory is not an old copy. They also may if the
-// node is serving its data centre alone, because the others were unreachable at startup.
+// ServesReadsInOwnCentre reports whether members in the same data centre may read from this node. That is allowed
+// in either of two cases:
+//   - A majority of the cluster has confirmed that the node's data directory is not an old copy.
+//   - The node works only within its own data centre, because the other centres were unreachable at startup.
 func (c *Cluster) ServesReadsInOwnCentre() bool {
 	return c.IsConfinedToOwnDataCentre() || c.IsDataDirConfirmedCurrent()
 }
@@ -129,7 +130,7 @@ func isDataCentreQuorum(otherVotes, ownVote, voters int) bool {
 }
 
 // isDataCentreAwaitingData reports whether this node must wait for its newly added data centre to receive the data.
-// It must wait only if its default consistency levels are local to the centre.
+// The node waits only if its default consistency levels use just the local data centre, as LocalQuorum does.
 func (c *Cluster) isDataCentreAwaitingData(v *View) bool {
 	near := func(i int32) bool { return v.Nodes[i].Near }
 	return c.cfg.LocalLevels && !v.Settled() && c.cfg.Weight > 0 && !slices.ContainsFunc(v.Ring.Owners(0), near)

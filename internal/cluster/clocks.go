@@ -35,8 +35,8 @@ type clockMonitor struct {
 	//   - the last time on which a majority agreed, plus the time elapsed since;
 	//   - the slowest clock.
 	//
-	// A slow clock is safer than a fast one. It expires no value early, and timestamps can catch up immediately,
-	// whereas a lead takes hours to undo.
+	// The slowest clock is the safest guess, because it expires no value early. Also, timestamps that are too low
+	// can jump forward immediately, whereas timestamps that are too high take hours to return to real time.
 	offset atomic.Int64
 	// noMajority is set while no majority of the clocks agrees on the time.
 	noMajority atomic.Bool
@@ -100,8 +100,8 @@ func (e clockOffsetEstimate) mostPreciseOverlapping(others []clockOffsetEstimate
 	return best
 }
 
-// clampToErrorInterval returns the value within e.offset ± e.uncertainty that is closest to agreedOffset. This
-// keeps an imprecise measurement from changing a clock offset that is consistent with it.
+// clampToErrorInterval returns the value within e.offset ± e.uncertainty that is closest to agreedOffset. The
+// agreed clock offset thus changes only if the measurement e contradicts it, and not because of measurement noise.
 func (e clockOffsetEstimate) clampToErrorInterval(agreedOffset time.Duration) time.Duration {
 	return min(max(agreedOffset, e.offset-e.uncertainty), e.offset+e.uncertainty)
 }
@@ -122,8 +122,9 @@ func (c *Cluster) HasComparedClockWithPeers() bool {
 // IsClockWrong reports whether this node's wall clock is far from most others.
 func (c *Cluster) IsClockWrong() bool { return c.clocks.wrong.Load() }
 
-// NowForExpiry returns the time used to evaluate TTLs. It is normally the wall time. If a member with a faster clock has
-// reported that a deadline has passed, NowForExpiry skips ahead, so that the expired value does not reappear here.
+// NowForExpiry returns the time used to evaluate TTLs, which is normally the wall time. A member whose clock is
+// ahead of this node's may already have reported a value as expired. NowForExpiry then skips ahead to that value's
+// expiry time, so that the value does not reappear here.
 func (c *Cluster) NowForExpiry() time.Time { return c.clampToExpiryWatermark(c.wallTime()) }
 
 // wallTime reads the wall clock, and corrects it if it is known to be wrong.
@@ -326,8 +327,8 @@ func (c *clockMonitor) compareClockWithMajorityLocked() (confirmed bool) {
 	c.offset.Store(int64(offset))
 	c.wrong.Store(closeThen < majority)
 	if c.cluster.IsConfinedToOwnDataCentre() {
-		// This node is cut off from the other data centres. A majority of the clocks that it can reach may be a
-		// minority of the cluster, so require all of them to agree.
+		// This node is cut off from the other data centres. Require all reachable clocks to agree, because a mere
+		// majority of the reachable clocks may be a minority of the whole cluster.
 		majority = len(offsets)
 	}
 	// Record the time on which a majority agrees. Prefer the local wall clock if it is part of that majority.
@@ -342,8 +343,9 @@ func (c *clockMonitor) compareClockWithMajorityLocked() (confirmed bool) {
 	return min(closeThen, closeNow, len(agree)) >= max(majority, c.quorumSizeLocked())
 }
 
-// updateMajorityTimeLocked sets the time on which this node bases its timestamps to the median of the members' hybrid
-// logical clocks. It uses the local wall time instead if that is later and a majority agrees with it.
+// updateMajorityTimeLocked updates the time on which this node bases its timestamps. That time is normally the
+// median of the members' hybrid logical clocks. The local wall time is used instead if it is later than the median
+// and agrees with a majority of the wall clocks.
 func (c *clockMonitor) updateMajorityTimeLocked(wall time.Time, isWallConfirmed bool) {
 	if len(c.mu.readings) == 0 || c.countVotersWithReadingsLocked() < c.quorumSizeLocked() {
 		// Too few voters have reported their clocks. Timestamps keep advancing from the last cluster-wide time that
@@ -400,10 +402,10 @@ func extrapolateTimestamp(stamp uint64, ago time.Duration) clock.MajorityTime {
 }
 
 // countRespondingVoters returns how many voters have recently reported their time, including this node if it votes.
-// A large cluster polls only a sample, and assumes that every voter responds unless it has rejected this node.
+// In a large cluster only a sample is polled, so the count includes every voter that has not rejected this node.
 //
-// A new node gets 0 until all live voters have replied. Any of them may hold the highest timestamp, which the
-// node's clock must start above.
+// On a new node, the result is 0 until all live voters have replied. The node's clock must start above the
+// cluster's highest timestamp, and any voter may hold that timestamp.
 func (c *clockMonitor) countRespondingVoters() int {
 	c.mu.Lock()
 	defer c.mu.Unlock()

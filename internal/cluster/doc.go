@@ -1,24 +1,24 @@
 // Package cluster tracks the members, the current epoch and which nodes are up. It also compares clocks and carries
 // requests between nodes.
 //
-//	New, Config      starting, listening and closing                cluster.go, config.go
-//	View, Node       the epoch and how to reach its members         view.go, health.go, targets.go
-//	Traffic          bytes exchanged with each member and zone      traffic.go
-//	Ask, Send        requests to other nodes                        ask.go
-//	Multicast        relaying a write to another data centre        relay.go
-//	Handle           requests from other nodes                      request.go
-//	membership loop  gossip and agreement on epochs                 members.go, gossip.go, epochs.go
-//	epoch log        what each new epoch has changed                epochlog.go
-//	joining          seeds; the first epoch of a cluster            seeds.go, bootstrap.go
-//	Ready            whether a node serves, and why not             ready.go
-//	confinement      a node that reaches only its data centre       centres.go
-//	other clusters   seeds and peers of another cluster             foreign.go
-//	predecessor      whether an archived cluster still runs         predecessor.go
-//	duplicates       two processes that claim to be one member      duplicate.go
-//	ErrAbandoned     a new node whose owners have all stopped       rejoin.go
-//	clocks           detecting a wrong wall clock                   clocks.go, clockquery.go
-//	watermark        deadlines that other clocks have passed        watermark.go
-//	stale data       detecting a stale data directory               staledir.go
+//	New, Config      starting, listening and closing                             cluster.go, config.go
+//	View, Node       a snapshot of the members and how to reach them             view.go, health.go, targets.go
+//	Traffic          bytes exchanged with each member and zone                   traffic.go
+//	Ask, Send        sending requests to other nodes                             ask.go
+//	Multicast        relaying a write to another data centre                     relay.go
+//	Handle           serving requests from other nodes                           request.go
+//	membership loop  gossip, and agreeing on membership versions (epochs)        members.go, gossip.go, epochs.go
+//	epoch log        logging each membership change                              epochlog.go
+//	joining          finding a cluster through seeds, or creating one            seeds.go, bootstrap.go
+//	Ready            deciding when a node may serve, or explaining why not       ready.go
+//	confinement      starting while the other data centres are unreachable       centres.go
+//	other clusters   handling seeds and peers that belong to another cluster     foreign.go
+//	predecessor      checking before a restore that the old cluster has stopped  predecessor.go
+//	duplicates       two processes that claim to be one member                   duplicate.go
+//	ErrAbandoned     starting over when all nodes with data have stopped         rejoin.go
+//	clocks           detecting a wrong wall clock                                clocks.go, clockquery.go
+//	watermark        sharing which TTLs have expired, despite clock skew         watermark.go
+//	stale data       detecting that the data directory is an old copy            staledir.go
 //
 // Rules:
 //   - One goroutine, the membership loop, owns the gossip and topology state machines. It makes their state durable

@@ -199,8 +199,11 @@ func (m *membership) stopServingIfRemoved() {
 }
 
 // shouldRejoin reports whether this node, which has the Rejoin option, should join again after being removed. It
-// stays out if it was told to leave while this process was running as a confirmed member. In a cluster that manages
-// its membership automatically (see Config.Policy), it always rejoins.
+// rejoins in any of these cases:
+//   - The cluster manages its membership automatically (see Config.Policy).
+//   - The node was already leaving when this process started.
+//   - The node learned of its removal during startup, before it became ready and before a majority had verified its
+//     data directory.
 func (m *membership) shouldRejoin() bool {
 	return m.cluster.cfg.Policy.Owners > 0 || m.wasLeaving || (m.readyAt.IsZero() && !m.cluster.IsDataDirConfirmedCurrent())
 }
@@ -318,11 +321,11 @@ func (m *membership) isKnownToHaveData(member topology.Member) bool {
 // allowance for clock skew. By then, any call that saw the live value has finished.
 const expiredValueRetention = 10 * time.Second
 
-// maxTombstoneGCLag is how far tombstone GC may fall behind before compactions free the space of expired values on
-// their own.
+// maxTombstoneGCLag is how far tombstone GC may fall behind before compactions stop waiting for it and discard the
+// contents of expired values themselves.
 //
-// Leaving that to GC is safer, because GC checks the expiry against every owner's clock. Also, older releases never
-// purge the empty records that such compactions leave behind.
+// Waiting for GC is preferred, because GC checks the expiry against every owner's clock. Also, such compactions
+// leave empty records behind, which older releases never purge.
 const maxTombstoneGCLag = time.Minute
 
 // A monotonicTime estimates the current time without following wall clock jumps. It advances with the monotonic

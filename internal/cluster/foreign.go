@@ -276,8 +276,10 @@ func (m *membership) queueInboundConn(c transport.Conn) {
 	}
 }
 
-// requestDialerEpochIfNeeded runs in the membership loop after a member of some cluster has dialed this node. If
-// necessary, it asks that member for its epoch.
+// requestDialerEpochIfNeeded runs in the membership loop after a member of some cluster has dialed this node. It
+// asks that member for its membership epoch in two cases:
+//   - This node may have belonged to the member's cluster before losing its disk.
+//   - The member is in this node's cluster, but is missing from the local member list.
 func (m *membership) requestDialerEpochIfNeeded(now time.Time, id *transport.Identity) {
 	m.discoverSeedClusters(now)
 	switch v := m.cluster.View(); {
@@ -285,8 +287,8 @@ func (m *membership) requestDialerEpochIfNeeded(now time.Time, id *transport.Ide
 		m.requestForeignEpoch(now, id.Addr)
 		m.retryForeignEpochRequests(now)
 	case v != nil && id.Cluster == v.Cluster && v.Ring.Index(id.Node) < 0:
-		// The caller belongs to this cluster but is not in the local member list, which must be out of date. Ask it
-		// for a newer epoch.
+		// The dialing node belongs to this cluster but is missing from the local member list, so the list must be
+		// out of date. Ask that node for a newer epoch.
 		m.enqueuePeerEpoch(id.Addr, v.Number+1)
 	}
 	m.disconnectOtherClusters()
@@ -401,8 +403,10 @@ func (m *membership) isListedByNameAndAddr(e *topology.Epoch) bool {
 }
 
 // findOwnMemberID looks for this node in e, the member list of another cluster, and returns its ID there. A match
-// means that the node lost its disk and should rejoin that cluster. A match of only the name or only the address
-// needs further evidence, because both get reused.
+// means that the node lost its disk and should rejoin that cluster.
+//
+// Names and addresses get reused. If only one of the two matches, further evidence is needed, for example that this
+// node is empty and has a seed in that cluster.
 func (m *membership) findOwnMemberID(e *topology.Epoch, from string) (id string, ok bool) {
 	self := &m.cluster.store.Self
 	seeds := m.seeds.addrs()

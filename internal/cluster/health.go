@@ -15,8 +15,8 @@ import (
 )
 
 const (
-	// latencyWindow is the time window of the moving average of read latency. A much shorter stall barely affects
-	// the average.
+	// latencyWindow is the time window of the moving average of read latency. A stall that is much shorter than
+	// this window barely affects the average.
 	latencyWindow = time.Second
 	// sampleEvery is the minimum interval between two read latency samples.
 	sampleEvery = 100 * time.Microsecond
@@ -111,8 +111,8 @@ func (h *Health) recordReadStall(now time.Time) {
 }
 
 // clearOldReadStall forgets the member's last very slow read after stallPenaltyDuration, so that reads stop
-// avoiding the member. It does so earlier if the member reports a slow disk, because reads then avoid it anyway
-// until the disk recovers.
+// avoiding the member. If the member reports a slow disk, the slow read is forgotten immediately, because that
+// report already keeps reads away until the disk recovers.
 func (n *Node) clearOldReadStall(now time.Time) {
 	h := n.Health
 	if at := h.stalledAt.Load(); time.Duration(now.UnixNano()-at).Abs() > stallPenaltyDuration || n.Degraded {

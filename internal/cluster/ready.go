@@ -25,14 +25,16 @@ import (
 // Ready reports whether this node is ready to coordinate reads and writes.
 func (c *Cluster) Ready() bool { return c.ready.Load() }
 
-// IsDataDirConfirmedCurrent reports whether a majority has confirmed that this node's data directory is not an old copy,
-// such as a restored snapshot. Until then, quorum reads do not use this node (rule: older-copy). An old copy lags
-// behind the peers' tombstone GC horizons, or behind timestamps that this node sent them earlier.
+// IsDataDirConfirmedCurrent reports whether a majority has confirmed that this node's data directory is not an old
+// copy, such as a restored snapshot. Until then, quorum reads do not use this node (rule: older-copy).
+//
+// An old copy is recognized by its saved timestamps. They are lower than the peers' tombstone GC horizons, or lower
+// than a timestamp that this node once reported to a peer.
 func (c *Cluster) IsDataDirConfirmedCurrent() bool { return c.trusted.Load() }
 
-// IsStrandedWithoutMajority reports whether this member has been unable to reach a majority since it started, for
-// longer than the failure detection timeout. To let an operator export its data, such a node still serves reads at
-// level One, which are allowed to be stale (rule: stranded).
+// IsStrandedWithoutMajority reports whether this member has run for longer than the failure detection timeout
+// without ever reaching a majority. Such a node still serves reads at consistency level One, which may return stale
+// values, so that an operator can export its data (rule: stranded).
 func (c *Cluster) IsStrandedWithoutMajority() bool {
 	return !c.Ready() && !c.isLoadingRestoredData() &&
 		run.Since(c.startedAt) > c.cfg.failureDetectionTime() &&
@@ -120,11 +122,12 @@ func (c *Cluster) AwaitReady(ctx context.Context) error {
 }
 
 // updateReadiness marks the node as ready once all of the following hold:
-//   - It is a member.
-//   - A majority of the voters has confirmed its clock, its epoch and that its data directory is not stale.
-//   - Its clock has passed the timestamps of its previous run.
+//   - The node is a member.
+//   - The node has checked its clock, its membership epoch and its data directory against a majority of the voters.
+//   - The node's clock has passed the timestamps of its previous run.
 //
-// Voters that are still starting do not count, because they would reject the first calls.
+// Voters that are still starting do not count towards the majority, because they would reject the node's first
+// calls.
 func (m *membership) updateReadiness() {
 	// Keep checking for a stale data directory even after the node is ready, because some members reply late.
 	m.cluster.clocks.detectStaleDirectory()
@@ -135,9 +138,11 @@ func (m *membership) updateReadiness() {
 	}
 	majority := replica.Majority(v.Voters())
 	if m.cluster.clocks.countRespondingVoters() < majority || m.cluster.clocks.uncheckedGCHorizonReports() != nil || !m.isCurrentMember() {
-		// A majority has not confirmed this node yet. The condition above must count the replies before it checks
-		// their contents. Otherwise a reply that arrived in between would count, even if it showed that this node's
-		// data or epoch is stale.
+		// This node has not yet verified its data and membership with a majority of the voters.
+		//
+		// The order of the conditions matters: count the replies first, and then inspect them. Otherwise a reply
+		// that arrived between the two steps would be counted without being inspected, even if it showed that this
+		// node's data or epoch is stale.
 		return
 	}
 	if !m.cluster.IsDataDirConfirmedCurrent() {
@@ -151,8 +156,9 @@ func (m *membership) updateReadiness() {
 		}
 	}
 	serving, starting := m.cluster.clocks.respondingVoters()
-	// Wait briefly for members that are still starting. In a cluster with more voters than replicas, some keys can
-	// lack a quorum even though most voters are up.
+	// Wait briefly for members that are still starting. If there are more voters than replicas per key, the few
+	// starting members may hold most replicas of some key. Calls for that key would then find no quorum, although
+	// most voters are up.
 	if len(starting) > 0 && m.shouldWaitForStartingVoters() && m.cluster.store.Self.Starts > 1 && v.Voters() > v.Ring.N() {
 		return
 	}
@@ -287,8 +293,8 @@ func (m *membership) notMemberError() error {
 				"else choose another {Options.NodeID|--node-id} and a new directory", *p)
 		}
 		if errors.Is(*p, topology.ErrTooManyLost) {
-			// This node has lost its data and cannot be readmitted, because too many other members have lost
-			// theirs. They may all be waiting for each other, so tell the operator.
+			// This node has lost its data, and cannot be readmitted because too many other members have lost data
+			// too. Each of these nodes may be waiting for the others to recover first, so tell the operator.
 			return wording.Errorf("%w; if not, waiting helps only while another replacement still gets data: "+
 				"{Status|'kvctl status'} at a member tells "+
 				"whether it takes {DB.ForceRecoverWithDataLoss|'kvctl recover'}, and of which nodes", *p)

@@ -91,8 +91,9 @@ func (m *membership) areAllOwnersGone() bool {
 			// may own data.
 			return id.Cluster == v.Cluster
 		}
-		// The peer has a member's name. If its handshake had no cluster ID, it has either joined since then, or is
-		// a new node that reuses a dead member's name. Use gossip to tell which.
+		// The peer has a member's name. If its handshake had no cluster ID, there are two possibilities: the peer
+		// joined after the handshake, or it is a new node that reuses a dead member's name. Use gossip to tell
+		// which.
 		g, known := heardOf[id.Node]
 		joinedSince := id.Cluster == [16]byte{} && known && g.State != gossip.Dead
 		return v.Members[i].Weight > 0 && (id.Cluster == v.Cluster || joinedSince)

@@ -188,8 +188,8 @@ func (s *seedList) dnsProblems() (all []condition.Condition) {
 	return all
 }
 
-// RollingRestartPause is the longest expected delay between the restarts of two nodes in a rolling restart.
-// Warnings about problems that such a restart may be fixing are held back for this long.
+// RollingRestartPause is the longest expected delay between the restarts of two nodes in a rolling restart. Some
+// warnings are delayed by this long, because the operator may already be rolling out the fix.
 const RollingRestartPause = 5 * time.Minute
 
 // detectOutdatedSeeds checks that a new node could still join through the configured seeds. Outdated seeds would

@@ -52,8 +52,8 @@ func (r *Repair) storeBatch(q cluster.Request, b *replica.Batch, done func(repli
 		if b.Counted {
 			w.Source = replica.Counted
 		}
-		// Reject hints that cannot be synced before the deadline. The sender would resend them, which would keep a
-		// slow WAL from catching up.
+		// Reject hints that cannot be synced before the deadline. If they were accepted, the sender would time out
+		// and send them again, and the duplicate writes would keep a slow WAL from catching up.
 		if began.Add(r.store.Throttle.WriteDelay()).After(q.Deadline) {
 			q.ReplyWithStatus(replica.Overloaded)
 			return false

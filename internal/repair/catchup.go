@@ -58,7 +58,8 @@ func (r *Repair) catchUpLoop() {
 		if v == nil || r.store.Loading.PendingPartitions() != nil || r.life.Stopped() {
 			continue
 		}
-		// Forget former peers. After a recovery from data loss, the state of all peers is out of date.
+		// Discard the anti-entropy progress kept for former peers. If this node has just recovered from data loss,
+		// the progress is out of date for every peer, so discard all of it.
 		maps.DeleteFunc(all, func(uid uint64, _ *peerRepairState) bool {
 			return v.PartitionsSharedWith(uid) == nil || purpose == afterRecovery
 		})
@@ -219,8 +220,8 @@ func (r *Repair) exchangeNextChunk(x *antiEntropyPass, peerUID uint64) (finished
 	}
 	chunk := x.remaining
 	if chunk.Purpose == Routine && !skipsSharedPartition(v, chunk, shared) {
-		// A peer rejects a request that names a partition in which it has lost data. Send nil, meaning all shared
-		// partitions, which lets the peer skip such a partition instead.
+		// Send nil, meaning all shared partitions, instead of listing them. If the peer has lost data in one
+		// partition, it then skips that partition. With an explicit list, the peer would reject the whole request.
 		chunk.Partitions = nil
 	}
 	result, err := r.RunAntiEntropyExchange(r.life.Context(), peerUID, chunk)

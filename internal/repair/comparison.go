@@ -95,8 +95,9 @@ func (c *replicaComparison) selectPartitions(peerUID uint64, requested ring.Set)
 	return nil
 }
 
-// encodeGCHorizons run-length encodes the partitions' tombstone GC horizons for a message. To make the runs longer, a
-// partition that was not requested repeats the previous value. Peers of all versions ignore those entries.
+// encodeGCHorizons run-length encodes the partitions' tombstone GC horizons for a message. Peers of all versions
+// ignore the entries of partitions that were not requested. Each such entry therefore repeats the previous value,
+// which shortens the encoding.
 func (c *replicaComparison) encodeGCHorizons(horizons []vclock.Dot) []replica.FloorRun {
 	toSend := make([]vclock.Dot, len(horizons))
 	var horizon vclock.Dot
@@ -143,8 +144,8 @@ func (c *replicaComparison) throttleCategory() pace.JobKind {
 }
 
 // reportGCLagToThrottle tells the throttle how far tombstone GC is behind, if GC is waiting for this comparison.
-// The throttle then lets the comparison run faster. Otherwise GC might never catch up, because a longer lag means
-// more data to compare.
+// The greater the lag, the less the comparison is throttled. At a fixed speed GC might never catch up, because the
+// data to compare grows with the lag.
 func (c *replicaComparison) reportGCLagToThrottle() {
 	if c.throttleCategory() == pace.Round {
 		due := vclock.StampTime(c.repair.store.Clock.TimestampAtNowPlus(-c.repair.life.MaxRequest - c.repair.life.MaxClockOffset))

@@ -2,13 +2,13 @@
 // DESIGN.md explains the design.
 //
 //	exchange   two owners compare Merkle trees and send what differs   exchange*.go, comparison.go
-//	checksums  they first find the partitions that may differ at all   checksums.go
-//	catch-up   exchanges of the records above the horizon              catchup.go
+//	checksums  two owners compare checksums to skip equal partitions   checksums.go
+//	catch-up   background anti-entropy repairs recent writes           catchup.go
 //	deletes    a node with a full disk fetches the deletes it missed   fulldisk.go
-//	verify     the daily exchange of all records                       exchange.go
+//	verify     daily anti-entropy compares all records, however old    exchange.go
 //	round      all owners agree on which tombstones may be purged      round*.go
 //	recovery   an owner that lost data gets it back                    recovery.go, recovery_fetch.go
-//	batch      an owner stores the records that any of these sends     batch.go
+//	batch      an owner stores the hints and repairs that it receives  batch.go
 //
 // The package uses these terms:
 //   - An exchange is an anti-entropy session. It ignores records newer than its cutoff timestamp.

@@ -21,8 +21,9 @@ import (
 )
 
 const (
-	// maxOpenAttempts limits the attempts to open an anti-entropy session. An attempt is repeated if the peer has
-	// lower tombstone GC horizons. The second attempt uses the peer's values, and normally succeeds.
+	// maxOpenAttempts limits the attempts to open an anti-entropy session. An attempt is repeated if the peer's
+	// tombstone GC horizons are lower than this node's. The second attempt uses the peer's values, and normally
+	// succeeds.
 	maxOpenAttempts = 3
 	// cutoffMargin is how old a write must be, even by the slowest clock, before anti-entropy compares it. Newer
 	// writes may still be in flight.
@@ -67,7 +68,7 @@ type ExchangeChunk struct {
 	AboveHorizon bool
 
 	// forRepairRequests is set if the only goal is to fetch writes that this node has missed. The exchange then
-	// succeeds even if the peer has no disk space for the records that it lacks.
+	// succeeds even if the peer has no disk space for the records that this node sends in return.
 	forRepairRequests bool
 }
 
@@ -111,9 +112,9 @@ type outgoingExchange struct {
 	// bytesPerToken is the average number of bytes per token in the peer's last reply, or 0 before the first reply.
 	bytesPerToken int
 	result        ExchangeResult
-	// timeoutStep is the backoff level that sets the timeout of messages with records. It must not grow during a
-	// session. The peer keeps the session open only for about the previous timeout, and would close it before a
-	// slower message arrives.
+	// timeoutStep is the backoff level that sets the timeout of messages with records. The timeout must not grow
+	// during a session, because the peer waits for the next message only about as long as the previous message's
+	// timeout. A message that took longer than that would find the session closed.
 	timeoutStep pace.BackoffLevel
 	allowance   *pace.SlowLinkBackoff
 }
@@ -296,8 +297,8 @@ func (x *outgoingExchange) openSession(requested ring.Set) (own recordDigests, o
 		}
 		switch {
 		case x.session == 0:
-			// The peer has lower tombstone GC horizons. Adopt them and start again, so that both nodes hash the
-			// same records.
+			// The peer's tombstone GC horizons are lower than this node's. Start again with the peer's values, so
+			// that both nodes hash the same records.
 			replica.LowerFloors(x.horizons, opened.Floors)
 			continue
 		case opened.Shape.Lo != x.Lo || opened.Shape.Hi > x.Hi:

@@ -86,8 +86,9 @@ func (r *Repair) openSession(v *cluster.View, o *replica.OpenExchange, deadline 
 	replica.LowerFloors(s.horizons, o.Floors)
 	for i := range s.partitions.All() {
 		if theirs[i] != s.horizons[i] {
-			// Both sides must use the same tombstone GC horizon, and this node's is lower. Send it without opening
-			// a session, so that the initiator retries with it.
+			// Both sides must use the same tombstone GC horizon, but this node's is lower than the initiator's.
+			// Reply with this node's horizons instead of opening a session, so that the initiator can retry with
+			// those values.
 			return p.Append(nil), nil
 		}
 	}

@@ -265,9 +265,10 @@ func (x *outgoingExchange) deleteValuesPurgedByPeer(keys [][]byte) error {
 // need a full comparison.
 var errHorizonReset = errors.New("a horizon from before the crash was reset")
 
-// checkGCHorizonsMatchPeer checks that it is safe to compare only recent records after a crash. That requires the
-// same tombstone GC horizons as the peer's. Otherwise this node may be running on an old disk snapshot, with values
-// that were deleted since. Horizons that differ are reset, which forces a full comparison (rule: kept-horizon).
+// checkGCHorizonsMatchPeer checks that it is safe to compare only recent records after a crash. It is safe if this
+// node and the peer have the same tombstone GC horizons. A mismatch may mean that this node runs on an old disk
+// snapshot, which still has values that were deleted later. Horizons that differ are reset, which forces a full
+// comparison (rule: kept-horizon).
 func (x *outgoingExchange) checkGCHorizonsMatchPeer() error {
 	if !x.salvage || !x.aboveHorizon || !defences.SameHorizon {
 		return nil

@@ -154,9 +154,9 @@ func (r *Repair) prepareRecovery(v *cluster.View) (err error) {
 		r.Counts.Damages.Add(1)
 		r.events.Damaged(DataLossEvent{Partitions: loss.Partitions})
 	}
-	// compensate runs if the node has lost its metadata too, and assumes the worst about what that contained. It
-	// rejects all sloppy-quorum hints up to the given timestamp, and schedules anti-entropy for every owned
-	// partition.
+	// compensate runs if the node has lost its metadata too. The node may then have forgotten which hints it
+	// promised to reject, and which partitions needed repair. To be safe, it rejects all sloppy-quorum hints up to
+	// the given timestamp, and schedules anti-entropy for every owned partition.
 	compensate := func(closed uint64) error {
 		if _, err := r.hints.RaiseClosedTimestamp(closed, r.requestDeadline()); err != nil {
 			return err
@@ -266,9 +266,11 @@ type recoverySources struct {
 	onlyUnsynced ring.Set
 }
 
-// findAndFenceRecoverySources finds out which other owners of g's partitions have intact data, and makes them reject
-// writes with timestamps up to loss.UpTo. Otherwise a write that this node acknowledged and then lost could reach
-// them after the recovery, and succeed with one copy too few.
+// findAndFenceRecoverySources finds out which other owners of g's partitions have intact data, and makes them
+// reject writes with timestamps up to loss.UpTo.
+//
+// This node may have acknowledged such a write and then lost it. If another owner accepted the write after the
+// recovery, the write could complete a quorum that still counts this node's lost copy.
 func (r *Repair) findAndFenceRecoverySources(v *cluster.View, g cluster.Group, loss store.DataLoss) (h recoverySources) {
 	m := replica.RoundStep{Step: replica.RoundHeal, Epoch: v.Number, Owners: g.Owners, Horizon: loss.UpTo, Partitions: g.Partitions}
 	h.onlyUnsynced = g.Partitions.Without(r.store.Damage.PartitionsMissingSyncedData())
@@ -294,9 +296,11 @@ func (r *Repair) findAndFenceRecoverySources(v *cluster.View, g cluster.Group, l
 	return h
 }
 
-// hasRecoveryQuorum reports whether the owners with intact data overlap every majority, and so have every write
-// that a majority acknowledged. To protect LocalQuorum writes, the same must hold within this data centre, unless
-// this node is the only owner there.
+// hasRecoveryQuorum reports whether every possible majority of the owners includes an owner with intact data. The
+// intact owners together then have every write that a majority acknowledged.
+//
+// To protect writes at consistency level LocalQuorum, the same must hold among the owners in this data centre,
+// unless this node is the only owner there.
 func hasRecoveryQuorum(v *cluster.View, owners, intact []uint64) bool {
 	near := func(uids []uint64) int {
 		return len(slices.DeleteFunc(slices.Clone(uids), func(uid uint64) bool { return !v.Node(uid).Near }))
@@ -308,9 +312,9 @@ func hasRecoveryQuorum(v *cluster.View, owners, intact []uint64) bool {
 	return aloneInCentre || replica.Heals(near(owners), near(intact))
 }
 
-// fenceOldWritesForRecovery makes this node reject writes with timestamps up to upTo, before another owner
-// recovers from it. That owner may have acknowledged such a write and then lost it. If the write arrived here after
-// the recovery, it could reach its quorum with one copy too few.
+// fenceOldWritesForRecovery makes this node reject writes with timestamps up to upTo, before another owner recovers
+// lost data from this node. That owner may have acknowledged such a write and then lost it. If this node accepted
+// the write after the recovery, the write could complete a quorum that still counts the lost copy.
 func (r *Repair) fenceOldWritesForRecovery(partitions ring.Set, upTo uint64) error {
 	if upTo > r.store.Clock.TimestampAtNowPlus(0) {
 		return errs.ClockSkew

@@ -207,8 +207,8 @@ func (r *Repair) tryGCRound(v *cluster.View, g cluster.Group, unchangedHorizon u
 			}
 		}
 		if m.Step == replica.RoundRecord && unchangedHorizon == 0 {
-			// Each new GC horizon is saved with the owners' current writer IDs, which shows that all other writers
-			// have retired. That list must never change afterwards, so it is sent only when the horizon advances.
+			// Send the owners' current writer IDs, so that all other IDs can be pruned from version vectors. The
+			// list that belongs to a GC horizon must never change, so it is sent only when the horizon advances.
 			m.SetActors(actors)
 		}
 		for _, uid := range append(others, r.store.Self.UID) {
@@ -354,14 +354,14 @@ func (r *Repair) sendGCRoundStep(uid uint64, m *replica.RoundStep) cluster.Answe
 	return a
 }
 
-// An idle cluster does not advance its tombstone GC horizons, because that makes every owner write to disk. It
-// still runs GC rounds with the unchanged horizon. These compare the replicas, so the coordinator notices writes
-// that only other owners accepted.
+// An idle cluster does not advance its tombstone GC horizons, because each advance makes every owner write to disk.
+// GC rounds still run with the unchanged horizon. They compare the replicas, so the coordinator notices writes that
+// only other owners accepted.
 //
-// After the last write, the horizon must advance twice before the replica set counts as idle. The reason is that a
-// node restored from an old disk snapshot is detected by its outdated horizon (rule: older-copy). A snapshot taken
-// during the first advance may already know of that horizon and still lack a delete. The second advance makes such
-// a snapshot detectable.
+// A replica set counts as idle only once its horizon has advanced twice since the last write. This is needed to
+// detect a node restored from an old disk snapshot, which is recognized by its outdated horizon (rule: older-copy).
+// A snapshot taken during the first advance may contain the new horizon and still lack a delete. Only the second
+// advance makes that snapshot's horizon outdated.
 
 // recentGCHorizons remembers each partition's last two tombstone GC horizons, as set by this node in the current
 // epoch.
@@ -408,9 +408,9 @@ func (h *recentGCHorizons) minAcrossPartitions(v *cluster.View, partitions ring.
 const (
 	// idleRoundsPerInterval is how many replica sets without new writes get a tombstone GC round per roundInterval.
 	idleRoundsPerInterval = 6
-	// maxIdleIntervals is the most GC intervals that an idle replica set goes without a tombstone GC round. With
-	// longer gaps, monitoring would report GC as stalled. If there are hundreds of sets, as with several data
-	// centres, this takes precedence over idleRoundsPerInterval.
+	// An idle replica set gets a tombstone GC round at least once every maxIdleIntervals GC intervals, so that
+	// monitoring does not report GC as stalled. If there are hundreds of sets, as with several data centres, the
+	// node exceeds idleRoundsPerInterval to achieve that.
 	maxIdleIntervals = 20
 )
 
@@ -523,10 +523,11 @@ func (s *gcRoundSizeLimits) isLimited(g cluster.Group) bool {
 	return s.byOwners[hashOwnerUIDs(g.Owners)] != 0
 }
 
-// adjustToFetchTime sets the number of partitions in g's next tombstone GC round, so that it takes about
-// targetFetchTime. fetchTime is the slowest owner's time in this round, estimated if the round was aborted.
+// adjustToFetchTime sets the number of partitions in g's next tombstone GC round, so that the round takes about
+// targetFetchTime. fetchTime is the slowest owner's time in this round, or an estimate if the round was aborted.
 //
-// Only an aborted round lowers the number, because on a slow disk even the smallest round takes long.
+// A round that finished never lowers the number, however long it took. The cause may be a slow disk, on which even
+// the smallest round takes long.
 func (s *gcRoundSizeLimits) adjustToFetchTime(g cluster.Group, fetchTime time.Duration, finished bool) {
 	s.Lock()
 	defer s.Unlock()

@@ -245,8 +245,9 @@ func (r *Repair) fetchMissingRecords(x *gcRoundState, owners []uint64) error {
 	others := r.otherOwners(owners)
 	upTo := x.horizon
 	if r.isGCHorizonSaved(x.partitions, x.horizon) {
-		// The coordinator has seen no new writes, and so has proposed the current tombstone GC horizon again. It
-		// may have missed writes that other owners have. Include the newest records in the checksums to find those.
+		// The coordinator has seen no new writes, and so has proposed the current tombstone GC horizon again.
+		// However, other owners may have writes that the coordinator missed. To find such writes, include even the
+		// newest records in the checksums.
 		upTo = math.MaxUint64
 	}
 	for i, uid := range others {

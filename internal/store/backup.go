@@ -31,9 +31,9 @@ const metadataFileName = series.MetadataFileName
 // data against the cluster.
 const keyFromBackup = "node/copied"
 
-// BackupMetadata is the metadata file of a checkpoint. Most fields are for human readers, because the engine's files
-// contain the same information. It is written first, so metadata without a finished engine directory indicates
-// an interrupted backup or copy.
+// BackupMetadata is the metadata file of a checkpoint. Most fields are for human readers, because the engine's
+// files contain the same information. The metadata file is written before the engine's files. If it exists without
+// a finished engine directory, the backup or copy was interrupted.
 type BackupMetadata struct {
 	Node      string    `json:"node"`
 	UID       uint64    `json:"uid,string"`
@@ -231,8 +231,9 @@ func (s *Store) checkDirIsNotParentOfBackups() error {
 	return nil
 }
 
-// checkNotParentOrChildOfDataDir returns an error if dir is one level above or below a node's directory. It would otherwise open as
-// a new, empty node and might replace the intended node.
+// checkNotParentOrChildOfDataDir returns an error if dir is one level above or below a node's directory. Opening
+// such a mistyped path would create a new, empty node, which might then take the intended node's place in the
+// cluster.
 func checkNotParentOrChildOfDataDir(fsys vfs.FS, dir string) error {
 	above := path.Join(filename.ToPortable(dir), "..")
 	below := DataDir(dir)
@@ -330,8 +331,8 @@ func NewestByEpoch(dirs []*DirSummary) *DirSummary {
 // OwnedPartitions returns the partitions that can be restored from backup c. newest is the most recent of the
 // backups being restored.
 //
-// It omits partitions that gained an owner after the backup, while the cluster was still empty. Such an owner took
-// over without copying from c's node.
+// A node that joins an empty cluster takes over partitions without copying from their previous owners. Partitions
+// that were taken over in this way after backup c was made are omitted.
 func (c *DirSummary) OwnedPartitions(newest *DirSummary) ring.Set {
 	return c.Place.Owned.Without(newest.Place.partitionsReassignedWithoutCopy(c.Place.Epoch, newest.Chain))
 }
@@ -377,8 +378,8 @@ func (s *Store) loadDirSummary(fsys vfs.FS, damaged []lsm.Range) (c *DirSummary,
 	c.Lacking = max(metadata.Lacking, c.Place.Held.Intersect(missed.Union(pending).Union(c.Incomplete)).Len())
 	switch {
 	case metadata.Ready:
-		// Date the data by the time of the backup. That is valid only because a majority had confirmed that the
-		// data directory was not an old copy.
+		// Treat the data as current at the time of the backup. That is safe here, because a majority had confirmed
+		// that the node's data directory was not an old copy.
 		c.Taken = metadata.Taken
 		c.Estimated = false
 	case s.Clock.StampAtStartup() > 0:

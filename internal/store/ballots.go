@@ -80,8 +80,8 @@ func (b *PaxosPromises) restorePromisesAfterRestart() {
 // RecordProcessStart tells the Paxos acceptor when this process started. The acceptor has no memory of the writes
 // that arrived before then. Call it once the local clock has been checked against other members.
 //
-// Until this call, the acceptor estimates the start time from the saved upper bound on timestamps, which may be far
-// too late, or too early if an idle node accepted a write just before it crashed.
+// Until this call, the acceptor derives the start time from the saved upper bound on timestamps. That estimate
+// can be far too late. It can also be too early, if an idle node accepted a write just before crashing.
 func (b *PaxosPromises) RecordProcessStart(ago time.Duration) {
 	if !b.restarted.Load() {
 		return
@@ -138,9 +138,9 @@ func (b *PaxosPromises) makePromiseDurableLocked(ctx context.Context, ballot uin
 // raiseRangePromisesLocked promises a Paxos ballot for every key in the partitions. This covers promises
 // that the node has lost, or that former owners made. Store.changing must be held.
 //
-// Set mayHaveSkippedOwner if the data may have been copied from only some of the owners. The other owners may have
-// accepted proposals that this node has never seen, so it assumes, as after a crash, that unknown proposals up to
-// ballot may still take effect.
+// Set mayHaveSkippedOwner unless the data is known to have been copied from all owners. A skipped owner could hold
+// an accepted proposal that this node has never seen. This node then assumes, as after a crash, that unknown
+// proposals up to ballot can still take effect.
 func (b *PaxosPromises) raiseRangePromisesLocked(partitions ring.Set, ballot uint64, mayHaveSkippedOwner bool) error {
 	place := b.store.Place()
 	if !place.Strong() || partitions.Len() == 0 {
@@ -200,9 +200,9 @@ func (b *PaxosPromises) endStaleLeases(old *Place) {
 
 // MustWaitForClock reports whether a request with the given timestamp should be delayed instead of rejected.
 //
-// After a crash, this node treats a ballot slightly in the future as promised for all keys. A rejected sender would
-// advance its clock to that ballot, and so spread the skew. Requests therefore wait until the ballot's time has
-// come.
+// Ballots are timestamps. After a crash, this node treats a ballot slightly in the future as promised for all keys.
+// A rejection would make the sender advance its own clock to that future time. To avoid this, requests wait until
+// the current time has reached the ballot.
 func (b *PaxosPromises) MustWaitForClock(token, stamp uint64) bool {
 	return !b.AllPromisesBelow(stamp) && stamp <= b.PromisedBallotForRange(token) && b.store.Clock.TimestampAtNowPlus(time.Millisecond) < b.PromisedBallotForRange(token)
 }
@@ -220,8 +220,9 @@ func (b *PaxosPromises) acceptOrRejectWrite(rec *lsm.Record) (rejectedBy vclock.
 	return b.VoteOrReject(rec.Token, rec.Max, rec.Newer, run.Now)
 }
 
-// newerDotForReadRepair is called when a read repair delivers write d. newer is the dot of a newer local
-// write, or zero. It returns newer if d's coordinator may still retry d, and otherwise zero.
+// newerDotForReadRepair decides whether to tell a reader that write d, which its read repair has delivered, is
+// already overwritten here. newer is the ID of the overwriting local write, or zero. The result is that ID if d's
+// coordinator may still retry d, and otherwise zero.
 //
 // The reader needs this warning to avoid the following anomaly (rule: read-once):
 //   - One read returns d's value, and a second read returns the newer value.
@@ -239,9 +240,9 @@ func (b *PaxosPromises) newerDotForReadRepair(token uint64, d, newer vclock.Dot)
 	return newer
 }
 
-// Checking whether a Paxos promise can be discarded may take a disk read. Promises older than youngPromiseAge
-// rarely become obsolete before the next tombstone GC, so their keys are read from disk only on one in
-// fullSweepEvery sweeps. If the promise table is over half full, they are read on every sweep.
+// These constants limit the disk reads of the periodic sweep that discards obsolete Paxos promises. A promise older
+// than youngPromiseAge rarely becomes obsolete before the next tombstone GC, so its key is read from disk only once
+// every fullSweepEvery sweeps. The limit is lifted while the promise table is over half full.
 const (
 	youngPromiseAge = time.Second
 	fullSweepEvery  = 32
@@ -341,8 +342,8 @@ func (b *PaxosPromises) blocksTombstoneGC(partitions ring.Set, horizon uint64) b
 	hasMissed := func(p paxos.Promise) bool {
 		return rising.Has(s.Place().Ring.Partition(p.Token)) && b.localRecordSatisfies([]byte(p.Key), true, isMissed)
 	}
-	// Check the per-key promises first. A concurrent sweep may replace one of them with a promise for a range of
-	// keys, and in the opposite order both checks could miss it.
+	// Check the per-key promises first. A concurrent sweep may replace a per-key promise with one for a range of
+	// keys. In the opposite order, a promise replaced between the two checks would be missed by both.
 	return slices.ContainsFunc(b.PromisesSentToProposers(horizon), hasMissed) || horizon < b.MaxLostPromise()
 }
 

@@ -167,8 +167,9 @@ func (d *DataLossTracker) PrepareRecovery() (DataLoss, error) {
 	}
 	err := s.Horizons.ResetHorizons(partitions)
 	if err == nil && partitions.Len() > 0 {
-		// Stop retaining tombstones for the backup archive. Some of them may have been lost with the data, and
-		// cannot be recovered if the other owners have purged them.
+		// Stop retaining tombstones for the backup archive, because the retained set can no longer be trusted to be
+		// complete. Tombstones that were lost with the data cannot be recovered once the other owners have purged
+		// their copies.
 		err = s.Hold.Release()
 	}
 	if err == nil {
@@ -244,7 +245,8 @@ func (d *DataLossTracker) MarkRecovered(l DataLoss, partitions ring.Set, horizon
 	}
 	if err != nil {
 		// Recovery failed, so reset the tombstone GC horizons that were just copied from the other owners.
-		// Otherwise the next attempt would assume that older tombstones are purged, and skip them.
+		// Otherwise the next attempt would treat the tombstones below those horizons as already purged, and would
+		// not fetch them.
 		t.resetHorizons(partitions)
 		return err
 	}
@@ -351,8 +353,9 @@ func (d *DataLossTracker) RestoreSystemKeys(l DataLoss, repairOtherMetadata func
 // detectLostUnsyncedWrites marks all partitions as missing data if the node crashed while using an asynchronous
 // sync policy (rule: unsynced-lost). It also saves whether this run uses such a policy.
 //
-// Checkpoints are exempt, although they also lack a clean shutdown, and are handled as outdated copies instead.
-// They must keep their tombstone GC horizons, or a restore from several checkpoints could resurrect deleted keys.
+// A node started from a checkpoint also looks as if it had crashed, but is handled as an outdated copy instead.
+// That preserves its tombstone GC horizons. A restore from several checkpoints needs the horizons to tell deleted
+// keys from missing keys, or it could resurrect deleted ones.
 func (d *DataLossTracker) detectLostUnsyncedWrites() (err error) {
 	s := d.store
 	isAsync := s.cfg.Sync != lsm.SyncAlways
@@ -437,11 +440,11 @@ func (d *DataLossTracker) beginReplacingLostNode(place *Place) ([]SystemKeyUpdat
 	return []SystemKeyUpdate{flagKeyUpdate(keyReplacing), flagKeyUpdate(keyMetadataLost)}, nil
 }
 
-// BlockWritesIfReplacingNode does nothing unless this node is replacing a lost member. It then blocks writes to the
+// BlockWritesIfReplacingNode applies only to a node that is replacing a lost member. It blocks writes to the
 // partitions whose data has not been recovered yet.
 //
 // A flag on disk lets the replacement continue after a restart, and is removed once all partitions are recovered.
-// If corruption may have erased the flag, it is assumed to be set.
+// If metadata was lost to corruption, a missing flag counts as set.
 func (d *DataLossTracker) BlockWritesIfReplacingNode() error {
 	s := d.store
 	begun := s.Keys.Get(keyReplacing) != nil

@@ -1,28 +1,28 @@
 // Package store mediates all access to a node's local data. It also tracks which writes the node must reject, which
 // tombstones it may purge, and which data it may have lost.
 //
-//	Open, Close            the engine and the state loaded from it          store.go
-//	ApplyWrite             writing records                                  write.go, noop.go
-//	Read                   reading records                                  read.go, record.go
-//	Place                  the current epoch and the owned partitions       place.go, fence.go
-//	GCHorizons             closed timestamps and GC watermarks              horizons.go
-//	PartitionChecksums     checksums of the writes above the horizons       sums.go
-//	PaxosPromises          the Paxos acceptor's state across restarts       ballots.go
-//	ExpiryWatermark        the latest deadline known to have passed         watermark.go
-//	DataLossTracker        data that may be missing locally                 damage.go, staledir.go
-//	PartitionMoves         gaining and dropping partitions                  moves.go
-//	                       cross-node checks of horizons and moves          horizons_checks.go, moves_checks.go
-//	OutboxEntry            hints stored for other owners                    outbox.go
-//	LocalNode, SystemKeys  the node's identity and metadata                 identity.go, keys.go
-//	MembershipConflict     setting a directory aside to rejoin              rejoin.go
-//	Checkpoint             backups and their metadata                       backup.go, backup_series.go
-//	OfflineStore           engines that a restore reads and fills           restore.go
-//	RetentionPin           the archive's write feed and retention pin       archive.go
-//	EraseDeletedValues     removing dead values from the files              erase.go
-//	UnarchivedTimestampBounds  timestamp bounds of the unarchived writes        logfloors.go
-//	(checks)               test-only checks of replies against stored data  checks.go
-//	Clock                  timestamps that never go backwards               package clock
-//	Throttle               pacing of background work                        package throttle
+//	Open, Close                opening the engine and loading the saved state     store.go
+//	ApplyWrite                 writing records                                    write.go, noop.go
+//	Read                       reading records                                    read.go, record.go
+//	Place                      the current epoch and the owned partitions         place.go, fence.go
+//	GCHorizons                 deciding when tombstones may be purged             horizons.go
+//	PartitionChecksums         checksums of recent writes, for anti-entropy       sums.go
+//	PaxosPromises              the Paxos acceptor's state across restarts         ballots.go
+//	ExpiryWatermark            the time up to which TTLs have expired             watermark.go
+//	DataLossTracker            data that may be missing locally                   damage.go, staledir.go
+//	PartitionMoves             gaining and dropping partitions                    moves.go
+//	                           test-only checks of tombstone GC and moves         horizons_checks.go, moves_checks.go
+//	OutboxEntry                hints stored for other owners                      outbox.go
+//	LocalNode, SystemKeys      the node's identity and metadata                   identity.go, keys.go
+//	MembershipConflict         setting old data aside to rejoin as an empty node  rejoin.go
+//	Checkpoint                 backups and their metadata                         backup.go, backup_series.go
+//	OfflineStore               the source and target directories of a restore     restore.go
+//	RetentionPin               keeping tombstones until they are archived         archive.go
+//	EraseDeletedValues         erasing deleted and overwritten values from disk   erase.go
+//	UnarchivedTimestampBounds  finding what remains to be archived after a crash  logfloors.go
+//	(checks)                   test-only checks of replies against stored data    checks.go
+//	Clock                      timestamps that never go backwards                 package clock
+//	Throttle                   pacing of background work                          package throttle
 //
 // Three timestamps of a partition appear throughout the package:
 //   - The closed timestamp. This node accepts no new write at or below it.

@@ -72,8 +72,8 @@ func HorizonDot(stamp uint64) vclock.Dot {
 // (Promised), and tombstones may be purged up to the GC horizon (Recorded).
 func (h *GCHorizons) ForPartition(partition int) replica.Horizon {
 	t := h.currentTable()
-	// Load the GC horizon first. Otherwise a concurrent update could make it appear later than the timestamp up to
-	// which writes are rejected, which must never happen.
+	// The returned GC horizon must never exceed the returned closed timestamp, up to which writes are rejected.
+	// Load the horizon first, so that this holds even if both advance between the two loads.
 	recorded := t.gcHorizons[partition].Load()
 	return replica.Horizon{Promised: t.closed[partition].Load(), Recorded: recorded}
 }

@@ -100,8 +100,9 @@ func (m *PartitionMoves) stateForEpoch(old, place *Place) (st *moveState, gains 
 		if !defences.DropFirst {
 			st.leftover = nil
 		}
-		// Check whether the data directory was rolled back to an older copy. It was if the node owns a partition
-		// that it has no record of receiving, or has no record that other nodes joined it.
+		// Check for two signs that the data directory was rolled back to an older copy:
+		//   - The node owns a partition, but has no record of receiving its data.
+		//   - The node remembers being the only member, and has no record of admitting the others.
 		ownsUnreceived := place.Owned.Without(old.Owned).Without(before.received).Len() > 0 && defences.AwaitPulls
 		missedGrowth := old.hasMissedNodeJoins(place) && len(place.Ring.Owners(0)) > 1
 		if ownsUnreceived || missedGrowth {

@@ -56,8 +56,8 @@ func (c *LocalRecord) NeedsConfirmationForRead(q *replica.Request) bool {
 	if (c.Contested && defences.ContestedReads) || (c.Missed && !q.Repair) {
 		return true
 	}
-	// A value that Paxos has proposed is final only once a majority has accepted it. That is in doubt if its round
-	// is unfinished, or if this node discarded a Paxos promise during the read.
+	// A value proposed by Paxos is final only once a majority has accepted it. This node cannot assume that the
+	// value is final if the key has an unfinished Paxos round, or if a Paxos promise was discarded during the read.
 	return (c.Contested || c.PromiseDropped) && paxos.HasValueProposedByPaxos(&c.Record)
 }
 
@@ -68,8 +68,9 @@ func (s *Store) VisitRecordIfInMemory(key []byte, use func(LocalRecord)) (used b
 	return s.visitInMemory(lsm.Token(key), key, true, use)
 }
 
-// VisitRecordForPrepare is like VisitRecordIfInMemory, but leaves ReadUncertainty zero. A Paxos prepare gets that
-// from MarkRecordSentToProposer instead.
+// VisitRecordForPrepare is like VisitRecordIfInMemory, for answering a Paxos prepare request. It does not check
+// whether an unfinished Paxos round may change the record, and leaves ReadUncertainty zero. The caller gets that
+// information from MarkRecordSentToProposer.
 func (s *Store) VisitRecordForPrepare(token uint64, key []byte, use func(LocalRecord)) (used bool) {
 	return s.visitInMemory(token, key, false, use)
 }

@@ -177,9 +177,9 @@ func (l *RestoreProgress) beginLoading(first *Place) []SystemKeyUpdate {
 	return []SystemKeyUpdate{{keyLoading, first.Owned}}
 }
 
-// resumeLoading continues a restore that a restart interrupted. If corruption has made the progress unknown, the
-// node recovers from the other owners instead, because loading a partition twice could resurrect keys deleted in
-// between.
+// resumeLoading continues a restore that a restart interrupted. If the saved progress was lost to corruption, the
+// node recovers from the other owners instead. Loading a partition from the backup a second time could resurrect
+// keys that were deleted after the first load.
 func (l *RestoreProgress) resumeLoading(place *Place) error {
 	s := l.store
 	if place.Origin == "" {

@@ -116,8 +116,9 @@ func (s *Store) markDirectoryStale() error {
 		}
 	}
 	if len(added) != 1 {
-		// Marking the directory as outdated should have added exactly one damaged range. A second range may mean
-		// that a file was lost at the same moment. The two kinds look alike, so treat them all as real data loss.
+		// Marking the directory as outdated should have added exactly one damaged range. A second range may come
+		// from a file that was lost at the same moment. There is no way to tell which range is which, so treat all
+		// of them as real data loss.
 		return nil
 	}
 	next.staleMarkers = append(s.loadStaleDirState().staleMarkers, added...)

@@ -28,9 +28,9 @@ type expiredTTLDeadline struct {
 	keepUntil time.Time // when every clock will have passed the deadline, in monotonic time
 }
 
-// restartExpiryWindow identifies the values whose TTL ends within MaxClockOffset of this node's restart. They may
-// look live by the local clock, although the node reported them as expired before the restart, following a peer's
-// faster clock.
+// restartExpiryWindow identifies the values whose TTL ends within MaxClockOffset of this node's restart. Before the
+// restart, the node may have reported such a value as expired because a peer's clock was ahead of its own. After
+// the restart, the value could look live again by the local clock.
 type restartExpiryWindow struct {
 	minDeadline, maxDeadline int64     // in Unix milliseconds
 	maxStamp                 uint64    // Values with a higher timestamp were written after the restart.

@@ -176,9 +176,9 @@ func (s *Store) ApplyWrite(w *WriteBatch) WriteResult {
 	return Handled
 }
 
-// needsRetryTracking reports whether this node must remember whether rec was ever the key's newest version here.
-// The coordinator needs that fact before it retries the write with a new timestamp: if a reader has seen the write,
-// a retry would apply it twice (rule: plain-once).
+// needsRetryTracking reports whether this node must keep track of rec becoming the key's newest version here. Once
+// that has happened, a reader may have seen the write. The coordinator needs to know this, because retrying such a
+// write with a new timestamp could apply it twice (rule: plain-once).
 //
 // This applies to last-writer-wins and Paxos writes, including copies from repair, until the client's call has
 // timed out.

@@ -10,11 +10,11 @@
 //	dismissed <--------------------------------------------------- lost
 //
 //
-//	roles.go     the next epoch, and when an owner is declared lost
+//	roles.go     planning role changes, and deciding when an owner is declared lost
 //	owners.go    which instance becomes an owner or replaces one
 //	ordinals.go  moving ownership back to the lowest ordinals of a StatefulSet
 //	stop.go      when a stopping instance may close
-//	queue.go     how long stopping owners and the current move have waited
+//	queue.go     whether to restart a partition move when more owners begin to stop
 //	instance.go  what each member reports about itself
 //
 // The functions are pure. Their inputs are an epoch and the members' reports for that epoch. Package move collects

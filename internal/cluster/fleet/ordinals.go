@@ -22,8 +22,9 @@ func comparePodOrdinals(e *topology.Epoch, a, b int) int {
 	return cmp.Or(len(e.Members[a].ID)-len(e.Members[b].ID), a-b)
 }
 
-// findOwnerWithHigherPodOrdinal returns the owner with the highest StatefulSet ordinal above the member's, if any. To
-// keep zones balanced, it considers only owners in the member's zone or in a zone with more owners.
+// findOwnerWithHigherPodOrdinal returns an owner that the member could replace. It picks the owner with the highest
+// StatefulSet ordinal, provided that this ordinal is above the member's. To keep zones balanced, the owner must be
+// in the member's zone, or in a zone that has more owners than the member's zone.
 func findOwnerWithHigherPodOrdinal(e *topology.Epoch, member int, owners []int) (owner int, ok bool) {
 	zone := func(j int) string { return e.Standing(j).Goal.Zone }
 	inZone := map[string]int{}
@@ -71,8 +72,8 @@ func ShouldMoveToLowerPodOrdinal(e *topology.Epoch) bool {
 	return false
 }
 
-// ownersAreStable reports whether all owners in a data centre respond and none is stopping or leaving. Data moves
-// back to lower StatefulSet ordinals only then, because replacing an owner is more urgent.
+// ownersAreStable reports whether all owners in a data centre respond and none is stopping or leaving. If not,
+// replacing the affected owner takes priority over moving data to pods with lower StatefulSet ordinals.
 func (p *rolePlanner) ownersAreStable(centreMembers []int) bool {
 	return !slices.ContainsFunc(centreMembers, func(i int) bool {
 		return p.isOwner(i) && (!p.members[i].Answered || p.next[i].Stop != 0 || p.next[i].Leaving)

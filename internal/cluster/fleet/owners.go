@@ -41,9 +41,9 @@ func (p *rolePlanner) chooseOwners(centreMembers []int) {
 	replicas := cmp.Or(p.GoalN, p.Ring.N())
 	minOwners := max(p.policy.Owners, replicas)
 	ranks := map[int]ownerRank{}
-	// kept is the number of owners below which even stopping or unreachable owners keep their data. It is normally
-	// the replication factor. If no member is healthy, moving data gains nothing, so it is the full configured
-	// number.
+	// kept is the minimum number of owners to retain, even if that means retaining stopping or unreachable ones. It
+	// is normally the replication factor. If no member is healthy, moving data gains nothing, so the configured
+	// number of owners is retained.
 	kept := minOwners
 	for _, i := range centreMembers {
 		ranks[i] = p.rankMember(i, ownerBytes)

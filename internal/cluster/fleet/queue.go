@@ -34,12 +34,12 @@ func (q *HandoverQueue) ObserveEpoch(now time.Time, e *topology.Epoch) {
 	q.stops = stops
 }
 
-// ShouldRestartMove reports whether to restart the running partition move so that it also covers owners that began
-// to shut down after it started. Otherwise they must wait for the next move.
+// ShouldRestartMove reports whether to restart the running partition move in order to include owners that have
+// begun to shut down in the meantime. Without a restart, those owners must wait for the next move.
 //
-// A restart wastes the time that the owners in the running move have already waited. It is worthwhile if that is
-// less than the move still needs. A move is assumed to take half the shutdown grace period. If it is faster, both
-// choices finish in time.
+// A restart wastes the time that the stopping owners have waited so far. It is chosen if that time is shorter than
+// the running move's remaining time. The estimate assumes that a move takes half the shutdown grace period. If
+// moves take less than that, either choice finishes in time.
 func (q *HandoverQueue) ShouldRestartMove(now time.Time, e *topology.Epoch, grace time.Duration) bool {
 	if e.Move == nil {
 		return false

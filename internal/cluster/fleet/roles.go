@@ -15,9 +15,9 @@ import (
 // reconnect, and much shorter than a shutdown grace period.
 const urgentReplaceAfter = 3 * time.Second
 
-// successorTimeout is how long a standby that is taking over a stopping owner's data may be unreachable by a
-// majority before another is chosen. It tolerates a missed poll, because the stopping owner may not have time to
-// copy its data again.
+// successorTimeout applies to a standby that is taking over a stopping owner's data. If a majority cannot reach the
+// standby for this long, another standby is chosen. The timeout outlasts one missed poll, because the stopping
+// owner may not have time to send its data a second time.
 const successorTimeout = time.Second
 
 // A rolePlanner holds the inputs and the partial result of one PlanRoles call.
@@ -46,8 +46,8 @@ func PlanRoles(e *topology.Epoch, members []Member, canSpare func(ids []string) 
 		}
 		return next, nil, err
 	}
-	// Postpone turning off automatic role assignment while a standby is unreachable or stopping. Standbys become
-	// owners only at the moment when it is turned off, so that standby would never get data.
+	// Postpone turning off automatic role assignment while a standby is unreachable or stopping. Turning it off
+	// promotes the standbys to owners in a single step, and a standby that missed that step would never get data.
 	if s.policy.Owners == 0 && s.anyMember(func(i int) bool { return !s.isOwner(i) && (!members[i].Answered || members[i].Stop != 0) }) {
 		s.policy = e.Policy
 	}

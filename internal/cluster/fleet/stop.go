@@ -90,11 +90,11 @@ func AreMostEphemeralOwnersStopping(e *topology.Epoch) bool {
 	return e.Policy.Owners > 0 && !e.Policy.Persistent && stopping > all/2
 }
 
-// ShouldAbandonPartitionMove reports whether the running partition move cannot save the cluster: all owners are
-// about to stop and lose their disks, and they would still be a majority of the owners after the move.
+// ShouldAbandonPartitionMove reports whether the running partition move is futile. That is the case if all current
+// owners are about to stop and lose their disks, and the new owners would be only a minority after the move.
 //
-// It is then better to let new nodes restore the cluster from its archive. They would not do so while a few
-// successors own data, even though those are too few to serve.
+// Finishing such a move would leave the cluster stuck. The new owners would be too few to serve, yet their presence
+// would keep new nodes from restoring the cluster from its archive.
 func ShouldAbandonPartitionMove(e *topology.Epoch) bool {
 	stopping, all := countStopping(e, func(i int) bool { return e.Members[i].Weight > 0 })
 	stoppingAfter, allAfter := countStopping(e, func(i int) bool { return e.Target().Nodes()[i].Weight > 0 })

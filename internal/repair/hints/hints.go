@@ -130,8 +130,9 @@ func Open(life *run.Lifecycle, st *store.Store, cl *cluster.Cluster, maxBytesPer
 			h.handoff.Kept(hint.Target, 1, e.Size())
 			h.minSloppyStamp = min(h.minSloppyStamp, sloppyHintTimestamp(&hint))
 			if hint.Counted {
-				// A sloppy-quorum hint may be the only copy of an acknowledged write, so this node must not count
-				// as empty when another node joins.
+				// Mark this node as having data, because a sloppy-quorum hint may be the only copy of an
+				// acknowledged write. Otherwise the cluster could seem empty, and a new node would join without
+				// copying any data.
 				st.JoinFence.MarkHasData()
 			}
 		} else if mark, err := replica.DecodeMark(e.Key); err == nil {
@@ -172,8 +173,9 @@ func (h *Hints) StoreSloppyHint(epoch uint64, rec replica.KeyRecord, owners []ui
 		// the cluster would never redirect the hint to the new owners.
 		done(replica.NotReady)
 	case h.store.Damage.IsReplacingLostNode():
-		// Reject the hint, because it could resurrect a deleted key. This node replaces a lost node, and does not
-		// know up to which timestamp that node had agreed to the purging of tombstones.
+		// Reject the hint. This node replaces a lost node, and does not know which tombstones the lost node had
+		// agreed to have purged. If the hint is older than one of those tombstones, it could resurrect the deleted
+		// key.
 		done(replica.NotReady)
 	default:
 		h.enqueue(missedWrite{KeyRecord: rec, owners: owners, epoch: epoch, sloppy: true, done: done})

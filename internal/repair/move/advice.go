@@ -99,8 +99,8 @@ func (s *pollResult) forcedRecoveryAdvice() error {
 // errUseArchive advises restoring the backup archive. That is better than a forced recovery, because the archive
 // contains the writes that only the lost members had.
 //
-// The advice includes AllowPartial, to keep the writes that the survivors have accepted since. Too few owners have
-// archived those writes for a normal restore to include them.
+// The advice includes AllowPartial, to keep the writes that the surviving members have accepted since the loss. A
+// normal restore would omit those writes, because too few owners have archived them.
 var errUseArchive = wording.Errorf("stop all members and restore the archive. " +
 	"To do so, start empty nodes with {Options.RestoreFrom|--restore-from} and " +
 	"{AllowPartial|--allow-partial}, which also keeps the writes since the loss. Keep the old directories until that has worked")
@@ -146,8 +146,8 @@ const lossReportTimeout = 400 * time.Millisecond
 const syncedLossesKey = "s"
 
 // dataLossAdvice returns advice if all owners of some partitions are up but have lost data, so that none can
-// recover. The owners do not merge their remaining data automatically, because keys whose tombstones were purged
-// could reappear.
+// recover. The owners do not merge their remaining data automatically, because that could resurrect deleted keys:
+// one owner may still have a value whose tombstone the others have purged.
 func (m *Mover) dataLossAdvice(ctx context.Context, s *pollResult) error {
 	countUnrecoverable := func(incomplete, lostSynced []replica.Report) int {
 		return s.Ring.Select(func(p int) bool {
@@ -195,9 +195,9 @@ func (m *Mover) requestDataLossReports(v *cluster.View, lossFilter string) func(
 	}
 }
 
-// withLinkOutageWarning prefixes the advice with a warning if a whole data centre does not answer. The cause is
-// more often a broken link than lost nodes, and a data centre that is removed while it runs keeps acknowledging
-// writes.
+// withLinkOutageWarning prefixes the advice with a warning if a whole data centre does not answer. Usually only the
+// link is broken, and the nodes are still running. If the operator removed them, they would keep acknowledging
+// writes that never reach the rest of the cluster.
 func (s *pollResult) withLinkOutageWarning(advice error) error {
 	goneIDs := s.missingMemberIDs()
 	for _, n := range s.Nodes {

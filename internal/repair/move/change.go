@@ -25,8 +25,9 @@ import (
 type MembershipChange struct {
 	mover   *Mover
 	request ChangeRequest
-	// Insist lets a removal finish even if the leaving member goes down while it hands over its data. By default
-	// the removal then waits for the member, and skips the handover only if the member was down from the start.
+	// Insist lets a removal finish even if the leaving member goes down while it hands over its data. Without
+	// Insist, the removal waits for that member to come back. A member that was down from the start is removed
+	// without a handover either way.
 	Insist bool
 
 	began time.Time
@@ -275,8 +276,9 @@ func (c *MembershipChange) isComplete(v *cluster.View) (done bool, err error) {
 		done = done && v.AtGoal(v.Ring.Index(g.ID))
 	}
 	for _, id := range goals.Leave {
-		// A member that is still listed has not been removed yet. However, a node that has itself left gets no more
-		// membership updates. It counts the removal as done once the member is in the last stage of leaving.
+		// This member is still listed, so normally its removal is not done. The exception is if this node has
+		// itself left the cluster, and so will never see the final member list. It is then enough that the member
+		// has reached the last stage of leaving.
 		done = done && v.Self < 0 && v.Departing(v.Ring.Index(id))
 	}
 	if goals.N == 0 && goals.Goals == nil && c.removed == nil {

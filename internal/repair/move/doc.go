@@ -2,17 +2,17 @@
 // which epoch comes next. This package requests changes, collects the members' reports, and streams the data.
 // DESIGN.md explains the design.
 //
-//	request  a caller's change, from validation to completion    change.go
-//	         agreeing on an epoch, an intent or a format         agree.go
-//	         changed options; recovery from a lost majority      options.go, recover.go
-//	plan     the resulting replica count and the bytes to send   plan.go
-//	advise   what the operator should do about missing members   advice.go
-//	poll     collecting each member's report                     poll.go
-//	drive    proposing the next epoch                            drive.go
-//	roles    the inputs for package fleet; shutting down         roles.go
-//	stream   copying partitions from their old owners            stream.go, prefetch.go, page.go
-//	         serving them as an old owner                        source.go
-//	rebuild  streaming to a node that replaces a lost one        rebuild.go
+//	request  running a membership change from validation to completion  change.go
+//	         agreeing on configuration changes and format upgrades      agree.go
+//	         applying changed options; recovering from a lost majority  options.go, recover.go
+//	plan     estimating a change's replica count and the bytes to send  plan.go
+//	advise   what the operator should do about missing members          advice.go
+//	poll     collecting each member's health and progress               poll.go
+//	drive    proposing the next step of a membership change             drive.go
+//	roles    choosing owners with package fleet; graceful shutdown      roles.go
+//	stream   copying partitions from their old owners                   stream.go, prefetch.go, page.go
+//	         sending partitions to their new owners                     source.go
+//	rebuild  streaming to a node that replaces a lost one               rebuild.go
 //
 // Rules:
 //   - The epoch contains all the state of a change, so any voter can continue it after any restart.

@@ -26,8 +26,9 @@ type partitionCursor struct {
 	// the owner furthest along in tombstone GC, because one that is behind may still hold deleted values. Zero
 	// means the default order.
 	firstSourceUID uint64
-	// horizon is the partition's tombstone GC state, which this node inherits from the old owners. It combines
-	// their highest closed timestamp (Promised) with the lowest GC horizon (Recorded) of any page's main source.
+	// horizon is the partition's tombstone GC state, which this node inherits from the old owners:
+	//   - Promised is the highest timestamp up to which any old owner rejects new writes.
+	//   - Recorded is the lowest GC horizon among the owners that sent the bulk of a page.
 	horizon replica.Horizon
 }
 
@@ -126,8 +127,8 @@ type pageRequest struct {
 }
 
 // fetchPage fetches one token range from all source owners and merges their replies. The first source sends all its
-// records. The others send only what it lacks above the tombstone GC horizon, since older records are the same on
-// all owners.
+// records. The others send only the records that the first source lacks. They skip records up to the tombstone GC
+// horizon, which are the same on all owners.
 //
 // The caller must combine the page's tombstone GC state with that of earlier pages.
 func (x *partitionStreamer) fetchPage(r pageRequest) (*streamedPage, error) {

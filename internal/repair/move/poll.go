@@ -184,9 +184,9 @@ func (s *pollResult) unresponsiveAmong(ids []string) []string {
 	})
 }
 
-// partitionsAtRisk returns the partitions that may lose acknowledged writes without the members in goneIDs and
-// those already declared lost. That is the case if the remaining intact owners do not overlap every write quorum.
-// Quorums within one data centre count too, if it has several owners.
+// partitionsAtRisk returns the partitions that may lose acknowledged writes if the members in goneIDs, and those
+// already declared lost, never return. A partition is at risk if some write quorum includes none of its remaining
+// owners with intact data. This also applies to the local quorums of each data centre that has several owners.
 func (s *pollResult) partitionsAtRisk(r *ring.Ring, goneIDs []string) ring.Set {
 	mostGone := func(owners []int32, p int) bool {
 		away := 0

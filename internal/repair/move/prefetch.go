@@ -224,7 +224,7 @@ func (f *pagePrefetcher) fetchRange(r pageRequest) fetchResult {
 	pg, err := f.fetchPage(r)
 	if err != nil {
 		// Treat any slow failure as a timeout. Pages that saturate a link also delay gossip, so the source may be
-		// declared down before they time out.
+		// declared down before the page request reaches its deadline.
 		return fetchResult{err: err, timedOut: errs.IsAny(err, errs.Timeout) || run.Since(began) >= f.mover.life.MaxRequest}
 	}
 	pg.took = run.Since(began)
@@ -288,16 +288,18 @@ func (d *tokenDensityEstimator) estimatePageEnd(lo, hi, bytes uint64) (lastToken
 const (
 	// pageBytes is the size of a streamed page when streaming is not throttled.
 	pageBytes = 768 << 10
-	// minThrottledPageBytes is the size to which pages shrink under client load. Every page costs each source one
-	// read per sorted run, so smaller pages would spend most of the job's share of time on those reads.
+	// minThrottledPageBytes is the size to which pages shrink under client load. Each page has a fixed cost: every
+	// sender does one read per sorted run. Below this size, that cost would use up most of the time that the
+	// throttle grants to streaming.
 	minThrottledPageBytes = pageBytes / 2
 	// A page smaller than smallPageBytes still counts as that size when pauses and memory use are computed.
 	smallPageBytes = 64 << 10
 	// bytesPerScannedRecord bounds the work for one page when most scanned records need not be sent. The sender
 	// stops after scanning (page size / bytesPerScannedRecord) records.
 	bytesPerScannedRecord = 16
-	// minBytesPerSecond is the streaming rate that throttling always allows. It is needed on a busy machine, where
-	// waiting for a CPU makes pages look expensive and would cause very long pauses.
+	// minBytesPerSecond is the streaming rate that throttling always allows. The pause after a page grows with the
+	// time that the page took, which on a busy machine includes waiting for a CPU. Without a minimum rate, the
+	// pauses could become very long.
 	minBytesPerSecond = 4 << 20
 	// assumedBytesPerSecond is one node's assumed streaming rate under client load, for estimating how long a
 	// rebalancing takes.

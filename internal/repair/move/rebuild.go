@@ -147,8 +147,8 @@ func (x *partitionStreamer) rebuildChunk(f *pagePrefetcher) error {
 }
 
 // A recentRecordBuffer collects the streamed records that are newer than the tombstone GC horizon, to be written
-// through the WAL. If they went into a rebuild's large SSTables, anti-entropy would have to read those tables to
-// find them.
+// through the WAL. This keeps them out of the large SSTables that a rebuild creates. Anti-entropy on recent records
+// can then skip those tables instead of reading them.
 type recentRecordBuffer struct {
 	minHorizon uint64 // the lowest tombstone GC horizon seen so far
 	batches    [][]replica.KeyRecord

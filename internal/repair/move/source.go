@@ -178,8 +178,9 @@ func (m *Mover) admitPageRequest(v *cluster.View, q *replica.Pull, partition int
 	case m.store.Damage.IncompletePartitions().Has(partition):
 		return errs.Damaged
 	case v.Moving(partition) && m.store.Watermark.MayHaveBeenLostInRestart():
-		// The reply must include the time up to which this node has declared values expired, but a recent restart
-		// has erased that time. Make the requester retry until the local clock has certainly passed it.
+		// The reply must say up to what time this node has treated TTLs as expired, but the node forgot that time
+		// in a recent restart. Make the requester retry until the local clock is certain to have passed the
+		// forgotten time.
 		return errs.Overloaded
 	case q.Promise > m.store.Clock.TimestampAtNowPlus(0):
 		return errs.ClockSkew

@@ -156,8 +156,8 @@ func (c *Clock) TimestampAtNowPlus(offset time.Duration) uint64 {
 // StampAheadOfWallClock returns the timestamp for the wall time plus lead. If the wall clock seems wrong, it falls
 // back to TimestampAtNowPlus.
 //
-// Prefer it to TimestampAtNowPlus when advancing the clock. Just after startup, TimestampAtNowPlus adds to the last
-// timestamp, so each advance would push the clock further ahead.
+// Use this method to choose a timestamp to advance the clock to. Just after startup, TimestampAtNowPlus counts from
+// the last timestamp instead of the wall time, so the leads of repeated advances would add up.
 func (c *Clock) StampAheadOfWallClock(lead time.Duration) uint64 {
 	if wall := c.life.Clock(); c.PhysicalTime().Sub(wall).Abs() <= c.life.MaxClockOffset {
 		return vclock.NewStamp(wall.Add(lead))
@@ -175,8 +175,9 @@ func (c *Clock) SkewAfterCrash() time.Duration {
 	return 0
 }
 
-// PreviousRunEnd returns the latest time at which this node's previous process can have exited. That is the upper
-// bound on timestamps that the process saved. If a crash has left that bound in the future, it is the current time.
+// PreviousRunEnd returns the latest time at which this node's previous process can have exited. The result is
+// normally the upper bound on timestamps that the process saved. If a crash has left that bound in the future, the
+// result is the current time.
 func (c *Clock) PreviousRunEnd() (timestamp uint64) {
 	if lead := c.SkewAfterCrash(); lead > 0 {
 		return addDurationToTimestamp(c.oldCeiling, -lead)
@@ -403,9 +404,9 @@ func (c *Clock) RaiseCeilingAboveLastStamp() error {
 
 // nextCeiling returns the upper bound on timestamps to save next, normally stamp plus timestampCeilingHeadroom.
 //
-// After a crash the clock resumes from its saved bound, which is ahead of real time. The margin is reduced by that
-// lead. Otherwise a crash loop would push the clock further ahead with each restart, and the cluster would adopt
-// that time when all members restart.
+// After a crash the clock resumes from its saved bound, and so starts ahead of real time. That skew is subtracted
+// from the headroom. Otherwise each restart in a crash loop would add to the skew, and the cluster would adopt the
+// skewed time when all members restart.
 func (c *Clock) nextCeiling(stamp uint64) TimestampCeiling {
 	lead := c.timestampCeilingHeadroom()
 	return TimestampCeiling{
@@ -443,8 +444,9 @@ func (c *Clock) Close() error {
 
 // saveCeilingLocked makes ceiling durable and then allows timestamps up to it. c.saving must be held.
 func (c *Clock) saveCeilingLocked(ceiling TimestampCeiling) error {
-	// Compute the timestamp that peers use to detect a rollback of this node's disk. The clock must never restart
-	// below it. ceiling.Stamp would not do, because Close lowers the saved ceiling again.
+	// Compute a timestamp below which the clock will never restart. Peers use it to detect a rollback of this
+	// node's disk. ceiling.Stamp gives no such guarantee, because Close lowers the saved ceiling to the last
+	// timestamp in use.
 	reached := min(c.Last(), ceiling.Stamp)
 	if err := c.save(ceiling); err != nil {
 		return errs.FromEngine(err)

@@ -213,9 +213,11 @@ func ChooseBackups(fsys vfs.FS, dirs []string, before time.Time) (chosen []strin
 	return chosen, nil
 }
 
-// newestBackupWithFallback returns the newest backup in a list sorted newest first. If its node was missing data, the newest
-// complete backup is returned too, to fill the gaps. Backups of a single-node cluster are never combined: they
-// store no GC horizons, so the older backup would resurrect deleted keys.
+// newestBackupWithFallback returns the newest backup in a list sorted newest first. If the node was missing data
+// when that backup was made, the newest complete backup is returned too, to fill the gaps.
+//
+// Backups of a single-node cluster are never combined, because they store no tombstone GC horizons. A restore could
+// not tell deleted keys from missing keys, and would bring deleted keys back from the older backup.
 func newestBackupWithFallback(backups []Backup) (dirs []string, err error) {
 	first := backups[0]
 	later := slices.IndexFunc(backups, func(b Backup) bool { return b.Numbering == "" && b.Began.After(first.Began) })

@@ -119,7 +119,8 @@ func (t *Throttle) collectWriteStatsIfDue(now time.Time) {
 	}
 	locked := t.mu.TryLock()
 	if locked {
-		// A delayed write carries its arrival time, which would move t.collectedIn back.
+		// Read the clock again. The caller's time may be the arrival time of a long-delayed write, and using it
+		// would set t.collectedIn back to an earlier interval.
 		t.collectWriteStatsIfDueLocked(run.Now())
 		t.mu.Unlock()
 	}
@@ -128,8 +129,8 @@ func (t *Throttle) collectWriteStatsIfDue(now time.Time) {
 // collectWriteStatsIfDueLocked is like collectWriteStatsIfDue, but t.mu must be held. It must precede each use of
 // t.mu.state.
 func (t *Throttle) collectWriteStatsIfDueLocked(now time.Time) {
-	// Do not collect again if the caller's time is just one interval behind. That happens when it read the
-	// clock just before the last collection.
+	// Collect the statistics once per interval. A time in the interval just before the last collection does not
+	// count as a new interval: the caller merely read the clock shortly before that collection.
 	if behind := t.collectedIn.Load() - statsIntervalNumber(now); behind < 0 || behind > 1 {
 		t.collectWriteStatsLocked(now)
 	}
