@@ -12,8 +12,8 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// These constants limit the size of a batch, the group of calls that share one Paxos ballot. A call that is
-// retrying a write which it has already sent may join even a full batch.
+// These constants limit the size of a batch, the group of calls that share one Paxos ballot. The limits do not keep
+// out a call that is retrying a write.
 const (
 	// maxBatchTime is how long a batch keeps adding calls' writes after its Paxos prepare. It must stay well below
 	// initialLease, the time for which the owners hold off competing ballots. Otherwise batches would run out of
@@ -38,8 +38,8 @@ type paxosBatch struct {
 	// A Paxos ballot number is a timestamp, normally the current time. usesLowestBallot is set if the batch writes
 	// no new value and uses the lowest possible number instead, so as not to supersede concurrent writes.
 	usesLowestBallot bool
-	// aheadOfClock is set if the Paxos ballot, a timestamp, is thought to be far enough in the future to outrank
-	// the writes in flight.
+	// aheadOfClock is set if the Paxos ballot, a timestamp, was moved far enough into the future that it should
+	// exceed the timestamps of the writes in flight.
 	aheadOfClock bool
 	readOnly     bool                // no call in the batch can write
 	found        paxos.PrepareResult // the records that came with the promises
@@ -63,8 +63,8 @@ type paxosBatch struct {
 	// this merged record.
 	replace *vclock.Set
 
-	// A batch is normally cancelled if one of its writers gives up before it is sent. uncancellable prevents that.
-	// It is set after an earlier batch was cancelled, so that a busy key still makes progress.
+	// uncancellable makes the batch go ahead even if one of its writers gives up, which normally cancels an unsent
+	// batch. The flag is set after a cancellation, so that the batches of a busy key are not cancelled forever.
 	uncancellable bool
 	// cancelled forbids sending the batch, and sent records that it was sent. The key's queueShard guards both.
 	cancelled, sent bool
@@ -210,8 +210,9 @@ func (p *paxosPhaseRunner) appendBatchableCalls(calls []*strongCall) []*strongCa
 
 // nextCallLocked returns the next call that should choose its write, or nil if the batch should end.
 //
-// A full batch still takes calls that are retrying a write. This is their last chance to learn whether the earlier
-// attempt took effect, because the batch will overwrite the evidence in the stored value's header.
+// A full batch still takes calls that are retrying a write. Such a call learns from the stored value's header
+// whether its earlier attempt took effect. The header lists only each node's last write, so this batch will
+// overwrite that entry.
 func (b *paxosBatch) nextCallLocked() *strongCall {
 	for ; b.next < len(b.calls) && !b.cancelled; b.next++ {
 		c := b.calls[b.next]

@@ -45,9 +45,9 @@ func (c *Coordinator) putCausal(ctx context.Context, w Write) (vclock.Version, e
 	return out.version, err
 }
 
-// routeCausalWrite has one of the key's owners coordinate w. A put or delete prefers this node. Updates and
-// mutations from all nodes go to the key's first healthy owner, so that they normally run one at a time. At
-// LocalOne and LocalQuorum, only owners in this data centre are asked.
+// routeCausalWrite picks one of the key's owners to coordinate w. A put or delete prefers this node. Updates and
+// mutations from all nodes go to the key's first healthy owner, so that they normally run one at a time. At the
+// consistency levels LocalOne and LocalQuorum, only owners in this data centre are asked.
 func (c *Coordinator) routeCausalWrite(ctx context.Context, w *Write) (versionedResult, error) {
 	f := w.newQuorumFailure()
 	v, deadline, err := c.beginCall(ctx)
@@ -103,8 +103,8 @@ func (c *Coordinator) coordinateCausalWrite(ctx context.Context, v *cluster.View
 	}
 	who := w.from
 	if w.Mutation != nil {
-		// Queue CRDT mutations under a different name than Updates from the same node. Otherwise a finished
-		// mutation would give up the place in the queue that an Update has reserved for its retry.
+		// The key's queue has one entry per name, so give each node's CRDT mutations a name of their own. Otherwise
+		// a finished mutation would remove the entry that an Update from the same node has reserved for its retry.
 		who += " mutation"
 	}
 	began := run.Now()
@@ -272,9 +272,9 @@ type causalAttempt struct {
 	dot                vclock.Dot
 	version            vclock.Version
 	record             replica.Record
-	// absorbedRetiredActors is set if the attempt may have shrunk a CRDT counter by adding the totals of former
-	// writers to its own. Such an attempt must be stored within the current tombstone GC round. In the next round
-	// another owner may add the same totals, which would count them twice.
+	// absorbedRetiredActors is set if the attempt was allowed to compact a CRDT counter, by moving the totals of
+	// former writers into this node's total. Only one owner may do that in each round of tombstone GC. The attempt
+	// must therefore be stored before the next round, or a second owner could add the same totals again.
 	absorbedRetiredActors bool
 	// renewsDot is set if the attempt only assigns a new dot to a mutation that has already taken effect.
 	renewsDot bool
@@ -303,8 +303,9 @@ func (c *Coordinator) applyCausalWriteLocally(
 		return step, err
 	}
 	synced := make(chan error, 1)
-	// Label the write as anti-entropy data, so that the store accepts its old siblings. They were just read from
-	// this store, and cannot resurrect a deleted value. The precondition below checks the age of the new value.
+	// The store refuses client writes with old timestamps, which could resurrect deleted values. This record's old
+	// siblings are harmless, because they were just read from the same store. Label the record as anti-entropy data
+	// to skip that check. The precondition below checks the age of the new value.
 	local := &store.WriteBatch{
 		Records: []replica.KeyRecord{{Key: unsafeKeyBytes(w.Key), Record: step.record}},
 		Epoch:   v.Number,
@@ -404,8 +405,8 @@ func (c *Coordinator) buildCausalRecord(
 // That ballot may write the key's old value again, and the old value would then survive as a sibling of the new
 // value.
 //
-// A write that needs a majority waits only briefly, because it can remove the sibling afterwards. A write at a
-// lower level waits until the ballot finishes or times out.
+// A write that needs a majority waits only briefly, because it can remove that sibling afterwards. A write that
+// needs fewer owners waits until the ballot finishes or times out.
 func (c *Coordinator) awaitPendingBallot(ctx context.Context, v *cluster.View, w *Write, deadline time.Time) {
 	replaces := w.Mutation == nil && !w.Seen.Max().IsZero()
 	if replaces && !w.needsMajority(v) {
@@ -416,8 +417,9 @@ func (c *Coordinator) awaitPendingBallot(ctx context.Context, v *cluster.View, w
 
 // newCausalDot returns the dot (timestamp and actor ID) for a causal write.
 //
-// Call it only after reading the local copy. A node that loses data takes a new actor ID. A dot issued before the
-// read could have the old ID, and would falsely claim that the record includes the lost writes.
+// Call it only after reading the local copy. A dot implies that the record includes all earlier writes of the same
+// actor, so a node that loses data takes a new actor ID. A dot issued before the read could still have the old ID,
+// although the record lacks the lost writes.
 func (c *Coordinator) newCausalDot(ctx context.Context, above uint64, deadline time.Time) (vclock.Dot, error) {
 	stamp, err := c.newTimestamp(ctx, above, deadline)
 	if err != nil {
@@ -480,8 +482,8 @@ func (c *Coordinator) commitCausalWriteWithPaxos(
 	own, err := step.record.Set()
 	call.causalRecord = &own
 	if w.Mutation != nil {
-		// This CRDT mutation began before the cluster enabled Paxos, or it would have used Paxos from the start.
-		// Give up, because a retry could apply the mutation twice.
+		// The mutation has raced with Paxos, and a retry could apply it twice, so give up. This happens only to a
+		// mutation that began before the cluster enabled Paxos. Later ones use Paxos from the start.
 		err = errOutcomeUnknown
 	}
 	if err != nil {

@@ -80,8 +80,9 @@ func (c *Coordinator) assertPrepareFoundChosenRecord(key string, found *paxos.Pr
 	}
 }
 
-// assertNoChosenValueDerivesFrom asserts that no value chosen by Paxos was computed from w, a Quorum write that is about
-// to be retried with a new timestamp. Otherwise the retry would apply w twice.
+// assertNoChosenValueDerivesFrom asserts that no value chosen by Paxos was computed from w, which is about to be
+// retried with a new timestamp. Otherwise the retry would apply w twice. Only writes at consistency level Quorum
+// are checked.
 func (c *Coordinator) assertNoChosenValueDerivesFrom(w *Write, newer vclock.Dot) {
 	ghost := invariants.CurrentGhostState()
 	atMajority := w.Level == Quorum && !w.newQuorumFailure().sloppy

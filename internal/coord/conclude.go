@@ -132,9 +132,9 @@ func (b *paxosBatch) summarizeLocked(q *keyQueue) paxos.BatchSummary {
 
 // markWritesSentLocked tells every queued call that the batch is being sent.
 //
-// Calls outside the batch need to know too. A value's header lists only the last applied write of each node
-// (rule: receipts), so this batch may erase the proof that their earlier writes took effect. They must then report an
-// unknown outcome instead of writing twice (TestCallThatSitsOutABatchLosesItsReceipt).
+// Calls outside the batch need to know too. A call learns from the value's header whether its earlier attempt took
+// effect. The header lists only each node's last write (rule: receipts), so this batch may overwrite that entry.
+// The call must then report an unknown outcome instead of writing twice (TestCallThatSitsOutABatchLosesItsReceipt).
 func (b *paxosBatch) markWritesSentLocked(q *keyQueue) {
 	b.sent = true
 	for _, call := range q.calls {
@@ -151,7 +151,7 @@ func (b *paxosBatch) markWritesSentLocked(q *keyQueue) {
 // replaces, if they fit the size limit. The siblings must stay stored until the new value is chosen
 // (rule: replace-when-chosen). Otherwise a write could be lost (TestSimLosingBallotKeepsLowWrites):
 //
-//  1. A causal write at level One is acknowledged, and only owner A has it.
+//  1. A causal write at consistency level One is acknowledged, and only owner A has it.
 //  2. Ballot 10 reads that write and computes a new value. The accept reaches only A, and replaces the write.
 //  3. Owners B and C choose ballot 20, which has seen neither value and overwrites the value of ballot 10.
 func (b *paxosBatch) buildRecordForAccept(record vclock.Set) vclock.Set {

@@ -19,14 +19,14 @@ import (
 // deletion is the tombstone that a delete proposes through Paxos.
 var deletion = paxos.ProposedValue{Sibling: vclock.Sibling{Tombstone: true}}
 
-// A strongPut holds the state of a put, a delete or a Touch at the level Strong in one allocation.
+// A strongPut holds, in one allocation, the state of a linearizable put, delete or Touch (a change of TTL).
 type strongPut struct {
 	call  strongCall
 	write Write
 }
 
-// putStrong performs a put, a delete or a Touch at the level Strong. If a condition does not hold the
-// error is a ConflictError, or errs.NotFound for a Touch.
+// putStrong performs a put, delete or Touch (a change of TTL) through Paxos. It returns a ConflictError if the
+// write's condition does not hold, and errs.NotFound if a Touch finds no value.
 func (c *Coordinator) putStrong(ctx context.Context, w *Write) (vclock.Version, error) {
 	deadline, err := c.life.Deadline(ctx)
 	if err != nil {
@@ -90,8 +90,9 @@ func (c *Coordinator) conditionFailsLocally(w *Write) (refused bool) {
 	return refused
 }
 
-// conditionClearlyHolds is a shortcut for the usual cases of checkCondition, which needs no decoded set. A false
-// result means nothing. w must have IfAbsent or IfUnchanged set.
+// conditionClearlyHolds is a fast path for checkCondition that avoids decoding the record. If it returns true, w's
+// condition holds. If it returns false, the caller must run the full check. w must have IfAbsent or IfUnchanged
+// set.
 func conditionClearlyHolds(w *Write, stored *replica.Record, now func() time.Time) bool {
 	r := paxos.ToClientRecord(*stored)
 	switch {
@@ -103,9 +104,9 @@ func conditionClearlyHolds(w *Write, stored *replica.Record, now func() time.Tim
 	return r.Dot == w.Seen.Max() && !siblings.IsExpired(vclock.Sibling{Deadline: r.Deadline}, now()) && len(w.Seen.Past.V) == 0
 }
 
-// precheckCondition tries to reject a conditional write without running Paxos. It fails the write if the local copy
-// violates the condition and a Strong read confirms that. This keeps clients that poll for a lock from preempting
-// the ballots of the lock's holder.
+// precheckCondition tries to reject a conditional write without running Paxos. If the condition fails on the local
+// copy, and a linearizable read confirms that, it returns the write's error. Without this check, clients that poll
+// for a lock would keep preempting the Paxos ballots of the lock's holder.
 func (c *Coordinator) precheckCondition(ctx context.Context, w *Write) error {
 	if !c.conditionFailsLocally(w) {
 		return c.replicateSessionWrites(ctx, w)
@@ -129,9 +130,9 @@ func (c *Coordinator) precheckCondition(ctx context.Context, w *Write) error {
 	return err
 }
 
-// replicateSessionWrites copies the writes that the caller's session has seen to a majority of the owners, where
-// the next Paxos prepare will find them. It relies on the read repair of a Quorum read. A Strong read would cost
-// more, because it may run Paxos even for an absent key.
+// replicateSessionWrites makes sure that the next Paxos prepare finds the writes that the caller's session has
+// seen. It reads the key at consistency level Quorum, so that read repair copies those writes to a majority.
+// Consistency level Strong would be more expensive, because it may run Paxos even for an absent key.
 //
 // A failed read is an error only if w is conditional.
 func (c *Coordinator) replicateSessionWrites(ctx context.Context, w *Write) error {
@@ -145,8 +146,9 @@ func (c *Coordinator) replicateSessionWrites(ctx context.Context, w *Write) erro
 	return nil
 }
 
-// readRepairIfLevelAll lets a call at All see writes that only one owner holds. A Paxos ballot reads only a
-// majority, so a read at All first copies such writes to a majority.
+// readRepairIfLevelAll reads the key from every owner if w has consistency level All. Such a call must see even a
+// write that only one owner holds, but Paxos reads just a majority. The read's repair copies that write to a
+// majority, where Paxos will find it.
 func (c *Coordinator) readRepairIfLevelAll(ctx context.Context, w *Write) error {
 	if w.Level != All {
 		return nil
@@ -205,8 +207,8 @@ func (p *strongPut) decideWrite(set vclock.Set, now time.Time) strongCallDecisio
 	*value = paxos.ProposedValue{Sibling: vclock.Sibling{Tombstone: w.Op == OpDelete, Value: w.Value, Deadline: w.ExpiryMillis(now)}}
 	switch {
 	case w.Touch:
-		// Touch changes only the TTL, and keeps the value's version. A causal delete of that version then still
-		// removes the value.
+		// Touch changes only the TTL, so keep the value's version. A client that read the value before the Touch
+		// can then still delete it by that version.
 		value.Dot = alive[0].Dot
 		value.Value = alive[0].Value
 		value.Causal = needsCausalMerge(set, alive, value.Value)
@@ -223,8 +225,8 @@ func (p *strongPut) decideWrite(set vclock.Set, now time.Time) strongCallDecisio
 	return strongCallDecision{write: value}
 }
 
-// decideToWriteNoValue returns a decision in which the call writes no value and returns callerErr to its
-// caller. If the key's value has expired, the decision also deletes it. Otherwise a node with a slower clock could
+// decideToWriteNoValue returns a decision in which the call writes no value and returns callerErr to its caller. If
+// the key's value has expired, the decision also deletes that value, so that a node whose clock is behind cannot
 // still read it.
 func decideToWriteNoValue(set vclock.Set, now time.Time, callerErr error) strongCallDecision {
 	return strongCallDecision{answer: callerErr, expire: siblings.AllExpired(set, now)}

@@ -20,8 +20,8 @@ type expiryConfirmation struct {
 	targets            []cluster.Target
 	need               replica.Need
 	confirmed, refused uint64
-	// answered has a bit for each owner that has checked its copy and will treat the value as expired from now on,
-	// whether or not its copy matched.
+	// answered has a bit for each owner that has agreed to treat the value as expired from now on. That includes
+	// owners that hold a different record than the read found.
 	answered uint64
 }
 
@@ -49,7 +49,7 @@ func (c *Coordinator) CanConfirmExpiries() bool { return !c.cluster.View().AnyBe
 
 // ConfirmExpiries asks the owners, in one round trip, to confirm that recently expired values can never be read
 // again (rule: read-expiry). expiredIndexes selects those values in keys and got. The result lists the indexes that
-// no majority has confirmed. attempt counts from 0, and each attempt waits twice as long for silent owners.
+// no majority has confirmed. attempt counts from 0, and the timeout doubles with each attempt.
 func (c *Coordinator) ConfirmExpiries(ctx context.Context, keys []string, got []GetResult, expiredIndexes []int, attempt int) (unconfirmed []int) {
 	deadline, ended := c.life.Deadline(ctx)
 	v, err := c.ViewForRead(ctx, Quorum, deadline)

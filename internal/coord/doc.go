@@ -2,23 +2,26 @@
 // which the root package turns into items. DESIGN.md and BALLOTS.md explain the design.
 //
 //	reads           get.go, readcall.go, readrepair.go; readstep.go chooses the next step
-//	                readballot.go resolves a contested read with a Paxos ballot
+//	                readballot.go runs Paxos for a read whose result may not be committed
 //	                expiry.go and confirm.go keep an expired value from reappearing
-//	                fullread.go handles read repairs that full volumes refuse
-//	writes          write.go chooses the plain, causal or ballot path
+//	                fullread.go handles read repairs that fail because disks are full
+//	writes          write.go chooses between a plain (last-writer-wins), causal or Paxos write
 //	                fullwrite.go refuses a value if too few owners have free space
-//	plain writes    plain.go, writecall.go, tally.go; ../paxos/write.go has their states
+//	plain writes    plain.go retries a write, writecall.go sends it, and tally.go counts the replies
+//	                ../paxos/write.go decides what follows each attempt
 //	causal writes   causal.go, update_causal.go
-//	strong calls    conditions.go, update.go; stopwatch.go times an Update's function
+//	strong calls    conditions.go and update.go run conditional writes and Updates through Paxos
+//	                stopwatch.go times an Update's function
 //	                mutate.go and renew.go change counters, sets and maps
-//	ballots         propose.go is one call, and queue.go the calls that wait for one key
+//	ballots         propose.go takes one call through Paxos, and queue.go queues the calls for each key
 //	                slowfunctions.go reorders a queue whose Updates are slow
-//	                batch.go lets calls share a ballot, and conclude.go gets their result chosen
-//	                retries.go picks each ballot and its lease; phase.go picks the goroutine that waits
-//	                ballot.go sends the messages; ../paxos/batch.go has the states
+//	                batch.go lets calls share a ballot, and conclude.go commits their combined result
+//	                retries.go picks each ballot and its lease
+//	                phase.go decides which goroutine runs a prepare or accept
+//	                ballot.go sends the Paxos messages; ../paxos/batch.go decides a batch's next step
 //	many keys       getmany.go, putmany.go, ownerbatch.go, scan.go, scan_pages.go, scan_merge.go
-//	forwarding      forward.go
-//	quorums         level.go, targets.go
+//	forwarding      forward.go asks another node to coordinate a call
+//	quorums         level.go defines the consistency levels, and targets.go picks the owners to ask
 //	errors          failure.go
 //	slow calls      waits.go records which owners were late
 //	memory          buffer.go pools large values, and copier.go copies multi-key results
@@ -31,11 +34,11 @@
 // value. If the record may have been read before the Put replaced it, the Update's outcome is unknown.
 //
 // Rules:
-//   - Answers count only within one epoch. A call that meets a newer epoch retries in it.
+//   - Answers count only within one epoch. A call that learns of a newer epoch retries with that epoch's owners.
 //   - A quorum read returns only what a quorum holds (rule: write-back).
 //   - A causal write is synced at one owner before it is sent (rule: causal-chain).
 //   - A failure says whether anything may have been stored (rule: known-outcome).
-//   - A strong call answers only from a chosen record, even if it writes nothing (rule: seal).
+//   - A strong call bases its result on a record that Paxos has chosen, even if it writes nothing (rule: seal).
 //   - A call checks whether its write took effect before repeating it (rule: receipts).
 //   - A plain put allocates nothing, and neither it nor a get starts a timer.
 //

@@ -15,9 +15,12 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// An expired value can briefly reappear in two ways. A node whose clock is behind may still return it, or a Paxos
-// write that read it before it expired may extend its TTL. So before a majority read reports the key as absent, it
-// asks the owners to confirm the expiry. If they cannot, it deletes the value through Paxos (rule: read-expiry).
+// An expired value can briefly reappear in two ways:
+//   - A node whose clock is behind still returns the value.
+//   - A Paxos write reads the value just before the expiry, and then extends the TTL.
+//
+// So a majority read asks the owners to confirm the expiry before it reports the key as absent. Without that
+// confirmation, the read deletes the value through Paxos (rule: read-expiry).
 
 // HasJustExpired reports whether rec, which has no live value, expired so recently that its value could still
 // reappear. If so, a read at the given level must call ConfirmExpiries or DeleteExpired before it answers.
@@ -34,8 +37,9 @@ func (c *Coordinator) HasJustExpired(key string, level Level, rec replica.Record
 		// write. The expired value therefore cannot reappear.
 		return false
 	}
-	// Accept that a last-writer-wins value may briefly reappear if it was written at a weak level such as One.
-	// Preventing that may take a delete through Paxos, which could discard newer writes that only a minority holds.
+	// A last-writer-wins value that was written without a majority, as at consistency level One, is allowed to
+	// reappear briefly after it expires. Preventing that may take a delete through Paxos, which could overwrite
+	// newer writes that only a minority holds.
 	if !rec.Causal && !rec.Dot.Strong() && paxos.RetryClassOf(rec.Dot) == paxos.LowLevel {
 		return false
 	}
@@ -105,8 +109,9 @@ func (c *Coordinator) DeleteExpired(ctx context.Context, key string, read GetRes
 	got, err := runPaxosRead(func() *strongCall {
 		call := c.newStrongCall(ctx, OpGet, key, Quorum, deadline)
 		call.above = read.Dot.Stamp
-		// For a last-writer-wins value, mark the call as read-only to give it the lowest possible Paxos ballot. The
-		// ballot is also the delete's timestamp, and a low one lets newer writes survive.
+		// The delete's timestamp will be its Paxos ballot. For a last-writer-wins value, that timestamp should be
+		// as low as possible, so that the delete does not overwrite later puts. Marking the call as read-only
+		// selects the lowest ballot.
 		call.readOnly = !read.Causal
 		// If a later write replaces the key, it does not matter whether this delete took effect first. Report
 		// success in that case, instead of an unknown outcome.
@@ -127,8 +132,9 @@ func (c *Coordinator) DeleteExpired(ctx context.Context, key string, read GetRes
 // decideToDeleteIfExpired returns a decision that deletes the key's value if it has expired.
 //
 // For a causal value, the delete normally removes only the siblings that were read, so that concurrent writes
-// survive. If the record still holds the inputs of a merged CRDT, the delete overwrites everything instead.
-// Otherwise those inputs could become visible again (rule: replace-when-chosen).
+// survive. The exception is a CRDT that is still stored next to the siblings from which it was merged. The CRDT
+// hides those siblings, so the delete overwrites the whole record to keep them from reappearing
+// (rule: replace-when-chosen).
 func decideToDeleteIfExpired(prepared *paxos.PrepareResult, now time.Time) strongCallDecision {
 	d := decideToWriteNoValue(prepared.Set, now, nil)
 	if d.expire && !prepared.IsPlain() && !siblings.HasMergedSiblings(prepared.Set) {

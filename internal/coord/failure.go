@@ -133,7 +133,8 @@ func (e QuorumFailure) ErrorWithCause(cause error) error {
 }
 
 // commonReplicaError returns the kind of error that all failed replicas share, or nil. If all copies are corrupt it
-// returns errs.DataLoss, except at a local level, where another data centre may have a good copy.
+// returns errs.DataLoss. The consistency levels LocalOne and LocalQuorum are an exception, because another data
+// centre may have a good copy.
 func (e *QuorumFailure) commonReplicaError() error {
 	undamaged := func(r ReplicaError) bool { return !errors.Is(r.Err, errs.Damaged) }
 	allDamaged := len(e.Replicas) > 0 && !slices.ContainsFunc(e.Replicas, undamaged)
@@ -168,8 +169,8 @@ func downReplicas(targets []cluster.Target) []ReplicaError {
 	return out
 }
 
-// QuorumFailureCause returns why a call did not meet its level: too many owners failed, the context was cancelled, or time
-// ran out.
+// QuorumFailureCause returns why a call got fewer answers than its consistency level requires: too many owners
+// failed, the context was cancelled, or time ran out.
 func QuorumFailureCause(ctx context.Context, v replica.Verdict) error {
 	switch {
 	case v == replica.Impossible:

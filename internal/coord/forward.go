@@ -37,7 +37,8 @@ func (c *Coordinator) mustForwardWrites() bool {
 }
 
 // forwardOnClockSkew asks another member to coordinate a last-writer-wins write or, with OpGet, a read. It prefers
-// members in this data centre, and among them the key's owners. At a local level it never asks another data centre.
+// members in this data centre, and among them the key's owners. At the consistency levels LocalOne and LocalQuorum,
+// it never asks another data centre.
 func (c *Coordinator) forwardOnClockSkew(ctx context.Context, w Write) (versionedResult, error) {
 	f := w.newQuorumFailure()
 	v, deadline, err := c.beginCall(ctx)
@@ -83,9 +84,9 @@ func (c *Coordinator) tryCoordinatorsInTurn(
 			continue
 		}
 		began := run.Now()
-		// Candidates from index n on seemed to hang, and were moved to the end. If one still hangs, only a causal
-		// write waits for it. Other calls fail fast, because the client can retry them at any node with a good
-		// clock.
+		// Candidates from index n on seemed to hang, and were moved to the end. Skip those that still hang, unless
+		// this is a causal write. Other calls are forwarded only because this node's clock is wrong, so they can
+		// fail fast and let the client try another node.
 		skip := i >= n && !w.Causal && c.cluster.ProbeTimesOut(ctx, t.Node)
 		switch {
 		case t.Down:

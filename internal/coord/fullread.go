@@ -13,10 +13,10 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// This file handles reads whose read repair fails because disks are full. The last owner with free space may store
-// a write that the other owners refuse. A read that finds this record first tries a quorum without that owner.
-// Failing that, it re-proposes the record through Paxos, which full owners accept. That is the last resort, because
-// it uses the space reserved for deletes (rule: refused-write-back).
+// This file handles reads whose read repair fails because disks are full. That happens when only one owner had
+// space to store a write. A read that finds such a write first tries a quorum without that owner. As a last resort,
+// the read commits the write through Paxos. Owners with full disks accept that proposal, but store it in the space
+// reserved for deletes (rule: refused-write-back).
 
 // A refusedReadRepair is the state of a read whose read repair was refused, usually because disks are full. The
 // read retries without the owners that have the newer record, in the hope that the remaining owners agree.
@@ -84,16 +84,16 @@ func (c *Coordinator) fallBackToPaxosIfDiskFull(f *QuorumFailure, out *readResul
 	if !allowed {
 		return stepFail, refusal
 	}
-	// At levels above Quorum, make the Paxos prepare ask all live owners. Such a read must return even a record
-	// that only one owner holds, which a majority could miss.
+	// At a consistency level such as All, a read must return even a record that only one owner holds. A majority
+	// could miss that record, so make the Paxos prepare ask all live owners.
 	out.repairRefused = f.Level != Quorum && f.Level != Strong
 	return stepBallot, nil
 }
 
 const (
-	// minReproposalBytes is the fixed part of the budget for read repairs that full disks have refused, and that go
-	// through Paxos instead. Such writes need a budget because they use the space reserved for deletes, about 5% of
-	// the engine's table size.
+	// minReproposalBytes is the minimum budget for read repairs on full disks. Such repairs go through Paxos, which
+	// may use the space reserved for deletes (about 5% of the engine's table size). The budget keeps them from
+	// using up that space.
 	minReproposalBytes = 128 << 10
 	// reproposalBudgetDivisor sets the fraction of the node's stored bytes that is added to the budget for read
 	// repairs on full disks.

@@ -81,9 +81,9 @@ func (c *Coordinator) Get(ctx context.Context, key string, level Level, beforeWa
 	return got, err
 }
 
-// growStackForRead grows a new goroutine's stack to the size that a read needs, which is less than run.GrowStack
-// reserves. Growing early is cheap, because there are few frames to copy. Callers pass false for useFrame, so that
-// the large local array takes up stack space but is never zeroed.
+// growStackForRead grows a new goroutine's stack to the size that a read needs, by declaring a large local array.
+// (run.GrowStack would reserve more than that.) Growing early is cheap, because there are few frames to copy.
+// Callers pass false for useFrame, which saves zeroing the array.
 //
 //go:noinline
 func growStackForRead(useFrame bool) {
@@ -193,8 +193,8 @@ func (c *Coordinator) getFromOwners(ctx context.Context, r *readRetryState, star
 		}
 		ownCopySuffices := f.Required == 1 && targets[0].Local() && level != Strong
 		if ownCopySuffices {
-			// Reading the disk on the caller's goroutine is cheaper, but cannot be interrupted. Do so only if there
-			// is no other owner, the context never ends, and the disk has been fast.
+			// Reading the disk on the caller's goroutine is cheaper than using a worker, but cannot be interrupted.
+			// Do so only if the key has no other owner, the context never ends, and the disk has been fast.
 			var diskDeadline *time.Time
 			_, hasDeadline := ctx.Deadline()
 			if len(targets) == 1 && ctx.Done() == nil && !hasDeadline && c.store.IsDiskResponsive(start) {
@@ -246,8 +246,8 @@ func (r *readRetryState) askOwners(
 		call.excluded = append(call.excluded, r.bypass.full.ownersToSkipOnRetry(targets, need)...)
 	}
 	if r.search == askedOthers || r.bypass.full != nil {
-		// This attempt is only an optimization: it looks for a quorum among other owners, which would save a Paxos
-		// round or a read repair. Use a short timeout, in case those owners hang.
+		// This attempt skips some owners, in the hope that the rest agree and no Paxos round or read repair is
+		// needed. That is only an optimization, so use a short timeout in case an owner hangs.
 		call.optional = true
 		until = run.Earlier(until, run.Now().Add(alternateQuorumTimeout(targets, need, r.deadline)))
 	}
@@ -325,8 +325,8 @@ func (c *Coordinator) beginNextReadStep(
 		c.owner.Waits.Record(f.Key, activity.OtherCalls, began)
 	case stepBallot:
 		err = nil
-		// At levels above Quorum, run read repair before Paxos. The prepare asks only a majority, and could miss
-		// writes that this read found at the other owners.
+		// At a consistency level such as All, the read may have found a write that only a minority holds. A Paxos
+		// prepare asks just a majority and could miss that write, so spread it by read repair first.
 		if out.Verdict == replica.Done && f.Level != Quorum && f.Level != Strong {
 			out.needsBallot = true
 			var again bool
@@ -347,8 +347,8 @@ func (c *Coordinator) beginNextReadStep(
 // prepareRereadAfterNewerWrite prepares to read again after read repair found that an owner has a newer write. It fails if
 // the read's deadline has passed.
 //
-// A read asks only some owners, and could keep missing the newer write. After reading the same outdated record
-// twice, it therefore asks only the owners that took part in the last read or its repair.
+// A read asks only some owners, and could keep missing the newer write. If two attempts find the same outdated
+// record, the next attempt therefore asks only the owners that returned that record or answered its repair.
 func (r *readRetryState) prepareRereadAfterNewerWrite(ctx context.Context, targets []cluster.Target, out *readResult) error {
 	if out.Dot == r.lastOverwritten {
 		r.search = askedOthers
@@ -422,8 +422,9 @@ func (c *Coordinator) summarizeReadAttempt(
 	return facts, err
 }
 
-// isRecordCommitted reports whether a majority holds the record that was read, and no unfinished Paxos ballot can undo it.
-// It returns false for a very slow read, during which an owner may have lost the record and recovered without it.
+// isRecordCommitted reports whether a majority holds the record that was read, and no unfinished Paxos ballot can
+// undo the record. The result is false if the read took so long that an owner could have answered, lost its copy,
+// and returned to service in the meantime.
 //
 // During a partition move, ballots at the new owners are ignored, because every ballot also needs a majority of the
 // old owners.
@@ -465,8 +466,9 @@ func (c *Coordinator) ViewForRead(ctx context.Context, level Level, deadline tim
 	return c.cluster.ServingView()
 }
 
-// CanReadWithoutMajority reports whether this node has failed to reach a majority of the cluster since it started,
-// but may still serve a read at the given level. Only levels that need a single copy qualify.
+// CanReadWithoutMajority reports whether this node may serve a read although it has not reached a majority of the
+// cluster since it started. That is allowed only at consistency levels that need a single copy. The result is false
+// on a node that is ready.
 func (c *Coordinator) CanReadWithoutMajority(level Level) bool {
 	return (level == One || level == LocalOne || level == AtLeast+1) && c.cluster.IsStrandedWithoutMajority()
 }
@@ -488,9 +490,9 @@ func (c *Coordinator) getLocal(ctx context.Context, key string, diskDeadline *ti
 	return got, ok && err == nil
 }
 
-// levelForSession returns the consistency level to use for key in session s, which may be nil. A session remembers
-// versions for a limited number of keys. If it has no room for this key, a level below a majority is raised to
-// Quorum, so that the session still reads its own writes.
+// levelForSession returns the consistency level to use for key in session s, which may be nil. A session tracks
+// only a limited number of keys. For any further key, a level that needs less than a majority is raised to Quorum,
+// so that the session still reads its own writes.
 func (c *Coordinator) levelForSession(s *session.Session, key string, level Level) Level {
 	v := c.cluster.View()
 	if s.CanTrack(key) || v == nil {
@@ -503,8 +505,8 @@ func (c *Coordinator) levelForSession(s *session.Session, key string, level Leve
 	return level
 }
 
-// getInSession reads the key at the given level. If the result is older than what the context's session has seen,
-// it retries at Quorum and then at All.
+// getInSession reads the key at the given consistency level. If the result lacks a write that the session in ctx
+// has already seen, the read is repeated at consistency level Quorum and, if necessary, at level All.
 func (c *Coordinator) getInSession(ctx context.Context, key string, level Level) (GetResult, error) {
 	s := session.FromContext(ctx)
 	if s == nil {

@@ -75,8 +75,9 @@ func planRead(v *cluster.View, partition int, level Level, now time.Time) *readP
 	return plan
 }
 
-// needsLocalAnswer reports whether the owners that are asked first form a quorum only together with this node. Only
-// then may the others omit their values. If the local disk hangs, the owner that is asked instead sends them.
+// needsLocalAnswer reports whether the read's initial requests can reach a quorum only with this node's answer. In
+// that case the local copy supplies the values, and the remote owners may omit theirs. If the local disk hangs, the
+// read asks one more owner, which does send values.
 func (p *readPlan) needsLocalAnswer() bool { return p.targets[0].Local() && p.first == p.need.Count }
 
 // A keyReadState tracks one key of a batched read. It only detects whether all answers are equal, which needs far less

@@ -43,8 +43,8 @@ func (c Level) String() string {
 	return fmt.Sprintf("level %d", uint8(c))
 }
 
-// MinRequiredAnswers returns the minimum number of answers for a key with the given number of owners. It fails if they can
-// never meet the level.
+// MinRequiredAnswers returns the minimum number of answers that this consistency level requires for a key with the
+// given number of owners. It fails if the level is unknown or needs more owners than that.
 func (c Level) MinRequiredAnswers(owners int) (int, error) {
 	need := 0
 	switch {
@@ -112,8 +112,8 @@ func (c Level) quorumGroups(targets []cluster.Target, ownerMask uint64) (groups 
 	return groups, nil
 }
 
-// NeedsMajority reports whether the level requires at least a majority of the owners. It is false for One, even
-// with a single owner.
+// NeedsMajority reports whether this consistency level requires at least a majority of the owners. The result for
+// the level named One is always false, even if the key has a single owner.
 func (c Level) NeedsMajority(owners int) bool {
 	if c > AtLeast+1 {
 		return int(c-AtLeast) >= replica.Majority(owners)
@@ -124,10 +124,11 @@ func (c Level) NeedsMajority(owners int) bool {
 // isLocal reports whether the level counts only the owners in this node's data centre.
 func (c Level) isLocal() bool { return c == LocalOne || c == LocalQuorum }
 
-// ignoresForgottenPromises reports whether a read at this level disregards Paxos promises that an owner may have
-// forgotten in a crash. LocalOne and LocalQuorum do. Otherwise they would have to run Paxos after a crash, which
-// needs the other data centres.
+// ignoresForgottenPromises reports whether a read at this consistency level trusts an owner that has lost its Paxos
+// promises in a crash. That is true of the levels LocalOne and LocalQuorum. Verifying the owner's answer would take
+// a Paxos round, which would make these reads depend on other data centres.
 func (c Level) ignoresForgottenPromises() bool { return c.isLocal() }
 
-// countsPerDataCentre reports whether owners are counted within data centres.
+// countsPerDataCentre reports whether this consistency level counts answers per data centre, rather than across the
+// whole cluster.
 func (c Level) countsPerDataCentre() bool { return c.isLocal() || c == EachQuorum }

@@ -23,8 +23,8 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// Mutate changes the counter, set or map at a key. If w.ReturnsValue is set, it returns the record as the change
-// left it. It may modify w.
+// Mutate changes the counter, set or map at a key, and may modify w. If w.ReturnsValue is set, the result is the
+// key's record right after the change.
 func (c *Coordinator) Mutate(ctx context.Context, w *Write) (result replica.Record, err error) {
 	c.Counts.Updates.Add(1)
 	deadline, err := c.life.Deadline(ctx)
@@ -44,9 +44,9 @@ func (c *Coordinator) Mutate(ctx context.Context, w *Write) (result replica.Reco
 func (c *Coordinator) mutate(ctx context.Context, w *Write, deadline time.Time) (result replica.Record, err error) {
 	w.Level = c.levelForSession(session.FromContext(ctx), w.Key, w.Level)
 	proposes := c.writePathOf(w) == ballotPath
-	// A mutation must build on every write that the caller has seen. Paxos reads only a majority, so it can miss a
-	// write that the caller saw in its session or at a level such as All. In those cases read the key first, so
-	// that read repair copies the write to a majority.
+	// A mutation must build on every write that the caller has seen. The caller may have seen a write that only a
+	// minority holds, through its session or by reading at a consistency level such as All. Paxos could miss that
+	// write, so read the key first and let read repair copy the write to a majority.
 	readsMore := c.cfg.Read == All || c.cfg.Read == EachQuorum || c.cfg.Read > AtLeast+1
 	if !proposes || session.HasSeen(ctx, w.Key) || readsMore {
 		var cancel context.CancelFunc
@@ -134,8 +134,8 @@ func (c *Coordinator) MutateCausal(ctx context.Context, w Write, priorRead repli
 	return c.mutateCausal(ctx, &w)
 }
 
-// mutateCausal implements MutateCausal, working on a copy of original. If the caller made that copy, it would also
-// enlarge the stack of mutations that go through Paxos.
+// mutateCausal implements MutateCausal. It copies original itself, which keeps that large struct off the stack of
+// mutations that go through Paxos instead.
 func (c *Coordinator) mutateCausal(ctx context.Context, original *Write) (replica.Record, error) {
 	w := *original
 	w.Op = OpUpdate
@@ -204,9 +204,9 @@ func (c *Coordinator) buildMutationRecord(
 	return step, nil
 }
 
-// valuesIncludeMutation reports whether a live value already contains the effect of a mutation attempt. Even an
-// overwritten attempt can survive, because a later mutation may have built on its result. It returns
-// errOutcomeUnknown if the attempt is too old for the value's causal context to tell.
+// valuesIncludeMutation reports whether a live value already contains the effect of an earlier attempt of a
+// mutation. That is possible even if the attempt was overwritten, because another mutation may have built on it
+// first. The error is errOutcomeUnknown if the value no longer tracks individual writes as old as the attempt.
 func valuesIncludeMutation(alive []vclock.Sibling, attempt vclock.Dot) (included bool, err error) {
 	for _, s := range alive {
 		state, _ := crdt.Decode(s.Value) // A value that is not a CRDT has an empty context.
@@ -246,11 +246,12 @@ func assignNewDotToMutation(w *Write, set vclock.Set, now time.Time, newDot dotI
 		// attempt, so its old total is unreliable. Give up.
 		return vclock.Sibling{}, errOutcomeUnknown
 	}
-	// Adding the new dot to the CRDT's version vector claims that the CRDT includes all earlier mutations from this
-	// node. A concurrent put may have erased some of them, and their callers must not report success.
+	// A concurrent put may have erased other mutations from this node. Their callers look in the CRDT's version
+	// vector to learn the outcome. The new dot will cover those mutations there, so the callers could wrongly
+	// report success.
 	//
-	// The claim is true if the CRDT already has a write that this node made after the put. Otherwise record the put
-	// in the CRDT's context, which makes those callers report an unknown outcome.
+	// Nothing is missing if the CRDT already has a write that this node made after the put. Otherwise record the
+	// put in the CRDT's context, which makes those callers report an unknown outcome.
 	hasAll := state.Context().Contains(vclock.Dot{Stamp: set.Floor.Stamp + 1, Actor: dot.Actor})
 	if !hasAll {
 		state = state.See(set.History)
@@ -374,9 +375,9 @@ func convertNumberToCounterAndApply(dst []byte, w *Write, number int64, seen vcl
 		return vclock.Sibling{}, fmt.Errorf("%w: key %s has a plain number; to make it a counter, add to it once at the level quorum",
 			errs.WrongType, group.Quote(w.Key))
 	}
-	// Add the initial number with the same request ID (idempotency key) that the Redis server uses, so that a
-	// concurrent conversion does not count it twice. It needs its own dot, because w.Mutation may have a request ID
-	// too.
+	// Start the counter with an increment by number. Give that increment the request ID (idempotency key) that the
+	// Redis server uses, so that a concurrent conversion does not add the number twice. The increment needs its own
+	// dot, because w.Mutation may have a request ID too.
 	start := crdt.Mutation{Kind: crdt.CounterKind, Delta: number, Request: "\x00" + strconv.FormatInt(number, 10)}
 	counter, err := crdt.State{}.Apply(start, paxos.WriteIDForBallot(dot.Stamp-1))
 	if err == nil {
@@ -402,11 +403,11 @@ func isEmptySet(value []byte, previousContext vclock.History, mutationID vclock.
 }
 
 // retiredActorFilter returns a predicate that selects the actors (writer IDs) that will never write again. A CRDT
-// counter keeps one total per actor, and would grow with every restart unless a write folded the retired totals
-// into its own. See crdt/DESIGN.md.
+// counter keeps one total per actor, and would grow with every restart. To prevent that, a writer moves the totals
+// of retired actors into its own total. See crdt/DESIGN.md.
 //
-// If two owners folded the same total, it would count twice. Each round of tombstone GC therefore selects one of
-// the owners to which mutations are routed. At all other owners the result is nil.
+// If two owners moved the same total, it would count twice. So in each round of tombstone GC, only one of the
+// owners that coordinate mutations gets a predicate. The others get nil.
 func (c *Coordinator) retiredActorFilter(v *cluster.View, partition int, attempt *causalAttempt) (isRetired func(vclock.Dot) bool) {
 	if v.Moving(partition) {
 		return nil

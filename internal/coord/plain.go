@@ -33,9 +33,9 @@ type plainWrite struct {
 	// held is the key's record according to the last read that checked whether this write took effect.
 	held vclock.Set
 
-	// responders lists the UIDs of the owners that answered an earlier attempt in respondersEpoch. They cannot
-	// force another retry, because any newer write that they report now is concurrent with this call
-	// (rule: superseded).
+	// responders lists the UIDs of the owners that answered an earlier attempt in respondersEpoch. If one of these
+	// owners now reports a newer write, that write arrived during this call. Concurrent writes may take effect in
+	// either order, so no further retry is needed (rule: superseded).
 	responders      []uint64
 	respondersEpoch uint64
 }
@@ -46,7 +46,7 @@ func (c *Coordinator) putPlain(ctx context.Context, w *Write) (none vclock.Versi
 	f := w.newQuorumFailure()
 	v, deadline, err := c.beginCall(ctx)
 	if w.mayBeStored && errs.IsAny(err, errs.NotReady) {
-		// This is the retry of a write that was first sent in a batch. Some owners may already have it, so let it
+		// This write was first sent as part of a batch, and some owners may already have stored it. Let the retry
 		// finish although the node has stopped accepting new calls.
 		v, err = c.cluster.ViewForRunningCall()
 	}
@@ -109,8 +109,9 @@ func (c *Coordinator) sendPlainWrite(
 	}
 	switch {
 	case w.state == paxos.Tracing:
-		// This attempt asks the owners whether readers could have seen the write, which they report in their
-		// rejections. Clear the mask of earlier responders, whose rejections would be counted as acknowledgements.
+		// The purpose of this attempt is to collect the owners' rejections, which say whether readers could have
+		// seen the write. A rejection from an owner in heard would be counted as an acknowledgement, so clear that
+		// mask.
 		heard = 0
 	case paxos.RetryClassOf(w.sent.Dot) == paxos.Final:
 		heard = math.MaxUint64
@@ -154,9 +155,9 @@ func (c *Coordinator) chooseNextWriteStep(w *Write, out *writeResult, epoch uint
 	return step
 }
 
-// chooseWriteStepByReading reads the key to learn whether a write took effect, after it conflicted with a Paxos ballot
-// or got too few answers. Simply retrying could apply it twice. For example, repeating the delete of a lock key
-// could remove the lock of the next holder.
+// chooseWriteStepByReading reads the key to learn whether w took effect. It is used after w has conflicted with a
+// Paxos ballot or received too few answers. Simply retrying could apply w twice. For example, repeating the delete
+// of a lock key could remove the lock of the next holder.
 func (c *Coordinator) chooseWriteStepByReading(ctx context.Context, w *Write, f *QuorumFailure) (paxos.WriteStep, error) {
 	f.Unknown = true
 	got, err := c.GetWithoutCountingRead(ctx, w.Key, Quorum)
@@ -238,8 +239,8 @@ func PlainVersion(d vclock.Dot) vclock.Version { return vclock.Version{Past: vcl
 // chooseRetryClass classifies a last-writer-wins write by whether it needs a majority, and whether a retry may
 // still raise its timestamp.
 //
-// The timestamp is final once a quorum has answered earlier attempts, because their answers revealed every write
-// that completed before the call.
+// A write's timestamp must exceed that of every write that completed before the call. Once a quorum has answered
+// earlier attempts, all those writes are known, so the next timestamp is final.
 func chooseRetryClass(needsMajority, quorumHasAnswered bool) paxos.RetryClass {
 	switch {
 	case !needsMajority:

@@ -67,8 +67,8 @@ type strongCall struct {
 	// calls are batched only with each other, because one proposal cannot both merge existing writes and write a
 	// new value.
 	causalRecord *vclock.Set
-	// absenceIsFinal makes a "not found" result binding, as a Strong get requires: an earlier failed write that
-	// survives on a minority of the owners must never surface afterwards.
+	// absenceIsFinal is set for a linearizable Get. Once such a call has reported "not found", an earlier failed
+	// write must never take effect, even if a minority of the owners still holds it.
 	absenceIsFinal bool
 	// waitsForAll requires a promise from every live owner, because the call must find a record that only a
 	// minority may hold.
@@ -77,8 +77,8 @@ type strongCall struct {
 	above uint64
 	// lease is how long the call may block other calls on the key.
 	lease time.Duration
-	// overrunTime is how long the Update function took the last time that it ran too long and the call lost its
-	// place in the queue. It is 0 if that never happened.
+	// overrunTime is the duration of the last run of the Update function that exceeded its time limit, or 0. Such a
+	// run costs the call its place in the queue.
 	overrunTime time.Duration
 	// closed is set if the node was closed while the user's Update function ran. Closing does not wait for that
 	// function.
@@ -105,8 +105,8 @@ type strongCall struct {
 	// reusableQueue is a queue that can go back to its pool, because this call has left it and no other call ever
 	// joined it.
 	reusableQueue *keyQueue
-	// writeMayResurface means that an earlier attempt sent a write that may survive on a minority of the owners.
-	// The latest Paxos prepare did not find it, but a later one still could, and would then commit it.
+	// writeMayResurface is set if a minority of the owners may still hold the write of an earlier attempt. The
+	// latest Paxos prepare did not find that write, but a later prepare could find and commit it.
 	writeMayResurface bool
 	ended             bool // the call is complete, and the out field holds its result
 	// value is the storage to which strongCallDecision.write can point, which avoids an allocation. It can be reused,
@@ -255,9 +255,10 @@ func (c *strongCall) findWriteSentUnderBallot(ballot uint64) *vclock.Set {
 	return nil
 }
 
-// rereadPossiblyPurgedKey handles a prepare that found a value which another owner may have deleted and purged. It
-// runs a Quorum read, which settles the question and repairs the owners. The call leaves the key's queue first,
-// because the read may have to join that queue itself.
+// rereadPossiblyPurgedKey is called when a Paxos prepare finds an old value at one owner and no record at another.
+// The value may have been deleted, and its tombstone purged. A read at consistency level Quorum determines whether
+// that is so, and repairs the owners. The call leaves the key's queue first, because the read may have to join that
+// queue itself.
 func (c *strongCall) rereadPossiblyPurgedKey() error {
 	c.leaveQueue()
 	_, err := c.coord.coordinateRead(c.ctx, c.failure.Key, Quorum)

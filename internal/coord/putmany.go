@@ -97,8 +97,8 @@ var (
 
 // free returns the slices of the multi-key write to their pools.
 func (b *multiKeyWrite) free() {
-	// The pool clears a slice only up to its length. A failed write may have left data in the element after that,
-	// so include it.
+	// The pool clears a slice only up to its length. A failed write may have left data just past the end of b.keys,
+	// so extend the slice by one element.
 	keyWriteSlices.Put(b.keys[:min(len(b.keys)+1, cap(b.keys))])
 	targetSlices.Put(b.targets)
 	answerSlices.Put(b.answers)

@@ -241,8 +241,8 @@ func (c *strongCall) runUserFunction(function func()) {
 	lease := c.maxTimeBlockingQueue(q)
 	remaining := c.deadline.Sub(began)
 	if remaining < q.runTime.load() {
-		// Update functions on this key usually take longer than this call has left. It will probably time out, so
-		// do not let it block the other calls for long.
+		// Update functions on this key usually need more time than remains until this call's deadline. The call
+		// will probably time out, so do not let it block the other calls for long.
 		lease = initialLease
 	}
 	timer := time.AfterFunc(min(lease, remaining), func() {

@@ -21,7 +21,8 @@ func (c *Coordinator) finishReadWithPaxos(
 	ctx context.Context, key string, level Level, read *readResult, deadline time.Time,
 ) (GetResult, error) {
 	if level != Strong {
-		// The read has already met its level, so the Paxos ballot needs only a majority.
+		// The read has already heard from as many owners as its consistency level requires. The Paxos round only
+		// commits the result, and a majority is enough for that.
 		level = Quorum
 	}
 	record := read.Record
@@ -62,9 +63,10 @@ func runPaxosRead(newCall func() *strongCall) (GetResult, error) {
 	}
 }
 
-// isTransientBallotError reports whether a read should retry after its Paxos ballot failed with err. Two failures
-// pass quickly. A restarted owner refuses ballots for a short time although it already answers reads. And a key's
-// queue can overflow when many readers try to delete its expired value concurrently.
+// isTransientBallotError reports whether a read should retry after its Paxos ballot failed with err. Two kinds of
+// failure are short-lived:
+//   - An owner has just restarted. It already answers reads, but still refuses ballots.
+//   - The key's queue is full, as happens when many readers try to delete the same expired value.
 func isTransientBallotError(call *strongCall, err error) bool {
 	if errors.Is(err, errQueueFull) {
 		return !call.absenceIsFinal

@@ -89,8 +89,9 @@ type readResult struct {
 	// needsBallot is set if the record is not known to be committed, so that the read must finish with a round of
 	// Paxos.
 	needsBallot bool
-	// repairRefused is set if a full disk refused the read repair of a read at a level above Quorum. The read falls
-	// back to Paxos, and must then ask all live owners, because only one may have the record.
+	// repairRefused is set if read repair failed on a full disk, and the read has a consistency level such as All.
+	// The read falls back to Paxos. Its prepare must ask all live owners, because the record may exist at only one
+	// of them.
 	repairRefused bool
 	// repairResponders lists the UIDs of the owners that answered the read repair. It is set only if the repair
 	// failed because an owner had a newer write.
@@ -169,8 +170,8 @@ func (c *readCall) read(
 	if failedOrWasSlow(s.Verdict(), c.answers) {
 		c.recordLateOwnersLocked(f.Key)
 	}
-	// The Paxos prepare succeeded only after extra owners were asked. Since the extra owners granted it, competing
-	// ballots did not cause the delay. Mark the owners that have not answered as slow.
+	// If a Paxos prepare succeeded only after extra owners were asked, mark the silent owners as slow. A competing
+	// ballot cannot explain their silence, because it would have delayed the extra owners too.
 	if c.prepare != nil && c.asked > first && s.Verdict() == replica.Done {
 		c.markSilentOwnersSlowLocked(run.Now())
 	}

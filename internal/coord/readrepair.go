@@ -21,9 +21,11 @@ var errOverwritten = errors.New("newer writes have overtaken what was read")
 // readRepair writes a read's merged record to the stale targets, and waits until enough targets hold it. Otherwise
 // one read could see a partly replicated write and the next read miss it (invariant I4).
 //
-// mustReread asks the caller to repeat the read. That happens if an owner has reconnected, or if the repair took so
-// long that a holder may have lost the record and recovered without it. The error is errPreempted if a ballot may
-// replace the record, and errOverwritten if a newer write arrived first.
+// mustReread asks the caller to repeat the read. It is set if an owner has reconnected. It is also set after a very
+// slow repair, during which an owner could have lost its copy and returned to service without it.
+//
+// The error is errPreempted if a Paxos ballot may replace the record, and errOverwritten if a newer write arrived
+// before the repair.
 func (c *Coordinator) readRepair(
 	ctx context.Context, v *cluster.View, targets []cluster.Target, holders replica.Need, read *readResult,
 	f *QuorumFailure, deadline time.Time,
@@ -95,9 +97,11 @@ var errPossiblyPurged = errors.New("holds a value that another owner has deleted
 // ownerUIDs is a set of owners that a read may exclude from its next attempt.
 type ownerUIDs []uint64
 
-// addHoldersAndCheckQuorum adds the owners that returned a value to d, and checks whether they now form a quorum.
-// Reads use it for an old value that another owner may have deleted and purged. Read repair could resurrect such a
-// value, so a read returns the value only if a majority already holds it (rule: disputed).
+// addHoldersAndCheckQuorum adds the owners in the bit mask holders to d, and checks whether d now forms a quorum.
+//
+// Reads use it when one owner has an old value and another has no record. The second owner may have deleted the
+// value and purged the tombstone, and read repair would undo that delete. So the read returns the value only if a
+// majority already holds it (rule: disputed).
 //
 // mustReread asks the read to look for the value at the remaining owners. An error means that this search has
 // failed.

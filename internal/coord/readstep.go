@@ -1,26 +1,27 @@
 package coord
 
 // maxReadPolls is how many times a read asks disagreeing owners again before it runs Paxos to settle the value.
-// Owners disagree briefly during every Paxos accept. If reads ran Paxos immediately, each would cause the disagreement
-// that makes the next read run Paxos.
+//
+// Owners disagree briefly whenever a Paxos proposal has reached only some of them. If reads ran Paxos immediately,
+// one read's proposal would make the next read run Paxos too, and so on.
 const maxReadPolls = 5
 
 // A readSummary holds the facts about a read's attempts so far that determine its next step.
 type readSummary struct {
-	strong bool // the level is Strong
+	strong bool // the read's consistency level is Strong
 
 	lacksMemory          bool // a value exceeded the caller's memory budget
-	levelMet             bool // as many owners have answered as the level needs
+	levelMet             bool // enough owners have answered to satisfy the consistency level
 	ownerReconnected     bool // an owner that was unreachable has reconnected
 	digestMismatch       bool // the owners' digests differed, so their full records must be read
 	gcAdvancedDuringRead bool // no owner had the key, but tombstone GC advanced between their replies
-	possiblyPurged       bool // the value is on too few owners, and another owner may have deleted and purged it
+	possiblyPurged       bool // too few owners hold the value to rule out a delete whose tombstone was purged
 
 	mustBeChosen bool // the read may return the record only if Paxos has chosen it
 	chosen       bool
 	expired      bool
 	agreed       bool // all answers were equal, but some owners reported an unfinished Paxos ballot
-	canAskOthers bool // the level can be met without the owners that reported an unfinished Paxos ballot
+	canAskOthers bool // a quorum is possible without the owners that reported an unfinished Paxos ballot
 
 	polls  int
 	search uncontestedQuorumSearchState
@@ -86,8 +87,10 @@ func (f readSummary) nextStep() readStep {
 }
 
 // chooseRereadOrPaxos picks the next step of a read whose result a Paxos ballot could still undo. Ballots usually
-// finish quickly, so the read retries a few times before it runs Paxos itself. A Strong read retries only while the
-// owners' records differ. If they agree, the ballot has probably stalled, and waiting would not help.
+// finish quickly, so the read retries a few times before it runs Paxos itself.
+//
+// At consistency level Strong, the read retries only while the owners' records differ. Equal records suggest that
+// the ballot has stalled, so waiting would not help.
 func (f readSummary) chooseRereadOrPaxos() readStep {
 	differ := f.levelMet && !f.agreed
 	if f.polls < maxReadPolls && (differ || !f.strong) {

@@ -18,8 +18,8 @@ import (
 // (rule: renewed-dot). Otherwise it could be lost, as in TestSimChangeOutlastsALostBallot:
 //
 //  1. Ballot 10 adds an element to a set with dot 10, reaches only owner A, and is preempted.
-//  2. Ballot 20 lacks the element, and reaches only C. A write at level One builds on it there. All ballots share one
-//     version vector entry, so that write appears to have seen dot 10.
+//  2. Ballot 20 lacks the element, and reaches only C. A write at consistency level One builds on C's value. All
+//     ballots share one version vector entry, so that write appears to have seen dot 10.
 //  3. Ballot 30 finds the element at A, and is chosen. So the element has taken effect.
 //  4. C's value has seen dot 10 but lacks the element, so merging with it would remove the element.
 type strongMutation struct {
@@ -104,9 +104,10 @@ func (c *strongMutation) reassignWriteIDOrFail(call *strongCall, prepared *paxos
 	return d, nil
 }
 
-// reassignWriteID gives a new dot (write ID) to the CRDT items of a mutation that took effect although its Paxos
-// ballot failed. Another replica's version vector may cover the old dot without having the items, and a merge would
-// then treat them as removed. It returns errOutcomeUnknown if that may already have happened.
+// reassignWriteID gives a new dot (write ID) to the CRDT items that a mutation added. It is needed if the mutation
+// took effect although its Paxos ballot failed. Another replica may then list the old dot as seen without having
+// the items, which a merge takes to mean that the items were removed. The error is errOutcomeUnknown if such a
+// merge may already have happened.
 //
 // f holds the key's current record, and applied is the ID of the failed attempt's write.
 func (c *strongMutation) reassignWriteID(f *paxos.PrepareResult, now time.Time, applied vclock.Dot) (strongCallDecision, error) {

@@ -16,7 +16,7 @@ import (
 const (
 	// initialLease is the lease that a Paxos ballot first asks for, not counting round trips. After promising a
 	// ballot, an owner makes competing ballots wait until the accept arrives or the lease ends. The lease thus
-	// limits the delay that a crashed proposer causes. A proposer doubles it whenever it proves too short.
+	// limits the delay that a crashed proposer causes. A proposer that runs out of time doubles its next lease.
 	initialLease = 100 * time.Millisecond
 	// maxBallotAhead limits how far in the future a Paxos ballot's timestamp is when it reaches the owners. A
 	// proposer that keeps losing to last-writer-wins writes picks future timestamps, to get above the writes in
@@ -46,9 +46,9 @@ type retryState struct {
 	above          uint64 // the next ballot must be above this timestamp
 	fastestPrepare time.Duration
 
-	// oneWayLatency is the latency to the owners, and is set after a Paxos ballot has lost a race. It is added to
-	// the next ballot's timestamp. Otherwise a distant proposer would always lose to nearby writers
-	// (TestSimDistantProposerGetsItsTurn).
+	// oneWayLatency estimates how long a message takes to reach the owners. After losing a race, the proposer adds
+	// this time to its next Paxos ballot, which is a timestamp. Otherwise a distant proposer's ballots would always
+	// be older on arrival than the writes of nearby nodes (TestSimDistantProposerGetsItsTurn).
 	oneWayLatency time.Duration
 
 	slowLosses    int           // number of preempted accepts that took longer than slowAccept
@@ -57,14 +57,16 @@ type retryState struct {
 	hadCancelledBatch bool // a call left or timed out before its batch was sent
 
 	onlyNoOp bool // the last batch had nothing to write
-	// lowBallots counts the attempts to use a ballot just above the stored record's timestamp, instead of the
-	// current time. Batches that write nothing do that, so that they do not overwrite newer writes.
+	// lowBallots counts the attempts to use a Paxos ballot just above the stored record's timestamp. A batch that
+	// only proposes the stored value again prefers such a ballot. With the current time as its ballot, the old
+	// value would overwrite concurrent writes.
 	lowBallots int
 	// lowAbove is the highest timestamp known to be stored or promised for the key. A proposer that only confirms
 	// the current value picks its ballot just above this timestamp, to avoid overwriting newer writes.
 	lowAbove uint64
-	// released is the last Paxos ballot that the proposer withdrew in order to retry with a lower one. A proposer
-	// with nothing to write does that to avoid overwriting concurrent writes.
+	// released is the last Paxos ballot that the proposer withdrew in order to retry with a lower one. A proposal
+	// overwrites writes with timestamps below its ballot, so a proposer with nothing new to write keeps its ballot
+	// low.
 	released uint64
 	// returnedToCurrentTime is set once contention has made the proposer switch from the lowest possible Paxos
 	// ballot back to a ballot at the current time. This switch happens at most once.
@@ -101,7 +103,7 @@ func (p *paxosPhaseRunner) backOff() error {
 // why:
 //
 //  1. Owners A and B hold a value with the timestamp 10, which a read must re-propose.
-//  2. A put at level One with the timestamp 50 is acknowledged, and only C has it.
+//  2. A put at consistency level One with the timestamp 50 is acknowledged, and only C has it.
 //  3. Re-proposing the old value under ballot 60 would overwrite that put. Under ballot 20 it does not.
 func (p *paxosPhaseRunner) chooseBallot(b *paxosBatch) {
 	q := p.queue
@@ -197,9 +199,9 @@ func (r *retryState) recordRefusedPrepare(higherBallot uint64) {
 	if higherBallot != r.released {
 		r.lowAbove = max(r.lowAbove, higherBallot)
 	}
-	// Another node is competing for the key, so stop using the lowest possible Paxos ballot and use the current
-	// time. A low ballot would keep losing, and the queued calls may have something to write once the value has
-	// changed.
+	// Another node is competing for the key, and would keep beating the lowest possible Paxos ballot. Use the
+	// current time as the next ballot. The queued calls may need such a ballot anyway, if the other node's change
+	// gives them something to write.
 	if r.onlyNoOp && higherBallot > r.released && !r.returnedToCurrentTime {
 		r.onlyNoOp = false
 		r.returnedToCurrentTime = true

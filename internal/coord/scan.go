@@ -338,8 +338,8 @@ func (s *Scan) longestRangeServedByOwners(
 // Position returns where the next page begins: after the given key, and at or after the given token.
 func (s *Scan) Position() (after string, token uint64) { return s.after, s.lo }
 
-// Resume continues an earlier scan from the token that its Position method returned. The key that Position returned
-// must have been passed as ScanQuery.After.
+// Resume makes s continue where an earlier scan stopped. The earlier scan's Position method returns a key and a
+// token. Pass the key as ScanQuery.After when creating s, and the token to Resume.
 func (s *Scan) Resume(token uint64) { s.lo = max(s.lo, token) }
 
 // With more nodes than replicas, the owners change every few partitions, so one token range rarely fills a page. A
@@ -354,9 +354,9 @@ const (
 	readAheadFill = 0.75
 	// readAheadBytes limits the replies that read-ahead holds in memory. Further replies are dropped.
 	readAheadBytes = pageCopies * owner.PageBytes
-	// minPrefixedFraction limits the work per page of a prefix scan that matches few keys. Owners do not report how
-	// many keys they skipped. So each non-empty token range counts as filling at least this fraction of the page,
-	// even if no key matched.
+	// minPrefixedFraction is the minimum fraction of a page that a prefix scan counts as filled for each non-empty
+	// token range, even if no key matched. Owners do not report how many keys they skipped. Without this minimum, a
+	// rare prefix would let them read a great many keys for a single page.
 	minPrefixedFraction = 1.0 / 64
 )
 

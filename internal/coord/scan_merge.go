@@ -24,8 +24,8 @@ func FreePage(records []ScannedRecord) { scannedSlices.Put(records) }
 // mergePages merges the owners' records key by key, up to lastKey, or to the end if lastKey is nil. mismatches
 // lists the indexes of the records on which the owners disagree.
 func (s *Scan) mergePages(pages []scanPage, lastKey []byte) (records []ScannedRecord, mismatches []int) {
-	// A new owner that is still receiving a partition may lack old records, and needs no read repair for them. Old
-	// means at or below the existing owners' tombstone GC horizon, which is computed here.
+	// Find the highest tombstone GC horizon among the partition's existing owners. A new owner that is still
+	// receiving the partition needs no read repair for records at or below that timestamp.
 	var horizon uint64
 	for _, p := range pages {
 		if !p.incoming {
@@ -78,9 +78,9 @@ func (s *Scan) mergePages(pages []scanPage, lastKey []byte) (records []ScannedRe
 	}
 }
 
-// mayLackValue reports whether a merged record may be missing its value, because it came from an owner that was
-// asked to omit values. That can happen even if the owners agree: the owner that sends the values may have
-// discarded the record as expired.
+// mayLackValue reports whether a merged record may be missing its value. To save bandwidth, a scan can ask just one
+// owner for values, and the record may have come from another owner. That can happen even if no owner is stale: the
+// first owner may have discarded the record as expired.
 func mayLackValue(rec *replica.Record) bool {
 	return len(rec.Value) == 0 && !rec.Tombstone && rec.Deadline >= 0
 }

@@ -83,8 +83,8 @@ func (s *Scan) requestPages(v *cluster.View, ranges []*tokenRange, bytesLeft *at
 				p := scanPage{ScanReply: got, memory: memory, incoming: t.Incoming, maxBytes: form.MaxBytes()}
 				p.omitsValues = form.OmitValues
 				p.computeSizes()
-				// Do not use a full page as a latency sample, even if omitting its values made the reply small. The
-				// owner still took long to read it.
+				// Only small pages serve as samples of the owner's latency. A full page without its values looks
+				// small, but the owner still had to read all of its records.
 				isFullWithoutValues := form.OmitValues && got.More && !form.Short
 				if err == nil && p.bytes <= smallPageBytes && !isFullWithoutValues {
 					t.RecordScanLatency(run.Now(), run.Since(tr.asked))
@@ -147,8 +147,8 @@ func newPageArena(rangeCount int) *owner.Arena {
 
 // pageSizeHalvings returns how many times the page size must be halved to suit the slowest owner.
 //
-// All owners should send pages of the same size, because the merge discards whatever follows the shortest page. So
-// the result is 0 if any owner can only send full pages.
+// All owners should send pages of the same size, because the merge discards whatever follows the shortest page. The
+// result is therefore 0 if some owner cannot be asked for a reduced page size.
 func (s *Scan) pageSizeHalvings(owners []cluster.Target) (step pace.BackoffLevel) {
 	for _, t := range owners {
 		if s.olderVersion[t.UID] || s.coord.CanReadWithoutMajority(s.level) {
@@ -194,9 +194,10 @@ func (s *Scan) sendPageRequest(
 	}
 }
 
-// encodeRequest returns the message that asks a node for a scan page. The options are dropped, and a full page is
-// requested, if that node runs an older release or if this node has not reached a majority since it started. The
-// message types for those cases cannot carry options.
+// encodeRequest returns the message that asks a node for a scan page. In two cases the message type cannot carry
+// options, and requests a full page:
+//   - The receiver runs a release that predates the options.
+//   - This node has not reached a majority of the cluster since it started.
 func (s *Scan) encodeRequest(to *cluster.Node, q *replica.ScanRequest, options owner.PageOptions) (replica.Op, []byte) {
 	switch {
 	case s.coord.CanReadWithoutMajority(s.level):

@@ -12,8 +12,8 @@ import (
 // reorderAbove is the run time of Update functions above which a queue stops serving calls in arrival order.
 const reorderAbove = maxBatchTime / 5
 
-// maxSharedLease is the upper bound on an Update function's time limit, when that limit is estimated from earlier
-// Updates of the same key.
+// maxSharedLease caps how long an Update's function may block its key merely because earlier Updates of that key
+// were slow.
 const maxSharedLease = 4 * time.Second
 
 // A runTimeEstimate estimates how long a key's Update functions take. It rises immediately and decays gradually.
@@ -39,8 +39,8 @@ func (q *keyQueue) reorderSlowUpdatesLocked() {
 	if len(q.calls) < 2 || (took < reorderAbove && !q.hasRejoined) {
 		return
 	}
-	// Do not reorder if a call is retrying a write. If other calls wrote first, they would erase the evidence of
-	// whether its earlier attempt took effect.
+	// Do not reorder if a call is retrying a write. That call must check in the value's header whether its earlier
+	// attempt took effect, and any other write from this node would overwrite the header's entry.
 	if anyHasSentWrite(q.calls) {
 		return
 	}

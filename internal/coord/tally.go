@@ -42,14 +42,15 @@ type writeReply struct {
 	visibility paxos.WriteVisibility // if err is Superseded, whether the write was ever the owner's newest record
 	epoch      uint64                // the owner's epoch
 	contested  bool                  // the owner stored a causal write while a ballot was in progress
-	// overwritten is set if a read repair found a newer write at the owner. The read must not return the older
-	// value: its writer may retry it with a higher timestamp, and readers would then see old, new, old.
+	// overwritten is set if a read repair found a newer write at the owner. The read must then not return the value
+	// that it was repairing. That value's writer may retry with a higher timestamp, so readers would see the value,
+	// then the newer write, and then the value again.
 	overwritten bool
 }
 
 // newWriteReply converts an owner's reply to a writeReply. For a rejection, the parameter newer identifies the
-// conflicting write or Paxos ballot. Its low bits say whether readers could have seen the rejected write, and are
-// decoded only here.
+// conflicting write or Paxos ballot. The low bits of newer.Stamp say whether readers could have seen the rejected
+// write, and are decoded only here.
 func (c *Coordinator) newWriteReply(status replica.Status, newer vclock.Dot, epoch uint64) writeReply {
 	switch {
 	case status == replica.OK:
@@ -69,9 +70,9 @@ func (c *Coordinator) newWriteReply(status replica.Status, newer vclock.Dot, epo
 	}
 }
 
-// A writeTally counts the owners' answers to one write. Each owner votes for the write, rejects it, or fails. An owner
-// that rejects the write still stores it, but holds or has promised something newer. Sets of owners are bit masks
-// over the targets.
+// A writeTally counts the owners' answers to one write. Each owner acknowledges the write (votes for it), rejects
+// it, or fails. A rejection means that the owner stored the write, but has a newer write or has promised a higher
+// Paxos ballot. Sets of owners are bit masks over the targets.
 type writeTally struct {
 	replica.Write
 	need  replica.Need
@@ -79,18 +80,19 @@ type writeTally struct {
 
 	// The next group of fields describes the write, and is set before the first answer arrives.
 
-	// orderedWithPaxos is set if the write needs a majority. Such a write must take effect at most once even if it
-	// races with a Paxos write. Before a retry, the coordinator therefore checks whether Paxos has already read it
-	// (rule: plain-once).
+	// orderedWithPaxos is set if the write needs a majority. Such a write must take effect at most once, even in a
+	// race with Paxos. Before a retry, the coordinator therefore checks whether a Paxos update has already read the
+	// written value (rule: plain-once).
 	orderedWithPaxos bool
 	isAccept         bool // the write is a Paxos accept, which never gets a new timestamp
 	isReadRepair     bool
-	// An owner that has crashed may have forgotten Paxos promises, and rejects some read repairs as a precaution.
-	// ignoresForgottenPromises counts those rejections as acknowledgements. It is set at LocalOne and LocalQuorum.
+	// An owner that has lost its Paxos promises in a crash rejects some read repairs as a precaution. If
+	// ignoresForgottenPromises is set, those rejections count as acknowledgements. It is set at the consistency
+	// levels LocalOne and LocalQuorum.
 	ignoresForgottenPromises bool
-	// earlierResponders is a bit mask of the owners that answered an earlier attempt. Any newer write that they
-	// report now arrived during this call and may be ordered after it, so their rejections count as
-	// acknowledgements. All bits are set once the write's timestamp is final.
+	// earlierResponders is a bit mask of the owners that answered an earlier attempt. If such an owner now reports
+	// a newer write, the two writes are concurrent and either order is valid. The reply therefore counts as an
+	// acknowledgement. All bits are set once the write's timestamp is final.
 	earlierResponders uint64
 	// earlierReports says at which owners readers could see the write, according to earlier attempts with the same
 	// timestamp. It is nil in the first attempt.
@@ -109,7 +111,7 @@ type writeTally struct {
 
 	preempted                 bool   // a Paxos ballot conflicted with the write, or an accept was rejected
 	overwritten               bool   // a newer write has reached an owner before this read repair
-	supersededByMinorityWrite bool   // an owner holds a newer write that may have been acknowledged without a majority
+	supersededByMinorityWrite bool   // an owner holds a newer write whose consistency level may be below a majority
 	unsure                    bool   // an owner may have stored the write without acknowledging it
 	stale                     bool   // an owner refused the write's epoch as outdated
 	epoch                     uint64 // the newest cluster epoch reported by an owner that refused the write
@@ -230,9 +232,9 @@ func (t *writeTally) isDecided(targets []cluster.Target) bool {
 	return t.attemptVerdict(targets) != replica.Pending || t.stale
 }
 
-// mayStillReachQuorum reports whether a write that some owner has rejected could still reach a majority or its
-// consistency level, once all responsive owners have answered. Waiting for them is safer than a retry, which could
-// apply the write twice.
+// mayStillReachQuorum reports whether a write that one owner has rejected could still get enough acknowledgements
+// from the responsive owners. Enough means a majority, or as many as the consistency level requires. Waiting for
+// those owners is safer than a retry, which could apply the write twice.
 func (t *writeTally) mayStillReachQuorum(targets []cluster.Target) bool {
 	if t.Verdict() == replica.Done || !t.wasSupersededOrPreempted() || t.stale {
 		return false
@@ -290,8 +292,8 @@ func (t *writeTally) mayHaveBeenRead(targets []cluster.Target) bool {
 // attemptVerdict returns whether the attempt has succeeded, has failed, is pending, or needs a retry with a higher
 // timestamp.
 //
-// Such a retry would apply the write twice if a reader has already seen it. While too few owners have answered to
-// rule that out, the attempt stays pending. It fails if the missing answers can no longer arrive.
+// Such a retry would apply the write twice if a reader has already seen the written value. The attempt stays
+// pending while too few owners have answered to rule that out, and fails if their answers can no longer arrive.
 func (t *writeTally) attemptVerdict(targets []cluster.Target) replica.Verdict {
 	wouldRestamp := t.Verdict() == replica.Restamp && !t.preempted && !t.isReadRepair
 	if !wouldRestamp {
@@ -325,8 +327,8 @@ func (t *writeTally) allRefusedSoFar() bool {
 	return t.Verdict() == replica.Impossible && t.Acked() == 0 && !t.unsure && t.pending > 0 && defences.Outcomes
 }
 
-// copyFailureDetailsTo copies the state of a failed write into f. A superseded write has an unknown outcome, because owners
-// store it anyway.
+// copyFailureDetailsTo copies the state of a failed write into f. If the write lost to a newer write, its outcome
+// is marked as unknown, because owners store even the writes that they reject.
 func (t *writeTally) copyFailureDetailsTo(f *QuorumFailure, targets []cluster.Target) {
 	f.Received = t.Acked()
 	f.Replicas = ReplicaErrors(targets, t.answers, t.start)
@@ -381,15 +383,15 @@ func (t *writeTally) ownersNeedingHint(targets []cluster.Target) (uids []uint64)
 	return uids
 }
 
-// writeVisibilityReports records at which owners readers could ever see a last-writer-wins write, over all attempts
-// with one timestamp. This decides whether the write is retried after a newer write has replaced it
-// (rule: plain-once):
-//   - If a majority reports it as visible, the two writes were concurrent, and the write counts as applied.
-//   - If a majority reports it as never visible, no quorum read has returned it, and a retry is safe.
+// writeVisibilityReports records which owners ever made a last-writer-wins write visible to readers, over all
+// attempts with one timestamp. If the write is overwritten before it succeeds, these reports decide whether to
+// retry (rule: plain-once):
+//   - Visible at a majority: the write counts as applied, and then replaced by a concurrent write.
+//   - Never visible at a majority: no quorum read has returned the value, so a retry is safe.
 type writeVisibilityReports struct {
 	// wasVisible lists the UIDs of the owners at which readers could see the write at some time. neverVisible lists
-	// the owners that ruled this out in every attempt. Every attempt matters, because an owner whose reply was lost
-	// may have exposed the write and since forgotten that.
+	// the owners that answered "never visible" in every attempt. One lost reply disqualifies an owner, which may
+	// have shown the write to readers in that attempt and no longer remember doing so.
 	wasVisible, neverVisible []uint64
 	verdict                  paxos.WriteVisibility
 }
@@ -435,8 +437,8 @@ func (t *writeTally) collectVisibilityReports(targets []cluster.Target) *writeVi
 // shouldAwaitVisibilityReports reports whether a last-writer-wins write that conflicted with Paxos should wait for
 // more answers.
 //
-// A retry is safe only if a majority of the owners reports, in every attempt, that no reader saw the write. Each
-// answer from a responsive owner is therefore worth waiting for, until a majority has reported the opposite.
+// A retry is safe only if a majority of the owners reports, in every attempt, that no reader saw the write. So wait
+// for every responsive owner, unless a majority has already reported that the write was visible.
 func (t *writeTally) shouldAwaitVisibilityReports(targets []cluster.Target) bool {
 	metBallot := t.preempted || (t.earlierReports != nil && t.wasSupersededOrPreempted())
 	if !metBallot || t.isAccept || t.stale || t.visibilityReportedByMajority(targets) == paxos.WasVisible {

@@ -17,8 +17,9 @@ import (
 type targetBuffer [8]cluster.Target
 
 // chooseTargets returns which of the partition's owners to ask, and the quorum that the consistency level f.Level
-// requires. It reuses dst, records the numbers of required and live owners in f, and fails if too few are up. A
-// read at LocalOne or LocalQuorum stays in this data centre, but a write goes to all owners.
+// requires. It reuses dst, records the numbers of required and live owners in f, and fails if too few are up. At
+// the consistency levels LocalOne and LocalQuorum, a read stays in this data centre, but a write still goes to all
+// owners.
 func chooseTargets(v *cluster.View, partition int, f *QuorumFailure, dst []cluster.Target) ([]cluster.Target, replica.Need, error) {
 	targets := v.Targets(dst, partition)
 	moving := v.Moving(partition)
@@ -177,8 +178,8 @@ func unresponsiveTargetMask(targets []cluster.Target, need replica.Need) uint64 
 }
 
 // alternateQuorumTimeout returns how long a read may spend asking other owners before it resorts to read repair or
-// Paxos. The timeout is normally short. If every quorum includes a slow owner, it is half of the remaining time,
-// because a repair or Paxos would be slower still and add load.
+// Paxos. The timeout is normally the hedge delay. If every quorum includes a slow owner, the timeout grows to half
+// of the remaining time. A repair or Paxos round would have to wait for a slow owner too, and would add load.
 func alternateQuorumTimeout(targets []cluster.Target, need replica.Need, deadline time.Time) time.Duration {
 	slow := maskWhere(targets, func(t cluster.Target) bool { return t.Down || t.WasSlow() })
 	if need.Possible(slow, len(targets)) {

@@ -172,8 +172,8 @@ func (u *strongUpdate) decideWrite(prepared *paxos.PrepareResult, now time.Time)
 		return a.Dot == b.Dot && a.Deadline == b.Deadline && bytes.Equal(a.Value, b.Value)
 	}
 	if u.runs == 0 || !slices.EqualFunc(alive, u.shown, same) {
-		// Callers assume that the result of the Update function's last run is what was written. So do not run it
-		// again while Paxos could still choose the result of an earlier run (rule: last-run).
+		// Callers assume that an Update stores the result of its function's last run. So do not rerun the function
+		// while Paxos could still commit the result of an earlier run (rule: last-run).
 		if u.writeMayResurface && defences.LastRun {
 			return strongCallDecision{postpone: true}, nil
 		}
@@ -265,9 +265,11 @@ type Step struct {
 	SetChange *SetChange
 }
 
-// A SetChange is a Redis command's change to the CRDT set that its Update function received. It is applied without
-// decoding the set. The function must have checked that the mutation is valid, that the set's timestamps cannot
-// overflow, and that the result is neither empty nor too large.
+// A SetChange describes how a Redis command changes a CRDT set, so that the change can be applied without decoding
+// the set. Set is the value that the command's Update function received. That function must have checked that:
+//   - the mutation is valid,
+//   - the set's timestamps cannot overflow, and
+//   - the result is neither empty nor too large.
 type SetChange struct {
 	Set      crdt.EncodedSet
 	Mutation crdt.Mutation

@@ -39,8 +39,8 @@ func causeOfWaitFor(n *cluster.Node) activity.WaitCause {
 	return activity.WaitingForMember(n.ID)
 }
 
-// haveOwnersStalledTogether reports whether three or more owners, including this node, were all late, although most have
-// answered. The cause is then something that they share, and naming each of them would mislead.
+// haveOwnersStalledTogether reports whether all owners were late, which points to a shared cause rather than to any
+// one of them. It requires at least three owners, including this node, and successful answers from a majority.
 func haveOwnersStalledTogether(targets []cluster.Target, answers []ReplyStatus, waited time.Duration) bool {
 	answered := 0
 	includesSelf := false
@@ -74,8 +74,8 @@ func (c *Coordinator) recordLateOwners(key string, level Level, targets []cluste
 func (c *readCall) recordLateOwnersLocked(key string) {
 	waits := &c.coord.owner.Waits
 	waited := run.Since(c.start)
-	// If even the local Paxos promise was late although the disk is healthy, blame contention for the key instead
-	// of a slow owner.
+	// This node's own Paxos promise needs no network. If that promise was late and the disk was not slow, it must
+	// have waited for other calls on the key. Record that as the cause, instead of a slow owner.
 	for i := range c.asked {
 		isOwnPromise := c.prepare != nil && c.targets[i].Local()
 		if isOwnPromise && c.answers[i].isLate(waited) && !c.hasWaitedForDisk(key) {

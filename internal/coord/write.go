@@ -155,8 +155,9 @@ func chooseWritePath(w *Write, supportsPaxos bool, owners int) writePath {
 	case !mayPropose:
 		return causalPath
 	case w.Mutation != nil, w.Step != nil:
-		// Use Paxos for counters, sets, maps and Redis commands. A causal write would store the whole new value, so
-		// a race with a delete would bring the deleted content back.
+		// Use Paxos for counters, sets, maps and Redis commands. A causal write stores the whole new value,
+		// including the old content, and survives a concurrent delete as a sibling. The deleted content would thus
+		// come back.
 		return ballotPath
 	case w.Causal:
 		// The node is configured with a conflict resolver that needs concurrent values to be kept as siblings.
@@ -169,8 +170,8 @@ func chooseWritePath(w *Write, supportsPaxos bool, owners int) writePath {
 func (c *Coordinator) writePathOf(w *Write) writePath {
 	v := c.cluster.View()
 	if v == nil || w.Op != OpUpdate || w.Level == Strong {
-		// The data format and the number of owners matter only for an Update that is not Strong, and are unknown
-		// without a cluster view. Pass placeholders for both.
+		// Pass placeholders for Paxos support and the number of owners. Either there is no cluster view to supply
+		// them, or they do not affect this write's path.
 		return chooseWritePath(w, false, 0)
 	}
 	return chooseWritePath(w, c.store.Place().Strong(), len(v.Ring.Owners(v.Partition(unsafeKeyBytes(w.Key)))))

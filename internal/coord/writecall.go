@@ -60,8 +60,8 @@ type writeResult struct {
 	supersededUnseen bool
 	// preempted is set if a Paxos ballot conflicted with the write, or if the write is an accept that was rejected.
 	preempted bool
-	// higherBallotPromised is set if this node has promised a Paxos ballot above the write's timestamp, so that the
-	// ballot may have read the write. It is set only for last-writer-wins writes.
+	// higherBallotPromised is set if this node has promised a Paxos ballot above the timestamp of this
+	// last-writer-wins write. That ballot's proposer may already have read the written value.
 	higherBallotPromised bool
 	// canKeepTimestamp is set if a majority acknowledged the write, although some owner holds a newer one. The two
 	// writes are then concurrent, so a retry needs no higher timestamp.
@@ -116,8 +116,8 @@ func (c *writeCall) send(
 	c.earlierResponders = 0
 	c.tally.earlierReports = c.earlierReports
 	c.earlierReports = nil
-	// An owner rejects a repair if it already has a newer record. For most repairs that is as good as success. It
-	// is a real failure only for a Get that needs the repaired record on a quorum before returning it.
+	// An owner that already has a newer record rejects a repair. Count that as success, unless a Get must store the
+	// repaired record on a quorum before it can return.
 	readRestsOnIt := f.Op == OpGet && !need.None()
 	if q.Repair && !readRestsOnIt {
 		c.tally.earlierResponders = math.MaxUint64
@@ -349,8 +349,9 @@ const (
 )
 
 // A replicationBacklog counts the writes that have returned success but are still on their way to a majority of
-// their owners in this data centre. Writers are throttled when it grows too large. Otherwise writers at level One
-// would overflow the send queues to the other owners, and the excess writes would have to be stored as hints.
+// their owners in this data centre. Writers are throttled when the count grows too large. Otherwise writers at
+// consistency level One would overflow the send queues to the other owners, and the excess writes would have to be
+// stored as hints.
 type replicationBacklog struct {
 	writes atomic.Int32
 	// stuck turns throttling off while the other owners make no progress. It is set when a throttled write's wait
@@ -376,9 +377,9 @@ func (c *writeCall) isAwaitingLocalMajorityLocked() bool {
 	return pending > 0 && acked < replica.Majority(near)
 }
 
-// throttleLocked slows down writers that outpace replication. A write at level One can succeed before a majority of
-// this data centre's owners have it. If too many writes are in that state, throttleLocked releases mu and waits
-// briefly for the majority.
+// throttleLocked slows down writers that outpace replication. At consistency level One, a write can succeed before
+// a majority of this data centre's owners have it. If too many writes are in that state, throttleLocked releases mu
+// and waits briefly for the majority.
 func (c *writeCall) throttleLocked(ctx context.Context, f *QuorumFailure, deadline time.Time) {
 	c.inBacklog = c.isAwaitingLocalMajorityLocked()
 	if !c.inBacklog {
@@ -403,8 +404,8 @@ func (c *writeCall) throttleLocked(ctx context.Context, f *QuorumFailure, deadli
 	}
 }
 
-// updateReplicationBacklogLocked handles a late answer, and removes the write from the backlog once it no longer awaits a
-// local majority.
+// updateReplicationBacklogLocked handles an answer that arrives after the write has succeeded. The write leaves the
+// replication backlog once a majority of this data centre's owners have it, or no answer is pending.
 func (c *writeCall) updateReplicationBacklogLocked(a writeReply) {
 	c.inBacklog = c.isAwaitingLocalMajorityLocked()
 	if c.inBacklog {

@@ -53,7 +53,7 @@ type Acceptor struct {
 	shards                       [1 << shardBits]struct {
 		sync.Mutex
 		entries map[uint64]*promiseEntry // by token
-		// awaited includes every entry that has a prepare or a write waiting for its lease to end.
+		// awaited includes every entry whose lease is holding up a prepare or a write.
 		awaited map[*promiseEntry]struct{}
 		// leasesCheckedAt is when EndExpiredLeases last ran. A lease that had expired by then counts as ended.
 		leasesCheckedAt time.Time
@@ -77,12 +77,13 @@ type promiseEntry struct {
 	// ballot, the promise reverts to prevBallot.
 	ballot, prevBallot uint64
 	prepareID          uint64
-	// sentFingerprint identifies the record that was sent with the latest promise. It is valid only if
-	// sameSentToAll is set, which means that the proposers of all unfinished ballots were sent that record.
+	// sentFingerprint identifies the record that this owner returned with its latest promise. The fingerprint is
+	// valid only if sameSentToAll is set, which means that every proposer with an unfinished ballot received that
+	// same record.
 	sentFingerprint vclock.Dot
 	sameSentToAll   bool
-	// sentAsExpired is set if every proposer that was sent the key's record knows that its TTL has passed, so none
-	// of them will renew it.
+	// sentAsExpired is set if every proposer that received the key's record was told that the value has expired.
+	// None of those proposers will then extend the TTL.
 	sentAsExpired bool
 	// readPending is set from the moment a ballot is promised until the owner has read the record to send with that
 	// promise.
@@ -296,9 +297,9 @@ func readResultFingerprint(r *replica.Record, horizon uint64) vclock.Dot {
 // isRangePromiseObsolete reports whether ballots up to rangePromise can no longer overwrite the record r.
 // rangePromise is the ballot that was promised for a whole token range after a crash or partition move.
 //
-// As an optimization, the result is also true for a newer causal record that Paxos has never written. This saves
-// ordinary causal writes a Paxos round. Records with tombstones are excluded, because an old ballot could resurrect
-// the deleted value.
+// As an optimization, the result is also true if r is a causal record that is newer than rangePromise and has no
+// Paxos write in its history. This saves ordinary causal writes a Paxos round. The shortcut excludes records with
+// tombstones, because an old ballot could bring the deleted value back as a sibling.
 func isRangePromiseObsolete(rangePromise uint64, r *replica.Record, gcHorizon uint64) bool {
 	if !r.Causal || r.Dot.Stamp <= rangePromise || rangePromise <= gcHorizon {
 		return isPromiseObsolete(rangePromise, r, gcHorizon)
@@ -384,15 +385,15 @@ func (a *Acceptor) MayForgottenBallotOverwrite(token uint64, r *replica.Record, 
 	rangePromise := a.PromisedBallotForRange(token)
 	switch {
 	case rangePromise <= gcHorizon, r.Dot.Stamp <= gcHorizon, !defences.ReadBlankets:
-		// Everything up to the tombstone GC horizon is settled. Ballots that old have ended. A record that old is
-		// on all owners, so no ballot can have missed it (rule: missed-record).
+		// A ballot at or below the tombstone GC horizon has ended. A record at or below the horizon is on all
+		// owners, so every proposer has seen it. Either way the record is safe (rule: missed-record).
 		return false
 	case HasValueProposedByPaxos(r):
 		return !isRangePromiseObsolete(rangePromise, r, gcHorizon)
 	case !r.Causal && RetryClassOf(r.Dot) == LowLevel:
-		// r was written at a consistency level such as One, so a concurrent ballot is allowed to undo it.
-		// Protecting r would do harm: the reader would commit it through Paxos, which could overwrite newer writes
-		// at the same level.
+		// r was written at a consistency level below a majority, so a concurrent ballot is allowed to undo it.
+		// Returning true would make the reader commit r through Paxos, which could overwrite newer writes that only
+		// a minority holds.
 		return false
 	}
 	return !isRangePromiseObsolete(min(rangePromise, a.MaxLostPromise()), r, gcHorizon)
@@ -433,8 +434,8 @@ func (a *Acceptor) VoteOnWrite(token uint64, writeID vclock.Dot, now func() time
 		}
 		mu.Unlock()
 	}
-	// Load the promise for the whole token range last. Another goroutine may be moving a per-key promise into it,
-	// and the opposite order could miss both.
+	// Load the token range's promise after the per-key promises. Another goroutine may raise the range's promise
+	// and then drop a per-key promise. Loading in the opposite order could miss that ballot in both places.
 	conflictingPromise = max(conflictingPromise, r.promise.Load())
 	if !writeID.Less(WriteIDForBallot(conflictingPromise)) {
 		conflictingPromise = 0
@@ -472,14 +473,16 @@ type ReadUncertainty struct {
 	// Contested is set if a proposer whose ballot is still in progress has not seen the record, and may therefore
 	// replace it with an older value.
 	Contested bool
-	// UnderRangePromise is set if a ballot that was promised for the key's whole token range could still overwrite
-	// the record. Such a promise covers the per-key promises lost in a crash or partition move.
+	// UnderRangePromise is set if a ballot up to the promise for the key's whole token range could still overwrite
+	// the record. An owner uses such a range promise in place of the per-key promises that it lacks after a crash
+	// or partition move.
 	UnderRangePromise bool
-	// Missed is set if the owner may have promised a ballot before the record arrived, and then forgotten the
-	// promise. That ballot's proposer never saw the record, and could overwrite it with an older value.
+	// Missed is set if the record could still be overwritten under a promise that this owner has forgotten. If that
+	// promise was made before the record arrived, its proposer never saw the record and may write an older value
+	// back.
 	Missed bool
-	// LeaseExpired is set if a proposer has read the record but did not finish within its lease. It may have failed
-	// after writing a new value to other owners, and that value could still surface.
+	// LeaseExpired is set if a proposer has read the record but did not finish within its lease. The proposer may
+	// have crashed after sending a new value to other owners, where a later read could find that value.
 	LeaseExpired bool
 	// PromiseDropped is set if the acceptor discarded promises while the record was being read. A promise that
 	// conflicts with the record may have been among them.
@@ -560,8 +563,8 @@ func (a *Acceptor) forEachEntry(visit func(token uint64, e *promiseEntry)) {
 	}
 }
 
-// EndExpiredLeases ends the expired leases that somebody is waiting for, such as those of crashed proposers. The
-// others delay nobody, because a new prepare or write checks the lease's time itself.
+// EndExpiredLeases ends the expired leases that are holding up a prepare or write, such as the leases of crashed
+// proposers. Other expired leases can stay, because each new prepare or write checks for expiry itself.
 func (a *Acceptor) EndExpiredLeases(now time.Time) {
 	var decisions []prepareDecision
 	for i := range a.shards {
@@ -616,7 +619,8 @@ func (a *Acceptor) Promises() (fulfilled, others []Promise) {
 	fulfilled = make([]Promise, 0, a.PromiseAndWaiterCount())
 	a.forEachEntry(func(token uint64, e *promiseEntry) {
 		p := Promise{e.key, token, e.ballot}
-		// Forgetting a leased promise wakes its waiters, which must not happen in the random order of a map.
+		// Put promises with a lease in the sorted list. Forgetting such a promise wakes its waiters, and waking
+		// them in random map order would make simulations irreproducible.
 		if e.ballot != 0 && e.ballot == e.storedBallot.Load() && e.leasedUntil.IsZero() {
 			fulfilled = append(fulfilled, p)
 		} else {
@@ -669,12 +673,12 @@ func (p Promise) IsObsolete(r *replica.Record, horizon uint64) bool {
 	return isPromiseObsolete(p.Ballot, r, horizon)
 }
 
-// ForgetPromises drops the given per-key promises, unless they have changed in the meantime. Each must be obsolete,
-// or a ballot at least as high must be promised for its whole token range.
+// ForgetPromises drops the given per-key promises, unless they have changed in the meantime. Each promise must be
+// obsolete, or be covered by an equal or higher promise for its whole token range.
 //
-// The caller must first wait until all stored writes have been checked by VoteOnWrite. Otherwise such a write could be
-// acknowledged although a dropped promise forbids it. Later writes need no promise to stop them, because they lose
-// to the newer stored record.
+// The caller must first wait until VoteOnWrite has checked all writes that are already stored. Otherwise one of
+// them could be acknowledged although a dropped promise forbids it. A forbidden write that arrives afterwards is
+// still rejected, because the stored record is newer.
 func (a *Acceptor) ForgetPromises(now time.Time, promises []Promise) {
 	a.sweepCount.Add(1)
 	for _, p := range promises {

@@ -38,12 +38,13 @@ type BatchSummary struct {
 type BatchAction uint8
 
 const (
-	// BatchAbandon withdraws the ballot of a cancelled batch without proposing anything. As with the retry steps
-	// below, calls that are still waiting move to a new batch.
+	// BatchAbandon withdraws the ballot of a cancelled batch without proposing anything. Calls that are still
+	// waiting move to a new batch.
 	BatchAbandon BatchAction = iota
 	// BatchRetryHigh prepares again, with a ballot derived from the current time.
 	BatchRetryHigh
-	// BatchRetryLonger prepares again, and asks the owners to hold off competing ballots for longer.
+	// BatchRetryLonger prepares again with a longer lease than the last attempt had. The lease is the time for
+	// which the owners hold off competing ballots.
 	BatchRetryLonger
 	// BatchRetryLow prepares again, with a ballot just above the timestamp of the key's newest write.
 	BatchRetryLow
@@ -75,8 +76,8 @@ func (f BatchSummary) NextAction() BatchAction {
 	case f.HasWrites && f.IsLowBallot:
 		return BatchRetryHigh
 	case f.HasWrites && f.LeaseExpired:
-		// The owners have stopped holding off competitors, and may already have promised a higher ballot. Retry
-		// now, while nothing has been sent. A rejected accept could leave the outcome unknown.
+		// The lease has expired, so the owners may already have promised a higher ballot. Start over while nothing
+		// has been sent. If only some owners accepted the proposal, its outcome could be left unknown.
 		return BatchRetryLonger
 	case f.HasWrites:
 		return BatchSendWrites

@@ -9,19 +9,19 @@
 //
 // Merging records keeps the highest dot, just as a Paxos acceptor does. Hints, anti-entropy, partition moves and
 // tombstone GC therefore handle accepted values without special cases. The price is that a copy is not a vote:
-// repair may copy a losing record to every owner. A read therefore needs a majority of uncontested answers, which
-// no open ballot can undo.
+// repair may copy a losing record to every owner. A read therefore needs a majority of answers that no
+// unfinished ballot can undo. Such answers are called uncontested.
 //
 //	proposal.go    the records that a proposer sends, and whether they took effect
-//	header.go      the header of a strong value, and how callers see the value
-//	batch.go       the states of a ballot, and its next step after its calls have decided
-//	acceptor.go    an owner's promises and votes, and whether its answer is contested
+//	header.go      the header that Paxos stores in front of a value, and hides from clients
+//	batch.go       whether the calls that share a ballot send a proposal, retry or return
+//	acceptor.go    an owner's promises and votes, and whether a ballot could still undo a read
 //	rejection.go   how an owner rejects a write, and whether that write was ever visible
-//	write.go       the states of a plain write, and what it does when it meets a ballot
-//	retryclass.go  what the dot of a plain write reveals about its consistency level
-//	renewal.go     whether a ballot may still renew an expired value
-//	late.go        plain writes that arrived too late for a ballot's causal record
-//	replaced.go    no-ops of values that a concurrent causal write has replaced
+//	write.go       how a last-writer-wins write continues after owners have rejected it
+//	retryclass.go  the bits of a write's ID that say whether the write needs a majority
+//	renewal.go     whether a ballot may still extend the TTL of an expired value
+//	late.go        hiding a last-writer-wins write that arrived after a higher ballot read the key
+//	replaced.go    keeping Paxos from restoring a value that a concurrent causal write replaced
 //	message.go     the encoding of a prepare
 //	checks.go      assertions, under the build tag invariants
 package paxos

@@ -21,8 +21,8 @@ import (
 // isWriteMissedByBallot reports whether s is a last-writer-wins quorum write that arrived after a higher Paxos
 // ballot had read the key. h is the history of the record that contains s.
 //
-// Any ballot in h's version vector proves this. The ballot must be higher than s, because s erased all older
-// entries. And it cannot have read s, or it would have replaced s or given it a new dot.
+// It is enough to find any ballot in h's version vector. Writing s erased all older entries, so that ballot is
+// higher than s. Had its proposer read s, the proposal would have replaced s or given s a new dot.
 func isWriteMissedByBallot(h vclock.History, s vclock.Sibling) bool {
 	plainAtMajority := s.Dot == h.Floor && !s.Dot.Strong() && RetryClassOf(s.Dot) != LowLevel
 	return plainAtMajority && slices.ContainsFunc(h.V, vclock.Dot.Strong) && defences.LatePlain
@@ -34,9 +34,10 @@ func indexOfWriteMissedByBallot(set vclock.Set) int {
 	return slices.IndexFunc(set.Siblings, func(s vclock.Sibling) bool { return isWriteMissedByBallot(set.History, s) })
 }
 
-// WithoutWriteMissedByBallot removes from set a last-writer-wins write that arrived after a higher Paxos ballot had read the
-// key. Its coordinator will retry that write, so showing it now would apply it twice. The write stays in the set's
-// history, so other owners drop it too when they merge the result.
+// WithoutWriteMissedByBallot removes from set a last-writer-wins write that arrived after a higher Paxos ballot had
+// read the key. That write will be retried with a new timestamp, so readers who saw it now would see it take effect
+// twice. The write stays in the set's history, which makes other owners drop their copies when they merge the
+// result.
 func WithoutWriteMissedByBallot(set vclock.Set) vclock.Set {
 	if i := indexOfWriteMissedByBallot(set); i >= 0 {
 		set.Siblings = slices.Concat(set.Siblings[:i], set.Siblings[i+1:])

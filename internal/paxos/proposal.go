@@ -64,9 +64,9 @@ type PrepareResult struct {
 // SetValuesToPropose replaces the values that the prepare found with the given set, which will be proposed in their
 // place.
 func (f *PrepareResult) SetValuesToPropose(set vclock.Set) {
-	// Keep the list of successful Paxos writes, in which proposers look up their outcome. The list is valid only if
-	// set adds no newer Paxos or last-writer-wins write. Such a write may have overwritten the listed writes before
-	// they took effect.
+	// Carry over the header's list of applied Paxos writes, in which proposers look up their outcome. Drop the list
+	// if set adds a newer Paxos or last-writer-wins write. That write may have overwritten the listed writes before
+	// they took effect, and their proposers would wrongly report success.
 	if set.Floor == f.Floor && highestBallot(set.History) == highestBallot(f.History) {
 		f.replacedReceipts = f.inheritedHeader().Receipts
 	}
@@ -84,8 +84,8 @@ func (f *PrepareResult) inheritedHeaderInto(buf []AppliedWriteReceipt) ValueHead
 	i := paxosSiblingIndex(f.Set)
 	switch {
 	case len(f.Siblings) == 0:
-		// The key has no record. That rules out earlier Paxos writes only back to the tombstone GC horizon, because
-		// older ones may have been deleted and purged.
+		// The key has no record, so no Paxos write since the tombstone GC horizon has taken effect. Nothing is
+		// known about writes before the horizon, which may have been deleted and purged.
 		return ValueHeader{Receipts: buf[:0], Since: vclock.Dot{Stamp: max(f.Horizon, f.Max().Stamp)}}
 	case i < 0:
 		// None of the key's values came from Paxos, so there is no header to inherit. Start a new one that tracks
@@ -100,9 +100,9 @@ func (f *PrepareResult) inheritedHeaderInto(buf []AppliedWriteReceipt) ValueHead
 		return !s.Dot.Strong() && !lateDelete && !isWriteMissedByBallot(f.History, s)
 	}
 	if slices.ContainsFunc(f.Siblings, isVisibleWithoutBallot) {
-		// A sibling written outside Paxos may derive from Paxos writes that the header does not list. Mark the list
-		// as incomplete up to the newest write. Otherwise their proposers would assume failure and apply them
-		// again.
+		// A sibling written outside Paxos may be based on a Paxos write that the header does not list. That write's
+		// proposer would take the missing entry for a failure, and write a second time. So mark the list as
+		// incomplete up to the newest write.
 		h.Since = f.Max()
 		h.SincePlain = false
 		h.Expiry = false
@@ -142,8 +142,9 @@ func (f *PrepareResult) reproposeSiblings(h ValueHeader) vclock.Set {
 	case len(f.replacedReceipts) > 0:
 		h.Receipts = f.replacedReceipts
 	case i >= 0:
-		// The version that clients see includes the ballot of the last Paxos write, and must not change. Causal
-		// writes have replaced the value whose header held that ballot, so take it from the version vector.
+		// The version that clients see must not change, and it includes the ballot of the last Paxos write. That
+		// ballot normally comes from the header, but causal writes have erased the header. Take the ballot from the
+		// version vector instead.
 		h.Receipts = []AppliedWriteReceipt{{Ballot: f.V[i].Stamp}}
 	}
 	noOp := vclock.Set{History: f.Add(WriteIDForBallot(f.Ballot)), Siblings: distinctVersions(WithoutWriteMissedByBallot(f.Set).Siblings)}
@@ -175,8 +176,8 @@ func (f *PrepareResult) WithReplacedCausalSiblings(record vclock.Set) vclock.Set
 	}
 	record.Siblings = slices.Clip(record.Siblings)
 	for _, s := range f.Siblings {
-		// Keep only the causal siblings above record.Floor. The record supersedes everything up to that point, and
-		// those older siblings are either meant to be overwritten or already on all owners.
+		// Keep only the causal siblings newer than record.Floor, the point up to which the record supersedes all
+		// writes. A sibling at or below that point is either meant to be overwritten or already on all owners.
 		causal := !s.Dot.Strong() && record.Floor.Less(s.Dot)
 		kept := slices.ContainsFunc(record.Siblings, func(k vclock.Sibling) bool { return k.Dot == s.Dot })
 		if causal && !s.Tombstone && !kept {
@@ -218,11 +219,12 @@ func (f *PrepareResult) OriginatesFromWrite(writeID vclock.Dot) bool {
 	return f.inheritedHeader().Since == writeID
 }
 
-// MayHaveReadCausalWrite reports whether a Paxos write may have read the given causal write before it was overwritten.
-// It covers the case that the causal write had a newer sibling at the time. OriginatesFromWrite covers the other case.
+// MayHaveReadCausalWrite reports whether a Paxos write may have read the causal write writeID, which has since been
+// overwritten.
 //
-// False positives are possible, because the Paxos header names only the newest sibling that was read, and a write
-// outside Paxos may erase the header.
+// A Paxos header names only the newest sibling that was read. If that is writeID, OriginatesFromWrite gives a
+// definite answer. This method covers the uncertain cases: the header names a newer write, or a write outside Paxos
+// has erased the header.
 func (f *PrepareResult) MayHaveReadCausalWrite(writeID vclock.Dot) bool {
 	return !hasPaxosHeader(f.Set) || writeID.Less(f.inheritedHeader().Since)
 }
@@ -252,9 +254,9 @@ func (f *PrepareResult) HasLostCausalWrite(writeID vclock.Dot) bool {
 	return f.Contains(writeID) && slices.ContainsFunc(f.V, isHigherBallot) && !slices.ContainsFunc(f.Siblings, hasValue)
 }
 
-// MayHaveReplacedCausalWrite reports whether the value of the given causal write is missing, and f has a later write
-// that may have read and replaced it. Retrying the causal write is then unsafe, because there is no way to tell
-// whether it was lost or applied.
+// MayHaveReplacedCausalWrite reports whether f lacks the value of the causal write writeID, but holds a newer
+// value. The newer value's writer may have read the causal write first. A retry is then unsafe, because it could
+// apply the causal write twice.
 func (f *PrepareResult) MayHaveReplacedCausalWrite(writeID vclock.Dot) bool {
 	return f.HasLostCausalWrite(writeID) && slices.ContainsFunc(f.Siblings, func(s vclock.Sibling) bool {
 		return writeID.Less(ToClientSibling(s).Dot)
@@ -278,8 +280,8 @@ func (f *PrepareResult) OutcomeOfPlainWrite(writeID vclock.Dot) WriteOutcome {
 	atFloor := f.Floor == writeID
 	stillHeld := atFloor && highestBallot(f.History) == 0
 	isLateSibling := atFloor && indexOfWriteMissedByBallot(f.Set) >= 0
-	// Determine whether another last-writer-wins write replaced this one. If the key has Paxos writes, only their header
-	// can tell. The key's history cannot, because it also includes writes that never took effect.
+	// Determine whether another last-writer-wins write replaced writeID. If Paxos has written the key, rely on the
+	// Paxos header. The key's history could mislead, because it also lists writes that never took effect.
 	replacedByPlain := h.SincePlain || (!atFloor && highestBallot(f.History) == 0)
 	switch {
 	case stillHeld, h.Since == writeID:
@@ -310,9 +312,9 @@ type Proposal struct {
 
 	// sentBallots lists the ballots under which the write was sent, in ascending order.
 	sentBallots []uint64
-	// interruptedAfter is normally 0. It is set to this proposal's first ballot when another call on this node may
-	// write the same key. A ValueHeader lists only each node's last write, so that call may erase the evidence that this
-	// proposal succeeded.
+	// interruptedAfter is 0 until another call on this node gets to write the same key. It is then set to this
+	// proposal's first ballot. A ValueHeader lists only each node's last write, so an entry for this node above
+	// that ballot may have overwritten this proposal's entry.
 	interruptedAfter uint64
 	// firstMaybeSeen is the ballot of the earliest attempt whose value a reader or another proposer may have seen.
 	// It is 0 if no attempt can have been seen.
@@ -350,8 +352,8 @@ func (p *Proposal) buildRecord(f *PrepareResult, v ProposedValue) vclock.Set {
 	}
 	// The header lists only each node's last write, so remove this node's previous entry.
 	h.Receipts = slices.DeleteFunc(h.Receipts, func(r AppliedWriteReceipt) bool { return r.Node == p.Node })
-	// Trim the header's list of earlier writes: drop the oldest while the list is full or their calls have ended.
-	// Record the cutoff in h.Since, so that no proposer mistakes a dropped entry for a failed write.
+	// Drop the oldest entries of the header's list of applied writes, to make room or because their calls have
+	// ended. Record the cutoff in h.Since, so that no proposer mistakes a dropped entry for a failed write.
 	for len(h.Receipts) > 0 && (len(h.Receipts) >= maxReceipts || h.Receipts[0].Ballot < p.ReceiptsFrom) {
 		if dropped := WriteIDForBallot(h.Receipts[0].Ballot); h.Since.Less(dropped) && defences.Since {
 			h.Since = dropped
@@ -386,8 +388,8 @@ func (p *Proposal) MarkLastAttemptNeverVisible() {
 	}
 }
 
-// NoteCompetingLocalCall records that another call on this node may now write the key. A record names only each node's
-// last write, so this proposal may no longer be able to learn whether it took effect.
+// NoteCompetingLocalCall records that another call on this node may now write the key. A value's header lists only
+// each node's last write, so the other call could overwrite the entry that proves this proposal's success.
 func (p *Proposal) NoteCompetingLocalCall() {
 	if p.HasSentWrite() {
 		p.interruptedAfter = p.sentBallots[0]
@@ -407,7 +409,8 @@ func (p *Proposal) IsResolvedBy(f *PrepareResult) bool {
 }
 
 // CanSkipAccept reports whether a read-only call may return the prepare result f without running the accept phase.
-// Set absenceIsFinal if, after the call has reported "not found", an older unfinished write must never take effect.
+// absenceIsFinal demands that a "not found" result is committed too, so that no earlier, unfinished write can take
+// effect afterwards.
 func (p *Proposal) CanSkipAccept(f *PrepareResult, absenceIsFinal bool) bool {
 	foundNothing := len(f.Siblings) == 0 && !p.HasSentWrite()
 	if foundNothing && !absenceIsFinal {
@@ -484,7 +487,7 @@ type PendingRecord struct {
 	// that call's timestamp, which may be lower than the promised ballot in PendingRecord.ballot.
 	PrepareResult
 
-	// ballot is the ballot that the owners promised.
+	// ballot is the Paxos ballot that the whole batch shares, and the timestamp of the record that is finally sent.
 	ballot uint64
 	writer Proposal
 	// lastValue is the most recent write. Its dot is zero if no call has written.
@@ -504,8 +507,8 @@ func NewPendingRecord(f PrepareResult, node, oldestBallotToKeep uint64) PendingR
 	return PendingRecord{PrepareResult: f, ballot: f.Ballot, writer: Proposal{Node: node, ReceiptsFrom: oldestBallotToKeep}}
 }
 
-// AssignNextCallTimestamp assigns a timestamp to the next call in the batch. It counts back from the ballot, to leave
-// one higher timestamp for each later call.
+// AssignNextCallTimestamp gives the next call in the batch the timestamp ballot - laterCallsInBatch. The calls thus
+// get increasing timestamps, and the last call gets the ballot itself.
 func (r *PendingRecord) AssignNextCallTimestamp(laterCallsInBatch int) {
 	r.Ballot = r.ballot - uint64(laterCallsInBatch)
 }

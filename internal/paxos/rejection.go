@@ -15,10 +15,10 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// This file keeps a last-writer-wins write from being applied twice (rule: plain-once). Such a write can reach an
-// owner after it has taken effect through other owners and been overwritten. The owner rejects it, but the
-// coordinator must not retry it. The stored record may no longer show what happened, so each owner remembers for a
-// while which writes were visible to reads, or were read by a Paxos write.
+// This file keeps a last-writer-wins write from being applied twice (rule: plain-once). By the time a delayed write
+// reaches one owner, it may already have taken effect at the others and been overwritten. The coordinator must not
+// answer this owner's rejection with a retry. The stored record may no longer show what happened, so each owner
+// remembers for a while which writes were visible to reads, or were read by a Paxos write.
 
 // A WriteVisibility says whether a rejected write was ever visible at an owner. A write also counts as visible if
 // the owner has stored a Paxos write that read it.
@@ -28,13 +28,14 @@ import (
 type WriteVisibility uint8
 
 const (
-	// NeverVisible means that the write was never visible at the owner, either directly or through a Paxos write
-	// that read it.
+	// NeverVisible means that readers of this owner cannot have seen the rejected write, or any Paxos value
+	// computed from that write.
 	NeverVisible WriteVisibility = 0
 	// WasVisible means that readers of this owner may have seen the rejected write, or a Paxos value computed from
 	// it.
 	WasVisible WriteVisibility = 101
-	// VisibilityUnknown means that the owner may have forgotten whether the write was visible.
+	// VisibilityUnknown means that the owner cannot tell whether readers saw the rejected write, for example after
+	// a restart.
 	VisibilityUnknown WriteVisibility = 102
 	// SupersededUnseen means that nobody can have read the rejected Paxos proposal at this owner. A newer
 	// last-writer-wins quorum write arrived first, and the owner has promised no higher ballot.
@@ -182,14 +183,14 @@ func (a *Acceptor) MarkParentWrite(token uint64, parent vclock.Dot) {
 // MarkWriteReceivedIndirectly records that the given write reached this owner indirectly, through repair or as a sibling of
 // another write. It must be called when the write becomes readable.
 //
-// The coordinator's own message may arrive later. The owner then acknowledges a last-writer-wins write, unless it
-// had promised a higher ballot before the repair.
+// The same write may still arrive directly from its coordinator. The owner then acknowledges a last-writer-wins
+// write, unless a higher ballot was already promised when the indirect copy arrived.
 func (a *Acceptor) MarkWriteReceivedIndirectly(token uint64, writeID vclock.Dot) {
 	if writeID.Strong() || a.VoteOnWrite(token, writeID, nil) == 0 {
 		a.repairedWrites.add(token, writeID)
 	} else {
-		// The owner has promised a higher ballot, so it cannot vote for the write. It must still remember it as visible,
-		// because reads can return it if that ballot is withdrawn.
+		// The owner has promised a higher ballot, and cannot vote for the write. Record the write as visible
+		// anyway, because reads can return its value if that ballot is withdrawn.
 		a.parentWrites.add(token, writeID)
 	}
 }
@@ -289,8 +290,8 @@ const (
 // B and C therefore answer WasVisible. TestObjectionDecision covers each case below.
 func (f writeConflict) chooseResponse() (conflictResponse, WriteVisibility) {
 	if f.isPaxosWrite {
-		// Tell the proposer if nobody can have read its rejected value here, because a retry is then safe. The
-		// proposer cannot learn this from the stored value once a newer put has erased the Paxos header.
+		// If no reader can have seen the rejected value at this owner, say so, because the proposer can then retry
+		// safely. The proposer has no other way to find out once a newer put has erased the Paxos header.
 		neverSeen := !f.hasHigherBallot && !f.newerMayBeCausal && !f.mayHaveForgotten && f.seenThroughRepair == NeverVisible
 		if neverSeen {
 			return rejectWithBallot, SupersededUnseen
@@ -300,8 +301,8 @@ func (f writeConflict) chooseResponse() (conflictResponse, WriteVisibility) {
 	builtOn := f.superseded && f.voted && f.seenByPaxos != NeverVisible
 	switch {
 	case builtOn:
-		// A Paxos write may have read and replaced this write since the owner first acknowledged it. The
-		// coordinator needs to know that, and a second acknowledgement would not tell it.
+		// The owner acknowledged this write before, but a Paxos write may have read and replaced the value since.
+		// The coordinator needs to know that, and only a rejection can carry the information.
 		return rejectWithBallot, WasVisible
 	case f.voted, f.seenThroughRepair == WasVisible:
 		// The write had no conflict when it first arrived, so the owner's vote still stands.
@@ -325,15 +326,15 @@ func (f writeConflict) chooseResponse() (conflictResponse, WriteVisibility) {
 		// write.
 		return rejectWithBallot, VisibilityUnknown
 	}
-	// No reader saw the write directly at this owner. The answer depends only on whether a Paxos write read it
-	// elsewhere. The owner remembers no such read, so this is NeverVisible, or VisibilityUnknown if it may have
-	// forgotten one.
+	// No reader saw the write at this owner, but a Paxos write could have read it at another. f.seenByPaxos is
+	// NeverVisible if this owner has stored no such Paxos write, and VisibilityUnknown if the owner no longer
+	// knows.
 	return rejectWithBallot, f.seenByPaxos
 }
 
-// MayRejectWrite reports whether this owner may have rejected the given write, or may yet reject it. The write must already
-// have been overwritten at this owner. If paxosConflictsOnly is set, only rejections caused by a Paxos ballot
-// count.
+// MayRejectWrite reports whether this owner's answer to the write writeID, past or future, could be a rejection. A
+// newer write must already have replaced writeID at this owner. If paxosConflictsOnly is set, only rejections
+// caused by a Paxos ballot count.
 func (a *Acceptor) MayRejectWrite(token uint64, writeID vclock.Dot, paxosConflictsOnly bool) bool {
 	metBallot := a.VoteOnWrite(token, writeID, nil) != 0 || a.ranges[tokenRangeIndex(token)].maxForgotten.Load() > writeID.Stamp
 	return (metBallot || !paxosConflictsOnly) && !a.hasVoted(token, writeID)

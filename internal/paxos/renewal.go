@@ -8,9 +8,9 @@ import (
 // FingerprintOfRecord returns a short identifier by which two owners can check that they hold the same record for a key.
 func FingerprintOfRecord(r *replica.Record) vclock.Dot { return readResultFingerprint(r, 0) }
 
-// MayOpenBallotExtendTTL reports whether a Paxos ballot in progress may have read the record r before it expired,
-// and could still extend its TTL (rule: read-expiry). sweepCount is the result of PromiseSweepCount, and horizon is
-// the tombstone GC horizon, both from before r was read.
+// MayOpenBallotExtendTTL reports whether an unfinished Paxos ballot could still extend the TTL of the expired
+// record r (rule: read-expiry). That is possible if the proposer read r before the expiry. sweepCount is the result
+// of PromiseSweepCount, and horizon is the tombstone GC horizon. The caller must load both before reading r.
 func (a *Acceptor) MayOpenBallotExtendTTL(sweepCount, token uint64, key []byte, r *replica.Record, horizon uint64) bool {
 	first, mu := a.lockShard(token)
 	e := first.find(string(key))
@@ -20,8 +20,8 @@ func (a *Acceptor) MayOpenBallotExtendTTL(sweepCount, token uint64, key []byte, 
 	if isOpen && !foundExpired {
 		return true
 	}
-	// Another goroutine may be merging the key's promise into the promise for its whole token range. Read the
-	// range's promise second, because the opposite order could miss it in both places.
+	// Load the token range's promise after the key's promise. Another goroutine may raise the former and then drop
+	// the latter. Loading in the opposite order could miss the ballot in both places.
 	rangePromise := a.PromisedBallotForRange(token)
 	if !HasValueProposedByPaxos(r) {
 		// For a record written outside Paxos, consider only the promises that this owner made and forgot. Leave out

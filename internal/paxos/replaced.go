@@ -58,8 +58,9 @@ func isReproposedValue(s vclock.Sibling) bool {
 //
 //  1. All owners hold a value with the dot 10. C is cut off.
 //  2. A and B re-propose the value under ballot 20.
-//  3. A causal put at One replaces the value at C, under the dot 30. C's history has 10 and 30, but not 20.
-//  4. The no-op reaches C. A merge keeps both siblings, so the value that was replaced would be back.
+//  3. A causal put at consistency level One replaces the value at C, under the dot 30. C's history has 10 and 30,
+//     but not 20.
+//  4. The re-proposal reaches C. A merge keeps both siblings, so the value that was replaced would be back.
 //
 // C can detect this: the value is in its history, but a newer write has taken its place. However, a failed ballot
 // can also remove a value, and the re-proposed copy is then the only copy left. The result is false whenever that
@@ -69,22 +70,23 @@ func wasReplacedDuringReproposal(own vclock.Set, reproposed vclock.Sibling, inco
 		return false
 	}
 	h := decodeHeader(&reproposed)
-	// Check that the owner once held this value: its highest ballot must be exactly the ballot that wrote the
-	// value. A higher ballot proves nothing, because an owner can receive ballot 15 without ever seeing ballot 12.
+	// Check that the owner once held this value: the highest ballot in the owner's history must be the ballot that
+	// wrote the value. A higher ballot proves nothing, because an owner can receive ballot 15 without ever seeing
+	// ballot 12.
 	var written uint64
 	if n := len(h.Receipts); n > 0 {
 		written = h.Receipts[n-1].Ballot
 	}
 	highest := highestBallot(own.History)
 	sameBallots := highest == written || (written == 0 && highest < h.Version.Stamp)
-	// Keep the value if it predates own.Floor, the last write that overwrote all siblings at this owner. That write
-	// may be a failed Paxos proposal, which must not cause the value to be lost.
+	// own.Floor is the last write that overwrote all siblings at this owner. Keep a value that is older than that
+	// write. The write may be a failed Paxos proposal, in which case the value is still needed.
 	belowFloor := h.Version.Less(own.Floor)
 	if !sameBallots || belowFloor || !own.Contains(h.Version) {
 		return false
 	}
-	// Drop the value only if it was replaced by a causal write that is newer than the re-proposal. A Paxos write or
-	// an older causal write may itself be undone, and the value would then be needed again.
+	// Drop the value only if a causal write newer than the re-proposal has replaced it. Any other replacement may
+	// still be undone, and the key would then need this value again.
 	replaced := false
 	for _, s := range own.Siblings {
 		switch d := ToClientSibling(s).Dot; {
@@ -106,8 +108,9 @@ func hasPaxosSiblingWithVersion(set vclock.Set, d vclock.Dot) bool {
 	return slices.ContainsFunc(set.Siblings, func(s vclock.Sibling) bool { return s.Dot.Strong() && ToClientSibling(s).Dot == d })
 }
 
-// HasMissedBallot reports whether an owner has stored a Paxos ballot that a causal write has not seen
-// (rule: missed-ballot). A ballot counts even if this owner no longer holds its value, because other owners may.
+// HasMissedBallot reports whether ownerRecord reflects a Paxos ballot that the causal write in writeRecord has not
+// seen (rule: missed-ballot). A ballot counts even if its value is gone from ownerRecord, because other owners may
+// still hold that value.
 func HasMissedBallot(writeRecord, ownerRecord vclock.Set) bool {
 	ballot := highestBallot(ownerRecord.History)
 	if i := paxosSiblingIndex(ownerRecord); i >= 0 {

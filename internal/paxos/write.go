@@ -29,8 +29,8 @@ const (
 	// Sending is the normal state, in which the coordinator sends the write to the owners. It first assigns a
 	// timestamp if the write has none.
 	Sending WriteState = iota
-	// Inquiring is the state in which the coordinator reads the key at Quorum, to learn whether its rejected write
-	// took effect anyway.
+	// Inquiring is the state in which the coordinator reads the key from a majority of the owners, to learn whether
+	// a rejected write took effect anyway.
 	Inquiring
 	// Tracing is the state in which the coordinator resends an overwritten write with the same timestamp, to ask
 	// each owner whether the write was ever visible there.
@@ -56,7 +56,8 @@ type WriteAttemptSummary struct {
 	MayHaveBeenRead   bool // a quorum read may have returned the write before it was superseded
 	OwnersChanged     bool // an owner knows a newer epoch, or has reconnected
 
-	// InHistory is set if a read of the key found the write's dot in its history. Only then is Outcome valid.
+	// InHistory is set if the coordinator has read the key, and the key's version history includes this write.
+	// Outcome is valid only in that case.
 	InHistory bool
 	Outcome   WriteOutcome
 
@@ -82,7 +83,7 @@ const (
 	WriteRetryAboveBallot
 	// WriteInquire reads the key to learn whether the write took effect.
 	WriteInquire
-	// WriteTrace resends the write to ask each owner whether it was ever visible.
+	// WriteTrace resends the write, so that each owner reports whether readers could ever see the written value.
 	WriteTrace
 
 	// WriteAcknowledge reports success. This step and all following steps end the call.
@@ -115,8 +116,9 @@ func (f WriteAttemptSummary) NextStep() WriteStep {
 	case f.Preempted, f.BallotAbove:
 		return WriteInquire
 	case f.OrderedByMajority:
-		// A majority acknowledged the write, so it is newer than every write that completed before this call. The
-		// write that superseded it must be concurrent, so resend it with the same timestamp.
+		// A majority acknowledged this write, so its timestamp exceeds that of every write that completed before
+		// the call. The newer write that an owner reported must therefore be concurrent. Either order is valid, so
+		// resend with the same timestamp.
 		return WriteResend
 	case f.MayHaveBeenRead:
 		return WriteInquire
@@ -139,9 +141,9 @@ func (f WriteAttemptSummary) stepAfterReadBack() WriteStep {
 	case f.Outcome == Overwritten && f.Visibility == WasVisible:
 		return WriteReplicate
 	case f.Outcome == Overwritten:
-		// The write was overwritten. Ask the owners whether it was readable before that, in which case a retry
-		// would apply it twice. This must follow the quorum read, or the owners might not yet know of a Paxos write
-		// that read it.
+		// The write was overwritten. If readers saw its value first, a retry would apply the write twice, so ask
+		// the owners whether the value was ever visible. Ask only now, after the quorum read. Before that read, the
+		// owners might not have known of a Paxos write that used the value.
 		return WriteTrace
 	case f.Outcome == Unknown:
 		return WriteGiveUp

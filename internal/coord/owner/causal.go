@@ -8,9 +8,10 @@ import (
 	"example.com/kvstore/replica"
 )
 
-// This file handles causal writes that race with Paxos. Paxos may propose a key's old value again just as a causal
-// write replaces it. That brings the old value back, even if the write has the higher timestamp. To detect the
-// race, an owner rereads the key after storing the write (rule: missed-ballot).
+// This file handles causal writes that race with Paxos. Paxos may propose a key's old value again, under a new
+// write ID, just as a causal write replaces that value. The write has not seen the new ID, so the old value
+// survives as a sibling even if the write has the higher timestamp. To detect the race, an owner rereads the key
+// after storing the write (rule: missed-ballot).
 
 // replyToCausalWrite replies to a stored causal write with the key's resulting local record. The record is omitted if it
 // equals the record that was sent. If the key cannot be read, the status is Uncertain, because the write is already

@@ -4,10 +4,10 @@
 // Rules:
 //   - Local and remote writes both go through Owner.Write.
 //   - A write is acknowledged only after it is synced (rule: synced-ack).
-//   - No read is served while store.JoinFence is raised. No quorum read is served until the data directory is known
-//     not to be stale.
-//   - A write older than the closed timestamp could resurrect a value whose tombstone was purged. It is accepted only
-//     if an owner's current record confirms it (rule: refuse-closed, see reread.go).
+//   - No read is served while a join blocks requests (store.JoinFence).
+//   - No quorum read is served while the data directory could be an old copy, such as a restored snapshot.
+//   - A write so old that tombstone GC may have passed it could resurrect a deleted value. Such a write is accepted
+//     only if an owner's current record confirms it (rule: refuse-closed, see reread.go).
 //
 // This package calls cluster and store, and is called by coord.
 package owner

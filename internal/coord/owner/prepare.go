@@ -133,8 +133,8 @@ func (o *Owner) ServeLocalPrepare(epoch uint64, prepare paxos.Prepare, deadline 
 
 // validateAndSubmit validates the prepare and submits it to the Paxos acceptor.
 //
-// Promises are kept only in memory. The disk holds just an upper bound on them, below which a restarted node
-// refuses all ballots. If this ballot exceeds the bound, the bound is raised first.
+// Promises are kept only in memory. The disk holds just an upper bound on the promised ballots, and a restarted
+// node refuses all ballots below that bound. If this ballot exceeds the bound, the bound is raised first.
 func (p *pendingPrepare) validateAndSubmit() {
 	o := p.owner
 	ballots := &p.owner.store.Ballots
@@ -220,8 +220,9 @@ func (p *pendingPrepare) answerWithRecord(c store.LocalRecord) {
 		p.FindsExpired = takesWatermark && p.owner.raiseExpiryWatermarkIfExpired(&c.Record)
 	}
 	if c.MayHaveExpired && !p.FindsExpired {
-		// A reader may already have been told that this value has expired, but a proposer with a slow clock could
-		// still extend its TTL. Refuse the prepare, so that the proposer uses other owners or retries.
+		// A reader may already have been told that this value has expired. A proposer whose clock is behind would
+		// still see the value as live, and could bring it back by extending the TTL. Refuse the prepare, so that
+		// the proposer uses other owners or retries.
 		p.refuse(replica.Behind, 0)
 		return
 	}

@@ -13,8 +13,8 @@ import (
 	"example.com/kvstore/replica"
 )
 
-// OpReadManyDots is like replica.OpReadMany, but the reply omits the values of non-causal records, which their dots
-// identify. Versions up to 0.6.0 have no handler for it.
+// OpReadManyDots is like replica.OpReadMany, but the reply omits the values of non-causal records. Their dots
+// (write IDs) are enough to compare the owners' copies. Versions up to 0.6.0 have no handler for this operation.
 const OpReadManyDots replica.Op = 38
 
 // maxLargeValueBytes limits the total size of the large values (above room.FreeBytes) in one multi-key reply. Large
@@ -128,9 +128,11 @@ func (l *replySizeLimiter) isFull() bool {
 	return l.full || l.largeBytes >= maxLargeValueBytes || l.totalBytes > replica.ManyBytes
 }
 
-// admitRecord returns the status with which to answer for the local record c, and counts its value towards the limits. It
-// removes the value from c if the reply omits it. Such a value still counts, so that this owner does not keep reading
-// after the owner that sends the values has stopped.
+// admitRecord returns the reply status for the local record c, and counts c's value towards the reply's size
+// limits.
+//
+// If the reply omits the value, admitRecord clears c.Value but still counts its size. This owner then stops at the
+// same key as the owner that does send the values.
 func (l *replySizeLimiter) admitRecord(c *store.LocalRecord) replica.Status {
 	mayBeChanged := c.MayBeChangedByPaxos()
 	size := len(c.Value)

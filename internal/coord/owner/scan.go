@@ -66,10 +66,9 @@ func (o *Owner) serveScan(r cluster.Request) {
 // ScanPage reads one page of a scan into m, and may block on the disk. The page ends before corrupt data. ScanPage
 // fails if the corruption is at the very start.
 //
-// The page omits records that the engine may purge at any time: tombstones and expired values older than the
-// tombstone GC horizon. The reply carries the lowest horizon in the range, so that the coordinator can interpret a
-// missing key. Another owner's tombstone below that horizon agrees with this page, but a live value does not
-// (rule: covered).
+// The page omits tombstones and expired values older than the tombstone GC horizon, because the engine may purge
+// them at any time. The reply carries the lowest horizon in the range. The coordinator treats a key that is missing
+// from the page as deleted up to that timestamp (rule: covered).
 func (o *Owner) ScanPage(m *Arena, q *replica.ScanRequest, opts PageOptions, deadline time.Time) (replica.ScanReply, error) {
 	end := o.store.DetectMovesDuringScan(q.Lo, q.Hi)
 	place := o.store.Place()

@@ -22,9 +22,9 @@ type PageOptions struct {
 	// Short requests a page of only about 100 live values (shortPageValues). Nodes up to version 0.6.0 refuse such
 	// a request.
 	Short bool
-	// OmitValues leaves out the values of non-causal records, which their dots identify, because another owner sends
-	// them. They still count towards the page's size, so that both owners' pages end at the same key. Nodes up to
-	// version 0.6.0 refuse such a request.
+	// OmitValues leaves out the values of non-causal records, because another owner sends those values. The dots
+	// (write IDs) are enough to compare the copies. Omitted values still count towards the page's size, so that
+	// both owners' pages end at the same key. Nodes up to version 0.6.0 refuse such a request.
 	OmitValues bool
 }
 

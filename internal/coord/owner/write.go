@@ -106,8 +106,8 @@ func (o *Owner) serveWrite(r cluster.Request) {
 		return
 	}
 	if o.store.Clock.ObserveRecord(&q.Record) != nil {
-		// The record's timestamp is too far ahead of this node's clock. Refuse it here, because the store would
-		// mark the node as non-empty even if it refused the write.
+		// The record's timestamp is too far ahead of this node's clock. Refuse the write before it reaches the
+		// store, which marks the node as holding data even for a write that fails.
 		r.ReplyWithStatus(replica.ClockSkew)
 		return
 	}

@@ -111,9 +111,9 @@ func HasMergedSiblings(set vclock.Set) bool {
 	return slices.ContainsFunc(set.Siblings, findProposedCRDT(set).includes)
 }
 
-// A proposedCRDT is a counter, set or map that a Paxos write computed by merging a key's siblings. Reads use it to
-// recognize and skip those inputs, which stay stored until the write commits (rule: replace-when-chosen). Otherwise
-// the inputs' old TTLs would affect when the key expires. The zero value matches no sibling.
+// A proposedCRDT is a counter, set or map that a Paxos write computed by merging a key's siblings. The original
+// siblings stay stored until the write commits (rule: replace-when-chosen). Reads use the proposedCRDT to recognize
+// and skip them, so that their old TTLs do not affect when the key expires. The zero value matches no sibling.
 type proposedCRDT struct {
 	dot     vclock.Dot
 	context vclock.History
@@ -147,7 +147,8 @@ func (m proposedCRDT) includes(s vclock.Sibling) bool {
 		return m.context.Contains(s.Dot)
 	}
 	shown := paxos.ToClientSibling(s)
-	// Proposing values again unchanged does not merge them, so each CRDT among them must stay visible.
+	// If Paxos only proposed the siblings again unchanged, it did not merge them into m. A sibling that is a CRDT
+	// must then stay visible.
 	reproposedChanges := m.isNoOp && crdt.Encoded(shown.Value)
 	return !shown.Dot.Strong() && m.context.Contains(shown.Dot) && !reproposedChanges
 }
