@@ -45,9 +45,10 @@ func (c *Coordinator) putCausal(ctx context.Context, w Write) (vclock.Version, e
 	return out.version, err
 }
 
-// routeCausalWrite picks one of the key's owners to coordinate w. A put or delete prefers this node. Updates and
-// mutations from all nodes go to the key's first healthy owner, so that they normally run one at a time. At the
-// consistency levels LocalOne and LocalQuorum, only owners in this data centre are asked.
+// routeCausalWrite picks one of the key's owners to coordinate w, and returns that owner's result. A put or delete
+// prefers this node. Updates and mutations from all nodes go to the key's first healthy owner, so that they
+// normally run one at a time. At the consistency levels LocalOne and LocalQuorum, only owners in this data centre
+// are asked.
 func (c *Coordinator) routeCausalWrite(ctx context.Context, w *Write) (versionedResult, error) {
 	f := w.newQuorumFailure()
 	v, deadline, err := c.beginCall(ctx)

@@ -35,7 +35,7 @@ type plainWrite struct {
 
 	// responders lists the UIDs of the owners that answered an earlier attempt in respondersEpoch. If one of these
 	// owners now reports a newer write, that write arrived during this call. Concurrent writes may take effect in
-	// either order, so no further retry is needed (rule: superseded).
+	// either order, so that report does not force another retry (rule: superseded).
 	responders      []uint64
 	respondersEpoch uint64
 }

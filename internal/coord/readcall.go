@@ -89,9 +89,9 @@ type readResult struct {
 	// needsBallot is set if the record is not known to be committed, so that the read must finish with a round of
 	// Paxos.
 	needsBallot bool
-	// repairRefused is set if read repair failed on a full disk, and the read has a consistency level such as All.
-	// The read falls back to Paxos. Its prepare must ask all live owners, because the record may exist at only one
-	// of them.
+	// repairRefused is set if read repair failed on a full disk, and the read's consistency level is neither Quorum
+	// nor Strong. The read falls back to Paxos. Its prepare must ask all live owners, because the record may exist
+	// at only one of them.
 	repairRefused bool
 	// repairResponders lists the UIDs of the owners that answered the read repair. It is set only if the repair
 	// failed because an owner had a newer write.

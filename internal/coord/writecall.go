@@ -405,7 +405,7 @@ func (c *writeCall) throttleLocked(ctx context.Context, f *QuorumFailure, deadli
 }
 
 // updateReplicationBacklogLocked handles an answer that arrives after the write has succeeded. The write leaves the
-// replication backlog once a majority of this data centre's owners have it, or no answer is pending.
+// replication backlog once a majority of this data centre's owners have it, or all of them have answered or failed.
 func (c *writeCall) updateReplicationBacklogLocked(a writeReply) {
 	c.inBacklog = c.isAwaitingLocalMajorityLocked()
 	if c.inBacklog {

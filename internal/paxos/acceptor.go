@@ -82,7 +82,7 @@ type promiseEntry struct {
 	// same record.
 	sentFingerprint vclock.Dot
 	sameSentToAll   bool
-	// sentAsExpired is set if every proposer that received the key's record was told that the value has expired.
+	// sentAsExpired is set if every proposer with an unfinished ballot was told that the key's value has expired.
 	// None of those proposers will then extend the TTL.
 	sentAsExpired bool
 	// readPending is set from the moment a ballot is promised until the owner has read the record to send with that
@@ -678,7 +678,7 @@ func (p Promise) IsObsolete(r *replica.Record, horizon uint64) bool {
 //
 // The caller must first wait until VoteOnWrite has checked all writes that are already stored. Otherwise one of
 // them could be acknowledged although a dropped promise forbids it. A forbidden write that arrives afterwards is
-// still rejected, because the stored record is newer.
+// still rejected, because the stored record or the range's promise is newer.
 func (a *Acceptor) ForgetPromises(now time.Time, promises []Promise) {
 	a.sweepCount.Add(1)
 	for _, p := range promises {

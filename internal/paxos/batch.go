@@ -39,7 +39,7 @@ type BatchAction uint8
 
 const (
 	// BatchAbandon withdraws the ballot of a cancelled batch without proposing anything. Calls that are still
-	// waiting move to a new batch.
+	// waiting move to a new batch, as they do after the retry actions below.
 	BatchAbandon BatchAction = iota
 	// BatchRetryHigh prepares again, with a ballot derived from the current time.
 	BatchRetryHigh

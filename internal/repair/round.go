@@ -207,8 +207,9 @@ func (r *Repair) tryGCRound(v *cluster.View, g cluster.Group, unchangedHorizon u
 			}
 		}
 		if m.Step == replica.RoundRecord && unchangedHorizon == 0 {
-			// Send the owners' current writer IDs, so that all other IDs can be pruned from version vectors. The
-			// list that belongs to a GC horizon must never change, so it is sent only when the horizon advances.
+			// Send the owners' current writer IDs, which show which other writers have retired. CRDT counters can
+			// then absorb the totals of those writers. The list that belongs to a GC horizon must never change, so
+			// it is sent only when the horizon advances.
 			m.SetActors(actors)
 		}
 		for _, uid := range append(others, r.store.Self.UID) {

@@ -33,7 +33,7 @@ var ErrFull = fmt.Errorf("%w: other callers hold all the memory for values that 
 
 // A Claim is one client's memory reservation in a Budget. It implements context.Context, so that it can be passed
 // down to the code that reads values. Reads that share a Claim must run one at a time. A read with a nil Claim has
-// no memory limit.
+// no memory limit, but only the methods that such a read calls accept a nil Claim.
 type Claim struct {
 	context.Context
 	budget *Budget

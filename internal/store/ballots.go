@@ -138,9 +138,10 @@ func (b *PaxosPromises) makePromiseDurableLocked(ctx context.Context, ballot uin
 // raiseRangePromisesLocked promises a Paxos ballot for every key in the partitions. This covers promises
 // that the node has lost, or that former owners made. Store.changing must be held.
 //
-// Set mayHaveSkippedOwner unless the data is known to have been copied from all owners. A skipped owner could hold
-// an accepted proposal that this node has never seen. This node then assumes, as after a crash, that unknown
-// proposals up to ballot can still take effect.
+// Set mayHaveSkippedOwner if a recovery may have skipped an owner, or if another new owner may have copied from an
+// old owner that was lost before this node could. That other node could hold an accepted proposal that this node
+// has never seen. This node then assumes, as after a crash, that unknown proposals up to ballot can still take
+// effect.
 func (b *PaxosPromises) raiseRangePromisesLocked(partitions ring.Set, ballot uint64, mayHaveSkippedOwner bool) error {
 	place := b.store.Place()
 	if !place.Strong() || partitions.Len() == 0 {

@@ -215,8 +215,9 @@ func NewKeyFilter(key, prefix, scanCursor string) (wire.KeyFilter, error) {
 }
 
 // ResolveConsistencyLevel returns the consistency level for a watch's reads, which must reach a majority of the
-// replicas in order to overlap with writes. Requesting a level below a majority is an error. If no level is
-// requested, the result is defaultReadLevel, raised to Quorum or LocalQuorum if necessary.
+// replicas in order to overlap with writes. For LocalQuorum, only the replicas in this data centre count.
+// Requesting a level below a majority is an error. If no level is requested, the result is defaultReadLevel, raised
+// to Quorum or LocalQuorum if necessary.
 func ResolveConsistencyLevel(requested, defaultReadLevel coord.Level, replicasPerKey int) (coord.Level, error) {
 	fits := func(l coord.Level) bool {
 		return l == coord.Quorum || l == coord.All || l == coord.LocalQuorum || l == coord.EachQuorum ||

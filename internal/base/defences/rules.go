@@ -204,8 +204,8 @@ const (
 	// JointReads makes a read of a moving partition wait for the new owners as well as the old ones. Each set of
 	// owners must send as many replies as the read's consistency level requires.
 	JointReads = true
-	// JointWriteBack makes read repair in a moving partition store the record on a majority of the new owners, as
-	// well as on a majority of the old ones.
+	// JointWriteBack makes read repair in a moving partition wait for the new owners as well as the old ones. A
+	// majority read must leave the record on a majority of each set.
 	JointWriteBack = true
 	// OldOwners makes a read of a moving partition wait for as many replies from the old owners as the read's
 	// consistency level requires.

@@ -67,8 +67,8 @@ func (o *Owner) serveScan(r cluster.Request) {
 // fails if the corruption is at the very start.
 //
 // The page omits tombstones and expired values older than the tombstone GC horizon, because the engine may purge
-// them at any time. The reply carries the lowest horizon in the range. The coordinator treats a key that is missing
-// from the page as deleted up to that timestamp (rule: covered).
+// them at any time. The reply carries the lowest horizon in the range. If a key is missing from this page, another
+// owner's tombstone below that horizon agrees with the page, but a live value does not (rule: covered).
 func (o *Owner) ScanPage(m *Arena, q *replica.ScanRequest, opts PageOptions, deadline time.Time) (replica.ScanReply, error) {
 	end := o.store.DetectMovesDuringScan(q.Lo, q.Hi)
 	place := o.store.Place()
