@@ -16,12 +16,15 @@ import (
 // A gatedBucket keeps gaps open, although it lets log segments through.
 type gatedBucket struct {
 	kvstore.Bucket
-	refusesBackups, delaysAudits atomic.Bool
+	refusesBackups, delaysBackups, delaysAudits atomic.Bool
 }
 
 func (b *gatedBucket) Put(ctx context.Context, name string, data []byte) error {
 	if strings.Contains(name, "-patch-") && b.refusesBackups.Load() {
 		return context.DeadlineExceeded
+	}
+	for strings.Contains(name, "-patch-") && b.delaysBackups.Load() && ctx.Err() == nil {
+		time.Sleep(100 * time.Millisecond)
 	}
 	return b.Bucket.Put(ctx, name, data)
 }
@@ -175,13 +178,32 @@ func TestAnOverflowUploadsOnlyTheDroppedWrites(t *testing.T) {
 		time.Sleep(time.Minute)
 		s, err := w.db().Status(w.ctx)
 		w.NoError(err)
-		w.Contains(s.Advice, "the archive is falling behind: it is catching up from the disks of n0, n1, n2")
+		w.Contains(s.Advice, "the archive is falling behind: n0, n1, n2 cannot upload to the bucket")
 
 		gate.refusesBackups.Store(false)
 		w.archived(time.Minute)
 		w.Empty(w.status().Stall)
 		w.Less(w.incrementalBackupBytes(), 3*700_000)
 		w.covers(moment{w.check().Gaps[0].Before, w.model})
+	})
+}
+
+func TestTheStatusExplainsASlowUploadOfAGap(t *testing.T) {
+	inWorld(t, func(w *world) {
+		gate := &gatedBucket{Bucket: w.bucket}
+		gate.delaysBackups.Store(true)
+		w.archive.Bucket = gate
+		w.found(0, 1, 2)
+		w.put("old", 5, 10)
+		w.overflow()
+		time.Sleep(time.Minute)
+		s, err := w.db().Status(w.ctx)
+		w.NoError(err)
+		w.Contains(s.Advice, "the archive is falling behind: it is catching up from the disks of n0, n1, n2")
+
+		gate.delaysBackups.Store(false)
+		w.archived(time.Minute)
+		w.Empty(w.status().Stall)
 	})
 }
 
