@@ -100,7 +100,8 @@ type duplicateRequest struct{ firstIndex, repeatIndex int }
 // duplicates.
 func (c *counter) duplicateRequests() []duplicateRequest {
 	if len(c.requests) < 2 {
-		// A duplicate takes two requests. Returning early also avoids the large stack frame of findDuplicates.
+		// Fewer than two requests cannot contain a duplicate. Returning early also avoids the large stack frame of
+		// findDuplicates.
 		return nil
 	}
 	return c.findDuplicates()

@@ -16,18 +16,19 @@ type Mutation struct {
 	// Remove removes the field. Concurrent changes to the field survive.
 	Remove bool
 
-	// Delta is added to a counter. If Request is not empty, retries with the same Request count only once.
-	Delta   int64
+	// Delta is the amount to add to a counter.
+	Delta int64
+	// Request is an optional ID for a counter increment. Retries with the same ID count only once.
 	Request string
 	// Add and Drop list the elements to add to and remove from a set. An element in both lists is added.
 	Add, Drop []string
 	// Value is assigned to a register.
 	Value []byte
 
-	// TTL, if not zero, makes the whole value expire that long after the change, in whole milliseconds. If IfNone
-	// is set, an existing expiry is kept. State.Apply ignores both fields; expiry is up to the code that stores the
-	// state.
-	TTL    time.Duration
+	// TTL, if not zero, makes the whole value expire that long after the change, in whole milliseconds. State.Apply
+	// ignores TTL, because the code that stores the state handles expiry.
+	TTL time.Duration
+	// IfNone makes TTL apply only if the value has no expiry yet. State.Apply ignores IfNone.
 	IfNone bool
 }
 

@@ -106,9 +106,11 @@ func (r *dotReplacer) replaceDots(s store, target Field, d vclock.Dot) store {
 	return s
 }
 
-// replaceItemDot applies withNewDot to the item whose ID (dot) is in r.old, and returns the updated list. If there
-// is no such item and fallBackToLaterItem is set, it uses a later item by the same actor, which may have
-// overwritten the original.
+// replaceItemDot finds the item whose ID (dot) is in r.old, replaces it with withNewDot(item), and returns the
+// updated list.
+//
+// The item may be missing because a later write by the same actor has overwritten it. If fallBackToLaterItem is
+// set, the item of that later write is replaced instead.
 func replaceItemDot[T dottedItem[T]](r *dotReplacer, items []T, fallBackToLaterItem bool, withNewDot func(T) T) []T {
 	i := slices.IndexFunc(items, func(it T) bool {
 		_, isOld := slices.BinarySearchFunc(r.old, it.itemDot(), vclock.Dot.Compare)

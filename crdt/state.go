@@ -180,8 +180,9 @@ func mergeByDots[T dottedItem[T]](a []T, seenA mergeContext, b []T, seenB mergeC
 	return merged, droppedA, droppedB
 }
 
-// itemsOfLaterBallot picks the survivors when each side of a merge appears to have removed the other's
-// Paxos-written items. The side with the later ballot wins, because it has seen every chosen write.
+// itemsOfLaterBallot resolves a merge in which each side appears to have removed the items that the other side
+// wrote through Paxos. It returns the items of the side with the later ballot, because that side has seen every
+// chosen write. It returns nil if there is no such conflict.
 //
 // The conflict arises when a non-Paxos write builds on a failed proposal. Later Paxos writes lack that proposal's
 // items, yet appear to have seen them, because all Paxos writes share one version vector entry.

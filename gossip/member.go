@@ -66,8 +66,9 @@ func (v version) compare(w version) int {
 	return cmp.Or(cmp.Compare(v.incarnation, w.incarnation), cmp.Compare(v.heartbeat, w.heartbeat), cmp.Compare(v.state, w.state))
 }
 
-// An addrAndMeta holds a member's address and metadata. These rarely change, so a peer receives them only if its
-// copy is missing or outdated. The incarnation and heartbeat at which they were set serve as their version.
+// An addrAndMeta holds a member's address and metadata. Both rarely change, so they are sent only to a peer whose
+// copy is missing or outdated. Copies are versioned by the incarnation and heartbeat that the member had when it
+// set the values.
 type addrAndMeta struct {
 	addr string
 	meta []byte
@@ -79,8 +80,8 @@ type member struct {
 	version
 	addrAndMeta
 	id string
-	// bodyAt is the member's heartbeat count when it last set its address and metadata (the body of a gossip
-	// entry). It is 0 if this node lacks them for the current incarnation.
+	// bodyAt is the heartbeat count at which the member last set its address and metadata (the body of a gossip
+	// entry). bodyAt is 0 if this node has not received that body for the member's current incarnation.
 	bodyAt uint64
 	seen   time.Time
 

@@ -6,9 +6,9 @@ import (
 	"time"
 )
 
-// These constants limit the incarnation and heartbeat counters that are accepted from peers. Genuine updates never
-// exceed them. Without limits, a forged or wrapped counter could be so high that the member could never override
-// it.
+// These constants limit the incarnation and heartbeat counters that are accepted from peers. Genuine updates stay
+// within the limits. A member refutes false gossip about itself by announcing a higher counter, which would be
+// impossible if a forged or wrapped counter were already at the maximum.
 const (
 	// maxIncarnationJump allows for clock skew in incarnation numbers, which are usually start times in Unix
 	// milliseconds. A received incarnation is rejected if it exceeds both the known incarnation and the current
@@ -85,10 +85,12 @@ func (g *Gossip) Step(now time.Time, msg []byte) []Message {
 }
 
 // adoptVersionFromDirectAck corrects this node's record of a member from the member's own reply to a probe. The
-// reply overrides gossip, even if its incarnation and heartbeat are implausibly high or have gone down.
+// reply overrides gossip, even if the reply's incarnation and heartbeat are implausibly high, or lower than the
+// recorded values.
 //
-// Accepting lower values undoes forged gossip. The probe showed the member this node's record, and the member would
-// have overtaken that record unless it was absurdly high.
+// Accepting lower values undoes forged gossip. The probe told the member which values this node had recorded. A
+// member raises its version above any plausible value that it is told, so a lower reply shows that the record was
+// false.
 func (g *Gossip) adoptVersionFromDirectAck(h *header) {
 	m := g.findMember(h.from.id)
 	v := h.from.version
@@ -105,9 +107,10 @@ func (g *Gossip) adoptVersionFromDirectAck(h *header) {
 	}
 }
 
-// noteSenderAlive counts a message as a sign that its sender is alive, unless the message is stale. If a ping has
-// an unexpected incarnation or address, the sender is probed, because either the message or the local record is
-// wrong.
+// noteSenderAlive counts a message as a sign that its sender is alive, unless the message is stale.
+//
+// If a ping's incarnation or address differs from this node's record of the sender, either the ping or the record
+// is wrong. The sender is then probed to find out which.
 func (g *Gossip) noteSenderAlive(h *header) {
 	m := g.findMember(h.from.id)
 	switch {
@@ -215,8 +218,9 @@ func (g *Gossip) hasPlausibleVersion(m *member, e *entry) bool {
 	}
 	ahead := maxIncarnationJump
 	if m == g.self {
-		// Be more lenient with gossip about this node itself. A peer whose clock is ahead may believe a false entry
-		// that looks implausible here. If this node discarded the entry, it would never refute it.
+		// Allow twice the usual incarnation jump in gossip about this node itself. A peer whose clock is ahead
+		// accepts higher incarnations than this node does. This node must accept such a false entry too, in order
+		// to refute it.
 		ahead *= 2
 	}
 	return e.incarnation <= known+ahead && e.heartbeat <= heartbeat

@@ -49,11 +49,12 @@ type Diff struct {
 }
 
 // A splitLeaf is a Merkle leaf with too many records to list in one reply. Its records are divided into parts by
-// their digests, and compared part by part. span is the range of digests being divided, and indexes lists the parts
-// that differ.
+// their digests, and compared part by part.
 type splitLeaf struct {
-	leaf    uint32
-	span    Range
+	leaf uint32
+	// span is the range of record digests that is divided into parts.
+	span Range
+	// indexes lists the parts of the leaf that differ between the two replicas.
 	indexes []uint32
 }
 

@@ -210,9 +210,9 @@ func appendLeafContents(dst []byte, s *leafSelection, entries []listedRecord, pa
 // tokenOffsetWidth returns the number of bytes needed to encode a token as an offset into leaf.
 func tokenOffsetWidth(leaf Range) int { return (bits.Len64(leaf.Hi-leaf.Lo) + 7) / 8 }
 
-// decodeLeafContents decodes the peer's reply for one leaf from the start of data. Normally it returns the
-// requested records in entries. If the peer had too many records to list, it returns in parts one salted digest per
-// group of records.
+// decodeLeafContents decodes the peer's reply for one Merkle leaf from the start of data. Normally the entries
+// result lists the requested records. If the peer had too many records to list, the parts result holds one salted
+// digest per group of records instead.
 func decodeLeafContents(data []byte, s *leafSelection) (entries []listedRecord, parts []uint64, rest []byte, err error) {
 	head, n := binary.Uvarint(data)
 	data = data[max(n, 0):]

@@ -45,8 +45,9 @@ func (s *leafSelection) contains(shortDigest uint64) bool {
 	return ok
 }
 
-// leafPartCount returns the number of parts into which an oversized leaf's range of digests is split. That is the
-// constant Slices, unless the range is very small.
+// leafPartCount returns the number of parts into which a leaf is split when it has too many records for one reply.
+// span is the range of record digests to divide. The result is the constant [Slices], or less if span is very
+// small.
 func leafPartCount(span Range) uint64 { return span.partIndex(Slices, span.Hi) + 1 }
 
 // A listedRecord identifies a record in a reply by its token and its 8-byte salted digest.

@@ -150,7 +150,7 @@ func decodeKeyRecordsInto(records []KeyRecord, b []byte, n int) ([]KeyRecord, []
 // A Credit is a flow-control grant: the sender may send Bytes more bytes once After has passed.
 type Credit struct {
 	Bytes uint32
-	// After is transmitted with millisecond precision.
+	// After is how long the sender must wait before its next batch. It is transmitted with millisecond precision.
 	After time.Duration
 }
 

@@ -212,7 +212,8 @@ type ForwardReply struct {
 	Fault Fault
 	// Unknown is set if the write failed but may still have been applied.
 	Unknown bool
-	// Required and Received count the replies needed and received. Alive counts the live owners.
+	// These counts explain a quorum failure: how many replies the call required, how many it received, and how many
+	// of the key's owners were alive.
 	Required, Received, Alive uint8
 	// Version is the version of the key that a successful write returns to its caller.
 	Version vclock.Version

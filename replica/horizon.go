@@ -90,9 +90,9 @@ const (
 	Ignore
 )
 
-// Judge decides what an owner does with an incoming record, given how far tombstone GC has advanced. oldestWrite
-// and newestWrite identify writes within the record. purgeable says whether GC may already remove the record (see
-// [Record.Gone]).
+// Judge decides whether an owner stores an incoming record, given how far tombstone GC has advanced. oldestWrite
+// and newestWrite are the IDs of the record's oldest and newest writes. purgeable says whether GC may already
+// remove the record (see [Record.Gone]).
 func (h Horizon) Judge(from Source, oldestWrite, newestWrite vclock.Dot, purgeable bool) Judgement {
 	switch {
 	case from == Fresh && newestWrite.Stamp <= h.Promised:

@@ -25,9 +25,10 @@ type ConditionReply struct {
 	// Refuses is set if the member currently rejects writes because its volume is full or its disk is failing or
 	// hanging.
 	Refuses bool
-	// Incomplete is a bitmap of the partitions in which the member has lost data. The member does not count as
-	// their owner until it has recovered. Needed is a bitmap of the partitions that need anti-entropy because the
-	// member missed writes. The bitmaps have the same length, or are both nil.
+	// Incomplete and Needed are bitmaps of partitions. They have the same length, or are both nil.
+	//   - Incomplete marks where the member has lost data. The member does not count as an owner there until it has
+	//     recovered.
+	//   - Needed marks where the member has missed writes and needs anti-entropy.
 	Incomplete, Needed []byte
 	// Kept counts the hints that the member stores for each other member.
 	Kept []Kept
@@ -214,14 +215,17 @@ type LoadReply struct {
 
 // Usage holds a member's request counters and its CPU and disk usage. It is the body of a LoadReply.
 type Usage struct {
-	// Start changes each time the member restarts. Uptime, Calls and Bytes count from that restart.
-	Start        int64
-	Uptime       time.Duration
+	// Start identifies the current run of the member, and changes at each restart. Uptime, Calls and Bytes begin at
+	// zero in each run.
+	Start  int64
+	Uptime time.Duration
+	// Calls counts the member's client calls. Bytes counts its network traffic plus the bytes written to its
+	// write-ahead log.
 	Calls, Bytes int64
-	// CPU is the processor time that the process has used, and may wrap around. Cores is the number of cores
-	// available, or 0 if unknown. Only their ratio is meaningful: both may be scaled up to express a container's
-	// fraction of a core.
-	CPU   time.Duration
+	// CPU is the processor time that the process has used, and may wrap around. It is meaningful only when divided
+	// by Cores, because both fields may be scaled up to express a container's fraction of a core.
+	CPU time.Duration
+	// Cores is the number of available processor cores, scaled by the same factor as CPU. It is 0 if unknown.
 	Cores int64
 	// Delay is the recent latency of writes to the member's write-ahead log.
 	Delay time.Duration

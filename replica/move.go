@@ -175,8 +175,9 @@ func DecodePulledInto(records []KeyRecord, b []byte) (Pulled, error) {
 // Later versions may append to it.
 type Report struct {
 	Reply
-	// Keeps is set if the member still keeps sloppy-quorum hints that it must deliver. Serving is set if it may
-	// still be coordinating client calls. A leaving member is not removed while either is set.
+	// A leaving member is not removed while either of these flags is set:
+	//   - Keeps means that the member still stores sloppy-quorum hints that it must deliver.
+	//   - Serving means that the member may still be coordinating client calls.
 	Keeps, Serving bool
 	// Lacking is the number of moving partitions that the member has not yet stored completely and durably.
 	Lacking uint64
@@ -185,11 +186,13 @@ type Report struct {
 	// Move identifies the rebalancing operation that the following fields describe. If none is running, they
 	// describe the member's most recent one.
 	Move uint64
-	// Pulls is the number of partitions that the member must stream, and Pending is the number not yet finished.
+	// Pulls is the number of partitions that the member must copy from other nodes. Pending is how many of those
+	// partitions it has not finished copying.
 	Pulls, Pending uint64
-	// Records and Bytes count what the member has received since it started. Rate is in bytes per second.
+	// Records and Bytes count the rebalancing data that the member has received since it started. Rate is the
+	// transfer speed in bytes per second.
 	Records, Bytes, Rate uint64
-	// Left is the estimated remaining time, or 0.
+	// Left estimates how long the member needs to finish copying its partitions. It is 0 if there is no estimate.
 	Left time.Duration
 	// Stuck is the error of the member's last streaming request, or "".
 	Stuck string

@@ -140,9 +140,9 @@ func (r *Read) Disputed() (valueMayBeDeleted bool) {
 	return r.absent != 0 && r.merged.Found() && r.merged.hasLiveValueAtGCHorizon(r.Horizon())
 }
 
-// SpansRound reports whether a "not found" result is unreliable because tombstone GC advanced during the read. The
-// key may then have been written, deleted and purged between two replies. The sign of this is that the replies
-// carry different GC horizons.
+// SpansRound reports whether a "not found" result is unreliable because the owners replied with different tombstone
+// GC horizons. Different horizons suggest that GC advanced during the read, so the key may have been written,
+// deleted and purged between two replies.
 func (r *Read) SpansRound() (gcAdvancedDuringRead bool) {
 	if r.merged.Found() {
 		return false

@@ -181,7 +181,8 @@ func (t *Throttle) evaluateWindowLatency() (isHigh bool) {
 	return slow
 }
 
-// isHighLatency reports whether a latency is far enough above the baseline to throttle.
+// isHighLatency reports whether a client request latency is so far above the normal (baseline) latency that
+// background work should slow down.
 func (t *Throttle) isHighLatency(latency time.Duration) bool {
 	return latency > highLatencyFactor*t.baseline+highLatencyMargin
 }

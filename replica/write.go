@@ -14,12 +14,13 @@ type Verdict uint8
 const (
 	// Pending means that more answers are needed.
 	Pending Verdict = iota
-	// Done means that the consistency level is met.
+	// Done means that enough owners have answered to satisfy the requested consistency level.
 	Done
 	// Restamp means that an owner holds a write of the key with a higher timestamp. The coordinator must retry with
 	// a timestamp above Write.Newer. Otherwise its write could lose to one that had finished before it began.
 	Restamp
-	// Impossible means that too few owners remain to meet the consistency level.
+	// Impossible means that so many owners have failed that the rest cannot satisfy the requested consistency
+	// level.
 	Impossible
 )
 

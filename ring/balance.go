@@ -93,8 +93,8 @@ type minCostFlow struct {
 	takerDist int64
 	// reachable lists the nodes that the last shortest-path search reached.
 	reachable []int32
-	// next holds, for each node, a cursor into its list of partitions. The cursor is at the first partition that
-	// the node has not yet tried to give away.
+	// next holds, for each node, the index in its partition list of the first partition that it has not yet tried
+	// to give away.
 	next []int
 	// candidates is scratch space for relaxEdges. It lists, by zone, the nodes whose distance might still be
 	// lowered.

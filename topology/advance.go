@@ -11,7 +11,8 @@ import (
 
 // A Report describes a member's health and rebalancing progress during one epoch.
 type Report struct {
-	// Dead is set if the failure detector has declared the member dead. Overdue is set if that happened long ago.
+	// Dead is set if the failure detector has declared the member dead. Overdue is set if the dead member has been
+	// silent for so long that its join, if it is joining, should no longer be awaited.
 	Dead, Overdue bool
 	// Answered is set if the member itself supplied the fields below during this epoch. Information relayed by
 	// other nodes does not count, because it could predate the current rebalancing.
@@ -20,8 +21,9 @@ type Report struct {
 	Unfit string
 	// Lacking is the number of moving partitions that the member has not yet stored completely and durably.
 	Lacking int
-	// Keeps is set if the member still keeps sloppy-quorum hints that it must deliver. Serving is set if it may
-	// still be coordinating client calls. A leaving member is not removed while either is set.
+	// A leaving member is not removed while either of these flags is set:
+	//   - Keeps means that the member still stores sloppy-quorum hints that it must deliver.
+	//   - Serving means that the member may still be coordinating client calls.
 	Keeps, Serving bool
 }
 
@@ -263,8 +265,8 @@ func (s *rebalancePlanner) tryBeginMove(closedTimestamp uint64) (*Epoch, error) 
 	return next, nil
 }
 
-// hasTooFewReplicas reports whether moving to r would lower the replica count unintentionally, to below both the
-// current count and the planned final count.
+// hasTooFewReplicas reports whether the ring r has fewer replicas per partition than both the current ring and the
+// planned final ring. Moving to r would then drop replicas unintentionally.
 func (e *Epoch) hasTooFewReplicas(r *ring.Ring) bool {
 	if len(r.Owners(0)) >= len(e.Ring.Owners(0)) {
 		return false

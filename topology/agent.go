@@ -604,7 +604,8 @@ func (a *Agent) joinFenceTimeout() time.Duration {
 		limit = maxClientWaitForJoin
 	}
 	for i := max(len(a.chain)-failedJoinWindow, 1); i < len(a.chain); i++ {
-		// An epoch with unchanged members is the trace of a join that timed out. Double the timeout for each.
+		// A join that times out produces an epoch with the same members as its predecessor. Double the timeout for
+		// each such epoch.
 		if slices.Equal(a.chain[i].Members, a.chain[i-1].Members) {
 			wait *= 2
 		}

@@ -170,8 +170,8 @@ func (e *Epoch) Abort() (*Epoch, error) {
 }
 
 // forcedEpochGap is the minimum jump in the epoch number when a minority removes the other members by force. The
-// removed members may still be running and agreeing on epochs of their own. The jump keeps the forced epoch newer
-// than all of those.
+// removed members may still be running and agreeing on epochs of their own. The jump keeps the forced epoch's
+// number above the numbers that those members reach.
 const forcedEpochGap = 1_000_000
 
 // Expel returns an epoch that forcibly removes the given members, even if data is lost with them.

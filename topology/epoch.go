@@ -38,7 +38,8 @@ type Epoch struct {
 	Prev [32]byte
 	// Members is sorted by ID. Members[i].Node equals Ring.Nodes()[i].
 	Members []Member
-	// Sloppy is set if hints may count towards a write's consistency level.
+	// Sloppy enables sloppy quorums: a hint that is stored for an unavailable owner may count as that owner's
+	// acknowledgement of a write.
 	Sloppy bool
 	// Ballots is set if per-key Paxos is enabled. It requires version 3 or later of the epoch encoding, and is
 	// never cleared.

@@ -123,7 +123,8 @@ func (a *Agent) handleMessageAsJoiner(m *message) {
 // keeps retrying after such a refusal.
 func (a *Agent) Denied() (joinRefusal error) { return a.join.denied }
 
-// noteNameTaken records an ErrNameTaken refusal and returns how long such refusals have continued.
+// noteNameTaken records that the cluster has refused this node's join because its ID is in use (ErrNameTaken). It
+// returns how long such refusals have continued.
 func (a *Agent) noteNameTaken() (refusedFor time.Duration) {
 	t := &a.join.nameTaken
 	if a.now.Sub(t.lastRefusedAt) > 2*maxRetryDelay {
@@ -228,8 +229,9 @@ func (a *Agent) checkJoiner(m Member) error {
 		return err
 	}
 	e, err := a.Current().Admit(m)
-	// A node that gets no data yet needs no dry run of the rebalancing. The dry run could even reject it wrongly,
-	// for example when all owners are shutting down and waiting for this node to take over.
+	// Skip the trial rebalancing (Plan) for a node that joins without taking data yet. The trial could fail and
+	// wrongly keep the node out, for example when all owners are shutting down and waiting for that node to take
+	// over.
 	if err != nil || e.OnHold(m.ID) || e.joinsAsStandby(m) {
 		return err
 	}
@@ -314,8 +316,9 @@ func (a *Agent) handleReplaceRequest(request *message) {
 	}
 }
 
-// memberToReplace returns the existing member with m's ID, and reports whether m could replace it if it were down.
-// The local node cannot be replaced, nor can a member that may hold the only copy of some data.
+// memberToReplace returns the existing member that has the same ID as the joining node m. ok reports whether m may
+// replace that member once the member is down. The local node cannot be replaced, nor can a member that may hold
+// the only copy of some data.
 func (a *Agent) memberToReplace(m Member) (old Member, ok bool) {
 	cur := a.Current()
 	known := slices.ContainsFunc(cur.Members, func(o Member) bool { return o.UID == m.UID })

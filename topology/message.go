@@ -106,8 +106,8 @@ type message struct {
 	// terms holds the sender's bootstrap settings in kindRollCallReply.
 	terms Terms
 
-	// These flags record which versions of the epoch encoding the sender can decode. Only some kinds of message
-	// carry them.
+	// Each of these flags is set if the sender can decode that version (2, 3 or 4) of the epoch encoding. Only join
+	// requests, Paxos prepare requests and replies to bootstrap polls carry the flags.
 	format2, format3, format4 bool
 }
 

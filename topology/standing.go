@@ -41,8 +41,8 @@ const maxFormerUIDs = 4
 // Votes reports whether the member is a voter, which counts towards the majority that agrees on epochs.
 func (s Standing) Votes() (isVoter bool) { return !s.Joining && !s.Expelled && !s.Standby }
 
-// A Move is a transfer of data from the owners in Epoch.Ring to new owners. During a move, calls must reach their
-// consistency level among both the old and the new owners.
+// A Move is a transfer of data from the owners in Epoch.Ring to new owners. During a move, each read or write needs
+// the replies that its consistency level requires both from the old owners and from the new owners.
 type Move struct {
 	// To is the ring with the new owners. Each node has the same index in To as in Epoch.Ring.
 	To *ring.Ring

@@ -30,12 +30,13 @@ type writeCoalescer struct {
 	yielder run.AdaptiveYielder
 }
 
-// These limits force out a write that is being delayed for batching: a number of Mux.Release calls, and a number of
-// queued bytes. Without them the write could wait forever on a machine with many cores, where some Mux.Hold is
-// always outstanding.
+// These constants limit how long a socket write is delayed for batching. Without them the write could wait forever
+// on a machine with many cores, where some Mux.Hold is always outstanding.
 const (
+	// maxCoalesceReleases is the number of Mux.Release calls after which all delayed socket writes start.
 	maxCoalesceReleases = 64
-	maxCoalesceBytes    = 32 << 10
+	// maxCoalesceBytes is the number of queued bytes at which a connection stops delaying its socket write.
+	maxCoalesceBytes = 32 << 10
 )
 
 // maxHoldCredit is the number of socket reads and writes for which a call of Mux.Hold counts as recent. Without
@@ -61,8 +62,8 @@ func (m *Mux) Release() {
 	}
 }
 
-// useHoldCredit reports whether Mux.Hold was called recently, which shows that the application batches its
-// own messages. One Hold makes the next maxHoldCredit calls return true.
+// useHoldCredit reports whether Mux.Hold was called recently, which shows that the application batches its own
+// messages. After each Hold, useHoldCredit returns true maxHoldCredit times.
 func (wc *writeCoalescer) useHoldCredit() (holdWasRecent bool) {
 	return wc.holdCredit.Load() > 0 && wc.holdCredit.Add(-1) >= 0
 }

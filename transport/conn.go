@@ -411,8 +411,8 @@ func (b *memoryBudget) release(bytes int) {
 	}
 }
 
-// Messages from minCompressed to maxCompressed bytes are compressed. Smaller ones gain nothing, and the upper
-// limit bounds what a receiver has to allocate.
+// A message is compressed if its size is between minCompressed and maxCompressed bytes. Below that range
+// compression gains nothing. The upper limit bounds what a receiver has to allocate.
 const (
 	minCompressed = 256
 	maxCompressed = 1 << 20

@@ -257,7 +257,7 @@ func verifyAndAnswerProof(nc net.Conn, cfg *Config, refusal error, transcript ha
 	if refusal == nil {
 		refusal = err
 	}
-	// Reply only if the dialer sent an HMAC, right or wrong. Otherwise it has refused the connection or
+	// Reply only if the dialer sent an HMAC, right or wrong. A dialer that sent none has refused the connection or
 	// disconnected.
 	dialerListens := err == nil || errors.Is(err, errProofMismatch)
 	if !dialerListens {

@@ -11,15 +11,15 @@ import (
 // connection is closed if it stays silent after the probe has opened.
 
 const (
-	// A connection is pinged once it has received nothing for pingAfterSilence plus probeRoundTrips round trips.
-	// That is longer than a node takes to answer a long poll, so waiting for one causes no pings.
+	// A connection is pinged once it has received nothing for pingAfterSilence plus probeRoundTrips round trips. A
+	// node answers even a long poll within that time, so a pending long poll causes no pings.
 	pingAfterSilence = 1100 * time.Millisecond
 	// Checks of a silent connection are spaced by probeInterval plus probeRoundTrips round trips. That gives TCP
 	// time to retransmit a lost packet.
 	probeInterval   = 250 * time.Millisecond
 	probeRoundTrips = 2
-	// A silent connection is tested by dialing a second one to the same peer. If that succeeds, the first is closed
-	// after pingsAfterProbe more unanswered pings.
+	// A silent connection is tested by dialing a probe connection to the same peer. Once the probe has opened, the
+	// silent connection is closed after pingsAfterProbe more unanswered pings.
 	pingsAfterProbe = 2
 	// minBytesPerSecond is the lowest bandwidth that is assumed for the transfer of a large message.
 	minBytesPerSecond = 128 << 10
@@ -60,11 +60,12 @@ func (pc *peerConn) closeIfUnresponsive(expiredCalls int, callsRemain bool) {
 	}
 }
 
-// stallTimeout returns how long the connection may stay silent before it counts as dead. That is
-// Limits.StallTimeout or, if longer, just under the timeout of a pending large transfer (Peer.Bulk).
+// stallTimeout returns how long the connection may stay silent before it counts as dead. Normally that is
+// Limits.StallTimeout. A pending large transfer (Peer.Bulk) can extend the limit to just under the transfer's own
+// timeout.
 //
-// The longer timeout also covers the peer's main connection. The transfer may starve that connection, and closing
-// it would abort the transfer.
+// The extension also applies to the peer's main connection, which may fall silent while the transfer takes all the
+// bandwidth. Closing the main connection would abort the transfer.
 func (pc *peerConn) stallTimeout() time.Duration {
 	longest := pc.longestBulkTimeout.Load()
 	if second := pc.bulk.currentConn(); second != nil {

@@ -39,8 +39,8 @@ type MuxConfig struct {
 	GetClientCAs func() *x509.CertPool
 	AsClient     bool
 	Token        string
-	// Arrived and Departed, if not nil, are called when an accepted connection opens and when it closes. They must
-	// not block.
+	// Arrived is called when an accepted connection opens, and Departed when it closes. Each callback is optional
+	// and must not block.
 	Arrived, Departed func(Conn)
 }
 

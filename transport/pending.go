@@ -40,7 +40,8 @@ type callRing struct {
 	used []atomic.Bool
 	next atomic.Uint64
 	// full is set while the ring has no free slot, so that calls to an unresponsive peer fail without a search.
-	// addCall searches once more after setting it, in case a slot was freed just before. Freeing a slot clears it.
+	// Freeing a slot clears the flag. After setting the flag, addCall searches once more, in case a slot was freed
+	// just before.
 	full atomic.Bool
 }
 
@@ -82,8 +83,8 @@ func (r *callRing) slot(id uint64) *callSlot {
 	return nil
 }
 
-// ensureSlot finds a slot for a call whose ID falls into a block that is not allocated yet. To save memory, it
-// prefers to give the call a new ID in the first block. Otherwise it allocates the missing block.
+// ensureSlot returns an ID and a slot for a call whose tentative ID maps to an unallocated block of slots. To save
+// memory, it prefers a new ID that maps to the first block. Otherwise it allocates the missing block.
 func (r *callRing) ensureSlot(id uint64, firstProbe bool) (callID uint64, slot *callSlot) {
 	// Save memory by reusing the first block of slots if it looks empty. Try that only once per call: the block may
 	// really be full, because the scan for timeouts briefly clears its used flag.

@@ -116,7 +116,8 @@ func (w *frameWriter) send(head, body []byte, queueOnly bool) error {
 	return w.sendFrame(head, body, queueOnly, false)
 }
 
-// trySend is like send, for callers that retry after ErrBusy. It uses a lower queue limit.
+// trySend is like send, for callers that retry after ErrBusy. It leaves a quarter of the queue free for callers
+// that cannot retry.
 func (w *frameWriter) trySend(head, body []byte) error {
 	if size := len(head) + len(body); size > perClientReservedBytes && size <= w.limits.frameBytes() {
 		// Check for space first, to avoid checksumming a large frame that would be refused.
@@ -127,8 +128,8 @@ func (w *frameWriter) trySend(head, body []byte) error {
 			return ErrBusy
 		}
 		if w.allClientsQueued != nil {
-			// A client's queue holds few large replies. Writing this one at once makes space for the next, and finds
-			// it still in the CPU cache.
+			// Write this large reply immediately, while it is still in the CPU cache. That also makes room in the
+			// client's queue, which holds only a few large replies.
 			defer w.flush()
 			return w.sendFrame(head, body, true, true)
 		}

@@ -45,11 +45,12 @@ func (v Version) String() string {
 	return v.Past.String() + " + " + v.Own.String()
 }
 
-// Replace applies a client's write w, which supersedes the values in the version seen. It returns the new set and
-// the client's new version. That version includes w, but none of the siblings that are concurrent with w.
+// Replace applies a client's write w. The argument seen is the version that the client has read, and w supersedes
+// the values in that version. Replace returns the new set and the client's new version, which includes w but none
+// of the siblings that are concurrent with w.
 //
-// If the client's previous write (seen.Own) has not reached this replica, it remains as a sibling of w until a
-// later write replaces both. No write is lost.
+// If the client's previous write (seen.Own) has not reached this replica, that write remains as a sibling of w
+// until a later write replaces both. No write is lost.
 func (s Set) Replace(seen Version, w Sibling) (Set, Version) {
 	past := seen.Past
 	if s.Contains(seen.Own) {
@@ -57,8 +58,8 @@ func (s Set) Replace(seen Version, w Sibling) (Set, Version) {
 		past = past.Add(seen.Own)
 	}
 	s = s.Write(seen.Past, w)
-	// Try to record the new write in the client's version vector. That also marks all earlier writes through the
-	// same node as seen. The checks below reject the vector if one of those is a sibling that the client never
+	// Try to record the new write in the client's version vector. Doing so also marks all earlier writes through
+	// the same node as seen. The checks below reject the vector if it then covers a sibling that the client never
 	// read.
 	past = past.Add(w.Dot)
 	// If the version vector of s has been pruned (see History.Retire), prune the client's version likewise to keep
@@ -72,8 +73,7 @@ func (s Set) Replace(seen Version, w Sibling) (Set, Version) {
 	return s, Version{Past: past}
 }
 
-// areOlderSiblingsUnseen reports whether the history past contains none of the siblings of s, ignoring the newest
-// sibling.
+// areOlderSiblingsUnseen reports whether every sibling of s, except the newest, is absent from the given history.
 func (s Set) areOlderSiblingsUnseen(past History) bool {
 	for _, other := range s.Siblings[1:] {
 		if past.Contains(other.Dot) {
