@@ -375,9 +375,10 @@ func (t *Tree) pickCompactionLocked(
 		errCompactionDeferred, availableBytes, j.Slice)
 }
 
-// mustDeferBottomCompactionLocked reports whether a new bottom-level compaction must wait for running ones. Such
-// compactions are long, so they must leave one goroutine free for short jobs. On a nearly full volume only one may
-// run at a time, because two could fill the disk and block the WAL.
+// mustDeferBottomCompactionLocked reports whether a new bottom-level compaction must wait for running ones.
+// Bottom-level compactions take long, so one compaction goroutine is kept free for short jobs. A nearly full volume
+// allows only one bottom-level compaction at a time, because the output of two could fill the disk and block the
+// WAL.
 func (t *Tree) mustDeferBottomCompactionLocked(slice []compaction.Run, chosen []int) bool {
 	if t.space.refusingPuts.Load() {
 		return t.mu.bottoms > 0
@@ -618,12 +619,13 @@ const chunkBytes = 512 << 20
 // needsChunking reports whether a compaction with the given input size must be split into chunks.
 func (t *Tree) needsChunking(bytes uint64) bool { return bytes > 2*t.o.chunkBytes }
 
-// limitJobToChunkLocked restricts a job to the chunk that contains the token start. The output goes to the largest
-// suitable run of the target level, or else to a new run.
+// limitJobToChunkLocked restricts a large compaction to one chunk: a token range that includes the given start
+// token. The output goes to the largest suitable run of the target level, or else to a new run.
 func (t *Tree) limitJobToChunkLocked(j *compactionJob, start uint64) {
 	targets := slices.DeleteFunc(slices.Clone(j.v.slices[j.slice]), func(r *run) bool {
-		// Keep only idle runs of the output level. A run that overlaps the start of the chunk qualifies only if it
-		// is already an input. Otherwise adding to it would mean rewriting an extra table.
+		// Find the runs that can receive the output: those in the output level that are not busy. Exclude a run
+		// that has a table at the start token, unless the run is already an input. That table would have to be
+		// rewritten too.
 		return r.level != j.level || t.mu.busy[r] || (!slices.Contains(j.runs, r) && r.findTable(start) != nil)
 	})
 	slices.SortStableFunc(targets, func(a, b *run) int { return cmp.Compare(b.bytes, a.bytes) })

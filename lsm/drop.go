@@ -181,7 +181,7 @@ const minTrimFraction = 0.01
 // table that frees the most bytes.
 //
 // It prefers tables that are no larger than the available disk space. The rewrite of a larger table might run out
-// of space again and again, and hold up all others.
+// of space and be picked again each time, so that no other table would ever be rewritten.
 func (t *Tree) pickTableToTrim(v *version, availableBytes int64) *compactionJob {
 	availableBytes += t.space.fileBytes.Load()
 	sure := t.bestTableToTrim(v, func(bytes, _ int64) bool { return bytes <= availableBytes })

@@ -46,7 +46,7 @@ func (t *Tree) Erase(ctx context.Context, o EraseOptions) error {
 	e := &erasure{t: t, ctx: ctx, o: o}
 	e.pacer = work.NewPacer(func(worked time.Duration) time.Duration {
 		if t.compactionPressure() > mildPressure {
-			return 0 // Writers may be waiting for the runs that this job holds.
+			return 0 // Do not pause. Compactions are behind and may need the runs that Erase holds, which delays writers.
 		}
 		return t.backgroundPause(worked)
 	})
@@ -80,9 +80,9 @@ type erasure struct {
 	o     EraseOptions
 	pacer *work.Pacer
 
-	token        uint64 // the token that was rewritten last
+	token        uint64 // highest token rewritten so far
 	unpacedBytes int    // bytes read since the last chance to pause
-	unpurged     int    // records that the current job has kept although they must be purged
+	unpurged     int    // number of records that the current job kept although MustPurge selects them
 }
 
 // replaceLog flushes the memtables and moves the WAL to files that never held an earlier record. It returns the lowest
@@ -100,8 +100,8 @@ func (e *erasure) replaceLog() (first uint64, err error) {
 	return first, err
 }
 
-// rewriteSlice merges all runs of a keyspace slice, chunk by chunk in token order. It never returns to a finished
-// chunk, so new writes cannot keep it from ending.
+// rewriteSlice merges all runs of a keyspace slice, chunk by chunk in token order. Finished chunks are never
+// revisited, so the rewrite ends even if writes keep arriving.
 func (e *erasure) rewriteSlice(slice int) error {
 	t := e.t
 	left := t.sliceSpan(slice)
@@ -254,7 +254,8 @@ func (e *erasure) ensureSpace(n int64) error {
 	return nil
 }
 
-// noteRecord paces a job that has read n bytes to produce r. It returns an error if the job must stop.
+// noteRecord updates the progress of Erase after a compaction has read n bytes to produce r, and pauses if
+// necessary. It returns an error if the compaction must stop.
 func (e *erasure) noteRecord(r *Record, n int, purged bool) error {
 	if !purged && e.o.MustPurge != nil && e.o.MustPurge(r) {
 		e.unpurged++
@@ -286,10 +287,10 @@ func (e *erasure) wait(awaitedFile string) error {
 	return e.reportProgress(awaitedFile)
 }
 
-// awaitInputsReleased waits until no reader uses the tables that j has replaced. Otherwise one long scan or checkpoint
-// would make the erasure double the tree's size.
+// awaitInputsReleased waits until no reader uses the tables that j has replaced. Otherwise one long scan or
+// checkpoint would keep all old tables on disk while Erase writes new ones, doubling the disk usage.
 func (e *erasure) awaitInputsReleased(j *compactionJob) error {
-	// The first pause also lets the automatic compactions start that j has held up.
+	// Always pause at least once, so that automatic compactions that were waiting for job j can start.
 	err := e.wait("")
 	for _, r := range j.runs {
 		for _, f := range r.files {

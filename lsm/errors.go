@@ -35,9 +35,9 @@ var (
 	ErrOverloaded = wal.ErrFull
 	// ErrInvalid means that a record or an option is invalid. Nothing was written.
 	ErrInvalid = errors.New("lsm: invalid argument")
-	// ErrKeyTooLarge and ErrValueTooLarge mean that a record exceeds MaxKeyBytes or MaxValueBytes. Nothing was
-	// written.
-	ErrKeyTooLarge   = fmt.Errorf("lsm: the key is longer than %d bytes", MaxKeyBytes)
+	// ErrKeyTooLarge means that a key is longer than MaxKeyBytes. Nothing was written.
+	ErrKeyTooLarge = fmt.Errorf("lsm: the key is longer than %d bytes", MaxKeyBytes)
+	// ErrValueTooLarge means that a value is longer than MaxValueBytes. Nothing was written.
 	ErrValueTooLarge = fmt.Errorf("lsm: the value is longer than %d bytes", MaxValueBytes)
 	// ErrCorrupt is matched by every *CorruptError.
 	ErrCorrupt = base.ErrCorrupt

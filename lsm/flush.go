@@ -404,7 +404,8 @@ func (o *runWriter) ensureTableFor(token, maxBytes uint64) error {
 	return nil
 }
 
-// noteRecord must be called for each record added to the current table.
+// noteRecord remembers r's token, and whether the current table has a causal or system record. It must be called
+// for each record added to that table.
 func (o *runWriter) noteRecord(r *Record) {
 	o.lastToken = r.Token
 	o.current.hasCausalOrSystem = o.current.hasCausalOrSystem || r.Kind == Causal || r.Token >= FirstSystemToken

@@ -42,10 +42,11 @@ type sliceGarbage struct {
 // samplerState is the state of garbage sampling. It is owned by samplingLoop.
 type samplerState struct {
 	n int // number of sampling passes so far
-	// The next three fields detect whether the tree has changed since it was last sampled. They hold its runs, its
-	// count of committed batches, and its count of HorizonMoved calls.
-	slices         [][]*run
-	batches        uint64
+	// slices holds the sorted runs of each keyspace slice as of the last sample, to detect changes to the tables.
+	slices [][]*run
+	// batches is the number of committed batches at the time when sampling last noticed a change in the tree.
+	batches uint64
+	// moves is the number of HorizonMoved calls at the time when sampling last noticed a change in the tree.
 	moves          uint64
 	samplesOfState int
 	// resampleAfter is the time, in Unix milliseconds, by which a significant amount of data will have expired.
@@ -419,9 +420,10 @@ func (v *version) memCursors(lo, hi uint64) (cursors []cursor) {
 	return cursors
 }
 
-// isGarbageFree reports whether compacting these runs of a keyspace slice is known to free nothing. Table metadata
-// can prove that only for last-writer-wins user records. With other kinds of records, many samples must also have
-// found no garbage.
+// isGarbageFree reports whether compacting these runs of a keyspace slice is known to free nothing. That requires
+// at most one run, without tombstones, expiring records or dropped ranges. Table metadata does not reveal garbage
+// in causal or system records. A run that may have such records qualifies only after maxSamplesPerState samples
+// have found no garbage.
 func (v *version) isGarbageFree(runs []*run) bool {
 	return len(runs) == 0 || (len(runs) == 1 && !slices.ContainsFunc(runs[0].files, func(f *tableFile) bool {
 		needsSamples := !f.onlyPlainUserRecords && runs[0].cleanSamples < maxSamplesPerState

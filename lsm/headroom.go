@@ -339,9 +339,9 @@ func (t *Tree) releaseHeadroom() {
 	}
 }
 
-// releaseHeadroomForFlush frees the disk space reserved for compactions if that lets m be flushed, and reports
-// whether it did. The space comes back when the flush releases its WAL segments. Keeping it would not help, because
-// compactions cannot process the deletes in m until m is flushed.
+// releaseHeadroomForFlush frees the disk space reserved for compactions if that makes enough room to flush m. It
+// reports whether it freed the space. Compactions lose nothing by this: they cannot process the deletes in m before
+// the flush, and the space comes back when the flush releases m's WAL segments.
 func (t *Tree) releaseHeadroomForFlush(m *memTable) bool {
 	held := t.space.fileBytes.Load()
 	if held == 0 || t.freeBytes()+held < m.size() {
@@ -351,8 +351,8 @@ func (t *Tree) releaseHeadroomForFlush(m *memTable) bool {
 	return true
 }
 
-// releasePartOfHeadroom frees part of the disk space reserved for compactions, for use by the WAL or a flush. It
-// reports whether it did. It works only once until the reservation has been restored.
+// releasePartOfHeadroom frees part of the disk space reserved for compactions, for use by the WAL or a flush, and
+// reports whether it succeeded. Further calls return false until the reservation has been restored.
 func (t *Tree) releasePartOfHeadroom() bool {
 	t.space.fileLock <- struct{}{}
 	defer func() { <-t.space.fileLock }()

@@ -136,8 +136,8 @@ func (t *Tree) assignIngestedTablesToRun(tables []*tableFile, excludedRuns []*ru
 	return into
 }
 
-// isTooLargeForLevel0 reports whether ingested tables should bypass level 0. There they would be compacted with
-// flushed tables, and writers would stall until all of the data was rewritten.
+// isTooLargeForLevel0 reports whether ingested tables should bypass level 0. In level 0, large tables would be
+// compacted together with newly flushed ones, and writers would stall until that long compaction finished.
 func (t *Tree) isTooLargeForLevel0(tables []*tableFile) bool {
 	var bytes uint64
 	for _, f := range tables {

@@ -24,9 +24,11 @@ import (
 type evictionRank int
 
 const (
-	// indexRank is the rank of all indexes. An index saves one read for each get that finds its key.
+	// indexRank is the eviction priority of table indexes. An index in memory saves one disk read for each Get that
+	// finds its key.
 	indexRank evictionRank = compaction.Bottom + iota
-	// bottomRank is the rank of the Bloom filters of bottom runs, which help only when a key is absent.
+	// bottomRank is the eviction priority of bottom-level Bloom filters. These filters save a read only when a key
+	// is absent.
 	bottomRank
 	// fileRank is the rank of open files, which are limited by count instead of size.
 	fileRank
@@ -390,8 +392,8 @@ func (f *tableFile) filterRank() evictionRank {
 	return evictionRank(f.Level)
 }
 
-// filterPartsToLoad returns how many sixteenths of the Bloom filter to load now. It returns 0 if the filter is
-// loaded or does not fit.
+// filterPartsToLoad returns how much of the table's Bloom filter to load now, in sixteenths. It returns 0 if the
+// filter is already loaded or there is no memory for it.
 func (f *tableFile) filterPartsToLoad(o *table.TopIndex) int {
 	if f.filter.Load() != nil {
 		return 0

@@ -14,18 +14,20 @@ import (
 type stats struct {
 	groups, batches, syncs, logBytes, replayedBytes atomic.Uint64
 	stalls, joinLimits, orphans                     atomic.Uint64
-	delays, delayed, stalled                        atomic.Uint64 // delayed and stalled are in nanoseconds
-	flushes, flushedBytes                           atomic.Uint64
-	compactions, readBytes, compactedBytes, purged  atomic.Uint64
-	tableReads, falsePositives                      atomic.Uint64
-	ingestedBytes, moved                            atomic.Uint64
-	quarantined, scrubs, scrubbedBytes              atomic.Uint64
+	// delays counts the throttled writes, and delayed is their total delay in nanoseconds. stalled is the total
+	// time that the WAL waited for flushes, also in nanoseconds.
+	delays, delayed, stalled                       atomic.Uint64
+	flushes, flushedBytes                          atomic.Uint64
+	compactions, readBytes, compactedBytes, purged atomic.Uint64
+	tableReads, falsePositives                     atomic.Uint64
+	ingestedBytes, moved                           atomic.Uint64
+	quarantined, scrubs, scrubbedBytes             atomic.Uint64
 }
 
 // Metrics is a snapshot of what a tree has done since Open and what it holds.
 // All sizes are in bytes.
 type Metrics struct {
-	Groups, Batches, Syncs uint64        // writes, committed batches and syncs of the WAL
+	Groups, Batches, Syncs uint64        // number of WAL group commits, committed batches and WAL syncs
 	LogBytes               uint64        // bytes written to the WAL
 	ReplayedBytes          uint64        // WAL bytes replayed by Open
 	Segments, IdleSegments int           // WAL segments in use, and waiting to be recycled

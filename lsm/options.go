@@ -206,10 +206,11 @@ type Options struct {
 	// indexes and filters may use. Filters above the bottom level may exceed that by extraFilterBytes.
 	tableMemory, metadataBytes, extraFilterBytes int64
 
-	// The next three fields let tests override the compaction picker and the sizes of tables and compaction chunks.
-	pick                      func(slices [][]compaction.Run, c compaction.PickOptions) (compaction.Job, bool)
+	// pick chooses the next compaction. Tests set it to override the compaction picker.
+	pick func(slices [][]compaction.Run, c compaction.PickOptions) (compaction.Job, bool)
+	// maxTableBytes and chunkBytes let tests override the size of a table and of one chunk of a large compaction.
 	maxTableBytes, chunkBytes uint64
-	// blockBytes is set by tests that want many blocks.
+	// blockBytes overrides the size of a table block. Tests lower it to get many blocks from little data.
 	blockBytes int
 }
 

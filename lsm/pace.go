@@ -349,14 +349,16 @@ const (
 	maxCatchUp = time.Millisecond
 	// maxTimeSlice is the longest that a compaction keeps the CPU to make up for time lost in its last yield.
 	maxTimeSlice = 2 * time.Millisecond
-	// A compaction usually keeps up with the writers if it reads keepUpFactor times as fast as they write. If that is
-	// not enough, the pressure rises, and the factor with it.
+	// keepUpFactor is the ratio of compaction read rate to write rate at which compactions usually keep up with
+	// writers. If compactions fall behind anyway, the pacer aims for a higher ratio.
 	keepUpFactor = 8
-	// Writers that take slowFillTime to fill a memtable are far slower than flushes, so that compactions can keep
-	// pausing up to highPressure. A large tree often has enough runs for such pressure, especially after a bulk load.
+	// Writers count as slow if they need at least slowFillTime to fill a memtable. Flushes are then far faster than
+	// the writers, so compactions can afford to pause despite a backlog.
 	slowFillTime = 2 * time.Second
+	// highPressure is the compaction backlog, on a scale from 0 to 1, above which compactions stop pausing even if
+	// writers are slow. It is high because a large tree often has many sorted runs, especially after a bulk load.
 	highPressure = 0.75
-	// mildPressure is the pressure at which Erase stops pausing.
+	// mildPressure is the compaction backlog, on a scale from 0 to 1, above which Erase runs without pauses.
 	mildPressure = 0.25
 )
 
@@ -439,9 +441,10 @@ func (p *compactionPacer) noteRead(bytes int) {
 	p.resumedAt = t.elapsed()
 }
 
-// stepDuration returns how long the current step should take, including its pause. The given rate grows with the
-// backlog, and thus with the size of the tree. While readers are busy, a compaction exceeds the rate that the
-// writers need only as far as Options.Rest allows.
+// stepDuration returns how long the compaction's current step should take, including its pause. Normally that
+// follows from rate, in bytes per second. The rate grows with the backlog, so in a large tree it can be much higher
+// than the writers require. While readers are busy, Options.Rest may therefore lengthen the step, but never so much
+// that the compaction falls behind the writers.
 func (p *compactionPacer) stepDuration(rate float64, projectedFill, worked time.Duration) time.Duration {
 	t := p.t
 	atRate := time.Duration(float64(p.bytes) / rate * float64(time.Second))
@@ -453,8 +456,9 @@ func (p *compactionPacer) stepDuration(rate float64, projectedFill, worked time.
 	return max(atRate, min(worked+t.o.Rest(worked), toKeepUp))
 }
 
-// areCompactionsBehind reports whether compactions must stop pausing, because their backlog may delay writers. A
-// program that paces its background work through Options.Rest tolerates more pressure while writes are slow.
+// areCompactionsBehind reports whether compactions must stop pausing, because their backlog may delay writers.
+// Normally that is the case at any pressure above 0. If Options.Rest is set and writes are slow, the threshold is
+// highPressure.
 func (t *Tree) areCompactionsBehind(projectedFill time.Duration) bool {
 	if t.o.Rest != nil && projectedFill >= slowFillTime {
 		return t.compactionPressure() > highPressure

@@ -29,8 +29,9 @@ type lookup struct {
 	foundInTable bool
 }
 
-// holdLargeReadSlots sets whether a large block still counts against the limit on concurrent large reads after it
-// has been read, while the lookup uses it. It first releases any semaphore slots that the lookup holds.
+// holdLargeReadSlots sets when the lookup releases the semaphore that limits concurrent reads of large blocks. If
+// keep is true, a slot stays held while the lookup uses the block. Otherwise the slot is released right after the
+// read. Any slots held now are released first.
 func (l *lookup) holdLargeReadSlots(keep bool) {
 	l.releaseLargeReadSlots()
 	l.scratch[0].HoldLargeReadSlot, l.scratch[1].HoldLargeReadSlot = keep, keep

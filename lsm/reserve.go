@@ -271,9 +271,10 @@ func (t *Tree) closeFlushReserve() {
 // idle tree shrinks them again, so that its disk and memory usage follow the live data.
 
 const (
-	// An idle tree keeps a WAL of up to idleLogBytes, or 1/idleLogDivisor of its table bytes if that is more. The
-	// second limit keeps a large tree with a slow writer from flushing many tiny tables.
-	idleLogBytes   = 2 << 20
+	// idleLogBytes is the WAL size that an idle tree may always keep without flushing its memtable.
+	idleLogBytes = 2 << 20
+	// An idle tree may keep a WAL of up to 1/idleLogDivisor of its table bytes, even beyond idleLogBytes. Otherwise
+	// a large tree with a slow writer would flush many tiny tables.
 	idleLogDivisor = 16
 )
 

@@ -16,10 +16,11 @@ import (
 // large key group appears in each sample, in proportion to its size.
 
 const (
-	// A sample reads about sampleBytes of tables, or sampleRecords records if that is more, up to
-	// maxSampleBytes.
-	sampleBytes    = 1 << 20
-	sampleRecords  = 32
+	// sampleBytes is roughly how many table bytes are read for one garbage sample.
+	sampleBytes = 1 << 20
+	// A garbage sample is enlarged if it would otherwise contain fewer than sampleRecords records.
+	sampleRecords = 32
+	// maxSampleBytes limits the size of a garbage sample, however large the records are.
 	maxSampleBytes = 4 << 20
 	// busySampleBytes is how much is read to estimate garbage under load, where a rough estimate is good enough.
 	busySampleBytes = sampleBytes / 4

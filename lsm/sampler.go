@@ -19,29 +19,37 @@ import (
 // indexes say about them. Each stratum then gets a part of the budget, so a few unusual blocks are all read.
 
 const (
-	// A tree is read completely, however long that takes, if it has at most fullReadRecords records. Every
-	// fullReadBytes bytes count as one more record.
+	// fullReadRecords is the record count up to which Tree.Sample reads the whole tree, however long that takes.
 	fullReadRecords = 300_000
-	fullReadBytes   = 128
+	// When Tree.Sample decides whether to read the whole tree, every fullReadBytes of data count as one extra
+	// record.
+	fullReadBytes = 128
 
-	// Work is measured in visited records. Fetching a block counts as seekWork, and bytesPerWork of its bytes as one.
-	seekWork     = 8
+	// seekWork is the fixed cost of fetching a block, in units of sampling work. Visiting one record costs one
+	// unit.
+	seekWork = 8
+	// bytesPerWork is the number of key and value bytes whose reading costs as much as visiting one record.
 	bytesPerWork = 2 << 10
-	// minSampleWork pays for about 20,000 blocks. A twentieth of the data is then estimated with a standard error of
-	// 3%, even if it shares no block with the rest.
+	// minSampleWork is the work that a sample should reach, even if that takes up to twice Sample.Time. It is
+	// enough to read about 20,000 blocks. A set of keys that makes up 5% of the data is then estimated with a
+	// standard error of 3%, even if those keys are concentrated in blocks of their own.
 	minSampleWork = 400_000
 	maxSampleWork = 1_200_000
-	// A sample takes up to twice its Time to reach minSampleWork, and up to its MaxTime to read minSampleBlocks.
+	// minSampleBlocks is the number of blocks that a sample should read. Sampling continues for up to
+	// Sample.MaxTime to reach that number.
 	minSampleBlocks = 8000
 
 	// fullBlockBytes is the uncompressed size of a block, unless the block holds a single larger record.
 	fullBlockBytes = 4 << 10
-	// Indexes are listed in sections of at least sectionBlocks blocks. A large tree has about maxSections sections,
-	// of which at least minSections are listed unless the disk is too slow.
+	// The sampler reads table indexes in sections. sectionBlocks is the usual number of blocks in a section.
 	sectionBlocks = 256
-	minSections   = 2048
-	maxSections   = 1 << 16
-	// maxStratumBlocks limits the memory of a stratum.
+	// minSections is the least number of index sections that a sample of a large tree reads, unless the disk is too
+	// slow.
+	minSections = 2048
+	// maxSections roughly limits the number of sections into which the table indexes are divided. A tree that would
+	// exceed the limit gets larger sections.
+	maxSections = 1 << 16
+	// maxStratumBlocks limits how many block IDs a stratum (a set of similar blocks) keeps in memory.
 	maxStratumBlocks = 1 << 16
 )
 
@@ -52,10 +60,11 @@ type Sample struct {
 	// Time is roughly how long sampling should take. If a busy CPU or a slow disk leaves the sample too small to be
 	// accurate, sampling continues for up to MaxTime in all.
 	Time, MaxTime time.Duration
-	// Visit is called for each sampled record, including tombstones. The record stands for weight records. Visit
-	// must not retain the record or its slices.
+	// Visit is called for each sampled record, including tombstones. The weight argument is the number of records
+	// that this record represents. Visit must not retain the record or its slices.
 	Visit func(r *Record, weight int64)
-	// EndStratum says that the weights of the records visited since its previous call must be multiplied by scale.
+	// EndStratum is called after each stratum (a set of similar blocks) has been sampled. The callback must
+	// multiply the weights of all records visited since its previous call by scale.
 	EndStratum func(scale float64)
 }
 
@@ -68,8 +77,8 @@ type sampler struct {
 	spans   base.Spans
 	sources []blockSource // the version's memtables, then the tables
 	strata  []*stratum
-	blocks  int // in all strata
-	// skipsRecords is set if the tree has too many records to visit all those of each sampled block.
+	blocks  int // total number of blocks in all strata
+	// skipsRecords is set if the tree is so large that only some records of each sampled block are visited.
 	skipsRecords bool
 
 	began, readingBegan         time.Time
@@ -138,7 +147,7 @@ func (s *sampler) checkStopped() error {
 // readAll visits all records in s.spans. One pass over a small tree is cheaper than a seek for each of many spans.
 func (s *sampler) readAll() (err error) {
 	skipNone := func(*tableFile) bool { return false }
-	const salvage = true // Damage between the spans does not matter.
+	const salvage = true // Sample has checked the requested ranges, so ignore damage in the gaps between them.
 	s.tree.scanVersion(s.version, s.spans[0].Lo, s.spans[len(s.spans)-1].Hi, salvage, skipNone, func(r *Record, scanErr error) bool {
 		err = cmp.Or(scanErr, s.checkStopped())
 		if err == nil && s.spans.Contains(r.Token) {
@@ -150,7 +159,8 @@ func (s *sampler) readAll() (err error) {
 	return err
 }
 
-// spreadOrder yields the numbers below n in an order that covers them evenly, wherever the caller stops.
+// spreadOrder yields the numbers from 0 to n-1 in bit-reversed order, such as 0, 4, 2, 6, 1, 5, 3, 7. A caller that
+// stops early has thus seen numbers from all parts of the range.
 func spreadOrder(n int) iter.Seq[int] {
 	return func(yield func(int) bool) {
 		width := bits.Len(uint(n))
@@ -163,13 +173,14 @@ func spreadOrder(n int) iter.Seq[int] {
 	}
 }
 
-// A stratum is a set of similar blocks.
+// A stratum is a set of blocks that are sampled together because their sizes and the widths of their token ranges
+// are similar.
 type stratum struct {
 	count int
-	// blocks holds one in every 1<<strideShift of the blocks.
+	// blocks lists every n-th block of the stratum, where n is 1<<strideShift.
 	blocks      []blockID
 	strideShift int
-	// blockBytes is the uncompressed size of a block, as far as the indexes show it.
+	// blockBytes estimates the uncompressed size of one of the stratum's blocks, based on the table indexes alone.
 	blockBytes float64
 }
 
@@ -189,13 +200,14 @@ func (x *stratum) add(id blockID) {
 	}
 }
 
-// importance returns the stratum's claim on the budget if its blocks have the given size (Neyman allocation).
+// importance returns the weight that the stratum gets when the sampling budget is divided (Neyman allocation). The
+// weight grows with the number of blocks and with their size, blockBytes.
 func (x *stratum) importance(blockBytes float64) float64 {
 	return float64(x.count) * blockBytes * math.Sqrt(2*seekWork+blockBytes/bytesPerWork)
 }
 
-// stratify sorts the blocks into s.strata. In a tree that is too large to list all blocks in time, it lists evenly
-// spread sections of the indexes. It returns the share of the blocks that it has listed.
+// stratify reads the table indexes and groups similar blocks into s.strata. If there is no time to read all of the
+// indexes, it reads evenly spread sections of them. It returns the fraction of all blocks that it has examined.
 func (s *sampler) stratify() (listedShare float64, err error) {
 	total := 0
 	for i := range s.sources {
@@ -283,7 +295,8 @@ func classifyBlocks(blocks []table.BlockInfo) iter.Seq2[table.BlockInfo, int] {
 	}
 }
 
-// readStrata samples each stratum. The smallest go first, so that the budget which they leave goes to the others.
+// readStrata samples each stratum (a set of similar blocks). It starts with the smallest strata, so that larger
+// ones can use any budget that is left over.
 func (s *sampler) readStrata(listedShare float64) error {
 	s.readingBegan = work.Now()
 	slices.SortStableFunc(s.strata, func(a, b *stratum) int {
@@ -299,7 +312,8 @@ func (s *sampler) readStrata(listedShare float64) error {
 	return nil
 }
 
-// readStratum reads blocks of x until it has used its share of the budget, and returns their number.
+// readStratum reads blocks of stratum x until x has used its share of the sampling budget. It returns the number of
+// blocks read.
 func (s *sampler) readStratum(x *stratum, later []*stratum) (read int, err error) {
 	var laterImportance, squaredBytes float64
 	blocksLeft := x.count
@@ -307,7 +321,8 @@ func (s *sampler) readStratum(x *stratum, later []*stratum) (read int, err error
 		blocksLeft += other.count
 		laterImportance += other.importance(other.blockBytes)
 	}
-	// The last strata have the most blocks, and must get their minimum even if the others have used up the budget.
+	// Guarantee each stratum a minimum number of block reads, in proportion to its block count. The largest strata
+	// are sampled last, when the budget may already be used up.
 	minBlocks := minSampleBlocks * float64(x.count) / float64(s.blocks)
 	timeLeft := s.MaxTime - work.Since(s.began)
 	deadline := work.Now().Add(time.Duration(float64(timeLeft) * float64(x.count) / float64(blocksLeft)))
@@ -318,8 +333,9 @@ func (s *sampler) readStratum(x *stratum, later []*stratum) (read int, err error
 			return 0, err
 		}
 		read++
-		// The stratum's share grows if its blocks turn out to be larger than the indexes showed. A third of the
-		// budget is shared equally, so that each stratum has the chance to show that.
+		// Give the stratum more of the budget if its blocks turn out to be larger than estimated. Only reading
+		// reveals their true size, so a third of the budget is divided equally among the strata, whatever the
+		// estimates.
 		squaredBytes += float64(bytes) * float64(bytes)
 		importance := x.importance(max(x.blockBytes, math.Sqrt(squaredBytes/float64(read))))
 		share := (2*importance/(importance+laterImportance) + 1/float64(1+len(later))) / 3
@@ -331,15 +347,16 @@ func (s *sampler) readStratum(x *stratum, later []*stratum) (read int, err error
 	return read, nil
 }
 
-// workLeft returns the remaining budget. It converts time to work at the average speed so far, so that a pause of the
-// process does not fall on one stratum alone.
+// workLeft returns how much more work the sample may do, where visiting one record is one unit. It converts the
+// remaining time to work at the average speed so far. Time lost in a pause of the process thus reduces the budget
+// of all remaining strata, not only the current stratum.
 func (s *sampler) workLeft() float64 {
 	now := work.Now()
 	elapsed := now.Sub(s.began)
 	reading := now.Sub(s.readingBegan)
 	done := float64(s.workDone)
 	if reading <= s.Time/4 {
-		// It is too early to judge the speed.
+		// Too little time has passed to measure the read speed, so apply only the limit on total work.
 		return maxSampleWork - done
 	}
 	speed := done / reading.Seconds()

@@ -10,13 +10,15 @@ import (
 	"example.com/kvstore/lsm/internal/table"
 )
 
-// This file lists and reads single blocks for Tree.Sample. A key may have records in several blocks, and counts only
-// in the block that has its newest one.
+// This file lists and reads single blocks for Tree.Sample. A key may have records in several blocks. To avoid
+// counting the key twice, only its newest record can be sampled.
 
-// In a large tree, a sample visits about one record for each bytesPerVisit of a block, because many blocks say more
-// than many records of one block. A visited record stands for at most maxRecordWeight records.
+// In a large tree, a sample skips some of the small records in each block. For the same work, a few records from
+// many blocks give a better estimate than all records from a few blocks.
 const (
-	bytesPerVisit   = 512
+	// A sample of a large tree visits about one record for every bytesPerVisit bytes of a block.
+	bytesPerVisit = 512
+	// maxRecordWeight is the largest number of records that one visited record may represent.
 	maxRecordWeight = 16
 )
 
@@ -81,7 +83,8 @@ func (b *blockSource) visitBlock(number int, scratch *table.Scratch, visit func(
 	return nil
 }
 
-// withReader calls read while the table is open. An error from read is taken to be about this table.
+// withReader opens the table, calls read, and releases the table. An error from the callback is handled as a failed
+// read of this table, which may lead to its quarantine.
 func (f *tableFile) withReader(read func(table.Reader) error) error {
 	in, err := f.open()
 	if err != nil {
@@ -90,7 +93,8 @@ func (f *tableFile) withReader(read func(table.Reader) error) error {
 	return errors.Join(f.noteReadError(read(in.Reader)), in.release())
 }
 
-// readBlock visits a sample of the keys that count in a block, and returns the size of all of the block's records.
+// readBlock passes a sample of a block's records to s.Visit, skipping keys that have a newer record elsewhere. It
+// returns the total size of all keys and values in the block.
 func (s *sampler) readBlock(id blockID) (blockBytes int, err error) {
 	source := &s.sources[id.source]
 	readErr := source.visitBlock(int(id.number), &s.blockScratch, func(r *Record) {
@@ -118,14 +122,14 @@ func (s *sampler) readBlock(id blockID) (blockBytes int, err error) {
 }
 
 // mergeIfNewest reports whether r, which comes from source, is the newest record of its key. If so, it merges the
-// key's other records into r. Of equally new records, the first in the order of lookups counts as the newest.
+// key's other records into r. In a tie, the record that a lookup would find first wins.
 func (s *sampler) mergeIfNewest(r *Record, source *blockSource) (bool, error) {
 	own := *r
 	passedSource := false
 	isPreferred := func(other Record) bool { return own.Max.Less(other.Max) || (own.Max == other.Max && !passedSource) }
 	merge := func(other Record) {
 		if r.Kind == Causal {
-			// The result may alias other, whose buffer the next lookup reuses.
+			// Copy the value, because the merged record may point into it and the next lookup reuses its buffer.
 			other.Key = own.Key
 			other.Value = bytes.Clone(other.Value)
 			*r = s.tree.mergeRecords(*r, other)
@@ -162,8 +166,8 @@ func (s *sampler) mergeIfNewest(r *Record, source *blockSource) (bool, error) {
 	return true, nil
 }
 
-// findInTable returns a key's record in f, which is valid until the next call. Lookups take time but do not count as
-// work, so that overwritten data does not shrink the smallest sample.
+// findInTable returns a key's record in f. The record is valid until the next call. The lookup is not added to
+// s.workDone. Otherwise a tree with many overwritten keys would reach minSampleWork after sampling too few records.
 func (s *sampler) findInTable(f *tableFile, token uint64, key []byte) (r Record, found bool, err error) {
 	err = f.withReader(func(in table.Reader) (err error) {
 		r, found, err = in.Get(token, key, &s.lookupScratch)

@@ -15,10 +15,12 @@ import (
 
 const (
 	busyPause = 10 * time.Millisecond
-	// busyTries makes an open or a rename wait for about a second.
+	// busyTries is the number of attempts to open or rename a file that another program is using. Together they
+	// take about a second.
 	busyTries = 100
-	// removeTries is lower than busyTries, because a program that copies a checkpoint may keep many tables open for
-	// a long time, and callers retry failed removals later.
+	// removeTries is the number of attempts to remove a file that another program is using. It is low because a
+	// program that copies a checkpoint may keep many tables open for a long time, and callers retry failed removals
+	// later.
 	removeTries = 10
 )
 

@@ -50,7 +50,7 @@ func (f *osFile) syncData() error {
 
 func (f *osFile) writeBack(off, n int64) {
 	_ = f.raw.Control(func(fd uintptr) {
-		// An error stays with the file, for the next fsync to report.
+		// Ignore the result. The kernel remembers a writeback error and reports it from the file's next fsync.
 		_ = unix.SyncFileRange(int(fd), off, n, unix.SYNC_FILE_RANGE_WRITE)
 	})
 }

@@ -164,8 +164,8 @@ func (c *Cache) Fill(t FillTicket, r *base.Record) {
 	s := c.shard(hash)
 	s.mu.Lock()
 	if !s.filled.Load() {
-		// Set the flag before checking the generation. Update uses the opposite order, so either it sees the flag
-		// or this call sees its new generation.
+		// Set s.filled before reading the generation counter. Update increments that counter before it reads
+		// s.filled, so a concurrent Update and Fill cannot both miss each other.
 		s.filled.Store(true)
 	}
 	fresh := c.fillBlockers.Load() == 0 && c.changes.Load() == t.changes && s.generation(hash).Load() == t.generation

@@ -15,11 +15,12 @@ const (
 	// generations is the number of update counters per shard. Tokens share counters, so a write to one token can
 	// needlessly drop a concurrent fill for another.
 	generations = 512
-	// A shard divides its memory among the index, the S3-FIFO ghost table and the records in these proportions,
-	// given in bytes per index slot. If records are smaller on average, the index fills up first and some memory
-	// stays unused.
-	wordBytes           = 8
-	ghostBytes          = 2
+	// wordBytes is the size of one slot in a shard's hash index.
+	wordBytes = 8
+	// ghostBytes is the memory that the S3-FIFO ghost table gets for each index slot.
+	ghostBytes = 2
+	// segmentBytesPerWord is the memory that a shard budgets for records, per index slot. If the average record is
+	// smaller than this, the index fills up first and some memory stays unused.
 	segmentBytesPerWord = 80
 	// minSegments is the minimum for a working shard: one segment in each queue and one free.
 	minSegments = 3

@@ -142,8 +142,8 @@ func BacklogBytes(slices [][]Run, c PickOptions) uint64 {
 
 // These thresholds define the range over which WritePressure rises from 0 to 1.
 const (
-	softRuns  = 0.4 // fraction of maxRuns at which pressure starts
-	softWaste = 0.7 // ratio of upper to bottom bytes at which pressure starts
+	softRuns  = 0.4 // fraction of maxRuns at which write throttling starts
+	softWaste = 0.7 // ratio of upper-level to bottom-level bytes at which write throttling starts
 	hardWaste = 1.1
 )
 
@@ -391,9 +391,9 @@ func newRecentRunPredicate(runs []Run, c PickOptions) func(Run) bool {
 	return func(r Run) bool { return r.Level != Bottom && r.BytesAboveHorizon > 0 }
 }
 
-// selectRunsOfSimilarAge keeps a compaction from mixing recent and old data. A run is recent if it has records
-// newer than the tombstone GC horizon. Of the chosen runs, it returns the recent or the old ones, whichever are
-// more. It returns nil if it is better to wait for more runs.
+// selectRunsOfSimilarAge keeps a compaction from mixing recent and old data. It splits the chosen runs into those
+// with and those without records newer than the tombstone GC horizon, and returns the larger group. It returns nil,
+// to wait for more runs, if that group has fewer than RunsPerTier runs and the keyspace slice has at most fewRuns.
 func selectRunsOfSimilarAge(runs []Run, chosen []int, c PickOptions) []int {
 	apart := newRecentRunPredicate(runs, c)
 	class := slices.DeleteFunc(slices.Clone(chosen), func(i int) bool { return apart(runs[i]) })

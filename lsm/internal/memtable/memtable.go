@@ -71,7 +71,7 @@ func New(o Options) *Table {
 	}
 	slab := int(min(max(o.Bytes/256, minSlabBytes), maxSlabBytes)) &^ 7
 	slots := firstSlots
-	keys := (o.Keys + o.Keys/8) / o.Shards // some shards get more than others
+	keys := (o.Keys + o.Keys/8) / o.Shards // Add an eighth, because keys are spread unevenly over the shards.
 	for slotLimit := int(o.Bytes) / initialIndexDivisor / o.Shards / slotBytes; shouldGrowIndex(keys, slots) && 2*slots <= slotLimit; {
 		slots *= 2
 	}

@@ -26,8 +26,7 @@ const shardShift = 58
 // narrowItems is the initial capacity of a view over a narrow token range.
 const narrowItems = 128
 
-// wideTokens is the width of a token range from which a view preallocates memory for its estimated number of
-// records.
+// A view that spans at least wideTokens tokens preallocates memory for its estimated number of records.
 const wideTokens = 1 << 59
 
 // itemBytes is the size of an item.
@@ -41,7 +40,7 @@ func (t *Table) View(lo, hi uint64) *View {
 	}
 	v := &View{t: t}
 	if lo < hi && hi-lo >= wideTokens {
-		// Allocate before taking the locks, so that writers do not wait for it.
+		// Allocate before locking the shards, so that writers do not wait for the allocation.
 		n := t.Count()
 		v.reserve(min(int(1.125*float64(n)*float64(hi-lo)/math.MaxUint64), n) + narrowItems)
 	}

@@ -21,7 +21,7 @@ import (
 // A slot holds the 16 bits of a token that distinguish the records of a block: (token - first) >> shift. Sizes, key
 // lengths and flags are stored in columns, because runs of equal values compress to almost nothing.
 const (
-	columnBytes = 7  // column bytes per record
+	columnBytes = 7  // bytes per record in the slot, size, key length and flags columns
 	tailBytes   = 11 // size of the fields after the columns
 
 	flagToken       = 0x10 // The token is stored instead of derived from the key.

@@ -36,8 +36,8 @@ func filterWordsInMemory(words, parts int) int { return int(int64(words) * int64
 // A filter may have only a prefix of its bits in memory, in which case the other bits count as set. With k probes
 // and a fraction s in memory, the false positive rate is about (1 - s/2)^k. For k = 8, half a filter gives 10%.
 type Filter struct {
-	bloom  bloom.BloomFilter // by value, which saves a lookup one load from memory
-	size   modulus           // the number of bits
+	bloom  bloom.BloomFilter // not a pointer, to save a dereference in each lookup
+	size   modulus           // number of bits in the whole filter
 	memory []byte            // off-heap storage for the bits; nil in a filter that is being built
 }
 

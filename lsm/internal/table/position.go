@@ -37,7 +37,8 @@ func (o *TopIndex) FractionUpTo(index *Index, token uint64) float64 {
 // A BlockInfo is what the index says about a block.
 type BlockInfo struct {
 	Number int
-	// Span reaches from the block's first token to that of the next block, or to the table's last token.
+	// Span reaches from this block's first token to the next block's first token. The last block's span ends at the
+	// table's last token.
 	base.Span
 	Bytes uint64 // the size on disk
 }

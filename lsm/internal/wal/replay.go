@@ -23,7 +23,7 @@ type ReplayResult struct {
 	Tail UnsyncedTail
 	// Live lists the numbers of the segments that contain commit groups.
 	Live []uint64
-	// Groups and Bytes count what was replayed.
+	// Groups is the number of commit groups replayed, and Bytes is the total size of their records.
 	Groups, Bytes uint64
 	// Damaged is set when Replay reports corruption. It is the first segment that may be affected, normally the
 	// segment of the last valid commit group.
@@ -148,8 +148,8 @@ type replayer struct {
 }
 
 // checkReachedShutdownPosition returns a corruption error if the log is shorter than it was at the last clean
-// shutdown. It is called before each segment, next, is replayed, and does nothing until replay leaves the segment
-// in which the log ended then.
+// shutdown. The next argument is the number of the segment about to be replayed. The check applies only once that
+// segment lies beyond the end of the log that the shutdown recorded.
 func (r *replayer) checkReachedShutdownPosition(dir string, next uint64) error {
 	if next <= r.closed.Segment || r.closed.Segment == 0 || r.reachedClosedEnd || !defences.LogEnd {
 		return nil

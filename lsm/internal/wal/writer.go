@@ -548,9 +548,9 @@ func (w *Writer) RemovePreparedSegment() error {
 	return nil
 }
 
-// RetireSegments ends the recycling of all existing segments, because a recycled file keeps its old records until they
-// are overwritten. Segments numbered first or higher hold only what is written after the call. It may be called by any
-// goroutine.
+// RetireSegments prevents all existing segment files from being recycled, because a recycled file keeps its old
+// records until they are overwritten. It returns a file number: segments with that number or a higher one hold only
+// records written after the call. RetireSegments may be called by any goroutine.
 func (w *Writer) RetireSegments() (first uint64, err error) {
 	w.createSem <- struct{}{}
 	first = w.o.Number()
