@@ -33,8 +33,8 @@ func listenAddrCandidates(o *kvstore.Options) []string {
 	return []string{anyPort}
 }
 
-// gatewayAddrCandidates returns the addresses to try for the HTTP or Redis port. Only a node on the default listen
-// address tries defaultAddr.
+// gatewayAddrCandidates returns the addresses to try for the HTTP or Redis port: the requested address if there is
+// one, and otherwise any free port. If no address is requested and listen is the default, defaultAddr comes first.
 func gatewayAddrCandidates(requested, defaultAddr, listen string) []string {
 	if requested == "" && listen == defaultListenAddr {
 		return []string{defaultAddr, anyPort}

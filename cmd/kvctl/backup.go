@@ -61,8 +61,8 @@ func (result *backupResult) pruneOldBackups(ctx context.Context, node client.Nod
 	}
 	done, err := node.PruneBackups(ctx, result.Dir, result.keep)
 	if errors.Is(err, kvstore.ErrInvalid) {
-		// Older versions lack PruneBackups and prune only during a backup. Take a second backup to trigger the
-		// pruning, and keep twice as many backups to make up for it.
+		// Nodes of older versions lack PruneBackups and prune only during a backup, so take a second backup to
+		// trigger the pruning. Each run then creates two backups, so keep twice the requested number.
 		done, err = node.BackupIncremental(ctx, path.Dir(result.Dir), 2*min(result.keep, keepAll/2))
 	}
 	if err != nil {

@@ -25,7 +25,7 @@ snapshots of volumes, directories set aside, and the directories of removed memb
 		var shown string
 		shownAt := time.Now()
 		result, err := r.Compact(ctx, func(p kvstore.CompactProgress) {
-			// A short stage is shown only when it has finished.
+			// Print the progress of a running stage at most once per second, but always print the end of a stage.
 			isFinished := p.Node == ""
 			if p.String() == shown || (!isFinished && time.Since(shownAt) < time.Second) {
 				return

@@ -18,7 +18,7 @@ import (
 // wildcards are the characters with which users of Redis or a shell write patterns.
 const wildcards = "*?["
 
-// These limit one batch of a bulk delete. The last key may exceed deleteBatchBytes.
+// A bulk delete ends a batch once the number of keys or their total size reaches these limits.
 const (
 	deleteBatchKeys  = 1024
 	deleteBatchBytes = 256 << 10
@@ -107,8 +107,9 @@ type bulkDelete struct {
 	level    kvstore.Consistency
 }
 
-// forEachBatch passes the selected keys to handle in batches, and returns the number of keys that were handled. The
-// scan prints its notes to notes, and verb describes the progress. A lost partition is reported after all others.
+// forEachBatch passes the selected keys to handle in batches, and returns the number of keys that were handled.
+// Warnings go to the notes parameter, and progress lines start with verb, such as "counting". If a partition has
+// lost data, forEachBatch handles the keys of the other partitions before it returns the error.
 func (d *bulkDelete) forEachBatch(
 	ctx context.Context, notes *output, verb string, handle func(keys []string) error,
 ) (handled int, failed error) {
@@ -120,7 +121,7 @@ func (d *bulkDelete) forEachBatch(
 			continue
 		}
 		if !d.selected.inGroups() && groupHasPrefix(it.Key, "") {
-			// A binary prefix has matched the encoding of a group by accident.
+			// The user did not select groups, but a binary prefix has matched the encoded form of a key in a group.
 			continue
 		}
 		keys = append(keys, strings.Clone(it.Key))
@@ -184,7 +185,7 @@ func (d *bulkDelete) confirmAndRun(ctx context.Context) error {
 	if answer := strings.ToLower(strings.TrimSpace(lines.Text())); answer != "y" && answer != "yes" {
 		return errors.New("nothing was deleted; answer y, or add --yes")
 	}
-	// The count has already printed the notes about groups and grants.
+	// The scan that counted the keys has already warned about omitted groups and keys that a grant hides.
 	d.selected.searchAllGroups = false
 	return d.run(ctx, &output{stderr: io.Discard})
 }

@@ -276,7 +276,8 @@ func (im *importer) reportRefusal(r *records.Refusal) {
 
 // refusalByNode describes a record that a node has rejected.
 func refusalByNode(r records.Record, err error) *records.Refusal {
-	// Keys from Redis are only summarized, so use the same reasons as for the keys that were too large to be sent.
+	// Refused keys from Redis (Line is 0) are reported in one summary per reason. Use the reasons of kvctl's own
+	// size check, so that it does not matter whether kvctl or a node refused a key.
 	switch {
 	case r.Line == 0 && errors.Is(err, kvstore.ErrKeyTooLarge):
 		err = records.ErrKeyTooLarge
@@ -434,14 +435,15 @@ const duplicateCheckBatchSize = 64
 type importWrite struct {
 	// replaces, if not nil, makes the write replace stored values.
 	replaces kvstore.PutOption
-	// repeated is set if a later record in the batch has the same key and value, or overwrites the key.
+	// repeated is set if a later record in the batch makes this record redundant. That record has the same key, and
+	// either has the same value or replaces all values of the key.
 	repeated bool
 	err      error
 }
 
-// findDuplicateValues makes each record replace an equal value that its key already has. In a cluster that keeps
-// siblings, a retry or a second import would otherwise create identical siblings. A record that overwrites its key
-// replaces all values.
+// findDuplicateValues reads the batch's keys and fills in writes, so that each record replaces any stored value
+// that equals its own. In a cluster that keeps siblings, a retry or a second import would otherwise create
+// identical siblings. A record with Overwrites set replaces all values of its key.
 func (im *importer) findDuplicateValues(ctx context.Context, batch []records.Record, writes []importWrite) {
 	later := map[[2]string]bool{}
 	overwritten := map[string]bool{}

@@ -13,7 +13,8 @@ import (
 var (
 	// defaultLimits are the limits of a node with default settings, which a dry run assumes.
 	defaultLimits = rediscopy.Limits{KeyBytes: 4 << 10, ValueBytes: 1 << 20}
-	// highestLimits are the highest limits that a node can have. A real import leaves smaller records to the nodes.
+	// highestLimits are the largest key and value sizes that a node can be configured to accept. By default, an
+	// import sends every record within these sizes, and lets the nodes enforce their own limits.
 	highestLimits = rediscopy.Limits{KeyBytes: 1<<16 - 1, ValueBytes: maxValueBytes}
 )
 

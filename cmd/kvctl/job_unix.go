@@ -98,8 +98,9 @@ type jobProcesses struct {
 
 func (p jobProcesses) hasOwnGroup() bool { return p.Group == p.Command }
 
-// stop sends SIGTERM to the processes, and SIGKILL to any that remain after a sixth of the TTL. A holder considers
-// its lock lost a third of the TTL before it expires, so the processes are gone before another holder can start.
+// stop sends SIGTERM to the processes, and SIGKILL to any that remain after a sixth of the TTL. A holder that
+// cannot renew its lock gives up while a third of the TTL remains, so the processes are gone before the lock
+// expires.
 func (p jobProcesses) stop() {
 	grace, cancel := context.WithTimeout(context.Background(), p.TTL/6)
 	defer cancel()

@@ -42,7 +42,7 @@ func main() {
 		os.Exit(int(status))
 	}
 	if !parsed {
-		// The message may quote a misplaced argument.
+		// Hide credentials, because the message may quote a misplaced argument that is a Redis URL.
 		err = usagef("%s\nSee '%s --help'.", rediscopy.HideCredentials(err.Error()), cmd.CommandPath())
 	}
 	code := exitCode(err)

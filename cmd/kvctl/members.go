@@ -193,8 +193,8 @@ func leaveCommand(out *output) *cobra.Command {
 		r.warnAboutRisks(ctx, out, change)
 		leave := func(ctx context.Context) error {
 			if *keep && r.Ring() != nil && r.Ring().Index(args[0]) >= 0 {
-				// Only Change supports --keep-replicas. A node that is not in the ring may have left already, which
-				// Leave handles.
+				// Use Change, because Leave does not support --keep-replicas. A node outside the ring may have left
+				// already, and goes to Leave below, which handles that case.
 				return waitForChange(node.Change(ctx, change))
 			}
 			return node.Leave(ctx)

@@ -11,9 +11,9 @@ import (
 )
 
 const (
-	// maxExamples is the number of records that are named for each reason.
+	// maxExamples is the maximum number of refused records that are listed as examples of one reason.
 	maxExamples = 5
-	// maxReasons limits the number of summaries. Any further reasons share one.
+	// maxReasons limits how many reasons for refusal get their own summary. All further reasons share one summary.
 	maxReasons   = 32
 	otherReasons = "other reasons"
 )
@@ -40,7 +40,8 @@ type refusalSummary struct {
 	printed int
 }
 
-// add counts a refusal. It prints the first few lines of a file for each reason at once.
+// add counts a refusal under its reason. If the record is from a file and is among the first maxExamples with that
+// reason, add also prints the refusal immediately.
 func (p *refusalReport) add(out *output, r *records.Refusal) {
 	if p.last == nil || p.last.Reason != r.Reason {
 		p.last = p.summaryFor(r.Reason)

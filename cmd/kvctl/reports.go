@@ -101,13 +101,15 @@ func topCommand(out *output) *cobra.Command {
 	})
 }
 
-// A slowCallJSON has the field "key" even if the call has no key or the key is hidden.
+// A slowCallJSON is a slow call as printed by -o json. It has the field "key" even if the call has no key or the
+// key is hidden.
 type slowCallJSON struct {
 	report.SlowCall
 	Key report.Text `json:"key"`
 }
 
-// A failureGroup identifies the fast failures that differ only in their key and time. It is zero for a slow call.
+// A failureGroup identifies failed calls that have the same node, operation, cause of waiting and error. Calls that
+// took longer than activity.SlowAfter are not grouped, and have the zero failureGroup.
 type failureGroup struct{ node, call, waitedFor, err string }
 
 func failureGroupOf(c report.SlowCall) failureGroup {
@@ -117,7 +119,8 @@ func failureGroupOf(c report.SlowCall) failureGroup {
 	return failureGroup{c.Node, c.Call, c.WaitedFor, c.Error}
 }
 
-// collapseFailures keeps only the latest call of each group of fast failures, and adds the group's size to its error.
+// collapseFailures keeps only the latest call of each failureGroup, and appends the number of calls in the group to
+// that call's error text. It keeps all ungrouped calls.
 func collapseFailures(calls []report.SlowCall) (kept []report.SlowCall) {
 	slices.SortStableFunc(calls, func(a, b report.SlowCall) int { return b.Time.Compare(a.Time) })
 	counts := map[failureGroup]int{}

@@ -17,7 +17,7 @@ import (
 // groupMarker is the first byte of every key that belongs to a group.
 const groupMarker = "\xff"
 
-// minGroupSearchTime is the time for which even a short scan may search for the groups that its prefix left out.
+// minGroupSearchTime is the lower bound on the time limit of searchOmittedGroups.
 const minGroupSearchTime = time.Second
 
 // A selection holds the flags that choose the keys of scan, export, undo and del.
@@ -25,7 +25,7 @@ type selection struct {
 	// prefix is the start of the keys or, with --group, of the names in that group.
 	prefix             string
 	group, groupPrefix *groupFlag
-	// searchAllGroups removes the time limit from the search for the groups that prefix leaves out.
+	// searchAllGroups makes searchOmittedGroups run without a time limit.
 	searchAllGroups bool
 }
 
@@ -60,8 +60,9 @@ func (s *selection) String() string {
 	return fmt.Sprintf("of group %q that begin with %q", s.group.Group, s.prefix)
 }
 
-// scan iterates over the selected keys that follow the cursor after, and retries transient failures. kv is r or an
-// archive. If a grant or a prefix leaves out keys that the user may expect, scan prints a note.
+// scan iterates over the selected keys in kv, which is either the cluster r or an archive. The after parameter is
+// the cursor at which to resume. scan retries transient failures, and prints a note if a grant or a prefix leaves
+// out keys that the user may expect.
 func (s *selection) scan(
 	ctx context.Context, r *remote, kv kvstore.KV, out *output, level kvstore.Consistency, after string,
 	opts ...kvstore.ScanOption,
@@ -96,8 +97,9 @@ func (s *selection) scan(
 	}
 }
 
-// checkGrant warns if the caller's grant may hide selected keys. It returns the prefix with which the caller can scan
-// all groups. That prefix is empty for a restricted caller, because no grant names the group marker.
+// checkGrant warns if the client's grant may hide selected keys. It returns the key prefix to use for a scan of all
+// groups. That prefix is normally groupMarker. It is "" if the grant is limited to certain prefixes, because these
+// never include groupMarker.
 func (s *selection) checkGrant(ctx context.Context, r *remote, out *output) (allGroups string, err error) {
 	if r.Client == nil || s.group.given {
 		// An archive has no grants, and the scan of one group is either complete or rejected.
@@ -125,15 +127,17 @@ func (s *selection) checkGrant(ctx context.Context, r *remote, out *output) (all
 	return "", nil
 }
 
-// searchOmittedGroups prints a note if the name of a group begins with s.prefix. Groups have no index, so the search is
-// a second scan with opts. It stops at the first match, or after a tenth of the time that the first scan took.
+// searchOmittedGroups runs after a prefix scan, which skips keys in groups, and prints a note if the name of a
+// group begins with s.prefix. Groups have no index, so the search is a second scan with opts. It stops at the first
+// match. Its default time limit is a tenth of scanTime, the duration of the prefix scan.
 func (s *selection) searchOmittedGroups(
 	ctx context.Context, kv kvstore.KV, out *output, scanTime time.Duration, opts ...kvstore.ScanOption,
 ) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	if !s.searchAllGroups {
-		// A deadline would be sent to the nodes, which would count a timeout against their peers.
+		// Cancel with a timer instead of setting a deadline. A deadline is sent to the nodes, which would treat its
+		// expiry as a timeout of their peers.
 		timer := time.AfterFunc(max(minGroupSearchTime, scanTime/10), cancel)
 		defer timer.Stop()
 	}

@@ -248,8 +248,8 @@ func (s *server) logConsoleURL() {
 }
 
 // handleNodeInfo serves the node's ID and listen address. It requires no token, so that kvctl need not send its
-// token to an unknown port. It does require a client certificate if the other paths do, because a certificate
-// reveals no secret.
+// token to an unknown port. If the other HTTP endpoints require a client certificate, so does this endpoint: unlike
+// a token, a certificate is safe to present to any port.
 func (s *server) handleNodeInfo(w http.ResponseWriter, r *http.Request) {
 	guard := web.Authenticator{Authorizer: bridge.JudgeOf(s.db), Authenticated: true, RequireCertificate: s.config.requiresClientCert()}
 	if _, admitted := guard.AuthenticateOrReject(w, r); !admitted {

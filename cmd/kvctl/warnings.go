@@ -51,7 +51,7 @@ func (c *config) warnIneffectiveSettings(flags *pflag.FlagSet) {
 		_, variable := os.LookupEnv(envVariableOf(flags.Lookup(g.flag)))
 		switch {
 		case strings.HasPrefix(g.flag, "second-"):
-			// The second tokens are normally empty between rotations.
+			// Do not warn about the --second-* flags, which are normally empty except while a token is rotated.
 		case g.value == "" && (variable || flags.Changed(g.flag)):
 			c.warnf("--%s is given, but empty, so the node runs without it", g.flag)
 		case strings.HasSuffix(g.flag, "token") && strings.Contains(secret.Bare(g.value), "\n"):

@@ -38,7 +38,8 @@ func runAtomicGroup(rs []*request) error {
 	}
 	done, err := first.tryUpdateAtomically(first.key, edit)
 	if !done {
-		// The server's write level is too low for Paxos. These commands must be atomic, so use the Strong level.
+		// The server's consistency level for writes does not use Paxos. These commands must be atomic, so run them
+		// at consistency level Strong.
 		return first.updateAtomically(first.key, kvstore.Strong, edit)
 	}
 	return err

@@ -203,8 +203,8 @@ func (c *conn) readInput() bool {
 	if c.socket.SetReadDeadline(deadline) != nil && c.backlog.Len() == 0 {
 		return false
 	}
-	// Check closing only after setting the deadline, which may have overwritten the deadline that Server.Close sets
-	// to interrupt reads. Return true so that finishPipeline can end the connection cleanly.
+	// Server.Close interrupts reads by setting a deadline, which the call above may have overwritten. Check for a
+	// shutdown only now, so that none is missed. Return true so that finishPipeline can end the connection cleanly.
 	if c.server.closing.Load() && c.endingSince.IsZero() {
 		return true
 	}
@@ -300,8 +300,8 @@ func (c *conn) readAhead() {
 	c.readAheadSignal <- struct{}{}
 	for c.isAuthenticated() && !c.writeDone.Load() && !c.isBacklogFull() {
 		reserved := c.reserveBacklog()
-		// Without memory the server stops reading, so the stall may not be the client's fault. Do not let the
-		// connection be evicted in that case.
+		// If the reservation failed, the server stops reading, which may itself block the client. Count the
+		// connection as waiting for its client, and thus as evictable, only while the server keeps reading.
 		c.server.budget.setWaitingForClient(&c.share, reserved)
 		if !reserved {
 			time.Sleep(budgetPollInterval)

@@ -36,7 +36,7 @@ func (l *editLayer[V]) all() map[string]V {
 	return changes
 }
 
-// mergeInto copies this layer's changes to newer, except for the names that it already has.
+// mergeInto copies this layer's changes into the map newer, without overwriting that map's entries.
 func (l *editLayer[V]) mergeInto(newer map[string]V) {
 	for name, change := range l.changes {
 		if _, replaced := newer[name]; !replaced {

@@ -14,7 +14,8 @@ type hashEdits struct {
 	fields *editLayer[fieldEdit]
 	// size is the number of fields after the edits.
 	size int
-	// hasSets is set if the map contains sets. They are not fields of the hash, but must not be deleted with it.
+	// hasSets is set if the underlying CRDT map has entries that are sets. Redis clients do not see these entries
+	// as hash fields, but deleting the last hash field must not delete them.
 	hasSets bool
 }
 
@@ -22,8 +23,8 @@ type hashEdits struct {
 type fieldEdit struct {
 	// text is the new value, or nil if the field is deleted.
 	text []byte
-	// dropsCounter is set if this or an earlier edit left the field without a number. A later number then starts a
-	// new counter, without the request IDs of the stored one.
+	// dropsCounter is set if any edit in this update deleted the field or set it to a non-integer. The field's
+	// stored counter is then discarded along with its request IDs, even if a later edit sets an integer again.
 	dropsCounter bool
 }
 

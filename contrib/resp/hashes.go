@@ -116,7 +116,7 @@ func (v *value) fieldToIncrement(name string) ([]byte, error) {
 	}
 	text, err := v.field(name)
 	if err != nil {
-		// Concurrent additions at a low level have taken the counter out of range.
+		// The field is a counter that has overflowed when concurrent increments, made without Paxos, were merged.
 		return nil, errOverflow
 	}
 	return zeroIfMissing(text), nil

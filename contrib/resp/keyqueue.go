@@ -15,7 +15,8 @@ import (
 // so a hot key costs one sync per group of clients instead of one per command. A connection has at most one waiter
 // per key, so waiters may run in any order.
 type keyQueues struct {
-	// shareCall lets the node count the commands of a shared write one by one.
+	// shareCall returns the context for a write that several commands share. Through that context, each command is
+	// recorded separately in the node's metrics and reports.
 	shareCall func(context.Context) bridge.SharedCall
 
 	mu struct {
@@ -141,11 +142,12 @@ func (q *keyQueues) enqueueIfBusy(key string, waiter *keyWaiter) bool {
 	return busy
 }
 
-// nextGroup dequeues the waiters that share the key's next write: the most urgent waiter, and all waiters with the
-// same command and at most twice as much time left.
+// nextGroup dequeues the waiters that share the key's next write. It picks the waiter with the earliest deadline,
+// and adds those that have the same command and at most twice that waiter's remaining time.
 //
-// If other waiters have far more time, it skips waiters that are likely to time out, judging by lastWriteTime.
-// Otherwise, after a stall, each write would time out and use up the time of the next write.
+// A waiter is skipped if its remaining time is below both twice lastWriteTime and half the longest remaining time
+// in the queue. Otherwise, after a stall, each write would start too late to finish, and would use up the time of
+// the waiters behind it.
 func (q *keyQueues) nextGroup(key string, lastWriteTime time.Duration) (group []*keyWaiter) {
 	q.mu.Lock()
 	defer q.mu.Unlock()

@@ -55,7 +55,7 @@ type slotLayout struct {
 	self       member
 	// usable is set if the node is ready and reaches enough members to serve clients.
 	usable bool
-	// failingSlots is the fraction of partitions without a quorum, expressed as a number of slots.
+	// failingSlots is slotCount multiplied by the fraction of partitions that lack a quorum, rounded up.
 	failingSlots int
 	// leaving is set if the local node is leaving or has left the cluster.
 	leaving bool
@@ -227,9 +227,9 @@ func (m *memberTracker) pollMembers(ctx context.Context) *slotLayout {
 	return l
 }
 
-// assessHealth computes the cluster state and the number of failing slots for CLUSTER INFO. ioredis connects only
-// to a usable cluster, so a few unavailable keys must not make it unusable. A majority of members is enough, as in
-// Redis without cluster-require-full-coverage.
+// assessHealth computes the cluster state and the number of failing slots for CLUSTER INFO. The ioredis client
+// connects only if the cluster is reported as usable, so a few unavailable keys must not affect that state. It is
+// enough that a majority of members responds, as in Redis without cluster-require-full-coverage.
 func (m *memberTracker) assessHealth(status *kvstore.Status, self *kvstore.MemberStatus) (usable bool, failing int) {
 	local := m.readLevel == kvstore.LocalOne || m.readLevel == kvstore.LocalQuorum
 	var partitions, holders, answering int

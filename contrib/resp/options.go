@@ -36,8 +36,9 @@ type Options struct {
 	// address. Port 0 means the listen port. An unspecified host, such as 0.0.0.0, means the host at which the
 	// other members reach the node.
 	Advertise string
-	// Read and Write are the consistency levels of commands. They default to the node's levels. Read-modify-write
-	// commands, such as INCR, read at the node's level.
+	// Read and Write are the consistency levels of reading and writing commands. They default to the node's
+	// consistency levels. Read-modify-write commands, such as INCR, ignore Read and use the node's setting for
+	// reads.
 	Read, Write kvstore.Consistency
 	// MaxConnections limits the number of open client connections. The default is 4,096, or an eighth of the
 	// process's file descriptor limit if that is less. Each connection uses about 30 KiB.

@@ -209,7 +209,7 @@ func (u *atomicUpdate) decodeAndEdit(it kvstore.Item) ([]byte, error) {
 // run executes the update with change as its function, and repeats it after a conflict.
 func (u *atomicUpdate) run(level kvstore.Consistency, change func(kvstore.Item) ([]byte, error)) error {
 	r := u.request
-	// Scripts and transactions may run for a long time.
+	// Scripts and transactions do not count as simple updates, because they may run for a long time.
 	u.step.Simple = !r.cmd.hasFlag(flagScript) && r.cmd.name != "exec"
 	for outcomeUnknown := false; ; {
 		r.releaseValueMemory()
@@ -232,8 +232,8 @@ func (u *atomicUpdate) run(level kvstore.Consistency, change func(kvstore.Item) 
 }
 
 // tryUpdateAtomically is like updateAtomically, for commands that have a fallback without Paxos. done is false if
-// the caller must use that fallback: either the write level is below a majority, or the cluster has not been
-// upgraded to support Paxos (format 3).
+// the caller must use that fallback: either the consistency level for writes requires less than a majority of
+// replicas, or the cluster has not been upgraded to support Paxos (format 3).
 func (r *request) tryUpdateAtomically(key string, edit func(*pendingValue) error) (done bool, err error) {
 	if r.pending != nil {
 		return true, edit(r.pending)

@@ -113,7 +113,8 @@ func (c *conn) finishPipeline() {
 	}
 	follows := c.in.hasPartialCommand() || c.backlog.Len() > 0 || c.pollInput(pipelineGapWait) == nil
 	if !follows {
-		// The pipeline is complete, so its TRYAGAIN replies are safe. Keep flush from downgrading them.
+		// No more commands follow in this pipeline, so the client can safely retry those answered with TRYAGAIN.
+		// Stop tracking these replies, or flush would change them to REJECTED.
 		c.retryReplies = retryReplies{}
 	}
 	c.flush()

@@ -106,7 +106,8 @@ func (r *request) rewriteCausally(key string, change func(value) ([]byte, time.T
 }
 
 // wasOverwritten reports whether a plain put or delete happened between two reads of a key. Such a write raises the
-// floor of the version vector above all earlier writes. Tombstone GC also raises the floor, which does not count.
+// version's floor, the write ID below which all writes are superseded. Tombstone GC also raises the floor, but is
+// not reported as an overwrite.
 func wasOverwritten(before, after kvstore.Item) bool {
 	floor := after.Version.Clock().Past.Floor
 	return before.Version.Clock().Max().Less(floor) && floor != bridge.HorizonDot(floor.Stamp)

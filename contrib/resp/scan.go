@@ -109,8 +109,9 @@ func (r *request) forEachPage(q scanQuery, typeByte byte, visit func(kvstore.Pag
 		reached = page.Next
 		page.Next = caller.Blur(began, page.Next)
 		if began == from && page.Full && !caller.SeesAll() {
-			// Do not end the SCAN after its first page. Clients with restricted access get imprecise cursors, so
-			// the next call might start on this same page again.
+			// Report no progress, so that this SCAN call continues beyond the node's first page. A client with
+			// restricted access gets imprecise cursors, so its next call might otherwise start on this same page
+			// again.
 			page.Next = from
 		}
 		if enough, err := visit(page); enough || err != nil || page.Last {
@@ -144,7 +145,8 @@ func (r *request) scanPage(q scanQuery) (found []string, next cursor, err error)
 				bytes += len(it.Key) + entryBytes
 			}
 		}
-		// Deleted keys and keys without the pattern's prefix also count as work, although they appear in no page.
+		// Count each full page towards COUNT, however few items it holds. The node has also examined deleted keys
+		// and keys without the pattern's prefix, which appear in no page.
 		if page.Full {
 			work -= minLaterPageCount
 		}

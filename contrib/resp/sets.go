@@ -38,9 +38,9 @@ func changeSet(rs []*request, add bool) error {
 	return nil
 }
 
-// repairMinorityWrites triggers read repair for the key if the node's read level can exceed a majority. Such reads
-// can see a write that only a minority of replicas has. An atomic update consults only a majority, and could
-// otherwise miss that write.
+// repairMinorityWrites triggers read repair for the key if the node's reads may consult more than a majority of
+// replicas, as at consistency level All. Such reads can see a write that only a minority of replicas has. An atomic
+// update consults only a majority, and could miss that write without the repair.
 func (r *request) repairMinorityWrites() error {
 	switch r.server.db.Settings().Read {
 	case kvstore.One, kvstore.LocalOne, kvstore.LocalQuorum, kvstore.Quorum, kvstore.Strong:
@@ -114,7 +114,8 @@ func (c *setChange) planWithoutDecoding(it kvstore.Item) (change *bridge.SetChan
 		return nil, false
 	}
 	m, needed := c.buildMutation(set.Contains)
-	// The set's header may gain an entry for each writer of the key, for the version's floor and for this write.
+	// Compute an upper bound on the set's new encoded size. Its header may gain one entry per writer of the key,
+	// plus two: one for the floor of the version vector and one for this write.
 	maxBytes := len(it.Value) + entryBytes*(len(it.Version.Clock().Past.V)+2)
 	for _, e := range m.Add {
 		maxBytes += len(e) + entryBytes
@@ -272,7 +273,7 @@ func sunion(r *request) error {
 	return r.answer(all)
 }
 
-// intersectOrDiffCommand returns the handler for SINTER if inOthers is set, and for SDIFF otherwise.
+// intersectOrDiffCommand returns the handler for SINTER if intersect is true, and for SDIFF otherwise.
 func intersectOrDiffCommand(intersect bool) func(*request) error {
 	return setReadCommand(func(r *request, first value) error {
 		kept := first.elements()
@@ -283,7 +284,8 @@ func intersectOrDiffCommand(intersect bool) func(*request) error {
 		if err := r.reserveReply(bytes); err != nil {
 			return err
 		}
-		// The first key is not read again, since it might have changed.
+		// If the command repeats its first key, do not read that key again. A second read might return a different
+		// set.
 		others := slices.DeleteFunc(r.stringArgsFrom(2), func(key string) bool { return key == r.key })
 		if namedAgain := len(others) < len(r.args)-2; namedAgain && !intersect {
 			kept = nil

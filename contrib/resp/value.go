@@ -19,7 +19,7 @@ type value struct {
 	state crdt.State
 	// edits holds set changes that are not yet applied to state or Item.Value. Only a pendingValue has edits.
 	edits *setEdits
-	// hashEdits holds the same for a hash.
+	// hashEdits holds changes to hash fields that are not yet applied to state or Item.Value.
 	hashEdits *hashEdits
 	// keyVersion covers all siblings of the key, even if Item is only one of them.
 	keyVersion kvstore.Version
@@ -32,8 +32,9 @@ func valueOf(it kvstore.Item) value {
 		v.state, _ = crdt.Decode(it.Value)
 	}
 	// If a SET raced with a CRDT mutation or an EXPIRE, show the SET's value, as if the SET had come last.
-	// Otherwise an acknowledged SET would be lost. Next to a counter or set, the SET's value is the string sibling
-	// that the CRDT has not seen. Among strings, it is the sibling written by a plain put.
+	// Otherwise an acknowledged SET would be lost. If the key holds a CRDT, the SET's value is the string sibling
+	// that is missing from the CRDT's causal history. If all siblings are strings, it is the sibling written by a
+	// plain put.
 	for _, s := range it.Siblings() {
 		dot := s.Version.Clock().Max()
 		plain := dot == it.Version.Clock().Past.Floor

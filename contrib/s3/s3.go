@@ -109,8 +109,8 @@ func (b *Bucket) List(ctx context.Context, after string) (names []string, err er
 }
 
 // confirmEmpty checks that an empty listing really came from S3, because minio-go parses any XML or HTML page as an
-// empty list. A real listing contains the bucket's name. Only ListObjectsV2 exposes that name, and it takes no
-// context.
+// empty list. A real listing contains the bucket's name. The check cannot be canceled, because ListObjectsV2, the
+// only call that exposes that name, takes no context.
 func (b *Bucket) confirmEmpty() error {
 	list, err := minio.Core{Client: b.client}.ListObjectsV2(b.name, b.prefix, "", "", "", 1)
 	if err == nil && list.Name == "" {

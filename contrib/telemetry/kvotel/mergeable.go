@@ -78,8 +78,8 @@ type mutateGetterStore struct {
 	mutateGetter
 }
 
-// Get bypasses the tracing wrapper while no provider is set. Reads on a single node are so fast that one extra
-// call, which copies the item, is measurable.
+// Get calls the wrapped store directly while no tracer provider is set. Going through tracedStore.Get would copy
+// the item once more, which measurably slows reads on a single node.
 func (s *mutateGetterStore) Get(ctx context.Context, key string, opts ...kvstore.GetOption) (kvstore.Item, error) {
 	if s.tracedStore.tracer.shouldSkipSpan(ctx) {
 		return s.getter.Get(ctx, key, opts...)

@@ -86,7 +86,8 @@ func decodeInput(file io.Reader, o *Options) (decodedInput, error) {
 }
 
 // guessCharset distinguishes UTF-16 from UTF-8. Whatever its language, a file contains ASCII delimiters and line
-// endings, and in UTF-16 all of these have a zero byte on the same side.
+// endings. Each of these is followed by a zero byte in little-endian UTF-16, and preceded by one in big-endian
+// UTF-16.
 func guessCharset(sample []byte, delimiter byte) string {
 	marks := delimiters + "\r\n:" + strings.Trim(string(delimiter), "\x00")
 	charset := "utf-16le"

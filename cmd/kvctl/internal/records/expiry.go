@@ -20,8 +20,9 @@ type expiryField struct {
 	unit time.Duration
 }
 
-// expiryFields lists the usual names for an expiry in order of precedence. Points in time come first, because they
-// stay correct as the file ages. The last names often describe the value, such as a coupon, so any other expiry wins.
+// expiryFields lists the usual names for an expiry in order of precedence. Points in time precede lifetimes,
+// because a point in time stays correct as the file ages. Names such as "valid_until" come last, because they often
+// hold application data, such as a coupon's end date, instead of the key's expiry.
 var expiryFields = []expiryField{
 	{"expires", 0}, {"expires_at", 0}, {"expire_at", 0}, {"pexpireat", 0},
 	{"expiration_time", 0}, {"expiry_time", 0}, {"expire_time", 0}, {"pexpiretime", 0},

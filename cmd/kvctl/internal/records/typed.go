@@ -39,7 +39,7 @@ func UnsupportedTypeError(name string) error {
 	return fmt.Errorf("kvstore does not support the type %.40s", name)
 }
 
-// contentFields lists the fields in which a record with a type may have its content, in order of precedence.
+// contentFields lists the fields that may hold the value of a record with a "type" field, in order of precedence.
 var contentFields = []string{"value", "content", "members", "hash"}
 
 // setValue sets the record's value. It builds a counter, set or map if the record has such a type and matching content.
@@ -56,7 +56,8 @@ func (r *Reader) setValue(rec *Record, f rawFields) error {
 		return err
 	}
 	if IsEncodedState(content) {
-		// In an export, the type and the content only describe the value.
+		// The value is already an encoded CRDT state, as written by kvctl export. The fields "type" and "content"
+		// only describe that state, so ignore them.
 		rec.Value = content
 		return nil
 	}
@@ -64,7 +65,8 @@ func (r *Reader) setValue(rec *Record, f rawFields) error {
 	if err != nil {
 		return err
 	}
-	// All built states have the same write ID, so two of them must never be merged as siblings.
+	// Every CRDT state that an import builds has the same write ID, so a merge would mistake two such states for
+	// the same write. Replace the key's values instead of adding a sibling.
 	rec.Overwrites = rec.Value != ""
 	if rec.Value == "" {
 		source = "value"
@@ -208,7 +210,8 @@ func EncodeHash(fields map[string]string) (string, error) {
 	return string(value), err
 }
 
-// encodeMutation returns the encoded state that results from m alone. Its write ID precedes that of any later change.
+// encodeMutation applies m to an empty CRDT state and returns the encoded result. The write gets timestamp 1, so
+// that it is ordered before any later change to the key.
 func encodeMutation(m crdt.Mutation) (string, error) {
 	state, err := crdt.State{}.Apply(m, vclock.Dot{Actor: vclock.StrongActor, Stamp: 1})
 	if errors.Is(err, crdt.ErrLimit) {

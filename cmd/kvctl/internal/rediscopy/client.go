@@ -137,7 +137,8 @@ func isKeyDenied(err error) bool {
 	return redis.IsPermissionError(err) && strings.Contains(err.Error(), "to access")
 }
 
-// execPipeline runs a pipeline. It returns nil if the commands hold all errors, which the caller must then check.
+// execPipeline runs a pipeline, and returns an error if it fails as a whole, as on a lost connection. The caller
+// must check each command for an error reply from Redis.
 func execPipeline(ctx context.Context, pipe redis.Pipeliner) error {
 	commands, err := pipe.Exec(ctx)
 	if isErrorReply(err) && slices.ContainsFunc(commands, func(c redis.Cmder) bool { return c.Err() != nil }) {

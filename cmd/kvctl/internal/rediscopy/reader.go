@@ -119,7 +119,8 @@ func (r *reader) readTypes(ctx context.Context, keys []key) ([]key, error) {
 	return kept, err
 }
 
-// readLengths returns the keys whose values may be small enough, and sets their replyBytes.
+// readLengths asks Redis for the length of each value, and refuses the keys whose values are certain to exceed the
+// limits. It returns the keys to read, with replyBytes set.
 func (r *reader) readLengths(ctx context.Context, keys []key) ([]key, error) {
 	pipe := r.redis.Pipeline()
 	lengths := make([]*redis.IntCmd, len(keys))
@@ -151,7 +152,8 @@ func (r *reader) readLengths(ctx context.Context, keys []key) ([]key, error) {
 	return kept, err
 }
 
-// maxReplyBytes returns the size of a reply beyond which a set or hash certainly exceeds the limit when encoded.
+// maxReplyBytes returns the size limit for a Redis reply that holds a set or hash. The content of any larger reply
+// would exceed limits.ValueBytes once encoded for kvstore.
 func (r *reader) maxReplyBytes() int { return 2 * r.limits.ValueBytes }
 
 // A valueRead holds the commands that read one key.

@@ -38,7 +38,8 @@ func parseStrings(reply string) (elements []string, ok bool) {
 	return elements, rest == ""
 }
 
-// cutLength parses a line such as "$5" at the start of text. A valid length does not exceed that of the rest.
+// cutLength parses a length header such as "$5" at the start of text, and returns the length and the remaining
+// text. ok is false if the header is malformed or n exceeds len(rest).
 func cutLength(text, marker string) (n int, rest string, ok bool) {
 	line, rest, _ := strings.Cut(text, "\r\n")
 	digits, hasMarker := strings.CutPrefix(line, marker)

@@ -78,7 +78,8 @@ func (r *reader) scan(ctx context.Context, pattern string) error {
 }
 
 func (r *reader) scanNode(ctx context.Context, node *redis.Client, pattern string) error {
-	// Keep to one connection. After a restart or a failover, the cursor would silently skip keys.
+	// Use one connection for the whole scan. After a restart or a failover, a new connection would reach a
+	// different Redis process, on which the old cursor would silently skip keys.
 	conn := node.Conn()
 	defer conn.Close()
 	for cursor := uint64(0); ctx.Err() == nil; {

@@ -11,7 +11,8 @@ import (
 )
 
 var (
-	// urlShape matches any URL, and mistyped Redis URLs. A message about a missing file would reveal their passwords.
+	// urlShape matches any URL, and mistyped Redis URLs. If such an argument were taken for a file name, the error
+	// about the missing file would print the URL's password.
 	urlShape = regexp.MustCompile(`(?is)^\W*(\w[\w+.-]+://|rediss?(:/|(:|//).*@))|:.*@[^/\\]+:\d+(/\d*)?$`)
 	// credentials matches a Redis URL in a message, up to the end of its password.
 	credentials = regexp.MustCompile(`(?i)((?:redis|valkey)s?://).*@`)

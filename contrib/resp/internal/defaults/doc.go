@@ -6,19 +6,19 @@
 //
 // The table:
 //
-//	table_test.go        the row type and the complete table
-//	table_go_test.go     the rows of DB and client
-//	table_above_test.go  the rows of typed and lock, which are built on DB and client
-//	table_http_test.go   the rows of gateway
-//	table_redis_test.go  the rows of the Redis protocol
+//	table_test.go        the table of calls, in which each row describes one API call
+//	table_go_test.go     the rows for kvstore.DB and package client
+//	table_above_test.go  the rows for packages typed and lock, which are built on DB and client
+//	table_http_test.go   the rows for the HTTP gateway
+//	table_redis_test.go  the rows for Redis commands
 //	surface_test.go      checks that every public call has a row
 //
 // The simulation:
 //
-//	defaults_test.go  the test, and the run of one seed
+//	defaults_test.go  TestSimDefaults, and the simulation of one random seed
 //	world_test.go     the randomized cluster configuration
-//	pairs_test.go     chooses the calls that share a key, and tracks the pairs covered
-//	round_test.go     one key, its callers and its history
+//	pairs_test.go     chooses the calls that share a key, and tracks which pairs of calls were tested
+//	round_test.go     runs several callers on one key, and records the history of their calls
 //	caller_test.go    a simulated caller and the versions that it remembers
 //	faults_test.go    fault injection
 //	host_test.go      a node's servers, and the connections to them
@@ -33,12 +33,12 @@
 //
 // The checker:
 //
-//	value_test.go        what a key can hold
+//	value_test.go        the model of the values that a key can hold
 //	rules_test.go        how Go and HTTP calls change a value
 //	rules_redis_test.go  how Redis commands change a value
 //	model_test.go        the sequential model, which adds time, versions and siblings
 //	excuses_test.go      the anomalies that the manual allows
 //	judge_test.go        prepares a history, and minimizes it if it fails
-//	search_test.go       runs Porcupine, and keeps its search narrow
+//	search_test.go       runs Porcupine, and prunes its search for a valid order of the calls
 //	planted_test.go      histories that the checker must reject or accept
 package defaults

@@ -222,8 +222,8 @@ func (c *compiler) compileBinary(op string, a, b expression) expression {
 
 // newBinaryExpression returns an expression that evaluates a and b and passes their values to apply.
 func (c *compiler) newBinaryExpression(a, b expression, apply func(r *interpreter, x, y any) any) expression {
-	// Intern the right operand first, as Lua does. If both operands are zero constants, the first determines the
-	// sign of both.
+	// Intern the right operand first, as Lua does. If the operands are 0 and -0, the one that is interned first
+	// determines the sign of both.
 	right := c.internZeroConstant(b).value
 	left := c.internZeroConstant(a).value
 	local := a.local

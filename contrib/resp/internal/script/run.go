@@ -65,10 +65,14 @@ type interpreter struct {
 	random  uint64
 	lastID  uint32
 
-	steps  int // limited by maxSteps
-	bytes  int // limited by maxBytes
-	depth  int // limited by maxDepth
-	nested int // limited by maxNestedCalls
+	// steps counts the work done so far, such as statements and operators executed. maxSteps limits it.
+	steps int
+	// bytes is the total memory allocated so far, including garbage. maxBytes limits it.
+	bytes int
+	// depth is the estimated stack cost of the active calls. maxDepth limits it.
+	depth int
+	// nested counts the active metamethod calls and calls made by library functions. maxNestedCalls limits it.
+	nested int
 
 	// nextCheckAt is the step count at which checkLimits runs next.
 	nextCheckAt int
