@@ -25,7 +25,8 @@ const (
 	Default Consistency = iota
 	// One requires a response from one owner.
 	One
-	// Quorum requires a majority of the owners. A read at Quorum sees writes acknowledged at Quorum.
+	// Quorum requires a majority of the owners. If reads and writes both use this level, a read sees every
+	// previously acknowledged write.
 	Quorum
 	// All requires a response from every owner.
 	All
@@ -47,8 +48,8 @@ const (
 	Strong
 )
 
-// AtLeast returns the level that requires n owners. A call at this level fails if n is less than 1 or greater than
-// the number of replicas.
+// AtLeast returns the consistency level that requires n owners. A call at this level fails if n is less than 1 or
+// greater than the number of replicas.
 func AtLeast(n int) Consistency {
 	// Clamp n to fit in a Consistency. An invalid n stays invalid, because no key has 127 replicas.
 	return Consistency(coord.AtLeast) + Consistency(min(max(n, 0), 127))
@@ -57,7 +58,7 @@ func AtLeast(n int) Consistency {
 // String returns the level's name.
 func (c Consistency) String() string { return coord.Level(c).String() }
 
-// levelFromOptions returns the last level in opts other than Default, or fallback if there is none.
+// levelFromOptions returns the last consistency level in opts other than Default, or fallback if there is none.
 func levelFromOptions[Option any](opts []Option, fallback Consistency) Consistency {
 	for _, o := range opts {
 		if c, ok := any(o).(Consistency); ok && c != Default {
@@ -148,16 +149,16 @@ const (
 	// and returns a ConflictError with the current Item. If several callers race to create a key, on any nodes, one
 	// succeeds.
 	//
-	// A condition raises the level of its call to Strong.
+	// A condition raises the consistency level of its call to Strong.
 	IfAbsent absentOption = 1
 
 	// KeepTTL makes a Put or Update keep the value's current expiry. A TTL in the same call applies only if the key
 	// has no value. A Put with KeepTTL reads the key first, as Update does.
 	KeepTTL keepTTLOption = 1
 
-	// Sloppy lets a Put or Delete succeed when fewer owners are up than its level requires. For each owner that is
-	// down, another member stores the write durably as a hint and counts towards the level. Reads do not consult
-	// hints, so the write may be invisible at every level until the hints are delivered.
+	// Sloppy lets a Put or Delete succeed when fewer owners are up than its consistency level requires. For each
+	// owner that is down, another member stores the write durably as a hint and counts towards the level. Reads do
+	// not consult hints, so the write may be invisible at every level until the hints are delivered.
 	//
 	// Sloppy causes ErrInvalid unless the cluster was formed with Options.SloppyQuorum. A causal write still needs
 	// one live owner to coordinate it.
@@ -232,9 +233,9 @@ func (clientOptions) putOption()    {}
 func (clientOptions) deleteOption() {}
 
 // WithSession returns a context that provides read-your-writes and monotonic reads. Calls with the context see what
-// earlier calls with it wrote or read, at any level and on any node of the cluster. A Get at One that reaches a
-// stale owner asks more owners, and fails with ErrUnavailable rather than return an older value. A plain Put gets a
-// later timestamp than any that the session has seen for its key.
+// earlier calls with it wrote or read, at any level and on any node of the cluster. A Get at consistency level One
+// that reaches a stale owner asks more owners, and fails with ErrUnavailable rather than return an older value. A
+// plain Put gets a later timestamp than any that the session has seen for its key.
 //
 // A session tracks the first 1,000 keys that it uses. Calls for further keys are raised to at least Quorum.
 //
@@ -334,7 +335,7 @@ func matchesLevelName(s, name string) bool {
 	return strings.EqualFold(strings.TrimLeft(s[len(first):], " -_"), second)
 }
 
-// levelNames returns the names of the levels from One to Strong, with spaces replaced by separator.
+// levelNames returns the names of the consistency levels from One to Strong, with spaces replaced by separator.
 func levelNames(separator string) (names []string) {
 	for level := One; level <= Strong; level++ {
 		names = append(names, strings.ReplaceAll(level.String(), " ", separator))

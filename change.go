@@ -30,7 +30,8 @@ type Change struct {
 	// see those options, so set Weight when planning.
 	Add []ring.Node
 	// Remove lists the members to remove permanently. A live member hands its data over first. A member that is
-	// down when the change begins is not waited for, so data that only it has, such as writes at One, is lost.
+	// down when the change begins is not waited for, so data that only it has, such as writes made at consistency
+	// level One, is lost.
 	Remove []string
 	// Weights maps member IDs to their new weights. A weight of 0 makes the member a proxy.
 	Weights map[string]float64
@@ -115,9 +116,9 @@ func (db *DB) AbortChange(ctx context.Context) error {
 func (db *DB) Leave(ctx context.Context) error { return db.runUntilClose(ctx, db.move.Leave) }
 
 // Remove permanently removes a dead member, and returns when the other members have rebuilt its replicas. Data that
-// only the dead member had, such as writes at One, is lost. The cluster rejects its directory from then on, but its
-// name may be reused. If the member is in fact up, it hands its data over as in [DB.Leave]. Remove returns the same
-// errors as [DB.Change].
+// only the dead member had, such as writes made at consistency level One, is lost. The cluster rejects its
+// directory from then on, but its name may be reused. If the member is in fact up, it hands its data over as in
+// [DB.Leave]. Remove returns the same errors as [DB.Change].
 func (db *DB) Remove(ctx context.Context, nodeID string) error {
 	change := db.move.NewMembershipChange(move.ChangeRequest{Remove: []string{nodeID}})
 	change.Insist = true

@@ -18,8 +18,8 @@ import (
 // fast.
 //
 // Compact waits about Options.MaxRequest for earlier writes, and then every member rewrites all of its data. Other
-// calls continue and have priority. A key with dead data among its siblings is written again, and so gets a new
-// version. If progress is not nil, Compact calls it about twice a second, on the caller's goroutine.
+// calls continue and have priority. A key that has such erasable data among its siblings is written again, and so
+// gets a new version. If progress is not nil, Compact calls it about twice a second, on the caller's goroutine.
 //
 // Compact returns ErrUnavailable if a member is unreachable, and ErrNoSpace if one lacks the space for a compaction.
 // It returns ErrNotReady if a member runs version 0.6.0 or older, restarts, or makes no progress for five minutes,
@@ -65,12 +65,13 @@ func (p CompactProgress) String() string {
 type CompactResult struct {
 	// Began is when the call began. Values that were deleted, overwritten or expired before then are erased.
 	Began time.Time
-	// Members lists the IDs of the members whose files were rewritten, which are all of them.
+	// Members lists the IDs of all members. The files of each were rewritten.
 	Members []string
 	// ArchiveKeep is the longest Archive.Keep of any member, or 0 if none has an archive. The erased values stay in
 	// the archive for about twice that time.
 	ArchiveKeep time.Duration
-	// SetAside maps a member's ID to the directory in which it left its old data when it joined again.
+	// SetAside lists old data that was not erased. For each member that has rejoined as an empty node, it maps the
+	// member's ID to the directory that holds its earlier data.
 	SetAside map[string]string
 }
 

@@ -14,30 +14,38 @@ import (
 	"example.com/kvstore/internal/wording"
 )
 
-// This file logs the conditions of the status. Every node checks the status that it can compute without sending a
-// request. Only one node polls the members for the rest, so the traffic is linear in the size of the cluster.
-// While the quorum is lost, all nodes poll; see outageTracker.
+// This file logs when a condition begins and ends. A condition is a lasting state that an operator should know
+// about, such as an unreachable member.
+//
+// Every node checks the conditions that it can detect locally. Only one node polls the members for the others,
+// which keeps the traffic linear in the size of the cluster. While the quorum is lost, all nodes poll; see
+// outageTracker.
 
 const (
-	// The extra nanoseconds keep the checks from coinciding with other timers in simulations.
+	// conditionCheckInterval is how often a node checks its own status for problems to log. The extra nanoseconds
+	// keep the checks from coinciding with other timers in simulations.
 	conditionCheckInterval = 3*time.Second + 137*time.Nanosecond
-	// The members are polled every memberPollInterval, or every memberRepollInterval while polls reveal something.
+	// memberPollInterval is how often the members are polled for problems. After a poll has found a problem, the
+	// shorter memberRepollInterval applies.
 	memberPollInterval   = time.Minute
 	memberRepollInterval = 10 * time.Second
-	// Every node polls while the quorum is lost. Between polls, it waits at least outagePollDelayPerMember for each
-	// member, so that its rate of requests does not grow with the cluster.
+	// outagePollDelayPerMember, multiplied by the number of members, is the minimum time between a node's status
+	// polls while the quorum is lost. Each poll contacts all members, so this keeps the node's request rate
+	// independent of the cluster's size.
 	outagePollDelayPerMember = 300 * time.Millisecond
-	// startupGrace is how long a starting node may wait for the others before that is an error.
+	// startupGrace is how long a node may stay not ready, as it does while starting, before it logs an error.
 	startupGrace = time.Minute
-	// fullStopGrace is how long planned stops may break the quorum before that is an error. It lets a whole cluster
-	// shut down without one.
+	// fullStopGrace is how long a node waits before it logs a lost quorum, if all missing members announced their
+	// shutdown. The delay lets a whole cluster shut down without logging an error.
 	fullStopGrace = 20 * time.Second
 )
 
-// logConditions logs the beginning and end of each condition until the node begins to stop.
+// logConditions logs when each problem in the cluster's status appears and clears. It runs until the node begins to
+// stop.
 func (db *DB) logConditions() {
 	log := condition.Log{Logger: db.life.Logger}
-	// polled holds the conditions that only the last poll revealed, and confirmed those that the last two did.
+	// polled holds the problems that the last poll of the members found and that this node cannot detect locally.
+	// confirmed is the subset that the poll before it also found.
 	var polled, confirmed []condition.Condition
 	polledAt := run.Now()
 	outage := outageTracker{poll: func() []condition.Condition { return db.currentConditions(backgroundStatus) }}
@@ -51,27 +59,32 @@ func (db *DB) logConditions() {
 		if db.move.IsStopping() || db.clients.IsDraining() {
 			return
 		}
-		// A node that has left or was rejected has logged why, and cannot judge the cluster.
+		// Stay quiet if this node has left the cluster or was rejected. It has already logged the reason, and no
+		// longer knows the other members' state.
 		if !db.cluster.IsOutOfCluster() {
 			log.LogChanges(run.Now(), append(local, confirmed...))
 		}
 	}
 }
 
-// An outageTracker polls the members while the quorum is lost, so that the log agrees with the status. A node cannot
-// tell by itself how far the archive reaches, which decides the advice, or whether a returning member has its data.
+// An outageTracker polls the members while the quorum is lost, so that the log agrees with DB.Status. Only a poll
+// reveals whether a returning member still has its data, and how recent the archive is. The advice for recovery
+// depends on the latter.
 type outageTracker struct {
 	poll           func() []condition.Condition
-	suspectedSince time.Time // when this node began to miss the quorum, or zero
+	suspectedSince time.Time // when this node first saw the quorum as lost; zero while it sees a quorum
 	polledAt       time.Time
-	// noQuorum is the last poll's condition of that name, if any. down holds the last known unreachable members.
+	// noQuorum holds the "no-quorum" condition if the last poll found one. down holds a "member-down" condition for
+	// each member that was last seen as unreachable.
 	noQuorum, down []condition.Condition
 }
 
-// correct takes the conditions that this node knows by itself, and puts better knowledge of an outage before them.
+// correct returns the locally detected conditions, preceded by what polling the members has revealed about a lost
+// quorum. It polls the members if a poll is due.
 func (o *outageTracker) correct(local []condition.Condition, memberCount int) []condition.Condition {
 	if conditionsNamed("not-ready", local) != nil {
-		// A node that cannot judge the others must not report that they are back.
+		// This node is not ready, so it does not know the other members' state. Keep the last known outage, because
+		// dropping it would log that the members are back.
 		return slices.Concat(o.down, o.noQuorum, local)
 	}
 	o.down = conditionsNamed("member-down", local)
@@ -109,7 +122,8 @@ func conditionsNamed(name string, all []condition.Condition) (named []condition.
 
 func (db *DB) conditionCheckDelay() time.Duration {
 	if db.cluster.View() == nil {
-		// If this node joins in place of a lost directory, its rebuild may take only a second.
+		// Check more often until the node has joined. A node that replaces a lost disk may rebuild its data within
+		// a second, and the usual interval could miss that rebuild.
 		return conditionCheckInterval / 6
 	}
 	return conditionCheckInterval
@@ -127,8 +141,8 @@ func (db *DB) isFirstLiveMember() bool {
 	return v != nil && db.cluster.Ready() && slices.IndexFunc(v.Nodes, func(n cluster.Node) bool { return n.Up() }) == int(v.Self)
 }
 
-// pollConditions polls the members, and returns the conditions that are not among the local ones. A single poll may
-// catch a passing state, so a condition is confirmed only if the previous poll found it too.
+// pollConditions polls the members, and returns in found the problems that are not already listed in local.
+// confirmed is the subset that the previous poll also found, which filters out momentary problems.
 func (db *DB) pollConditions(local, previous []condition.Condition) (found, confirmed []condition.Condition) {
 	for _, c := range db.currentConditions(backgroundStatus) {
 		if slices.ContainsFunc(local, c.IsSameAs) {
@@ -142,7 +156,7 @@ func (db *DB) pollConditions(local, previous []condition.Condition) (found, conf
 	return found, confirmed
 }
 
-// currentConditions computes the status, and returns everything that it reports.
+// currentConditions computes the cluster's status, and returns the problems and ongoing changes that it shows.
 func (db *DB) currentConditions(mode statusMode) []condition.Condition {
 	r := db.collectStatus(db.life.Context(), mode)
 	all := slices.Concat(r.otherSettings, db.setupConditions(), r.status.fieldConditions(), r.status.backlogConditions())
@@ -155,9 +169,10 @@ func (db *DB) currentConditions(mode statusMode) []condition.Condition {
 		c := condition.NewWarning("not-ready", "this node is not ready", "this node is ready", r.trouble)
 		c = c.WithLevel(slog.LevelError).WithGracePeriod(startupGrace)
 		if db.store.Loading.PendingPartitions() != nil {
-			c = c.WithLevel(slog.LevelInfo) // A restore may take hours.
+			c = c.WithLevel(slog.LevelInfo) // Being not ready is normal during a restore, which may take hours.
 		}
-		// Even healthy members may appear unresponsive to this node, so it reports nothing about them.
+		// Report nothing about other members. While this node is not ready, even healthy members may appear
+		// unresponsive to it.
 		return append(all, c)
 	}
 	if r.view == nil {
@@ -166,7 +181,7 @@ func (db *DB) currentConditions(mode statusMode) []condition.Condition {
 	return slices.Concat(r.memberConditions(), r.clusterConditions(), all)
 }
 
-// memberConditions returns the conditions that the status shows in its table of members.
+// memberConditions returns a warning for each member that is unreachable, has a slow disk or is catching up.
 func (r *statusReport) memberConditions() (all []condition.Condition) {
 	for i, m := range r.status.Members {
 		if m.Silent {
@@ -186,7 +201,7 @@ func (r *statusReport) memberConditions() (all []condition.Condition) {
 	return all
 }
 
-// slowDiskCondition returns the condition for a member that is degraded.
+// slowDiskCondition returns the warning that a member's write-ahead log is slow to sync.
 func slowDiskCondition(memberID string) condition.Condition {
 	advice := fmt.Errorf("the disk of %s is slow: its write-ahead log takes over 100ms to sync; "+
 		"check whether that disk is failing or overloaded", memberID)
@@ -194,7 +209,7 @@ func slowDiskCondition(memberID string) condition.Condition {
 		ForMember(memberID).WithGracePeriod(condition.BriefGrace)
 }
 
-// downCondition returns the condition for the unresponsive member with index i.
+// downCondition returns the warning that the member with index i is unreachable.
 func (r *statusReport) downCondition(i int) condition.Condition {
 	advice := r.trouble
 	if advice == nil || r.status.NoQuorum > 0 {
@@ -210,7 +225,7 @@ func (r *statusReport) downCondition(i int) condition.Condition {
 	return c.WithGracePeriod(condition.BriefGrace)
 }
 
-// clusterConditions returns the conditions that the status shows for the cluster as a whole.
+// clusterConditions returns the cluster-wide states to log, such as a lost quorum or a membership change.
 func (r *statusReport) clusterConditions() (all []condition.Condition) {
 	s := &r.status
 	silent := 0
@@ -233,7 +248,8 @@ func (r *statusReport) clusterConditions() (all []condition.Condition) {
 		}
 		all = append(all, c.WithLevel(slog.LevelError))
 	case r.trouble != nil && (silent == 0 || r.view.Policy.Owners > 0):
-		// In the remaining case, the advice is about the silent members, and their conditions carry it.
+		// Log the membership advice as its own warning. This is skipped if members are unreachable and
+		// Options.Owners is not set, because the warnings about those members then include the advice.
 		all = append(all, condition.NewWarning("membership", "the membership needs attention",
 			"the membership no longer needs attention", r.trouble).WithGracePeriod(cluster.RollingRestartPause))
 	}
@@ -246,7 +262,8 @@ func (r *statusReport) clusterConditions() (all []condition.Condition) {
 			"the membership change is no longer blocked", errors.New(s.Change.Waiting)).WithGracePeriod(cluster.RollingRestartPause))
 	}
 	if s.MissingReplicas > 0 && len(s.Members) > 1 && s.Change == nil {
-		// A small cluster may be intended. A change that reduces the replicas logs its own warning.
+		// Log this only at level Info, because the cluster may be small on purpose. A membership change that
+		// reduces the number of replicas logs its own warning.
 		advice := fmt.Errorf("each key lacks %d of its replicas; add members", s.MissingReplicas)
 		all = append(all, condition.NewWarning("few-replicas", "there are fewer owners than replicas",
 			"the number of owners has changed", advice).WithLevel(slog.LevelInfo).WithGracePeriod(condition.BriefGrace))

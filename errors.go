@@ -23,7 +23,7 @@ var (
 	ErrKeyTooLarge = errs.KeyTooLarge
 	// ErrValueTooLarge means that the value is longer than Options.MaxValueBytes.
 	ErrValueTooLarge = errs.ValueTooLarge
-	// ErrUnavailable means that fewer owners are up than the level requires. Nothing was sent.
+	// ErrUnavailable means that fewer owners are up than the consistency level requires. Nothing was sent.
 	ErrUnavailable = errs.Unavailable
 	// ErrConflict means that a write's condition did not hold, or that an Update gave up because of concurrent
 	// writes. See ConflictError, which carries the current Item.
@@ -48,8 +48,8 @@ var (
 	// ErrTimeout means that the deadline passed. It also matches context.DeadlineExceeded. A write's outcome is
 	// unknown unless nothing had been sent yet; see OutcomeOf.
 	ErrTimeout = errs.Timeout
-	// ErrPartial means that the request was sent, but too many owners failed to meet the level. A write's outcome
-	// is unknown.
+	// ErrPartial means that the request was sent, but fewer owners succeeded than the consistency level requires. A
+	// write's outcome is unknown.
 	ErrPartial = errs.Partial
 	// ErrNoSpace means that the volume is nearly full. Reads and deletes still work. Other writes resume
 	// automatically once enough space is free.
@@ -141,9 +141,10 @@ func Retryable(err error) bool {
 	return errs.IsAny(err, ErrConflict, ErrUnavailable, ErrOverloaded, ErrNotReady, ErrClockSkew, context.DeadlineExceeded, ErrPartial, ErrNoSpace)
 }
 
-// A QuorumError explains, replica by replica, why a request did not meet its consistency level. It wraps
-// ErrUnavailable, ErrTimeout, ErrPartial, ErrDataLoss or context.Canceled. If nothing was stored and all contacted
-// replicas returned the same error, such as ErrOverloaded, ErrNoSpace or ErrReadOnly, it wraps that error.
+// A QuorumError explains, replica by replica, why a request got fewer successful responses than its consistency
+// level requires. It wraps ErrUnavailable, ErrTimeout, ErrPartial, ErrDataLoss or context.Canceled. If nothing was
+// stored and all contacted replicas returned the same error, such as ErrOverloaded, ErrNoSpace or ErrReadOnly, it
+// wraps that error.
 type QuorumError struct {
 	Op string // "get", "put", "delete", "update" or "scan"
 	// Key is the request's key. For a scan, it is the last key returned.

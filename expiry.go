@@ -12,7 +12,7 @@ import (
 
 // This file handles values that expire while they are being read.
 
-// itemFromReadAtLevel converts a record that was read at the given level to an Item.
+// itemFromReadAtLevel converts a record that was read at the given consistency level to an Item.
 //
 // At the level Strong, a value that expired after it was read is still returned. If this node reported it as absent
 // without first deleting it, a node with a slower clock could return it later, which would break linearizability

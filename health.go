@@ -174,13 +174,14 @@ func (db *DB) checkDataCentreHasOwners(v *cluster.View) error {
 		db.opts.DataCenter, max(v.Policy.Owners, v.Ring.N()))
 }
 
-// usesLocalLevels reports whether calls at the default levels work without other data centres.
+// usesLocalLevels reports whether calls at the default consistency levels work without other data centres.
 func (o *Options) usesLocalLevels() bool {
 	local := func(l Consistency) bool { return l == LocalOne || l == LocalQuorum || l == One }
 	return local(o.Read) && local(o.Write)
 }
 
-// checkOwnersReachable returns an error if this node reaches too few owners to serve calls at the given level.
+// checkOwnersReachable returns an error if this node reaches too few owners to serve calls at the given consistency
+// level.
 func checkOwnersReachable(v *cluster.View, level Consistency) error {
 	up, all := 0, 0
 	for i := range v.Nodes {
@@ -396,7 +397,7 @@ func (db *DB) setupConditions() (all []condition.Condition) {
 	return slices.Concat(all, db.cluster.SetupProblems(), db.move.SetupProblems(), db.limits.SetupProblems())
 }
 
-// compareSettings returns a condition for each setting in which other members differ from this node.
+// compareSettings returns a warning for each setting in which other members differ from this node.
 func (db *DB) compareSettings(ctx context.Context, v *cluster.View) (faults []condition.Condition) {
 	others := db.inspect.MismatchedSettings(ctx, v)
 	for _, s := range sharedOptions {

@@ -29,8 +29,9 @@ type KV interface {
 
 var _ KV = (*DB)(nil)
 
-// Get returns the key's value. It reads at the level in opts, or at Options.Read by default. At Quorum and above,
-// Get ensures that a quorum of owners stores the result, so no later read at Quorum returns an older value.
+// Get returns the key's value. It reads at the consistency level in opts, or at Options.Read by default. At Quorum
+// and above, Get ensures that a quorum of owners stores the result, so no later read at Quorum returns an older
+// value.
 //
 // If the key has no value, Get returns ErrNotFound. The Item then carries the Version of the key's tombstone, if
 // there is one.
@@ -68,8 +69,8 @@ func (db *DB) Get(ctx context.Context, key string, opts ...GetOption) (Item, err
 	return it, err
 }
 
-// Put stores value under key and returns the new version. It writes at the level in opts, or at Options.Write by
-// default. Put does not retain value.
+// Put stores value under key and returns the new version. It writes at the consistency level in opts, or at
+// Options.Write by default. Put does not retain value.
 //
 // Under LastWriterWins, a plain Put supersedes all writes with earlier timestamps. With [Replaces], it supersedes
 // only the writes that the given version includes, and other values remain as siblings; see [Item.Siblings]. With
@@ -89,8 +90,8 @@ func (db *DB) Put(ctx context.Context, key string, value []byte, opts ...PutOpti
 	return db.write(ctx, callPut, &w)
 }
 
-// Delete removes the key's value, and succeeds even if there is none. It writes at the level in opts, or at
-// Options.Write by default. With [Replaces], it deletes only the values that the given version includes, so a
+// Delete removes the key's value, and succeeds even if there is none. It writes at the consistency level in opts,
+// or at Options.Write by default. With [Replaces], it deletes only the values that the given version includes, so a
 // concurrently written value remains.
 func (db *DB) Delete(ctx context.Context, key string, opts ...DeleteOption) error {
 	w := coord.Write{Op: coord.OpDelete, Key: key}
@@ -125,7 +126,8 @@ func (db *DB) write(ctx context.Context, call callKind, w *coord.Write) (Version
 	return Version{version}, err
 }
 
-// prepareWrite validates w and applies the node's options to it. It uses level if w specifies no level.
+// prepareWrite validates w and applies the node's options to it. The level argument is the consistency level to use
+// if w has none.
 func (db *DB) prepareWrite(w *coord.Write, level Consistency) error {
 	if level == Strong && (w.Sloppy || w.Replaces) {
 		level = Quorum
@@ -161,8 +163,8 @@ type Store interface {
 var _ Store = (*DB)(nil)
 
 // Update reads the key, calls fn to compute a new value, writes that value, and returns the written item. It uses
-// the level in opts, or Options.Write by default. The new value does not expire unless opts set an expiry or
-// include [KeepTTL].
+// the consistency level in opts, or Options.Write by default. The new value does not expire unless opts set an
+// expiry or include [KeepTTL].
 //
 // If the key has no value, fn receives an item that is not Found. If fn returns [DeleteKey], the key is deleted.
 // Any other error from fn ends the Update and is returned wrapped; [OutcomeOf] then reports whether the result of
@@ -299,9 +301,9 @@ type Toucher interface {
 
 var _ Toucher = (*DB)(nil)
 
-// Touch makes the key's value expire ttl from now, without changing the value or its version. It runs at the level
-// [Strong]. It returns ErrNotFound if the key is deleted or has expired, and ErrConflict if the key has siblings.
-// Siblings that are counters, sets or maps are merged instead, and the result has a new version.
+// Touch makes the key's value expire ttl from now, without changing the value or its version. It runs at
+// consistency level [Strong]. It returns ErrNotFound if the key is deleted or has expired, and ErrConflict if the
+// key has siblings. Siblings that are counters, sets or maps are merged instead, and the result has a new version.
 func (db *DB) Touch(ctx context.Context, key string, ttl time.Duration) error {
 	run.GrowStack()
 	var w coord.Write // A composite literal would double the size of the stack frame.
@@ -315,8 +317,8 @@ func (db *DB) Touch(ctx context.Context, key string, ttl time.Duration) error {
 	return err
 }
 
-// checkStrongOptions raises a conditional write to the level Strong, and rejects options that are incompatible with
-// Strong.
+// checkStrongOptions raises a conditional write to consistency level Strong, and rejects options that are
+// incompatible with Strong.
 func checkStrongOptions(w *coord.Write) error {
 	if w.IsConditional() {
 		w.Level = coord.Strong
@@ -333,8 +335,8 @@ func checkStrongOptions(w *coord.Write) error {
 	return nil
 }
 
-// nonStrongLevel returns the level for a call that does not support Strong. An explicit Strong is an error, and a
-// default of Strong becomes Quorum.
+// nonStrongLevel returns the consistency level for a call that does not support Strong. An explicit Strong is an
+// error, and a default of Strong becomes Quorum.
 func nonStrongLevel(callName string, explicit, fallback Consistency) (Consistency, error) {
 	switch {
 	case explicit == Strong:
@@ -348,7 +350,7 @@ func nonStrongLevel(callName string, explicit, fallback Consistency) (Consistenc
 }
 
 // enableStrongCalls upgrades an older cluster to the format that supports Paxos, if necessary. It must precede
-// every call at the level Strong.
+// every call at consistency level Strong.
 func (db *DB) enableStrongCalls(ctx context.Context) error {
 	if db.store.Place().Strong() {
 		return nil

@@ -70,7 +70,8 @@ type DB struct {
 
 	hotKeys *activity.HotKeys
 	slowLog activity.SlowLog
-	// sharesCalls is set once a Redis server has combined commands. Until then, no context holds a sharedCall.
+	// sharesCalls is set once a Redis server has executed commands as a batch. Until then, calls can skip searching
+	// their context for a sharedCall.
 	sharesCalls atomic.Bool
 }
 

@@ -20,9 +20,9 @@ const (
 	MaxBatchBytes = replica.ManyBytes
 )
 
-// GetMany reads several keys, sending one message to each owner that it asks. It reads at the level in opts, or at
-// Options.Read by default. The items are in the order of keys. A key without a value is not an error, and its item
-// is not Found.
+// GetMany reads several keys, sending one message to each owner that it asks. It reads at the consistency level in
+// opts, or at Options.Read by default. The items are in the order of keys. A key without a value is not an error,
+// and its item is not Found.
 //
 // If some keys cannot be read, GetMany returns a *[BatchError] that lists them. The other items are still valid.
 func (db *DB) GetMany(ctx context.Context, keys []string, opts ...GetOption) ([]Item, error) {
@@ -35,8 +35,11 @@ var (
 	writeSlices run.SlicePool[coord.Write]
 )
 
-// getMany implements GetMany. A server passes forClient, with one result for each key. Simple values are then stored
-// there instead of in items, and the items come from itemSlices, or are nil if all values are simple.
+// getMany implements GetMany. forClient is nil for a local caller.
+//
+// For a remote client, forClient has one element per key. Values that satisfy isSimpleValue are written directly to
+// forClient, and only the other keys get an Item. The returned slice then comes from the itemSlices pool, and is
+// nil if no key needed an Item.
 func (db *DB) getMany(ctx context.Context, keys []string, level Consistency, forClient []wire.Result) ([]Item, error) {
 	if len(keys) > MaxBatch {
 		return nil, errs.Invalidf("%d keys; read at most %d at a time", len(keys), MaxBatch)
@@ -142,9 +145,9 @@ func (b *Batch) Reset() {
 }
 
 // Apply performs the writes in b. It is not atomic: each write succeeds or fails independently, and a *[BatchError]
-// lists the failures. A write without its own level uses the level in opts, or Options.Write by default. Writes to
-// the same key take effect in order, so the last plain write wins. Each owner receives the plain writes in one
-// message and logs them together.
+// lists the failures. A write without its own consistency level uses the level in opts, or Options.Write by
+// default. Writes to the same key take effect in order, so the last plain write wins. Each owner receives the plain
+// writes in one message and logs them together.
 //
 // If b exceeds MaxBatch or MaxBatchBytes, Apply writes nothing and returns ErrInvalid.
 func (db *DB) Apply(ctx context.Context, b *Batch, opts ...BatchOption) error {

@@ -64,7 +64,7 @@ var (
 )
 
 // Mutate applies m to the counter, set or map at key. Most programs should use the methods of [Counter], [Set] and
-// [Map], which call it and document its errors. The level Default means Options.Write.
+// [Map], which call it and document its errors. The consistency level Default means Options.Write.
 //
 // At a level that needs a majority, Mutate is atomic, like Update. At a lower level, it reads the key at
 // Options.Read, or at its own level if that is unavailable. An owner then merges the result with its own copy and
@@ -137,8 +137,9 @@ func (db *DB) mutate(ctx context.Context, w *coord.Write, level Consistency) (wr
 // A Counter is an integer that any node can increment or decrement. Changes made on both sides of a network split
 // add up when it heals. An absent key counts as 0, so [DB.Delete] resets a counter.
 //
-// A plain value that is a decimal integer, such as "42", counts as that number. The first Add turns it into a counter
-// and keeps its expiry. That Add needs a majority level, such as the default, and otherwise returns ErrWrongType.
+// A plain value that is a decimal integer, such as "42", counts as that number. The first Add turns it into a
+// counter and keeps its expiry. That Add needs a consistency level that requires a majority, such as the default,
+// and otherwise returns ErrWrongType.
 //
 // A Counter is a cheap handle and caches no data.
 type Counter struct{ at crdtLocation }
@@ -158,8 +159,8 @@ type RequestID string
 
 func (RequestID) counterOption() {}
 
-// Add adds delta, which may be negative, to the counter. It uses the level in opts, or Options.Write by default.
-// See [DB.Mutate] for how it is ordered with other calls.
+// Add adds delta, which may be negative, to the counter. It uses the consistency level in opts, or Options.Write by
+// default. See [DB.Mutate] for how it is ordered with other calls.
 //
 // With a RequestID it is safe to retry until it succeeds. Without one a retry after an
 // Unknown outcome may count twice.
@@ -179,9 +180,9 @@ func (c Counter) Add(ctx context.Context, delta int64, opts ...CounterOption) er
 	return applyMutation(ctx, c.at, crdt.Mutation{Delta: delta}, opts)
 }
 
-// AddAndGet is like Add, but also returns the resulting count. At a level that needs a majority, each call sees all
-// earlier calls, so calls that add 1 get distinct counts. At other levels, that holds only in the absence of
-// failures. For a repeated RequestID, it returns the current count.
+// AddAndGet is like Add, but also returns the resulting count. At a consistency level that needs a majority, each
+// call sees all earlier calls, so calls that add 1 get distinct counts. At other levels, that holds only in the
+// absence of failures. For a repeated RequestID, it returns the current count.
 //
 // If the counter's Mutator is not a [MutateGetter], AddAndGet has no effect and returns ErrInvalid.
 func (c Counter) AddAndGet(ctx context.Context, delta int64, opts ...CounterOption) (int64, error) {
@@ -206,8 +207,8 @@ func (c Counter) AddAndGet(ctx context.Context, delta int64, opts ...CounterOpti
 	return n, nil
 }
 
-// Value returns the count, which is 0 for an absent key. It reads at the level in opts, or at Options.Read by
-// default. At Quorum, it includes every Add previously acknowledged at Quorum.
+// Value returns the count, which is 0 for an absent key. It reads at the consistency level in opts, or at
+// Options.Read by default. At Quorum, it includes every Add previously acknowledged at Quorum.
 //
 // Besides the errors of Get, Value can return ErrWrongType. If concurrent changes together overflow an int64, it
 // returns ErrOverflow until further changes bring the count back into range.
@@ -256,9 +257,9 @@ func (s Set) Remove(ctx context.Context, element string, opts ...ChangeOption) e
 	return s.Update(ctx, nil, []string{element}, opts...)
 }
 
-// Update adds and removes elements in one write. It uses the level in opts, or Options.Write by default. It removes
-// only elements that it has read; see [DB.Mutate]. An element in both lists ends up in the set. Update is safe to
-// retry.
+// Update adds and removes elements in one write. It uses the consistency level in opts, or Options.Write by
+// default. It removes only elements that it has read; see [DB.Mutate]. An element in both lists ends up in the set.
+// Update is safe to retry.
 //
 // Besides the errors of [DB.Update], it returns these, in which case it has no effect:
 //   - ErrWrongType if the key holds another type.
@@ -273,9 +274,9 @@ func (s Set) Update(ctx context.Context, add, remove []string, opts ...ChangeOpt
 	return applyMutation(ctx, s.at, crdt.Mutation{Add: add, Drop: remove}, opts)
 }
 
-// Elements returns the set's elements in ascending order. It reads at the level in opts, or at Options.Read by
-// default. An absent key is an empty set, not an error. Besides the other errors of Get, it can return
-// ErrWrongType.
+// Elements returns the set's elements in ascending order. It reads at the consistency level in opts, or at
+// Options.Read by default. An absent key is an empty set, not an error. Besides the other errors of Get, it can
+// return ErrWrongType.
 func (s Set) Elements(ctx context.Context, opts ...GetOption) ([]string, error) {
 	state, err := s.at.readState(ctx, opts)
 	return state.Elements(), err
@@ -348,9 +349,9 @@ func (m Map) Remove(ctx context.Context, f crdt.Field, opts ...ChangeOption) err
 	return applyMutation(ctx, p, crdt.Mutation{Remove: true}, opts)
 }
 
-// State reads the whole map at the level in opts, or at Options.Read by default. Use the result's Fields and Field
-// methods to inspect it. An absent key is an empty map, not an error. Besides the other errors of Get, State can
-// return ErrWrongType.
+// State reads the whole map at the consistency level in opts, or at Options.Read by default. Use the result's
+// Fields and Field methods to inspect it. An absent key is an empty map, not an error. Besides the other errors of
+// Get, State can return ErrWrongType.
 func (m Map) State(ctx context.Context, opts ...GetOption) (crdt.State, error) {
 	return m.at.readState(ctx, opts)
 }
@@ -359,14 +360,15 @@ func (m Map) State(ctx context.Context, opts ...GetOption) (crdt.State, error) {
 // Put.
 type Register struct{ at crdtLocation }
 
-// Put replaces the register's values, except for those written concurrently. It uses the level in opts, or
-// Options.Write by default. It returns the same errors as [Set.Update], and is safe to retry.
+// Put replaces the register's values, except for those written concurrently. It uses the consistency level in opts,
+// or Options.Write by default. It returns the same errors as [Set.Update], and is safe to retry.
 func (r Register) Put(ctx context.Context, value []byte, opts ...ChangeOption) error {
 	return applyMutation(ctx, r.at, crdt.Mutation{Value: value}, opts)
 }
 
-// Value returns the register's value with the latest timestamp. It reads at the level in opts, or at Options.Read
-// by default. It returns ErrNotFound if the register is empty, and ErrWrongType if the key does not hold a map.
+// Value returns the register's value with the latest timestamp. It reads at the consistency level in opts, or at
+// Options.Read by default. It returns ErrNotFound if the register is empty, and ErrWrongType if the key does not
+// hold a map.
 func (r Register) Value(ctx context.Context, opts ...GetOption) ([]byte, error) {
 	all, err := r.Values(ctx, opts...)
 	switch {
@@ -399,8 +401,9 @@ func (p crdtLocation) withField(name string, k crdt.Kind) crdtLocation {
 	return p
 }
 
-// growStackIfEmbedded grows a new goroutine's stack for a mutation. By the time DB.Mutate does so, the stack has
-// already been copied once.
+// growStackIfEmbedded grows the goroutine's stack in one step if the mutation will run in this process. DB.Mutate
+// does the same, but too late for a new goroutine: the calls leading to it would already have forced one stack
+// copy.
 func (p *crdtLocation) growStackIfEmbedded() {
 	if _, embedded := p.mutator.(*DB); embedded {
 		run.GrowStack()

@@ -193,8 +193,7 @@ func (m Metrics) String() string {
 	return b.String()
 }
 
-// A Latency is a histogram of how long the calls of one kind took at one level, failed ones
-// included.
+// A Latency is a histogram of how long the calls of one kind took at one consistency level, failed ones included.
 type Latency struct {
 	// Call is "get", "get_many", "scan" (one page), "put", "delete", "update", "apply" or "mutate".
 	Call string
@@ -275,7 +274,7 @@ func (db *DB) recordLatency(call callKind, level Consistency, took time.Duration
 	l.localStripe.Put(stripe)
 }
 
-// levelIndex returns the index of a call's level in levelLabels.
+// levelIndex returns the index of a call's consistency level in levelLabels.
 func (db *DB) levelIndex(call callKind, level Consistency) int {
 	if level == Default {
 		level = db.opts.Read
@@ -286,7 +285,8 @@ func (db *DB) levelIndex(call callKind, level Consistency) int {
 	return min(int(level-One), len(levelLabels)-1)
 }
 
-// latencyHistograms returns the latency histograms for the default levels and for every other level that was used.
+// latencyHistograms returns the latency histograms for the default consistency levels and for every other level
+// that was used.
 func (db *DB) latencyHistograms() (all []Latency) {
 	l := db.latencies.Load()
 	if l == nil {

@@ -21,8 +21,8 @@ func (db *DB) HotKeys(ctx context.Context) (list report.List[report.HotKey], err
 }
 
 // SlowCalls returns the cluster's latest calls that took more than 100 ms or failed, and what they waited for. Each
-// member keeps up to 128 of both kinds for an hour. A missing key or a condition that does not hold is no failure.
-// A member that cannot report is named in the result, and is not an error.
+// member keeps up to 128 of both kinds for an hour. A missing key or an unmet write condition does not count as a
+// failure. A member that cannot report is named in the result, and is not an error.
 func (db *DB) SlowCalls(ctx context.Context) (list report.List[report.SlowCall], err error) {
 	err = db.runUntilClose(ctx, func(ctx context.Context) (err error) {
 		list, err = db.inspect.SlowCalls(ctx, readableBy(ctx))
@@ -46,7 +46,8 @@ func (db *DB) usagePart(ctx context.Context, q usage.Query) (part usage.QueryRes
 	return part, err
 }
 
-// readableBy returns the keys that a report may name. The program that embeds the node may see all keys.
+// readableBy returns the key prefixes that the caller in ctx may see in a report. If ctx has no remote caller, the
+// request comes from the embedding program, which may see all keys.
 func readableBy(ctx context.Context) activity.ReadablePrefixes {
 	if caller := access.ReportCallerFromContext(ctx); caller != nil {
 		return activity.NewReadablePrefixes(caller.Readable()...)

@@ -47,8 +47,8 @@ func buildScanQuery(call *Call, opts []ScanOption) coord.ScanQuery {
 
 // Scan iterates over all keys that have a value, or over the keys of a [Group]. Each key appears once, in hash
 // order. A key that exists throughout the scan is included; a key that is created or deleted meanwhile may or may
-// not be. Like Get, Scan reads at the level in opts, or at Options.Read by default. It fetches keys in pages, each
-// of which takes at most MaxRequest.
+// not be. Like Get, Scan reads at the consistency level in opts, or at Options.Read by default. It fetches keys in
+// pages, each of which takes at most MaxRequest.
 //
 // Errors come with an item that is not Found. Any error except ErrDataLoss ends the scan. To resume, pass the last
 // item's [Cursor] to a new Scan.

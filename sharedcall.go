@@ -11,16 +11,19 @@ import (
 	"example.com/kvstore/report"
 )
 
-// A sharedCall implements bridge.SharedCall.
+// A sharedCall is the context for store calls that execute a batch of Redis commands. It makes the node's metrics
+// count the individual commands instead of those calls. It implements bridge.SharedCall.
 type sharedCall struct {
 	context.Context
-	// watch holds the start of the shared work, and the kind and level of its last write or else its last read.
+	// watch times the whole batch of Redis commands. It takes its call kind and consistency level from the batch's
+	// last write, or from the last read if nothing was written.
 	watch stopwatch
-	// keys holds the keys of a batch.
+	// keys holds the keys of the last GetMany or Apply made with this context.
 	keys []string
-	// reads and writes are what the calls have added to the node's counters. The commands add only the rest.
+	// reads and writes count the operations and failures that the store calls have already added to the node's
+	// metrics. RecordCommand skips that many increments, so that no Redis command is counted twice.
 	reads, writes struct{ calls, failures int }
-	// took is the duration of the shared work. It is valid once ended is set.
+	// took is how long the batch of Redis commands ran. It is valid once ended is set.
 	took  time.Duration
 	ended bool
 }
@@ -48,10 +51,11 @@ func (c *sharedCall) Value(key any) any {
 	return c.Context.Value(key)
 }
 
-// include notes a call that was made for the commands. results has an error or nil for each of its keys.
+// include records one store call that was made for a batch of Redis commands. results holds an error or nil for
+// each key of that call.
 func (c *sharedCall) include(s *stopwatch, results []error) {
 	if len(results) == 1 && errors.Is(results[0], bridge.ErrNoBallot) {
-		// The call was not counted, and is repeated without Paxos.
+		// Ignore this attempt. It is not in the node's metrics, and the caller will repeat it without Paxos.
 		return
 	}
 	if s.call.isWrite() || !c.watch.call.isWrite() {
@@ -88,7 +92,7 @@ func (c *sharedCall) RecordCommand(key string, isWrite bool, queued time.Duratio
 	case !isWrite:
 		s.call = callGet
 	case s.call == callGet && isWrite:
-		// The command has found nothing to change.
+		// This write command only read its key and found nothing to change. Count it as an update anyway.
 		s.call = callUpdate
 		s.level = Default
 	}
@@ -102,7 +106,8 @@ func (c *sharedCall) RecordCommand(key string, isWrite bool, queued time.Duratio
 	}
 }
 
-// dropKeysWithoutWaits shortens c.keys, so that not every command of a slow batch searches all of its keys.
+// dropKeysWithoutWaits reduces c.keys to a few keys for which a delay was recorded. Each command of a slow batch
+// searches c.keys for the cause of the slowness, which would be expensive with the full list.
 func (c *sharedCall) dropKeysWithoutWaits() {
 	const maxKept = 4
 	db := c.watch.db

@@ -126,7 +126,7 @@ type MemberStatus struct {
 	// if broken Links would leave another member without a quorum.
 	//
 	// With one or two replicas, stopping a member always breaks the quorum. SafeToStop then reports that the other
-	// replica, if any, is up to date. Calls at Quorum fail until the member returns.
+	// replica, if any, is up to date. Calls at consistency level Quorum fail until the member returns.
 	SafeToStop bool
 	// Kept describes the hints that the reporting node holds for this member.
 	Kept HintStatus
@@ -176,7 +176,7 @@ func (db *DB) Status(ctx context.Context) (Status, error) {
 type statusMode int
 
 const (
-	// requestedStatus sends all queries at once, because a caller is waiting.
+	// requestedStatus queries the members concurrently, because a caller is waiting.
 	requestedStatus statusMode = iota
 	// backgroundStatus sends one query after the other, which keeps simulations deterministic.
 	backgroundStatus
@@ -184,11 +184,13 @@ const (
 	localStatus
 )
 
-// A statusReport is the source of both Status.Advice and the conditions in the log.
+// A statusReport holds the facts collected about the cluster's health. Both Status.Advice and the logged warnings
+// are derived from it.
 type statusReport struct {
-	status Status        // without Advice
+	status Status        // its Advice field is not filled in
 	view   *cluster.View // nil before the node has joined
-	// trouble is the advice about readiness and membership, or nil.
+	// trouble describes a problem with this node's readiness or with the membership, and how to fix it. It is nil
+	// if there is no such problem.
 	trouble       error
 	otherSettings []condition.Condition
 	// lostPartitions is the number of partitions in which this node has lost data.
@@ -304,7 +306,8 @@ func (db *DB) inferClusterStatus(r *statusReport) (members []inspect.MemberStatu
 		s.Change = new(Progress)
 	}
 	if db.archiver != nil {
-		// RestorableUntil is unknown, so any advice to restore says to check the archive first.
+		// Leave RestorableUntil unset, because this node alone does not know how recent the archive is. Any advice
+		// to restore will then tell the operator to check the archive first.
 		s.Archive = ArchiveStatus{Enabled: true, Fault: db.archiver.DescribeLocalError()}
 	}
 	members, s.NoQuorum = db.inspect.InferMemberStatuses(r.view)
@@ -425,7 +428,7 @@ func (s Status) String() string {
 	return b.String()
 }
 
-// backlogConditions returns a condition for each kind of background work that is more than minReportedBacklogAge
+// backlogConditions returns a warning for each kind of background work that is more than minReportedBacklogAge
 // behind.
 func (s Status) backlogConditions() (all []condition.Condition) {
 	for _, b := range []struct {

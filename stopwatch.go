@@ -16,11 +16,13 @@ import (
 	"example.com/kvstore/report"
 )
 
-// A stopwatch records one call in the latency histograms, the hot keys and the log of slow calls.
+// A stopwatch times one call. When stopped, it updates the latency histograms, the hot-key statistics and the log
+// of slow calls.
 type stopwatch struct {
 	db    *DB
 	began time.Time
-	// inFunction is the time spent in an Update's function, and queued is a Redis command's wait for its turn.
+	// inFunction is the time spent in the user's Update callback. queued is how long a Redis command waited behind
+	// other commands on the same key.
 	inFunction, queued time.Duration
 	running            bool
 	call               callKind
@@ -59,7 +61,7 @@ func (s *stopwatch) elapsed() time.Duration {
 	return run.Since(s.began)
 }
 
-// stop records a call on one key. err is the public error.
+// stop records the latency and result of a single-key call. err is the error that the caller receives.
 func (s *stopwatch) stop(ctx context.Context, key string, err error) {
 	if shared := s.db.sharedCallOf(ctx); shared != nil {
 		shared.include(s, []error{err})
@@ -76,7 +78,8 @@ func (s *stopwatch) stop(ctx context.Context, key string, err error) {
 	}
 }
 
-// stopBatch records a call on several keys. failed holds their public errors.
+// stopBatch records the latency and results of a multi-key call. failed[i] is the error that the caller receives
+// for keys[i], or nil.
 func (s *stopwatch) stopBatch(ctx context.Context, keys []string, failed []error) {
 	if shared := s.db.sharedCallOf(ctx); shared != nil {
 		shared.keys = keys
@@ -86,7 +89,8 @@ func (s *stopwatch) stopBatch(ctx context.Context, keys []string, failed []error
 	took := s.elapsed()
 	s.db.recordLatency(s.call, s.level, took)
 	if len(keys) == 0 || (s.call == callGetMany && room.Of(ctx).Short()) {
-		// A server repeats a read that ran out of memory, so its keys are counted then.
+		// Do not add the keys to the hot-key statistics. A read that exceeded the server's memory budget is
+		// retried, and the retry counts them.
 		return
 	}
 	for i, key := range keys {
@@ -116,8 +120,8 @@ func (s *stopwatch) stopScan(prefix string, isFirstPage bool, err error) {
 	}
 }
 
-// logForwardedCallIfSlow records a slow call that this node has coordinated for another member, which cannot know
-// what the call waited for. Only that member counts the call.
+// logForwardedCallIfSlow adds a call that another member forwarded here to this node's slow-call log, if it was
+// slow. Only this node knows what delayed the call. The forwarding member updates the metrics.
 func (db *DB) logForwardedCallIfSlow(w *coord.Write, began time.Time, err error) {
 	took := run.Since(began)
 	if took <= activity.SlowAfter {
@@ -139,13 +143,13 @@ func isSlowOrFailed(took time.Duration, err error) bool {
 	return took > activity.SlowAfter || (err != nil && failureKind(err) != nil)
 }
 
-// failureKinds lists the errors that mean that the store has failed a call. Other errors are answers, or the
-// caller's own doing.
+// failureKinds lists the errors that count as failures of the store. It omits normal results, such as ErrNotFound,
+// and errors that the caller caused, such as ErrInvalid.
 var failureKinds = []error{errs.Timeout, errs.Unavailable, errs.Partial, errs.Overloaded, errs.NotReady, errs.ClockSkew,
 	errs.NoSpace, errs.ReadOnly, errs.DataLoss, errs.Corrupt, errs.TooManySiblings, errs.Conflict}
 
-// failureKind returns the sentinel error of a failure, whose text contains no key. It returns nil if err is no
-// failure.
+// failureKind returns the sentinel error in failureKinds that err matches, or nil if err is not a failure of the
+// store. Unlike err, the sentinel never has a key in its message.
 func failureKind(err error) error {
 	switch e := err.(type) {
 	case nil, coord.UpdateFuncError:
@@ -163,8 +167,8 @@ func failureKind(err error) error {
 	return nil
 }
 
-// logCall completes the entry for a slow or failed call, and adds it to the log. The call's waits were recorded
-// under one of waitKeys.
+// logCall completes the entry for a slow or failed call, and adds it to the slow-call log. To find out why the call
+// was slow, it looks up the delays recorded for waitKeys.
 func (s *stopwatch) logCall(took time.Duration, entry report.SlowCall, waitKeys []string, err error) {
 	const maxCauses = 4
 	entry.Time = run.Now()
@@ -204,7 +208,8 @@ func (s *stopwatch) appendFailedOwners(causes []string, err error) []string {
 		cause := activity.WaitingForMember(r.Node)
 		switch {
 		case r.Err == nil, hasWaits && errs.IsAny(r.Err, errs.NoAnswer, errs.Timeout):
-			// An owner that was asked just before the deadline is not to blame.
+			// Skip a replica that succeeded. Also skip a timeout if the delay already has a known cause, because
+			// the replica may have been asked only just before the deadline.
 			continue
 		case r.Err == errs.Superseded:
 			cause = activity.OtherCalls

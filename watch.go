@@ -120,10 +120,10 @@ func (e Event) String() string {
 // A watch is not a change log. It may skip intermediate values of a key, but never the latest. Events for different
 // keys are not ordered.
 //
-// Each value is read at Quorum, unless opts or Options.Read specify LocalQuorum or a stronger level. A weaker level
-// in opts causes ErrInvalid. A watch therefore never goes back to an older value, and a later Get at the same level
-// returns the same value or a newer one. Expiry is the exception, because it follows this node's clock: a node with
-// a slower clock may still return the value, and a renewal in progress may bring it back.
+// Each value is read at consistency level Quorum, unless opts or Options.Read specify LocalQuorum or a stronger
+// level. A weaker level in opts causes ErrInvalid. A watch therefore never goes back to an older value, and a later
+// Get at the same level returns the same value or a newer one. Expiry is the exception, because it follows this
+// node's clock: a node with a slower clock may still return the value, and a renewal in progress may bring it back.
 //
 // The loop body may be arbitrarily slow. The watch survives dead owners, network splits and rebalancing; see
 // [Stale]. It ends with an error when ctx ends, with ErrClosed, or with ErrOverloaded if the keys exceed

@@ -34,9 +34,11 @@ func (h *handler) serveKeyList(w http.ResponseWriter, r *http.Request) {
 	writeJSON(w, l, err)
 }
 
-// readKeyList returns the page of keys that follows the key "after" and the hash "from". It reads each key from one
-// owner. With a "group", the parameter "prefix" selects names in that group. Otherwise it selects both keys and
-// groups, as in the usage report.
+// readKeyList returns one page of keys for the console, reading each key from one owner. The URL parameters "after"
+// (a key) and "from" (a key hash) say where to resume.
+//
+// If the parameter "group" is given, "prefix" filters the names within that group. Otherwise "prefix" matches both
+// plain keys and group names, as in the usage report.
 func (h *handler) readKeyList(r *http.Request) (keyListPage, error) {
 	l := keyListPage{Items: []itemPreview{}}
 	q, err := parseQuery(r)

@@ -43,7 +43,7 @@ func eventFromRecord(line slog.Record) logEvent {
 		case "advice":
 			advice = toSentence(value)
 		case "condition", "member":
-			// The message says the same in words.
+			// Omit these attributes, because the log message already names the problem and the member.
 		default:
 			details = append(details, a.Key+": "+value)
 		}

@@ -8,10 +8,10 @@ import (
 	"example.com/kvstore/report"
 )
 
-// This file serves the reports to the console. Each row gets a URL query for its link, because a script cannot
-// easily build one from a binary key.
+// This file serves the reports on hot keys, slow calls and usage to the console. Each row includes a ready-made URL
+// query for its link, because JavaScript cannot easily build a query from a binary key.
 
-// maxListedSizes limits the prefixes that the console shows, and also the largest keys and groups.
+// maxListedSizes limits the length of the console's lists of the largest prefixes, keys and groups.
 const maxListedSizes = 100
 
 type rowLink struct {
@@ -49,7 +49,8 @@ func (h *handler) serveHotKeys(w http.ResponseWriter, r *http.Request) {
 	writeJSON(w, linked, err)
 }
 
-// serveSlowCalls accepts the credentials for keys, or those for the status. With the latter it hides all keys.
+// serveSlowCalls serves the list of slow calls. A caller that may see the status but may not list keys gets the
+// list with all keys hidden.
 func (h *handler) serveSlowCalls(w http.ResponseWriter, r *http.Request) {
 	type row struct {
 		report.SlowCall

@@ -28,7 +28,8 @@ const (
 type agreedScalingState struct {
 	Order
 	Step scalingStep
-	// Actor is the member that is currently executing the step, if any. Tries counts the attempts.
+	// Actor is the member that is currently executing the scaling step, if any. Tries counts the attempts to
+	// execute that step.
 	Actor string
 	Tries int
 }

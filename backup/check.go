@@ -76,7 +76,7 @@ type Copy struct {
 // complete backup.
 //
 // The set is complete if it has enough complete replicas of each partition, such as two of three, to overlap every
-// write at Quorum or LocalQuorum. With SloppyQuorum it must include every member.
+// write at consistency level Quorum or LocalQuorum. With SloppyQuorum it must include every member.
 //
 // The error is nil if all copies are intact and the set is complete. Otherwise it wraps kvstore.ErrDataLoss if
 // there are Gaps, and the errors that Restore would return for the directories. The returned Set is valid even if

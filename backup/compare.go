@@ -89,7 +89,8 @@ type archiveComparer struct {
 	suspectBytes int
 	// archiveStalled is set if the archive failed to catch up with the cluster, so it may lack recent deletes.
 	archiveStalled bool
-	// readAllFailed is set once a read at level All has failed. Later reads use Quorum.
+	// readAllFailed is set once a read from all replicas (consistency level All) has failed. Later reads need only
+	// a quorum.
 	readAllFailed bool
 }
 

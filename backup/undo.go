@@ -307,7 +307,8 @@ func isSameWrite(live, archived kvstore.Item) bool {
 		// The values cannot be compared, because only the cluster has the user's merge function.
 		return conflicts(live) == n
 	}
-	// Neither a Touch nor a concurrent change to a counter, set or map need raise the version's newest timestamp.
+	// Compare the contents too, because equal timestamps do not prove that the key is unchanged. A Touch, or a
+	// concurrent change to a counter, set or map, can leave the newest timestamp as it was.
 	return sameValueAndExpiry(live, archived)
 }
 

@@ -9,9 +9,10 @@ import (
 	"example.com/kvstore/internal/base/group"
 )
 
-// Keys selects the keys of [Archive.UndoKeys]. At least one field must be set.
+// Keys selects the keys that [Archive.UndoKeys] reverts. At least one field must be set.
 type Keys struct {
-	// Prefix selects the keys that begin with it or, if Group is set, the names in that group that do.
+	// Prefix selects the keys that begin with this string. If Group is set, Prefix is matched against the names
+	// within that group.
 	Prefix string
 	// Group selects the keys of one group. It is a pointer because the empty string is a valid group.
 	Group *kvstore.Group
@@ -19,7 +20,8 @@ type Keys struct {
 	GroupPrefix string
 }
 
-// keysOf converts a kvstore.Group or kvstore.Prefix. Any other option yields the zero Keys, which an undo refuses.
+// keysOf returns the key selection for a kvstore.Group or kvstore.Prefix option. For any other option it returns
+// the zero Keys, which Undo rejects.
 func keysOf(scope kvstore.ScanOption) Keys {
 	call, _ := kvstore.CallOf([]kvstore.ScanOption{scope})
 	if name, ok := group.ParsePrefix(call.Prefix); ok {
@@ -39,8 +41,8 @@ func (k Keys) contains(key string) bool {
 	return strings.HasPrefix(key, k.Prefix)
 }
 
-// scan iterates over the selected keys of s, including deleted and expired keys. For a Prefix alone it adds the
-// groups whose names begin with it, so that an undo can report them.
+// scan iterates over the keys in s that k selects, including deleted and expired keys. If only k.Prefix is set,
+// scan also yields the keys of groups whose names have that prefix, so that Undo can report them as skipped.
 func (k Keys) scan(ctx context.Context, s *Snapshot) iter.Seq2[kvstore.Item, error] {
 	lo, hi := group.TokenRange("")
 	if k.Group != nil {

@@ -26,7 +26,8 @@ const (
 	// A batch of up to maxBundledBatchKeys keys is sent to as few nodes as possible. Larger batches are faster when
 	// spread over several nodes.
 	maxBundledBatchKeys = 128
-	// assumedReplicationDelay is how long a write below quorum is assumed to take to reach the remaining owners.
+	// assumedReplicationDelay is the assumed time for a write to reach all owners, if its consistency level waits
+	// for less than a majority.
 	assumedReplicationDelay = unresponsiveAfter
 )
 
@@ -39,19 +40,22 @@ func nodeRank(node string, seed uint64) uint64 {
 }
 
 // writeBundlingState tracks whether the client may bundle writes, that is, send writes of different keys through
-// the same node. Calls below quorum turn bundling off. They rely on each key always going to the same replica,
-// where a read is likely to see earlier writes.
+// the same node. Calls with a consistency level weaker than Quorum turn bundling off. Such calls rely on each key
+// always going to the same replica, where a read is likely to see earlier writes.
 type writeBundlingState struct {
 	// writes counts the client's in-flight writes that may be sent to any replica of their key.
 	writes atomic.Int32
-	// reads counts the calls that are in runBundledRead.
+	// reads counts the client's in-flight multi-key reads that may be sent to any replica; see runBundledRead.
 	reads atomic.Int32
-	// weakReads is set permanently once the client has read below quorum.
+	// weakReads is set permanently once the client has made a read whose consistency level may need less than a
+	// majority.
 	weakReads atomic.Bool
-	// resumeAt is the time until which every write must go to its key's first replica, because a recent write below
-	// quorum may not have reached the other replicas yet. It is 0 if there was no such write.
+	// resumeAt is the time until which every write must go to its key's first replica, because a recent write with
+	// a consistency level weaker than Quorum may not have reached the other replicas yet. It is 0 if there was no
+	// such write.
 	resumeAt atomic.Int64
-	// strongKeys tracks the keys of Touch and Mutate calls.
+	// strongKeys detects frequently used keys among Touch and Mutate calls. Calls on such a key keep going to its
+	// first owner, so that their Paxos rounds do not compete.
 	strongKeys recentKeys
 }
 
@@ -63,8 +67,9 @@ func mayBeBelowQuorum(l coord.Level) bool {
 	return l != coord.Default && l != coord.Quorum && l != coord.All && l != coord.Strong
 }
 
-// noteRequest turns write bundling off if q may run below quorum, because such requests rely on each key always
-// going to the same replica. A write turns it off briefly, and a read permanently.
+// noteRequest stops the client from choosing freely among a key's replicas if q's consistency level may be weaker
+// than Quorum. Such requests rely on each key always going to the same replica. The restriction is brief after a
+// write, and permanent after a read.
 func (b *writeBundlingState) noteRequest(q *wire.Request) {
 	isWeak := mayBeBelowQuorum(q.Level)
 	for i := range q.Entries {
@@ -86,7 +91,7 @@ func (b *writeBundlingState) isAllowed() bool {
 
 // canAnyOwnerCoordinate reports whether e may be sent to any replica of its key. That is true of an ordinary quorum
 // write outside a session. Other writes go to the key's first replica, where conditional writes can queue instead
-// of competing, and writes below quorum stay in order.
+// of competing, and writes at weaker consistency levels stay in order.
 func canAnyOwnerCoordinate(e *wire.RequestEntry) bool {
 	if e.NeedsExtendedEncoding() || e.Replaces || e.Sloppy {
 		return false
@@ -94,8 +99,9 @@ func canAnyOwnerCoordinate(e *wire.RequestEntry) bool {
 	return e.Level == coord.Default || e.Level == coord.Quorum
 }
 
-// mayChooseAnyReplica reports whether the client may send a call to any owner of its key. A client that uses levels below
-// quorum must keep to the key's first owner, where it is most likely to see its own writes.
+// mayChooseAnyReplica reports whether the client may send a call to any owner of its key. A client that uses
+// consistency levels weaker than Quorum must keep to the key's first owner, where it is most likely to see its own
+// writes.
 func (c *Client) mayChooseAnyReplica() bool {
 	return !mayBeBelowQuorum(coord.Level(c.opts.Read)) && c.bundling.isAllowed()
 }

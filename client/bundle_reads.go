@@ -8,12 +8,12 @@ import (
 	"example.com/kvstore/internal/wire"
 )
 
-// bundledReadWeight is the number of writes that a read of many keys counts as. A node thus gets at most 16 bundled
-// reads, which is as many as it runs at once for one connection.
+// bundledReadWeight is how much a multi-key read adds to a node's count of in-flight writes. The weight makes the
+// client turn to another node after 16 such reads, which is as many as a node runs concurrently for one connection.
 const bundledReadWeight = maxBundleWrites / 16
 
-// runBundledRead is like runWithRetries, for a short read of many keys that any owner of token may coordinate. A busy
-// client sends such reads to the same node, as it does with writes.
+// runBundledRead is like runWithRetries, for a short read of many keys that any owner of the given key hash may
+// coordinate. A busy client sends such reads to the same node, as it does with writes.
 func (t *task) runBundledRead(token uint64, attempt func(*route) error) error {
 	inFlight := t.client.bundling.reads.Add(1)
 	defer t.client.bundling.reads.Add(-1)
@@ -28,7 +28,8 @@ func (t *task) runBundledRead(token uint64, attempt func(*route) error) error {
 	})
 }
 
-// fetchScanPage sends one request of a scan. It bundles only the first page of a group, which is short.
+// fetchScanPage requests one page of a scan. The first page of a key group is short, so a busy client may
+// concentrate such requests on one replica; see runBundledRead.
 func (c *Client) fetchScanPage(ctx context.Context, q *wire.Request, p *wire.Reply) error {
 	if !q.IsStartOfKeyGroupScan() || !canAnyOwnerCoordinate(&q.RequestEntry) {
 		return c.do(ctx, coord.OpScan, q, p)

@@ -23,7 +23,8 @@ func (c *Client) Compact(ctx context.Context, progress func(kvstore.CompactProgr
 		return true
 	})
 	if errors.Is(p.Err, errs.Invalid) && !errors.Is(p.Err, ErrDenied) {
-		// The request has no arguments, so only a node that does not know it finds it invalid.
+		// A Compact request has no arguments that could be invalid, so this error means that the node is too old to
+		// know the operation.
 		err = fmt.Errorf("%w: member %s runs an older release, which cannot compact; upgrade it first", errs.NotReady, n.id)
 	}
 	return decodeJSONReply[kvstore.CompactResult](&p, err)

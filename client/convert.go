@@ -14,8 +14,8 @@ import (
 
 // This file converts between the public types and the wire types.
 
-// newEntry builds the wire entry for one key, using level unless call specifies its own. It checks only the
-// absolute size limits, because each node enforces its configured limits.
+// newEntry builds the wire entry for one key, using the given consistency level unless the call's options specify
+// one. It checks only the absolute size limits, because each node enforces its configured limits.
 func newEntry(key string, value []byte, call *kvstore.Call, level kvstore.Consistency) (wire.RequestEntry, error) {
 	e := wire.RequestEntry{
 		Key:     key,
@@ -51,7 +51,8 @@ func checkKey(key string) error {
 	return nil
 }
 
-// downgradeStrongToQuorum replaces a default level of Strong with Quorum, for calls that do not support Strong.
+// downgradeStrongToQuorum replaces a default consistency level of Strong with Quorum, for calls that do not support
+// Strong.
 func downgradeStrongToQuorum(level kvstore.Consistency) kvstore.Consistency {
 	if level == kvstore.Strong {
 		return kvstore.Quorum
@@ -85,7 +86,8 @@ func itemFromWire(key string, w *wire.Item) (it kvstore.Item) {
 	return it
 }
 
-// setItemFromWire overwrites it with the contents of w. Calls for many keys use it to avoid copying each item.
+// setItemFromWire overwrites the item *it with the contents of w. Filling items in place saves a copy per key in
+// multi-key calls.
 func setItemFromWire(it *kvstore.Item, key string, w *wire.Item) {
 	switch {
 	case !w.Found:

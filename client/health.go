@@ -51,7 +51,7 @@ type nodeHealth struct {
 	// nodes, so that the writes share disk syncs.
 	rank uint64
 	// writes counts this node's in-flight writes, of the kind that any replica could have coordinated. At
-	// maxBundleWrites, the client prefers another replica. Bundled reads count too; see bundledReadWeight.
+	// maxBundleWrites, the client prefers another replica. Some multi-key reads count too; see bundledReadWeight.
 	writes atomic.Int32
 }
 

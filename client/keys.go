@@ -140,13 +140,15 @@ type setSearcher struct {
 	client *Client
 }
 
-// SearchSet asks a node whether the set at key contains element. The node may return the item instead.
+// SearchSet asks a node whether the set at key contains element. If the result is wire.NotSearched, the returned
+// item holds the whole set for the caller to search.
 func (s setSearcher) SearchSet(
 	ctx context.Context, key, element string, opts []kvstore.GetOption,
 ) (kvstore.Item, wire.SetContainsResult, error) {
 	c := s.client
 	if r, _ := c.testRecorders(ctx); r != nil {
-		// A recorded history needs the whole set.
+		// Package kvtest is recording this client's calls. Fetch the whole set, because its history stores the
+		// value of each read.
 		it, err := r.Get(ctx, key, opts...)
 		return it, wire.NotSearched, err
 	}

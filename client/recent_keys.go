@@ -3,22 +3,26 @@ package client
 import "sync/atomic"
 
 const (
-	// recentKeySlots is roughly the number of calls for which a key is remembered.
+	// recentKeySlots is the size of the hash table of recently used keys. A key is overwritten after roughly this
+	// many calls on other keys.
 	recentKeySlots = 512
-	// A repeated key raises the score by repeatWeight, and any other key lowers it by one. The score therefore grows
-	// while more than a fifth of the calls repeat a key.
+	// repeatWeight is added to recentKeys.score for each call on a recently used key. Every other call subtracts 1,
+	// so the score grows while more than a fifth of the calls repeat a key.
 	repeatWeight = 4
-	// fewKeysScore is the score above which all keys count as hot.
+	// fewKeysScore is the threshold for recentKeys.score above which the client is assumed to use only a few keys.
+	// Every key then counts as hot.
 	fewKeysScore = 64
 )
 
-// recentKeys guesses which keys are hot. Paxos calls on a hot key must not be bundled. At the key's first owner the
-// calls of all clients share their ballots, whereas at different owners they would preempt each other.
+// recentKeys guesses which keys are hot, that is, used often. Paxos calls on a hot key should all go to the key's
+// first owner, which combines the calls of all clients into shared rounds. Rounds started by different owners would
+// preempt each other.
 //
 // The zero value is ready for concurrent use. A lost update only makes the guess less accurate.
 type recentKeys struct {
 	hashes [recentKeySlots]atomic.Uint64
-	// score detects a client that uses few keys. Some of those share a slot, and would otherwise seem cold.
+	// score is high while many calls repeat a recent key, and all keys then count as hot. Without it, two hot keys
+	// that collide in the hash table would keep evicting each other and never be detected.
 	score atomic.Int32
 }
 

@@ -41,7 +41,8 @@ func (c *Client) Usage(ctx context.Context, o *report.UsageOptions) (report.Usag
 var errReportsUnsupported = fmt.Errorf("%w: the nodes that answer run version 0.6.0 or older, which has no reports; upgrade them",
 	errs.NotReady)
 
-// requestReport sends q to any node, and tries the other nodes if that one is too old to know the request.
+// requestReport sends q to any node, and tries the other nodes if the first runs a release that does not support
+// the request.
 func (c *Client) requestReport(ctx context.Context, q *wire.Request, p *wire.Reply) error {
 	t, err := c.beginTask(ctx, "", "", coord.Default)
 	if err != nil {

@@ -130,7 +130,7 @@ func isSafeToRetry(err error) bool {
 
 // awaitRoute chooses the node for the next attempt. If no node is ready, it waits until the outage has lasted
 // outageGracePeriod. As a last resort it returns a node that is not ready, which can explain the outage and may
-// still serve reads at One.
+// still serve reads at consistency level One.
 func (t *task) awaitRoute() (*route, error) {
 	for {
 		last := t.client.members.table.Load()

@@ -176,7 +176,8 @@ func (c *call) handleScan() error {
 		}
 	}
 	if c.group == nil {
-		// Grants apply to the name of a group, not to the names within it.
+		// Narrow the scan's prefix to what the caller may read. A scan of a group skips this, because access is
+		// granted to the group as a whole.
 		c.prefix = c.caller.Narrow(c.prefix)
 	}
 	opts, err := c.scanOptions()

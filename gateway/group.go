@@ -46,7 +46,7 @@ func (p *params) applyGroupToKey() error {
 	return nil
 }
 
-// scanOptions returns the options for a scan: its level, group, prefix and cursor.
+// scanOptions returns the options for a scan: its consistency level, group, prefix and cursor.
 func (p *params) scanOptions() ([]kvstore.ScanOption, error) {
 	opts := []kvstore.ScanOption{p.level, kvstore.Prefix(p.prefix)}
 	cursorGroup := p.cursorGroup

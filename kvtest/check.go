@@ -26,7 +26,7 @@ func (c *Cluster) History() []Op {
 }
 
 // Check verifies the recorded history against kvstore's guarantees. It first reads every key in the history at
-// level All, rotating through the nodes. It fails the test if:
+// consistency level All, rotating through the nodes. It fails the test if:
 //   - an acknowledged write was lost
 //   - a read or write went back in time
 //   - a read returned a value that was never written, or whose write was reported as not applied
@@ -82,7 +82,8 @@ func (c *Cluster) Violations() []Violation {
 	return append(check.RunHistoryCheckers(plain(history), plain(final)), c.checkFinalCRDTStates(runs, changes, history)...)
 }
 
-// readFromAllOwners reads key at level All, retrying until every owner has answered or settleTimeout has passed.
+// readFromAllOwners reads key at consistency level All, retrying until every owner has answered or settleTimeout
+// has passed.
 func (c *Cluster) readFromAllOwners(n *Node, key string) {
 	_ = c.retryTransient(func() error {
 		_, err := n.Get(context.Background(), key, kvstore.All)

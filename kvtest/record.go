@@ -303,7 +303,7 @@ func outcomeOf(err error) check.Outcome {
 	}[kvstore.OutcomeOf(err)]
 }
 
-// quorumsIntersect reports whether any two quorums of level l overlap. It treats Default as Quorum.
+// quorumsIntersect reports whether any two quorums of consistency level l overlap. It treats Default as Quorum.
 func quorumsIntersect(l kvstore.Consistency) bool {
 	return l == kvstore.Default || l == kvstore.Quorum || l == kvstore.All || l == kvstore.EachQuorum || l == kvstore.Strong
 }

@@ -11,8 +11,8 @@ import (
 // Holder returns kvstore.ErrNotFound if nobody holds the lock, and kvstore.ErrWrongType if the key has a value that
 // never expires.
 //
-// Holder reads at kvstore.Strong, so it never returns a holder that was replaced before the call began. A holder
-// that has died is still returned until the lock expires.
+// Holder reads at consistency level kvstore.Strong, so it never returns a holder that was replaced before the call
+// began. A holder that has died is still returned until the lock expires.
 func Holder(ctx context.Context, kv kvstore.KV, name string) (note []byte, token uint64, err error) {
 	if err := checkArguments(ctx, kv, name); err != nil {
 		return nil, 0, err

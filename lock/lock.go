@@ -37,7 +37,8 @@ type Lock struct {
 	// renewalErr is the latest renewal error since the last successful write, or nil.
 	renewalErr error
 	renewal    *time.Timer
-	// deadline is nil until renew first runs, which is well before the deadline. Most locks are released by then.
+	// deadline is the timer that marks the lock as lost if it is not renewed in time. It is created only when renew
+	// first runs, well before it is due, because most locks are released before then.
 	deadline *time.Timer
 
 	// releasing serializes calls of Release, and guards the fields below.

@@ -178,7 +178,8 @@ func countEntriesAhead(entries []queueEntry, ticket uint64) int {
 	return n
 }
 
-// withReadTimeout limits one Get to cleanupTimeout. An embedded node needs no timer for that.
+// withReadTimeout returns a context that limits one Get to cleanupTimeout. A *kvstore.DB enforces the context's
+// deadline itself, so in that case no timer is allocated.
 func (q *queue) withReadTimeout(ctx context.Context) (context.Context, context.CancelFunc) {
 	if _, embedded := q.lock.kv.(*kvstore.DB); !embedded {
 		return context.WithTimeout(ctx, cleanupTimeout)

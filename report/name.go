@@ -6,7 +6,8 @@ import (
 	"unicode/utf8"
 )
 
-// MaxNameBytes is how much of a prefix, or of a group and key together, a report shows.
+// MaxNameBytes is the length at which a report truncates a name or prefix. For a key in a group, it limits the
+// combined length of the group's name and the key's name.
 const MaxNameBytes = 512
 
 // These are the values of Name.Kind.

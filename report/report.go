@@ -8,7 +8,8 @@ import "time"
 type Scope struct {
 	// Missing lists the members that did not contribute.
 	Missing []MissingMember `json:"missing,omitempty"`
-	// Restricted is set if the caller's token may not read all keys. The report names only those that it may read.
+	// Restricted is set if the caller's token may not read all keys. The report names only the keys that the caller
+	// may read.
 	Restricted bool `json:"restricted,omitempty"`
 }
 
@@ -38,11 +39,12 @@ type SlowCall struct {
 	Node string    `json:"node"`
 	// Call is "get", "get_many", "scan" (one page), "put", "delete", "update", "apply" or "mutate".
 	Call string `json:"call"`
-	// Name is the call's key. For a batch it is one of the keys, and Keys is their number.
+	// Name is the call's key. For a multi-key call, Name is one of the keys, and the Keys field says how many there
+	// were.
 	Name
 	Keys    int     `json:"keys,omitempty"`
 	Seconds float64 `json:"seconds"`
-	// WaitedFor names the members or stages that took the time, or the members that made the call fail.
+	// WaitedFor names the members or processing steps that delayed the call, or the members that made it fail.
 	WaitedFor string `json:"waited_for"`
 	// Error is the kind of failure, or "" if the call was only slow.
 	Error string `json:"error,omitempty"`
@@ -50,26 +52,29 @@ type SlowCall struct {
 
 // UsageOptions selects what Usage measures. A nil *UsageOptions asks for an estimate of all keys.
 type UsageOptions struct {
-	// Prefix restricts the report to the keys and groups whose names begin with it. The reported prefixes then end
-	// with the first / or : after it.
+	// Prefix restricts the report to the keys and groups whose names begin with this string. Sizes are then broken
+	// down by the next part of the name, up to the first "/" or ":" after Prefix.
 	Prefix string
-	// Exact reads all data instead of a sample.
+	// Exact makes Usage read all data instead of a sample.
 	Exact bool
-	// Progress, if not nil, is called while Exact reads, with the finished share of the work, from 0 to 1.
+	// Progress, if not nil, is called during an exact count with the fraction of the work done, from 0 to 1.
 	Progress func(done float64)
 }
 
-// A Usage says what fills the store.
+// A Usage reports how many keys and bytes the store holds, in total and by key prefix.
 type Usage struct {
 	// Exact is false if the figures are estimated from a sample.
 	Exact bool `json:"exact"`
-	// Coverage is the share of the partitions that were counted. It is 1 unless all owners of some are missing.
+	// Coverage is the fraction of the partitions that were counted. It is below 1 only if no owner of some
+	// partition could report.
 	Coverage float64 `json:"coverage"`
 	Total    Size    `json:"total"`
-	// Prefixes lists the largest prefixes. Keys without a further / or : appear under UsageOptions.Prefix itself.
+	// Prefixes lists the key prefixes that hold the most data. A key with no "/" or ":" after UsageOptions.Prefix
+	// is counted under UsageOptions.Prefix itself.
 	Prefixes []PrefixSize `json:"prefixes"`
-	// Other is the part of Total that Prefixes omits because there are more than about 5,000 prefixes, or 100,000
-	// with UsageOptions.Exact. If it is not zero, it may include some keys of the smaller listed prefixes.
+	// Other is the part of Total that is not listed in Prefixes. It is zero unless there are more than about 5,000
+	// prefixes, or 100,000 with UsageOptions.Exact. Beyond that limit, some keys of a small listed prefix may be
+	// counted here instead.
 	Other Size `json:"other"`
 	// Largest lists the largest keys and groups, up to 100 of each.
 	Largest []NamedSize `json:"largest"`
