@@ -9,6 +9,7 @@ import (
 
 	"example.com/kvstore/internal/base/errs"
 	"example.com/kvstore/internal/base/invariants"
+	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/cluster"
 	"example.com/kvstore/internal/paxos"
 	"example.com/kvstore/replica"
@@ -22,6 +23,8 @@ type plainWrite struct {
 	state         paxos.WriteState
 	mayBeStored   bool // some owners may already have the write
 	ballotRetries int
+	// conflictBegan is when a conflict first made the coordinator read the key, or zero.
+	conflictBegan time.Time
 
 	// sent is the record that is sent to the owners. It is zero until the write has a timestamp. A retry with a new
 	// timestamp resets sent, metBallot, visibilityReports and held.
@@ -182,6 +185,9 @@ func (w *plainWrite) summarizeAttempts() paxos.WriteAttemptSummary {
 	if w.visibilityReports != nil {
 		facts.Visibility = w.visibilityReports.verdict
 	}
+	if !w.conflictBegan.IsZero() {
+		facts.TimeInConflict = run.Since(w.conflictBegan)
+	}
 	return facts
 }
 
@@ -196,6 +202,9 @@ func (c *Coordinator) applyWriteStep(w *Write, step paxos.WriteStep) {
 		c.prepareRetryWithNewTimestamp(w, w.held.Max(), nil, w.respondersEpoch)
 	case paxos.WriteInquire:
 		w.state = paxos.Inquiring
+		if w.conflictBegan.IsZero() {
+			w.conflictBegan = run.Now()
+		}
 	case paxos.WriteTrace:
 		w.state = paxos.Tracing
 	}

@@ -1,6 +1,10 @@
 package paxos
 
-import "example.com/kvstore/replica"
+import (
+	"time"
+
+	"example.com/kvstore/replica"
+)
 
 // A WriteState says what a last-writer-wins write does in its next attempt.
 //
@@ -41,6 +45,10 @@ const (
 // write takes a ballot of its own, so that it cannot starve.
 const MaxBallotRetries = 2
 
+// maxBallotRetryTime limits the same retries by time. Each can take five round trips, so a distant coordinator would
+// otherwise reach its deadline before the write takes a ballot of its own.
+const maxBallotRetryTime = 400 * time.Millisecond
+
 // WriteAttemptSummary summarizes the attempts of a last-writer-wins write so far.
 type WriteAttemptSummary struct {
 	State WriteState
@@ -66,6 +74,8 @@ type WriteAttemptSummary struct {
 	Visibility    WriteVisibility
 	MetBallot     bool // an earlier attempt with the same timestamp conflicted with a Paxos ballot
 	BallotRetries int
+	// TimeInConflict is the time since a conflict first made the coordinator read the key.
+	TimeInConflict time.Duration
 }
 
 // A WriteStep is what a last-writer-wins write does after an attempt.
@@ -166,7 +176,7 @@ func (f WriteAttemptSummary) stepAfterVisibilityCheck() WriteStep {
 
 // chooseRetryOrPaxosFallback returns the next step for a write that certainly did not take effect.
 func (f WriteAttemptSummary) chooseRetryOrPaxosFallback() WriteStep {
-	if f.BallotRetries < MaxBallotRetries {
+	if f.BallotRetries < MaxBallotRetries && f.TimeInConflict < maxBallotRetryTime {
 		return WriteRetryAboveBallot
 	}
 	return WritePropose
