@@ -50,7 +50,7 @@ func (db *DB) logConditions() {
 	polledAt := run.Now()
 	outage := outageTracker{poll: func() []condition.Condition { return db.currentConditions(backgroundStatus) }}
 	for db.life.SleepUnlessStopped(db.conditionCheckDelay()) {
-		local := outage.correct(db.currentConditions(localStatus), db.memberCount())
+		local := outage.addOutageConditions(db.currentConditions(localStatus), db.memberCount())
 		age := run.Since(polledAt)
 		if (len(polled) > 0 && age >= memberRepollInterval) || (age >= memberPollInterval && db.isFirstLiveMember()) {
 			polled, confirmed = db.pollConditions(local, polled)
@@ -79,9 +79,9 @@ type outageTracker struct {
 	noQuorum, down []condition.Condition
 }
 
-// correct returns the locally detected conditions, preceded by what polling the members has revealed about a lost
+// addOutageConditions returns the locally detected conditions, preceded by what polling the members has revealed about a lost
 // quorum. It polls the members if a poll is due.
-func (o *outageTracker) correct(local []condition.Condition, memberCount int) []condition.Condition {
+func (o *outageTracker) addOutageConditions(local []condition.Condition, memberCount int) []condition.Condition {
 	if conditionsNamed("not-ready", local) != nil {
 		// This node is not ready, so it does not know the other members' state. Keep the last known outage, because
 		// dropping it would log that the members are back.
@@ -185,7 +185,7 @@ func (db *DB) currentConditions(mode statusMode) []condition.Condition {
 func (r *statusReport) memberConditions() (all []condition.Condition) {
 	for i, m := range r.status.Members {
 		if m.Silent {
-			all = append(all, r.downCondition(i))
+			all = append(all, r.memberDownCondition(i))
 			continue
 		}
 		if m.Degraded {
@@ -209,8 +209,8 @@ func slowDiskCondition(memberID string) condition.Condition {
 		ForMember(memberID).WithGracePeriod(condition.BriefGrace)
 }
 
-// downCondition returns the warning that the member with index i is unreachable.
-func (r *statusReport) downCondition(i int) condition.Condition {
+// memberDownCondition returns the warning that the member with index i is unreachable.
+func (r *statusReport) memberDownCondition(i int) condition.Condition {
 	advice := r.trouble
 	if advice == nil || r.status.NoQuorum > 0 {
 		advice = errors.New("check its process, and the network to it")

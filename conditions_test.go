@@ -22,7 +22,7 @@ func TestLargeClusterPollsRarelyDuringAnOutage(t *testing.T) {
 			}
 			for range 20 {
 				time.Sleep(conditionCheckInterval)
-				require.NotEmpty(t, outage.correct(local, members))
+				require.NotEmpty(t, outage.addOutageConditions(local, members))
 			}
 			return polls
 		}
@@ -32,6 +32,6 @@ func TestLargeClusterPollsRarelyDuringAnOutage(t *testing.T) {
 		require.Equal(t, 2, pollsInAMinute(lost, lost), "members are down again")
 
 		outage.poll = func() []condition.Condition { return nil }
-		require.Empty(t, outage.correct(nil, members), "a recovery is confirmed at once")
+		require.Empty(t, outage.addOutageConditions(nil, members), "a recovery is confirmed at once")
 	})
 }

@@ -14,7 +14,7 @@ import (
 // every protocol. A member that cannot report is named in the result, and is not an error.
 func (db *DB) HotKeys(ctx context.Context) (list report.List[report.HotKey], err error) {
 	err = db.runUntilClose(ctx, func(ctx context.Context) (err error) {
-		list, err = db.inspect.HotKeys(ctx, readableBy(ctx))
+		list, err = db.inspect.HotKeys(ctx, prefixesReadableByCaller(ctx))
 		return err
 	})
 	return list, err
@@ -25,7 +25,7 @@ func (db *DB) HotKeys(ctx context.Context) (list report.List[report.HotKey], err
 // failure. A member that cannot report is named in the result, and is not an error.
 func (db *DB) SlowCalls(ctx context.Context) (list report.List[report.SlowCall], err error) {
 	err = db.runUntilClose(ctx, func(ctx context.Context) (err error) {
-		list, err = db.inspect.SlowCalls(ctx, readableBy(ctx))
+		list, err = db.inspect.SlowCalls(ctx, prefixesReadableByCaller(ctx))
 		return err
 	})
 	return list, err
@@ -35,20 +35,20 @@ func (db *DB) SlowCalls(ctx context.Context) (list report.List[report.SlowCall],
 // them from a sample, in about a second. It reads one replica of each key, and needs no quorum. A member that cannot
 // report is named in the result, and other owners take its place. o may be nil.
 func (db *DB) Usage(ctx context.Context, o *report.UsageOptions) (report.Usage, error) {
-	return usage.Collect(o, func(q usage.Query) (usage.QueryResult, error) { return db.usagePart(ctx, q) })
+	return usage.Collect(o, func(q usage.Query) (usage.QueryResult, error) { return db.runUsageQuery(ctx, q) })
 }
 
-func (db *DB) usagePart(ctx context.Context, q usage.Query) (part usage.QueryResult, err error) {
+func (db *DB) runUsageQuery(ctx context.Context, q usage.Query) (part usage.QueryResult, err error) {
 	err = db.runUntilClose(ctx, func(ctx context.Context) (err error) {
-		part, err = db.inspect.MeasureKeyUsage(ctx, readableBy(ctx), q)
+		part, err = db.inspect.MeasureKeyUsage(ctx, prefixesReadableByCaller(ctx), q)
 		return err
 	})
 	return part, err
 }
 
-// readableBy returns the key prefixes that the caller in ctx may see in a report. If ctx has no remote caller, the
+// prefixesReadableByCaller returns the key prefixes that the caller in ctx may see in a report. If ctx has no remote caller, the
 // request comes from the embedding program, which may see all keys.
-func readableBy(ctx context.Context) activity.ReadablePrefixes {
+func prefixesReadableByCaller(ctx context.Context) activity.ReadablePrefixes {
 	if caller := access.ReportCallerFromContext(ctx); caller != nil {
 		return activity.NewReadablePrefixes(caller.Readable()...)
 	}
@@ -64,5 +64,5 @@ func (s clientHandler) answerReportRequest(ctx context.Context, q *wire.Request)
 		return jsonReply(s.db.SlowCalls(ctx))
 	}
 	query := usage.Query{Prefix: report.Text(q.Value), Exact: q.Op == wire.CountUsage, From: q.Number}
-	return jsonReply(s.db.usagePart(ctx, query))
+	return jsonReply(s.db.runUsageQuery(ctx, query))
 }

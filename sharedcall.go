@@ -51,9 +51,9 @@ func (c *sharedCall) Value(key any) any {
 	return c.Context.Value(key)
 }
 
-// include records one store call that was made for a batch of Redis commands. results holds an error or nil for
+// recordStoreCall records one store call that was made for a batch of Redis commands. results holds an error or nil for
 // each key of that call.
-func (c *sharedCall) include(s *stopwatch, results []error) {
+func (c *sharedCall) recordStoreCall(s *stopwatch, results []error) {
 	if len(results) == 1 && errors.Is(results[0], bridge.ErrNoBallot) {
 		// Ignore this attempt. It is not in the node's metrics, and the caller will repeat it without Paxos.
 		return
@@ -101,14 +101,14 @@ func (c *sharedCall) RecordCommand(key string, isWrite bool, queued time.Duratio
 	took := c.took + queued
 	s.db.recordLatency(s.call, s.level, took)
 	if isSlowOrFailed(took, err) {
-		c.dropKeysWithoutWaits()
-		s.logCall(took, report.SlowCall{Name: activity.ReportNameForKey(key)}, append([]string{key}, c.keys...), err)
+		c.keepOnlyDelayedKeys()
+		s.logSlowOrFailedCall(took, report.SlowCall{Name: activity.ReportNameForKey(key)}, append([]string{key}, c.keys...), err)
 	}
 }
 
-// dropKeysWithoutWaits reduces c.keys to a few keys for which a delay was recorded. Each command of a slow batch
+// keepOnlyDelayedKeys reduces c.keys to a few keys for which a delay was recorded. Each command of a slow batch
 // searches c.keys for the cause of the slowness, which would be expensive with the full list.
-func (c *sharedCall) dropKeysWithoutWaits() {
+func (c *sharedCall) keepOnlyDelayedKeys() {
 	const maxKept = 4
 	db := c.watch.db
 	var kept []string
@@ -135,13 +135,13 @@ func (c *sharedCall) addToCounters(call callKind, err error) {
 	case callDelete:
 		calls = &counts.Deletes
 	}
-	addUnlessCounted(calls, &counted.calls)
+	incrementUnlessAlreadyCounted(calls, &counted.calls)
 	if failureKind(err) != nil {
-		addUnlessCounted(failures, &counted.failures)
+		incrementUnlessAlreadyCounted(failures, &counted.failures)
 	}
 }
 
-func addUnlessCounted(counter *atomic.Uint64, counted *int) {
+func incrementUnlessAlreadyCounted(counter *atomic.Uint64, counted *int) {
 	if *counted > 0 {
 		*counted--
 	} else {

@@ -64,7 +64,7 @@ func (s *stopwatch) elapsed() time.Duration {
 // stop records the latency and result of a single-key call. err is the error that the caller receives.
 func (s *stopwatch) stop(ctx context.Context, key string, err error) {
 	if shared := s.db.sharedCallOf(ctx); shared != nil {
-		shared.include(s, []error{err})
+		shared.recordStoreCall(s, []error{err})
 		return
 	}
 	s.db.hotKeys.RecordAccess(key, s.call.isWrite())
@@ -74,7 +74,7 @@ func (s *stopwatch) stop(ctx context.Context, key string, err error) {
 	took := run.Since(s.began)
 	s.db.recordLatency(s.call, s.level, took)
 	if isSlowOrFailed(took, err) {
-		s.logCall(took, report.SlowCall{Name: activity.ReportNameForKey(key)}, []string{key}, err)
+		s.logSlowOrFailedCall(took, report.SlowCall{Name: activity.ReportNameForKey(key)}, []string{key}, err)
 	}
 }
 
@@ -83,7 +83,7 @@ func (s *stopwatch) stop(ctx context.Context, key string, err error) {
 func (s *stopwatch) stopBatch(ctx context.Context, keys []string, failed []error) {
 	if shared := s.db.sharedCallOf(ctx); shared != nil {
 		shared.keys = keys
-		shared.include(s, failed)
+		shared.recordStoreCall(s, failed)
 		return
 	}
 	took := s.elapsed()
@@ -100,7 +100,7 @@ func (s *stopwatch) stopBatch(ctx context.Context, keys []string, failed []error
 	}
 	shown := max(slices.IndexFunc(failed, func(err error) bool { return failureKind(err) != nil }), 0)
 	if isSlowOrFailed(took, failed[shown]) {
-		s.logCall(took, report.SlowCall{Name: activity.ReportNameForKey(keys[shown]), Keys: len(keys)}, keys, failed[shown])
+		s.logSlowOrFailedCall(took, report.SlowCall{Name: activity.ReportNameForKey(keys[shown]), Keys: len(keys)}, keys, failed[shown])
 	}
 }
 
@@ -116,7 +116,7 @@ func (s *stopwatch) stopScan(prefix string, isFirstPage bool, err error) {
 	took := s.elapsed()
 	s.db.recordLatency(s.call, s.level, took)
 	if isSlowOrFailed(took, err) {
-		s.logCall(took, report.SlowCall{Name: name}, []string{coord.ScanWaitKey}, err)
+		s.logSlowOrFailedCall(took, report.SlowCall{Name: name}, []string{coord.ScanWaitKey}, err)
 	}
 }
 
@@ -136,7 +136,7 @@ func (db *DB) logForwardedCallIfSlow(w *coord.Write, began time.Time, err error)
 	case w.Op == coord.OpDelete:
 		s.call = callDelete
 	}
-	s.logCall(took, report.SlowCall{Name: activity.ReportNameForKey(w.Key)}, []string{w.Key}, db.toPublicError(err))
+	s.logSlowOrFailedCall(took, report.SlowCall{Name: activity.ReportNameForKey(w.Key)}, []string{w.Key}, db.toPublicError(err))
 }
 
 func isSlowOrFailed(took time.Duration, err error) bool {
@@ -167,9 +167,9 @@ func failureKind(err error) error {
 	return nil
 }
 
-// logCall completes the entry for a slow or failed call, and adds it to the slow-call log. To find out why the call
+// logSlowOrFailedCall completes the entry for a slow or failed call, and adds it to the slow-call log. To find out why the call
 // was slow, it looks up the delays recorded for waitKeys.
-func (s *stopwatch) logCall(took time.Duration, entry report.SlowCall, waitKeys []string, err error) {
+func (s *stopwatch) logSlowOrFailedCall(took time.Duration, entry report.SlowCall, waitKeys []string, err error) {
 	const maxCauses = 4
 	entry.Time = run.Now()
 	entry.Node = s.db.store.Self.ID

@@ -73,18 +73,18 @@ func (h *handler) serveSlowCalls(w http.ResponseWriter, r *http.Request) {
 	writeJSON(w, linked, err)
 }
 
-type linkedUsage struct {
+type usageReportWithLinks struct {
 	report.Usage
-	Prefixes []linkedPrefix `json:"prefixes"`
-	Largest  []linkedSize   `json:"largest"`
+	Prefixes []prefixRowWithLink `json:"prefixes"`
+	Largest  []sizeRowWithLink   `json:"largest"`
 }
 
-type linkedPrefix struct {
+type prefixRowWithLink struct {
 	report.PrefixSize
 	rowLink
 }
 
-type linkedSize struct {
+type sizeRowWithLink struct {
 	report.NamedSize
 	rowLink
 }
@@ -94,31 +94,31 @@ func (h *handler) serveUsage(w http.ResponseWriter, r *http.Request) {
 	writeJSON(w, u, err)
 }
 
-func (h *handler) readUsage(r *http.Request) (linkedUsage, error) {
+func (h *handler) readUsage(r *http.Request) (usageReportWithLinks, error) {
 	q, err := parseQuery(r)
 	if err != nil {
-		return linkedUsage{}, err
+		return usageReportWithLinks{}, err
 	}
 	if err := requestCaller(r).Check("console", access.List, ""); err != nil {
-		return linkedUsage{}, err
+		return usageReportWithLinks{}, err
 	}
 	under := q.Get("prefix")
 	u, err := h.db.Usage(access.ContextWithReportCaller(r.Context(), requestCaller(r)), &report.UsageOptions{Prefix: under})
-	linked := linkedUsage{u, []linkedPrefix{}, []linkedSize{}}
+	linked := usageReportWithLinks{u, []prefixRowWithLink{}, []sizeRowWithLink{}}
 	for i, p := range u.Prefixes {
 		if i >= maxListedSizes {
 			linked.Other.Keys += p.Keys
 			linked.Other.Bytes += p.Bytes
 			continue
 		}
-		row := linkedPrefix{PrefixSize: p}
+		row := prefixRowWithLink{PrefixSize: p}
 		if string(p.Prefix) != under && !p.Truncated {
 			row.Query = url.Values{"prefix": {string(p.Prefix)}}.Encode()
 		}
 		linked.Prefixes = append(linked.Prefixes, row)
 	}
 	for _, large := range u.Largest[:min(len(u.Largest), maxListedSizes)] {
-		linked.Largest = append(linked.Largest, linkedSize{large, linkTo(large.Name)})
+		linked.Largest = append(linked.Largest, sizeRowWithLink{large, linkTo(large.Name)})
 	}
 	return linked, err
 }

@@ -109,7 +109,7 @@ func (c *archiveComparer) run(ctx context.Context) error {
 		live := pair.after
 		c.Keys++
 		switch {
-		case matchesLive(archived, live):
+		case archivedItemMatchesLive(archived, live):
 		case c.mayHaveChanged(archived) || c.mayHaveChanged(live):
 			c.Changed++
 		default:
@@ -149,15 +149,15 @@ func (c *archiveComparer) mayHaveChanged(it kvstore.Item) bool {
 	return it.Modified.After(c.Comparison.At) || (it.Found() && !it.Expires.IsZero() && it.Expires.Before(run.Now().Add(expiryMargin)))
 }
 
-// matchesLive reports whether an archived item matches the cluster's item. It compares siblings individually,
+// archivedItemMatchesLive reports whether an archived item matches the cluster's item. It compares siblings individually,
 // because the cluster may merge them with a function that the archive does not know.
-func matchesLive(archived, live kvstore.Item) bool {
+func archivedItemMatchesLive(archived, live kvstore.Item) bool {
 	ours := archived.Siblings()
 	theirs := live.Siblings()
 	switch {
 	case ours == nil && theirs == nil:
 		return sameValueAndExpiry(archived, live)
-	case kindOf(archived.Value) != 0:
+	case crdtKindOf(archived.Value) != 0:
 		// Compare a counter, set or map by its merged value. The cluster may already have merged siblings that the
 		// archive still holds separately, or the reverse.
 		return bytes.Equal(archived.Value, live.Value)

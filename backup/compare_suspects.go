@@ -158,7 +158,7 @@ func (c *archiveComparer) reportDifferences(ctx context.Context, suspects []poss
 		switch {
 		case c.mayHaveChanged(archived) || c.mayHaveChanged(live) || wasInFlight || wasRewritten:
 			c.Changed++
-		case !matchesLive(archived, live):
+		case !archivedItemMatchesLive(archived, live):
 			c.Differing++
 			if c.Differs != nil {
 				c.Differs(Difference{suspects[i].key, c.describeDifference(archived, live)})

@@ -52,12 +52,12 @@ type Undone struct {
 // Undo is not atomic. After an error it returns what it has done so far, and it is safe to repeat. It holds the
 // names of the keys in memory.
 func (a *Archive) Undo(ctx context.Context, kv kvstore.KV, since, until time.Time, scope kvstore.ScanOption) ([]Undone, error) {
-	return a.UndoKeys(ctx, kv, since, until, keysOf(scope))
+	return a.UndoKeys(ctx, kv, since, until, keysFromScanOption(scope))
 }
 
 // PlanUndo is a dry run of Undo. It makes the same reads, but writes nothing.
 func (a *Archive) PlanUndo(ctx context.Context, kv kvstore.KV, since, until time.Time, scope kvstore.ScanOption) ([]Undone, error) {
-	return a.PlanUndoKeys(ctx, kv, since, until, keysOf(scope))
+	return a.PlanUndoKeys(ctx, kv, since, until, keysFromScanOption(scope))
 }
 
 // UndoKeys is like Undo, but can also select many groups, or a part of one.
@@ -228,7 +228,7 @@ func sameValueAndExpiry(a, b kvstore.Item) bool {
 	if !a.Found() || !b.Found() {
 		return a.Found() == b.Found()
 	}
-	return bytes.Equal(a.Value, b.Value) && a.Expires.Sub(b.Expires).Abs() < time.Second && conflicts(a) == conflicts(b)
+	return bytes.Equal(a.Value, b.Value) && a.Expires.Sub(b.Expires).Abs() < time.Second && countConflictingSiblings(a) == countConflictingSiblings(b)
 }
 
 func (u *undoOperation) revertPending(ctx context.Context) (err error) {
@@ -281,7 +281,7 @@ func (u *undoOperation) revert(ctx context.Context, before, after kvstore.Item) 
 		return "", "", nil
 	case !unchanged:
 		return Skipped, changedSince, nil
-	case conflicts(before) > 0:
+	case countConflictingSiblings(before) > 0:
 		return Skipped, "it had several values", nil
 	case u.dryRun:
 		return action, "", nil
@@ -303,31 +303,31 @@ func isSameWrite(live, archived kvstore.Item) bool {
 	if live.Version.Clock().Max() != archived.Version.Clock().Max() {
 		return false
 	}
-	if n := conflicts(archived); n > 0 {
+	if n := countConflictingSiblings(archived); n > 0 {
 		// The values cannot be compared, because only the cluster has the user's merge function.
-		return conflicts(live) == n
+		return countConflictingSiblings(live) == n
 	}
 	// Compare the contents too, because equal timestamps do not prove that the key is unchanged. A Touch, or a
 	// concurrent change to a counter, set or map, can leave the newest timestamp as it was.
 	return sameValueAndExpiry(live, archived)
 }
 
-// conflicts returns the number of the item's siblings, or 0 if they merge into one counter, set or map.
-func conflicts(it kvstore.Item) int {
+// countConflictingSiblings returns the number of the item's siblings, or 0 if they merge into one counter, set or map.
+func countConflictingSiblings(it kvstore.Item) int {
 	if it.Siblings() == nil {
 		return 0
 	}
-	kind := kindOf(it.Value)
+	kind := crdtKindOf(it.Value)
 	for _, sibling := range it.Siblings() {
-		if kind == 0 || (len(sibling.Value) > 0 && kindOf(sibling.Value) != kind) {
+		if kind == 0 || (len(sibling.Value) > 0 && crdtKindOf(sibling.Value) != kind) {
 			return len(it.Siblings())
 		}
 	}
 	return 0
 }
 
-// kindOf returns the kind of an encoded counter, set or map, and 0 for any other value.
-func kindOf(value []byte) crdt.Kind {
+// crdtKindOf returns the kind of an encoded counter, set or map, and 0 for any other value.
+func crdtKindOf(value []byte) crdt.Kind {
 	state, err := crdt.Decode(value)
 	if err != nil {
 		return 0

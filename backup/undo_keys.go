@@ -20,9 +20,9 @@ type Keys struct {
 	GroupPrefix string
 }
 
-// keysOf returns the key selection for a kvstore.Group or kvstore.Prefix option. For any other option it returns
+// keysFromScanOption returns the key selection for a kvstore.Group or kvstore.Prefix option. For any other option it returns
 // the zero Keys, which Undo rejects.
-func keysOf(scope kvstore.ScanOption) Keys {
+func keysFromScanOption(scope kvstore.ScanOption) Keys {
 	call, _ := kvstore.CallOf([]kvstore.ScanOption{scope})
 	if name, ok := group.ParsePrefix(call.Prefix); ok {
 		return Keys{Group: new(kvstore.Group(name))}

@@ -67,10 +67,10 @@ func mayBeBelowQuorum(l coord.Level) bool {
 	return l != coord.Default && l != coord.Quorum && l != coord.All && l != coord.Strong
 }
 
-// noteRequest stops the client from choosing freely among a key's replicas if q's consistency level may be weaker
+// disableIfBelowQuorum stops the client from choosing freely among a key's replicas if q's consistency level may be weaker
 // than Quorum. Such requests rely on each key always going to the same replica. The restriction is brief after a
 // write, and permanent after a read.
-func (b *writeBundlingState) noteRequest(q *wire.Request) {
+func (b *writeBundlingState) disableIfBelowQuorum(q *wire.Request) {
 	isWeak := mayBeBelowQuorum(q.Level)
 	for i := range q.Entries {
 		isWeak = isWeak || mayBeBelowQuorum(q.Entries[i].Level)
@@ -160,7 +160,7 @@ func (t *task) runBundledIfPossible(q *wire.Request, attempt func(*route) error)
 	switch {
 	case q.Session != nil:
 	case q.Touch, q.Op == wire.Mutate && canAnyOwnerCoordinate(&q.RequestEntry):
-		mayBeHot := t.client.bundling.strongKeys.noteUse(t.token)
+		mayBeHot := t.client.bundling.strongKeys.recordKeyUse(t.token)
 		mayBundle = !mayBeHot
 	case q.Op == wire.Write:
 		mayBundle = canAnyOwnerCoordinate(&q.RequestEntry)

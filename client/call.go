@@ -142,7 +142,7 @@ func (t *task) sendAndReceive(r *route, q *wire.Request, p *wire.Reply) error {
 		return fmt.Errorf("%w: the call needs a version later than 0.2.0; upgrade %s, and any other member that is older",
 			errs.NotReady, r.Node)
 	}
-	t.client.bundling.noteRequest(q)
+	t.client.bundling.disableIfBelowQuorum(q)
 	if !q.Op.IsWrite() {
 		return t.roundTrip(r, q, p)
 	}
@@ -189,9 +189,9 @@ func (t *task) roundTrip(r *route, q *wire.Request, p *wire.Reply) error {
 	if a.transportErr != nil {
 		return t.noReplyError(k.routes[by], a.transportErr, mutates && errs.PeerMayHaveExecuted(a.transportErr))
 	}
-	k.routes[by].health.noteReply(now)
+	k.routes[by].health.recordReply(now)
 	for i := uint64(0); q.Op == wire.Get && a.Err == nil && i <= by; i++ {
-		k.routes[i].health.noteLatency(now, now-k.sentAt[i])
+		k.routes[i].health.recordLatency(now, now-k.sentAt[i])
 	}
 	*p = a.Reply
 	if p.Session != nil && session.ExistsInContext(t.ctx) {

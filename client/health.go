@@ -68,16 +68,16 @@ func (h *nodeHealth) isRecoveryProbeDue(now monotonicTime) bool {
 	return now-monotonicTime(h.lastSentAt.Load()) > trialInterval
 }
 
-// noteReply records that the node has responded.
-func (h *nodeHealth) noteReply(now monotonicTime) {
+// recordReply records that the node has responded.
+func (h *nodeHealth) recordReply(now monotonicTime) {
 	h.lastReplyAt.Store(int64(now))
 	if h.unresponsive.Load() {
 		h.unresponsive.Store(false)
 	}
 }
 
-// noteResult updates the circuit breaker with the result of a call.
-func (h *nodeHealth) noteResult(err error) {
+// updateCircuitBreaker updates the circuit breaker with the result of a call.
+func (h *nodeHealth) updateCircuitBreaker(err error) {
 	if isTransient(err) {
 		h.failures.Store(min(h.failures.Load()+1, maxFailures))
 	} else if h.failures.Load() != 0 {
@@ -85,8 +85,8 @@ func (h *nodeHealth) noteResult(err error) {
 	}
 }
 
-// noteLatency updates the node's average latency. took is how long a Get took, or has been waiting so far.
-func (h *nodeHealth) noteLatency(now monotonicTime, took time.Duration) {
+// recordLatency updates the node's average latency. took is how long a Get took, or has been waiting so far.
+func (h *nodeHealth) recordLatency(now monotonicTime, took time.Duration) {
 	since := float64(max(int64(now)-h.lastMeasuredAt.Swap(int64(now)), 0))
 	mean := h.meanLatency()
 	if mean != 0 {

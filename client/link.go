@@ -97,7 +97,7 @@ func (l *link) pollLayout(peer *transport.Peer) error {
 		} else {
 			l.route.clock.addReading(a.ClockReading, monotonicNow())
 		}
-		l.route.health.noteReply(monotonicNow())
+		l.route.health.recordReply(monotonicNow())
 		peer.Ping()
 	}
 }

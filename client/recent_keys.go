@@ -26,8 +26,8 @@ type recentKeys struct {
 	score atomic.Int32
 }
 
-// noteUse records a call on the key with the given hash, and reports whether the key may be hot.
-func (k *recentKeys) noteUse(hash uint64) (mayBeHot bool) {
+// recordKeyUse records a call on the key with the given hash, and reports whether the key may be hot.
+func (k *recentKeys) recordKeyUse(hash uint64) (mayBeHot bool) {
 	previous := k.hashes[hash%recentKeySlots].Swap(hash)
 	score := k.score.Load()
 	if previous == hash {

@@ -100,7 +100,7 @@ func (t *task) runWithRetries(attempt func(*route) error) error {
 		}
 		t.isRedirect = false
 		err = attempt(r)
-		r.health.noteResult(err)
+		r.health.updateCircuitBreaker(err)
 		if !isSafeToRetry(err) || n == maxAttempts || !r.Ready || t.deadline.Sub(run.Now()) < 2*pause {
 			return err
 		}

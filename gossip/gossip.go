@@ -192,7 +192,7 @@ func (g *Gossip) runGossipRound() {
 	if second := g.randomMember(first); second != nil {
 		g.ping(second, maxShortDigestBytes)
 	}
-	g.pingDead()
+	g.maybePingDeadMember()
 	g.pingSeeds()
 	for _, m := range g.probing {
 		if m.sentAt != g.clock.elapsed {
@@ -207,9 +207,9 @@ func (g *Gossip) runGossipRound() {
 	}
 }
 
-// pingDead occasionally pings a dead member, so that the sides of a healed network partition find each other. The
+// maybePingDeadMember occasionally pings a dead member, so that the sides of a healed network partition find each other. The
 // rate grows with the fraction of dead members.
-func (g *Gossip) pingDead() {
+func (g *Gossip) maybePingDeadMember() {
 	dead := g.countByState[Dead]
 	if dead == 0 || g.random.IntN(len(g.members)) >= dead {
 		return

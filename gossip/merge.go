@@ -56,7 +56,7 @@ func (g *Gossip) Step(now time.Time, msg []byte) []Message {
 	// Merging may raise this node's incarnation, which must appear in the reply's header. The header is therefore
 	// written last.
 	found := g.mergeAndAppendReply(nil, &h.from, h.kind)
-	g.noteSenderAlive(&h)
+	g.markSenderAliveOrProbe(&h)
 	var e entry
 	for entries.readEntry(&e) {
 		found = g.mergeAndAppendReply(found, &e, h.kind)
@@ -107,11 +107,11 @@ func (g *Gossip) adoptVersionFromDirectAck(h *header) {
 	}
 }
 
-// noteSenderAlive counts a message as a sign that its sender is alive, unless the message is stale.
+// markSenderAliveOrProbe counts a message as a sign that its sender is alive, unless the message is stale.
 //
 // If a ping's incarnation or address differs from this node's record of the sender, either the ping or the record
 // is wrong. The sender is then probed to find out which.
-func (g *Gossip) noteSenderAlive(h *header) {
+func (g *Gossip) markSenderAliveOrProbe(h *header) {
 	m := g.findMember(h.from.id)
 	switch {
 	case m == nil:

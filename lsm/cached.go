@@ -224,8 +224,8 @@ func (t *Tree) cacheNearbyRecords(v *version, f *tableFile, o *openTable, slot i
 // readBitIndex returns the position of a token in m.readBits.
 func (m *memTable) readBitIndex(token uint64) uint64 { return token >> 32 * m.numReadBits >> 32 }
 
-// noteRead marks token as read in the memtable's bitmap, so that the flush can put its record into the cache.
-func (m *memTable) noteRead(token uint64) {
+// markTokenRead marks token as read in the memtable's bitmap, so that the flush can put its record into the cache.
+func (m *memTable) markTokenRead(token uint64) {
 	if m.readBits.Load() == nil {
 		read := base.NewBits(m.numReadBits)
 		m.readBits.CompareAndSwap(nil, &read)

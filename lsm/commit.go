@@ -108,7 +108,7 @@ func (t *Tree) commitNext() (committed bool) {
 	} else {
 		committed = t.commitSynced()
 	}
-	t.noteLogBytes()
+	t.publishActiveLogBytes()
 	return committed
 }
 
@@ -189,12 +189,12 @@ func storesUserValue(g *wal.Group) bool {
 
 // activeMemtableSize returns the size of the active memtable, including everything logged so far.
 func (t *Tree) activeMemtableSize() int64 {
-	t.noteLogBytes()
+	t.publishActiveLogBytes()
 	return t.active.Load().size()
 }
 
-// noteLogBytes publishes the WAL size of the active memtable for other goroutines, which must not access t.log.
-func (t *Tree) noteLogBytes() {
+// publishActiveLogBytes publishes the WAL size of the active memtable for other goroutines, which must not access t.log.
+func (t *Tree) publishActiveLogBytes() {
 	m := t.active.Load()
 	m.logBytes.Store(m.earlierLogBytes + t.log.Bytes())
 }

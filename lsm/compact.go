@@ -581,7 +581,7 @@ func (t *Tree) mergeInto(out *runWriter, m *merger, j *compactionJob, keepAll bo
 		if n%yieldRecords == 0 {
 			p.yield()
 		}
-		p.noteRead(m.bytes)
+		p.paceAfterRead(m.bytes)
 		r := m.Record()
 		purged := !keepAll && t.canPurge(r, j.runs, false)
 		stripped := !keepAll && !purged && t.stripExpiredValue(r, expiredBefore)
@@ -590,7 +590,7 @@ func (t *Tree) mergeInto(out *runWriter, m *merger, j *compactionJob, keepAll bo
 			changed.add(r.Token, lo, hi)
 		}
 		if j.erasure != nil {
-			if err := j.erasure.noteRecord(r, m.bytes, purged); err != nil {
+			if err := j.erasure.trackProgressAndPace(r, m.bytes, purged); err != nil {
 				return err
 			}
 		}

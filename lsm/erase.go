@@ -254,9 +254,9 @@ func (e *erasure) ensureSpace(n int64) error {
 	return nil
 }
 
-// noteRecord updates the progress of Erase after a compaction has read n bytes to produce r, and pauses if
+// trackProgressAndPace updates the progress of Erase after a compaction has read n bytes to produce r, and pauses if
 // necessary. It returns an error if the compaction must stop.
-func (e *erasure) noteRecord(r *Record, n int, purged bool) error {
+func (e *erasure) trackProgressAndPace(r *Record, n int, purged bool) error {
 	if !purged && e.o.MustPurge != nil && e.o.MustPurge(r) {
 		e.unpurged++
 	}

@@ -205,10 +205,10 @@ func (t *Tree) flush(m, next *memTable) error {
 	}
 	t.flushed.Store(m.number)
 	i.Took = t.elapsed() - began
-	t.noteFlushRate(raw, i.Took-out.maxPauseTime())
+	t.updateFlushRate(raw, i.Took-out.maxPauseTime())
 	notifyListener(t.o.Logger, t.o.Events.Flushed, i)
 	t.stats.flushes.Add(1)
-	t.postponeIdle()
+	t.restartIdleTimer()
 	close(m.flushed)
 	t.releaseLog(next.firstSegment)
 	return nil

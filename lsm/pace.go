@@ -216,8 +216,8 @@ func (t *Tree) setMemtableLimit(previousWasFull bool) {
 	}
 }
 
-// noteFlushRate updates the moving average of the flush rate after a flush of n bytes.
-func (t *Tree) noteFlushRate(n int64, took time.Duration) {
+// updateFlushRate updates the moving average of the flush rate after a flush of n bytes.
+func (t *Tree) updateFlushRate(n int64, took time.Duration) {
 	if n < t.o.MemtableBytes/4 || took <= 0 {
 		return // The flush was too small for a useful measurement.
 	}
@@ -401,8 +401,8 @@ func (p *compactionPacer) yield() {
 	}
 }
 
-// noteRead accounts for bytes that the compaction has read, and sleeps if it is ahead of its rate.
-func (p *compactionPacer) noteRead(bytes int) {
+// paceAfterRead accounts for bytes that the compaction has read, and sleeps if it is ahead of its rate.
+func (p *compactionPacer) paceAfterRead(bytes int) {
 	p.bytes += bytes
 	if p.bytes < p.step {
 		return
@@ -562,7 +562,7 @@ func (t *Tree) noteWriteActivity(bytes uint64) {
 		t.activity.busySince = now
 	}
 	if now-t.activity.busySince < maxBusy {
-		t.postponeIdle()
+		t.restartIdleTimer()
 	}
 }
 
@@ -573,8 +573,8 @@ func (t *Tree) becomeIdle() {
 	wake(t.compactSignal)
 }
 
-// postponeIdle marks the tree as active and restarts the idle timer.
-func (t *Tree) postponeIdle() {
+// restartIdleTimer marks the tree as active and restarts the idle timer.
+func (t *Tree) restartIdleTimer() {
 	t.activity.idle.Store(false)
 	t.memory.SetMaxIdle(math.MaxInt64)
 	t.activity.timer.Reset(idleAfter)

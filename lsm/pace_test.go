@@ -100,7 +100,7 @@ func TestPacer(t *testing.T) {
 				if writing {
 					tree.stats.logBytes.Add(1)
 				}
-				p.noteRead(512 << 10)
+				p.paceAfterRead(512 << 10)
 			}
 			p.done()
 			require.Zero(t, tree.pacing.reading.Load())
@@ -271,9 +271,9 @@ func TestRegulate(t *testing.T) {
 		wake(tree.compactSignal) // of two compactors that looked, the one that saw less may have been the last
 		synctest.Wait()
 		require.Equal(t, tree.Metrics().TableBytes, tree.Metrics().DebtBytes)
-		tree.noteFlushRate(1<<20, time.Second)
+		tree.updateFlushRate(1<<20, time.Second)
 		require.Equal(t, uint64(1<<20), tree.pacing.flushRate.Load())
-		tree.noteFlushRate(1, time.Second)
+		tree.updateFlushRate(1, time.Second)
 		require.Equal(t, uint64(1<<20), tree.pacing.flushRate.Load(), "too little to tell")
 		for i := range 40 {
 			require.NoError(t, tree.Put(key(i), make([]byte, 16<<10)))
@@ -312,7 +312,7 @@ func TestYieldsToReaders(t *testing.T) {
 			tree.stats.logBytes.Add(c.logged)
 			tree.pacing.tablePressure.Store(math.Float64bits(c.pressure))
 			tree.space.refusingPuts.Store(c.tight)
-			p.noteRead(paceBytes)
+			p.paceAfterRead(paceBytes)
 			require.Equal(t, c.yields, tree.elapsed() > rateWindow, name)
 		})
 	}
@@ -345,7 +345,7 @@ func TestLargeCompactionFollowsTheWriteRate(t *testing.T) {
 			tree.stats.logBytes.Add(writeRate)
 			tree.pacing.tablePressure.Store(math.Float64bits(c.pressure))
 			began := time.Now()
-			p.noteRead(writeRate / 2)
+			p.paceAfterRead(writeRate / 2)
 			require.InDelta(t, c.want, 2*time.Since(began), float64(time.Millisecond), name)
 		})
 	}
@@ -389,7 +389,7 @@ func TestCompressedDebt(t *testing.T) {
 		time.Sleep(rateWindow)
 		for range raw / paceBytes {
 			tree.pacing.readers.reads[0].Add(busyReads)
-			p.noteRead(paceBytes)
+			p.paceAfterRead(paceBytes)
 		}
 		require.Greater(t, tree.elapsed(), maxPaceTime)
 		require.Less(t, tree.elapsed(), 10*maxPaceTime)
@@ -405,7 +405,7 @@ func TestPacerTakesShortSteps(t *testing.T) {
 		p := tree.newCompactionPacer(minPacedBytes)
 		pauses := func(bytes int) bool {
 			began := tree.elapsed()
-			p.noteRead(bytes)
+			p.paceAfterRead(bytes)
 			return tree.elapsed() > began
 		}
 		tree.stats.logBytes.Add(1)
@@ -500,7 +500,7 @@ func TestSurveyBreathes(t *testing.T) {
 		}
 		time.Sleep(idleAfter)
 		require.Zero(t, pause(), "at rest")
-		tree.postponeIdle()
+		tree.restartIdleTimer()
 		require.Equal(t, 15*time.Millisecond, pause())
 		require.NoError(t, tree.Put(key(0), nil))
 		require.NoError(t, tree.Flush())

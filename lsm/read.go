@@ -107,7 +107,7 @@ func (l *lookup) searchMemtables(t *Tree, v *version, token uint64, key []byte) 
 func (l *lookup) beginUserRead(t *Tree, v *version, token uint64, key []byte) {
 	t.pacing.readers.reads[l.slot].Add(1)
 	if m := l.searchMemtables(t, v, token, key); m != nil {
-		m.noteRead(token)
+		m.markTokenRead(token)
 	}
 }
 

@@ -129,7 +129,7 @@ func (t *Tree) Sample(ctx context.Context, want Sample) error {
 		s.sources = append(s.sources, newMemtableSource(view))
 	}
 	s.sources = append(s.sources, tables...)
-	listedShare, err := s.stratify()
+	listedShare, err := s.groupBlocksIntoStrata()
 	if err != nil {
 		return err
 	}
@@ -159,9 +159,9 @@ func (s *sampler) readAll() (err error) {
 	return err
 }
 
-// spreadOrder yields the numbers from 0 to n-1 in bit-reversed order, such as 0, 4, 2, 6, 1, 5, 3, 7. A caller that
+// bitReversedIndexes yields the numbers from 0 to n-1 in bit-reversed order, such as 0, 4, 2, 6, 1, 5, 3, 7. A caller that
 // stops early has thus seen numbers from all parts of the range.
-func spreadOrder(n int) iter.Seq[int] {
+func bitReversedIndexes(n int) iter.Seq[int] {
 	return func(yield func(int) bool) {
 		width := bits.Len(uint(n))
 		for counter := range uint(1) << width {
@@ -200,15 +200,15 @@ func (x *stratum) add(id blockID) {
 	}
 }
 
-// importance returns the weight that the stratum gets when the sampling budget is divided (Neyman allocation). The
+// budgetWeight returns the weight that the stratum gets when the sampling budget is divided (Neyman allocation). The
 // weight grows with the number of blocks and with their size, blockBytes.
-func (x *stratum) importance(blockBytes float64) float64 {
+func (x *stratum) budgetWeight(blockBytes float64) float64 {
 	return float64(x.count) * blockBytes * math.Sqrt(2*seekWork+blockBytes/bytesPerWork)
 }
 
-// stratify reads the table indexes and groups similar blocks into s.strata. If there is no time to read all of the
+// groupBlocksIntoStrata reads the table indexes and groups similar blocks into s.strata. If there is no time to read all of the
 // indexes, it reads evenly spread sections of them. It returns the fraction of all blocks that it has examined.
-func (s *sampler) stratify() (listedShare float64, err error) {
+func (s *sampler) groupBlocksIntoStrata() (listedShare float64, err error) {
 	total := 0
 	for i := range s.sources {
 		total += s.sources[i].estimatedBlocks()
@@ -225,7 +225,7 @@ func (s *sampler) stratify() (listedShare float64, err error) {
 	var blocks []table.BlockInfo
 	listed := 0
 	began := work.Now()
-	for i := range spreadOrder(len(sections)) {
+	for i := range bitReversedIndexes(len(sections)) {
 		took := work.Since(began)
 		if listedShare > 0 && (took > s.MaxTime/3 || (took > s.Time/3 && listed >= minSections)) {
 			return listedShare, nil
@@ -300,7 +300,7 @@ func classifyBlocks(blocks []table.BlockInfo) iter.Seq2[table.BlockInfo, int] {
 func (s *sampler) readStrata(listedShare float64) error {
 	s.readingBegan = work.Now()
 	slices.SortStableFunc(s.strata, func(a, b *stratum) int {
-		return cmp.Compare(a.importance(a.blockBytes), b.importance(b.blockBytes))
+		return cmp.Compare(a.budgetWeight(a.blockBytes), b.budgetWeight(b.blockBytes))
 	})
 	for i, x := range s.strata {
 		read, err := s.readStratum(x, s.strata[i+1:])
@@ -319,7 +319,7 @@ func (s *sampler) readStratum(x *stratum, later []*stratum) (read int, err error
 	blocksLeft := x.count
 	for _, other := range later {
 		blocksLeft += other.count
-		laterImportance += other.importance(other.blockBytes)
+		laterImportance += other.budgetWeight(other.blockBytes)
 	}
 	// Guarantee each stratum a minimum number of block reads, in proportion to its block count. The largest strata
 	// are sampled last, when the budget may already be used up.
@@ -327,7 +327,7 @@ func (s *sampler) readStratum(x *stratum, later []*stratum) (read int, err error
 	timeLeft := s.MaxTime - work.Since(s.began)
 	deadline := work.Now().Add(time.Duration(float64(timeLeft) * float64(x.count) / float64(blocksLeft)))
 	workBefore := s.workDone
-	for i := range spreadOrder(len(x.blocks)) {
+	for i := range bitReversedIndexes(len(x.blocks)) {
 		bytes, err := s.readBlock(x.blocks[i])
 		if err := cmp.Or(err, s.checkStopped()); err != nil {
 			return 0, err
@@ -337,20 +337,20 @@ func (s *sampler) readStratum(x *stratum, later []*stratum) (read int, err error
 		// reveals their true size, so a third of the budget is divided equally among the strata, whatever the
 		// estimates.
 		squaredBytes += float64(bytes) * float64(bytes)
-		importance := x.importance(max(x.blockBytes, math.Sqrt(squaredBytes/float64(read))))
+		importance := x.budgetWeight(max(x.blockBytes, math.Sqrt(squaredBytes/float64(read))))
 		share := (2*importance/(importance+laterImportance) + 1/float64(1+len(later))) / 3
 		spent := float64(s.workDone - workBefore)
-		if spent >= share*(spent+s.workLeft()) && (float64(read) >= minBlocks || work.Since(deadline) > 0) {
+		if spent >= share*(spent+s.remainingWorkBudget()) && (float64(read) >= minBlocks || work.Since(deadline) > 0) {
 			break
 		}
 	}
 	return read, nil
 }
 
-// workLeft returns how much more work the sample may do, where visiting one record is one unit. It converts the
+// remainingWorkBudget returns how much more work the sample may do, where visiting one record is one unit. It converts the
 // remaining time to work at the average speed so far. Time lost in a pause of the process thus reduces the budget
 // of all remaining strata, not only the current stratum.
-func (s *sampler) workLeft() float64 {
+func (s *sampler) remainingWorkBudget() float64 {
 	now := work.Now()
 	elapsed := now.Sub(s.began)
 	reading := now.Sub(s.readingBegan)

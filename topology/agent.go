@@ -216,7 +216,7 @@ func (a *Agent) Fenced() (callsBlocked bool) { return a.fenced }
 // agent fetches it.
 func (a *Agent) Heard(now time.Time, peerAddr string, peerEpoch uint64) Effects {
 	a.now = now
-	a.notePeerEpoch(peerAddr, peerEpoch)
+	a.fetchPeerEpochIfNewer(peerAddr, peerEpoch)
 	return a.takeEffects()
 }
 
@@ -277,7 +277,7 @@ func (a *Agent) handleMessageAsMember(m *message) {
 		a.learnEpochFromDelta(m)
 		return
 	}
-	a.notePeerEpoch(m.from.Addr, m.epoch)
+	a.fetchPeerEpochIfNewer(m.from.Addr, m.epoch)
 	from := cur.memberIndex(m.from)
 	if from < 0 || a.selfIndex < 0 {
 		if cur.Movable() {

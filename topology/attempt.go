@@ -61,7 +61,7 @@ func (a *Agent) tickPaxosAttempt() {
 // become owners immediately.
 func (a *Agent) askIfMembersHaveData() {
 	if a.checkHasData() {
-		a.noteClusterHasData()
+		a.recordClusterHasData()
 		return
 	}
 	a.attempt = &epochAttempt{
@@ -78,7 +78,7 @@ func (a *Agent) askIfMembersHaveData() {
 func (a *Agent) startPrepare(forJoin bool) {
 	if forJoin && a.blockCallsForJoin() {
 		a.attempt = nil
-		a.noteClusterHasData()
+		a.recordClusterHasData()
 		return
 	}
 	a.maxBallotRound = max(a.maxBallotRound, a.acceptor.promised.round) + 1
@@ -107,7 +107,7 @@ func (a *Agent) handleAttemptReply(from int, m *message) {
 		}
 		if m.flag {
 			a.attempt = nil
-			a.noteClusterHasData()
+			a.recordClusterHasData()
 			return
 		}
 		t.probed = t.probed.with(from)
@@ -119,7 +119,7 @@ func (a *Agent) handleAttemptReply(from int, m *message) {
 			return
 		}
 	case m.kind == kindReject && m.flag:
-		a.noteClusterHasData()
+		a.recordClusterHasData()
 		// The join assumed an empty cluster, but a member has data. Start a new ballot without that assumption.
 		// Simply giving up would leave other members blocking reads and writes, which they do until an epoch is
 		// decided.
@@ -174,7 +174,7 @@ func (a *Agent) buildProposal(forJoin bool) []byte {
 		}
 	}
 	if a.hasData {
-		a.noteClusterHasData()
+		a.recordClusterHasData()
 	}
 	var e *Epoch
 	var err error

@@ -139,7 +139,7 @@ func (a *Agent) handleBootstrapMessage(m *message) {
 		return
 	}
 	if m.kind == kindJoin || m.kind == kindRollCall || m.kind == kindRollCallReply {
-		a.noteBootstrapPeer(m)
+		a.recordBootstrapPeer(m)
 		return
 	}
 	from := slices.IndexFunc(f.voters, m.from.Is)

@@ -13,9 +13,9 @@ type epochFetch struct {
 	retryAt time.Time
 }
 
-// notePeerEpoch starts fetching from the peer at addr if that peer has a newer epoch. The new fetch replaces any
+// fetchPeerEpochIfNewer starts fetching from the peer at addr if that peer has a newer epoch. The new fetch replaces any
 // fetch from a peer that has stopped answering, because client calls may be waiting for the epoch.
-func (a *Agent) notePeerEpoch(addr string, epoch uint64) {
+func (a *Agent) fetchPeerEpochIfNewer(addr string, epoch uint64) {
 	if cur := a.Current(); cur == nil || epoch <= cur.Number {
 		return
 	}
@@ -80,7 +80,7 @@ func (a *Agent) learnReceivedEpochs(m *message) {
 	if a.Current().Number > before || len(m.epochs) == 0 {
 		a.fetch = epochFetch{}
 	}
-	a.notePeerEpoch(m.from.Addr, m.epoch)
+	a.fetchPeerEpochIfNewer(m.from.Addr, m.epoch)
 }
 
 // An epochEncodingCache caches the full and delta encodings of the newest epoch. They are computed on first use.

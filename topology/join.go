@@ -107,7 +107,7 @@ func (a *Agent) handleMessageAsJoiner(m *message) {
 	case kindRefused:
 		why := joinRefusalError(m.code, m.text)
 		upgrading := errors.Is(why, ErrHasData) && a.cfg.Upgraded != nil
-		if upgrading || errors.Is(why, ErrTooManyLost) || (errors.Is(why, ErrNameTaken) && a.noteNameTaken() < a.cfg.TakenFor) {
+		if upgrading || errors.Is(why, ErrTooManyLost) || (errors.Is(why, ErrNameTaken) && a.recordNameTakenRefusal() < a.cfg.TakenFor) {
 			a.join.denied = why
 			// The refusal may be temporary, so keep asking.
 			return
@@ -123,9 +123,9 @@ func (a *Agent) handleMessageAsJoiner(m *message) {
 // keeps retrying after such a refusal.
 func (a *Agent) Denied() (joinRefusal error) { return a.join.denied }
 
-// noteNameTaken records that the cluster has refused this node's join because its ID is in use (ErrNameTaken). It
+// recordNameTakenRefusal records that the cluster has refused this node's join because its ID is in use (ErrNameTaken). It
 // returns how long such refusals have continued.
-func (a *Agent) noteNameTaken() (refusedFor time.Duration) {
+func (a *Agent) recordNameTakenRefusal() (refusedFor time.Duration) {
 	t := &a.join.nameTaken
 	if a.now.Sub(t.lastRefusedAt) > 2*maxRetryDelay {
 		t.since = a.now
@@ -161,7 +161,7 @@ func (a *Agent) handleEpochsWhileJoining(m *message) {
 		}
 		a.join = joinState{}
 		a.fx.Joined = true
-		a.notePeerEpoch(m.from.Addr, m.epoch)
+		a.fetchPeerEpochIfNewer(m.from.Addr, m.epoch)
 	case m.epoch > j.pending[n-1].Number:
 		a.send(m.from.Addr, &message{kind: kindFetch, slot: j.pending[n-1].Number})
 	}
@@ -239,9 +239,9 @@ func (a *Agent) checkJoiner(m Member) error {
 	return err
 }
 
-// noteClusterHasData records that the cluster has data, so joins now require rebalancing. It refuses a waiting
+// recordClusterHasData records that the cluster has data, so joins now require rebalancing. It refuses a waiting
 // joiner if that node or a member runs a version that cannot rebalance.
-func (a *Agent) noteClusterHasData() {
+func (a *Agent) recordClusterHasData() {
 	a.hasData = true
 	a.joiners = slices.DeleteFunc(a.joiners, a.refuseJoinIfCannotRebalance)
 }

@@ -83,7 +83,7 @@ func (a *Agent) answerRollCall(m *message) {
 	case m.name != a.cfg.Name:
 	case m.from.Is(a.cfg.Self):
 		answer.setMaxEpochFormat(a.maxReadableFormat())
-		a.noteBootstrapPeer(answer)
+		a.recordBootstrapPeer(answer)
 	case cur != nil && cur.memberIndex(m.from) >= 0:
 		// The sender is a member, but has missed the announcement of the first epoch.
 		a.sendEpochsAfter(m.from.Addr, 0)
@@ -92,9 +92,9 @@ func (a *Agent) answerRollCall(m *message) {
 	}
 }
 
-// noteBootstrapPeer records a node that was discovered during bootstrap: the sender of a poll, a reply to a poll,
+// recordBootstrapPeer records a node that was discovered during bootstrap: the sender of a poll, a reply to a poll,
 // or a join request.
-func (a *Agent) noteBootstrapPeer(m *message) {
+func (a *Agent) recordBootstrapPeer(m *message) {
 	r := &a.bootstrap.rollCall
 	if m.name != a.cfg.Name || checkMember(m.from) != nil {
 		return

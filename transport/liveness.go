@@ -74,9 +74,9 @@ func (pc *peerConn) stallTimeout() time.Duration {
 	return max(pc.p.m.cfg.Limits.stallTimeout(), time.Duration(longest)-2*sweepInterval)
 }
 
-// noteBulkCall records the timeout of a call with a large message. On a slow link the transfer may take that long,
+// recordBulkCallTimeout records the timeout of a call with a large message. On a slow link the transfer may take that long,
 // and the connection must not be closed as stalled in the meantime.
-func (pc *peerConn) noteBulkCall(callTimeout time.Duration) {
+func (pc *peerConn) recordBulkCallTimeout(callTimeout time.Duration) {
 	for {
 		longest := pc.longestBulkTimeout.Load()
 		noted := pc.longestBulkTimeout.CompareAndSwap(longest, max(longest, int64(callTimeout)))
@@ -109,16 +109,16 @@ func (pc *peerConn) probeSilentConn() {
 	}
 }
 
-// A largeMessage records the size of the largest message that a connection has sent recently. It is used to tell a
+// A recentLargestMessage records the size of the largest message that a connection has sent recently. It is used to tell a
 // slow transfer from a dead connection.
-type largeMessage struct {
+type recentLargestMessage struct {
 	bytes   int
 	expires time.Time
 }
 
-func (pc *peerConn) noteLargeMessage(bytes int) {
+func (pc *peerConn) recordLargeMessageSize(bytes int) {
 	if last := pc.sentLarge.Load(); last == nil || bytes >= last.bytes || now().After(last.expires) {
-		pc.sentLarge.Store(&largeMessage{bytes, now().Add(pc.p.m.cfg.Limits.frameTimeout())})
+		pc.sentLarge.Store(&recentLargestMessage{bytes, now().Add(pc.p.m.cfg.Limits.frameTimeout())})
 	}
 }
 

@@ -152,8 +152,8 @@ func (m *Mux) removePeer(p *Peer) {
 	m.mu.order = order
 }
 
-// addInbound registers a connection that another endpoint dialed.
-func (m *Mux) addInbound(c Conn) {
+// addInboundConn registers a connection that another endpoint dialed.
+func (m *Mux) addInboundConn(c Conn) {
 	m.mu.Lock()
 	m.mu.inbound = append(m.mu.inbound, c)
 	if m.mu.leaving {
@@ -166,7 +166,7 @@ func (m *Mux) addInbound(c Conn) {
 	}
 }
 
-func (m *Mux) removeInbound(c Conn) {
+func (m *Mux) removeInboundConn(c Conn) {
 	if m.cfg.Departed != nil {
 		m.cfg.Departed(c)
 	}

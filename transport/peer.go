@@ -108,10 +108,10 @@ func (p *Peer) Call(op uint8, deadline time.Time, head, body []byte, c Completio
 		return nil
 	}
 	if len(head)+len(body) > readBufferBytes {
-		l.noteLargeMessage(len(head) + len(body))
+		l.recordLargeMessageSize(len(head) + len(body))
 	}
 	if p.isBulk {
-		l.noteBulkCall(remaining)
+		l.recordBulkCallTimeout(remaining)
 	}
 	s := newScratch()
 	s.b = append(appendCallHeader(s.b, op, remaining, id), head...)
@@ -247,7 +247,7 @@ type peerConn struct {
 	holdingWrites bool
 
 	silence   silenceState
-	sentLarge atomic.Pointer[largeMessage]
+	sentLarge atomic.Pointer[recentLargestMessage]
 	// longestBulkTimeout is the longest timeout, in nanoseconds, of any call with a large message since the
 	// connection was last idle.
 	longestBulkTimeout atomic.Int64

@@ -107,7 +107,7 @@ type inboundHandler struct {
 
 func (in *inboundHandler) Opened(c Conn) {
 	in.req.From = c.Remote()
-	in.m.addInbound(c)
+	in.m.addInboundConn(c)
 }
 
 func (in *inboundHandler) Receive(c Conn, msg []byte) {
@@ -146,7 +146,7 @@ func (in *inboundHandler) BatchEnd(c Conn) {
 	c.Flush()
 }
 
-func (in *inboundHandler) Closed(c Conn, _ error) { in.m.removeInbound(c) }
+func (in *inboundHandler) Closed(c Conn, _ error) { in.m.removeInboundConn(c) }
 
 // A scratchBuffer is a pooled buffer for assembling the start of a message before it is copied into a connection's
 // queue.

@@ -99,14 +99,14 @@ func (w *frameWriter) start(nc net.Conn) bool {
 	}
 	w.mu.nc = nc
 	if w.mu.frames > 0 {
-		w.wakeLocked()
+		w.wakeWriterGoroutineLocked()
 	}
 	return true
 }
 
-// wakeLocked hands the queued frames to the writer goroutine. No other goroutine may be writing (see mu.writing),
+// wakeWriterGoroutineLocked hands the queued frames to the writer goroutine. No other goroutine may be writing (see mu.writing),
 // or the send on the wake channel could block.
-func (w *frameWriter) wakeLocked() {
+func (w *frameWriter) wakeWriterGoroutineLocked() {
 	w.mu.writing = true
 	w.wake <- struct{}{}
 }
@@ -216,7 +216,7 @@ func (w *frameWriter) enqueueFrame(head, body []byte, queueOnly, canRetry bool) 
 	if w.coalescer.useHoldCredit() && len(w.mu.buf) < maxCoalesceBytes {
 		return true, nil
 	}
-	w.wakeLocked()
+	w.wakeWriterGoroutineLocked()
 	return false, nil
 }
 
@@ -236,7 +236,7 @@ func (w *frameWriter) resumeDelayedWrite() {
 	defer w.mu.Unlock()
 	w.mu.coalescing = false
 	if !w.mu.writing && w.mu.frames > 0 {
-		w.wakeLocked()
+		w.wakeWriterGoroutineLocked()
 	}
 }
 
@@ -249,7 +249,7 @@ func (w *frameWriter) flush() {
 		return
 	}
 	if w.direct == nil {
-		w.wakeLocked()
+		w.wakeWriterGoroutineLocked()
 		w.mu.Unlock()
 		return
 	}
@@ -267,7 +267,7 @@ func (w *frameWriter) flush() {
 		w.mu.writing = false
 		return
 	}
-	w.wakeLocked()
+	w.wakeWriterGoroutineLocked()
 }
 
 // run is the writer goroutine. It returns when the connection is closed.
@@ -379,7 +379,7 @@ func (w *frameWriter) close() {
 	w.mu.closed = true
 	w.updateClientMemoryUsageLocked()
 	if !w.mu.writing {
-		w.wakeLocked()
+		w.wakeWriterGoroutineLocked()
 	}
 }
 

@@ -22,7 +22,7 @@ func TestAMirrorNoticesSleep(t *testing.T) {
 		}
 		brief := kvstore.Item{Key: kvstore.Group("g").Key("brief"), Expires: time.Now().Add(time.Minute)}
 		m.storeEntry(&Event[int]{Event: kvstore.Event{Item: brief}}, nil)
-		m.noteCaughtUp(time.Now())
+		m.markCaughtUp(time.Now())
 		time.Sleep(time.Second)
 		require.Equal(t, time.Second, m.Age())
 		require.True(t, shows())
@@ -33,11 +33,11 @@ func TestAMirrorNoticesSleep(t *testing.T) {
 		before := time.Now()
 		time.Sleep(time.Second)
 		lead += time.Hour
-		m.noteCaughtUp(before)
+		m.markCaughtUp(before)
 		require.Equal(t, time.Hour+2*time.Second, m.Age(), "a proof from before the sleep is not recent")
 		require.False(t, shows())
 
-		m.noteCaughtUp(time.Now())
+		m.markCaughtUp(time.Now())
 		time.Sleep(time.Second)
 		require.Equal(t, time.Second, m.Age())
 		require.True(t, shows(), "the watch vouches for the value, so the wall clock was set ahead")

@@ -246,15 +246,15 @@ func (m *Mirror[T]) applyEvents(events iter.Seq2[Event[T], error]) error {
 			unconfirmed = nil
 			m.setFailed(nil)
 			m.setStale(nil)
-			m.noteCaughtUp(e.AsOf)
+			m.markCaughtUp(e.AsOf)
 		}
 	}
 	return errors.New("typed: the watch has ended without an error")
 }
 
-// noteCaughtUp records that the mirror reflects all writes up to asOf. It does nothing if the machine has been
+// markCaughtUp records that the mirror reflects all writes up to asOf. It does nothing if the machine has been
 // suspended since then, because the mirror's age would omit the time asleep.
-func (m *Mirror[T]) noteCaughtUp(asOf time.Time) {
+func (m *Mirror[T]) markCaughtUp(asOf time.Time) {
 	at, ok := m.clock.fromMonotonic(asOf.Sub(m.began))
 	if !ok {
 		return

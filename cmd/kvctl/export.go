@@ -57,7 +57,7 @@ ends in .gz is compressed. Writes during the export may or may not be in it.
 			items:  selected.scan(ctx, r, r, out, *level, ""),
 		}
 		if rediscopy.IsURL(name) {
-			target, err := redis.startCopy(ctx, name, r.options.Timeout)
+			target, err := redis.connectAndLimitMemory(ctx, name, r.options.Timeout)
 			if err != nil {
 				return err
 			}

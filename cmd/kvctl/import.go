@@ -187,7 +187,7 @@ func (im *importer) handleBatches(ctx context.Context, source iter.Seq2[records.
 		n := len(rec.Key) + len(rec.Value)
 		if len(batch) > 0 && (len(batch) == batchRecords || size+n > batchBytes) {
 			if err := handle(ctx, batch); err != nil {
-				return stoppedError(batch[0], err)
+				return importStoppedError(batch[0], err)
 			}
 			batch = nil
 			size = 0
@@ -197,14 +197,14 @@ func (im *importer) handleBatches(ctx context.Context, source iter.Seq2[records.
 	}
 	if len(batch) > 0 {
 		if err := handle(ctx, batch); err != nil {
-			return stoppedError(batch[0], err)
+			return importStoppedError(batch[0], err)
 		}
 	}
 	return cmp.Or(readErr, im.finalError())
 }
 
-// stoppedError returns the error for an import that failed at the given record.
-func stoppedError(at records.Record, cause error) error {
+// importStoppedError returns the error for an import that failed at the given record.
+func importStoppedError(at records.Record, cause error) error {
 	if at.Line == 0 {
 		return fmt.Errorf("the import is incomplete, and is safe to run again: %w", cause)
 	}
@@ -222,9 +222,9 @@ func (im *importer) finalError() error {
 			"a node that hung may yet store those over newer values, so import the file again when all members answer",
 			im.firstUnconfirmed.Line)
 	case im.denied:
-		return fmt.Errorf("%v: %w", im.refusedError(), client.ErrDenied)
+		return fmt.Errorf("%v: %w", im.refusedRecordsError(), client.ErrDenied)
 	case im.refused > 0:
-		return im.refusedError()
+		return im.refusedRecordsError()
 	}
 	return nil
 }
@@ -249,7 +249,7 @@ func (im *importer) summary() (jsonObject, string) {
 	return jsonObject{"imported": im.imported, "expired": im.expired, "refused": im.refused, "lines_left_out": im.skippedLines}, text
 }
 
-func (im *importer) refusedError() error {
+func (im *importer) refusedRecordsError() error {
 	were := "were"
 	rest := "all others were taken"
 	if im.skippedLines > 0 {
@@ -360,7 +360,7 @@ func (im *importer) tryBatch(ctx context.Context, batch []records.Record) (retry
 func (im *importer) putBatch(ctx context.Context, batch []records.Record) []error {
 	writes := make([]importWrite, len(batch))
 	if im.keepsSiblings {
-		im.findDuplicateValues(ctx, batch, writes)
+		im.planDuplicateReplacement(ctx, batch, writes)
 	}
 	var b kvstore.Batch
 	var sent []int
@@ -427,7 +427,7 @@ func (im *importer) putPermittedRecords(ctx context.Context, batch []records.Rec
 	return errs
 }
 
-// duplicateCheckBatchSize is the number of keys that findDuplicateValues reads at once. It is small because the
+// duplicateCheckBatchSize is the number of keys that planDuplicateReplacement reads at once. It is small because the
 // stored values may be far larger than the imported values.
 const duplicateCheckBatchSize = 64
 
@@ -441,10 +441,10 @@ type importWrite struct {
 	err      error
 }
 
-// findDuplicateValues reads the batch's keys and fills in writes, so that each record replaces any stored value
+// planDuplicateReplacement reads the batch's keys and fills in writes, so that each record replaces any stored value
 // that equals its own. In a cluster that keeps siblings, a retry or a second import would otherwise create
 // identical siblings. A record with Overwrites set replaces all values of its key.
-func (im *importer) findDuplicateValues(ctx context.Context, batch []records.Record, writes []importWrite) {
+func (im *importer) planDuplicateReplacement(ctx context.Context, batch []records.Record, writes []importWrite) {
 	later := map[[2]string]bool{}
 	overwritten := map[string]bool{}
 	for i, r := range slices.Backward(batch) {

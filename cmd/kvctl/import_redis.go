@@ -37,7 +37,7 @@ func addRedisSourceFlags(cmd *cobra.Command) *redisSource {
 
 // importFromRedis copies the keys of the Redis server at url. A dry run does not connect to the cluster.
 func (im *importer) importFromRedis(ctx context.Context, r *remote, url string, s *redisSource) error {
-	source, err := s.connection.startCopy(ctx, url, r.options.Timeout)
+	source, err := s.connection.connectAndLimitMemory(ctx, url, r.options.Timeout)
 	if err != nil {
 		return err
 	}

@@ -67,7 +67,7 @@ func rootCommand(out *output) *cobra.Command {
 		SilenceErrors: true, SilenceUsage: true, Version: currentBuildInfo().String(),
 	}
 	root.SetFlagErrorFunc(flagError)
-	root.PersistentFlags().VarP(newParsedFlag(&out.json, "table|json", parseOutput), "output", "o", "the output format (default table)")
+	root.PersistentFlags().VarP(newParsedFlag(&out.json, "table|json", parseOutputFormat), "output", "o", "the output format (default table)")
 	cobra.EnableCommandSorting = false
 	group := func(title string, commands ...func(*output) *cobra.Command) {
 		root.AddGroup(&cobra.Group{ID: title, Title: title + ":"})

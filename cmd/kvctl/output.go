@@ -31,7 +31,7 @@ type output struct {
 // A jsonObject is a command's result for -o json.
 type jsonObject = map[string]any
 
-func parseOutput(s string) (isJSON bool, err error) {
+func parseOutputFormat(s string) (isJSON bool, err error) {
 	if s != "table" && s != "json" {
 		return false, errors.New("use table or json; a file is named as an argument")
 	}

@@ -53,8 +53,8 @@ func addRedisFlags(cmd *cobra.Command) *redisFlags {
 	return r
 }
 
-// startCopy connects to the Redis server at url, and limits the memory of the process.
-func (r *redisFlags) startCopy(ctx context.Context, url string, timeout time.Duration) (*rediscopy.Client, error) {
+// connectAndLimitMemory connects to the Redis server at url, and limits the memory of the process.
+func (r *redisFlags) connectAndLimitMemory(ctx context.Context, url string, timeout time.Duration) (*rediscopy.Client, error) {
 	if err := setFlagsFromEnv(r.flags); err != nil {
 		return nil, err
 	}

@@ -50,8 +50,8 @@ func printRows[Row any](out *output, rows []Row, limit int, header string, forma
 	return out.printResult(nil, formatTable(table))
 }
 
-// printScope says on stderr what a report leaves out.
-func printScope(out *output, scope report.Scope) {
+// printReportOmissions says on stderr what a report leaves out.
+func printReportOmissions(out *output, scope report.Scope) {
 	for _, m := range scope.Missing {
 		text := fmt.Sprintf("member %s is missing from this report: %s", m.Node, strings.TrimPrefix(m.Reason, "kvstore: "))
 		out.printToStderr(jsonObject{"note": text, "missing": m.Node}, text)
@@ -91,7 +91,7 @@ func topCommand(out *output) *cobra.Command {
 		if err != nil {
 			return err
 		}
-		defer printScope(out, list.Scope)
+		defer printReportOmissions(out, list.Scope)
 		if len(list.Rows) == 0 {
 			out.notef("no calls in the last minute")
 		}
@@ -156,7 +156,7 @@ calls on the key, or for the caller's function. Calls are kept for up to an hour
 		if err != nil {
 			return err
 		}
-		defer printScope(out, list.Scope)
+		defer printReportOmissions(out, list.Scope)
 		if !out.json && limit() < math.MaxInt32 {
 			list.Rows = collapseFailures(list.Rows)
 		}
@@ -202,7 +202,7 @@ compression and replication.`,
 		if len(args) > 0 {
 			o.Prefix = args[0]
 		}
-		bar := usageBar{out: out}
+		bar := usageProgressBar{out: out}
 		o.Progress = bar.show
 		u, err := r.Usage(ctx, &o)
 		bar.end()
@@ -210,7 +210,7 @@ compression and replication.`,
 			return err
 		}
 		if u.Coverage <= 0 {
-			printScope(out, u.Scope)
+			printReportOmissions(out, u.Scope)
 			return exitf(exitRetry, "no member could read its data; try again when 'kvctl status' shows them ready")
 		}
 		defer printUsageSummary(out, &u, *largest)
@@ -256,16 +256,16 @@ func printUsageSummary(out *output, u *report.Usage, listedLargest bool) {
 	if u.Coverage < 1 {
 		out.notef("%.1f%% of the partitions are not counted, because none of their owners could read them", 100*(1-u.Coverage))
 	}
-	printScope(out, u.Scope)
+	printReportOmissions(out, u.Scope)
 }
 
-// A usageBar shows the progress of an exact count: as a bar on a terminal, and elsewhere as occasional notes.
-type usageBar struct {
+// A usageProgressBar shows the progress of an exact count: as a bar on a terminal, and elsewhere as occasional notes.
+type usageProgressBar struct {
 	out   *output
 	drawn bool
 }
 
-func (b *usageBar) show(done float64) {
+func (b *usageProgressBar) show(done float64) {
 	const width = 40
 	if b.out.json || !isTerminal(b.out.stderr) {
 		b.out.printProgress("%.0f%% counted so far", 100*done)
@@ -275,7 +275,7 @@ func (b *usageBar) show(done float64) {
 	fmt.Fprintf(b.out.stderr, "\r[%-*s] %3.0f%%", width, strings.Repeat("#", int(done*width)), 100*done)
 }
 
-func (b *usageBar) end() {
+func (b *usageProgressBar) end() {
 	if b.drawn {
 		fmt.Fprintln(b.out.stderr)
 	}

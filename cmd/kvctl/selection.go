@@ -147,14 +147,14 @@ func (s *selection) searchOmittedGroups(
 			return
 		}
 		if groupHasPrefix(it.Key, s.prefix) {
-			s.noteOmittedGroup(out, it.Key)
+			s.warnAboutOmittedGroup(out, it.Key)
 			return
 		}
 	}
 }
 
-// noteOmittedGroup tells the user that s.prefix has left out groups, with the group of key as an example.
-func (s *selection) noteOmittedGroup(out *output, key string) {
+// warnAboutOmittedGroup tells the user that s.prefix has left out groups, with the group of key as an example.
+func (s *selection) warnAboutOmittedGroup(out *output, key string) {
 	example, _, _ := kvstore.SplitKey(key)
 	out.notef("the keys of groups such as %q are left out; select them with --group-prefix %q", example, s.prefix)
 }

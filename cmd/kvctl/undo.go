@@ -70,7 +70,7 @@ Keys that have changed since are listed and skipped. It is safe to repeat.`,
 		}
 		isOmitted := func(u backup.Undone) bool { return !selected.inGroups() && !strings.HasPrefix(u.Key, selected.prefix) }
 		if i := slices.IndexFunc(done, isOmitted); i >= 0 {
-			selected.noteOmittedGroup(out, done[i].Key)
+			selected.warnAboutOmittedGroup(out, done[i].Key)
 			done = slices.DeleteFunc(done, isOmitted)
 		}
 		return cmp.Or(err, printUndoResults(out, selected.group, done, *dry))

@@ -224,7 +224,7 @@ func (c *conn) pollInput(wait time.Duration) error {
 		return os.ErrDeadlineExceeded
 	}
 	_ = c.socket.SetReadDeadline(time.Now().Add(wait))
-	return c.readBacklog()
+	return c.readIntoBacklog()
 }
 
 // reserveBacklog reserves memory for another read into the backlog and reports whether it succeeded. The first read
@@ -238,7 +238,7 @@ func (c *conn) reserveBacklog() bool {
 
 func (c *conn) isBacklogFull() bool { return c.backlog.Len()+inputBytes > maxBacklogBytes }
 
-func (c *conn) readBacklog() error {
+func (c *conn) readIntoBacklog() error {
 	c.backlog.Grow(inputBytes)
 	buf := c.backlog.AvailableBuffer()[:inputBytes]
 	n, err := c.stream.Read(buf)
@@ -305,7 +305,7 @@ func (c *conn) readAhead() {
 		c.server.budget.setWaitingForClient(&c.share, reserved)
 		if !reserved {
 			time.Sleep(budgetPollInterval)
-		} else if c.readBacklog() != nil {
+		} else if c.readIntoBacklog() != nil {
 			return
 		}
 	}

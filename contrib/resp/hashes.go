@@ -128,8 +128,8 @@ func (r *request) loadHash() (value, error) {
 	return v, cmp.Or(err, v.checkHash())
 }
 
-// hashReadCommand returns a handler that reads one hash and passes it to answer.
-func hashReadCommand(answer func(*request, value) error) func(*request) error {
+// newHashReadHandler returns a handler that reads one hash and passes it to answer.
+func newHashReadHandler(answer func(*request, value) error) func(*request) error {
 	return func(r *request) error {
 		hash, err := r.loadHash()
 		if err != nil {

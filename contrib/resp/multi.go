@@ -126,9 +126,9 @@ func execCommand(r *request) error {
 	return runAtomic(r)
 }
 
-// noteOutcome updates the transaction state after EXEC or WATCH. It is called for each command that ran outside the
+// updateAfterCommand updates the transaction state after EXEC or WATCH. It is called for each command that ran outside the
 // pipeline queue or failed before it could run.
-func (t *transaction) noteOutcome(r *request) {
+func (t *transaction) updateAfterCommand(r *request) {
 	switch _, refused := errors.AsType[replyError](r.err); {
 	case r.cmd == nil:
 	case r.cmd.name == "exec" && t.open:

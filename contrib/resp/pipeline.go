@@ -68,7 +68,7 @@ func (c *conn) dispatch(r *request) {
 	if r.err == nil && !c.ended {
 		c.runAlone(r)
 	}
-	c.tx.noteOutcome(r)
+	c.tx.updateAfterCommand(r)
 	c.finishRequests(r)
 	if c.quitting {
 		c.closeGracefully()
@@ -182,7 +182,7 @@ func (c *conn) finishRequests(done ...*request) {
 func (c *conn) appendReply(r *request) {
 	switch {
 	case r.err == nil:
-		c.noteReply(r, "")
+		c.trackRetryReplies(r, "")
 		for i := range r.parts {
 			c.appendPart(r, r.parts[i])
 			r.parts[i] = nil
@@ -194,7 +194,7 @@ func (c *conn) appendReply(r *request) {
 	default:
 		failure := r.clientErrorReply()
 		c.server.failures.Add(1)
-		c.noteReply(r, failure)
+		c.trackRetryReplies(r, failure)
 		c.out = redcon.AppendError(c.out, string(failure))
 	}
 	c.replies.bytes -= r.reservedBytes

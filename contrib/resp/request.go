@@ -183,8 +183,8 @@ func (r *request) growReply(n int) {
 	r.reply = slices.Grow(r.reply, n+maxHeaderBytes)
 }
 
-// setReplyTypeByte returns the first byte of an encoded setReply in the connection's protocol version.
-func (r *request) setReplyTypeByte() byte {
+// typeByteOfSetReply returns the first byte of an encoded setReply in the connection's protocol version.
+func (r *request) typeByteOfSetReply() byte {
 	if r.resp3 {
 		return '~'
 	}

@@ -80,8 +80,8 @@ type retryReplies struct {
 	hasWrite bool
 }
 
-// noteReply updates c.retryReplies before r's reply is appended to the output. failure is empty if r succeeded.
-func (c *conn) noteReply(r *request, failure replyError) {
+// trackRetryReplies updates c.retryReplies before r's reply is appended to the output. failure is empty if r succeeded.
+func (c *conn) trackRetryReplies(r *request, failure replyError) {
 	switch {
 	case r.cmd == nil || (!r.cmd.takesKeys() && failure == ""):
 	case strings.HasPrefix(string(failure), codeTryAgain):

@@ -50,8 +50,8 @@ func (e *setEdits) mutation() crdt.Mutation {
 	return m
 }
 
-// setSize returns the number of elements in a set, including pending edits.
-func (v *value) setSize() int {
+// elementCount returns the number of elements in a set, including pending edits.
+func (v *value) elementCount() int {
 	if v.edits == nil {
 		return v.state.Len()
 	}

@@ -155,7 +155,7 @@ func (c *setChange) readAndMutate() error {
 	_, typeErr := asSet(before)
 	if err == nil && c.add && !before.exists() && (!before.Expires.IsZero() || before.state.Kind() == crdt.MapKind) {
 		// Clients see the key as new, so it must not inherit an empty value's expiry or type.
-		err = r.deleteEmpty(before)
+		err = r.deleteEmptyValue(before)
 	}
 	if err = cmp.Or(err, typeErr); err != nil {
 		return err
@@ -167,13 +167,13 @@ func (c *setChange) readAndMutate() error {
 	after, err := r.mutateCRDT(r.key, m, asSet)
 	if err == nil && !after.exists() {
 		// If the delete fails, an empty set remains, which Redis clients do not see.
-		_ = r.deleteEmpty(after)
+		_ = r.deleteEmptyValue(after)
 	}
 	return err
 }
 
-// deleteEmpty deletes the empty set v. Elements that were added after v was read survive.
-func (r *request) deleteEmpty(v value) error {
+// deleteEmptyValue deletes the empty set v. Elements that were added after v was read survive.
+func (r *request) deleteEmptyValue(v value) error {
 	return r.server.db.Delete(r.ctx, r.key, r.server.opts.Write, kvstore.Replaces(v.Version))
 }
 
@@ -185,8 +185,8 @@ func asSet(v value) (crdt.State, error) {
 	return v.state, nil
 }
 
-// setReadCommand returns a handler that reads one set and passes it to answer.
-func setReadCommand(answer func(*request, value) error) func(*request) error {
+// newSetReadHandler returns a handler that reads one set and passes it to answer.
+func newSetReadHandler(answer func(*request, value) error) func(*request) error {
 	return func(r *request) error {
 		v, err := r.loadValue(r.key, r.readLevel())
 		_, typeErr := asSet(v)
@@ -198,7 +198,7 @@ func setReadCommand(answer func(*request, value) error) func(*request) error {
 }
 
 func smembers(r *request, set value) error { return r.answer(setReply(set.elements())) }
-func scard(r *request, set value) error    { return r.answer(set.setSize()) }
+func scard(r *request, set value) error    { return r.answer(set.elementCount()) }
 
 func sismember(r *request) error {
 	contains, err := r.loadMembership()
@@ -253,7 +253,7 @@ func sunion(r *request) error {
 	var all setReply
 	seen := map[string]bool{}
 	bytes := 0
-	err := r.forEachValue(r.stringArgsFrom(1), r.setReplyTypeByte(), func(v value) error {
+	err := r.forEachValue(r.stringArgsFrom(1), r.typeByteOfSetReply(), func(v value) error {
 		_, err := asSet(v)
 		for _, e := range v.elements() {
 			if !seen[e] {
@@ -275,7 +275,7 @@ func sunion(r *request) error {
 
 // intersectOrDiffCommand returns the handler for SINTER if intersect is true, and for SDIFF otherwise.
 func intersectOrDiffCommand(intersect bool) func(*request) error {
-	return setReadCommand(func(r *request, first value) error {
+	return newSetReadHandler(func(r *request, first value) error {
 		kept := first.elements()
 		bytes := 0
 		for _, e := range kept {
@@ -290,7 +290,7 @@ func intersectOrDiffCommand(intersect bool) func(*request) error {
 		if namedAgain := len(others) < len(r.args)-2; namedAgain && !intersect {
 			kept = nil
 		}
-		err := r.forEachValue(others, r.setReplyTypeByte(), func(v value) error {
+		err := r.forEachValue(others, r.typeByteOfSetReply(), func(v value) error {
 			_, err := asSet(v)
 			kept = slices.DeleteFunc(kept, func(e string) bool { return v.contains(e) != intersect })
 			return err

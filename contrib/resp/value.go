@@ -55,7 +55,7 @@ func (v *value) exists() bool {
 	case v.state.Kind() == crdt.MapKind:
 		return v.state.Len() > 0
 	}
-	return v.state.Kind() != crdt.SetKind || v.setSize() > 0
+	return v.state.Kind() != crdt.SetKind || v.elementCount() > 0
 }
 
 // isPlaceholder reports whether v is an empty value written by DB.Update, as opposed to an empty string stored by

@@ -105,7 +105,7 @@ func (f sharedFiles) findCredentialsProvider(configureSTS func(*sts.Options)) (a
 	if needsMetadata {
 		return nil, cmp.Or(err, errNoSource)
 	}
-	process.command = processCommand(configSource[config.SharedConfig](found))
+	process.command = credentialProcessCommand(configSource[config.SharedConfig](found))
 	return process.replaceSDKProvider(found.Credentials), err
 }
 

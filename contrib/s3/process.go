@@ -28,8 +28,8 @@ func (p *credentialProcess) replaceSDKProvider(source aws.CredentialsProvider) a
 	return source
 }
 
-// processCommand returns the credential_process at the end of a chain of source profiles.
-func processCommand(profile config.SharedConfig) string {
+// credentialProcessCommand returns the credential_process at the end of a chain of source profiles.
+func credentialProcessCommand(profile config.SharedConfig) string {
 	for profile.Source != nil {
 		profile = *profile.Source
 	}

@@ -102,16 +102,16 @@ func (b *Bucket) List(ctx context.Context, after string) (names []string, err er
 		}
 	}
 	if names == nil && after == "" && ctx.Err() == nil {
-		return nil, b.confirmEmpty()
+		return nil, b.verifyListingIsFromS3()
 	}
 	// Return the context's error, because minio-go ends a canceled listing without reporting an error.
 	return names, ctx.Err()
 }
 
-// confirmEmpty checks that an empty listing really came from S3, because minio-go parses any XML or HTML page as an
+// verifyListingIsFromS3 checks that an empty listing really came from S3, because minio-go parses any XML or HTML page as an
 // empty list. A real listing contains the bucket's name. The check cannot be canceled, because ListObjectsV2, the
 // only call that exposes that name, takes no context.
-func (b *Bucket) confirmEmpty() error {
+func (b *Bucket) verifyListingIsFromS3() error {
 	list, err := minio.Core{Client: b.client}.ListObjectsV2(b.name, b.prefix, "", "", "", 1)
 	if err == nil && list.Name == "" {
 		err = errors.New("the answer is no list of this bucket; check the endpoint")

@@ -22,7 +22,7 @@ func makeIndexWord(tag, uses uint64, r recordRef) uint64 {
 
 func useCount(w uint64) uint64 { return w >> usesShift & maxUses }
 
-// An index is a hash table with linear probing. All changes except noteUse require the shard's exclusive lock.
+// An index is a hash table with linear probing. All changes except incrementUseCount require the shard's exclusive lock.
 type index struct {
 	words []uint64
 	used  int
@@ -79,8 +79,8 @@ func (x *index) remove(i int) {
 	x.used--
 }
 
-// noteUse increments the use count of slot i if it still holds w. Readers may call it concurrently.
-func (x *index) noteUse(i int, w uint64) {
+// incrementUseCount increments the use count of slot i if it still holds w. Readers may call it concurrently.
+func (x *index) incrementUseCount(i int, w uint64) {
 	if useCount(w) < maxUses {
 		atomic.CompareAndSwapUint64(&x.words[i], w, w+1<<usesShift)
 	}

@@ -92,7 +92,7 @@ func (s *shard) get(hash, token uint64, key, dst, known []byte) (base.Record, bo
 		return base.Record{}, false
 	}
 	w := atomic.LoadUint64(&s.mu.index.words[i])
-	s.mu.index.noteUse(i, w)
+	s.mu.index.incrementUseCount(i, w)
 	r := decodeRecord(s.mu.segments.bytesAt(recordRef(w)))
 	r.Key = key
 	if len(known) > 0 && bytes.Equal(r.Value, known) {

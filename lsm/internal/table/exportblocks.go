@@ -223,7 +223,7 @@ func (w *Writer) AddBlock(b *Block) error {
 		w.endBlock()
 	}
 	for i := range b.all {
-		w.noteRecord(&b.all[i])
+		w.addToStatsAndFilter(&b.all[i])
 	}
 	w.lastKey = append(w.lastKey[:0], b.all[len(b.all)-1].Key...)
 	n := len(b.stored) - 1

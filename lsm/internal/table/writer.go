@@ -105,7 +105,7 @@ func (w *Writer) Add(r *base.Record) error {
 		w.endBlock()
 	}
 	w.block.add(r, &w.actors)
-	w.noteRecord(r)
+	w.addToStatsAndFilter(r)
 	w.lastKey = append(w.lastKey[:0], r.Key...)
 	return w.err
 }
@@ -127,8 +127,8 @@ func (w *Writer) validateNext(r *base.Record) error {
 	return nil
 }
 
-// noteRecord adds r to the table's statistics and to the filter's tokens.
-func (w *Writer) noteRecord(r *base.Record) {
+// addToStatsAndFilter adds r to the table's statistics and to the filter's tokens.
+func (w *Writer) addToStatsAndFilter(r *base.Record) {
 	w.meta.add(r)
 	if w.o.BitsPerKey >= 0 {
 		w.tokens.add(r.Token)

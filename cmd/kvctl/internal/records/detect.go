@@ -129,7 +129,7 @@ func (o *Options) fieldsForHeader(header []string) (names []string) {
 func (l *csvLayout) mapColumnsByName(above []sampleRow, header sampleRow, o *Options) error {
 	l.setHeader(header)
 	if len(above) > 0 {
-		l.noteOmission("the header is in line %d; what is above it is left out", header.firstLine)
+		l.recordIgnoredData("the header is in line %d; what is above it is left out", header.firstLine)
 	}
 	l.named = true
 	var unused []string
@@ -147,10 +147,10 @@ func (l *csvLayout) mapColumnsByName(above []sampleRow, header sampleRow, o *Opt
 		l.padded = l.padded || strings.Trim(cell, " ") != cell
 	}
 	if l.padded {
-		l.note("the header has blanks around its names, so blanks around cells are left out")
+		l.recordAssumption("the header has blanks around its names, so blanks around cells are left out")
 	}
 	if unused != nil {
-		l.noteOmission("the columns %.40q are left out%s", unused, renameAdvice(unused...))
+		l.recordIgnoredData("the columns %.40q are left out%s", unused, adviceForIgnoredFields(unused...))
 	}
 	return nil
 }
@@ -184,7 +184,7 @@ func (l *csvLayout) mapColumnsByPosition(rows []sampleRow, o *Options) error {
 		return fmt.Errorf("%s has more than two columns; choose those of the key and the value, as in %s",
 			shown, suggestFieldFlags(first.cells))
 	case wide && o.NoHeader:
-		l.note("%s has more than two columns; choose two, as in --key-field 1 --value-field 2", shown)
+		l.recordAssumption("%s has more than two columns; choose two, as in --key-field 1 --value-field 2", shown)
 	case o.Header:
 		l.setHeader(first)
 	case o.NoHeader:
@@ -193,10 +193,10 @@ func (l *csvLayout) mapColumnsByPosition(rows []sampleRow, o *Options) error {
 	case names > 0 && findHeaderRow(rows[names:], o) == 0:
 		return fmt.Errorf("line %d may be a header; say --header to begin there, or --no-header", rows[names].firstLine)
 	case wide:
-		l.note("%s is taken as data; if it is a header, choose two columns, as in %s; if not, give their numbers",
+		l.recordAssumption("%s is taken as data; if it is a header, choose two columns, as in %s; if not, give their numbers",
 			shown, suggestFieldFlags(first.cells))
 	default:
-		l.note("%s is taken as data; if it is a header, say --header", shown)
+		l.recordAssumption("%s is taken as data; if it is a header, say --header", shown)
 	}
 	return nil
 }
@@ -211,9 +211,9 @@ func suggestFieldFlags(header []string) string {
 	return fmt.Sprintf("--key-field %q --value-field %q", key, value)
 }
 
-// renameAdvice returns a hint to append to a warning about ignored fields, if any of their names looks like an
+// adviceForIgnoredFields returns a hint to append to a warning about ignored fields, if any of their names looks like an
 // expiry or a group.
-func renameAdvice(names ...string) (advice string) {
+func adviceForIgnoredFields(names ...string) (advice string) {
 	if slices.ContainsFunc(names, expiryName.MatchString) {
 		advice = ` (an expiry must be named "expires" or "ttl")`
 	}
@@ -229,10 +229,10 @@ func (l *csvLayout) setHeader(r sampleRow) {
 	l.minCells = countUsedCells(r.cells)
 }
 
-func (l *csvLayout) noteOmission(format string, a ...any) {
+func (l *csvLayout) recordIgnoredData(format string, a ...any) {
 	l.omissions = append(l.omissions, fmt.Sprintf(format, a...))
 }
 
-func (l *csvLayout) note(format string, a ...any) {
+func (l *csvLayout) recordAssumption(format string, a ...any) {
 	l.notes = append(l.notes, fmt.Sprintf(format, a...))
 }

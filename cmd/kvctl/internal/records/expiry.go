@@ -82,9 +82,9 @@ func (r *Reader) setExpiry(rec *Record, f rawFields) error {
 			r.scanner.warn(fmt.Sprintf("a %s of 0 is left out, so the record does not expire by it", field.name))
 			continue
 		case isForeignExpiry(field.name):
-			r.noteOnce("the field " + field.name + " is read as the record's expiry")
+			r.reportAssumptionOnce("the field " + field.name + " is read as the record's expiry")
 		case field.name == "ttl" && expires.Unix() > 0:
-			r.noteOnce("the ttl is read as the time at which the record expires; a number of over 20 years is a Unix time")
+			r.reportAssumptionOnce("the ttl is read as the time at which the record expires; a number of over 20 years is a Unix time")
 		}
 		used = field.name
 		rec.Expires = expires

@@ -128,7 +128,7 @@ func (r *jsonReader) parseObject(object []byte) ([]rawFields, error) {
 			field = "group"
 		case printed != nil && isItemMetadata(name.(string)):
 		case string(raw) != "null" && r.options.ValueField != wholeObject:
-			r.scanner.warn(fmt.Sprintf("the field %.40q is left out%s", name, renameAdvice(name.(string))))
+			r.scanner.warn(fmt.Sprintf("the field %.40q is left out%s", name, adviceForIgnoredFields(name.(string))))
 		}
 		if err := f.setJSON(field, raw); err != nil {
 			return nil, err

@@ -209,14 +209,14 @@ func (r *Reader) parseRecord(f rawFields) (Record, error) {
 		r.scanner.warn(fmt.Sprintf("the encoding %.40q is left out, and the value is stored as it is", encoding))
 	}
 	if f.has(ignoredExpiryField) {
-		r.noteOnce("--value-field . stores a ttl or other expiry as part of the value, so the record does not expire by it")
+		r.reportAssumptionOnce("--value-field . stores a ttl or other expiry as part of the value, so the record does not expire by it")
 	}
 	err = r.setExpiry(&rec, f)
 	return rec, err
 }
 
-// noteOnce reports an assumption about the current record, unless it was reported for an earlier one.
-func (r *Reader) noteOnce(note string) {
+// reportAssumptionOnce reports an assumption about the current record, unless it was reported for an earlier one.
+func (r *Reader) reportAssumptionOnce(note string) {
 	if !r.warned[note] {
 		r.warned[note] = true
 		r.options.Note(fmt.Sprintf("line %d: %s", r.scanner.firstLine, note))
@@ -232,9 +232,9 @@ func (r *Reader) reportWarnings() error {
 			return fmt.Errorf("%s; %s", warning, strictSuffix)
 		case r.warned[warning]:
 		case len(r.warned) < maxNotes || warning == missingNewlineWarning:
-			r.noteOnce(warning)
+			r.reportAssumptionOnce(warning)
 		default:
-			r.noteOnce(moreNotes)
+			r.reportAssumptionOnce(moreNotes)
 		}
 	}
 	return nil

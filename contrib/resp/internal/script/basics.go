@@ -229,7 +229,7 @@ func luaToNumber(f *frame) []any {
 	} else {
 		s := f.stringArg(1)
 		f.checkArg(base >= 2 && base <= 36, 2, "base out of range")
-		f.chargeScan(8 * len(s))
+		f.chargeStepsForBytes(8 * len(s))
 		n, ok = parseInBase(s, base)
 	}
 	if !ok {

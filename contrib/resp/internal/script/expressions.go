@@ -445,7 +445,7 @@ func (c *compiler) compileTableConstructor() expression {
 		elements--
 	}
 	return c.newCompoundExpression(func(f *frame) any {
-		t := f.newTable(roundedSize(elements), roundedSize(len(items)-elements))
+		t := f.newTable(roundUpTableSize(elements), roundUpTableSize(len(items)-elements))
 		batch := make([]any, 0, min(elements, constructorBatchSize))
 		stored := 0
 		for _, it := range items {
@@ -483,9 +483,9 @@ func (c *compiler) atFieldName() bool {
 	return next.kind == "="
 }
 
-// roundedSize rounds n up to four significant bits, the precision with which Lua stores the sizes of a table
+// roundUpTableSize rounds n up to four significant bits, the precision with which Lua stores the sizes of a table
 // constructor.
-func roundedSize(n int) int {
+func roundUpTableSize(n int) int {
 	unit := 1 << max(bits.Len(uint(n))-4, 0)
 	return (n + unit - 1) / unit * unit
 }

@@ -13,7 +13,7 @@ var quoter = strings.NewReplacer(`"`, `\"`, `\`, `\\`, "\n", "\\\n", "\r", `\r`,
 func stringFormat(f *frame) []any {
 	rest := f.stringArg(1)
 	b := stringBuilder{run: f.interpreter}
-	f.chargeScan(len(rest))
+	f.chargeStepsForBytes(len(rest))
 	for arg := 1; ; {
 		plain, after, found := strings.Cut(rest, "%")
 		b.add(plain)

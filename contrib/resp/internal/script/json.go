@@ -29,7 +29,7 @@ var jsonFunctions = nativeFunctions{
 		if len(d.text) > 1 && (d.text[0] == 0 || d.text[1] == 0) {
 			f.raiseAtCaller("JSON parser does not support UTF-16 or UTF-32")
 		}
-		f.chargeScan(4 * len(d.text))
+		f.chargeStepsForBytes(4 * len(d.text))
 		d.advance()
 		v := d.decode(1)
 		d.expect("T_END", "the end")

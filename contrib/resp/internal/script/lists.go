@@ -90,7 +90,7 @@ func tableRemove(f *frame) []any {
 	}
 	removed := f.getInt(t, at)
 	if last <= len(t.array) && !t.readOnly {
-		f.chargeScan(16 * (last - at))
+		f.chargeStepsForBytes(16 * (last - at))
 		copy(t.array[at-1:], t.array[at:last])
 		at = last
 	}

@@ -71,7 +71,7 @@ func truncateAtNUL(s string) string {
 
 func (r *interpreter) toNumber(v any) (n float64, ok bool) {
 	if s, isString := v.(string); isString {
-		r.chargeScan(8 * len(s))
+		r.chargeStepsForBytes(8 * len(s))
 		return parseNumber(s)
 	}
 	n, ok = v.(float64)
@@ -275,7 +275,7 @@ func (r *interpreter) less(a, b any, orEqual bool) bool {
 		}
 	case string:
 		if y, ok := b.(string); ok {
-			r.chargeScan(min(len(x), len(y)))
+			r.chargeStepsForBytes(min(len(x), len(y)))
 			return x < y || (orEqual && x == y)
 		}
 	}

@@ -165,7 +165,7 @@ func (m *matcher) matchBackReference(at, i int) int {
 		return -1
 	}
 	s := m.text[m.captures[i].start:m.captures[i].end]
-	m.chargeScan(len(s))
+	m.chargeStepsForBytes(len(s))
 	if !strings.HasPrefix(m.text[at:], s) {
 		return -1
 	}

@@ -71,7 +71,7 @@ var redisFunctions = nativeFunctions{
 	},
 	"status_reply": replyConstructor(func(f *frame, text string) any { return f.newTaggedTable("ok", text) }),
 	"error_reply": replyConstructor(func(f *frame, text string) any {
-		f.chargeScan(len(text))
+		f.chargeStepsForBytes(len(text))
 		code, message, found := strings.Cut(strings.TrimPrefix(truncateAtNUL(text), "-"), " ")
 		if !found {
 			message = code
@@ -87,7 +87,7 @@ var redisFunctions = nativeFunctions{
 		if isStringOrNumber(f.arg(1)) {
 			s = f.stringArg(1)
 		}
-		f.chargeScan(4*len(s) + 512)
+		f.chargeStepsForBytes(4*len(s) + 512)
 		return results(f.toLua(shaOf([]byte(s))))
 	},
 	"replicate_commands": func(*frame) []any { return results(true) },

@@ -199,8 +199,8 @@ func (f *frame) chargeStepAt(line int) {
 	f.chargeSteps(1)
 }
 
-// chargeScan charges the steps for scanning the given number of bytes.
-func (r *interpreter) chargeScan(bytes int) { r.chargeSteps(1 + bytes/64) }
+// chargeStepsForBytes charges the steps for scanning the given number of bytes.
+func (r *interpreter) chargeStepsForBytes(bytes int) { r.chargeSteps(1 + bytes/64) }
 
 // chargeMemory counts n objects of the given size towards the memory limit. Call it before allocating them.
 func (r *interpreter) chargeMemory(n, size int) {

@@ -94,7 +94,7 @@ func stringRep(f *frame) []any {
 // the pattern.
 func newMatcher(f *frame) *matcher {
 	m := &matcher{frame: f, text: f.stringArg(1), pattern: truncateAtNUL(f.stringArg(2))}
-	f.chargeScan(len(m.pattern))
+	f.chargeStepsForBytes(len(m.pattern))
 	return m
 }
 
@@ -106,10 +106,10 @@ func findOrMatch(f *frame, isFind bool) []any {
 		plain := f.stringArg(2)
 		i := strings.Index(m.text[from:], plain)
 		if i < 0 {
-			f.chargeScan(len(m.text) - from)
+			f.chargeStepsForBytes(len(m.text) - from)
 			return results(nil)
 		}
-		f.chargeScan(i + len(plain))
+		f.chargeStepsForBytes(i + len(plain))
 		return results(float64(from+i+1), float64(from+i+len(plain)))
 	}
 	m.pattern, m.anchored = strings.CutPrefix(m.pattern, "^")
