@@ -34,6 +34,7 @@ func TestWriteDecision(t *testing.T) {
 		"an Update was built on it":         {WriteAttemptSummary{State: Inquiring, InHistory: true, Outcome: Applied}, WriteReplicate},
 		"an Update has not seen it":         {WriteAttemptSummary{State: Inquiring, InHistory: true, Outcome: Lost}, WriteRetryAboveBallot},
 		"Updates keep superseding it":       {WriteAttemptSummary{State: Inquiring, InHistory: true, Outcome: Lost, BallotRetries: MaxBallotRetries}, WritePropose},
+		"its retries take too long":         {WriteAttemptSummary{State: Inquiring, InHistory: true, Outcome: Lost, TimeInConflict: maxBallotRetryTime}, WritePropose},
 		"a causal write has hidden which":   {WriteAttemptSummary{State: Inquiring, InHistory: true, Outcome: Unknown, Visibility: WasVisible}, WriteGiveUp},
 		"a put has replaced it":             {WriteAttemptSummary{State: Inquiring, InHistory: true, Outcome: Overwritten}, WriteTrace},
 		"and a majority had it before that": {WriteAttemptSummary{State: Inquiring, InHistory: true, Outcome: Overwritten, Visibility: WasVisible}, WriteReplicate},
