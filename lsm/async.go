@@ -37,8 +37,9 @@ func (t *Tree) applyAsync(batch []Record, w *writeWaiter) error {
 
 // appendAsync adds a batch to the WAL buffer and to the memtable, on the writer's goroutine.
 //
-// Invariant: the writer registers with the memtable before it buffers the batch, so the batch is logged in that
-// memtable's WAL segments or later ones. An earlier segment could be deleted before the memtable is flushed.
+// Invariant: the memtable is chosen before the batch is buffered, so the batch is logged in that memtable's WAL
+// segments or later ones. In the opposite order, the batch could be logged with memtable 1 but inserted into
+// memtable 2. Flushing memtable 1 would then delete the batch's only copy on disk.
 func (t *Tree) appendAsync(batch []Record) error {
 	m := t.beginMemtableWrite()
 	err := t.queue.Append(wal.Entry{Batch: batch, Applied: true})
@@ -91,7 +92,8 @@ func (t *Tree) awaitAsyncCommitGroup(linger *time.Timer) {
 	if t.closing.Load() {
 		return
 	}
-	// The SyncEvery timer starts with the first WAL write, so delaying that write would delay the sync.
+	// Under SyncEvery, do not wait for more batches while the sync timer is stopped. A WAL write starts that timer,
+	// so postponing the write would postpone the sync too.
 	delaysSync := t.sync.timer != nil && !t.sync.armed
 	if !t.severalWriters || delaysSync {
 		t.queue.Wait(!t.severalWriters)

@@ -134,8 +134,8 @@ func (t *Tree) resizeCache() {
 	defer t.cacheSizer.mu.Unlock()
 	held, _, _ := t.metadata.usage()
 	want := min(t.o.CacheBytes, max(t.o.tableMemory-(held+step-1)/step*step, 0))
-	// Shrink the cache at once, but grow it only if it gains more than one step or reaches its full size. Otherwise
-	// its capacity would oscillate.
+	// Always apply a decrease in capacity. Ignore a small increase, unless it restores the full CacheBytes.
+	// Otherwise the capacity would oscillate as indexes and filters are loaded and freed.
 	if want < t.cacheSizer.capacity || want > t.cacheSizer.capacity+step || (want == t.o.CacheBytes && want > t.cacheSizer.capacity) {
 		t.cacheSizer.capacity = want
 		t.cache.SetCapacity(want)

@@ -56,8 +56,8 @@ func emptyCacheInvalidationSet() cacheInvalidationSet {
 // maxInvalidatedTokens limits the length of cacheInvalidationSet.tokens. A longer list is replaced by one range.
 const maxInvalidatedTokens = 1 << 16
 
-// add adds token to the set. If the list is full, the set becomes the range from lo to hi, which must contain all
-// added tokens.
+// add adds token to the set. Beyond maxInvalidatedTokens, the set stops listing single tokens and covers the whole
+// range from lo to hi instead. That range must include every token that is added.
 func (s *cacheInvalidationSet) add(token, lo, hi uint64) {
 	switch {
 	case s.lo <= s.hi:
@@ -163,8 +163,9 @@ const (
 	// One in warmEvery reads of a frequently read table also caches the neighbouring records. This roughly doubles
 	// the average cost of a read. Doing it on every read would occupy all cores for seconds.
 	warmEvery = 16
-	// When records are larger than smallRecordBytes, a read finds fewer neighbouring records to cache. To make up
-	// for that, more reads cache their neighbours, up to one in warmLargeEvery.
+	// warmLargeEvery is the shortest interval, in table reads, at which a read also caches the neighbouring
+	// records. Tables with large records use intervals down to this one, because each read finds fewer neighbours
+	// there.
 	warmLargeEvery   = 4
 	smallRecordBytes = 128
 

@@ -361,8 +361,8 @@ type incrementalBackup struct {
 	Sharing
 	t   *Tree
 	dir string
-	// tables is the set of tables in the earlier backup. The key includes the content hash, because a tree that was
-	// restored from a copy reuses file numbers.
+	// tables is the set of tables in the earlier backup, identified by metadata that includes a content hash. A
+	// file number is not enough: after a restore, the tree may reuse the number for a different table.
 	tables map[table.Meta]bool
 }
 

@@ -121,9 +121,9 @@ func (t *Tree) moveTableToCold(r *run, f *tableFile) error {
 	return err
 }
 
-// makeColdDir creates the cold directory if the tree has no cold tables yet. Otherwise it only checks that the
-// directory exists. A missing directory then means that the volume is not mounted, and creating it would put tables
-// on the wrong volume.
+// makeColdDir prepares the cold directory for a new table. It creates the directory only if the tree has no cold
+// tables yet. If the tree has some, a missing directory is an error: the cold volume is not mounted, so a new
+// directory would be on the wrong volume.
 func (t *Tree) makeColdDir() error {
 	t.coldCreateLock <- struct{}{}
 	defer func() { <-t.coldCreateLock }()
@@ -144,8 +144,8 @@ func (t *Tree) hasColdTables() bool {
 	return slices.ContainsFunc(t.manifest.State().Tables, func(m manifest.Table) bool { return m.Cold })
 }
 
-// lockColdDir locks the cold directory. Otherwise a copy of this tree, which has the same identity, could delete our
-// tables as orphans.
+// lockColdDir locks the cold directory. A tree opened on a copy of the main directory would use the same cold
+// directory. Without the lock, that tree would delete our cold tables that its own manifest does not list.
 func (t *Tree) lockColdDir() (err error) {
 	if t.coldLock, err = t.o.FS.Lock(path.Join(t.cold, base.LockName)); err != nil {
 		return fmt.Errorf("lsm: locking %s: %w", t.cold, err)

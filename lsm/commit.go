@@ -41,8 +41,8 @@ func (t *Tree) logLoop() {
 		} else {
 			t.awaitSyncCommitGroup(&yields)
 		}
-		// Close closes the queue before it sets t.closing. If the queue is empty after the flag was seen, no write
-		// can follow.
+		// Read the flag before draining the queue. Close stops accepting writes before it sets the flag, so a queue
+		// that is found empty afterwards stays empty, and the loop can exit.
 		closing := t.closing.Load()
 		committed := t.commitNext()
 		drained := closing && !committed
@@ -79,8 +79,8 @@ func (t *Tree) closeLog() {
 	if t.failure() == nil {
 		t.beginFlushOnClose()
 	}
-	// Take the last entries from the queue, which Close or fail has already closed. It is empty unless the tree has
-	// failed.
+	// Take the writes that are still queued, in order to fail them. There are none unless the tree has failed. The
+	// queue is already closed, so no more can arrive.
 	t.queue.TakeGroup()
 	t.completeRemainingWrites(t.failure())
 	if t.sync.timer != nil {

@@ -445,9 +445,9 @@ func (t *Tree) finishCompaction(j *compactionJob, err error) {
 	}
 }
 
-// inputs returns the sorted runs that the job changes. A job for one key group (a set of adjacent keys) skips the
-// runs that have none of its keys. Otherwise each such job would add a useless dropped range for those runs to the
-// manifest.
+// inputs returns the sorted runs that the job changes. A job for one key group (a set of adjacent keys) omits runs
+// that have no key of the group. This keeps the manifest small, since hiding the compacted range in an input table
+// takes a manifest entry.
 func (j *compactionJob) inputs() ([]*run, error) {
 	if !j.keyGroupOnly {
 		return j.runs, nil
@@ -570,8 +570,9 @@ func (t *Tree) tableGCHorizons(runs []*run) (all []vclock.Dot) {
 	return all
 }
 
-// mergeInto writes the merged records to out. Unless keepAll is set, it purges dead records, strips expired values,
-// and adds the affected tokens to changed.
+// mergeInto writes the records from m to out. Unless keepAll is set, it omits purgeable records and drops the
+// values of expired ones. It collects the tokens of both kinds in the set changed, for eviction from the record
+// cache.
 func (t *Tree) mergeInto(out *runWriter, m *merger, j *compactionJob, keepAll bool, changed *cacheInvalidationSet, p *compactionPacer) error {
 	expiredBefore := t.expiredBefore()
 	for n := 1; m.Next(); n++ {

@@ -94,8 +94,8 @@ func (d *dropPlan) applyTo(v *version) {
 
 func (d *dropPlan) isEmpty() bool { return len(d.runs) == 0 && len(d.edit.ClearDamage) == 0 }
 
-// planDrop plans the removal of the token ranges in set. The caller holds t.editLock. Partly dropped runs are
-// replaced by new ones, which invalidates any compaction that is reading them.
+// planDrop plans the removal of the given token ranges. Applying the plan replaces every sorted run that loses
+// records, so a compaction that is reading such a run must discard its output. The caller holds t.editLock.
 func (t *Tree) planDrop(set base.Spans) *dropPlan {
 	d := &dropPlan{}
 	state := t.manifest.State()

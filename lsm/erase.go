@@ -17,15 +17,16 @@ import (
 const (
 	// erasePollInterval is how often Erase checks whether a compaction or a reader has released its tables.
 	erasePollInterval = 10*time.Millisecond + 41*time.Nanosecond
-	// maxEraseAttempts limits how often Erase compacts a chunk that still has a record to purge. A false positive
-	// in the Bloom filter of a newly flushed table can keep a record, so each attempt leaves about one in a hundred.
+	// maxEraseAttempts limits how often Erase compacts the same token range to get rid of records that must be
+	// purged. A compaction keeps a record if the Bloom filter of a newly flushed table matches its key. Because of
+	// false positives, about 1% of the records survive each attempt.
 	maxEraseAttempts = 8
 )
 
-// EraseOptions are the callbacks of Erase, which calls them on its own goroutine. Each may be nil.
+// EraseOptions holds the callbacks of Erase. They run on the goroutine that called Erase. Each may be nil.
 type EraseOptions struct {
-	// MustPurge reports whether a record must not remain, for example because it has expired. It does not allow any
-	// further purging. Erase fails if Options.Horizon keeps such a record.
+	// MustPurge reports whether a record must be gone after Erase, for example because it has expired. It is only a
+	// check: Options.Horizon still decides what may be purged. Erase fails if a selected record has to be kept.
 	MustPurge func(*Record) bool
 	// Progress receives the finished fraction of the work, and the name of the file, if any, whose removal Erase is
 	// waiting for.
@@ -85,11 +86,12 @@ type erasure struct {
 	unpurged     int    // number of records that the current job kept although MustPurge selects them
 }
 
-// replaceLog flushes the memtables and moves the WAL to files that never held an earlier record. It returns the lowest
-// number that such a file can have.
+// replaceLog flushes the memtables and switches the WAL to new segment files, since recycled files may still
+// contain old values. It returns the lowest file number that a new segment can have.
 func (e *erasure) replaceLog() (first uint64, err error) {
 	t := e.t
-	// Flush first, because an asynchronous WAL would write its buffered records to the new segment.
+	// Flush first. Under an asynchronous sync policy, values that must be erased may still be in the WAL buffer,
+	// and would otherwise end up in the new segment.
 	if err := t.flushAndReleaseLog(); err != nil {
 		return 0, err
 	}
@@ -136,8 +138,8 @@ func (e *erasure) rewriteSlice(slice int) error {
 	}
 }
 
-// trimSlice rewrites the tables of a keyspace slice that still contain dropped ranges. The compaction of a chunk only
-// hides its range in the tables that extend beyond it.
+// trimSlice rewrites the tables of a keyspace slice that still contain hidden records. For example, a compaction
+// that covers only part of a table marks that part as dropped, but leaves its bytes in the file.
 func (e *erasure) trimSlice(slice int) error {
 	firstNewTable := e.t.nextFile.Load()
 	planLocked := func(v *version) *compactionJob {
@@ -319,7 +321,8 @@ func (e *erasure) removeObsoleteFiles(dir string, firstNewSegment uint64) error 
 			}
 		}
 	}
-	// List again, because a corrupt table is renamed only when its last reader has left.
+	// List the directory again, to find tables that were quarantined during the wait. A corrupt table gets its
+	// quarantine suffix only after its last reader has finished.
 	names, err = t.o.FS.List(dir)
 	if err != nil {
 		return err

@@ -74,8 +74,8 @@ func (v *version) droppedFraction(f *tableFile) (share float64) {
 // The compaction picker assumes records of equal size, and would otherwise overestimate the space that tombstones
 // take.
 func (f *tableFile) sizeWeightedTombstoneCount() uint64 {
-	// Assume that no tombstone is larger than this. If keys are longer, the estimate is too low, and it is left to
-	// the periodic sampling of garbage to trigger a compaction.
+	// maxTombstoneBytes is the assumed maximum size of a tombstone. With longer keys, the space that tombstones
+	// take is underestimated. Periodic garbage sampling must then find them and trigger a compaction.
 	const maxTombstoneBytes = 256
 	meanRecord := f.RawBytes / max(f.Count, 1)
 	return f.Tombstones * maxTombstoneBytes / max(meanRecord, maxTombstoneBytes)

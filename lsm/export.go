@@ -74,8 +74,9 @@ func (t *Tree) appendBlocks(v *version, b Blocks, limit int) (_ Blocks, sent []*
 		share := int(float64(limit) * float64(r.bytes) / float64(all))
 		switch {
 		case len(sent) > 0:
-			// Raise this table's byte limit by 50%. Its blocks can be sent only if they reach the same end token as
-			// the first table's. With a strictly proportional limit, about half of the tables would fall short.
+			// Allow this table 50% more bytes than its proportional share. The first exported table has fixed the
+			// token range, and later tables are sent as blocks only if their share covers that whole range. Without
+			// the margin, about half of them would fall short.
 			share += share / 2
 		case len(files) > 1:
 			hi = files[1].MinToken - 1

@@ -53,8 +53,9 @@ func (t *Tree) flushAll(r *rotationRequest) error {
 	return t.awaitFlush(r.m, refused)
 }
 
-// awaitRunningFlush waits for the flushes in progress to finish at their normal pace. Freezing another memtable
-// first would make them run at full speed and slow down writers.
+// awaitRunningFlush waits until the memtables that are already frozen have been flushed. Call it before freezing
+// another memtable. A flush stops pausing when a second memtable is queued behind it, which would slow down
+// writers.
 func (t *Tree) awaitRunningFlush() error {
 	t.mu.Lock()
 	refused := t.mu.refused
@@ -334,7 +335,8 @@ func (b *pendingTable) finish(t *Tree) {
 		}
 	}
 	b.err = err
-	// The close is not deferred: after a panic, the waiter would use an incomplete table and obscure the cause.
+	// Do not defer this close. During a panic, it would wake the waiting goroutine, which would use the incomplete
+	// table and hide the original failure.
 	close(b.done)
 }
 
@@ -362,8 +364,8 @@ func (o *runWriter) write(r *Record) error {
 	return o.current.writer.Add(r)
 }
 
-// addBlock adds a block that another tree has exported. If the current table cannot store the block without
-// re-encoding it, addBlock starts a new table, unless the current table is still small.
+// addBlock adds a block that another tree has exported. If the block's encoding does not suit the current table,
+// addBlock normally starts a new table. While the current table is small, it re-encodes the block instead.
 func (o *runWriter) addBlock(e *table.ExportedBlocks, b *table.Block) error {
 	first := b.Records[0].Token
 	last := b.Records[len(b.Records)-1].Token

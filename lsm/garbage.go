@@ -292,9 +292,9 @@ func largestRun(runs []*run) *run {
 	return slices.MaxFunc(runs, func(a, b *run) int { return cmp.Compare(a.bytes, b.bytes) })
 }
 
-// toleratedGarbage returns how much garbage one of n keyspace slices may hold under write load, in bytes and as a
-// fraction of its size. The limits match those of regular compactions, so that ordinary overwrites trigger no extra
-// ones.
+// toleratedGarbage returns how much garbage a keyspace slice may hold under write load, in bytes and as a fraction
+// of its size. The tree has n slices. The compaction picker uses the same limits, so sampling causes no extra
+// compactions for ordinary overwrites.
 func (t *Tree) toleratedGarbage(runs []*run, n int) (bytes, share float64) {
 	var all, bottom uint64
 	for _, r := range runs {
@@ -335,9 +335,9 @@ func (m *sampleStats) add(other *sampleStats) {
 	m.added += other.added
 }
 
-// sampleSliceGarbage estimates the garbage in keyspace slice s, both with the memtables (all) and without them
-// (tables). It reads the memtables only if thorough is set. A busy tree can skip them, since it will soon flush
-// them or become idle.
+// sampleSliceGarbage estimates the garbage in keyspace slice s. The first result covers memtables and tables, and
+// the second covers tables only. Memtables are read only if thorough is set. A busy tree can skip its memtables,
+// since it will soon flush them or become idle.
 func (t *Tree) sampleSliceGarbage(v *version, s int, mems []memSample, thorough bool) (all, tables sampleStats, err error) {
 	runs := v.slices[s]
 	d := tokenDistribution{span: t.sliceSpan(s), runs: runs, mems: mems}

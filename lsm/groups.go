@@ -118,7 +118,8 @@ func (t *Tree) keyGroupsWorthCompacting() []keyGroupGarbage {
 	t.mu.Unlock()
 
 	due = slices.DeleteFunc(due, func(c keyGroupGarbage) bool {
-		// A range that is too large for one compaction is left to the regular garbage sampling.
+		// Skip a key group if rewriting it would cost more than its garbage justifies. Also skip a group that is
+		// too large for one compaction. The periodic garbage sampling covers those.
 		bytes := v.bytesIn(v.slices[t.sliceIndex(c.span.Lo)], c.span)
 		return int64(bytes) > rewritePerSkippedByte*c.skipped || t.needsChunking(bytes)
 	})

@@ -34,8 +34,9 @@ type spaceState struct {
 	shortfall atomic.Int64
 	// bytesToDelete estimates how many bytes of keys and values must be deleted before puts are accepted again.
 	bytesToDelete atomic.Int64
-	// lowSpaceAllowance is how many more bytes a nearly full volume accepts in records marked Owed. Tombstones
-	// cannot be purged until those records are stored.
+	// lowSpaceAllowance is how many more bytes a nearly full volume accepts in records that have Record.Owed set.
+	// The tombstone GC horizon cannot advance without these records, so refusing them would keep tombstones on
+	// disk.
 	lowSpaceAllowance atomic.Int64
 	// nextCheckAt schedules the next check of the free space. The check is due once this many bytes have been
 	// written to the WAL since Open.
@@ -202,8 +203,8 @@ func (t *Tree) checkSpaceNow() (forCompaction, slack int64) {
 	refusingPuts := slack < 0
 	t.space.shortfall.Store(-slack)
 	t.space.bytesToDelete.Store(v.bytesToDelete(-slack))
-	// Even a nearly full volume accepts some records marked Owed, because tombstones cannot be purged without them.
-	// They may use a fraction of the space that is left after flushes and compactions, since each byte is stored
+	// Set the allowance for records that tombstone GC is waiting for (Record.Owed), which even a nearly full volume
+	// accepts. They get only a fraction of the space that flushes and compactions leave, since each byte is stored
 	// several times.
 	t.space.lowSpaceAllowance.Store((free - forFlush - forCompaction) / spareDivisor)
 	spare := slack
@@ -340,8 +341,8 @@ func (t *Tree) releaseHeadroom() {
 }
 
 // releaseHeadroomForFlush frees the disk space reserved for compactions if that makes enough room to flush m. It
-// reports whether it freed the space. Compactions lose nothing by this: they cannot process the deletes in m before
-// the flush, and the space comes back when the flush releases m's WAL segments.
+// reports whether it freed the space. The flush has priority because compactions cannot process the deletes in m
+// until m is flushed. The space comes back when the flush releases m's WAL segments.
 func (t *Tree) releaseHeadroomForFlush(m *memTable) bool {
 	held := t.space.fileBytes.Load()
 	if held == 0 || t.freeBytes()+held < m.size() {

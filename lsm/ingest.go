@@ -128,8 +128,8 @@ func (t *Tree) assignIngestedTablesToRun(tables []*tableFile, excludedRuns []*ru
 		case into != nil:
 			f.Run = into.files[0].Run
 		case f.Level == compaction.Bottom && peers > 1:
-			// The bottom level already has two sorted runs, so put the table in level 1. Runs would pile up at the
-			// bottom, where their number triggers no compaction.
+			// The bottom level already has at least two sorted runs, so put the table in level 1. The number of
+			// bottom-level runs never triggers a compaction, so further runs would pile up there.
 			f.Level = 1
 		}
 	}

@@ -172,8 +172,8 @@ func (m *merger) Next() bool {
 	return true
 }
 
-// insert adds c to m.live, keeping it sorted. The search is linear from the end, because the cursor of a large run
-// usually belongs near there.
+// insert adds cursor c to m.live, which is sorted with the smallest record last. It searches linearly from the end.
+// Most records come from a large run, whose next record is usually among the smallest again.
 func (m *merger) insert(c cursor) {
 	r := c.Record()
 	i := len(m.live)

@@ -575,8 +575,8 @@ func (m *metadataCache) divideFilterMemoryLocked(r evictionRank, availableBytes 
 	for _, p := range m.mu.parts[r] {
 		if p.filterParts <= parts-minFilterRegrowth || (p.filterParts < parts && ample) {
 			m.evictLocked(p)
-			// Evict only one partly loaded Bloom filter per call. Reads of its table are slower until the filter is
-			// reloaded at the larger size.
+			// Stop after evicting one Bloom filter for reloading at a larger size. Reads of a table are slower
+			// until its filter is back, so the filters are enlarged one at a time.
 			break
 		}
 	}
@@ -630,9 +630,10 @@ func (g *rcuState) generation() uint64 { return g.flips.Load() }
 // hasGracePeriodPassed reports whether all readers that were active in the given generation have left. It advances
 // the phase if it can, and never blocks. It must not be called concurrently.
 func (g *rcuState) hasGracePeriodPassed(generation uint64) bool {
-	// Wait for two phase changes, each of which requires that the inactive phase has no readers. One change is not
-	// enough: a reader may load the phase before the change and increment its counter afterwards. A reader that
-	// increments even later cannot see the unpublished pointer.
+	// Readers count themselves in one of two sets of counters, chosen by the current phase. Switch the phase twice,
+	// each time only when the inactive set is zero, so that both sets get checked. Either set may count an old
+	// reader: a reader can load the phase, stall during a switch, and then increment the inactive set. A reader
+	// that increments after the check is harmless, because the pointer to be freed is already unpublished.
 	for g.flips.Load() < generation+2 {
 		other := (g.flips.Load() + 1) % 2
 		for i := range g.slots {

@@ -200,8 +200,8 @@ func (r *recovery) run() error {
 	coldByFile := state.ColdByFile()
 	made := r.tables
 	if !r.hasCheckpoint {
-		// Include the tables in the cold directory. This is skipped when restoring a checkpoint, which never has
-		// cold tables. Any found then were left by an earlier tree with the same identity.
+		// Count the tables in the cold directory as this tree's, unless a checkpoint is being restored. A
+		// checkpoint has no cold tables, so in that case they were left by an earlier tree with the same identity.
 		made = slices.Concat(r.tables, r.cold)
 	}
 	if state.LogFrom == 0 && slices.ContainsFunc(made, func(n uint64) bool { _, ok := coldByFile[n]; return !ok }) {
@@ -341,8 +341,8 @@ func (r *recovery) replay(extent wal.ExpectedBounds) error {
 		return r.spills.err
 	}
 	if bad := r.replayQueue.flush(); bad != nil && (err == nil || errors.Is(err, ErrCorrupt)) {
-		// Records are decoded in the background, so a decoding error may lie earlier in the WAL than the error from
-		// Replay.
+		// Report the decoding error, even if wal.Replay found corruption too. Decoding runs in the background and
+		// lags behind reading, so its error may concern an earlier part of the WAL.
 		err = bad
 		if n := r.replayQueue.corruptSegment(); found.Damaged == 0 || n < found.Damaged {
 			found.Damaged = n
@@ -728,9 +728,10 @@ func openOnFullVolume(open func(full bool) (*Tree, error), o *Options, dir strin
 // openWithoutWALSegment lets the tree open although a full volume prevents creating a WAL segment. If that is not
 // possible, it returns cause, the error from creating the segment.
 //
-// The possibly unsynced tail of the WAL must be durable before it becomes visible. It is rewritten in place now,
-// and again in the first group of the next segment. Even an empty group is rewritten if a memtable starts with it
-// (see startNewSegment).
+// The last records of the old WAL may be unsynced, and must be durable before readers see them. Their segments are
+// therefore rewritten in place. The records are also copied to the next segment, once there is space for it. The
+// rewrite is needed even without such records if a memtable starts with a commit group that may be unsynced (see
+// the invariant at startNewSegment).
 func (r *recovery) openWithoutWALSegment(from uint64, found wal.ReplayResult, cause error) error {
 	t := r.t
 	onlyLacksSpace := t.o.volumeFull && errors.Is(cause, ErrNoSpace) && t.log.Err() == nil
@@ -765,8 +766,8 @@ func (r *recovery) openWithoutWALSegment(from uint64, found wal.ReplayResult, ca
 }
 
 // applyRecoveredWALTail inserts the last recovered WAL records into m, after they were copied to m's WAL segment.
-// Compactions check the memtables before they purge a tombstone. Without this step, they could purge the tombstone
-// of a record that the next Open would replay.
+// While a record is in a memtable, compactions keep any tombstone that hides it. Otherwise the tombstone could be
+// purged, and the next Open would replay the copy and bring a deleted key back.
 func (t *Tree) applyRecoveredWALTail(m *memTable) {
 	for b := t.recoveredTail; len(b) > 0; {
 		r, n, err := base.DecodeRecord(b)

@@ -245,8 +245,8 @@ func (t *Tree) memtableFillTime(projectedFill time.Duration) time.Duration {
 }
 
 // isFlushLagging reports whether the flush of m, at the given progress from 0 to 1, is falling behind the writers.
-// A lagging flush stops yielding the CPU, because busy writers would starve it. A flush never counts as lagging
-// while writers are throttled, since it would then only take CPU from compactions.
+// A lagging flush stops yielding the CPU, because busy writers would starve it. While writers are throttled, the
+// result is false: a flush that kept the CPU would only slow down compactions.
 func (t *Tree) isFlushLagging(m *memTable, progress float64) bool {
 	if t.pacing.writers.rate.Load() != 0 {
 		return false
@@ -299,9 +299,9 @@ func (t *Tree) isFlushUrgent(m *memTable) bool {
 	return t.space.refusingPuts.Load() || (!t.hasWriters() && t.projectedMemtableFillTime() == 0)
 }
 
-// hasWriters reports whether there were writes since the last memtable rotation, or heavy writes just before it. An
-// empty memtable alone does not prove that writers have stopped. For example, rebalancing briefly blocks writes
-// before it calls DropRanges, and a flush at full speed would slow them down when they resume.
+// hasWriters reports whether there were writes since the last memtable rotation, or heavy writes just before it.
+// The second case covers writers that have only paused, as when rebalancing blocks them briefly before DropRanges.
+// Treating the tree as quiet would start a full-speed flush, which would slow down the writers when they resume.
 func (t *Tree) hasWriters() bool {
 	return t.active.Load().Count() > 0 || t.elapsed() < time.Duration(t.activity.busyUntil.Load())
 }
@@ -344,8 +344,8 @@ const (
 	// stepBytes is how much a compaction reads between chances to pause, which takes about 100 µs. A request may
 	// wait that long each time it needs a processor.
 	stepBytes = 64 << 10
-	// maxCatchUp limits the delay that a rate-limited compaction makes up for by skipping pauses, for example after
-	// it overslept.
+	// maxCatchUp is the most lost time that a rate-limited compaction tries to regain. If the compaction falls
+	// behind its schedule, for example by oversleeping, it skips pauses to catch up.
 	maxCatchUp = time.Millisecond
 	// maxTimeSlice is the longest that a compaction keeps the CPU to make up for time lost in its last yield.
 	maxTimeSlice = 2 * time.Millisecond
@@ -391,8 +391,8 @@ func (t *Tree) newCompactionPacer(bytes uint64) *compactionPacer {
 // done removes the compaction's unread bytes from the backlog. It must be called even if the compaction failed.
 func (p *compactionPacer) done() { p.t.pacing.reading.Add(-p.left) }
 
-// yield lets other goroutines run. After a slow yield, it does nothing for half as long as that yield took.
-// Otherwise busy writers would starve the compaction, and would later have to be throttled severely.
+// yield lets other goroutines run. If getting the CPU back takes time d, further calls do nothing for d/2, up to
+// maxTimeSlice. Otherwise busy writers would starve the compaction, and would later have to be throttled severely.
 func (p *compactionPacer) yield() {
 	if began := p.t.elapsed(); began >= p.nextYieldAt {
 		p.t.pacing.yielder.Yield()
@@ -417,8 +417,8 @@ func (p *compactionPacer) paceAfterRead(bytes int) {
 		projectedFill = t.projectedMemtableFillTime()
 	}
 	if projectedFill > 0 {
-		// The backlog is counted in compressed bytes but decremented by uncompressed bytes, so it reaches zero too
-		// early. Use at least this compaction's remaining input.
+		// The backlog is at least what this compaction has yet to read. The shared counter can show less, because
+		// compactions add their compressed input size to it but subtract the uncompressed bytes that they read.
 		debt = max(debt, p.raw)
 	}
 	rate := float64(max(debt, minPacedBytes)) / t.targetCompactionDuration(projectedFill).Seconds()
@@ -441,10 +441,10 @@ func (p *compactionPacer) paceAfterRead(bytes int) {
 	p.resumedAt = t.elapsed()
 }
 
-// stepDuration returns how long the compaction's current step should take, including its pause. Normally that
-// follows from rate, in bytes per second. The rate grows with the backlog, so in a large tree it can be much higher
-// than the writers require. While readers are busy, Options.Rest may therefore lengthen the step, but never so much
-// that the compaction falls behind the writers.
+// stepDuration returns how long the compaction's current step should take, including its pause. Normally that is
+// the step's size divided by rate, in bytes per second. In a large tree, the backlog can make this rate much higher
+// than the writers require. While readers are busy, Options.Rest may therefore slow the compaction, down to the
+// estimated rate that keeps up with the writers.
 func (p *compactionPacer) stepDuration(rate float64, projectedFill, worked time.Duration) time.Duration {
 	t := p.t
 	atRate := time.Duration(float64(p.bytes) / rate * float64(time.Second))
@@ -580,9 +580,9 @@ func (t *Tree) restartIdleTimer() {
 	t.activity.timer.Reset(idleAfter)
 }
 
-// A backlogAgeTracker measures how long due compactions have waited to start. Under sustained load the backlog is
-// never empty, so the tracker times one portion at a time. It notes the size of the backlog, and restarts once
-// compactions of that total size have begun.
+// A backlogAgeTracker measures how long due compactions have waited to start. It cannot simply time how long the
+// backlog has existed, because under sustained load there always is one. Instead, if 100 MB are due, it measures
+// until compactions of 100 MB have begun, and then starts over with what is due at that point.
 type backlogAgeTracker struct {
 	mu struct {
 		sync.Mutex

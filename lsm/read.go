@@ -18,8 +18,8 @@ import (
 // A lookup holds the state and buffers of one point read. A record found in a table aliases one of the two scratch
 // buffers, so the next table is read into the other.
 type lookup struct {
-	// slot selects the reference counters that this lookup uses. Lookups are pooled per core, so cores rarely share
-	// a slot.
+	// slot selects which shard of the tree's reader counts this lookup updates. Lookups are pooled per core, so
+	// cores rarely contend for a shard.
 	slot         int
 	scratch      [2]table.Scratch
 	copied       []byte // buffer for a value copied from the record cache

@@ -83,8 +83,8 @@ func (t *Tree) createFlushReserve() error {
 	return nil
 }
 
-// reserveGrowthStep is the margin added when a write has to enlarge the disk space reserved for flushes, so that
-// the next writes need not.
+// reserveGrowthStep is the extra space added whenever a write enlarges the disk reservation for flushes. It saves
+// the next few writes from enlarging the reservation again.
 const reserveGrowthStep = 64 << 10
 
 // ensureFlushReserveFor reserves enough disk space to flush a memtable of n bytes. It does nothing while the
@@ -122,8 +122,8 @@ func (t *Tree) extendFlushReserve(n, wanted int64) error {
 }
 
 // growFlushReserveInAdvance reserves more disk space for flushes in the background, so that writers need not wait
-// for the allocation. It does nothing on a nearly full volume. Even a failed allocation could take the space that
-// compactions need there.
+// for the allocation. It does not try on a nearly full volume, where an allocation could fail partway and keep the
+// space that compactions need.
 func (t *Tree) growFlushReserveInAdvance() {
 	n := t.active.Load().size()
 	if !t.isFlushReserveLow(n) {
@@ -153,9 +153,9 @@ func (t *Tree) prepareSegment() error {
 	return t.log.PrepareNextSegment()
 }
 
-// beginSegment starts a new WAL segment. If the disk space reserved for flushes has been released, the segment is
-// not preallocated, since it would take most of that space. beginSegment does not take t.reserve.lock, so that
-// commits never wait for I/O on the reserve file.
+// beginSegment starts a new WAL segment. It skips preallocation after a full volume has forced the release of the
+// space reserved for flushes, because a preallocated segment would take most of that space. It does not take
+// t.reserve.lock, so that commits never wait for I/O on the reserve file.
 func (t *Tree) beginSegment(group []byte) error {
 	if t.reserve.released.Load() {
 		return t.log.RotateWithoutPrealloc(group)

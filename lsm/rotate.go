@@ -182,8 +182,9 @@ func (t *Tree) rotate(memtableFull bool) error {
 	return nil
 }
 
-// noteMemtableFillTime records how long the active memtable took to fill, which sets the pace of its flush. A
-// memtable that is rotated early would have needed longer, so its time can only raise the recorded value.
+// noteMemtableFillTime records how long the active memtable took to fill, which sets the pace of its flush. If the
+// memtable is not full, its age is only a lower bound on that time, and is recorded only if it exceeds the previous
+// value.
 func (t *Tree) noteMemtableFillTime(memtableFull bool) {
 	now := t.elapsed()
 	took := int64(now - t.pacing.rotatedAt)

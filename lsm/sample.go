@@ -51,8 +51,8 @@ func (v *version) sampleMemtables() (all []memSample) {
 	return all
 }
 
-// countUpTo returns how many of the sample's tokens are at most token. It interpolates between them,
-// since the records that were not sampled lie there.
+// countUpTo returns how many sampled tokens are less than or equal to the given token. Between two sampled tokens,
+// the count is interpolated to account for the records that were not sampled.
 func (m *memSample) countUpTo(token uint64) float64 {
 	n := sort.Search(len(m.tokens), func(i int) bool { return m.tokens[i] > token })
 	if n == 0 || n == len(m.tokens) {
@@ -123,8 +123,8 @@ func (d *tokenDistribution) quantileSpan(i, n uint64) (base.Span, bool) {
 	return span, next > span.Lo
 }
 
-// chooseSample returns the token ranges of the n-th sample, and the ratio of the keyspace slice's size to the
-// sample's.
+// chooseSample returns the token ranges to read for the n-th garbage sample. Multiplying the sample's byte counts
+// by scale gives estimates for the whole keyspace slice.
 func (d *tokenDistribution) chooseSample(n int, thorough bool) (spans []base.Span, scale float64) {
 	// Only the tables decide the size of a sample, since memtables cost no I/O.
 	tables := tokenDistribution{span: d.span, runs: d.runs}
@@ -144,8 +144,8 @@ func (d *tokenDistribution) chooseSample(n int, thorough bool) (spans []base.Spa
 	// Each stratum (an equal share of the data) is divided into this many cells, of which one is sampled.
 	cells := (bytes + size - 1) / size
 	for i := range strata {
-		// Multiples of irrational numbers make the chosen position vary evenly, both from sample to sample and from
-		// stratum to stratum.
+		// Choose where to sample within this part of the data, as a fraction from 0 to 1. Multiples of irrational
+		// numbers spread the fractions evenly, both over successive samples and over the parts.
 		_, place := math.Modf(float64(n)*math.Phi + float64(i)*math.Sqrt2)
 		if span, ok := d.quantileSpan(i*cells+uint64(place*float64(cells)), strata*cells); ok {
 			spans = append(spans, span)

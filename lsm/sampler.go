@@ -14,9 +14,10 @@ import (
 	"example.com/kvstore/lsm/internal/table"
 )
 
-// This file draws a stratified sample of the blocks. Evenly spaced token ranges would miss or overweight key groups
-// and large values, which put much data into few tokens. The sampler first sorts the blocks into strata by what the
-// indexes say about them. Each stratum then gets a part of the budget, so a few unusual blocks are all read.
+// This file implements Tree.Sample. It samples blocks, because evenly spaced token ranges would miss or overweight
+// key groups and large values, which put much data into few tokens. The sampler first uses the table indexes to
+// form sets of similar blocks, called strata. Each stratum gets a share of the reads, so even rare kinds of blocks
+// are read.
 
 const (
 	// fullReadRecords is the record count up to which Tree.Sample reads the whole tree, however long that takes.
@@ -260,9 +261,9 @@ const (
 	blockClasses = sizeClasses * widthClasses * 2
 )
 
-// classifyBlocks yields each of a source's adjacent blocks with its class. The size on disk alone does not reveal a
-// large value that compresses well. But such a value has a block of its own, which spans fewer tokens than a block of
-// many records.
+// classifyBlocks yields each of the given consecutive blocks with a class number, which similar blocks share. The
+// class depends on the width of a block's token range as well as on its size on disk. The width reveals a large
+// value that compresses well: such a value is alone in its block, so the block spans few tokens.
 func classifyBlocks(blocks []table.BlockInfo) iter.Seq2[table.BlockInfo, int] {
 	groupClass := func(b table.BlockInfo) int {
 		if isWithinKeyGroup(b.Lo, b.Hi) {
@@ -286,7 +287,8 @@ func classifyBlocks(blocks []table.BlockInfo) iter.Seq2[table.BlockInfo, int] {
 			case tokens < meanWidth/2:
 				width = 1
 			}
-			// Squaring makes two classes for each doubling of the size.
+			// Classify the size on a logarithmic scale. Squaring it gives two classes for each doubling instead of
+			// one.
 			size := min(bits.Len64(b.Bytes*b.Bytes), sizeClasses-1)
 			if !yield(b, (group*widthClasses+width)*sizeClasses+size) {
 				return

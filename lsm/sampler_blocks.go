@@ -56,7 +56,8 @@ func (b *blockSource) estimatedBlocks() int {
 	return int(min(b.table.Count, b.table.RawBytes/fullBlockBytes+1))
 }
 
-// appendBlocks divides the source's blocks into equal parts, and appends those of one part to dst.
+// appendBlocks appends one section of the source's block list to dst. For example, part = 0 and parts = 4 select
+// the first quarter.
 func (b *blockSource) appendBlocks(dst []table.BlockInfo, part, parts int, scratch *table.Scratch) ([]table.BlockInfo, error) {
 	if b.table == nil {
 		n := len(b.blocks)
@@ -122,7 +123,8 @@ func (s *sampler) readBlock(id blockID) (blockBytes int, err error) {
 }
 
 // mergeIfNewest reports whether r, which comes from source, is the newest record of its key. If so, it merges the
-// key's other records into r. In a tie, the record that a lookup would find first wins.
+// key's other records into r. Of several equally new records, only the one that a lookup would find first counts as
+// the newest.
 func (s *sampler) mergeIfNewest(r *Record, source *blockSource) (bool, error) {
 	own := *r
 	passedSource := false

@@ -96,8 +96,9 @@ type tableFile struct {
 	walCopiesUntil uint64
 	// onlyPlainUserRecords is set if the table is known to have no causal or system records.
 	onlyPlainUserRecords bool
-	// purged is set if compacting this table again would probably drop no more tombstones. Such a table comes from
-	// a compaction of a whole keyspace slice, in which all records seemed old enough to purge.
+	// purged is set if compacting this table again would probably drop no more tombstones. The compaction that
+	// wrote the table read every run of its keyspace slice, and the estimated tombstone GC horizon had passed all
+	// of the table's records.
 	purged bool
 	// firstUnpurged is the first record that was too new to purge when the table was written. Once the tombstone GC
 	// horizon passes this record, the table may be worth compacting again.
@@ -198,9 +199,9 @@ func (t *Tree) retireVersion(v *version) {
 
 // freeVersionIfUnused releases the resources of a replaced version if it has no readers left.
 //
-// Invariant: once the version is replaced, an empty slot gains no reader. A reader that
-// registers late sees the newer version and does not use this one. The last reader to
-// leave therefore finds all slots empty.
+// Invariant: a replaced version gains no readers, so its reference counters can be checked one by one. A late
+// acquireVersion may still increment a counter, but then sees the newer version and releases this one unused.
+// Whoever releases the last reference therefore finds all counters at zero.
 func (t *Tree) freeVersionIfUnused(v *version) {
 	for i := range v.refs {
 		if v.refs[i].Load() != 0 {
@@ -448,9 +449,9 @@ func (t *Tree) describeRuns(v *version) [][]compaction.Run {
 // horizonSamples is the number of tokens at which sliceGCHorizon queries Options.Horizon.
 const horizonSamples = 64
 
-// sliceGCHorizon estimates the lowest tombstone GC horizon in a keyspace slice, so that compactions can keep newer
-// records apart from older ones. It samples tokens, and skips those without a horizon, which belong to other nodes.
-// To turn the separation off, as on a nearly full volume, it returns the highest possible value.
+// sliceGCHorizon estimates the lowest tombstone GC horizon in a keyspace slice by sampling tokens. Tokens without a
+// horizon belong to other nodes and are skipped. Compactions use the result to keep records above the horizon apart
+// from those below it. When that is not wanted, as on a nearly full volume, the result is the highest possible dot.
 func (t *Tree) sliceGCHorizon(slice int, runs []*run) vclock.Dot {
 	low := unknownDot
 	if t.o.Horizon == nil || len(runs) < 2 || t.space.refusingPuts.Load() {

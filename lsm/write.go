@@ -53,8 +53,8 @@ func (t *Tree) write(r Record) error {
 	for err == nil && !newer.IsZero() && defences.Restamp {
 		newer, err = t.writeWithNewTimestamp(newer.Stamp, &r, w)
 		if err != nil {
-			// The retry failed, but the first attempt was stored. That attempt only seemed to be hidden by a newer
-			// write, and may in fact be visible.
+			// The retry failed, but the first attempt was stored and may be visible. The check that prompted the
+			// retry can report a newer write where there is none, so the outcome is unknown.
 			err = fmt.Errorf("%w: %w", ErrUncertain, err)
 		}
 	}
@@ -356,8 +356,8 @@ func (v *version) newerDotInTables(t *Tree, r *Record, bound vclock.Dot) vclock.
 	defer t.lookups.Put(l)
 	defer func() { l.r = Record{} }()
 	// Try the cache first, because commits wait for this lookup and the writer has usually just read the key. If
-	// the cached record is no newer than r, neither are the tables. If it is newer, search the tables anyway: it
-	// may come from a concurrent write that arrived after r.
+	// the cached record is no newer than r, no table has a newer one. A newer cached record proves nothing about
+	// the tables, since it may come from a concurrent write that arrived after r.
 	l.r = *r
 	l.found = true
 	if l.searchCache(t, v, r.Token, r.Key) && dotIfNewer(l.r.Max, r).IsZero() {
