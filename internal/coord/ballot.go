@@ -106,8 +106,9 @@ func (c *Coordinator) runPaxosPrepare(ctx context.Context, b *ballot, f *QuorumF
 // hears only a majority, so it can miss a newer write that a minority holds. Proposing the older record again would
 // overwrite that write (rule: low-seal).
 //
-// Only writes with a timestamp between the record's and the ballot's are at risk. The read is skipped if that
-// interval is very short.
+// For example, if the record has timestamp 10 and the ballot is 20, a missed write at 15 would be overwritten. The
+// read is skipped if the record and the ballot are very close in time, because a write is unlikely to fall between
+// them.
 func (c *Coordinator) mergeMinorityWrites(ctx context.Context, b *ballot, found *paxos.PrepareResult, deadline time.Time) {
 	gap := vclock.StampTime(b.Ballot).Sub(vclock.StampTime(max(found.Max().Stamp, found.Horizon)))
 	live := slices.DeleteFunc(slices.Clone(b.targets), func(t cluster.Target) bool { return t.Down })

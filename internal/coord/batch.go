@@ -12,8 +12,8 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// These constants limit the size of a batch, the group of calls that share one Paxos ballot. The limits do not keep
-// out a call that is retrying a write.
+// These constants limit the size of a batch, the group of calls that share one Paxos ballot. A call that is
+// retrying a write may join even a full batch.
 const (
 	// maxBatchTime is how long a batch keeps adding calls' writes after its Paxos prepare. It must stay well below
 	// initialLease, the time for which the owners hold off competing ballots. Otherwise batches would run out of
@@ -38,8 +38,8 @@ type paxosBatch struct {
 	// A Paxos ballot number is a timestamp, normally the current time. usesLowestBallot is set if the batch writes
 	// no new value and uses the lowest possible number instead, so as not to supersede concurrent writes.
 	usesLowestBallot bool
-	// aheadOfClock is set if the Paxos ballot, a timestamp, was moved far enough into the future that it should
-	// exceed the timestamps of the writes in flight.
+	// aheadOfClock is set if the proposer picked a timestamp slightly in the future as its Paxos ballot, so that
+	// puts in flight are unlikely to supersede the ballot.
 	aheadOfClock bool
 	readOnly     bool                // no call in the batch can write
 	found        paxos.PrepareResult // the records that came with the promises
@@ -210,9 +210,9 @@ func (p *paxosPhaseRunner) appendBatchableCalls(calls []*strongCall) []*strongCa
 
 // nextCallLocked returns the next call that should choose its write, or nil if the batch should end.
 //
-// A full batch still takes calls that are retrying a write. Such a call learns from the stored value's header
-// whether its earlier attempt took effect. The header lists only each node's last write, so this batch will
-// overwrite that entry.
+// A call that is retrying a write may join even a full batch. The call must look for its receipt in the stored
+// value, to learn whether its earlier attempt took effect. The next batch would be too late: a value keeps one
+// receipt per node, so this batch's write replaces the call's receipt.
 func (b *paxosBatch) nextCallLocked() *strongCall {
 	for ; b.next < len(b.calls) && !b.cancelled; b.next++ {
 		c := b.calls[b.next]

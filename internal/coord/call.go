@@ -112,8 +112,8 @@ func (c *Coordinator) runWatchdog() {
 		}
 		s.asleep.Store(true)
 		if c.life.Calls.ActiveCalls() > 0 {
-			// Calls that began before asleep was set have not signalled the watchdog. Signal it on their behalf, or
-			// their deadlines would go unchecked.
+			// Keep the watchdog running while calls are in flight. A call signals only a sleeping watchdog, so
+			// calls that began while it was awake would otherwise have their deadlines go unchecked.
 			s.wake()
 		}
 		_, _ = run.Wait(c.life.Context(), run.Forever, s.alarm)

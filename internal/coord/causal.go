@@ -104,8 +104,9 @@ func (c *Coordinator) coordinateCausalWrite(ctx context.Context, v *cluster.View
 	}
 	who := w.from
 	if w.Mutation != nil {
-		// The key's queue has one entry per name, so give each node's CRDT mutations a name of their own. Otherwise
-		// a finished mutation would remove the entry that an Update from the same node has reserved for its retry.
+		// Queue a node's CRDT mutations under a different name than its Updates. An Update that has lost a race
+		// reserves a place in the key's queue for its retry. A mutation with the same name would remove that
+		// reservation when it finished.
 		who += " mutation"
 	}
 	began := run.Now()
@@ -274,8 +275,9 @@ type causalAttempt struct {
 	version            vclock.Version
 	record             replica.Record
 	// absorbedRetiredActors is set if the attempt was allowed to compact a CRDT counter, by moving the totals of
-	// former writers into this node's total. Only one owner may do that in each round of tombstone GC. The attempt
-	// must therefore be stored before the next round, or a second owner could add the same totals again.
+	// former writers into this node's total. The permission belongs to one owner, and lasts for one round of
+	// tombstone GC. If the attempt were stored in a later round, another owner could move the same totals, and they
+	// would count twice.
 	absorbedRetiredActors bool
 	// renewsDot is set if the attempt only assigns a new dot to a mutation that has already taken effect.
 	renewsDot bool
@@ -304,9 +306,9 @@ func (c *Coordinator) applyCausalWriteLocally(
 		return step, err
 	}
 	synced := make(chan error, 1)
-	// The store refuses client writes with old timestamps, which could resurrect deleted values. This record's old
-	// siblings are harmless, because they were just read from the same store. Label the record as anti-entropy data
-	// to skip that check. The precondition below checks the age of the new value.
+	// Label the record as anti-entropy data, so that the store accepts its old siblings. The store refuses old
+	// timestamps in client writes, because they could resurrect deleted values. These siblings cannot do so, since
+	// they were just read from the same store. The precondition below still checks the age of the new value.
 	local := &store.WriteBatch{
 		Records: []replica.KeyRecord{{Key: unsafeKeyBytes(w.Key), Record: step.record}},
 		Epoch:   v.Number,
@@ -418,9 +420,12 @@ func (c *Coordinator) awaitPendingBallot(ctx context.Context, v *cluster.View, w
 
 // newCausalDot returns the dot (timestamp and actor ID) for a causal write.
 //
-// Call it only after reading the local copy. A dot implies that the record includes all earlier writes of the same
-// actor, so a node that loses data takes a new actor ID. A dot issued before the read could still have the old ID,
-// although the record lacks the lost writes.
+// Call it only after reading the local copy. Otherwise writes could be lost:
+//
+//  1. The dot is issued with actor ID X.
+//  2. This node loses data, and therefore takes a new actor ID.
+//  3. The new record is built from the local copy, which lacks some of X's earlier writes.
+//  4. A dot covers all earlier writes of its actor, so other owners drop those writes as overwritten.
 func (c *Coordinator) newCausalDot(ctx context.Context, above uint64, deadline time.Time) (vclock.Dot, error) {
 	stamp, err := c.newTimestamp(ctx, above, deadline)
 	if err != nil {

@@ -122,9 +122,9 @@ func (b *paxosBatch) summarizeLocked(q *keyQueue) paxos.BatchSummary {
 			someAwait = true
 		}
 	}
-	// A write should not be sent after its caller's deadline (rule: not-late), so one expired call normally cancels
-	// the whole batch. On a busy key that could happen to every batch. The batch after a cancelled batch is
-	// therefore sent as long as any call still waits for it.
+	// Cancel the batch if one of its calls has timed out, because a write should not be sent after its caller's
+	// deadline (rule: not-late). On a busy key, every batch might contain a timed-out call. So after one
+	// cancellation, the next batch is sent as long as any call still waits for it.
 	facts.Cancelled = b.cancelled || !someAwait || (someLate && !b.uncancellable)
 	facts.CanUseLowBallot = !outcomeUnknown && b.replace == nil && q.lowBallots < maxLowBallots && defences.LowSeals
 	return facts
@@ -132,9 +132,10 @@ func (b *paxosBatch) summarizeLocked(q *keyQueue) paxos.BatchSummary {
 
 // markWritesSentLocked tells every queued call that the batch is being sent.
 //
-// Calls outside the batch need to know too. A call learns from the value's header whether its earlier attempt took
-// effect. The header lists only each node's last write (rule: receipts), so this batch may overwrite that entry.
-// The call must then report an unknown outcome instead of writing twice (TestCallThatSitsOutABatchLosesItsReceipt).
+// Calls outside the batch need to know too. A retrying call looks for its receipt in the stored value, to learn
+// whether its earlier attempt took effect (rule: receipts). A value keeps one receipt per node, so this batch may
+// replace the call's receipt. The call must report an unknown outcome in that case, instead of writing twice
+// (TestCallThatSitsOutABatchLosesItsReceipt).
 func (b *paxosBatch) markWritesSentLocked(q *keyQueue) {
 	b.sent = true
 	for _, call := range q.calls {

@@ -109,9 +109,9 @@ func (c *Coordinator) DeleteExpired(ctx context.Context, key string, read GetRes
 	got, err := runPaxosRead(func() *strongCall {
 		call := c.newStrongCall(ctx, OpGet, key, Quorum, deadline)
 		call.above = read.Dot.Stamp
-		// The delete's timestamp will be its Paxos ballot. For a last-writer-wins value, that timestamp should be
-		// as low as possible, so that the delete does not overwrite later puts. Marking the call as read-only
-		// selects the lowest ballot.
+		// For a last-writer-wins value, mark the call as read-only, which makes it use the lowest possible Paxos
+		// ballot. The ballot becomes the delete's timestamp, and a higher timestamp could overwrite puts that came
+		// after the expired value.
 		call.readOnly = !read.Causal
 		// If a later write replaces the key, it does not matter whether this delete took effect first. Report
 		// success in that case, instead of an unknown outcome.
@@ -132,9 +132,11 @@ func (c *Coordinator) DeleteExpired(ctx context.Context, key string, read GetRes
 // decideToDeleteIfExpired returns a decision that deletes the key's value if it has expired.
 //
 // For a causal value, the delete normally removes only the siblings that were read, so that concurrent writes
-// survive. The exception is a CRDT that is still stored next to the siblings from which it was merged. The CRDT
-// hides those siblings, so the delete overwrites the whole record to keep them from reappearing
-// (rule: replace-when-chosen).
+// survive.
+//
+// The delete overwrites the whole record if a Paxos write has merged siblings into a CRDT, and the original
+// siblings are still stored (rule: replace-when-chosen). Only the CRDT hides the originals from readers, so they
+// could reappear once it is deleted.
 func decideToDeleteIfExpired(prepared *paxos.PrepareResult, now time.Time) strongCallDecision {
 	d := decideToWriteNoValue(prepared.Set, now, nil)
 	if d.expire && !prepared.IsPlain() && !siblings.HasMergedSiblings(prepared.Set) {

@@ -84,9 +84,9 @@ func (c *Coordinator) tryCoordinatorsInTurn(
 			continue
 		}
 		began := run.Now()
-		// Candidates from index n on seemed to hang, and were moved to the end. Skip those that still hang, unless
-		// this is a causal write. Other calls are forwarded only because this node's clock is wrong, so they can
-		// fail fast and let the client try another node.
+		// A candidate that seemed to hang was moved to the end of the list for a second chance. If it still hangs,
+		// skip it, except for a causal write. Other calls are forwarded only because this node's clock is wrong, so
+		// they can fail fast and let the client try another node.
 		skip := i >= n && !w.Causal && c.cluster.ProbeTimesOut(ctx, t.Node)
 		switch {
 		case t.Down:

@@ -347,8 +347,9 @@ func (c *Coordinator) beginNextReadStep(
 // prepareRereadAfterNewerWrite prepares to read again after read repair found that an owner has a newer write. It fails if
 // the read's deadline has passed.
 //
-// A read asks only some owners, and could keep missing the newer write. If two attempts find the same outdated
-// record, the next attempt therefore asks only the owners that returned that record or answered its repair.
+// A read asks only some owners, so it could keep missing the owner with the newer write. That owner has answered
+// the read repair. So after finding the same outdated record twice, the read asks only the owners that answered the
+// repair or returned the record.
 func (r *readRetryState) prepareRereadAfterNewerWrite(ctx context.Context, targets []cluster.Target, out *readResult) error {
 	if out.Dot == r.lastOverwritten {
 		r.search = askedOthers
@@ -423,8 +424,10 @@ func (c *Coordinator) summarizeReadAttempt(
 }
 
 // isRecordCommitted reports whether a majority holds the record that was read, and no unfinished Paxos ballot can
-// undo the record. The result is false if the read took so long that an owner could have answered, lost its copy,
-// and returned to service in the meantime.
+// undo the record.
+//
+// The result is false after a very slow read, whose first answers may be out of date. An owner could have answered,
+// lost its copy, and returned to service without the record.
 //
 // During a partition move, ballots at the new owners are ignored, because every ballot also needs a majority of the
 // old owners.

@@ -134,8 +134,8 @@ func (c *Coordinator) MutateCausal(ctx context.Context, w Write, priorRead repli
 	return c.mutateCausal(ctx, &w)
 }
 
-// mutateCausal implements MutateCausal. It copies original itself, which keeps that large struct off the stack of
-// mutations that go through Paxos instead.
+// mutateCausal implements MutateCausal. It takes a pointer and makes its own copy of the Write, which is large. A
+// copy in the caller would enlarge the stack even for mutations that use Paxos.
 func (c *Coordinator) mutateCausal(ctx context.Context, original *Write) (replica.Record, error) {
 	w := *original
 	w.Op = OpUpdate
@@ -246,12 +246,15 @@ func assignNewDotToMutation(w *Write, set vclock.Set, now time.Time, newDot dotI
 		// attempt, so its old total is unreliable. Give up.
 		return vclock.Sibling{}, errOutcomeUnknown
 	}
-	// A concurrent put may have erased other mutations from this node. Their callers look in the CRDT's version
-	// vector to learn the outcome. The new dot will cover those mutations there, so the callers could wrongly
-	// report success.
+	// Keep other mutations from wrongly reporting success:
 	//
-	// Nothing is missing if the CRDT already has a write that this node made after the put. Otherwise record the
-	// put in the CRDT's context, which makes those callers report an unknown outcome.
+	//  1. A concurrent put erases another mutation, M, from this node.
+	//  2. The new dot enters the CRDT's version vector, where it covers this node's earlier dots, including M's.
+	//  3. M's caller finds M's dot covered, and concludes that M took effect.
+	//
+	// Recording the put in the CRDT's context makes M's caller report an unknown outcome instead. This is
+	// unnecessary if the CRDT already has a write that this node made after the put, because no mutation is missing
+	// in that case.
 	hasAll := state.Context().Contains(vclock.Dot{Stamp: set.Floor.Stamp + 1, Actor: dot.Actor})
 	if !hasAll {
 		state = state.See(set.History)
@@ -274,8 +277,8 @@ func (c *Coordinator) buildMutatedSibling(dst []byte, w *Write, set vclock.Set, 
 		return next, err
 	}
 	if next.Tombstone {
-		// The tombstone of an emptied set or map records which items were removed, and a new tombstone must keep
-		// that information. A removal through Paxos is exempt, because it leaves the old tombstone in place.
+		// If the key holds the tombstone of an emptied set or map, carry its record of removed items over to the
+		// new tombstone. A removal through Paxos need not do so, because it leaves the old tombstone in place.
 		keepsEarlier := !next.Dot.Strong() && slices.ContainsFunc(set.Siblings, siblings.IsTombstoneOfEmptiedCollection)
 		switch {
 		case len(alive) == 0 && !keepsEarlier:
@@ -375,9 +378,9 @@ func convertNumberToCounterAndApply(dst []byte, w *Write, number int64, seen vcl
 		return vclock.Sibling{}, fmt.Errorf("%w: key %s has a plain number; to make it a counter, add to it once at the level quorum",
 			errs.WrongType, group.Quote(w.Key))
 	}
-	// Start the counter with an increment by number. Give that increment the request ID (idempotency key) that the
-	// Redis server uses, so that a concurrent conversion does not add the number twice. The increment needs its own
-	// dot, because w.Mutation may have a request ID too.
+	// Create the counter by adding the stored number to an empty counter. The Redis server may convert the same
+	// value concurrently, so use the same idempotency key as it does, and the number counts only once. The addition
+	// needs its own dot, because the caller's mutation may have an idempotency key too.
 	start := crdt.Mutation{Kind: crdt.CounterKind, Delta: number, Request: "\x00" + strconv.FormatInt(number, 10)}
 	counter, err := crdt.State{}.Apply(start, paxos.WriteIDForBallot(dot.Stamp-1))
 	if err == nil {

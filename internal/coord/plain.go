@@ -112,9 +112,8 @@ func (c *Coordinator) sendPlainWrite(
 	}
 	switch {
 	case w.state == paxos.Tracing:
-		// The purpose of this attempt is to collect the owners' rejections, which say whether readers could have
-		// seen the write. A rejection from an owner in heard would be counted as an acknowledgement, so clear that
-		// mask.
+		// This attempt collects the owners' rejections, which say whether readers could have seen the write. Forget
+		// which owners answered earlier attempts, or their rejections would be counted as acknowledgements.
 		heard = 0
 	case paxos.RetryClassOf(w.sent.Dot) == paxos.Final:
 		heard = math.MaxUint64
@@ -248,8 +247,8 @@ func PlainVersion(d vclock.Dot) vclock.Version { return vclock.Version{Past: vcl
 // chooseRetryClass classifies a last-writer-wins write by whether it needs a majority, and whether a retry may
 // still raise its timestamp.
 //
-// A write's timestamp must exceed that of every write that completed before the call. Once a quorum has answered
-// earlier attempts, all those writes are known, so the next timestamp is final.
+// A write needs a higher timestamp than every write that completed before the call began. Quorums overlap, so the
+// answers of any quorum reveal those writes. Once a quorum has answered, the next timestamp is therefore final.
 func chooseRetryClass(needsMajority, quorumHasAnswered bool) paxos.RetryClass {
 	switch {
 	case !needsMajority:

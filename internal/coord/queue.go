@@ -148,8 +148,8 @@ func (c *strongCall) awaitTurn() (ended bool, err error) {
 // nextActiveCallLocked returns the call that takes charge of the queue next: a completed call that is still queued,
 // or else the oldest call. The queue must not be empty.
 //
-// This delays the next batch until all completed calls have returned. Their callers often write again immediately, and
-// would otherwise just miss that batch (TestNextBatchAwaitsEndedCalls).
+// Preferring completed calls delays the next batch until they have all returned. Their callers often write again
+// immediately, and would otherwise just miss the next batch (TestNextBatchAwaitsEndedCalls).
 func (q *keyQueue) nextActiveCallLocked() *strongCall {
 	ended := slices.IndexFunc(q.calls, func(c *strongCall) bool { return c.ended })
 	return q.calls[max(ended, 0)]

@@ -46,8 +46,9 @@ func (c *strongMutation) issueWriteID(prepared *paxos.PrepareResult, above uint6
 // replacePlaceholderDots tags the items that a Redis script added to a CRDT with the dot (write ID) of the
 // current Paxos ballot. It records the items in c.Mutation, and returns the value to write.
 //
-// The script does not know the ballot, and uses lower placeholder dots. Another replica's version vector may
-// already cover those dots, because all ballots share one entry. A merge would then treat the items as removed.
+// The script does not know the ballot, so it uses lower dots as placeholders. Keeping them could lose the items.
+// All ballots share one version vector entry, so a replica that has seen ballot 20 appears to have seen placeholder
+// 15 too. Since that replica lacks the item, a merge would treat the item as removed.
 func (c *strongMutation) replacePlaceholderDots(prepared *paxos.PrepareResult, alive []vclock.Sibling, value []byte) []byte {
 	if !crdt.Encoded(value) || (len(alive) == 1 && bytes.Equal(value, alive[0].Value)) {
 		return value

@@ -199,9 +199,9 @@ func (r *retryState) recordRefusedPrepare(higherBallot uint64) {
 	if higherBallot != r.released {
 		r.lowAbove = max(r.lowAbove, higherBallot)
 	}
-	// Another node is competing for the key, and would keep beating the lowest possible Paxos ballot. Use the
-	// current time as the next ballot. The queued calls may need such a ballot anyway, if the other node's change
-	// gives them something to write.
+	// If another node is competing for the key, use the current time as the next Paxos ballot. The lowest possible
+	// ballot, which calls with nothing to write prefer, would keep losing. The other node's change may also give
+	// the calls something to write, and writes need a current ballot anyway.
 	if r.onlyNoOp && higherBallot > r.released && !r.returnedToCurrentTime {
 		r.onlyNoOp = false
 		r.returnedToCurrentTime = true

@@ -354,9 +354,9 @@ const (
 	readAheadFill = 0.75
 	// readAheadBytes limits the replies that read-ahead holds in memory. Further replies are dropped.
 	readAheadBytes = pageCopies * owner.PageBytes
-	// minPrefixedFraction is the minimum fraction of a page that a prefix scan counts as filled for each non-empty
-	// token range, even if no key matched. Owners do not report how many keys they skipped. Without this minimum, a
-	// rare prefix would let them read a great many keys for a single page.
+	// minPrefixedFraction limits the work for one page of a scan whose prefix matches few keys. Each non-empty
+	// token range counts as at least this fraction of a page, even if no key matched. The scan cannot count the
+	// skipped keys instead, because owners do not report them.
 	minPrefixedFraction = 1.0 / 64
 )
 

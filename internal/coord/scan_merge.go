@@ -46,8 +46,8 @@ func (s *Scan) mergePages(pages []scanPage, lastKey []byte) (records []ScannedRe
 		var rec *replica.Record
 		agreed := true
 		if common := popCommonFirstRecord(pages); common != nil {
-			// No bounds check is needed: the merge stops at the end of the shortest page, and this key is in every
-			// page.
+			// This key is in every page, so it cannot lie past the end of the shortest page, where the merge must
+			// stop.
 			key = common.Key
 			rec = &common.Record
 			if s.detail != owner.Values {
@@ -78,9 +78,9 @@ func (s *Scan) mergePages(pages []scanPage, lastKey []byte) (records []ScannedRe
 	}
 }
 
-// mayLackValue reports whether a merged record may be missing its value. To save bandwidth, a scan can ask just one
-// owner for values, and the record may have come from another owner. That can happen even if no owner is stale: the
-// first owner may have discarded the record as expired.
+// mayLackValue reports whether a merged record may be missing its value. To save bandwidth, a scan can ask owner A
+// for whole records, and owner B for records without values. A record that only B returns has no value. This
+// happens if A is stale, or has already discarded the record as expired.
 func mayLackValue(rec *replica.Record) bool {
 	return len(rec.Value) == 0 && !rec.Tombstone && rec.Deadline >= 0
 }

@@ -242,8 +242,8 @@ func (tr *tokenRange) reducePageSizeIfSlow(answers []ReplyStatus) {
 // recordFullPageLatency records how long the owners took to send a full page. If slow replies have reduced the page
 // size earlier, fast replies let it grow again.
 func (tr *tokenRange) recordFullPageLatency() {
-	// Divide the timeout by 2^step, because RecordReply below multiplies it by that factor. A scan uses the same
-	// timeout for all page sizes.
+	// Judge pages of all sizes by the same timeout. RecordReply doubles the timeout for each halving of the page
+	// size, so divide here to cancel that out.
 	usual := 2 * firstPageWait >> tr.step
 	for _, t := range tr.owners {
 		t.Health.Allowances.Pages.RecordReply(tr.step, run.Since(tr.asked)-t.RoundTrip(), usual)

@@ -12,8 +12,8 @@ import (
 // reorderAbove is the run time of Update functions above which a queue stops serving calls in arrival order.
 const reorderAbove = maxBatchTime / 5
 
-// maxSharedLease caps how long an Update's function may block its key merely because earlier Updates of that key
-// were slow.
+// maxSharedLease caps the time limit that an Update's function inherits from earlier slow Updates of its key. Other
+// calls on the key wait for the function until the limit is reached.
 const maxSharedLease = 4 * time.Second
 
 // A runTimeEstimate estimates how long a key's Update functions take. It rises immediately and decays gradually.

@@ -390,8 +390,8 @@ func (t *writeTally) ownersNeedingHint(targets []cluster.Target) (uids []uint64)
 //   - Never visible at a majority: no quorum read has returned the value, so a retry is safe.
 type writeVisibilityReports struct {
 	// wasVisible lists the UIDs of the owners at which readers could see the write at some time. neverVisible lists
-	// the owners that answered "never visible" in every attempt. One lost reply disqualifies an owner, which may
-	// have shown the write to readers in that attempt and no longer remember doing so.
+	// the owners that answered "never visible" in every attempt. An owner is left out of neverVisible if any of its
+	// replies was lost. That reply may have said "visible", and the owner may have forgotten since.
 	wasVisible, neverVisible []uint64
 	verdict                  paxos.WriteVisibility
 }
@@ -437,8 +437,9 @@ func (t *writeTally) collectVisibilityReports(targets []cluster.Target) *writeVi
 // shouldAwaitVisibilityReports reports whether a last-writer-wins write that conflicted with Paxos should wait for
 // more answers.
 //
-// A retry is safe only if a majority of the owners reports, in every attempt, that no reader saw the write. So wait
-// for every responsive owner, unless a majority has already reported that the write was visible.
+// The write waits for every responsive owner, because a missed answer can rule out a retry. A retry needs a
+// majority of owners that have answered "no reader saw the write" in every attempt. The wait ends early if a
+// majority reports that the write was visible.
 func (t *writeTally) shouldAwaitVisibilityReports(targets []cluster.Target) bool {
 	metBallot := t.preempted || (t.earlierReports != nil && t.wasSupersededOrPreempted())
 	if !metBallot || t.isAccept || t.stale || t.visibilityReportedByMajority(targets) == paxos.WasVisible {

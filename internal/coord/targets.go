@@ -179,7 +179,8 @@ func unresponsiveTargetMask(targets []cluster.Target, need replica.Need) uint64 
 
 // alternateQuorumTimeout returns how long a read may spend asking other owners before it resorts to read repair or
 // Paxos. The timeout is normally the hedge delay. If every quorum includes a slow owner, the timeout grows to half
-// of the remaining time. A repair or Paxos round would have to wait for a slow owner too, and would add load.
+// of the remaining time. Giving up sooner would only add load, because read repair and Paxos would wait for a slow
+// owner too.
 func alternateQuorumTimeout(targets []cluster.Target, need replica.Need, deadline time.Time) time.Duration {
 	slow := maskWhere(targets, func(t cluster.Target) bool { return t.Down || t.WasSlow() })
 	if need.Possible(slow, len(targets)) {

@@ -44,8 +44,8 @@ type causalUpdate struct {
 	held    replica.Record // the key's record, merged from the owners' latest answers
 	// stored is the write ID of the last attempt that was written and only then found to conflict, or zero.
 	stored vclock.Dot
-	// replaced holds the values that an earlier, conflicting attempt (the field stored) overwrote. The retry starts
-	// from these values, to avoid applying the change twice.
+	// replaced holds the values that an earlier attempt overwrote before it found a conflict. The retry starts from
+	// these values, to avoid applying the change twice.
 	replaced []vclock.Sibling
 
 	unlock    func() // nil unless the key's lock is held

@@ -116,8 +116,8 @@ func (c *writeCall) send(
 	c.earlierResponders = 0
 	c.tally.earlierReports = c.earlierReports
 	c.earlierReports = nil
-	// An owner that already has a newer record rejects a repair. Count that as success, unless a Get must store the
-	// repaired record on a quorum before it can return.
+	// Normally a repair counts as successful at an owner that rejects it for having a newer record. The exception
+	// is a Get that may return its record only after a quorum has stored it.
 	readRestsOnIt := f.Op == OpGet && !need.None()
 	if q.Repair && !readRestsOnIt {
 		c.tally.earlierResponders = math.MaxUint64

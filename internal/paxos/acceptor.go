@@ -297,9 +297,10 @@ func readResultFingerprint(r *replica.Record, horizon uint64) vclock.Dot {
 // isRangePromiseObsolete reports whether ballots up to rangePromise can no longer overwrite the record r.
 // rangePromise is the ballot that was promised for a whole token range after a crash or partition move.
 //
-// As an optimization, the result is also true if r is a causal record that is newer than rangePromise and has no
-// Paxos write in its history. This saves ordinary causal writes a Paxos round. The shortcut excludes records with
-// tombstones, because an old ballot could bring the deleted value back as a sibling.
+// As a shortcut that saves ordinary causal writes a Paxos round, the result is also true for a causal record that:
+//   - is newer than rangePromise,
+//   - has no Paxos write in its history, and
+//   - has no tombstone. An old ballot could bring a deleted value back as a sibling of its tombstone.
 func isRangePromiseObsolete(rangePromise uint64, r *replica.Record, gcHorizon uint64) bool {
 	if !r.Causal || r.Dot.Stamp <= rangePromise || rangePromise <= gcHorizon {
 		return isPromiseObsolete(rangePromise, r, gcHorizon)
@@ -473,9 +474,9 @@ type ReadUncertainty struct {
 	// Contested is set if a proposer whose ballot is still in progress has not seen the record, and may therefore
 	// replace it with an older value.
 	Contested bool
-	// UnderRangePromise is set if a ballot up to the promise for the key's whole token range could still overwrite
-	// the record. An owner uses such a range promise in place of the per-key promises that it lacks after a crash
-	// or partition move.
+	// UnderRangePromise is set if a ballot at or below the range promise could still overwrite the record. After a
+	// crash or partition move, an owner does not know which keys have promises. It therefore treats one ballot, the
+	// range promise, as promised for a whole range of keys.
 	UnderRangePromise bool
 	// Missed is set if the record could still be overwritten under a promise that this owner has forgotten. If that
 	// promise was made before the record arrived, its proposer never saw the record and may write an older value
@@ -612,9 +613,9 @@ type Promise struct {
 	Token, Ballot uint64
 }
 
-// Promises returns all per-key promises, in two lists. The promises in fulfilled are obsolete, because their
-// ballots' records have been stored. The list others is sorted by token. To learn whether one of its promises is
-// obsolete, the caller must read the key.
+// Promises returns all per-key promises, in two lists:
+//   - fulfilled holds promises that are known to be obsolete, because their ballots' records have been stored.
+//   - others holds the rest, sorted by token. The caller must read their keys to learn which are obsolete.
 func (a *Acceptor) Promises() (fulfilled, others []Promise) {
 	fulfilled = make([]Promise, 0, a.PromiseAndWaiterCount())
 	a.forEachEntry(func(token uint64, e *promiseEntry) {
@@ -676,9 +677,9 @@ func (p Promise) IsObsolete(r *replica.Record, horizon uint64) bool {
 // ForgetPromises drops the given per-key promises, unless they have changed in the meantime. Each promise must be
 // obsolete, or be covered by an equal or higher promise for its whole token range.
 //
-// The caller must first wait until VoteOnWrite has checked all writes that are already stored. Otherwise one of
-// them could be acknowledged although a dropped promise forbids it. A forbidden write that arrives afterwards is
-// still rejected, because the stored record or the range's promise is newer.
+// The caller must first wait until VoteOnWrite has checked all writes that are already stored. Otherwise a write at
+// timestamp 15 could be stored while ballot 20 is promised, and be acknowledged once the promise is gone. A write
+// at 15 that arrives later is still rejected, because the stored record or the range promise is newer.
 func (a *Acceptor) ForgetPromises(now time.Time, promises []Promise) {
 	a.sweepCount.Add(1)
 	for _, p := range promises {

@@ -68,7 +68,8 @@ type ValueHeader struct {
 // An AppliedWriteReceipt records, in a ValueHeader, that the write proposed by Node under Ballot took effect. A
 // proposer that missed the replies to its accept phase looks for its receipt before retrying.
 //
-// An entry with Node 0 is a placeholder that preserves Ballot for VersionOf.
+// An entry with Node 0 belongs to no proposer. It only records a ballot that is part of the version that clients
+// see.
 type AppliedWriteReceipt struct{ Node, Ballot uint64 }
 
 const (
@@ -204,7 +205,8 @@ func VersionOf(set vclock.Set) vclock.Version {
 		last = WriteIDForBallot(receipts[len(receipts)-1].Ballot)
 	}
 	if slices.Contains(set.V, last) {
-		// The newest ballot wrote a new value, so there are no trailing no-op ballots to hide from the version.
+		// The newest ballot wrote a new value, so the whole history is the version. Only later ballots that
+		// proposed the value again unchanged would have to be left out.
 		return vclock.Version{Past: set.History}
 	}
 	past := vclock.History{Floor: set.Floor, V: slices.DeleteFunc(slices.Clone(set.V), vclock.Dot.Strong)}

@@ -21,8 +21,9 @@ import (
 // isWriteMissedByBallot reports whether s is a last-writer-wins quorum write that arrived after a higher Paxos
 // ballot had read the key. h is the history of the record that contains s.
 //
-// It is enough to find any ballot in h's version vector. Writing s erased all older entries, so that ballot is
-// higher than s. Had its proposer read s, the proposal would have replaced s or given s a new dot.
+// Any ballot in h's version vector must have missed s. The ballot is higher than s, because a last-writer-wins
+// write erases all older entries from the vector. And if the ballot had read s, it would have replaced s or given s
+// a new dot.
 func isWriteMissedByBallot(h vclock.History, s vclock.Sibling) bool {
 	plainAtMajority := s.Dot == h.Floor && !s.Dot.Strong() && RetryClassOf(s.Dot) != LowLevel
 	return plainAtMajority && slices.ContainsFunc(h.V, vclock.Dot.Strong) && defences.LatePlain

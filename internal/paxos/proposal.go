@@ -64,9 +64,9 @@ type PrepareResult struct {
 // SetValuesToPropose replaces the values that the prepare found with the given set, which will be proposed in their
 // place.
 func (f *PrepareResult) SetValuesToPropose(set vclock.Set) {
-	// Carry over the header's list of applied Paxos writes, in which proposers look up their outcome. Drop the list
-	// if set adds a newer Paxos or last-writer-wins write. That write may have overwritten the listed writes before
-	// they took effect, and their proposers would wrongly report success.
+	// Keep the old record's receipts, from which proposers learn that their writes took effect. Drop them if the
+	// new values include a newer Paxos or last-writer-wins write. The newer write may have overwritten those
+	// proposals before they took effect, and their proposers would wrongly report success.
 	if set.Floor == f.Floor && highestBallot(set.History) == highestBallot(f.History) {
 		f.replacedReceipts = f.inheritedHeader().Receipts
 	}
@@ -142,9 +142,8 @@ func (f *PrepareResult) reproposeSiblings(h ValueHeader) vclock.Set {
 	case len(f.replacedReceipts) > 0:
 		h.Receipts = f.replacedReceipts
 	case i >= 0:
-		// The version that clients see must not change, and it includes the ballot of the last Paxos write. That
-		// ballot normally comes from the header, but causal writes have erased the header. Take the ballot from the
-		// version vector instead.
+		// Causal writes have erased the Paxos header, so recover the last ballot from the version vector. That
+		// ballot is part of the version that clients see, which must not change when values are proposed again.
 		h.Receipts = []AppliedWriteReceipt{{Ballot: f.V[i].Stamp}}
 	}
 	noOp := vclock.Set{History: f.Add(WriteIDForBallot(f.Ballot)), Siblings: distinctVersions(WithoutWriteMissedByBallot(f.Set).Siblings)}
@@ -222,9 +221,9 @@ func (f *PrepareResult) OriginatesFromWrite(writeID vclock.Dot) bool {
 // MayHaveReadCausalWrite reports whether a Paxos write may have read the causal write writeID, which has since been
 // overwritten.
 //
-// A Paxos header names only the newest sibling that was read. If that is writeID, OriginatesFromWrite gives a
-// definite answer. This method covers the uncertain cases: the header names a newer write, or a write outside Paxos
-// has erased the header.
+// A Paxos header names only the newest sibling that was read. The result is true in the two cases that leave the
+// question open: the header names a write newer than writeID, or the header has been erased. If the header names
+// writeID itself, use OriginatesFromWrite, which gives a definite answer.
 func (f *PrepareResult) MayHaveReadCausalWrite(writeID vclock.Dot) bool {
 	return !hasPaxosHeader(f.Set) || writeID.Less(f.inheritedHeader().Since)
 }
@@ -267,8 +266,8 @@ func (f *PrepareResult) MayHaveReplacedCausalWrite(writeID vclock.Dot) bool {
 // with writeID in its history. The result is:
 //   - Applied, if the write is still the key's value or a Paxos write has read it.
 //   - Lost, if a Paxos write replaced it without reading it.
-//   - Overwritten, if another last-writer-wins write replaced it. That write read nothing, so this one may have come just
-//     before it. The caller must ask the owners whether it was ever visible.
+//   - Overwritten, if another last-writer-wins write replaced it. The record does not show whether readers saw the
+//     value first, so the caller must ask the owners.
 //   - Unknown, if the evidence is gone, for example because causal writes have erased the Paxos header.
 func (f *PrepareResult) OutcomeOfPlainWrite(writeID vclock.Dot) WriteOutcome {
 	var h ValueHeader
@@ -312,9 +311,9 @@ type Proposal struct {
 
 	// sentBallots lists the ballots under which the write was sent, in ascending order.
 	sentBallots []uint64
-	// interruptedAfter is 0 until another call on this node gets to write the same key. It is then set to this
-	// proposal's first ballot. A ValueHeader lists only each node's last write, so an entry for this node above
-	// that ballot may have overwritten this proposal's entry.
+	// interruptedAfter is this proposal's first ballot if another call on this node may have written the key since,
+	// and otherwise 0. A value keeps one receipt per node, so the other call's receipt may have replaced this
+	// proposal's. If this node's receipt is from such a later call, this proposal's outcome is unknown.
 	interruptedAfter uint64
 	// firstMaybeSeen is the ballot of the earliest attempt whose value a reader or another proposer may have seen.
 	// It is 0 if no attempt can have been seen.
@@ -381,8 +380,7 @@ func (p *Proposal) MarkWriteSent(ballot uint64) {
 // of the owners reports that a newer last-writer-wins write arrived first, and that they have promised no higher
 // ballot.
 func (p *Proposal) MarkLastAttemptNeverVisible() {
-	// Clear firstMaybeSeen only if it is the last attempt's ballot. Otherwise it belongs to an earlier attempt,
-	// which may still have been read.
+	// If an earlier attempt may have been read, keep that fact. The owners' reports concern only the last attempt.
 	if p.firstMaybeSeen == p.sentBallots[len(p.sentBallots)-1] {
 		p.firstMaybeSeen = 0
 	}

@@ -326,15 +326,15 @@ func (f writeConflict) chooseResponse() (conflictResponse, WriteVisibility) {
 		// write.
 		return rejectWithBallot, VisibilityUnknown
 	}
-	// No reader saw the write at this owner, but a Paxos write could have read it at another. f.seenByPaxos is
-	// NeverVisible if this owner has stored no such Paxos write, and VisibilityUnknown if the owner no longer
+	// No reader saw the write at this owner, but a Paxos write could have read it at another owner. Answer
+	// NeverVisible if this owner has stored no value computed from the write, and VisibilityUnknown if it no longer
 	// knows.
 	return rejectWithBallot, f.seenByPaxos
 }
 
-// MayRejectWrite reports whether this owner's answer to the write writeID, past or future, could be a rejection. A
-// newer write must already have replaced writeID at this owner. If paxosConflictsOnly is set, only rejections
-// caused by a Paxos ballot count.
+// MayRejectWrite reports whether this owner may have rejected the given write, or may reject it when it arrives.
+// Call it only if the owner already holds a newer write. If paxosConflictsOnly is set, only rejections caused by a
+// Paxos ballot count.
 func (a *Acceptor) MayRejectWrite(token uint64, writeID vclock.Dot, paxosConflictsOnly bool) bool {
 	metBallot := a.VoteOnWrite(token, writeID, nil) != 0 || a.ranges[tokenRangeIndex(token)].maxForgotten.Load() > writeID.Stamp
 	return (metBallot || !paxosConflictsOnly) && !a.hasVoted(token, writeID)

@@ -79,8 +79,8 @@ func wasReplacedDuringReproposal(own vclock.Set, reproposed vclock.Sibling, inco
 	}
 	highest := highestBallot(own.History)
 	sameBallots := highest == written || (written == 0 && highest < h.Version.Stamp)
-	// own.Floor is the last write that overwrote all siblings at this owner. Keep a value that is older than that
-	// write. The write may be a failed Paxos proposal, in which case the value is still needed.
+	// Keep the re-proposed value if a newer write has overwritten all siblings at this owner. The newer write may
+	// be a Paxos proposal that failed, in which case the key still needs the value.
 	belowFloor := h.Version.Less(own.Floor)
 	if !sameBallots || belowFloor || !own.Contains(h.Version) {
 		return false

@@ -45,8 +45,9 @@ const (
 // write takes a ballot of its own, so that it cannot starve.
 const MaxBallotRetries = 2
 
-// maxBallotRetryTime limits the same retries by time. Each can take five round trips, so a distant coordinator would
-// otherwise reach its deadline before the write takes a ballot of its own.
+// maxBallotRetryTime limits how long a last-writer-wins write keeps retrying while Paxos ballots supersede it.
+// After this time the write goes through Paxos itself. A limit on the number of retries is not enough: each can
+// take five round trips, so a distant coordinator would reach its deadline first.
 const maxBallotRetryTime = 400 * time.Millisecond
 
 // WriteAttemptSummary summarizes the attempts of a last-writer-wins write so far.
@@ -151,9 +152,9 @@ func (f WriteAttemptSummary) stepAfterReadBack() WriteStep {
 	case f.Outcome == Overwritten && f.Visibility == WasVisible:
 		return WriteReplicate
 	case f.Outcome == Overwritten:
-		// The write was overwritten. If readers saw its value first, a retry would apply the write twice, so ask
-		// the owners whether the value was ever visible. Ask only now, after the quorum read. Before that read, the
-		// owners might not have known of a Paxos write that used the value.
+		// The write was overwritten, so ask the owners whether its value was ever visible. If it was, a retry would
+		// apply the write twice. The owners' earlier answers are not enough: a Paxos write may have used the value,
+		// and reached them only during the quorum read.
 		return WriteTrace
 	case f.Outcome == Unknown:
 		return WriteGiveUp

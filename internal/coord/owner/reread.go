@@ -26,8 +26,8 @@ func (o *Owner) verifyOldWriteWithOwners(w *store.WriteBatch, deadline time.Time
 	if err != nil {
 		return err
 	}
-	// One owner's answer normally suffices. But a record that comes from read repair was just seen on some owner,
-	// so keep asking until an owner confirms it.
+	// Decide when to stop asking other owners. One answer is normally enough. For a read repair, keep asking until
+	// an owner confirms the record, because the reader has just seen it at one of them.
 	suffices := func(remote replica.Record) bool {
 		known, err := replica.Join(own.Record, remote)
 		return w.Source != replica.WrittenBack || err != nil || containsWritesUpTo(known, late.Record, before.Promised)

@@ -24,8 +24,8 @@ const (
 	// shortPageValues is the number of live values after which a page ends if PageOptions.Short is set: 100 to
 	// return, plus one that shows whether more follow.
 	shortPageValues = 101
-	// A scan may ask for truncated values (TruncateValues). maxUntruncatedBytes limits the full size of a page's
-	// values even then, because read repair may have to copy them whole.
+	// maxUntruncatedBytes limits the total size of a page's values before truncation. A scan that wants only keys
+	// gets truncated values, but its read repairs may still have to copy the whole values.
 	maxUntruncatedBytes = 16 * PageBytes
 	// clockCheckBytes is how many bytes of records a scan reads between deadline checks. It is less than one disk
 	// block.
@@ -67,8 +67,9 @@ func (o *Owner) serveScan(r cluster.Request) {
 // fails if the corruption is at the very start.
 //
 // The page omits tombstones and expired values older than the tombstone GC horizon, because the engine may purge
-// them at any time. The reply carries the lowest horizon in the range. If a key is missing from this page, another
-// owner's tombstone below that horizon agrees with the page, but a live value does not (rule: covered).
+// them at any time. The reply carries the lowest horizon in the range, so that the coordinator can interpret a
+// missing key (rule: covered). If another owner has a tombstone below that horizon for the key, the two owners
+// agree. If it has a live value, they disagree.
 func (o *Owner) ScanPage(m *Arena, q *replica.ScanRequest, opts PageOptions, deadline time.Time) (replica.ScanReply, error) {
 	end := o.store.DetectMovesDuringScan(q.Lo, q.Hi)
 	place := o.store.Place()
